@@ -432,14 +432,14 @@ func (s *Server) waitServed(t testing.TB, gvr schema.GroupVersionResource, want 
 		if want != http.StatusOK && listed {
 			return errors.New("still in the list of resources")
 		}
-		if err != nil { // nothing of that version is left, which the list of groups has a moment later
-			_, groups, err := s.get("/apis")
-			if err != nil {
-				return err
-			}
-			if strings.Contains(string(groups), `"`+gvr.GroupVersion().String()+`"`) {
-				return errors.New("still in the list of groups")
-			}
+		// The aggregator updates /apis asynchronously when a group version is added or removed.
+		versionServed := err == nil
+		_, groups, err := s.get("/apis")
+		if err != nil {
+			return err
+		}
+		if found := strings.Contains(string(groups), `"`+gvr.GroupVersion().String()+`"`); found != versionServed {
+			return fmt.Errorf("listed in /apis: %t, want %t", found, versionServed)
 		}
 		return nil
 	})

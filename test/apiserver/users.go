@@ -79,22 +79,32 @@ func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (r
 	})
 	// The server's authorizer learns of both through watches. It has the whole role or nothing of it, so one rule
 	// tells.
-	wait := func(t testing.TB, want bool) {
-		t.Helper()
-		Eventually(t, fmt.Sprintf("the rights of %s to be %t", user, want), func() error {
-			allowed, err := s.allowed(user, rules[0])
-			if err == nil && allowed != want {
-				err = fmt.Errorf("allowed: %t", allowed)
-			}
-			return err
-		})
-	}
-	wait(t, true)
+	s.waitForAccess(t, user, rules[0], true)
 	return func() {
 		t.Helper()
 		s.Delete(t, clusterRoleBindings, "", name)
-		wait(t, false)
+		s.waitForAccess(t, user, rules[0], false)
 	}
+}
+
+// WaitForNodeAccess blocks until user is authorized to use verb on Nodes. Call it after applying a ClusterRole and its
+// binding, because the authorizer observes RBAC objects asynchronously.
+func (s *Server) WaitForNodeAccess(t testing.TB, user, verb string) {
+	t.Helper()
+	rule := rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{verb}}
+	s.waitForAccess(t, user, rule, true)
+}
+
+// waitForAccess blocks until the authorizer's decision for user and rule equals want.
+func (s *Server) waitForAccess(t testing.TB, user string, rule rbacv1.PolicyRule, want bool) {
+	t.Helper()
+	Eventually(t, fmt.Sprintf("the authorization of %s to be %t", user, want), func() error {
+		allowed, err := s.allowed(user, rule)
+		if err == nil && allowed != want {
+			err = fmt.Errorf("allowed: %t", allowed)
+		}
+		return err
+	})
 }
 
 func (s *Server) createTyped(t testing.TB, gvr schema.GroupVersionResource, obj any) {
