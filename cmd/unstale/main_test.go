@@ -91,13 +91,22 @@ type cast struct {
 
 const enforce = "mode: Enforce"
 
+// newCast marks the test as parallel and creates the fixture on the shared API server. The test must only sweep its own
+// namespace or CRDs.
 func newCast(t *testing.T, options ...string) *cast {
 	t.Helper()
 	t.Parallel()
-	c := &cast{T: t, server: apiserver.Shared(t)}
+	return newCastOn(t, apiserver.Shared(t), options...)
+}
+
+// newCastOn creates the fixture on the given API server.
+func newCastOn(t *testing.T, server *apiserver.Server, options ...string) *cast {
+	t.Helper()
+	c := &cast{T: t, server: server}
 	c.server.Install(t, apiserver.TopologyAwarePolicyCRD)
 	c.namespace = c.server.Namespace(t)
 	c.nodes = []string{apiserver.Unique("node"), apiserver.Unique("node")}
+	slices.Sort(c.nodes) // match the output order: node-10 sorts before node-9
 	c.server.CreateNodes(t, c.nodes...)
 	c.server.Apply(t, c.namespace, fmt.Sprintf(`
 apiVersion: config.nri/v1alpha1
@@ -426,7 +435,8 @@ func TestPresets(t *testing.T) {
 
 // What a preset prints as RBAC is enough for a sweep with that preset, and needs no more.
 func TestPresetRBACIsEnough(t *testing.T) {
-	c := newCast(t)
+	t.Parallel()
+	c := newCastOn(t, apiserver.Start(t)) // the preset sweeps all namespaces
 	user := apiserver.Unique("cleaner")
 	for _, role := range c.server.Apply(t, "", runProgram(t, "presets", "nri-plugins", "--rbac").stdout) {
 		c.server.Apply(t, "", fmt.Sprintf(`
@@ -440,12 +450,8 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: %s}]
 	kubeconfig := apiserver.WriteKubeconfig(t, c.proxy.As(user))
 	config := writeFile(t, "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\ngrace: 1s\npresets: "+
 		"[nri-plugins]\n")
-	apiserver.Eventually(t, "the role to be in force", func() error {
-		if r := runProgram(t, "plan", "--config", config, "--kubeconfig", kubeconfig); r.code != exitDone {
-			return fmt.Errorf("exit status %d: %s%s", r.code, r.stdout, r.stderr)
-		}
-		return nil
-	})
+	c.server.WaitForNodeAccess(t, user, "list")
+	runProgram(t, "plan", "--config", config, "--kubeconfig", kubeconfig).want(t, exitDone)
 	runProgram(t, "sweep", "--yes", "--config", config, "--kubeconfig", kubeconfig).want(t, exitDone)
 	if left := c.left(); left != "n0 n1" {
 		t.Errorf("left %s", left)

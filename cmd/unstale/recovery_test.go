@@ -17,7 +17,7 @@ import (
 )
 
 // newRecoveryCast is a cluster with a Ready Node, and one that has been Unknown for an hour and is opted in, and a
-// configuration with more of nodeRecovery.
+// configuration with more of nodeRecovery. Callers must not be parallel tests: node recovery lists all Nodes.
 func newRecoveryCast(t *testing.T) *cast {
 	t.Helper()
 	c := &cast{T: t, server: apiserver.Shared(t)}
@@ -72,17 +72,21 @@ func TestPlanOfNodes(t *testing.T) {
 	if len(plan.Targets) != 1 || plan.Targets[0].Kind != "nodeRecovery" || len(plan.Targets[0].Resources) != 2 {
 		t.Fatalf("%+v", plan)
 	}
+	var notBefore time.Time
 	for _, resource := range plan.Targets[0].Resources {
 		f := resource.Findings[0]
 		if resource.Name != f.Key {
 			t.Errorf("%+v", resource)
+		}
+		if f.Key == c.nodes[1] {
+			notBefore = f.NotBefore
 		}
 		if f.Key == c.nodes[1] && (f.Verdict != "Keep" || f.Reason != "BelowThreshold" ||
 			f.NotBefore.Before(time.Now().Add(58*time.Minute)) || f.NotBefore.After(time.Now().Add(62*time.Minute))) {
 			t.Errorf("%+v", f)
 		}
 	}
-	c.run("plan").want(t, exitDone, "not before "+time.Now().UTC().Format("2006"))
+	c.run("plan").want(t, exitDone, "not before "+notBefore.UTC().Format("2006"))
 	for _, request := range c.proxy.Requests() {
 		if request.Method != "GET" {
 			t.Errorf("%s %s", request.Method, request.Path)
@@ -145,11 +149,6 @@ func TestUninstallHook(t *testing.T) {
 	}
 	c.taint()
 	kubeconfig := apiserver.WriteKubeconfig(t, c.server.Token(t, "unstale", account, nil))
-	apiserver.Eventually(t, "the Job's success", func() error { // the server learns of its rights a moment later
-		if r := runProgram(t, append(args, "--kubeconfig", kubeconfig)...); r.code != exitDone ||
-			!strings.Contains(r.stdout, "node/"+c.nodes[1]+" untainted") {
-			return fmt.Errorf("%+v", r)
-		}
-		return nil
-	})
+	c.server.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+account, "patch")
+	runProgram(t, append(args, "--kubeconfig", kubeconfig)...).want(t, exitDone, "node/"+c.nodes[1]+" untainted")
 }

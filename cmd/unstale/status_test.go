@@ -127,8 +127,8 @@ func TestStatusOfTheCluster(t *testing.T) {
 	}
 	golden(t, "status-cluster.txt", text.String())
 	runProgram(t, "status").want(t, exitUsage, "find the API server")
-	kubeconfig := apiserver.Shared(t).Proxy(t).Kubeconfig(t)
-	if r := runProgram(t, "status", "--kubeconfig", kubeconfig); r.code == exitFailed {
-		r.want(t, exitFailed, "no unstale agents have reported")
-	}
+	// Other tests install the SweepReport on the shared server, so simulate a missing CRD.
+	proxy := apiserver.Shared(t).Proxy(t)
+	proxy.SetFault(apiserver.On("GET sweepreports.unstale.dev", apiserver.PlainNotFound))
+	runProgram(t, "status", "--kubeconfig", proxy.Kubeconfig(t)).want(t, exitFailed, "no unstale agents have reported")
 }

@@ -94,6 +94,7 @@ metadata: {name: %[1]s}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: %[1]s}
 subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: %[1]s}]
 `, user))
+	server.WaitForNodeAccess(t, user, "list")
 	runProgram(t, "--kubeconfig", apiserver.WriteKubeconfig(t, server.Proxy(t).As(user))).want(t, exitDone,
 		"Not checked in full, as you may not list them: Backup, CSINode, CSIStorageCapacity, DaemonSet")
 
@@ -108,6 +109,7 @@ metadata: {name: %[1]s}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: unstale-read-only}
 subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: %[1]s}]
 `, reader))
+	server.WaitForNodeAccess(t, reader, "list")
 	runProgram(t, "plan", "--exit-code", "--kubeconfig", apiserver.WriteKubeconfig(t, server.Proxy(t).As(reader))).want(
 		t,
 		exitWouldRemove, "Remove NodeGone 2")
