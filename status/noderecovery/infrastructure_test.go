@@ -228,9 +228,8 @@ func TestManagementClusterOutOfReach(t *testing.T) {
 	s.options.Machines = func() (*kubeapi.Client, error) { return nil, errors.New("kubeconfig /etc/m: no such file") }
 	s.restart()
 	s.want(s.pass(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "kubeconfig /etc/m: no such file")
-	closed := s.server.Proxy(t)
-	closed.Close()
-	config := closed.Config()
+	config := s.proxy.Config()
+	config.Host = "http://127.0.0.1:1" // unlike a closed ephemeral port, this cannot be reassigned to another test
 	s.options.Machines = func() (*kubeapi.Client, error) { return kubeapi.NewClient(config, "t") }
 	s.restart()
 	s.want(s.pass(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "no answer")

@@ -25,18 +25,19 @@ import (
 )
 
 // A recoverScene is a cluster of real Nodes whose conditions the test writes, behind a proxy, and a Recovery whose
-// clock the test sets. The API server's clock is the real one, so what it measures is written into the conditions.
+// clock the test sets. The API server's clock appears frozen, so tests backdate conditions to age a Node.
 type recoverScene struct {
 	*testing.T
-	server   *apiserver.Server
-	proxy    *apiserver.Proxy
-	options  Options
-	recovery *Recovery
-	members  *fakeMembers
-	logs     *observer.ObservedLogs
-	now      time.Time
-	told     []status.TargetReport // of all lists
-	user     string                // who the Recovery is to the API server; empty: an administrator
+	server    *apiserver.Server
+	proxy     *apiserver.Proxy
+	options   Options
+	recovery  *Recovery
+	members   *fakeMembers
+	logs      *observer.ObservedLogs
+	now       time.Time
+	serverNow time.Time             // reported in the Date header of every response
+	told      []status.TargetReport // of all lists
+	user      string                // who the Recovery is to the API server; empty: an administrator
 }
 
 // fakeMembers are members as the test says; every Ready Node's agent lives, unless it is among the dead.
@@ -75,7 +76,7 @@ const removable = "unstale.dev/removable"
 func newRecoverScene(t *testing.T) *recoverScene {
 	t.Helper()
 	s := &recoverScene{T: t, server: apiserver.Shared(t), members: &fakeMembers{alive: map[string]bool{},
-		answer: map[string]bool{}}, now: noon}
+		answer: map[string]bool{}}, now: noon, serverNow: time.Now().Truncate(time.Second)}
 	definition, err := os.ReadFile("../../deploy/crds/sweepreports.yaml")
 	if err != nil {
 		t.Fatal(err)
@@ -116,6 +117,7 @@ func (s *recoverScene) another() *Recovery {
 	if s.user != "" {
 		config = s.proxy.As(s.user)
 	}
+	config.Wrap(s.freezeServerClock)
 	client, err := kubeapi.NewClient(config, "unstale-test")
 	if err != nil {
 		s.Fatal(err)
@@ -127,6 +129,18 @@ func (s *recoverScene) another() *Recovery {
 	r := New(s.options, client, zap.New(core))
 	r.Now = func() time.Time { return s.now }
 	return r
+}
+
+// freezeServerClock sets the Date header of each response to s.serverNow. Recovery derives the server time from that
+// header, so real time would otherwise shift its schedule and expire PruneInterval.
+func (s *recoverScene) freezeServerClock(next http.RoundTripper) http.RoundTripper {
+	return roundTripper(func(r *http.Request) (*http.Response, error) {
+		resp, err := next.RoundTrip(r)
+		if err == nil {
+			resp.Header.Set("Date", s.serverNow.UTC().Format(http.TimeFormat))
+		}
+		return resp, err
+	})
 }
 
 // node makes a Node that has been as it is for so long; "" is without a Ready condition. Ready ones have a live agent.
@@ -149,7 +163,7 @@ func (s *recoverScene) ready(name string, ready corev1.ConditionStatus, age time
 	s.Helper()
 	s.server.PatchStatus(s, apiserver.Nodes, "", name,
 		fmt.Sprintf(`{"status": {"conditions": [{"type": "Ready", "status": %q, "lastTransitionTime": %q}]}}`,
-			ready, time.Now().Add(-age).UTC().Format(time.RFC3339)))
+			ready, s.serverNow.Add(-age).UTC().Format(time.RFC3339)))
 }
 
 // taints replaces a Node's taints.
@@ -295,7 +309,7 @@ func TestNodesGo(t *testing.T) {
 	if s.exists("dead") {
 		t.Error("dead is still there: ", message(report, "dead"))
 	}
-	if m := s.marksNow(); m.HighWaterMark != 16 || time.Since(m.LastDeletion) > time.Minute {
+	if m := s.marksNow(); m.HighWaterMark != 16 || !m.LastDeletion.Equal(s.serverNow) {
 		t.Errorf("the marks are %+v", m)
 	}
 	deletes := s.proxy.Matching("DELETE nodes")
@@ -408,7 +422,7 @@ func TestNodesStay(t *testing.T) {
 		"another a moment ago": {func(s *recoverScene) {
 			s.server.PatchStatus(s, status.SweepReports, "", s.options.Report,
 				fmt.Sprintf(`{"status": {"recovery": {"highWaterMark": 8, "lastDeletion": %q}}}`,
-					time.Now().UTC().Format(time.RFC3339)))
+					s.serverNow.UTC().Format(time.RFC3339)))
 		}, nil, "Refuse/DeletedRecently", ""},
 		"it recovers between the list and the deletion": {nil, func(s *recoverScene) {
 			s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {

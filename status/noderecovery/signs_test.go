@@ -119,7 +119,7 @@ func TestRefusedDeletionKeepsNoOtherWaiting(t *testing.T) {
 	}
 	s.server.PatchStatus(t, status.SweepReports, "", s.options.Report,
 		fmt.Sprintf(`{"status": {"recovery": {"lastDeletion": %q}}}`,
-			time.Now().Add(-time.Minute).UTC().Format(time.RFC3339)))
+			s.serverNow.Add(-time.Minute).UTC().Format(time.RFC3339)))
 	if got := s.gone(6*time.Minute, "dead", "refused"); !slices.Equal(got, []string{"dead"}) {
 		t.Errorf("gone are %v", got)
 	}

@@ -244,7 +244,7 @@ func TestNodesGoOneAfterAnother(t *testing.T) {
 	minuteAgo := func() {
 		s.server.PatchStatus(t, status.SweepReports, "", s.options.Report,
 			fmt.Sprintf(`{"status": {"recovery": {"lastDeletion": %q}}}`,
-				time.Now().Add(-time.Minute).UTC().Format(time.RFC3339)))
+				s.serverNow.Add(-time.Minute).UTC().Format(time.RFC3339)))
 	}
 	minuteAgo()
 	s.restart()
@@ -372,7 +372,7 @@ func TestRecoveryReportAndPlan(t *testing.T) {
 	s.want(plan, "dead", "Keep/BelowThreshold")
 	for f := range plan.All() {
 		if f.Key == "dead" {
-			if in := time.Until(f.NotBefore); in < 4*time.Minute || in > 6*time.Minute {
+			if in := f.NotBefore.Sub(s.serverNow); in < 4*time.Minute || in > 6*time.Minute {
 				t.Errorf("not before %v", f.NotBefore)
 			}
 		}
@@ -518,13 +518,14 @@ func TestPaused(t *testing.T) {
 	s.want(s.pass(11*time.Minute), "dead", "Refuse/Paused", "an upgrade")
 	pause("null")
 	s.members.asked = func() { pause(`"a late one"`) } // right before the deletion
-	s.want(s.pass(5*time.Minute), "dead", "Refuse/Paused", "a late one")
+	maxInterval := s.options.Interval * 11 / 10        // including jitter
+	s.want(s.pass(maxInterval), "dead", "Refuse/Paused", "a late one")
 	if !s.exists("dead") {
 		t.Fatal("it was deleted while that was paused")
 	}
 	s.members.asked = nil
 	pause("null")
-	if s.pass(5 * time.Minute); s.exists("dead") {
+	if s.pass(maxInterval); s.exists("dead") {
 		t.Error("it stays, though nothing is paused any more")
 	}
 }
