@@ -99,6 +99,8 @@ func TestNodeFeatures(t *testing.T) {
 // to its own.
 func TestNodeResourceTopologies(t *testing.T) {
 	apiserver.Shared(t).Install(t, apiserver.NodeResourceTopologyCRD)
+	// The objects are cluster-scoped and would be stale in the next run with -count.
+	t.Cleanup(func() { apiserver.Shared(t).Uninstall(t, apiserver.NodeResourceTopologies) })
 	namespace := apiserver.Shared(t).Get(t, schema.GroupVersionResource{Version: "v1", Resource: "namespaces"}, "",
 		"default")
 	owner := []any{map[string]any{"apiVersion": "v1", "kind": "Namespace", "name": namespace.GetName(),

@@ -211,6 +211,9 @@ func TestNodeThatDoesNotAnswerInTime(t *testing.T) {
 	s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if r.URL.Path == nodeNamed("gone.a") {
 			cancel() // stands for the request's time-out, which is the same context's end
+		}
+		// Nodes are requested concurrently. Block every request so that none can complete before the cancellation.
+		if apiserver.Class(r) == "GET nodes" {
 			return &apiserver.Fault{Hang: true}
 		}
 		return nil
@@ -770,8 +773,9 @@ func TestAWriteTakesEffectInTimeOrNotAtAll(t *testing.T) {
 	t.Run("held up on its way", func(t *testing.T) {
 		s := newScene(t, 1, `{nodes: {KEEP0: 1, back: 1}}`, paths("status.nodes")...)
 		patch := "PATCH widgets." + s.target.Resource.Group + "/status"
-		begun := time.Now()
+		var begun time.Time
 		report := s.sweep(func() {
+			begun = time.Now()
 			s.proxy.SetFault(apiserver.On(patch, &apiserver.Fault{Before: func(*http.Request) {
 				s.server.CreateNode(t, "back", nil)
 				s.tick(maxAnswerAge + writeTime)
