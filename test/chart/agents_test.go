@@ -195,7 +195,7 @@ func TestAgentsWork(t *testing.T) {
 			names = append(names, p.Name)
 		}
 	}
-	c := install(t, values(names, `
+	c := install(t, apiserver.Start(t), values(names, `
   - name: keys-with-pods
     resource: {group: chart.test, version: v1, resource: gadgets}
     paths: [{path: status.nodes}]

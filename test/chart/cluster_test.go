@@ -55,11 +55,11 @@ type cluster struct {
 	config  *config.Config
 }
 
-// install applies what the chart makes of values to the tests' API server, with the resources that the targets are
-// about. Tests may do so one after the other.
-func install(t testing.TB, values string) *cluster {
+// install renders the chart with values and applies it to server, along with the CRDs of its targets. Sequential tests
+// may share a server if they use the same values and run no agents, which sweep all namespaces.
+func install(t testing.TB, server *apiserver.Server, values string) *cluster {
 	t.Helper()
-	c := &cluster{Server: apiserver.Shared(t), objects: objects(t, values)}
+	c := &cluster{Server: server, objects: objects(t, values)}
 	c.config = configuration(t, c.objects)
 	for _, preset := range c.config.Presets {
 		presets.Install(t, c.Server, preset)

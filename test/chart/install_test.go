@@ -126,13 +126,10 @@ func finishUntaint(t *testing.T, s *apiserver.Server, ended <-chan error) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	apiserver.Eventually(t, "the end of the taint", func() error {
-		untainted, err := noderecovery.UntaintAll(t.Context(), client)
-		if err == nil && len(untainted) != 1 {
-			err = fmt.Errorf("untainted: %v", untainted)
-		}
-		return err
-	})
+	s.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+name, "patch")
+	if untainted, err := noderecovery.UntaintAll(t.Context(), client); err != nil || len(untainted) != 1 {
+		t.Fatalf("UntaintAll() = %v, %v; want one Node", untainted, err)
+	}
 	now := time.Now().UTC().Format(time.RFC3339)
 	s.PatchStatus(t, jobs, "unstale", name,
 		fmt.Sprintf(`{"status":{"startTime":%[1]q,"completionTime":%[1]q,"succeeded":1,"conditions":[

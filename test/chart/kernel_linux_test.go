@@ -27,7 +27,7 @@ func TestKernelTables(t *testing.T) {
 	if err := addresses.Pin(pin); err != nil {
 		t.Fatal(err)
 	}
-	c := install(t, values(usual, fmt.Sprintf(`
+	c := install(t, apiserver.Start(t), values(usual, fmt.Sprintf(`
   kernel:
     mode: Enforce
     grace: 1s

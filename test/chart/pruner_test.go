@@ -26,7 +26,7 @@ func (m members) Departed() []string                       { return nil }
 // A pruner with the chart's rights, and its policies in force, does all its work: it taints Nodes that stay Unknown,
 // takes the taint off one that is back, and deletes the other. Its clock is the test's.
 func TestPruner(t *testing.T) {
-	c := install(t, values(usual, ""))
+	c := install(t, apiserver.Shared(t), values(usual, ""))
 	own, dead, back := apiserver.Unique("own"), apiserver.Unique("dead"), apiserver.Unique("back")
 	opted := map[string]string{"unstale.dev/removable": "true"}
 	ready := func(name, is string) {
@@ -45,6 +45,8 @@ func TestPruner(t *testing.T) {
 	api := c.token(t, "unstale-pruner", own)
 	// the server knows of the rights
 	try{"GET", "/apis/storage.k8s.io/v1/volumeattachments", ""}.expect(t, api, 200, "")
+	try{"GET", "/apis/unstale.dev/v1alpha1/sweepreports/unstale", ""}.expect(t, api, 200, "")
+	try{"GET", "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/" + dead, ""}.expect(t, api, 404, "")
 	client, err := kubeapi.NewClient(api, "unstale-test")
 	if err != nil {
 		t.Fatal(err)
