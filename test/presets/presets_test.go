@@ -113,6 +113,7 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 // each time.
 func TestObjectsOfANodeThatIsRegisteredAnewStay(t *testing.T) {
 	server := apiserver.Shared(t)
+	server.CreateNodes(t, Living...) // an empty Node list would block all removals
 	server.CreateNodes(t, Gone)
 	Apply(t, server, "nfd")
 	s := newScene(t, server, "nfd")
