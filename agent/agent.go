@@ -43,9 +43,11 @@ type Options struct {
 	Gossip func(*gossip.Config)
 
 	// For this package's tests.
-	ownsAll     bool
-	reloadEvery time.Duration
-	lonelyAfter time.Duration
+	ownsAll      bool
+	reloadEvery  time.Duration
+	lonelyAfter  time.Duration
+	clearTimeout time.Duration // defaults to defaultClearTimeout
+	ownerTimeout time.Duration // defaults to defaultOwnerTimeout
 }
 
 // An Agent keeps the configured targets clean, together with the agents of the other nodes.
@@ -90,6 +92,8 @@ func New(options Options) (*Agent, error) {
 	}
 	options.lonelyAfter = cmp.Or(options.lonelyAfter, lonelyTime)
 	options.reloadEvery = cmp.Or(options.reloadEvery, reloadInterval)
+	options.clearTimeout = cmp.Or(options.clearTimeout, defaultClearTimeout)
+	options.ownerTimeout = cmp.Or(options.ownerTimeout, defaultOwnerTimeout)
 	metrics := newMetrics(options.Version)
 	options.API = rest.CopyConfig(options.API)
 	options.API.Wrap(metrics.requests.count)

@@ -161,7 +161,8 @@ func (w *reportWorld) start(node string, off time.Duration) {
 	c := &config.Config{Report: config.Report{Name: "unstale"}, SweepInterval: config.Duration(time.Minute),
 		Grace: config.Duration(30 * time.Second)}
 	a := &Agent{
-		options: Options{Node: node}, log: zap.NewNop(), client: client, config: c, generation: 1,
+		options: Options{Node: node, clearTimeout: defaultClearTimeout, ownerTimeout: defaultOwnerTimeout},
+		log:     zap.NewNop(), client: client, config: c, generation: 1,
 		metrics: newMetrics("test"), decisions: web.NewDecisions(node), events: newRecorder(client, node, zap.NewNop()),
 	}
 	a.cluster, err = gossip.New(gossip.Config{
@@ -200,7 +201,7 @@ func (w *reportWorld) end(node string, killed bool) {
 	delete(w.agents, node)
 	if killed {
 		w.network.Kill(node)
-	} else if err := (step{"", clearTimeout, a.haveEntriesCleared}).take(); err != nil {
+	} else if err := (step{"", a.options.clearTimeout, a.haveEntriesCleared}).take(); err != nil {
 		w.say("%s leaves its entry: %v", node, err)
 	} else {
 		_ = step{"", serveTimeout, a.report.waitUntilQuiet}.take()

@@ -180,6 +180,9 @@ func (m *member) start(adjust ...func(*Options)) {
 		ConfigFile: m.file, Node: m.name, Role: gossip.Agent, Version: "test", API: m.proxy.Config(),
 		UserAgent: "unstale-" + m.name,
 		Log:       zap.New(core), reloadEvery: 50 * time.Millisecond,
+		// Scenes test the result of a shutdown, not its duration. report_faults_test.go covers the default timeouts
+		// on a fake clock.
+		clearTimeout: 45 * time.Second, ownerTimeout: 10 * time.Second,
 		Gossip: func(c *gossip.Config) {
 			c.RejoinInterval, c.RejoinProbability = 2*time.Second, 1
 			c.Transport = func(config *memberlist.Config) (memberlist.NodeAwareTransport, error) {

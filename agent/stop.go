@@ -22,9 +22,11 @@ const phaseStopping = "stopping"
 const (
 	// StopTimeout is longer than a stop takes, whatever the API server and the other agents do.
 	StopTimeout = 28 * time.Second
-	// clearTimeout is how long an agent that stops waits until its entries are cleared, askNext how long for one owner:
-	// it gathers those of many for up to 2 s.
-	clearTimeout, askNext = 8 * time.Second, 4 * time.Second
+	// defaultClearTimeout limits how long shutdown waits for this node's entries to be cleared. It allows for one
+	// unresponsive owner.
+	defaultClearTimeout = 8 * time.Second
+	// defaultOwnerTimeout limits a clear request to a single owner. Owners batch these requests for up to 2s.
+	defaultOwnerTimeout = 4 * time.Second
 	// serveTimeout is how long an agent that stops goes on serving others that stop.
 	serveTimeout = 10 * time.Second
 )
@@ -66,7 +68,7 @@ func (a *Agent) stop(running *parts) error {
 		{"end sweeps", 2 * time.Second, func(ctx context.Context) error {
 			return errors.Join(running.work.end(ctx), running.health.end(ctx), running.evidence.end(ctx))
 		}},
-		{"have this node's entries cleared", clearTimeout, a.haveEntriesCleared},
+		{"have this node's entries cleared", a.options.clearTimeout, a.haveEntriesCleared},
 		{"serve other agents that stop", serveTimeout, a.report.waitUntilQuiet},
 		{"end the report", time.Second, running.report.end},
 		{"leave gossip", gossip.LeaveTimeout + time.Second, func(context.Context) error {
@@ -118,9 +120,9 @@ func (a *Agent) haveEntriesCleared(ctx context.Context) error {
 	return errors.Join(failures...)
 }
 
-// askOwners asks those who can own a key, its owner first, to clear this node's entry, until one has or ctx ends. One
-// that does not answer costs askNext, the last one all the time that is left. Where no agent is able, this one does it
-// itself.
+// askOwners sends a request to clear this node's entry to each candidate owner of key, in rank order, until one
+// succeeds or ctx is done. Every request but the last is limited to ownerTimeout. If no agent is eligible, this agent
+// clears the entry itself.
 func (a *Agent) askOwners(ctx context.Context, target, key string) error {
 	ranked := a.owners.ranked(key)
 	if len(ranked) == 0 {
@@ -128,9 +130,9 @@ func (a *Agent) askOwners(ctx context.Context, target, key string) error {
 	}
 	var failure error
 	for i, owner := range ranked {
-		limit := askNext
+		limit := a.options.ownerTimeout
 		if i == len(ranked)-1 {
-			limit = clearTimeout
+			limit = a.options.clearTimeout
 		}
 		asking, cancel := context.WithTimeout(ctx, limit)
 		err := a.cluster.Ask(asking, owner, stoppedQuestion, target)
@@ -162,7 +164,7 @@ func (a *Agent) clearStopped(ctx context.Context, target string, nodes map[strin
 		m, alive := a.cluster.Member(node)
 		return alive && m.Incarnation == nodes[node].life
 	}
-	ctx, cancel := context.WithTimeout(ctx, askNext)
+	ctx, cancel := context.WithTimeout(ctx, a.options.ownerTimeout)
 	defer cancel()
 	c := a.present()
 	err := errors.New("this agent has no such target with clearOnStop")

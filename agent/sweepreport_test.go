@@ -183,7 +183,9 @@ func TestAStopWithoutTheAPIServerEndsAndTells(t *testing.T) {
 	s.withReport()
 	name := s.node()
 	s.create(name)
-	m := s.startAll(name)[0]
+	m := s.member(name)
+	m.start(func(o *Options) { o.clearTimeout, o.ownerTimeout = 0, 0 }) // StopTimeout assumes the defaults
+	s.awaitMembers(1)
 	s.awaitReported("it is there", name)
 	m.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true}))
 	m.proxy.CutConnections()
@@ -198,25 +200,11 @@ func TestAStopWithoutTheAPIServerEndsAndTells(t *testing.T) {
 	}
 }
 
-// The SweepReport's owner dies while others stop: the next in rank clears their entries. A stop gives that 8 s, of
-// which 6 are used, so a machine that is busy with much else gets a second and a third try.
+// If the SweepReport's owner dies while other agents shut down, the next owner in rank clears their entries.
 func TestTheOwnerDiesWhileOthersStop(t *testing.T) {
-	s := newScene(t, "grace: 20s\nsweepInterval: 2s")
+	// The ranking changes as members outlive the grace period, which must not happen during the test.
+	s := newScene(t, "grace: 1h\nsweepInterval: 2s")
 	defer s.dump()
-	var left *EntriesLeftError
-	for try := 1; ; try++ {
-		s.agents, s.peers = map[string]*member{}, nil
-		err := s.ownerDiesWhileOthersStop()
-		if err == nil {
-			return
-		}
-		if !errors.As(err, &left) || try == 3 {
-			t.Fatalf("try %d: %v", try, err)
-		}
-	}
-}
-
-func (s *scene) ownerDiesWhileOthersStop() error {
 	s.withReport()
 	names := []string{s.node(), s.node(), s.node(), s.node()}
 	s.create(names...)
@@ -233,15 +221,12 @@ func (s *scene) ownerDiesWhileOthersStop() error {
 	}
 	<-arrived
 	owner.kill()
-	var failed []error
 	for _, m := range members {
-		failed = append(failed, m.stop())
-	}
-	if err := errors.Join(failed...); err != nil {
-		return err
+		if err := m.stop(); err != nil {
+			t.Fatalf("stop %s: %v", m.name, err)
+		}
 	}
 	s.awaitReported("only the dead one's entry is left", owner.name)
-	return nil
 }
 
 // A Node is registered anew while the program that wrote its entry runs on: the entry is older than the Node then, and
