@@ -234,7 +234,7 @@ func TestRecorderIsBounded(t *testing.T) {
 	s := newEventScene(t, (*apiserver.Proxy).Config)
 	s.recorder.stopTime = eventStopTime
 	hanging := make(chan struct{}, 1)
-	s.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Before: func(*http.Request) { hanging <- struct{}{} },
+	s.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Before: func(*http.Request) { signal(hanging) },
 		Hang: true}))
 	for i := range 3 * maxQueuedEvents {
 		s.recorder.warn(s.object, "A", fmt.Sprint(i))

@@ -211,7 +211,8 @@ func (h *history) happen() {
 		h.write(m)
 	case chance < 80: // a split, or its end
 		o := h.owners[h.random.IntN(len(h.owners))]
-		for _, m := range h.machines {
+		for _, name := range names {
+			m := h.machines[name]
 			h.show(o, m, m.agent && (m.name < "node-5" || h.random.IntN(2) == 0))
 		}
 	case chance < 84:
@@ -313,7 +314,8 @@ func (h *history) saveOrRestore() {
 		return
 	}
 	h.say("etcd is restored")
-	for name, m := range h.machines {
+	for _, name := range slices.Sorted(maps.Keys(h.machines)) {
+		m := h.machines[name]
 		h.register(m, h.backup.nodes[name])
 		h.after(time.Duration(h.random.IntN(600))*time.Second, func() { h.register(m, m.alive) })
 	}

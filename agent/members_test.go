@@ -184,10 +184,12 @@ func TestANewOwnerTrustsOnlyWhatItSaw(t *testing.T) {
 	s.create(names...)
 	s.startAll(names...)
 	first := s.owner()
+	// Block the first owner's writes so that it cannot remove the entry if it is killed late.
+	first.proxy.SetFault(apiserver.On(s.class("PATCH")+"/status", &apiserver.Fault{Hang: true}))
 	s.write("gone")
 	apiserver.Eventually(t, "the first owner has waited nearly all of the grace", func() error {
-		seen := first.agent.decisions.Find(web.Query{Key: "gone", Limit: 1})
-		if len(seen) == 0 || time.Since(seen[0].Time) < grace*2/3 {
+		seen := first.agent.decisions.Find(web.Query{Key: "gone", Limit: 1000}) // newest first
+		if len(seen) == 0 || time.Since(seen[len(seen)-1].Time) < grace*2/3 {
 			return fmt.Errorf("it decided %v", seen)
 		}
 		return nil
@@ -207,8 +209,10 @@ func TestAnAgentWithoutANode(t *testing.T) {
 	s := newScene(t, quick)
 	defer s.dump()
 	name, stranger := s.node(), apiserver.Unique("stranger")
-	s.create(name, stranger, "gone")
+	s.create()
 	members := s.startAll(name, stranger)
+	// Only gossip membership protects an entry without a Node, so add the entries after both agents have joined.
+	s.create(name, stranger, "gone")
 	s.await("the orphan is gone", name, stranger)
 	if members[1].logs.FilterMessageSnippet("is --node right?").Len() == 0 {
 		t.Error("it does not say so")

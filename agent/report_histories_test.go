@@ -38,7 +38,7 @@ type reportWorld struct {
 	*testing.T
 	network faulty.Network
 	random  *rand.Rand
-	agents  map[string]*reportAgent // that run, by node
+	agents  map[string]*reportAgent // running agents by node; only the test goroutine writes, holding mu
 	started int
 
 	mu      sync.Mutex
@@ -184,10 +184,14 @@ func (w *reportWorld) start(node string, off time.Duration) {
 		return a.evidence.run(ctx, a.cluster.Subscribe())
 	}),
 		begin("report", nil, a.report.run))
+	w.mu.Lock()
 	w.agents[node] = one
+	w.mu.Unlock()
 }
 
 func (w *reportWorld) peers(context.Context) ([]string, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	var peers []string
 	for _, a := range w.agents {
 		peers = append(peers, a.cluster.Address().String())
@@ -198,7 +202,9 @@ func (w *reportWorld) peers(context.Context) ([]string, error) {
 // end ends an agent: with a word to the others as SIGTERM does, or without.
 func (w *reportWorld) end(node string, killed bool) {
 	a := w.agents[node]
+	w.mu.Lock()
 	delete(w.agents, node)
+	w.mu.Unlock()
 	if killed {
 		w.network.Kill(node)
 	} else if err := (step{"", a.options.clearTimeout, a.haveEntriesCleared}).take(); err != nil {

@@ -163,7 +163,11 @@ entries:
   trusted: true%s
 `, m.ip, m.scene.keyFile, strings.Join(peers, ", "), m.debug, m.scene.report, m.scene.resource.Group,
 		m.scene.resource.Resource, m.scene.namespace, lines)
-	if err := os.WriteFile(m.file, []byte(text), 0o600); err != nil {
+	// Replace the file atomically so that a running agent never reloads a truncated configuration.
+	if err := os.WriteFile(m.file+".new", []byte(text), 0o600); err != nil {
+		m.scene.Fatal(err)
+	}
+	if err := os.Rename(m.file+".new", m.file); err != nil {
 		m.scene.Fatal(err)
 	}
 }
@@ -287,7 +291,7 @@ func (s *scene) awaitMembers(count int) {
 				}
 				// Owners change while some have been there for a grace, and others not yet.
 				grace := time.Duration(m.agent.present().Grace)
-				if age := time.Since(time.Unix(0, int64(other.Incarnation))); grace < 5*time.Second && age < grace+
+				if age := time.Since(time.Unix(0, int64(other.Incarnation))); grace < 10*time.Second && age < grace+
 					2*time.Second {
 					return fmt.Errorf("%s has just come", other.Name)
 				}

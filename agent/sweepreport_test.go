@@ -71,9 +71,12 @@ func TestTheSweepReport(t *testing.T) {
 	defer s.dump()
 	s.withReport()
 	names := []string{s.node(), s.node()}
-	s.create(append([]string{"gone"}, names...)...)
+	s.create(names...)
 	members := s.startAll(names...)
 	s.awaitReported("both agents are there", names...)
+	// Add the stale entry once ownership is stable: a handover can cancel a removal before it is counted.
+	s.owner()
+	s.write("gone")
 	s.await("the orphan is gone", names...)
 	s.targetReported("the owner reports", "shared", map[string]any{
 		"removed": int64(1), "owner": s.owner().name, "state": "OK", "mode": "Enforce", "entries": int64(2),
