@@ -16,7 +16,8 @@ import (
 
 // Whoever holds a thousand connections, and sends half a request on each, keeps nobody out.
 func TestManyConnectionsKeepNobodyOut(t *testing.T) {
-	s := newHTTPScene(t, false)
+	// Without read timeouts, only the connection limit can close a connection.
+	s := newHTTPScene(t, false, func(s *http.Server) { s.ReadHeaderTimeout, s.ReadTimeout = 0, 0 })
 	const many = 1000
 	held := make([]net.Conn, many)
 	for i := range held {
@@ -41,7 +42,7 @@ func TestManyConnectionsKeepNobodyOut(t *testing.T) {
 			closed <- struct{}{}
 		}()
 	}
-	tooLate := time.After(readTimeout - time.Second) // then they are closed because no request came
+	tooLate := time.After(time.Minute)
 	for i := range many - maxConnections {
 		select {
 		case <-closed:

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/test/apiserver"
 )
 
 // A httpScene is an agent's servers, running.
@@ -23,7 +24,7 @@ type httpScene struct {
 	conditions     []Condition
 }
 
-func newHTTPScene(t *testing.T, profiling bool) *httpScene {
+func newHTTPScene(t *testing.T, profiling bool, adjust ...func(*http.Server)) *httpScene {
 	t.Helper()
 	s := &httpScene{T: t, conditions: []Condition{{Name: "started", OK: true}}}
 	d := NewDecisions("n1")
@@ -36,6 +37,11 @@ func newHTTPScene(t *testing.T, profiling bool) *httpScene {
 		t.Fatal(err)
 	}
 	s.debug, s.metrics = servers.servers[0].listener.Addr().String(), servers.servers[1].listener.Addr().String()
+	for _, f := range adjust {
+		for _, one := range servers.servers {
+			f(one.server)
+		}
+	}
 	runHTTP(t, servers)
 	return s
 }
@@ -221,12 +227,8 @@ func TestHTTPAddresses(t *testing.T) {
 
 // The address of a server that could not be started beside it is free again.
 func TestHTTPAddressesAreGivenBack(t *testing.T) {
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	address := free.Addr().String()
-	free.Close()
+	// Another process could take a released ephemeral port on 127.0.0.1.
+	address := apiserver.Address() + ":9810"
 	if _, err := Listen(optionsOf(config.HTTP{DebugAddress: address, MetricsAddress: address},
 		newView("n1"))); err == nil {
 		t.Fatal("two servers on one address")
@@ -275,7 +277,8 @@ func TestHTTPStops(t *testing.T) {
 		<-finish
 		fmt.Fprint(w, "done")
 	})
-	if err := servers.listen("http.debugAddress", "127.0.0.1:0", mux, optionsOf(config.HTTP{}, newView("n1")),
+	address := apiserver.Address() + ":9810" // not reused by another process after shutdown
+	if err := servers.listen("http.debugAddress", address, mux, optionsOf(config.HTTP{}, newView("n1")),
 		notOnLoopback); err != nil {
 		t.Fatal(err)
 	}
