@@ -17,7 +17,7 @@ import (
 func done(_ Question, answer func(error)) { answer(nil) }
 
 func TestAsk(t *testing.T) {
-	s := newScene(t)
+	s := newSceneWithoutProbes(t)
 	var mu sync.Mutex
 	var got []string
 	handle := func(c *Cluster) {
@@ -74,7 +74,7 @@ func TestAsk(t *testing.T) {
 
 // Without an answer there is an error, however well the question was sent.
 func TestNoAnswer(t *testing.T) {
-	s := newScene(t)
+	s := newSceneWithoutProbes(t)
 	a, b := s.start(s.config("a")), s.start(s.config("b"), func(c *Cluster) { c.Handle("test", done) })
 	sees(t, "a b", a, b)
 	for range maxAnswers {
@@ -104,7 +104,7 @@ func TestNoAnswer(t *testing.T) {
 
 // What is no message is counted and ignored; an answer that nobody waits for does nothing.
 func TestInvalidMessages(t *testing.T) {
-	s := newScene(t)
+	s := newSceneWithoutProbes(t)
 	a, b := s.start(s.config("a")), s.start(s.config("b"), func(c *Cluster) { c.Handle("test", done) })
 	sees(t, "a b", a, b)
 	list, err := a.memberlist()
@@ -130,7 +130,7 @@ func TestInvalidMessages(t *testing.T) {
 
 // A member that leaves sends its last answers first: who asked would wait for seconds.
 func TestAnswerOfALeaver(t *testing.T) {
-	s := newScene(t)
+	s := newSceneWithoutProbes(t)
 	left := make(chan error, 1)
 	a := s.start(s.config("a"))
 	b := s.start(s.config("b"), func(c *Cluster) {

@@ -267,7 +267,7 @@ func TestUDPBlocked(t *testing.T) {
 }
 
 func TestTCPBlocked(t *testing.T) {
-	s := newScene(t)
+	s := newSceneWithoutProbes(t)
 	a, b := s.start(s.config("a")), s.start(s.config("b"))
 	sees(t, "a b", a, b)
 	s.net.set(false, true)
@@ -285,7 +285,7 @@ func TestTCPBlocked(t *testing.T) {
 }
 
 func TestNameConflict(t *testing.T) {
-	s := newScene(t)
+	s := newSceneWithoutProbes(t)
 	a := s.start(s.config("a"))
 	twin := s.start(s.config("twin"))
 	sees(t, "a twin", a, twin)

@@ -26,6 +26,7 @@ type scene struct {
 	t     *testing.T
 	label string
 	net   *network
+	tune  func(*memberlist.Config) // sets the timings of each member
 
 	mu    sync.Mutex
 	peers []string // guarded by mu; what Peers returns
@@ -33,7 +34,18 @@ type scene struct {
 }
 
 func newScene(t *testing.T) *scene {
-	return &scene{t: t, label: "cluster-1", net: &network{drop: make(map[link]bool)}}
+	return &scene{t: t, label: "cluster-1", tune: quick, net: &network{drop: make(map[link]bool)}}
+}
+
+// newSceneWithoutProbes returns a scene with failure detection disabled, for tests in which no member fails. With the
+// quick timings, a live member that is starved of CPU for a second can be declared dead.
+func newSceneWithoutProbes(t *testing.T) *scene {
+	s := newScene(t)
+	s.tune = func(m *memberlist.Config) {
+		quick(m)
+		m.ProbeInterval, m.ProbeTimeout = time.Hour, patience // ProbeTimeout also limits Ping over UDP
+	}
+	return s
 }
 
 func (s *scene) listPeers(context.Context) ([]string, error) {
@@ -88,7 +100,7 @@ func (s *scene) config(name string) Config {
 	return Config{
 		Name: name, Label: s.label, Role: Agent, Version: "v1.2.3", BindAddress: ip, Insecure: true,
 		Peers: s.listPeers, RejoinInterval: 100 * time.Millisecond, RejoinProbability: 1,
-		Transport: s.transport(ip, quick), keyPoll: 10 * time.Millisecond,
+		Transport: s.transport(ip, s.tune), keyPoll: 10 * time.Millisecond,
 	}
 }
 
