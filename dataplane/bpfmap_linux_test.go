@@ -575,7 +575,7 @@ func TestMapWithABusyWriter(t *testing.T) {
 					}
 				}()
 				looks, disturbed := 0, 0
-				for end := time.Now().Add(time.Second); time.Now().Before(end); looks++ {
+				for end := time.Now().Add(time.Second); looks < 10 || time.Now().Before(end); looks++ {
 					put(t, m, key(0, 2), u32(1))
 					var entries []Entry
 					err := maps.Read(t.Context(), addresses("10.1.0.1", "10.1.0.2"), func(e Entry) {

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -190,8 +191,10 @@ func TestBusyConntrack(t *testing.T) {
 		aFlow{protocol: unix.IPPROTO_UDP, source: fmt.Sprintf("10.0.1.%d:%d", i%250, 4000+i/250),
 			destination: "10.0.0.9:53"}.create(t)
 	}
-	stop := busyConnections(t)
-	for range 20 {
+	writerRounds, stop := busyConnections(t)
+	defer stop()
+	// Run until both sides have completed 20 rounds, regardless of how they are scheduled.
+	for round := 0; (round < 20 || writerRounds.Load() < 20) && !t.Failed(); round++ {
 		for i := range lost {
 			aFlow{protocol: unix.IPPROTO_UDP, source: fmt.Sprintf("10.0.0.1:%d", 4000+i),
 				destination: "10.0.0.9:53"}.create(t)
@@ -211,9 +214,7 @@ func TestBusyConntrack(t *testing.T) {
 			t.Fatalf("%d are left", len(left))
 		}
 	}
-	if rounds := stop(); rounds < 20 {
-		t.Errorf("the others made only %d rounds", rounds)
-	}
+	stop()
 	left := 0
 	for _, f := range slices.Compact(flows(t)) {
 		if strings.HasPrefix(f, "udp 10.0.1.") {
@@ -225,9 +226,9 @@ func TestBusyConntrack(t *testing.T) {
 	}
 }
 
-// busyConnections adds and deletes connections in the test's network until it is stopped, and then tells how often it
-// has done so.
-func busyConnections(t *testing.T) (stop func() (rounds int)) {
+// busyConnections adds and deletes connections in the test's network namespace until stop is called. rounds counts the
+// completed iterations.
+func busyConnections(t *testing.T) (rounds *atomic.Int32, stop func()) {
 	t.Helper()
 	network, err := os.Open("/proc/thread-self/ns/net")
 	if err != nil {
@@ -235,7 +236,7 @@ func busyConnections(t *testing.T) (stop func() (rounds int)) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	var working sync.WaitGroup
-	rounds := 0
+	rounds = new(atomic.Int32)
 	working.Go(func() {
 		defer network.Close()
 		runtime.LockOSThread() // never unlocked: its network is another than the process's
@@ -243,7 +244,7 @@ func busyConnections(t *testing.T) (stop func() (rounds int)) {
 			t.Error(err)
 			return
 		}
-		for ; ctx.Err() == nil; rounds++ {
+		for ; ctx.Err() == nil; rounds.Add(1) {
 			for i := range 100 {
 				aFlow{protocol: unix.IPPROTO_UDP, source: fmt.Sprintf("10.0.2.1:%d", 4000+i),
 					destination: "10.0.0.9:53"}.create(t)
@@ -256,9 +257,8 @@ func busyConnections(t *testing.T) (stop func() (rounds int)) {
 			}
 		}
 	})
-	return func() int {
+	return rounds, func() {
 		cancel()
 		working.Wait()
-		return rounds
 	}
 }

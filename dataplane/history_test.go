@@ -900,7 +900,7 @@ func (h *history) writer(o op) {
 func (h *history) settle() {
 	clear(h.armed)
 	h.noRecord, h.criDown = false, false
-	for range h.sandboxes {
+	for range len(h.sandboxes) { // the loop deletes from the map
 		h.play(op{kind: "stop"})
 	}
 	for _, t := range h.tables {

@@ -426,7 +426,7 @@ func TestJournalDirFails(t *testing.T) {
 
 // generation is the n-th journal that TestJournalWriter writes: each has another size.
 func generation(n int) Journal {
-	j := Journal{Boot: strconv.Itoa(n)}
+	j := Journal{Boot: strconv.Itoa(n), Pods: []JournalPod{}} // Load returns a non-nil slice for an empty journal
 	for i := range n * 7 % 120 {
 		j.Pods = append(j.Pods, JournalPod{PodRef: PodRef{"ns", fmt.Sprint("pod-", n), fmt.Sprint(i)},
 			Addresses: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(n), byte(i)})}})
