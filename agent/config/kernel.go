@@ -52,13 +52,6 @@ func (c *Kernel) complete() {
 	}
 }
 
-// setModes gives all targets that mode.
-func (c *Kernel) setModes(to status.Mode) {
-	for _, mode := range c.modes() {
-		*mode = to
-	}
-}
-
 // modes are those of the targets.
 func (c *Kernel) modes() []*status.Mode {
 	var modes []*status.Mode

@@ -29,7 +29,7 @@ type Preset struct {
 	// Entries and Objects are its targets in the cluster, complete and valid.
 	Entries []Entries
 	Objects []Objects
-	// Kernel are its kernel tables, without modes: those are the configuration's. Nil: none.
+	// Kernel holds the preset's kernel tables, or is nil. They keep their own mode instead of inheriting kernel.mode.
 	Kernel *Kernel
 }
 
@@ -58,12 +58,7 @@ func newPreset(name, text string) Preset {
 		panic(fmt.Sprintf("config: the built-in preset %s is not valid:\n%v", name, err))
 	}
 	summary, origin, _ := strings.Cut(leadingComment(text), "\n")
-	p := Preset{Name: name, Summary: summary, Origin: origin, YAML: text, Entries: c.Entries, Objects: c.Objects,
-		Kernel: c.Kernel}
-	if p.Kernel != nil {
-		p.Kernel.setModes("")
-	}
-	return p
+	return Preset{Name: name, Summary: summary, Origin: origin, YAML: text, Entries: c.Entries, Objects: c.Objects, Kernel: c.Kernel}
 }
 
 // leadingComment is the text of the comment lines that a file begins with, a line for each paragraph.

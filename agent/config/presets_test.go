@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/test/check"
 )
@@ -51,9 +53,8 @@ func TestPresetsAreValid(t *testing.T) {
 		// Only targets are taken from a preset; whatever else it said would be lost.
 		c.Entries, c.Objects = nil, nil
 		if c.Kernel != nil {
-			if len(c.Kernel.IPSets)+len(c.Kernel.BPFMaps) == 0 || strings.Contains(preset.YAML, "mode:") {
-				t.Errorf("%s has no kernel tables, or says what their mode is, which is the operator's to say",
-					preset.Name)
+			if len(c.Kernel.IPSets)+len(c.Kernel.BPFMaps) == 0 {
+				t.Errorf("%s has a kernel section without tables", preset.Name)
 			}
 			c.Kernel.IPSets, c.Kernel.BPFMaps = nil, nil
 			check.Equal(t, c, mustParse(t, "kernel: {}"))
@@ -142,7 +143,7 @@ func TestPresetsAreTheCallersOwn(t *testing.T) {
 	}
 }
 
-// TestKernelPresets holds what the presets touch in the kernel, and that they are as cautious as the file is.
+// TestKernelPresets pins the kernel tables that the presets select.
 func TestKernelPresets(t *testing.T) {
 	c := mustParse(t, "presets: [azure-npm, calico, cilium, kube-router, aws-network-policy]")
 	var got []string
@@ -183,11 +184,36 @@ func TestKernelPresets(t *testing.T) {
 			"Report Report keepIf 0",
 	})
 
-	// The mode is the file's, and its own targets replace those of the same name.
+	// A table in the file replaces the preset's table of the same name, and inherits kernel.mode.
 	c = mustParse(t, "presets: [calico]\nkernel: {mode: Enforce, ipsets: [{name: calico-pods, match: own, types: "+
-		"[hash:ip], scope: node, mode: Report}]}")
-	if len(c.Kernel.IPSets) != 1 || c.Kernel.IPSets[0].Match != "own" || c.Kernel.IPSets[0].Mode != "Report" ||
-		len(c.Kernel.BPFMaps) != 3 || c.Kernel.BPFMaps[0].Mode != "Enforce" {
+		"[hash:ip], scope: node}]}")
+	if len(c.Kernel.IPSets) != 1 || c.Kernel.IPSets[0].Match != "own" || c.Kernel.IPSets[0].Mode != "Enforce" ||
+		len(c.Kernel.BPFMaps) != 3 || c.Kernel.BPFMaps[0].Mode != "Report" {
 		t.Errorf("got %+v", c.Kernel)
+	}
+}
+
+// Removing an entry from a CNI's table can disable a NetworkPolicy, so kernel.mode must not apply to those tables.
+func TestKernelPresetsAreReportOnly(t *testing.T) {
+	for _, preset := range Presets() {
+		if preset.Kernel == nil {
+			continue
+		}
+		copied, err := Parse([]byte(strings.Replace(preset.YAML, "\nkernel:\n", "\nkernel:\n  mode: Enforce\n", 1)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		named := mustParse(t, "presets: ["+preset.Name+"]\nkernel: {mode: Enforce}")
+		for usage, cfg := range map[string]*Config{"named": named, "copied": copied} {
+			t.Run(preset.Name+"/"+usage, func(t *testing.T) {
+				var enforced []string
+				for _, target := range cfg.Kernel.Targets(status.Enforce, "linux") {
+					if target.Enforce {
+						enforced = append(enforced, target.Name)
+					}
+				}
+				check.Equal(t, enforced, []string{dataplane.ConntrackTarget, dataplane.NeighborsTarget})
+			})
+		}
 	}
 }

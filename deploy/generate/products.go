@@ -45,7 +45,7 @@ it with ` + "`--config mine.yaml`" + `.
 }
 
 // whatUnstaleDoes is the last column of a preset's row: whether unstale removes or only reports what stays behind. A
-// preset without targets in the cluster is about kernel tables.
+// preset without targets in the cluster has only kernel tables, which are report-only.
 func whatUnstaleDoes(p *config.Preset) string {
 	removes, reports := 0, 0
 	c := config.Config{Mode: status.Enforce, Entries: p.Entries, Objects: p.Objects}
@@ -57,12 +57,10 @@ func whatUnstaleDoes(p *config.Preset) string {
 		}
 	}
 	switch {
-	case removes+reports == 0:
-		return "removes it from kernel tables"
-	case reports == 0:
-		return "removes it"
 	case removes == 0:
 		return "reports it"
+	case reports == 0:
+		return "removes it"
 	}
 	return "removes some of it, and reports the rest"
 }

@@ -5,14 +5,17 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
+  # Report-only, even with kernel.mode Enforce: removing an entry can change which traffic a NetworkPolicy allows.
   ipsets:
   # cali4t* and cali6t* are sets that Felix is about to swap in; hash:ip is used for the nodes' own addresses.
   - name: calico-pods
+    mode: Report
     match: "^cali[46]0"
     types: ["hash:net", "hash:ip,port"]
     scope: cluster
   bpfMaps:
   - name: calico-routes
+    mode: Report
     pin: /sys/fs/bpf/tc/globals/cali_v4_routes*
     expect: {type: LPMTrie, keySize: 8}
     addresses: [{offset: 4, size: 4}]
@@ -24,6 +27,7 @@ kernel:
     ownerInterface: {offset: 4}
     scope: node
   - name: calico-ip-sets
+    mode: Report
     pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
     addresses: [{offset: 12, size: 4}]
@@ -31,6 +35,7 @@ kernel:
     scope: cluster
   # Named ports: after the address, port and protocol count too.
   - name: calico-named-ports
+    mode: Report
     pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
     addresses: [{offset: 12, size: 4}]

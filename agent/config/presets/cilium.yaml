@@ -5,8 +5,10 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
+  # Report-only, even with kernel.mode Enforce: removing an entry can change which traffic a NetworkPolicy allows.
   bpfMaps:
   - name: cilium-lxc
+    mode: Report
     pin: /sys/fs/bpf/tc/globals/cilium_lxc
     expect: {type: Hash, keySize: 20, name: cilium_lxc}
     addresses: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}]
@@ -14,6 +16,7 @@ kernel:
     ownerInterface: {offset: 0}
     scope: node
   - name: cilium-ipcache
+    mode: Report
     pin: /sys/fs/bpf/tc/globals/cilium_ipcache*
     expect: {type: LPMTrie, keySize: 24}
     addresses: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}}]

@@ -5,9 +5,11 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
+  # Report-only, even with kernel.mode Enforce: removing an entry can change which traffic a NetworkPolicy allows.
   ipsets:
   # TMP-* are about to be swapped in, and have other names.
   - name: kube-router-pods
+    mode: Report
     match: "^(inet6:)?KUBE-(SRC|DST)-"
     types: ["hash:ip"]
     scope: cluster
