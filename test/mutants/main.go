@@ -36,8 +36,8 @@ var suites = []suite{
 }
 
 var report = []mutant{
-	{"agents that have just left are not added", "agent/sweepreport.go", "ending && life == m.Incarnation ||",
-		"ending && life == 0 ||"},
+	{"agents that have just left are not added", "agent/sweepreport.go", "ending || m.Generation == 0",
+		"ending && false || m.Generation == 0"},
 	{"an entry goes with its agent's stop", "agent/sweepreport.go", "delete(s.Nodes, node)", "_ = node"},
 	{"an entry without a member goes", "agent/sweepreport.go", "now.Sub(noMember[name]) < absentAfter", "true"},
 	{"the owner reads the SweepReport now and then", "agent/sweepreport.go",
