@@ -30,6 +30,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/test/skip"
 )
 
 // Random histories of a cluster in which two agents, not one, keep the same resource clean: Nodes are deleted,
@@ -41,6 +42,7 @@ import (
 //
 // It runs without the race detector, which takes four times as long.
 func TestHistories(t *testing.T) {
+	skip.IfShort(t, "long randomized test")
 	for seed := range uint64(histories()) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { newHistory(t, seed, seed%2 == 0).run() })

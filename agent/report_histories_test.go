@@ -28,6 +28,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kubeapi"
 	faulty "github.com/unstale/unstale/test/network"
+	"github.com/unstale/unstale/test/skip"
 )
 
 // These tests run without the race detector, which does not bear so many timers on a clock of their own.
@@ -242,6 +243,7 @@ func (w *reportWorld) wrong(died map[string]bool) string {
 // Whatever happens to agents and the network between them, the SweepReport is right again a few minutes later; after an
 // hour or two also without those that died.
 func TestReportHistories(t *testing.T) {
+	skip.IfShort(t, "long randomized test")
 	for seed := range histories() {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { reportHistory(t, uint64(seed)) })

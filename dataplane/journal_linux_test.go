@@ -1,3 +1,5 @@
+//go:build linux && kernel
+
 package dataplane
 
 import (
@@ -21,13 +23,6 @@ func TestJournalDiskFails(t *testing.T) {
 	c := exec.Command(os.Args[0], "-test.run=^TestJournalOnSmallDisk$", "-test.v")
 	c.Env = append(os.Environ(), journalDiskDir+"="+t.TempDir())
 	c.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
-	if os.Geteuid() != 0 {
-		c.SysProcAttr = &syscall.SysProcAttr{
-			Cloneflags:  syscall.CLONE_NEWNS | syscall.CLONE_NEWUSER,
-			UidMappings: []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getuid(), Size: 1}},
-			GidMappings: []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getgid(), Size: 1}},
-		}
-	}
 	if out, err := c.CombinedOutput(); err != nil ||
 		!strings.Contains(string(out), "--- PASS: TestJournalOnSmallDisk") {
 		t.Errorf("%v\n%s", err, out)

@@ -12,15 +12,20 @@ import (
 	"testing"
 
 	"sigs.k8s.io/yaml"
+
+	"github.com/unstale/unstale/test/skip"
 )
 
-// promtool runs Debian's; the package prometheus has it.
+// promtool runs the promtool on PATH. Debian ships it in the prometheus package.
 func promtool(t *testing.T, args ...string) {
 	t.Helper()
+	skip.IfShort(t, "requires promtool")
+	if _, err := exec.LookPath("promtool"); err != nil {
+		skip.OutsideCI(t, err)
+	}
 	out, err := exec.CommandContext(t.Context(), "promtool", args...).CombinedOutput()
 	if err != nil {
-		t.Errorf("promtool %s: %v (if it is missing, on Debian: apt-get install prometheus)\n%s",
-			strings.Join(args, " "), err, out)
+		t.Errorf("promtool %s: %v\n%s", strings.Join(args, " "), err, out)
 	}
 }
 

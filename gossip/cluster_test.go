@@ -17,6 +17,8 @@ import (
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+
+	"github.com/unstale/unstale/test/skip"
 )
 
 func TestMembersComeAndGo(t *testing.T) {
@@ -173,6 +175,7 @@ func TestAllRestartAtOnce(t *testing.T) {
 // When a partition has healed the members find one another again, although memberlist has forgotten the others
 // (metallb#589, memberlist#222, mimir#16254).
 func TestPartition(t *testing.T) {
+	skip.IfShort(t, "waits for memberlist's timeouts")
 	s := newScene(t)
 	var agents []*agent
 	for _, name := range []string{"n1", "n2", "n3", "n4", "n5", "n6"} {
@@ -192,6 +195,7 @@ func TestPartition(t *testing.T) {
 // Members that take one another for dead, and have not forgotten them, agree again once one of them has looked for the
 // others.
 func TestRejoinAfterSplit(t *testing.T) {
+	skip.IfShort(t, "waits for memberlist's timeouts")
 	const quiet = time.Second // after a death nobody speaks of it, or to the dead, any more
 	s := newScene(t)
 	start := func(name string, probes bool) *agent {
@@ -505,6 +509,7 @@ func errNotThere(text string) error {
 
 // 1,000 members come and go; nothing of them stays.
 func TestNoGoroutineStays(t *testing.T) {
+	skip.IfShort(t, "waits for memberlist's timeouts")
 	s := newScene(t)
 	hub := s.start(s.config("hub"))
 	var wg sync.WaitGroup

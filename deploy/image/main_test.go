@@ -8,6 +8,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"github.com/unstale/unstale/test/skip"
 )
 
 // root is the module's folder.
@@ -15,6 +17,7 @@ const root = "../.."
 
 // Whoever builds the same commit gets the same image, wherever it lies.
 func TestReproducible(t *testing.T) {
+	skip.IfShort(t, "requires make")
 	here, err := filepath.Abs(root)
 	if err != nil {
 		t.Fatal(err)

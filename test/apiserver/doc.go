@@ -1,5 +1,5 @@
 // Package apiserver gives tests a real kube-apiserver with a real etcd behind it: the program in test/controlplane,
-// which `make controlplane` builds. Tests against it never skip: without the program they fail and say how to build it.
+// which `make controlplane` builds. Tests that use it are skipped by go test -short. Otherwise they fail if it is missing.
 //
 // A package starts at most one server for all its tests, on first use, and ends it in TestMain:
 //

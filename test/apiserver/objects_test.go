@@ -1,8 +1,9 @@
 package apiserver_test
 
 import (
-	"encoding/json"
+	"cmp"
 	"fmt"
+	"os"
 	"reflect"
 	"strings"
 	"testing"
@@ -23,14 +24,11 @@ func TestSharedIsTheSameServer(t *testing.T) {
 	}
 }
 
-func TestServerIsTheKubernetesThatTheProjectNames(t *testing.T) {
+func TestServerRunsRequestedVersion(t *testing.T) {
 	t.Parallel()
-	var version struct{ GitVersion string }
-	if err := json.Unmarshal(apiserver.Shared(t).GetJSON(t, "/version"), &version); err != nil {
-		t.Fatal(err)
-	}
-	if want := "v1.37.2"; version.GitVersion != want {
-		t.Errorf("version %s, want %s", version.GitVersion, want)
+	got, want := "v"+apiserver.Shared(t).Version(t).String(), cmp.Or(os.Getenv("K8S"), "v1")
+	if !strings.HasPrefix(got+".", want+".") {
+		t.Errorf("got version %s, want %s", got, want)
 	}
 }
 

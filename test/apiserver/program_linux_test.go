@@ -21,12 +21,15 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/clientcmd"
+
+	"github.com/unstale/unstale/test/skip"
 )
 
 // These tests are about the program in test/controlplane and about what becomes of it.
 
 func mustProgram(t *testing.T) string {
 	t.Helper()
+	skip.IfShort(t, "requires an API server")
 	path, err := program()
 	if err != nil {
 		t.Fatal(err)
@@ -166,21 +169,11 @@ func startTied(t *testing.T, cmd *exec.Cmd) <-chan error {
 
 func copyFile(t *testing.T, from, to string) {
 	t.Helper()
-	in, err := os.Open(from)
+	data, err := os.ReadFile(from)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer in.Close()
-	out, err := os.OpenFile(to, os.O_CREATE|os.O_WRONLY, 0o755)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if _, err := io.Copy(out, in); err != nil {
-		t.Fatal(err)
-	}
-	if err := out.Close(); err != nil {
-		t.Fatal(err)
-	}
+	writeExecutable(t, to, data)
 }
 
 func TestProgramEndsCleanlyWhileItStarts(t *testing.T) {
@@ -259,6 +252,7 @@ func TestCrash(t *testing.T) {
 }
 
 func TestServerDiesWithItsTests(t *testing.T) {
+	skip.IfShort(t, "requires an API server")
 	t.Parallel()
 	var left string
 	temp := t.TempDir() // a folder of its own, or other tests that run now would remove what crashes leave

@@ -2,6 +2,7 @@ package apiserver
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -14,9 +15,12 @@ import (
 	"testing"
 	"time"
 
+	"k8s.io/apimachinery/pkg/util/version"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/clientcmd"
+
+	"github.com/unstale/unstale/test/skip"
 )
 
 // A Server is a running control plane.
@@ -47,11 +51,6 @@ func Launch(flags ...string) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
-	return launchProgram(path, flags...)
-}
-
-// launchProgram is Launch with a program of that path.
-func launchProgram(path string, flags ...string) (*Server, error) {
 	dir, remove, err := newFolder()
 	if err != nil {
 		return nil, fmt.Errorf("make a folder for the test control plane: %w", err)
@@ -119,6 +118,7 @@ func (s *Server) Close() error {
 // Start starts a control plane for this test alone and ends it with the test. The flags are kube-apiserver's.
 func Start(t testing.TB, flags ...string) *Server {
 	t.Helper()
+	skip.IfShort(t, "requires an API server")
 	s, err := Launch(flags...)
 	if err != nil {
 		t.Fatal(err)
@@ -178,6 +178,20 @@ func (s *Server) PID() int {
 	return s.pid
 }
 
+// Version returns the Kubernetes version that the server reports.
+func (s *Server) Version(t testing.TB) *version.Version {
+	t.Helper()
+	var info struct{ GitVersion string }
+	if err := json.Unmarshal(s.GetJSON(t, "/version"), &info); err != nil {
+		t.Fatal(err)
+	}
+	v, err := version.ParseSemantic(info.GitVersion)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return v
+}
+
 // Config is a new client configuration with every right and no limit on the client's side.
 func (s *Server) Config() *rest.Config { return rest.CopyConfig(s.config) }
 
@@ -219,6 +233,7 @@ func Run(m *testing.M) int {
 // Shared is the package's server. The first test that calls it starts it.
 func Shared(t testing.TB) *Server {
 	t.Helper()
+	skip.IfShort(t, "requires an API server")
 	shared.Lock()
 	defer shared.Unlock()
 	if !shared.running {

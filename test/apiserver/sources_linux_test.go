@@ -10,79 +10,111 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
+
+	"github.com/unstale/unstale/test/skip"
 )
 
-// TestControlPlaneSources prepares the control plane from each of its sources, in a cache of its own, and starts it.
-// The case of the source code compiles nothing: it takes the programs that are there already.
+// TestControlPlaneSources verifies the order in which build.sh tries its sources. Each source offers stub binaries that
+// print the source's name. The other tests in this package run the real binaries.
 func TestControlPlaneSources(t *testing.T) {
+	skip.IfShort(t, "builds the envtest downloader")
 	t.Parallel()
-	assets := filepath.Dir(mustProgram(t))
-	here, err := os.Getwd()
+	const version = "v1.34.3"
+	workDir, err := os.Getwd()
 	if err != nil {
 		t.Fatal(err)
 	}
-	relative, err := filepath.Rel(here, assets)
+	assets, err := filepath.Rel(workDir, writeStubBinaries(t, "assets", version))
 	if err != nil {
 		t.Fatal(err)
 	}
-	index := httptest.NewServer(envtestIndex(t, assets))
+	index := httptest.NewServer(envtestIndex(t, writeStubBinaries(t, "envtest", version)))
 	t.Cleanup(index.Close)
-	nowhere := httptest.NewServer(http.NotFoundHandler())
-	t.Cleanup(nowhere.Close)
+	noIndex := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(noIndex.Close)
+	conda := `until [ "$1" = --prefix ]; do shift; done; mkdir -p "$2"; cp -R '` + writeStubBinaries(t, "conda", version) + `' "$2/bin"`
+	const noConda = "exit 1"
+	compiled := writeStubBinaries(t, "source", version)
 
-	for name, c := range map[string]struct {
-		assets, index string
-		want          string // part of what build.sh reports
+	for name, tc := range map[string]struct {
+		k8s, assets, index, micromamba string
+		want                           string // empty if build.sh must fail
 	}{
-		"KUBEBUILDER_ASSETS":     {relative, nowhere.URL, ""},
-		"ready-made":             {"", index.URL, "ready-made"},
-		"ready-made, bad assets": {t.TempDir(), index.URL, "looking elsewhere"},
-		"source code":            {"", nowhere.URL, "404"},
+		"assets first":                {"", assets, index.URL, conda, "assets"},
+		"envtest before conda":        {"v1.34", "", index.URL, conda, "envtest"},
+		"empty assets":                {version, t.TempDir(), index.URL, conda, "envtest"},
+		"conda before source":         {"", "", noIndex.URL, conda, "conda"},
+		"source last":                 {"", "", noIndex.URL, noConda, "source"},
+		"other patch release":         {"v1.34.30", assets, index.URL, conda, "source"},
+		"minor version is not built":  {"v1.3", assets, index.URL, conda, ""},
+		"invalid version is rejected": {"1.34", assets, index.URL, conda, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			cache := t.TempDir()
-			environment := append(os.Environ(), "UNSTALE_CACHE="+cache, "KUBEBUILDER_ASSETS="+c.assets,
-				"ENVTEST_INDEX="+c.index, "K8S=")
-			run := func(script string, args ...string) (stdout, stderr string) {
-				var out, log strings.Builder
-				cmd := exec.CommandContext(t.Context(), "../controlplane/"+script, args...)
-				cmd.Env, cmd.Stdout, cmd.Stderr = environment, &out, &log
-				if err := cmd.Run(); err != nil {
-					t.Fatalf("%s: %v\n%s", script, err, log.String())
-				}
-				return strings.TrimSpace(out.String()), log.String()
+			bin := t.TempDir()
+			writeScript(t, filepath.Join(bin, "micromamba"), tc.micromamba)
+			env := append(os.Environ(), "UNSTALE_CACHE="+t.TempDir(), "KUBEBUILDER_ASSETS="+tc.assets,
+				"ENVTEST_INDEX="+tc.index, "K8S="+tc.k8s, "PATH="+bin+":"+os.Getenv("PATH"))
+			run := func(name string, args ...string) (string, error) {
+				cmd := exec.CommandContext(t.Context(), name, args...)
+				cmd.Env, cmd.Stderr = env, t.Output()
+				out, err := cmd.Output()
+				return strings.TrimSpace(string(out)), err
 			}
-			for _, program := range []string{"etcd", "kube-apiserver"} {
-				compiled, _ := run("program.sh", "--path", program)
-				if name != "source code" {
-					// Whoever looks there in vain would compile for minutes: this ends it at once.
-					copyFile(t, "/bin/false", compiled)
-					continue
+			for _, binary := range []string{"etcd", "kube-apiserver"} { // seed the cache, so that nothing is compiled
+				cached, err := run("../controlplane/program.sh", "--path", binary)
+				if err != nil {
+					t.Fatal(err)
 				}
-				if err := os.Symlink(filepath.Join(assets, program), compiled); err != nil {
+				if err := os.Symlink(filepath.Join(compiled, binary), cached); err != nil {
 					t.Fatal(err)
 				}
 			}
-			path, log := run("build.sh")
-			if !strings.Contains(log, c.want) {
-				t.Errorf("got log %q, want %q in it", log, c.want)
+
+			path, err := run("../controlplane/build.sh")
+			if wantErr := tc.want == ""; (err != nil) != wantErr {
+				t.Fatalf("build.sh: got error %v, want error: %t", err, wantErr)
 			}
-			s, err := launchProgram(path)
 			if err != nil {
-				t.Fatal(err)
+				return
 			}
-			if err := s.Close(); err != nil {
-				t.Error(err)
+			if got, err := run(filepath.Join(filepath.Dir(path), "etcd")); err != nil || got != tc.want {
+				t.Errorf("got binaries from %q (error %v), want %q", got, err, tc.want)
 			}
 		})
 	}
 }
 
-// TestNoWayToTheReadyMade runs the download against servers that would keep it waiting for ever.
-func TestNoWayToTheReadyMade(t *testing.T) {
+// writeStubBinaries returns a directory with an etcd that prints source and a kube-apiserver that prints version.
+func writeStubBinaries(t *testing.T, source, version string) string {
+	t.Helper()
+	dir := t.TempDir()
+	writeScript(t, filepath.Join(dir, "etcd"), "echo "+source)
+	writeScript(t, filepath.Join(dir, "kube-apiserver"), "echo Kubernetes "+version)
+	return dir
+}
+
+func writeScript(t *testing.T, path, body string) {
+	t.Helper()
+	writeExecutable(t, path, []byte("#!/bin/sh\n"+body+"\n"))
+}
+
+// writeExecutable blocks forks while the file is open. A child of a parallel test would inherit the descriptor, and
+// executing the file would then fail with ETXTBSY (golang/go#22315).
+func writeExecutable(t *testing.T, path string, data []byte) {
+	t.Helper()
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
+	if err := os.WriteFile(path, data, 0o755); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestEnvtestDownloadTimesOut verifies that the download gives up on a silent or very slow server.
+func TestEnvtestDownloadTimesOut(t *testing.T) {
+	skip.IfShort(t, "builds the envtest downloader")
 	t.Parallel()
 	tool, err := exec.CommandContext(t.Context(), "../tool.sh", "envtest").Output()
 	if err != nil {
@@ -111,8 +143,7 @@ func TestNoWayToTheReadyMade(t *testing.T) {
 	}
 }
 
-// envtestIndex serves a list of ready-made programs in the form that the Kubernetes project publishes, and an archive
-// of those in assets.
+// envtestIndex serves an envtest release index with one release: an archive of the binaries in assets.
 func envtestIndex(t *testing.T, assets string) http.Handler {
 	t.Helper()
 	version, err := exec.CommandContext(t.Context(), filepath.Join(assets, "kube-apiserver"), "--version").Output()

@@ -9,6 +9,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/test/apiserver"
+	"k8s.io/apimachinery/pkg/util/version"
 )
 
 // everything are values with all that can be turned on, and targets of all kinds.
@@ -36,33 +37,38 @@ func accepts(t *testing.T, s *apiserver.Server) {
 	for _, p := range config.Presets() {
 		presets = append(presets, p.Name)
 	}
+	server := s.Version(t)
+	current := server.String()
 	every := "config: {presets: [" + strings.Join(presets, ", ") + "], mode: "
 	for name, test := range map[string]struct{ values, kubernetes string }{
-		"defaults":                  {"", "1.37.0"},
-		"every preset":              {every + "Report}", "1.37.0"},
-		"every preset that removes": {every + "Enforce}", "1.37.0"},
+		"defaults":                  {"", current},
+		"every preset":              {every + "Report}", current},
+		"every preset that removes": {every + "Enforce}", current},
 		"for Kubernetes 1.33":       {every + "Enforce}", "1.33.0"},
 		"for Kubernetes 1.30":       {every + "Enforce}\npolicies: {existingNodes: Always}", "1.30.0"},
-		"everything":                {everything, "1.37.0"},
-		"everything that removes":   {everything + "  mode: Enforce\n", "1.37.0"},
+		"everything":                {everything, current},
+		"everything that removes":   {everything + "  mode: Enforce\n", current},
 		"nothing that can be off": {
 			"policies: {enabled: false}\nfairness: {enabled: false}\nbpfMaps: Never\ntolerations: []\nresources: " +
 				"{}\nconfig: {report: {name: \"\"}, http: {debugAddress: \"\", metricsAddress: \"\"}, kernel: {}}",
-			"1.37.0"},
-		"Windows alone": {"windows: {enabled: true}", "1.37.0"},
+			current},
+		"Windows alone": {"windows: {enabled: true}", current},
 		"taint only": {
 			"config: {mode: Enforce, nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}\npruner: {nodeLabels: " +
-				"[a/b]}", "1.37.0"},
+				"[a/b]}", current},
 		"deletion only": {
 			"config: {mode: Enforce, nodeRecovery: {prune: {after: 60s, label: a/b}, clusterAPI: {kubeconfig: /a}}}",
-			"1.37.0"},
-		"recovery that is off": {"config: {mode: Enforce, nodeRecovery: {}}", "1.37.0"},
+			current},
+		"recovery that is off": {"config: {mode: Enforce, nodeRecovery: {}}", current},
 		"peers, and others may read": {
 			"gossip: {existingSecret: a}\nconfig: {gossip: {peers: [\"192.0.2.1:7947\"], port: 1234}, http: " +
-				"{debugAddress: \":9810\", secureMetrics: true}}", "1.37.0"},
+				"{debugAddress: \":9810\", secureMetrics: true}}", current},
 		"no key, and a long name": {"fullnameOverride: " + strings.Repeat("unstale-", 10) +
-			"\nconfig: {mode: Enforce, gossip: {insecure: true}, presets: [nfd]}", "1.37.0"},
+			"\nconfig: {mode: Enforce, gossip: {insecure: true}, presets: [nfd]}", current},
 	} {
+		if server.LessThan(version.MustParseSemantic(test.kubernetes)) {
+			continue // the policies use CEL functions that this server lacks
+		}
 		t.Run(name, func(t *testing.T) {
 			text, err := Template(t, test.values, "--kube-version", test.kubernetes)
 			if err != nil {

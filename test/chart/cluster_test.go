@@ -59,7 +59,9 @@ type cluster struct {
 // may share a server if they use the same values and run no agents, which sweep all namespaces.
 func install(t testing.TB, server *apiserver.Server, values string) *cluster {
 	t.Helper()
-	c := &cluster{Server: server, objects: objects(t, values)}
+	c := &cluster{Server: server}
+	// The policies' CEL depends on the server version. existingNodes is only on by default from Kubernetes 1.37.
+	c.objects = objects(t, values, "--kube-version", c.Version(t).String(), "--set", "policies.existingNodes=Always")
 	c.config = configuration(t, c.objects)
 	for _, preset := range c.config.Presets {
 		presets.Install(t, c.Server, preset)

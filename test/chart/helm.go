@@ -9,11 +9,14 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/unstale/unstale/test/skip"
 )
 
 // Helm is the path of the program, which is built if it is not there yet; the first time that takes minutes.
 func Helm(t testing.TB) string {
 	t.Helper()
+	skip.IfShort(t, "requires Helm")
 	if path := os.Getenv("UNSTALE_HELM"); path != "" {
 		return path
 	}

@@ -27,9 +27,9 @@ import (
 )
 
 // objects are those that the chart makes of the values.
-func objects(t testing.TB, values string) []*unstructured.Unstructured {
+func objects(t testing.TB, values string, args ...string) []*unstructured.Unstructured {
 	t.Helper()
-	text, err := Template(t, values)
+	text, err := Template(t, values, args...)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -1,85 +1,110 @@
 #!/bin/sh
-# Prints the path of the test control plane (main.go), and nothing else, on standard output. The first call prepares it in
-# a cache outside the checkout, with etcd and kube-apiserver beside it. They come from the first source that works:
+# Prints the path of the test control plane (main.go) on standard output. The first call installs it in a cache outside
+# the checkout, next to etcd and kube-apiserver. Those binaries come from the first source that works:
 #
-#   1. the folder that KUBEBUILDER_ASSETS names
-#   2. the ready-made ones that the Kubernetes project publishes for tests; ENVTEST_INDEX names another list of them
-#   3. their source code
+#   1. the directory in KUBEBUILDER_ASSETS
+#   2. the envtest release for the minor version in go.mod (ENVTEST_INDEX overrides the release index)
+#   3. conda-forge, if micromamba is on PATH
+#   4. a build from source
 #
-#   build.sh              of the version that go.mod names; KUBEBUILDER_ASSETS may have any
-#   build.sh --path       only prints the path, prepared or not
-#   K8S=v1.36.1 build.sh  of another version
+# Usage:
+#   build.sh              any supported Kubernetes version, preferring a prebuilt one
+#   K8S=v1.36.1 build.sh  exactly this version
+#   K8S=v1.30 build.sh    any prebuilt patch release of this minor version; never builds from source
+#   build.sh --path       prints the path without installing anything
 set -eu
 cache=$("$(dirname "$0")/../cache.sh")
 assets=${KUBEBUILDER_ASSETS:+$(cd "$KUBEBUILDER_ASSETS" 2>/dev/null && pwd || echo "$KUBEBUILDER_ASSETS")}
 cd "$(dirname "$0")"
-export UNSTALE_CACHE="$cache" # a relative one would be another from here
-unset GOOS GOARCH # the programs are for this machine
+export UNSTALE_CACHE="$cache" # absolute, because the working directory has changed
+unset GOOS GOARCH             # the binaries run on this machine
 
 pinned=$(awk '$1 == "k8s.io/kubernetes" { print $2; exit }' go.mod)
-version=${K8S:-$pinned}
+conda_default=v1.34 # conda-forge lags behind the version in go.mod
+requested=${K8S-}
+if [ -n "$requested" ] && ! echo "$requested" | grep -Eq '^v1\.[0-9]+(\.[0-9]+(-[a-z0-9.]+)?)?$'; then
+	echo "Invalid K8S=$requested: expected a version such as v1.34 or v1.34.3." >&2
+	exit 1
+fi
 sum=$({ cat ./*.go ./*.sh go.mod go.sum; echo "$assets"; } | cksum | cut -d' ' -f1)
-folder=$cache/controlplane-$version-$(go env GOVERSION)-$sum
+dir=$cache/controlplane-${requested:-default}-$(go env GOVERSION)-$sum
 
-# Reports whether the folder $1 has an etcd and a kube-apiserver that run on this machine.
-runs_here() {
-	"$1/etcd" --version >/dev/null 2>&1 && "$1/kube-apiserver" --version >/dev/null 2>&1
+is_installed() {
+	[ -x "$dir/controlplane" ] && [ -x "$dir/etcd" ] && [ -x "$dir/kube-apiserver" ]
 }
 
-# Reports whether an earlier call has prepared the folder, and all of it is still there.
-prepared() {
-	[ -x "$folder/controlplane" ] && [ -x "$folder/etcd" ] && [ -x "$folder/kube-apiserver" ]
-}
-
-if [ "${1-}" = --path ] || prepared; then
-	echo "$folder/controlplane"
+if [ "${1-}" = --path ] || is_installed; then
+	echo "$dir/controlplane"
 	exit 0
 fi
 
-part=$folder.$$
-trap 'rm -rf "$part"' EXIT
+staging=$dir.$$
+trap 'rm -rf "$staging"' EXIT
 trap 'exit 1' INT TERM
-mkdir -p "$part"
+mkdir -p "$staging"
 
-# Links the programs in the folder KUBEBUILDER_ASSETS.
-from_assets() {
-	[ -n "$assets" ] || return 1
-	if ! runs_here "$assets"; then
-		echo "KUBEBUILDER_ASSETS=$assets has no etcd and kube-apiserver that run here: looking elsewhere." >&2
+# Succeeds if directory $1 holds an etcd and a kube-apiserver of the requested version that run on this machine.
+check_binaries() {
+	if ! "$1/etcd" --version >/dev/null 2>&1 || ! found=$("$1/kube-apiserver" --version 2>/dev/null); then
+		echo "Skipping $1: no working etcd and kube-apiserver." >&2
 		return 1
 	fi
-	has=$("$assets/kube-apiserver" --version)
-	if [ "${K8S:-${has#* }}" != "${has#* }" ]; then
-		echo "KUBEBUILDER_ASSETS=$assets has $has, not $K8S: looking elsewhere." >&2
+	case "$found." in
+	"Kubernetes ${requested:-v1}."*) ;;
+	*)
+		echo "Skipping $1: found $found, need $requested." >&2
 		return 1
-	fi
-	ln -s "$assets/etcd" "$assets/kube-apiserver" "$part"
+		;;
+	esac
 }
 
-# Downloads ready-made programs. The list often lacks a patch release, so any of the same minor version will do unless K8S
-# names one.
+# Moves downloaded binaries from directory $1 into place.
+install_binaries() {
+	check_binaries "$1" && mv "$1/etcd" "$1/kube-apiserver" "$staging"
+}
+
+from_assets() {
+	[ -n "$assets" ] && check_binaries "$assets" && ln -s "$assets/etcd" "$assets/kube-apiserver" "$staging"
+}
+
 from_envtest() {
-	wanted=${version#v}
-	[ -n "${K8S-}" ] || wanted=${wanted%.*}
+	version=${requested:-${pinned%.*}} # the index lacks many patch releases
 	envtest=$(../tool.sh envtest) || return
-	echo "Looking for a ready-made etcd and kube-apiserver $wanted for the test control plane: a download of 70 MB." >&2
-	programs=$("$envtest" --dir "$part/download" --version "$wanted" ${ENVTEST_INDEX:+--index "$ENVTEST_INDEX"}) || return
-	runs_here "$programs" || return
-	mv "$programs/etcd" "$programs/kube-apiserver" "$part"
+	echo "Downloading etcd and kube-apiserver $version from the envtest releases." >&2
+	bin=$("$envtest" --dir "$staging/download" --version "${version#v}" ${ENVTEST_INDEX:+--index "$ENVTEST_INDEX"}) || return
+	install_binaries "$bin"
+}
+
+from_conda() {
+	command -v micromamba >/dev/null || return
+	version=${requested:-$conda_default}
+	echo "Downloading etcd and kube-apiserver $version from conda-forge." >&2
+	# Both binaries are self-contained. A private root prefix keeps the packages out of the user's own cache.
+	MAMBA_REGISTER_ENVS=false micromamba create --yes --quiet --no-deps --root-prefix "$staging/download/mamba" --prefix "$staging/download/conda" \
+		--override-channels --channel conda-forge "kubernetes-server=${version#v}" "etcd>=3.4.16" >&2 || return
+	install_binaries "$staging/download/conda/bin"
 }
 
 from_source() {
-	echo "Compiling them from source: about 7 minutes on 2 cores the first time, and 3 GB of build cache." >&2
+	case "$requested" in
+	"" | v*.*.*) ;;
+	*)
+		echo "No prebuilt Kubernetes $requested is available. Install micromamba, or name a patch release to build it from source." >&2
+		return 1
+		;;
+	esac
+	echo "Building etcd and kube-apiserver from source. The first build takes about 7 minutes on 2 cores and 3 GB of cache." >&2
 	etcd=$(./program.sh etcd) && server=$(./program.sh kube-apiserver) || return
-	ln -s "$etcd" "$part/etcd"
-	ln -s "$server" "$part/kube-apiserver"
+	ln -s "$etcd" "$staging/etcd"
+	ln -s "$server" "$staging/kube-apiserver"
 }
 
-from_assets || from_envtest || from_source
-rm -rf "$part/download"
-CGO_ENABLED=0 go build -trimpath -buildvcs=false -o "$part/controlplane" .
-if ! prepared; then # else another call was faster
-	rm -rf "$folder"
-	mv "$part" "$folder"
+from_assets || from_envtest || from_conda || from_source
+rm -rf "$staging/download"
+CGO_ENABLED=0 go build -trimpath -buildvcs=false -o "$staging/controlplane" .
+if ! is_installed; then # a concurrent call may have finished first
+	rm -rf "$dir"
+	mv "$staging" "$dir"
 fi
-echo "$folder/controlplane"
+echo "Installed the test control plane: $("$dir/kube-apiserver" --version)." >&2
+echo "$dir/controlplane"

@@ -7,27 +7,29 @@ import (
 	"path/filepath"
 )
 
-// etcdFlags are the flags of an etcd with one member that serves on this port of 127.0.0.1.
-func etcdFlags(dir string, port int) []string {
-	client := fmt.Sprintf("http://127.0.0.1:%d", port)
-	const peer = "http://127.0.0.1:0" // nobody uses it
+// etcdURL names a Unix socket in the working directory of etcd and kube-apiserver. A socket needs no port reservation,
+// which etcd 3.4 (the version on conda-forge) does not support. That version also requires the host:port form.
+const etcdURL = "unix://etcd.sock:0"
+
+// etcdFlags returns the flags of a single-member etcd that stores its data under dir.
+func etcdFlags(dir string) []string {
+	const peer = "http://127.0.0.1:0" // required, but unused
 	return []string{
 		"--data-dir=" + filepath.Join(dir, "etcd"),
-		"--listen-client-urls=" + client, "--advertise-client-urls=" + client,
+		"--listen-client-urls=" + etcdURL, "--advertise-client-urls=" + etcdURL,
 		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=default=" + peer,
-		"--socket-reuse-port", // the port is reserved, see reservePort
 		"--unsafe-no-fsync",
-		"--log-level=error",
+		"--logger=zap", "--log-level=error",
 		// The load tests write 5,000 objects of 130 KB, more than etcd's 2 GiB default holds with their history.
 		"--quota-backend-bytes=8589934592",
 		"--auto-compaction-mode=periodic", "--auto-compaction-retention=5m",
 	}
 }
 
-// serverFlags are the flags of a kube-apiserver on this port of 127.0.0.1. Flags that follow them override them.
-func serverFlags(dir string, etcdPort, port int, creds credentials) []string {
+// serverFlags returns the flags of a kube-apiserver that listens on 127.0.0.1:port. Later flags override them.
+func serverFlags(dir string, port int, creds credentials) []string {
 	return []string{
-		fmt.Sprintf("--etcd-servers=http://127.0.0.1:%d", etcdPort),
+		"--etcd-servers=" + etcdURL,
 		"--cert-dir=" + filepath.Join(dir, "certs"),
 		"--bind-address=127.0.0.1", fmt.Sprintf("--secure-port=%d", port),
 		"--permit-port-sharing", // the port is reserved, see reservePort

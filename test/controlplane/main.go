@@ -5,6 +5,7 @@
 //	controlplane --dir DIR --kubeconfig FILE [--port N] [-- kube-apiserver flags]
 //
 // The programs etcd and kube-apiserver lie in the folder that this one lies in: build.sh puts all three there.
+// Both run in DIR, so relative paths in kube-apiserver flags are resolved against it.
 //
 // Everything it writes lies below DIR. FILE, a kubeconfig with every right, appears when /readyz answers; until then a
 // file of that name is absent. SIGTERM or SIGINT ends it cleanly; the exit status is 0 then. Started again on the same
@@ -72,24 +73,18 @@ func run(ctx context.Context, args []string) error {
 		return err
 	}
 
-	etcdPort, err := reservePort(0)
-	if err != nil {
-		return fmt.Errorf("reserve a port for etcd: %w", err)
-	}
-	defer etcdPort.release()
 	serverPort, err := reservePort(*port)
 	if err != nil {
 		return fmt.Errorf("reserve port %d for the API server: %w", *port, err)
 	}
 	defer serverPort.release()
 
-	etcd, err := start("etcd", etcdFlags(root, etcdPort.number))
+	etcd, err := start("etcd", root, etcdFlags(root))
 	if err != nil {
 		return err
 	}
 	defer etcd.kill()
-	server, err := start("kube-apiserver", append(serverFlags(root, etcdPort.number, serverPort.number, creds),
-		flags.Args()...))
+	server, err := start("kube-apiserver", root, append(serverFlags(root, serverPort.number, creds), flags.Args()...))
 	if err != nil {
 		return err
 	}

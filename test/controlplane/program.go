@@ -18,14 +18,15 @@ type program struct {
 	err   error         // what Wait returned
 }
 
-// start starts the program of that name in this program's own folder. Its log goes to standard error.
-func start(name string, args []string) (*program, error) {
+// start runs the named binary, located next to this executable, in workDir. Its output goes to standard error.
+func start(name, workDir string, args []string) (*program, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
 	}
 	p := &program{name: name, ended: make(chan struct{})}
 	p.cmd = exec.Command(filepath.Join(filepath.Dir(self), name), args...)
+	p.cmd.Dir = workDir
 	p.cmd.Stdout, p.cmd.Stderr = os.Stderr, os.Stderr
 	p.cmd.SysProcAttr = childAttributes()
 	if err := p.cmd.Start(); err != nil {
