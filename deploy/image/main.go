@@ -41,14 +41,13 @@ func newImage(name, version, commit, date string, programs []string) (oci.Image,
 	image := oci.Image{
 		Name: name, Entrypoint: "/unstale", User: "65532:65532",
 		Labels: map[string]string{
-			"org.opencontainers.image.title": "unstale",
-			"org.opencontainers.image.description": "Removes what departed nodes and pods leave behind in a " +
-				"Kubernetes cluster, and nothing else",
-			"org.opencontainers.image.source":   "https://github.com/unstale/unstale",
-			"org.opencontainers.image.licenses": "Apache-2.0",
-			"org.opencontainers.image.version":  version,
-			"org.opencontainers.image.revision": commit,
-			"org.opencontainers.image.created":  date,
+			"org.opencontainers.image.title":       "unstale",
+			"org.opencontainers.image.description": "Garbage collector for per-node state in Kubernetes",
+			"org.opencontainers.image.source":      "https://github.com/unstale/unstale",
+			"org.opencontainers.image.licenses":    "Apache-2.0",
+			"org.opencontainers.image.version":     version,
+			"org.opencontainers.image.revision":    commit,
+			"org.opencontainers.image.created":     date,
 		},
 		Created: time.Unix(0, 0), // outside a repository nobody knows
 	}
