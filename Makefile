@@ -1,112 +1,123 @@
-# The test control plane and the tools of other projects are built once and kept outside the checkout, in $UNSTALE_CACHE, else in
-# $XDG_CACHE_HOME/unstale, else in ~/.cache/unstale.
+# The test control plane and third-party tools are built once and cached outside the checkout, in $UNSTALE_CACHE,
+# $XDG_CACHE_HOME/unstale or ~/.cache/unstale.
 
 .DEFAULT_GOAL := help
-.PHONY: help build image chart release screenshots test test-racing test-others test-windows test-release e2e lint generate demo bench mutants fuzz cover controlplane clean
+.PHONY: help build licenses image chart release demo test test-race test-norace test-compat test-dockerfile test-windows \
+	test-release e2e lint generate screenshots bench mutants fuzz cover controlplane clean
 
-# Without git, or outside a repository, the program says dev and unknown. How short git would make a commit's name depends on how much else a clone has.
+# --abbrev is fixed because git's default depends on the size of the clone, and builds must be reproducible.
 VERSION := $(shell git describe --tags --always --dirty --abbrev=12 2>/dev/null || echo dev)
 COMMIT  := $(shell git rev-parse --verify HEAD 2>/dev/null || echo unknown)
 DATE    := $(shell TZ=UTC0 git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --format=%cd 2>/dev/null || echo unknown)
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.date=$(DATE)
 
-# All targets compile alike, so that they share the build cache: what one of them compiled is there for the next. Without
-# tables for debuggers, which the programs lack anyway, that takes a fifth less time.
-# grpc's traces are never looked at, and cost 7 MB: golang.org/x/net/trace keeps the linker from leaving out what nobody calls.
+# All targets use the same flags, so that they share the build cache. Binaries are stripped, so DWARF generation is off.
+# grpcnotrace drops golang.org/x/net/trace, which defeats the linker's dead code elimination and adds 7 MB.
 export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -trimpath -buildvcs=false -tags=grpcnotrace -gcflags=all=-dwarf=false
 export CGO_ENABLED := 0
-export MAKECMDGOALS # for what test/preflight.sh suggests
+export MAKECMDGOALS # used in the hints of test/preflight.sh
 
-BUILD   = go build -ldflags "$(LDFLAGS)"
+BUILD = go build -ldflags "$(LDFLAGS)"
 
-# A release is a commit with a tag such as v1.2.3. Of other commits a release is only tried.
+# A commit tagged vX.Y.Z is a release. Any other commit yields a snapshot.
 TAG     := $(shell git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/null)
 RELEASE := $(or $(TAG:v%=%),0.0.0-dev)
 IMAGE_TAG = $(or $(TAG),dev)
 CHART   = bin/unstale-$(RELEASE).tgz
-# A tool of the module in test/release; the first time it is compiled. Its own GOFLAGS are not for what it builds.
-TOOL    = GOFLAGS=-trimpath go tool -modfile=test/release/go.mod
+RELEASE_TOOL = GOFLAGS=-trimpath go tool -modfile=test/release/go.mod
 
 ARCHITECTURES = amd64 arm64
 ARCHIVE = bin/unstale-image.tar
 IMAGE   = ghcr.io/unstale/unstale:$(IMAGE_TAG)
 
-# Tests that change kernel tables, in namespaces of their own, need root.
-KERNEL := $(shell [ "$$(id -u)" = 0 ] && [ "$$(uname)" = Linux ] && echo "-tags=grpcnotrace,kernel")
+# K8S selects the Kubernetes version; see test/controlplane/build.sh. By default, tests accept any prebuilt version.
+# e2e and bench use the pinned one: the API server must match the kubelet, and results must be comparable.
+e2e bench: export K8S ?= $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/controlplane/go.mod)
+COMPAT_VERSIONS = v1.30 v1.34
 
-# So many packages are tested at once: one more than there are processors, as many tests wait. GOGC=300 takes an eighth
-# off what tests and their API servers cost, for memory.
-PACKAGES = $$(($$(getconf _NPROCESSORS_ONLN) + 1))
+# Environment variables that locate the binaries for tests, the demo and benchmarks.
+BINARIES = UNSTALE="$(CURDIR)/bin/unstale" UNSTALE_CONTROLPLANE="$$(test/controlplane/build.sh)"
+# GOGC=300 trades memory for CPU time in the tests and their API servers.
+TEST_ENV = GOGC=300 $(BINARIES) UNSTALE_HELM="$$(test/tool.sh helm)"
 
-# Where the tests, the demo and the benchmarks find the programs they run.
-PROGRAMS = UNSTALE="$(CURDIR)/bin/unstale" UNSTALE_CONTROLPLANE="$$(test/controlplane/build.sh)"
-HELM = UNSTALE_HELM="$$(test/tool.sh helm)"
-
-# The packages in which much happens at once are tested under the race detector.
-CONCURRENT = agent agent/kernel agent/web dataplane gossip status status/noderecovery
-TEST = GOGC=300 $(PROGRAMS) $(HELM)
-FLAGS = -p $(PACKAGES) -timeout 25m $(KERNEL) $(ARGS)
+# Tests tagged "kernel" need root and the right to create network namespaces.
+KERNEL_TAGS := $(shell test/preflight.sh root 2>/dev/null && echo -tags=grpcnotrace,kernel)
+KERNEL_TOOLS = ip ipset containerd
+RACE = -race
+RACE_PACKAGES = agent agent/kernel agent/web dataplane gossip status status/noderecovery
+TEST_FLAGS = -timeout 25m $(KERNEL_TAGS) $(ARGS)
 space := $(subst ,, )
 comma := ,
 
-help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' Makefile
+help: ## List the targets
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
 
-build: ## build bin/unstale
+build: ## Build bin/unstale
 	@test/preflight.sh go
-	@echo "Compiling bin/unstale: seconds, or two minutes the first time." >&2
+	@echo "Building bin/unstale. The first build takes about 2 minutes." >&2
 	@$(BUILD) -o bin/unstale ./cmd/unstale
 
-image: ## build the image for amd64 and arm64, without a container engine (bin/unstale-image.tar)
+licenses:
+	@mkdir -p bin && deploy/licenses.sh >bin/LICENSES
+
+image: licenses ## Build the amd64 and arm64 image without a container engine (bin/unstale-image.tar)
 	@test/preflight.sh go
 	@for arch in $(ARCHITECTURES); do \
-		echo "Compiling unstale for $$arch: seconds, or two minutes the first time." >&2; \
+		echo "Building unstale for linux/$$arch." >&2; \
 		GOOS=linux GOARCH=$$arch $(BUILD) -o $(ARCHIVE:.tar=-$$arch) ./cmd/unstale || exit; done
-	@echo "Packing $(ARCHIVE)." >&2
-	@mkdir -p bin && deploy/licenses.sh >bin/LICENSES
 	@go run ./deploy/image -licenses bin/LICENSES -o $(ARCHIVE) -name $(IMAGE) -version "$(VERSION)" -commit "$(COMMIT)" -date "$(DATE)" \
 		$(foreach arch,$(ARCHITECTURES),$(arch)=$(ARCHIVE:.tar=-$(arch)))
 
-# As `helm package` would, but with the commit's date, so that it is always the same.
-chart: ## pack the Helm chart (bin/unstale-VERSION.tgz)
+# Equivalent to "helm package", but reproducible: files carry the commit date.
+chart: ## Package the Helm chart (bin/unstale-VERSION.tgz)
 	@rm -rf bin/chart bin/unstale-*.tgz && mkdir -p bin/chart && cp -R deploy/chart/unstale bin/chart
 	@sed -e 's/^version:.*/version: $(RELEASE)/' -e 's/^appVersion:.*/appVersion: $(IMAGE_TAG)/' deploy/chart/unstale/Chart.yaml >bin/chart/unstale/Chart.yaml
 	@tar -C bin/chart --sort=name --owner=0 --group=0 --numeric-owner --mode=u+rw,go=r,a+X --mtime='$(DATE)' -cf - unstale | gzip -n >$(CHART)
 
-release: image chart ## make all that a version consists of, in bin; publish nothing (PUBLISH=1: what GitHub does at a tag)
+release: image chart ## Build all release artifacts in bin (PUBLISH=1 also signs and publishes them)
 	@rm -rf bin/manifests && mkdir -p bin/manifests
 	@for file in setup unstale; do sed -e 's/unstale:dev$$/unstale:$(IMAGE_TAG)/' -e 's/version: "dev"/version: "$(IMAGE_TAG)"/' deploy/manifests/$$file.yaml >bin/manifests/$$file.yaml; done
-	@program=$$($(TOOL) -n goreleaser) || exit; \
-	RELEASE="$(RELEASE)" LDFLAGS="$(LDFLAGS)" "$$program" release --clean $(if $(TAG),,--snapshot) $(if $(PUBLISH),,--skip=publish$(comma)sign)
+	@goreleaser=$$($(RELEASE_TOOL) -n goreleaser) || exit; \
+	RELEASE="$(RELEASE)" LDFLAGS="$(LDFLAGS)" "$$goreleaser" release --clean $(if $(TAG),,--snapshot) $(if $(PUBLISH),,--skip=publish$(comma)sign)
 
-test: ## run all tests (ARGS="-run Name -v" is passed on)
-	@test/preflight.sh go cc promtool $(if $(KERNEL),ip ipset containerd)
-	@test/controlplane/build.sh >/dev/null
+demo: build controlplane ## Run five agents against a local API server (ARGS=--keep leaves it running)
+	@$(BINARIES) go run ./test/demo $(ARGS)
+
+# Only Go, git and make are required. Tests with other prerequisites are skipped if those are missing, except in CI.
+test: controlplane ## Run the unit and integration tests (ARGS is passed to go test)
 	@test/tool.sh helm >/dev/null
-	@[ -n "$(KERNEL)" ] || echo "Without root on Linux the tests of kernel tables are left out; sudo env \"PATH=\$$PATH\" make test runs them too." >&2
-	@echo "Running all tests: about 8 minutes on 2 cores, and 5 more to compile them the first time." >&2
-	@$(MAKE) --no-print-directory --jobs=2 test-racing test-others
+	@skip() { [ -z "$$CI" ] || exit 1; echo "Skipping $$1." >&2; overrides="$$overrides $$2"; }; overrides=; \
+	test/preflight.sh cc || skip "the race detector" RACE=; \
+	test/preflight.sh promtool || skip "the alert and dashboard tests"; \
+	test/preflight.sh root && test/preflight.sh $(KERNEL_TOOLS) || skip "the kernel tests" KERNEL_TAGS=; \
+	echo "Running the tests. This takes about 8 minutes on 2 cores, plus compilation." >&2; \
+	$(MAKE) --no-print-directory --jobs=2 test-race test-norace $$overrides
 
-# Two at a time, as most tests wait for something.
-test-racing:
-	@$(TEST) CGO_ENABLED=1 go test -race $(FLAGS) $(addprefix ./,$(CONCURRENT))
+# Most tests wait on timers, so more packages run in parallel than there are CPUs.
+test-race:
+	@$(TEST_ENV) CGO_ENABLED=$(if $(RACE),1,0) go test $(RACE) -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) $(TEST_FLAGS) $(addprefix ./,$(RACE_PACKAGES))
 
-# With crowds of agents and random histories, which take too long under the race detector.
-test-others:
-	@$(TEST) go test $(FLAGS) -p 2 $$(go list ./... | grep -vE '/unstale/($(subst $(space),|,$(CONCURRENT)))$$')
-	@$(TEST) go test -run 'Crowd|Histories' $(ARGS) ./agent
+# The agent's scale tests and randomized tests are too slow for the race detector, and are tagged !race.
+# Their names must match the -run pattern below.
+test-norace:
+	@$(TEST_ENV) go test -p 2 $(TEST_FLAGS) $$(go list ./... | grep -vE '/unstale/($(subst $(space),|,$(RACE_PACKAGES)))$$')
+	@$(if $(RACE),$(TEST_ENV) go test -run 'Crowd|Histor' $(TEST_FLAGS) ./agent)
 
-# By setpriv it is all taken down also when make is killed.
-e2e: ## install the chart on three real nodes on this machine, and let them fail; as root (ARGS="-test.run Name": only these scenes)
-	@test/preflight.sh go root ip containerd ipset
-	@$(MAKE) --no-print-directory image chart TAG= ARCHITECTURES="$$(go env GOHOSTARCH)"
-	@exec setpriv --pdeathsig TERM test/e2e/run.sh $(ARCHIVE) bin/unstale-0.0.0-dev.tgz $(ARGS)
+test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
+	@test/preflight.sh go
+	@for version in $(COMPAT_VERSIONS); do \
+		echo "Testing on Kubernetes $$version." >&2; \
+		export K8S=$$version; test/controlplane/build.sh >/dev/null || exit; \
+		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner)$$' $(ARGS) ./test/chart || exit; done
 
-# The tests that need neither Unix (its sockets, permissions and renames) nor what Wine lacks (the words of errors, a name for localhost, thousands of streams a second) nor an API server on
-# Windows; then the whole program against a real one. Before that Wine's own services begin and stay: go test would wait for those that its first program begins.
-test-windows: ## run what can be tested of Windows, under Wine
-	@test/preflight.sh go wine
-	@test/controlplane/build.sh >/dev/null
+test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
+	@test/preflight.sh go root buildah
+	@test/release/dockerfile.sh
+
+# Skipped tests need Unix sockets, permissions or renames, or features that Wine lacks (error texts, a name for localhost,
+# thousands of connections per second). wineserver starts first: go test would otherwise wait for it as a child process.
+test-windows: controlplane ## Run the Windows tests under Wine
+	@test/preflight.sh wine
 	@set -e; export WINEPREFIX="$$(test/windows/build.sh)" WINEDEBUG=-all; overlay="-overlay=$$WINEPREFIX/overlay.json"; \
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
@@ -114,55 +125,53 @@ test-windows: ## run what can be tested of Windows, under Wine
 	GOOS=windows go test $$overlay -exec wine -run '^Test(Service|Load|Reload|ValidAt|Kernel(Targets|Tables|Defaults))' -skip OfARunningAgent $(ARGS) ./agent ./agent/config ./cmd/unstale; \
 	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" UNSTALE_CONTROLPLANE="$$(test/controlplane/build.sh)" go test -count=1 -tags=wine $(ARGS) ./test/windows
 
-lint: ## check the format, vet for Linux, Windows and macOS, staticcheck, go.mod files
-	@test/preflight.sh go
-	@test/lint/lint.sh
-
-generate: ## write the files of the chart that come from the program, and the manifests that come from the chart
-	@test/preflight.sh go
-	@echo "Writing the chart's and the manifests' generated files." >&2
-	@go run ./deploy/generate "$$(test/tool.sh helm)"
-
-demo: build ## show plan and sweep on a real API server (ARGS=--keep leaves it running)
-	@test/controlplane/build.sh >/dev/null
-	@$(PROGRAMS) go run ./test/demo $(ARGS)
-
-screenshots: build ## make the README's pictures from the demo; needs Chromium
-	@test/controlplane/build.sh >/dev/null
-	@$(PROGRAMS) test/demo/screenshots.sh docs/images
-
-bench: build ## measure, and write bench.json (B=NAME: only that one)
-	@test/controlplane/build.sh >/dev/null
-	@$(PROGRAMS) B="$(B)" go run ./test/bench $(ARGS)
-
-mutants: ## show that random tests notice each line of the rule for removal, and of the SweepReport
-	@test/preflight.sh go
-	@test/controlplane/build.sh >/dev/null
-	@echo "Leaving out one line after the other: 5 minutes." >&2
-	@$(PROGRAMS) go run ./test/mutants $(ARGS)
-
-test-release: ## make a release twice, compare, and check that the tests run what it has
+test-release: ## Build the release twice and verify that it is reproducible
 	@test/preflight.sh go
 	@test/release/check.sh
 
-fuzz: ## feed invented input to all that parses what others have written, each for FUZZTIME=10m
+# setpriv tears the cluster down even if make is killed.
+e2e: ## Test the chart on three local nodes with real kubelets (requires root; ARGS="-test.run Name")
+	@test/preflight.sh go root $(KERNEL_TOOLS)
+	@$(MAKE) --no-print-directory image chart TAG= ARCHITECTURES="$$(go env GOHOSTARCH)"
+	@exec setpriv --pdeathsig TERM test/e2e/run.sh $(ARCHIVE) bin/unstale-0.0.0-dev.tgz $(ARGS)
+
+lint: ## Run golangci-lint and actionlint, and verify the go.mod files
+	@test/preflight.sh go
+	@set -e; lint=$$(test/tool.sh lint); \
+	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run $(ARGS); done; \
+	echo "golangci-lint: darwin"; GOOS=darwin "$$lint" run --enable-only govet $(ARGS); \
+	for dir in test/controlplane test/envtest; do echo "golangci-lint: $$dir"; (cd $$dir && "$$lint" run $(ARGS)); done
+	@actionlint=$$(test/tool.sh actionlint) && "$$actionlint"
+	@for file in $$(git ls-files '*go.mod'); do go -C "$$(dirname $$file)" mod tidy -diff || exit; done
+
+generate: ## Regenerate the chart's files, the manifests and the reference documentation
+	@test/preflight.sh go
+	@go run ./deploy/generate "$$(test/tool.sh helm)"
+
+screenshots: build controlplane ## Regenerate docs/images from the demo (requires Chromium)
+	@$(BINARIES) test/demo/screenshots.sh docs/images
+
+bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME selects one)
+	@$(BINARIES) B="$(B)" go run ./test/bench $(ARGS)
+
+mutants: controlplane ## Verify that the randomized tests fail when a safety check is removed
+	@$(BINARIES) go run ./test/mutants $(ARGS)
+
+fuzz: ## Run each fuzz target for FUZZTIME (default 10m)
 	@grep -rl '^func Fuzz' --include=*_test.go . | while read -r file; do \
 		grep -o '^func Fuzz[A-Za-z]*' "$$file" | while read -r _ target; do \
 			go test "$$(dirname "$$file")" -run XXX -fuzz "^$$target\$$" -fuzztime $(or $(FUZZTIME),10m) -fuzzminimizetime 1x || exit; done || exit; done
 
-cover: ## run all tests and say how much of the product they reach (bin/cover.out)
-	@test/preflight.sh go promtool $(if $(KERNEL),ip ipset containerd)
-	@test/controlplane/build.sh >/dev/null
+cover: controlplane ## Run the tests and report coverage (bin/cover.out)
+	@test/preflight.sh promtool $(if $(KERNEL_TAGS),$(KERNEL_TOOLS))
 	@test/tool.sh helm >/dev/null
 	@mkdir -p bin
-	@echo "Running all tests and counting what they reach: about 10 minutes on 2 cores." >&2
-	@$(PROGRAMS) $(HELM) go test -timeout 25m $(KERNEL) -coverprofile=bin/cover.out \
-		-coverpkg="$$(go list ./... | grep -v /test/ | paste -sd, -)" ./...
+	@$(TEST_ENV) go test $(TEST_FLAGS) -coverprofile=bin/cover.out -coverpkg="$$(go list ./... | grep -v /test/ | paste -sd, -)" ./...
 	@go tool cover -func=bin/cover.out | tail -1
 
-controlplane: ## get etcd and kube-apiserver for the tests: ready-made, or compiled in 7 minutes the first time
+controlplane: ## Download or build etcd and kube-apiserver for the tests
 	@test/preflight.sh go
-	@test/controlplane/build.sh
+	@test/controlplane/build.sh >/dev/null
 
-clean: ## remove bin; what is kept outside the checkout stays
+clean: ## Remove bin, but not the cache
 	rm -rf bin

@@ -218,7 +218,7 @@ func (c *Cluster) open(config *memberlist.Config) (*memberlist.Memberlist, netip
 	config.Transport = transport
 	list, err := memberlist.Create(config)
 	if err != nil {
-		transport.Shutdown()
+		_ = transport.Shutdown()
 		return nil, netip.AddrPort{}, fmt.Errorf("start gossip: %w", err)
 	}
 	return list, addressOf(config), nil
@@ -308,7 +308,7 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 
 // Close ends Run without a word to the others, and returns when it has ended. It may be called at any time, again too.
 func (c *Cluster) Close() {
-	c.stop(0)
+	_ = c.stop(0) // only a graceful leave can fail
 	<-c.done
 }
 

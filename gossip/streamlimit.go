@@ -63,13 +63,13 @@ func (s *incomingStream) grow(bytes int) bool {
 func (l *streamLimit) reserve(s *incomingStream, bytes int) bool {
 	for !s.gone && !l.closed && l.taken+bytes > l.bytes {
 		if most := l.greediest(s); most != nil {
-			l.remove(most)
+			_ = l.remove(most)
 		} else {
 			l.freed.Wait()
 		}
 	}
 	if l.closed {
-		l.remove(s)
+		_ = l.remove(s)
 	}
 	if s.gone {
 		return false
@@ -127,7 +127,7 @@ func (l *streamLimit) close() {
 	defer l.mu.Unlock()
 	l.closed = true
 	for len(l.streams) > 0 {
-		l.remove(l.streams[0])
+		_ = l.remove(l.streams[0])
 	}
 	l.freed.Broadcast()
 }

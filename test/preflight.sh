@@ -1,12 +1,12 @@
 #!/bin/sh
-# Checks that the programs are there which a build or its tests need, before one has run for minutes:
+# Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [go] [cc] [make] [promtool] [ipset] [containerd] [ip] [root] [wine]
+#   preflight.sh [go] [cc] [make] [promtool] [ipset] [containerd] [ip] [root] [wine] [buildah]
 #
-# As root on Debian or Ubuntu it installs what is missing. Elsewhere it prints one command that helps.
+# As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
 cd "$(dirname "$0")/.."
-missing=   # Debian's names
+missing=   # Debian package names
 failed=
 
 want=$(awk '$1 == "go" { split($2, v, "."); print v[1] "." v[2]; exit }' go.mod)
@@ -17,7 +17,7 @@ need_go() {
 		failed=1
 		return
 	fi
-	# In this folder an older Go may fetch the one that go.mod wants; then it names that one here.
+	# An older Go may switch to the toolchain that go.mod requires, and then reports that version.
 	if ! have=$(go env GOVERSION 2>&1); then
 		echo "Go $want or newer is needed, see https://go.dev/doc/install; this one says: $have" >&2
 		failed=1
@@ -37,26 +37,26 @@ need_cc() {
 		missing="$missing gcc libc6-dev"
 }
 
-# The tests compare with what it prints.
+# Kernel tests use its output as a reference.
 need_ipset() {
 	command -v ipset >/dev/null || missing="$missing ipset"
 }
 
-# The tests ask a real one about pods with a real network.
+# CRI tests run pods on a real runtime.
 need_containerd() {
 	for part in containerd:containerd runc:runc /usr/lib/cni/ptp:containernetworking-plugins; do
 		command -v "${part%:*}" >/dev/null || missing="$missing ${part#*:}"
 	done
 }
 
-# Tests make networks of their own with it.
+# Kernel tests create network namespaces and links with it.
 need_ip() {
 	command -v ip >/dev/null || missing="$missing iproute2"
 }
 
 need_root() {
-	if [ "$(uname)" != Linux ] || [ "$(id -u)" != 0 ]; then
-		echo "This needs root on Linux: real nodes have namespaces for processes, mounts and networks of their own." >&2
+	if [ "$(uname)" != Linux ] || [ "$(id -u)" != 0 ] || ! unshare --net --mount true 2>/dev/null; then
+		echo "Missing: root on Linux, with permission to create namespaces." >&2
 		failed=1
 	fi
 }
@@ -66,23 +66,27 @@ need_promtool() {
 	command -v promtool >/dev/null || missing="$missing prometheus"
 }
 
-# They stand in for Windows.
+# Windows tests run under Wine, with stub DLLs built by MinGW.
 need_wine() {
 	command -v wine >/dev/null || missing="$missing wine"
 	command -v x86_64-w64-mingw32-gcc >/dev/null || missing="$missing gcc-mingw-w64-x86-64"
+}
+
+need_buildah() {
+	command -v buildah >/dev/null || missing="$missing buildah"
 }
 
 need_make() {
 	command -v make >/dev/null || missing="$missing make"
 }
 
-# Installs the missing packages. Services that some of them bring do not start, now or with the machine.
+# Installs the missing packages. Their services are neither started nor enabled.
 install_missing() {
 	echo "Installing$missing, which takes a minute." >&2
 	trap 'exit 1' HUP INT TERM
 	log=$(mktemp)
 	policy=/usr/sbin/policy-rc.d # Debian's packages ask it whether they may start a service
-	if [ -e "$policy" ] && ! grep -q unstale "$policy"; then # else a killed call has left it
+	if [ -e "$policy" ] && ! grep -q unstale "$policy"; then # ours may remain from an interrupted run
 		trap 'rm -f "$log"' EXIT
 	else
 		trap 'rm -f "$log" "$policy"' EXIT
@@ -106,9 +110,9 @@ apt_get() {
 	DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=300 "$@" >>"$log" 2>&1 </dev/null
 }
 
-# Each need_… adds the packages to $missing whose programs are not there.
-for what; do
-	"need_$what"
+# Each need_* function appends to $missing or sets $failed.
+for name; do
+	"need_$name"
 done
 if [ -n "$missing" ]; then
 	command="apt-get install -y --no-install-recommends$missing"

@@ -313,8 +313,8 @@ func TestNodesGo(t *testing.T) {
 		t.Errorf("the marks are %+v", m)
 	}
 	deletes := s.proxy.Matching("DELETE nodes")
-	if len(deletes) != 1 || !strings.Contains(string(deletes[0].Body), `"resourceVersion"`) ||
-		!strings.Contains(string(deletes[0].Body), `"uid"`) {
+	if len(deletes) != 1 || !strings.Contains(deletes[0].Body, `"resourceVersion"`) ||
+		!strings.Contains(deletes[0].Body, `"uid"`) {
 		t.Errorf("%d deletions", len(deletes))
 	}
 	// One that comes back registers anew, and begins anew.

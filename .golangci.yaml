@@ -1,0 +1,139 @@
+version: "2"
+
+run:
+  build-tags: [grpcnotrace, kernel, e2e, wine]
+
+linters:
+  default: standard
+  enable:
+    - copyloopvar
+    - depguard
+    - errorlint
+    - nolintlint
+    - unconvert
+  exclusions:
+    presets: [std-error-handling]
+    rules:
+      # Tests ignore teardown errors, and format errors that may be nil.
+      - path: (_test\.go$|^test/)
+        linters: [errcheck, errorlint]
+  settings:
+    staticcheck:
+      checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022] # the defaults, without refactoring hints
+    nolintlint:
+      require-explanation: true
+      require-specific: true
+    # The package layers of ARCHITECTURE.md. Tests and test/ may import any package.
+    depguard:
+      rules:
+        leaves:
+          list-mode: lax
+          files:
+            - "${config-path}/docs/**"
+            - "${config-path}/status/kubeapi/**"
+            - "${config-path}/status/document/**"
+            - "${config-path}/deploy/*.go"
+            - "${config-path}/deploy/oci/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        gossip:
+          list-mode: lax
+          files:
+            - "${config-path}/gossip/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/gossip
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        dataplane:
+          list-mode: lax
+          files:
+            - "${config-path}/dataplane/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/dataplane
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        status:
+          list-mode: lax
+          files:
+            - "${config-path}/status/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/status$
+            - github.com/unstale/unstale/status/kubeapi
+            - github.com/unstale/unstale/status/document
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        agent:
+          list-mode: lax
+          files:
+            - "${config-path}/agent/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/agent
+            - github.com/unstale/unstale/dataplane
+            - github.com/unstale/unstale/docs
+            - github.com/unstale/unstale/gossip
+            - github.com/unstale/unstale/status
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        agent-local:
+          list-mode: lax
+          files:
+            - "${config-path}/agent/config/**"
+            - "${config-path}/agent/kernel/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/agent/config
+            - github.com/unstale/unstale/dataplane
+            - github.com/unstale/unstale/status
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        test-helpers:
+          list-mode: lax
+          files:
+            - "$all"
+            - "!${config-path}/test/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/unstale/unstale/test, desc: only tests may import test helpers}
+        client-go:
+          list-mode: lax
+          files:
+            - "$all"
+            - "!${config-path}/status/**"
+            - "!${config-path}/agent/**"
+            - "!${config-path}/cmd/**"
+            - "!${config-path}/test/**"
+            - "!$test"
+          deny:
+            - {pkg: k8s.io/client-go, desc: this package must not call the API server}
+        memberlist:
+          list-mode: lax
+          files:
+            - "$all"
+            - "!${config-path}/gossip/**"
+            - "!${config-path}/test/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/hashicorp/memberlist, desc: use package gossip}
+        kernel:
+          list-mode: lax
+          files:
+            - "$all"
+            - "!${config-path}/dataplane/**"
+            - "!${config-path}/test/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/cilium/ebpf, desc: use package dataplane}
+            - {pkg: github.com/vishvananda/netlink, desc: use package dataplane}
+            - {pkg: github.com/Microsoft/hnslib, desc: use package dataplane}
+
+formatters:
+  enable: [gofmt]
+
+issues:
+  max-issues-per-linter: 0
+  max-same-issues: 0
