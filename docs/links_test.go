@@ -94,7 +94,7 @@ func TestNamedTargetsExist(t *testing.T) {
 	}
 	target := regexp.MustCompile("(?m)(?:`|^    |&& )make ([a-z][a-z0-9-]*)")
 	for path, text := range check.Documents(t, "..") {
-		for _, named := range target.FindAllStringSubmatch(text, -1) {
+		for _, named := range target.FindAllStringSubmatch(check.IndentShellBlocks(text), -1) {
 			if !strings.Contains(string(makefile), "\n"+named[1]+":") {
 				t.Errorf("%s names make %s, which does not exist", path, named[1])
 			}

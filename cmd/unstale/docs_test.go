@@ -16,7 +16,7 @@ func TestDocumentedCommands(t *testing.T) {
 	call := regexp.MustCompile(`^[ (\$]*(?:bin/|kubectl |/)?unstale(?: (.*))?$`)
 	calls := 0
 	for file, text := range check.Documents(t, "../..") {
-		text = strings.ReplaceAll(text, "```", "") // fences would pair up with what is between code
+		text = strings.ReplaceAll(check.IndentShellBlocks(text), "```", "") // fences would pair up with what is between code
 		for _, span := range code.FindAllStringSubmatch(text, -1) {
 			line, _, _ := strings.Cut(strings.ReplaceAll(span[1]+span[2], "\n", " "), " #")
 			for _, part := range regexp.MustCompile(`&&|;|\|| -- |[<>]`).Split(line, -1) {
