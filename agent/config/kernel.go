@@ -52,7 +52,7 @@ func (c *Kernel) complete() {
 	}
 }
 
-// modes are those of the targets.
+// modes returns the mode fields of the targets that inherit c.Mode.
 func (c *Kernel) modes() []*status.Mode {
 	var modes []*status.Mode
 	for i := range c.IPSets {
@@ -61,7 +61,7 @@ func (c *Kernel) modes() []*status.Mode {
 	for i := range c.BPFMaps {
 		modes = append(modes, &c.BPFMaps[i].Mode)
 	}
-	return append(modes, &c.Conntrack.Mode, &c.Neighbors.Mode, &c.HNS.Mode)
+	return append(modes, &c.Conntrack.Mode, &c.Neighbors.Mode)
 }
 
 // OnSandboxLoss says what becomes of an address that is still in its pod's status while its sandbox is gone.
@@ -205,11 +205,13 @@ type HNS struct {
 	// DeleteOrphanEndpoints allows deleting endpoints of pods that have lost their address, when no container has them.
 	// Default false.
 	DeleteOrphanEndpoints bool `json:"deleteOrphanEndpoints"`
-	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
+	// Mode defaults to Report, because removing an ACL can disable a NetworkPolicy. Enforce takes effect only if
+	// Kernel.Mode is Enforce too.
 	Mode status.Mode `json:"mode"`
 }
 
 func (c *HNS) setDefaults() {
+	c.Mode = status.Report
 	c.Enabled = true
 	c.ACLPrefix = "azure-acl-"
 }

@@ -45,12 +45,14 @@ func TestKernelTargets(t *testing.T) {
 // On Windows there are pods' endpoints instead of connections and neighbours.
 func TestKernelTargetsOnWindows(t *testing.T) {
 	for text, want := range map[string]string{
-		"kernel: {}":                                   "hns node report [azure-acl-]",
-		"kernel: {mode: Enforce}":                      "hns node enforce [azure-acl-]",
-		"kernel: {hns: {enabled: false}}":              "",
-		"kernel: {hns: {aclPrefix: x-}}":               "hns node report [x-]",
-		"kernel: {mode: Enforce, hns: {mode: Report}}": "hns node report [azure-acl-]",
-		"kernel: {mode: Enforce, hns: {deleteOrphanEndpoints: true}}": "hns node enforce " +
+		"kernel: {}":                                    "hns node report [azure-acl-]",
+		"kernel: {mode: Enforce}":                       "hns node report [azure-acl-]",
+		"kernel: {hns: {mode: Enforce}}":                "hns node report [azure-acl-]",
+		"kernel: {mode: Enforce, hns: {mode: Enforce}}": "hns node enforce [azure-acl-]",
+		"kernel: {hns: {enabled: false}}":               "",
+		"kernel: {hns: {aclPrefix: x-}}":                "hns node report [x-]",
+		"kernel: {mode: Enforce, hns: {mode: Report}}":  "hns node report [azure-acl-]",
+		"kernel: {mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Enforce}}": "hns node enforce " +
 			"[azure-acl-]hnsOrphans node enforce []",
 		"kernel: {mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Report}}": "hns node report " +
 			"[azure-acl-]hnsOrphans node report []",

@@ -182,7 +182,7 @@ kernel:
 `)
 	got := []status.Mode{c.Kernel.IPSets[0].Mode, c.Kernel.BPFMaps[0].Mode, c.Kernel.Conntrack.Mode,
 		c.Kernel.Neighbors.Mode, c.Kernel.HNS.Mode}
-	check.Equal(t, got, []status.Mode{"Report", "Enforce", "Enforce", "Report", "Enforce"})
+	check.Equal(t, got, []status.Mode{"Report", "Enforce", "Enforce", "Report", "Report"}) // HNS does not inherit
 }
 
 func TestRecoveryDefaults(t *testing.T) {

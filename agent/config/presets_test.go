@@ -207,7 +207,7 @@ func TestKernelPresetsAreReportOnly(t *testing.T) {
 		for usage, cfg := range map[string]*Config{"named": named, "copied": copied} {
 			t.Run(preset.Name+"/"+usage, func(t *testing.T) {
 				var enforced []string
-				for _, target := range cfg.Kernel.Targets(status.Enforce, "linux") {
+				for _, target := range append(cfg.Kernel.Targets(status.Enforce, "linux"), cfg.Kernel.Targets(status.Enforce, "windows")...) {
 					if target.Enforce {
 						enforced = append(enforced, target.Name)
 					}

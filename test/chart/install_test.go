@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -71,7 +72,10 @@ func TestInstall(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "values.yaml")
 	must(os.WriteFile(file, []byte(everything), 0o600))
 	must(helm("unstale", "upgrade", "unstale", chart, "--values", file))
-	must(helm("unstale", "upgrade", "unstale", chart, "--reset-then-reuse-values", "--set", "config.mode=Enforce"))
+	must(helm("unstale", "upgrade", "unstale", chart, "--reset-then-reuse-values", "--set", "config.mode=Enforce,config.kernel.mode=Enforce"))
+	if !regexp.MustCompile(`calico-pods .*\(only reported\)`).Match(said) {
+		t.Errorf("the notes do not list the CNI preset as report-only:\n%s", said)
+	}
 	if key, _, _ := unstructured.NestedString(s.Get(t, secrets, "unstale", "unstale-gossip").Object, "data",
 		"token"); key == "" {
 		t.Error("an upgrade has taken the gossip key away")

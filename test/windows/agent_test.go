@@ -132,8 +132,8 @@ func (l *log) String() string {
 // windowsPath is how Wine has a file.
 func windowsPath(file string) string { return `Z:` + strings.ReplaceAll(file, "/", `\`) }
 
-// agent starts the agent, with more fields for kernel.
-func (h *host) agent(kernel string) (stop func(), said *log) {
+// agent starts the agent in Enforce mode. hnsOptions holds additional YAML fields for kernel.hns.
+func (h *host) agent(hnsOptions string) (stop func(), said *log) {
 	h.Helper()
 	config := filepath.Join(h.state, "unstale.yaml")
 	text := fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
@@ -141,8 +141,8 @@ kind: AgentConfiguration
 report: {name: ""}
 gossip: {bindAddress: %s, insecure: true}
 http: {debugAddress: "", metricsAddress: ""}
-kernel: {mode: Enforce, %s grace: 1s, stateDir: '%s'}
-`, apiserver.Address(), kernel, windowsPath(h.state))
+kernel: {mode: Enforce, hns: {mode: Enforce, %s}, grace: 1s, stateDir: '%s'}
+`, apiserver.Address(), hnsOptions, windowsPath(h.state))
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		h.Fatal(err)
 	}
@@ -267,7 +267,7 @@ func TestAgentDeletesOrphans(t *testing.T) {
 	h.endpoint(3, "10.3.0.3", attached, nat)
 	h.pod("a", "10.3.0.1", nil)
 	h.pod("b", "10.3.0.3", nil)
-	stop, said := h.agent("hns: {deleteOrphanEndpoints: true},")
+	stop, said := h.agent("deleteOrphanEndpoints: true")
 	h.awaitJournal(said, "10.3.0.1")
 	h.awaitJournal(said, "10.3.0.3")
 	for _, pod := range []string{"a", "b"} {
