@@ -45,7 +45,8 @@ func accepts(t *testing.T, s *apiserver.Server) {
 		"every preset":              {every + "Report}", current},
 		"every preset that removes": {every + "Enforce}", current},
 		"for Kubernetes 1.33":       {every + "Enforce}", "1.33.0"},
-		"for Kubernetes 1.30":       {every + "Enforce}\npolicies: {existingNodes: Always}", "1.30.0"},
+		"for Kubernetes 1.30":       {every + "Enforce}" + strictPolicies, "1.30.0"},
+		"strict policies":           {every + "Enforce}" + strictPolicies, current},
 		"everything":                {everything, current},
 		"everything that removes":   {everything + "  mode: Enforce\n", current},
 		"nothing that can be off": {

@@ -189,6 +189,11 @@ func (c *cluster) left(t *testing.T, node string) (objects []string) {
 // Agents with the chart's rights, and its policies in force, do all their work: in the resources of every preset what
 // departed nodes left goes, and what lives stays.
 func TestAgentsWork(t *testing.T) {
+	t.Run("default policies", func(t *testing.T) { testAgentsWork(t, "") })
+	t.Run("strict policies", func(t *testing.T) { testAgentsWork(t, strictPolicies) })
+}
+
+func testAgentsWork(t *testing.T, extraValues string) {
 	var names []string
 	for _, p := range config.Presets() {
 		if len(p.Entries)+len(p.Objects) > 0 {
@@ -211,7 +216,7 @@ func TestAgentsWork(t *testing.T) {
     nodeName: {name: {}}
     livesWith: {pods: {labelSelector: with=pods}}
     trusted: true
-`))
+`+extraValues))
 	nodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}
 	c.CreateNodes(t, slices.Concat(nodes, presets.Living, []string{presets.Gone})...)
 	for _, node := range presets.Living {

@@ -22,6 +22,9 @@ import (
 // usual are the presets of tests that need no others.
 var usual = []string{"nri-plugins", "nfd", "kubernetes"}
 
+// strictPolicies enables the policies that protect existing Nodes, which are off by default before Kubernetes 1.37.
+const strictPolicies = "\npolicies: {existingNodes: Always}\n"
+
 // values are those that a cluster's chart is rendered with: some presets, a target with places of all forms, and more,
 // which goes on from there.
 func values(presets []string, more string) string {
@@ -60,8 +63,7 @@ type cluster struct {
 func install(t testing.TB, server *apiserver.Server, values string) *cluster {
 	t.Helper()
 	c := &cluster{Server: server}
-	// The policies' CEL depends on the server version. existingNodes is only on by default from Kubernetes 1.37.
-	c.objects = objects(t, values, "--kube-version", c.Version(t).String(), "--set", "policies.existingNodes=Always")
+	c.objects = objects(t, values, "--kube-version", c.Version(t).String()) // the policies depend on the version
 	c.config = configuration(t, c.objects)
 	for _, preset := range c.config.Presets {
 		presets.Install(t, c.Server, preset)

@@ -23,7 +23,7 @@ import (
 //	go test ./test/chart -run '^$' -bench Policies
 func BenchmarkPolicies(b *testing.B) {
 	const nodes, keys = 5000, 6000
-	c := install(b, apiserver.Shared(b), values(usual, ""))
+	c := install(b, apiserver.Shared(b), values(usual, strictPolicies))
 	names := make([]string, keys)
 	entries := make([]string, keys)
 	for i := range names {

@@ -26,7 +26,7 @@ func (m members) Departed() []string                       { return nil }
 // A pruner with the chart's rights, and its policies in force, does all its work: it taints Nodes that stay Unknown,
 // takes the taint off one that is back, and deletes the other. Its clock is the test's.
 func TestPruner(t *testing.T) {
-	c := install(t, apiserver.Shared(t), values(usual, ""))
+	c := install(t, apiserver.Shared(t), values(usual, strictPolicies))
 	own, dead, back := apiserver.Unique("own"), apiserver.Unique("dead"), apiserver.Unique("back")
 	opted := map[string]string{"unstale.dev/removable": "true"}
 	ready := func(name, is string) {

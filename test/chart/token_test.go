@@ -26,7 +26,7 @@ func preconditions(format string, args ...any) string {
 
 // Whoever has an agent's token, or a pruner's, can do with it what agents do, and nothing that harms what lives.
 func TestStolenToken(t *testing.T) {
-	c := install(t, apiserver.Shared(t), values(usual, ""))
+	c := install(t, apiserver.Shared(t), values(usual, strictPolicies))
 	own, live, gone := apiserver.Unique("own"), apiserver.Unique("live"), apiserver.Unique("gone")
 	unknown, healthy, control := apiserver.Unique("unknown"), apiserver.Unique("healthy"), apiserver.Unique("control")
 	opted := map[string]string{"unstale.dev/removable": "true"}
