@@ -1,3 +1,5 @@
+# Builds for other platforms may need a dedicated builder first: docker buildx create --use
+#
 # Linux image (the default target):
 #
 #   docker buildx build --platform linux/amd64,linux/arm64 --tag REGISTRY/unstale:dev --push .
@@ -6,7 +8,7 @@
 #
 #   docker buildx build --platform windows/amd64 --target windows --tag REGISTRY/unstale:dev-windows --push .
 #
-# The build arguments VERSION, COMMIT and DATE set the image labels and the output of "unstale version".
+# The build arguments VERSION, COMMIT and DATE set the Linux image's labels and the output of "unstale version".
 
 ARG BUILDER_IMAGE=golang:1.26
 # The agent verifies the API server with the service account's CA bundle. Use a base image with public CA certificates

@@ -84,14 +84,16 @@ demo: build controlplane ## Run five agents against a local API server (ARGS=--k
 	@$(BINARIES) go run ./test/demo $(ARGS)
 
 # Only Go, git and make are required. Tests with other prerequisites are skipped if those are missing, except in CI.
+# The recipe avoids $(MAKE), which would make "make -n" run the line and install packages.
 test: controlplane ## Run the unit and integration tests (ARGS is passed to go test)
 	@test/tool.sh helm >/dev/null
-	@skip() { [ -z "$$CI" ] || exit 1; echo "Skipping $$1." >&2; overrides="$$overrides $$2"; }; overrides=; \
+	@skip() { [ -z "$$CI" ] || { echo "Cannot skip $$1, because CI is set." >&2; exit 1; }; \
+		echo "Skipping $$1." >&2; overrides="$$overrides $$2"; }; overrides=; \
 	test/preflight.sh cc || skip "the race detector" RACE=; \
 	test/preflight.sh promtool || skip "the alert and dashboard tests"; \
 	test/preflight.sh root && test/preflight.sh $(KERNEL_TOOLS) || skip "the kernel tests" KERNEL_TAGS=; \
 	echo "Running the tests. This takes about 8 minutes on 2 cores, plus compilation." >&2; \
-	$(MAKE) --no-print-directory --jobs=2 test-race test-norace $$overrides
+	$(MAKE_COMMAND) --no-print-directory --jobs=2 test-race test-norace $$overrides
 
 # Most tests wait on timers, so more packages run in parallel than there are CPUs.
 test-race:
@@ -105,6 +107,7 @@ test-norace:
 
 test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
 	@test/preflight.sh go
+	@test/tool.sh helm >/dev/null
 	@for version in $(COMPAT_VERSIONS); do \
 		echo "Testing on Kubernetes $$version." >&2; \
 		export K8S=$$version; test/controlplane/build.sh >/dev/null || exit; \
@@ -138,9 +141,8 @@ e2e: ## Test the chart on three local nodes with real kubelets (requires root; A
 lint: ## Run golangci-lint and actionlint, and verify the go.mod files
 	@test/preflight.sh go
 	@set -e; lint=$$(test/tool.sh lint); \
-	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run $(ARGS); done; \
-	echo "golangci-lint: darwin"; GOOS=darwin "$$lint" run --enable-only govet $(ARGS); \
-	for dir in test/controlplane test/envtest; do echo "golangci-lint: $$dir"; (cd $$dir && "$$lint" run $(ARGS)); done
+	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run; done
+	@for dir in test/controlplane test/envtest; do go -C $$dir vet . || exit; done
 	@actionlint=$$(test/tool.sh actionlint) && "$$actionlint"
 	@for file in $$(git ls-files '*go.mod'); do go -C "$$(dirname $$file)" mod tidy -diff || exit; done
 

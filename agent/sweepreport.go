@@ -244,7 +244,7 @@ func (r *reporter) update(ctx context.Context, stopped map[string]stopping) (tri
 	}
 	limit := updateTimeout
 	if len(stopped) > 0 {
-		limit = 2 * a.options.ownerTimeout // later nobody waits any more
+		limit = 2 * a.options.ownerTimeout // requesters have given up by then
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

@@ -40,7 +40,7 @@ func machineHistory(t *testing.T, random *rand.Rand) {
 	s.server.Install(t, hosts.YAML())
 	namespace := s.server.Namespace(t)
 	s.options.Policy.PruneAfter, s.options.Policy.MaxUnhealthy = 5*time.Minute, 100
-	s.options.Policy.PruneInterval = 0 // it is by the API server's clock, which is frozen
+	s.options.Policy.PruneInterval = 0 // measured on the API server's clock, which is frozen
 	s.options.Infrastructure = []InfrastructureSource{{Name: "hosts", Resource: hosts.GVR(), Namespace: namespace,
 		ProviderID: document.FieldPath{"spec", "id"}}}
 	s.restart()

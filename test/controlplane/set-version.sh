@@ -2,6 +2,13 @@
 # Sets the Kubernetes version of this module, with every staging module that follows from it:  set-version.sh v1.37.2
 set -eu
 version=${1:?usage: set-version.sh vX.Y.Z}
+case "$version" in
+v1.*.*) ;;
+*)
+	echo "Cannot build Kubernetes $version from source: name a patch release, such as v1.37.2." >&2
+	exit 1
+	;;
+esac
 cd "$(dirname "$0")"
 staging=v0.${version#v1.}
 go mod edit -require "k8s.io/kubernetes@$version"
