@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -148,6 +149,10 @@ func TestModeReportWritesNothing(t *testing.T) {
 	}
 }
 
+type roundTripperFunc func(*http.Request) (*http.Response, error)
+
+func (f roundTripperFunc) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
 // Whatever keeps a Node from being read keeps its entry. Nodes with long names are asked for one by one.
 func TestNodeThatCannotBeRead(t *testing.T) {
 	notFound := func(kind, name string) *apiserver.Fault {
@@ -183,8 +188,18 @@ func TestNodeThatCannotBeRead(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newScene(t, 1, `{nodes: {KEEP0: 1, gone.a: 1, gone.b: 1}}`, paths("status.nodes")...)
+			// Count on the client side: net/http replays a dropped GET on each idle connection, and the number of
+			// those depends on how earlier requests overlapped.
+			var sent atomic.Int32
 			report := s.sweep(func() {
-				s.proxy.Reset()
+				s.nodes.client = s.nodes.client.Through(func(next http.RoundTripper) http.RoundTripper {
+					return roundTripperFunc(func(r *http.Request) (*http.Response, error) {
+						if r.URL.Path == nodeNamed("gone.a") {
+							sent.Add(1)
+						}
+						return next.RoundTrip(r)
+					})
+				})
 				s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 					if r.URL.Path == nodeNamed("gone.a") {
 						return fault
@@ -195,10 +210,8 @@ func TestNodeThatCannotBeRead(t *testing.T) {
 			s.equal("verdicts", s.verdicts(report),
 				"gone.a=Keep/Unconfirmed gone.b=Remove/NodeGone KEEP0=Keep/NodeExists")
 			s.equal("left", s.left(), `{"KEEP0":1,"gone.a":1}`)
-			// Twice at most for each attempt (net/http sends a GET again when a kept connection was dropped), and the
-			// other two.
-			if n := len(s.proxy.Matching("GET nodes")); n > 2*kubeapi.MaxAttempts+2 {
-				t.Errorf("%d requests for Nodes: retried without a bound", n)
+			if n := sent.Load(); n == 0 || n > kubeapi.BriefAttempts {
+				t.Errorf("got %d requests for the Node, want 1 to %d", n, kubeapi.BriefAttempts)
 			}
 		})
 	}
