@@ -31,9 +31,11 @@ buildah config --env PATH=/goroot/bin:/usr/bin --env GOCACHE=/gocache --env GOMO
 buildah commit --quiet --rm "$container" unstale-builder >/dev/null
 go mod download
 
+# BUILDPLATFORM is passed explicitly because buildah 1.28 does not resolve it in a FROM instruction.
 for arch in amd64 arm64; do
 	buildah build --quiet --pull-never --platform "linux/$arch" --tag "unstale:$arch" \
 		--build-arg BUILDER_IMAGE=localhost/unstale-builder --build-arg VERSION=v0.0.1-test \
+		--build-arg "BUILDPLATFORM=linux/$(go env GOHOSTARCH)" \
 		--volume /usr:/usr:ro --volume "$(go env GOROOT):/goroot:ro" \
 		--volume "$(go env GOCACHE):/gocache" --volume "$(go env GOMODCACHE):/gomodcache" . >/dev/null
 	config=$(buildah inspect --type image --format '{{.OCIv1.Architecture}} {{.OCIv1.Config.User}} {{.OCIv1.Config.Entrypoint}}' "unstale:$arch")
