@@ -78,7 +78,9 @@ func (c *cluster) run(t *testing.T, nodes ...string) (stop func()) {
 	file := c.agentConfig(t)
 	reads := []string{"/apis/unstale.dev/v1alpha1/sweepreports/unstale"}
 	for _, target := range c.config.StatusTargets() {
-		reads = append(reads, path(&target))
+		if presets.IsServed(t, c.Server, target.Resource.GroupVersion().String()) {
+			reads = append(reads, path(&target))
+		}
 	}
 	if c.config.Kernel != nil {
 		reads = append(reads, "/api/v1/pods")
@@ -233,7 +235,11 @@ func testAgentsWork(t *testing.T, extraValues string) {
 		report, _, _ := unstructured.NestedMap(c.Get(t, status.SweepReports, "", "unstale").Object, "status")
 		targets, _ := report["targets"].(map[string]any)
 		for _, target := range c.config.StatusTargets() {
-			if state, _, _ := unstructured.NestedString(targets, target.Name, "state"); state != string(status.OK) {
+			want := status.OK
+			if !presets.IsServed(t, c.Server, target.Resource.GroupVersion().String()) {
+				want = status.NotInstalled
+			}
+			if state, _, _ := unstructured.NestedString(targets, target.Name, "state"); state != string(want) {
 				return fmt.Errorf("%s: %v", target.Name, targets[target.Name])
 			}
 		}

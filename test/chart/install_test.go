@@ -135,9 +135,12 @@ func finishUntaint(t *testing.T, s *apiserver.Server, ended <-chan error) {
 		t.Fatalf("UntaintAll() = %v, %v; want one Node", untainted, err)
 	}
 	now := time.Now().UTC().Format(time.RFC3339)
+	conditions := `{"type":"Complete","status":"True"}`
+	if s.Version(t).Minor() > 30 { // Kubernetes 1.30 rejects this condition on a Job without a success policy
+		conditions = `{"type":"SuccessCriteriaMet","status":"True"},` + conditions
+	}
 	s.PatchStatus(t, jobs, "unstale", name,
-		fmt.Sprintf(`{"status":{"startTime":%[1]q,"completionTime":%[1]q,"succeeded":1,"conditions":[
-		{"type":"SuccessCriteriaMet","status":"True","lastTransitionTime":%[1]q},{"type":"Complete","status":"True","lastTransitionTime":%[1]q}]}}`, now))
+		fmt.Sprintf(`{"status":{"startTime":%[1]q,"completionTime":%[1]q,"succeeded":1,"conditions":[%[2]s]}}`, now, conditions))
 }
 
 // labelled are all objects in the cluster that have a label.

@@ -10,6 +10,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
+	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/apiserver"
@@ -48,6 +49,13 @@ func read(t testing.TB, preset string) (definitions, objects []string) {
 	return definitions, objects
 }
 
+// IsServed reports whether server is recent enough for apiVersion. ResourceSlices reached v1 in Kubernetes 1.34; the
+// presets' other built-in APIs exist in every supported version.
+func IsServed(t testing.TB, server *apiserver.Server, apiVersion string) bool {
+	t.Helper()
+	return apiVersion != "resource.k8s.io/v1" || server.Version(t).Minor() >= 34
+}
+
 // Install defines a preset's resources.
 func Install(t testing.TB, server *apiserver.Server, preset string) {
 	t.Helper()
@@ -63,6 +71,13 @@ func Apply(t testing.TB, server *apiserver.Server, preset string) {
 	Install(t, server, preset)
 	_, objects := read(t, preset)
 	for _, one := range objects {
+		var meta metav1.TypeMeta
+		if err := yaml.Unmarshal([]byte(one), &meta); err != nil {
+			t.Fatal(err)
+		}
+		if !IsServed(t, server, meta.APIVersion) {
+			continue
+		}
 		for _, namespace := range regexp.MustCompile(`namespace: ([\w-]+)`).FindAllStringSubmatch(one, -1) {
 			server.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+namespace[1]+"}\n")
 		}
@@ -76,7 +91,7 @@ func Text(t testing.TB, server *apiserver.Server, targets []status.Target) strin
 	var all strings.Builder
 	read := map[schema.GroupVersionResource]bool{}
 	for _, target := range targets {
-		if read[target.Resource] {
+		if read[target.Resource] || !IsServed(t, server, target.Resource.GroupVersion().String()) {
 			continue
 		}
 		read[target.Resource] = true
