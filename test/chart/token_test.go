@@ -79,6 +79,11 @@ apiVersion: chart.test/v1
 kind: Widget
 metadata: {name: pairs}
 status: {failed: [{name: x1, p: 1}, {name: x1, p: 2}, {name: x2, p: 1}, {name: x2, p: 2}, {name: x3, p: 1}, {name: x3, p: 2}]}
+---
+apiVersion: chart.test/v1
+kind: Widget
+metadata: {name: four}
+status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
 `, own, live, gone))
 	topology := "apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: " +
 		"%s}\ntopologyPolicies: [none]\nzones: []\n"
@@ -99,7 +104,13 @@ status: {failed: [{name: x1, p: 1}, {name: x1, p: 2}, {name: x2, p: 1}, {name: x
 	patch := func(path, operations string) try { return try{http.MethodPatch, path, "[" + operations + "]"} }
 	uid := func(id any) string { return preconditions(`"uid":%q`, id) }
 	const policy, rbac = "ValidatingAdmissionPolicy", "cannot "
-	const twice = "key x1 already exists" // a policy refuses it too, in these words
+	// From Kubernetes 1.33 the policy converts lists to maps, and rejects an oversized removal from a list with
+	// duplicates through this evaluation error.
+	const duplicateKey = "key x1 already exists"
+	twice := duplicateKey
+	if c.Version(t).Minor() < 33 {
+		twice = "more than 3 nodes"
+	}
 	taint := `{"op":"add","path":"/spec/taints/-","value":{"key":"node.kubernetes.io/out-of-service","value":"unstale","effect":"NoExecute"}}`
 	whole := preconditions(`"uid":%q,"resourceVersion":%q`, dying.GetUID(), dying.GetResourceVersion())
 
@@ -146,6 +157,9 @@ status: {failed: [{name: x1, p: 1}, {name: x1, p: 2}, {name: x2, p: 1}, {name: x
 		{"remove maxRemovals nodes that a list has twice each",
 			patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/pairs/status",
 				`{"op":"replace","path":"/status/failed","value":[]}`), "", ""},
+		{"remove more than maxRemovals nodes with several entries each",
+			patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/four/status",
+				`{"op":"replace","path":"/status/names","value":[]}`), twice, twice},
 		{"remove from what is kept", patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/kept/status",
 			`{"op":"remove","path":"/status/nodes/`+gone+`"}`), policy, policy},
 		{"add a key to a map", patch(widget+"/status", `{"op":"add","path":"/status/nodes/new","value":{}}`), policy,
@@ -215,7 +229,7 @@ status: {failed: [{name: x1, p: 1}, {name: x1, p: 2}, {name: x2, p: 1}, {name: x
 		switch words {
 		case "":
 			return http.StatusOK
-		case twice:
+		case duplicateKey:
 			return http.StatusUnprocessableEntity
 		}
 		return http.StatusForbidden

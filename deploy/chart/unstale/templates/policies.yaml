@@ -61,11 +61,16 @@ What the API server refuses the agents, whatever their rights: so a stolen token
 {{- $variables = append $variables (dict "name" (printf "%s%dNames" $which $i) "expression" (printf "type(%s) == list ? %s.map(v, %s) : %s.map(k, %s)" $of $of $name $of $key)) }}
 {{- end }}
 {{- $few := printf "%s.size() - %s.size() <= %d" $old $new $most }}
-{{- $fewNodes := printf "%sNames.filter(n, !(n in %sNames)).size() <= %d" $old $new $most }}
-{{- $fewInList := $fewNodes }}
+{{- $fewNodes := "" }}
+{{- $fewInList := "" }}
 {{- if semverCompare ">=1.33.0-0" $.Capabilities.KubeVersion.Version }}
 {{- $fewNodes = printf "%sNames.transformList(i, n, !(n in %sNames) && %sNames.indexOf(n) == i, n).size() <= %d" $old $new $old $most }}
 {{- $fewInList = printf "%sBy.size() - %sBy.size() <= %d || %s" $old $new $most $fewNodes }}
+{{- else }}
+{{- /* Older servers cannot deduplicate a list. Weighting each of a node's k entries by 1/k counts the node once; the 0.5 absorbs rounding. */}}
+{{- $variables = append $variables (dict "name" (printf "removed%d" $i) "expression" (printf "%sNames.filter(n, !(n in %sNames))" $old $new)) }}
+{{- $fewNodes = printf "%[1]s.size() <= %[2]d || %[1]s.map(n, 1.0 / double(%[1]s.filter(m, m == n).size())).sum() < %[2]d.5" (printf "variables.removed%d" $i) $most }}
+{{- $fewInList = $fewNodes }}
 {{- end }}
 {{- $validations = append $validations (dict "expression" (printf "type(%s) == list ? (%s) : (%s || %s)" $old $fewInList $few $fewNodes) "message" (printf "more than %d nodes of %s at once" $most $path)) }}
 {{- if not $place.live }}
