@@ -45,7 +45,8 @@ KERNEL_TAGS := $(shell test/preflight.sh root 2>/dev/null && echo -tags=grpcnotr
 KERNEL_TOOLS = ip ipset containerd
 RACE = -race
 RACE_PACKAGES = agent agent/kernel agent/web dataplane gossip status status/noderecovery
-TEST_FLAGS = -timeout 25m $(KERNEL_TAGS) $(ARGS)
+# -count=1 disables the test cache, which misses files that only a subprocess reads, such as the chart's templates.
+TEST_FLAGS = -count=1 -timeout 25m $(KERNEL_TAGS) $(ARGS)
 space := $(subst ,, )
 comma := ,
 
@@ -111,7 +112,7 @@ test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt
 	@for version in $(COMPAT_VERSIONS); do \
 		echo "Testing on Kubernetes $$version." >&2; \
 		export K8S=$$version; test/controlplane/build.sh >/dev/null || exit; \
-		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner)$$' $(ARGS) ./test/chart || exit; done
+		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner)$$' $(TEST_FLAGS) ./test/chart || exit; done
 
 test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
 	@test/preflight.sh go root buildah
@@ -144,7 +145,7 @@ lint: ## Run golangci-lint and actionlint, and verify the go.mod files
 	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run; done
 	@for dir in test/controlplane test/envtest; do go -C $$dir vet . || exit; done
 	@actionlint=$$(test/tool.sh actionlint) && "$$actionlint"
-	@for file in $$(git ls-files '*go.mod'); do go -C "$$(dirname $$file)" mod tidy -diff || exit; done
+	@for file in $$(find . -name go.mod); do go -C "$$(dirname $$file)" mod tidy -diff || exit; done
 
 generate: ## Regenerate the chart's files, the manifests and the reference documentation
 	@test/preflight.sh go
