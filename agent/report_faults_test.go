@@ -78,6 +78,24 @@ func TestReportHistoryOfAStopAmongYoungAgents(t *testing.T) {
 	})
 }
 
+// An agent that shuts down falls back to the next member if the owner does not respond. That member must clear the entry
+// even though it does not consider itself the owner.
+func TestReportHistoryOfAClearByANonOwner(t *testing.T) {
+	reportFault(t, func(w *reportWorld) {
+		ranked := w.agents["node-0"].owners.ranked(reportKey)
+		fallback, stopping := ranked[1], ranked[2]
+		if _, ok := w.now().Nodes[stopping]; !ok {
+			w.Fatalf("%s has no entry to clear", stopping)
+		}
+		if err := w.agents[stopping].cluster.Ask(w.Context(), fallback, stoppedQuestion, ""); err != nil {
+			w.Fatal(err)
+		}
+		if _, ok := w.now().Nodes[stopping]; ok {
+			w.Errorf("%s acknowledged the request, but did not clear the entry of %s", fallback, stopping)
+		}
+	})
+}
+
 // A known impostor is not asked.
 func TestReportHistoryOfAStopBesideAnImpostor(t *testing.T) {
 	reportFault(t, func(w *reportWorld) {
