@@ -96,14 +96,14 @@ test: controlplane ## Run the unit and integration tests (ARGS is passed to go t
 	echo "Running the tests. This takes about 8 minutes on 2 cores, plus compilation." >&2; \
 	$(MAKE_COMMAND) --no-print-directory --jobs=2 test-race test-norace $$overrides
 
-# Most tests wait on timers, so more packages run in parallel than there are CPUs.
+# The two halves run concurrently. Each package starts its own API servers, so more parallelism starves them of CPU.
 test-race:
-	@$(TEST_ENV) CGO_ENABLED=$(if $(RACE),1,0) go test $(RACE) -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)) $(TEST_FLAGS) $(addprefix ./,$(RACE_PACKAGES))
+	@$(TEST_ENV) CGO_ENABLED=$(if $(RACE),1,0) go test $(RACE) $(TEST_FLAGS) $(addprefix ./,$(RACE_PACKAGES))
 
 # The agent's scale tests and randomized tests are too slow for the race detector, and are tagged !race.
 # Their names must match the -run pattern below.
 test-norace:
-	@$(TEST_ENV) go test -p 2 $(TEST_FLAGS) $$(go list ./... | grep -vE '/unstale/($(subst $(space),|,$(RACE_PACKAGES)))$$')
+	@$(TEST_ENV) go test -p $$((($$(getconf _NPROCESSORS_ONLN) + 1) / 2)) $(TEST_FLAGS) $$(go list ./... | grep -vE '/unstale/($(subst $(space),|,$(RACE_PACKAGES)))$$')
 	@$(if $(RACE),$(TEST_ENV) go test -run 'Crowd|Histor' $(TEST_FLAGS) ./agent)
 
 test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
