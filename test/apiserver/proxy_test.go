@@ -80,7 +80,9 @@ func TestProxyPassesEventsOnAtOnceAndCutsThem(t *testing.T) {
 	s := apiserver.Shared(t)
 	p := s.Proxy(t)
 	ns := s.Namespace(t)
-	w, err := client(t, p.Config()).Resource(apiserver.Pods).Namespace(ns).Watch(t.Context(), metav1.ListOptions{})
+	// Without a resource version, the watch waits for its cache to catch up with other tests' writes. On etcd 3.4.16
+	// that can time out.
+	w, err := client(t, p.Config()).Resource(apiserver.Pods).Namespace(ns).Watch(t.Context(), metav1.ListOptions{ResourceVersion: "0"})
 	if err != nil {
 		t.Fatal(err)
 	}
