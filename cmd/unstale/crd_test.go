@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -18,7 +19,8 @@ import (
 	"github.com/unstale/unstale/test/apiserver"
 )
 
-// installCRD creates what the program prints, in two steps as its help says.
+// installCRD applies the output of "unstale crd" to the shared server. The SweepReport has a fixed name, so it is deleted
+// when the test ends, and callers must not be parallel tests.
 func installCRD(t *testing.T) *apiserver.Server {
 	t.Helper()
 	printed := runProgram(t, "crd")
@@ -30,6 +32,11 @@ func installCRD(t *testing.T) *apiserver.Server {
 	server := apiserver.Shared(t)
 	server.Install(t, definition)
 	server.Apply(t, "", report)
+	t.Cleanup(func() {
+		if err := server.Dynamic().Resource(status.SweepReports).Delete(context.Background(), "unstale", metav1.DeleteOptions{}); err != nil {
+			t.Error(err)
+		}
+	})
 	return server
 }
 

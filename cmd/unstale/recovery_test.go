@@ -11,7 +11,6 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/test/apiserver"
 	chartest "github.com/unstale/unstale/test/chart"
 )
@@ -20,9 +19,7 @@ import (
 // configuration with more of nodeRecovery. Callers must not be parallel tests: node recovery lists all Nodes.
 func newRecoveryCast(t *testing.T) *cast {
 	t.Helper()
-	c := &cast{T: t, server: apiserver.Shared(t)}
-	c.server.Install(t, deploy.SweepReportCRD)
-	c.server.Apply(t, "", deploy.SweepReport)
+	c := &cast{T: t, server: installCRD(t)}
 	for _, name := range []string{"ready", "unknown"} {
 		node := apiserver.Unique(name)
 		c.nodes = append(c.nodes, node)
