@@ -366,6 +366,7 @@ func TestSharedServerMayNotBeStopped(t *testing.T) {
 }
 
 func TestMissingProgram(t *testing.T) {
+	skip.IfShort(t, "runs a shell script")
 	t.Setenv(programEnv, "")
 	t.Setenv("UNSTALE_CACHE", t.TempDir())
 	if _, err := Launch(); err == nil || !strings.Contains(err.Error(), "build it first with `make controlplane`") {
