@@ -19,6 +19,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/neighbor"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
@@ -91,7 +93,7 @@ func TestKernelConnections(t *testing.T) {
 		}
 	}
 	index := link.Attrs().Index
-	neighbor := func(n byte, state, flags int) {
+	addNeighbor := func(n byte, state, flags int) {
 		t.Helper()
 		err := netlink.NeighSet(&netlink.Neigh{
 			LinkIndex: index, IP: k.address(n).AsSlice(), State: state, Flags: flags,
@@ -106,7 +108,7 @@ func TestKernelConnections(t *testing.T) {
 	awaitConnections := func(what string, want ...string) {
 		t.Helper()
 		apiserver.Eventually(t, what, func() error {
-			got := texts(t, dataplane.Conntrack{}, func(e dataplane.Entry) string {
+			got := texts(t, conntrack.Table{}, func(e dataplane.Entry) string {
 				if !strings.Contains(e.Text, fmt.Sprintf("10.%d.", k.net)) {
 					return "" // of the API server and the agent
 				}
@@ -133,9 +135,9 @@ func TestKernelConnections(t *testing.T) {
 	connect(t, udp, at(3, 4000), peer)
 	connect(t, tcp, at(4, 4000), peer)
 	for _, n := range []byte{1, 2, 4} {
-		neighbor(n, unix.NUD_REACHABLE, 0)
+		addNeighbor(n, unix.NUD_REACHABLE, 0)
 	}
-	neighbor(3, unix.NUD_PERMANENT, 0)
+	addNeighbor(3, unix.NUD_PERMANENT, 0)
 	ofStays := []string{"tcp " + at(2, 4000) + " > " + peer, "udp 172.16.0.1:4000 > " + at(2, 53)}
 	ofEnding, ofBefore := "tcp "+at(3, 4000)+" > "+peer, "tcp "+at(4, 4000)+" > "+peer
 
@@ -148,7 +150,7 @@ func TestKernelConnections(t *testing.T) {
 	}
 	k.has("ending", 0)
 	awaitConnections("the lost addresses' connections are gone", append(ofStays, ofEnding, ofBefore)...)
-	k.awaitDecision(dataplane.ConntrackTarget, 3, dataplane.Terminating)
+	k.awaitDecision(conntrack.TargetName, 3, dataplane.Terminating)
 
 	// The next pod with the address begins when the connection is older than a second.
 	started := time.Now().Add(2 * time.Second).Truncate(time.Second)
@@ -164,13 +166,13 @@ func TestKernelConnections(t *testing.T) {
 	k.has("before", 0)
 	ofAfter := "udp " + at(4, 4000) + " > " + peer
 	awaitConnections("what is older than the pod is gone", append(ofStays, ofEnding, ofAfter)...)
-	k.awaitDecision(dataplane.ConntrackTarget, 4, dataplane.OlderThanPod)
-	k.awaitDecision(dataplane.ConntrackTarget, 4, dataplane.PodHasAddress)
+	k.awaitDecision(conntrack.TargetName, 4, dataplane.OlderThanPod)
+	k.awaitDecision(conntrack.TargetName, 4, dataplane.PodHasAddress)
 
 	k.status("ending", ended)
 	k.delete("ending")
 	awaitConnections("it has ended", append(ofStays, ofAfter)...)
-	neighbors := texts(t, dataplane.Neighbors{}, func(e dataplane.Entry) string { return e.Address.String() })
+	neighbors := texts(t, neighbor.Table{}, func(e dataplane.Entry) string { return e.IP.String() })
 	if want := []string{k.address(2).String(), k.address(4).String()}; !slices.Equal(neighbors, want) {
 		t.Errorf("the neighbours are %v, want %v", neighbors, want)
 	}

@@ -22,6 +22,8 @@ import (
 
 	"github.com/unstale/unstale/agent/web"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/bpffs"
 )
@@ -204,13 +206,13 @@ func (k *kernelScene) fillOne(table string, n byte) {
 func (k *kernelScene) awaitJournal(numbers ...byte) {
 	k.scene.Helper()
 	apiserver.Eventually(k.scene.T, "the journal has the addresses", func() error {
-		journal, err := dataplane.JournalDir(k.state).Load()
+		journal, err := scrub.JournalDir(k.state).Load()
 		if err != nil {
 			return err
 		}
 		var had []netip.Addr
 		for _, p := range journal.Pods {
-			had = append(had, slices.Concat(p.Addresses, p.Others)...)
+			had = append(had, slices.Concat(p.PrimaryIPs, p.SecondaryIPs)...)
 		}
 		for _, n := range numbers {
 			if !slices.Contains(had, k.address(n)) {
@@ -294,7 +296,7 @@ func TestKernelEntriesGo(t *testing.T) {
 	if err := k.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
-	journal, err := dataplane.JournalDir(k.state).Load()
+	journal, err := scrub.JournalDir(k.state).Load()
 	if err != nil || len(journal.Pods) != 2 {
 		t.Errorf("the journal has %+v (%v)", journal, err)
 	}
@@ -432,14 +434,14 @@ func TestKernelForceDelete(t *testing.T) {
 	}
 	var waits bool
 	for _, r := range k.losses() {
-		waits = waits || r.Address == k.address(1) && r.NotBefore.Sub(r.Since) >= 30e9
+		waits = waits || r.IP == k.address(1) && r.NotBefore.Sub(r.Since) >= 30e9
 	}
 	if !waits {
 		t.Errorf("the losses are %+v", k.losses())
 	}
 }
 
-func (k *kernelScene) losses() []dataplane.LostAddress {
+func (k *kernelScene) losses() []podip.Release {
 	return k.member.agent.currentWork().kernel.Pending()
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/check"
@@ -80,9 +81,9 @@ func TestMetrics(t *testing.T) {
 	m.requests.sent.WithLabelValues("get", "200").Inc()
 	m.kernel.Lost(dataplane.PodGone)
 	since := time.Now()
-	m.kernel.Removed([]dataplane.TargetReport{{Target: "pods", Findings: []dataplane.Finding{
-		{Decision: dataplane.Decision{Reason: dataplane.PodGone}, Since: since, Removed: true},
-		{Decision: dataplane.Decision{Reason: dataplane.PodGone}, Since: since},
+	m.kernel.Removed([]scrub.TargetReport{{Target: "pods", Findings: []scrub.Finding{
+		{Decision: scrub.Decision{Reason: dataplane.PodGone}, Since: since, Removed: true},
+		{Decision: scrub.Decision{Reason: dataplane.PodGone}, Since: since},
 	}}}, since.Add(11*time.Second))
 	report := passOver("nri")
 	m.swept(report, 30*time.Millisecond)

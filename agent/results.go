@@ -13,7 +13,7 @@ import (
 
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/web"
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
 )
@@ -69,7 +69,7 @@ func (r *results) recordSweep(mode status.Mode, report *status.TargetReport, too
 }
 
 // recordKernel records one look at this node's kernel tables.
-func (r *results) recordKernel(reports []dataplane.TargetReport, took time.Duration) {
+func (r *results) recordKernel(reports []scrub.TargetReport, took time.Duration) {
 	a, now := r.agent, time.Now()
 	a.lost.Add(reports)
 	a.metrics.kernel.Removed(reports, now)

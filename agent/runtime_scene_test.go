@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/node"
 )
@@ -79,9 +80,9 @@ func TestKernelAsksTheRuntime(t *testing.T) {
 	r.awaitLog("the container runtime is asked before an entry goes")
 
 	r.delete("forced")
-	r.awaitDecision("node", forced, dataplane.StillRuns)
+	r.awaitDecision("node", forced, dataplane.SandboxRunning)
 	r.has("flickers", 0)
-	r.awaitDecision("node", flickers, dataplane.SandboxHas)
+	r.awaitDecision("node", flickers, dataplane.SandboxExists)
 	if got := r.entries("node"); !slices.Equal(got, []byte{forced, flickers, last}) {
 		t.Errorf("the table has %v", got)
 	}
@@ -90,8 +91,8 @@ func TestKernelAsksTheRuntime(t *testing.T) {
 	r.end("flickers")
 	r.awaitEntries("likewise", "node", last)
 	apiserver.Eventually(t, "nobody asks any more whether that was right", func() error {
-		if slices.ContainsFunc(r.losses(), func(l dataplane.LostAddress) bool {
-			return l.Address == r.address(flickers)
+		if slices.ContainsFunc(r.losses(), func(l podip.Release) bool {
+			return l.IP == r.address(flickers)
 		}) {
 			return errors.New("it is not done with")
 		}

@@ -24,7 +24,7 @@ func TestReasonsAreDocumented(t *testing.T) {
 		section, -1) {
 		documented = append(documented, row[1])
 	}
-	parsed, err := parser.ParseFile(token.NewFileSet(), "verdict.go", nil, 0)
+	parsed, err := parser.ParseFile(token.NewFileSet(), "reason.go", nil, 0)
 	if err != nil {
 		t.Fatal(err)
 	}

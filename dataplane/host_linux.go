@@ -11,7 +11,7 @@ import (
 
 // ReadHost reads the node's own addresses and interfaces, in the network namespace of the caller.
 func ReadHost() (HostState, error) {
-	s := HostState{Addresses: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
+	s := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
 	links, err := netlink.LinkList()
 	if err != nil {
 		return s, fmt.Errorf("list the interfaces: %w", err)
@@ -27,7 +27,7 @@ func ReadHost() (HostState, error) {
 	}
 	for _, a := range addresses {
 		if ip, ok := netip.AddrFromSlice(a.IP); ok {
-			s.Addresses[ip.Unmap()] = names[a.LinkIndex]
+			s.IPs[ip.Unmap()] = names[a.LinkIndex]
 		}
 	}
 	return s, nil

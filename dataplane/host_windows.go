@@ -12,7 +12,7 @@ import (
 
 // ReadHost reads the node's own addresses and interfaces.
 func ReadHost() (HostState, error) {
-	s := HostState{Addresses: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
+	s := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
 	interfaces, err := net.Interfaces()
 	if err != nil {
 		return s, fmt.Errorf("list the interfaces: %w", err)
@@ -25,7 +25,7 @@ func ReadHost() (HostState, error) {
 		}
 		for _, a := range addresses {
 			if prefix, err := netip.ParsePrefix(a.String()); err == nil {
-				s.Addresses[prefix.Addr().Unmap().WithZone("")] = i.Name
+				s.IPs[prefix.Addr().Unmap().WithZone("")] = i.Name
 			}
 		}
 	}

@@ -4,7 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/bpfmap"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 )
 
@@ -86,7 +87,7 @@ type IPSet struct {
 	// MaxElemNot leaves sets with this maxelem alone. 0: none.
 	MaxElemNot uint32 `json:"maxElemNot"`
 	// Scope is required.
-	Scope dataplane.Scope `json:"scope"`
+	Scope scrub.Scope `json:"scope"`
 	// OnSandboxLoss defaults to Report.
 	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss"`
 	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
@@ -112,7 +113,7 @@ type BPFMap struct {
 	// OwnerInterface is where the value holds the index of the pod's host interface.
 	OwnerInterface *OwnerInterface `json:"ownerInterface,omitempty"`
 	// Scope is required.
-	Scope dataplane.Scope `json:"scope"`
+	Scope scrub.Scope `json:"scope"`
 	// OnSandboxLoss defaults to Report.
 	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss"`
 	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
@@ -123,7 +124,7 @@ func (c *BPFMap) setDefaults() { c.OnSandboxLoss = SandboxLossReport }
 
 // Expect is what must be true of a map before it is touched. 0 and "" mean any.
 type Expect struct {
-	Type dataplane.MapType `json:"type"` // such as Hash or LPMTrie
+	Type bpfmap.MapType `json:"type"` // such as Hash or LPMTrie
 	// KeySize and ValueSize are in bytes.
 	KeySize   int `json:"keySize"`
 	ValueSize int `json:"valueSize"`
@@ -139,10 +140,10 @@ type Address struct {
 	// Family is where a byte of the key tells what the 16 bytes hold.
 	Family *Family `json:"family,omitempty"`
 	// Role of the address in the entry. Default owner.
-	Role dataplane.Role `json:"role"`
+	Role bpfmap.Role `json:"role"`
 }
 
-func (c *Address) setDefaults() { c.Role = dataplane.RoleOwner }
+func (c *Address) setDefaults() { c.Role = bpfmap.RoleOwner }
 
 // Family is a byte of the key that tells the address family, and its two values.
 type Family struct {
@@ -161,7 +162,7 @@ type PrefixLength struct {
 // KeepBits protects entries with certain bits: those whose number at Offset, masked, equals Equals.
 type KeepBits struct {
 	// In is the part of the entry.
-	In dataplane.EntryPart `json:"in"`
+	In bpfmap.EntryPart `json:"in"`
 	// Offset and Size of the number in bytes; it is host-endian. Size is 1, 2, 4 or 8.
 	Offset int `json:"offset"`
 	Size   int `json:"size"`

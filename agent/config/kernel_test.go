@@ -5,7 +5,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/bpfmap"
+	"github.com/unstale/unstale/dataplane/hns"
+	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/test/check"
 )
 
@@ -28,7 +30,7 @@ func TestKernelTargets(t *testing.T) {
 		var got []string
 		for _, target := range c.Kernel.Targets(c.Mode, "linux") {
 			line := fmt.Sprint(target.Name, " ", target.Scope)
-			if target.ScrubOnLoss {
+			if target.ScrubOnSandboxLoss {
 				line += " scrub"
 			}
 			if !target.Enforce {
@@ -61,7 +63,7 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 		c, got := mustParse(t, text), ""
 		for _, target := range c.Kernel.Targets(c.Mode, "windows") {
 			prefix := ""
-			if acls, are := target.Table.(*dataplane.HNS); are {
+			if acls, are := target.Table.(*hns.ACLTable); are {
 				prefix = acls.Prefix
 			}
 			got += fmt.Sprint(target.Name, " ", target.Scope, " ",
@@ -85,19 +87,19 @@ func TestKernelTables(t *testing.T) {
     ownerInterface: {offset: 4}
     scope: node
 `)
-	sets := c.Kernel.IPSets[0].table().(*dataplane.IPSets)
+	sets := c.Kernel.IPSets[0].table().(*ipset.Table)
 	check.Equal(t, fmt.Sprint(sets.Match, sets.Types, sets.MaxElemNot), "^x [hash:ip hash:net] 7")
-	maps := c.Kernel.BPFMaps[0].table().(*dataplane.BPFMaps)
-	check.Equal(t, maps.Layout, dataplane.Layout{
-		Expect: dataplane.Expect{Type: dataplane.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "n"},
-		Addresses: []dataplane.AddressField{{Offset: 8, Size: 16, Family: &dataplane.FamilyField{Offset: 7, IPv4: 1,
-			IPv6: 2}, Role: dataplane.RoleOwner}},
-		PrefixLength: &dataplane.PrefixLengthField{Offset: 0, BaseBits: 32},
-		KeepIf: []dataplane.KeepBits{
-			{In: dataplane.InValue, Offset: 8, Size: 4, Mask: 1, Equals: 1},
-			{In: dataplane.InKey, Offset: 4, Size: 2, Mask: 0xffff, Equals: 3},
+	maps := c.Kernel.BPFMaps[0].table().(*bpfmap.Table)
+	check.Equal(t, maps.Layout, bpfmap.Layout{
+		Expect: bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "n"},
+		Addresses: []bpfmap.AddressField{{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1,
+			IPv6: 2}, Role: bpfmap.RoleOwner}},
+		PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 32},
+		KeepIf: []bpfmap.KeepBits{
+			{In: bpfmap.InValue, Offset: 8, Size: 4, Mask: 1, Equals: 1},
+			{In: bpfmap.InKey, Offset: 4, Size: 2, Mask: 0xffff, Equals: 3},
 		},
-		OwnerInterface: &dataplane.InterfaceField{Offset: 4},
+		OwnerInterface: &bpfmap.InterfaceField{Offset: 4},
 	})
 	check.Equal(t, maps.Pin, "/x/*")
 }

@@ -107,7 +107,7 @@ func TestPresetLayouts(t *testing.T) {
 			}
 			var got []string
 			err = config.table().Read(t.Context(), nil, func(e dataplane.Entry) {
-				line := e.Address.String()
+				line := e.IP.String()
 				if e.Interface != 0 && e.Interface < 100 {
 					line += fmt.Sprint(" interface ", e.Interface)
 				} else if e.Interface != 0 {

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/neighbor"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/test/check"
@@ -212,7 +213,7 @@ func TestKernelPresetsAreReportOnly(t *testing.T) {
 						enforced = append(enforced, target.Name)
 					}
 				}
-				check.Equal(t, enforced, []string{dataplane.ConntrackTarget, dataplane.NeighborsTarget})
+				check.Equal(t, enforced, []string{conntrack.TargetName, neighbor.TargetName})
 			})
 		}
 	}

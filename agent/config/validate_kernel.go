@@ -7,7 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/bpfmap"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 )
 
@@ -88,7 +89,7 @@ func (f *checks) ipset(at location, c IPSet) {
 			f.failf(at.field("types").item(i), "must be one of %s, got %s", strings.Join(ipsetTypes, " "), quote(kind))
 		}
 	}
-	oneOf(f, at.field("scope"), c.Scope, dataplane.ScopeNode, dataplane.ScopeCluster)
+	oneOf(f, at.field("scope"), c.Scope, scrub.ScopeNode, scrub.ScopeCluster)
 	oneOf(f, at.field("onSandboxLoss"), c.OnSandboxLoss, SandboxLossReport, SandboxLossScrub)
 }
 
@@ -114,13 +115,13 @@ func (f *checks) bpfMap(at location, c BPFMap) {
 		f.fits(at.field("ownerInterface").field("offset"), c.OwnerInterface.Offset, interfaceIndexSize, "value",
 			c.Expect.ValueSize)
 	}
-	oneOf(f, at.field("scope"), c.Scope, dataplane.ScopeNode, dataplane.ScopeCluster)
+	oneOf(f, at.field("scope"), c.Scope, scrub.ScopeNode, scrub.ScopeCluster)
 	oneOf(f, at.field("onSandboxLoss"), c.OnSandboxLoss, SandboxLossReport, SandboxLossScrub)
 }
 
 func (f *checks) expect(at location, c Expect) {
 	if c.Type != "" {
-		oneOf(f, at.field("type"), c.Type, dataplane.MapHash, dataplane.MapLRUHash, dataplane.MapLPMTrie)
+		oneOf(f, at.field("type"), c.Type, bpfmap.MapHash, bpfmap.MapLRUHash, bpfmap.MapLPMTrie)
 	}
 	if c.KeySize < 0 {
 		f.failf(at.field("keySize"), "must be a number of bytes, or 0 for any, got %d", c.KeySize)
@@ -151,7 +152,7 @@ func (f *checks) address(at location, c Address, keySize int) {
 	} else {
 		f.fits(at.field("offset"), c.Offset, c.Size, "key", keySize)
 	}
-	oneOf(f, at.field("role"), c.Role, dataplane.RoleOwner, dataplane.RoleSource, dataplane.RoleDestination)
+	oneOf(f, at.field("role"), c.Role, bpfmap.RoleOwner, bpfmap.RoleSource, bpfmap.RoleDestination)
 	if c.Family == nil {
 		return
 	}
@@ -169,7 +170,7 @@ func (f *checks) address(at location, c Address, keySize int) {
 }
 
 func (f *checks) prefixLength(at location, c BPFMap) {
-	isTrie := c.Expect.Type == dataplane.MapLPMTrie
+	isTrie := c.Expect.Type == bpfmap.MapLPMTrie
 	switch {
 	case isTrie && c.PrefixLength == nil:
 		f.failf(at, "is required for an LPMTrie, such as {offset: 0, baseBits: 0}: without it a network could be "+
@@ -200,13 +201,13 @@ func (f *checks) prefixLength(at location, c BPFMap) {
 }
 
 func (f *checks) keepBits(at location, c KeepBits, expect Expect) {
-	oneOf(f, at.field("in"), c.In, dataplane.InKey, dataplane.InValue)
+	oneOf(f, at.field("in"), c.In, bpfmap.InKey, bpfmap.InValue)
 	if !slices.Contains([]int{1, 2, 4, 8}, c.Size) {
 		f.failf(at.field("size"), "must be 1, 2, 4 or 8 bytes, got %d", c.Size)
 		return
 	}
 	whole := expect.ValueSize
-	if c.In == dataplane.InKey {
+	if c.In == bpfmap.InKey {
 		whole = expect.KeySize
 	}
 	f.fits(at.field("offset"), c.Offset, c.Size, string(c.In), whole)

@@ -9,6 +9,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 )
 
 // A PodNote is what an event tells of a pod.
@@ -19,17 +21,17 @@ type PodNote struct {
 
 // PodNotes tell of pods that live, and of whose lost addresses entries were removed. Of a pod that has ended nobody
 // reads events.
-func PodNotes(reports []dataplane.TargetReport) []PodNote {
+func PodNotes(reports []scrub.TargetReport) []PodNote {
 	type loss struct {
-		pod     dataplane.PodRef
+		pod     podip.PodRef
 		address string
 		reason  dataplane.Reason
 	}
 	removed := map[loss]int{}
 	for i := range reports {
 		for _, f := range reports[i].Findings {
-			if f.Removed && (f.Lost == dataplane.AddressLost || f.Lost == dataplane.SandboxLost) {
-				removed[loss{f.Pod, f.Address.String(), f.Lost}]++
+			if f.Removed && (f.ReleaseReason == dataplane.AddressLost || f.ReleaseReason == dataplane.SandboxLost) {
+				removed[loss{f.Pod, f.IP.String(), f.ReleaseReason}]++
 			}
 		}
 	}

@@ -20,6 +20,9 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kubeapi"
 )
@@ -35,7 +38,7 @@ type Options struct {
 	Recorded  status.Recorder
 	Metrics   *Metrics
 	// OnReports hears what each look at the tables found, and how long it took.
-	OnReports func([]dataplane.TargetReport, time.Duration)
+	OnReports func([]scrub.TargetReport, time.Duration)
 	Log       *zap.Logger
 }
 
@@ -45,7 +48,7 @@ type Cleaner struct {
 	pods *pods
 
 	mu       sync.Mutex
-	scrubber *dataplane.Scrubber // nil while it does not run; guarded by mu
+	scrubber *scrub.Scrubber // nil while it does not run; guarded by mu
 }
 
 // New prepares a Cleaner. It starts nothing.
@@ -80,10 +83,10 @@ func (k *Cleaner) scrub(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	scrubber, err := dataplane.NewScrubber(dataplane.Options{
-		Cluster: k.pods, Host: dataplane.ReadHost, Journal: dataplane.JournalDir(k.Config.StateDir), Boot: boot,
-		Recorded: dataplane.Recorder(k.Recorded),
-		OnLost:   k.Metrics.Lost, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
+	scrubber, err := scrub.New(scrub.Options{
+		Cluster: k.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(k.Config.StateDir), BootID: boot,
+		Recorder:  scrub.Recorder(k.Recorded),
+		OnRelease: k.Metrics.Lost, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
 	})
 	if err != nil {
 		return fmt.Errorf("begin with the kernel tables: %w", err)
@@ -110,7 +113,7 @@ func (k *Cleaner) scrub(ctx context.Context) error {
 	running.Go(func() { informer.RunWithContext(klog.NewContext(ctx, logr.Discard())) })
 	running.Go(func() {
 		if cache.WaitForCacheSync(ctx.Done(), heard.HasSynced) {
-			scrubber.Synced()
+			scrubber.MarkSynced()
 		}
 	})
 	running.Go(func() { _ = scrubber.Run(ctx) }) // always nil
@@ -119,37 +122,37 @@ func (k *Cleaner) scrub(ctx context.Context) error {
 }
 
 // handler tells the scrubber of pods, but for updates that cannot matter to it.
-func (k *Cleaner) handler(scrubber *dataplane.Scrubber) podHandler {
+func (k *Cleaner) handler(scrubber *scrub.Scrubber) podHandler {
 	return podHandler{
 		saw: func(before, now *watchedPod) {
 			if before != nil {
-				relevant := dataplane.Relevant(before.pod, now.pod)
-				k.Metrics.PodUpdate(relevant, len(now.pod.Addresses) == 0)
+				relevant := podip.IsRelevantUpdate(before.pod, now.pod)
+				k.Metrics.PodUpdate(relevant, len(now.pod.IPs) == 0)
 				if !relevant {
 					return
 				}
 				if before.UID != now.UID {
-					scrubber.Gone(string(before.UID))
+					scrubber.DeletePod(string(before.UID))
 				}
 			}
-			scrubber.Saw(now.pod)
+			scrubber.UpdatePod(now.pod)
 		},
-		gone: func(last *watchedPod) { scrubber.Gone(string(last.UID)) },
+		gone: func(last *watchedPod) { scrubber.DeletePod(string(last.UID)) },
 	}
 }
 
 // Pending are the addresses that pods have lost and that may still be in a table.
-func (k *Cleaner) Pending() []dataplane.LostAddress {
+func (k *Cleaner) Pending() []podip.Release {
 	k.mu.Lock()
 	scrubber := k.scrubber
 	k.mu.Unlock()
 	if scrubber == nil {
 		return nil
 	}
-	return scrubber.LostAddresses()
+	return scrubber.Releases()
 }
 
-func (k *Cleaner) runs(scrubber *dataplane.Scrubber) {
+func (k *Cleaner) runs(scrubber *scrub.Scrubber) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.scrubber = scrubber
@@ -174,17 +177,17 @@ func (k *Cleaner) notWatched() cache.WatchErrorHandlerWithContext {
 }
 
 // configure gives the scrubber its targets, and the container runtime, which it returns; nil: none.
-func (k *Cleaner) configure(scrubber *dataplane.Scrubber) (*containerRuntime, error) {
+func (k *Cleaner) configure(scrubber *scrub.Scrubber) (*containerRuntime, error) {
 	c := k.Config
 	now, err := newContainerRuntime(c.RuntimeEndpoint, k.Log)
 	if err != nil {
 		return nil, err
 	}
 	targets := c.Targets(k.Mode, runtime.GOOS)
-	if slices.ContainsFunc(targets, func(t dataplane.Target) bool {
-		return t.Name == dataplane.ConntrackTarget && t.Enforce
+	if slices.ContainsFunc(targets, func(t scrub.Target) bool {
+		return t.Name == conntrack.TargetName && t.Enforce
 	}) {
-		switch changed, err := dataplane.EnableTimestamps(); {
+		switch changed, err := conntrack.EnableTimestamps(); {
 		case err != nil:
 			k.Log.Warn("connections whose address another pod has by now are kept", zap.Error(err))
 		case changed:
@@ -192,7 +195,7 @@ func (k *Cleaner) configure(scrubber *dataplane.Scrubber) (*containerRuntime, er
 				"than the pod with their address; it stays so when the agent stops")
 		}
 	}
-	var asked dataplane.Runtime // an interface that is nil, not one that holds nil
+	var asked scrub.Runtime // an interface that is nil, not one that holds nil
 	if now != nil {
 		asked = now
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/scrub"
 )
 
 // scrubBuckets are in seconds. A grace is 10 s by default, and a pod that was deleted by force may run for a minute
@@ -50,7 +51,7 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 func (m *Metrics) Lost(why dataplane.Reason) { m.lost.WithLabelValues(string(why)).Inc() }
 
 // Removed counts what a look removed.
-func (m *Metrics) Removed(reports []dataplane.TargetReport, now time.Time) {
+func (m *Metrics) Removed(reports []scrub.TargetReport, now time.Time) {
 	for i := range reports {
 		for _, f := range reports[i].Findings {
 			if f.Removed {

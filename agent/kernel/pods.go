@@ -19,7 +19,7 @@ import (
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/kubeapi"
 )
 
@@ -64,11 +64,11 @@ func newPods(config *rest.Config, api *kubeapi.Client, userAgent, node string, a
 }
 
 // list asks for the pods that the selector of fields finds, at this moment.
-func (p *pods) list(ctx context.Context, selector fields.Selector) ([]dataplane.Pod, error) {
+func (p *pods) list(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, podsTimeout)
 	defer cancel()
 	l := kubeapi.Listing{Resource: podsResource, Fields: selector.String(), Full: true, Page: podsPage}
-	pods, err := kubeapi.List(ctx, p.api, l, func(d *json.Decoder) (dataplane.Pod, error) {
+	pods, err := kubeapi.List(ctx, p.api, l, func(d *json.Decoder) (podip.Pod, error) {
 		var pod corev1.Pod
 		err := d.Decode(&pod)
 		return podOf(&pod, p.annotations), err
@@ -76,13 +76,13 @@ func (p *pods) list(ctx context.Context, selector fields.Selector) ([]dataplane.
 	return pods, kubeapi.Explain(err)
 }
 
-// NodePods are the pods of the node.
-func (p *pods) NodePods(ctx context.Context) ([]dataplane.Pod, error) {
+// ListNodePods are the pods of the node.
+func (p *pods) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
 	return p.list(ctx, fields.OneTermEqualSelector("spec.nodeName", p.node))
 }
 
-// PodsWith are the pods of any node whose first address is that.
-func (p *pods) PodsWith(ctx context.Context, address netip.Addr) ([]dataplane.Pod, error) {
+// ListPodsByIP are the pods of any node whose first address is that.
+func (p *pods) ListPodsByIP(ctx context.Context, address netip.Addr) ([]podip.Pod, error) {
 	return p.list(ctx, fields.OneTermEqualSelector("status.podIP", address.String()))
 }
 
@@ -95,7 +95,7 @@ type podHandler struct {
 // A watchedPod is what is kept of a pod of this node.
 type watchedPod struct {
 	metav1.ObjectMeta // what client-go's store needs of it
-	pod               dataplane.Pod
+	pod               podip.Pod
 }
 
 // informer is client-go's for the node's pods. Its store has them all, as *watchedPod. What it returns besides tells
@@ -141,26 +141,26 @@ const mirrorPause = 2 * time.Minute
 
 // podOf is what counts of a pod for its addresses. Those annotations that only say early what the status will say count
 // until the sandbox is ready and the status shows an address.
-func podOf(p *corev1.Pod, annotations []string) dataplane.Pod {
-	pod := dataplane.Pod{
-		PodRef:  dataplane.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
-		Created: p.CreationTimestamp.Time, HostNetwork: p.Spec.HostNetwork, Phase: dataplane.Phase(p.Status.Phase),
+func podOf(p *corev1.Pod, annotations []string) podip.Pod {
+	pod := podip.Pod{
+		PodRef:  podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
+		Created: p.CreationTimestamp.Time, HostNetwork: p.Spec.HostNetwork, Phase: podip.Phase(p.Status.Phase),
 		Terminating: p.DeletionTimestamp != nil, Stopped: stopped(p),
 	}
 	if p.Status.StartTime != nil {
 		pod.Started = p.Status.StartTime.Time
 	}
 	if g := p.Spec.TerminationGracePeriodSeconds; g != nil {
-		pod.GracePeriod = dataplane.GracePeriod(*g)
+		pod.GracePeriod = podip.GracePeriod(*g)
 	}
 	if _, mirrors := p.Annotations[corev1.MirrorPodAnnotationKey]; mirrors {
 		pod.GracePeriod += mirrorPause
 	}
 	for _, ip := range p.Status.PodIPs {
-		pod.Addresses = appendAddress(pod.Addresses, ip.IP)
+		pod.IPs = appendAddress(pod.IPs, ip.IP)
 	}
 	if len(p.Status.PodIPs) == 0 { // API servers fill in both; only their writers may give one
-		pod.Addresses = appendAddress(nil, p.Status.PodIP)
+		pod.IPs = appendAddress(nil, p.Status.PodIP)
 	}
 	ready := false
 	for _, c := range p.Status.Conditions {
@@ -168,13 +168,13 @@ func podOf(p *corev1.Pod, annotations []string) dataplane.Pod {
 			pod.SandboxLost, ready = c.Status == corev1.ConditionFalse, c.Status == corev1.ConditionTrue
 		}
 	}
-	if ready && len(pod.Addresses) > 0 {
+	if ready && len(pod.IPs) > 0 {
 		// Whoever makes a pod can write any address there.
 		annotations = slices.DeleteFunc(slices.Clone(annotations), func(key string) bool {
 			return slices.Contains(config.PodAddressAnnotations, key)
 		})
 	}
-	pod.Annotated = annotated(p.Annotations, annotations)
+	pod.AnnotatedIPs = annotated(p.Annotations, annotations)
 	return pod
 }
 

@@ -11,7 +11,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/test/check"
 )
 
@@ -28,62 +28,62 @@ var calicoKey = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-i
 
 func TestPodOf(t *testing.T) {
 	const head = "metadata: {namespace: ns, name: p, uid: u, creationTimestamp: \"2026-01-02T03:04:05Z\"}\n"
-	base := dataplane.Pod{
-		PodRef:  dataplane.PodRef{Namespace: "ns", Name: "p", UID: "u"},
+	base := podip.Pod{
+		PodRef:  podip.PodRef{Namespace: "ns", Name: "p", UID: "u"},
 		Created: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
 	}
 	a, b, six := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("fd00::1")
 	for _, test := range []struct {
 		name, text string
-		want       func(*dataplane.Pod)
+		want       func(*podip.Pod)
 	}{
-		{"new", head, func(*dataplane.Pod) {}},
+		{"new", head, func(*podip.Pod) {}},
 		{"dual stack", head + "status: {phase: Running, podIP: 10.0.0.1, podIPs: [{ip: 10.0.0.1}, {ip: \"fd00::1\"}]}",
-			func(p *dataplane.Pod) {
-				p.Phase, p.Addresses = "Running", []netip.Addr{a, six}
+			func(p *podip.Pod) {
+				p.Phase, p.IPs = "Running", []netip.Addr{a, six}
 			}},
-		{"only podIP", head + "status: {podIP: 10.0.0.1}", func(p *dataplane.Pod) { p.Addresses = []netip.Addr{a} }},
-		{"IPv4 in IPv6", head + "status: {podIPs: [{ip: \"::ffff:10.0.0.1\"}]}", func(p *dataplane.Pod) {
-			p.Addresses = []netip.Addr{a}
+		{"only podIP", head + "status: {podIP: 10.0.0.1}", func(p *podip.Pod) { p.IPs = []netip.Addr{a} }},
+		{"IPv4 in IPv6", head + "status: {podIPs: [{ip: \"::ffff:10.0.0.1\"}]}", func(p *podip.Pod) {
+			p.IPs = []netip.Addr{a}
 		}},
 		{"no address at all", head + "status: {podIP: \"\", podIPs: [{ip: \"\"}, {ip: nonsense}]}",
-			func(*dataplane.Pod) {}},
-		{"the node's network", head + "spec: {hostNetwork: true}", func(p *dataplane.Pod) { p.HostNetwork = true }},
+			func(*podip.Pod) {}},
+		{"the node's network", head + "spec: {hostNetwork: true}", func(p *podip.Pod) { p.HostNetwork = true }},
 		{"being deleted", "metadata: {namespace: ns, name: p, uid: u, creationTimestamp: \"2026-01-02T03:04:05Z\", " +
 			"deletionTimestamp: \"2026-01-02T03:05:05Z\", deletionGracePeriodSeconds: 0}\nspec: " +
 			"{terminationGracePeriodSeconds: 90}",
-			func(p *dataplane.Pod) { p.Terminating, p.GracePeriod = true, 90*time.Second }},
+			func(p *podip.Pod) { p.Terminating, p.GracePeriod = true, 90*time.Second }},
 		{"a static pod's mirror",
 			"metadata: {namespace: ns, name: p, uid: u, creationTimestamp: \"2026-01-02T03:04:05Z\", annotations: " +
 				"{kubernetes.io/config.mirror: x}}\nspec: {terminationGracePeriodSeconds: 30}",
-			func(p *dataplane.Pod) { p.GracePeriod = 150 * time.Second }},
+			func(p *podip.Pod) { p.GracePeriod = 150 * time.Second }},
 		{"sandbox lost", head + "status: {conditions: [{type: Ready, status: \"True\"}, {type: " +
-			"PodReadyToStartContainers, status: \"False\"}]}", func(p *dataplane.Pod) { p.SandboxLost = true }},
+			"PodReadyToStartContainers, status: \"False\"}]}", func(p *podip.Pod) { p.SandboxLost = true }},
 		{"sandbox there", head + "status: {conditions: [{type: PodReadyToStartContainers, status: \"True\"}]}",
-			func(*dataplane.Pod) {}},
+			func(*podip.Pod) {}},
 		{"annotations", "metadata: {namespace: ns, name: p, uid: u, creationTimestamp: \"2026-01-02T03:04:05Z\", " +
 			"annotations: {cni.projectcalico.org/podIP: 10.0.0.1/32, vpc.amazonaws.com/pod-ips: " +
 			"\"10.0.0.2,fd00::1\", another: 10.0.0.9}}",
-			func(p *dataplane.Pod) { p.Annotated = []netip.Addr{a, b, six} }},
+			func(p *podip.Pod) { p.AnnotatedIPs = []netip.Addr{a, b, six} }},
 		{"annotations that the status has overtaken", "metadata: {namespace: ns, name: p, uid: u, creationTimestamp: " +
 			"\"2026-01-02T03:04:05Z\", annotations: {cni.projectcalico.org/podIP: 10.0.0.9, other: 10.0.0.2}}\n" +
 			"status: {podIP: 10.0.0.1, conditions: [{type: PodReadyToStartContainers, status: \"True\"}]}",
-			func(p *dataplane.Pod) { p.Addresses, p.Annotated = []netip.Addr{a}, []netip.Addr{b} }},
+			func(p *podip.Pod) { p.IPs, p.AnnotatedIPs = []netip.Addr{a}, []netip.Addr{b} }},
 		{"all containers ended", head +
 			"spec: {initContainers: [{name: i}], containers: [{name: c}]}\nstatus: {initContainerStatuses: [{name: " +
 			"i, state: {terminated: {exitCode: 0}}}], containerStatuses: [{name: c, state: {terminated: {exitCode: " +
 			"1}}}]}",
-			func(p *dataplane.Pod) { p.Stopped = true }},
+			func(p *podip.Pod) { p.Stopped = true }},
 		{"one has no status yet",
 			head + "spec: {containers: [{name: c}, {name: d}]}\nstatus: {containerStatuses: [{name: c, state: " +
-				"{terminated: {exitCode: 1}}}]}", func(*dataplane.Pod) {}},
+				"{terminated: {exitCode: 1}}}]}", func(*podip.Pod) {}},
 		{"one waits", head + "spec: {containers: [{name: c}]}\nstatus: {containerStatuses: [{name: c, state: " +
 			"{waiting: {reason: CrashLoopBackOff}}, lastState: {terminated: {exitCode: 1}}}]}",
-			func(*dataplane.Pod) {}},
+			func(*podip.Pod) {}},
 		{"an ephemeral one runs",
 			head + "spec: {containers: [{name: c}], ephemeralContainers: [{name: e}]}\nstatus: {containerStatuses: " +
 				"[{name: c, state: {terminated: {exitCode: 1}}}], ephemeralContainerStatuses: [{name: e, state: " +
-				"{running: {}}}]}", func(*dataplane.Pod) {}},
+				"{running: {}}}]}", func(*podip.Pod) {}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			want := base
@@ -91,9 +91,9 @@ func TestPodOf(t *testing.T) {
 			pod := podFrom(t, test.text)
 			if test.name == "new" {
 				huge := int64(math.MaxInt64)
-				pod.Spec.TerminationGracePeriodSeconds, want.GracePeriod = &huge, dataplane.GracePeriod(huge)
+				pod.Spec.TerminationGracePeriodSeconds, want.GracePeriod = &huge, podip.GracePeriod(huge)
 			}
-			utc := func(p dataplane.Pod) dataplane.Pod {
+			utc := func(p podip.Pod) podip.Pod {
 				p.Created = p.Created.UTC()
 				return p
 			}

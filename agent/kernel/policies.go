@@ -10,7 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/kubeapi"
 )
 
@@ -25,8 +25,8 @@ type networkPolicy struct {
 var networkPolicies = schema.GroupVersionResource{Group: "networking.k8s.io", Version: "v1",
 	Resource: "networkpolicies"}
 
-// PoliciesOf are the names of the network policies that select a pod, by its labels and their selectors at this moment.
-func (p *pods) PoliciesOf(ctx context.Context, ref dataplane.PodRef) ([]string, error) {
+// ListPoliciesForPod are the names of the network policies that select a pod, by its labels and their selectors at this moment.
+func (p *pods) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([]string, error) {
 	var pod metav1.PartialObjectMetadata
 	at := types.NamespacedName{Namespace: ref.Namespace, Name: ref.Name}
 	if err := p.api.Read(ctx, kubeapi.BriefGet(podsResource, at, true), &pod); err != nil {

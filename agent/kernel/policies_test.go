@@ -7,12 +7,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/kubeapi"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
-func policiesOf(t *testing.T, proxy *apiserver.Proxy, pod dataplane.PodRef) ([]string, error) {
+func policiesOf(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]string, error) {
 	t.Helper()
 	client, err := kubeapi.NewClient(proxy.Config(), "unstale-test")
 	if err != nil {
@@ -22,7 +22,7 @@ func policiesOf(t *testing.T, proxy *apiserver.Proxy, pod dataplane.PodRef) ([]s
 	if err != nil {
 		t.Fatal(err)
 	}
-	return p.PoliciesOf(t.Context(), pod)
+	return p.ListPoliciesForPod(t.Context(), pod)
 }
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
@@ -44,7 +44,7 @@ func TestPoliciesOf(t *testing.T) {
 	}
 	server.Apply(t, other, "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: "+
 		"elsewhere}\nspec: {podSelector: {}}\n")
-	ref := dataplane.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
+	ref := podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
 	proxy := server.Proxy(t)
 	names, err := policiesOf(t, proxy, ref)
 	if err != nil || fmt.Sprint(names) != "[all front web]" || len(proxy.Requests()) != 2 {
@@ -65,7 +65,7 @@ func TestPoliciesOfErrors(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
 	pod := server.CreatePod(t, namespace, "web", "node", nil)
-	ref := dataplane.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
+	ref := podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
 	answer := func(body string) *apiserver.Fault {
 		return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}},
 			Body: body}

@@ -21,6 +21,8 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/check"
 	"github.com/unstale/unstale/test/node"
 )
@@ -29,14 +31,14 @@ import (
 // written by somebody who writes an entry whenever a sandbox gets an address, and never removes one.
 type replay struct {
 	*testing.T
-	scrubber *dataplane.Scrubber
+	scrubber *scrub.Scrubber
 	handler  podHandler
 	begun    time.Time
 	tables   []*replayTable
 
 	mu        sync.Mutex
 	pods      map[string]*watchedPod // by name, as the API server has them; guarded by mu
-	sandboxes []dataplane.Sandbox    // guarded by mu
+	sandboxes []podip.Sandbox        // guarded by mu
 	story     []string               // guarded by mu
 	wrong     int                    // removals of an address that a sandbox had; guarded by mu
 }
@@ -53,44 +55,44 @@ func (r *replay) say(format string, args ...any) {
 	r.story = append(r.story, fmt.Sprintf("%7.1fs  ", time.Since(r.begun).Seconds())+fmt.Sprintf(format, args...))
 }
 
-// NodePods and PodsWith make it the API server.
-func (r *replay) NodePods(context.Context) ([]dataplane.Pod, error) {
+// ListNodePods and ListPodsByIP make it the API server.
+func (r *replay) ListNodePods(context.Context) ([]podip.Pod, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	pods := []dataplane.Pod{agentsPod}
+	pods := []podip.Pod{agentsPod}
 	for _, w := range r.pods {
 		pods = append(pods, w.pod)
 	}
 	return pods, nil
 }
 
-func (r *replay) PodsWith(ctx context.Context, a netip.Addr) ([]dataplane.Pod, error) {
-	pods, err := r.NodePods(ctx)
-	return slices.DeleteFunc(pods, func(p dataplane.Pod) bool { return len(p.Addresses) == 0 || p.Addresses[0] != a }),
+func (r *replay) ListPodsByIP(ctx context.Context, a netip.Addr) ([]podip.Pod, error) {
+	pods, err := r.ListNodePods(ctx)
+	return slices.DeleteFunc(pods, func(p podip.Pod) bool { return len(p.IPs) == 0 || p.IPs[0] != a }),
 		err
 }
 
-func (r *replay) PoliciesOf(context.Context, dataplane.PodRef) ([]string, error) {
+func (r *replay) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
 	return nil, errors.New("no table here has entries of policies")
 }
 
 // Sandboxes makes it the container runtime.
-func (r *replay) Sandboxes(context.Context) ([]dataplane.Sandbox, error) {
+func (r *replay) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append(slices.Clone(r.sandboxes), dataplane.Sandbox{Pod: agentsPod.PodRef, Ready: true}), nil
+	return append(slices.Clone(r.sandboxes), podip.Sandbox{Pod: agentsPod.PodRef, Ready: true}), nil
 }
 
 // agentsPod is the agent's own, which always runs on the node.
-var agentsPod = dataplane.Pod{PodRef: dataplane.PodRef{Namespace: "unstale", Name: "agent", UID: "agent"},
-	Phase: dataplane.PodRunning, HostNetwork: true}
+var agentsPod = podip.Pod{PodRef: podip.PodRef{Namespace: "unstale", Name: "agent", UID: "agent"},
+	Phase: podip.PodRunning, HostNetwork: true}
 
-func (t *replayTable) Read(_ context.Context, wanted *dataplane.Addresses, found func(dataplane.Entry)) error {
+func (t *replayTable) Read(_ context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, a := range slices.SortedFunc(maps.Keys(t.entries), netip.Addr.Compare) {
 		if wanted == nil || wanted.Has(a) {
-			found(dataplane.Entry{Table: t.name, Address: a, Text: a.String(), Key: a.AsSlice(),
+			found(dataplane.Entry{Table: t.name, IP: a, Text: a.String(), Key: a.AsSlice(),
 				Value: []byte(t.entries[a])})
 		}
 	}
@@ -102,16 +104,16 @@ func (t *replayTable) Remove(_ context.Context, entries []dataplane.Entry) []dat
 	defer t.mu.Unlock()
 	outcomes := make([]dataplane.Outcome, len(entries))
 	for i, e := range entries {
-		switch owner, is := t.entries[e.Address]; {
+		switch owner, is := t.entries[e.IP]; {
 		case !is:
-			outcomes[i].Result = dataplane.AlreadyGone
+			outcomes[i].Result = dataplane.NotFound
 		case owner != string(e.Value):
-			outcomes[i].Result = dataplane.WasChanged
+			outcomes[i].Result = dataplane.Conflict
 		default:
 			outcomes[i].Result = dataplane.Removed
-			delete(t.entries, e.Address)
-			if slices.ContainsFunc(t.sandboxes, func(s dataplane.Sandbox) bool {
-				return s.Ready && slices.Contains(s.Addresses, e.Address)
+			delete(t.entries, e.IP)
+			if slices.ContainsFunc(t.sandboxes, func(s podip.Sandbox) bool {
+				return s.Ready && slices.Contains(s.IPs, e.IP)
 			}) {
 				t.wrong++
 				t.say("%s: %s IS REMOVED WHILE A SANDBOX HAS IT", t.name, e.Text)
@@ -127,7 +129,7 @@ func (t *replayTable) Restore(_ context.Context, entries []dataplane.Entry) erro
 }
 
 // heard writes down what was decided, where that is new.
-func (r *replay) heard(reports []dataplane.TargetReport, _ time.Duration) {
+func (r *replay) heard(reports []scrub.TargetReport, _ time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, report := range reports {
@@ -136,8 +138,8 @@ func (r *replay) heard(reports []dataplane.TargetReport, _ time.Duration) {
 			if f.Removed {
 				text += ", removed"
 			}
-			if r.tables[i].told[f.Address] != text {
-				r.tables[i].told[f.Address] = text
+			if r.tables[i].told[f.IP] != text {
+				r.tables[i].told[f.IP] = text
 				r.say("%s: %s %s", report.Target, f.Text, text)
 			}
 		}
@@ -159,7 +161,7 @@ func (r *replay) play(m node.Moment) {
 		}
 		now := object.(*watchedPod)
 		before := r.pods[now.Name]
-		text := fmt.Sprint(m.Event, " ", now.Name, " ", now.pod.Phase, " ", now.pod.Addresses)
+		text := fmt.Sprint(m.Event, " ", now.Name, " ", now.pod.Phase, " ", now.pod.IPs)
 		for i, is := range []bool{now.pod.HostNetwork, now.pod.Terminating, now.pod.SandboxLost, now.pod.Stopped} {
 			if is {
 				text += []string{" hostNetwork", " terminating", " sandbox lost", " stopped"}[i]
@@ -184,18 +186,18 @@ func (r *replay) play(m node.Moment) {
 func (r *replay) haveSandboxes(now []node.Sandbox) {
 	had := map[netip.Addr]string{}
 	for _, s := range r.sandboxes {
-		for _, a := range s.Addresses {
+		for _, a := range s.IPs {
 			had[a] = s.Pod.UID
 		}
 	}
 	r.sandboxes = nil
 	var texts []string
 	for _, s := range now {
-		sandbox := dataplane.Sandbox{Pod: dataplane.PodRef{Namespace: s.Namespace, Name: s.Name, UID: s.UID},
+		sandbox := podip.Sandbox{Pod: podip.PodRef{Namespace: s.Namespace, Name: s.Name, UID: s.UID},
 			Ready: s.Ready}
 		for _, text := range s.Addresses {
 			a := netip.MustParseAddr(text)
-			sandbox.Addresses = append(sandbox.Addresses, a)
+			sandbox.IPs = append(sandbox.IPs, a)
 			if had[a] != s.UID {
 				for _, t := range r.tables {
 					t.entries[a] = s.UID
@@ -203,7 +205,7 @@ func (r *replay) haveSandboxes(now []node.Sandbox) {
 			}
 		}
 		r.sandboxes = append(r.sandboxes, sandbox)
-		text := fmt.Sprint(s.Name, " ", sandbox.Addresses)
+		text := fmt.Sprint(s.Name, " ", sandbox.IPs)
 		if !s.Ready {
 			text += " has ended"
 		}
@@ -219,17 +221,17 @@ func replayed(t *testing.T, history []node.Moment, asksRuntime bool) (story stri
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		r := &replay{T: t, pods: map[string]*watchedPod{}, begun: time.Now()}
-		var targets []dataplane.Target
-		for _, target := range []dataplane.Target{{Name: "table"}, {Name: "scrub", ScrubOnLoss: true}} {
+		var targets []scrub.Target
+		for _, target := range []scrub.Target{{Name: "table"}, {Name: "scrub", ScrubOnSandboxLoss: true}} {
 			table := &replayTable{replay: r, name: target.Name, entries: map[netip.Addr]string{},
 				told: map[netip.Addr]string{}}
-			target.Table, target.Scope, target.Enforce = table, dataplane.ScopeNode, true
+			target.Table, target.Scope, target.Enforce = table, scrub.ScopeNode, true
 			r.tables, targets = append(r.tables, table), append(targets, target)
 		}
 		var err error
-		r.scrubber, err = dataplane.NewScrubber(dataplane.Options{
+		r.scrubber, err = scrub.New(scrub.Options{
 			Cluster: r, Host: func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
-			Journal: dataplane.JournalDir(dir), Boot: "boot",
+			Journal: scrub.JournalDir(dir), BootID: "boot",
 			OnReports: r.heard, Log: zap.NewNop(), Now: time.Now,
 		})
 		if err != nil {
@@ -240,8 +242,8 @@ func replayed(t *testing.T, history []node.Moment, asksRuntime bool) (story stri
 		ctx, stop := context.WithCancel(t.Context())
 		var running sync.WaitGroup
 		running.Go(func() { _ = r.scrubber.Run(ctx) }) // always nil
-		r.scrubber.Synced()
-		var runtime dataplane.Runtime
+		r.scrubber.MarkSynced()
+		var runtime scrub.Runtime
 		if asksRuntime {
 			runtime = r
 		}
@@ -259,8 +261,8 @@ func replayed(t *testing.T, history []node.Moment, asksRuntime bool) (story stri
 		for _, table := range r.tables {
 			for _, a := range slices.SortedFunc(maps.Keys(table.entries), netip.Addr.Compare) {
 				r.say("%s: %s is left", table.name, a)
-				if !slices.ContainsFunc(r.sandboxes, func(s dataplane.Sandbox) bool {
-					return slices.Contains(s.Addresses, a)
+				if !slices.ContainsFunc(r.sandboxes, func(s podip.Sandbox) bool {
+					return slices.Contains(s.IPs, a)
 				}) {
 					left++
 				}

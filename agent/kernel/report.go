@@ -4,6 +4,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 )
 
@@ -26,7 +27,7 @@ func LogFinding(log *zap.Logger, table string, f status.Finding) {
 
 // Report is what was found in a kernel target in the form that all targets share: a resource is a set or a map, a key
 // an address, a path the entry.
-func Report(r *dataplane.TargetReport) status.TargetReport {
+func Report(r *scrub.TargetReport) status.TargetReport {
 	report := status.TargetReport{Target: r.Target, Kind: Kind, State: status.State(r.State), Message: r.Message,
 		Resources: []status.ResourceReport{}}
 	index := map[string]int{}
@@ -43,7 +44,7 @@ func Report(r *dataplane.TargetReport) status.TargetReport {
 			table.Removed++
 		}
 		table.Findings = append(table.Findings, status.Finding{
-			Key: f.Address.String(), Path: f.Text, Verdict: status.Verdict(f.Verdict), Reason: status.Reason(f.Reason),
+			Key: f.IP.String(), Path: f.Text, Verdict: status.Verdict(f.Verdict), Reason: status.Reason(f.Reason),
 			Message: f.Message,
 			Since:   f.Since, Removed: f.Removed,
 		})

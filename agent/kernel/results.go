@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 )
 
 // maxLost is how many losses are remembered of which entries were found.
@@ -24,7 +26,7 @@ type LostAddresses struct {
 // A LostAddress is an address that a pod of this node has lost, and what became of its entries in kernel tables.
 type LostAddress struct {
 	Address string             `json:"address"` // that a pod of this node has lost
-	Pod     dataplane.PodRef   `json:"pod"`     // whose it was
+	Pod     podip.PodRef       `json:"pod"`     // whose it was
 	Since   time.Time          `json:"since"`   // when the loss was seen
 	Reason  string             `json:"reason"`  // how it was lost
 	Pending bool               `json:"pending"` // its entries may still be in a table
@@ -47,19 +49,19 @@ type lostAddressID struct {
 	since   int64
 }
 
-func idOf(address netip.Addr, pod dataplane.PodRef, since time.Time) lostAddressID {
+func idOf(address netip.Addr, pod podip.PodRef, since time.Time) lostAddressID {
 	return lostAddressID{address, pod.UID, since.UnixNano()}
 }
 
 // Add takes in one look at the tables. Removed entries add up; kept ones replace those of the look before.
-func (r *LostAddresses) Add(reports []dataplane.TargetReport) {
+func (r *LostAddresses) Add(reports []scrub.TargetReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range reports {
 		t := &reports[i]
 		whole := t.State == dataplane.StateOK // else what it does not tell of may be there
 		for id, known := range r.found {
-			if whole && t.Looked[id.address] {
+			if whole && t.SweptIPs[id.address] {
 				known.forgetKept(t.Target) // it is reported again, or has gone since
 			}
 		}
@@ -72,8 +74,8 @@ func (r *LostAddresses) Add(reports []dataplane.TargetReport) {
 }
 
 // of is the loss that a finding is about. The caller holds mu.
-func (r *LostAddresses) of(f *dataplane.Finding) *LostAddress {
-	id := idOf(f.Address, f.Pod, f.Since)
+func (r *LostAddresses) of(f *scrub.Finding) *LostAddress {
+	id := idOf(f.IP, f.Pod, f.Since)
 	if known := r.found[id]; known != nil {
 		return known
 	}
@@ -84,7 +86,7 @@ func (r *LostAddresses) of(f *dataplane.Finding) *LostAddress {
 		delete(r.found, r.order[0])
 		r.order = slices.Delete(r.order, 0, 1)
 	}
-	one := &LostAddress{Address: f.Address.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.Lost),
+	one := &LostAddress{Address: f.IP.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.ReleaseReason),
 		Tables: []LostAddressTable{}}
 	r.found[id], r.order = one, append(r.order, id)
 	return one
@@ -102,7 +104,7 @@ func (r *LostAddress) forgetKept(target string) {
 }
 
 // add counts an entry.
-func (r *LostAddress) add(target string, f *dataplane.Finding) {
+func (r *LostAddress) add(target string, f *scrub.Finding) {
 	i := slices.IndexFunc(r.Tables, func(row LostAddressTable) bool {
 		return row.Target == target && row.Reason == string(f.Reason)
 	})
@@ -120,7 +122,7 @@ func (r *LostAddress) add(target string, f *dataplane.Finding) {
 }
 
 // All are the losses whose entries may still be in a table, and the others that left some, the newest first.
-func (r *LostAddresses) All(pending []dataplane.LostAddress) []LostAddress {
+func (r *LostAddresses) All(pending []podip.Release) []LostAddress {
 	r.mu.Lock()
 	found := make(map[lostAddressID]LostAddress, len(r.found)+len(pending))
 	for id, known := range r.found {
@@ -132,10 +134,10 @@ func (r *LostAddresses) All(pending []dataplane.LostAddress) []LostAddress {
 	}
 	r.mu.Unlock()
 	for _, p := range pending {
-		id := idOf(p.Address, p.Pod, p.Since)
+		id := idOf(p.IP, p.Pod, p.Since)
 		one, known := found[id]
 		if !known {
-			one = LostAddress{Address: p.Address.String(), Pod: p.Pod, Since: p.Since.UTC(), Reason: string(p.Reason),
+			one = LostAddress{Address: p.IP.String(), Pod: p.Pod, Since: p.Since.UTC(), Reason: string(p.Reason),
 				Tables: []LostAddressTable{}}
 		}
 		one.Pending = true

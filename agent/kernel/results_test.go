@@ -7,22 +7,24 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 )
 
 // lookAt is a look at a table for one address, with so many entries removed and kept.
-func lookAt(address string, since time.Time, removed, kept int) []dataplane.TargetReport {
+func lookAt(address string, since time.Time, removed, kept int) []scrub.TargetReport {
 	a := netip.MustParseAddr(address)
-	report := dataplane.TargetReport{Target: "pods", State: dataplane.StateOK, Looked: map[netip.Addr]bool{a: true}}
+	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{a: true}}
 	for i := range removed + kept {
-		f := dataplane.Finding{Entry: dataplane.Entry{Address: a}, Since: since, Pod: dataplane.PodRef{UID: "u"},
-			Lost: dataplane.PodGone}
-		f.Decision = dataplane.Decision{Verdict: dataplane.Keep, Reason: dataplane.InterfaceExists}
+		f := scrub.Finding{Entry: dataplane.Entry{IP: a}, Since: since, Pod: podip.PodRef{UID: "u"},
+			ReleaseReason: dataplane.PodGone}
+		f.Decision = scrub.Decision{Verdict: dataplane.Keep, Reason: dataplane.InterfaceExists}
 		if i < removed {
-			f.Removed, f.Decision = true, dataplane.Decision{Verdict: dataplane.Remove, Reason: dataplane.PodGone}
+			f.Removed, f.Decision = true, scrub.Decision{Verdict: dataplane.Remove, Reason: dataplane.PodGone}
 		}
 		report.Findings = append(report.Findings, f)
 	}
-	return []dataplane.TargetReport{report}
+	return []scrub.TargetReport{report}
 }
 
 func TestReleasesTellWhatBecameOfEntries(t *testing.T) {
@@ -74,7 +76,7 @@ func TestReleasesAreBounded(t *testing.T) {
 func TestPodNotes(t *testing.T) {
 	lived, gone := lookAt("10.0.0.1", time.Now(), 2, 1), lookAt("10.0.0.2", time.Now(), 2, 0)
 	for i := range lived[0].Findings {
-		lived[0].Findings[i].Lost = dataplane.AddressLost
+		lived[0].Findings[i].ReleaseReason = dataplane.AddressLost
 	}
 	notes := PodNotes(append(lived, gone...))
 	if len(notes) != 1 || notes[0].Reason != "AddressLost" ||

@@ -7,12 +7,14 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/cri"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 )
 
 // A containerRuntime asks the one of the configuration, and logs when it begins and ends to answer.
 type containerRuntime struct {
-	*dataplane.CRI
+	*cri.Client
 	endpoint string
 	log      *zap.Logger
 
@@ -25,11 +27,11 @@ func newContainerRuntime(endpoint string, log *zap.Logger) (*containerRuntime, e
 	if endpoint == "" {
 		return nil, nil
 	}
-	cri, err := dataplane.NewCRI(endpoint)
+	cri, err := cri.New(endpoint)
 	if err != nil {
 		return nil, err
 	}
-	return &containerRuntime{CRI: cri, endpoint: endpoint, log: log}, nil
+	return &containerRuntime{Client: cri, endpoint: endpoint, log: log}, nil
 }
 
 // close ends the connection, if there is one.
@@ -50,8 +52,8 @@ func (r *containerRuntime) greet(ctx context.Context) {
 }
 
 // Sandboxes are those that live.
-func (r *containerRuntime) Sandboxes(ctx context.Context) ([]dataplane.Sandbox, error) {
-	sandboxes, err := r.CRI.Sandboxes(ctx)
+func (r *containerRuntime) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
+	sandboxes, err := r.Client.Sandboxes(ctx)
 	r.heard(ctx, err)
 	return sandboxes, err
 }
@@ -75,21 +77,21 @@ func (r *containerRuntime) heard(ctx context.Context, err error) {
 
 // A runtimeAnswer is what a container runtime said once.
 type runtimeAnswer struct {
-	sandboxes []dataplane.Sandbox
+	sandboxes []podip.Sandbox
 	err       error
 }
 
 // Sandboxes makes it a dataplane.Runtime.
-func (a runtimeAnswer) Sandboxes(context.Context) ([]dataplane.Sandbox, error) {
+func (a runtimeAnswer) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	return a.sandboxes, a.err
 }
 
 // askRuntime asks the container runtime of a configuration once; nil: it has none.
-func askRuntime(ctx context.Context, c *config.Kernel) (dataplane.Runtime, error) {
+func askRuntime(ctx context.Context, c *config.Kernel) (scrub.Runtime, error) {
 	if c.RuntimeEndpoint == "" {
 		return nil, nil
 	}
-	cri, err := dataplane.NewCRI(c.RuntimeEndpoint)
+	cri, err := cri.New(c.RuntimeEndpoint)
 	if err != nil {
 		return nil, err
 	}

@@ -12,16 +12,18 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kubeapi"
 )
 
 // A View is what a command sees of this node's kernel tables: once, and without the node's agent, which may be running.
 type View struct {
-	targets []dataplane.Target
+	targets []scrub.Target
 	grace   time.Duration
-	journal dataplane.Journal
-	pods    dataplane.Snapshot
+	journal podip.Checkpoint
+	pods    scrub.Snapshot
 }
 
 // NewView reads the journal of the node's agent, and asks the API server for the node's pods; for those of all nodes
@@ -37,24 +39,24 @@ func NewView(ctx context.Context, c *config.Config, api *rest.Config, userAgent,
 		return nil, err
 	}
 	v := &View{targets: c.Kernel.Targets(c.Mode, runtime.GOOS), grace: time.Duration(c.Kernel.Grace)}
-	if v.journal, err = dataplane.JournalDir(c.Kernel.StateDir).Load(); err != nil {
+	if v.journal, err = scrub.JournalDir(c.Kernel.StateDir).Load(); err != nil {
 		return nil, err
 	}
 	boot, err := dataplane.BootID()
 	if err != nil {
 		return nil, err
 	}
-	if v.journal.Boot != boot {
-		v.journal = dataplane.Journal{}
+	if v.journal.BootID != boot {
+		v.journal = podip.Checkpoint{}
 	}
-	v.pods.Policies = p.PoliciesOf
+	v.pods.Policies = p.ListPoliciesForPod
 	if v.pods.Runtime, err = askRuntime(ctx, c.Kernel); err != nil {
 		return nil, err
 	}
-	if v.pods.Node, err = p.NodePods(ctx); err != nil {
+	if v.pods.Node, err = p.ListNodePods(ctx); err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(v.targets, func(t dataplane.Target) bool { return t.Scope == dataplane.ScopeCluster }) {
+	if slices.ContainsFunc(v.targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster }) {
 		if v.pods.All, err = p.list(ctx, fields.Everything()); err != nil {
 			return nil, err
 		}
@@ -65,7 +67,7 @@ func NewView(ctx context.Context, c *config.Config, api *rest.Config, userAgent,
 // Plan says of each entry what would become of it if nothing changed for a grace.
 func (v *View) Plan(ctx context.Context) []status.TargetReport {
 	reports := []status.TargetReport{}
-	for _, r := range dataplane.Plan(ctx, v.targets, v.journal, &v.pods, dataplane.ReadHost, v.grace, time.Now()) {
+	for _, r := range scrub.Plan(ctx, v.targets, v.journal, &v.pods, dataplane.ReadHost, v.grace, time.Now()) {
 		reports = append(reports, Report(&r))
 	}
 	return reports
@@ -89,9 +91,9 @@ func (v *View) Dump(ctx context.Context, found func(Entry)) ([]status.TargetRepo
 		return nil, err
 	}
 	reports := []status.TargetReport{}
-	for _, r := range dataplane.Dump(ctx, v.targets, v.journal, &v.pods, host,
+	for _, r := range scrub.Dump(ctx, v.targets, v.journal, &v.pods, host,
 		func(target string, e dataplane.Entry, owner string) {
-			found(Entry{target, e.Table, e.Address.String(), e.Text, hex.EncodeToString(e.Key),
+			found(Entry{target, e.Table, e.IP.String(), e.Text, hex.EncodeToString(e.Key),
 				hex.EncodeToString(e.Value),
 				owner})
 		}) {

@@ -14,6 +14,8 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
@@ -101,21 +103,21 @@ func someView(t *testing.T) *View {
 	}
 	v.LostAddresses = func() []kernel.LostAddress {
 		var r kernel.LostAddresses
-		entry := func(address string, d dataplane.Decision, removed bool) dataplane.Finding {
-			return dataplane.Finding{
-				Entry: dataplane.Entry{Table: "pods", Address: netip.MustParseAddr(address)}, Decision: d,
-				Removed: removed, Lost: dataplane.PodGone,
-				Since: now.Add(-time.Minute), Pod: dataplane.PodRef{Namespace: "ns", Name: "web-1", UID: "u1"},
+		entry := func(address string, d scrub.Decision, removed bool) scrub.Finding {
+			return scrub.Finding{
+				Entry: dataplane.Entry{Table: "pods", IP: netip.MustParseAddr(address)}, Decision: d,
+				Removed: removed, ReleaseReason: dataplane.PodGone,
+				Since: now.Add(-time.Minute), Pod: podip.PodRef{Namespace: "ns", Name: "web-1", UID: "u1"},
 			}
 		}
-		r.Add([]dataplane.TargetReport{{Target: "npm-pods", State: dataplane.StateOK, Findings: []dataplane.Finding{
-			entry("10.0.0.1", dataplane.Decision{Verdict: dataplane.Remove, Reason: dataplane.PodGone,
+		r.Add([]scrub.TargetReport{{Target: "npm-pods", State: dataplane.StateOK, Findings: []scrub.Finding{
+			entry("10.0.0.1", scrub.Decision{Verdict: dataplane.Remove, Reason: dataplane.PodGone,
 				Message: "the pod is gone"}, true),
-			entry("10.0.0.1", dataplane.Decision{Verdict: dataplane.Keep, Reason: dataplane.InterfaceExists,
+			entry("10.0.0.1", scrub.Decision{Verdict: dataplane.Keep, Reason: dataplane.InterfaceExists,
 				Message: "its interface exists"}, false),
 		}}})
-		return r.All([]dataplane.LostAddress{{Address: netip.MustParseAddr("10.0.0.2"),
-			Pod: dataplane.PodRef{Namespace: "ns", Name: "web-2", UID: "u2"}, Reason: dataplane.AddressLost,
+		return r.All([]podip.Release{{IP: netip.MustParseAddr("10.0.0.2"),
+			Pod: podip.PodRef{Namespace: "ns", Name: "web-2", UID: "u2"}, Reason: dataplane.AddressLost,
 			Since: now}})
 	}
 	c, err := config.Parse([]byte(

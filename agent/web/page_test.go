@@ -17,7 +17,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status"
 )
 
@@ -87,13 +87,13 @@ func crowd(members, keys int, now time.Time) *View {
 				" owns it, and its agent knows more"})
 	}
 	lost := []kernel.LostAddress{{
-		Address: "10.244.1.17", Pod: dataplane.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
+		Address: "10.244.1.17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
 		Since: now.Add(-2 * time.Minute), Reason: "PodGone",
 		Tables: []kernel.LostAddressTable{{Target: "npm-pods", Removed: 3, Reason: "PodGone",
 			Message: "the API server no longer has the pod"}, {Target: "conntrack", Kept: 2, Reason: "PeerOnly",
 			Message: "the entry is another's"}},
 	}, {
-		Address: "fd00::17", Pod: dataplane.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
+		Address: "fd00::17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
 		Since: now.Add(-5 * time.Second), Reason: "PodGone", Pending: true,
 	}}
 	return &View{
@@ -350,7 +350,7 @@ func saying(text string, now time.Time) *View {
 			{Target: at(2), Key: at(8), Message: at(3)}}
 	}
 	v.LostAddresses = func() []kernel.LostAddress {
-		return []kernel.LostAddress{{Address: at(1), Pod: dataplane.PodRef{Namespace: at(2), Name: at(3)}, Since: now,
+		return []kernel.LostAddress{{Address: at(1), Pod: podip.PodRef{Namespace: at(2), Name: at(3)}, Since: now,
 			Reason: at(4), Pending: true,
 			Tables: []kernel.LostAddressTable{{Target: at(5), Removed: 1, Kept: 1, Reason: at(6), Message: at(7)}}}}
 	}

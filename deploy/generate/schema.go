@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 )
 
@@ -19,7 +19,7 @@ var words = map[reflect.Type][]string{
 	reflect.TypeFor[status.Mode]():          {string(status.Enforce), string(status.Report)},
 	reflect.TypeFor[config.OnSandboxLoss](): {string(config.SandboxLossReport), string(config.SandboxLossScrub)},
 	reflect.TypeFor[config.Confirm]():       {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
-	reflect.TypeFor[dataplane.Scope]():      {string(dataplane.ScopeNode), string(dataplane.ScopeCluster)},
+	reflect.TypeFor[scrub.Scope]():          {string(scrub.ScopeNode), string(scrub.ScopeCluster)},
 }
 
 // required are fields without which a value is surely wrong. The agent checks the rest.

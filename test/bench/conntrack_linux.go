@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/conntrack"
 )
 
 const (
@@ -19,7 +20,7 @@ const (
 	lostConnections = 1000
 )
 
-var conntrack = benchmark{
+var conntrackBenchmark = benchmark{
 	name: "conntrack",
 	about: fmt.Sprintf("find and delete the connections of %d addresses among %d, beside the netlink library's "+
 		"delete by filter (goal: no slower, half the memory); as root",
@@ -49,7 +50,7 @@ func measureConntrack(ctx context.Context, s *session) error {
 		a := connectionAddress(i * (connections / connectionsOf / lostConnections))
 		lost, filter[a] = append(lost, a), true
 	}
-	wanted := dataplane.NewAddresses(lost...)
+	wanted := dataplane.NewIPFilter(lost...)
 	s.logf("make %d connections", connections)
 	for i := range connections {
 		if err := makeConnection(i); err != nil {
@@ -62,7 +63,7 @@ func measureConntrack(ctx context.Context, s *session) error {
 		s.logf("run %d of %d", run, s.runs)
 		took, bytes, err := timed(func() error {
 			var entries []dataplane.Entry
-			if err := (dataplane.Conntrack{}).Read(ctx, wanted, func(e dataplane.Entry) {
+			if err := (conntrack.Table{}).Read(ctx, wanted, func(e dataplane.Entry) {
 				entries = append(entries, e)
 			}); err != nil {
 				return err
@@ -70,7 +71,7 @@ func measureConntrack(ctx context.Context, s *session) error {
 			if len(entries) != going {
 				return fmt.Errorf("found %d connections", len(entries))
 			}
-			for _, o := range (dataplane.Conntrack{}).Remove(ctx, entries) {
+			for _, o := range (conntrack.Table{}).Remove(ctx, entries) {
 				if o.Result != dataplane.Removed {
 					return fmt.Errorf("a removal ended with %v", o)
 				}

@@ -22,11 +22,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/bpfmap"
+	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/test/bpffs"
 )
 
 // kernelBenchmarks are those of kernel tables. They need root.
-var kernelBenchmarks = []benchmark{ipsets, bpfMaps, conntrack, pods, connectionLoss}
+var kernelBenchmarks = []benchmark{ipsets, bpfMaps, conntrackBenchmark, pods, connectionLoss}
 
 const (
 	setEntries  = 100_000
@@ -60,7 +62,7 @@ func onOwnNetwork(do func() error) error {
 }
 
 func measureIPSets(ctx context.Context, s *session) error {
-	sets := &dataplane.IPSets{Match: regexp.MustCompile("^bench$"), Types: []string{"hash:ip"}}
+	sets := &ipset.Table{Match: regexp.MustCompile("^bench$"), Types: []string{"hash:ip"}}
 	var fill, del strings.Builder
 	fmt.Fprintf(&fill, "create bench hash:ip hashsize 65536 maxelem %d\n", 2*setEntries)
 	var going []netip.Addr
@@ -72,12 +74,12 @@ func measureIPSets(ctx context.Context, s *session) error {
 			fmt.Fprintf(&del, "del bench %s\n", a)
 		}
 	}
-	wanted := dataplane.NewAddresses(going...)
+	wanted := dataplane.NewIPFilter(going...)
 	var add strings.Builder
 	for _, a := range going {
 		fmt.Fprintf(&add, "add bench %s\n", a)
 	}
-	if err := ipset(ctx, fill.String(), "restore"); err != nil {
+	if err := runIPSet(ctx, fill.String(), "restore"); err != nil {
 		return err
 	}
 	var list, save, remove, restore samples
@@ -89,7 +91,7 @@ func measureIPSets(ctx context.Context, s *session) error {
 		}
 		listed := time.Since(start)
 		start = time.Now()
-		if err := ipset(ctx, "", "save", "bench"); err != nil {
+		if err := runIPSet(ctx, "", "save", "bench"); err != nil {
 			return err
 		}
 		saved := time.Since(start)
@@ -106,15 +108,15 @@ func measureIPSets(ctx context.Context, s *session) error {
 			}
 		}
 		removed := time.Since(start)
-		if err := ipset(ctx, add.String(), "restore"); err != nil {
+		if err := runIPSet(ctx, add.String(), "restore"); err != nil {
 			return err
 		}
 		start = time.Now()
-		if err := ipset(ctx, del.String(), "restore"); err != nil {
+		if err := runIPSet(ctx, del.String(), "restore"); err != nil {
 			return err
 		}
 		restored := time.Since(start)
-		if err := ipset(ctx, add.String(), "restore"); err != nil {
+		if err := runIPSet(ctx, add.String(), "restore"); err != nil {
 			return err
 		}
 		if run == 0 {
@@ -128,7 +130,7 @@ func measureIPSets(ctx context.Context, s *session) error {
 	return nil
 }
 
-func ipset(ctx context.Context, input string, args ...string) error {
+func runIPSet(ctx context.Context, input string, args ...string) error {
 	cmd := exec.CommandContext(ctx, "ipset", args...)
 	cmd.Stdin, cmd.Stdout = strings.NewReader(input), io.Discard
 	var complaints bytes.Buffer
@@ -160,7 +162,7 @@ var bpfMaps = benchmark{
 type bpfCase struct {
 	name      string
 	spec      ebpf.MapSpec
-	layout    dataplane.Layout
+	layout    bpfmap.Layout
 	entries   int
 	of        int // entries of each address
 	key       func(key []byte, address, n int)
@@ -183,9 +185,9 @@ func measureBPF(ctx context.Context, s *session) error {
 			// As eBPF connection tables have it: address, peer, ports, protocol, flags.
 			name: "hash", spec: ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: hashEntries},
 			entries: hashEntries, of: hashOfAddress,
-			layout: dataplane.Layout{
-				Expect:    dataplane.Expect{Type: dataplane.MapHash, KeySize: 14},
-				Addresses: []dataplane.AddressField{{Offset: 0, Size: 4, Role: dataplane.RoleOwner}},
+			layout: bpfmap.Layout{
+				Expect:    bpfmap.Expect{Type: bpfmap.MapHash, KeySize: 14},
+				Addresses: []bpfmap.AddressField{{Offset: 0, Size: 4, Role: bpfmap.RoleOwner}},
 			},
 			key: func(key []byte, address, n int) {
 				copy(key, four(address).AsSlice())
@@ -197,10 +199,10 @@ func measureBPF(ctx context.Context, s *session) error {
 			// As cali_v4_ip_sets: prefix length, set, address, port, protocol.
 			name: "trie", spec: ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 20, ValueSize: 4, MaxEntries: trieEntries,
 				Flags: unix.BPF_F_NO_PREALLOC}, entries: trieEntries, of: trieOfAddress,
-			layout: dataplane.Layout{
-				Expect:       dataplane.Expect{Type: dataplane.MapLPMTrie, KeySize: 20},
-				Addresses:    []dataplane.AddressField{{Offset: 12, Size: 4, Role: dataplane.RoleOwner}},
-				PrefixLength: &dataplane.PrefixLengthField{Offset: 0, BaseBits: 64},
+			layout: bpfmap.Layout{
+				Expect:       bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 20},
+				Addresses:    []bpfmap.AddressField{{Offset: 12, Size: 4, Role: bpfmap.RoleOwner}},
+				PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 64},
 			},
 			key: func(key []byte, address, n int) {
 				binary.NativeEndian.PutUint32(key, 96)
@@ -243,8 +245,8 @@ func (c *bpfCase) measure(ctx context.Context, s *session, pin string) error {
 		lost = append(lost, c.addressOf(i))
 		going = append(going, all[i*c.of*keySize:(i+1)*c.of*keySize]...)
 	}
-	wanted := dataplane.NewAddresses(lost...)
-	table := &dataplane.BPFMaps{Pin: pin, Layout: c.layout}
+	wanted := dataplane.NewIPFilter(lost...)
+	table := &bpfmap.Table{Pin: pin, Layout: c.layout}
 
 	var ours, bare, tool samples
 	for run := range s.runs + 1 { // the first one warms up

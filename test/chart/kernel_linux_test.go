@@ -10,7 +10,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/bpffs"
 )
@@ -49,7 +49,7 @@ func TestKernelTables(t *testing.T) {
 	}
 	stop := c.run(t, node)
 	apiserver.Eventually(t, "the agent to have seen both pods", func() error {
-		journal, err := dataplane.JournalDir(state).Load()
+		journal, err := scrub.JournalDir(state).Load()
 		if err == nil && len(journal.Pods) < len(pods) {
 			err = fmt.Errorf("the journal has %+v", journal.Pods)
 		}

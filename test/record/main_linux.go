@@ -32,7 +32,7 @@ import (
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/dynamic"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/cri"
 	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/node"
 )
@@ -93,7 +93,7 @@ func run(ctx context.Context, folder, kubelet string, names []string) (err error
 	if err != nil {
 		return err
 	}
-	cri, err := dataplane.NewCRI(containerd.Socket)
+	cri, err := cri.New(containerd.Socket)
 	if err != nil {
 		return err
 	}
@@ -117,7 +117,7 @@ type recorder struct {
 	client     dynamic.Interface
 	containerd *node.Containerd
 	kubelet    *node.Kubelet
-	cri        *dataplane.CRI
+	cri        *cri.Client
 	namespace  string
 	begun      time.Time
 
@@ -218,7 +218,7 @@ func (r *recorder) poll(ctx context.Context) {
 					continue
 				}
 				has := node.Sandbox{Namespace: s.Pod.Namespace, Name: s.Pod.Name, UID: s.Pod.UID, Ready: s.Ready}
-				for _, a := range s.Addresses {
+				for _, a := range s.IPs {
 					has.Addresses = append(has.Addresses, a.String())
 				}
 				now = append(now, has)

@@ -16,7 +16,8 @@ import (
 	"sync"
 	"testing"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
@@ -175,8 +176,8 @@ kernel: {mode: Enforce, hns: {mode: Enforce, %s}, grace: 1s, stateDir: '%s'}
 func (h *host) awaitJournal(said *log, address string) {
 	h.Helper()
 	apiserver.Eventually(h.T, "the journal has "+address, func() error {
-		journal, err := dataplane.JournalDir(h.state).Load()
-		has := func(p dataplane.JournalPod) bool { return slices.Contains(p.Addresses, netip.MustParseAddr(address)) }
+		journal, err := scrub.JournalDir(h.state).Load()
+		has := func(p podip.PodRecord) bool { return slices.Contains(p.PrimaryIPs, netip.MustParseAddr(address)) }
 		if err != nil || !slices.ContainsFunc(journal.Pods, has) {
 			return fmt.Errorf("it has %v (%v); the agent said:\n%s", journal, err, said)
 		}

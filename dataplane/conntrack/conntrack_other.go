@@ -1,0 +1,25 @@
+//go:build !linux
+
+package conntrack
+
+import (
+	"context"
+
+	"github.com/unstale/unstale/dataplane"
+)
+
+// Read tells that there are no connections to see here.
+func (Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) error {
+	return dataplane.ErrUnsupported
+}
+
+// Remove removes nothing.
+func (Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+	return dataplane.UnsupportedOutcomes(entries)
+}
+
+// Restore restores nothing.
+func (Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrUnsupported }
+
+// EnableTimestamps does nothing here.
+func EnableTimestamps() (changed bool, err error) { return false, dataplane.ErrUnsupported }

@@ -1,0 +1,6 @@
+//go:build !windows
+
+package hns
+
+// thisHNS is nil: only Windows has one.
+var DefaultClient *Client

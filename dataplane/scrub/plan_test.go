@@ -1,0 +1,190 @@
+package scrub
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/podip"
+)
+
+// snapshot has pods of this node and of others, in the words of podOfWords.
+func snapshot(here, elsewhere []string) *Snapshot {
+	s := &Snapshot{}
+	for _, line := range here {
+		words := strings.Fields(line)
+		s.Node = append(s.Node, testutil.ParsePod(words[0], words[1:]))
+	}
+	s.All = slices.Clone(s.Node)
+	for _, line := range elsewhere {
+		words := strings.Fields(line)
+		s.All = append(s.All, testutil.ParsePod(words[0], words[1:]))
+	}
+	return s
+}
+
+func journalOf(pods ...string) podip.Checkpoint {
+	o := podip.NewTracker(podip.Checkpoint{})
+	for _, line := range pods {
+		words := strings.Fields(line)
+		o.Update(testutil.ParsePod(words[0], words[1:]), testutil.Epoch)
+	}
+	return o.Checkpoint("boot")
+}
+
+func TestPlan(t *testing.T) {
+	s := newScene(t, "", "t, all cluster, scrub scrub, bad report, away")
+	for _, m := range s.tables {
+		m.put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::5", "10.0.0.6", "192.168.0.1")
+		m.networks["10.0.0.0/24"] = true
+	}
+	protected := entryOf("t", "10.0.0.1,tcp:53")
+	protected.Protected = "its flags say so"
+	s.tables["t"].add(protected)
+	s.tables["bad"].setReadErr(&dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_BPF"})
+	s.tables["away"].reading = func(context.Context) error {
+		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: "no such set"}
+	}
+	before := fmt.Sprint(s.tables)
+
+	pods := snapshot([]string{"A run", "B run 10.0.0.2", "S run sandboxlost 10.0.0.3", "N pending note=10.0.0.4",
+		"F failed 10.0.0.6"}, []string{"X run 10.0.0.1", "Y run 10.0.0.6"})
+	journal := journalOf("A run 10.0.0.1", "D run grace=1h 10.0.0.4", "E run 10.0.0.5 fd00::5")
+	host := func() (dataplane.HostState, error) { return s.host, nil }
+	reports := Plan(t.Context(), s.targets, journal, pods, host, 10*time.Second, testutil.Epoch)
+	if after := fmt.Sprint(s.tables); after != before {
+		t.Errorf("a plan changed the tables: %s", after)
+	}
+	var got strings.Builder
+	for _, r := range reports {
+		fmt.Fprintf(&got, "%s %s %s\n", r.Target, r.State, r.Message)
+		for _, f := range r.Findings {
+			fmt.Fprintf(&got, "  %s %s %s", f.Text, f.Verdict, f.Reason)
+			if f.Pod.UID != "" {
+				fmt.Fprintf(&got, " of %s", f.Pod.UID)
+			}
+			if f.Removed || (f.Pod.UID != "") != f.Since.Equal(testutil.Epoch) {
+				fmt.Fprintf(&got, " removed %v, since %s", f.Removed, f.Since)
+			}
+			got.WriteByte('\n')
+		}
+	}
+	want := `t OK 
+  10.0.0.1 Remove AddressLost of A
+  10.0.0.1,tcp:53 Keep Protected of A
+  10.0.0.2 Keep PodHasAddress
+  10.0.0.3 Keep SandboxLost of S
+  10.0.0.4 Keep Annotated of D
+  10.0.0.5 Remove PodGone of E
+  10.0.0.6 Keep UsedElsewhere
+  192.168.0.1 Keep HostAddress
+  fd00::5 Remove PodGone of E
+all OK 
+  10.0.0.1 Keep UsedElsewhere of A
+  10.0.0.2 Keep PodHasAddress
+  10.0.0.3 Keep SandboxLost of S
+  10.0.0.4 Keep Annotated of D
+  10.0.0.5 Remove PodGone of E
+  10.0.0.6 Keep UsedElsewhere
+  192.168.0.1 Keep HostAddress
+  fd00::5 Keep SecondaryIP of E
+scrub OK 
+  10.0.0.1 Remove AddressLost of A
+  10.0.0.2 Keep PodHasAddress
+  10.0.0.3 Remove SandboxLost of S
+  10.0.0.4 Keep Annotated of D
+  10.0.0.5 Remove PodGone of E
+  10.0.0.6 Keep UsedElsewhere
+  192.168.0.1 Keep HostAddress
+  fd00::5 Remove PodGone of E
+bad Forbidden needs CAP_BPF
+  10.0.0.1 Remove AddressLost of A
+  10.0.0.2 Keep PodHasAddress
+  10.0.0.3 Keep SandboxLost of S
+  10.0.0.4 Keep Annotated of D
+  10.0.0.5 Remove PodGone of E
+  10.0.0.6 Keep UsedElsewhere
+  192.168.0.1 Keep HostAddress
+  fd00::5 Remove PodGone of E
+away NotInstalled no such set
+`
+	if got.String() != want {
+		t.Errorf("got\n%s\nwant\n%s", got.String(), want)
+	}
+}
+
+// Without a journal nothing is planned but for what the pods themselves show; without the node's network nothing at
+// all.
+func TestPlanKnowsLittle(t *testing.T) {
+	s := newScene(t, "", "t")
+	s.tables["t"].put("10.0.0.1", "10.0.0.2")
+	host := func() (dataplane.HostState, error) { return s.host, nil }
+	for name, test := range map[string]struct {
+		journal podip.Checkpoint
+		host    func() (dataplane.HostState, error)
+		want    string
+	}{
+		"no journal": {podip.Checkpoint{}, host, "[Keep LossNotSeen Keep PodHasAddress]"},
+		"no network": {journalOf("A run 10.0.0.1"), func() (dataplane.HostState, error) {
+			return dataplane.HostState{}, errors.New("on fire")
+		}, "[Keep Unconfirmed Keep LossNotSeen]"},
+	} {
+		var got []string
+		for _, f := range Plan(t.Context(), s.targets, test.journal, snapshot([]string{"B run 10.0.0.2"}, nil),
+			test.host, time.Second, testutil.Epoch)[0].Findings {
+			got = append(got, fmt.Sprint(f.Verdict, " ", f.Reason))
+		}
+		if fmt.Sprint(got) != test.want {
+			t.Errorf("%s: %s, want %s", name, got, test.want)
+		}
+	}
+}
+
+func TestDump(t *testing.T) {
+	s := newScene(t, "", "t, bad")
+	s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6", "192.168.0.1", "fd00::2")
+	s.tables["bad"].put("10.0.0.2")
+	s.tables["bad"].setReadErr(errors.New("on fire"))
+	pods := snapshot([]string{"B run 10.0.0.2 fd00::2", "F failed 10.0.0.3", "H host run 192.168.0.1"},
+		[]string{"X run 10.0.0.4"})
+	pods.All = append(pods.All, testutil.ParsePod("Z", strings.Fields("run 10.0.0.2")))
+	var got []string
+	reports := Dump(t.Context(), s.targets, journalOf("A run 10.0.0.1 10.0.0.5", "C run 10.0.0.2"), pods, s.host,
+		func(target string, e dataplane.Entry, owner string) {
+			got = append(got, fmt.Sprintf("%s %s: %s", target, e.Text, owner))
+		})
+	want := `t 10.0.0.1: nobody; pod ns/a had it
+t 10.0.0.2: pod ns/b
+t 10.0.0.3: nobody
+t 10.0.0.4: pod ns/x
+t 10.0.0.5: nobody; pod ns/a had it
+t 10.0.0.6: nobody
+t 192.168.0.1: this node, interface eth0
+t fd00::2: pod ns/b
+bad 10.0.0.2: pod ns/b`
+	if text := strings.Join(got, "\n"); text != want {
+		t.Errorf("got\n%s\nwant\n%s", text, want)
+	}
+	if len(reports) != 2 || reports[0].State != dataplane.StateOK || reports[1].State != dataplane.StateUnavailable ||
+		reports[1].Message != "on fire" || reports[0].Target != "t" || len(reports[0].Findings) != 0 {
+		t.Errorf("%+v", reports)
+	}
+}
+
+func TestSnapshot(t *testing.T) {
+	s := snapshot([]string{"A run 10.0.0.1 fd00::1", "N run"}, []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"})
+	node, err := s.ListNodePods(t.Context())
+	if err != nil || len(node) != 2 {
+		t.Errorf("%v, %v", node, err)
+	}
+	pods, err := s.ListPodsByIP(t.Context(), testutil.IP("10.0.0.1"))
+	if err != nil || len(pods) != 2 || pods[0].UID != "A" || pods[1].UID != "X" {
+		t.Errorf("%v, %v", pods, err)
+	}
+}
