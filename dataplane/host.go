@@ -2,8 +2,8 @@ package dataplane
 
 import "net/netip"
 
-// A HostState is the node's own network at one moment.
+// HostState is a snapshot of the node's IPs and network interfaces.
 type HostState struct {
-	IPs        map[netip.Addr]string // with the name of their interface
-	Interfaces map[uint32]bool       // the indexes of those that exist
+	IPs        map[netip.Addr]string // interface name by IP
+	Interfaces map[uint32]bool       // set of interface indexes
 }

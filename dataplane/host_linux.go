@@ -9,23 +9,23 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// ReadHost reads the node's own addresses and interfaces, in the network namespace of the caller.
+// ReadHost lists the IPs and interfaces in the caller's network namespace.
 func ReadHost() (HostState, error) {
 	s := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
 	links, err := netlink.LinkList()
 	if err != nil {
-		return s, fmt.Errorf("list the interfaces: %w", err)
+		return s, fmt.Errorf("list interfaces: %w", err)
 	}
 	names := map[int]string{}
 	for _, l := range links {
 		names[l.Attrs().Index] = l.Attrs().Name
 		s.Interfaces[uint32(l.Attrs().Index)] = true
 	}
-	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
-		return s, fmt.Errorf("list the addresses: %w", err)
+		return s, fmt.Errorf("list addresses: %w", err)
 	}
-	for _, a := range addresses {
+	for _, a := range addrs {
 		if ip, ok := netip.AddrFromSlice(a.IP); ok {
 			s.IPs[ip.Unmap()] = names[a.LinkIndex]
 		}
@@ -33,11 +33,11 @@ func ReadHost() (HostState, error) {
 	return s, nil
 }
 
-// BootID is another one after each boot (proc(5), random/boot_id).
+// BootID returns an identifier that changes on every boot. See boot_id in random(4).
 func BootID() (string, error) {
 	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
-		return "", fmt.Errorf("read the kernel's boot id: %w", err)
+		return "", fmt.Errorf("read boot ID: %w", err)
 	}
 	return strings.TrimSpace(string(id)), nil
 }

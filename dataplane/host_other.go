@@ -2,8 +2,8 @@
 
 package dataplane
 
-// ReadHost fails: there are no tables here for which it would be asked.
-func ReadHost() (HostState, error) { return HostState{}, unsupported }
+// ReadHost returns ErrUnsupported on this platform.
+func ReadHost() (HostState, error) { return HostState{}, ErrUnsupported }
 
-// BootID is empty: nothing is removed here.
+// BootID returns an empty string on this platform.
 func BootID() (string, error) { return "", nil }

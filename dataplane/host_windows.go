@@ -10,20 +10,20 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// ReadHost reads the node's own addresses and interfaces.
+// ReadHost lists the node's IPs and interfaces.
 func ReadHost() (HostState, error) {
 	s := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
 	interfaces, err := net.Interfaces()
 	if err != nil {
-		return s, fmt.Errorf("list the interfaces: %w", err)
+		return s, fmt.Errorf("list interfaces: %w", err)
 	}
 	for _, i := range interfaces {
 		s.Interfaces[uint32(i.Index)] = true
-		addresses, err := i.Addrs()
+		addrs, err := i.Addrs()
 		if err != nil {
-			return s, fmt.Errorf("list the addresses of %s: %w", i.Name, err)
+			return s, fmt.Errorf("list addresses of %s: %w", i.Name, err)
 		}
-		for _, a := range addresses {
+		for _, a := range addrs {
 			if prefix, err := netip.ParsePrefix(a.String()); err == nil {
 				s.IPs[prefix.Addr().Unmap().WithZone("")] = i.Name
 			}
@@ -32,16 +32,16 @@ func ReadHost() (HostState, error) {
 	return s, nil
 }
 
-// bootIDAddress is BootId of KUSER_SHARED_DATA (ntddk.h), which every process can read: a number that Windows 10 and
-// later count up at each boot.
+// bootIDAddress is the address of KUSER_SHARED_DATA.BootId (ntddk.h), which is readable by every process. Windows 10
+// and later increment it on every boot.
 const bootIDAddress = 0x7FFE0000 + 0x2C4
 
-// BootID is another one after each boot.
+// BootID returns an identifier that changes on every boot.
 func BootID() (string, error) {
 	var id uint32
 	if err := windows.ReadProcessMemory(windows.CurrentProcess(), bootIDAddress, (*byte)(unsafe.Pointer(&id)),
 		unsafe.Sizeof(id), nil); err != nil {
-		return "", fmt.Errorf("read the number of this boot: %w", err)
+		return "", fmt.Errorf("read boot ID: %w", err)
 	}
 	return strconv.FormatUint(uint64(id), 10), nil
 }

@@ -5,51 +5,53 @@ import (
 	"net/netip"
 )
 
-// Addresses is a set of addresses, made for asking often. Nil holds all.
+// IPFilter is a set of IPs optimized for lookups. A nil filter matches every IP. Add must not be called concurrently
+// with any other method.
 type IPFilter struct {
 	v4 map[[4]byte]struct{}
 	v6 map[[16]byte]struct{}
-	// ends has a bit for each two bytes that an address in the set ends with: millions of others are told apart by it,
-	// without a look at the maps.
-	ends [1 << 16 / 64]uint64
+	// suffixes is a bitmap indexed by the last two bytes of each IP. It rejects most non-members without a map lookup,
+	// which matters for tables with millions of entries.
+	suffixes [1 << 16 / 64]uint64
 }
 
-// NewAddresses makes the set of those addresses. IPv4 in IPv6 is taken for IPv4; zones do not count.
-func NewIPFilter(addresses ...netip.Addr) *IPFilter {
+// NewIPFilter returns a filter that matches addrs. IPv4-mapped addresses are treated as IPv4, and zones are ignored.
+func NewIPFilter(addrs ...netip.Addr) *IPFilter {
 	s := &IPFilter{v4: map[[4]byte]struct{}{}, v6: map[[16]byte]struct{}{}}
-	for _, a := range addresses {
+	for _, a := range addrs {
 		s.Add(a)
 	}
 	return s
 }
 
+// Add adds a to the filter, which must not be nil. Invalid addresses are ignored.
 func (s *IPFilter) Add(a netip.Addr) {
 	if a = a.Unmap(); a.Is4() {
-		four := a.As4()
-		s.v4[four] = struct{}{}
-		word, bit := end(four[2], four[3])
-		s.ends[word] |= bit
+		b := a.As4()
+		s.v4[b] = struct{}{}
+		word, bit := suffixBit(b[2], b[3])
+		s.suffixes[word] |= bit
 	} else if a.IsValid() {
-		sixteen := a.As16()
-		s.v6[sixteen] = struct{}{}
-		word, bit := end(sixteen[14], sixteen[15])
-		s.ends[word] |= bit
+		b := a.As16()
+		s.v6[b] = struct{}{}
+		word, bit := suffixBit(b[14], b[15])
+		s.suffixes[word] |= bit
 	}
 }
 
-// end is where ends has the bit for those last two bytes.
-func end(a, b byte) (word int, bit uint64) {
+// suffixBit returns the position in IPFilter.suffixes for an IP ending in the bytes a, b.
+func suffixBit(a, b byte) (word int, bit uint64) {
 	n := int(a)<<8 | int(b)
 	return n / 64, 1 << (n % 64)
 }
 
-// mayEnd reports whether an address in the set may end with those two bytes.
+// MayEndWith reports whether the filter contains an IP ending in the bytes a, b. The filter must not be nil.
 func (s *IPFilter) MayEndWith(a, b byte) bool {
-	word, bit := end(a, b)
-	return s.ends[word]&bit != 0
+	word, bit := suffixBit(a, b)
+	return s.suffixes[word]&bit != 0
 }
 
-// Has reports whether the set has the address.
+// Has reports whether the filter matches a.
 func (s *IPFilter) Has(a netip.Addr) bool {
 	if a = a.Unmap(); a.Is4() {
 		return s.Has4(a.As4())
@@ -57,10 +59,10 @@ func (s *IPFilter) Has(a netip.Addr) bool {
 	return a.IsValid() && s.Has6(a.As16())
 }
 
-// Empty reports whether the set has none.
+// Empty reports whether the filter matches no IP.
 func (s *IPFilter) Empty() bool { return s != nil && len(s.v4)+len(s.v6) == 0 }
 
-// all are the addresses of a set that is not nil.
+// All iterates over the IPs in unspecified order. The filter must not be nil.
 func (s *IPFilter) All() iter.Seq[netip.Addr] {
 	return func(yield func(netip.Addr) bool) {
 		for a := range s.v4 {
@@ -76,24 +78,26 @@ func (s *IPFilter) All() iter.Seq[netip.Addr] {
 	}
 }
 
+// Has4 is like Has for a raw IPv4 address.
 func (s *IPFilter) Has4(a [4]byte) bool {
 	if s == nil {
 		return true
 	}
-	if word, bit := end(a[2], a[3]); s.ends[word]&bit == 0 {
+	if word, bit := suffixBit(a[2], a[3]); s.suffixes[word]&bit == 0 {
 		return false
 	}
-	_, has := s.v4[a]
-	return has
+	_, ok := s.v4[a]
+	return ok
 }
 
+// Has6 is like Has for a raw IPv6 address. It does not unmap IPv4-mapped addresses.
 func (s *IPFilter) Has6(a [16]byte) bool {
 	if s == nil {
 		return true
 	}
-	if word, bit := end(a[14], a[15]); s.ends[word]&bit == 0 {
+	if word, bit := suffixBit(a[14], a[15]); s.suffixes[word]&bit == 0 {
 		return false
 	}
-	_, has := s.v6[a]
-	return has
+	_, ok := s.v6[a]
+	return ok
 }

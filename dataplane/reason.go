@@ -1,48 +1,48 @@
 package dataplane
 
-// A Verdict says what is to be done with an entry.
+// Verdict is the action to take on an entry.
 type Verdict string
 
-// The verdicts.
+// Valid verdicts.
 const (
 	Keep   Verdict = "Keep"
 	Wait   Verdict = "Wait"
 	Remove Verdict = "Remove"
 )
 
-// A Reason says why. The words are stable.
+// Reason is the machine-readable cause of a verdict. Values are stable and documented in docs/reasons.md.
 type Reason string
 
-// Why an address counts as released, and why its entry goes.
+// Reasons for releasing an IP or removing an entry.
 const (
-	AddressLost   Reason = "AddressLost"   // the pod lives, and no longer has it
-	PodFinished   Reason = "PodFinished"   // the pod has ended
-	PodGone       Reason = "PodGone"       // the API server no longer has the pod
-	SandboxLost   Reason = "SandboxLost"   // the pod's status has the address, but its sandbox is gone
-	InterfaceGone Reason = "InterfaceGone" // another has the address, but this entry names an interface that is gone
-	OlderThanPod  Reason = "OlderThanPod"  // another has the address, but this connection is older than that pod
+	AddressLost   Reason = "AddressLost"   // the pod exists but no longer holds the IP
+	PodFinished   Reason = "PodFinished"   // the pod is in a terminal phase
+	PodGone       Reason = "PodGone"       // the pod was deleted
+	SandboxLost   Reason = "SandboxLost"   // the IP is in the pod's status, but the sandbox no longer exists
+	InterfaceGone Reason = "InterfaceGone" // the IP was reused, but the entry's interface was deleted
+	OlderThanPod  Reason = "OlderThanPod"  // the IP was reused, but the connection predates the new pod
 )
 
-// Why an entry stays.
+// Reasons for keeping an entry or delaying its removal.
 const (
-	Waiting     Reason = "Waiting"     // the grace is not over
-	MayStillRun Reason = "MayStillRun" // the pod was deleted, and nobody saw its containers end
-	// the pod was deleted, and the container runtime has its sandbox, or has no pod of this node
+	Waiting     Reason = "Waiting"     // the grace period has not expired
+	MayStillRun Reason = "MayStillRun" // the deleted pod's containers may still be running
+	// SandboxRunning means that the deleted pod still has a sandbox, or that the container runtime is unverified.
 	SandboxRunning  Reason = "SandboxRunning"
-	BatchFull       Reason = "BatchFull"       // the next pass takes it
-	Changed         Reason = "Changed"         // it is not the entry that was read
-	PodHasAddress   Reason = "PodHasAddress"   // a pod of this node has it
-	UsedElsewhere   Reason = "UsedElsewhere"   // a pod of another node has it
-	SandboxExists   Reason = "SandboxExists"   // the container runtime has a sandbox with it
-	Annotated       Reason = "Annotated"       // a pod's annotation has it
-	HostAddress     Reason = "HostAddress"     // the node itself has it
-	InterfaceExists Reason = "InterfaceExists" // the entry names an interface that exists: a sandbox has it
-	PeerOnly        Reason = "PeerOnly"        // the entry is another's, who talked to the address
-	// another has the address, and the kernel does not keep how old the connection is
+	BatchFull       Reason = "BatchFull"       // deferred to the next sweep
+	Changed         Reason = "Changed"         // the entry was modified after it was read
+	PodHasAddress   Reason = "PodHasAddress"   // a pod on this node holds the IP
+	UsedElsewhere   Reason = "UsedElsewhere"   // a pod on another node holds the IP
+	SandboxExists   Reason = "SandboxExists"   // a sandbox holds the IP
+	Annotated       Reason = "Annotated"       // a pod annotation lists the IP
+	HostAddress     Reason = "HostAddress"     // the IP is assigned to a host interface
+	InterfaceExists Reason = "InterfaceExists" // the entry's interface exists, so a sandbox may be using it
+	PeerOnly        Reason = "PeerOnly"        // the IP is only the entry's remote peer
+	// AgeUnknown means that the IP was reused and the connection has no start timestamp.
 	AgeUnknown  Reason = "AgeUnknown"
-	Terminating Reason = "Terminating" // a TCP connection of a pod that is still ending
-	Protected   Reason = "Protected"   // the configuration's keepIf, or the entry's own nature
-	SecondaryIP Reason = "SecondaryIP" // the API server cannot tell who has it
-	Unconfirmed Reason = "Unconfirmed" // who has it could not be asked
-	LossNotSeen Reason = "LossNotSeen" // nobody has it, and nobody saw who lost it
+	Terminating Reason = "Terminating" // a TCP connection of a terminating pod
+	Protected   Reason = "Protected"   // protected by keepIf or by the table implementation
+	SecondaryIP Reason = "SecondaryIP" // the API server cannot look up pods by secondary IP
+	Unconfirmed Reason = "Unconfirmed" // the ownership check or the removal failed
+	LossNotSeen Reason = "LossNotSeen" // the IP has no owner, but no release was observed
 )

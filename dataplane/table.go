@@ -9,130 +9,133 @@ import (
 	"time"
 )
 
-// A Table is one configured group of kernel tables that hold pod addresses: the ipsets that a regular expression
-// matches, the BPF maps of a glob. Its methods are called by one goroutine at a time. Their errors are of type
-// *TableError where the operator can do something.
+// Table is a configured group of kernel tables that hold pod IPs, such as the ipsets matching a regular expression or
+// the BPF maps matching a glob. Implementations need not be safe for concurrent use. Errors that an operator can act on
+// are of type *TableError.
 type Table interface {
-	// Read calls found for each entry that holds one of those addresses; nil: any; with none it only looks how the
-	// table's state is. What is not one address's alone (a network, a nomatch, a set's member) is not told. After an
-	// error what was found is still true, and what was not found proves nothing.
-	Read(ctx context.Context, wanted *IPFilter, found func(Entry)) error
-	// Remove deletes entries that Read found, unless they have changed since. The outcomes are in the
-	// entries' order.
+	// Read calls found for each entry whose IP matches the filter. A nil filter matches all entries; an empty one only
+	// checks the table's state. Entries that do not belong to a single IP (CIDRs, nomatch entries, nested sets) are
+	// skipped. On error, the reported entries are valid but may be incomplete.
+	Read(ctx context.Context, filter *IPFilter, found func(Entry)) error
+	// Remove deletes entries returned by Read, unless they have since been modified. It returns one Outcome per entry,
+	// in order.
 	Remove(ctx context.Context, entries []Entry) []Outcome
-	// Restore puts back entries that Remove removed, unless the table has such an entry again. ErrMadeAnew: such
-	// entries come by themselves.
+	// Restore re-adds removed entries without overwriting existing ones. It returns ErrRecreated if the table recreates
+	// its entries on demand.
 	Restore(ctx context.Context, entries []Entry) error
 }
 
-// ErrMadeAnew is why nothing is put back where the next packet, or the next pod, has it made.
-var ErrRecreated = errors.New("it is made anew when it is needed")
+// ErrRecreated is returned by Table.Restore if the next packet or pod recreates the entries.
+var ErrRecreated = errors.New("the entry is recreated on demand")
 
-// An Entry is one entry of a kernel table that holds the address of a pod.
+// Entry is a kernel table entry that holds a pod IP.
 type Entry struct {
-	// Table is the name of the ipset, or the path of the BPF map's pin.
+	// Table identifies the kernel table, for example by ipset name or BPF pin path.
 	Table string
-	// Address is the pod's: never IPv4 in IPv6, never with a zone.
+	// IP is the pod IP. It is never IPv4-mapped and has no zone.
 	IP netip.Addr
-	// Peer tells that the entry is another's, who only talked to the address.
+	// Peer is true if IP is only the remote peer, and the entry belongs to another endpoint.
 	Peer bool
-	// Text is the entry as people write it, such as 10.0.0.1,tcp:80.
+	// Text is the human-readable form, such as "10.0.0.1,tcp:80".
 	Text string
-	// Key and Value are its bytes as the kernel has them. Key finds it; Value is all else that is needed to put it
-	// back.
+	// Key and Value are the raw kernel encoding. Key identifies the entry; Value holds the remaining data needed to
+	// restore it.
 	Key, Value []byte
-	// Protected says why the entry must stay whatever its address is; empty if nothing protects it.
+	// Protected, if not empty, explains why the entry must never be removed.
 	Protected string
-	// Interface is the index of the pod's host interface by the entry's own word; 0 where it does not tell.
+	// Interface is the index of the pod's host interface as recorded in the entry, or 0 if unknown.
 	Interface uint32
-	// Connection is set for entries that are connections.
+	// Connection is set for connection tracking entries.
 	Connection *Connection
-	// Policy is set for entries that a pod has from a network policy: the policy's namespace, a hyphen, and its name.
-	// Where the one ends and the other begins cannot be told.
+	// Policy is "<namespace>-<name>" of the NetworkPolicy that produced the entry, if any. Both parts may contain
+	// hyphens, so the value cannot be split.
 	Policy string
-	// Others are addresses that the entry stands for as well: it is used while somebody has one of them.
+	// OtherIPs are additional IPs of the entry. The entry is in use while any of them has an owner.
 	OtherIPs []netip.Addr
-	// ForGood tells that the entry cannot be put back: it goes only while every pod of the node shows its address.
+	// Irreversible is true if the entry cannot be restored. Such an entry is removed only while no pod on the node is
+	// waiting for an IP.
 	Irreversible bool
 }
 
-// any reports whether something is so of one of the entry's addresses.
-func (e *Entry) AnyIP(is func(netip.Addr) bool) bool {
-	return is(e.IP) || slices.ContainsFunc(e.OtherIPs, is)
+// AnyIP reports whether match returns true for e.IP or any of e.OtherIPs.
+func (e *Entry) AnyIP(match func(netip.Addr) bool) bool {
+	return match(e.IP) || slices.ContainsFunc(e.OtherIPs, match)
 }
 
-// A Connection is what an entry tells of itself that is one.
+// Connection holds the conntrack fields of an Entry.
 type Connection struct {
 	TCP     bool
-	Started time.Time // zero where the kernel does not keep it
+	Started time.Time // zero if the kernel recorded no timestamp
 }
 
-// An Outcome is what became of the removal of an entry.
+// Outcome is the result of removing one entry.
 type Outcome struct {
 	Result Result
-	Err    error // for Failed; for WasChanged where the newer entry was lost
+	Err    error // set for Failed, and for Conflict if the newer entry was lost
 }
 
-// A Result is a way for the removal of an entry to end.
+// Result classifies an Outcome.
 type Result string
 
-// How the removal of an entry ends.
+// Valid results.
 const (
-	Removed  Result = "Removed"     // by the kernel's word
-	NotFound Result = "AlreadyGone" // somebody else removed it before
-	Conflict Result = "WasChanged"  // it is not the entry that was read; left alone
-	Failed   Result = "Failed"      // it is probably still there
-	Deferred Result = "NotBegun"    // others took so long that it is to be asked again who has the address
+	Removed  Result = "Removed"     // the kernel confirmed the removal
+	NotFound Result = "AlreadyGone" // the entry no longer existed
+	Conflict Result = "WasChanged"  // modified since it was read; not removed
+	Failed   Result = "Failed"      // the entry probably still exists
+	Deferred Result = "NotBegun"    // not attempted in time; recheck IP ownership before retrying
 )
 
-// A TableError says that a table, or a part of it, cannot be read or cleaned, in a way that the operator may be able to
-// mend.
+// TableError reports that all or part of a table cannot be read or modified, for a reason an operator may be able to
+// fix.
 type TableError struct {
 	State   TableState
-	Message string // what was being done, to what, why it failed, what to do
+	Message string // the operation, the cause and the remedy
 }
 
 func (e *TableError) Error() string { return string(e.State) + ": " + e.Message }
 
-// A TableState says whether a table could be read, in the words of status.State.
+// TableState indicates whether a table is readable. Its values match status.State.
 type TableState string
 
-// The states of a table.
+// Valid table states.
 const (
 	StateOK           TableState = "OK"
-	StateNotInstalled TableState = "NotInstalled" // there is no such table here; it may come later
-	StateForbidden    TableState = "Forbidden"    // the kernel refuses it to this process
-	StateUnavailable  TableState = "Unavailable"  // it cannot be read now
-	StateInvalid      TableState = "Invalid"      // it is not what the configuration says
+	StateNotInstalled TableState = "NotInstalled" // the table does not exist, but may be created later
+	StateForbidden    TableState = "Forbidden"    // the process lacks privileges
+	StateUnavailable  TableState = "Unavailable"  // the table is temporarily unreadable
+	StateInvalid      TableState = "Invalid"      // the table does not match the configuration
 )
 
-// maxMessages is how many causes an error of a table names.
+// maxMessages limits the messages in a joined error to keep it readable.
 const maxMessages = 3
 
-// joined is the errors of a table's parts as one: the most severe state, and what the first few say.
+// JoinErrors returns a *TableError with the most severe state and the first few messages of errs, or nil if errs is
+// empty.
 func JoinErrors(errs []*TableError) error {
 	if len(errs) == 0 {
 		return nil
 	}
-	whole := TableError{State: StateOK}
+	joined := TableError{State: StateOK}
 	for i, e := range errs {
-		if severity[e.State] > severity[whole.State] {
-			whole.State = e.State
+		if severity[e.State] > severity[joined.State] {
+			joined.State = e.State
 		}
 		switch {
 		case i == 0:
-			whole.Message = e.Message
+			joined.Message = e.Message
 		case i < maxMessages:
-			whole.Message += "; " + e.Message
+			joined.Message += "; " + e.Message
 		case i == maxMessages:
-			whole.Message += fmt.Sprintf("; and %d more", len(errs)-maxMessages)
+			joined.Message += fmt.Sprintf("; and %d more", len(errs)-maxMessages)
 		}
 	}
-	return &whole
+	return &joined
 }
 
-// severity orders the states of tables.
+// severity ranks table states. Higher is more severe.
 var severity = map[TableState]int{StateOK: 0, StateNotInstalled: 1, StateInvalid: 2, StateUnavailable: 3,
 	StateForbidden: 4}
 
-var ErrDumpInterrupted = errors.New("it changed so much meanwhile that it could not be read to its end")
+// ErrDumpInterrupted indicates that concurrent changes prevented a complete read of a table.
+var ErrDumpInterrupted = errors.New("dump interrupted by concurrent changes")

@@ -4,9 +4,10 @@ package dataplane
 
 import "runtime"
 
-// unsupported is the state of Linux's tables elsewhere.
-var ErrUnsupported = &TableError{StateNotInstalled, "there are no such tables on " + runtime.GOOS}
+// ErrUnsupported is returned by Linux-only tables on other platforms.
+var ErrUnsupported = &TableError{StateNotInstalled, "this table type is not supported on " + runtime.GOOS}
 
+// UnsupportedOutcomes returns a Failed outcome with ErrUnsupported for each entry.
 func UnsupportedOutcomes(entries []Entry) []Outcome {
 	outcomes := make([]Outcome, len(entries))
 	for i := range outcomes {

@@ -81,7 +81,7 @@ kernel:
 	}
 
 	r = runProgram(t, append([]string{"kernel", "dump"}, args...)...)
-	r.want(t, exitDone, "pod "+ns+"/pod-1", "pod "+ns+"/pod-2", "this node, interface lo", "nobody", "mine: OK",
+	r.want(t, exitDone, "pod "+ns+"/pod-1", "pod "+ns+"/pod-2", "this node, interface lo", "none", "mine: OK",
 		"absent: NotInstalled")
 	text, err := os.ReadFile(config)
 	if err != nil {

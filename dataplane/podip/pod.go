@@ -6,19 +6,19 @@ import (
 	"time"
 )
 
-// A PodRef names one life of a pod.
+// PodRef identifies a pod by namespace, name and UID.
 type PodRef struct {
-	Namespace string `json:"namespace"` // of the pod
-	Name      string `json:"name"`      // of the pod
-	UID       string `json:"uid"`       // of the pod
+	Namespace string `json:"namespace"` // pod namespace
+	Name      string `json:"name"`      // pod name
+	UID       string `json:"uid"`       // pod UID
 }
 
 func (p PodRef) String() string { return p.Namespace + "/" + p.Name }
 
-// A Phase is a pod's status.phase.
+// Phase is a pod's status.phase.
 type Phase string
 
-// The phases of pods.
+// Pod phases, as in core/v1.
 const (
 	PodPending   Phase = "Pending"
 	PodRunning   Phase = "Running"
@@ -26,51 +26,49 @@ const (
 	PodFailed    Phase = "Failed"
 )
 
-// A Pod is what counts of a pod here, as the API server had it.
+// Pod holds the fields of a core/v1 Pod that determine IP ownership.
 type Pod struct {
 	PodRef
-	Created      time.Time // to the second
-	Started      time.Time // when its node took it on, to the second; zero before
-	HostNetwork  bool      // it has the node's addresses, none of its own
+	Created      time.Time // creationTimestamp, with one-second precision
+	Started      time.Time // status.startTime, with one-second precision; zero if unset
+	HostNetwork  bool      // spec.hostNetwork
 	Phase        Phase
-	Terminating  bool          // it has a deletionTimestamp
-	GracePeriod  time.Duration // that its containers have to end when it is deleted
-	IPs          []netip.Addr  // status.podIPs; the API server can be asked for the first only
-	AnnotatedIPs []netip.Addr  // what its annotations say it has
-	SandboxLost  bool          // its condition PodReadyToStartContainers is False
-	Stopped      bool          // each of its containers was seen terminated
+	Terminating  bool          // deletionTimestamp is set
+	GracePeriod  time.Duration // termination grace period
+	IPs          []netip.Addr  // status.podIPs; field selectors match only the first
+	AnnotatedIPs []netip.Addr  // IPs listed in annotations
+	SandboxLost  bool          // the PodReadyToStartContainers condition is False
+	Stopped      bool          // all containers are terminated
 }
 
+// IsTerminal reports whether the phase is Succeeded or Failed.
 func (p *Pod) IsTerminal() bool { return p.Phase == PodSucceeded || p.Phase == PodFailed }
 
-// has reports whether by its own status the pod has the address.
+// HasIP reports whether the pod holds a according to its status. Host-network and terminal pods hold no IPs.
 func (p *Pod) HasIP(a netip.Addr) bool {
 	return !p.HostNetwork && !p.IsTerminal() && slices.Contains(p.IPs, a)
 }
 
-// claims reports whether the pod may have the address by its annotations, whatever its status says.
+// HasAnnotatedIP is like HasIP, but checks the pod's annotations.
 func (p *Pod) HasAnnotatedIP(a netip.Addr) bool {
 	return !p.HostNetwork && !p.IsTerminal() && slices.Contains(p.AnnotatedIPs, a)
 }
 
-// lostSandbox reports whether the pod's addresses are in doubt: they stand in its status, but its sandbox is gone. A
-// real kubelet on Linux leaves them there. No change has to be seen for that, so an agent that has just started knows
-// it too.
+// HasLostSandbox reports whether a running pod still lists IPs although its sandbox no longer exists. The Linux kubelet
+// does not clear them. The check is level-triggered, so it also works after an agent restart.
 func (p *Pod) HasLostSandbox() bool {
 	return p.Phase == PodRunning && p.SandboxLost && len(p.IPs) > 0
 }
 
-// silent reports whether that the pod shows no address means nothing: one that has not started yet, or of which the
-// node does not know.
-func (p *Pod) silent() bool {
+// ipsUnknown reports whether an empty status.podIPs is inconclusive because the pod's phase is Pending or Unknown.
+func (p *Pod) ipsUnknown() bool {
 	return len(p.IPs) == 0 && !p.Terminating && p.Phase != PodRunning && !p.IsTerminal()
 }
 
-// maxGracePeriod is what counts of a pod's grace period at most: whoever makes a pod chooses it, and the entries of one
-// that was deleted by force wait for it.
+// maxGracePeriod caps the user-controlled termination grace period, which delays cleanup after a force deletion.
 const maxGracePeriod = 10 * time.Minute
 
-// GracePeriod is a pod's terminationGracePeriodSeconds, so far as it counts.
+// GracePeriod converts terminationGracePeriodSeconds to a duration between 0 and 10 minutes.
 func GracePeriod(seconds int64) time.Duration {
 	return time.Duration(min(max(seconds, 0), int64(maxGracePeriod/time.Second))) * time.Second
 }

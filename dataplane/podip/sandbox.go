@@ -5,11 +5,12 @@ import (
 	"slices"
 )
 
-// A Sandbox is what holds a pod's network on this node, by the word of the container runtime.
+// Sandbox is a pod sandbox as reported by the container runtime.
 type Sandbox struct {
 	Pod   PodRef
-	IPs   []netip.Addr // none of one that has the node's network
-	Ready bool         // otherwise it has ended, and its network was not taken down yet
+	IPs   []netip.Addr // empty for host-network sandboxes
+	Ready bool         // false if it has stopped but its network has not been torn down
 }
 
+// HasIP reports whether the sandbox holds a.
 func (s *Sandbox) HasIP(a netip.Addr) bool { return slices.Contains(s.IPs, a) }

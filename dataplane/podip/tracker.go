@@ -10,22 +10,23 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// A LostAddress is an address that a pod has lost.
+// Release records that a pod no longer holds an IP. Releases returned by a Tracker are immutable and are compared by
+// pointer.
 type Release struct {
 	Pod PodRef
 	IP  netip.Addr
-	// First tells that it was the first of the pod's addresses whenever it was seen, so that the API server can be
-	// asked who has it now. Where it was a second one, it is a second one of other pods too.
+	// Primary is true if the IP was first in status.podIPs in every observation, so that a field selector can find its
+	// current owner. An IP that is secondary for one pod is secondary for other pods too.
 	Primary bool
 	// Reason is AddressLost, PodFinished, PodGone or SandboxLost.
 	Reason dataplane.Reason
-	// Since is when the loss was seen.
+	// Since is when the release was observed.
 	Since time.Time
-	// NotBefore is until when the pod's containers may still run without the API server's knowledge.
+	// NotBefore is the time until which a force-deleted pod's containers may still be running.
 	NotBefore time.Time
 }
 
-// Ready is when the loss's grace is over and its containers do not run any more.
+// ReadyAt returns the end of the grace period or NotBefore, whichever is later.
 func (r *Release) ReadyAt(grace time.Duration) time.Time {
 	if at := r.Since.Add(grace); at.After(r.NotBefore) {
 		return at
@@ -33,266 +34,269 @@ func (r *Release) ReadyAt(grace time.Duration) time.Time {
 	return r.NotBefore
 }
 
-// Due is when the entries of the loss may go at the earliest. A container runtime knows whether containers still
-// run, so there is no need to wait until they surely do not.
-func (r *Release) DueAt(grace time.Duration, runtime bool) time.Time {
-	if runtime {
+// DueAt returns the earliest time at which the IP's entries may be removed. If hasRuntime is true, NotBefore is ignored
+// because the container runtime can report whether the sandbox still exists.
+func (r *Release) DueAt(grace time.Duration, hasRuntime bool) time.Time {
+	if hasRuntime {
 		return r.Since.Add(grace)
 	}
 	return r.ReadyAt(grace)
 }
 
 const (
-	// killTime is how long a kubelet may need beyond a pod's grace period to end its containers, also when the pod was
-	// deleted by force.
-	killTime = 30 * time.Second
-	// maxLost is how many losses are remembered at most. Nodes have 110 to 500 pods, and most leave nothing.
+	// killTimeout is the time allowed beyond the termination grace period for the kubelet to kill a pod's containers,
+	// including after a force deletion.
+	killTimeout = 30 * time.Second
+	// MaxReleases is the number of releases that Prune retains. Nodes run 110 to 500 pods, and most pods leave no stale
+	// entries.
 	MaxReleases = 2000
 )
 
-// A Tracker knows which pod of the node has which address, and which addresses pods have lost. All is by UID: another
-// pod of the same name, or with the same address, is another. It says nothing about entries, and has no clock. It is
-// not safe for concurrent use.
+// Tracker records the IPs that a node's pods hold and release. Pods are keyed by UID, since names and IPs are reused.
+// It is not safe for concurrent use.
 type Tracker struct {
 	pods    map[string]*trackedPod // by UID
-	changed bool                   // since the last Journal
+	changed bool                   // since the last Checkpoint
 }
 
-// A trackedPod is what is known of one pod, from its first to its last word.
+// trackedPod is the last observed state of a pod and its IP history.
 type trackedPod struct {
 	Pod
-	gone      bool // from the API server
-	journaled bool // only the journal has it so far
-	addresses map[netip.Addr]*trackedAddress
-	second    map[netip.Addr]bool // those that were not its first one, at some time
+	deleted        bool // from the API server
+	fromCheckpoint bool // loaded from a checkpoint and not yet observed
+	ips            map[netip.Addr]*trackedIP
+	secondary      map[netip.Addr]bool // IPs ever observed as secondary
 }
 
-// A trackedAddress is an address that a pod has or had.
-type trackedAddress struct {
-	first bool     // it was the first of the pod's addresses at all times
-	lost  *Release // nil while the pod has it
+// trackedIP is an IP that a pod holds or has released.
+type trackedIP struct {
+	primary bool     // first in status.podIPs in every observation
+	release *Release // nil while the pod holds the IP
 }
 
-// NewTracker knows what the journal says, until something newer is seen.
-func NewTracker(journal Checkpoint) *Tracker {
+// NewTracker returns a Tracker initialized from checkpoint, which may be empty.
+func NewTracker(checkpoint Checkpoint) *Tracker {
 	t := &Tracker{pods: map[string]*trackedPod{}}
-	for _, p := range journal.Pods {
-		l := &trackedPod{
-			Pod:       Pod{PodRef: p.PodRef, GracePeriod: GracePeriod(p.GraceSeconds), Stopped: p.Stopped},
-			journaled: true, addresses: map[netip.Addr]*trackedAddress{}, second: map[netip.Addr]bool{},
+	for _, p := range checkpoint.Pods {
+		tracked := &trackedPod{
+			Pod:            Pod{PodRef: p.PodRef, GracePeriod: GracePeriod(p.GraceSeconds), Stopped: p.Stopped},
+			fromCheckpoint: true, ips: map[netip.Addr]*trackedIP{}, secondary: map[netip.Addr]bool{},
 		}
 		for _, a := range p.PrimaryIPs {
-			l.addresses[a] = &trackedAddress{first: true}
+			tracked.ips[a] = &trackedIP{primary: true}
 		}
 		for _, a := range p.SecondaryIPs {
-			l.addresses[a], l.second[a] = &trackedAddress{}, true
+			tracked.ips[a], tracked.secondary[a] = &trackedIP{}, true
 		}
-		t.pods[p.UID] = l
+		t.pods[p.UID] = tracked
 	}
 	return t
 }
 
-// Journal returns what must outlive this process: the addresses that pods have, or had and that may still be in a
-// table. Changed is false afterwards, so the caller must save it.
-func (t *Tracker) Checkpoint(boot string) Checkpoint {
+// Checkpoint returns the state to persist and resets Changed. The caller must save the result or call MarkChanged.
+func (t *Tracker) Checkpoint(bootID string) Checkpoint {
 	t.changed = false
-	j := Checkpoint{BootID: boot}
+	checkpoint := Checkpoint{BootID: bootID}
 	for _, uid := range slices.Sorted(maps.Keys(t.pods)) {
-		l := t.pods[uid]
-		p := PodRecord{PodRef: l.PodRef, GraceSeconds: int64(l.GracePeriod / time.Second), Stopped: l.Stopped}
-		for _, a := range slices.SortedFunc(maps.Keys(l.addresses), netip.Addr.Compare) {
-			if l.addresses[a].first {
+		tracked := t.pods[uid]
+		p := PodRecord{PodRef: tracked.PodRef, GraceSeconds: int64(tracked.GracePeriod / time.Second),
+			Stopped: tracked.Stopped}
+		for _, a := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
+			if tracked.ips[a].primary {
 				p.PrimaryIPs = append(p.PrimaryIPs, a)
 			} else {
 				p.SecondaryIPs = append(p.SecondaryIPs, a)
 			}
 		}
-		if len(l.addresses) > 0 {
-			j.Pods = append(j.Pods, p)
+		if len(tracked.ips) > 0 {
+			checkpoint.Pods = append(checkpoint.Pods, p)
 		}
 	}
-	return j
+	return checkpoint
 }
 
-// Changed reports whether the last Journal is behind.
+// Changed reports whether the state may have changed since the last Checkpoint.
 func (t *Tracker) Changed() bool { return t.changed }
 
-// Saw takes in what the API server has of a pod now. A pod that is gone stays gone: what tells of it is late.
+// Update records the current state of a pod. Late updates for a deleted pod are ignored.
 func (t *Tracker) Update(p Pod, now time.Time) {
-	l := t.pods[p.UID]
-	if l != nil && l.gone {
+	tracked := t.pods[p.UID]
+	if tracked != nil && tracked.deleted {
 		return
 	}
 	for uid, other := range t.pods {
-		if uid == p.UID || other.gone || other.Namespace != p.Namespace || other.Name != p.Name {
+		if uid == p.UID || other.deleted || other.Namespace != p.Namespace || other.Name != p.Name {
 			continue
 		}
 		switch {
-		case other.journaled || other.Created.Before(p.Created):
-			t.Delete(uid, now) // its name was given away
-		case p.Created.Before(other.Created): // a late word of the one before
+		case other.fromCheckpoint || other.Created.Before(p.Created):
+			t.Delete(uid, now) // replaced by a pod with the same name
+		case p.Created.Before(other.Created): // late update for the replaced pod
 			t.Delete(p.UID, now)
 			return
 		}
 	}
-	if l == nil {
-		l = &trackedPod{addresses: map[netip.Addr]*trackedAddress{}, second: map[netip.Addr]bool{}}
-		t.pods[p.UID] = l
+	if tracked == nil {
+		tracked = &trackedPod{ips: map[netip.Addr]*trackedIP{}, secondary: map[netip.Addr]bool{}}
+		t.pods[p.UID] = tracked
 	}
-	l.see(p, now)
+	tracked.observeStatus(p, now)
 	for _, a := range p.IPs {
-		if l.addresses[a] != nil && l.addresses[a].lost == nil {
-			t.endWaits(a, p.Created, now)
+		if tracked.ips[a] != nil && tracked.ips[a].release == nil {
+			t.expediteReleases(a, p.Created, now)
 		}
 	}
 	t.changed = true
 }
 
-// endWaits takes in that a pod of that age has the address. Older pods that are gone have no containers with it any
-// more, so their losses need not wait for these.
-func (t *Tracker) endWaits(a netip.Addr, created, now time.Time) {
-	for _, l := range t.pods {
-		if h := l.addresses[a]; l.gone && h != nil && h.lost.NotBefore.After(now) && l.Created.Before(created) {
-			h.anew()
-			h.lost.NotBefore = now
+// expediteReleases resets NotBefore to now for releases of a by deleted pods older than created. A newer pod holds the
+// IP, so their containers can no longer be using it.
+func (t *Tracker) expediteReleases(a netip.Addr, created, now time.Time) {
+	for _, tracked := range t.pods {
+		if state := tracked.ips[a]; tracked.deleted && state != nil && state.release.NotBefore.After(now) && tracked.Created.Before(created) {
+			state.renewRelease()
+			state.release.NotBefore = now
 		}
 	}
 }
 
-// see compares what the pod has with what it had, and notes what it has lost.
-func (l *trackedPod) see(p Pod, now time.Time) {
-	lived := l.UID != "" && !l.IsTerminal()
-	l.Pod, l.journaled = p, false
+// observeStatus stores p and releases the IPs that it no longer holds.
+func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
+	wasActive := tracked.UID != "" && !tracked.IsTerminal()
+	tracked.Pod, tracked.fromCheckpoint = p, false
 	switch {
 	case p.HostNetwork:
-		clear(l.addresses)
+		clear(tracked.ips)
 	case p.IsTerminal():
 		for i, a := range p.IPs {
-			if lived && l.addresses[a] == nil {
-				// a short life may show its address for the first time when it has ended
-				l.have(a, i == 0, now)
+			if wasActive && tracked.ips[a] == nil {
+				// A short-lived pod may first report its IP in a terminal phase.
+				tracked.observeIP(a, i == 0, now)
 			}
 		}
-		for a, h := range l.addresses {
-			l.lose(a, dataplane.PodFinished, now, now)
-			if lived {
-				h.anew()
+		for a, state := range tracked.ips {
+			tracked.releaseIP(a, dataplane.PodFinished, now, now)
+			if wasActive {
+				state.renewRelease()
 			}
 		}
-	case p.silent():
+	case p.ipsUnknown():
 	default:
-		for a := range l.addresses {
+		for a := range tracked.ips {
 			if !slices.Contains(p.IPs, a) {
-				l.lose(a, dataplane.AddressLost, now, now)
+				tracked.releaseIP(a, dataplane.AddressLost, now, now)
 			}
 		}
 		for i, a := range p.IPs {
-			l.have(a, i == 0, now)
+			tracked.observeIP(a, i == 0, now)
 		}
 	}
 }
 
-// have takes in that the address stands in the pod's status.
-func (l *trackedPod) have(a netip.Addr, first bool, now time.Time) {
-	h := l.addresses[a]
-	if h == nil {
-		h = &trackedAddress{}
-		l.addresses[a] = h
+// observeIP records an IP from status.podIPs.
+func (tracked *trackedPod) observeIP(a netip.Addr, primary bool, now time.Time) {
+	state := tracked.ips[a]
+	if state == nil {
+		state = &trackedIP{}
+		tracked.ips[a] = state
 	}
-	l.second[a] = l.second[a] || !first
-	h.first = !l.second[a]
+	tracked.secondary[a] = tracked.secondary[a] || !primary
+	state.primary = !tracked.secondary[a]
 	switch {
-	case !l.HasLostSandbox():
-		h.lost = nil
-	case h.lost == nil || h.lost.Reason != dataplane.SandboxLost || h.lost.Primary != h.first:
-		h.lost = &Release{Pod: l.PodRef, IP: a, Primary: h.first, Reason: dataplane.SandboxLost, Since: now,
+	case !tracked.HasLostSandbox():
+		state.release = nil
+	case state.release == nil || state.release.Reason != dataplane.SandboxLost || state.release.Primary != state.primary:
+		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: dataplane.SandboxLost,
+			Since:     now,
 			NotBefore: now}
 	}
 }
 
-// lose takes in that an address is lost, unless that it is lost for good was known before.
-func (l *trackedPod) lose(a netip.Addr, why dataplane.Reason, now, notBefore time.Time) {
-	h := l.addresses[a]
-	if h.lost == nil || h.lost.Reason == dataplane.SandboxLost {
-		h.lost = &Release{Pod: l.PodRef, IP: a, Primary: h.first, Reason: why, Since: now, NotBefore: notBefore}
+// releaseIP records the release of a. An existing release is kept unless it is the provisional SandboxLost.
+func (tracked *trackedPod) releaseIP(a netip.Addr, reason dataplane.Reason, now, notBefore time.Time) {
+	state := tracked.ips[a]
+	if state.release == nil || state.release.Reason == dataplane.SandboxLost {
+		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: reason, Since: now,
+			NotBefore: notBefore}
 	}
 }
 
-// anew makes the loss one to be looked at anew: what the pod kept while it lived it keeps no longer.
-func (h *trackedAddress) anew() {
-	r := *h.lost // another one: who has this one goes on with it
-	h.lost = &r
+// renewRelease replaces the release with a copy so that it is swept again. Entries that were kept while the pod was
+// active may now be stale.
+func (state *trackedIP) renewRelease() {
+	r := *state.release // a sweep in progress may still be reading the original
+	state.release = &r
 }
 
-// Gone takes in that the API server no longer has the pod of that UID. Unless its containers were seen ended they may
-// run on for a while: a pod can be deleted by force.
+// Delete records the deletion of a pod. Unless its containers were observed terminated, it assumes a force deletion and
+// sets NotBefore to allow for their shutdown.
 func (t *Tracker) Delete(uid string, now time.Time) {
-	l := t.pods[uid]
-	if l == nil || l.gone {
+	tracked := t.pods[uid]
+	if tracked == nil || tracked.deleted {
 		return
 	}
-	l.gone = true
+	tracked.deleted = true
 	notBefore := now
-	if !l.Stopped && !l.IsTerminal() {
-		notBefore = now.Add(l.GracePeriod + killTime)
+	if !tracked.Stopped && !tracked.IsTerminal() {
+		notBefore = now.Add(tracked.GracePeriod + killTimeout)
 	}
-	for a, h := range l.addresses {
-		l.lose(a, dataplane.PodGone, now, notBefore)
-		h.anew()
-		if notBefore.After(now) && h.lost.NotBefore.Before(notBefore) {
-			// that its status did not show the address may have been for a moment only
-			h.lost.NotBefore = notBefore
+	for a, state := range tracked.ips {
+		tracked.releaseIP(a, dataplane.PodGone, now, notBefore)
+		state.renewRelease()
+		if notBefore.After(now) && state.release.NotBefore.Before(notBefore) {
+			// The IP may have been missing from the status only transiently.
+			state.release.NotBefore = notBefore
 		}
 	}
 	t.changed = true
 }
 
-// Synced takes in that all pods of the node have been seen: those of which only the journal tells are gone.
+// MarkSynced records that the initial pod list is complete. Checkpointed pods that were not in it are treated as
+// deleted.
 func (t *Tracker) MarkSynced(now time.Time) {
-	for uid, l := range t.pods {
-		if l.journaled {
+	for uid, tracked := range t.pods {
+		if tracked.fromCheckpoint {
 			t.Delete(uid, now)
 		}
 	}
 }
 
-// Done ends a loss: no table has the address any more, or it is another's. One whose pod may have the address back
-// stays, so that it is not taken for a new one: it ends when the pod says more.
+// Done stops tracking a release that needs no further sweeps. It ignores superseded releases. It also ignores
+// SandboxLost releases, which the next update would recreate; they last until the pod's status changes.
 func (t *Tracker) Done(r *Release) {
-	l := t.pods[r.Pod.UID]
-	if r.Reason == dataplane.SandboxLost || l == nil || l.addresses[r.IP] == nil || l.addresses[r.IP].lost != r {
+	tracked := t.pods[r.Pod.UID]
+	if r.Reason == dataplane.SandboxLost || tracked == nil || tracked.ips[r.IP] == nil || tracked.ips[r.IP].release != r {
 		return
 	}
-	delete(l.addresses, r.IP)
+	delete(tracked.ips, r.IP)
 	t.changed = true
 }
 
-// Forget drops what is not needed: pods that are gone and have left nothing, and the oldest losses where there are
-// too many. It returns these.
+// Prune evicts and returns the oldest releases in excess of MaxReleases. It also drops deleted pods with no releases.
 func (t *Tracker) Prune() []*Release {
-	var given []*Release
-	if losses := t.Releases(); len(losses) > MaxReleases {
-		given = losses[:len(losses)-MaxReleases]
+	var evicted []*Release
+	if releases := t.Releases(); len(releases) > MaxReleases {
+		evicted = releases[:len(releases)-MaxReleases]
 	}
-	for _, r := range given {
-		delete(t.pods[r.Pod.UID].addresses, r.IP)
+	for _, r := range evicted {
+		delete(t.pods[r.Pod.UID].ips, r.IP)
 		t.changed = true
 	}
-	maps.DeleteFunc(t.pods, func(_ string, l *trackedPod) bool { return l.gone && len(l.addresses) == 0 })
-	return given
+	maps.DeleteFunc(t.pods, func(_ string, tracked *trackedPod) bool { return tracked.deleted && len(tracked.ips) == 0 })
+	return evicted
 }
 
-// Lost are all addresses that pods have lost, in the order in which that was seen.
+// Releases returns all tracked releases, oldest first.
 func (t *Tracker) Releases() []*Release {
-	var losses []*Release
-	for _, l := range t.pods {
-		for _, h := range l.addresses {
-			if h.lost != nil {
-				losses = append(losses, h.lost)
+	var releases []*Release
+	for _, tracked := range t.pods {
+		for _, state := range tracked.ips {
+			if state.release != nil {
+				releases = append(releases, state.release)
 			}
 		}
 	}
-	slices.SortFunc(losses, func(a, b *Release) int {
+	slices.SortFunc(releases, func(a, b *Release) int {
 		if c := a.Since.Compare(b.Since); c != 0 {
 			return c
 		}
@@ -301,23 +305,23 @@ func (t *Tracker) Releases() []*Release {
 		}
 		return strings.Compare(a.Pod.UID, b.Pod.UID)
 	})
-	return losses
+	return releases
 }
 
-// Present are the pods that there are, by what was seen last. One that shows no address for a moment has those that it
-// had.
+// Pods returns the last observed state of all existing pods, sorted by UID. A pod whose IPs are temporarily unknown is
+// returned with the IPs it last held.
 func (t *Tracker) Pods() []Pod {
 	var pods []Pod
 	for _, uid := range slices.Sorted(maps.Keys(t.pods)) {
-		l := t.pods[uid]
-		if l.gone || l.journaled {
+		tracked := t.pods[uid]
+		if tracked.deleted || tracked.fromCheckpoint {
 			continue
 		}
-		p := l.Pod
-		if p.silent() {
+		p := tracked.Pod
+		if p.ipsUnknown() {
 			p.IPs = nil
-			for a, h := range l.addresses {
-				if h.lost == nil {
+			for a, state := range tracked.ips {
+				if state.release == nil {
 					p.IPs = append(p.IPs, a)
 				}
 			}
@@ -327,16 +331,15 @@ func (t *Tracker) Pods() []Pod {
 	return pods
 }
 
-// Relevant reports whether an update of a pod can change who has which address. Most cannot: they are about probes,
-// counts and times. One that shows no address counts only for a pod that runs, ends or has ended: before that it has
-// none to lose.
+// IsRelevantUpdate reports whether a pod update can affect IP ownership. Most updates, such as probe results and
+// restart counts, cannot. For a pending pod without IPs, only annotations are relevant.
 func IsRelevantUpdate(before, after Pod) bool {
 	switch {
 	case before.UID != after.UID:
 		return true
 	case after.HostNetwork:
 		return false
-	case after.silent() && len(before.IPs) == 0:
+	case after.ipsUnknown() && len(before.IPs) == 0:
 		return !slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 	}
 	return before.Phase != after.Phase || before.Terminating != after.Terminating ||
@@ -346,23 +349,22 @@ func IsRelevantUpdate(before, after Pod) bool {
 		!slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 }
 
-// inDoubt reports whether the pod is the one of the loss and its sandbox is what was lost, so that its word on the
-// address counts for nothing.
+// Overrides reports whether r invalidates the IP in p's status because p has lost its sandbox.
 func (r *Release) Overrides(p *Pod) bool {
 	return r.Reason == dataplane.SandboxLost && p.UID == r.Pod.UID && p.HasLostSandbox()
 }
 
-// says is the loss in words.
+// Describe returns a human-readable description of the release.
 func (r *Release) Describe() string {
 	switch r.Reason {
 	case dataplane.AddressLost:
-		return "pod " + r.Pod.String() + " no longer has the address"
+		return "pod " + r.Pod.String() + " no longer holds the IP"
 	case dataplane.PodFinished:
-		return "pod " + r.Pod.String() + " has ended"
+		return "pod " + r.Pod.String() + " has finished"
 	case dataplane.PodGone:
-		return "pod " + r.Pod.String() + " is gone"
+		return "pod " + r.Pod.String() + " was deleted"
 	}
-	return "the sandbox of pod " + r.Pod.String() + " is gone, though its status still has the address"
+	return "the sandbox of pod " + r.Pod.String() + " no longer exists, but the pod status still lists the IP"
 }
 
 // MarkChanged makes Changed return true. Call it if a checkpoint could not be saved.

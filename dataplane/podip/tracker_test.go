@@ -491,8 +491,8 @@ func TestOwnersDone(t *testing.T) {
 	o.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
 	o.Done(late)
 	o.Delete("A", testutil.Epoch)
-	if losses := o.Releases(); len(losses) != 1 || losses[0].Reason != dataplane.PodGone {
-		t.Errorf("a loss that ended long ago took the address with it: %v", losses)
+	if releases := o.Releases(); len(releases) != 1 || releases[0].Reason != dataplane.PodGone {
+		t.Errorf("a loss that ended long ago took the address with it: %v", releases)
 	}
 	o.Done(late)
 	if len(o.Releases()) != 1 {
@@ -546,8 +546,8 @@ func TestOwnersForget(t *testing.T) {
 			o.Delete(p.UID, testutil.Epoch.Add(time.Duration(i)*time.Second))
 		}
 	}
-	if given := o.Prune(); len(given) != 0 || len(o.Releases()) != podip.MaxReleases {
-		t.Fatalf("%d given up, %d left", len(given), len(o.Releases()))
+	if evicted := o.Prune(); len(evicted) != 0 || len(o.Releases()) != podip.MaxReleases {
+		t.Fatalf("%d given up, %d left", len(evicted), len(o.Releases()))
 	}
 	for uid, oldest := range map[string]string{fmt.Sprint("P", podip.MaxReleases): "P0",
 		fmt.Sprint("P", podip.MaxReleases+1): fmt.Sprint("P", podip.MaxReleases+1)} {
@@ -557,9 +557,9 @@ func TestOwnersForget(t *testing.T) {
 		}
 		o.Delete(uid, at)
 		o.Checkpoint("")
-		if given := o.Prune(); len(given) != 1 || given[0].Pod.UID != oldest || len(o.Releases()) != podip.MaxReleases ||
+		if evicted := o.Prune(); len(evicted) != 1 || evicted[0].Pod.UID != oldest || len(o.Releases()) != podip.MaxReleases ||
 			!o.Changed() {
-			t.Errorf("given up: %v; %d left", given, len(o.Releases()))
+			t.Errorf("given up: %v; %d left", evicted, len(o.Releases()))
 		}
 	}
 	if o.Len() != podip.MaxReleases+1 || len(o.Checkpoint("").Pods) != podip.MaxReleases+1 ||

@@ -16,19 +16,19 @@ import (
 func stale() Evidence {
 	return Evidence{
 		Entry: entryOf("t", "10.0.0.1"), Scope: ScopeNode, Grace: 10 * time.Second, Now: testutil.Epoch.Add(10 * time.Second),
-		Asked: true,
-		Lost: &podip.Release{Pod: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: dataplane.PodGone,
+		Queried: true,
+		Release: &podip.Release{Pod: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: dataplane.PodGone,
 			Since: testutil.Epoch, NotBefore: testutil.Epoch},
 		Interfaces: map[uint32]bool{1: true, 2: true},
 	}
 }
 
 func TestDecide(t *testing.T) {
-	other, elsewhere := &Claim{Reason: dataplane.PodHasAddress, By: "ns/b"}, &Claim{Reason: dataplane.UsedElsewhere, By: "ns/c"}
+	other, elsewhere := &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"}, &Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
 	loss := func(e *Evidence, change func(*podip.Release)) {
-		r := *e.Lost
+		r := *e.Release
 		change(&r)
-		e.Lost = &r
+		e.Release = &r
 	}
 	for _, test := range []struct {
 		name    string
@@ -36,16 +36,16 @@ func TestDecide(t *testing.T) {
 		verdict dataplane.Verdict
 		reason  dataplane.Reason
 	}{
-		{"nobody has the address", func(*Evidence) {}, dataplane.Remove, dataplane.PodGone},
+		{"nobody holds the IP", func(*Evidence) {}, dataplane.Remove, dataplane.PodGone},
 		{"the pod lost it", func(e *Evidence) { loss(e, func(r *podip.Release) { r.Reason = dataplane.AddressLost }) }, dataplane.Remove,
 			dataplane.AddressLost},
 		{"the pod has ended", func(e *Evidence) { loss(e, func(r *podip.Release) { r.Reason = dataplane.PodFinished }) }, dataplane.Remove,
 			dataplane.PodFinished},
-		{"nobody is known to have lost it", func(e *Evidence) { e.Lost = nil }, dataplane.Keep, dataplane.LossNotSeen},
-		{"nobody is known to have lost it, a pod has it", func(e *Evidence) { e.Lost, e.Claim = nil, other }, dataplane.Keep,
+		{"nobody is known to have lost it", func(e *Evidence) { e.Release = nil }, dataplane.Keep, dataplane.LossNotSeen},
+		{"nobody is known to have lost it, a pod has it", func(e *Evidence) { e.Release, e.Claim = nil, other }, dataplane.Keep,
 			dataplane.PodHasAddress},
 		{"nobody is known to have lost it, the node has it", func(e *Evidence) {
-			e.Lost, e.Claim = nil, &Claim{Reason: dataplane.HostAddress, By: "eth0"}
+			e.Release, e.Claim = nil, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"}
 		}, dataplane.Keep, dataplane.HostAddress},
 		{"the entry is protected", func(e *Evidence) { e.Entry.Protected = "flags say host" }, dataplane.Keep, dataplane.Protected},
 		{"protected does not wait", func(e *Evidence) { e.Entry.Protected, e.Now = "flags say host", testutil.Epoch }, dataplane.Keep,
@@ -80,66 +80,66 @@ func TestDecide(t *testing.T) {
 			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Remove, dataplane.PodGone},
 		{"its containers may run, and the runtime was not asked", func(e *Evidence) {
-			e.Runtime, e.Asked = true, false
+			e.HasRuntime, e.Queried = true, false
 			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Keep, dataplane.Unconfirmed},
 		{"its containers may run, and the runtime has no sandbox", func(e *Evidence) {
-			e.Runtime = true
+			e.HasRuntime = true
 			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Remove, dataplane.PodGone},
 		{"the runtime has no sandbox, a moment before the grace ends", func(e *Evidence) {
-			e.Runtime, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
+			e.HasRuntime, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
 			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Wait, dataplane.Waiting},
 		{"the runtime has its sandbox", func(e *Evidence) {
-			e.Runtime, e.Sandbox = true, true
+			e.HasRuntime, e.SandboxMayExist = true, true
 			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Wait, dataplane.SandboxRunning},
 		{"the runtime has its sandbox, and the interface is gone", func(e *Evidence) {
-			e.Runtime, e.Sandbox, e.Claim, e.Entry.Interface = true, true, other, 9
+			e.HasRuntime, e.SandboxMayExist, e.Claim, e.Entry.Interface = true, true, other, 9
 			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Wait, dataplane.SandboxRunning},
 		{"the runtime has its sandbox, without an address, for too long", func(e *Evidence) {
-			e.Runtime, e.Sandbox, e.Now = true, true, testutil.Epoch.Add(time.Minute)
+			e.HasRuntime, e.SandboxMayExist, e.Now = true, true, testutil.Epoch.Add(time.Minute)
 			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Remove, dataplane.PodGone},
 		{"the runtime has its sandbox, of a pod that lost the address and lives", func(e *Evidence) {
-			e.Runtime, e.Sandbox = true, true
+			e.HasRuntime, e.SandboxMayExist = true, true
 			loss(e, func(r *podip.Release) { r.Reason = dataplane.AddressLost })
 		}, dataplane.Remove, dataplane.AddressLost},
-		{"a sandbox has the address", func(e *Evidence) {
-			e.Runtime, e.Claim = true, &Claim{Reason: dataplane.SandboxExists, By: "ns/b"}
+		{"a sandbox holds the IP", func(e *Evidence) {
+			e.HasRuntime, e.Claim = true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"}
 		}, dataplane.Keep, dataplane.SandboxExists},
 		{"a sandbox has the address, whose own is said to be lost", func(e *Evidence) {
-			e.Runtime, e.ScrubOnSandboxLoss, e.Claim = true, true, &Claim{Reason: dataplane.SandboxExists, By: "ns/a"}
+			e.HasRuntime, e.ScrubOnSandboxLoss, e.Claim = true, true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/a"}
 			loss(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
 		}, dataplane.Keep, dataplane.SandboxExists},
 		{"a sandbox has the address, the interface is gone", func(e *Evidence) {
-			e.Runtime, e.Claim, e.Entry.Interface = true, &Claim{Reason: dataplane.SandboxExists, By: "ns/b"}, 9
+			e.HasRuntime, e.Claim, e.Entry.Interface = true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"}, 9
 		}, dataplane.Remove, dataplane.InterfaceGone},
-		{"a connection, and a sandbox has the address", func(e *Evidence) {
-			e.Runtime, e.Claim, e.Entry.Connection = true, &Claim{dataplane.SandboxExists, "ns/b", testutil.Epoch},
+		{"a connection, and a sandbox holds the IP", func(e *Evidence) {
+			e.HasRuntime, e.Claim, e.Entry.Connection = true, &Claim{dataplane.SandboxExists, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Keep, dataplane.SandboxExists},
-		{"a connection older than another node's pod, and an annotation has the address", func(e *Evidence) {
+		{"a connection older than another node's pod, and an annotation holds the IP", func(e *Evidence) {
 			e.Scope, e.Entry.Connection = ScopeCluster, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.Elsewhere = &Claim{Reason: dataplane.Annotated, By: "ns/b"}, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
+			e.Claim, e.RemoteClaim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"}, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
 		}, dataplane.Keep, dataplane.Annotated},
-		{"a connection older than another node's pod, and a sandbox has the address", func(e *Evidence) {
-			e.Runtime, e.Scope, e.Entry.Connection = true, ScopeCluster, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.Elsewhere = &Claim{Reason: dataplane.SandboxExists, By: "ns/b"}, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
+		{"a connection older than another node's pod, and a sandbox holds the IP", func(e *Evidence) {
+			e.HasRuntime, e.Scope, e.Entry.Connection = true, ScopeCluster, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+			e.Claim, e.RemoteClaim = &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"}, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
 		}, dataplane.Keep, dataplane.SandboxExists},
-		{"the batch is full", func(e *Evidence) { e.Full = true }, dataplane.Wait, dataplane.BatchFull},
-		{"the batch is full, so nobody was asked", func(e *Evidence) { e.Full, e.Asked = true, false }, dataplane.Wait,
+		{"the batch is full", func(e *Evidence) { e.BatchFull = true }, dataplane.Wait, dataplane.BatchFull},
+		{"the batch is full, so nobody was asked", func(e *Evidence) { e.BatchFull, e.Queried = true, false }, dataplane.Wait,
 			dataplane.BatchFull},
-		{"nobody was asked", func(e *Evidence) { e.Asked = false }, dataplane.Keep, dataplane.Unconfirmed},
-		{"asked in vain", func(e *Evidence) { e.AskedWhy = "on fire" }, dataplane.Keep, dataplane.Unconfirmed},
-		{"asked in vain, the interface gone", func(e *Evidence) { e.AskedWhy, e.Entry.Interface = "on fire", 9 }, dataplane.Keep,
+		{"nobody was asked", func(e *Evidence) { e.Queried = false }, dataplane.Keep, dataplane.Unconfirmed},
+		{"asked in vain", func(e *Evidence) { e.QueryError = "on fire" }, dataplane.Keep, dataplane.Unconfirmed},
+		{"asked in vain, the interface gone", func(e *Evidence) { e.QueryError, e.Entry.Interface = "on fire", 9 }, dataplane.Keep,
 			dataplane.Unconfirmed},
-		{"the node has the address", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, By: "eth0"} }, dataplane.Keep,
+		{"the node holds the IP", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }, dataplane.Keep,
 			dataplane.HostAddress},
 		{"the node has the address, the interface gone", func(e *Evidence) {
-			e.Claim, e.Entry.Interface = &Claim{Reason: dataplane.HostAddress, By: "eth0"}, 9
+			e.Claim, e.Entry.Interface = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"}, 9
 		}, dataplane.Keep, dataplane.HostAddress},
 		{"another pod has it", func(e *Evidence) { e.Claim = other }, dataplane.Keep, dataplane.PodHasAddress},
 		{"another pod has it, the interface is there", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 1 },
@@ -149,14 +149,14 @@ func TestDecide(t *testing.T) {
 		{"another pod has it, the interfaces are not known", func(e *Evidence) {
 			e.Claim, e.Entry.Interface, e.Interfaces = other, 9, nil
 		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"an annotation has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, By: "ns/b"} }, dataplane.Keep,
+		{"an annotation has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"} }, dataplane.Keep,
 			dataplane.Annotated},
 		{"an annotation has it, the interface is gone", func(e *Evidence) {
-			e.Claim, e.Entry.Interface = &Claim{Reason: dataplane.Annotated, By: "ns/b"}, 9
+			e.Claim, e.Entry.Interface = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"}, 9
 		}, dataplane.Remove, dataplane.InterfaceGone},
 		{"nobody has it, the interface is there", func(e *Evidence) { e.Entry.Interface = 2 }, dataplane.Keep, dataplane.InterfaceExists},
 		{"nobody has it, the interface is now that of a pod with another address", func(e *Evidence) {
-			e.Entry.Interface, e.InterfaceOf = 2, "ns/b"
+			e.Entry.Interface, e.InterfaceOwner = 2, "ns/b"
 		}, dataplane.Remove, dataplane.PodGone},
 		{"nobody has it, the interfaces are not known", func(e *Evidence) { e.Entry.Interface, e.Interfaces = 9, nil },
 			dataplane.Keep, dataplane.InterfaceExists},
@@ -166,10 +166,10 @@ func TestDecide(t *testing.T) {
 		}, dataplane.Remove, dataplane.PodGone},
 		{"the whole cluster's, and nobody has it", func(e *Evidence) { e.Scope = ScopeCluster }, dataplane.Remove, dataplane.PodGone},
 		{"the whole cluster's, a pod of another node has it", func(e *Evidence) {
-			e.Scope, e.Elsewhere = ScopeCluster, elsewhere
+			e.Scope, e.RemoteClaim = ScopeCluster, elsewhere
 		}, dataplane.Keep, dataplane.UsedElsewhere},
 		{"the whole cluster's, a pod of another node has it, the interface is gone", func(e *Evidence) {
-			e.Scope, e.Elsewhere, e.Entry.Interface = ScopeCluster, elsewhere, 9
+			e.Scope, e.RemoteClaim, e.Entry.Interface = ScopeCluster, elsewhere, 9
 		}, dataplane.Remove, dataplane.InterfaceGone},
 		{"the whole cluster's, a second address", func(e *Evidence) {
 			e.Scope = ScopeCluster
@@ -186,7 +186,7 @@ func TestDecide(t *testing.T) {
 			e.Claim, e.Entry.Connection = other, &dataplane.Connection{}
 		}, dataplane.Keep, dataplane.AgeUnknown},
 		{"a connection, and another node's pod has the address, with no times", func(e *Evidence) {
-			e.Scope, e.Elsewhere, e.Entry.Connection = ScopeCluster, elsewhere, &dataplane.Connection{}
+			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, elsewhere, &dataplane.Connection{}
 		}, dataplane.Keep, dataplane.AgeUnknown},
 		{"a connection that began when the pod was not started", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = other, &dataplane.Connection{Started: testutil.Epoch}
@@ -200,30 +200,30 @@ func TestDecide(t *testing.T) {
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second - 1)}
 		}, dataplane.Remove, dataplane.OlderThanPod},
 		{"a connection that began long enough before another node's pod", func(e *Evidence) {
-			e.Scope, e.Elsewhere, e.Entry.Connection = ScopeCluster, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
+			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Remove, dataplane.OlderThanPod},
 		{"a connection that began just before another node's pod", func(e *Evidence) {
-			e.Scope, e.Elsewhere, e.Entry.Connection = ScopeCluster, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
+			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch}
 		}, dataplane.Keep, dataplane.UsedElsewhere},
-		{"a connection, and an annotation has the address", func(e *Evidence) {
+		{"a connection, and an annotation holds the IP", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = &Claim{dataplane.Annotated, "ns/b", testutil.Epoch}, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Keep, dataplane.Annotated},
-		{"a connection, and the node has the address", func(e *Evidence) {
+		{"a connection, and the node holds the IP", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = &Claim{dataplane.HostAddress, "eth0", testutil.Epoch}, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Keep, dataplane.HostAddress},
 		{"a TCP connection of a pod that is ending", func(e *Evidence) {
-			e.Ending, e.Entry.Connection = true, &dataplane.Connection{TCP: true}
+			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{TCP: true}
 		}, dataplane.Keep, dataplane.Terminating},
-		{"an old TCP connection of a pod that is ending, and a pod has the address", func(e *Evidence) {
-			e.Ending, e.Claim, e.Entry.Connection = true, &Claim{dataplane.PodHasAddress, "ns/b", testutil.Epoch},
+		{"an old TCP connection of a pod that is ending, and a pod holds the IP", func(e *Evidence) {
+			e.PodTerminating, e.Claim, e.Entry.Connection = true, &Claim{dataplane.PodHasAddress, "ns/b", testutil.Epoch},
 				&dataplane.Connection{TCP: true, Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Keep, dataplane.Terminating},
 		{"another connection of a pod that is ending", func(e *Evidence) {
-			e.Ending, e.Entry.Connection = true, &dataplane.Connection{}
+			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{}
 		}, dataplane.Remove, dataplane.PodGone},
-		{"what is no connection, of a pod that is ending", func(e *Evidence) { e.Ending = true }, dataplane.Remove, dataplane.PodGone},
+		{"what is no connection, of a pod that is ending", func(e *Evidence) { e.PodTerminating = true }, dataplane.Remove, dataplane.PodGone},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			e := stale()
@@ -235,7 +235,7 @@ func TestDecide(t *testing.T) {
 			if got.Message == "" {
 				t.Error("no message")
 			}
-			if _, settled := DecideUnasked(e); !settled && e.Asked && got.Reason == dataplane.BatchFull {
+			if _, decided := Precheck(e); !decided && e.Queried && got.Reason == dataplane.BatchFull {
 				t.Error("a full batch needs nobody to be asked")
 			}
 		})
@@ -246,37 +246,37 @@ func TestDecide(t *testing.T) {
 func TestDecideOrder(t *testing.T) {
 	e := stale()
 	e.Entry.Protected, e.Entry.Peer, e.Entry.Interface = "flags", true, 1
-	e.Now, e.Full, e.Asked, e.AskedWhy = testutil.Epoch.Add(5*time.Second), true, false, "on fire"
-	e.Scope, e.Claim, e.Elsewhere = ScopeCluster, &Claim{Reason: dataplane.HostAddress, By: "eth0"},
-		&Claim{Reason: dataplane.UsedElsewhere, By: "ns/c"}
-	r := *e.Lost
+	e.Now, e.BatchFull, e.Queried, e.QueryError = testutil.Epoch.Add(5*time.Second), true, false, "on fire"
+	e.Scope, e.Claim, e.RemoteClaim = ScopeCluster, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"},
+		&Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
+	r := *e.Release
 	r.Reason, r.Primary, r.NotBefore = dataplane.SandboxLost, false, testutil.Epoch.Add(time.Minute)
 	released := &r
-	e.Lost = nil
+	e.Release = nil
 	for _, row := range []struct {
 		reason dataplane.Reason // this row's
 		next   func()           // takes away what speaks for it
 	}{
 		{dataplane.HostAddress, func() { e.Claim = nil }},
-		{dataplane.LossNotSeen, func() { e.Lost, e.Claim = released, &Claim{Reason: dataplane.HostAddress, By: "eth0"} }},
+		{dataplane.LossNotSeen, func() { e.Release, e.Claim = released, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }},
 		{dataplane.PeerOnly, func() { e.Entry.Peer = false }},
 		{dataplane.Protected, func() { e.Entry.Protected = "" }},
 		{dataplane.SandboxLost, func() { e.ScrubOnSandboxLoss = true }},
 		{dataplane.SandboxLost, func() { r.Reason = dataplane.PodGone }},
-		{dataplane.MayStillRun, func() { e.Runtime, e.Sandbox = true, true }},
+		{dataplane.MayStillRun, func() { e.HasRuntime, e.SandboxMayExist = true, true }},
 		{dataplane.Waiting, func() { e.Now = testutil.Epoch.Add(10 * time.Second) }},
-		{dataplane.BatchFull, func() { e.Full = false }},
-		{dataplane.Unconfirmed, func() { e.Asked = true }},
-		{dataplane.Unconfirmed, func() { e.AskedWhy = "" }},
+		{dataplane.BatchFull, func() { e.BatchFull = false }},
+		{dataplane.Unconfirmed, func() { e.Queried = true }},
+		{dataplane.Unconfirmed, func() { e.QueryError = "" }},
 		{dataplane.SandboxRunning, func() { r.NotBefore = testutil.Epoch }},
-		{dataplane.HostAddress, func() { e.Claim = &Claim{Reason: dataplane.Annotated, By: "ns/b"}; e.Entry.Interface = 9 }},
+		{dataplane.HostAddress, func() { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"}; e.Entry.Interface = 9 }},
 		{dataplane.InterfaceGone, func() { e.Entry.Interface = 1 }},
-		{dataplane.Annotated, func() { e.Claim = &Claim{Reason: dataplane.SandboxExists, By: "ns/b"} }},
-		{dataplane.SandboxExists, func() { e.Claim = &Claim{Reason: dataplane.PodHasAddress, By: "ns/b"} }},
+		{dataplane.Annotated, func() { e.Claim = &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"} }},
+		{dataplane.SandboxExists, func() { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} }},
 		{dataplane.PodHasAddress, func() { e.Claim = nil }},
 		{dataplane.InterfaceExists, func() { e.Entry.Interface = 0 }},
 		{dataplane.SecondaryIP, func() { r.Primary = true }},
-		{dataplane.UsedElsewhere, func() { e.Elsewhere = nil }},
+		{dataplane.UsedElsewhere, func() { e.RemoteClaim = nil }},
 		{dataplane.PodGone, func() {}},
 	} {
 		if got := Decide(e); got.Reason != row.reason {
@@ -292,33 +292,37 @@ func TestDecideSays(t *testing.T) {
 		change func(*Evidence)
 		words  string
 	}{
-		{func(e *Evidence) { e.Lost.Reason = dataplane.AddressLost }, "pod ns/a no longer has the address"},
-		{func(e *Evidence) { e.Lost.Reason = dataplane.PodFinished }, "pod ns/a has ended"},
-		{func(e *Evidence) { e.Lost.Reason = dataplane.PodGone }, "pod ns/a is gone"},
+		{func(e *Evidence) { e.Release.Reason = dataplane.AddressLost }, "pod ns/a no longer holds the IP"},
+		{func(e *Evidence) { e.Release.Reason = dataplane.PodFinished }, "pod ns/a has finished"},
+		{func(e *Evidence) { e.Release.Reason = dataplane.PodGone }, "pod ns/a was deleted"},
 		{func(e *Evidence) {
-			e.Lost.Reason, e.ScrubOnSandboxLoss = dataplane.SandboxLost, true
-		}, "the sandbox of pod ns/a is gone, though its status still has the address"},
-		{func(e *Evidence) { e.Lost.Reason = dataplane.SandboxLost }, "with onSandboxLoss: Scrub the entry would go"},
-		{func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) }, "pod ns/a is gone, for 4s of 10s"},
-		{func(e *Evidence) { e.Lost.NotBefore = testutil.Epoch.Add(time.Minute) }, "they may run until 2026-07-01T12:01:00Z"},
-		{func(e *Evidence) { e.AskedWhy = "the server was on fire" }, "the server was on fire"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, By: "eth0"} }, "the node's own: eth0"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, By: "ns/b"} }, "pod ns/b has the address now"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, By: "ns/b"} }, "an annotation of pod ns/b"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.SandboxExists, By: "a sandbox of pod ns/b"} },
-			"by the container runtime a sandbox of pod ns/b has the address"},
-		{func(e *Evidence) { e.Runtime, e.Sandbox, e.Lost.NotBefore = true, true, testutil.Epoch.Add(time.Hour) },
-			"by the container runtime its sandbox may still be there"},
+			e.Release.Reason, e.ScrubOnSandboxLoss = dataplane.SandboxLost, true
+		}, "the sandbox of pod ns/a no longer exists, but the pod status still lists the IP"},
+		{func(e *Evidence) { e.Release.Reason = dataplane.SandboxLost }, "set onSandboxLoss: Scrub to remove the entry"},
+		{func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) }, "pod ns/a was deleted; 4s of 10s grace period elapsed"},
+		{func(e *Evidence) { e.Release.NotBefore = testutil.Epoch.Add(time.Minute) }, "its containers may run until 2026-07-01T12:01:00Z"},
+		{func(e *Evidence) { e.QueryError = "the server was on fire" }, "the server was on fire"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }, "assigned to host interface eth0"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} }, "pod ns/b now holds the IP"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"} }, "an annotation of pod ns/b"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.SandboxExists, Owner: "a sandbox of pod ns/b"} },
+			"the container runtime reports that a sandbox of pod ns/b holds the IP"},
 		{func(e *Evidence) {
-			e.Scope, e.Elsewhere = ScopeCluster, &Claim{Reason: dataplane.UsedElsewhere, By: "ns/c"}
+			e.HasRuntime, e.SandboxMayExist, e.Release.NotBefore = true, true, testutil.Epoch.Add(time.Hour)
 		},
-			"pod ns/c has the address now"},
+			"its sandbox may still exist in the container runtime"},
+		{func(e *Evidence) {
+			e.Scope, e.RemoteClaim = ScopeCluster, &Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
+		},
+			"pod ns/c now holds the IP"},
 		{func(e *Evidence) { e.Entry.Interface = 2 }, "interface 2 of the entry still exists"},
-		{func(e *Evidence) { e.Entry.Interface, e.Claim = 9, &Claim{Reason: dataplane.PodHasAddress, By: "ns/b"} },
-			"the entry is for interface 9, which is gone"},
+		{func(e *Evidence) {
+			e.Entry.Interface, e.Claim = 9, &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"}
+		},
+			"the entry refers to deleted interface 9"},
 		{func(e *Evidence) { e.Entry.Protected = "its flags say so" }, "its flags say so"},
-		{func(e *Evidence) { e.Lost, e.Claim = nil, &Claim{Reason: dataplane.PodHasAddress, By: "ns/b"} },
-			"ns/b has the address"},
+		{func(e *Evidence) { e.Release, e.Claim = nil, &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} },
+			"ns/b holds the IP"},
 	} {
 		e := stale()
 		test.change(&e)
@@ -330,28 +334,28 @@ func TestDecideSays(t *testing.T) {
 
 // slowRemove says when an entry may be removed, as one would tell it to an operator: only if all of this holds.
 func slowRemove(e Evidence) bool {
-	if e.Lost == nil {
+	if e.Release == nil {
 		return false
 	}
 	mayBeTouched := e.Entry.Protected == "" && !e.Entry.Peer
-	reallyLost := e.Lost.Reason != dataplane.SandboxLost || e.ScrubOnSandboxLoss
-	containersEnded := !e.Now.Before(e.Lost.NotBefore) || (e.Runtime && !e.Sandbox)
-	waited := !e.Now.Before(e.Lost.Since.Add(e.Grace)) && containersEnded && !e.Full
-	answered := e.Asked && e.AskedWhy == ""
+	reallyLost := e.Release.Reason != dataplane.SandboxLost || e.ScrubOnSandboxLoss
+	containersEnded := !e.Now.Before(e.Release.NotBefore) || (e.HasRuntime && !e.SandboxMayExist)
+	waited := !e.Now.Before(e.Release.Since.Add(e.Grace)) && containersEnded && !e.BatchFull
+	answered := e.Queried && e.QueryError == ""
 	notTheNodes := e.Claim == nil || e.Claim.Reason != dataplane.HostAddress
 	namesNoInterface := e.Entry.Interface == 0
 	interfaceIsGone := !namesNoInterface && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
-	somebodyHasIt := e.Claim != nil || e.Elsewhere != nil
-	everyoneAsked := e.Scope == ScopeNode || e.Lost.Primary
+	somebodyHasIt := e.Claim != nil || e.RemoteClaim != nil
+	everyoneAsked := e.Scope == ScopeNode || e.Release.Primary
 	provablyTheOldOnes := somebodyHasIt && interfaceIsGone
 	nobodys := !somebodyHasIt && everyoneAsked && (namesNoInterface || interfaceIsGone)
 	if c := e.Entry.Connection; c != nil && !provablyTheOldOnes {
-		if c.TCP && e.Ending {
+		if c.TCP && e.PodTerminating {
 			return false
 		}
 		pod := e.Claim // that has the address, and of which it is known since when
 		if pod == nil {
-			pod = e.Elsewhere
+			pod = e.RemoteClaim
 		}
 		if e.Claim != nil && e.Claim.Reason != dataplane.PodHasAddress {
 			pod = nil
@@ -369,36 +373,36 @@ func randomEvidence(r *rand.Rand) Evidence {
 		Entry: dataplane.Entry{Table: "t", Text: "10.0.0.1", IP: netip.MustParseAddr("10.0.0.1"),
 			Interface: []uint32{0, 1, 9}[r.IntN(3)]},
 		Scope: []Scope{ScopeNode, ScopeCluster}[r.IntN(2)], ScrubOnSandboxLoss: r.IntN(2) == 0, Grace: 10 * time.Second,
-		Now: seconds(60), Full: rarely(), Asked: !rarely(),
-		Claim: []*Claim{nil, nil, nil, {Reason: dataplane.HostAddress, By: "h"}, {Reason: dataplane.PodHasAddress, By: "b"},
-			{Reason: dataplane.Annotated, By: "b"}, {Reason: dataplane.SandboxExists, By: "b"}}[r.IntN(7)],
+		Now: seconds(60), BatchFull: rarely(), Queried: !rarely(),
+		Claim: []*Claim{nil, nil, nil, {Reason: dataplane.HostAddress, Owner: "h"}, {Reason: dataplane.PodHasAddress, Owner: "b"},
+			{Reason: dataplane.Annotated, Owner: "b"}, {Reason: dataplane.SandboxExists, Owner: "b"}}[r.IntN(7)],
 		Interfaces: []map[uint32]bool{nil, {}, {1: true}, {1: true}}[r.IntN(4)],
 	}
-	e.Runtime = r.IntN(2) == 0
-	e.Sandbox = e.Runtime && r.IntN(2) == 0
+	e.HasRuntime = r.IntN(2) == 0
+	e.SandboxMayExist = e.HasRuntime && r.IntN(2) == 0
 	if rarely() {
 		e.Entry.Protected = "protected"
 	}
 	e.Entry.Peer = rarely()
 	if r.IntN(3) == 0 {
-		e.Ending, e.Entry.Connection = rarely(), &dataplane.Connection{TCP: r.IntN(2) == 0}
+		e.PodTerminating, e.Entry.Connection = rarely(), &dataplane.Connection{TCP: r.IntN(2) == 0}
 		if !rarely() {
 			e.Entry.Connection.Started = seconds(5)
 		}
 	}
 	if rarely() {
-		e.AskedWhy = "on fire"
+		e.QueryError = "on fire"
 	}
 	if e.Scope == ScopeCluster && r.IntN(3) == 0 {
-		e.Elsewhere = &Claim{Reason: dataplane.UsedElsewhere, By: "c"}
+		e.RemoteClaim = &Claim{Reason: dataplane.UsedElsewhere, Owner: "c"}
 	}
-	for _, c := range []*Claim{e.Claim, e.Elsewhere} {
+	for _, c := range []*Claim{e.Claim, e.RemoteClaim} {
 		if c != nil && c.Reason != dataplane.HostAddress && c.Reason != dataplane.Annotated && !rarely() {
 			c.Started = seconds(5)
 		}
 	}
 	if !rarely() {
-		e.Lost = &podip.Release{Since: seconds(50), NotBefore: seconds(60), Primary: !rarely(),
+		e.Release = &podip.Release{Since: seconds(50), NotBefore: seconds(60), Primary: !rarely(),
 			Reason: []dataplane.Reason{dataplane.AddressLost, dataplane.PodFinished, dataplane.PodGone, dataplane.SandboxLost}[r.IntN(4)]}
 	}
 	return e
@@ -412,21 +416,21 @@ func TestDecideAgreesWithPlainWords(t *testing.T) {
 		got, want := Decide(e), slowRemove(e)
 		if (got.Verdict == dataplane.Remove) != want {
 			t.Fatalf("Decide says %s %s, plain words say remove = %v: %+v, loss %+v", got.Verdict, got.Reason, want,
-				e, e.Lost)
+				e, e.Release)
 		}
 		if want {
 			removed++
 		}
 		// The first part of the table never settles on what only the second may say, and what it settles the answers do
 		// not change.
-		d, settled := DecideUnasked(e)
-		if settled && (d.Verdict == dataplane.Remove || d != got) {
+		d, decided := Precheck(e)
+		if decided && (d.Verdict == dataplane.Remove || d != got) {
 			t.Fatalf("unasked %+v, asked %+v: %+v", d, got, e)
 		}
 		// Nothing goes of which nobody was asked, whatever else is known.
-		e.Asked = false
+		e.Queried = false
 		if d := Decide(e); d.Verdict == dataplane.Remove {
-			t.Fatalf("removed without asking: %+v, loss %+v", e, e.Lost)
+			t.Fatalf("removed without asking: %+v, loss %+v", e, e.Release)
 		}
 	}
 	if removed < 5000 {
@@ -444,40 +448,40 @@ func TestDecideOnConnections(t *testing.T) {
 		want   dataplane.Verdict
 		reason dataplane.Reason
 	}{
-		{"nobody has the address", func(*Evidence) {}, dataplane.Remove, dataplane.AddressLost},
-		{"its pod is still ending", func(e *Evidence) { e.Ending = true }, dataplane.Keep, dataplane.Terminating},
-		{"UDP of a pod that is still ending", func(e *Evidence) { e.Ending, e.Entry.Connection.TCP = true, false },
+		{"nobody holds the IP", func(*Evidence) {}, dataplane.Remove, dataplane.AddressLost},
+		{"its pod is still ending", func(e *Evidence) { e.PodTerminating = true }, dataplane.Keep, dataplane.Terminating},
+		{"UDP of a pod that is still ending", func(e *Evidence) { e.PodTerminating, e.Entry.Connection.TCP = true, false },
 			dataplane.Remove, dataplane.AddressLost},
 		{"begun before the pod that has it now", func(e *Evidence) {
-			e.Claim = &Claim{Reason: dataplane.PodHasAddress, By: "ns/b", Started: noon.Add(-5 * time.Second)}
+			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
 		}, dataplane.Remove, dataplane.OlderThanPod},
 		{"begun before the pod elsewhere that has it now", func(e *Evidence) {
-			e.Elsewhere = &Claim{Reason: dataplane.UsedElsewhere, By: "ns/b", Started: noon.Add(-5 * time.Second)}
+			e.RemoteClaim = &Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
 		}, dataplane.Remove, dataplane.OlderThanPod},
 		{"less than a second before it", func(e *Evidence) {
-			e.Claim = &Claim{Reason: dataplane.PodHasAddress, By: "ns/b", Started: noon.Add(-19 * time.Second)}
+			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
 		}, dataplane.Keep, dataplane.PodHasAddress},
 		{"after it", func(e *Evidence) {
-			e.Claim = &Claim{Reason: dataplane.PodHasAddress, By: "ns/b", Started: noon.Add(-time.Minute)}
+			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-time.Minute)}
 		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"nobody knows when that pod began", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, By: "ns/b"} },
+		{"nobody knows when that pod began", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} },
 			dataplane.Keep, dataplane.PodHasAddress},
 		{"nobody knows when it was begun", func(e *Evidence) {
-			e.Claim, e.Entry.Connection.Started = &Claim{Reason: dataplane.PodHasAddress, By: "ns/b", Started: noon}, time.Time{}
+			e.Claim, e.Entry.Connection.Started = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon}, time.Time{}
 		}, dataplane.Keep, dataplane.AgeUnknown},
-		{"an annotation has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, By: "ns/b", Started: noon} },
+		{"an annotation has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b", Started: noon} },
 			dataplane.Keep, dataplane.Annotated},
-		{"the node has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, By: "eth0", Started: noon} },
+		{"the node has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0", Started: noon} },
 			dataplane.Keep, dataplane.HostAddress},
 		{"no connection", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{Reason: dataplane.PodHasAddress, By: "ns/b", Started: noon}, nil
+			e.Claim, e.Entry.Connection = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon}, nil
 		}, dataplane.Keep, dataplane.PodHasAddress},
 	} {
 		e := Evidence{
 			Entry: dataplane.Entry{IP: testutil.IP("10.0.0.1"),
 				Connection: &dataplane.Connection{TCP: true, Started: noon.Add(-20 * time.Second)}}, Scope: ScopeCluster,
-			Grace: 10 * time.Second, Now: noon, Asked: true, Interfaces: map[uint32]bool{},
-			Lost: &podip.Release{Pod: pod, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: dataplane.AddressLost,
+			Grace: 10 * time.Second, Now: noon, Queried: true, Interfaces: map[uint32]bool{},
+			Release: &podip.Release{Pod: pod, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: dataplane.AddressLost,
 				Since: noon.Add(-time.Minute), NotBefore: noon.Add(-time.Minute)},
 		}
 		test.change(&e)

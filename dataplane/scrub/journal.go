@@ -16,28 +16,30 @@ import (
 )
 
 const (
-	journalName  = "journal"
-	damagedName  = "journal.damaged"
-	journalStart = "unstale journal v1 sha256:"
-	// maxJournal is the most that is read, in bytes: far more than maxLost and the pods of a node need.
-	maxJournal = 16 << 20
+	journalName    = "journal"
+	quarantineName = "journal.damaged"
+	journalHeader  = "unstale journal v1 sha256:"
+	// maxJournalBytes limits the file size that Load accepts. It is far more than podip.MaxReleases releases and a
+	// node's pods require.
+	maxJournalBytes = 16 << 20
 )
 
-// A JournalDir is the directory in which an agent keeps its journal: one file that people can read.
+// JournalDir is the directory that holds the journal, a human-readable file containing a podip.Checkpoint. It supports
+// one writer and concurrent readers.
 type JournalDir string
 
-// A DamagedError says that there is a journal, but not one to believe.
+// CorruptError reports that the journal exists but is invalid.
 type CorruptError struct {
-	File string
-	Why  string
+	File   string
+	Reason string
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("the journal %s is damaged and is not used: %s; addresses that pods lost before now are only "+
-		"reported", e.File, e.Why)
+	return fmt.Sprintf("journal %s is corrupt: %s; entries of previously released IPs are only reported", e.File,
+		e.Reason)
 }
 
-// Load reads the journal. Where there is none it returns an empty one. One that is damaged is a *DamagedError.
+// Load reads the journal. It returns an empty checkpoint if there is none, and a *CorruptError if it is invalid.
 func (d JournalDir) Load() (podip.Checkpoint, error) {
 	file := filepath.Join(string(d), journalName)
 	info, err := os.Stat(file)
@@ -47,10 +49,10 @@ func (d JournalDir) Load() (podip.Checkpoint, error) {
 	case err != nil:
 		return podip.Checkpoint{}, fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
 	case !info.Mode().IsRegular():
-		return podip.Checkpoint{}, &CorruptError{file, "it is not a file"}
-	case info.Size() > maxJournal:
-		return podip.Checkpoint{}, &CorruptError{file, fmt.Sprintf("it has %d bytes, more than the %d that are ever written",
-			info.Size(), maxJournal)}
+		return podip.Checkpoint{}, &CorruptError{file, "not a regular file"}
+	case info.Size() > maxJournalBytes:
+		return podip.Checkpoint{}, &CorruptError{file, fmt.Sprintf("size of %d bytes exceeds the limit of %d",
+			info.Size(), maxJournalBytes)}
 	}
 	data, err := os.ReadFile(file)
 	if err != nil {
@@ -63,25 +65,25 @@ func (d JournalDir) Load() (podip.Checkpoint, error) {
 	return j, nil
 }
 
-// SetAside keeps a damaged journal for people, under the name journal.damaged; one from before is replaced.
+// Quarantine renames the journal to journal.damaged for inspection, replacing any previous such file.
 func (d JournalDir) Quarantine() error {
-	return replace(filepath.Join(string(d), journalName), filepath.Join(string(d), damagedName))
+	return replaceFile(filepath.Join(string(d), journalName), filepath.Join(string(d), quarantineName))
 }
 
-// Save writes the journal so that at every moment, whatever happens, the file is whole: the one before or this one.
+// Save atomically replaces the journal, creating the directory if needed.
 func (d JournalDir) Save(j podip.Checkpoint) error {
-	if err := d.save(formatJournal(j)); err != nil {
+	if err := d.writeAtomic(formatJournal(j)); err != nil {
 		return fmt.Errorf("write the journal: %w; check kernel.stateDir and its disk", err)
 	}
 	return nil
 }
 
-func (d JournalDir) save(data []byte) (err error) {
+func (d JournalDir) writeAtomic(data []byte) (err error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
 	file := filepath.Join(string(d), journalName)
-	// Always the same name, so that killed processes leave one such file at most.
+	// Use a fixed name so that crashes leave at most one temporary file.
 	f, err := os.OpenFile(file+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
@@ -93,13 +95,13 @@ func (d JournalDir) save(data []byte) (err error) {
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}
-	if err := replace(file+".new", file); err != nil {
+	if err := replaceFile(file+".new", file); err != nil {
 		return err
 	}
 	return syncDir(string(d))
 }
 
-// formatJournal is the journal's text: a line with the checksum of the rest, then JSON with a line for each pod.
+// formatJournal encodes j as a checksum header followed by JSON with one line per pod.
 func formatJournal(j podip.Checkpoint) []byte {
 	var body bytes.Buffer
 	fmt.Fprintf(&body, "{\"boot\": %s, \"pods\": [", mustJSON(j.BootID))
@@ -111,14 +113,14 @@ func formatJournal(j podip.Checkpoint) []byte {
 		body.Write(mustJSON(p))
 	}
 	body.WriteString("\n]}\n")
-	return append(fmt.Appendf(nil, "%s%s\n", journalStart, checksum(body.Bytes())), body.Bytes()...)
+	return append(fmt.Appendf(nil, "%s%s\n", journalHeader, checksum(body.Bytes())), body.Bytes()...)
 }
 
 func mustJSON(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
-		// strings, numbers and addresses all have one
-		panic(fmt.Sprintf("dataplane: a journal has no JSON form: %v", err))
+		// Unreachable: strings, numbers and IPs always marshal.
+		panic(fmt.Sprintf("scrub: marshal journal: %v", err))
 	}
 	return text
 }
@@ -128,18 +130,18 @@ func checksum(data []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// parseJournal reads the text. Only what formatJournal wrote, whole, is accepted.
+// parseJournal decodes and validates the output of formatJournal.
 func parseJournal(data []byte) (podip.Checkpoint, error) {
-	first, body, _ := bytes.Cut(data, []byte{'\n'})
-	sum, ok := bytes.CutPrefix(first, []byte(journalStart))
+	header, body, _ := bytes.Cut(data, []byte{'\n'})
+	sum, ok := bytes.CutPrefix(header, []byte(journalHeader))
 	switch {
 	case len(data) == 0:
-		return podip.Checkpoint{}, errors.New("it is empty")
+		return podip.Checkpoint{}, errors.New("file is empty")
 	case !ok:
 		return podip.Checkpoint{}, fmt.Errorf(
-			"its first line is not %q and a checksum; another version of unstale may have written it", journalStart)
+			"first line does not start with %q; another version of unstale may have written it", journalHeader)
 	case string(sum) != checksum(body):
-		return podip.Checkpoint{}, errors.New("its checksum does not fit its text")
+		return podip.Checkpoint{}, errors.New("checksum mismatch")
 	}
 	var j podip.Checkpoint
 	if err := json.Unmarshal(body, &j); err != nil {
@@ -149,13 +151,13 @@ func parseJournal(data []byte) (podip.Checkpoint, error) {
 	for i := range j.Pods {
 		p := &j.Pods[i]
 		if p.UID == "" || seen[p.UID] || p.GraceSeconds < 0 || len(p.PrimaryIPs)+len(p.SecondaryIPs) == 0 {
-			return podip.Checkpoint{}, fmt.Errorf("what it says of pod %s (UID %s) cannot be", p.PodRef, p.UID)
+			return podip.Checkpoint{}, fmt.Errorf("invalid record for pod %s (UID %s)", p.PodRef, p.UID)
 		}
 		seen[p.UID] = true
 		for _, list := range [][]netip.Addr{p.PrimaryIPs, p.SecondaryIPs} {
 			for k, a := range list {
 				if !a.IsValid() {
-					return podip.Checkpoint{}, fmt.Errorf("an address of pod %s is empty", p.PodRef)
+					return podip.Checkpoint{}, fmt.Errorf("pod %s has an empty IP", p.PodRef)
 				}
 				list[k] = a.Unmap().WithZone("")
 			}

@@ -7,10 +7,10 @@ import (
 	"os"
 )
 
-// replace renames a file to the name of another.
-func replace(from, to string) error { return os.Rename(from, to) }
+// replaceFile renames a file, overwriting the destination.
+func replaceFile(from, to string) error { return os.Rename(from, to) }
 
-// syncDir makes a rename in the directory last through a loss of power.
+// syncDir fsyncs dir so that a rename survives a power failure.
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -67,7 +67,7 @@ func TestJournalText(t *testing.T) {
 ]}
 `
 	first, got, _ := strings.Cut(string(formatJournal(aJournal())), "\n")
-	if got != body || first != journalStart+checksum([]byte(body)) {
+	if got != body || first != journalHeader+checksum([]byte(body)) {
 		t.Errorf("got\n%s\n%s", first, got)
 	}
 	if got := string(formatJournal(podip.Checkpoint{})); !strings.HasSuffix(got, "\n{\"boot\": \"\", \"pods\": [\n]}\n") {
@@ -152,12 +152,12 @@ func TestJournalThatCannotBe(t *testing.T) {
 		`{"boot": "b", "pods": []} {}`:      "after top-level",
 		`{"boot": 7, "pods": []}`:           "boot",
 		`{"boot": "b", "pods": [{"uid":""}`: "JSON",
-		`{"pods": [{"namespace":"n","name":"p","uid":"","addresses":["10.0.0.1"]}]}`:                                     "pod n/p (UID ) cannot be",
-		`{"pods": [{"name":"p","uid":"u","addresses":["10.0.0.1"]},{"name":"q","uid":"u","addresses":["10.0.0.2"]}]}`:    "pod /q (UID u) cannot be",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":-1}]}`:                  "pod n/p (UID u) cannot be",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u"}]}`:                                                             "pod n/p (UID u) cannot be",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1",""]}]}`:                                 "an address of pod n/p is empty",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u","others":[""]}]}`:                                               "an address of pod n/p is empty",
+		`{"pods": [{"namespace":"n","name":"p","uid":"","addresses":["10.0.0.1"]}]}`:                                     "invalid record for pod n/p (UID )",
+		`{"pods": [{"name":"p","uid":"u","addresses":["10.0.0.1"]},{"name":"q","uid":"u","addresses":["10.0.0.2"]}]}`:    "invalid record for pod /q (UID u)",
+		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":-1}]}`:                  "invalid record for pod n/p (UID u)",
+		`{"pods": [{"namespace":"n","name":"p","uid":"u"}]}`:                                                             "invalid record for pod n/p (UID u)",
+		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1",""]}]}`:                                 "pod n/p has an empty IP",
+		`{"pods": [{"namespace":"n","name":"p","uid":"u","others":[""]}]}`:                                               "pod n/p has an empty IP",
 		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.256"]}]}`:                                  "10.0.0.256",
 		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":9223372036854775808}]}`: "graceSeconds",
 	} {
@@ -174,7 +174,7 @@ func TestJournalThatCannotBe(t *testing.T) {
 }
 
 func withChecksum(body string) []byte {
-	return []byte(journalStart + checksum([]byte(body)) + "\n" + body)
+	return []byte(journalHeader + checksum([]byte(body)) + "\n" + body)
 }
 
 // What is read as a journal is written as the same one; what is not never panics.
@@ -263,18 +263,18 @@ func TestJournalSetAside(t *testing.T) {
 		make func(file string) error
 		word string
 	}{
-		"empty": {func(f string) error { return os.WriteFile(f, nil, 0o600) }, "it is empty"},
+		"empty": {func(f string) error { return os.WriteFile(f, nil, 0o600) }, "file is empty"},
 		"cut": {func(f string) error { return os.WriteFile(f, whole[:len(whole)/2], 0o600) },
-			"its checksum does not fit its text"},
+			"checksum mismatch"},
 		"another version": {func(f string) error {
 			return os.WriteFile(f, []byte("unstale journal v2 crc:1\n{}\n"), 0o600)
 		}, "another version of unstale may have written it"},
 		"not to be read": {func(f string) error { return os.WriteFile(f, withChecksum("[]"), 0o600) },
 			"cannot unmarshal array"},
 		"too large": {func(f string) error {
-			return errors.Join(os.WriteFile(f, whole, 0o600), os.Truncate(f, maxJournal+1))
-		}, "it has 16777217 bytes, more than the 16777216"},
-		"a folder": {func(f string) error { return os.Mkdir(f, 0o700) }, "it is not a file"},
+			return errors.Join(os.WriteFile(f, whole, 0o600), os.Truncate(f, maxJournalBytes+1))
+		}, "size of 16777217 bytes exceeds the limit of 16777216"},
+		"a folder": {func(f string) error { return os.Mkdir(f, 0o700) }, "not a regular file"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -285,7 +285,7 @@ func TestJournalSetAside(t *testing.T) {
 			before, _ := os.ReadFile(file)
 			var damaged *CorruptError
 			if _, err := JournalDir(dir).Load(); !errors.As(err, &damaged) || damaged.File != file ||
-				!strings.Contains(damaged.Why, test.word) {
+				!strings.Contains(damaged.Reason, test.word) {
 				t.Fatalf("%v; want %q", err, test.word)
 			}
 			o, logs := options(dir)
@@ -305,7 +305,7 @@ func TestJournalSetAside(t *testing.T) {
 				t.Error("what was set aside is not what there was")
 			}
 			if all := logs.All(); len(all) != 1 || !strings.Contains(fmt.Sprint(all[0].ContextMap()["error"]),
-				damaged.Error()) || !strings.Contains(damaged.Error(), "is damaged and is not used: "+damaged.Why) {
+				damaged.Error()) || !strings.Contains(damaged.Error(), "is corrupt: "+damaged.Reason) {
 				t.Errorf("logged: %v", all)
 			}
 		})
@@ -328,7 +328,7 @@ func TestJournalSetAsideAgain(t *testing.T) {
 		len(journalFiles(t, dir)) != 1 {
 		t.Errorf("%q, %v, %v", got, err, journalFiles(t, dir))
 	}
-	if err := os.WriteFile(filepath.Join(dir, "journal"), make([]byte, maxJournal), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "journal"), make([]byte, maxJournalBytes), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := JournalDir(dir).Load(); err == nil || strings.Contains(err.Error(), "more than") {
@@ -348,7 +348,7 @@ func TestJournalOfTheLargestNode(t *testing.T) {
 			SecondaryIPs: []netip.Addr{b},
 		})
 	}
-	if text := formatJournal(j); len(text) > maxJournal/2 {
+	if text := formatJournal(j); len(text) > maxJournalBytes/2 {
 		t.Errorf("%d bytes", len(text))
 	}
 	d := JournalDir(t.TempDir())
@@ -362,7 +362,7 @@ func TestJournalOfTheLargestNode(t *testing.T) {
 
 // Of another boot only the pods' own words count: the tables are new.
 func TestJournalOfAnotherBoot(t *testing.T) {
-	for boot, losses := range map[string]int{"8c0b1f6e": 3, "another": 0, "": 3} {
+	for boot, releases := range map[string]int{"8c0b1f6e": 3, "another": 0, "": 3} {
 		dir := t.TempDir()
 		j := aJournal()
 		j.BootID = boot
@@ -375,10 +375,10 @@ func TestJournalOfAnotherBoot(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.MarkSynced()
-		if got := len(s.Releases()); got != losses {
+		if got := len(s.Releases()); got != releases {
 			t.Errorf("boot id %q: %d losses", boot, got)
 		}
-		if told := logs.FilterMessageSnippet("before the last boot").Len(); (told == 1) != (losses == 0) {
+		if told := logs.FilterMessageSnippet("from a previous boot").Len(); (told == 1) != (releases == 0) {
 			t.Errorf("boot id %q: told %d times", boot, told)
 		}
 	}
@@ -423,7 +423,7 @@ func TestJournalDirFails(t *testing.T) {
 		t.Fatal(err)
 	}
 	o, _ = options(dir)
-	if _, err := New(o); err == nil || !strings.HasPrefix(err.Error(), "set the damaged journal aside: ") {
+	if _, err := New(o); err == nil || !strings.HasPrefix(err.Error(), "quarantine corrupt journal: ") {
 		t.Error(err)
 	}
 }

@@ -8,15 +8,15 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// syncDir has nothing to do: Windows has no sync of directories, and its file systems log renames.
+// syncDir is a no-op. Windows cannot sync directories, and its file systems journal renames.
 func syncDir(string) error { return nil }
 
-// replace renames a file to the name of another. Windows refuses that while somebody reads the other, which takes a
-// moment only.
-func replace(from, to string) error {
-	for tries := 1; ; tries++ {
+// replaceFile renames a file, overwriting the destination. Windows rejects the rename while a reader has the
+// destination open, so it retries for about 500ms.
+func replaceFile(from, to string) error {
+	for attempt := 1; ; attempt++ {
 		err := os.Rename(from, to)
-		if tries == 50 || !errors.Is(err, windows.ERROR_ACCESS_DENIED) &&
+		if attempt == 50 || !errors.Is(err, windows.ERROR_ACCESS_DENIED) &&
 			!errors.Is(err, windows.ERROR_SHARING_VIOLATION) {
 			return err
 		}

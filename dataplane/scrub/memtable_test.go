@@ -133,7 +133,7 @@ func (m *memTable) call(ctx context.Context, during func(context.Context) error)
 	return done, during(ctx)
 }
 
-func (m *memTable) Read(ctx context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
+func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, found func(dataplane.Entry)) error {
 	done, err := m.call(ctx, m.reading)
 	defer done()
 	if err != nil {
@@ -142,7 +142,7 @@ func (m *memTable) Read(ctx context.Context, wanted *dataplane.IPFilter, found f
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, text := range slices.Sorted(maps.Keys(m.entries)) {
-		if e := m.entries[text]; wanted.Has(e.IP) {
+		if e := m.entries[text]; filter.Has(e.IP) {
 			found(e)
 		}
 	}
@@ -199,8 +199,8 @@ func TestMemTable(t *testing.T) {
 	m := newMemTable(t, "t")
 	m.put("10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "fd00::1")
 	m.networks["10.0.0.0/24"] = true
-	read := func(wanted *dataplane.IPFilter) (texts []string) {
-		if err := m.Read(t.Context(), wanted, func(e dataplane.Entry) { texts = append(texts, e.Text) }); err != nil {
+	read := func(filter *dataplane.IPFilter) (texts []string) {
+		if err := m.Read(t.Context(), filter, func(e dataplane.Entry) { texts = append(texts, e.Text) }); err != nil {
 			t.Error(err)
 		}
 		return texts

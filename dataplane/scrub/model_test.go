@@ -271,7 +271,7 @@ func (m *model) permitted(t *Target, e dataplane.Entry, w truth, grace time.Dura
 	case w.asksCRI && w.criDown:
 		return "the container runtime does not answer"
 	}
-	taken, losses, askable := "", 0, false
+	taken, releases, askable := "", 0, false
 	standings := m.standings(e.IP, grace)
 	for _, uid := range slices.Sorted(maps.Keys(standings)) {
 		s := standings[uid]
@@ -288,7 +288,7 @@ func (m *model) permitted(t *Target, e dataplane.Entry, w truth, grace time.Dura
 		case w.now.Before(s.until) && w.sandboxes[uid].Pod.UID != "":
 			return "pod " + uid + " still has a sandbox"
 		}
-		losses++
+		releases++
 		askable = askable || s.maybe
 	}
 	for where, pods := range map[string]map[string]podip.Pod{"here": w.here, "elsewhere": w.elsewhere} {
@@ -314,7 +314,7 @@ func (m *model) permitted(t *Target, e dataplane.Entry, w truth, grace time.Dura
 		}
 	}
 	switch {
-	case losses == 0:
+	case releases == 0:
 		return "nobody was seen to lose the address"
 	case taken != "" && !interfaceGone:
 		return taken

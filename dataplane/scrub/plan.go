@@ -10,21 +10,21 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// A Snapshot is what plans and dumps know of pods. It answers as a Cluster.
+// Snapshot is a Cluster backed by fixed pod lists, for use by Plan and Dump.
 type Snapshot struct {
-	Node []podip.Pod // of this node
-	All  []podip.Pod // of all nodes; only needed where a table has addresses of the whole cluster
-	// Runtime is the node's container runtime; nil: not asked.
+	Node []podip.Pod // pods on this node
+	All  []podip.Pod // pods on all nodes; required only for ScopeCluster targets
+	// Runtime is the node's container runtime. Optional.
 	Runtime Runtime
-	// Policies are the names of the network policies that select a pod. They are asked for only where a table has
-	// entries from such policies.
+	// Policies returns the names of the NetworkPolicies that select a pod. It is called only for entries that have
+	// Policy set.
 	Policies func(context.Context, podip.PodRef) ([]string, error)
 }
 
-// ListNodePods are the pods of this node.
+// ListNodePods implements Cluster.
 func (s *Snapshot) ListNodePods(context.Context) ([]podip.Pod, error) { return s.Node, nil }
 
-// ListPodsByIP are the pods whose first address is that.
+// ListPodsByIP implements Cluster.
 func (s *Snapshot) ListPodsByIP(_ context.Context, a netip.Addr) ([]podip.Pod, error) {
 	var pods []podip.Pod
 	for _, p := range s.All {
@@ -35,49 +35,50 @@ func (s *Snapshot) ListPodsByIP(_ context.Context, a netip.Addr) ([]podip.Pod, e
 	return pods, nil
 }
 
-// ListPoliciesForPod are the names of the network policies that select that pod.
+// ListPoliciesForPod implements Cluster.
 func (s *Snapshot) ListPoliciesForPod(ctx context.Context, pod podip.PodRef) ([]string, error) {
 	return s.Policies(ctx, pod)
 }
 
-// Plan looks once at all that the tables hold, and says of each entry what would become of it if nothing changed for a
-// grace. It removes nothing. The journal is that of the node's agent, which may be running.
-func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods *Snapshot, host func() (dataplane.HostState, error),
+// Plan performs a dry run. It returns the decision that every entry would get once all grace periods have expired. It
+// is safe to call while the agent that wrote journal is running.
+func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods *Snapshot,
+	host func() (dataplane.HostState, error),
 	grace time.Duration, now time.Time) []TargetReport {
 	tracker := podip.NewTracker(journal)
 	for _, p := range pods.Node {
 		tracker.Update(p, now)
 	}
 	tracker.MarkSynced(now)
-	losses := tracker.Releases()
-	l := look{sources: sources{pods, host, pods.Runtime}, grace: grace, lost: byAddress(losses),
+	releases := tracker.Releases()
+	sw := sweep{sources: sources{pods, host, pods.Runtime}, grace: grace, releases: groupByIP(releases),
 		due: map[netip.Addr]bool{}}
-	for _, r := range losses {
-		l.due[r.IP] = true
-		if ready := r.ReadyAt(grace); ready.After(l.now) {
-			l.now = ready // as if it was over for all
+	for _, r := range releases {
+		sw.due[r.IP] = true
+		if ready := r.ReadyAt(grace); ready.After(sw.now) {
+			sw.now = ready // advance past every grace period
 		}
 	}
-	l.read(ctx, targets, nil)
-	about := needs{}
-	for i := range l.tables {
-		for _, e := range l.tables[i].entries {
-			about.add(&l.tables[i].target, e)
+	sw.readTables(ctx, targets, nil)
+	queries := ipQueries{}
+	for i := range sw.tables {
+		for _, e := range sw.tables[i].entries {
+			queries.add(&sw.tables[i].target, e)
 		}
 	}
-	l.answers = l.askAbout(ctx, about, l.lost, tracker.Pods())
-	l.findInterfaces(ctx)
-	return l.reports()
+	sw.liveState = sw.fetchLiveState(ctx, queries, sw.releases, tracker.Pods())
+	sw.findInterfaceOwners(ctx)
+	return sw.buildReports()
 }
 
-// Dump tells of each entry that the tables hold, and of who has its address: a pod, the node itself, the pod that lost
-// it by the journal's word, or nobody. It returns the state of each target, without findings.
+// Dump calls found for every entry with a description of its IP's current or, from the journal, previous owner. It
+// returns the state of each target, without findings.
 func Dump(ctx context.Context, targets []Target, journal podip.Checkpoint, pods *Snapshot, host dataplane.HostState,
 	found func(target string, e dataplane.Entry, owner string)) []TargetReport {
 	owners := map[netip.Addr]string{}
 	for _, p := range journal.Pods {
 		for _, a := range slices.Concat(p.PrimaryIPs, p.SecondaryIPs) {
-			owners[a] = "nobody; pod " + p.PodRef.String() + " had it"
+			owners[a] = "none; released by pod " + p.PodRef.String()
 		}
 	}
 	for _, list := range [][]podip.Pod{pods.All, pods.Node} {
@@ -98,21 +99,21 @@ func Dump(ctx context.Context, targets []Target, journal podip.Checkpoint, pods 
 		}
 		for _, s := range sandboxes {
 			for _, a := range s.IPs {
-				if has := "pod " + s.Pod.String(); owners[a] != has {
-					owners[a] = has + ", by the container runtime"
+				if owner := "pod " + s.Pod.String(); owners[a] != owner {
+					owners[a] = owner + ", reported by the container runtime"
 				}
 			}
 		}
 	}
-	for a, by := range host.IPs {
-		owners[a] = "this node, interface " + by
+	for a, name := range host.IPs {
+		owners[a] = "this node, interface " + name
 	}
 	for _, t := range targets {
-		table := tableLook{target: t}
+		table := tableScan{target: t}
 		table.err = t.Table.Read(ctx, nil, func(e dataplane.Entry) {
 			owner, known := owners[e.IP]
 			if !known {
-				owner = "nobody"
+				owner = "none"
 			}
 			found(t.Name, e, owner)
 		})

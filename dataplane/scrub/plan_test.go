@@ -159,12 +159,12 @@ func TestDump(t *testing.T) {
 		func(target string, e dataplane.Entry, owner string) {
 			got = append(got, fmt.Sprintf("%s %s: %s", target, e.Text, owner))
 		})
-	want := `t 10.0.0.1: nobody; pod ns/a had it
+	want := `t 10.0.0.1: none; released by pod ns/a
 t 10.0.0.2: pod ns/b
-t 10.0.0.3: nobody
+t 10.0.0.3: none
 t 10.0.0.4: pod ns/x
-t 10.0.0.5: nobody; pod ns/a had it
-t 10.0.0.6: nobody
+t 10.0.0.5: none; released by pod ns/a
+t 10.0.0.6: none
 t 192.168.0.1: this node, interface eth0
 t fd00::2: pod ns/b
 bad 10.0.0.2: pod ns/b`

@@ -533,8 +533,8 @@ func (h *history) wait(d time.Duration) {
 	end := h.now.Add(d)
 	h.save()
 	for h.agent != nil {
-		at, any := h.agent.next()
-		if !any || at.After(end) {
+		at, ok := h.agent.nextSweepTime()
+		if !ok || at.After(end) {
 			break
 		}
 		if at.After(h.now) {
@@ -560,14 +560,14 @@ func later(a, b time.Time) time.Time {
 func (h *history) pass() {
 	before := h.now
 	h.passing, h.removing = true, false
-	h.agent.pass(context.Background())
+	h.agent.runSweep(context.Background())
 	h.passing = false
 	h.passes++
 	h.stats.passes++
 	if limit := 50 + int(h.now.Sub(testutil.Epoch)/time.Second); h.passes > limit {
 		h.fail("%d passes in %s", h.passes, h.now.Sub(testutil.Epoch))
 	}
-	if at, any := h.agent.next(); any && !at.After(before) {
+	if at, ok := h.agent.nextSweepTime(); ok && !at.After(before) {
 		h.fail("after a pass the next one is due at once")
 	}
 	for _, t := range h.tables {
@@ -1029,13 +1029,13 @@ func (h *history) mustGo(target *Target, t *historyTable, e dataplane.Entry) str
 
 // checkAgent checks that the agent knows what there is, and keeps nothing for ever.
 func (h *history) checkAgent() {
-	var present, here []string
+	var cachedPods, here []string
 	for _, p := range h.agent.tracker.Pods() {
-		present = append(present, p.UID)
+		cachedPods = append(cachedPods, p.UID)
 	}
 	here = slices.Sorted(maps.Keys(h.here))
-	if !slices.Equal(present, here) {
-		h.fail("the agent knows pods %v, there are %v", present, here)
+	if !slices.Equal(cachedPods, here) {
+		h.fail("the agent knows pods %v, there are %v", cachedPods, here)
 	}
 	for _, r := range h.agent.Releases() {
 		left := r.Reason == dataplane.SandboxLost

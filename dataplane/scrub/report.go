@@ -8,22 +8,22 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// A TargetReport is what was found in one configured table, and what was done about it.
+// TargetReport is the result of sweeping one target.
 type TargetReport struct {
 	Target   string
 	State    dataplane.TableState
 	Message  string
 	Findings []Finding
-	// Looked are the addresses that this look was for; an entry that it did not find is gone.
+	// SweptIPs are the IPs that the sweep covered. Findings supersedes earlier findings for these IPs.
 	SweptIPs map[netip.Addr]bool
 }
 
-// A Finding is what was decided on one entry.
+// Finding is an entry and the decision on it.
 type Finding struct {
 	dataplane.Entry
 	Decision
-	Since         time.Time        // since when the address counts as lost; zero if it does not
-	Pod           podip.PodRef     // which lost it, or has it; zero if nobody is known
-	ReleaseReason dataplane.Reason // how the pod lost it; empty if it did not
-	Removed       bool             // by this look
+	Since         time.Time        // when the IP was released; zero if it was not
+	Pod           podip.PodRef     // the releasing pod; zero if unknown
+	ReleaseReason dataplane.Reason // empty if the IP was not released
+	Removed       bool             // this sweep removed the entry
 }

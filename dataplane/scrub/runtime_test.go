@@ -76,15 +76,14 @@ func TestRuntimeHasTheAddress(t *testing.T) {
 		s.said("t", "10.0.0.1", "Wait SandboxRunning")
 		s.wait(5 * time.Minute)
 		f := s.said("t", "10.0.0.1", "Keep SandboxExists")
-		if want := "by the container runtime a sandbox of pod ns/a has the address"; f.Message != want {
+		if want := "the container runtime reports that a sandbox of pod ns/a holds the IP"; f.Message != want {
 			t.Errorf("%q, want %q", f.Message, want)
 		}
 		s.holds("t", "10.0.0.1")
 		r.has("A ended 10.0.0.1")
 		s.wait(5 * time.Minute)
 		f = s.said("t", "10.0.0.1", "Keep SandboxExists")
-		if want := "by the container runtime a sandbox of pod ns/a, which has ended, but its network was not taken " +
-			"down, has the address"; f.Message != want {
+		if want := "the container runtime reports that a sandbox of pod ns/a (stopped, network not torn down) holds the IP"; f.Message != want {
 			t.Errorf("%q, want %q", f.Message, want)
 		}
 		r.has()
@@ -135,7 +134,7 @@ func TestRuntimeDoesNotAnswer(t *testing.T) {
 		s.see("A run")
 		s.wait(time.Hour)
 		f := s.said("t", "10.0.0.1", "Keep Unconfirmed")
-		if f.Message != "cannot confirm that nobody has the address: it sleeps" {
+		if f.Message != "cannot confirm that the IP is unused: it sleeps" {
 			t.Error(f.Message)
 		}
 		if got := s.asked(); got != "" {
@@ -164,8 +163,8 @@ func TestRuntimeOfSomebodyElse(t *testing.T) {
 		s.gone("A")
 		s.wait(10 * time.Second)
 		f := s.said("t", "10.0.0.1", "Keep Unconfirmed")
-		if want := "cannot confirm that nobody has the address: the container runtime has none of the 2 pods that " +
-			"run on this node; is kernel.runtimeEndpoint that of the kubelet?"; f.Message != want {
+		if want := "cannot confirm that the IP is unused: the container runtime has none of the 2 pods that " +
+			"run on this node; set kernel.runtimeEndpoint to the kubelet's endpoint"; f.Message != want {
 			t.Errorf("%q, want %q", f.Message, want)
 		}
 		s.gone("B", "Z") // nothing runs here: nothing shows whose runtime it is
@@ -251,8 +250,8 @@ func TestDumpAsksTheRuntime(t *testing.T) {
 		return owners, reports
 	}
 	owners, reports := dump()
-	want := "10.0.0.1: pod ns/a\n10.0.0.2: pod ns/b, by the container runtime\n10.0.0.3: this node, interface " +
-		"eth0\n10.0.0.4: nobody; pod ns/x had it\n"
+	want := "10.0.0.1: pod ns/a\n10.0.0.2: pod ns/b, reported by the container runtime\n10.0.0.3: this node, interface " +
+		"eth0\n10.0.0.4: none; released by pod ns/x\n"
 	if owners != want || len(reports) != 1 {
 		t.Errorf("got\n%s%v", owners, reports)
 	}
@@ -262,7 +261,7 @@ func TestDumpAsksTheRuntime(t *testing.T) {
 		reports[0].Message != "it sleeps" {
 		t.Errorf("%v", reports)
 	}
-	if want := strings.Replace(want, "pod ns/b, by the container runtime", "nobody; pod ns/x had it",
+	if want := strings.Replace(want, "pod ns/b, reported by the container runtime", "none; released by pod ns/x",
 		1); owners != want {
 		t.Errorf("got\n%s", owners)
 	}

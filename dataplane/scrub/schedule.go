@@ -10,65 +10,65 @@ import (
 )
 
 const (
-	// firstRetry is the pause after a look that could not be finished; it doubles up to recheck.
-	firstRetry = 2 * time.Second
-	// recheck is how long after a look that kept an entry the next one follows: its keeper may be gone. It doubles up
-	// to mostRecheck: what stays for long, as with mode Report, must not cost the API server questions all the time.
-	recheck, mostRecheck = 5 * time.Minute, time.Hour
-	// nextWait is the pause where an entry waits for what has no time of its own.
-	nextWait = time.Second
-	// A stream of losses must not have the tables read all the time: between two passes lie some of a pass's times,
-	// but this at least.
-	restOfPass, leastRest, mostRest = 4, 50 * time.Millisecond, time.Minute
+	// initialBackoff is the delay after a failed sweep. It doubles up to recheckInterval.
+	initialBackoff = 2 * time.Second
+	// recheckInterval is the delay before a kept entry is re-evaluated. It doubles up to maxRecheckInterval so that
+	// long-lived entries, as in Report mode, cause little API server load.
+	recheckInterval, maxRecheckInterval = 5 * time.Minute, time.Hour
+	// pollInterval is the delay after a Wait verdict that has no deadline.
+	pollInterval = time.Second
+	// The cooldown between sweeps is cooldownFactor times the last sweep's duration, clamped to [minCooldown,
+	// maxCooldown]. It prevents continuous table reads under pod churn.
+	cooldownFactor, minCooldown, maxCooldown = 4, 50 * time.Millisecond, time.Minute
 )
 
-// A schedule says when to look at which loss. It is pure, and not safe for concurrent use.
+// schedule tracks when each release is due. It has no clock and is not safe for concurrent use.
 type schedule struct {
-	entries map[*podip.Release]*scheduled
-	rest    time.Time // no pass before
-	full    bool      // the pass leaves some for the next one
-	runtime bool      // a container runtime is asked
+	entries       map[*podip.Release]*scheduleEntry
+	cooldownUntil time.Time // earliest start of the next sweep
+	batchFull     bool      // the last sweep could not cover all due IPs
+	hasRuntime    bool      // a container runtime is configured
 }
 
-type scheduled struct {
-	at    time.Time
-	pause time.Duration // after a failure
-	kept  time.Duration // after a look that kept an entry
+type scheduleEntry struct {
+	at             time.Time
+	failureBackoff time.Duration // current delay after a failure
+	recheckBackoff time.Duration // current delay after an entry was kept
 }
 
-func newSchedule() *schedule { return &schedule{entries: map[*podip.Release]*scheduled{}} }
+func newSchedule() *schedule { return &schedule{entries: map[*podip.Release]*scheduleEntry{}} }
 
-// update takes in which losses there are, and returns the new ones. These are looked at when their grace is over, and
-// a lost sandbox at once too, to tell of it.
-func (g *schedule) update(losses []*podip.Release, grace time.Duration) (fresh []*podip.Release) {
-	there := make(map[*podip.Release]bool, len(losses))
-	for _, r := range losses {
-		there[r] = true
+// update syncs the schedule with releases and returns the new ones. They are due after their grace period, except that
+// SandboxLost is due immediately so that it is reported.
+func (g *schedule) update(releases []*podip.Release, grace time.Duration) (added []*podip.Release) {
+	current := make(map[*podip.Release]bool, len(releases))
+	for _, r := range releases {
+		current[r] = true
 		if g.entries[r] == nil {
-			at := r.DueAt(grace, g.runtime)
+			at := r.DueAt(grace, g.hasRuntime)
 			if r.Reason == dataplane.SandboxLost {
 				at = r.Since
 			}
-			g.entries[r] = &scheduled{at: at}
-			fresh = append(fresh, r)
+			g.entries[r] = &scheduleEntry{at: at}
+			added = append(added, r)
 		}
 	}
 	for r := range g.entries {
-		if !there[r] {
+		if !current[r] {
 			delete(g.entries, r)
 		}
 	}
-	return fresh
+	return added
 }
 
-// makeAllDue makes all losses due: the configuration is another.
+// makeAllDue makes all releases due and resets their backoff after a configuration change.
 func (g *schedule) makeAllDue(now time.Time) {
 	for _, e := range g.entries {
-		e.at, e.pause, e.kept = now, 0, 0
+		e.at, e.failureBackoff, e.recheckBackoff = now, 0, 0
 	}
 }
 
-// next is when the next pass is due, if one is.
+// next returns when the next sweep is due, or false if the schedule is empty.
 func (g *schedule) next() (time.Time, bool) {
 	var next time.Time
 	for _, e := range g.entries {
@@ -76,16 +76,16 @@ func (g *schedule) next() (time.Time, bool) {
 			next = e.at
 		}
 	}
-	if next.Before(g.rest) {
-		next = g.rest
+	if next.Before(g.cooldownUntil) {
+		next = g.cooldownUntil
 	}
 	return next, len(g.entries) > 0
 }
 
-// take returns the addresses to look at now, the longest due first, limit at most.
-func (g *schedule) take(losses []*podip.Release, now time.Time, limit int) map[netip.Addr]bool {
+// dueIPs returns up to limit due IPs, preferring the most overdue, and updates batchFull.
+func (g *schedule) dueIPs(releases []*podip.Release, now time.Time, limit int) map[netip.Addr]bool {
 	var waiting []*podip.Release
-	for _, r := range losses {
+	for _, r := range releases {
 		if e := g.entries[r]; e != nil && !e.at.After(now) {
 			waiting = append(waiting, r)
 		}
@@ -97,51 +97,52 @@ func (g *schedule) take(losses []*podip.Release, now time.Time, limit int) map[n
 			due[r.IP] = true
 		}
 	}
-	g.full = slices.ContainsFunc(waiting, func(r *podip.Release) bool { return !due[r.IP] })
+	g.batchFull = slices.ContainsFunc(waiting, func(r *podip.Release) bool { return !due[r.IP] })
 	return due
 }
 
-// passEnded takes in that a pass has ended now, and how long it took.
-func (g *schedule) passEnded(now time.Time, took time.Duration) {
-	least := leastRest
-	if g.full { // what goes in batches goes slowly, so that somebody may stop it
-		least = nextWait
+// startCooldown delays the next sweep based on the duration of the one that just finished.
+func (g *schedule) startCooldown(now time.Time, took time.Duration) {
+	minInterval := minCooldown
+	if g.batchFull { // pace bulk removals so that an operator can intervene
+		minInterval = pollInterval
 	}
-	g.rest = now.Add(min(max(restOfPass*took, least), mostRest))
+	g.cooldownUntil = now.Add(min(max(cooldownFactor*took, minInterval), maxCooldown))
 }
 
-// A lookResult is what a pass found of a loss.
-type lookResult struct {
-	failed  bool // something could not be read, asked or removed, or a sandbox is about to go
+// sweepResult summarizes a sweep's findings for one IP.
+type sweepResult struct {
+	failed  bool // a read, query or removal failed, or sandbox teardown is pending
 	removed bool
-	waits   bool
-	kept    bool // by something that may end
+	waiting bool
+	kept    bool // an entry was kept for a reason that may be temporary
 }
 
-// reschedule says when to look at a loss next; done tells that there is nothing left to do for it. ready is when the
-// last of all losses of its address is: until then none of its entries goes.
-func (g *schedule) reschedule(r *podip.Release, u lookResult, ready, now time.Time, grace time.Duration) (done bool) {
+// reschedule sets when r is next due, or returns true if it needs no further sweeps. ready is the latest due time of
+// all releases of r.IP; no entry is removed before then.
+func (g *schedule) reschedule(r *podip.Release, result sweepResult, ready, now time.Time,
+	grace time.Duration) (done bool) {
 	e := g.entries[r]
 	if e == nil {
 		return false
 	}
-	if !u.failed {
-		e.pause = 0
+	if !result.failed {
+		e.failureBackoff = 0
 	}
 	switch {
-	case u.failed:
-		e.pause = min(max(firstRetry, 2*e.pause), recheck)
-		e.at = now.Add(e.pause)
-	case u.removed: // whether somebody adds it again
+	case result.failed:
+		e.failureBackoff = min(max(initialBackoff, 2*e.failureBackoff), recheckInterval)
+		e.at = now.Add(e.failureBackoff)
+	case result.removed: // check that the entry is not re-added
 		e.at = now.Add(grace)
 	case now.Before(ready):
 		e.at = ready
-	case u.waits:
-		e.at = now.Add(nextWait)
-	case u.kept, r.Reason == dataplane.SandboxLost:
-		e.kept = min(max(recheck, 2*e.kept), mostRecheck)
-		e.at = now.Add(e.kept)
-	case now.Before(r.NotBefore): // its containers may still run, and an entry of theirs come
+	case result.waiting:
+		e.at = now.Add(pollInterval)
+	case result.kept, r.Reason == dataplane.SandboxLost:
+		e.recheckBackoff = min(max(recheckInterval, 2*e.recheckBackoff), maxRecheckInterval)
+		e.at = now.Add(e.recheckBackoff)
+	case now.Before(r.NotBefore): // running containers may still create entries
 		e.at = r.NotBefore
 	default:
 		return true

@@ -26,8 +26,8 @@ func aLoss(n int, reason dataplane.Reason, since time.Duration) *podip.Release {
 // checkNext checks when the next pass is due, counted from noon; a negative time is never.
 func checkNext(t *testing.T, g *schedule, what string, want time.Duration) {
 	t.Helper()
-	at, any := g.next()
-	if !any {
+	at, ok := g.next()
+	if !ok {
 		at = testutil.Epoch.Add(-1)
 	}
 	if at.Sub(testutil.Epoch) != want {
@@ -35,9 +35,9 @@ func checkNext(t *testing.T, g *schedule, what string, want time.Duration) {
 	}
 }
 
-func dueAt(g *schedule, losses []*podip.Release, after time.Duration, limit int) string {
+func dueAt(g *schedule, releases []*podip.Release, after time.Duration, limit int) string {
 	var due []string
-	for a := range g.take(losses, testutil.Epoch.Add(after), limit) {
+	for a := range g.dueIPs(releases, testutil.Epoch.Add(after), limit) {
 		due = append(due, a.String())
 	}
 	slices.Sort(due)
@@ -79,25 +79,25 @@ func TestAgendaFirstLook(t *testing.T) {
 // Between passes lies a rest: the longer they take the longer it is, within bounds. It is longer where a pass could not
 // take all that was due.
 func TestAgendaRests(t *testing.T) {
-	for limit, want := range map[int]time.Duration{2: nextWait, 3: leastRest} {
+	for limit, want := range map[int]time.Duration{2: pollInterval, 3: minCooldown} {
 		g := newSchedule()
 		all := []*podip.Release{aLoss(1, dataplane.AddressLost, 0), aLoss(2, dataplane.AddressLost, 0), aLoss(2, dataplane.PodGone, 0),
 			aLoss(3, dataplane.AddressLost, 0)}
 		g.update(append(all, aLoss(4, dataplane.AddressLost, time.Hour)), grace)
-		g.take(all, testutil.Epoch.Add(grace), limit)
-		g.passEnded(testutil.Epoch.Add(time.Hour), 0)
+		g.dueIPs(all, testutil.Epoch.Add(grace), limit)
+		g.startCooldown(testutil.Epoch.Add(time.Hour), 0)
 		checkNext(t, g, fmt.Sprint("a pass of ", limit), time.Hour+want)
-		g.take(all, testutil.Epoch.Add(grace), 3)
-		g.passEnded(testutil.Epoch.Add(time.Hour), 0)
-		checkNext(t, g, "and then one of all", time.Hour+leastRest)
+		g.dueIPs(all, testutil.Epoch.Add(grace), 3)
+		g.startCooldown(testutil.Epoch.Add(time.Hour), 0)
+		checkNext(t, g, "and then one of all", time.Hour+minCooldown)
 	}
 	for took, want := range map[time.Duration]time.Duration{
-		-time.Second: leastRest, 0: leastRest, 12 * time.Millisecond: leastRest,
+		-time.Second: minCooldown, 0: minCooldown, 12 * time.Millisecond: minCooldown,
 		13 * time.Millisecond: 52 * time.Millisecond,
-		15*time.Second - 1:    time.Minute - 4, time.Hour: mostRest,
+		15*time.Second - 1:    time.Minute - 4, time.Hour: maxCooldown,
 	} {
 		g := newSchedule()
-		g.passEnded(testutil.Epoch.Add(time.Hour), took)
+		g.startCooldown(testutil.Epoch.Add(time.Hour), took)
 		checkNext(t, g, "nothing to do", -1)
 		r := aLoss(1, dataplane.AddressLost, 0)
 		g.update([]*podip.Release{r}, grace)
@@ -114,39 +114,39 @@ func TestAgendaAgain(t *testing.T) {
 	r := aLoss(1, dataplane.AddressLost, 0)
 	g.update([]*podip.Release{r}, grace)
 	for range 3 {
-		g.reschedule(r, lookResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
+		g.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
 	}
 	checkNext(t, g, "after three failures", 8*time.Second)
 	g.makeAllDue(testutil.Epoch.Add(3 * time.Second))
 	checkNext(t, g, "again", 3*time.Second)
-	g.reschedule(r, lookResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
-	checkNext(t, g, "failed for the first time", firstRetry)
+	g.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
+	checkNext(t, g, "failed for the first time", initialBackoff)
 }
 
 // A pass takes what is due the longest, and as many addresses as it may, each with all its losses.
 func TestAgendaTakesTheLongestDue(t *testing.T) {
 	g := newSchedule()
-	var losses []*podip.Release
+	var releases []*podip.Release
 	for i := range 5 {
-		losses = append(losses, aLoss(i+1, dataplane.AddressLost, time.Duration(i)*time.Second))
+		releases = append(releases, aLoss(i+1, dataplane.AddressLost, time.Duration(i)*time.Second))
 	}
 	twin := aLoss(2, dataplane.PodGone, 9*time.Second)
-	losses = append(losses, twin)
-	g.update(losses, grace)
-	if got := dueAt(g, losses, 30*time.Second, 2); got != "[10.0.0.1 10.0.0.2]" {
+	releases = append(releases, twin)
+	g.update(releases, grace)
+	if got := dueAt(g, releases, 30*time.Second, 2); got != "[10.0.0.1 10.0.0.2]" {
 		t.Error(got)
 	}
 	// What was lost first was looked at in vain, so it is due the last.
-	g.reschedule(losses[0], lookResult{failed: true}, losses[0].ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
-	g.reschedule(losses[1], lookResult{waits: true}, losses[1].ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
-	g.reschedule(twin, lookResult{waits: true}, twin.ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
-	if got := dueAt(g, losses, 40*time.Second, 3); got != "[10.0.0.3 10.0.0.4 10.0.0.5]" {
+	g.reschedule(releases[0], sweepResult{failed: true}, releases[0].ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
+	g.reschedule(releases[1], sweepResult{waiting: true}, releases[1].ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
+	g.reschedule(twin, sweepResult{waiting: true}, twin.ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
+	if got := dueAt(g, releases, 40*time.Second, 3); got != "[10.0.0.3 10.0.0.4 10.0.0.5]" {
 		t.Errorf("the same ones come first again: %s", got)
 	}
-	if got := dueAt(g, losses, 40*time.Second, 99); got != "[10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5]" {
+	if got := dueAt(g, releases, 40*time.Second, 99); got != "[10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5]" {
 		t.Error(got)
 	}
-	if got := dueAt(g, losses, 40*time.Second, 0); got != "[]" {
+	if got := dueAt(g, releases, 40*time.Second, 0); got != "[]" {
 		t.Error(got)
 	}
 }
@@ -156,19 +156,19 @@ func TestAgendaPassedBy(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		reason dataplane.Reason
-		result lookResult
+		result sweepResult
 		want   time.Duration // of the next look, after this one; negative: done
 	}{
-		{"nothing found", dataplane.AddressLost, lookResult{}, -1},
-		{"nothing found, and the sandbox may come back", dataplane.SandboxLost, lookResult{}, recheck},
-		{"failed", dataplane.AddressLost, lookResult{failed: true}, firstRetry},
-		{"failed in part", dataplane.AddressLost, lookResult{failed: true, removed: true, kept: true, waits: true}, firstRetry},
-		{"removed: somebody may add it again", dataplane.AddressLost, lookResult{removed: true}, grace},
-		{"removed in part", dataplane.PodGone, lookResult{removed: true, kept: true, waits: true}, grace},
-		{"a lost sandbox's removed", dataplane.SandboxLost, lookResult{removed: true}, grace},
-		{"waits", dataplane.AddressLost, lookResult{waits: true}, nextWait},
-		{"waits in part", dataplane.AddressLost, lookResult{waits: true, kept: true}, nextWait},
-		{"kept", dataplane.AddressLost, lookResult{kept: true}, recheck},
+		{"nothing found", dataplane.AddressLost, sweepResult{}, -1},
+		{"nothing found, and the sandbox may come back", dataplane.SandboxLost, sweepResult{}, recheckInterval},
+		{"failed", dataplane.AddressLost, sweepResult{failed: true}, initialBackoff},
+		{"failed in part", dataplane.AddressLost, sweepResult{failed: true, removed: true, kept: true, waiting: true}, initialBackoff},
+		{"removed: somebody may add it again", dataplane.AddressLost, sweepResult{removed: true}, grace},
+		{"removed in part", dataplane.PodGone, sweepResult{removed: true, kept: true, waiting: true}, grace},
+		{"a lost sandbox's removed", dataplane.SandboxLost, sweepResult{removed: true}, grace},
+		{"waits", dataplane.AddressLost, sweepResult{waiting: true}, pollInterval},
+		{"waits in part", dataplane.AddressLost, sweepResult{waiting: true, kept: true}, pollInterval},
+		{"kept", dataplane.AddressLost, sweepResult{kept: true}, recheckInterval},
 	} {
 		g := newSchedule()
 		r := aLoss(1, test.reason, 0)
@@ -185,16 +185,16 @@ func TestAgendaPassedBy(t *testing.T) {
 		}
 	}
 	// Before the grace is over all but a failure is looked at again when it is.
-	for _, u := range []lookResult{{}, {waits: true}, {kept: true}} {
+	for _, result := range []sweepResult{{}, {waiting: true}, {kept: true}} {
 		for _, reason := range []dataplane.Reason{dataplane.AddressLost, dataplane.SandboxLost} {
 			g := newSchedule()
 			r := aLoss(1, reason, 0)
 			r.NotBefore = testutil.Epoch.Add(time.Minute)
 			g.update([]*podip.Release{r}, grace)
-			if g.reschedule(r, u, r.ReadyAt(grace), testutil.Epoch.Add(time.Minute-1), grace) {
+			if g.reschedule(r, result, r.ReadyAt(grace), testutil.Epoch.Add(time.Minute-1), grace) {
 				t.Error("done before its time")
 			}
-			checkNext(t, g, fmt.Sprintf("%s %+v before its time", reason, u), time.Minute)
+			checkNext(t, g, fmt.Sprintf("%s %+v before its time", reason, result), time.Minute)
 		}
 	}
 }
@@ -206,14 +206,14 @@ func TestAgendaKeeps(t *testing.T) {
 	g.update([]*podip.Release{r}, grace)
 	now := time.Hour
 	for _, want := range []time.Duration{5, 10, 20, 40, 60, 60} {
-		if g.reschedule(r, lookResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
+		if g.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
 			t.Error("done")
 		}
 		checkNext(t, g, "kept", now+want*time.Minute)
 		now += want * time.Minute
 	}
 	g.makeAllDue(testutil.Epoch.Add(now))
-	g.reschedule(r, lookResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
+	g.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
 	checkNext(t, g, "kept with another configuration", now+5*time.Minute)
 }
 
@@ -224,13 +224,13 @@ func TestAgendaBacksOff(t *testing.T) {
 	g.update([]*podip.Release{r}, grace)
 	now := time.Minute
 	for _, want := range []time.Duration{2, 4, 8, 16, 32, 64, 128, 256, 300, 300} {
-		if g.reschedule(r, lookResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
+		if g.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
 			t.Error("done")
 		}
 		checkNext(t, g, "failed", now+want*time.Second)
 		now += want * time.Second
 	}
-	g.reschedule(r, lookResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
-	g.reschedule(r, lookResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
-	checkNext(t, g, "failed after one that ended", now+firstRetry)
+	g.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
+	g.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
+	checkNext(t, g, "failed after one that ended", now+initialBackoff)
 }

@@ -17,23 +17,24 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// Options are what a Scrubber needs. All but Recorded and Released are required.
+// Options configures a Scrubber. All fields except Recorder and OnRelease are required.
 type Options struct {
 	Cluster  Cluster
 	Host     func() (dataplane.HostState, error)
 	Journal  JournalDir
-	BootID   string   // the kernel's boot id
-	Recorder Recorder // nil: nobody can tell
-	// OnLost is called for each address that a pod has lost, with how. It must not call back.
+	BootID   string   // see dataplane.BootID
+	Recorder Recorder // if nil, log writes are not verified
+	// OnRelease is called for each newly scheduled release. It runs under the Scrubber's lock and must not call the
+	// Scrubber.
 	OnRelease func(dataplane.Reason)
-	// OnReports hears what each look found, on the Scrubber's goroutine.
+	// OnReports is called after each sweep, on the goroutine that called Run.
 	OnReports func(reports []TargetReport, took time.Duration)
 	Log       *zap.Logger
 	Now       func() time.Time
 }
 
-// A Scrubber removes the entries of addresses that pods of this node have lost. Saw, Gone, Synced and Configure may be
-// called at any time, from any goroutine; they do not block.
+// Scrubber removes the entries of IPs released by pods on this node. UpdatePod, DeletePod, MarkSynced, Configure and
+// Releases are safe for concurrent use and do not block on I/O.
 type Scrubber struct {
 	Options
 	wake    chan struct{} // size 1
@@ -42,97 +43,98 @@ type Scrubber struct {
 	mu       sync.Mutex
 	tracker  *podip.Tracker // guarded by mu
 	schedule *schedule      // guarded by mu
-	synced   bool           // all pods were seen; guarded by mu
+	synced   bool           // MarkSynced was called; guarded by mu
 	targets  []Target       // guarded by mu
 	grace    time.Duration  // guarded by mu
-	limit    int            // addresses in a pass; guarded by mu
-	runtime  Runtime        // nil: not asked; guarded by mu
-	checkAt  time.Time      // when to look whether the tables are there; guarded by mu
+	limit    int            // maximum IPs per sweep; guarded by mu
+	runtime  Runtime        // optional; guarded by mu
+	checkAt  time.Time      // next periodic check of table states; guarded by mu
 }
 
-// NewScrubber loads the journal. One that is damaged is set aside; what cannot be read is an error.
+// New returns a Scrubber initialized from the journal. A corrupt journal is quarantined, and one from a previous boot
+// is ignored. It returns an error if the journal cannot be read or quarantined.
 func New(options Options) (*Scrubber, error) {
 	journal, err := options.Journal.Load()
-	var damaged *CorruptError
+	var corrupt *CorruptError
 	switch {
-	case errors.As(err, &damaged):
-		options.Log.Error("the journal", zap.Error(err))
+	case errors.As(err, &corrupt):
+		options.Log.Error("ignoring corrupt journal", zap.Error(err))
 		if err := options.Journal.Quarantine(); err != nil {
-			return nil, fmt.Errorf("set the damaged journal aside: %w", err)
+			return nil, fmt.Errorf("quarantine corrupt journal: %w", err)
 		}
 	case err != nil:
 		return nil, err
 	case journal.BootID != "" && journal.BootID != options.BootID:
-		options.Log.Info("the journal is from before the last boot; the kernel tables of then are gone",
+		options.Log.Info("ignoring journal from a previous boot",
 			zap.Int("pods", len(journal.Pods)))
 		journal = podip.Checkpoint{}
 	}
 	return &Scrubber{
-		Options: options, wake: make(chan struct{}, 1), unsaved: make(chan struct{}, 1), tracker: podip.NewTracker(journal),
+		Options: options, wake: make(chan struct{}, 1), unsaved: make(chan struct{}, 1),
+		tracker:  podip.NewTracker(journal),
 		schedule: newSchedule(),
 	}, nil
 }
 
-// Configure says what to keep clean. maxAddresses is how many addresses a pass takes at most. Without a runtime none is
-// asked.
-func (s *Scrubber) Configure(targets []Target, grace time.Duration, maxAddresses int, runtime Runtime) {
+// Configure replaces the configuration and triggers a sweep. maxIPs limits the IPs per sweep. runtime may be nil.
+func (s *Scrubber) Configure(targets []Target, grace time.Duration, maxIPs int, runtime Runtime) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.targets, s.grace, s.limit, s.runtime = targets, grace, maxAddresses, runtime
-	s.schedule.runtime = runtime != nil
+	s.targets, s.grace, s.limit, s.runtime = targets, grace, maxIPs, runtime
+	s.schedule.hasRuntime = runtime != nil
 	s.schedule.makeAllDue(s.Now())
 	s.checkAt = s.Now()
 	signal(s.wake)
 }
 
-// Saw takes in what the API server has of a pod now.
+// UpdatePod records the current state of a pod.
 func (s *Scrubber) UpdatePod(p podip.Pod) {
-	s.change(func(now time.Time) { s.tracker.Update(p, now) })
+	s.updateTracker(func(now time.Time) { s.tracker.Update(p, now) })
 }
 
-// Gone takes in that the API server no longer has the pod of that UID.
+// DeletePod records the deletion of a pod.
 func (s *Scrubber) DeletePod(uid string) {
-	s.change(func(now time.Time) { s.tracker.Delete(uid, now) })
+	s.updateTracker(func(now time.Time) { s.tracker.Delete(uid, now) })
 }
 
-// Synced takes in that all pods of the node were seen. Before that nothing is removed.
+// MarkSynced records that the initial pod list is complete. No sweep runs before it is called.
 func (s *Scrubber) MarkSynced() {
-	s.change(func(now time.Time) {
+	s.updateTracker(func(now time.Time) {
 		s.tracker.MarkSynced(now)
 		s.synced = true
 	})
 }
 
-func (s *Scrubber) change(do func(now time.Time)) {
+func (s *Scrubber) updateTracker(mutate func(now time.Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	do(s.Now())
+	mutate(s.Now())
 	if s.synced && s.tracker.Changed() {
 		signal(s.unsaved)
 	}
 	signal(s.wake)
 }
 
-// LostAddresses are the addresses that pods have lost and that may still be in a table.
+// Releases returns a copy of the releases that may still have entries, oldest first.
 func (s *Scrubber) Releases() []podip.Release {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var losses []podip.Release
+	var releases []podip.Release
 	for _, r := range s.tracker.Releases() {
-		losses = append(losses, *r)
+		releases = append(releases, *r)
 	}
-	return losses
+	return releases
 }
 
-// Run works until ctx ends, and saves the journal at the end.
+// Run sweeps until ctx is canceled, then saves the journal and returns nil. It must be called only once.
 func (s *Scrubber) Run(ctx context.Context) error {
 	var saving sync.WaitGroup
-	saving.Go(func() { s.saveJournal(ctx) })
+	saving.Go(func() { s.runJournalWriter(ctx) })
 	defer saving.Wait()
 	for {
-		at, any := s.next()
-		var timer <-chan time.Time // nil, so never, when nothing is due
-		if any {
+		at, ok := s.nextSweepTime()
+		var timer <-chan time.Time // nil blocks forever if no sweep is scheduled
+		if ok {
 			timer = time.After(at.Sub(s.Now()))
 		}
 		select {
@@ -141,14 +143,15 @@ func (s *Scrubber) Run(ctx context.Context) error {
 		case <-s.wake:
 		case <-timer:
 		}
-		if at, any := s.next(); any && !at.After(s.Now()) {
-			s.pass(ctx)
+		if at, ok := s.nextSweepTime(); ok && !at.After(s.Now()) {
+			s.runSweep(ctx)
 		}
 	}
 }
 
-// next is when there is something to do next.
-func (s *Scrubber) next() (time.Time, bool) {
+// nextSweepTime schedules new releases and returns when the next sweep is due. It returns false until the Scrubber is
+// synced and has targets.
+func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.synced || len(s.targets) == 0 {
@@ -159,26 +162,26 @@ func (s *Scrubber) next() (time.Time, bool) {
 			s.OnRelease(r.Reason)
 		}
 	}
-	next, any := s.schedule.next()
-	if !any || s.checkAt.Before(next) {
+	next, ok := s.schedule.next()
+	if !ok || s.checkAt.Before(next) {
 		next = s.checkAt
 	}
 	return next, true
 }
 
-// saveInterval keeps a node with many changes from writing its journal all the time.
+// saveInterval rate-limits journal writes on nodes with high pod churn.
 const saveInterval = 200 * time.Millisecond
 
-// saveJournal writes the journal whenever it is behind.
-func (s *Scrubber) saveJournal(ctx context.Context) {
-	said := ""
+// runJournalWriter saves the journal on every change, and once more when ctx is canceled.
+func (s *Scrubber) runJournalWriter(ctx context.Context) {
+	lastErr := ""
 	for {
 		select {
 		case <-ctx.Done():
-			s.save(&said)
+			s.saveJournal(&lastErr)
 			return
 		case <-s.unsaved:
-			s.save(&said)
+			s.saveJournal(&lastErr)
 		}
 		select {
 		case <-ctx.Done():
@@ -187,9 +190,10 @@ func (s *Scrubber) saveJournal(ctx context.Context) {
 	}
 }
 
-func (s *Scrubber) save(said *string) {
+// saveJournal saves the tracker state if it has changed. lastErr suppresses repeated logging of the same error.
+func (s *Scrubber) saveJournal(lastErr *string) {
 	s.mu.Lock()
-	if !s.synced || !s.tracker.Changed() { // what is not synced knows less than the journal
+	if !s.synced || !s.tracker.Changed() { // do not overwrite the journal with partial state
 		s.mu.Unlock()
 		return
 	}
@@ -198,10 +202,10 @@ func (s *Scrubber) save(said *string) {
 	err := s.Options.Journal.Save(journal)
 	switch {
 	case err == nil:
-		*said = ""
-	case err.Error() != *said:
-		*said = err.Error()
-		s.Log.Error("what pods lose while this agent is down will not be seen", zap.Error(err))
+		*lastErr = ""
+	case err.Error() != *lastErr:
+		*lastErr = err.Error()
+		s.Log.Error("failed to save journal; IPs released while the agent is down will be missed", zap.Error(err))
 	}
 	if err != nil {
 		s.mu.Lock()
@@ -210,228 +214,230 @@ func (s *Scrubber) save(said *string) {
 	}
 }
 
-// sources are who can be asked now. The caller has the lock.
-func (s *Scrubber) sources() sources { return sources{s.Cluster, s.Host, s.runtime} }
+// sourcesLocked returns the current query clients. The caller must hold s.mu.
+func (s *Scrubber) sourcesLocked() sources { return sources{s.Cluster, s.Host, s.runtime} }
 
-// pass looks at what is due, removes what may go, and tells what it found.
-func (s *Scrubber) pass(ctx context.Context) {
+// runSweep reads the entries of the due IPs, removes the stale ones and reports the findings.
+func (s *Scrubber) runSweep(ctx context.Context) {
 	s.mu.Lock()
 	now := s.Now()
 	for _, r := range s.tracker.Prune() {
-		s.Log.Warn("too many addresses were lost whose entries cannot go; one is given up",
+		s.Log.Warn("too many released IPs are pending; dropping the oldest",
 			zap.Stringer("address", r.IP), zap.Stringer("pod", r.Pod))
 	}
-	losses := s.tracker.Releases()
-	l := look{sources: s.sources(), now: now, grace: s.grace, due: s.schedule.take(losses, now, s.limit),
-		lost: byAddress(losses)}
-	targets, present := s.targets, s.tracker.Pods()
-	s.checkAt = now.Add(recheck)
+	releases := s.tracker.Releases()
+	sw := sweep{sources: s.sourcesLocked(), now: now, grace: s.grace, due: s.schedule.dueIPs(releases, now, s.limit),
+		releases: groupByIP(releases)}
+	targets, cachedPods := s.targets, s.tracker.Pods()
+	s.checkAt = now.Add(recheckInterval)
 	s.mu.Unlock()
 
-	wanted := dataplane.NewIPFilter()
-	for a := range l.due {
-		wanted.Add(a)
+	filter := dataplane.NewIPFilter()
+	for a := range sw.due {
+		filter.Add(a)
 	}
-	l.read(ctx, targets, wanted)
+	sw.readTables(ctx, targets, filter)
 	if ctx.Err() != nil {
 		return
 	}
-	l.ask(ctx, present, s.Now())
-	reports := l.reports()
-	for i := range l.tables {
-		if t := &l.tables[i].target; t.Enforce && ctx.Err() == nil {
-			s.remove(ctx, &l, t, reports[i].Findings)
+	sw.queryOwners(ctx, cachedPods, s.Now())
+	reports := sw.buildReports()
+	for i := range sw.tables {
+		if t := &sw.tables[i].target; t.Enforce && ctx.Err() == nil {
+			s.removeStale(ctx, &sw, t, reports[i].Findings)
 		}
 	}
-	s.scheduleNext(&l, reports)
+	s.scheduleNext(&sw, reports)
 	s.OnReports(reports, s.Now().Sub(now))
 }
 
-// remove removes the entries of a table whose verdict is Remove.
-func (s *Scrubber) remove(ctx context.Context, l *look, t *Target, findings []Finding) {
-	var going []*Finding
+// removeStale removes the entries whose verdict is Remove and updates findings in place.
+func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findings []Finding) {
+	var toRemove []*Finding
 	for i := range findings {
 		if findings[i].Verdict == dataplane.Remove {
-			going = append(going, &findings[i])
+			toRemove = append(toRemove, &findings[i])
 		}
 	}
-	going = s.confirm(ctx, l, t, going)
-	if len(going) == 0 {
+	toRemove = s.confirmRemovals(ctx, sw, t, toRemove)
+	if len(toRemove) == 0 {
 		return
 	}
-	if err := s.record(t, going); err != nil {
-		for _, f := range going {
-			f.Decision = Decision{dataplane.Keep, dataplane.Unconfirmed, "not removed, because it cannot be logged: " + err.Error()}
+	if err := s.logRemovals(t, toRemove); err != nil {
+		for _, f := range toRemove {
+			f.Decision = Decision{dataplane.Keep, dataplane.Unconfirmed,
+				"not removed, because it cannot be logged: " + err.Error()}
 		}
 		return
 	}
-	for len(going) > 0 {
-		if going = s.removeSome(ctx, l, t, going); ctx.Err() != nil {
+	for len(toRemove) > 0 {
+		if toRemove = s.removeBatch(ctx, sw, t, toRemove); ctx.Err() != nil {
 			return
 		}
-		going = s.confirm(ctx, l, t, going)
+		toRemove = s.confirmRemovals(ctx, sw, t, toRemove)
 	}
 }
 
-// removeSome removes entries, asks once more who has their addresses, and puts back those that somebody has by now: who
-// took an address in that very moment may have found the old entry and relied on it. It returns those that the table
-// has not begun with.
-func (s *Scrubber) removeSome(ctx context.Context, l *look, t *Target, going []*Finding) (rest []*Finding) {
-	entries := make([]dataplane.Entry, len(going))
-	for i, f := range going {
+// removeBatch removes entries and verifies the removals. It returns the findings that the table deferred.
+func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) (deferred []*Finding) {
+	entries := make([]dataplane.Entry, len(toRemove))
+	for i, f := range toRemove {
 		entries[i] = f.Entry
 	}
-	var removed []*Finding // perhaps
-	// Not ended by a stop: what was begun must be known to be done or not.
+	var removed []*Finding // includes failed removals
+	// Ignore cancellation so that the outcome of every removal is known.
 	for i, outcome := range t.Table.Remove(context.WithoutCancel(ctx), entries) {
-		switch f := going[i]; outcome.Result {
+		switch f := toRemove[i]; outcome.Result {
 		case dataplane.Removed:
 			f.Removed = true
 			removed = append(removed, f)
 		case dataplane.NotFound:
-			f.Message += "; its writer removed it first"
+			f.Message += "; already removed by another process"
 		case dataplane.Conflict:
-			f.Decision = Decision{dataplane.Wait, dataplane.Changed, "the entry was changed in the moment of its removal, and stays"}
+			f.Decision = Decision{dataplane.Wait, dataplane.Changed, "the entry was modified concurrently and was kept"}
 			if outcome.Err != nil {
 				f.Message = outcome.Err.Error()
 				s.Log.Error("a newer entry was lost", zap.String("target", t.Name), zap.Error(outcome.Err))
 			}
 		case dataplane.Deferred:
-			f.Decision = Decision{dataplane.Wait, dataplane.BatchFull, "the others took so long that the agent was stopped"}
-			rest = append(rest, f)
+			f.Decision = Decision{dataplane.Wait, dataplane.BatchFull,
+				"the agent stopped before the removal was attempted"}
+			deferred = append(deferred, f)
 		case dataplane.Failed:
 			f.Decision = Decision{dataplane.Keep, dataplane.Unconfirmed, "not removed: " + outcome.Err.Error()}
-			removed = append(removed, f) // as far as anybody knows; one that is there still is not put back twice
+			removed = append(removed, f) // it may have taken effect, and Restore is idempotent
 		}
 	}
-	s.reconsider(l, t, removed)
-	return rest
+	s.verifyRemovals(sw, t, removed)
+	return deferred
 }
 
-// maxAnswerAge is how old the word that nobody has an address may be when its entries are removed.
-const maxAnswerAge = time.Second
+// maxLiveStateAge is the age at which live query results are refreshed before a removal.
+const maxLiveStateAge = time.Second
 
-// confirm asks again where the answers are no longer fresh, because other tables took their time, and drops what may
-// not go by now.
-func (s *Scrubber) confirm(ctx context.Context, l *look, t *Target, going []*Finding) []*Finding {
-	if len(going) == 0 {
+// confirmRemovals re-evaluates toRemove and returns the findings that are still stale. It repeats the live queries if
+// their results are older than maxLiveStateAge.
+func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) []*Finding {
+	if len(toRemove) == 0 {
 		return nil
 	}
-	present, losses := s.seen()
-	l.lost = losses
-	if s.Now().Sub(l.askedAt) > maxAnswerAge {
-		l.askAgain(ctx, present, s.Now())
+	cachedPods, releases := s.snapshotTracker()
+	sw.releases = releases
+	if s.Now().Sub(sw.queriedAt) > maxLiveStateAge {
+		sw.refreshLiveState(ctx, cachedPods, s.Now())
 	} else {
-		l.pods = append(l.pods, present...)
+		sw.pods = append(sw.pods, cachedPods...)
 	}
-	return slices.DeleteFunc(going, func(f *Finding) bool {
-		f.Decision, _ = l.decide(t, f.Entry)
+	return slices.DeleteFunc(toRemove, func(f *Finding) bool {
+		f.Decision, _ = sw.decideEntry(t, f.Entry)
 		return f.Verdict != dataplane.Remove
 	})
 }
 
-// seen is what was seen of pods until now: those that there are, and what was lost. A pod may have come, taken an
-// address, and gone since a look began.
-func (s *Scrubber) seen() ([]podip.Pod, map[netip.Addr][]*podip.Release) {
+// snapshotTracker returns the current pods and releases. A pod may have acquired and released an IP since the sweep
+// started.
+func (s *Scrubber) snapshotTracker() ([]podip.Pod, map[netip.Addr][]*podip.Release) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.tracker.Pods(), byAddress(s.tracker.Releases())
+	return s.tracker.Pods(), groupByIP(s.tracker.Releases())
 }
 
-// reconsiderTime is how long the question after a removal may take.
-const reconsiderTime = 3 * time.Second
+// verifyTimeout bounds the live queries that follow a removal.
+const verifyTimeout = 3 * time.Second
 
-// reconsider asks once more about what was removed.
-func (s *Scrubber) reconsider(l *look, t *Target, removed []*Finding) {
+// verifyRemovals repeats the live queries and restores entries that are no longer confirmed stale. A pod that acquired
+// the IP during the removal may rely on the old entry.
+func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
 	if len(removed) == 0 {
 		return
 	}
-	// Also when the agent is told to stop: what was begun is ended.
-	ctx, cancel := context.WithTimeout(context.Background(), reconsiderTime)
+	// Verification must complete even during shutdown.
+	ctx, cancel := context.WithTimeout(context.Background(), verifyTimeout)
 	defer cancel()
-	about := needs{}
+	queries := ipQueries{}
 	for _, f := range removed {
-		about.add(t, f.Entry)
+		queries.add(t, f.Entry)
 	}
-	present, losses := s.seen()
-	after := look{sources: l.sources, now: l.now, grace: l.grace, lost: losses, due: l.due, interfaceOf: l.interfaceOf}
-	after.answers = after.askAbout(ctx, about, losses, present)
-	var back []*Finding
+	cachedPods, releases := s.snapshotTracker()
+	after := sweep{sources: sw.sources, now: sw.now, grace: sw.grace, releases: releases, due: sw.due,
+		interfaceOwners: sw.interfaceOwners}
+	after.liveState = after.fetchLiveState(ctx, queries, releases, cachedPods)
+	var restored []*Finding
 	var entries []dataplane.Entry
 	for _, f := range removed {
-		d, _ := after.decide(t, f.Entry)
+		d, _ := after.decideEntry(t, f.Entry)
 		switch {
 		case d.Verdict == dataplane.Remove:
-		case !f.Removed: // it failed, and its message says so
+		case !f.Removed: // keep the message of the failed removal
 			entries = append(entries, f.Entry)
 		default:
-			f.Decision, f.Removed = Decision{d.Verdict, d.Reason, "put back, because right after its removal " +
+			f.Decision, f.Removed = Decision{d.Verdict, d.Reason, "restored because right after its removal " +
 				d.Message}, false
-			back, entries = append(back, f), append(entries, f.Entry)
+			restored, entries = append(restored, f), append(entries, f.Entry)
 		}
 	}
 	if len(entries) == 0 {
 		return
 	}
-	switch err := t.Table.Restore(context.WithoutCancel(ctx), entries); { // the time is up for questions only
+	switch err := t.Table.Restore(context.WithoutCancel(ctx), entries); { // verifyTimeout covers only the queries
 	case errors.Is(err, dataplane.ErrRecreated):
-		for _, f := range back {
+		for _, f := range restored {
 			f.Removed = true
-			f.Message = "removed, though" + strings.TrimPrefix(f.Message, "put back, because") + "; " + err.Error()
+			f.Message = "removed, though" + strings.TrimPrefix(f.Message, "restored because") + "; " + err.Error()
 		}
 	case err != nil:
-		for _, f := range back { // Unconfirmed: looked at again soon
-			f.Reason, f.Message = dataplane.Unconfirmed, f.Message+", but that failed: "+err.Error()
+		for _, f := range restored { // Unconfirmed triggers a retry
+			f.Reason, f.Message = dataplane.Unconfirmed, f.Message+", but the restore failed: "+err.Error()
 		}
 		for _, e := range entries {
-			s.Log.Error("an entry could not be put back", zap.String("target", t.Name), zap.String("table", e.Table),
+			s.Log.Error("failed to restore entry", zap.String("target", t.Name), zap.String("table", e.Table),
 				zap.String("entry", e.Text), zap.Error(err))
 		}
 	}
 }
 
-// record logs what is about to be removed, with all that is needed to put it back.
-func (s *Scrubber) record(t *Target, going []*Finding) error {
-	written := func() error { return nil }
+// logRemovals logs each entry before its removal, with the data needed to restore it.
+func (s *Scrubber) logRemovals(t *Target, toRemove []*Finding) error {
+	checkWritten := func() error { return nil }
 	if s.Recorder != nil {
 		var err error
-		if written, err = s.Recorder(); err != nil {
+		if checkWritten, err = s.Recorder(); err != nil {
 			return err
 		}
 	}
-	for _, f := range going {
+	for _, f := range toRemove {
 		s.Log.Info("removing", zap.String("target", t.Name), zap.String("table", f.Table),
 			zap.Stringer("address", f.IP), zap.String("entry", f.Text),
 			zap.String("reason", string(f.Reason)), zap.Stringer("pod", f.Pod), zap.String("uid", f.Pod.UID),
 			zap.String("key", hex.EncodeToString(f.Key)), zap.String("value", hex.EncodeToString(f.Value)))
 	}
-	return written()
+	return checkWritten()
 }
 
-// scheduleNext takes in what became of each loss that the look was for.
-func (s *Scrubber) scheduleNext(l *look, reports []TargetReport) {
-	results := map[netip.Addr]lookResult{}
+// scheduleNext reschedules or completes each release that the sweep covered.
+func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
+	results := map[netip.Addr]sweepResult{}
 	incomplete := false
-	for i := range l.tables {
-		incomplete = incomplete || !l.tables[i].complete()
+	for i := range sw.tables {
+		incomplete = incomplete || !sw.tables[i].isComplete()
 		for _, f := range reports[i].Findings {
-			results[f.IP] = results[f.IP].with(f)
+			results[f.IP] = results[f.IP].withFinding(f)
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.schedule.passEnded(s.Now(), s.Now().Sub(l.now))
-	for a := range l.due {
-		u := results[a]
-		u.failed = u.failed || incomplete
+	s.schedule.startCooldown(s.Now(), s.Now().Sub(sw.now))
+	for a := range sw.due {
+		result := results[a]
+		result.failed = result.failed || incomplete
 		var ready time.Time
-		for _, r := range l.lost[a] {
-			if at := r.DueAt(l.grace, l.runtime != nil); at.After(ready) {
+		for _, r := range sw.releases[a] {
+			if at := r.DueAt(sw.grace, sw.runtime != nil); at.After(ready) {
 				ready = at
 			}
 		}
-		for _, r := range l.lost[a] {
-			if s.schedule.reschedule(r, u, ready, l.now, l.grace) {
+		for _, r := range sw.releases[a] {
+			if s.schedule.reschedule(r, result, ready, sw.now, sw.grace) {
 				s.tracker.Done(r)
 			}
 		}
@@ -441,23 +447,25 @@ func (s *Scrubber) scheduleNext(l *look, reports []TargetReport) {
 	}
 }
 
-// with adds what a finding means for its loss.
-func (u lookResult) with(f Finding) lookResult {
+// withFinding returns the result updated with f.
+func (result sweepResult) withFinding(f Finding) sweepResult {
 	switch {
 	case f.Removed:
-		u.removed = true
-	case f.Reason == dataplane.Unconfirmed, f.Reason == dataplane.Changed, f.Reason == dataplane.SandboxRunning, f.Reason == dataplane.SandboxExists:
-		u.failed = true
+		result.removed = true
+	case f.Reason == dataplane.Unconfirmed, f.Reason == dataplane.Changed, f.Reason == dataplane.SandboxRunning,
+		f.Reason == dataplane.SandboxExists:
+		result.failed = true
 	case f.Verdict == dataplane.Wait:
-		u.waits = true
-	case f.Verdict == dataplane.Remove, f.Reason == dataplane.InterfaceExists, f.Reason == dataplane.Annotated, f.Reason == dataplane.SandboxLost,
+		result.waiting = true
+	case f.Verdict == dataplane.Remove, f.Reason == dataplane.InterfaceExists, f.Reason == dataplane.Annotated,
+		f.Reason == dataplane.SandboxLost,
 		f.Reason == dataplane.Terminating:
-		u.kept = true
+		result.kept = true
 	}
-	return u
+	return result
 }
 
-// signal wakes whoever listens to c, a channel of size 1, without waiting for it.
+// signal does a non-blocking send on c, which must have capacity 1.
 func signal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

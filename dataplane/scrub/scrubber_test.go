@@ -317,11 +317,11 @@ func TestScrubKeeps(t *testing.T) {
 		name    string
 		target  string
 		with    func(*scene)
-		said    string
+		lastErr string
 		message string
 		ends    func(*scene) // so that it goes; nil: the loss ends, and the entry stays
 	}{
-		{"a pod has the address", "t", func(s *scene) { s.inAPI("B run 10.0.0.1") }, "Keep PodHasAddress", "ns/b", nil},
+		{"a pod holds the IP", "t", func(s *scene) { s.inAPI("B run 10.0.0.1") }, "Keep PodHasAddress", "ns/b", nil},
 		{"a pod has it as its second", "t", func(s *scene) { s.inAPI("B run fd00::1 10.0.0.1") }, "Keep PodHasAddress",
 			"ns/b", nil},
 		{"a pod that has not started has it", "t", func(s *scene) { s.inAPI("B pending 10.0.0.1") },
@@ -356,7 +356,7 @@ func TestScrubKeeps(t *testing.T) {
 			"Keep InterfaceExists", "interface 2", func(s *scene) {
 				s.setHost(func(h *dataplane.HostState) { delete(h.Interfaces, 2) }, nil)
 			}},
-		{"the entry's interface exists, and a pod has the address", "t", func(s *scene) {
+		{"the entry's interface exists, and a pod holds the IP", "t", func(s *scene) {
 			s.tables["t"].add(withInterface(2))
 			s.inAPI("B run 10.0.0.1")
 		}, "Keep PodHasAddress", "ns/b", nil},
@@ -365,7 +365,7 @@ func TestScrubKeeps(t *testing.T) {
 			e.Protected = "its flags say host"
 			s.tables["t"].add(e)
 		}, "Keep Protected", "its flags say host", nil},
-		{"the entry is another's, who talked to the address", "t", func(s *scene) {
+		{"the IP is only the entry's remote peer", "t", func(s *scene) {
 			e := entryOf("t", "10.0.0.1")
 			e.Peer = true
 			s.tables["t"].add(e)
@@ -411,7 +411,7 @@ func TestScrubKeeps(t *testing.T) {
 				test.with(s)
 				s.wait(10 * time.Second)
 				s.holds("t", "10.0.0.1 10.0.0.9")
-				f := s.said("t", "10.0.0.1", test.said)
+				f := s.said("t", "10.0.0.1", test.lastErr)
 				if !strings.Contains(f.Message, test.message) {
 					t.Errorf("%q does not say %q", f.Message, test.message)
 				}
@@ -427,9 +427,9 @@ func TestScrubKeeps(t *testing.T) {
 				}
 				s.lost("A 10.0.0.1")
 				test.ends(s)
-				s.wait(recheck)
+				s.wait(recheckInterval)
 				s.holds("t", "10.0.0.9")
-				s.wait(recheck)
+				s.wait(recheckInterval)
 				s.lost("")
 			})
 		})
@@ -555,7 +555,7 @@ func TestScrubClusterTable(t *testing.T) {
 // The whole cluster is asked about an address only where nobody here has it, and about a few at a time.
 func TestScrubAsksTheClusterLittle(t *testing.T) {
 	onScene(t, "all cluster, here", func(s *scene) {
-		for i := range maxEverywhere*2 + 1 {
+		for i := range maxClusterQueries*2 + 1 {
 			uid, a := fmt.Sprint("P", i), fmt.Sprintf("10.0.0.%d", i+1)
 			s.see(uid + " run " + a)
 			s.tables["all"].put(a, a+",tcp:80")
@@ -578,7 +578,7 @@ func TestScrubAsksTheClusterLittle(t *testing.T) {
 		}
 	})
 	onScene(t, "here, all cluster, again cluster", func(s *scene) {
-		for i := range maxEverywhere*2 + 1 {
+		for i := range maxClusterQueries*2 + 1 {
 			uid, a := fmt.Sprint("P", i), fmt.Sprintf("10.0.0.%d", i+1)
 			s.see(uid + " run " + a)
 			for _, m := range s.tables {
@@ -586,9 +586,9 @@ func TestScrubAsksTheClusterLittle(t *testing.T) {
 			}
 			s.see(uid + " run")
 		}
-		for pass, left := range []int{maxEverywhere + 1, 1, 0} {
+		for pass, left := range []int{maxClusterQueries + 1, 1, 0} {
 			s.asked()
-			s.wait([]time.Duration{10 * time.Second, leastRest, leastRest}[pass])
+			s.wait([]time.Duration{10 * time.Second, minCooldown, minCooldown}[pass])
 			for name, m := range s.tables {
 				if n := len(strings.Fields(m.texts())); n != left {
 					t.Errorf("pass %d left %d in %s, want %d", pass, n, name, left)
@@ -598,7 +598,7 @@ func TestScrubAsksTheClusterLittle(t *testing.T) {
 			for q := range strings.FieldsSeq(s.asked()) {
 				addresses[q] = true
 			}
-			if delete(addresses, "node"); len(addresses) > maxEverywhere {
+			if delete(addresses, "node"); len(addresses) > maxClusterQueries {
 				t.Errorf("asked about %v", addresses)
 			}
 		}
@@ -820,11 +820,10 @@ func TestScrubMadeAnew(t *testing.T) {
 		s.wait(10 * time.Second)
 		s.holds("t", "")
 		f := s.said("t", "10.0.0.1", "Keep PodHasAddress, removed")
-		if f.Message != "removed, though right after its removal pod ns/b has the address now, and the entry may be "+
-			"its own; connection: it is made anew when it is needed" {
+		if f.Message != "removed, though right after its removal pod ns/b now holds the IP and may own the entry; connection: the entry is recreated on demand" {
 			t.Error(f.Message)
 		}
-		if s.logs.FilterMessage("an entry could not be put back").Len() != 0 {
+		if s.logs.FilterMessage("failed to restore entry").Len() != 0 {
 			t.Error("logged as an error")
 		}
 	})
@@ -834,10 +833,10 @@ func TestScrubMadeAnew(t *testing.T) {
 // cilium#48288).
 func TestScrubConnections(t *testing.T) {
 	for name, test := range map[string]struct {
-		began time.Duration
-		tcp   bool
-		with  func(*scene)
-		said  string
+		began   time.Duration
+		tcp     bool
+		with    func(*scene)
+		lastErr string
 	}{
 		"older than the pod": {-time.Hour, true, func(s *scene) { s.inAPI("B run started=0s 10.0.0.1") },
 			"Remove OlderThanPod, removed"},
@@ -879,12 +878,12 @@ func TestScrubConnections(t *testing.T) {
 				s.see("A run")
 				test.with(s)
 				s.wait(10 * time.Second)
-				s.said("t", "10.0.0.1", test.said)
+				s.said("t", "10.0.0.1", test.lastErr)
 				s.wait(time.Minute)
-				if kept := !strings.Contains(test.said, "removed"); kept != s.tables["t"].has("10.0.0.1") {
+				if kept := !strings.Contains(test.lastErr, "removed"); kept != s.tables["t"].has("10.0.0.1") {
 					t.Errorf("kept: %v", !kept)
 				}
-				if test.said == "Keep Terminating" { // until it has ended
+				if test.lastErr == "Keep Terminating" { // until it has ended
 					s.see("A succeeded terminating")
 					s.wait(time.Second)
 					s.holds("t", "")
@@ -965,7 +964,7 @@ func TestScrubPutsBack(t *testing.T) {
 		s.holds("t", "10.0.0.1")
 		f := s.said("t", "10.0.0.1", "Keep Unconfirmed")
 		if !strings.HasPrefix(f.Message,
-			"put back, because right after its removal cannot confirm that nobody has the address: on fire") {
+			"restored because right after its removal cannot confirm that the IP is unused: on fire") {
 			t.Error(f.Message)
 		}
 		s.fail(nil)
@@ -974,8 +973,8 @@ func TestScrubPutsBack(t *testing.T) {
 		s.wait(2 * time.Second)
 		s.holds("t", "")
 		f = s.said("t", "10.0.0.1", "Keep Unconfirmed")
-		if !strings.HasSuffix(f.Message, ", but that failed: full") ||
-			s.logs.FilterMessage("an entry could not be put back").Len() != 1 {
+		if !strings.HasSuffix(f.Message, ", but the restore failed: full") ||
+			s.logs.FilterMessage("failed to restore entry").Len() != 1 {
 			t.Error(f.Message)
 		}
 	})
@@ -1021,7 +1020,7 @@ func TestScrubTableStates(t *testing.T) {
 				s.tables["bad"].put("10.0.0.1", "10.0.0.2")
 				s.tables["bad"].setReadErr(test.err)
 				synctest.Wait()
-				s.wait(recheck)
+				s.wait(recheckInterval)
 				s.state("bad", test.state, test.words)
 				s.state("t", dataplane.StateOK, "")
 				s.see("A run")
@@ -1047,7 +1046,7 @@ func TestScrubTableStates(t *testing.T) {
 				}
 				s.tables["bad"].reading = nil
 				s.tables["bad"].setReadErr(nil)
-				s.wait(recheck)
+				s.wait(recheckInterval)
 				s.state("bad", dataplane.StateOK, "")
 				s.holds("bad", "10.0.0.2")
 				s.wait(time.Minute)
@@ -1091,10 +1090,10 @@ func TestScrubWriterIsFirst(t *testing.T) {
 		s.asked()
 		s.wait(10 * time.Second)
 		f := s.said("t", "10.0.0.1", "Remove AddressLost")
-		if !strings.HasSuffix(f.Message, "; its writer removed it first") || s.asked() != "node" {
+		if !strings.HasSuffix(f.Message, "; already removed by another process") || s.asked() != "node" {
 			t.Error(f.Message)
 		}
-		s.wait(recheck)
+		s.wait(recheckInterval)
 		s.lost("")
 	})
 }
@@ -1338,18 +1337,18 @@ func TestScrubWritesItsJournal(t *testing.T) {
 		if got := written(); got != "A B C" {
 			t.Errorf("in spite of what is in the way: %s", got)
 		}
-		if n := s.logs.FilterMessage("what pods lose while this agent is down will not be seen").Len(); n != 1 {
+		if n := s.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 1 {
 			t.Errorf("said %d times", n)
 		}
 		testutil.NoError(t, os.Remove(filepath.Join(s.dir, "journal.new")))
-		s.wait(recheck)
+		s.wait(recheckInterval)
 		if got := written(); got != "A B C D E" {
 			t.Errorf("tried again: %s", got)
 		}
 		testutil.NoError(t, os.Mkdir(filepath.Join(s.dir, "journal.new"), 0o700))
 		s.see("F run 10.0.0.6")
 		s.wait(time.Second)
-		if n := s.logs.FilterMessage("what pods lose while this agent is down will not be seen").Len(); n != 2 {
+		if n := s.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 2 {
 			t.Errorf("said %d times", n)
 		}
 		testutil.NoError(t, os.Remove(filepath.Join(s.dir, "journal.new")))
@@ -1413,8 +1412,8 @@ func TestScrubTooManyLosses(t *testing.T) {
 			s.DeletePod(uid)
 		}
 		s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
-		s.wait(recheck)
-		if all := s.logs.FilterMessageSnippet("too many addresses were lost").All(); len(all) != 2 ||
+		s.wait(recheckInterval)
+		if all := s.logs.FilterMessageSnippet("dropping the oldest").All(); len(all) != 2 ||
 			all[0].ContextMap()["address"] != "10.0.0.1" || all[1].ContextMap()["pod"] != "ns/p1" {
 			t.Errorf("%v", all)
 		}

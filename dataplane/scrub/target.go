@@ -8,40 +8,40 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// A Target is a table with what its configuration says of it.
+// Target is a table and its configuration.
 type Target struct {
 	Name               string
 	Table              dataplane.Table
 	Scope              Scope
 	ScrubOnSandboxLoss bool // onSandboxLoss is Scrub
-	Enforce            bool // false: mode is Report
+	Enforce            bool // false in Report mode
 }
 
-// A Cluster is the API server, asked at the moment of acting.
+// Cluster queries the API server. Implementations used by a Scrubber must not read from a cache.
 type Cluster interface {
-	// ListNodePods are the pods of this node.
+	// ListNodePods returns the pods on this node.
 	ListNodePods(context.Context) ([]podip.Pod, error)
-	// ListPodsByIP are the pods of any node whose first address is that.
+	// ListPodsByIP returns the pods on any node that have the given primary IP.
 	ListPodsByIP(context.Context, netip.Addr) ([]podip.Pod, error)
-	// ListPoliciesForPod are the names of the network policies that select that pod. It is an error if the pod is no longer
-	// there.
+	// ListPoliciesForPod returns the names of the NetworkPolicies that select the pod. It returns an error if the pod
+	// no longer exists.
 	ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error)
 }
 
-// sources are who can tell of addresses at the moment of acting.
+// sources holds the clients for live ownership queries.
 type sources struct {
 	cluster Cluster
 	host    func() (dataplane.HostState, error)
-	runtime Runtime // nil: not asked
+	runtime Runtime // optional
 }
 
-// A Recorder tells of a removal whether what is logged of it is safely written: it is called before, what it returns
-// after the logging. What is not written is not removed.
+// Recorder verifies that removals are logged. It is called before logging, and the function it returns is called
+// afterward. If either fails, the entries are not removed.
 type Recorder func() (written func() error, err error)
 
-// A Runtime is the node's container runtime, asked at the moment of acting.
+// Runtime queries the node's container runtime.
 type Runtime interface {
-	// Sandboxes are those that live: they are ready, or still have addresses.
-	// Until the network of one that has ended is taken down, its address is nobody else's.
+	// Sandboxes returns the sandboxes that are ready or still have IPs. A stopped sandbox owns its IPs until its
+	// network is torn down.
 	Sandboxes(context.Context) ([]podip.Sandbox, error)
 }

@@ -1,0 +1,128 @@
+package scrub
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+)
+
+// findLocalClaim returns a possible owner of e on this node, or nil. Host interfaces take precedence, followed by pod
+// status, sandboxes and annotations. Pods that lost their sandbox are skipped because their own release determines the
+// verdict.
+func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
+	owner := ""
+	if e.AnyIP(func(ip netip.Addr) (ok bool) { owner, ok = a.network.IPs[ip]; return ok }) {
+		return &Claim{Reason: dataplane.HostAddress, Owner: owner}
+	}
+	var holder, annotated *Claim
+	for i := range a.pods {
+		p := &a.pods[i]
+		if isOverridden(releases, p) || !a.mayOwnEntry(p.PodRef, e) {
+			continue
+		}
+		if e.AnyIP(p.HasIP) {
+			holder = holder.orOlder(&Claim{Reason: dataplane.PodHasAddress, Owner: p.PodRef.String(), Started: p.Started})
+		}
+		if annotated == nil && e.AnyIP(p.HasAnnotatedIP) {
+			annotated = &Claim{Reason: dataplane.Annotated, Owner: p.PodRef.String()}
+		}
+	}
+	if holder != nil {
+		return holder
+	}
+	for i := range a.sandboxes {
+		if s := &a.sandboxes[i]; e.AnyIP(s.HasIP) && a.mayOwnEntry(s.Pod, e) {
+			owner := "a sandbox of pod " + s.Pod.String()
+			if !s.Ready {
+				owner += " (stopped, network not torn down)"
+			}
+			return &Claim{Reason: dataplane.SandboxExists, Owner: owner}
+		}
+	}
+	return annotated
+}
+
+// checkPodsWithoutIP returns a message naming a pod that is waiting for an IP, or "" if there is none. Such a pod may
+// be assigned any released IP.
+func (a *liveState) checkPodsWithoutIP() string {
+	for i := range a.pods {
+		if p := &a.pods[i]; !p.HostNetwork && !p.Terminating && !p.IsTerminal() && len(p.IPs) == 0 {
+			return "pod " + p.PodRef.String() + " has no IP yet and may be assigned this one"
+		}
+	}
+	return ""
+}
+
+// mayOwnEntry reports whether a pod that holds the entry's IP may also own the entry. A policy entry can belong only to
+// pods that the NetworkPolicy selects.
+func (a *liveState) mayOwnEntry(pod podip.PodRef, e *dataplane.Entry) bool {
+	if e.Policy == "" {
+		return true
+	}
+	policies, known := a.policies[pod.UID]
+	return matchesPolicyNamespace(e, pod) && (!known || slices.Contains(policies, e.Policy))
+}
+
+// orOlder returns the claim with the earlier start time. A connection that predates it belongs to neither pod. c may be
+// nil.
+func (c *Claim) orOlder(other *Claim) *Claim {
+	if c == nil || other.Started.Before(c.Started) { // an unknown start time sorts first
+		return other
+	}
+	return c
+}
+
+// isTerminating reports whether the releasing pod still exists and is terminating.
+func (a *liveState) isTerminating(r *podip.Release) bool {
+	return slices.ContainsFunc(a.pods, func(p podip.Pod) bool {
+		return p.UID == r.Pod.UID && p.Terminating && !p.IsTerminal()
+	})
+}
+
+// verifyRuntime reports whether sandboxes includes a pod running on this node, which shows that the kubelet uses this
+// runtime. It returns an error if pods are running but none of them has a sandbox.
+func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
+	running := 0
+	for i := range pods {
+		p := &pods[i]
+		if p.Phase != podip.PodRunning || p.Terminating || p.SandboxLost {
+			continue
+		}
+		running++
+		// Match by name because a mirror pod's UID differs from its static pod's.
+		if slices.ContainsFunc(sandboxes, func(s podip.Sandbox) bool {
+			return s.Pod.Namespace == p.Namespace && s.Pod.Name == p.Name
+		}) {
+			return true, nil
+		}
+	}
+	if running > 0 {
+		return false, fmt.Errorf(
+			"the container runtime has none of the %d pods that run on this node; set kernel.runtimeEndpoint to the kubelet's endpoint", running)
+	}
+	return false, nil
+}
+
+// mayHaveSandbox reports whether the releasing pod has a sandbox or the runtime is unverified.
+func (a *liveState) mayHaveSandbox(r *podip.Release) bool {
+	return !a.runtimeVerified || slices.ContainsFunc(a.sandboxes, func(s podip.Sandbox) bool {
+		return s.Pod.UID == r.Pod.UID
+	})
+}
+
+func isOverridden(releases []*podip.Release, p *podip.Pod) bool {
+	return slices.ContainsFunc(releases, func(r *podip.Release) bool { return r.Overrides(p) })
+}
+
+// matchesPolicyNamespace reports whether e has no policy, or its policy may be in the pod's namespace. A NetworkPolicy
+// selects only pods in its own namespace.
+func matchesPolicyNamespace(e *dataplane.Entry, pod podip.PodRef) bool {
+	return e.Policy == "" || strings.HasPrefix(e.Policy, policyID(pod.Namespace, ""))
+}
+
+// policyID formats a NetworkPolicy name as in dataplane.Entry.Policy.
+func policyID(namespace, name string) string { return namespace + "-" + name }

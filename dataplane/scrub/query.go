@@ -1,0 +1,198 @@
+package scrub
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+)
+
+// liveState holds the results of the ownership queries made immediately before or after a removal.
+type liveState struct {
+	queried         bool
+	queryError      string // set if a node-wide query failed
+	network         dataplane.HostState
+	sandboxes       []podip.Sandbox
+	runtimeVerified bool        // see verifyRuntime
+	pods            []podip.Pod // pods on this node, both listed and cached
+	remoteClaims    map[netip.Addr]*Claim
+	remoteErrors    map[netip.Addr]string // ListPodsByIP errors
+	// policies maps a pod UID to the policyID of each NetworkPolicy that selects the pod. It covers only pods that may
+	// own a policy entry.
+	policies     map[string][]string
+	policyErrors map[netip.Addr]string // ListPoliciesForPod errors, by pod IP
+}
+
+// ipQueries holds the queries required for each IP.
+type ipQueries map[netip.Addr]ipQuery
+
+// ipQuery describes the queries that an IP requires in addition to the node-wide ones.
+type ipQuery struct {
+	clusterWide   bool              // look for an owner on all nodes
+	policyEntries []dataplane.Entry // one entry per NetworkPolicy and table
+}
+
+func (n ipQueries) add(t *Target, e dataplane.Entry) {
+	query := n[e.IP]
+	query.clusterWide = query.clusterWide || t.Scope == ScopeCluster
+	if e.Policy != "" && !slices.ContainsFunc(query.policyEntries, func(other dataplane.Entry) bool {
+		return other.Policy == e.Policy && other.Table == e.Table
+	}) {
+		query.policyEntries = append(query.policyEntries, e)
+	}
+	n[e.IP] = query
+}
+
+// maxClusterQueries limits the IPs looked up cluster-wide per sweep. Each lookup makes the API server scan all pods.
+const maxClusterQueries = 8
+
+// queryOwners runs the live queries for all removal candidates. IPs in excess of maxClusterQueries are deferred to a
+// later sweep.
+func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
+	sw.queries = ipQueries{}
+	clusterQueries := 0
+	for i := range sw.tables {
+		t := &sw.tables[i]
+		for _, e := range t.entries {
+			if !sw.needsQuery(&t.target, e) {
+				continue
+			}
+			if t.target.Scope == ScopeCluster && !sw.queries[e.IP].clusterWide {
+				if clusterQueries == maxClusterQueries {
+					delete(sw.due, e.IP)
+					delete(sw.queries, e.IP)
+					continue
+				}
+				clusterQueries++
+			}
+			sw.queries.add(&t.target, e)
+		}
+	}
+	if len(sw.queries) > 0 {
+		sw.refreshLiveState(ctx, cachedPods, now)
+	}
+}
+
+// refreshLiveState runs the queries selected by queryOwners.
+func (sw *sweep) refreshLiveState(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
+	sw.queriedAt = now // age is measured from the first query
+	sw.liveState = sw.fetchLiveState(ctx, sw.queries, sw.releases, cachedPods)
+	sw.findInterfaceOwners(ctx)
+}
+
+// findInterfaceOwners maps interfaces to pods using the entries of the pods' current IPs. An interface whose pod has a
+// new IP no longer protects the entry of the old IP (cilium#29571). The extra read happens only if an interface would
+// keep an entry and no pod is waiting for an IP.
+func (sw *sweep) findInterfaceOwners(ctx context.Context) {
+	sw.interfaceOwners = map[uint32]string{}
+	podByIP, filter := map[netip.Addr]string{}, dataplane.NewIPFilter()
+	for i := range sw.pods {
+		if p := &sw.pods[i]; !p.HostNetwork && !p.IsTerminal() && !p.HasLostSandbox() {
+			for _, a := range p.IPs {
+				podByIP[a] = p.PodRef.String()
+				filter.Add(a)
+			}
+		}
+	}
+	keptByInterface := func(e dataplane.Entry) bool { return sw.network.Interfaces[e.Interface] && podByIP[e.IP] == "" }
+	if sw.checkPodsWithoutIP() != "" || !slices.ContainsFunc(sw.tables, func(t tableScan) bool {
+		return slices.ContainsFunc(t.entries, keptByInterface)
+	}) {
+		return
+	}
+	for i := range sw.tables {
+		// Ignoring the error is safe: an interface with no known owner still protects its entries.
+		_ = sw.tables[i].target.Table.Read(ctx, filter, func(e dataplane.Entry) {
+			if pod := podByIP[e.IP]; e.Interface != 0 && pod != "" {
+				sw.interfaceOwners[e.Interface] = pod
+			}
+		})
+	}
+}
+
+// fetchLiveState queries the host network, the container runtime and the API server. Errors are recorded in the result.
+func (s *sources) fetchLiveState(ctx context.Context, queries ipQueries, releases map[netip.Addr][]*podip.Release,
+	cachedPods []podip.Pod) liveState {
+	a := liveState{
+		queried: true, remoteClaims: map[netip.Addr]*Claim{}, remoteErrors: map[netip.Addr]string{},
+		policies: map[string][]string{}, policyErrors: map[netip.Addr]string{},
+	}
+	var err error
+	if a.network, err = s.host(); err != nil {
+		a.queryError = "read host IPs and interfaces: " + err.Error()
+		return a
+	}
+	if s.runtime != nil {
+		if a.sandboxes, err = s.runtime.Sandboxes(ctx); err != nil {
+			a.queryError = err.Error()
+			return a
+		}
+	}
+	pods, err := s.cluster.ListNodePods(ctx)
+	if err != nil {
+		a.queryError = err.Error()
+		return a
+	}
+	if s.runtime != nil {
+		if a.runtimeVerified, err = verifyRuntime(a.sandboxes, pods); err != nil {
+			a.queryError = err.Error()
+			return a
+		}
+	}
+	a.pods = slices.Concat(pods, cachedPods) // a claim from either source counts
+	for ip, query := range queries {
+		if len(query.policyEntries) > 0 && len(releases[ip]) > 0 {
+			s.fetchPolicies(ctx, &a, ip, query.policyEntries)
+		}
+		if !query.clusterWide || !allPrimary(releases[ip]) ||
+			a.findLocalClaim(&dataplane.Entry{IP: ip}, releases[ip]) != nil {
+			continue
+		}
+		pods, err := s.cluster.ListPodsByIP(ctx, ip)
+		if err != nil {
+			a.remoteErrors[ip] = err.Error()
+			continue
+		}
+		for i := range pods {
+			// Include host-network pods, which show that the IP belongs to a node.
+			if p := &pods[i]; !p.IsTerminal() && !isOverridden(releases[ip], p) {
+				a.remoteClaims[ip] = a.remoteClaims[ip].orOlder(&Claim{Reason: dataplane.UsedElsewhere,
+					Owner:   p.PodRef.String(),
+					Started: p.Started})
+			}
+		}
+	}
+	return a
+}
+
+// fetchPolicies lists the NetworkPolicies that select each pod that may own one of entries. Most pods are ruled out by
+// namespace, without a request.
+func (s *sources) fetchPolicies(ctx context.Context, a *liveState, ip netip.Addr, entries []dataplane.Entry) {
+	for i := range a.pods {
+		p := &a.pods[i]
+		_, known := a.policies[p.UID]
+		if known || !slices.ContainsFunc(entries, func(e dataplane.Entry) bool {
+			return matchesPolicyNamespace(&e, p.PodRef) && (e.AnyIP(p.HasIP) || e.AnyIP(p.HasAnnotatedIP))
+		}) {
+			continue
+		}
+		names, err := s.cluster.ListPoliciesForPod(ctx, p.PodRef)
+		if err != nil {
+			a.policyErrors[ip] = err.Error()
+			continue
+		}
+		ids := make([]string, len(names))
+		for i, name := range names {
+			ids[i] = policyID(p.Namespace, name)
+		}
+		a.policies[p.UID] = ids
+	}
+}
+
+// allPrimary reports whether all releases are of a primary IP, which the API server can look up.
+func allPrimary(releases []*podip.Release) bool {
+	return !slices.ContainsFunc(releases, func(r *podip.Release) bool { return !r.Primary })
+}
