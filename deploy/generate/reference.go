@@ -45,7 +45,7 @@ come. A field without a value may be absent.
 
 // reference returns the reference pages by their names in docs; folder is the module's.
 func reference(folder string) (map[string][]byte, error) {
-	types, err := readTypes(folder, "agent/config", "agent/kernel", "agent/web", "dataplane", "status",
+	types, err := readTypes(folder, "agent/config", "agent/kernel", "agent/web", "dataplane/podip", "status",
 		"status/document", "status/noderecovery")
 	if err != nil {
 		return nil, err
