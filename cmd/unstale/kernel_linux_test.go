@@ -90,7 +90,7 @@ kernel:
 	args[1] = writeFile(t, strings.Replace(string(text), "kernel:\n", "kernel:\n  runtimeEndpoint: /none/cri.sock\n",
 		1))
 	runProgram(t, append([]string{"kernel", "dump"}, args...)...).want(t, exitFailed, "pod "+ns+"/pod-1",
-		"container runtime: Unavailable: ask the container runtime at /none/cri.sock: nobody listens there")
+		"container runtime: Unavailable: query container runtime at /none/cri.sock: cannot connect to socket")
 	runProgram(t, append([]string{"kernel", "plan"}, args...)...).want(t, exitDone, "10.254.0.3", "LossNotSeen")
 	args[1] = config
 	r = runProgram(t, append([]string{"kernel", "dump", "-o", "json"}, args...)...)

@@ -21,91 +21,93 @@ import (
 )
 
 const (
-	// batchEntries and batchBytes bound how many entries are read at once.
+	// batchEntries and batchBytes limit the initial size of a batch lookup.
 	batchEntries, batchBytes = 4096, 1 << 20
-	// maxBatchEntries is how far a batch grows where the kernel says that one bucket of a hash has more.
+	// maxBatchEntries caps batch growth when a hash bucket does not fit in a batch (ENOSPC).
 	maxBatchEntries = 1 << 18
-	// scanTries is how often a scan begins anew that was disturbed.
-	scanTries = 3
+	// maxScanAttempts limits the attempts at a scan that concurrent writes interrupt.
+	maxScanAttempts = 3
 )
 
-// hasBatches is false in tests of what happens on a kernel that has no batch operations.
-var hasBatches = true
+// batchOpsEnabled is set to false by tests to simulate a kernel without batch operations.
+var batchOpsEnabled = true
 
-// mapTypes are those that can be cleaned.
+// mapTypes lists the supported map types.
 var mapTypes = map[ebpf.MapType]MapType{ebpf.Hash: MapHash, ebpf.LRUHash: MapLRUHash, ebpf.LPMTrie: MapLPMTrie}
 
-// Read reads the maps.
-func (b *Table) Read(ctx context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	pins, problem := b.pins()
-	if problem != nil {
-		return problem
+// Read calls visit for each entry that matches filter. A failure in one map does not prevent reading the remaining
+// maps. Errors are of type *dataplane.TableError.
+func (b *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	pins, tableErr := b.resolvePins()
+	if tableErr != nil {
+		return tableErr
 	}
-	var problems []*dataplane.TableError
+	var errs []*dataplane.TableError
 	for _, pin := range pins {
-		if err := b.readMap(ctx, pin, wanted, found); err != nil {
-			problems = append(problems, err)
+		if err := b.readMap(ctx, pin, filter, visit); err != nil {
+			errs = append(errs, err)
 		}
 	}
-	return dataplane.JoinErrors(problems)
+	return dataplane.JoinErrors(errs)
 }
 
-func (b *Table) readMap(ctx context.Context, pin string, wanted *dataplane.IPFilter, found func(dataplane.Entry)) *dataplane.TableError {
-	m, locked, problem := b.openToRead(pin)
-	if problem != nil {
-		return problem
+func (b *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
+	visit func(dataplane.Entry)) *dataplane.TableError {
+	m, writeErr, tableErr := b.openToRead(pin)
+	if tableErr != nil {
+		return tableErr
 	}
 	defer m.Close()
-	if problem := b.check(pin, m); problem != nil {
-		return problem
+	if tableErr := b.validateMap(pin, m); tableErr != nil {
+		return tableErr
 	}
 	var err error
-	switch keys, direct := b.directKeys(m, wanted); {
+	switch keys, direct := b.directKeys(m, filter); {
 	case direct:
-		err = b.lookup(m, pin, keys, found)
-	case wanted.Empty():
+		err = b.lookupKeys(m, pin, keys, visit)
+	case filter.Empty():
 	default:
-		err = b.scan(ctx, m, pin, wanted, found)
+		err = b.scanMap(ctx, m, pin, filter, visit)
 	}
 	if err != nil {
-		return b.unreadable(pin, err)
+		return b.newReadError(pin, err)
 	}
-	if locked != nil {
-		return locked
+	if writeErr != nil {
+		return writeErr
 	}
-	return cannotWrite(pin, m)
+	return checkFrozen(pin, m)
 }
 
-// openToRead opens a map that is only to be read. Where it can be read but not written, locked says why nothing can be
-// removed from it.
-func (b *Table) openToRead(pin string) (m *ebpf.Map, locked, problem *dataplane.TableError) {
-	m, problem = b.open(pin)
-	if problem == nil || problem.State != dataplane.StateForbidden {
-		return m, nil, problem
+// openToRead opens a map, falling back to read-only access. After a fallback, writeErr holds the original error.
+func (b *Table) openToRead(pin string) (m *ebpf.Map, writeErr, tableErr *dataplane.TableError) {
+	m, tableErr = b.openMap(pin)
+	if tableErr == nil || tableErr.State != dataplane.StateForbidden {
+		return m, nil, tableErr
 	}
 	m, err := ebpf.LoadPinnedMap(pin, &ebpf.LoadPinOptions{ReadOnly: true})
 	if err != nil {
-		return nil, nil, problem
+		return nil, nil, tableErr
 	}
-	return m, problem, nil
+	return m, tableErr, nil
 }
 
-// pins are the paths of the maps.
-func (b *Table) pins() ([]string, *dataplane.TableError) {
+// resolvePins expands Pin to a list of paths.
+func (b *Table) resolvePins() ([]string, *dataplane.TableError) {
 	if !b.isGlob() {
 		if _, err := os.Stat(b.Pin); errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
-			return nil, b.nothingThere()
+			return nil, b.diagnoseMissingPin()
 		}
-		return []string{b.Pin}, nil // what else may be wrong, opening it tells
+		return []string{b.Pin}, nil // openMap reports any other error
 	}
 	pins, err := filepath.Glob(b.Pin)
 	if err != nil {
-		return nil, &dataplane.TableError{State: dataplane.StateInvalid, Message: fmt.Sprintf("find the maps %s: %v; correct pin", b.Pin, err)}
+		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
+			Message: fmt.Sprintf("find maps %s: %v; check the pin path", b.Pin, err)}
 	}
-	// A directory beside the maps is none of them.
+	// The glob may also match directories.
 	pins = slices.DeleteFunc(pins, isDirectory)
 	if len(pins) == 0 {
-		return nil, b.nothingThere()
+		return nil, b.diagnoseMissingPin()
 	}
 	return pins, nil
 }
@@ -117,8 +119,8 @@ func isDirectory(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// isClosed reports whether a directory may not be read. filepath.Glob does not say so: it finds nothing there.
-func isClosed(dir string) bool {
+// isPermissionDenied reports whether opening dir is forbidden. filepath.Glob silently ignores this error.
+func isPermissionDenied(dir string) bool {
 	f, err := os.Open(dir)
 	if err == nil {
 		f.Close()
@@ -126,8 +128,8 @@ func isClosed(dir string) bool {
 	return errors.Is(err, fs.ErrPermission)
 }
 
-// nothingThere says why there may be no map.
-func (b *Table) nothingThere() *dataplane.TableError {
+// diagnoseMissingPin inspects the closest existing parent directory to explain why Pin matched no map.
+func (b *Table) diagnoseMissingPin() *dataplane.TableError {
 	dir := filepath.Dir(b.Pin)
 	for {
 		var s unix.Statfs_t
@@ -135,55 +137,54 @@ func (b *Table) nothingThere() *dataplane.TableError {
 		switch {
 		case err == nil && s.Type != unix.BPF_FS_MAGIC:
 			return &dataplane.TableError{State: dataplane.StateNotInstalled,
-				Message: fmt.Sprintf("there is no map %s, and no BPF file system: %s is on another one; mount it into the "+
-					"pod, or wait for the maps' writer", b.Pin, dir)}
-		case err == nil && b.isGlob() && isClosed(dir):
+				Message: fmt.Sprintf("map %s not found: no BPF file system at %s; mount it into the pod or wait for the network plugin to start", b.Pin, dir)}
+		case err == nil && b.isGlob() && isPermissionDenied(dir):
 			return &dataplane.TableError{State: dataplane.StateForbidden,
-				Message: fmt.Sprintf("find the maps %s: permission denied for %s; the agent must be allowed to read that "+
-					"directory", b.Pin, dir)}
+				Message: fmt.Sprintf("find maps %s: permission denied for %s; grant the agent read access to the directory", b.Pin, dir)}
 		case err == nil, dir == "/", dir == ".":
-			return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: fmt.Sprintf("there is no map %s; its writer may not run here", b.Pin)}
+			return &dataplane.TableError{State: dataplane.StateNotInstalled,
+				Message: fmt.Sprintf("map %s not found; the network plugin may not be running on this node", b.Pin)}
 		}
 		dir = filepath.Dir(dir)
 	}
 }
 
-// open opens a pinned map for reading and writing. (Only so does the kernel tell a link from a map: opened otherwise,
-// it is an invalid argument.)
-func (b *Table) open(pin string) (*ebpf.Map, *dataplane.TableError) {
+// openMap opens a pinned map read-write. In any other mode a pinned link fails with a generic EINVAL and cannot be
+// reported as the wrong object type.
+func (b *Table) openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
 	m, err := ebpf.LoadPinnedMap(pin, nil)
 	var s unix.Statfs_t
 	switch {
 	case err == nil:
 		return m, nil
-	case errors.Is(err, fs.ErrNotExist): // between the glob and now
-		return nil, &dataplane.TableError{State: dataplane.StateNotInstalled, Message: fmt.Sprintf("map %s is gone", pin)}
+	case errors.Is(err, fs.ErrNotExist): // unpinned since resolvePins
+		return nil, &dataplane.TableError{State: dataplane.StateNotInstalled,
+			Message: fmt.Sprintf("map %s no longer exists", pin)}
 	case unix.Statfs(pin, &s) == nil && s.Type != unix.BPF_FS_MAGIC:
 		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("open map %s: it is a file that is not on a BPF file system; correct pin", pin)}
+			Message: fmt.Sprintf("open map %s: file is not on a BPF file system; check the pin path", pin)}
 	case isDirectory(pin):
-		return nil, &dataplane.TableError{State: dataplane.StateInvalid, Message: fmt.Sprintf("open map %s: it is a directory; correct pin", pin)}
+		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
+			Message: fmt.Sprintf("open map %s: path is a directory; check the pin path", pin)}
 	case errors.Is(err, unix.EROFS):
 		return nil, &dataplane.TableError{State: dataplane.StateForbidden,
-			Message: fmt.Sprintf("open map %s for writing: %v; nothing can be removed from it unless its BPF file system is "+
-				"mounted for writing", pin, err)}
+			Message: fmt.Sprintf("open map %s for writing: %v; mount the BPF file system read-write to allow removals",
+				pin, err)}
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
 		return nil, &dataplane.TableError{State: dataplane.StateForbidden,
-			Message: fmt.Sprintf("open map %s for writing: %v; the agent needs the capability CAP_BPF (CAP_SYS_ADMIN before "+
-				"Linux 5.8) and permission for the file", pin, err)}
+			Message: fmt.Sprintf("open map %s for writing: %v; the agent needs CAP_BPF (CAP_SYS_ADMIN before Linux 5.8) and access to the file", pin, err)}
 	case strings.Contains(err.Error(), "is not a Map"):
 		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("open map %s: another kind of BPF object is pinned there; correct pin", pin)}
+			Message: fmt.Sprintf("open map %s: pinned object is not a map; check the pin path", pin)}
 	}
 	return nil, &dataplane.TableError{State: dataplane.StateUnavailable, Message: fmt.Sprintf("open map %s: %v", pin, err)}
 }
 
-// check reports whether the map is what the configuration expects. One that is not is left alone.
-func (b *Table) check(pin string, m *ebpf.Map) *dataplane.TableError {
-	invalid := func(what string, got, want any) *dataplane.TableError {
+// validateMap returns an error if m does not match the configured layout.
+func (b *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
+	invalid := func(op string, got, want any) *dataplane.TableError {
 		return &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("map %s is left alone: its %s is %v, expected %v; is the layout in the configuration that "+
-				"of another version?", pin, what, got, want)}
+			Message: fmt.Sprintf("skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version", pin, op, got, want)}
 	}
 	kind, known := mapTypes[m.Type()]
 	want := b.Layout.Expect
@@ -193,7 +194,7 @@ func (b *Table) check(pin string, m *ebpf.Map) *dataplane.TableError {
 	case want.Type != "" && want.Type != kind:
 		return invalid("type", kind, want.Type)
 	case kind == MapLPMTrie && b.Layout.PrefixLength == nil:
-		return invalid("type", kind, "Hash or LRUHash, as no prefixLength is given")
+		return invalid("type", kind, "Hash or LRUHash because prefixLength is not set")
 	case want.KeySize != 0 && want.KeySize != int(m.KeySize()):
 		return invalid("key size", m.KeySize(), want.KeySize)
 	case want.ValueSize != 0 && want.ValueSize != int(m.ValueSize()):
@@ -202,52 +203,53 @@ func (b *Table) check(pin string, m *ebpf.Map) *dataplane.TableError {
 	if want.Name != "" {
 		info, err := m.Info()
 		if err != nil {
-			return b.unreadable(pin, err)
+			return b.newReadError(pin, err)
 		}
 		if info.Name != want.Name {
 			return invalid("name", info.Name, want.Name)
 		}
 	}
 	if err := b.Layout.checkSizes(int(m.KeySize()), int(m.ValueSize())); err != nil {
-		return &dataplane.TableError{State: dataplane.StateInvalid, Message: fmt.Sprintf("map %s is left alone: %v", pin, err)}
+		return &dataplane.TableError{State: dataplane.StateInvalid, Message: fmt.Sprintf("skipping map %s: %v", pin, err)}
 	}
 	return nil
 }
 
-// cannotWrite says why nothing can be removed from a map that can be read.
-func cannotWrite(pin string, m *ebpf.Map) *dataplane.TableError {
+// checkFrozen returns a StateForbidden error if m is frozen.
+func checkFrozen(pin string, m *ebpf.Map) *dataplane.TableError {
 	info, err := m.Info()
 	if err == nil && info.Frozen() {
-		return &dataplane.TableError{State: dataplane.StateForbidden, Message: fmt.Sprintf("map %s is frozen: nobody can remove entries from it", pin)}
+		return &dataplane.TableError{State: dataplane.StateForbidden,
+			Message: fmt.Sprintf("map %s is frozen: entries cannot be removed", pin)}
 	}
 	return nil
 }
 
-func (b *Table) unreadable(pin string, err error) *dataplane.TableError {
-	state, advice := dataplane.StateUnavailable, "it is read again later"
+func (b *Table) newReadError(pin string, err error) *dataplane.TableError {
+	state, hint := dataplane.StateUnavailable, "will retry"
 	if errors.Is(err, unix.EPERM) {
-		state, advice = dataplane.StateForbidden, "the agent needs the capability CAP_BPF, and a map that can be read"
+		state, hint = dataplane.StateForbidden, "the agent needs CAP_BPF and read access to the map"
 	}
-	return &dataplane.TableError{State: state, Message: fmt.Sprintf("read map %s: %v; %s", pin, err, advice)}
+	return &dataplane.TableError{State: state, Message: fmt.Sprintf("read map %s: %v; %s", pin, err, hint)}
 }
 
-// directKeys are the only keys that the wanted addresses can have; false where there may be others, or there is no end
-// of them. A trie's lookup finds the longest prefix instead, so it must be scanned.
-func (b *Table) directKeys(m *ebpf.Map, wanted *dataplane.IPFilter) ([][]byte, bool) {
+// directKeys returns the keys for the IPs in filter. It returns false if the map must be scanned instead: filter is
+// nil, the IP does not determine the key, or the map is a trie, where a lookup is a longest prefix match.
+func (b *Table) directKeys(m *ebpf.Map, filter *dataplane.IPFilter) ([][]byte, bool) {
 	size := int(m.KeySize())
-	if wanted == nil || !b.Layout.knowsKey(size) {
+	if filter == nil || !b.Layout.canBuildKey(size) {
 		return nil, false
 	}
 	var keys [][]byte
-	for a := range wanted.All() {
-		if key := b.Layout.key(a, size); key != nil {
+	for a := range filter.All() {
+		if key := b.Layout.buildKey(a, size); key != nil {
 			keys = append(keys, key)
 		}
 	}
 	return keys, true
 }
 
-func (b *Table) lookup(m *ebpf.Map, pin string, keys [][]byte, found func(dataplane.Entry)) error {
+func (b *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(dataplane.Entry)) error {
 	value := make([]byte, m.ValueSize())
 	for _, key := range keys {
 		err := m.Lookup(key, value)
@@ -257,45 +259,46 @@ func (b *Table) lookup(m *ebpf.Map, pin string, keys [][]byte, found func(datapl
 		if err != nil {
 			return err
 		}
-		if a, role, is := b.Layout.find(key, nil); is {
-			found(b.Layout.entry(pin, a, role, key, value))
+		if a, role, ok := b.Layout.findIP(key, nil); ok {
+			visit(b.Layout.newEntry(pin, a, role, key, value))
 		}
 	}
 	return nil
 }
 
-// scan reads the whole map. A hash's batches have each entry once, so those are told as they come. All else is told
-// when a scan has come to its end: one that is disturbed may miss or repeat entries, and begins anew.
-func (b *Table) scan(ctx context.Context, m *ebpf.Map, pin string, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	tell := func(do func(dataplane.Entry)) func(key, value []byte) {
+// scanMap iterates over the entire map. Batch lookups on a hash map return each entry once and are streamed to visit.
+// Other scans can skip or repeat entries when interrupted, so they are buffered, deduplicated and retried.
+func (b *Table) scanMap(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter,
+	visit func(dataplane.Entry)) error {
+	newVisitor := func(fn func(dataplane.Entry)) func(key, value []byte) {
 		return func(key, value []byte) {
-			if !b.Layout.mayHold(key, wanted) {
+			if !b.Layout.mayMatch(key, filter) {
 				return
 			}
-			if a, role, is := b.Layout.find(key, wanted); is {
-				do(b.Layout.entry(pin, a, role, key, value))
+			if a, role, ok := b.Layout.findIP(key, filter); ok {
+				fn(b.Layout.newEntry(pin, a, role, key, value))
 			}
 		}
 	}
 	read := scanBatches
-	if !hasBatches {
+	if !batchOpsEnabled {
 		read = scanKeys
 	} else if m.Type() != ebpf.LPMTrie {
-		if err := scanBatches(ctx, m, tell(found)); !errors.Is(err, ebpf.ErrNotSupported) {
+		if err := scanBatches(ctx, m, newVisitor(visit)); !errors.Is(err, ebpf.ErrNotSupported) {
 			return err
 		}
 		read = scanKeys // before Linux 5.6
 	}
 	var err error
-	for range scanTries {
+	for range maxScanAttempts {
 		entries := map[string]dataplane.Entry{}
-		collect := tell(func(e dataplane.Entry) { entries[string(e.Key)] = e })
+		collect := newVisitor(func(e dataplane.Entry) { entries[string(e.Key)] = e })
 		if err = read(ctx, m, collect); errors.Is(err, ebpf.ErrNotSupported) {
 			err = scanKeys(ctx, m, collect)
 		}
 		if err == nil {
 			for _, e := range entries {
-				found(e)
+				visit(e)
 			}
 		}
 		if !errors.Is(err, dataplane.ErrDumpInterrupted) {
@@ -305,12 +308,12 @@ func (b *Table) scan(ctx context.Context, m *ebpf.Map, pin string, wanted *datap
 	return err
 }
 
-// scanBatches reads a map in batches, without copying the entries.
-func scanBatches(ctx context.Context, m *ebpf.Map, each func(key, value []byte)) error {
+// scanBatches iterates over m using batch lookups. key and value are only valid until fn returns.
+func scanBatches(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error {
 	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
 	size := max(1, min(batchEntries, batchBytes/(keySize+valueSize)))
-	keys, keyBytes := batchBuffer(size, keySize)
-	values, valueBytes := batchBuffer(size, valueSize)
+	keys, keyBytes := newBatchBuffer(size, keySize)
+	values, valueBytes := newBatchBuffer(size, valueSize)
 	var cursor ebpf.MapBatchCursor
 	for read := 0; ; {
 		if err := ctx.Err(); err != nil {
@@ -322,8 +325,8 @@ func scanBatches(ctx context.Context, m *ebpf.Map, each func(key, value []byte))
 		case err == nil, last:
 		case errors.Is(err, unix.ENOSPC) && size < maxBatchEntries:
 			size *= 2
-			keys, keyBytes = batchBuffer(size, keySize)
-			values, valueBytes = batchBuffer(size, valueSize)
+			keys, keyBytes = newBatchBuffer(size, keySize)
+			values, valueBytes = newBatchBuffer(size, valueSize)
 			continue
 		case errors.Is(err, unix.EINTR), errors.Is(err, unix.EAGAIN):
 			return dataplane.ErrDumpInterrupted
@@ -331,34 +334,34 @@ func scanBatches(ctx context.Context, m *ebpf.Map, each func(key, value []byte))
 			return err
 		}
 		for i := range n {
-			each(keyBytes[i*keySize:(i+1)*keySize], valueBytes[i*valueSize:(i+1)*valueSize])
+			fn(keyBytes[i*keySize:(i+1)*keySize], valueBytes[i*valueSize:(i+1)*valueSize])
 		}
 		if read += n; last {
 			return nil
 		}
 		if read > 2*int(m.MaxEntries()) {
-			// a trie's scan begins anew by itself when the key that it stands at is deleted
+			// The kernel restarts a trie iteration when the cursor key is deleted.
 			return dataplane.ErrDumpInterrupted
 		}
 	}
 }
 
-// batchBuffer makes room for n keys or values of a size that is known only now: as what the library takes, which then
-// writes into it directly, and as its bytes.
-func batchBuffer(n, size int) (slice any, memory []byte) {
+// newBatchBuffer allocates a [][size]byte of length n, which cilium/ebpf fills without copying. It also returns a flat
+// view of the same memory.
+func newBatchBuffer(n, size int) (slice any, raw []byte) {
 	v := reflect.MakeSlice(reflect.SliceOf(reflect.ArrayOf(size, reflect.TypeFor[byte]())), n, n)
 	return v.Interface(), unsafe.Slice((*byte)(v.UnsafePointer()), n*size)
 }
 
-// scanKeys reads a map key by key.
-func scanKeys(ctx context.Context, m *ebpf.Map, each func(key, value []byte)) error {
+// scanKeys iterates over m one key at a time. It returns dataplane.ErrDumpInterrupted if the iteration is aborted.
+func scanKeys(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error {
 	var key, value []byte
 	entries := m.Iterate()
 	for n := 0; entries.Next(&key, &value); n++ {
 		if n%batchEntries == 0 && ctx.Err() != nil {
 			return ctx.Err()
 		}
-		each(key, value)
+		fn(key, value)
 	}
 	if err := entries.Err(); !errors.Is(err, ebpf.ErrIterationAborted) {
 		return err
@@ -366,13 +369,13 @@ func scanKeys(ctx context.Context, m *ebpf.Map, each func(key, value []byte)) er
 	return dataplane.ErrDumpInterrupted
 }
 
-// Remove deletes entries whose value is still what was read. The kernel's word that it deleted one is the proof that it
-// is gone. Reading a table of 100,000 entries again to see it would cost more than the removal.
+// Remove deletes entries whose value is unchanged since Read and returns one outcome per entry. It relies on the
+// syscall result, because rescanning a large map would cost more than the removal.
 func (b *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
-	b.eachMap(entries, func(m *ebpf.Map, i int, problem *dataplane.TableError) {
-		if problem != nil {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: problem}
+	b.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
+		if tableErr != nil {
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: tableErr}
 			return
 		}
 		outcomes[i] = b.removeUnchanged(m, &entries[i])
@@ -380,87 +383,88 @@ func (b *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane
 	return outcomes
 }
 
-// removeUnchanged deletes an entry if the map still has the value that was read. A newer value stays. If the value
-// changes during the deletion, the newer one is put back. Tries, and Linux before 5.14, do not show such a change.
+// removeUnchanged deletes an entry if its value is unchanged. If an update races with the deletion, the new value is
+// restored. That race cannot be detected for tries or before Linux 5.14.
 func (b *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outcome {
 	value := make([]byte, m.ValueSize())
-	// First a look that takes nothing out: what was written anew since it was read may be a live pod's, which must not
-	// be missing for a moment, and which a map that is full by then would not take back. A trie's lookup finds the
-	// longest prefix: the entry itself if it is there, as it is a host's.
+	// Compare before deleting. An updated entry may belong to a live pod, so it must not disappear even briefly, and
+	// restoring it could fail if the map fills up. In a trie, an existing host entry is its own longest prefix match.
 	err := m.Lookup(e.Key, value)
 	switch {
 	case errors.Is(err, ebpf.ErrKeyNotExist):
 		return dataplane.Outcome{Result: dataplane.NotFound}
 	case err != nil:
-		return notDeleted(e, err)
+		return failedOutcome(e, err)
 	case !bytes.Equal(value, e.Value):
 		return dataplane.Outcome{Result: dataplane.Conflict}
 	}
 	if m.Type() == ebpf.LPMTrie {
-		return deleted(e, m.Delete(e.Key))
+		return deleteOutcome(e, m.Delete(e.Key))
 	}
-	// At once, so that a value that is written between that look and the deletion is seen.
+	// LookupAndDelete is atomic, so it detects a write that followed the lookup above.
 	err = m.LookupAndDelete(e.Key, value)
 	switch {
 	case errors.Is(err, ebpf.ErrNotSupported): // before Linux 5.14
-		return deleted(e, m.Delete(e.Key))
+		return deleteOutcome(e, m.Delete(e.Key))
 	case err != nil, bytes.Equal(value, e.Value):
-		return deleted(e, err)
+		return deleteOutcome(e, err)
 	}
 	if err := m.Update(e.Key, value, ebpf.UpdateNoExist); err != nil && !errors.Is(err, ebpf.ErrKeyExist) {
-		// Not Failed: the value that was read must not be put back in place of the newer one.
+		// Failed would let the caller restore the stale value in place of the new one.
 		return dataplane.Outcome{Result: dataplane.Conflict,
-			Err: fmt.Errorf("map %s: entry %s was changed to value %x in the moment of its removal, and could not be put "+
-				"back: %w", e.Table, e.Text, value, err)}
+			Err: fmt.Errorf("map %s: entry %s changed to value %x during removal and could not be restored: %w",
+				e.Table, e.Text, value, err)}
 	}
 	return dataplane.Outcome{Result: dataplane.Conflict}
 }
 
-func notDeleted(e *dataplane.Entry, err error) dataplane.Outcome {
-	return dataplane.Outcome{Result: dataplane.Failed, Err: fmt.Errorf("delete entry %s of map %s: %w", e.Text, e.Table, err)}
+func failedOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
+	return dataplane.Outcome{Result: dataplane.Failed,
+		Err: fmt.Errorf("delete entry %s from map %s: %w", e.Text, e.Table, err)}
 }
 
-// deleted is the outcome of a deletion that ended with err.
-func deleted(e *dataplane.Entry, err error) dataplane.Outcome {
+// deleteOutcome converts the result of a delete syscall to an Outcome.
+func deleteOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
 	switch {
 	case err == nil:
 		return dataplane.Outcome{Result: dataplane.Removed}
 	case errors.Is(err, ebpf.ErrKeyNotExist):
 		return dataplane.Outcome{Result: dataplane.NotFound}
 	}
-	return notDeleted(e, err)
+	return failedOutcome(e, err)
 }
 
-// Restore puts entries back where there is none of their key.
+// Restore re-adds entries. Existing keys are not overwritten.
 func (b *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
 	var errs []error
-	b.eachMap(entries, func(m *ebpf.Map, i int, problem *dataplane.TableError) {
-		if problem != nil {
-			errs = append(errs, problem)
+	b.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
+		if tableErr != nil {
+			errs = append(errs, tableErr)
 			return
 		}
 		e := &entries[i]
 		if err := m.Update(e.Key, e.Value, ebpf.UpdateNoExist); err != nil && !errors.Is(err, ebpf.ErrKeyExist) {
-			errs = append(errs, fmt.Errorf("put entry %s back into map %s: %w", e.Text, e.Table, err))
+			errs = append(errs, fmt.Errorf("restore entry %s to map %s: %w", e.Text, e.Table, err))
 		}
 	})
 	return errors.Join(errs...)
 }
 
-// eachMap opens each map once, and calls do for each of its entries, by index.
-func (b *Table) eachMap(entries []dataplane.Entry, do func(m *ebpf.Map, i int, problem *dataplane.TableError)) {
+// forEachEntry opens and validates each map once and calls fn with the index of each of its entries. fn must not use m
+// if tableErr is non-nil.
+func (b *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, tableErr *dataplane.TableError)) {
 	byMap := map[string][]int{}
 	for i := range entries {
 		byMap[entries[i].Table] = append(byMap[entries[i].Table], i)
 	}
 	for pin, indexes := range byMap {
-		m, problem := b.open(pin)
-		if problem == nil {
-			problem = b.check(pin, m)
+		m, tableErr := b.openMap(pin)
+		if tableErr == nil {
+			tableErr = b.validateMap(pin, m)
 		}
 		slices.Sort(indexes)
 		for _, i := range indexes {
-			do(m, i, problem)
+			fn(m, i, tableErr)
 		}
 		if m != nil {
 			m.Close()
@@ -468,35 +472,34 @@ func (b *Table) eachMap(entries []dataplane.Entry, do func(m *ebpf.Map, i int, p
 	}
 }
 
-// key is the only key that an address can have, where the layout knows each of its bytes; nil where it does not, or the
-// address cannot be in one.
-func (l *Layout) key(a netip.Addr, keySize int) []byte {
-	if !l.knowsKey(keySize) {
+// buildKey returns the key for an IP, or nil if the IP does not determine the key or does not fit the layout.
+func (l *Layout) buildKey(a netip.Addr, keySize int) []byte {
+	if !l.canBuildKey(keySize) {
 		return nil
 	}
 	f := &l.Addresses[0]
 	key := make([]byte, keySize)
 	switch {
 	case f.Family != nil && a.Is4():
-		four := a.As4()
-		copy(key[f.Offset:], four[:])
+		ipv4 := a.As4()
+		copy(key[f.Offset:], ipv4[:])
 		key[f.Family.Offset] = f.Family.IPv4
 	case f.Family != nil:
-		sixteen := a.As16()
-		copy(key[f.Offset:], sixteen[:])
+		ipv6 := a.As16()
+		copy(key[f.Offset:], ipv6[:])
 		key[f.Family.Offset] = f.Family.IPv6
-	case f.Size == size4 && a.Is4():
-		four := a.As4()
-		copy(key[f.Offset:], four[:])
+	case f.Size == ipv4Size && a.Is4():
+		ipv4 := a.As4()
+		copy(key[f.Offset:], ipv4[:])
 	default:
 		return nil
 	}
 	return key
 }
 
-// knowsKey reports whether an address, with its family, is all that is in a key. Sixteen bytes without a family may
-// hold IPv4 in two forms.
-func (l *Layout) knowsKey(keySize int) bool {
+// canBuildKey reports whether a key consists only of an IP and an optional family. A 16-byte field without a family
+// does not qualify, because it has two possible IPv4 encodings.
+func (l *Layout) canBuildKey(keySize int) bool {
 	if len(l.Addresses) != 1 || l.PrefixLength != nil {
 		return false
 	}
@@ -505,5 +508,5 @@ func (l *Layout) knowsKey(keySize int) bool {
 	if f.Family != nil {
 		size++
 	}
-	return size == keySize && (f.Size == size4 || f.Family != nil)
+	return size == keySize && (f.Size == ipv4Size || f.Family != nil)
 }

@@ -23,10 +23,10 @@ import (
 	"github.com/unstale/unstale/test/bpffs"
 )
 
-// setBatches is for the time of a test.
-func setBatches(t *testing.T, are bool) {
-	hasBatches = are
-	t.Cleanup(func() { hasBatches = true })
+// setBatches overrides batchOpsEnabled until the test ends.
+func setBatches(t *testing.T, enabled bool) {
+	batchOpsEnabled = enabled
+	t.Cleanup(func() { batchOpsEnabled = true })
 }
 
 func newMap(t testing.TB, pin string, spec ebpf.MapSpec) *ebpf.Map {
@@ -48,15 +48,15 @@ func newMap(t testing.TB, pin string, spec ebpf.MapSpec) *ebpf.Map {
 	return m
 }
 
-func put(t testing.TB, m *ebpf.Map, key, value []byte) {
+func putEntry(t testing.TB, m *ebpf.Map, key, value []byte) {
 	t.Helper()
 	if err := m.Put(key, value); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// contents are a map's entries as "key=value" in hex, sorted.
-func contents(t testing.TB, m *ebpf.Map) []string {
+// dumpMap returns the sorted entries of m as hex "key=value" strings.
+func dumpMap(t testing.TB, m *ebpf.Map) []string {
 	t.Helper()
 	var all []string
 	var key, value []byte
@@ -69,7 +69,7 @@ func contents(t testing.TB, m *ebpf.Map) []string {
 
 func u32(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
 
-// lxcKey is a key of cilium_lxc.
+// lxcKey builds a cilium_lxc key.
 func lxcKey(address string, family byte) []byte {
 	key := make([]byte, 20)
 	a := testutil.IP(address)
@@ -93,20 +93,20 @@ func TestHashMap(t *testing.T) {
 				m := newMap(t, pin, ebpf.MapSpec{Name: "cilium_lxc", Type: kind, KeySize: 20, ValueSize: 16})
 				value := slices.Concat(u32(7), make([]byte, 12))
 				host := slices.Concat(u32(1), make([]byte, 4), u32(3), make([]byte, 4))
-				put(t, m, lxcKey("10.0.0.1", 1), value)
-				put(t, m, lxcKey("10.0.0.2", 1), host)
-				put(t, m, lxcKey("10.0.0.3", 1), value)
-				put(t, m, lxcKey("fd00::1", 2), value)
-				put(t, m, lxcKey("10.0.0.1", 9), value)                                      // no family that is known
-				put(t, m, append(lxcKey("10.0.0.1", 1)[:12], 1, 0, 0, 0, 1, 0, 0, 0), value) // more than an address
+				putEntry(t, m, lxcKey("10.0.0.1", 1), value)
+				putEntry(t, m, lxcKey("10.0.0.2", 1), host)
+				putEntry(t, m, lxcKey("10.0.0.3", 1), value)
+				putEntry(t, m, lxcKey("fd00::1", 2), value)
+				putEntry(t, m, lxcKey("10.0.0.1", 9), value)                                      // unknown family
+				putEntry(t, m, append(lxcKey("10.0.0.1", 1)[:12], 1, 0, 0, 0, 1, 0, 0, 0), value) // nonzero padding
 				maps := &Table{Pin: pin, Layout: lxc}
 				if kind == ebpf.LRUHash {
 					maps.Layout.Expect.Type = MapLRUHash
 				}
-				before := contents(t, m)
+				before := dumpMap(t, m)
 				all := testutil.ReadAll(t, maps, nil)
 				if len(all) != 4 {
-					t.Errorf("read %v", testutil.EntryTexts(all))
+					t.Errorf("unexpected entries %v", testutil.EntryTexts(all))
 				}
 				got := testutil.ReadAll(t, maps, testutil.IPFilter("10.0.0.1", "10.0.0.2", "fd00::1", "10.0.0.9"))
 				if len(got) != 3 || got[0].IP != testutil.IP("10.0.0.1") || got[0].Interface != 7 ||
@@ -114,56 +114,56 @@ func TestHashMap(t *testing.T) {
 					!strings.Contains(got[1].Protected, "keepIf") || got[2].IP != testutil.IP("fd00::1") {
 					t.Fatalf("found %+v", got)
 				}
-				going := []dataplane.Entry{got[0], got[2]}
-				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), going), dataplane.Removed, dataplane.Removed)
-				if left := contents(t, m); len(left) != len(before)-2 {
-					t.Errorf("left are %v of %v", left, before)
+				toDelete := []dataplane.Entry{got[0], got[2]}
+				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), toDelete), dataplane.Removed, dataplane.Removed)
+				if remaining := dumpMap(t, m); len(remaining) != len(before)-2 {
+					t.Errorf("entries after Remove = %v, want two fewer than %v", remaining, before)
 				}
-				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), going), dataplane.NotFound, dataplane.NotFound)
-				if err := maps.Restore(t.Context(), going); err != nil {
+				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), toDelete), dataplane.NotFound, dataplane.NotFound)
+				if err := maps.Restore(t.Context(), toDelete); err != nil {
 					t.Fatal(err)
 				}
-				if back := contents(t, m); !slices.Equal(back, before) {
-					t.Errorf("put back are %v, want %v", back, before)
+				if restored := dumpMap(t, m); !slices.Equal(restored, before) {
+					t.Errorf("entries after Restore: %v, want %v", restored, before)
 				}
-				// Written anew between the reading and the removal, and there again at the restoring.
-				put(t, m, going[0].Key, slices.Concat(u32(8), make([]byte, 12)))
-				changed := contents(t, m)
-				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), going[:1]), dataplane.Conflict)
-				if err := maps.Restore(t.Context(), going[:1]); err != nil {
+				// Neither Remove nor Restore may modify an entry that was updated after Read.
+				putEntry(t, m, toDelete[0].Key, slices.Concat(u32(8), make([]byte, 12)))
+				changed := dumpMap(t, m)
+				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), toDelete[:1]), dataplane.Conflict)
+				if err := maps.Restore(t.Context(), toDelete[:1]); err != nil {
 					t.Fatal(err)
 				}
-				if now := contents(t, m); !slices.Equal(now, changed) {
-					t.Errorf("the new entry did not stay: %v, want %v", now, changed)
+				if current := dumpMap(t, m); !slices.Equal(current, changed) {
+					t.Errorf("updated entry was modified: got %v, want %v", current, changed)
 				}
 			})
 		}
 	}
 }
 
-// A key that is nothing but the address is looked up; others are found by a scan.
+// TestDirectKeys checks that keys consisting only of an IP are looked up without a scan.
 func TestDirectKeys(t *testing.T) {
 	pins := bpffs.New(t)
 	m := newMap(t, filepath.Join(pins, "plain"), ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	for i := range byte(100) {
-		put(t, m, []byte{10, 0, 0, i}, u32(uint32(i)))
+		putEntry(t, m, []byte{10, 0, 0, i}, u32(uint32(i)))
 	}
 	maps := &Table{Pin: filepath.Join(pins, "plain"),
 		Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 	if keys, direct := maps.directKeys(m, testutil.IPFilter("10.0.0.1", "fd00::1")); !direct || len(keys) != 1 {
-		t.Errorf("the keys are %x (%v)", keys, direct)
+		t.Errorf("directKeys() = %x, %v, want one key", keys, direct)
 	}
 	got := testutil.ReadAll(t, maps, testutil.IPFilter("10.0.0.1", "10.0.0.99", "10.0.0.200", "fd00::1"))
 	if len(got) != 2 || got[0].IP != testutil.IP("10.0.0.1") || got[1].IP != testutil.IP("10.0.0.99") {
-		t.Errorf("found %v", testutil.EntryTexts(got))
+		t.Errorf("unexpected entries %v", testutil.EntryTexts(got))
 	}
 	testutil.ExpectOutcomes(t, maps.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
-	if left := contents(t, m); len(left) != 98 {
-		t.Errorf("%d are left", len(left))
+	if remaining := dumpMap(t, m); len(remaining) != 98 {
+		t.Errorf("unexpected number of remaining entries: %d", len(remaining))
 	}
 }
 
-// Of a trie only host entries go, also below a network's that answers for them afterwards.
+// TestTrie checks that host entries are removed and their covering subnets are kept.
 func TestTrie(t *testing.T) {
 	for _, batches := range []bool{true, false} {
 		t.Run(fmt.Sprint(batches), func(t *testing.T) {
@@ -173,35 +173,36 @@ func TestTrie(t *testing.T) {
 			key := func(bits uint32, family byte, address string) []byte {
 				return slices.Concat(u32(32+bits), []byte{0, 0, 0, family}, lxcKey(address, 0)[:16])
 			}
-			put(t, m, key(32, 1, "10.0.0.1"), []byte("ten-0-1."))
-			put(t, m, key(24, 1, "10.0.0.0"), []byte("network."))
-			put(t, m, key(31, 1, "10.0.0.2"), []byte("two of 2"))
-			put(t, m, key(32, 1, "10.0.0.9"), []byte("ten-0-9."))
-			put(t, m, key(128, 2, "fd00::1"), []byte("fd00::1."))
-			put(t, m, key(64, 2, "fd00::"), []byte("network6"))
+			putEntry(t, m, key(32, 1, "10.0.0.1"), []byte("ten-0-1."))
+			putEntry(t, m, key(24, 1, "10.0.0.0"), []byte("network."))
+			putEntry(t, m, key(31, 1, "10.0.0.2"), []byte("two of 2"))
+			putEntry(t, m, key(32, 1, "10.0.0.9"), []byte("ten-0-9."))
+			putEntry(t, m, key(128, 2, "fd00::1"), []byte("fd00::1."))
+			putEntry(t, m, key(64, 2, "fd00::"), []byte("network6"))
 			maps := &Table{Pin: pin, Layout: Layout{
 				Expect:       Expect{Type: MapLPMTrie, KeySize: 24},
 				Addresses:    []AddressField{{Offset: 8, Size: 16, Family: &FamilyField{7, 1, 2}, Role: RoleOwner}},
 				PrefixLength: &PrefixLengthField{0, 32},
 			}}
-			got := testutil.ReadAll(t, maps, testutil.IPFilter("10.0.0.1", "10.0.0.0", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::"))
+			got := testutil.ReadAll(t, maps,
+				testutil.IPFilter("10.0.0.1", "10.0.0.0", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::"))
 			if len(got) != 2 || got[0].IP != testutil.IP("10.0.0.1") || got[1].IP != testutil.IP("fd00::1") {
-				t.Fatalf("found %v", testutil.EntryTexts(got))
+				t.Fatalf("unexpected entries %v", testutil.EntryTexts(got))
 			}
-			before := contents(t, m)
+			before := dumpMap(t, m)
 			testutil.ExpectOutcomes(t, maps.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
-			if left := contents(t, m); len(left) != 4 {
-				t.Errorf("left are %v", left)
+			if remaining := dumpMap(t, m); len(remaining) != 4 {
+				t.Errorf("remaining entries: %v", remaining)
 			}
-			// The network answers for the address now, and stays.
-			if o := maps.Remove(t.Context(), got); o[0].Result != dataplane.Conflict || len(contents(t, m)) != 4 {
-				t.Errorf("a second removal: %v", o)
+			// The lookup now matches the covering subnet, which must be kept.
+			if o := maps.Remove(t.Context(), got); o[0].Result != dataplane.Conflict || len(dumpMap(t, m)) != 4 {
+				t.Errorf("second Remove() = %v, want Conflict and no deletion", o)
 			}
 			if err := maps.Restore(t.Context(), got); err != nil {
 				t.Fatal(err)
 			}
-			if back := contents(t, m); !slices.Equal(back, before) {
-				t.Errorf("put back are %v, want %v", back, before)
+			if restored := dumpMap(t, m); !slices.Equal(restored, before) {
+				t.Errorf("entries after Restore: %v, want %v", restored, before)
 			}
 		})
 	}
@@ -213,7 +214,7 @@ func TestMapStates(t *testing.T) {
 	plain := Layout{Expect: Expect{Type: MapHash, KeySize: 4, ValueSize: 8, Name: "plain"},
 		Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}
 	m := newMap(t, pin("good-1"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
-	put(t, m, []byte{10, 0, 0, 1}, make([]byte, 8))
+	putEntry(t, m, []byte{10, 0, 0, 1}, make([]byte, 8))
 	newMap(t, pin("key-size"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 8, ValueSize: 8})
 	newMap(t, pin("value-size"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	newMap(t, pin("name"), ebpf.MapSpec{Name: "other", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
@@ -224,12 +225,12 @@ func TestMapStates(t *testing.T) {
 		InnerMap: &ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 4, MaxEntries: 1}})
 	newMap(t, pin("trie"), ebpf.MapSpec{Name: "plain", Type: ebpf.LPMTrie, KeySize: 8, ValueSize: 8})
 	frozen := newMap(t, pin("frozen"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
-	put(t, frozen, []byte{10, 0, 0, 1}, make([]byte, 8))
+	putEntry(t, frozen, []byte{10, 0, 0, 1}, make([]byte, 8))
 	if err := frozen.Freeze(); err != nil {
 		t.Fatal(err)
 	}
-	elsewhere := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(elsewhere, nil, 0o600); err != nil {
+	regularFile := filepath.Join(t.TempDir(), "file")
+	if err := os.WriteFile(regularFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	anyType := Layout{Addresses: plain.Addresses}
@@ -240,13 +241,14 @@ func TestMapStates(t *testing.T) {
 		state     dataplane.TableState
 		message   string
 	}{
-		{"as expected", pin("good-1"), plain, 1, dataplane.StateOK, ""},
-		{"as expected, by a glob", pin("good-*"), plain, 1, dataplane.StateOK, ""},
-		{"not there", pin("none"), plain, 0, dataplane.StateNotInstalled, "its writer may not run here"},
-		{"not there, by a glob", pin("none*"), plain, 0, dataplane.StateNotInstalled, "its writer may not run here"},
-		{"below a file", elsewhere + "/x", plain, 0, dataplane.StateNotInstalled, "no BPF file system"},
-		{"no BPF file system", filepath.Join(t.TempDir(), "x", "y"), plain, 0, dataplane.StateNotInstalled, "no BPF file system"},
-		{"a file", elsewhere, plain, 0, dataplane.StateInvalid, "not on a BPF file system"},
+		{"valid", pin("good-1"), plain, 1, dataplane.StateOK, ""},
+		{"valid glob", pin("good-*"), plain, 1, dataplane.StateOK, ""},
+		{"missing pin", pin("none"), plain, 0, dataplane.StateNotInstalled, "may not be running on this node"},
+		{"glob without matches", pin("none*"), plain, 0, dataplane.StateNotInstalled, "may not be running on this node"},
+		{"parent is a file", regularFile + "/x", plain, 0, dataplane.StateNotInstalled, "no BPF file system"},
+		{"no BPF file system", filepath.Join(t.TempDir(), "x", "y"), plain, 0, dataplane.StateNotInstalled,
+			"no BPF file system"},
+		{"regular file", regularFile, plain, 0, dataplane.StateInvalid, "not on a BPF file system"},
 		{"key size", pin("key-size"), plain, 0, dataplane.StateInvalid, "its key size is 8, expected 4"},
 		{"value size", pin("value-size"), plain, 0, dataplane.StateInvalid, "its value size is 4, expected 8"},
 		{"name", pin("name"), plain, 0, dataplane.StateInvalid, "its name is other, expected plain"},
@@ -254,58 +256,59 @@ func TestMapStates(t *testing.T) {
 		{"array", pin("array"), anyType, 0, dataplane.StateInvalid, "its type is Array"},
 		{"per-CPU values", pin("per-cpu"), anyType, 0, dataplane.StateInvalid, "its type is PerCPUHash"},
 		{"a map of maps", pin("map-in-map"), anyType, 0, dataplane.StateInvalid, "its type is HashOfMaps"},
-		{"a trie without a prefix length", pin("trie"), anyType, 0, dataplane.StateInvalid, "no prefixLength is given"},
-		{"a layout that does not fit", pin("good-1"),
+		{"a trie without a prefix length", pin("trie"), anyType, 0, dataplane.StateInvalid, "prefixLength is not set"},
+		{"field out of bounds", pin("good-1"),
 			Layout{Addresses: []AddressField{{Offset: 1, Size: 4, Role: RoleOwner}}}, 0, dataplane.StateInvalid,
 			"offset 1 with 4 bytes"},
 		{"a family in 4 bytes", pin("good-1"),
 			Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Family: &FamilyField{3, 1, 2}, Role: RoleOwner}}}, 0,
 			dataplane.StateInvalid, "cannot have a family"},
 		{"frozen", pin("frozen"), plain, 1, dataplane.StateForbidden, "is frozen"},
-		{"one of several", pin("[gk]*"), plain, 1, dataplane.StateInvalid, "its key size is 8"},
+		{"one invalid map in glob", pin("[gk]*"), plain, 1, dataplane.StateInvalid, "its key size is 8"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			maps := &Table{Pin: test.pin, Layout: test.layout}
 			var entries []dataplane.Entry
-			err := maps.Read(t.Context(), testutil.IPFilter("10.0.0.1"), func(e dataplane.Entry) { entries = append(entries, e) })
-			var problem *dataplane.TableError
+			err := maps.Read(t.Context(), testutil.IPFilter("10.0.0.1"),
+				func(e dataplane.Entry) { entries = append(entries, e) })
+			var tableErr *dataplane.TableError
 			state, message := dataplane.StateOK, ""
-			if errors.As(err, &problem) {
-				state, message = problem.State, problem.Message
+			if errors.As(err, &tableErr) {
+				state, message = tableErr.State, tableErr.Message
 			} else if err != nil {
-				t.Errorf("the error is %v, of another type", err)
+				t.Errorf("got error %v, want a *TableError", err)
 			}
 			if state != test.state || !strings.Contains(message, test.message) || len(entries) != test.entries {
 				t.Errorf("got %d entries, %s: %s", len(entries), state, message)
 			}
-			err = maps.Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) { t.Error("an entry was told") })
+			err = maps.Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) { t.Error("unexpected entry") })
 			if (err == nil) != (state == dataplane.StateOK) {
-				t.Errorf("only looked at it: %v", err)
+				t.Errorf("Read with an empty filter: unexpected result %v", err)
 			}
 		})
 	}
 	maps := &Table{Pin: pin("frozen"), Layout: plain}
 	entry := dataplane.Entry{Table: pin("frozen"), Key: []byte{10, 0, 0, 1}, Value: make([]byte, 8)}
 	if o := maps.Remove(t.Context(), []dataplane.Entry{entry}); o[0].Result != dataplane.Failed || o[0].Err == nil ||
-		len(contents(t, frozen)) != 1 {
-		t.Errorf("a removal from a frozen map: %v", o)
+		len(dumpMap(t, frozen)) != 1 {
+		t.Errorf("Remove() on a frozen map = %v, want Failed", o)
 	}
 
 	if err := os.Chmod(pin("good-1"), 0); err != nil {
 		t.Fatal(err)
 	}
 	testutil.RunUnprivileged(t, func() {
-		var problem *dataplane.TableError
+		var tableErr *dataplane.TableError
 		err := (&Table{Pin: pin("good-1"), Layout: plain}).Read(t.Context(), nil, func(dataplane.Entry) {})
-		if !errors.As(err, &problem) || problem.State != dataplane.StateForbidden ||
-			!strings.Contains(problem.Message, "CAP_BPF") {
-			t.Errorf("without capabilities: %v", err)
+		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateForbidden ||
+			!strings.Contains(tableErr.Message, "CAP_BPF") {
+			t.Errorf("got %v, want a missing capability error", err)
 		}
 	})
 }
 
-// What is pinned but no map is told as such, and a directory beside maps is not taken for one.
-func TestPinsOfOthers(t *testing.T) {
+// TestNonMapPins checks that programs, links and directories are rejected, and that globs skip directories.
+func TestNonMapPins(t *testing.T) {
 	pins := bpffs.New(t)
 	pin := func(name string) string { return filepath.Join(pins, name) }
 	program := func(kind ebpf.ProgramType) *ebpf.Program {
@@ -328,47 +331,48 @@ func TestPinsOfOthers(t *testing.T) {
 		t.Fatal(err)
 	}
 	m := newMap(t, pin("map-1"), ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
-	put(t, m, []byte{10, 0, 0, 1}, u32(1))
+	putEntry(t, m, []byte{10, 0, 0, 1}, u32(1))
 	layout := Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}
-	for name, message := range map[string]string{"program": "another kind of BPF object",
-		"link": "another kind of BPF object", "map-directory": "is a directory"} {
-		var problem *dataplane.TableError
+	for name, message := range map[string]string{"program": "object is not a map",
+		"link": "object is not a map", "map-directory": "is a directory"} {
+		var tableErr *dataplane.TableError
 		err := (&Table{Pin: pin(name), Layout: layout}).Read(t.Context(), nil,
-			func(dataplane.Entry) { t.Error("an entry was told") })
-		if !errors.As(err, &problem) || problem.State != dataplane.StateInvalid || !strings.Contains(problem.Message, message) {
+			func(dataplane.Entry) { t.Error("unexpected entry") })
+		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateInvalid ||
+			!strings.Contains(tableErr.Message, message) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
 	if got := testutil.ReadAll(t, &Table{Pin: pin("map-*"), Layout: layout}, nil); len(got) != 1 {
-		t.Errorf("found %v", testutil.EntryTexts(got))
+		t.Errorf("unexpected entries %v", testutil.EntryTexts(got))
 	}
 }
 
-// A map that may be read but not written is read, and it is told that nothing can be removed from it. What may not be
-// read is told too.
-func TestClosedMaps(t *testing.T) {
+// TestMapPermissions checks that read-only maps return their entries along with StateForbidden, and that unreadable
+// directories are reported.
+func TestMapPermissions(t *testing.T) {
 	pins := bpffs.New(t)
 	layout := Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}
 	one := &Table{Pin: filepath.Join(pins, "one"), Layout: layout}
 	all := &Table{Pin: filepath.Join(pins, "*"), Layout: layout}
 	m := newMap(t, one.Pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
-	put(t, m, []byte{10, 0, 0, 1}, u32(1))
+	putEntry(t, m, []byte{10, 0, 0, 1}, u32(1))
 	check := func(maps *Table, entries int, message string) {
 		t.Helper()
 		var got []dataplane.Entry
 		err := maps.Read(t.Context(), nil, func(e dataplane.Entry) { got = append(got, e) })
-		var problem *dataplane.TableError
-		if !errors.As(err, &problem) || problem.State != dataplane.StateForbidden ||
-			!strings.Contains(problem.Message, message) || len(got) != entries {
+		var tableErr *dataplane.TableError
+		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateForbidden ||
+			!strings.Contains(tableErr.Message, message) || len(got) != entries {
 			t.Errorf("read %d entries: %v", len(got), err)
 		}
 		for _, o := range maps.Remove(t.Context(), got) {
 			if o.Result != dataplane.Failed || !strings.Contains(o.Err.Error(), message) {
-				t.Errorf("a removal: %v", o)
+				t.Errorf("Remove() = %v, want Failed", o)
 			}
 		}
-		if len(contents(t, m)) != 1 {
-			t.Error("the entry is gone")
+		if len(dumpMap(t, m)) != 1 {
+			t.Error("entry was unexpectedly removed")
 		}
 	}
 	chmod := func(path string, mode os.FileMode) {
@@ -388,14 +392,14 @@ func TestClosedMaps(t *testing.T) {
 	check(one, 1, "read-only file system")
 }
 
-// Batches grow where one bucket of a hash has more entries than a batch: with such values a batch has one.
+// TestBucketLargerThanABatch uses values so large that the initial batch holds one entry and has to grow.
 func TestBucketLargerThanABatch(t *testing.T) {
 	pin := filepath.Join(bpffs.New(t), "large")
 	const valueSize, all = batchBytes/2 + 1, 60
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: valueSize, MaxEntries: 64,
 		Flags: unix.BPF_F_NO_PREALLOC})
 	for i := range byte(all) {
-		put(t, m, []byte{10, 0, 0, i + 1}, make([]byte, valueSize))
+		putEntry(t, m, []byte{10, 0, 0, i + 1}, make([]byte, valueSize))
 	}
 	seen := map[string]bool{}
 	maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
@@ -411,14 +415,14 @@ func TestBucketLargerThanABatch(t *testing.T) {
 	}
 }
 
-// An entry that was written anew since it was read stays where it is: whoever looks it up meanwhile always finds it.
+// TestNewerEntryIsNeverMissing checks that an updated entry remains visible to concurrent lookups during Remove.
 func TestNewerEntryIsNeverMissing(t *testing.T) {
 	for _, kind := range []ebpf.MapType{ebpf.Hash, ebpf.LRUHash} {
 		t.Run(fmt.Sprint(kind), func(t *testing.T) {
 			pin := filepath.Join(bpffs.New(t), "m")
 			m := newMap(t, pin, ebpf.MapSpec{Type: kind, KeySize: 4, ValueSize: 4})
 			key := []byte{10, 0, 0, 1}
-			put(t, m, key, u32(2))
+			putEntry(t, m, key, u32(2))
 			maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 			stale := slices.Repeat([]dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: key, Value: u32(1)}}, 100)
 			missed := make(chan error)
@@ -436,14 +440,14 @@ func TestNewerEntryIsNeverMissing(t *testing.T) {
 				select {
 				case err := <-missed:
 					if err != nil {
-						t.Errorf("it was missing: %v", err)
+						t.Errorf("concurrent lookup failed: %v", err)
 					}
 					return
 				default:
 				}
 				for _, o := range maps.Remove(t.Context(), stale) {
 					if o.Result != dataplane.Conflict {
-						t.Errorf("the outcome is %v", o)
+						t.Errorf("outcome = %v, want Conflict", o)
 					}
 				}
 			}
@@ -451,15 +455,14 @@ func TestNewerEntryIsNeverMissing(t *testing.T) {
 	}
 }
 
-// A value that is written in the moment of the removal is not lost: what is removed is what was read, whatever the
-// writer does.
-func TestValueChangesInTheMomentOfRemoval(t *testing.T) {
+// TestUpdateDuringRemoval checks that an update racing with the deletion is not lost.
+func TestUpdateDuringRemoval(t *testing.T) {
 	pin := filepath.Join(bpffs.New(t), "m")
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 	e := dataplane.Entry{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}
 	for range 500 {
-		put(t, m, e.Key, u32(0))
+		putEntry(t, m, e.Key, u32(0))
 		stop, last := make(chan struct{}), make(chan uint32)
 		go func() {
 			var wrote uint32
@@ -470,7 +473,7 @@ func TestValueChangesInTheMomentOfRemoval(t *testing.T) {
 					return
 				default:
 				}
-				if m.Update(e.Key, u32(n%2), ebpf.UpdateExist) == nil { // never makes an entry
+				if m.Update(e.Key, u32(n%2), ebpf.UpdateExist) == nil { // never creates an entry
 					wrote = n % 2
 				}
 			}
@@ -480,36 +483,36 @@ func TestValueChangesInTheMomentOfRemoval(t *testing.T) {
 		}
 		close(stop)
 		if wrote := <-last; o.Result != dataplane.Removed || wrote != 1 {
-			t.Fatalf("the outcome is %v, after value %d was written", o, wrote)
+			t.Fatalf("got outcome %v with last written value %d, want Removed and 1", o, wrote)
 		}
 	}
 }
 
-// Between reading and removing another map may have been pinned there.
-func TestMapOfOtherSizesInItsPlace(t *testing.T) {
+// TestMapReplacedAfterRead covers a pin that now refers to a map with different key and value sizes.
+func TestMapReplacedAfterRead(t *testing.T) {
 	pin := filepath.Join(bpffs.New(t), "m")
 	newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 8, ValueSize: 8})
 	maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 	entries := []dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}}
 	if o := maps.Remove(t.Context(), entries); o[0].Result != dataplane.Failed || o[0].Err == nil {
-		t.Errorf("a removal: %v", o)
+		t.Errorf("Remove() = %v, want Failed", o)
 	}
 	if err := maps.Restore(t.Context(), entries); err == nil {
-		t.Error("an entry of other sizes was put back")
+		t.Error("expected Restore to fail on a size mismatch")
 	}
 }
 
-// A large map is read in batches, and grows them where the kernel wants that.
+// TestLargeMap covers a scan that spans many batches.
 func TestLargeMap(t *testing.T) {
 	pin := filepath.Join(bpffs.New(t), "ct")
 	const all = 100000
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: all})
-	keys, bytes := batchBuffer(all, 14)
+	keys, bytes := newBatchBuffer(all, 14)
 	for i := range all {
 		copy(bytes[i*14:], []byte{10, 0, byte(i % 200), byte(i / 200 % 2), 10, 1, byte(i >> 8), byte(i), 0, 80,
 			byte(i >> 16), 0, 6, 0})
 	}
-	values, _ := batchBuffer(all, 56)
+	values, _ := newBatchBuffer(all, 56)
 	if _, err := m.BatchUpdate(keys, values, nil); err != nil {
 		t.Fatal(err)
 	}
@@ -517,30 +520,30 @@ func TestLargeMap(t *testing.T) {
 		Layout: Layout{Addresses: []AddressField{{Offset: 4, Size: 4, Role: RoleSource},
 			{Offset: 0, Size: 4, Role: RoleOwner}}}}
 	got := testutil.ReadAll(t, maps, testutil.IPFilter("10.0.7.0", "10.0.8.1", "10.1.0.3"))
-	var going []dataplane.Entry
+	var toDelete []dataplane.Entry
 	peers := 0
 	for _, e := range got {
 		if e.Peer {
 			peers++
 			continue
 		}
-		going = append(going, e)
+		toDelete = append(toDelete, e)
 	}
-	if len(going) != 500 || peers == 0 {
-		t.Fatalf("found %d entries and %d of peers", len(going), peers)
+	if len(toDelete) != 500 || peers == 0 {
+		t.Fatalf("got %d owner and %d peer entries, want 500 and at least 1", len(toDelete), peers)
 	}
-	for _, o := range maps.Remove(t.Context(), going) {
+	for _, o := range maps.Remove(t.Context(), toDelete) {
 		if o.Result != dataplane.Removed {
 			t.Fatal(o)
 		}
 	}
-	if left := testutil.ReadAll(t, maps, nil); len(left) != all-500 {
-		t.Errorf("%d are left", len(left))
+	if remaining := testutil.ReadAll(t, maps, nil); len(remaining) != all-500 {
+		t.Errorf("unexpected number of remaining entries: %d", len(remaining))
 	}
 }
 
-// While a writer changes other entries as fast as it can, none of those that it leaves there is ever missing.
-func TestMapWithABusyWriter(t *testing.T) {
+// TestMapConcurrentWriter checks that Read never misses a stable entry while other entries change.
+func TestMapConcurrentWriter(t *testing.T) {
 	for _, kind := range []ebpf.MapType{ebpf.Hash, ebpf.LPMTrie} {
 		for _, batches := range []bool{true, false} {
 			t.Run(fmt.Sprint(kind, batches), func(t *testing.T) {
@@ -551,9 +554,9 @@ func TestMapWithABusyWriter(t *testing.T) {
 					return slices.Concat(u32(32), []byte{10, 1, c, d}, []byte{0, 0, 0, 0})
 				}
 				for i := range 5000 {
-					put(t, m, key(byte(10+i>>8), byte(i)), u32(1))
+					putEntry(t, m, key(byte(10+i>>8), byte(i)), u32(1))
 				}
-				put(t, m, key(0, 1), u32(1))
+				putEntry(t, m, key(0, 1), u32(1))
 				layout := Layout{Addresses: []AddressField{{Offset: 4, Size: 4, Role: RoleOwner}}}
 				if kind == ebpf.LPMTrie {
 					layout.PrefixLength = &PrefixLengthField{0, 0}
@@ -576,57 +579,58 @@ func TestMapWithABusyWriter(t *testing.T) {
 						}
 					}
 				}()
-				looks, disturbed := 0, 0
-				for end := time.Now().Add(time.Second); looks < 10 || time.Now().Before(end); looks++ {
-					put(t, m, key(0, 2), u32(1))
+				scans, interrupted := 0, 0
+				for end := time.Now().Add(time.Second); scans < 10 || time.Now().Before(end); scans++ {
+					putEntry(t, m, key(0, 2), u32(1))
 					var entries []dataplane.Entry
 					err := maps.Read(t.Context(), testutil.IPFilter("10.1.0.1", "10.1.0.2"), func(e dataplane.Entry) {
 						entries = append(entries, e)
 					})
-					var problem *dataplane.TableError
-					if errors.As(err, &problem) && problem.State == dataplane.StateUnavailable && len(entries) == 0 {
-						disturbed++
+					var tableErr *dataplane.TableError
+					if errors.As(err, &tableErr) && tableErr.State == dataplane.StateUnavailable && len(entries) == 0 {
+						interrupted++
 						continue
 					}
 					if err != nil || len(entries) != 2 {
-						t.Fatalf("found %v: %v", testutil.EntryTexts(entries), err)
+						t.Fatalf("unexpected entries %v: %v", testutil.EntryTexts(entries), err)
 					}
-					going := slices.DeleteFunc(entries, func(e dataplane.Entry) bool { return e.IP != testutil.IP("10.1.0.2") })
-					testutil.ExpectOutcomes(t, maps.Remove(t.Context(), going), dataplane.Removed)
+					toDelete := slices.DeleteFunc(entries,
+						func(e dataplane.Entry) bool { return e.IP != testutil.IP("10.1.0.2") })
+					testutil.ExpectOutcomes(t, maps.Remove(t.Context(), toDelete), dataplane.Removed)
 				}
-				if disturbed == looks {
-					t.Errorf("all %d looks were disturbed", looks)
+				if interrupted == scans {
+					t.Errorf("all %d scans were interrupted", scans)
 				}
 				close(stop)
 				if err := <-stopped; err != nil {
-					t.Errorf("the writer: %v", err)
+					t.Errorf("concurrent writer failed: %v", err)
 				}
 			})
 		}
 	}
 }
 
-// A scan key by key that finds its place taken away again and again is not believed, and is tried again.
-func TestScanKeysDisturbed(t *testing.T) {
+// TestScanKeysInterrupted checks that scanKeys fails if its cursor key is repeatedly deleted.
+func TestScanKeysInterrupted(t *testing.T) {
 	pin := filepath.Join(bpffs.New(t), "m")
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 20})
-	at := func(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
-	put(t, m, at(1), at(0))
-	n, disturbed := uint32(1), true
-	disturb := func([]byte, []byte) {
-		if disturbed {
-			if err := m.Delete(at(n)); err != nil {
+	encodeKey := func(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
+	putEntry(t, m, encodeKey(1), encodeKey(0))
+	n, interrupted := uint32(1), true
+	replaceCursorKey := func([]byte, []byte) {
+		if interrupted {
+			if err := m.Delete(encodeKey(n)); err != nil {
 				t.Error(err)
 			}
 			n++
-			put(t, m, at(n), at(0))
+			putEntry(t, m, encodeKey(n), encodeKey(0))
 		}
 	}
-	if err := scanKeys(t.Context(), m, disturb); !errors.Is(err, dataplane.ErrDumpInterrupted) {
-		t.Errorf("%v", err)
+	if err := scanKeys(t.Context(), m, replaceCursorKey); !errors.Is(err, dataplane.ErrDumpInterrupted) {
+		t.Errorf("scanKeys() = %v, want ErrDumpInterrupted", err)
 	}
-	disturbed = false
-	if err := scanKeys(t.Context(), m, disturb); err != nil {
-		t.Errorf("at rest: %v", err)
+	interrupted = false
+	if err := scanKeys(t.Context(), m, replaceCursorKey); err != nil {
+		t.Errorf("unexpected error without concurrent writes: %v", err)
 	}
 }

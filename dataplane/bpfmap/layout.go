@@ -8,161 +8,160 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// A Layout says where the entries of a BPF map hold what counts here. Offsets and sizes are in bytes.
+// Layout describes the relevant fields of a BPF map's keys and values. Offsets and sizes are in bytes.
 type Layout struct {
 	Expect         Expect
 	Addresses      []AddressField
-	PrefixLength   *PrefixLengthField // of an LPM trie
+	PrefixLength   *PrefixLengthField // required for LPM tries
 	KeepIf         []KeepBits
 	OwnerInterface *InterfaceField
 }
 
-// A MapType is a type of BPF map.
+// MapType is a BPF map type.
 type MapType string
 
-// The map types that can be cleaned.
+// Supported map types.
 const (
 	MapHash    MapType = "Hash"
 	MapLRUHash MapType = "LRUHash"
 	MapLPMTrie MapType = "LPMTrie"
 )
 
-// Expect is what must be true of a map before it is touched; 0 and "" are any.
+// Expect lists the properties a map must have to be read or modified. Zero values match any map.
 type Expect struct {
 	Type               MapType
 	KeySize, ValueSize int
 	Name               string
 }
 
-// An AddressField is where a key holds an address, in network order: 4 bytes of IPv4, or 16.
+// AddressField locates a 4-byte or 16-byte IP in the key, in network byte order.
 type AddressField struct {
 	Offset, Size int
 	Family       *FamilyField
 	Role         Role
 }
 
-// A Role says whose an address in an entry is.
+// Role describes how an IP relates to its entry.
 type Role string
 
-// The roles of addresses. Entries go only with their owner's address.
+// Address roles. Only a RoleOwner IP makes an entry eligible for removal.
 const (
 	RoleOwner       Role = "owner"
 	RoleSource      Role = "source"
 	RoleDestination Role = "destination"
 )
 
-// A FamilyField is a byte of the key that tells what the 16 bytes of an address hold. IPv4 is in the first 4.
+// FamilyField locates the key byte that holds the family of a 16-byte AddressField. IPv4 uses the first 4 bytes.
 type FamilyField struct {
 	Offset     int
 	IPv4, IPv6 uint8
 }
 
-// A PrefixLengthField is where the key of an LPM trie holds its prefix length, a host-endian u32. BaseBits are those
-// that a host entry has besides its address's.
+// PrefixLengthField locates the prefix length, a host-endian uint32, in an LPM trie key. The prefix length of a host
+// entry is BaseBits plus the bit length of its IP.
 type PrefixLengthField struct{ Offset, BaseBits int }
 
-// KeepBits protects entries whose number at Offset, host-endian and masked, equals Equals.
+// KeepBits protects an entry if the host-endian integer at Offset, ANDed with Mask, is equal to Equals.
 type KeepBits struct {
 	In           EntryPart
 	Offset, Size int
 	Mask, Equals uint64
 }
 
-// An EntryPart is one of the two parts of a map's entry.
+// EntryPart selects the key or the value of an entry.
 type EntryPart string
 
-// The parts of an entry.
+// Valid EntryPart values.
 const (
 	InKey   EntryPart = "key"
 	InValue EntryPart = "value"
 )
 
-// An InterfaceField is where the value holds an interface's index, a host-endian u32.
+// InterfaceField locates an interface index, a host-endian uint32, in the value.
 type InterfaceField struct{ Offset int }
 
-// The sizes of addresses in bytes, and of the numbers whose size the kernel gives.
+// Field sizes in bytes.
 const (
-	size4, size16 = 4, 16
-	size32        = 4
+	ipv4Size, ipv6Size = 4, 16
+	uint32Size         = 4
 )
 
-// checkSizes returns an error for the first field that a map with these key and value sizes, in bytes, cannot have. It
-// returns nil if all fields fit.
+// checkSizes returns an error for the first field that is invalid or exceeds the given sizes, in bytes.
 func (l *Layout) checkSizes(keySize, valueSize int) error {
-	within := func(what string, offset, size int, part EntryPart) error {
-		whole := keySize
+	checkBounds := func(op string, offset, size int, part EntryPart) error {
+		partSize := keySize
 		if part == InValue {
-			whole = valueSize
+			partSize = valueSize
 		}
-		if offset < 0 || size < 0 || offset > whole-size {
-			return fmt.Errorf("%s is said to be at offset %d with %d bytes, but the map's %s has %d bytes", what,
-				offset, size, part, whole)
+		if offset < 0 || size < 0 || offset > partSize-size {
+			return fmt.Errorf("%s at offset %d with %d bytes does not fit in the map's %s of %d bytes", op,
+				offset, size, part, partSize)
 		}
 		return nil
 	}
 	for _, a := range l.Addresses {
-		if a.Size != size4 && a.Size != size16 {
-			return fmt.Errorf("an address cannot have %d bytes", a.Size)
+		if a.Size != ipv4Size && a.Size != ipv6Size {
+			return fmt.Errorf("invalid address size %d: must be 4 or 16", a.Size)
 		}
-		if err := within("an address", a.Offset, a.Size, InKey); err != nil {
+		if err := checkBounds("address", a.Offset, a.Size, InKey); err != nil {
 			return err
 		}
-		if a.Family != nil && a.Size != size16 {
-			return fmt.Errorf("an address of %d bytes cannot have a family", a.Size)
+		if a.Family != nil && a.Size != ipv6Size {
+			return fmt.Errorf("a %d-byte address cannot have a family", a.Size)
 		}
 		if a.Family != nil {
-			if err := within("the address family", a.Family.Offset, 1, InKey); err != nil {
+			if err := checkBounds("address family", a.Family.Offset, 1, InKey); err != nil {
 				return err
 			}
 		}
 	}
 	if l.PrefixLength != nil {
-		if err := within("the prefix length", l.PrefixLength.Offset, size32, InKey); err != nil {
+		if err := checkBounds("prefix length", l.PrefixLength.Offset, uint32Size, InKey); err != nil {
 			return err
 		}
 	}
 	for _, k := range l.KeepIf {
 		if k.Size != 1 && k.Size != 2 && k.Size != 4 && k.Size != 8 {
-			return fmt.Errorf("a number of keepIf cannot have %d bytes", k.Size)
+			return fmt.Errorf("invalid keepIf size %d: must be 1, 2, 4 or 8", k.Size)
 		}
-		if err := within("a number of keepIf", k.Offset, k.Size, k.In); err != nil {
+		if err := checkBounds("keepIf field", k.Offset, k.Size, k.In); err != nil {
 			return err
 		}
 	}
 	if l.OwnerInterface != nil {
-		return within("the interface", l.OwnerInterface.Offset, size32, InValue)
+		return checkBounds("interface index", l.OwnerInterface.Offset, uint32Size, InValue)
 	}
 	return nil
 }
 
-// mayHold is a quick look before find, of which a scan of a large map needs millions: false where no wanted address
-// ends as one of the key's does. The layout must fit.
-func (l *Layout) mayHold(key []byte, wanted *dataplane.IPFilter) bool {
-	if wanted == nil {
+// mayMatch is a fast prefilter for findIP that compares only the last two bytes of each IP. It has no false negatives.
+// The layout must have passed checkSizes.
+func (l *Layout) mayMatch(key []byte, filter *dataplane.IPFilter) bool {
+	if filter == nil {
 		return true
 	}
 	for i := range l.Addresses {
 		f := &l.Addresses[i]
-		last := f.Offset + f.Size - 2 // also of IPv4 in IPv6
-		if wanted.MayEndWith(key[last], key[last+1]) {
+		last := f.Offset + f.Size - 2 // also covers IPv4-mapped IPv6
+		if filter.MayEndWith(key[last], key[last+1]) {
 			return true
 		}
-		if f.Family != nil && wanted.MayEndWith(key[f.Offset+2], key[f.Offset+3]) { // IPv4 in the first 4 bytes
+		if f.Family != nil && filter.MayEndWith(key[f.Offset+2], key[f.Offset+3]) { // IPv4 in the first 4 bytes
 			return true
 		}
 	}
 	return false
 }
 
-// find returns the first wanted address that a key holds, its owner's before others'. Keys of networks hold none. The
-// layout must fit.
-func (l *Layout) find(key []byte, wanted *dataplane.IPFilter) (a netip.Addr, role Role, found bool) {
+// findIP returns the first IP in key that matches filter, preferring RoleOwner fields. Subnet keys never match. The
+// layout must have passed checkSizes.
+func (l *Layout) findIP(key []byte, filter *dataplane.IPFilter) (a netip.Addr, role Role, found bool) {
 	for i := range l.Addresses {
 		f := &l.Addresses[i]
 		if f.Role != RoleOwner && found {
 			continue
 		}
-		if address, is := l.address(f, key, wanted); is {
+		if address, ok := l.matchField(f, key, filter); ok {
 			if f.Role == RoleOwner {
 				return address, f.Role, true
 			}
@@ -172,36 +171,36 @@ func (l *Layout) find(key []byte, wanted *dataplane.IPFilter) (a netip.Addr, rol
 	return a, role, found
 }
 
-// address is the one in the field, if it is wanted and the whole key is about it alone.
-func (l *Layout) address(f *AddressField, key []byte, wanted *dataplane.IPFilter) (netip.Addr, bool) {
+// matchField returns the IP in f if it matches filter and key is a host entry.
+func (l *Layout) matchField(f *AddressField, key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
 	var a netip.Addr
-	switch is4 := f.Size == size4; {
+	switch is4 := f.Size == ipv4Size; {
 	case !is4 && f.Family != nil && key[f.Family.Offset] != f.Family.IPv4 && key[f.Family.Offset] != f.Family.IPv6:
 		return a, false
 	case is4, f.Family != nil && key[f.Family.Offset] == f.Family.IPv4:
-		four := [size4]byte(key[f.Offset:])
-		if !wanted.Has4(four) || !isZero(key[f.Offset+size4:f.Offset+f.Size]) {
+		ipv4 := [ipv4Size]byte(key[f.Offset:])
+		if !filter.Has4(ipv4) || !isZero(key[f.Offset+ipv4Size:f.Offset+f.Size]) {
 			return a, false
 		}
-		a = netip.AddrFrom4(four)
+		a = netip.AddrFrom4(ipv4)
 	default:
-		sixteen := [size16]byte(key[f.Offset:])
-		a = netip.AddrFrom16(sixteen)
+		ipv6 := [ipv6Size]byte(key[f.Offset:])
+		a = netip.AddrFrom16(ipv6)
 		if a.Is4In6() {
 			if f.Family != nil {
-				return a, false // said to be IPv6, and no pod has such an address
+				return a, false // an IPv4-mapped address is not a valid IPv6 pod IP
 			}
 			a = a.Unmap()
 		}
-		if !wanted.Has(a) {
+		if !filter.Has(a) {
 			return a, false
 		}
 	}
 	if l.PrefixLength != nil {
-		// Cilium keeps IPv4 in a field of 16 bytes, but its prefix counts only the address's 32 bits.
+		// Cilium stores IPv4 in a 16-byte field but counts only 32 bits in the prefix length.
 		bits := l.PrefixLength.BaseBits + a.BitLen()
-		if f.Size == size16 && f.Family == nil {
-			bits = l.PrefixLength.BaseBits + 8*size16 // also of IPv4 in IPv6
+		if f.Size == ipv6Size && f.Family == nil {
+			bits = l.PrefixLength.BaseBits + 8*ipv6Size // also covers IPv4-mapped IPv6
 		}
 		if int64(binary.NativeEndian.Uint32(key[l.PrefixLength.Offset:])) != int64(bits) {
 			return a, false
@@ -219,16 +218,16 @@ func isZero(b []byte) bool {
 	return true
 }
 
-// entry is what is reported of an entry in which find found an address.
-func (l *Layout) entry(table string, a netip.Addr, role Role, key, value []byte) dataplane.Entry {
+// newEntry builds the Entry for a key matched by findIP. It copies key and value.
+func (l *Layout) newEntry(table string, a netip.Addr, role Role, key, value []byte) dataplane.Entry {
 	e := dataplane.Entry{
-		// as bpftool wants it
+		// Text uses bpftool's key syntax.
 		Table: table, IP: a, Peer: role != RoleOwner, Text: fmt.Sprintf("%s key hex % x", a, key),
 		Key: append([]byte(nil), key...), Value: append([]byte(nil), value...),
 	}
 	for _, k := range l.KeepIf {
-		if number, kept := k.holds(key, value); kept {
-			e.Protected = fmt.Sprintf("keepIf protects it: the %s has %#x at offset %d", k.In, number, k.Offset)
+		if number, kept := k.matchEntry(key, value); kept {
+			e.Protected = fmt.Sprintf("protected by keepIf: the %s has %#x at offset %d", k.In, number, k.Offset)
 			break
 		}
 	}
@@ -238,7 +237,7 @@ func (l *Layout) entry(table string, a netip.Addr, role Role, key, value []byte)
 	return e
 }
 
-func (k *KeepBits) holds(key, value []byte) (number uint64, holds bool) {
+func (k *KeepBits) matchEntry(key, value []byte) (number uint64, ok bool) {
 	part := key
 	if k.In == InValue {
 		part = value

@@ -31,19 +31,19 @@ func TestLayoutFind(t *testing.T) {
 		name   string
 		layout Layout
 		key    string
-		want   string // empty: none
+		want   string // empty if no match is expected
 	}{
 		{"IPv4", Layout{Addresses: []AddressField{owner(1, 4)}}, "ff 0a000001", "10.0.0.1 owner"},
-		{"nobody's", Layout{Addresses: []AddressField{owner(0, 4)}}, "00000000", ""},
+		{"unspecified address", Layout{Addresses: []AddressField{owner(0, 4)}}, "00000000", ""},
 		{"16 bytes", Layout{Addresses: []AddressField{owner(0, 16)}}, "fd000000000000000000000000000001",
 			"fd00::1 owner"},
 		{"IPv4 in IPv6", Layout{Addresses: []AddressField{owner(0, 16)}}, "00000000000000000000ffff0a000001",
 			"10.0.0.1 owner"},
 		{"tagged IPv4", Layout{Addresses: tagged}, "0a000001 000000000000000000000000 01", "10.0.0.1 owner"},
-		{"tagged IPv4 and more", Layout{Addresses: tagged}, "0a000001 000000000000000000000001 01", ""},
+		{"tagged IPv4 with nonzero padding", Layout{Addresses: tagged}, "0a000001 000000000000000000000001 01", ""},
 		{"tagged IPv6", Layout{Addresses: tagged}, "fd000000000000000000000000000001 02", "fd00::1 owner"},
-		{"IPv4 in what is tagged IPv6", Layout{Addresses: tagged}, "00000000000000000000ffff0a000001 02", ""},
-		{"tagged otherwise", Layout{Addresses: tagged}, "0a000001 000000000000000000000000 03", ""},
+		{"IPv4-mapped address tagged IPv6", Layout{Addresses: tagged}, "00000000000000000000ffff0a000001 02", ""},
+		{"unknown family", Layout{Addresses: tagged}, "0a000001 000000000000000000000000 03", ""},
 		{"host entry", trie(owner(4, 4)), prefix(64) + "0a000001", "10.0.0.1 owner"},
 		{"network", trie(owner(4, 4)), prefix(63) + "0a000000", ""},
 		{"longer than a host", trie(owner(4, 4)), prefix(72) + "0a000001", ""},
@@ -53,7 +53,7 @@ func TestLayoutFind(t *testing.T) {
 			"0a000001 000000000000000000000000 01", ""},
 		{"host entry of IPv6", trie(AddressField{4, 16, &FamilyField{20, 1, 2}, RoleOwner}), prefix(160) +
 			"fd000000000000000000000000000001 02", "fd00::1 owner"},
-		{"IPv6 network, of which more is written than its bits",
+		{"IPv6 subnet with host bits set",
 			trie(AddressField{4, 16, &FamilyField{20, 1, 2}, RoleOwner}), prefix(64) +
 				"00000000000000000000ffff0a000001 02", ""},
 		{"host entry of IPv4 in IPv6", trie(owner(4, 16)), prefix(160) + "00000000000000000000ffff0a000001",
@@ -67,7 +67,7 @@ func TestLayoutFind(t *testing.T) {
 		{"a peer only", Layout{Addresses: []AddressField{{0, 4, nil, RoleSource}, {4, 4, nil, RoleDestination}}},
 			"0a000001 0a000002", "10.0.0.1 source"},
 	} {
-		a, role, found := test.layout.find(unhex(t, test.key), nil)
+		a, role, found := test.layout.findIP(unhex(t, test.key), nil)
 		got := ""
 		if found {
 			got = a.String() + " " + string(role)
@@ -77,9 +77,9 @@ func TestLayoutFind(t *testing.T) {
 		}
 	}
 	both := Layout{Addresses: []AddressField{{0, 4, nil, RoleOwner}, {4, 4, nil, RoleSource}}}
-	if a, role, found := both.find(unhex(t, "0a000001 0a000002"), testutil.IPFilter("10.0.0.2")); !found ||
+	if a, role, found := both.findIP(unhex(t, "0a000001 0a000002"), testutil.IPFilter("10.0.0.2")); !found ||
 		a != testutil.IP("10.0.0.2") || role != RoleSource {
-		t.Errorf("the peer that is wanted: %v %v %v", a, role, found)
+		t.Errorf("findIP() = %v, %v, %v, want source 10.0.0.2", a, role, found)
 	}
 }
 
@@ -89,23 +89,25 @@ func TestLayoutEntry(t *testing.T) {
 		KeepIf: []KeepBits{{InKey, 4, 1, 0xff, 7}, {InValue, 0, 4, 0x10, 0x10}},
 	}
 	value := slices.Concat(binary.NativeEndian.AppendUint32(nil, 0x31), binary.NativeEndian.AppendUint32(nil, 42))
-	e := l.entry("map", testutil.IP("10.0.0.1"), RoleOwner, unhex(t, "0a000001 06"), value)
+	e := l.newEntry("map", testutil.IP("10.0.0.1"), RoleOwner, unhex(t, "0a000001 06"), value)
 	if e.Interface != 42 || e.Peer || !strings.Contains(e.Protected, "the value has 0x31 at offset 0") ||
 		e.Text != "10.0.0.1 key hex 0a 00 00 01 06" {
-		t.Errorf("got %+v", e)
+		t.Errorf("unexpected result %+v", e)
 	}
 	value[0], value[1], value[2], value[3] = 0, 0, 0, 0
-	if e := l.entry("map", testutil.IP("10.0.0.1"), RoleSource, unhex(t, "0a000001 06"), value); e.Protected != "" || !e.Peer {
-		t.Errorf("got %+v", e)
+	if e := l.newEntry("map", testutil.IP("10.0.0.1"), RoleSource, unhex(t, "0a000001 06"), value); e.Protected != "" ||
+		!e.Peer {
+		t.Errorf("unexpected result %+v", e)
 	}
-	if e := l.entry("map", testutil.IP("10.0.0.1"), RoleOwner, unhex(t, "0a000001 07"), value); !strings.Contains(e.Protected,
+	if e := l.newEntry("map", testutil.IP("10.0.0.1"), RoleOwner, unhex(t, "0a000001 07"),
+		value); !strings.Contains(e.Protected,
 		"key") {
-		t.Errorf("got %+v", e)
+		t.Errorf("unexpected result %+v", e)
 	}
 }
 
-// obvious is find in plain words, for the fuzz target.
-func obvious(l *Layout, key []byte) (owners, others []string) {
+// referenceFindIPs is a naive reference implementation of findIP.
+func referenceFindIPs(l *Layout, key []byte) (owners, peers []string) {
 	for _, f := range l.Addresses {
 		part := key[f.Offset : f.Offset+f.Size]
 		text := ""
@@ -135,13 +137,13 @@ func obvious(l *Layout, key []byte) (owners, others []string) {
 		if f.Role == RoleOwner {
 			owners = append(owners, text)
 		} else {
-			others = append(others, text)
+			peers = append(peers, text)
 		}
 	}
-	return owners, others
+	return owners, peers
 }
 
-// A layout that fits never panics, and finds what the words say, whatever the bytes are.
+// FuzzLayout checks that a valid layout never panics and that findIP agrees with referenceFindIPs.
 func FuzzLayout(f *testing.F) {
 	f.Add(0, 4, -1, 4, 16, 20, -1, 0,
 		[]byte("\x0a\x00\x00\x01\xfd\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x01\x02"),
@@ -172,21 +174,22 @@ func FuzzLayout(f *testing.F) {
 		if l.checkSizes(len(key), len(value)) != nil {
 			return
 		}
-		owners, others := obvious(&l, key)
-		a, role, found := l.find(key, nil)
-		want := append(slices.Clone(owners), others...)
+		owners, peers := referenceFindIPs(&l, key)
+		a, role, found := l.findIP(key, nil)
+		want := append(slices.Clone(owners), peers...)
 		if found != (len(want) > 0) || found && (a.String() != want[0] || (role == RoleOwner) != (len(owners) > 0)) {
-			t.Fatalf("%+v %x: found %v %v %v, want of %v, %v", l, key, a, role, found, owners, others)
+			t.Fatalf("%+v %x: findIP() = %v, %v, %v, want the first of owners %v or peers %v", l, key, a, role, found,
+				owners, peers)
 		}
 		if !found {
 			return
 		}
 		for _, text := range want {
-			a, wanted := testutil.IP(text), testutil.IPFilter(text)
-			if b, _, again := l.find(key, wanted); !again || b != a || !l.mayHold(key, wanted) {
-				t.Errorf("%s is not found when it is wanted", a)
+			a, filter := testutil.IP(text), testutil.IPFilter(text)
+			if b, _, ok := l.findIP(key, filter); !ok || b != a || !l.mayMatch(key, filter) {
+				t.Errorf("%s does not match its own filter", a)
 			}
 		}
-		_ = l.entry("map", a, role, key, value)
+		_ = l.newEntry("map", a, role, key, value)
 	})
 }

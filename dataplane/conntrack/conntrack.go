@@ -1,3 +1,4 @@
+// Package conntrack implements dataplane.Table for the netfilter connection tracking table.
 package conntrack
 
 import (
@@ -11,23 +12,23 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
 )
 
-// Conntrack is the kernel's table of connections. An entry is a pod's where the pod is the one that opened the
-// connection or the one that answers, behind whatever addresses the two see of each other. Cilium's connection tables
-// in eBPF are left alone: their keys do not say whose an entry is.
+// Table is the conntrack table of the caller's network namespace. An entry belongs to a pod if the pod IP is the source
+// of the original or reply tuple, which also holds under NAT. Cilium's eBPF conntrack maps are not covered, because
+// their keys do not identify an owner. A Table is safe for concurrent use.
 type Table struct{}
 
-// ConntrackTarget is the name of the target.
+// TargetName is the target name for Table.
 const TargetName = "conntrack"
 
-// Numbers of the kernel's messages about connections: linux/netfilter/nfnetlink_conntrack.h.
+// Attribute types from linux/netfilter/nfnetlink_conntrack.h.
 const (
-	ctaTupleOrig  = 1 // of a connection
+	ctaTupleOrig  = 1 // enum ctattr_type
 	ctaTupleReply = 2
 	ctaID         = 12
 	ctaZone       = 18
 	ctaTimestamp  = 20
 
-	ctaTupleIP    = 1 // of a direction
+	ctaTupleIP    = 1 // enum ctattr_tuple
 	ctaTupleProto = 2
 
 	ctaV4Source, ctaV4Destination, ctaV6Source, ctaV6Destination = 1, 2, 3, 4
@@ -39,24 +40,24 @@ const (
 	protocolTCP = 6
 )
 
-// A tuple is one direction of a connection.
+// tuple is one direction of a connection.
 type tuple struct {
-	source, destination         []byte // addresses, of 4 or 16 bytes
+	source, destination         []byte // 4 or 16 bytes
 	protocol                    byte
-	sourcePort, destinationPort []byte // of 2 bytes; nil without ports
+	sourcePort, destinationPort []byte // 2 bytes; nil if the protocol has no ports
 }
 
-// A flow is a connection as the kernel lists it.
+// flow is a parsed conntrack entry.
 type flow struct {
 	original, reply tuple
-	started         time.Time // zero where the kernel does not keep it
-	// name are the attributes that say which one it is: its addresses, its zone, its number.
-	name []byte
+	started         time.Time // zero if timestamps are disabled
+	// key holds the identifying attributes: original tuple, zone and ID.
+	key []byte
 }
 
-// parseFlow reads a message without its netlink headers, without copying. name is only filled in when it is asked for.
-func parseFlow(b []byte, withName bool) (f flow, err error) {
-	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, whole []byte) (err error) {
+// parseFlow parses the attributes of a dump message. The tuples alias b. key is only set if withKey is true.
+func parseFlow(b []byte, withKey bool) (f flow, err error) {
+	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, raw []byte) (err error) {
 		switch kind {
 		case ctaTupleOrig:
 			err = f.original.parse(value)
@@ -65,8 +66,8 @@ func parseFlow(b []byte, withName bool) (f flow, err error) {
 		case ctaTimestamp:
 			f.started, err = parseStart(value)
 		}
-		if withName && (kind == ctaTupleOrig || kind == ctaID || kind == ctaZone) {
-			f.name = append(f.name, whole...)
+		if withKey && (kind == ctaTupleOrig || kind == ctaID || kind == ctaZone) {
+			f.key = append(f.key, raw...)
 		}
 		return err
 	})
@@ -120,7 +121,7 @@ func (t *tuple) parseProtocol(kind uint16, value, _ []byte) (err error) {
 	return err
 }
 
-// parseStart reads when a connection began, in nanoseconds since 1970.
+// parseStart parses CTA_TIMESTAMP_START, which is in nanoseconds since the Unix epoch.
 func parseStart(b []byte) (start time.Time, err error) {
 	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) (err error) {
 		if kind == ctaTimestampStart {
@@ -133,34 +134,35 @@ func parseStart(b []byte) (start time.Time, err error) {
 	return start, err
 }
 
-// endOf is the wanted address at one of the connection's two ends: the one that opened it, or the one that answers.
-func (f *flow) endOf(wanted *dataplane.IPFilter) (netip.Addr, bool) {
-	for _, end := range [][]byte{f.original.source, f.reply.source} {
-		if len(end) == net.IPv4len {
-			if four := [net.IPv4len]byte(end); !wanted.Has4(four) {
+// matchIP returns the first of the original and reply source IPs that matches filter.
+func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
+	for _, source := range [][]byte{f.original.source, f.reply.source} {
+		if len(source) == net.IPv4len {
+			if ipv4 := [net.IPv4len]byte(source); !filter.Has4(ipv4) {
 				continue
 			}
 		}
-		a, _ := netip.AddrFromSlice(end)
-		if a = a.Unmap(); !a.IsUnspecified() && wanted.Has(a) {
+		a, _ := netip.AddrFromSlice(source)
+		if a = a.Unmap(); !a.IsUnspecified() && filter.Has(a) {
 			return a, true
 		}
 	}
 	return netip.Addr{}, false
 }
 
-// text is the connection for people: as it was opened, and who answers where that is another.
-func (f *flow) text() string {
-	text := protocolText(f.original.protocol) + " " + endText(f.original.source, f.original.sourcePort) + " > " +
-		endText(f.original.destination, f.original.destinationPort)
-	if answers := endText(f.reply.source, f.reply.sourcePort); answers != endText(f.original.destination,
+// format returns the original tuple, followed by the reply source if DNAT changed the destination.
+func (f *flow) format() string {
+	text := formatProtocol(f.original.protocol) + " " + formatAddrPort(f.original.source, f.original.sourcePort) + " > " +
+		formatAddrPort(f.original.destination, f.original.destinationPort)
+	if replySource := formatAddrPort(f.reply.source,
+		f.reply.sourcePort); replySource != formatAddrPort(f.original.destination,
 		f.original.destinationPort) {
-		text += " (" + answers + ")"
+		text += " (" + replySource + ")"
 	}
 	return text
 }
 
-func endText(address, port []byte) string {
+func formatAddrPort(address, port []byte) string {
 	a, _ := netip.AddrFromSlice(address)
 	if port == nil {
 		return a.String()
@@ -168,20 +170,20 @@ func endText(address, port []byte) string {
 	return netip.AddrPortFrom(a, binary.BigEndian.Uint16(port)).String()
 }
 
-// protocolNames are those of conntrack's own entries, by their numbers.
+// protocolNames maps IANA protocol numbers to names.
 var protocolNames = map[byte]string{1: "icmp", 6: "tcp", 17: "udp", 58: "icmpv6", 132: "sctp", 136: "udplite"}
 
-func protocolText(n byte) string {
-	if name, has := protocolNames[n]; has {
+func formatProtocol(n byte) string {
+	if name, ok := protocolNames[n]; ok {
 		return name
 	}
 	return "protocol " + strconv.Itoa(int(n))
 }
 
-// entry is what is reported of a connection at one end of which an address was found.
-func (f *flow) entry(a netip.Addr, family byte) dataplane.Entry {
+// newEntry builds the Entry for a matched flow. Its Key is the address family byte followed by f.key.
+func (f *flow) newEntry(a netip.Addr, family byte) dataplane.Entry {
 	return dataplane.Entry{
-		Table: TargetName, IP: a, Text: f.text(), Key: append([]byte{family}, f.name...),
+		Table: TargetName, IP: a, Text: f.format(), Key: append([]byte{family}, f.key...),
 		Connection: &dataplane.Connection{TCP: f.original.protocol == protocolTCP, Started: f.started},
 	}
 }

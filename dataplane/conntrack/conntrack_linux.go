@@ -14,33 +14,33 @@ import (
 )
 
 const (
-	// conntrackSubsystem is NFNL_SUBSYS_CTNETLINK of linux/netfilter/nfnetlink.h.
+	// conntrackSubsystem is NFNL_SUBSYS_CTNETLINK from linux/netfilter/nfnetlink.h.
 	conntrackSubsystem = 1
-	// The commands: for a list, for a deletion, for the table's size.
+	// IPCTNL_MSG_CT_{GET,DELETE,GET_STATS} from linux/netfilter/nfnetlink_conntrack.h.
 	conntrackGet, conntrackDelete, conntrackStats = 1, 2, 5
-	// flowsAtOnce is how many deletions are sent before their answers are read: these must fit into the socket's
-	// buffer.
-	flowsAtOnce = 100
+	// deleteBatchSize limits pipelined deletes so that their acknowledgments fit in the socket receive buffer.
+	deleteBatchSize = 100
 )
 
-// timestampFiles turn the keeping of connections' starts on, in this network namespace. A container may not write the
-// first one; the chart mounts the same folder for the second.
+// timestampFiles are the paths of the nf_conntrack_timestamp sysctl. /proc/sys is read-only in containers, so the chart
+// mounts the same directory at /run/netfilter.
 var timestampFiles = []string{
 	"/proc/sys/net/netfilter/nf_conntrack_timestamp", "/run/netfilter/nf_conntrack_timestamp",
 }
 
-// Read reads the table, once for all addresses, of both families.
-func (Table) Read(ctx context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	const what = "read the connections"
+// Read dumps both IP families and calls visit for each entry that matches filter. With an empty filter it only checks
+// access. Errors are of type *dataplane.TableError.
+func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	const op = "list conntrack entries"
 	c, err := nfnetlink.Dial()
 	if err != nil {
-		return explainConntrack(what, err)
+		return newTableError(op, err)
 	}
 	defer c.Close()
 	anyFamily := []byte{unix.AF_UNSPEC, 0, 0, 0}
-	if wanted.Empty() {
-		if err := ask(ctx, c, conntrackSubsystem<<8|conntrackStats, anyFamily); err != nil {
-			return explainConntrack(what, err)
+	if filter.Empty() {
+		if err := sendAndWait(ctx, c, conntrackSubsystem<<8|conntrackStats, anyFamily); err != nil {
+			return newTableError(op, err)
 		}
 		return nil
 	}
@@ -49,22 +49,22 @@ func (Table) Read(ctx context.Context, wanted *dataplane.IPFilter, found func(da
 		if err != nil {
 			return err
 		}
-		if a, is := f.endOf(wanted); is {
+		if a, ok := f.matchIP(filter); ok {
 			if f, err = parseFlow(attributes, true); err != nil {
 				return err
 			}
-			found(f.entry(a, family))
+			visit(f.newEntry(a, family))
 		}
 		return nil
 	})
 	if err != nil {
-		return explainConntrack(what, err)
+		return newTableError(op, err)
 	}
 	return nil
 }
 
-// ask sends a request and returns the kernel's error.
-func ask(ctx context.Context, c *nfnetlink.Conn, kind uint16, body []byte) error {
+// sendAndWait sends a request, waits for the acknowledgment and returns its errno, if any.
+func sendAndWait(ctx context.Context, c *nfnetlink.Conn, kind uint16, body []byte) error {
 	b, seq := c.AppendRequest(nil, kind, unix.NLM_F_ACK, body)
 	if err := c.Send(b); err != nil {
 		return err
@@ -80,29 +80,30 @@ func ask(ctx context.Context, c *nfnetlink.Conn, kind uint16, body []byte) error
 	})
 }
 
-func explainConntrack(what string, err error) *dataplane.TableError {
-	return nfnetlink.TableError(what, "this kernel cannot tell of them (%v); is the module nf_conntrack_netlink there?", err)
+func newTableError(op string, err error) *dataplane.TableError {
+	return nfnetlink.TableError(op, "kernel does not support ctnetlink (%v); load the nf_conntrack_netlink module", err)
 }
 
-// Remove deletes connections by their kernel's numbers: one that has ended, and was opened again, is another.
+// Remove deletes entries and returns one outcome per entry. Requests include the conntrack ID, so a new connection that
+// reuses the tuple is kept.
 func (Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
 	for i := range outcomes {
-		outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.New("not tried")}
+		outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.New("not attempted")}
 	}
 	c, err := nfnetlink.Dial()
 	if err == nil {
 		defer c.Close()
 	}
-	for first := 0; first < len(entries); first += flowsAtOnce {
-		last := min(first+flowsAtOnce, len(entries))
+	for first := 0; first < len(entries); first += deleteBatchSize {
+		last := min(first+deleteBatchSize, len(entries))
 		if err == nil {
 			err = deleteFlows(ctx, c, entries[first:last], outcomes[first:last])
 		}
 		if err != nil {
 			for i := first; i < last; i++ {
 				if outcomes[i].Result == dataplane.Failed {
-					outcomes[i].Err = explainConntrack("delete "+entries[i].Text, err)
+					outcomes[i].Err = newTableError("delete "+entries[i].Text, err)
 				}
 			}
 		}
@@ -110,20 +111,20 @@ func (Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.
 	return outcomes
 }
 
-// deleteFlows sends all deletions at once and reads their answers.
+// deleteFlows sends a batch of delete requests and records the acknowledgments in outcomes.
 func deleteFlows(ctx context.Context, c *nfnetlink.Conn, entries []dataplane.Entry, outcomes []dataplane.Outcome) error {
 	var b []byte
-	numbers := make([]uint32, len(entries))
+	seqs := make([]uint32, len(entries))
 	for i, e := range entries {
 		body := append([]byte{e.Key[0], 0, 0, 0}, e.Key[1:]...)
-		b, numbers[i] = c.AppendRequest(b, conntrackSubsystem<<8|conntrackDelete, unix.NLM_F_ACK, body)
+		b, seqs[i] = c.AppendRequest(b, conntrackSubsystem<<8|conntrackDelete, unix.NLM_F_ACK, body)
 	}
 	if err := c.Send(b); err != nil {
 		return err
 	}
-	answers := 0
+	acks := 0
 	return c.Receive(ctx, func(m nfnetlink.Message) (bool, error) {
-		i := slices.Index(numbers, m.Seq)
+		i := slices.Index(seqs, m.Seq)
 		if i < 0 || m.Type != unix.NLMSG_ERROR {
 			return false, nil
 		}
@@ -133,22 +134,22 @@ func deleteFlows(ctx context.Context, c *nfnetlink.Conn, entries []dataplane.Ent
 		case unix.ENOENT:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
 		default:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: explainConntrack("delete "+entries[i].Text, n)}
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("delete "+entries[i].Text, n)}
 		}
-		answers++
-		return answers == len(entries), nil
+		acks++
+		return acks == len(entries), nil
 	})
 }
 
-// Restore has nothing to do.
+// Restore returns dataplane.ErrRecreated, because the kernel recreates entries from traffic.
 func (Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
 
-// EnableTimestamps has the kernel keep when connections begin, in the network namespace of the caller. It returns
-// whether that was not so before.
+// EnableTimestamps sets net.netfilter.nf_conntrack_timestamp=1 in the caller's network namespace and reports whether
+// the value changed.
 func EnableTimestamps() (changed bool, err error) {
 	before, err := os.ReadFile(timestampFiles[0])
 	if err != nil {
-		return false, fmt.Errorf("read whether the kernel keeps when connections begin: %w", err)
+		return false, fmt.Errorf("read conntrack timestamp sysctl: %w", err)
 	}
 	if len(before) > 0 && before[0] == '1' {
 		return false, nil
@@ -158,6 +159,5 @@ func EnableTimestamps() (changed bool, err error) {
 			return true, nil
 		}
 	}
-	return false, fmt.Errorf("have the kernel keep when connections begin: %w; set "+
-		"net.netfilter.nf_conntrack_timestamp=1 on the node", err)
+	return false, fmt.Errorf("enable conntrack timestamps: %w; set net.netfilter.nf_conntrack_timestamp=1 on the node", err)
 }

@@ -8,18 +8,18 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// Read tells that there are no connections to see here.
+// Read returns dataplane.ErrUnsupported on this platform.
 func (Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) error {
 	return dataplane.ErrUnsupported
 }
 
-// Remove removes nothing.
+// Remove reports every entry as unsupported on this platform.
 func (Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	return dataplane.UnsupportedOutcomes(entries)
 }
 
-// Restore restores nothing.
+// Restore returns dataplane.ErrUnsupported on this platform.
 func (Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrUnsupported }
 
-// EnableTimestamps does nothing here.
+// EnableTimestamps returns dataplane.ErrUnsupported on this platform.
 func EnableTimestamps() (changed bool, err error) { return false, dataplane.ErrUnsupported }

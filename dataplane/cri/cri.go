@@ -1,3 +1,4 @@
+// Package cri lists pod sandboxes and their IPs through the Container Runtime Interface (CRI).
 package cri
 
 import (
@@ -19,113 +20,109 @@ import (
 )
 
 const (
-	// criTimeout is how long the runtime may take for all its answers. One that does not answer means that nothing
-	// goes.
-	criTimeout = 5 * time.Second
-	// criMessage is how large an answer may be, in bytes: as much as the kubelet takes (maxMsgSize in
-	// k8s.io/cri-client).
-	criMessage = 16 << 20
-	// criPause is how long at most after a failed connection the next is tried.
-	criPause = 5 * time.Second
+	// requestTimeout bounds one Client call, including all its RPCs. An unresponsive runtime blocks removals.
+	requestTimeout = 5 * time.Second
+	// maxMessageBytes limits the response size. It matches maxMsgSize in k8s.io/cri-client.
+	maxMessageBytes = 16 << 20
+	// maxReconnectDelay caps the backoff between connection attempts.
+	maxReconnectDelay = 5 * time.Second
 )
 
-// A CRI is a container runtime that speaks the Container Runtime Interface, version 1: containerd since 1.6, CRI-O
-// since 1.23. It is safe for concurrent use.
+// Client is a client for CRI v1, which requires containerd 1.6 or CRI-O 1.23 or later. It is safe for concurrent use.
 type Client struct {
-	endpoint   string
-	connection *grpc.ClientConn
-	client     cri.RuntimeServiceClient
+	endpoint string
+	conn     *grpc.ClientConn
+	client   cri.RuntimeServiceClient
 
 	mu    sync.Mutex
-	known map[string]knownSandbox // by the runtime's id; guarded by mu
+	cache map[string]cachedSandbox // keyed by sandbox ID; guarded by mu
 }
 
-// A knownSandbox needs no further question while the runtime lists it in the same state.
-type knownSandbox struct {
+// cachedSandbox is a sandbox status that remains valid until the sandbox changes state.
+type cachedSandbox struct {
 	podip.Sandbox
 	state cri.PodSandboxState
 }
 
-// NewCRI prepares questions to the runtime that listens on a socket, given as unix:///run/containerd/containerd.sock or
-// as a path. It connects when it is asked something, and again when that ended. Close it.
+// New returns a Client for endpoint, which must be a unix:// URL or an absolute socket path. The client connects lazily
+// and reconnects automatically. The caller must call Close.
 func New(endpoint string) (*Client, error) {
 	path := strings.TrimPrefix(endpoint, "unix://")
 	if !strings.HasPrefix(path, "/") {
-		return nil, fmt.Errorf("the container runtime's endpoint %q is not a socket such as "+
-			"unix:///run/containerd/containerd.sock", endpoint)
+		return nil, fmt.Errorf("invalid container runtime endpoint %q: must be a socket such as unix:///run/containerd/containerd.sock", endpoint)
 	}
-	pauses := backoff.DefaultConfig
-	pauses.MaxDelay = criPause
-	connection, err := grpc.NewClient("unix:"+path,
-		grpc.WithTransportCredentials(insecure.NewCredentials()), // a socket of this machine
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(criMessage)),
-		grpc.WithConnectParams(grpc.ConnectParams{Backoff: pauses, MinConnectTimeout: criTimeout}),
+	backoffConfig := backoff.DefaultConfig
+	backoffConfig.MaxDelay = maxReconnectDelay
+	conn, err := grpc.NewClient("unix:"+path,
+		grpc.WithTransportCredentials(insecure.NewCredentials()), // local Unix socket
+		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(maxMessageBytes)),
+		grpc.WithConnectParams(grpc.ConnectParams{Backoff: backoffConfig, MinConnectTimeout: requestTimeout}),
 	)
 	if err != nil {
-		return nil, fmt.Errorf("prepare questions to the container runtime at %s: %w", endpoint, err)
+		return nil, fmt.Errorf("create client for container runtime at %s: %w", endpoint, err)
 	}
-	return &Client{endpoint: endpoint, connection: connection, client: cri.NewRuntimeServiceClient(connection),
-		known: map[string]knownSandbox{}}, nil
+	return &Client{endpoint: endpoint, conn: conn, client: cri.NewRuntimeServiceClient(conn),
+		cache: map[string]cachedSandbox{}}, nil
 }
 
-// Close ends the connection.
-func (c *Client) Close() error { return c.connection.Close() }
+// Close closes the connection.
+func (c *Client) Close() error { return c.conn.Close() }
 
-// Version is the runtime's name and version.
+// Version returns the name and version of the runtime.
 func (c *Client) Version(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, criTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	v, err := c.client.Version(ctx, &cri.VersionRequest{})
 	if err != nil {
-		return "", c.explain(err)
+		return "", c.describeError(err)
 	}
 	return v.RuntimeName + " " + v.RuntimeVersion, nil
 }
 
-// Sandboxes are those that live. Each is asked about once: one that is ready keeps its addresses, and one that has lost
-// them has none again.
+// Sandboxes returns the sandboxes that are ready or still hold IPs. It returns no partial results on error. Statuses
+// are cached, because a ready sandbox keeps its IPs and a stopped one never regains released IPs.
 func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
-	ctx, cancel := context.WithTimeout(ctx, criTimeout)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	list, err := c.client.ListPodSandbox(ctx, &cri.ListPodSandboxRequest{})
 	if err != nil {
-		return nil, c.explain(err)
+		return nil, c.describeError(err)
 	}
 	c.mu.Lock()
-	defer c.mu.Unlock() // one asks, others wait for what it learns
-	known := make(map[string]knownSandbox, len(list.Items))
-	var living []podip.Sandbox
+	defer c.mu.Unlock() // held across RPCs so that concurrent callers reuse the results
+	cache := make(map[string]cachedSandbox, len(list.Items))
+	var live []podip.Sandbox
 	for _, item := range list.Items {
-		k, is := c.known[item.Id]
-		if !is || k.state != item.State {
-			var final bool
-			if k, final, err = c.sandbox(ctx, item); err != nil {
+		k, ok := c.cache[item.Id]
+		if !ok || k.state != item.State {
+			var cacheable bool
+			if k, cacheable, err = c.getSandbox(ctx, item); err != nil {
 				return nil, err
 			}
-			is = final
+			ok = cacheable
 		}
-		if is {
-			known[item.Id] = k
+		if ok {
+			cache[item.Id] = k
 		}
 		if k.Ready || len(k.IPs) > 0 {
-			living = append(living, k.Sandbox)
+			live = append(live, k.Sandbox)
 		}
 	}
-	c.known = known
-	return living, nil
+	c.cache = cache
+	return live, nil
 }
 
-// sandbox asks about one sandbox. final tells that the answer holds as long as its state does.
-func (c *Client) sandbox(ctx context.Context, item *cri.PodSandbox) (k knownSandbox, final bool, err error) {
+// getSandbox fetches the status of a sandbox. cacheable reports whether it is valid until the next state change.
+func (c *Client) getSandbox(ctx context.Context, item *cri.PodSandbox) (k cachedSandbox, cacheable bool, err error) {
 	m := item.GetMetadata()
 	k.Pod = podip.PodRef{Namespace: m.GetNamespace(), Name: m.GetName(), UID: m.GetUid()}
 	response, err := c.client.PodSandboxStatus(ctx, &cri.PodSandboxStatusRequest{PodSandboxId: item.Id})
 	switch {
-	case status.Code(err) == codes.NotFound: // it was removed meanwhile
+	case status.Code(err) == codes.NotFound: // removed since it was listed
 		k.state = cri.PodSandboxState_SANDBOX_NOTREADY
 		return k, false, nil
 	case err != nil:
-		return k, false, c.explain(err)
+		return k, false, c.describeError(err)
 	}
 	s := response.GetStatus()
 	k.state = s.GetState()
@@ -143,7 +140,7 @@ func (c *Client) sandbox(ctx context.Context, item *cri.PodSandbox) (k knownSand
 		}
 		a, err := netip.ParseAddr(text)
 		if err != nil {
-			return k, false, fmt.Errorf("the container runtime at %s gives pod %s the address %q, which is none",
+			return k, false, fmt.Errorf("container runtime at %s reported pod %s with invalid IP %q",
 				c.endpoint, k.Pod, text)
 		}
 		k.IPs = append(k.IPs, a.Unmap().WithZone(""))
@@ -151,21 +148,21 @@ func (c *Client) sandbox(ctx context.Context, item *cri.PodSandbox) (k knownSand
 	return k, k.Ready == (len(k.IPs) > 0), nil
 }
 
-// explain turns an error into what an operator can do about it.
-func (c *Client) explain(err error) error {
-	why := status.Convert(err)
-	text := why.Message()
+// describeError adds the endpoint and a troubleshooting hint to a gRPC error.
+func (c *Client) describeError(err error) error {
+	st := status.Convert(err)
+	text := st.Message()
 	switch {
-	case why.Code() == codes.DeadlineExceeded:
-		text = fmt.Sprintf("it did not answer within %s (%s)", criTimeout, text)
-	case why.Code() == codes.Unimplemented:
-		text = "it does not speak version 1 of the Container Runtime Interface (" + text +
-			"); is this the socket of the one that the kubelet uses?"
+	case st.Code() == codes.DeadlineExceeded:
+		text = fmt.Sprintf("timed out after %s (%s)", requestTimeout, text)
+	case st.Code() == codes.Unimplemented:
+		text = "CRI v1 is not supported (" + text +
+			"); use the same socket as the kubelet"
 	case strings.Contains(text, "no such file"), strings.Contains(text, "connection refused"):
-		text = "nobody listens there (" + text +
-			"); is kernel.runtimeEndpoint right, and the socket mounted into the agent's container?"
+		text = "cannot connect to socket (" + text +
+			"); check that kernel.runtimeEndpoint is correct and the socket is mounted into the agent's container"
 	case strings.Contains(text, "permission denied"):
-		text = "the agent may not connect (" + text + "); it must run as root"
+		text = "access denied (" + text + "); run the agent as root"
 	}
-	return fmt.Errorf("ask the container runtime at %s: %s", c.endpoint, text)
+	return fmt.Errorf("query container runtime at %s: %s", c.endpoint, text)
 }

@@ -10,13 +10,13 @@ import (
 	"github.com/unstale/unstale/test/node"
 )
 
-// What a real containerd says of pods that start, that end, and that are taken away.
-func TestCRIOfContainerd(t *testing.T) {
+// TestContainerd runs, stops and removes pods in a real containerd.
+func TestContainerd(t *testing.T) {
 	c := node.NewContainerd(t, node.Options{IPv4: "10.99.1.0/24", IPv6: "fd99:1::/64"})
-	runtime := newCRI(t, "unix://"+c.Socket)
+	runtime := newTestClient(t, "unix://"+c.Socket)
 	version, err := runtime.Version(t.Context())
 	if err != nil || !strings.HasPrefix(version, "containerd ") {
-		t.Errorf("%q, %v", version, err)
+		t.Errorf("Version() = %q, %v, want containerd", version, err)
 	}
 	run := func(uid string, hostNetwork bool) string {
 		t.Helper()
@@ -27,24 +27,24 @@ func TestCRIOfContainerd(t *testing.T) {
 		}
 		return id
 	}
-	has := func(want string) {
+	expectSandboxes := func(want string) {
 		t.Helper()
-		if got := sandboxesOf(t, runtime); got != want {
+		if got := listSandboxes(t, runtime); got != want {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
-	has("")
+	expectSandboxes("")
 	a := run("A", false)
 	run("B", true)
-	has("A 10.99.1.2 fd99:1::2, B")
+	expectSandboxes("A 10.99.1.2 fd99:1::2, B")
 	testutil.NoError(t, c.StopPod(t.Context(), a))
-	has("B")
+	expectSandboxes("B")
 	run("C", false)
-	has("B, C 10.99.1.3 fd99:1::3")
+	expectSandboxes("B, C 10.99.1.3 fd99:1::3")
 	testutil.NoError(t, c.RemovePod(t.Context(), a))
-	has("B, C 10.99.1.3 fd99:1::3")
+	expectSandboxes("B, C 10.99.1.3 fd99:1::3")
 	testutil.NoError(t, c.Close())
 	if _, err := runtime.Sandboxes(t.Context()); err == nil {
-		t.Error("one that has ended answers")
+		t.Error("expected an error after containerd stopped")
 	}
 }

@@ -19,15 +19,15 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
-// A fakeCRI answers as a container runtime does whose sandboxes the test says. It prints what it has.
+// fakeCRI is an in-memory CRI runtime service.
 type fakeCRI struct {
 	cri.UnimplementedRuntimeServiceServer
 	mu        sync.Mutex
-	sandboxes map[string]*cri.PodSandboxStatus // by id
+	sandboxes map[string]*cri.PodSandboxStatus // keyed by ID
 	err       error
 	hang      bool
-	asked     []string // the ids
-	answering func(id string)
+	requested []string // IDs passed to PodSandboxStatus
+	onStatus  func(id string)
 }
 
 func (f *fakeCRI) String() string {
@@ -58,9 +58,9 @@ func (f *fakeCRI) PodSandboxStatus(_ context.Context, r *cri.PodSandboxStatusReq
 	error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.asked = append(f.asked, r.PodSandboxId)
-	if f.answering != nil {
-		f.answering(r.PodSandboxId)
+	f.requested = append(f.requested, r.PodSandboxId)
+	if f.onStatus != nil {
+		f.onStatus(r.PodSandboxId)
 	}
 	s := f.sandboxes[r.PodSandboxId]
 	if s == nil {
@@ -69,8 +69,8 @@ func (f *fakeCRI) PodSandboxStatus(_ context.Context, r *cri.PodSandboxStatusReq
 	return &cri.PodSandboxStatusResponse{Status: s}, nil
 }
 
-// set gives it a sandbox of the pod of that UID, or takes it away: "".
-func (f *fakeCRI) set(id, uid string, state cri.PodSandboxState, network cri.NamespaceMode, ips ...string) {
+// setSandbox creates or replaces a sandbox. An empty uid deletes it.
+func (f *fakeCRI) setSandbox(id, uid string, state cri.PodSandboxState, network cri.NamespaceMode, ips ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if uid == "" {
@@ -90,23 +90,23 @@ func (f *fakeCRI) set(id, uid string, state cri.PodSandboxState, network cri.Nam
 	f.sandboxes[id] = s
 }
 
-func (f *fakeCRI) do(do func()) {
+func (f *fakeCRI) withLock(fn func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	do()
+	fn()
 }
 
-// questions are the ids that were asked about since the last call.
-func (f *fakeCRI) questions() string {
+// drainRequests returns the sorted IDs passed to PodSandboxStatus since the previous call.
+func (f *fakeCRI) drainRequests() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	asked := f.asked
-	f.asked = nil
-	slices.Sort(asked)
-	return strings.Join(asked, " ")
+	requested := f.requested
+	f.requested = nil
+	slices.Sort(requested)
+	return strings.Join(requested, " ")
 }
 
-// serve starts the fake on a socket of its own.
+// serve listens on socket until stop is called or the test ends.
 func (f *fakeCRI) serve(t *testing.T, socket string) (stop func()) {
 	t.Helper()
 	listener, err := net.Listen("unix", socket)
@@ -115,11 +115,11 @@ func (f *fakeCRI) serve(t *testing.T, socket string) (stop func()) {
 	}
 	server := grpc.NewServer()
 	cri.RegisterRuntimeServiceServer(server, f)
-	var serving sync.WaitGroup
-	serving.Go(func() { _ = server.Serve(listener) })
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = server.Serve(listener) })
 	stop = sync.OnceFunc(func() {
 		server.Stop()
-		serving.Wait()
+		wg.Wait()
 	})
 	t.Cleanup(stop)
 	return stop
@@ -130,10 +130,10 @@ func newFakeCRI(t *testing.T) (*fakeCRI, *Client) {
 	f := &fakeCRI{sandboxes: map[string]*cri.PodSandboxStatus{}}
 	socket := filepath.Join(t.TempDir(), "cri.sock")
 	f.serve(t, socket)
-	return f, newCRI(t, "unix://"+socket)
+	return f, newTestClient(t, "unix://"+socket)
 }
 
-func newCRI(t *testing.T, endpoint string) *Client {
+func newTestClient(t *testing.T, endpoint string) *Client {
 	t.Helper()
 	c, err := New(endpoint)
 	if err != nil {
@@ -143,8 +143,8 @@ func newCRI(t *testing.T, endpoint string) *Client {
 	return c
 }
 
-// sandboxesOf are what the runtime says, as "A 10.0.0.1 fd00::1".
-func sandboxesOf(t *testing.T, c *Client) string {
+// listSandboxes formats the result of c.Sandboxes, for example "A 10.0.0.1 fd00::1".
+func listSandboxes(t *testing.T, c *Client) string {
 	t.Helper()
 	sandboxes, err := c.Sandboxes(t.Context())
 	if err != nil {
@@ -154,7 +154,7 @@ func sandboxesOf(t *testing.T, c *Client) string {
 	for _, s := range sandboxes {
 		text := s.Pod.UID
 		if !s.Ready {
-			text += " (ended)"
+			text += " (stopped)"
 		}
 		for _, a := range s.IPs {
 			text += " " + a.String()
@@ -166,155 +166,155 @@ func sandboxesOf(t *testing.T, c *Client) string {
 }
 
 const (
-	ready    = cri.PodSandboxState_SANDBOX_READY
-	notReady = cri.PodSandboxState_SANDBOX_NOTREADY
-	ofPod    = cri.NamespaceMode_POD
-	ofNode   = cri.NamespaceMode_NODE
+	ready       = cri.PodSandboxState_SANDBOX_READY
+	notReady    = cri.PodSandboxState_SANDBOX_NOTREADY
+	podNetwork  = cri.NamespaceMode_POD
+	nodeNetwork = cri.NamespaceMode_NODE
 )
 
 func TestCRISandboxes(t *testing.T) {
 	f, c := newFakeCRI(t)
-	if got := sandboxesOf(t, c); got != "" {
-		t.Error(got)
+	if got := listSandboxes(t, c); got != "" {
+		t.Errorf("unexpected result %q", got)
 	}
-	f.set("1", "A", ready, ofPod, "10.0.0.1", "fd00::1")
-	f.set("2", "B", notReady, ofPod, "10.0.0.2") // its network is still there
-	f.set("3", "C", notReady, ofPod)             // its network is gone
-	f.set("4", "D", ready, ofNode, "192.168.0.1")
-	f.set("5", "E", ready, ofPod, "::ffff:10.0.0.5")
-	f.set("6", "F", ready, ofPod) // between two words of the runtime
-	f.do(func() { f.sandboxes["7"] = &cri.PodSandboxStatus{Id: "7"} })
-	if got := sandboxesOf(t, c); got != ", A 10.0.0.1 fd00::1, B (ended) 10.0.0.2, D, E 10.0.0.5, F" {
-		t.Error(got)
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1", "fd00::1")
+	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2") // network not yet torn down
+	f.setSandbox("3", "C", notReady, podNetwork)             // network torn down
+	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1")
+	f.setSandbox("5", "E", ready, podNetwork, "::ffff:10.0.0.5")
+	f.setSandbox("6", "F", ready, podNetwork) // IP not yet reported
+	f.withLock(func() { f.sandboxes["7"] = &cri.PodSandboxStatus{Id: "7"} })
+	if got := listSandboxes(t, c); got != ", A 10.0.0.1 fd00::1, B (stopped) 10.0.0.2, D, E 10.0.0.5, F" {
+		t.Errorf("unexpected result %q", got)
 	}
-	if got := sandboxesOf(t, c); got != ", A 10.0.0.1 fd00::1, B (ended) 10.0.0.2, D, E 10.0.0.5, F" {
-		t.Error(got)
+	if got := listSandboxes(t, c); got != ", A 10.0.0.1 fd00::1, B (stopped) 10.0.0.2, D, E 10.0.0.5, F" {
+		t.Errorf("unexpected result %q", got)
 	}
 }
 
-// Each is asked about again only while its answer may be another.
-func TestCRIAsksOnce(t *testing.T) {
+// TestCRICachesStatus checks that a status is only fetched again if it can have changed.
+func TestCRICachesStatus(t *testing.T) {
 	f, c := newFakeCRI(t)
-	f.set("1", "A", ready, ofPod, "10.0.0.1")
-	f.set("2", "B", notReady, ofPod, "10.0.0.2")
-	f.set("3", "C", notReady, ofPod)
-	f.set("4", "D", ready, ofNode, "192.168.0.1")
-	f.set("6", "F", ready, ofPod)
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2")
+	f.setSandbox("3", "C", notReady, podNetwork)
+	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1")
+	f.setSandbox("6", "F", ready, podNetwork)
 	for _, want := range []string{"1 2 3 4 6", "2 6", "2 6"} {
-		sandboxesOf(t, c)
-		if got := f.questions(); got != want {
-			t.Errorf("asked about %s, want %s", got, want)
+		listSandboxes(t, c)
+		if got := f.drainRequests(); got != want {
+			t.Errorf("got status requests for %s, want %s", got, want)
 		}
 	}
-	f.set("1", "A", notReady, ofPod, "10.0.0.1")
-	f.set("2", "B", notReady, ofPod)
-	f.set("6", "F", ready, ofPod, "10.0.0.6")
-	f.set("4", "", notReady, ofNode)
-	if got := sandboxesOf(t, c); got != "A (ended) 10.0.0.1, F 10.0.0.6" {
-		t.Error(got)
+	f.setSandbox("1", "A", notReady, podNetwork, "10.0.0.1")
+	f.setSandbox("2", "B", notReady, podNetwork)
+	f.setSandbox("6", "F", ready, podNetwork, "10.0.0.6")
+	f.setSandbox("4", "", notReady, nodeNetwork)
+	if got := listSandboxes(t, c); got != "A (stopped) 10.0.0.1, F 10.0.0.6" {
+		t.Errorf("unexpected result %q", got)
 	}
-	if got := f.questions(); got != "1 2 6" {
-		t.Error(got)
+	if got := f.drainRequests(); got != "1 2 6" {
+		t.Errorf("unexpected result %q", got)
 	}
-	f.set("1", "A", notReady, ofPod)
-	if got := sandboxesOf(t, c); got != "F 10.0.0.6" {
-		t.Error(got)
+	f.setSandbox("1", "A", notReady, podNetwork)
+	if got := listSandboxes(t, c); got != "F 10.0.0.6" {
+		t.Errorf("unexpected result %q", got)
 	}
-	f.set("4", "D", ready, ofPod, "10.0.0.4") // an id that was given away
-	if got := sandboxesOf(t, c); got != "D 10.0.0.4, F 10.0.0.6" {
-		t.Error(got)
+	f.setSandbox("4", "D", ready, podNetwork, "10.0.0.4") // reused ID
+	if got := listSandboxes(t, c); got != "D 10.0.0.4, F 10.0.0.6" {
+		t.Errorf("unexpected result %q", got)
 	}
-	if len(c.known) != 5 {
-		t.Errorf("%d are remembered, of 5", len(c.known))
+	if len(c.cache) != 5 {
+		t.Errorf("cache size = %d, want 5", len(c.cache))
 	}
 }
 
-// One that goes or ends between the list and the question about it is no error.
-func TestCRISandboxChangesMeanwhile(t *testing.T) {
+// TestCRISandboxChangesAfterList removes or stops a sandbox between ListPodSandbox and PodSandboxStatus.
+func TestCRISandboxChangesAfterList(t *testing.T) {
 	f, c := newFakeCRI(t)
-	f.set("1", "A", ready, ofPod, "10.0.0.1")
-	f.do(func() { f.answering = func(id string) { delete(f.sandboxes, id) } })
-	if got := sandboxesOf(t, c); got != "" {
-		t.Error(got)
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	f.withLock(func() { f.onStatus = func(id string) { delete(f.sandboxes, id) } })
+	if got := listSandboxes(t, c); got != "" {
+		t.Errorf("unexpected result %q", got)
 	}
-	f.set("1", "A", ready, ofPod, "10.0.0.1")
-	f.do(func() {
-		f.answering = func(id string) {
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	f.withLock(func() {
+		f.onStatus = func(id string) {
 			f.sandboxes[id] = &cri.PodSandboxStatus{Id: id, State: notReady, Metadata: f.sandboxes[id].Metadata}
 		}
 	})
-	if got := sandboxesOf(t, c); got != "" {
-		t.Error(got)
+	if got := listSandboxes(t, c); got != "" {
+		t.Errorf("unexpected result %q", got)
 	}
-	f.do(func() { f.answering = nil })
-	f.set("1", "A", ready, ofPod, "10.0.0.1")
-	if got := sandboxesOf(t, c); got != "A 10.0.0.1" {
-		t.Error(got)
+	f.withLock(func() { f.onStatus = nil })
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	if got := listSandboxes(t, c); got != "A 10.0.0.1" {
+		t.Errorf("unexpected result %q", got)
 	}
 }
 
-// Each failure says to whom, what, and what to do; none of them is an answer.
+// TestCRIErrors checks that errors include the endpoint, cause and hint, and come without partial results.
 func TestCRIErrors(t *testing.T) {
 	f, c := newFakeCRI(t)
-	f.set("1", "A", ready, ofPod, "10.0.0.1")
-	says := func(c *Client, words ...string) {
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	expectError := func(c *Client, substrings ...string) {
 		t.Helper()
 		sandboxes, err := c.Sandboxes(t.Context())
 		if err == nil || sandboxes != nil {
-			t.Errorf("%v, %v", sandboxes, err)
+			t.Errorf("Sandboxes() = %v, %v, want nil and an error", sandboxes, err)
 			return
 		}
-		for _, w := range append(words, "ask the container runtime at "+c.endpoint) {
+		for _, w := range append(substrings, "query container runtime at "+c.endpoint) {
 			if !strings.Contains(err.Error(), w) {
-				t.Errorf("%q does not say %q", err, w)
+				t.Errorf("error %q does not contain %q", err, w)
 			}
 		}
 	}
-	f.do(func() { f.err = status.Error(codes.Internal, "it broke") })
-	says(c, "it broke")
-	f.do(func() { f.err = status.Error(codes.Unimplemented, "unknown service") })
-	says(c, "does not speak version 1 of the Container Runtime Interface", "unknown service")
-	f.do(func() { f.err = status.Error(codes.DeadlineExceeded, "slow") })
-	says(c, "did not answer within 5s")
-	f.do(func() { f.err = nil })
-	f.set("1", "A", ready, ofPod, "x", "y")
+	f.withLock(func() { f.err = status.Error(codes.Internal, "injected error") })
+	expectError(c, "injected error")
+	f.withLock(func() { f.err = status.Error(codes.Unimplemented, "unknown service") })
+	expectError(c, "CRI v1 is not supported", "unknown service")
+	f.withLock(func() { f.err = status.Error(codes.DeadlineExceeded, "slow") })
+	expectError(c, "timed out after 5s")
+	f.withLock(func() { f.err = nil })
+	f.setSandbox("1", "A", ready, podNetwork, "x", "y")
 	if _, err := c.Sandboxes(t.Context()); err == nil ||
-		!strings.Contains(err.Error(), `gives pod ns/a the address "x", which is none`) {
-		t.Errorf("%v", err)
+		!strings.Contains(err.Error(), `reported pod ns/a with invalid IP "x"`) {
+		t.Errorf("got %v, want an invalid IP error", err)
 	}
-	f.set("1", "A", ready, ofPod, "10.0.0.1")
-	if got := sandboxesOf(t, c); got != "A 10.0.0.1" {
-		t.Error(got)
-	}
-
-	nobody := filepath.Join(t.TempDir(), "nobody.sock")
-	says(newCRI(t, nobody), "nobody listens there", "mounted into the agent's container")
-	if _, err := newCRI(t, nobody).Version(t.Context()); err == nil ||
-		!strings.Contains(err.Error(), "nobody listens there") {
-		t.Errorf("%v", err)
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	if got := listSandboxes(t, c); got != "A 10.0.0.1" {
+		t.Errorf("unexpected result %q", got)
 	}
 
-	f.do(func() { f.hang = true })
+	missingSocket := filepath.Join(t.TempDir(), "missing.sock")
+	expectError(newTestClient(t, missingSocket), "cannot connect to socket", "mounted into the agent's container")
+	if _, err := newTestClient(t, missingSocket).Version(t.Context()); err == nil ||
+		!strings.Contains(err.Error(), "cannot connect to socket") {
+		t.Errorf("got %v, want a connection error", err)
+	}
+
+	f.withLock(func() { f.hang = true })
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if _, err := c.Sandboxes(ctx); err == nil {
-		t.Error("no error after the end of the context")
+		t.Error("expected an error for a canceled context")
 	}
 }
 
-// A runtime that is started again is found again.
-func TestCRIStartsAgain(t *testing.T) {
+// TestCRIReconnects checks that the client recovers from a runtime restart.
+func TestCRIReconnects(t *testing.T) {
 	f := &fakeCRI{sandboxes: map[string]*cri.PodSandboxStatus{}}
-	f.set("1", "A", ready, ofPod, "10.0.0.1")
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
 	socket := filepath.Join(t.TempDir(), "cri.sock")
 	stop := f.serve(t, socket)
-	c := newCRI(t, socket)
-	if got := sandboxesOf(t, c); got != "A 10.0.0.1" {
-		t.Error(got)
+	c := newTestClient(t, socket)
+	if got := listSandboxes(t, c); got != "A 10.0.0.1" {
+		t.Errorf("unexpected result %q", got)
 	}
 	stop()
 	if _, err := c.Sandboxes(t.Context()); err == nil {
-		t.Error("one that is down answers")
+		t.Error("expected an error while the runtime is down")
 	}
 	f.serve(t, socket)
 	for {
@@ -325,14 +325,14 @@ func TestCRIStartsAgain(t *testing.T) {
 		if t.Context().Err() != nil {
 			t.Fatal(err)
 		}
-		c.connection.ResetConnectBackoff()
+		c.conn.ResetConnectBackoff()
 	}
 }
 
-func TestNewCRI(t *testing.T) {
+func TestNewRejectsInvalidEndpoint(t *testing.T) {
 	for _, endpoint := range []string{"", "tcp://127.0.0.1:1", "unix://relative", "relative", "npipe:////./pipe/x"} {
 		if c, err := New(endpoint); err == nil {
-			testutil.NoError(t, errors.Join(errors.New(endpoint+" is accepted"), c.Close()))
+			testutil.NoError(t, errors.Join(errors.New(endpoint+": expected an invalid endpoint error"), c.Close()))
 		}
 	}
 }

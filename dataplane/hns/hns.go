@@ -1,3 +1,5 @@
+// Package hns implements dataplane.Table for the Windows Host Networking Service (HNS). ACLTable covers network policy
+// ACLs on pod endpoints, and OrphanTable covers endpoints without a container.
 package hns
 
 import (
@@ -15,98 +17,95 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// HNS are the rules that network policies put on the endpoints (the network interfaces) of Windows pods, in the Host
-// Networking Service: access control lists (ACLs), whose Ids name their policies. It takes an endpoint's policies as a
-// whole only, so all else is given back as it was read.
+// ACLTable exposes the access control lists (ACLs) that implement network policies on pod endpoints. HNS can only
+// replace the full policy list of an endpoint, so unrelated policies are written back unchanged. An ACLTable is not
+// safe for concurrent use.
 type ACLTable struct {
-	// Prefix is what the Ids begin with that are looked at. The network policy's namespace follows, a hyphen, and its
-	// name.
+	// Prefix selects ACLs with an Id of the form <Prefix><namespace>-<name>.
 	Prefix string
 
-	Client *Client             // nil: there is none here
-	read   map[string][]Policy // what the last Read found, by endpoint
-	owed   map[string][]Policy // what could not be given back yet, by endpoint
+	Client         *Client             // nil on platforms without HNS
+	lastRead       map[string][]Policy // policies from the last Read, by endpoint ID
+	pendingRestore map[string][]Policy // policies that failed to restore, by endpoint ID
 }
 
-// NewHNS are those of this host.
+// NewACLTable returns an ACLTable that uses DefaultClient.
 func NewACLTable(prefix string) *ACLTable { return &ACLTable{Prefix: prefix, Client: DefaultClient} }
 
-// HNSTarget is the name of the target.
+// ACLTargetName is the target name for ACLTable.
 const ACLTargetName = "hns"
 
-// An HNSService is the Host Networking Service, or what stands in for it. Its calls take as long as they like and
-// cannot be ended.
+// Service abstracts the HNS API. Calls may block indefinitely and cannot be canceled.
 type Service interface {
-	// Endpoints are those of this host that a container is attached to; with an id that one only, if it is there.
+	// Endpoints lists the local attached endpoints. If id is set, it returns only that endpoint, if it exists.
 	Endpoints(id string) ([]Endpoint, error)
-	// Orphans are those of this host that no container has.
+	// Orphans lists the local endpoints that are not attached to a container.
 	Orphans() ([]Endpoint, error)
-	// Delete deletes an endpoint, if it is there.
+	// Delete deletes an endpoint. A missing endpoint is not an error.
 	Delete(id string) error
-	// Replace gives an endpoint these policies instead of those that it has.
-	// Removing single ones is reported not to work.
+	// Replace overwrites all policies of an endpoint. Removing individual policies is reported not to work.
 	Replace(id string, policies []Policy) error
-	// Add gives an endpoint more policies.
+	// Add appends policies to an endpoint.
 	Add(id string, policies []Policy) error
 }
 
-// An HNSEndpoint is a network interface of a container.
+// Endpoint is the network interface of a container.
 type Endpoint struct {
 	ID       string
 	IPs      []netip.Addr
 	Policies []Policy
-	// Properties are all of it, as JSON, for the log.
+	// Properties is the full endpoint as JSON, for logging.
 	Properties []byte
 }
 
-// An HNSPolicy is one of the many things that are said of an endpoint, with the JSON that HNS has for it.
+// Policy is an HNS endpoint policy. Settings holds raw JSON.
 type Policy struct{ Type, Settings string }
 
-// aclType is the type of those that are looked at.
+// PolicyTypeACL is the Policy.Type of ACLs.
 const PolicyTypeACL = "ACL"
 
-// noEndpoint is the id of none: with it HNS only shows that it answers.
-const noEndpoint = "00000000-0000-0000-0000-000000000000"
+// probeEndpointID is the nil GUID. It matches no endpoint and is used to check that HNS responds.
+const probeEndpointID = "00000000-0000-0000-0000-000000000000"
 
-// Read lists the endpoints once, whatever is wanted of them. Before that endpoints get back what they are owed; until
-// they have it, it is tried again soon.
-func (h *ACLTable) Read(ctx context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	var owes error
-	for id, policies := range h.owed {
-		owes = cmp.Or(h.giveBack(ctx, id, policies), owes)
+// Read retries pending restores, then calls visit for each network policy ACL on the endpoints that match filter. It
+// returns an error while a restore is pending, so that the caller retries.
+func (h *ACLTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	var restoreErr error
+	for id, policies := range h.pendingRestore {
+		restoreErr = cmp.Or(h.restorePolicies(ctx, id, policies), restoreErr)
 	}
-	return cmp.Or(h.list(ctx, wanted, found), owes)
+	return cmp.Or(h.listEntries(ctx, filter, visit), restoreErr)
 }
 
-func (h *ACLTable) list(ctx context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	if wanted.Empty() {
-		_, err := h.endpoints(ctx, "see whether the Host Networking Service answers", noEndpoint)
+func (h *ACLTable) listEntries(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	if filter.Empty() {
+		_, err := h.getEndpoints(ctx, "probe the Host Networking Service", probeEndpointID)
 		return err
 	}
-	endpoints, err := callHNS(ctx, h.Client, ListTimeout, "list the endpoints",
+	endpoints, err := callHNS(ctx, h.Client, ListTimeout, "list endpoints",
 		func(s Service) ([]Endpoint, error) { return s.Endpoints("") })
-	h.read = map[string][]Policy{}
+	h.lastRead = map[string][]Policy{}
 	for n := range endpoints {
 		e := &endpoints[n]
-		i := slices.IndexFunc(e.IPs, wanted.Has)
-		if _, twice := h.read[e.ID]; i < 0 || twice { // its state changed while they were listed
+		i := slices.IndexFunc(e.IPs, filter.Has)
+		if _, seen := h.lastRead[e.ID]; i < 0 || seen { // an endpoint that changes state can be listed twice
 			continue
 		}
-		address, others := e.IPs[i], slices.Delete(slices.Clone(e.IPs), i, i+1)
-		h.read[e.ID] = e.Policies
+		address, otherIPs := e.IPs[i], slices.Delete(slices.Clone(e.IPs), i, i+1)
+		h.lastRead[e.ID] = e.Policies
 		for _, p := range e.Policies {
-			if entry, is := h.entry(p); is {
-				entry.Table, entry.IP, entry.OtherIPs = e.ID, address, others
-				found(entry)
+			if entry, ok := h.parseEntry(p); ok {
+				entry.Table, entry.IP, entry.OtherIPs = e.ID, address, otherIPs
+				visit(entry)
 			}
 		}
 	}
 	return err
 }
 
-// entry is what is reported of a policy; false for all that no network policy gave. Their writer has ACLs of its own,
-// which every pod needs: their Ids have no second part.
-func (h *ACLTable) entry(p Policy) (dataplane.Entry, bool) {
+// parseEntry converts a network policy ACL to an Entry. It returns false for any other policy, including the base ACLs
+// that every pod needs, whose Ids lack the <namespace>-<name> suffix.
+func (h *ACLTable) parseEntry(p Policy) (dataplane.Entry, bool) {
 	var acl struct {
 		ID                string `json:"Id"`
 		Action, Direction any
@@ -114,9 +113,9 @@ func (h *ACLTable) entry(p Policy) (dataplane.Entry, bool) {
 	if p.Type != PolicyTypeACL || json.Unmarshal([]byte(p.Settings), &acl) != nil {
 		return dataplane.Entry{}, false
 	}
-	policy, ours := strings.CutPrefix(acl.ID, h.Prefix)
+	policy, hasPrefix := strings.CutPrefix(acl.ID, h.Prefix)
 	namespace, name, _ := strings.Cut(policy, "-")
-	if !ours || namespace == "" || name == "" {
+	if !hasPrefix || namespace == "" || name == "" {
 		return dataplane.Entry{}, false
 	}
 	return dataplane.Entry{
@@ -125,58 +124,59 @@ func (h *ACLTable) entry(p Policy) (dataplane.Entry, bool) {
 	}, true
 }
 
-// byEndpoint calls do for each endpoint that has some of the entries, with where these are.
-func byEndpoint(entries []dataplane.Entry, do func(id string, which []int)) {
-	which := map[string][]int{}
+// forEachEndpoint groups entries by endpoint and calls fn with the indexes of each group.
+func forEachEndpoint(entries []dataplane.Entry, fn func(id string, indexes []int)) {
+	indexes := map[string][]int{}
 	var ids []string
 	for i, e := range entries {
-		if which[e.Table] == nil {
+		if indexes[e.Table] == nil {
 			ids = append(ids, e.Table)
 		}
-		which[e.Table] = append(which[e.Table], i)
+		indexes[e.Table] = append(indexes[e.Table], i)
 	}
 	for _, id := range ids {
-		do(id, which[id])
+		fn(id, indexes[id])
 	}
 }
 
-// beginTime is how long endpoints are begun with: what was asked about their addresses is too old then.
-const beginTime = time.Second
+// removalWindow limits how long Remove keeps starting on further endpoints. After that the caller's IP ownership check
+// is outdated, and the remaining entries are deferred.
+const removalWindow = time.Second
 
-// Remove gives each endpoint its policies without those. All connections of the endpoint are begun anew by that, so it
-// is done once for each, and only where something goes.
+// Remove deletes ACLs and returns one outcome per entry. Replacing policies resets all connections of an endpoint, so
+// each affected endpoint is updated only once.
 func (h *ACLTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
-	begun := time.Now()
-	byEndpoint(entries, func(id string, which []int) {
-		if time.Since(begun) > beginTime {
-			for _, n := range which {
+	start := time.Now()
+	forEachEndpoint(entries, func(id string, indexes []int) {
+		if time.Since(start) > removalWindow {
+			for _, n := range indexes {
 				outcomes[n] = dataplane.Outcome{Result: dataplane.Deferred}
 			}
 			return
 		}
-		going := make([]Policy, len(which))
-		for i, n := range which {
-			going[i] = Policy{PolicyTypeACL, string(entries[n].Value)}
+		toDelete := make([]Policy, len(indexes))
+		for i, n := range indexes {
+			toDelete[i] = Policy{PolicyTypeACL, string(entries[n].Value)}
 		}
-		for i, outcome := range h.remove(ctx, id, going) {
-			outcomes[which[i]] = outcome
+		for i, outcome := range h.removePolicies(ctx, id, toDelete) {
+			outcomes[indexes[i]] = outcome
 		}
 	})
 	return outcomes
 }
 
-func (h *ACLTable) remove(ctx context.Context, id string, going []Policy) []dataplane.Outcome {
-	outcomes := make([]dataplane.Outcome, len(going))
-	now, there, err := h.policies(ctx, id)
-	// HNS has no condition for a change. While the endpoint's writer is at work, what it adds after this look would be
-	// lost.
-	if err != nil || !there || !slices.Equal(now, h.read[id]) {
-		for i, p := range going {
+func (h *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Policy) []dataplane.Outcome {
+	outcomes := make([]dataplane.Outcome, len(toDelete))
+	current, exists, err := h.getPolicies(ctx, id)
+	// HNS has no conditional update. Skip an endpoint that changed since Read: the network plugin may still be adding
+	// policies, which Replace would overwrite.
+	if err != nil || !exists || !slices.Equal(current, h.lastRead[id]) {
+		for i, p := range toDelete {
 			switch {
 			case err != nil:
 				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
-			case slices.Contains(now, p):
+			case slices.Contains(current, p):
 				outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict}
 			default:
 				outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
@@ -184,84 +184,84 @@ func (h *ACLTable) remove(ctx context.Context, id string, going []Policy) []data
 		}
 		return outcomes
 	}
-	rest := without(now, going)
-	failure := h.Client.change(ctx, "take the policies of lost pods from endpoint "+id, func(s Service) error {
-		return s.Replace(id, rest)
+	toKeep := subtractPolicies(current, toDelete)
+	callErr := h.Client.mutate(ctx, "remove stale policies from endpoint "+id, func(s Service) error {
+		return s.Replace(id, toKeep)
 	})
-	after, there, err := h.policies(ctx, id)
-	if lost := without(rest, after); failure != nil && there && len(lost) > 0 { // it stopped halfway
-		failure = errors.Join(failure, h.giveBack(ctx, id, lost))
+	after, exists, err := h.getPolicies(ctx, id)
+	if missing := subtractPolicies(toKeep, after); callErr != nil && exists && len(missing) > 0 { // partial update
+		callErr = errors.Join(callErr, h.restorePolicies(ctx, id, missing))
 	}
-	for i, p := range going {
+	for i, p := range toDelete {
 		switch {
 		case err != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.Join(failure, err)}
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.Join(callErr, err)}
 		case !slices.Contains(after, p):
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
-		case failure != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: failure}
+		case callErr != nil:
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: callErr}
 		default:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed,
-				Err: errors.New("the Host Networking Service took the policies without it, and has it still")}
+				Err: errors.New("ACL still exists after the Host Networking Service accepted its removal")}
 		}
 	}
 	return outcomes
 }
 
-// without is the list less those of another, each of which takes one like it.
-func without(policies, others []Policy) []Policy {
-	rest := slices.Clone(policies)
-	for _, p := range others {
-		if i := slices.Index(rest, p); i >= 0 {
-			rest = slices.Delete(rest, i, i+1)
+// subtractPolicies returns a copy of policies with one occurrence of each element of exclude removed.
+func subtractPolicies(policies, exclude []Policy) []Policy {
+	toKeep := slices.Clone(policies)
+	for _, p := range exclude {
+		if i := slices.Index(toKeep, p); i >= 0 {
+			toKeep = slices.Delete(toKeep, i, i+1)
 		}
 	}
-	return rest
+	return toKeep
 }
 
-// Restore adds what the endpoints do not have again by themselves.
+// Restore re-adds ACLs that are missing from their endpoints. Failed restores are retried by the next Read.
 func (h *ACLTable) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	var errs []error
-	byEndpoint(entries, func(id string, which []int) {
-		var back []Policy
-		for _, n := range which {
-			back = append(back, Policy{PolicyTypeACL, string(entries[n].Value)})
+	forEachEndpoint(entries, func(id string, indexes []int) {
+		var toRestore []Policy
+		for _, n := range indexes {
+			toRestore = append(toRestore, Policy{PolicyTypeACL, string(entries[n].Value)})
 		}
-		errs = append(errs, h.giveBack(ctx, id, back))
+		errs = append(errs, h.restorePolicies(ctx, id, toRestore))
 	})
 	return errors.Join(errs...)
 }
 
-// giveBack gives an endpoint those of the policies that it lacks, and what it was owed before. If that fails, it is
-// owed all.
-func (h *ACLTable) giveBack(ctx context.Context, id string, policies []Policy) error {
-	policies = append(without(h.owed[id], policies), policies...)
-	now, there, err := h.policies(ctx, id)
-	if lacks := without(policies, now); err == nil && there && len(lacks) > 0 {
-		err = h.Client.change(ctx, "give endpoint "+id+" its policies back", func(s Service) error {
-			return s.Add(id, lacks)
+// restorePolicies adds the given and pending policies that the endpoint is missing. On failure, all of them are
+// recorded in pendingRestore.
+func (h *ACLTable) restorePolicies(ctx context.Context, id string, policies []Policy) error {
+	policies = append(subtractPolicies(h.pendingRestore[id], policies), policies...)
+	current, exists, err := h.getPolicies(ctx, id)
+	if missing := subtractPolicies(policies, current); err == nil && exists && len(missing) > 0 {
+		err = h.Client.mutate(ctx, "restore endpoint "+id+" policies", func(s Service) error {
+			return s.Add(id, missing)
 		})
 	}
 	if err == nil {
-		delete(h.owed, id)
+		delete(h.pendingRestore, id)
 		return nil
 	}
-	if h.owed == nil {
-		h.owed = map[string][]Policy{}
+	if h.pendingRestore == nil {
+		h.pendingRestore = map[string][]Policy{}
 	}
-	h.owed[id] = policies
+	h.pendingRestore[id] = policies
 	return err
 }
 
-func (h *ACLTable) endpoints(ctx context.Context, what, id string) ([]Endpoint, error) {
-	return callHNS(ctx, h.Client, CallTimeout, what, func(s Service) ([]Endpoint, error) {
+func (h *ACLTable) getEndpoints(ctx context.Context, op, id string) ([]Endpoint, error) {
+	return callHNS(ctx, h.Client, CallTimeout, op, func(s Service) ([]Endpoint, error) {
 		return s.Endpoints(id)
 	})
 }
 
-// policies are those of an endpoint, if it is there.
-func (h *ACLTable) policies(ctx context.Context, id string) (policies []Policy, there bool, err error) {
-	endpoints, err := h.endpoints(ctx, "read endpoint "+id, id)
+// getPolicies returns the policies of an endpoint and whether the endpoint exists.
+func (h *ACLTable) getPolicies(ctx context.Context, id string) (policies []Policy, exists bool, err error) {
+	endpoints, err := h.getEndpoints(ctx, "read endpoint "+id, id)
 	if err != nil || len(endpoints) == 0 {
 		return nil, false, err
 	}
@@ -269,63 +269,66 @@ func (h *ACLTable) policies(ctx context.Context, id string) (policies []Policy, 
 }
 
 const (
-	// hnsPatience is how long a call to HNS is waited for. It is less than a stop may take, which does not end a
-	// removal.
+	// CallTimeout bounds the wait for an HNS call. It is shorter than the shutdown timeout, because shutdown does not
+	// cancel a removal.
 	CallTimeout = 20 * time.Second
-	// listPatience is for lists of all endpoints: each endpoint costs questions of its own, and a list that is given up
-	// is begun anew, and never done.
+	// ListTimeout bounds listing all attached endpoints, which takes additional calls per endpoint. A list that times
+	// out restarts from scratch, so with a short timeout it might never complete.
 	ListTimeout = 2 * time.Minute
 )
 
-// An hnsCaller calls HNS, once at a time.
+// Client limits the tables that share it to one HNS call at a time. An overlapping call fails immediately.
 type Client struct {
 	Service
-	busy chan struct{} // size 1: taken while a call has not returned, also when nobody waits for it any more
+	inFlight chan struct{} // semaphore of size 1, held until the call returns, even after a timeout
 }
 
+// NewClient returns a Client that calls s.
 func NewClient(s Service) *Client { return &Client{s, make(chan struct{}, 1)} }
 
-// change is callHNS for calls that answer nothing else.
-func (c *Client) change(ctx context.Context, what string, change func(Service) error) error {
-	_, err := callHNS(ctx, c, CallTimeout, what, func(s Service) (struct{}, error) { return struct{}{}, change(s) })
+// mutate wraps callHNS for calls that return only an error.
+func (c *Client) mutate(ctx context.Context, op string, fn func(Service) error) error {
+	_, err := callHNS(ctx, c, CallTimeout, op, func(s Service) (struct{}, error) { return struct{}{}, fn(s) })
 	return err
 }
 
-// callHNS waits for a call's answer as long as the patience lasts. Its errors are of type *TableError.
-func callHNS[T any](ctx context.Context, c *Client, patience time.Duration, what string,
+// callHNS runs call and waits until it returns, timeout expires or ctx is canceled. Errors are of type
+// *dataplane.TableError.
+func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op string,
 	call func(Service) (T, error)) (T, error) {
-	var answer, none T
+	var result, zero T
 	if c == nil {
-		return none, &dataplane.TableError{State: dataplane.StateNotInstalled, Message: "there is no Host Networking Service on " + runtime.GOOS}
+		return zero, &dataplane.TableError{State: dataplane.StateNotInstalled,
+			Message: "the Host Networking Service is not available on " + runtime.GOOS}
 	}
 	select {
-	case c.busy <- struct{}{}:
+	case c.inFlight <- struct{}{}:
 	default:
-		return none, &dataplane.TableError{State: dataplane.StateUnavailable,
-			Message: what + ": the Host Networking Service has not answered the call before; if that stays so, restart it " +
-				"(Restart-Service hns)"}
+		return zero, &dataplane.TableError{State: dataplane.StateUnavailable,
+			Message: op + ": a previous Host Networking Service call is still pending; if this persists, run Restart-Service hns"}
 	}
 	var err error
-	answered := make(chan struct{})
+	done := make(chan struct{})
 	go func() {
-		answer, err = call(c.Service)
-		<-c.busy
-		close(answered)
+		result, err = call(c.Service)
+		<-c.inFlight
+		close(done)
 	}()
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	select {
-	case <-answered:
+	case <-done:
 	case <-ctx.Done():
-		return none, &dataplane.TableError{State: dataplane.StateUnavailable, Message: what + ": the Host Networking Service did not answer in time: " +
-			ctx.Err().Error()}
+		return zero, &dataplane.TableError{State: dataplane.StateUnavailable,
+			Message: op + ": timed out waiting for the Host Networking Service:" +
+				ctx.Err().Error()}
 	}
-	var known *dataplane.TableError
+	var tableErr *dataplane.TableError
 	switch {
 	case err == nil:
-		return answer, nil
-	case errors.As(err, &known):
-		return none, &dataplane.TableError{State: known.State, Message: what + ": " + known.Message}
+		return result, nil
+	case errors.As(err, &tableErr):
+		return zero, &dataplane.TableError{State: tableErr.State, Message: op + ": " + tableErr.Message}
 	}
-	return none, &dataplane.TableError{State: dataplane.StateUnavailable, Message: what + ": " + err.Error()}
+	return zero, &dataplane.TableError{State: dataplane.StateUnavailable, Message: op + ": " + err.Error()}
 }

@@ -2,5 +2,5 @@
 
 package hns
 
-// thisHNS is nil: only Windows has one.
+// DefaultClient is nil because HNS is only available on Windows.
 var DefaultClient *Client

@@ -8,7 +8,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// Whatever HNS says of a policy, it is an entry only if it is an ACL with the Id of a network policy.
+// FuzzHNSEntry checks that only ACLs with a network policy Id become entries.
 func FuzzHNSEntry(f *testing.F) {
 	for _, id := range []string{"azure-acl-ns-web", "azure-acl-base", "azure-acl--", "azure-acl-ns-", "x", ""} {
 		f.Add("ACL", `{"Id":"`+id+`","Action":"Block"}`)
@@ -17,29 +17,29 @@ func FuzzHNSEntry(f *testing.F) {
 	f.Add("ACL", `null`)
 	f.Add("NAT", `{"Id":"azure-acl-ns-web"}`)
 	f.Fuzz(func(t *testing.T, kind, settings string) {
-		entry, is := (&ACLTable{Prefix: "azure-acl-"}).entry(Policy{kind, settings})
-		if !is {
+		entry, ok := (&ACLTable{Prefix: "azure-acl-"}).parseEntry(Policy{kind, settings})
+		if !ok {
 			return
 		}
 		namespace, name, _ := strings.Cut(entry.Policy, "-")
 		if kind != "ACL" || string(entry.Key) != "azure-acl-"+entry.Policy || namespace == "" || name == "" ||
 			string(entry.Value) != settings {
-			t.Errorf("%q is taken for %+v", settings, entry)
+			t.Errorf("parseEntry(%q) returned unexpected entry %+v", settings, entry)
 		}
 	})
 }
 
-// Elsewhere than on Windows there is none.
+// TestNoHNS checks that all operations fail without a Client.
 func TestNoHNS(t *testing.T) {
 	h := &ACLTable{Prefix: "azure-acl-"}
 	err := h.Read(t.Context(), nil, func(dataplane.Entry) {})
-	var known *dataplane.TableError
-	if !errors.As(err, &known) || known.State != dataplane.StateNotInstalled {
+	var tableErr *dataplane.TableError
+	if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateNotInstalled {
 		t.Error(err)
 	}
 	outcomes := h.Remove(t.Context(), []dataplane.Entry{{Table: "E"}})
-	if wantOutcome := outcomes[0].Result; wantOutcome != dataplane.Failed ||
+	if got := outcomes[0].Result; got != dataplane.Failed ||
 		h.Restore(t.Context(), []dataplane.Entry{{Table: "E"}}) == nil {
-		t.Errorf("%+v", outcomes)
+		t.Errorf("expected Remove and Restore to fail, got outcomes %+v", outcomes)
 	}
 }

@@ -11,35 +11,35 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// thisHNS is that of this host.
+// DefaultClient is the client for the local HNS.
 var DefaultClient = NewClient(hostHNS{})
 
-// A hostHNS asks the Host Networking Service by computenetwork.dll.
+// hostHNS implements Service using computenetwork.dll.
 type hostHNS struct{}
 
-// attached are the states of endpoints that a container has: Attached and AttachedSharing. What HNS tells of an
-// endpoint has no state, so it is asked for by it.
-var attached = []int{2, 3}
+// attachedStates are the HNS endpoint states Attached and AttachedSharing. Query results omit the state, so endpoints
+// are listed with a state filter.
+var attachedStates = []int{2, 3}
 
-// unattached are the states of those that no container has: Created and Detached.
-var unattached = []int{1, 4}
+// unattachedStates are the HNS endpoint states Created and Detached.
+var unattachedStates = []int{1, 4}
 
-// mostLists is how often a list is tried that failed because an endpoint went while it was made: on a busy node some
-// always do.
-const mostLists = 5
+// maxListAttempts limits the attempts at a list that fails because an endpoint was deleted concurrently, which is
+// common on busy nodes.
+const maxListAttempts = 5
 
-// Endpoints lists what the library lists: each endpoint costs a question of its own.
+// Endpoints implements Service. The hcn package issues one query per endpoint.
 func (hostHNS) Endpoints(id string) ([]Endpoint, error) {
 	if id == "" {
-		return inStates(attached)
+		return listByState(attachedStates)
 	}
 	return listEndpoints(map[string]any{"ID": id})
 }
 
-// Orphans lists them.
-func (hostHNS) Orphans() ([]Endpoint, error) { return inStates(unattached) }
+// Orphans implements Service.
+func (hostHNS) Orphans() ([]Endpoint, error) { return listByState(unattachedStates) }
 
-func inStates(states []int) (all []Endpoint, err error) {
+func listByState(states []int) (all []Endpoint, err error) {
 	for _, state := range states {
 		endpoints, err := listEndpoints(map[string]any{"State": state})
 		if err != nil {
@@ -51,7 +51,7 @@ func inStates(states []int) (all []Endpoint, err error) {
 }
 
 func listEndpoints(filter map[string]any) ([]Endpoint, error) {
-	if err := hasHNS(); err != nil {
+	if err := checkInstalled(); err != nil {
 		return nil, err
 	}
 	text, err := json.Marshal(filter)
@@ -60,60 +60,60 @@ func listEndpoints(filter map[string]any) ([]Endpoint, error) {
 	}
 	query := hcn.HostComputeQuery{SchemaVersion: hcn.V2SchemaVersion(), Filter: string(text)}
 	endpoints, err := hcn.ListEndpointsQuery(query)
-	for tries := 1; tries < mostLists && isGone(err); tries++ {
+	for attempt := 1; attempt < maxListAttempts && isNotFound(err); attempt++ {
 		endpoints, err = hcn.ListEndpointsQuery(query)
 	}
 	if err != nil {
-		return nil, explainHNS(err)
+		return nil, classifyError(err)
 	}
-	var plain []Endpoint
+	var result []Endpoint
 	for i := range endpoints {
-		if e := &endpoints[i]; e.Flags&hcn.EndpointFlagsRemoteEndpoint == 0 { // those of other hosts stand there too
-			plain = append(plain, plainEndpoint(e))
+		if e := &endpoints[i]; e.Flags&hcn.EndpointFlagsRemoteEndpoint == 0 { // skip remote endpoints
+			result = append(result, convertEndpoint(e))
 		}
 	}
-	return plain, nil
+	return result, nil
 }
 
-// isGone reports whether there is no such endpoint any more, in any of the ways in which that is said.
-func isGone(err error) bool {
+// isNotFound reports whether err is any of the hcn not-found errors.
+func isNotFound(err error) bool {
 	return hcn.IsNotFoundError(err) || hcn.IsEndpointNotFoundError(err) || hcn.IsElementNotFoundError(err)
 }
 
-func plainEndpoint(e *hcn.HostComputeEndpoint) Endpoint {
-	plain := Endpoint{ID: e.Id}
+func convertEndpoint(e *hcn.HostComputeEndpoint) Endpoint {
+	result := Endpoint{ID: e.Id}
 	for _, c := range e.IpConfigurations {
 		if a, err := netip.ParseAddr(c.IpAddress); err == nil {
-			plain.IPs = append(plain.IPs, a.Unmap().WithZone(""))
+			result.IPs = append(result.IPs, a.Unmap().WithZone(""))
 		}
 	}
 	for _, p := range e.Policies {
-		plain.Policies = append(plain.Policies, Policy{string(p.Type), string(p.Settings)})
+		result.Policies = append(result.Policies, Policy{string(p.Type), string(p.Settings)})
 	}
-	plain.Properties, _ = json.Marshal(e) // it was read from JSON
-	return plain
+	result.Properties, _ = json.Marshal(e) // cannot fail: e was decoded from JSON
+	return result
 }
 
-// Replace replaces them.
+// Replace implements Service.
 func (hostHNS) Replace(id string, policies []Policy) error {
 	return modifyEndpoint(id, hcn.RequestTypeUpdate, policies)
 }
 
-// Add adds them.
+// Add implements Service.
 func (hostHNS) Add(id string, policies []Policy) error {
 	return modifyEndpoint(id, hcn.RequestTypeAdd, policies)
 }
 
-// Delete deletes it.
+// Delete implements Service.
 func (hostHNS) Delete(id string) error {
-	if err := (&hcn.HostComputeEndpoint{Id: id}).Delete(); err != nil && !isGone(err) {
-		return explainHNS(err)
+	if err := (&hcn.HostComputeEndpoint{Id: id}).Delete(); err != nil && !isNotFound(err) {
+		return classifyError(err)
 	}
 	return nil
 }
 
-func modifyEndpoint(id string, how hcn.RequestType, policies []Policy) error {
-	// Not the library's type for this, which leaves an empty list out: nothing would change.
+func modifyEndpoint(id string, requestType hcn.RequestType, policies []Policy) error {
+	// hcn.PolicyEndpointRequest omits an empty list, which would make removing the last policy a no-op.
 	var list struct{ Policies []hcn.EndpointPolicy }
 	list.Policies = make([]hcn.EndpointPolicy, len(policies))
 	for i, p := range policies {
@@ -124,25 +124,24 @@ func modifyEndpoint(id string, how hcn.RequestType, policies []Policy) error {
 	if err != nil {
 		return err
 	}
-	request := hcn.ModifyEndpointSettingRequest{ResourceType: hcn.EndpointResourceTypePolicy, RequestType: how,
+	request := hcn.ModifyEndpointSettingRequest{ResourceType: hcn.EndpointResourceTypePolicy, RequestType: requestType,
 		Settings: settings}
-	return explainHNS(hcn.ModifyEndpointSettings(id, &request))
+	return classifyError(hcn.ModifyEndpointSettings(id, &request))
 }
 
-// hasHNS reports whether this Windows has what the library calls, which panics otherwise.
-func hasHNS() error {
+// checkInstalled returns a StateNotInstalled error if the HNS API is missing, in which case hcn would panic.
+func checkInstalled() error {
 	if err := windows.NewLazySystemDLL("computenetwork.dll").NewProc("HcnEnumerateEndpoints").Find(); err != nil {
 		return &dataplane.TableError{State: dataplane.StateNotInstalled,
-			Message: fmt.Sprintf("this Windows has no Host Networking Service (%v); its feature Containers brings it", err)}
+			Message: fmt.Sprintf("the Host Networking Service is not installed (%v); enable the Windows Containers feature", err)}
 	}
 	return nil
 }
 
-func explainHNS(err error) error {
+func classifyError(err error) error {
 	if hcn.CheckErrorWithCode(err, hcn.ErrorCode(windows.ERROR_ACCESS_DENIED)) {
 		return &dataplane.TableError{State: dataplane.StateForbidden,
-			Message: fmt.Sprintf("%v; the agent must be an administrator, in a container one of the host (a HostProcess "+
-				"container)", err)}
+			Message: fmt.Sprintf("%v; run the agent as an administrator or in a HostProcess container", err)}
 	}
 	return err
 }

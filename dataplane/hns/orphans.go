@@ -8,26 +8,27 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// HNSOrphans are endpoints that no container has, and that should have gone with their pods.
+// OrphanTable exposes endpoints that are not attached to a container and may have been leaked by deleted pods.
 type OrphanTable struct {
-	Client *Client // nil: there is none here
+	Client *Client // nil on platforms without HNS
 }
 
-// NewHNSOrphans are those of this host.
+// NewOrphanTable returns an OrphanTable that uses DefaultClient.
 func NewOrphanTable() OrphanTable { return OrphanTable{DefaultClient} }
 
-// HNSOrphansTarget is the name of the target.
+// OrphanTargetName is the target name for OrphanTable.
 const OrphanTargetName = "hnsOrphans"
 
-// Read lists them once. With no address wanted it asks nothing: whether HNS answers the other target tells.
-func (h OrphanTable) Read(ctx context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	if wanted.Empty() {
+// Read calls visit for each unattached endpoint that matches filter. An empty filter is a no-op, because ACLTable
+// already probes HNS.
+func (h OrphanTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	if filter.Empty() {
 		return nil
 	}
-	orphans, err := h.list(ctx)
+	orphans, err := h.listOrphans(ctx)
 	for _, e := range orphans {
-		if i := slices.IndexFunc(e.IPs, wanted.Has); i >= 0 {
-			found(dataplane.Entry{
+		if i := slices.IndexFunc(e.IPs, filter.Has); i >= 0 {
+			visit(dataplane.Entry{
 				Table: e.ID, IP: e.IPs[i], OtherIPs: slices.Delete(slices.Clone(e.IPs), i, i+1),
 				Text: "the endpoint itself",
 				Key:  []byte(e.ID), Value: e.Properties, Irreversible: true,
@@ -37,34 +38,34 @@ func (h OrphanTable) Read(ctx context.Context, wanted *dataplane.IPFilter, found
 	return err
 }
 
-// Remove deletes those that have no container still.
+// Remove deletes the endpoints that are still unattached and returns one outcome per entry.
 func (h OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
-	orphans, err := h.list(ctx)
-	begun := time.Now()
+	orphans, err := h.listOrphans(ctx)
+	start := time.Now()
 	for i, e := range entries {
 		switch {
 		case err != nil:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
 		case !slices.ContainsFunc(orphans, func(o Endpoint) bool { return o.ID == e.Table }):
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict}
-		case time.Since(begun) > beginTime:
+		case time.Since(start) > removalWindow:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Deferred}
 		default:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
-			if failure := h.Client.change(ctx, "delete endpoint "+e.Table, func(s Service) error {
+			if callErr := h.Client.mutate(ctx, "delete endpoint "+e.Table, func(s Service) error {
 				return s.Delete(e.Table)
-			}); failure != nil {
-				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: failure}
+			}); callErr != nil {
+				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: callErr}
 			}
 		}
 	}
 	return outcomes
 }
 
-// Restore restores none: each new pod gets an endpoint.
+// Restore returns dataplane.ErrRecreated, because every new pod gets a new endpoint.
 func (OrphanTable) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
 
-func (h OrphanTable) list(ctx context.Context) ([]Endpoint, error) {
-	return callHNS(ctx, h.Client, CallTimeout, "list the endpoints that no container has", Service.Orphans)
+func (h OrphanTable) listOrphans(ctx context.Context) ([]Endpoint, error) {
+	return callHNS(ctx, h.Client, CallTimeout, "list unattached endpoints", Service.Orphans)
 }

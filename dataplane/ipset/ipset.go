@@ -1,3 +1,4 @@
+// Package ipset implements dataplane.Table for Linux ipsets, using netlink.
 package ipset
 
 import (
@@ -13,22 +14,22 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
 )
 
-// IPSets are the ipsets whose name a regular expression matches. The pod's address is the first one of an entry.
+// Table selects ipsets by name and type. The first IP of an entry is treated as the pod IP. Each call opens its own
+// netlink socket, so a Table is safe for concurrent use.
 type Table struct {
 	Match *regexp.Regexp
-	// Types are the set types that are looked at, of ipsetTypes; sets of others are left alone, as are sets of networks
-	// (netmask, bitmask).
+	// Types lists the set types to read, such as "hash:ip". Sets with a netmask or bitmask are always skipped.
 	Types []string
-	// MaxElemNot leaves sets with this maxelem alone; 0: none.
+	// MaxElemNot excludes sets with this maxelem. Zero excludes no sets.
 	MaxElemNot uint32
 }
 
-// Numbers of the kernel's ipset messages: linux/netfilter/ipset/ip_set.h. package nl has the older ones only, and some
-// of them wrong.
+// Constants from linux/netfilter/ipset/ip_set.h. The definitions in vishvananda/netlink/nl are incomplete and partly
+// incorrect.
 const (
-	ipsetProtocol = 6 // the oldest that kernels still speak
+	ipsetProtocol = 6 // IPSET_PROTOCOL_MIN
 
-	ipsetAttrProtocol = 1 // of a message
+	ipsetAttrProtocol = 1 // command attributes
 	ipsetAttrSetName  = 2
 	ipsetAttrTypeName = 3
 	ipsetAttrFamily   = 5
@@ -37,36 +38,36 @@ const (
 	ipsetAttrADT      = 8
 	ipsetAttrLineNo   = 9
 
-	ipsetAttrMaxElem = 19 // of a set's header
+	ipsetAttrMaxElem = 19 // set header attributes
 	ipsetAttrNetmask = 20
 	ipsetAttrBitmask = 12
 
-	ipsetAttrIP      = 1 // of an entry
-	ipsetAttrCIDR    = 3
-	ipsetAttrPort    = 4
-	ipsetAttrTimeout = 6
-	ipsetAttrProto   = 7
-	ipsetAttrFlagsOf = 8
-	ipsetAttrIP2     = 20
-	ipsetAttrBytes   = 24 // from here on: what is kept beside an entry
-	ipsetAttrPad     = 30
+	ipsetAttrIP        = 1 // entry attributes
+	ipsetAttrCIDR      = 3
+	ipsetAttrPort      = 4
+	ipsetAttrTimeout   = 6
+	ipsetAttrProto     = 7
+	ipsetAttrCADTFlags = 8
+	ipsetAttrIP2       = 20
+	ipsetAttrBytes     = 24 // first extension attribute
+	ipsetAttrPad       = 30
 
-	ipsetAttrIPv4, ipsetAttrIPv6 = 1, 2 // of an address
+	ipsetAttrIPv4, ipsetAttrIPv6 = 1, 2 // IP attributes
 
-	ipsetFlagListHeader = 1 << 2 // of a list request
-	ipsetFlagNoMatch    = 1 << 2 // of an entry
+	ipsetFlagListHeader = 1 << 2 // list request flag
+	ipsetFlagNoMatch    = 1 << 2 // entry flag
 
 )
 
-// A setMessage is one message of a list: of a set's header, or of some of its entries.
+// setMessage is one message of a dump. It holds a set header, a batch of entries, or both.
 type setMessage struct {
-	name, kind string // kind is in the first message of a set only
+	name, kind string // kind is only set in the first message of a set
 	maxElem    uint32
-	masked     bool   // its entries are networks
-	entries    []byte // attributes, one for each
+	masked     bool   // the set has a netmask or bitmask
+	entries    []byte // one nested attribute per entry
 }
 
-// parseSetMessage reads a message without its netlink headers.
+// parseSetMessage parses the attributes of a dump message. It returns nfnetlink.ErrMalformed on invalid input.
 func parseSetMessage(b []byte) (m setMessage, err error) {
 	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		switch kind {
@@ -107,25 +108,25 @@ func cString(b []byte) string {
 	return text
 }
 
-// eachEntry calls do for each entry in a message's entries.
-func eachEntry(entries []byte, do func(data []byte) error) error {
+// forEachEntry calls fn for each entry in setMessage.entries and stops at the first error.
+func forEachEntry(entries []byte, fn func(data []byte) error) error {
 	return nfnetlink.ForEachAttr(entries, func(kind uint16, data, _ []byte) error {
 		if kind != ipsetAttrData {
 			return nil
 		}
-		return do(data)
+		return fn(data)
 	})
 }
 
-// A member is an entry as the kernel lists it. What is absent is nil.
+// member is a parsed ipset entry. Absent attributes are nil.
 type member struct {
-	ip, ip2     []byte // of 4 or 16 bytes
+	ip, ip2     []byte // 4 or 16 bytes
 	cidr        []byte
 	port, proto []byte
 	flags       uint32
 }
 
-// parseMember reads an entry, without copying.
+// parseMember parses the attributes of an entry. The result aliases data.
 func parseMember(data []byte) (m member, err error) {
 	err = nfnetlink.ForEachAttr(data, func(kind uint16, value, _ []byte) (err error) {
 		switch kind {
@@ -139,7 +140,7 @@ func parseMember(data []byte) (m member, err error) {
 			m.port, err = nfnetlink.CheckSize(value, 2)
 		case ipsetAttrProto:
 			m.proto, err = nfnetlink.CheckSize(value, 1)
-		case ipsetAttrFlagsOf:
+		case ipsetAttrCADTFlags:
 			if value, err = nfnetlink.CheckSize(value, 4); err == nil {
 				m.flags = binary.BigEndian.Uint32(value)
 			}
@@ -163,37 +164,38 @@ func parseIP(b []byte) ([]byte, error) {
 	return nil, nfnetlink.ErrMalformed
 }
 
-// hostOf is the address that the entry is about, if it is about one.
-func (m *member) hostOf(wanted *dataplane.IPFilter) (netip.Addr, bool) {
+// matchHostIP returns the first IP of the entry if it matches filter. Subnets, nomatch entries and the unspecified
+// address never match.
+func (m *member) matchHostIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 	var a netip.Addr
 	bits := 8 * len(m.ip)
 	if m.cidr != nil && int(m.cidr[0]) != bits || m.flags&ipsetFlagNoMatch != 0 {
 		return a, false
 	}
 	if len(m.ip) == net.IPv4len {
-		four := [net.IPv4len]byte(m.ip)
-		if !wanted.Has4(four) {
+		ipv4 := [net.IPv4len]byte(m.ip)
+		if !filter.Has4(ipv4) {
 			return a, false
 		}
-		a = netip.AddrFrom4(four)
+		a = netip.AddrFrom4(ipv4)
 	} else {
 		a = netip.AddrFrom16([net.IPv6len]byte(m.ip)).Unmap()
-		if !wanted.Has(a) {
+		if !filter.Has(a) {
 			return a, false
 		}
 	}
 	return a, !a.IsUnspecified()
 }
 
-// text is the entry as the ipset command prints it.
-func (m *member) text() string {
+// format returns the entry in ipset(8) syntax.
+func (m *member) format() string {
 	ip, _ := netip.AddrFromSlice(m.ip)
 	text := ip.String()
 	if m.cidr != nil && int(m.cidr[0]) != 8*len(m.ip) {
 		text += "/" + strconv.Itoa(int(m.cidr[0]))
 	}
 	if m.port != nil {
-		text += "," + m.portText(len(m.ip) == net.IPv6len)
+		text += "," + m.formatPort(len(m.ip) == net.IPv6len)
 	}
 	if m.ip2 != nil {
 		ip2, _ := netip.AddrFromSlice(m.ip2)
@@ -202,16 +204,16 @@ func (m *member) text() string {
 	return text
 }
 
-// protocols are those with ports, by their numbers.
-var protocols = map[byte]string{6: "tcp", 17: "udp", 132: "sctp", 136: "udplite"}
+// protocolNames maps the IANA numbers of protocols that have ports to their names.
+var protocolNames = map[byte]string{6: "tcp", 17: "udp", 132: "sctp", 136: "udplite"}
 
-func (m *member) portText(ipv6 bool) string {
+func (m *member) formatPort(ipv6 bool) string {
 	port := binary.BigEndian.Uint16(m.port)
 	var proto byte
 	if m.proto != nil {
 		proto = m.proto[0]
 	}
-	if name, has := protocols[proto]; has {
+	if name, ok := protocolNames[proto]; ok {
 		return fmt.Sprintf("%s:%d", name, port)
 	}
 	switch {
@@ -225,30 +227,30 @@ func (m *member) portText(ipv6 bool) string {
 	return fmt.Sprintf("%d:%d", proto, port)
 }
 
-// parts splits an entry's attributes: key is those that name it, value those that are kept beside it.
-func parts(data []byte) (key, value []byte) {
-	_ = nfnetlink.ForEachAttr(data, func(kind uint16, _, whole []byte) error { // no error: parseMember has read it before
+// splitAttrs splits an entry into its identifying attributes (key) and its extensions, such as timeout and counters
+// (value). data must have been validated by parseMember.
+func splitAttrs(data []byte) (key, value []byte) {
+	_ = nfnetlink.ForEachAttr(data, func(kind uint16, _, raw []byte) error { // validated by parseMember
 		switch {
-		case kind == ipsetAttrLineNo, kind == ipsetAttrPad, kind == ipsetAttrFlagsOf:
+		case kind == ipsetAttrLineNo, kind == ipsetAttrPad, kind == ipsetAttrCADTFlags:
 		case kind == ipsetAttrTimeout, kind >= ipsetAttrBytes:
-			value = append(value, whole...)
+			value = append(value, raw...)
 		case kind == ipsetAttrIP, kind == ipsetAttrIP2:
-			key = append(key, whole...)
-			// Within its nest the kernel lists an address without the flag that it wants to see when it is given one.
-			inner := key[len(key)-len(whole)+4:]
+			key = append(key, raw...)
+			// The kernel omits NLA_F_NET_BYTEORDER from nested IPs in dumps but requires it in requests.
+			inner := key[len(key)-len(raw)+4:]
 			binary.NativeEndian.PutUint16(inner[2:], binary.NativeEndian.Uint16(inner[2:])|nfnetlink.AttrNetByteOrder)
 		default:
-			key = append(key, whole...)
+			key = append(key, raw...)
 		}
 		return nil
 	})
 	return key, value
 }
 
-// request begins a request about a set: the netfilter header of 4 bytes, the protocol, and the set's name if there is
-// one.
-func request(set string) []byte {
-	b := []byte{0, 0, 0, 0} // AF_UNSPEC, version 0, no resource
+// newRequest encodes the nfgenmsg header, the protocol version and, unless it is empty, the set name.
+func newRequest(set string) []byte {
+	b := []byte{0, 0, 0, 0} // AF_UNSPEC, version 0, res_id 0
 	b = nfnetlink.AppendAttr(b, ipsetAttrProtocol, []byte{ipsetProtocol})
 	if set != "" {
 		b = nfnetlink.AppendAttr(b, ipsetAttrSetName, append([]byte(set), 0))
@@ -256,10 +258,10 @@ func request(set string) []byte {
 	return b
 }
 
-// entriesRequest adds or deletes entries of a set, given by their attributes. They are numbered from first, so that the
-// kernel can say at which it stopped.
-func entriesRequest(set string, entries [][]byte, first int) []byte {
-	b := nfnetlink.AppendAttr(request(set), ipsetAttrLineNo, make([]byte, 4))
+// newEntriesRequest encodes a batch add or delete. Entries are assigned line numbers starting at first, which the
+// kernel uses to identify a failed entry.
+func newEntriesRequest(set string, entries [][]byte, first int) []byte {
+	b := nfnetlink.AppendAttr(newRequest(set), ipsetAttrLineNo, make([]byte, 4))
 	var all []byte
 	for i, data := range entries {
 		numbered := nfnetlink.AppendAttr(data[:len(data):len(data)], ipsetAttrLineNo,
@@ -269,9 +271,8 @@ func entriesRequest(set string, entries [][]byte, first int) []byte {
 	return nfnetlink.AppendAttr(b, ipsetAttrADT|nfnetlink.AttrNested, all)
 }
 
-// stoppedAt is the number of the entry at which the kernel stopped, by its error message: an errno, and the request
-// with the number filled in.
-func stoppedAt(message []byte) (int, bool) {
+// parseErrorLineNo returns the line number of the failed entry from the request echoed in an NLMSG_ERROR payload.
+func parseErrorLineNo(message []byte) (int, bool) {
 	const headers = 4 + 16 + nfnetlink.SizeofNfgenmsg // errno, nlmsghdr, nfgenmsg
 	if len(message) < headers {
 		return 0, false

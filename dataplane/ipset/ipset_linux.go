@@ -14,58 +14,60 @@ import (
 )
 
 const (
-	// entriesAtOnce is how many entries one request deletes: a few ten KB, far below what the kernel takes.
-	entriesAtOnce = 500
-	// ipsetSubsystem is NFNL_SUBSYS_IPSET of linux/netfilter/nfnetlink.h.
+	// deleteBatchSize is the maximum number of entries per request. It keeps requests to tens of kilobytes.
+	deleteBatchSize = 500
+	// ipsetSubsystem is NFNL_SUBSYS_IPSET from linux/netfilter/nfnetlink.h.
 	ipsetSubsystem = 6
-	// The commands (linux/netfilter/ipset/ip_set.h).
+	// IPSET_CMD_* from linux/netfilter/ipset/ip_set.h.
 	ipsetCmdList, ipsetCmdAdd, ipsetCmdDel = 7, 9, 10
-	// ipsetErrExist says that the entry is not there, or is there already.
+	// ipsetErrExist is IPSET_ERR_EXIST: the entry is missing on delete, or already exists on add.
 	ipsetErrExist = 4103
 )
 
-// ipsetErrors are the kernel's own error numbers for ipsets that a removal can meet.
+// ipsetErrors describes the IPSET_ERR_* codes from ip_set.h and ip_set_hash.h that an add or delete can return.
 var ipsetErrors = map[int]string{
-	4097: "the kernel does not understand the request", 4098: "the kernel does not know this type of set",
-	4100: "the set is in use",
-	4102: "the set's type does not fit", ipsetErrExist: "the entry is not there",
-	4104: "the prefix length does not fit", 4106: "the address family does not fit",
-	4107: "the set has no timeouts", 4109: "an IPv4 address is missing", 4110: "an IPv6 address is missing",
-	4111: "the set has no counters", 4112: "the set has no comments",
-	4352: "the set is full",
+	4097: "ipset protocol error", 4098: "unsupported set type",
+	4100: "set is busy",
+	4102: "set type mismatch", ipsetErrExist: "entry not found",
+	4104: "invalid prefix length", 4106: "invalid address family",
+	4107: "set does not support timeouts", 4109: "expected an IPv4 address", 4110: "expected an IPv6 address",
+	4111: "set does not support counters", 4112: "set does not support comments",
+	4352: "set is full",
 }
 
-// Read reads the sets.
-func (s *Table) Read(ctx context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
+// Read calls visit for each host entry that matches filter. Errors are of type *dataplane.TableError, with
+// StateNotInstalled if no set is selected.
+func (s *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	c, err := dialIPSet()
 	if err != nil {
-		return explainIPSet("list the ipsets", err)
+		return newTableError("list ipsets", err)
 	}
 	defer c.Close()
-	sets, err := s.sets(ctx, c)
+	sets, err := s.listSets(ctx, c)
 	if err != nil {
-		return explainIPSet("list the ipsets", err)
+		return newTableError("list ipsets", err)
 	}
 	if len(sets) == 0 {
 		return &dataplane.TableError{State: dataplane.StateNotInstalled,
-			Message: fmt.Sprintf("no ipset matches %q with one of the types %v; its writer may not run here", s.Match, s.Types)}
+			Message: fmt.Sprintf("no ipset matches %q with a type in %v; the network plugin may not be running on this node",
+				s.Match, s.Types)}
 	}
-	if wanted.Empty() {
+	if filter.Empty() {
 		return nil
 	}
-	var problems []*dataplane.TableError
+	var errs []*dataplane.TableError
 	for _, set := range sets {
-		if err := c.read(ctx, set, wanted, found); err != nil {
-			problems = append(problems, explainIPSet("read ipset "+set, err))
+		if err := c.readSet(ctx, set, filter, visit); err != nil {
+			errs = append(errs, newTableError("read ipset "+set, err))
 		}
 	}
-	return dataplane.JoinErrors(problems)
+	return dataplane.JoinErrors(errs)
 }
 
-// sets are the names of the sets to look at.
-func (s *Table) sets(ctx context.Context, c *ipsetConn) ([]string, error) {
+// listSets returns the names of the selected sets.
+func (s *Table) listSets(ctx context.Context, c *ipsetConn) ([]string, error) {
 	var names []string
-	err := c.dump(ctx, headersRequest(), func(m setMessage) error {
+	err := c.dumpSets(ctx, newHeadersRequest(), func(m setMessage) error {
 		if s.Match.MatchString(m.name) && slices.Contains(s.Types, m.kind) && !m.masked &&
 			(s.MaxElemNot == 0 || m.maxElem != s.MaxElemNot) {
 			names = append(names, m.name)
@@ -75,23 +77,24 @@ func (s *Table) sets(ctx context.Context, c *ipsetConn) ([]string, error) {
 	return names, err
 }
 
-func explainIPSet(what string, err error) *dataplane.TableError {
-	return nfnetlink.TableError(what, "this kernel has no ipsets (%v); is the module ip_set there?", err)
+func newTableError(op string, err error) *dataplane.TableError {
+	return nfnetlink.TableError(op, "kernel does not support ipsets (%v); load the ip_set module", err)
 }
 
-// headersRequest asks for the headers of all sets.
-func headersRequest() []byte {
-	return nfnetlink.AppendAttr(request(""), ipsetAttrFlags|nfnetlink.AttrNetByteOrder, binary.BigEndian.AppendUint32(nil, ipsetFlagListHeader))
+// newHeadersRequest encodes a request to list all sets without their entries.
+func newHeadersRequest() []byte {
+	return nfnetlink.AppendAttr(newRequest(""), ipsetAttrFlags|nfnetlink.AttrNetByteOrder,
+		binary.BigEndian.AppendUint32(nil, ipsetFlagListHeader))
 }
 
-// Remove deletes entries, and takes the kernel's word for what it deleted. Where an entry of the same name may have
-// become a nomatch, the set is read again before.
+// Remove deletes entries and returns one outcome per entry, based on the kernel's acknowledgments. Sets that support
+// nomatch are read again first, because an entry may have been replaced by a nomatch entry with the same key.
 func (s *Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
 	c, err := dialIPSet()
 	if err != nil {
 		for i := range outcomes {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: explainIPSet("delete entries of ipsets", err)}
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("delete ipset entries", err)}
 		}
 		return outcomes
 	}
@@ -101,27 +104,27 @@ func (s *Table) Remove(ctx context.Context, entries []dataplane.Entry) []datapla
 		bySet[entries[i].Table] = append(bySet[entries[i].Table], i)
 	}
 	for set, indexes := range bySet {
-		s.removeFrom(ctx, c, set, entries, indexes, outcomes)
+		s.removeFromSet(ctx, c, set, entries, indexes, outcomes)
 	}
 	return outcomes
 }
 
-func (s *Table) removeFrom(ctx context.Context, c *ipsetConn, set string, entries []dataplane.Entry, indexes []int,
+func (s *Table) removeFromSet(ctx context.Context, c *ipsetConn, set string, entries []dataplane.Entry, indexes []int,
 	outcomes []dataplane.Outcome) {
-	indexes, err := c.unchanged(ctx, set, entries, indexes, outcomes)
+	indexes, err := c.filterUnchanged(ctx, set, entries, indexes, outcomes)
 	if err != nil {
 		for _, i := range indexes {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: explainIPSet("read ipset "+set+" again", err)}
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("read ipset "+set+" again", err)}
 		}
 		return
 	}
-	for chunk := range slices.Chunk(indexes, entriesAtOnce) {
+	for chunk := range slices.Chunk(indexes, deleteBatchSize) {
 		for len(chunk) > 0 {
 			keys := make([][]byte, len(chunk))
 			for k, i := range chunk {
 				keys[k] = entries[i].Key
 			}
-			done, err := c.change(ctx, ipsetCmdDel, set, keys)
+			done, err := c.modifySet(ctx, ipsetCmdDel, set, keys)
 			for _, i := range chunk[:done] {
 				outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
 			}
@@ -134,13 +137,14 @@ func (s *Table) removeFrom(ctx context.Context, c *ipsetConn, set string, entrie
 				outcomes[chunk[0]] = dataplane.Outcome{Result: dataplane.NotFound}
 				chunk = chunk[1:]
 				continue
-			case errno == unix.ENOENT: // the whole set is gone
+			case errno == unix.ENOENT: // the set was destroyed
 				for _, i := range chunk {
 					outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
 				}
 			default:
 				for _, i := range chunk {
-					outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: explainIPSet("delete "+entries[i].Text+" from ipset "+set, err)}
+					outcomes[i] = dataplane.Outcome{Result: dataplane.Failed,
+						Err: newTableError("delete "+entries[i].Text+" from ipset "+set, err)}
 				}
 			}
 			chunk = nil
@@ -148,56 +152,56 @@ func (s *Table) removeFrom(ctx context.Context, c *ipsetConn, set string, entrie
 	}
 }
 
-// unchanged settles the outcome of entries that are no longer what was read, and returns the others. After an error it
-// returns all.
-func (c *ipsetConn) unchanged(ctx context.Context, set string, entries []dataplane.Entry, indexes []int,
+// filterUnchanged returns the indexes of entries that are unchanged since Read and marks the rest as Conflict. On error
+// it returns all indexes.
+func (c *ipsetConn) filterUnchanged(ctx context.Context, set string, entries []dataplane.Entry, indexes []int,
 	outcomes []dataplane.Outcome) ([]int, error) {
 	if !slices.ContainsFunc(indexes, func(i int) bool { return mayBeNoMatch(entries[i].Key) }) {
-		return indexes, nil // a name says all of such an entry
+		return indexes, nil // without nomatch, the key fully identifies an entry
 	}
-	wanted := dataplane.NewIPFilter()
+	filter := dataplane.NewIPFilter()
 	for _, i := range indexes {
-		wanted.Add(entries[i].IP)
+		filter.Add(entries[i].IP)
 	}
-	there := map[string]bool{}
-	if err := c.read(ctx, set, wanted, func(e dataplane.Entry) { there[string(e.Key)] = true }); err != nil {
+	present := map[string]bool{}
+	if err := c.readSet(ctx, set, filter, func(e dataplane.Entry) { present[string(e.Key)] = true }); err != nil {
 		return indexes, err
 	}
-	var same []int
+	var unchanged []int
 	for _, i := range indexes {
-		if there[string(entries[i].Key)] {
-			same = append(same, i)
+		if present[string(entries[i].Key)] {
+			unchanged = append(unchanged, i)
 		} else {
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict} // or gone: whoever looks again sees which
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict} // changed or deleted
 		}
 	}
-	return same, nil
+	return unchanged, nil
 }
 
-// mayBeNoMatch reports whether the entry is of a type that has networks, and so also exceptions from them.
+// mayBeNoMatch reports whether key has a CIDR attribute. Only such set types support nomatch.
 func mayBeNoMatch(key []byte) bool {
 	m, err := parseMember(key)
 	return err == nil && m.cidr != nil
 }
 
-// Restore adds entries with what was kept beside them.
+// Restore re-adds entries with their extensions. Existing entries are not overwritten.
 func (s *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	c, err := dialIPSet()
 	if err != nil {
-		return explainIPSet("put entries back into ipsets", err)
+		return newTableError("restore ipset entries", err)
 	}
 	defer c.Close()
 	var errs []error
 	for _, e := range entries {
-		_, err := c.change(ctx, ipsetCmdAdd, e.Table, [][]byte{slices.Concat(e.Key, e.Value)})
+		_, err := c.modifySet(ctx, ipsetCmdAdd, e.Table, [][]byte{slices.Concat(e.Key, e.Value)})
 		if errno := unix.Errno(0); err != nil && !(errors.As(err, &errno) && errno == ipsetErrExist) {
-			errs = append(errs, explainIPSet("put "+e.Text+" back into ipset "+e.Table, err))
+			errs = append(errs, newTableError("restore "+e.Text+" to ipset "+e.Table, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// An ipsetConn talks to the kernel about ipsets.
+// ipsetConn is a netlink connection to the ipset subsystem. It is not safe for concurrent use.
 type ipsetConn struct{ *nfnetlink.Conn }
 
 func dialIPSet() (*ipsetConn, error) {
@@ -205,22 +209,22 @@ func dialIPSet() (*ipsetConn, error) {
 	return &ipsetConn{c}, err
 }
 
-// ipsetError puts the kernel's own numbers into words.
+// ipsetError adds a description to ipset-specific error codes.
 func ipsetError(n unix.Errno) error {
-	if text, own := ipsetErrors[int(n)]; own {
+	if text, ok := ipsetErrors[int(n)]; ok {
 		return fmt.Errorf("%s (%w)", text, n)
 	}
 	return n
 }
 
-// dump lists sets. After an error what do has heard proves nothing.
-func (c *ipsetConn) dump(ctx context.Context, body []byte, do func(setMessage) error) error {
+// dumpSets sends a list request and calls fn for each message. On error the results may be incomplete.
+func (c *ipsetConn) dumpSets(ctx context.Context, body []byte, fn func(setMessage) error) error {
 	err := c.Conn.Dump(ctx, ipsetSubsystem<<8|ipsetCmdList, body, func(_ byte, attributes []byte) error {
 		m, err := parseSetMessage(attributes)
 		if err != nil {
 			return err
 		}
-		return do(m)
+		return fn(m)
 	})
 	if n := unix.Errno(0); errors.As(err, &n) {
 		return ipsetError(n)
@@ -228,17 +232,18 @@ func (c *ipsetConn) dump(ctx context.Context, body []byte, do func(setMessage) e
 	return err
 }
 
-// read calls found for a set's entries of the wanted addresses. A set that is gone has none.
-func (c *ipsetConn) read(ctx context.Context, set string, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	err := c.dump(ctx, request(set), func(m setMessage) error {
-		return eachEntry(m.entries, func(data []byte) error {
+// readSet calls visit for each host entry that matches filter. A missing set is treated as empty.
+func (c *ipsetConn) readSet(ctx context.Context, set string, filter *dataplane.IPFilter,
+	visit func(dataplane.Entry)) error {
+	err := c.dumpSets(ctx, newRequest(set), func(m setMessage) error {
+		return forEachEntry(m.entries, func(data []byte) error {
 			member, err := parseMember(data)
 			if err != nil {
 				return err
 			}
-			if a, is := member.hostOf(wanted); is {
-				key, value := parts(data)
-				found(dataplane.Entry{Table: set, IP: a, Text: member.text(), Key: key, Value: value})
+			if a, ok := member.matchHostIP(filter); ok {
+				key, value := splitAttrs(data)
+				visit(dataplane.Entry{Table: set, IP: a, Text: member.format(), Key: key, Value: value})
 			}
 			return nil
 		})
@@ -249,10 +254,11 @@ func (c *ipsetConn) read(ctx context.Context, set string, wanted *dataplane.IPFi
 	return err
 }
 
-// change adds or deletes entries of a set, and returns how many were done before an error. An entry that is there
-// already, or not there, is an error.
-func (c *ipsetConn) change(ctx context.Context, command uint16, set string, entries [][]byte) (done int, err error) {
-	b, seq := c.AppendRequest(nil, ipsetSubsystem<<8|command, unix.NLM_F_ACK|unix.NLM_F_EXCL, entriesRequest(set, entries, 1))
+// modifySet adds or deletes entries and returns the number processed before the first error. Adding an existing entry
+// or deleting a missing one fails with ipsetErrExist.
+func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, entries [][]byte) (done int, err error) {
+	b, seq := c.AppendRequest(nil, ipsetSubsystem<<8|command, unix.NLM_F_ACK|unix.NLM_F_EXCL,
+		newEntriesRequest(set, entries, 1))
 	if err := c.Send(b); err != nil {
 		return 0, err
 	}
@@ -265,8 +271,8 @@ func (c *ipsetConn) change(ctx context.Context, command uint16, set string, entr
 			done = len(entries)
 			return true, nil
 		}
-		if at, numbered := stoppedAt(m.Data); numbered {
-			done = min(at-1, len(entries)-1)
+		if lineNo, numbered := parseErrorLineNo(m.Data); numbered {
+			done = min(lineNo-1, len(entries)-1)
 		}
 		return true, ipsetError(n)
 	})

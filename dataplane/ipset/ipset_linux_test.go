@@ -17,28 +17,28 @@ import (
 
 var allIPSetTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,port,ip", "hash:net,port"}
 
-func testSets(match string) *Table {
+func newTestTable(match string) *Table {
 	return &Table{Match: regexp.MustCompile(match), Types: allIPSetTypes}
 }
 
-// numbers turn the few names that ipset takes from the system's lists into what is in the kernel.
-var numbers = strings.NewReplacer("gre:0", "47:0", "ipv6-icmp:echo-request", "icmpv6:128/0", "icmp:echo-request",
+// protocolReplacer converts the symbolic protocol and ICMP names printed by ipset(8) to numbers.
+var protocolReplacer = strings.NewReplacer("gre:0", "47:0", "ipv6-icmp:echo-request", "icmpv6:128/0", "icmp:echo-request",
 	"icmp:8/0")
 
-// members are the sets' entries as the ipset command lists them, sorted.
-func members(t testing.TB) []string {
+// listMembers returns the sorted entries from "ipset save".
+func listMembers(t testing.TB) []string {
 	t.Helper()
 	var lines []string
 	for line := range strings.Lines(testutil.Run(t, "", "ipset", "save")) {
-		if entry, is := strings.CutPrefix(strings.TrimSpace(line), "add "); is {
-			lines = append(lines, numbers.Replace(entry))
+		if entry, ok := strings.CutPrefix(strings.TrimSpace(line), "add "); ok {
+			lines = append(lines, protocolReplacer.Replace(entry))
 		}
 	}
 	slices.Sort(lines)
 	return lines
 }
 
-const everyType = `
+const allTypesFixture = `
 create a-ip hash:ip
 add a-ip 10.0.0.1
 add a-ip 10.0.0.2
@@ -76,26 +76,26 @@ create b-ip hash:ip
 add b-ip 10.0.0.1
 `
 
-func TestIPSetsOfEveryType(t *testing.T) {
+func TestIPSetTypes(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.Run(t, everyType, "ipset", "restore")
-	sets := testSets("^a-")
+	testutil.Run(t, allTypesFixture, "ipset", "restore")
+	sets := newTestTable("^a-")
 	var want []string
-	for _, m := range members(t) {
+	for _, m := range listMembers(t) {
 		if strings.HasPrefix(m, "a-") && !strings.Contains(m, "/24") && !strings.Contains(m, "/64") &&
 			!strings.HasPrefix(m, "a-list") {
 			want = append(want, m)
 		}
 	}
 	if got := testutil.EntryTexts(testutil.ReadAll(t, sets, nil)); !slices.Equal(got, want) {
-		t.Errorf("read\n%s\nwant, as ipset prints them,\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+		t.Errorf("got entries\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
-	before := members(t)
+	before := listMembers(t)
 	entries := testutil.ReadAll(t, sets, testutil.IPFilter("10.0.0.1", "fd00::1"))
 	for _, e := range entries {
 		if strings.HasPrefix(e.Text, "10.0.0.2") || e.IP.String() != "10.0.0.1" &&
 			e.IP.String() != "fd00::1" {
-			t.Errorf("%s was found for %s", e.Text, e.IP)
+			t.Errorf("unexpected entry %s for IP %s", e.Text, e.IP)
 		}
 	}
 	for i, o := range sets.Remove(t.Context(), entries) {
@@ -103,16 +103,16 @@ func TestIPSetsOfEveryType(t *testing.T) {
 			t.Errorf("%s: %v", entries[i].Text, o)
 		}
 	}
-	gone := testutil.EntryTexts(entries)
-	want = slices.DeleteFunc(slices.Clone(before), func(m string) bool { return slices.Contains(gone, m) })
-	if got := members(t); !slices.Equal(got, want) {
-		t.Errorf("left are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
+	removed := testutil.EntryTexts(entries)
+	want = slices.DeleteFunc(slices.Clone(before), func(m string) bool { return slices.Contains(removed, m) })
+	if got := listMembers(t); !slices.Equal(got, want) {
+		t.Errorf("remaining entries:\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 	if err := sets.Restore(t.Context(), entries); err != nil {
 		t.Fatal(err)
 	}
-	if got := members(t); !slices.Equal(got, before) {
-		t.Errorf("put back are\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(before, "\n"))
+	if got := listMembers(t); !slices.Equal(got, before) {
+		t.Errorf("entries after Restore:\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(before, "\n"))
 	}
 }
 
@@ -125,49 +125,51 @@ add a 10.0.0.2 timeout 0 packets 7 bytes 800 comment "of pod b"
 add a 10.0.0.3 nomatch
 add a 10.0.0.0/24
 `, "ipset", "restore")
-	sets := testSets("^a$")
-	before := members(t)
+	sets := newTestTable("^a$")
+	before := listMembers(t)
 	entries := testutil.ReadAll(t, sets, nil)
 	if got := testutil.EntryTexts(entries); !slices.Equal(got, []string{"a 10.0.0.1", "a 10.0.0.2"}) {
-		t.Fatalf("read %v", got)
+		t.Fatalf("unexpected entries %v", got)
 	}
 	testutil.ExpectOutcomes(t, sets.Remove(t.Context(), entries), dataplane.Removed, dataplane.Removed)
 	if err := sets.Restore(t.Context(), entries); err != nil {
 		t.Fatal(err)
 	}
-	// The time that is left may be a second less.
+	// The timeout counts down while the test runs.
 	seconds := regexp.MustCompile(`timeout (300|29\d)`)
-	got, want := seconds.ReplaceAllString(strings.Join(members(t), "\n"), "timeout N"),
+	got, want := seconds.ReplaceAllString(strings.Join(listMembers(t), "\n"), "timeout N"),
 		seconds.ReplaceAllString(strings.Join(before, "\n"), "timeout N")
 	if got != want {
-		t.Errorf("put back are\n%s\nwant\n%s", got, want)
+		t.Errorf("entries after Restore:\n%s\nwant\n%s", got, want)
 	}
-	// What is there is left as it is.
+	// Restore must not overwrite an existing entry.
 	testutil.Run(t, "del a 10.0.0.2\nadd a 10.0.0.2 comment \"new\"\n", "ipset", "restore")
 	if err := sets.Restore(t.Context(), entries); err != nil {
 		t.Fatal(err)
 	}
-	if got := strings.Join(members(t), "\n"); !strings.Contains(got,
+	if got := strings.Join(listMembers(t), "\n"); !strings.Contains(got,
 		`10.0.0.2 timeout 0 packets 0 bytes 0 comment "new"`) {
-		t.Errorf("the entry that its writer had added again was replaced:\n%s", got)
+		t.Errorf("Restore overwrote a re-added entry:\n%s", got)
 	}
 }
 
-// What others do between the reading and the removal.
+// TestIPSetsChangeBeforeRemoval covers sets that are modified between Read and Remove.
 func TestIPSetsChangeBeforeRemoval(t *testing.T) {
 	for _, test := range []struct {
 		name, sets, change string
 		want               dataplane.Result
-		left               []string
+		remaining          []string
 	}{
-		{"gone", "create a hash:ip\nadd a 10.0.0.1\n", "del a 10.0.0.1\n", dataplane.NotFound, nil},
-		{"the whole set gone", "create a hash:ip\nadd a 10.0.0.1\n", "destroy a\n", dataplane.NotFound, nil},
+		{"entry deleted", "create a hash:ip\nadd a 10.0.0.1\n", "del a 10.0.0.1\n", dataplane.NotFound, nil},
+		{"set destroyed", "create a hash:ip\nadd a 10.0.0.1\n", "destroy a\n", dataplane.NotFound, nil},
 		{"flushed", "create a hash:ip\nadd a 10.0.0.1\n", "flush a\n", dataplane.NotFound, nil},
-		{"another type", "create a hash:ip\nadd a 10.0.0.1\n",
+		{"set type changed", "create a hash:ip\nadd a 10.0.0.1\n",
 			"destroy a\ncreate a hash:ip,port\nadd a 10.0.0.1,tcp:80\n", dataplane.Failed, []string{"a 10.0.0.1,tcp:80"}},
-		{"a nomatch", "create a hash:net\nadd a 10.0.0.1\n", "del a 10.0.0.1\nadd a 10.0.0.1 nomatch\n", dataplane.Conflict,
+		{"replaced by nomatch", "create a hash:net\nadd a 10.0.0.1\n", "del a 10.0.0.1\nadd a 10.0.0.1 nomatch\n",
+			dataplane.Conflict,
 			[]string{"a 10.0.0.1 nomatch"}},
-		{"swapped", "create a hash:ip\nadd a 10.0.0.1\ncreate b hash:ip\nadd b 10.0.0.2\n", "swap a b\n", dataplane.NotFound,
+		{"swapped", "create a hash:ip\nadd a 10.0.0.1\ncreate b hash:ip\nadd b 10.0.0.2\n", "swap a b\n",
+			dataplane.NotFound,
 			[]string{"a 10.0.0.2", "b 10.0.0.1"}},
 		{"swapped for one with the same entry",
 			"create a hash:ip\nadd a 10.0.0.1\ncreate b hash:ip\nadd b 10.0.0.1\nadd b 10.0.0.2\n", "swap a b\n",
@@ -176,18 +178,18 @@ func TestIPSetsChangeBeforeRemoval(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			testutil.EnterNetNS(t)
 			testutil.Run(t, test.sets, "ipset", "restore")
-			sets := testSets("^a$")
+			sets := newTestTable("^a$")
 			entries := testutil.ReadAll(t, sets, testutil.IPFilter("10.0.0.1"))
 			testutil.Run(t, test.change, "ipset", "restore")
 			testutil.ExpectOutcomes(t, sets.Remove(t.Context(), entries), test.want)
-			if got := members(t); !slices.Equal(got, test.left) {
-				t.Errorf("left are %v, want %v", got, test.left)
+			if got := listMembers(t); !slices.Equal(got, test.remaining) {
+				t.Errorf("remaining entries: %v, want %v", got, test.remaining)
 			}
 		})
 	}
 }
 
-func TestIPSetsThatAreLeftAlone(t *testing.T) {
+func TestExcludedIPSets(t *testing.T) {
 	testutil.EnterNetNS(t)
 	testutil.Run(t, `
 create a-cidrs hash:net maxelem 4294967295
@@ -199,10 +201,10 @@ add a-bitmap 10.0.0.1
 create a-pods hash:net
 add a-pods 10.0.0.1
 `, "ipset", "restore")
-	sets := testSets("^a-")
+	sets := newTestTable("^a-")
 	sets.MaxElemNot = 4294967295
 	if got := testutil.EntryTexts(testutil.ReadAll(t, sets, nil)); !slices.Equal(got, []string{"a-pods 10.0.0.1"}) {
-		t.Errorf("read %v", got)
+		t.Errorf("unexpected entries %v", got)
 	}
 }
 
@@ -210,83 +212,85 @@ func TestIPSetStates(t *testing.T) {
 	testutil.EnterNetNS(t)
 	state := func(sets *Table) *dataplane.TableError {
 		t.Helper()
-		var problem *dataplane.TableError
-		if err := sets.Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) { t.Error("an entry was told") }); err != nil &&
-			!errors.As(err, &problem) {
-			t.Errorf("the error is %v, of another type", err)
+		var tableErr *dataplane.TableError
+		if err := sets.Read(t.Context(), dataplane.NewIPFilter(),
+			func(dataplane.Entry) { t.Error("unexpected entry") }); err != nil &&
+			!errors.As(err, &tableErr) {
+			t.Errorf("got error %v, want a *TableError", err)
 		}
-		return problem
+		return tableErr
 	}
-	if p := state(testSets("^a$")); p == nil || p.State != dataplane.StateNotInstalled ||
+	if p := state(newTestTable("^a$")); p == nil || p.State != dataplane.StateNotInstalled ||
 		!strings.Contains(p.Message, "no ipset matches") {
-		t.Errorf("without a set: %v", p)
+		t.Errorf("missing set: got %v, want StateNotInstalled", p)
 	}
 	testutil.Run(t, "create a hash:ip\nadd a 10.0.0.1\n", "ipset", "restore")
-	if p := state(testSets("^a$")); p != nil {
-		t.Errorf("with a set: %v", p)
+	if p := state(newTestTable("^a$")); p != nil {
+		t.Errorf("existing set: unexpected error: %v", p)
 	}
-	entries := testutil.ReadAll(t, testSets("^a$"), nil)
+	entries := testutil.ReadAll(t, newTestTable("^a$"), nil)
 
 	testutil.DropCapabilities(t)
-	if p := state(testSets("^a$")); p == nil || p.State != dataplane.StateForbidden ||
+	if p := state(newTestTable("^a$")); p == nil || p.State != dataplane.StateForbidden ||
 		!strings.Contains(p.Message, "CAP_NET_ADMIN") {
-		t.Errorf("without the capability: %v", p)
+		t.Errorf("got %v, want a missing capability error", p)
 	}
-	if o := testSets("^a$").Remove(t.Context(), entries); o[0].Result != dataplane.Failed ||
+	if o := newTestTable("^a$").Remove(t.Context(), entries); o[0].Result != dataplane.Failed ||
 		!strings.Contains(o[0].Err.Error(), "CAP_NET_ADMIN") {
-		t.Errorf("a removal without the capability: %v", o)
+		t.Errorf("got %v, want a missing capability error", o)
 	}
 }
 
-// A large set is read whole and cleaned in several requests, also where some entries are gone before.
+// TestLargeIPSet covers multipart dumps and batched deletes that include missing entries.
 func TestLargeIPSet(t *testing.T) {
 	testutil.EnterNetNS(t)
-	const all, going = 20000, 1300
+	const all, toDelete = 20000, 1300
 	var lines strings.Builder
 	lines.WriteString("create a hash:ip,port maxelem 100000\n")
-	wanted := dataplane.NewIPFilter()
+	filter := dataplane.NewIPFilter()
 	for i := range all {
 		fmt.Fprintf(&lines, "add a 10.%d.%d.%d,tcp:80\n", i>>16, i>>8&255, i&255)
 	}
 	testutil.Run(t, lines.String(), "ipset", "restore")
-	sets := testSets("^a$")
-	everything := testutil.ReadAll(t, sets, nil)
-	if len(everything) != all {
-		t.Fatalf("read %d entries", len(everything))
+	sets := newTestTable("^a$")
+	allEntries := testutil.ReadAll(t, sets, nil)
+	if len(allEntries) != all {
+		t.Fatalf("unexpected entry count %d", len(allEntries))
 	}
-	for _, e := range everything[:going] {
-		wanted.Add(e.IP)
+	for _, e := range allEntries[:toDelete] {
+		filter.Add(e.IP)
 	}
-	entries := testutil.ReadAll(t, sets, wanted)
-	if len(entries) != going {
-		t.Fatalf("found %d entries", len(entries))
+	entries := testutil.ReadAll(t, sets, filter)
+	if len(entries) != toDelete {
+		t.Fatalf("unexpected entry count %d", len(entries))
 	}
-	missing := map[int]bool{0: true, 1: true, 499: true, 500: true, 777: true, going - 1: true}
+	missing := map[int]bool{0: true, 1: true, 499: true, 500: true, 777: true, toDelete - 1: true}
 	lines.Reset()
 	for i := range missing {
 		fmt.Fprintf(&lines, "del a %s\n", entries[i].Text)
 	}
 	testutil.Run(t, lines.String(), "ipset", "restore")
 	for i, o := range sets.Remove(t.Context(), entries) {
-		if want := map[bool]dataplane.Result{true: dataplane.NotFound, false: dataplane.Removed}[missing[i]]; o.Result != want {
+		if want := map[bool]dataplane.Result{true: dataplane.NotFound,
+			false: dataplane.Removed}[missing[i]]; o.Result != want {
 			t.Errorf("entry %d: %v, want %s", i, o, want)
 		}
 	}
-	if left := testutil.ReadAll(t, sets, nil); len(left) != all-going {
-		t.Errorf("%d entries are left, want %d", len(left), all-going)
+	if remaining := testutil.ReadAll(t, sets, nil); len(remaining) != all-toDelete {
+		t.Errorf("got %d remaining entries, want %d", len(remaining), all-toDelete)
 	}
 }
 
-// While a writer changes other entries as fast as it can, none of those that it leaves there is ever missing.
-func TestIPSetWithABusyWriter(t *testing.T) {
+// TestIPSetConcurrentWriter checks that Read never misses a stable entry while other entries change.
+func TestIPSetConcurrentWriter(t *testing.T) {
 	testutil.EnterNetNS(t)
 	testutil.Run(t, "create a hash:ip\nadd a 10.1.0.1\n", "ipset", "restore")
-	writer, err := dialIPSet() // in this namespace, wherever it is used
+	writer, err := dialIPSet() // the socket stays bound to this network namespace
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer writer.Close()
-	live := testutil.ReadAll(t, testSets("^a$"), nil)[0]
+	live := testutil.ReadAll(t, newTestTable("^a$"), nil)[0]
 	stop, stopped := make(chan struct{}), make(chan error, 1)
 	go func() {
 		for i := 0; ; i++ {
@@ -297,26 +301,27 @@ func TestIPSetWithABusyWriter(t *testing.T) {
 			default:
 			}
 			key := slices.Clone(live.Key)
-			key[len(key)-1] = byte(2 + i%200) // 10.1.0.2 and on
+			key[len(key)-1] = byte(2 + i%200) // 10.1.0.2 to 10.1.0.201
 			for _, cmd := range []uint16{ipsetCmdAdd, ipsetCmdDel} {
-				if _, err := writer.change(t.Context(), cmd, "a", [][]byte{key}); err != nil {
+				if _, err := writer.modifySet(t.Context(), cmd, "a", [][]byte{key}); err != nil {
 					stopped <- err
 					return
 				}
 			}
 		}
 	}()
-	sets := testSets("^a$")
+	sets := newTestTable("^a$")
 	for end := time.Now().Add(2 * time.Second); time.Now().Before(end); {
 		testutil.Run(t, "add a 10.2.0.1 -exist\n", "ipset", "restore")
 		entries := testutil.ReadAll(t, sets, testutil.IPFilter("10.2.0.1"))
 		testutil.ExpectOutcomes(t, sets.Remove(t.Context(), entries), dataplane.Removed)
-		if got := testutil.ReadAll(t, sets, testutil.IPFilter("10.1.0.1", "10.2.0.1")); len(got) != 1 || got[0].Text != "10.1.0.1" {
+		if got := testutil.ReadAll(t, sets, testutil.IPFilter("10.1.0.1", "10.2.0.1")); len(got) != 1 ||
+			got[0].Text != "10.1.0.1" {
 			t.Fatalf("got %v", testutil.EntryTexts(got))
 		}
 	}
 	close(stop)
 	if err := <-stopped; err != nil {
-		t.Errorf("the writer: %v", err)
+		t.Errorf("concurrent writer failed: %v", err)
 	}
 }

@@ -8,15 +8,15 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// Read tells that there are no ipsets here.
+// Read returns dataplane.ErrUnsupported on this platform.
 func (s *Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) error {
 	return dataplane.ErrUnsupported
 }
 
-// Remove removes nothing.
+// Remove reports every entry as unsupported on this platform.
 func (s *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	return dataplane.UnsupportedOutcomes(entries)
 }
 
-// Restore restores nothing.
+// Restore returns dataplane.ErrUnsupported on this platform.
 func (s *Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrUnsupported }

@@ -1,7 +1,8 @@
+// Package neighbor implements dataplane.Table for the Linux neighbor (ARP and NDP) tables.
 package neighbor
 
-// Neighbors are the kernel's tables of which hardware address an address has, on all of the node's interfaces.
+// Table exposes the dynamically learned neighbors on all interfaces. It is safe for concurrent use.
 type Table struct{}
 
-// NeighborsTarget is the name of the target.
+// TargetName is the target name for Table.
 const TargetName = "neighbors"

@@ -16,37 +16,36 @@ import (
 )
 
 const (
-	// lasting are the states of neighbours that somebody set for good, or that need no hardware address; unknown those
-	// of which none is known.
-	lasting = unix.NUD_PERMANENT | unix.NUD_NOARP
-	unknown = unix.NUD_INCOMPLETE | unix.NUD_FAILED
-	// special are the flags of neighbours that are more than an answer that was once heard: routers, what is answered
-	// for others, and what another program or the hardware keeps.
-	special = netlink.NTF_ROUTER | netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED | netlink.NTF_OFFLOADED
+	// Static and unresolved neighbors are never removed. The states are defined in linux/neighbour.h.
+	staticStates     = unix.NUD_PERMANENT | unix.NUD_NOARP
+	unresolvedStates = unix.NUD_INCOMPLETE | unix.NUD_FAILED
+	// protectedFlags mark router, proxy, externally learned and offloaded entries, which are never removed.
+	protectedFlags = netlink.NTF_ROUTER | netlink.NTF_PROXY | netlink.NTF_EXT_LEARNED | netlink.NTF_OFFLOADED
 )
 
-// Read reads the tables of both families.
-func (Table) Read(_ context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	if wanted.Empty() {
+// Read calls visit for each removable IPv4 or IPv6 neighbor that matches filter. Errors are of type
+// *dataplane.TableError.
+func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	if filter.Empty() {
 		return nil
 	}
 	all, err := netlink.NeighList(0, netlink.FAMILY_ALL)
 	if err != nil {
-		return explainNeighbors("read the neighbours", err)
+		return newTableError("list neighbors", err)
 	}
 	for i := range all {
-		if e, is := neighborEntry(&all[i]); is && wanted.Has(e.IP) {
-			found(e)
+		if e, ok := neighborEntry(&all[i]); ok && filter.Has(e.IP) {
+			visit(e)
 		}
 	}
 	return nil
 }
 
-// neighborEntry is what is reported of a neighbour; false for those that nobody may remove.
+// neighborEntry converts n to an Entry. It returns false if n must not be removed.
 func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	a, ok := netip.AddrFromSlice(n.IP)
-	if a = a.Unmap(); !ok || a.IsUnspecified() || a.IsMulticast() || n.State&(lasting|unknown) != 0 ||
-		n.State == unix.NUD_NONE || n.Flags&special != 0 || n.FlagsExt != 0 {
+	if a = a.Unmap(); !ok || a.IsUnspecified() || a.IsMulticast() || n.State&(staticStates|unresolvedStates) != 0 ||
+		n.State == unix.NUD_NONE || n.Flags&protectedFlags != 0 || n.FlagsExt != 0 {
 		return dataplane.Entry{}, false
 	}
 	index := binary.NativeEndian.AppendUint32(nil, uint32(n.LinkIndex))
@@ -56,26 +55,26 @@ func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	}, true
 }
 
-func explainNeighbors(what string, err error) *dataplane.TableError {
+func newTableError(op string, err error) *dataplane.TableError {
 	if errors.Is(err, netlink.ErrDumpInterrupted) {
 		err = dataplane.ErrDumpInterrupted
 	}
-	return nfnetlink.TableError(what, "", err)
+	return nfnetlink.TableError(op, "", err)
 }
 
-// Remove deletes neighbours that still have the same hardware address, and that nobody has made lasting.
+// Remove deletes neighbors that are still removable and have the same MAC address. It returns one outcome per entry.
 func (n Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
-	now := map[string]dataplane.Entry{}
-	err := n.Read(ctx, nil, func(e dataplane.Entry) { now[string(e.Key)] = e })
+	byKey := map[string]dataplane.Entry{}
+	err := n.Read(ctx, nil, func(e dataplane.Entry) { byKey[string(e.Key)] = e })
 	for i, e := range entries {
-		there, is := now[string(e.Key)]
+		current, ok := byKey[string(e.Key)]
 		switch {
 		case err != nil:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
-		case !is:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound} // or of a kind that stays: whoever looks again does not find it
-		case !bytes.Equal(there.Value, e.Value):
+		case !ok:
+			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound} // deleted or no longer removable
+		case !bytes.Equal(current.Value, e.Value):
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict}
 		default:
 			outcomes[i] = deleteNeighbor(e)
@@ -93,8 +92,8 @@ func deleteNeighbor(e dataplane.Entry) dataplane.Outcome {
 	case errors.Is(err, unix.ENOENT), errors.Is(err, unix.ENODEV):
 		return dataplane.Outcome{Result: dataplane.NotFound}
 	}
-	return dataplane.Outcome{Result: dataplane.Failed, Err: explainNeighbors("delete neighbour "+e.Text, err)}
+	return dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("delete neighbor "+e.Text, err)}
 }
 
-// Restore has nothing to do.
+// Restore returns dataplane.ErrRecreated, because the kernel resolves neighbors on demand.
 func (Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }

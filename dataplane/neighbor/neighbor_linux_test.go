@@ -45,21 +45,21 @@ func TestNeighbors(t *testing.T) {
 	add("10.0.0.6", unix.NUD_FAILED, 0, 6)
 	add("fd00::1", unix.NUD_STALE, 0, 6)
 	add("fd00::2", unix.NUD_STALE, netlink.NTF_ROUTER, 7)
-	var there []string
+	var current []string
 	for _, e := range testutil.ReadAll(t, Table{}, nil) {
 		if !e.IP.IsLinkLocalUnicast() {
-			there = append(there, e.IP.String())
+			current = append(current, e.IP.String())
 		}
 	}
-	slices.Sort(there)
-	if !slices.Equal(there, []string{"10.0.0.1", "10.0.0.2", "fd00::1"}) {
-		t.Errorf("read %v", there)
+	slices.Sort(current)
+	if !slices.Equal(current, []string{"10.0.0.1", "10.0.0.2", "fd00::1"}) {
+		t.Errorf("unexpected entries %v", current)
 	}
 	got := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.1", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::2"))
 	if len(got) != 3 || !strings.Contains(got[0].Text, "02:00:00:00:00:01") {
-		t.Fatalf("found %v", testutil.EntryTexts(got))
+		t.Fatalf("unexpected entries %v", testutil.EntryTexts(got))
 	}
-	add("10.0.0.2", unix.NUD_STALE, 0, 9) // another pod has it by now
+	add("10.0.0.2", unix.NUD_STALE, 0, 9) // IP reused by another pod
 	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), got), dataplane.Removed, dataplane.Conflict, dataplane.Removed)
 	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), got[:1]), dataplane.NotFound)
 	add("10.0.0.1", unix.NUD_PERMANENT, 0, 1)
@@ -68,23 +68,23 @@ func TestNeighbors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var left []string
+	var remaining []string
 	for _, n := range all {
 		if n.IP.IsPrivate() && n.State != unix.NUD_FAILED {
-			left = append(left, n.IP.String())
+			remaining = append(remaining, n.IP.String())
 		}
 	}
-	slices.Sort(left)
-	if !slices.Equal(left, []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::2"}) {
-		t.Errorf("left are %v", left)
+	slices.Sort(remaining)
+	if !slices.Equal(remaining, []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::2"}) {
+		t.Errorf("remaining entries: %v", remaining)
 	}
 	if err := (Table{}).Restore(t.Context(), got); !errors.Is(err, dataplane.ErrRecreated) {
-		t.Errorf("restore: %v", err)
+		t.Errorf("Restore() = %v, want ErrRecreated", err)
 	}
 	entries := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.2"))
 	testutil.DropCapabilities(t)
 	if o := (Table{}).Remove(t.Context(), entries); o[0].Result != dataplane.Failed ||
 		!strings.Contains(o[0].Err.Error(), "CAP_NET_ADMIN") {
-		t.Errorf("without the capability: %v", o)
+		t.Errorf("got %v, want a missing capability error", o)
 	}
 }

@@ -21,13 +21,13 @@ func TestHNSFaults(t *testing.T) {
 		words string
 	}{
 		{"it fails", func(chan struct{}) error { return errors.New("on fire") }, dataplane.StateUnavailable,
-			"list the endpoints: on fire"},
+			"list endpoints: on fire"},
 		{"it refuses", func(chan struct{}) error {
 			return &dataplane.TableError{State: dataplane.StateForbidden, Message: "not an administrator"}
 		},
 			dataplane.StateForbidden, "not an administrator"},
 		{"it is silent", func(over chan struct{}) error { <-over; return nil }, dataplane.StateUnavailable,
-			"did not answer in time"},
+			"timed out waiting"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			onHNS(t, func(s *scene, service *fakeHNS) {

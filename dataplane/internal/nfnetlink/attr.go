@@ -1,3 +1,4 @@
+// Package nfnetlink provides a minimal NETLINK_NETFILTER client and zero-copy attribute parsing.
 package nfnetlink
 
 import (
@@ -5,21 +6,20 @@ import (
 	"errors"
 )
 
+// Attribute type flags from linux/netlink.h.
 const (
 	AttrNested       = 0x8000 // NLA_F_NESTED
 	AttrNetByteOrder = 0x4000 // NLA_F_NET_BYTEORDER
-	attrType         = 0x3fff // NLA_TYPE_MASK
+	attrTypeMask     = 0x3fff // NLA_TYPE_MASK
 )
 
-// sizeofNfgenmsg is the size of the header that netfilter's messages begin with: address family, version, resource
-// (linux/netfilter/nfnetlink.h).
+// SizeofNfgenmsg is the size in bytes of struct nfgenmsg from linux/netfilter/nfnetlink.h.
 const SizeofNfgenmsg = 4
 
-// errMalformed says that a message is none of the kernel's.
-var ErrMalformed = errors.New("the kernel's answer cannot be understood")
+// ErrMalformed is returned for a truncated or invalid message.
+var ErrMalformed = errors.New("malformed netlink message")
 
-// nextAttr cuts the first netlink attribute off b: a length with its header of 4 bytes, a type, the value, padding to 4
-// bytes.
+// NextAttr parses the first attribute in b, or returns ErrMalformed. kind excludes the flags. value and rest alias b.
 func NextAttr(b []byte) (kind uint16, value, rest []byte, err error) {
 	if len(b) < 4 {
 		return 0, nil, nil, ErrMalformed
@@ -28,15 +28,15 @@ func NextAttr(b []byte) (kind uint16, value, rest []byte, err error) {
 	if size < 4 || size > len(b) {
 		return 0, nil, nil, ErrMalformed
 	}
-	return binary.NativeEndian.Uint16(b[2:]) & attrType, b[4:size], b[min(len(b), (size+3)&^3):], nil
+	return binary.NativeEndian.Uint16(b[2:]) & attrTypeMask, b[4:size], b[min(len(b), (size+3)&^3):], nil
 }
 
-// eachAttr calls do for each attribute in b: its type, its value, and all its bytes.
-func ForEachAttr(b []byte, do func(kind uint16, value, whole []byte) error) error {
+// ForEachAttr calls fn with the type, payload and raw encoding of each attribute in b. It stops at the first error.
+func ForEachAttr(b []byte, fn func(kind uint16, value, raw []byte) error) error {
 	for len(b) > 0 {
 		kind, value, rest, err := NextAttr(b)
 		if err == nil {
-			err = do(kind, value, b[:len(b)-len(rest)])
+			err = fn(kind, value, b[:len(b)-len(rest)])
 		}
 		if err != nil {
 			return err
@@ -46,7 +46,7 @@ func ForEachAttr(b []byte, do func(kind uint16, value, whole []byte) error) erro
 	return nil
 }
 
-// appendAttr adds an attribute. kind has its flags.
+// AppendAttr appends an attribute to b, padded to 4 bytes. kind may include flags.
 func AppendAttr(b []byte, kind uint16, value []byte) []byte {
 	b = binary.NativeEndian.AppendUint16(b, uint16(4+len(value)))
 	b = binary.NativeEndian.AppendUint16(b, kind)
@@ -54,6 +54,7 @@ func AppendAttr(b []byte, kind uint16, value []byte) []byte {
 	return append(b, make([]byte, -len(value)&3)...)
 }
 
+// CheckSize returns value if it is exactly size bytes long, and ErrMalformed otherwise.
 func CheckSize(value []byte, size int) ([]byte, error) {
 	if len(value) != size {
 		return nil, ErrMalformed

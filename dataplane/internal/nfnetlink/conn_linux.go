@@ -15,15 +15,14 @@ import (
 )
 
 const (
-	// netlinkTimeout bounds each wait for the kernel. It answers in milliseconds, unless something is very wrong.
+	// netlinkTimeout bounds each send and receive. The kernel normally responds within milliseconds.
 	netlinkTimeout = 5 * time.Second
-	// netlinkBuffer takes each message whole: the kernel sends lists in pieces of at most 32 KiB, and as large as the
-	// reader's last buffer was.
-	netlinkBuffer = 64 << 10
+	// receiveBufferBytes fits any datagram. The kernel sizes dump datagrams to the reader's buffer, up to 32 KiB.
+	receiveBufferBytes = 64 << 10
 )
 
-// A netfilterConn talks to the kernel's netfilter subsystems by netlink, in the network namespace in which it was made.
-// The library's own socket copies each message of a list, and sends one message at a time.
+// Conn is a NETLINK_NETFILTER socket. Unlike vishvananda/netlink, it batches requests and does not copy dump messages.
+// It is not safe for concurrent use.
 type Conn struct {
 	file   *os.File
 	raw    syscall.RawConn
@@ -32,18 +31,19 @@ type Conn struct {
 	buffer []byte
 }
 
-// A netlinkMessage is a message of the kernel. Its data is good until the next one is received.
+// Message is a netlink message. Data is only valid until the next message is received.
 type Message struct {
 	unix.NlMsghdr
 	Data []byte
 }
 
+// Dial opens a Conn in the network namespace of the calling thread. The caller must call Close.
 func Dial() (*Conn, error) {
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_NETFILTER)
 	if err != nil {
 		return nil, os.NewSyscallError("socket", err)
 	}
-	c := &Conn{file: os.NewFile(uintptr(fd), "netlink"), buffer: make([]byte, netlinkBuffer)}
+	c := &Conn{file: os.NewFile(uintptr(fd), "netlink"), buffer: make([]byte, receiveBufferBytes)}
 	err = unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 	if err == nil {
 		var address unix.Sockaddr
@@ -59,10 +59,10 @@ func Dial() (*Conn, error) {
 	return c, nil
 }
 
-// Close ends the conversation.
+// Close closes the socket.
 func (c *Conn) Close() error { return c.file.Close() }
 
-// request adds a message to b, and returns its number. kind is the subsystem's number and the command.
+// AppendRequest appends a request to b and returns the buffer and the sequence number. kind is subsystem<<8|command.
 func (c *Conn) AppendRequest(b []byte, kind, flags uint16, body []byte) ([]byte, uint32) {
 	c.seq++
 	b = binary.NativeEndian.AppendUint32(b, uint32(unix.SizeofNlMsghdr+len(body)))
@@ -74,21 +74,22 @@ func (c *Conn) AppendRequest(b []byte, kind, flags uint16, body []byte) ([]byte,
 	return append(b, make([]byte, -len(body)&3)...), c.seq
 }
 
-// send sends one message or several.
+// Send sends one or more requests built by AppendRequest.
 func (c *Conn) Send(b []byte) error {
 	if err := c.file.SetWriteDeadline(time.Now().Add(netlinkTimeout)); err != nil {
 		return err
 	}
-	var failure error
+	var opErr error
 	err := c.raw.Write(func(fd uintptr) bool {
-		failure = unix.Sendto(int(fd), b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
-		return !errors.Is(failure, unix.EAGAIN)
+		opErr = unix.Sendto(int(fd), b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
+		return !errors.Is(opErr, unix.EAGAIN)
 	})
-	return unanswered(errors.Join(err, failure))
+	return describeTimeout(errors.Join(err, opErr))
 }
 
-// receive calls do for each message of the kernel to this conversation, until do is done.
-func (c *Conn) Receive(ctx context.Context, do func(Message) (done bool, err error)) error {
+// Receive calls fn for each kernel message addressed to c until fn returns true or an error. ctx is checked between
+// reads, and each read times out after netlinkTimeout.
+func (c *Conn) Receive(ctx context.Context, fn func(Message) (done bool, err error)) error {
 	for {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -98,19 +99,19 @@ func (c *Conn) Receive(ctx context.Context, do func(Message) (done bool, err err
 		}
 		var n, flags int
 		var from unix.Sockaddr
-		var failure error
+		var opErr error
 		err := c.raw.Read(func(fd uintptr) bool {
-			n, _, flags, from, failure = unix.Recvmsg(int(fd), c.buffer, nil, 0)
-			return !errors.Is(failure, unix.EAGAIN)
+			n, _, flags, from, opErr = unix.Recvmsg(int(fd), c.buffer, nil, 0)
+			return !errors.Is(opErr, unix.EAGAIN)
 		})
-		if err := errors.Join(err, failure); err != nil {
-			return unanswered(err)
+		if err := errors.Join(err, opErr); err != nil {
+			return describeTimeout(err)
 		}
 		if flags&unix.MSG_TRUNC != 0 {
-			return ErrMalformed // larger than any that it sends
+			return ErrMalformed // exceeds receiveBufferBytes
 		}
-		if sender, is := from.(*unix.SockaddrNetlink); !is || sender.Pid != 0 {
-			continue // not the kernel
+		if sender, ok := from.(*unix.SockaddrNetlink); !ok || sender.Pid != 0 {
+			continue // not sent by the kernel
 		}
 		for b := c.buffer[:n]; len(b) > 0; {
 			m, rest, err := nextMessage(b)
@@ -120,14 +121,14 @@ func (c *Conn) Receive(ctx context.Context, do func(Message) (done bool, err err
 			if b = rest; m.Pid != c.port {
 				continue
 			}
-			if done, err := do(m); done || err != nil {
+			if done, err := fn(m); done || err != nil {
 				return err
 			}
 		}
 	}
 }
 
-// nextMessage cuts the first message off b.
+// nextMessage parses the first message in b.
 func nextMessage(b []byte) (m Message, rest []byte, err error) {
 	if len(b) < unix.SizeofNlMsghdr {
 		return m, nil, ErrMalformed
@@ -145,57 +146,58 @@ func nextMessage(b []byte) (m Message, rest []byte, err error) {
 	return m, b[min(len(b), (size+3)&^3):], nil
 }
 
-func unanswered(err error) error {
+func describeTimeout(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return fmt.Errorf("the kernel does not answer within %s", netlinkTimeout)
+		return fmt.Errorf("netlink request timed out after %s", netlinkTimeout)
 	}
 	return err
 }
 
-// errno is the kernel's error in a message that ends an answer; 0 if all is well.
+// Errno returns the error code of an NLMSG_ERROR or NLMSG_DONE message, or 0 on success.
 func (m *Message) Errno() unix.Errno {
 	if len(m.Data) < 4 {
-		return 0 // the end of a list
+		return 0 // NLMSG_DONE without a payload
 	}
 	return unix.Errno(-int32(binary.NativeEndian.Uint32(m.Data)))
 }
 
-// explainNetlink turns an error into what an operator can do about it. missing says, around the error, that this kernel
-// cannot do it at all; empty where each can.
-func TableError(what, missing string, err error) *dataplane.TableError {
+// TableError classifies an error from operation op and adds a troubleshooting hint. unsupportedFormat, with one verb
+// for err, is used if the kernel lacks the subsystem. Leave it empty for subsystems that are always available.
+func TableError(op, unsupportedFormat string, err error) *dataplane.TableError {
 	switch {
 	case errors.Is(err, unix.EPERM):
 		return &dataplane.TableError{State: dataplane.StateForbidden,
-			Message: what + ": the kernel does not allow it; the agent needs the capability CAP_NET_ADMIN"}
-	case missing != "" && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) ||
+			Message: op + ": operation not permitted; the agent needs the capability CAP_NET_ADMIN"}
+	case unsupportedFormat != "" && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) ||
 		errors.Is(err, unix.EPROTONOSUPPORT)):
-		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: what + ": " + fmt.Sprintf(missing, err)}
+		return &dataplane.TableError{State: dataplane.StateNotInstalled,
+			Message: op + ": " + fmt.Sprintf(unsupportedFormat, err)}
 	}
-	return &dataplane.TableError{State: dataplane.StateUnavailable, Message: fmt.Sprintf("%s: %v; it is tried again later", what, err)}
+	return &dataplane.TableError{State: dataplane.StateUnavailable, Message: fmt.Sprintf("%s: %v; will retry", op, err)}
 }
 
-// dump asks for a list and calls each for each part of it, without its header of netfilter. After an error what each
-// has heard proves nothing.
+// Dump sends a dump request and calls fn with the family and attributes of each message. On error the results may be
+// incomplete. It returns dataplane.ErrDumpInterrupted if the kernel reports a concurrent change.
 func (c *Conn) Dump(ctx context.Context, kind uint16, body []byte,
-	each func(family byte, attributes []byte) error) error {
+	fn func(family byte, attributes []byte) error) error {
 	b, seq := c.AppendRequest(nil, kind, unix.NLM_F_DUMP, body)
 	if err := c.Send(b); err != nil {
 		return err
 	}
-	l := listing{seq: seq, each: each}
-	return l.ended(c.Receive(ctx, l.take))
+	l := dumpState{seq: seq, fn: fn}
+	return l.finalError(c.Receive(ctx, l.handleMessage))
 }
 
-// A listing is the kernel's answer to a question for a list, as it comes.
-type listing struct {
+// dumpState tracks a multipart dump response.
+type dumpState struct {
 	seq         uint32
-	each        func(family byte, attributes []byte) error
-	interrupted bool  // the list changed meanwhile, so that it may lack entries
-	failure     error // of each; the rest of the answer is still on its way
+	fn          func(family byte, attributes []byte) error
+	interrupted bool  // NLM_F_DUMP_INTR was set, so entries may be missing
+	opErr       error // first parse or callback error; later messages are discarded
 }
 
-// take takes in a message and reports whether it was the last one.
-func (l *listing) take(m Message) (last bool, err error) {
+// handleMessage processes m and reports whether it ends the dump.
+func (l *dumpState) handleMessage(m Message) (last bool, err error) {
 	if m.Seq != l.seq {
 		return false, nil
 	}
@@ -206,22 +208,22 @@ func (l *listing) take(m Message) (last bool, err error) {
 			return true, n
 		}
 		return true, nil
-	case l.failure != nil:
+	case l.opErr != nil:
 	case len(m.Data) < SizeofNfgenmsg:
-		l.failure = ErrMalformed
+		l.opErr = ErrMalformed
 	default:
-		l.failure = l.each(m.Data[0], m.Data[SizeofNfgenmsg:])
+		l.opErr = l.fn(m.Data[0], m.Data[SizeofNfgenmsg:])
 	}
 	return false, nil
 }
 
-// ended is why the list is not to be believed; nil: it is. err is why no more came.
-func (l *listing) ended(err error) error {
+// finalError returns nil if the dump was complete and consistent. err is the result of Receive.
+func (l *dumpState) finalError(err error) error {
 	switch {
 	case err != nil:
 		return err
-	case l.failure != nil:
-		return l.failure
+	case l.opErr != nil:
+		return l.opErr
 	case l.interrupted:
 		return dataplane.ErrDumpInterrupted
 	}

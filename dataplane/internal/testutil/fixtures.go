@@ -1,3 +1,4 @@
+// Package testutil provides fixtures and helpers for the dataplane tests.
 package testutil
 
 import (
@@ -11,8 +12,10 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
+// IP parses an IP and panics if it is invalid.
 func IP(text string) netip.Addr { return netip.MustParseAddr(text) }
 
+// NoError fails the test immediately if err is non-nil.
 func NoError(t *testing.T, err error) {
 	t.Helper()
 	if err != nil {
@@ -20,6 +23,7 @@ func NoError(t *testing.T, err error) {
 	}
 }
 
+// IPFilter returns a filter for the given IPs and panics if one is invalid.
 func IPFilter(texts ...string) *dataplane.IPFilter {
 	s := dataplane.NewIPFilter()
 	for _, text := range texts {
@@ -28,6 +32,7 @@ func IPFilter(texts ...string) *dataplane.IPFilter {
 	return s
 }
 
+// Must returns v, or panics if err is non-nil.
 func Must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
@@ -35,12 +40,16 @@ func Must[T any](v T, err error) T {
 	return v
 }
 
+// Epoch is an arbitrary fixed base time for fixtures.
 var Epoch = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
-func ParsePod(uid string, words []string) podip.Pod {
-	p := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: strings.ToLower(uid), UID: uid}, GracePeriod: 30 * time.Second,
-		Created: Epoch}
-	for _, w := range words {
+// ParsePod builds a pod from flags ("run"), key=value pairs ("grace=5s") and IPs. Times are offsets from Epoch. It
+// panics on invalid input.
+func ParsePod(uid string, tokens []string) podip.Pod {
+	p := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: strings.ToLower(uid), UID: uid},
+		GracePeriod: 30 * time.Second,
+		Created:     Epoch}
+	for _, w := range tokens {
 		key, value, _ := strings.Cut(w, "=")
 		switch key {
 		case "pending":
@@ -80,4 +89,5 @@ func ParsePod(uid string, words []string) podip.Pod {
 	return p
 }
 
+// Attr encodes a netlink attribute.
 func Attr(kind uint16, value ...byte) []byte { return nfnetlink.AppendAttr(nil, kind, value) }

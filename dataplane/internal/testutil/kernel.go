@@ -1,7 +1,7 @@
 //go:build linux && kernel
 
-// The tests with the build tag kernel change the kernel's tables, each in a network namespace and below a pin directory
-// of its own. They need root; `make test` runs them where it has that.
+// Tests with the kernel build tag modify kernel tables in a private network namespace or pin directory. They require
+// root, and `make test` runs them when it is available.
 
 package testutil
 
@@ -20,34 +20,33 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// newNetwork moves the test into a network namespace of its own. Nothing may be started in it on another goroutine that
-// expects to be there too.
+// EnterNetNS moves the calling goroutine into a new network namespace. Other goroutines do not inherit it.
 func EnterNetNS(t *testing.T) {
 	t.Helper()
-	runtime.LockOSThread() // never unlocked: the thread, and the namespace with it, ends with the test's goroutine
+	runtime.LockOSThread() // never unlocked, so the thread and namespace are destroyed when the goroutine exits
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Fatalf("make a network namespace: %v; tests with the tag kernel need root", err)
+		t.Fatalf("create network namespace: %v; kernel tests require root", err)
 	}
 }
 
-// command runs a program in the test's network namespace, with that input.
+// Run runs a command in the caller's network namespace and returns its stdout. It fails the test on error.
 func Run(t testing.TB, input string, name string, args ...string) string {
 	t.Helper()
 	cmd := exec.Command(name, args...)
 	cmd.Stdin = strings.NewReader(input)
-	var out, complaints bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &complaints
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	if err := cmd.Run(); err != nil {
-		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, complaints.String())
+		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, stderr.String())
 	}
-	return out.String()
+	return stdout.String()
 }
 
-// readAll reads a table, sorted by what is told.
-func ReadAll(t testing.TB, table dataplane.Table, wanted *dataplane.IPFilter) []dataplane.Entry {
+// ReadAll returns the entries that match filter, sorted by table and text. It fails the test on error.
+func ReadAll(t testing.TB, table dataplane.Table, filter *dataplane.IPFilter) []dataplane.Entry {
 	t.Helper()
 	var entries []dataplane.Entry
-	if err := table.Read(t.Context(), wanted, func(e dataplane.Entry) { entries = append(entries, e) }); err != nil {
+	if err := table.Read(t.Context(), filter, func(e dataplane.Entry) { entries = append(entries, e) }); err != nil {
 		t.Fatalf("read: %v", err)
 	}
 	slices.SortFunc(entries, func(a, b dataplane.Entry) int {
@@ -56,7 +55,7 @@ func ReadAll(t testing.TB, table dataplane.Table, wanted *dataplane.IPFilter) []
 	return entries
 }
 
-// texts are the entries as "table text".
+// EntryTexts formats each entry as "<table> <text>".
 func EntryTexts(entries []dataplane.Entry) []string {
 	var texts []string
 	for _, e := range entries {
@@ -65,6 +64,7 @@ func EntryTexts(entries []dataplane.Entry) []string {
 	return texts
 }
 
+// ExpectOutcomes checks that got has the wanted results, in order.
 func ExpectOutcomes(t testing.TB, got []dataplane.Outcome, want ...dataplane.Result) {
 	t.Helper()
 	var results []dataplane.Result
@@ -72,30 +72,31 @@ func ExpectOutcomes(t testing.TB, got []dataplane.Outcome, want ...dataplane.Res
 		results = append(results, o.Result)
 	}
 	if !slices.Equal(results, want) {
-		t.Errorf("the outcomes are %v, want %v (%v)", results, want, fmt.Sprint(got))
+		t.Errorf("results = %v, want %v (outcomes: %v)", results, want, fmt.Sprint(got))
 	}
 }
 
-// dropCapabilities takes all from this thread, for good: it must be one that ends with the test.
+// DropCapabilities permanently drops all capabilities of the current thread. The calling goroutine must remain locked
+// to the thread until it exits.
 func DropCapabilities(t *testing.T) {
 	t.Helper()
-	head := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var none [2]unix.CapUserData
-	if err := unix.Capset(&head, &none[0]); err != nil {
+	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
+	var noCaps [2]unix.CapUserData
+	if err := unix.Capset(&header, &noCaps[0]); err != nil {
 		t.Error(err)
 	}
 }
 
-// newThreadWithoutCapabilities runs do on a thread that may do nothing, and that ends with it.
-func RunUnprivileged(t *testing.T, do func()) {
+// RunUnprivileged runs fn on a temporary thread without capabilities and waits for it to return.
+func RunUnprivileged(t *testing.T, fn func()) {
 	t.Helper()
-	var ended sync.WaitGroup
-	ended.Go(func() {
+	var wg sync.WaitGroup
+	wg.Go(func() {
 		runtime.LockOSThread()
 		DropCapabilities(t)
 		if !t.Failed() {
-			do()
+			fn()
 		}
 	})
-	ended.Wait()
+	wg.Wait()
 }
