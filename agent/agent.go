@@ -159,7 +159,7 @@ func (a *Agent) start(ctx context.Context, running *parts, failed chan error) er
 	a.health = newHealth(func(ctx context.Context) error { return reachable(ctx, a.client) }, a.able, a.log)
 	a.report = newReporter(a)
 	a.cluster.Handle(stoppedQuestion, a.report.handleStopped)
-	a.metrics.observe(a.cluster.Stats, a.lostAddresses)
+	a.metrics.observe(a.cluster.Stats, a.lostAddresses, a.countTombstones)
 
 	// What the others are told from the start need not be told as a change, which takes minutes in a large cluster.
 	a.health.set(true, "")

@@ -24,6 +24,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/bpffs"
 )
@@ -64,7 +65,7 @@ func (k *kernelScene) kernel(mode string, tables ...kernelTable) string {
 	for _, table := range tables {
 		pin := filepath.Join(k.pins, table.name)
 		text += fmt.Sprintf("  - {name: %s, pin: %s, expect: {type: Hash, keySize: 4}, addresses: [{offset: 0, "+
-			"size: 4}], %s}\n", table.name, pin, table.more)
+			"size: 4}], writer: PerSandbox, %s}\n", table.name, pin, table.more)
 		if k.maps[table.name] != nil {
 			continue
 		}
@@ -531,4 +532,19 @@ func TestKernelWithoutAStateDir(t *testing.T) {
 	})
 	k.write("gone")
 	k.await("its other work goes on", k.member.name)
+}
+
+func TestKernelModeAloneIsShownAsEnforce(t *testing.T) {
+	k := newKernelScene(t)
+	k.withReport()
+	k.scene.options += "\nmode: ''"
+	k.start()
+	k.targetReported("the API target is in Report mode", "shared", map[string]any{"mode": "Report"})
+	apiserver.Eventually(t, "the agent and the SweepReport show Enforce", func() error {
+		report, _ := k.server.Get(t, status.SweepReports, "", k.report).Object["status"].(map[string]any)
+		if got := fmt.Sprint(k.agent.status().Mode, " ", report["mode"], " ", report["kernelMode"]); got != "Enforce Enforce Enforce" {
+			return fmt.Errorf("agent mode, report mode and kernel mode are %s", got)
+		}
+		return nil
+	})
 }

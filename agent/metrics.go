@@ -202,6 +202,6 @@ func (m *metrics) recovered(verdict string) { m.recoveries.WithLabelValues(verdi
 func (m *metrics) refused(reason string) { m.refusals.WithLabelValues(reason).Inc() }
 
 // observe adds what gossip counts, and what became of lost addresses. It may be called once, when stats may be.
-func (m *metrics) observe(stats func() gossip.Stats, lost func() []kernel.LostAddress) {
-	m.registry.MustRegister(newGossipCollector(stats), kernel.NewKeptCollector(lost))
+func (m *metrics) observe(stats func() gossip.Stats, lost func() []kernel.LostAddress, tombstones func() map[string]int) {
+	m.registry.MustRegister(newGossipCollector(stats), kernel.NewKeptCollector(lost), kernel.NewTombstoneCollector(tombstones))
 }

@@ -3,6 +3,7 @@ package agent
 import (
 	"context"
 	"reflect"
+	"runtime"
 	"sync"
 	"time"
 
@@ -56,7 +57,7 @@ func (a *Agent) prepareWork(c *config.Config) (*work, error) {
 		API: a.options.API, Client: a.client, UserAgent: a.options.UserAgent, Node: a.options.Node, Config: c.Kernel,
 		Mode:     c.Mode,
 		Recorded: a.options.Recorded, Metrics: a.metrics.kernel, OnReports: w.results.recordKernel,
-		Log: a.log.Named("kernel"),
+		Warn: a.events.warn, Log: a.log.Named("kernel"),
 	})
 	if err != nil {
 		return nil, err
@@ -79,7 +80,7 @@ func (a *Agent) prepareWork(c *config.Config) (*work, error) {
 	a.metrics.configured(generation, names, time.Duration(c.SweepInterval))
 	a.cluster.SetConfig(c.Hash(), uint32(generation), false)
 	a.log.Info("configuration applied", zap.Stringer("config", c.Hash()), zap.Int64("generation", generation),
-		zap.String("mode", string(c.AgentMode())), zap.Strings("targets", names))
+		zap.String("mode", string(c.EffectiveMode(runtime.GOOS))), zap.Strings("targets", names))
 	if len(names) == 0 && c.Kernel == nil {
 		a.log.Warn("the configuration has no targets, so there is nothing to keep clean; see entries, objects and " +
 			"presets")

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"net/http"
+	"runtime"
 	"sync"
 	"time"
 
@@ -280,7 +281,7 @@ func (r *reporter) update(ctx context.Context, stopped map[string]stopping) (tri
 			s.Targets[name] = t.after(s.Targets[name])
 		}
 		if owns {
-			s.Mode = c.AgentMode()
+			s.Mode, s.KernelMode = c.AgentMode(), c.KernelMode(runtime.GOOS)
 			s.Nodes = r.reconcileNodes(s.Nodes, gone, now)
 			dropFormer(s.Targets, c, now)
 		}

@@ -43,7 +43,7 @@ func (a *Agent) status() web.Status {
 	s := web.Status{
 		Version: a.options.Version, Role: a.options.Role.String(), Started: a.started.UTC(),
 		Uptime: config.Duration(time.Since(a.started).Round(time.Second)),
-		Config: a.config.Hash().String(), Generation: a.generation, Mode: a.config.AgentMode(), Conditions: conditions,
+		Config: a.config.Hash().String(), Generation: a.generation, Mode: a.config.EffectiveMode(runtime.GOOS), Conditions: conditions,
 		Ready: !slices.ContainsFunc(conditions, func(c web.Condition) bool { return !c.OK }),
 	}
 	a.mu.Unlock()
@@ -126,6 +126,13 @@ func (a *Agent) targets() []web.Target {
 		targets = append(targets, t.Swept(w.results.last(k.Name)))
 	}
 	return targets
+}
+
+func (a *Agent) countTombstones() map[string]int {
+	if w := a.currentWork(); w != nil {
+		return w.kernel.Tombstones()
+	}
+	return nil
 }
 
 func (a *Agent) lostAddresses() []kernel.LostAddress {

@@ -6,4 +6,7 @@ import "net/netip"
 type HostState struct {
 	IPs        map[netip.Addr]string // interface name by IP
 	Interfaces map[uint32]bool       // set of interface indexes
+	// Routes maps the destination of each on-link /32 or /128 route in the main table to its interface name. Routed CNI
+	// plugins create one per sandbox. It is empty on Windows.
+	Routes map[netip.Addr]string
 }

@@ -1,17 +1,19 @@
 package dataplane
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"os"
 	"strings"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 )
 
-// ReadHost lists the IPs and interfaces in the caller's network namespace.
+// ReadHost lists the IPs, interfaces and host routes in the caller's network namespace.
 func ReadHost() (HostState, error) {
-	s := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
+	s := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}, Routes: map[netip.Addr]string{}}
 	links, err := netlink.LinkList()
 	if err != nil {
 		return s, fmt.Errorf("list interfaces: %w", err)
@@ -29,6 +31,20 @@ func ReadHost() (HostState, error) {
 		if ip, ok := netip.AddrFromSlice(a.IP); ok {
 			s.IPs[ip.Unmap()] = names[a.LinkIndex]
 		}
+	}
+	err = netlink.RouteListFilteredIter(netlink.FAMILY_ALL, &netlink.Route{}, 0, func(r netlink.Route) bool {
+		if r.Dst == nil || r.Type != unix.RTN_UNICAST || r.Gw != nil || r.Via != nil || r.LinkIndex == 0 {
+			return true
+		}
+		ip, ok := netip.AddrFromSlice(r.Dst.IP)
+		if ones, bits := r.Dst.Mask.Size(); ok && ones == bits {
+			// The interface may be newer than the list of links.
+			s.Routes[ip.Unmap()] = cmp.Or(names[r.LinkIndex], fmt.Sprint("if", r.LinkIndex))
+		}
+		return true
+	})
+	if err != nil {
+		return s, fmt.Errorf("list routes: %w", err)
 	}
 	return s, nil
 }

@@ -21,6 +21,7 @@ const (
 	SandboxLost   Reason = "SandboxLost"   // the IP is in the pod's status, but the sandbox no longer exists
 	InterfaceGone Reason = "InterfaceGone" // the IP was reused, but the entry's interface was deleted
 	OlderThanPod  Reason = "OlderThanPod"  // the IP was reused, but the connection predates the new pod
+	NotMember     Reason = "NotMember"     // the IP was reused by a pod that the set or policy does not select
 )
 
 // Reasons for keeping an entry or delaying its removal.
@@ -45,4 +46,9 @@ const (
 	SecondaryIP Reason = "SecondaryIP" // the API server cannot look up pods by secondary IP
 	Unconfirmed Reason = "Unconfirmed" // the ownership check or the removal failed
 	LossNotSeen Reason = "LossNotSeen" // the IP has no owner, but no release was observed
+
+	ReportOnly   Reason = "ReportOnly"   // the entry is stale, but its table cannot be scrubbed safely
+	Unattributed Reason = "Unattributed" // the set cannot be attributed to a pod that released the IP
+	NotNodeLocal Reason = "NotNodeLocal" // the IP may be reused on another node, where the agent would not observe it
+	JournalFull  Reason = "JournalFull"  // there is no room for the entry's tombstone
 )

@@ -32,6 +32,8 @@ var ErrRecreated = errors.New("the entry is recreated on demand")
 type Entry struct {
 	// Table identifies the kernel table, for example by ipset name or BPF pin path.
 	Table string
+	// Generation changes when the kernel table is replaced by another of the same name. It is 0 if unknown.
+	Generation uint32
 	// IP is the pod IP. It is never IPv4-mapped and has no zone.
 	IP netip.Addr
 	// Peer is true if IP is only the remote peer, and the entry belongs to another endpoint.
@@ -67,6 +69,16 @@ type Connection struct {
 	TCP     bool
 	Started time.Time // zero if the kernel recorded no timestamp
 }
+
+// Presence is the result of looking up an entry.
+type Presence string
+
+// Lookup results.
+const (
+	Present   Presence = "Present"
+	Absent    Presence = "Absent"
+	TableGone Presence = "TableGone" // the table does not exist, or does not match a non-zero Entry.Generation
+)
 
 // Outcome is the result of removing one entry.
 type Outcome struct {

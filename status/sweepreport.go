@@ -25,13 +25,14 @@ var SweepReports = schema.GroupVersionResource{Group: "unstale.dev", Version: "v
 
 // A ReportStatus is the status of a SweepReport: the agents' common answer.
 type ReportStatus struct {
-	Mode     Mode                    `json:"mode,omitempty"`     // Enforce where any target is enforced
-	Stale    int64                   `json:"stale"`              // entries, of all targets
-	Removed  int64                   `json:"removed"`            // entries, of all targets, all told
-	Problems int64                   `json:"problems"`           // targets in trouble, and agents that refused a new file
-	Nodes    map[string]NodeConfig   `json:"nodes,omitempty"`    // by the nodes' names: what their agents run with
-	Targets  map[string]TargetStatus `json:"targets,omitempty"`  // by their names: what the last sweep of each found
-	Recovery *RecoveryMarks          `json:"recovery,omitempty"` // what node recovery has to remember
+	Mode       Mode                    `json:"mode,omitempty"`       // Enforce if any target or kernel table is enforced
+	KernelMode Mode                    `json:"kernelMode,omitempty"` // Enforce if any kernel table is enforced; empty if none is configured
+	Stale      int64                   `json:"stale"`                // entries, of all targets
+	Removed    int64                   `json:"removed"`              // entries, of all targets, all told
+	Problems   int64                   `json:"problems"`             // targets in trouble, and agents that refused a new file
+	Nodes      map[string]NodeConfig   `json:"nodes,omitempty"`      // by the nodes' names: what their agents run with
+	Targets    map[string]TargetStatus `json:"targets,omitempty"`    // by their names: what the last sweep of each found
+	Recovery   *RecoveryMarks          `json:"recovery,omitempty"`   // what node recovery has to remember
 	// Annotations are those of the whole SweepReport, when it was read. They are not written.
 	Annotations map[string]string `json:"-"`
 }
@@ -122,6 +123,9 @@ func (r *ReportStatus) sum() {
 	}
 	if len(r.Targets) > 0 {
 		r.Mode = Report
+	}
+	if r.KernelMode == Enforce {
+		r.Mode = Enforce
 	}
 	for _, t := range r.Targets {
 		if t.Mode == Enforce {

@@ -71,9 +71,6 @@ func (c *Config) complete() {
 	for i := range c.Objects {
 		c.Objects[i].LivesWith.complete()
 	}
-	if c.Kernel != nil {
-		c.Kernel.complete()
-	}
 	if c.NodeRecovery != nil {
 		c.NodeRecovery.complete()
 	}

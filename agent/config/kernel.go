@@ -21,6 +21,9 @@ type Kernel struct {
 	RuntimeEndpoint string `json:"runtimeEndpoint"`
 	// PodAddressAnnotations are annotations of pods that claim addresses. Default: those of Calico and of the VPC CNI.
 	PodAddressAnnotations []string `json:"podAddressAnnotations,omitempty"`
+	// NodeLocalIPs declares that a pod IP is never reused on another node. By default, tables that need tombstones are
+	// scrubbed only for IPs in the Node's spec.podCIDRs.
+	NodeLocalIPs bool `json:"nodeLocalIPs,omitempty"`
 	// MaxRemovals is how many addresses (not entries) a pass scrubs at most. 1 to 4096, default 64.
 	MaxRemovals int `json:"maxRemovals"`
 	// IPSets and BPFMaps are tables whose layout the operator knows.
@@ -44,27 +47,6 @@ func (c *Kernel) setDefaults() {
 	c.MaxRemovals = 64
 }
 
-// complete gives the targets without a mode the section's.
-func (c *Kernel) complete() {
-	for _, mode := range c.modes() {
-		if *mode == "" {
-			*mode = c.Mode
-		}
-	}
-}
-
-// modes returns the mode fields of the targets that inherit c.Mode.
-func (c *Kernel) modes() []*status.Mode {
-	var modes []*status.Mode
-	for i := range c.IPSets {
-		modes = append(modes, &c.IPSets[i].Mode)
-	}
-	for i := range c.BPFMaps {
-		modes = append(modes, &c.BPFMaps[i].Mode)
-	}
-	return append(modes, &c.Conntrack.Mode, &c.Neighbors.Mode)
-}
-
 // OnSandboxLoss says what becomes of an address that is still in its pod's status while its sandbox is gone.
 type OnSandboxLoss string
 
@@ -86,12 +68,19 @@ type IPSet struct {
 	Types []string `json:"types,omitempty"`
 	// MaxElemNot leaves sets with this maxelem alone. 0: none.
 	MaxElemNot uint32 `json:"maxElemNot"`
+	// Writer specifies when the table's writer recreates a removed entry: PerSandbox, Resyncing or Caching. If unset,
+	// the table is report-only.
+	Writer scrub.Behavior `json:"writer,omitempty"`
+	// Contents specifies what the entries stand for: Pods (the default), AllowedPods or CIDRs. CIDRs is report-only.
+	Contents scrub.Contents `json:"contents,omitempty"`
+	// Membership names the rule that computes the sets of a pod. The only rule is AzureNPM.
+	Membership scrub.Membership `json:"membership,omitempty"`
 	// Scope is required.
 	Scope scrub.Scope `json:"scope"`
 	// OnSandboxLoss defaults to Report.
 	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss"`
 	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
-	Mode status.Mode `json:"mode"`
+	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *IPSet) setDefaults() { c.OnSandboxLoss = SandboxLossReport }
@@ -112,12 +101,17 @@ type BPFMap struct {
 	KeepIf []KeepBits `json:"keepIf,omitempty"`
 	// OwnerInterface is where the value holds the index of the pod's host interface.
 	OwnerInterface *OwnerInterface `json:"ownerInterface,omitempty"`
+	// Writer specifies when the table's writer recreates a removed entry: PerSandbox, Resyncing or Caching. Only
+	// PerSandbox maps can be enforced. Defaults to PerSandbox if ownerInterface is set.
+	Writer scrub.Behavior `json:"writer,omitempty"`
+	// Contents specifies what the entries stand for: Pods (the default), AllowedPods or CIDRs. CIDRs is report-only.
+	Contents scrub.Contents `json:"contents,omitempty"`
 	// Scope is required.
 	Scope scrub.Scope `json:"scope"`
 	// OnSandboxLoss defaults to Report.
 	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss"`
 	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
-	Mode status.Mode `json:"mode"`
+	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *BPFMap) setDefaults() { c.OnSandboxLoss = SandboxLossReport }
@@ -182,7 +176,7 @@ type Conntrack struct {
 	Enabled bool `json:"enabled"`
 	// Mode defaults to Kernel.Mode; the more cautious of the two counts. With Enforce the agent has the kernel keep
 	// when connections begin: those that are older than the pod with their address are another's.
-	Mode status.Mode `json:"mode"`
+	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *Conntrack) setDefaults() { c.Enabled = true }
@@ -192,7 +186,7 @@ type Neighbors struct {
 	// Enabled defaults to true.
 	Enabled bool `json:"enabled"`
 	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
-	Mode status.Mode `json:"mode"`
+	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *Neighbors) setDefaults() { c.Enabled = true }
@@ -206,13 +200,11 @@ type HNS struct {
 	// DeleteOrphanEndpoints allows deleting endpoints of pods that have lost their address, when no container has them.
 	// Default false.
 	DeleteOrphanEndpoints bool `json:"deleteOrphanEndpoints"`
-	// Mode defaults to Report, because removing an ACL can disable a NetworkPolicy. Enforce takes effect only if
-	// Kernel.Mode is Enforce too.
-	Mode status.Mode `json:"mode"`
+	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
+	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *HNS) setDefaults() {
-	c.Mode = status.Report
 	c.Enabled = true
 	c.ACLPrefix = "azure-acl-"
 }

@@ -14,56 +14,86 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// Targets returns the tables of a valid configuration on an operating system, as GOOS names it. mode is that of the
-// whole configuration: the more cautious one counts.
-func (c *Kernel) Targets(mode status.Mode, system string) []scrub.Target {
-	enforce := func(target status.Mode) bool {
-		return !slices.Contains([]status.Mode{mode, c.Mode, target}, status.Report)
-	}
+// Targets returns the targets of a validated configuration for the given GOOS. A target is enforced if kernel.mode is
+// Enforce, it can be scrubbed safely, and neither its own mode nor globalMode is Report.
+func (c *Kernel) Targets(globalMode status.Mode, goos string) []scrub.Target {
 	var targets []scrub.Target
+	add := func(t scrub.Target, mode status.Mode) {
+		t.Enforce = c.Mode == status.Enforce && globalMode != status.Report && mode != status.Report &&
+			t.ReportOnlyReason() == ""
+		targets = append(targets, t)
+	}
+	addBuiltin := func(name string, table dataplane.Table, scope scrub.Scope, mode status.Mode) {
+		add(scrub.Target{Name: name, Table: table, Scope: scope, Writer: scrub.Writer{Behavior: scrub.PerSandbox}}, mode)
+	}
 	for _, s := range c.IPSets {
-		targets = append(targets, scrub.Target{
-			Name: s.Name, Table: s.table(), Scope: s.Scope, ScrubOnSandboxLoss: s.OnSandboxLoss == SandboxLossScrub,
-			Enforce: enforce(s.Mode),
-		})
+		add(scrub.Target{
+			Name: s.Name, Table: s.table(), Writer: s.writer(), Scope: s.Scope,
+			ScrubOnSandboxLoss: s.OnSandboxLoss == SandboxLossScrub,
+		}, s.Mode)
 	}
 	for _, m := range c.BPFMaps {
-		targets = append(targets, scrub.Target{
-			Name: m.Name, Table: m.table(), Scope: m.Scope, ScrubOnSandboxLoss: m.OnSandboxLoss == SandboxLossScrub,
-			Enforce: enforce(m.Mode),
-		})
+		add(scrub.Target{
+			Name: m.Name, Table: m.table(), Writer: m.writer(), Scope: m.Scope,
+			ScrubOnSandboxLoss: m.OnSandboxLoss == SandboxLossScrub,
+		}, m.Mode)
 	}
-	if system == "windows" { // connections and neighbours are Linux's, as HNS is its own
+	if goos == "windows" {
 		if c.HNS.Enabled {
-			targets = append(targets, scrub.Target{
-				Name: hns.ACLTargetName, Table: hns.NewACLTable(c.HNS.ACLPrefix), Scope: scrub.ScopeNode,
-				Enforce: enforce(c.HNS.Mode),
-			})
+			addBuiltin(hns.ACLTargetName, hns.NewACLTable(c.HNS.ACLPrefix), scrub.ScopeNode, c.HNS.Mode)
 		}
 		if c.HNS.Enabled && c.HNS.DeleteOrphanEndpoints {
-			targets = append(targets, scrub.Target{
-				Name: hns.OrphanTargetName, Table: hns.NewOrphanTable(), Scope: scrub.ScopeNode,
-				Enforce: enforce(c.HNS.Mode),
-			})
+			addBuiltin(hns.OrphanTargetName, hns.NewOrphanTable(), scrub.ScopeNode, c.HNS.Mode)
 		}
 		return targets
 	}
-	// Their addresses are those of the whole cluster: a connection through this node may be of another node's pod that
-	// has the address by now.
+	// These tables are cluster-scoped because they also hold the IPs of pods on other nodes.
 	if c.Conntrack.Enabled {
-		targets = append(targets, scrub.Target{
-			Name: conntrack.TargetName, Table: conntrack.Table{}, Scope: scrub.ScopeCluster,
-			Enforce: enforce(c.Conntrack.Mode),
-		})
+		addBuiltin(conntrack.TargetName, conntrack.Table{}, scrub.ScopeCluster, c.Conntrack.Mode)
 	}
 	if c.Neighbors.Enabled {
-		targets = append(targets, scrub.Target{
-			Name: neighbor.TargetName, Table: neighbor.Table{}, Scope: scrub.ScopeCluster,
-			Enforce: enforce(c.Neighbors.Mode),
-		})
+		addBuiltin(neighbor.TargetName, neighbor.Table{}, scrub.ScopeCluster, c.Neighbors.Mode)
 	}
 	return targets
 }
+
+// KernelMode returns Enforce if agents on the given GOOS enforce any kernel table, and otherwise Report. It returns ""
+// if there is no kernel section.
+func (c *Config) KernelMode(goos string) status.Mode {
+	switch {
+	case c.Kernel == nil:
+		return ""
+	case slices.ContainsFunc(c.Kernel.Targets(c.Mode, goos), func(t scrub.Target) bool { return t.Enforce }):
+		return status.Enforce
+	}
+	return status.Report
+}
+
+// EffectiveMode returns the mode to display for an agent on the given GOOS: Enforce if AgentMode or KernelMode is.
+func (c *Config) EffectiveMode(goos string) status.Mode {
+	if c.KernelMode(goos) == status.Enforce {
+		return status.Enforce
+	}
+	return c.AgentMode()
+}
+
+func (c *IPSet) writer() scrub.Writer {
+	return scrub.Writer{Behavior: c.Writer, Contents: c.Contents, Membership: c.Membership}
+}
+
+func (c *BPFMap) writer() scrub.Writer {
+	w := scrub.Writer{Behavior: c.Writer, Contents: c.Contents}
+	if w.Behavior == "" && c.OwnerInterface != nil {
+		w.Behavior = scrub.PerSandbox // the value names the sandbox's interface, so each sandbox needs a new one
+	}
+	return w
+}
+
+// ReportOnlyReason explains why the sets cannot be scrubbed safely. It returns "" if they can.
+func (c *IPSet) ReportOnlyReason() string { return c.writer().ReportOnlyReason(true) }
+
+// ReportOnlyReason explains why the maps cannot be scrubbed safely. It returns "" if they can.
+func (c *BPFMap) ReportOnlyReason() string { return c.writer().ReportOnlyReason(false) }
 
 // table is the ipsets of a configuration that was validated.
 func (c *IPSet) table() dataplane.Table {

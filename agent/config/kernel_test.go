@@ -6,15 +6,18 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/dataplane/bpfmap"
+	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/ipset"
+	"github.com/unstale/unstale/dataplane/neighbor"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/check"
 )
 
 // The tables that a configuration has, each as cautious as the most cautious word about it.
 func TestKernelTargets(t *testing.T) {
-	const tables = "ipsets: [{name: sets, match: x, types: [\"hash:ip\"], scope: node, onSandboxLoss: Scrub}], " +
-		"bpfMaps: [{name: maps, pin: /x, addresses: [{offset: 0, size: 4}], scope: cluster, mode: Report}]"
+	const tables = "ipsets: [{name: sets, match: x, types: [\"hash:ip\"], scope: node, writer: PerSandbox, onSandboxLoss: Scrub}], " +
+		"bpfMaps: [{name: maps, pin: /x, addresses: [{offset: 0, size: 4}], scope: cluster, writer: PerSandbox, mode: Report}]"
 	for _, test := range []struct{ text, want string }{
 		{"kernel: {}", "conntrack cluster report, neighbors cluster report"},
 		{"kernel: {mode: Enforce, conntrack: {enabled: false}, neighbors: {enabled: false}}", ""},
@@ -48,7 +51,7 @@ func TestKernelTargets(t *testing.T) {
 func TestKernelTargetsOnWindows(t *testing.T) {
 	for text, want := range map[string]string{
 		"kernel: {}":                                    "hns node report [azure-acl-]",
-		"kernel: {mode: Enforce}":                       "hns node report [azure-acl-]",
+		"kernel: {mode: Enforce}":                       "hns node enforce [azure-acl-]",
 		"kernel: {hns: {mode: Enforce}}":                "hns node report [azure-acl-]",
 		"kernel: {mode: Enforce, hns: {mode: Enforce}}": "hns node enforce [azure-acl-]",
 		"kernel: {hns: {enabled: false}}":               "",
@@ -102,4 +105,76 @@ func TestKernelTables(t *testing.T) {
 		OwnerInterface: &bpfmap.InterfaceField{Offset: 4},
 	})
 	check.Equal(t, maps.Pin, "/x/*")
+}
+
+func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
+	enforceable := map[string]string{
+		"aws-network-policy": "aws-policy-connections",
+		"azure-npm":          "npm-pods",
+		"calico":             "calico-routes",
+		"cilium":             "cilium-lxc",
+		"kube-router":        "kube-router-pods",
+	}
+	for _, preset := range Presets() {
+		if preset.Kernel == nil {
+			continue
+		}
+		copied, err := Parse([]byte(strings.Replace(preset.YAML, "\nkernel:\n", "\nkernel:\n  mode: Enforce\n", 1)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, cfg := range []*Config{copied, mustParse(t, "presets: ["+preset.Name+"]\nkernel: {mode: Enforce}")} {
+			var enforced []string
+			for _, target := range cfg.Kernel.Targets(status.Enforce, "linux") {
+				if target.Enforce {
+					enforced = append(enforced, target.Name)
+				}
+			}
+			check.Equal(t, enforced, []string{enforceable[preset.Name], conntrack.TargetName, neighbor.TargetName})
+		}
+	}
+}
+
+func TestReportOnlyTablesRejectEnforce(t *testing.T) {
+	const (
+		sets = `ipsets: [{name: a, match: x, types: ["hash:ip"], scope: node`
+		maps = `bpfMaps: [{name: a, pin: /x, addresses: [{size: 4}], scope: node`
+	)
+	for table, enforceable := range map[string]bool{
+		sets:                          false,
+		sets + ", writer: PerSandbox": true,
+		sets + ", writer: PerSandbox, contents: CIDRs":      false,
+		sets + ", writer: Resyncing":                        false,
+		sets + ", writer: Resyncing, contents: AllowedPods": true,
+		sets + ", writer: Caching, contents: AllowedPods":   false,
+		sets + ", writer: Caching, membership: AzureNPM":    true,
+		maps:                                   false,
+		maps + ", writer: PerSandbox":          true,
+		maps + ", ownerInterface: {offset: 0}": true,
+		maps + ", ownerInterface: {offset: 0}, writer: Caching": false,
+		maps + ", writer: Resyncing, contents: AllowedPods":     false,
+	} {
+		inherited := mustParse(t, "kernel: {mode: Enforce, "+table+"}]}")
+		if got := inherited.Kernel.Targets("", "linux")[0].Enforce; got != enforceable {
+			t.Errorf("%s: Enforce = %v, want %v", table, got, enforceable)
+		}
+		_, err := Parse([]byte("apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\nkernel: {" + table + ", mode: Enforce}]}"))
+		if (err == nil) != enforceable || err != nil && !strings.Contains(err.Error(), "[0].mode: must not be Enforce") {
+			t.Errorf("%s with explicit Enforce: unexpected result %v", table, err)
+		}
+	}
+}
+
+func TestEffectiveMode(t *testing.T) {
+	for text, want := range map[string]status.Mode{
+		"kernel: {}":                            status.Report,
+		"kernel: {mode: Enforce}":               status.Enforce,
+		"mode: Enforce":                         status.Enforce,
+		"mode: Report\nkernel: {mode: Enforce}": status.Report,
+		"kernel: {mode: Enforce, conntrack: {mode: Report}, neighbors: {enabled: false}}": status.Report,
+	} {
+		if got := mustParse(t, text).EffectiveMode("linux"); got != want {
+			t.Errorf("%q: got %s, want %s", text, got, want)
+		}
+	}
 }

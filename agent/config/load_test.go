@@ -12,7 +12,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/check"
 )
 
@@ -163,26 +162,13 @@ kernel:
 		PodAddressAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
 		MaxRemovals:           64,
 		IPSets: []IPSet{{Name: "a", Match: "x", Types: []string{"hash:ip"}, Scope: "node",
-			OnSandboxLoss: "Report", Mode: "Report"}},
+			OnSandboxLoss: "Report"}},
 		BPFMaps: []BPFMap{{Name: "b", Pin: "/x", Addresses: []Address{{Size: 4, Role: "owner"}},
-			Scope: "node", OnSandboxLoss: "Report", Mode: "Report"}},
-		Conntrack: Conntrack{Enabled: true, Mode: "Report"},
-		Neighbors: Neighbors{Enabled: true, Mode: "Report"},
-		HNS:       HNS{Enabled: true, ACLPrefix: "azure-acl-", Mode: "Report"},
+			Scope: "node", OnSandboxLoss: "Report"}},
+		Conntrack: Conntrack{Enabled: true},
+		Neighbors: Neighbors{Enabled: true},
+		HNS:       HNS{Enabled: true, ACLPrefix: "azure-acl-"},
 	})
-}
-
-func TestKernelTargetsTakeTheModeOfTheirSection(t *testing.T) {
-	c := mustParse(t, `
-kernel:
-  mode: Enforce
-  ipsets: [{name: a, match: x, types: ["hash:ip"], scope: node, mode: Report}]
-  bpfMaps: [{name: b, pin: /x, addresses: [{size: 4}], scope: node}]
-  neighbors: {mode: Report}
-`)
-	got := []status.Mode{c.Kernel.IPSets[0].Mode, c.Kernel.BPFMaps[0].Mode, c.Kernel.Conntrack.Mode,
-		c.Kernel.Neighbors.Mode, c.Kernel.HNS.Mode}
-	check.Equal(t, got, []status.Mode{"Report", "Enforce", "Enforce", "Report", "Report"}) // HNS does not inherit
 }
 
 func TestRecoveryDefaults(t *testing.T) {

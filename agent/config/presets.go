@@ -29,7 +29,7 @@ type Preset struct {
 	// Entries and Objects are its targets in the cluster, complete and valid.
 	Entries []Entries
 	Objects []Objects
-	// Kernel holds the preset's kernel tables, or is nil. They keep their own mode instead of inheriting kernel.mode.
+	// Kernel holds the preset's kernel tables, or is nil.
 	Kernel *Kernel
 }
 
@@ -125,7 +125,6 @@ func (c *Config) addPresets(known []Preset) Errors {
 	}
 	c.Kernel.IPSets = append(added.Kernel.IPSets, c.Kernel.IPSets...)
 	c.Kernel.BPFMaps = append(added.Kernel.BPFMaps, c.Kernel.BPFMaps...)
-	c.Kernel.complete()
 	return found.errs
 }
 

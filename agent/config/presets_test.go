@@ -7,9 +7,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unstale/unstale/dataplane/conntrack"
-	"github.com/unstale/unstale/dataplane/neighbor"
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/test/check"
 )
@@ -150,12 +147,12 @@ func TestKernelPresets(t *testing.T) {
 	var got []string
 	for _, s := range c.Kernel.IPSets {
 		got = append(got, fmt.Sprint(s.Name, " ", s.Match, " ", s.Types, " ", s.MaxElemNot, " ", s.Scope, " ",
-			s.OnSandboxLoss, " ", s.Mode))
+			s.OnSandboxLoss))
 	}
 	for _, m := range c.Kernel.BPFMaps {
 		a := m.Addresses[0]
 		line := fmt.Sprint(m.Name, " ", m.Pin, " ", m.Expect.Type, " ", m.Expect.KeySize, " address ", a.Offset, "+",
-			a.Size, " ", m.Scope, " ", m.OnSandboxLoss, " ", m.Mode)
+			a.Size, " ", m.Scope, " ", m.OnSandboxLoss)
 		if m.PrefixLength != nil {
 			line += fmt.Sprint(" prefix ", m.PrefixLength.BaseBits)
 		}
@@ -165,56 +162,30 @@ func TestKernelPresets(t *testing.T) {
 		got = append(got, fmt.Sprint(line, " keepIf ", len(m.KeepIf)))
 	}
 	check.Equal(t, got, []string{
-		"npm-pods ^azure-npm- [hash:net hash:ip,port] 4294967295 cluster Report Report",
-		"calico-pods ^cali[46]0 [hash:net hash:ip,port] 0 cluster Report Report",
-		"kube-router-pods ^(inet6:)?KUBE-(SRC|DST)- [hash:ip] 0 cluster Report Report",
-		"calico-routes /sys/fs/bpf/tc/globals/cali_v4_routes* LPMTrie 8 address 4+4 node Report Report prefix 0 " +
+		"npm-pods ^azure-npm- [hash:net hash:ip,port] 4294967295 cluster Report",
+		"calico-pods ^cali[46]0 [hash:net hash:ip,port] 0 cluster Report",
+		"kube-router-pods ^(inet6:)?KUBE-(SRC|DST)- [hash:ip] 0 cluster Report",
+		"calico-routes /sys/fs/bpf/tc/globals/cali_v4_routes* LPMTrie 8 address 4+4 node Report prefix 0 " +
 			"interface 4 keepIf 3",
-		"calico-ip-sets /sys/fs/bpf/tc/globals/cali_v4_ip_sets* LPMTrie 20 address 12+4 cluster Report Report " +
+		"calico-ip-sets /sys/fs/bpf/tc/globals/cali_v4_ip_sets* LPMTrie 20 address 12+4 cluster Report " +
 			"prefix 64 keepIf 0",
-		"calico-named-ports /sys/fs/bpf/tc/globals/cali_v4_ip_sets* LPMTrie 20 address 12+4 cluster Report Report " +
+		"calico-named-ports /sys/fs/bpf/tc/globals/cali_v4_ip_sets* LPMTrie 20 address 12+4 cluster Report " +
 			"prefix 88 keepIf 0",
-		"cilium-lxc /sys/fs/bpf/tc/globals/cilium_lxc Hash 20 address 0+16 node Report Report interface 0 keepIf 1",
-		"cilium-ipcache /sys/fs/bpf/tc/globals/cilium_ipcache* LPMTrie 24 address 8+16 cluster Report Report prefix " +
+		"cilium-lxc /sys/fs/bpf/tc/globals/cilium_lxc Hash 20 address 0+16 node Report interface 0 keepIf 1",
+		"cilium-ipcache /sys/fs/bpf/tc/globals/cilium_ipcache* LPMTrie 24 address 8+16 cluster Report prefix " +
 			"32 keepIf 0",
-		"aws-policy-ingress /sys/fs/bpf/globals/aws/maps/*_ingress_map LPMTrie 8 address 4+4 cluster Report Report " +
+		"aws-policy-ingress /sys/fs/bpf/globals/aws/maps/*_ingress_map LPMTrie 8 address 4+4 cluster Report " +
 			"prefix 0 keepIf 0",
-		"aws-policy-egress /sys/fs/bpf/globals/aws/maps/*_egress_map LPMTrie 8 address 4+4 cluster Report Report " +
+		"aws-policy-egress /sys/fs/bpf/globals/aws/maps/*_egress_map LPMTrie 8 address 4+4 cluster Report " +
 			"prefix 0 keepIf 0",
 		"aws-policy-connections /sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map LRUHash 24 address 16+4 node " +
-			"Report Report keepIf 0",
+			"Report keepIf 0",
 	})
 
-	// A table in the file replaces the preset's table of the same name, and inherits kernel.mode.
+	// A table in the file replaces the preset's table of the same name.
 	c = mustParse(t, "presets: [calico]\nkernel: {mode: Enforce, ipsets: [{name: calico-pods, match: own, types: "+
 		"[hash:ip], scope: node}]}")
-	if len(c.Kernel.IPSets) != 1 || c.Kernel.IPSets[0].Match != "own" || c.Kernel.IPSets[0].Mode != "Enforce" ||
-		len(c.Kernel.BPFMaps) != 3 || c.Kernel.BPFMaps[0].Mode != "Report" {
+	if len(c.Kernel.IPSets) != 1 || c.Kernel.IPSets[0].Match != "own" || len(c.Kernel.BPFMaps) != 3 {
 		t.Errorf("got %+v", c.Kernel)
-	}
-}
-
-// Removing an entry from a CNI's table can disable a NetworkPolicy, so kernel.mode must not apply to those tables.
-func TestKernelPresetsAreReportOnly(t *testing.T) {
-	for _, preset := range Presets() {
-		if preset.Kernel == nil {
-			continue
-		}
-		copied, err := Parse([]byte(strings.Replace(preset.YAML, "\nkernel:\n", "\nkernel:\n  mode: Enforce\n", 1)))
-		if err != nil {
-			t.Fatal(err)
-		}
-		named := mustParse(t, "presets: ["+preset.Name+"]\nkernel: {mode: Enforce}")
-		for usage, cfg := range map[string]*Config{"named": named, "copied": copied} {
-			t.Run(preset.Name+"/"+usage, func(t *testing.T) {
-				var enforced []string
-				for _, target := range append(cfg.Kernel.Targets(status.Enforce, "linux"), cfg.Kernel.Targets(status.Enforce, "windows")...) {
-					if target.Enforce {
-						enforced = append(enforced, target.Name)
-					}
-				}
-				check.Equal(t, enforced, []string{conntrack.TargetName, neighbor.TargetName})
-			})
-		}
 	}
 }

@@ -46,26 +46,48 @@ func (f *checks) kernel(at location, c Kernel) {
 	for i, set := range c.IPSets {
 		inner := at.field("ipsets").item(i)
 		f.ipset(inner, set)
-		f.modeBelow(inner, set.Mode, c.Mode)
+		f.tableWriter(inner, set.writer())
+		f.tableMode(inner, set.Mode, set.ReportOnlyReason())
 	}
 	for i, m := range c.BPFMaps {
 		inner := at.field("bpfMaps").item(i)
 		f.bpfMap(inner, m)
-		f.modeBelow(inner, m.Mode, c.Mode)
+		f.tableWriter(inner, m.writer())
+		f.tableMode(inner, m.Mode, m.ReportOnlyReason())
 	}
-	f.modeBelow(at.field("conntrack"), c.Conntrack.Mode, c.Mode)
-	f.modeBelow(at.field("neighbors"), c.Neighbors.Mode, c.Mode)
-	f.modeBelow(at.field("hns"), c.HNS.Mode, c.Mode)
+	f.tableMode(at.field("conntrack"), c.Conntrack.Mode, "")
+	f.tableMode(at.field("neighbors"), c.Neighbors.Mode, "")
+	f.tableMode(at.field("hns"), c.HNS.Mode, "")
 	if c.HNS.Enabled && c.HNS.ACLPrefix == "" {
 		f.failf(at.field("hns").field("aclPrefix"),
 			"must not be empty, which would be every ACL; give a prefix such as azure-acl- or set enabled: false")
 	}
 }
 
-// modeBelow checks the mode of a target. One that it has from its section was checked there.
-func (f *checks) modeBelow(at location, mode, section status.Mode) {
-	if mode != section {
+// tableMode validates the optional mode of a table.
+func (f *checks) tableMode(at location, mode status.Mode, reportOnlyReason string) {
+	switch {
+	case mode == status.Enforce && reportOnlyReason != "":
+		f.failf(at.field("mode"), "must not be Enforce, because the table is report-only: %s; see docs/kernel.md", reportOnlyReason)
+	case mode != "":
 		f.mode(at.field("mode"), mode)
+	}
+}
+
+// tableWriter validates the fields that describe a table's writer.
+func (f *checks) tableWriter(at location, w scrub.Writer) {
+	if w.Behavior != "" {
+		oneOf(f, at.field("writer"), w.Behavior, scrub.PerSandbox, scrub.Resyncing, scrub.Caching)
+	}
+	if w.Contents != "" {
+		oneOf(f, at.field("contents"), w.Contents, scrub.ContentsPods, scrub.ContentsAllowedPods, scrub.ContentsCIDRs)
+	}
+	switch {
+	case w.Membership == "":
+	case w.Membership != scrub.AzureNPM:
+		f.failf(at.field("membership"), "must be %s, got %s", scrub.AzureNPM, quote(string(w.Membership)))
+	case w.Behavior == scrub.PerSandbox:
+		f.failf(at.field("membership"), "must not be set with writer PerSandbox, whose entries are never restored")
 	}
 }
 

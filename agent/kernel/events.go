@@ -41,13 +41,30 @@ func PodNotes(reports []scrub.TargetReport) []PodNote {
 		if n == 1 {
 			entries = "entry"
 		}
-		pod := corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", Namespace: l.pod.Namespace, Name: l.pod.Name,
-			UID: types.UID(l.pod.UID)}
-		notes = append(notes, PodNote{pod, string(l.reason),
+		notes = append(notes, PodNote{podReference(l.pod), string(l.reason),
 			fmt.Sprintf("removed %d %s of its lost address %s from the node's kernel tables", n, entries, l.address)})
 	}
 	slices.SortFunc(notes, func(a, b PodNote) int {
 		return cmp.Or(cmp.Compare(a.Pod.UID, b.Pod.UID), cmp.Compare(a.Note, b.Note))
 	})
 	return notes
+}
+
+// recordRestore counts a restore. If it failed, it emits an Event on the pod, or on the Node if the pod is unknown.
+func (k *Cleaner) recordRestore(r scrub.Restoration) {
+	k.Metrics.Restored(r)
+	if r.Err == nil {
+		return
+	}
+	object := podReference(r.Pod)
+	if r.Pod.UID == "" {
+		object = corev1.ObjectReference{APIVersion: "v1", Kind: "Node", Name: k.Node, UID: types.UID(k.Node)} // as the kubelet does
+	}
+	k.Warn(object, "RestoreFailed", fmt.Sprintf(
+		"NetworkPolicies may be applied incorrectly until the policy agent on node %s is restarted or the restore succeeds: %v",
+		k.Node, r.Err))
+}
+
+func podReference(pod podip.PodRef) corev1.ObjectReference {
+	return corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", Namespace: pod.Namespace, Name: pod.Name, UID: types.UID(pod.UID)}
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/go-logr/logr"
 	"go.uber.org/zap"
+	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/rest"
@@ -21,6 +22,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
@@ -39,7 +41,9 @@ type Options struct {
 	Metrics   *Metrics
 	// OnReports hears what each look at the tables found, and how long it took.
 	OnReports func([]scrub.TargetReport, time.Duration)
-	Log       *zap.Logger
+	// Warn emits a Warning Event.
+	Warn func(object corev1.ObjectReference, reason, message string)
+	Log  *zap.Logger
 }
 
 // A Cleaner keeps the node's kernel tables clean: it watches the node's pods and tells the scrubber of them.
@@ -58,7 +62,7 @@ func New(options Options) (*Cleaner, error) {
 		return k, nil
 	}
 	var err error
-	k.pods, err = newPods(k.API, k.Client, k.UserAgent, k.Node, k.Config.PodAddressAnnotations)
+	k.pods, err = newPods(k.API, k.Client, k.UserAgent, k.Node, k.Config)
 	return k, err
 }
 
@@ -87,6 +91,7 @@ func (k *Cleaner) scrub(ctx context.Context) error {
 		Cluster: k.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(k.Config.StateDir), BootID: boot,
 		Recorder:  scrub.Recorder(k.Recorded),
 		OnRelease: k.Metrics.Lost, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
+		GetPod: k.pods.getPod, Sets: &ipset.Table{}, OnRestore: k.recordRestore,
 	})
 	if err != nil {
 		return fmt.Errorf("begin with the kernel tables: %w", err)
@@ -150,6 +155,17 @@ func (k *Cleaner) Pending() []podip.Release {
 		return nil
 	}
 	return scrubber.Releases()
+}
+
+// Tombstones returns the number of removed entries that may still have to be restored, by target name.
+func (k *Cleaner) Tombstones() map[string]int {
+	k.mu.Lock()
+	scrubber := k.scrubber
+	k.mu.Unlock()
+	if scrubber == nil {
+		return nil
+	}
+	return scrubber.Tombstones()
 }
 
 func (k *Cleaner) runs(scrubber *scrub.Scrubber) {

@@ -16,10 +16,12 @@ var scrubBuckets = []float64{1, 5, 10, 10.25, 10.5, 11, 12.5, 15, 20, 30, 60, 90
 
 // Metrics are about addresses that pods of this node have lost.
 type Metrics struct {
-	lost     *prometheus.CounterVec
-	scrubbed *prometheus.CounterVec
-	latency  prometheus.Histogram
-	updates  *prometheus.CounterVec
+	lost            *prometheus.CounterVec
+	scrubbed        *prometheus.CounterVec
+	latency         prometheus.Histogram
+	updates         *prometheus.CounterVec
+	restored        *prometheus.CounterVec
+	restoreFailures prometheus.Counter
 }
 
 // NewMetrics makes them and registers them.
@@ -37,13 +39,21 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 			Help: "Updates of this node's pods, by whether they can change who has which address, and whether they " +
 				"show one.",
 		}, []string{"relevant", "address"}),
+		restored: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "unstale_restored_entries_total",
+			Help: "Kernel table entries restored from tombstones.",
+		}, []string{"target"}),
+		restoreFailures: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "unstale_restore_failures_total",
+			Help: "Failed attempts to restore a kernel table entry. A corrupt tombstones file counts as one.",
+		}),
 		latency: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "unstale_scrub_latency_seconds",
 			Help:    "How long after the loss of their address was seen entries were removed, the grace included.",
 			Buckets: scrubBuckets,
 		}),
 	}
-	registry.MustRegister(m.lost, m.scrubbed, m.latency, m.updates)
+	registry.MustRegister(m.lost, m.scrubbed, m.latency, m.updates, m.restored, m.restoreFailures)
 	return m
 }
 
@@ -60,6 +70,15 @@ func (m *Metrics) Removed(reports []scrub.TargetReport, now time.Time) {
 			}
 		}
 	}
+}
+
+// Restored counts an attempt to restore an entry.
+func (m *Metrics) Restored(r scrub.Restoration) {
+	if r.Err != nil {
+		m.restoreFailures.Inc()
+		return
+	}
+	m.restored.WithLabelValues(r.Target).Inc()
 }
 
 // A keptCollector counts, when it is asked, the entries that stay although a pod of this node has lost their address.
@@ -101,4 +120,25 @@ func (m *Metrics) PodUpdate(relevant, withoutAddress bool) {
 		address = "empty"
 	}
 	m.updates.WithLabelValues(strconv.FormatBool(relevant), address).Inc()
+}
+
+// NewTombstoneCollector returns a collector that calls count on each scrape for the number of tombstones by target.
+func NewTombstoneCollector(count func() map[string]int) prometheus.Collector {
+	return &tombstoneCollector{count, prometheus.NewDesc("unstale_tombstones",
+		"Removed kernel table entries that may still have to be restored.", []string{"target"}, nil)}
+}
+
+type tombstoneCollector struct {
+	count func() map[string]int
+	desc  *prometheus.Desc
+}
+
+// Describe implements prometheus.Collector.
+func (c *tombstoneCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
+
+// Collect implements prometheus.Collector.
+func (c *tombstoneCollector) Collect(ch chan<- prometheus.Metric) {
+	for target, n := range c.count() {
+		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(n), target)
+	}
 }

@@ -15,6 +15,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/cache"
 
@@ -39,10 +40,12 @@ type pods struct {
 	node  string
 	// annotations are the keys of those that claim addresses.
 	annotations []string
+	// nodeLocalIPs is config.Kernel.NodeLocalIPs.
+	nodeLocalIPs bool
 }
 
 // newPods makes a pods for a node.
-func newPods(config *rest.Config, api *kubeapi.Client, userAgent, node string, annotations []string) (*pods, error) {
+func newPods(config *rest.Config, api *kubeapi.Client, userAgent, node string, cfg *config.Kernel) (*pods, error) {
 	scheme := runtime.NewScheme() // with pods only, not the API's other hundred types
 	if err := corev1.AddToScheme(scheme); err != nil {
 		return nil, err
@@ -60,7 +63,7 @@ func newPods(config *rest.Config, api *kubeapi.Client, userAgent, node string, a
 	if err != nil {
 		return nil, fmt.Errorf("prepare requests to %s: %w", config.Host, err)
 	}
-	return &pods{api: api, watch: client, node: node, annotations: annotations}, nil
+	return &pods{api: api, watch: client, node: node, annotations: cfg.PodAddressAnnotations, nodeLocalIPs: cfg.NodeLocalIPs}, nil
 }
 
 // list asks for the pods that the selector of fields finds, at this moment.
@@ -84,6 +87,41 @@ func (p *pods) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
 // ListPodsByIP are the pods of any node whose first address is that.
 func (p *pods) ListPodsByIP(ctx context.Context, address netip.Addr) ([]podip.Pod, error) {
 	return p.list(ctx, fields.OneTermEqualSelector("status.podIP", address.String()))
+}
+
+// getPod reads a pod with its complete identity. It fails if the pod has been deleted or replaced.
+func (p *pods) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
+	var object corev1.Pod
+	name := types.NamespacedName{Namespace: ref.Namespace, Name: ref.Name}
+	if err := p.api.Read(ctx, kubeapi.BriefGet(podsResource, name, false), &object); err != nil {
+		return podip.Pod{}, kubeapi.Explain(err)
+	}
+	if string(object.UID) != ref.UID {
+		return podip.Pod{}, fmt.Errorf("get pod %s: it was replaced by a pod with the same name", ref)
+	}
+	pod := podOf(&object, p.annotations)
+	pod.Identity = identityOf(&object)
+	return pod, nil
+}
+
+// PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs, or all IPs if kernel.nodeLocalIPs is set.
+func (p *pods) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
+	if p.nodeLocalIPs {
+		return []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, nil
+	}
+	var node corev1.Node
+	if err := p.api.Read(ctx, kubeapi.BriefGet(kubeapi.Nodes, types.NamespacedName{Name: p.node}, false), &node); err != nil {
+		return nil, kubeapi.Explain(err)
+	}
+	var cidrs []netip.Prefix
+	for _, text := range node.Spec.PodCIDRs {
+		cidr, err := netip.ParsePrefix(text)
+		if err != nil {
+			return nil, fmt.Errorf("parse spec.podCIDRs of Node %s: %w", p.node, err)
+		}
+		cidrs = append(cidrs, cidr)
+	}
+	return cidrs, nil
 }
 
 // A podHandler hears of the node's pods, one call at a time.
@@ -145,7 +183,7 @@ func podOf(p *corev1.Pod, annotations []string) podip.Pod {
 	pod := podip.Pod{
 		PodRef:  podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
 		Created: p.CreationTimestamp.Time, HostNetwork: p.Spec.HostNetwork, Phase: podip.Phase(p.Status.Phase),
-		Terminating: p.DeletionTimestamp != nil, Stopped: stopped(p),
+		Terminating: p.DeletionTimestamp != nil, Stopped: stopped(p), Identity: identityOf(p).Bounded(),
 	}
 	if p.Status.StartTime != nil {
 		pod.Started = p.Status.StartTime.Time
@@ -176,6 +214,20 @@ func podOf(p *corev1.Pod, annotations []string) podip.Pod {
 	}
 	pod.AnnotatedIPs = annotated(p.Annotations, annotations)
 	return pod
+}
+
+// identityOf returns the fields of p that a NetworkPolicy can select.
+func identityOf(p *corev1.Pod) *podip.Identity {
+	identity := &podip.Identity{Namespace: p.Namespace, Labels: p.Labels}
+	for i := range p.Spec.Containers {
+		for _, port := range p.Spec.Containers[i].Ports {
+			if port.Name != "" {
+				identity.NamedPorts = append(identity.NamedPorts,
+					podip.NamedPort{Name: port.Name, Protocol: string(port.Protocol), Port: port.ContainerPort})
+			}
+		}
+	}
+	return identity
 }
 
 // stopped reports whether the status shows each of the pod's containers as terminated.

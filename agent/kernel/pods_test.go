@@ -9,6 +9,7 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/dataplane/podip"
@@ -93,6 +94,7 @@ func TestPodOf(t *testing.T) {
 				huge := int64(math.MaxInt64)
 				pod.Spec.TerminationGracePeriodSeconds, want.GracePeriod = &huge, podip.GracePeriod(huge)
 			}
+			want.Identity = &podip.Identity{Namespace: "ns", Labels: pod.Labels}
 			utc := func(p podip.Pod) podip.Pod {
 				p.Created = p.Created.UTC()
 				return p
@@ -157,4 +159,24 @@ func FuzzAnnotated(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestIdentityOf(t *testing.T) {
+	pod := &corev1.Pod{
+		ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Labels: map[string]string{"app": "web"}},
+		Spec: corev1.PodSpec{
+			InitContainers: []corev1.Container{{Ports: []corev1.ContainerPort{{Name: "init", ContainerPort: 1}}}},
+			Containers: []corev1.Container{{Ports: []corev1.ContainerPort{
+				{Name: "dns", Protocol: corev1.ProtocolUDP, ContainerPort: 53}, {ContainerPort: 80},
+			}}},
+		},
+	}
+	before := podOf(pod, nil)
+	check.Equal(t, before.Identity, &podip.Identity{
+		Namespace: "ns", Labels: pod.Labels, NamedPorts: []podip.NamedPort{{Name: "dns", Protocol: "UDP", Port: 53}},
+	})
+	pod.Labels = map[string]string{"app": "db"}
+	if !podip.IsRelevantUpdate(before, podOf(pod, nil)) {
+		t.Error("a label change is not passed to the scrubber")
+	}
 }

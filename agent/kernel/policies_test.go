@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/kubeapi"
 	"github.com/unstale/unstale/test/apiserver"
@@ -18,7 +19,7 @@ func policiesOf(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]strin
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := newPods(proxy.Config(), client, "unstale-test", "node", nil)
+	p, err := newPods(proxy.Config(), client, "unstale-test", "node", &config.Kernel{})
 	if err != nil {
 		t.Fatal(err)
 	}

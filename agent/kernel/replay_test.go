@@ -223,6 +223,7 @@ func replayed(t *testing.T, history []node.Moment, asksRuntime bool) (story stri
 		r := &replay{T: t, pods: map[string]*watchedPod{}, begun: time.Now()}
 		var targets []scrub.Target
 		for _, target := range []scrub.Target{{Name: "table"}, {Name: "scrub", ScrubOnSandboxLoss: true}} {
+			target.Writer.Behavior = scrub.PerSandbox
 			table := &replayTable{replay: r, name: target.Name, entries: map[netip.Addr]string{},
 				told: map[netip.Addr]string{}}
 			target.Table, target.Scope, target.Enforce = table, scrub.ScopeNode, true
@@ -308,3 +309,5 @@ func TestKubeletHistories(t *testing.T) {
 		})
 	}
 }
+
+func (r *replay) PodCIDRs(context.Context) ([]netip.Prefix, error) { return nil, nil }

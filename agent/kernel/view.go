@@ -34,7 +34,7 @@ func NewView(ctx context.Context, c *config.Config, api *rest.Config, userAgent,
 	if err != nil {
 		return nil, err
 	}
-	p, err := newPods(api, client, userAgent, node, c.Kernel.PodAddressAnnotations)
+	p, err := newPods(api, client, userAgent, node, c.Kernel)
 	if err != nil {
 		return nil, err
 	}
@@ -49,7 +49,7 @@ func NewView(ctx context.Context, c *config.Config, api *rest.Config, userAgent,
 	if v.journal.BootID != boot {
 		v.journal = podip.Checkpoint{}
 	}
-	v.pods.Policies = p.ListPoliciesForPod
+	v.pods.Policies, v.pods.CIDRs = p.ListPoliciesForPod, p.PodCIDRs
 	if v.pods.Runtime, err = askRuntime(ctx, c.Kernel); err != nil {
 		return nil, err
 	}

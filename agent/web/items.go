@@ -24,7 +24,7 @@ type Status struct {
 	Uptime       config.Duration `json:"uptime"`       // how long ago that was
 	Config       string          `json:"config"`       // the hash of the configuration in use
 	Generation   int64           `json:"generation"`   // how many configurations this process has applied
-	Mode         status.Mode     `json:"mode"`         // of the configuration as a whole
+	Mode         status.Mode     `json:"mode"`         // `Enforce` if the top-level mode is, or if any kernel table is enforced
 	Ready        bool            `json:"ready"`        // as `/readyz` says
 	APIReachable bool            `json:"apiReachable"` // whether the API server answers
 	Conditions   []Condition     `json:"conditions"`   // what readiness is made of

@@ -189,7 +189,8 @@ func (h *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Pol
 		return s.Replace(id, toKeep)
 	})
 	after, exists, err := h.getPolicies(ctx, id)
-	if missing := subtractPolicies(toKeep, after); callErr != nil && exists && len(missing) > 0 { // partial update
+	// A failed update may be partial. If the endpoint cannot be read either, any policy may be missing.
+	if missing := subtractPolicies(toKeep, after); callErr != nil && (exists || err != nil) && len(missing) > 0 {
 		callErr = errors.Join(callErr, h.restorePolicies(ctx, id, missing))
 	}
 	for i, p := range toDelete {

@@ -38,7 +38,8 @@ const (
 	ipsetAttrADT      = 8
 	ipsetAttrLineNo   = 9
 
-	ipsetAttrMaxElem = 19 // set header attributes
+	ipsetAttrInitVal = 17 // set header attributes
+	ipsetAttrMaxElem = 19
 	ipsetAttrNetmask = 20
 	ipsetAttrBitmask = 12
 
@@ -56,13 +57,13 @@ const (
 
 	ipsetFlagListHeader = 1 << 2 // list request flag
 	ipsetFlagNoMatch    = 1 << 2 // entry flag
-
 )
 
 // setMessage is one message of a dump. It holds a set header, a batch of entries, or both.
 type setMessage struct {
 	name, kind string // kind is only set in the first message of a set
 	maxElem    uint32
+	initVal    uint32 // random hash seed, which identifies the set across renames; 0 before Linux 5.11
 	masked     bool   // the set has a netmask or bitmask
 	entries    []byte // one nested attribute per entry
 }
@@ -96,6 +97,11 @@ func (m *setMessage) parseHeader(b []byte) error {
 				return nfnetlink.ErrMalformed
 			}
 			m.maxElem = binary.BigEndian.Uint32(value)
+		case ipsetAttrInitVal:
+			if len(value) < 4 {
+				return nfnetlink.ErrMalformed
+			}
+			m.initVal = binary.BigEndian.Uint32(value)
 		case ipsetAttrNetmask, ipsetAttrBitmask:
 			m.masked = true
 		}

@@ -1,6 +1,7 @@
 package ipset
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -201,6 +202,40 @@ func (s *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	return errors.Join(errs...)
 }
 
+// Lookup returns the presence of each entry, in order. Like Remove and Restore, it works on a zero Table. It dumps each
+// set once, because IPSET_CMD_TEST would also match a network that contains the IP.
+func (s *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]dataplane.Presence, error) {
+	c, err := dialIPSet()
+	if err != nil {
+		return nil, newTableError("look up ipset entries", err)
+	}
+	defer c.Close()
+	filter, bySet := dataplane.NewIPFilter(), map[string][]int{}
+	for i := range entries {
+		filter.Add(entries[i].IP)
+		bySet[entries[i].Table] = append(bySet[entries[i].Table], i)
+	}
+	presence := make([]dataplane.Presence, len(entries))
+	for set, indexes := range bySet {
+		found := map[string]bool{}
+		generation, err := c.dumpEntries(ctx, set, filter, func(e dataplane.Entry) { found[e.Text] = true })
+		if err != nil && !errors.Is(err, unix.ENOENT) {
+			return nil, newTableError("read ipset "+set, err)
+		}
+		for _, i := range indexes {
+			switch e := &entries[i]; {
+			case err != nil, e.Generation != 0 && e.Generation != generation:
+				presence[i] = dataplane.TableGone
+			case found[e.Text]:
+				presence[i] = dataplane.Present
+			default:
+				presence[i] = dataplane.Absent
+			}
+		}
+	}
+	return presence, nil
+}
+
 // ipsetConn is a netlink connection to the ipset subsystem. It is not safe for concurrent use.
 type ipsetConn struct{ *nfnetlink.Conn }
 
@@ -235,7 +270,17 @@ func (c *ipsetConn) dumpSets(ctx context.Context, body []byte, fn func(setMessag
 // readSet calls visit for each host entry that matches filter. A missing set is treated as empty.
 func (c *ipsetConn) readSet(ctx context.Context, set string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) error {
-	err := c.dumpSets(ctx, newRequest(set), func(m setMessage) error {
+	if _, err := c.dumpEntries(ctx, set, filter, visit); !errors.Is(err, unix.ENOENT) {
+		return err
+	}
+	return nil
+}
+
+// dumpEntries is like readSet, but also returns the set's generation, and ENOENT if the set is missing.
+func (c *ipsetConn) dumpEntries(ctx context.Context, set string, filter *dataplane.IPFilter,
+	visit func(dataplane.Entry)) (generation uint32, err error) {
+	err = c.dumpSets(ctx, newRequest(set), func(m setMessage) error {
+		generation = cmp.Or(generation, m.initVal)
 		return forEachEntry(m.entries, func(data []byte) error {
 			member, err := parseMember(data)
 			if err != nil {
@@ -243,15 +288,12 @@ func (c *ipsetConn) readSet(ctx context.Context, set string, filter *dataplane.I
 			}
 			if a, ok := member.matchHostIP(filter); ok {
 				key, value := splitAttrs(data)
-				visit(dataplane.Entry{Table: set, IP: a, Text: member.format(), Key: key, Value: value})
+				visit(dataplane.Entry{Table: set, Generation: generation, IP: a, Text: member.format(), Key: key, Value: value})
 			}
 			return nil
 		})
 	})
-	if errors.Is(err, unix.ENOENT) {
-		return nil
-	}
-	return err
+	return generation, err
 }
 
 // modifySet adds or deletes entries and returns the number processed before the first error. Adding an existing entry

@@ -325,3 +325,32 @@ func TestIPSetConcurrentWriter(t *testing.T) {
 		t.Errorf("concurrent writer failed: %v", err)
 	}
 }
+
+func TestLookup(t *testing.T) {
+	var grow strings.Builder
+	for i := range 5000 {
+		fmt.Fprintf(&grow, "add pods 10.1.%d.%d\n", i/250, i%250+1)
+	}
+	for name, tc := range map[string]struct {
+		commands string
+		want     dataplane.Presence
+	}{
+		"unchanged":            {"", dataplane.Present},
+		"resized":              {grow.String(), dataplane.Present},
+		"flushed":              {"flush pods\n", dataplane.Absent},
+		"covered by a network": {"del pods 10.0.0.1\nadd pods 10.0.0.0/24\n", dataplane.Absent},
+		"destroyed":            {"destroy pods\n", dataplane.TableGone},
+		"swapped":              {"create tmp hash:net\nswap tmp pods\n", dataplane.TableGone},
+	} {
+		t.Run(name, func(t *testing.T) {
+			testutil.EnterNetNS(t)
+			testutil.Run(t, "create pods hash:net hashsize 64\nadd pods 10.0.0.1\n", "ipset", "restore")
+			entries := testutil.ReadAll(t, &Table{Match: regexp.MustCompile("pods"), Types: []string{"hash:net"}}, nil)
+			testutil.Run(t, tc.commands, "ipset", "restore")
+			got, err := new(Table).Lookup(t.Context(), entries)
+			if err != nil || !slices.Equal(got, []dataplane.Presence{tc.want}) {
+				t.Errorf("Lookup() = %v, %v, want %s", got, err, tc.want)
+			}
+		})
+	}
+}

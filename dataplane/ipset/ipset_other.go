@@ -20,3 +20,8 @@ func (s *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane
 
 // Restore returns dataplane.ErrUnsupported on this platform.
 func (s *Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrUnsupported }
+
+// Lookup returns dataplane.ErrUnsupported on this platform.
+func (s *Table) Lookup(context.Context, []dataplane.Entry) ([]dataplane.Presence, error) {
+	return nil, dataplane.ErrUnsupported
+}

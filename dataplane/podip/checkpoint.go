@@ -17,4 +17,5 @@ type PodRecord struct {
 	SecondaryIPs []netip.Addr `json:"others,omitempty"`
 	GraceSeconds int64        `json:"graceSeconds"` // terminationGracePeriodSeconds
 	Stopped      bool         `json:"stopped"`      // all containers were observed terminated
+	Identity     *Identity    `json:"identity,omitempty"`
 }

@@ -29,6 +29,7 @@ const (
 // Pod holds the fields of a core/v1 Pod that determine IP ownership.
 type Pod struct {
 	PodRef
+	Identity     *Identity // nil if unknown; must be Bounded if the pod is passed to a Tracker
 	Created      time.Time // creationTimestamp, with one-second precision
 	Started      time.Time // status.startTime, with one-second precision; zero if unset
 	HostNetwork  bool      // spec.hostNetwork
@@ -49,8 +50,25 @@ func (p *Pod) HasIP(a netip.Addr) bool {
 	return !p.HostNetwork && !p.IsTerminal() && slices.Contains(p.IPs, a)
 }
 
-// HasAnnotatedIP is like HasIP, but checks the pod's annotations.
-func (p *Pod) HasAnnotatedIP(a netip.Addr) bool {
+// NeedsIP reports whether the pod shows no IP, but may be assigned one.
+func (p *Pod) NeedsIP() bool {
+	return !p.HostNetwork && !p.Terminating && !p.IsTerminal() && len(p.IPs) == 0
+}
+
+// pendingAnnotationTTL limits how long the annotations of a Pending pod claim IPs, since its author can list any IP
+// there. It exceeds the 4 minutes that the kubelet allows by default for creating a sandbox.
+const pendingAnnotationTTL = 5 * time.Minute
+
+// HasAnnotatedIP is like HasIP, but checks the pod's annotations. Those of a Pending pod expire 5 minutes after its start
+// time, or after its creation if it has none.
+func (p *Pod) HasAnnotatedIP(a netip.Addr, now time.Time) bool {
+	since := p.Created
+	if p.Started.After(since) {
+		since = p.Started
+	}
+	if p.Phase == PodPending && now.Sub(since) >= pendingAnnotationTTL {
+		return false
+	}
 	return !p.HostNetwork && !p.IsTerminal() && slices.Contains(p.AnnotatedIPs, a)
 }
 

@@ -41,7 +41,7 @@ func TestPodHas(t *testing.T) {
 		{"another address", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{testutil.IP("10.0.0.2")},
 			AnnotatedIPs: []netip.Addr{testutil.IP("10.0.0.2")}}, false, false},
 	} {
-		if has, claims := test.pod.HasIP(a), test.pod.HasAnnotatedIP(a); has != test.has || claims != test.claims {
+		if has, claims := test.pod.HasIP(a), test.pod.HasAnnotatedIP(a, test.pod.Created); has != test.has || claims != test.claims {
 			t.Errorf("%s: has %v, claims %v; want %v, %v", test.name, has, claims, test.has, test.claims)
 		}
 	}

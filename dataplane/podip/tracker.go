@@ -15,6 +15,8 @@ import (
 type Release struct {
 	Pod PodRef
 	IP  netip.Addr
+	// Identity is the pod's identity at the time of the release, or nil if unknown.
+	Identity *Identity
 	// Primary is true if the IP was first in status.podIPs in every observation, so that a field selector can find its
 	// current owner. An IP that is secondary for one pod is secondary for other pods too.
 	Primary bool
@@ -79,7 +81,7 @@ func NewTracker(checkpoint Checkpoint) *Tracker {
 	t := &Tracker{pods: map[string]*trackedPod{}}
 	for _, p := range checkpoint.Pods {
 		tracked := &trackedPod{
-			Pod:            Pod{PodRef: p.PodRef, GracePeriod: GracePeriod(p.GraceSeconds), Stopped: p.Stopped},
+			Pod:            Pod{PodRef: p.PodRef, Identity: p.Identity, GracePeriod: GracePeriod(p.GraceSeconds), Stopped: p.Stopped},
 			fromCheckpoint: true, ips: map[netip.Addr]*trackedIP{}, secondary: map[netip.Addr]bool{},
 		}
 		for _, a := range p.PrimaryIPs {
@@ -100,7 +102,7 @@ func (t *Tracker) Checkpoint(bootID string) Checkpoint {
 	for _, uid := range slices.Sorted(maps.Keys(t.pods)) {
 		tracked := t.pods[uid]
 		p := PodRecord{PodRef: tracked.PodRef, GraceSeconds: int64(tracked.GracePeriod / time.Second),
-			Stopped: tracked.Stopped}
+			Stopped: tracked.Stopped, Identity: tracked.Identity}
 		for _, a := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
 			if tracked.ips[a].primary {
 				p.PrimaryIPs = append(p.PrimaryIPs, a)
@@ -207,8 +209,7 @@ func (tracked *trackedPod) observeIP(a netip.Addr, primary bool, now time.Time) 
 		state.release = nil
 	case state.release == nil || state.release.Reason != dataplane.SandboxLost || state.release.Primary != state.primary:
 		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: dataplane.SandboxLost,
-			Since:     now,
-			NotBefore: now}
+			Since: now, NotBefore: now, Identity: tracked.Identity}
 	}
 }
 
@@ -217,7 +218,7 @@ func (tracked *trackedPod) releaseIP(a netip.Addr, reason dataplane.Reason, now,
 	state := tracked.ips[a]
 	if state.release == nil || state.release.Reason == dataplane.SandboxLost {
 		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: reason, Since: now,
-			NotBefore: notBefore}
+			NotBefore: notBefore, Identity: tracked.Identity}
 	}
 }
 
@@ -339,6 +340,8 @@ func IsRelevantUpdate(before, after Pod) bool {
 		return true
 	case after.HostNetwork:
 		return false
+	case !before.Identity.Equal(after.Identity):
+		return true
 	case after.ipsUnknown() && len(before.IPs) == 0:
 		return !slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // findLocalClaim returns a possible owner of e on this node, or nil. Host interfaces take precedence, followed by pod
-// status, sandboxes and annotations. Pods that lost their sandbox are skipped because their own release determines the
+// status, sandboxes, routes and annotations. Pods that lost their sandbox are skipped because their own release determines the
 // verdict.
 func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	owner := ""
@@ -27,7 +27,7 @@ func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release
 		if e.AnyIP(p.HasIP) {
 			holder = holder.orOlder(&Claim{Reason: dataplane.PodHasAddress, Owner: p.PodRef.String(), Started: p.Started})
 		}
-		if annotated == nil && e.AnyIP(p.HasAnnotatedIP) {
+		if annotated == nil && a.isAnnotated(p, e) {
 			annotated = &Claim{Reason: dataplane.Annotated, Owner: p.PodRef.String()}
 		}
 	}
@@ -43,14 +43,31 @@ func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release
 			return &Claim{Reason: dataplane.SandboxExists, Owner: owner}
 		}
 	}
+	if link := a.network.Routes[e.IP]; link != "" {
+		return &Claim{Reason: dataplane.SandboxExists, Owner: "a sandbox routed through interface " + link}
+	}
 	return annotated
+}
+
+func (a *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
+	return e.AnyIP(func(ip netip.Addr) bool { return p.HasAnnotatedIP(ip, a.at) })
+}
+
+// findHolders returns the pods whose status shows an IP of the entry, except those that lost their sandbox.
+func (a *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
+	for i := range a.pods {
+		if p := &a.pods[i]; e.AnyIP(p.HasIP) && !p.HasLostSandbox() {
+			holders = append(holders, p)
+		}
+	}
+	return holders
 }
 
 // checkPodsWithoutIP returns a message naming a pod that is waiting for an IP, or "" if there is none. Such a pod may
 // be assigned any released IP.
 func (a *liveState) checkPodsWithoutIP() string {
 	for i := range a.pods {
-		if p := &a.pods[i]; !p.HostNetwork && !p.Terminating && !p.IsTerminal() && len(p.IPs) == 0 {
+		if p := &a.pods[i]; p.NeedsIP() {
 			return "pod " + p.PodRef.String() + " has no IP yet and may be assigned this one"
 		}
 	}

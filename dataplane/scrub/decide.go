@@ -28,7 +28,8 @@ type Claim struct {
 type Evidence struct {
 	Entry              dataplane.Entry
 	Scope              Scope
-	ScrubOnSandboxLoss bool // the target's onSandboxLoss is Scrub
+	ScrubOnSandboxLoss bool   // the target's onSandboxLoss is Scrub
+	ReportOnlyReason   string // see Target.ReportOnlyReason
 	Grace              time.Duration
 	Now                time.Time
 
@@ -46,6 +47,11 @@ type Evidence struct {
 	InterfaceOwner  string
 	PodTerminating  bool // the releasing pod exists and is terminating
 	SandboxMayExist bool // the releasing pod has a sandbox, or the runtime is unverified
+	// NonMember names the pod that now holds the IP, if the entry's set or NetworkPolicy is known not to select it.
+	NonMember string
+	// Unattributed and MayLeaveNode are set only for targets that need tombstones.
+	Unattributed bool // the entry is not known to belong to a pod that released the IP
+	MayLeaveNode bool // the IP is outside the node's pod CIDRs
 }
 
 // Decision is a verdict with its reason and a human-readable message.
@@ -58,6 +64,23 @@ type Decision struct {
 // Decide returns the decision for an entry. The first matching rule wins; see docs/reasons.md. It returns Remove only
 // if the live queries succeeded.
 func Decide(e Evidence) Decision {
+	d := decideStale(e)
+	switch {
+	case d.Verdict != dataplane.Remove:
+	case e.ReportOnlyReason != "":
+		return Decision{dataplane.Keep, dataplane.ReportOnly, d.Message + ", but the table is report-only: " + e.ReportOnlyReason}
+	case e.Unattributed:
+		return Decision{dataplane.Keep, dataplane.Unattributed,
+			e.Release.Describe() + ", but the set cannot be attributed to its namespace, labels or ports"}
+	case e.MayLeaveNode:
+		return Decision{dataplane.Keep, dataplane.NotNodeLocal,
+			d.Message + ", but the IP is outside the Node's podCIDRs; set kernel.nodeLocalIPs if IPs never move between nodes"}
+	}
+	return d
+}
+
+// decideStale returns Remove if the entry is stale, regardless of whether its table can be scrubbed.
+func decideStale(e Evidence) Decision {
 	if d, decided := Precheck(e); decided {
 		return d
 	}
@@ -72,6 +95,9 @@ func Decide(e Evidence) Decision {
 			", but its sandbox may still exist in the container runtime"}
 	case e.Claim != nil && e.Claim.Reason == dataplane.HostAddress:
 		return Decision{dataplane.Keep, dataplane.HostAddress, "the IP is assigned to host interface " + e.Claim.Owner}
+	case e.NonMember != "":
+		return Decision{dataplane.Remove, dataplane.NotMember,
+			"pod " + e.NonMember + " now holds the IP and is not selected by the entry's set or policy"}
 	case (e.Claim != nil || e.RemoteClaim != nil) && interfaceGone:
 		return Decision{dataplane.Remove, dataplane.InterfaceGone,
 			fmt.Sprintf("the IP was reused, but the entry refers to deleted interface %d",
@@ -82,13 +108,15 @@ func Decide(e Evidence) Decision {
 	case e.Entry.Connection != nil && e.podClaim() != nil:
 		return decideByAge(*e.Entry.Connection, *e.podClaim())
 	case e.Claim != nil && e.Claim.Reason == dataplane.SandboxExists:
-		return Decision{dataplane.Keep, dataplane.SandboxExists,
-			"the container runtime reports that " + e.Claim.Owner + " holds the IP"}
+		return Decision{dataplane.Keep, dataplane.SandboxExists, e.Claim.Owner + " holds the IP"}
 	case e.Claim != nil && e.Claim.Reason == dataplane.Annotated:
 		return Decision{dataplane.Keep, dataplane.Annotated, "an annotation of pod " + e.Claim.Owner + " lists the IP"}
 	case e.Claim != nil:
 		return Decision{dataplane.Keep, dataplane.PodHasAddress,
 			"pod " + e.Claim.Owner + " now holds the IP and may own the entry"}
+	case e.Entry.Policy != "":
+		// Policy entries are read from attached endpoints only, and their writer would not add them again.
+		return Decision{dataplane.Keep, dataplane.SandboxExists, "the endpoint is still attached to a sandbox"}
 	case e.Entry.Interface != 0 && !interfaceGone && e.InterfaceOwner == "":
 		return Decision{dataplane.Keep, dataplane.InterfaceExists,
 			fmt.Sprintf("interface %d of the entry still exists", e.Entry.Interface)}

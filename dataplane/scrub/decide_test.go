@@ -306,7 +306,7 @@ func TestDecideSays(t *testing.T) {
 		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} }, "pod ns/b now holds the IP"},
 		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"} }, "an annotation of pod ns/b"},
 		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.SandboxExists, Owner: "a sandbox of pod ns/b"} },
-			"the container runtime reports that a sandbox of pod ns/b holds the IP"},
+			"a sandbox of pod ns/b holds the IP"},
 		{func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist, e.Release.NotBefore = true, true, testutil.Epoch.Add(time.Hour)
 		},

@@ -1,6 +1,7 @@
 package scrub
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -29,6 +31,7 @@ type fakeCluster struct {
 	errWith         map[netip.Addr]error
 	policies        map[string][]string // that select a pod, by UID
 	questions       []string
+	cidrErr         error
 	answered        func(question string) // what happens right after an answer
 }
 
@@ -73,6 +76,20 @@ func (c *fakeCluster) ListPoliciesForPod(_ context.Context, pod podip.PodRef) ([
 		err = errors.New("there is no such pod")
 	}
 	return c.policies[pod.UID], err
+}
+
+func (c *fakeCluster) getPod(_ context.Context, ref podip.PodRef) (podip.Pod, error) {
+	pods, err := c.ask("get "+ref.Name, c.here, func(p *podip.Pod) bool { return p.UID == ref.UID })
+	if len(pods) == 0 {
+		return podip.Pod{}, cmp.Or(err, errors.New("pod not found"))
+	}
+	return pods[0], nil
+}
+
+func (c *fakeCluster) PodCIDRs(context.Context) ([]netip.Prefix, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}, c.cidrErr
 }
 
 // A fakeRuntime is a container runtime.
@@ -123,16 +140,18 @@ func (r *fakeRuntime) fail(err error) {
 type scene struct {
 	*testing.T
 	*Scrubber
-	dir     string
-	api     *fakeCluster
-	tables  map[string]*memTable
-	targets []Target
-	grace   time.Duration
-	limit   int
-	runtime *fakeRuntime // nil: none is asked
-	logs    *observer.ObservedLogs
-	stop    context.CancelFunc
-	ended   chan struct{}
+	dir            string
+	api            *fakeCluster
+	tables         map[string]*memTable
+	sets           *fakeSets
+	failedRestores atomic.Int32
+	targets        []Target
+	grace          time.Duration
+	limit          int
+	runtime        *fakeRuntime // nil: none is asked
+	logs           *observer.ObservedLogs
+	stop           context.CancelFunc
+	ended          chan struct{}
 
 	mu       sync.Mutex
 	host     dataplane.HostState
@@ -160,7 +179,7 @@ func onScene(t *testing.T, targets string, do func(*scene)) {
 
 func newScene(t *testing.T, dir, targets string) *scene {
 	s := &scene{
-		T: t, dir: dir, grace: 10 * time.Second, limit: 64, tables: map[string]*memTable{}, begun: time.Now(),
+		T: t, sets: newFakeSets(), dir: dir, grace: 10 * time.Second, limit: 64, tables: map[string]*memTable{}, begun: time.Now(),
 		api: &fakeCluster{here: map[string]podip.Pod{}, elsewhere: map[string]podip.Pod{}, errWith: map[netip.Addr]error{}},
 		host: dataplane.HostState{IPs: map[netip.Addr]string{testutil.IP("192.168.0.1"): "eth0"},
 			Interfaces: map[uint32]bool{1: true, 2: true}},
@@ -172,7 +191,7 @@ func newScene(t *testing.T, dir, targets string) *scene {
 	for _, line := range strings.Split(targets, ",") {
 		words := strings.Fields(line)
 		table := newMemTable(t, words[0])
-		target := Target{Name: words[0], Table: table, Scope: ScopeNode, Enforce: true}
+		target := Target{Name: words[0], Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}
 		for _, w := range words[1:] {
 			switch w {
 			case "cluster":
@@ -197,10 +216,16 @@ func (s *scene) start() {
 	s.logs = logs
 	scrubber, err := New(Options{
 		Cluster: s.api, Journal: JournalDir(s.dir), BootID: "boot", Log: zap.New(core), Now: time.Now,
+		Sets: s.sets, GetPod: s.api.getPod,
+		OnRestore: func(r Restoration) {
+			if r.Err != nil {
+				s.failedRestores.Add(1)
+			}
+		},
 		Host: func() (dataplane.HostState, error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			return dataplane.HostState{IPs: maps.Clone(s.host.IPs), Interfaces: maps.Clone(s.host.Interfaces)}, s.hostErr
+			return dataplane.HostState{IPs: maps.Clone(s.host.IPs), Interfaces: maps.Clone(s.host.Interfaces), Routes: s.host.Routes}, s.hostErr
 		},
 		Recorder: func() (func() error, error) {
 			s.mu.Lock()
@@ -272,7 +297,9 @@ func (s *scene) see(pods ...string) {
 	s.inAPI(pods...)
 	for _, p := range pods {
 		words := strings.Fields(p)
-		s.UpdatePod(testutil.ParsePod(words[0], words[1:]))
+		pod := testutil.ParsePod(words[0], words[1:])
+		pod.Identity = pod.Identity.Bounded()
+		s.UpdatePod(pod)
 	}
 }
 

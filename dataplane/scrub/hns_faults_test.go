@@ -34,7 +34,7 @@ func TestHNSFaults(t *testing.T) {
 				over := make(chan struct{})
 				service.set(func() { service.before = func(string) error { return test.fault(over) } })
 				s.see("A run 10.0.0.1")
-				s.see("A run")
+				s.see("A run", otherNamespacePod)
 				s.wait(131 * time.Second)
 				service.holdsACLs(t, "E", web)
 				s.state(hns.ACLTargetName, test.state, test.words)
@@ -96,7 +96,7 @@ func TestHNSInTheMomentOfRemoval(t *testing.T) {
 					}
 				})
 				s.see("A run 10.0.0.1")
-				s.see("A run")
+				s.see("A run", otherNamespacePod)
 				s.wait(11 * time.Second)
 				service.holdsACLs(t, "E", test.soon...)
 				if got := service.called(); got != test.calls {
@@ -113,7 +113,7 @@ func TestHNSInTheMomentOfRemoval(t *testing.T) {
 func TestHNSPutBack(t *testing.T) {
 	onHNS(t, func(s *scene, service *fakeHNS) {
 		s.see("A run 10.0.0.1")
-		s.see("A run")
+		s.see("A run", otherNamespacePod)
 		service.set(func() {
 			service.before = func(call string) error {
 				if call == "replace E" {
@@ -143,7 +143,7 @@ func TestHNSAnswersSlowly(t *testing.T) {
 		onHNS(t, func(s *scene, service *fakeHNS) {
 			for i := range 20 {
 				s.see(fmt.Sprint("A", i, " run 10.0.0.", i+1))
-				s.see(fmt.Sprint("A", i, " run"))
+				s.see(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other 10.0.0.", i+1))
 			}
 			s.selects("B", "web")
 			var lost time.Time
@@ -188,7 +188,7 @@ func TestHNSListsSlowly(t *testing.T) {
 			}
 		})
 		s.see("A run 10.0.0.1")
-		s.see("A run")
+		s.see("A run", otherNamespacePod)
 		s.wait(2 * time.Minute)
 		service.holdsACLs(t, "E")
 		s.wait(10 * time.Minute) // whether it was added again has been looked at
@@ -214,7 +214,7 @@ func TestHNSFailsToGiveBack(t *testing.T) {
 			onHNS(t, func(s *scene, service *fakeHNS) {
 				s.selects("B", "web")
 				s.see("A run 10.0.0.1")
-				s.see("A run")
+				s.see("A run", otherNamespacePod)
 				service.set(func() {
 					service.halfway = halfway
 					service.before = func(call string) error {
@@ -238,4 +238,36 @@ func TestHNSFailsToGiveBack(t *testing.T) {
 			}, endpointOf("E", "10.0.0.1", "azure-acl-ns-web"))
 		})
 	}
+}
+
+func TestHNSPartialUpdateOfUnreadableEndpoint(t *testing.T) {
+	onHNS(t, func(s *scene, service *fakeHNS) {
+		s.see("A run 10.0.0.1", "A run", otherNamespacePod)
+		replaced := false
+		service.set(func() {
+			service.halfway = true
+			service.before = func(call string) error {
+				if replaced {
+					return errors.New("unavailable")
+				}
+				replaced = call == "replace E"
+				return nil
+			}
+		})
+		s.wait(15 * time.Second)
+		service.set(func() { service.before = nil })
+		s.wait(time.Minute)
+		service.holdsACLs(t, "E", "azure-acl-other-db")
+	}, endpointOf("E", "10.0.0.1", "azure-acl-ns-web", "azure-acl-other-db"))
+}
+
+func TestHNSSuccessorSkipsBackoff(t *testing.T) {
+	onHNS(t, func(s *scene, service *fakeHNS) {
+		s.see("A run 10.0.0.1", "A run")
+		s.wait(time.Hour)
+		service.holdsACLs(t, "E", "azure-acl-ns-web")
+		s.see(otherNamespacePod)
+		s.wait(time.Second)
+		service.holdsACLs(t, "E")
+	}, endpointOf("E", "10.0.0.1", "azure-acl-ns-web"))
 }

@@ -14,7 +14,7 @@ func onOrphans(t *testing.T, do func(*scene, *fakeHNS), orphans ...hns.Endpoint)
 	t.Helper()
 	onScene(t, "", func(s *scene) {
 		service := &fakeHNS{orphans: orphans}
-		s.targets = []Target{{Name: hns.OrphanTargetName, Table: hns.OrphanTable{Client: hns.NewClient(service)}, Scope: ScopeNode,
+		s.targets = []Target{{Name: hns.OrphanTargetName, Table: hns.OrphanTable{Client: hns.NewClient(service)}, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode,
 			Enforce: true}}
 		s.configure()
 		s.wait(time.Second)

@@ -16,6 +16,9 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
+// otherNamespacePod reuses the IP of pod A. No policy of A's namespace can select it.
+const otherNamespacePod = "N run 10.0.0.1 namespace=other"
+
 // A fakeHNS is a Host Networking Service in memory.
 type fakeHNS struct {
 	mu        sync.Mutex
@@ -146,7 +149,7 @@ func onHNS(t *testing.T, do func(*scene, *fakeHNS), endpoints ...hns.Endpoint) {
 	onScene(t, "", func(s *scene) {
 		service := &fakeHNS{endpoints: endpoints}
 		s.targets = []Target{{Name: hns.ACLTargetName, Table: &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)},
-			Scope: ScopeNode, Enforce: true}}
+			Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}}
 		s.configure()
 		s.wait(time.Second)
 		service.called()
@@ -183,8 +186,8 @@ func TestWhichACLsGo(t *testing.T) {
 		policies    string // that select B
 		want, asked string
 	}{
-		{"nobody has it", "ns-web ns-deny", "A run", "", "", "node node"},
-		{"nobody has it: other namespaces' stay", "ns-web other-web nsx-web", "A run", "", "other-web nsx-web",
+		{"endpoint is attached while the status shows no IP", "ns-web ns-deny", "A run", "", "ns-web ns-deny", "node"},
+		{"ACLs of other namespaces are kept", "ns-web third-web nsx-web", "A run, " + otherNamespacePod, "", "third-web nsx-web",
 			"node node"},
 		{"another namespace's pod has it", "ns-web other-web", "A run, B run 10.0.0.1 namespace=other", "", "other-web",
 			"node node"},
@@ -199,7 +202,7 @@ func TestWhichACLsGo(t *testing.T) {
 			"node policies of b node policies of b"},
 		{"it has the address back", "ns-web", "A run 10.0.0.1", "", "ns-web", ""},
 		{"an annotation has it", "ns-web", "A run, B run note=10.0.0.1", "web", "ns-web", "node policies of b"},
-		{"it has ended", "ns-web", "A failed 10.0.0.1", "", "", "node node"},
+		{"it has ended", "ns-web", "A failed 10.0.0.1", "", "ns-web", "node"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			prefixed := func(texts string) (ids []string) {
@@ -215,7 +218,7 @@ func TestWhichACLsGo(t *testing.T) {
 				s.see(strings.Split(test.now, ", ")...)
 				s.wait(9 * time.Second)
 				service.holdsACLs(t, "E", prefixed(test.acls)...)
-				s.wait(2 * time.Second)
+				s.wait(1500 * time.Millisecond)
 				service.holdsACLs(t, "E", prefixed(test.want)...)
 				if got := s.asked(); got != test.asked {
 					t.Errorf("asked %q, want %q", got, test.asked)
@@ -252,7 +255,7 @@ func playHNS(t *testing.T, steps []string, way int) {
 	t.Helper()
 	onHNS(t, func(s *scene, service *fakeHNS) {
 		s.selects("B", "b", "both")
-		want := []string{}
+		want := []string{"azure-acl-ns-a", "azure-acl-ns-both"}
 		s.see("A run 10.0.0.1")
 		s.wait(time.Second)
 		digits := way
@@ -323,7 +326,7 @@ func TestHNSManyEndpoints(t *testing.T) {
 			s.see(fmt.Sprint("A", i, " run ", e.IPs[0]))
 		}
 		for i := range 40 {
-			s.see(fmt.Sprint("A", i, " run"))
+			s.see(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other ", endpoints[i].IPs[0]))
 		}
 		s.wait(11 * time.Second)
 		calls := service.called()
@@ -356,7 +359,7 @@ func TestHNSTwoAddresses(t *testing.T) {
 		s.wait(11 * time.Second)
 		service.holdsACLs(t, "E", "azure-acl-ns-web")
 		s.said(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep PodHasAddress")
-		s.see("A run")
+		s.see("A run", otherNamespacePod)
 		s.wait(time.Minute)
 		service.holdsACLs(t, "E")
 	}, endpointOf("E", "10.0.0.1 fd00::1", "azure-acl-ns-web"))
@@ -387,7 +390,7 @@ func TestHNSPlan(t *testing.T) {
 		endpointOf("F", "10.0.0.2", "azure-acl-ns-web"),
 	}}
 	targets := []Target{{Name: hns.ACLTargetName, Table: &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)},
-		Scope: ScopeNode}}
+		Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode}}
 	pods := snapshot([]string{"A run", "B run 10.0.0.1", "C run 10.0.0.2"}, nil)
 	var asked []string
 	pods.Policies = func(_ context.Context, pod podip.PodRef) ([]string, error) {
@@ -400,7 +403,7 @@ func TestHNSPlan(t *testing.T) {
 	}, time.Second, testutil.Epoch)[0].Findings {
 		got = append(got, fmt.Sprint(f.Table, " ", f.Text, ": ", f.Verdict, " ", f.Reason))
 	}
-	want := "E azure-acl-ns-web In Block: Remove AddressLost, E azure-acl-ns-both In Block: Keep PodHasAddress, F " +
+	want := "E azure-acl-ns-web In Block: Remove NotMember, E azure-acl-ns-both In Block: Keep PodHasAddress, F " +
 		"azure-acl-ns-web In Block: Keep PodHasAddress"
 	if strings.Join(got, ", ") != want || fmt.Sprint(asked) != "[b]" {
 		t.Errorf("got\n%s\nwant\n%s\nasked about %v", strings.Join(got, ", "), want, asked)

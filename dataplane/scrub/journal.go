@@ -16,15 +16,15 @@ import (
 )
 
 const (
-	journalName    = "journal"
-	quarantineName = "journal.damaged"
-	journalHeader  = "unstale journal v1 sha256:"
+	journalName      = "journal"
+	quarantineSuffix = ".damaged"
+	journalHeader    = "unstale journal v1 sha256:"
 	// maxJournalBytes limits the file size that Load accepts. It is far more than podip.MaxReleases releases and a
 	// node's pods require.
 	maxJournalBytes = 16 << 20
 )
 
-// JournalDir is the directory that holds the journal, a human-readable file containing a podip.Checkpoint. It supports
+// JournalDir is the directory that holds the journal: a podip.Checkpoint and the tombstones, as JSON. It supports
 // one writer and concurrent readers.
 type JournalDir string
 
@@ -35,54 +35,64 @@ type CorruptError struct {
 }
 
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("journal %s is corrupt: %s; entries of previously released IPs are only reported", e.File,
-		e.Reason)
+	return fmt.Sprintf("journal %s is corrupt: %s", e.File, e.Reason)
 }
 
-// Load reads the journal. It returns an empty checkpoint if there is none, and a *CorruptError if it is invalid.
+// Load reads the pod checkpoint. It returns an empty one if there is none, and a *CorruptError if it is invalid.
 func (d JournalDir) Load() (podip.Checkpoint, error) {
-	file := filepath.Join(string(d), journalName)
+	var checkpoint podip.Checkpoint
+	err := d.readFile(journalName, func(data []byte) (err error) {
+		checkpoint, err = parseJournal(data)
+		return err
+	})
+	return checkpoint, err
+}
+
+// readFile passes the named file to parse, if it exists. Errors from parse are returned as *CorruptError.
+func (d JournalDir) readFile(name string, parse func([]byte) error) error {
+	file := filepath.Join(string(d), name)
 	info, err := os.Stat(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return podip.Checkpoint{}, nil
+		return nil
 	case err != nil:
-		return podip.Checkpoint{}, fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
+		return fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
 	case !info.Mode().IsRegular():
-		return podip.Checkpoint{}, &CorruptError{file, "not a regular file"}
+		return &CorruptError{file, "not a regular file"}
 	case info.Size() > maxJournalBytes:
-		return podip.Checkpoint{}, &CorruptError{file, fmt.Sprintf("size of %d bytes exceeds the limit of %d",
-			info.Size(), maxJournalBytes)}
+		return &CorruptError{file, fmt.Sprintf("size of %d bytes exceeds the limit of %d", info.Size(), maxJournalBytes)}
 	}
 	data, err := os.ReadFile(file)
 	if err != nil {
-		return podip.Checkpoint{}, fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
+		return fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
 	}
-	j, err := parseJournal(data)
-	if err != nil {
-		return podip.Checkpoint{}, &CorruptError{file, err.Error()}
+	if err := parse(data); err != nil {
+		return &CorruptError{file, err.Error()}
 	}
-	return j, nil
+	return nil
 }
 
-// Quarantine renames the journal to journal.damaged for inspection, replacing any previous such file.
-func (d JournalDir) Quarantine() error {
-	return replaceFile(filepath.Join(string(d), journalName), filepath.Join(string(d), quarantineName))
+// quarantine renames the corrupt file for inspection, replacing any previously quarantined copy.
+func (e *CorruptError) quarantine() error {
+	if err := replaceFile(e.File, e.File+quarantineSuffix); err != nil {
+		return fmt.Errorf("quarantine corrupt journal: %w", err)
+	}
+	return nil
 }
 
 // Save atomically replaces the journal, creating the directory if needed.
 func (d JournalDir) Save(j podip.Checkpoint) error {
-	if err := d.writeAtomic(formatJournal(j)); err != nil {
+	if err := d.writeAtomic(journalName, formatJournal(j)); err != nil {
 		return fmt.Errorf("write the journal: %w; check kernel.stateDir and its disk", err)
 	}
 	return nil
 }
 
-func (d JournalDir) writeAtomic(data []byte) (err error) {
+func (d JournalDir) writeAtomic(name string, data []byte) (err error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
-	file := filepath.Join(string(d), journalName)
+	file := filepath.Join(string(d), name)
 	// Use a fixed name so that crashes leave at most one temporary file.
 	f, err := os.OpenFile(file+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
@@ -113,7 +123,7 @@ func formatJournal(j podip.Checkpoint) []byte {
 		body.Write(mustJSON(p))
 	}
 	body.WriteString("\n]}\n")
-	return append(fmt.Appendf(nil, "%s%s\n", journalHeader, checksum(body.Bytes())), body.Bytes()...)
+	return prependChecksum(body.Bytes())
 }
 
 func mustJSON(v any) []byte {
@@ -130,18 +140,30 @@ func checksum(data []byte) string {
 	return hex.EncodeToString(sum[:])
 }
 
-// parseJournal decodes and validates the output of formatJournal.
-func parseJournal(data []byte) (podip.Checkpoint, error) {
+func prependChecksum(body []byte) []byte {
+	return append(fmt.Appendf(nil, "%s%s\n", journalHeader, checksum(body)), body...)
+}
+
+// verifyChecksum returns the body that was passed to prependChecksum.
+func verifyChecksum(data []byte) ([]byte, error) {
 	header, body, _ := bytes.Cut(data, []byte{'\n'})
 	sum, ok := bytes.CutPrefix(header, []byte(journalHeader))
 	switch {
 	case len(data) == 0:
-		return podip.Checkpoint{}, errors.New("file is empty")
+		return nil, errors.New("file is empty")
 	case !ok:
-		return podip.Checkpoint{}, fmt.Errorf(
-			"first line does not start with %q; another version of unstale may have written it", journalHeader)
+		return nil, fmt.Errorf("first line does not start with %q; another version of unstale may have written it", journalHeader)
 	case string(sum) != checksum(body):
-		return podip.Checkpoint{}, errors.New("checksum mismatch")
+		return nil, errors.New("checksum mismatch")
+	}
+	return body, nil
+}
+
+// parseJournal decodes and validates the output of formatJournal.
+func parseJournal(data []byte) (podip.Checkpoint, error) {
+	body, err := verifyChecksum(data)
+	if err != nil {
+		return podip.Checkpoint{}, err
 	}
 	var j podip.Checkpoint
 	if err := json.Unmarshal(body, &j); err != nil {

@@ -510,8 +510,8 @@ func TestOwnersJournalText(t *testing.T) {
 	o.Delete("C", testutil.Epoch)
 	_, got, _ := strings.Cut(string(formatJournal(o.Checkpoint("b"))), "\n")
 	want := `{"boot": "b", "pods": [
-{"namespace":"ns","name":"a","uid":"A","addresses":["10.0.0.2"],"others":["10.0.0.1"],"graceSeconds":5,"stopped":true},
-{"namespace":"ns","name":"c","uid":"C","addresses":["10.0.0.3"],"others":["fd00::3"],"graceSeconds":30,"stopped":false}
+{"namespace":"ns","name":"a","uid":"A","addresses":["10.0.0.2"],"others":["10.0.0.1"],"graceSeconds":5,"stopped":true,"identity":{"namespace":"ns"}},
+{"namespace":"ns","name":"c","uid":"C","addresses":["10.0.0.3"],"others":["fd00::3"],"graceSeconds":30,"stopped":false,"identity":{"namespace":"ns"}}
 ]}
 `
 	if got != want {

@@ -298,7 +298,8 @@ func (m *model) permitted(t *Target, e dataplane.Entry, w truth, grace time.Dura
 				continue
 			}
 			has := slices.Contains(p.IPs, e.IP)
-			claims := slices.Contains(p.AnnotatedIPs, e.IP)
+			claims := slices.Contains(p.AnnotatedIPs, e.IP) &&
+				(p.Phase != podip.PodPending || w.now.Sub(p.Created) < 5*time.Minute)
 			if where == "here" && !p.HostNetwork && (has || claims) {
 				taken = "pod " + uid + " has the address"
 			}

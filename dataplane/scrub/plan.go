@@ -19,7 +19,12 @@ type Snapshot struct {
 	// Policies returns the names of the NetworkPolicies that select a pod. It is called only for entries that have
 	// Policy set.
 	Policies func(context.Context, podip.PodRef) ([]string, error)
+	// CIDRs returns the node's pod CIDRs. It is called only for targets that need tombstones.
+	CIDRs func(context.Context) ([]netip.Prefix, error)
 }
+
+// PodCIDRs implements Cluster.
+func (s *Snapshot) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) { return s.CIDRs(ctx) }
 
 // ListNodePods implements Cluster.
 func (s *Snapshot) ListNodePods(context.Context) ([]podip.Pod, error) { return s.Node, nil }
@@ -51,14 +56,8 @@ func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods 
 	}
 	tracker.MarkSynced(now)
 	releases := tracker.Releases()
-	sw := sweep{sources: sources{pods, host, pods.Runtime}, grace: grace, releases: groupByIP(releases),
+	sw := sweep{sources: sources{pods, host, pods.Runtime}, now: now, grace: grace, releases: groupByIP(releases),
 		due: map[netip.Addr]bool{}}
-	for _, r := range releases {
-		sw.due[r.IP] = true
-		if ready := r.ReadyAt(grace); ready.After(sw.now) {
-			sw.now = ready // advance past every grace period
-		}
-	}
 	sw.readTables(ctx, targets, nil)
 	queries := ipQueries{}
 	for i := range sw.tables {
@@ -66,8 +65,14 @@ func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods 
 			queries.add(&sw.tables[i].target, e)
 		}
 	}
-	sw.liveState = sw.fetchLiveState(ctx, queries, sw.releases, tracker.Pods())
+	sw.liveState = sw.fetchLiveState(ctx, queries, tracker.Pods())
 	sw.findInterfaceOwners(ctx)
+	for _, r := range releases {
+		sw.due[r.IP] = true
+		if ready := r.ReadyAt(grace); ready.After(sw.now) {
+			sw.now = ready // advance past every grace period
+		}
+	}
 	return sw.buildReports()
 }
 

@@ -2,6 +2,7 @@ package scrub
 
 import (
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -13,7 +14,8 @@ import (
 // liveState holds the results of the ownership queries made immediately before or after a removal.
 type liveState struct {
 	queried         bool
-	queryError      string // set if a node-wide query failed
+	at              time.Time // for the expiry of annotations
+	queryError      string    // set if a node-wide query failed
 	network         dataplane.HostState
 	sandboxes       []podip.Sandbox
 	runtimeVerified bool        // see verifyRuntime
@@ -22,8 +24,10 @@ type liveState struct {
 	remoteErrors    map[netip.Addr]string // ListPodsByIP errors
 	// policies maps a pod UID to the policyID of each NetworkPolicy that selects the pod. It covers only pods that may
 	// own a policy entry.
-	policies     map[string][]string
-	policyErrors map[netip.Addr]string // ListPoliciesForPod errors, by pod IP
+	policies      map[string][]string
+	policyErrors  map[netip.Addr]string // ListPoliciesForPod errors, by pod IP
+	podCIDRs      []netip.Prefix
+	podCIDRsError string
 }
 
 // ipQueries holds the queries required for each IP.
@@ -32,12 +36,14 @@ type ipQueries map[netip.Addr]ipQuery
 // ipQuery describes the queries that an IP requires in addition to the node-wide ones.
 type ipQuery struct {
 	clusterWide   bool              // look for an owner on all nodes
+	podCIDRs      bool              // check that the IP stays on this node
 	policyEntries []dataplane.Entry // one entry per NetworkPolicy and table
 }
 
 func (n ipQueries) add(t *Target, e dataplane.Entry) {
 	query := n[e.IP]
 	query.clusterWide = query.clusterWide || t.Scope == ScopeCluster
+	query.podCIDRs = query.podCIDRs || t.needsTombstones()
 	if e.Policy != "" && !slices.ContainsFunc(query.policyEntries, func(other dataplane.Entry) bool {
 		return other.Policy == e.Policy && other.Table == e.Table
 	}) {
@@ -79,7 +85,7 @@ func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now ti
 // refreshLiveState runs the queries selected by queryOwners.
 func (sw *sweep) refreshLiveState(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
 	sw.queriedAt = now // age is measured from the first query
-	sw.liveState = sw.fetchLiveState(ctx, sw.queries, sw.releases, cachedPods)
+	sw.liveState = sw.fetchLiveState(ctx, sw.queries, cachedPods)
 	sw.findInterfaceOwners(ctx)
 }
 
@@ -114,51 +120,55 @@ func (sw *sweep) findInterfaceOwners(ctx context.Context) {
 }
 
 // fetchLiveState queries the host network, the container runtime and the API server. Errors are recorded in the result.
-func (s *sources) fetchLiveState(ctx context.Context, queries ipQueries, releases map[netip.Addr][]*podip.Release,
-	cachedPods []podip.Pod) liveState {
+func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPods []podip.Pod) liveState {
 	a := liveState{
-		queried: true, remoteClaims: map[netip.Addr]*Claim{}, remoteErrors: map[netip.Addr]string{},
+		queried: true, at: sw.now, remoteClaims: map[netip.Addr]*Claim{}, remoteErrors: map[netip.Addr]string{},
 		policies: map[string][]string{}, policyErrors: map[netip.Addr]string{},
 	}
 	var err error
-	if a.network, err = s.host(); err != nil {
+	if a.network, err = sw.host(); err != nil {
 		a.queryError = "read host IPs and interfaces: " + err.Error()
 		return a
 	}
-	if s.runtime != nil {
-		if a.sandboxes, err = s.runtime.Sandboxes(ctx); err != nil {
+	if sw.runtime != nil {
+		if a.sandboxes, err = sw.runtime.Sandboxes(ctx); err != nil {
 			a.queryError = err.Error()
 			return a
 		}
 	}
-	pods, err := s.cluster.ListNodePods(ctx)
+	pods, err := sw.cluster.ListNodePods(ctx)
 	if err != nil {
 		a.queryError = err.Error()
 		return a
 	}
-	if s.runtime != nil {
+	if sw.runtime != nil {
 		if a.runtimeVerified, err = verifyRuntime(a.sandboxes, pods); err != nil {
 			a.queryError = err.Error()
 			return a
 		}
 	}
 	a.pods = slices.Concat(pods, cachedPods) // a claim from either source counts
-	for ip, query := range queries {
-		if len(query.policyEntries) > 0 && len(releases[ip]) > 0 {
-			s.fetchPolicies(ctx, &a, ip, query.policyEntries)
+	if slices.ContainsFunc(slices.Collect(maps.Values(queries)), func(q ipQuery) bool { return q.podCIDRs }) {
+		if a.podCIDRs, err = sw.cluster.PodCIDRs(ctx); err != nil {
+			a.podCIDRsError = err.Error()
 		}
-		if !query.clusterWide || !allPrimary(releases[ip]) ||
-			a.findLocalClaim(&dataplane.Entry{IP: ip}, releases[ip]) != nil {
+	}
+	for ip, query := range queries {
+		if len(query.policyEntries) > 0 && len(sw.releases[ip]) > 0 {
+			sw.fetchPolicies(ctx, &a, ip, query.policyEntries)
+		}
+		if !query.clusterWide || !allPrimary(sw.releases[ip]) ||
+			a.findLocalClaim(&dataplane.Entry{IP: ip}, sw.releases[ip]) != nil {
 			continue
 		}
-		pods, err := s.cluster.ListPodsByIP(ctx, ip)
+		pods, err := sw.cluster.ListPodsByIP(ctx, ip)
 		if err != nil {
 			a.remoteErrors[ip] = err.Error()
 			continue
 		}
 		for i := range pods {
 			// Include host-network pods, which show that the IP belongs to a node.
-			if p := &pods[i]; !p.IsTerminal() && !isOverridden(releases[ip], p) {
+			if p := &pods[i]; !p.IsTerminal() && !isOverridden(sw.releases[ip], p) {
 				a.remoteClaims[ip] = a.remoteClaims[ip].orOlder(&Claim{Reason: dataplane.UsedElsewhere,
 					Owner:   p.PodRef.String(),
 					Started: p.Started})
@@ -175,7 +185,7 @@ func (s *sources) fetchPolicies(ctx context.Context, a *liveState, ip netip.Addr
 		p := &a.pods[i]
 		_, known := a.policies[p.UID]
 		if known || !slices.ContainsFunc(entries, func(e dataplane.Entry) bool {
-			return matchesPolicyNamespace(&e, p.PodRef) && (e.AnyIP(p.HasIP) || e.AnyIP(p.HasAnnotatedIP))
+			return matchesPolicyNamespace(&e, p.PodRef) && (e.AnyIP(p.HasIP) || a.isAnnotated(p, &e))
 		}) {
 			continue
 		}

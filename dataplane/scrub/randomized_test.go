@@ -223,7 +223,7 @@ func newHistory(rt *rapid.T, dir string, stats *historyStats) *history {
 	h.here[z.UID], h.sandboxes[z.UID] = z, podip.Sandbox{Pod: z.PodRef}
 	for i := range rapid.IntRange(1, 3).Draw(rt, "tables") {
 		bits := rapid.IntRange(0, 31).Draw(rt, fmt.Sprint("table ", i))
-		target := Target{Name: fmt.Sprint("t", i), Scope: ScopeNode, ScrubOnSandboxLoss: bits&2 != 0, Enforce: bits>>3 != 3}
+		target := Target{Name: fmt.Sprint("t", i), Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, ScrubOnSandboxLoss: bits&2 != 0, Enforce: bits>>3 != 3}
 		if bits&1 != 0 {
 			target.Scope = ScopeCluster
 		}
@@ -304,6 +304,10 @@ func (h *history) ListPodsByIP(_ context.Context, a netip.Addr) ([]podip.Pod, er
 
 func (h *history) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
 	return nil, errors.New("no table here has entries of policies")
+}
+
+func (h *history) PodCIDRs(context.Context) ([]netip.Prefix, error) {
+	return nil, errors.New("unexpected call: no table needs tombstones")
 }
 
 // Sandboxes makes it the container runtime.
@@ -978,6 +982,11 @@ func (h *history) plan() []TargetReport {
 func (h *history) checkPlan(planned []TargetReport) {
 	for i, report := range planned {
 		for _, f := range report.Findings {
+			if f.Reason == dataplane.Annotated && slices.ContainsFunc(slices.Collect(maps.Values(h.here)), func(p podip.Pod) bool {
+				return p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, f.IP)
+			}) {
+				continue // the annotation expired after the plan; the model has checked any removal
+			}
 			goes := f.Verdict == dataplane.Remove && h.targets[i].Enforce
 			if goes {
 				h.stats.planned++

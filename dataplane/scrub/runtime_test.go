@@ -76,14 +76,14 @@ func TestRuntimeHasTheAddress(t *testing.T) {
 		s.said("t", "10.0.0.1", "Wait SandboxRunning")
 		s.wait(5 * time.Minute)
 		f := s.said("t", "10.0.0.1", "Keep SandboxExists")
-		if want := "the container runtime reports that a sandbox of pod ns/a holds the IP"; f.Message != want {
+		if want := "a sandbox of pod ns/a holds the IP"; f.Message != want {
 			t.Errorf("%q, want %q", f.Message, want)
 		}
 		s.holds("t", "10.0.0.1")
 		r.has("A ended 10.0.0.1")
 		s.wait(5 * time.Minute)
 		f = s.said("t", "10.0.0.1", "Keep SandboxExists")
-		if want := "the container runtime reports that a sandbox of pod ns/a (stopped, network not torn down) holds the IP"; f.Message != want {
+		if want := "a sandbox of pod ns/a (stopped, network not torn down) holds the IP"; f.Message != want {
 			t.Errorf("%q, want %q", f.Message, want)
 		}
 		r.has()
@@ -215,7 +215,7 @@ func TestPlanAsksTheRuntime(t *testing.T) {
 		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2")}}}}
 	host := func() (dataplane.HostState, error) { return dataplane.HostState{}, nil }
 	plan := func() (reasons []dataplane.Reason) {
-		reports := Plan(t.Context(), []Target{{Name: "t", Table: table, Scope: ScopeNode}}, journal,
+		reports := Plan(t.Context(), []Target{{Name: "t", Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode}}, journal,
 			&Snapshot{Node: []podip.Pod{testutil.ParsePod("Z", []string{"host", "run"})}, Runtime: r}, host, time.Second, testutil.Epoch)
 		for _, f := range reports[0].Findings {
 			reasons = append(reasons, f.Reason)

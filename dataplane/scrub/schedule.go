@@ -68,6 +68,15 @@ func (g *schedule) makeAllDue(now time.Time) {
 	}
 }
 
+// skipBackoff makes the releases of ips due if they are backing off. A new holder may resolve an unidentified sandbox.
+func (g *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
+	for r, e := range g.entries {
+		if e.failureBackoff > 0 && slices.Contains(ips, r.IP) {
+			e.at = now
+		}
+	}
+}
+
 // next returns when the next sweep is due, or false if the schedule is empty.
 func (g *schedule) next() (time.Time, bool) {
 	var next time.Time

@@ -2,12 +2,8 @@ package scrub
 
 import (
 	"context"
-	"encoding/hex"
 	"errors"
-	"fmt"
 	"net/netip"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -17,18 +13,23 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// Options configures a Scrubber. All fields except Recorder and OnRelease are required.
+// Options configures a Scrubber. All fields except Recorder, OnRelease and OnRestore are required.
 type Options struct {
 	Cluster  Cluster
 	Host     func() (dataplane.HostState, error)
+	Sets     SetStore // removes and restores the entries of all targets that need tombstones
 	Journal  JournalDir
 	BootID   string   // see dataplane.BootID
 	Recorder Recorder // if nil, log writes are not verified
+	// GetPod reads a pod from the API server. Unlike Cluster, it does not truncate the identity.
+	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
 	// OnRelease is called for each newly scheduled release. It runs under the Scrubber's lock and must not call the
 	// Scrubber.
 	OnRelease func(dataplane.Reason)
 	// OnReports is called after each sweep, on the goroutine that called Run.
 	OnReports func(reports []TargetReport, took time.Duration)
+	// OnRestore is called for each tombstone that is restored and for each failed restore, possibly concurrently.
+	OnRestore func(Restoration)
 	Log       *zap.Logger
 	Now       func() time.Time
 }
@@ -37,8 +38,11 @@ type Options struct {
 // Releases are safe for concurrent use and do not block on I/O.
 type Scrubber struct {
 	Options
-	wake    chan struct{} // size 1
-	unsaved chan struct{} // size 1
+	wake          chan struct{} // size 1
+	unsaved       chan struct{} // size 1
+	recheckNeeded chan struct{} // size 1
+	restoreNeeded chan struct{} // size 1
+	tombstones    tombstoneStore
 
 	mu       sync.Mutex
 	tracker  *podip.Tracker // guarded by mu
@@ -58,9 +62,9 @@ func New(options Options) (*Scrubber, error) {
 	var corrupt *CorruptError
 	switch {
 	case errors.As(err, &corrupt):
-		options.Log.Error("ignoring corrupt journal", zap.Error(err))
-		if err := options.Journal.Quarantine(); err != nil {
-			return nil, fmt.Errorf("quarantine corrupt journal: %w", err)
+		options.Log.Error("ignoring corrupt journal; entries of previously released IPs are only reported", zap.Error(err))
+		if err := corrupt.quarantine(); err != nil {
+			return nil, err
 		}
 	case err != nil:
 		return nil, err
@@ -69,11 +73,25 @@ func New(options Options) (*Scrubber, error) {
 			zap.Int("pods", len(journal.Pods)))
 		journal = podip.Checkpoint{}
 	}
-	return &Scrubber{
-		Options: options, wake: make(chan struct{}, 1), unsaved: make(chan struct{}, 1),
-		tracker:  podip.NewTracker(journal),
-		schedule: newSchedule(),
-	}, nil
+	s := &Scrubber{
+		Options:       options,
+		wake:          make(chan struct{}, 1),
+		unsaved:       make(chan struct{}, 1),
+		recheckNeeded: make(chan struct{}, 1),
+		restoreNeeded: make(chan struct{}, 1),
+		tombstones:    tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
+		tracker:       podip.NewTracker(journal),
+		schedule:      newSchedule(),
+	}
+	s.tombstones.items, err = options.Journal.loadTombstones(options.BootID)
+	if errors.As(err, &corrupt) {
+		s.reportRestore(Restoration{Err: err})
+		err = corrupt.quarantine()
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
 }
 
 // Configure replaces the configuration and triggers a sweep. maxIPs limits the IPs per sweep. runtime may be nil.
@@ -84,12 +102,16 @@ func (s *Scrubber) Configure(targets []Target, grace time.Duration, maxIPs int, 
 	s.schedule.hasRuntime = runtime != nil
 	s.schedule.makeAllDue(s.Now())
 	s.checkAt = s.Now()
+	signal(s.recheckNeeded)
 	signal(s.wake)
 }
 
 // UpdatePod records the current state of a pod.
 func (s *Scrubber) UpdatePod(p podip.Pod) {
-	s.updateTracker(func(now time.Time) { s.tracker.Update(p, now) })
+	s.updateTracker(func(now time.Time) {
+		s.tracker.Update(p, now)
+		s.schedule.skipBackoff(p.IPs, now)
+	})
 }
 
 // DeletePod records the deletion of a pod.
@@ -112,6 +134,7 @@ func (s *Scrubber) updateTracker(mutate func(now time.Time)) {
 	if s.synced && s.tracker.Changed() {
 		signal(s.unsaved)
 	}
+	signal(s.restoreNeeded)
 	signal(s.wake)
 }
 
@@ -128,9 +151,14 @@ func (s *Scrubber) Releases() []podip.Release {
 
 // Run sweeps until ctx is canceled, then saves the journal and returns nil. It must be called only once.
 func (s *Scrubber) Run(ctx context.Context) error {
-	var saving sync.WaitGroup
-	saving.Go(func() { s.runJournalWriter(ctx) })
-	defer saving.Wait()
+	var workers sync.WaitGroup
+	var lastSaveErr string
+	workers.Go(func() { s.runJournalWriter(ctx, &lastSaveErr) })
+	workers.Go(func() { runOnSignal(ctx, s.restoreNeeded, s.restoreFromCache) })
+	workers.Go(func() { runOnSignal(ctx, s.recheckNeeded, s.recheckHolders) })
+	workers.Go(func() { s.runTombstoneMaintenance(ctx) })
+	defer s.saveJournal(&lastSaveErr)
+	defer workers.Wait()
 	for {
 		at, ok := s.nextSweepTime()
 		var timer <-chan time.Time // nil blocks forever if no sweep is scheduled
@@ -172,16 +200,14 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 // saveInterval rate-limits journal writes on nodes with high pod churn.
 const saveInterval = 200 * time.Millisecond
 
-// runJournalWriter saves the journal on every change, and once more when ctx is canceled.
-func (s *Scrubber) runJournalWriter(ctx context.Context) {
-	lastErr := ""
+// runJournalWriter saves the journal on every change until ctx is canceled.
+func (s *Scrubber) runJournalWriter(ctx context.Context, lastErr *string) {
 	for {
 		select {
 		case <-ctx.Done():
-			s.saveJournal(&lastErr)
 			return
 		case <-s.unsaved:
-			s.saveJournal(&lastErr)
+			s.saveJournal(lastErr)
 		}
 		select {
 		case <-ctx.Done():
@@ -190,8 +216,11 @@ func (s *Scrubber) runJournalWriter(ctx context.Context) {
 	}
 }
 
-// saveJournal saves the tracker state if it has changed. lastErr suppresses repeated logging of the same error.
+// saveJournal saves the state that has changed. lastErr suppresses repeated logging of the same error.
 func (s *Scrubber) saveJournal(lastErr *string) {
+	if err := s.tombstones.flush(); err != nil {
+		s.Log.Warn("failed to save tombstones", zap.Error(err))
+	}
 	s.mu.Lock()
 	if !s.synced || !s.tracker.Changed() { // do not overwrite the journal with partial state
 		s.mu.Unlock()
@@ -244,174 +273,13 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	reports := sw.buildReports()
 	for i := range sw.tables {
 		if t := &sw.tables[i].target; t.Enforce && ctx.Err() == nil {
-			s.removeStale(ctx, &sw, t, reports[i].Findings)
+			if err := s.removeStale(ctx, &sw, t, reports[i].Findings); err != nil {
+				reports[i].State, reports[i].Message = dataplane.StateUnavailable, err.Error()
+			}
 		}
 	}
 	s.scheduleNext(&sw, reports)
 	s.OnReports(reports, s.Now().Sub(now))
-}
-
-// removeStale removes the entries whose verdict is Remove and updates findings in place.
-func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findings []Finding) {
-	var toRemove []*Finding
-	for i := range findings {
-		if findings[i].Verdict == dataplane.Remove {
-			toRemove = append(toRemove, &findings[i])
-		}
-	}
-	toRemove = s.confirmRemovals(ctx, sw, t, toRemove)
-	if len(toRemove) == 0 {
-		return
-	}
-	if err := s.logRemovals(t, toRemove); err != nil {
-		for _, f := range toRemove {
-			f.Decision = Decision{dataplane.Keep, dataplane.Unconfirmed,
-				"not removed, because it cannot be logged: " + err.Error()}
-		}
-		return
-	}
-	for len(toRemove) > 0 {
-		if toRemove = s.removeBatch(ctx, sw, t, toRemove); ctx.Err() != nil {
-			return
-		}
-		toRemove = s.confirmRemovals(ctx, sw, t, toRemove)
-	}
-}
-
-// removeBatch removes entries and verifies the removals. It returns the findings that the table deferred.
-func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) (deferred []*Finding) {
-	entries := make([]dataplane.Entry, len(toRemove))
-	for i, f := range toRemove {
-		entries[i] = f.Entry
-	}
-	var removed []*Finding // includes failed removals
-	// Ignore cancellation so that the outcome of every removal is known.
-	for i, outcome := range t.Table.Remove(context.WithoutCancel(ctx), entries) {
-		switch f := toRemove[i]; outcome.Result {
-		case dataplane.Removed:
-			f.Removed = true
-			removed = append(removed, f)
-		case dataplane.NotFound:
-			f.Message += "; already removed by another process"
-		case dataplane.Conflict:
-			f.Decision = Decision{dataplane.Wait, dataplane.Changed, "the entry was modified concurrently and was kept"}
-			if outcome.Err != nil {
-				f.Message = outcome.Err.Error()
-				s.Log.Error("a newer entry was lost", zap.String("target", t.Name), zap.Error(outcome.Err))
-			}
-		case dataplane.Deferred:
-			f.Decision = Decision{dataplane.Wait, dataplane.BatchFull,
-				"the agent stopped before the removal was attempted"}
-			deferred = append(deferred, f)
-		case dataplane.Failed:
-			f.Decision = Decision{dataplane.Keep, dataplane.Unconfirmed, "not removed: " + outcome.Err.Error()}
-			removed = append(removed, f) // it may have taken effect, and Restore is idempotent
-		}
-	}
-	s.verifyRemovals(sw, t, removed)
-	return deferred
-}
-
-// maxLiveStateAge is the age at which live query results are refreshed before a removal.
-const maxLiveStateAge = time.Second
-
-// confirmRemovals re-evaluates toRemove and returns the findings that are still stale. It repeats the live queries if
-// their results are older than maxLiveStateAge.
-func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) []*Finding {
-	if len(toRemove) == 0 {
-		return nil
-	}
-	cachedPods, releases := s.snapshotTracker()
-	sw.releases = releases
-	if s.Now().Sub(sw.queriedAt) > maxLiveStateAge {
-		sw.refreshLiveState(ctx, cachedPods, s.Now())
-	} else {
-		sw.pods = append(sw.pods, cachedPods...)
-	}
-	return slices.DeleteFunc(toRemove, func(f *Finding) bool {
-		f.Decision, _ = sw.decideEntry(t, f.Entry)
-		return f.Verdict != dataplane.Remove
-	})
-}
-
-// snapshotTracker returns the current pods and releases. A pod may have acquired and released an IP since the sweep
-// started.
-func (s *Scrubber) snapshotTracker() ([]podip.Pod, map[netip.Addr][]*podip.Release) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.tracker.Pods(), groupByIP(s.tracker.Releases())
-}
-
-// verifyTimeout bounds the live queries that follow a removal.
-const verifyTimeout = 3 * time.Second
-
-// verifyRemovals repeats the live queries and restores entries that are no longer confirmed stale. A pod that acquired
-// the IP during the removal may rely on the old entry.
-func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
-	if len(removed) == 0 {
-		return
-	}
-	// Verification must complete even during shutdown.
-	ctx, cancel := context.WithTimeout(context.Background(), verifyTimeout)
-	defer cancel()
-	queries := ipQueries{}
-	for _, f := range removed {
-		queries.add(t, f.Entry)
-	}
-	cachedPods, releases := s.snapshotTracker()
-	after := sweep{sources: sw.sources, now: sw.now, grace: sw.grace, releases: releases, due: sw.due,
-		interfaceOwners: sw.interfaceOwners}
-	after.liveState = after.fetchLiveState(ctx, queries, releases, cachedPods)
-	var restored []*Finding
-	var entries []dataplane.Entry
-	for _, f := range removed {
-		d, _ := after.decideEntry(t, f.Entry)
-		switch {
-		case d.Verdict == dataplane.Remove:
-		case !f.Removed: // keep the message of the failed removal
-			entries = append(entries, f.Entry)
-		default:
-			f.Decision, f.Removed = Decision{d.Verdict, d.Reason, "restored because right after its removal " +
-				d.Message}, false
-			restored, entries = append(restored, f), append(entries, f.Entry)
-		}
-	}
-	if len(entries) == 0 {
-		return
-	}
-	switch err := t.Table.Restore(context.WithoutCancel(ctx), entries); { // verifyTimeout covers only the queries
-	case errors.Is(err, dataplane.ErrRecreated):
-		for _, f := range restored {
-			f.Removed = true
-			f.Message = "removed, though" + strings.TrimPrefix(f.Message, "restored because") + "; " + err.Error()
-		}
-	case err != nil:
-		for _, f := range restored { // Unconfirmed triggers a retry
-			f.Reason, f.Message = dataplane.Unconfirmed, f.Message+", but the restore failed: "+err.Error()
-		}
-		for _, e := range entries {
-			s.Log.Error("failed to restore entry", zap.String("target", t.Name), zap.String("table", e.Table),
-				zap.String("entry", e.Text), zap.Error(err))
-		}
-	}
-}
-
-// logRemovals logs each entry before its removal, with the data needed to restore it.
-func (s *Scrubber) logRemovals(t *Target, toRemove []*Finding) error {
-	checkWritten := func() error { return nil }
-	if s.Recorder != nil {
-		var err error
-		if checkWritten, err = s.Recorder(); err != nil {
-			return err
-		}
-	}
-	for _, f := range toRemove {
-		s.Log.Info("removing", zap.String("target", t.Name), zap.String("table", f.Table),
-			zap.Stringer("address", f.IP), zap.String("entry", f.Text),
-			zap.String("reason", string(f.Reason)), zap.Stringer("pod", f.Pod), zap.String("uid", f.Pod.UID),
-			zap.String("key", hex.EncodeToString(f.Key)), zap.String("value", hex.EncodeToString(f.Value)))
-	}
-	return checkWritten()
 }
 
 // scheduleNext reschedules or completes each release that the sweep covered.
@@ -453,13 +321,13 @@ func (result sweepResult) withFinding(f Finding) sweepResult {
 	case f.Removed:
 		result.removed = true
 	case f.Reason == dataplane.Unconfirmed, f.Reason == dataplane.Changed, f.Reason == dataplane.SandboxRunning,
-		f.Reason == dataplane.SandboxExists:
+		f.Reason == dataplane.SandboxExists, f.Reason == dataplane.JournalFull:
 		result.failed = true
 	case f.Verdict == dataplane.Wait:
 		result.waiting = true
 	case f.Verdict == dataplane.Remove, f.Reason == dataplane.InterfaceExists, f.Reason == dataplane.Annotated,
-		f.Reason == dataplane.SandboxLost,
-		f.Reason == dataplane.Terminating:
+		f.Reason == dataplane.SandboxLost, f.Reason == dataplane.Terminating, f.Reason == dataplane.ReportOnly,
+		f.Reason == dataplane.NotNodeLocal, f.Reason == dataplane.Unattributed:
 		result.kept = true
 	}
 	return result

@@ -1,6 +1,7 @@
 package scrub
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -24,6 +25,7 @@ type sweep struct {
 	liveState
 	// interfaceOwners maps interface indexes to pod names, as derived from table entries.
 	interfaceOwners map[uint32]string
+	memberships     membershipCache
 }
 
 // tableScan is the result of reading one target.
@@ -66,6 +68,9 @@ func (t *tableScan) state() (dataplane.TableState, string) {
 func (t *tableScan) report() TargetReport {
 	r := TargetReport{Target: t.target.Name}
 	r.State, r.Message = t.state()
+	if reason := t.target.ReportOnlyReason(); reason != "" && r.Message == "" {
+		r.Message = "report-only: " + reason
+	}
 	return r
 }
 
@@ -155,7 +160,7 @@ func (sw *sweep) needsQuery(t *Target, e dataplane.Entry) bool {
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
 		Entry: e, Scope: t.Scope, ScrubOnSandboxLoss: t.ScrubOnSandboxLoss, Grace: sw.grace, Now: sw.now, Release: r,
-		BatchFull:  !sw.due[e.IP],
+		BatchFull: !sw.due[e.IP], ReportOnlyReason: t.ReportOnlyReason(),
 		HasRuntime: sw.runtime != nil, Queried: sw.queried, QueryError: sw.queryError, Interfaces: sw.network.Interfaces,
 	}
 	if !sw.queried || sw.queryError != "" {
@@ -174,5 +179,33 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 	if t.Scope == ScopeCluster && r.Primary && evidence.Claim == nil {
 		evidence.RemoteClaim, evidence.QueryError = sw.remoteClaims[e.IP], sw.remoteErrors[e.IP]
 	}
+	if e.Policy != "" && evidence.Claim == nil {
+		if holders := sw.findHolders(&e); len(holders) > 0 {
+			evidence.NonMember = holders[0].PodRef.String()
+		}
+	}
+	if t.needsTombstones() {
+		sw.addTombstoneEvidence(&evidence, t.Writer.Membership)
+	}
 	return evidence
+}
+
+// addTombstoneEvidence fills in the fields that determine whether a removed entry could be restored correctly.
+func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
+	e := &evidence.Entry
+	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError)
+	evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) })
+	if rule == "" {
+		evidence.Unattributed = !evidence.Release.Identity.IsComplete()
+		return
+	}
+	evidence.Unattributed = !slices.ContainsFunc(sw.releases[e.IP], func(r *podip.Release) bool {
+		return sw.memberships.belongs(rule, r.Identity, e)
+	})
+	holders := sw.findHolders(e)
+	if len(holders) > 0 && !slices.ContainsFunc(holders, func(p *podip.Pod) bool {
+		return !p.Identity.IsComplete() || sw.memberships.belongs(rule, p.Identity, e)
+	}) {
+		evidence.NonMember = holders[0].PodRef.String()
+	}
 }

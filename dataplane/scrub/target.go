@@ -12,6 +12,7 @@ import (
 type Target struct {
 	Name               string
 	Table              dataplane.Table
+	Writer             Writer
 	Scope              Scope
 	ScrubOnSandboxLoss bool // onSandboxLoss is Scrub
 	Enforce            bool // false in Report mode
@@ -26,6 +27,8 @@ type Cluster interface {
 	// ListPoliciesForPod returns the names of the NetworkPolicies that select the pod. It returns an error if the pod
 	// no longer exists.
 	ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error)
+	// PodCIDRs returns the ranges whose IPs are assigned only to pods on this node.
+	PodCIDRs(context.Context) ([]netip.Prefix, error)
 }
 
 // sources holds the clients for live ownership queries.

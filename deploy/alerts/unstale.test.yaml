@@ -140,3 +140,18 @@ tests:
     - {labels: 'ALERTS{alertname="UnstaleAgentsApart", alertstate="firing", severity="warning", job="unstale"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleConfigRefused", alertstate="firing", severity="warning", job="unstale"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleNodesStayUnknown", alertstate="firing", severity="info", job="unstale", reason="OwnNode"}', value: 1}
+
+- name: a restore fails at runtime, or before the first scrape
+  interval: 1m
+  input_series:
+  - {series: 'unstale_restore_failures_total{instance="healthy"}', values: 0x60}
+  - {series: 'unstale_restore_failures_total{instance="runtime"}', values: 0x20 1x39}
+  - {series: 'unstale_restore_failures_total{instance="startup"}', values: _x20 1x39}
+  promql_expr_test:
+  - expr: ALERTS{alertname="UnstaleRestoreFailed"}
+    eval_time: 22m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="UnstaleRestoreFailed", alertstate="firing", severity="critical", instance="runtime"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleRestoreFailed", alertstate="firing", severity="critical", instance="startup"}', value: 1}
+  - expr: ALERTS{alertname="UnstaleRestoreFailed"}
+    eval_time: 50m

@@ -53,7 +53,10 @@ spec:
             properties:
               mode:
                 type: string
-                description: Enforce if agents remove entries from any target. Report if they remove nothing.
+                description: Enforce if agents remove entries from any target or kernel table. Report if they remove nothing.
+              kernelMode:
+                type: string
+                description: Enforce if agents remove entries from any kernel table. Absent if no kernel tables are configured.
               stale:
                 type: integer
                 format: int64

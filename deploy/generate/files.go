@@ -61,6 +61,8 @@ type preset struct {
 	// IPSets and BPFMaps are the names of kernel tables.
 	IPSets  []string `json:"ipsets,omitempty"`
 	BPFMaps []string `json:"bpfMaps,omitempty"`
+	// ReportOnly lists the kernel tables that cannot be enforced.
+	ReportOnly []string `json:"reportOnly,omitempty"`
 }
 
 func presets() map[string]preset {
@@ -68,6 +70,7 @@ func presets() map[string]preset {
 	for _, p := range config.Presets() {
 		one := preset{Summary: p.Summary, Group: group(&p), Entries: p.Entries, Objects: p.Objects}
 		if p.Kernel != nil {
+			one.ReportOnly = reportOnlyTables(p.Kernel)
 			for _, t := range p.Kernel.IPSets {
 				one.IPSets = append(one.IPSets, t.Name)
 			}
@@ -78,6 +81,16 @@ func presets() map[string]preset {
 		all[p.Name] = one
 	}
 	return all
+}
+
+// reportOnlyTables returns the names of the tables that cannot be scrubbed safely.
+func reportOnlyTables(cfg *config.Kernel) (names []string) {
+	for _, t := range cfg.Targets(status.Enforce, "linux") {
+		if t.ReportOnlyReason() != "" {
+			names = append(names, t.Name)
+		}
+	}
+	return names
 }
 
 // group is the API group that shows that a cluster has what the preset cleans; "": none does. It is the first target's,

@@ -44,10 +44,13 @@ it with ` + "`--config mine.yaml`" + `.
 	return map[string][]byte{"products.md": []byte(b.String())}
 }
 
-// whatUnstaleDoes is the last column of a preset's row: whether unstale removes or only reports what stays behind. A
-// preset without targets in the cluster has only kernel tables, which are report-only.
+// whatUnstaleDoes is the last column of a preset's row: whether unstale removes or only reports what stays behind.
 func whatUnstaleDoes(p *config.Preset) string {
 	removes, reports := 0, 0
+	if k := p.Kernel; k != nil {
+		reports = len(reportOnlyTables(k))
+		removes = len(k.IPSets) + len(k.BPFMaps) - reports
+	}
 	c := config.Config{Mode: status.Enforce, Entries: p.Entries, Objects: p.Objects}
 	for _, target := range c.StatusTargets() {
 		if target.Mode == status.Report {

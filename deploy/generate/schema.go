@@ -20,6 +20,9 @@ var words = map[reflect.Type][]string{
 	reflect.TypeFor[config.OnSandboxLoss](): {string(config.SandboxLossReport), string(config.SandboxLossScrub)},
 	reflect.TypeFor[config.Confirm]():       {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
 	reflect.TypeFor[scrub.Scope]():          {string(scrub.ScopeNode), string(scrub.ScopeCluster)},
+	reflect.TypeFor[scrub.Behavior]():       {string(scrub.PerSandbox), string(scrub.Resyncing), string(scrub.Caching)},
+	reflect.TypeFor[scrub.Contents]():       {string(scrub.ContentsPods), string(scrub.ContentsAllowedPods), string(scrub.ContentsCIDRs)},
+	reflect.TypeFor[scrub.Membership]():     {string(scrub.AzureNPM)},
 }
 
 // required are fields without which a value is surely wrong. The agent checks the rest.

@@ -32,7 +32,7 @@ func TestKernelTables(t *testing.T) {
     mode: Enforce
     grace: 1s
     stateDir: %s
-    bpfMaps: [{name: addresses, pin: %s, expect: {type: Hash, keySize: 4}, addresses: [{offset: 0, size: 4}], scope: cluster}]
+    bpfMaps: [{name: addresses, pin: %s, expect: {type: Hash, keySize: 4}, addresses: [{offset: 0, size: 4}], scope: cluster, writer: PerSandbox}]
     conntrack: {enabled: false}
     neighbors: {enabled: false}
 `, state, pin)))

@@ -34,14 +34,15 @@ config:
     grace: 2s
     runtimeEndpoint: unix:///run/containerd/containerd.sock
     ipsets:
-    - {name: again, match: "^again$", types: ["hash:net"], scope: cluster, onSandboxLoss: Scrub}
-    - {name: once, match: "^once$", types: ["hash:net"], scope: cluster}
+    - {name: again, match: "^again$", types: ["hash:net"], scope: cluster, writer: PerSandbox, onSandboxLoss: Scrub}
+    - {name: once, match: "^once$", types: ["hash:net"], scope: cluster, writer: PerSandbox}
     bpfMaps:
     - name: endpoints
       pin: /sys/fs/bpf/endpoints
       expect: {type: Hash, keySize: 4}
       addresses: [{offset: 0, size: 4}]
       scope: node
+      writer: PerSandbox
       onSandboxLoss: Scrub
 `
 

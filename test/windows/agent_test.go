@@ -197,8 +197,8 @@ func (h *host) awaitPolicies(said *log, n int, policies ...string) {
 	})
 }
 
-// A pod restarts and stays without an address; another one's address and endpoint go to a third pod while the agent is
-// away.
+// Pods restart without an IP, and their ACLs are left on the endpoints of the pods that reuse those IPs. The second reuse
+// happens while the agent is down.
 func TestAgent(t *testing.T) {
 	h := newHost(t)
 	h.server.Apply(t, h.namespace,
@@ -216,7 +216,9 @@ func TestAgent(t *testing.T) {
 	h.pod("stays", "10.1.0.3", nil)
 	stop, said := h.agent("")
 	h.awaitJournal(said, "10.1.0.1")
+	h.pod("stays", "", nil) // its endpoint is still attached
 	h.pod("a", "", nil)
+	h.pod("successor", "10.1.0.1", nil)
 	h.awaitPolicies(said, 1, nat)
 	stop()
 	if strings.Contains(said.String(), "Unavailable") {
@@ -246,6 +248,7 @@ func TestAgentIsRefused(t *testing.T) {
 	stop, said := h.agent("")
 	h.awaitJournal(said, "10.2.0.1")
 	h.pod("a", "", nil)
+	h.pod("successor", "10.2.0.1", nil)
 	apiserver.Eventually(t, "the agent says what it lacks", func() error {
 		if !strings.Contains(said.String(), "HostProcess") {
 			return fmt.Errorf("it said:\n%s", said)

@@ -1,21 +1,21 @@
-# Members of Calico's ipsets and entries of its eBPF maps whose pod has lost their address: for nodes that run Felix, with iptables or with eBPF.
+# Entries of Calico's ipsets and BPF maps for released pod IPs. Only routes are removed; IP sets are report-only.
 #
 # Written by Felix on each node.
-# Cleaned today by Felix; connections of a reused address stay (projectcalico/calico#4152).
+# Cleaned today by Felix, except for connections of a reused IP (projectcalico/calico#4152).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
-  # Report-only, even with kernel.mode Enforce: removing an entry can change which traffic a NetworkPolicy allows.
   ipsets:
   # cali4t* and cali6t* are sets that Felix is about to swap in; hash:ip is used for the nodes' own addresses.
   - name: calico-pods
-    mode: Report
+    writer: Resyncing
+    contents: CIDRs # from NetworkSets, which Deny rules can select
     match: "^cali[46]0"
     types: ["hash:net", "hash:ip,port"]
     scope: cluster
   bpfMaps:
   - name: calico-routes
-    mode: Report
+    writer: PerSandbox
     pin: /sys/fs/bpf/tc/globals/cali_v4_routes*
     expect: {type: LPMTrie, keySize: 8}
     addresses: [{offset: 4, size: 4}]
@@ -27,7 +27,8 @@ kernel:
     ownerInterface: {offset: 4}
     scope: node
   - name: calico-ip-sets
-    mode: Report
+    writer: Caching
+    contents: CIDRs
     pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
     addresses: [{offset: 12, size: 4}]
@@ -35,7 +36,7 @@ kernel:
     scope: cluster
   # Named ports: after the address, port and protocol count too.
   - name: calico-named-ports
-    mode: Report
+    writer: Caching
     pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
     addresses: [{offset: 12, size: 4}]

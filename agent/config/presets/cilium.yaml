@@ -1,14 +1,13 @@
-# Entries of Cilium's maps of endpoints and of addresses' identities whose pod has lost their address: for nodes that run the Cilium agent.
+# Entries of Cilium's endpoint and ipcache maps for released pod IPs. Only endpoints are removed; ipcache is report-only.
 #
-# Written by Cilium's agent on each node.
-# Cleaned today by it, but for a former address of a living pod (cilium/cilium#29571).
+# Written by the Cilium agent on each node.
+# Cleaned today by the agent, except for a live pod's previous IP (cilium/cilium#29571).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
-  # Report-only, even with kernel.mode Enforce: removing an entry can change which traffic a NetworkPolicy allows.
   bpfMaps:
   - name: cilium-lxc
-    mode: Report
+    writer: PerSandbox
     pin: /sys/fs/bpf/tc/globals/cilium_lxc
     expect: {type: Hash, keySize: 20, name: cilium_lxc}
     addresses: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}]
@@ -16,7 +15,8 @@ kernel:
     ownerInterface: {offset: 0}
     scope: node
   - name: cilium-ipcache
-    mode: Report
+    writer: Caching
+    contents: CIDRs
     pin: /sys/fs/bpf/tc/globals/cilium_ipcache*
     expect: {type: LPMTrie, keySize: 24}
     addresses: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}}]

@@ -56,8 +56,9 @@ kernel:
   runtimeEndpoint: ""        # CRI socket, a second opinion
   podAddressAnnotations: [cni.projectcalico.org/podIP, vpc.amazonaws.com/pod-ips]
   maxRemovals: 64            # addresses, not entries, a pass
+  nodeLocalIPs: false
   ipsets:
-  - {name: npm-pods, match: "^azure-npm-", types: ["hash:net", "hash:ip,port"], maxElemNot: 4294967295, scope: cluster, onSandboxLoss: Report, mode: Report}
+  - {name: npm-pods, match: "^azure-npm-", types: ["hash:net", "hash:ip,port"], maxElemNot: 4294967295, writer: Caching, contents: Pods, membership: AzureNPM, scope: cluster, onSandboxLoss: Report, mode: Report}
   bpfMaps:
   - name: cilium-lxc
     pin: /sys/fs/bpf/tc/globals/cilium_lxc              # or a glob
@@ -72,6 +73,8 @@ kernel:
     expect: {type: LPMTrie, keySize: 20}
     addresses: [{offset: 12, size: 4}]
     prefixLength: {offset: 0, baseBits: 64}
+    writer: Caching
+    contents: CIDRs
     scope: cluster
   conntrack: {enabled: true, mode: Report}
   neighbors: {enabled: true, mode: Report}

@@ -46,6 +46,7 @@ var Epoch = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 // ParsePod builds a pod from flags ("run"), key=value pairs ("grace=5s") and IPs. Times are offsets from Epoch. It
 // panics on invalid input.
 func ParsePod(uid string, tokens []string) podip.Pod {
+	labels := map[string]string{}
 	p := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: strings.ToLower(uid), UID: uid},
 		GracePeriod: 30 * time.Second,
 		Created:     Epoch}
@@ -74,6 +75,9 @@ func ParsePod(uid string, tokens []string) podip.Pod {
 			p.Name = value
 		case "namespace":
 			p.Namespace = value
+		case "label": // label=KEY:VALUE
+			name, value, _ := strings.Cut(value, ":")
+			labels[name] = value
 		case "grace":
 			p.GracePeriod = Must(time.ParseDuration(value))
 		case "created":
@@ -86,6 +90,7 @@ func ParsePod(uid string, tokens []string) podip.Pod {
 			p.IPs = append(p.IPs, IP(w))
 		}
 	}
+	p.Identity = &podip.Identity{Namespace: p.Namespace, Labels: labels}
 	return p
 }
 

@@ -110,3 +110,12 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstalenodesstayunknown
       summary: "Nodes stay Unknown or unhealthy, and unstale leaves them so: {{ $labels.reason }}."
       description: "https://github.com/unstale/unstale/blob/main/docs/reference/reasons.md#{{ $labels.reason | toLower }} says what to do; /debug/decisions of the pruner names the Nodes."
+
+  # The second term catches a failure at startup, before the first scrape.
+  - alert: UnstaleRestoreFailed
+    expr: increase(unstale_restore_failures_total[15m]) > 0 or (unstale_restore_failures_total > 0 unless unstale_restore_failures_total offset 15m)
+    labels: {severity: critical}
+    annotations:
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstalerestorefailed
+      summary: "unstale failed to restore a kernel table entry on {{ $labels.instance }}."
+      description: A pod may be unprotected or blocked. Restart the network policy agent on that node. The RestoreFailed Event names the pod and the error.

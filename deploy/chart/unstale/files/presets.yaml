@@ -4,14 +4,15 @@ aws-network-policy:
   - aws-policy-ingress
   - aws-policy-egress
   - aws-policy-connections
-  summary: 'Entries of the maps of AWS''s network policy agent whose pod has lost
-    their address: for nodes that run it beside the VPC CNI.'
+  reportOnly:
+  - aws-policy-ingress
+  - aws-policy-egress
+  summary: Entries of the AWS network policy agent's BPF maps for released pod IPs.
+    Only connections are removed; policy maps are report-only.
 azure-npm:
   ipsets:
   - npm-pods
-  summary: 'Members of Azure NPM''s ipsets whose pod has lost their address: for nodes
-    that run Azure Network Policy Manager, which forgets what was there before it
-    was restarted.'
+  summary: Members of Azure Network Policy Manager's ipsets for released pod IPs.
 calico:
   bpfMaps:
   - calico-routes
@@ -19,8 +20,12 @@ calico:
   - calico-named-ports
   ipsets:
   - calico-pods
-  summary: 'Members of Calico''s ipsets and entries of its eBPF maps whose pod has
-    lost their address: for nodes that run Felix, with iptables or with eBPF.'
+  reportOnly:
+  - calico-pods
+  - calico-ip-sets
+  - calico-named-ports
+  summary: Entries of Calico's ipsets and BPF maps for released pod IPs. Only routes
+    are removed; IP sets are report-only.
 calico-ipam:
   group: crd.projectcalico.org
   objects:
@@ -49,8 +54,10 @@ cilium:
   bpfMaps:
   - cilium-lxc
   - cilium-ipcache
-  summary: 'Entries of Cilium''s maps of endpoints and of addresses'' identities whose
-    pod has lost their address: for nodes that run the Cilium agent.'
+  reportOnly:
+  - cilium-ipcache
+  summary: Entries of Cilium's endpoint and ipcache maps for released pod IPs. Only
+    endpoints are removed; ipcache is report-only.
 cilium-legacy:
   entries:
   - clearOnStop: false
@@ -238,8 +245,7 @@ kserve:
 kube-router:
   ipsets:
   - kube-router-pods
-  summary: 'Members of kube-router''s ipsets for network policies whose pod has lost
-    their address: for nodes that run kube-router''s firewall.'
+  summary: Members of kube-router's NetworkPolicy ipsets for released pod IPs.
 kubernetes:
   group: coordination.k8s.io
   objects:

@@ -84,6 +84,12 @@ kernel:
   - get
   - list
   - watch
+- apiGroups:
+  - ""
+  resources:
+  - nodes
+  verbs:
+  - get
 kernel on Windows:
 - apiGroups:
   - networking.k8s.io

@@ -90,7 +90,7 @@ them that agents may read; whether nodeRecovery is on.
 {{- range concat ($preset.ipsets | default list) ($preset.bpfMaps | default list) -}}
 {{- if not (has . $own) -}}
 {{- $_ := set $facts "kernel" true -}}
-{{- $_ := set $facts "presetTables" (append ($facts.presetTables | default list) .) -}}
+{{- if has . ($preset.reportOnly | default list) }}{{ $_ := set $facts "reportOnlyTables" (append ($facts.reportOnlyTables | default list) .) }}{{ end -}}
 {{- if has . ($preset.bpfMaps | default list) }}{{ $_ := set $facts "bpf" true }}{{ end -}}
 {{- end -}}
 {{- end -}}

@@ -1,0 +1,98 @@
+package scrub
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"hash/fnv"
+	"math/big"
+	"strings"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+)
+
+// Membership names a rule that computes exactly which sets a writer adds a pod to.
+type Membership string
+
+// AzureNPM is the membership rule of Azure Network Policy Manager v2 on Linux.
+const AzureNPM Membership = "AzureNPM"
+
+var membershipRules = map[Membership]func(*podip.Identity, func(setMember)){AzureNPM: visitAzureNPMMembers}
+
+// setMember identifies an ipset entry independently of its IP.
+type setMember struct {
+	set  string
+	port string // such as "tcp:80"; empty in sets of plain IPs
+}
+
+// membershipCache memoizes the membership rules. The zero value is ready to use. It is not safe for concurrent use.
+type membershipCache struct {
+	sets    map[string]bool // if not nil, the only sets that will be queried; bounds memory for pods with many labels
+	members map[membershipKey]map[setMember]bool
+}
+
+// newMembershipCache returns a cache that is limited to the sets of the given tombstones.
+func newMembershipCache(tombstones []tombstone) *membershipCache {
+	c := &membershipCache{sets: map[string]bool{}}
+	for _, t := range tombstones {
+		c.sets[t.Set] = true
+	}
+	return c
+}
+
+type membershipKey struct {
+	rule     Membership
+	identity *podip.Identity
+}
+
+// belongs reports whether the writer would create e for a pod with the given identity and the entry's IP. It returns
+// false if the rule is unknown or the identity is nil.
+func (c *membershipCache) belongs(rule Membership, identity *podip.Identity, e *dataplane.Entry) bool {
+	visitMembers := membershipRules[rule]
+	if visitMembers == nil || identity == nil {
+		return false
+	}
+	if c.members == nil {
+		c.members = map[membershipKey]map[setMember]bool{}
+	}
+	key := membershipKey{rule, identity}
+	if c.members[key] == nil {
+		c.members[key] = map[setMember]bool{}
+		visitMembers(identity, func(m setMember) {
+			if c.sets == nil || c.sets[m.set] {
+				c.members[key][m] = true
+			}
+		})
+	}
+	_, port, _ := strings.Cut(e.Text, ",")
+	return c.members[key][setMember{e.Table, port}]
+}
+
+// visitAzureNPMMembers follows the v2 pod controller of Azure/azure-container-networking at cbd7560c.
+func visitAzureNPMMembers(pod *podip.Identity, visit func(setMember)) {
+	add := func(name, port string) {
+		for _, set := range azureNPMSetNames(name) {
+			visit(setMember{set, port})
+		}
+	}
+	add("ns-"+pod.Namespace, "")
+	for key, value := range pod.Labels {
+		add("podlabel-"+key, "")
+		add("podlabel-"+key+":"+value, "")
+	}
+	for _, p := range pod.NamedPorts {
+		add("namedport:"+p.Name, fmt.Sprintf("%s:%d", strings.ToLower(p.Protocol), p.Port))
+	}
+}
+
+// azureNPMSetNames returns the current and the legacy kernel name of a set. NPM switched from FNV-1a to SHA-256 in commit
+// b1f7cacae. The two forms differ in length, so they cannot collide.
+func azureNPMSetNames(name string) [2]string {
+	digest := sha256.Sum256([]byte(name))
+	legacy := fnv.New32a()
+	legacy.Write([]byte(name))
+	return [2]string{
+		fmt.Sprintf("azure-npm-%.20s", new(big.Int).SetBytes(digest[:]).Text(36)),
+		fmt.Sprintf("azure-npm-%d", legacy.Sum32()),
+	}
+}

@@ -1,0 +1,133 @@
+package scrub
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/podip"
+)
+
+const (
+	tombstonesName = "tombstones"
+	// maxTombstones allows 40 sets for each IP of a /24 pod CIDR.
+	maxTombstones = 40 * 256
+)
+
+var errJournalFull = errors.New("the journal has no room for more tombstones; restart the table's writer so that it rebuilds its sets")
+
+// tombstone records a removed set member that its writer may still consider present. It is self-contained, so that it can
+// be restored after its target has been removed from the configuration.
+type tombstone struct {
+	Target string       `json:"target"`
+	Pod    podip.PodRef `json:"pod"` // the pod that released the IP
+	// Membership is the exact rule, if any. Otherwise the member is restored for Pod, or for a pod whose labelsHash is
+	// in LabelHashes.
+	Membership  Membership `json:"membership,omitempty"`
+	LabelHashes []string   `json:"labelHashes,omitempty"`
+	// Restored is true once the member has been added back under a membership rule. The writer may have forgotten the
+	// member by then, and would never remove it, so the record is kept for as long as the member exists.
+	Restored bool `json:"restored,omitempty"`
+
+	// The remaining fields are those of dataplane.Entry.
+	Set        string     `json:"set"`
+	Generation uint32     `json:"generation,omitempty"`
+	IP         netip.Addr `json:"ip"`
+	Text       string     `json:"entry"`
+	Key        []byte     `json:"key"`
+	Value      []byte     `json:"value,omitempty"`
+}
+
+// newTombstone returns the tombstone of a finding. releases are all releases of its IP.
+func newTombstone(target *Target, f *Finding, releases []*podip.Release) tombstone {
+	t := tombstone{
+		Target: target.Name, Pod: f.Pod, Membership: target.Writer.Membership,
+		Set: f.Table, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
+	}
+	if t.Membership == "" {
+		// Without a rule, the set's meaning is known only until the writer rebuilds it.
+		t.Generation = f.Generation
+		for _, r := range releases {
+			if hash := labelsHash(r.Identity); hash != "" && !slices.Contains(t.LabelHashes, hash) {
+				t.LabelHashes = append(t.LabelHashes, hash)
+			}
+		}
+	}
+	return t
+}
+
+// labelsHash returns a digest of the namespace and labels, or "" if they are unknown.
+func labelsHash(identity *podip.Identity) string {
+	if !identity.IsComplete() {
+		return ""
+	}
+	return checksum(mustJSON(podip.Identity{Namespace: identity.Namespace, Labels: identity.Labels}))
+}
+
+func (t *tombstone) id() string { return tombstoneID(t.Set, t.Text) }
+
+func tombstoneID(set, text string) string { return set + " " + text }
+
+func (t *tombstone) entry() dataplane.Entry {
+	return dataplane.Entry{Table: t.Set, Generation: t.Generation, IP: t.IP, Text: t.Text, Key: t.Key, Value: t.Value}
+}
+
+// matches reports whether pod, which holds the IP, belongs in the set.
+func (t *tombstone) matches(pod *podip.Pod, cache *membershipCache) bool {
+	if t.Membership != "" {
+		return cache.belongs(t.Membership, pod.Identity, new(t.entry()))
+	}
+	return pod.UID == t.Pod.UID || slices.Contains(t.LabelHashes, labelsHash(pod.Identity))
+}
+
+// isObsolete reports whether the writer has added or deleted the member, or replaced its set, since t was recorded.
+func (t *tombstone) isObsolete(presence dataplane.Presence) bool {
+	return presence == dataplane.TableGone || (presence == dataplane.Present) != t.Restored
+}
+
+// tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written
+// synchronously, before each removal.
+type tombstoneFile struct {
+	BootID     string      `json:"boot"`
+	Tombstones []tombstone `json:"tombstones"`
+}
+
+// loadTombstones returns the tombstones of the given boot by id. It returns a *CorruptError if the file is invalid.
+func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) {
+	tombstones := map[string]tombstone{}
+	err := d.readFile(tombstonesName, func(data []byte) error {
+		body, err := verifyChecksum(data)
+		if err != nil {
+			return err
+		}
+		var file tombstoneFile
+		if err := json.Unmarshal(body, &file); err != nil || file.BootID != bootID {
+			return err
+		}
+		for _, t := range file.Tombstones {
+			tombstones[t.id()] = t
+		}
+		return nil
+	})
+	return tombstones, err
+}
+
+// saveTombstones atomically replaces the tombstones file. It returns errJournalFull if they do not fit.
+func (d JournalDir) saveTombstones(bootID string, tombstones map[string]tombstone) error {
+	file := tombstoneFile{BootID: bootID, Tombstones: []tombstone{}}
+	for _, id := range slices.Sorted(maps.Keys(tombstones)) {
+		file.Tombstones = append(file.Tombstones, tombstones[id])
+	}
+	data := prependChecksum(append(mustJSON(file), '\n'))
+	if len(tombstones) > maxTombstones || len(data) > maxJournalBytes {
+		return errJournalFull
+	}
+	if err := d.writeAtomic(tombstonesName, data); err != nil {
+		return fmt.Errorf("write tombstones: %w; check kernel.stateDir and its disk", err)
+	}
+	return nil
+}

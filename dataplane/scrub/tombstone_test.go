@@ -1,0 +1,469 @@
+package scrub
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/dataplane/podip"
+)
+
+// fakeSets is an in-memory dataplane.Table and SetStore. It is safe for concurrent use.
+type fakeSets struct {
+	mu          sync.Mutex
+	sets        map[string]*fakeSet
+	generations uint32
+	restoreErr  error
+	onRemove    func() // called without mu, before the removal
+}
+
+type fakeSet struct {
+	generation uint32
+	members    map[string]bool
+}
+
+func newFakeSets() *fakeSets { return &fakeSets{sets: map[string]*fakeSet{}} }
+
+func (f *fakeSets) update(mutate func()) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	mutate()
+}
+
+// setMember adds or deletes a member, creating the set if needed.
+func (f *fakeSets) setMember(set, member string, present bool) {
+	f.update(func() {
+		if f.sets[set] == nil {
+			f.generations++
+			f.sets[set] = &fakeSet{f.generations, map[string]bool{}}
+		}
+		f.sets[set].members[member] = present
+	})
+}
+
+func (f *fakeSets) destroyAll() { f.update(func() { clear(f.sets) }) }
+
+func (f *fakeSets) has(set, member string) (ok bool) {
+	f.update(func() { ok = f.sets[set] != nil && f.sets[set].members[member] })
+	return ok
+}
+
+func (f *fakeSets) Read(_ context.Context, filter *dataplane.IPFilter, found func(dataplane.Entry)) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for name, set := range f.sets {
+		for member, present := range set.members {
+			if e := entryOf(name, member); present && filter.Has(e.IP) {
+				e.Generation = set.generation
+				found(e)
+			}
+		}
+	}
+	return nil
+}
+
+func (f *fakeSets) Lookup(_ context.Context, entries []dataplane.Entry) (presence []dataplane.Presence, _ error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, e := range entries {
+		switch set := f.sets[e.Table]; {
+		case set == nil, e.Generation != 0 && e.Generation != set.generation:
+			presence = append(presence, dataplane.TableGone)
+		case set.members[e.Text]:
+			presence = append(presence, dataplane.Present)
+		default:
+			presence = append(presence, dataplane.Absent)
+		}
+	}
+	return presence, nil
+}
+
+func (f *fakeSets) Remove(_ context.Context, entries []dataplane.Entry) (outcomes []dataplane.Outcome) {
+	if f.onRemove != nil {
+		f.onRemove()
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, e := range entries {
+		result := dataplane.NotFound
+		if set := f.sets[e.Table]; set != nil && set.members[string(e.Key)] {
+			result, set.members[string(e.Key)] = dataplane.Removed, false
+		}
+		outcomes = append(outcomes, dataplane.Outcome{Result: result})
+	}
+	return outcomes
+}
+
+func (f *fakeSets) Restore(_ context.Context, entries []dataplane.Entry) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.restoreErr != nil {
+		return f.restoreErr
+	}
+	for _, e := range entries {
+		if f.sets[e.Table] == nil {
+			return os.ErrNotExist
+		}
+		f.sets[e.Table].members[string(e.Key)] = true
+	}
+	return nil
+}
+
+var (
+	npmWriter       = Writer{Behavior: Caching, Membership: AzureNPM}
+	resyncingWriter = Writer{Behavior: Resyncing, Contents: ContentsAllowedPods}
+)
+
+var oversizedLabel = "label=x:" + strings.Repeat("x", 5000)
+
+func npmSet(name string) string { return azureNPMSetNames(name)[0] }
+
+// withSets runs test against a Scrubber that enforces an empty fakeSets.
+func withSets(t *testing.T, writer Writer, test func(*scene)) {
+	// Prefer tmpfs, because fsync would dominate the run time of the randomized test.
+	dir, err := os.MkdirTemp("/dev/shm", "unstale")
+	if err != nil {
+		dir = t.TempDir()
+	}
+	defer os.RemoveAll(dir)
+	synctest.Test(t, func(t *testing.T) {
+		s := newScene(t, dir, "")
+		s.targets = []Target{{Name: "sets", Table: s.sets, Writer: writer, Scope: ScopeCluster, Enforce: true}}
+		s.startOnAPI(false)
+		defer s.end()
+		synctest.Wait()
+		test(s)
+	})
+}
+
+const (
+	webIP   = "10.0.0.1"
+	webPod  = "A run 10.0.0.1 label=app:web"
+	webSets = "ns-ns podlabel-app podlabel-app:web"
+)
+
+// addWebPod starts pod A and adds it to its sets.
+func (s *scene) addWebPod() {
+	s.see(webPod)
+	for set := range strings.FieldsSeq(webSets) {
+		s.sets.setMember(npmSet(set), webIP, true)
+	}
+}
+
+// releaseWebIP clears the IP of pod A and waits for the grace period.
+func (s *scene) releaseWebIP() {
+	s.see("A run label=app:web")
+	s.wait(s.grace + time.Second)
+}
+
+// withTombstones runs test after the IP of pod A has been removed from all of its sets.
+func withTombstones(t *testing.T, writer Writer, test func(*scene)) {
+	withSets(t, writer, func(s *scene) {
+		s.addWebPod()
+		s.releaseWebIP()
+		s.expectSets("")
+		test(s)
+	})
+}
+
+// expectSets checks which of webSets contain webIP, without advancing the clock.
+func (s *scene) expectSets(want string) {
+	s.Helper()
+	synctest.Wait()
+	got := slices.DeleteFunc(strings.Fields(webSets), func(set string) bool { return !s.sets.has(npmSet(set), webIP) })
+	if strings.Join(got, " ") != want {
+		s.Errorf("%s is in %v, want [%s]", webIP, got, want)
+	}
+}
+
+func (s *scene) routeWebIP(link string) {
+	s.setHost(func(h *dataplane.HostState) { h.Routes = map[netip.Addr]string{testutil.IP(webIP): link} }, nil)
+}
+
+// The set names were read from the kernel under Azure NPM at cbd7560c (SHA-256) and c8d43f767 (FNV-1a).
+func TestAzureNPMMembership(t *testing.T) {
+	pod := &podip.Identity{
+		Namespace:  "row-1",
+		Labels:     map[string]string{"app": "web"},
+		NamedPorts: []podip.NamedPort{{Name: "http", Protocol: "TCP", Port: 80}},
+	}
+	for _, tc := range []struct {
+		name, sha, fnv, port string
+		want                 bool
+	}{
+		{"namespace", "3ekbnvvm268bhprx4t6f", "743643445", "", true},
+		{"label key", "26imkjirbx3x5k9h8jli", "3717707100", "", true},
+		{"label", "59kyrqgp6q7laa0ahopm", "504389988", "", true},
+		{"other label", "y4j5fg7eq64r848vd9dw", "1675891296", "", false},
+		{"named port", "64r7b76fx87ma3vwp98v", "1534852129", ",tcp:80", true},
+		{"other port number", "64r7b76fx87ma3vwp98v", "1534852129", ",tcp:81", false},
+		{"other protocol", "64r7b76fx87ma3vwp98v", "1534852129", ",udp:80", false},
+	} {
+		for _, hash := range []string{tc.sha, tc.fnv} {
+			e := entryOf("azure-npm-"+hash, webIP+tc.port)
+			if got := new(membershipCache).belongs(AzureNPM, pod, &e); got != tc.want {
+				t.Errorf("%s: belongs in %s = %v, want %v", tc.name, e.Table, got, tc.want)
+			}
+		}
+	}
+}
+
+func TestRestoreForSuccessor(t *testing.T) {
+	for _, tc := range []struct{ name, pod, withRule, withoutRule string }{
+		{"same pod", webPod, webSets, webSets},
+		{"same labels", "B pending 10.0.0.1 label=app:web", webSets, webSets},
+		{"additional label", "B run 10.0.0.1 label=app:web label=v:2", webSets, ""},
+		{"oversized labels", "B run 10.0.0.1 label=app:db " + oversizedLabel, "ns-ns podlabel-app", ""},
+		{"same label key", "B run 10.0.0.1 label=app:db", "ns-ns podlabel-app", ""},
+		{"other namespace", "B run 10.0.0.1 label=app:web namespace=x", "podlabel-app podlabel-app:web", ""},
+		{"annotation only", "B pending note=10.0.0.1 label=app:web", "", ""},
+		{"terminal pod", "B failed 10.0.0.1 label=app:web", "", ""},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			for writer, want := range map[Writer]string{npmWriter: tc.withRule, resyncingWriter: tc.withoutRule} {
+				withTombstones(t, writer, func(s *scene) {
+					s.see(tc.pod)
+					s.expectSets(want)
+					s.wait(2 * pruneInterval)
+					s.expectSets(want)
+
+					// Tombstones outlive unrelated successors.
+					s.gone("A", "B")
+					s.see("C run 10.0.0.1 label=app:web")
+					s.expectSets(webSets)
+				})
+			}
+		})
+	}
+}
+
+func TestRestoreAfterRestart(t *testing.T) {
+	for name, reconfigure := range map[string]func(*scene){
+		"unchanged":       func(*scene) {},
+		"Report mode":     func(s *scene) { s.targets[0].Enforce = false },
+		"target removed":  func(s *scene) { s.targets = nil },
+		"checkpoint lost": func(s *scene) { testutil.NoError(s.T, os.Remove(filepath.Join(s.dir, journalName))) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTombstones(t, npmWriter, func(s *scene) {
+				s.end()
+				reconfigure(s)
+				s.inAPI(webPod)
+				s.startOnAPI(false)
+				s.expectSets(webSets)
+			})
+		})
+	}
+}
+
+func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
+	withSets(t, npmWriter, func(s *scene) {
+		var saved map[string]tombstone
+		s.sets.onRemove = func() { saved = testutil.Must(s.Journal.loadTombstones(s.BootID)) }
+		s.addWebPod()
+		s.releaseWebIP()
+		if len(saved) != 3 {
+			t.Errorf("journal had %d tombstones at the time of the removal, want 3", len(saved))
+		}
+		if got := testutil.Must(s.Journal.loadTombstones("next boot")); len(got) != 0 {
+			t.Errorf("tombstones survived a reboot: %v", got)
+		}
+	})
+}
+
+func TestSetMembersAreKept(t *testing.T) {
+	for _, tc := range []struct {
+		name, want string
+		state      dataplane.TableState
+		setup      func(*scene)
+	}{
+		{"route to the IP", "Keep SandboxExists", dataplane.StateOK, func(s *scene) { s.routeWebIP("veth0") }},
+		{"Node unreadable", "Keep Unconfirmed", dataplane.StateOK, func(s *scene) { s.api.cidrErr = errors.New("forbidden") }},
+		{"report-only", "Keep ReportOnly", dataplane.StateOK, func(s *scene) { s.targets[0].Writer.Membership = "" }},
+		{"oversized labels", "Keep Unattributed", dataplane.StateOK, func(s *scene) {
+			s.targets[0].Writer = resyncingWriter
+			s.see("A run label=app:web " + oversizedLabel)
+		}},
+		{"journal unwritable", "Keep Unconfirmed", dataplane.StateUnavailable, func(s *scene) {
+			testutil.NoError(s.T, os.MkdirAll(filepath.Join(s.dir, tombstonesName+".new"), 0o700))
+		}},
+		{"journal full", "Keep JournalFull", dataplane.StateUnavailable, func(s *scene) {
+			s.tombstones.mu.Lock()
+			defer s.tombstones.mu.Unlock()
+			for i := range maxTombstones {
+				filler := tombstone{Set: npmSet("ns-ns"), Text: fmt.Sprint(i)}
+				s.tombstones.items[filler.id()] = filler
+			}
+		}},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			withSets(t, npmWriter, func(s *scene) {
+				s.addWebPod()
+				tc.setup(s)
+				s.releaseWebIP()
+				s.expectSets(webSets)
+				s.said("sets", webIP, tc.want)
+				s.state("sets", tc.state, "")
+			})
+		})
+	}
+}
+
+func TestForeignSetsAndIPsAreKept(t *testing.T) {
+	withSets(t, npmWriter, func(s *scene) {
+		s.sets.setMember(npmSet("podlabel-other"), "10.0.0.1", true)
+		s.sets.setMember(npmSet("ns-ns"), "10.9.0.1", true)
+		s.see("A run 10.0.0.1", "B run 10.9.0.1", "A run", "B run")
+		s.wait(s.grace + time.Second)
+		s.said("sets", "10.0.0.1", "Keep Unattributed")
+		s.said("sets", "10.9.0.1", "Keep NotNodeLocal")
+	})
+}
+
+func TestIPReusedWithinGracePeriod(t *testing.T) {
+	for writer, want := range map[Writer]string{npmWriter: "ns-ns podlabel-app", resyncingWriter: webSets} {
+		withSets(t, writer, func(s *scene) {
+			s.addWebPod()
+			s.routeWebIP("veth0")
+			s.see("B run 10.0.0.1 label=app:other")
+			s.releaseWebIP()
+			s.expectSets(want)
+			s.see("B run 10.0.0.1 label=app:web")
+			s.expectSets(webSets)
+		})
+	}
+}
+
+func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
+	for enforce, want := range map[bool]string{true: "ns-ns podlabel-app", false: webSets} {
+		withTombstones(t, npmWriter, func(s *scene) {
+			s.wait(time.Minute)
+			s.see(webPod)
+			s.expectSets(webSets)
+			s.end()
+			s.targets[0].Enforce = enforce
+			s.startOnAPI(false)
+
+			s.UpdatePod(testutil.ParsePod("A", strings.Fields("run 10.0.0.1 label=app:db"))) // only in the cache
+			s.wait(time.Minute)
+			s.expectSets(webSets)
+			s.see("A run 10.0.0.1 label=app:db")
+			s.expectSets(want)
+		})
+	}
+}
+
+func TestRestoreBeforeStatusShowsIP(t *testing.T) {
+	useRuntime := func(s *scene, sandbox string) {
+		s.runtime = &fakeRuntime{}
+		s.runtime.has(sandbox)
+		s.configure()
+	}
+	for _, tc := range []struct {
+		name, want string
+		setup      func(*scene)
+	}{
+		{"route", webSets, func(s *scene) { s.routeWebIP("veth0") }},
+		{"route may be another pod's", "", func(s *scene) { s.see("B pending"); s.routeWebIP("veth0") }},
+		{"route is another pod's", "ns-ns", func(s *scene) { s.see("B run 10.0.0.1"); s.routeWebIP("veth0") }},
+		{"sandbox", webSets, func(s *scene) { s.see("B pending"); useRuntime(s, "A 10.0.0.1") }},
+		{"sandbox of another pod", "ns-ns", func(s *scene) { s.see("B pending"); useRuntime(s, "B 10.0.0.1") }},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			withTombstones(t, npmWriter, func(s *scene) {
+				tc.setup(s)
+				s.wait(2 * maintenanceInterval)
+				s.expectSets(tc.want)
+			})
+		})
+	}
+}
+
+func TestObsoleteTombstonesAreDropped(t *testing.T) {
+	swap := func(s *scene) { s.sets.destroyAll(); s.sets.setMember(npmSet("ns-ns"), "10.0.0.2", true) }
+	for _, tc := range []struct {
+		name   string
+		writer Writer
+		change func(*scene)
+		want   int
+	}{
+		{"member added again", npmWriter, func(s *scene) { s.sets.setMember(npmSet("ns-ns"), webIP, true) }, 2},
+		{"sets destroyed", npmWriter, func(s *scene) { s.sets.destroyAll() }, 0},
+		{"set swapped without a rule", resyncingWriter, swap, 0},
+		{"set swapped with a rule", npmWriter, swap, 1},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			withTombstones(t, tc.writer, func(s *scene) {
+				s.wait(time.Minute)
+				tc.change(s)
+				s.wait(pruneInterval)
+				saved := testutil.Must(s.Journal.loadTombstones(s.BootID))
+				if got := s.Tombstones()["sets"]; got != tc.want || len(saved) != tc.want {
+					t.Errorf("got %d tombstones and %v in the journal, want %d", got, slices.Sorted(maps.Keys(saved)), tc.want)
+				}
+			})
+		})
+	}
+}
+
+func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
+	withTombstones(t, npmWriter, func(s *scene) {
+		s.sets.update(func() { s.sets.restoreErr = errors.New("set is full") })
+		s.see(webPod)
+		s.expectSets("")
+		if got := s.failedRestores.Load(); got != 3 {
+			t.Errorf("got %d failed restores, want 3", got)
+		}
+		s.sets.update(func() { s.sets.restoreErr = nil })
+		s.wait(restoreRetryInterval)
+		s.expectSets(webSets)
+	})
+}
+
+func TestCorruptTombstonesAreReported(t *testing.T) {
+	withTombstones(t, npmWriter, func(s *scene) {
+		s.end()
+		file := filepath.Join(s.dir, tombstonesName)
+		testutil.NoError(t, os.Truncate(file, 200))
+		s.startOnAPI(false)
+		if _, err := os.Stat(file + quarantineSuffix); err != nil || s.failedRestores.Load() != 1 {
+			t.Errorf("got %d failed restores, want 1; quarantined file: %v", s.failedRestores.Load(), err)
+		}
+	})
+}
+
+func TestRestoreDoesNotWaitForSweep(t *testing.T) {
+	withSets(t, npmWriter, func(s *scene) {
+		unblock := make(chan struct{})
+		defer close(unblock)
+		s.sets.onRemove = func() { s.onAnswer(func(string) { <-unblock }) }
+		s.addWebPod()
+		s.releaseWebIP()
+		s.expectSets("")
+		s.see(webPod)
+		s.expectSets(webSets)
+	})
+}
+
+func TestPendingPodAnnotationExpires(t *testing.T) {
+	withSets(t, npmWriter, func(s *scene) {
+		s.addWebPod()
+		s.see(fmt.Sprint("B pending note=10.0.0.1 created=", time.Since(testutil.Epoch)))
+		s.releaseWebIP()
+		s.said("sets", webIP, "Keep Annotated")
+		s.wait(recheckInterval)
+		s.expectSets("")
+	})
+}

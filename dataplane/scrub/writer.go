@@ -1,0 +1,69 @@
+package scrub
+
+// Writer describes the component that owns a table. It determines whether the table can be scrubbed, and whether removed
+// entries need tombstones. The zero value is report-only.
+type Writer struct {
+	Behavior   Behavior
+	Contents   Contents   // empty means ContentsPods
+	Membership Membership // empty if there is no exact rule
+}
+
+// Behavior specifies when a writer recreates an entry that was removed without its knowledge.
+type Behavior string
+
+// Valid behaviors.
+const (
+	// PerSandbox means that the kernel or the writer recreates the entries for every new sandbox.
+	PerSandbox Behavior = "PerSandbox"
+	// Resyncing means that the writer periodically rebuilds the table and swaps it in.
+	Resyncing Behavior = "Resyncing"
+	// Caching means that the writer compares against its own cache, and never recreates the entry.
+	Caching Behavior = "Caching"
+)
+
+// Contents specifies what a table's entries stand for.
+type Contents string
+
+// Valid contents.
+const (
+	// ContentsPods entries select pods in any role. A missing entry can allow traffic, for example by leaving a pod
+	// unprotected.
+	ContentsPods Contents = "Pods"
+	// ContentsAllowedPods entries select pods for allow rules only. A missing entry can only block traffic.
+	ContentsAllowedPods Contents = "AllowedPods"
+	// ContentsCIDRs entries may also come from CIDR rules.
+	ContentsCIDRs Contents = "CIDRs"
+)
+
+// ReportOnlyReason explains why the target cannot be scrubbed safely. It returns "" if it can.
+func (t *Target) ReportOnlyReason() string {
+	_, restorable := t.Table.(SetStore)
+	return t.Writer.ReportOnlyReason(restorable)
+}
+
+// ReportOnlyReason explains why a table with this writer cannot be scrubbed safely. It returns "" if it can. restorable
+// indicates that the table implements SetStore.
+func (w Writer) ReportOnlyReason(restorable bool) string {
+	switch {
+	case w.Contents == ContentsCIDRs:
+		return "a pod's entry cannot be distinguished from a CIDR rule for the same IP"
+	case w.Behavior == PerSandbox:
+		return ""
+	case w.Behavior != Resyncing && w.Behavior != Caching:
+		return "its writer is not declared, so a removed entry may never be recreated"
+	case !restorable:
+		return "its writer does not recreate entries for each sandbox, and a saved value may be outdated when it is needed"
+	case w.Membership != "":
+		return ""
+	case w.Behavior == Caching:
+		return "its writer never recreates a removed entry, and there is no membership rule to restore it by"
+	case w.Contents != ContentsAllowedPods:
+		return "a missing entry may leave a pod unprotected, and there is no membership rule to restore it by"
+	}
+	return ""
+}
+
+// needsTombstones reports whether the target can be scrubbed only if its entries are restored later.
+func (t *Target) needsTombstones() bool {
+	return t.Writer.Behavior != PerSandbox && t.ReportOnlyReason() == ""
+}
