@@ -42,7 +42,7 @@ TEST_ENV = GOGC=300 $(BINARIES) UNSTALE_HELM="$$(test/tool.sh helm)"
 
 # Tests tagged "kernel" need root and the right to create network namespaces.
 KERNEL_TAGS := $(shell test/preflight.sh root 2>/dev/null && echo -tags=grpcnotrace,kernel)
-KERNEL_TOOLS = ip ipset containerd
+KERNEL_TOOLS = ip ipset iptables containerd
 RACE = -race
 RACE_PACKAGES = agent agent/kernel agent/web dataplane/cri dataplane/scrub gossip status status/noderecovery
 # -count=1 disables the test cache, which misses files that only a subprocess reads, such as the chart's templates.

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [go] [cc] [make] [promtool] [ipset] [containerd] [ip] [root] [wine] [buildah]
+#   preflight.sh [go] [cc] [make] [promtool] [ipset] [iptables] [containerd] [ip] [root] [wine] [buildah]
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
@@ -40,6 +40,11 @@ need_cc() {
 # Kernel tests use its output as a reference.
 need_ipset() {
 	command -v ipset >/dev/null || missing="$missing ipset"
+}
+
+# NetworkPolicy tests filter real packets with it.
+need_iptables() {
+	command -v iptables-restore >/dev/null || missing="$missing iptables"
 }
 
 # CRI tests run pods on a real runtime.

@@ -1,0 +1,58 @@
+//go:build linux && kernel
+
+package netpol
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"testing"
+)
+
+func TestLiveSandboxKeepsServiceConnection(t *testing.T) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		n := newNode(t)
+		web, db, secondDB := n.runPod("web", n.allocateIP()), n.runPod("db", n.allocateIP()), n.runPod("db", n.allocateIP())
+		a := startAgent(n, m, "")
+		serviceIP := netip.MustParseAddr("198.51.100.1")
+		selectEndpoint := func(p *pod) {
+			n.applyRules("nat", fmt.Sprintf("-I PREROUTING -d %s -j DNAT --to-destination %s", serviceIP, p.ip))
+		}
+		selectEndpoint(db)
+		conn, err := web.dialEcho(&net.TCPAddr{}, serviceIP)
+		must(t, err)
+		defer conn.Close()
+		must(t, roundTrip(conn))
+
+		// Without its conntrack entry, the connection is balanced to the second endpoint, which resets it.
+		selectEndpoint(secondDB)
+		web.setStatus("Running", withoutIP)
+		db.setStatus("Running", withoutIP)
+		a.waitForSweep()
+		if err := roundTrip(conn); err != nil {
+			t.Fatalf("TCP connection through the Service broke while the pods had no IP in their status: %v", err)
+		}
+		a.waitForReason(web.ip, "SandboxExists")
+
+		web.setStatus("Running", withIP)
+		db.setStatus("Running", withIP)
+		a.waitForSweep()
+		must(t, roundTrip(conn))
+	})
+}
+
+// Even with a healthy writer, a stale conntrack entry lets its flow bypass the policy.
+func TestSuccessorDoesNotInheritUDPFlow(t *testing.T) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		f := newFixture(t, m, azureNPM)
+		port := f.allocatePort()
+		expectUDP(t, f.web, port, f.db, allowed)
+		f.deletePod(f.web)
+		f.agent.waitForSweep()
+
+		unrelated := f.runPod("other", f.web.ip)
+		f.agent.waitForSweep()
+		expectUDP(t, unrelated, f.allocatePort(), f.db, blocked)
+		expectUDP(t, unrelated, port, f.db, blockedOnlyInEnforce(m))
+	})
+}

@@ -1,0 +1,178 @@
+//go:build linux && kernel
+
+package netpol
+
+import "testing"
+
+// fixture is a node with a writer, an agent and three pods. The policy allows web, but not other, to reach db.
+type fixture struct {
+	*node
+	mode           mode
+	product        product
+	writer         *writer
+	agent          *agent
+	web, db, other *pod
+}
+
+func newFixture(t *testing.T, m mode, p product) *fixture {
+	t.Helper()
+	n := newNode(t)
+	f := &fixture{node: n, mode: m, product: p, writer: startWriter(n, p.newBackend(n))}
+	f.web = n.runPod("web", n.allocateIP())
+	f.db = n.runPod("db", n.allocateIP())
+	f.other = n.runPod("other", n.allocateIP())
+	f.agent = startAgent(n, m, p.preset)
+	f.expectPolicyHolds()
+	return f
+}
+
+// runWithBothWriters runs a test for each combination of product and mode.
+func runWithBothWriters(t *testing.T, test func(*testing.T, *fixture)) {
+	t.Parallel()
+	for _, p := range []product{azureNPM, kubeRouter} {
+		t.Run(p.preset, func(t *testing.T) {
+			runInBothModes(t, func(t *testing.T, m mode) { test(t, newFixture(t, m, p)) })
+		})
+	}
+}
+
+func (f *fixture) expectPolicyHolds() {
+	f.t.Helper()
+	expectTCP(f.t, f.web, f.db, allowed)
+	expectTCP(f.t, f.other, f.db, blocked)
+}
+
+// waitForScrub waits for a sweep, and checks that the IPs of the given web and db pods were removed in Enforce mode
+// only. Without this check, an agent that does nothing would pass most tests.
+func (f *fixture) waitForScrub(pods ...*pod) {
+	f.t.Helper()
+	f.agent.waitForSweep()
+	sets := map[string]string{"web": f.product.webSet, "db": f.product.dbSet}
+	for _, p := range pods {
+		f.expectMember(sets[p.app], p.ip, f.mode == report)
+	}
+}
+
+// waitForRestore waits until web and db are in the sets that the policy matches. It then waits for a sweep, which must
+// not remove them again.
+func (f *fixture) waitForRestore() {
+	f.t.Helper()
+	for set, p := range map[string]*pod{f.product.webSet: f.web, f.product.dbSet: f.db} {
+		f.waitForMember(set, p.ip, true)
+		if f.product.preset == azureNPM.preset {
+			f.waitForMember(npmSetName("ns-"+f.namespace), p.ip, true)
+		}
+	}
+	f.agent.waitForSweep()
+}
+
+// testPodRegainsIP recreates a pod's sandbox with the same IP. The lagging writer observes no change.
+func testPodRegainsIP(f *fixture, p *pod) {
+	f.writer.startLagging()
+	p.stopSandbox()
+	p.setStatus("Running", withoutIP)
+	f.waitForScrub(p)
+
+	p.startSandbox()
+	p.setStatus("Running", withIP)
+	f.writer.catchUp()
+	f.waitForRestore()
+	f.expectPolicyHolds()
+}
+
+func TestProtectedPodRegainsIP(t *testing.T) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		f := newFixture(t, m, azureNPM)
+		testPodRegainsIP(f, f.db)
+	})
+}
+
+func TestAllowedPodRegainsIP(t *testing.T) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		f := newFixture(t, m, azureNPM)
+		testPodRegainsIP(f, f.web)
+	})
+}
+
+func TestLiveSandboxKeepsMembers(t *testing.T) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		f := newFixture(t, m, azureNPM)
+		f.writer.startLagging()
+		f.web.setStatus("Running", withoutIP)
+		f.db.setStatus("Running", withoutIP)
+		f.agent.waitForSweep()
+		f.expectPolicyHolds()
+	})
+}
+
+// A healthy NPM ignores a pod that fails without an IP. The member stays cached, so NPM does not add it again.
+func TestSuccessorOfFailedPodIsProtected(t *testing.T) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		f := newFixture(t, m, azureNPM)
+		f.db.stopSandbox()
+		f.db.setStatus("Failed", withoutIP)
+		f.waitForScrub(f.db)
+
+		f.db = f.runPod("db", f.db.ip)
+		f.waitForRestore()
+		f.expectPolicyHolds()
+	})
+}
+
+func TestSuccessorIsAllowedWhileWriterIsDown(t *testing.T) {
+	runWithBothWriters(t, func(_ *testing.T, f *fixture) {
+		f.writer.crash()
+		f.deletePod(f.web)
+		f.waitForScrub(f.web)
+
+		f.web = f.runPod("web", f.web.ip)
+		f.waitForRestore()
+		f.expectPolicyHolds()
+
+		f.writer.restart()
+		f.agent.waitForSweep()
+		f.expectPolicyHolds()
+	})
+}
+
+func TestUnrelatedSuccessorIsBlocked(t *testing.T) {
+	runWithBothWriters(t, func(t *testing.T, f *fixture) {
+		f.writer.crash()
+		f.deletePod(f.web)
+		f.waitForScrub(f.web)
+
+		unrelated := f.runPod("other", f.web.ip)
+		f.agent.waitForSweep()
+		expectTCP(t, unrelated, f.db, blockedOnlyInEnforce(f.mode))
+
+		// The tombstone outlives the unrelated pod.
+		f.deletePod(unrelated)
+		f.web = f.runPod("web", f.web.ip)
+		f.waitForRestore()
+		f.expectPolicyHolds()
+	})
+}
+
+func TestReuseWithinGracePeriod(t *testing.T) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		f := newFixture(t, m, azureNPM)
+		secondWeb := f.runPod("web", f.allocateIP())
+		f.agent.waitForPodSync()
+		f.writer.crash()
+		var unrelated *pod
+		f.agent.whileSuspended(func() {
+			f.deletePod(secondWeb)
+			unrelated = f.runPod("other", secondWeb.ip)
+			f.deletePod(f.web)
+			f.web = f.runPod("web", f.web.ip)
+			f.deletePod(f.db)
+			f.db = f.runPod("db", f.db.ip)
+		})
+		f.agent.waitForSweep()
+
+		f.expectPolicyHolds()
+		expectTCP(t, unrelated, f.db, blockedOnlyInEnforce(m))
+		f.expectMember(npmSetName("ns-"+f.namespace), unrelated.ip, true)
+		f.expectMember(npmSetName("podlabel-app"), unrelated.ip, true)
+	})
+}

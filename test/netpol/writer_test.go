@@ -1,0 +1,195 @@
+//go:build linux && kernel
+
+package netpol
+
+import (
+	"crypto/sha256"
+	"fmt"
+	"math/big"
+	"net/netip"
+	"slices"
+)
+
+// backend programs the policy into the kernel in the manner of a specific product.
+type backend interface {
+	// resetState discards all state, as at startup, and installs the policy.
+	resetState()
+	// syncPod applies the current state of a pod.
+	syncPod(p *pod)
+}
+
+// product describes a NetworkPolicy implementation.
+type product struct {
+	preset        string
+	webSet, dbSet string // ipsets that select app=web and app=db
+	newBackend    func(*node) backend
+}
+
+var (
+	azureNPM = product{
+		preset: "azure-npm", webSet: npmSetName("podlabel-app:web"), dbSet: npmSetName("podlabel-app:db"),
+		newBackend: func(n *node) backend { return &cachingBackend{node: n} },
+	}
+	kubeRouter = product{
+		preset: "kube-router", webSet: kubeRouterSources, dbSet: kubeRouterTargets,
+		newBackend: func(n *node) backend { return &resyncingBackend{node: n} },
+	}
+)
+
+// writer simulates a policy controller. A healthy writer handles each pod change synchronously.
+type writer struct {
+	backend backend
+	pods    []*pod // in order of creation
+	// dirty holds the pods to sync. As in a workqueue, multiple changes to a pod collapse into one.
+	dirty  map[*pod]bool
+	paused bool
+}
+
+func startWriter(n *node, b backend) *writer {
+	w := &writer{backend: b, dirty: map[*pod]bool{}}
+	b.resetState()
+	n.onPodChange = w.enqueuePod
+	return w
+}
+
+func (w *writer) enqueuePod(p *pod) {
+	if p.app == markerApp {
+		return
+	}
+	if !slices.Contains(w.pods, p) {
+		w.pods = append(w.pods, p)
+	}
+	w.dirty[p] = true
+	if !w.paused {
+		w.catchUp()
+	}
+}
+
+// startLagging defers pod changes until catchUp, so that the writer misses intermediate states.
+func (w *writer) startLagging() { w.paused = true }
+
+func (w *writer) catchUp() {
+	w.paused = false
+	for _, p := range w.pods {
+		if w.dirty[p] {
+			w.backend.syncPod(p)
+		}
+	}
+	clear(w.dirty)
+}
+
+// crash stops the writer until restart. Its rules and sets remain in the kernel.
+func (w *writer) crash() { w.paused = true }
+
+func (w *writer) restart() {
+	w.backend.resetState()
+	for _, p := range w.pods {
+		w.dirty[p] = true
+	}
+	w.catchUp()
+}
+
+// npmSetName returns the kernel name of an Azure NPM set. It is deliberately independent of the agent's implementation.
+func npmSetName(name string) string {
+	sum := sha256.Sum256([]byte(name))
+	return "azure-npm-" + new(big.Int).SetBytes(sum[:]).Text(36)[:20]
+}
+
+// npmSetCapacity is small, so that a test can fill a set.
+const npmSetCapacity = 16
+
+func npmCreateCommand(set string) string {
+	return fmt.Sprintf("create %s hash:net maxelem %d", set, npmSetCapacity)
+}
+
+type setMember struct {
+	set string
+	ip  netip.Addr
+}
+
+// cachingBackend behaves like Azure NPM: it writes only changes to its cache, and never reads the kernel. Sets select
+// the protected pods too, so a missing member can disable the policy.
+type cachingBackend struct {
+	node   *node
+	owners map[setMember]*pod
+}
+
+func (b *cachingBackend) resetState() {
+	b.owners = map[setMember]*pod{}
+	ns, web, db := npmSetName("ns-"+b.node.namespace), npmSetName("podlabel-app:web"), npmSetName("podlabel-app:db")
+	b.node.applyIPSets("flush", npmCreateCommand(ns), npmCreateCommand(web), npmCreateCommand(db))
+	toDB := fmt.Sprintf("-A POLICY -m set --match-set %s dst -m set --match-set %s dst", ns, db)
+	b.node.applyRules("filter", "-F POLICY",
+		fmt.Sprintf("%s -m set --match-set %s src -m set --match-set %s src -j ACCEPT", toDB, ns, web),
+		toDB+" -j DENY")
+}
+
+func (b *cachingBackend) syncPod(p *pod) {
+	if !p.deleted && !p.statusHasIP && p.phase != "Running" {
+		return // NPM's needSync drops these updates.
+	}
+	var sets, commands []string
+	if p.holdsIP() {
+		sets = []string{npmSetName("ns-" + b.node.namespace), npmSetName("podlabel-app"), npmSetName("podlabel-app:" + p.app)}
+	}
+	for member, owner := range b.owners {
+		if owner == p && !slices.Contains(sets, member.set) {
+			delete(b.owners, member)
+			commands = append(commands, fmt.Sprintf("del %s %s", member.set, member.ip))
+		}
+	}
+	for _, set := range sets {
+		member := setMember{set, p.ip}
+		if b.owners[member] == nil {
+			commands = append(commands, npmCreateCommand(set), fmt.Sprintf("add %s %s", set, p.ip))
+		}
+		b.owners[member] = p
+	}
+	b.node.applyIPSets(commands...)
+}
+
+const (
+	kubeRouterSources = "KUBE-SRC-WEBWEBWEBWEBWEB2"
+	kubeRouterTargets = "KUBE-DST-DBDBDBDBDBDBDBDB"
+)
+
+// resyncingBackend behaves like kube-router: each sync rebuilds the sets and swaps them in. Rules select the protected
+// pods by literal IP, so a missing member can only block traffic.
+type resyncingBackend struct {
+	node *node
+	apps map[*pod]string // app label of each pod that holds an IP
+}
+
+func (b *resyncingBackend) resetState() {
+	b.apps = map[*pod]string{}
+	b.syncAll()
+}
+
+func (b *resyncingBackend) syncPod(p *pod) {
+	delete(b.apps, p)
+	if p.holdsIP() {
+		b.apps[p] = p.app
+	}
+	b.syncAll()
+}
+
+func (b *resyncingBackend) syncAll() {
+	var commands []string
+	rules := []string{"-F POLICY", fmt.Sprintf("-A POLICY -m set --match-set %s src -m set --match-set %s dst -j ACCEPT",
+		kubeRouterSources, kubeRouterTargets)}
+	for selected, set := range map[string]string{"web": kubeRouterSources, "db": kubeRouterTargets} {
+		commands = append(commands, "create "+set+" hash:ip timeout 0", "create TMP-SET hash:ip timeout 0")
+		for p, app := range b.apps {
+			if app != selected {
+				continue
+			}
+			commands = append(commands, fmt.Sprintf("add TMP-SET %s timeout 0", p.ip))
+			if app == "db" {
+				rules = append(rules, fmt.Sprintf("-A POLICY -d %s -j DENY", p.ip))
+			}
+		}
+		commands = append(commands, "swap TMP-SET "+set, "destroy TMP-SET")
+	}
+	b.node.applyIPSets(commands...)
+	b.node.applyRules("filter", rules...)
+}
