@@ -1,6 +1,7 @@
 // Command demo shows the main job on a real API server, with five real agents: keys that departed nodes left in a
 // shared resource are found, explained and removed, whatever ended the nodes, and those of living ones stay. It checks
-// what it shows, and ends with status 1 if anything is wrong.
+// what it shows, and ends with status 1 if anything is wrong. As root on Linux, it also scrubs and restores an ipset
+// member in a private network namespace.
 //
 //	make demo               runs it and cleans up
 //	make demo ARGS=--keep   leaves new leftovers and the API server until Enter, to try things
@@ -107,10 +108,15 @@ func run(ctx context.Context, program string, keep bool) (err error) {
 		return err
 	}
 	fmt.Println("    ✓ another plan finds nothing to remove")
+	agents.close()
+
+	step("Scrubbing an ipset in a private network namespace, with a simulated Azure Network Policy Manager (NPM)")
+	if err := c.showScrub(ctx, agents); err != nil {
+		return err
+	}
 	fmt.Printf("\nAll as it should be, after %.0f s.\n", time.Since(begun).Seconds())
 
 	if keep {
-		agents.close()
 		return c.keep(ctx, agents)
 	}
 	return nil

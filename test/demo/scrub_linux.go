@@ -1,0 +1,147 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+
+	"github.com/vishvananda/netlink"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/netns"
+)
+
+const (
+	scrubNode = "npm-node"
+	webIP     = "10.244.0.7"
+)
+
+const scrubConfiguration = `apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+presets: [azure-npm]
+kernel:
+  mode: Enforce
+  grace: %s
+  stateDir: %q
+  conntrack: {enabled: false}
+  neighbors: {enabled: false}
+gossip: {bindAddress: 127.0.0.1, insecure: true}
+report: {name: ""}
+`
+
+// webSet is Azure NPM's ipset of pods labeled app=web. The suffix is a hash of "podlabel-app:web".
+const webSet = "azure-npm-59kyrqgp6q7laa0ahopm"
+
+// showScrub shows an agent removing a stale ipset member, and restoring it when a matching pod reuses the IP. It skips
+// the step if it cannot create an ipset in a private network namespace.
+func (c *cluster) showScrub(ctx context.Context, f *fleet) error {
+	ns, err := newNamespaceWithIPSet()
+	if err != nil {
+		fmt.Printf("    Skipping the ipset scrub: %v.\n", err)
+		return nil
+	}
+	defer ns.Close()
+	defer f.close()
+	if err := c.startScrubNode(ctx, f, ns); err != nil {
+		return f.explain(err)
+	}
+	fmt.Printf("    Pod web-1 has the IP %s, a member of %s (app=web).\n", webIP, webSet)
+
+	fmt.Println("    web-1 fails, and NPM misses the update. Any pod that reuses the IP would be treated as app=web.")
+	if _, err := c.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault).Patch(ctx, "web-1",
+		types.MergePatchType, []byte(`{"status": {"phase": "Failed"}}`), metav1.PatchOptions{}, "status"); err != nil {
+		return fmt.Errorf("update the status of pod web-1: %w", err)
+	}
+	if err := waitForMembers(ctx, ns, 0); err != nil {
+		return f.explain(err)
+	}
+	fmt.Printf("    ✓ the agent removed the stale member after the grace period (%s)\n", grace)
+
+	fmt.Println("    Pod web-2 (app=web) reuses the IP. NPM still has the member cached, so it does not add it again.")
+	if err := c.createWebPod(ctx, "web-2"); err != nil {
+		return err
+	}
+	if err := waitForMembers(ctx, ns, 1); err != nil {
+		return f.explain(err)
+	}
+	fmt.Println("    ✓ the agent restored the member")
+	return c.deleteNode(ctx, scrubNode)
+}
+
+// newNamespaceWithIPSet returns a network namespace in which webSet contains webIP.
+func newNamespaceWithIPSet() (*netns.Namespace, error) {
+	if os.Geteuid() != 0 {
+		return nil, errors.New("it requires root")
+	}
+	ns, err := netns.New()
+	if err != nil {
+		return nil, fmt.Errorf("it requires CAP_SYS_ADMIN and CAP_NET_ADMIN (%w)", err)
+	}
+	if err := ns.Do(func() error {
+		if err := netlink.IpsetCreate(webSet, "hash:net", netlink.IpsetCreateOptions{}); err != nil {
+			return err
+		}
+		return netlink.IpsetAdd(webSet, &netlink.IPSetEntry{IP: net.ParseIP(webIP).To4()})
+	}); err != nil {
+		ns.Close()
+		return nil, fmt.Errorf("it requires a kernel with ipset support (%w)", err)
+	}
+	return ns, nil
+}
+
+// startScrubNode creates a Node with the pod web-1, starts its agent in ns, and waits until the agent tracks the pod.
+func (c *cluster) startScrubNode(ctx context.Context, f *fleet, ns *netns.Namespace) error {
+	if err := c.create(ctx, apiserver.Nodes, "",
+		"{apiVersion: v1, kind: Node, metadata: {name: "+scrubNode+"}, spec: {podCIDR: 10.244.0.0/24}}"); err != nil {
+		return err
+	}
+	if err := c.create(ctx, corev1.SchemeGroupVersion.WithResource("serviceaccounts"), metav1.NamespaceDefault,
+		"{apiVersion: v1, kind: ServiceAccount, metadata: {name: default}}"); err != nil {
+		return err
+	}
+	if err := c.createWebPod(ctx, "web-1"); err != nil {
+		return err
+	}
+	config, stateDir := filepath.Join(f.dir, scrubNode+".yaml"), filepath.Join(f.dir, "state")
+	if err := os.WriteFile(config, fmt.Appendf(nil, scrubConfiguration, grace, stateDir), 0o600); err != nil {
+		return err
+	}
+	if err := ns.Forward(c.server.Config().Host); err != nil {
+		return err
+	}
+	if err := ns.Do(func() error { return f.run(scrubNode, config) }); err != nil {
+		return err
+	}
+	// The agent first writes its journal after it has listed the node's pods.
+	return retry(ctx, "wait for the agent's journal", func() error {
+		_, err := os.Stat(filepath.Join(stateDir, "journal"))
+		return err
+	})
+}
+
+func (c *cluster) createWebPod(ctx context.Context, name string) error {
+	return c.create(ctx, apiserver.Pods, metav1.NamespaceDefault, fmt.Sprintf(`apiVersion: v1
+kind: Pod
+metadata: {name: %s, labels: {app: web}}
+spec: {nodeName: %s, containers: [{name: web, image: web}]}
+status: {phase: Running, podIP: %s}`, name, scrubNode, webIP))
+}
+
+// waitForMembers waits until webSet has the given number of members.
+func waitForMembers(ctx context.Context, ns *netns.Namespace, want int) error {
+	return retry(ctx, "wait for ipset "+webSet, func() error {
+		return ns.Do(func() error {
+			set, err := netlink.IpsetList(webSet)
+			if err == nil && len(set.Entries) != want {
+				return fmt.Errorf("got %d members, want %d", len(set.Entries), want)
+			}
+			return err
+		})
+	})
+}
