@@ -92,6 +92,7 @@ type podBench struct {
 	cluster *cluster
 	node    string
 	pin     string
+	presets []string
 	pods    dynamic.ResourceInterface
 }
 
@@ -121,6 +122,10 @@ func (k *podBench) status(ctx context.Context, i int, format string, args ...any
 func (k *podBench) run(ctx context.Context, i int) error {
 	ip := fmt.Sprintf("10.64.%d.%d", i>>8, i&255)
 	return k.status(ctx, i, `"phase": "Running", "podIP": %q, "podIPs": [{"ip": %q}]`, ip, ip)
+}
+
+func (k *podBench) releaseIP(ctx context.Context, i int) error {
+	return k.status(ctx, i, `"podIP": null, "podIPs": null`)
 }
 
 func (k *podBench) fillNode(ctx context.Context) error {
@@ -162,7 +167,7 @@ func podKey(pod, n int) []byte {
 func (k *podBench) tables() map[string]any {
 	return map[string]any{"bpfMaps": []any{map[string]any{
 		"name": "bench", "pin": k.pin, "expect": map[string]any{"type": "Hash", "keySize": 14}, "scope": "node",
-		"addresses": []any{map[string]any{"offset": 0, "size": 4}},
+		"addresses": []any{map[string]any{"offset": 0, "size": 4}}, "writer": "PerSandbox",
 	}}}
 }
 
@@ -177,6 +182,9 @@ func (k *podBench) startAgent(ctx context.Context, name string, tables map[strin
 		"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration",
 		"gossip": map[string]any{"bindAddress": gossipAddress(0), "port": gossipPort, "keyFile": key},
 		"http":   map[string]any{"debugAddress": "", "metricsAddress": metricsAt}, "report": map[string]any{"name": ""},
+	}
+	if k.presets != nil {
+		config["presets"] = k.presets
 	}
 	if tables != nil {
 		kernel := map[string]any{"mode": "Enforce", "grace": kernelGrace.String(),
@@ -258,7 +266,7 @@ func (k *podBench) latency(ctx context.Context, name string, tables map[string]a
 		if i%20 == 0 {
 			k.logf("loss %d of %d", i, podLosses)
 		}
-		if err := k.status(ctx, i, `"podIP": null, "podIPs": null`); err != nil {
+		if err := k.releaseIP(ctx, i); err != nil {
 			return err
 		}
 		start := time.Now()
@@ -320,7 +328,7 @@ func (k *podBench) peak(ctx context.Context, withMap bool) (float64, error) {
 	}
 	// A loss, so that it scans; the address is there again for the next run.
 	const lost = nodePods - 1
-	if err := k.status(ctx, lost, `"podIP": null, "podIPs": null`); err != nil {
+	if err := k.releaseIP(ctx, lost); err != nil {
 		return 0, err
 	}
 	if err := pause(ctx, 5*time.Second); err != nil {
@@ -414,7 +422,7 @@ func (k *podBench) live(ctx context.Context, i int) error {
 			if i%100 != 0 {
 				return nil
 			}
-			return k.status(ctx, i, `"podIP": null, "podIPs": null`)
+			return k.releaseIP(ctx, i)
 		},
 		func() error { return k.pods.Delete(ctx, podName(i), metav1.DeleteOptions{}) },
 		func() error { return k.status(ctx, i, `%s, %s`, ready("False"), ended) },

@@ -28,7 +28,7 @@ import (
 )
 
 // kernelBenchmarks are those of kernel tables. They need root.
-var kernelBenchmarks = []benchmark{ipsets, bpfMaps, conntrackBenchmark, pods, connectionLoss}
+var kernelBenchmarks = []benchmark{ipsets, bpfMaps, conntrackBenchmark, pods, connectionLoss, restoreBenchmark}
 
 const (
 	setEntries  = 100_000
