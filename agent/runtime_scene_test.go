@@ -77,7 +77,7 @@ func TestKernelAsksTheRuntime(t *testing.T) {
 	forced, flickers, last := r.run("forced"), r.run("flickers"), r.run("last")
 	r.start()
 	r.awaitJournal(forced, flickers, last)
-	r.awaitLog("the container runtime is asked before an entry goes")
+	r.awaitLog("connected to container runtime")
 
 	r.delete("forced")
 	r.awaitDecision("node", forced, dataplane.SandboxRunning)
@@ -104,7 +104,7 @@ func TestKernelAsksTheRuntime(t *testing.T) {
 	}
 	r.has("last", 0)
 	r.awaitDecision("node", last, dataplane.Unconfirmed)
-	r.awaitLog("the container runtime does not answer; meanwhile no entry goes")
+	r.awaitLog("container runtime is unavailable; removals are paused")
 	if got := r.entries("node"); !slices.Equal(got, []byte{last}) {
 		t.Errorf("the table has %v", got)
 	}

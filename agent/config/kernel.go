@@ -9,34 +9,38 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// Kernel is about kernel tables that hold pod addresses.
+// Kernel configures the cleanup of kernel tables that hold pod IPs.
 type Kernel struct {
-	// Mode Report logs what would go. Default Report: what a kernel table means is known only to its writer.
+	// Mode is Report, which only logs stale entries, or Enforce, which removes them. Defaults to Report, because safe
+	// removal depends on the table's writer.
 	Mode status.Mode `json:"mode"`
-	// Grace is how long an address that a pod has lost is left alone. 1s to 1h, default 10s.
+	// Grace is the grace period between the release of an IP and the removal of its entries. Must be between 1s and 1h.
+	// Defaults to 10s.
 	Grace Duration `json:"grace"`
-	// StateDir holds the journal. Default /var/lib/unstale.
+	// StateDir is the directory that holds the journal. Defaults to /var/lib/unstale.
 	StateDir string `json:"stateDir"`
-	// RuntimeEndpoint is the socket of the container runtime, asked for a second opinion. Empty: not asked.
+	// RuntimeEndpoint is the CRI socket used to verify that no sandbox holds a released IP. If empty, the check is
+	// skipped.
 	RuntimeEndpoint string `json:"runtimeEndpoint"`
-	// PodAddressAnnotations are annotations of pods that claim addresses. Default: those of Calico and of the VPC CNI.
+	// PodAddressAnnotations lists the pod annotations that hold pod IPs. Defaults to the Calico and Amazon VPC CNI
+	// annotations.
 	PodAddressAnnotations []string `json:"podAddressAnnotations,omitempty"`
 	// NodeLocalIPs declares that a pod IP is never reused on another node. By default, tables that need tombstones are
 	// scrubbed only for IPs in the Node's spec.podCIDRs.
 	NodeLocalIPs bool `json:"nodeLocalIPs,omitempty"`
-	// MaxRemovals is how many addresses (not entries) a pass scrubs at most. 1 to 4096, default 64.
+	// MaxRemovals limits the IPs (not entries) scrubbed per sweep. Must be between 1 and 4096. Defaults to 64.
 	MaxRemovals int `json:"maxRemovals"`
-	// IPSets and BPFMaps are tables whose layout the operator knows.
+	// IPSets and BPFMaps configure tables with a user-defined layout.
 	IPSets  []IPSet  `json:"ipsets,omitempty"`
 	BPFMaps []BPFMap `json:"bpfMaps,omitempty"`
-	// Conntrack, Neighbors and HNS are tables whose layout the agent knows.
+	// Conntrack, Neighbors and HNS configure the built-in tables.
 	Conntrack Conntrack `json:"conntrack"`
 	Neighbors Neighbors `json:"neighbors"`
 	HNS       HNS       `json:"hns"`
 }
 
-// PodAddressAnnotations are the defaults: where Calico and the VPC CNI write the addresses that a pod's status shows a
-// little later.
+// PodAddressAnnotations is the default for Kernel.PodAddressAnnotations. Calico and the Amazon VPC CNI set these
+// annotations before the IPs appear in the pod's status.
 var PodAddressAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"}
 
 func (c *Kernel) setDefaults() {
@@ -47,26 +51,26 @@ func (c *Kernel) setDefaults() {
 	c.MaxRemovals = 64
 }
 
-// OnSandboxLoss says what becomes of an address that is still in its pod's status while its sandbox is gone.
+// OnSandboxLoss specifies how to handle an IP that remains in a pod's status after its sandbox is lost.
 type OnSandboxLoss string
 
-// What becomes of the address of a lost sandbox.
+// Valid values of OnSandboxLoss.
 const (
-	// SandboxLossReport only tells.
+	// SandboxLossReport reports the entries and keeps them.
 	SandboxLossReport OnSandboxLoss = "Report"
-	// SandboxLossScrub is right for writers that add their entries again for every sandbox.
+	// SandboxLossScrub removes the entries. Use it if the writer recreates them for each sandbox.
 	SandboxLossScrub OnSandboxLoss = "Scrub"
 )
 
-// IPSet is a group of ipsets.
+// IPSet selects a group of ipsets.
 type IPSet struct {
-	// Name of the target. A DNS label, unique among all targets.
+	// Name identifies the target. Must be a DNS label and unique among all targets.
 	Name string `json:"name"`
-	// Match is a regular expression (RE2, unanchored) for the names of the sets.
+	// Match is an unanchored RE2 regular expression that selects sets by name.
 	Match string `json:"match"`
-	// Types are the set types that are looked at; sets of others are left alone. Required.
+	// Types lists the set types to scan. Sets of other types are ignored. Required.
 	Types []string `json:"types,omitempty"`
-	// MaxElemNot leaves sets with this maxelem alone. 0: none.
+	// MaxElemNot excludes sets with this maxelem. 0 disables the filter.
 	MaxElemNot uint32 `json:"maxElemNot"`
 	// Writer specifies when the table's writer recreates a removed entry: PerSandbox, Resyncing or Caching. If unset,
 	// the table is report-only.
@@ -75,132 +79,133 @@ type IPSet struct {
 	Contents scrub.Contents `json:"contents,omitempty"`
 	// Membership names the rule that computes the sets of a pod. The only rule is AzureNPM.
 	Membership scrub.Membership `json:"membership,omitempty"`
-	// Scope is required.
+	// Scope is node if the table holds only the IPs of local pods, and otherwise cluster. Required.
 	Scope scrub.Scope `json:"scope"`
-	// OnSandboxLoss defaults to Report.
+	// OnSandboxLoss specifies how to handle the entries of a lost sandbox: Report (the default) or Scrub.
 	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss"`
-	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
+	// Mode defaults to kernel.mode. If either is Report, no entries are removed.
 	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *IPSet) setDefaults() { c.OnSandboxLoss = SandboxLossReport }
 
-// BPFMap is a pinned BPF map, or several of one layout.
+// BPFMap selects one or more pinned BPF maps with the same layout.
 type BPFMap struct {
-	// Name of the target. A DNS label, unique among all targets.
+	// Name identifies the target. Must be a DNS label and unique among all targets.
 	Name string `json:"name"`
-	// Pin is the absolute path of the pin, or a glob.
+	// Pin is the absolute path of the pinned map. It may be a glob.
 	Pin string `json:"pin"`
-	// Expect is what must be true of a map before it is touched.
+	// Expect specifies the properties that a map must have to be scanned.
 	Expect Expect `json:"expect"`
-	// Addresses are where a key holds pod addresses. An entry is a pod's when any of them is.
+	// Addresses locates the pod IPs in the key. An entry belongs to a pod if any of them matches.
 	Addresses []Address `json:"addresses,omitempty"`
-	// PrefixLength is required for an LPM trie, and only there.
+	// PrefixLength is required for LPM tries and forbidden for other map types.
 	PrefixLength *PrefixLength `json:"prefixLength,omitempty"`
-	// KeepIf are conditions that protect an entry: any one does.
+	// KeepIf lists conditions that protect an entry. The entry is kept if any of them matches.
 	KeepIf []KeepBits `json:"keepIf,omitempty"`
-	// OwnerInterface is where the value holds the index of the pod's host interface.
+	// OwnerInterface locates the index of the pod's host interface in the value.
 	OwnerInterface *OwnerInterface `json:"ownerInterface,omitempty"`
 	// Writer specifies when the table's writer recreates a removed entry: PerSandbox, Resyncing or Caching. Only
 	// PerSandbox maps can be enforced. Defaults to PerSandbox if ownerInterface is set.
 	Writer scrub.Behavior `json:"writer,omitempty"`
 	// Contents specifies what the entries stand for: Pods (the default), AllowedPods or CIDRs. CIDRs is report-only.
 	Contents scrub.Contents `json:"contents,omitempty"`
-	// Scope is required.
+	// Scope is node if the table holds only the IPs of local pods, and otherwise cluster. Required.
 	Scope scrub.Scope `json:"scope"`
-	// OnSandboxLoss defaults to Report.
+	// OnSandboxLoss specifies how to handle the entries of a lost sandbox: Report (the default) or Scrub.
 	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss"`
-	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
+	// Mode defaults to kernel.mode. If either is Report, no entries are removed.
 	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *BPFMap) setDefaults() { c.OnSandboxLoss = SandboxLossReport }
 
-// Expect is what must be true of a map before it is touched. 0 and "" mean any.
+// Expect specifies the properties that a map must have to be scanned. Unset fields match any map.
 type Expect struct {
-	Type bpfmap.MapType `json:"type"` // such as Hash or LPMTrie
+	Type bpfmap.MapType `json:"type"` // Hash, LRUHash or LPMTrie
 	// KeySize and ValueSize are in bytes.
 	KeySize   int `json:"keySize"`
 	ValueSize int `json:"valueSize"`
-	// Name is the one that the kernel has for the map, of at most 15 characters.
+	// Name is the map's name in the kernel, at most 15 characters.
 	Name string `json:"name"`
 }
 
-// Address is where a key holds an address, in network order. Offsets and sizes are in bytes.
+// Address locates an IP, in network byte order, in a map key. Offsets and sizes are in bytes.
 type Address struct {
 	Offset int `json:"offset"` // in bytes
 	// Size is 4 (IPv4) or 16.
 	Size int `json:"size"`
-	// Family is where a byte of the key tells what the 16 bytes hold.
+	// Family locates the key byte that identifies the IP family of a 16-byte address.
 	Family *Family `json:"family,omitempty"`
-	// Role of the address in the entry. Default owner.
+	// Role is owner (the default), source or destination.
 	Role bpfmap.Role `json:"role"`
 }
 
 func (c *Address) setDefaults() { c.Role = bpfmap.RoleOwner }
 
-// Family is a byte of the key that tells the address family, and its two values.
+// Family describes the key byte that identifies the IP family.
 type Family struct {
-	Offset int   `json:"offset"` // of that byte
-	IPv4   uint8 `json:"ipv4"`   // its value for IPv4
-	IPv6   uint8 `json:"ipv6"`   // its value for IPv6
+	Offset int   `json:"offset"` // offset in the key, in bytes
+	IPv4   uint8 `json:"ipv4"`   // value that indicates IPv4
+	IPv6   uint8 `json:"ipv6"`   // value that indicates IPv6
 }
 
-// PrefixLength is where the key of an LPM trie holds its prefix length: a host-endian u32.
+// PrefixLength locates the prefix length, a host-endian u32, in the key of an LPM trie.
 type PrefixLength struct {
 	Offset int `json:"offset"` // in bytes
-	// BaseBits are the bits before the address: a host entry has BaseBits plus those of the address.
+	// BaseBits is the number of prefix bits that are not part of the IP. The prefix length of a host entry is BaseBits
+	// plus the bit length of the IP.
 	BaseBits int `json:"baseBits"`
 }
 
-// KeepBits protects entries with certain bits: those whose number at Offset, masked, equals Equals.
+// KeepBits protects an entry if a masked integer in its key or value has the given value.
 type KeepBits struct {
-	// In is the part of the entry.
+	// In selects the part of the entry to test: key or value.
 	In bpfmap.EntryPart `json:"in"`
-	// Offset and Size of the number in bytes; it is host-endian. Size is 1, 2, 4 or 8.
+	// Offset and Size locate a host-endian integer, in bytes. Size must be 1, 2, 4 or 8.
 	Offset int `json:"offset"`
 	Size   int `json:"size"`
-	// Mask selects bits. Absent: all.
+	// Mask selects the bits to compare. Defaults to all bits.
 	Mask   *uint64 `json:"mask,omitempty"`
-	Equals uint64  `json:"equals"` // what these bits are in entries that stay
+	Equals uint64  `json:"equals"` // masked value for which the entry is kept
 }
 
-// OwnerInterface is where the value holds the index of the pod's host interface: a host-endian u32.
+// OwnerInterface locates the index of the pod's host interface, a host-endian u32, in a map value.
 type OwnerInterface struct {
-	Offset int `json:"offset"` // in bytes, in the value
+	Offset int `json:"offset"` // offset in the value, in bytes
 }
 
-// Conntrack is about the kernel's table of connections.
+// Conntrack configures the cleanup of the connection tracking table.
 type Conntrack struct {
 	// Enabled defaults to true.
 	Enabled bool `json:"enabled"`
-	// Mode defaults to Kernel.Mode; the more cautious of the two counts. With Enforce the agent has the kernel keep
-	// when connections begin: those that are older than the pod with their address are another's.
+	// Mode defaults to kernel.mode. If either is Report, no entries are removed. When enforcing, the agent enables
+	// conntrack timestamps to detect connections that predate the current owner of an IP.
 	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *Conntrack) setDefaults() { c.Enabled = true }
 
-// Neighbors is about the kernel's neighbour tables.
+// Neighbors configures the cleanup of the neighbor (ARP and NDP) tables.
 type Neighbors struct {
 	// Enabled defaults to true.
 	Enabled bool `json:"enabled"`
-	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
+	// Mode defaults to kernel.mode. If either is Report, no entries are removed.
 	Mode status.Mode `json:"mode,omitempty"`
 }
 
 func (c *Neighbors) setDefaults() { c.Enabled = true }
 
-// HNS is about the Host Networking Service of Windows. It means nothing elsewhere.
+// HNS configures the cleanup of the Windows Host Networking Service. It is ignored on other platforms.
 type HNS struct {
 	// Enabled defaults to true.
 	Enabled bool `json:"enabled"`
-	// ACLPrefix is what the names of the ACLs begin with that may be touched. Default azure-acl-.
+	// ACLPrefix restricts cleanup to ACLs whose names have this prefix. Defaults to azure-acl-.
 	ACLPrefix string `json:"aclPrefix"`
-	// DeleteOrphanEndpoints allows deleting endpoints of pods that have lost their address, when no container has them.
-	// Default false.
+	// DeleteOrphanEndpoints enables deleting endpoints that have a released IP and no attached container. Defaults to
+	// false.
 	DeleteOrphanEndpoints bool `json:"deleteOrphanEndpoints"`
-	// Mode defaults to Kernel.Mode; the more cautious of the two counts.
+	// Mode defaults to kernel.mode. If either is Report, no entries are removed.
 	Mode status.Mode `json:"mode,omitempty"`
 }
 

@@ -28,13 +28,13 @@ func (c *Kernel) Targets(globalMode status.Mode, goos string) []scrub.Target {
 	}
 	for _, s := range c.IPSets {
 		add(scrub.Target{
-			Name: s.Name, Table: s.table(), Writer: s.writer(), Scope: s.Scope,
+			Name: s.Name, Table: s.newTable(), Writer: s.writer(), Scope: s.Scope,
 			ScrubOnSandboxLoss: s.OnSandboxLoss == SandboxLossScrub,
 		}, s.Mode)
 	}
 	for _, m := range c.BPFMaps {
 		add(scrub.Target{
-			Name: m.Name, Table: m.table(), Writer: m.writer(), Scope: m.Scope,
+			Name: m.Name, Table: m.newTable(), Writer: m.writer(), Scope: m.Scope,
 			ScrubOnSandboxLoss: m.OnSandboxLoss == SandboxLossScrub,
 		}, m.Mode)
 	}
@@ -95,13 +95,13 @@ func (c *IPSet) ReportOnlyReason() string { return c.writer().ReportOnlyReason(t
 // ReportOnlyReason explains why the maps cannot be scrubbed safely. It returns "" if they can.
 func (c *BPFMap) ReportOnlyReason() string { return c.writer().ReportOnlyReason(false) }
 
-// table is the ipsets of a configuration that was validated.
-func (c *IPSet) table() dataplane.Table {
+// newTable returns the table for the selected ipsets. c must have been validated: an invalid Match panics.
+func (c *IPSet) newTable() dataplane.Table {
 	return &ipset.Table{Match: regexp.MustCompile(c.Match), Types: c.Types, MaxElemNot: c.MaxElemNot}
 }
 
-// table is the BPF maps of a configuration that was validated.
-func (c *BPFMap) table() dataplane.Table {
+// newTable returns the table for the selected BPF maps. c must have been validated.
+func (c *BPFMap) newTable() dataplane.Table {
 	l := bpfmap.Layout{
 		Expect: bpfmap.Expect{Type: c.Expect.Type, KeySize: c.Expect.KeySize, ValueSize: c.Expect.ValueSize,
 			Name: c.Expect.Name},

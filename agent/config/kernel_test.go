@@ -90,9 +90,9 @@ func TestKernelTables(t *testing.T) {
     ownerInterface: {offset: 4}
     scope: node
 `)
-	sets := c.Kernel.IPSets[0].table().(*ipset.Table)
+	sets := c.Kernel.IPSets[0].newTable().(*ipset.Table)
 	check.Equal(t, fmt.Sprint(sets.Match, sets.Types, sets.MaxElemNot), "^x [hash:ip hash:net] 7")
-	maps := c.Kernel.BPFMaps[0].table().(*bpfmap.Table)
+	maps := c.Kernel.BPFMaps[0].newTable().(*bpfmap.Table)
 	check.Equal(t, maps.Layout, bpfmap.Layout{
 		Expect: bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "n"},
 		Addresses: []bpfmap.AddressField{{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1,

@@ -106,7 +106,7 @@ func TestPresetLayouts(t *testing.T) {
 				}
 			}
 			var got []string
-			err = config.table().Read(t.Context(), nil, func(e dataplane.Entry) {
+			err = config.newTable().Read(t.Context(), nil, func(e dataplane.Entry) {
 				line := e.IP.String()
 				if e.Interface != 0 && e.Interface < 100 {
 					line += fmt.Sprint(" interface ", e.Interface)

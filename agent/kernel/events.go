@@ -13,36 +13,36 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 )
 
-// A PodNote is what an event tells of a pod.
+// PodNote holds the reason and message of an Event on a pod.
 type PodNote struct {
 	Pod          corev1.ObjectReference
 	Reason, Note string
 }
 
-// PodNotes tell of pods that live, and of whose lost addresses entries were removed. Of a pod that has ended nobody
-// reads events.
+// PodNotes returns one Event per pod, released IP and release reason for which entries were removed, sorted by pod UID.
+// Terminated and deleted pods are skipped.
 func PodNotes(reports []scrub.TargetReport) []PodNote {
-	type loss struct {
-		pod     podip.PodRef
-		address string
-		reason  dataplane.Reason
+	type release struct {
+		pod    podip.PodRef
+		ip     string
+		reason dataplane.Reason
 	}
-	removed := map[loss]int{}
+	removed := map[release]int{}
 	for i := range reports {
 		for _, f := range reports[i].Findings {
 			if f.Removed && (f.ReleaseReason == dataplane.AddressLost || f.ReleaseReason == dataplane.SandboxLost) {
-				removed[loss{f.Pod, f.IP.String(), f.ReleaseReason}]++
+				removed[release{f.Pod, f.IP.String(), f.ReleaseReason}]++
 			}
 		}
 	}
 	var notes []PodNote
-	for l, n := range removed {
+	for key, n := range removed {
 		entries := "entries"
 		if n == 1 {
 			entries = "entry"
 		}
-		notes = append(notes, PodNote{podReference(l.pod), string(l.reason),
-			fmt.Sprintf("removed %d %s of its lost address %s from the node's kernel tables", n, entries, l.address)})
+		notes = append(notes, PodNote{podReference(key.pod), string(key.reason),
+			fmt.Sprintf("removed %d %s for released IP %s from the node's kernel tables", n, entries, key.ip)})
 	}
 	slices.SortFunc(notes, func(a, b PodNote) int {
 		return cmp.Or(cmp.Compare(a.Pod.UID, b.Pod.UID), cmp.Compare(a.Note, b.Note))

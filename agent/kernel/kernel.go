@@ -29,124 +29,126 @@ import (
 	"github.com/unstale/unstale/status/kubeapi"
 )
 
-// Options are what a Cleaner needs to know.
+// Options configures a Cleaner.
 type Options struct {
-	API       *rest.Config // for the watch of the node's pods
+	API       *rest.Config // used to watch the node's pods
 	Client    *kubeapi.Client
 	UserAgent string
 	Node      string
-	Config    *config.Kernel // nil: kernel tables are left alone
-	Mode      status.Mode    // of the configuration as a whole
+	Config    *config.Kernel // nil disables the Cleaner
+	Mode      status.Mode    // top-level mode of the configuration
 	Recorded  status.Recorder
 	Metrics   *Metrics
-	// OnReports hears what each look at the tables found, and how long it took.
+	// OnReports is called after each sweep with its results and duration.
 	OnReports func([]scrub.TargetReport, time.Duration)
 	// Warn emits a Warning Event.
 	Warn func(object corev1.ObjectReference, reason, message string)
 	Log  *zap.Logger
 }
 
-// A Cleaner keeps the node's kernel tables clean: it watches the node's pods and tells the scrubber of them.
+// Cleaner watches the node's pods and runs a scrub.Scrubber on its kernel tables. Pending and Tombstones may be called
+// concurrently with Run.
 type Cleaner struct {
 	Options
-	pods *pods
+	pods *podClient
 
 	mu       sync.Mutex
-	scrubber *scrub.Scrubber // nil while it does not run; guarded by mu
+	scrubber *scrub.Scrubber // nil when not running; guarded by mu
 }
 
-// New prepares a Cleaner. It starts nothing.
+// New creates a Cleaner. Call Run to start it.
 func New(options Options) (*Cleaner, error) {
 	k := &Cleaner{Options: options}
 	if k.Config == nil {
 		return k, nil
 	}
 	var err error
-	k.pods, err = newPods(k.API, k.Client, k.UserAgent, k.Node, k.Config)
+	k.pods, err = newPodClient(k.API, k.Client, k.UserAgent, k.Node, k.Config)
 	return k, err
 }
 
-// Run keeps the tables clean until ctx ends, and saves the journal.
+// Run scrubs the tables until ctx is canceled, then saves the journal. Startup errors are logged and retried with
+// exponential backoff. Run returns immediately if Config is nil.
 func (k *Cleaner) Run(ctx context.Context) {
 	if k.Config == nil {
 		return
 	}
-	pauses := wait.Backoff{Duration: time.Second, Factor: 2, Steps: 10, Cap: time.Minute}.DelayFunc()
-	_ = pauses.Until(ctx, true, true, func(ctx context.Context) (done bool, _ error) { // it ends with ctx only
-		err := k.scrub(ctx)
+	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Steps: 10, Cap: time.Minute}.DelayFunc()
+	_ = backoff.Until(ctx, true, true, func(ctx context.Context) (done bool, _ error) { // fails only on cancellation
+		err := k.runScrubber(ctx)
 		if err != nil {
-			k.Log.Error("kernel tables are not kept clean, for now", zap.Error(err))
+			k.Log.Error("failed to start kernel table cleanup; retrying", zap.Error(err))
 		}
 		return err == nil, nil
 	})
 }
 
-// scrub is one try of Run.
-func (k *Cleaner) scrub(ctx context.Context) error {
-	boot, err := dataplane.BootID()
+// runScrubber runs the pod informer and the scrubber until ctx is canceled. It returns only startup errors.
+func (k *Cleaner) runScrubber(ctx context.Context) error {
+	bootID, err := dataplane.BootID()
 	if err != nil {
 		return err
 	}
 	scrubber, err := scrub.New(scrub.Options{
-		Cluster: k.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(k.Config.StateDir), BootID: boot,
+		Cluster: k.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(k.Config.StateDir), BootID: bootID,
 		Recorder:  scrub.Recorder(k.Recorded),
 		OnRelease: k.Metrics.Lost, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
 		GetPod: k.pods.getPod, Sets: &ipset.Table{}, OnRestore: k.recordRestore,
 	})
 	if err != nil {
-		return fmt.Errorf("begin with the kernel tables: %w", err)
+		return fmt.Errorf("create scrubber: %w", err)
 	}
-	k.runs(scrubber)
-	defer k.runs(nil)
-	informer, heard, err := k.pods.informer(k.handler(scrubber))
+	k.setScrubber(scrubber)
+	defer k.setScrubber(nil)
+	informer, registration, err := k.pods.newInformer(k.newPodHandler(scrubber))
 	if err != nil {
 		return fmt.Errorf("watch the node's pods: %w", err)
 	}
-	if err := informer.SetWatchErrorHandlerWithContext(k.notWatched()); err != nil {
+	if err := informer.SetWatchErrorHandlerWithContext(k.newWatchErrorHandler()); err != nil {
 		return fmt.Errorf("watch the node's pods: %w", err)
 	}
-	runtime, err := k.configure(scrubber)
+	runtime, err := k.configureScrubber(scrubber)
 	if err != nil {
 		return err
 	}
 	defer runtime.close()
-	var running sync.WaitGroup
+	var wg sync.WaitGroup
 	if runtime != nil {
-		running.Go(func() { runtime.greet(ctx) })
+		wg.Go(func() { runtime.checkConnection(ctx) })
 	}
-	// What client-go would log in a form of its own is told by notWatched.
-	running.Go(func() { informer.RunWithContext(klog.NewContext(ctx, logr.Discard())) })
-	running.Go(func() {
-		if cache.WaitForCacheSync(ctx.Done(), heard.HasSynced) {
+	// Discard client-go's log output. The watch error handler reports failures.
+	wg.Go(func() { informer.RunWithContext(klog.NewContext(ctx, logr.Discard())) })
+	wg.Go(func() {
+		if cache.WaitForCacheSync(ctx.Done(), registration.HasSynced) {
 			scrubber.MarkSynced()
 		}
 	})
-	running.Go(func() { _ = scrubber.Run(ctx) }) // always nil
-	running.Wait()
+	wg.Go(func() { _ = scrubber.Run(ctx) }) // always nil
+	wg.Wait()
 	return nil
 }
 
-// handler tells the scrubber of pods, but for updates that cannot matter to it.
-func (k *Cleaner) handler(scrubber *scrub.Scrubber) podHandler {
+// newPodHandler returns a handler that forwards pod events to scrubber, dropping irrelevant updates.
+func (k *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 	return podHandler{
-		saw: func(before, now *watchedPod) {
-			if before != nil {
-				relevant := podip.IsRelevantUpdate(before.pod, now.pod)
-				k.Metrics.PodUpdate(relevant, len(now.pod.IPs) == 0)
+		onUpdate: func(oldPod, newPod *watchedPod) {
+			if oldPod != nil {
+				relevant := podip.IsRelevantUpdate(oldPod.pod, newPod.pod)
+				k.Metrics.PodUpdate(relevant, len(newPod.pod.IPs) == 0)
 				if !relevant {
 					return
 				}
-				if before.UID != now.UID {
-					scrubber.DeletePod(string(before.UID))
+				if oldPod.UID != newPod.UID {
+					scrubber.DeletePod(string(oldPod.UID))
 				}
 			}
-			scrubber.UpdatePod(now.pod)
+			scrubber.UpdatePod(newPod.pod)
 		},
-		gone: func(last *watchedPod) { scrubber.DeletePod(string(last.UID)) },
+		onDelete: func(last *watchedPod) { scrubber.DeletePod(string(last.UID)) },
 	}
 }
 
-// Pending are the addresses that pods have lost and that may still be in a table.
+// Pending returns the released IPs that may still have entries. It returns nil if the scrubber is not running.
 func (k *Cleaner) Pending() []podip.Release {
 	k.mu.Lock()
 	scrubber := k.scrubber
@@ -168,53 +170,52 @@ func (k *Cleaner) Tombstones() map[string]int {
 	return scrubber.Tombstones()
 }
 
-func (k *Cleaner) runs(scrubber *scrub.Scrubber) {
+func (k *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.scrubber = scrubber
 }
 
-// notWatched logs why the pods cannot be watched, once for each reason. Meanwhile nothing is removed: that is confirmed
-// by requests of its own.
-func (k *Cleaner) notWatched() cache.WatchErrorHandlerWithContext {
-	said := ""
+// newWatchErrorHandler returns a handler that logs watch errors, suppressing consecutive duplicates. A stale informer
+// cache is safe because the scrubber confirms each removal with a direct API request.
+func (k *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
+	lastErr := ""
 	return func(ctx context.Context, _ *cache.Reflector, err error) {
 		if ctx.Err() != nil || errors.Is(err, io.EOF) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
-			// as watches end
+			// The watch ended normally.
 			return
 		}
-		if text := err.Error(); text != said {
-			said = text
-			k.Log.Warn("the node's pods are not seen for now",
-				zap.Error(kubeapi.Explain(kubeapi.NewError(kubeapi.Request{Verb: "watch", Resource: podsResource},
-					err))))
+		if text := err.Error(); text != lastErr {
+			lastErr = text
+			err = kubeapi.NewError(kubeapi.Request{Verb: "watch", Resource: podsResource}, err)
+			k.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kubeapi.Explain(err)))
 		}
 	}
 }
 
-// configure gives the scrubber its targets, and the container runtime, which it returns; nil: none.
-func (k *Cleaner) configure(scrubber *scrub.Scrubber) (*containerRuntime, error) {
-	c := k.Config
-	now, err := newContainerRuntime(c.RuntimeEndpoint, k.Log)
+// configureScrubber applies the configuration to scrubber and enables conntrack timestamps if conntrack is enforced. It
+// returns the container runtime client, which the caller must close, or nil if no endpoint is configured.
+func (k *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime, error) {
+	cfg := k.Config
+	client, err := newContainerRuntime(cfg.RuntimeEndpoint, k.Log)
 	if err != nil {
 		return nil, err
 	}
-	targets := c.Targets(k.Mode, runtime.GOOS)
+	targets := cfg.Targets(k.Mode, runtime.GOOS)
 	if slices.ContainsFunc(targets, func(t scrub.Target) bool {
 		return t.Name == conntrack.TargetName && t.Enforce
 	}) {
 		switch changed, err := conntrack.EnableTimestamps(); {
 		case err != nil:
-			k.Log.Warn("connections whose address another pod has by now are kept", zap.Error(err))
+			k.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
 		case changed:
-			k.Log.Info("net.netfilter.nf_conntrack_timestamp is 1 now, so that connections are known which are older " +
-				"than the pod with their address; it stays so when the agent stops")
+			k.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to detect stale connections of reused IPs; it is not reset on exit")
 		}
 	}
-	var asked scrub.Runtime // an interface that is nil, not one that holds nil
-	if now != nil {
-		asked = now
+	var scrubRuntime scrub.Runtime // avoid a typed nil in the interface
+	if client != nil {
+		scrubRuntime = client
 	}
-	scrubber.Configure(targets, time.Duration(c.Grace), c.MaxRemovals, asked)
-	return now, nil
+	scrubber.Configure(targets, time.Duration(cfg.Grace), cfg.MaxRemovals, scrubRuntime)
+	return client, nil
 }

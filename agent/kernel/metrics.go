@@ -10,13 +10,13 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 )
 
-// scrubBuckets are in seconds. A grace is 10 s by default, and a pod that was deleted by force may run for a minute
-// more.
+// scrubBuckets are the latency buckets in seconds. They are densest just above the default grace period of 10s. A
+// force-deleted pod can keep running for another minute.
 var scrubBuckets = []float64{1, 5, 10, 10.25, 10.5, 11, 12.5, 15, 20, 30, 60, 90, 120, 300, 900, 3600}
 
-// Metrics are about addresses that pods of this node have lost.
+// Metrics holds the Prometheus metrics for kernel table cleanup. It is safe for concurrent use.
 type Metrics struct {
-	lost            *prometheus.CounterVec
+	released        *prometheus.CounterVec
 	scrubbed        *prometheus.CounterVec
 	latency         prometheus.Histogram
 	updates         *prometheus.CounterVec
@@ -24,20 +24,20 @@ type Metrics struct {
 	restoreFailures prometheus.Counter
 }
 
-// NewMetrics makes them and registers them.
+// NewMetrics creates and registers the metrics. It panics if they are already registered.
 func NewMetrics(registry *prometheus.Registry) *Metrics {
 	m := &Metrics{
-		lost: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unstale_lost_addresses_total", Help: "Addresses that pods of this node have lost, by how.",
+		released: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "unstale_lost_addresses_total",
+			Help: "IPs released by pods on this node, by release reason.",
 		}, []string{"reason"}),
 		scrubbed: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unstale_scrubbed_entries_total",
-			Help: "Entries of lost addresses that this agent removed from kernel tables.",
+			Help: "Kernel table entries removed for released IPs.",
 		}, []string{"target", "reason"}),
 		updates: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unstale_pod_updates_total",
-			Help: "Updates of this node's pods, by whether they can change who has which address, and whether they " +
-				"show one.",
+			Help: "Pod updates on this node, by whether they are relevant to cleanup and whether the pod has an IP.",
 		}, []string{"relevant", "address"}),
 		restored: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unstale_restored_entries_total",
@@ -49,18 +49,18 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 		}),
 		latency: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "unstale_scrub_latency_seconds",
-			Help:    "How long after the loss of their address was seen entries were removed, the grace included.",
+			Help:    "Time from observing the release of an IP to removing an entry, including the grace period.",
 			Buckets: scrubBuckets,
 		}),
 	}
-	registry.MustRegister(m.lost, m.scrubbed, m.latency, m.updates, m.restored, m.restoreFailures)
+	registry.MustRegister(m.released, m.scrubbed, m.latency, m.updates, m.restored, m.restoreFailures)
 	return m
 }
 
-// Lost counts a lost address.
-func (m *Metrics) Lost(why dataplane.Reason) { m.lost.WithLabelValues(string(why)).Inc() }
+// Lost counts a released IP.
+func (m *Metrics) Lost(reason dataplane.Reason) { m.released.WithLabelValues(string(reason)).Inc() }
 
-// Removed counts what a look removed.
+// Removed counts the entries removed by a sweep and records their latency.
 func (m *Metrics) Removed(reports []scrub.TargetReport, now time.Time) {
 	for i := range reports {
 		for _, f := range reports[i].Findings {
@@ -81,27 +81,27 @@ func (m *Metrics) Restored(r scrub.Restoration) {
 	m.restored.WithLabelValues(r.Target).Inc()
 }
 
-// A keptCollector counts, when it is asked, the entries that stay although a pod of this node has lost their address.
+// keptCollector reports the number of entries that are kept for released IPs.
 type keptCollector struct {
-	lost    func() []LostAddress
-	entries *prometheus.Desc
+	listReleases func() []LostAddress
+	desc         *prometheus.Desc
 }
 
-// NewKeptCollector makes one. losses returns the lost addresses at the time of asking.
-func NewKeptCollector(losses func() []LostAddress) *keptCollector {
-	return &keptCollector{losses, prometheus.NewDesc("unstale_kept_entries",
-		"Entries of kernel tables that stay for now although a pod of this node has lost their address, by the reason.",
+// NewKeptCollector returns a collector that calls listReleases on each scrape and counts the kept entries.
+func NewKeptCollector(listReleases func() []LostAddress) *keptCollector {
+	return &keptCollector{listReleases, prometheus.NewDesc("unstale_kept_entries",
+		"Kernel table entries currently kept for IPs released on this node, by reason.",
 		[]string{"target", "reason"}, nil)}
 }
 
-// Describe is prometheus.Collector's.
-func (c *keptCollector) Describe(to chan<- *prometheus.Desc) { to <- c.entries }
+// Describe implements prometheus.Collector.
+func (c *keptCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
 
-// Collect is prometheus.Collector's.
-func (c *keptCollector) Collect(to chan<- prometheus.Metric) {
+// Collect implements prometheus.Collector.
+func (c *keptCollector) Collect(ch chan<- prometheus.Metric) {
 	type row struct{ target, reason string }
 	kept := map[row]int{}
-	for _, r := range c.lost() {
+	for _, r := range c.listReleases() {
 		for _, t := range r.Tables {
 			if r.Pending && t.Kept > 0 {
 				kept[row{t.Target, t.Reason}] += t.Kept
@@ -109,14 +109,14 @@ func (c *keptCollector) Collect(to chan<- prometheus.Metric) {
 		}
 	}
 	for r, n := range kept {
-		to <- prometheus.MustNewConstMetric(c.entries, prometheus.GaugeValue, float64(n), r.target, r.reason)
+		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(n), r.target, r.reason)
 	}
 }
 
-// PodUpdate counts an update of a pod of this node.
-func (m *Metrics) PodUpdate(relevant, withoutAddress bool) {
+// PodUpdate counts an update event for a pod on this node.
+func (m *Metrics) PodUpdate(relevant, noIP bool) {
 	address := "present"
-	if withoutAddress {
+	if noIP {
 		address = "empty"
 	}
 	m.updates.WithLabelValues(strconv.FormatBool(relevant), address).Inc()

@@ -24,29 +24,29 @@ import (
 	"github.com/unstale/unstale/status/kubeapi"
 )
 
-// podsPage is how many pods are asked for at once. A node has 110 by default.
-const podsPage = 500
+// podsPageSize is the page size for listing pods. It exceeds the kubelet's default limit of 110 pods per node.
+const podsPageSize = 500
 
-// podsTimeout bounds one question about pods, with all that is tried again.
+// podsTimeout limits one pod list, including pagination and retries.
 const podsTimeout = 10 * time.Second
 
 var podsResource = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
 
-// pods asks the API server for pods. It is safe for concurrent use, and what a dataplane.Cluster is.
-type pods struct {
+// podClient implements scrub.Cluster using the API server. It is safe for concurrent use.
+type podClient struct {
 	api *kubeapi.Client
-	// watch is another client for what api cannot do: to go on hearing of the node's pods, in the smaller encoding.
-	watch *rest.RESTClient
-	node  string
-	// annotations are the keys of those that claim addresses.
+	// watchClient serves the informer, because api supports neither watches nor protobuf.
+	watchClient *rest.RESTClient
+	node        string
+	// annotations are the keys of the annotations that hold pod IPs.
 	annotations []string
 	// nodeLocalIPs is config.Kernel.NodeLocalIPs.
 	nodeLocalIPs bool
 }
 
-// newPods makes a pods for a node.
-func newPods(config *rest.Config, api *kubeapi.Client, userAgent, node string, cfg *config.Kernel) (*pods, error) {
-	scheme := runtime.NewScheme() // with pods only, not the API's other hundred types
+// newPodClient creates a podClient for the given node. It sends no requests.
+func newPodClient(config *rest.Config, api *kubeapi.Client, userAgent, node string, cfg *config.Kernel) (*podClient, error) {
+	scheme := runtime.NewScheme() // register only core/v1
 	if err := corev1.AddToScheme(scheme); err != nil {
 		return nil, err
 	}
@@ -58,39 +58,39 @@ func newPods(config *rest.Config, api *kubeapi.Client, userAgent, node string, c
 	config.ContentType, config.AcceptContentTypes = runtime.ContentTypeProtobuf, runtime.ContentTypeProtobuf+","+
 		runtime.ContentTypeJSON
 	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
-	config.Timeout = 0 // a watch has none
+	config.Timeout = 0 // watches are long-running
 	client, err := rest.RESTClientFor(config)
 	if err != nil {
-		return nil, fmt.Errorf("prepare requests to %s: %w", config.Host, err)
+		return nil, fmt.Errorf("create REST client for %s: %w", config.Host, err)
 	}
-	return &pods{api: api, watch: client, node: node, annotations: cfg.PodAddressAnnotations, nodeLocalIPs: cfg.NodeLocalIPs}, nil
+	return &podClient{api: api, watchClient: client, node: node, annotations: cfg.PodAddressAnnotations, nodeLocalIPs: cfg.NodeLocalIPs}, nil
 }
 
-// list asks for the pods that the selector of fields finds, at this moment.
-func (p *pods) list(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
+// listPods lists the pods that match selector, bypassing the informer cache.
+func (p *podClient) listPods(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, podsTimeout)
 	defer cancel()
-	l := kubeapi.Listing{Resource: podsResource, Fields: selector.String(), Full: true, Page: podsPage}
+	l := kubeapi.Listing{Resource: podsResource, Fields: selector.String(), Full: true, Page: podsPageSize}
 	pods, err := kubeapi.List(ctx, p.api, l, func(d *json.Decoder) (podip.Pod, error) {
 		var pod corev1.Pod
 		err := d.Decode(&pod)
-		return podOf(&pod, p.annotations), err
+		return convertPod(&pod, p.annotations), err
 	})
 	return pods, kubeapi.Explain(err)
 }
 
-// ListNodePods are the pods of the node.
-func (p *pods) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
-	return p.list(ctx, fields.OneTermEqualSelector("spec.nodeName", p.node))
+// ListNodePods lists the pods bound to this node.
+func (p *podClient) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
+	return p.listPods(ctx, fields.OneTermEqualSelector("spec.nodeName", p.node))
 }
 
-// ListPodsByIP are the pods of any node whose first address is that.
-func (p *pods) ListPodsByIP(ctx context.Context, address netip.Addr) ([]podip.Pod, error) {
-	return p.list(ctx, fields.OneTermEqualSelector("status.podIP", address.String()))
+// ListPodsByIP lists the pods on any node whose primary IP (status.podIP) is ip.
+func (p *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Pod, error) {
+	return p.listPods(ctx, fields.OneTermEqualSelector("status.podIP", ip.String()))
 }
 
 // getPod reads a pod with its complete identity. It fails if the pod has been deleted or replaced.
-func (p *pods) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
+func (p *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
 	var object corev1.Pod
 	name := types.NamespacedName{Namespace: ref.Namespace, Name: ref.Name}
 	if err := p.api.Read(ctx, kubeapi.BriefGet(podsResource, name, false), &object); err != nil {
@@ -99,13 +99,13 @@ func (p *pods) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) 
 	if string(object.UID) != ref.UID {
 		return podip.Pod{}, fmt.Errorf("get pod %s: it was replaced by a pod with the same name", ref)
 	}
-	pod := podOf(&object, p.annotations)
-	pod.Identity = identityOf(&object)
+	pod := convertPod(&object, p.annotations)
+	pod.Identity = podIdentity(&object)
 	return pod, nil
 }
 
 // PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs, or all IPs if kernel.nodeLocalIPs is set.
-func (p *pods) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
+func (p *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
 	if p.nodeLocalIPs {
 		return []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, nil
 	}
@@ -124,66 +124,64 @@ func (p *pods) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
 	return cidrs, nil
 }
 
-// A podHandler hears of the node's pods, one call at a time.
+// podHandler receives events for the node's pods. Calls are serialized.
 type podHandler struct {
-	saw  func(before, now *watchedPod) // before is nil for a pod that is new here
-	gone func(last *watchedPod)
+	onUpdate func(oldPod, newPod *watchedPod) // oldPod is nil for an add event
+	onDelete func(last *watchedPod)
 }
 
-// A watchedPod is what is kept of a pod of this node.
+// watchedPod is the trimmed form of a pod stored in the informer cache.
 type watchedPod struct {
-	metav1.ObjectMeta // what client-go's store needs of it
+	metav1.ObjectMeta // only the fields that the informer requires
 	pod               podip.Pod
 }
 
-// informer is client-go's for the node's pods. Its store has them all, as *watchedPod. What it returns besides tells
-// whether the handler has heard of all that were there at the start; the informer's own word comes a moment too early
-// for that.
-func (p *pods) informer(h podHandler) (cache.SharedInformer, cache.ResourceEventHandlerRegistration, error) {
-	source := cache.NewListWatchFromClient(p.watch, "pods", metav1.NamespaceAll,
+// newInformer creates an informer that stores the node's pods as *watchedPod. Wait on the returned registration's
+// HasSynced: the informer's own HasSynced can return true before h has received the initial list.
+func (p *podClient) newInformer(h podHandler) (cache.SharedInformer, cache.ResourceEventHandlerRegistration, error) {
+	source := cache.NewListWatchFromClient(p.watchClient, "pods", metav1.NamespaceAll,
 		fields.OneTermEqualSelector("spec.nodeName", p.node))
 	informer := cache.NewSharedInformer(source, &corev1.Pod{}, 0)
-	if err := informer.SetTransform(p.toWatched); err != nil {
+	if err := informer.SetTransform(p.trimPod); err != nil {
 		return nil, nil, err
 	}
-	heard, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
-		AddFunc:    func(now any) { h.saw(nil, now.(*watchedPod)) },
-		UpdateFunc: func(before, now any) { h.saw(before.(*watchedPod), now.(*watchedPod)) },
-		DeleteFunc: func(last any) {
-			if unknown, missed := last.(cache.DeletedFinalStateUnknown); missed {
-				last = unknown.Obj
+	registration, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
+		AddFunc:    func(newObj any) { h.onUpdate(nil, newObj.(*watchedPod)) },
+		UpdateFunc: func(oldObj, newObj any) { h.onUpdate(oldObj.(*watchedPod), newObj.(*watchedPod)) },
+		DeleteFunc: func(obj any) {
+			if tombstone, ok := obj.(cache.DeletedFinalStateUnknown); ok {
+				obj = tombstone.Obj
 			}
-			h.gone(last.(*watchedPod))
+			h.onDelete(obj.(*watchedPod))
 		},
 	})
-	return informer, heard, err
+	return informer, registration, err
 }
 
-// toWatched makes the watchedPod of a *corev1.Pod, so that the store stays small.
-func (p *pods) toWatched(object any) (any, error) {
+// trimPod is a cache.TransformFunc that converts a *corev1.Pod to a *watchedPod to save memory. It is idempotent.
+func (p *podClient) trimPod(object any) (any, error) {
 	pod, ok := object.(*corev1.Pod)
-	if !ok { // trimmed before
+	if !ok { // already trimmed
 		return object, nil
 	}
 	return &watchedPod{
 		ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID,
 			ResourceVersion: pod.ResourceVersion},
-		pod: podOf(pod, p.annotations),
+		pod: convertPod(pod, p.annotations),
 	}, nil
 }
 
-// mirrorPause is how long the API server may lack a static pod that runs on: whoever deletes it there deletes a mirror,
-// which the kubelet makes again when it next looks at the pod, within a minute and a half (its syncFrequency of 1
-// minute, and half of that).
-const mirrorPause = 2 * time.Minute
+// mirrorPodGracePeriod extends the grace period of a mirror pod. Deleting a mirror pod does not stop the static pod,
+// and the kubelet recreates it within 90s (the default syncFrequency of 1m plus up to 50% jitter).
+const mirrorPodGracePeriod = 2 * time.Minute
 
-// podOf is what counts of a pod for its addresses. Those annotations that only say early what the status will say count
-// until the sandbox is ready and the status shows an address.
-func podOf(p *corev1.Pod, annotations []string) podip.Pod {
+// convertPod extracts the fields that determine IP ownership. The default IP annotations only anticipate the status, so
+// they are ignored once the sandbox is ready and the status has an IP.
+func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
 	pod := podip.Pod{
 		PodRef:  podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
 		Created: p.CreationTimestamp.Time, HostNetwork: p.Spec.HostNetwork, Phase: podip.Phase(p.Status.Phase),
-		Terminating: p.DeletionTimestamp != nil, Stopped: stopped(p), Identity: identityOf(p).Bounded(),
+		Terminating: p.DeletionTimestamp != nil, Stopped: allContainersTerminated(p), Identity: podIdentity(p).Bounded(),
 	}
 	if p.Status.StartTime != nil {
 		pod.Started = p.Status.StartTime.Time
@@ -191,14 +189,14 @@ func podOf(p *corev1.Pod, annotations []string) podip.Pod {
 	if g := p.Spec.TerminationGracePeriodSeconds; g != nil {
 		pod.GracePeriod = podip.GracePeriod(*g)
 	}
-	if _, mirrors := p.Annotations[corev1.MirrorPodAnnotationKey]; mirrors {
-		pod.GracePeriod += mirrorPause
+	if _, ok := p.Annotations[corev1.MirrorPodAnnotationKey]; ok {
+		pod.GracePeriod += mirrorPodGracePeriod
 	}
 	for _, ip := range p.Status.PodIPs {
-		pod.IPs = appendAddress(pod.IPs, ip.IP)
+		pod.IPs = appendIP(pod.IPs, ip.IP)
 	}
-	if len(p.Status.PodIPs) == 0 { // API servers fill in both; only their writers may give one
-		pod.IPs = appendAddress(nil, p.Status.PodIP)
+	if len(p.Status.PodIPs) == 0 { // the API server sets both fields, but a client may set only podIP
+		pod.IPs = appendIP(nil, p.Status.PodIP)
 	}
 	ready := false
 	for _, c := range p.Status.Conditions {
@@ -207,17 +205,17 @@ func podOf(p *corev1.Pod, annotations []string) podip.Pod {
 		}
 	}
 	if ready && len(pod.IPs) > 0 {
-		// Whoever makes a pod can write any address there.
+		// Prefer the status, because the pod's creator can put any IP in an annotation.
 		annotations = slices.DeleteFunc(slices.Clone(annotations), func(key string) bool {
 			return slices.Contains(config.PodAddressAnnotations, key)
 		})
 	}
-	pod.AnnotatedIPs = annotated(p.Annotations, annotations)
+	pod.AnnotatedIPs = parseAnnotatedIPs(p.Annotations, annotations)
 	return pod
 }
 
-// identityOf returns the fields of p that a NetworkPolicy can select.
-func identityOf(p *corev1.Pod) *podip.Identity {
+// podIdentity returns the fields of p that a NetworkPolicy can select.
+func podIdentity(p *corev1.Pod) *podip.Identity {
 	identity := &podip.Identity{Namespace: p.Namespace, Labels: p.Labels}
 	for i := range p.Spec.Containers {
 		for _, port := range p.Spec.Containers[i].Ports {
@@ -230,8 +228,8 @@ func identityOf(p *corev1.Pod) *podip.Identity {
 	return identity
 }
 
-// stopped reports whether the status shows each of the pod's containers as terminated.
-func stopped(p *corev1.Pod) bool {
+// allContainersTerminated reports whether every container, including init and ephemeral ones, has a terminated status.
+func allContainersTerminated(p *corev1.Pod) bool {
 	seen := 0
 	for _, list := range [][]corev1.ContainerStatus{p.Status.InitContainerStatuses, p.Status.ContainerStatuses,
 		p.Status.EphemeralContainerStatuses} {
@@ -245,31 +243,31 @@ func stopped(p *corev1.Pod) bool {
 	return seen > 0 && seen >= len(p.Spec.InitContainers)+len(p.Spec.Containers)+len(p.Spec.EphemeralContainers)
 }
 
-func appendAddress(addresses []netip.Addr, text string) []netip.Addr {
+func appendIP(ips []netip.Addr, text string) []netip.Addr {
 	a, err := netip.ParseAddr(text)
 	if err != nil {
-		return addresses
+		return ips
 	}
-	return append(addresses, a.Unmap().WithZone(""))
+	return append(ips, a.Unmap().WithZone(""))
 }
 
-// maxAnnotated is how many addresses count that annotations have: two for each of a few networks. Whoever makes a pod
-// could write 87,000.
-const maxAnnotated = 16
+// maxAnnotatedIPs limits the IPs read from a pod's annotations. It allows for eight dual-stack networks. Without it,
+// the 256 KiB annotation limit would let a pod claim about 87,000 IPs.
+const maxAnnotatedIPs = 16
 
-// annotated are the addresses in those annotations, maxAnnotated at most. CNI plugins write them with a prefix length
-// or without, and in lists of whatever form.
-func annotated(annotations map[string]string, keys []string) []netip.Addr {
-	var addresses []netip.Addr
+// parseAnnotatedIPs returns up to maxAnnotatedIPs IPs from the annotations with the given keys. Formats vary by CNI
+// plugin, so it accepts common list delimiters and an optional prefix length, and skips invalid IPs.
+func parseAnnotatedIPs(annotations map[string]string, keys []string) []netip.Addr {
+	var ips []netip.Addr
 	for _, key := range keys {
-		for word := range strings.FieldsFuncSeq(annotations[key], func(r rune) bool {
+		for token := range strings.FieldsFuncSeq(annotations[key], func(r rune) bool {
 			return strings.ContainsRune(", \t\n[]{}\"'", r)
 		}) {
-			word, _, _ = strings.Cut(word, "/")
-			if addresses = appendAddress(addresses, word); len(addresses) == maxAnnotated {
-				return addresses
+			token, _, _ = strings.Cut(token, "/")
+			if ips = appendIP(ips, token); len(ips) == maxAnnotatedIPs {
+				return ips
 			}
 		}
 	}
-	return addresses
+	return ips
 }

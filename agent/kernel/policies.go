@@ -14,7 +14,7 @@ import (
 	"github.com/unstale/unstale/status/kubeapi"
 )
 
-// A networkPolicy is what says of a NetworkPolicy which pods it is for.
+// networkPolicy holds the NetworkPolicy fields needed to match pods.
 type networkPolicy struct {
 	Metadata metav1.ObjectMeta `json:"metadata"`
 	Spec     struct {
@@ -22,18 +22,18 @@ type networkPolicy struct {
 	} `json:"spec"`
 }
 
-var networkPolicies = schema.GroupVersionResource{Group: "networking.k8s.io", Version: "v1",
-	Resource: "networkpolicies"}
+var networkPolicies = schema.GroupVersionResource{Group: "networking.k8s.io", Version: "v1", Resource: "networkpolicies"}
 
-// ListPoliciesForPod are the names of the network policies that select a pod, by its labels and their selectors at this moment.
-func (p *pods) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([]string, error) {
+// ListPoliciesForPod returns the names of the NetworkPolicies that currently select the pod. It fails if the pod has
+// been deleted or replaced, or if a policy has an invalid selector.
+func (p *podClient) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([]string, error) {
 	var pod metav1.PartialObjectMetadata
-	at := types.NamespacedName{Namespace: ref.Namespace, Name: ref.Name}
-	if err := p.api.Read(ctx, kubeapi.BriefGet(podsResource, at, true), &pod); err != nil {
+	name := types.NamespacedName{Namespace: ref.Namespace, Name: ref.Name}
+	if err := p.api.Read(ctx, kubeapi.BriefGet(podsResource, name, true), &pod); err != nil {
 		return nil, kubeapi.Explain(err)
 	}
 	if string(pod.UID) != ref.UID {
-		return nil, fmt.Errorf("read the labels of pod %s: it is another pod by now", ref)
+		return nil, fmt.Errorf("get labels of pod %s: it was replaced by a pod with the same name", ref)
 	}
 	l := kubeapi.Listing{Resource: networkPolicies, Namespace: ref.Namespace, Full: true, Page: 500}
 	names, err := kubeapi.List(ctx, p.api, l, func(d *json.Decoder) (string, error) {

@@ -13,13 +13,13 @@ import (
 	"github.com/unstale/unstale/test/apiserver"
 )
 
-func policiesOf(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]string, error) {
+func listPolicies(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]string, error) {
 	t.Helper()
 	client, err := kubeapi.NewClient(proxy.Config(), "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}
-	p, err := newPods(proxy.Config(), client, "unstale-test", "node", &config.Kernel{})
+	p, err := newPodClient(proxy.Config(), client, "unstale-test", "node", &config.Kernel{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -28,60 +28,57 @@ func policiesOf(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]strin
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// Which network policies select a pod, by the real API server's word.
-func TestPoliciesOf(t *testing.T) {
+// Only policies in the pod's namespace with a matching selector are returned.
+func TestListPoliciesForPod(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace, other := server.Namespace(t), server.Namespace(t)
 	pod := server.CreatePod(t, namespace, "web", "node", map[string]string{"app": "web", "tier": "front"})
 	for name, selector := range map[string]string{
 		"all": "{}", "web": "{matchLabels: {app: web}}", "db": "{matchLabels: {app: db}}",
-		"front": "{matchExpressions: [{key: tier, operator: In, values: [front, middle]}, {key: old, operator: " +
-			"DoesNotExist}]}",
-		"both": "{matchLabels: {app: web, tier: back}}",
+		"front": "{matchExpressions: [{key: tier, operator: In, values: [front, middle]}, {key: old, operator: DoesNotExist}]}",
+		"both":  "{matchLabels: {app: web, tier: back}}",
 	} {
 		server.Apply(t, namespace,
-			fmt.Sprintf("apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: %s}\nspec: "+
-				"{podSelector: %s}\n", name, selector))
+			fmt.Sprintf("apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: %s}\nspec: {podSelector: %s}\n", name, selector))
 	}
-	server.Apply(t, other, "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: "+
-		"elsewhere}\nspec: {podSelector: {}}\n")
+	server.Apply(t, other, "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: elsewhere}\nspec: {podSelector: {}}\n")
 	ref := podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
 	proxy := server.Proxy(t)
-	names, err := policiesOf(t, proxy, ref)
+	names, err := listPolicies(t, proxy, ref)
 	if err != nil || fmt.Sprint(names) != "[all front web]" || len(proxy.Requests()) != 2 {
-		t.Errorf("got %v (%v) after %d requests", names, err, len(proxy.Requests()))
+		t.Errorf("got %v, %v after %d requests, want [all front web] after 2", names, err, len(proxy.Requests()))
 	}
 	ref.UID = "another"
-	if names, err := policiesOf(t, proxy, ref); err == nil || !strings.Contains(err.Error(), "another pod") {
-		t.Errorf("of another pod of that name: %v, %v", names, err)
+	if names, err := listPolicies(t, proxy, ref); err == nil || !strings.Contains(err.Error(), "was replaced") {
+		t.Errorf("replaced pod: got %v, %v, want a replacement error", names, err)
 	}
 	ref.Name = "gone"
-	if names, err := policiesOf(t, proxy, ref); err == nil {
-		t.Errorf("of a pod that is gone: %v", names)
+	if names, err := listPolicies(t, proxy, ref); err == nil {
+		t.Errorf("deleted pod: got %v, want an error", names)
 	}
 }
 
-// An answer that is no list of policies must not be taken for an empty one.
-func TestPoliciesOfErrors(t *testing.T) {
+// A failed or malformed response must not be treated as an empty list.
+func TestListPoliciesForPodErrors(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
 	pod := server.CreatePod(t, namespace, "web", "node", nil)
 	ref := podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
-	answer := func(body string) *apiserver.Fault {
+	okResponse := func(body string) *apiserver.Fault {
 		return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}},
 			Body: body}
 	}
 	for name, test := range map[string]struct {
-		fault *apiserver.Fault
-		words string
+		fault   *apiserver.Fault
+		wantErr string
 	}{
-		"403":       {apiserver.Refuse(http.StatusForbidden, "Forbidden", "no"), "was refused"},
-		"404":       {apiserver.PlainNotFound, "a Kubernetes API server?"},
-		"an object": {answer("{}"), "not a list"},
-		"no selector": {
-			answer(
+		"403":        {apiserver.Refuse(http.StatusForbidden, "Forbidden", "no"), "was refused"},
+		"404":        {apiserver.PlainNotFound, "a Kubernetes API server?"},
+		"not a list": {okResponse("{}"), "not a list"},
+		"invalid selector": {
+			okResponse(
 				`{"kind": "NetworkPolicyList", "metadata": {"resourceVersion": "1"}, "items": [{"metadata": {"name": "x"}, "spec": {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}}]}`), "not a valid label selector operator"},
-		"a page": {answer("<html>"), "read the answer"},
+		"HTML response": {okResponse("<html>"), "read the answer"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			proxy := server.Proxy(t)
@@ -91,8 +88,8 @@ func TestPoliciesOfErrors(t *testing.T) {
 				}
 				return nil
 			})
-			if names, err := policiesOf(t, proxy, ref); err == nil || !strings.Contains(err.Error(), test.words) {
-				t.Errorf("got %v and %v, want an error with %s", names, err, test.words)
+			if names, err := listPolicies(t, proxy, ref); err == nil || !strings.Contains(err.Error(), test.wantErr) {
+				t.Errorf("got %v, %v, want an error containing %q", names, err, test.wantErr)
 			}
 		})
 	}

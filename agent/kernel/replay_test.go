@@ -27,39 +27,39 @@ import (
 	"github.com/unstale/unstale/test/node"
 )
 
-// A replay plays what a real kubelet reported, and what a real container runtime had, to the agent. Its tables are
-// written by somebody who writes an entry whenever a sandbox gets an address, and never removes one.
+// replay feeds recorded kubelet and container runtime state to a scrubber. It implements scrub.Cluster and
+// scrub.Runtime, and simulates a writer that adds an entry for each sandbox IP and never removes it.
 type replay struct {
 	*testing.T
 	scrubber *scrub.Scrubber
 	handler  podHandler
-	begun    time.Time
+	start    time.Time
 	tables   []*replayTable
 
-	mu        sync.Mutex
-	pods      map[string]*watchedPod // by name, as the API server has them; guarded by mu
-	sandboxes []podip.Sandbox        // guarded by mu
-	story     []string               // guarded by mu
-	wrong     int                    // removals of an address that a sandbox had; guarded by mu
+	mu             sync.Mutex
+	pods           map[string]*watchedPod // API server state by pod name; guarded by mu
+	sandboxes      []podip.Sandbox        // guarded by mu
+	transcript     []string               // guarded by mu
+	unsafeRemovals int                    // removals of an IP held by a ready sandbox; guarded by mu
 }
 
-// A replayTable is a small model of a kernel's table: one entry for each address.
+// replayTable is a fake kernel table with one entry per IP.
 type replayTable struct {
 	*replay
-	name    string
-	entries map[netip.Addr]string // whose each is: a UID; guarded by mu
-	told    map[netip.Addr]string // what was decided last
+	name         string
+	entries      map[netip.Addr]string // owner's pod UID; guarded by mu
+	lastDecision map[netip.Addr]string // guarded by mu
 }
 
-func (r *replay) say(format string, args ...any) {
-	r.story = append(r.story, fmt.Sprintf("%7.1fs  ", time.Since(r.begun).Seconds())+fmt.Sprintf(format, args...))
+func (r *replay) logf(format string, args ...any) {
+	r.transcript = append(r.transcript, fmt.Sprintf("%7.1fs  ", time.Since(r.start).Seconds())+fmt.Sprintf(format, args...))
 }
 
-// ListNodePods and ListPodsByIP make it the API server.
+// ListNodePods implements scrub.Cluster.
 func (r *replay) ListNodePods(context.Context) ([]podip.Pod, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	pods := []podip.Pod{agentsPod}
+	pods := []podip.Pod{agentPod}
 	for _, w := range r.pods {
 		pods = append(pods, w.pod)
 	}
@@ -68,31 +68,30 @@ func (r *replay) ListNodePods(context.Context) ([]podip.Pod, error) {
 
 func (r *replay) ListPodsByIP(ctx context.Context, a netip.Addr) ([]podip.Pod, error) {
 	pods, err := r.ListNodePods(ctx)
-	return slices.DeleteFunc(pods, func(p podip.Pod) bool { return len(p.IPs) == 0 || p.IPs[0] != a }),
-		err
+	return slices.DeleteFunc(pods, func(p podip.Pod) bool { return len(p.IPs) == 0 || p.IPs[0] != a }), err
 }
 
 func (r *replay) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
-	return nil, errors.New("no table here has entries of policies")
+	return nil, errors.New("unexpected call to ListPoliciesForPod")
 }
 
-// Sandboxes makes it the container runtime.
+// Sandboxes implements scrub.Runtime.
 func (r *replay) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return append(slices.Clone(r.sandboxes), podip.Sandbox{Pod: agentsPod.PodRef, Ready: true}), nil
+	return append(slices.Clone(r.sandboxes), podip.Sandbox{Pod: agentPod.PodRef, Ready: true}), nil
 }
 
-// agentsPod is the agent's own, which always runs on the node.
-var agentsPod = podip.Pod{PodRef: podip.PodRef{Namespace: "unstale", Name: "agent", UID: "agent"},
+// agentPod is the agent's own pod, which is always present on the node.
+var agentPod = podip.Pod{PodRef: podip.PodRef{Namespace: "unstale", Name: "agent", UID: "agent"},
 	Phase: podip.PodRunning, HostNetwork: true}
 
-func (t *replayTable) Read(_ context.Context, wanted *dataplane.IPFilter, found func(dataplane.Entry)) error {
+func (t *replayTable) Read(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, a := range slices.SortedFunc(maps.Keys(t.entries), netip.Addr.Compare) {
-		if wanted == nil || wanted.Has(a) {
-			found(dataplane.Entry{Table: t.name, IP: a, Text: a.String(), Key: a.AsSlice(),
+		if filter == nil || filter.Has(a) {
+			visit(dataplane.Entry{Table: t.name, IP: a, Text: a.String(), Key: a.AsSlice(),
 				Value: []byte(t.entries[a])})
 		}
 	}
@@ -104,8 +103,8 @@ func (t *replayTable) Remove(_ context.Context, entries []dataplane.Entry) []dat
 	defer t.mu.Unlock()
 	outcomes := make([]dataplane.Outcome, len(entries))
 	for i, e := range entries {
-		switch owner, is := t.entries[e.IP]; {
-		case !is:
+		switch owner, ok := t.entries[e.IP]; {
+		case !ok:
 			outcomes[i].Result = dataplane.NotFound
 		case owner != string(e.Value):
 			outcomes[i].Result = dataplane.Conflict
@@ -115,8 +114,8 @@ func (t *replayTable) Remove(_ context.Context, entries []dataplane.Entry) []dat
 			if slices.ContainsFunc(t.sandboxes, func(s podip.Sandbox) bool {
 				return s.Ready && slices.Contains(s.IPs, e.IP)
 			}) {
-				t.wrong++
-				t.say("%s: %s IS REMOVED WHILE A SANDBOX HAS IT", t.name, e.Text)
+				t.unsafeRemovals++
+				t.logf("%s: %s REMOVED WHILE IN USE BY A SANDBOX", t.name, e.Text)
 			}
 		}
 	}
@@ -124,12 +123,12 @@ func (t *replayTable) Remove(_ context.Context, entries []dataplane.Entry) []dat
 }
 
 func (t *replayTable) Restore(_ context.Context, entries []dataplane.Entry) error {
-	t.Errorf("put back: %v", entries)
+	t.Errorf("unexpected restore of %v", entries)
 	return nil
 }
 
-// heard writes down what was decided, where that is new.
-func (r *replay) heard(reports []scrub.TargetReport, _ time.Duration) {
+// recordDecisions appends changed decisions to the transcript.
+func (r *replay) recordDecisions(reports []scrub.TargetReport, _ time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, report := range reports {
@@ -138,67 +137,67 @@ func (r *replay) heard(reports []scrub.TargetReport, _ time.Duration) {
 			if f.Removed {
 				text += ", removed"
 			}
-			if r.tables[i].told[f.IP] != text {
-				r.tables[i].told[f.IP] = text
-				r.say("%s: %s %s", report.Target, f.Text, text)
+			if r.tables[i].lastDecision[f.IP] != text {
+				r.tables[i].lastDecision[f.IP] = text
+				r.logf("%s: %s %s", report.Target, f.Text, text)
 			}
 		}
 	}
 }
 
-// play does what happened at one moment.
-func (r *replay) play(m node.Moment) {
+// applyEvent replays one recorded event.
+func (r *replay) applyEvent(m node.Moment) {
 	r.mu.Lock()
 	switch {
 	case m.Did != "":
-		r.say("-- %s", m.Did)
+		r.logf("-- %s", m.Did)
 	case m.Sandboxes != nil:
-		r.haveSandboxes(*m.Sandboxes)
+		r.setSandboxesLocked(*m.Sandboxes)
 	case m.Pod != nil:
-		object, err := (&pods{}).toWatched(m.Pod)
+		object, err := (&podClient{}).trimPod(m.Pod)
 		if err != nil {
 			r.Fatal(err)
 		}
-		now := object.(*watchedPod)
-		before := r.pods[now.Name]
-		text := fmt.Sprint(m.Event, " ", now.Name, " ", now.pod.Phase, " ", now.pod.IPs)
-		for i, is := range []bool{now.pod.HostNetwork, now.pod.Terminating, now.pod.SandboxLost, now.pod.Stopped} {
-			if is {
+		newPod := object.(*watchedPod)
+		oldPod := r.pods[newPod.Name]
+		text := fmt.Sprint(m.Event, " ", newPod.Name, " ", newPod.pod.Phase, " ", newPod.pod.IPs)
+		for i, ok := range []bool{newPod.pod.HostNetwork, newPod.pod.Terminating, newPod.pod.SandboxLost, newPod.pod.Stopped} {
+			if ok {
 				text += []string{" hostNetwork", " terminating", " sandbox lost", " stopped"}[i]
 			}
 		}
-		r.say("%s", text)
+		r.logf("%s", text)
 		if m.Event == "DELETED" {
-			delete(r.pods, now.Name)
+			delete(r.pods, newPod.Name)
 			r.mu.Unlock()
-			r.handler.gone(now)
+			r.handler.onDelete(newPod)
 			return
 		}
-		r.pods[now.Name] = now
+		r.pods[newPod.Name] = newPod
 		r.mu.Unlock()
-		r.handler.saw(before, now)
+		r.handler.onUpdate(oldPod, newPod)
 		return
 	}
 	r.mu.Unlock()
 }
 
-// haveSandboxes takes in what the runtime has; the tables' writer sees it at once. The caller has the lock.
-func (r *replay) haveSandboxes(now []node.Sandbox) {
-	had := map[netip.Addr]string{}
+// setSandboxesLocked replaces the sandboxes and adds entries for newly assigned IPs. The caller must hold r.mu.
+func (r *replay) setSandboxesLocked(sandboxes []node.Sandbox) {
+	oldOwners := map[netip.Addr]string{}
 	for _, s := range r.sandboxes {
 		for _, a := range s.IPs {
-			had[a] = s.Pod.UID
+			oldOwners[a] = s.Pod.UID
 		}
 	}
 	r.sandboxes = nil
 	var texts []string
-	for _, s := range now {
+	for _, s := range sandboxes {
 		sandbox := podip.Sandbox{Pod: podip.PodRef{Namespace: s.Namespace, Name: s.Name, UID: s.UID},
 			Ready: s.Ready}
 		for _, text := range s.Addresses {
 			a := netip.MustParseAddr(text)
 			sandbox.IPs = append(sandbox.IPs, a)
-			if had[a] != s.UID {
+			if oldOwners[a] != s.UID {
 				for _, t := range r.tables {
 					t.entries[a] = s.UID
 				}
@@ -207,25 +206,25 @@ func (r *replay) haveSandboxes(now []node.Sandbox) {
 		r.sandboxes = append(r.sandboxes, sandbox)
 		text := fmt.Sprint(s.Name, " ", sandbox.IPs)
 		if !s.Ready {
-			text += " has ended"
+			text += " not ready"
 		}
 		texts = append(texts, text)
 	}
 	slices.Sort(texts)
-	r.say("sandboxes: %s", strings.Join(texts, ", "))
+	r.logf("sandboxes: %s", strings.Join(texts, ", "))
 }
 
-// replayed plays a recording, lets five minutes pass, and returns what happened, how many entries were removed whose
-// address a sandbox had, and how many are left though none has it.
-func replayed(t *testing.T, history []node.Moment, asksRuntime bool) (story string, wrong, left int) {
+// runReplay replays a recording and advances the clock by five minutes. It returns the transcript, the number of
+// entries removed while their IP was in use, and the number of stale entries that remain.
+func runReplay(t *testing.T, recording []node.Moment, useRuntime bool) (transcript string, unsafeRemovals, leaked int) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		r := &replay{T: t, pods: map[string]*watchedPod{}, begun: time.Now()}
+		r := &replay{T: t, pods: map[string]*watchedPod{}, start: time.Now()}
 		var targets []scrub.Target
 		for _, target := range []scrub.Target{{Name: "table"}, {Name: "scrub", ScrubOnSandboxLoss: true}} {
 			target.Writer.Behavior = scrub.PerSandbox
 			table := &replayTable{replay: r, name: target.Name, entries: map[netip.Addr]string{},
-				told: map[netip.Addr]string{}}
+				lastDecision: map[netip.Addr]string{}}
 			target.Table, target.Scope, target.Enforce = table, scrub.ScopeNode, true
 			r.tables, targets = append(r.tables, table), append(targets, target)
 		}
@@ -233,54 +232,54 @@ func replayed(t *testing.T, history []node.Moment, asksRuntime bool) (story stri
 		r.scrubber, err = scrub.New(scrub.Options{
 			Cluster: r, Host: func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
 			Journal: scrub.JournalDir(dir), BootID: "boot",
-			OnReports: r.heard, Log: zap.NewNop(), Now: time.Now,
+			OnReports: r.recordDecisions, Log: zap.NewNop(), Now: time.Now,
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 		r.handler = (&Cleaner{Options: Options{Metrics: NewMetrics(prometheus.NewRegistry()),
-			Config: &config.Kernel{}}}).handler(r.scrubber)
+			Config: &config.Kernel{}}}).newPodHandler(r.scrubber)
 		ctx, stop := context.WithCancel(t.Context())
-		var running sync.WaitGroup
-		running.Go(func() { _ = r.scrubber.Run(ctx) }) // always nil
+		var wg sync.WaitGroup
+		wg.Go(func() { _ = r.scrubber.Run(ctx) }) // always nil
 		r.scrubber.MarkSynced()
 		var runtime scrub.Runtime
-		if asksRuntime {
+		if useRuntime {
 			runtime = r
 		}
 		r.scrubber.Configure(targets, 10*time.Second, 64, runtime)
-		for _, m := range history {
-			time.Sleep(time.Until(r.begun.Add(m.At)))
+		for _, m := range recording {
+			time.Sleep(time.Until(r.start.Add(m.At)))
 			synctest.Wait()
-			r.play(m)
+			r.applyEvent(m)
 			synctest.Wait()
 		}
 		time.Sleep(5 * time.Minute)
 		synctest.Wait()
 		stop()
-		running.Wait()
+		wg.Wait()
 		for _, table := range r.tables {
 			for _, a := range slices.SortedFunc(maps.Keys(table.entries), netip.Addr.Compare) {
-				r.say("%s: %s is left", table.name, a)
+				r.logf("%s: %s remains", table.name, a)
 				if !slices.ContainsFunc(r.sandboxes, func(s podip.Sandbox) bool {
 					return slices.Contains(s.IPs, a)
 				}) {
-					left++
+					leaked++
 				}
 			}
 		}
-		story, wrong = strings.Join(r.story, "\n")+"\n", r.wrong
+		transcript, unsafeRemovals = strings.Join(r.transcript, "\n")+"\n", r.unsafeRemovals
 	})
-	return story, wrong, left
+	return transcript, unsafeRemovals, leaked
 }
 
-// What a real kubelet reports while sandboxes die, the network fails and pods are deleted in every way (recorded by
-// test/record) is understood: an entry stays while a sandbox has its address, and goes when none has. The stories are
-// in testdata/kubelet; -update writes them.
-func TestKubeletHistories(t *testing.T) {
+// TestKubeletRecordings replays sandbox crashes, network failures and pod deletions captured by test/record. An entry
+// must be kept while a sandbox holds its IP and removed afterward. Use -update to rewrite the transcripts in
+// testdata/kubelet.
+func TestKubeletRecordings(t *testing.T) {
 	files, err := filepath.Glob("testdata/kubelet/*.jsonl")
 	if err != nil || len(files) < 14 {
-		t.Fatalf("%d recordings, %v", len(files), err)
+		t.Fatalf("found %d recordings (error: %v), want at least 14", len(files), err)
 	}
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".jsonl"), func(t *testing.T) {
@@ -289,23 +288,23 @@ func TestKubeletHistories(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer f.Close()
-			history, err := node.ReadHistory(f)
+			recording, err := node.ReadHistory(f)
 			if err != nil {
 				t.Fatal(err)
 			}
-			var stories string
-			for _, asksRuntime := range []bool{false, true} {
-				story, wrong, left := replayed(t, history, asksRuntime)
-				// While a kubelet is down longer than a pod's grace period and 30 s, only the runtime knows that a pod
-				// deleted by force still runs.
-				blind := !asksRuntime && strings.Contains(file, "deleted-by-force-while-the-kubelet-is-down")
-				if (wrong > 0) != blind || left > 0 {
-					t.Errorf("with the runtime asked %v: %d entries were removed while a sandbox had their address, "+
-						"%d are left:\n%s", asksRuntime, wrong, left, story)
+			var transcripts string
+			for _, useRuntime := range []bool{false, true} {
+				transcript, unsafeRemovals, leaked := runReplay(t, recording, useRuntime)
+				// If the kubelet is down for longer than the pod's grace period plus 30s, only the runtime can report
+				// that a force-deleted pod is still running.
+				wantUnsafe := !useRuntime && strings.Contains(file, "deleted-by-force-while-the-kubelet-is-down")
+				if (unsafeRemovals > 0) != wantUnsafe || leaked > 0 {
+					t.Errorf("useRuntime=%v: got %d unsafe removals (expected: %v) and %d leaked entries (want 0):\n%s",
+						useRuntime, unsafeRemovals, wantUnsafe, leaked, transcript)
 				}
-				stories += fmt.Sprintf("# the container runtime is asked: %v\n%s\n", asksRuntime, story)
+				transcripts += fmt.Sprintf("# container runtime enabled: %v\n%s\n", useRuntime, transcript)
 			}
-			check.File(t, strings.TrimSuffix(file, ".jsonl")+".txt", stories)
+			check.File(t, strings.TrimSuffix(file, ".jsonl")+".txt", transcripts)
 		})
 	}
 }

@@ -13,86 +13,86 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 )
 
-// maxLost is how many losses are remembered of which entries were found.
-const maxLost = 1000
+// maxReleases limits the releases tracked by LostAddresses. The oldest is evicted first.
+const maxReleases = 1000
 
-// LostAddresses remembers what became of the entries of lost addresses. It is safe for concurrent use.
+// LostAddresses tracks sweep results by released IP. The zero value is ready to use. It is safe for concurrent use.
 type LostAddresses struct {
-	mu    sync.Mutex
-	found map[lostAddressID]*LostAddress // guarded by mu
-	order []lostAddressID                // the oldest first; guarded by mu
+	mu       sync.Mutex
+	releases map[releaseKey]*LostAddress // guarded by mu
+	order    []releaseKey                // oldest first; guarded by mu
 }
 
-// A LostAddress is an address that a pod of this node has lost, and what became of its entries in kernel tables.
+// LostAddress describes an IP released by a pod on this node and the state of its kernel table entries.
 type LostAddress struct {
-	Address string             `json:"address"` // that a pod of this node has lost
-	Pod     podip.PodRef       `json:"pod"`     // whose it was
-	Since   time.Time          `json:"since"`   // when the loss was seen
-	Reason  string             `json:"reason"`  // how it was lost
-	Pending bool               `json:"pending"` // its entries may still be in a table
-	Tables  []LostAddressTable `json:"tables"`  // what became of its entries in kernel tables
+	Address string             `json:"address"` // the released IP
+	Pod     podip.PodRef       `json:"pod"`     // the pod that released the IP
+	Since   time.Time          `json:"since"`   // when the release was observed
+	Reason  string             `json:"reason"`  // why the IP was released
+	Pending bool               `json:"pending"` // whether entries may remain in a table
+	Tables  []LostAddressTable `json:"tables"`  // entry counts by target and reason
 }
 
-// A LostAddressTable says what became of those entries of a target that a reason applies to.
+// LostAddressTable counts the entries of a released IP for one target and reason.
 type LostAddressTable struct {
-	Target  string `json:"target"`  // the table's name
-	Removed int    `json:"removed"` // how many entries went
-	Kept    int    `json:"kept"`    // how many stay for now
-	Reason  string `json:"reason"`  // why
-	Message string `json:"message"` // the same in a sentence
+	Target  string `json:"target"`  // target name
+	Removed int    `json:"removed"` // number of entries removed
+	Kept    int    `json:"kept"`    // number of entries currently kept
+	Reason  string `json:"reason"`  // machine-readable reason for the verdict
+	Message string `json:"message"` // human-readable explanation of the verdict
 }
 
-// A lostAddressID is one pod's loss of an address.
-type lostAddressID struct {
-	address netip.Addr
-	pod     string // UID
-	since   int64
+// releaseKey identifies one release of an IP by a pod.
+type releaseKey struct {
+	ip    netip.Addr
+	pod   string // UID
+	since int64  // Unix nanoseconds
 }
 
-func idOf(address netip.Addr, pod podip.PodRef, since time.Time) lostAddressID {
-	return lostAddressID{address, pod.UID, since.UnixNano()}
+func newReleaseKey(ip netip.Addr, pod podip.PodRef, since time.Time) releaseKey {
+	return releaseKey{ip, pod.UID, since.UnixNano()}
 }
 
-// Add takes in one look at the tables. Removed entries add up; kept ones replace those of the look before.
+// Add records the results of a sweep. Removed counts accumulate. Kept counts are replaced if the table was read fully.
 func (r *LostAddresses) Add(reports []scrub.TargetReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range reports {
 		t := &reports[i]
-		whole := t.State == dataplane.StateOK // else what it does not tell of may be there
-		for id, known := range r.found {
-			if whole && t.SweptIPs[id.address] {
-				known.forgetKept(t.Target) // it is reported again, or has gone since
+		complete := t.State == dataplane.StateOK // a partial read may omit existing entries
+		for id, release := range r.releases {
+			if complete && t.SweptIPs[id.ip] {
+				release.resetKept(t.Target) // remaining entries are counted again below
 			}
 		}
 		for j := range t.Findings {
-			if f := &t.Findings[j]; !f.Since.IsZero() && (whole || f.Removed) {
-				r.of(f).add(t.Target, f)
+			if f := &t.Findings[j]; !f.Since.IsZero() && (complete || f.Removed) {
+				r.getOrCreateLocked(f).addFinding(t.Target, f)
 			}
 		}
 	}
 }
 
-// of is the loss that a finding is about. The caller holds mu.
-func (r *LostAddresses) of(f *scrub.Finding) *LostAddress {
-	id := idOf(f.IP, f.Pod, f.Since)
-	if known := r.found[id]; known != nil {
-		return known
+// getOrCreateLocked returns the release that f belongs to, evicting the oldest if necessary. The caller must hold r.mu.
+func (r *LostAddresses) getOrCreateLocked(f *scrub.Finding) *LostAddress {
+	id := newReleaseKey(f.IP, f.Pod, f.Since)
+	if existing := r.releases[id]; existing != nil {
+		return existing
 	}
-	if r.found == nil {
-		r.found = map[lostAddressID]*LostAddress{}
+	if r.releases == nil {
+		r.releases = map[releaseKey]*LostAddress{}
 	}
-	if len(r.order) == maxLost {
-		delete(r.found, r.order[0])
+	if len(r.order) == maxReleases {
+		delete(r.releases, r.order[0])
 		r.order = slices.Delete(r.order, 0, 1)
 	}
-	one := &LostAddress{Address: f.IP.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.ReleaseReason),
+	release := &LostAddress{Address: f.IP.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.ReleaseReason),
 		Tables: []LostAddressTable{}}
-	r.found[id], r.order = one, append(r.order, id)
-	return one
+	r.releases[id], r.order = release, append(r.order, id)
+	return release
 }
 
-func (r *LostAddress) forgetKept(target string) {
+func (r *LostAddress) resetKept(target string) {
 	for i := range r.Tables {
 		if r.Tables[i].Target == target {
 			r.Tables[i].Kept = 0
@@ -103,8 +103,8 @@ func (r *LostAddress) forgetKept(target string) {
 	})
 }
 
-// add counts an entry.
-func (r *LostAddress) add(target string, f *scrub.Finding) {
+// addFinding counts f as removed or kept.
+func (r *LostAddress) addFinding(target string, f *scrub.Finding) {
 	i := slices.IndexFunc(r.Tables, func(row LostAddressTable) bool {
 		return row.Target == target && row.Reason == string(f.Reason)
 	})
@@ -121,29 +121,29 @@ func (r *LostAddress) add(target string, f *scrub.Finding) {
 	}
 }
 
-// All are the losses whose entries may still be in a table, and the others that left some, the newest first.
+// All returns copies of the pending releases and of the tracked releases with removed or kept entries, newest first.
 func (r *LostAddresses) All(pending []podip.Release) []LostAddress {
 	r.mu.Lock()
-	found := make(map[lostAddressID]LostAddress, len(r.found)+len(pending))
-	for id, known := range r.found {
-		if len(known.Tables) > 0 {
-			one := *known
-			one.Tables = slices.Clone(known.Tables)
-			found[id] = one
+	releases := make(map[releaseKey]LostAddress, len(r.releases)+len(pending))
+	for id, tracked := range r.releases {
+		if len(tracked.Tables) > 0 {
+			release := *tracked
+			release.Tables = slices.Clone(tracked.Tables)
+			releases[id] = release
 		}
 	}
 	r.mu.Unlock()
 	for _, p := range pending {
-		id := idOf(p.IP, p.Pod, p.Since)
-		one, known := found[id]
-		if !known {
-			one = LostAddress{Address: p.IP.String(), Pod: p.Pod, Since: p.Since.UTC(), Reason: string(p.Reason),
+		id := newReleaseKey(p.IP, p.Pod, p.Since)
+		release, tracked := releases[id]
+		if !tracked {
+			release = LostAddress{Address: p.IP.String(), Pod: p.Pod, Since: p.Since.UTC(), Reason: string(p.Reason),
 				Tables: []LostAddressTable{}}
 		}
-		one.Pending = true
-		found[id] = one
+		release.Pending = true
+		releases[id] = release
 	}
-	return slices.SortedFunc(maps.Values(found), func(a, b LostAddress) int {
+	return slices.SortedFunc(maps.Values(releases), func(a, b LostAddress) int {
 		if c := b.Since.Compare(a.Since); c != 0 {
 			return c
 		}

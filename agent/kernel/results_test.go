@@ -11,8 +11,8 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 )
 
-// lookAt is a look at a table for one address, with so many entries removed and kept.
-func lookAt(address string, since time.Time, removed, kept int) []scrub.TargetReport {
+// sweepReports returns the result of sweeping one IP, with the given numbers of removed and kept entries.
+func sweepReports(address string, since time.Time, removed, kept int) []scrub.TargetReport {
 	a := netip.MustParseAddr(address)
 	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{a: true}}
 	for i := range removed + kept {
@@ -27,61 +27,61 @@ func lookAt(address string, since time.Time, removed, kept int) []scrub.TargetRe
 	return []scrub.TargetReport{report}
 }
 
-func TestReleasesTellWhatBecameOfEntries(t *testing.T) {
+func TestLostAddressesCountEntries(t *testing.T) {
 	var r LostAddresses
 	now := time.Now()
-	expect := func(what string, want ...string) {
+	expect := func(step string, want ...string) {
 		t.Helper()
 		var got []string
-		for _, one := range r.All(nil) {
-			for _, table := range one.Tables {
-				got = append(got, fmt.Sprintf("%s %s removed %d kept %d", one.Address, table.Reason, table.Removed,
+		for _, release := range r.All(nil) {
+			for _, table := range release.Tables {
+				got = append(got, fmt.Sprintf("%s %s removed %d kept %d", release.Address, table.Reason, table.Removed,
 					table.Kept))
 			}
 		}
 		if fmt.Sprint(got) != fmt.Sprint(want) {
-			t.Errorf("%s: got %v, want %v", what, got, want)
+			t.Errorf("%s: got %v, want %v", step, got, want)
 		}
 	}
-	r.Add(lookAt("10.0.0.1", now, 2, 1))
-	expect("at first", "10.0.0.1 PodGone removed 2 kept 0", "10.0.0.1 InterfaceExists removed 0 kept 1")
-	r.Add(lookAt("10.0.0.2", now, 0, 0))
-	expect("after a look at another address", "10.0.0.1 PodGone removed 2 kept 0",
+	r.Add(sweepReports("10.0.0.1", now, 2, 1))
+	expect("first sweep", "10.0.0.1 PodGone removed 2 kept 0", "10.0.0.1 InterfaceExists removed 0 kept 1")
+	r.Add(sweepReports("10.0.0.2", now, 0, 0))
+	expect("sweep of another IP", "10.0.0.1 PodGone removed 2 kept 0",
 		"10.0.0.1 InterfaceExists removed 0 kept 1")
-	part := lookAt("10.0.0.1", now, 1, 1)
-	part[0].State = dataplane.StateUnavailable
-	r.Add(part)
-	expect("after a table that was read in part", "10.0.0.1 PodGone removed 3 kept 0",
+	partial := sweepReports("10.0.0.1", now, 1, 1)
+	partial[0].State = dataplane.StateUnavailable
+	r.Add(partial)
+	expect("partial read", "10.0.0.1 PodGone removed 3 kept 0",
 		"10.0.0.1 InterfaceExists removed 0 kept 1")
-	r.Add(lookAt("10.0.0.1", now, 1, 0))
-	expect("after one more was removed, and its writer took the other away", "10.0.0.1 PodGone removed 4 kept 0")
-	r.Add(lookAt("10.0.0.3", now, 0, 1))
-	r.Add(lookAt("10.0.0.3", now, 0, 0))
-	expect("after all that was kept has gone", "10.0.0.1 PodGone removed 4 kept 0")
+	r.Add(sweepReports("10.0.0.1", now, 1, 0))
+	expect("one entry removed, kept entry deleted by its writer", "10.0.0.1 PodGone removed 4 kept 0")
+	r.Add(sweepReports("10.0.0.3", now, 0, 1))
+	r.Add(sweepReports("10.0.0.3", now, 0, 0))
+	expect("all kept entries deleted by their writer", "10.0.0.1 PodGone removed 4 kept 0")
 }
 
-func TestReleasesAreBounded(t *testing.T) {
+func TestLostAddressesAreBounded(t *testing.T) {
 	var r LostAddresses
 	now := time.Now()
-	for i := range maxLost + 5 {
-		r.Add(lookAt("10.0.0.1", now.Add(time.Duration(i)), 1, 0))
+	for i := range maxReleases + 5 {
+		r.Add(sweepReports("10.0.0.1", now.Add(time.Duration(i)), 1, 0))
 	}
 	all := r.All(nil)
-	if len(all) != maxLost || len(r.found) != maxLost || !all[0].Since.Equal(now.Add(maxLost+4)) {
-		t.Errorf("got %d, the newest of %s", len(all), all[0].Since)
+	if len(all) != maxReleases || len(r.releases) != maxReleases || !all[0].Since.Equal(now.Add(maxReleases+4)) {
+		t.Errorf("got %d releases (%d tracked), newest at %s, want the latest %d", len(all), len(r.releases), all[0].Since, maxReleases)
 	}
 }
 
-// Pods that live get an event about what was removed, those that are gone do not.
+// Removals produce Events for live pods but not for deleted pods.
 func TestPodNotes(t *testing.T) {
-	lived, gone := lookAt("10.0.0.1", time.Now(), 2, 1), lookAt("10.0.0.2", time.Now(), 2, 0)
-	for i := range lived[0].Findings {
-		lived[0].Findings[i].ReleaseReason = dataplane.AddressLost
+	live, deleted := sweepReports("10.0.0.1", time.Now(), 2, 1), sweepReports("10.0.0.2", time.Now(), 2, 0)
+	for i := range live[0].Findings {
+		live[0].Findings[i].ReleaseReason = dataplane.AddressLost
 	}
-	notes := PodNotes(append(lived, gone...))
+	notes := PodNotes(append(live, deleted...))
 	if len(notes) != 1 || notes[0].Reason != "AddressLost" ||
-		notes[0].Note != "removed 2 entries of its lost address 10.0.0.1 from the node's kernel tables" ||
+		notes[0].Note != "removed 2 entries for released IP 10.0.0.1 from the node's kernel tables" ||
 		notes[0].Pod.UID != "u" {
-		t.Errorf("got %+v", notes)
+		t.Errorf("PodNotes() = %+v, want one AddressLost note for 2 entries of 10.0.0.1", notes)
 	}
 }

@@ -12,17 +12,17 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 )
 
-// A containerRuntime asks the one of the configuration, and logs when it begins and ends to answer.
+// containerRuntime wraps a CRI client and logs changes in its availability. It is safe for concurrent use.
 type containerRuntime struct {
 	*cri.Client
 	endpoint string
 	log      *zap.Logger
 
-	mu   sync.Mutex
-	said string // guarded by mu
+	mu      sync.Mutex
+	lastErr string // guarded by mu
 }
 
-// newContainerRuntime prepares questions. Without an endpoint it is nil.
+// newContainerRuntime creates a client for endpoint. It returns nil, nil if endpoint is empty.
 func newContainerRuntime(endpoint string, log *zap.Logger) (*containerRuntime, error) {
 	if endpoint == "" {
 		return nil, nil
@@ -34,68 +34,68 @@ func newContainerRuntime(endpoint string, log *zap.Logger) (*containerRuntime, e
 	return &containerRuntime{Client: cri, endpoint: endpoint, log: log}, nil
 }
 
-// close ends the connection, if there is one.
+// close closes the connection. It is a no-op on a nil receiver.
 func (r *containerRuntime) close() {
 	if r != nil {
-		_ = r.Close() // nothing is lost with it
+		_ = r.Close() // the client is read-only, so no data can be lost
 	}
 }
 
-// greet asks who it is, so that a wrong endpoint is known before it is needed.
-func (r *containerRuntime) greet(ctx context.Context) {
+// checkConnection requests the runtime's version, so that a misconfigured endpoint is logged at startup.
+func (r *containerRuntime) checkConnection(ctx context.Context) {
 	version, err := r.Version(ctx)
 	if err == nil {
-		r.log.Info("the container runtime is asked before an entry goes", zap.String("endpoint", r.endpoint),
-			zap.String("runtime", version))
+		r.log.Info("connected to container runtime", zap.String("endpoint", r.endpoint), zap.String("runtime", version))
 	}
-	r.heard(ctx, err)
+	r.logAvailability(ctx, err)
 }
 
-// Sandboxes are those that live.
+// Sandboxes implements scrub.Runtime.
 func (r *containerRuntime) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	sandboxes, err := r.Client.Sandboxes(ctx)
-	r.heard(ctx, err)
+	r.logAvailability(ctx, err)
 	return sandboxes, err
 }
 
-// heard logs an error once, until there is another or none.
-func (r *containerRuntime) heard(ctx context.Context, err error) {
+// logAvailability logs err unless it repeats the previous error, and logs the first success after a failure.
+func (r *containerRuntime) logAvailability(ctx context.Context, err error) {
 	if ctx.Err() != nil {
 		return
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
-	case err == nil && r.said != "":
-		r.log.Info("the container runtime answers again", zap.String("endpoint", r.endpoint))
-		r.said = ""
-	case err != nil && r.said != err.Error():
-		r.log.Warn("the container runtime does not answer; meanwhile no entry goes", zap.Error(err))
-		r.said = err.Error()
+	case err == nil && r.lastErr != "":
+		r.log.Info("container runtime is available again", zap.String("endpoint", r.endpoint))
+		r.lastErr = ""
+	case err != nil && r.lastErr != err.Error():
+		r.log.Warn("container runtime is unavailable; removals are paused", zap.Error(err))
+		r.lastErr = err.Error()
 	}
 }
 
-// A runtimeAnswer is what a container runtime said once.
-type runtimeAnswer struct {
+// runtimeSnapshot holds the result of listing sandboxes once.
+type runtimeSnapshot struct {
 	sandboxes []podip.Sandbox
 	err       error
 }
 
-// Sandboxes makes it a dataplane.Runtime.
-func (a runtimeAnswer) Sandboxes(context.Context) ([]podip.Sandbox, error) {
+// Sandboxes implements scrub.Runtime.
+func (a runtimeSnapshot) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	return a.sandboxes, a.err
 }
 
-// askRuntime asks the container runtime of a configuration once; nil: it has none.
-func askRuntime(ctx context.Context, c *config.Kernel) (scrub.Runtime, error) {
-	if c.RuntimeEndpoint == "" {
+// snapshotRuntime lists the sandboxes once. A list error is returned by the snapshot's Sandboxes method. It returns
+// nil, nil if no endpoint is configured.
+func snapshotRuntime(ctx context.Context, cfg *config.Kernel) (scrub.Runtime, error) {
+	if cfg.RuntimeEndpoint == "" {
 		return nil, nil
 	}
-	cri, err := cri.New(c.RuntimeEndpoint)
+	cri, err := cri.New(cfg.RuntimeEndpoint)
 	if err != nil {
 		return nil, err
 	}
 	defer cri.Close()
 	sandboxes, err := cri.Sandboxes(ctx)
-	return runtimeAnswer{sandboxes, err}, nil
+	return runtimeSnapshot{sandboxes, err}, nil
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/unstale/unstale/status/kubeapi"
 )
 
-// A View is what a command sees of this node's kernel tables: once, and without the node's agent, which may be running.
+// View gives CLI commands read-only access to this node's kernel tables. It works whether or not the agent is running.
 type View struct {
 	targets []scrub.Target
 	grace   time.Duration
@@ -26,45 +26,44 @@ type View struct {
 	pods    scrub.Snapshot
 }
 
-// NewView reads the journal of the node's agent, and asks the API server for the node's pods; for those of all nodes
-// too where a table has their addresses. It is for commands that run on the node itself. The configuration must have a
-// kernel section.
-func NewView(ctx context.Context, c *config.Config, api *rest.Config, userAgent, node string) (*View, error) {
+// NewView loads the agent's journal and lists the node's pods, and all pods if any target is cluster-scoped. A journal
+// from a previous boot is ignored. NewView must run on the node, and cfg.Kernel must not be nil.
+func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgent, node string) (*View, error) {
 	client, err := kubeapi.NewClient(api, userAgent)
 	if err != nil {
 		return nil, err
 	}
-	p, err := newPods(api, client, userAgent, node, c.Kernel)
+	p, err := newPodClient(api, client, userAgent, node, cfg.Kernel)
 	if err != nil {
 		return nil, err
 	}
-	v := &View{targets: c.Kernel.Targets(c.Mode, runtime.GOOS), grace: time.Duration(c.Kernel.Grace)}
-	if v.journal, err = scrub.JournalDir(c.Kernel.StateDir).Load(); err != nil {
+	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), grace: time.Duration(cfg.Kernel.Grace)}
+	if v.journal, err = scrub.JournalDir(cfg.Kernel.StateDir).Load(); err != nil {
 		return nil, err
 	}
-	boot, err := dataplane.BootID()
+	bootID, err := dataplane.BootID()
 	if err != nil {
 		return nil, err
 	}
-	if v.journal.BootID != boot {
+	if v.journal.BootID != bootID {
 		v.journal = podip.Checkpoint{}
 	}
 	v.pods.Policies, v.pods.CIDRs = p.ListPoliciesForPod, p.PodCIDRs
-	if v.pods.Runtime, err = askRuntime(ctx, c.Kernel); err != nil {
+	if v.pods.Runtime, err = snapshotRuntime(ctx, cfg.Kernel); err != nil {
 		return nil, err
 	}
 	if v.pods.Node, err = p.ListNodePods(ctx); err != nil {
 		return nil, err
 	}
 	if slices.ContainsFunc(v.targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster }) {
-		if v.pods.All, err = p.list(ctx, fields.Everything()); err != nil {
+		if v.pods.All, err = p.listPods(ctx, fields.Everything()); err != nil {
 			return nil, err
 		}
 	}
 	return v, nil
 }
 
-// Plan says of each entry what would become of it if nothing changed for a grace.
+// Plan performs a dry run. It returns the verdict that each entry would get once the grace period has expired.
 func (v *View) Plan(ctx context.Context) []status.TargetReport {
 	reports := []status.TargetReport{}
 	for _, r := range scrub.Plan(ctx, v.targets, v.journal, &v.pods, dataplane.ReadHost, v.grace, time.Now()) {
@@ -73,7 +72,7 @@ func (v *View) Plan(ctx context.Context) []status.TargetReport {
 	return reports
 }
 
-// An Entry is an entry of a kernel table, and who has its address. Its JSON is stable.
+// Entry describes a kernel table entry and the owner of its IP. Its JSON encoding is stable.
 type Entry struct {
 	Target  string `json:"target"`
 	Table   string `json:"table"`
@@ -84,8 +83,8 @@ type Entry struct {
 	Owner   string `json:"owner"`
 }
 
-// Dump calls found for each entry of each table. It returns the state of each target.
-func (v *View) Dump(ctx context.Context, found func(Entry)) ([]status.TargetReport, error) {
+// Dump calls visit for each entry of each table. It returns the state of each target.
+func (v *View) Dump(ctx context.Context, visit func(Entry)) ([]status.TargetReport, error) {
 	host, err := dataplane.ReadHost()
 	if err != nil {
 		return nil, err
@@ -93,9 +92,7 @@ func (v *View) Dump(ctx context.Context, found func(Entry)) ([]status.TargetRepo
 	reports := []status.TargetReport{}
 	for _, r := range scrub.Dump(ctx, v.targets, v.journal, &v.pods, host,
 		func(target string, e dataplane.Entry, owner string) {
-			found(Entry{target, e.Table, e.IP.String(), e.Text, hex.EncodeToString(e.Key),
-				hex.EncodeToString(e.Value),
-				owner})
+			visit(Entry{target, e.Table, e.IP.String(), e.Text, hex.EncodeToString(e.Key), hex.EncodeToString(e.Value), owner})
 		}) {
 		reports = append(reports, Report(&r))
 	}

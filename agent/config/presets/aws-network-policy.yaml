@@ -6,7 +6,7 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
   bpfMaps:
-  # One map for all pods that a policy treats alike; the keys are the addresses of who may talk to them.
+  # Pods with the same policies share a map, which is keyed by the IPs of allowed peers.
   - name: aws-policy-ingress
     writer: Caching
     contents: CIDRs
@@ -23,8 +23,8 @@ kernel:
     addresses: [{offset: 4, size: 4}]
     prefixLength: {offset: 0, baseBits: 0}
     scope: cluster
-  # Connections that the agent's programs have let through. Each names the pod that it was let through for; its key has changed between releases, and
-  # one of another size is left alone.
+  # Connections allowed by the AWS agent's BPF programs. Each key includes the IP of the owning pod.
+  # The key layout varies by release, so maps with a different key size are skipped.
   - name: aws-policy-connections
     writer: PerSandbox
     pin: /sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map

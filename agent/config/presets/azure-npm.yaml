@@ -6,7 +6,7 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
   ipsets:
-  # Pods are in hash:net, named ports in hash:ip,port. Sets of CIDR blocks have this maxelem and are left alone.
+  # Pod sets are hash:net and named port sets are hash:ip,port. maxElemNot excludes the CIDR sets.
   - name: npm-pods
     writer: Caching
     membership: AzureNPM

@@ -6,7 +6,7 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
   ipsets:
-  # cali4t* and cali6t* are sets that Felix is about to swap in; hash:ip is used for the nodes' own addresses.
+  # Excludes Felix's temporary sets (cali4t*, cali6t*) and the hash:ip sets, which hold node IPs.
   - name: calico-pods
     writer: Resyncing
     contents: CIDRs # from NetworkSets, which Deny rules can select
@@ -21,9 +21,9 @@ kernel:
     addresses: [{offset: 4, size: 4}]
     prefixLength: {offset: 0, baseBits: 0}
     keepIf:
-    - {in: value, offset: 0, size: 4, mask: 0x8, equals: 0}    # not this node's; such routes have a next hop instead of an interface
-    - {in: value, offset: 0, size: 4, mask: 0x4, equals: 0}    # no pod's
-    - {in: value, offset: 0, size: 4, mask: 0x10, equals: 0x10} # a host's
+    - {in: value, offset: 0, size: 4, mask: 0x8, equals: 0}    # remote route: holds a next hop instead of an ifindex
+    - {in: value, offset: 0, size: 4, mask: 0x4, equals: 0}    # not a workload route
+    - {in: value, offset: 0, size: 4, mask: 0x10, equals: 0x10} # host route
     ownerInterface: {offset: 4}
     scope: node
   - name: calico-ip-sets
@@ -34,7 +34,7 @@ kernel:
     addresses: [{offset: 12, size: 4}]
     prefixLength: {offset: 0, baseBits: 64}
     scope: cluster
-  # Named ports: after the address, port and protocol count too.
+  # The prefix of a named port entry also covers the port and protocol that follow the IP.
   - name: calico-named-ports
     writer: Caching
     pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*

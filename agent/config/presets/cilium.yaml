@@ -11,7 +11,7 @@ kernel:
     pin: /sys/fs/bpf/tc/globals/cilium_lxc
     expect: {type: Hash, keySize: 20, name: cilium_lxc}
     addresses: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}]
-    keepIf: [{in: value, offset: 8, size: 4, mask: 0x1, equals: 0x1}] # the host itself
+    keepIf: [{in: value, offset: 8, size: 4, mask: 0x1, equals: 0x1}] # host endpoint
     ownerInterface: {offset: 0}
     scope: node
   - name: cilium-ipcache

@@ -6,7 +6,7 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
   ipsets:
-  # TMP-* are about to be swapped in, and have other names.
+  # Excludes kube-router's temporary sets (TMP-*).
   - name: kube-router-pods
     writer: Resyncing
     contents: AllowedPods # pods enter their firewall chain by IP, so the sets are used only to accept traffic
