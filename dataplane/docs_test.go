@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// docs/reasons.md explains every reason, and none that is not one.
+// TestReasonsAreDocumented verifies that docs/reasons.md lists exactly the reasons in reason.go.
 func TestReasonsAreDocumented(t *testing.T) {
 	text, err := os.ReadFile("../docs/reasons.md")
 	if err != nil {
@@ -30,8 +30,8 @@ func TestReasonsAreDocumented(t *testing.T) {
 	}
 	var want []string
 	ast.Inspect(parsed, func(n ast.Node) bool {
-		if spec, is := n.(*ast.ValueSpec); is {
-			if name, is := spec.Type.(*ast.Ident); is && name.Name == "Reason" {
+		if spec, ok := n.(*ast.ValueSpec); ok {
+			if name, ok := spec.Type.(*ast.Ident); ok && name.Name == "Reason" {
 				value, err := strconv.Unquote(spec.Values[0].(*ast.BasicLit).Value)
 				if err != nil {
 					t.Fatal(err)
@@ -42,9 +42,9 @@ func TestReasonsAreDocumented(t *testing.T) {
 		return true
 	})
 	slices.Sort(documented)
-	documented = slices.Compact(documented) // a reason may stand for several rows
+	documented = slices.Compact(documented) // a reason may appear in several rows
 	slices.Sort(want)
 	if len(want) < 15 || !slices.Equal(documented, want) {
-		t.Errorf("documented %v\nin the code %v", documented, want)
+		t.Errorf("got documented reasons %v, want %v", documented, want)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
 func TestReadHostRoutes(t *testing.T) {

@@ -10,38 +10,39 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
-func TestAddresses(t *testing.T) {
-	s := dataplane.NewIPFilter(testutil.IP("10.0.0.1"), testutil.IP("::ffff:10.0.0.2"), testutil.IP("fd00::1"), testutil.IP("fe80::1%eth0"), netip.Addr{})
+func TestIPFilter(t *testing.T) {
+	s := dataplane.NewIPFilter(testutil.IP("10.0.0.1"), testutil.IP("::ffff:10.0.0.2"), testutil.IP("fd00::1"),
+		testutil.IP("fe80::1%eth0"), netip.Addr{})
 	for text, want := range map[string]bool{
 		"10.0.0.1": true, "::ffff:10.0.0.1": true, "10.0.0.2": true, "fd00::1": true, "fe80::1": true,
 		"fe80::1%eth1": true,
 		"10.0.0.3":     false, "::10.0.0.1": false, "fd00::2": false,
 	} {
 		if got := s.Has(testutil.IP(text)); got != want {
-			t.Errorf("%s: %v", text, got)
+			t.Errorf("Has(%s) = %v, want %v", text, got, want)
 		}
 	}
 	if s.Has(netip.Addr{}) || s.Empty() || !dataplane.NewIPFilter().Empty() || !dataplane.NewIPFilter(netip.Addr{}).Empty() ||
 		dataplane.NewIPFilter().Has(testutil.IP("10.0.0.1")) {
-		t.Error("no address is one")
+		t.Error("Has or Empty mishandles the zero IP or an empty filter")
 	}
 	var all []string
 	for a := range s.All() {
 		all = append(all, a.String())
 	}
 	if slices.Sort(all); fmt.Sprint(all) != "[10.0.0.1 10.0.0.2 fd00::1 fe80::1]" {
-		t.Error(all)
+		t.Errorf("unexpected IPs: %v", all)
 	}
 	for range s.All() {
 		break
 	}
-	var any *dataplane.IPFilter
-	if !any.Has(testutil.IP("10.0.0.1")) || !any.Has(testutil.IP("fd00::1")) || any.Empty() {
-		t.Error("nil is not all")
+	var nilFilter *dataplane.IPFilter
+	if !nilFilter.Has(testutil.IP("10.0.0.1")) || !nilFilter.Has(testutil.IP("fd00::1")) || nilFilter.Empty() {
+		t.Error("expected a nil filter to match all IPs")
 	}
 }
 
-func TestJoinedErrors(t *testing.T) {
+func TestJoinErrors(t *testing.T) {
 	if err := dataplane.JoinErrors(nil); err != nil {
 		t.Error(err)
 	}
@@ -50,10 +51,11 @@ func TestJoinedErrors(t *testing.T) {
 		"NotInstalled: m0", "Unavailable: m0; m1", "Unavailable: m0; m1; m2", "Forbidden: m0; m1; m2; and 1 more",
 		"Forbidden: m0; m1; m2; and 2 more",
 	} {
-		errs = append(errs, &dataplane.TableError{[]dataplane.TableState{dataplane.StateNotInstalled, dataplane.StateUnavailable, dataplane.StateInvalid, dataplane.StateForbidden,
+		errs = append(errs, &dataplane.TableError{[]dataplane.TableState{dataplane.StateNotInstalled,
+			dataplane.StateUnavailable, dataplane.StateInvalid, dataplane.StateForbidden,
 			dataplane.StateInvalid}[i], fmt.Sprint("m", i)})
 		if got := dataplane.JoinErrors(errs).Error(); got != want {
-			t.Errorf("%q, want %q", got, want)
+			t.Errorf("got %q, want %q", got, want)
 		}
 	}
 }

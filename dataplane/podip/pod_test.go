@@ -9,47 +9,48 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// What a pod's own word on an address counts for.
-func TestPodHas(t *testing.T) {
+// TestPodHasIP verifies that status and annotation IPs count only for non-terminal pods on the pod network.
+func TestPodHasIP(t *testing.T) {
 	a := testutil.IP("10.0.0.1")
 	for _, test := range []struct {
 		name        string
 		pod         podip.Pod
 		has, claims bool
 	}{
-		{"in the status", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{a}}, true, false},
-		{"in the status, as the second", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{testutil.IP("fd00::1"), a}}, true,
+		{"primary IP", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{a}}, true, false},
+		{"secondary IP", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{testutil.IP("fd00::1"), a}}, true,
 			false},
-		{"in an annotation", podip.Pod{Phase: podip.PodRunning, AnnotatedIPs: []netip.Addr{a}}, false, true},
-		{"in an annotation of one that has not started",
+		{"annotated IP", podip.Pod{Phase: podip.PodRunning, AnnotatedIPs: []netip.Addr{a}}, false, true},
+		{"annotated IP of pending pod",
 			podip.Pod{Phase: podip.PodPending, AnnotatedIPs: []netip.Addr{testutil.IP("10.0.0.2"), a}}, false, true},
-		{"in the status of one that has not started", podip.Pod{Phase: podip.PodPending, IPs: []netip.Addr{a}}, true, false},
-		{"of one being deleted", podip.Pod{Phase: podip.PodRunning, Terminating: true, IPs: []netip.Addr{a},
+		{"pending pod", podip.Pod{Phase: podip.PodPending, IPs: []netip.Addr{a}}, true, false},
+		{"terminating pod", podip.Pod{Phase: podip.PodRunning, Terminating: true, IPs: []netip.Addr{a},
 			AnnotatedIPs: []netip.Addr{a}}, true, true},
-		{"of one whose sandbox is lost", podip.Pod{Phase: podip.PodRunning, SandboxLost: true, IPs: []netip.Addr{a}}, true,
+		{"lost sandbox", podip.Pod{Phase: podip.PodRunning, SandboxLost: true, IPs: []netip.Addr{a}}, true,
 			false},
-		{"of one whose containers have ended, but that may start them again",
+		{"stopped containers that may restart",
 			podip.Pod{Phase: podip.PodRunning, Stopped: true, IPs: []netip.Addr{a}}, true, false},
-		{"in a phase nobody knows", podip.Pod{Phase: "Unknown", IPs: []netip.Addr{a}, AnnotatedIPs: []netip.Addr{a}}, true,
+		{"unknown phase", podip.Pod{Phase: "Unknown", IPs: []netip.Addr{a}, AnnotatedIPs: []netip.Addr{a}}, true,
 			true},
-		{"of one that succeeded", podip.Pod{Phase: podip.PodSucceeded, IPs: []netip.Addr{a}, AnnotatedIPs: []netip.Addr{a}},
+		{"succeeded pod", podip.Pod{Phase: podip.PodSucceeded, IPs: []netip.Addr{a}, AnnotatedIPs: []netip.Addr{a}},
 			false, false},
-		{"of one that failed", podip.Pod{Phase: podip.PodFailed, IPs: []netip.Addr{a}, AnnotatedIPs: []netip.Addr{a}}, false,
+		{"failed pod", podip.Pod{Phase: podip.PodFailed, IPs: []netip.Addr{a}, AnnotatedIPs: []netip.Addr{a}}, false,
 			false},
-		{"of one with the node's network", podip.Pod{Phase: podip.PodRunning, HostNetwork: true, IPs: []netip.Addr{a},
+		{"hostNetwork pod", podip.Pod{Phase: podip.PodRunning, HostNetwork: true, IPs: []netip.Addr{a},
 			AnnotatedIPs: []netip.Addr{a}}, false, false},
-		{"another address", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{testutil.IP("10.0.0.2")},
+		{"different IP", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{testutil.IP("10.0.0.2")},
 			AnnotatedIPs: []netip.Addr{testutil.IP("10.0.0.2")}}, false, false},
 	} {
-		if has, claims := test.pod.HasIP(a), test.pod.HasAnnotatedIP(a, test.pod.Created); has != test.has || claims != test.claims {
-			t.Errorf("%s: has %v, claims %v; want %v, %v", test.name, has, claims, test.has, test.claims)
+		if has, claims := test.pod.HasIP(a), test.pod.HasAnnotatedIP(a, test.pod.Created); has != test.has ||
+			claims != test.claims {
+			t.Errorf("%s: HasIP = %v, HasAnnotatedIP = %v; want %v, %v", test.name, has, claims, test.has, test.claims)
 		}
 	}
 }
 
-// A lost sandbox is one of a pod that runs and shows an address. That of one that has not started is only not there
-// yet.
-func TestPodLostSandbox(t *testing.T) {
+// TestPodHasLostSandbox verifies that only a running pod with an IP can lose its sandbox. A pending pod may not have
+// one yet.
+func TestPodHasLostSandbox(t *testing.T) {
 	a := []netip.Addr{testutil.IP("10.0.0.1")}
 	for _, test := range []struct {
 		pod  podip.Pod
@@ -63,7 +64,7 @@ func TestPodLostSandbox(t *testing.T) {
 		{podip.Pod{Phase: podip.PodSucceeded, SandboxLost: true, IPs: a}, false},
 	} {
 		if got := test.pod.HasLostSandbox(); got != test.want {
-			t.Errorf("%+v: %v", test.pod, got)
+			t.Errorf("HasLostSandbox() of %+v = %v, want %v", test.pod, got, test.want)
 		}
 	}
 }

@@ -14,28 +14,28 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// A transcript is a test of a Tracker that people can read. Each line is one thing that happens and, after an arrow,
-// all that it changes about which addresses are lost; without an arrow it changes nothing. A pod's UID is its capital
-// letter, its name the small one, unless it says otherwise.
+// transcript drives a Tracker from a script. Each line has an optional clock step, a command and, after an arrow, the
+// expected changes to the releases. A line without an arrow must change none.
 //
-//	see A run 10.0.0.1
-//	+5s gone A → lost A 10.0.0.1 PodGone not before 60s
+//	update A run 10.0.0.1
+//	+5s delete A → released A 10.0.0.1 PodGone not before 1m0s
 //
-//	see UID WORDS       the API server has the pod: its phase (pending run succeeded failed unknown), addresses,
-//	                    and host terminating sandboxlost stopped name=a grace=45s created=5s note=10.0.0.1 (an
-//	                    annotation)
-//	gone UID            the API server no longer has it
-//	synced              all pods were seen
-//	restart             the agent is another, with the journal of the one before; restart without a journal
-//	done UID ADDRESS    nothing is left of a lost address; forget drops what is not needed
-//	present             those that there are → each with its addresses
+// The commands are:
+//
+//	update UID SPEC   add or update a pod; see testutil.ParsePod
+//	delete UID        delete a pod
+//	synced            complete the initial sync
+//	restart           recreate the Tracker from its checkpoint, unless followed by "without a journal"
+//	done UID IP       complete a release
+//	prune             call Prune
+//	pods              print the existing pods and their IPs
 type transcript struct {
 	tracker *podip.Tracker
 	now     time.Time
-	known   map[string]*podip.Release // the losses after the line before
+	known   map[string]*podip.Release // releases after the previous line
 }
 
-func play(t *testing.T, text string) {
+func runTranscript(t *testing.T, text string) {
 	t.Helper()
 	s := transcript{tracker: podip.NewTracker(podip.Checkpoint{}), now: testutil.Epoch, known: map[string]*podip.Release{}}
 	for line := range strings.Lines(text) {
@@ -53,60 +53,60 @@ func play(t *testing.T, text string) {
 	}
 }
 
-func (s *transcript) step(words []string) string {
-	if wait, has := strings.CutPrefix(words[0], "+"); has {
+func (s *transcript) step(fields []string) string {
+	if wait, ok := strings.CutPrefix(fields[0], "+"); ok {
 		s.now = s.now.Add(testutil.Must(time.ParseDuration(wait)))
-		words = words[1:]
+		fields = fields[1:]
 	}
-	o := s.tracker
-	switch words[0] {
-	case "see":
-		o.Update(testutil.ParsePod(words[1], words[2:]), s.now)
-	case "gone":
-		o.Delete(words[1], s.now)
+	tracker := s.tracker
+	switch fields[0] {
+	case "update":
+		tracker.Update(testutil.ParsePod(fields[1], fields[2:]), s.now)
+	case "delete":
+		tracker.Delete(fields[1], s.now)
 	case "synced":
-		o.MarkSynced(s.now)
+		tracker.MarkSynced(s.now)
 	case "restart":
 		var journal podip.Checkpoint
-		if err := json.Unmarshal(testutil.Must(json.Marshal(o.Checkpoint("boot"))), &journal); err != nil {
+		if err := json.Unmarshal(testutil.Must(json.Marshal(tracker.Checkpoint("boot"))), &journal); err != nil {
 			return err.Error()
 		}
-		if strings.Join(words, " ") == "restart without a journal" {
+		if strings.Join(fields, " ") == "restart without a journal" {
 			journal = podip.Checkpoint{}
 		}
 		s.tracker = podip.NewTracker(journal)
 	case "done":
-		if r := s.known[words[1]+" "+words[2]]; r != nil {
-			o.Done(r)
+		if r := s.known[fields[1]+" "+fields[2]]; r != nil {
+			tracker.Done(r)
 		}
-	case "forget":
-		o.Prune()
-	case "present":
-		var present []string
-		for _, p := range o.Pods() {
+	case "prune":
+		tracker.Prune()
+	case "pods":
+		var pods []string
+		for _, p := range tracker.Pods() {
 			slices.SortFunc(p.IPs, netip.Addr.Compare)
-			present = append(present, strings.Trim(fmt.Sprint(p.UID, " ", p.IPs), "[]"))
+			pods = append(pods, strings.Trim(fmt.Sprint(p.UID, " ", p.IPs), "[]"))
 		}
-		return strings.NewReplacer("[", "", "]", "").Replace(strings.Join(present, ", "))
+		return strings.NewReplacer("[", "", "]", "").Replace(strings.Join(pods, ", "))
 	default:
-		return "what is " + words[0] + "?"
+		return "unknown command " + fields[0]
 	}
-	return s.changes()
+	return s.diffReleases()
 }
 
-// changes tells what became of the losses since the line before.
-func (s *transcript) changes() string {
+// diffReleases describes how the releases changed since the previous line.
+func (s *transcript) diffReleases() string {
 	var changes []string
-	now := map[string]*podip.Release{}
+	current := map[string]*podip.Release{}
 	for _, r := range s.tracker.Releases() {
 		id := r.Pod.UID + " " + r.IP.String()
-		now[id] = r
+		current[id] = r
 		if s.known[id] == r {
 			continue
 		}
-		text := "lost " + id
+		text := "released " + id
 		if !r.Primary {
-			text += " (second)"
+			text += " (secondary)"
 		}
 		text += " " + string(r.Reason)
 		if !r.Since.Equal(s.now) {
@@ -118,491 +118,492 @@ func (s *transcript) changes() string {
 		changes = append(changes, text)
 	}
 	for id := range s.known {
-		if now[id] == nil {
-			changes = append(changes, "not lost "+id)
+		if current[id] == nil {
+			changes = append(changes, "cleared "+id)
 		}
 	}
-	s.known = now
+	s.known = current
 	slices.Sort(changes)
 	return strings.Join(changes, ", ")
 }
 
-// What a pod loses, and when, by what its status shows.
-func TestOwnersTable(t *testing.T) {
+// TestTrackerReleases verifies that pod status transitions release the expected IPs.
+func TestTrackerReleases(t *testing.T) {
 	for name, text := range map[string]string{
 		"hostNetwork": `
-			see A host run 10.0.0.1
-			+1s see A host run
-			+1s see A host succeeded 10.0.0.1
-			+1s gone A
-			present`,
-		"hostNetwork, its address another's before": `
-			see A run 10.0.0.1
-			see B host run 10.0.0.1
-			gone B
-			present → A 10.0.0.1`,
-		"pending or running with an address, then another": `
-			see A pending
-			see A pending 10.0.0.1
-			+1s see A run 10.0.0.1
-			+5s see A run 10.0.0.2 → lost A 10.0.0.1 AddressLost
-			+5s see A run 10.0.0.3 → lost A 10.0.0.2 AddressLost`,
-		"terminating with an address": `
-			see A run 10.0.0.1
-			see A run terminating 10.0.0.1
-			present → A 10.0.0.1`,
-		"terminating, first seen so": `
-			see A run terminating 10.0.0.1
-			+1s see A run terminating → lost A 10.0.0.1 AddressLost`,
-		"running without its address": `
-			see A run 10.0.0.1
-			+3s see A run → lost A 10.0.0.1 AddressLost
-			+3s see A run
-			+3s see A run 10.0.0.1 → not lost A 10.0.0.1
-			+3s see A run → lost A 10.0.0.1 AddressLost`,
-		"terminating without its address": `
-			see A pending 10.0.0.1
-			see A pending terminating → lost A 10.0.0.1 AddressLost`,
-		"running without an address, and never had one": `
-			see A run
-			gone A`,
-		"running, its sandbox lost": `
-			see A run 10.0.0.1
-			+1s see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost
-			+1s see A run sandboxlost 10.0.0.1
-			present → A 10.0.0.1`,
-		"sandbox lost and back with the same address": `
-			see A run 10.0.0.1
-			see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost
-			+9s see A run 10.0.0.1 → not lost A 10.0.0.1`,
-		"sandbox lost and back with another address": `
-			see A run 10.0.0.1
-			see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost
-			+9s see A run 10.0.0.2 → lost A 10.0.0.1 AddressLost
-			present → A 10.0.0.2`,
-		"sandbox lost, then the address empty": `
-			see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost
-			+9s see A run sandboxlost → lost A 10.0.0.1 AddressLost`,
-		"address empty, then back without a sandbox": `
-			see A run 10.0.0.1
-			see A run → lost A 10.0.0.1 AddressLost
-			+9s see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost`,
-		"a sandbox that is not there yet": `
-			see A pending sandboxlost
-			see A pending sandboxlost 10.0.0.1
-			see A run 10.0.0.1`,
-		// Not only when it is deleted (azure-container-networking#428, kube-router#1056).
+			update A host run 10.0.0.1
+			+1s update A host run
+			+1s update A host succeeded 10.0.0.1
+			+1s delete A
+			pods`,
+		"hostNetwork pod with another pod's IP": `
+			update A run 10.0.0.1
+			update B host run 10.0.0.1
+			delete B
+			pods → A 10.0.0.1`,
+		"IP changes": `
+			update A pending
+			update A pending 10.0.0.1
+			+1s update A run 10.0.0.1
+			+5s update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			+5s update A run 10.0.0.3 → released A 10.0.0.2 AddressLost`,
+		"terminating with an IP": `
+			update A run 10.0.0.1
+			update A run terminating 10.0.0.1
+			pods → A 10.0.0.1`,
+		"first observed terminating": `
+			update A run terminating 10.0.0.1
+			+1s update A run terminating → released A 10.0.0.1 AddressLost`,
+		"running pod drops its IP": `
+			update A run 10.0.0.1
+			+3s update A run → released A 10.0.0.1 AddressLost
+			+3s update A run
+			+3s update A run 10.0.0.1 → cleared A 10.0.0.1
+			+3s update A run → released A 10.0.0.1 AddressLost`,
+		"terminating pod drops its IP": `
+			update A pending 10.0.0.1
+			update A pending terminating → released A 10.0.0.1 AddressLost`,
+		"pod never had an IP": `
+			update A run
+			delete A`,
+		"sandbox lost": `
+			update A run 10.0.0.1
+			+1s update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
+			+1s update A run sandboxlost 10.0.0.1
+			pods → A 10.0.0.1`,
+		"sandbox recreated with the same IP": `
+			update A run 10.0.0.1
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
+			+9s update A run 10.0.0.1 → cleared A 10.0.0.1`,
+		"sandbox recreated with another IP": `
+			update A run 10.0.0.1
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
+			+9s update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			pods → A 10.0.0.2`,
+		"sandbox lost, then IP cleared": `
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
+			+9s update A run sandboxlost → released A 10.0.0.1 AddressLost`,
+		"IP cleared, then reported without a sandbox": `
+			update A run 10.0.0.1
+			update A run → released A 10.0.0.1 AddressLost
+			+9s update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost`,
+		"sandbox not created yet": `
+			update A pending sandboxlost
+			update A pending sandboxlost 10.0.0.1
+			update A run 10.0.0.1`,
+		// A terminal pod releases its IPs before it is deleted (azure-container-networking#428, kube-router#1056).
 		"succeeded": `
-			see A run 10.0.0.1 fd00::1
-			+1s see A succeeded 10.0.0.1 fd00::1 → lost A 10.0.0.1 PodFinished, lost A fd00::1 (second) PodFinished`,
-		"failed, its sandbox lost before": `
-			see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost
-			+1s see A failed sandboxlost 10.0.0.1 → lost A 10.0.0.1 PodFinished`,
-		"finished, then gone": `
-			see A run 10.0.0.1
-			see A failed 10.0.0.1 → lost A 10.0.0.1 PodFinished
-			+1s gone A → lost A 10.0.0.1 PodFinished since 1s ago`,
-		// What is older than the journal is only reported.
-		"finished, first seen so": `
-			see A failed 10.0.0.1
-			see A failed stopped 10.0.0.1
-			present → A 10.0.0.1`,
-		"started and finished between two looks": `
-			see A pending
-			see A succeeded 10.0.0.1 fd00::1 → lost A 10.0.0.1 PodFinished, lost A fd00::1 (second) PodFinished
-			done A 10.0.0.1 → not lost A 10.0.0.1
-			see A succeeded stopped 10.0.0.1 fd00::1`,
-		"moved and finished between two looks": `
-			see A run 10.0.0.1
-			see A failed 10.0.0.2 → lost A 10.0.0.1 PodFinished, lost A 10.0.0.2 PodFinished`,
-		"gone, its containers seen ended": `
-			see A run 10.0.0.1
-			see A run terminating stopped 10.0.0.1
-			+1s gone A → lost A 10.0.0.1 PodGone`,
-		"gone by force, and its address another's since": `
-			see A run grace=45s 10.0.0.1 10.0.0.2
-			+1s gone A → lost A 10.0.0.1 PodGone not before 1m15s, lost A 10.0.0.2 (second) PodGone not before 1m15s
-			+3s see B run created=2s 10.0.0.1 → lost A 10.0.0.1 PodGone since 3s ago`,
-		"gone by force, and an older pod has its address": `
-			see A run created=9s 10.0.0.1
-			+1s gone A → lost A 10.0.0.1 PodGone not before 1m0s
-			+3s see B run created=2s 10.0.0.1`,
-		"gone by force": `
-			see A run grace=45s 10.0.0.1
-			+1s gone A → lost A 10.0.0.1 PodGone not before 1m15s
-			present`,
-		"gone by force, its sandbox lost before": `
-			see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost
-			+1s gone A → lost A 10.0.0.1 PodGone not before 1m0s`,
+			update A run 10.0.0.1 fd00::1
+			+1s update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished, released A fd00::1 (secondary) PodFinished`,
+		"failed after sandbox loss": `
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
+			+1s update A failed sandboxlost 10.0.0.1 → released A 10.0.0.1 PodFinished`,
+		"finished, then deleted": `
+			update A run 10.0.0.1
+			update A failed 10.0.0.1 → released A 10.0.0.1 PodFinished
+			+1s delete A → released A 10.0.0.1 PodFinished since 1s ago`,
+		// Entries that predate the journal are only reported.
+		"first observed finished": `
+			update A failed 10.0.0.1
+			update A failed stopped 10.0.0.1
+			pods → A 10.0.0.1`,
+		"started and finished between updates": `
+			update A pending
+			update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished, released A fd00::1 (secondary) PodFinished
+			done A 10.0.0.1 → cleared A 10.0.0.1
+			update A succeeded stopped 10.0.0.1 fd00::1`,
+		"changed IP and finished between updates": `
+			update A run 10.0.0.1
+			update A failed 10.0.0.2 → released A 10.0.0.1 PodFinished, released A 10.0.0.2 PodFinished`,
+		"deleted after containers stopped": `
+			update A run 10.0.0.1
+			update A run terminating stopped 10.0.0.1
+			+1s delete A → released A 10.0.0.1 PodGone`,
+		"force-deleted, IP reused by a newer pod": `
+			update A run grace=45s 10.0.0.1 10.0.0.2
+			+1s delete A → released A 10.0.0.1 PodGone not before 1m15s, released A 10.0.0.2 (secondary) PodGone not before 1m15s
+			+3s update B run created=2s 10.0.0.1 → released A 10.0.0.1 PodGone since 3s ago`,
+		"force-deleted, IP reported by an older pod": `
+			update A run created=9s 10.0.0.1
+			+1s delete A → released A 10.0.0.1 PodGone not before 1m0s
+			+3s update B run created=2s 10.0.0.1`,
+		"force-deleted": `
+			update A run grace=45s 10.0.0.1
+			+1s delete A → released A 10.0.0.1 PodGone not before 1m15s
+			pods`,
+		"force-deleted after sandbox loss": `
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
+			+1s delete A → released A 10.0.0.1 PodGone not before 1m0s`,
 		"the same name with a new UID": `
-			see A name=a 10.0.0.1 run
-			+5s see B name=a created=5s run 10.0.0.2 → lost A 10.0.0.1 PodGone not before 1m0s
-			present → B 10.0.0.2`,
+			update A name=a 10.0.0.1 run
+			+5s update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodGone not before 1m0s
+			pods → B 10.0.0.2`,
 		"the same name in another namespace": `
-			see A name=a run 10.0.0.1
-			see B name=a namespace=other created=5s run 10.0.0.2
-			present → A 10.0.0.1, B 10.0.0.2`,
+			update A name=a run 10.0.0.1
+			update B name=a namespace=other created=5s run 10.0.0.2
+			pods → A 10.0.0.1, B 10.0.0.2`,
 	} {
-		t.Run(name, func(t *testing.T) { play(t, text) })
+		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
 	}
 }
 
-// What must hold by the issue, and the reports of others that must come out right.
-func TestOwnersMustHold(t *testing.T) {
+// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and secondary IPs.
+func TestTrackerEdgeCases(t *testing.T) {
 	for name, text := range map[string]string{
-		// B keeps it (azure-container-networking#562, felix#1966, antrea#3467).
-		"a late delete of A, whose address B has": `
-			see A run 10.0.0.1
-			see B run 10.0.0.1
-			gone A → lost A 10.0.0.1 PodGone not before 1m0s
-			present → B 10.0.0.1`,
-		"A and B with the same name: a late delete of A": `
-			see A name=a run 10.0.0.1
-			+5s see B name=a created=5s run 10.0.0.1 → lost A 10.0.0.1 PodGone
-			+1s gone A
-			present → B 10.0.0.1`,
-		"A and B with the same name: a late word of A": `
-			see B name=a created=5s run 10.0.0.1
-			see A name=a run 10.0.0.1
-			see A name=a run
-			gone A
-			present → B 10.0.0.1`,
-		"A and B with the same name: a late word of A, which was known": `
-			see A name=a run 10.0.0.1
-			+5s see B name=a created=5s run 10.0.0.1 → lost A 10.0.0.1 PodGone
-			+1s see A name=a run 10.0.0.1
-			present → B 10.0.0.1`,
-		"A and B with the same name, created in the same second: neither is taken for the later one": `
-			see A name=a run 10.0.0.1
-			see B name=a run 10.0.0.2
-			see A name=a run 10.0.0.1
-			present → A 10.0.0.1, B 10.0.0.2
-			gone A → lost A 10.0.0.1 PodGone not before 1m0s`,
-		"three of the same name": `
-			see A name=a run 10.0.0.1
-			+1s see C name=a created=9s run 10.0.0.3 → lost A 10.0.0.1 PodGone not before 1m0s
-			+1s see B name=a created=5s run 10.0.0.2
-			present → C 10.0.0.3`,
-		"a word after the end": `
-			see A run 10.0.0.1
-			gone A → lost A 10.0.0.1 PodGone not before 1m0s
-			+1s see A run 10.0.0.1
-			+1s gone A
-			present`,
-		"an unknown pod is gone": `
-			gone A`,
-		"the address moves from pod to pod": `
-			see A run 10.0.0.1
-			+1s see A run 10.0.0.2 → lost A 10.0.0.1 AddressLost
-			see B run 10.0.0.1
-			+1s see B run → lost B 10.0.0.1 AddressLost
-			+1s see A run 10.0.0.1 → lost A 10.0.0.2 AddressLost, not lost A 10.0.0.1`,
-		"dual stack: each family is on its own": `
-			see A run 10.0.0.1 fd00::1
-			+1s see A run 10.0.0.1 → lost A fd00::1 (second) AddressLost
-			+1s see A run 10.0.0.1 fd00::2
-			+1s see A run fd00::2 → lost A 10.0.0.1 AddressLost
-			+1s gone A → lost A 10.0.0.1 AddressLost since 1s ago not before 1m0s, lost A fd00::1 (second) AddressLost since 3s ago not before 1m0s, lost A fd00::2 (second) PodGone not before 1m0s`,
-		// Others still have it as their second, so the API server would not find them by it.
-		"an address that was the second stays one, whatever is left of the first": `
-			see A run 10.0.0.1 fd00::1
-			see A run fd00::1 → lost A 10.0.0.1 AddressLost
-			restart → not lost A 10.0.0.1
-			see A run fd00::1 → lost A 10.0.0.1 AddressLost
+		// B keeps the IP (azure-container-networking#562, felix#1966, antrea#3467).
+		"late delete after IP reuse": `
+			update A run 10.0.0.1
+			update B run 10.0.0.1
+			delete A → released A 10.0.0.1 PodGone not before 1m0s
+			pods → B 10.0.0.1`,
+		"name reused, late delete": `
+			update A name=a run 10.0.0.1
+			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodGone
+			+1s delete A
+			pods → B 10.0.0.1`,
+		"name reused, late update of unknown pod": `
+			update B name=a created=5s run 10.0.0.1
+			update A name=a run 10.0.0.1
+			update A name=a run
+			delete A
+			pods → B 10.0.0.1`,
+		"name reused, late update of known pod": `
+			update A name=a run 10.0.0.1
+			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodGone
+			+1s update A name=a run 10.0.0.1
+			pods → B 10.0.0.1`,
+		"name reused within one second": `
+			update A name=a run 10.0.0.1
+			update B name=a run 10.0.0.2
+			update A name=a run 10.0.0.1
+			pods → A 10.0.0.1, B 10.0.0.2
+			delete A → released A 10.0.0.1 PodGone not before 1m0s`,
+		"name reused twice": `
+			update A name=a run 10.0.0.1
+			+1s update C name=a created=9s run 10.0.0.3 → released A 10.0.0.1 PodGone not before 1m0s
+			+1s update B name=a created=5s run 10.0.0.2
+			pods → C 10.0.0.3`,
+		"update after delete": `
+			update A run 10.0.0.1
+			delete A → released A 10.0.0.1 PodGone not before 1m0s
+			+1s update A run 10.0.0.1
+			+1s delete A
+			pods`,
+		"delete of unknown pod": `
+			delete A`,
+		"IP moves between pods": `
+			update A run 10.0.0.1
+			+1s update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			update B run 10.0.0.1
+			+1s update B run → released B 10.0.0.1 AddressLost
+			+1s update A run 10.0.0.1 → cleared A 10.0.0.1, released A 10.0.0.2 AddressLost`,
+		"IP families are independent": `
+			update A run 10.0.0.1 fd00::1
+			+1s update A run 10.0.0.1 → released A fd00::1 (secondary) AddressLost
+			+1s update A run 10.0.0.1 fd00::2
+			+1s update A run fd00::2 → released A 10.0.0.1 AddressLost
+			+1s delete A → released A 10.0.0.1 AddressLost since 1s ago not before 1m0s, released A fd00::1 (secondary) AddressLost since 3s ago not before 1m0s, released A fd00::2 (secondary) PodGone not before 1m0s`,
+		// Other pods would hold it as a secondary IP, which the API server cannot look up.
+		"IP remains secondary after the primary is released": `
+			update A run 10.0.0.1 fd00::1
+			update A run fd00::1 → released A 10.0.0.1 AddressLost
+			restart → cleared A 10.0.0.1
+			update A run fd00::1 → released A 10.0.0.1 AddressLost
 			synced
-			see A run → lost A fd00::1 (second) AddressLost`,
-		"an address that was the second stays one, whatever has been forgotten": `
-			see A run 10.0.0.1 fd00::1
-			see A run → lost A 10.0.0.1 AddressLost, lost A fd00::1 (second) AddressLost
-			done A fd00::1 → not lost A fd00::1
-			see A run fd00::1
-			+1s gone A → lost A 10.0.0.1 AddressLost since 1s ago not before 1m0s, lost A fd00::1 (second) PodGone not before 1m0s`,
-		"an address that was the first and becomes the second is one": `
-			see A run 10.0.0.1
-			see A run fd00::1 10.0.0.1
-			see A run fd00::1 → lost A 10.0.0.1 (second) AddressLost`,
-		"an address becomes the second while the sandbox is lost": `
-			see A run sandboxlost fd00::1 → lost A fd00::1 SandboxLost
-			+1s see A run sandboxlost 10.0.0.1 fd00::1 → lost A 10.0.0.1 SandboxLost, lost A fd00::1 (second) SandboxLost
-			+1s see A run sandboxlost 10.0.0.1 fd00::1`,
-		"several addresses of one family": `
-			see A run 10.0.0.1 10.0.0.2 10.0.0.3
-			see A run 10.0.0.1 10.0.0.3 → lost A 10.0.0.2 (second) AddressLost`,
-		"empty before it starts again": `
-			see A run 10.0.0.1
-			+1s see A pending
-			present → A 10.0.0.1
-			+1s see A run 10.0.0.1`,
-		"empty on a node of which nothing is known": `
-			see A run 10.0.0.1
-			see A unknown
-			present → A 10.0.0.1
-			see A unknown 10.0.0.2 → lost A 10.0.0.1 AddressLost`,
-		"a lost one is not present while the status is empty": `
-			see A run 10.0.0.1
-			see A run 10.0.0.2 → lost A 10.0.0.1 AddressLost
-			see A pending
-			present → A 10.0.0.2`,
-		// Its containers may have the address that its status did not show.
-		"the address is empty for a moment, and then the pod is deleted by force": `
-			see A run 10.0.0.1
-			see A run → lost A 10.0.0.1 AddressLost
-			+2s gone A → lost A 10.0.0.1 AddressLost since 2s ago not before 1m0s`,
-		"the address is lost, then the pod ends": `
-			see A run 10.0.0.1
-			see A run → lost A 10.0.0.1 AddressLost
-			+2s see A succeeded 10.0.0.1 → lost A 10.0.0.1 AddressLost since 2s ago
-			+2s gone A → lost A 10.0.0.1 AddressLost since 4s ago`,
-		"the address is lost, then the pod goes, its containers seen ended": `
-			see A run 10.0.0.1
-			see A run → lost A 10.0.0.1 AddressLost
-			+2s see A run terminating stopped
-			+2s gone A → lost A 10.0.0.1 AddressLost since 4s ago`,
+			update A run → released A fd00::1 (secondary) AddressLost`,
+		"IP remains secondary after Done": `
+			update A run 10.0.0.1 fd00::1
+			update A run → released A 10.0.0.1 AddressLost, released A fd00::1 (secondary) AddressLost
+			done A fd00::1 → cleared A fd00::1
+			update A run fd00::1
+			+1s delete A → released A 10.0.0.1 AddressLost since 1s ago not before 1m0s, released A fd00::1 (secondary) PodGone not before 1m0s`,
+		"primary IP becomes secondary": `
+			update A run 10.0.0.1
+			update A run fd00::1 10.0.0.1
+			update A run fd00::1 → released A 10.0.0.1 (secondary) AddressLost`,
+		"IP becomes secondary while the sandbox is lost": `
+			update A run sandboxlost fd00::1 → released A fd00::1 SandboxLost
+			+1s update A run sandboxlost 10.0.0.1 fd00::1 → released A 10.0.0.1 SandboxLost, released A fd00::1 (secondary) SandboxLost
+			+1s update A run sandboxlost 10.0.0.1 fd00::1`,
+		"multiple IPs of one family": `
+			update A run 10.0.0.1 10.0.0.2 10.0.0.3
+			update A run 10.0.0.1 10.0.0.3 → released A 10.0.0.2 (secondary) AddressLost`,
+		"no IP while pending": `
+			update A run 10.0.0.1
+			+1s update A pending
+			pods → A 10.0.0.1
+			+1s update A run 10.0.0.1`,
+		"no IP in unknown phase": `
+			update A run 10.0.0.1
+			update A unknown
+			pods → A 10.0.0.1
+			update A unknown 10.0.0.2 → released A 10.0.0.1 AddressLost`,
+		"released IP is not held while pending": `
+			update A run 10.0.0.1
+			update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			update A pending
+			pods → A 10.0.0.2`,
+		// The containers may still hold the IP that the status omits.
+		"IP briefly cleared, then force-deleted": `
+			update A run 10.0.0.1
+			update A run → released A 10.0.0.1 AddressLost
+			+2s delete A → released A 10.0.0.1 AddressLost since 2s ago not before 1m0s`,
+		"IP released, then pod finishes": `
+			update A run 10.0.0.1
+			update A run → released A 10.0.0.1 AddressLost
+			+2s update A succeeded 10.0.0.1 → released A 10.0.0.1 AddressLost since 2s ago
+			+2s delete A → released A 10.0.0.1 AddressLost since 4s ago`,
+		"IP released, then deleted after containers stopped": `
+			update A run 10.0.0.1
+			update A run → released A 10.0.0.1 AddressLost
+			+2s update A run terminating stopped
+			+2s delete A → released A 10.0.0.1 AddressLost since 4s ago`,
 	} {
-		t.Run(name, func(t *testing.T) { play(t, text) })
+		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
 	}
 }
 
-// What is known of pods outlives the agent.
-func TestOwnersJournal(t *testing.T) {
+// TestTrackerCheckpoint verifies that pod state survives an agent restart.
+func TestTrackerCheckpoint(t *testing.T) {
 	for name, text := range map[string]string{
-		"the pod is there as before": `
-			see A run 10.0.0.1
+		"pod unchanged": `
+			update A run 10.0.0.1
 			restart
-			see A run 10.0.0.1
+			update A run 10.0.0.1
 			synced
-			present → A 10.0.0.1`,
-		"the pod is not there": `
-			see A run grace=90s 10.0.0.1 fd00::1
+			pods → A 10.0.0.1`,
+		"pod deleted": `
+			update A run grace=90s 10.0.0.1 fd00::1
 			+1h restart
-			+1s synced → lost A 10.0.0.1 PodGone not before 2m0s, lost A fd00::1 (second) PodGone not before 2m0s`,
-		"the pod is not there, and its containers were seen ended": `
-			see A run terminating stopped 10.0.0.1
+			+1s synced → released A 10.0.0.1 PodGone not before 2m0s, released A fd00::1 (secondary) PodGone not before 2m0s`,
+		"pod deleted after containers stopped": `
+			update A run terminating stopped 10.0.0.1
 			restart
-			synced → lost A 10.0.0.1 PodGone`,
-		"the pod lost its address": `
-			see A run 10.0.0.1
+			synced → released A 10.0.0.1 PodGone`,
+		"IP released": `
+			update A run 10.0.0.1
 			restart
-			see A run → lost A 10.0.0.1 AddressLost
+			update A run → released A 10.0.0.1 AddressLost
 			synced`,
-		"the pod changed its address": `
-			see A run 10.0.0.1
+		"IP changed": `
+			update A run 10.0.0.1
 			restart
-			see A run 10.0.0.2 → lost A 10.0.0.1 AddressLost
+			update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
 			synced`,
-		"the pod has ended": `
-			see A run 10.0.0.1
+		"pod finished": `
+			update A run 10.0.0.1
 			restart
-			see A failed 10.0.0.2 → lost A 10.0.0.1 PodFinished, lost A 10.0.0.2 PodFinished
+			update A failed 10.0.0.2 → released A 10.0.0.1 PodFinished, released A 10.0.0.2 PodFinished
 			synced`,
-		"the pod's sandbox is lost": `
-			see A run 10.0.0.1
+		"sandbox lost": `
+			update A run 10.0.0.1
 			restart
-			see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			synced`,
-		"the pod shows no address yet": `
-			see A run 10.0.0.1
+		"pod pending without an IP": `
+			update A run 10.0.0.1
 			restart
-			see A pending
+			update A pending
 			synced
-			present → A 10.0.0.1`,
-		"another has the name": `
-			see A name=a run 10.0.0.1
+			pods → A 10.0.0.1`,
+		"name reused": `
+			update A name=a run 10.0.0.1
 			restart
-			see B name=a created=5s run 10.0.0.2 → lost A 10.0.0.1 PodGone not before 1m0s
+			update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodGone not before 1m0s
 			synced`,
-		"another has the name, by a clock that was set back": `
-			see A name=a created=5s run 10.0.0.1
+		"name reused after the clock stepped back": `
+			update A name=a created=5s run 10.0.0.1
 			restart
-			see B name=a run 10.0.0.2 → lost A 10.0.0.1 PodGone not before 1m0s
+			update B name=a run 10.0.0.2 → released A 10.0.0.1 PodGone not before 1m0s
 			synced`,
-		"another has the address": `
-			see A run 10.0.0.1
+		"IP reused": `
+			update A run 10.0.0.1
 			restart
-			see B run 10.0.0.1
-			synced → lost A 10.0.0.1 PodGone not before 1m0s
-			present → B 10.0.0.1`,
-		// When it was lost is not in the journal: the grace begins anew.
-		"what was lost and may have left entries": `
-			see A run 10.0.0.1
-			see A run 10.0.0.2 → lost A 10.0.0.1 AddressLost
-			+5s gone A → lost A 10.0.0.1 AddressLost since 5s ago not before 1m0s, lost A 10.0.0.2 PodGone not before 1m0s
-			restart → not lost A 10.0.0.1, not lost A 10.0.0.2
-			+5s synced → lost A 10.0.0.1 PodGone not before 1m0s, lost A 10.0.0.2 PodGone not before 1m0s`,
-		"what was lost and has left nothing": `
-			see A run 10.0.0.1
-			see A run 10.0.0.2 → lost A 10.0.0.1 AddressLost
-			done A 10.0.0.1 → not lost A 10.0.0.1
+			update B run 10.0.0.1
+			synced → released A 10.0.0.1 PodGone not before 1m0s
+			pods → B 10.0.0.1`,
+		// The journal does not store release times, so the grace period restarts.
+		"pending release": `
+			update A run 10.0.0.1
+			update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			+5s delete A → released A 10.0.0.1 AddressLost since 5s ago not before 1m0s, released A 10.0.0.2 PodGone not before 1m0s
+			restart → cleared A 10.0.0.1, cleared A 10.0.0.2
+			+5s synced → released A 10.0.0.1 PodGone not before 1m0s, released A 10.0.0.2 PodGone not before 1m0s`,
+		"completed release": `
+			update A run 10.0.0.1
+			update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			done A 10.0.0.1 → cleared A 10.0.0.1
 			restart
-			synced → lost A 10.0.0.2 PodGone not before 1m0s`,
-		"before all pods are seen": `
-			see A run 10.0.0.1
+			synced → released A 10.0.0.2 PodGone not before 1m0s`,
+		"before initial sync": `
+			update A run 10.0.0.1
 			restart
-			present
-			see B run 10.0.0.2
-			present → B 10.0.0.2`,
-		"the journal is lost": `
-			see A run 10.0.0.1
-			see B run 10.0.0.2
+			pods
+			update B run 10.0.0.2
+			pods → B 10.0.0.2`,
+		"journal missing": `
+			update A run 10.0.0.1
+			update B run 10.0.0.2
 			restart without a journal
-			see B run
+			update B run
 			synced
-			present → B`,
-		"a word of a pod that went while the agent was down": `
-			see A run 10.0.0.1
+			pods → B`,
+		"delete event before initial sync": `
+			update A run 10.0.0.1
 			restart
-			gone A → lost A 10.0.0.1 PodGone not before 1m0s
+			delete A → released A 10.0.0.1 PodGone not before 1m0s
 			synced`,
 	} {
-		t.Run(name, func(t *testing.T) { play(t, text) })
+		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
 	}
 }
 
-// A loss ends when nothing is left of it, and only that one.
-func TestOwnersDone(t *testing.T) {
+// TestTrackerDone verifies that Done completes only the given release.
+func TestTrackerDone(t *testing.T) {
 	for name, text := range map[string]string{
-		"of a pod that is gone": `
-			see A run 10.0.0.1 10.0.0.2
-			gone A → lost A 10.0.0.1 PodGone not before 1m0s, lost A 10.0.0.2 (second) PodGone not before 1m0s
-			done A 10.0.0.1 → not lost A 10.0.0.1
-			forget
-			done A 10.0.0.2 → not lost A 10.0.0.2
-			forget
-			see A run 10.0.0.1
-			present → A 10.0.0.1`,
-		"of a pod that lives: lost again, it is a new one": `
-			see A run 10.0.0.1
-			see A run → lost A 10.0.0.1 AddressLost
-			done A 10.0.0.1 → not lost A 10.0.0.1
-			+1s see A run
-			+1s see A run 10.0.0.1
-			+1s see A run → lost A 10.0.0.1 AddressLost`,
-		"of a lost sandbox: it stays, so that it is not taken for a new one": `
-			see A run sandboxlost 10.0.0.1 → lost A 10.0.0.1 SandboxLost
+		"deleted pod": `
+			update A run 10.0.0.1 10.0.0.2
+			delete A → released A 10.0.0.1 PodGone not before 1m0s, released A 10.0.0.2 (secondary) PodGone not before 1m0s
+			done A 10.0.0.1 → cleared A 10.0.0.1
+			prune
+			done A 10.0.0.2 → cleared A 10.0.0.2
+			prune
+			update A run 10.0.0.1
+			pods → A 10.0.0.1`,
+		"live pod releases the IP again": `
+			update A run 10.0.0.1
+			update A run → released A 10.0.0.1 AddressLost
+			done A 10.0.0.1 → cleared A 10.0.0.1
+			+1s update A run
+			+1s update A run 10.0.0.1
+			+1s update A run → released A 10.0.0.1 AddressLost`,
+		"sandbox loss is kept to avoid reporting it again": `
+			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+1s done A 10.0.0.1
-			+1s see A run sandboxlost 10.0.0.1`,
+			+1s update A run sandboxlost 10.0.0.1`,
 	} {
-		t.Run(name, func(t *testing.T) { play(t, text) })
+		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
 	}
-	o := podip.NewTracker(podip.Checkpoint{})
-	o.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
-	o.Update(testutil.ParsePod("A", strings.Fields("run")), testutil.Epoch)
-	late := o.Releases()[0]
-	o.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
-	o.Done(late)
-	o.Delete("A", testutil.Epoch)
-	if releases := o.Releases(); len(releases) != 1 || releases[0].Reason != dataplane.PodGone {
-		t.Errorf("a loss that ended long ago took the address with it: %v", releases)
+	tracker := podip.NewTracker(podip.Checkpoint{})
+	tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
+	tracker.Update(testutil.ParsePod("A", strings.Fields("run")), testutil.Epoch)
+	late := tracker.Releases()[0]
+	tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
+	tracker.Done(late)
+	tracker.Delete("A", testutil.Epoch)
+	if releases := tracker.Releases(); len(releases) != 1 || releases[0].Reason != dataplane.PodGone {
+		t.Errorf("got releases %v after an outdated Done, want one PodGone", releases)
 	}
-	o.Done(late)
-	if len(o.Releases()) != 1 {
-		t.Error("a loss that ended long ago ended the one that there is")
+	tracker.Done(late)
+	if len(tracker.Releases()) != 1 {
+		t.Error("an outdated Done completed the current release")
 	}
 }
 
-// The journal is behind after all that may change it, and after nothing else.
-func TestOwnersChanged(t *testing.T) {
-	o := podip.NewTracker(podip.Checkpoint{Pods: []podip.PodRecord{{PodRef: podip.PodRef{"ns", "z", "Z"},
+// TestTrackerChanged verifies that Changed is true only after operations that can affect the checkpoint.
+func TestTrackerChanged(t *testing.T) {
+	tracker := podip.NewTracker(podip.Checkpoint{Pods: []podip.PodRecord{{PodRef: podip.PodRef{"ns", "z", "Z"},
 		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.9")}}}})
 	for _, step := range []struct {
-		what string
+		name string
 		do   func()
 		want bool
 	}{
-		{"nothing", func() {}, false},
-		{"a pod", func() { o.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch) }, true},
-		{"an unknown pod is gone", func() { o.Delete("X", testutil.Epoch) }, false},
-		{"all seen", func() { o.MarkSynced(testutil.Epoch) }, true},
-		{"all seen again", func() { o.MarkSynced(testutil.Epoch) }, false},
-		{"the pod goes", func() { o.Delete("A", testutil.Epoch) }, true},
-		{"the pod goes again", func() { o.Delete("A", testutil.Epoch) }, false},
-		{"it comes late", func() { o.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch) }, false},
-		{"nothing to forget", func() { o.Prune() }, false},
-		{"a loss ends", func() { o.Done(o.Releases()[0]) }, true},
-		{"the other ends", func() { o.Done(o.Releases()[0]) }, true},
-		{"gone pods are forgotten", func() { o.Prune() }, false},
+		{"no-op", func() {}, false},
+		{"add pod", func() { tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch) }, true},
+		{"delete unknown pod", func() { tracker.Delete("X", testutil.Epoch) }, false},
+		{"sync", func() { tracker.MarkSynced(testutil.Epoch) }, true},
+		{"sync again", func() { tracker.MarkSynced(testutil.Epoch) }, false},
+		{"delete pod", func() { tracker.Delete("A", testutil.Epoch) }, true},
+		{"delete pod again", func() { tracker.Delete("A", testutil.Epoch) }, false},
+		{"late update", func() { tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch) }, false},
+		{"nothing to prune", func() { tracker.Prune() }, false},
+		{"complete first release", func() { tracker.Done(tracker.Releases()[0]) }, true},
+		{"complete second release", func() { tracker.Done(tracker.Releases()[0]) }, true},
+		{"prune deleted pods", func() { tracker.Prune() }, false},
 	} {
 		step.do()
-		if got := o.Changed(); got != step.want {
-			t.Errorf("%s: changed %v", step.what, got)
+		if got := tracker.Changed(); got != step.want {
+			t.Errorf("%s: Changed() = %v, want %v", step.name, got, step.want)
 		}
-		o.Checkpoint("")
+		tracker.Checkpoint("")
 	}
-	if o.Len() != 0 {
-		t.Errorf("left: %v", o.Pods())
+	if tracker.Len() != 0 {
+		t.Errorf("expected an empty tracker, got pods %v", tracker.Pods())
 	}
 }
 
-// Too many losses: the oldest go, and nothing of the pods that live.
-func TestOwnersForget(t *testing.T) {
-	o := podip.NewTracker(podip.Checkpoint{})
+// TestTrackerPrune verifies that Prune evicts the oldest releases beyond MaxReleases and keeps live pods.
+func TestTrackerPrune(t *testing.T) {
+	tracker := podip.NewTracker(podip.Checkpoint{})
 	a := testutil.IP("10.0.0.0")
 	for i := range podip.MaxReleases + 3 {
 		a = a.Next()
 		p := testutil.ParsePod(fmt.Sprint("P", i), []string{"run"})
 		p.IPs = []netip.Addr{a}
-		o.Update(p, testutil.Epoch)
+		tracker.Update(p, testutil.Epoch)
 		if i < podip.MaxReleases {
-			o.Delete(p.UID, testutil.Epoch.Add(time.Duration(i)*time.Second))
+			tracker.Delete(p.UID, testutil.Epoch.Add(time.Duration(i)*time.Second))
 		}
 	}
-	if evicted := o.Prune(); len(evicted) != 0 || len(o.Releases()) != podip.MaxReleases {
-		t.Fatalf("%d given up, %d left", len(evicted), len(o.Releases()))
+	if evicted := tracker.Prune(); len(evicted) != 0 || len(tracker.Releases()) != podip.MaxReleases {
+		t.Fatalf("got %d evicted and %d remaining, want 0 and MaxReleases", len(evicted), len(tracker.Releases()))
 	}
 	for uid, oldest := range map[string]string{fmt.Sprint("P", podip.MaxReleases): "P0",
 		fmt.Sprint("P", podip.MaxReleases+1): fmt.Sprint("P", podip.MaxReleases+1)} {
 		at := testutil.Epoch.Add(time.Hour)
 		if uid == oldest {
-			at = testutil.Epoch.Add(-time.Second) // by a clock that was set back
+			at = testutil.Epoch.Add(-time.Second) // the clock stepped back
 		}
-		o.Delete(uid, at)
-		o.Checkpoint("")
-		if evicted := o.Prune(); len(evicted) != 1 || evicted[0].Pod.UID != oldest || len(o.Releases()) != podip.MaxReleases ||
-			!o.Changed() {
-			t.Errorf("given up: %v; %d left", evicted, len(o.Releases()))
+		tracker.Delete(uid, at)
+		tracker.Checkpoint("")
+		if evicted := tracker.Prune(); len(evicted) != 1 || evicted[0].Pod.UID != oldest ||
+			len(tracker.Releases()) != podip.MaxReleases ||
+			!tracker.Changed() {
+			t.Errorf("unexpected eviction of %v with %d remaining", evicted, len(tracker.Releases()))
 		}
 	}
-	if o.Len() != podip.MaxReleases+1 || len(o.Checkpoint("").Pods) != podip.MaxReleases+1 ||
-		o.Pods()[0].UID != fmt.Sprint("P", podip.MaxReleases+2) {
-		t.Errorf("%d pods, present %v", o.Len(), o.Pods())
+	if tracker.Len() != podip.MaxReleases+1 || len(tracker.Checkpoint("").Pods) != podip.MaxReleases+1 ||
+		tracker.Pods()[0].UID != fmt.Sprint("P", podip.MaxReleases+2) {
+		t.Errorf("unexpected state: %d tracked pods, live pods %v", tracker.Len(), tracker.Pods())
 	}
 }
 
-// Releases come in the order in which they were seen, those of one moment by address.
-func TestOwnersOrder(t *testing.T) {
-	o := podip.NewTracker(podip.Checkpoint{})
+// TestTrackerReleaseOrder verifies that releases are sorted by time, then by IP.
+func TestTrackerReleaseOrder(t *testing.T) {
+	tracker := podip.NewTracker(podip.Checkpoint{})
 	for _, line := range []string{"A run 10.0.0.3", "B run 10.0.0.1", "C run 10.0.0.2", "D run 10.0.0.1"} {
-		words := strings.Fields(line)
-		o.Update(testutil.ParsePod(words[0], words[1:]), testutil.Epoch)
+		fields := strings.Fields(line)
+		tracker.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
 	}
-	o.Delete("A", testutil.Epoch)
+	tracker.Delete("A", testutil.Epoch)
 	for _, uid := range []string{"D", "C", "B"} {
-		o.Delete(uid, testutil.Epoch.Add(time.Second))
+		tracker.Delete(uid, testutil.Epoch.Add(time.Second))
 	}
 	var got []string
-	for _, r := range o.Releases() {
+	for _, r := range tracker.Releases() {
 		got = append(got, r.Pod.UID)
 	}
 	if fmt.Sprint(got) != "[A B D C]" {
-		t.Error(got)
+		t.Errorf("unexpected result: %v", got)
 	}
 }
 
-// Ready is when the grace is over and the containers cannot run any more.
-func TestReleaseReady(t *testing.T) {
+// TestReleaseReadyAt verifies that ReadyAt waits for both the grace period and NotBefore.
+func TestReleaseReadyAt(t *testing.T) {
 	for _, test := range []struct{ grace, notBefore, want time.Duration }{
 		{10 * time.Second, 0, 10 * time.Second}, {10 * time.Second, 10 * time.Second, 10 * time.Second},
 		{10 * time.Second, 60 * time.Second, 60 * time.Second}, {time.Minute, 10 * time.Second, time.Minute},
 	} {
 		r := podip.Release{Since: testutil.Epoch, NotBefore: testutil.Epoch.Add(test.notBefore)}
 		if got := r.ReadyAt(test.grace).Sub(testutil.Epoch); got != test.want {
-			t.Errorf("%+v: %s", test, got)
+			t.Errorf("%+v: ReadyAt() = %s", test, got)
 		}
 	}
 }
 
-// Most updates of a pod say nothing about its addresses.
-func TestRelevant(t *testing.T) {
+// TestIsRelevantUpdate verifies that updates that cannot affect IP ownership are ignored.
+func TestIsRelevantUpdate(t *testing.T) {
 	for _, test := range []struct {
 		before, after string
 		want          bool
@@ -641,8 +642,9 @@ func TestRelevant(t *testing.T) {
 		{"A name=a host run", "B name=a host run", true},
 	} {
 		before, after := strings.Fields(test.before), strings.Fields(test.after)
-		if got := podip.IsRelevantUpdate(testutil.ParsePod(before[0], before[1:]), testutil.ParsePod(after[0], after[1:])); got != test.want {
-			t.Errorf("from %q to %q: %v", test.before, test.after, got)
+		if got := podip.IsRelevantUpdate(testutil.ParsePod(before[0], before[1:]),
+			testutil.ParsePod(after[0], after[1:])); got != test.want {
+			t.Errorf("IsRelevantUpdate(%q, %q) = %v, want %v", test.before, test.after, got, test.want)
 		}
 	}
 }

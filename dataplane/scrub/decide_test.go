@@ -12,20 +12,23 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// stale is evidence that leads to Remove; each row of the table differs from it in what the row is about.
-func stale() Evidence {
+// staleEvidence returns evidence that yields Remove. Test cases modify the fields they cover.
+func staleEvidence() Evidence {
 	return Evidence{
-		Entry: entryOf("t", "10.0.0.1"), Scope: ScopeNode, Grace: 10 * time.Second, Now: testutil.Epoch.Add(10 * time.Second),
+		Entry: newEntry("t", "10.0.0.1"), Scope: ScopeNode, Grace: 10 * time.Second,
+		Now:     testutil.Epoch.Add(10 * time.Second),
 		Queried: true,
-		Release: &podip.Release{Pod: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: dataplane.PodGone,
+		Release: &podip.Release{Pod: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}, IP: testutil.IP("10.0.0.1"),
+			Primary: true, Reason: dataplane.PodGone,
 			Since: testutil.Epoch, NotBefore: testutil.Epoch},
 		Interfaces: map[uint32]bool{1: true, 2: true},
 	}
 }
 
 func TestDecide(t *testing.T) {
-	other, elsewhere := &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"}, &Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
-	loss := func(e *Evidence, change func(*podip.Release)) {
+	other, remote := &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"},
+		&Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
+	editRelease := func(e *Evidence, change func(*podip.Release)) {
 		r := *e.Release
 		change(&r)
 		e.Release = &r
@@ -36,217 +39,230 @@ func TestDecide(t *testing.T) {
 		verdict dataplane.Verdict
 		reason  dataplane.Reason
 	}{
-		{"nobody holds the IP", func(*Evidence) {}, dataplane.Remove, dataplane.PodGone},
-		{"the pod lost it", func(e *Evidence) { loss(e, func(r *podip.Release) { r.Reason = dataplane.AddressLost }) }, dataplane.Remove,
+		{"pod deleted", func(*Evidence) {}, dataplane.Remove, dataplane.PodGone},
+		{"IP released", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = dataplane.AddressLost }) }, dataplane.Remove,
 			dataplane.AddressLost},
-		{"the pod has ended", func(e *Evidence) { loss(e, func(r *podip.Release) { r.Reason = dataplane.PodFinished }) }, dataplane.Remove,
+		{"pod finished", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = dataplane.PodFinished }) }, dataplane.Remove,
 			dataplane.PodFinished},
-		{"nobody is known to have lost it", func(e *Evidence) { e.Release = nil }, dataplane.Keep, dataplane.LossNotSeen},
-		{"nobody is known to have lost it, a pod has it", func(e *Evidence) { e.Release, e.Claim = nil, other }, dataplane.Keep,
+		{"no release", func(e *Evidence) { e.Release = nil }, dataplane.Keep, dataplane.LossNotSeen},
+		{"no release, pod holds IP", func(e *Evidence) { e.Release, e.Claim = nil, other }, dataplane.Keep,
 			dataplane.PodHasAddress},
-		{"nobody is known to have lost it, the node has it", func(e *Evidence) {
+		{"no release, host IP", func(e *Evidence) {
 			e.Release, e.Claim = nil, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"}
 		}, dataplane.Keep, dataplane.HostAddress},
-		{"the entry is protected", func(e *Evidence) { e.Entry.Protected = "flags say host" }, dataplane.Keep, dataplane.Protected},
-		{"protected does not wait", func(e *Evidence) { e.Entry.Protected, e.Now = "flags say host", testutil.Epoch }, dataplane.Keep,
+		{"protected", func(e *Evidence) { e.Entry.Protected = "host flag is set" }, dataplane.Keep, dataplane.Protected},
+		{"protected during grace period", func(e *Evidence) { e.Entry.Protected, e.Now = "host flag is set", testutil.Epoch }, dataplane.Keep,
 			dataplane.Protected},
-		{"another's, who talked to the address", func(e *Evidence) { e.Entry.Peer = true }, dataplane.Keep, dataplane.PeerOnly},
-		{"a lost sandbox", func(e *Evidence) { loss(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost }) }, dataplane.Keep,
+		{"remote peer", func(e *Evidence) { e.Entry.Peer = true }, dataplane.Keep, dataplane.PeerOnly},
+		{"sandbox lost", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost }) }, dataplane.Keep,
 			dataplane.SandboxLost},
-		{"a lost sandbox is reported at once", func(e *Evidence) {
+		{"sandbox loss is reported immediately", func(e *Evidence) {
 			e.Now = testutil.Epoch
-			loss(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
+			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
 		}, dataplane.Keep, dataplane.SandboxLost},
-		{"a lost sandbox, where that counts", func(e *Evidence) {
+		{"sandbox lost with Scrub", func(e *Evidence) {
 			e.ScrubOnSandboxLoss = true
-			loss(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
+			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
 		}, dataplane.Remove, dataplane.SandboxLost},
-		{"a lost sandbox, where that counts, a moment before the grace ends", func(e *Evidence) {
+		{"sandbox lost with Scrub, within grace period", func(e *Evidence) {
 			e.ScrubOnSandboxLoss, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
-			loss(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
+			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
 		}, dataplane.Wait, dataplane.SandboxLost},
-		{"a moment before the grace ends", func(e *Evidence) { e.Now = testutil.Epoch.Add(10*time.Second - 1) }, dataplane.Wait, dataplane.Waiting},
-		{"lost in the future: the clock was set back", func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) }, dataplane.Wait,
+		{"within grace period", func(e *Evidence) { e.Now = testutil.Epoch.Add(10*time.Second - 1) }, dataplane.Wait,
+			dataplane.Waiting},
+		{"clock stepped back", func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) }, dataplane.Wait,
 			dataplane.MayStillRun},
-		{"its containers may run",
-			func(e *Evidence) { loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) }) }, dataplane.Wait,
+		{"before NotBefore",
+			func(e *Evidence) {
+				editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			}, dataplane.Wait,
 			dataplane.MayStillRun},
-		{"its containers may run a moment more", func(e *Evidence) {
+		{"just before NotBefore", func(e *Evidence) {
 			e.Now = testutil.Epoch.Add(time.Minute - 1)
-			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Wait, dataplane.MayStillRun},
-		{"its containers cannot run any more", func(e *Evidence) {
+		{"at NotBefore", func(e *Evidence) {
 			e.Now = testutil.Epoch.Add(time.Minute)
-			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Remove, dataplane.PodGone},
-		{"its containers may run, and the runtime was not asked", func(e *Evidence) {
+		{"before NotBefore, runtime not queried", func(e *Evidence) {
 			e.HasRuntime, e.Queried = true, false
-			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Keep, dataplane.Unconfirmed},
-		{"its containers may run, and the runtime has no sandbox", func(e *Evidence) {
+		{"before NotBefore, no sandbox", func(e *Evidence) {
 			e.HasRuntime = true
-			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Remove, dataplane.PodGone},
-		{"the runtime has no sandbox, a moment before the grace ends", func(e *Evidence) {
+		{"no sandbox, within grace period", func(e *Evidence) {
 			e.HasRuntime, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
-			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Wait, dataplane.Waiting},
-		{"the runtime has its sandbox", func(e *Evidence) {
+		{"sandbox exists", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist = true, true
-			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Wait, dataplane.SandboxRunning},
-		{"the runtime has its sandbox, and the interface is gone", func(e *Evidence) {
+		{"sandbox exists, interface deleted", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist, e.Claim, e.Entry.Interface = true, true, other, 9
-			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Wait, dataplane.SandboxRunning},
-		{"the runtime has its sandbox, without an address, for too long", func(e *Evidence) {
+		{"sandbox without IP at NotBefore", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist, e.Now = true, true, testutil.Epoch.Add(time.Minute)
-			loss(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
+			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, dataplane.Remove, dataplane.PodGone},
-		{"the runtime has its sandbox, of a pod that lost the address and lives", func(e *Evidence) {
+		{"live pod with a sandbox released IP", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist = true, true
-			loss(e, func(r *podip.Release) { r.Reason = dataplane.AddressLost })
+			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.AddressLost })
 		}, dataplane.Remove, dataplane.AddressLost},
 		{"a sandbox holds the IP", func(e *Evidence) {
 			e.HasRuntime, e.Claim = true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"}
 		}, dataplane.Keep, dataplane.SandboxExists},
-		{"a sandbox has the address, whose own is said to be lost", func(e *Evidence) {
+		{"sandbox reported lost still holds IP", func(e *Evidence) {
 			e.HasRuntime, e.ScrubOnSandboxLoss, e.Claim = true, true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/a"}
-			loss(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
+			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
 		}, dataplane.Keep, dataplane.SandboxExists},
-		{"a sandbox has the address, the interface is gone", func(e *Evidence) {
+		{"sandbox holds IP, interface deleted", func(e *Evidence) {
 			e.HasRuntime, e.Claim, e.Entry.Interface = true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"}, 9
 		}, dataplane.Remove, dataplane.InterfaceGone},
-		{"a connection, and a sandbox holds the IP", func(e *Evidence) {
+		{"connection, sandbox holds IP", func(e *Evidence) {
 			e.HasRuntime, e.Claim, e.Entry.Connection = true, &Claim{dataplane.SandboxExists, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Keep, dataplane.SandboxExists},
-		{"a connection older than another node's pod, and an annotation holds the IP", func(e *Evidence) {
+		{"connection predates remote pod, IP annotated", func(e *Evidence) {
 			e.Scope, e.Entry.Connection = ScopeCluster, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.RemoteClaim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"}, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
+			e.Claim, e.RemoteClaim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"},
+				&Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
 		}, dataplane.Keep, dataplane.Annotated},
-		{"a connection older than another node's pod, and a sandbox holds the IP", func(e *Evidence) {
-			e.HasRuntime, e.Scope, e.Entry.Connection = true, ScopeCluster, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.RemoteClaim = &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"}, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
+		{"connection predates remote pod, sandbox holds IP", func(e *Evidence) {
+			e.HasRuntime, e.Scope, e.Entry.Connection = true, ScopeCluster,
+				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+			e.Claim, e.RemoteClaim = &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"},
+				&Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
 		}, dataplane.Keep, dataplane.SandboxExists},
-		{"the batch is full", func(e *Evidence) { e.BatchFull = true }, dataplane.Wait, dataplane.BatchFull},
-		{"the batch is full, so nobody was asked", func(e *Evidence) { e.BatchFull, e.Queried = true, false }, dataplane.Wait,
+		{"batch full", func(e *Evidence) { e.BatchFull = true }, dataplane.Wait, dataplane.BatchFull},
+		{"batch full, not queried", func(e *Evidence) { e.BatchFull, e.Queried = true, false }, dataplane.Wait,
 			dataplane.BatchFull},
-		{"nobody was asked", func(e *Evidence) { e.Queried = false }, dataplane.Keep, dataplane.Unconfirmed},
-		{"asked in vain", func(e *Evidence) { e.QueryError = "on fire" }, dataplane.Keep, dataplane.Unconfirmed},
-		{"asked in vain, the interface gone", func(e *Evidence) { e.QueryError, e.Entry.Interface = "on fire", 9 }, dataplane.Keep,
+		{"not queried", func(e *Evidence) { e.Queried = false }, dataplane.Keep, dataplane.Unconfirmed},
+		{"query failed", func(e *Evidence) { e.QueryError = "injected error" }, dataplane.Keep, dataplane.Unconfirmed},
+		{"query failed, interface deleted", func(e *Evidence) { e.QueryError, e.Entry.Interface = "injected error", 9 }, dataplane.Keep,
 			dataplane.Unconfirmed},
-		{"the node holds the IP", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }, dataplane.Keep,
+		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }, dataplane.Keep,
 			dataplane.HostAddress},
-		{"the node has the address, the interface gone", func(e *Evidence) {
+		{"host IP, interface deleted", func(e *Evidence) {
 			e.Claim, e.Entry.Interface = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"}, 9
 		}, dataplane.Keep, dataplane.HostAddress},
-		{"another pod has it", func(e *Evidence) { e.Claim = other }, dataplane.Keep, dataplane.PodHasAddress},
-		{"another pod has it, the interface is there", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 1 },
+		{"IP reused", func(e *Evidence) { e.Claim = other }, dataplane.Keep, dataplane.PodHasAddress},
+		{"IP reused, interface exists", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 1 },
 			dataplane.Keep, dataplane.PodHasAddress},
-		{"another pod has it, the interface is gone", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 9 },
+		{"IP reused, interface deleted", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 9 },
 			dataplane.Remove, dataplane.InterfaceGone},
-		{"another pod has it, the interfaces are not known", func(e *Evidence) {
+		{"IP reused, interfaces unknown", func(e *Evidence) {
 			e.Claim, e.Entry.Interface, e.Interfaces = other, 9, nil
 		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"an annotation has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"} }, dataplane.Keep,
+		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"} }, dataplane.Keep,
 			dataplane.Annotated},
-		{"an annotation has it, the interface is gone", func(e *Evidence) {
+		{"IP annotated, interface deleted", func(e *Evidence) {
 			e.Claim, e.Entry.Interface = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"}, 9
 		}, dataplane.Remove, dataplane.InterfaceGone},
-		{"nobody has it, the interface is there", func(e *Evidence) { e.Entry.Interface = 2 }, dataplane.Keep, dataplane.InterfaceExists},
-		{"nobody has it, the interface is now that of a pod with another address", func(e *Evidence) {
+		{"no owner, interface exists", func(e *Evidence) { e.Entry.Interface = 2 }, dataplane.Keep,
+			dataplane.InterfaceExists},
+		{"no owner, interface used with another IP", func(e *Evidence) {
 			e.Entry.Interface, e.InterfaceOwner = 2, "ns/b"
 		}, dataplane.Remove, dataplane.PodGone},
-		{"nobody has it, the interfaces are not known", func(e *Evidence) { e.Entry.Interface, e.Interfaces = 9, nil },
+		{"no owner, interfaces unknown", func(e *Evidence) { e.Entry.Interface, e.Interfaces = 9, nil },
 			dataplane.Keep, dataplane.InterfaceExists},
-		{"nobody has it, the interface is gone", func(e *Evidence) { e.Entry.Interface = 9 }, dataplane.Remove, dataplane.PodGone},
-		{"no interface is left on the node", func(e *Evidence) {
+		{"no owner, interface deleted", func(e *Evidence) { e.Entry.Interface = 9 }, dataplane.Remove, dataplane.PodGone},
+		{"host has no interfaces", func(e *Evidence) {
 			e.Entry.Interface, e.Interfaces = 9, map[uint32]bool{}
 		}, dataplane.Remove, dataplane.PodGone},
-		{"the whole cluster's, and nobody has it", func(e *Evidence) { e.Scope = ScopeCluster }, dataplane.Remove, dataplane.PodGone},
-		{"the whole cluster's, a pod of another node has it", func(e *Evidence) {
-			e.Scope, e.RemoteClaim = ScopeCluster, elsewhere
+		{"cluster scope, no owner", func(e *Evidence) { e.Scope = ScopeCluster }, dataplane.Remove, dataplane.PodGone},
+		{"cluster scope, remote owner", func(e *Evidence) {
+			e.Scope, e.RemoteClaim = ScopeCluster, remote
 		}, dataplane.Keep, dataplane.UsedElsewhere},
-		{"the whole cluster's, a pod of another node has it, the interface is gone", func(e *Evidence) {
-			e.Scope, e.RemoteClaim, e.Entry.Interface = ScopeCluster, elsewhere, 9
+		{"cluster scope, remote owner, interface deleted", func(e *Evidence) {
+			e.Scope, e.RemoteClaim, e.Entry.Interface = ScopeCluster, remote, 9
 		}, dataplane.Remove, dataplane.InterfaceGone},
-		{"the whole cluster's, a second address", func(e *Evidence) {
+		{"cluster scope, secondary IP", func(e *Evidence) {
 			e.Scope = ScopeCluster
-			loss(e, func(r *podip.Release) { r.Primary = false })
+			editRelease(e, func(r *podip.Release) { r.Primary = false })
 		}, dataplane.Keep, dataplane.SecondaryIP},
-		{"this node's, a second address", func(e *Evidence) { loss(e, func(r *podip.Release) { r.Primary = false }) },
+		{"node scope, secondary IP", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Primary = false }) },
 			dataplane.Remove, dataplane.PodGone},
-		{"the whole cluster's, a second address that a pod of this node has", func(e *Evidence) {
+		{"cluster scope, secondary IP with local owner", func(e *Evidence) {
 			e.Scope, e.Claim = ScopeCluster, other
-			loss(e, func(r *podip.Release) { r.Primary = false })
+			editRelease(e, func(r *podip.Release) { r.Primary = false })
 		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"a connection", func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} }, dataplane.Remove, dataplane.PodGone},
-		{"a connection, and a pod has the address, with no times", func(e *Evidence) {
+		{"connection", func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} }, dataplane.Remove,
+			dataplane.PodGone},
+		{"connection without timestamp, local owner", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = other, &dataplane.Connection{}
 		}, dataplane.Keep, dataplane.AgeUnknown},
-		{"a connection, and another node's pod has the address, with no times", func(e *Evidence) {
-			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, elsewhere, &dataplane.Connection{}
+		{"connection without timestamp, remote owner", func(e *Evidence) {
+			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, remote, &dataplane.Connection{}
 		}, dataplane.Keep, dataplane.AgeUnknown},
-		{"a connection that began when the pod was not started", func(e *Evidence) {
+		{"connection, pod start time unknown", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = other, &dataplane.Connection{Started: testutil.Epoch}
 		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"a connection that began just before the pod", func(e *Evidence) {
+		{"connection within start margin", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = &Claim{dataplane.PodHasAddress, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second)}
 		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"a connection that began long enough before the pod", func(e *Evidence) {
+		{"connection predates pod", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = &Claim{dataplane.PodHasAddress, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second - 1)}
 		}, dataplane.Remove, dataplane.OlderThanPod},
-		{"a connection that began long enough before another node's pod", func(e *Evidence) {
-			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
+		{"connection predates remote pod", func(e *Evidence) {
+			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster,
+				&Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Remove, dataplane.OlderThanPod},
-		{"a connection that began just before another node's pod", func(e *Evidence) {
-			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, &Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
+		{"connection within start margin of remote pod", func(e *Evidence) {
+			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster,
+				&Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch}
 		}, dataplane.Keep, dataplane.UsedElsewhere},
-		{"a connection, and an annotation holds the IP", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{dataplane.Annotated, "ns/b", testutil.Epoch}, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+		{"connection, IP annotated", func(e *Evidence) {
+			e.Claim, e.Entry.Connection = &Claim{dataplane.Annotated, "ns/b", testutil.Epoch},
+				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Keep, dataplane.Annotated},
-		{"a connection, and the node holds the IP", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{dataplane.HostAddress, "eth0", testutil.Epoch}, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+		{"connection, host IP", func(e *Evidence) {
+			e.Claim, e.Entry.Connection = &Claim{dataplane.HostAddress, "eth0", testutil.Epoch},
+				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Keep, dataplane.HostAddress},
-		{"a TCP connection of a pod that is ending", func(e *Evidence) {
+		{"TCP connection of terminating pod", func(e *Evidence) {
 			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{TCP: true}
 		}, dataplane.Keep, dataplane.Terminating},
-		{"an old TCP connection of a pod that is ending, and a pod holds the IP", func(e *Evidence) {
+		{"old TCP connection of terminating pod, IP reused", func(e *Evidence) {
 			e.PodTerminating, e.Claim, e.Entry.Connection = true, &Claim{dataplane.PodHasAddress, "ns/b", testutil.Epoch},
 				&dataplane.Connection{TCP: true, Started: testutil.Epoch.Add(-time.Hour)}
 		}, dataplane.Keep, dataplane.Terminating},
-		{"another connection of a pod that is ending", func(e *Evidence) {
+		{"non-TCP connection of terminating pod", func(e *Evidence) {
 			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{}
 		}, dataplane.Remove, dataplane.PodGone},
-		{"what is no connection, of a pod that is ending", func(e *Evidence) { e.PodTerminating = true }, dataplane.Remove, dataplane.PodGone},
+		{"non-connection entry of terminating pod", func(e *Evidence) { e.PodTerminating = true }, dataplane.Remove,
+			dataplane.PodGone},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			e := stale()
+			e := staleEvidence()
 			test.change(&e)
 			got := Decide(e)
 			if got.Verdict != test.verdict || got.Reason != test.reason {
-				t.Errorf("%s %s, want %s %s", got.Verdict, got.Reason, test.verdict, test.reason)
+				t.Errorf("got %s %s, want %s %s", got.Verdict, got.Reason, test.verdict, test.reason)
 			}
 			if got.Message == "" {
-				t.Error("no message")
+				t.Error("decision has no message")
 			}
 			if _, decided := Precheck(e); !decided && e.Queried && got.Reason == dataplane.BatchFull {
-				t.Error("a full batch needs nobody to be asked")
+				t.Error("expected Precheck to decide BatchFull")
 			}
 		})
 	}
 }
 
-// With all that speaks for each row at once the first one decides; without what speaks for that, the next.
+// TestDecideOrder verifies that rules apply in order of precedence. It disables the matching rule at each step.
 func TestDecideOrder(t *testing.T) {
-	e := stale()
+	e := staleEvidence()
 	e.Entry.Protected, e.Entry.Peer, e.Entry.Interface = "flags", true, 1
-	e.Now, e.BatchFull, e.Queried, e.QueryError = testutil.Epoch.Add(5*time.Second), true, false, "on fire"
+	e.Now, e.BatchFull, e.Queried, e.QueryError = testutil.Epoch.Add(5*time.Second), true, false, "injected error"
 	e.Scope, e.Claim, e.RemoteClaim = ScopeCluster, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"},
 		&Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
 	r := *e.Release
@@ -254,8 +270,8 @@ func TestDecideOrder(t *testing.T) {
 	released := &r
 	e.Release = nil
 	for _, row := range []struct {
-		reason dataplane.Reason // this row's
-		next   func()           // takes away what speaks for it
+		reason dataplane.Reason // expected at this step
+		next   func()           // disables the matching rule
 	}{
 		{dataplane.HostAddress, func() { e.Claim = nil }},
 		{dataplane.LossNotSeen, func() { e.Release, e.Claim = released, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }},
@@ -280,17 +296,17 @@ func TestDecideOrder(t *testing.T) {
 		{dataplane.PodGone, func() {}},
 	} {
 		if got := Decide(e); got.Reason != row.reason {
-			t.Fatalf("%s %s (%s), want %s", got.Verdict, got.Reason, got.Message, row.reason)
+			t.Fatalf("got %s %s (%s), want %s", got.Verdict, got.Reason, got.Message, row.reason)
 		}
 		row.next()
 	}
 }
 
-// The sentences name who lost the address, who has it, and what went wrong.
-func TestDecideSays(t *testing.T) {
+// TestDecideMessages verifies that messages name the releasing pod, the current owner or the error.
+func TestDecideMessages(t *testing.T) {
 	for _, test := range []struct {
 		change func(*Evidence)
-		words  string
+		want   string
 	}{
 		{func(e *Evidence) { e.Release.Reason = dataplane.AddressLost }, "pod ns/a no longer holds the IP"},
 		{func(e *Evidence) { e.Release.Reason = dataplane.PodFinished }, "pod ns/a has finished"},
@@ -299,10 +315,13 @@ func TestDecideSays(t *testing.T) {
 			e.Release.Reason, e.ScrubOnSandboxLoss = dataplane.SandboxLost, true
 		}, "the sandbox of pod ns/a no longer exists, but the pod status still lists the IP"},
 		{func(e *Evidence) { e.Release.Reason = dataplane.SandboxLost }, "set onSandboxLoss: Scrub to remove the entry"},
-		{func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) }, "pod ns/a was deleted; 4s of 10s grace period elapsed"},
-		{func(e *Evidence) { e.Release.NotBefore = testutil.Epoch.Add(time.Minute) }, "its containers may run until 2026-07-01T12:01:00Z"},
-		{func(e *Evidence) { e.QueryError = "the server was on fire" }, "the server was on fire"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }, "assigned to host interface eth0"},
+		{func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) },
+			"pod ns/a was deleted; 4s of 10s grace period elapsed"},
+		{func(e *Evidence) { e.Release.NotBefore = testutil.Epoch.Add(time.Minute) },
+			"its containers may run until 2026-07-01T12:01:00Z"},
+		{func(e *Evidence) { e.QueryError = "injected error" }, "injected error"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} },
+			"assigned to host interface eth0"},
 		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} }, "pod ns/b now holds the IP"},
 		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"} }, "an annotation of pod ns/b"},
 		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.SandboxExists, Owner: "a sandbox of pod ns/b"} },
@@ -320,40 +339,41 @@ func TestDecideSays(t *testing.T) {
 			e.Entry.Interface, e.Claim = 9, &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"}
 		},
 			"the entry refers to deleted interface 9"},
-		{func(e *Evidence) { e.Entry.Protected = "its flags say so" }, "its flags say so"},
+		{func(e *Evidence) { e.Entry.Protected = "host flag is set" }, "host flag is set"},
 		{func(e *Evidence) { e.Release, e.Claim = nil, &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} },
 			"ns/b holds the IP"},
 	} {
-		e := stale()
+		e := staleEvidence()
 		test.change(&e)
-		if got := Decide(e).Message; !strings.Contains(got, test.words) {
-			t.Errorf("%q does not say %q", got, test.words)
+		if got := Decide(e).Message; !strings.Contains(got, test.want) {
+			t.Errorf("message %q does not contain %q", got, test.want)
 		}
 	}
 }
 
-// slowRemove says when an entry may be removed, as one would tell it to an operator: only if all of this holds.
-func slowRemove(e Evidence) bool {
+// referenceShouldRemove is an independent implementation of Decide's Remove verdict for the fields that randomEvidence
+// sets.
+func referenceShouldRemove(e Evidence) bool {
 	if e.Release == nil {
 		return false
 	}
-	mayBeTouched := e.Entry.Protected == "" && !e.Entry.Peer
-	reallyLost := e.Release.Reason != dataplane.SandboxLost || e.ScrubOnSandboxLoss
-	containersEnded := !e.Now.Before(e.Release.NotBefore) || (e.HasRuntime && !e.SandboxMayExist)
-	waited := !e.Now.Before(e.Release.Since.Add(e.Grace)) && containersEnded && !e.BatchFull
-	answered := e.Queried && e.QueryError == ""
-	notTheNodes := e.Claim == nil || e.Claim.Reason != dataplane.HostAddress
-	namesNoInterface := e.Entry.Interface == 0
-	interfaceIsGone := !namesNoInterface && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
-	somebodyHasIt := e.Claim != nil || e.RemoteClaim != nil
-	everyoneAsked := e.Scope == ScopeNode || e.Release.Primary
-	provablyTheOldOnes := somebodyHasIt && interfaceIsGone
-	nobodys := !somebodyHasIt && everyoneAsked && (namesNoInterface || interfaceIsGone)
-	if c := e.Entry.Connection; c != nil && !provablyTheOldOnes {
+	unprotected := e.Entry.Protected == "" && !e.Entry.Peer
+	released := e.Release.Reason != dataplane.SandboxLost || e.ScrubOnSandboxLoss
+	containersStopped := !e.Now.Before(e.Release.NotBefore) || (e.HasRuntime && !e.SandboxMayExist)
+	waited := !e.Now.Before(e.Release.Since.Add(e.Grace)) && containersStopped && !e.BatchFull
+	confirmed := e.Queried && e.QueryError == ""
+	notHostIP := e.Claim == nil || e.Claim.Reason != dataplane.HostAddress
+	noInterface := e.Entry.Interface == 0
+	interfaceDeleted := !noInterface && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
+	claimed := e.Claim != nil || e.RemoteClaim != nil
+	lookupComplete := e.Scope == ScopeNode || e.Release.Primary
+	predatesOwner := claimed && interfaceDeleted
+	unowned := !claimed && lookupComplete && (noInterface || interfaceDeleted)
+	if c := e.Entry.Connection; c != nil && !predatesOwner {
 		if c.TCP && e.PodTerminating {
 			return false
 		}
-		pod := e.Claim // that has the address, and of which it is known since when
+		pod := e.Claim // the owner, if it can have a start time
 		if pod == nil {
 			pod = e.RemoteClaim
 		}
@@ -361,9 +381,9 @@ func slowRemove(e Evidence) bool {
 			pod = nil
 		}
 		timesAreKnown := pod != nil && !c.Started.IsZero() && !pod.Started.IsZero()
-		provablyTheOldOnes = timesAreKnown && pod.Started.Sub(c.Started) > time.Second
+		predatesOwner = timesAreKnown && pod.Started.Sub(c.Started) > time.Second
 	}
-	return mayBeTouched && reallyLost && waited && answered && notTheNodes && (provablyTheOldOnes || nobodys)
+	return unprotected && released && waited && confirmed && notHostIP && (predatesOwner || unowned)
 }
 
 func randomEvidence(r *rand.Rand) Evidence {
@@ -374,7 +394,8 @@ func randomEvidence(r *rand.Rand) Evidence {
 			Interface: []uint32{0, 1, 9}[r.IntN(3)]},
 		Scope: []Scope{ScopeNode, ScopeCluster}[r.IntN(2)], ScrubOnSandboxLoss: r.IntN(2) == 0, Grace: 10 * time.Second,
 		Now: seconds(60), BatchFull: rarely(), Queried: !rarely(),
-		Claim: []*Claim{nil, nil, nil, {Reason: dataplane.HostAddress, Owner: "h"}, {Reason: dataplane.PodHasAddress, Owner: "b"},
+		Claim: []*Claim{nil, nil, nil, {Reason: dataplane.HostAddress, Owner: "h"},
+			{Reason: dataplane.PodHasAddress, Owner: "b"},
 			{Reason: dataplane.Annotated, Owner: "b"}, {Reason: dataplane.SandboxExists, Owner: "b"}}[r.IntN(7)],
 		Interfaces: []map[uint32]bool{nil, {}, {1: true}, {1: true}}[r.IntN(4)],
 	}
@@ -391,7 +412,7 @@ func randomEvidence(r *rand.Rand) Evidence {
 		}
 	}
 	if rarely() {
-		e.QueryError = "on fire"
+		e.QueryError = "injected error"
 	}
 	if e.Scope == ScopeCluster && r.IntN(3) == 0 {
 		e.RemoteClaim = &Claim{Reason: dataplane.UsedElsewhere, Owner: "c"}
@@ -403,43 +424,43 @@ func randomEvidence(r *rand.Rand) Evidence {
 	}
 	if !rarely() {
 		e.Release = &podip.Release{Since: seconds(50), NotBefore: seconds(60), Primary: !rarely(),
-			Reason: []dataplane.Reason{dataplane.AddressLost, dataplane.PodFinished, dataplane.PodGone, dataplane.SandboxLost}[r.IntN(4)]}
+			Reason: []dataplane.Reason{dataplane.AddressLost, dataplane.PodFinished, dataplane.PodGone,
+				dataplane.SandboxLost}[r.IntN(4)]}
 	}
 	return e
 }
 
-func TestDecideAgreesWithPlainWords(t *testing.T) {
+func TestDecideMatchesReference(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	removed := 0
 	for range 200_000 {
 		e := randomEvidence(r)
-		got, want := Decide(e), slowRemove(e)
+		got, want := Decide(e), referenceShouldRemove(e)
 		if (got.Verdict == dataplane.Remove) != want {
-			t.Fatalf("Decide says %s %s, plain words say remove = %v: %+v, loss %+v", got.Verdict, got.Reason, want,
+			t.Fatalf("Decide() = %s %s, want remove = %v; evidence %+v, release %+v", got.Verdict, got.Reason, want,
 				e, e.Release)
 		}
 		if want {
 			removed++
 		}
-		// The first part of the table never settles on what only the second may say, and what it settles the answers do
-		// not change.
+		// Precheck never returns Remove, and agrees with Decide whenever it decides.
 		d, decided := Precheck(e)
 		if decided && (d.Verdict == dataplane.Remove || d != got) {
-			t.Fatalf("unasked %+v, asked %+v: %+v", d, got, e)
+			t.Fatalf("Precheck() = %+v, Decide() = %+v; evidence %+v", d, got, e)
 		}
-		// Nothing goes of which nobody was asked, whatever else is known.
+		// Removal always requires live queries.
 		e.Queried = false
 		if d := Decide(e); d.Verdict == dataplane.Remove {
-			t.Fatalf("removed without asking: %+v, loss %+v", e, e.Release)
+			t.Fatalf("got Remove without live queries; evidence %+v, release %+v", e, e.Release)
 		}
 	}
 	if removed < 5000 {
-		t.Errorf("only %d of the drawn entries could be removed: the test compares little", removed)
+		t.Errorf("insufficient coverage: got %d removals, want at least 5000", removed)
 	}
 }
 
-// Whose a connection is with an address that another pod has by now is told by its age, if the kernel keeps it.
-func TestDecideOnConnections(t *testing.T) {
+// TestDecideConnections verifies that connections of a reused IP are attributed by their start time.
+func TestDecideConnections(t *testing.T) {
 	noon := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	pod := podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}
 	for _, test := range []struct {
@@ -448,32 +469,33 @@ func TestDecideOnConnections(t *testing.T) {
 		want   dataplane.Verdict
 		reason dataplane.Reason
 	}{
-		{"nobody holds the IP", func(*Evidence) {}, dataplane.Remove, dataplane.AddressLost},
-		{"its pod is still ending", func(e *Evidence) { e.PodTerminating = true }, dataplane.Keep, dataplane.Terminating},
-		{"UDP of a pod that is still ending", func(e *Evidence) { e.PodTerminating, e.Entry.Connection.TCP = true, false },
+		{"no owner", func(*Evidence) {}, dataplane.Remove, dataplane.AddressLost},
+		{"TCP, pod terminating", func(e *Evidence) { e.PodTerminating = true }, dataplane.Keep, dataplane.Terminating},
+		{"UDP, pod terminating", func(e *Evidence) { e.PodTerminating, e.Entry.Connection.TCP = true, false },
 			dataplane.Remove, dataplane.AddressLost},
-		{"begun before the pod that has it now", func(e *Evidence) {
+		{"predates local owner", func(e *Evidence) {
 			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
 		}, dataplane.Remove, dataplane.OlderThanPod},
-		{"begun before the pod elsewhere that has it now", func(e *Evidence) {
+		{"predates remote owner", func(e *Evidence) {
 			e.RemoteClaim = &Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
 		}, dataplane.Remove, dataplane.OlderThanPod},
-		{"less than a second before it", func(e *Evidence) {
+		{"within start margin", func(e *Evidence) {
 			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
 		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"after it", func(e *Evidence) {
+		{"newer than owner", func(e *Evidence) {
 			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-time.Minute)}
 		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"nobody knows when that pod began", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} },
+		{"pod start time unknown", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} },
 			dataplane.Keep, dataplane.PodHasAddress},
-		{"nobody knows when it was begun", func(e *Evidence) {
-			e.Claim, e.Entry.Connection.Started = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon}, time.Time{}
+		{"connection start time unknown", func(e *Evidence) {
+			e.Claim, e.Entry.Connection.Started = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b",
+				Started: noon}, time.Time{}
 		}, dataplane.Keep, dataplane.AgeUnknown},
-		{"an annotation has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b", Started: noon} },
+		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b", Started: noon} },
 			dataplane.Keep, dataplane.Annotated},
-		{"the node has it", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0", Started: noon} },
+		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0", Started: noon} },
 			dataplane.Keep, dataplane.HostAddress},
-		{"no connection", func(e *Evidence) {
+		{"not a connection", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon}, nil
 		}, dataplane.Keep, dataplane.PodHasAddress},
 	} {
@@ -486,7 +508,7 @@ func TestDecideOnConnections(t *testing.T) {
 		}
 		test.change(&e)
 		if d := Decide(e); d.Verdict != test.want || d.Reason != test.reason {
-			t.Errorf("%s: %s %s (%s), want %s %s", test.name, d.Verdict, d.Reason, d.Message, test.want, test.reason)
+			t.Errorf("%s: got %s %s (%s), want %s %s", test.name, d.Verdict, d.Reason, d.Message, test.want, test.reason)
 		}
 	}
 }

@@ -23,31 +23,31 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// A fakeCluster is an API server. What it has need not be what the Scrubber was told.
+// fakeCluster is a fake API server. Its pods may differ from the Scrubber's cache. It is safe for concurrent use.
 type fakeCluster struct {
-	mu              sync.Mutex
-	here, elsewhere map[string]podip.Pod // by UID
-	err             error
-	errWith         map[netip.Addr]error
-	policies        map[string][]string // that select a pod, by UID
-	questions       []string
-	cidrErr         error
-	answered        func(question string) // what happens right after an answer
+	mu                    sync.Mutex
+	localPods, remotePods map[string]podip.Pod // by UID
+	err                   error
+	errByIP               map[netip.Addr]error
+	policies              map[string][]string // names of the selecting policies, by pod UID
+	requests              []string
+	cidrErr               error
+	afterResponse         func(question string) // called without mu once the response is computed
 }
 
-func (c *fakeCluster) ask(question string, pods map[string]podip.Pod, which func(*podip.Pod) bool) ([]podip.Pod, error) {
+func (c *fakeCluster) listPods(request string, pods map[string]podip.Pod, match func(*podip.Pod) bool) ([]podip.Pod, error) {
 	c.mu.Lock()
-	c.questions = append(c.questions, question)
-	err, answered := c.err, c.answered
+	c.requests = append(c.requests, request)
+	err, afterResponse := c.err, c.afterResponse
 	var found []podip.Pod
 	for _, uid := range slices.Sorted(maps.Keys(pods)) {
-		if p := pods[uid]; which(&p) {
+		if p := pods[uid]; match(&p) {
 			found = append(found, p)
 		}
 	}
 	c.mu.Unlock()
-	if answered != nil {
-		answered(question)
+	if afterResponse != nil {
+		afterResponse(request)
 	}
 	if err != nil {
 		return nil, err
@@ -56,30 +56,30 @@ func (c *fakeCluster) ask(question string, pods map[string]podip.Pod, which func
 }
 
 func (c *fakeCluster) ListNodePods(context.Context) ([]podip.Pod, error) {
-	return c.ask("node", c.here, func(*podip.Pod) bool { return true })
+	return c.listPods("node", c.localPods, func(*podip.Pod) bool { return true })
 }
 
 func (c *fakeCluster) ListPodsByIP(_ context.Context, a netip.Addr) ([]podip.Pod, error) {
 	c.mu.Lock()
-	err, all := c.errWith[a], maps.Clone(c.here)
-	maps.Copy(all, c.elsewhere)
+	err, all := c.errByIP[a], maps.Clone(c.localPods)
+	maps.Copy(all, c.remotePods)
 	c.mu.Unlock()
-	pods, also := c.ask(a.String(), all, func(p *podip.Pod) bool { return len(p.IPs) > 0 && p.IPs[0] == a })
-	return pods, errors.Join(err, also)
+	pods, listErr := c.listPods(a.String(), all, func(p *podip.Pod) bool { return len(p.IPs) > 0 && p.IPs[0] == a })
+	return pods, errors.Join(err, listErr)
 }
 
 func (c *fakeCluster) ListPoliciesForPod(_ context.Context, pod podip.PodRef) ([]string, error) {
-	found, err := c.ask("policies of "+pod.Name, c.here, func(p *podip.Pod) bool { return p.UID == pod.UID })
+	found, err := c.listPods("policies of "+pod.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == pod.UID })
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if err == nil && len(found) == 0 {
-		err = errors.New("there is no such pod")
+		err = errors.New("no such pod")
 	}
 	return c.policies[pod.UID], err
 }
 
 func (c *fakeCluster) getPod(_ context.Context, ref podip.PodRef) (podip.Pod, error) {
-	pods, err := c.ask("get "+ref.Name, c.here, func(p *podip.Pod) bool { return p.UID == ref.UID })
+	pods, err := c.listPods("get "+ref.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == ref.UID })
 	if len(pods) == 0 {
 		return podip.Pod{}, cmp.Or(err, errors.New("pod not found"))
 	}
@@ -92,34 +92,34 @@ func (c *fakeCluster) PodCIDRs(context.Context) ([]netip.Prefix, error) {
 	return []netip.Prefix{netip.MustParsePrefix("10.0.0.0/24")}, c.cidrErr
 }
 
-// A fakeRuntime is a container runtime.
+// fakeRuntime is a fake container runtime. It is safe for concurrent use.
 type fakeRuntime struct {
 	mu        sync.Mutex
 	sandboxes []podip.Sandbox
 	err       error
-	asked     int
+	calls     int
 }
 
 func (r *fakeRuntime) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.asked++; r.err != nil {
+	if r.calls++; r.err != nil {
 		return nil, r.err
 	}
 	return slices.Clone(r.sandboxes), nil
 }
 
-// has sets which sandboxes there are besides that of Z, as "A 10.0.0.1", or "A ended 10.0.0.1" of one whose network is
-// still there.
-func (r *fakeRuntime) has(sandboxes ...string) {
+// setSandboxes replaces all sandboxes except that of pod Z. A spec is "A 10.0.0.1", or "A stopped 10.0.0.1" for a
+// stopped sandbox whose network has not been torn down.
+func (r *fakeRuntime) setSandboxes(sandboxes ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.sandboxes = []podip.Sandbox{{Pod: podip.PodRef{Namespace: "ns", Name: "z", UID: "Z"}, Ready: true}}
 	for _, text := range sandboxes {
-		words := strings.Fields(text)
-		s := podip.Sandbox{Pod: podip.PodRef{Namespace: "ns", Name: strings.ToLower(words[0]), UID: words[0]}, Ready: true}
-		for _, w := range words[1:] {
-			if w == "ended" {
+		fields := strings.Fields(text)
+		s := podip.Sandbox{Pod: podip.PodRef{Namespace: "ns", Name: strings.ToLower(fields[0]), UID: fields[0]}, Ready: true}
+		for _, w := range fields[1:] {
+			if w == "stopped" {
 				s.Ready = false
 				continue
 			}
@@ -129,15 +129,14 @@ func (r *fakeRuntime) has(sandboxes ...string) {
 	}
 }
 
-func (r *fakeRuntime) fail(err error) {
+func (r *fakeRuntime) setError(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.err = err
 }
 
-// A scene is a Scrubber at work on tables in memory, with an API server and a node of its own, in a bubble with a clock
-// of its own.
-type scene struct {
+// fixture runs a Scrubber against in-memory tables, a fake API server and a fake host.
+type fixture struct {
 	*testing.T
 	*Scrubber
 	dir            string
@@ -148,39 +147,42 @@ type scene struct {
 	targets        []Target
 	grace          time.Duration
 	limit          int
-	runtime        *fakeRuntime // nil: none is asked
+	runtime        *fakeRuntime // nil if no runtime is configured
 	logs           *observer.ObservedLogs
-	stop           context.CancelFunc
-	ended          chan struct{}
+	cancel         context.CancelFunc
+	done           chan struct{}
 
-	mu       sync.Mutex
-	host     dataplane.HostState
-	hostErr  error
-	told     [][]TargetReport // a list for each pass
-	passedAt []time.Duration  // since the scene began
-	recorder Recorder
-	begun    time.Time
+	mu         sync.Mutex
+	host       dataplane.HostState
+	hostErr    error
+	reports    [][]TargetReport // one element per sweep
+	sweepTimes []time.Duration  // relative to startTime
+	recorder   Recorder
+	startTime  time.Time
 }
 
-// onScene plays a test. targets are as "t", "t cluster", "t scrub" (when a sandbox is lost), "t report"; none: "t".
-func onScene(t *testing.T, targets string, do func(*scene)) {
+// withFixture runs fn with a started, synced Scrubber in a synctest bubble. targets is a comma-separated list of names,
+// each followed by any of "cluster", "scrub" (on sandbox loss) and "report". It defaults to "t".
+func withFixture(t *testing.T, targets string, fn func(*fixture)) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, dir, targets)
+		s := newFixture(t, dir, targets)
 		s.start()
 		s.MarkSynced()
 		s.configure()
-		synctest.Wait() // the first look is over: nobody reads what the test sets now
-		do(s)
-		s.end()
+		synctest.Wait() // finish the initial sweep so that it does not race with fn
+		fn(s)
+		s.shutDown()
 	})
 }
 
-func newScene(t *testing.T, dir, targets string) *scene {
-	s := &scene{
-		T: t, sets: newFakeSets(), dir: dir, grace: 10 * time.Second, limit: 64, tables: map[string]*memTable{}, begun: time.Now(),
-		api: &fakeCluster{here: map[string]podip.Pod{}, elsewhere: map[string]podip.Pod{}, errWith: map[netip.Addr]error{}},
+func newFixture(t *testing.T, dir, targets string) *fixture {
+	s := &fixture{
+		T: t, sets: newFakeSets(), dir: dir, grace: 10 * time.Second, limit: 64, tables: map[string]*memTable{},
+		startTime: time.Now(),
+		api: &fakeCluster{localPods: map[string]podip.Pod{}, remotePods: map[string]podip.Pod{},
+			errByIP: map[netip.Addr]error{}},
 		host: dataplane.HostState{IPs: map[netip.Addr]string{testutil.IP("192.168.0.1"): "eth0"},
 			Interfaces: map[uint32]bool{1: true, 2: true}},
 		recorder: func() (func() error, error) { return func() error { return nil }, nil },
@@ -189,10 +191,10 @@ func newScene(t *testing.T, dir, targets string) *scene {
 		targets = "t"
 	}
 	for _, line := range strings.Split(targets, ",") {
-		words := strings.Fields(line)
-		table := newMemTable(t, words[0])
-		target := Target{Name: words[0], Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}
-		for _, w := range words[1:] {
+		fields := strings.Fields(line)
+		table := newMemTable(t, fields[0])
+		target := Target{Name: fields[0], Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}
+		for _, w := range fields[1:] {
 			switch w {
 			case "cluster":
 				target.Scope = ScopeCluster
@@ -201,16 +203,16 @@ func newScene(t *testing.T, dir, targets string) *scene {
 			case "report":
 				target.Enforce = false
 			default:
-				t.Fatalf("what is a target %s?", w)
+				t.Fatalf("unknown target option %q", w)
 			}
 		}
-		s.tables[words[0]], s.targets = table, append(s.targets, target)
+		s.tables[fields[0]], s.targets = table, append(s.targets, target)
 	}
 	return s
 }
 
-// start starts an agent on what the one before left.
-func (s *scene) start() {
+// start runs a new Scrubber on the existing journal and tables.
+func (s *fixture) start() {
 	s.Helper()
 	core, logs := observer.New(zap.InfoLevel)
 	s.logs = logs
@@ -225,7 +227,8 @@ func (s *scene) start() {
 		Host: func() (dataplane.HostState, error) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			return dataplane.HostState{IPs: maps.Clone(s.host.IPs), Interfaces: maps.Clone(s.host.Interfaces), Routes: s.host.Routes}, s.hostErr
+			return dataplane.HostState{IPs: maps.Clone(s.host.IPs), Interfaces: maps.Clone(s.host.Interfaces),
+				Routes: s.host.Routes}, s.hostErr
 		},
 		Recorder: func() (func() error, error) {
 			s.mu.Lock()
@@ -236,7 +239,7 @@ func (s *scene) start() {
 		OnReports: func(reports []TargetReport, _ time.Duration) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			s.told, s.passedAt = append(s.told, reports), append(s.passedAt, time.Since(s.begun))
+			s.reports, s.sweepTimes = append(s.reports, reports), append(s.sweepTimes, time.Since(s.startTime))
 		},
 	})
 	if err != nil {
@@ -244,16 +247,16 @@ func (s *scene) start() {
 	}
 	s.Scrubber = scrubber
 	ctx, stop := context.WithCancel(context.Background())
-	s.stop, s.ended = stop, make(chan struct{})
+	s.cancel, s.done = stop, make(chan struct{})
 	go func() {
-		defer close(s.ended)
+		defer close(s.done)
 		if err := scrubber.Run(ctx); err != nil {
 			s.Error(err)
 		}
 	}()
 }
 
-func (s *scene) configure() {
+func (s *fixture) configure() {
 	if s.runtime == nil {
 		s.Configure(s.targets, s.grace, s.limit, nil)
 		return
@@ -261,135 +264,135 @@ func (s *scene) configure() {
 	s.Configure(s.targets, s.grace, s.limit, s.runtime)
 }
 
-// end stops the agent.
-func (s *scene) end() {
+// shutDown stops the Scrubber and checks that Run returns.
+func (s *fixture) shutDown() {
 	s.Helper()
-	s.stop()
+	s.cancel()
 	synctest.Wait()
 	select {
-	case <-s.ended:
+	case <-s.done:
 	default:
-		s.Error("Run does not end")
+		s.Error("Run did not return after cancellation")
 	}
 }
 
-// wait lets time pass. What the test has set before, without a lock, a pass that begins then sees.
-func (s *scene) wait(d time.Duration) {
+// wait advances the fake clock by d. The test's earlier writes happen before any sweep that starts during the wait.
+func (s *fixture) wait(d time.Duration) {
 	if s.Scrubber != nil {
-		s.Releases() // takes the lock that a pass takes too
+		s.Releases() // synchronizes with sweeps through the Scrubber's lock
 	}
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// inAPI gives the API server pods, in the words of podOfWords, of which the Scrubber is not told.
-func (s *scene) inAPI(pods ...string) {
+// setAPIPods stores pods in the API server without notifying the Scrubber. See testutil.ParsePod for the format.
+func (s *fixture) setAPIPods(pods ...string) {
 	s.api.mu.Lock()
 	defer s.api.mu.Unlock()
 	for _, p := range pods {
-		words := strings.Fields(p)
-		s.api.here[words[0]] = testutil.ParsePod(words[0], words[1:])
+		fields := strings.Fields(p)
+		s.api.localPods[fields[0]] = testutil.ParsePod(fields[0], fields[1:])
 	}
 }
 
-// see gives the API server pods, and tells the Scrubber of them.
-func (s *scene) see(pods ...string) {
-	s.inAPI(pods...)
+// updatePods stores pods in the API server and notifies the Scrubber.
+func (s *fixture) updatePods(pods ...string) {
+	s.setAPIPods(pods...)
 	for _, p := range pods {
-		words := strings.Fields(p)
-		pod := testutil.ParsePod(words[0], words[1:])
+		fields := strings.Fields(p)
+		pod := testutil.ParsePod(fields[0], fields[1:])
 		pod.Identity = pod.Identity.Bounded()
 		s.UpdatePod(pod)
 	}
 }
 
-// outOfAPI takes pods away, of which the Scrubber is not told.
-func (s *scene) outOfAPI(uids ...string) {
+// deleteAPIPods deletes pods from the API server without notifying the Scrubber.
+func (s *fixture) deleteAPIPods(uids ...string) {
 	s.api.mu.Lock()
 	defer s.api.mu.Unlock()
 	for _, uid := range uids {
-		delete(s.api.here, uid)
+		delete(s.api.localPods, uid)
 	}
 }
 
-// gone takes pods away, and tells the Scrubber of it.
-func (s *scene) gone(uids ...string) {
-	s.outOfAPI(uids...)
+// deletePods deletes pods from the API server and notifies the Scrubber.
+func (s *fixture) deletePods(uids ...string) {
+	s.deleteAPIPods(uids...)
 	for _, uid := range uids {
 		s.DeletePod(uid)
 	}
 }
 
-// there gives the API server a pod of another node.
-func (s *scene) there(pod string) {
+// setRemotePod stores a pod of another node in the API server.
+func (s *fixture) setRemotePod(pod string) {
 	s.api.mu.Lock()
 	defer s.api.mu.Unlock()
-	words := strings.Fields(pod)
-	s.api.elsewhere[words[0]] = testutil.ParsePod(words[0], words[1:])
+	fields := strings.Fields(pod)
+	s.api.remotePods[fields[0]] = testutil.ParsePod(fields[0], fields[1:])
 }
 
-// fail makes the API server fail; nil: no longer.
-func (s *scene) fail(err error) {
+// setAPIError makes pod and policy requests fail with err. nil clears the error.
+func (s *fixture) setAPIError(err error) {
 	s.api.mu.Lock()
 	defer s.api.mu.Unlock()
 	s.api.err = err
 }
 
-// onAnswer sets what happens right after an answer of the API server.
-func (s *scene) onAnswer(do func(question string)) {
+// onResponse sets a hook that runs after each API response is computed.
+func (s *fixture) onResponse(fn func(request string)) {
 	s.api.mu.Lock()
 	defer s.api.mu.Unlock()
-	s.api.answered = do
+	s.api.afterResponse = fn
 }
 
-// asked are the questions since the last call.
-func (s *scene) asked() string {
+// drainRequests returns the API requests since the last call.
+func (s *fixture) drainRequests() string {
 	s.api.mu.Lock()
 	defer s.api.mu.Unlock()
-	all := strings.Join(s.api.questions, " ")
-	s.api.questions = nil
+	all := strings.Join(s.api.requests, " ")
+	s.api.requests = nil
 	return all
 }
 
-func (s *scene) setHost(change func(*dataplane.HostState), err error) {
+func (s *fixture) setHost(change func(*dataplane.HostState), err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	change(&s.host)
 	s.hostErr = err
 }
 
-func (s *scene) record(r Recorder) {
+func (s *fixture) setRecorder(r Recorder) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.recorder = r
 }
 
-// passes are when passes ended since the last call.
-func (s *scene) passes() string {
+// drainSweepTimes returns the completion times of the sweeps since the last call.
+func (s *fixture) drainSweepTimes() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var at []string
-	for _, p := range s.passedAt {
+	for _, p := range s.sweepTimes {
 		at = append(at, p.String())
 	}
-	s.passedAt = nil
+	s.sweepTimes = nil
 	return strings.Join(at, " ")
 }
 
-// holds checks what a table has.
-func (s *scene) holds(table, texts string) {
+// expectEntries checks a table's entries, given as a sorted, space-separated list.
+func (s *fixture) expectEntries(table, texts string) {
 	s.Helper()
-	if got := s.tables[table].texts(); got != texts {
-		s.Errorf("after %s table %s has [%s], want [%s]", time.Since(s.begun), table, got, texts)
+	if got := s.tables[table].entryTexts(); got != texts {
+		s.Errorf("after %s table %s has [%s], want [%s]", time.Since(s.startTime), table, got, texts)
 	}
 }
 
-// last is what the last pass said of an entry.
-func (s *scene) last(target, text string) (Finding, bool) {
+// lastFinding returns the latest sweep's finding for an entry.
+func (s *fixture) lastFinding(target, text string) (Finding, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if len(s.told) > 0 {
-		for _, report := range s.told[len(s.told)-1] {
+	if len(s.reports) > 0 {
+		for _, report := range s.reports[len(s.reports)-1] {
 			for _, f := range report.Findings {
 				if report.Target == target && f.Text == text {
 					return f, true
@@ -400,11 +403,11 @@ func (s *scene) last(target, text string) (Finding, bool) {
 	return Finding{}, false
 }
 
-// said checks what the last pass said of an entry: its verdict, reason, and whether it was removed. An empty one:
-// nothing.
-func (s *scene) said(target, text, want string) Finding {
+// expectFinding checks and returns the latest sweep's finding for an entry. want is "<verdict> <reason>[, removed]", or
+// empty for no finding.
+func (s *fixture) expectFinding(target, text, want string) Finding {
 	s.Helper()
-	f, found := s.last(target, text)
+	f, found := s.lastFinding(target, text)
 	got := ""
 	if found {
 		got = string(f.Verdict) + " " + string(f.Reason)
@@ -413,41 +416,44 @@ func (s *scene) said(target, text, want string) Finding {
 		}
 	}
 	if got != want {
-		s.Errorf("after %s of %s in %s was said %q (%s), want %q", time.Since(s.begun), text, target, got, f.Message,
+		s.Errorf("after %s: finding for %s in %s is %q (%s), want %q", time.Since(s.startTime), text, target, got, f.Message,
 			want)
 	}
 	return f
 }
 
-// state checks how the last pass found a target.
-func (s *scene) state(target string, want dataplane.TableState, words string) {
+// expectState checks a target's state and message in the latest sweep.
+func (s *fixture) expectState(target string, want dataplane.TableState, wantMessage string) {
 	s.Helper()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for _, report := range s.told[len(s.told)-1] {
-		if report.Target == target && (report.State != want || !strings.Contains(report.Message, words)) {
-			s.Errorf("%s is %s: %q, want %s: %q", target, report.State, report.Message, want, words)
+	for _, report := range s.reports[len(s.reports)-1] {
+		if report.Target == target && (report.State != want || !strings.Contains(report.Message, wantMessage)) {
+			s.Errorf("%s is %s: %q, want %s: %q", target, report.State, report.Message, want, wantMessage)
 		}
 	}
 }
 
-// lost checks which losses there are, as "A 10.0.0.1".
-func (s *scene) lost(want string) {
+// expectReleases checks the pending releases, given as "A 10.0.0.1, B 10.0.0.2".
+func (s *fixture) expectReleases(want string) {
 	s.Helper()
 	var got []string
 	for _, r := range s.Releases() {
 		got = append(got, fmt.Sprint(r.Pod.UID, " ", r.IP))
 	}
 	if strings.Join(got, ", ") != want {
-		s.Errorf("after %s lost are [%s], want [%s]", time.Since(s.begun), strings.Join(got, ", "), want)
+		s.Errorf("after %s: got releases [%s], want [%s]", time.Since(s.startTime), strings.Join(got, ", "), want)
 	}
 }
 
-// removals are the entries of which was logged that they go.
-func (s *scene) removals() string {
+// loggedRemovals returns the target and entry of each "removing" log record.
+func (s *fixture) loggedRemovals() string {
 	var texts []string
 	for _, e := range s.logs.FilterMessage("removing").All() {
 		texts = append(texts, fmt.Sprint(e.ContextMap()["target"], " ", e.ContextMap()["entry"]))
 	}
 	return strings.Join(texts, ", ")
 }
+
+// sleep blocks for d. Unlike wait, it can be called from any goroutine.
+func (s *fixture) sleep(d time.Duration) { time.Sleep(d) }

@@ -9,20 +9,21 @@ import (
 	"github.com/unstale/unstale/dataplane/hns"
 )
 
-// onOrphans plays a test with an agent that deletes the endpoints that no container has.
-func onOrphans(t *testing.T, do func(*scene, *fakeHNS), orphans ...hns.Endpoint) {
+// withOrphans runs fn with a Scrubber that deletes orphaned (unattached) HNS endpoints.
+func withOrphans(t *testing.T, fn func(*fixture, *fakeHNS), orphans ...hns.Endpoint) {
 	t.Helper()
-	onScene(t, "", func(s *scene) {
+	withFixture(t, "", func(s *fixture) {
 		service := &fakeHNS{orphans: orphans}
-		s.targets = []Target{{Name: hns.OrphanTargetName, Table: hns.OrphanTable{Client: hns.NewClient(service)}, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode,
+		s.targets = []Target{{Name: hns.OrphanTargetName, Table: hns.OrphanTable{Client: hns.NewClient(service)},
+			Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode,
 			Enforce: true}}
 		s.configure()
 		s.wait(time.Second)
-		do(s, service)
+		fn(s, service)
 	})
 }
 
-func (f *fakeHNS) orphaned() string {
+func (f *fakeHNS) orphanIDs() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var ids []string
@@ -32,91 +33,91 @@ func (f *fakeHNS) orphaned() string {
 	return strings.Join(ids, " ")
 }
 
-// An endpoint that no container has goes a grace after its pod has ended, and only if nobody has its address, or may be
-// about to get it.
-func TestWhichOrphansGo(t *testing.T) {
+// TestHNSOrphanDeletion verifies that an orphaned endpoint is deleted after the grace period, unless a pod holds one of
+// its IPs or is waiting for an IP.
+func TestHNSOrphanDeletion(t *testing.T) {
 	for _, test := range []struct {
-		name, now string // the pods when A has lost the address
-		want      string // the endpoints that stay
-		says      string // of the first one, if it stays
+		name, pods  string // pods holds the updates in which A releases the IP
+		want        string // remaining endpoints
+		wantFinding string // for endpoint E, if it is kept
 	}{
-		{"its pod has ended", "A failed", "other", ""},
-		{"another one lives, with an address of its own", "A failed, B run 10.0.0.3", "other", ""},
-		{"one on the node's network has no address", "A failed, B run host", "other", ""},
-		{"its pod lives, without an address", "A run", "E other", "Keep Unconfirmed"},
-		{"another pod has the address", "A failed, B run 10.0.0.1", "E other", "Keep PodHasAddress"},
-		{"another pod has its second address", "A failed, B run fd00::1", "E other", "Keep PodHasAddress"},
-		{"a pod is just being started", "A failed, B pending", "E other", "Keep Unconfirmed"},
+		{"pod finished", "A failed", "other", ""},
+		{"unrelated pod", "A failed, B run 10.0.0.3", "other", ""},
+		{"hostNetwork pod without an IP", "A failed, B run host", "other", ""},
+		{"pod running without an IP", "A run", "E other", "Keep Unconfirmed"},
+		{"IP reused", "A failed, B run 10.0.0.1", "E other", "Keep PodHasAddress"},
+		{"secondary IP reused", "A failed, B run fd00::1", "E other", "Keep PodHasAddress"},
+		{"pending pod", "A failed, B pending", "E other", "Keep Unconfirmed"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			onOrphans(t, func(s *scene, service *fakeHNS) {
-				s.see("A run 10.0.0.1")
+			withOrphans(t, func(s *fixture, service *fakeHNS) {
+				s.updatePods("A run 10.0.0.1")
 				s.wait(time.Second)
-				s.see(strings.Split(test.now, ", ")...)
+				s.updatePods(strings.Split(test.pods, ", ")...)
 				s.wait(9 * time.Second)
-				if got := service.orphaned(); got != "E other" {
-					t.Errorf("before the grace was over there were only %q", got)
+				if got := service.orphanIDs(); got != "E other" {
+					t.Errorf("got endpoints %q during the grace period, want both", got)
 				}
 				s.wait(2 * time.Second)
-				if got := service.orphaned(); got != test.want {
-					t.Errorf("there are %q, want %q", got, test.want)
+				if got := service.orphanIDs(); got != test.want {
+					t.Errorf("got endpoints %q, want %q", got, test.want)
 				}
-				if test.says != "" {
-					s.said(hns.OrphanTargetName, "the endpoint itself", test.says)
+				if test.wantFinding != "" {
+					s.expectFinding(hns.OrphanTargetName, "the endpoint itself", test.wantFinding)
 				}
-			}, endpointOf("E", "10.0.0.1 fd00::1"), endpointOf("other", "10.0.0.9"))
+			}, newEndpoint("E", "10.0.0.1 fd00::1"), newEndpoint("other", "10.0.0.9"))
 		})
 	}
 }
 
-// What happens to an endpoint without a container in the moment of its deletion.
-func TestOrphansInTheMomentOfDeletion(t *testing.T) {
+// TestHNSOrphanDeletionRaces verifies that orphan deletion handles concurrent changes and errors.
+func TestHNSOrphanDeletionRaces(t *testing.T) {
 	for _, test := range []struct {
-		name string
-		does func(s *scene, service *fakeHNS, call string) error
-		soon string // those that are there then
-		says string
+		name        string
+		inject      func(s *fixture, service *fakeHNS, call string) error
+		wantFirst   string // orphans after the first sweep
+		wantFinding string
 	}{
-		{"a container gets it", func(_ *scene, service *fakeHNS, call string) error {
-			if strings.Count(strings.Join(service.calls, " "), call) == 2 { // the list right before
+		{"endpoint attached", func(_ *fixture, service *fakeHNS, call string) error {
+			if strings.Count(strings.Join(service.calls, " "), call) == 2 { // the list that precedes the deletion
 				service.orphans = nil
 			}
 			return nil
 		}, "", "Wait Changed"},
-		{"it fails", func(_ *scene, _ *fakeHNS, call string) error {
+		{"deletion fails", func(_ *fixture, _ *fakeHNS, call string) error {
 			if call == "delete E" {
 				return errors.New("busy")
 			}
 			return nil
 		}, "E", "Keep Unconfirmed"},
-		{"a pod comes", func(s *scene, _ *fakeHNS, call string) error {
+		{"IP reused", func(s *fixture, _ *fakeHNS, call string) error {
 			if call == "delete E" {
-				s.inAPI("B run 10.0.0.1")
+				s.setAPIPods("B run 10.0.0.1")
 			}
 			return nil
 		}, "", "Keep PodHasAddress, removed"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			onOrphans(t, func(s *scene, service *fakeHNS) {
-				s.see("A run 10.0.0.1")
-				s.see("A failed")
-				service.set(func() {
+			withOrphans(t, func(s *fixture, service *fakeHNS) {
+				s.updatePods("A run 10.0.0.1")
+				s.updatePods("A failed")
+				service.withLock(func() {
 					service.before = func(call string) (err error) {
-						service.set(func() { err = test.does(s, service, call) })
+						service.withLock(func() { err = test.inject(s, service, call) })
 						return err
 					}
 				})
 				s.wait(10 * time.Second)
-				if got := service.orphaned(); got != test.soon {
-					t.Errorf("there are %q, want %q", got, test.soon)
+				if got := service.orphanIDs(); got != test.wantFirst {
+					t.Errorf("got endpoints %q, want %q", got, test.wantFirst)
 				}
-				s.said(hns.OrphanTargetName, "the endpoint itself", test.says)
-				service.set(func() { service.before = nil })
+				s.expectFinding(hns.OrphanTargetName, "the endpoint itself", test.wantFinding)
+				service.withLock(func() { service.before = nil })
 				s.wait(5 * time.Minute)
-				if got := service.orphaned(); got != "" {
-					t.Errorf("later there are %q", got)
+				if got := service.orphanIDs(); got != "" {
+					t.Errorf("got endpoints %q after retries, want none", got)
 				}
-			}, endpointOf("E", "10.0.0.1"))
+			}, newEndpoint("E", "10.0.0.1"))
 		})
 	}
 }

@@ -19,42 +19,41 @@ import (
 // otherNamespacePod reuses the IP of pod A. No policy of A's namespace can select it.
 const otherNamespacePod = "N run 10.0.0.1 namespace=other"
 
-// A fakeHNS is a Host Networking Service in memory.
+// fakeHNS is an in-memory Host Networking Service. It is safe for concurrent use.
 type fakeHNS struct {
 	mu        sync.Mutex
 	endpoints []hns.Endpoint
 	orphans   []hns.Endpoint
 	calls     []string
-	// before is what happens before a call does its work: it may wait, change the endpoints, or let the call fail. It
-	// runs without mu.
-	before func(call string) error
-	// halfway lets a Replace end with an error when it has taken away all that there was.
-	halfway bool
+	// before runs at the start of each call, without mu. It may block, modify the endpoints or fail the call.
+	before func(recordCall string) error
+	// failPartway makes Replace drop all policies and then fail.
+	failPartway bool
 }
 
-// rule is an ACL with things that no program here knows.
-func rule(id string) hns.Policy {
+// newACL returns an ACL with an unknown field, which updates must preserve.
+func newACL(id string) hns.Policy {
 	return hns.Policy{Type: hns.PolicyTypeACL, Settings: fmt.Sprintf(`{"Future": [1, 2.50, "<>"],"Id":"%s","Action":"Block","Direction":"In"}`,
 		id)}
 }
 
-// endpointOf is an endpoint with ACLs of those Ids, and with what every pod has besides.
-func endpointOf(id, address string, acls ...string) hns.Endpoint {
+// newEndpoint returns an endpoint with baseline policies and ACLs with the given IDs.
+func newEndpoint(id, address string, acls ...string) hns.Endpoint {
 	e := hns.Endpoint{ID: id, Policies: []hns.Policy{
 		{Type: "OutBoundNAT", Settings: `{"Exceptions":["10.0.0.0/8"]}`}, {Type: "L2Driver", Settings: ""},
 		{Type: "SomethingNew", Settings: `{"Id":"azure-acl-ns-web"}`},
-		{Type: hns.PolicyTypeACL, Settings: `{"Action":"Allow","Direction":"Out","Priority":65500}`}, rule("azure-acl-baseallowinswitch"),
+		{Type: hns.PolicyTypeACL, Settings: `{"Action":"Allow","Direction":"Out","Priority":65500}`}, newACL("azure-acl-baseallowinswitch"),
 	}}
 	for _, a := range strings.Fields(address) {
 		e.IPs = append(e.IPs, testutil.IP(a))
 	}
 	for _, acl := range acls {
-		e.Policies = append(e.Policies, rule(acl))
+		e.Policies = append(e.Policies, newACL(acl))
 	}
 	return e
 }
 
-func (f *fakeHNS) call(call string) error {
+func (f *fakeHNS) recordCall(call string) error {
 	f.mu.Lock()
 	f.calls = append(f.calls, call)
 	before := f.before
@@ -66,7 +65,8 @@ func (f *fakeHNS) call(call string) error {
 }
 
 func (f *fakeHNS) Endpoints(id string) ([]hns.Endpoint, error) {
-	if err := f.call(strings.TrimSpace("list " + strings.Replace(id, "00000000-0000-0000-0000-000000000000", "none", 1))); err != nil {
+	if err := f.recordCall(strings.TrimSpace("list " + strings.Replace(id, "00000000-0000-0000-0000-000000000000",
+		"none", 1))); err != nil {
 		return nil, err
 	}
 	f.mu.Lock()
@@ -82,14 +82,14 @@ func (f *fakeHNS) Endpoints(id string) ([]hns.Endpoint, error) {
 }
 
 func (f *fakeHNS) Orphans() ([]hns.Endpoint, error) {
-	err := f.call("list orphans")
+	err := f.recordCall("list orphans")
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return slices.Clone(f.orphans), err
 }
 
 func (f *fakeHNS) Delete(id string) error {
-	err := f.call("delete " + id)
+	err := f.recordCall("delete " + id)
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if err == nil {
@@ -98,8 +98,8 @@ func (f *fakeHNS) Delete(id string) error {
 	return err
 }
 
-func (f *fakeHNS) change(call, id string, change func([]hns.Policy) ([]hns.Policy, error)) error {
-	if err := f.call(call + " " + id); err != nil {
+func (f *fakeHNS) updatePolicies(call, id string, change func([]hns.Policy) ([]hns.Policy, error)) error {
+	if err := f.recordCall(call + " " + id); err != nil {
 		return err
 	}
 	f.mu.Lock()
@@ -115,8 +115,8 @@ func (f *fakeHNS) change(call, id string, change func([]hns.Policy) ([]hns.Polic
 }
 
 func (f *fakeHNS) Replace(id string, policies []hns.Policy) error {
-	return f.change("replace", id, func([]hns.Policy) ([]hns.Policy, error) {
-		if f.halfway {
+	return f.updatePolicies("replace", id, func([]hns.Policy) ([]hns.Policy, error) {
+		if f.failPartway {
 			return nil, errors.New("the adapter is busy")
 		}
 		return slices.Clone(policies), nil
@@ -124,11 +124,11 @@ func (f *fakeHNS) Replace(id string, policies []hns.Policy) error {
 }
 
 func (f *fakeHNS) Add(id string, policies []hns.Policy) error {
-	return f.change("add", id, func(now []hns.Policy) ([]hns.Policy, error) { return append(now, policies...), nil })
+	return f.updatePolicies("add", id, func(now []hns.Policy) ([]hns.Policy, error) { return append(now, policies...), nil })
 }
 
-// called are the calls since the last time.
-func (f *fakeHNS) called() string {
+// drainCalls returns and clears the recorded calls.
+func (f *fakeHNS) drainCalls() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	calls := strings.Join(f.calls, ", ")
@@ -136,73 +136,75 @@ func (f *fakeHNS) called() string {
 	return calls
 }
 
-// set changes it while somebody may be calling.
-func (f *fakeHNS) set(change func()) {
+// withLock runs change while holding f.mu.
+func (f *fakeHNS) withLock(change func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	change()
 }
 
-// onHNS plays a test with an agent that keeps the endpoints clean.
-func onHNS(t *testing.T, do func(*scene, *fakeHNS), endpoints ...hns.Endpoint) {
+// withHNS runs fn with a Scrubber that scrubs the ACLs of attached endpoints.
+func withHNS(t *testing.T, fn func(*fixture, *fakeHNS), endpoints ...hns.Endpoint) {
 	t.Helper()
-	onScene(t, "", func(s *scene) {
+	withFixture(t, "", func(s *fixture) {
 		service := &fakeHNS{endpoints: endpoints}
-		s.targets = []Target{{Name: hns.ACLTargetName, Table: &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)},
+		s.targets = []Target{{Name: hns.ACLTargetName,
+			Table:  &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)},
 			Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}}
 		s.configure()
 		s.wait(time.Second)
-		service.called()
-		do(s, service)
+		service.drainCalls()
+		fn(s, service)
 	})
 }
 
-// selects says which network policies select a pod.
-func (s *scene) selects(uid string, policies ...string) {
+// setPolicies sets the NetworkPolicies that select a pod, and clears them for all other pods.
+func (s *fixture) setPolicies(uid string, policies ...string) {
 	s.api.mu.Lock()
 	defer s.api.mu.Unlock()
 	s.api.policies = map[string][]string{uid: policies}
 }
 
-// holdsACLs checks that an endpoint is as if it had been made with those ACLs, byte for byte.
-func (f *fakeHNS) holdsACLs(t *testing.T, id string, acls ...string) {
+// expectACLs checks that the endpoint, if it exists, has exactly the baseline policies and the given ACLs.
+func (f *fakeHNS) expectACLs(t *testing.T, id string, acls ...string) {
 	t.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, e := range f.endpoints {
-		if want := endpointOf(id, "", acls...); e.ID == id && !slices.Equal(e.Policies, want.Policies) {
+		if want := newEndpoint(id, "", acls...); e.ID == id && !slices.Equal(e.Policies, want.Policies) {
 			t.Errorf("endpoint %s has\n%v\nwant\n%v", id, e.Policies, want.Policies)
 		}
 	}
 }
 
-// Which ACLs leave the endpoint of a pod that has lost its address, by who has the address now and which policies
-// select that pod.
-func TestWhichACLsGo(t *testing.T) {
+// TestHNSACLRemoval verifies that an attached endpoint keeps an ACL until its IP is held by a successor that the ACL's
+// policy does not select.
+func TestHNSACLRemoval(t *testing.T) {
 	for _, test := range []struct {
-		name        string
-		acls        string // on the endpoint
-		now         string // the pods when A has lost the address
-		policies    string // that select B
-		want, asked string
+		name           string
+		acls           string // on the endpoint
+		pods           string // updates in which A releases the IP
+		policies       string // policies that select B
+		want, requests string
 	}{
 		{"endpoint is attached while the status shows no IP", "ns-web ns-deny", "A run", "", "ns-web ns-deny", "node"},
-		{"ACLs of other namespaces are kept", "ns-web third-web nsx-web", "A run, " + otherNamespacePod, "", "third-web nsx-web",
+		{"ACLs of other namespaces are kept", "ns-web third-web nsx-web", "A run, " + otherNamespacePod, "",
+			"third-web nsx-web",
 			"node node"},
-		{"another namespace's pod has it", "ns-web other-web", "A run, B run 10.0.0.1 namespace=other", "", "other-web",
+		{"successor in another namespace", "ns-web other-web", "A run, B run 10.0.0.1 namespace=other", "", "other-web",
 			"node node"},
-		{"a pod of the same namespace has it, with policies of its own", "ns-web ns-deny ns-all",
+		{"successor selected by some policies", "ns-web ns-deny ns-all",
 			"A run, B run 10.0.0.1", "all deny", "ns-deny ns-all", "node policies of b node policies of b"},
-		{"a pod of the same namespace has it, without policies", "ns-web", "A run, B run 10.0.0.1", "", "",
+		{"successor selected by no policy", "ns-web", "A run, B run 10.0.0.1", "", "",
 			"node policies of b node policies of b"},
-		{"one that has the same policies", "ns-web", "A run, B run 10.0.0.1", "web", "ns-web", "node policies of b"},
-		{"namespaces that look alike", "ns-a-web", "A run, B run 10.0.0.1 namespace=ns-a", "web", "ns-a-web",
+		{"successor selected by the same policy", "ns-web", "A run, B run 10.0.0.1", "web", "ns-web", "node policies of b"},
+		{"ambiguous namespace, same policy", "ns-a-web", "A run, B run 10.0.0.1 namespace=ns-a", "web", "ns-a-web",
 			"node policies of b"},
-		{"namespaces that look alike, another policy", "ns-a-web", "A run, B run 10.0.0.1 namespace=ns-a", "b", "",
+		{"ambiguous namespace, different policy", "ns-a-web", "A run, B run 10.0.0.1 namespace=ns-a", "b", "",
 			"node policies of b node policies of b"},
-		{"it has the address back", "ns-web", "A run 10.0.0.1", "", "ns-web", ""},
-		{"an annotation has it", "ns-web", "A run, B run note=10.0.0.1", "web", "ns-web", "node policies of b"},
-		{"it has ended", "ns-web", "A failed 10.0.0.1", "", "ns-web", "node"},
+		{"pod still holds the IP", "ns-web", "A run 10.0.0.1", "", "ns-web", ""},
+		{"IP annotated", "ns-web", "A run, B run note=10.0.0.1", "web", "ns-web", "node policies of b"},
+		{"pod finished without a successor", "ns-web", "A failed 10.0.0.1", "", "ns-web", "node"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			prefixed := func(texts string) (ids []string) {
@@ -211,99 +213,98 @@ func TestWhichACLsGo(t *testing.T) {
 				}
 				return ids
 			}
-			onHNS(t, func(s *scene, service *fakeHNS) {
-				s.see("A run 10.0.0.1")
+			withHNS(t, func(s *fixture, service *fakeHNS) {
+				s.updatePods("A run 10.0.0.1")
 				s.wait(time.Second)
-				s.selects("B", strings.Fields(test.policies)...)
-				s.see(strings.Split(test.now, ", ")...)
+				s.setPolicies("B", strings.Fields(test.policies)...)
+				s.updatePods(strings.Split(test.pods, ", ")...)
 				s.wait(9 * time.Second)
-				service.holdsACLs(t, "E", prefixed(test.acls)...)
+				service.expectACLs(t, "E", prefixed(test.acls)...)
 				s.wait(1500 * time.Millisecond)
-				service.holdsACLs(t, "E", prefixed(test.want)...)
-				if got := s.asked(); got != test.asked {
-					t.Errorf("asked %q, want %q", got, test.asked)
+				service.expectACLs(t, "E", prefixed(test.want)...)
+				if got := s.drainRequests(); got != test.requests {
+					t.Errorf("got requests %q, want %q", got, test.requests)
 				}
-			}, endpointOf("E", "10.0.0.1", prefixed(test.acls)...))
+			}, newEndpoint("E", "10.0.0.1", prefixed(test.acls)...))
 		})
 	}
 }
 
-// A pod restarts and stays without an address; or it does, and another gets its address and its endpoint, with the ACLs
-// of both. Whatever the agent missed meanwhile, in the end the endpoint has what is the other's, and nothing of the
-// first (azure-container-networking#1729).
-func TestHNSWhileAgentsRestart(t *testing.T) {
+// TestHNSAgentRestarts verifies that agent restarts do not affect the outcome: the endpoint keeps its ACLs if there is
+// no successor, and otherwise keeps only the ACLs that select the successor (azure-container-networking#1729).
+func TestHNSAgentRestarts(t *testing.T) {
 	for name, steps := range map[string][]string{
-		"no address":                 {"A run", ""},
-		"another gets it afterwards": {"A run", "B run 10.0.0.1", ""},
-		"another is seen first":      {"B run 10.0.0.1", "A run", ""},
-		"the first is deleted":       {"B run 10.0.0.1", "A terminating stopped", "-A", ""},
+		"no successor":                      {"A run", ""},
+		"successor observed after release":  {"A run", "B run 10.0.0.1", ""},
+		"successor observed before release": {"B run 10.0.0.1", "A run", ""},
+		"predecessor deleted":               {"B run 10.0.0.1", "A terminating stopped", "-A", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// At each step the agent may go on (0), be started anew after it (1), or be away while it happens (2).
-			ways := 1
+			// Each step is a base-3 digit: the agent keeps running (0), restarts afterward (1), or is down (2).
+			variants := 1
 			for range steps {
-				ways *= 3
+				variants *= 3
 			}
-			for way := range ways {
-				playHNS(t, steps, way)
+			for variant := range variants {
+				runHNSRestartScenario(t, steps, variant)
 			}
 		})
 	}
 }
 
-func playHNS(t *testing.T, steps []string, way int) {
+func runHNSRestartScenario(t *testing.T, steps []string, variant int) {
 	t.Helper()
-	onHNS(t, func(s *scene, service *fakeHNS) {
-		s.selects("B", "b", "both")
+	withHNS(t, func(s *fixture, service *fakeHNS) {
+		s.setPolicies("B", "b", "both")
 		want := []string{"azure-acl-ns-a", "azure-acl-ns-both"}
-		s.see("A run 10.0.0.1")
+		s.updatePods("A run 10.0.0.1")
 		s.wait(time.Second)
-		digits := way
+		digits := variant
 		for _, step := range steps {
-			does := digits % 3
+			action := digits % 3
 			digits /= 3
-			if does == 2 {
-				s.end()
+			if action == 2 {
+				s.shutDown()
 			}
 			switch {
 			case step == "":
-			case strings.HasPrefix(step, "-") && does == 2:
-				s.outOfAPI(step[1:])
+			case strings.HasPrefix(step, "-") && action == 2:
+				s.deleteAPIPods(step[1:])
 			case strings.HasPrefix(step, "-"):
-				s.gone(step[1:])
-			case does == 2:
-				s.inAPI(step)
+				s.deletePods(step[1:])
+			case action == 2:
+				s.setAPIPods(step)
 			default:
-				s.see(step)
+				s.updatePods(step)
 			}
 			if strings.HasPrefix(step, "B") {
 				want = []string{"azure-acl-ns-both", "azure-acl-ns-b"}
-				service.set(func() {
-					service.endpoints[0].Policies = append(service.endpoints[0].Policies, rule("azure-acl-ns-b"))
+				service.withLock(func() {
+					service.endpoints[0].Policies = append(service.endpoints[0].Policies, newACL("azure-acl-ns-b"))
 				})
 			}
 			s.wait(time.Second)
-			if does == 1 {
-				s.end()
+			if action == 1 {
+				s.shutDown()
 			}
-			if does > 0 {
-				s.startOnAPI(way%2 == 0)
+			if action > 0 {
+				s.startAndSync(variant%2 == 0)
 			}
 			s.wait(time.Second)
 		}
 		s.wait(2 * time.Minute)
-		service.holdsACLs(t, "E", want...)
+		service.expectACLs(t, "E", want...)
 		if t.Failed() {
-			t.Fatalf("steps %q, way %d", steps, way)
+			t.Fatalf("failed with steps %q, variant %d", steps, variant)
 		}
-	}, endpointOf("E", "10.0.0.1", "azure-acl-ns-a", "azure-acl-ns-both"))
+	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-a", "azure-acl-ns-both"))
 }
 
-// startOnAPI starts an agent that hears of all pods that there are, in either order.
-func (s *scene) startOnAPI(backwards bool) {
+// startAndSync starts a Scrubber and delivers the API server's pods, optionally in reverse order.
+func (s *fixture) startAndSync(reverse bool) {
 	s.start()
 	pods, _ := s.api.ListNodePods(context.Background())
-	if backwards {
+	if reverse {
 		slices.Reverse(pods)
 	}
 	for _, p := range pods {
@@ -313,99 +314,98 @@ func (s *scene) startOnAPI(backwards bool) {
 	s.configure()
 }
 
-// Many pods that lose their addresses together cost one list of the endpoints; those that lost nothing are neither read
-// alone nor changed.
+// TestHNSManyEndpoints verifies that a batch of reused IPs needs one endpoint list, and that unaffected endpoints are
+// neither fetched nor updated.
 func TestHNSManyEndpoints(t *testing.T) {
 	var endpoints []hns.Endpoint
 	for i := range 500 {
-		endpoints = append(endpoints, endpointOf(fmt.Sprint("E", i), fmt.Sprintf("10.0.%d.%d", i/250, i%250+1),
+		endpoints = append(endpoints, newEndpoint(fmt.Sprint("E", i), fmt.Sprintf("10.0.%d.%d", i/250, i%250+1),
 			"azure-acl-ns-web"))
 	}
-	onHNS(t, func(s *scene, service *fakeHNS) {
+	withHNS(t, func(s *fixture, service *fakeHNS) {
 		for i, e := range endpoints[:40] {
-			s.see(fmt.Sprint("A", i, " run ", e.IPs[0]))
+			s.updatePods(fmt.Sprint("A", i, " run ", e.IPs[0]))
 		}
 		for i := range 40 {
-			s.see(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other ", endpoints[i].IPs[0]))
+			s.updatePods(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other ", endpoints[i].IPs[0]))
 		}
 		s.wait(11 * time.Second)
-		calls := service.called()
+		calls := service.drainCalls()
 		if lists := strings.Count(", "+calls+",", ", list,"); lists != 1 || strings.Count(calls, "replace") != 40 ||
 			strings.Contains(calls, "E40") {
-			t.Errorf("%d lists; called %s", lists, calls)
+			t.Errorf("want 1 list and 40 updates, got %d lists in calls %s", lists, calls)
 		}
 		for i := range endpoints {
 			if i < 40 {
-				service.holdsACLs(t, fmt.Sprint("E", i))
+				service.expectACLs(t, fmt.Sprint("E", i))
 			} else {
-				service.holdsACLs(t, fmt.Sprint("E", i), "azure-acl-ns-web")
+				service.expectACLs(t, fmt.Sprint("E", i), "azure-acl-ns-web")
 			}
 		}
 		s.wait(time.Hour)
-		service.called()
-		s.wait(time.Hour) // with nothing to do no endpoint is asked for
-		if calls := strings.ReplaceAll(service.called(), "list none", ""); strings.Trim(calls, ", ") != "" {
-			t.Errorf("called %s", calls)
+		service.drainCalls()
+		s.wait(time.Hour) // an idle Scrubber fetches no endpoints
+		if calls := strings.ReplaceAll(service.drainCalls(), "list none", ""); strings.Trim(calls, ", ") != "" {
+			t.Errorf("unexpected HNS calls: %s", calls)
 		}
 	}, endpoints...)
 }
 
-// A pod with two addresses keeps its ACLs while it has one of them.
-func TestHNSTwoAddresses(t *testing.T) {
-	onHNS(t, func(s *scene, service *fakeHNS) {
-		s.see("A run 10.0.0.1 fd00::1")
-		s.selects("A", "web")
-		s.see("A run fd00::1")
+// TestHNSDualStack verifies that a pod keeps its ACLs while it holds either IP. They are removed once it has released
+// both and an unselected successor holds one.
+func TestHNSDualStack(t *testing.T) {
+	withHNS(t, func(s *fixture, service *fakeHNS) {
+		s.updatePods("A run 10.0.0.1 fd00::1")
+		s.setPolicies("A", "web")
+		s.updatePods("A run fd00::1")
 		s.wait(11 * time.Second)
-		service.holdsACLs(t, "E", "azure-acl-ns-web")
-		s.said(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep PodHasAddress")
-		s.see("A run", otherNamespacePod)
+		service.expectACLs(t, "E", "azure-acl-ns-web")
+		s.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep PodHasAddress")
+		s.updatePods("A run", otherNamespacePod)
 		s.wait(time.Minute)
-		service.holdsACLs(t, "E")
-	}, endpointOf("E", "10.0.0.1 fd00::1", "azure-acl-ns-web"))
+		service.expectACLs(t, "E")
+	}, newEndpoint("E", "10.0.0.1 fd00::1", "azure-acl-ns-web"))
 }
 
-// Where it cannot be asked which policies select the pod that has the address now, its namespace's ACLs stay, and it is
-// asked again.
-func TestHNSPoliciesUnknown(t *testing.T) {
-	onHNS(t, func(s *scene, service *fakeHNS) {
-		s.see("A run 10.0.0.1")
-		s.see("A run", "B run 10.0.0.1")
-		s.outOfAPI("B") // it is there by what was seen last only
+// TestHNSPolicyLookupError verifies that ACLs are kept until the successor's policies can be listed.
+func TestHNSPolicyLookupError(t *testing.T) {
+	withHNS(t, func(s *fixture, service *fakeHNS) {
+		s.updatePods("A run 10.0.0.1")
+		s.updatePods("A run", "B run 10.0.0.1")
+		s.deleteAPIPods("B") // B remains in the Scrubber's cache
 		s.wait(11 * time.Second)
-		f := s.said(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep Unconfirmed")
+		f := s.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep Unconfirmed")
 		if !strings.Contains(f.Message, "no such pod") {
-			t.Error(f.Message)
+			t.Errorf("unexpected message: %q", f.Message)
 		}
-		s.inAPI("B run 10.0.0.1")
+		s.setAPIPods("B run 10.0.0.1")
 		s.wait(5 * time.Second)
-		service.holdsACLs(t, "E")
-	}, endpointOf("E", "10.0.0.1", "azure-acl-ns-web"))
+		service.expectACLs(t, "E")
+	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web"))
 }
 
-// A plan says the same, and asks only about pods whose address another has lost.
+// TestHNSPlan verifies that Plan applies the same ACL rules, and looks up policies only for successors.
 func TestHNSPlan(t *testing.T) {
 	service := &fakeHNS{endpoints: []hns.Endpoint{
-		endpointOf("E", "10.0.0.1", "azure-acl-ns-web", "azure-acl-ns-both"),
-		endpointOf("F", "10.0.0.2", "azure-acl-ns-web"),
+		newEndpoint("E", "10.0.0.1", "azure-acl-ns-web", "azure-acl-ns-both"),
+		newEndpoint("F", "10.0.0.2", "azure-acl-ns-web"),
 	}}
 	targets := []Target{{Name: hns.ACLTargetName, Table: &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)},
 		Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode}}
-	pods := snapshot([]string{"A run", "B run 10.0.0.1", "C run 10.0.0.2"}, nil)
-	var asked []string
+	pods := newSnapshot([]string{"A run", "B run 10.0.0.1", "C run 10.0.0.2"}, nil)
+	var requests []string
 	pods.Policies = func(_ context.Context, pod podip.PodRef) ([]string, error) {
-		asked = append(asked, pod.Name)
+		requests = append(requests, pod.Name)
 		return []string{"both"}, nil
 	}
 	var got []string
-	for _, f := range Plan(t.Context(), targets, journalOf("A run 10.0.0.1"), pods, func() (dataplane.HostState, error) {
+	for _, f := range Plan(t.Context(), targets, newCheckpoint("A run 10.0.0.1"), pods, func() (dataplane.HostState, error) {
 		return dataplane.HostState{}, nil
 	}, time.Second, testutil.Epoch)[0].Findings {
 		got = append(got, fmt.Sprint(f.Table, " ", f.Text, ": ", f.Verdict, " ", f.Reason))
 	}
-	want := "E azure-acl-ns-web In Block: Remove NotMember, E azure-acl-ns-both In Block: Keep PodHasAddress, F " +
-		"azure-acl-ns-web In Block: Keep PodHasAddress"
-	if strings.Join(got, ", ") != want || fmt.Sprint(asked) != "[b]" {
-		t.Errorf("got\n%s\nwant\n%s\nasked about %v", strings.Join(got, ", "), want, asked)
+	want := "E azure-acl-ns-web In Block: Remove NotMember, E azure-acl-ns-both In Block: Keep PodHasAddress, F azure-acl-ns-web In Block: Keep PodHasAddress"
+	if strings.Join(got, ", ") != want || fmt.Sprint(requests) != "[b]" {
+		t.Errorf("got\n%s\nwant\n%s\npolicy lookups: %v, want [b]", strings.Join(got, ", "), want, requests)
 	}
 }

@@ -32,7 +32,7 @@ type simPolicy struct{ target, peer, except string }
 
 // policySim runs one writer against two copies of the kernel. The Scrubber enforces one, and the other is the control.
 type policySim struct {
-	*scene
+	*fixture
 	rand     *rand.Rand
 	caching  bool // NPM if true, otherwise kube-router
 	control  *fakeSets
@@ -62,7 +62,7 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			stats := map[string]int{}
 			for seed := range uint64(*invariantSeeds) {
-				withSets(t, tc.writer, func(s *scene) {
+				withSets(t, tc.writer, func(s *fixture) {
 					sim := newPolicySim(s, seed)
 					for range 4 {
 						for range 15 {
@@ -88,9 +88,9 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 
 func pick[T any](r *rand.Rand, items ...T) T { return items[r.IntN(len(items))] }
 
-func newPolicySim(s *scene, seed uint64) *policySim {
+func newPolicySim(s *fixture, seed uint64) *policySim {
 	sim := &policySim{
-		scene: s, rand: rand.New(rand.NewPCG(seed, 0)), caching: s.targets[0].Writer.Behavior == Caching,
+		fixture: s, rand: rand.New(rand.NewPCG(seed, 0)), caching: s.targets[0].Writer.Behavior == Caching,
 		control: newFakeSets(), writerState: "dead", holders: map[string][]simPod{},
 	}
 	for range 2 {
@@ -113,11 +113,11 @@ func (s *policySim) step(outages bool) {
 	case action <= 2 && s.writerState != "dead":
 		s.writerState = pick(s.rand, "lagging", "dead")
 	case action == 3:
-		s.end()
+		s.shutDown()
 		if outages {
 			s.changePod(outages)
 		}
-		s.startOnAPI(s.rand.IntN(2) == 0)
+		s.startAndSync(s.rand.IntN(2) == 0)
 	default:
 		s.changePod(outages)
 	}
@@ -153,10 +153,10 @@ func (s *policySim) changePod(outages bool) {
 	if pod.tier != "" {
 		spec += " label=tier:" + pod.tier
 	}
-	s.see(spec)
+	s.updatePods(spec)
 	if phase == "failed" {
 		s.pods = slices.Delete(s.pods, i, i+1)
-		s.gone(pod.uid)
+		s.deletePods(pod.uid)
 	}
 	s.holders[pod.ip] = append(s.holders[pod.ip], pod)
 	if s.rand.IntN(2) == 0 {

@@ -18,9 +18,9 @@ import (
 
 const journalDiskDir = "UNSTALE_TEST_JOURNAL_DISK"
 
-// Where a disk is full or read-only the log says what to do, and the journal that there was stays. The disk is a
-// small one in memory, which only the process sees that mounts it: TestJournalOnSmallDisk in another process.
-func TestJournalDiskFails(t *testing.T) {
+// TestJournalDiskErrors verifies that a full or read-only disk yields an actionable error and preserves the journal. It
+// runs TestJournalOnSmallDisk, which mounts a tmpfs, in a separate mount namespace.
+func TestJournalDiskErrors(t *testing.T) {
 	t.Parallel()
 	c := exec.Command(os.Args[0], "-test.run=^TestJournalOnSmallDisk$", "-test.v")
 	c.Env = append(os.Environ(), journalDiskDir+"="+t.TempDir())
@@ -32,12 +32,12 @@ func TestJournalDiskFails(t *testing.T) {
 }
 
 func TestJournalOnSmallDisk(t *testing.T) {
-	dir, asked := os.LookupEnv(journalDiskDir)
-	if !asked {
+	dir, ok := os.LookupEnv(journalDiskDir)
+	if !ok {
 		return
 	}
 	if err := syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=64k"); err != nil {
-		t.Fatalf("mount a small disk: %v", err)
+		t.Fatalf("mount tmpfs: %v", err)
 	}
 	d := JournalDir(dir)
 	var last podip.Checkpoint
@@ -52,32 +52,32 @@ func TestJournalOnSmallDisk(t *testing.T) {
 			last = j
 		}
 	}
-	check := func(err error, word string) {
+	check := func(err error, wantErr string) {
 		t.Helper()
 		if err == nil || !strings.HasPrefix(err.Error(), "write the journal: ") ||
-			!strings.Contains(err.Error(), word) ||
+			!strings.Contains(err.Error(), wantErr) ||
 			!strings.HasSuffix(err.Error(), "check kernel.stateDir and its disk") {
-			t.Errorf("%v; want one with %q", err, word)
+			t.Errorf("got error %v, want a write error containing %q", err, wantErr)
 		}
 		if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, last) {
-			t.Errorf("%v: %d pods, want %d", err, len(got.Pods), len(last.Pods))
+			t.Errorf("Load() returned error %v and %d pods, want %d pods", err, len(got.Pods), len(last.Pods))
 		}
 	}
 	check(err, "no space left on device")
 	if len(last.Pods) < 100 {
-		t.Errorf("only %d pods", len(last.Pods))
+		t.Errorf("saved %d pods, want at least 100", len(last.Pods))
 	}
 	last = podip.Checkpoint{BootID: "smaller", Pods: []podip.PodRecord{}}
 	if err := d.Save(last); err != nil {
-		t.Errorf("what fits is not written after what did not: %v", err)
+		t.Errorf("save smaller journal after ENOSPC: %v", err)
 	}
 	if err := syscall.Mount("", dir, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
-		t.Fatalf("make the disk read-only: %v", err)
+		t.Fatalf("remount read-only: %v", err)
 	}
 	check(d.Save(podip.Checkpoint{}), "read-only file system")
 	if err := JournalDir(filepath.Join(dir, "new", "one")).Save(podip.Checkpoint{}); err == nil ||
 		!strings.Contains(err.Error(), "read-only file system") {
-		t.Errorf("a directory that cannot be made: %v", err)
+		t.Errorf("Save() in a new directory = %v, want EROFS", err)
 	}
 	if err := syscall.Unmount(dir, 0); err != nil {
 		t.Errorf("unmount: %v", err)

@@ -27,12 +27,14 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// aJournal is one with all that a journal can have.
-func aJournal() podip.Checkpoint {
+// sampleCheckpoint returns a checkpoint with a dual-stack pod and a stopped pod.
+func sampleCheckpoint() podip.Checkpoint {
 	return podip.Checkpoint{BootID: "8c0b1f6e", Pods: []podip.PodRecord{
-		{PodRef: podip.PodRef{Namespace: "default", Name: "web-0", UID: "u1"}, PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1")},
+		{PodRef: podip.PodRef{Namespace: "default", Name: "web-0", UID: "u1"},
+			PrimaryIPs:   []netip.Addr{testutil.IP("10.0.0.1")},
 			SecondaryIPs: []netip.Addr{testutil.IP("fd00::1")}, GraceSeconds: 30},
-		{PodRef: podip.PodRef{Namespace: "kube-system", Name: "dns", UID: "u2"}, SecondaryIPs: []netip.Addr{testutil.IP("fd00::2")}, Stopped: true},
+		{PodRef: podip.PodRef{Namespace: "kube-system", Name: "dns", UID: "u2"},
+			SecondaryIPs: []netip.Addr{testutil.IP("fd00::2")}, Stopped: true},
 	}}
 }
 
@@ -49,33 +51,34 @@ func journalFiles(t *testing.T, dir string) []string {
 	return names
 }
 
-// options are those of a Scrubber that has nothing to do.
-func options(dir string) (Options, *observer.ObservedLogs) {
+// idleOptions returns options for a Scrubber in an empty cluster, and its logs.
+func idleOptions(dir string) (Options, *observer.ObservedLogs) {
 	core, logs := observer.New(zap.InfoLevel)
 	return Options{
-		Cluster: &Snapshot{}, Host: func() (dataplane.HostState, error) { return dataplane.HostState{}, nil }, Journal: JournalDir(dir),
+		Cluster: &Snapshot{}, Host: func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
+		Journal:   JournalDir(dir),
 		BootID:    "8c0b1f6e",
 		Recorder:  func() (func() error, error) { return func() error { return nil }, nil },
 		OnReports: func([]TargetReport, time.Duration) {}, Log: zap.New(core), Now: time.Now,
 	}, logs
 }
 
-func TestJournalText(t *testing.T) {
+func TestFormatJournal(t *testing.T) {
 	const body = `{"boot": "8c0b1f6e", "pods": [
 {"namespace":"default","name":"web-0","uid":"u1","addresses":["10.0.0.1"],"others":["fd00::1"],"graceSeconds":30,"stopped":false},
 {"namespace":"kube-system","name":"dns","uid":"u2","others":["fd00::2"],"graceSeconds":0,"stopped":true}
 ]}
 `
-	first, got, _ := strings.Cut(string(formatJournal(aJournal())), "\n")
+	first, got, _ := strings.Cut(string(formatJournal(sampleCheckpoint())), "\n")
 	if got != body || first != journalHeader+checksum([]byte(body)) {
 		t.Errorf("got\n%s\n%s", first, got)
 	}
 	if got := string(formatJournal(podip.Checkpoint{})); !strings.HasSuffix(got, "\n{\"boot\": \"\", \"pods\": [\n]}\n") {
-		t.Errorf("an empty one: %q", got)
+		t.Errorf("unexpected encoding of an empty journal: %q", got)
 	}
 }
 
-// drawJournal draws one as a Tracker writes them.
+// drawJournal generates a valid checkpoint.
 func drawJournal(t *rapid.T) podip.Checkpoint {
 	name := rapid.StringMatching(`[a-z0-9.-]{0,20}|\PC{0,8}`)
 	address := rapid.Map(rapid.SliceOfN(rapid.Byte(), 4, 4), func(b []byte) netip.Addr {
@@ -87,7 +90,8 @@ func drawJournal(t *rapid.T) podip.Checkpoint {
 	j := podip.Checkpoint{BootID: name.Draw(t, "boot")}
 	for i := range rapid.IntRange(0, 5).Draw(t, "pods") {
 		p := podip.PodRecord{
-			PodRef:       podip.PodRef{Namespace: name.Draw(t, "namespace"), Name: name.Draw(t, "name"), UID: fmt.Sprint("uid", i)},
+			PodRef: podip.PodRef{Namespace: name.Draw(t, "namespace"), Name: name.Draw(t, "name"),
+				UID: fmt.Sprint("uid", i)},
 			PrimaryIPs:   rapid.SliceOfN(address, 1, 3).Draw(t, "addresses"),
 			GraceSeconds: rapid.Int64Min(0).Draw(t, "grace"), Stopped: rapid.Bool().Draw(t, "stopped"),
 		}
@@ -99,14 +103,14 @@ func drawJournal(t *rapid.T) podip.Checkpoint {
 	return j
 }
 
-func TestJournalIsReadAsItWasWritten(t *testing.T) {
+func TestJournalRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := drawJournal(t)
 		got, err := parseJournal(formatJournal(want))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if len(want.Pods) == 0 { // a list without pods is read as an empty one
+		if len(want.Pods) == 0 { // nil is parsed as an empty slice
 			want.Pods = []podip.PodRecord{}
 		}
 		if !reflect.DeepEqual(got, want) {
@@ -115,38 +119,39 @@ func TestJournalIsReadAsItWasWritten(t *testing.T) {
 	})
 }
 
-// Whatever a loss of power leaves of the file, it is not believed.
-func TestJournalDamagedAnywhere(t *testing.T) {
-	text := formatJournal(aJournal())
+// TestJournalDetectsCorruption verifies that corruption at any offset is rejected.
+func TestJournalDetectsCorruption(t *testing.T) {
+	text := formatJournal(sampleCheckpoint())
 	for i := range text {
 		if j, err := parseJournal(text[:i]); err == nil {
-			t.Errorf("cut at byte %d of %d: %+v", i, len(text), j)
+			t.Errorf("accepted truncation at byte %d of %d: %+v", i, len(text), j)
 		}
-		for _, flip := range []byte{0x01, 0x20, 0x80, 0xff, text[i]} { // the last makes it 0
+		for _, flip := range []byte{0x01, 0x20, 0x80, 0xff, text[i]} { // the last mask zeroes the byte
 			damaged := bytes.Clone(text)
 			damaged[i] ^= flip
 			if j, err := parseJournal(damaged); err == nil {
-				t.Errorf("byte %d is %q instead of %q: %+v", i, damaged[i], text[i], j)
+				t.Errorf("accepted byte %d as %q instead of %q: %+v", i, damaged[i], text[i], j)
 			}
 		}
 		if j, err := parseJournal(slices.Concat(text[:i], text[i+1:])); err == nil {
-			t.Errorf("byte %d left out: %+v", i, j)
+			t.Errorf("accepted missing byte %d: %+v", i, j)
 		}
 		if j, err := parseJournal(slices.Concat(text[:i], make([]byte, len(text)-i))); err == nil {
-			// blocks that were never written
-			t.Errorf("zeros from byte %d: %+v", i, j)
+			// A power loss can leave unwritten blocks.
+			t.Errorf("accepted zeros from byte %d: %+v", i, j)
 		}
 	}
 	for _, more := range []string{"\n", " ", "{}", string(text)} {
 		if j, err := parseJournal(append(bytes.Clone(text), more...)); err == nil {
-			t.Errorf("with %q at its end: %+v", more, j)
+			t.Errorf("accepted trailing %q: %+v", more, j)
 		}
 	}
 }
 
-// What has the right checksum may still be what no agent wrote.
-func TestJournalThatCannotBe(t *testing.T) {
-	for body, word := range map[string]string{
+// TestJournalValidation verifies that invalid content is rejected despite a correct checksum, and that IPs are
+// normalized.
+func TestJournalValidation(t *testing.T) {
+	for body, wantErr := range map[string]string{
 		``:                                  "JSON",
 		`{"boot": "b", "pods": [}`:          "invalid",
 		`{"boot": "b", "pods": []} {}`:      "after top-level",
@@ -162,14 +167,14 @@ func TestJournalThatCannotBe(t *testing.T) {
 		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":9223372036854775808}]}`: "graceSeconds",
 	} {
 		j, err := parseJournal(withChecksum(body))
-		if err == nil || !strings.Contains(err.Error(), word) {
-			t.Errorf("%s: %v, %+v; want an error with %q", body, err, j, word)
+		if err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%s: %v, %+v; want an error with %q", body, err, j, wantErr)
 		}
 	}
 	j, err := parseJournal(withChecksum(
 		`{"pods": [{"uid":"u","addresses":["::ffff:10.0.0.1","fe80::1%eth0"],"others":["::ffff:10.0.0.2"]}]}`))
 	if err != nil || fmt.Sprint(j.Pods[0].PrimaryIPs, j.Pods[0].SecondaryIPs) != "[10.0.0.1 fe80::1] [10.0.0.2]" {
-		t.Errorf("%v, %+v", err, j)
+		t.Errorf("unexpected journal %+v, error %v", j, err)
 	}
 }
 
@@ -177,27 +182,27 @@ func withChecksum(body string) []byte {
 	return []byte(journalHeader + checksum([]byte(body)) + "\n" + body)
 }
 
-// What is read as a journal is written as the same one; what is not never panics.
+// FuzzParseJournal verifies that parsing never panics and that accepted input round-trips.
 func FuzzParseJournal(f *testing.F) {
 	f.Add(
 		[]byte(
 			`{"boot": "b", "pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1","fe80::1%1"],"others":["::ffff:10.0.0.2"],"graceSeconds":1,"stopped":true}]}`))
 	f.Add([]byte(`{"boot": "b", "pods": null}`))
-	f.Add(formatJournal(aJournal()))
-	_, body, _ := bytes.Cut(formatJournal(aJournal()), []byte("\n"))
+	f.Add(formatJournal(sampleCheckpoint()))
+	_, body, _ := bytes.Cut(formatJournal(sampleCheckpoint()), []byte("\n"))
 	f.Add(body)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		for _, text := range [][]byte{data, withChecksum(string(data))} {
 			j, err := parseJournal(text)
 			if err != nil {
 				if len(j.Pods) > 0 {
-					t.Errorf("an error, and pods: %+v", j)
+					t.Errorf("got pods along with an error: %+v", j)
 				}
 				continue
 			}
 			again, err := parseJournal(formatJournal(j))
 			if err != nil {
-				t.Fatalf("%v: %+v", err, j)
+				t.Fatalf("reparse failed: %v: %+v", err, j)
 			}
 			if len(j.Pods) == 0 {
 				j.Pods, again.Pods = nil, nil
@@ -213,7 +218,7 @@ func FuzzParseJournal(f *testing.F) {
 				}
 			}
 			if !reflect.DeepEqual(again, j) {
-				t.Errorf("read  %+v\nagain %+v", j, again)
+				t.Errorf("round trip changed %+v to %+v", j, again)
 			}
 			podip.NewTracker(j).MarkSynced(testutil.Epoch)
 		}
@@ -224,9 +229,9 @@ func TestJournalSaveAndLoad(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "lib", "unstale")
 	d := JournalDir(dir)
 	if j, err := d.Load(); err != nil || !reflect.DeepEqual(j, podip.Checkpoint{}) {
-		t.Errorf("where there is none: %+v, %v", j, err)
+		t.Errorf("Load() without a file = %+v, %v; want an empty checkpoint", j, err)
 	}
-	for _, j := range []podip.Checkpoint{aJournal(), {BootID: "b", Pods: []podip.PodRecord{}}, aJournal()} {
+	for _, j := range []podip.Checkpoint{sampleCheckpoint(), {BootID: "b", Pods: []podip.PodRecord{}}, sampleCheckpoint()} {
 		if err := d.Save(j); err != nil {
 			t.Fatal(err)
 		}
@@ -235,46 +240,46 @@ func TestJournalSaveAndLoad(t *testing.T) {
 		}
 	}
 	if names := journalFiles(t, dir); !slices.Equal(names, []string{"journal"}) {
-		t.Error(names)
+		t.Errorf("unexpected files: %v", names)
 	}
 	info, err := os.Stat(filepath.Join(dir, "journal"))
 	if err != nil || runtime.GOOS != "windows" && info.Mode().Perm()&0o077 != 0 {
-		t.Errorf("%v, %v: it tells of all pods, so it is nobody else's to read", info.Mode(), err)
+		t.Errorf("got mode %v and error %v, want owner-only permissions", info.Mode(), err)
 	}
-	// What a killed process leaves does no harm.
+	// A temporary file left by a killed process is ignored.
 	if err := os.WriteFile(filepath.Join(dir, "journal.new"), []byte("unstale journal v1 sha2"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, aJournal()) {
-		t.Errorf("%+v, %v", got, err)
+	if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, sampleCheckpoint()) {
+		t.Errorf("unexpected journal %+v, error %v", got, err)
 	}
 	if err := d.Save(podip.Checkpoint{BootID: "c"}); err != nil {
 		t.Error(err)
 	}
 	if got, err := d.Load(); err != nil || got.BootID != "c" || !slices.Equal(journalFiles(t, dir), []string{"journal"}) {
-		t.Errorf("%+v, %v, %v", got, err, journalFiles(t, dir))
+		t.Errorf("unexpected journal %+v, error %v, files %v", got, err, journalFiles(t, dir))
 	}
 }
 
-// A journal that cannot be believed is set aside, with a message, and the agent starts without one.
-func TestJournalSetAside(t *testing.T) {
-	whole := formatJournal(aJournal())
+// TestJournalQuarantine verifies that a corrupt journal is quarantined and logged, and that the Scrubber starts empty.
+func TestJournalQuarantine(t *testing.T) {
+	valid := formatJournal(sampleCheckpoint())
 	for name, test := range map[string]struct {
-		make func(file string) error
-		word string
+		make    func(file string) error
+		wantErr string
 	}{
 		"empty": {func(f string) error { return os.WriteFile(f, nil, 0o600) }, "file is empty"},
-		"cut": {func(f string) error { return os.WriteFile(f, whole[:len(whole)/2], 0o600) },
+		"truncated": {func(f string) error { return os.WriteFile(f, valid[:len(valid)/2], 0o600) },
 			"checksum mismatch"},
-		"another version": {func(f string) error {
+		"unknown version": {func(f string) error {
 			return os.WriteFile(f, []byte("unstale journal v2 crc:1\n{}\n"), 0o600)
 		}, "another version of unstale may have written it"},
-		"not to be read": {func(f string) error { return os.WriteFile(f, withChecksum("[]"), 0o600) },
+		"wrong JSON type": {func(f string) error { return os.WriteFile(f, withChecksum("[]"), 0o600) },
 			"cannot unmarshal array"},
 		"too large": {func(f string) error {
-			return errors.Join(os.WriteFile(f, whole, 0o600), os.Truncate(f, maxJournalBytes+1))
+			return errors.Join(os.WriteFile(f, valid, 0o600), os.Truncate(f, maxJournalBytes+1))
 		}, "size of 16777217 bytes exceeds the limit of 16777216"},
-		"a folder": {func(f string) error { return os.Mkdir(f, 0o700) }, "not a regular file"},
+		"directory": {func(f string) error { return os.Mkdir(f, 0o700) }, "not a regular file"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -285,59 +290,60 @@ func TestJournalSetAside(t *testing.T) {
 			before, _ := os.ReadFile(file)
 			var damaged *CorruptError
 			if _, err := JournalDir(dir).Load(); !errors.As(err, &damaged) || damaged.File != file ||
-				!strings.Contains(damaged.Reason, test.word) {
-				t.Fatalf("%v; want %q", err, test.word)
+				!strings.Contains(damaged.Reason, test.wantErr) {
+				t.Fatalf("got error %v, want a CorruptError containing %q", err, test.wantErr)
 			}
-			o, logs := options(dir)
+			o, logs := idleOptions(dir)
 			s, err := New(o)
 			if err != nil {
 				t.Fatal(err)
 			}
 			s.MarkSynced()
 			if r := s.Releases(); len(r) != 0 {
-				t.Errorf("it was believed: %v", r)
+				t.Errorf("got releases from a corrupt journal: %v", r)
 			}
 			if names := journalFiles(t, dir); !slices.Equal(names, []string{"journal.damaged"}) {
-				t.Errorf("%v", names)
+				t.Errorf("got files %v, want only journal.damaged", names)
 			}
 			after, _ := os.ReadFile(filepath.Join(dir, "journal.damaged"))
 			if !bytes.Equal(before, after) {
-				t.Error("what was set aside is not what there was")
+				t.Error("quarantined file differs from the original")
 			}
 			if all := logs.All(); len(all) != 1 || !strings.Contains(fmt.Sprint(all[0].ContextMap()["error"]),
 				damaged.Error()) || !strings.Contains(damaged.Error(), "is corrupt: "+damaged.Reason) {
-				t.Errorf("logged: %v", all)
+				t.Errorf("unexpected logs: %v", all)
 			}
 		})
 	}
 }
 
-// A file of the largest size is read; a damaged one from before is replaced.
-func TestJournalSetAsideAgain(t *testing.T) {
+// TestJournalQuarantineOverwrites verifies that a quarantined file replaces the previous one, and that a file of
+// exactly maxJournalBytes passes the size check.
+func TestJournalQuarantineOverwrites(t *testing.T) {
 	dir := t.TempDir()
 	for _, text := range []string{"one", "two"} {
 		if err := os.WriteFile(filepath.Join(dir, "journal"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		o, _ := options(dir)
+		o, _ := idleOptions(dir)
 		if _, err := New(o); err != nil {
 			t.Fatal(err)
 		}
 	}
 	if got, err := os.ReadFile(filepath.Join(dir, "journal.damaged")); err != nil || string(got) != "two" ||
 		len(journalFiles(t, dir)) != 1 {
-		t.Errorf("%q, %v, %v", got, err, journalFiles(t, dir))
+		t.Errorf("unexpected quarantine: content %q, error %v, files %v", got, err, journalFiles(t, dir))
 	}
 	if err := os.WriteFile(filepath.Join(dir, "journal"), make([]byte, maxJournalBytes), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := JournalDir(dir).Load(); err == nil || strings.Contains(err.Error(), "more than") {
+	if _, err := JournalDir(dir).Load(); err == nil || strings.Contains(err.Error(), "exceeds the limit") {
 		t.Error(err)
 	}
 }
 
-// The largest journal that there can be is read again.
-func TestJournalOfTheLargestNode(t *testing.T) {
+// TestJournalMaxSize verifies that a journal with MaxReleases releases and 1,000 live pods can be loaded.
+func TestJournalMaxSize(t *testing.T) {
 	j := podip.Checkpoint{BootID: "b"}
 	a, b := testutil.IP("10.0.0.0"), testutil.IP("fd00:1111:2222:3333:4444:5555:6666:0")
 	for i := range podip.MaxReleases + 1000 {
@@ -349,7 +355,7 @@ func TestJournalOfTheLargestNode(t *testing.T) {
 		})
 	}
 	if text := formatJournal(j); len(text) > maxJournalBytes/2 {
-		t.Errorf("%d bytes", len(text))
+		t.Errorf("journal has %d bytes, want at most half of maxJournalBytes", len(text))
 	}
 	d := JournalDir(t.TempDir())
 	if err := d.Save(j); err != nil {
@@ -360,32 +366,32 @@ func TestJournalOfTheLargestNode(t *testing.T) {
 	}
 }
 
-// Of another boot only the pods' own words count: the tables are new.
-func TestJournalOfAnotherBoot(t *testing.T) {
+// TestJournalFromPreviousBoot verifies that the journal is discarded after a reboot, which resets the kernel tables.
+func TestJournalFromPreviousBoot(t *testing.T) {
 	for boot, releases := range map[string]int{"8c0b1f6e": 3, "another": 0, "": 3} {
 		dir := t.TempDir()
-		j := aJournal()
+		j := sampleCheckpoint()
 		j.BootID = boot
 		if err := JournalDir(dir).Save(j); err != nil {
 			t.Fatal(err)
 		}
-		o, logs := options(dir)
+		o, logs := idleOptions(dir)
 		s, err := New(o)
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.MarkSynced()
 		if got := len(s.Releases()); got != releases {
-			t.Errorf("boot id %q: %d losses", boot, got)
+			t.Errorf("boot ID %q: unexpected release count %d", boot, got)
 		}
-		if told := logs.FilterMessageSnippet("from a previous boot").Len(); (told == 1) != (releases == 0) {
-			t.Errorf("boot id %q: told %d times", boot, told)
+		if reported := logs.FilterMessageSnippet("from a previous boot").Len(); (reported == 1) != (releases == 0) {
+			t.Errorf("boot ID %q: unexpected log count %d", boot, reported)
 		}
 	}
 }
 
-// What goes wrong with the directory is said with what to do, and takes away no journal.
-func TestJournalDirFails(t *testing.T) {
+// TestJournalDirErrors verifies that directory errors are actionable and preserve the existing journal.
+func TestJournalDirErrors(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
@@ -396,43 +402,44 @@ func TestJournalDirFails(t *testing.T) {
 	var damaged *CorruptError
 	if loadErr == nil || errors.As(loadErr, &damaged) || !strings.HasPrefix(loadErr.Error(), "read the journal: ") ||
 		!strings.Contains(loadErr.Error(), "check kernel.stateDir") {
-		t.Errorf("load: %v", loadErr)
+		t.Errorf("unexpected Load error: %v", loadErr)
 	}
-	if err := d.Save(aJournal()); err == nil || !strings.HasPrefix(err.Error(), "write the journal: ") ||
+	if err := d.Save(sampleCheckpoint()); err == nil || !strings.HasPrefix(err.Error(), "write the journal: ") ||
 		!strings.Contains(err.Error(), "check kernel.stateDir and its disk") {
-		t.Errorf("save: %v", err)
+		t.Errorf("unexpected Save error: %v", err)
 	}
-	o, _ := options(string(d))
+	o, _ := idleOptions(string(d))
 	if s, err := New(o); err == nil || s != nil || err.Error() != loadErr.Error() {
-		t.Errorf("without knowing what there was, nothing may start: %v", err)
+		t.Errorf("New() = %v, want the Load error", err)
 	}
-	// A new file that is in the way of the next.
+	// The temporary file cannot be created.
 	d = JournalDir(dir)
-	if err := errors.Join(d.Save(aJournal()), os.Mkdir(filepath.Join(dir, "journal.new"), 0o700)); err != nil {
+	if err := errors.Join(d.Save(sampleCheckpoint()), os.Mkdir(filepath.Join(dir, "journal.new"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
 	if err := d.Save(podip.Checkpoint{}); err == nil || !strings.Contains(err.Error(), "journal.new") {
 		t.Error(err)
 	}
-	if j, err := d.Load(); err != nil || !reflect.DeepEqual(j, aJournal()) {
-		t.Errorf("%+v, %v", j, err)
+	if j, err := d.Load(); err != nil || !reflect.DeepEqual(j, sampleCheckpoint()) {
+		t.Errorf("unexpected journal %+v, error %v", j, err)
 	}
-	// One that is damaged and cannot be set aside.
+	// A corrupt journal cannot be quarantined.
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, "journal"), nil, 0o600),
 		os.MkdirAll(filepath.Join(dir, "journal.damaged", "x"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	o, _ = options(dir)
+	o, _ = idleOptions(dir)
 	if _, err := New(o); err == nil || !strings.HasPrefix(err.Error(), "quarantine corrupt journal: ") {
 		t.Error(err)
 	}
 }
 
-// generation is the n-th journal that TestJournalWriter writes: each has another size.
-func generation(n int) podip.Checkpoint {
+// nthCheckpoint returns the nth checkpoint that TestJournalWriter saves. Consecutive checkpoints differ in size.
+func nthCheckpoint(n int) podip.Checkpoint {
 	j := podip.Checkpoint{BootID: strconv.Itoa(n), Pods: []podip.PodRecord{}} // Load returns a non-nil slice for an empty journal
 	for i := range n * 7 % 120 {
-		j.Pods = append(j.Pods, podip.PodRecord{PodRef: podip.PodRef{Namespace: "ns", Name: fmt.Sprint("pod-", n), UID: fmt.Sprint(i)},
+		j.Pods = append(j.Pods, podip.PodRecord{PodRef: podip.PodRef{Namespace: "ns", Name: fmt.Sprint("pod-", n),
+			UID: fmt.Sprint(i)},
 			PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(n), byte(i)})}})
 	}
 	return j
@@ -440,22 +447,22 @@ func generation(n int) podip.Checkpoint {
 
 const journalWriterDir = "UNSTALE_TEST_JOURNAL_WRITER"
 
-// TestJournalWriter is the process that TestJournalSurvivesKill kills. By itself it does nothing.
+// TestJournalWriter is the helper process of TestJournalSurvivesKill. It is a no-op when run directly.
 func TestJournalWriter(t *testing.T) {
-	dir, asked := os.LookupEnv(journalWriterDir)
-	for n := 1; asked; n++ {
-		if err := JournalDir(dir).Save(generation(n)); err != nil {
+	dir, ok := os.LookupEnv(journalWriterDir)
+	for n := 1; ok; n++ {
+		if err := JournalDir(dir).Save(nthCheckpoint(n)); err != nil {
 			t.Fatal(err)
 		}
 		fmt.Println("saved", n)
 	}
 }
 
-// Killed at any moment, a process leaves the last journal that it wrote, or the next one, whole.
+// TestJournalSurvivesKill verifies that a killed process leaves either the last acknowledged journal or the next one.
 func TestJournalSurvivesKill(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	found := map[int]int{} // how far beyond the last one that was told
+	found := map[int]int{} // counts by number of unacknowledged saves
 	for i := range 50 {
 		c := exec.Command(os.Args[0], "-test.run=^TestJournalWriter$")
 		c.Env = append(os.Environ(), journalWriterDir+"="+dir)
@@ -466,45 +473,45 @@ func TestJournalSurvivesKill(t *testing.T) {
 		if err := c.Start(); err != nil {
 			t.Fatal(err)
 		}
-		told := 0
+		acked := 0
 		lines := bufio.NewScanner(out)
-		for told < 1+i%17 && lines.Scan() {
-			if _, err := fmt.Sscanf(lines.Text(), "saved %d", &told); err != nil {
+		for acked < 1+i%17 && lines.Scan() {
+			if _, err := fmt.Sscanf(lines.Text(), "saved %d", &acked); err != nil {
 				t.Fatalf("%q: %v", lines.Text(), err)
 			}
 		}
 		if err := c.Process.Kill(); err != nil {
 			t.Fatal(err)
 		}
-		for lines.Scan() { // what it wrote until it was killed
-			_, _ = fmt.Sscanf(lines.Text(), "saved %d", &told)
+		for lines.Scan() { // drain the remaining output
+			_, _ = fmt.Sscanf(lines.Text(), "saved %d", &acked)
 		}
-		_ = c.Wait() // it was killed
+		_ = c.Wait() // always fails after Kill
 		j, err := JournalDir(dir).Load()
 		if err != nil {
 			t.Fatalf("kill %d: %v", i, err)
 		}
 		n, err := strconv.Atoi(j.BootID)
-		if err != nil || n < told || n > told+1 || !reflect.DeepEqual(j, generation(n)) {
-			t.Fatalf("kill %d: %d were saved, and found is number %s with %d pods", i, told, j.BootID, len(j.Pods))
+		if err != nil || n < acked || n > acked+1 || !reflect.DeepEqual(j, nthCheckpoint(n)) {
+			t.Fatalf("kill %d: last acknowledged save is %d, got save %s with %d pods", i, acked, j.BootID, len(j.Pods))
 		}
-		found[n-told]++
+		found[n-acked]++
 		for _, name := range journalFiles(t, dir) {
 			if name != "journal" && name != "journal.new" {
-				t.Errorf("left: %s", name)
+				t.Errorf("unexpected file %s", name)
 			}
 		}
 	}
-	t.Logf("beyond the last save that was told: %v", slices.Sorted(maps.Keys(found)))
+	t.Logf("unacknowledged saves: %v", slices.Sorted(maps.Keys(found)))
 }
 
-// The journal has each pod that has or had an address, in the same order each time, and no other.
-func TestOwnersJournalText(t *testing.T) {
+// TestFormatTrackerCheckpoint verifies that the journal lists only pods that hold or released an IP, in a stable order.
+func TestFormatTrackerCheckpoint(t *testing.T) {
 	o := podip.NewTracker(podip.Checkpoint{})
 	for _, line := range []string{"C run 10.0.0.3 fd00::3", "A run stopped grace=5s 10.0.0.2 10.0.0.1", "B run",
 		"H host run 10.0.0.9"} {
-		words := strings.Fields(line)
-		o.Update(testutil.ParsePod(words[0], words[1:]), testutil.Epoch)
+		fields := strings.Fields(line)
+		o.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
 	}
 	o.Update(testutil.ParsePod("A", strings.Fields("run stopped grace=5s 10.0.0.2")), testutil.Epoch)
 	o.Delete("C", testutil.Epoch)

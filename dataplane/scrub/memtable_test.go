@@ -16,34 +16,33 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
-// A memTable is a kernel table in memory that works as the interface says. Its String is all it holds, a line for each
-// entry.
+// memTable is an in-memory dataplane.Table. It fails the test if Table methods are called concurrently.
 type memTable struct {
-	t    failer
+	t    errorReporter
 	name string
-	busy atomic.Int32 // methods that run now
+	busy atomic.Int32 // number of calls in progress
 
-	mu       sync.Mutex
-	entries  map[string]dataplane.Entry // by Text
-	networks map[string]bool            // what is no single address's: never told by Read; guarded by mu
-	readErr  error                      // after what was found
-	removals map[string]error           // entries whose removal fails
-	// What happens during the calls. They run without mu, so they may change the table.
-	reading, removing, removed, restoring func(context.Context) error
+	mu         sync.Mutex
+	entries    map[string]dataplane.Entry // by Text
+	cidrs      map[string]bool            // CIDR entries, which Read skips
+	readErr    error                      // returned by Read after reporting entries
+	removeErrs map[string]error           // entries whose removal fails
+	// Hooks run without mu, so they may modify the table.
+	beforeRead, beforeRemove, afterRemove, beforeRestore func(context.Context) error
 }
 
-// A failer is what it needs of a test.
-type failer interface{ Errorf(string, ...any) }
+// errorReporter is implemented by testing.T and rapid.T.
+type errorReporter interface{ Errorf(string, ...any) }
 
-func newMemTable(t failer, name string, entries ...dataplane.Entry) *memTable {
-	m := &memTable{t: t, name: name, entries: map[string]dataplane.Entry{}, networks: map[string]bool{},
-		removals: map[string]error{}}
+func newMemTable(t errorReporter, name string, entries ...dataplane.Entry) *memTable {
+	m := &memTable{t: t, name: name, entries: map[string]dataplane.Entry{}, cidrs: map[string]bool{},
+		removeErrs: map[string]error{}}
 	m.add(entries...)
 	return m
 }
 
-// entryOf is an entry as an ipset has it: text is its address, or starts with its address and a comma.
-func entryOf(table, text string) dataplane.Entry {
+// newEntry returns an ipset-style entry. text is "<ip>" or "<ip>,<suffix>".
+func newEntry(table, text string) dataplane.Entry {
 	address, _, _ := strings.Cut(text, ",")
 	return dataplane.Entry{Table: table, IP: netip.MustParseAddr(address), Text: text, Key: []byte(text),
 		Value: []byte("v1")}
@@ -60,7 +59,7 @@ func (m *memTable) add(entries ...dataplane.Entry) {
 // put adds entries by their text.
 func (m *memTable) put(texts ...string) {
 	for _, text := range texts {
-		m.add(entryOf(m.name, text))
+		m.add(newEntry(m.name, text))
 	}
 }
 
@@ -70,8 +69,8 @@ func (m *memTable) remove(text string) {
 	delete(m.entries, text)
 }
 
-// change gives an entry another value, as its writer does.
-func (m *memTable) change(text string) {
+// modifyValue simulates an update of an entry by its writer.
+func (m *memTable) modifyValue(text string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if e, has := m.entries[text]; has {
@@ -93,8 +92,8 @@ func (m *memTable) has(text string) bool {
 	return has
 }
 
-// texts are its entries, sorted, separated by spaces.
-func (m *memTable) texts() string {
+// entryTexts returns the entries, sorted and space-separated.
+func (m *memTable) entryTexts() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return strings.Join(slices.Sorted(maps.Keys(m.entries)), " ")
@@ -115,26 +114,26 @@ func (m *memTable) String() string {
 		}
 		b.WriteByte('\n')
 	}
-	for _, n := range slices.Sorted(maps.Keys(m.networks)) {
-		fmt.Fprintf(&b, "%s %s (a network)\n", m.name, n)
+	for _, n := range slices.Sorted(maps.Keys(m.cidrs)) {
+		fmt.Fprintf(&b, "%s %s (CIDR)\n", m.name, n)
 	}
 	return b.String()
 }
 
-// call marks that a method runs, and complains if another one does.
-func (m *memTable) call(ctx context.Context, during func(context.Context) error) (func(), error) {
+// beginCall checks for concurrent calls and runs the hook. The caller must call the returned function when done.
+func (m *memTable) beginCall(ctx context.Context, hook func(context.Context) error) (func(), error) {
 	if m.busy.Add(1) > 1 {
-		m.t.Errorf("%s: its methods are called at the same time", m.name)
+		m.t.Errorf("%s: concurrent Table method calls", m.name)
 	}
 	done := func() { m.busy.Add(-1) }
-	if during == nil {
+	if hook == nil {
 		return done, nil
 	}
-	return done, during(ctx)
+	return done, hook(ctx)
 }
 
 func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	done, err := m.call(ctx, m.reading)
+	done, err := m.beginCall(ctx, m.beforeRead)
 	defer done()
 	if err != nil {
 		return err
@@ -150,13 +149,13 @@ func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, found f
 }
 
 func (m *memTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
-	done, err := m.call(ctx, m.removing)
+	done, err := m.beginCall(ctx, m.beforeRemove)
 	defer done()
 	m.mu.Lock()
 	var outcomes []dataplane.Outcome
 	for _, e := range entries {
 		now, has := m.entries[e.Text]
-		failure := m.removals[e.Text]
+		failure := m.removeErrs[e.Text]
 		switch {
 		case err != nil:
 			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Failed, Err: err})
@@ -172,14 +171,14 @@ func (m *memTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 		}
 	}
 	m.mu.Unlock()
-	if m.removed != nil {
-		_ = m.removed(ctx)
+	if m.afterRemove != nil {
+		_ = m.afterRemove(ctx)
 	}
 	return outcomes
 }
 
 func (m *memTable) Restore(ctx context.Context, entries []dataplane.Entry) error {
-	done, err := m.call(ctx, m.restoring)
+	done, err := m.beginCall(ctx, m.beforeRestore)
 	defer done()
 	if err != nil {
 		return err
@@ -194,11 +193,11 @@ func (m *memTable) Restore(ctx context.Context, entries []dataplane.Entry) error
 	return nil
 }
 
-// The table that other tests lean on does what the interface says.
+// TestMemTable verifies that memTable satisfies the dataplane.Table contract.
 func TestMemTable(t *testing.T) {
 	m := newMemTable(t, "t")
 	m.put("10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "fd00::1")
-	m.networks["10.0.0.0/24"] = true
+	m.cidrs["10.0.0.0/24"] = true
 	read := func(filter *dataplane.IPFilter) (texts []string) {
 		if err := m.Read(t.Context(), filter, func(e dataplane.Entry) { texts = append(texts, e.Text) }); err != nil {
 			t.Error(err)
@@ -206,23 +205,21 @@ func TestMemTable(t *testing.T) {
 		return texts
 	}
 	if got := fmt.Sprint(read(nil), read(dataplane.NewIPFilter()),
-		read(dataplane.NewIPFilter(netip.MustParseAddr("10.0.0.1")))); got != "[10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 fd00::1] "+
-		"[] [10.0.0.1 10.0.0.1,tcp:80]" {
-		t.Error(got)
+		read(dataplane.NewIPFilter(netip.MustParseAddr("10.0.0.1")))); got != "[10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 fd00::1] [] [10.0.0.1 10.0.0.1,tcp:80]" {
+		t.Errorf("unexpected result: %v", got)
 	}
-	entries := []dataplane.Entry{entryOf("t", "10.0.0.1"), entryOf("t", "10.0.0.1,tcp:80"), entryOf("t", "10.0.0.2"),
-		entryOf("t", "10.0.0.9")}
-	m.change("10.0.0.1,tcp:80")
-	m.removals["10.0.0.2"] = errors.New("busy")
+	entries := []dataplane.Entry{newEntry("t", "10.0.0.1"), newEntry("t", "10.0.0.1,tcp:80"), newEntry("t", "10.0.0.2"),
+		newEntry("t", "10.0.0.9")}
+	m.modifyValue("10.0.0.1,tcp:80")
+	m.removeErrs["10.0.0.2"] = errors.New("busy")
 	if got := fmt.Sprint(m.Remove(t.Context(),
 		entries)); got != "[{Removed <nil>} {WasChanged <nil>} {Failed busy} {AlreadyGone <nil>}]" {
-		t.Error(got)
+		t.Errorf("unexpected result: %v", got)
 	}
 	if err := m.Restore(t.Context(), entries); err != nil {
 		t.Error(err)
 	}
-	want := "t 10.0.0.1 = v1\nt 10.0.0.1,tcp:80 = v1'\nt 10.0.0.2 = v1\nt 10.0.0.9 = v1\nt fd00::1 = v1\nt " +
-		"10.0.0.0/24 (a network)\n"
+	want := "t 10.0.0.1 = v1\nt 10.0.0.1,tcp:80 = v1'\nt 10.0.0.2 = v1\nt 10.0.0.9 = v1\nt fd00::1 = v1\nt 10.0.0.0/24 (CIDR)\n"
 	if got := m.String(); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}

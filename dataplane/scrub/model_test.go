@@ -10,56 +10,55 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// A model says the same as this package, slowly: it keeps every word that an agent heard of pods, and reads them all
-// again for each question. It knows nothing of losses, schedules and looks.
+// model is a reference implementation of the removal rules. It stores every pod event that the agent observed and
+// replays them for each query, without scheduling or sweeps.
 type model struct {
 	pods map[string]*modelPod // by UID
 }
 
-// A modelPod is all that was heard of one pod.
+// modelPod holds the observed history of one pod.
 type modelPod struct {
 	uid    string
-	memory memory // what the journal says of it
-	words  []word // since then, in order
+	saved  savedPod   // state loaded from the journal
+	events []podEvent // subsequent events, in order
 }
 
-// A word is what the API server had of a pod at a moment, or that it no longer had it.
-type word struct {
-	at   time.Time
-	gone bool
-	pod  podip.Pod
+// podEvent is an observed pod update or deletion.
+type podEvent struct {
+	at      time.Time
+	deleted bool
+	pod     podip.Pod
 }
 
-// memory is what one agent leaves to the next of a pod.
-type memory struct {
-	grace     time.Duration
-	stopped   bool
-	addresses map[netip.Addr]remembered
+// savedPod is the pod state that survives an agent restart.
+type savedPod struct {
+	grace   time.Duration
+	stopped bool
+	ips     map[netip.Addr]savedIP
 }
 
-type remembered struct {
-	first   bool // as in a standing
-	maybe   bool
-	certain bool // the journal must have it; otherwise it may
+type savedIP struct {
+	primary      bool // see ownership
+	maybePrimary bool
+	certain      bool // false if the journal may have dropped the IP
 }
 
-// A standing is how a pod stands to an address.
-type standing struct {
-	kind    string    // "": it never had it; has, doubt (the sandbox is lost), lost
-	since   time.Time // of doubt and lost: since the agent knows
-	until   time.Time // its containers may still run, and have it
-	gone    time.Time // when the API server no longer had the pod
-	first   bool      // it was never anything but the pod's first address
-	maybe   bool      // the same, by what an agent knows that was told as little as possible
-	certain bool
-	vague   bool // lost before this agent's time, or so it was taken for by the one before
+// ownership is the relationship between a pod and an IP.
+type ownership struct {
+	kind         string    // "held", "sandboxLost", "released", or empty if never held
+	since        time.Time // when the release or sandbox loss was observed
+	until        time.Time // containers may hold the IP until this time
+	deletedAt    time.Time // when the pod's deletion was observed
+	primary      bool      // the IP was always the pod's primary IP
+	maybePrimary bool      // an agent with incomplete history may consider the IP primary
+	certain      bool
+	unconfirmed  bool // released before the last restart, and not confirmed since
 }
 
-// ready is when enough time has passed for its entries to go. Who asks a container runtime need not wait for what it
-// tells.
-func (s *standing) ready(grace time.Duration, asksCRI bool) time.Time {
+// readyAt returns the earliest removal time. With a container runtime, only the grace period applies.
+func (s *ownership) readyAt(grace time.Duration, hasRuntime bool) time.Time {
 	at := s.since.Add(grace)
-	if s.until.After(at) && !asksCRI {
+	if s.until.After(at) && !hasRuntime {
 		return s.until
 	}
 	return at
@@ -67,116 +66,119 @@ func (s *standing) ready(grace time.Duration, asksCRI bool) time.Time {
 
 func newModel() *model { return &model{map[string]*modelPod{}} }
 
-func (m *model) pod(uid string) *modelPod {
+func (m *model) ensurePod(uid string) *modelPod {
 	if m.pods[uid] == nil {
 		m.pods[uid] = &modelPod{uid: uid}
 	}
 	return m.pods[uid]
 }
 
-func (m *model) saw(p podip.Pod, at time.Time) { m.add(p.UID, word{at: at, pod: p}) }
-func (m *model) gone(uid string, at time.Time) { m.add(uid, word{at: at, gone: true}) }
-
-func (m *model) add(uid string, w word) {
-	p := m.pod(uid)
-	if n := len(p.words); n > 0 && p.words[n-1].gone {
-		return // a UID never comes back
-	}
-	p.words = append(p.words, w)
+func (m *model) observeUpdate(p podip.Pod, at time.Time) { m.addEvent(p.UID, podEvent{at: at, pod: p}) }
+func (m *model) observeDelete(uid string, at time.Time) {
+	m.addEvent(uid, podEvent{at: at, deleted: true})
 }
 
-// synced is when all pods that there are were heard of: the others that the journal knows are gone.
-func (m *model) synced(at time.Time) {
+func (m *model) addEvent(uid string, event podEvent) {
+	p := m.ensurePod(uid)
+	if n := len(p.events); n > 0 && p.events[n-1].deleted {
+		return // UIDs are never reused
+	}
+	p.events = append(p.events, event)
+}
+
+// markSynced treats journaled pods that were missing from the initial list as deleted.
+func (m *model) markSynced(at time.Time) {
 	for uid, p := range m.pods {
-		if len(p.words) == 0 {
-			m.gone(uid, at)
+		if len(p.events) == 0 {
+			m.observeDelete(uid, at)
 		}
 	}
 }
 
-// standing reads all that was heard of the pod.
-func (p *modelPod) standing(a netip.Addr, grace time.Duration) standing {
-	var s standing
-	if r, has := p.memory.addresses[a]; has {
-		s = standing{kind: "has", first: r.first, maybe: r.maybe, certain: true}
-		if !r.certain { // whether the journal has it or not: it was lost long ago
-			s = standing{kind: "lost", first: r.first, maybe: true, vague: true}
+// ownershipOf replays the pod's events for one IP.
+func (p *modelPod) ownershipOf(a netip.Addr, grace time.Duration) ownership {
+	var s ownership
+	if r, has := p.saved.ips[a]; has {
+		s = ownership{kind: "held", primary: r.primary, maybePrimary: r.maybePrimary, certain: true}
+		if !r.certain { // already released, whether or not the journal still lists it
+			s = ownership{kind: "released", primary: r.primary, maybePrimary: true, unconfirmed: true}
 		}
 	}
-	lose := func(at time.Time) {
-		if s.kind == "has" || s.kind == "doubt" {
-			s.kind, s.since = "lost", at
+	release := func(at time.Time) {
+		if s.kind == "held" || s.kind == "sandboxLost" {
+			s.kind, s.since = "released", at
 		}
 	}
-	containers, stopped := p.memory.grace, p.memory.stopped
-	alive, known := len(p.memory.addresses) > 0, false // seen alive, and certainly so
-	for _, r := range p.memory.addresses {
+	terminationGrace, stopped := p.saved.grace, p.saved.stopped
+	alive, known := len(p.saved.ips) > 0, false // possibly and definitely observed alive
+	for _, r := range p.saved.ips {
 		known = known || r.certain
 	}
-	for _, w := range p.words {
-		saysNothing := len(w.pod.IPs) == 0 && w.pod.Phase != podip.PodRunning && w.pod.Phase != podip.PodSucceeded &&
-			w.pod.Phase != podip.PodFailed && !w.pod.Terminating
-		s.vague = s.vague && !w.gone && saysNothing
-		position := slices.Index(w.pod.IPs, a)
-		ended := w.pod.Phase == podip.PodSucceeded || w.pod.Phase == podip.PodFailed
+	for _, event := range p.events {
+		inconclusive := len(event.pod.IPs) == 0 && event.pod.Phase != podip.PodRunning &&
+			event.pod.Phase != podip.PodSucceeded &&
+			event.pod.Phase != podip.PodFailed && !event.pod.Terminating
+		s.unconfirmed = s.unconfirmed && !event.deleted && inconclusive
+		position := slices.Index(event.pod.IPs, a)
+		terminal := event.pod.Phase == podip.PodSucceeded || event.pod.Phase == podip.PodFailed
 		switch {
-		case w.gone:
-			s.gone = w.at
-			// An address that was empty for less than the grace may be one that was empty for a moment only.
-			flickers := s.kind == "lost" && w.at.Before(s.since.Add(grace))
-			if (s.kind == "has" || s.kind == "doubt" || flickers) && !stopped {
-				s.until = w.at.Add(containers + 30*time.Second)
+		case event.deleted:
+			s.deletedAt = event.at
+			// An IP missing for less than the grace period may be a transient status error.
+			transient := s.kind == "released" && event.at.Before(s.since.Add(grace))
+			if (s.kind == "held" || s.kind == "sandboxLost" || transient) && !stopped {
+				s.until = event.at.Add(terminationGrace + 30*time.Second)
 			}
-			lose(w.at)
-		case w.pod.HostNetwork:
-		case ended:
-			if s.kind == "" && alive && position >= 0 { // it had it, and was never seen with it while it ran
-				s = standing{kind: "has", first: position == 0, maybe: position == 0, certain: known}
+			release(event.at)
+		case event.pod.HostNetwork:
+		case terminal:
+			if s.kind == "" && alive && position >= 0 { // the IP was first reported in a terminal phase
+				s = ownership{kind: "held", primary: position == 0, maybePrimary: position == 0, certain: known}
 			}
-			lose(w.at)
+			release(event.at)
 		case position >= 0:
 			was := s
-			s = standing{kind: "has", certain: true}
-			s.first = position == 0 && (was.kind == "" || was.first)
-			s.maybe = position == 0 && (was.kind == "" || was.maybe)
-			if w.pod.Phase == podip.PodRunning && w.pod.SandboxLost {
-				s.kind, s.since = "doubt", w.at
-				if was.kind == "doubt" {
+			s = ownership{kind: "held", certain: true}
+			s.primary = position == 0 && (was.kind == "" || was.primary)
+			s.maybePrimary = position == 0 && (was.kind == "" || was.maybePrimary)
+			if event.pod.Phase == podip.PodRunning && event.pod.SandboxLost {
+				s.kind, s.since = "sandboxLost", event.at
+				if was.kind == "sandboxLost" {
 					s.since = was.since
 				}
 			}
-		case saysNothing:
+		case inconclusive:
 		default:
-			lose(w.at)
+			release(event.at)
 		}
-		if !w.gone {
-			containers, stopped, alive = w.pod.GracePeriod, w.pod.Stopped || ended, !ended
+		if !event.deleted {
+			terminationGrace, stopped, alive = event.pod.GracePeriod, event.pod.Stopped || terminal, !terminal
 			known = alive
 		}
 	}
 	return s
 }
 
-// addresses are all that were ever heard of with the pod.
-func (p *modelPod) addresses() []netip.Addr {
+// allIPs returns every IP observed for the pod, sorted.
+func (p *modelPod) allIPs() []netip.Addr {
 	all := map[netip.Addr]bool{}
-	for a := range p.memory.addresses {
+	for a := range p.saved.ips {
 		all[a] = true
 	}
-	for _, w := range p.words {
-		for _, a := range w.pod.IPs {
+	for _, event := range p.events {
+		for _, a := range event.pod.IPs {
 			all[a] = true
 		}
 	}
 	return slices.SortedFunc(maps.Keys(all), netip.Addr.Compare)
 }
 
-// standings are how all pods stand to the address that ever had it, by UID.
-func (m *model) standings(a netip.Addr, grace time.Duration) map[string]standing {
-	all := map[string]standing{}
+// ownerships returns the state of each pod that ever held the IP, by UID.
+func (m *model) ownerships(a netip.Addr, grace time.Duration) map[string]ownership {
+	all := map[string]ownership{}
 	for uid, p := range m.pods {
-		if s := p.standing(a, grace); s.kind != "" {
-			if given := m.givenAnew(a, p.created(), s.gone); !given.IsZero() && given.Before(s.until) {
+		if s := p.ownershipOf(a, grace); s.kind != "" {
+			if given := m.reusedAt(a, p.creationTime(), s.deletedAt); !given.IsZero() && given.Before(s.until) {
 				s.until = given
 			}
 			all[uid] = s
@@ -185,142 +187,144 @@ func (m *model) standings(a netip.Addr, grace time.Duration) map[string]standing
 	return all
 }
 
-// givenAnew is when a pod that is newer than created was first seen with the address after that time; zero: never.
-func (m *model) givenAnew(a netip.Addr, created, after time.Time) (first time.Time) {
+// reusedAt returns the first time, no earlier than after, that a pod newer than created held the IP, or zero.
+func (m *model) reusedAt(a netip.Addr, created, after time.Time) (first time.Time) {
 	for _, p := range m.pods {
-		for _, w := range p.words {
-			if !w.gone && !w.at.Before(after) && created.Before(w.pod.Created) && !w.pod.HostNetwork &&
-				slices.Contains(w.pod.IPs, a) && w.pod.Phase != podip.PodSucceeded && w.pod.Phase != podip.PodFailed &&
-				(w.pod.Phase != podip.PodRunning || !w.pod.SandboxLost) && (first.IsZero() || w.at.Before(first)) {
-				first = w.at
+		for _, event := range p.events {
+			if !event.deleted && !event.at.Before(after) && created.Before(event.pod.Created) && !event.pod.HostNetwork &&
+				slices.Contains(event.pod.IPs, a) && event.pod.Phase != podip.PodSucceeded &&
+				event.pod.Phase != podip.PodFailed &&
+				(event.pod.Phase != podip.PodRunning || !event.pod.SandboxLost) &&
+				(first.IsZero() || event.at.Before(first)) {
+				first = event.at
 			}
 		}
 	}
 	return first
 }
 
-// created is when the pod was made; zero: before this agent's time.
-func (p *modelPod) created() (at time.Time) {
-	for _, w := range p.words {
-		if !w.gone {
-			at = w.pod.Created
+// creationTime returns the pod's creation time, or zero if the pod is known only from the journal.
+func (p *modelPod) creationTime() (at time.Time) {
+	for _, event := range p.events {
+		if !event.deleted {
+			at = event.pod.Created
 		}
 	}
 	return at
 }
 
-// remember is what an agent leaves to the next. What is lost long enough may have been scrubbed, and not be in the
-// journal any more.
-func (m *model) remember(now time.Time, grace time.Duration, asksCRI bool) map[string]memory {
-	all := map[string]memory{}
+// checkpoint returns the state that survives a restart. A release past its grace period may already have been dropped
+// from the journal.
+func (m *model) checkpoint(now time.Time, grace time.Duration, hasRuntime bool) map[string]savedPod {
+	all := map[string]savedPod{}
 	for uid, p := range m.pods {
-		r := memory{grace: p.memory.grace, stopped: p.memory.stopped, addresses: map[netip.Addr]remembered{}}
-		for _, w := range p.words {
-			if !w.gone {
-				r.grace, r.stopped = w.pod.GracePeriod, w.pod.Stopped
+		r := savedPod{grace: p.saved.grace, stopped: p.saved.stopped, ips: map[netip.Addr]savedIP{}}
+		for _, event := range p.events {
+			if !event.deleted {
+				r.grace, r.stopped = event.pod.GracePeriod, event.pod.Stopped
 			}
 		}
-		for _, a := range p.addresses() {
-			if s := m.standings(a, grace)[uid]; s.kind != "" {
-				r.addresses[a] = remembered{s.first, s.maybe, s.certain &&
-					(s.kind != "lost" || now.Before(s.ready(grace, asksCRI)))}
+		for _, a := range p.allIPs() {
+			if s := m.ownerships(a, grace)[uid]; s.kind != "" {
+				r.ips[a] = savedIP{s.primary, s.maybePrimary, s.certain &&
+					(s.kind != "released" || now.Before(s.readyAt(grace, hasRuntime)))}
 			}
 		}
-		if len(r.addresses) > 0 {
+		if len(r.ips) > 0 {
 			all[uid] = r
 		}
 	}
 	return all
 }
 
-// recall is a new agent that knows what the one before left.
-func recall(all map[string]memory) *model {
+// restoreModel returns the model of an agent that starts from a checkpoint.
+func restoreModel(all map[string]savedPod) *model {
 	m := newModel()
 	for uid, r := range all {
-		m.pod(uid).memory = r
+		m.ensurePod(uid).saved = r
 	}
 	return m
 }
 
-// A truth is what is so, whether the agent knows it or not.
-type truth struct {
-	now       time.Time
-	here      map[string]podip.Pod // of this node, by UID
-	elsewhere map[string]podip.Pod
-	host      dataplane.HostState
-	// by interface, the addresses that entries had for it: where there are two, its pod has had another one
-	behind    map[uint32]map[netip.Addr]bool
-	asksCRI   bool // the agent has a container runtime
-	criDown   bool
-	sandboxes map[string]podip.Sandbox // by the pod's UID
+// actualState is the state of the cluster and the node, which the agent's view may lag.
+type actualState struct {
+	now        time.Time
+	localPods  map[string]podip.Pod // by UID
+	remotePods map[string]podip.Pod
+	host       dataplane.HostState
+	// interfaceIPs holds the IPs ever written for each interface. More than one means that its pod had another IP.
+	interfaceIPs map[uint32]map[netip.Addr]bool
+	hasRuntime   bool // the agent has a container runtime
+	runtimeDown  bool
+	sandboxes    map[string]podip.Sandbox // by the pod's UID
 }
 
-// permitted says why the entry may not be removed at this moment; empty: it may.
-func (m *model) permitted(t *Target, e dataplane.Entry, w truth, grace time.Duration) string {
-	_, isHost := w.host.IPs[e.IP]
-	interfaceGone := e.Interface != 0 && !w.host.Interfaces[e.Interface]
+// keepReason returns why the entry must be kept now, or "" if it may be removed.
+func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, grace time.Duration) string {
+	_, isHost := actual.host.IPs[e.IP]
+	interfaceGone := e.Interface != 0 && !actual.host.Interfaces[e.Interface]
 	switch {
 	case !t.Enforce:
-		return "the table is only reported on"
+		return "the target is in Report mode"
 	case e.Protected != "" || e.Peer:
 		return "the entry is protected"
 	case isHost:
-		return "the node has the address"
-	case e.Interface != 0 && !interfaceGone && len(w.behind[e.Interface]) < 2:
+		return "the host holds the IP"
+	case e.Interface != 0 && !interfaceGone && len(actual.interfaceIPs[e.Interface]) < 2:
 		return "the entry's interface exists"
-	case w.asksCRI && w.criDown:
-		return "the container runtime does not answer"
+	case actual.hasRuntime && actual.runtimeDown:
+		return "the container runtime is unavailable"
 	}
-	taken, releases, askable := "", 0, false
-	standings := m.standings(e.IP, grace)
-	for _, uid := range slices.Sorted(maps.Keys(standings)) {
-		s := standings[uid]
+	claim, releases, queryable := "", 0, false
+	ownerships := m.ownerships(e.IP, grace)
+	for _, uid := range slices.Sorted(maps.Keys(ownerships)) {
+		s := ownerships[uid]
 		switch {
-		case s.kind == "has":
-			taken = "pod " + uid + " was seen with the address"
+		case s.kind == "held":
+			claim = "pod " + uid + " was observed with the IP"
 			continue
-		case s.kind == "doubt" && !t.ScrubOnSandboxLoss:
-			return "the sandbox of pod " + uid + " is lost, and this table is not scrubbed for that"
-		case w.now.Before(s.since.Add(grace)):
-			return "it is not a grace ago that pod " + uid + " lost the address"
-		case w.now.Before(s.until) && !w.asksCRI:
+		case s.kind == "sandboxLost" && !t.ScrubOnSandboxLoss:
+			return "the sandbox of pod " + uid + " is lost, but ScrubOnSandboxLoss is false"
+		case actual.now.Before(s.since.Add(grace)):
+			return "the grace period of pod " + uid + " has not expired"
+		case actual.now.Before(s.until) && !actual.hasRuntime:
 			return "containers of pod " + uid + " may still run"
-		case w.now.Before(s.until) && w.sandboxes[uid].Pod.UID != "":
+		case actual.now.Before(s.until) && actual.sandboxes[uid].Pod.UID != "":
 			return "pod " + uid + " still has a sandbox"
 		}
 		releases++
-		askable = askable || s.maybe
+		queryable = queryable || s.maybePrimary
 	}
-	for where, pods := range map[string]map[string]podip.Pod{"here": w.here, "elsewhere": w.elsewhere} {
+	for where, pods := range map[string]map[string]podip.Pod{"local": actual.localPods, "remote": actual.remotePods} {
 		for uid, p := range pods {
-			inDoubt := standings[uid].kind == "doubt" && p.Phase == podip.PodRunning && p.SandboxLost
-			if p.Phase == podip.PodSucceeded || p.Phase == podip.PodFailed || inDoubt {
+			sandboxLost := ownerships[uid].kind == "sandboxLost" && p.Phase == podip.PodRunning && p.SandboxLost
+			if p.Phase == podip.PodSucceeded || p.Phase == podip.PodFailed || sandboxLost {
 				continue
 			}
 			has := slices.Contains(p.IPs, e.IP)
 			claims := slices.Contains(p.AnnotatedIPs, e.IP) &&
-				(p.Phase != podip.PodPending || w.now.Sub(p.Created) < 5*time.Minute)
-			if where == "here" && !p.HostNetwork && (has || claims) {
-				taken = "pod " + uid + " has the address"
+				(p.Phase != podip.PodPending || actual.now.Sub(p.Created) < 5*time.Minute)
+			if where == "local" && !p.HostNetwork && (has || claims) {
+				claim = "pod " + uid + " holds the IP"
 			}
 			if t.Scope == ScopeCluster && has && p.IPs[0] == e.IP {
-				// also a node's address, by a pod with the node's network
-				taken = "pod " + uid + " of the cluster has the address"
+				// This includes node IPs reported by hostNetwork pods.
+				claim = "pod " + uid + " of the cluster holds the IP"
 			}
 		}
 	}
-	for uid, s := range w.sandboxes {
-		if w.asksCRI && slices.Contains(s.IPs, e.IP) {
-			taken = "the sandbox of pod " + uid + " has the address"
+	for uid, s := range actual.sandboxes {
+		if actual.hasRuntime && slices.Contains(s.IPs, e.IP) {
+			claim = "the sandbox of pod " + uid + " holds the IP"
 		}
 	}
 	switch {
 	case releases == 0:
-		return "nobody was seen to lose the address"
-	case taken != "" && !interfaceGone:
-		return taken
-	case taken == "" && t.Scope == ScopeCluster && !askable:
-		return "who has the address in the cluster cannot be asked"
+		return "no release was observed"
+	case claim != "" && !interfaceGone:
+		return claim
+	case claim == "" && t.Scope == ScopeCluster && !queryable:
+		return "a secondary IP cannot be looked up"
 	}
 	return ""
 }

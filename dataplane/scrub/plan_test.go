@@ -14,52 +14,52 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// snapshot has pods of this node and of others, in the words of podOfWords.
-func snapshot(here, elsewhere []string) *Snapshot {
+// newSnapshot returns a Snapshot of local and remote pods. See testutil.ParsePod for the format.
+func newSnapshot(local, remote []string) *Snapshot {
 	s := &Snapshot{}
-	for _, line := range here {
-		words := strings.Fields(line)
-		s.Node = append(s.Node, testutil.ParsePod(words[0], words[1:]))
+	for _, line := range local {
+		fields := strings.Fields(line)
+		s.Node = append(s.Node, testutil.ParsePod(fields[0], fields[1:]))
 	}
 	s.All = slices.Clone(s.Node)
-	for _, line := range elsewhere {
-		words := strings.Fields(line)
-		s.All = append(s.All, testutil.ParsePod(words[0], words[1:]))
+	for _, line := range remote {
+		fields := strings.Fields(line)
+		s.All = append(s.All, testutil.ParsePod(fields[0], fields[1:]))
 	}
 	return s
 }
 
-func journalOf(pods ...string) podip.Checkpoint {
+func newCheckpoint(pods ...string) podip.Checkpoint {
 	o := podip.NewTracker(podip.Checkpoint{})
 	for _, line := range pods {
-		words := strings.Fields(line)
-		o.Update(testutil.ParsePod(words[0], words[1:]), testutil.Epoch)
+		fields := strings.Fields(line)
+		o.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
 	}
 	return o.Checkpoint("boot")
 }
 
 func TestPlan(t *testing.T) {
-	s := newScene(t, "", "t, all cluster, scrub scrub, bad report, away")
+	s := newFixture(t, "", "t, all cluster, scrub scrub, bad report, away")
 	for _, m := range s.tables {
 		m.put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::5", "10.0.0.6", "192.168.0.1")
-		m.networks["10.0.0.0/24"] = true
+		m.cidrs["10.0.0.0/24"] = true
 	}
-	protected := entryOf("t", "10.0.0.1,tcp:53")
-	protected.Protected = "its flags say so"
+	protected := newEntry("t", "10.0.0.1,tcp:53")
+	protected.Protected = "host flag is set"
 	s.tables["t"].add(protected)
 	s.tables["bad"].setReadErr(&dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_BPF"})
-	s.tables["away"].reading = func(context.Context) error {
+	s.tables["away"].beforeRead = func(context.Context) error {
 		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: "no such set"}
 	}
 	before := fmt.Sprint(s.tables)
 
-	pods := snapshot([]string{"A run", "B run 10.0.0.2", "S run sandboxlost 10.0.0.3", "N pending note=10.0.0.4",
+	pods := newSnapshot([]string{"A run", "B run 10.0.0.2", "S run sandboxlost 10.0.0.3", "N pending note=10.0.0.4",
 		"F failed 10.0.0.6"}, []string{"X run 10.0.0.1", "Y run 10.0.0.6"})
-	journal := journalOf("A run 10.0.0.1", "D run grace=1h 10.0.0.4", "E run 10.0.0.5 fd00::5")
+	journal := newCheckpoint("A run 10.0.0.1", "D run grace=1h 10.0.0.4", "E run 10.0.0.5 fd00::5")
 	host := func() (dataplane.HostState, error) { return s.host, nil }
 	reports := Plan(t.Context(), s.targets, journal, pods, host, 10*time.Second, testutil.Epoch)
 	if after := fmt.Sprint(s.tables); after != before {
-		t.Errorf("a plan changed the tables: %s", after)
+		t.Errorf("Plan modified the tables: %s", after)
 	}
 	var got strings.Builder
 	for _, r := range reports {
@@ -119,10 +119,9 @@ away NotInstalled no such set
 	}
 }
 
-// Without a journal nothing is planned but for what the pods themselves show; without the node's network nothing at
-// all.
-func TestPlanKnowsLittle(t *testing.T) {
-	s := newScene(t, "", "t")
+// TestPlanWithMissingInputs verifies that Plan keeps entries if the journal or the host state is unavailable.
+func TestPlanWithMissingInputs(t *testing.T) {
+	s := newFixture(t, "", "t")
 	s.tables["t"].put("10.0.0.1", "10.0.0.2")
 	host := func() (dataplane.HostState, error) { return s.host, nil }
 	for name, test := range map[string]struct {
@@ -131,31 +130,31 @@ func TestPlanKnowsLittle(t *testing.T) {
 		want    string
 	}{
 		"no journal": {podip.Checkpoint{}, host, "[Keep LossNotSeen Keep PodHasAddress]"},
-		"no network": {journalOf("A run 10.0.0.1"), func() (dataplane.HostState, error) {
-			return dataplane.HostState{}, errors.New("on fire")
+		"no host state": {newCheckpoint("A run 10.0.0.1"), func() (dataplane.HostState, error) {
+			return dataplane.HostState{}, errors.New("injected error")
 		}, "[Keep Unconfirmed Keep LossNotSeen]"},
 	} {
 		var got []string
-		for _, f := range Plan(t.Context(), s.targets, test.journal, snapshot([]string{"B run 10.0.0.2"}, nil),
+		for _, f := range Plan(t.Context(), s.targets, test.journal, newSnapshot([]string{"B run 10.0.0.2"}, nil),
 			test.host, time.Second, testutil.Epoch)[0].Findings {
 			got = append(got, fmt.Sprint(f.Verdict, " ", f.Reason))
 		}
 		if fmt.Sprint(got) != test.want {
-			t.Errorf("%s: %s, want %s", name, got, test.want)
+			t.Errorf("%s: got %s, want %s", name, got, test.want)
 		}
 	}
 }
 
 func TestDump(t *testing.T) {
-	s := newScene(t, "", "t, bad")
+	s := newFixture(t, "", "t, bad")
 	s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6", "192.168.0.1", "fd00::2")
 	s.tables["bad"].put("10.0.0.2")
-	s.tables["bad"].setReadErr(errors.New("on fire"))
-	pods := snapshot([]string{"B run 10.0.0.2 fd00::2", "F failed 10.0.0.3", "H host run 192.168.0.1"},
+	s.tables["bad"].setReadErr(errors.New("injected error"))
+	pods := newSnapshot([]string{"B run 10.0.0.2 fd00::2", "F failed 10.0.0.3", "H host run 192.168.0.1"},
 		[]string{"X run 10.0.0.4"})
 	pods.All = append(pods.All, testutil.ParsePod("Z", strings.Fields("run 10.0.0.2")))
 	var got []string
-	reports := Dump(t.Context(), s.targets, journalOf("A run 10.0.0.1 10.0.0.5", "C run 10.0.0.2"), pods, s.host,
+	reports := Dump(t.Context(), s.targets, newCheckpoint("A run 10.0.0.1 10.0.0.5", "C run 10.0.0.2"), pods, s.host,
 		func(target string, e dataplane.Entry, owner string) {
 			got = append(got, fmt.Sprintf("%s %s: %s", target, e.Text, owner))
 		})
@@ -172,19 +171,19 @@ bad 10.0.0.2: pod ns/b`
 		t.Errorf("got\n%s\nwant\n%s", text, want)
 	}
 	if len(reports) != 2 || reports[0].State != dataplane.StateOK || reports[1].State != dataplane.StateUnavailable ||
-		reports[1].Message != "on fire" || reports[0].Target != "t" || len(reports[0].Findings) != 0 {
-		t.Errorf("%+v", reports)
+		reports[1].Message != "injected error" || reports[0].Target != "t" || len(reports[0].Findings) != 0 {
+		t.Errorf("unexpected reports: %+v", reports)
 	}
 }
 
 func TestSnapshot(t *testing.T) {
-	s := snapshot([]string{"A run 10.0.0.1 fd00::1", "N run"}, []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"})
+	s := newSnapshot([]string{"A run 10.0.0.1 fd00::1", "N run"}, []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"})
 	node, err := s.ListNodePods(t.Context())
 	if err != nil || len(node) != 2 {
-		t.Errorf("%v, %v", node, err)
+		t.Errorf("ListNodePods() = %v, %v; want 2 pods", node, err)
 	}
 	pods, err := s.ListPodsByIP(t.Context(), testutil.IP("10.0.0.1"))
 	if err != nil || len(pods) != 2 || pods[0].UID != "A" || pods[1].UID != "X" {
-		t.Errorf("%v, %v", pods, err)
+		t.Errorf("ListPodsByIP() = %v, %v; want A and X", pods, err)
 	}
 }

@@ -14,223 +14,228 @@ import (
 
 const grace = 10 * time.Second
 
-// aLoss of an address 10.0.0.n.
-func aLoss(n int, reason dataplane.Reason, since time.Duration) *podip.Release {
+// newRelease returns a release of 10.0.0.n.
+func newRelease(n int, reason dataplane.Reason, since time.Duration) *podip.Release {
 	return &podip.Release{
-		Pod: podip.PodRef{Namespace: "ns", Name: fmt.Sprint("p", n), UID: fmt.Sprint("P", n)}, IP: netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}),
+		Pod:     podip.PodRef{Namespace: "ns", Name: fmt.Sprint("p", n), UID: fmt.Sprint("P", n)},
+		IP:      netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}),
 		Primary: true,
 		Reason:  reason, Since: testutil.Epoch.Add(since), NotBefore: testutil.Epoch.Add(since),
 	}
 }
 
-// checkNext checks when the next pass is due, counted from noon; a negative time is never.
-func checkNext(t *testing.T, g *schedule, what string, want time.Duration) {
+// checkNext checks the next sweep time, relative to testutil.Epoch. -1 means that none is scheduled.
+func checkNext(t *testing.T, sched *schedule, desc string, want time.Duration) {
 	t.Helper()
-	at, ok := g.next()
+	at, ok := sched.next()
 	if !ok {
 		at = testutil.Epoch.Add(-1)
 	}
 	if at.Sub(testutil.Epoch) != want {
-		t.Errorf("%s: the next pass is at %s, want %s", what, at.Sub(testutil.Epoch), want)
+		t.Errorf("%s: next sweep is at %s, want %s", desc, at.Sub(testutil.Epoch), want)
 	}
 }
 
-func dueAt(g *schedule, releases []*podip.Release, after time.Duration, limit int) string {
+func dueAt(sched *schedule, releases []*podip.Release, after time.Duration, limit int) string {
 	var due []string
-	for a := range g.dueIPs(releases, testutil.Epoch.Add(after), limit) {
+	for a := range sched.dueIPs(releases, testutil.Epoch.Add(after), limit) {
 		due = append(due, a.String())
 	}
 	slices.Sort(due)
 	return fmt.Sprint(due)
 }
 
-func TestAgendaFirstLook(t *testing.T) {
-	g := newSchedule()
-	checkNext(t, g, "nothing released", -1)
-	gone := aLoss(1, dataplane.PodGone, 0)
+func TestScheduleFirstSweep(t *testing.T) {
+	sched := newSchedule()
+	checkNext(t, sched, "nothing released", -1)
+	gone := newRelease(1, dataplane.PodGone, 0)
 	gone.NotBefore = testutil.Epoch.Add(time.Minute)
-	lost, sandbox := aLoss(2, dataplane.AddressLost, 5*time.Second), aLoss(3, dataplane.SandboxLost, 7*time.Second)
+	lost, sandbox := newRelease(2, dataplane.AddressLost, 5*time.Second), newRelease(3, dataplane.SandboxLost, 7*time.Second)
 
-	g.update([]*podip.Release{gone}, grace)
-	checkNext(t, g, "when its containers cannot run any more", time.Minute)
-	g.update([]*podip.Release{gone, lost}, grace)
-	checkNext(t, g, "when the grace is over", 15*time.Second)
-	g.update([]*podip.Release{gone, lost, sandbox}, grace)
-	checkNext(t, g, "a lost sandbox is reported at once", 7*time.Second)
+	sched.update([]*podip.Release{gone}, grace)
+	checkNext(t, sched, "NotBefore", time.Minute)
+	sched.update([]*podip.Release{gone, lost}, grace)
+	checkNext(t, sched, "grace period", 15*time.Second)
+	sched.update([]*podip.Release{gone, lost, sandbox}, grace)
+	checkNext(t, sched, "sandbox loss is due immediately", 7*time.Second)
 	all := []*podip.Release{gone, lost, sandbox}
-	if got := dueAt(g, all, 15*time.Second-1, 9); got != "[10.0.0.3]" {
-		t.Error(got)
+	if got := dueAt(sched, all, 15*time.Second-1, 9); got != "[10.0.0.3]" {
+		t.Errorf("unexpected result: %v", got)
 	}
-	if got := dueAt(g, all, 15*time.Second, 9); got != "[10.0.0.2 10.0.0.3]" {
-		t.Error(got)
+	if got := dueAt(sched, all, 15*time.Second, 9); got != "[10.0.0.2 10.0.0.3]" {
+		t.Errorf("unexpected result: %v", got)
 	}
-	g.update([]*podip.Release{gone}, grace)
-	checkNext(t, g, "the others ended", time.Minute)
-	if got := dueAt(g, all, time.Hour, 9); got != "[10.0.0.1]" {
-		t.Errorf("what is not in the schedule is not due: %s", got)
+	sched.update([]*podip.Release{gone}, grace)
+	checkNext(t, sched, "other releases completed", time.Minute)
+	if got := dueAt(sched, all, time.Hour, 9); got != "[10.0.0.1]" {
+		t.Errorf("got due IPs %s, want only the scheduled IP", got)
 	}
-	g.update(nil, grace)
-	if g.update([]*podip.Release{gone}, grace); len(g.entries) != 1 {
-		t.Errorf("%d entries", len(g.entries))
+	sched.update(nil, grace)
+	if sched.update([]*podip.Release{gone}, grace); len(sched.entries) != 1 {
+		t.Errorf("got %d entries, want 1", len(sched.entries))
 	}
-	checkNext(t, g, "it came back as a new one", time.Minute)
+	checkNext(t, sched, "release added again", time.Minute)
 }
 
-// Between passes lies a rest: the longer they take the longer it is, within bounds. It is longer where a pass could not
-// take all that was due.
-func TestAgendaRests(t *testing.T) {
+// TestScheduleCooldown verifies that the cooldown scales with sweep duration, within bounds, and is longer after a full
+// batch.
+func TestScheduleCooldown(t *testing.T) {
 	for limit, want := range map[int]time.Duration{2: pollInterval, 3: minCooldown} {
-		g := newSchedule()
-		all := []*podip.Release{aLoss(1, dataplane.AddressLost, 0), aLoss(2, dataplane.AddressLost, 0), aLoss(2, dataplane.PodGone, 0),
-			aLoss(3, dataplane.AddressLost, 0)}
-		g.update(append(all, aLoss(4, dataplane.AddressLost, time.Hour)), grace)
-		g.dueIPs(all, testutil.Epoch.Add(grace), limit)
-		g.startCooldown(testutil.Epoch.Add(time.Hour), 0)
-		checkNext(t, g, fmt.Sprint("a pass of ", limit), time.Hour+want)
-		g.dueIPs(all, testutil.Epoch.Add(grace), 3)
-		g.startCooldown(testutil.Epoch.Add(time.Hour), 0)
-		checkNext(t, g, "and then one of all", time.Hour+minCooldown)
+		sched := newSchedule()
+		all := []*podip.Release{newRelease(1, dataplane.AddressLost, 0), newRelease(2, dataplane.AddressLost, 0),
+			newRelease(2, dataplane.PodGone, 0),
+			newRelease(3, dataplane.AddressLost, 0)}
+		sched.update(append(all, newRelease(4, dataplane.AddressLost, time.Hour)), grace)
+		sched.dueIPs(all, testutil.Epoch.Add(grace), limit)
+		sched.startCooldown(testutil.Epoch.Add(time.Hour), 0)
+		checkNext(t, sched, fmt.Sprint("batch limit ", limit), time.Hour+want)
+		sched.dueIPs(all, testutil.Epoch.Add(grace), 3)
+		sched.startCooldown(testutil.Epoch.Add(time.Hour), 0)
+		checkNext(t, sched, "backlog drained", time.Hour+minCooldown)
 	}
 	for took, want := range map[time.Duration]time.Duration{
 		-time.Second: minCooldown, 0: minCooldown, 12 * time.Millisecond: minCooldown,
 		13 * time.Millisecond: 52 * time.Millisecond,
 		15*time.Second - 1:    time.Minute - 4, time.Hour: maxCooldown,
 	} {
-		g := newSchedule()
-		g.startCooldown(testutil.Epoch.Add(time.Hour), took)
-		checkNext(t, g, "nothing to do", -1)
-		r := aLoss(1, dataplane.AddressLost, 0)
-		g.update([]*podip.Release{r}, grace)
-		checkNext(t, g, fmt.Sprint("due long ago, and the pass took ", took), time.Hour+want)
-		later := aLoss(2, dataplane.AddressLost, 2*time.Hour)
-		g.update([]*podip.Release{later}, grace)
-		checkNext(t, g, "due after the rest", 2*time.Hour+grace)
+		sched := newSchedule()
+		sched.startCooldown(testutil.Epoch.Add(time.Hour), took)
+		checkNext(t, sched, "idle", -1)
+		r := newRelease(1, dataplane.AddressLost, 0)
+		sched.update([]*podip.Release{r}, grace)
+		checkNext(t, sched, fmt.Sprint("overdue, sweep took ", took), time.Hour+want)
+		later := newRelease(2, dataplane.AddressLost, 2*time.Hour)
+		sched.update([]*podip.Release{later}, grace)
+		checkNext(t, sched, "due after the cooldown", 2*time.Hour+grace)
 	}
 }
 
-// Another configuration makes all due, also what waits for its grace, and forgets earlier failures.
-func TestAgendaAgain(t *testing.T) {
-	g := newSchedule()
-	r := aLoss(1, dataplane.AddressLost, 0)
-	g.update([]*podip.Release{r}, grace)
+// TestScheduleMakeAllDue verifies that makeAllDue overrides the grace period and resets the backoff.
+func TestScheduleMakeAllDue(t *testing.T) {
+	sched := newSchedule()
+	r := newRelease(1, dataplane.AddressLost, 0)
+	sched.update([]*podip.Release{r}, grace)
 	for range 3 {
-		g.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
+		sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
 	}
-	checkNext(t, g, "after three failures", 8*time.Second)
-	g.makeAllDue(testutil.Epoch.Add(3 * time.Second))
-	checkNext(t, g, "again", 3*time.Second)
-	g.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
-	checkNext(t, g, "failed for the first time", initialBackoff)
+	checkNext(t, sched, "after three failures", 8*time.Second)
+	sched.makeAllDue(testutil.Epoch.Add(3 * time.Second))
+	checkNext(t, sched, "after makeAllDue", 3*time.Second)
+	sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
+	checkNext(t, sched, "backoff reset", initialBackoff)
 }
 
-// A pass takes what is due the longest, and as many addresses as it may, each with all its losses.
-func TestAgendaTakesTheLongestDue(t *testing.T) {
-	g := newSchedule()
+// TestScheduleOldestFirst verifies that a batch takes the most overdue IPs, and counts each IP once.
+func TestScheduleOldestFirst(t *testing.T) {
+	sched := newSchedule()
 	var releases []*podip.Release
 	for i := range 5 {
-		releases = append(releases, aLoss(i+1, dataplane.AddressLost, time.Duration(i)*time.Second))
+		releases = append(releases, newRelease(i+1, dataplane.AddressLost, time.Duration(i)*time.Second))
 	}
-	twin := aLoss(2, dataplane.PodGone, 9*time.Second)
+	twin := newRelease(2, dataplane.PodGone, 9*time.Second)
 	releases = append(releases, twin)
-	g.update(releases, grace)
-	if got := dueAt(g, releases, 30*time.Second, 2); got != "[10.0.0.1 10.0.0.2]" {
-		t.Error(got)
+	sched.update(releases, grace)
+	if got := dueAt(sched, releases, 30*time.Second, 2); got != "[10.0.0.1 10.0.0.2]" {
+		t.Errorf("unexpected result: %v", got)
 	}
-	// What was lost first was looked at in vain, so it is due the last.
-	g.reschedule(releases[0], sweepResult{failed: true}, releases[0].ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
-	g.reschedule(releases[1], sweepResult{waiting: true}, releases[1].ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
-	g.reschedule(twin, sweepResult{waiting: true}, twin.ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
-	if got := dueAt(g, releases, 40*time.Second, 3); got != "[10.0.0.3 10.0.0.4 10.0.0.5]" {
-		t.Errorf("the same ones come first again: %s", got)
+	// Rescheduled releases move to the back of the queue.
+	sched.reschedule(releases[0], sweepResult{failed: true}, releases[0].ReadyAt(grace),
+		testutil.Epoch.Add(30*time.Second), grace)
+	sched.reschedule(releases[1], sweepResult{waiting: true}, releases[1].ReadyAt(grace),
+		testutil.Epoch.Add(30*time.Second), grace)
+	sched.reschedule(twin, sweepResult{waiting: true}, twin.ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
+	if got := dueAt(sched, releases, 40*time.Second, 3); got != "[10.0.0.3 10.0.0.4 10.0.0.5]" {
+		t.Errorf("got due IPs %s, want only IPs that were not rescheduled", got)
 	}
-	if got := dueAt(g, releases, 40*time.Second, 99); got != "[10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5]" {
-		t.Error(got)
+	if got := dueAt(sched, releases, 40*time.Second, 99); got != "[10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5]" {
+		t.Errorf("unexpected result: %v", got)
 	}
-	if got := dueAt(g, releases, 40*time.Second, 0); got != "[]" {
-		t.Error(got)
+	if got := dueAt(sched, releases, 40*time.Second, 0); got != "[]" {
+		t.Errorf("unexpected result: %v", got)
 	}
 }
 
-func TestAgendaPassedBy(t *testing.T) {
-	at := 20 * time.Second // the look; the grace is over
+func TestScheduleReschedule(t *testing.T) {
+	at := 20 * time.Second // sweep time, after the grace period
 	for _, test := range []struct {
 		name   string
 		reason dataplane.Reason
 		result sweepResult
-		want   time.Duration // of the next look, after this one; negative: done
+		want   time.Duration // delay until the next sweep; negative if done
 	}{
 		{"nothing found", dataplane.AddressLost, sweepResult{}, -1},
-		{"nothing found, and the sandbox may come back", dataplane.SandboxLost, sweepResult{}, recheckInterval},
+		{"nothing found, sandbox lost", dataplane.SandboxLost, sweepResult{}, recheckInterval},
 		{"failed", dataplane.AddressLost, sweepResult{failed: true}, initialBackoff},
-		{"failed in part", dataplane.AddressLost, sweepResult{failed: true, removed: true, kept: true, waiting: true}, initialBackoff},
-		{"removed: somebody may add it again", dataplane.AddressLost, sweepResult{removed: true}, grace},
-		{"removed in part", dataplane.PodGone, sweepResult{removed: true, kept: true, waiting: true}, grace},
-		{"a lost sandbox's removed", dataplane.SandboxLost, sweepResult{removed: true}, grace},
-		{"waits", dataplane.AddressLost, sweepResult{waiting: true}, pollInterval},
-		{"waits in part", dataplane.AddressLost, sweepResult{waiting: true, kept: true}, pollInterval},
+		{"partly failed", dataplane.AddressLost, sweepResult{failed: true, removed: true, kept: true, waiting: true},
+			initialBackoff},
+		{"removed", dataplane.AddressLost, sweepResult{removed: true}, grace},
+		{"partly removed", dataplane.PodGone, sweepResult{removed: true, kept: true, waiting: true}, grace},
+		{"removed, sandbox lost", dataplane.SandboxLost, sweepResult{removed: true}, grace},
+		{"waiting", dataplane.AddressLost, sweepResult{waiting: true}, pollInterval},
+		{"partly waiting", dataplane.AddressLost, sweepResult{waiting: true, kept: true}, pollInterval},
 		{"kept", dataplane.AddressLost, sweepResult{kept: true}, recheckInterval},
 	} {
-		g := newSchedule()
-		r := aLoss(1, test.reason, 0)
-		if g.reschedule(r, test.result, r.ReadyAt(grace), testutil.Epoch.Add(at), grace) {
-			t.Errorf("%s: done with what is not in the schedule", test.name)
+		sched := newSchedule()
+		r := newRelease(1, test.reason, 0)
+		if sched.reschedule(r, test.result, r.ReadyAt(grace), testutil.Epoch.Add(at), grace) {
+			t.Errorf("%s: completed an unscheduled release", test.name)
 		}
-		g.update([]*podip.Release{r}, grace)
-		done := g.reschedule(r, test.result, r.ReadyAt(grace), testutil.Epoch.Add(at), grace)
+		sched.update([]*podip.Release{r}, grace)
+		done := sched.reschedule(r, test.result, r.ReadyAt(grace), testutil.Epoch.Add(at), grace)
 		if done != (test.want < 0) {
-			t.Errorf("%s: done %v", test.name, done)
+			t.Errorf("%s: reschedule() = %v, want %v", test.name, done, test.want < 0)
 		}
 		if !done {
-			checkNext(t, g, test.name, at+test.want)
+			checkNext(t, sched, test.name, at+test.want)
 		}
 	}
-	// Before the grace is over all but a failure is looked at again when it is.
+	// A release that is not ready yet is rescheduled for its ready time.
 	for _, result := range []sweepResult{{}, {waiting: true}, {kept: true}} {
 		for _, reason := range []dataplane.Reason{dataplane.AddressLost, dataplane.SandboxLost} {
-			g := newSchedule()
-			r := aLoss(1, reason, 0)
+			sched := newSchedule()
+			r := newRelease(1, reason, 0)
 			r.NotBefore = testutil.Epoch.Add(time.Minute)
-			g.update([]*podip.Release{r}, grace)
-			if g.reschedule(r, result, r.ReadyAt(grace), testutil.Epoch.Add(time.Minute-1), grace) {
-				t.Error("done before its time")
+			sched.update([]*podip.Release{r}, grace)
+			if sched.reschedule(r, result, r.ReadyAt(grace), testutil.Epoch.Add(time.Minute-1), grace) {
+				t.Error("release completed before it was ready")
 			}
-			checkNext(t, g, fmt.Sprintf("%s %+v before its time", reason, result), time.Minute)
+			checkNext(t, sched, fmt.Sprintf("%s %+v before ready time", reason, result), time.Minute)
 		}
 	}
 }
 
-// What stays is looked at less and less often, until the configuration is another.
-func TestAgendaKeeps(t *testing.T) {
-	g := newSchedule()
-	r := aLoss(1, dataplane.AddressLost, 0)
-	g.update([]*podip.Release{r}, grace)
+// TestScheduleKeptBackoff verifies that kept entries are rechecked with exponential backoff until reconfiguration.
+func TestScheduleKeptBackoff(t *testing.T) {
+	sched := newSchedule()
+	r := newRelease(1, dataplane.AddressLost, 0)
+	sched.update([]*podip.Release{r}, grace)
 	now := time.Hour
 	for _, want := range []time.Duration{5, 10, 20, 40, 60, 60} {
-		if g.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
-			t.Error("done")
+		if sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
+			t.Error("release completed unexpectedly")
 		}
-		checkNext(t, g, "kept", now+want*time.Minute)
+		checkNext(t, sched, "kept", now+want*time.Minute)
 		now += want * time.Minute
 	}
-	g.makeAllDue(testutil.Epoch.Add(now))
-	g.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
-	checkNext(t, g, "kept with another configuration", now+5*time.Minute)
+	sched.makeAllDue(testutil.Epoch.Add(now))
+	sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
+	checkNext(t, sched, "kept after reconfiguration", now+5*time.Minute)
 }
 
-// The pause after failures doubles up to five minutes, and a look that ends begins anew.
-func TestAgendaBacksOff(t *testing.T) {
-	g := newSchedule()
-	r := aLoss(1, dataplane.AddressLost, 0)
-	g.update([]*podip.Release{r}, grace)
+// TestScheduleFailureBackoff verifies that the backoff doubles up to five minutes and resets on success.
+func TestScheduleFailureBackoff(t *testing.T) {
+	sched := newSchedule()
+	r := newRelease(1, dataplane.AddressLost, 0)
+	sched.update([]*podip.Release{r}, grace)
 	now := time.Minute
 	for _, want := range []time.Duration{2, 4, 8, 16, 32, 64, 128, 256, 300, 300} {
-		if g.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
-			t.Error("done")
+		if sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
+			t.Error("release completed unexpectedly")
 		}
-		checkNext(t, g, "failed", now+want*time.Second)
+		checkNext(t, sched, "failed", now+want*time.Second)
 		now += want * time.Second
 	}
-	g.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
-	g.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
-	checkNext(t, g, "failed after one that ended", now+initialBackoff)
+	sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
+	sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
+	checkNext(t, sched, "failed after a success", now+initialBackoff)
 }

@@ -65,7 +65,7 @@ func (f *fakeSets) Read(_ context.Context, filter *dataplane.IPFilter, found fun
 	defer f.mu.Unlock()
 	for name, set := range f.sets {
 		for member, present := range set.members {
-			if e := entryOf(name, member); present && filter.Has(e.IP) {
+			if e := newEntry(name, member); present && filter.Has(e.IP) {
 				e.Generation = set.generation
 				found(e)
 			}
@@ -131,7 +131,7 @@ var oversizedLabel = "label=x:" + strings.Repeat("x", 5000)
 func npmSet(name string) string { return azureNPMSetNames(name)[0] }
 
 // withSets runs test against a Scrubber that enforces an empty fakeSets.
-func withSets(t *testing.T, writer Writer, test func(*scene)) {
+func withSets(t *testing.T, writer Writer, test func(*fixture)) {
 	// Prefer tmpfs, because fsync would dominate the run time of the randomized test.
 	dir, err := os.MkdirTemp("/dev/shm", "unstale")
 	if err != nil {
@@ -139,10 +139,10 @@ func withSets(t *testing.T, writer Writer, test func(*scene)) {
 	}
 	defer os.RemoveAll(dir)
 	synctest.Test(t, func(t *testing.T) {
-		s := newScene(t, dir, "")
+		s := newFixture(t, dir, "")
 		s.targets = []Target{{Name: "sets", Table: s.sets, Writer: writer, Scope: ScopeCluster, Enforce: true}}
-		s.startOnAPI(false)
-		defer s.end()
+		s.startAndSync(false)
+		defer s.shutDown()
 		synctest.Wait()
 		test(s)
 	})
@@ -155,22 +155,22 @@ const (
 )
 
 // addWebPod starts pod A and adds it to its sets.
-func (s *scene) addWebPod() {
-	s.see(webPod)
+func (s *fixture) addWebPod() {
+	s.updatePods(webPod)
 	for set := range strings.FieldsSeq(webSets) {
 		s.sets.setMember(npmSet(set), webIP, true)
 	}
 }
 
 // releaseWebIP clears the IP of pod A and waits for the grace period.
-func (s *scene) releaseWebIP() {
-	s.see("A run label=app:web")
+func (s *fixture) releaseWebIP() {
+	s.updatePods("A run label=app:web")
 	s.wait(s.grace + time.Second)
 }
 
 // withTombstones runs test after the IP of pod A has been removed from all of its sets.
-func withTombstones(t *testing.T, writer Writer, test func(*scene)) {
-	withSets(t, writer, func(s *scene) {
+func withTombstones(t *testing.T, writer Writer, test func(*fixture)) {
+	withSets(t, writer, func(s *fixture) {
 		s.addWebPod()
 		s.releaseWebIP()
 		s.expectSets("")
@@ -179,7 +179,7 @@ func withTombstones(t *testing.T, writer Writer, test func(*scene)) {
 }
 
 // expectSets checks which of webSets contain webIP, without advancing the clock.
-func (s *scene) expectSets(want string) {
+func (s *fixture) expectSets(want string) {
 	s.Helper()
 	synctest.Wait()
 	got := slices.DeleteFunc(strings.Fields(webSets), func(set string) bool { return !s.sets.has(npmSet(set), webIP) })
@@ -188,8 +188,8 @@ func (s *scene) expectSets(want string) {
 	}
 }
 
-func (s *scene) routeWebIP(link string) {
-	s.setHost(func(h *dataplane.HostState) { h.Routes = map[netip.Addr]string{testutil.IP(webIP): link} }, nil)
+func (s *fixture) routeWebIP(link string) {
+	s.setHost(func(sim *dataplane.HostState) { sim.Routes = map[netip.Addr]string{testutil.IP(webIP): link} }, nil)
 }
 
 // The set names were read from the kernel under Azure NPM at cbd7560c (SHA-256) and c8d43f767 (FNV-1a).
@@ -212,7 +212,7 @@ func TestAzureNPMMembership(t *testing.T) {
 		{"other protocol", "64r7b76fx87ma3vwp98v", "1534852129", ",udp:80", false},
 	} {
 		for _, hash := range []string{tc.sha, tc.fnv} {
-			e := entryOf("azure-npm-"+hash, webIP+tc.port)
+			e := newEntry("azure-npm-"+hash, webIP+tc.port)
 			if got := new(membershipCache).belongs(AzureNPM, pod, &e); got != tc.want {
 				t.Errorf("%s: belongs in %s = %v, want %v", tc.name, e.Table, got, tc.want)
 			}
@@ -233,15 +233,15 @@ func TestRestoreForSuccessor(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			for writer, want := range map[Writer]string{npmWriter: tc.withRule, resyncingWriter: tc.withoutRule} {
-				withTombstones(t, writer, func(s *scene) {
-					s.see(tc.pod)
+				withTombstones(t, writer, func(s *fixture) {
+					s.updatePods(tc.pod)
 					s.expectSets(want)
 					s.wait(2 * pruneInterval)
 					s.expectSets(want)
 
 					// Tombstones outlive unrelated successors.
-					s.gone("A", "B")
-					s.see("C run 10.0.0.1 label=app:web")
+					s.deletePods("A", "B")
+					s.updatePods("C run 10.0.0.1 label=app:web")
 					s.expectSets(webSets)
 				})
 			}
@@ -250,18 +250,18 @@ func TestRestoreForSuccessor(t *testing.T) {
 }
 
 func TestRestoreAfterRestart(t *testing.T) {
-	for name, reconfigure := range map[string]func(*scene){
-		"unchanged":       func(*scene) {},
-		"Report mode":     func(s *scene) { s.targets[0].Enforce = false },
-		"target removed":  func(s *scene) { s.targets = nil },
-		"checkpoint lost": func(s *scene) { testutil.NoError(s.T, os.Remove(filepath.Join(s.dir, journalName))) },
+	for name, reconfigure := range map[string]func(*fixture){
+		"unchanged":       func(*fixture) {},
+		"Report mode":     func(s *fixture) { s.targets[0].Enforce = false },
+		"target removed":  func(s *fixture) { s.targets = nil },
+		"checkpoint lost": func(s *fixture) { testutil.NoError(s.T, os.Remove(filepath.Join(s.dir, journalName))) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			withTombstones(t, npmWriter, func(s *scene) {
-				s.end()
+			withTombstones(t, npmWriter, func(s *fixture) {
+				s.shutDown()
 				reconfigure(s)
-				s.inAPI(webPod)
-				s.startOnAPI(false)
+				s.setAPIPods(webPod)
+				s.startAndSync(false)
 				s.expectSets(webSets)
 			})
 		})
@@ -269,7 +269,7 @@ func TestRestoreAfterRestart(t *testing.T) {
 }
 
 func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
-	withSets(t, npmWriter, func(s *scene) {
+	withSets(t, npmWriter, func(s *fixture) {
 		var saved map[string]tombstone
 		s.sets.onRemove = func() { saved = testutil.Must(s.Journal.loadTombstones(s.BootID)) }
 		s.addWebPod()
@@ -287,19 +287,19 @@ func TestSetMembersAreKept(t *testing.T) {
 	for _, tc := range []struct {
 		name, want string
 		state      dataplane.TableState
-		setup      func(*scene)
+		setup      func(*fixture)
 	}{
-		{"route to the IP", "Keep SandboxExists", dataplane.StateOK, func(s *scene) { s.routeWebIP("veth0") }},
-		{"Node unreadable", "Keep Unconfirmed", dataplane.StateOK, func(s *scene) { s.api.cidrErr = errors.New("forbidden") }},
-		{"report-only", "Keep ReportOnly", dataplane.StateOK, func(s *scene) { s.targets[0].Writer.Membership = "" }},
-		{"oversized labels", "Keep Unattributed", dataplane.StateOK, func(s *scene) {
+		{"route to the IP", "Keep SandboxExists", dataplane.StateOK, func(s *fixture) { s.routeWebIP("veth0") }},
+		{"Node unreadable", "Keep Unconfirmed", dataplane.StateOK, func(s *fixture) { s.api.cidrErr = errors.New("forbidden") }},
+		{"report-only", "Keep ReportOnly", dataplane.StateOK, func(s *fixture) { s.targets[0].Writer.Membership = "" }},
+		{"oversized labels", "Keep Unattributed", dataplane.StateOK, func(s *fixture) {
 			s.targets[0].Writer = resyncingWriter
-			s.see("A run label=app:web " + oversizedLabel)
+			s.updatePods("A run label=app:web " + oversizedLabel)
 		}},
-		{"journal unwritable", "Keep Unconfirmed", dataplane.StateUnavailable, func(s *scene) {
+		{"journal unwritable", "Keep Unconfirmed", dataplane.StateUnavailable, func(s *fixture) {
 			testutil.NoError(s.T, os.MkdirAll(filepath.Join(s.dir, tombstonesName+".new"), 0o700))
 		}},
-		{"journal full", "Keep JournalFull", dataplane.StateUnavailable, func(s *scene) {
+		{"journal full", "Keep JournalFull", dataplane.StateUnavailable, func(s *fixture) {
 			s.tombstones.mu.Lock()
 			defer s.tombstones.mu.Unlock()
 			for i := range maxTombstones {
@@ -309,38 +309,38 @@ func TestSetMembersAreKept(t *testing.T) {
 		}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withSets(t, npmWriter, func(s *scene) {
+			withSets(t, npmWriter, func(s *fixture) {
 				s.addWebPod()
 				tc.setup(s)
 				s.releaseWebIP()
 				s.expectSets(webSets)
-				s.said("sets", webIP, tc.want)
-				s.state("sets", tc.state, "")
+				s.expectFinding("sets", webIP, tc.want)
+				s.expectState("sets", tc.state, "")
 			})
 		})
 	}
 }
 
 func TestForeignSetsAndIPsAreKept(t *testing.T) {
-	withSets(t, npmWriter, func(s *scene) {
+	withSets(t, npmWriter, func(s *fixture) {
 		s.sets.setMember(npmSet("podlabel-other"), "10.0.0.1", true)
 		s.sets.setMember(npmSet("ns-ns"), "10.9.0.1", true)
-		s.see("A run 10.0.0.1", "B run 10.9.0.1", "A run", "B run")
+		s.updatePods("A run 10.0.0.1", "B run 10.9.0.1", "A run", "B run")
 		s.wait(s.grace + time.Second)
-		s.said("sets", "10.0.0.1", "Keep Unattributed")
-		s.said("sets", "10.9.0.1", "Keep NotNodeLocal")
+		s.expectFinding("sets", "10.0.0.1", "Keep Unattributed")
+		s.expectFinding("sets", "10.9.0.1", "Keep NotNodeLocal")
 	})
 }
 
 func TestIPReusedWithinGracePeriod(t *testing.T) {
 	for writer, want := range map[Writer]string{npmWriter: "ns-ns podlabel-app", resyncingWriter: webSets} {
-		withSets(t, writer, func(s *scene) {
+		withSets(t, writer, func(s *fixture) {
 			s.addWebPod()
 			s.routeWebIP("veth0")
-			s.see("B run 10.0.0.1 label=app:other")
+			s.updatePods("B run 10.0.0.1 label=app:other")
 			s.releaseWebIP()
 			s.expectSets(want)
-			s.see("B run 10.0.0.1 label=app:web")
+			s.updatePods("B run 10.0.0.1 label=app:web")
 			s.expectSets(webSets)
 		})
 	}
@@ -348,41 +348,41 @@ func TestIPReusedWithinGracePeriod(t *testing.T) {
 
 func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 	for enforce, want := range map[bool]string{true: "ns-ns podlabel-app", false: webSets} {
-		withTombstones(t, npmWriter, func(s *scene) {
+		withTombstones(t, npmWriter, func(s *fixture) {
 			s.wait(time.Minute)
-			s.see(webPod)
+			s.updatePods(webPod)
 			s.expectSets(webSets)
-			s.end()
+			s.shutDown()
 			s.targets[0].Enforce = enforce
-			s.startOnAPI(false)
+			s.startAndSync(false)
 
 			s.UpdatePod(testutil.ParsePod("A", strings.Fields("run 10.0.0.1 label=app:db"))) // only in the cache
 			s.wait(time.Minute)
 			s.expectSets(webSets)
-			s.see("A run 10.0.0.1 label=app:db")
+			s.updatePods("A run 10.0.0.1 label=app:db")
 			s.expectSets(want)
 		})
 	}
 }
 
 func TestRestoreBeforeStatusShowsIP(t *testing.T) {
-	useRuntime := func(s *scene, sandbox string) {
+	useRuntime := func(s *fixture, sandbox string) {
 		s.runtime = &fakeRuntime{}
-		s.runtime.has(sandbox)
+		s.runtime.setSandboxes(sandbox)
 		s.configure()
 	}
 	for _, tc := range []struct {
 		name, want string
-		setup      func(*scene)
+		setup      func(*fixture)
 	}{
-		{"route", webSets, func(s *scene) { s.routeWebIP("veth0") }},
-		{"route may be another pod's", "", func(s *scene) { s.see("B pending"); s.routeWebIP("veth0") }},
-		{"route is another pod's", "ns-ns", func(s *scene) { s.see("B run 10.0.0.1"); s.routeWebIP("veth0") }},
-		{"sandbox", webSets, func(s *scene) { s.see("B pending"); useRuntime(s, "A 10.0.0.1") }},
-		{"sandbox of another pod", "ns-ns", func(s *scene) { s.see("B pending"); useRuntime(s, "B 10.0.0.1") }},
+		{"route", webSets, func(s *fixture) { s.routeWebIP("veth0") }},
+		{"route may be another pod's", "", func(s *fixture) { s.updatePods("B pending"); s.routeWebIP("veth0") }},
+		{"route is another pod's", "ns-ns", func(s *fixture) { s.updatePods("B run 10.0.0.1"); s.routeWebIP("veth0") }},
+		{"sandbox", webSets, func(s *fixture) { s.updatePods("B pending"); useRuntime(s, "A 10.0.0.1") }},
+		{"sandbox of another pod", "ns-ns", func(s *fixture) { s.updatePods("B pending"); useRuntime(s, "B 10.0.0.1") }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withTombstones(t, npmWriter, func(s *scene) {
+			withTombstones(t, npmWriter, func(s *fixture) {
 				tc.setup(s)
 				s.wait(2 * maintenanceInterval)
 				s.expectSets(tc.want)
@@ -392,20 +392,20 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 }
 
 func TestObsoleteTombstonesAreDropped(t *testing.T) {
-	swap := func(s *scene) { s.sets.destroyAll(); s.sets.setMember(npmSet("ns-ns"), "10.0.0.2", true) }
+	swap := func(s *fixture) { s.sets.destroyAll(); s.sets.setMember(npmSet("ns-ns"), "10.0.0.2", true) }
 	for _, tc := range []struct {
 		name   string
 		writer Writer
-		change func(*scene)
+		change func(*fixture)
 		want   int
 	}{
-		{"member added again", npmWriter, func(s *scene) { s.sets.setMember(npmSet("ns-ns"), webIP, true) }, 2},
-		{"sets destroyed", npmWriter, func(s *scene) { s.sets.destroyAll() }, 0},
+		{"member added again", npmWriter, func(s *fixture) { s.sets.setMember(npmSet("ns-ns"), webIP, true) }, 2},
+		{"sets destroyed", npmWriter, func(s *fixture) { s.sets.destroyAll() }, 0},
 		{"set swapped without a rule", resyncingWriter, swap, 0},
 		{"set swapped with a rule", npmWriter, swap, 1},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			withTombstones(t, tc.writer, func(s *scene) {
+			withTombstones(t, tc.writer, func(s *fixture) {
 				s.wait(time.Minute)
 				tc.change(s)
 				s.wait(pruneInterval)
@@ -419,9 +419,9 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 }
 
 func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
-	withTombstones(t, npmWriter, func(s *scene) {
+	withTombstones(t, npmWriter, func(s *fixture) {
 		s.sets.update(func() { s.sets.restoreErr = errors.New("set is full") })
-		s.see(webPod)
+		s.updatePods(webPod)
 		s.expectSets("")
 		if got := s.failedRestores.Load(); got != 3 {
 			t.Errorf("got %d failed restores, want 3", got)
@@ -433,11 +433,11 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 }
 
 func TestCorruptTombstonesAreReported(t *testing.T) {
-	withTombstones(t, npmWriter, func(s *scene) {
-		s.end()
+	withTombstones(t, npmWriter, func(s *fixture) {
+		s.shutDown()
 		file := filepath.Join(s.dir, tombstonesName)
 		testutil.NoError(t, os.Truncate(file, 200))
-		s.startOnAPI(false)
+		s.startAndSync(false)
 		if _, err := os.Stat(file + quarantineSuffix); err != nil || s.failedRestores.Load() != 1 {
 			t.Errorf("got %d failed restores, want 1; quarantined file: %v", s.failedRestores.Load(), err)
 		}
@@ -445,24 +445,24 @@ func TestCorruptTombstonesAreReported(t *testing.T) {
 }
 
 func TestRestoreDoesNotWaitForSweep(t *testing.T) {
-	withSets(t, npmWriter, func(s *scene) {
+	withSets(t, npmWriter, func(s *fixture) {
 		unblock := make(chan struct{})
 		defer close(unblock)
-		s.sets.onRemove = func() { s.onAnswer(func(string) { <-unblock }) }
+		s.sets.onRemove = func() { s.onResponse(func(string) { <-unblock }) }
 		s.addWebPod()
 		s.releaseWebIP()
 		s.expectSets("")
-		s.see(webPod)
+		s.updatePods(webPod)
 		s.expectSets(webSets)
 	})
 }
 
 func TestPendingPodAnnotationExpires(t *testing.T) {
-	withSets(t, npmWriter, func(s *scene) {
+	withSets(t, npmWriter, func(s *fixture) {
 		s.addWebPod()
-		s.see(fmt.Sprint("B pending note=10.0.0.1 created=", time.Since(testutil.Epoch)))
+		s.updatePods(fmt.Sprint("B pending note=10.0.0.1 created=", time.Since(testutil.Epoch)))
 		s.releaseWebIP()
-		s.said("sets", webIP, "Keep Annotated")
+		s.expectFinding("sets", webIP, "Keep Annotated")
 		s.wait(recheckInterval)
 		s.expectSets("")
 	})
