@@ -78,7 +78,7 @@ func TestMetrics(t *testing.T) {
 		Tables: []kernel.LostAddressTable{{Target: "npm-pods", Kept: 1, Reason: "InterfaceExists"}}}}
 	m.observe(func() gossip.Stats { return someStats }, func() []kernel.LostAddress { return kept },
 		func() map[string]int { return map[string]int{"npm-pods": 3} })
-	m.kernel.Restored(scrub.Restoration{Target: "npm-pods"})
+	m.kernel.ObserveRestore(scrub.Restoration{Target: "npm-pods"})
 	m.refused("OwnNode")
 	m.requests.sent.WithLabelValues("get", "200").Inc()
 	m.kernel.Lost(dataplane.PodGone)

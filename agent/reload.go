@@ -52,9 +52,15 @@ func (a *Agent) followConfiguration(ctx context.Context) error {
 func (a *Agent) prepareWork(c *config.Config) (*work, error) {
 	w := &work{config: c, results: newResults(a)}
 	w.sweeps, w.recovery = newSweeps(a, w), newRecovery(a, w)
+	kernelConfig := c.Kernel
+	if previous := a.currentWork(); kernelConfig == nil && previous != nil {
+		if kernelConfig = previous.kernel.RestoreOnlyConfig(); kernelConfig != nil {
+			a.log.Warn("kernel section removed; tombstones are restored only until the agent exits, so restart the network policy agent")
+		}
+	}
 	var err error
 	w.kernel, err = kernel.New(kernel.Options{
-		API: a.options.API, Client: a.client, UserAgent: a.options.UserAgent, Node: a.options.Node, Config: c.Kernel,
+		API: a.options.API, Client: a.client, UserAgent: a.options.UserAgent, Node: a.options.Node, Config: kernelConfig,
 		Mode:     c.Mode,
 		Recorded: a.options.Recorded, Metrics: a.metrics.kernel, OnReports: w.results.recordKernel,
 		Warn: a.events.warn, Log: a.log.Named("kernel"),

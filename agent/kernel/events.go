@@ -52,7 +52,7 @@ func PodNotes(reports []scrub.TargetReport) []PodNote {
 
 // recordRestore counts a restore. If it failed, it emits an Event on the pod, or on the Node if the pod is unknown.
 func (k *Cleaner) recordRestore(r scrub.Restoration) {
-	k.Metrics.Restored(r)
+	k.Metrics.ObserveRestore(r)
 	if r.Err == nil {
 		return
 	}

@@ -53,7 +53,7 @@ type Cleaner struct {
 	pods *podClient
 
 	mu       sync.Mutex
-	scrubber *scrub.Scrubber // nil when not running; guarded by mu
+	scrubber *scrub.Scrubber // nil until Run has loaded the journal; guarded by mu
 }
 
 // New creates a Cleaner. Call Run to start it.
@@ -83,6 +83,15 @@ func (k *Cleaner) Run(ctx context.Context) {
 	})
 }
 
+// RestoreOnlyConfig returns a configuration without tables, under which a new Cleaner continues to restore k's tombstones.
+// It returns nil if there are none. Call it after Run has returned.
+func (k *Cleaner) RestoreOnlyConfig() *config.Kernel {
+	if len(k.Tombstones()) == 0 {
+		return nil
+	}
+	return &config.Kernel{StateDir: k.Config.StateDir, RuntimeEndpoint: k.Config.RuntimeEndpoint}
+}
+
 // runScrubber runs the pod informer and the scrubber until ctx is canceled. It returns only startup errors.
 func (k *Cleaner) runScrubber(ctx context.Context) error {
 	bootID, err := dataplane.BootID()
@@ -93,13 +102,12 @@ func (k *Cleaner) runScrubber(ctx context.Context) error {
 		Cluster: k.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(k.Config.StateDir), BootID: bootID,
 		Recorder:  scrub.Recorder(k.Recorded),
 		OnRelease: k.Metrics.Lost, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
-		GetPod: k.pods.getPod, Sets: &ipset.Table{}, OnRestore: k.recordRestore,
+		GetPod: k.pods.getPod, Sets: &ipset.Table{}, OnRestore: k.recordRestore, OnRevoke: k.Metrics.observeRevocation,
 	})
 	if err != nil {
 		return fmt.Errorf("create scrubber: %w", err)
 	}
 	k.setScrubber(scrubber)
-	defer k.setScrubber(nil)
 	informer, registration, err := k.pods.newInformer(k.newPodHandler(scrubber))
 	if err != nil {
 		return fmt.Errorf("watch the node's pods: %w", err)

@@ -72,8 +72,8 @@ func (m *Metrics) Removed(reports []scrub.TargetReport, now time.Time) {
 	}
 }
 
-// Restored counts an attempt to restore an entry.
-func (m *Metrics) Restored(r scrub.Restoration) {
+// ObserveRestore counts an attempt to restore an entry.
+func (m *Metrics) ObserveRestore(r scrub.Restoration) {
 	if r.Err != nil {
 		m.restoreFailures.Inc()
 		return
@@ -141,4 +141,8 @@ func (c *tombstoneCollector) Collect(ch chan<- prometheus.Metric) {
 	for target, n := range c.count() {
 		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(n), target)
 	}
+}
+
+func (m *Metrics) observeRevocation(target string) {
+	m.scrubbed.WithLabelValues(target, string(dataplane.NotMember)).Inc()
 }

@@ -48,7 +48,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	if v.journal.BootID != bootID {
 		v.journal = podip.Checkpoint{}
 	}
-	v.pods.Policies, v.pods.CIDRs = p.ListPoliciesForPod, p.PodCIDRs
+	v.pods.Policies, v.pods.CIDRs, v.pods.GetPod = p.ListPoliciesForPod, p.PodCIDRs, p.getPod
 	if v.pods.Runtime, err = snapshotRuntime(ctx, cfg.Kernel); err != nil {
 		return nil, err
 	}

@@ -20,7 +20,7 @@ const (
 	// ipsetSubsystem is NFNL_SUBSYS_IPSET from linux/netfilter/nfnetlink.h.
 	ipsetSubsystem = 6
 	// IPSET_CMD_* from linux/netfilter/ipset/ip_set.h.
-	ipsetCmdList, ipsetCmdAdd, ipsetCmdDel = 7, 9, 10
+	ipsetCmdList, ipsetCmdAdd, ipsetCmdDel, ipsetCmdTest = 7, 9, 10, 11
 	// ipsetErrExist is IPSET_ERR_EXIST: the entry is missing on delete, or already exists on add.
 	ipsetErrExist = 4103
 )
@@ -68,7 +68,7 @@ func (s *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 // listSets returns the names of the selected sets.
 func (s *Table) listSets(ctx context.Context, c *ipsetConn) ([]string, error) {
 	var names []string
-	err := c.dumpSets(ctx, newHeadersRequest(), func(m setMessage) error {
+	err := c.dumpSets(ctx, newHeadersRequest(""), func(m setMessage) error {
 		if s.Match.MatchString(m.name) && slices.Contains(s.Types, m.kind) && !m.masked &&
 			(s.MaxElemNot == 0 || m.maxElem != s.MaxElemNot) {
 			names = append(names, m.name)
@@ -82,9 +82,9 @@ func newTableError(op string, err error) *dataplane.TableError {
 	return nfnetlink.TableError(op, "kernel does not support ipsets (%v); load the ip_set module", err)
 }
 
-// newHeadersRequest encodes a request to list all sets without their entries.
-func newHeadersRequest() []byte {
-	return nfnetlink.AppendAttr(newRequest(""), ipsetAttrFlags|nfnetlink.AttrNetByteOrder,
+// newHeadersRequest encodes a request for the header of a set, or of all sets if set is empty.
+func newHeadersRequest(set string) []byte {
+	return nfnetlink.AppendAttr(newRequest(set), ipsetAttrFlags|nfnetlink.AttrNetByteOrder,
 		binary.BigEndian.AppendUint32(nil, ipsetFlagListHeader))
 }
 
@@ -202,8 +202,7 @@ func (s *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	return errors.Join(errs...)
 }
 
-// Lookup returns the presence of each entry, in order. Like Remove and Restore, it works on a zero Table. It dumps each
-// set once, because IPSET_CMD_TEST would also match a network that contains the IP.
+// Lookup returns the presence of each entry, in order. Like Remove and Restore, it works on a zero Table.
 func (s *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]dataplane.Presence, error) {
 	c, err := dialIPSet()
 	if err != nil {
@@ -218,7 +217,16 @@ func (s *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 	presence := make([]dataplane.Presence, len(entries))
 	for set, indexes := range bySet {
 		found := map[string]bool{}
-		generation, err := c.dumpEntries(ctx, set, filter, func(e dataplane.Entry) { found[e.Text] = true })
+		var generation uint32
+		// Restores look up absent entries and are latency-sensitive, so dump the set only if an entry may be present.
+		if slices.ContainsFunc(indexes, func(i int) bool { return !c.isAbsent(ctx, &entries[i]) }) {
+			generation, err = c.dumpEntries(ctx, set, filter, func(e dataplane.Entry) { found[e.Text] = true })
+		} else {
+			err = c.dumpSets(ctx, newHeadersRequest(set), func(m setMessage) error {
+				generation = cmp.Or(generation, m.initVal)
+				return nil
+			})
+		}
 		if err != nil && !errors.Is(err, unix.ENOENT) {
 			return nil, newTableError("read ipset "+set, err)
 		}
@@ -319,4 +327,19 @@ func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, e
 		return true, ipsetError(n)
 	})
 	return done, err
+}
+
+// isAbsent reports whether the set definitely lacks e. False is inconclusive, because IPSET_CMD_TEST also matches a network
+// that contains the IP.
+func (c *ipsetConn) isAbsent(ctx context.Context, e *dataplane.Entry) (absent bool) {
+	body := nfnetlink.AppendAttr(newRequest(e.Table), ipsetAttrData|nfnetlink.AttrNested, e.Key)
+	b, seq := c.AppendRequest(nil, ipsetSubsystem<<8|ipsetCmdTest, unix.NLM_F_ACK, body)
+	if c.Send(b) != nil {
+		return false
+	}
+	err := c.Receive(ctx, func(m nfnetlink.Message) (bool, error) {
+		absent = m.Errno() == ipsetErrExist
+		return m.Seq == seq && m.Type == unix.NLMSG_ERROR, nil
+	})
+	return err == nil && absent
 }

@@ -14,3 +14,9 @@ type Sandbox struct {
 
 // HasIP reports whether the sandbox holds a.
 func (s *Sandbox) HasIP(a netip.Addr) bool { return slices.Contains(s.IPs, a) }
+
+// BelongsTo reports whether s is a sandbox of p. It compares names, because a mirror pod's UID differs from its static
+// pod's.
+func (s *Sandbox) BelongsTo(p *Pod) bool {
+	return s.Pod.Namespace == p.Namespace && s.Pod.Name == p.Name
+}

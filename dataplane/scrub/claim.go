@@ -53,11 +53,17 @@ func (a *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
 	return e.AnyIP(func(ip netip.Addr) bool { return p.HasAnnotatedIP(ip, a.at) })
 }
 
-// findHolders returns the pods whose status shows an IP of the entry, except those that lost their sandbox.
+// findHolders returns the pods whose status shows an IP of the entry, except those that lost their sandbox. It returns
+// nil if the container runtime contradicts them.
 func (a *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
 	for i := range a.pods {
 		if p := &a.pods[i]; e.AnyIP(p.HasIP) && !p.HasLostSandbox() {
 			holders = append(holders, p)
+		}
+	}
+	for i := range a.sandboxes {
+		if s := &a.sandboxes[i]; s.Ready && e.AnyIP(s.HasIP) && !slices.ContainsFunc(holders, s.BelongsTo) {
+			return nil
 		}
 	}
 	return holders
@@ -110,10 +116,7 @@ func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 			continue
 		}
 		running++
-		// Match by name because a mirror pod's UID differs from its static pod's.
-		if slices.ContainsFunc(sandboxes, func(s podip.Sandbox) bool {
-			return s.Pod.Namespace == p.Namespace && s.Pod.Name == p.Name
-		}) {
+		if slices.ContainsFunc(sandboxes, func(s podip.Sandbox) bool { return s.BelongsTo(p) }) {
 			return true, nil
 		}
 	}

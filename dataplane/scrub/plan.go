@@ -19,6 +19,8 @@ type Snapshot struct {
 	// Policies returns the names of the NetworkPolicies that select a pod. It is called only for entries that have
 	// Policy set.
 	Policies func(context.Context, podip.PodRef) ([]string, error)
+	// GetPod is as in Options. It is called only for pods with a truncated identity.
+	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
 	// CIDRs returns the node's pod CIDRs. It is called only for targets that need tombstones.
 	CIDRs func(context.Context) ([]netip.Prefix, error)
 }
@@ -56,7 +58,7 @@ func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods 
 	}
 	tracker.MarkSynced(now)
 	releases := tracker.Releases()
-	sw := sweep{sources: sources{pods, host, pods.Runtime}, now: now, grace: grace, releases: groupByIP(releases),
+	sw := sweep{sources: sources{pods, host, pods.Runtime, pods.GetPod}, now: now, grace: grace, releases: groupByIP(releases),
 		due: map[netip.Addr]bool{}}
 	sw.readTables(ctx, targets, nil)
 	queries := ipQueries{}

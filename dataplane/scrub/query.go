@@ -28,6 +28,17 @@ type liveState struct {
 	policyErrors  map[netip.Addr]string // ListPoliciesForPod errors, by pod IP
 	podCIDRs      []netip.Prefix
 	podCIDRsError string
+	// excluded holds the entries that pods with a truncated identity are known not to belong in.
+	excluded       map[podEntry]bool
+	identityErrors map[netip.Addr]string // GetPod errors
+}
+
+type podEntry struct{ uid, table, text string }
+
+// ruleEntry is an entry of a target that has a membership rule.
+type ruleEntry struct {
+	rule Membership
+	dataplane.Entry
 }
 
 // ipQueries holds the queries required for each IP.
@@ -38,6 +49,7 @@ type ipQuery struct {
 	clusterWide   bool              // look for an owner on all nodes
 	podCIDRs      bool              // check that the IP stays on this node
 	policyEntries []dataplane.Entry // one entry per NetworkPolicy and table
+	ruleEntries   []ruleEntry
 }
 
 func (n ipQueries) add(t *Target, e dataplane.Entry) {
@@ -48,6 +60,9 @@ func (n ipQueries) add(t *Target, e dataplane.Entry) {
 		return other.Policy == e.Policy && other.Table == e.Table
 	}) {
 		query.policyEntries = append(query.policyEntries, e)
+	}
+	if t.Writer.Membership != "" {
+		query.ruleEntries = append(query.ruleEntries, ruleEntry{t.Writer.Membership, e})
 	}
 	n[e.IP] = query
 }
@@ -124,6 +139,7 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 	a := liveState{
 		queried: true, at: sw.now, remoteClaims: map[netip.Addr]*Claim{}, remoteErrors: map[netip.Addr]string{},
 		policies: map[string][]string{}, policyErrors: map[netip.Addr]string{},
+		excluded: map[podEntry]bool{}, identityErrors: map[netip.Addr]string{},
 	}
 	var err error
 	if a.network, err = sw.host(); err != nil {
@@ -156,6 +172,9 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 	for ip, query := range queries {
 		if len(query.policyEntries) > 0 && len(sw.releases[ip]) > 0 {
 			sw.fetchPolicies(ctx, &a, ip, query.policyEntries)
+		}
+		if len(query.ruleEntries) > 0 && len(sw.releases[ip]) > 0 {
+			sw.resolveTruncated(ctx, &a, ip, query.ruleEntries)
 		}
 		if !query.clusterWide || !allPrimary(sw.releases[ip]) ||
 			a.findLocalClaim(&dataplane.Entry{IP: ip}, sw.releases[ip]) != nil {
@@ -199,6 +218,30 @@ func (s *sources) fetchPolicies(ctx context.Context, a *liveState, ip netip.Addr
 			ids[i] = policyID(p.Namespace, name)
 		}
 		a.policies[p.UID] = ids
+	}
+}
+
+// resolveTruncated evaluates the membership rules for the holders of ip that have a truncated identity. Otherwise a pod
+// could keep its predecessor's access by padding its labels. Only the results are retained.
+func (s *sources) resolveTruncated(ctx context.Context, a *liveState, ip netip.Addr, entries []ruleEntry) {
+	seen := map[string]bool{}
+	for _, holder := range a.findHolders(&entries[0].Entry) {
+		if holder.Identity.IsComplete() || seen[holder.UID] {
+			continue
+		}
+		seen[holder.UID] = true
+		pod, err := s.getPod(ctx, holder.PodRef)
+		if err != nil {
+			a.identityErrors[ip] = err.Error()
+			continue
+		}
+		cache := membershipCache{sets: map[string]bool{}}
+		for _, e := range entries {
+			cache.sets[e.Table] = true
+		}
+		for _, e := range entries {
+			a.excluded[podEntry{pod.UID, e.Table, e.Text}] = !cache.belongs(e.rule, pod.Identity, &e.Entry)
+		}
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -64,12 +65,11 @@ func (s *Scrubber) undoRemovals(ctx context.Context, t *Target, findings []*Find
 		return t.Table.Restore(ctx, findingEntries(findings))
 	}
 	defer signal(s.unsaved)
-	var errs []error
+	var ids []string
 	for _, f := range findings {
-		_, err := s.tombstones.restore(ctx, tombstoneID(f.Table, f.Text))
-		errs = append(errs, err)
+		ids = append(ids, tombstoneID(f.Table, f.Text))
 	}
-	return errors.Join(errs...)
+	return errors.Join(slices.Collect(maps.Values(s.tombstones.restore(ctx, ids)))...)
 }
 
 func findingEntries(findings []*Finding) []dataplane.Entry {

@@ -2,7 +2,7 @@ package scrub
 
 import (
 	"context"
-	"errors"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -26,7 +26,7 @@ const (
 type Restoration struct {
 	Target string
 	Entry  dataplane.Entry
-	// Pod is the affected pod. If the tombstones file was corrupt, all fields except Err are zero.
+	// Pod is the affected pod. If the tombstones file could not be loaded, all fields except Err are zero.
 	Pod podip.PodRef
 	Err error
 }
@@ -67,28 +67,36 @@ func (s *Scrubber) restoreFromCache(ctx context.Context) bool {
 	return s.restoreFor(ctx, holdersByIP(pods))
 }
 
-// restoreFor restores the members that the given holders belong in. It returns false if any restore failed.
+// restoreFor restores the members that the given holders belong in. It returns false if it needs to be retried.
+//
+// Pods with many labels must not delay other pods, so it starts with the IPs that have the fewest members, and yields to
+// pod updates between IPs.
 func (s *Scrubber) restoreFor(ctx context.Context, holders map[netip.Addr][]*podip.Pod) (ok bool) {
-	ok = true
 	tombstones := s.tombstones.list()
 	cache := newMembershipCache(tombstones)
+	byIP := map[netip.Addr][]tombstone{}
 	for _, t := range tombstones {
 		if t.Restored {
 			continue
 		}
-		pod := t.findMatch(holders, cache)
-		if pod == nil {
-			continue
+		if pod := t.findMatch(holders, cache); pod != nil {
+			t.Pod = pod.PodRef
+			byIP[t.IP] = append(byIP[t.IP], t)
 		}
-		restored, err := s.tombstones.restore(context.WithoutCancel(ctx), t.id())
-		if restored || err != nil {
-			s.reportRestore(Restoration{Target: t.Target, Entry: t.entry(), Pod: pod.PodRef, Err: err})
+	}
+	ok = true
+	for i, batch := range slices.SortedFunc(maps.Values(byIP), func(a, b []tombstone) int { return len(a) - len(b) }) {
+		if i > 0 && ok && len(s.restoreNeeded) > 0 {
+			return false
 		}
-		if restored {
-			signal(s.unsaved)
-			signal(s.recheckNeeded) // the pod may have changed in the meantime
+		results := s.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(batch))
+		for _, t := range batch {
+			if err, attempted := results[t.id()]; attempted {
+				s.reportRestore(Restoration{Target: t.Target, Entry: t.entry(), Pod: t.Pod, Err: err})
+				ok = ok && err == nil
+			}
 		}
-		ok = ok && err == nil
+		signal(s.unsaved)
 	}
 	return ok
 }
@@ -145,6 +153,7 @@ func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 				s.Log.Warn("failed to check tombstones", zap.Error(err))
 			}
 			signal(s.unsaved)
+			signal(s.recheckNeeded)
 		}
 		candidates = s.restoreUnreported(ctx, candidates)
 	}
@@ -160,7 +169,7 @@ func (s *Scrubber) restoreUnreported(ctx context.Context, previous map[netip.Add
 	s.mu.Lock()
 	pods, runtime, synced := s.tracker.Pods(), s.runtime, s.synced
 	s.mu.Unlock()
-	if !synced || !slices.ContainsFunc(pods, func(p podip.Pod) bool { return p.NeedsIP() }) {
+	if !synced || !slices.ContainsFunc(pods, awaitsSandbox) {
 		return nil
 	}
 	// On errors, partial results are still valid evidence. Sweeps make the same calls and report the errors.
@@ -168,7 +177,8 @@ func (s *Scrubber) restoreUnreported(ctx context.Context, previous map[netip.Add
 	var sandboxes []podip.Sandbox
 	if runtime != nil {
 		sandboxes, _ = runtime.Sandboxes(ctx)
-	} else {
+	}
+	if len(sandboxes) == 0 {
 		host, _ = s.Host()
 	}
 	pods, _ = s.snapshotTracker()
@@ -181,6 +191,9 @@ func (s *Scrubber) restoreUnreported(ctx context.Context, previous map[netip.Add
 	return current
 }
 
+// awaitsSandbox reports whether the pod may get a sandbox that its status does not show yet.
+func awaitsSandbox(p podip.Pod) bool { return p.NeedsIP() || !p.HostNetwork && p.HasLostSandbox() }
+
 // inferHolders attributes sandboxes to pods for the IPs that no status shows. A route does not name its pod, so it is
 // attributed to the pod that released the IP, and only if every pod that needs an IP is accounted for in that way.
 func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostState,
@@ -188,12 +201,12 @@ func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostS
 	reported, inferred := holdersByIP(pods), map[netip.Addr][]*podip.Pod{}
 	for i := range pods {
 		pod := &pods[i]
-		if !pod.NeedsIP() {
+		if !awaitsSandbox(*pod) {
 			continue
 		}
 		var ips []netip.Addr
 		for _, sandbox := range sandboxes {
-			if sandbox.Ready && sandbox.Pod.UID == pod.UID {
+			if sandbox.Ready && sandbox.BelongsTo(pod) {
 				ips = append(ips, sandbox.IPs...)
 			}
 		}
@@ -212,81 +225,6 @@ func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostS
 		}
 	}
 	return inferred
-}
-
-// recheckHolders handles the pods that need a live read: those with a truncated identity, and those that no longer appear
-// to belong in a set they were restored to. It returns false if it needs to be retried.
-func (s *Scrubber) recheckHolders(ctx context.Context) (ok bool) {
-	s.mu.Lock()
-	holders, targets := holdersByIP(s.tracker.Pods()), s.targets
-	s.mu.Unlock()
-	byIP := map[netip.Addr][]tombstone{}
-	for _, t := range s.tombstones.list() {
-		byIP[t.IP] = append(byIP[t.IP], t)
-	}
-	ok = true
-	for ip, tombstones := range byIP {
-		truncated := slices.ContainsFunc(holders[ip], func(p *podip.Pod) bool { return !p.Identity.IsComplete() })
-		if !truncated && len(findRevocable(tombstones, targets, holders)) == 0 {
-			continue
-		}
-		liveHolders, err := s.refreshHolders(ctx, holders[ip])
-		if err == nil {
-			ok = s.restoreFor(ctx, liveHolders) && ok
-			err = s.revoke(ctx, findRevocable(tombstones, targets, liveHolders))
-		}
-		if err != nil && ctx.Err() == nil {
-			s.Log.Warn("failed to recheck set membership", zap.Stringer("address", ip), zap.Error(err))
-			ok = false
-		}
-	}
-	return ok
-}
-
-// refreshHolders reads the given pods from the API server and indexes them by IP.
-func (s *Scrubber) refreshHolders(ctx context.Context, cached []*podip.Pod) (map[netip.Addr][]*podip.Pod, error) {
-	var pods []podip.Pod
-	for _, p := range cached {
-		pod, err := s.GetPod(ctx, p.PodRef)
-		if err != nil {
-			return nil, err
-		}
-		pods = append(pods, pod)
-	}
-	return holdersByIP(pods), nil
-}
-
-// findRevocable returns the restored members of enforced targets whose IP is held only by pods that do not belong in the
-// set. Left in place, they could grant access that the writer does not know about and never revokes.
-func findRevocable(tombstones []tombstone, targets []Target, holders map[netip.Addr][]*podip.Pod) (revocable []tombstone) {
-	cache := newMembershipCache(tombstones)
-	for _, t := range tombstones {
-		enforced := slices.ContainsFunc(targets, func(target Target) bool { return target.Name == t.Target && target.Enforce })
-		if t.Restored && enforced && len(holders[t.IP]) > 0 && t.findMatch(holders, cache) == nil {
-			t.Pod = holders[t.IP][0].PodRef
-			revocable = append(revocable, t)
-		}
-	}
-	return revocable
-}
-
-// revoke logs and removes the restored members that still exist.
-func (s *Scrubber) revoke(ctx context.Context, tombstones []tombstone) error {
-	tombstones, err := s.tombstones.dropObsolete(ctx, tombstones)
-	if err != nil || len(tombstones) == 0 {
-		return err
-	}
-	for _, t := range tombstones {
-		finding := &Finding{Entry: t.entry(), Pod: t.Pod, Decision: Decision{Reason: dataplane.NotMember}}
-		if err := s.logRemovals(t.Target, []*Finding{finding}); err != nil {
-			return err
-		}
-	}
-	outcomes, err := s.removeWithTombstones(ctx, tombstones)
-	for _, outcome := range outcomes {
-		err = errors.Join(err, outcome.Err)
-	}
-	return err
 }
 
 // removeWithTombstones removes members and wakes the restorer, which may have handled a pod update before the tombstones

@@ -13,7 +13,7 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// Options configures a Scrubber. All fields except Recorder, OnRelease and OnRestore are required.
+// Options configures a Scrubber. All fields except Recorder, OnRelease, OnRestore and OnRevoke are required.
 type Options struct {
 	Cluster  Cluster
 	Host     func() (dataplane.HostState, error)
@@ -30,8 +30,10 @@ type Options struct {
 	OnReports func(reports []TargetReport, took time.Duration)
 	// OnRestore is called for each tombstone that is restored and for each failed restore, possibly concurrently.
 	OnRestore func(Restoration)
-	Log       *zap.Logger
-	Now       func() time.Time
+	// OnRevoke is called for each restored entry that is removed again outside a sweep.
+	OnRevoke func(target string)
+	Log      *zap.Logger
+	Now      func() time.Time
 }
 
 // Scrubber removes the entries of IPs released by pods on this node. UpdatePod, DeletePod, MarkSynced, Configure and
@@ -43,6 +45,7 @@ type Scrubber struct {
 	recheckNeeded chan struct{} // size 1
 	restoreNeeded chan struct{} // size 1
 	tombstones    tombstoneStore
+	rechecked     map[netip.Addr]recheckInput // used only by recheckHolders
 
 	mu       sync.Mutex
 	tracker  *podip.Tracker // guarded by mu
@@ -58,21 +61,6 @@ type Scrubber struct {
 // New returns a Scrubber initialized from the journal. A corrupt journal is quarantined, and one from a previous boot
 // is ignored. It returns an error if the journal cannot be read or quarantined.
 func New(options Options) (*Scrubber, error) {
-	journal, err := options.Journal.Load()
-	var corrupt *CorruptError
-	switch {
-	case errors.As(err, &corrupt):
-		options.Log.Error("ignoring corrupt journal; entries of previously released IPs are only reported", zap.Error(err))
-		if err := corrupt.quarantine(); err != nil {
-			return nil, err
-		}
-	case err != nil:
-		return nil, err
-	case journal.BootID != "" && journal.BootID != options.BootID:
-		options.Log.Info("ignoring journal from a previous boot",
-			zap.Int("pods", len(journal.Pods)))
-		journal = podip.Checkpoint{}
-	}
 	s := &Scrubber{
 		Options:       options,
 		wake:          make(chan struct{}, 1),
@@ -80,18 +68,37 @@ func New(options Options) (*Scrubber, error) {
 		recheckNeeded: make(chan struct{}, 1),
 		restoreNeeded: make(chan struct{}, 1),
 		tombstones:    tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
-		tracker:       podip.NewTracker(journal),
 		schedule:      newSchedule(),
 	}
-	s.tombstones.items, err = options.Journal.loadTombstones(options.BootID)
-	if errors.As(err, &corrupt) {
+	checkpoint, err := s.loadCheckpoint()
+	if err == nil {
+		s.tombstones.items, err = s.Journal.loadTombstones(s.BootID)
+	}
+	if err != nil && s.Journal.hasTombstonesFile() {
 		s.reportRestore(Restoration{Err: err})
+	}
+	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
 		err = corrupt.quarantine()
 	}
 	if err != nil {
 		return nil, err
 	}
+	s.tracker = podip.NewTracker(checkpoint)
 	return s, nil
+}
+
+// loadCheckpoint returns the pod checkpoint, or an empty one if it is corrupt or from a previous boot.
+func (s *Scrubber) loadCheckpoint() (podip.Checkpoint, error) {
+	checkpoint, err := s.Journal.Load()
+	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
+		s.Log.Error("ignoring corrupt journal; entries of previously released IPs are only reported", zap.Error(err))
+		return podip.Checkpoint{}, corrupt.quarantine()
+	}
+	if checkpoint.BootID != "" && checkpoint.BootID != s.BootID {
+		s.Log.Info("ignoring journal from a previous boot", zap.Int("pods", len(checkpoint.Pods)))
+		return podip.Checkpoint{}, nil
+	}
+	return checkpoint, err
 }
 
 // Configure replaces the configuration and triggers a sweep. maxIPs limits the IPs per sweep. runtime may be nil.
@@ -183,6 +190,7 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.synced || len(s.targets) == 0 {
+		s.tracker.Prune() // otherwise done by sweeps
 		return time.Time{}, false
 	}
 	for _, r := range s.schedule.update(s.tracker.Releases(), s.grace) {
@@ -244,7 +252,7 @@ func (s *Scrubber) saveJournal(lastErr *string) {
 }
 
 // sourcesLocked returns the current query clients. The caller must hold s.mu.
-func (s *Scrubber) sourcesLocked() sources { return sources{s.Cluster, s.Host, s.runtime} }
+func (s *Scrubber) sourcesLocked() sources { return sources{s.Cluster, s.Host, s.runtime, s.GetPod} }
 
 // runSweep reads the entries of the due IPs, removes the stale ones and reports the findings.
 func (s *Scrubber) runSweep(ctx context.Context) {

@@ -193,7 +193,7 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 // addTombstoneEvidence fills in the fields that determine whether a removed entry could be restored correctly.
 func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	e := &evidence.Entry
-	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError)
+	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError, sw.identityErrors[e.IP])
 	evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) })
 	if rule == "" {
 		evidence.Unattributed = !evidence.Release.Identity.IsComplete()
@@ -204,7 +204,10 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	})
 	holders := sw.findHolders(e)
 	if len(holders) > 0 && !slices.ContainsFunc(holders, func(p *podip.Pod) bool {
-		return !p.Identity.IsComplete() || sw.memberships.belongs(rule, p.Identity, e)
+		if !p.Identity.IsComplete() {
+			return !sw.excluded[podEntry{p.UID, e.Table, e.Text}]
+		}
+		return sw.memberships.belongs(rule, p.Identity, e)
 	}) {
 		evidence.NonMember = holders[0].PodRef.String()
 	}

@@ -35,7 +35,8 @@ type Cluster interface {
 type sources struct {
 	cluster Cluster
 	host    func() (dataplane.HostState, error)
-	runtime Runtime // optional
+	runtime Runtime                                                // optional
+	getPod  func(context.Context, podip.PodRef) (podip.Pod, error) // see Options.GetPod
 }
 
 // Recorder verifies that removals are logged. It is called before logging, and the function it returns is called

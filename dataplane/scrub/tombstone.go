@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/unstale/unstale/dataplane"
@@ -29,8 +31,8 @@ type tombstone struct {
 	// in LabelHashes.
 	Membership  Membership `json:"membership,omitempty"`
 	LabelHashes []string   `json:"labelHashes,omitempty"`
-	// Restored is true once the member has been added back under a membership rule. The writer may have forgotten the
-	// member by then, and would never remove it, so the record is kept for as long as the member exists.
+	// Restored is true once the member is present again under a membership rule. The writer may have forgotten a
+	// member that unstale added, and would never remove it, so the record is kept for as long as the member exists.
 	Restored bool `json:"restored,omitempty"`
 
 	// The remaining fields are those of dataplane.Entry.
@@ -46,11 +48,9 @@ type tombstone struct {
 func newTombstone(target *Target, f *Finding, releases []*podip.Release) tombstone {
 	t := tombstone{
 		Target: target.Name, Pod: f.Pod, Membership: target.Writer.Membership,
-		Set: f.Table, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
+		Set: f.Table, Generation: f.Generation, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
 	}
 	if t.Membership == "" {
-		// Without a rule, the set's meaning is known only until the writer rebuilds it.
-		t.Generation = f.Generation
 		for _, r := range releases {
 			if hash := labelsHash(r.Identity); hash != "" && !slices.Contains(t.LabelHashes, hash) {
 				t.LabelHashes = append(t.LabelHashes, hash)
@@ -84,9 +84,15 @@ func (t *tombstone) matches(pod *podip.Pod, cache *membershipCache) bool {
 	return pod.UID == t.Pod.UID || slices.Contains(t.LabelHashes, labelsHash(pod.Identity))
 }
 
-// isObsolete reports whether the writer has added or deleted the member, or replaced its set, since t was recorded.
+// isObsolete reports whether the record is no longer needed, given the member's presence.
 func (t *tombstone) isObsolete(presence dataplane.Presence) bool {
-	return presence == dataplane.TableGone || (presence == dataplane.Present) != t.Restored
+	switch presence {
+	case dataplane.Present:
+		return t.Membership == "" // the writer's next resync takes over the member
+	case dataplane.Absent:
+		return t.Restored // the writer deleted it
+	}
+	return true
 }
 
 // tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written
@@ -114,6 +120,11 @@ func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) 
 		return nil
 	})
 	return tombstones, err
+}
+
+func (d JournalDir) hasTombstonesFile() bool {
+	_, err := os.Lstat(filepath.Join(string(d), tombstonesName))
+	return err == nil
 }
 
 // saveTombstones atomically replaces the tombstones file. It returns errJournalFull if they do not fit.

@@ -52,51 +52,63 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 	if err := s.journal.saveTombstones(s.bootID, items); err != nil {
 		return nil, err
 	}
-	outcomes := s.sets.Remove(ctx, tombstoneEntries(tombstones))
-	for i, t := range tombstones {
-		if !s.mayBeRemoved(ctx, t, outcomes[i]) {
+	entries := tombstoneEntries(tombstones)
+	outcomes := s.sets.Remove(ctx, entries)
+	presence, err := s.sets.Lookup(ctx, entries)
+	previous := s.items
+	s.items = items
+	for i := range tombstones {
+		switch t := items[tombstones[i].id()]; {
+		case outcomes[i].Result == dataplane.NotFound, outcomes[i].Result == dataplane.Conflict:
 			delete(items, t.id())
-			if previous, ok := s.items[t.id()]; ok {
-				items[t.id()] = previous
+			if old, ok := previous[t.id()]; ok { // a concurrent sweep or revocation may have removed it
+				items[t.id()] = old
 			}
 			s.dirty = true
+		case err != nil, presence[i] == dataplane.TableGone:
+			// The set may have been replaced after it was read, so that the member was removed from the new one.
+			t.Generation = 0
+			items[t.id()], s.dirty = t, true
+		default:
+			s.observeLocked(t, presence[i])
 		}
 	}
-	s.items = items
 	return outcomes, nil
 }
 
-// mayBeRemoved reports whether a removal may have taken effect, which is possible even if it failed.
-func (s *tombstoneStore) mayBeRemoved(ctx context.Context, t tombstone, outcome dataplane.Outcome) bool {
-	if outcome.Result != dataplane.Failed {
-		return outcome.Result == dataplane.Removed
-	}
-	presence, err := s.sets.Lookup(ctx, []dataplane.Entry{t.entry()})
-	return err != nil || presence[0] != dataplane.Present
-}
-
-// restore adds a member back and reports whether it did. It does nothing if the tombstone is obsolete or already restored.
-func (s *tombstoneStore) restore(ctx context.Context, id string) (bool, error) {
+// restore adds members back. It returns the result of each attempt by id, and skips those that need no restoring.
+func (s *tombstoneStore) restore(ctx context.Context, ids []string) map[string]error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if err := s.pruneLocked(ctx, []string{id}); err != nil {
-		return false, err
+	lookupErr := s.pruneLocked(ctx, ids)
+	results := map[string]error{}
+	for _, id := range ids {
+		t, ok := s.items[id]
+		if !ok || t.Restored {
+			continue
+		}
+		err := lookupErr
+		if err == nil {
+			err = s.sets.Restore(ctx, []dataplane.Entry{t.entry()})
+		}
+		if err == nil {
+			s.observeLocked(t, dataplane.Present)
+		}
+		results[id] = err
 	}
-	t, ok := s.items[id]
-	if !ok || t.Restored {
-		return false, nil
-	}
-	if err := s.sets.Restore(ctx, []dataplane.Entry{t.entry()}); err != nil {
-		return false, err
-	}
-	if t.Membership == "" {
-		delete(s.items, id) // the writer's next resync takes over the member
-	} else {
+	return results
+}
+
+// observeLocked records the presence of a member. The caller must hold s.mu.
+func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence) {
+	switch {
+	case t.isObsolete(presence):
+		delete(s.items, t.id())
+		s.dirty = true
+	case presence == dataplane.Present && !t.Restored:
 		t.Restored = true
-		s.items[id] = t
+		s.items[t.id()], s.dirty = t, true
 	}
-	s.dirty = true
-	return true, nil
 }
 
 // prune drops obsolete tombstones. It releases the lock after each set, so that restores are not delayed.
@@ -117,11 +129,7 @@ func (s *tombstoneStore) prune(ctx context.Context) (lastErr error) {
 func (s *tombstoneStore) dropObsolete(ctx context.Context, candidates []tombstone) ([]tombstone, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	var ids []string
-	for _, t := range candidates {
-		ids = append(ids, t.id())
-	}
-	if err := s.pruneLocked(ctx, ids); err != nil {
+	if err := s.pruneLocked(ctx, tombstoneIDs(candidates)); err != nil {
 		return nil, err
 	}
 	return slices.DeleteFunc(slices.Clone(candidates), func(t tombstone) bool {
@@ -143,10 +151,7 @@ func (s *tombstoneStore) pruneLocked(ctx context.Context, ids []string) error {
 		return err
 	}
 	for i, t := range tombstones {
-		if t.isObsolete(presence[i]) {
-			delete(s.items, t.id())
-			s.dirty = true
-		}
+		s.observeLocked(t, presence[i])
 	}
 	return nil
 }
@@ -169,4 +174,12 @@ func tombstoneEntries(tombstones []tombstone) []dataplane.Entry {
 		entries[i] = tombstones[i].entry()
 	}
 	return entries
+}
+
+func tombstoneIDs(tombstones []tombstone) []string {
+	ids := make([]string, len(tombstones))
+	for i := range tombstones {
+		ids[i] = tombstones[i].id()
+	}
+	return ids
 }

@@ -1,7 +1,6 @@
 package scrub
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,7 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,107 +17,6 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
 )
-
-// fakeSets is an in-memory dataplane.Table and SetStore. It is safe for concurrent use.
-type fakeSets struct {
-	mu          sync.Mutex
-	sets        map[string]*fakeSet
-	generations uint32
-	restoreErr  error
-	onRemove    func() // called without mu, before the removal
-}
-
-type fakeSet struct {
-	generation uint32
-	members    map[string]bool
-}
-
-func newFakeSets() *fakeSets { return &fakeSets{sets: map[string]*fakeSet{}} }
-
-func (f *fakeSets) update(mutate func()) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	mutate()
-}
-
-// setMember adds or deletes a member, creating the set if needed.
-func (f *fakeSets) setMember(set, member string, present bool) {
-	f.update(func() {
-		if f.sets[set] == nil {
-			f.generations++
-			f.sets[set] = &fakeSet{f.generations, map[string]bool{}}
-		}
-		f.sets[set].members[member] = present
-	})
-}
-
-func (f *fakeSets) destroyAll() { f.update(func() { clear(f.sets) }) }
-
-func (f *fakeSets) has(set, member string) (ok bool) {
-	f.update(func() { ok = f.sets[set] != nil && f.sets[set].members[member] })
-	return ok
-}
-
-func (f *fakeSets) Read(_ context.Context, filter *dataplane.IPFilter, found func(dataplane.Entry)) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for name, set := range f.sets {
-		for member, present := range set.members {
-			if e := newEntry(name, member); present && filter.Has(e.IP) {
-				e.Generation = set.generation
-				found(e)
-			}
-		}
-	}
-	return nil
-}
-
-func (f *fakeSets) Lookup(_ context.Context, entries []dataplane.Entry) (presence []dataplane.Presence, _ error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, e := range entries {
-		switch set := f.sets[e.Table]; {
-		case set == nil, e.Generation != 0 && e.Generation != set.generation:
-			presence = append(presence, dataplane.TableGone)
-		case set.members[e.Text]:
-			presence = append(presence, dataplane.Present)
-		default:
-			presence = append(presence, dataplane.Absent)
-		}
-	}
-	return presence, nil
-}
-
-func (f *fakeSets) Remove(_ context.Context, entries []dataplane.Entry) (outcomes []dataplane.Outcome) {
-	if f.onRemove != nil {
-		f.onRemove()
-	}
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, e := range entries {
-		result := dataplane.NotFound
-		if set := f.sets[e.Table]; set != nil && set.members[string(e.Key)] {
-			result, set.members[string(e.Key)] = dataplane.Removed, false
-		}
-		outcomes = append(outcomes, dataplane.Outcome{Result: result})
-	}
-	return outcomes
-}
-
-func (f *fakeSets) Restore(_ context.Context, entries []dataplane.Entry) error {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if f.restoreErr != nil {
-		return f.restoreErr
-	}
-	for _, e := range entries {
-		if f.sets[e.Table] == nil {
-			return os.ErrNotExist
-		}
-		f.sets[e.Table].members[string(e.Key)] = true
-	}
-	return nil
-}
 
 var (
 	npmWriter       = Writer{Behavior: Caching, Membership: AzureNPM}
@@ -379,6 +276,15 @@ func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 		{"route may be another pod's", "", func(s *fixture) { s.updatePods("B pending"); s.routeWebIP("veth0") }},
 		{"route is another pod's", "ns-ns", func(s *fixture) { s.updatePods("B run 10.0.0.1"); s.routeWebIP("veth0") }},
 		{"sandbox", webSets, func(s *fixture) { s.updatePods("B pending"); useRuntime(s, "A 10.0.0.1") }},
+		{"status shows the previous IP", webSets, func(s *fixture) {
+			s.updatePods("A run sandboxlost 10.0.0.9 label=app:web")
+			useRuntime(s, "A 10.0.0.1")
+		}},
+		{"runtime is down", webSets, func(s *fixture) {
+			s.runtime = &fakeRuntime{err: errors.New("unavailable")}
+			s.configure()
+			s.routeWebIP("veth0")
+		}},
 		{"sandbox of another pod", "ns-ns", func(s *fixture) { s.updatePods("B pending"); useRuntime(s, "B 10.0.0.1") }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
@@ -402,7 +308,7 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 		{"member added again", npmWriter, func(s *fixture) { s.sets.setMember(npmSet("ns-ns"), webIP, true) }, 2},
 		{"sets destroyed", npmWriter, func(s *fixture) { s.sets.destroyAll() }, 0},
 		{"set swapped without a rule", resyncingWriter, swap, 0},
-		{"set swapped with a rule", npmWriter, swap, 1},
+		{"set swapped with a rule", npmWriter, swap, 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			withTombstones(t, tc.writer, func(s *fixture) {
@@ -410,6 +316,7 @@ func TestObsoleteTombstonesAreDropped(t *testing.T) {
 				tc.change(s)
 				s.wait(pruneInterval)
 				saved := testutil.Must(s.Journal.loadTombstones(s.BootID))
+				maps.DeleteFunc(saved, func(_ string, t tombstone) bool { return t.Restored })
 				if got := s.Tombstones()["sets"]; got != tc.want || len(saved) != tc.want {
 					t.Errorf("got %d tombstones and %v in the journal, want %d", got, slices.Sorted(maps.Keys(saved)), tc.want)
 				}
@@ -465,5 +372,101 @@ func TestPendingPodAnnotationExpires(t *testing.T) {
 		s.expectFinding("sets", webIP, "Keep Annotated")
 		s.wait(recheckInterval)
 		s.expectSets("")
+	})
+}
+
+func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
+	withSets(t, npmWriter, func(s *fixture) {
+		s.addWebPod()
+		s.updatePods("B run 10.0.0.1 label=app:other " + oversizedLabel)
+		s.releaseWebIP()
+		s.expectSets("ns-ns podlabel-app")
+
+		s.wait(time.Minute)
+		s.onResponse(func(request string) { t.Errorf("update of an unrelated pod caused request %q", request) })
+		s.updatePods("C run 10.0.0.3")
+		s.wait(time.Second)
+	})
+}
+
+func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
+	withSets(t, npmWriter, func(s *fixture) {
+		s.runtime = &fakeRuntime{}
+		s.runtime.setSandboxes("A 10.0.0.1")
+		s.configure()
+		s.addWebPod()
+		s.updatePods("B run 10.0.0.1 namespace=other")
+		s.releaseWebIP()
+		s.expectSets(webSets)
+	})
+}
+
+func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
+	withTombstones(t, npmWriter, func(s *fixture) {
+		s.wait(time.Minute)
+		unflushed := testutil.Must(s.Journal.loadTombstones(s.BootID))
+		s.updatePods(webPod)
+		s.expectSets(webSets)
+		s.shutDown()
+		testutil.NoError(t, s.Journal.saveTombstones(s.BootID, unflushed))
+		s.updatePods("A run 10.0.0.1 label=app:db")
+		s.startAndSync(false)
+		s.wait(maintenanceInterval)
+		s.expectSets("ns-ns podlabel-app")
+	})
+}
+
+func TestLaggingWatchDoesNotFlapMembers(t *testing.T) {
+	withTombstones(t, npmWriter, func(s *fixture) {
+		s.wait(time.Minute)
+		s.sets.onRemove = func() { t.Error("removed a member on which the cache and the API server disagree") }
+		s.updatePods(webPod)
+		s.expectSets(webSets)
+		s.setAPIPods("A run 10.0.0.1 label=app:web namespace=other")
+		s.UpdatePod(testutil.ParsePod("A", strings.Fields("run 10.0.0.1 label=app:db")))
+		s.wait(time.Minute)
+	})
+}
+
+func TestSetReplacedDuringRemoval(t *testing.T) {
+	withSets(t, npmWriter, func(s *fixture) {
+		s.sets.onRemove = func() {
+			s.sets.destroyAll()
+			s.sets.setMember(npmSet("ns-ns"), webIP, true)
+		}
+		s.addWebPod()
+		s.releaseWebIP()
+		s.wait(pruneInterval)
+		s.expectSets("")
+		s.updatePods(webPod)
+		s.expectSets("ns-ns")
+	})
+}
+
+func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
+	withTombstones(t, npmWriter, func(s *fixture) {
+		labels := ""
+		for i := range 100 {
+			labels += fmt.Sprint(" label=k", i)
+			s.sets.setMember(npmSet(fmt.Sprint("podlabel-k", i)), "10.0.0.2", true)
+		}
+		s.updatePods("B run 10.0.0.2"+labels, "B run"+labels)
+		s.wait(time.Minute)
+		var pods []podip.Pod
+		for _, spec := range []string{"run 10.0.0.2" + labels, "run 10.0.0.1 label=app:web"} {
+			pods = append(pods, testutil.ParsePod("C", strings.Fields(spec)))
+		}
+		s.restoreFor(t.Context(), holdersByIP(pods))
+		if got := fmt.Sprint(slices.Compact(s.sets.restoredIPs)); got != "[10.0.0.1 10.0.0.2]" {
+			t.Errorf("restored in the order %s", got)
+		}
+	})
+}
+
+func TestRepeatedRemovalKeepsTombstones(t *testing.T) {
+	withTombstones(t, npmWriter, func(s *fixture) {
+		testutil.Must(s.removeWithTombstones(t.Context(), s.tombstones.list()))
+		s.updatePods(webPod)
+		s.expectSets(webSets)
 	})
 }

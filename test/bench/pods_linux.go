@@ -92,6 +92,7 @@ type podBench struct {
 	cluster *cluster
 	node    string
 	pin     string
+	labels  map[string]string // of every pod
 	presets []string
 	pods    dynamic.ResourceInterface
 }
@@ -108,6 +109,7 @@ func (k *podBench) createPod(ctx context.Context, i int) error {
 			"containers": []any{map[string]any{"name": "main", "image": "registry.invalid/image:1"}},
 		},
 	}}
+	pod.SetLabels(k.labels)
 	_, err := k.pods.Create(ctx, pod, metav1.CreateOptions{})
 	return err
 }

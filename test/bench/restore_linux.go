@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -25,16 +27,37 @@ const (
 	restoreGoalMillis = 200
 	// restoreInterval spreads the samples over many sweeps.
 	restoreInterval = 50 * time.Millisecond
-	// baselineSet is written by the bare watch, and ignored by the agent.
-	baselineSet = "baseline"
+	// remoteMembers is the number of other nodes' pods in each set.
+	remoteMembers = 10000
 )
 
-// restoreSet is the Azure NPM set of the pods' namespace. The suffix is a hash of "ns-bench".
-const restoreSet = "azure-npm-1hc3aonhubn1ix7psao3"
+var restoreLabels = map[string]string{"app": "web", "tier": "front", "team": "a", "version": "1", "env": "prod"}
+
+// restoreSets returns the names of the pods' Azure NPM sets, using its FNV-1a hash.
+func restoreSets() []string {
+	sets := []string{"ns-" + namespace}
+	for key, value := range restoreLabels {
+		sets = append(sets, "podlabel-"+key, "podlabel-"+key+":"+value)
+	}
+	for i, name := range sets {
+		hash := fnv.New32a()
+		hash.Write([]byte(name))
+		sets[i] = fmt.Sprint("azure-npm-", hash.Sum32())
+	}
+	return sets
+}
+
+// baselineSets returns as many sets as restoreSets. They are written by the bare watch, and ignored by the agent.
+func baselineSets() (sets []string) {
+	for i := range restoreSets() {
+		sets = append(sets, fmt.Sprint("baseline-", i))
+	}
+	return sets
+}
 
 var restoreBenchmark = benchmark{
 	name: "restore",
-	about: fmt.Sprintf("latency from a pod status patch to the restored ipset member, for %d pods, compared with a bare watch (goal: p99 under %d ms); as root",
+	about: fmt.Sprintf("latency from a pod status patch to the last restored ipset member, for %d pods, compared with a bare watch (goal: p99 under %d ms); as root",
 		nodePods, restoreGoalMillis),
 	run: measureRestore,
 }
@@ -50,10 +73,10 @@ func measureRestore(ctx context.Context, s *session) (err error) {
 		return err
 	}
 	defer c.closing(&err)
-	k := &podBench{session: s, cluster: c, node: nodeName(0), presets: []string{"azure-npm"},
+	k := &podBench{session: s, cluster: c, node: nodeName(0), presets: []string{"azure-npm"}, labels: restoreLabels,
 		pods: c.client.Resource(apiserver.Pods).Namespace(namespace)}
 	if err := errors.Join(c.createNodes(ctx, newNodes([]string{k.node})), k.fillNode(ctx),
-		ns.Forward(c.server.Config().Host), ns.Do(createRestoreSets)); err != nil {
+		ns.Forward(c.server.Config().Host), ns.Do(func() error { return createRestoreSets(ctx) })); err != nil {
 		return err
 	}
 	var agent *daemon
@@ -70,22 +93,24 @@ func measureRestore(ctx context.Context, s *session) (err error) {
 	return k.sampleRestores(ctx, ns)
 }
 
-// createRestoreSets creates restoreSet with the IPs of all pods, and an empty baselineSet.
-func createRestoreSets() error {
-	for _, set := range []string{restoreSet, baselineSet} {
-		if err := netlink.IpsetCreate(set, "hash:net", netlink.IpsetCreateOptions{}); err != nil {
-			return fmt.Errorf("create ipset %s: %w", set, err)
+// createRestoreSets creates all sets with remoteMembers each, and adds the local pods to restoreSets.
+func createRestoreSets(ctx context.Context) error {
+	var commands strings.Builder
+	for _, set := range slices.Concat(restoreSets(), baselineSets()) {
+		fmt.Fprintf(&commands, "create %s hash:net\n", set)
+		for i := range remoteMembers {
+			fmt.Fprintf(&commands, "add %s 172.16.%d.%d\n", set, i/256, i%256)
 		}
 	}
-	for i := range nodePods {
-		if err := netlink.IpsetAdd(restoreSet, &netlink.IPSetEntry{IP: podAddress(i)}); err != nil {
-			return fmt.Errorf("fill ipset %s: %w", restoreSet, err)
+	for _, set := range restoreSets() {
+		for i := range nodePods {
+			fmt.Fprintf(&commands, "add %s %s\n", set, podAddress(i))
 		}
 	}
-	return nil
+	return runIPSet(ctx, commands.String(), "restore")
 }
 
-// scrubAllPods releases the IPs of all pods, and waits until the agent has emptied restoreSet.
+// scrubAllPods releases the IPs of all pods, and waits until the agent has removed them from restoreSets.
 func (k *podBench) scrubAllPods(ctx context.Context, ns *netns.Namespace, agent *daemon) error {
 	if err := await(ctx, "the agent has listed the pods", time.Minute, restoreInterval, func() (bool, error) {
 		_, err := os.Stat(filepath.Join(agent.cmd.Dir, "state", "journal"))
@@ -100,9 +125,13 @@ func (k *podBench) scrubAllPods(ctx context.Context, ns *netns.Namespace, agent 
 		}
 	}
 	return ns.Do(func() error {
-		return await(ctx, "the ipset is empty", 3*time.Minute, restoreInterval, func() (bool, error) {
-			set, err := netlink.IpsetList(restoreSet)
-			return err == nil && len(set.Entries) == 0, err
+		return await(ctx, "the pods have left the ipsets", 3*time.Minute, time.Second, func() (bool, error) {
+			for _, name := range restoreSets() {
+				if set, err := netlink.IpsetList(name); err != nil || len(set.Entries) > remoteMembers {
+					return false, err
+				}
+			}
+			return true, nil
 		})
 	})
 }
@@ -132,11 +161,15 @@ func (k *podBench) sampleRestores(ctx context.Context, ns *netns.Namespace) (err
 		start := time.Now()
 		var group errgroup.Group
 		group.Go(func() error { return k.run(ctx, i) })
-		for set, latencies := range map[string]samples{restoreSet: ours, baselineSet: baseline} {
+		for latency, sets := range map[*float64][]string{&ours[i]: restoreSets(), &baseline[i]: baselineSets()} {
 			group.Go(func() error {
-				err := waitForMember(ctx, ns, set, podAddress(i))
-				latencies[i] = millis(time.Since(start))
-				return err
+				for _, set := range sets {
+					if err := waitForMember(ctx, ns, set, podAddress(i)); err != nil {
+						return err
+					}
+				}
+				*latency = millis(time.Since(start))
+				return nil
 			})
 		}
 		if err := errors.Join(group.Wait(), k.releaseIP(ctx, i), pause(ctx, restoreInterval)); err != nil {
@@ -145,14 +178,14 @@ func (k *podBench) sampleRestores(ctx context.Context, ns *netns.Namespace) (err
 	}
 	slices.Sort(ours)
 	slices.Sort(baseline)
-	const description, p99 = "a bare watch that adds the member", nodePods * 99 / 100
+	const description, p99 = "a bare watch that adds the members", nodePods * 99 / 100
 	k.compare("restore/latency", "ms", ours, description, baseline)
 	k.compare("restore/latencyP99", "ms", samples{ours[p99]}, description, samples{baseline[p99]})
 	k.within(restoreGoalMillis)
 	return nil
 }
 
-// addWatchedIPs adds pod IPs to baselineSet until the watch stops.
+// addWatchedIPs adds pod IPs to baselineSets until the watch stops.
 func addWatchedIPs(watcher watch.Interface, ns *netns.Namespace) error {
 	for event := range watcher.ResultChan() {
 		pod, ok := event.Object.(*unstructured.Unstructured)
@@ -161,8 +194,13 @@ func addWatchedIPs(watcher watch.Interface, ns *netns.Namespace) error {
 		}
 		if ip, _, _ := unstructured.NestedString(pod.Object, "status", "podIP"); ip != "" {
 			entry := &netlink.IPSetEntry{IP: net.ParseIP(ip).To4()}
-			if err := ns.Do(func() error { return netlink.IpsetAdd(baselineSet, entry) }); err != nil {
-				return fmt.Errorf("add %s to ipset %s: %w", ip, baselineSet, err)
+			if err := ns.Do(func() (err error) {
+				for _, set := range baselineSets() {
+					err = errors.Join(err, netlink.IpsetAdd(set, entry))
+				}
+				return err
+			}); err != nil {
+				return fmt.Errorf("add %s to the baseline sets: %w", ip, err)
 			}
 		}
 	}

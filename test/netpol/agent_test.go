@@ -36,7 +36,7 @@ const (
 const configTemplate = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 presets: [%s]
-kernel: {mode: %s, grace: 1s, stateDir: %q}
+%s
 gossip: {bindAddress: 127.0.0.1, insecure: true}
 report: {name: ""}
 `
@@ -50,6 +50,7 @@ type agent struct {
 	log        *os.File
 	client     *http.Client
 	cmd        *exec.Cmd
+	sweeps     bool // the configuration has a kernel section
 }
 
 // startAgent starts an agent and waits until it has observed the node's pods. preset may be empty.
@@ -83,9 +84,14 @@ func startAgent(n *node, m mode, preset string) *agent {
 	return a
 }
 
+// writeConfig replaces the configuration file. If m is empty, it has no kernel section.
 func (a *agent) writeConfig(m mode, preset string) {
 	a.t.Helper()
-	must(a.t, os.WriteFile(a.configFile+".new", fmt.Appendf(nil, configTemplate, preset, m, a.stateDir), 0o600))
+	kernel := ""
+	if a.sweeps = m != ""; a.sweeps {
+		kernel = fmt.Sprintf("kernel: {mode: %s, grace: 1s, stateDir: %q}", m, a.stateDir)
+	}
+	must(a.t, os.WriteFile(a.configFile+".new", fmt.Appendf(nil, configTemplate, preset, kernel), 0o600))
 	must(a.t, os.Rename(a.configFile+".new", a.configFile))
 }
 
@@ -153,6 +159,9 @@ const markerApp = "marker"
 func (a *agent) waitForSweep() {
 	a.t.Helper()
 	marker := a.waitForPodSync()
+	if !a.sweeps {
+		return
+	}
 	ip := marker.ip.AsSlice()
 	must(a.t, a.node.netns.Do(func() error {
 		return netlink.ConntrackCreate(netlink.ConntrackTable, netlink.FAMILY_V4, &netlink.ConntrackFlow{

@@ -35,6 +35,10 @@ func TestRestoreAfterDisruption(t *testing.T) {
 			f.agent.reloadConfig(enforce, "")
 			reuseIPs()
 		},
+		"reload without kernel section": func(f *fixture, reuseIPs func()) {
+			f.agent.reloadConfig("", "")
+			reuseIPs()
+		},
 		"switch to Report": func(f *fixture, reuseIPs func()) {
 			f.agent.reloadConfig(report, f.product.preset)
 			reuseIPs()

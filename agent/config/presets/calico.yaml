@@ -27,7 +27,7 @@ kernel:
     ownerInterface: {offset: 4}
     scope: node
   - name: calico-ip-sets
-    writer: Caching
+    writer: Resyncing
     contents: CIDRs
     pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
@@ -36,7 +36,7 @@ kernel:
     scope: cluster
   # The prefix of a named port entry also covers the port and protocol that follow the IP.
   - name: calico-named-ports
-    writer: Caching
+    writer: Resyncing
     pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
     addresses: [{offset: 12, size: 4}]
