@@ -104,7 +104,7 @@ func createRestoreSets(ctx context.Context) error {
 	}
 	for _, set := range restoreSets() {
 		for i := range nodePods {
-			fmt.Fprintf(&commands, "add %s %s\n", set, podAddress(i))
+			fmt.Fprintf(&commands, "add %s %s\n", set, net.IP(podAddress(i)))
 		}
 	}
 	return runIPSet(ctx, commands.String(), "restore")
