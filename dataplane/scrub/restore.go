@@ -63,8 +63,14 @@ func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(co
 // makes no API requests, so that a slow sweep cannot leave a pod unprotected.
 func (s *Scrubber) restoreFromCache(ctx context.Context) bool {
 	defer signal(s.recheckNeeded)
-	pods, _ := s.snapshotTracker()
-	return s.restoreFor(ctx, holdersByIP(pods))
+	return s.tombstones.isEmpty() || s.restoreFor(ctx, holdersByIP(s.snapshotPods()))
+}
+
+// snapshotPods returns a copy of the cached pods.
+func (s *Scrubber) snapshotPods() []podip.Pod {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.tracker.Pods()
 }
 
 // restoreFor restores the members that the given holders belong in. It returns false if it needs to be retried.
@@ -181,8 +187,7 @@ func (s *Scrubber) restoreUnreported(ctx context.Context, previous map[netip.Add
 	if len(sandboxes) == 0 {
 		host, _ = s.Host()
 	}
-	pods, _ = s.snapshotTracker()
-	current := inferHolders(tombstones, pods, host, sandboxes)
+	current := inferHolders(tombstones, s.snapshotPods(), host, sandboxes)
 	confirmed := map[netip.Addr][]*podip.Pod{}
 	for ip := range previous {
 		confirmed[ip] = current[ip]

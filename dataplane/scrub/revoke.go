@@ -15,6 +15,10 @@ import (
 // recheckHolders handles the pods that need a live read: those with a truncated identity, and those that no longer appear
 // to belong in a set they were restored to. It returns false if it needs to be retried.
 func (s *Scrubber) recheckHolders(ctx context.Context) (ok bool) {
+	if s.tombstones.isEmpty() {
+		s.rechecked = nil
+		return true
+	}
 	s.mu.Lock()
 	holders, targets := holdersByIP(s.tracker.Pods()), s.targets
 	s.mu.Unlock()

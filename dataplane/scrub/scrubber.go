@@ -17,10 +17,12 @@ import (
 type Options struct {
 	Cluster  Cluster
 	Host     func() (dataplane.HostState, error)
-	Sets     SetStore // removes and restores the entries of all targets that need tombstones
 	Journal  JournalDir
 	BootID   string   // see dataplane.BootID
 	Recorder Recorder // if nil, log writes are not verified
+	// Sets removes and restores the entries of all targets that need tombstones. It is used instead of Target.Table
+	// because a tombstone can outlive its target.
+	Sets SetStore
 	// GetPod reads a pod from the API server. Unlike Cluster, it does not truncate the identity.
 	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
 	// OnRelease is called for each newly scheduled release. It runs under the Scrubber's lock and must not call the

@@ -33,6 +33,12 @@ type tombstoneStore struct {
 	dirty bool                 // items differs from the journal; guarded by mu
 }
 
+func (s *tombstoneStore) isEmpty() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.items) == 0
+}
+
 // list returns a copy of all tombstones.
 func (s *tombstoneStore) list() []tombstone {
 	s.mu.Lock()
