@@ -44,6 +44,12 @@ func TestDecide(t *testing.T) {
 			dataplane.AddressLost},
 		{"pod finished", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = dataplane.PodFinished }) }, dataplane.Remove,
 			dataplane.PodFinished},
+		{"report-only table", func(e *Evidence) { e.ReportOnlyReason = "no writer" }, dataplane.Keep, dataplane.ReportOnly},
+		{"set not attributed", func(e *Evidence) { e.Unattributed = true }, dataplane.Keep, dataplane.Unattributed},
+		{"IP outside pod CIDRs", func(e *Evidence) { e.MayLeaveNode = true }, dataplane.Keep, dataplane.NotNodeLocal},
+		{"IP reused by non-member", func(e *Evidence) { e.Claim, e.NonMember = other, "ns/b" }, dataplane.Remove,
+			dataplane.NotMember},
+		{"policy entry without holder", func(e *Evidence) { e.Entry.Policy = "ns-p" }, dataplane.Keep, dataplane.SandboxExists},
 		{"no release", func(e *Evidence) { e.Release = nil }, dataplane.Keep, dataplane.LossNotSeen},
 		{"no release, pod holds IP", func(e *Evidence) { e.Release, e.Claim = nil, other }, dataplane.Keep,
 			dataplane.PodHasAddress},
@@ -268,6 +274,7 @@ func TestDecideOrder(t *testing.T) {
 	r := *e.Release
 	r.Reason, r.Primary, r.NotBefore = dataplane.SandboxLost, false, testutil.Epoch.Add(time.Minute)
 	released := &r
+	e.NonMember = "ns/b"
 	e.Release = nil
 	for _, row := range []struct {
 		reason dataplane.Reason // expected at this step
@@ -286,13 +293,20 @@ func TestDecideOrder(t *testing.T) {
 		{dataplane.Unconfirmed, func() { e.QueryError = "" }},
 		{dataplane.SandboxRunning, func() { r.NotBefore = testutil.Epoch }},
 		{dataplane.HostAddress, func() { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"}; e.Entry.Interface = 9 }},
-		{dataplane.InterfaceGone, func() { e.Entry.Interface = 1 }},
+		{dataplane.NotMember, func() { e.NonMember = "" }},
+		{dataplane.InterfaceGone, func() {
+			e.Entry.Interface = 1
+			e.ReportOnlyReason, e.Unattributed, e.MayLeaveNode = "no writer", true, true // these override only Remove
+		}},
 		{dataplane.Annotated, func() { e.Claim = &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"} }},
 		{dataplane.SandboxExists, func() { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} }},
 		{dataplane.PodHasAddress, func() { e.Claim = nil }},
 		{dataplane.InterfaceExists, func() { e.Entry.Interface = 0 }},
 		{dataplane.SecondaryIP, func() { r.Primary = true }},
 		{dataplane.UsedElsewhere, func() { e.RemoteClaim = nil }},
+		{dataplane.ReportOnly, func() { e.ReportOnlyReason = "" }},
+		{dataplane.Unattributed, func() { e.Unattributed = false }},
+		{dataplane.NotNodeLocal, func() { e.MayLeaveNode = false }},
 		{dataplane.PodGone, func() {}},
 	} {
 		if got := Decide(e); got.Reason != row.reason {
@@ -354,7 +368,7 @@ func TestDecideMessages(t *testing.T) {
 // referenceShouldRemove is an independent implementation of Decide's Remove verdict for the fields that randomEvidence
 // sets.
 func referenceShouldRemove(e Evidence) bool {
-	if e.Release == nil {
+	if e.Release == nil || e.ReportOnlyReason != "" || e.Unattributed || e.MayLeaveNode {
 		return false
 	}
 	unprotected := e.Entry.Protected == "" && !e.Entry.Peer
@@ -367,8 +381,8 @@ func referenceShouldRemove(e Evidence) bool {
 	interfaceDeleted := !noInterface && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
 	claimed := e.Claim != nil || e.RemoteClaim != nil
 	lookupComplete := e.Scope == ScopeNode || e.Release.Primary
-	predatesOwner := claimed && interfaceDeleted
-	unowned := !claimed && lookupComplete && (noInterface || interfaceDeleted)
+	predatesOwner := claimed && interfaceDeleted || e.NonMember != ""
+	unowned := !claimed && lookupComplete && e.Entry.Policy == "" && (noInterface || interfaceDeleted || e.InterfaceOwner != "")
 	if c := e.Entry.Connection; c != nil && !predatesOwner {
 		if c.TCP && e.PodTerminating {
 			return false
@@ -401,18 +415,18 @@ func randomEvidence(r *rand.Rand) Evidence {
 	}
 	e.HasRuntime = r.IntN(2) == 0
 	e.SandboxMayExist = e.HasRuntime && r.IntN(2) == 0
-	if rarely() {
-		e.Entry.Protected = "protected"
+	for _, field := range []*string{&e.Entry.Protected, &e.Entry.Policy, &e.QueryError, &e.ReportOnlyReason, &e.NonMember,
+		&e.InterfaceOwner} {
+		if rarely() {
+			*field = "set"
+		}
 	}
-	e.Entry.Peer = rarely()
+	e.Entry.Peer, e.Unattributed, e.MayLeaveNode = rarely(), rarely(), rarely()
 	if r.IntN(3) == 0 {
 		e.PodTerminating, e.Entry.Connection = rarely(), &dataplane.Connection{TCP: r.IntN(2) == 0}
 		if !rarely() {
 			e.Entry.Connection.Started = seconds(5)
 		}
-	}
-	if rarely() {
-		e.QueryError = "injected error"
 	}
 	if e.Scope == ScopeCluster && r.IntN(3) == 0 {
 		e.RemoteClaim = &Claim{Reason: dataplane.UsedElsewhere, Owner: "c"}
