@@ -391,12 +391,14 @@ func TestScrubTableStates(t *testing.T) {
 func TestScrubTooManyReleases(t *testing.T) {
 	withFixture(t, "t report", func(s *fixture) {
 		a := testutil.IP("10.0.0.0")
-		for i := range podip.MaxReleases + 2 {
-			a = a.Next()
-			uid := fmt.Sprint("P", i)
-			s.UpdatePod(testutil.ParsePod(uid, []string{"run", a.String()}))
-			s.DeletePod(uid)
-		}
+		s.updateTracker(func(now time.Time) { // in one update, because each one reschedules all releases
+			for i := range podip.MaxReleases + 2 {
+				a = a.Next()
+				uid := fmt.Sprint("P", i)
+				s.tracker.Update(testutil.ParsePod(uid, []string{"run", a.String()}), now)
+				s.tracker.Delete(uid, now)
+			}
+		})
 		s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
 		s.wait(recheckInterval)
 		if all := s.logs.FilterMessageSnippet("dropping the oldest").All(); len(all) != 2 ||
