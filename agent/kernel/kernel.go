@@ -184,17 +184,17 @@ func (k *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
 	k.scrubber = scrubber
 }
 
-// newWatchErrorHandler returns a handler that logs watch errors, suppressing consecutive duplicates. A stale informer
-// cache is safe because the scrubber confirms each removal with a direct API request.
+// newWatchErrorHandler returns a handler that logs watch errors, suppressing duplicates until the informer makes
+// progress. A stale cache delays restores, but the scrubber confirms each removal with a direct API request.
 func (k *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
-	lastErr := ""
-	return func(ctx context.Context, _ *cache.Reflector, err error) {
+	var lastErr, lastVersion string
+	return func(ctx context.Context, reflector *cache.Reflector, err error) {
 		if ctx.Err() != nil || errors.Is(err, io.EOF) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
 			// The watch ended normally.
 			return
 		}
-		if text := err.Error(); text != lastErr {
-			lastErr = text
+		if text, version := err.Error(), reflector.LastSyncResourceVersion(); text != lastErr || version != lastVersion {
+			lastErr, lastVersion = text, version
 			err = kubeapi.NewError(kubeapi.Request{Verb: "watch", Resource: podsResource}, err)
 			k.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kubeapi.Explain(err)))
 		}
