@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -317,13 +318,15 @@ func TestCRIReconnects(t *testing.T) {
 		t.Error("expected an error while the runtime is down")
 	}
 	f.serve(t, socket)
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
 	for {
-		_, err := c.Sandboxes(t.Context())
+		_, err := c.Sandboxes(ctx)
 		if err == nil {
 			break
 		}
-		if t.Context().Err() != nil {
-			t.Fatal(err)
+		if ctx.Err() != nil {
+			t.Fatalf("client did not reconnect: %v", err)
 		}
 		c.conn.ResetConnectBackoff()
 	}

@@ -321,8 +321,7 @@ func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op st
 	case <-done:
 	case <-ctx.Done():
 		return zero, &dataplane.TableError{State: dataplane.StateUnavailable,
-			Message: op + ": timed out waiting for the Host Networking Service:" +
-				ctx.Err().Error()}
+			Message: op + ": timed out waiting for the Host Networking Service: " + ctx.Err().Error()}
 	}
 	var tableErr *dataplane.TableError
 	switch {

@@ -66,6 +66,7 @@ func (h OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []da
 // Restore returns dataplane.ErrRecreated, because every new pod gets a new endpoint.
 func (OrphanTable) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
 
+// listOrphans uses CallTimeout rather than ListTimeout because Remove also calls it, and must finish during shutdown.
 func (h OrphanTable) listOrphans(ctx context.Context) ([]Endpoint, error) {
 	return callHNS(ctx, h.Client, CallTimeout, "list unattached endpoints", Service.Orphans)
 }
