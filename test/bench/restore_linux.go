@@ -126,9 +126,11 @@ func (k *podBench) scrubAllPods(ctx context.Context, ns *netns.Namespace, agent 
 	}
 	return ns.Do(func() error {
 		return await(ctx, "the pods have left the ipsets", 3*time.Minute, time.Second, func() (bool, error) {
-			for _, name := range restoreSets() {
-				if set, err := netlink.IpsetList(name); err != nil || len(set.Entries) > remoteMembers {
-					return false, err
+			for _, set := range restoreSets() {
+				for i := range nodePods {
+					if found, err := netlink.IpsetTest(set, &netlink.IPSetEntry{IP: podAddress(i)}); err != nil || found {
+						return false, err
+					}
 				}
 			}
 			return true, nil
