@@ -101,15 +101,20 @@ type newcomers Cluster
 
 // NotifyAlive refuses a member with an impossible name or version, and new ones once there are maxNames.
 func (n *newcomers) NotifyAlive(member *memberlist.Node) error {
-	if len(validation.IsDNS1123Subdomain(member.Name)) > 0 || strings.Count(member.Name, ".") > maxDots {
-		return fmt.Errorf("%.50q is no Node's name", member.Name)
-	}
 	// One of another version would keep all others from exchanging what they know.
 	if v := uint8(memberlist.ProtocolVersion2Compatible); member.PMin > v || member.PMax < v || member.PCur != v ||
 		member.DMin != 0 || member.DCur != 0 {
 		return errors.New("it speaks another version")
 	}
-	if _, known := n.dir.lastAddress(member.Name); !known && n.dir.names() >= maxNames {
+	// memberlist calls this under its lock for every alive message, before it discards duplicates. Validating known
+	// names again would cost about as much as decoding the message.
+	if _, known := n.dir.lastAddress(member.Name); known {
+		return nil
+	}
+	if len(validation.IsDNS1123Subdomain(member.Name)) > 0 || strings.Count(member.Name, ".") > maxDots {
+		return fmt.Errorf("%.50q is no Node's name", member.Name)
+	}
+	if n.dir.names() >= maxNames {
 		return fmt.Errorf("more than %d members came within a day", maxNames)
 	}
 	return nil

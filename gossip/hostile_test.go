@@ -62,7 +62,7 @@ func TestFloodOfStreams(t *testing.T) {
 // However streams come, grow and go: together they take no more than they may, and those that have shown a key stay.
 func TestStreamLimit(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	limit := newStreamLimit(100)
+	limit := newStreamLimit(100, 0)
 	var streams, safe []*incomingStream
 	for range 20_000 {
 		switch n := r.IntN(10); {

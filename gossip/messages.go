@@ -1,8 +1,10 @@
 package gossip
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"slices"
 )
 
 // Somebody who has a key, such as one node that was taken over, must not be able to end the agents of others.
@@ -68,17 +70,17 @@ func checkStream(data []byte) error {
 	switch kind {
 	case typePing, typeAck, typeError:
 	case typeExchange:
-		if header["Nodes"] > uint64(len(r.rest))/minMember {
+		if header.nodes > uint64(len(r.rest))/minMember {
 			r.fail() // memberlist makes room for all of them
 		}
-		for i := uint64(0); i < header["Nodes"] && r.err == nil; i++ {
+		for i := uint64(0); i < header.nodes && r.err == nil; i++ {
 			r.fields()
 		}
-		if header["UserStateLen"] > 0 {
+		if header.userState > 0 {
 			r.fail()
 		}
 	case typeUser:
-		r.next(header["UserMsgLen"])
+		r.next(header.userMsg)
 	default:
 		r.fail()
 	}
@@ -129,23 +131,35 @@ func (r *reader) message(kind uint64) {
 	}
 }
 
-// fields reads a map in MessagePack (github.com/msgpack/msgpack/blob/master/spec.md), of up to 15 fields, which no
-// message has more of. It returns them by name; what is no number is 0.
-func (r *reader) fields() map[string]uint64 {
-	numbers := map[string]uint64{}
+// streamHeader holds the header fields from which memberlist sizes its allocations.
+type streamHeader struct{ nodes, userState, userMsg uint64 }
+
+// fields reads a MessagePack fixmap (github.com/msgpack/msgpack/blob/master/spec.md) and rejects duplicate keys. It is
+// on the hot path and must not allocate.
+func (r *reader) fields() (header streamHeader) {
 	size := r.number(1)
 	if size&0xf0 != 0x80 {
 		r.fail()
 	}
+	var names [15][]byte
 	for i := uint64(0); i < size&0x0f && r.err == nil; i++ {
 		name, _ := r.value()
 		text, number := r.value()
-		if _, twice := numbers[string(name)]; twice || len(name) > maxText || len(text) > maxText {
+		duplicate := slices.ContainsFunc(names[:i], func(seen []byte) bool { return bytes.Equal(seen, name) })
+		if duplicate || len(name) > maxText || len(text) > maxText {
 			r.fail()
 		}
-		numbers[string(name)] = number
+		names[i] = name
+		switch string(name) {
+		case "Nodes":
+			header.nodes = number
+		case "UserStateLen":
+			header.userState = number
+		case "UserMsgLen":
+			header.userMsg = number
+		}
 	}
-	return numbers
+	return header
 }
 
 // value reads a text or a number. That is all that fields hold.

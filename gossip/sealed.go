@@ -1,7 +1,6 @@
 package gossip
 
 import (
-	"bytes"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -37,7 +36,10 @@ const (
 	maxStream = 4 << 20
 	// maxIncoming is what all streams may take that others have opened, streamCost what each takes beside its message.
 	maxIncoming = 16 << 20
-	streamCost  = 64 << 10
+	streamCost  = 16 << 10
+	// smallMessage is the size in bytes up to which streamCost covers the message, so that an admitted request never
+	// waits for capacity again.
+	smallMessage = 1 << 10
 	// maxExchanges is how many full exchanges are answered at once.
 	maxExchanges = 8
 	// incomingTime is how long a stream may take to show its whole message.
@@ -50,7 +52,7 @@ func newSealed(inner memberlist.NodeAwareTransport, encryption *encryption, refu
 	t := &sealed{
 		NodeAwareTransport: inner, encryption: encryption, refused: refused,
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn),
-		limit: newStreamLimit(maxIncoming), exchanges: make(chan struct{}, maxExchanges), stopped: make(chan struct{}),
+		limit: newStreamLimit(maxIncoming, 4*streamCost), exchanges: make(chan struct{}, maxExchanges), stopped: make(chan struct{}),
 		ended: make(chan struct{}),
 	}
 	t.workers.Go(t.takePackets)
@@ -178,14 +180,18 @@ func (t *sealed) read(stream io.Reader, room func(bytes int) bool) ([]byte, erro
 	if size > maxStream {
 		return nil, errNotSealed
 	}
-	if !room(2 * int(size)) { // sealed and opened
+	if size > smallMessage && !room(2*int(size)) { // sealed and opened
 		return nil, net.ErrClosed
 	}
-	var message bytes.Buffer // grows with what comes, not with what is promised
-	if _, err := io.CopyN(&message, stream, int64(size)); err != nil {
+	// The buffer grows with the bytes received, not with the untrusted length prefix.
+	message, err := io.ReadAll(io.LimitReader(stream, int64(size)))
+	if err != nil {
 		return nil, err
 	}
-	return t.open(streamKind, message.Bytes())
+	if len(message) < int(size) {
+		return nil, io.ErrUnexpectedEOF
+	}
+	return t.open(streamKind, message)
 }
 
 func (t *sealed) WriteTo(data []byte, address string) (time.Time, error) {

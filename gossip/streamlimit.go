@@ -4,13 +4,19 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"time"
 )
+
+// evictionGrace is how long a host within its share has to authenticate a stream before it can be evicted. It covers one
+// TCP retransmission (200 ms), and still drains a listen backlog of 4,096 idle connections in a second.
+const evictionGrace = 250 * time.Millisecond
 
 // streamLimit bounds the memory that the streams take which others open. Whoever reaches the port can open as many as
 // they like, and fill them. So when there is no room, the address that takes most loses its oldest stream. A stream
 // that has shown a key is safe from that.
 type streamLimit struct {
-	bytes int // for all streams
+	bytes     int // for all streams
+	hostShare int // unauthenticated bytes per host to which evictionGrace applies
 
 	mu      sync.Mutex
 	freed   *sync.Cond
@@ -22,15 +28,16 @@ type streamLimit struct {
 // An incomingStream is one that another member has opened, or a stranger.
 type incomingStream struct {
 	net.Conn
-	limit *streamLimit
-	host  string
-	bytes int  // guarded by limit.mu; what it takes
-	safe  bool // guarded by limit.mu; it has shown a key
-	gone  bool // guarded by limit.mu; it is closed
+	limit    *streamLimit
+	host     string
+	admitted time.Time // guarded by limit.mu
+	bytes    int       // guarded by limit.mu; what it takes
+	safe     bool      // guarded by limit.mu; it has shown a key
+	gone     bool      // guarded by limit.mu; it is closed
 }
 
-func newStreamLimit(bytes int) *streamLimit {
-	l := &streamLimit{bytes: bytes}
+func newStreamLimit(bytes, hostShare int) *streamLimit {
+	l := &streamLimit{bytes: bytes, hostShare: hostShare}
 	l.freed = sync.NewCond(&l.mu)
 	return l
 }
@@ -48,6 +55,7 @@ func (l *streamLimit) admit(conn net.Conn, bytes int) *incomingStream {
 	if !l.reserve(s, bytes) {
 		return nil
 	}
+	s.admitted = time.Now()
 	return s
 }
 
@@ -62,10 +70,20 @@ func (s *incomingStream) grow(bytes int) bool {
 // reserve is for who holds mu. It waits when streams that are safe take all the room: they end soon.
 func (l *streamLimit) reserve(s *incomingStream, bytes int) bool {
 	for !s.gone && !l.closed && l.taken+bytes > l.bytes {
-		if most := l.greediest(s); most != nil {
-			_ = l.remove(most)
-		} else {
+		victim, grace := l.greediest(s)
+		switch {
+		case victim == nil:
 			l.freed.Wait()
+		case grace > 0:
+			timer := time.AfterFunc(grace, func() {
+				l.mu.Lock()
+				defer l.mu.Unlock()
+				l.freed.Broadcast()
+			})
+			l.freed.Wait()
+			timer.Stop()
+		default:
+			_ = l.remove(victim)
 		}
 	}
 	if l.closed {
@@ -81,7 +99,7 @@ func (l *streamLimit) reserve(s *incomingStream, bytes int) bool {
 
 // greediest is the oldest stream of the address that takes most, of all that are not safe but this one. It is for who
 // holds mu.
-func (l *streamLimit) greediest(but *incomingStream) (most *incomingStream) {
+func (l *streamLimit) greediest(but *incomingStream) (most *incomingStream, grace time.Duration) {
 	bytes := make(map[string]int)
 	for _, s := range l.streams {
 		if !s.safe && s != but {
@@ -89,11 +107,14 @@ func (l *streamLimit) greediest(but *incomingStream) (most *incomingStream) {
 		}
 	}
 	for _, s := range l.streams {
-		if !s.safe && s != but && (most == nil || bytes[s.host] > bytes[most.host]) {
+		if !s.safe && s != but && s.bytes > 0 && (most == nil || bytes[s.host] > bytes[most.host]) {
 			most = s
 		}
 	}
-	return most
+	if most != nil && bytes[most.host] <= l.hostShare {
+		grace = evictionGrace - time.Since(most.admitted)
+	}
+	return most, grace
 }
 
 // remove closes a stream. It is for who holds mu.

@@ -237,6 +237,10 @@ type stream struct {
 	from, to *host
 }
 
+// RemoteAddr returns the peer's address. With net.Pipe's constant address, per-host limits would treat all members as
+// one host.
+func (s *stream) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(s.to.address) }
+
 func (s *stream) Write(data []byte) (int, error) {
 	if to, _ := s.from.reach(s.to.address); to != s.to {
 		return 0, os.ErrDeadlineExceeded
