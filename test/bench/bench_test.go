@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"context"
 	"encoding/json"
 	"flag"
 	"math"
@@ -214,5 +215,31 @@ func TestNodesHaveTheRightSize(t *testing.T) {
 		if len(text) < 5_000 || len(text) > 8_000 {
 			t.Errorf("Node %d takes %d bytes, want 5 to 8 KB", i, len(text))
 		}
+	}
+}
+
+func TestCorrectnessGoalSetsExitStatus(t *testing.T) {
+	for name, test := range map[string]struct {
+		runs []burst
+		want int
+	}{
+		"no keys left":                  {[]burst{{}, {}, {}}, exitDone},
+		"keys left in one run of three": {[]burst{{}, {lost: 81}, {}}, exitFailed},
+		"missed performance goal":       {[]burst{{patches: crowdPatches + 1}}, exitDone},
+	} {
+		t.Run(name, func(t *testing.T) {
+			fake := benchmark{name: "stop", run: func(_ context.Context, s *session) error {
+				s.reportBursts("stop", test.runs, "baseline", []burst{{lost: 5}})
+				return nil
+			}}
+			opts := options{unstale: os.Args[0], output: filepath.Join(t.TempDir(), "bench.json")}
+			var out bytes.Buffer
+			if got := exitStatus(measure(t.Context(), []benchmark{fake}, opts, &out, &out), &out); got != test.want {
+				t.Errorf("got exit status %d, want %d:\n%s", got, test.want, &out)
+			}
+			if _, err := os.Stat(opts.output); err != nil {
+				t.Errorf("the figures were not written: %v", err)
+			}
+		})
 	}
 }

@@ -223,7 +223,7 @@ func (s *session) reportBursts(name string, ours []burst, what string, theirs []
 	s.add(name+"/agents", "agents", samples{float64(s.agents)})
 	compare("left10s", "entries", func(b burst) float64 { return float64(b.left) })
 	compare("lost", "keys", func(b burst) float64 { return float64(b.lost) })
-	s.within(0)
+	s.requireZero()
 	s.add(name+"/again", "keys", bursts(ours, func(b burst) float64 { return b.again(s.agents) }))
 	s.within(0)
 	compare("settled99%", "s", func(b burst) float64 { return b.nearly.Seconds() })

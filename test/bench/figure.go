@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -16,6 +17,8 @@ type figure struct {
 	beside *contrast // nil: nothing
 	atMost float64   // the goal for the ratio; 0: none
 	limit  *float64  // the goal for the figure itself; nil: none
+	// required marks limit as a correctness goal: every run must meet it, or the command fails.
+	required bool
 }
 
 // A contrast is what the same work took otherwise.
@@ -51,13 +54,28 @@ func (f figure) ratio() (ratio float64, ok bool) {
 // goal is the goal in words and whether it is met; "" where there is none.
 func (f figure) goal() (text string, met bool) {
 	if f.limit != nil {
-		return fmt.Sprintf("<= %s %s", significant(*f.limit), f.unit), f.values.median() <= *f.limit
+		value := f.values.median()
+		if f.required {
+			value = slices.Max(f.values)
+		}
+		return fmt.Sprintf("<= %s %s", significant(*f.limit), f.unit), value <= *f.limit
 	}
 	if f.atMost == 0 {
 		return "", false
 	}
 	ratio, ok := f.ratio()
 	return fmt.Sprintf("<= %sx", strconv.FormatFloat(f.atMost, 'g', -1, 64)), ok && ratio <= f.atMost
+}
+
+// checkCorrectness returns an error that lists the missed correctness goals, if any.
+func checkCorrectness(figures []figure) error {
+	var errs []error
+	for _, f := range figures {
+		if goal, met := f.goal(); f.required && !met {
+			errs = append(errs, fmt.Errorf("%s missed its correctness goal: got %v, want %s in every run", f.name, f.values, goal))
+		}
+	}
+	return errors.Join(errs...)
 }
 
 func printTable(w io.Writer, figures []figure) error {

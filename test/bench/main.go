@@ -12,8 +12,8 @@
 //	-kubectl FILE    the kubectl to compare with. Default: the one that test/controlplane/program.sh builds
 //	-o FILE          where the figures go as JSON. Default: bench.json at the root of the checkout
 //
-// The control plane's program must have been built: `make controlplane`. Exit status: 0 done; 1 something failed; 2
-// usage.
+// The control plane's program must have been built: `make controlplane`. Exit status: 0 done; 1 something failed,
+// or a run missed a correctness goal; 2 usage.
 //
 // Both sides run as processes of their own, in turn (A B A B), against the same server. keys and plan run through an
 // HTTP proxy that counts requests and bytes (those of bodies as they were sent, compressed if they were, without

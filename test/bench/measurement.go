@@ -68,6 +68,12 @@ func (s *session) compare(name, unit string, values samples, what string, beside
 // within gives the figure that was added last a goal for itself.
 func (s *session) within(limit float64) { s.figures[len(s.figures)-1].limit = &limit }
 
+// requireZero sets a correctness goal on the last figure added: it must be zero in every run.
+func (s *session) requireZero() {
+	s.within(0)
+	s.figures[len(s.figures)-1].required = true
+}
+
 // addRequests gives the session a figure for each class of requests.
 func (s *session) addRequests(name string, runs []measurement) {
 	for _, class := range classes(runs) {

@@ -32,7 +32,8 @@ type session struct {
 	figures []figure
 }
 
-// measure runs the benchmarks, prints their figures and writes them as JSON, if all went well.
+// measure runs the benchmarks, prints their figures and writes them as JSON. A missed correctness goal is an error,
+// but the figures are still written.
 func measure(ctx context.Context, chosen []benchmark, o options, stdout, stderr io.Writer) (err error) {
 	s := &session{options: o, log: stderr}
 	if s.root, err = findRoot(); err != nil {
@@ -64,7 +65,7 @@ func measure(ctx context.Context, chosen []benchmark, o options, stdout, stderr 
 			return fmt.Errorf("print the figures: %w", err)
 		}
 	}
-	return writeJSON(s.output, s.figures)
+	return errors.Join(writeJSON(s.output, s.figures), checkCorrectness(s.figures))
 }
 
 // findRoot finds the checkout in or above the working folder.
