@@ -11,6 +11,8 @@ import (
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap"
 	"k8s.io/apimachinery/pkg/util/validation"
+
+	"github.com/unstale/unstale/gossip/transport"
 )
 
 // postpone has f done soon, without memberlist's lock. It never blocks.
@@ -76,9 +78,9 @@ func (c *Cluster) memberOf(n *memberlist.Node) Member {
 func (c *Cluster) refused(from net.Addr, why error) {
 	c.postpone(func() {
 		switch {
-		case errors.Is(why, errWrongKey):
+		case errors.Is(why, transport.ErrWrongKey):
 			c.problems.met(WrongKey, from.String())
-		case errors.Is(why, errWrongLabel):
+		case errors.Is(why, transport.ErrWrongLabel):
 			c.problems.met(WrongLabel, from.String())
 		default:
 			c.stats.invalid.Add(1)

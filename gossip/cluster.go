@@ -12,6 +12,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/gossip/transport"
 )
 
 // Cluster is this agent's place among the others. New starts nothing; Run does.
@@ -19,7 +21,7 @@ type Cluster struct {
 	config   Config
 	log      *zap.Logger
 	keys     Keys // at the start; without any, gossip is open to all who reach it
-	sealing  *encryption
+	cipher   *transport.Cipher
 	dir      *directory
 	problems *problems
 	handlers map[string]Handler // written before Run only
@@ -131,7 +133,7 @@ func New(config Config) (*Cluster, error) {
 		}
 		c.keys, c.meta.KeySet = keys, keys.Hash()
 	}
-	c.sealing = newEncryption(config.Label, c.keys)
+	c.cipher = transport.NewCipher(config.Label, c.keys.list)
 	return c, nil
 }
 
@@ -214,11 +216,11 @@ func (c *Cluster) open(config *memberlist.Config) (*memberlist.Memberlist, netip
 	if err != nil {
 		return nil, netip.AddrPort{}, err
 	}
-	transport := newSealed(inner, c.sealing, c.refused)
-	config.Transport = transport
+	secure := transport.New(inner, c.cipher, c.refused)
+	config.Transport = secure
 	list, err := memberlist.Create(config)
 	if err != nil {
-		_ = transport.Shutdown()
+		_ = secure.Shutdown()
 		return nil, netip.AddrPort{}, fmt.Errorf("start gossip: %w", err)
 	}
 	return list, addressOf(config), nil
@@ -433,7 +435,7 @@ func (c *Cluster) watchKeys(ctx context.Context) {
 	for sleep(ctx, c.config.keyPoll) == nil {
 		keys, err := LoadKeys(c.config.KeyFile)
 		if err == nil && !keys.same(present) {
-			c.sealing.use(keys)
+			c.cipher.SetKeys(keys.list)
 			present = keys
 			c.log.Info("gossip has new keys", zap.Int("keys", len(keys.list)),
 				zap.String("keySet", fmt.Sprintf("%08x", keys.Hash())))

@@ -19,6 +19,8 @@ import (
 	"go.uber.org/zap/zapcore"
 
 	"github.com/unstale/unstale/test/skip"
+
+	"github.com/unstale/unstale/gossip/transport"
 )
 
 func TestMembersComeAndGo(t *testing.T) {
@@ -468,9 +470,9 @@ func TestKeyRotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	gone := newEncryption(s.label, keys)
+	gone := transport.NewCipher(s.label, keys.list)
 	for _, a := range agents {
-		if _, err := a.sealing.open(packetKind, gone.seal(packetKind, []byte("text"))); !errors.Is(err, errWrongKey) {
+		if _, err := a.cipher.Open(transport.KindPacket, gone.Seal(transport.KindPacket, []byte("text"))); !errors.Is(err, transport.ErrWrongKey) {
 			t.Errorf("%s: %v", a.config.Name, err)
 		}
 	}
@@ -539,7 +541,8 @@ func TestNoGoroutineStays(t *testing.T) {
 		stacks := make([]byte, 4<<20)
 		var left []string
 		for _, stack := range strings.Split(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
-			if strings.Contains(stack, "hashicorp/memberlist.") || strings.Contains(stack, "gossip.(*") {
+			if strings.Contains(stack, "hashicorp/memberlist.") || strings.Contains(stack, "gossip.(*") ||
+				strings.Contains(stack, "gossip/transport.") {
 				left = append(left, stack)
 			}
 		}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/gossip/transport"
 )
 
 // Config says who this agent is and how it gossips.
@@ -116,7 +118,7 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.AdvertiseAddr, m.AdvertisePort = c.config.AdvertiseAddress, c.config.Port
 	m.Logger = newLogger(c.log, c.problems, c.postpone)
 	m.Delegate, m.Events, m.Conflict, m.Alive = (*delegate)(c), (*events)(c), (*conflicts)(c), (*newcomers)(c)
-	m.UDPBufferSize -= overhead
+	m.UDPBufferSize -= transport.Overhead
 	// It costs more CPU than it saves bandwidth: 300 members on 2 cores did not converge in 8 minutes with it, in 13 s
 	// without.
 	m.EnableCompression = false

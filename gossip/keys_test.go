@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"github.com/unstale/unstale/gossip/transport"
 )
 
 func TestParseKeys(t *testing.T) {
@@ -81,7 +83,7 @@ func FuzzParseKeys(f *testing.F) {
 				t.Errorf("a key of %d bytes", len(key))
 			}
 		}
-		if newEncryption("cluster", keys); keys.Hash() == 0 {
+		if transport.NewCipher("cluster", keys.list); keys.Hash() == 0 {
 			t.Error("keys have the hash of none")
 		}
 	})

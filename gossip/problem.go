@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/gossip/transport"
 )
 
 // A Problem is something that keeps agents from gossiping and that an operator can mend. Metrics and logs use these
@@ -165,7 +167,7 @@ func whyNotJoined(address netip.AddrPort, err error) error {
 	text := err.Error()
 	hint := ""
 	switch {
-	case strings.Contains(text, errWrongKey.Error()), strings.Contains(text, errWrongLabel.Error()):
+	case strings.Contains(text, transport.ErrWrongKey.Error()), strings.Contains(text, transport.ErrWrongLabel.Error()):
 	case strings.Contains(text, "EOF"), strings.Contains(text, "reset by peer"),
 		strings.Contains(text, "forcibly closed"):
 		hint = ": it hung up, so it is no agent of this version"

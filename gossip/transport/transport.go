@@ -1,4 +1,4 @@
-package gossip
+package transport
 
 import (
 	"encoding/binary"
@@ -14,9 +14,9 @@ import (
 
 // sealed is a way to the other members on which all is encrypted. Only what opens, and does no harm there, gets to
 // memberlist.
-type sealed struct {
+type Transport struct {
 	memberlist.NodeAwareTransport
-	*encryption
+	cipher  *Cipher
 	refused func(from net.Addr, why error) // told of what does not get to memberlist; it returns at once
 
 	packets chan *memberlist.Packet
@@ -33,7 +33,7 @@ type sealed struct {
 const (
 	// maxStream is how long the message of a stream may be: a full exchange of 10,000 members whose names have 250
 	// bytes. Of 1,000 members it has 150 KB.
-	maxStream = 4 << 20
+	MaxStreamMessageSize = 4 << 20
 	// maxIncoming is what all streams may take that others have opened, streamCost what each takes beside its message.
 	maxIncoming = 16 << 20
 	streamCost  = 16 << 10
@@ -46,11 +46,11 @@ const (
 	incomingTime = 2 * time.Second
 )
 
-// newSealed wraps a transport. It encrypts what is sent, and passes on only what opens and looks right. It starts
+// New wraps a transport. It encrypts what is sent, and passes on only what opens and looks right. It starts
 // goroutines, which Shutdown ends.
-func newSealed(inner memberlist.NodeAwareTransport, encryption *encryption, refused func(net.Addr, error)) *sealed {
-	t := &sealed{
-		NodeAwareTransport: inner, encryption: encryption, refused: refused,
+func New(inner memberlist.NodeAwareTransport, cipher *Cipher, refused func(net.Addr, error)) *Transport {
+	t := &Transport{
+		NodeAwareTransport: inner, cipher: cipher, refused: refused,
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn),
 		limit: newStreamLimit(maxIncoming, 4*streamCost), exchanges: make(chan struct{}, maxExchanges), stopped: make(chan struct{}),
 		ended: make(chan struct{}),
@@ -60,12 +60,12 @@ func newSealed(inner memberlist.NodeAwareTransport, encryption *encryption, refu
 	return t
 }
 
-func (t *sealed) PacketCh() <-chan *memberlist.Packet { return t.packets }
-func (t *sealed) StreamCh() <-chan net.Conn           { return t.streams }
+func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
+func (t *Transport) StreamCh() <-chan net.Conn           { return t.streams }
 
 // Shutdown closes the streams that others have opened, then the inner transport. Until that has ended it goes on taking
 // what comes, as the inner transport may wait for that.
-func (t *sealed) Shutdown() error {
+func (t *Transport) Shutdown() error {
 	var err error
 	t.stop.Do(func() {
 		close(t.stopped)
@@ -77,14 +77,14 @@ func (t *sealed) Shutdown() error {
 	return err
 }
 
-func (t *sealed) takePackets() {
+func (t *Transport) takePackets() {
 	for {
 		select {
 		case packet := <-t.NodeAwareTransport.PacketCh():
 			var text []byte
 			err := errStrange
 			if len(packet.Buf) <= maxPacket {
-				text, err = t.open(packetKind, packet.Buf)
+				text, err = t.cipher.Open(KindPacket, packet.Buf)
 			}
 			if err == nil {
 				err = checkPacket(text)
@@ -103,7 +103,7 @@ func (t *sealed) takePackets() {
 	}
 }
 
-func (t *sealed) takeStreams() {
+func (t *Transport) takeStreams() {
 	for {
 		select {
 		case conn := <-t.NodeAwareTransport.StreamCh():
@@ -117,7 +117,7 @@ func (t *sealed) takeStreams() {
 }
 
 // receive reads the message of a stream that another has opened, and hands both to memberlist.
-func (t *sealed) receive(stream *incomingStream) {
+func (t *Transport) receive(stream *incomingStream) {
 	text, err := t.readFirst(stream)
 	if err == nil {
 		conn := &sealedConn{Conn: stream, transport: t, text: text, last: true}
@@ -140,7 +140,7 @@ func (t *sealed) receive(stream *incomingStream) {
 }
 
 // reportRefused tells of a stream's message that was refused, not of a stream that ended before one had come.
-func (t *sealed) reportRefused(from net.Addr, err error) {
+func (t *Transport) reportRefused(from net.Addr, err error) {
 	var network net.Error
 	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) && !errors.As(err, &network) {
 		t.refused(from, err)
@@ -149,14 +149,14 @@ func (t *sealed) reportRefused(from net.Addr, err error) {
 
 // readFirst reads the first message of a stream that another has opened. Who has a key keeps the stream from then on;
 // who has a wrong one, or another label, is told so.
-func (t *sealed) readFirst(stream *incomingStream) ([]byte, error) {
+func (t *Transport) readFirst(stream *incomingStream) ([]byte, error) {
 	if err := stream.SetDeadline(time.Now().Add(incomingTime)); err != nil {
 		return nil, err
 	}
 	text, err := t.read(stream, stream.grow)
-	if errors.Is(err, errWrongKey) || errors.Is(err, errWrongLabel) {
+	if errors.Is(err, ErrWrongKey) || errors.Is(err, ErrWrongLabel) {
 		// So that the other side can say what is wrong. It need not arrive.
-		_, _ = stream.Write(frame(t.header(refusalKind, headerSize)))
+		_, _ = stream.Write(frame(t.cipher.header(kindRejection, headerSize)))
 	}
 	if err != nil {
 		return nil, err
@@ -171,13 +171,13 @@ func frame(message []byte) []byte {
 }
 
 // read reads and opens the next message of a stream, if there is room for it.
-func (t *sealed) read(stream io.Reader, room func(bytes int) bool) ([]byte, error) {
+func (t *Transport) read(stream io.Reader, room func(bytes int) bool) ([]byte, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(stream, length[:]); err != nil {
 		return nil, err
 	}
 	size := binary.BigEndian.Uint32(length[:])
-	if size > maxStream {
+	if size > MaxStreamMessageSize {
 		return nil, errNotSealed
 	}
 	if size > smallMessage && !room(2*int(size)) { // sealed and opened
@@ -191,22 +191,22 @@ func (t *sealed) read(stream io.Reader, room func(bytes int) bool) ([]byte, erro
 	if len(message) < int(size) {
 		return nil, io.ErrUnexpectedEOF
 	}
-	return t.open(streamKind, message)
+	return t.cipher.Open(KindStream, message)
 }
 
-func (t *sealed) WriteTo(data []byte, address string) (time.Time, error) {
+func (t *Transport) WriteTo(data []byte, address string) (time.Time, error) {
 	return t.WriteToAddress(data, memberlist.Address{Addr: address})
 }
 
-func (t *sealed) WriteToAddress(data []byte, a memberlist.Address) (time.Time, error) {
-	return t.NodeAwareTransport.WriteToAddress(t.seal(packetKind, data), a)
+func (t *Transport) WriteToAddress(data []byte, a memberlist.Address) (time.Time, error) {
+	return t.NodeAwareTransport.WriteToAddress(t.cipher.Seal(KindPacket, data), a)
 }
 
-func (t *sealed) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
+func (t *Transport) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(memberlist.Address{Addr: address}, timeout)
 }
 
-func (t *sealed) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	conn, err := t.NodeAwareTransport.DialAddressTimeout(a, timeout)
 	if err != nil {
 		return nil, err
@@ -217,7 +217,7 @@ func (t *sealed) DialAddressTimeout(a memberlist.Address, timeout time.Duration)
 // A sealedConn carries a message each way: memberlist writes each by one Write, and asks only once.
 type sealedConn struct {
 	net.Conn
-	transport *sealed
+	transport *Transport
 	text      []byte // that has come and was not read yet
 	last      bool   // no more messages are taken
 	closed    func() // called by Close; may be nil
@@ -231,9 +231,9 @@ func (c *sealedConn) Close() error {
 }
 
 func (c *sealedConn) Write(data []byte) (int, error) {
-	message := frame(c.transport.seal(streamKind, data))
-	if len(message)-4 > maxStream {
-		return 0, fmt.Errorf("a message of %d bytes, %d can be sent", len(data), maxStream-overhead)
+	message := frame(c.transport.cipher.Seal(KindStream, data))
+	if len(message)-4 > MaxStreamMessageSize {
+		return 0, fmt.Errorf("a message of %d bytes, %d can be sent", len(data), MaxStreamMessageSize-Overhead)
 	}
 	if _, err := c.Conn.Write(message); err != nil {
 		return 0, err

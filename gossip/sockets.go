@@ -13,13 +13,13 @@ import (
 
 // transport is memberlist's own over UDP and TCP, but what it dials ends with it, and has a deadline: memberlist writes
 // a message to a member without one, so a member that stops reading would hold the sender for as long as TCP tries.
-type transport struct {
+type socketTransport struct {
 	memberlist.NodeAwareTransport
 	ctx  context.Context
 	stop context.CancelFunc
 
 	mu    sync.Mutex
-	conns map[*conn]struct{} // guarded by mu; what is open. nil once stopped
+	conns map[*trackedConn]struct{} // guarded by mu; what is open. nil once stopped
 }
 
 // streamTime is how long a stream may take in all from its dialling, beside the timeout for the dialling itself. A full
@@ -46,14 +46,14 @@ func Sockets(config *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 	config.BindPort = inner.GetAutoBindPort()
 	config.AdvertisePort = config.BindPort
 	ctx, stop := context.WithCancel(context.Background())
-	return &transport{NodeAwareTransport: inner, ctx: ctx, stop: stop, conns: make(map[*conn]struct{})}, nil
+	return &socketTransport{NodeAwareTransport: inner, ctx: ctx, stop: stop, conns: make(map[*trackedConn]struct{})}, nil
 }
 
-func (t *transport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+func (t *socketTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
-func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+func (t *socketTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	if t.ctx.Err() != nil {
 		return nil, ErrNotRunning
 	}
@@ -66,7 +66,7 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 		dialled.Close()
 		return nil, fmt.Errorf("set the deadline of a stream: %w", err)
 	}
-	c := &conn{Conn: dialled, t: t}
+	c := &trackedConn{Conn: dialled, t: t}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.conns == nil {
@@ -77,7 +77,7 @@ func (t *transport) DialAddressTimeout(a memberlist.Address, timeout time.Durati
 	return c, nil
 }
 
-func (t *transport) Shutdown() error {
+func (t *socketTransport) Shutdown() error {
 	t.stop()
 	t.mu.Lock()
 	open := t.conns
@@ -89,12 +89,12 @@ func (t *transport) Shutdown() error {
 	return t.NodeAwareTransport.Shutdown()
 }
 
-type conn struct {
+type trackedConn struct {
 	net.Conn
-	t *transport
+	t *socketTransport
 }
 
-func (c *conn) Close() error {
+func (c *trackedConn) Close() error {
 	c.t.mu.Lock()
 	delete(c.t.conns, c)
 	c.t.mu.Unlock()

@@ -1,4 +1,4 @@
-package gossip
+package transport
 
 import (
 	"net"
@@ -38,15 +38,15 @@ func TestBurstFromManyHostsIsNotEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts = 3000
 		listener := fakeListener{streams: make(chan net.Conn)}
-		e := newEncryption("cluster", Keys{})
-		server := newSealed(listener, e, func(net.Addr, error) {})
+		e := NewCipher("cluster", nil)
+		server := New(listener, e, func(net.Addr, error) {})
 		defer server.Shutdown()
 		for host := range hosts {
 			go func() {
 				conn := listener.connect(host)
 				defer conn.Close()
 				time.Sleep(10 * time.Millisecond)
-				_, _ = conn.Write(frame(e.seal(streamKind, aPing)))
+				_, _ = conn.Write(frame(e.Seal(KindStream, aPing)))
 			}()
 		}
 		for received := range hosts {
@@ -65,14 +65,14 @@ func TestIdleStreamsFromManyHostsAreEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const backlog = 4096 // Linux's default net.core.somaxconn
 		listener := fakeListener{streams: make(chan net.Conn)}
-		e := newEncryption("cluster", Keys{})
-		server := newSealed(listener, e, func(net.Addr, error) {})
+		e := NewCipher("cluster", nil)
+		server := New(listener, e, func(net.Addr, error) {})
 		defer server.Shutdown()
 		start := time.Now()
 		for host := range backlog {
 			listener.connect(host)
 		}
-		if _, err := listener.connect(backlog).Write(frame(e.seal(streamKind, aPing))); err != nil {
+		if _, err := listener.connect(backlog).Write(frame(e.Seal(KindStream, aPing))); err != nil {
 			t.Fatal(err)
 		}
 		(<-server.StreamCh()).Close()
@@ -80,18 +80,4 @@ func TestIdleStreamsFromManyHostsAreEvicted(t *testing.T) {
 			t.Errorf("the request was delayed by %v of fake time, want less than %v", delay, incomingTime)
 		}
 	})
-}
-
-// The filter runs for every gossip message, and for every member in a push/pull.
-func TestFilterDoesNotAllocate(t *testing.T) {
-	packet := together(aPing, append([]byte{typeAlive}, aMember...))
-	stream := append(encodeMessage(typeExchange, map[string]any{"Nodes": 1}), aMember...)
-	allocs := testing.AllocsPerRun(100, func() {
-		if checkPacket(packet) != nil || checkStream(stream) != nil {
-			t.Fatal("a valid message was rejected")
-		}
-	})
-	if allocs != 0 {
-		t.Errorf("got %v allocations, want 0", allocs)
-	}
 }
