@@ -126,7 +126,7 @@ test-windows: controlplane ## Run the Windows tests under Wine
 	@set -e; export WINEPREFIX="$$(test/windows/build.sh)" WINEDEBUG=-all; overlay="-overlay=$$WINEPREFIX/overlay.json"; \
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
-	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestStrangers|TestFloodOfStreams' $(ARGS) ./dataplane/hns ./dataplane/scrub ./gossip/...; \
+	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/scrub ./gossip/...; \
 	GOOS=windows go test $$overlay -exec wine -run '^Test(Service|Load|Reload|ValidAt|Kernel(Targets|Tables|Defaults))' -skip OfARunningAgent $(ARGS) ./agent ./agent/config ./cmd/unstale; \
 	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" UNSTALE_CONTROLPLANE="$$(test/controlplane/build.sh)" go test -count=1 -tags=wine $(ARGS) ./test/windows
 

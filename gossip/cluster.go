@@ -16,162 +16,163 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
-// Cluster is this agent's place among the others. New starts nothing; Run does.
+// Cluster is the local member of a gossip cluster. All methods except Handle are safe for concurrent use.
 type Cluster struct {
-	config   Config
-	log      *zap.Logger
-	keys     Keys // at the start; without any, gossip is open to all who reach it
-	cipher   *transport.Cipher
-	dir      *directory
-	problems *problems
-	handlers map[string]Handler // written before Run only
+	config      Config
+	log         *zap.Logger
+	initialKeys Keys // empty in insecure mode
+	cipher      *transport.Cipher
+	cache       *memberCache
+	problems    *problemRecorder
+	handlers    map[string]Handler // read-only once Run is called
 
-	ready   chan struct{} // closed when the first attempt to join has ended
-	quit    chan struct{} // closed to end Run
-	done    chan struct{} // closed when Run has ended
-	dirty   chan struct{} // size 1: metadata changed
-	later   chan func()   // what memberlist's callbacks leave to be done without its lock
-	answers chan struct{} // one element for each question that is not answered yet
+	ready    chan struct{} // closed after the first join attempt
+	quit     chan struct{} // closed to stop Run
+	done     chan struct{} // closed when Run has finished
+	dirty    chan struct{} // size 1: metadata changed
+	tasks    chan func()   // work deferred from memberlist's callbacks
+	inflight chan struct{} // semaphore for inbound requests
 
-	lastConflict atomic.Int64 // Unix nanoseconds: when another address last claimed this member's name
+	lastConflict atomic.Int64 // when another address last claimed the local name, in Unix nanoseconds
 	stats        counters
 
 	mu       sync.Mutex
-	meta     Metadata               // guarded by mu
-	keyError string                 // guarded by mu; why the key file was last not taken
-	list     *memberlist.Memberlist // guarded by mu; nil unless running
-	address  netip.AddrPort         // guarded by mu; where others find this member
-	state    state                  // guarded by mu
-	asked    map[uint64]asked       // guarded by mu; questions without an answer yet
-	lastID   uint64                 // guarded by mu
-	workers  sync.WaitGroup         // Add is guarded by mu and allowed only while running
+	meta     Metadata                  // guarded by mu
+	keyError string                    // guarded by mu; error of the last key reload
+	list     *memberlist.Memberlist    // guarded by mu; nil unless running
+	address  netip.AddrPort            // guarded by mu; advertised address
+	state    state                     // guarded by mu
+	pending  map[uint64]pendingRequest // guarded by mu; outbound requests by ID
+	lastID   uint64                    // guarded by mu
+	workers  sync.WaitGroup            // Add is guarded by mu and allowed only while running
 }
 
 type state int
 
 const (
-	idle     state = iota
-	running        // list is there
-	stopping       // somebody has taken it on to stop
-	stopped        // list must not be touched any more
+	stateIdle     state = iota
+	stateRunning        // list is set
+	stateStopping       // shutdown has started; list is still usable
+	stateStopped        // list must not be used
 )
 
-// asked is a question that waits for its answer.
-type asked struct {
+// pendingRequest is an outbound request that awaits its response.
+type pendingRequest struct {
 	to     string
-	answer chan error // size 1
+	result chan error // size 1
 }
 
 type counters struct {
 	sent, failed, received, invalid, refused, dropped, rejoins atomic.Int64
 }
 
-// Stats are counts since the start, for metrics.
+// Stats is a snapshot of a Cluster's metrics. Counters are cumulative since New.
 type Stats struct {
 	Members  int
-	Sent     int64 // questions to others that were answered
-	Failed   int64 // questions that ended in an error
-	Received int64 // questions of others
-	Invalid  int64 // messages that could not be read
-	Refused  int64 // questions for another member, of another version, or too many
-	Dropped  int64 // log lines dropped because too many were waiting
-	Rejoins  int64 // joins of peers that were not members
-	Health   int   // memberlist's own score: 0 is healthy, higher is slower
+	Sent     int64 // outbound requests that succeeded
+	Failed   int64 // outbound requests that failed
+	Received int64 // requests passed to a handler
+	Invalid  int64 // malformed messages
+	Refused  int64 // requests with a wrong recipient or unknown method, or over the in-flight limit
+	Dropped  int64 // log lines dropped because the task queue was full
+	Rejoins  int64 // successful joins of peers that were not members
+	Health   int   // memberlist's health score; 0 is healthy
 	Problems map[Problem]int64
 	KeySet   uint32
-	KeyError string // why the key file was not taken when it last changed; the earlier keys go on
+	KeyError string // error of the last key reload; the previous keys remain in use
 }
 
-// New checks the configuration and reads the keys. It starts nothing.
-func New(config Config) (*Cluster, error) {
-	if config.Logger == nil {
-		config.Logger = zap.NewNop()
+// New applies defaults, validates cfg and loads the keys. Call Run to start the member.
+func New(cfg Config) (*Cluster, error) {
+	if cfg.Logger == nil {
+		cfg.Logger = zap.NewNop()
 	}
-	if config.RejoinInterval == 0 {
-		config.RejoinInterval = defaultRejoinInterval
+	if cfg.RejoinInterval == 0 {
+		cfg.RejoinInterval = defaultRejoinInterval
 	}
-	if config.keyPoll == 0 {
-		config.keyPoll = defaultKeyPoll
+	if cfg.keyPollInterval == 0 {
+		cfg.keyPollInterval = defaultKeyPollInterval
 	}
-	if config.Started.IsZero() {
-		config.Started = time.Now()
+	if cfg.Started.IsZero() {
+		cfg.Started = time.Now()
 	}
-	if config.Transport == nil {
-		config.Transport = Sockets
+	if cfg.Transport == nil {
+		cfg.Transport = Sockets
 	}
-	if config.AdvertiseAddress == "" {
-		config.AdvertiseAddress = config.BindAddress
+	if cfg.AdvertiseAddress == "" {
+		cfg.AdvertiseAddress = cfg.BindAddress
 	}
-	if err := config.check(); err != nil {
+	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
 	c := &Cluster{
-		config:   config,
-		log:      config.Logger,
-		dir:      newDirectory(),
-		problems: newProblems(config.Logger),
+		config:   cfg,
+		log:      cfg.Logger,
+		cache:    newMemberCache(),
+		problems: newProblemRecorder(cfg.Logger),
 		handlers: make(map[string]Handler),
 		ready:    make(chan struct{}),
 		quit:     make(chan struct{}),
 		done:     make(chan struct{}),
 		dirty:    make(chan struct{}, 1),
-		later:    make(chan func(), 1024),
-		answers:  make(chan struct{}, maxAnswers),
-		asked:    make(map[uint64]asked),
-		lastID:   rand.Uint64(), // no answer to a process before this one is taken for one to it
+		tasks:    make(chan func(), 1024),
+		inflight: make(chan struct{}, maxInflightRequests),
+		pending:  make(map[uint64]pendingRequest),
+		lastID:   rand.Uint64(), // avoids matching responses meant for a previous incarnation
 		meta: Metadata{
-			Role: config.Role, Version: config.Version,
-			Incarnation: uint64(config.Started.UnixNano()),
+			Role: cfg.Role, Version: cfg.Version,
+			Incarnation: uint64(cfg.Started.UnixNano()),
 		},
 	}
-	// What is sent is what is compared later, so the version is cut here.
+	// Truncate as encode does, because publishMetadata compares this value with the decoded one.
 	c.meta.Version = c.meta.Version[:min(len(c.meta.Version), MaxMetadata-metadataFixed)]
-	if config.KeyFile != "" {
-		keys, err := LoadKeys(config.KeyFile)
+	if cfg.KeyFile != "" {
+		keys, err := LoadKeys(cfg.KeyFile)
 		if err != nil {
 			return nil, err
 		}
-		c.keys, c.meta.KeySet = keys, keys.Hash()
+		c.initialKeys, c.meta.KeySet = keys, keys.Hash()
 	}
-	c.cipher = transport.NewCipher(config.Label, c.keys.list)
+	c.cipher = transport.NewCipher(cfg.Label, c.initialKeys.list)
 	return c, nil
 }
 
-// Run gossips until ctx ends (then it leaves the cluster, for LeaveTimeout at most), or Leave or Close is called. It
-// can be run once. It fails only when it cannot start. Being alone is not an error.
+// Run participates in gossip until ctx is canceled, or Leave or Close is called. On cancellation it leaves the cluster,
+// waiting up to LeaveTimeout for the broadcast. Run can be called only once. It returns an error if memberlist fails to
+// start or shut down; unreachable peers are not an error.
 func (c *Cluster) Run(ctx context.Context) error {
 	list, reclaim, err := c.start()
 	if err != nil {
 		return err
 	}
-	work, cancel := context.WithCancel(ctx)
-	for _, part := range []func(context.Context){
-		c.join,
-		func(ctx context.Context) { c.announce(ctx, list, reclaim) },
+	workerCtx, cancel := context.WithCancel(ctx)
+	for _, loop := range []func(context.Context){
+		c.runJoinLoop,
+		func(ctx context.Context) { c.runAnnouncer(ctx, list, reclaim) },
 		c.watchKeys,
 	} {
-		c.spawn(func() { part(work) })
+		c.startWorker(func() { loop(workerCtx) })
 	}
 	drained := make(chan struct{})
 	stopDraining := make(chan struct{})
 	go func() {
 		defer close(drained)
-		c.drain(stopDraining)
+		c.runTasks(stopDraining)
 	}()
 
 	select {
 	case <-ctx.Done():
 		if err := c.stop(LeaveTimeout); err != nil {
-			c.log.Warn("gossip ends before all members know; they will find out by themselves", zap.Error(err))
+			c.log.Warn("leave broadcast did not complete; peers will detect the departure by probing", zap.Error(err))
 		}
 	case <-c.quit:
 	}
-	<-c.quit // whoever took on to stop has left the cluster, or does not want to
+	<-c.quit // wait for a concurrent Leave
 	cancel()
 	c.mu.Lock()
-	c.state, c.list = stopped, nil
+	c.state, c.list = stateStopped, nil
 	c.mu.Unlock()
-	err = list.Shutdown() // ends all streams, so that what waits for one returns
+	err = list.Shutdown() // closes all streams, which unblocks the workers
 	c.workers.Wait()
 	close(stopDraining)
 	<-drained
@@ -182,68 +183,68 @@ func (c *Cluster) Run(ctx context.Context) error {
 	return nil
 }
 
-// start listens.
+// start moves the cluster to stateRunning. It returns the memberlist and its DeadNodeReclaimTime.
 func (c *Cluster) start() (*memberlist.Memberlist, time.Duration, error) {
 	c.mu.Lock()
-	fresh := c.state == idle
+	fresh := c.state == stateIdle
 	c.mu.Unlock()
 	if !fresh {
 		return nil, 0, fmt.Errorf("gossip cannot run twice: %w", ErrNotRunning)
 	}
-	config := c.memberlistConfig()
-	list, address, err := c.open(config) // it asks for the metadata, under no lock of its own but ours
+	cfg := c.memberlistConfig()
+	list, address, err := c.createMemberlist(cfg) // calls NodeMeta, so c.mu must not be held
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.state != idle { // closed meanwhile
+	if c.state != stateIdle { // closed concurrently
 		if err == nil {
 			err = list.Shutdown()
 		}
 		return nil, 0, errors.Join(ErrNotRunning, err)
 	}
 	if err != nil {
-		c.state = stopped
+		c.state = stateStopped
 		close(c.done)
 		return nil, 0, err
 	}
-	c.list, c.address, c.state = list, address, running
+	c.list, c.address, c.state = list, address, stateRunning
 	c.log.Info("gossip is running", zap.Stringer("address", c.address), zap.Bool("keyFile", c.config.KeyFile != ""))
-	return list, config.DeadNodeReclaimTime, nil
+	return list, cfg.DeadNodeReclaimTime, nil
 }
 
-// open starts memberlist.
-func (c *Cluster) open(config *memberlist.Config) (*memberlist.Memberlist, netip.AddrPort, error) {
-	inner, err := c.config.Transport(config)
+// createMemberlist starts the transport and memberlist, and returns the advertised address.
+func (c *Cluster) createMemberlist(cfg *memberlist.Config) (*memberlist.Memberlist, netip.AddrPort, error) {
+	inner, err := c.config.Transport(cfg)
 	if err != nil {
 		return nil, netip.AddrPort{}, err
 	}
-	secure := transport.New(inner, c.cipher, c.refused)
-	config.Transport = secure
-	list, err := memberlist.Create(config)
+	secure := transport.New(inner, c.cipher, c.recordRejected)
+	cfg.Transport = secure
+	list, err := memberlist.Create(cfg)
 	if err != nil {
 		_ = secure.Shutdown()
 		return nil, netip.AddrPort{}, fmt.Errorf("start gossip: %w", err)
 	}
-	return list, addressOf(config), nil
+	return list, advertisedAddress(cfg), nil
 }
 
-// addressOf is where others find a member.
-func addressOf(config *memberlist.Config) netip.AddrPort {
-	return netip.AddrPortFrom(netip.MustParseAddr(config.AdvertiseAddr).Unmap(), uint16(config.AdvertisePort))
+// advertisedAddress returns the address that peers connect to.
+func advertisedAddress(cfg *memberlist.Config) netip.AddrPort {
+	return netip.AddrPortFrom(netip.MustParseAddr(cfg.AdvertiseAddr).Unmap(), uint16(cfg.AdvertisePort))
 }
 
-// spawn runs f unless the cluster has stopped; Run waits for it.
-func (c *Cluster) spawn(f func()) bool {
+// startWorker runs f in a goroutine that Run waits for. It returns false if the cluster is not running.
+func (c *Cluster) startWorker(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.state != running && c.state != stopping {
+	if c.state != stateRunning && c.state != stateStopping {
 		return false
 	}
 	c.workers.Go(f)
 	return true
 }
 
-// memberlist returns memberlist while it may be used.
-func (c *Cluster) memberlist() (*memberlist.Memberlist, error) {
+// getMemberlist returns the running memberlist, or ErrNotRunning.
+func (c *Cluster) getMemberlist() (*memberlist.Memberlist, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.list == nil {
@@ -252,22 +253,22 @@ func (c *Cluster) memberlist() (*memberlist.Memberlist, error) {
 	return c.list, nil
 }
 
-// stop takes it on to end Run, once: leave for at most that long (0: not at all, as a killed agent would), then quit.
-// memberlist panics if somebody leaves after the end.
-func (c *Cluster) stop(leave time.Duration) error {
+// stop broadcasts a leave, unless leaveTimeout is 0, and signals Run to return. Only the first call has an effect,
+// because memberlist panics on Leave after Shutdown.
+func (c *Cluster) stop(leaveTimeout time.Duration) error {
 	c.mu.Lock()
 	switch c.state {
-	case idle:
-		c.state = stopped
+	case stateIdle:
+		c.state = stateStopped
 		close(c.done)
-	case running:
-		c.state = stopping
+	case stateRunning:
+		c.state = stateStopping
 		list := c.list
 		c.mu.Unlock()
 		var err error
-		if leave > 0 {
-			c.awaitAnswers(min(leave, answersLast))
-			err = list.Leave(leave)
+		if leaveTimeout > 0 {
+			c.drainResponses(min(leaveTimeout, responseDrainTimeout))
+			err = list.Leave(leaveTimeout)
 		}
 		close(c.quit)
 		return err
@@ -276,29 +277,29 @@ func (c *Cluster) stop(leave time.Duration) error {
 	return nil
 }
 
-// answersLast is how long a member that leaves goes on sending answers.
-const answersLast = 500 * time.Millisecond
+// responseDrainTimeout limits how long a leaving member waits for in-flight requests.
+const responseDrainTimeout = 500 * time.Millisecond
 
-// awaitAnswers returns when no answers are on their way: who waits for one would wait long for somebody who is gone.
-func (c *Cluster) awaitAnswers(atMost time.Duration) {
-	over := time.After(atMost)
-	taken := 0
+// drainResponses waits until all in-flight responses are sent or the timeout expires.
+func (c *Cluster) drainResponses(timeout time.Duration) {
+	deadline := time.After(timeout)
+	acquired := 0
 	defer func() {
-		for range taken {
-			<-c.answers
+		for range acquired {
+			<-c.inflight
 		}
 	}()
-	for ; taken < cap(c.answers); taken++ {
+	for ; acquired < cap(c.inflight); acquired++ {
 		select {
-		case c.answers <- struct{}{}:
-		case <-over:
+		case c.inflight <- struct{}{}:
+		case <-deadline:
 			return
 		}
 	}
 }
 
-// Leave tells the other members that this one goes, for at most that long, and ends Run. An error says that perhaps not
-// all have heard it; they will find out by themselves. It returns when Run has ended, and may be called again.
+// Leave broadcasts that this member is leaving, and waits for Run to finish. It returns an error if the broadcast timed
+// out; peers then detect the departure by probing. Leave is idempotent.
 func (c *Cluster) Leave(timeout time.Duration) error {
 	err := c.stop(max(timeout, time.Millisecond))
 	<-c.done
@@ -308,50 +309,52 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 	return nil
 }
 
-// Close ends Run without a word to the others, and returns when it has ended. It may be called at any time, again too.
+// Close stops the member without notifying peers, and waits for Run to finish. It is idempotent, and may be called
+// before Run.
 func (c *Cluster) Close() {
 	_ = c.stop(0) // only a graceful leave can fail
 	<-c.done
 }
 
-// Ready is closed when this member listens and has tried to join the others once, whether or not any answered.
+// Ready returns a channel that is closed after the first join attempt, successful or not.
 func (c *Cluster) Ready() <-chan struct{} { return c.ready }
 
-// Address is where others find this member. It is known while running.
+// Address returns the advertised address. It is the zero value until Run has started listening.
 func (c *Cluster) Address() netip.AddrPort {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.address
 }
 
-// Members are the live members, this one too, sorted by name. The slice is the caller's; nobody may change the members.
-func (c *Cluster) Members() []*Member { return c.dir.members() }
+// Members returns the live members, including the local one, sorted by name. The caller owns the slice, but must treat
+// the members as read-only.
+func (c *Cluster) Members() []*Member { return c.cache.listMembers() }
 
-// Departures are the members that left or died within the last day and have not come back, sorted by name.
-func (c *Cluster) Departures() []Departure { return c.dir.departures() }
+// Departures returns the members that left or failed in the last 24 hours and have not rejoined, sorted by name.
+func (c *Cluster) Departures() []Departure { return c.cache.listDepartures() }
 
-// Member is the live member of that name.
-func (c *Cluster) Member(name string) (Member, bool) { return c.dir.member(name) }
+// Member returns the live member with the given name.
+func (c *Cluster) Member(name string) (Member, bool) { return c.cache.getMember(name) }
 
-// Subscribe makes a subscription to changes among the members. Its first signal tells of all that are there already.
-func (c *Cluster) Subscribe() *Subscription { return c.dir.subscribe() }
+// Subscribe returns a subscription to membership changes. Current members are reported as joined.
+func (c *Cluster) Subscribe() *Subscription { return c.cache.subscribe() }
 
-// SetAble tells the others whether this member can do its work. At first it cannot.
-func (c *Cluster) SetAble(able bool) { c.change(func(m *Metadata) { m.Able = able }) }
+// SetAble advertises whether this member is eligible to own keys. The initial value is false.
+func (c *Cluster) SetAble(able bool) { c.updateMetadata(func(m *Metadata) { m.Able = able }) }
 
-// SetConfig tells the others which configuration this member has; see Metadata.
+// SetConfig advertises this member's configuration state. See Metadata.
 func (c *Cluster) SetConfig(hash [6]byte, generation uint32, refused bool) {
-	c.change(func(m *Metadata) { m.Config, m.Generation, m.Refused = hash, generation, refused })
+	c.updateMetadata(func(m *Metadata) { m.Config, m.Generation, m.Refused = hash, generation, refused })
 }
 
-func (c *Cluster) change(change func(*Metadata)) {
+func (c *Cluster) updateMetadata(mutate func(*Metadata)) {
 	c.mu.Lock()
 	before := c.meta
-	change(&c.meta)
+	mutate(&c.meta)
 	changed := c.meta != before
 	c.mu.Unlock()
 	if changed {
-		signal(c.dirty)
+		trySignal(c.dirty)
 	}
 }
 
@@ -361,35 +364,35 @@ func (c *Cluster) metadata() Metadata {
 	return c.meta
 }
 
-// Stats are the present counts.
+// Stats returns the current metrics.
 func (c *Cluster) Stats() Stats {
 	s := Stats{
-		Members: c.dir.size(),
+		Members: c.cache.liveCount(),
 		Sent:    c.stats.sent.Load(), Failed: c.stats.failed.Load(), Received: c.stats.received.Load(),
 		Invalid: c.stats.invalid.Load(), Refused: c.stats.refused.Load(),
 		Dropped: c.stats.dropped.Load(), Rejoins: c.stats.rejoins.Load(),
 		Problems: make(map[Problem]int64),
 	}
-	for problem := range advice {
+	for problem := range problemMessages {
 		s.Problems[problem] = c.problems.count(problem)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	s.KeySet, s.KeyError = c.meta.KeySet, c.keyError
 	if c.list != nil {
-		s.Health = c.list.GetHealthScore() // has a lock of its own only
+		s.Health = c.list.GetHealthScore() // does not take memberlist's node lock
 	}
 	return s
 }
 
-// Contested reports whether another address has claimed this member's name lately.
+// Contested reports whether another address claimed this member's name in the last 30 seconds.
 func (c *Cluster) Contested() bool {
-	return time.Since(time.Unix(0, c.lastConflict.Load())) < contestedFor
+	return time.Since(time.Unix(0, c.lastConflict.Load())) < conflictTTL
 }
 
-// announce sends changed metadata to the others. It also repeats where this member is while another address claims its
-// name: the others take a new address only when the old one has been dead for a while, and nobody asks again then.
-func (c *Cluster) announce(ctx context.Context, list *memberlist.Memberlist, reclaim time.Duration) {
+// runAnnouncer broadcasts metadata changes. After a name conflict it also re-announces this member periodically,
+// because peers accept a new address only once the old one has been dead for DeadNodeReclaimTime.
+func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist, reclaim time.Duration) {
 	ticker := time.NewTicker(reclaim)
 	defer ticker.Stop()
 	for {
@@ -397,72 +400,72 @@ func (c *Cluster) announce(ctx context.Context, list *memberlist.Memberlist, rec
 		case <-ctx.Done():
 			return
 		case <-c.dirty:
-			c.publish(ctx, list)
+			c.publishMetadata(ctx, list)
 		case <-ticker.C:
-			if time.Since(time.Unix(0, c.lastConflict.Load())) < announceFor*reclaim {
-				c.update(list)
+			if time.Since(time.Unix(0, c.lastConflict.Load())) < reannouncePeriods*reclaim {
+				c.broadcastAlive(list)
 			}
 		}
 	}
 }
 
-// publish sends the metadata until memberlist has it: it drops an update that meets a refutation of this member's
-// death.
-func (c *Cluster) publish(ctx context.Context, list *memberlist.Memberlist) {
+// publishMetadata retries until memberlist has the current metadata. memberlist drops an update that races with a
+// refutation.
+func (c *Cluster) publishMetadata(ctx context.Context, list *memberlist.Memberlist) {
 	for {
-		if own, ok := c.dir.member(c.config.Name); ok && own.Metadata == c.metadata() {
+		if own, ok := c.cache.getMember(c.config.Name); ok && own.Metadata == c.metadata() {
 			return
 		}
-		c.update(list)
+		c.broadcastAlive(list)
 		if sleep(ctx, 50*time.Millisecond) != nil {
 			return
 		}
 	}
 }
 
-func (c *Cluster) update(list *memberlist.Memberlist) {
-	// Its error says that within this time the update was not sent to enough members; it goes out all the same.
+func (c *Cluster) broadcastAlive(list *memberlist.Memberlist) {
+	// The only error is a timeout waiting for the broadcast, which stays queued.
 	_ = list.UpdateNode(time.Millisecond)
 }
 
-// watchKeys reads the key file again and again, and takes what is new and right.
+// watchKeys polls the key file and applies changes. It keeps the previous keys if the file is invalid.
 func (c *Cluster) watchKeys(ctx context.Context) {
 	if c.config.KeyFile == "" {
 		return
 	}
-	present := c.keys
-	said := ""
-	for sleep(ctx, c.config.keyPoll) == nil {
+	current := c.initialKeys
+	lastErr := ""
+	for sleep(ctx, c.config.keyPollInterval) == nil {
 		keys, err := LoadKeys(c.config.KeyFile)
-		if err == nil && !keys.same(present) {
+		if err == nil && !keys.equal(current) {
 			c.cipher.SetKeys(keys.list)
-			present = keys
-			c.log.Info("gossip has new keys", zap.Int("keys", len(keys.list)),
+			current = keys
+			c.log.Info("reloaded gossip keys", zap.Int("keys", len(keys.list)),
 				zap.String("keySet", fmt.Sprintf("%08x", keys.Hash())))
-			c.change(func(m *Metadata) { m.KeySet = keys.Hash() })
+			c.updateMetadata(func(m *Metadata) { m.KeySet = keys.Hash() })
 		}
-		text := ""
+		errText := ""
 		if err != nil {
-			text = err.Error()
+			errText = err.Error()
 		}
-		if text != said && err != nil {
-			c.log.Warn("gossip goes on with the earlier keys", zap.Error(err))
+		if errText != lastErr && err != nil {
+			c.log.Warn("failed to reload gossip keys; keeping the previous keys", zap.Error(err))
 		}
-		said = text
+		lastErr = errText
 		c.mu.Lock()
-		c.keyError = text
+		c.keyError = errText
 		c.mu.Unlock()
 	}
 }
 
-func signal(c chan<- struct{}) {
+func trySignal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-// sleep returns after d, or with the context's error when that ends first.
+// sleep waits for d. It returns ctx.Err() if ctx is canceled first.
 func sleep(ctx context.Context, d time.Duration) error {
 	timer := time.NewTimer(d)
 	defer timer.Stop()

@@ -23,13 +23,13 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
-func TestMembersComeAndGo(t *testing.T) {
-	s := newScene(t)
+func TestMembershipChanges(t *testing.T) {
+	s := newFixture(t)
 	var agents []*agent
 	for _, name := range []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7"} {
-		agents = append(agents, s.start(s.config(name)))
+		agents = append(agents, s.start(s.newConfig(name)))
 	}
-	sees(t, "n1 n2 n3 n4 n5 n6 n7", agents...)
+	waitForMembers(t, "n1 n2 n3 n4 n5 n6 n7", agents...)
 	first := agents[0]
 	if got := first.sub.Take(); len(got.Joined) != 7 {
 		t.Errorf("joined: %v", got.Joined)
@@ -47,10 +47,10 @@ func TestMembersComeAndGo(t *testing.T) {
 		m, _ := first.Member("n2")
 		if m.Role != Agent || m.Version != "v1.2.3" || m.Incarnation != agents[1].metadata().Incarnation ||
 			m.Address != agents[1].Address() {
-			t.Errorf("%+v", m)
+			t.Errorf("unexpected member: %+v", m)
 		}
 	})
-	t.Run("a leave", func(t *testing.T) {
+	t.Run("graceful leave", func(t *testing.T) {
 		if err := agents[2].Leave(10 * time.Second); err != nil {
 			t.Error(err)
 		}
@@ -58,82 +58,82 @@ func TestMembersComeAndGo(t *testing.T) {
 			t.Error(err)
 		}
 		agents = slices.Delete(agents, 2, 3)
-		sees(t, "n1 n2 n4 n5 n6 n7", agents...)
+		waitForMembers(t, "n1 n2 n4 n5 n6 n7", agents...)
 		if got := first.sub.Take(); !slices.Contains(got.Departed, "n3") {
 			t.Errorf("departed: %v", got.Departed)
 		}
 	})
-	t.Run("a kill", func(t *testing.T) {
+	t.Run("crash", func(t *testing.T) {
 		agents[2].Close()
 		agents = slices.Delete(agents, 2, 3)
-		sees(t, "n1 n2 n5 n6 n7", agents...)
+		waitForMembers(t, "n1 n2 n5 n6 n7", agents...)
 		if got := first.sub.Take(); !slices.Contains(got.Departed, "n4") {
 			t.Errorf("departed: %v", got.Departed)
 		}
 	})
-	t.Run("a return", func(t *testing.T) {
-		agents = append(agents, s.start(s.config("n4")))
-		sees(t, "n1 n2 n4 n5 n6 n7", agents...)
+	t.Run("rejoin", func(t *testing.T) {
+		agents = append(agents, s.start(s.newConfig("n4")))
+		waitForMembers(t, "n1 n2 n4 n5 n6 n7", agents...)
 		if got := first.sub.Take(); !slices.Contains(got.Joined, "n4") {
 			t.Errorf("joined: %v", got.Joined)
 		}
 	})
-	t.Run("the context ends", func(t *testing.T) {
+	t.Run("context canceled", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		c, err := New(s.config("n8"))
+		c, err := New(s.newConfig("n8"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		run := make(chan error, 1)
 		go func() { run <- c.Run(ctx) }()
-		sees(t, "n1 n2 n4 n5 n6 n7 n8", agents...)
+		waitForMembers(t, "n1 n2 n4 n5 n6 n7 n8", agents...)
 		cancel()
 		if err := <-run; err != nil {
 			t.Error(err)
 		}
-		sees(t, "n1 n2 n4 n5 n6 n7", agents...)
+		waitForMembers(t, "n1 n2 n4 n5 n6 n7", agents...)
 	})
 }
 
-// A leave is told, not found out: these members would not notice a death.
-func TestLeaveIsTold(t *testing.T) {
-	s := newScene(t)
+// Probing is disabled, so only the leave broadcast can remove the member.
+func TestLeaveIsBroadcast(t *testing.T) {
+	s := newFixture(t)
 	var agents []*agent
 	for _, name := range []string{"a", "b", "c", "d"} {
-		config := s.config(name)
-		config.Transport = s.transport(config.BindAddress, func(m *memberlist.Config) {
-			quick(m)
+		cfg := s.newConfig(name)
+		cfg.Transport = s.newTransport(cfg.BindAddress, func(m *memberlist.Config) {
+			setFastTimings(m)
 			m.ProbeInterval = time.Hour
 		})
-		agents = append(agents, s.start(config))
+		agents = append(agents, s.start(cfg))
 	}
-	sees(t, "a b c d", agents...)
+	waitForMembers(t, "a b c d", agents...)
 	if err := agents[3].Leave(10 * time.Second); err != nil {
 		t.Error(err)
 	}
-	sees(t, "a b c", agents[:3]...)
+	waitForMembers(t, "a b c", agents[:3]...)
 }
 
-// A node comes back under a new address before the others have found out that it was gone.
-func TestReturnWithNewAddress(t *testing.T) {
-	s := newScene(t)
+// A node rejoins with a new IP before its failure is detected.
+func TestRejoinWithNewAddress(t *testing.T) {
+	s := newFixture(t)
 	start := func(name string) *agent {
-		config := s.config(name)
-		// In a large cluster push/pull and rejoin take minutes. It must not depend on them.
-		config.Transport = s.transport(config.BindAddress, func(m *memberlist.Config) {
-			quick(m)
+		cfg := s.newConfig(name)
+		// Push/pull and rejoin take minutes in a large cluster, so recovery must not depend on them.
+		cfg.Transport = s.newTransport(cfg.BindAddress, func(m *memberlist.Config) {
+			setFastTimings(m)
 			m.PushPullInterval = time.Hour
 		})
-		config.RejoinInterval = time.Hour
-		return s.start(config)
+		cfg.RejoinInterval = time.Hour
+		return s.start(cfg)
 	}
 	a, b, c := start("a"), start("b"), start("c")
-	sees(t, "a b c", a, b, c)
+	waitForMembers(t, "a b c", a, b, c)
 	old := c.Address()
 	c.Close()
 	c = start("c")
 	if c.Address() == old {
-		t.Fatal("the same address again")
+		t.Fatal("the restarted member reused its address")
 	}
 	for _, other := range []*agent{a, b} {
 		eventually(t, func() (bool, string) {
@@ -142,17 +142,17 @@ func TestReturnWithNewAddress(t *testing.T) {
 				c.Address())
 		})
 	}
-	sees(t, "a b c", a, b, c)
+	waitForMembers(t, "a b c", a, b, c)
 }
 
-// memberlist#311: after a restart of all at once, some stayed dead for the others.
+// Regression test for memberlist#311: members stayed dead after a simultaneous restart.
 func TestAllRestartAtOnce(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	var agents []*agent
 	for _, name := range []string{"n1", "n2", "n3", "n4", "n5"} {
-		agents = append(agents, s.start(s.config(name)))
+		agents = append(agents, s.start(s.newConfig(name)))
 	}
-	sees(t, "n1 n2 n3 n4 n5", agents...)
+	waitForMembers(t, "n1 n2 n3 n4 n5", agents...)
 	var wg sync.WaitGroup
 	restarted := make([]*agent, len(agents))
 	for i, a := range agents {
@@ -162,70 +162,68 @@ func TestAllRestartAtOnce(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	sees(t, "n1 n2 n3 n4 n5", restarted...)
+	waitForMembers(t, "n1 n2 n3 n4 n5", restarted...)
 	for _, a := range restarted {
 		for _, b := range restarted {
 			eventually(t, func() (bool, string) {
 				m, _ := a.Member(b.config.Name)
-				return m.Incarnation == b.metadata().Incarnation, a.config.Name + " still sees the earlier life of " +
+				return m.Incarnation == b.metadata().Incarnation, a.config.Name + " still lists the previous incarnation of " +
 					b.config.Name
 			})
 		}
 	}
 }
 
-// When a partition has healed the members find one another again, although memberlist has forgotten the others
-// (metallb#589, memberlist#222, mimir#16254).
+// Members rejoin after a partition, even if memberlist has reaped the other side (metallb#589, memberlist#222,
+// mimir#16254).
 func TestPartition(t *testing.T) {
 	skip.IfShort(t, "waits for memberlist's timeouts")
-	s := newScene(t)
+	s := newFixture(t)
 	var agents []*agent
 	for _, name := range []string{"n1", "n2", "n3", "n4", "n5", "n6"} {
-		agents = append(agents, s.start(s.config(name)))
+		agents = append(agents, s.start(s.newConfig(name)))
 	}
-	sees(t, "n1 n2 n3 n4 n5 n6", agents...)
-	s.net.split(agents[:4], agents[4:])
-	sees(t, "n1 n2 n3 n4", agents[:4]...)
-	sees(t, "n5 n6", agents[4:]...)
-	// Long enough that memberlist has forgotten the others and would never find them again.
+	waitForMembers(t, "n1 n2 n3 n4 n5 n6", agents...)
+	s.net.partition(agents[:4], agents[4:])
+	waitForMembers(t, "n1 n2 n3 n4", agents[:4]...)
+	waitForMembers(t, "n5 n6", agents[4:]...)
+	// Wait until memberlist has reaped the dead members.
 	tick := time.NewTimer(3 * time.Second)
 	<-tick.C
 	s.net.heal()
-	sees(t, "n1 n2 n3 n4 n5 n6", agents...)
+	waitForMembers(t, "n1 n2 n3 n4 n5 n6", agents...)
 }
 
-// Members that take one another for dead, and have not forgotten them, agree again once one of them has looked for the
-// others.
-func TestRejoinAfterSplit(t *testing.T) {
+// A single rejoin heals a partition whose sides still list each other as dead.
+func TestRejoinAfterPartition(t *testing.T) {
 	skip.IfShort(t, "waits for memberlist's timeouts")
-	const quiet = time.Second // after a death nobody speaks of it, or to the dead, any more
-	s := newScene(t)
+	const quiet = time.Second // until gossip about and to dead members stops
+	s := newFixture(t)
 	start := func(name string, probes bool) *agent {
-		config := s.config(name)
-		config.RejoinInterval = time.Hour
-		config.Transport = s.transport(config.BindAddress, func(m *memberlist.Config) {
-			quick(m)
+		cfg := s.newConfig(name)
+		cfg.RejoinInterval = time.Hour
+		cfg.Transport = s.newTransport(cfg.BindAddress, func(m *memberlist.Config) {
+			setFastTimings(m)
 			m.PushPullInterval = time.Hour
 			m.GossipToTheDeadTime = quiet / 2
-			// 6 s: nothing here would mend the death of a member that a busy machine kept from answering
+			// 6 s. This test could not recover from a false failure on a busy machine.
 			m.SuspicionMult = 30
-			if !probes { // who does not, never forgets the dead
+			if !probes { // dead members are reaped only by the probe loop
 				m.ProbeInterval = time.Hour
 			}
 		})
-		return s.start(config)
+		return s.start(cfg)
 	}
 	a, b, c, d := start("a", true), start("b", false), start("c", true), start("d", false)
-	sees(t, "a b c d", a, b, c, d)
-	s.net.split([]*agent{a, b}, []*agent{c, d})
-	sees(t, "a b", a, b)
-	sees(t, "c d", c, d)
-	// What b says of itself now, the other side takes for a sign of life: b and d are members of one another before all
-	// others are.
+	waitForMembers(t, "a b c d", a, b, c, d)
+	s.net.partition([]*agent{a, b}, []*agent{c, d})
+	waitForMembers(t, "a b", a, b)
+	waitForMembers(t, "c d", c, d)
+	// The update supersedes b's dead state on the other side, so b and d reconnect before a and c.
 	b.SetAble(true)
 	eventually(t, func() (bool, string) {
 		m, _ := a.Member("b")
-		return m.Able, "a does not hear of b"
+		return m.Able, "a has not received b's update"
 	})
 	tick := time.NewTimer(quiet)
 	<-tick.C
@@ -234,105 +232,105 @@ func TestRejoinAfterSplit(t *testing.T) {
 	s.peers = []string{d.Address().String()}
 	s.mu.Unlock()
 	b.rejoin(t.Context())
-	sees(t, "a b c d", a, b, c, d)
+	waitForMembers(t, "a b c d", a, b, c, d)
 }
 
-// What one agent sends to another is lost, the other direction works: the rest vouch for both.
+// Indirect probes keep both members alive when a link drops traffic in one direction.
 func TestOneWayLoss(t *testing.T) {
-	s := newScene(t)
-	a, b, c, d := s.start(s.config("a")), s.start(s.config("b")), s.start(s.config("c")), s.start(s.config("d"))
+	s := newFixture(t)
+	a, b, c, d := s.start(s.newConfig("a")), s.start(s.newConfig("b")), s.start(s.newConfig("c")), s.start(s.newConfig("d"))
 	agents := []*agent{a, b, c, d}
-	sees(t, "a b c d", agents...)
-	s.net.cut(a, b)
+	waitForMembers(t, "a b c d", agents...)
+	s.net.blockLink(a, b)
 	for _, x := range agents {
 		x.sub.Take()
 	}
-	// Some rounds of probes.
+	// Wait for several probe rounds.
 	tick := time.NewTimer(3 * time.Second)
 	<-tick.C
-	sees(t, "a b c d", agents...)
+	waitForMembers(t, "a b c d", agents...)
 	for _, x := range agents {
-		if gone := x.sub.Take().Departed; len(gone) > 0 {
-			t.Errorf("for %s departed: %v", x.config.Name, gone)
+		if departed := x.sub.Take().Departed; len(departed) > 0 {
+			t.Errorf("%s observed unexpected departures: %v", x.config.Name, departed)
 		}
 	}
 }
 
 func TestUDPBlocked(t *testing.T) {
-	s := newScene(t)
-	s.net.set(true, false)
-	a, b := s.start(s.config("a")), s.start(s.config("b"))
-	sees(t, "a b", a, b)
-	if who := a.meets(UDPBlocked).ContextMap()["peer"]; who != "b" {
-		t.Errorf("peer %v", who)
+	s := newFixture(t)
+	s.net.blockProtocols(true, false)
+	a, b := s.start(s.newConfig("a")), s.start(s.newConfig("b"))
+	waitForMembers(t, "a b", a, b)
+	if peer := a.waitForProblem(UDPBlocked).ContextMap()["peer"]; peer != "b" {
+		t.Errorf("peer %v", peer)
 	}
 	if !a.Ping(t.Context(), "b") {
 		t.Error("no ping over TCP")
 	}
-	sees(t, "a b", a, b)
+	waitForMembers(t, "a b", a, b)
 }
 
 func TestTCPBlocked(t *testing.T) {
-	s := newSceneWithoutProbes(t)
-	a, b := s.start(s.config("a")), s.start(s.config("b"))
-	sees(t, "a b", a, b)
-	s.net.set(false, true)
-	if who := a.meets(TCPBlocked).ContextMap()["peer"]; who != "b" {
-		t.Errorf("peer %v", who)
+	s := newFixtureWithoutProbes(t)
+	a, b := s.start(s.newConfig("a")), s.start(s.newConfig("b"))
+	waitForMembers(t, "a b", a, b)
+	s.net.blockProtocols(false, true)
+	if peer := a.waitForProblem(TCPBlocked).ContextMap()["peer"]; peer != "b" {
+		t.Errorf("peer %v", peer)
 	}
 	if !a.Ping(t.Context(), "b") {
 		t.Error("no ping over UDP")
 	}
-	c := s.start(s.config("c"))
-	if entry := c.meets(Unreachable); !strings.Contains(fmt.Sprint(entry.ContextMap()["error"]),
-		"nothing answers there over TCP") {
+	c := s.start(s.newConfig("c"))
+	if entry := c.waitForProblem(Unreachable); !strings.Contains(fmt.Sprint(entry.ContextMap()["error"]),
+		"no response over TCP") {
 		t.Error(entry.ContextMap())
 	}
 }
 
 func TestNameConflict(t *testing.T) {
-	s := newSceneWithoutProbes(t)
-	a := s.start(s.config("a"))
-	twin := s.start(s.config("twin"))
-	sees(t, "a twin", a, twin)
-	other := s.start(s.config("twin"))
-	entry := a.meets(NameConflict).ContextMap()
+	s := newFixtureWithoutProbes(t)
+	a := s.start(s.newConfig("a"))
+	twin := s.start(s.newConfig("twin"))
+	waitForMembers(t, "a twin", a, twin)
+	other := s.start(s.newConfig("twin"))
+	entry := a.waitForProblem(NameConflict).ContextMap()
 	if entry["peer"] != "twin" || entry["address"] != twin.Address().String() ||
 		entry["otherAddress"] != other.Address().String() {
 		t.Error(entry)
 	}
-	other.meets(NameConflict)
+	other.waitForProblem(NameConflict)
 }
 
 func TestPortInUse(t *testing.T) {
-	s := newScene(t)
-	a := s.start(s.config("a"))
+	s := newFixture(t)
+	a := s.start(s.newConfig("a"))
 	for _, network := range []string{"tcp", "udp"} {
-		config := s.config("b")
+		cfg := s.newConfig("b")
 		if network == "tcp" {
-			config.BindAddress, config.Port = a.config.BindAddress, int(a.Address().Port())
+			cfg.BindAddress, cfg.Port = a.config.BindAddress, int(a.Address().Port())
 		} else {
-			taken, err := net.ListenPacket("udp", config.BindAddress+":0")
+			taken, err := net.ListenPacket("udp", cfg.BindAddress+":0")
 			if err != nil {
 				t.Fatal(err)
 			}
 			defer taken.Close()
-			config.Port = taken.LocalAddr().(*net.UDPAddr).Port
+			cfg.Port = taken.LocalAddr().(*net.UDPAddr).Port
 		}
-		c, err := New(config)
+		c, err := New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
 		err = c.Run(t.Context())
-		want := fmt.Sprintf("gossip cannot listen on %s:%d: the port is in use", config.BindAddress, config.Port)
+		want := fmt.Sprintf("gossip cannot listen on %s:%d: the port is in use", cfg.BindAddress, cfg.Port)
 		if err == nil || !strings.HasPrefix(err.Error(), want) || !strings.Contains(err.Error(), "set gossip.port") {
 			t.Errorf("%s: %v", network, err)
 		}
 		c.Close()
 	}
-	config := s.config("c")
-	config.BindAddress = "192.0.2.1"
-	c, err := New(config)
+	cfg := s.newConfig("c")
+	cfg.BindAddress = "192.0.2.1"
+	c, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -345,34 +343,34 @@ func TestWrongKey(t *testing.T) {
 	one, two := GenerateKey(), GenerateKey()
 	for _, test := range []struct {
 		name string
-		a, b func(*scene, string) Config
+		a, b func(*fixture, string) Config
 	}{
-		{"two keys", func(s *scene, n string) Config {
-			return s.keyed(n, one)
-		}, func(s *scene, n string) Config { return s.keyed(n, two) }},
-		{"the newcomer has none", func(s *scene, n string) Config { return s.keyed(n, one) }, (*scene).config},
-		{"the newcomer has one", (*scene).config, func(s *scene, n string) Config { return s.keyed(n, two) }},
+		{"two keys", func(s *fixture, n string) Config {
+			return s.newConfigWithKeys(n, one)
+		}, func(s *fixture, n string) Config { return s.newConfigWithKeys(n, two) }},
+		{"joining member has no key", func(s *fixture, n string) Config { return s.newConfigWithKeys(n, one) }, (*fixture).newConfig},
+		{"only joining member has a key", (*fixture).newConfig, func(s *fixture, n string) Config { return s.newConfigWithKeys(n, two) }},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			s := newScene(t)
+			s := newFixture(t)
 			a := s.start(test.a(s, "a"))
 			b := s.start(test.b(s, "b"))
-			if who := fmt.Sprint(a.meets(WrongKey).ContextMap()["peer"]); !strings.HasPrefix(who, "127.") {
-				t.Errorf("peer %v", who)
+			if peer := fmt.Sprint(a.waitForProblem(WrongKey).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
+				t.Errorf("peer %v", peer)
 			}
-			entry := b.meets(Unreachable).ContextMap()
+			entry := b.waitForProblem(Unreachable).ContextMap()
 			if text := fmt.Sprint(entry["error"]); !strings.Contains(text, a.Address().String()) ||
-				!strings.Contains(text, "its encryption keys differ") {
+				!strings.Contains(text, "encryption key mismatch") {
 				t.Error(entry)
 			}
-			sees(t, "a", a)
-			sees(t, "b", b)
+			waitForMembers(t, "a", a)
+			waitForMembers(t, "b", b)
 		})
 	}
-	t.Run("a member changes its key, so packets cannot be read", func(t *testing.T) {
-		s := newScene(t)
-		a, b := s.start(s.keyed("a", one)), s.start(s.keyed("b", one))
-		sees(t, "a b", a, b)
+	t.Run("key changed at runtime", func(t *testing.T) {
+		s := newFixture(t)
+		a, b := s.start(s.newConfigWithKeys("a", one)), s.start(s.newConfigWithKeys("b", one))
+		waitForMembers(t, "a b", a, b)
 		writeKeys(t, b.config.KeyFile, two)
 		eventually(t, func() (bool, string) {
 			for _, entry := range a.logs.FilterField(zap.String("problem", string(WrongKey))).All() {
@@ -386,55 +384,55 @@ func TestWrongKey(t *testing.T) {
 }
 
 func TestWrongLabel(t *testing.T) {
-	s := newScene(t)
-	a := s.start(s.config("a"))
-	config := s.config("b")
-	config.Label = "cluster-2"
-	b := s.start(config)
-	if who := fmt.Sprint(a.meets(WrongLabel).ContextMap()["peer"]); !strings.HasPrefix(who, "127.") {
-		t.Errorf("peer %v", who)
+	s := newFixture(t)
+	a := s.start(s.newConfig("a"))
+	cfg := s.newConfig("b")
+	cfg.Label = "cluster-2"
+	b := s.start(cfg)
+	if peer := fmt.Sprint(a.waitForProblem(WrongLabel).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
+		t.Errorf("peer %v", peer)
 	}
-	if text := fmt.Sprint(b.meets(Unreachable).ContextMap()["error"]); !strings.Contains(text, "its label differs") {
+	if text := fmt.Sprint(b.waitForProblem(Unreachable).ContextMap()["error"]); !strings.Contains(text, "label mismatch") {
 		t.Error(text)
 	}
 }
 
-// Two clusters on one network, each with the other's agents among its peers, keep apart (alertmanager#2250).
+// Clusters with different labels stay separate even if their peer lists overlap (alertmanager#2250).
 func TestTwoClustersNeverMerge(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	var left, right []*agent
 	for _, name := range []string{"n1", "n2", "n3"} {
 		s.label = "cluster-1"
-		left = append(left, s.start(s.config(name)))
+		left = append(left, s.start(s.newConfig(name)))
 		s.label = "cluster-2"
-		right = append(right, s.start(s.config("other-"+name)))
+		right = append(right, s.start(s.newConfig("other-"+name)))
 	}
-	sees(t, "n1 n2 n3", left...)
-	sees(t, "other-n1 other-n2 other-n3", right...)
-	asked := s.asked.Load()
-	eventually(t, func() (bool, string) { return s.asked.Load() > asked+60, "they do not look for peers" })
+	waitForMembers(t, "n1 n2 n3", left...)
+	waitForMembers(t, "other-n1 other-n2 other-n3", right...)
+	lookups := s.peerLookups.Load()
+	eventually(t, func() (bool, string) { return s.peerLookups.Load() > lookups+60, "too few peer lookups" })
 	for _, a := range append(left, right...) {
 		joined := a.sub.Take().Joined
 		for _, name := range joined {
 			if strings.HasPrefix(name, "other-") != strings.HasPrefix(a.config.Name, "other-") {
-				t.Errorf("%s met %s", a.config.Name, name)
+				t.Errorf("%s joined %s of the other cluster", a.config.Name, name)
 			}
 		}
 	}
 }
 
 func TestKeyRotation(t *testing.T) {
-	s := newScene(t)
+	s := newFixture(t)
 	old, next := GenerateKey(), GenerateKey()
 	var agents []*agent
 	for _, name := range []string{"n1", "n2", "n3", "n4"} {
-		agents = append(agents, s.start(s.keyed(name, old), func(c *Cluster) { c.Handle("test", done) }))
+		agents = append(agents, s.start(s.newConfigWithKeys(name, old), func(c *Cluster) { c.Handle("test", respondOK) }))
 	}
-	sees(t, "n1 n2 n3 n4", agents...)
+	waitForMembers(t, "n1 n2 n3 n4", agents...)
 	for _, a := range agents {
 		a.sub.Take()
 	}
-	// Everybody talks to everybody all the while.
+	// Send requests between all members throughout the rotation.
 	ctx, stop := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	var sent atomic.Int64
@@ -454,7 +452,7 @@ func TestKeyRotation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, a := range agents { // one after another
+		for _, a := range agents { // rolling update
 			before := sent.Load()
 			writeKeys(t, a.config.KeyFile, step...)
 			for _, other := range agents {
@@ -465,27 +463,27 @@ func TestKeyRotation(t *testing.T) {
 			}
 		}
 	}
-	// The old key is gone for good: what it encrypts nobody reads any more.
+	// The retired key no longer decrypts.
 	keys, err := ParseKeys([]byte(old))
 	if err != nil {
 		t.Fatal(err)
 	}
-	gone := transport.NewCipher(s.label, keys.list)
+	retired := transport.NewCipher(s.label, keys.list)
 	for _, a := range agents {
-		if _, err := a.cipher.Open(transport.KindPacket, gone.Seal(transport.KindPacket, []byte("text"))); !errors.Is(err, transport.ErrWrongKey) {
+		if _, err := a.cipher.Open(transport.KindPacket, retired.Seal(transport.KindPacket, []byte("text"))); !errors.Is(err, transport.ErrWrongKey) {
 			t.Errorf("%s: %v", a.config.Name, err)
 		}
 	}
-	t.Run("a bad file", func(t *testing.T) {
+	t.Run("invalid key file", func(t *testing.T) {
 		a := agents[0]
 		writeKeys(t, a.config.KeyFile, "not a key")
 		eventually(t, func() (bool, string) {
-			said := a.logs.FilterMessage("gossip goes on with the earlier keys").All()
-			return len(said) == 1 && strings.Contains(a.Stats().KeyError, "line 1: 9 characters"), "not reported"
+			warnings := a.logs.FilterMessage("failed to reload gossip keys; keeping the previous keys").All()
+			return len(warnings) == 1 && strings.Contains(a.Stats().KeyError, "line 1: 9 characters"), "not reported"
 		})
 		os.Remove(a.config.KeyFile)
 		eventually(t, func() (bool, string) {
-			return errors.Is(errNotThere(a.Stats().KeyError), os.ErrNotExist), a.Stats().KeyError
+			return errors.Is(parseNotExist(a.Stats().KeyError), os.ErrNotExist), a.Stats().KeyError
 		})
 		writeKeys(t, a.config.KeyFile, next)
 		eventually(t, func() (bool, string) { return a.Stats().KeyError == "", a.Stats().KeyError })
@@ -494,39 +492,38 @@ func TestKeyRotation(t *testing.T) {
 	wg.Wait()
 	for _, a := range agents {
 		if n := a.Stats().Problems[WrongKey]; n > 0 {
-			t.Errorf("%s could not read %d messages", a.config.Name, n)
+			t.Errorf("%s failed to decrypt %d messages", a.config.Name, n)
 		}
-		if gone := a.sub.Take().Departed; len(gone) > 0 {
-			t.Errorf("for %s departed: %v", a.config.Name, gone)
+		if departed := a.sub.Take().Departed; len(departed) > 0 {
+			t.Errorf("%s observed unexpected departures: %v", a.config.Name, departed)
 		}
 	}
 }
 
-func errNotThere(text string) error {
+func parseNotExist(text string) error {
 	if strings.Contains(text, "no such file") {
 		return os.ErrNotExist
 	}
 	return nil
 }
 
-// 1,000 members come and go; nothing of them stays.
-func TestNoGoroutineStays(t *testing.T) {
+// Starting and stopping 200 members leaks no goroutine.
+func TestNoGoroutineLeak(t *testing.T) {
 	skip.IfShort(t, "waits for memberlist's timeouts")
-	s := newScene(t)
-	hub := s.start(s.config("hub"))
+	s := newFixture(t)
+	hub := s.start(s.newConfig("hub"))
 	var wg sync.WaitGroup
 	for i := range 20 {
 		wg.Go(func() {
 			for n := range 10 {
-				// The names come again, as nodes do: memberlist takes minutes to forget each of hundreds that it
-				// never met before.
-				config := s.config(fmt.Sprintf("n%d", i))
-				config.BindAddress = hub.config.BindAddress // as many addresses as this need not be
-				a := s.startAlone(config)
+				// Reuse names, because memberlist needs minutes to detect hundreds of distinct failures.
+				cfg := s.newConfig(fmt.Sprintf("n%d", i))
+				cfg.BindAddress = hub.config.BindAddress // share one IP
+				a := s.startUnlisted(cfg)
 				if n%5 == 0 {
 					a.Close()
 				} else {
-					a.Leave(10 * time.Second) // that not all heard it is not what this is about
+					a.Leave(10 * time.Second) // a broadcast timeout is irrelevant here
 				}
 				if err := <-a.run; err != nil {
 					t.Error(err)
@@ -535,7 +532,7 @@ func TestNoGoroutineStays(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	sees(t, "hub", hub)
+	waitForMembers(t, "hub", hub)
 	hub.Close()
 	eventually(t, func() (bool, string) {
 		stacks := make([]byte, 4<<20)
@@ -550,20 +547,19 @@ func TestNoGoroutineStays(t *testing.T) {
 	})
 }
 
-// Neither a subscriber that does not look, nor questions that are never answered, nor a log that does not return, delay
-// gossip (metallb#716, antrea#4469).
-func TestNobodyDelaysGossip(t *testing.T) {
-	s := newScene(t)
+// A stalled subscriber, handler or logger does not block gossip (metallb#716, antrea#4469).
+func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
+	s := newFixture(t)
 	release := make(chan struct{})
-	config := s.config("slow")
-	config.Logger = zap.New(blockingCore{release})
-	slow := s.start(config, func(c *Cluster) { c.Handle("test", func(Question, func(error)) {}) })
-	t.Cleanup(func() { close(release) }) // before Close, which waits for what was postponed
-	a := s.start(s.config("a"))
-	sees(t, "a slow", a, slow)
-	slow.postpone(func() { <-release })
-	for len(slow.later) < cap(slow.later) {
-		slow.postpone(func() {})
+	cfg := s.newConfig("slow")
+	cfg.Logger = zap.New(blockingCore{release})
+	slow := s.start(cfg, func(c *Cluster) { c.Handle("test", func(Question, func(error)) {}) })
+	t.Cleanup(func() { close(release) }) // runs before Close, which waits for queued tasks
+	a := s.start(s.newConfig("a"))
+	waitForMembers(t, "a slow", a, slow)
+	slow.enqueueTask(func() { <-release })
+	for len(slow.tasks) < cap(slow.tasks) {
+		slow.enqueueTask(func() {})
 	}
 	for range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
@@ -573,19 +569,19 @@ func TestNobodyDelaysGossip(t *testing.T) {
 		cancel()
 	}
 	for range 3 {
-		b := s.start(s.config("b"))
-		sees(t, "a b slow", a, slow)
+		b := s.start(s.newConfig("b"))
+		waitForMembers(t, "a b slow", a, slow)
 		if err := b.Leave(10 * time.Second); err != nil {
 			t.Error(err)
 		}
-		sees(t, "a slow", a, slow)
+		waitForMembers(t, "a slow", a, slow)
 	}
-	if gone := a.sub.Take().Departed; !slices.Equal(gone, []string{"b"}) {
-		t.Errorf("departed: %v", gone)
+	if departed := a.sub.Take().Departed; !slices.Equal(departed, []string{"b"}) {
+		t.Errorf("departed: %v", departed)
 	}
 	if got := slow.sub.Take(); !slices.Equal(got.Departed, []string{"b"}) ||
 		!slices.Equal(got.Joined, []string{"a", "b", "slow"}) {
-		t.Errorf("%+v", got)
+		t.Errorf("unexpected result: %+v", got)
 	}
 	select {
 	case <-slow.sub.C:
@@ -605,26 +601,26 @@ func (c blockingCore) Write(zapcore.Entry, []zapcore.Field) error {
 }
 func (c blockingCore) Check(e zapcore.Entry, ce *zapcore.CheckedEntry) *zapcore.CheckedEntry {
 	if e.LoggerName == "" && strings.HasPrefix(e.Message, "gossip is running") {
-		return ce // said before there is any gossip
+		return ce // logged synchronously at startup
 	}
 	return ce.AddCore(e, c)
 }
 
-func TestStops(t *testing.T) {
-	s := newScene(t)
+func TestShutdown(t *testing.T) {
+	s := newFixture(t)
 	for _, test := range []struct {
 		name string
 		stop func(*Cluster)
 	}{
 		{"Close", func(c *Cluster) { c.Close() }},
-		{"Leave, then all of it again", func(c *Cluster) {
+		{"repeated Leave and Close", func(c *Cluster) {
 			c.Leave(time.Second)
 			c.Close()
 			c.Leave(time.Second)
 			c.Close()
 		}},
 		{"Close, then Leave", func(c *Cluster) { c.Close(); c.Leave(time.Second) }},
-		{"many at once", func(c *Cluster) {
+		{"concurrent calls", func(c *Cluster) {
 			var wg sync.WaitGroup
 			for i := range 8 {
 				wg.Go(func() {
@@ -639,21 +635,21 @@ func TestStops(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			a, b := s.start(s.config("a")), s.start(s.config("b"))
-			sees(t, "a b", a, b)
+			a, b := s.start(s.newConfig("a")), s.start(s.newConfig("b"))
+			waitForMembers(t, "a b", a, b)
 			test.stop(b.Cluster)
 			if err := <-b.run; err != nil {
 				t.Error(err)
 			}
-			sees(t, "a", a)
+			waitForMembers(t, "a", a)
 			if err := b.Run(t.Context()); !errors.Is(err, ErrNotRunning) {
 				t.Errorf("run again: %v", err)
 			}
 			if err := b.Ask(t.Context(), "a", "test", ""); !errors.Is(err, ErrNotRunning) {
-				t.Errorf("ask: %v", err)
+				t.Errorf("request after shutdown: %v", err)
 			}
 			if b.Ping(t.Context(), "a") {
-				t.Error("it pings")
+				t.Error("Ping succeeded after shutdown")
 			}
 			b.SetAble(true)
 			b.Members()
@@ -661,8 +657,8 @@ func TestStops(t *testing.T) {
 			a.Close()
 		})
 	}
-	t.Run("before it runs", func(t *testing.T) {
-		c, err := New(s.config("c"))
+	t.Run("before Run", func(t *testing.T) {
+		c, err := New(s.newConfig("c"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -677,72 +673,72 @@ func TestStops(t *testing.T) {
 }
 
 func TestPing(t *testing.T) {
-	s := newScene(t)
-	a, b, c := s.start(s.config("a")), s.start(s.config("b")), s.start(s.config("c"))
-	sees(t, "a b c", a, b, c)
+	s := newFixture(t)
+	a, b, c := s.start(s.newConfig("a")), s.start(s.newConfig("b")), s.start(s.newConfig("c"))
+	waitForMembers(t, "a b c", a, b, c)
 	if !a.Ping(t.Context(), "b") || !a.Ping(t.Context(), "a") {
-		t.Error("a living member does not answer")
+		t.Error("Ping failed for a live member")
 	}
-	if a.Ping(t.Context(), "nobody") {
-		t.Error("nobody answers")
+	if a.Ping(t.Context(), "unknown") {
+		t.Error("Ping succeeded for an unknown member")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if a.Ping(ctx, "b") {
-		t.Error("an answer after the end of the context")
+		t.Error("Ping succeeded with a canceled context")
 	}
 	b.Close()
 	if a.Ping(t.Context(), "b") {
-		t.Error("a killed member answers")
+		t.Error("Ping succeeded for a crashed member")
 	}
-	sees(t, "a c", a, c)
+	waitForMembers(t, "a c", a, c)
 	if a.Ping(t.Context(), "b") {
-		t.Error("a departed member answers")
+		t.Error("Ping succeeded for a departed member")
 	}
-	// Somebody else has its address now.
-	config := s.config("d")
-	config.BindAddress, config.Port = b.config.BindAddress, int(b.Address().Port())
-	d := s.start(config)
-	sees(t, "a c d", a, c, d)
+	// Another member reuses b's address.
+	cfg := s.newConfig("d")
+	cfg.BindAddress, cfg.Port = b.config.BindAddress, int(b.Address().Port())
+	d := s.start(cfg)
+	waitForMembers(t, "a c d", a, c, d)
 	if a.Ping(t.Context(), "b") {
-		t.Error("somebody else answers for b")
+		t.Error("Ping succeeded for a reused address")
 	}
-	// A member that is alive, but not for the others.
+	// A live member that was declared dead still responds.
 	s.mu.Lock()
-	s.peers = nil // nobody finds anybody again
+	s.peers = nil // prevent rejoins
 	s.mu.Unlock()
-	s.net.split([]*agent{a, d}, []*agent{c})
-	sees(t, "a d", a, d)
+	s.net.partition([]*agent{a, d}, []*agent{c})
+	waitForMembers(t, "a d", a, d)
 	s.net.heal()
-	eventually(t, func() (bool, string) { return a.Ping(t.Context(), "c"), "c does not answer" })
+	eventually(t, func() (bool, string) { return a.Ping(t.Context(), "c"), "c does not respond" })
 }
 
 func TestConfig(t *testing.T) {
-	good := newScene(t).config("a")
+	good := newFixture(t).newConfig("a")
 	for _, test := range []struct {
 		name   string
 		change func(*Config)
 		want   string
 	}{
 		{"good", func(*Config) {}, ""},
-		{"no name", func(c *Config) { c.Name = "" }, "the member's name"},
-		{"no label", func(c *Config) { c.Label = "" }, "no label"},
-		{"no role", func(c *Config) { c.Role = 0 }, "no role"},
-		{"a host name to bind to", func(c *Config) {
+		{"no name", func(c *Config) { c.Name = "" }, "member name"},
+		{"label is required", func(c *Config) { c.Label = "" }, "label is required"},
+		{"role is required", func(c *Config) { c.Role = 0 }, "role is required"},
+		{"hostname as bind address", func(c *Config) {
 			c.BindAddress = "localhost"
 		}, `bindAddress: "localhost" is not an IP address`},
-		{"all addresses", func(c *Config) { c.BindAddress = "0.0.0.0" }, "others cannot reach 0.0.0.0"},
-		{"a bad port", func(c *Config) { c.Port = 65536 }, "65536 is not a port"},
+		{"unspecified address", func(c *Config) { c.BindAddress = "0.0.0.0" }, "peers cannot reach 0.0.0.0"},
+		{"invalid port", func(c *Config) { c.Port = 65536 }, "65536 is not a valid port"},
 		{"no key", func(c *Config) { c.Insecure = false }, "unstale keygen"},
 		{"no key file", func(c *Config) {
 			c.KeyFile = "/nonexistent/keys"
 		}, "read the gossip keys: open /nonexistent/keys"},
-		{"all at once", func(c *Config) { c.Name, c.Role = "", 0 }, "no role"},
+		{"multiple errors", func(c *Config) { c.Name, c.Role = "", 0 }, "role is required"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			config := good
-			test.change(&config)
-			_, err := New(config)
+			cfg := good
+			test.change(&cfg)
+			_, err := New(cfg)
 			if test.want == "" && err != nil || test.want != "" &&
 				(err == nil || !strings.Contains(err.Error(), test.want)) {
 				t.Errorf("got %v, want %q", err, test.want)

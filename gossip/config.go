@@ -13,118 +13,116 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
-// Config says who this agent is and how it gossips.
+// Config configures a Cluster.
 type Config struct {
-	// Name of the member: its node's name.
+	// Name is the member's node name. Required.
 	Name string
-	// Label keeps clusters apart that share a network: the UID of namespace kube-system. Required.
+	// Label separates clusters that share a network. Agents use the UID of the kube-system namespace. Required.
 	Label string
-	// Role and Version are told to the other members.
+	// Role and Version are advertised in Metadata. Role is required.
 	Role    Role
 	Version string
-	// Started is when the process began. Default: now.
+	// Started is the process start time. Defaults to the current time.
 	Started time.Time
 
-	// BindAddress is the IP address to listen on, AdvertiseAddress the one that others use (default: BindAddress).
+	// BindAddress is the IP to listen on. AdvertiseAddress is the IP that peers connect to, and defaults to
+	// BindAddress.
 	BindAddress      string
 	AdvertiseAddress string
-	// Port for UDP and TCP. 0: any free one.
+	// Port is the UDP and TCP port. 0 selects a free port.
 	Port int
 
-	// KeyFile holds the encryption keys and is read again when it changes. Without it, Insecure must say that whoever
-	// reaches the port may take part.
+	// KeyFile is the path of the encryption keys, which are reloaded on change. It is required unless Insecure is set.
+	// Without keys, any host that can reach the port can join.
 	KeyFile  string
 	Insecure bool
 
-	// Peers returns addresses of agents, as host:port; some of all are enough. It is asked at the start and now and
-	// then after. nil: this agent waits to be joined.
+	// Peers returns host:port addresses to join; a subset of the agents is sufficient. It is called at startup and on
+	// each rejoin. If nil, the member waits to be joined.
 	Peers func(context.Context) ([]string, error)
-	// RejoinInterval is how often a member may look for peers that are not members, default 1m. It does so with
-	// RejoinProbability, default min(1, 3/members), so that all together ask three times an interval, however many they
-	// are.
+	// RejoinInterval is the period of attempts to join peers that are not members. Defaults to one minute. Each attempt
+	// runs with RejoinProbability, which defaults to min(1, 3/members), so that the cluster-wide rate is constant.
 	RejoinInterval    time.Duration
 	RejoinProbability float64
 
-	// Logger, default: none.
+	// Logger defaults to a no-op logger.
 	Logger *zap.Logger
 
-	// Transport makes the way to the other members from memberlist's configuration, which it may change before
-	// memberlist starts. Default: Sockets.
+	// Transport creates the underlying transport, and may modify memberlist's configuration. Defaults to Sockets.
 	Transport func(*memberlist.Config) (memberlist.NodeAwareTransport, error)
 
-	keyPoll time.Duration // for this package's tests
+	keyPollInterval time.Duration // overridden in tests
 }
 
 const (
-	maxName               = 253 // a node's name is a DNS subdomain
+	maxNameLength         = 253 // node names are DNS subdomains
 	defaultRejoinInterval = time.Minute
-	// rejoinsPerInterval is how many members, of all, look for peers within an interval.
+	// rejoinsPerInterval is the expected number of rejoin attempts per RejoinInterval in the whole cluster.
 	rejoinsPerInterval = 3
-	// joinAtOnce is how many addresses are joined at a time. One that answers is enough.
-	joinAtOnce = 3
-	// firstRetry is the pause after a first join that reached nobody; it doubles up to RejoinInterval.
-	firstRetry = time.Second
-	// refuteTime is how long all members of one side need to hear that they are taken for dead, and to say otherwise.
-	// Of 1,000 members 99 % heard of a leave within 0.9 s.
-	refuteTime = 2 * time.Second
-	// peersTimeout bounds Config.Peers and the look-up of its names.
+	// maxJoinPeers limits the peers contacted per join attempt. One success is sufficient.
+	maxJoinPeers = 3
+	// initialJoinBackoff is the delay after the first failed join. It doubles up to RejoinInterval.
+	initialJoinBackoff = time.Second
+	// refuteDelay is the time allowed for one side of a partition to refute its dead state. In the benchmark, a
+	// broadcast reached 99% of 1,000 members in 0.9 s.
+	refuteDelay = 2 * time.Second
+	// peersTimeout limits Config.Peers and the DNS lookups of its result.
 	peersTimeout = 10 * time.Second
-	// defaultKeyPoll: reading a file of 100 bytes costs nothing. Watching it instead would have to follow the symbolic
-	// links that Kubernetes swaps under a mounted Secret, and inotify instances run out on busy nodes.
-	defaultKeyPoll = 5 * time.Second
-	// LeaveTimeout bounds the leave of a Run whose context ends.
+	// defaultKeyPollInterval is how often the key file is read. A watch would have to follow the symlinks of a Secret
+	// volume, and busy nodes run out of inotify instances.
+	defaultKeyPollInterval = 5 * time.Second
+	// LeaveTimeout limits the leave broadcast when Run's context is canceled.
 	LeaveTimeout = time.Second
-	// announceFor is how long a member whose name another address also claims goes on telling where it is, in units of
+	// reannouncePeriods is how long a member re-announces itself after a name conflict, in multiples of
 	// DeadNodeReclaimTime.
-	announceFor = 12
-	// contestedFor is how long a name counts as claimed by another address: whoever claims it says so every 10 s.
-	contestedFor = 30 * time.Second
+	reannouncePeriods = 12
+	// conflictTTL is how long Contested reports a name conflict. It spans three announcements of the other claimant.
+	conflictTTL = 30 * time.Second
 )
 
-// check tells all that is wrong.
-func (config *Config) check() error {
+// validate returns all configuration errors, joined.
+func (cfg *Config) validate() error {
 	var errs []error
-	wrong := func(format string, args ...any) { errs = append(errs, fmt.Errorf("gossip: "+format, args...)) }
-	if config.Name == "" || len(config.Name) > maxName {
-		wrong("the member's name has %d bytes, 1 to %d are allowed", len(config.Name), maxName)
+	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf("gossip: "+format, args...)) }
+	if cfg.Name == "" || len(cfg.Name) > maxNameLength {
+		addError("member name has %d bytes, must have 1 to %d", len(cfg.Name), maxNameLength)
 	}
-	if config.Label == "" {
-		wrong("no label")
+	if cfg.Label == "" {
+		addError("label is required")
 	}
-	if config.Role != Agent && config.Role != Pruner {
-		wrong("no role")
+	if cfg.Role != Agent && cfg.Role != Pruner {
+		addError("role is required")
 	}
-	if _, err := netip.ParseAddr(config.BindAddress); err != nil {
-		wrong("bindAddress: %q is not an IP address", config.BindAddress)
-	} else if ip, err := netip.ParseAddr(config.AdvertiseAddress); err != nil {
-		wrong("advertiseAddress: %q is not an IP address", config.AdvertiseAddress)
+	if _, err := netip.ParseAddr(cfg.BindAddress); err != nil {
+		addError("bindAddress: %q is not an IP address", cfg.BindAddress)
+	} else if ip, err := netip.ParseAddr(cfg.AdvertiseAddress); err != nil {
+		addError("advertiseAddress: %q is not an IP address", cfg.AdvertiseAddress)
 	} else if ip.IsUnspecified() {
-		wrong("advertiseAddress: others cannot reach %s; set it to an address of this host", ip)
+		addError("advertiseAddress: peers cannot reach %s; set it to an address of this host", ip)
 	}
-	if config.Port < 0 || config.Port > 65535 {
-		wrong("port: %d is not a port", config.Port)
+	if cfg.Port < 0 || cfg.Port > 65535 {
+		addError("port: %d is not a valid port", cfg.Port)
 	}
-	if config.KeyFile == "" && !config.Insecure {
-		wrong("%w", errNoKeyFile)
+	if cfg.KeyFile == "" && !cfg.Insecure {
+		addError("%w", errNoKeyFile)
 	}
 	return errors.Join(errs...)
 }
 
-// memberlistConfig is memberlist's own for a LAN, and what differs.
+// memberlistConfig returns memberlist's LAN defaults with this package's overrides.
 func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m := memberlist.DefaultLANConfig()
 	m.Name = c.config.Name
 	m.BindAddr, m.BindPort = c.config.BindAddress, c.config.Port
 	m.AdvertiseAddr, m.AdvertisePort = c.config.AdvertiseAddress, c.config.Port
-	m.Logger = newLogger(c.log, c.problems, c.postpone)
-	m.Delegate, m.Events, m.Conflict, m.Alive = (*delegate)(c), (*events)(c), (*conflicts)(c), (*newcomers)(c)
+	m.Logger = newLogger(c.log, c.problems, c.enqueueTask)
+	m.Delegate, m.Events, m.Conflict, m.Alive = (*delegate)(c), (*eventDelegate)(c), (*conflictDelegate)(c), (*aliveDelegate)(c)
 	m.UDPBufferSize -= transport.Overhead
-	// It costs more CPU than it saves bandwidth: 300 members on 2 cores did not converge in 8 minutes with it, in 13 s
-	// without.
+	// Compression is CPU-intensive: 300 members on 2 cores converged in 13 s without it, and not in 8 minutes with it.
 	m.EnableCompression = false
-	// Never by default. A node that comes back under another address would be refused for ever.
+	// The default of 0 never lets a new address reclaim the name of a dead member.
 	m.DeadNodeReclaimTime = 10 * time.Second
-	// 10 s by default. On a LAN 2 s are plenty, and joins and messages to a dead address wait this long.
+	// Joins and requests to a dead address block for this long. The default of 10 s is excessive on a LAN.
 	m.TCPTimeout = 2 * time.Second
 	return m
 }

@@ -9,26 +9,26 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
-// Whoever reaches the gossip port opens thousands of streams and closes none; some say nothing, some begin a message of
-// 4 MiB. Members go on asking one another all the while, and others join.
-func TestFloodOfStreams(t *testing.T) {
-	s := newScene(t)
+// Requests and joins succeed while attackers hold thousands of streams open, either idle or with a partial 4 MiB
+// message.
+func TestStreamFlood(t *testing.T) {
+	s := newFixture(t)
 	key := GenerateKey()
-	a := s.start(s.keyed("a", key), func(c *Cluster) { c.Handle("test", done) })
-	b := s.start(s.keyed("b", key))
-	sees(t, "a b", a, b)
+	a := s.start(s.newConfigWithKeys("a", key), func(c *Cluster) { c.Handle("test", respondOK) })
+	b := s.start(s.newConfigWithKeys("b", key))
+	waitForMembers(t, "a b", a, b)
 
-	var strangers [4]net.Dialer
-	for i := range strangers {
-		strangers[i].LocalAddr = &net.TCPAddr{IP: net.ParseIP(freeIP())}
+	var attackers [4]net.Dialer
+	for i := range attackers {
+		attackers[i].LocalAddr = &net.TCPAddr{IP: net.ParseIP(freeIP())}
 	}
 	for range 20 {
-		// So many at a time that a busy machine can take them while b waits for its answer.
+		// Open streams in batches that a busy machine can accept before b's request times out.
 		var wg sync.WaitGroup
-		for i, stranger := range strangers {
+		for i, attacker := range attackers {
 			wg.Go(func() {
 				for range 50 {
-					conn, err := stranger.DialContext(t.Context(), "tcp", a.Address().String())
+					conn, err := attacker.DialContext(t.Context(), "tcp", a.Address().String())
 					if err != nil {
 						t.Errorf("open a stream: %v", err)
 						return
@@ -46,6 +46,6 @@ func TestFloodOfStreams(t *testing.T) {
 		}
 		wg.Wait()
 	}
-	c := s.start(s.keyed("c", key))
-	sees(t, "a b c", a, b, c)
+	c := s.start(s.newConfigWithKeys("c", key))
+	waitForMembers(t, "a b c", a, b, c)
 }

@@ -13,29 +13,29 @@ import (
 	"go.uber.org/zap"
 )
 
-// join looks for peers: at the start until somebody answers or is there, then with a small probability each interval.
-// This is what heals a split: memberlist soon forgets members that it takes for dead, and never looks for them again.
-func (c *Cluster) join(ctx context.Context) {
-	retry := min(firstRetry, c.config.RejoinInterval)
-	alone := true // nobody was ever met
+// runJoinLoop joins peers with backoff until a second member is known, and then rejoins at random. Rejoining heals
+// partitions, because memberlist never contacts reaped members again.
+func (c *Cluster) runJoinLoop(ctx context.Context) {
+	backoff := min(initialJoinBackoff, c.config.RejoinInterval)
+	alone := true // no other member has been seen yet
 	for first := true; ; first = false {
-		members := c.dir.size()
+		members := c.cache.liveCount()
 		alone = alone && members <= 1
 		if alone {
 			c.joinPeers(ctx)
-			alone = c.dir.size() <= 1
+			alone = c.cache.liveCount() <= 1
 		} else if rand.Float64() < c.rejoinProbability(members) {
 			c.rejoin(ctx)
 		}
 		if first {
 			close(c.ready)
 		}
-		c.dir.forget(time.Now())
-		pause := c.config.RejoinInterval
-		if alone { // no wait.Backoff: this pause gives way to another one as soon as somebody is met
-			pause, retry = retry, min(2*retry, c.config.RejoinInterval)
+		c.cache.expireDepartures(time.Now())
+		delay := c.config.RejoinInterval
+		if alone { // back off only until the first member is seen
+			delay, backoff = backoff, min(2*backoff, c.config.RejoinInterval)
 		}
-		if sleep(ctx, pause*9/10+rand.N(pause/5+1)) != nil {
+		if sleep(ctx, delay*9/10+rand.N(delay/5+1)) != nil {
 			return
 		}
 	}
@@ -48,65 +48,64 @@ func (c *Cluster) rejoinProbability(members int) float64 {
 	return min(1, rejoinsPerInterval/float64(max(members, 1)))
 }
 
-// rejoin joins peers that are not members, and the same ones again a little later. After a split each side takes the
-// other for dead. Who is told so of itself refutes it, but only those hear that whom it takes for alive: its own side.
-// The second time brings it across, also where the peer has become a member meanwhile: the others of its side may not
-// have.
+// rejoin joins peers that are not members, and repeats the join after refuteDelay. After a partition, each side lists
+// the other as dead. The first join triggers refutations, which spread only within each side. The second join carries
+// them across.
 func (c *Cluster) rejoin(ctx context.Context) {
 	joined := c.joinPeers(ctx)
-	if len(joined) == 0 || sleep(ctx, refuteTime) != nil {
+	if len(joined) == 0 || sleep(ctx, refuteDelay) != nil {
 		return
 	}
-	if list, err := c.memberlist(); err == nil {
+	if list, err := c.getMemberlist(); err == nil {
 		if _, err := list.Join(joined); err != nil {
-			c.log.Debug("a peer was not joined again", zap.Error(err))
+			c.log.Debug("failed to rejoin peer", zap.Error(err))
 		}
 	}
 }
 
-// joinPeers joins a few peers that are not members, and returns the addresses of those that answered.
+// joinPeers contacts up to maxJoinPeers peers that are not members, and returns the addresses it joined.
 func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
-	list, err := c.memberlist()
+	list, err := c.getMemberlist()
 	if c.config.Peers == nil || err != nil {
 		return nil
 	}
-	asking, cancel := context.WithTimeout(ctx, peersTimeout)
+	lookupCtx, cancel := context.WithTimeout(ctx, peersTimeout)
 	defer cancel()
-	peers, err := c.config.Peers(asking)
+	peers, err := c.config.Peers(lookupCtx)
 	if err != nil {
 		if ctx.Err() == nil {
-			c.problems.met(Unreachable, "", zap.Error(fmt.Errorf("find peers: %w", err)))
+			c.problems.record(Unreachable, "", zap.Error(fmt.Errorf("find peers: %w", err)))
 		}
 		return nil
 	}
-	strangers, err := strangers(asking, net.DefaultResolver, peers, c.dir.addresses())
-	rand.Shuffle(len(strangers), func(i, j int) { strangers[i], strangers[j] = strangers[j], strangers[i] })
-	for _, address := range strangers[:min(len(strangers), joinAtOnce)] {
+	candidates, err := resolveNewPeers(lookupCtx, net.DefaultResolver, peers, c.cache.liveAddresses())
+	rand.Shuffle(len(candidates), func(i, j int) { candidates[i], candidates[j] = candidates[j], candidates[i] })
+	for _, address := range candidates[:min(len(candidates), maxJoinPeers)] {
 		if ctx.Err() != nil {
 			return joined
 		}
-		if _, failed := list.Join([]string{address.String()}); failed != nil {
-			err = whyNotJoined(address, failed)
-			c.log.Debug("a peer was not joined", zap.Error(err))
+		if _, joinErr := list.Join([]string{address.String()}); joinErr != nil {
+			err = wrapJoinError(address, joinErr)
+			c.log.Debug("failed to join peer", zap.Error(err))
 			continue
 		}
 		joined = append(joined, address.String())
 		c.stats.rejoins.Add(1)
-		c.log.Info("joined a peer", zap.Stringer("peer", address), zap.Int("members", c.dir.size()))
+		c.log.Info("joined a peer", zap.Stringer("peer", address), zap.Int("members", c.cache.liveCount()))
 	}
-	// Among many members one that does not answer is only about to start or stop.
-	if len(joined) == 0 && err != nil && c.dir.size() <= 1 && ctx.Err() == nil {
-		c.problems.met(Unreachable, "", zap.Error(err))
+	// If other members are known, an unreachable peer is probably starting or stopping.
+	if len(joined) == 0 && err != nil && c.cache.liveCount() <= 1 && ctx.Err() == nil {
+		c.problems.record(Unreachable, "", zap.Error(err))
 	}
 	return joined
 }
 
-// strangers are the addresses of peers, host:port, that are not among the known ones. The error is about one of those
-// that could not be understood or looked up.
-func strangers(ctx context.Context, resolver *net.Resolver, peers []string,
+// resolveNewPeers resolves host:port peers and returns the distinct addresses that are not in known. It skips peers
+// that fail to parse or resolve, and returns the last such error with the partial result.
+func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string,
 	known map[netip.AddrPort]bool) ([]netip.AddrPort, error) {
 	var found []netip.AddrPort
-	var wrong error
+	var lastErr error
 	add := func(address netip.AddrPort) {
 		address = netip.AddrPortFrom(address.Addr().Unmap(), address.Port())
 		if !known[address] && !slices.Contains(found, address) {
@@ -118,21 +117,21 @@ func strangers(ctx context.Context, resolver *net.Resolver, peers []string,
 			add(address)
 			continue
 		}
-		host, text, err := net.SplitHostPort(peer)
-		port, portErr := strconv.ParseUint(text, 10, 16)
+		host, portText, err := net.SplitHostPort(peer)
+		port, portErr := strconv.ParseUint(portText, 10, 16)
 		if err != nil || portErr != nil {
-			wrong = fmt.Errorf("peer %q is not host:port", peer)
+			lastErr = fmt.Errorf("peer %q is not host:port", peer)
 			continue
 		}
-		// memberlist would look names up by a query of its own that few DNS servers answer.
+		// memberlist's own resolver sends ANY queries, which few DNS servers support.
 		ips, err := resolver.LookupNetIP(ctx, "ip", host)
 		if err != nil {
-			wrong = fmt.Errorf("look up peer %q: %w", peer, err)
+			lastErr = fmt.Errorf("look up peer %q: %w", peer, err)
 			continue
 		}
 		for _, ip := range ips {
 			add(netip.AddrPortFrom(ip, uint16(port)))
 		}
 	}
-	return found, wrong
+	return found, lastErr
 }

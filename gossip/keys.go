@@ -14,25 +14,24 @@ import (
 )
 
 const (
-	// keySize is AES-256's.
+	// keySize is the AES-256 key size in bytes.
 	keySize = sha256.Size
-	// minLine is how many characters a line of a key file has at least: 32 random ones cannot be guessed, whatever
-	// they stand for.
-	minLine = 32
+	// minKeyLength is the minimum length of a key line. Even in hex, 32 random characters hold 128 bits.
+	minKeyLength = 32
 )
 
-// Keys are the encryption keys of a key file: the first encrypts, all decrypt. There is at least one.
+// Keys is a non-empty list of encryption keys. The first key encrypts, and all keys decrypt.
 type Keys struct{ list [][]byte }
 
-// GenerateKey makes a new key in the form of a line of a key file.
+// GenerateKey returns a random key, formatted as a line of a key file.
 func GenerateKey() string {
 	key := make([]byte, keySize)
 	rand.Read(key) // never fails
 	return base64.StdEncoding.EncodeToString(key)
 }
 
-// ParseKeys reads a key file: a long random word on each line, whose hash is the key; empty lines and lines that begin
-// with # do not count. Its errors name the line and never show what stands there.
+// ParseKeys parses a key file. Each line holds a random token, whose SHA-256 hash is the key. Blank lines and lines
+// starting with # are ignored. Errors never contain key material.
 func ParseKeys(data []byte) (Keys, error) {
 	var keys Keys
 	number := 0
@@ -42,30 +41,29 @@ func ParseKeys(data []byte) (Keys, error) {
 		if line == "" || line[0] == '#' {
 			continue
 		}
-		if len(line) < minLine {
-			return Keys{}, fmt.Errorf("line %d: %d characters, a key needs %d; unstale keygen makes one", number, len(line),
-				minLine)
+		if len(line) < minKeyLength {
+			return Keys{}, fmt.Errorf("line %d: %d characters, a key requires at least %d; generate one with unstale keygen", number, len(line),
+				minKeyLength)
 		}
 		if strings.ContainsAny(line, " \t") {
-			return Keys{}, fmt.Errorf("line %d: a key has no spaces; is it two keys?", number)
+			return Keys{}, fmt.Errorf("line %d: key contains whitespace; put each key on its own line", number)
 		}
 		key := sha256.Sum256([]byte(line))
-		if keys.has(key[:]) {
-			return Keys{}, fmt.Errorf("line %d: the same key as on an earlier line", number)
+		if keys.contains(key[:]) {
+			return Keys{}, fmt.Errorf("line %d: duplicate key", number)
 		}
 		keys.list = append(keys.list, key[:])
 	}
 	if len(keys.list) == 0 {
-		return Keys{}, fmt.Errorf("no key in it; unstale keygen makes one")
+		return Keys{}, fmt.Errorf("no keys found; generate one with unstale keygen")
 	}
 	return keys, nil
 }
 
 var errNoKeyFile = errors.New(
-	"no keyFile: make a key with `unstale keygen`, give the same file to all agents, and set gossip.keyFile; " +
-		"only on a network that nobody else reaches set gossip.insecure: true instead")
+	"no keyFile: generate a key with `unstale keygen`, distribute it to all agents, and set gossip.keyFile; on a trusted network, you can set gossip.insecure: true instead")
 
-// CheckKeys reports whether a cluster with that KeyFile and Insecure would find its keys.
+// CheckKeys returns an error if New would reject these values of Config.KeyFile and Config.Insecure.
 func CheckKeys(file string, insecure bool) error {
 	switch {
 	case file != "":
@@ -90,35 +88,34 @@ func LoadKeys(path string) (Keys, error) {
 	return keys, nil
 }
 
-// Hash identifies the keys and which of them is the first, so that an operator can see when a step of a rotation has
-// reached every member. The order of the others makes no difference. It is never 0, which is what members without
-// encryption show. Four bytes of a hash tell nothing about 32 random ones.
+// Hash returns a fingerprint of the key set and its primary key, for tracking a rotation. It ignores the order of the
+// secondary keys, and is safe to publish. It is never 0, which denotes a member without a key file.
 func (k Keys) Hash() uint32 {
 	h := sha256.New()
 	h.Write([]byte("unstale gossip key set v1\x00"))
 	h.Write(k.list[0])
-	others := slices.Clone(k.list[1:])
-	slices.SortFunc(others, bytes.Compare)
-	for _, key := range others {
+	secondary := slices.Clone(k.list[1:])
+	slices.SortFunc(secondary, bytes.Compare)
+	for _, key := range secondary {
 		h.Write(key)
 	}
 	return max(1, binary.BigEndian.Uint32(h.Sum(nil)))
 }
 
-// String says how many keys there are, so that no log shows one.
+// String returns only the number of keys, to keep key material out of logs.
 func (k Keys) String() string { return fmt.Sprintf("%d keys", len(k.list)) }
 
-// GoString is for %#v, which does not ask String.
+// GoString redacts the keys for the %#v verb.
 func (k Keys) GoString() string { return k.String() }
 
-func (k Keys) has(key []byte) bool {
+func (k Keys) contains(key []byte) bool {
 	return slices.ContainsFunc(k.list, func(other []byte) bool { return bytes.Equal(other, key) })
 }
 
-// same reports whether both hold the same keys with the same one first.
-func (k Keys) same(other Keys) bool {
+// equal reports whether k and other have the same keys and the same primary key.
+func (k Keys) equal(other Keys) bool {
 	if len(k.list) != len(other.list) || !bytes.Equal(k.list[0], other.list[0]) {
 		return false
 	}
-	return !slices.ContainsFunc(k.list, func(key []byte) bool { return !other.has(key) })
+	return !slices.ContainsFunc(k.list, func(key []byte) bool { return !other.contains(key) })
 }

@@ -16,13 +16,13 @@ func TestParseKeys(t *testing.T) {
 		want       string
 	}{
 		{"one", one, 1, ""},
-		{"two, comments, empty lines, Windows's line ends", "# old\r\n\r\n " + one + " \r\n#\n" + two + "\n\n", 2, ""},
-		{"nothing", "", 0, "no key in it; unstale keygen makes one"},
-		{"only comments", "# " + one, 0, "no key in it"},
+		{"two, comments, empty lines, CRLF", "# old\r\n\r\n " + one + " \r\n#\n" + two + "\n\n", 2, ""},
+		{"empty", "", 0, "no keys found; generate one with unstale keygen"},
+		{"only comments", "# " + one, 0, "no keys found"},
 		{"a token", strings.Repeat("eyJhbGciOi.", 100), 1, ""},
-		{"a short one", one + "\n\nAAAAAAAAAAAAAAAAAAAAAA==", 0, "line 3: 24 characters, a key needs 32"},
-		{"twice", one + "\n" + two + "\n" + one, 0, "line 3: the same key as on an earlier line"},
-		{"two on a line", one + " " + two, 0, "line 1: a key has no spaces"},
+		{"short key", one + "\n\nAAAAAAAAAAAAAAAAAAAAAA==", 0, "line 3: 24 characters, a key requires at least 32"},
+		{"duplicate", one + "\n" + two + "\n" + one, 0, "line 3: duplicate key"},
+		{"two on a line", one + " " + two, 0, "line 1: key contains whitespace"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			keys, err := ParseKeys([]byte(test.file))
@@ -59,14 +59,14 @@ func TestKeySet(t *testing.T) {
 		return keys.Hash()
 	}
 	if hash(a, b, c) != hash(a, c, b) {
-		t.Error("the order of the others makes a difference")
+		t.Error("hash depends on the order of secondary keys")
 	}
 	if hash(a) == hash(b) {
-		t.Error("two keys look the same")
+		t.Error("different keys have the same hash")
 	}
 	for _, other := range []uint32{hash(a), hash(a, b), hash(b, a, c), hash(c, a, b), 0} {
 		if hash(a, b, c) == other {
-			t.Error("two sets look the same")
+			t.Error("different key sets have the same hash")
 		}
 	}
 }
@@ -84,7 +84,7 @@ func FuzzParseKeys(f *testing.F) {
 			}
 		}
 		if transport.NewCipher("cluster", keys.list); keys.Hash() == 0 {
-			t.Error("keys have the hash of none")
+			t.Error("got the reserved hash 0")
 		}
 	})
 }

@@ -9,50 +9,50 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// bridge is where memberlist's log goes: lines such as "[WARN] memberlist: …", one a Write. memberlist logs under its
-// lock too, so a line is only noted there, and dealt with by postpone: a log that nobody reads must not stop gossip.
-type bridge struct {
+// logAdapter forwards memberlist's log to zap, one line per Write. memberlist logs under its lock, so lines are
+// processed asynchronously.
+type logAdapter struct {
 	log      *zap.Logger
-	problems *problems
-	postpone func(func())
+	problems *problemRecorder
+	enqueue  func(func())
 }
 
-// newLogger makes the logger that memberlist takes.
-func newLogger(l *zap.Logger, p *problems, postpone func(func())) *log.Logger {
-	return log.New(&bridge{log: l, problems: p, postpone: postpone}, "", 0)
+// newLogger returns a logger for memberlist.Config.
+func newLogger(l *zap.Logger, p *problemRecorder, enqueue func(func())) *log.Logger {
+	return log.New(&logAdapter{log: l, problems: p, enqueue: enqueue}, "", 0)
 }
 
-// maxLine is how many bytes of a line count: some have what others sent.
-const maxLine = 1000
+// maxLogLineSize truncates log lines, in bytes. They can contain data from peers.
+const maxLogLineSize = 1000
 
-// repeatEvery is how often lines of one shape are logged. A node that is gone, or a port scanner, makes many.
-const repeatEvery = 10 * time.Second
+// logInterval is the minimum interval between similar log lines. A failed node or a port scan causes many.
+const logInterval = 10 * time.Second
 
-func (b *bridge) Write(line []byte) (int, error) {
-	text := string(line[:min(len(line), maxLine)])
-	b.postpone(func() { b.handle(text) })
+func (b *logAdapter) Write(line []byte) (int, error) {
+	text := string(line[:min(len(line), maxLogLineSize)])
+	b.enqueue(func() { b.handleLine(text) })
 	return len(line), nil
 }
 
-func (b *bridge) handle(line string) {
+func (b *logAdapter) handleLine(line string) {
 	level, text := parseLine(line)
-	problem, who, known := classify(text)
+	problem, peer, known := classifyLogLine(text)
 	if known {
-		b.problems.met(problem, who)
+		b.problems.record(problem, peer)
 	}
-	// A problem has been told already in words that say what to do.
+	// problemRecorder logs these with advice.
 	if known || strings.HasPrefix(text, "Conflicting address") {
 		level = zapcore.DebugLevel
 	}
-	if level <= zapcore.DebugLevel || b.problems.due("line "+shape(text), repeatEvery) {
+	if level <= zapcore.DebugLevel || b.problems.allowLog("line "+rateLimitKey(text), logInterval) {
 		if entry := b.log.Check(level, text); entry != nil {
 			entry.Write()
 		}
 	}
 }
 
-// parseLine takes memberlist's level and name off a line. What memberlist calls an error is trouble on the network,
-// which it deals with, and never a failure of this agent: a warning.
+// parseLine returns the level and message of a memberlist log line. Errors become warnings, because they are network
+// failures that memberlist handles.
 func parseLine(line string) (zapcore.Level, string) {
 	level := zapcore.InfoLevel
 	text := strings.TrimSpace(line)
@@ -73,8 +73,8 @@ func parseLine(line string) (zapcore.Level, string) {
 	return level, strings.TrimSpace(strings.TrimPrefix(text, "memberlist:"))
 }
 
-// shape is what lines that differ in a name or a number only have in common.
-func shape(text string) string {
+// rateLimitKey returns the first three words of text, which identify similar lines.
+func rateLimitKey(text string) string {
 	words := strings.Fields(text)
 	return strings.Join(words[:min(len(words), 3)], " ")
 }

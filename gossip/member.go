@@ -7,12 +7,12 @@ import (
 	"net/netip"
 )
 
-// A Role says what a member may write.
+// Role determines which resources a member may write.
 type Role byte
 
-// The roles. A pruner takes an agent's place on a control-plane node: it may do all that an agent may, and write Nodes.
+// Member roles. A pruner replaces the agent on a control plane node, and may also write Nodes.
 const (
-	UnknownRole Role = 0 // a role that this version does not know, or metadata that it cannot read
+	UnknownRole Role = 0 // unrecognized role or invalid metadata
 	Agent       Role = 1
 	Pruner      Role = 2
 )
@@ -27,36 +27,36 @@ func (r Role) String() string {
 	return "unknown"
 }
 
-// A Member is an agent in the cluster as this one knows it.
+// Member is the local view of an agent in the cluster.
 type Member struct {
-	Name    string // the node's name
+	Name    string // node name
 	Address netip.AddrPort
 	Metadata
 }
 
-// Metadata is what a member says of itself. The others hear of a change within a second, or, of 1,000 at once, within a
-// minute.
+// Metadata is the state that a member advertises. A change propagates in about a second, or in about a minute if 1,000
+// members change at once.
 type Metadata struct {
 	Role Role
-	Able bool // the API server answers it, so that it can own something
-	// Config is the beginning of the hash of its configuration, Generation how many its process has applied. Refused:
-	// its file has changed since, and was not taken.
+	Able bool // whether the member is eligible to own keys
+	// Config is a prefix of the active configuration hash. Generation counts the configurations that the process has
+	// applied. Refused is true if the last reload was rejected.
 	Config     [6]byte
 	Generation uint32
 	Refused    bool
-	// KeySet identifies its encryption keys, see Keys.Hash. 0: it has no key file.
+	// KeySet is the member's Keys.Hash, or 0 if it has no key file.
 	KeySet uint32
-	// Incarnation identifies one life of the process: when it began, in Unix nanoseconds by its own clock.
+	// Incarnation identifies the process by its start time, in Unix nanoseconds on its own clock.
 	Incarnation uint64
-	Version     string // of the program, perhaps cut
+	Version     string // binary version, possibly truncated
 }
 
-// MaxMetadata is the size of encoded metadata at most. memberlist sends it with every change and every full exchange of
-// state, and panics beyond 512 bytes.
+// MaxMetadata limits encoded metadata, in bytes. It is well below memberlist's limit of 512, because metadata is part
+// of every alive message and push/pull.
 const MaxMetadata = 63
 
-// The encoding, all numbers big-endian. A later minor version appends fields or sets further flags, which earlier ones
-// skip; a later major version is not understood.
+// Metadata wire format, by byte offset. Integers are big-endian. A minor version may add fields or flags, which older
+// decoders ignore. An unknown major version is rejected.
 //
 //	0  major version
 //	1  minor version
@@ -64,10 +64,10 @@ const MaxMetadata = 63
 //	3  flags
 //	4  key set, 4 bytes
 //	8  incarnation, 8 bytes
-//	16 configuration's hash, 6 bytes
+//	16 configuration hash, 6 bytes
 //	22 generation, 4 bytes
-//	26 length of the program's version
-//	27 the program's version
+//	26 length of the binary version
+//	27 the binary version
 const (
 	metadataMajor = 1
 	metadataMinor = 0
@@ -79,8 +79,8 @@ const (
 
 func (m Metadata) encode() []byte {
 	var flags byte
-	for flag, is := range map[byte]bool{flagAble: m.Able, flagRefused: m.Refused} {
-		if is {
+	for flag, set := range map[byte]bool{flagAble: m.Able, flagRefused: m.Refused} {
+		if set {
 			flags |= flag
 		}
 	}
@@ -96,13 +96,13 @@ func (m Metadata) encode() []byte {
 
 func decodeMetadata(data []byte) (Metadata, error) {
 	if len(data) == 0 {
-		return Metadata{}, errors.New("no metadata: not an agent of unstale")
+		return Metadata{}, errors.New("empty metadata: not an unstale agent")
 	}
 	if data[0] != metadataMajor {
-		return Metadata{}, fmt.Errorf("metadata of major version %d, this agent understands %d", data[0], metadataMajor)
+		return Metadata{}, fmt.Errorf("unsupported metadata major version %d, want %d", data[0], metadataMajor)
 	}
 	if len(data) < metadataFixed {
-		return Metadata{}, fmt.Errorf("metadata of %d bytes, at least %d are needed", len(data), metadataFixed)
+		return Metadata{}, fmt.Errorf("truncated metadata: got %d bytes, want at least %d", len(data), metadataFixed)
 	}
 	m := Metadata{
 		Role:        Role(data[2]),
@@ -118,7 +118,7 @@ func decodeMetadata(data []byte) (Metadata, error) {
 	}
 	length := int(data[26])
 	if len(data) < metadataFixed+length {
-		return Metadata{}, fmt.Errorf("metadata ends within the version: %d bytes of %d", len(data)-metadataFixed,
+		return Metadata{}, fmt.Errorf("truncated version in metadata: got %d bytes, want %d", len(data)-metadataFixed,
 			length)
 	}
 	m.Version = string(data[metadataFixed : metadataFixed+length])

@@ -24,23 +24,23 @@ func TestMetadata(t *testing.T) {
 	}
 	long := Metadata{Role: Agent, Version: strings.Repeat("v", 1000)}
 	if n := len(long.encode()); n != MaxMetadata {
-		t.Errorf("a long version makes %d bytes", n)
+		t.Errorf("a long version encodes to %d bytes", n)
 	}
 }
 
-// The bytes that other versions send. They never change.
+// The wire format must stay compatible across versions.
 func TestGoldenMetadata(t *testing.T) {
 	var text strings.Builder
 	for _, v := range [][2]string{
 		{"this version", "01000103" + "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "06" +
 			hex.EncodeToString([]byte("v1.2.3"))},
-		{"a later minor version with a field, a flag and a role more", "01010983" + "01020304" + "1122334455667788" +
+		{"newer minor version with an extra field, flag and role", "01010983" + "01020304" + "1122334455667788" +
 			"aabbccddeeff" + "00000007" + "02" + hex.EncodeToString([]byte("v2")) + "ffff"},
 		{"a later major version", "02" + "00"},
-		{"cut before the version", "010001030102030411223344556677"},
-		{"cut within the version", "01000103" + "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "06" +
+		{"truncated before the version", "010001030102030411223344556677"},
+		{"truncated within the version", "01000103" + "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "06" +
 			"76"},
-		{"nothing", ""},
+		{"empty", ""},
 	} {
 		data, err := hex.DecodeString(v[1])
 		if err != nil {
@@ -49,7 +49,7 @@ func TestGoldenMetadata(t *testing.T) {
 		m, err := decodeMetadata(data)
 		fmt.Fprintf(&text, "%s: %x\n  role %d %+v\n  %v\n", v[0], data, m.Role, m, err)
 	}
-	golden(t, "metadata.golden", text.String())
+	assertGolden(t, "metadata.golden", text.String())
 	first := Metadata{Role: Agent, Able: true, KeySet: 0x01020304, Incarnation: 0x1122334455667788, Version: "v1.2.3",
 		Refused: true, Config: [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff}, Generation: 7}
 	if got := hex.EncodeToString(first.encode()); !strings.Contains(text.String(), got+"\n") {

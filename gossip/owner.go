@@ -8,20 +8,20 @@ import (
 	"github.com/cespare/xxhash/v2"
 )
 
-// Score is how strongly a member claims a key: the member with the highest score owns it, and of two with the same
-// score the one with the smaller name. It is xxhash64("v1\0" + member + "\0" + key), part of what agents of different
-// versions must agree on; golden vectors hold it.
+// Score returns the rendezvous hash of a member for a key: xxhash64("v1\0" + member + "\0" + key). The highest score
+// wins, and ties go to the smaller name. All versions must compute the same value; see TestGoldenOwners.
 func Score(member, key string) uint64 {
 	var buffer [512]byte
 	text := append(append(append(append(buffer[:0], "v1\x00"...), member...), 0), key...)
 	return xxhash.Sum64(text)
 }
 
-// Owner returns the member with the strongest claim to a key among those that count; "": there is none. nil: all count.
-func Owner(members []*Member, key string, counts func(*Member) bool) string {
+// Owner returns the name of the highest-ranked eligible member for key, or "" if there is none. If eligible is nil, all
+// members are eligible.
+func Owner(members []*Member, key string, eligible func(*Member) bool) string {
 	best, highest := "", uint64(0)
 	for _, m := range members {
-		if counts != nil && !counts(m) {
+		if eligible != nil && !eligible(m) {
 			continue
 		}
 		if score := Score(m.Name, key); best == "" || score > highest || score == highest && m.Name < best {
@@ -31,7 +31,7 @@ func Owner(members []*Member, key string, counts func(*Member) bool) string {
 	return best
 }
 
-// Rank returns the members' names by the strength of their claims to a key, its owner first.
+// Rank returns the member names in descending order of Score for key.
 func Rank(members []*Member, key string) []string {
 	names := make([]string, len(members))
 	scores := make(map[string]uint64, len(members))
@@ -44,7 +44,7 @@ func Rank(members []*Member, key string) []string {
 	return names
 }
 
-// Able returns the members that have one of the roles and can do an owner's work.
+// Able returns the eligible members that have one of the given roles.
 func Able(members []*Member, roles ...Role) []*Member {
 	return slices.DeleteFunc(slices.Clone(members), func(m *Member) bool {
 		return !m.Able || !slices.Contains(roles, m.Role)

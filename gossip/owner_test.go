@@ -11,10 +11,10 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the golden files anew")
+var update = flag.Bool("update", false, "update the golden files")
 
-// golden compares text with a file in testdata.
-func golden(t *testing.T, name, got string) {
+// assertGolden compares got with a file in testdata.
+func assertGolden(t *testing.T, name, got string) {
 	t.Helper()
 	path := filepath.Join("testdata", name)
 	if *update {
@@ -31,8 +31,8 @@ func golden(t *testing.T, name, got string) {
 	}
 }
 
-// Agents of two versions must agree on every owner: these vectors never change. They were checked against
-// an independent implementation of XXH64.
+// All versions must elect the same owners, so these vectors must not change. They were verified with an independent
+// XXH64 implementation.
 func TestGoldenOwners(t *testing.T) {
 	var text strings.Builder
 	for _, v := range [][2]string{
@@ -45,15 +45,15 @@ func TestGoldenOwners(t *testing.T) {
 	} {
 		fmt.Fprintf(&text, "score %.40q %.60q %016x\n", v[0], v[1], Score(v[0], v[1]))
 	}
-	members := named(names("node-", 10))
+	members := newMembers(generateNames("node-", 10))
 	for i := range 20 {
 		key := fmt.Sprintf("config.nri/balloonspolicies/kube-system/policy-%d", i)
 		fmt.Fprintf(&text, "owner %s %s\n", key, Owner(members, key, nil))
 	}
-	golden(t, "owners.golden", text.String())
+	assertGolden(t, "owners.golden", text.String())
 }
 
-func names(prefix string, n int) []string {
+func generateNames(prefix string, n int) []string {
 	var all []string
 	for i := range n {
 		all = append(all, fmt.Sprintf("%s%d", prefix, i))
@@ -61,8 +61,8 @@ func names(prefix string, n int) []string {
 	return all
 }
 
-// named are members with nothing but names.
-func named(names []string) []*Member {
+// newMembers returns members with only Name set.
+func newMembers(names []string) []*Member {
 	members := make([]*Member, len(names))
 	for i, name := range names {
 		members[i] = &Member{Name: name}
@@ -70,13 +70,12 @@ func named(names []string) []*Member {
 	return members
 }
 
-// Whoever owns a key keeps it when another leaves, and the next in rank follows its owner; all orders of the members
-// agree; the keys are spread evenly.
+// The ranking is independent of input order, stable when a member leaves, and spreads keys evenly.
 func TestRankProperties(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	members := named(names("node-", 100))
+	members := newMembers(generateNames("node-", 100))
 	owned := make(map[string]int)
-	for _, key := range names("group/resource/", 3000) {
+	for _, key := range generateNames("group/resource/", 3000) {
 		before := Rank(members, key)
 		owned[before[0]]++
 		r.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
@@ -84,7 +83,7 @@ func TestRankProperties(t *testing.T) {
 		if Owner(members, key, nil) != before[0] ||
 			Owner(members, key, func(m *Member) bool { return m.Name != before[0] }) != before[1] ||
 			!slices.Equal(Rank(members, key), before) || !slices.Equal(Rank(left, key), before[1:]) {
-			t.Fatalf("%s: another order of the members, or one that left, changes more than that", key)
+			t.Fatalf("%s: ranking is not stable after shuffling members or removing the owner", key)
 		}
 	}
 	for name, n := range owned {
@@ -93,13 +92,13 @@ func TestRankProperties(t *testing.T) {
 		}
 	}
 	if len(Rank(nil, "key")) != 0 || Owner(nil, "key", nil) != "" {
-		t.Error("nobody has a rank")
+		t.Error("got a ranking or owner without members")
 	}
 }
 
-func TestAble(t *testing.T) {
-	member := func(name string, role Role, able bool) *Member {
-		return &Member{Name: name, Metadata: Metadata{Role: role, Able: able}}
+func TestEligibleMembers(t *testing.T) {
+	member := func(name string, role Role, eligible bool) *Member {
+		return &Member{Name: name, Metadata: Metadata{Role: role, Able: eligible}}
 	}
 	for _, test := range []struct {
 		name    string
@@ -107,12 +106,12 @@ func TestAble(t *testing.T) {
 		roles   []Role
 		want    string
 	}{
-		{"nobody", nil, []Role{Agent, Pruner}, ""},
+		{"no members", nil, []Role{Agent, Pruner}, ""},
 		{"all", []*Member{member("a", Agent, true), member("b", Pruner, true)}, []Role{Agent, Pruner}, "a b"},
-		{"of one role", []*Member{member("b", Agent, true), member("a", Pruner, true)}, []Role{Pruner}, "a"},
-		{"not the one that cannot work", []*Member{member("a", Agent, false), member("b", Agent, true)}, []Role{Agent},
+		{"filtered by role", []*Member{member("b", Agent, true), member("a", Pruner, true)}, []Role{Pruner}, "a"},
+		{"ineligible member", []*Member{member("a", Agent, false), member("b", Agent, true)}, []Role{Agent},
 			"b"},
-		{"one whose metadata cannot be read", []*Member{{Name: "a"}}, []Role{Agent, Pruner}, ""},
+		{"invalid metadata", []*Member{{Name: "a"}}, []Role{Agent, Pruner}, ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			var got []string

@@ -16,11 +16,11 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
-func TestClassify(t *testing.T) {
+func TestClassifyLogLine(t *testing.T) {
 	for _, test := range []struct {
 		line    string
 		problem Problem
-		who     string
+		peer    string
 	}{
 		{"Was able to connect to node-1 over TCP but UDP probes failed, network may be misconfigured", UDPBlocked,
 			"node-1"},
@@ -30,13 +30,13 @@ func TestClassify(t *testing.T) {
 		{"failed to join 10.0.0.1:7947: dial tcp 10.0.0.1:7947: i/o timeout", "", ""},
 		{"", "", ""},
 	} {
-		problem, who, known := classify(test.line)
-		if problem != test.problem || who != test.who || known != (test.problem != "") {
-			t.Errorf("%s: %s %q", test.line, problem, who)
+		problem, peer, known := classifyLogLine(test.line)
+		if problem != test.problem || peer != test.peer || known != (test.problem != "") {
+			t.Errorf("%s: %s %q", test.line, problem, peer)
 		}
 	}
-	for problem := range advice {
-		if problem == "" || advice[problem] == "" {
+	for problem := range problemMessages {
+		if problem == "" || problemMessages[problem] == "" {
 			t.Errorf("%q has no advice", problem)
 		}
 	}
@@ -62,13 +62,13 @@ func TestParseLine(t *testing.T) {
 	}
 }
 
-// The same warning about the same peer comes once a minute, whatever its port; another one at once.
+// Warnings are rate-limited per problem and host, regardless of the port.
 func TestWarnsOnceAMinute(t *testing.T) {
 	core, logs := observer.New(zapcore.DebugLevel)
-	p := newProblems(zap.New(core))
+	p := newProblemRecorder(zap.New(core))
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 	p.now = func() time.Time { return now }
-	said := func(want int) {
+	expectWarnings := func(want int) {
 		t.Helper()
 		if got := logs.FilterLevelExact(zapcore.WarnLevel).Len(); got != want {
 			t.Errorf("%d warnings, want %d", got, want)
@@ -76,48 +76,48 @@ func TestWarnsOnceAMinute(t *testing.T) {
 	}
 	b := newLogger(zap.New(core), p, func(f func()) { f() })
 	for i := range 50 {
-		p.met(WrongKey, fmt.Sprintf("10.0.0.1:%d", i))
+		p.record(WrongKey, fmt.Sprintf("10.0.0.1:%d", i))
 	}
-	said(1)
-	p.met(WrongKey, "10.0.0.2:7947")
-	said(2)
-	now = now.Add(warnEvery)
-	p.met(WrongKey, "10.0.0.2:7947")
-	said(3)
+	expectWarnings(1)
+	p.record(WrongKey, "10.0.0.2:7947")
+	expectWarnings(2)
+	now = now.Add(warnInterval)
+	p.record(WrongKey, "10.0.0.2:7947")
+	expectWarnings(3)
 	if n := p.count(WrongKey); n != 52 {
-		t.Errorf("%d counted", n)
+		t.Errorf("got count %d, want 52", n)
 	}
-	// Lines of one shape that are no known problem.
+	// Similar unclassified lines are rate-limited too.
 	for i := range 50 {
 		b.Printf("[ERR] memberlist: Failed to send gossip to 10.0.0.%d: network is unreachable", i)
 	}
-	said(4)
-	for i := range 10 * maxWarned {
-		p.met(WrongKey, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
+	expectWarnings(4)
+	for i := range 10 * maxWarnings {
+		p.record(WrongKey, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
 	}
-	if len(p.warned) > maxWarned {
-		t.Errorf("%d remembered", len(p.warned))
+	if len(p.lastLogged) > maxWarnings {
+		t.Errorf("tracking %d keys, want at most maxWarnings", len(p.lastLogged))
 	}
 }
 
-func TestWhyNotStarted(t *testing.T) {
+func TestWrapListenError(t *testing.T) {
 	for text, want := range map[string]string{
-		"listen tcp 10.0.0.1:7947: bind: address already in use":                                             "the port is in use, by another agent or program on this host",
+		"listen tcp 10.0.0.1:7947: bind: address already in use":                                             "the port is in use by another process",
 		"bind: Only one usage of each socket address (protocol/network address/port) is normally permitted.": "the port is in use",
 		"bind: cannot assign requested address":                                                              "set gossip.bindAddress",
 		"bind: The requested address is not valid in its context.":                                           "set gossip.bindAddress",
-		"bind: permission denied":                                                                            "set gossip.port to one above 1023",
+		"bind: permission denied":                                                                            "set gossip.port to a port above 1023",
 		"something else":                                                                                     "gossip cannot listen on 10.0.0.1:7947: something else",
 	} {
 		cause := errors.New(text)
-		if err := whyNotStarted("10.0.0.1:7947", cause); !strings.Contains(err.Error(), want) ||
+		if err := wrapListenError("10.0.0.1:7947", cause); !strings.Contains(err.Error(), want) ||
 			!errors.Is(err, cause) {
 			t.Errorf("%s: %v", text, err)
 		}
 	}
 }
 
-func TestStrangers(t *testing.T) {
+func TestResolveNewPeers(t *testing.T) {
 	known := map[netip.AddrPort]bool{netip.MustParseAddrPort("10.0.0.1:7947"): true}
 	noDNS := &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
 		return nil, errors.New("no DNS here")
@@ -135,15 +135,15 @@ func TestStrangers(t *testing.T) {
 		{"IPv6", []string{"[fd00::1]:7947"}, "[fd00::1]:7947", ""},
 		{"a name", []string{"localhost:7947"}, "127.0.0.1:7947", ""},
 		{"no port", []string{"10.0.0.2", "10.0.0.3:7947"}, "10.0.0.3:7947", `peer "10.0.0.2" is not host:port`},
-		{"a bad port", []string{"host:x"}, "", `peer "host:x" is not host:port`},
-		{"a name that nobody knows", []string{"nobody.invalid:7947", "10.0.0.3:7947"}, "10.0.0.3:7947",
-			`look up peer "nobody.invalid:7947"`},
+		{"invalid port", []string{"host:x"}, "", `peer "host:x" is not host:port`},
+		{"unresolvable name", []string{"unknown.invalid:7947", "10.0.0.3:7947"}, "10.0.0.3:7947",
+			`look up peer "unknown.invalid:7947"`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			found, err := strangers(t.Context(), noDNS, test.peers, known)
+			found, err := resolveNewPeers(t.Context(), noDNS, test.peers, known)
 			var texts []string
 			for _, a := range found {
-				if a.Addr() != netip.IPv6Loopback() { // localhost may be that too
+				if a.Addr() != netip.IPv6Loopback() { // localhost may also resolve to ::1
 					texts = append(texts, a.String())
 				}
 			}

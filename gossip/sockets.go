@@ -11,40 +11,39 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// transport is memberlist's own over UDP and TCP, but what it dials ends with it, and has a deadline: memberlist writes
-// a message to a member without one, so a member that stops reading would hold the sender for as long as TCP tries.
+// socketTransport wraps memberlist.NetTransport to set a deadline on outbound connections and close them on Shutdown.
+// memberlist writes user messages without a deadline, so a stalled peer could block the sender.
 type socketTransport struct {
 	memberlist.NodeAwareTransport
 	ctx  context.Context
 	stop context.CancelFunc
 
 	mu    sync.Mutex
-	conns map[*trackedConn]struct{} // guarded by mu; what is open. nil once stopped
+	conns map[*trackedConn]struct{} // guarded by mu; nil after Shutdown
 }
 
-// streamTime is how long a stream may take in all from its dialling, beside the timeout for the dialling itself. A full
-// exchange of state sets deadlines of its own, after this one.
-const streamTime = 5 * time.Second
+// streamTimeout limits an outbound stream once it is connected. Push/pull overrides it with its own deadline.
+const streamTimeout = 5 * time.Second
 
-// Sockets listens on UDP and TCP at memberlist's BindAddr and BindPort, and sets the port that it got: port 0 is any
-// free one, the same for both.
-func Sockets(config *memberlist.Config) (memberlist.NodeAwareTransport, error) {
+// Sockets returns a UDP and TCP transport that listens on cfg.BindAddr and cfg.BindPort. Port 0 selects a free port.
+// The bound port is written back to cfg.
+func Sockets(cfg *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 	var inner *memberlist.NetTransport
 	var err error
 	for range 10 {
 		inner, err = memberlist.NewNetTransport(&memberlist.NetTransportConfig{
-			BindAddrs: []string{config.BindAddr}, BindPort: config.BindPort, Logger: config.Logger,
+			BindAddrs: []string{cfg.BindAddr}, BindPort: cfg.BindPort, Logger: cfg.Logger,
 		})
-		// The port that was free for TCP may be taken for UDP: another may be free for both.
-		if err == nil || config.BindPort != 0 {
+		// Retry an automatic port, which may be free for TCP but in use for UDP.
+		if err == nil || cfg.BindPort != 0 {
 			break
 		}
 	}
 	if err != nil {
-		return nil, whyNotStarted(net.JoinHostPort(config.BindAddr, strconv.Itoa(config.BindPort)), err)
+		return nil, wrapListenError(net.JoinHostPort(cfg.BindAddr, strconv.Itoa(cfg.BindPort)), err)
 	}
-	config.BindPort = inner.GetAutoBindPort()
-	config.AdvertisePort = config.BindPort
+	cfg.BindPort = inner.GetAutoBindPort()
+	cfg.AdvertisePort = cfg.BindPort
 	ctx, stop := context.WithCancel(context.Background())
 	return &socketTransport{NodeAwareTransport: inner, ctx: ctx, stop: stop, conns: make(map[*trackedConn]struct{})}, nil
 }
@@ -58,19 +57,19 @@ func (t *socketTransport) DialAddressTimeout(a memberlist.Address, timeout time.
 		return nil, ErrNotRunning
 	}
 	dialer := net.Dialer{Timeout: timeout}
-	dialled, err := dialer.DialContext(t.ctx, "tcp", a.Addr)
+	conn, err := dialer.DialContext(t.ctx, "tcp", a.Addr)
 	if err != nil {
 		return nil, err
 	}
-	if err := dialled.SetDeadline(time.Now().Add(streamTime)); err != nil {
-		dialled.Close()
-		return nil, fmt.Errorf("set the deadline of a stream: %w", err)
+	if err := conn.SetDeadline(time.Now().Add(streamTimeout)); err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("set stream deadline: %w", err)
 	}
-	c := &trackedConn{Conn: dialled, t: t}
+	c := &trackedConn{Conn: conn, t: t}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.conns == nil {
-		dialled.Close()
+		conn.Close()
 		return nil, ErrNotRunning
 	}
 	t.conns[c] = struct{}{}

@@ -45,7 +45,7 @@ func TestAgentWithoutAKey(t *testing.T) {
 		{"", "unstale keygen"},
 		{", keyFile: /no/such/keys", "read the gossip keys: open /no/such/keys"},
 		{", keyFile: " + writeFile(t, "not a key\n"), "read the gossip keys"},
-		{", keyFile: " + writeFile(t, ""), "no key in it; unstale keygen makes one"},
+		{", keyFile: " + writeFile(t, ""), "no keys found; generate one with unstale keygen"},
 	} {
 		config := writeFile(t, "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\ngossip: {bindAddress: "+
 			apiserver.Address()+test.keyFile+"}\n"+

@@ -10,52 +10,53 @@ import (
 	"sync/atomic"
 )
 
-// encryption seals what goes to other members and opens what comes from them, by AES-256-GCM. Any of the keys opens,
-// the first one seals.
+// Cipher encrypts and authenticates messages with AES-256-GCM. It is safe for concurrent use.
 //
-// memberlist has encryption too. It is not used: it takes up to 20 MiB of each stream before it knows who sent them,
-// its version 0.7.0 panics at some messages of whoever has a key, and it reads its keys while others change them.
+// It replaces the encryption of memberlist 0.7.0, which buffers up to 20 MiB per unauthenticated stream, panics on some
+// authenticated messages, and has a data race in its keyring.
 type Cipher struct {
 	label [labelSize]byte
 	keys  atomic.Pointer[[]cipher.AEAD]
 }
 
-// A sealed message begins with its kind and the beginning of the label's hash. Both are authenticated too.
+// An encrypted message starts with an authenticated header: its kind and a prefix of the label's hash.
 const (
 	labelSize  = 8
 	headerSize = 1 + labelSize
-	// overhead is by how much a sealed message is longer than its text: by the header, a nonce and a tag.
+	// Overhead is the number of bytes that Seal adds: header, nonce and tag.
 	Overhead = headerSize + 12 + 16
 )
 
-// The kinds of messages. A packet cannot be sent again as the text of a stream.
+// Message kinds. They prevent a packet from being replayed as a stream message.
 const (
 	KindPacket byte = iota + 1
 	KindStream
-	kindRejection // the answer to a stream whose message could not be opened: a header alone
+	kindRejection // header-only response to a stream that failed to decrypt
 )
 
+// Errors returned by Open.
 var (
-	ErrWrongKey   = errors.New("its encryption keys differ")
-	ErrWrongLabel = errors.New("its label differs: it is another cluster's agent")
-	errNotSealed  = errors.New("not a message of an agent of this version")
+	ErrWrongKey      = errors.New("encryption key mismatch")
+	ErrWrongLabel    = errors.New("label mismatch: the peer belongs to another cluster")
+	errUnknownFormat = errors.New("unknown message format")
 )
 
-// newEncryption has these keys. Without any it has one that everybody can make who knows the label, so that all agents
-// speak alike.
+// NewCipher returns a Cipher for a cluster label; see SetKeys. If keys is empty, it derives a key from the label, which
+// keeps the wire format but provides no security.
 func NewCipher(label string, keys [][]byte) *Cipher {
 	hash := sha256.Sum256([]byte(label))
-	e := &Cipher{label: [labelSize]byte(hash[:])}
+	c := &Cipher{label: [labelSize]byte(hash[:])}
 	if len(keys) == 0 {
-		open := sha256.Sum256([]byte("unstale gossip without a key\x00" + label))
-		keys = [][]byte{open[:]}
+		derived := sha256.Sum256([]byte("unstale gossip without a key\x00" + label))
+		keys = [][]byte{derived[:]}
 	}
-	e.SetKeys(keys)
-	return e
+	c.SetKeys(keys)
+	return c
 }
 
-// use replaces the keys.
-func (e *Cipher) SetKeys(keys [][]byte) {
+// SetKeys atomically replaces the keys, of which there must be at least one. The first key encrypts, and all keys
+// decrypt. It panics on an invalid AES key size.
+func (c *Cipher) SetKeys(keys [][]byte) {
 	list := make([]cipher.AEAD, len(keys))
 	for i, key := range keys {
 		block, err := aes.NewCipher(key)
@@ -63,37 +64,38 @@ func (e *Cipher) SetKeys(keys [][]byte) {
 			list[i], err = cipher.NewGCMWithRandomNonce(block)
 		}
 		if err != nil {
-			panic(fmt.Sprintf("gossip: a key of %d bytes: %v", len(key), err)) // ParseKeys takes none of another size
+			panic(fmt.Sprintf("gossip: invalid key of %d bytes: %v", len(key), err))
 		}
 	}
-	e.keys.Store(&list)
+	c.keys.Store(&list)
 }
 
-// header begins a message that needs so much room in all.
-func (e *Cipher) header(kind byte, room int) []byte {
-	return append(append(make([]byte, 0, room), kind), e.label[:]...)
+// newHeader returns a message header in a buffer of the given capacity.
+func (c *Cipher) newHeader(kind byte, capacity int) []byte {
+	return append(append(make([]byte, 0, capacity), kind), c.label[:]...)
 }
 
-func (e *Cipher) Seal(kind byte, text []byte) []byte {
-	header := e.header(kind, len(text)+Overhead)
-	return (*e.keys.Load())[0].Seal(header, nil, text, header)
+// Seal encrypts data with the first key and a random nonce.
+func (c *Cipher) Seal(kind byte, data []byte) []byte {
+	header := c.newHeader(kind, len(data)+Overhead)
+	return (*c.keys.Load())[0].Seal(header, nil, data, header)
 }
 
-// open opens a message with any of the keys. In a stream errWrongKey can also mean that the other side could not open
-// ours.
-func (e *Cipher) Open(kind byte, sealed []byte) ([]byte, error) {
-	refused := kind == KindStream && len(sealed) == headerSize && sealed[0] == kindRejection
+// Open authenticates and decrypts a message. For a stream, ErrWrongKey can also mean that the peer rejected the local
+// key.
+func (c *Cipher) Open(kind byte, sealed []byte) ([]byte, error) {
+	rejected := kind == KindStream && len(sealed) == headerSize && sealed[0] == kindRejection
 	switch {
-	case !refused && (len(sealed) < Overhead || sealed[0] != kind):
-		return nil, errNotSealed
-	case !bytes.Equal(sealed[1:headerSize], e.label[:]):
+	case !rejected && (len(sealed) < Overhead || sealed[0] != kind):
+		return nil, errUnknownFormat
+	case !bytes.Equal(sealed[1:headerSize], c.label[:]):
 		return nil, ErrWrongLabel
-	case refused:
+	case rejected:
 		return nil, ErrWrongKey
 	}
-	for _, key := range *e.keys.Load() {
-		if text, err := key.Open(nil, nil, sealed[headerSize:], sealed[:headerSize]); err == nil {
-			return text, nil
+	for _, key := range *c.keys.Load() {
+		if data, err := key.Open(nil, nil, sealed[headerSize:], sealed[:headerSize]); err == nil {
+			return data, nil
 		}
 	}
 	return nil, ErrWrongKey

@@ -5,17 +5,17 @@ import (
 	"testing"
 )
 
-// Nor does anything that somebody without a key sends.
-func FuzzSealed(f *testing.F) {
+// A message cannot be forged without the key.
+func FuzzOpen(f *testing.F) {
 	e := NewCipher("cluster", nil)
-	known := []byte("known") // the fuzzer's processes do not encode a map alike
+	known := []byte("known") // must be identical in all fuzz workers, unlike an encoded map
 	f.Add(e.Seal(KindPacket, known))
 	f.Add(e.Seal(KindStream, known))
-	f.Add(e.header(kindRejection, headerSize))
+	f.Add(e.newHeader(kindRejection, headerSize))
 	f.Fuzz(func(t *testing.T, message []byte) {
 		for _, kind := range []byte{KindPacket, KindStream} {
-			if text, err := e.Open(kind, message); err == nil && !bytes.Equal(text, known) {
-				t.Errorf("%x was opened: %x", message, text)
+			if data, err := e.Open(kind, message); err == nil && !bytes.Equal(data, known) {
+				t.Errorf("forged message %x was decrypted: %x", message, data)
 			}
 		}
 	})

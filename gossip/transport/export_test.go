@@ -2,10 +2,10 @@ package transport
 
 // Exported for the tests that run a gossip.Cluster, which imports this package.
 
-const AliveMsg = typeAlive
+const AliveMsg = aliveMsg
 
 var (
 	EncodeMessage = encodeMessage
-	PingMessage   = aPing
-	FuzzSeeds     = seeds
+	PingMessage   = pingMessage
+	FuzzSeeds     = fuzzSeeds
 )

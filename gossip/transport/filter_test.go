@@ -9,79 +9,79 @@ import (
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
-// encodeMessage makes a message of memberlist.
+// encodeMessage returns a message in memberlist's wire format.
 func encodeMessage(kind byte, fields map[string]any) []byte {
-	var text []byte
-	codec.NewEncoderBytes(&text, &codec.MsgpackHandle{}).MustEncode(fields)
-	return append([]byte{kind}, text...)
+	var data []byte
+	codec.NewEncoderBytes(&data, &codec.MsgpackHandle{}).MustEncode(fields)
+	return append([]byte{kind}, data...)
 }
 
-// together is a list of messages.
-func together(messages ...[]byte) []byte {
-	text := []byte{typeList, byte(len(messages))}
+// encodeCompound returns a compound message.
+func encodeCompound(messages ...[]byte) []byte {
+	data := []byte{compoundMsg, byte(len(messages))}
 	for _, message := range messages {
-		text = binary.BigEndian.AppendUint16(text, uint16(len(message)))
+		data = binary.BigEndian.AppendUint16(data, uint16(len(message)))
 	}
-	return append(text, bytes.Join(messages, nil)...)
+	return append(data, bytes.Join(messages, nil)...)
 }
 
 var (
-	bomb = encodeMessage(9, map[string]any{"Algo": 0, "Buf": make([]byte, 100)})
-	// as an exchange has it: without a type
-	aMember = encodeMessage(0, map[string]any{
+	compressedMessage = encodeMessage(9, map[string]any{"Algo": 0, "Buf": make([]byte, 100)})
+	// Members in a push/pull have no type byte.
+	memberState = encodeMessage(0, map[string]any{
 		"Name": "b", "Addr": []byte{10, 0, 0, 3}, "Port": 1, "Incarnation": 1, "State": 0, "Meta": []byte{1},
 		"Vsn": []byte{1, 5, 2, 0, 0, 0},
 	})[1:]
-	aPing = encodeMessage(0, map[string]any{"SeqNo": 1, "Node": "a"})
+	pingMessage = encodeMessage(0, map[string]any{"SeqNo": 1, "Node": "a"})
 )
 
 func TestCheckMessages(t *testing.T) {
-	exchange := func(fields map[string]any) []byte { return encodeMessage(typeExchange, fields) }
-	nested := encodeMessage(typeAck, map[string]any{"SeqNo": 1, "More": []int{1}})
-	huge := append(encodeMessage(typePing, map[string]any{"SeqNo": 1})[:2], 0xdb, 0xff, 0xff, 0xff, 0xff)
+	pushPull := func(fields map[string]any) []byte { return encodeMessage(pushPullMsg, fields) }
+	nested := encodeMessage(ackMsg, map[string]any{"SeqNo": 1, "More": []int{1}})
+	huge := append(encodeMessage(pingMsg, map[string]any{"SeqNo": 1})[:2], 0xdb, 0xff, 0xff, 0xff, 0xff)
 	for _, test := range []struct {
 		name string
-		text []byte
-		ok   string // where it is right: in a packet, a stream, or both
+		data []byte
+		ok   string // "packet", "stream", both or neither
 	}{
-		{"a ping", aPing, "packet stream"},
-		{"a ping with its checksum", append([]byte{typeChecked, 1, 2, 3, 4}, aPing...), "packet"},
-		{"several", together(aPing, aPing), "packet"},
-		{"none", together(), "packet"},
-		{"a full exchange", append(exchange(map[string]any{"Nodes": 1, "UserStateLen": 0, "Join": true}), aMember...),
+		{"a ping", pingMessage, "packet stream"},
+		{"a ping with its checksum", append([]byte{crcMsg, 1, 2, 3, 4}, pingMessage...), "packet"},
+		{"compound", encodeCompound(pingMessage, pingMessage), "packet"},
+		{"empty compound", encodeCompound(), "packet"},
+		{"push/pull", append(pushPull(map[string]any{"Nodes": 1, "UserStateLen": 0, "Join": true}), memberState...),
 			"stream"},
-		{"1,000 members that are empty", append(exchange(map[string]any{"Nodes": 1000}), bytes.Repeat([]byte{0x80}, 1000)...),
+		{"1,000 members that are empty", append(pushPull(map[string]any{"Nodes": 1000}), bytes.Repeat([]byte{0x80}, 1000)...),
 			""},
-		{"a name of 60 KB", encodeMessage(typeAlive, map[string]any{"Node": strings.Repeat("a", 60_000)}), ""},
-		{"a question", append(encodeMessage(typeUser, map[string]any{"UserMsgLen": 2}), "{}"...), "stream"},
-		{"nothing", nil, ""},
-		{"nothing, with a checksum", []byte{typeChecked, 1, 2, 3, 4}, ""},
-		{"compressed", bomb, ""},
-		{"compressed, among others", together(aPing, bomb), ""},
-		{"several, within another", together(together(aPing)), ""},
-		{"an empty one among others", together(aPing, nil), ""},
-		{"several, cut", together(aPing, aPing)[:10], ""},
-		{"a ping, cut", aPing[:len(aPing)-1], ""},
-		{"a ping and more", append(bytes.Clone(aPing), 0), ""},
-		{"a list in a field", nested, ""},
-		{"a text of 4 GB", huge, ""},
-		{"a field twice", append([]byte{typePing, 0x82}, "\xa1a\x01\xa1a\x01"...), ""},
-		{"more members than follow", exchange(map[string]any{"Nodes": 1 << 20}), ""},
-		{"state that nobody has", exchange(map[string]any{"Nodes": 0, "UserStateLen": 20 << 20}), ""},
-		{"a question that is longer", encodeMessage(typeUser, map[string]any{"UserMsgLen": 20 << 20}), ""},
+		{"a name of 60 KB", encodeMessage(aliveMsg, map[string]any{"Node": strings.Repeat("a", 60_000)}), ""},
+		{"user message", append(encodeMessage(userMsg, map[string]any{"UserMsgLen": 2}), "{}"...), "stream"},
+		{"empty", nil, ""},
+		{"empty, with a checksum", []byte{crcMsg, 1, 2, 3, 4}, ""},
+		{"compressed", compressedMessage, ""},
+		{"compressed message in compound", encodeCompound(pingMessage, compressedMessage), ""},
+		{"nested compound", encodeCompound(encodeCompound(pingMessage)), ""},
+		{"empty message in compound", encodeCompound(pingMessage, nil), ""},
+		{"compound, truncated", encodeCompound(pingMessage, pingMessage)[:10], ""},
+		{"a ping, truncated", pingMessage[:len(pingMessage)-1], ""},
+		{"trailing data", append(bytes.Clone(pingMessage), 0), ""},
+		{"array field", nested, ""},
+		{"4 GB string", huge, ""},
+		{"duplicate field", append([]byte{pingMsg, 0x82}, "\xa1a\x01\xa1a\x01"...), ""},
+		{"inflated member count", pushPull(map[string]any{"Nodes": 1 << 20}), ""},
+		{"user state", pushPull(map[string]any{"Nodes": 0, "UserStateLen": 20 << 20}), ""},
+		{"inflated user message length", encodeMessage(userMsg, map[string]any{"UserMsgLen": 20 << 20}), ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			packet, stream := checkPacket(test.text), checkStream(test.text)
+			packet, stream := checkPacket(test.data), checkStream(test.data)
 			if (packet == nil) != strings.Contains(test.ok, "packet") ||
 				(stream == nil) != strings.Contains(test.ok, "stream") {
-				t.Errorf("packet: %v, stream: %v; want right in %q", packet, stream, test.ok)
+				t.Errorf("packet: %v, stream: %v; want valid in %q", packet, stream, test.ok)
 			}
 		})
 	}
 }
 
-var seeds = [][]byte{
-	nil, aPing, bomb, together(aPing, aPing),
+var fuzzSeeds = [][]byte{
+	nil, pingMessage, compressedMessage, encodeCompound(pingMessage, pingMessage),
 	encodeMessage(1, map[string]any{"SeqNo": 1, "Target": []byte{10, 0, 0, 2}, "Port": 7947, "Node": "b", "Nack": true}),
 	encodeMessage(2, map[string]any{"SeqNo": 1, "Payload": []byte("x")}),
 	encodeMessage(3, map[string]any{"Incarnation": 1 << 31, "Node": "a", "From": "b"}),
@@ -89,14 +89,14 @@ var seeds = [][]byte{
 		"Incarnation": 1, "Node": "b", "Addr": []byte{10, 0, 0, 3}, "Port": 1, "Meta": []byte{1}, "Vsn": []byte{1, 5, 2, 0, 0, 0},
 	}),
 	encodeMessage(5, map[string]any{"Incarnation": 1, "Node": "b", "From": "b"}),
-	append(encodeMessage(typeExchange, map[string]any{"Nodes": 1, "Join": true}), aMember...),
-	append(encodeMessage(typeUser, map[string]any{"UserMsgLen": 2}), "{}"...),
+	append(encodeMessage(pushPullMsg, map[string]any{"Nodes": 1, "Join": true}), memberState...),
+	append(encodeMessage(userMsg, map[string]any{"UserMsgLen": 2}), "{}"...),
 }
 
 // The filter runs for every gossip message, and for every member in a push/pull.
 func TestFilterDoesNotAllocate(t *testing.T) {
-	packet := together(aPing, append([]byte{typeAlive}, aMember...))
-	stream := append(encodeMessage(typeExchange, map[string]any{"Nodes": 1}), aMember...)
+	packet := encodeCompound(pingMessage, append([]byte{aliveMsg}, memberState...))
+	stream := append(encodeMessage(pushPullMsg, map[string]any{"Nodes": 1}), memberState...)
 	allocs := testing.AllocsPerRun(100, func() {
 		if checkPacket(packet) != nil || checkStream(stream) != nil {
 			t.Fatal("a valid message was rejected")

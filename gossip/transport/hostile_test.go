@@ -20,14 +20,14 @@ import (
 
 const testTimeout = 90 * time.Second
 
-// A stranger has a member's key and sends what it likes.
-type stranger struct {
+// attacker holds the cluster's key and sends arbitrary messages to a member.
+type attacker struct {
 	*transport.Transport
 	member *gossip.Cluster
 }
 
-// meet starts a member, and a stranger beside it.
-func meet(t testing.TB) stranger {
+// newAttacker starts a member and an attacker on an in-memory network.
+func newAttacker(t testing.TB) attacker {
 	var fakeNet network.Network
 	member, err := gossip.New(gossip.Config{
 		Name: "a", Label: "cluster", Role: gossip.Agent, BindAddress: "10.0.0.1", Port: 7947, Insecure: true, Transport: fakeNet.Transport,
@@ -38,21 +38,21 @@ func meet(t testing.TB) stranger {
 	go member.Run(t.Context())
 	t.Cleanup(member.Close)
 	<-member.Ready()
-	inner, err := fakeNet.Transport(&memberlist.Config{Name: "stranger", AdvertiseAddr: "10.0.0.2", AdvertisePort: 7947})
+	inner, err := fakeNet.Transport(&memberlist.Config{Name: "attacker", AdvertiseAddr: "10.0.0.2", AdvertisePort: 7947})
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := stranger{transport.New(inner, transport.NewCipher("cluster", nil), func(from net.Addr, why error) {
-		panic(fmt.Sprintf("the member at %v answers what cannot be read: %v", from, why))
+	s := attacker{transport.New(inner, transport.NewCipher("cluster", nil), func(from net.Addr, err error) {
+		panic(fmt.Sprintf("the member at %v sent an invalid response: %v", from, err))
 	}), member}
 	t.Cleanup(func() { s.Shutdown() })
 	return s
 }
 
-// pings waits until the member answers.
-func (s stranger) pings(t testing.TB) {
+// waitForAck pings the member until it responds.
+func (s attacker) waitForAck(t testing.TB) {
 	t.Helper()
-	over := time.After(testTimeout)
+	deadline := time.After(testTimeout)
 	for {
 		if _, err := s.WriteTo(transport.PingMessage, "10.0.0.1:7947"); err != nil {
 			t.Fatal(err)
@@ -60,37 +60,37 @@ func (s stranger) pings(t testing.TB) {
 		select {
 		case <-s.PacketCh():
 			return
-		case <-time.After(time.Second): // the member had too many waiting
-		case <-over:
-			t.Fatal("the member does not answer")
+		case <-time.After(time.Second): // the member may have dropped the ping
+		case <-deadline:
+			t.Fatal("the member does not respond")
 		}
 	}
 }
 
-// streams sends a text as a stream, and takes what the member says.
-func (s stranger) streams(t testing.TB, text []byte) {
+// sendStream sends data on a new stream, and waits for a response or EOF.
+func (s attacker) sendStream(t testing.TB, data []byte) {
 	t.Helper()
 	conn, err := s.DialTimeout("10.0.0.1:7947", testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	if _, err := conn.Write(text); err == nil {
+	if _, err := conn.Write(data); err == nil {
 		_, _ = conn.Read(make([]byte, 1))
 	}
 }
 
-// Nothing that somebody with a key sends ends a member.
+// No authenticated message crashes a member.
 func FuzzPacket(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
 		f.Add(seed)
 	}
-	s := meet(f)
-	f.Fuzz(func(t *testing.T, text []byte) {
-		if _, err := s.WriteTo(text, "10.0.0.1:7947"); err != nil {
+	s := newAttacker(f)
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if _, err := s.WriteTo(data, "10.0.0.1:7947"); err != nil {
 			t.Fatal(err)
 		}
-		s.pings(t)
+		s.waitForAck(t)
 	})
 }
 
@@ -98,17 +98,16 @@ func FuzzStream(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
 		f.Add(seed)
 	}
-	s := meet(f)
-	f.Fuzz(func(t *testing.T, text []byte) {
-		s.streams(t, text)
-		s.pings(t)
+	s := newAttacker(f)
+	f.Fuzz(func(t *testing.T, data []byte) {
+		s.sendStream(t, data)
+		s.waitForAck(t)
 	})
 }
 
-// Members that nobody can be are refused, so that one who has a key cannot keep all others from exchanging what they
-// know, nor fill their memory.
-func TestImpossibleMembers(t *testing.T) {
-	s := meet(t)
+// Members with an invalid name or protocol version are rejected. They could break push/pull or exhaust memory.
+func TestInvalidMembers(t *testing.T) {
+	s := newAttacker(t)
 	alive := func(name string, versions ...byte) []byte {
 		return transport.EncodeMessage(transport.AliveMsg, map[string]any{"Incarnation": 1, "Node": name, "Addr": []byte{10, 0, 0, 3}, "Port": 1,
 			"Vsn": versions})
@@ -128,7 +127,7 @@ func TestImpossibleMembers(t *testing.T) {
 	if err != nil {
 		t.Fatalf("the valid member was not admitted: %v", err)
 	}
-	s.pings(t)
+	s.waitForAck(t)
 	if got := len(s.member.Members()) + len(s.member.Departures()); got != 2 {
 		t.Errorf("%d members, want 2", got)
 	}

@@ -11,66 +11,65 @@ import (
 // TCP retransmission (200 ms), and still drains a listen backlog of 4,096 idle connections in a second.
 const evictionGrace = 250 * time.Millisecond
 
-// streamLimit bounds the memory that the streams take which others open. Whoever reaches the port can open as many as
-// they like, and fill them. So when there is no room, the address that takes most loses its oldest stream. A stream
-// that has shown a key is safe from that.
-type streamLimit struct {
-	bytes     int // for all streams
+// streamLimiter bounds the memory held by inbound streams. At capacity, it evicts the oldest unauthenticated stream of
+// the host with the highest usage. If that host is within its share, the load looks like a burst of members, and new
+// streams wait for up to evictionGrace instead. Authenticated streams are never evicted.
+type streamLimiter struct {
+	capacity  int // bytes
 	hostShare int // unauthenticated bytes per host to which evictionGrace applies
 
 	mu      sync.Mutex
 	freed   *sync.Cond
-	taken   int               // guarded by mu; bytes
-	streams []*incomingStream // guarded by mu; in the order in which they came
-	closed  bool              // guarded by mu
+	used    int              // guarded by mu; bytes
+	streams []*inboundStream // guarded by mu; oldest first
+	closed  bool             // guarded by mu
 }
 
-// An incomingStream is one that another member has opened, or a stranger.
-type incomingStream struct {
+// inboundStream is a connection tracked by a streamLimiter.
+type inboundStream struct {
 	net.Conn
-	limit    *streamLimit
-	host     string
-	admitted time.Time // guarded by limit.mu
-	bytes    int       // guarded by limit.mu; what it takes
-	safe     bool      // guarded by limit.mu; it has shown a key
-	gone     bool      // guarded by limit.mu; it is closed
+	limiter       *streamLimiter
+	host          string
+	admitted      time.Time // guarded by limiter.mu
+	reserved      int       // guarded by limiter.mu; bytes
+	authenticated bool      // guarded by limiter.mu
+	closed        bool      // guarded by limiter.mu
 }
 
-func newStreamLimit(bytes, hostShare int) *streamLimit {
-	l := &streamLimit{bytes: bytes, hostShare: hostShare}
+func newStreamLimiter(capacity, hostShare int) *streamLimiter {
+	l := &streamLimiter{capacity: capacity, hostShare: hostShare}
 	l.freed = sync.NewCond(&l.mu)
 	return l
 }
 
-// admit reserves room for a new stream. For that it may close others, or wait. nil: the stream was closed meanwhile, at
-// the end, or to make room for another one.
-func (l *streamLimit) admit(conn net.Conn, bytes int) *incomingStream {
-	s := &incomingStream{Conn: conn, limit: l, host: conn.RemoteAddr().String()}
+// admit reserves bytes for a new stream. It may block or evict other streams. If the limiter is closed, it closes conn
+// and returns nil.
+func (l *streamLimiter) admit(conn net.Conn, bytes int) *inboundStream {
+	s := &inboundStream{Conn: conn, limiter: l, host: conn.RemoteAddr().String()}
 	if host, _, err := net.SplitHostPort(s.host); err == nil {
 		s.host = host
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.streams = append(l.streams, s)
-	if !l.reserve(s, bytes) {
+	if !l.reserveLocked(s, bytes) {
 		return nil
 	}
 	s.admitted = time.Now()
 	return s
 }
 
-// grow reserves so many bytes more for a stream. For that it may close others, or wait. false: the stream was closed
-// meanwhile.
-func (s *incomingStream) grow(bytes int) bool {
-	s.limit.mu.Lock()
-	defer s.limit.mu.Unlock()
-	return s.limit.reserve(s, bytes)
+// grow reserves additional bytes. It may block or evict other streams, and returns false if s was closed.
+func (s *inboundStream) grow(bytes int) bool {
+	s.limiter.mu.Lock()
+	defer s.limiter.mu.Unlock()
+	return s.limiter.reserveLocked(s, bytes)
 }
 
-// reserve is for who holds mu. It waits when streams that are safe take all the room: they end soon.
-func (l *streamLimit) reserve(s *incomingStream, bytes int) bool {
-	for !s.gone && !l.closed && l.taken+bytes > l.bytes {
-		victim, grace := l.greediest(s)
+// reserveLocked evicts streams or waits until the bytes fit. The caller must hold l.mu.
+func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
+	for !s.closed && !l.closed && l.used+bytes > l.capacity {
+		victim, grace := l.selectVictimLocked(s)
 		switch {
 		case victim == nil:
 			l.freed.Wait()
@@ -83,72 +82,72 @@ func (l *streamLimit) reserve(s *incomingStream, bytes int) bool {
 			l.freed.Wait()
 			timer.Stop()
 		default:
-			_ = l.remove(victim)
+			_ = l.removeLocked(victim)
 		}
 	}
 	if l.closed {
-		_ = l.remove(s)
+		_ = l.removeLocked(s)
 	}
-	if s.gone {
+	if s.closed {
 		return false
 	}
-	s.bytes += bytes
-	l.taken += bytes
+	s.reserved += bytes
+	l.used += bytes
 	return true
 }
 
-// greediest is the oldest stream of the address that takes most, of all that are not safe but this one. It is for who
-// holds mu.
-func (l *streamLimit) greediest(but *incomingStream) (most *incomingStream, grace time.Duration) {
-	bytes := make(map[string]int)
+// selectVictimLocked returns the next stream to evict, or nil, and its remaining grace period. The caller must hold
+// l.mu.
+func (l *streamLimiter) selectVictimLocked(except *inboundStream) (victim *inboundStream, grace time.Duration) {
+	usage := make(map[string]int)
 	for _, s := range l.streams {
-		if !s.safe && s != but {
-			bytes[s.host] += s.bytes
+		if !s.authenticated && s != except {
+			usage[s.host] += s.reserved
 		}
 	}
 	for _, s := range l.streams {
-		if !s.safe && s != but && s.bytes > 0 && (most == nil || bytes[s.host] > bytes[most.host]) {
-			most = s
+		if !s.authenticated && s != except && s.reserved > 0 && (victim == nil || usage[s.host] > usage[victim.host]) {
+			victim = s
 		}
 	}
-	if most != nil && bytes[most.host] <= l.hostShare {
-		grace = evictionGrace - time.Since(most.admitted)
+	if victim != nil && usage[victim.host] <= l.hostShare {
+		grace = evictionGrace - time.Since(victim.admitted)
 	}
-	return most, grace
+	return victim, grace
 }
 
-// remove closes a stream. It is for who holds mu.
-func (l *streamLimit) remove(s *incomingStream) error {
-	if s.gone {
+// removeLocked closes a stream and releases its bytes. The caller must hold l.mu.
+func (l *streamLimiter) removeLocked(s *inboundStream) error {
+	if s.closed {
 		return nil
 	}
-	s.gone = true
-	l.taken -= s.bytes
-	l.streams = slices.DeleteFunc(l.streams, func(other *incomingStream) bool { return other == s })
+	s.closed = true
+	l.used -= s.reserved
+	l.streams = slices.DeleteFunc(l.streams, func(other *inboundStream) bool { return other == s })
 	l.freed.Broadcast()
 	return s.Conn.Close()
 }
 
-// trust makes a stream safe.
-func (s *incomingStream) trust() {
-	s.limit.mu.Lock()
-	defer s.limit.mu.Unlock()
-	s.safe = true
+// markAuthenticated exempts the stream from eviction.
+func (s *inboundStream) markAuthenticated() {
+	s.limiter.mu.Lock()
+	defer s.limiter.mu.Unlock()
+	s.authenticated = true
 }
 
-func (s *incomingStream) Close() error {
-	s.limit.mu.Lock()
-	defer s.limit.mu.Unlock()
-	return s.limit.remove(s)
+func (s *inboundStream) Close() error {
+	s.limiter.mu.Lock()
+	defer s.limiter.mu.Unlock()
+	return s.limiter.removeLocked(s)
 }
 
-// close closes all streams, and those that come later.
-func (l *streamLimit) close() {
+// close closes all current and future streams.
+func (l *streamLimiter) close() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.closed = true
 	for len(l.streams) > 0 {
-		_ = l.remove(l.streams[0])
+		_ = l.removeLocked(l.streams[0])
 	}
 	l.freed.Broadcast()
 }

@@ -7,37 +7,37 @@ import (
 	"testing"
 )
 
-// However streams come, grow and go: together they take no more than they may, and those that have shown a key stay.
+// Under random operations, usage stays within capacity and no authenticated stream is evicted.
 func TestStreamLimit(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	limit := newStreamLimit(100, 0)
-	var streams, safe []*incomingStream
+	limit := newStreamLimiter(100, 0)
+	var streams, authenticated []*inboundStream
 	for range 20_000 {
 		switch n := r.IntN(10); {
 		case n < 5:
 			streams = append(streams, limit.admit(fakeConn{host: byte(r.IntN(5))}, 1+r.IntN(10)))
 		case n < 8 && len(streams) > 0:
-			if one := streams[r.IntN(len(streams))]; !one.safe && one.bytes < 30 {
-				one.grow(r.IntN(10))
+			if stream := streams[r.IntN(len(streams))]; !stream.authenticated && stream.reserved < 30 {
+				stream.grow(r.IntN(10))
 			}
 		case n < 9 && len(streams) > 0:
-			if one := streams[r.IntN(len(streams))]; !one.gone && len(safe) < 2 && one.bytes < 30 {
-				one.trust()
-				safe = append(safe, one)
+			if stream := streams[r.IntN(len(streams))]; !stream.closed && len(authenticated) < 2 && stream.reserved < 30 {
+				stream.markAuthenticated()
+				authenticated = append(authenticated, stream)
 			}
-		case len(safe) > 0:
-			safe[0].Close()
-			safe = safe[1:]
+		case len(authenticated) > 0:
+			authenticated[0].Close()
+			authenticated = authenticated[1:]
 		}
-		taken := 0
+		used := 0
 		for _, s := range limit.streams {
-			taken += s.bytes
+			used += s.reserved
 		}
-		if taken != limit.taken || taken > limit.bytes {
-			t.Fatalf("%d bytes are taken, %d are counted, %d allowed", taken, limit.taken, limit.bytes)
+		if used != limit.used || used > limit.capacity {
+			t.Fatalf("streams reserve %d bytes, limiter counts %d, capacity is %d", used, limit.used, limit.capacity)
 		}
-		if slices.ContainsFunc(safe, func(s *incomingStream) bool { return s.gone }) {
-			t.Fatal("a stream that has shown a key was closed")
+		if slices.ContainsFunc(authenticated, func(s *inboundStream) bool { return s.closed }) {
+			t.Fatal("an authenticated stream was evicted")
 		}
 	}
 }

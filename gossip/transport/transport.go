@@ -12,175 +12,177 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// sealed is a way to the other members on which all is encrypted. Only what opens, and does no harm there, gets to
-// memberlist.
+// Transport is a memberlist transport that encrypts all traffic, and delivers only authenticated, well-formed messages.
 type Transport struct {
 	memberlist.NodeAwareTransport
-	cipher  *Cipher
-	refused func(from net.Addr, why error) // told of what does not get to memberlist; it returns at once
+	cipher   *Cipher
+	onReject func(from net.Addr, err error)
 
 	packets chan *memberlist.Packet
 	streams chan net.Conn
-	limit   *streamLimit
-	// exchanges has an element for each full exchange that memberlist answers: its answer has all members.
-	exchanges chan struct{}
-	stop      sync.Once
-	stopped   chan struct{} // closed when memberlist takes no more
-	ended     chan struct{} // closed when the inner transport has ended
-	workers   sync.WaitGroup
+	limiter *streamLimiter
+	// pushPulls is a semaphore for inbound push/pulls, whose responses contain all members.
+	pushPulls    chan struct{}
+	stopOnce     sync.Once
+	stopping     chan struct{} // closed when Shutdown starts
+	innerStopped chan struct{} // closed when the inner transport has shut down
+	workers      sync.WaitGroup
 }
 
 const (
-	// maxStream is how long the message of a stream may be: a full exchange of 10,000 members whose names have 250
-	// bytes. Of 1,000 members it has 150 KB.
+	// MaxStreamMessageSize limits a stream message, in bytes. It fits a push/pull of 10,000 members with 250-byte
+	// names. A typical push/pull of 1,000 members is 150 KB.
 	MaxStreamMessageSize = 4 << 20
-	// maxIncoming is what all streams may take that others have opened, streamCost what each takes beside its message.
-	maxIncoming = 16 << 20
-	streamCost  = 16 << 10
-	// smallMessage is the size in bytes up to which streamCost covers the message, so that an admitted request never
-	// waits for capacity again.
-	smallMessage = 1 << 10
-	// maxExchanges is how many full exchanges are answered at once.
-	maxExchanges = 8
-	// incomingTime is how long a stream may take to show its whole message.
-	incomingTime = 2 * time.Second
+	// maxInboundBytes is the budget for all inbound streams. streamCost estimates the goroutine and buffers of one
+	// stream.
+	maxInboundBytes = 16 << 20
+	streamCost      = 16 << 10
+	// smallMessageSize is the size in bytes up to which streamCost covers the message, so that an admitted request
+	// never waits for capacity again.
+	smallMessageSize = 1 << 10
+	// maxPushPulls limits concurrent inbound push/pulls.
+	maxPushPulls = 8
+	// readTimeout limits the time for an inbound stream to deliver its message.
+	readTimeout = 2 * time.Second
 )
 
-// New wraps a transport. It encrypts what is sent, and passes on only what opens and looks right. It starts
-// goroutines, which Shutdown ends.
-func New(inner memberlist.NodeAwareTransport, cipher *Cipher, refused func(net.Addr, error)) *Transport {
+// New wraps inner and starts receiving until Shutdown. onReject is called for each rejected message, possibly
+// concurrently, and must not block.
+func New(inner memberlist.NodeAwareTransport, cipher *Cipher, onReject func(net.Addr, error)) *Transport {
 	t := &Transport{
-		NodeAwareTransport: inner, cipher: cipher, refused: refused,
+		NodeAwareTransport: inner, cipher: cipher, onReject: onReject,
 		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn),
-		limit: newStreamLimit(maxIncoming, 4*streamCost), exchanges: make(chan struct{}, maxExchanges), stopped: make(chan struct{}),
-		ended: make(chan struct{}),
+		limiter: newStreamLimiter(maxInboundBytes, 4*streamCost), pushPulls: make(chan struct{}, maxPushPulls), stopping: make(chan struct{}),
+		innerStopped: make(chan struct{}),
 	}
-	t.workers.Go(t.takePackets)
-	t.workers.Go(t.takeStreams)
+	t.workers.Go(t.receivePackets)
+	t.workers.Go(t.acceptStreams)
 	return t
 }
 
+// PacketCh returns the decrypted, validated packets.
 func (t *Transport) PacketCh() <-chan *memberlist.Packet { return t.packets }
-func (t *Transport) StreamCh() <-chan net.Conn           { return t.streams }
 
-// Shutdown closes the streams that others have opened, then the inner transport. Until that has ended it goes on taking
-// what comes, as the inner transport may wait for that.
+// StreamCh returns the inbound streams whose request has been validated.
+func (t *Transport) StreamCh() <-chan net.Conn { return t.streams }
+
+// Shutdown closes the inbound streams and the inner transport. It keeps draining the inner transport's channels
+// meanwhile, because its listeners may be blocked on them.
 func (t *Transport) Shutdown() error {
 	var err error
-	t.stop.Do(func() {
-		close(t.stopped)
-		t.limit.close()
+	t.stopOnce.Do(func() {
+		close(t.stopping)
+		t.limiter.close()
 		err = t.NodeAwareTransport.Shutdown()
-		close(t.ended)
+		close(t.innerStopped)
 	})
 	t.workers.Wait()
 	return err
 }
 
-func (t *Transport) takePackets() {
+func (t *Transport) receivePackets() {
 	for {
 		select {
 		case packet := <-t.NodeAwareTransport.PacketCh():
-			var text []byte
-			err := errStrange
-			if len(packet.Buf) <= maxPacket {
-				text, err = t.cipher.Open(KindPacket, packet.Buf)
+			var data []byte
+			err := errMalformed
+			if len(packet.Buf) <= maxPacketSize {
+				data, err = t.cipher.Open(KindPacket, packet.Buf)
 			}
 			if err == nil {
-				err = checkPacket(text)
+				err = checkPacket(data)
 			}
 			if err != nil {
-				t.refused(packet.From, err)
+				t.onReject(packet.From, err)
 				continue
 			}
 			select {
-			case t.packets <- &memberlist.Packet{Buf: text, From: packet.From, Timestamp: packet.Timestamp}:
-			case <-t.stopped:
+			case t.packets <- &memberlist.Packet{Buf: data, From: packet.From, Timestamp: packet.Timestamp}:
+			case <-t.stopping:
 			}
-		case <-t.ended:
+		case <-t.innerStopped:
 			return
 		}
 	}
 }
 
-func (t *Transport) takeStreams() {
+func (t *Transport) acceptStreams() {
 	for {
 		select {
 		case conn := <-t.NodeAwareTransport.StreamCh():
-			if stream := t.limit.admit(conn, streamCost); stream != nil {
-				t.workers.Go(func() { t.receive(stream) })
+			if stream := t.limiter.admit(conn, streamCost); stream != nil {
+				t.workers.Go(func() { t.handleStream(stream) })
 			}
-		case <-t.ended:
+		case <-t.innerStopped:
 			return
 		}
 	}
 }
 
-// receive reads the message of a stream that another has opened, and hands both to memberlist.
-func (t *Transport) receive(stream *incomingStream) {
-	text, err := t.readFirst(stream)
+// handleStream reads and validates the request of an inbound stream, and passes the stream to memberlist.
+func (t *Transport) handleStream(stream *inboundStream) {
+	data, err := t.readRequest(stream)
 	if err == nil {
-		conn := &sealedConn{Conn: stream, transport: t, text: text, last: true}
-		if text[0] == typeExchange {
+		conn := &encryptedConn{Conn: stream, transport: t, unread: data, received: true}
+		if data[0] == pushPullMsg {
 			select {
-			case t.exchanges <- struct{}{}:
-				conn.closed = sync.OnceFunc(func() { <-t.exchanges })
-			case <-t.stopped:
+			case t.pushPulls <- struct{}{}:
+				conn.onClose = sync.OnceFunc(func() { <-t.pushPulls })
+			case <-t.stopping:
 			}
 		}
 		select {
 		case t.streams <- conn:
 			return
-		case <-t.stopped:
+		case <-t.stopping:
 			conn.Close()
 		}
 	}
-	t.reportRefused(stream.RemoteAddr(), err)
+	t.reportRejected(stream.RemoteAddr(), err)
 	stream.Close()
 }
 
-// reportRefused tells of a stream's message that was refused, not of a stream that ended before one had come.
-func (t *Transport) reportRefused(from net.Addr, err error) {
-	var network net.Error
-	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) && !errors.As(err, &network) {
-		t.refused(from, err)
+// reportRejected calls onReject unless err is nil, an EOF or a network error.
+func (t *Transport) reportRejected(from net.Addr, err error) {
+	var netErr net.Error
+	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) && !errors.As(err, &netErr) {
+		t.onReject(from, err)
 	}
 }
 
-// readFirst reads the first message of a stream that another has opened. Who has a key keeps the stream from then on;
-// who has a wrong one, or another label, is told so.
-func (t *Transport) readFirst(stream *incomingStream) ([]byte, error) {
-	if err := stream.SetDeadline(time.Now().Add(incomingTime)); err != nil {
+// readRequest reads, authenticates and validates the message of an inbound stream.
+func (t *Transport) readRequest(stream *inboundStream) ([]byte, error) {
+	if err := stream.SetDeadline(time.Now().Add(readTimeout)); err != nil {
 		return nil, err
 	}
-	text, err := t.read(stream, stream.grow)
+	data, err := t.readMessage(stream, stream.grow)
 	if errors.Is(err, ErrWrongKey) || errors.Is(err, ErrWrongLabel) {
-		// So that the other side can say what is wrong. It need not arrive.
-		_, _ = stream.Write(frame(t.cipher.header(kindRejection, headerSize)))
+		// Best effort: this lets the peer report the mismatch.
+		_, _ = stream.Write(encodeFrame(t.cipher.newHeader(kindRejection, headerSize)))
 	}
 	if err != nil {
 		return nil, err
 	}
-	stream.trust()
-	return text, checkStream(text)
+	stream.markAuthenticated()
+	return data, checkStream(data)
 }
 
-// frame puts a message's length before it, in 4 bytes.
-func frame(message []byte) []byte {
+// encodeFrame prefixes a message with its 4-byte big-endian length.
+func encodeFrame(message []byte) []byte {
 	return append(binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(message)), uint32(len(message))), message...)
 }
 
-// read reads and opens the next message of a stream, if there is room for it.
-func (t *Transport) read(stream io.Reader, room func(bytes int) bool) ([]byte, error) {
+// readMessage reads and decrypts one frame. It calls reserve before it buffers a large message.
+func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) ([]byte, error) {
 	var length [4]byte
 	if _, err := io.ReadFull(stream, length[:]); err != nil {
 		return nil, err
 	}
 	size := binary.BigEndian.Uint32(length[:])
 	if size > MaxStreamMessageSize {
-		return nil, errNotSealed
+		return nil, errUnknownFormat
 	}
-	if size > smallMessage && !room(2*int(size)) { // sealed and opened
+	if size > smallMessageSize && !reserve(2*int(size)) { // ciphertext and plaintext
 		return nil, net.ErrClosed
 	}
 	// The buffer grows with the bytes received, not with the untrusted length prefix.
@@ -194,46 +196,50 @@ func (t *Transport) read(stream io.Reader, room func(bytes int) bool) ([]byte, e
 	return t.cipher.Open(KindStream, message)
 }
 
+// WriteTo encrypts and sends a packet.
 func (t *Transport) WriteTo(data []byte, address string) (time.Time, error) {
 	return t.WriteToAddress(data, memberlist.Address{Addr: address})
 }
 
+// WriteToAddress encrypts and sends a packet.
 func (t *Transport) WriteToAddress(data []byte, a memberlist.Address) (time.Time, error) {
 	return t.NodeAwareTransport.WriteToAddress(t.cipher.Seal(KindPacket, data), a)
 }
 
+// DialTimeout opens an encrypted stream.
 func (t *Transport) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(memberlist.Address{Addr: address}, timeout)
 }
 
+// DialAddressTimeout opens an encrypted stream.
 func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	conn, err := t.NodeAwareTransport.DialAddressTimeout(a, timeout)
 	if err != nil {
 		return nil, err
 	}
-	return &sealedConn{Conn: conn, transport: t}, nil
+	return &encryptedConn{Conn: conn, transport: t}, nil
 }
 
-// A sealedConn carries a message each way: memberlist writes each by one Write, and asks only once.
-type sealedConn struct {
+// encryptedConn carries one message in each direction. memberlist sends each message with a single Write.
+type encryptedConn struct {
 	net.Conn
 	transport *Transport
-	text      []byte // that has come and was not read yet
-	last      bool   // no more messages are taken
-	closed    func() // called by Close; may be nil
+	unread    []byte // plaintext not yet returned by Read
+	received  bool   // whether the inbound message has been received
+	onClose   func() // optional
 }
 
-func (c *sealedConn) Close() error {
-	if c.closed != nil {
-		c.closed()
+func (c *encryptedConn) Close() error {
+	if c.onClose != nil {
+		c.onClose()
 	}
 	return c.Conn.Close()
 }
 
-func (c *sealedConn) Write(data []byte) (int, error) {
-	message := frame(c.transport.cipher.Seal(KindStream, data))
+func (c *encryptedConn) Write(data []byte) (int, error) {
+	message := encodeFrame(c.transport.cipher.Seal(KindStream, data))
 	if len(message)-4 > MaxStreamMessageSize {
-		return 0, fmt.Errorf("a message of %d bytes, %d can be sent", len(data), MaxStreamMessageSize-Overhead)
+		return 0, fmt.Errorf("message of %d bytes exceeds the limit of %d", len(data), MaxStreamMessageSize-Overhead)
 	}
 	if _, err := c.Conn.Write(message); err != nil {
 		return 0, err
@@ -241,23 +247,23 @@ func (c *sealedConn) Write(data []byte) (int, error) {
 	return len(data), nil
 }
 
-func (c *sealedConn) Read(data []byte) (int, error) {
-	if len(c.text) == 0 {
-		if c.last {
+func (c *encryptedConn) Read(data []byte) (int, error) {
+	if len(c.unread) == 0 {
+		if c.received {
 			return 0, io.EOF
 		}
-		c.last = true
-		text, err := c.transport.read(c.Conn, func(int) bool { return true })
+		c.received = true
+		plaintext, err := c.transport.readMessage(c.Conn, func(int) bool { return true })
 		if err == nil {
-			err = checkStream(text)
+			err = checkStream(plaintext)
 		}
 		if err != nil {
-			c.transport.reportRefused(c.RemoteAddr(), err)
+			c.transport.reportRejected(c.RemoteAddr(), err)
 			return 0, err
 		}
-		c.text = text
+		c.unread = plaintext
 	}
-	n := copy(data, c.text)
-	c.text = c.text[n:]
+	n := copy(data, c.unread)
+	c.unread = c.unread[n:]
 	return n, nil
 }

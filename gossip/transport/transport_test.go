@@ -46,7 +46,7 @@ func TestBurstFromManyHostsIsNotEvicted(t *testing.T) {
 				conn := listener.connect(host)
 				defer conn.Close()
 				time.Sleep(10 * time.Millisecond)
-				_, _ = conn.Write(frame(e.Seal(KindStream, aPing)))
+				_, _ = conn.Write(encodeFrame(e.Seal(KindStream, pingMessage)))
 			}()
 		}
 		for received := range hosts {
@@ -72,12 +72,12 @@ func TestIdleStreamsFromManyHostsAreEvicted(t *testing.T) {
 		for host := range backlog {
 			listener.connect(host)
 		}
-		if _, err := listener.connect(backlog).Write(frame(e.Seal(KindStream, aPing))); err != nil {
+		if _, err := listener.connect(backlog).Write(encodeFrame(e.Seal(KindStream, pingMessage))); err != nil {
 			t.Fatal(err)
 		}
 		(<-server.StreamCh()).Close()
-		if delay := time.Since(start); delay >= incomingTime {
-			t.Errorf("the request was delayed by %v of fake time, want less than %v", delay, incomingTime)
+		if delay := time.Since(start); delay >= readTimeout {
+			t.Errorf("the request was delayed by %v of fake time, want less than %v", delay, readTimeout)
 		}
 	})
 }

@@ -1,0 +1,143 @@
+package gossip
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"strings"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+	"go.uber.org/zap"
+	"k8s.io/apimachinery/pkg/util/validation"
+
+	"github.com/unstale/unstale/gossip/transport"
+)
+
+// enqueueTask schedules f to run outside memberlist's lock. It never blocks, and drops f if the queue is full.
+func (c *Cluster) enqueueTask(f func()) {
+	select {
+	case c.tasks <- f:
+	default:
+		c.stats.dropped.Add(1)
+	}
+}
+
+// runTasks runs queued tasks until stop is closed and the queue is empty.
+func (c *Cluster) runTasks(stop <-chan struct{}) {
+	for {
+		select {
+		case f := <-c.tasks:
+			f()
+		case <-stop:
+			for {
+				select {
+				case f := <-c.tasks:
+					f()
+				default:
+					return
+				}
+			}
+		}
+	}
+}
+
+// eventDelegate implements memberlist.EventDelegate. memberlist calls it under its lock, so it must not block. A
+// suspicion timer can call it after shutdown.
+type eventDelegate Cluster
+
+func (e *eventDelegate) NotifyJoin(n *memberlist.Node) {
+	m := (*Cluster)(e).toMember(n)
+	e.cache.addMember(&m)
+}
+func (e *eventDelegate) NotifyUpdate(n *memberlist.Node) {
+	m := (*Cluster)(e).toMember(n)
+	e.cache.updateMember(&m)
+}
+
+func (e *eventDelegate) NotifyLeave(n *memberlist.Node) {
+	// The local member stays in the cache while it leaves.
+	if n.Name != e.config.Name {
+		e.cache.removeMember(n.Name, time.Now())
+	}
+}
+
+// toMember converts a memberlist node. A member with invalid metadata is live but not eligible.
+func (c *Cluster) toMember(n *memberlist.Node) Member {
+	ip, _ := netip.AddrFromSlice(n.Addr)
+	m := Member{Name: n.Name, Address: netip.AddrPortFrom(ip.Unmap(), n.Port)}
+	var err error
+	if m.Metadata, err = decodeMetadata(n.Meta); err != nil {
+		c.enqueueTask(func() {
+			if c.problems.allowLog("metadata "+m.Name, warnInterval) {
+				c.log.Warn("failed to decode member metadata; treating the member as live but not eligible",
+					zap.String("member", m.Name), zap.Stringer("address", m.Address), zap.Error(err))
+			}
+		})
+	}
+	return m
+}
+
+// recordRejected counts and logs a message that the transport rejected.
+func (c *Cluster) recordRejected(from net.Addr, err error) {
+	c.enqueueTask(func() {
+		switch {
+		case errors.Is(err, transport.ErrWrongKey):
+			c.problems.record(WrongKey, from.String())
+		case errors.Is(err, transport.ErrWrongLabel):
+			c.problems.record(WrongLabel, from.String())
+		default:
+			c.stats.invalid.Add(1)
+			if c.problems.allowLog("refused", logInterval) {
+				c.log.Info("rejected invalid gossip message", zap.Stringer("from", from), zap.Error(err))
+			}
+		}
+	})
+}
+
+// maxKnownMembers limits live plus departed members, because a key holder can forge members. It is four times
+// Kubernetes' limit of 5,000 nodes.
+const maxKnownMembers = 20_000
+
+// maxNameDots limits the dots in a member name, because consumers track each shorter form of the name.
+const maxNameDots = 16
+
+// aliveDelegate implements memberlist.AliveDelegate.
+type aliveDelegate Cluster
+
+// NotifyAlive rejects members with an invalid name or protocol version, and new members beyond maxKnownMembers.
+func (n *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
+	// A single incompatible member would make every push/pull fail memberlist's protocol check.
+	if v := uint8(memberlist.ProtocolVersion2Compatible); member.PMin > v || member.PMax < v || member.PCur != v ||
+		member.DMin != 0 || member.DCur != 0 {
+		return errors.New("incompatible protocol version")
+	}
+	// memberlist calls this under its lock for every alive message, before it discards duplicates. Validating known
+	// names again would cost about as much as decoding the message.
+	if _, known := n.cache.lastAddress(member.Name); known {
+		return nil
+	}
+	if len(validation.IsDNS1123Subdomain(member.Name)) > 0 || strings.Count(member.Name, ".") > maxNameDots {
+		return fmt.Errorf("%.50q is not a valid node name", member.Name)
+	}
+	if n.cache.knownCount() >= maxKnownMembers {
+		return fmt.Errorf("reached the limit of %d distinct members in 24 hours", maxKnownMembers)
+	}
+	return nil
+}
+
+// conflictDelegate implements memberlist.ConflictDelegate, which is called when two addresses claim one name.
+type conflictDelegate Cluster
+
+func (c *conflictDelegate) NotifyConflict(existing, other *memberlist.Node) {
+	cluster := (*Cluster)(c)
+	current, claimant := cluster.toMember(existing), cluster.toMember(other)
+	if current.Name == c.config.Name {
+		c.lastConflict.Store(time.Now().UnixNano())
+	}
+	cluster.enqueueTask(func() {
+		c.problems.record(NameConflict, current.Name, zap.Stringer("address", current.Address),
+			zap.Stringer("otherAddress", claimant.Address))
+	})
+}
