@@ -10,7 +10,6 @@ import (
 
 	"github.com/hashicorp/memberlist"
 	"go.uber.org/zap"
-	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/gossip/transport"
 )
@@ -113,18 +112,34 @@ func (n *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
 		member.DMin != 0 || member.DCur != 0 {
 		return errors.New("incompatible protocol version")
 	}
-	// memberlist calls this under its lock for every alive message, before it discards duplicates. Validating known
-	// names again would cost about as much as decoding the message.
-	if _, known := n.cache.lastAddress(member.Name); known {
-		return nil
-	}
-	if len(validation.IsDNS1123Subdomain(member.Name)) > 0 || strings.Count(member.Name, ".") > maxNameDots {
+	if !isValidName(member.Name) {
 		return fmt.Errorf("%.50q is not a valid node name", member.Name)
 	}
 	if n.cache.knownCount() >= maxKnownMembers {
-		return fmt.Errorf("reached the limit of %d distinct members in 24 hours", maxKnownMembers)
+		if _, known := n.cache.lastAddress(member.Name); !known {
+			return fmt.Errorf("reached the limit of %d distinct members in 24 hours", maxKnownMembers)
+		}
 	}
 	return nil
+}
+
+// isValidName reports whether name is a DNS-1123 subdomain with at most maxNameDots dots. It avoids apimachinery's
+// regexp, which took 7% of the CPU time of a cold start: memberlist calls NotifyAlive even for duplicate messages.
+func isValidName(name string) bool {
+	if len(name) > maxNameLength || strings.Count(name, ".") > maxNameDots {
+		return false
+	}
+	for label := range strings.SplitSeq(name, ".") {
+		if label == "" || label[0] == '-' || label[len(label)-1] == '-' {
+			return false
+		}
+		for _, c := range []byte(label) {
+			if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // conflictDelegate implements memberlist.ConflictDelegate, which is called when two addresses claim one name.

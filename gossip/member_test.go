@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+
+	"k8s.io/apimachinery/pkg/util/validation"
 )
 
 func TestMetadata(t *testing.T) {
@@ -69,6 +71,21 @@ func FuzzDecodeMetadata(f *testing.F) {
 		m.Version = m.Version[:min(len(m.Version), MaxMetadata-metadataFixed)]
 		if err != nil || again != m {
 			t.Errorf("%+v became %+v, %v", m, again, err)
+		}
+	})
+}
+
+func FuzzIsValidName(f *testing.F) {
+	for _, name := range []string{
+		"", "a", "ip-10-9.z", "A", "a_b", "-a", "a-.b", "a..b", "a.", "ö", "a\n",
+		strings.Repeat("a", 253), strings.Repeat("a", 254), "a" + strings.Repeat(".a", 16), "a" + strings.Repeat(".a", 17),
+	} {
+		f.Add(name)
+	}
+	f.Fuzz(func(t *testing.T, name string) {
+		want := len(validation.IsDNS1123Subdomain(name)) == 0 && strings.Count(name, ".") <= maxNameDots
+		if got := isValidName(name); got != want {
+			t.Errorf("isValidName(%q) = %t, want %t", name, got, want)
 		}
 	})
 }
