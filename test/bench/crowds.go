@@ -83,7 +83,11 @@ func (b crowdBenchmark) run(ctx context.Context, s *session) error {
 }
 
 func (b crowdBenchmark) once(ctx context.Context, s *session, beside int, ours, theirs *[]burst) (err error) {
-	c, err := s.gather(ctx, s.agents, crowdConfig)
+	probeSlowdown := noFailureSlowdown
+	if b.ownerDies {
+		probeSlowdown = labSlower(s.agents)
+	}
+	c, err := s.gather(ctx, s.agents, probeSlowdown, crowdConfig)
 	if err != nil {
 		return err
 	}

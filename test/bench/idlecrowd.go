@@ -41,7 +41,7 @@ func writeCount(m measurement) float64 { return float64(writes(m.requests)) }
 
 // idleCrowd measures n agents, then n candidates, on the same control plane.
 func (s *session) idleCrowd(ctx context.Context, n int) (ours, theirs []measurement, err error) {
-	c, err := s.gather(ctx, n, fmt.Sprintf("report: {name: %s}\nsweepInterval: %s", labReport, crowdIdleInterval))
+	c, err := s.gather(ctx, n, labSlower(n), fmt.Sprintf("report: {name: %s}\nsweepInterval: %s", labReport, crowdIdleInterval))
 	if err != nil {
 		return nil, nil, err
 	}

@@ -26,6 +26,13 @@ const (
 	labStartLimit = 10 * time.Minute
 	labProgress   = 10 * time.Second
 	labReport     = "unstale" // the SweepReport
+	// labBytesPerAgent sets the soft memory limit. With 1,000 members, an agent's live heap is 2 to 3 MB.
+	labBytesPerAgent = 8 << 20
+	// noFailureSlowdown is the probe slowdown for scenarios in which no agent crashes. A cold start saturates the shared
+	// CPUs, so probes time out, and the false suspicions and their refutations prolong the overload.
+	noFailureSlowdown = 120
+	// labMaxInFlight allows 32,000 packets per second at a 1 ms delay, twice the peak gossip rate of 1,000 members.
+	labMaxInFlight = 32
 )
 
 // labSlower is how many times less often than usual n members probe one another, so that they fit on two CPUs.
@@ -53,10 +60,11 @@ type crowd struct {
 }
 
 // gather starts a control plane and an agent for each of n Nodes, and waits until all have published their keys.
-func (s *session) gather(ctx context.Context, n int, config string) (c *crowd, err error) {
+func (s *session) gather(ctx context.Context, n, probeSlowdown int, config string) (c *crowd, err error) {
 	c = &crowd{session: s, nodes: nodeNames(n), config: config}
 	// A thousand agents' memory, looked through as often as usual, would take a good part of the CPUs from them.
 	debug.SetGCPercent(400)
+	debug.SetMemoryLimit(max(int64(n), 1000) * labBytesPerAgent)
 	if c.cluster, c.log, err = s.startAudited(ctx); err != nil {
 		return nil, err
 	}
@@ -81,7 +89,7 @@ func (s *session) gather(ctx context.Context, n int, config string) (c *crowd, e
 	}
 	c.Lab, err = lab.New(lab.Options{
 		API: c.server.Config(), Folder: folder, Config: config,
-		Network: &network.Network{Delay: time.Millisecond, Slower: labSlower(n)},
+		Network: &network.Network{Delay: time.Millisecond, Slower: probeSlowdown, MaxInFlight: labMaxInFlight},
 	})
 	if err != nil {
 		return nil, err

@@ -25,6 +25,9 @@ func (l *Lab) Report() Report {
 		Scripted: []string{"the nodes: no kubelet and no pod runs on them"},
 	}
 	n := l.options.Network
+	if n.MaxInFlight > 0 {
+		r.Scripted = append(r.Scripted, fmt.Sprintf("at most %d gossip packets are in transit at once", n.MaxInFlight))
+	}
 	if n.Slower > 1 {
 		r.Scripted = append(r.Scripted, fmt.Sprintf("members probe one another %d times less often than usual",
 			n.Slower))

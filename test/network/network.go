@@ -10,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,6 +28,11 @@ type Network struct {
 	Loss float64
 	// Slower has memberlist probe so many times less often, for more members than one machine can carry. 0 is 1.
 	Slower int
+	// MaxInFlight limits the packets in transit in the whole network; further senders block. 0 means no limit. It slows
+	// gossip down to the available CPU. Otherwise, 1,000 members can starve other goroutines for tens of seconds.
+	MaxInFlight int
+
+	inFlight chan struct{} // semaphore for MaxInFlight; created with the first host
 
 	sent atomic.Int64 // bytes
 
@@ -77,6 +83,7 @@ func (n *Network) Transport(config *memberlist.Config) (memberlist.NodeAwareTran
 	}
 	if n.hosts == nil {
 		n.hosts, n.ended = make(map[netip.AddrPort]*host), make(map[netip.AddrPort]string)
+		n.inFlight = make(chan struct{}, n.MaxInFlight)
 	}
 	n.hosts[h.address] = h
 	delete(n.ended, h.address)
@@ -185,7 +192,17 @@ func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, err
 		return now, nil
 	}
 	packet := &memberlist.Packet{Buf: bytes.Clone(data), From: net.UDPAddrFromAddrPort(h.address)}
+	limited := h.network.MaxInFlight > 0
+	if limited {
+		h.network.inFlight <- struct{}{}
+	}
 	time.AfterFunc(h.delay(), func() {
+		if limited {
+			defer func() {
+				runtime.Gosched() // hold the slot while other goroutines wait for the CPU
+				<-h.network.inFlight
+			}()
+		}
 		if to, _ := h.reach(address); to != nil {
 			packet.Timestamp = time.Now()
 			select {
