@@ -44,7 +44,7 @@ TEST_ENV = GOGC=300 $(BINARIES) UNSTALE_HELM="$$(test/tool.sh helm)"
 KERNEL_TAGS := $(shell test/preflight.sh root 2>/dev/null && echo -tags=grpcnotrace,kernel)
 KERNEL_TOOLS = ip ipset iptables containerd
 RACE = -race
-RACE_PACKAGES = agent agent/kernel agent/web dataplane/cri dataplane/scrub gossip gossip/transport status status/noderecovery
+RACE_PACKAGES = agent agent/kernel agent/server dataplane/cri dataplane/scrub gossip gossip/transport status status/noderecovery
 # -count=1 disables the test cache, which misses files that only a subprocess reads, such as the chart's templates.
 TEST_FLAGS = -count=1 -timeout 25m $(KERNEL_TAGS) $(ARGS)
 space := $(subst ,, )

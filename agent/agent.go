@@ -16,7 +16,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kubeapi"
@@ -55,10 +55,10 @@ type Agent struct {
 	options Options
 	log     *zap.Logger
 	client  *kubeapi.Client
-	access  *web.Access
+	access  *server.Access
 
 	metrics   *metrics
-	decisions *web.Decisions
+	decisions *server.Decisions
 	events    *recorder
 	lost      kernel.LostAddresses
 	started   time.Time
@@ -108,7 +108,7 @@ func New(options Options) (*Agent, error) {
 	log := options.Log.With(zap.String("node", options.Node))
 	return &Agent{
 		options: options, log: log, client: client, config: c, phase: "starting",
-		access: web.NewAccess(reviews, log.Named("http")), metrics: metrics, decisions: web.NewDecisions(options.Node),
+		access: server.NewAccess(reviews, log.Named("http")), metrics: metrics, decisions: server.NewDecisions(options.Node),
 		events: newRecorder(client, options.Node, log.Named("events")), started: time.Now(),
 	}, nil
 }
@@ -119,7 +119,7 @@ func New(options Options) (*Agent, error) {
 func (a *Agent) Run(ctx context.Context) error {
 	failed := make(chan error, 1)
 	var running parts
-	servers, err := web.Listen(web.Options{
+	servers, err := server.Listen(server.Options{
 		HTTP: a.config.HTTP, View: a.view(), Metrics: a.metrics.handler(), Access: a.access, Log: a.log.Named("http"),
 	})
 	if err != nil {
@@ -242,22 +242,22 @@ func (a *Agent) setPhase(phase string) {
 }
 
 // conditions are what readiness is made of.
-func (a *Agent) conditions() []web.Condition {
+func (a *Agent) conditions() []server.Condition {
 	a.mu.Lock()
 	phase, refused := a.phase, a.refused
 	a.mu.Unlock()
-	conditions := []web.Condition{{Name: "started", OK: phase == "", Message: phase}}
+	conditions := []server.Condition{{Name: "started", OK: phase == "", Message: phase}}
 	if phase == "" {
 		conditions = append(conditions, a.health.condition())
 	}
 	if a.options.LogFailed != nil {
 		if err := a.options.LogFailed(); err != nil {
 			conditions = append(conditions,
-				web.Condition{Name: "log", Message: "cannot be written, so nothing is removed: " + err.Error()})
+				server.Condition{Name: "log", Message: "cannot be written, so nothing is removed: " + err.Error()})
 		}
 	}
 	if refused != nil { // said, but no reason to be taken for dead: the earlier configuration works
-		conditions = append(conditions, web.Condition{Name: web.RefusedConfiguration, OK: true,
+		conditions = append(conditions, server.Condition{Name: server.RefusedConfiguration, OK: true,
 			Message: "the earlier one is in use: " + refused.Error()})
 	}
 	return conditions

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
@@ -49,7 +49,7 @@ func TestReadinessWithoutALog(t *testing.T) {
 	m := s.member(s.node())
 	m.start(func(o *Options) { o.LogFailed = func() error { return errors.New("no space left on device") } })
 	s.awaitMembers(1)
-	want := web.Condition{Name: "log", Message: "cannot be written, so nothing is removed: no space left on device"}
+	want := server.Condition{Name: "log", Message: "cannot be written, so nothing is removed: no space left on device"}
 	if got := m.agent.conditions(); !slices.Contains(got, want) {
 		t.Errorf("conditions %+v", got)
 	}

@@ -8,7 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 )
 
@@ -89,10 +89,10 @@ func (h *health) change(able bool, why string) {
 }
 
 // condition is for readiness.
-func (h *health) condition() web.Condition {
+func (h *health) condition() server.Condition {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return web.Condition{Name: "api-server", OK: h.able, Message: h.why}
+	return server.Condition{Name: "api-server", OK: h.able, Message: h.why}
 }
 
 // run asks whether the API server answers: once after each pass that read nothing, and again and again while it does

@@ -372,7 +372,7 @@ func (h *history) startOwner() {
 		Name: "history", Resource: schema.GroupVersionResource{Group: "example.com", Version: "v1",
 			Resource: "widgets"}, Namespace: "ns", Names: []string{"shared"},
 		Paths: []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}}, Mode: status.Enforce,
-		Grace: historyGrace, MaxRemovals: 50, Trusted: h.trusted,
+		GracePeriod: historyGrace, MaxRemovals: 50, Trusted: h.trusted,
 	}
 	evidence := newEvidence(status.NewNodes(client), o.members)
 	ctx, cancel := context.WithCancel(context.Background())

@@ -20,7 +20,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
@@ -228,7 +228,7 @@ func (k *kernelScene) awaitJournal(numbers ...byte) {
 func (k *kernelScene) awaitDecision(target string, n byte, reason dataplane.Reason) {
 	k.scene.Helper()
 	apiserver.Eventually(k.scene.T, "a decision", func() error {
-		all := k.agent.decisions.Find(web.Query{Target: target, Key: k.address(n).String(), Limit: 1000})
+		all := k.agent.decisions.Find(server.Query{Target: target, Key: k.address(n).String(), Limit: 1000})
 		for _, d := range all {
 			if string(d.Reason) == string(reason) {
 				return nil

@@ -13,7 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/test/apiserver"
 )
@@ -188,7 +188,7 @@ func TestANewOwnerTrustsOnlyWhatItSaw(t *testing.T) {
 	first.proxy.SetFault(apiserver.On(s.class("PATCH")+"/status", &apiserver.Fault{Hang: true}))
 	s.write("gone")
 	apiserver.Eventually(t, "the first owner has waited nearly all of the grace", func() error {
-		seen := first.agent.decisions.Find(web.Query{Key: "gone", Limit: 1000}) // newest first
+		seen := first.agent.decisions.Find(server.Query{Key: "gone", Limit: 1000}) // newest first
 		if len(seen) == 0 || time.Since(seen[len(seen)-1].Time) < grace*2/3 {
 			return fmt.Errorf("it decided %v", seen)
 		}

@@ -135,7 +135,7 @@ func (r *recovery) look(ctx context.Context, working *noderecovery.Recovery) {
 }
 
 func didSomething(report *status.TargetReport) bool {
-	for f := range report.All() {
+	for f := range report.Findings() {
 		if f.Done {
 			return true
 		}

@@ -23,7 +23,7 @@ import (
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kubeapi"
@@ -164,7 +164,7 @@ func (w *reportWorld) start(node string, off time.Duration) {
 	a := &Agent{
 		options: Options{Node: node, clearTimeout: defaultClearTimeout, ownerTimeout: defaultOwnerTimeout},
 		log:     zap.NewNop(), client: client, config: c, generation: 1,
-		metrics: newMetrics("test"), decisions: web.NewDecisions(node), events: newRecorder(client, node, zap.NewNop()),
+		metrics: newMetrics("test"), decisions: server.NewDecisions(node), events: newRecorder(client, node, zap.NewNop()),
 	}
 	a.cluster, err = gossip.New(gossip.Config{
 		Name: node, Label: "world", Role: gossip.Agent, BindAddress: fmt.Sprintf("10.0.%d.%d", w.started/250,

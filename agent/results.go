@@ -12,7 +12,7 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
@@ -25,8 +25,8 @@ type results struct {
 	log   *zap.Logger
 
 	mu     sync.Mutex
-	said   map[string]said          // by target; guarded by mu
-	sweeps map[string]web.LastSweep // by target, of those that this agent owns; guarded by mu
+	said   map[string]said             // by target; guarded by mu
+	sweeps map[string]server.LastSweep // by target, of those that this agent owns; guarded by mu
 }
 
 // said is what was recorded of a target's last sweep: only what differs from it is news.
@@ -55,7 +55,7 @@ type entryID struct {
 }
 
 func newResults(a *Agent) *results {
-	return &results{agent: a, log: a.log.Named("sweep"), said: map[string]said{}, sweeps: map[string]web.LastSweep{}}
+	return &results{agent: a, log: a.log.Named("sweep"), said: map[string]said{}, sweeps: map[string]server.LastSweep{}}
 }
 
 // recordSweep records one sweep of a target that the agents share. Workers call it at the same time, each for its own.
@@ -110,7 +110,7 @@ func (r *results) forget(target string) {
 }
 
 // last returns what the last sweep of a target found; false: there was none.
-func (r *results) last(target string) (web.LastSweep, bool) {
+func (r *results) last(target string) (server.LastSweep, bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	sweep, seen := r.sweeps[target]
@@ -134,7 +134,7 @@ func (r *results) record(report *status.TargetReport, now time.Time) {
 		r.announce(report, resource, news)
 	}
 	r.mu.Lock()
-	r.said[report.Target], r.sweeps[report.Target] = after, web.LastSweep{Report: *report, At: now}
+	r.said[report.Target], r.sweeps[report.Target] = after, server.LastSweep{Report: *report, At: now}
 	r.mu.Unlock()
 }
 
@@ -142,7 +142,7 @@ func (r *results) record(report *status.TargetReport, now time.Time) {
 // did something, or a Node is left alone for another hour. What a healthy cluster is full of is skipped.
 func (s *said) add(before said, kind string, r *status.ResourceReport, now time.Time) (news []status.Finding) {
 	for _, f := range r.Findings {
-		if web.Quiet(&f) {
+		if server.Quiet(&f) {
 			continue
 		}
 		id := entryID{resource: types.NamespacedName{Namespace: r.Namespace, Name: r.Name}, key: f.Key, path: f.Path}

@@ -8,15 +8,15 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
 // view is what this agent shows of itself.
-func (a *Agent) view() *web.View {
-	return &web.View{
+func (a *Agent) view() *server.View {
+	return &server.View{
 		Node: a.options.Node, Decisions: a.decisions, Conditions: a.conditions, Status: a.status, Members: a.members,
 		Owners: a.ownersOfTargets, Targets: a.targets,
 		LostAddresses: a.lostAddresses, Config: a.present,
@@ -37,14 +37,14 @@ func (a *Agent) currentWork() *work {
 	return a.work
 }
 
-func (a *Agent) status() web.Status {
+func (a *Agent) status() server.Status {
 	conditions := a.conditions()
 	a.mu.Lock()
-	s := web.Status{
+	s := server.Status{
 		Version: a.options.Version, Role: a.options.Role.String(), Started: a.started.UTC(),
 		Uptime: config.Duration(time.Since(a.started).Round(time.Second)),
 		Config: a.config.Hash().String(), Generation: a.generation, Mode: a.config.EffectiveMode(runtime.GOOS), Conditions: conditions,
-		Ready: !slices.ContainsFunc(conditions, func(c web.Condition) bool { return !c.OK }),
+		Ready: !slices.ContainsFunc(conditions, func(c server.Condition) bool { return !c.OK }),
 	}
 	a.mu.Unlock()
 	if a.currentWork() != nil {
@@ -58,48 +58,48 @@ func (a *Agent) status() web.Status {
 	return s
 }
 
-func (a *Agent) members() []web.Member {
+func (a *Agent) members() []server.Member {
 	if a.currentWork() == nil {
 		return nil
 	}
-	return web.MembersOf(a.cluster.Members(), a.cluster.Departures())
+	return server.MembersOf(a.cluster.Members(), a.cluster.Departures())
 }
 
 // ownersOfTargets are who owns each target of shared resources, and the Nodes.
-func (a *Agent) ownersOfTargets() []web.Owner {
+func (a *Agent) ownersOfTargets() []server.Owner {
 	w := a.currentWork()
 	if w == nil {
-		return []web.Owner{}
+		return []server.Owner{}
 	}
-	owners := []web.Owner{}
+	owners := []server.Owner{}
 	for _, t := range w.sweeps.targets {
 		key := ownerKey(t.Resource)
-		owners = append(owners, web.Owner{Key: key, Target: t.Name,
+		owners = append(owners, server.Owner{Key: key, Target: t.Name,
 			Owner: a.owners.of(key, gossip.Agent, gossip.Pruner)})
 	}
 	if w.config.NodeRecovery != nil {
 		key := ownerKey(nodesUnit.Resource)
-		owners = append(owners, web.Owner{Key: key, Target: nodesUnit.Name, Owner: a.owners.of(key, gossip.Pruner)})
+		owners = append(owners, server.Owner{Key: key, Target: nodesUnit.Name, Owner: a.owners.of(key, gossip.Pruner)})
 	}
 	return owners
 }
 
 // targets are all that are configured, the way to the Nodes and this node's kernel tables among them.
-func (a *Agent) targets() []web.Target {
+func (a *Agent) targets() []server.Target {
 	w := a.currentWork()
 	if w == nil {
-		return []web.Target{}
+		return []server.Target{}
 	}
 	c := w.config
 	byName := map[string]status.Target{}
 	for _, t := range w.sweeps.targets {
 		byName[t.Name] = t
 	}
-	targets := []web.Target{}
+	targets := []server.Target{}
 	reported := a.report.read(context.Background())
 	for _, o := range a.ownersOfTargets() {
 		s := byName[o.Target]
-		t := web.Target{Target: o.Target, Kind: s.Kind(), Mode: s.Mode, Grace: config.Duration(s.Grace), Key: o.Key,
+		t := server.Target{Target: o.Target, Kind: s.Kind(), Mode: s.Mode, Grace: config.Duration(s.GracePeriod), Key: o.Key,
 			Owner: o.Owner}
 		if o.Target == nodesUnit.Name {
 			t.Kind, t.Mode = noderecovery.Kind, c.AgentMode()
@@ -118,7 +118,7 @@ func (a *Agent) targets() []web.Target {
 		return targets
 	}
 	for _, k := range c.Kernel.Targets(c.Mode, runtime.GOOS) {
-		t := web.Target{Target: k.Name, Kind: kernel.Kind, Mode: status.Report, Grace: c.Kernel.Grace,
+		t := server.Target{Target: k.Name, Kind: kernel.Kind, Mode: status.Report, Grace: c.Kernel.Grace,
 			Owner: a.options.Node}
 		if k.Enforce {
 			t.Mode = status.Enforce

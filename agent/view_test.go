@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/apiserver"
 )
@@ -79,7 +79,7 @@ func TestAnyAgentTellsWhyAKeyIsThere(t *testing.T) {
 	}
 	apiserver.Eventually(t, "the others tell that it is gone", func() error {
 		if answer := ask(t, members[1].agent.view(), "/debug/members?key="+names[0]); !strings.Contains(answer,
-			web.MemberDeparted) {
+			server.MemberDeparted) {
 			return fmt.Errorf("it says %s", answer)
 		}
 		return nil
@@ -87,10 +87,10 @@ func TestAnyAgentTellsWhyAKeyIsThere(t *testing.T) {
 }
 
 // ask asks an agent's debug endpoint without a network.
-func ask(t *testing.T, v *web.View, path string) string {
+func ask(t *testing.T, v *server.View, path string) string {
 	t.Helper()
 	answer := httptest.NewRecorder()
-	web.NewHandler(v, false).ServeHTTP(answer, httptest.NewRequest(http.MethodGet, path, nil))
+	server.NewHandler(v, false).ServeHTTP(answer, httptest.NewRequest(http.MethodGet, path, nil))
 	if answer.Code != http.StatusOK {
 		t.Errorf("%s: status %d: %s", path, answer.Code, answer.Body)
 	}

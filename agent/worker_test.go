@@ -43,7 +43,7 @@ func newWorkerScene(t *testing.T, self string, names ...string) *workerScene {
 	target := status.Target{
 		Name: "shared", Resource: crd.GVR(), Namespace: namespace, Names: []string{"shared"},
 		Paths:   []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
-		Trusted: true, Mode: status.Enforce, Grace: time.Minute, MaxRemovals: 50,
+		Trusted: true, Mode: status.Enforce, GracePeriod: time.Minute, MaxRemovals: 50,
 	}
 	client, err := kubeapi.NewClient(e.proxy.Config(), "unstale-test")
 	if err != nil {

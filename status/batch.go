@@ -86,7 +86,7 @@ func (p *pass) judge(ctx context.Context, of types.NamespacedName, subjects []su
 		}
 		d := Decide(e)
 		if p.target.LivesWith != nil {
-			d = d.ofPods(p.target.LivesWith.Labels)
+			d = d.ofPods(p.target.LivesWith.LabelSelector)
 		}
 		b.decisions[s.id] = d
 		if node.Err != nil {
@@ -100,7 +100,7 @@ func (p *pass) judge(ctx context.Context, of types.NamespacedName, subjects []su
 				b.proved = node.At
 			}
 		case s.size > MaxRemovalsLimit && d.Reason == BatchFull:
-			p.report.Worsen(Invalid, fmt.Sprintf(
+			p.report.AddMessage(Invalid, fmt.Sprintf(
 				"%s has %d entries of %s, more than one write can remove; remove them by hand", s.where, s.size,
 				s.node))
 		case d.Reason == BatchFull:
@@ -125,14 +125,14 @@ func (p *pass) grace(subjects []subject, nodes map[string]NodeAnswer) time.Durat
 		}
 	}
 	if p.target.MaxStale == 0 || stale <= fewStale || stale*100 <= p.target.MaxStale*all ||
-		p.target.Grace >= staleMany {
-		return p.target.Grace
+		p.target.GracePeriod >= staleMany {
+		return p.target.GracePeriod
 	}
 	what := "nodes with entries are gone"
 	if p.target.Objects != nil {
 		what = "objects are stale"
 	}
-	p.report.Worsen(TooManyStale, fmt.Sprintf("%d of %d %s at once, more than maxStale: %d%% allows, "+
+	p.report.AddMessage(TooManyStale, fmt.Sprintf("%d of %d %s at once, more than maxStale: %d%% allows, "+
 		"so they are removed only after %s; if their nodes are gone for good, unstale sweep removes them now",
 		stale, all, what, p.target.MaxStale, staleMany))
 	return staleMany

@@ -21,7 +21,7 @@ func TestANodeThatIsMissingNowAndThen(t *testing.T) {
 		if missing {
 			s.server.DeleteNode(t, s.existing[0])
 		}
-		s.tick(s.target.Grace/(minChecks-1) + 1)
+		s.tick(s.target.GracePeriod/(minChecks-1) + 1)
 		report := s.sweeper.Sweep(t.Context())
 		if report.Removed() != 0 {
 			t.Fatalf("look %d: %s", look, s.verdicts(report))
@@ -46,14 +46,14 @@ func TestANodeThatIsRegisteredAgain(t *testing.T) {
 // An entry that was removed and is written again, byte for byte, waits for two graces, then for four.
 func TestAnEntryThatIsWrittenAgain(t *testing.T) {
 	s := newScene(t, 1, `{nodes: {KEEP0: 1, gone: {a: 1}}}`, paths("status.nodes")...)
-	for _, want := range []time.Duration{s.target.Grace, 2 * s.target.Grace, 4 * s.target.Grace} {
+	for _, want := range []time.Duration{s.target.GracePeriod, 2 * s.target.GracePeriod, 4 * s.target.GracePeriod} {
 		begun := s.now
 		for {
 			report := s.sweeper.Sweep(t.Context())
 			if report.Removed() > 0 {
 				break
 			}
-			if s.tick(report.NextCheck().Sub(s.now)); s.now.Sub(begun) > 5*s.target.Grace {
+			if s.tick(report.NextCheck().Sub(s.now)); s.now.Sub(begun) > 5*s.target.GracePeriod {
 				t.Fatal("it is never removed")
 			}
 		}
@@ -105,7 +105,7 @@ func TestObjectsThatShareALabel(t *testing.T) {
 		"alive , labels: {example.com/kind: Node, example.com/name: KEEP0}}",
 		"of-a-set , labels: {example.com/kind: ReplicaSet, example.com/name: web-5d9c}}",
 	}
-	s := newObjectScene(t, 1, NodeNameIn{Label: "example.com/name"}, objects...)
+	s := newObjectScene(t, 1, NodeNameSource{Label: "example.com/name"}, objects...)
 	s.target.Objects.LabelSelector = "example.com/kind=Node"
 	s.restart()
 	s.state(s.sweep(), OK)

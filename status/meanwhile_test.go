@@ -89,7 +89,7 @@ func (b *bustle) play(steps int, check func(written, always map[string]bool)) {
 // written since the sweep began; and in the end those of gone nodes are gone.
 func TestObjectsInABustle(t *testing.T) {
 	for seed := range uint64(2) {
-		s := newObjectScene(t, 1, NodeNameIn{Label: "example.com/node"}, "anchor , labels: {example.com/node: KEEP0}}")
+		s := newObjectScene(t, 1, NodeNameSource{Label: "example.com/node"}, "anchor , labels: {example.com/node: KEEP0}}")
 		s.sweeper.WholeInterval = 10 * time.Minute
 		b := newBustle(s, seed)
 		nodeOf, made := map[string]string{}, 0

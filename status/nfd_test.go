@@ -49,10 +49,10 @@ func newNFDScene(t *testing.T, target Target, nodes, orphans, features int,
 	return s
 }
 
-func objectTarget(resource Target, in NodeNameIn) Target {
+func objectTarget(resource Target, in NodeNameSource) Target {
 	resource.Name, resource.Objects, resource.Trusted, resource.Mode = "objects",
 		&Objects{NodeName: in, DeletesPerSecond: 1000}, true, Enforce
-	resource.Grace, resource.MaxRemovals = time.Minute, 100
+	resource.GracePeriod, resource.MaxRemovals = time.Minute, 100
 	return resource
 }
 
@@ -63,7 +63,7 @@ func TestNodeFeatures(t *testing.T) {
 	apiserver.Shared(t).Install(t, apiserver.NodeFeatureCRD)
 	const nodes, orphans = 5, 20
 	s := newNFDScene(t, objectTarget(Target{Resource: apiserver.NodeFeatures, Namespace: "own"},
-		NodeNameIn{Label: "nfd.node.kubernetes.io/node-name"}), nodes, orphans, 1300,
+		NodeNameSource{Label: "nfd.node.kubernetes.io/node-name"}), nodes, orphans, 1300,
 		func(node string, features map[string]any) map[string]any {
 			return map[string]any{
 				"apiVersion": "nfd.k8s-sigs.io/v1alpha1", "kind": "NodeFeature",
@@ -105,7 +105,7 @@ func TestNodeResourceTopologies(t *testing.T) {
 		"default")
 	owner := []any{map[string]any{"apiVersion": "v1", "kind": "Namespace", "name": namespace.GetName(),
 		"uid": string(namespace.GetUID())}}
-	s := newNFDScene(t, objectTarget(Target{Resource: apiserver.NodeResourceTopologies}, NodeNameIn{Name: true}), 3, 5,
+	s := newNFDScene(t, objectTarget(Target{Resource: apiserver.NodeResourceTopologies}, NodeNameSource{Name: true}), 3, 5,
 		0, func(node string, _ map[string]any) map[string]any {
 			return map[string]any{
 				"apiVersion": "topology.node.k8s.io/v1alpha2", "kind": "NodeResourceTopology",

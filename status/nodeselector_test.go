@@ -28,26 +28,26 @@ func TestAim(t *testing.T) {
 	}
 	long := strings.Repeat("n", 64)
 	for name, test := range map[string]struct {
-		in    NodeNameIn
+		in    NodeNameSource
 		nodes []string
 		want  string
 		can   bool
 	}{
-		"by a label": {NodeNameIn{Label: "e/l"}, []string{"a", "b", long}, "e/l in (a,b) ", true},
-		"by a label's path": {NodeNameIn{Field: document.FieldPath{"metadata", "labels", "e/l"}}, []string{"a"},
+		"by a label": {NodeNameSource{Label: "e/l"}, []string{"a", "b", long}, "e/l in (a,b) ", true},
+		"by a label's path": {NodeNameSource{Field: document.FieldPath{"metadata", "labels", "e/l"}}, []string{"a"},
 			"e/l in (a) ", true},
-		"by their name": {NodeNameIn{Name: true}, []string{"a", long}, " metadata.name=a;" + " metadata.name=" +
+		"by their name": {NodeNameSource{Name: true}, []string{"a", long}, " metadata.name=a;" + " metadata.name=" +
 			long, true},
-		"by their name's path": {NodeNameIn{Field: document.FieldPath{"metadata", "name"}}, []string{"a"},
+		"by their name's path": {NodeNameSource{Field: document.FieldPath{"metadata", "name"}}, []string{"a"},
 			" metadata.name=a", true},
-		"nothing": {NodeNameIn{Label: "l"}, nil, "", true},
-		"by an annotation": {NodeNameIn{Field: document.FieldPath{"metadata", "annotations", "a"}}, []string{"a"},
+		"nothing": {NodeNameSource{Label: "l"}, nil, "", true},
+		"by an annotation": {NodeNameSource{Field: document.FieldPath{"metadata", "annotations", "a"}}, []string{"a"},
 			"", false},
-		"by a field":           {NodeNameIn{Field: document.FieldPath{"spec", "nodeName"}}, []string{"a"}, "", false},
-		"by no label":          {NodeNameIn{Label: "-"}, []string{"a"}, "", false},
-		"too many for names":   {NodeNameIn{Name: true}, names(maxSelectors + 1), "", false},
-		"too many for a label": {NodeNameIn{Label: "l"}, names(maxSelectors*nodesPerSelector + 1), "", false},
-		"most for one selector": {NodeNameIn{Label: "l"}, names(nodesPerSelector), "l in (" +
+		"by a field":           {NodeNameSource{Field: document.FieldPath{"spec", "nodeName"}}, []string{"a"}, "", false},
+		"by no label":          {NodeNameSource{Label: "-"}, []string{"a"}, "", false},
+		"too many for names":   {NodeNameSource{Name: true}, names(maxSelectors + 1), "", false},
+		"too many for a label": {NodeNameSource{Label: "l"}, names(maxSelectors*nodesPerSelector + 1), "", false},
+		"most for one selector": {NodeNameSource{Label: "l"}, names(nodesPerSelector), "l in (" +
 			strings.Join(sorted(names(nodesPerSelector)), ",") + ") ", true},
 	} {
 		o := &Objects{NodeName: test.in}
@@ -62,7 +62,7 @@ func TestAim(t *testing.T) {
 			t.Errorf("%s: %q, %v", name, strings.Join(got, ";"), can)
 		}
 	}
-	if aimed, can := (&Objects{NodeName: NodeNameIn{Label: "l"}}).selectNodes(kubeapi.Listing{},
+	if aimed, can := (&Objects{NodeName: NodeNameSource{Label: "l"}}).selectNodes(kubeapi.Listing{},
 		names(maxSelectors*nodesPerSelector)); !can || len(aimed) != maxSelectors {
 		t.Errorf("%d requests, %v", len(aimed), can)
 	}
@@ -90,13 +90,13 @@ func (s *scene) lists() string {
 // its time.
 func TestObjectsOfCertainNodes(t *testing.T) {
 	for name, test := range map[string]struct {
-		in     NodeNameIn
+		in     NodeNameSource
 		object string // of NODE
 		at     string // the selector of NODE's
 	}{
-		"by a label": {NodeNameIn{Label: "example.com/node"}, "of-NODE , labels: {example.com/node: NODE}}",
+		"by a label": {NodeNameSource{Label: "example.com/node"}, "of-NODE , labels: {example.com/node: NODE}}",
 			"example.com/node in (NODE)"},
-		"by their name": {NodeNameIn{Name: true}, "NODE ", "metadata.name=NODE"},
+		"by their name": {NodeNameSource{Name: true}, "NODE ", "metadata.name=NODE"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newObjectScene(t, 3, test.in)
@@ -109,7 +109,7 @@ func TestObjectsOfCertainNodes(t *testing.T) {
 			s.sweeper.WholeInterval = time.Hour
 			step := func(want string, departed ...string) TargetReport {
 				t.Helper()
-				s.tick(s.target.Grace/(minChecks-1) + 1)
+				s.tick(s.target.GracePeriod/(minChecks-1) + 1)
 				report := s.sweeper.Sweep(t.Context(), departed...)
 				s.state(report, OK)
 				s.equal("lists", s.lists(), want)
@@ -152,7 +152,7 @@ func TestObjectsOfCertainNodes(t *testing.T) {
 // A list of certain nodes' objects that fails proves nothing, and the departed are looked for again; where the resource
 // is gone, all is listed anew.
 func TestObjectsOfCertainNodesFail(t *testing.T) {
-	s := newObjectScene(t, 2, NodeNameIn{Name: true}, "KEEP0", "KEEP1")
+	s := newObjectScene(t, 2, NodeNameSource{Name: true}, "KEEP0", "KEEP1")
 	s.sweeper.WholeInterval = time.Hour
 	s.sweeper.Sweep(t.Context())
 	s.server.DeleteNode(t, s.existing[0])
@@ -188,7 +188,7 @@ func TestObjectsOfCertainNodesFail(t *testing.T) {
 func TestAimedAndWholeListsEndAlike(t *testing.T) {
 	for seed := range uint64(3) {
 		random := rand.New(rand.NewPCG(seed, 6))
-		s := newObjectScene(t, 1, NodeNameIn{Label: "example.com/node"})
+		s := newObjectScene(t, 1, NodeNameSource{Label: "example.com/node"})
 		s.sweeper.WholeInterval = time.Hour
 		names := make([]string, 5)
 		exists := map[string]bool{s.existing[0]: true}
@@ -258,7 +258,7 @@ func TestAimedAndWholeListsEndAlike(t *testing.T) {
 // An API group that disappears in the middle: of the list, so that nothing is decided; of the deletions, so that the
 // pass ends.
 func TestAnAPIGroupDisappears(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone-a", "gone-b", "gone-c")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone-a", "gone-b", "gone-c")
 	deleted := 0
 	s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if strings.HasPrefix(apiserver.Class(r), "DELETE widgets.") {
@@ -277,7 +277,7 @@ func TestAnAPIGroupDisappears(t *testing.T) {
 		"gone-a=Remove/NodeGone gone-b=Keep/Unconfirmed gone-c=Remove/NodeGone KEEP0=Keep/NodeExists")
 	s.state(s.sweep(), NotInstalled)
 
-	s = newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone")
+	s = newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone")
 	for i := range objectsPage {
 		s.object(fmt.Sprint("gone-", i))
 	}

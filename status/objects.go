@@ -16,7 +16,7 @@ import (
 // Objects make a Target one of a resource with an object for each node, instead of one with a key for each.
 type Objects struct {
 	// NodeName says where an object has the name of its node.
-	NodeName NodeNameIn
+	NodeName NodeNameSource
 	// LabelSelector limits the target, in the form that kubectl takes with -l; empty: all.
 	LabelSelector string
 	// KeepAnnotation, if it is not empty, protects objects that have it; with KeepValue only those that have this
@@ -25,11 +25,11 @@ type Objects struct {
 	// DeletesPerSecond is how many are deleted in a second at most; 0: DeletesPerSecond.
 	DeletesPerSecond int
 	// OnlyReported: none of them is ever deleted here, so those with finalizers are told of too.
-	OnlyReported bool
+	ReportOnly bool
 }
 
 // NodeNameIn says where an object has the name of its node: exactly one of Name, Label and Field is set.
-type NodeNameIn struct {
+type NodeNameSource struct {
 	// Name: it is the object's own.
 	Name bool
 	// Label is the key of a label whose value it is.
@@ -58,7 +58,7 @@ func CanNameNode(p document.FieldPath) bool {
 }
 
 // metadataOnly reports whether an object's metadata is enough to know its node.
-func (in *NodeNameIn) metadataOnly() bool { return len(in.Field) == 0 || in.Field[0] == "metadata" }
+func (in *NodeNameSource) metadataOnly() bool { return len(in.Field) == 0 || in.Field[0] == "metadata" }
 
 // An object is what counts of one.
 type object struct {
@@ -124,7 +124,7 @@ func (t *Objects) object(head *objectHead, whole json.RawMessage) (object, error
 		keep:    head.Annotations[document.KeepAnnotation] == "true", node: document.FirstGroup(t.NodeName.Pattern,
 			t.NodeName.of(head, whole)), stays: t.stays(head),
 	}
-	o.cut = t.label() != "" && len(t.NodeName.of(head, whole)) >= document.CutLabel
+	o.cut = t.label() != "" && len(t.NodeName.of(head, whole)) >= document.TruncatedLabelLength
 	for _, r := range head.OwnerReferences {
 		if !(isNode(&r) && r.Name == o.node) && !outlives(&r) {
 			// A longer name is no object's, and cut it is still none.
@@ -136,7 +136,7 @@ func (t *Objects) object(head *objectHead, whole json.RawMessage) (object, error
 }
 
 // of returns the text that has the name of the object's node, "" where there is none.
-func (in *NodeNameIn) of(head *objectHead, whole json.RawMessage) string {
+func (in *NodeNameSource) of(head *objectHead, whole json.RawMessage) string {
 	switch f := in.Field; {
 	case in.Name:
 		return head.Name
@@ -158,7 +158,7 @@ func (in *NodeNameIn) of(head *objectHead, whole json.RawMessage) string {
 	case len(f) == 2 && f[0] == "metadata" && f[1] == "namespace":
 		return head.Namespace
 	}
-	value, err := document.LookUp(whole, in.Field)
+	value, err := document.Lookup(whole, in.Field)
 	var name string
 	if err != nil || value == nil || json.Unmarshal(value, &name) != nil {
 		return ""
@@ -181,7 +181,7 @@ func (t *Objects) stays(head *objectHead) Decision {
 		return Decision{Keep, BeingDeleted, "somebody has deleted the object since " + head.DeletionTimestamp +
 			"; it waits for " + orNothing(head.Finalizers)}
 	}
-	if len(head.Finalizers) > 0 && !t.OnlyReported {
+	if len(head.Finalizers) > 0 && !t.ReportOnly {
 		return Decision{Keep, Finalizers, "the object has finalizers, which are for its owner to see to: " +
 			orNothing(head.Finalizers)}
 	}

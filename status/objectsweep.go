@@ -62,7 +62,7 @@ func (p *pass) objects(ctx context.Context, gone []string) {
 	s.sweep(ctx)
 	named := slices.ContainsFunc(list, func(o object) bool { return o.node != "" })
 	if len(list) > 0 && !named && s.target.Objects.NodeName.Pattern == nil { // with one, others may be there too
-		p.report.Worsen(OK, "no object names a node; is nodeName right?")
+		p.report.AddMessage(OK, "no object names a node; is nodeName right?")
 	}
 }
 
@@ -145,7 +145,7 @@ func (s *objectSweep) sweep(ctx context.Context) {
 			tries = 0
 		}
 		if tries == maxTries {
-			s.report.Worsen(Unavailable,
+			s.report.AddMessage(Unavailable,
 				fmt.Sprintf("%d times in a row the proof that Nodes are gone grew too old before anything was "+
 					"deleted; the next sweep tries again", tries))
 			return
@@ -157,7 +157,7 @@ func (s *objectSweep) sweep(ctx context.Context) {
 			return
 		}
 		if err := s.Wait(ctx, BatchPause); err != nil {
-			s.report.Worsen(Unavailable, fmt.Sprintf("stopped with %d still to delete: %v", batch.waiting, err))
+			s.report.AddMessage(Unavailable, fmt.Sprintf("stopped with %d still to delete: %v", batch.waiting, err))
 			return
 		}
 		left = s.target.MaxRemovals
@@ -217,7 +217,7 @@ func (s *objectSweep) owned(ctx context.Context, o *object) (Decision, bool) {
 			if errors.As(answer.err, &failure) && failure.Code != http.StatusNotFound {
 				s.failed(ctx, answer.err)
 			} else {
-				s.report.Worsen(OK, why) // a kind that is not served: no other time is better
+				s.report.AddMessage(OK, why) // a kind that is not served: no other time is better
 			}
 			return Decision{Keep, Unconfirmed, why}, true
 		}

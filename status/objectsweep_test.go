@@ -18,7 +18,7 @@ import (
 
 // newObjectScene is a scene with objects instead of keys: named after their nodes, unless names says otherwise. KEEP0
 // stands for an existing Node's name.
-func newObjectScene(t *testing.T, n int, in NodeNameIn, objects ...string) *scene {
+func newObjectScene(t *testing.T, n int, in NodeNameSource, objects ...string) *scene {
 	t.Helper()
 	s := newScene(t, n, "{}")
 	s.server.Delete(t, s.target.Resource, s.target.Namespace, s.name)
@@ -69,29 +69,29 @@ func (s *scene) objects() string {
 // Orphans go, and nothing else, wherever the node's name stands.
 func TestObjectsGo(t *testing.T) {
 	for name, test := range map[string]struct {
-		in      NodeNameIn
+		in      NodeNameSource
 		objects []string
 		left    string
 	}{
-		"by their name": {NodeNameIn{Name: true}, []string{"KEEP0", "gone-a", "gone-b"}, "KEEP0"},
+		"by their name": {NodeNameSource{Name: true}, []string{"KEEP0", "gone-a", "gone-b"}, "KEEP0"},
 		"by a label": {
-			NodeNameIn{Label: "example.com/node"},
+			NodeNameSource{Label: "example.com/node"},
 			[]string{"a , labels: {example.com/node: KEEP0}}", "b , labels: {example.com/node: gone-a}}",
 				"c , labels: {example.com/node: gone-a}}", "d , labels: {other: gone-a}}", "e"},
 			"a d e",
 		},
 		"by an annotation": {
-			NodeNameIn{Field: document.FieldPath{"metadata", "annotations", "example.com/node"}},
+			NodeNameSource{Field: document.FieldPath{"metadata", "annotations", "example.com/node"}},
 			[]string{"a , annotations: {example.com/node: KEEP0}}", "b , annotations: {example.com/node: gone-a}}",
 				"c"}, "a c",
 		},
 		"by a field": {
-			NodeNameIn{Field: document.FieldPath{"spec", "nodeName"}},
+			NodeNameSource{Field: document.FieldPath{"spec", "nodeName"}},
 			[]string{"a }\nspec: {nodeName: KEEP0}", "b }\nspec: {nodeName: gone-a}",
 				"c }\nspec: {nodeName: {no: name}}", "d }\nspec: {}", "e"}, "a c d e",
 		},
 		"by their owner": {
-			NodeNameIn{Field: OwnerNode},
+			NodeNameSource{Field: OwnerNode},
 			[]string{
 				"a , ownerReferences: [{apiVersion: v1, kind: Node, name: KEEP0, uid: u}]}",
 				"b , ownerReferences: [{apiVersion: v1, kind: Node, name: gone-a, uid: u}]}",
@@ -125,7 +125,7 @@ func TestObjectsStay(t *testing.T) {
 	owner := func(kind, name, uid string) string {
 		return fmt.Sprintf(", ownerReferences: [{apiVersion: v1, kind: %s, name: %s, uid: %s}]}", kind, name, uid)
 	}
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	s.server.Apply(t, s.target.Namespace, "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: owner}\n")
 	configMaps := s.target.Resource
 	configMaps.Group, configMaps.Version, configMaps.Resource = "", "v1", "configmaps"
@@ -192,7 +192,7 @@ func TestObjectsInTheMiddle(t *testing.T) {
 		}, "Keep/NodeGone", "KEEP0"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone")
+			s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone")
 			s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if strings.HasPrefix(apiserver.Class(r), deleted) {
 					test.meanwhile(s)
@@ -209,7 +209,7 @@ func TestObjectsInTheMiddle(t *testing.T) {
 		})
 	}
 	// A Node that comes back between two looks keeps its object; a changed object waits anew.
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone", "changing")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone", "changing")
 	back := apiserver.Unique("back")
 	s.object(back)
 	report := s.sweep(func() {
@@ -225,7 +225,7 @@ func TestObjectsInTheMiddle(t *testing.T) {
 // A list that fails in the middle, whatever the reason, proves nothing; one that has expired is begun again
 // (node-feature-discovery#2408).
 func TestObjectListFails(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	for i := range objectsPage + 20 {
 		s.object(fmt.Sprint("gone-", i))
 	}
@@ -263,7 +263,7 @@ func TestObjectListFails(t *testing.T) {
 
 // A batch is as large as the target says, and between two lies a pause in which an operator may stop it.
 func TestObjectsInBatches(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone-a", "gone-b", "gone-c", "gone-d", "gone-e",
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone-a", "gone-b", "gone-c", "gone-d", "gone-e",
 		"gone-f", "gone-g")
 	s.target.MaxRemovals = 3
 	s.restart()
@@ -280,7 +280,7 @@ func TestObjectsInBatches(t *testing.T) {
 
 // With mode Report, and where nobody says that every name is a node's, nothing is deleted.
 func TestObjectsReported(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone-a", "gone-b")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone-a", "gone-b")
 	s.target.Mode = Report
 	s.restart()
 	report := s.sweep()
@@ -295,7 +295,7 @@ func TestObjectsReported(t *testing.T) {
 // An owner's kind that may not be read is asked for once a pass, not once for each object; one that exists in another
 // namespace is another.
 func TestOwnersAreAskedForOnce(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	for i := range 10 {
 		s.object(fmt.Sprintf("gone-secret-%d , ownerReferences: [{apiVersion: v1, kind: Secret, name: x%d, uid: u%d}]}",
 			i, i, i),
@@ -345,7 +345,7 @@ func TestADeletionFails(t *testing.T) {
 		"the answer cut":  {&apiserver.Fault{Cut: true, CutAfter: 20}, Unavailable, "KEEP0", 2, "perhaps deleted"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone-a", "gone-b")
+			s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone-a", "gone-b")
 			s.proxy.SetFault(apiserver.On("DELETE widgets."+s.target.Resource.Group, test.fault))
 			report := s.sweep()
 			s.state(report, test.state, test.words)
@@ -369,7 +369,7 @@ func TestADeletionFails(t *testing.T) {
 
 // Objects that cannot be deleted keep no others from it: a few in a row end the pass, and come last in the next.
 func TestObjectsThatCannotBeDeleted(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone-x", "gone-y")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone-x", "gone-y")
 	for i := range maxDeleteFailures + 1 {
 		s.object(fmt.Sprint("gone-refused-", i))
 	}
@@ -397,7 +397,7 @@ func TestObjectsThatCannotBeDeleted(t *testing.T) {
 
 // Owners that are not answered for are not asked for one by one without end, and the target says so.
 func TestOwnersThatAreNotAnswered(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	for i := range 12 {
 		s.object(fmt.Sprintf("gone-%d , ownerReferences: [{apiVersion: v1, kind: Secret, name: x%d, uid: u%d}]}", i, i,
 			i))
@@ -424,7 +424,7 @@ func TestObjectsThatBelongToNodes(t *testing.T) {
 		return fmt.Sprintf("{apiVersion: v1, kind: Node, name: %s, uid: %s}", node,
 			s.server.Get(t, kubeapi.Nodes, "", node).GetUID())
 	}
-	s := newObjectScene(t, 2, NodeNameIn{Name: true}, "KEEP0",
+	s := newObjectScene(t, 2, NodeNameSource{Name: true}, "KEEP0",
 		"gone-a , ownerReferences: [{apiVersion: v1, kind: Node, name: gone-a, uid: u}]}",
 		"gone-b , ownerReferences: [{apiVersion: v1, kind: Node, name: gone-a, uid: u}]}",
 		"gone-c , ownerReferences: [{apiVersion: v1, kind: Node, name: KEEP1, uid: an-earlier-one}]}")
@@ -434,7 +434,7 @@ func TestObjectsThatBelongToNodes(t *testing.T) {
 			"KEEP0=Keep/NodeExists")
 	s.equal("left", s.objects(), "KEEP0 gone-d")
 
-	s = newObjectScene(t, 2, NodeNameIn{Field: OwnerNode},
+	s = newObjectScene(t, 2, NodeNameSource{Field: OwnerNode},
 		"a , ownerReferences: [{apiVersion: v1, kind: Node, name: KEEP0, uid: u}]}")
 	s.object("b , ownerReferences: [{apiVersion: v1, kind: Node, name: gone, uid: u}, " + belongs(s, 1) + "]}")
 	s.sweep()
@@ -443,7 +443,7 @@ func TestObjectsThatBelongToNodes(t *testing.T) {
 
 // A label holds 63 characters, so a name that fills it may be the first part of a longer one.
 func TestObjectsWhoseLabelWasCut(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Label: "example.com/node"}, "a , labels: {example.com/node: KEEP0}}",
+	s := newObjectScene(t, 1, NodeNameSource{Label: "example.com/node"}, "a , labels: {example.com/node: KEEP0}}",
 		"c , labels: {example.com/node: gone}}")
 	long := apiserver.Unique("ip-10-0-0-1") + "." + strings.Repeat("a", 30) + "." + strings.Repeat("b", 40)
 	s.server.CreateNodes(t, long)

@@ -20,7 +20,7 @@ func (s *scene) owned(name, apiVersion, kind, owner, uid string) {
 // Node Feature Discovery's and MetalLB's objects belong to the pod that wrote them, which the cluster deletes a minute
 // after its Node: the objects go with the next sweep, and do not wait until the pod is asked for again some day.
 func TestObjectsOfAPodThatGoesAMinuteLater(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	writer := s.server.CreatePod(t, s.target.Namespace, "writer", "gone", nil)
 	s.owned("gone", "v1", "Pod", "writer", string(writer.GetUID()))
 	s.equal("at first", s.verdicts(s.sweep()), "gone=Keep/OwnerExists KEEP0=Keep/NodeExists")
@@ -31,7 +31,7 @@ func TestObjectsOfAPodThatGoesAMinuteLater(t *testing.T) {
 
 // MetalLB adds a reference for each pod that wrote the object: one that exists is enough, wherever it stands.
 func TestObjectsOfSeveralPods(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	writer := s.server.CreatePod(t, s.target.Namespace, "writer", "gone", nil)
 	pod := func(name string, uid any) string {
 		return fmt.Sprintf("{apiVersion: v1, kind: Pod, name: %s, uid: %s}", name, uid)
@@ -47,7 +47,7 @@ func TestObjectsOfSeveralPods(t *testing.T) {
 
 // An owner is found also where its resource is served in another version than the one that the object names.
 func TestOwnersInAnotherVersion(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	crd := apiserver.CRD{Group: apiserver.Unique("owners") + ".example.com", Kind: "Boss", Plural: "bosses",
 		Versions: []string{"v1"}, Unserved: []string{"v1alpha1"}}
 	s.server.Install(t, crd.YAML())
@@ -66,7 +66,7 @@ func TestOwnersInAnotherVersion(t *testing.T) {
 
 // An object without a namespace can name an owner that has one, and nobody can tell which: it stays, and says why.
 func TestOwnersThatCannotBeFound(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	s.proxy.Reset()
 	answer := newOwners(s.sweeper.client).exists(t.Context(), owner{"v1", "Pod", "writer", "u"}, "")
 	if answer.existence != Unproved || !strings.Contains(answer.err.Error(), "cannot belong to a Pod") {
@@ -80,7 +80,7 @@ func TestOwnersThatCannotBeFound(t *testing.T) {
 // Whoever makes an object names its owner by any text. One that leads to another path is not asked for, and keeps
 // nobody else's objects.
 func TestOwnersWithImpossibleNames(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	for i, name := range []string{"../secrets/x", "..", "a/b", "%2e%2e", ".", "../../x"} {
 		s.owned(fmt.Sprintf("gone-%d", i), "v1", "Pod", strconv.Quote(name), "u")
 	}

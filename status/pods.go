@@ -20,8 +20,8 @@ import (
 
 // A PodSelector says which pods' life the keys or objects of a target share.
 type PodSelector struct {
-	Namespace string // empty: all
-	Labels    string // a label selector
+	Namespace     string // empty: all
+	LabelSelector string // a label selector
 }
 
 var podsResource = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
@@ -135,7 +135,7 @@ func (p *podEvidence) list(ctx context.Context, begun time.Time) error {
 var errNoSuchPods = errors.New("matches no pod that is on a node and stays; were the pods' labels renamed?")
 
 func (p *podEvidence) matchesNothing() error {
-	return fmt.Errorf("the selector %s %w", p.selector.Labels, errNoSuchPods)
+	return fmt.Errorf("the selector %s %w", p.selector.LabelSelector, errNoSuchPods)
 }
 
 // A podPlace is where a pod is.
@@ -186,7 +186,7 @@ func readPod(d *json.Decoder) (podPlace, error) {
 
 // listing lists the pods on a node; empty: on all, and those that are on none yet.
 func (s PodSelector) listing(node string, page int) kubeapi.Listing {
-	l := kubeapi.Listing{Resource: podsResource, Namespace: s.Namespace, Selector: s.Labels, Fields: unfinished,
+	l := kubeapi.Listing{Resource: podsResource, Namespace: s.Namespace, Selector: s.LabelSelector, Fields: unfinished,
 		Full: node == "", Page: page}
 	if node != "" {
 		l.Fields += "," + fields.OneTermEqualSelector("spec.nodeName", node).String()

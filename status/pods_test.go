@@ -22,7 +22,7 @@ type podScene struct {
 func newPodScene(t *testing.T, text string) *podScene {
 	t.Helper()
 	p := &podScene{newScene(t, 3, text, paths("status.nodes")...), map[string]string{"app": "writer"}}
-	p.target.LivesWith = &PodSelector{Namespace: p.target.Namespace, Labels: "app=writer"}
+	p.target.LivesWith = &PodSelector{Namespace: p.target.Namespace, LabelSelector: "app=writer"}
 	p.restart()
 	return p
 }
@@ -276,8 +276,8 @@ func TestPodsUnconfirmed(t *testing.T) {
 	}
 	p.equal("left", p.left(), `{"KEEP0":1,"KEEP1":1}`)
 	// Objects do likewise.
-	s := newObjectScene(t, 2, NodeNameIn{Name: true}, "KEEP0", "KEEP1")
-	s.target.LivesWith = &PodSelector{Namespace: s.target.Namespace, Labels: "app=writer"}
+	s := newObjectScene(t, 2, NodeNameSource{Name: true}, "KEEP0", "KEEP1")
+	s.target.LivesWith = &PodSelector{Namespace: s.target.Namespace, LabelSelector: "app=writer"}
 	s.restart()
 	s.server.CreatePod(t, s.target.Namespace, "zero", s.existing[0], map[string]string{"app": "writer"})
 	s.equal("verdicts", s.verdicts(s.sweep()), "KEEP0=Keep/PodExists KEEP1=Remove/PodGone")

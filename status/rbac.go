@@ -44,7 +44,7 @@ func ownRules(t *Target) []kubeapi.Rule {
 	}
 	rules[0].ResourceNames = t.Names
 	if t.Mode != Report {
-		patch := kubeapi.Allow(t.Namespace, group, path.Join(resource, t.subresource()), "patch")
+		patch := kubeapi.Allow(t.Namespace, group, path.Join(resource, t.Subresource()), "patch")
 		patch.ResourceNames = t.Names
 		rules = append(rules, patch)
 	}

@@ -52,12 +52,12 @@ func (p *pass) remove(ctx context.Context, r *document.Resource, entries []docum
 	begun := time.Now()
 	for _, e := range entries {
 		// Before the write, so that nothing is lost whatever happens in it.
-		undo := document.RemovedFrom(p.target.Resource, p.target.subresource(), p.target.Paths, r, e)
+		undo := document.RemovedFrom(p.target.Resource, p.target.Subresource(), p.target.Paths, r, e)
 		undo.Write = begun
-		log.Info("removing", zap.String("key", e.Node), zap.Stringer("path", p.target.Paths[e.Place].Path),
+		log.Info("removing", zap.String("key", e.Node), zap.Stringer("path", p.target.Paths[e.PathIndex].Path),
 			zap.String("reason", string(b.decisions[e.Node].Reason)), zap.ByteString("entry", e.Raw),
 			zap.Reflect("undo", undo),
-			zap.String("putBack", document.PutBack(p.target.Resource, p.target.subresource(), p.target.Paths, r, e)))
+			zap.String("putBack", document.PutBack(p.target.Resource, p.target.Subresource(), p.target.Paths, r, e)))
 		if undo.Value = e.Raw; p.Save != nil {
 			if err := p.Save(undo); err != nil {
 				return removalResult{}, fmt.Errorf("nothing was removed from %s: %w", r.NamespacedName, err)
@@ -73,11 +73,11 @@ func (p *pass) remove(ctx context.Context, r *document.Resource, entries []docum
 		return removalResult{next: r, again: true,
 			why: "the proof that the Nodes are gone grew too old before the write"}, nil
 	}
-	patch := document.Encode(document.Removal(r, p.target.Paths, entries))
+	patch := document.Encode(document.RemovalPatch(r, p.target.Paths, entries))
 	writing, cancel := context.WithTimeout(ctx, left) // also while the client waits for its turn
 	body, err := p.client.Do(writing, kubeapi.Request{
 		Verb: "patch", Resource: p.target.Resource, Namespace: r.Namespace, Name: r.Name,
-		Subresource: p.target.subresource(),
+		Subresource: p.target.Subresource(),
 		Query:       url.Values{"timeout": {left.String()}}, ContentType: "application/json-patch+json", Body: patch,
 		Attempts: 1,
 	})
@@ -104,7 +104,7 @@ func (p *pass) remove(ctx context.Context, r *document.Resource, entries []docum
 	}
 	result := removalResult{next: next, again: true, why: err.Error()}
 	if unanswered && next.UID == r.UID {
-		if result.removed = next.Lacks(entries); len(result.removed) > 0 {
+		if result.removed = next.Missing(entries); len(result.removed) > 0 {
 			log.Info("removed, as the resource shows; the answer to the write was lost",
 				zap.Int("entries", len(result.removed)), zap.Error(err))
 			result.again = len(result.removed) < len(entries)
@@ -112,7 +112,7 @@ func (p *pass) remove(ctx context.Context, r *document.Resource, entries []docum
 		}
 	}
 	if failure.Code == http.StatusUnprocessableEntity &&
-		bytes.Equal(patch, document.Encode(document.Removal(next, p.target.Paths, next.SameNodes(entries)))) {
+		bytes.Equal(patch, document.Encode(document.RemovalPatch(next, p.target.Paths, next.SameNodes(entries)))) {
 		log.Warn("not removed", zap.Error(err))
 		return removalResult{}, err // all that the patch tests is as it was, so it was no test that failed
 	}

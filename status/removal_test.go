@@ -13,7 +13,7 @@ func TestRemovalPatchStaysBelowTheServersLimit(t *testing.T) {
 	for i := range r.Entries {
 		r.Entries[i] = document.Entry{Key: "a", Index: -1, Raw: []byte("1")}
 	}
-	if got := len(document.Removal(r, at, r.Entries)); got > 10_000 {
+	if got := len(document.RemovalPatch(r, at, r.Entries)); got > 10_000 {
 		t.Errorf("%d operations, the server takes 10,000", got)
 	}
 }

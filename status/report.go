@@ -86,7 +86,7 @@ type Finding struct {
 }
 
 // Worsen sets the state if the new one is worse, and adds the message in any case.
-func (t *TargetReport) Worsen(state State, message string) {
+func (t *TargetReport) AddMessage(state State, message string) {
 	if severity[state] > severity[t.State] {
 		t.State = state
 	}
@@ -105,10 +105,10 @@ func (t *TargetReport) Worsen(state State, message string) {
 }
 
 // Count is how many findings have that verdict.
-func (t *TargetReport) Count(verdict Verdict) int {
+func (t *TargetReport) Count(v Verdict) int {
 	n := 0
-	for f := range t.All() {
-		if f.Verdict == verdict {
+	for f := range t.Findings() {
+		if f.Verdict == v {
 			n++
 		}
 	}
@@ -116,7 +116,7 @@ func (t *TargetReport) Count(verdict Verdict) int {
 }
 
 // All are the findings of all resources.
-func (t *TargetReport) All() iter.Seq[Finding] {
+func (t *TargetReport) Findings() iter.Seq[Finding] {
 	return func(yield func(Finding) bool) {
 		for _, r := range t.Resources {
 			for _, f := range r.Findings {
@@ -130,7 +130,7 @@ func (t *TargetReport) All() iter.Seq[Finding] {
 
 // unconfirmed reports whether some node could not be checked.
 func (t *TargetReport) unconfirmed() bool {
-	for f := range t.All() {
+	for f := range t.Findings() {
 		if f.Reason == Unconfirmed {
 			return true
 		}

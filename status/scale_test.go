@@ -98,7 +98,7 @@ func TestTooManyEntries(t *testing.T) {
 }
 
 func TestTooManyObjects(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone-a", "gone-b")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone-a", "gone-b")
 	s.sweeper.MaxEntries = 2
 	s.state(s.sweep(), Invalid, "there are more than 2 objects: too many for an agent")
 	s.equal("left", s.objects(), "KEEP0 gone-a gone-b")

@@ -49,7 +49,7 @@ func newScene(t *testing.T, n int, text string, at ...document.EntryPath) *scene
 	s.server.Install(t, crd.YAML())
 	s.target = Target{
 		Name: "scene", Resource: crd.GVR(), Namespace: s.server.Namespace(t), Paths: at, Trusted: true, Mode: Enforce,
-		Grace: time.Minute, MaxRemovals: 50,
+		GracePeriod: time.Minute, MaxRemovals: 50,
 	}
 	for range n {
 		s.existing = append(s.existing, apiserver.Unique("node"))
@@ -144,7 +144,7 @@ func (s *scene) wait() {
 	s.Helper()
 	for range minChecks - 1 {
 		s.sweeper.Sweep(s.Context())
-		s.tick(s.target.Grace/(minChecks-1) + 1)
+		s.tick(s.target.GracePeriod/(minChecks-1) + 1)
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 func TestARefusedObjectKeepsNoOther(t *testing.T) {
 	for _, code := range []int{400, 403, 409, 413, 422, 500} {
 		t.Run(fmt.Sprint(code), func(t *testing.T) {
-			s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone-a", "gone-b")
+			s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone-a", "gone-b")
 			s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if r.Method == http.MethodDelete && strings.HasSuffix(r.URL.Path, "/gone-a") {
 					return apiserver.Refuse(code, metav1.StatusReasonUnknown, "not this one")
@@ -45,7 +45,7 @@ func TestARefusedObjectKeepsNoOther(t *testing.T) {
 
 // One that could not be deleted once has its turn, beside as many as end a pass that never can.
 func TestRefusedObjectsTakeTurns(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0", "gone-z")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0", "gone-z")
 	for i := range maxDeleteFailures {
 		s.object(fmt.Sprint("gone-refused-", i))
 	}
@@ -91,7 +91,7 @@ func TestUnknownNamesKeepNoOtherWaiting(t *testing.T) {
 	if n := len(s.proxy.Matching("LIST nodes")); n != minChecks {
 		t.Errorf("%d lists of Nodes, want one for each look", n)
 	}
-	for f := range report.All() {
+	for f := range report.Findings() {
 		if f.Key != gone && !strings.HasPrefix(f.Key, "aaa") && f.Reason != NodeExists ||
 			strings.HasPrefix(f.Key, "aaa") && f.Reason != UnknownName {
 			t.Errorf("%+v", f)
@@ -108,8 +108,8 @@ func TestPodsThatBeginToWait(t *testing.T) {
 	p.batches(func() { p.unbound("new-2", p.existing[2]) })
 	p.equal("left", p.left(), `{"KEEP0":1,"KEEP2":1}`)
 
-	s := newObjectScene(t, 3, NodeNameIn{Name: true}, "KEEP0", "KEEP1", "KEEP2")
-	s.target.LivesWith, s.target.MaxRemovals = &PodSelector{Namespace: s.target.Namespace, Labels: "app=writer"}, 1
+	s := newObjectScene(t, 3, NodeNameSource{Name: true}, "KEEP0", "KEEP1", "KEEP2")
+	s.target.LivesWith, s.target.MaxRemovals = &PodSelector{Namespace: s.target.Namespace, LabelSelector: "app=writer"}, 1
 	s.restart()
 	s.server.CreatePod(t, s.target.Namespace, "zero", s.existing[0], map[string]string{"app": "writer"})
 	s.onWait = func() { s.onWait = nil; (&podScene{scene: s}).unbound("new-2", s.existing[2]) }
@@ -145,7 +145,7 @@ func TestPodsThatEndBeforeOneThatStays(t *testing.T) {
 
 // What is only told, or kept by an owner, costs little from sweep to sweep.
 func TestWhatStaysCostsLittle(t *testing.T) {
-	s := newObjectScene(t, 1, NodeNameIn{Name: true}, "KEEP0")
+	s := newObjectScene(t, 1, NodeNameSource{Name: true}, "KEEP0")
 	s.server.Apply(t, s.target.Namespace, "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: owner}\n")
 	configMaps := s.target.Resource
 	configMaps.Group, configMaps.Version, configMaps.Resource = "", "v1", "configmaps"

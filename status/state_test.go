@@ -150,7 +150,7 @@ func TestForbidden(t *testing.T) {
 		`{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list"]} in a ClusterRole`)
 	s.server.Grant(t, user, NodeRules()[0].PolicyRule)
 
-	sweeper.target.Grace = 0
+	sweeper.target.GracePeriod = 0
 	sweep := func() (report TargetReport) {
 		for range minChecks {
 			report = sweeper.Sweep(t.Context())

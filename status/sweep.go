@@ -137,7 +137,7 @@ func (s *Sweeper) pass(ctx context.Context, plan bool, gone []string) TargetRepo
 		p.report.next = soonest // before, it would get the same answers
 	}
 	if !plan && s.target.Mode == Report && p.report.Count(Remove) > 0 {
-		p.report.Worsen(OK, "nothing was removed, because the mode is Report")
+		p.report.AddMessage(OK, "nothing was removed, because the mode is Report")
 	}
 	return p.report
 }
@@ -145,10 +145,10 @@ func (s *Sweeper) pass(ctx context.Context, plan bool, gone []string) TargetRepo
 // entries reads each of the target's resources and decides about its entries. Where the pass may write, it also removes
 // a batch from each resource.
 func (p *pass) entries(ctx context.Context) {
-	if !p.hasStatus && p.target.subresource() == "status" {
+	if !p.hasStatus && p.target.Subresource() == "status" {
 		missing, err := lacksStatus(ctx, p.client, p.target.Resource)
 		if missing {
-			p.report.Worsen(Invalid, withoutStatus(p.target.Resource))
+			p.report.AddMessage(Invalid, withoutStatus(p.target.Resource))
 			return
 		}
 		p.hasStatus = err == nil // otherwise reading the resources shows what is wrong
@@ -177,7 +177,7 @@ func (p *pass) entries(ctx context.Context) {
 			p.report.Resources = append(p.report.Resources, p.resource(ctx, r))
 			continue
 		case kubeapi.NotFound(err):
-			p.report.Worsen(OK, fmt.Sprintf("%s does not exist", name))
+			p.report.AddMessage(OK, fmt.Sprintf("%s does not exist", name))
 			continue
 		}
 		p.failed(ctx, err)
@@ -189,7 +189,7 @@ func (p *pass) entries(ctx context.Context) {
 			return // the others would say the same
 		}
 		if left := len(names) - i - 1; failures == maxReadFailures && left > 0 {
-			p.report.Worsen(Unavailable, fmt.Sprintf("%d more resources were not tried", left))
+			p.report.AddMessage(Unavailable, fmt.Sprintf("%d more resources were not tried", left))
 			break
 		}
 	}
@@ -200,11 +200,11 @@ func (p *pass) entries(ctx context.Context) {
 func (p *pass) failed(ctx context.Context, err error) {
 	var unanswered *unansweredError
 	if errors.As(err, &unanswered) {
-		p.report.Worsen(Unavailable, err.Error())
+		p.report.AddMessage(Unavailable, err.Error())
 		return
 	}
 	state, message := StateOf(ctx, p.client, &p.target, err)
-	p.report.Worsen(state, message)
+	p.report.AddMessage(state, message)
 }
 
 // A placeSeen is what the resources have at one of the target's paths.
@@ -216,7 +216,7 @@ type placeSeen struct {
 func (s *placeSeen) saw(r *document.Resource, place int) {
 	s.read, s.there = true, s.there || r.Found[place]
 	for _, e := range r.Entries {
-		if e.Place == place {
+		if e.PathIndex == place {
 			s.entries, s.named = true, s.named || e.Node != ""
 		}
 	}
@@ -228,9 +228,9 @@ func (p *pass) checkPaths(places []placeSeen) {
 	for i, seen := range places {
 		switch path := p.target.Paths[i].Path; {
 		case seen.read && !seen.there:
-			p.report.Worsen(OK, fmt.Sprintf("no resource has %s; is the path right?", path))
+			p.report.AddMessage(OK, fmt.Sprintf("no resource has %s; is the path right?", path))
 		case seen.entries && !seen.named:
-			p.report.Worsen(OK, fmt.Sprintf("no entry of %s names a node; are nodeField and pattern right?", path))
+			p.report.AddMessage(OK, fmt.Sprintf("no entry of %s names a node; are nodeField and pattern right?", path))
 		}
 	}
 }
@@ -307,7 +307,7 @@ func (p *pass) resource(ctx context.Context, r *document.Resource) (report Resou
 		}
 		r = result.next
 		if tries++; tries == maxTries {
-			p.report.Worsen(Unavailable, fmt.Sprintf(
+			p.report.AddMessage(Unavailable, fmt.Sprintf(
 				"%s: %d writes in a row failed, the last one because %s; the next sweep tries again", r.NamespacedName,
 				tries, result.why))
 			return report
@@ -320,7 +320,7 @@ func (p *pass) subjects(r *document.Resource) []subject {
 	sizes, cut := map[string]int{}, map[string]bool{}
 	for _, e := range r.Entries {
 		sizes[e.Node]++
-		cut[e.Node] = cut[e.Node] || e.Cut
+		cut[e.Node] = cut[e.Node] || e.Truncated
 	}
 	prints := r.Fingerprints()
 	subjects := []subject{}
@@ -337,7 +337,7 @@ func (p *pass) subjects(r *document.Resource) []subject {
 func (p *pass) markRemoved(findings []Finding, entries []document.Entry) []Finding {
 	gone := map[[2]string]bool{}
 	for _, e := range entries {
-		gone[[2]string{e.Node, p.target.Paths[e.Place].Path.String()}] = true
+		gone[[2]string{e.Node, p.target.Paths[e.PathIndex].Path.String()}] = true
 	}
 	var removed []Finding
 	for _, f := range findings {
@@ -367,14 +367,14 @@ func (p *pass) findings(r *document.Resource, decisions map[string]Decision) []F
 	found := map[spot]bool{}
 	findings := []Finding{}
 	for _, e := range r.Entries {
-		at := spot{e.Node, e.Place}
+		at := spot{e.Node, e.PathIndex}
 		if found[at] {
 			continue
 		}
 		found[at] = true
 		d := decisions[e.Node]
 		findings = append(findings, Finding{
-			Key: e.Node, Path: p.target.Paths[e.Place].Path.String(), Verdict: d.Verdict, Reason: d.Reason,
+			Key: e.Node, Path: p.target.Paths[e.PathIndex].Path.String(), Verdict: d.Verdict, Reason: d.Reason,
 			Message: d.Message,
 			Since:   utc(p.candidates[r.NamespacedName][e.Node].Since),
 		})

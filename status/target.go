@@ -36,7 +36,7 @@ type Target struct {
 	// Mode Report decides everything and writes nothing.
 	Mode Mode
 	// Grace is how long an entry must have been stale before it may be removed.
-	Grace time.Duration
+	GracePeriod time.Duration
 	// MaxStale is the percentage of entries that may be stale at once; more of them wait for staleMany. 0: any share.
 	MaxStale int
 	// MaxRemovals is how many nodes' entries one write may remove, 1 to MaxRemovalsLimit.
@@ -54,7 +54,7 @@ func (t *Target) Kind() string {
 const objectsKind = "objects"
 
 // subresource is what the target's paths are written through: "status", or "" for the resource itself.
-func (t *Target) subresource() string {
+func (t *Target) Subresource() string {
 	if len(t.Paths) > 0 && t.Paths[0].Path[0] != "status" {
 		return ""
 	}

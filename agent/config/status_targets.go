@@ -22,7 +22,7 @@ func (c *Config) StatusTargets() []status.Target {
 			Trusted:     target.Trusted,
 			LivesWith:   target.LivesWith.pods(),
 			Mode:        moreCautious(c.Mode, target.Mode),
-			Grace:       target.Grace.or(c.Grace),
+			GracePeriod: target.Grace.or(c.Grace),
 			MaxStale:    int(c.MaxStale),
 			MaxRemovals: c.MaxRemovals,
 		}
@@ -33,19 +33,19 @@ func (c *Config) StatusTargets() []status.Target {
 			Resource:  target.Resource.GroupVersionResource(),
 			Namespace: target.Namespace,
 			Objects: &status.Objects{
-				NodeName: status.NodeNameIn{
+				NodeName: status.NodeNameSource{
 					Name: target.NodeName.Name != nil, Label: target.NodeName.Label,
 					Field:   optionalFieldPath(target.NodeName.Field),
 					Pattern: optionalPattern(target.NodeName.Pattern),
 				},
 				LabelSelector:  target.LabelSelector,
 				KeepAnnotation: target.KeepIf.Annotation, KeepValue: target.KeepIf.Value,
-				DeletesPerSecond: target.DeletesPerSecond, OnlyReported: target.Mode == status.Report,
+				DeletesPerSecond: target.DeletesPerSecond, ReportOnly: target.Mode == status.Report,
 			},
 			Trusted:     target.Trusted,
 			LivesWith:   target.LivesWith.pods(),
 			Mode:        moreCautious(c.Mode, target.Mode),
-			Grace:       target.Grace.or(c.Grace),
+			GracePeriod: target.Grace.or(c.Grace),
 			MaxStale:    int(c.MaxStale),
 			MaxRemovals: c.MaxRemovals,
 		})
@@ -58,7 +58,7 @@ func (c *LivesWith) pods() *status.PodSelector {
 	if c.Pods == nil {
 		return nil
 	}
-	return &status.PodSelector{Namespace: c.Pods.Namespace, Labels: c.Pods.LabelSelector}
+	return &status.PodSelector{Namespace: c.Pods.Namespace, LabelSelector: c.Pods.LabelSelector}
 }
 
 // AgentMode returns what agents do with targets and Nodes: they report until the configuration says Enforce.

@@ -46,7 +46,7 @@ entries:
 		},
 		Trusted:     true,
 		Mode:        status.Enforce,
-		Grace:       90 * time.Second,
+		GracePeriod: 90 * time.Second,
 		MaxStale:    50,
 		MaxRemovals: 7,
 	}})
@@ -61,7 +61,7 @@ objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: 
 `).StatusTargets()
 	got := map[string]time.Duration{}
 	for _, target := range targets {
-		got[target.Name] = target.Grace
+		got[target.Name] = target.GracePeriod
 	}
 	check.Equal(t, got, map[string]time.Duration{
 		"metallb-configuration-states": 90 * time.Second, "a": 10 * time.Second, "b": 5 * time.Minute,

@@ -18,7 +18,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/noderecovery"
@@ -222,7 +222,7 @@ func groupsOf(t *status.TargetReport, all bool) []group {
 	var groups []group
 	for _, r := range t.Resources {
 		for _, f := range r.Findings {
-			if !all && (web.Quiet(&f) || f.Key == "" && f.Reason == status.NoNodeName) {
+			if !all && (server.Quiet(&f) || f.Key == "" && f.Reason == status.NoNodeName) {
 				continue
 			}
 			kind := cmp.Or(r.Type.Kind, t.Target)
@@ -241,7 +241,7 @@ func groupsOf(t *status.TargetReport, all bool) []group {
 				i = len(groups)
 				groups = append(groups, group{where: where})
 			}
-			groups[i].add(why{verdict(f), string(f.Reason), messageOf(f), []string{name}})
+			groups[i].add(why{verdictText(f), string(f.Reason), messageOf(f), []string{name}})
 		}
 	}
 	return groups
@@ -275,9 +275,9 @@ func printWide(w io.Writer, reports []status.TargetReport, all bool) error {
 	for _, target := range reports {
 		for _, resource := range target.Resources {
 			for _, f := range resource.Findings {
-				if all || !web.Quiet(&f) {
+				if all || !server.Quiet(&f) {
 					fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", target.Target, resourceName(resource), f.Path,
-						shown(f.Key), verdict(f), f.Reason, messageOf(f))
+						shown(f.Key), verdictText(f), f.Reason, messageOf(f))
 				}
 			}
 		}
@@ -289,7 +289,7 @@ func printWide(w io.Writer, reports []status.TargetReport, all bool) error {
 func printNames(w io.Writer, reports []status.TargetReport) error {
 	names := map[string]bool{}
 	for i := range reports {
-		for f := range reports[i].All() {
+		for f := range reports[i].Findings() {
 			if f.Removed || f.Verdict == status.Remove {
 				names[f.Key] = true
 			}
@@ -304,7 +304,7 @@ func printNames(w io.Writer, reports []status.TargetReport) error {
 }
 
 // verdict is the finding's verdict, and whether it was carried out.
-func verdict(f status.Finding) string {
+func verdictText(f status.Finding) string {
 	if f.Removed {
 		return "Removed"
 	}
@@ -349,7 +349,7 @@ func summary(t status.TargetReport) string {
 	for _, r := range t.Resources {
 		entries += r.Entries
 		for _, f := range r.Findings {
-			counts[fmt.Sprintf("%s %s", verdict(f), f.Reason)]++
+			counts[fmt.Sprintf("%s %s", verdictText(f), f.Reason)]++
 		}
 	}
 	text += fmt.Sprintf(": %s in %s", plural(entries, "entry", "entries"),
@@ -388,10 +388,10 @@ func removable(reports []status.TargetReport) (n int) {
 	return n
 }
 
-func count(reports []status.TargetReport, verdict status.Verdict) int {
+func count(reports []status.TargetReport, v status.Verdict) int {
 	n := 0
 	for i := range reports {
-		n += reports[i].Count(verdict)
+		n += reports[i].Count(v)
 	}
 	return n
 }

@@ -21,7 +21,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 )
 
 // maxAnswer is how much of an agent's answer is read, in bytes.
@@ -165,9 +165,9 @@ type overview struct {
 	Kind          string               `json:"kind"`
 	Node          string               `json:"node"`
 	Time          time.Time            `json:"time"`
-	Status        web.Status           `json:"status"`
-	Members       []web.Member         `json:"members"`
-	Targets       []web.Target         `json:"targets"`
+	Status        server.Status        `json:"status"`
+	Members       []server.Member      `json:"members"`
+	Targets       []server.Target      `json:"targets"`
 	LostAddresses []kernel.LostAddress `json:"lostAddresses"`
 
 	key string // that was asked for; empty: all
@@ -225,7 +225,7 @@ func (o *overview) gossip() string {
 	keySets := map[string]bool{}
 	for _, m := range o.Members {
 		switch {
-		case m.State != web.MemberLives:
+		case m.State != server.MemberLives:
 			departed++
 			continue
 		case !m.APIReachable:
@@ -286,7 +286,7 @@ func (o *overview) printFindings(w io.Writer) (rows int) {
 				if !f.Since.IsZero() {
 					since = o.ago(f.Since)
 				}
-				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Target, resourceName(r), shown(f.Key), verdict(f),
+				fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Target, resourceName(r), shown(f.Key), verdictText(f),
 					f.Reason, since, messageOf(f))
 			}
 		}

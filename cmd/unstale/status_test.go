@@ -26,7 +26,7 @@ func answers(t *testing.T) http.Handler {
 			http.Error(w, "a bearer token is needed", http.StatusUnauthorized)
 			return
 		}
-		text, err := os.ReadFile(filepath.Join("../../agent/web/testdata", r.URL.Path+".json"))
+		text, err := os.ReadFile(filepath.Join("../../agent/server/testdata", r.URL.Path+".json"))
 		if err != nil {
 			t.Error(err)
 		}

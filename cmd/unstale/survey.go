@@ -19,8 +19,8 @@ import (
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/discovery"
 	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/scan"
 )
 
 // A survey is what unstale says of a cluster when it is asked for nothing in particular.
@@ -70,7 +70,7 @@ func (in *inputs) survey(ctx context.Context, client *kubeapi.Client, p *progres
 	for _, group := range slices.Sorted(maps.Keys(down)) {
 		s.skip(group, down[group])
 	}
-	nodes, err := discovery.ReadNodes(ctx, client)
+	nodes, err := scan.ReadNodes(ctx, client)
 	if err != nil {
 		return nil, fmt.Errorf("read the Nodes: %w", kubeapi.Explain(err))
 	}
@@ -95,7 +95,7 @@ func (in *inputs) survey(ctx context.Context, client *kubeapi.Client, p *progres
 		}
 		// Where each node has an object that a preset describes, these can be many and large, and say no more.
 		if resource.IsCustom() && resource.Group != status.SweepReports.Group &&
-			!described(targets, resource, &discovery.Place{}) {
+			!described(targets, resource, &scan.Place{}) {
 			s.discover(ctx, client, nodes, resource, targets)
 			looked = true
 		}
@@ -117,7 +117,7 @@ func (in *inputs) survey(ctx context.Context, client *kubeapi.Client, p *progres
 }
 
 // add looks at a preset's target. It adds a line if something is stale, and notes what could not be read.
-func (s *survey) add(ctx context.Context, sweeper *status.Sweeper, resource kubeapi.Served, nodes discovery.Nodes) {
+func (s *survey) add(ctx context.Context, sweeper *status.Sweeper, resource kubeapi.Served, nodes scan.Nodes) {
 	report, target := sweeper.Plan(ctx), sweeper.Target()
 	if report.State.Failed() {
 		why := errors.New(report.Message)
@@ -182,9 +182,9 @@ func (s *survey) skip(what string, why error) {
 }
 
 // discover looks for entries of nodes that no preset describes.
-func (s *survey) discover(ctx context.Context, client *kubeapi.Client, nodes discovery.Nodes, resource kubeapi.Served,
+func (s *survey) discover(ctx context.Context, client *kubeapi.Client, nodes scan.Nodes, resource kubeapi.Served,
 	targets []status.Target) {
-	places, whole, err := discovery.Find(ctx, client, nodes, resource)
+	places, whole, err := scan.Find(ctx, client, nodes, resource)
 	if err != nil {
 		s.skip(resource.Kind, err)
 		return
@@ -206,7 +206,7 @@ func (s *survey) discover(ctx context.Context, client *kubeapi.Client, nodes dis
 }
 
 // whereOf names a discovered place.
-func whereOf(resource kubeapi.Served, p *discovery.Place) string {
+func whereOf(resource kubeapi.Served, p *scan.Place) string {
 	switch {
 	case p.Path == "":
 		return resource.Kind + " objects"

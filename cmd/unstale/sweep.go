@@ -145,7 +145,7 @@ func (c *cluster) ask(cmd *cobra.Command, out *outputs) (agreed, trusted bool, _
 	}
 	unknown := 0
 	for i := range reports {
-		for f := range reports[i].All() {
+		for f := range reports[i].Findings() {
 			if f.Reason == status.UnknownName && reports[i].Mode != status.Report {
 				unknown++
 			}
@@ -192,7 +192,7 @@ func (c *cluster) sweep(ctx context.Context) ([]status.TargetReport, error) {
 		sweeper.Progress = c.progress(sweeper.Target().Name)
 		reports[i] = sweeper.Sweep(ctx)
 		if !reports[i].NextCheck().IsZero() {
-			one := sweeper.Target().Grace
+			one := sweeper.Target().GracePeriod
 			if grace = max(grace, one); first == 0 || one < first {
 				first = one
 			}
@@ -236,7 +236,7 @@ func (c *cluster) sweep(ctx context.Context) ([]status.TargetReport, error) {
 // cleanTarget looks at one target until nothing of it waits. What changes meanwhile begins to wait anew; it is left for
 // another time.
 func cleanTarget(ctx context.Context, sweeper *status.Sweeper, report status.TargetReport) status.TargetReport {
-	patience := 2*sweeper.Target().Grace + settleTime
+	patience := 2*sweeper.Target().GracePeriod + settleTime
 	end := time.Now().Add(patience)
 	for next := report.NextCheck(); !next.IsZero() && next.Before(end); next = report.NextCheck() {
 		if kubeapi.Sleep(ctx, time.Until(next)) != nil {

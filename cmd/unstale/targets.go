@@ -12,9 +12,9 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/discovery"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/scan"
 )
 
 // ofPresets makes a configuration of built-in presets.
@@ -214,11 +214,11 @@ func didYouMean(word string, known []string) string {
 
 // discovered returns a configuration for the places where a resource that no preset describes has entries of nodes.
 func discovered(ctx context.Context, client *kubeapi.Client, resource kubeapi.Served) (string, error) {
-	nodes, err := discovery.ReadNodes(ctx, client)
+	nodes, err := scan.ReadNodes(ctx, client)
 	if err != nil {
 		return "", failure(fmt.Errorf("read the Nodes: %w", kubeapi.Explain(err)))
 	}
-	places, _, err := discovery.Find(ctx, client, nodes, resource)
+	places, _, err := scan.Find(ctx, client, nodes, resource)
 	if err != nil {
 		return "", failure(fmt.Errorf("read the %s: %w", resource.Resource, kubeapi.Explain(err)))
 	}
@@ -237,7 +237,7 @@ func discovered(ctx context.Context, client *kubeapi.Client, resource kubeapi.Se
 }
 
 // configurationFor writes a configuration that cleans these places; empty: none of them can be cleaned.
-func configurationFor(resource kubeapi.Served, places []discovery.Place) string {
+func configurationFor(resource kubeapi.Served, places []scan.Place) string {
 	var notes, entries, objects strings.Builder
 	target := func(name string) string {
 		return fmt.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n", name, resource.Group,
@@ -290,7 +290,7 @@ func configurationFor(resource kubeapi.Served, places []discovery.Place) string 
 }
 
 // described reports whether any of the targets is about this place of a resource, or about its objects.
-func described(targets []status.Target, resource kubeapi.Served, place *discovery.Place) bool {
+func described(targets []status.Target, resource kubeapi.Served, place *scan.Place) bool {
 	return slices.ContainsFunc(targets, func(t status.Target) bool {
 		return t.Resource.GroupResource() == resource.GroupResource() && (t.Objects != nil ||
 			slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool { return p.Path.String() == place.Path }))

@@ -13,8 +13,8 @@ import (
 
 	"github.com/unstale/unstale/docs"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/discovery"
 	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/scan"
 )
 
 func newWhy() *cobra.Command {
@@ -47,7 +47,7 @@ It reads only. Exit status: 0, or 1 if something could not be looked at.`,
 
 // why writes what is found of a node.
 func (c *cluster) why(ctx context.Context, w io.Writer, node string) error {
-	nodes, err := discovery.ReadNodes(ctx, c.client)
+	nodes, err := scan.ReadNodes(ctx, c.client)
 	if err != nil {
 		return failure(fmt.Errorf("read the Nodes: %w", kubeapi.Explain(err)))
 	}
@@ -124,7 +124,7 @@ func whyTarget(w io.Writer, t *status.TargetReport, node string, agents *status.
 }
 
 // whyDiscovered looks for the node in places that no target describes.
-func (c *cluster) whyDiscovered(ctx context.Context, w io.Writer, nodes discovery.Nodes, node string) (found int,
+func (c *cluster) whyDiscovered(ctx context.Context, w io.Writer, nodes scan.Nodes, node string) (found int,
 	_ error) {
 	served, _, err := c.client.Served(ctx)
 	if err != nil {
@@ -136,10 +136,10 @@ func (c *cluster) whyDiscovered(ctx context.Context, w io.Writer, nodes discover
 	}
 	for _, resource := range served {
 		if !resource.IsCustom() || resource.Group == status.SweepReports.Group ||
-			described(targets, resource, &discovery.Place{}) {
+			described(targets, resource, &scan.Place{}) {
 			continue
 		}
-		places, _, err := discovery.Find(ctx, c.client, nodes, resource)
+		places, _, err := scan.Find(ctx, c.client, nodes, resource)
 		if err != nil {
 			continue // what may not be read is no part of the answer
 		}

@@ -12,7 +12,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/agent/web"
+	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -137,7 +137,7 @@ func plain(rules []kubeapi.Rule) []rule {
 func rules() map[string][]rule {
 	all := map[string][]rule{
 		"nodes": plain(status.NodeRules()), "kernel": plain(kernel.Rules()),
-		"kernel on Windows": plain(kernel.PolicyRules()), "access": plain(web.AccessRules()),
+		"kernel on Windows": plain(kernel.PolicyRules()), "access": plain(server.AccessRules()),
 	}
 	target := status.Target{Namespace: "NAMESPACE"}
 	target.Resource.Group, target.Resource.Resource = "GROUP", "RESOURCE"

@@ -40,12 +40,12 @@ Each answer of ` + "`/debug/…`" + ` is an object with ` + "`apiVersion`, `kind
 ` + "`status`, or `items`" + ` of one of the kinds below and ` + "`more`" + `, how many items were left out.
 [observing.md](../observing.md) has the addresses. Names and meanings are stable within an ` + "`apiVersion`" + `; new fields may
 come. A field without a value may be absent.
-`, []string{"web.Status", "web.Member", "web.Owner", "web.Target", "web.Decision", "kernel.LostAddress"}},
+`, []string{"server.Status", "server.Member", "server.Owner", "server.Target", "server.Decision", "kernel.LostAddress"}},
 }
 
 // reference returns the reference pages by their names in docs; folder is the module's.
 func reference(folder string) (map[string][]byte, error) {
-	types, err := readTypes(folder, "agent/config", "agent/kernel", "agent/web", "dataplane/podip", "status",
+	types, err := readTypes(folder, "agent/config", "agent/kernel", "agent/server", "dataplane/podip", "status",
 		"status/document", "status/noderecovery")
 	if err != nil {
 		return nil, err

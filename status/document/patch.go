@@ -30,13 +30,13 @@ func Remove(path string) Operation { return Operation{"remove", path, nil} }
 // Removal returns the guarded JSON Patch that takes entries out of r. The server refuses it as a whole (422) when the
 // resource is another one of the same name, when the keep annotation changed, or when any of the entries is not what
 // was seen. In a list an entry is addressed by its position, so the highest goes first.
-func Removal(r *Resource, paths []EntryPath, entries []Entry) []Operation {
+func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	ops := append(make([]Operation, 0, 2+2*len(entries)),
 		Test("/metadata/uid", Quote(r.UID)), keepGuard(r))
 	ordered := slices.Clone(entries)
 	slices.SortStableFunc(ordered, func(a, b Entry) int {
-		if a.Place != b.Place {
-			return a.Place - b.Place
+		if a.PathIndex != b.PathIndex {
+			return a.PathIndex - b.PathIndex
 		}
 		return b.Index - a.Index
 	})
@@ -65,7 +65,7 @@ func (e Entry) pointer(paths []EntryPath) string {
 	if e.Index >= 0 {
 		last = strconv.Itoa(e.Index)
 	}
-	return Pointer(append(slices.Clone(paths[e.Place].Path), last))
+	return Pointer(append(slices.Clone(paths[e.PathIndex].Path), last))
 }
 
 // Pointer returns the path as a JSON Pointer (RFC 6901).
@@ -96,7 +96,7 @@ const maxArgument = 100_000
 // again.
 func PutBack(resource schema.GroupVersionResource, subresource string, paths []EntryPath, r *Resource, e Entry) string {
 	var ops []Operation
-	at := paths[e.Place].Path
+	at := paths[e.PathIndex].Path
 	if e.Index < 0 {
 		path := Pointer(append(slices.Clone(at), e.Key))
 		ops = []Operation{{"test", path, json.RawMessage("null")}, {"add", path, e.Raw}}

@@ -56,7 +56,7 @@ func TestRemovalPatch(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			r := parsed(t, test.json, at)
-			got := string(Encode(Removal(r, at, r.Entries)))
+			got := string(Encode(RemovalPatch(r, at, r.Entries)))
 			if want := "[" + strings.Join(test.want, ",") + "]\n"; got != want {
 				t.Errorf("got  %s\nwant %s", got, want)
 			}

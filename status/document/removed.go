@@ -43,7 +43,7 @@ func RemovedObject(resource schema.GroupVersionResource, namespace, name, node s
 // RemovedFrom describes an entry that is removed from a resource, without its value.
 func RemovedFrom(resource schema.GroupVersionResource, subresource string, paths []EntryPath, r *Resource,
 	e Entry) Removed {
-	place := paths[e.Place]
+	place := paths[e.PathIndex]
 	removed := Removed{
 		Resource: resourceArgument(resource), Subresource: subresource,
 		Namespace: r.Namespace, Name: r.Name, Node: e.Node, Path: place.Path.String(), MapKey: e.Key,

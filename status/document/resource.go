@@ -42,12 +42,12 @@ type EntryPath struct {
 
 // An Entry is one entry of a map or a list in the resource.
 type Entry struct {
-	Node  string          // the name of the node it belongs to; "" where it names none
-	Key   string          // in a map: its key
-	Index int             // in a list: its position from 0; in a map: -1
-	Place int             // which of the target's paths, from 0
-	Cut   bool            // a label may have cut the name short
-	Raw   json.RawMessage // the whole entry, byte for byte as the API server sent it
+	Node      string          // the name of the node it belongs to; "" where it names none
+	Key       string          // in a map: its key
+	Index     int             // in a list: its position from 0; in a map: -1
+	PathIndex int             // which of the target's paths, from 0
+	Truncated bool            // a label may have cut the name short
+	Raw       json.RawMessage // the whole entry, byte for byte as the API server sent it
 }
 
 // Kept reports whether the resource carries the keep annotation.
@@ -102,7 +102,7 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 
 // entries returns the entries at the path, and whether there is anything.
 func (p *EntryPath) entries(data json.RawMessage, place int) (entries []Entry, found bool, err error) {
-	value, err := LookUp(data, p.Path)
+	value, err := Lookup(data, p.Path)
 	if err != nil || value == nil {
 		return nil, false, err
 	}
@@ -110,8 +110,8 @@ func (p *EntryPath) entries(data json.RawMessage, place int) (entries []Entry, f
 	if json.Unmarshal(value, &byKey) == nil {
 		for _, key := range slices.Sorted(maps.Keys(byKey)) {
 			entries = append(entries, Entry{
-				Node: p.node(&key, byKey[key]), Key: key, Place: place, Index: -1, Raw: byKey[key],
-				Cut: slices.Equal(p.Path, FieldPath{"metadata", "labels"}) && len(byKey[key]) >= CutLabel,
+				Node: p.node(&key, byKey[key]), Key: key, PathIndex: place, Index: -1, Raw: byKey[key],
+				Truncated: slices.Equal(p.Path, FieldPath{"metadata", "labels"}) && len(byKey[key]) >= TruncatedLabelLength,
 			})
 		}
 		return entries, true, nil
@@ -121,7 +121,7 @@ func (p *EntryPath) entries(data json.RawMessage, place int) (entries []Entry, f
 		return nil, true, &LayoutError{p.Path, "is neither a map nor a list"}
 	}
 	for i, raw := range items {
-		entries = append(entries, Entry{Node: p.node(nil, raw), Place: place, Index: i, Raw: raw})
+		entries = append(entries, Entry{Node: p.node(nil, raw), PathIndex: place, Index: i, Raw: raw})
 	}
 	return entries, true, nil
 }
@@ -132,7 +132,7 @@ func (p *EntryPath) node(key *string, entry json.RawMessage) string {
 	var text string
 	if key != nil && p.NodeField == nil {
 		text = *key
-	} else if value, err := LookUp(entry, p.NodeField); err != nil || json.Unmarshal(value, &text) != nil {
+	} else if value, err := Lookup(entry, p.NodeField); err != nil || json.Unmarshal(value, &text) != nil {
 		return ""
 	}
 	return FirstGroup(p.Pattern, text)
@@ -140,7 +140,7 @@ func (p *EntryPath) node(key *string, entry json.RawMessage) string {
 
 // cutLabel is from how many characters on a label's value may have been cut: it holds 63, and may not end with dashes
 // or dots, which are then cut too.
-const CutLabel = validation.LabelValueMaxLength - 5
+const TruncatedLabelLength = validation.LabelValueMaxLength - 5
 
 // FirstGroup returns what the pattern's first group matches, "" without a match. Without a pattern it returns the
 // text.
@@ -156,7 +156,7 @@ func FirstGroup(pattern *regexp.Regexp, text string) string {
 }
 
 // LookUp returns the value at path, nil where a step is absent. A null is a value without fields or items.
-func LookUp(data json.RawMessage, path FieldPath) (json.RawMessage, error) {
+func Lookup(data json.RawMessage, path FieldPath) (json.RawMessage, error) {
 	for i, step := range path {
 		var fields map[string]json.RawMessage
 		if err := json.Unmarshal(data, &fields); err != nil {
@@ -183,7 +183,7 @@ func (r *Resource) Fingerprints() map[string]Fingerprint {
 			sums[e.Node] = sum
 		}
 		// The position in a list is not part of it: others come and go before it.
-		fmt.Fprintf(sum, " %d %q %d ", e.Place, e.Key, len(e.Raw))
+		fmt.Fprintf(sum, " %d %q %d ", e.PathIndex, e.Key, len(e.Raw))
 		sum.Write(e.Raw)
 	}
 	prints := make(map[string]Fingerprint, len(sums))
@@ -212,14 +212,14 @@ func (r *Resource) SameNodes(entries []Entry) []Entry {
 }
 
 // Lacks returns those of the given entries whose node has none at that place.
-func (r *Resource) Lacks(entries []Entry) []Entry {
+func (r *Resource) Missing(entries []Entry) []Entry {
 	type spot struct {
 		node  string
 		place int
 	}
 	there := map[spot]bool{}
 	for _, e := range r.Entries {
-		there[spot{e.Node, e.Place}] = true
+		there[spot{e.Node, e.PathIndex}] = true
 	}
-	return slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool { return there[spot{e.Node, e.Place}] })
+	return slices.DeleteFunc(slices.Clone(entries), func(e Entry) bool { return there[spot{e.Node, e.PathIndex}] })
 }

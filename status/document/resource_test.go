@@ -85,7 +85,7 @@ func TestParseResource(t *testing.T) {
 			}
 			var got []string
 			for _, e := range r.Entries {
-				got = append(got, fmt.Sprintf("%d:%s:%d:%s", e.Place, e.Node, e.Index, e.Raw))
+				got = append(got, fmt.Sprintf("%d:%s:%d:%s", e.PathIndex, e.Node, e.Index, e.Raw))
 			}
 			if strings.Join(got, " ") != test.want {
 				t.Errorf("got  %s\nwant %s", strings.Join(got, " "), test.want)
@@ -146,7 +146,7 @@ func FuzzParseResource(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if patch := Encode(Removal(r, at, r.Entries)); !json.Valid(patch) {
+		if patch := Encode(RemovalPatch(r, at, r.Entries)); !json.Valid(patch) {
 			t.Errorf("the patch is no JSON: %s", patch)
 		}
 		for _, e := range r.Entries {

@@ -265,7 +265,7 @@ func (s *source) item(d *json.Decoder) (sourceObject, error) {
 	}
 	o := sourceObject{types.NamespacedName{Namespace: m.Namespace, Name: m.Name}, seenObject{uid: m.UID}}
 	if s.Annotation == "" {
-		if value, err := document.LookUp(whole, s.ProviderID); err == nil && value != nil {
+		if value, err := document.Lookup(whole, s.ProviderID); err == nil && value != nil {
 			_ = json.Unmarshal(value, &o.providerID) // what is no string is no providerID
 		}
 	}

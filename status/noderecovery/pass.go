@@ -44,7 +44,7 @@ func (r *Recovery) pass(ctx context.Context, plan bool) status.TargetReport {
 		// before the Nodes, because another cluster that does not answer takes its time, and the Nodes must not be old
 		// when something is done
 		for _, problem := range r.infrastructure.learn(ctx) {
-			p.report.Worsen(status.Unavailable, problem)
+			p.report.AddMessage(status.Unavailable, problem)
 		}
 	}
 	p.begun = r.Now()
@@ -69,13 +69,13 @@ func (r *Recovery) pass(ctx context.Context, plan bool) status.TargetReport {
 		r.outage("it sees few other agents")
 	}
 	if !r.clock.known {
-		p.report.Worsen(status.Unavailable,
+		p.report.AddMessage(status.Unavailable,
 			"nothing is tainted or deleted: the API server's answers tell no time (no Date in their headers)")
 	}
 	r.sightings.saw(nodes, p.begun)
 	p.decideAll(ctx)
 	if !plan && r.Mode == status.Report && (p.report.Count(Taint)+p.report.Count(Untaint)+p.report.Count(Prune)) > 0 {
-		p.report.Worsen(status.OK, "nothing was done, because the mode is Report")
+		p.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
 	}
 	return p.report
 }
@@ -86,7 +86,7 @@ func (p *pass) failed(ctx context.Context, err error) {
 	if errors.As(err, &failure) && failure.ByRBAC() {
 		message = failure.Explain(append(Rules(&p.Options), status.NodeRules()...)...)
 	}
-	p.report.Worsen(state, message)
+	p.report.AddMessage(state, message)
 }
 
 // decideAll decides on each Node, and does what is decided.
@@ -241,7 +241,7 @@ func (p *pass) readMarksFor(ctx context.Context, needed, calm bool) {
 		if err != nil {
 			r.marksWhy = err.Error()
 			if ctx.Err() == nil {
-				p.report.Worsen(status.Unavailable, err.Error())
+				p.report.AddMessage(status.Unavailable, err.Error())
 			}
 			return
 		}
@@ -276,7 +276,7 @@ func (p *pass) writeMarks(ctx context.Context, next status.RecoveryMarks) bool {
 		}
 		r.marksWhy = err.Error()
 		if ctx.Err() == nil && !errors.Is(err, errMarksChanged) {
-			p.report.Worsen(status.Unavailable, err.Error())
+			p.report.AddMessage(status.Unavailable, err.Error())
 		}
 		return false
 	}
@@ -319,7 +319,7 @@ func (p *pass) actAll(ctx context.Context, order []int, decisions []Decision, ev
 			return
 		}
 		if p.Now().Sub(p.begun) > maxCountAge {
-			p.report.Worsen(status.Unavailable,
+			p.report.AddMessage(status.Unavailable,
 				"looking at all Nodes took too long to do all that was decided; the next look goes on")
 			return
 		}

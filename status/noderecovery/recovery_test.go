@@ -225,7 +225,7 @@ func passOf(s *recoverScene, r *Recovery, d time.Duration) (last status.TargetRe
 
 // said is the finding on a Node, as Verdict/Reason.
 func said(report status.TargetReport, name string) string {
-	for f := range report.All() {
+	for f := range report.Findings() {
 		if f.Key == name {
 			return fmt.Sprintf("%s/%s", f.Verdict, f.Reason)
 		}
@@ -234,7 +234,7 @@ func said(report status.TargetReport, name string) string {
 }
 
 func message(report status.TargetReport, name string) string {
-	for f := range report.All() {
+	for f := range report.Findings() {
 		if f.Key == name {
 			return f.Message
 		}

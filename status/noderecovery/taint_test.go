@@ -233,7 +233,7 @@ func TestNodesGoOneAfterAnother(t *testing.T) {
 		t.Fatalf("%d are left after the first", left())
 	}
 	refused := 0
-	for f := range report.All() {
+	for f := range report.Findings() {
 		if f.Reason == DeletedRecently && !f.NotBefore.IsZero() {
 			refused++
 		}
@@ -339,7 +339,7 @@ func TestTwoPruners(t *testing.T) {
 	if gone != 2 || report.Removed() != 0 {
 		t.Errorf("%d are gone, and the one that came second says it removed %d", gone, report.Removed())
 	}
-	for f := range report.All() {
+	for f := range report.Findings() {
 		if f.Reason == ReportUnread && strings.Contains(f.Message, "another pruner") {
 			return
 		}
@@ -370,7 +370,7 @@ func TestRecoveryReportAndPlan(t *testing.T) {
 	plan = s.another().Plan(t.Context())
 	s.want(plan, "long-dead", "Prune/UnknownTooLong")
 	s.want(plan, "dead", "Keep/BelowThreshold")
-	for f := range plan.All() {
+	for f := range plan.Findings() {
 		if f.Key == "dead" {
 			if in := f.NotBefore.Sub(s.serverNow); in < 4*time.Minute || in > 6*time.Minute {
 				t.Errorf("not before %v", f.NotBefore)

@@ -183,7 +183,7 @@ func (l *Loss) patch(resource []byte) ([]byte, error) {
 	ops := []document.Operation{document.Test("/metadata/resourceVersion",
 		document.Quote(head.Metadata.ResourceVersion))}
 	for i := range path { // what was empty may have been left out
-		if value, err := document.LookUp(resource, path[:i+1]); err == nil &&
+		if value, err := document.Lookup(resource, path[:i+1]); err == nil &&
 			(value == nil || string(value) == "null") {
 			empty := "{}"
 			if i == len(path)-1 && missing[0].MapKey == "" {

@@ -179,7 +179,7 @@ func (c *cluster) left(t *testing.T, node string) (objects []string) {
 		}
 	}
 	all := presets.Text(t, c.Server, slices.DeleteFunc(c.config.StatusTargets(),
-		func(t status.Target) bool { return reported[t.Resource] || t.Grace > time.Minute }))
+		func(t status.Target) bool { return reported[t.Resource] || t.GracePeriod > time.Minute }))
 	for object := range strings.Lines(all) {
 		if presets.Count(object, node) > 0 {
 			objects = append(objects, object)

@@ -50,7 +50,7 @@ func newScene(t *testing.T, server *apiserver.Server, preset string) *scene {
 	nodes := status.NewNodes(client)
 	nodes.Now = clock
 	for _, target := range s.targets {
-		target.Grace = time.Minute
+		target.GracePeriod = time.Minute
 		sweeper := status.NewSweeper(target, client, nodes, zap.NewNop())
 		sweeper.Now, sweeper.Wait = clock, func(context.Context, time.Duration) error { return nil }
 		s.sweepers = append(s.sweepers, sweeper)
@@ -79,7 +79,7 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 			name := report.Target
 			removed[name] += report.Removed()
 			stale[name] = 0
-			for f := range report.All() {
+			for f := range report.Findings() {
 				if f.Key == Gone && f.Verdict == status.Remove {
 					stale[name]++
 				}
