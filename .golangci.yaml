@@ -30,7 +30,8 @@ linters:
           list-mode: lax
           files:
             - "${config-path}/docs/**"
-            - "${config-path}/status/kubeapi/**"
+            - "${config-path}/status/api/**"
+            - "${config-path}/status/verdict/**"
             - "${config-path}/status/document/**"
             - "${config-path}/deploy/*.go"
             - "${config-path}/deploy/oci/**"
@@ -53,6 +54,7 @@ linters:
             - "!$test"
           allow:
             - github.com/unstale/unstale/dataplane
+            - github.com/unstale/unstale/status/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         status:
@@ -61,9 +63,33 @@ linters:
             - "${config-path}/status/**"
             - "!$test"
           allow:
+            - github.com/unstale/unstale/status
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        status-kube:
+          list-mode: lax
+          files:
+            - "${config-path}/status/kube/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/status/api
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        status-below-sweep:
+          list-mode: lax
+          files:
+            - "${config-path}/status/entries/**"
+            - "${config-path}/status/liveness/**"
+            - "${config-path}/status/noderecovery/**"
+            - "${config-path}/status/objects/**"
+            - "${config-path}/status/undo/**"
+            - "!$test"
+          allow:
             - github.com/unstale/unstale/status$
-            - github.com/unstale/unstale/status/kubeapi
+            - github.com/unstale/unstale/status/api
             - github.com/unstale/unstale/status/document
+            - github.com/unstale/unstale/status/kube
+            - github.com/unstale/unstale/status/verdict
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
         agent:
@@ -88,6 +114,26 @@ linters:
           allow:
             - github.com/unstale/unstale/agent/config
             - github.com/unstale/unstale/dataplane
+            - github.com/unstale/unstale/status
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        # Ownership is passed in, so the controller does not depend on gossip or the election.
+        agent-controller:
+          list-mode: lax
+          files:
+            - "${config-path}/agent/controller/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/status
+          deny:
+            - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}
+        agent-election:
+          list-mode: lax
+          files:
+            - "${config-path}/agent/election/**"
+            - "!$test"
+          allow:
+            - github.com/unstale/unstale/gossip
             - github.com/unstale/unstale/status
           deny:
             - {pkg: github.com/unstale/unstale, desc: see the layers in ARCHITECTURE.md}

@@ -17,6 +17,7 @@ export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -trimpath -buildvcs=false 
 export CGO_ENABLED := 0
 export MAKECMDGOALS # used in the hints of test/preflight.sh
 
+CONTROLLER_GEN = "$$(test/tool.sh controllergen)" paths=./status/api/...
 BUILD = go build -ldflags "$(LDFLAGS)"
 
 # A commit tagged vX.Y.Z is a release. Any other commit yields a snapshot.
@@ -44,7 +45,7 @@ TEST_ENV = GOGC=300 $(BINARIES) UNSTALE_HELM="$$(test/tool.sh helm)"
 KERNEL_TAGS := $(shell test/preflight.sh root 2>/dev/null && echo -tags=grpcnotrace,kernel)
 KERNEL_TOOLS = ip ipset iptables containerd
 RACE = -race
-RACE_PACKAGES = agent agent/kernel agent/server dataplane/cri dataplane/scrub gossip gossip/transport status status/noderecovery
+RACE_PACKAGES = agent agent/controller agent/kernel agent/server dataplane/cri dataplane/scrub gossip gossip/transport status/liveness status/noderecovery status/sweep
 # -count=1 disables the test cache, which misses files that only a subprocess reads, such as the chart's templates.
 TEST_FLAGS = -count=1 -timeout 25m $(KERNEL_TAGS) $(ARGS)
 space := $(subst ,, )
@@ -104,7 +105,7 @@ test-race:
 # Their names must match the -run pattern below. dataplane/scrub runs all of its seeds only without the race detector.
 test-norace:
 	@$(TEST_ENV) go test -p $$((($$(getconf _NPROCESSORS_ONLN) + 1) / 2)) $(TEST_FLAGS) $$(go list ./... | grep -vE '/unstale/($(subst $(space),|,$(RACE_PACKAGES)))$$')
-	@$(if $(RACE),$(TEST_ENV) go test -run 'Crowd|Histor' $(TEST_FLAGS) ./agent)
+	@$(if $(RACE),$(TEST_ENV) go test -run 'Scale|Histor' $(TEST_FLAGS) ./agent)
 	@$(if $(RACE),$(TEST_ENV) go test -run 'TestRandomized|TestEnforceIsNoWorse' $(TEST_FLAGS) ./dataplane/scrub)
 
 test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
@@ -127,7 +128,7 @@ test-windows: controlplane ## Run the Windows tests under Wine
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
 	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/scrub ./gossip/...; \
-	GOOS=windows go test $$overlay -exec wine -run '^Test(Service|Load|Reload|ValidAt|Kernel(Targets|Tables|Defaults))' -skip OfARunningAgent $(ARGS) ./agent ./agent/config ./cmd/unstale; \
+	GOOS=windows go test $$overlay -exec wine -run '^Test(Service|Load|Reload|ValidAt|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config ./cmd/unstale; \
 	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" UNSTALE_CONTROLPLANE="$$(test/controlplane/build.sh)" go test -count=1 -tags=wine $(ARGS) ./test/windows
 
 test-release: ## Build the release twice and verify that it is reproducible
@@ -140,16 +141,20 @@ e2e: ## Test the chart on three local nodes with real kubelets (requires root; A
 	@$(MAKE) --no-print-directory image chart TAG= ARCHITECTURES="$$(go env GOHOSTARCH)"
 	@exec setpriv --pdeathsig TERM test/e2e/run.sh $(ARCHIVE) bin/unstale-0.0.0-dev.tgz $(ARGS)
 
-lint: ## Run golangci-lint and actionlint, and verify the go.mod files
+lint: ## Run golangci-lint and actionlint, and verify the generated API and the go.mod files
 	@test/preflight.sh go
 	@set -e; lint=$$(test/tool.sh lint); \
 	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run; done
 	@for dir in test/controlplane test/envtest; do go -C $$dir vet . || exit; done
+	@$(CONTROLLER_GEN) crd output:stdout | diff - deploy/crds/unstale.dev_sweepreports.yaml
+	@$(CONTROLLER_GEN) object output:stdout | diff - status/api/v1alpha1/zz_generated.deepcopy.go
 	@actionlint=$$(test/tool.sh actionlint) && "$$actionlint"
 	@for file in $$(find . -name go.mod); do go -C "$$(dirname $$file)" mod tidy -diff || exit; done
 
-generate: ## Regenerate the chart's files, the manifests and the reference documentation
+generate: ## Regenerate the CRD, the chart's files, the manifests and the reference documentation
 	@test/preflight.sh go
+	@$(CONTROLLER_GEN) object
+	@$(CONTROLLER_GEN) crd output:dir=deploy/crds
 	@go run ./deploy/generate "$$(test/tool.sh helm)"
 
 screenshots: build controlplane ## Regenerate docs/images from the demo (requires Chromium)
@@ -158,7 +163,7 @@ screenshots: build controlplane ## Regenerate docs/images from the demo (require
 bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME selects one)
 	@$(BINARIES) B="$(B)" go run ./test/bench $(ARGS)
 
-mutants: controlplane ## Verify that the randomized tests fail when a safety check is removed
+mutants: controlplane ## Verify that a test fails when a safety check is removed
 	@$(BINARIES) go run ./test/mutants $(ARGS)
 
 fuzz: ## Run each fuzz target for FUZZTIME (default 10m)

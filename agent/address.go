@@ -13,16 +13,14 @@ import (
 	"github.com/unstale/unstale/agent/config"
 )
 
-// hostIP is the environment variable that a pod's specification fills with status.hostIP.
-const hostIP = "HOST_IP"
+// hostIPEnv is set to status.hostIP in the agent's pod.
+const hostIPEnv = "HOST_IP"
 
-// gossipAddresses are the IP addresses to listen on and to tell others, as the configuration says. What it leaves open
-// is the address in the environment variable HOST_IP, else the local one of the route to the API server; but who
-// listens on one address tells others that one. apiServer is its address as client-go's configuration has it, getenv is
-// os.Getenv.
-func gossipAddresses(c config.Gossip, apiServer string, getenv func(string) string) (bind, advertise string,
+// gossipAddresses returns the IPs to bind and to advertise. The advertised IP defaults to the bind address, unless that
+// is a wildcard. Otherwise, both default to nodeAddress. apiServer is a rest.Config.Host.
+func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) string) (bind, advertise string,
 	err error) {
-	bind, advertise = c.BindAddress, c.AdvertiseAddress
+	bind, advertise = cfg.BindAddress, cfg.AdvertiseAddress
 	if advertise == "" && bind != "" {
 		if ip, err := netip.ParseAddr(bind); err == nil && !ip.IsUnspecified() {
 			advertise = bind
@@ -31,55 +29,51 @@ func gossipAddresses(c config.Gossip, apiServer string, getenv func(string) stri
 	if bind != "" && advertise != "" {
 		return bind, advertise, nil
 	}
-	own, err := ownAddress(apiServer, getenv)
+	nodeIP, err := nodeAddress(apiServer, getenv)
 	if err != nil {
 		return "", "", err
 	}
 	if bind == "" {
-		bind = own
+		bind = nodeIP
 	}
 	if advertise == "" {
-		advertise = own
+		advertise = nodeIP
 	}
 	return bind, advertise, nil
 }
 
-// ownAddress is the address under which other nodes reach this one.
-func ownAddress(apiServer string, getenv func(string) string) (string, error) {
-	if text := getenv(hostIP); text != "" {
-		ip, err := netip.ParseAddr(text)
+// nodeAddress returns HOST_IP if it is set, or else the source IP of the route to the API server.
+func nodeAddress(apiServer string, getenv func(string) string) (string, error) {
+	if value := getenv(hostIPEnv); value != "" {
+		ip, err := netip.ParseAddr(value)
 		if err != nil || ip.IsUnspecified() {
-			return "", fmt.Errorf("the environment variable %s must hold this node's IP address, got %q; correct "+
-				"it, or set gossip.bindAddress", hostIP, text)
+			return "", fmt.Errorf("the environment variable %s must hold this node's IP address, got %q; correct it, or set gossip.bindAddress", hostIPEnv, value)
 		}
 		return ip.String(), nil
 	}
 	ip, err := routeAddress(apiServer)
 	if err != nil {
-		return "", fmt.Errorf("no address for gossip: neither gossip.bindAddress nor the environment variable %s is "+
-			"set, and %w", hostIP, err)
+		return "", fmt.Errorf("no address for gossip: neither gossip.bindAddress nor the environment variable %s is set, and %w", hostIPEnv, err)
 	}
 	if ip.IsLoopback() {
-		return "", fmt.Errorf("no address for gossip: the API server is reached over loopback (%s), where other "+
-			"nodes cannot reach this one; "+
-			"set gossip.bindAddress or the environment variable %s", apiServer, hostIP)
+		return "", fmt.Errorf("no address for gossip: the API server is reached over loopback (%s), where other nodes cannot reach this one; set gossip.bindAddress or the environment variable %s", apiServer, hostIPEnv)
 	}
 	return ip.String(), nil
 }
 
-// routeAddress returns the local address from which this machine reaches the API server. It sends nothing.
+// routeAddress returns the source IP of the route to the API server, without contacting it.
 func routeAddress(apiServer string) (netip.Addr, error) {
 	server, _, err := rest.DefaultServerURL(apiServer, "", schema.GroupVersion{}, true)
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("the API server's address %q cannot be read: %w", apiServer, err)
+		return netip.Addr{}, fmt.Errorf("parse API server address %q: %w", apiServer, err)
 	}
 	port := server.Port()
 	if port == "" {
-		port = "443" // any would do
+		port = "443" // the port does not affect the route
 	}
 	conn, err := net.Dial("udp", net.JoinHostPort(server.Hostname(), port))
 	if err != nil {
-		return netip.Addr{}, fmt.Errorf("there is no route to the API server %s: %w", apiServer, err)
+		return netip.Addr{}, fmt.Errorf("no route to the API server %s: %w", apiServer, err)
 	}
 	defer conn.Close()
 	local, ok := conn.LocalAddr().(*net.UDPAddr)
@@ -89,7 +83,7 @@ func routeAddress(apiServer string) (netip.Addr, error) {
 	return local.AddrPort().Addr().Unmap(), nil
 }
 
-// familyOf returns IPv4 or IPv6, as EndpointSlices write it. Text that is no address counts as IPv4.
+// familyOf returns the address family of an IP. It returns IPv4 if the IP is invalid.
 func familyOf(address string) discoveryv1.AddressType {
 	if ip, err := netip.ParseAddr(address); err == nil && !ip.Unmap().Is4() {
 		return discoveryv1.AddressTypeIPv6

@@ -8,7 +8,7 @@ import (
 )
 
 func TestGossipAddresses(t *testing.T) {
-	const local = "https://127.0.0.1:6443" // the route there is loopback, which is no use to others
+	const local = "https://127.0.0.1:6443" // other nodes cannot reach a loopback address
 	for name, test := range map[string]struct {
 		bind, advertise, hostIP string
 		wantBind, wantAdvertise string
@@ -16,25 +16,25 @@ func TestGossipAddresses(t *testing.T) {
 	}{
 		"as configured": {bind: "192.0.2.1", advertise: "198.51.100.1", wantBind: "192.0.2.1",
 			wantAdvertise: "198.51.100.1"},
-		"who binds one advertises it": {bind: "192.0.2.1", hostIP: "192.0.2.9", wantBind: "192.0.2.1",
+		"bind address is advertised": {bind: "192.0.2.1", hostIP: "192.0.2.9", wantBind: "192.0.2.1",
 			wantAdvertise: "192.0.2.1"},
-		"loopback when asked for": {bind: "127.0.0.5", wantBind: "127.0.0.5", wantAdvertise: "127.0.0.5"},
+		"explicit loopback": {bind: "127.0.0.5", wantBind: "127.0.0.5", wantAdvertise: "127.0.0.5"},
 		"all IPv4 addresses": {bind: "0.0.0.0", hostIP: "192.0.2.9", wantBind: "0.0.0.0",
 			wantAdvertise: "192.0.2.9"},
 		"all addresses": {bind: "::", hostIP: "2001:db8::9", wantBind: "::",
 			wantAdvertise: "2001:db8::9"},
-		"all, and one to tell": {bind: "0.0.0.0", advertise: "198.51.100.1", wantBind: "0.0.0.0",
+		"wildcard with advertise address": {bind: "0.0.0.0", advertise: "198.51.100.1", wantBind: "0.0.0.0",
 			wantAdvertise: "198.51.100.1"},
 		"HOST_IP":                        {hostIP: "192.0.2.9", wantBind: "192.0.2.9", wantAdvertise: "192.0.2.9"},
 		"HOST_IP is loopback on purpose": {hostIP: "127.0.0.1", wantBind: "127.0.0.1", wantAdvertise: "127.0.0.1"},
-		"only what others are told": {advertise: "198.51.100.1", hostIP: "192.0.2.9", wantBind: "192.0.2.9",
+		"advertise address only": {advertise: "198.51.100.1", hostIP: "192.0.2.9", wantBind: "192.0.2.9",
 			wantAdvertise: "198.51.100.1"},
-		"HOST_IP is no address": {hostIP: "node-1",
+		"invalid HOST_IP": {hostIP: "node-1",
 			wantError: `HOST_IP must hold this node's IP address, got "node-1"`},
-		"HOST_IP is every address":        {hostIP: "0.0.0.0", wantError: "HOST_IP must hold this node's IP address"},
-		"a route that others cannot take": {wantError: "set gossip.bindAddress or the environment variable HOST_IP"},
-		"all, and that route to tell":     {bind: "0.0.0.0", wantError: "over loopback (" + local + ")"},
-		"HOST_IP is not looked at in vain": {bind: "192.0.2.1", hostIP: "node-1", wantBind: "192.0.2.1",
+		"wildcard HOST_IP":             {hostIP: "0.0.0.0", wantError: "HOST_IP must hold this node's IP address"},
+		"loopback route":               {wantError: "set gossip.bindAddress or the environment variable HOST_IP"},
+		"wildcard with loopback route": {bind: "0.0.0.0", wantError: "over loopback (" + local + ")"},
+		"unused HOST_IP is ignored": {bind: "192.0.2.1", hostIP: "node-1", wantBind: "192.0.2.1",
 			wantAdvertise: "192.0.2.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -57,6 +57,14 @@ func TestGossipAddresses(t *testing.T) {
 					test.wantAdvertise)
 			}
 		})
+	}
+}
+
+func TestFamilyOf(t *testing.T) {
+	for ip, want := range map[string]string{"192.0.2.1": "IPv4", "::ffff:192.0.2.1": "IPv4", "2001:db8::1": "IPv6"} {
+		if got := familyOf(ip); string(got) != want {
+			t.Errorf("familyOf(%s) = %s, want %s", ip, got, want)
+		}
 	}
 }
 

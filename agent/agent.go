@@ -7,258 +7,294 @@ import (
 	"fmt"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation"
 	"k8s.io/apimachinery/pkg/util/wait"
 	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/record"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/agent/report"
+	"github.com/unstale/unstale/agent/selfcleanup"
 	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/agent/telemetry"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/sweep"
 )
 
-// Options are what an Agent needs to know beside its configuration file. All without a remark are required.
+// Options configures an Agent. ConfigFile, Node and API are required.
 type Options struct {
 	ConfigFile string
-	// Node is the name of the Node that the agent runs on; also its name among the agents.
+	// Node is the name of the agent's Node, and its member name.
 	Node string
-	// Role says what it may write.
+	// Role defaults to gossip.Agent.
 	Role gossip.Role
-	// Version is told to the other agents and in metrics.
-	Version string
-	// API is the way to the API server, UserAgent how its logs and metrics name the agent.
+	// Version is advertised to other agents and in metrics.
+	Version   string
 	API       *rest.Config
 	UserAgent string
-	Log       *zap.Logger
-	// Recorded reports whether the log of a removal is written; if not, nothing is removed. Nil: that is not known.
+	// Log defaults to a no-op logger.
+	Log *zap.Logger
+	// Recorded verifies that undo records reach the log.
 	Recorded status.Recorder
-	// LogFailed returns why the last write of the log failed, for readiness, or nil. Nil: that is not known.
+	// LogFailed returns the error of the last write to the log, which makes the agent unready.
 	LogFailed func() error
-	// Gossip may change how the agent gossips before it does; for tests of many agents. Nil: nobody does.
+	// Gossip can adjust the gossip configuration, for example to replace its transport.
 	Gossip func(*gossip.Config)
 
-	// For this package's tests.
-	ownsAll      bool
-	reloadEvery  time.Duration
-	lonelyAfter  time.Duration
-	clearTimeout time.Duration // defaults to defaultClearTimeout
-	ownerTimeout time.Duration // defaults to defaultOwnerTimeout
+	// Tests override these durations.
+	reloadInterval, settleTime, clearTimeout, ownerTimeout time.Duration
 }
 
-// An Agent keeps the configured targets clean, together with the agents of the other nodes.
+// Agent keeps the configured targets clean, together with the agents on other nodes.
 type Agent struct {
-	options Options
-	log     *zap.Logger
-	client  *kubeapi.Client
-	access  *server.Access
-
-	metrics   *metrics
+	opts      Options
+	log       *zap.Logger
+	client    *kube.Client
+	access    *server.Access
+	metrics   *telemetry.Metrics
 	decisions *server.Decisions
-	events    *recorder
+	history   sweep.History
 	lost      kernel.LostAddresses
 	started   time.Time
 
-	// Set while starting, before any part reads them.
+	// These fields are set by start. HTTP handlers may read them once a configuration has been applied.
 	cluster  *gossip.Cluster
-	owners   *owners
-	evidence *evidence
-	health   *health
-	report   *reporter
+	elector  *election.Elector
+	reporter *report.Reporter
+	cleanup  *selfcleanup.Service
+	recorder *telemetry.Recorder
 
-	mu         sync.Mutex
-	phase      string         // why it is not ready, empty when it is; guarded by mu
-	config     *config.Config // in use; guarded by mu
-	generation int64          // how many configurations this process applied; guarded by mu
-	refused    error          // why the last change of the file was not taken; guarded by mu
-	work       *work          // by the configuration in use; nil before the first; guarded by mu
+	config     atomic.Pointer[appliedConfig]
+	controller atomic.Pointer[controller.Controller] // nil unless this agent is active
+	// watchFailed is true if the last health check of the Node watch failed.
+	watchFailed atomic.Bool
+
+	mu        sync.Mutex
+	phase     string // why the agent is not ready, or empty
+	configErr error  // why the configuration file was last rejected
 }
 
-// New loads the configuration and prepares an Agent. It starts nothing and sends nothing.
-func New(options Options) (*Agent, error) {
-	if problems := validation.IsDNS1123Subdomain(options.Node); len(problems) > 0 {
-		return nil, fmt.Errorf("%q cannot be a Node's name: %s", options.Node, problems[0])
+// New loads the configuration and returns an Agent. It starts nothing and sends no requests.
+func New(opts Options) (*Agent, error) {
+	if errs := validation.IsDNS1123Subdomain(opts.Node); len(errs) > 0 {
+		return nil, fmt.Errorf("invalid Node name %q: %s", opts.Node, errs[0])
 	}
-	c, err := config.Load(options.ConfigFile)
+	if opts.API == nil {
+		return nil, errors.New("a client configuration is required")
+	}
+	cfg, err := config.Load(opts.ConfigFile)
 	if err != nil {
 		return nil, err
 	}
-	if err := gossip.CheckKeys(c.Gossip.KeyFile, c.Gossip.Insecure); err != nil {
-		return nil, err // told at once, not only when the API server has answered
+	// Fail now rather than after waiting for the API server.
+	if err := gossip.CheckKeys(cfg.Gossip.KeyFile, cfg.Gossip.Insecure); err != nil {
+		return nil, err
 	}
-	options.lonelyAfter = cmp.Or(options.lonelyAfter, lonelyTime)
-	options.reloadEvery = cmp.Or(options.reloadEvery, reloadInterval)
-	options.clearTimeout = cmp.Or(options.clearTimeout, defaultClearTimeout)
-	options.ownerTimeout = cmp.Or(options.ownerTimeout, defaultOwnerTimeout)
-	metrics := newMetrics(options.Version)
-	options.API = rest.CopyConfig(options.API)
-	options.API.Wrap(metrics.requests.count)
-	client, err := kubeapi.NewClient(options.API, options.UserAgent)
+	opts.Role = cmp.Or(opts.Role, gossip.Agent)
+	opts.reloadInterval = cmp.Or(opts.reloadInterval, defaultReloadInterval)
+	opts.clearTimeout = cmp.Or(opts.clearTimeout, defaultClearTimeout)
+
+	metrics := telemetry.NewMetrics(opts.Version)
+	opts.API = rest.CopyConfig(opts.API)
+	opts.API.Wrap(metrics.InstrumentTransport)
+	client, err := kube.NewClient(opts.API, opts.UserAgent)
 	if err != nil {
 		return nil, err
 	}
-	reviews, err := kubeapi.NewClient(options.API, options.UserAgent)
+	// Access reviews have their own rate limiter, so that HTTP clients cannot starve the controller.
+	reviewClient, err := kube.NewClient(opts.API, opts.UserAgent)
 	if err != nil {
 		return nil, err
 	}
-	log := options.Log.With(zap.String("node", options.Node))
-	return &Agent{
-		options: options, log: log, client: client, config: c, phase: "starting",
-		access: server.NewAccess(reviews, log.Named("http")), metrics: metrics, decisions: server.NewDecisions(options.Node),
-		events: newRecorder(client, options.Node, log.Named("events")), started: time.Now(),
-	}, nil
+	log := cmp.Or(opts.Log, zap.NewNop()).With(zap.String("node", opts.Node))
+	a := &Agent{
+		opts:      opts,
+		log:       log,
+		client:    client,
+		access:    server.NewAccess(reviewClient, log.Named("http")),
+		metrics:   metrics,
+		decisions: server.NewDecisions(opts.Node),
+		started:   time.Now(),
+		phase:     "starting",
+	}
+	a.config.Store(&appliedConfig{Config: cfg, targets: cfg.StatusTargets()})
+	return a, nil
 }
 
-// Run works until ctx ends, then stops in good order: see stop. It returns nil after a stop that left nothing behind,
-// an *EntriesLeftError after one that did, and any other error, which is logged, when the agent could not start or go
-// on.
+// Run runs the agent until ctx is done or a component fails, and then shuts it down within StopTimeout. The error is
+// an *EntriesLeftError if this node's entries were not cleared. Other errors have already been logged.
 func (a *Agent) Run(ctx context.Context) error {
-	failed := make(chan error, 1)
-	var running parts
-	servers, err := server.Listen(server.Options{
-		HTTP: a.config.HTTP, View: a.view(), Metrics: a.metrics.handler(), Access: a.access, Log: a.log.Named("http"),
-	})
-	if err != nil {
-		a.log.Error("the agent cannot start", zap.Error(err))
-		return err
-	}
-	running.http = begin("HTTP", failed, servers.Run)
-	running.events = begin("events", failed, a.events.Run)
-	if err = a.start(ctx, &running, failed); err != nil {
-		a.log.Error("the agent cannot start", zap.Error(err))
-	} else if ctx.Err() == nil { // else it may have been told to stop before it came that far
+	stages := newStages()
+	err := a.start(ctx, stages)
+	if err == nil {
 		select {
 		case <-ctx.Done():
-		case err = <-failed:
-			a.log.Error("the agent cannot go on", zap.Error(err))
+		case err = <-stages.failed:
 		}
 	}
-	return errors.Join(err, a.stop(&running))
+	if err != nil {
+		a.log.Error("agent failed", zap.Error(err))
+	}
+	return errors.Join(err, a.shutdown(stages))
 }
 
-// parts are the running parts that a stop ends, nil where one has not begun.
-type parts struct{ http, events, gossip, evidence, health, report, work *part }
-
-// start brings the agent up to where it works. It returns nil also when ctx ends before.
-func (a *Agent) start(ctx context.Context, running *parts, failed chan error) error {
-	c := a.config // nobody else is there yet
-	a.setPhase("waiting for the API server")
-	label, err := a.clusterUID(ctx)
+// start starts all components. It returns nil early if ctx is done.
+func (a *Agent) start(ctx context.Context, stages *stages) error {
+	cfg := a.config.Load()
+	servers, err := server.Listen(server.Options{
+		HTTP: cfg.HTTP, View: a.view(), Metrics: a.metrics.Handler(), Access: a.access, Log: a.log.Named("http"),
+	})
 	if err != nil {
-		return nil
-	}
-	if a.cluster, err = a.newCluster(label, c); err != nil {
 		return err
 	}
-	a.owners = newOwners(a)
-	a.evidence = newEvidence(status.NewNodes(a.client), a.cluster)
-	a.health = newHealth(func(ctx context.Context) error { return reachable(ctx, a.client) }, a.able, a.log)
-	a.report = newReporter(a)
-	a.cluster.Handle(stoppedQuestion, a.report.handleStopped)
-	a.metrics.observe(a.cluster.Stats, a.lostAddresses, a.countTombstones)
+	stages.base.start(stages.fatal("HTTP", servers.Run))
 
-	// What the others are told from the start need not be told as a change, which takes minutes in a large cluster.
-	a.health.set(true, "")
-	a.cluster.SetConfig(c.Hash(), 1, false)
+	a.setPhase("waiting for the API server")
+	clusterUID, ok := a.waitForClusterUID(ctx)
+	if !ok {
+		return nil
+	}
+	if a.cluster, err = a.newCluster(clusterUID, cfg.Gossip); err != nil {
+		return err
+	}
+	a.cluster.SetConfig(cfg.Hash(), 1, false) // before joining, to avoid a metadata update
+	a.buildComponents(telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events")))
+
 	a.setPhase("joining the other agents")
-	running.gossip = begin("gossip", failed, a.cluster.Run)
+	stages.base.start(stages.fatal("gossip", a.cluster.Run))
+	stages.reporting.start(a.cleanup.Run)
 	select {
 	case <-a.cluster.Ready():
-	case err := <-failed:
+	case err := <-stages.failed:
 		return err
 	case <-ctx.Done():
 		return nil
 	}
-	if a.evidence.nodes.Missing(ctx, a.options.Node) {
-		a.log.Warn("there is no Node of this name; is --node right?")
+	if _, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node}); kube.IsNotFound(err) {
+		a.log.Warn("the agent's Node does not exist; check --node")
 	}
-	running.evidence = begin("evidence", failed, func(ctx context.Context) error {
-		return a.evidence.run(ctx, a.cluster.Subscribe())
-	})
-	running.health = begin("health", failed, a.health.run)
-	running.report = begin("report", failed, a.report.run)
-	running.work = begin("targets", failed, a.followConfiguration)
+	stages.reporting.start(a.reporter.Run)
+	stages.work.start(a.elector.Run)
+	stages.work.start(stages.fatal("configuration", a.runConfigs))
 	return nil
 }
 
-// clusterUID asks until it is answered or ctx ends: without it this agent does not know which agents are of its own
-// cluster.
-func (a *Agent) clusterUID(ctx context.Context) (uid string, _ error) {
-	said := ""
-	pauses := wait.Backoff{Duration: time.Second, Factor: 2, Steps: 10, Cap: 30 * time.Second}.DelayFunc()
-	err := pauses.Until(ctx, true, true, func(ctx context.Context) (bool, error) {
-		var err error
-		if uid, err = clusterUID(ctx, a.client); err != nil && err.Error() != said && ctx.Err() == nil {
-			a.log.Warn("waiting for the API server", zap.Error(err))
-			said = err.Error()
+// buildComponents creates the components that outlive a configuration reload.
+func (a *Agent) buildComponents(events record.EventRecorder) {
+	reportName := func() string { return a.config.Load().Report.Name }
+	a.recorder = telemetry.NewRecorder(telemetry.Options{
+		Metrics: a.metrics, Events: events, Decisions: a.decisions, ReportName: reportName, Logger: a.log.Named("sweep"),
+	})
+
+	roster, service := election.ReportRoster(a.client, reportName), a.config.Load().Gossip.Service
+	if service != nil {
+		roster = election.ServiceRoster(a.client, serviceName(service))
+	}
+	a.elector = election.New(election.Options{
+		Node:          a.opts.Node,
+		Cluster:       a.cluster,
+		Settings:      func() election.Settings { return a.config.Load().electionSettings() },
+		Roster:        roster,
+		VerifyMembers: service != nil,
+		HealthCheck:   a.checkHealth,
+		SettleTime:    a.opts.settleTime,
+		Logger:        a.log.Named("election"),
+	})
+	a.reporter = report.New(report.Options{
+		Node:            a.opts.Node,
+		Client:          a.client,
+		Cluster:         a.cluster,
+		Elector:         a.elector,
+		Settings:        func() report.Settings { return a.config.Load().reportSettings() },
+		History:         &a.history,
+		OnHistoryChange: a.resyncController,
+		NodeDeleted:     a.isNodeDeleted,
+		IsRunning:       func(ctx context.Context, name string) bool { return selfcleanup.IsRunning(ctx, a.cluster, name) },
+		Logger:          a.log.Named("report"),
+	})
+	a.cleanup = selfcleanup.New(selfcleanup.Options{
+		Node:        a.opts.Node,
+		Client:      a.client,
+		Cluster:     a.cluster,
+		Elector:     a.elector,
+		Targets:     func() []status.Target { return a.config.Load().clearOnStopTargets() },
+		ClearReport: a.reporter.ClearAgents,
+		OnRemoved: func(cleared *status.TargetReport) {
+			a.recorder.RecordCleared(cleared)
+			a.reporter.AddRemoved(cleared.Target, cleared.Removed())
+		},
+		Undo:         a.undoLog(),
+		OwnerTimeout: a.opts.ownerTimeout,
+	})
+	a.metrics.RegisterSources(telemetry.Sources{
+		Eligible:      func() bool { return a.elector.State().Ineligible == "" },
+		Active:        func() bool { return a.elector.State().IsActive },
+		Gossip:        a.cluster.Stats,
+		LostAddresses: a.lostAddresses,
+		Tombstones:    a.countTombstones,
+	})
+}
+
+func (a *Agent) undoLog() status.UndoLog {
+	return status.UndoLog{Logger: a.log.Named("sweep"), Recorder: a.opts.Recorded}
+}
+
+// waitForClusterUID returns the UID of the kube-system namespace, which keeps the gossip of different clusters apart.
+// It returns false if ctx is done first.
+func (a *Agent) waitForClusterUID(ctx context.Context) (uid string, ok bool) {
+	ref, lastErr := kube.Ref{Resource: corev1.SchemeGroupVersion.WithResource("namespaces"), Name: metav1.NamespaceSystem}, ""
+	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Jitter: 0.2, Steps: 10, Cap: 30 * time.Second}
+	err := backoff.DelayFunc().Until(ctx, true, true, func(ctx context.Context) (bool, error) {
+		namespace, err := a.client.GetMetadata(ctx, ref)
+		if err == nil {
+			uid = string(namespace.UID)
+		} else if err.Error() != lastErr && ctx.Err() == nil {
+			lastErr = err.Error()
+			a.log.Warn("waiting for the API server", zap.Error(kube.Explain(err)))
 		}
 		return err == nil, nil
 	})
-	return uid, err
+	return uid, err == nil
 }
 
-// newCluster prepares gossip.
-func (a *Agent) newCluster(label string, c *config.Config) (*gossip.Cluster, error) {
-	g := c.Gossip
-	bind, advertise, err := gossipAddresses(g, a.options.API.Host, os.Getenv)
+func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, error) {
+	bind, advertise, err := gossipAddresses(cfg, a.opts.API.Host, os.Getenv)
 	if err != nil {
 		return nil, err
 	}
-	options := gossip.Config{
-		Name: a.options.Node, Label: label, Role: a.options.Role, Version: a.options.Version,
-		BindAddress: bind, AdvertiseAddress: advertise, Port: g.Port, KeyFile: g.KeyFile, Insecure: g.Insecure,
+	gossipCfg := gossip.Config{
+		Name: a.opts.Node, Label: label, Role: a.opts.Role, Version: a.opts.Version,
+		BindAddress: bind, AdvertiseAddress: advertise, Port: cfg.Port, KeyFile: cfg.KeyFile, Insecure: cfg.Insecure,
 		Logger: a.log.Named("gossip"),
 	}
 	switch {
-	case g.Service != nil:
-		options.Peers = func(ctx context.Context) ([]string, error) {
-			return peers(ctx, a.client, *g.Service, g.Port, familyOf(advertise))
+	case cfg.Service != nil:
+		gossipCfg.Peers = func(ctx context.Context) ([]string, error) {
+			return election.ServicePeers(ctx, a.client, serviceName(cfg.Service), familyOf(advertise), cfg.Port)
 		}
-	case len(g.Peers) > 0:
-		options.Peers = func(context.Context) ([]string, error) { return g.Peers, nil }
+	case len(cfg.Peers) > 0:
+		gossipCfg.Peers = func(context.Context) ([]string, error) { return cfg.Peers, nil }
 	default:
-		a.log.Warn("no gossip.peers and no gossip.service: this agent waits for others to find it")
+		a.log.Warn("neither gossip.peers nor gossip.service is set; waiting for other agents to join")
 	}
-	if a.options.Gossip != nil {
-		a.options.Gossip(&options)
+	if a.opts.Gossip != nil {
+		a.opts.Gossip(&gossipCfg)
 	}
-	return gossip.New(options)
+	return gossip.New(gossipCfg)
 }
 
-// able is told when this agent can or cannot do an owner's work.
-func (a *Agent) able(able bool) {
-	a.cluster.SetAble(able)
-	a.metrics.able(able)
-}
-
-func (a *Agent) setPhase(phase string) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.phase = phase
-}
-
-// conditions are what readiness is made of.
-func (a *Agent) conditions() []server.Condition {
-	a.mu.Lock()
-	phase, refused := a.phase, a.refused
-	a.mu.Unlock()
-	conditions := []server.Condition{{Name: "started", OK: phase == "", Message: phase}}
-	if phase == "" {
-		conditions = append(conditions, a.health.condition())
-	}
-	if a.options.LogFailed != nil {
-		if err := a.options.LogFailed(); err != nil {
-			conditions = append(conditions,
-				server.Condition{Name: "log", Message: "cannot be written, so nothing is removed: " + err.Error()})
-		}
-	}
-	if refused != nil { // said, but no reason to be taken for dead: the earlier configuration works
-		conditions = append(conditions, server.Condition{Name: server.RefusedConfiguration, OK: true,
-			Message: "the earlier one is in use: " + refused.Error()})
-	}
-	return conditions
+func serviceName(service *config.Service) types.NamespacedName {
+	return types.NamespacedName{Namespace: service.Namespace, Name: service.Name}
 }

@@ -1,409 +1,209 @@
 package agent
 
 import (
-	"errors"
-	"fmt"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"go.uber.org/zap"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime/schema"
+	"go.uber.org/zap/zaptest/observer"
+	rbacv1 "k8s.io/api/rbac/v1"
 
+	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/check"
 )
 
-// The tests' graces are short, so that nobody has to wait for the default of a minute; gossip has its production
-// timings.
-const quick = "grace: 1s\nsweepInterval: 2s"
+func TestRemovesOnlyStaleKeys(t *testing.T) {
+	f := newFixture(t, fastConfig)
+	nodes := f.createNodes(4) // the last one has no agent
+	f.createWidget("shared", append(nodes, "stale-1", "stale-2")...)
+	agents := f.startAgents(nodes[:3]...)
+	f.waitForKeys(nodes...)
 
-func TestOrphansGoAndTheLivingStay(t *testing.T) {
-	s := newScene(t, quick)
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node()}
-	agentless := s.node()
-	s.create(append([]string{agentless, "gone-1", "gone-2"}, names...)...)
-	s.startAll(names...)
-	s.await("the orphans are gone", append([]string{agentless}, names...)...)
-	owner := s.owner()
+	owner := f.waitForOwner("shared")
+	other := without(agents, owner)[0]
+	f.server.DeleteNode(t, other.name)
+	f.stopAgents(other)
+	nodes = without(nodes, other.name)
+	f.waitForKeys(nodes...)
 
-	// One node leaves: its Node is deleted, its agent is stopped. The owner removes its key.
-	leaver := s.agents[but(names, owner.name)[0]]
-	s.server.DeleteNode(t, leaver.name)
-	if err := leaver.stop(); err != nil {
-		t.Errorf("stop: %v", err)
-	}
-	names = but(names, leaver.name)
-	s.await("the leaver's key is gone", append([]string{agentless}, names...)...)
-
-	// The owner is killed, and its Node deleted: the last one finishes.
-	s.server.DeleteNode(t, owner.name)
+	f.server.DeleteNode(t, owner.name)
 	owner.kill()
-	s.await("the owner's key is gone", append([]string{agentless}, but(names, owner.name)...)...)
+	f.waitForKeys(without(nodes, owner.name)...)
 }
 
-func sameKeys(a, b []string) bool {
-	a, b = slices.Sorted(slices.Values(a)), slices.Sorted(slices.Values(b))
-	return slices.Equal(a, b)
+func TestNodeDeletionTriggersSweep(t *testing.T) {
+	f := newFixture(t, "grace: 1s\nsweepInterval: 1h")
+	nodes := f.createNodes(2)
+	f.createWidget("shared", nodes...)
+	a := f.startAgents(nodes[0])[0]
+	f.waitFor("the first sweep", func() bool { return a.agent.recorder.Status("shared") != nil })
+	f.server.DeleteNode(t, nodes[1])
+	f.waitForKeys(nodes[0])
 }
 
-// A rolling restart of all agents, one after the other, removes nothing and writes nothing: each is back within the
-// grace.
-func TestARollingRestartRemovesNothing(t *testing.T) {
-	s := newScene(t, "grace: 60s\nsweepInterval: 1s")
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node()}
-	s.create(names...)
-	members := s.startAll(names...)
-	s.owner()
-	s.resetCounts()
-	for _, m := range members {
-		if err := m.stop(); err != nil {
-			t.Errorf("stop: %v", err)
-		}
-		m.start()
-		s.awaitMembers(len(names))
-	}
-	s.awaitSweeps(3)
-	if got := s.keys(); !sameKeys(got, names) {
-		t.Errorf("the keys are %v", got)
-	}
-	if got := s.counts(s.class("PATCH") + "/status"); got != 0 {
-		t.Errorf("%d writes", got)
-	}
-	// An owner that sweeps while an agent is away asks for its Node, and the first time that is by a list.
-	if got := s.counts("LIST nodes"); got > 2*len(names) {
-		t.Errorf("%d lists of Nodes by %d processes", got, 2*len(names))
-	}
+// A membership protects a key if --node is wrong, or if the Node of a running machine is deleted (kubernetes#71398).
+func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
+	f := newFixture(t, fastConfig)
+	node, nodeless := f.createNode(), apiserver.Unique("nodeless")
+	f.createWidget("shared", node)
+	agents := f.startAgents(node, nodeless)
+	f.addKeys(nodeless, nodeless+".example.net", "stale")
+	f.waitForKeys(node, nodeless, nodeless+".example.net")
+	f.waitForEvent(f.namespace, "shared", string(verdict.MemberWithoutNode))
+	f.waitForSweeps()
+	f.assertKeys(node, nodeless, nodeless+".example.net")
+	check.Equal(t, agents[1].logs.FilterMessageSnippet("--node").Len(), 1)
 }
 
-// With every key's node alive, a sweep is one GET for each resource and nothing else.
-func TestTheSteadyStateCostsOneGET(t *testing.T) {
-	s := newScene(t, "grace: 1s\nsweepInterval: 1s")
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node()}
-	s.create(names...)
-	s.startAll(names...)
-	s.owner()
-	s.awaitSweeps(2)
-	s.resetCounts()
-	s.awaitSweeps(5)
-	for _, m := range s.agents {
-		for class, n := range m.proxy.Counts() {
-			if class != s.class("GET") {
-				t.Errorf("%d × %s", n, class)
-			}
-		}
+func TestRestartsWriteNothing(t *testing.T) {
+	f := newFixture(t, "grace: 1h\nsweepInterval: 1s")
+	nodes, agents := f.startCluster(3)
+	for _, a := range agents {
+		f.stopAgents(a)
+		a.start()
+		f.waitForMembers(3)
 	}
+	if lists := f.requestCounts()["LIST nodes"]; lists > 6 {
+		t.Errorf("6 processes listed Nodes %d times", lists)
+	}
+
+	// All agents crash and return before any failure is detected (memberlist#311).
+	for _, a := range agents {
+		a.kill()
+	}
+	for _, a := range agents {
+		a.start()
+	}
+	f.waitForMembers(3)
+	f.waitForOwner("shared")
+	f.waitForSweeps()
+	f.assertKeys(nodes...)
+	f.assertPatches(0)
+	f.assertNoSweepWarnings()
 }
 
-// An agent whose way to the API server is cut, but not the one to the other agents, is passed over, and owns again when
-// it is back.
-func TestAnOwnerWithoutTheAPIServerIsPassedOver(t *testing.T) {
-	s := newScene(t, quick)
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node()}
-	s.create(names...)
-	s.startAll(names...)
-	first := s.owner()
-	first.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
-	first.proxy.CutConnections()
-	apiserver.Eventually(t, "another owner", func() error {
-		if first.owns() {
-			return fmt.Errorf("the first still owns")
-		}
-		return nil
+// The new processes never see the Node, so only the SweepReport shows that the key once named one.
+func TestUntrustedTargetSurvivesRollout(t *testing.T) {
+	f := newFixture(t, "grace: 1h\nsweepInterval: 1s")
+	f.target = "names: [shared], trusted: false"
+	f.createReport()
+	nodes, deleted := f.createNodes(2), f.createNode()
+	f.createWidget("shared", append(nodes, deleted, "not-a-node")...)
+	agents := f.startAgents(nodes...)
+	owner := f.waitForOwner("shared")
+	f.waitFor("the first sweep", func() bool { return owner.agent.recorder.Status("shared") != nil })
+	f.server.DeleteNode(t, deleted)
+	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool { return len(s.PendingNodes) > 0 })
+
+	f.stopAgents(agents...)
+	f.assertPatches(0)
+	f.options = "grace: 1s\nsweepInterval: 1h"
+	for _, a := range agents {
+		a.writeConfig()
+		a.start()
+	}
+	f.waitForKeys(append(nodes, "not-a-node")...)
+}
+
+func TestUnrecordedEntryIsKept(t *testing.T) {
+	f := newFixture(t, fastConfig)
+	a := f.newAgent(f.createNode())
+	f.createWidget("shared", a.name, "stale")
+	a.start(func(o *Options) {
+		o.Recorded = func() (func() error, error) { return func() error { return errDiskFull }, nil }
 	})
-	if second := s.owner(); second == first {
-		t.Fatal("the same owner")
-	}
-	s.write("gone")
-	s.await("the orphan is gone", names...)
-
-	first.proxy.SetFault(nil)
-	apiserver.Eventually(t, "the first is back", func() error {
-		if !first.owns() {
-			return fmt.Errorf("it does not own")
-		}
-		return nil
+	f.waitFor("the error in the target's status", func() bool {
+		return a.hasStarted() && strings.Contains(a.agent.targets()[0].Message, errDiskFull.Error())
 	})
-	s.owner()
-	s.write("gone-again")
-	s.await("the orphan is gone", names...)
+	f.assertKeys(a.name, "stale")
+	f.assertPatches(0)
 }
 
-// The owner crashes at each step of a removal; the next owner finishes.
-func TestAnOwnerThatCrashesInTheMiddle(t *testing.T) {
+func TestModeChanges(t *testing.T) {
+	f := newFixture(t, fastConfig)
+	a := f.newAgent(f.createNode())
+	f.createWidget("shared", a.name, "stale-1")
+	a.writeConfig(`mode: ""`)
+	a.start()
+	f.waitForSweeps()
+	f.assertPatches(0)
+
+	a.writeConfig("mode: Enforce")
+	f.waitForKeys(a.name)
+
+	a.writeConfig("mode: Report")
+	a.waitForMode(status.Report)
+	f.addKeys("stale-2")
+	f.waitForSweeps()
+	f.assertKeys(a.name, "stale-2")
+
+	a.writeConfig("mode: Invalid")
+	f.waitFor("the rejection", func() bool {
+		return slices.ContainsFunc(a.agent.conditions(), func(c server.Condition) bool { return c.Name == server.RefusedConfiguration })
+	})
+	f.waitForSweeps()
+	f.assertKeys(a.name, "stale-2")
+
+	a.writeConfig("mode: Enforce")
+	f.waitForKeys(a.name)
+}
+
+// A controller can delete most Nodes by mistake (deckhouse#20743).
+func TestMaxStaleHoldIsReported(t *testing.T) {
+	f := newFixture(t, fastConfig, "maxStale: 50%")
+	f.createReport()
+	keys := []string{f.createNode(), "stale-1", "stale-2", "stale-3", "stale-4", "stale-5"}
+	f.createWidget("shared", keys...)
+	a := f.startAgents(keys[0])[0]
+	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
+		return s.State == status.TooManyStale && strings.Contains(s.Message, "5 of 6")
+	})
+	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonTargetFailed)
+	f.waitForEvent("default", f.reportName, "TooManyStale")
+	if a.logs.FilterField(zap.String("state", "TooManyStale")).FilterLevelExact(zap.WarnLevel).Len() == 0 {
+		t.Error("no warning was logged")
+	}
+	f.waitForSweeps()
+	f.assertKeys(keys...)
+}
+
+func TestWaitForClusterUID(t *testing.T) {
+	respond := func(contentType, body string) *apiserver.Fault {
+		return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {contentType}}, Body: body}
+	}
+	t.Parallel()
+	cluster, user := apiserver.Shared(t), apiserver.Unique("user")
+	cluster.Grant(t, user, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces"}, ResourceNames: []string{"kube-system"}, Verbs: []string{"get"}})
 	for name, fault := range map[string]*apiserver.Fault{
-		"between reading and patching": {Drop: true},
-		"during the patch":             {Hang: true},
-		"after the patch":              {Lose: true},
+		"401":          unauthorized,
+		"403":          forbidden,
+		"404":          apiserver.PlainNotFound,
+		"HTML":         respond("text/html", "<html>"),
+		"other object": respond("application/json", `{"metadata":{"name":"other","uid":"1"}}`),
+		"no UID":       respond("application/json", `{"metadata":{"name":"kube-system"}}`),
+		"timeout":      {Hang: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newScene(t, quick)
-			defer s.dump()
-			names := []string{s.node(), s.node(), s.node()}
-			s.create(names...)
-			s.startAll(names...)
-			first := s.owner()
-			arrived := make(chan struct{}, 100)
-			f := *fault
-			f.Before = func(*http.Request) { arrived <- struct{}{} }
-			first.proxy.SetFault(apiserver.On(s.class("PATCH")+"/status", &f))
-			s.write("gone-1", "gone-2")
-			select {
-			case <-arrived:
-			case <-time.After(time.Minute):
-				t.Fatal("the owner does not patch")
+			t.Parallel()
+			proxy := cluster.Proxy(t)
+			proxy.SetFault(apiserver.OnEach(fault).Times(1))
+			client, err := kube.NewClient(proxy.As(user), "test")
+			if err != nil {
+				t.Fatal(err)
 			}
-			first.kill()
-			s.await("the orphans are gone", names...) // the owner's own node still exists
+			core, warnings := observer.New(zap.WarnLevel)
+			uid, _ := (&Agent{client: client, log: zap.New(core)}).waitForClusterUID(t.Context())
+			check.Equal(t, uid, string(cluster.Get(t, apiserver.Namespaces, "", "kube-system").GetUID()))
+			if warnings.Len() == 0 {
+				t.Error("the failure was not logged")
+			}
 		})
 	}
-}
-
-// Agents that do not see one another, all with the API server: two owners, and nothing alive is lost.
-func TestAPartitionBetweenAgents(t *testing.T) {
-	s := newScene(t, quick)
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node(), s.node()}
-	s.create(names...)
-	members := s.startAll(names...)
-	s.owner()
-	s.split(members[0], members[1])
-	apiserver.Eventually(t, "both sides think that they are alone", func() error {
-		owners := 0
-		for i, m := range members {
-			if got := len(m.agent.cluster.Members()); got != 2 {
-				return fmt.Errorf("%d sees %d", i, got)
-			}
-			if m.owns() {
-				owners++
-			}
-		}
-		if owners != 2 {
-			return fmt.Errorf("%d owners", owners)
-		}
-		return nil
-	})
-	s.write("gone-1", "gone-2")
-	s.await("the orphans are gone", names...)
-	s.awaitSweeps(6)
-	if got := s.keys(); !sameKeys(got, names) {
-		t.Errorf("the keys are %v", got)
-	}
-	noErrors(t, s)
-
-	s.heal()
-	s.awaitMembers(4)
-	s.owner()
-	s.awaitSweeps(2)
-	if got := s.keys(); !sameKeys(got, names) {
-		t.Errorf("after it healed the keys are %v", got)
-	}
-}
-
-// Packets get through one way only: whatever the agents make of it, nothing alive is lost, and orphans go.
-func TestAOneWayPartition(t *testing.T) {
-	s := newScene(t, quick)
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node()}
-	s.create(names...)
-	members := s.startAll(names...)
-	deaf := members[0].ip
-	s.network.set(func(from, to string) bool { return to == deaf })
-	s.write("gone")
-	s.await("the orphan is gone", names...)
-	s.awaitSweeps(6)
-	if got := s.keys(); !sameKeys(got, names) {
-		t.Errorf("the keys are %v", got)
-	}
-	s.heal()
-	s.awaitMembers(3)
-}
-
-// The API server cannot be reached by anybody for a while, with or without a partition between the agents.
-func TestAnOutageOfTheAPIServer(t *testing.T) {
-	s := newScene(t, quick)
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node()}
-	s.create(names...)
-	members := s.startAll(names...)
-	s.owner()
-	for _, m := range members {
-		m.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
-		m.proxy.CutConnections()
-	}
-	s.split(members[0])
-	apiserver.Eventually(t, "somebody notices", func() error {
-		for _, m := range members {
-			if c := m.agent.health.condition(); !c.OK {
-				return nil
-			}
-		}
-		return fmt.Errorf("nobody has")
-	})
-	s.write("gone")
-	s.heal()
-	for _, m := range members {
-		m.proxy.SetFault(nil)
-	}
-	s.await("the orphan is gone", names...)
-	s.awaitMembers(3)
-	s.owner()
-}
-
-// Every member believes that it owns everything: ownership is not what makes writes safe.
-func TestEverybodyOwnsEverything(t *testing.T) {
-	s := newScene(t, quick)
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node(), s.node()}
-	s.create(names...)
-	for _, name := range names {
-		s.member(name)
-	}
-	for _, m := range s.agents {
-		m.start(func(o *Options) { o.ownsAll = true })
-	}
-	s.awaitMembers(4)
-	for round := range 5 {
-		s.write(fmt.Sprintf("gone-%d-a", round), fmt.Sprintf("gone-%d-b", round))
-		s.write(names[round%4]) // the living go on writing
-		s.await("the orphans are gone", names...)
-	}
-	s.awaitSweeps(20)
-	if got := s.keys(); !sameKeys(got, names) {
-		t.Errorf("the keys are %v", got)
-	}
-	noErrors(t, s)
-}
-
-// interruptedRequest matches the errors of a request that an ownership change canceled, or that timed out in the client
-// or the server. Both depend on scheduling.
-var interruptedRequest = regexp.MustCompile(`context canceled|context deadline exceeded|request did not complete within|grew too old`)
-
-// noErrors verifies that write conflicts between agents caused no warnings.
-func noErrors(t *testing.T, s *scene) {
-	t.Helper()
-	for _, m := range s.agents {
-		for _, e := range m.logs.All() {
-			interrupted := interruptedRequest.MatchString(fmt.Sprint(e.ContextMap()))
-			if e.LoggerName == "sweep" && e.Level > 0 && !interrupted && !strings.HasPrefix(e.Message, "an agent without") {
-				t.Errorf("%s: %s %v", m.name, e.Message, e.ContextMap())
-			}
-		}
-	}
-}
-
-// A new configuration that is bad changes nothing; mode: Report stops removals.
-func TestReloadOfARunningAgent(t *testing.T) {
-	s := newScene(t)
-	defer s.dump()
-	name := s.node()
-	s.create(name, "gone-1")
-	m := s.member(name)
-	m.config(quick)
-	m.start()
-	s.await("the orphan is gone", name)
-
-	m.config(quick, "mode: Report")
-	apiserver.Eventually(t, "the mode is Report", func() error {
-		if got := m.logs.FilterMessage("owns").All(); got[len(got)-1].ContextMap()["mode"] != "Report" {
-			return fmt.Errorf("it is not")
-		}
-		return nil
-	})
-	s.write("gone-2")
-	s.awaitSweeps(4)
-	s.await("nothing is removed", name, "gone-2")
-
-	m.config(quick, "mode: Perhaps")
-	apiserver.Eventually(t, "the bad file is reported", func() error {
-		if m.logs.FilterMessage("the configuration in use stays").Len() == 0 {
-			return fmt.Errorf("it is not")
-		}
-		return nil
-	})
-	s.awaitSweeps(2)
-	s.await("still nothing is removed", name, "gone-2")
-
-	m.config(quick, "mode: Enforce")
-	s.await("the orphan is gone", name)
-}
-
-// Agents report until the configuration says Enforce.
-func TestAgentsWithoutAModeRemoveNothing(t *testing.T) {
-	s := newScene(t, quick)
-	defer s.dump()
-	name := s.node()
-	s.create(name, "gone")
-	m := s.member(name)
-	m.config(`mode: ""`) // as though it were not there
-	m.start()
-	s.awaitSweeps(4)
-	s.await("nothing is removed", name, "gone")
-	if n := m.proxy.Counts()[s.class("PATCH")+"/status"]; n != 0 {
-		t.Errorf("got %d writes, want none", n)
-	}
-	m.config("mode: Enforce")
-	s.await("the orphan is gone", name)
-}
-
-// An agent that cannot have its port says so and ends, and touches nothing.
-func TestAPortInUse(t *testing.T) {
-	s := newScene(t, quick)
-	defer s.dump()
-	name := s.node()
-	s.create(name)
-	m := s.startAll(name)[0]
-	second := s.member(name)
-	second.ip = m.ip
-	second.config("# another line, so that the file differs")
-	second.start()
-	err := second.wait()
-	second.agent = nil
-	if err == nil || !strings.Contains(err.Error(), "the port is in use") {
-		t.Errorf("it ended with %v", err)
-	}
-	if got := s.keys(); !sameKeys(got, []string{name}) {
-		t.Errorf("the keys are %v", got)
-	}
-	s.agents[name] = m
-}
-
-// After a controller has deleted most Nodes by mistake (deckhouse#20743) their entries stay for an hour, and the log,
-// the SweepReport and an event say why.
-func TestTooManyStaleEntriesAreTold(t *testing.T) {
-	s := newScene(t, quick, "maxStale: 50%")
-	defer s.dump()
-	s.withReport()
-	name := s.node()
-	all := []string{name, "gone-1", "gone-2", "gone-3", "gone-4", "gone-5"}
-	s.create(all...)
-	m := s.startAll(name)[0]
-	const words = "5 of 6 nodes with entries are gone at once, more than maxStale: 50% allows"
-	apiserver.Eventually(t, "it is told everywhere", func() error {
-		shared, _ := s.reported("targets")["shared"].(map[string]any)
-		if message, _ := shared["message"].(string); shared["state"] != "TooManyStale" ||
-			!strings.Contains(message, words) {
-			return fmt.Errorf("the SweepReport says %v", shared)
-		}
-		if m.logs.FilterField(zap.String("state", "TooManyStale")).FilterLevelExact(zap.WarnLevel).Len() == 0 {
-			return errors.New("the log does not say so")
-		}
-		events, err := s.server.Dynamic().Resource(schema.GroupVersionResource{Version: "v1",
-			Resource: "events"}).Namespace("default").
-			List(t.Context(), metav1.ListOptions{
-				FieldSelector: "reason=TooManyStale,involvedObject.kind=SweepReport,involvedObject.name=" + s.report})
-		if err != nil || len(events.Items) == 0 {
-			return fmt.Errorf("%d events, %v", len(events.Items), err)
-		}
-		return nil
-	})
-	s.awaitSweeps(3)
-	s.await("nothing is removed", all...)
 }

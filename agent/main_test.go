@@ -10,7 +10,7 @@ import (
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	// Scenes wait for gossip and graces far more than they work, so more of them than there are CPUs run at once.
+	// Tests mostly wait for gossip and grace periods, so run more of them than there are CPUs.
 	if err := flag.Set("test.parallel", "8"); err != nil {
 		panic(err)
 	}

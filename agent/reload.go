@@ -4,177 +4,198 @@ import (
 	"context"
 	"reflect"
 	"runtime"
-	"sync"
 	"time"
 
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/agent/report"
+	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// work is what an agent does by one configuration. A new configuration begins all of it anew: only gossip, HTTP, and
-// what this process knows of Nodes go on.
-type work struct {
-	config   *config.Config
-	results  *results
-	sweeps   *sweeps
-	recovery *recovery
-	kernel   *kernel.Cleaner
+// defaultReloadInterval is how often the configuration file is read. Polling avoids following the symlinks of a
+// ConfigMap volume with inotify, whose instances run out on busy nodes.
+const defaultReloadInterval = 5 * time.Second
+
+// appliedConfig is a configuration and the values derived from it. It is immutable.
+type appliedConfig struct {
+	*config.Config
+	targets []status.Target
+	// generation and kernel are zero until the first configuration is applied.
+	generation int64
+	kernel     *kernel.Cleaner
 }
 
-// followConfiguration works by the configuration, and by each new one, until ctx ends.
-func (a *Agent) followConfiguration(ctx context.Context) error {
-	c := a.present()
-	changes := &reloader{
-		file: a.options.ConfigFile, every: a.options.reloadEvery, log: a.log.Named("configuration"),
-		refused: a.setRefusal,
+// targetNames lists the targets that have an elected owner.
+func (c *appliedConfig) targetNames() []string {
+	var names []string
+	for _, target := range c.targets {
+		names = append(names, target.Name)
 	}
-	for ctx.Err() == nil {
-		w, err := a.prepareWork(c)
+	if c.NodeRecovery != nil {
+		names = append(names, noderecovery.Target)
+	}
+	return names
+}
+
+func (c *appliedConfig) clearOnStopTargets() []status.Target {
+	var targets []status.Target
+	for i, entries := range c.Entries { // StatusTargets lists these first
+		if entries.ClearOnStop && c.targets[i].Mode == status.Enforce {
+			targets = append(targets, c.targets[i])
+		}
+	}
+	return targets
+}
+
+func (c *appliedConfig) electionSettings() election.Settings {
+	return election.Settings{ActiveAgents: c.ActiveAgents, MinAge: time.Duration(c.Grace)}
+}
+
+func (c *appliedConfig) reportSettings() report.Settings {
+	return report.Settings{
+		Name: c.Report.Name, Mode: c.AgentMode(), KernelMode: c.KernelMode(runtime.GOOS),
+		Targets: c.targetNames(), SweepInterval: time.Duration(c.SweepInterval),
+	}
+}
+
+// runConfigs applies the configuration, and restarts the components that depend on it whenever the file changes.
+func (a *Agent) runConfigs(ctx context.Context) error {
+	watcher := &reloader{file: a.opts.ConfigFile, interval: a.opts.reloadInterval, log: a.log.Named("configuration"), onError: a.setConfigError}
+	for next := a.config.Load().Config; ctx.Err() == nil; {
+		cfg, err := a.applyConfig(next)
 		if err != nil {
 			return err
 		}
-		working, end := context.WithCancel(ctx)
-		var running sync.WaitGroup
-		for _, run := range []func(context.Context){w.sweeps.run, w.recovery.run, w.kernel.Run} {
-			running.Go(func() { run(working) })
+		components := newStage(ctx)
+		components.start(cfg.kernel.Run)
+		components.start(func(ctx context.Context) {
+			a.elector.RunWhile(ctx, func(s *election.State) bool { return s.IsActive }, func(ctx context.Context) { a.runController(ctx, cfg) })
+		})
+		if cfg.NodeRecovery != nil && a.opts.Role == gossip.Pruner {
+			components.start(func(ctx context.Context) {
+				members := a.cluster.Subscribe() // before the election, to include the previous pruner's departure
+				defer members.Close()
+				a.elector.RunWhile(ctx, func(s *election.State) bool { return s.IsPruner }, func(ctx context.Context) { a.runRecovery(ctx, cfg, members) })
+			})
 		}
-		c = changes.next(ctx, c)
-		end()
-		running.Wait()
+		next = watcher.waitForChange(ctx, next)
+		_ = components.stop(context.Background()) // fails only on a timeout
 	}
 	return nil
 }
 
-// prepareWork makes what a configuration needs, and tells everybody of it.
-func (a *Agent) prepareWork(c *config.Config) (*work, error) {
-	w := &work{config: c, results: newResults(a)}
-	w.sweeps, w.recovery = newSweeps(a, w), newRecovery(a, w)
-	kernelConfig := c.Kernel
-	if previous := a.currentWork(); kernelConfig == nil && previous != nil {
-		if kernelConfig = previous.kernel.RestoreOnlyConfig(); kernelConfig != nil {
+func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
+	previous := a.config.Load()
+	kernelCfg := next.Kernel
+	if kernelCfg == nil && previous.kernel != nil {
+		if kernelCfg = previous.kernel.RestoreOnlyConfig(); kernelCfg != nil {
 			a.log.Warn("kernel section removed; tombstones are restored only until the agent exits, so restart the network policy agent")
 		}
 	}
-	var err error
-	w.kernel, err = kernel.New(kernel.Options{
-		API: a.options.API, Client: a.client, UserAgent: a.options.UserAgent, Node: a.options.Node, Config: kernelConfig,
-		Mode:     c.Mode,
-		Recorded: a.options.Recorded, Metrics: a.metrics.kernel, OnReports: w.results.recordKernel,
-		Warn: a.events.warn, Log: a.log.Named("kernel"),
+	cleaner, err := kernel.New(kernel.Options{
+		API: a.opts.API, Client: a.client, UserAgent: a.opts.UserAgent, Node: a.opts.Node, Config: kernelCfg, Mode: next.Mode,
+		Recorded: a.opts.Recorded, Metrics: a.metrics.Kernel, Warn: a.recorder.Warn, Log: a.log.Named("kernel"),
+		OnReports: func(reports []scrub.TargetReport, elapsed time.Duration) {
+			a.lost.Add(reports)
+			a.recorder.RecordKernel(reports, elapsed)
+		},
 	})
 	if err != nil {
 		return nil, err
 	}
-	a.mu.Lock()
-	a.generation++
-	a.config, a.work, a.refused = c, w, nil
-	if a.phase != phaseStopping {
-		a.phase = ""
-	}
-	generation := a.generation
-	a.mu.Unlock()
-	var names []string
-	for _, t := range w.sweeps.targets {
-		names = append(names, t.Name)
-	}
-	if c.NodeRecovery != nil {
-		names = append(names, nodesUnit.Name)
-	}
-	a.metrics.configured(generation, names, time.Duration(c.SweepInterval))
-	a.cluster.SetConfig(c.Hash(), uint32(generation), false)
-	a.log.Info("configuration applied", zap.Stringer("config", c.Hash()), zap.Int64("generation", generation),
-		zap.String("mode", string(c.EffectiveMode(runtime.GOOS))), zap.Strings("targets", names))
-	if len(names) == 0 && c.Kernel == nil {
-		a.log.Warn("the configuration has no targets, so there is nothing to keep clean; see entries, objects and " +
-			"presets")
-	}
-	return w, nil
-}
-
-// setRefusal is told why a new configuration was not taken, or nil when the file is what is in use again.
-func (a *Agent) setRefusal(why error) {
-	a.mu.Lock()
-	a.refused = why
-	c, generation := a.config, a.generation
-	a.mu.Unlock()
-	if why != nil {
-		a.metrics.reloaded(why)
-	} else {
-		a.metrics.takesConfig(true)
-	}
-	a.cluster.SetConfig(c.Hash(), uint32(generation), why != nil)
-}
-
-// reloadInterval is how often the configuration file is looked at. Reading a small file costs nothing; watching it
-// would have to follow the symbolic links that Kubernetes swaps under a mounted ConfigMap, and inotify instances run
-// out on busy nodes.
-const reloadInterval = 5 * time.Second
-
-// A reloader finds new configurations. A bad one changes nothing but what is said about it.
-type reloader struct {
-	file  string
-	every time.Duration
-	log   *zap.Logger
-	// refused hears why a configuration was not taken, nil when the file is right again without being different.
-	refused func(error)
-
-	loaded *config.Config // what the file said last; nil: nothing valid
-	said   string         // the last refusal
-}
-
-// next returns the next configuration that differs from the present one; the present one when ctx ends before.
-func (r *reloader) next(ctx context.Context, present *config.Config) *config.Config {
-	for kubeapi.Sleep(ctx, r.every) == nil {
-		if c := r.look(present); c != nil {
-			r.log.Info("a new configuration", zap.Stringer("from", present.Hash()), zap.Stringer("config", c.Hash()))
-			return c
+	if previous.Kernel != nil {
+		for _, target := range previous.Kernel.Targets(previous.Mode, runtime.GOOS) {
+			a.recorder.SetStatus(target.Name, nil)
 		}
 	}
-	return present
+
+	cfg := &appliedConfig{Config: next, targets: next.StatusTargets(), generation: previous.generation + 1, kernel: cleaner}
+	names := cfg.targetNames()
+	a.config.Store(cfg)
+	a.metrics.SetConfig(cfg.generation, names, time.Duration(cfg.SweepInterval))
+	a.setConfigError(nil)
+	a.setPhase("")
+	a.log.Info("configuration applied", zap.Stringer("config", cfg.Hash()), zap.Int64("generation", cfg.generation),
+		zap.String("mode", string(cfg.EffectiveMode(runtime.GOOS))), zap.Strings("targets", names))
+	if len(names) == 0 && cfg.Kernel == nil {
+		a.log.Warn("the configuration has no targets; set presets, entries or objects")
+	}
+	return cfg, nil
 }
 
-// look reads the file once; nil: there is nothing new.
-func (r *reloader) look(present *config.Config) *config.Config {
+// setConfigError publishes why the configuration file was rejected, or nil if it is in use.
+func (a *Agent) setConfigError(err error) {
+	a.mu.Lock()
+	a.configErr = err
+	a.mu.Unlock()
+	cfg := a.config.Load()
+	a.metrics.SetConfigError(err)
+	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), err != nil)
+}
+
+// reloader polls the configuration file. An invalid file is reported and otherwise ignored.
+type reloader struct {
+	file     string
+	interval time.Duration
+	log      *zap.Logger
+	// onError is called with each new error, and with nil if the file reverts to the configuration in use.
+	onError func(error)
+
+	lastLoaded *config.Config // nil if the file was invalid
+	lastErr    string
+}
+
+// waitForChange returns the next configuration that differs from current, or current if ctx is done first.
+func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *config.Config {
+	for kube.Sleep(ctx, r.interval) == nil {
+		if next := r.poll(current); next != nil {
+			r.log.Info("configuration changed", zap.Stringer("from", current.Hash()), zap.Stringer("config", next.Hash()))
+			return next
+		}
+	}
+	return current
+}
+
+// poll reads the file, and returns nil unless there is a new configuration to apply.
+func (r *reloader) poll(current *config.Config) *config.Config {
 	loaded, err := config.Load(r.file)
 	if err != nil {
-		r.loaded = nil
-		r.refuse(err, present)
-		return nil
-	}
-	if reflect.DeepEqual(loaded, r.loaded) {
-		return nil
-	}
-	r.loaded = loaded
-	next := *loaded
-	c := &next
-	if !reflect.DeepEqual(c.Gossip, present.Gossip) || !reflect.DeepEqual(c.HTTP, present.HTTP) {
-		r.log.Warn("changes below gossip and http take effect when the agent is restarted")
-		c.Gossip, c.HTTP = present.Gossip, present.HTTP
-	}
-	if c.Kernel != nil && present.Kernel != nil && c.Kernel.StateDir != present.Kernel.StateDir {
-		r.log.Warn("a change of kernel.stateDir takes effect when the agent is restarted")
-		c.Kernel.StateDir = present.Kernel.StateDir
-	}
-	if reflect.DeepEqual(c, present) {
-		if r.said != "" {
-			r.log.Info("the file is what is in use again", zap.Stringer("config", present.Hash()))
-			r.refused(nil)
+		if r.lastLoaded = nil; err.Error() != r.lastErr {
+			r.lastErr = err.Error()
+			r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("config", current.Hash()), zap.Error(err))
+			r.onError(err)
 		}
-		c = nil
+		return nil
 	}
-	r.said = ""
-	return c
-}
+	if reflect.DeepEqual(loaded, r.lastLoaded) {
+		return nil
+	}
+	wasRejected := r.lastErr != ""
+	r.lastLoaded, r.lastErr = loaded, ""
 
-// refuse says, once, why the file is not taken.
-func (r *reloader) refuse(err error, present *config.Config) {
-	if err.Error() == r.said {
-		return
+	next := new(*loaded)
+	if !reflect.DeepEqual(next.Gossip, current.Gossip) || !reflect.DeepEqual(next.HTTP, current.HTTP) {
+		r.log.Warn("changes to gossip and http take effect when the agent is restarted")
+		next.Gossip, next.HTTP = current.Gossip, current.HTTP
 	}
-	r.said = err.Error()
-	r.log.Error("the configuration in use stays", zap.Stringer("config", present.Hash()), zap.Error(err))
-	r.refused(err)
+	if next.Kernel != nil && current.Kernel != nil && next.Kernel.StateDir != current.Kernel.StateDir {
+		r.log.Warn("a change of kernel.stateDir takes effect when the agent is restarted")
+		next.Kernel = new(*next.Kernel)
+		next.Kernel.StateDir = current.Kernel.StateDir
+	}
+	if !reflect.DeepEqual(next, current) {
+		return next
+	}
+	if wasRejected {
+		r.log.Info("configuration file matches the one in use again", zap.Stringer("config", current.Hash()))
+		r.onError(nil)
+	}
+	return nil
 }

@@ -6,52 +6,51 @@ import (
 	"slices"
 	"time"
 
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
+
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/server"
-	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// view is what this agent shows of itself.
+// view returns the data sources of the debug endpoint, which is served before the other components exist.
 func (a *Agent) view() *server.View {
 	return &server.View{
-		Node: a.options.Node, Decisions: a.decisions, Conditions: a.conditions, Status: a.status, Members: a.members,
-		Owners: a.ownersOfTargets, Targets: a.targets,
-		LostAddresses: a.lostAddresses, Config: a.present,
+		Node:          a.opts.Node,
+		Decisions:     a.decisions,
+		Conditions:    a.conditions,
+		Status:        a.status,
+		Members:       a.members,
+		Owners:        a.owners,
+		Targets:       a.targets,
+		LostAddresses: a.lostAddresses,
+		Config:        func() *config.Config { return a.config.Load().Config },
 	}
-}
-
-// present is the configuration in use.
-func (a *Agent) present() *config.Config {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.config
-}
-
-// currentWork is what the agent does by the configuration in use; nil: it has not begun, and no part may be asked.
-func (a *Agent) currentWork() *work {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	return a.work
 }
 
 func (a *Agent) status() server.Status {
-	conditions := a.conditions()
-	a.mu.Lock()
+	cfg, conditions := a.config.Load(), a.conditions()
 	s := server.Status{
-		Version: a.options.Version, Role: a.options.Role.String(), Started: a.started.UTC(),
-		Uptime: config.Duration(time.Since(a.started).Round(time.Second)),
-		Config: a.config.Hash().String(), Generation: a.generation, Mode: a.config.EffectiveMode(runtime.GOOS), Conditions: conditions,
-		Ready: !slices.ContainsFunc(conditions, func(c server.Condition) bool { return !c.OK }),
+		Version:    a.opts.Version,
+		Role:       a.opts.Role.String(),
+		Started:    a.started.UTC(),
+		Uptime:     config.Duration(time.Since(a.started).Round(time.Second)),
+		Config:     cfg.Hash().String(),
+		Generation: cfg.generation,
+		Mode:       cfg.EffectiveMode(runtime.GOOS),
+		Conditions: conditions,
+		Ready:      !slices.ContainsFunc(conditions, func(c server.Condition) bool { return !c.OK }),
 	}
-	a.mu.Unlock()
-	if a.currentWork() != nil {
-		s.APIReachable, s.Members = a.health.condition().OK, len(a.cluster.Members())
-		for _, o := range a.ownersOfTargets() {
-			if o.Owner == a.options.Node {
-				s.Owned++
+	if cfg.generation > 0 {
+		state := a.elector.State()
+		s.Eligible, s.Active, s.Members = state.Ineligible == "", state.IsActive, len(a.cluster.Members())
+		for _, name := range cfg.targetNames() {
+			if target := a.recorder.Status(name); target != nil {
+				s.Owned += target.Owned
 			}
 		}
 	}
@@ -59,86 +58,94 @@ func (a *Agent) status() server.Status {
 }
 
 func (a *Agent) members() []server.Member {
-	if a.currentWork() == nil {
+	if a.config.Load().generation == 0 {
 		return nil
 	}
 	return server.MembersOf(a.cluster.Members(), a.cluster.Departures())
 }
 
-// ownersOfTargets are who owns each target of shared resources, and the Nodes.
-func (a *Agent) ownersOfTargets() []server.Owner {
-	w := a.currentWork()
-	if w == nil {
-		return []server.Owner{}
+// owners returns the owner of each resource. Only active agents list resources, so the others return one item with a
+// wildcard key for each possible owner.
+func (a *Agent) owners() []server.Owner {
+	cfg, owners := a.config.Load(), []server.Owner{}
+	if cfg.generation == 0 {
+		return owners
 	}
-	owners := []server.Owner{}
-	for _, t := range w.sweeps.targets {
-		key := ownerKey(t.Resource)
-		owners = append(owners, server.Owner{Key: key, Target: t.Name,
-			Owner: a.owners.of(key, gossip.Agent, gossip.Pruner)})
+	state, c := a.elector.State(), a.controller.Load()
+	for _, target := range cfg.targets {
+		keys := target.FixedKeys()
+		if keys == nil && c != nil {
+			keys = c.Keys(target.Name)
+		}
+		if keys == nil && c == nil && target.Objects == nil && len(state.Active) > 0 {
+			for _, name := range state.Active {
+				owners = append(owners, server.Owner{Key: election.Key(target.Resource, types.NamespacedName{}) + "/*", Target: target.Name, Owner: name})
+			}
+			continue
+		}
+		if len(keys) == 0 {
+			keys = []types.NamespacedName{{}}
+		}
+		for _, key := range keys {
+			owners = append(owners, server.Owner{Key: election.Key(target.Resource, key), Target: target.Name, Owner: state.Owner(&target, key)})
+		}
 	}
-	if w.config.NodeRecovery != nil {
-		key := ownerKey(nodesUnit.Resource)
-		owners = append(owners, server.Owner{Key: key, Target: nodesUnit.Name, Owner: a.owners.of(key, gossip.Pruner)})
+	if cfg.NodeRecovery != nil {
+		owners = append(owners, server.Owner{Key: election.PrunerKey, Target: noderecovery.Target, Owner: state.Pruner})
 	}
 	return owners
 }
 
-// targets are all that are configured, the way to the Nodes and this node's kernel tables among them.
+// targets returns all configured targets, combining this agent's results with the other owners' rows in the SweepReport.
 func (a *Agent) targets() []server.Target {
-	w := a.currentWork()
-	if w == nil {
-		return []server.Target{}
-	}
-	c := w.config
-	byName := map[string]status.Target{}
-	for _, t := range w.sweeps.targets {
-		byName[t.Name] = t
-	}
-	targets := []server.Target{}
-	reported := a.report.read(context.Background())
-	for _, o := range a.ownersOfTargets() {
-		s := byName[o.Target]
-		t := server.Target{Target: o.Target, Kind: s.Kind(), Mode: s.Mode, Grace: config.Duration(s.GracePeriod), Key: o.Key,
-			Owner: o.Owner}
-		if o.Target == nodesUnit.Name {
-			t.Kind, t.Mode = noderecovery.Kind, c.AgentMode()
-		}
-		if reported != nil {
-			t.Removed = reported.Targets[t.Target].Removed
-		}
-		if t.Owner == a.options.Node {
-			t = t.Swept(w.results.last(t.Target))
-		} else {
-			t = t.Reported(reported)
-		}
-		targets = append(targets, t)
-	}
-	if c.Kernel == nil {
+	cfg, targets := a.config.Load(), []server.Target{}
+	if cfg.generation == 0 {
 		return targets
 	}
-	for _, k := range c.Kernel.Targets(c.Mode, runtime.GOOS) {
-		t := server.Target{Target: k.Name, Kind: kernel.Kind, Mode: status.Report, Grace: c.Kernel.Grace,
-			Owner: a.options.Node}
-		if k.Enforce {
-			t.Mode = status.Enforce
+	owners := map[string][]string{}
+	for _, o := range a.owners() {
+		if o.Owner != "" && !slices.Contains(owners[o.Target], o.Owner) {
+			owners[o.Target] = append(owners[o.Target], o.Owner)
 		}
-		targets = append(targets, t.Swept(w.results.last(k.Name)))
+	}
+	for _, t := range cfg.targets {
+		targets = append(targets, server.Target{
+			Target: t.Name, Kind: t.Kind(), Mode: t.Mode, Grace: config.Duration(t.GracePeriod), Key: election.Key(t.Resource, types.NamespacedName{}),
+		})
+	}
+	if cfg.NodeRecovery != nil {
+		targets = append(targets, server.Target{Target: noderecovery.Target, Kind: noderecovery.Kind, Mode: cfg.AgentMode(), Key: election.PrunerKey})
+	}
+	if cfg.Kernel != nil {
+		for _, t := range cfg.Kernel.Targets(cfg.Mode, runtime.GOOS) {
+			mode := status.Report
+			if t.Enforce {
+				mode = status.Enforce
+			}
+			owners[t.Name] = []string{a.opts.Node}
+			targets = append(targets, server.Target{Target: t.Name, Kind: kernel.Kind, Mode: mode, Grace: cfg.Kernel.Grace})
+		}
+	}
+
+	reported := a.reporter.Get(context.Background())
+	for i := range targets {
+		t := &targets[i]
+		t.Owners = sets.List(sets.New(owners[t.Target]...))
+		t.SetResults(a.opts.Node, a.recorder.Status(t.Target), reported.Target(t.Target))
 	}
 	return targets
 }
 
 func (a *Agent) countTombstones() map[string]int {
-	if w := a.currentWork(); w != nil {
-		return w.kernel.Tombstones()
+	if cleaner := a.config.Load().kernel; cleaner != nil {
+		return cleaner.Tombstones()
 	}
 	return nil
 }
 
 func (a *Agent) lostAddresses() []kernel.LostAddress {
-	w := a.currentWork()
-	if w == nil {
-		return nil
+	if cleaner := a.config.Load().kernel; cleaner != nil {
+		return a.lost.All(cleaner.Pending())
 	}
-	return a.lost.All(w.kernel.Pending())
+	return nil
 }

@@ -2,97 +2,110 @@ package agent
 
 import (
 	"fmt"
+	"io"
+	"net"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	"k8s.io/apimachinery/pkg/util/wait"
+
 	"github.com/unstale/unstale/agent/server"
-	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/test/apiserver"
 )
 
-// "Why is that key still there?" Any agent answers, or says who can. They are asked all the time, from before they have
-// started until they have stopped.
-func TestAnyAgentTellsWhyAKeyIsThere(t *testing.T) {
-	s := newScene(t, "grace: 1h")
-	defer s.dump()
-	names := []string{s.node(), s.node(), s.node()}
-	s.create(append(names, "gone")...)
-	var members []*member
-	for _, name := range names {
-		members = append(members, s.member(name))
+func getDebug(t *testing.T, a *Agent, path string) string {
+	t.Helper()
+	return serveGet(t, server.NewHandler(a.view(), false), "/debug/"+path)
+}
+
+func serveGet(t *testing.T, handler http.Handler, path string) string {
+	t.Helper()
+	response := httptest.NewRecorder()
+	handler.ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil))
+	if response.Code != http.StatusOK {
+		t.Errorf("GET %s: status %d: %s", path, response.Code, response.Body)
 	}
-	var asking sync.WaitGroup
-	defer asking.Wait()
-	stopped := make(chan struct{})
-	defer close(stopped)
-	for _, m := range members {
-		m.start()
-		v := m.agent.view()
-		asking.Go(func() {
-			ticker := time.NewTicker(20 * time.Millisecond)
-			defer ticker.Stop()
-			for {
-				select {
-				case <-stopped:
-					return
-				case <-ticker.C:
-				}
-				for _, kind := range []string{"status", "members", "owners", "targets", "lost-addresses", "recovery",
-					"config"} {
-					ask(t, v, "/debug/"+kind)
-				}
+	return response.Body.String()
+}
+
+// repeatInBackground calls fn periodically until the test ends.
+func repeatInBackground(t *testing.T, period time.Duration, fn func()) {
+	var wg sync.WaitGroup
+	wg.Go(func() { wait.Until(fn, period, t.Context().Done()) })
+	t.Cleanup(wg.Wait)
+}
+
+func TestDebugEndpoint(t *testing.T) {
+	f := newFixture(t, "grace: 1h")
+	f.createReport()
+	nodes := f.createNodes(2)
+	f.createWidget("shared", append(nodes, "deleted")...)
+	agents := []*testAgent{f.newAgent(nodes[0]), f.newAgent(nodes[1])}
+	for _, a := range agents {
+		a.start()
+		// Handlers must also work during startup and shutdown.
+		handler := server.NewHandler(a.agent.view(), false)
+		repeatInBackground(t, 50*time.Millisecond, func() {
+			for _, path := range []string{"status", "members", "owners", "targets", "lost-addresses", "recovery", "config"} {
+				serveGet(t, handler, "/debug/"+path)
 			}
 		})
 	}
-	s.awaitMembers(len(names))
-	owner := s.owner()
-	apiserver.Eventually(t, "the owner tells of the key", func() error {
-		if answer := ask(t, owner.agent.view(), "/debug/targets?key=gone"); !strings.Contains(answer,
-			`"reason": "Waiting"`) || !strings.Contains(answer, `"since"`) {
-			return fmt.Errorf("it says %s", answer)
-		}
-		return nil
+	f.waitForMembers(2)
+	owner := f.waitForOwner("shared")
+	other := without(agents, owner)[0]
+	f.waitFor("the owner's finding", func() bool {
+		body := getDebug(t, owner.agent, "targets?key=deleted")
+		return strings.Contains(body, `"reason": "Waiting"`) && strings.Contains(body, `"since"`)
 	})
-	if answer := ask(t, owner.agent.view(), "/debug/targets?key="+names[0]); !strings.Contains(answer,
-		string(status.MemberAlive)) {
-		t.Errorf("of a live node's key: %s", answer)
-	}
-	for _, m := range members {
-		apiserver.Eventually(t, m.name+" knows who to ask", func() error {
-			v := m.agent.view()
-			if answer := ask(t, v, "/debug/targets?target=shared&key=gone"); !strings.Contains(answer,
-				fmt.Sprintf(`"owner": %q`, owner.name)) {
-				return fmt.Errorf("it says %s", answer)
-			}
-			if got := v.Status(); !got.Ready || !got.APIReachable || got.Members != len(names) {
-				return fmt.Errorf("it says of itself %+v", got)
-			}
-			return nil
-		})
-	}
-	if err := members[0].stop(); err != nil {
-		t.Error(err)
-	}
-	apiserver.Eventually(t, "the others tell that it is gone", func() error {
-		if answer := ask(t, members[1].agent.view(), "/debug/members?key="+names[0]); !strings.Contains(answer,
-			server.MemberDeparted) {
-			return fmt.Errorf("it says %s", answer)
+	f.waitFor("the summary on the other agent", func() bool { return slices.Equal(other.agent.targets()[0].Stale, []string{"deleted"}) })
+	for _, a := range agents {
+		if got := a.agent.targets()[0]; got.State != "OK" || got.Keys != 3 || got.Candidates != 1 || !slices.Equal(got.Owners, []string{owner.name}) {
+			t.Errorf("unexpected target on %s: %+v", a.name, got)
 		}
-		return nil
+		if got := a.agent.status(); !got.Ready || !got.Eligible || got.Members != 2 {
+			t.Errorf("unexpected status on %s: %+v", a.name, got)
+		}
+	}
+	f.stopAgents(other)
+	f.waitFor("the departure", func() bool {
+		return strings.Contains(getDebug(t, owner.agent, "members?key="+other.name), server.MemberDeparted)
 	})
 }
 
-// ask asks an agent's debug endpoint without a network.
-func ask(t *testing.T, v *server.View, path string) string {
-	t.Helper()
-	answer := httptest.NewRecorder()
-	server.NewHandler(v, false).ServeHTTP(answer, httptest.NewRequest(http.MethodGet, path, nil))
-	if answer.Code != http.StatusOK {
-		t.Errorf("%s: status %d: %s", path, answer.Code, answer.Body)
+func TestHTTPFloodDoesNotBlockSweeps(t *testing.T) {
+	f := newFixture(t, fastConfig)
+	a := f.newAgent(f.createNode())
+	a.debugAddress = a.ip + ":9810"
+	f.createWidget("shared", a.name)
+	a.start()
+	f.waitForMembers(1)
+	for i := range 50 {
+		request := fmt.Sprintf("GET /debug/targets?key=%s HTTP/1.1\r\nHost: localhost\r\n", strings.Repeat("x", i*300))
+		if i%2 == 0 { // the others never complete their headers
+			request += "\r\n"
+		}
+		repeatInBackground(t, time.Millisecond, func() {
+			if conn, err := net.Dial("tcp", a.debugAddress); err == nil {
+				_, _ = io.WriteString(conn, request)
+				_ = conn.SetReadDeadline(time.Now().Add(100 * time.Millisecond))
+				_, _ = io.Copy(io.Discard, conn)
+				conn.Close()
+			}
+		})
 	}
-	return answer.Body.String()
+	f.addKeys("stale")
+	f.waitForKeys(a.name)
+	f.waitFor("readiness", func() bool {
+		response, err := http.Get("http://" + a.debugAddress + "/readyz")
+		if err != nil {
+			return false
+		}
+		defer response.Body.Close()
+		return response.StatusCode == http.StatusOK
+	})
 }

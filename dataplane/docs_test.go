@@ -1,18 +1,16 @@
 package dataplane
 
 import (
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"os"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
+
+	"github.com/unstale/unstale/test/check"
 )
 
-// TestReasonsAreDocumented verifies that docs/reasons.md lists exactly the reasons in reason.go.
+// TestReasonsAreDocumented verifies that docs/reasons.md lists exactly the reasons for kernel tables.
 func TestReasonsAreDocumented(t *testing.T) {
 	text, err := os.ReadFile("../docs/reasons.md")
 	if err != nil {
@@ -24,23 +22,7 @@ func TestReasonsAreDocumented(t *testing.T) {
 		section, -1) {
 		documented = append(documented, row[1])
 	}
-	parsed, err := parser.ParseFile(token.NewFileSet(), "reason.go", nil, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	var want []string
-	ast.Inspect(parsed, func(n ast.Node) bool {
-		if spec, ok := n.(*ast.ValueSpec); ok {
-			if name, ok := spec.Type.(*ast.Ident); ok && name.Name == "Reason" {
-				value, err := strconv.Unquote(spec.Values[0].(*ast.BasicLit).Value)
-				if err != nil {
-					t.Fatal(err)
-				}
-				want = append(want, value)
-			}
-		}
-		return true
-	})
+	want := append(check.Constants(t, "../status/verdict/kernel.go", "Reason"), "PodGone", "Waiting", "BatchFull", "Changed", "Unconfirmed")
 	slices.Sort(documented)
 	documented = slices.Compact(documented) // a reason may appear in several rows
 	slices.Sort(want)

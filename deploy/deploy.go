@@ -7,7 +7,7 @@ import _ "embed"
 // unless their configuration names another. Both are YAML. The second can be created once the API server has
 // established the first.
 var (
-	//go:embed crds/sweepreports.yaml
+	//go:embed crds/unstale.dev_sweepreports.yaml
 	SweepReportCRD string
 	//go:embed sweepreport.yaml
 	SweepReport string

@@ -339,6 +339,11 @@ func (c *Cluster) Member(name string) (Member, bool) { return c.cache.getMember(
 // Subscribe returns a subscription to membership changes. Current members are reported as joined.
 func (c *Cluster) Subscribe() *Subscription { return c.cache.subscribe() }
 
+// SetForbiddenTargets advertises Metadata.ForbiddenTargets.
+func (c *Cluster) SetForbiddenTargets(mask uint32) {
+	c.updateMetadata(func(m *Metadata) { m.ForbiddenTargets = mask })
+}
+
 // SetAble advertises whether this member is eligible to own keys. The initial value is false.
 func (c *Cluster) SetAble(able bool) { c.updateMetadata(func(m *Metadata) { m.Able = able }) }
 

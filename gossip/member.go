@@ -39,6 +39,8 @@ type Member struct {
 type Metadata struct {
 	Role Role
 	Able bool // whether the member is eligible to own keys
+	// ForbiddenTargets is a bit mask of the targets for which the member recently got a 403.
+	ForbiddenTargets uint32
 	// Config is a prefix of the active configuration hash. Generation counts the configurations that the process has
 	// applied. Refused is true if the last reload was rejected.
 	Config     [6]byte
@@ -66,12 +68,13 @@ const MaxMetadata = 63
 //	8  incarnation, 8 bytes
 //	16 configuration hash, 6 bytes
 //	22 generation, 4 bytes
-//	26 length of the binary version
-//	27 the binary version
+//	26 forbidden targets, 4 bytes
+//	30 length of the binary version
+//	31 the binary version
 const (
 	metadataMajor = 1
 	metadataMinor = 0
-	metadataFixed = 27
+	metadataFixed = 31
 
 	flagAble    = 1 << 0
 	flagRefused = 1 << 1
@@ -90,6 +93,7 @@ func (m Metadata) encode() []byte {
 	data = binary.BigEndian.AppendUint64(data, m.Incarnation)
 	data = append(data, m.Config[:]...)
 	data = binary.BigEndian.AppendUint32(data, m.Generation)
+	data = binary.BigEndian.AppendUint32(data, m.ForbiddenTargets)
 	data = append(data, byte(len(version)))
 	return append(data, version...)
 }
@@ -105,18 +109,19 @@ func decodeMetadata(data []byte) (Metadata, error) {
 		return Metadata{}, fmt.Errorf("truncated metadata: got %d bytes, want at least %d", len(data), metadataFixed)
 	}
 	m := Metadata{
-		Role:        Role(data[2]),
-		Able:        data[3]&flagAble != 0,
-		KeySet:      binary.BigEndian.Uint32(data[4:]),
-		Refused:     data[3]&flagRefused != 0,
-		Incarnation: binary.BigEndian.Uint64(data[8:]),
-		Config:      [6]byte(data[16:22]),
-		Generation:  binary.BigEndian.Uint32(data[22:]),
+		Role:             Role(data[2]),
+		Able:             data[3]&flagAble != 0,
+		KeySet:           binary.BigEndian.Uint32(data[4:]),
+		Refused:          data[3]&flagRefused != 0,
+		Incarnation:      binary.BigEndian.Uint64(data[8:]),
+		Config:           [6]byte(data[16:22]),
+		Generation:       binary.BigEndian.Uint32(data[22:]),
+		ForbiddenTargets: binary.BigEndian.Uint32(data[26:]),
 	}
 	if m.Role != Agent && m.Role != Pruner {
 		m.Role = UnknownRole
 	}
-	length := int(data[26])
+	length := int(data[30])
 	if len(data) < metadataFixed+length {
 		return Metadata{}, fmt.Errorf("truncated version in metadata: got %d bytes, want %d", len(data)-metadataFixed,
 			length)

@@ -13,7 +13,7 @@ func TestMetadata(t *testing.T) {
 	for _, m := range []Metadata{
 		{Role: Agent},
 		{Role: Pruner, Able: true, KeySet: 0xdeadbeef, Incarnation: 1<<64 - 1, Version: "v1.2.3", Refused: true,
-			Config: [6]byte{1, 2, 3, 4, 5, 6}, Generation: 1<<32 - 1},
+			Config: [6]byte{1, 2, 3, 4, 5, 6}, Generation: 1<<32 - 1, ForbiddenTargets: 1<<31 + 5},
 		{Role: Agent, Able: true, Version: strings.Repeat("v", MaxMetadata-metadataFixed)},
 	} {
 		data := m.encode()
@@ -34,13 +34,13 @@ func TestMetadata(t *testing.T) {
 func TestGoldenMetadata(t *testing.T) {
 	var text strings.Builder
 	for _, v := range [][2]string{
-		{"this version", "01000103" + "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "06" +
+		{"this version", "01000103" + "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "80000001" + "06" +
 			hex.EncodeToString([]byte("v1.2.3"))},
 		{"newer minor version with an extra field, flag and role", "01010983" + "01020304" + "1122334455667788" +
-			"aabbccddeeff" + "00000007" + "02" + hex.EncodeToString([]byte("v2")) + "ffff"},
+			"aabbccddeeff" + "00000007" + "80000001" + "02" + hex.EncodeToString([]byte("v2")) + "ffff"},
 		{"a later major version", "02" + "00"},
 		{"truncated before the version", "010001030102030411223344556677"},
-		{"truncated within the version", "01000103" + "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "06" +
+		{"truncated within the version", "01000103" + "01020304" + "1122334455667788" + "aabbccddeeff" + "00000007" + "80000001" + "06" +
 			"76"},
 		{"empty", ""},
 	} {
@@ -53,7 +53,7 @@ func TestGoldenMetadata(t *testing.T) {
 	}
 	assertGolden(t, "metadata.golden", text.String())
 	first := Metadata{Role: Agent, Able: true, KeySet: 0x01020304, Incarnation: 0x1122334455667788, Version: "v1.2.3",
-		Refused: true, Config: [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff}, Generation: 7}
+		Refused: true, Config: [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff}, Generation: 7, ForbiddenTargets: 0x80000001}
 	if got := hex.EncodeToString(first.encode()); !strings.Contains(text.String(), got+"\n") {
 		t.Errorf("encoded as %s", got)
 	}

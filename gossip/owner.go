@@ -16,37 +16,33 @@ func Score(member, key string) uint64 {
 	return xxhash.Sum64(text)
 }
 
-// Owner returns the name of the highest-ranked eligible member for key, or "" if there is none. If eligible is nil, all
-// members are eligible.
-func Owner(members []*Member, key string, eligible func(*Member) bool) string {
-	best, highest := "", uint64(0)
-	for _, m := range members {
-		if eligible != nil && !eligible(m) {
-			continue
-		}
-		if score := Score(m.Name, key); best == "" || score > highest || score == highest && m.Name < best {
-			best, highest = m.Name, score
-		}
+// Owner returns the highest-ranked name for key, or "" if there are no names.
+func Owner(names []string, key string) string {
+	if len(names) == 0 {
+		return ""
 	}
-	return best
+	return Rank(names, key, 1)[0]
 }
 
-// Rank returns the member names in descending order of Score for key.
-func Rank(members []*Member, key string) []string {
-	names := make([]string, len(members))
-	scores := make(map[string]uint64, len(members))
-	for i, m := range members {
-		names[i], scores[m.Name] = m.Name, Score(m.Name, key)
+// Rank returns the n highest-ranked names for key, in descending order of Score.
+func Rank(names []string, key string, n int) []string {
+	type scored struct {
+		name  string
+		score uint64
 	}
-	slices.SortFunc(names, func(a, b string) int {
-		return cmp.Or(cmp.Compare(scores[b], scores[a]), strings.Compare(a, b))
-	})
-	return names
-}
-
-// Able returns the eligible members that have one of the given roles.
-func Able(members []*Member, roles ...Role) []*Member {
-	return slices.DeleteFunc(slices.Clone(members), func(m *Member) bool {
-		return !m.Able || !slices.Contains(roles, m.Role)
-	})
+	var top []scored
+	for _, name := range names {
+		item := scored{name, Score(name, key)}
+		i, _ := slices.BinarySearchFunc(top, item, func(a, b scored) int {
+			return cmp.Or(cmp.Compare(b.score, a.score), strings.Compare(a.name, b.name))
+		})
+		if i < n {
+			top = slices.Insert(top[:min(len(top), n-1)], i, item)
+		}
+	}
+	ranked := make([]string, len(top))
+	for i, item := range top {
+		ranked[i] = item.name
+	}
+	return ranked
 }

@@ -45,10 +45,10 @@ func TestGoldenOwners(t *testing.T) {
 	} {
 		fmt.Fprintf(&text, "score %.40q %.60q %016x\n", v[0], v[1], Score(v[0], v[1]))
 	}
-	members := newMembers(generateNames("node-", 10))
+	members := generateNames("node-", 10)
 	for i := range 20 {
 		key := fmt.Sprintf("config.nri/balloonspolicies/kube-system/policy-%d", i)
-		fmt.Fprintf(&text, "owner %s %s\n", key, Owner(members, key, nil))
+		fmt.Fprintf(&text, "owner %s %s\n", key, Owner(members, key))
 	}
 	assertGolden(t, "owners.golden", text.String())
 }
@@ -61,28 +61,19 @@ func generateNames(prefix string, n int) []string {
 	return all
 }
 
-// newMembers returns members with only Name set.
-func newMembers(names []string) []*Member {
-	members := make([]*Member, len(names))
-	for i, name := range names {
-		members[i] = &Member{Name: name}
-	}
-	return members
-}
-
 // The ranking is independent of input order, stable when a member leaves, and spreads keys evenly.
 func TestRankProperties(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	members := newMembers(generateNames("node-", 100))
+	members := generateNames("node-", 100)
 	owned := make(map[string]int)
 	for _, key := range generateNames("group/resource/", 3000) {
-		before := Rank(members, key)
+		before := Rank(members, key, len(members))
 		owned[before[0]]++
 		r.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
-		left := slices.DeleteFunc(slices.Clone(members), func(m *Member) bool { return m.Name == before[0] })
-		if Owner(members, key, nil) != before[0] ||
-			Owner(members, key, func(m *Member) bool { return m.Name != before[0] }) != before[1] ||
-			!slices.Equal(Rank(members, key), before) || !slices.Equal(Rank(left, key), before[1:]) {
+		left := slices.DeleteFunc(slices.Clone(members), func(name string) bool { return name == before[0] })
+		if Owner(members, key) != before[0] ||
+			!slices.Equal(Rank(members, key, 5), before[:5]) ||
+			!slices.Equal(Rank(members, key, len(members)), before) || !slices.Equal(Rank(left, key, len(members)), before[1:]) {
 			t.Fatalf("%s: ranking is not stable after shuffling members or removing the owner", key)
 		}
 	}
@@ -91,36 +82,7 @@ func TestRankProperties(t *testing.T) {
 			t.Errorf("%s owns %d of 3000 keys, and %d members own any", name, n, len(owned))
 		}
 	}
-	if len(Rank(nil, "key")) != 0 || Owner(nil, "key", nil) != "" {
+	if len(Rank(nil, "key", len(members))) != 0 || Owner(nil, "key") != "" {
 		t.Error("got a ranking or owner without members")
-	}
-}
-
-func TestEligibleMembers(t *testing.T) {
-	member := func(name string, role Role, eligible bool) *Member {
-		return &Member{Name: name, Metadata: Metadata{Role: role, Able: eligible}}
-	}
-	for _, test := range []struct {
-		name    string
-		members []*Member
-		roles   []Role
-		want    string
-	}{
-		{"no members", nil, []Role{Agent, Pruner}, ""},
-		{"all", []*Member{member("a", Agent, true), member("b", Pruner, true)}, []Role{Agent, Pruner}, "a b"},
-		{"filtered by role", []*Member{member("b", Agent, true), member("a", Pruner, true)}, []Role{Pruner}, "a"},
-		{"ineligible member", []*Member{member("a", Agent, false), member("b", Agent, true)}, []Role{Agent},
-			"b"},
-		{"invalid metadata", []*Member{{Name: "a"}}, []Role{Agent, Pruner}, ""},
-	} {
-		t.Run(test.name, func(t *testing.T) {
-			var got []string
-			for _, m := range Able(test.members, test.roles...) {
-				got = append(got, m.Name)
-			}
-			if got := strings.Join(got, " "); got != test.want {
-				t.Errorf("got %q, want %q", got, test.want)
-			}
-		})
 	}
 }

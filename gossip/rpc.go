@@ -32,7 +32,7 @@ const (
 	maxMessageSize = 4 << 10
 	// maxInflightRequests limits inbound requests whose response has not been sent. Each response needs a connection.
 	// Excess requests are dropped, and their senders time out.
-	maxInflightRequests = 1024
+	maxInflightRequests = 8192
 	// requestTimeout limits Ask if its context has no earlier deadline.
 	requestTimeout = 10 * time.Second
 	// pingMethod is a built-in method that always succeeds.

@@ -3,48 +3,46 @@ package status
 import (
 	"path"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
-// NodeRules are the rules that every target needs: its keys' Nodes are listed now and then, and each is asked for
-// before its key is removed.
-func NodeRules() []kubeapi.Rule {
-	return []kubeapi.Rule{kubeapi.Allow("", "", "nodes", "get", "list")}
+// NodeRules returns the RBAC rules that every target needs to watch Nodes and confirm their deletion.
+func NodeRules() []kube.Rule {
+	return []kube.Rule{kube.Allow("", "", "nodes", "get", "list", "watch")}
 }
 
-// Rules are the rules that t needs beside NodeRules, and no wider.
-func Rules(t *Target) []kubeapi.Rule {
-	rules := ownRules(t)
+// Rules returns the minimal RBAC rules that t needs in addition to NodeRules.
+func Rules(t *Target) []kube.Rule {
+	rules := entryRules(t)
+	if t.Objects != nil {
+		rules = objectRules(t)
+	}
 	if t.LivesWith != nil {
-		rules = append(rules, kubeapi.Allow(t.LivesWith.Namespace, "", "pods", "list"))
+		rules = append(rules, kube.Allow(t.LivesWith.Namespace, "", "pods", "list", "watch"))
 	}
 	return rules
 }
 
-func ownRules(t *Target) []kubeapi.Rule {
+func objectRules(t *Target) []kube.Rule {
+	rule := kube.Allow(t.Namespace, t.Resource.Group, t.Resource.Resource, "list")
+	if t.Mode == Enforce {
+		rule.Verbs = append(rule.Verbs, "delete")
+	}
+	// An object is kept unless its owners are known to be deleted, and most owners are pods.
+	return []kube.Rule{rule, kube.Allow(t.Namespace, "", "pods", "get")}
+}
+
+func entryRules(t *Target) []kube.Rule {
 	group, resource := t.Resource.Group, t.Resource.Resource
-	if t.Objects != nil {
-		verbs := []string{"list", "delete"}
-		if t.Mode == Report {
-			verbs = verbs[:1]
-		}
-		// Which pod wrote an object is its commonest owner, and an object stays while its owner may exist.
-		return []kubeapi.Rule{kubeapi.Allow(t.Namespace, group, resource, verbs...),
-			kubeapi.Allow(t.Namespace, "", "pods", "get")}
-	}
-	var rules []kubeapi.Rule
-	switch {
-	case len(t.Names) == 0:
-		rules = append(rules, kubeapi.Allow(t.Namespace, group, resource, "get", "list"))
-	case t.namesAll():
-		rules = append(rules, kubeapi.Allow(t.Namespace, group, resource, "get"))
-	default: // RBAC cannot limit a list to names (but for one, with a field selector)
-		rules = append(rules, kubeapi.Allow(t.Namespace, group, resource, "get"),
-			kubeapi.Allow(t.Namespace, group, resource, "list"))
-	}
+	rules := []kube.Rule{kube.Allow(t.Namespace, group, resource, "get")}
 	rules[0].ResourceNames = t.Names
-	if t.Mode != Report {
-		patch := kubeapi.Allow(t.Namespace, group, path.Join(resource, t.Subresource()), "patch")
+	if len(t.Names) == 0 {
+		rules[0].Verbs = append(rules[0].Verbs, "list")
+	} else if t.FixedKeys() == nil { // resourceNames cannot restrict a list
+		rules = append(rules, kube.Allow(t.Namespace, group, resource, "list"))
+	}
+	if t.Mode == Enforce {
+		patch := kube.Allow(t.Namespace, group, path.Join(resource, t.Subresource()), "patch")
 		patch.ResourceNames = t.Names
 		rules = append(rules, patch)
 	}

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/unstale/unstale/status/document"
 )
 
 func TestRules(t *testing.T) {
@@ -14,23 +16,27 @@ func TestRules(t *testing.T) {
 		target Target
 		want   string
 	}{
-		{"everywhere", Target{Resource: things}, `
+		{"all namespaces", Target{Resource: things, Mode: Enforce}, `
 {apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole
 {apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"]} in a ClusterRole`},
-		{"one namespace", Target{Resource: things, Namespace: "ns"}, `
+		{"one namespace", Target{Resource: things, Mode: Enforce, Namespace: "ns"}, `
 {apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a Role in namespace ns
 {apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"]} in a Role in namespace ns`},
-		{"names in a namespace need no list", Target{Resource: things, Namespace: "ns", Names: []string{"a"}}, `
+		{"names in a namespace need no list", Target{Resource: things, Mode: Enforce, Namespace: "ns", Names: []string{"a"}}, `
 {apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a Role in namespace ns
 {apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a Role in namespace ns`},
-		{"names anywhere", Target{Resource: things, Names: []string{"a"}}, `
+		{"names in all namespaces", Target{Resource: things, Mode: Enforce, Names: []string{"a"}}, `
 {apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a ClusterRole
 {apiGroups: ["g.io"], resources: ["things"], verbs: ["list"]} in a ClusterRole
 {apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a ClusterRole`},
-		{"only reported", Target{Resource: things, Mode: Report}, `
+		{"Report mode", Target{Resource: things, Mode: Report}, `
 {apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`},
+		{"unset mode with pods", Target{Resource: things, LivesWith: &PodSelector{Namespace: "ns"}}, `
+{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole
+{apiGroups: [""], resources: ["pods"], verbs: ["list", "watch"]} in a Role in namespace ns`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
+			test.target.Paths = []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}}
 			var got strings.Builder
 			for _, rule := range Rules(&test.target) {
 				got.WriteString("\n" + rule.String())

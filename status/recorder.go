@@ -1,32 +1,50 @@
 package status
 
-import "fmt"
+import (
+	"cmp"
+	"fmt"
 
-// A Recorder reports whether the log takes what puts a removed entry back. It is called just before the lines of one
-// removal are logged, and fails while the log cannot be written, so that whole entries are not logged again and again
-// for nothing. written is called after those lines, and fails if one of them may be lost, whatever was written since.
-// Several may be under way at once.
-//
-// Nil stands for a log of which nobody can tell.
-type Recorder func() (written func() error, err error)
+	"go.uber.org/zap"
 
-// Begin calls the Recorder, if there is one.
-func (r Recorder) Begin() (written func() error, err error) {
+	"github.com/unstale/unstale/status/document"
+)
+
+// Recorder verifies that log entries reach their destination. It is called before undo records are logged, and fails
+// while the log is unwritable. The returned function is called afterward, and fails if any write failed in between.
+// It must be safe for concurrent use. A nil Recorder assumes that all writes succeed.
+type Recorder func() (verify func() error, err error)
+
+// Begin calls the Recorder if it is not nil.
+func (r Recorder) Begin() (verify func() error, err error) {
 	if r == nil {
 		return func() error { return nil }, nil
 	}
-	ask, err := r()
+	check, err := r()
 	if err != nil {
-		return nil, notRecorded(err)
+		return nil, wrapLogError(err)
 	}
-	return func() error {
-		if err := ask(); err != nil {
-			return notRecorded(err)
-		}
-		return nil
-	}, nil
+	return func() error { return wrapLogError(check()) }, nil
 }
 
-func notRecorded(err error) error {
-	return fmt.Errorf("the log with what puts it back cannot be written: %w", err)
+func wrapLogError(err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("the undo log cannot be written: %w", err)
+}
+
+// UndoLog receives an undo record before each removal. If a record cannot be written, the item is kept.
+type UndoLog struct {
+	// Logger receives the full value of each entry and the name of each object. Defaults to a no-op logger.
+	Logger *zap.Logger
+	// Recorder optionally verifies the writes of Logger.
+	Recorder Recorder
+	// Save optionally persists each record, including full objects.
+	Save func(document.Removed) error
+}
+
+// ForTarget returns a copy of u whose Logger is non-nil and names the target.
+func (u UndoLog) ForTarget(name string) UndoLog {
+	u.Logger = cmp.Or(u.Logger, zap.NewNop()).With(zap.String("target", name))
+	return u
 }

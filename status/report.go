@@ -3,121 +3,102 @@ package status
 import (
 	"fmt"
 	"iter"
+	"slices"
 	"strings"
-	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/verdict"
 )
 
-// A State says how the last sweep of a target went.
-type State string
+// State is the outcome of a sweep.
+type State = v1alpha1.State
 
-// The states of a target. Each comes with a message unless it is OK.
+// States that a sweep can end in.
 const (
-	OK           State = "OK"
-	NotInstalled State = "NotInstalled" // the API server does not serve the resource; it may come later
-	Forbidden    State = "Forbidden"    // the API server's authorization or admission refuses it
-	Unavailable  State = "Unavailable"  // the API server does not answer, or answers with an error
-	TooManyStale State = "TooManyStale" // so many entries are stale at once that they wait for an hour
-	Invalid      State = "Invalid"      // the resource does not look as the configuration says
+	OK           = v1alpha1.OK
+	NotInstalled = v1alpha1.NotInstalled
+	TooManyStale = v1alpha1.TooManyStale
+	Invalid      = v1alpha1.Invalid
+	Unavailable  = v1alpha1.Unavailable
+	Forbidden    = v1alpha1.Forbidden
 )
 
-// severity orders the states, so that of several resources' states the target shows the worst.
-var severity = map[State]int{OK: 0, NotInstalled: 1, TooManyStale: 2, Invalid: 3, Unavailable: 4, Forbidden: 5}
+// maxMessages limits the messages joined in a report. When many resources fail, they usually share a cause.
+const maxMessages = 3
 
-// Failed reports whether something must be fixed before the target can be kept clean.
-func (s State) Failed() bool { return s == Forbidden || s == Unavailable || s == Invalid }
-
-// A TargetReport is what one pass over a target found. Its JSON is stable.
+// TargetReport is the result of sweeping some or all resources of a target. Its JSON format is stable.
 type TargetReport struct {
 	Target    string           `json:"target"`
-	Kind      string           `json:"kind"`           // entries, objects, kernel, nodeRecovery
-	Mode      Mode             `json:"mode,omitempty"` // of targets in the cluster
+	Kind      string           `json:"kind"`           // entries, objects, kernel or nodeRecovery
+	Mode      Mode             `json:"mode,omitempty"` // empty for kernel tables
 	State     State            `json:"state"`
 	Message   string           `json:"message"`
 	Resources []ResourceReport `json:"resources"`
-	// FromMemory tells that the pass needed no request: nothing was in doubt.
-	FromMemory bool `json:"-"`
 
-	next     time.Time // when an entry wants its node to be checked again; zero: none does
-	messages int       // how many the message is made of
+	// Omitted counts, by verdict and reason, the findings that were left out of Resources to save memory.
+	Omitted map[verdict.Decision]int `json:"-"`
+
+	messages []string
 }
 
-// checkAgain records when an entry wants its node to be checked again.
-func (t *TargetReport) checkAgain(at time.Time) {
-	if t.next.IsZero() || at.Before(t.next) {
-		t.next = at
-	}
-}
-
-// NextCheck returns when the first of the waiting entries wants its node to be checked again; zero: none waits.
-func (t *TargetReport) NextCheck() time.Time { return t.next }
-
-// unread reports whether the pass saw nothing.
-func (t *TargetReport) unread() bool { return t.State.Failed() && len(t.Resources) == 0 }
-
-// maxMessages is how many causes a target's message names; a hundred resources mostly fail for one.
-const maxMessages = 3
-
-// A ResourceReport is what one pass found in one shared resource.
+// ResourceReport holds the findings for one object or kernel table.
 type ResourceReport struct {
-	Namespace string    `json:"namespace"`         // empty for cluster-wide ones
-	Name      string    `json:"name"`              // of the object; of a Node its own
-	Entries   int       `json:"entries"`           // of all places together, before the pass
-	Removed   int       `json:"removed,omitempty"` // entries that this pass removed
-	Findings  []Finding `json:"findings"`          // the verdicts
+	Namespace string            `json:"namespace"`         // empty if cluster-scoped
+	Name      string            `json:"name"`              // name of the object or table
+	Entries   int               `json:"entries"`           // number of entries before the sweep
+	Removed   int               `json:"removed,omitempty"` // number of entries that this sweep removed
+	Findings  []verdict.Finding `json:"findings"`          // one for each node and path
 
-	// What identifies the object to others, for events.
+	// Type and UID identify the object in Events.
 	Type metav1.TypeMeta `json:"-"`
 	UID  string          `json:"-"`
 }
 
-// A Finding is the verdict on what one node has at one place.
-type Finding struct {
-	Key       string    `json:"key"`                // the node's name
-	Path      string    `json:"path"`               // where in the resource
-	Verdict   Verdict   `json:"verdict"`            // `Keep`, `Wait` or `Remove`, and of Nodes what recovery does
-	Reason    Reason    `json:"reason"`             // why
-	Message   string    `json:"message"`            // the same in a sentence, with what it depends on
-	Since     time.Time `json:"since,omitzero"`     // since when its node is known to be gone; absent where it is not
-	Removed   bool      `json:"removed,omitempty"`  // this pass removed it
-	NotBefore time.Time `json:"notBefore,omitzero"` // of Nodes: when what it waits for is over
-	Done      bool      `json:"done,omitempty"`     // of Nodes: this look did what the verdict says; absent: it did not
+// NewReport returns an empty report for the target.
+func (t *Target) NewReport() TargetReport {
+	return TargetReport{Target: t.Name, Kind: t.Kind(), Mode: t.Mode, State: OK, Resources: []ResourceReport{}}
 }
 
-// Worsen sets the state if the new one is worse, and adds the message in any case.
+// AddMessage appends a message unless it is a duplicate, and sets the state if it is worse than the current one.
 func (t *TargetReport) AddMessage(state State, message string) {
-	if severity[state] > severity[t.State] {
-		t.State = state
+	position := len(t.messages)
+	if state.WorseThan(t.State) {
+		t.State, position = state, 0 // the cause of the state is never elided
 	}
-	if message == "" || strings.Contains(t.Message, message) {
+	if message == "" || slices.Contains(t.messages, message) {
 		return
 	}
-	switch t.messages++; {
-	case t.messages == 1:
-		t.Message = message
-	case t.messages <= maxMessages:
-		t.Message += "; " + message
-	default:
-		t.Message, _, _ = strings.Cut(t.Message, "; and ")
-		t.Message += fmt.Sprintf("; and %d more", t.messages-maxMessages)
+	t.messages = slices.Insert(t.messages, position, message)
+	t.Message = strings.Join(t.messages[:min(len(t.messages), maxMessages)], "; ")
+	if more := len(t.messages) - maxMessages; more > 0 {
+		t.Message += fmt.Sprintf("; and %d more", more)
 	}
 }
 
-// Count is how many findings have that verdict.
-func (t *TargetReport) Count(v Verdict) int {
-	n := 0
-	for f := range t.Findings() {
-		if f.Verdict == v {
-			n++
-		}
+// Omit counts n findings without listing them.
+func (t *TargetReport) Omit(v verdict.Verdict, reason verdict.Reason, n int) {
+	if t.Omitted == nil {
+		t.Omitted = map[verdict.Decision]int{}
 	}
-	return n
+	t.Omitted[v.Because(reason, "")] += n
 }
 
-// All are the findings of all resources.
-func (t *TargetReport) Findings() iter.Seq[Finding] {
-	return func(yield func(Finding) bool) {
+// Merge adds the results for other resources of the same target.
+func (t *TargetReport) Merge(other *TargetReport) {
+	t.Resources = append(t.Resources, other.Resources...)
+	for _, message := range other.messages {
+		t.AddMessage(other.State, message)
+	}
+	for d, n := range other.Omitted {
+		t.Omit(d.Verdict, d.Reason, n)
+	}
+}
+
+// Findings iterates over the listed findings of all resources.
+func (t *TargetReport) Findings() iter.Seq[verdict.Finding] {
+	return func(yield func(verdict.Finding) bool) {
 		for _, r := range t.Resources {
 			for _, f := range r.Findings {
 				if !yield(f) {
@@ -128,21 +109,60 @@ func (t *TargetReport) Findings() iter.Seq[Finding] {
 	}
 }
 
-// unconfirmed reports whether some node could not be checked.
-func (t *TargetReport) unconfirmed() bool {
+// Count returns the number of findings with the given verdict, including omitted ones.
+func (t *TargetReport) Count(v verdict.Verdict) int {
+	count := 0
 	for f := range t.Findings() {
-		if f.Reason == Unconfirmed {
-			return true
+		if f.Verdict == v {
+			count++
 		}
 	}
-	return false
+	for d, n := range t.Omitted {
+		if d.Verdict == v {
+			count += n
+		}
+	}
+	return count
 }
 
-// Removed is how many entries the pass removed.
+// Remaining returns the number of findings that were not removed, and how many of them are stale.
+func (t *TargetReport) Remaining() (total, stale int) {
+	for f := range t.Findings() {
+		if !f.Removed {
+			total++
+		}
+	}
+	for _, n := range t.Omitted {
+		total += n
+	}
+	return total, total - t.Count(verdict.Keep)
+}
+
+// Removed returns the number of entries that the sweep removed.
 func (t *TargetReport) Removed() int {
 	n := 0
 	for _, r := range t.Resources {
 		n += r.Removed
 	}
 	return n
+}
+
+// WithoutRemoved returns a copy of the report without the findings of removed entries.
+func (t *TargetReport) WithoutRemoved() TargetReport {
+	report := *t
+	report.Resources = []ResourceReport{}
+	for _, r := range t.Resources {
+		if r.Removed > 0 && t.Kind == KindObjects {
+			continue
+		}
+		findings := []verdict.Finding{}
+		for _, f := range r.Findings {
+			if !f.Removed {
+				findings = append(findings, f)
+			}
+		}
+		r.Entries, r.Removed, r.Findings = r.Entries-r.Removed, 0, findings
+		report.Resources = append(report.Resources, r)
+	}
+	return report
 }

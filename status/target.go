@@ -1,108 +1,181 @@
 package status
 
 import (
-	"context"
+	"cmp"
+	"fmt"
+	"regexp"
 	"slices"
 	"time"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
 )
 
-// A Target is one kind of resource that has entries of nodes, or of which each node has an object.
-// It is complete and valid when it reaches this package: whoever makes one has checked it.
+// Mode determines whether stale state is removed. The zero value never writes.
+type Mode = v1alpha1.Mode
+
+// Valid modes.
+const (
+	Enforce = v1alpha1.Enforce
+	Report  = v1alpha1.Report
+)
+
+// Kinds of targets.
+const (
+	KindEntries = "entries"
+	KindObjects = "objects"
+)
+
+// Defaults and limits of a Target.
+const (
+	DefaultGracePeriod      = time.Minute
+	DefaultMaxStale         = 50
+	DefaultMaxRemovals      = 50
+	DefaultDeletesPerSecond = 20
+	// MaxRemovalsLimit is the maximum number of entries in one JSON Patch. Each takes two operations, and the API server
+	// accepts 10,000 (maxJSONPatchOperations in k8s.io/apiserver/pkg/endpoints/handlers).
+	MaxRemovalsLimit = 4500
+)
+
+// Target describes a resource that holds per-node state. Resource and either Paths or Objects are required.
 type Target struct {
-	// Name is what the operator calls it. Unique among all targets.
-	Name string
-	// Resource is what to look at, by its plural name.
+	// Name is unique among all targets. Defaults to the name of the resource.
+	Name     string
 	Resource schema.GroupVersionResource
-	// Namespace limits the target to one namespace; empty means all, and is right for a cluster-scoped resource.
+	// Namespace limits the target to one namespace. It must be empty for a cluster-scoped resource.
 	Namespace string
-	// Names limits the target to resources of these names; empty means all.
+	// Names limits a target with Paths to the resources with these names.
 	Names []string
-	// Paths are the places with entries of nodes: all below status, or all in the metadata. One write removes a
-	// node's entries from all of them.
+	// Paths locates the maps and lists with per-node entries. Either all or none must be under status.
 	Paths []document.EntryPath
-	// Objects is set where each node has an object of its own instead; then there are no Names and no Paths.
+	// Objects is set if each object of the resource belongs to one node.
 	Objects *Objects
-	// LivesWith says with which pods a key or object lives; nil: with its Node.
+	// LivesWith ties entries to the selected pods on a node instead of to the Node.
 	LivesWith *PodSelector
-	// Trusted says that every name at these places is a node's. Otherwise only names go that this process once saw as
-	// a Node.
+	// Trusted declares that every name in the target is a node name. Otherwise, only names that were observed as Nodes
+	// are removed.
 	Trusted bool
-	// Mode Report decides everything and writes nothing.
+	// Mode defaults to Report.
 	Mode Mode
-	// Grace is how long an entry must have been stale before it may be removed.
+	// GracePeriod is how long an entry must be stale before it is removed. Defaults to one minute.
 	GracePeriod time.Duration
-	// MaxStale is the percentage of entries that may be stale at once; more of them wait for staleMany. 0: any share.
+	// MaxStale is the percentage of stale items above which removals are held for an hour. Defaults to 50.
 	MaxStale int
-	// MaxRemovals is how many nodes' entries one write may remove, 1 to MaxRemovalsLimit.
+	// MaxRemovals is the maximum number of items in one batch. Defaults to 50.
 	MaxRemovals int
 }
 
-// Kind is entries or objects.
+// PodSelector selects pods by label.
+type PodSelector struct {
+	Namespace     string // empty for all namespaces
+	LabelSelector string
+}
+
+// Objects holds the settings of a target of per-node objects.
+type Objects struct {
+	NodeName      NodeNameSource
+	LabelSelector string
+	// KeepAnnotation protects objects that have this annotation. If KeepValue is set, the value must also match.
+	KeepAnnotation, KeepValue string
+	// DeletesPerSecond limits the delete rate. Defaults to 20.
+	DeletesPerSecond int
+	// ReportOnly marks a target that is never enforced, so that objects with finalizers are also reported as stale.
+	ReportOnly bool
+}
+
+// NodeNameSource locates the node name in an object. Exactly one of Name, Label and Field must be set.
+type NodeNameSource struct {
+	Name  bool               // use metadata.name
+	Label string             // use the value of this label
+	Field document.FieldPath // use this field; see CanNameNode
+	// Pattern, if set, extracts the node name from the value with its first group.
+	Pattern *regexp.Regexp
+}
+
+// Path returns the field that holds the node name.
+func (s *NodeNameSource) Path() document.FieldPath {
+	switch {
+	case s.Name:
+		return document.FieldPath{"metadata", "name"}
+	case s.Label != "":
+		return document.FieldPath{"metadata", "labels", s.Label}
+	}
+	return s.Field
+}
+
+// OwnerNode is a pseudo-field that holds the name of the Node in an object's owner references.
+var OwnerNode = document.FieldPath{"metadata", "ownerReferences", "Node"}
+
+// CanNameNode reports whether p is valid as NodeNameSource.Field: the name, the namespace, a label, an annotation,
+// OwnerNode, or any field outside the metadata.
+func CanNameNode(p document.FieldPath) bool {
+	switch {
+	case len(p) > 0 && p[0] != "metadata":
+		return true
+	case len(p) == 2:
+		return p[1] == "name" || p[1] == "namespace"
+	case len(p) == 3:
+		return p[1] == "labels" || p[1] == "annotations" || slices.Equal(p, OwnerNode)
+	}
+	return false
+}
+
+// Complete sets the defaults of unset fields, and returns an error if the target is invalid.
+func (t *Target) Complete() error {
+	t.Name = cmp.Or(t.Name, t.Resource.GroupResource().String())
+	t.GracePeriod = cmp.Or(t.GracePeriod, DefaultGracePeriod)
+	t.MaxStale = cmp.Or(t.MaxStale, DefaultMaxStale)
+	t.MaxRemovals = cmp.Or(t.MaxRemovals, DefaultMaxRemovals)
+	if t.Mode != Enforce || t.Objects != nil && t.Objects.ReportOnly {
+		t.Mode = Report
+	}
+	var problem string
+	switch {
+	case t.Resource.Version == "" || t.Resource.Resource == "":
+		problem = "Resource needs a version and a resource name"
+	case (len(t.Paths) == 0) == (t.Objects == nil):
+		problem = "exactly one of Paths and Objects must be set"
+	case slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool { return len(p.Path) == 0 || p.Path[0] != t.Paths[0].Path[0] }):
+		problem = "all Paths must start with the same field"
+	case t.Objects != nil && (!CanNameNode(t.Objects.NodeName.Path()) || len(t.Names) > 0):
+		problem = "Objects needs a valid NodeName and does not support Names"
+	case t.LivesWith != nil && t.LivesWith.LabelSelector == "":
+		problem = "LivesWith needs a label selector"
+	case t.GracePeriod < 0 || t.MaxStale < 0 || t.MaxRemovals < 0 || t.Objects != nil && t.Objects.DeletesPerSecond < 0:
+		problem = "durations and limits must not be negative"
+	default:
+		return nil
+	}
+	return fmt.Errorf("invalid target %q: %s", t.Name, problem)
+}
+
+// Kind returns KindEntries or KindObjects.
 func (t *Target) Kind() string {
 	if t.Objects != nil {
-		return objectsKind
+		return KindObjects
 	}
-	return "entries"
+	return KindEntries
 }
 
-const objectsKind = "objects"
-
-// subresource is what the target's paths are written through: "status", or "" for the resource itself.
+// Subresource returns "status" if the target's paths are under status, and "" otherwise.
 func (t *Target) Subresource() string {
-	if len(t.Paths) > 0 && t.Paths[0].Path[0] != "status" {
-		return ""
+	if len(t.Paths) > 0 && t.Paths[0].Path[0] == "status" {
+		return "status"
 	}
-	return "status"
+	return ""
 }
 
-// gone is why a key or object goes.
-func (t *Target) gone() Reason {
-	if t.LivesWith != nil {
-		return PodGone
+// FixedKeys returns the target's resources if they are known without a list request, and nil otherwise.
+func (t *Target) FixedKeys() []types.NamespacedName {
+	if t.Namespace == "" {
+		return nil
 	}
-	return NodeGone
-}
-
-// namesAll reports whether the target says which resources it is about, so that none need be listed to be known: all of
-// them are meant otherwise, or they may lie in any namespace.
-func (t *Target) namesAll() bool { return len(t.Names) > 0 && t.Namespace != "" }
-
-// MaxRemovalsLimit is the most keys one JSON Patch may carry: each takes two operations, the server takes 10,000
-// (maxJSONPatchOperations in k8s.io/apiserver/pkg/endpoints/handlers/patch.go), and the guards need a few.
-const MaxRemovalsLimit = 4500
-
-// Mode says whether a target is written to.
-type Mode string
-
-// The modes.
-const (
-	Enforce Mode = "Enforce"
-	Report  Mode = "Report"
-)
-
-// resources are the resources that the target is about: as it names them, whether or not they exist, or listed.
-func (t *Target) resources(ctx context.Context, c *kubeapi.Client) ([]types.NamespacedName, error) {
-	var found []types.NamespacedName
-	if t.namesAll() {
-		for _, name := range t.Names {
-			found = append(found, types.NamespacedName{Namespace: t.Namespace, Name: name})
-		}
-		return found, nil
+	var keys []types.NamespacedName
+	for _, name := range t.Names {
+		keys = append(keys, types.NamespacedName{Namespace: t.Namespace, Name: name})
 	}
-	objects, err := c.Names(ctx, t.Resource, t.Namespace)
-	if err != nil {
-		return nil, err
-	}
-	for _, o := range objects {
-		if len(t.Names) == 0 || slices.Contains(t.Names, o.Name) {
-			found = append(found, types.NamespacedName{Namespace: o.Namespace, Name: o.Name})
-		}
-	}
-	return found, nil
+	return keys
 }

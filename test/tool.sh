@@ -1,10 +1,10 @@
 #!/bin/sh
 # Builds the tool pinned in test/NAME/go.mod, caches it outside the checkout, and prints its path on standard output.
 #
-#   tool.sh actionlint|envtest|helm|lint
+#   tool.sh actionlint|controllergen|envtest|helm|lint
 set -eu
 cache=$("$(dirname "$0")/cache.sh")
-cd "$(dirname "$0")/${1:?usage: tool.sh actionlint|envtest|helm|lint}"
+cd "$(dirname "$0")/${1:?usage: tool.sh actionlint|controllergen|envtest|helm|lint}"
 unset GOOS GOARCH # the tool is for this machine
 package=$(awk '$1 == "tool" { print $2; exit }' go.mod)
 name=${package##*/}

@@ -38,6 +38,8 @@ type Config struct {
 	MaxStale Percent `json:"maxStale"`
 	// MaxRemovals is how many removals a batch has at most. 1 to 4500, default 50.
 	MaxRemovals int `json:"maxRemovals"`
+	// ActiveAgents is the size of the active set: the agents that watch Nodes and sweep targets. 1 to 10, default 5.
+	ActiveAgents int `json:"activeAgents"`
 	// Presets are names of built-in sets of targets; a target of the same name in the file replaces the built-in one.
 	Presets []string `json:"presets,omitempty"`
 	// Report is where the agents say what they do and find.
@@ -61,6 +63,7 @@ func (c *Config) setDefaults() {
 	c.Grace = Duration(60 * time.Second)
 	c.MaxStale = 50
 	c.MaxRemovals = 50
+	c.ActiveAgents = 5
 }
 
 // complete fills in the defaults that depend on other fields. It is run once, on what the file said.

@@ -89,7 +89,7 @@ type Objects struct {
 }
 
 func (c *Objects) setDefaults() {
-	c.DeletesPerSecond = status.DeletesPerSecond
+	c.DeletesPerSecond = status.DefaultDeletesPerSecond
 	c.Mode = status.Enforce
 }
 

@@ -107,6 +107,7 @@ func TestDefaults(t *testing.T) {
 		Grace:         Duration(time.Minute),
 		MaxStale:      50,
 		MaxRemovals:   50,
+		ActiveAgents:  5,
 		Report:        Report{Name: "unstale"},
 		Gossip:        Gossip{Port: 7947}, // 7946 is Docker Swarm's (metallb#581)
 		HTTP:          HTTP{DebugAddress: "127.0.0.1:9810", MetricsAddress: "127.0.0.1:9811"},

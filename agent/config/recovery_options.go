@@ -7,7 +7,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
@@ -51,15 +51,15 @@ func (d *Duration) or(other Duration) time.Duration {
 }
 
 // openCluster makes the way to the cluster of a kubeconfig, which is read each time; nil: the agents' own cluster.
-func openCluster(kubeconfig, userAgent string) func() (*kubeapi.Client, error) {
+func openCluster(kubeconfig, userAgent string) func() (*kube.Client, error) {
 	if kubeconfig == "" {
 		return nil
 	}
-	return func() (*kubeapi.Client, error) {
+	return func() (*kube.Client, error) {
 		config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 		if err != nil {
 			return nil, fmt.Errorf("the kubeconfig of another cluster: %w", err)
 		}
-		return kubeapi.NewClient(config, userAgent)
+		return kube.NewClient(config, userAgent)
 	}
 }

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/test/check"
 )
@@ -35,7 +35,7 @@ nodeRecovery:
 		i.ProviderID.String() != "spec.id" || i.Resource.Resource != "hosts" {
 		t.Errorf("%+v", i)
 	}
-	for _, open := range []func() (*kubeapi.Client, error){o.Machines, o.Infrastructure[1].Open} {
+	for _, open := range []func() (*kube.Client, error){o.Machines, o.Infrastructure[1].Open} {
 		if _, err := open(); err == nil || !strings.Contains(err.Error(), "/nonexistent/") {
 			t.Error(err)
 		}

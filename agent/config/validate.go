@@ -39,6 +39,7 @@ func validate(c *Config) Errors {
 	found.between("grace", c.Grace, time.Second, time.Hour)
 	found.inRange("maxStale", int(c.MaxStale), 1, 100)
 	found.inRange("maxRemovals", c.MaxRemovals, 1, status.MaxRemovalsLimit)
+	found.inRange("activeAgents", c.ActiveAgents, 1, 10)
 	found.report("report", c.Report)
 	found.gossip("gossip", c.Gossip)
 	found.http("http", c.HTTP)

@@ -7,8 +7,8 @@ func TestValidAtTheEdges(t *testing.T) {
 	const target = "entries:\n- name: a\n  resource: {version: v1, resource: things}\n  paths: [{path: status.nodes}]\n"
 	const bpf = "kernel: {bpfMaps: [{name: a, pin: /x, scope: node, "
 	for _, text := range []string{
-		"grace: 1s\nsweepInterval: 1s\nmaxRemovals: 1",
-		"grace: 1h\nsweepInterval: 24h\nmaxRemovals: 4500",
+		"grace: 1s\nsweepInterval: 1s\nmaxRemovals: 1\nactiveAgents: 1",
+		"grace: 1h\nsweepInterval: 24h\nmaxRemovals: 4500\nactiveAgents: 10",
 		"entries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: status.nodes}], livesWith: " +
 			"{pods: {labelSelector: 'app in (a, b),!c'}}}]",
 		"gossip: {port: 1, bindAddress: '::', advertiseAddress: '2001:db8::1', insecure: true}",
@@ -56,6 +56,8 @@ func TestOutsideTheEdges(t *testing.T) {
 		"sweepInterval: 999ms":                                     "sweepInterval",
 		"sweepInterval: 24h1s":                                     "sweepInterval",
 		"maxRemovals: 4501":                                        "maxRemovals",
+		"activeAgents: 0":                                          "activeAgents",
+		"activeAgents: 11":                                         "activeAgents",
 		"maxRemovals: -1":                                          "maxRemovals",
 		"gossip: {port: 65536}":                                    "gossip.port",
 		"gossip: {advertiseAddress: '::'}":                         "gossip.advertiseAddress",

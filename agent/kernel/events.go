@@ -8,9 +8,9 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // PodNote holds the reason and message of an Event on a pod.
@@ -25,12 +25,12 @@ func PodNotes(reports []scrub.TargetReport) []PodNote {
 	type release struct {
 		pod    podip.PodRef
 		ip     string
-		reason dataplane.Reason
+		reason verdict.Reason
 	}
 	removed := map[release]int{}
 	for i := range reports {
 		for _, f := range reports[i].Findings {
-			if f.Removed && (f.ReleaseReason == dataplane.AddressLost || f.ReleaseReason == dataplane.SandboxLost) {
+			if f.Removed && (f.ReleaseReason == verdict.AddressLost || f.ReleaseReason == verdict.SandboxLost) {
 				removed[release{f.Pod, f.IP.String(), f.ReleaseReason}]++
 			}
 		}

@@ -26,13 +26,13 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
 // Options configures a Cleaner.
 type Options struct {
 	API       *rest.Config // used to watch the node's pods
-	Client    *kubeapi.Client
+	Client    *kube.Client
 	UserAgent string
 	Node      string
 	Config    *config.Kernel // nil disables the Cleaner
@@ -195,8 +195,7 @@ func (k *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
 		}
 		if text, version := err.Error(), reflector.LastSyncResourceVersion(); text != lastErr || version != lastVersion {
 			lastErr, lastVersion = text, version
-			err = kubeapi.NewError(kubeapi.Request{Verb: "watch", Resource: podsResource}, err)
-			k.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kubeapi.Explain(err)))
+			k.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kube.Explain(err)))
 		}
 	}
 }

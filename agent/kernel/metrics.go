@@ -6,8 +6,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // scrubBuckets are the latency buckets in seconds. They are densest just above the default grace period of 10s. A
@@ -58,7 +58,7 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 }
 
 // Lost counts a released IP.
-func (m *Metrics) Lost(reason dataplane.Reason) { m.released.WithLabelValues(string(reason)).Inc() }
+func (m *Metrics) Lost(reason verdict.Reason) { m.released.WithLabelValues(string(reason)).Inc() }
 
 // Removed counts the entries removed by a sweep and records their latency.
 func (m *Metrics) Removed(reports []scrub.TargetReport, now time.Time) {
@@ -144,5 +144,5 @@ func (c *tombstoneCollector) Collect(ch chan<- prometheus.Metric) {
 }
 
 func (m *Metrics) observeRevocation(target string) {
-	m.scrubbed.WithLabelValues(target, string(dataplane.NotMember)).Inc()
+	m.scrubbed.WithLabelValues(target, string(verdict.NotMember)).Inc()
 }

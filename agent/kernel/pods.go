@@ -2,7 +2,6 @@ package kernel
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -15,13 +14,12 @@ import (
 	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/runtime/serializer"
-	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/rest"
 	"k8s.io/client-go/tools/cache"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
 // podsPageSize is the page size for listing pods. It exceeds the kubelet's default limit of 110 pods per node.
@@ -34,7 +32,7 @@ var podsResource = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
 
 // podClient implements scrub.Cluster using the API server. It is safe for concurrent use.
 type podClient struct {
-	api *kubeapi.Client
+	api *kube.Client
 	// watchClient serves the informer, because api supports neither watches nor protobuf.
 	watchClient *rest.RESTClient
 	node        string
@@ -45,7 +43,7 @@ type podClient struct {
 }
 
 // newPodClient creates a podClient for the given node. It sends no requests.
-func newPodClient(config *rest.Config, api *kubeapi.Client, userAgent, node string, cfg *config.Kernel) (*podClient, error) {
+func newPodClient(config *rest.Config, api *kube.Client, userAgent, node string, cfg *config.Kernel) (*podClient, error) {
 	scheme := runtime.NewScheme() // register only core/v1
 	if err := corev1.AddToScheme(scheme); err != nil {
 		return nil, err
@@ -70,13 +68,23 @@ func newPodClient(config *rest.Config, api *kubeapi.Client, userAgent, node stri
 func (p *podClient) listPods(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, podsTimeout)
 	defer cancel()
-	l := kubeapi.Listing{Resource: podsResource, Fields: selector.String(), Full: true, Page: podsPageSize}
-	pods, err := kubeapi.List(ctx, p.api, l, func(d *json.Decoder) (podip.Pod, error) {
-		var pod corev1.Pod
-		err := d.Decode(&pod)
-		return convertPod(&pod, p.annotations), err
+	var pods []podip.Pod
+	opts := metav1.ListOptions{FieldSelector: selector.String(), Limit: podsPageSize}
+	err := kube.Each(ctx, p.api, kube.Ref{Resource: podsResource}, opts, func(pod *corev1.Pod) error {
+		pods = append(pods, convertPod(pod, p.annotations))
+		return nil
 	})
-	return pods, kubeapi.Explain(err)
+	if err != nil {
+		return nil, kube.Explain(err)
+	}
+	return pods, nil
+}
+
+// getObject reads an object into obj within kube.CheckTimeout.
+func (p *podClient) getObject(ctx context.Context, ref kube.Ref, obj any) error {
+	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	defer cancel()
+	return p.api.Get(ctx, ref, obj)
 }
 
 // ListNodePods lists the pods bound to this node.
@@ -92,9 +100,9 @@ func (p *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Po
 // getPod reads a pod with its complete identity. It fails if the pod has been deleted or replaced.
 func (p *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
 	var object corev1.Pod
-	name := types.NamespacedName{Namespace: ref.Namespace, Name: ref.Name}
-	if err := p.api.Read(ctx, kubeapi.BriefGet(podsResource, name, false), &object); err != nil {
-		return podip.Pod{}, kubeapi.Explain(err)
+	name := kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name}
+	if err := p.getObject(ctx, name, &object); err != nil {
+		return podip.Pod{}, kube.Explain(err)
 	}
 	if string(object.UID) != ref.UID {
 		return podip.Pod{}, fmt.Errorf("get pod %s: it was replaced by a pod with the same name", ref)
@@ -110,8 +118,8 @@ func (p *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
 		return []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, nil
 	}
 	var node corev1.Node
-	if err := p.api.Read(ctx, kubeapi.BriefGet(kubeapi.Nodes, types.NamespacedName{Name: p.node}, false), &node); err != nil {
-		return nil, kubeapi.Explain(err)
+	if err := p.getObject(ctx, kube.Ref{Resource: kube.Nodes, Name: p.node}, &node); err != nil {
+		return nil, kube.Explain(err)
 	}
 	var cidrs []netip.Prefix
 	for _, text := range node.Spec.PodCIDRs {

@@ -2,16 +2,14 @@ package kernel
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
 // networkPolicy holds the NetworkPolicy fields needed to match pods.
@@ -27,25 +25,24 @@ var networkPolicies = schema.GroupVersionResource{Group: "networking.k8s.io", Ve
 // ListPoliciesForPod returns the names of the NetworkPolicies that currently select the pod. It fails if the pod has
 // been deleted or replaced, or if a policy has an invalid selector.
 func (p *podClient) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([]string, error) {
-	var pod metav1.PartialObjectMetadata
-	name := types.NamespacedName{Namespace: ref.Namespace, Name: ref.Name}
-	if err := p.api.Read(ctx, kubeapi.BriefGet(podsResource, name, true), &pod); err != nil {
-		return nil, kubeapi.Explain(err)
+	pod, err := p.api.GetMetadata(ctx, kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name})
+	if err != nil {
+		return nil, kube.Explain(err)
 	}
 	if string(pod.UID) != ref.UID {
 		return nil, fmt.Errorf("get labels of pod %s: it was replaced by a pod with the same name", ref)
 	}
-	l := kubeapi.Listing{Resource: networkPolicies, Namespace: ref.Namespace, Full: true, Page: 500}
-	names, err := kubeapi.List(ctx, p.api, l, func(d *json.Decoder) (string, error) {
-		var policy networkPolicy
-		if err := d.Decode(&policy); err != nil {
-			return "", err
-		}
+	var names []string
+	collection := kube.Ref{Resource: networkPolicies, Namespace: ref.Namespace}
+	err = kube.Each(ctx, p.api, collection, metav1.ListOptions{}, func(policy *networkPolicy) error {
 		selector, err := metav1.LabelSelectorAsSelector(&policy.Spec.PodSelector)
-		if err == nil && !selector.Matches(labels.Set(pod.Labels)) {
-			err = kubeapi.ErrSkipped
+		if err == nil && selector.Matches(labels.Set(pod.Labels)) {
+			names = append(names, policy.Metadata.Name)
 		}
-		return policy.Metadata.Name, err
+		return err
 	})
-	return names, kubeapi.Explain(err)
+	if err != nil {
+		return nil, kube.Explain(err)
+	}
+	return names, nil
 }

@@ -9,13 +9,13 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
 func listPolicies(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]string, error) {
 	t.Helper()
-	client, err := kubeapi.NewClient(proxy.Config(), "unstale-test")
+	client, err := kube.NewClient(proxy.Config(), "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -72,13 +72,13 @@ func TestListPoliciesForPodErrors(t *testing.T) {
 		fault   *apiserver.Fault
 		wantErr string
 	}{
-		"403":        {apiserver.Refuse(http.StatusForbidden, "Forbidden", "no"), "was refused"},
+		"403":        {apiserver.Refuse(http.StatusForbidden, "Forbidden", "denied by policy"), "denied by policy"},
 		"404":        {apiserver.PlainNotFound, "a Kubernetes API server?"},
-		"not a list": {okResponse("{}"), "not a list"},
+		"not a list": {okResponse("{}"), "unexpected response"},
 		"invalid selector": {
 			okResponse(
 				`{"kind": "NetworkPolicyList", "metadata": {"resourceVersion": "1"}, "items": [{"metadata": {"name": "x"}, "spec": {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}}]}`), "not a valid label selector operator"},
-		"HTML response": {okResponse("<html>"), "read the answer"},
+		"HTML response": {okResponse("<html>"), "unexpected response"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			proxy := server.Proxy(t)

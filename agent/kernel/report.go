@@ -3,21 +3,21 @@ package kernel
 import (
 	"go.uber.org/zap"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // Kind is the kind of kernel targets in reports.
 const Kind = "kernel"
 
 // LogFinding logs the verdict for a kernel table entry. A remaining entry of a lost sandbox is logged as a warning.
-func LogFinding(log *zap.Logger, table string, f status.Finding) {
+func LogFinding(log *zap.Logger, table string, f verdict.Finding) {
 	logFunc, msg := log.Info, "found entry for released IP"
 	switch {
 	case f.Removed:
 		msg = "entry removed"
-	case f.Reason == status.Reason(dataplane.SandboxLost):
+	case f.Reason == verdict.SandboxLost:
 		logFunc, msg = log.Warn, "found entry for lost pod sandbox"
 	}
 	logFunc(msg, zap.String("table", table), zap.String("address", f.Key), zap.String("entry", f.Path),
@@ -42,8 +42,8 @@ func Report(r *scrub.TargetReport) status.TargetReport {
 		if f.Removed {
 			table.Removed++
 		}
-		table.Findings = append(table.Findings, status.Finding{
-			Key: f.IP.String(), Path: f.Text, Verdict: status.Verdict(f.Verdict), Reason: status.Reason(f.Reason),
+		table.Findings = append(table.Findings, verdict.Finding{
+			Key: f.IP.String(), Path: f.Text, Verdict: f.Verdict, Reason: f.Reason,
 			Message: f.Message, Since: f.Since, Removed: f.Removed,
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // sweepReports returns the result of sweeping one IP, with the given numbers of removed and kept entries.
@@ -17,10 +18,10 @@ func sweepReports(address string, since time.Time, removed, kept int) []scrub.Ta
 	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{a: true}}
 	for i := range removed + kept {
 		f := scrub.Finding{Entry: dataplane.Entry{IP: a}, Since: since, Pod: podip.PodRef{UID: "u"},
-			ReleaseReason: dataplane.PodGone}
-		f.Decision = scrub.Decision{Verdict: dataplane.Keep, Reason: dataplane.InterfaceExists}
+			ReleaseReason: verdict.PodGone}
+		f.Decision = verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists}
 		if i < removed {
-			f.Removed, f.Decision = true, scrub.Decision{Verdict: dataplane.Remove, Reason: dataplane.PodGone}
+			f.Removed, f.Decision = true, verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodGone}
 		}
 		report.Findings = append(report.Findings, f)
 	}
@@ -76,7 +77,7 @@ func TestLostAddressesAreBounded(t *testing.T) {
 func TestPodNotes(t *testing.T) {
 	live, deleted := sweepReports("10.0.0.1", time.Now(), 2, 1), sweepReports("10.0.0.2", time.Now(), 2, 0)
 	for i := range live[0].Findings {
-		live[0].Findings[i].ReleaseReason = dataplane.AddressLost
+		live[0].Findings[i].ReleaseReason = verdict.AddressLost
 	}
 	notes := PodNotes(append(live, deleted...))
 	if len(notes) != 1 || notes[0].Reason != "AddressLost" ||

@@ -15,7 +15,7 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
 // View gives CLI commands read-only access to this node's kernel tables. It works whether or not the agent is running.
@@ -29,7 +29,7 @@ type View struct {
 // NewView loads the agent's journal and lists the node's pods, and all pods if any target is cluster-scoped. A journal
 // from a previous boot is ignored. NewView must run on the node, and cfg.Kernel must not be nil.
 func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgent, node string) (*View, error) {
-	client, err := kubeapi.NewClient(api, userAgent)
+	client, err := kube.NewClient(api, userAgent)
 	if err != nil {
 		return nil, err
 	}

@@ -17,20 +17,19 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
 const (
-	// grantTime is how long somebody reads who may no longer, refusalTime how long somebody does not who may by now.
-	// Prometheus comes once or twice a minute to each agent: if each time cost two requests, 5,000 agents would send
-	// hundreds a second.
-	grantTime, refusalTime = 5 * time.Minute, 10 * time.Second
-	// maxGrants is how many such words are remembered.
-	maxGrants = 1000
-	// maxReviews is how many requests ask the API server at once; others wait.
+	// allowTTL and denyTTL are how long authorization results are cached. Without the cache, scraping 5,000 agents
+	// would cause hundreds of API requests per second.
+	allowTTL, denyTTL = 5 * time.Minute, 10 * time.Second
+	// authCacheSize limits the cached authorization results.
+	authCacheSize = 1000
+	// maxReviews limits concurrent reviews. Further requests wait.
 	maxReviews = 4
-	// reviewWait is how long a request waits for the API server's word at most.
-	reviewWait = 5 * time.Second
+	// reviewTimeout limits a review, including the wait for its turn.
+	reviewTimeout = 5 * time.Second
 )
 
 var (
@@ -38,38 +37,38 @@ var (
 	accessReviews = authorizationv1.SchemeGroupVersion.WithResource("subjectaccessreviews")
 )
 
-// Access reports whether who asks may read, by the API server's word on the bearer token. It has requests of its own:
-// whoever floods it with false tokens must not keep the agent from its work.
+// Access authorizes bearer tokens with TokenReviews and SubjectAccessReviews. It is safe for concurrent use.
 type Access struct {
-	api     *kubeapi.Client
+	api     *kube.Client
 	log     *zap.Logger
-	reviews chan struct{} // taken by who asks the API server
+	reviews chan struct{} // semaphore
 
-	mu     sync.Mutex
-	grants map[[sha256.Size]byte]grant // by token and path; guarded by mu
-	said   string                      // why the API server could not be asked last; guarded by mu
+	mu      sync.Mutex
+	cache   map[[sha256.Size]byte]authResult // by token and path; guarded by mu
+	lastErr string                           // guarded by mu
 }
 
-// A grant is the API server's word.
-type grant struct {
-	code  int    // http.StatusOK: it may be read
-	why   string // else
-	until time.Time
+// authResult is the outcome of a review.
+type authResult struct {
+	code    int    // http.StatusOK if the request is allowed
+	message string // reason for a denial
+	expires time.Time
 }
 
-func NewAccess(api *kubeapi.Client, log *zap.Logger) *Access {
-	return &Access{api: api, log: log, reviews: make(chan struct{}, maxReviews), grants: map[[sha256.Size]byte]grant{}}
+// NewAccess returns an Access. The client needs its own rate limiter, so that invalid tokens cannot starve the agent.
+func NewAccess(api *kube.Client, log *zap.Logger) *Access {
+	return &Access{api: api, log: log, reviews: make(chan struct{}, maxReviews), cache: map[[sha256.Size]byte]authResult{}}
 }
 
-// only lets those through who may read the path, and all who ask for health.
-func (a *Access) only(handler http.Handler) http.Handler {
+// withAuth requires authorization for all paths except health checks.
+func (a *Access) withAuth(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isHealth(r.URL.Path) {
-			if g := a.ask(r); g.code != http.StatusOK {
-				if g.code == http.StatusUnauthorized {
+			if result := a.authorize(r); result.code != http.StatusOK {
+				if result.code == http.StatusUnauthorized {
 					w.Header().Set("WWW-Authenticate", "Bearer")
 				}
-				http.Error(w, g.why, g.code)
+				http.Error(w, result.message, result.code)
 				return
 			}
 		}
@@ -77,93 +76,92 @@ func (a *Access) only(handler http.Handler) http.Handler {
 	})
 }
 
-// ask gives the API server's word on a request, perhaps one of a moment ago.
-func (a *Access) ask(r *http.Request) grant {
+// authorize returns the cached result for a request, or performs a review.
+func (a *Access) authorize(r *http.Request) authResult {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	if token = strings.TrimSpace(token); !strings.EqualFold(scheme, "Bearer") || token == "" {
-		return grant{code: http.StatusUnauthorized,
-			why: "a bearer token of this cluster is needed, such as kubectl create token prints: Authorization: " +
-				"Bearer TOKEN"}
+		return authResult{code: http.StatusUnauthorized,
+			message: "a bearer token is required; get one with kubectl create token, and send Authorization: Bearer TOKEN"}
 	}
 	id := sha256.Sum256([]byte(token + "\x00" + r.URL.Path))
-	if g, known := a.known(id); known {
-		return g
+	if result, ok := a.getCached(id); ok {
+		return result
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), reviewWait)
+	ctx, cancel := context.WithTimeout(r.Context(), reviewTimeout)
 	defer cancel()
 	select {
 	case a.reviews <- struct{}{}:
 		defer func() { <-a.reviews }()
 	case <-ctx.Done():
-		return grant{code: http.StatusServiceUnavailable, why: "too many ask at once; try again"}
+		return authResult{code: http.StatusServiceUnavailable, message: "too many concurrent reviews; try again"}
 	}
-	if g, known := a.known(id); known { // another request has asked meanwhile
-		return g
+	if result, ok := a.getCached(id); ok { // a concurrent request completed the review
+		return result
 	}
-	g, err := a.review(ctx, token, r.URL.Path)
+	result, err := a.review(ctx, token, r.URL.Path)
 	if err != nil {
 		if r.Context().Err() == nil {
-			a.say(err)
+			a.logError(err)
 		}
-		return grant{code: http.StatusServiceUnavailable,
-			why: "the API server could not be asked whether this token may read; the agent's log says why"}
+		return authResult{code: http.StatusServiceUnavailable,
+			message: "the token could not be reviewed; see the agent's log"}
 	}
-	g.until = time.Now().Add(refusalTime)
-	if g.code == http.StatusOK {
-		g.until = time.Now().Add(grantTime)
+	result.expires = time.Now().Add(denyTTL)
+	if result.code == http.StatusOK {
+		result.expires = time.Now().Add(allowTTL)
 	}
-	a.remember(id, g)
-	return g
+	a.addToCache(id, result)
+	return result
 }
 
-// say logs why the API server could not be asked, once for each reason.
-func (a *Access) say(err error) {
+// logError logs a failed review, unless the previous error was the same.
+func (a *Access) logError(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if text := err.Error(); text != a.said {
-		a.said = text
-		a.log.Warn("who reads over HTTP cannot be checked, so nobody may", zap.Error(err))
+	if text := err.Error(); text != a.lastErr {
+		a.lastErr = text
+		a.log.Warn("access review failed; denying HTTP requests", zap.Error(err))
 	}
 }
 
-func (a *Access) known(id [sha256.Size]byte) (grant, bool) {
+func (a *Access) getCached(id [sha256.Size]byte) (authResult, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	g, known := a.grants[id]
-	return g, known && time.Now().Before(g.until)
+	result, ok := a.cache[id]
+	return result, ok && time.Now().Before(result.expires)
 }
 
-func (a *Access) remember(id [sha256.Size]byte, g grant) {
+func (a *Access) addToCache(id [sha256.Size]byte, result authResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if len(a.grants) >= maxGrants {
-		// Refusals go first: anybody can cause as many as he likes, and must not make those wait who may read.
+	if len(a.cache) >= authCacheSize {
+		// Evict denials first, because unauthenticated clients can create any number of them.
 		now := time.Now()
-		maps.DeleteFunc(a.grants, func(_ [sha256.Size]byte, old grant) bool {
-			return old.code != http.StatusOK || !now.Before(old.until)
+		maps.DeleteFunc(a.cache, func(_ [sha256.Size]byte, old authResult) bool {
+			return old.code != http.StatusOK || !now.Before(old.expires)
 		})
 	}
-	if len(a.grants) >= maxGrants {
-		clear(a.grants) // all are asked for again
+	if len(a.cache) >= authCacheSize {
+		clear(a.cache)
 	}
-	a.grants[id] = g
+	a.cache[id] = result
 }
 
-// review asks whose token it is, and whether they may read the path.
-func (a *Access) review(ctx context.Context, token, path string) (grant, error) {
-	who := authenticationv1.TokenReview{
+// review authenticates the token, and checks that its user may get the path.
+func (a *Access) review(ctx context.Context, token, path string) (authResult, error) {
+	tokenReview := authenticationv1.TokenReview{
 		TypeMeta: metav1.TypeMeta{APIVersion: "authentication.k8s.io/v1", Kind: "TokenReview"},
 		Spec:     authenticationv1.TokenReviewSpec{Token: token},
 	}
-	if err := a.create(ctx, tokenReviews, &who); err != nil {
-		return grant{}, fmt.Errorf("check a bearer token: %w", kubeapi.Explain(err))
+	if err := a.create(ctx, tokenReviews, &tokenReview); err != nil {
+		return authResult{}, fmt.Errorf("create TokenReview: %w", kube.Explain(err))
 	}
-	if !who.Status.Authenticated {
-		return grant{code: http.StatusUnauthorized, why: "the API server does not know this token, or it has expired"},
+	if !tokenReview.Status.Authenticated {
+		return authResult{code: http.StatusUnauthorized, message: "the token is invalid or has expired"},
 			nil
 	}
-	user := who.Status.User
-	may := authorizationv1.SubjectAccessReview{
+	user := tokenReview.Status.User
+	accessReview := authorizationv1.SubjectAccessReview{
 		TypeMeta: metav1.TypeMeta{APIVersion: "authorization.k8s.io/v1", Kind: "SubjectAccessReview"},
 		Spec: authorizationv1.SubjectAccessReviewSpec{
 			User: user.Username, UID: user.UID, Groups: user.Groups, Extra: make(map[string]authorizationv1.ExtraValue,
@@ -172,25 +170,29 @@ func (a *Access) review(ctx context.Context, token, path string) (grant, error) 
 		},
 	}
 	for key, value := range user.Extra {
-		may.Spec.Extra[key] = authorizationv1.ExtraValue(value)
+		accessReview.Spec.Extra[key] = authorizationv1.ExtraValue(value)
 	}
-	if err := a.create(ctx, accessReviews, &may); err != nil {
-		return grant{}, fmt.Errorf("check whether somebody may read here: %w", kubeapi.Explain(err))
+	if err := a.create(ctx, accessReviews, &accessReview); err != nil {
+		return authResult{}, fmt.Errorf("create SubjectAccessReview: %w", kube.Explain(err))
 	}
-	if !may.Status.Allowed || may.Status.Denied {
-		return grant{code: http.StatusForbidden,
-			why: fmt.Sprintf("%s may not read this; a ClusterRole with nonResourceURLs: [%q], verbs: [get] allows it",
+	if !accessReview.Status.Allowed || accessReview.Status.Denied {
+		return authResult{code: http.StatusForbidden,
+			message: fmt.Sprintf("%s may not read this; a ClusterRole with nonResourceURLs: [%q], verbs: [get] allows it",
 				user.Username, path)}, nil
 	}
-	return grant{code: http.StatusOK}, nil
+	return authResult{code: http.StatusOK}, nil
 }
 
-// create sends a review, and reads the answer into it.
+// create sends a review and decodes the response into it.
 func (a *Access) create(ctx context.Context, resource schema.GroupVersionResource, review any) error {
 	body, err := json.Marshal(review)
 	if err != nil {
 		return err
 	}
-	return a.api.Read(ctx, kubeapi.Request{Verb: "create", Resource: resource, ContentType: "application/json",
-		Body: body, Brief: true}, review)
+	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	defer cancel()
+	if body, err = a.api.CreateRaw(ctx, kube.Ref{Resource: resource}, body); err != nil {
+		return err
+	}
+	return json.Unmarshal(body, review)
 }

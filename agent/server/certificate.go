@@ -18,81 +18,78 @@ import (
 )
 
 const (
-	// certificateCheck is how long a certificate is used before its files are read again.
-	certificateCheck = time.Minute
-	// ownCertificateTime is how long a self-made certificate is valid. Nobody can check it, so there is nothing to gain
-	// by renewing it.
-	ownCertificateTime = 10 * 365 * 24 * time.Hour
+	// certificateReloadInterval is the minimum time between reads of the certificate files.
+	certificateReloadInterval = time.Minute
+	// selfSignedValidity is long because clients cannot verify the certificate, so rotation would not help.
+	selfSignedValidity = 10 * 365 * 24 * time.Hour
 )
 
-// A certificate is what HTTPS is served with: that of two files, read again when it may have been renewed, or one made
-// by the agent itself.
+// certificate provides the serving certificate, which is either reloaded from files or self-signed.
 type certificate struct {
 	certFile, keyFile string
 	log               *zap.Logger
 
-	mu      sync.Mutex
-	present *tls.Certificate // guarded by mu
-	read    time.Time        // when the files were read last; guarded by mu
-	said    string           // why they could not be; guarded by mu
+	mu       sync.Mutex
+	current  *tls.Certificate // guarded by mu
+	loadedAt time.Time        // guarded by mu
+	lastErr  string           // guarded by mu
 }
 
-// newCertificate reads the files, or makes a certificate for the node where none are named.
+// newCertificate loads the configured files, or generates a self-signed certificate if there are none.
 func newCertificate(c config.HTTP, node string, log *zap.Logger) (*certificate, error) {
-	own := &certificate{certFile: c.CertFile, keyFile: c.KeyFile, log: log, read: time.Now()}
+	cert := &certificate{certFile: c.CertFile, keyFile: c.KeyFile, log: log, loadedAt: time.Now()}
 	var err error
 	if c.CertFile == "" {
-		own.present, err = selfMade(node)
-		return own, err
+		cert.current, err = generateSelfSigned(node)
+		return cert, err
 	}
-	if own.present, err = own.load(); err != nil {
+	if cert.current, err = cert.load(); err != nil {
 		return nil, fmt.Errorf("http.certFile, http.keyFile: %w", err)
 	}
-	return own, nil
+	return cert, nil
 }
 
 func (c *certificate) load() (*tls.Certificate, error) {
 	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
 	if err != nil {
-		return nil, fmt.Errorf("read the certificate for HTTPS: %w", err)
+		return nil, fmt.Errorf("load TLS certificate: %w", err)
 	}
 	return &pair, nil
 }
 
-// get is tls.Config's GetCertificate. A renewed certificate that cannot be read leaves the earlier one in use.
+// get implements tls.Config.GetCertificate. It keeps the current certificate if a reload fails.
 func (c *certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.certFile == "" || time.Since(c.read) < certificateCheck {
-		return c.present, nil
+	if c.certFile == "" || time.Since(c.loadedAt) < certificateReloadInterval {
+		return c.current, nil
 	}
-	c.read = time.Now()
+	c.loadedAt = time.Now()
 	switch renewed, err := c.load(); {
 	case err == nil:
-		c.present, c.said = renewed, ""
-	case err.Error() != c.said:
-		c.said = err.Error()
-		c.log.Error("the earlier certificate stays in use", zap.Error(err))
+		c.current, c.lastErr = renewed, ""
+	case err.Error() != c.lastErr:
+		c.lastErr = err.Error()
+		c.log.Error("failed to reload the certificate; keeping the previous one", zap.Error(err))
 	}
-	return c.present, nil
+	return c.current, nil
 }
 
-// selfMade makes a certificate that nobody has signed. It keeps who listens from reading; a client cannot tell by it
-// whom it talks to.
-func selfMade(node string) (*tls.Certificate, error) {
+// generateSelfSigned returns a certificate that encrypts connections but does not authenticate the agent.
+func generateSelfSigned(node string) (*tls.Certificate, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
-		return nil, fmt.Errorf("make a key for HTTPS: %w", err)
+		return nil, fmt.Errorf("generate TLS key: %w", err)
 	}
 	now := time.Now()
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(now.UnixNano()), Subject: pkix.Name{CommonName: "unstale"}, DNSNames: []string{node},
-		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(ownCertificateTime), // clocks differ
+		NotBefore: now.Add(-time.Hour), NotAfter: now.Add(selfSignedValidity), // allow for clock skew
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
 	}
 	signed, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
 	if err != nil {
-		return nil, fmt.Errorf("make a certificate for HTTPS: %w", err)
+		return nil, fmt.Errorf("create TLS certificate: %w", err)
 	}
 	return &tls.Certificate{Certificate: [][]byte{signed}, PrivateKey: key}, nil
 }

@@ -13,46 +13,45 @@ import (
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// debugAPIVersion stands in each debug answer. Its JSON is stable.
+// debugAPIVersion identifies the JSON format of debug responses.
 const debugAPIVersion = "unstale.dev/debug/v1"
 
-// A debugHead begins each debug answer.
-type debugHead struct {
+// debugHeader holds the fields that all debug responses share.
+type debugHeader struct {
 	APIVersion string    `json:"apiVersion"`
 	Kind       string    `json:"kind"`
 	Node       string    `json:"node"`
 	Time       time.Time `json:"time"`
 }
 
-// A debugList is a debug answer with items.
+// debugList is a response with items.
 type debugList[T any] struct {
-	debugHead
+	debugHeader
 	Items []T `json:"items"`
-	More  int `json:"more,omitempty"` // how many the limit left out
+	More  int `json:"more,omitempty"` // number of items omitted by the limit
 }
 
-// A debugStatus is the answer to /debug/status.
+// debugStatus is the response to /debug/status.
 type debugStatus struct {
-	debugHead
+	debugHeader
 	Status Status `json:"status"`
 }
 
-// head begins an answer now.
-func (v *View) head(kind string) debugHead {
-	return debugHead{debugAPIVersion, kind, v.Node, time.Now().UTC()}
+func (v *View) head(kind string) debugHeader {
+	return debugHeader{debugAPIVersion, kind, v.Node, time.Now().UTC()}
 }
 
-// maxProfiles is how many profiles are taken at once.
+// maxProfiles limits concurrent pprof requests.
 const maxProfiles = 2
 
-// allParameters are those that a query may have.
+// allParameters lists the supported query parameters.
 var allParameters = []string{"target", "key", "reason", "limit"}
 
-// serveList serves the items that a request asks for with these parameters, most at most.
-func serveList[T any](v *View, kind string, most int, parameters []string,
+// serveList returns a handler that accepts the given query parameters and serves up to maxCount items.
+func serveList[T any](v *View, kind string, maxCount int, parameters []string,
 	items func(Query) (found []T, more int)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
-		q, err := parseQuery(r.URL.RawQuery, most, parameters...)
+		q, err := parseQuery(r.URL.RawQuery, maxCount, parameters...)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
@@ -62,11 +61,11 @@ func serveList[T any](v *View, kind string, most int, parameters []string,
 	}
 }
 
-func sendJSON(w http.ResponseWriter, answer any) {
+func sendJSON(w http.ResponseWriter, response any) {
 	w.Header().Set("Content-Type", "application/json")
 	encoder := json.NewEncoder(w)
 	encoder.SetIndent("", "  ")
-	_ = encoder.Encode(answer) // an error here is a client that went away
+	_ = encoder.Encode(response) // fails only if the client disconnects
 }
 
 // NewHandler serves the page, /healthz, /readyz, /debug and, with profiling, /debug/pprof.
@@ -75,7 +74,7 @@ func NewHandler(v *View, profiling bool) *http.ServeMux {
 	mux.HandleFunc("/healthz", serveHealth)
 	mux.HandleFunc("/readyz", func(w http.ResponseWriter, r *http.Request) {
 		conditions := v.Conditions()
-		if !onLoopback(r) { // anybody may ask there
+		if !onLoopback(r) { // the request is unauthenticated
 			for i := range conditions {
 				if conditions[i].Message != "" {
 					conditions[i].Message = "see /debug/status or the agent's log"
@@ -90,7 +89,7 @@ func NewHandler(v *View, profiling bool) *http.ServeMux {
 		fmt.Fprint(w, text)
 	})
 	debug := http.NewServeMux()
-	mux.Handle("/", fewAtOnce(debug, maxAnswers))
+	mux.Handle("/", limitConcurrency(debug, maxDebugRequests))
 	servePages(debug, v)
 	debug.HandleFunc("/debug/status", func(w http.ResponseWriter, r *http.Request) {
 		if _, err := parseQuery(r.URL.RawQuery, 1); err != nil {
@@ -101,11 +100,11 @@ func NewHandler(v *View, profiling bool) *http.ServeMux {
 	})
 	debug.HandleFunc("/debug/members", serveList(v, "Members", maxItems, []string{"key", "limit"},
 		func(q Query) ([]Member, int) {
-			return pick(v.Members(), q.Limit, func(m *Member) bool { return matches(q.Key, m.Name) })
+			return filterItems(v.Members(), q.Limit, func(m *Member) bool { return matches(q.Key, m.Name) })
 		}))
 	debug.HandleFunc("/debug/owners", serveList(v, "Owners", maxItems, []string{"target", "key", "limit"},
 		func(q Query) ([]Owner, int) {
-			return pick(v.Owners(), q.Limit, func(o *Owner) bool {
+			return filterItems(v.Owners(), q.Limit, func(o *Owner) bool {
 				return matches(q.Target, o.Target) && matches(q.Key, o.Key)
 			})
 		}))
@@ -122,7 +121,7 @@ func NewHandler(v *View, profiling bool) *http.ServeMux {
 			return q.lostAddresses(v.LostAddresses())
 		}))
 	debug.HandleFunc("/debug/decisions", serveList(v, "Decisions", maxDecisions, allParameters,
-		func(q Query) ([]Decision, int) {
+		func(q Query) ([]DecisionRecord, int) {
 			return v.Decisions.Find(q), 0
 		}))
 	debug.HandleFunc("/debug/config", serveList(v, "Config", 1, nil, func(Query) ([]*config.Config, int) {
@@ -130,7 +129,7 @@ func NewHandler(v *View, profiling bool) *http.ServeMux {
 	}))
 	if profiling {
 		profiles := http.NewServeMux()
-		mux.Handle("/debug/pprof/", fewAtOnce(profiles, maxProfiles))
+		mux.Handle("/debug/pprof/", limitConcurrency(profiles, maxProfiles))
 		profiles.HandleFunc("/debug/pprof/", pprof.Index)
 		profiles.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
 		profiles.HandleFunc("/debug/pprof/profile", pprof.Profile)
@@ -148,29 +147,29 @@ func newMetricsHandler(metrics http.Handler) *http.ServeMux {
 	return mux
 }
 
-// serveHealth says that the process runs. That it answers is all there is to say: an agent that cannot work waits until
-// it can, and a restart would help nobody.
+// serveHealth always succeeds. The agent retries after failures, so a restart would not help.
 func serveHealth(w http.ResponseWriter, _ *http.Request) {
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	fmt.Fprintln(w, "ok")
 }
 
-// readiness reports whether all conditions hold, with a line for each that does not, or (verbose) for each.
+// readiness reports whether all conditions hold. The text lists the failed conditions, or all of them if verbose is
+// set.
 func readiness(conditions []Condition, verbose bool) (bool, string) {
 	ready := true
 	var text strings.Builder
 	for _, c := range conditions {
 		ready = ready && c.OK
-		mark, what := "+", c.Message
+		mark, message := "+", c.Message
 		if !c.OK {
 			mark = "-"
-		} else if what == "" {
-			what = "ok"
+		} else if message == "" {
+			message = "ok"
 		}
 		if verbose {
-			fmt.Fprintf(&text, "[%s] %s: %s\n", mark, c.Name, what)
+			fmt.Fprintf(&text, "[%s] %s: %s\n", mark, c.Name, message)
 		} else if !c.OK {
-			fmt.Fprintf(&text, "%s: %s\n", c.Name, what)
+			fmt.Fprintf(&text, "%s: %s\n", c.Name, message)
 		}
 	}
 	switch {

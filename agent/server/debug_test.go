@@ -12,17 +12,20 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/check"
 )
 
-// newView is the view of an agent that knows nothing yet.
+// newView returns an empty View.
 func newView(node string) *View {
 	return &View{
 		Node: node, Decisions: NewDecisions(node), Conditions: func() []Condition { return nil },
@@ -36,7 +39,7 @@ func newView(node string) *View {
 	}
 }
 
-// someView has one of everything, made as an agent makes it.
+// someView returns a View with every kind of item.
 func someView(t *testing.T) *View {
 	t.Helper()
 	now := time.Now()
@@ -45,7 +48,7 @@ func someView(t *testing.T) *View {
 		return Status{
 			Version: "v1.2.3", Role: "agent", Started: now.Add(-90 * time.Minute).UTC(),
 			Uptime: config.Duration(90 * time.Minute), Config: "0123456789ab", Generation: 2,
-			Mode: status.Enforce, Ready: true, APIReachable: true, Members: 3, Owned: 1,
+			Mode: status.Enforce, Ready: true, Eligible: true, Members: 3, Owned: 1,
 			Conditions: []Condition{{Name: "started", OK: true}},
 		}
 	}
@@ -66,36 +69,36 @@ func someView(t *testing.T) *View {
 		}
 	}
 	keys := status.TargetReport{State: status.OK,
-		Resources: []status.ResourceReport{{Namespace: "ns", Name: "default", Entries: 3, Findings: []status.Finding{
-			{Key: "n1", Path: "status.nodes", Verdict: status.Keep, Reason: status.MemberAlive,
+		Resources: []status.ResourceReport{{Namespace: "ns", Name: "default", Entries: 3, Findings: []verdict.Finding{
+			{Key: "n1", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.MemberAlive,
 				Message: "its agent is alive"},
-			{Key: "n7", Path: "status.nodes", Verdict: status.Wait, Reason: status.Waiting,
+			{Key: "n7", Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.Waiting,
 				Message: "a candidate for 20s of 1m0s", Since: now.Add(-20 * time.Second).UTC()},
-			{Key: "n8", Path: "status.nodes", Verdict: status.Keep, Reason: status.Unconfirmed, Message: "no answer",
+			{Key: "n8", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.Unconfirmed, Message: "no answer",
 				Since: now.Add(-time.Hour).UTC()},
 		}}}}
 	nodes := status.TargetReport{State: status.OK,
-		Resources: []status.ResourceReport{{Name: "n9", Entries: 1, Findings: []status.Finding{
-			{Key: "n9", Verdict: status.Keep, Reason: noderecovery.BelowThreshold, Message: "Unknown for 10s",
+		Resources: []status.ResourceReport{{Name: "n9", Entries: 1, Findings: []verdict.Finding{
+			{Key: "n9", Verdict: verdict.Keep, Reason: noderecovery.BelowThreshold, Message: "Unknown for 10s",
 				NotBefore: now.Add(time.Minute).UTC()},
 		}}}}
-	reported := &status.ReportStatus{Targets: map[string]status.TargetStatus{"nfd": {
-		State: status.OK, Entries: 3, Stale: 1, StaleNames: []string{"nfd/n7"},
-		LastSweep: metav1.NewTime(now.Truncate(time.Second)),
+	reported := &v1alpha1.TargetStatus{Owners: []v1alpha1.OwnerStatus{{
+		Name: "n2", StaleNames: []string{"nfd/n7"},
+		SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 3, Stale: 1, LastSweep: metav1.NewTime(now.Truncate(time.Second))},
 	}}}
 	v.Targets = func() []Target {
 		var targets []Target
 		for _, o := range v.Owners() {
 			t := Target{Target: o.Target, Kind: "entries", Mode: status.Enforce, Grace: config.Duration(time.Minute),
-				Key: o.Key, Owner: o.Owner}
+				Key: o.Key, Owners: strings.Fields(o.Owner)}
 			switch o.Target {
 			case "nri":
-				t = t.Swept(LastSweep{keys, now}, true)
+				t.SetResults("n1", &controller.TargetStatus{Report: keys, Time: now}, nil)
 			case noderecovery.Target:
 				t.Kind, t.Mode, t.Grace = noderecovery.Kind, status.Report, 0
-				t = t.Swept(LastSweep{nodes, now}, true)
+				t.SetResults("n1", &controller.TargetStatus{Report: nodes, Time: now}, nil)
 			default:
-				t = t.Reported(reported)
+				t.SetResults("n1", nil, reported)
 			}
 			targets = append(targets, t)
 		}
@@ -103,53 +106,52 @@ func someView(t *testing.T) *View {
 	}
 	v.LostAddresses = func() []kernel.LostAddress {
 		var r kernel.LostAddresses
-		entry := func(address string, d scrub.Decision, removed bool) scrub.Finding {
+		entry := func(address string, d verdict.Decision, removed bool) scrub.Finding {
 			return scrub.Finding{
 				Entry: dataplane.Entry{Table: "pods", IP: netip.MustParseAddr(address)}, Decision: d,
-				Removed: removed, ReleaseReason: dataplane.PodGone,
+				Removed: removed, ReleaseReason: verdict.PodGone,
 				Since: now.Add(-time.Minute), Pod: podip.PodRef{Namespace: "ns", Name: "web-1", UID: "u1"},
 			}
 		}
 		r.Add([]scrub.TargetReport{{Target: "npm-pods", State: dataplane.StateOK, Findings: []scrub.Finding{
-			entry("10.0.0.1", scrub.Decision{Verdict: dataplane.Remove, Reason: dataplane.PodGone,
+			entry("10.0.0.1", verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodGone,
 				Message: "the pod is gone"}, true),
-			entry("10.0.0.1", scrub.Decision{Verdict: dataplane.Keep, Reason: dataplane.InterfaceExists,
+			entry("10.0.0.1", verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists,
 				Message: "its interface exists"}, false),
 		}}})
 		return r.All([]podip.Release{{IP: netip.MustParseAddr("10.0.0.2"),
-			Pod: podip.PodRef{Namespace: "ns", Name: "web-2", UID: "u2"}, Reason: dataplane.AddressLost,
+			Pod: podip.PodRef{Namespace: "ns", Name: "web-2", UID: "u2"}, Reason: verdict.AddressLost,
 			Since: now}})
 	}
 	c, err := config.Parse([]byte(
-		"apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\npresets: [nri-plugins]\ngossip: {keyFile: " +
-			"gossip.key}\n"))
+		"apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\npresets: [nri-plugins]\ngossip: {keyFile: gossip.key}\n"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	v.Config = func() *config.Config { return c }
-	v.Decisions.Add(now.In(time.FixedZone("elsewhere", 3600)), "nri", "ns", "default", []status.Finding{
-		{Key: "gone", Path: "status.nodes", Verdict: status.Remove, Reason: status.NodeGone,
+	v.Decisions.Add(now.In(time.FixedZone("elsewhere", 3600)), "nri", "ns", "default", []verdict.Finding{
+		{Key: "gone", Path: "status.nodes", Verdict: verdict.Remove, Reason: verdict.NodeGone,
 			Message: "its Node is gone", Since: now.Add(-time.Minute).UTC(), Removed: true},
-		{Key: "alive", Path: "status.nodes", Verdict: status.Keep, Reason: status.MemberAlive,
+		{Key: "alive", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.MemberAlive,
 			Message: `<its "agent" is alive>`},
 	})
 	return v
 }
 
-// get asks the debug endpoint without a network.
+// get calls the debug handler and expects JSON.
 func (v *View) get(t *testing.T, path string) string {
 	t.Helper()
-	answer := httptest.NewRecorder()
-	NewHandler(v, false).ServeHTTP(answer, httptest.NewRequest(http.MethodGet, path, nil))
-	if answer.Code != http.StatusOK || answer.Header().Get("Content-Type") != "application/json" {
-		t.Errorf("%s: status %d, content type %s: %s", path, answer.Code, answer.Header().Get("Content-Type"),
-			answer.Body)
+	response := httptest.NewRecorder()
+	NewHandler(v, false).ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil))
+	if response.Code != http.StatusOK || response.Header().Get("Content-Type") != "application/json" {
+		t.Errorf("%s: status %d, content type %s: %s", path, response.Code, response.Header().Get("Content-Type"),
+			response.Body)
 	}
-	return answer.Body.String()
+	return response.Body.String()
 }
 
-// TestDebugAnswers holds the JSON that others read. go test ./agent -update writes the golden files.
-func TestDebugAnswers(t *testing.T) {
+// The JSON format is an API. Run with -update to rewrite the golden files.
+func TestDebugResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // for the clock
 		full, empty := someView(t), newView("n1")
 		for _, kind := range []string{"status", "members", "owners", "targets", "lost-addresses", "recovery",
@@ -157,23 +159,23 @@ func TestDebugAnswers(t *testing.T) {
 			"config"} {
 			check.File(t, "testdata/debug/"+kind+".json", full.get(t, "/debug/"+kind))
 			if kind != "status" && kind != "config" {
-				if answer := empty.get(t, "/debug/"+kind); !strings.Contains(answer, `"items": []`) {
-					t.Errorf("%s of nothing: %s", kind, answer)
+				if response := empty.get(t, "/debug/"+kind); !strings.Contains(response, `"items": []`) {
+					t.Errorf("%s of nothing: %s", kind, response)
 				}
 			}
 		}
 	})
 }
 
-func TestDebugAnswersAreFiltered(t *testing.T) {
+func TestDebugFilters(t *testing.T) {
 	v := someView(t)
-	for path, want := range map[string][]string{ // what is there, and after the "-" what is not
+	for path, want := range map[string][]string{ // strings after "-" must be absent
 		"members?key=n2":                        {`"n2"`, "-", `"n0"`},
 		"members?limit=2":                       {`"n2"`, `"more": 1`, "-", `"n0"`},
 		"owners?target=nodeRecovery":            {`"/nodes"`, "-", "balloonspolicies"},
 		"owners?key=/nodes":                     {"nodeRecovery", "-", "balloonspolicies"},
 		"targets?target=nodeRecovery":           {`"n9"`, "-", `"nri"`},
-		"targets?key=n1":                        {"MemberAlive", "n2 owns it", "-", "Waiting", "nodeRecovery"},
+		"targets?key=n1":                        {"MemberAlive", "the agents on n2", "-", "Waiting", "nodeRecovery"},
 		"targets?reason=Waiting":                {`"n7"`, "-", `"n8"`},
 		"targets?limit=1":                       {`"n7"`, `"more": 2`, "nodeRecovery", "-", `"n8"`},
 		"targets?target=nobody":                 {`"items": []`},
@@ -186,29 +188,26 @@ func TestDebugAnswersAreFiltered(t *testing.T) {
 		"lost-addresses?limit=1":                {"web-2", `"more": 1`, "-", "web-1"},
 		"decisions?reason=NodeGone&key=ab":      {`"items": []`},
 	} {
-		answer, there := v.get(t, "/debug/"+path), true
+		response, wantPresent := v.get(t, "/debug/"+path), true
 		for _, word := range want {
 			if word == "-" {
-				there = false
-			} else if strings.Contains(answer, word) != there {
-				t.Errorf("%s: %s there: %t, want %t in\n%s", path, word, !there, there, answer)
+				wantPresent = false
+			} else if strings.Contains(response, word) != wantPresent {
+				t.Errorf("%s: %s there: %t, want %t in\n%s", path, word, !wantPresent, wantPresent, response)
 			}
 		}
 	}
 }
 
-// Kernel tables are in mode Report unless told otherwise: their target says so where that is what keeps an entry.
-func TestATargetSaysThatItsModeKeepsEntries(t *testing.T) {
-	for verdict, want := range map[status.Verdict]string{
-		status.Remove: "nothing was removed, because the mode is Report", status.Keep: ""} {
-		l := LastSweep{status.TargetReport{State: status.OK,
-			Resources: []status.ResourceReport{{Findings: []status.Finding{{Key: "10.0.0.1", Verdict: verdict}}}}},
-			time.Now()}
-		if got := (Target{Kind: kernel.Kind, Mode: status.Report, Owner: "n1"}).Swept(l, true); got.Message != want {
-			t.Errorf("%s: %q, want %q", verdict, got.Message, want)
-		}
-		if got := (Target{Kind: kernel.Kind, Mode: status.Enforce, Owner: "n1"}).Swept(l, true); got.Message != "" {
-			t.Errorf("%s in mode Enforce: %q", verdict, got.Message)
+func TestTargetExplainsReportMode(t *testing.T) {
+	for _, mode := range []status.Mode{status.Report, status.Enforce} {
+		for _, v := range []verdict.Verdict{verdict.Remove, verdict.Keep} {
+			report := status.TargetReport{State: status.OK, Resources: []status.ResourceReport{{Findings: []verdict.Finding{{Verdict: v}}}}}
+			target := Target{Kind: kernel.Kind, Mode: mode, Owners: []string{"n1"}}
+			target.SetResults("n1", &controller.TargetStatus{Report: report}, nil)
+			if want := mode == status.Report && v == verdict.Remove; strings.Contains(target.Message, "the mode is Report") != want {
+				t.Errorf("%s in mode %s: unexpected message %q", v, mode, target.Message)
+			}
 		}
 	}
 }

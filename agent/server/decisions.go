@@ -4,39 +4,39 @@ import (
 	"sync"
 	"time"
 
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
-// maxDecisions is how many decisions are remembered. A thousand take less than 1 MB.
+// maxDecisions is the capacity of the ring buffer, which uses less than 1 MB.
 const maxDecisions = 1000
 
-// A Decision is what was decided on one key of one shared resource, and when. Its JSON is stable.
-type Decision struct {
-	Time      time.Time `json:"time"`      // when it was made
-	Target    string    `json:"target"`    // its name
-	Namespace string    `json:"namespace"` // of the shared resource
-	Name      string    `json:"name"`      // of the shared resource
-	status.Finding
+// DecisionRecord is a decision about one key of a resource. Its JSON format is stable.
+type DecisionRecord struct {
+	Time      time.Time `json:"time"`      // time of the decision
+	Target    string    `json:"target"`    // name of the target
+	Namespace string    `json:"namespace"` // namespace of the resource
+	Name      string    `json:"name"`      // name of the resource
+	verdict.Finding
 }
 
-// Decisions remember the latest ones. They are safe for concurrent use.
+// Decisions is a ring buffer of recent decisions. It is safe for concurrent use.
 type Decisions struct {
 	node string
 
 	mu   sync.Mutex
-	ring []Decision // guarded by mu; grows to maxDecisions, then the oldest is replaced
-	next int        // where the next one goes once the ring is full; guarded by mu
+	ring []DecisionRecord // guarded by mu; grows to maxDecisions, then the oldest is replaced
+	next int              // index of the oldest record once the ring is full; guarded by mu
 }
 
-// NewDecisions remembers none yet. node is the agent's own.
+// NewDecisions returns an empty buffer for the agent on node.
 func NewDecisions(node string) *Decisions { return &Decisions{node: node} }
 
-// Add remembers what was decided now on keys of one shared resource.
-func (d *Decisions) Add(now time.Time, target, namespace, name string, findings []status.Finding) {
+// Add records the findings for one resource.
+func (d *Decisions) Add(now time.Time, target, namespace, name string, findings []verdict.Finding) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, f := range findings {
-		decision := Decision{Time: now.UTC(), Target: target, Namespace: namespace, Name: name, Finding: f}
+		decision := DecisionRecord{Time: now.UTC(), Target: target, Namespace: namespace, Name: name, Finding: f}
 		if len(d.ring) < maxDecisions {
 			d.ring = append(d.ring, decision)
 			continue
@@ -46,21 +46,20 @@ func (d *Decisions) Add(now time.Time, target, namespace, name string, findings 
 	}
 }
 
-// Find returns the decisions that are asked for, the newest first; never nil, so that its JSON is a list.
-func (d *Decisions) Find(q Query) []Decision {
+// Find returns the matching records, newest first. The result is never nil, so that it encodes as a JSON array.
+func (d *Decisions) Find(q Query) []DecisionRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	found := []Decision{}
+	found := []DecisionRecord{}
 	for i := len(d.ring) - 1; i >= 0 && len(found) < q.Limit; i-- {
 		decision := d.ring[(d.next+i)%len(d.ring)]
-		if q.wants(&decision) {
+		if q.matchesDecision(&decision) {
 			found = append(found, decision)
 		}
 	}
 	return found
 }
 
-// wants reports whether a decision is asked for.
-func (q *Query) wants(d *Decision) bool {
+func (q *Query) matchesDecision(d *DecisionRecord) bool {
 	return matches(q.Target, d.Target) && matches(q.Key, d.Key) && matches(q.Reason, string(d.Reason))
 }

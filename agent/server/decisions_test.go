@@ -7,20 +7,20 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
-// numbered are findings with the keys k<from> up to, not including, k<to>.
-func numbered(from, to int) []status.Finding {
-	var findings []status.Finding
+// newFindings returns findings with the keys k<from> to k<to-1>.
+func newFindings(from, to int) []verdict.Finding {
+	var findings []verdict.Finding
 	for i := from; i < to; i++ {
-		findings = append(findings, status.Finding{Key: fmt.Sprintf("k%d", i), Verdict: status.Wait,
-			Reason: status.Waiting})
+		findings = append(findings, verdict.Finding{Key: fmt.Sprintf("k%d", i), Verdict: verdict.Wait,
+			Reason: verdict.Waiting})
 	}
 	return findings
 }
 
-func keysOf(decisions []Decision) string {
+func keysOf(decisions []DecisionRecord) string {
 	var keys []string
 	for _, d := range decisions {
 		keys = append(keys, d.Key)
@@ -35,18 +35,18 @@ func TestDecisionsAreTheLatest(t *testing.T) {
 		t.Errorf("at first: %v, want an empty list", found)
 	}
 	now := time.Now()
-	d.Add(now, "a", "ns", "one", numbered(0, 3))
+	d.Add(now, "a", "ns", "one", newFindings(0, 3))
 	if got := keysOf(d.Find(all)); got != "k2 k1 k0" {
 		t.Errorf("got %q, want the newest first", got)
 	}
-	d.Add(now, "a", "ns", "one", numbered(3, maxDecisions+5))
+	d.Add(now, "a", "ns", "one", newFindings(3, maxDecisions+5))
 	found := d.Find(all)
 	if len(found) != maxDecisions || found[0].Key != fmt.Sprintf("k%d", maxDecisions+4) ||
 		found[maxDecisions-1].Key != "k5" {
 		t.Errorf("got %d from %s to %s, want the last %d", len(found), found[0].Key, found[len(found)-1].Key,
 			maxDecisions)
 	}
-	d.Add(now, "a", "ns", "one", numbered(maxDecisions+5, 5*maxDecisions))
+	d.Add(now, "a", "ns", "one", newFindings(maxDecisions+5, 5*maxDecisions))
 	if found := d.Find(Query{Limit: 2}); keysOf(found) != fmt.Sprintf("k%d k%d", 5*maxDecisions-1, 5*maxDecisions-2) {
 		t.Errorf("got %q, want the last two", keysOf(found))
 	}
@@ -55,10 +55,10 @@ func TestDecisionsAreTheLatest(t *testing.T) {
 func TestDecisionsAreFiltered(t *testing.T) {
 	d := NewDecisions("n1")
 	now := time.Now()
-	d.Add(now, "a", "ns", "one", []status.Finding{{Key: "k1", Reason: status.NodeGone},
-		{Key: "k2", Reason: status.Waiting}})
-	d.Add(now, "b", "ns", "one", []status.Finding{{Key: "k1", Reason: status.Waiting},
-		{Key: "k3", Reason: status.NodeGone}})
+	d.Add(now, "a", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.NodeGone},
+		{Key: "k2", Reason: verdict.Waiting}})
+	d.Add(now, "b", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.Waiting},
+		{Key: "k3", Reason: verdict.NodeGone}})
 	for query, want := range map[string]string{
 		"":                                    "k3 k1 k2 k1",
 		"target=a":                            "k2 k1",
@@ -80,17 +80,16 @@ func TestDecisionsAreFiltered(t *testing.T) {
 	}
 }
 
-// What is read while others write is whole. The race detector holds the rest.
-func TestDecisionsAtTheSameTime(t *testing.T) {
+func TestDecisionsConcurrentAccess(t *testing.T) {
 	d := NewDecisions("n1")
-	var working sync.WaitGroup
+	var wg sync.WaitGroup
 	for range 4 {
-		working.Go(func() {
+		wg.Go(func() {
 			for i := range 500 {
-				d.Add(time.Now(), "a", "ns", "one", numbered(i, i+3))
+				d.Add(time.Now(), "a", "ns", "one", newFindings(i, i+3))
 			}
 		})
-		working.Go(func() {
+		wg.Go(func() {
 			for range 100 {
 				for _, found := range d.Find(Query{Limit: 10}) {
 					if found.Target != "a" || found.Key == "" {
@@ -100,7 +99,7 @@ func TestDecisionsAtTheSameTime(t *testing.T) {
 			}
 		})
 	}
-	working.Wait()
+	wg.Wait()
 	if n := len(d.Find(Query{Limit: maxDecisions})); n != maxDecisions {
 		t.Errorf("%d decisions are left, want %d", n, maxDecisions)
 	}

@@ -1,9 +1,4 @@
-// Package server answers over HTTP what others ask of an agent: people, with a page, programs with JSON, Prometheus, and
-// the kubelet. Nothing that it serves can change anything.
-//
-//   - server.go: the servers. certificate.go, access.go: HTTPS, and who may read. guard.go, connections.go: what keeps
-//     one client from hindering the others.
-//   - view.go: what is shown of an agent. items.go, decisions.go: what that consists of.
-//   - debug.go: the debug endpoint. query.go: what a request asks for.
-//   - page.go: the page for people, with page_data.go, page_members.go and the templates in page.
+// Package server serves an agent's read-only HTTP endpoints: health checks, metrics, the debug API and the status page.
+// Except on loopback, the debug server requires TLS and a bearer token. Connections and requests are limited, so that a
+// client cannot make the kubelet's probes fail.
 package server

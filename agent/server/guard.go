@@ -9,39 +9,39 @@ import (
 	"time"
 )
 
-// guard lets only reading requests through, and on loopback only those that mean loopback: a web page can make a
-// browser on this host send requests to 127.0.0.1 under a name of the page's choice, and read the answers as its own.
-func guard(handler http.Handler) http.Handler {
+// filterRequests allows only GET and HEAD requests for canonical paths. On loopback, it also checks the Host header to
+// prevent DNS rebinding.
+func filterRequests(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("Cache-Control", "no-store")
 		switch {
 		case r.Method != http.MethodGet && r.Method != http.MethodHead:
 			w.Header().Set("Allow", "GET, HEAD")
-			http.Error(w, "only GET and HEAD: nothing can be changed here", http.StatusMethodNotAllowed)
-		case onLoopback(r) && !namesAddress(r.Host):
+			http.Error(w, "only GET and HEAD: this endpoint is read-only", http.StatusMethodNotAllowed)
+		case onLoopback(r) && !isIPOrLocalhost(r.Host):
 			http.Error(w, "on a loopback address the Host header must be an IP address or localhost",
 				http.StatusForbidden)
-		case !plainPath(r):
-			// Whoever may read one path must not reach another one by it.
-			http.Error(w, "the path must be written plainly, without .. or %2F", http.StatusBadRequest)
+		case !isCanonicalPath(r):
+			// Authorization is by path, so one path must not resolve to another.
+			http.Error(w, "the path must be canonical, without .. or %2F", http.StatusBadRequest)
 		default:
 			handler.ServeHTTP(w, r)
 		}
 	})
 }
 
-// plainPath reports whether the path has one form only.
-func plainPath(r *http.Request) bool {
+// isCanonicalPath reports whether the path is clean and has no unnecessary escapes.
+func isCanonicalPath(r *http.Request) bool {
 	p := r.URL.Path
 	clean := path.Clean(p)
 	return r.URL.RawPath == "" && strings.HasPrefix(p, "/") && (p == clean || p == clean+"/" && clean != "/")
 }
 
-// isHealth reports whether a path is what a kubelet asks, which has no token.
+// isHealth reports whether path is a probe endpoint. The kubelet sends no token.
 func isHealth(path string) bool { return path == "/healthz" || path == "/readyz" }
 
-// onLoopback reports whether the request came in on a loopback address. If that cannot be told it counts as one.
+// onLoopback reports whether the request arrived on a loopback address. It returns true if the address is unknown.
 func onLoopback(r *http.Request) bool {
 	local, _ := r.Context().Value(http.LocalAddrContextKey).(net.Addr)
 	return local == nil || isLoopback(local)
@@ -52,8 +52,8 @@ func isLoopback(a net.Addr) bool {
 	return err != nil || address.Addr().Unmap().IsLoopback()
 }
 
-// namesAddress reports whether a Host header, with or without a port, has an IP address or localhost.
-func namesAddress(host string) bool {
+// isIPOrLocalhost reports whether a Host header, with or without a port, has an IP address or localhost.
+func isIPOrLocalhost(host string) bool {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
 	} else if strings.HasPrefix(host, "[") && strings.HasSuffix(host, "]") {
@@ -67,32 +67,30 @@ func namesAddress(host string) bool {
 }
 
 const (
-	// maxAnswers is how many debug answers are made and sent at once. One about 10,000 keys takes up to 14 MB while it
-	// is made.
-	maxAnswers = 2
-	// answerWait is how long a request waits for that.
-	answerWait = 2 * time.Second
+	// maxDebugRequests limits concurrent debug requests. Encoding 10,000 keys takes up to 14 MB.
+	maxDebugRequests = 2
+	// queueTimeout is how long a request waits in limitConcurrency.
+	queueTimeout = 2 * time.Second
 )
 
-// fewAtOnce lets so many requests through at a time; others are told to come again.
-func fewAtOnce(handler http.Handler, most int) http.Handler {
-	places := make(chan struct{}, most)
+// limitConcurrency serves up to maxCount requests at a time. Further requests get a 503 after queueTimeout.
+func limitConcurrency(handler http.Handler, maxCount int) http.Handler {
+	semaphore := make(chan struct{}, maxCount)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		timer := time.NewTimer(answerWait)
+		timer := time.NewTimer(queueTimeout)
 		defer timer.Stop()
 		select {
-		case places <- struct{}{}:
-			defer func() { <-places }()
+		case semaphore <- struct{}{}:
+			defer func() { <-semaphore }()
 			handler.ServeHTTP(w, r)
 		case <-timer.C:
-			tryAgain(w)
+			rejectOverloaded(w)
 		case <-r.Context().Done():
 		}
 	})
 }
 
-// tryAgain is the answer to one request too many.
-func tryAgain(w http.ResponseWriter) {
+func rejectOverloaded(w http.ResponseWriter) {
 	w.Header().Set("Retry-After", "1")
-	http.Error(w, "others are being answered; try again", http.StatusServiceUnavailable)
+	http.Error(w, "too many concurrent requests; try again", http.StatusServiceUnavailable)
 }

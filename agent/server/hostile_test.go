@@ -14,110 +14,107 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// Whoever holds a thousand connections, and sends half a request on each, keeps nobody out.
-func TestManyConnectionsKeepNobodyOut(t *testing.T) {
+// Connections with incomplete requests must not block health checks.
+func TestConnectionFlood(t *testing.T) {
 	// Without read timeouts, only the connection limit can close a connection.
-	s := newHTTPScene(t, false, func(s *http.Server) { s.ReadHeaderTimeout, s.ReadTimeout = 0, 0 })
-	const many = 1000
-	held := make([]net.Conn, many)
-	for i := range held {
+	s := newHTTPFixture(t, false, func(s *http.Server) { s.ReadHeaderTimeout, s.ReadTimeout = 0, 0 })
+	const total = 1000
+	conns := make([]net.Conn, total)
+	for i := range conns {
 		conn, err := net.Dial("tcp", s.debug)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		held[i] = conn
+		conns[i] = conn
 		// it may be closed already
 		_, _ = io.WriteString(conn, "GET /debug/decisions HTTP/1.1\r\nHost: localhost\r\nX-Slow: ")
 		if i%100 == 0 {
-			if code, _, _ := s.ask("GET", s.debug, "/healthz", ""); code != http.StatusOK {
+			if code, _, _ := s.doRequest("GET", s.debug, "/healthz", ""); code != http.StatusOK {
 				t.Fatalf("with %d connections: %d", i, code)
 			}
 		}
 	}
-	closed := make(chan struct{}, many)
-	for _, conn := range held {
+	closed := make(chan struct{}, total)
+	for _, conn := range conns {
 		go func() {
 			_, _ = conn.Read(make([]byte, 1))
 			closed <- struct{}{}
 		}()
 	}
-	tooLate := time.After(time.Minute)
-	for i := range many - maxConnections {
+	timeout := time.After(time.Minute)
+	for i := range total - maxConnections {
 		select {
 		case <-closed:
-		case <-tooLate:
-			t.Fatalf("%d connections are held, want %d at most", many-i, maxConnections)
+		case <-timeout:
+			t.Fatalf("%d connections are held, want %d at most", total-i, maxConnections)
 		}
 	}
 }
 
-// Clients that ask for much and read nothing are told to wait their turn, and keep nobody from asking for health.
-func TestSlowReadersKeepNobodyOut(t *testing.T) {
+func TestLimitConcurrency(t *testing.T) {
 	reading := make(chan struct{})
-	handler := fewAtOnce(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { <-reading }), 2)
-	answers := make(chan int, 3)
+	handler := limitConcurrency(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { <-reading }), 2)
+	codes := make(chan int, 3)
 	for range 3 {
 		go func() {
 			w := httptest.NewRecorder()
 			handler.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/", nil))
-			answers <- w.Code
+			codes <- w.Code
 		}()
 	}
-	if code := <-answers; code != http.StatusServiceUnavailable {
-		t.Errorf("the third is answered %d, want 503", code)
+	if code := <-codes; code != http.StatusServiceUnavailable {
+		t.Errorf("third request: got %d, want 503", code)
 	}
 	close(reading)
 	for range 2 {
-		if code := <-answers; code != http.StatusOK {
-			t.Errorf("another is answered %d", code)
+		if code := <-codes; code != http.StatusOK {
+			t.Errorf("admitted request: got %d", code)
 		}
 	}
 }
 
-// A connection that is being answered is not closed for another one.
-func TestAnswersAreNotCutOff(t *testing.T) {
+func TestActiveConnectionIsNotEvicted(t *testing.T) {
 	c := &connections{}
 	pipe := func() net.Conn {
-		one, other := net.Pipe()
-		t.Cleanup(func() { one.Close(); other.Close() })
-		return one
+		entry, other := net.Pipe()
+		t.Cleanup(func() { entry.Close(); other.Close() })
+		return entry
 	}
 	first := pipe()
-	c.changed(first, http.StateNew)
-	handler := c.answer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+	c.onStateChange(first, http.StateNew)
+	handler := c.limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
 		var second net.Conn
 		for i := range maxConnections {
 			conn := pipe()
-			c.changed(conn, http.StateNew)
+			c.onStateChange(conn, http.StateNew)
 			if i == 0 {
 				second = conn
 			}
 		}
 		if c.open[first] == nil || c.open[second] != nil || len(c.open) != maxConnections {
-			t.Errorf("the answered one is there: %t, the one that waited the longest: %t, in all %d",
+			t.Errorf("active connection open: %t, oldest idle connection open: %t, total: %d",
 				c.open[first] != nil, c.open[second] != nil, len(c.open))
 		}
 	}))
 	r := httptest.NewRequest(http.MethodGet, "/", nil)
-	handler.ServeHTTP(httptest.NewRecorder(), r.WithContext(c.with(r.Context(), first)))
-	c.changed(first, http.StateIdle)
-	c.changed(pipe(), http.StateNew)
-	c.changed(first, http.StateClosed)
+	handler.ServeHTTP(httptest.NewRecorder(), r.WithContext(c.connContext(r.Context(), first)))
+	c.onStateChange(first, http.StateIdle)
+	c.onStateChange(pipe(), http.StateNew)
+	c.onStateChange(first, http.StateClosed)
 	if len(c.open) > maxConnections || c.open[first] != nil {
 		t.Errorf("%d are open", len(c.open))
 	}
 }
 
-// Whoever sends so many requests that wait, for their turn or for the API server's word on false tokens, keeps nobody
-// out either: a kubelet that gets no answer restarts the agent.
-func TestManyRequestsKeepNobodyOut(t *testing.T) {
+// Requests that wait for a review must not block the liveness probe.
+func TestRequestFlood(t *testing.T) {
 	silent := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body) // then it is noticed when the client goes
 		<-r.Context().Done()
 	}))
 	defer silent.Close()
-	s := newSecuredScene(t, &rest.Config{Host: silent.URL, QPS: -1})
+	s := newTLSFixture(t, &rest.Config{Host: silent.URL, QPS: -1})
 	for i := range 2 * maxConnections {
 		conn, err := tls.Dial("tcp", s.debug, &tls.Config{InsecureSkipVerify: true})
 		if err != nil {
@@ -130,8 +127,8 @@ func TestManyRequestsKeepNobodyOut(t *testing.T) {
 		}
 	}
 	for range 10 {
-		if code, _ := s.ask("https://"+s.debug+"/healthz", ""); code != http.StatusOK {
-			t.Errorf("who asks for health is answered %d", code)
+		if code, _ := s.doRequest("https://"+s.debug+"/healthz", ""); code != http.StatusOK {
+			t.Errorf("health check: got %d", code)
 		}
 	}
 }
@@ -150,7 +147,7 @@ func FuzzHTTP(f *testing.F) {
 	var handler http.Handler
 	f.Fuzz(func(t *testing.T, method, path, query, host string) {
 		if handler == nil {
-			handler = guard(NewHandler(someView(t), false))
+			handler = filterRequests(NewHandler(someView(t), false))
 		}
 		r := httptest.NewRequest(http.MethodGet, "/", nil)
 		r.Method, r.URL.Path, r.URL.RawQuery, r.Host = method, path, query, host
@@ -167,8 +164,8 @@ func FuzzHTTP(f *testing.F) {
 		default:
 			t.Errorf("%s %q?%q, Host %q: %d", method, path, query, host, w.Code)
 		}
-		if w.Code == http.StatusOK && (method != "GET" && method != "HEAD" || !namesAddress(host)) {
-			t.Errorf("%s with Host %q is answered", method, host)
+		if w.Code == http.StatusOK && (method != "GET" && method != "HEAD" || !isIPOrLocalhost(host)) {
+			t.Errorf("%s with Host %q was served", method, host)
 		}
 		if w.Code != http.StatusOK && w.Body.Len() > 1000 || w.Header().Get("Access-Control-Allow-Origin") != "" ||
 			strings.Contains(w.Header().Get("Content-Type"), "html") &&

@@ -4,43 +4,48 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
+	"k8s.io/apimachinery/pkg/util/sets"
+
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/kernel"
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
 )
 
-// What the debug answers are made of. Their JSON is stable.
+// The JSON format of the types in this file is stable.
 
-// A Status is what an agent says of itself.
+// Status describes this agent.
 type Status struct {
-	Version      string          `json:"version"`      // of the program
-	Role         string          `json:"role"`         // `agent` or `pruner`
-	Started      time.Time       `json:"started"`      // when the process began
-	Uptime       config.Duration `json:"uptime"`       // how long ago that was
-	Config       string          `json:"config"`       // the hash of the configuration in use
-	Generation   int64           `json:"generation"`   // how many configurations this process has applied
-	Mode         status.Mode     `json:"mode"`         // `Enforce` if the top-level mode is, or if any kernel table is enforced
-	Ready        bool            `json:"ready"`        // as `/readyz` says
-	APIReachable bool            `json:"apiReachable"` // whether the API server answers
-	Conditions   []Condition     `json:"conditions"`   // what readiness is made of
-	Members      int             `json:"members"`      // live ones, this agent among them
-	Owned        int             `json:"owned"`        // how much of /debug/owners is this agent's
+	Version    string          `json:"version"`    // version of the binary
+	Role       string          `json:"role"`       // `agent` or `pruner`
+	Started    time.Time       `json:"started"`    // start time of the process
+	Uptime     config.Duration `json:"uptime"`     // time since the process started
+	Config     string          `json:"config"`     // the hash of the configuration in use
+	Generation int64           `json:"generation"` // how many configurations this process has applied
+	Mode       status.Mode     `json:"mode"`       // `Enforce` if the top-level mode is, or if any kernel table is enforced
+	Ready      bool            `json:"ready"`      // result of `/readyz`
+	Eligible   bool            `json:"eligible"`   // whether the agent can be elected
+	Active     bool            `json:"active"`     // whether the agent is in the active set
+	Conditions []Condition     `json:"conditions"` // readiness conditions
+	Members    int             `json:"members"`    // number of live members, including this agent
+	Owned      int             `json:"owned"`      // number of resources that this agent owns
 }
 
-// RefusedConfiguration names the condition that says that the configuration file was refused, and the earlier one is in
-// use.
+// RefusedConfiguration names the condition that reports a rejected configuration file.
 const RefusedConfiguration = "configuration"
 
-// A Condition is one of those that must hold for the agent to be ready.
+// Condition is a readiness check.
 type Condition struct {
-	Name    string `json:"name"`    // what must hold
-	OK      bool   `json:"ok"`      // whether it does
-	Message string `json:"message"` // why it is not, or what to know though it is
+	Name    string `json:"name"`    // name of the check
+	OK      bool   `json:"ok"`      // whether the check passes
+	Message string `json:"message"` // reason for a failure, or a warning
 }
 
 // The states of a Member.
@@ -49,30 +54,30 @@ const (
 	MemberDeparted = "Departed"
 )
 
-// A Member is another agent, or this one, as this one knows it.
+// Member is this agent's view of a gossip member.
 type Member struct {
-	Name         string    `json:"name"`           // of its node
-	Address      string    `json:"address"`        // where it gossips, or did
-	State        string    `json:"state"`          // Alive, or Departed for a day after it left or died
-	Since        time.Time `json:"since,omitzero"` // when it departed
-	Role         string    `json:"role"`           // `agent` or `pruner`
-	APIReachable bool      `json:"apiReachable"`   // the API server answers it; otherwise it owns nothing
-	Version      string    `json:"version"`        // of its program
-	KeySet       string    `json:"keySet"`         // which encryption keys it has; empty: none
+	Name     string    `json:"name"`           // node name
+	Address  string    `json:"address"`        // last known gossip address
+	State    string    `json:"state"`          // Alive, or Departed for a day after it left or died
+	Since    time.Time `json:"since,omitzero"` // when it departed
+	Role     string    `json:"role"`           // `agent` or `pruner`
+	Eligible bool      `json:"eligible"`       // whether the member can be elected
+	Version  string    `json:"version"`        // version of the binary
+	KeySet   string    `json:"keySet"`         // hash of its gossip keys; empty without encryption
 }
 
-// MembersOf are all members by their names, those that departed after the others.
+// MembersOf returns the live members, followed by the departed ones.
 func MembersOf(alive []*gossip.Member, departed []gossip.Departure) []Member {
 	members := make([]Member, 0, len(alive)+len(departed))
 	for _, m := range alive {
-		one := Member{
-			Name: m.Name, Address: m.Address.String(), State: MemberLives, Role: m.Role.String(), APIReachable: m.Able,
+		member := Member{
+			Name: m.Name, Address: m.Address.String(), State: MemberLives, Role: m.Role.String(), Eligible: m.Able,
 			Version: m.Version,
 		}
 		if m.KeySet != 0 {
-			one.KeySet = fmt.Sprintf("%08x", m.KeySet)
+			member.KeySet = fmt.Sprintf("%08x", m.KeySet)
 		}
-		members = append(members, one)
+		members = append(members, member)
 	}
 	for _, d := range departed {
 		members = append(members, Member{Name: d.Name, Address: d.Address.String(), State: MemberDeparted,
@@ -81,108 +86,103 @@ func MembersOf(alive []*gossip.Member, departed []gossip.Departure) []Member {
 	return members
 }
 
-// An Owner says which agent keeps something clean.
+// Owner identifies the agent that sweeps a resource.
 type Owner struct {
-	Key    string `json:"key"`    // what the agents agree on an owner for: GROUP/RESOURCE
+	Key    string `json:"key"`    // GROUP/RESOURCE/NAMESPACE/NAME, or GROUP/RESOURCE for a whole target; inactive agents show GROUP/RESOURCE/* instead of listing resources
 	Target string `json:"target"` // the configured target that it belongs to
-	Owner  string `json:"owner"`  // empty: no agent is able to
+	Owner  string `json:"owner"`  // node name; empty if no agent is eligible
 }
 
-// A Target is one that is configured, and what the last look at it found. Of those that other agents own it is what the
-// SweepReport says.
+// Target describes a configured target and its last sweep. The results of other owners come from the SweepReport.
 type Target struct {
-	Target string          `json:"target"`          // its name
+	Target string          `json:"target"`          // name of the target
 	Kind   string          `json:"kind"`            // entries, objects, kernel, nodeRecovery
 	Mode   status.Mode     `json:"mode"`            // `Report` or `Enforce`: whether anything is removed
-	Grace  config.Duration `json:"grace,omitempty"` // how long a candidate waits; absent where nothing does
-	// as in /debug/owners; empty for kernel tables, which are their own node's
+	Grace  config.Duration `json:"grace,omitempty"` // grace period, if the target has one
+	// GROUP/RESOURCE; empty for kernel tables, which have no election
 	Key        string    `json:"key"`
-	Owner      string    `json:"owner"`              // the node whose agent owns it
-	State      string    `json:"state"`              // empty where nobody has looked yet
-	Message    string    `json:"message"`            // what to know of that
-	LastSweep  time.Time `json:"lastSweep,omitzero"` // when this agent last looked; absent if it never did
-	Keys       int       `json:"keys"`               // that were there, by place
-	Removed    int64     `json:"removed"`            // by all agents, all told, as the SweepReport says
-	Candidates int       `json:"candidates"`         // of these, those that wait, or would be removed
-	Stale      []string  `json:"stale,omitempty"`    // the first 100 of those, by name, where another agent looked
-	// Resources are those with a finding that something is to be said about; where a key or a reason is asked for, with
-	// those findings.
+	Owners     []string  `json:"owners"`             // nodes whose agents own its resources
+	State      string    `json:"state"`              // empty before the first sweep
+	Message    string    `json:"message"`            // details of the state
+	LastSweep  time.Time `json:"lastSweep,omitzero"` // time of the last sweep, if any
+	Keys       int       `json:"keys"`               // number of entries
+	Removed    int64     `json:"removed"`            // total removals by all agents, from the SweepReport
+	Candidates int       `json:"candidates"`         // number of stale entries
+	Stale      []string  `json:"stale,omitempty"`    // some of the stale names that other owners reported
+	// Resources lists this agent's findings that match the query. Live entries are only counted.
 	Resources []status.ResourceReport `json:"resources"`
 
-	Elsewhere bool `json:"-"` // another agent owns it, and knows more
+	Elsewhere bool `json:"-"` // another agent owns part of the target
 }
 
-// A LastSweep is what the last look at something found, and when that was.
-type LastSweep struct {
-	Report status.TargetReport
-	At     time.Time
-}
-
-// Swept adds what this agent's last look has found, if there was one.
-func (t Target) Swept(l LastSweep, seen bool) Target {
+// SetResults combines the results of the agent on node with the other owners' rows in the SweepReport. local and
+// reported may be nil. t.Owners must be set.
+func (t *Target) SetResults(node string, local *controller.TargetStatus, reported *v1alpha1.TargetStatus) {
 	t.Resources = []status.ResourceReport{}
-	if !seen {
-		t.Message = "not looked at yet"
-		return t
+	if local != nil {
+		t.State, t.Message, t.LastSweep, t.Resources = string(local.Report.State), local.Report.Message, local.Time.UTC(), local.Report.Resources
+		t.Keys, t.Candidates = local.Report.Remaining()
+		if t.Mode != status.Enforce && t.Message == "" && local.Report.Count(verdict.Remove) > 0 {
+			t.Message = "nothing was removed, because the mode is Report"
+		}
 	}
-	found := status.Summary(&l.Report, t.Mode, "", l.At)
-	t.State, t.Message, t.LastSweep = string(l.Report.State), l.Report.Message, l.At.UTC()
-	t.Keys, t.Candidates, t.Resources = int(found.Entries), int(found.Stale), l.Report.Resources
-	if t.Kind == kernel.Kind && t.Mode == status.Report && t.Message == "" && l.Report.Count(status.Remove) > 0 {
-		t.Message = "nothing was removed, because the mode is Report" // of the others their passes say it
+	if reported != nil {
+		t.Removed = reported.Removed
+		for _, row := range reported.Owners {
+			if row.Name == node || !slices.Contains(t.Owners, row.Name) {
+				continue
+			}
+			if row.State.WorseThan(status.State(t.State)) {
+				t.State, t.Message = string(row.State), row.Message
+			}
+			t.LastSweep = cmp.Or(t.LastSweep, row.LastSweep.UTC())
+			t.Keys, t.Candidates = t.Keys+int(row.Entries), t.Candidates+int(row.Stale)
+			t.Stale = sets.List(sets.New(t.Stale...).Insert(row.StaleNames...))
+		}
 	}
-	return t
+
+	rest := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
+	switch t.Elsewhere = len(rest) > 0; {
+	case len(t.Owners) == 0:
+		t.Message = "no agent is eligible to own this target"
+	case t.Message != "":
+	case t.Elsewhere:
+		t.Message = "more details are available from the agents on " + strings.Join(rest, ", ")
+	case local == nil:
+		t.Message = "not swept yet"
+	}
 }
 
-// Reported adds what the SweepReport says of a target that another agent owns; nil: it cannot be read.
-func (t Target) Reported(report *status.ReportStatus) Target {
-	t.Resources, t.Elsewhere = []status.ResourceReport{}, true
-	if t.Message = t.Owner + " owns it, and its agent knows more"; t.Owner == "" {
-		t.Message = "no agent is able to clean it"
-	}
-	if report == nil {
-		return t
-	}
-	if s, is := report.Targets[t.Target]; is {
-		t.State, t.LastSweep, t.Keys, t.Candidates, t.Stale = string(s.State), s.LastSweep.UTC(), int(s.Entries),
-			int(s.Stale), s.StaleNames
-		t.Message = cmp.Or(s.Message, t.Message)
-	}
-	return t
-}
-
-// Quiet reports whether a finding is what a healthy cluster is full of: keys of nodes that exist, addresses of pods
-// that have them.
-func Quiet(f *status.Finding) bool {
+// Quiet reports whether a finding describes ordinary live state, such as the key of an existing Node.
+func Quiet(f *verdict.Finding) bool {
 	switch f.Reason {
-	case status.NodeExists, status.PodExists, status.MemberAlive, noderecovery.NodeReady:
-		return f.Verdict == status.Keep
-	case status.Reason(dataplane.PodHasAddress), status.Reason(dataplane.UsedElsewhere),
-		status.Reason(dataplane.HostAddress):
-		return f.Since.IsZero() // nobody is known to have lost it
+	case verdict.NodeExists, verdict.PodExists, verdict.MemberAlive, noderecovery.NodeReady:
+		return f.Verdict == verdict.Keep
+	case verdict.PodHasAddress, verdict.UsedElsewhere,
+		verdict.HostAddress:
+		return f.Since.IsZero() // the IP has not been released
 	}
 	return false
 }
 
-// findings are the targets with those findings that are asked for, and how many more of these there are. Where neither
-// a key nor a reason is asked for, all targets are there, and the findings that are not Quiet. Otherwise those with
-// such a finding are, and those of which others know whether they have one.
+// findings filters the findings of each target, and returns how many the limit omitted. Without a key or reason, it
+// drops Quiet findings. Otherwise, it also drops the targets that are known to have no match.
 func (q *Query) findings(targets []Target) (found []Target, more int) {
 	found = []Target{}
-	left, all := q.Limit, q.Key == "" && q.Reason == ""
+	remaining, all := q.Limit, q.Key == "" && q.Reason == ""
 	for _, t := range targets {
 		if !matches(q.Target, t.Target) {
 			continue
 		}
 		resources := []status.ResourceReport{}
 		for _, r := range t.Resources {
-			shown, others := pick(r.Findings, left, func(f *status.Finding) bool {
+			shown, rest := filterItems(r.Findings, remaining, func(f *verdict.Finding) bool {
 				if all {
 					return !Quiet(f)
 				}
 				return matches(q.Key, f.Key) && matches(q.Reason, string(f.Reason))
 			})
-			left, more = left-len(shown), more+others
+			remaining, more = remaining-len(shown), more+rest
 			if len(shown) > 0 {
 				r.Findings = shown
 				resources = append(resources, r)
@@ -195,9 +195,9 @@ func (q *Query) findings(targets []Target) (found []Target, more int) {
 	return found, more
 }
 
-// lostAddresses returns those that match the query, up to its limit, and how many more match.
+// lostAddresses returns the IPs that match the query, up to its limit, and how many more match.
 func (q *Query) lostAddresses(lost []kernel.LostAddress) ([]kernel.LostAddress, int) {
-	return pick(lost, q.Limit, func(r *kernel.LostAddress) bool {
+	return filterItems(lost, q.Limit, func(r *kernel.LostAddress) bool {
 		return matches(q.Key, r.Address) && (q.Target == "" && matches(q.Reason, r.Reason) ||
 			slices.ContainsFunc(r.Tables, func(t kernel.LostAddressTable) bool {
 				return matches(q.Target, t.Target) && matches(q.Reason, t.Reason)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 //go:embed page
@@ -147,14 +148,14 @@ func (p *pageData) writeStatus(m *markup) {
 		return part(func(m *markup) { m.add(`<b class="bad">%v</b>`, bad) })
 	}
 	fact("ready", yes(s.Ready, "yes", "no"))
-	fact("API server", yes(s.APIReachable, "answers", "no answer"))
+	fact("election", yes(s.Eligible, "eligible", "ineligible"))
 	fact("mode", part(func(m *markup) {
 		if m.add("%v", s.Mode); s.Mode == status.Report {
 			m.add(" <small>removes nothing</small>")
 		}
 	}))
 	fact("members", s.Members)
-	fact("owns", part(func(m *markup) { m.add("%v <small>targets</small>", s.Owned) }))
+	fact("owns", part(func(m *markup) { m.add("%v <small>resources</small>", s.Owned) }))
 	fact("role", s.Role)
 	fact("version", s.Version)
 	fact("configuration", s.Config)
@@ -227,8 +228,13 @@ func (t *pageTarget) writeRow(m *markup) {
 	switch {
 	case t.Mine:
 		m.add("this agent")
-	case t.Owner != "":
-		m.find(t.Owner, t.Owner)
+	case len(t.Owners) > 0:
+		for i, owner := range t.Owners {
+			if i > 0 {
+				m.add(", ")
+			}
+			m.find(owner, owner)
+		}
 	default:
 		m.add(`<b class="bad">nobody</b>`)
 	}
@@ -310,7 +316,7 @@ func (f *pageFinding) writeWay(m *markup) {
 	m.add(", %v</small>", f.Says)
 }
 
-func (m *markup) verdict(f *status.Finding) {
+func (m *markup) verdict(f *verdict.Finding) {
 	word := string(f.Verdict)
 	if f.Removed {
 		word = "Removed"

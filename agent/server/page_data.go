@@ -10,6 +10,7 @@ import (
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // How much of each kind the page shows. What was searched for is shown in greater number.
@@ -72,8 +73,8 @@ type pageTarget struct {
 
 // A reasonCount is how many findings have that verdict and reason.
 type reasonCount struct {
-	Verdict status.Verdict
-	Reason  status.Reason
+	Verdict verdict.Verdict
+	Reason  verdict.Reason
 	Count   int
 }
 
@@ -97,7 +98,7 @@ func (t *pageTarget) rank() int {
 	switch state := status.State(t.State); {
 	case state.Failed() || state == status.TooManyStale:
 		return 0
-	case t.Owner == "":
+	case len(t.Owners) == 0:
 		return 1
 	case t.Candidates > 0:
 		return 2
@@ -107,7 +108,7 @@ func (t *pageTarget) rank() int {
 
 // A pageFinding is a finding on the way from first seen over its grace to removed.
 type pageFinding struct {
-	status.Finding
+	verdict.Finding
 	Resource           string
 	First, Over, Ended moment // when it was first seen, when its grace is or was over, when it was removed
 	Line               int    // how much of its grace is over, of graceLine
@@ -119,7 +120,7 @@ type pageFinding struct {
 const graceLine = 40
 
 // onTheWay says how far a finding has come. removed is when it was removed, zero if it is there.
-func onTheWay(f status.Finding, resource string, grace time.Duration, removed, now time.Time) pageFinding {
+func onTheWay(f verdict.Finding, resource string, grace time.Duration, removed, now time.Time) pageFinding {
 	p := pageFinding{Finding: f, Resource: resource, First: moment{f.Since, now}, Ended: moment{removed, now}}
 	if f.Since.IsZero() {
 		return p
@@ -158,7 +159,7 @@ func short(d time.Duration) string {
 
 // A pageDecision is a decision as the page shows it.
 type pageDecision struct {
-	Decision
+	DecisionRecord
 	Resource string
 	Made     moment
 }
@@ -223,11 +224,11 @@ func pageLimit(search finder, shown, found int) int {
 }
 
 // pageTargets are the targets in which something was found, with what was removed lately.
-func pageTargets(targets []Target, decisions []Decision, search finder, self string, now time.Time) []pageTarget {
+func pageTargets(targets []Target, decisions []DecisionRecord, search finder, self string, now time.Time) []pageTarget {
 	var shown []pageTarget
 	for _, t := range targets {
-		one := pageTarget{Target: t, Resource: resourceOf(&t), Mine: t.Owner == self, Looked: moment{t.LastSweep, now}}
-		found := search.in(slices.Concat(t.Stale, []string{t.Target, t.Key, t.Owner, t.State})...)
+		one := pageTarget{Target: t, Resource: resourceOf(&t), Mine: slices.Equal(t.Owners, []string{self}), Looked: moment{t.LastSweep, now}}
+		found := search.in(slices.Concat(t.Stale, t.Owners, []string{t.Target, t.Key, t.State})...)
 		one.addFindings(search, found, now)
 		removed := 0
 		for _, d := range decisions {
@@ -248,7 +249,7 @@ func pageTargets(targets []Target, decisions []Decision, search finder, self str
 
 // A place is where a finding is.
 type place struct {
-	*status.Finding
+	*verdict.Finding
 	resource *status.ResourceReport
 }
 
@@ -277,7 +278,7 @@ func (t *pageTarget) addFindings(search finder, all bool, now time.Time) {
 		one := onTheWay(*at.Finding, joined(at.resource.Namespace, at.resource.Name), time.Duration(t.Grace),
 			time.Time{}, now)
 		one.Reported = t.Mode == status.Report &&
-			!slices.Contains([]status.Verdict{status.Keep, status.Wait, noderecovery.Refuse}, one.Verdict)
+			!slices.Contains([]verdict.Verdict{verdict.Keep, verdict.Wait, noderecovery.Refuse}, one.Verdict)
 		t.Findings = append(t.Findings, one)
 	}
 }

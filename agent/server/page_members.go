@@ -56,7 +56,7 @@ func newPageMembers(members []Member, search finder, now time.Time) pageMembers 
 		case m.State != MemberLives:
 			p.Departed++
 			one.Why = "left or died"
-		case !m.APIReachable:
+		case !m.Eligible:
 			one.Why = "does not reach the API server, so others do its work"
 		case 2*keySets[m.KeySet] < p.Alive:
 			one.Why = "has other gossip keys than most"

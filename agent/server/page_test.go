@@ -19,6 +19,7 @@ import (
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // A crowd is what an agent among that many members knows, with a target of that many keys; every hundredth member has a
@@ -29,7 +30,7 @@ func crowd(members, keys int, now time.Time) *View {
 	var owners []Owner
 	for i := range members {
 		m := Member{Name: node(i), Address: fmt.Sprintf("10.0.%d.%d:7947", i/250, i%250), State: MemberLives,
-			Role: "agent", APIReachable: i%100 != 7, Version: "v0.9.1", KeySet: "1a2b3c4d"}
+			Role: "agent", Eligible: i%100 != 7, Version: "v0.9.1", KeySet: "1a2b3c4d"}
 		if i%100 == 3 {
 			m.Version = "v0.9.0"
 		}
@@ -45,45 +46,45 @@ func crowd(members, keys int, now time.Time) *View {
 	}
 	report := status.ResourceReport{Name: "policy", Entries: keys}
 	for i := range keys {
-		f := status.Finding{Key: node(i), Path: "status.nodes", Verdict: status.Keep, Reason: status.MemberAlive,
+		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.MemberAlive,
 			Message: "its agent is alive"}
 		switch {
 		case i%100 == 50:
-			f.Verdict, f.Reason, f.Message, f.Since = status.Wait, status.Waiting, "a candidate for 20s of 1m0s",
+			f.Verdict, f.Reason, f.Message, f.Since = verdict.Wait, verdict.Waiting, "a candidate for 20s of 1m0s",
 				now.Add(-time.Duration(i%60)*time.Second)
 		case i%1000 == 51:
-			f.Reason, f.Message, f.Since = status.Unconfirmed,
+			f.Reason, f.Message, f.Since = verdict.Unconfirmed,
 				"cannot prove that the Node is gone: the API server answered 503: the server is currently unable to "+
 					"handle the request", now.Add(-3*time.Hour)
 		case i >= members:
-			f.Reason, f.Message = status.NodeExists, "the Node exists"
+			f.Reason, f.Message = verdict.NodeExists, "the Node exists"
 		}
 		report.Findings = append(report.Findings, f)
 	}
 	d := NewDecisions(node(0))
 	for i := range 1000 {
-		f := status.Finding{Key: node(i), Path: "status.nodes", Verdict: status.Wait, Reason: status.Waiting,
+		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.Waiting,
 			Message: "a candidate for 0s of 1m0s", Since: now.Add(-10 * time.Minute)}
 		if i%3 == 0 {
-			f.Verdict, f.Reason, f.Message, f.Removed = status.Remove, status.NodeGone, "the Node is gone", true
+			f.Verdict, f.Reason, f.Message, f.Removed = verdict.Remove, verdict.NodeGone, "the Node is gone", true
 		}
-		d.Add(now.Add(time.Duration(i-1000)*time.Second), "nri-topology-aware", "", "policy", []status.Finding{f})
+		d.Add(now.Add(time.Duration(i-1000)*time.Second), "nri-topology-aware", "", "policy", []verdict.Finding{f})
 	}
 	targets := []Target{{
 		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, Grace: config.Duration(time.Minute),
-		Key: "config.nri/topologyawarepolicies//policy", Owner: node(0),
+		Key: "config.nri/topologyawarepolicies//policy", Owners: []string{node(0)},
 		State: "OK", LastSweep: now.Add(-20 * time.Second), Keys: keys, Candidates: keys / 100,
 		Resources: []status.ResourceReport{report},
 	}, {
 		Target: "noderesourcetopology", Kind: "objects", Mode: status.Report, Grace: config.Duration(time.Minute),
-		Key: "topology.node.k8s.io/noderesourcetopologies//", Owner: node(0),
+		Key: "topology.node.k8s.io/noderesourcetopologies//", Owners: []string{node(0)},
 		State:     "Forbidden",
 		Message:   `cannot list noderesourcetopologies.topology.node.k8s.io: forbidden; the role needs {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: ["list", "delete"]}`,
 		LastSweep: now.Add(-time.Minute), Resources: []status.ResourceReport{},
 	}}
 	for _, o := range owners {
 		targets = append(targets, Target{Target: o.Target, Kind: "objects", Mode: status.Enforce,
-			Grace: config.Duration(time.Minute), Key: o.Key, Owner: o.Owner, Message: o.Owner +
+			Grace: config.Duration(time.Minute), Key: o.Key, Owners: []string{o.Owner}, Message: o.Owner +
 				" owns it, and its agent knows more"})
 	}
 	lost := []kernel.LostAddress{{
@@ -102,8 +103,8 @@ func crowd(members, keys int, now time.Time) *View {
 		Status: func() Status {
 			return Status{Version: "v0.9.1", Role: "agent", Started: now.Add(-50 * time.Hour),
 				Uptime: config.Duration(50 * time.Hour), Config: "0123456789ab", Generation: 3, Mode: status.Enforce,
-				Ready:        true,
-				APIReachable: true, Conditions: []Condition{{"started", true, ""},
+				Ready:    true,
+				Eligible: true, Conditions: []Condition{{"started", true, ""},
 					{"configuration", true, "the earlier one is in use: unknown field \"gracee\""}}, Members: members,
 				Owned: 2}
 		},
@@ -119,7 +120,7 @@ func crowd(members, keys int, now time.Time) *View {
 func get(t testing.TB, v *View, path string) *httptest.ResponseRecorder {
 	t.Helper()
 	w := httptest.NewRecorder()
-	guard(NewHandler(v, false)).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet,
+	filterRequests(NewHandler(v, false)).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet,
 		"http://localhost"+path, nil))
 	return w
 }
@@ -253,16 +254,16 @@ func TestTargetsOfThePage(t *testing.T) {
 	now := time.Now()
 	since := now.Add(-time.Hour)
 	targets := []Target{
-		{Target: "a", Key: "g/as", Owner: "n1", State: "OK",
-			Resources: []status.ResourceReport{{Name: "r", Findings: []status.Finding{
-				{Key: "alive", Verdict: status.Keep, Reason: status.MemberAlive},
-				{Key: "odd", Verdict: status.Keep, Reason: status.NoNodeName},
-				{Key: "young", Verdict: status.Wait, Since: now}, {Key: "old", Verdict: status.Wait, Since: since},
-				{Key: "gone", Verdict: status.Remove, Since: since, Removed: true}}}}},
-		{Target: "b", Key: "g/bs", Owner: "n1", State: "Forbidden"},
-		{Target: "c", Key: "g/cs", Owner: "n2", Stale: []string{"n7"}},
+		{Target: "a", Key: "g/as", Owners: []string{"n1"}, State: "OK",
+			Resources: []status.ResourceReport{{Name: "r", Findings: []verdict.Finding{
+				{Key: "alive", Verdict: verdict.Keep, Reason: verdict.MemberAlive},
+				{Key: "odd", Verdict: verdict.Keep, Reason: verdict.NoNodeName},
+				{Key: "young", Verdict: verdict.Wait, Since: now}, {Key: "old", Verdict: verdict.Wait, Since: since},
+				{Key: "gone", Verdict: verdict.Remove, Since: since, Removed: true}}}}},
+		{Target: "b", Key: "g/bs", Owners: []string{"n1"}, State: "Forbidden"},
+		{Target: "c", Key: "g/cs", Owners: []string{"n2"}, Stale: []string{"n7"}},
 	}
-	decisions := []Decision{{Time: now, Target: "a", Finding: status.Finding{Key: "gone", Verdict: status.Remove,
+	decisions := []DecisionRecord{{Time: now, Target: "a", Finding: verdict.Finding{Key: "gone", Verdict: verdict.Remove,
 		Since: since, Removed: true}}}
 	for search, want := range map[finder]string{
 		"":      "b: a: old young odd gone c:",
@@ -289,13 +290,13 @@ func TestTargetsOfThePage(t *testing.T) {
 func TestThePageOfATargetInModeReport(t *testing.T) {
 	v, now := newView("n1"), time.Now()
 	v.Targets = func() []Target {
-		return []Target{{Target: "a", Kind: "objects", Mode: status.Report, Owner: "n1", State: "OK",
+		return []Target{{Target: "a", Kind: "objects", Mode: status.Report, Owners: []string{"n1"}, State: "OK",
 			Resources: []status.ResourceReport{
-				{Name: "speaker-n7", Findings: []status.Finding{{Key: "n7", Verdict: status.Remove,
-					Reason: status.NodeGone,
+				{Name: "speaker-n7", Findings: []verdict.Finding{{Key: "n7", Verdict: verdict.Remove,
+					Reason: verdict.NodeGone,
 					Since:  now.Add(-time.Hour)}}},
-				{Name: "speaker-n8", Findings: []status.Finding{{Key: "n8", Verdict: status.Keep,
-					Reason: status.NodeExists}}},
+				{Name: "speaker-n8", Findings: []verdict.Finding{{Key: "n8", Verdict: verdict.Keep,
+					Reason: verdict.NodeExists}}},
 			}}}
 	}
 	for find, want := range map[string]string{"": "only reported", " speaker-n7\n": "only reported",
@@ -308,7 +309,7 @@ func TestThePageOfATargetInModeReport(t *testing.T) {
 
 func TestReasonsPage(t *testing.T) {
 	for path, want := range map[string]string{
-		"/reasons?reason=NodeGone": "its Node is gone",
+		"/reasons?reason=NodeGone": "the Node was deleted",
 		"/reasons?reason=NodGone":  `Did you mean <a href="reasons?reason=NodeGone">`,
 		"/reasons?reason=%3Cb%3E":  "no reason or state “&lt;b&gt;”",
 		"/reasons":                 "<code>unstale.dev/keep: &#34;true&#34;</code>",
@@ -326,11 +327,11 @@ func TestReasonsPage(t *testing.T) {
 func saying(text string, now time.Time) *View {
 	v := newView("n" + text)
 	at := func(i int) string { return fmt.Sprintf("n%s%d", text, i) }
-	finding := status.Finding{Key: at(1), Path: at(2), Verdict: status.Wait, Reason: status.Reason(at(3)),
+	finding := verdict.Finding{Key: at(1), Path: at(2), Verdict: verdict.Wait, Reason: verdict.Reason(at(3)),
 		Message: at(4), Since: now}
 	removed := finding
 	removed.Removed = true
-	v.Decisions.Add(now, at(1), at(2), at(3), []status.Finding{finding, removed})
+	v.Decisions.Add(now, at(1), at(2), at(3), []verdict.Finding{finding, removed})
 	v.Status = func() Status {
 		return Status{Version: at(1), Role: at(2), Config: at(3), Mode: status.Mode(at(4)),
 			Conditions: []Condition{{Name: at(5), Message: at(6)}}}
@@ -343,10 +344,10 @@ func saying(text string, now time.Time) *View {
 	}
 	v.Owners = func() []Owner { return []Owner{{Key: at(1), Target: at(1), Owner: at(1)}} }
 	v.Targets = func() []Target {
-		mine := Target{Target: at(1), Kind: at(2), Mode: status.Mode(at(3)), Key: at(4), Owner: v.Node, State: at(5),
+		mine := Target{Target: at(1), Kind: at(2), Mode: status.Mode(at(3)), Key: at(4), Owners: []string{v.Node}, State: at(5),
 			Message: at(6), LastSweep: now,
-			Resources: []status.ResourceReport{{Namespace: at(1), Name: at(2), Findings: []status.Finding{finding}}}}
-		return []Target{mine, {Target: at(1), Key: at(7), Owner: at(1), Message: at(2)},
+			Resources: []status.ResourceReport{{Namespace: at(1), Name: at(2), Findings: []verdict.Finding{finding}}}}
+		return []Target{mine, {Target: at(1), Key: at(7), Owners: []string{at(1)}, Message: at(2)},
 			{Target: at(2), Key: at(8), Message: at(3)}}
 	}
 	v.LostAddresses = func() []kernel.LostAddress {
@@ -411,19 +412,19 @@ func FuzzPages(f *testing.F) {
 func TestOnTheWay(t *testing.T) {
 	now := time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)
 	for _, test := range []struct {
-		finding status.Finding
+		finding verdict.Finding
 		removed time.Time
 		line    int
 		says    string
 	}{
-		{status.Finding{}, time.Time{}, 0, ""},
-		{status.Finding{Since: now}, time.Time{}, 0, "for another 1 min"},
-		{status.Finding{Since: now.Add(-15 * time.Second)}, time.Time{}, graceLine / 4, "for another 45 s"},
-		{status.Finding{Since: now.Add(time.Hour)}, time.Time{}, 0, "for another 1 h 1 min"}, // the clock was set back
-		{status.Finding{Since: now.Add(-time.Minute), NotBefore: now.Add(time.Minute)}, time.Time{}, graceLine / 2,
+		{verdict.Finding{}, time.Time{}, 0, ""},
+		{verdict.Finding{Since: now}, time.Time{}, 0, "for another 1 min"},
+		{verdict.Finding{Since: now.Add(-15 * time.Second)}, time.Time{}, graceLine / 4, "for another 45 s"},
+		{verdict.Finding{Since: now.Add(time.Hour)}, time.Time{}, 0, "for another 1 h 1 min"}, // the clock was set back
+		{verdict.Finding{Since: now.Add(-time.Minute), NotBefore: now.Add(time.Minute)}, time.Time{}, graceLine / 2,
 			"for another 1 min"},
-		{status.Finding{Since: now.Add(-72 * time.Hour)}, time.Time{}, graceLine, "there for 3 days"},
-		{status.Finding{Since: now.Add(-90 * time.Second), Removed: true}, now.Add(-time.Second), graceLine,
+		{verdict.Finding{Since: now.Add(-72 * time.Hour)}, time.Time{}, graceLine, "there for 3 days"},
+		{verdict.Finding{Since: now.Add(-90 * time.Second), Removed: true}, now.Add(-time.Second), graceLine,
 			"after 1 min 29 s"},
 	} {
 		if got := onTheWay(test.finding, "", time.Minute, test.removed, now); got.Line != test.line ||

@@ -9,28 +9,28 @@ import (
 	"strings"
 )
 
-// maxItems is how many items a debug answer has at most.
+// maxItems limits the items in a debug response.
 const maxItems = 10000
 
-// A Query is what a debug request asks for. What is empty lets all through.
+// Query filters a debug response. Empty fields match everything.
 type Query struct {
 	Target, Key, Reason string
-	find                string // in any field, in upper or lower case
+	find                string // case-insensitive search in all fields
 	Limit               int    // at least 1
 }
 
-// parseQuery reads the query of a request, which may have these parameters; most is the highest limit, and the one
-// where none is given. Whoever mistypes a parameter must not read an unfiltered list as a filtered one.
-func parseQuery(raw string, most int, allowed ...string) (Query, error) {
-	q := Query{Limit: most}
+// parseQuery parses a query string. maxCount is the default and maximum limit. Unknown parameters are errors, so that a
+// typo does not return an unfiltered list.
+func parseQuery(raw string, maxCount int, allowed ...string) (Query, error) {
+	q := Query{Limit: maxCount}
 	values, err := url.ParseQuery(raw)
 	if err != nil {
-		return q, errors.New("the query cannot be read; it must look like ?target=NAME&limit=20")
+		return q, errors.New("invalid query; it must look like ?target=NAME&limit=20")
 	}
 	for name, given := range values {
 		switch {
 		case len(allowed) == 0:
-			return q, fmt.Errorf("unknown parameter %.100q; there are none here", name)
+			return q, fmt.Errorf("unknown parameter %.100q; this path has no parameters", name)
 		case !slices.Contains(allowed, name):
 			return q, fmt.Errorf("unknown parameter %.100q; allowed are %s", name, strings.Join(allowed, ", "))
 		case len(given) > 1:
@@ -41,24 +41,23 @@ func parseQuery(raw string, most int, allowed ...string) (Query, error) {
 	q.find = values.Get("find")
 	if values.Has("limit") {
 		limit, err := strconv.Atoi(values.Get("limit"))
-		if err != nil || limit < 1 || limit > most {
-			return q, fmt.Errorf("limit must be a number from 1 to %d, got %.100q", most, values.Get("limit"))
+		if err != nil || limit < 1 || limit > maxCount {
+			return q, fmt.Errorf("limit must be a number from 1 to %d, got %.100q", maxCount, values.Get("limit"))
 		}
 		q.Limit = limit
 	}
 	return q, nil
 }
 
-// matches reports whether a value is what was asked for, or nothing was.
-func matches(asked, value string) bool { return asked == "" || asked == value }
+// matches reports whether the filter is empty or equals value.
+func matches(filter, value string) bool { return filter == "" || filter == value }
 
-// pick are the items that are wanted, limit at most, and how many more there are. Never nil, so that its JSON is a
-// list.
-func pick[T any](items []T, limit int, wanted func(*T) bool) (found []T, more int) {
+// filterItems returns up to limit matching items, and the number of further matches. The slice is never nil.
+func filterItems[T any](items []T, limit int, include func(*T) bool) (found []T, more int) {
 	found = []T{}
 	for i := range items {
 		switch {
-		case !wanted(&items[i]):
+		case !include(&items[i]):
 		case len(found) == limit:
 			more++
 		default:

@@ -15,8 +15,8 @@ func TestQueryErrors(t *testing.T) {
 		"node=n1":          "allowed are target, key, reason, limit",
 		"Key=n1":           "allowed are target, key, reason, limit",
 		"key=n1&key=n2":    "parameter key is given 2 times",
-		"key=%zz":          "the query cannot be read",
-		"limit=1;limit=2":  "the query cannot be read",
+		"key=%zz":          "invalid query",
+		"limit=1;limit=2":  "invalid query",
 		"=":                "allowed are target, key, reason, limit",
 		"limit=1&limit=99": "parameter limit is given 2 times",
 	} {
@@ -35,7 +35,7 @@ func TestQueryWithoutParameters(t *testing.T) {
 	if _, err := parseQuery("", 1); err != nil {
 		t.Error(err)
 	}
-	if _, err := parseQuery("key=n1", 1); err == nil || !strings.Contains(err.Error(), "there are none here") {
+	if _, err := parseQuery("key=n1", 1); err == nil || !strings.Contains(err.Error(), "this path has no parameters") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -1,11 +1,11 @@
 package server
 
-import "github.com/unstale/unstale/status/kubeapi"
+import "github.com/unstale/unstale/status/kube"
 
-// AccessRules are what an agent needs that serves elsewhere than on loopback, or metrics with tokens.
-func AccessRules() []kubeapi.Rule {
-	return []kubeapi.Rule{
-		kubeapi.Allow("", tokenReviews.Group, tokenReviews.Resource, "create"),
-		kubeapi.Allow("", accessReviews.Group, accessReviews.Resource, "create"),
+// AccessRules returns the RBAC rules that an agent needs to authorize bearer tokens.
+func AccessRules() []kube.Rule {
+	return []kube.Rule{
+		kube.Allow("", tokenReviews.Group, tokenReviews.Resource, "create"),
+		kube.Allow("", accessReviews.Group, accessReviews.Resource, "create"),
 	}
 }

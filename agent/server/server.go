@@ -18,39 +18,37 @@ import (
 )
 
 const (
-	// readTimeout bounds the reading of a request, writeTimeout the answer to it; profiles extend that for themselves.
+	// pprof handlers extend writeTimeout by the duration of the profile.
 	readTimeout  = 5 * time.Second
 	writeTimeout = 20 * time.Second
 	idleTimeout  = 2 * time.Minute
-	// maxHeader bounds a request's line and headers. The longest that makes sense is a query with a key in it.
-	maxHeader = 16 << 10
-	// httpStopTime is how long answers that have begun may take when the servers end. The connections are cut then.
-	httpStopTime = 1500 * time.Millisecond
+	// maxHeaderBytes limits the request line and headers.
+	maxHeaderBytes = 16 << 10
+	// shutdownTimeout is how long active requests can continue during shutdown.
+	shutdownTimeout = 1500 * time.Millisecond
 )
 
-// Servers answer what others ask of the agent. Nothing that they serve can change anything.
+// Servers holds the agent's debug and metrics servers.
 type Servers struct {
 	servers []*httpServer
 }
 
-// An httpServer is one of them.
 type httpServer struct {
-	field    string // of the configuration, that holds its address
+	field    string // configuration field of the address
 	listener net.Listener
 	server   *http.Server
 }
 
-// Options are what the servers need.
+// Options configures Servers.
 type Options struct {
 	config.HTTP
 	View    *View
 	Metrics http.Handler
-	Access  *Access // asked for what is not served on loopback
+	Access  *Access // authorizes requests to secured servers
 	Log     *zap.Logger
 }
 
-// Listen listens on the configured addresses, so that one in use is known at the start. Run serves; who does not call
-// it calls close.
+// Listen binds the configured addresses, so that conflicts are detected at startup. Run serves and releases them.
 func Listen(o Options) (*Servers, error) {
 	s := &Servers{}
 	if o.DebugAddress != "" {
@@ -71,64 +69,60 @@ func Listen(o Options) (*Servers, error) {
 
 func notOnLoopback(a net.Addr) bool { return !isLoopback(a) }
 
-// listen listens on an address. Where it is to be secured, it takes only HTTPS, and answers nobody without a token but
-// who asks for health.
+// listen adds a server. If secured returns true for its address, it requires TLS and a bearer token.
 func (s *Servers) listen(field, address string, handler http.Handler, o Options, secured func(net.Addr) bool) error {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
-		return fmt.Errorf("%s: cannot listen on %s: %w; is another agent or program there? "+
-			"Stop it, set another address, or \"\" to go without", field, address, err)
+		return fmt.Errorf("%s: cannot listen on %s: %w; stop the process that uses it, set another address, or set \"\" to disable the server", field, address, err)
 	}
 	if secured(listener.Addr()) {
-		own, err := newCertificate(o.HTTP, o.View.Node, o.Log)
+		cert, err := newCertificate(o.HTTP, o.View.Node, o.Log)
 		if err != nil {
 			listener.Close()
 			return err
 		}
 		listener = tls.NewListener(listener, &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"},
-			GetCertificate: own.get})
-		handler = o.Access.only(handler)
+			GetCertificate: cert.get})
+		handler = o.Access.withAuth(handler)
 	}
-	held := &connections{}
+	conns := &connections{}
 	s.servers = append(s.servers, &httpServer{field: field, listener: listener, server: &http.Server{
 		// AllowQuerySemicolons keeps the server from logging each query that has one.
-		Handler:           http.AllowQuerySemicolons(held.answer(guard(handler))),
+		Handler:           http.AllowQuerySemicolons(conns.limitRequests(filterRequests(handler))),
 		ReadHeaderTimeout: readTimeout, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: idleTimeout,
-		MaxHeaderBytes: maxHeader,
-		ConnState:      held.changed, ConnContext: held.with, ErrorLog: log.New(serverLog{o.Log}, "", 0),
+		MaxHeaderBytes: maxHeaderBytes,
+		ConnState:      conns.onStateChange, ConnContext: conns.connContext, ErrorLog: log.New(serverLog{o.Log}, "", 0),
 	}})
 	return nil
 }
 
-// A serverLog takes what http.Server logs. Clients cause most of it, as often as they like: that is for who debugs the
-// agent.
+// serverLog adapts http.Server.ErrorLog. Clients can trigger most messages, so only panics are logged as errors.
 type serverLog struct{ log *zap.Logger }
 
 func (l serverLog) Write(text []byte) (int, error) {
-	say := l.log.Debug
+	logFunc := l.log.Debug
 	if bytes.Contains(text, []byte("panic")) {
-		say = l.log.Error
+		logFunc = l.log.Error
 	}
-	say("HTTP", zap.ByteString("message", bytes.TrimSpace(text)))
+	logFunc("HTTP", zap.ByteString("message", bytes.TrimSpace(text)))
 	return len(text), nil
 }
 
-// close gives the addresses back without having served.
+// close releases the addresses of servers that were never run.
 func (s *Servers) close() {
-	for _, one := range s.servers {
-		one.listener.Close()
+	for _, entry := range s.servers {
+		entry.listener.Close()
 	}
 }
 
-// Run serves until ctx ends, then for as long as answers take that have begun, two seconds at most. An error says that
-// a server ended by itself.
+// Run serves until ctx is done or a server fails, and then waits up to shutdownTimeout for active requests.
 func (s *Servers) Run(ctx context.Context) error {
 	failed := make(chan error, len(s.servers))
 	var serving sync.WaitGroup
-	for _, one := range s.servers {
+	for _, entry := range s.servers {
 		serving.Go(func() {
-			if err := one.server.Serve(one.listener); !errors.Is(err, http.ErrServerClosed) {
-				failed <- fmt.Errorf("%s: serve on %s: %w", one.field, one.listener.Addr(), err)
+			if err := entry.server.Serve(entry.listener); !errors.Is(err, http.ErrServerClosed) {
+				failed <- fmt.Errorf("%s: serve on %s: %w", entry.field, entry.listener.Addr(), err)
 			}
 		})
 	}
@@ -137,12 +131,12 @@ func (s *Servers) Run(ctx context.Context) error {
 	case <-ctx.Done():
 	case err = <-failed:
 	}
-	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), httpStopTime)
+	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
-	for _, one := range s.servers {
+	for _, entry := range s.servers {
 		serving.Go(func() {
-			if one.server.Shutdown(stopping) != nil {
-				one.server.Close()
+			if entry.server.Shutdown(stopping) != nil {
+				entry.server.Close()
 			}
 		})
 	}

@@ -13,22 +13,22 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
-// A httpScene is an agent's servers, running.
-type httpScene struct {
+// httpFixture runs the servers on loopback.
+type httpFixture struct {
 	*testing.T
 	debug, metrics string // addresses
 	conditions     []Condition
 }
 
-func newHTTPScene(t *testing.T, profiling bool, adjust ...func(*http.Server)) *httpScene {
+func newHTTPFixture(t *testing.T, profiling bool, adjust ...func(*http.Server)) *httpFixture {
 	t.Helper()
-	s := &httpScene{T: t, conditions: []Condition{{Name: "started", OK: true}}}
+	s := &httpFixture{T: t, conditions: []Condition{{Name: "started", OK: true}}}
 	d := NewDecisions("n1")
-	d.Add(time.Now(), "nri", "ns", "one", []status.Finding{{Key: "k1"}})
+	d.Add(time.Now(), "nri", "ns", "one", []verdict.Finding{{Key: "k1"}})
 	v := newView("n1")
 	v.Decisions, v.Conditions = d, func() []Condition { return s.conditions }
 	servers, err := Listen(optionsOf(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0",
@@ -38,8 +38,8 @@ func newHTTPScene(t *testing.T, profiling bool, adjust ...func(*http.Server)) *h
 	}
 	s.debug, s.metrics = servers.servers[0].listener.Addr().String(), servers.servers[1].listener.Addr().String()
 	for _, f := range adjust {
-		for _, one := range servers.servers {
-			f(one.server)
+		for _, server := range servers.servers {
+			f(server.server)
 		}
 	}
 	runHTTP(t, servers)
@@ -53,18 +53,17 @@ func optionsOf(c config.HTTP, v *View) Options {
 // runHTTP serves until the test ends.
 func runHTTP(t *testing.T, servers *Servers) {
 	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() { ended <- servers.Run(ctx) }()
+	done := make(chan error, 1)
+	go func() { done <- servers.Run(ctx) }()
 	t.Cleanup(func() {
 		cancel()
-		if err := <-ended; err != nil {
+		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	})
 }
 
-// ask sends a request and returns what was answered.
-func (s *httpScene) ask(method, address, path, host string) (int, string, http.Header) {
+func (s *httpFixture) doRequest(method, address, path, host string) (int, string, http.Header) {
 	s.Helper()
 	request, err := http.NewRequestWithContext(s.Context(), method, "http://"+address+path, nil)
 	if err != nil {
@@ -73,20 +72,20 @@ func (s *httpScene) ask(method, address, path, host string) (int, string, http.H
 	if host != "" {
 		request.Host = host
 	}
-	answer, err := http.DefaultClient.Do(request)
+	response, err := http.DefaultClient.Do(request)
 	if err != nil {
 		s.Fatal(err)
 	}
-	defer answer.Body.Close()
-	body, err := io.ReadAll(answer.Body)
+	defer response.Body.Close()
+	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		s.Fatal(err)
 	}
-	return answer.StatusCode, string(body), answer.Header
+	return response.StatusCode, string(body), response.Header
 }
 
-func TestHTTPAnswers(t *testing.T) {
-	s, profiled := newHTTPScene(t, false), newHTTPScene(t, true)
+func TestHTTPResponses(t *testing.T) {
+	s, profiled := newHTTPFixture(t, false), newHTTPFixture(t, true)
 	for _, test := range []struct {
 		method, address, path, host string
 		want                        int
@@ -115,13 +114,13 @@ func TestHTTPAnswers(t *testing.T) {
 		{"GET", s.debug, "/debug/pprof/cmdline", "", 404, ""},
 		{"GET", profiled.debug, "/debug/pprof/", "", 200, "goroutine"},
 		{"GET", profiled.debug, "/debug/pprof/heap?debug=1", "", 200, "heap profile"},
-		{"GET", profiled.debug, "/debug/pprof/cmdline", "", 200, "web.test"},
+		{"GET", profiled.debug, "/debug/pprof/cmdline", "", 200, ".test"},
 		{"GET", profiled.debug, "/debug/pprof/symbol", "", 200, "num_symbols"},
 		{"GET", profiled.debug, "/debug/pprof/trace?seconds=0.01", "", 200, ""},
 		{"GET", profiled.metrics, "/debug/pprof/", "", 404, ""},
 		{"POST", profiled.debug, "/debug/pprof/symbol", "", 405, ""},
 
-		{"POST", s.debug, "/debug/decisions", "", 405, "nothing can be changed here"},
+		{"POST", s.debug, "/debug/decisions", "", 405, "this endpoint is read-only"},
 		{"PUT", s.debug, "/healthz", "", 405, ""},
 		{"DELETE", s.debug, "/", "", 405, ""},
 		{"PATCH", s.metrics, "/metrics", "", 405, ""},
@@ -139,7 +138,7 @@ func TestHTTPAnswers(t *testing.T) {
 		{"GET", s.debug, "/healthz", "[::1]:9810", 200, ""},
 		{"GET", s.debug, "/healthz", "[::1]", 200, ""},
 	} {
-		code, body, header := s.ask(test.method, test.address, test.path, test.host)
+		code, body, header := s.doRequest(test.method, test.address, test.path, test.host)
 		if code != test.want || !strings.Contains(body, test.contains) {
 			t.Errorf("%s %s (Host %q): got %d %q, want %d with %q", test.method, test.path, test.host, code, body,
 				test.want, test.contains)
@@ -154,7 +153,7 @@ func TestHTTPAnswers(t *testing.T) {
 	}
 }
 
-// On another address than loopback a Host may be any name, of a Service for instance.
+// The Host check applies only on loopback, so that a Service name works elsewhere.
 func TestHostOnOtherAddresses(t *testing.T) {
 	for local, want := range map[string]bool{
 		"127.0.0.1:9810": true, "127.8.8.8:9810": true, "[::1]:9810": true, "[::ffff:127.0.0.1]:9810": true,
@@ -175,7 +174,7 @@ func TestHostOnOtherAddresses(t *testing.T) {
 }
 
 func TestReadiness(t *testing.T) {
-	s := newHTTPScene(t, false)
+	s := newHTTPFixture(t, false)
 	for _, test := range []struct {
 		conditions    []Condition
 		want          int
@@ -189,10 +188,10 @@ func TestReadiness(t *testing.T) {
 			"[+] started: ok\n[-] api-server: no answer\n[-] other: broken\nnot ready\n"},
 	} {
 		s.conditions = test.conditions
-		if code, body, _ := s.ask("GET", s.debug, "/readyz", ""); code != test.want || body != test.text {
+		if code, body, _ := s.doRequest("GET", s.debug, "/readyz", ""); code != test.want || body != test.text {
 			t.Errorf("%v: got %d %q, want %d %q", test.conditions, code, body, test.want, test.text)
 		}
-		if code, body, _ := s.ask("GET", s.debug, "/readyz?verbose", ""); code != test.want || body != test.verbose {
+		if code, body, _ := s.doRequest("GET", s.debug, "/readyz?verbose", ""); code != test.want || body != test.verbose {
 			t.Errorf("%v: got %d %q, want %d %q", test.conditions, code, body, test.want, test.verbose)
 		}
 	}
@@ -225,8 +224,7 @@ func TestHTTPAddresses(t *testing.T) {
 	runHTTP(t, servers) // ends only with the test
 }
 
-// The address of a server that could not be started beside it is free again.
-func TestHTTPAddressesAreGivenBack(t *testing.T) {
+func TestListenReleasesAddressesOnError(t *testing.T) {
 	// Another process could take a released ephemeral port on 127.0.0.1.
 	address := apiserver.Address() + ":9810"
 	if _, err := Listen(optionsOf(config.HTTP{DebugAddress: address, MetricsAddress: address},
@@ -240,9 +238,9 @@ func TestHTTPAddressesAreGivenBack(t *testing.T) {
 	again.Close()
 }
 
-func TestHTTPRefusesWhatIsHuge(t *testing.T) {
-	s := newHTTPScene(t, false)
-	if code, _, _ := s.ask("GET", s.debug, "/debug/decisions?key="+strings.Repeat("x", 64<<10),
+func TestHTTPRejectsLargeHeaders(t *testing.T) {
+	s := newHTTPFixture(t, false)
+	if code, _, _ := s.doRequest("GET", s.debug, "/debug/decisions?key="+strings.Repeat("x", 64<<10),
 		""); code != http.StatusRequestHeaderFieldsTooLarge {
 		t.Errorf("got %d, want %d", code, http.StatusRequestHeaderFieldsTooLarge)
 	}
@@ -255,25 +253,25 @@ func TestHTTPTimeouts(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer servers.close()
-	for _, one := range servers.servers {
-		if s := one.server; s.ReadHeaderTimeout <= 0 || s.ReadTimeout <= 0 || s.WriteTimeout <= 0 ||
+	for _, server := range servers.servers {
+		if s := server.server; s.ReadHeaderTimeout <= 0 || s.ReadTimeout <= 0 || s.WriteTimeout <= 0 ||
 			s.IdleTimeout <= 0 || s.MaxHeaderBytes <= 0 {
-			t.Errorf("%s: a bound is missing: %+v", one.field, s)
+			t.Errorf("%s: a bound is missing: %+v", server.field, s)
 		}
 	}
 }
 
-// An answer that does not end is cut off, one that does is waited for.
+// Shutdown waits for slow requests and aborts stuck ones.
 func TestHTTPStops(t *testing.T) {
 	servers := &Servers{}
-	begun, finish := make(chan struct{}, 2), make(chan struct{})
+	started, finish := make(chan struct{}, 2), make(chan struct{})
 	mux := http.NewServeMux()
 	mux.HandleFunc("/endless", func(_ http.ResponseWriter, r *http.Request) {
-		begun <- struct{}{}
+		started <- struct{}{}
 		<-r.Context().Done()
 	})
 	mux.HandleFunc("/slow", func(w http.ResponseWriter, _ *http.Request) {
-		begun <- struct{}{}
+		started <- struct{}{}
 		<-finish
 		fmt.Fprint(w, "done")
 	})
@@ -284,37 +282,37 @@ func TestHTTPStops(t *testing.T) {
 	}
 	base := "http://" + servers.servers[0].listener.Addr().String()
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, 1)
-	go func() { ended <- servers.Run(ctx) }()
+	done := make(chan error, 1)
+	go func() { done <- servers.Run(ctx) }()
 	get := func(path string) <-chan string {
 		result := make(chan string, 1)
 		go func() {
-			answer, err := http.Get(base + path)
+			response, err := http.Get(base + path)
 			if err != nil {
 				result <- "cut off"
 				return
 			}
-			defer answer.Body.Close()
-			body, _ := io.ReadAll(answer.Body)
+			defer response.Body.Close()
+			body, _ := io.ReadAll(response.Body)
 			result <- string(body)
 		}()
-		<-begun
+		<-started
 		return result
 	}
 	endless, slow := get("/endless"), get("/slow")
-	cancelled := time.Now()
+	canceled := time.Now()
 	cancel()
 	close(finish)
 	if got := <-slow; got != "done" {
-		t.Errorf("the slow answer is %q, want it whole", got)
+		t.Errorf("the slow response is %q, want it whole", got)
 	}
-	if err := <-ended; err != nil {
+	if err := <-done; err != nil {
 		t.Error(err)
 	}
 	if got := <-endless; got != "cut off" {
-		t.Errorf("the endless answer is %q, want it cut off", got)
+		t.Errorf("the endless response is %q, want it cut off", got)
 	}
-	if took := time.Since(cancelled); took > 10*time.Second {
+	if took := time.Since(canceled); took > 10*time.Second {
 		t.Errorf("stopping took %s", took)
 	}
 	if _, err := http.Get(base + "/slow"); err == nil {
@@ -322,7 +320,7 @@ func TestHTTPStops(t *testing.T) {
 	}
 }
 
-// One server that ends by itself ends the others, and says which it was.
+// The failure of one server stops the other.
 func TestHTTPFails(t *testing.T) {
 	servers, err := Listen(optionsOf(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
 		newView("n1")))

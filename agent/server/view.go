@@ -5,8 +5,7 @@ import (
 	"github.com/unstale/unstale/agent/kernel"
 )
 
-// A View is what the debug endpoint shows. Each part is made when it is asked for, from the moment on at which HTTP
-// serves.
+// View provides the data of the debug endpoint. Its functions are called concurrently, as soon as the servers run.
 type View struct {
 	Node          string
 	Decisions     *Decisions

@@ -29,7 +29,7 @@ func TestAgentUsage(t *testing.T) {
 		{[]string{"--config", config, "--node", "n", "--role", "king"}, "it must be agent or pruner"},
 		{[]string{"--config", config, "--node", "n", "--log-format", "song"}, "it must be console or json"},
 		{[]string{"--config", config, "--node", "Not_a_node", "--kubeconfig", apiserver.Shared(t).Kubeconfig},
-			"cannot be a Node's name"},
+			"invalid Node name"},
 		{[]string{"--config", "/no/such/file", "--node", "n", "--kubeconfig", apiserver.Shared(t).Kubeconfig},
 			"/no/such/file"},
 	} {
@@ -130,7 +130,7 @@ func TestAgentStopsAtOnce(t *testing.T) {
 	cmd, log, wait := startAgent(t, apiserver.Address(), proxy)
 	waits := make(chan struct{}, 100)
 	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true, Before: func(*http.Request) { waits <- struct{}{} }}))
-	stopping := log.line("a second signal ends it at once")
+	stopping := log.line("a second signal exits immediately")
 	begun := time.Now()
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
@@ -211,7 +211,7 @@ func TestAgentThatCannotStart(t *testing.T) {
 		switch {
 		case record.Level == "error":
 			why = append(why, record.Error)
-		case strings.HasPrefix(record.Msg, "stopping") && len(why) == 0:
+		case strings.HasPrefix(record.Msg, "shutting down") && len(why) == 0:
 			t.Errorf("it says %q before it says why", record.Msg)
 		}
 	}

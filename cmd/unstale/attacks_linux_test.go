@@ -24,7 +24,7 @@ import (
 // chartMemory is the limit of resources in the chart's values.yaml.
 const chartMemory = 256 << 20
 
-// entries is more than an agent looks at. A resource can have 75,000, for which the API server takes minutes.
+// entries is more than an agent keeps in memory. A resource can have 75,000, for which the API server takes minutes.
 const entries = 20_100
 
 // Five agents with the memory that the chart gives them go on cleaning, and none ends, while others do their worst: who
@@ -96,11 +96,6 @@ objects:
 	for _, peer := range peers {
 		attackers.Go(func() { flood(ctx, peer) })
 	}
-	var keys strings.Builder
-	for i := range entries {
-		fmt.Fprintf(&keys, "n%d: 1, ", i)
-	}
-	widget("huge", keys.String())
 	for i := range 20 {
 		server.Apply(t, namespace, fmt.Sprintf(`apiVersion: v1
 kind: Pod
@@ -112,6 +107,13 @@ spec: {nodeName: %s, terminationGracePeriodSeconds: 31536000, containers: [{name
 		server.Apply(t, namespace, fmt.Sprintf("apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: gone-%d, "+
 			"ownerReferences: [{apiVersion: v1, kind: Pod, name: ../secrets/x, uid: u}]}\n", i))
 	}
+	// This comes last, because sweeping it slows down the API server.
+	var keys strings.Builder
+	for i := range entries {
+		fmt.Fprintf(&keys, "n%d: 1, ", i)
+	}
+	widget("huge", keys.String())
+	defer server.Delete(t, crd.GVR(), namespace, "huge") // later tests scan the shared server
 
 	for round := range 2 {
 		gone := fmt.Sprintf("gone-%d", round)

@@ -15,7 +15,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/deploy"
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
@@ -33,7 +33,7 @@ func installCRD(t *testing.T) *apiserver.Server {
 	server.Install(t, definition)
 	server.Apply(t, "", report)
 	t.Cleanup(func() {
-		if err := server.Dynamic().Resource(status.SweepReports).Delete(context.Background(), "unstale", metav1.DeleteOptions{}); err != nil {
+		if err := server.Dynamic().Resource(v1alpha1.SweepReports).Delete(context.Background(), "unstale", metav1.DeleteOptions{}); err != nil {
 			t.Error(err)
 		}
 	})
@@ -48,14 +48,16 @@ func TestCRDKeepsAndRefuses(t *testing.T) {
 		"mode": "Enforce", "stale": many, "removed": many, "problems": many,
 		"nodes": map[string]any{"node-1": map[string]any{"generation": many, "config": "0123456789ab",
 			"applied": true}},
-		"targets": map[string]any{"nri": map[string]any{
-			"mode": "Report", "state": "OK", "owner": "", "entries": many, "stale": many, "staleNames": []any{"a"},
-			"removed": many, "message": "",
+		"targets": []any{map[string]any{
+			"name": "nri", "mode": "Report", "state": "OK", "entries": many, "stale": many, "removed": many, "message": "",
 			"lastRemoval": "2026-07-01T12:00:00Z", "lastSweep": "2026-07-01T12:00:00Z",
+			"owners": []any{map[string]any{"name": "node-1", "resources": many, "staleNames": []any{"a"}}},
 		}},
-		"recovery": map[string]any{"highWaterMark": many, "lastDeletion": "2026-07-01T12:00:00Z"},
+		"lastHeartbeatTime": "2026-07-01T12:00:00Z", "reporter": "node-1",
+		"pendingNodes": []any{map[string]any{"name": "a", "known": true, "holdStartTime": "2026-07-01T12:00:00Z"}},
+		"recovery":     map[string]any{"highWaterMark": many, "lastDeletion": "2026-07-01T12:00:00.000000Z"},
 	}
-	set := server.SetStatus(t, status.SweepReports, "", "unstale", full)
+	set := server.SetStatus(t, v1alpha1.SweepReports, "", "unstale", full)
 	if got, want := asYAML(t, set.Object["status"]), asYAML(t, full); got != want {
 		t.Errorf("the status is not kept as it is written:\n%s\nwritten:\n%s", got, want)
 	}
@@ -63,12 +65,12 @@ func TestCRDKeepsAndRefuses(t *testing.T) {
 	for name, bad := range map[string]map[string]any{
 		"a generation that is no number": {"nodes": map[string]any{"node-1": map[string]any{"generation": "one"}}},
 		"a sweep at a time that is none": {
-			"targets": map[string]any{"nri": map[string]any{"lastSweep": "yesterday"}}},
+			"targets": []any{map[string]any{"name": "nri", "lastSweep": "yesterday"}}},
 		"a deletion at a time that is none": {"recovery": map[string]any{"lastDeletion": "yesterday"}},
 	} {
-		object := server.Get(t, status.SweepReports, "", "unstale")
+		object := server.Get(t, v1alpha1.SweepReports, "", "unstale")
 		object.Object["status"] = bad
-		_, err := server.Dynamic().Resource(status.SweepReports).UpdateStatus(t.Context(), object,
+		_, err := server.Dynamic().Resource(v1alpha1.SweepReports).UpdateStatus(t.Context(), object,
 			metav1.UpdateOptions{})
 		if !apierrors.IsInvalid(err) {
 			t.Errorf("%s is taken: %v", name, err)
@@ -82,10 +84,10 @@ func TestCRDKeepsNodesOutOfManagedFields(t *testing.T) {
 	// The server keeps managedFields only for objects whose creator set a field. kubectl apply does: it adds an
 	// annotation.
 	server.Apply(t, "", deploy.SweepReport+"  annotations: {applied: by-a-person}\n")
-	server.SetStatus(t, status.SweepReports, "", "unstale", map[string]any{
+	server.SetStatus(t, v1alpha1.SweepReports, "", "unstale", map[string]any{
 		"nodes": map[string]any{"node-1": map[string]any{"applied": true}},
 	})
-	written, err := server.Dynamic().Resource(status.SweepReports).Get(t.Context(), "unstale", metav1.GetOptions{})
+	written, err := server.Dynamic().Resource(v1alpha1.SweepReports).Get(t.Context(), "unstale", metav1.GetOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -98,7 +100,7 @@ func TestCRDKeepsNodesOutOfManagedFields(t *testing.T) {
 // kubectl get answers whether there is anything to do.
 func TestCRDShowsTheSums(t *testing.T) {
 	server := installCRD(t)
-	server.SetStatus(t, status.SweepReports, "", "unstale", map[string]any{"mode": "Report", "stale": int64(3),
+	server.SetStatus(t, v1alpha1.SweepReports, "", "unstale", map[string]any{"mode": "Report", "stale": int64(3),
 		"removed": int64(4), "problems": int64(0)})
 	client, err := rest.HTTPClientFor(server.Config())
 	if err != nil {
@@ -123,10 +125,10 @@ func TestCRDShowsTheSums(t *testing.T) {
 	for _, column := range table.ColumnDefinitions {
 		names = append(names, column.Name)
 	}
-	if !slices.Equal(names, []string{"Name", "Mode", "Stale", "Removed", "Problems", "Age"}) || len(table.Rows) != 1 {
+	if !slices.Equal(names, []string{"Name", "Ready", "Mode", "Stale", "Removed", "Problems", "Heartbeat", "Age"}) || len(table.Rows) != 1 {
 		t.Fatalf("columns %v, %d rows", names, len(table.Rows))
 	}
-	if got, want := fmt.Sprint(table.Rows[0].Cells[1:5]), "[Report 3 4 0]"; got != want {
+	if got, want := fmt.Sprint(table.Rows[0].Cells[2:6]), "[Report 3 4 0]"; got != want {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }

@@ -3,7 +3,7 @@ package main
 import "testing"
 
 func TestExplain(t *testing.T) {
-	runProgram(t, "explain", "NodeGone").want(t, exitDone, "Entries and objects, Remove:", "its Node is gone",
+	runProgram(t, "explain", "NodeGone").want(t, exitDone, "Entries and objects, Remove:", "the Node was deleted",
 		"What to do: nothing; the log has")
 	runProgram(t, "explain", "toomanystale").want(t, exitDone, "TooManyStale\n", "States of targets:")
 	runProgram(t, "explain").want(t, exitDone, "Nodes:", "UnknownTooLong", "NotInstalled")

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
 func newInit() *cobra.Command {
@@ -25,9 +25,9 @@ It reads only. Exit status: 0; 1 if no place was found; 2 if the cluster has no 
 			if err != nil {
 				return err
 			}
-			served, _, err := client.Served(cmd.Context())
+			served, _, err := client.PreferredResources(cmd.Context())
 			if err != nil {
-				return failure(fmt.Errorf("read what the API server has: %w", kubeapi.Explain(err)))
+				return failure(fmt.Errorf("read what the API server has: %w", kube.Explain(err)))
 			}
 			resource, err := resourceNamed(args[0], served)
 			if err != nil {

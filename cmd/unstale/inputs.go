@@ -12,8 +12,10 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/sweep"
 )
 
 // inputs are the flags of the commands that look at a cluster.
@@ -53,12 +55,12 @@ func (in *inputs) clusterFlags() (flags string) {
 }
 
 // client prepares requests to the API server. It sends none.
-func (in *inputs) client() (*kubeapi.Client, error) {
+func (in *inputs) client() (*kube.Client, error) {
 	rest, err := in.restConfig()
 	if err != nil {
 		return nil, err
 	}
-	client, err := kubeapi.NewClient(rest, userAgent())
+	client, err := kube.NewClient(rest, userAgent())
 	if err != nil {
 		return nil, usageError(err)
 	}
@@ -83,14 +85,17 @@ func (in *inputs) restConfig() (*rest.Config, error) {
 
 // A cluster is what the commands that look at one work with.
 type cluster struct {
-	sweepers []*status.Sweeper
-	client   *kubeapi.Client
-	nodes    *status.Nodes
-	recovery *noderecovery.Recovery // nil: Nodes are left alone
-	log      *zap.Logger
+	targets     []status.Target
+	reconcilers []*sweep.Reconciler // one for each target
+	client      *kube.Client
+	tracker     *liveness.Tracker // empty until it is loaded or started
+	agents      *agentSource
+	undo        status.UndoLog
+	recovery    *noderecovery.Recovery // nil: Nodes are left alone
+	log         *zap.Logger
 }
 
-// open prepares one sweeper for each target that the words choose. Entries that were only discovered may be looked at,
+// open prepares one reconciler for each target that the words choose. Entries that were only discovered may be looked at,
 // and not removed.
 func (in *inputs) open(cmd *cobra.Command, words []string, discover bool) (*cluster, error) {
 	logged := &checkedWriter{w: cmd.ErrOrStderr()}
@@ -115,18 +120,32 @@ func (in *inputs) open(cmd *cobra.Command, words []string, discover bool) (*clus
 	}
 	// Who runs plan or sweep asks for removals. What the file says counts all the same.
 	configuration.Mode = cmp.Or(configuration.Mode, status.Enforce)
-	c := &cluster{log: log, client: client, nodes: status.NewNodes(client)}
-	for _, target := range configuration.StatusTargets() {
-		target.Trusted = target.Trusted || in.trusted
-		target.MaxStale = 0 // somebody looks at it
-		sweeper := status.NewSweeper(target, client, c.nodes, log)
-		sweeper.Recorded = logged.recorder(log)
-		c.sweepers = append(c.sweepers, sweeper)
+	c := &cluster{log: log, client: client, targets: configuration.StatusTargets()}
+	c.undo = status.UndoLog{Logger: log, Recorder: logged.recorder(log)}
+	c.tracker = liveness.NewTracker(client, nil, c.targets...)
+	c.agents = &agentSource{client: client, tracker: c.tracker, log: log, reportName: configuration.Report.Name}
+	if err := c.createReconcilers(in.trusted); err != nil {
+		return nil, err
 	}
 	if configuration.NodeRecovery != nil {
 		c.recovery = noderecovery.New(configuration.RecoveryOptions(userAgent()), client, log)
 	}
 	return c, nil
+}
+
+// createReconcilers replaces c.reconcilers. If trusted is true, it overrides the targets' own setting.
+func (c *cluster) createReconcilers(trusted bool) error {
+	c.reconcilers = nil
+	for _, target := range c.targets {
+		target.Trusted = target.Trusted || trusted
+		target.MaxStale = 100 // no hold, because the user reviews the plan
+		reconciler, err := sweep.NewReconciler(c.client, c.tracker, target, sweep.Options{Undo: c.undo, AllFindings: true})
+		if err != nil {
+			return usageError(err)
+		}
+		c.reconcilers = append(c.reconcilers, reconciler)
+	}
+	return nil
 }
 
 // checkOutput is for the flag -o.

@@ -131,10 +131,11 @@ func (c *cast) write(options ...string) string {
 	return writeFile(c.T, fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 %s
+report: {name: %[2]s}
 entries:
 - name: nri
   resource: {group: config.nri, version: v1alpha1, resource: topologyawarepolicies}
-  namespace: %s
+  namespace: %[2]s
   names: [default]
   paths: [{path: status.nodes}]
   trusted: true
@@ -261,7 +262,7 @@ func TestSweepThatCannotLog(t *testing.T) {
 		if left := c.left(); left != "gone-a gone-b gone-c n0 n1" {
 			t.Errorf("%s: left %s", format, left)
 		}
-		if !strings.Contains(stdout.String(), "the log with what puts it back cannot be written") {
+		if !strings.Contains(stdout.String(), "the undo log cannot be written") {
 			t.Errorf("%s: it says %s", format, stdout.String())
 		}
 	}
@@ -404,7 +405,7 @@ func TestSweepOfSeveralTargets(t *testing.T) {
 	if left := c.left(); left != "n0 n1" {
 		t.Errorf("left %s", left)
 	}
-	c.proxy.SetFault(apiserver.On("LIST widgets.nowhere.example.com",
+	c.proxy.SetFault(apiserver.On("GET /apis/nowhere.example.com/v1",
 		apiserver.Refuse(500, metav1.StatusReasonInternalError, "down")))
 	c.run("plan").want(t, exitFailed, "not-there: Unavailable", "nri: OK", "not all was done: not-there is Unavailable")
 }
@@ -414,8 +415,8 @@ func TestNodesCannotBeListed(t *testing.T) {
 	c.proxy.SetFault(apiserver.On("LIST nodes", apiserver.Refuse(403, metav1.StatusReasonForbidden,
 		`nodes is forbidden: User "jane" cannot list resource "nodes" in API group "" at the cluster scope`)))
 	c.run("plan").want(t, exitFailed, "nri: Forbidden",
-		`{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list"]} in a ClusterRole`)
-	c.run("sweep").want(t, exitFailed, "nri: Forbidden")
+		`{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list", "watch"]} in a ClusterRole`)
+	c.run("sweep").want(t, exitFailed, "cannot sweep nri", "lacks this rule")
 	if left := c.left(); left != "gone-a gone-b gone-c n0 n1" {
 		t.Errorf("left %s", left)
 	}

@@ -22,6 +22,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 func newPlan() *cobra.Command {
@@ -52,11 +53,13 @@ Exit status: 0, or 1 if a target could not be looked at in full; with --exit-cod
 			if err != nil {
 				return err
 			}
+			c.tracker.Load(cmd.Context())
+			c.agents.refresh(cmd.Context())
 			err = out.show(cmd, "Plan", c.plan(cmd.Context()))
 			said := map[string]bool{}
-			for _, sweeper := range c.sweepers {
-				resource := sweeper.Target().Resource.GroupResource().String()
-				if in.config != "" || presetOf(sweeper.Target().Name) != "" || said[resource] {
+			for _, reconciler := range c.reconcilers {
+				resource := reconciler.Target().Resource.GroupResource().String()
+				if in.config != "" || presetOf(reconciler.Target().Name) != "" || said[resource] {
 					continue
 				}
 				said[resource] = true
@@ -74,17 +77,14 @@ Exit status: 0, or 1 if a target could not be looked at in full; with --exit-cod
 	return cmd
 }
 
+// plan evaluates all targets. The caller must have populated c.tracker and refreshed c.agents.
 func (c *cluster) plan(ctx context.Context) []status.TargetReport {
-	// One list of the Nodes serves for all targets: nothing is removed by it.
-	begun := time.Now()
-	c.nodes.Now = func() time.Time { return begun }
-	defer func() { c.nodes.Now = time.Now }()
 	reports := []status.TargetReport{}
 	p := newProgress(os.Stderr)
 	defer p.done()
-	for i, sweeper := range c.sweepers {
-		p.at(i, len(c.sweepers), sweeper.Target().Name)
-		reports = append(reports, sweeper.Plan(ctx))
+	for i, reconciler := range c.reconcilers {
+		p.at(i, len(c.reconcilers), reconciler.Target().Name)
+		reports = append(reports, reconciler.Plan(ctx))
 	}
 	if c.recovery != nil {
 		reports = append(reports, c.recovery.Plan(ctx))
@@ -222,7 +222,7 @@ func groupsOf(t *status.TargetReport, all bool) []group {
 	var groups []group
 	for _, r := range t.Resources {
 		for _, f := range r.Findings {
-			if !all && (server.Quiet(&f) || f.Key == "" && f.Reason == status.NoNodeName) {
+			if !all && (server.Quiet(&f) || f.Key == "" && f.Reason == verdict.NoNodeName) {
 				continue
 			}
 			kind := cmp.Or(r.Type.Kind, t.Target)
@@ -290,7 +290,7 @@ func printNames(w io.Writer, reports []status.TargetReport) error {
 	names := map[string]bool{}
 	for i := range reports {
 		for f := range reports[i].Findings() {
-			if f.Removed || f.Verdict == status.Remove {
+			if f.Removed || f.Verdict == verdict.Remove {
 				names[f.Key] = true
 			}
 		}
@@ -304,7 +304,7 @@ func printNames(w io.Writer, reports []status.TargetReport) error {
 }
 
 // verdict is the finding's verdict, and whether it was carried out.
-func verdictText(f status.Finding) string {
+func verdictText(f verdict.Finding) string {
 	if f.Removed {
 		return "Removed"
 	}
@@ -312,7 +312,7 @@ func verdictText(f status.Finding) string {
 }
 
 // messageOf is the finding's message, and when what it waits for is over.
-func messageOf(f status.Finding) string {
+func messageOf(f verdict.Finding) string {
 	text := document.Printable(f.Message)
 	if f.NotBefore.IsZero() {
 		return text
@@ -382,13 +382,13 @@ func plural(n int, one, many string) string {
 func removable(reports []status.TargetReport) (n int) {
 	for i := range reports {
 		if reports[i].Mode != status.Report {
-			n += reports[i].Count(status.Remove)
+			n += reports[i].Count(verdict.Remove)
 		}
 	}
 	return n
 }
 
-func count(reports []status.TargetReport, v status.Verdict) int {
+func count(reports []status.TargetReport, v verdict.Verdict) int {
 	n := 0
 	for i := range reports {
 		n += reports[i].Count(v)
@@ -401,8 +401,8 @@ func failedIn(reports []status.TargetReport) error {
 	var failed []string
 	for _, t := range reports {
 		unconfirmed := slices.ContainsFunc(t.Resources, func(r status.ResourceReport) bool {
-			return slices.ContainsFunc(r.Findings, func(f status.Finding) bool {
-				return f.Reason == status.Unconfirmed
+			return slices.ContainsFunc(r.Findings, func(f verdict.Finding) bool {
+				return f.Reason == verdict.Unconfirmed
 			})
 		})
 		switch {

@@ -19,7 +19,8 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/kube"
 )
 
 func newPresets() *cobra.Command {
@@ -97,13 +98,14 @@ func printRBAC(w io.Writer, preset config.Preset) error {
 		return err
 	}
 	c.Mode = status.Enforce // the rights to remove, too
-	var rules []kubeapi.Rule
+	var rules []kube.Rule
 	if targets := c.StatusTargets(); len(targets) > 0 {
-		rules = status.NodeRules()
+		// The CLI finds running agents in the SweepReport.
+		rules = append(status.NodeRules(), kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get"))
 		for _, target := range targets {
 			rules = append(rules, status.Rules(&target)...)
 			if r := target.Resource; target.Objects != nil && target.Mode == status.Enforce { // sweep saves them first
-				rules = append(rules, kubeapi.Allow(target.Namespace, r.Group, r.Resource, "get"))
+				rules = append(rules, kube.Allow(target.Namespace, r.Group, r.Resource, "get"))
 			}
 		}
 	}
@@ -156,7 +158,7 @@ func printReadRole(w io.Writer) error {
 		return err
 	}
 	c.Mode = status.Report
-	resources := map[string][]string{"": {"nodes", "pods"}} // by API group
+	resources := map[string][]string{"": {"nodes", "pods"}, v1alpha1.SweepReports.Group: {v1alpha1.SweepReports.Resource}} // by API group
 	for _, t := range c.StatusTargets() {
 		for _, rule := range status.Rules(&t) {
 			group := rule.APIGroups[0]

@@ -12,6 +12,7 @@ import (
 	"net/http"
 	"net/url"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"text/tabwriter"
@@ -221,15 +222,15 @@ func (o *overview) print(w io.Writer) error {
 
 // gossip is one line about the agents.
 func (o *overview) gossip() string {
-	live, departed, unable := 0, 0, 0
+	live, departed, ineligible := 0, 0, 0
 	keySets := map[string]bool{}
 	for _, m := range o.Members {
 		switch {
 		case m.State != server.MemberLives:
 			departed++
 			continue
-		case !m.APIReachable:
-			unable++
+		case !m.Eligible:
+			ineligible++
 		}
 		live++
 		keySets[m.KeySet] = true
@@ -238,7 +239,7 @@ func (o *overview) gossip() string {
 	for _, part := range []struct {
 		n    int
 		what string
-	}{{unable, "without the API server"}, {departed, "gone within a day"}} {
+	}{{ineligible, "ineligible"}, {departed, "gone within a day"}} {
 		if part.n > 0 {
 			text += fmt.Sprintf(", %d %s", part.n, part.what)
 		}
@@ -252,7 +253,7 @@ func (o *overview) gossip() string {
 func (o *overview) printTargets(w io.Writer) {
 	for i, t := range o.Targets {
 		if i == 0 {
-			fmt.Fprintln(w, "\nTARGET\tOF\tOWNER\tSTATE\tKEYS\tCANDIDATES\tLAST LOOK\tMESSAGE")
+			fmt.Fprintln(w, "\nTARGET\tOF\tOWNERS\tSTATE\tKEYS\tCANDIDATES\tLAST LOOK\tMESSAGE")
 		}
 		keys, candidates, last := "-", "-", "-"
 		if t.State != "" {
@@ -261,7 +262,7 @@ func (o *overview) printTargets(w io.Writer) {
 		if !t.LastSweep.IsZero() {
 			last = o.ago(t.LastSweep)
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Target, orDash(t.Key), orDash(t.Owner), orDash(t.State),
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Target, orDash(t.Key), orDash(strings.Join(t.Owners, ",")), orDash(t.State),
 			keys, candidates, last, t.Message)
 	}
 }
@@ -276,7 +277,8 @@ func (o *overview) printFindings(w io.Writer) (rows int) {
 		for _, name := range t.Stale {
 			if o.key == "" || o.key == name {
 				head()
-				fmt.Fprintf(w, "%s\t-\t%s\tstale\t-\t-\tthe agent of %s knows more\n", t.Target, shown(name), t.Owner)
+				fmt.Fprintf(w, "%s\t-\t%s\tstale\t-\t-\tthe agent of %s knows more\n", t.Target, shown(name),
+					strings.Join(slices.DeleteFunc(slices.Clone(t.Owners), func(owner string) bool { return owner == o.Node }), " or "))
 			}
 		}
 		for _, r := range t.Resources {

@@ -16,6 +16,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
@@ -56,7 +57,7 @@ func TestStatusOfAKey(t *testing.T) {
 	}))
 	defer server.Close()
 	runProgram(t, "status", "--addr", server.URL, "--key", "n7 & n8").want(t, exitDone, "a candidate for 20s of 1m0s",
-		"n2 owns it, and its agent knows more", "10.0.0.1 ")
+		"the agents on n2", "10.0.0.1 ")
 	server.Close() // and with it those who wrote queries
 	want := map[string]string{"/debug/status": "", "/debug/members": "", "/debug/targets": "n7 & n8",
 		"/debug/lost-addresses": "n7 & n8"}
@@ -112,20 +113,31 @@ func TestStatusOfARealAgent(t *testing.T) {
 func TestStatusOfTheCluster(t *testing.T) {
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 	swept := metav1.NewTime(now.Add(-time.Minute))
-	report := &status.ReportStatus{Mode: status.Enforce, Stale: 3, Removed: 12, Problems: 2,
-		Nodes: map[string]status.NodeConfig{"n1": {Config: "a", Applied: true}, "n2": {Config: "b"},
+	report := &v1alpha1.SweepReportStatus{Mode: status.Enforce, Stale: 3, Removed: 12, Problems: 2,
+		Nodes: map[string]v1alpha1.AgentStatus{"n1": {Config: "a", Applied: true}, "n2": {Config: "b"},
 			"n3": {Config: "a", Applied: true}},
-		Targets: map[string]status.TargetStatus{
-			"clean": {State: status.OK, Entries: 5, LastSweep: swept},
-			"full":  {State: status.OK, Entries: 9, Stale: 3, Removed: 12, LastSweep: swept},
-			"gone":  {State: status.NotInstalled, LastSweep: swept},
-			"wrong": {State: status.Forbidden, Message: "not allowed to list widgets", LastSweep: swept},
+		LastHeartbeatTime: swept,
+		Conditions: []metav1.Condition{
+			{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, Reason: v1alpha1.ReasonTargetFailed, Message: "wrong is Forbidden"},
+			{Type: v1alpha1.ConditionDegraded, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonTargetFailed, Message: "wrong is Forbidden"},
+		},
+		Targets: []v1alpha1.TargetStatus{
+			{Name: "clean", SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 5, LastSweep: swept}},
+			{Name: "full", Removed: 12, SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 9, Stale: 3, LastSweep: swept}},
+			{Name: "gone", SweepSummary: v1alpha1.SweepSummary{State: status.NotInstalled, LastSweep: swept}},
+			{Name: "new", SweepSummary: v1alpha1.SweepSummary{State: v1alpha1.Pending}},
+			{Name: "wrong", SweepSummary: v1alpha1.SweepSummary{State: status.Forbidden, Message: "not allowed to list widgets", LastSweep: swept}},
 		}}
 	var text strings.Builder
 	if err := printReport(&text, report, now); err != nil {
 		t.Fatal(err)
 	}
 	golden(t, "status-cluster.txt", text.String())
+	text.Reset()
+	if err := printReport(&text, report, now.Add(time.Hour)); err != nil {
+		t.Fatal(err)
+	}
+	golden(t, "status-cluster-stale.txt", text.String())
 	runProgram(t, "status").want(t, exitUsage, "find the API server")
 	// Other tests install the SweepReport on the shared server, so simulate a missing CRD.
 	proxy := apiserver.Shared(t).Proxy(t)

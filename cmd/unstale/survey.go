@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -15,12 +14,16 @@ import (
 	"unicode/utf8"
 
 	"github.com/spf13/cobra"
-	"go.uber.org/zap"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/scan"
+	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // A survey is what unstale says of a cluster when it is asked for nothing in particular.
@@ -33,6 +36,7 @@ type survey struct {
 	unknown    map[string]int      // entries of which nobody knows whether their names were nodes', by preset
 	notChecked map[string][]string // kinds and API groups, by the reason
 	gone       map[string]bool     // names without a Node that have entries
+	tracker    *liveness.Tracker
 }
 
 // A leftover is one line of a survey: what deleted nodes have left in a resource.
@@ -40,7 +44,7 @@ type leftover struct {
 	stale, of int
 	where     string
 	preset    string // empty: discovered
-	resource  kubeapi.Served
+	resource  kube.APIResource
 	existing  int // distinct names that are existing Nodes, where it was discovered
 	names     int // distinct names
 }
@@ -59,20 +63,20 @@ func (in *inputs) runSurvey(cmd *cobra.Command) error {
 }
 
 // survey looks at everything, and changes nothing.
-func (in *inputs) survey(ctx context.Context, client *kubeapi.Client, p *progress) (*survey, error) {
+func (in *inputs) survey(ctx context.Context, client *kube.Client, p *progress) (*survey, error) {
 	begun := time.Now()
 	s := &survey{cluster: in.contextName(), gone: map[string]bool{}, notChecked: map[string][]string{},
 		unknown: map[string]int{}}
-	served, down, err := client.Served(ctx)
+	served, down, err := client.PreferredResources(ctx)
 	if err != nil {
-		return nil, kubeapi.Explain(err)
+		return nil, kube.Explain(err)
 	}
 	for _, group := range slices.Sorted(maps.Keys(down)) {
 		s.skip(group, down[group])
 	}
 	nodes, err := scan.ReadNodes(ctx, client)
 	if err != nil {
-		return nil, fmt.Errorf("read the Nodes: %w", kubeapi.Explain(err))
+		return nil, fmt.Errorf("read the Nodes: %w", kube.Explain(err))
 	}
 	s.nodes = len(nodes)
 	presets, err := ofAllPresets(served, nil)
@@ -81,20 +85,25 @@ func (in *inputs) survey(ctx context.Context, client *kubeapi.Client, p *progres
 	}
 	presets.Mode = status.Enforce
 	targets := presets.StatusTargets()
-	evidence := status.NewNodes(client)
-	evidence.Now = func() time.Time { return begun } // one list serves for all: nothing is removed by it
+	if s.tracker, err = loadTracker(ctx, client, targets...); err != nil {
+		return nil, err
+	}
 	defer p.done()
 	for i, resource := range served {
 		p.at(i, len(served), resource.String())
 		looked := false
 		for j := range targets {
 			if t := &targets[j]; t.Resource.Group == resource.Group && t.Resource.Resource == resource.Resource {
-				s.add(ctx, status.NewSweeper(*t, client, evidence, zap.NewNop()), resource, nodes)
+				reconciler, err := sweep.NewReconciler(client, s.tracker, *t, sweep.Options{AllFindings: true})
+				if err != nil {
+					return nil, err
+				}
+				s.add(ctx, reconciler, resource, nodes)
 				looked = true
 			}
 		}
 		// Where each node has an object that a preset describes, these can be many and large, and say no more.
-		if resource.IsCustom() && resource.Group != status.SweepReports.Group &&
+		if resource.IsCustom() && resource.Group != v1alpha1.SweepReports.Group &&
 			!described(targets, resource, &scan.Place{}) {
 			s.discover(ctx, client, nodes, resource, targets)
 			looked = true
@@ -117,8 +126,8 @@ func (in *inputs) survey(ctx context.Context, client *kubeapi.Client, p *progres
 }
 
 // add looks at a preset's target. It adds a line if something is stale, and notes what could not be read.
-func (s *survey) add(ctx context.Context, sweeper *status.Sweeper, resource kubeapi.Served, nodes scan.Nodes) {
-	report, target := sweeper.Plan(ctx), sweeper.Target()
+func (s *survey) add(ctx context.Context, reconciler *sweep.Reconciler, resource kube.APIResource, nodes scan.Nodes) {
+	report, target := reconciler.Plan(ctx), reconciler.Target()
 	if report.State.Failed() {
 		why := errors.New(report.Message)
 		if report.State == status.Forbidden {
@@ -132,10 +141,10 @@ func (s *survey) add(ctx context.Context, sweeper *status.Sweeper, resource kube
 		stale := 0
 		for _, f := range r.Findings {
 			line.of++
-			if f.Reason == status.UnknownName {
+			if f.Reason == verdict.UnknownName {
 				s.unknown[line.preset]++
 			}
-			if f.Verdict == status.Keep {
+			if f.Verdict == verdict.Keep {
 				continue
 			}
 			stale++
@@ -172,8 +181,7 @@ const maxSkipped = 8
 
 // skip takes in that something could not be looked at.
 func (s *survey) skip(what string, why error) {
-	var failure *kubeapi.Error
-	if errors.As(why, &failure) && failure.Code == http.StatusForbidden {
+	if apierrors.IsForbidden(why) {
 		why = errForbidden
 	}
 	if text := why.Error(); !slices.Contains(s.notChecked[text], what) {
@@ -182,7 +190,7 @@ func (s *survey) skip(what string, why error) {
 }
 
 // discover looks for entries of nodes that no preset describes.
-func (s *survey) discover(ctx context.Context, client *kubeapi.Client, nodes scan.Nodes, resource kubeapi.Served,
+func (s *survey) discover(ctx context.Context, client *kube.Client, nodes scan.Nodes, resource kube.APIResource,
 	targets []status.Target) {
 	places, whole, err := scan.Find(ctx, client, nodes, resource)
 	if err != nil {
@@ -193,6 +201,7 @@ func (s *survey) discover(ctx context.Context, client *kubeapi.Client, nodes sca
 		s.skip(resource.Kind, errors.New("there are too many to read them all"))
 	}
 	for _, p := range places {
+		p.ExcludeAliases(s.tracker.Source(nil))
 		if len(p.Stale) == 0 || described(targets, resource, &p) {
 			continue
 		}
@@ -206,7 +215,7 @@ func (s *survey) discover(ctx context.Context, client *kubeapi.Client, nodes sca
 }
 
 // whereOf names a discovered place.
-func whereOf(resource kubeapi.Served, p *scan.Place) string {
+func whereOf(resource kube.APIResource, p *scan.Place) string {
 	switch {
 	case p.Path == "":
 		return resource.Kind + " objects"

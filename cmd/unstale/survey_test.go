@@ -10,7 +10,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/apiserver"
 	leftovers "github.com/unstale/unstale/test/presets"
 )
@@ -117,7 +117,7 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: %[1]s}]
 	run("plan").want(t, exitDone,
 		"nri-topology-aware: OK: 10 entries in 1 resource; Keep NodeExists 8, Remove NodeGone 2")
 	run("plan", "volumeset").want(t, exitDone, "VolumeSet default/main, status.placements\n  Keep UnknownName: ",
-		"or add --trusted to the command\n    "+gone[0]+"\n", "unstale init volumesets.acme.io > FILE")
+		"or pass --trusted\n    "+gone[0]+"\n", "unstale init volumesets.acme.io > FILE")
 	run("plan", "backups").want(t, exitFailed, "no backups have entries of nodes")
 	run("plan", "nfd", "nfd").want(t, exitDone, "nfd-features: OK")
 	run("plan", "nodes").want(t, exitUsage, "needs --config")
@@ -150,7 +150,7 @@ subjects: [{apiGroup: rbac.authorization.k8s.io, kind: User, name: %[1]s}]
 // It fits into 80 columns with the longest names, and shows more of them where there is room.
 func TestSurveyInColumns(t *testing.T) {
 	long := func(of string) string { return strings.Repeat(of, 63) }
-	resource := kubeapi.Served{Kind: "GPUPool", HasStatus: true,
+	resource := kube.APIResource{Kind: "GPUPool", HasStatus: true,
 		GroupVersionResource: schema.GroupVersionResource{Group: "acme.io", Version: "v1", Resource: "gpupools"}}
 	s := &survey{cluster: "prod-eu1", nodes: 212, checked: 31, took: 2 * time.Second,
 		gone: map[string]bool{"a": true, "b": true}, notChecked: map[string][]string{

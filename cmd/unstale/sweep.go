@@ -13,11 +13,13 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 func newSweep() *cobra.Command {
@@ -52,23 +54,26 @@ Exit status: 0, or 1 if a target could not be looked at or cleaned in full.`,
 			if err != nil {
 				return err
 			}
+			stop, err := c.startWatches(cmd.Context())
+			if err != nil {
+				return failure(err)
+			}
+			defer stop()
 			if !yes {
 				agreed, trusted, err := c.ask(cmd, &out)
 				if !agreed {
 					return err
 				}
-				if in.trusted = in.trusted || trusted; trusted {
-					if c, err = in.open(cmd, words, false); err != nil {
-						return err
-					}
-				}
+				in.trusted = in.trusted || trusted
 			}
 			saved, err := newUndoFile(undoName)
 			if err != nil {
 				return failure(err)
 			}
-			for _, sweeper := range c.sweepers {
-				sweeper.Save = saved.add
+			c.undo.Save = saved.add
+			if err := c.createReconcilers(in.trusted); err != nil {
+				_, closeErr := saved.close()
+				return errors.Join(err, closeErr)
 			}
 			reports, err := c.sweep(cmd.Context())
 			if wrote, closed := saved.close(); wrote {
@@ -134,6 +139,7 @@ func (c *cluster) ask(cmd *cobra.Command, out *outputs) (agreed, trusted bool, _
 		return false, false, usageError(errors.New("nobody can be asked here: see what would go with 'unstale plan', " +
 			"and add --yes to this command to remove it"))
 	}
+	c.agents.refresh(cmd.Context())
 	reports := c.plan(cmd.Context())
 	err := out.show(cmd, "Plan", reports)
 	answers := bufio.NewReader(input)
@@ -146,7 +152,7 @@ func (c *cluster) ask(cmd *cobra.Command, out *outputs) (agreed, trusted bool, _
 	unknown := 0
 	for i := range reports {
 		for f := range reports[i].Findings() {
-			if f.Reason == status.UnknownName && reports[i].Mode != status.Report {
+			if f.Reason == verdict.UnknownName && reports[i].Mode != status.Report {
 				unknown++
 			}
 		}
@@ -177,7 +183,7 @@ func countDown(ctx context.Context, until time.Time) {
 	defer fmt.Fprint(screen, "\r\x1b[K")
 	for left := time.Until(until); left > 0; left = time.Until(until) {
 		fmt.Fprintf(screen, "\r\x1b[Knothing is removed in the next %d s; Ctrl-C ends this", int(left.Seconds())+1)
-		if kubeapi.Sleep(ctx, min(left, time.Second)) != nil {
+		if kube.Sleep(ctx, min(left, time.Second)) != nil {
 			return
 		}
 	}
@@ -185,35 +191,38 @@ func countDown(ctx context.Context, until time.Time) {
 
 // sweep looks again and again until what is stale has been for a grace, and removes it then.
 func (c *cluster) sweep(ctx context.Context) ([]status.TargetReport, error) {
-	reports := make([]status.TargetReport, len(c.sweepers))
+	reports := make([]status.TargetReport, len(c.reconcilers))
+	next := make([]time.Time, len(c.reconcilers))
+	var targets, shown sync.WaitGroup
+	for i, reconciler := range c.reconcilers {
+		targets.Go(func() { next[i] = c.sweepWithRetries(ctx, reconciler, &reports[i]) })
+	}
+	targets.Wait()
 	var grace, first time.Duration // the longest and the shortest
 	stale, all := 0, 0
-	for i, sweeper := range c.sweepers {
-		sweeper.Progress = c.progress(sweeper.Target().Name)
-		reports[i] = sweeper.Sweep(ctx)
-		if !reports[i].NextCheck().IsZero() {
-			one := sweeper.Target().GracePeriod
+	for i, reconciler := range c.reconcilers {
+		if !next[i].IsZero() {
+			one := reconciler.Target().GracePeriod
 			if grace = max(grace, one); first == 0 || one < first {
 				first = one
 			}
-			stale += reports[i].Count(status.Wait)
-			all += reports[i].Count(status.Wait) + reports[i].Count(status.Keep)
+			stale += reports[i].Count(verdict.Wait)
+			all += reports[i].Count(verdict.Wait) + reports[i].Count(verdict.Keep)
 		}
 	}
 	if stale == 0 {
 		return reports, nil
 	}
-	wait := first.String()
+	period := first.String()
 	if grace > first {
-		wait += " to " + grace.String()
+		period += " to " + grace.String()
 	}
 	c.log.Info(fmt.Sprintf("%d of %s seem to be stale. Those that still are after %s go; Ctrl-C ends this.", stale,
-		plural(all, "entry", "entries"), wait))
-	var targets, shown sync.WaitGroup
+		plural(all, "entry", "entries"), period))
 	counting, stop := context.WithCancel(ctx)
 	shown.Go(func() { countDown(counting, time.Now().Add(first)) })
-	for i, sweeper := range c.sweepers { // at the same time, so that a large one keeps no other waiting
-		targets.Go(func() { reports[i] = cleanTarget(ctx, sweeper, reports[i]) })
+	for i, reconciler := range c.reconcilers { // at the same time, so that a large one keeps no other waiting
+		targets.Go(func() { next[i] = c.sweepUntilDone(ctx, reconciler, &reports[i], next[i]) })
 	}
 	targets.Wait()
 	stop()
@@ -226,30 +235,49 @@ func (c *cluster) sweep(ctx context.Context) ([]status.TargetReport, error) {
 		return reports, fmt.Errorf("stopped: %w; %s removed", context.Cause(ctx),
 			plural(removed, "entry was", "entries were"))
 	}
-	if slices.ContainsFunc(reports, func(t status.TargetReport) bool { return !t.NextCheck().IsZero() }) {
+	if slices.ContainsFunc(next, func(t time.Time) bool { return !t.IsZero() }) {
 		c.log.Warn("some entries changed meanwhile, or their Nodes came and went; run it again to remove what stays " +
 			"stale")
 	}
 	return reports, nil
 }
 
-// cleanTarget looks at one target until nothing of it waits. What changes meanwhile begins to wait anew; it is left for
-// another time.
-func cleanTarget(ctx context.Context, sweeper *status.Sweeper, report status.TargetReport) status.TargetReport {
-	patience := 2*sweeper.Target().GracePeriod + settleTime
-	end := time.Now().Add(patience)
-	for next := report.NextCheck(); !next.IsZero() && next.Before(end); next = report.NextCheck() {
-		if kubeapi.Sleep(ctx, time.Until(next)) != nil {
-			return report
+// sweepUntilDone sweeps a target, starting at next, until no entry is pending. It gives up after two grace periods
+// without a removal, and then returns a nonzero time.
+func (c *cluster) sweepUntilDone(ctx context.Context, r *sweep.Reconciler, report *status.TargetReport, next time.Time) time.Time {
+	timeout := 2*r.Target().GracePeriod + settleTime
+	deadline := time.Now().Add(timeout)
+	for !next.IsZero() && next.Before(deadline) && kube.Sleep(ctx, time.Until(next)) == nil {
+		before := report.Removed()
+		next = c.sweepWithRetries(ctx, r, report)
+		if removed := report.Removed(); removed > before {
+			deadline = time.Now().Add(timeout)
+			c.log.Info(fmt.Sprintf("%s: %s removed, %d to go", report.Target, plural(removed, "entry", "entries"), report.Count(verdict.Wait)))
 		}
-		earlier := report
-		report = sweeper.Sweep(ctx)
-		if report.Removed() > 0 { // the others have waited for that
-			end = time.Now().Add(patience)
-		}
-		addRemoved(&report, earlier)
 	}
-	return report
+	return next
+}
+
+// unavailableBackoff allows three retries within 3.5s, which outlasts the first backoff of a client-go Reflector.
+var unavailableBackoff = wait.Backoff{Duration: 500 * time.Millisecond, Factor: 2, Steps: 3}
+
+// sweepWithRetries sweeps a target and updates report, which accumulates the removals. It retries while the target is
+// Unavailable. It returns when to sweep again, or the zero time if no entry is pending.
+func (c *cluster) sweepWithRetries(ctx context.Context, r *sweep.Reconciler, report *status.TargetReport) time.Time {
+	backoff := unavailableBackoff
+	for {
+		c.agents.refresh(ctx)
+		result := r.Sweep(ctx)
+		addRemoved(&result.Report, *report)
+		*report = result.Report
+		// The reconciler also requeues to poll the owners of kept objects, which a single run does not wait for.
+		if result.RequeueAfter > 0 && report.Count(verdict.Wait) > 0 {
+			return time.Now().Add(result.RequeueAfter)
+		}
+		if report.State != status.Unavailable || backoff.Steps == 0 || kube.Sleep(ctx, backoff.Step()) != nil {
+			return time.Time{}
+		}
+	}
 }
 
 // addRemoved adds to a report what an earlier pass removed.
@@ -267,21 +295,10 @@ func addRemoved(report *status.TargetReport, earlier status.TargetReport) {
 		}
 		now := &report.Resources[at]
 		now.Entries, now.Removed = now.Entries+before.Removed, now.Removed+before.Removed
-		now.Findings = append(slices.DeleteFunc(before.Findings, func(f status.Finding) bool { return !f.Removed }),
+		now.Findings = append(slices.DeleteFunc(before.Findings, func(f verdict.Finding) bool { return !f.Removed }),
 			now.Findings...)
 	}
 }
 
 // settleTime is how much longer than two graces a sweep goes on, for what the API server's answers take.
 const settleTime = 10 * time.Second
-
-// progress logs how far a target is.
-func (c *cluster) progress(target string) func(types.NamespacedName, int, int) {
-	return func(resource types.NamespacedName, removed, left int) {
-		what := target
-		if resource.Name != "" { // objects are all one
-			what += " " + resource.String()
-		}
-		c.log.Info(fmt.Sprintf("%s: %s removed, %d to go", what, plural(removed, "entry", "entries"), left))
-	}
-}

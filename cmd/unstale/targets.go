@@ -13,7 +13,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/scan"
 )
 
@@ -38,13 +38,13 @@ func ofPresets(names []string) (*config.Config, error) {
 
 // ofAllPresets makes a configuration of all built-in presets whose resources the cluster has, or may have: of the API
 // groups that are down nobody knows.
-func ofAllPresets(served []kubeapi.Served, down map[string]error) (*config.Config, error) {
+func ofAllPresets(served []kube.APIResource, down map[string]error) (*config.Config, error) {
 	c, err := ofPresets(presetNames())
 	if err != nil {
 		return nil, err
 	}
 	missing := func(r config.Resource) bool {
-		return down[r.Group] == nil && !slices.ContainsFunc(served, func(s kubeapi.Served) bool {
+		return down[r.Group] == nil && !slices.ContainsFunc(served, func(s kube.APIResource) bool {
 			return s.Group == r.Group && s.Resource == r.Resource
 		})
 	}
@@ -69,7 +69,7 @@ func (in *inputs) configured(words []string) (*config.Config, error) {
 		known = append(known, target)
 		wanted := false
 		for _, word := range words {
-			if word == target || names(word, kubeapi.Served{GroupVersionResource: r.GroupVersionResource()}) {
+			if word == target || names(word, kube.APIResource{GroupVersionResource: r.GroupVersionResource()}) {
 				named[word], wanted = true, true
 			}
 		}
@@ -89,7 +89,7 @@ func (in *inputs) configured(words []string) (*config.Config, error) {
 
 // chosen returns a configuration for what the words name: presets, or resources that the cluster has. Without words it
 // is for all presets of resources that the cluster has.
-func chosen(ctx context.Context, client *kubeapi.Client, words []string, discover bool) (*config.Config, error) {
+func chosen(ctx context.Context, client *kube.Client, words []string, discover bool) (*config.Config, error) {
 	var presets, resources []string
 	for i, word := range words {
 		switch _, err := findPreset(word); {
@@ -104,9 +104,9 @@ func chosen(ctx context.Context, client *kubeapi.Client, words []string, discove
 	if err != nil || len(presets) > 0 && len(resources) == 0 {
 		return c, err
 	}
-	served, down, err := client.Served(ctx)
+	served, down, err := client.PreferredResources(ctx)
 	if err != nil {
-		return nil, failure(fmt.Errorf("read what the API server has: %w", kubeapi.Explain(err)))
+		return nil, failure(fmt.Errorf("read what the API server has: %w", kube.Explain(err)))
 	}
 	all, err := ofAllPresets(served, down)
 	if err != nil || len(words) == 0 {
@@ -150,7 +150,7 @@ func chosen(ctx context.Context, client *kubeapi.Client, words []string, discove
 
 // addTargets adds those targets of another configuration that are about the resource, and reports whether there are
 // any.
-func addTargets(to, from *config.Config, resource kubeapi.Served) (any bool) {
+func addTargets(to, from *config.Config, resource kube.APIResource) (any bool) {
 	about := func(r config.Resource) bool { return r.Group == resource.Group && r.Resource == resource.Resource }
 	for _, e := range from.Entries {
 		if about(e.Resource) {
@@ -183,13 +183,13 @@ func presetOf(target string) string {
 }
 
 // names reports whether a word means the resource, as kubectl takes it: gpupools, gpupool, GPUPool or gpupools.acme.io.
-func names(word string, r kubeapi.Served) bool {
+func names(word string, r kube.APIResource) bool {
 	word = strings.ToLower(word)
 	return word == r.Resource || word == r.Resource+"."+r.Group || r.Kind != "" && word == strings.ToLower(r.Kind)
 }
 
 // resourceNamed returns the resource that a word means.
-func resourceNamed(word string, served []kubeapi.Served) (kubeapi.Served, error) {
+func resourceNamed(word string, served []kube.APIResource) (kube.APIResource, error) {
 	for _, s := range served {
 		if names(word, s) {
 			return s, nil
@@ -200,7 +200,7 @@ func resourceNamed(word string, served []kubeapi.Served) (kubeapi.Served, error)
 		known = append(known, s.Resource)
 	}
 	known = append(known, presetNames()...)
-	return kubeapi.Served{}, usageError(fmt.Errorf("there is no preset %s, and the cluster has no such resource%s",
+	return kube.APIResource{}, usageError(fmt.Errorf("there is no preset %s, and the cluster has no such resource%s",
 		shown(word), didYouMean(word, known)))
 }
 
@@ -213,14 +213,21 @@ func didYouMean(word string, known []string) string {
 }
 
 // discovered returns a configuration for the places where a resource that no preset describes has entries of nodes.
-func discovered(ctx context.Context, client *kubeapi.Client, resource kubeapi.Served) (string, error) {
+func discovered(ctx context.Context, client *kube.Client, resource kube.APIResource) (string, error) {
 	nodes, err := scan.ReadNodes(ctx, client)
 	if err != nil {
-		return "", failure(fmt.Errorf("read the Nodes: %w", kubeapi.Explain(err)))
+		return "", failure(fmt.Errorf("read the Nodes: %w", kube.Explain(err)))
 	}
 	places, _, err := scan.Find(ctx, client, nodes, resource)
 	if err != nil {
-		return "", failure(fmt.Errorf("read the %s: %w", resource.Resource, kubeapi.Explain(err)))
+		return "", failure(fmt.Errorf("read the %s: %w", resource.Resource, kube.Explain(err)))
+	}
+	tracker, err := loadTracker(ctx, client)
+	if err != nil {
+		return "", failure(err)
+	}
+	for i := range places {
+		places[i].ExcludeAliases(tracker.Source(nil))
 	}
 	text := configurationFor(resource, places)
 	switch {
@@ -237,7 +244,7 @@ func discovered(ctx context.Context, client *kubeapi.Client, resource kubeapi.Se
 }
 
 // configurationFor writes a configuration that cleans these places; empty: none of them can be cleaned.
-func configurationFor(resource kubeapi.Served, places []scan.Place) string {
+func configurationFor(resource kube.APIResource, places []scan.Place) string {
 	var notes, entries, objects strings.Builder
 	target := func(name string) string {
 		return fmt.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n", name, resource.Group,
@@ -290,7 +297,7 @@ func configurationFor(resource kubeapi.Served, places []scan.Place) string {
 }
 
 // described reports whether any of the targets is about this place of a resource, or about its objects.
-func described(targets []status.Target, resource kubeapi.Served, place *scan.Place) bool {
+func described(targets []status.Target, resource kube.APIResource, place *scan.Place) bool {
 	return slices.ContainsFunc(targets, func(t status.Target) bool {
 		return t.Resource.GroupResource() == resource.GroupResource() && (t.Objects != nil ||
 			slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool { return p.Path.String() == place.Path }))
@@ -304,7 +311,7 @@ func (in *inputs) completeWords(cmd *cobra.Command, _ []string, _ string) ([]str
 		words = append(words, p.Name+"\t"+p.Summary)
 	}
 	if client, err := in.client(); err == nil {
-		served, _, _ := client.Served(cmd.Context()) // without an answer there are presets
+		served, _, _ := client.PreferredResources(cmd.Context()) // without an answer there are presets
 		for _, s := range served {
 			if s.IsCustom() {
 				words = append(words, s.String())

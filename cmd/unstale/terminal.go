@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // terminalOf returns the terminal that a reader or writer is; nil: it is something else.
@@ -39,8 +39,8 @@ func painterFor(w io.Writer) painter {
 
 // verdict colours a verdict: red goes, yellow waits, green stays.
 func (p painter) verdict(word string) string {
-	colour := map[string]int{string(status.Remove): 31, "Removed": 31, string(status.Wait): 33,
-		string(status.Keep): 32}[word]
+	colour := map[string]int{string(verdict.Remove): 31, "Removed": 31, string(verdict.Wait): 33,
+		string(verdict.Keep): 32}[word]
 	if !p || colour == 0 {
 		return word
 	}

@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/undo"
 )
 
@@ -44,7 +44,7 @@ Exit status: 0, or 1 if something could not be put back.`,
 			}
 			losses = slices.DeleteFunc(losses, func(l *undo.Loss) bool {
 				return node != "" && node != l.Node ||
-					resource != "" && !names(resource, kubeapi.Served{GroupVersionResource: l.Resource})
+					resource != "" && !names(resource, kube.APIResource{GroupVersionResource: l.Resource})
 			})
 			if len(losses) == 0 {
 				return usageError(fmt.Errorf(
@@ -71,7 +71,7 @@ Exit status: 0, or 1 if something could not be put back.`,
 					fmt.Fprintf(cmd.OutOrStdout(), "left alone: %s: %v\n", what, err)
 				default:
 					failures++
-					fmt.Fprintf(cmd.OutOrStdout(), "FAILED: %s: %v\n", what, kubeapi.Explain(err))
+					fmt.Fprintf(cmd.OutOrStdout(), "FAILED: %s: %v\n", what, kube.Explain(err))
 				}
 			}
 			fmt.Fprintf(cmd.OutOrStdout(), "%d put back, %d left alone, %d failed\n", back, alone, failures)

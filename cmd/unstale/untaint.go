@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
@@ -27,7 +27,7 @@ It needs get, list and patch on nodes. Exit status: 0, or 1 if a Node could not 
 			if err != nil {
 				return err
 			}
-			client, err := kubeapi.NewClient(rest, userAgent())
+			client, err := kube.NewClient(rest, userAgent())
 			if err != nil {
 				return usageError(err)
 			}

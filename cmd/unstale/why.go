@@ -13,8 +13,10 @@ import (
 
 	"github.com/unstale/unstale/docs"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/scan"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 func newWhy() *cobra.Command {
@@ -49,17 +51,15 @@ It reads only. Exit status: 0, or 1 if something could not be looked at.`,
 func (c *cluster) why(ctx context.Context, w io.Writer, node string) error {
 	nodes, err := scan.ReadNodes(ctx, c.client)
 	if err != nil {
-		return failure(fmt.Errorf("read the Nodes: %w", kubeapi.Explain(err)))
+		return failure(fmt.Errorf("read the Nodes: %w", kube.Explain(err)))
 	}
 	if made, exists := nodes[node]; exists {
 		fmt.Fprintf(w, "The Node %s exists since %s.\n\n", shown(node), made.UTC().Format("2006-01-02 15:04:05Z"))
 	} else {
 		fmt.Fprintf(w, "There is no Node %s.\n\n", shown(node))
 	}
-	agents, err := status.ReadReport(ctx, c.client, "unstale")
-	if err != nil { // there are none, or nobody may know
-		agents = &status.ReportStatus{}
-	}
+	c.tracker.Load(ctx)
+	agents := c.agents.refresh(ctx)
 	reports := c.plan(ctx)
 	named := 0
 	for i := range reports {
@@ -77,18 +77,18 @@ func (c *cluster) why(ctx context.Context, w io.Writer, node string) error {
 
 // whyTarget writes what a target has of the node, and what to do, also whether the cluster's agents do it. It returns
 // how many entries that are.
-func whyTarget(w io.Writer, t *status.TargetReport, node string, agents *status.ReportStatus) (named int) {
+func whyTarget(w io.Writer, t *status.TargetReport, node string, agents *v1alpha1.SweepReportStatus) (named int) {
 	found := *t
 	found.Resources = nil
 	advice := map[string]string{}
 	for _, r := range t.Resources {
-		r.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f status.Finding) bool { return f.Key != node })
+		r.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f verdict.Finding) bool { return f.Key != node })
 		if named += len(r.Findings); len(r.Findings) > 0 {
 			found.Resources = append(found.Resources, r)
 		}
 		for _, f := range r.Findings {
 			rows := docs.Explain(string(f.Reason))
-			if f.Verdict == status.Keep && len(rows) > 0 && !strings.HasPrefix(rows[0].Advice, "nothing") {
+			if f.Verdict == verdict.Keep && len(rows) > 0 && !strings.HasPrefix(rows[0].Advice, "nothing") {
 				advice[string(f.Reason)] = rows[0].Advice
 			}
 		}
@@ -107,8 +107,8 @@ func whyTarget(w io.Writer, t *status.TargetReport, node string, agents *status.
 		fmt.Fprintf(w, "  %s, what to do: %s\n", reason, advice[reason])
 	}
 	if removable([]status.TargetReport{found}) > 0 && len(agents.Nodes) > 0 {
-		switch known, is := agents.Targets[t.Target]; {
-		case !is:
+		switch known := agents.Target(t.Target); {
+		case known == nil:
 			fmt.Fprintln(w, "  The agents that run here are not configured to look at this.")
 		case known.Mode == status.Report:
 			fmt.Fprintln(w, "  The agents that run here only report this, until their configuration says mode: Enforce.")
@@ -126,17 +126,13 @@ func whyTarget(w io.Writer, t *status.TargetReport, node string, agents *status.
 // whyDiscovered looks for the node in places that no target describes.
 func (c *cluster) whyDiscovered(ctx context.Context, w io.Writer, nodes scan.Nodes, node string) (found int,
 	_ error) {
-	served, _, err := c.client.Served(ctx)
+	served, _, err := c.client.PreferredResources(ctx)
 	if err != nil {
-		return 0, kubeapi.Explain(err)
-	}
-	var targets []status.Target
-	for _, sweeper := range c.sweepers {
-		targets = append(targets, sweeper.Target())
+		return 0, kube.Explain(err)
 	}
 	for _, resource := range served {
-		if !resource.IsCustom() || resource.Group == status.SweepReports.Group ||
-			described(targets, resource, &scan.Place{}) {
+		if !resource.IsCustom() || resource.Group == v1alpha1.SweepReports.Group ||
+			described(c.targets, resource, &scan.Place{}) {
 			continue
 		}
 		places, _, err := scan.Find(ctx, c.client, nodes, resource)
@@ -144,7 +140,7 @@ func (c *cluster) whyDiscovered(ctx context.Context, w io.Writer, nodes scan.Nod
 			continue // what may not be read is no part of the answer
 		}
 		for _, p := range places {
-			if !p.Names(node) || described(targets, resource, &p) {
+			if !p.Names(node) || described(c.targets, resource, &p) {
 				continue
 			}
 			found++

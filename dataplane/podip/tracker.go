@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // Release records that a pod no longer holds an IP. Releases returned by a Tracker are immutable and are compared by
@@ -21,7 +21,7 @@ type Release struct {
 	// current owner. An IP that is secondary for one pod is secondary for other pods too.
 	Primary bool
 	// Reason is AddressLost, PodFinished, PodGone or SandboxLost.
-	Reason dataplane.Reason
+	Reason verdict.Reason
 	// Since is when the release was observed.
 	Since time.Time
 	// NotBefore is the time until which a force-deleted pod's containers may still be running.
@@ -177,7 +177,7 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 			}
 		}
 		for a, state := range tracked.ips {
-			tracked.releaseIP(a, dataplane.PodFinished, now, now)
+			tracked.releaseIP(a, verdict.PodFinished, now, now)
 			if wasActive {
 				state.renewRelease()
 			}
@@ -186,7 +186,7 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	default:
 		for a := range tracked.ips {
 			if !slices.Contains(p.IPs, a) {
-				tracked.releaseIP(a, dataplane.AddressLost, now, now)
+				tracked.releaseIP(a, verdict.AddressLost, now, now)
 			}
 		}
 		for i, a := range p.IPs {
@@ -207,16 +207,16 @@ func (tracked *trackedPod) observeIP(a netip.Addr, primary bool, now time.Time) 
 	switch {
 	case !tracked.HasLostSandbox():
 		state.release = nil
-	case state.release == nil || state.release.Reason != dataplane.SandboxLost || state.release.Primary != state.primary:
-		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: dataplane.SandboxLost,
+	case state.release == nil || state.release.Reason != verdict.SandboxLost || state.release.Primary != state.primary:
+		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: verdict.SandboxLost,
 			Since: now, NotBefore: now, Identity: tracked.Identity}
 	}
 }
 
 // releaseIP records the release of a. An existing release is kept unless it is the provisional SandboxLost.
-func (tracked *trackedPod) releaseIP(a netip.Addr, reason dataplane.Reason, now, notBefore time.Time) {
+func (tracked *trackedPod) releaseIP(a netip.Addr, reason verdict.Reason, now, notBefore time.Time) {
 	state := tracked.ips[a]
-	if state.release == nil || state.release.Reason == dataplane.SandboxLost {
+	if state.release == nil || state.release.Reason == verdict.SandboxLost {
 		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: reason, Since: now,
 			NotBefore: notBefore, Identity: tracked.Identity}
 	}
@@ -242,7 +242,7 @@ func (t *Tracker) Delete(uid string, now time.Time) {
 		notBefore = now.Add(tracked.GracePeriod + killTimeout)
 	}
 	for a, state := range tracked.ips {
-		tracked.releaseIP(a, dataplane.PodGone, now, notBefore)
+		tracked.releaseIP(a, verdict.PodGone, now, notBefore)
 		state.renewRelease()
 		if notBefore.After(now) && state.release.NotBefore.Before(notBefore) {
 			// The IP may have been missing from the status only transiently.
@@ -266,7 +266,7 @@ func (t *Tracker) MarkSynced(now time.Time) {
 // SandboxLost releases, which the next update would recreate; they last until the pod's status changes.
 func (t *Tracker) Done(r *Release) {
 	tracked := t.pods[r.Pod.UID]
-	if r.Reason == dataplane.SandboxLost || tracked == nil || tracked.ips[r.IP] == nil || tracked.ips[r.IP].release != r {
+	if r.Reason == verdict.SandboxLost || tracked == nil || tracked.ips[r.IP] == nil || tracked.ips[r.IP].release != r {
 		return
 	}
 	delete(tracked.ips, r.IP)
@@ -354,17 +354,17 @@ func IsRelevantUpdate(before, after Pod) bool {
 
 // Overrides reports whether r invalidates the IP in p's status because p has lost its sandbox.
 func (r *Release) Overrides(p *Pod) bool {
-	return r.Reason == dataplane.SandboxLost && p.UID == r.Pod.UID && p.HasLostSandbox()
+	return r.Reason == verdict.SandboxLost && p.UID == r.Pod.UID && p.HasLostSandbox()
 }
 
 // Describe returns a human-readable description of the release.
 func (r *Release) Describe() string {
 	switch r.Reason {
-	case dataplane.AddressLost:
+	case verdict.AddressLost:
 		return "pod " + r.Pod.String() + " no longer holds the IP"
-	case dataplane.PodFinished:
+	case verdict.PodFinished:
 		return "pod " + r.Pod.String() + " has finished"
-	case dataplane.PodGone:
+	case verdict.PodGone:
 		return "pod " + r.Pod.String() + " was deleted"
 	}
 	return "the sandbox of pod " + r.Pod.String() + " no longer exists, but the pod status still lists the IP"

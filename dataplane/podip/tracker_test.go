@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // transcript drives a Tracker from a script. Each line has an optional clock step, a command and, after an arrow, the
@@ -491,7 +491,7 @@ func TestTrackerDone(t *testing.T) {
 	tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
 	tracker.Done(late)
 	tracker.Delete("A", testutil.Epoch)
-	if releases := tracker.Releases(); len(releases) != 1 || releases[0].Reason != dataplane.PodGone {
+	if releases := tracker.Releases(); len(releases) != 1 || releases[0].Reason != verdict.PodGone {
 		t.Errorf("got releases %v after an outdated Done, want one PodGone", releases)
 	}
 	tracker.Done(late)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // findLocalClaim returns a possible owner of e on this node, or nil. Host interfaces take precedence, followed by pod
@@ -16,7 +17,7 @@ import (
 func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	owner := ""
 	if e.AnyIP(func(ip netip.Addr) (ok bool) { owner, ok = a.network.IPs[ip]; return ok }) {
-		return &Claim{Reason: dataplane.HostAddress, Owner: owner}
+		return &Claim{Reason: verdict.HostAddress, Owner: owner}
 	}
 	var holder, annotated *Claim
 	for i := range a.pods {
@@ -25,10 +26,10 @@ func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release
 			continue
 		}
 		if e.AnyIP(p.HasIP) {
-			holder = holder.orOlder(&Claim{Reason: dataplane.PodHasAddress, Owner: p.PodRef.String(), Started: p.Started})
+			holder = holder.orOlder(&Claim{Reason: verdict.PodHasAddress, Owner: p.PodRef.String(), Started: p.Started})
 		}
 		if annotated == nil && a.isAnnotated(p, e) {
-			annotated = &Claim{Reason: dataplane.Annotated, Owner: p.PodRef.String()}
+			annotated = &Claim{Reason: verdict.Annotated, Owner: p.PodRef.String()}
 		}
 	}
 	if holder != nil {
@@ -40,11 +41,11 @@ func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release
 			if !s.Ready {
 				owner += " (stopped, network not torn down)"
 			}
-			return &Claim{Reason: dataplane.SandboxExists, Owner: owner}
+			return &Claim{Reason: verdict.SandboxExists, Owner: owner}
 		}
 	}
 	if link := a.network.Routes[e.IP]; link != "" {
-		return &Claim{Reason: dataplane.SandboxExists, Owner: "a sandbox routed through interface " + link}
+		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox routed through interface " + link}
 	}
 	return annotated
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // staleEvidence returns evidence that yields Remove. Test cases modify the fields they cover.
@@ -19,15 +20,15 @@ func staleEvidence() Evidence {
 		Now:     testutil.Epoch.Add(10 * time.Second),
 		Queried: true,
 		Release: &podip.Release{Pod: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}, IP: testutil.IP("10.0.0.1"),
-			Primary: true, Reason: dataplane.PodGone,
+			Primary: true, Reason: verdict.PodGone,
 			Since: testutil.Epoch, NotBefore: testutil.Epoch},
 		Interfaces: map[uint32]bool{1: true, 2: true},
 	}
 }
 
 func TestDecide(t *testing.T) {
-	other, remote := &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"},
-		&Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
+	other, remote := &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"},
+		&Claim{Reason: verdict.UsedElsewhere, Owner: "ns/c"}
 	editRelease := func(e *Evidence, change func(*podip.Release)) {
 		r := *e.Release
 		change(&r)
@@ -36,216 +37,216 @@ func TestDecide(t *testing.T) {
 	for _, test := range []struct {
 		name    string
 		change  func(*Evidence)
-		verdict dataplane.Verdict
-		reason  dataplane.Reason
+		verdict verdict.Verdict
+		reason  verdict.Reason
 	}{
-		{"pod deleted", func(*Evidence) {}, dataplane.Remove, dataplane.PodGone},
-		{"IP released", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = dataplane.AddressLost }) }, dataplane.Remove,
-			dataplane.AddressLost},
-		{"pod finished", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = dataplane.PodFinished }) }, dataplane.Remove,
-			dataplane.PodFinished},
-		{"report-only table", func(e *Evidence) { e.ReportOnlyReason = "no writer" }, dataplane.Keep, dataplane.ReportOnly},
-		{"set not attributed", func(e *Evidence) { e.Unattributed = true }, dataplane.Keep, dataplane.Unattributed},
-		{"IP outside pod CIDRs", func(e *Evidence) { e.MayLeaveNode = true }, dataplane.Keep, dataplane.NotNodeLocal},
-		{"IP reused by non-member", func(e *Evidence) { e.Claim, e.NonMember = other, "ns/b" }, dataplane.Remove,
-			dataplane.NotMember},
-		{"policy entry without holder", func(e *Evidence) { e.Entry.Policy = "ns-p" }, dataplane.Keep, dataplane.SandboxExists},
-		{"no release", func(e *Evidence) { e.Release = nil }, dataplane.Keep, dataplane.LossNotSeen},
-		{"no release, pod holds IP", func(e *Evidence) { e.Release, e.Claim = nil, other }, dataplane.Keep,
-			dataplane.PodHasAddress},
+		{"pod deleted", func(*Evidence) {}, verdict.Remove, verdict.PodGone},
+		{"IP released", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.AddressLost }) }, verdict.Remove,
+			verdict.AddressLost},
+		{"pod finished", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.PodFinished }) }, verdict.Remove,
+			verdict.PodFinished},
+		{"report-only table", func(e *Evidence) { e.ReportOnlyReason = "no writer" }, verdict.Keep, verdict.ReportOnly},
+		{"set not attributed", func(e *Evidence) { e.Unattributed = true }, verdict.Keep, verdict.Unattributed},
+		{"IP outside pod CIDRs", func(e *Evidence) { e.MayLeaveNode = true }, verdict.Keep, verdict.NotNodeLocal},
+		{"IP reused by non-member", func(e *Evidence) { e.Claim, e.NonMember = other, "ns/b" }, verdict.Remove,
+			verdict.NotMember},
+		{"policy entry without holder", func(e *Evidence) { e.Entry.Policy = "ns-p" }, verdict.Keep, verdict.SandboxExists},
+		{"no release", func(e *Evidence) { e.Release = nil }, verdict.Keep, verdict.LossNotSeen},
+		{"no release, pod holds IP", func(e *Evidence) { e.Release, e.Claim = nil, other }, verdict.Keep,
+			verdict.PodHasAddress},
 		{"no release, host IP", func(e *Evidence) {
-			e.Release, e.Claim = nil, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"}
-		}, dataplane.Keep, dataplane.HostAddress},
-		{"protected", func(e *Evidence) { e.Entry.Protected = "host flag is set" }, dataplane.Keep, dataplane.Protected},
-		{"protected during grace period", func(e *Evidence) { e.Entry.Protected, e.Now = "host flag is set", testutil.Epoch }, dataplane.Keep,
-			dataplane.Protected},
-		{"remote peer", func(e *Evidence) { e.Entry.Peer = true }, dataplane.Keep, dataplane.PeerOnly},
-		{"sandbox lost", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost }) }, dataplane.Keep,
-			dataplane.SandboxLost},
+			e.Release, e.Claim = nil, &Claim{Reason: verdict.HostAddress, Owner: "eth0"}
+		}, verdict.Keep, verdict.HostAddress},
+		{"protected", func(e *Evidence) { e.Entry.Protected = "host flag is set" }, verdict.Keep, verdict.Protected},
+		{"protected during grace period", func(e *Evidence) { e.Entry.Protected, e.Now = "host flag is set", testutil.Epoch }, verdict.Keep,
+			verdict.Protected},
+		{"remote peer", func(e *Evidence) { e.Entry.Peer = true }, verdict.Keep, verdict.PeerOnly},
+		{"sandbox lost", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost }) }, verdict.Keep,
+			verdict.SandboxLost},
 		{"sandbox loss is reported immediately", func(e *Evidence) {
 			e.Now = testutil.Epoch
-			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
-		}, dataplane.Keep, dataplane.SandboxLost},
+			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
+		}, verdict.Keep, verdict.SandboxLost},
 		{"sandbox lost with Scrub", func(e *Evidence) {
 			e.ScrubOnSandboxLoss = true
-			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
-		}, dataplane.Remove, dataplane.SandboxLost},
+			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
+		}, verdict.Remove, verdict.SandboxLost},
 		{"sandbox lost with Scrub, within grace period", func(e *Evidence) {
 			e.ScrubOnSandboxLoss, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
-			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
-		}, dataplane.Wait, dataplane.SandboxLost},
-		{"within grace period", func(e *Evidence) { e.Now = testutil.Epoch.Add(10*time.Second - 1) }, dataplane.Wait,
-			dataplane.Waiting},
-		{"clock stepped back", func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) }, dataplane.Wait,
-			dataplane.MayStillRun},
+			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
+		}, verdict.Wait, verdict.SandboxLost},
+		{"within grace period", func(e *Evidence) { e.Now = testutil.Epoch.Add(10*time.Second - 1) }, verdict.Wait,
+			verdict.Waiting},
+		{"clock stepped back", func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) }, verdict.Wait,
+			verdict.MayStillRun},
 		{"before NotBefore",
 			func(e *Evidence) {
 				editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-			}, dataplane.Wait,
-			dataplane.MayStillRun},
+			}, verdict.Wait,
+			verdict.MayStillRun},
 		{"just before NotBefore", func(e *Evidence) {
 			e.Now = testutil.Epoch.Add(time.Minute - 1)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, dataplane.Wait, dataplane.MayStillRun},
+		}, verdict.Wait, verdict.MayStillRun},
 		{"at NotBefore", func(e *Evidence) {
 			e.Now = testutil.Epoch.Add(time.Minute)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, dataplane.Remove, dataplane.PodGone},
+		}, verdict.Remove, verdict.PodGone},
 		{"before NotBefore, runtime not queried", func(e *Evidence) {
 			e.HasRuntime, e.Queried = true, false
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, dataplane.Keep, dataplane.Unconfirmed},
+		}, verdict.Keep, verdict.Unconfirmed},
 		{"before NotBefore, no sandbox", func(e *Evidence) {
 			e.HasRuntime = true
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, dataplane.Remove, dataplane.PodGone},
+		}, verdict.Remove, verdict.PodGone},
 		{"no sandbox, within grace period", func(e *Evidence) {
 			e.HasRuntime, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, dataplane.Wait, dataplane.Waiting},
+		}, verdict.Wait, verdict.Waiting},
 		{"sandbox exists", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist = true, true
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, dataplane.Wait, dataplane.SandboxRunning},
+		}, verdict.Wait, verdict.SandboxRunning},
 		{"sandbox exists, interface deleted", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist, e.Claim, e.Entry.Interface = true, true, other, 9
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, dataplane.Wait, dataplane.SandboxRunning},
+		}, verdict.Wait, verdict.SandboxRunning},
 		{"sandbox without IP at NotBefore", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist, e.Now = true, true, testutil.Epoch.Add(time.Minute)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, dataplane.Remove, dataplane.PodGone},
+		}, verdict.Remove, verdict.PodGone},
 		{"live pod with a sandbox released IP", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist = true, true
-			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.AddressLost })
-		}, dataplane.Remove, dataplane.AddressLost},
+			editRelease(e, func(r *podip.Release) { r.Reason = verdict.AddressLost })
+		}, verdict.Remove, verdict.AddressLost},
 		{"a sandbox holds the IP", func(e *Evidence) {
-			e.HasRuntime, e.Claim = true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"}
-		}, dataplane.Keep, dataplane.SandboxExists},
+			e.HasRuntime, e.Claim = true, &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
+		}, verdict.Keep, verdict.SandboxExists},
 		{"sandbox reported lost still holds IP", func(e *Evidence) {
-			e.HasRuntime, e.ScrubOnSandboxLoss, e.Claim = true, true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/a"}
-			editRelease(e, func(r *podip.Release) { r.Reason = dataplane.SandboxLost })
-		}, dataplane.Keep, dataplane.SandboxExists},
+			e.HasRuntime, e.ScrubOnSandboxLoss, e.Claim = true, true, &Claim{Reason: verdict.SandboxExists, Owner: "ns/a"}
+			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
+		}, verdict.Keep, verdict.SandboxExists},
 		{"sandbox holds IP, interface deleted", func(e *Evidence) {
-			e.HasRuntime, e.Claim, e.Entry.Interface = true, &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"}, 9
-		}, dataplane.Remove, dataplane.InterfaceGone},
+			e.HasRuntime, e.Claim, e.Entry.Interface = true, &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}, 9
+		}, verdict.Remove, verdict.InterfaceGone},
 		{"connection, sandbox holds IP", func(e *Evidence) {
-			e.HasRuntime, e.Claim, e.Entry.Connection = true, &Claim{dataplane.SandboxExists, "ns/b", testutil.Epoch},
+			e.HasRuntime, e.Claim, e.Entry.Connection = true, &Claim{verdict.SandboxExists, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, dataplane.Keep, dataplane.SandboxExists},
+		}, verdict.Keep, verdict.SandboxExists},
 		{"connection predates remote pod, IP annotated", func(e *Evidence) {
 			e.Scope, e.Entry.Connection = ScopeCluster, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.RemoteClaim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"},
-				&Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
-		}, dataplane.Keep, dataplane.Annotated},
+			e.Claim, e.RemoteClaim = &Claim{Reason: verdict.Annotated, Owner: "ns/b"},
+				&Claim{verdict.UsedElsewhere, "ns/c", testutil.Epoch}
+		}, verdict.Keep, verdict.Annotated},
 		{"connection predates remote pod, sandbox holds IP", func(e *Evidence) {
 			e.HasRuntime, e.Scope, e.Entry.Connection = true, ScopeCluster,
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.RemoteClaim = &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"},
-				&Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch}
-		}, dataplane.Keep, dataplane.SandboxExists},
-		{"batch full", func(e *Evidence) { e.BatchFull = true }, dataplane.Wait, dataplane.BatchFull},
-		{"batch full, not queried", func(e *Evidence) { e.BatchFull, e.Queried = true, false }, dataplane.Wait,
-			dataplane.BatchFull},
-		{"not queried", func(e *Evidence) { e.Queried = false }, dataplane.Keep, dataplane.Unconfirmed},
-		{"query failed", func(e *Evidence) { e.QueryError = "injected error" }, dataplane.Keep, dataplane.Unconfirmed},
-		{"query failed, interface deleted", func(e *Evidence) { e.QueryError, e.Entry.Interface = "injected error", 9 }, dataplane.Keep,
-			dataplane.Unconfirmed},
-		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }, dataplane.Keep,
-			dataplane.HostAddress},
+			e.Claim, e.RemoteClaim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"},
+				&Claim{verdict.UsedElsewhere, "ns/c", testutil.Epoch}
+		}, verdict.Keep, verdict.SandboxExists},
+		{"batch full", func(e *Evidence) { e.BatchFull = true }, verdict.Wait, verdict.BatchFull},
+		{"batch full, not queried", func(e *Evidence) { e.BatchFull, e.Queried = true, false }, verdict.Wait,
+			verdict.BatchFull},
+		{"not queried", func(e *Evidence) { e.Queried = false }, verdict.Keep, verdict.Unconfirmed},
+		{"query failed", func(e *Evidence) { e.QueryError = "injected error" }, verdict.Keep, verdict.Unconfirmed},
+		{"query failed, interface deleted", func(e *Evidence) { e.QueryError, e.Entry.Interface = "injected error", 9 }, verdict.Keep,
+			verdict.Unconfirmed},
+		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostAddress, Owner: "eth0"} }, verdict.Keep,
+			verdict.HostAddress},
 		{"host IP, interface deleted", func(e *Evidence) {
-			e.Claim, e.Entry.Interface = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"}, 9
-		}, dataplane.Keep, dataplane.HostAddress},
-		{"IP reused", func(e *Evidence) { e.Claim = other }, dataplane.Keep, dataplane.PodHasAddress},
+			e.Claim, e.Entry.Interface = &Claim{Reason: verdict.HostAddress, Owner: "eth0"}, 9
+		}, verdict.Keep, verdict.HostAddress},
+		{"IP reused", func(e *Evidence) { e.Claim = other }, verdict.Keep, verdict.PodHasAddress},
 		{"IP reused, interface exists", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 1 },
-			dataplane.Keep, dataplane.PodHasAddress},
+			verdict.Keep, verdict.PodHasAddress},
 		{"IP reused, interface deleted", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 9 },
-			dataplane.Remove, dataplane.InterfaceGone},
+			verdict.Remove, verdict.InterfaceGone},
 		{"IP reused, interfaces unknown", func(e *Evidence) {
 			e.Claim, e.Entry.Interface, e.Interfaces = other, 9, nil
-		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"} }, dataplane.Keep,
-			dataplane.Annotated},
+		}, verdict.Keep, verdict.PodHasAddress},
+		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.Annotated, Owner: "ns/b"} }, verdict.Keep,
+			verdict.Annotated},
 		{"IP annotated, interface deleted", func(e *Evidence) {
-			e.Claim, e.Entry.Interface = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"}, 9
-		}, dataplane.Remove, dataplane.InterfaceGone},
-		{"no owner, interface exists", func(e *Evidence) { e.Entry.Interface = 2 }, dataplane.Keep,
-			dataplane.InterfaceExists},
+			e.Claim, e.Entry.Interface = &Claim{Reason: verdict.Annotated, Owner: "ns/b"}, 9
+		}, verdict.Remove, verdict.InterfaceGone},
+		{"no owner, interface exists", func(e *Evidence) { e.Entry.Interface = 2 }, verdict.Keep,
+			verdict.InterfaceExists},
 		{"no owner, interface used with another IP", func(e *Evidence) {
 			e.Entry.Interface, e.InterfaceOwner = 2, "ns/b"
-		}, dataplane.Remove, dataplane.PodGone},
+		}, verdict.Remove, verdict.PodGone},
 		{"no owner, interfaces unknown", func(e *Evidence) { e.Entry.Interface, e.Interfaces = 9, nil },
-			dataplane.Keep, dataplane.InterfaceExists},
-		{"no owner, interface deleted", func(e *Evidence) { e.Entry.Interface = 9 }, dataplane.Remove, dataplane.PodGone},
+			verdict.Keep, verdict.InterfaceExists},
+		{"no owner, interface deleted", func(e *Evidence) { e.Entry.Interface = 9 }, verdict.Remove, verdict.PodGone},
 		{"host has no interfaces", func(e *Evidence) {
 			e.Entry.Interface, e.Interfaces = 9, map[uint32]bool{}
-		}, dataplane.Remove, dataplane.PodGone},
-		{"cluster scope, no owner", func(e *Evidence) { e.Scope = ScopeCluster }, dataplane.Remove, dataplane.PodGone},
+		}, verdict.Remove, verdict.PodGone},
+		{"cluster scope, no owner", func(e *Evidence) { e.Scope = ScopeCluster }, verdict.Remove, verdict.PodGone},
 		{"cluster scope, remote owner", func(e *Evidence) {
 			e.Scope, e.RemoteClaim = ScopeCluster, remote
-		}, dataplane.Keep, dataplane.UsedElsewhere},
+		}, verdict.Keep, verdict.UsedElsewhere},
 		{"cluster scope, remote owner, interface deleted", func(e *Evidence) {
 			e.Scope, e.RemoteClaim, e.Entry.Interface = ScopeCluster, remote, 9
-		}, dataplane.Remove, dataplane.InterfaceGone},
+		}, verdict.Remove, verdict.InterfaceGone},
 		{"cluster scope, secondary IP", func(e *Evidence) {
 			e.Scope = ScopeCluster
 			editRelease(e, func(r *podip.Release) { r.Primary = false })
-		}, dataplane.Keep, dataplane.SecondaryIP},
+		}, verdict.Keep, verdict.SecondaryIP},
 		{"node scope, secondary IP", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Primary = false }) },
-			dataplane.Remove, dataplane.PodGone},
+			verdict.Remove, verdict.PodGone},
 		{"cluster scope, secondary IP with local owner", func(e *Evidence) {
 			e.Scope, e.Claim = ScopeCluster, other
 			editRelease(e, func(r *podip.Release) { r.Primary = false })
-		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"connection", func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} }, dataplane.Remove,
-			dataplane.PodGone},
+		}, verdict.Keep, verdict.PodHasAddress},
+		{"connection", func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} }, verdict.Remove,
+			verdict.PodGone},
 		{"connection without timestamp, local owner", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = other, &dataplane.Connection{}
-		}, dataplane.Keep, dataplane.AgeUnknown},
+		}, verdict.Keep, verdict.AgeUnknown},
 		{"connection without timestamp, remote owner", func(e *Evidence) {
 			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, remote, &dataplane.Connection{}
-		}, dataplane.Keep, dataplane.AgeUnknown},
+		}, verdict.Keep, verdict.AgeUnknown},
 		{"connection, pod start time unknown", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = other, &dataplane.Connection{Started: testutil.Epoch}
-		}, dataplane.Keep, dataplane.PodHasAddress},
+		}, verdict.Keep, verdict.PodHasAddress},
 		{"connection within start margin", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{dataplane.PodHasAddress, "ns/b", testutil.Epoch},
+			e.Claim, e.Entry.Connection = &Claim{verdict.PodHasAddress, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second)}
-		}, dataplane.Keep, dataplane.PodHasAddress},
+		}, verdict.Keep, verdict.PodHasAddress},
 		{"connection predates pod", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{dataplane.PodHasAddress, "ns/b", testutil.Epoch},
+			e.Claim, e.Entry.Connection = &Claim{verdict.PodHasAddress, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second - 1)}
-		}, dataplane.Remove, dataplane.OlderThanPod},
+		}, verdict.Remove, verdict.OlderThanPod},
 		{"connection predates remote pod", func(e *Evidence) {
 			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster,
-				&Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
+				&Claim{verdict.UsedElsewhere, "ns/c", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, dataplane.Remove, dataplane.OlderThanPod},
+		}, verdict.Remove, verdict.OlderThanPod},
 		{"connection within start margin of remote pod", func(e *Evidence) {
 			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster,
-				&Claim{dataplane.UsedElsewhere, "ns/c", testutil.Epoch},
+				&Claim{verdict.UsedElsewhere, "ns/c", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch}
-		}, dataplane.Keep, dataplane.UsedElsewhere},
+		}, verdict.Keep, verdict.UsedElsewhere},
 		{"connection, IP annotated", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{dataplane.Annotated, "ns/b", testutil.Epoch},
+			e.Claim, e.Entry.Connection = &Claim{verdict.Annotated, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, dataplane.Keep, dataplane.Annotated},
+		}, verdict.Keep, verdict.Annotated},
 		{"connection, host IP", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{dataplane.HostAddress, "eth0", testutil.Epoch},
+			e.Claim, e.Entry.Connection = &Claim{verdict.HostAddress, "eth0", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, dataplane.Keep, dataplane.HostAddress},
+		}, verdict.Keep, verdict.HostAddress},
 		{"TCP connection of terminating pod", func(e *Evidence) {
 			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{TCP: true}
-		}, dataplane.Keep, dataplane.Terminating},
+		}, verdict.Keep, verdict.Terminating},
 		{"old TCP connection of terminating pod, IP reused", func(e *Evidence) {
-			e.PodTerminating, e.Claim, e.Entry.Connection = true, &Claim{dataplane.PodHasAddress, "ns/b", testutil.Epoch},
+			e.PodTerminating, e.Claim, e.Entry.Connection = true, &Claim{verdict.PodHasAddress, "ns/b", testutil.Epoch},
 				&dataplane.Connection{TCP: true, Started: testutil.Epoch.Add(-time.Hour)}
-		}, dataplane.Keep, dataplane.Terminating},
+		}, verdict.Keep, verdict.Terminating},
 		{"non-TCP connection of terminating pod", func(e *Evidence) {
 			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{}
-		}, dataplane.Remove, dataplane.PodGone},
-		{"non-connection entry of terminating pod", func(e *Evidence) { e.PodTerminating = true }, dataplane.Remove,
-			dataplane.PodGone},
+		}, verdict.Remove, verdict.PodGone},
+		{"non-connection entry of terminating pod", func(e *Evidence) { e.PodTerminating = true }, verdict.Remove,
+			verdict.PodGone},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			e := staleEvidence()
@@ -257,7 +258,7 @@ func TestDecide(t *testing.T) {
 			if got.Message == "" {
 				t.Error("decision has no message")
 			}
-			if _, decided := Precheck(e); !decided && e.Queried && got.Reason == dataplane.BatchFull {
+			if _, decided := Precheck(e); !decided && e.Queried && got.Reason == verdict.BatchFull {
 				t.Error("expected Precheck to decide BatchFull")
 			}
 		})
@@ -269,45 +270,45 @@ func TestDecideOrder(t *testing.T) {
 	e := staleEvidence()
 	e.Entry.Protected, e.Entry.Peer, e.Entry.Interface = "flags", true, 1
 	e.Now, e.BatchFull, e.Queried, e.QueryError = testutil.Epoch.Add(5*time.Second), true, false, "injected error"
-	e.Scope, e.Claim, e.RemoteClaim = ScopeCluster, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"},
-		&Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
+	e.Scope, e.Claim, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.HostAddress, Owner: "eth0"},
+		&Claim{Reason: verdict.UsedElsewhere, Owner: "ns/c"}
 	r := *e.Release
-	r.Reason, r.Primary, r.NotBefore = dataplane.SandboxLost, false, testutil.Epoch.Add(time.Minute)
+	r.Reason, r.Primary, r.NotBefore = verdict.SandboxLost, false, testutil.Epoch.Add(time.Minute)
 	released := &r
 	e.NonMember = "ns/b"
 	e.Release = nil
 	for _, row := range []struct {
-		reason dataplane.Reason // expected at this step
-		next   func()           // disables the matching rule
+		reason verdict.Reason // expected at this step
+		next   func()         // disables the matching rule
 	}{
-		{dataplane.HostAddress, func() { e.Claim = nil }},
-		{dataplane.LossNotSeen, func() { e.Release, e.Claim = released, &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} }},
-		{dataplane.PeerOnly, func() { e.Entry.Peer = false }},
-		{dataplane.Protected, func() { e.Entry.Protected = "" }},
-		{dataplane.SandboxLost, func() { e.ScrubOnSandboxLoss = true }},
-		{dataplane.SandboxLost, func() { r.Reason = dataplane.PodGone }},
-		{dataplane.MayStillRun, func() { e.HasRuntime, e.SandboxMayExist = true, true }},
-		{dataplane.Waiting, func() { e.Now = testutil.Epoch.Add(10 * time.Second) }},
-		{dataplane.BatchFull, func() { e.BatchFull = false }},
-		{dataplane.Unconfirmed, func() { e.Queried = true }},
-		{dataplane.Unconfirmed, func() { e.QueryError = "" }},
-		{dataplane.SandboxRunning, func() { r.NotBefore = testutil.Epoch }},
-		{dataplane.HostAddress, func() { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"}; e.Entry.Interface = 9 }},
-		{dataplane.NotMember, func() { e.NonMember = "" }},
-		{dataplane.InterfaceGone, func() {
+		{verdict.HostAddress, func() { e.Claim = nil }},
+		{verdict.LossNotSeen, func() { e.Release, e.Claim = released, &Claim{Reason: verdict.HostAddress, Owner: "eth0"} }},
+		{verdict.PeerOnly, func() { e.Entry.Peer = false }},
+		{verdict.Protected, func() { e.Entry.Protected = "" }},
+		{verdict.SandboxLost, func() { e.ScrubOnSandboxLoss = true }},
+		{verdict.SandboxLost, func() { r.Reason = verdict.PodGone }},
+		{verdict.MayStillRun, func() { e.HasRuntime, e.SandboxMayExist = true, true }},
+		{verdict.Waiting, func() { e.Now = testutil.Epoch.Add(10 * time.Second) }},
+		{verdict.BatchFull, func() { e.BatchFull = false }},
+		{verdict.Unconfirmed, func() { e.Queried = true }},
+		{verdict.Unconfirmed, func() { e.QueryError = "" }},
+		{verdict.SandboxRunning, func() { r.NotBefore = testutil.Epoch }},
+		{verdict.HostAddress, func() { e.Claim = &Claim{Reason: verdict.Annotated, Owner: "ns/b"}; e.Entry.Interface = 9 }},
+		{verdict.NotMember, func() { e.NonMember = "" }},
+		{verdict.InterfaceGone, func() {
 			e.Entry.Interface = 1
 			e.ReportOnlyReason, e.Unattributed, e.MayLeaveNode = "no writer", true, true // these override only Remove
 		}},
-		{dataplane.Annotated, func() { e.Claim = &Claim{Reason: dataplane.SandboxExists, Owner: "ns/b"} }},
-		{dataplane.SandboxExists, func() { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} }},
-		{dataplane.PodHasAddress, func() { e.Claim = nil }},
-		{dataplane.InterfaceExists, func() { e.Entry.Interface = 0 }},
-		{dataplane.SecondaryIP, func() { r.Primary = true }},
-		{dataplane.UsedElsewhere, func() { e.RemoteClaim = nil }},
-		{dataplane.ReportOnly, func() { e.ReportOnlyReason = "" }},
-		{dataplane.Unattributed, func() { e.Unattributed = false }},
-		{dataplane.NotNodeLocal, func() { e.MayLeaveNode = false }},
-		{dataplane.PodGone, func() {}},
+		{verdict.Annotated, func() { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"} }},
+		{verdict.SandboxExists, func() { e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"} }},
+		{verdict.PodHasAddress, func() { e.Claim = nil }},
+		{verdict.InterfaceExists, func() { e.Entry.Interface = 0 }},
+		{verdict.SecondaryIP, func() { r.Primary = true }},
+		{verdict.UsedElsewhere, func() { e.RemoteClaim = nil }},
+		{verdict.ReportOnly, func() { e.ReportOnlyReason = "" }},
+		{verdict.Unattributed, func() { e.Unattributed = false }},
+		{verdict.NotNodeLocal, func() { e.MayLeaveNode = false }},
+		{verdict.PodGone, func() {}},
 	} {
 		if got := Decide(e); got.Reason != row.reason {
 			t.Fatalf("got %s %s (%s), want %s", got.Verdict, got.Reason, got.Message, row.reason)
@@ -322,39 +323,39 @@ func TestDecideMessages(t *testing.T) {
 		change func(*Evidence)
 		want   string
 	}{
-		{func(e *Evidence) { e.Release.Reason = dataplane.AddressLost }, "pod ns/a no longer holds the IP"},
-		{func(e *Evidence) { e.Release.Reason = dataplane.PodFinished }, "pod ns/a has finished"},
-		{func(e *Evidence) { e.Release.Reason = dataplane.PodGone }, "pod ns/a was deleted"},
+		{func(e *Evidence) { e.Release.Reason = verdict.AddressLost }, "pod ns/a no longer holds the IP"},
+		{func(e *Evidence) { e.Release.Reason = verdict.PodFinished }, "pod ns/a has finished"},
+		{func(e *Evidence) { e.Release.Reason = verdict.PodGone }, "pod ns/a was deleted"},
 		{func(e *Evidence) {
-			e.Release.Reason, e.ScrubOnSandboxLoss = dataplane.SandboxLost, true
+			e.Release.Reason, e.ScrubOnSandboxLoss = verdict.SandboxLost, true
 		}, "the sandbox of pod ns/a no longer exists, but the pod status still lists the IP"},
-		{func(e *Evidence) { e.Release.Reason = dataplane.SandboxLost }, "set onSandboxLoss: Scrub to remove the entry"},
+		{func(e *Evidence) { e.Release.Reason = verdict.SandboxLost }, "set onSandboxLoss: Scrub to remove the entry"},
 		{func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) },
 			"pod ns/a was deleted; 4s of 10s grace period elapsed"},
 		{func(e *Evidence) { e.Release.NotBefore = testutil.Epoch.Add(time.Minute) },
 			"its containers may run until 2026-07-01T12:01:00Z"},
 		{func(e *Evidence) { e.QueryError = "injected error" }, "injected error"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0"} },
+		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostAddress, Owner: "eth0"} },
 			"assigned to host interface eth0"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} }, "pod ns/b now holds the IP"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b"} }, "an annotation of pod ns/b"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.SandboxExists, Owner: "a sandbox of pod ns/b"} },
+		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"} }, "pod ns/b now holds the IP"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.Annotated, Owner: "ns/b"} }, "an annotation of pod ns/b"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox of pod ns/b"} },
 			"a sandbox of pod ns/b holds the IP"},
 		{func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist, e.Release.NotBefore = true, true, testutil.Epoch.Add(time.Hour)
 		},
 			"its sandbox may still exist in the container runtime"},
 		{func(e *Evidence) {
-			e.Scope, e.RemoteClaim = ScopeCluster, &Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/c"}
+			e.Scope, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.UsedElsewhere, Owner: "ns/c"}
 		},
 			"pod ns/c now holds the IP"},
 		{func(e *Evidence) { e.Entry.Interface = 2 }, "interface 2 of the entry still exists"},
 		{func(e *Evidence) {
-			e.Entry.Interface, e.Claim = 9, &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"}
+			e.Entry.Interface, e.Claim = 9, &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"}
 		},
 			"the entry refers to deleted interface 9"},
 		{func(e *Evidence) { e.Entry.Protected = "host flag is set" }, "host flag is set"},
-		{func(e *Evidence) { e.Release, e.Claim = nil, &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} },
+		{func(e *Evidence) { e.Release, e.Claim = nil, &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"} },
 			"ns/b holds the IP"},
 	} {
 		e := staleEvidence()
@@ -372,11 +373,11 @@ func referenceShouldRemove(e Evidence) bool {
 		return false
 	}
 	unprotected := e.Entry.Protected == "" && !e.Entry.Peer
-	released := e.Release.Reason != dataplane.SandboxLost || e.ScrubOnSandboxLoss
+	released := e.Release.Reason != verdict.SandboxLost || e.ScrubOnSandboxLoss
 	containersStopped := !e.Now.Before(e.Release.NotBefore) || (e.HasRuntime && !e.SandboxMayExist)
 	waited := !e.Now.Before(e.Release.Since.Add(e.Grace)) && containersStopped && !e.BatchFull
 	confirmed := e.Queried && e.QueryError == ""
-	notHostIP := e.Claim == nil || e.Claim.Reason != dataplane.HostAddress
+	notHostIP := e.Claim == nil || e.Claim.Reason != verdict.HostAddress
 	noInterface := e.Entry.Interface == 0
 	interfaceDeleted := !noInterface && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
 	claimed := e.Claim != nil || e.RemoteClaim != nil
@@ -391,7 +392,7 @@ func referenceShouldRemove(e Evidence) bool {
 		if pod == nil {
 			pod = e.RemoteClaim
 		}
-		if e.Claim != nil && e.Claim.Reason != dataplane.PodHasAddress {
+		if e.Claim != nil && e.Claim.Reason != verdict.PodHasAddress {
 			pod = nil
 		}
 		timesAreKnown := pod != nil && !c.Started.IsZero() && !pod.Started.IsZero()
@@ -408,9 +409,9 @@ func randomEvidence(r *rand.Rand) Evidence {
 			Interface: []uint32{0, 1, 9}[r.IntN(3)]},
 		Scope: []Scope{ScopeNode, ScopeCluster}[r.IntN(2)], ScrubOnSandboxLoss: r.IntN(2) == 0, Grace: 10 * time.Second,
 		Now: seconds(60), BatchFull: rarely(), Queried: !rarely(),
-		Claim: []*Claim{nil, nil, nil, {Reason: dataplane.HostAddress, Owner: "h"},
-			{Reason: dataplane.PodHasAddress, Owner: "b"},
-			{Reason: dataplane.Annotated, Owner: "b"}, {Reason: dataplane.SandboxExists, Owner: "b"}}[r.IntN(7)],
+		Claim: []*Claim{nil, nil, nil, {Reason: verdict.HostAddress, Owner: "h"},
+			{Reason: verdict.PodHasAddress, Owner: "b"},
+			{Reason: verdict.Annotated, Owner: "b"}, {Reason: verdict.SandboxExists, Owner: "b"}}[r.IntN(7)],
 		Interfaces: []map[uint32]bool{nil, {}, {1: true}, {1: true}}[r.IntN(4)],
 	}
 	e.HasRuntime = r.IntN(2) == 0
@@ -429,17 +430,17 @@ func randomEvidence(r *rand.Rand) Evidence {
 		}
 	}
 	if e.Scope == ScopeCluster && r.IntN(3) == 0 {
-		e.RemoteClaim = &Claim{Reason: dataplane.UsedElsewhere, Owner: "c"}
+		e.RemoteClaim = &Claim{Reason: verdict.UsedElsewhere, Owner: "c"}
 	}
 	for _, c := range []*Claim{e.Claim, e.RemoteClaim} {
-		if c != nil && c.Reason != dataplane.HostAddress && c.Reason != dataplane.Annotated && !rarely() {
+		if c != nil && c.Reason != verdict.HostAddress && c.Reason != verdict.Annotated && !rarely() {
 			c.Started = seconds(5)
 		}
 	}
 	if !rarely() {
 		e.Release = &podip.Release{Since: seconds(50), NotBefore: seconds(60), Primary: !rarely(),
-			Reason: []dataplane.Reason{dataplane.AddressLost, dataplane.PodFinished, dataplane.PodGone,
-				dataplane.SandboxLost}[r.IntN(4)]}
+			Reason: []verdict.Reason{verdict.AddressLost, verdict.PodFinished, verdict.PodGone,
+				verdict.SandboxLost}[r.IntN(4)]}
 	}
 	return e
 }
@@ -450,7 +451,7 @@ func TestDecideMatchesReference(t *testing.T) {
 	for range 200_000 {
 		e := randomEvidence(r)
 		got, want := Decide(e), referenceShouldRemove(e)
-		if (got.Verdict == dataplane.Remove) != want {
+		if (got.Verdict == verdict.Remove) != want {
 			t.Fatalf("Decide() = %s %s, want remove = %v; evidence %+v, release %+v", got.Verdict, got.Reason, want,
 				e, e.Release)
 		}
@@ -459,12 +460,12 @@ func TestDecideMatchesReference(t *testing.T) {
 		}
 		// Precheck never returns Remove, and agrees with Decide whenever it decides.
 		d, decided := Precheck(e)
-		if decided && (d.Verdict == dataplane.Remove || d != got) {
+		if decided && (d.Verdict == verdict.Remove || d != got) {
 			t.Fatalf("Precheck() = %+v, Decide() = %+v; evidence %+v", d, got, e)
 		}
 		// Removal always requires live queries.
 		e.Queried = false
-		if d := Decide(e); d.Verdict == dataplane.Remove {
+		if d := Decide(e); d.Verdict == verdict.Remove {
 			t.Fatalf("got Remove without live queries; evidence %+v, release %+v", e, e.Release)
 		}
 	}
@@ -480,44 +481,44 @@ func TestDecideConnections(t *testing.T) {
 	for _, test := range []struct {
 		name   string
 		change func(*Evidence)
-		want   dataplane.Verdict
-		reason dataplane.Reason
+		want   verdict.Verdict
+		reason verdict.Reason
 	}{
-		{"no owner", func(*Evidence) {}, dataplane.Remove, dataplane.AddressLost},
-		{"TCP, pod terminating", func(e *Evidence) { e.PodTerminating = true }, dataplane.Keep, dataplane.Terminating},
+		{"no owner", func(*Evidence) {}, verdict.Remove, verdict.AddressLost},
+		{"TCP, pod terminating", func(e *Evidence) { e.PodTerminating = true }, verdict.Keep, verdict.Terminating},
 		{"UDP, pod terminating", func(e *Evidence) { e.PodTerminating, e.Entry.Connection.TCP = true, false },
-			dataplane.Remove, dataplane.AddressLost},
+			verdict.Remove, verdict.AddressLost},
 		{"predates local owner", func(e *Evidence) {
-			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
-		}, dataplane.Remove, dataplane.OlderThanPod},
+			e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
+		}, verdict.Remove, verdict.OlderThanPod},
 		{"predates remote owner", func(e *Evidence) {
-			e.RemoteClaim = &Claim{Reason: dataplane.UsedElsewhere, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
-		}, dataplane.Remove, dataplane.OlderThanPod},
+			e.RemoteClaim = &Claim{Reason: verdict.UsedElsewhere, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
+		}, verdict.Remove, verdict.OlderThanPod},
 		{"within start margin", func(e *Evidence) {
-			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
-		}, dataplane.Keep, dataplane.PodHasAddress},
+			e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
+		}, verdict.Keep, verdict.PodHasAddress},
 		{"newer than owner", func(e *Evidence) {
-			e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon.Add(-time.Minute)}
-		}, dataplane.Keep, dataplane.PodHasAddress},
-		{"pod start time unknown", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b"} },
-			dataplane.Keep, dataplane.PodHasAddress},
+			e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b", Started: noon.Add(-time.Minute)}
+		}, verdict.Keep, verdict.PodHasAddress},
+		{"pod start time unknown", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"} },
+			verdict.Keep, verdict.PodHasAddress},
 		{"connection start time unknown", func(e *Evidence) {
-			e.Claim, e.Entry.Connection.Started = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b",
+			e.Claim, e.Entry.Connection.Started = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b",
 				Started: noon}, time.Time{}
-		}, dataplane.Keep, dataplane.AgeUnknown},
-		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.Annotated, Owner: "ns/b", Started: noon} },
-			dataplane.Keep, dataplane.Annotated},
-		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: dataplane.HostAddress, Owner: "eth0", Started: noon} },
-			dataplane.Keep, dataplane.HostAddress},
+		}, verdict.Keep, verdict.AgeUnknown},
+		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.Annotated, Owner: "ns/b", Started: noon} },
+			verdict.Keep, verdict.Annotated},
+		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostAddress, Owner: "eth0", Started: noon} },
+			verdict.Keep, verdict.HostAddress},
 		{"not a connection", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{Reason: dataplane.PodHasAddress, Owner: "ns/b", Started: noon}, nil
-		}, dataplane.Keep, dataplane.PodHasAddress},
+			e.Claim, e.Entry.Connection = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b", Started: noon}, nil
+		}, verdict.Keep, verdict.PodHasAddress},
 	} {
 		e := Evidence{
 			Entry: dataplane.Entry{IP: testutil.IP("10.0.0.1"),
 				Connection: &dataplane.Connection{TCP: true, Started: noon.Add(-20 * time.Second)}}, Scope: ScopeCluster,
 			Grace: 10 * time.Second, Now: noon, Queried: true, Interfaces: map[uint32]bool{},
-			Release: &podip.Release{Pod: pod, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: dataplane.AddressLost,
+			Release: &podip.Release{Pod: pod, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: verdict.AddressLost,
 				Since: noon.Add(-time.Minute), NotBefore: noon.Add(-time.Minute)},
 		}
 		test.change(&e)

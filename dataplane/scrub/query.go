@@ -9,6 +9,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // liveState holds the results of the ownership queries made immediately before or after a removal.
@@ -188,7 +189,7 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 		for i := range pods {
 			// Include host-network pods, which show that the IP belongs to a node.
 			if p := &pods[i]; !p.IsTerminal() && !isOverridden(sw.releases[ip], p) {
-				a.remoteClaims[ip] = a.remoteClaims[ip].orOlder(&Claim{Reason: dataplane.UsedElsewhere,
+				a.remoteClaims[ip] = a.remoteClaims[ip].orOlder(&Claim{Reason: verdict.UsedElsewhere,
 					Owner:   p.PodRef.String(),
 					Started: p.Started})
 			}

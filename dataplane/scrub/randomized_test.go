@@ -15,6 +15,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 var simulations = flag.Int("histories", 1000, "number of simulations in TestRandomized (seeded by -rapid.seed)")
@@ -131,13 +132,13 @@ func (sim *simulator) runPlan() []TargetReport {
 func (sim *simulator) checkPlan(planned []TargetReport) {
 	for i, report := range planned {
 		for _, f := range report.Findings {
-			if f.Reason == dataplane.Annotated && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)),
+			if f.Reason == verdict.Annotated && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)),
 				func(p podip.Pod) bool {
 					return p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, f.IP)
 				}) {
 				continue // the annotation expired after the plan; the model has checked any removal
 			}
-			wantRemoved := f.Verdict == dataplane.Remove && sim.targets[i].Enforce
+			wantRemoved := f.Verdict == verdict.Remove && sim.targets[i].Enforce
 			if wantRemoved {
 				sim.stats.planned++
 			}
@@ -198,7 +199,7 @@ func (sim *simulator) checkAgent() {
 		sim.failWithTrace("got cached pods %v, want %v", cachedPods, local)
 	}
 	for _, r := range sim.agent.Releases() {
-		left := r.Reason == dataplane.SandboxLost
+		left := r.Reason == verdict.SandboxLost
 		for _, t := range sim.tables {
 			left = left || slices.ContainsFunc(strings.Fields(t.entryTexts()), func(text string) bool {
 				return newEntry("", text).IP == r.IP

@@ -14,6 +14,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // removeStale removes the entries whose verdict is Remove and updates findings in place. It returns an error if
@@ -21,7 +22,7 @@ import (
 func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findings []Finding) error {
 	var toRemove []*Finding
 	for i := range findings {
-		if findings[i].Verdict == dataplane.Remove {
+		if findings[i].Verdict == verdict.Remove {
 			toRemove = append(toRemove, &findings[i])
 		}
 	}
@@ -31,8 +32,8 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 	}
 	if err := s.logRemovals(t.Name, toRemove); err != nil {
 		for _, f := range toRemove {
-			f.Decision = Decision{dataplane.Keep, dataplane.Unconfirmed,
-				"not removed, because it cannot be logged: " + err.Error()}
+			f.Decision = verdict.Keep.Because(verdict.Unconfirmed,
+				"not removed, because it cannot be logged: "+err.Error())
 		}
 		return nil
 	}
@@ -84,12 +85,12 @@ func findingEntries(findings []*Finding) []dataplane.Entry {
 func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) (deferred []*Finding, err error) {
 	outcomes, err := s.removeEntries(ctx, sw, t, toRemove)
 	if err != nil {
-		reason := dataplane.Unconfirmed
+		reason := verdict.Unconfirmed
 		if errors.Is(err, errJournalFull) {
-			reason = dataplane.JournalFull
+			reason = verdict.JournalFull
 		}
 		for _, f := range toRemove {
-			f.Decision = Decision{dataplane.Keep, reason, "not removed: " + err.Error()}
+			f.Decision = verdict.Keep.Because(reason, "not removed: "+err.Error())
 		}
 		return nil, err
 	}
@@ -102,17 +103,17 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 		case dataplane.NotFound:
 			f.Message += "; already removed by another process"
 		case dataplane.Conflict:
-			f.Decision = Decision{dataplane.Wait, dataplane.Changed, "the entry was modified concurrently and was kept"}
+			f.Decision = verdict.Wait.Because(verdict.Changed, "the entry was modified concurrently and was kept")
 			if outcome.Err != nil {
 				f.Message = outcome.Err.Error()
 				s.Log.Error("a newer entry was lost", zap.String("target", t.Name), zap.Error(outcome.Err))
 			}
 		case dataplane.Deferred:
-			f.Decision = Decision{dataplane.Wait, dataplane.BatchFull,
-				"the agent stopped before the removal was attempted"}
+			f.Decision = verdict.Wait.Because(verdict.BatchFull,
+				"the agent stopped before the removal was attempted")
 			deferred = append(deferred, f)
 		case dataplane.Failed:
-			f.Decision = Decision{dataplane.Keep, dataplane.Unconfirmed, "not removed: " + outcome.Err.Error()}
+			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: "+outcome.Err.Error())
 			removed = append(removed, f) // it may have taken effect, and Restore is idempotent
 		}
 	}
@@ -138,7 +139,7 @@ func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, to
 	}
 	return slices.DeleteFunc(toRemove, func(f *Finding) bool {
 		f.Decision, _ = sw.decideEntry(t, f.Entry)
-		return f.Verdict != dataplane.Remove
+		return f.Verdict != verdict.Remove
 	})
 }
 
@@ -174,12 +175,11 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
 	for _, f := range removed {
 		d, _ := after.decideEntry(t, f.Entry)
 		switch {
-		case d.Verdict == dataplane.Remove:
+		case d.Verdict == verdict.Remove:
 		case !f.Removed: // keep the message of the failed removal
 			toRestore = append(toRestore, f)
 		default:
-			f.Decision, f.Removed = Decision{d.Verdict, d.Reason, "restored because right after its removal " +
-				d.Message}, false
+			f.Decision, f.Removed = d.Verdict.Because(d.Reason, "restored because right after its removal "+d.Message), false
 			restored, toRestore = append(restored, f), append(toRestore, f)
 		}
 	}
@@ -194,7 +194,7 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
 		}
 	case err != nil:
 		for _, f := range restored { // Unconfirmed triggers a retry
-			f.Reason, f.Message = dataplane.Unconfirmed, f.Message+", but the restore failed: "+err.Error()
+			f.Reason, f.Message = verdict.Unconfirmed, f.Message+", but the restore failed: "+err.Error()
 		}
 		for _, f := range toRestore {
 			s.reportRestore(Restoration{Target: t.Name, Entry: f.Entry, Pod: f.Pod, Err: err})

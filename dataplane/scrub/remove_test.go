@@ -12,6 +12,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // TestScrubConcurrentClaim verifies that an entry is kept or restored if its IP is claimed at any stage of a sweep.
@@ -61,7 +62,7 @@ func TestScrubConcurrentClaim(t *testing.T) {
 					if after := s.tables["t"].entries["10.0.0.1"]; fmt.Sprint(after) != fmt.Sprint(before) {
 						t.Errorf("entry changed from %+v to %+v", before, after)
 					}
-					if f, found := s.lastFinding("t", "10.0.0.1"); !found || f.Removed || f.Verdict == dataplane.Remove {
+					if f, found := s.lastFinding("t", "10.0.0.1"); !found || f.Removed || f.Verdict == verdict.Remove {
 						t.Errorf("unexpected finding: %+v", f)
 					}
 					s.expectFinding("t", "10.0.0.3", "Remove AddressLost, removed")

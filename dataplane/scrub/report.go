@@ -6,6 +6,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // TargetReport is the result of sweeping one target.
@@ -21,9 +22,9 @@ type TargetReport struct {
 // Finding is an entry and the decision on it.
 type Finding struct {
 	dataplane.Entry
-	Decision
-	Since         time.Time        // when the IP was released; zero if it was not
-	Pod           podip.PodRef     // the releasing pod; zero if unknown
-	ReleaseReason dataplane.Reason // empty if the IP was not released
-	Removed       bool             // this sweep removed the entry
+	verdict.Decision
+	Since         time.Time      // when the IP was released; zero if it was not
+	Pod           podip.PodRef   // the releasing pod; zero if unknown
+	ReleaseReason verdict.Reason // empty if the IP was not released
+	Removed       bool           // this sweep removed the entry
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // recheckHolders handles the pods that need a live read: those with a truncated identity, and those that no longer appear
@@ -106,7 +107,7 @@ func (s *Scrubber) revoke(ctx context.Context, tombstones []tombstone) error {
 		return err
 	}
 	for _, t := range tombstones {
-		finding := &Finding{Entry: t.entry(), Pod: t.Pod, Decision: Decision{Reason: dataplane.NotMember}}
+		finding := &Finding{Entry: t.entry(), Pod: t.Pod, Decision: verdict.Decision{Reason: verdict.NotMember}}
 		if err := s.logRemovals(t.Target, []*Finding{finding}); err != nil {
 			return err
 		}

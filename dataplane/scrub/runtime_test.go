@@ -11,6 +11,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // withRuntime runs fn with a Scrubber that queries a container runtime.
@@ -211,7 +212,7 @@ func TestPlanQueriesRuntime(t *testing.T) {
 	journal := podip.Checkpoint{Pods: []podip.PodRecord{{PodRef: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
 		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2")}}}}
 	host := func() (dataplane.HostState, error) { return dataplane.HostState{}, nil }
-	plan := func() (reasons []dataplane.Reason) {
+	plan := func() (reasons []verdict.Reason) {
 		reports := Plan(t.Context(), []Target{{Name: "t", Table: table, Writer: Writer{Behavior: PerSandbox},
 			Scope: ScopeNode}}, journal,
 			&Snapshot{Node: []podip.Pod{testutil.ParsePod("Z", []string{"host", "run"})}, Runtime: r}, host,
@@ -222,11 +223,11 @@ func TestPlanQueriesRuntime(t *testing.T) {
 		return reasons
 	}
 	r.setSandboxes("B 10.0.0.1")
-	if got := plan(); len(got) != 2 || got[0] != dataplane.SandboxExists || got[1] != dataplane.PodGone {
+	if got := plan(); len(got) != 2 || got[0] != verdict.SandboxExists || got[1] != verdict.PodGone {
 		t.Errorf("got reasons %v, want [SandboxExists PodGone]", got)
 	}
 	r.setError(errors.New("runtime unavailable"))
-	if got := plan(); len(got) != 2 || got[0] != dataplane.Unconfirmed || got[1] != dataplane.Unconfirmed {
+	if got := plan(); len(got) != 2 || got[0] != verdict.Unconfirmed || got[1] != verdict.Unconfirmed {
 		t.Errorf("got reasons %v, want [Unconfirmed Unconfirmed]", got)
 	}
 }

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 const (
@@ -46,7 +46,7 @@ func (g *schedule) update(releases []*podip.Release, grace time.Duration) (added
 		current[r] = true
 		if g.entries[r] == nil {
 			at := r.DueAt(grace, g.hasRuntime)
-			if r.Reason == dataplane.SandboxLost {
+			if r.Reason == verdict.SandboxLost {
 				at = r.Since
 			}
 			g.entries[r] = &scheduleEntry{at: at}
@@ -148,7 +148,7 @@ func (g *schedule) reschedule(r *podip.Release, result sweepResult, ready, now t
 		e.at = ready
 	case result.waiting:
 		e.at = now.Add(pollInterval)
-	case result.kept, r.Reason == dataplane.SandboxLost:
+	case result.kept, r.Reason == verdict.SandboxLost:
 		e.recheckBackoff = min(max(recheckInterval, 2*e.recheckBackoff), maxRecheckInterval)
 		e.at = now.Add(e.recheckBackoff)
 	case now.Before(r.NotBefore): // running containers may still create entries

@@ -7,15 +7,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 const grace = 10 * time.Second
 
 // newRelease returns a release of 10.0.0.n.
-func newRelease(n int, reason dataplane.Reason, since time.Duration) *podip.Release {
+func newRelease(n int, reason verdict.Reason, since time.Duration) *podip.Release {
 	return &podip.Release{
 		Pod:     podip.PodRef{Namespace: "ns", Name: fmt.Sprint("p", n), UID: fmt.Sprint("P", n)},
 		IP:      netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}),
@@ -48,9 +48,9 @@ func dueAt(sched *schedule, releases []*podip.Release, after time.Duration, limi
 func TestScheduleFirstSweep(t *testing.T) {
 	sched := newSchedule()
 	checkNext(t, sched, "nothing released", -1)
-	gone := newRelease(1, dataplane.PodGone, 0)
+	gone := newRelease(1, verdict.PodGone, 0)
 	gone.NotBefore = testutil.Epoch.Add(time.Minute)
-	lost, sandbox := newRelease(2, dataplane.AddressLost, 5*time.Second), newRelease(3, dataplane.SandboxLost, 7*time.Second)
+	lost, sandbox := newRelease(2, verdict.AddressLost, 5*time.Second), newRelease(3, verdict.SandboxLost, 7*time.Second)
 
 	sched.update([]*podip.Release{gone}, grace)
 	checkNext(t, sched, "NotBefore", time.Minute)
@@ -82,10 +82,10 @@ func TestScheduleFirstSweep(t *testing.T) {
 func TestScheduleCooldown(t *testing.T) {
 	for limit, want := range map[int]time.Duration{2: pollInterval, 3: minCooldown} {
 		sched := newSchedule()
-		all := []*podip.Release{newRelease(1, dataplane.AddressLost, 0), newRelease(2, dataplane.AddressLost, 0),
-			newRelease(2, dataplane.PodGone, 0),
-			newRelease(3, dataplane.AddressLost, 0)}
-		sched.update(append(all, newRelease(4, dataplane.AddressLost, time.Hour)), grace)
+		all := []*podip.Release{newRelease(1, verdict.AddressLost, 0), newRelease(2, verdict.AddressLost, 0),
+			newRelease(2, verdict.PodGone, 0),
+			newRelease(3, verdict.AddressLost, 0)}
+		sched.update(append(all, newRelease(4, verdict.AddressLost, time.Hour)), grace)
 		sched.dueIPs(all, testutil.Epoch.Add(grace), limit)
 		sched.startCooldown(testutil.Epoch.Add(time.Hour), 0)
 		checkNext(t, sched, fmt.Sprint("batch limit ", limit), time.Hour+want)
@@ -101,10 +101,10 @@ func TestScheduleCooldown(t *testing.T) {
 		sched := newSchedule()
 		sched.startCooldown(testutil.Epoch.Add(time.Hour), took)
 		checkNext(t, sched, "idle", -1)
-		r := newRelease(1, dataplane.AddressLost, 0)
+		r := newRelease(1, verdict.AddressLost, 0)
 		sched.update([]*podip.Release{r}, grace)
 		checkNext(t, sched, fmt.Sprint("overdue, sweep took ", took), time.Hour+want)
-		later := newRelease(2, dataplane.AddressLost, 2*time.Hour)
+		later := newRelease(2, verdict.AddressLost, 2*time.Hour)
 		sched.update([]*podip.Release{later}, grace)
 		checkNext(t, sched, "due after the cooldown", 2*time.Hour+grace)
 	}
@@ -113,7 +113,7 @@ func TestScheduleCooldown(t *testing.T) {
 // TestScheduleMakeAllDue verifies that makeAllDue overrides the grace period and resets the backoff.
 func TestScheduleMakeAllDue(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, dataplane.AddressLost, 0)
+	r := newRelease(1, verdict.AddressLost, 0)
 	sched.update([]*podip.Release{r}, grace)
 	for range 3 {
 		sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
@@ -130,9 +130,9 @@ func TestScheduleOldestFirst(t *testing.T) {
 	sched := newSchedule()
 	var releases []*podip.Release
 	for i := range 5 {
-		releases = append(releases, newRelease(i+1, dataplane.AddressLost, time.Duration(i)*time.Second))
+		releases = append(releases, newRelease(i+1, verdict.AddressLost, time.Duration(i)*time.Second))
 	}
-	twin := newRelease(2, dataplane.PodGone, 9*time.Second)
+	twin := newRelease(2, verdict.PodGone, 9*time.Second)
 	releases = append(releases, twin)
 	sched.update(releases, grace)
 	if got := dueAt(sched, releases, 30*time.Second, 2); got != "[10.0.0.1 10.0.0.2]" {
@@ -159,21 +159,21 @@ func TestScheduleReschedule(t *testing.T) {
 	at := 20 * time.Second // sweep time, after the grace period
 	for _, test := range []struct {
 		name   string
-		reason dataplane.Reason
+		reason verdict.Reason
 		result sweepResult
 		want   time.Duration // delay until the next sweep; negative if done
 	}{
-		{"nothing found", dataplane.AddressLost, sweepResult{}, -1},
-		{"nothing found, sandbox lost", dataplane.SandboxLost, sweepResult{}, recheckInterval},
-		{"failed", dataplane.AddressLost, sweepResult{failed: true}, initialBackoff},
-		{"partly failed", dataplane.AddressLost, sweepResult{failed: true, removed: true, kept: true, waiting: true},
+		{"nothing found", verdict.AddressLost, sweepResult{}, -1},
+		{"nothing found, sandbox lost", verdict.SandboxLost, sweepResult{}, recheckInterval},
+		{"failed", verdict.AddressLost, sweepResult{failed: true}, initialBackoff},
+		{"partly failed", verdict.AddressLost, sweepResult{failed: true, removed: true, kept: true, waiting: true},
 			initialBackoff},
-		{"removed", dataplane.AddressLost, sweepResult{removed: true}, grace},
-		{"partly removed", dataplane.PodGone, sweepResult{removed: true, kept: true, waiting: true}, grace},
-		{"removed, sandbox lost", dataplane.SandboxLost, sweepResult{removed: true}, grace},
-		{"waiting", dataplane.AddressLost, sweepResult{waiting: true}, pollInterval},
-		{"partly waiting", dataplane.AddressLost, sweepResult{waiting: true, kept: true}, pollInterval},
-		{"kept", dataplane.AddressLost, sweepResult{kept: true}, recheckInterval},
+		{"removed", verdict.AddressLost, sweepResult{removed: true}, grace},
+		{"partly removed", verdict.PodGone, sweepResult{removed: true, kept: true, waiting: true}, grace},
+		{"removed, sandbox lost", verdict.SandboxLost, sweepResult{removed: true}, grace},
+		{"waiting", verdict.AddressLost, sweepResult{waiting: true}, pollInterval},
+		{"partly waiting", verdict.AddressLost, sweepResult{waiting: true, kept: true}, pollInterval},
+		{"kept", verdict.AddressLost, sweepResult{kept: true}, recheckInterval},
 	} {
 		sched := newSchedule()
 		r := newRelease(1, test.reason, 0)
@@ -191,7 +191,7 @@ func TestScheduleReschedule(t *testing.T) {
 	}
 	// A release that is not ready yet is rescheduled for its ready time.
 	for _, result := range []sweepResult{{}, {waiting: true}, {kept: true}} {
-		for _, reason := range []dataplane.Reason{dataplane.AddressLost, dataplane.SandboxLost} {
+		for _, reason := range []verdict.Reason{verdict.AddressLost, verdict.SandboxLost} {
 			sched := newSchedule()
 			r := newRelease(1, reason, 0)
 			r.NotBefore = testutil.Epoch.Add(time.Minute)
@@ -207,7 +207,7 @@ func TestScheduleReschedule(t *testing.T) {
 // TestScheduleKeptBackoff verifies that kept entries are rechecked with exponential backoff until reconfiguration.
 func TestScheduleKeptBackoff(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, dataplane.AddressLost, 0)
+	r := newRelease(1, verdict.AddressLost, 0)
 	sched.update([]*podip.Release{r}, grace)
 	now := time.Hour
 	for _, want := range []time.Duration{5, 10, 20, 40, 60, 60} {
@@ -225,7 +225,7 @@ func TestScheduleKeptBackoff(t *testing.T) {
 // TestScheduleFailureBackoff verifies that the backoff doubles up to five minutes and resets on success.
 func TestScheduleFailureBackoff(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, dataplane.AddressLost, 0)
+	r := newRelease(1, verdict.AddressLost, 0)
 	sched.update([]*podip.Release{r}, grace)
 	now := time.Minute
 	for _, want := range []time.Duration{2, 4, 8, 16, 32, 64, 128, 256, 300, 300} {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // Options configures a Scrubber. All fields except Recorder, OnRelease, OnRestore and OnRevoke are required.
@@ -27,7 +28,7 @@ type Options struct {
 	GetPod func(context.Context, podip.PodRef) (podip.Pod, error)
 	// OnRelease is called for each newly scheduled release. It runs under the Scrubber's lock and must not call the
 	// Scrubber.
-	OnRelease func(dataplane.Reason)
+	OnRelease func(verdict.Reason)
 	// OnReports is called after each sweep, on the goroutine that called Run.
 	OnReports func(reports []TargetReport, took time.Duration)
 	// OnRestore is called for each tombstone that is restored and for each failed restore, possibly concurrently.
@@ -330,14 +331,14 @@ func (result sweepResult) withFinding(f Finding) sweepResult {
 	switch {
 	case f.Removed:
 		result.removed = true
-	case f.Reason == dataplane.Unconfirmed, f.Reason == dataplane.Changed, f.Reason == dataplane.SandboxRunning,
-		f.Reason == dataplane.SandboxExists, f.Reason == dataplane.JournalFull:
+	case f.Reason == verdict.Unconfirmed, f.Reason == verdict.Changed, f.Reason == verdict.SandboxRunning,
+		f.Reason == verdict.SandboxExists, f.Reason == verdict.JournalFull:
 		result.failed = true
-	case f.Verdict == dataplane.Wait:
+	case f.Verdict == verdict.Wait:
 		result.waiting = true
-	case f.Verdict == dataplane.Remove, f.Reason == dataplane.InterfaceExists, f.Reason == dataplane.Annotated,
-		f.Reason == dataplane.SandboxLost, f.Reason == dataplane.Terminating, f.Reason == dataplane.ReportOnly,
-		f.Reason == dataplane.NotNodeLocal, f.Reason == dataplane.Unattributed:
+	case f.Verdict == verdict.Remove, f.Reason == verdict.InterfaceExists, f.Reason == verdict.Annotated,
+		f.Reason == verdict.SandboxLost, f.Reason == verdict.Terminating, f.Reason == verdict.ReportOnly,
+		f.Reason == verdict.NotNodeLocal, f.Reason == verdict.Unattributed:
 		result.kept = true
 	}
 	return result

@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // sweep holds the entries and live query results for one batch of IPs. It is not safe for concurrent use.
@@ -105,7 +106,7 @@ func (sw *sweep) buildFinding(t *Target, e dataplane.Entry) Finding {
 
 // decideEntry returns the most conservative decision across all releases of the entry's IP, and the release that
 // produced it. The entry may belong to any of the releasing pods.
-func (sw *sweep) decideEntry(t *Target, e dataplane.Entry) (Decision, *podip.Release) {
+func (sw *sweep) decideEntry(t *Target, e dataplane.Entry) (verdict.Decision, *podip.Release) {
 	releases := sw.releasesFor(&e)
 	if len(releases) == 0 {
 		claim := sw.findLocalClaim(&e, nil)
@@ -114,7 +115,7 @@ func (sw *sweep) decideEntry(t *Target, e dataplane.Entry) (Decision, *podip.Rel
 		}
 		return Decide(Evidence{Entry: e, Claim: claim}), nil
 	}
-	var safest Decision
+	var safest verdict.Decision
 	var deciding *podip.Release
 	needsQuery := sw.needsQuery(t, e)
 	for _, r := range releases {
@@ -144,7 +145,7 @@ func (sw *sweep) releasesFor(e *dataplane.Entry) []*podip.Release {
 }
 
 // verdictPriority ranks verdicts. Higher is more conservative.
-var verdictPriority = map[dataplane.Verdict]int{dataplane.Remove: 0, dataplane.Wait: 1, dataplane.Keep: 2}
+var verdictPriority = map[verdict.Verdict]int{verdict.Remove: 0, verdict.Wait: 1, verdict.Keep: 2}
 
 // needsQuery reports whether deciding on e requires live queries.
 func (sw *sweep) needsQuery(t *Target, e dataplane.Entry) bool {

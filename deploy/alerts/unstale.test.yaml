@@ -7,9 +7,9 @@ tests:
   interval: 1m
   input_series:
   - &runs {series: 'unstale_build_info{job="unstale", instance="a", version="v1"}', values: 1x180}
-  - {series: 'unstale_able{job="unstale", instance="a"}', values: 1x180}
-  - {series: 'unstale_able{job="unstale", instance="b"}', values: 1x180}
-  - {series: 'unstale_able{job="unstale", instance="c"}', values: 1x180}
+  - {series: 'unstale_eligible{job="unstale", instance="a"}', values: 1x180}
+  - {series: 'unstale_eligible{job="unstale", instance="b"}', values: 1x180}
+  - {series: 'unstale_eligible{job="unstale", instance="c"}', values: 1x180}
   - {series: 'unstale_gossip_members{job="unstale", instance="a"}', values: 3x180}
   - {series: 'unstale_gossip_members{job="unstale", instance="b"}', values: 3x180}
   - {series: 'unstale_gossip_members{job="unstale", instance="c"}', values: 3x180}
@@ -38,24 +38,28 @@ tests:
     exp_samples:
     - {labels: 'ALERTS{alertname="UnstaleAbsent", alertstate="firing", severity="warning"}', value: 1}
 
-- name: one agent, then none, reaches the API server
+- name: one agent is ineligible, then none is active
   interval: 1m
   input_series:
   - *runs
-  - {series: 'unstale_able{cluster="x", job="unstale", instance="a"}', values: 1x60 0x60}
-  - {series: 'unstale_able{cluster="x", job="unstale", instance="b"}', values: 0x120}
-  - {series: 'unstale_able{cluster="y", job="unstale", instance="c"}', values: 1x120}
+  - {series: 'unstale_eligible{cluster="x", job="unstale", instance="a"}', values: 1x60 0x60}
+  - {series: 'unstale_eligible{cluster="x", job="unstale", instance="b"}', values: 0x120}
+  - {series: 'unstale_eligible{cluster="x", job="unstale", instance="standby"}', values: 1x120} # runs no checks
+  - {series: 'unstale_active{cluster="x", job="unstale", instance="a"}', values: 1x60 0x60}
+  - {series: 'unstale_active{cluster="x", job="unstale", instance="b"}', values: 0x120}
+  - {series: 'unstale_active{cluster="y", job="unstale", instance="c"}', values: 1x120}
+  - {series: 'unstale_eligible{cluster="y", job="unstale", instance="c"}', values: 1x120}
   promql_expr_test:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 29m
   - expr: ALERTS{alertstate="firing"}
     eval_time: 31m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleAgentsUnable", alertstate="firing", severity="info", cluster="x", job="unstale"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleAgentsIneligible", alertstate="firing", severity="info", cluster="x", job="unstale"}', value: 1}
   - expr: ALERTS{alertstate="firing"}
     eval_time: 75m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleNoAgentAble", alertstate="firing", severity="warning", cluster="x", job="unstale"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleNoActiveAgents", alertstate="firing", severity="warning", cluster="x", job="unstale"}', value: 1}
 
 - name: a target whose passes fail, until it is mended; one with too many stale entries; the next owner goes on where the first one ended
   interval: 1m
@@ -80,7 +84,7 @@ tests:
   interval: 1m
   input_series:
   - *runs
-  - {series: 'unstale_able{job="unstale", instance="a"}', values: 1x180}
+  - {series: 'unstale_eligible{job="unstale", instance="a"}', values: 1x180}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nri"}', values: 300x180}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="b", target="nri"}', values: 300x180}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nfd"}', values: 300x180}

@@ -14,23 +14,23 @@ groups:
       summary: No agent of unstale is scraped.
       description: Either none runs, or Prometheus does not reach http.metricsAddress, which is 127.0.0.1:9811 by default.
 
-  - alert: UnstaleNoAgentAble
-    expr: sum by (cluster, job) (unstale_able) == 0
+  - alert: UnstaleNoActiveAgents
+    expr: sum by (cluster, job) (unstale_active) == 0
     for: 10m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstalenoagentable
-      summary: No agent of unstale reaches the API server, so nothing is cleaned.
-      description: /readyz?verbose on an agent's http.debugAddress says why.
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstalenoactiveagents
+      summary: No unstale agent is active, so no target is swept.
+      description: An agent is ineligible if it cannot read Nodes, cannot write its undo log, or sees fewer than half of the expected agents. Check the Degraded condition of the SweepReport and the agents' logs.
 
-  - alert: UnstaleAgentsUnable
-    expr: count by (cluster, job) (unstale_able == 0) > 0 and sum by (cluster, job) (unstale_able) > 0
+  - alert: UnstaleAgentsIneligible
+    expr: count by (cluster, job) (unstale_eligible == 0) > 0 and sum by (cluster, job) (unstale_active) > 0
     for: 30m
     labels: {severity: info}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstaleagentsunable
-      summary: "Agents of unstale that do not reach the API server: {{ $value }}."
-      description: Others do their work, but their nodes may have lost their way to the control plane. The query unstale_able == 0 shows which.
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstaleagentsineligible
+      summary: "Ineligible unstale agents: {{ $value }}."
+      description: An agent is ineligible if it cannot read Nodes, cannot write its undo log, or sees fewer than half of the expected agents. Other agents own its resources. The query unstale_eligible == 0 shows which.
 
   - alert: UnstaleTargetFails
     expr: sum by (cluster, job, target, state) (increase(unstale_sweeps_total{state=~"Forbidden|Invalid|Unavailable"}[30m])) > 0
@@ -61,7 +61,7 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstalenotswept
       summary: Nobody has looked at {{ $labels.target }} for three sweep intervals.
       description: >-
-        "kubectl get sweepreport unstale -o yaml" says which agent owned it last; that one's log says what it waits for. If it is no agent of yours, somebody else has the gossip key. With a sweepInterval above 10 minutes, make the window three times as long.
+        "kubectl get sweepreport unstale -o yaml" lists its owners in status.targets[].owners; check their logs. If one is no agent of yours, somebody else has the gossip key. With a sweepInterval above 10 minutes, make the window three times as long.
 
   - alert: UnstaleRemovedMany
     expr: |
@@ -91,7 +91,7 @@ groups:
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstaleagentsapart
       summary: "Not all agents of unstale know one another; the loneliest knows {{ $value }}, itself among them."
-      description: The network between them is split, or their gossip keys differ. That is safe, but costs the API server more requests.
+      description: The network between them is split, or their gossip keys differ. Agents in a minority own no resources.
 
   - alert: UnstaleConfigRefused
     expr: count by (cluster, job) (unstale_config_last_reload_successful == 0) > 0

@@ -16,7 +16,7 @@ import (
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
@@ -102,7 +102,7 @@ func group(p *config.Preset) string {
 	case "cilium-legacy": // newer releases have the group, and nothing left behind
 		return ""
 	}
-	first := kubeapi.Served{}
+	first := kube.APIResource{}
 	switch {
 	case len(p.Entries) > 0:
 		first.Group = p.Entries[0].Resource.Group
@@ -124,7 +124,7 @@ type rule struct {
 	Verbs         []string `json:"verbs"`
 }
 
-func plain(rules []kubeapi.Rule) []rule {
+func plain(rules []kube.Rule) []rule {
 	converted := make([]rule, len(rules))
 	for i, r := range rules {
 		converted[i] = rule{r.Namespace, r.APIGroups, r.Resources, r.ResourceNames, r.Verbs}
@@ -178,7 +178,7 @@ func addRecovery(all map[string][]rule) {
 					o.Machines = nil
 					if elsewhere {
 						key += " elsewhere"
-						o.Machines = func() (*kubeapi.Client, error) { return nil, nil }
+						o.Machines = func() (*kube.Client, error) { return nil, nil }
 					}
 					all[key] = plain(noderecovery.Rules(&o))
 				}

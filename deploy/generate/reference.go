@@ -33,24 +33,24 @@ A file is YAML or JSON. [configuration.md](../configuration.md) explains it with
 	"sweepreport.md": {`# SweepReport: all fields of its status
 
 ` + "`kubectl get sweepreport unstale -o yaml`" + ` shows it. Agents write it; nobody else needs to.
-`, []string{"status.ReportStatus"}},
+`, []string{"v1alpha1.SweepReportStatus"}},
 	"debug.md": {`# Debug answers: all fields
 
 Each answer of ` + "`/debug/…`" + ` is an object with ` + "`apiVersion`, `kind`, `node`" + ` (whose agent answers) and ` + "`time`" + `; then
 ` + "`status`, or `items`" + ` of one of the kinds below and ` + "`more`" + `, how many items were left out.
 [observing.md](../observing.md) has the addresses. Names and meanings are stable within an ` + "`apiVersion`" + `; new fields may
 come. A field without a value may be absent.
-`, []string{"server.Status", "server.Member", "server.Owner", "server.Target", "server.Decision", "kernel.LostAddress"}},
+`, []string{"server.Status", "server.Member", "server.Owner", "server.Target", "server.DecisionRecord", "kernel.LostAddress"}},
 }
 
 // reference returns the reference pages by their names in docs; folder is the module's.
 func reference(folder string) (map[string][]byte, error) {
 	types, err := readTypes(folder, "agent/config", "agent/kernel", "agent/server", "dataplane/podip", "status",
-		"status/document", "status/noderecovery")
+		"status/api/v1alpha1", "status/document", "status/noderecovery", "status/verdict")
 	if err != nil {
 		return nil, err
 	}
-	metrics, err := os.ReadFile(filepath.Join(folder, "agent/testdata/metrics.txt"))
+	metrics, err := os.ReadFile(filepath.Join(folder, "agent/telemetry/testdata/metrics.txt"))
 	if err != nil {
 		return nil, err
 	}
@@ -206,8 +206,10 @@ func (types goTypes) describe(pkg string, expr ast.Expr) (form, of string) {
 		return fmt.Sprintf("[%s](#%s)", short, strings.ToLower(short)), name
 	}
 	switch name {
-	case "time.Time", "metav1.Time":
+	case "time.Time", "metav1.Time", "metav1.MicroTime":
 		return "time", ""
+	case "metav1.Condition":
+		return "[Condition](https://pkg.go.dev/k8s.io/apimachinery/pkg/apis/meta/v1#Condition)", ""
 	case "config.Duration":
 		return "duration", ""
 	case "config.Percent":
@@ -220,10 +222,13 @@ func (types goTypes) describe(pkg string, expr ast.Expr) (form, of string) {
 	return "text", ""
 }
 
+// markerPattern matches controller-gen markers, such as +listType=map.
+var markerPattern = regexp.MustCompile(`(?m)^\+\w.*$`)
+
 // explain makes a comment one paragraph, with the fields' names as a file has them. of is the struct's name: a field of
 // the same name stays as it is.
 func explain(doc, of string, fields []goField) string {
-	text := strings.Join(strings.Fields(doc), " ")
+	text := strings.Join(strings.Fields(markerPattern.ReplaceAllString(doc, "")), " ")
 	for _, f := range fields {
 		// A short name is also a word, but for the first one of the comment.
 		inside := "$^"

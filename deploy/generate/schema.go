@@ -70,6 +70,7 @@ func valuesSchema() schema {
 		names = append(names, p.Name)
 	}
 	fields["presets"] = schema{"type": "array", "uniqueItems": true, "items": schema{"enum": names}}
+	fields["activeAgents"] = schema{"type": "integer", "minimum": 1, "maximum": 10}
 	fields["maxRemovals"] = schema{"type": "integer", "minimum": 1, "maximum": status.MaxRemovalsLimit}
 	deleted := fields["objects"].(schema)["items"].(schema)["properties"].(schema)["resource"].(schema)
 	// only nodeRecovery deletes Nodes

@@ -49,6 +49,7 @@ metadata:
     app.kubernetes.io/version: "dev"
 data:
   unstale.yaml: |
+    activeAgents: 5
     apiVersion: unstale.dev/v1alpha1
     gossip:
       keyFile: /etc/unstale-gossip/gossip.key
@@ -88,7 +89,7 @@ metadata:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/version: "dev"
 rules:
-- {"apiGroups":[""],"resources":["nodes"],"verbs":["get","list"]}
+- {"apiGroups":[""],"resources":["nodes"],"verbs":["get","list","watch"]}
 - {"apiGroups":[""],"resourceNames":["kube-system"],"resources":["namespaces"],"verbs":["get"]}
 - {"apiGroups":[""],"resources":["events"],"verbs":["create","patch"]}
 - {"apiGroups":["unstale.dev"],"resources":["sweepreports"],"verbs":["get"]}
@@ -431,8 +432,12 @@ spec:
   # The name of the node in the token of a pod.
   - name: self
     expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
+  - name: oldStatus
+    expression: 'dyn(oldObject).?status.orValue({})'
+  - name: newStatus
+    expression: 'dyn(object).?status.orValue({})'
   validations:
-  - expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"] || !object.?status.?recovery.hasValue() && object.?status.?nodes == oldObject.?status.?nodes && object.?status.?targets == oldObject.?status.?targets && object.?status.?conditions == oldObject.?status.?conditions'
+  - expression: 'request.userInfo.username in ["system:serviceaccount:unstale:unstale"] || variables.newStatus.all(k, k != "recovery" && k in variables.oldStatus && variables.newStatus[k] == variables.oldStatus[k]) && variables.oldStatus.all(k, k == "recovery" || k in variables.newStatus)'
     message: "only unstale's agents write a SweepReport's status; others may only take status.recovery out"
     reason: Forbidden
   - expression: '!(request.userInfo.username in ["system:serviceaccount:unstale:unstale"]) || variables.self != ""'

@@ -5,12 +5,11 @@ import (
 	"strings"
 )
 
-// A FieldPath leads to a field of an object, one element per step: status.nodes is {"status", "nodes"}. Steps that are
-// not plain names are written in brackets: metadata.annotations[example.com/node] is {"metadata", "annotations",
-// "example.com/node"}. Steps name fields of objects, never positions in lists.
+// FieldPath identifies a nested field. For example, status.nodes is {"status", "nodes"}. Segments with special
+// characters use brackets, as in metadata.annotations[example.com/node]. List indexes are not supported.
 type FieldPath []string
 
-// ParseFieldPath reads the written form of a FieldPath. The error says what is wrong and where (in characters from 1).
+// ParseFieldPath parses the text form of a FieldPath. Positions in errors start at 1.
 func ParseFieldPath(text string) (FieldPath, error) {
 	if text == "" {
 		return nil, fmt.Errorf("is empty; write a path such as status.nodes")
@@ -29,10 +28,10 @@ func ParseFieldPath(text string) (FieldPath, error) {
 				return nil, fmt.Errorf("%q: nothing between the brackets at character %d", text, at)
 			}
 			if strings.ContainsAny(rest[1:end], `"'`) {
-				return nil, fmt.Errorf("%q: what stands in the bracket at character %d needs no quotes", text, at)
+				return nil, fmt.Errorf("%q: the segment in brackets at character %d needs no quotes", text, at)
 			}
 			if first {
-				return nil, fmt.Errorf("%q: starts with a bracket; the first step is a plain name", text)
+				return nil, fmt.Errorf("%q: starts with a bracket; the first segment must be a plain name", text)
 			}
 			path = append(path, rest[1:end])
 			rest = rest[end+1:]
@@ -51,12 +50,10 @@ func ParseFieldPath(text string) (FieldPath, error) {
 			return nil, fmt.Errorf("%q: a name is missing at character %d", text, at)
 		}
 		if wildcard := strings.IndexByte(rest[:end], '*'); wildcard >= 0 {
-			return nil, fmt.Errorf("%q: character %d is a wildcard, and a path leads to one place; write each place "+
-				"as a "+
-				"path of its own", text, at+wildcard)
+			return nil, fmt.Errorf("%q: character %d is a wildcard, which is not supported; list each path separately", text, at+wildcard)
 		}
-		if bad := strings.IndexFunc(rest[:end], notPlain); bad >= 0 {
-			return nil, fmt.Errorf("%q: character %d cannot stand in a plain name; put the step in brackets", text,
+		if bad := strings.IndexFunc(rest[:end], needsBrackets); bad >= 0 {
+			return nil, fmt.Errorf("%q: character %d is not allowed in a plain name; put the segment in brackets", text,
 				at+bad)
 		}
 		path = append(path, rest[:end])
@@ -65,22 +62,22 @@ func ParseFieldPath(text string) (FieldPath, error) {
 	return path, nil
 }
 
-// notPlain tells which characters cannot stand in a plain name.
-func notPlain(r rune) bool {
+// needsBrackets reports whether r is valid only in a bracketed segment.
+func needsBrackets(r rune) bool {
 	return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_' || r == '$')
 }
 
-// String is the written form; ParseFieldPath reads it back.
+// String returns the form that ParseFieldPath accepts.
 func (p FieldPath) String() string {
 	var b strings.Builder
-	for i, step := range p {
+	for i, segment := range p {
 		switch {
-		case i > 0 && strings.ContainsFunc(step, notPlain):
-			b.WriteString("[" + step + "]")
+		case i > 0 && strings.ContainsFunc(segment, needsBrackets):
+			b.WriteString("[" + segment + "]")
 		case i > 0:
-			b.WriteString("." + step)
+			b.WriteString("." + segment)
 		default:
-			b.WriteString(step)
+			b.WriteString(segment)
 		}
 	}
 	return b.String()

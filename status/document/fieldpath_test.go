@@ -29,8 +29,8 @@ func TestParseFieldPath(t *testing.T) {
 		"status[x]y":     "a dot or a bracket is missing before character 10",
 		"status]":        "a dot or a bracket is missing before character 7",
 		"status.*.nodes": "character 8 is a wildcard",
-		"status. nodes":  "character 8 cannot stand in a plain name",
-		"status.a/b":     "character 9 cannot stand in a plain name; put the step in brackets",
+		"status. nodes":  "character 8 is not allowed in a plain name",
+		"status.a/b":     "character 9 is not allowed in a plain name; put the segment in brackets",
 		`status["a.b"]`:  "needs no quotes",
 	} {
 		if _, err := ParseFieldPath(text); err == nil || !strings.Contains(err.Error(), want) {

@@ -11,25 +11,24 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
-// An Operation is one operation of a JSON Patch (RFC 6902).
+// Operation is a JSON Patch operation (RFC 6902).
 type Operation struct {
 	Op    string          `json:"op"`
 	Path  string          `json:"path"`
 	Value json.RawMessage `json:"value,omitempty"`
 }
 
-// Test returns the operation that fails the whole patch unless the path has that value.
+// Test returns an operation that fails the patch unless path has the given value.
 func Test(path string, value json.RawMessage) Operation { return Operation{"test", path, value} }
 
 // Add returns the operation that adds a value at a path.
 func Add(path string, value json.RawMessage) Operation { return Operation{"add", path, value} }
 
-// Remove returns the operation that removes what the path leads to.
+// Remove returns an operation that removes the value at path.
 func Remove(path string) Operation { return Operation{"remove", path, nil} }
 
-// Removal returns the guarded JSON Patch that takes entries out of r. The server refuses it as a whole (422) when the
-// resource is another one of the same name, when the keep annotation changed, or when any of the entries is not what
-// was seen. In a list an entry is addressed by its position, so the highest goes first.
+// RemovalPatch returns a JSON Patch that removes entries from r. The API server rejects it with 422 if the UID, the
+// keep annotation or any of the entries has changed. List items are removed in descending index order.
 func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	ops := append(make([]Operation, 0, 2+2*len(entries)),
 		Test("/metadata/uid", Quote(r.UID)), keepGuard(r))
@@ -47,8 +46,8 @@ func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	return ops
 }
 
-// keepGuard tests that the keep annotation is as it was seen. A test for null passes where the field is absent, but
-// only if what should hold the field is there, so without annotations it is they that must be absent still.
+// keepGuard tests that the keep annotation is unchanged. A test for null matches a missing field only if its parent
+// exists, so for a resource without annotations it tests the parent.
 func keepGuard(r *Resource) Operation {
 	switch {
 	case !r.annotated:
@@ -59,7 +58,7 @@ func keepGuard(r *Resource) Operation {
 	return Test("/metadata/annotations/"+escapePointer(KeepAnnotation), Quote(*r.keep))
 }
 
-// pointer is where the entry is, as a JSON Pointer.
+// pointer returns the JSON Pointer of the entry.
 func (e Entry) pointer(paths []EntryPath) string {
 	last := e.Key
 	if e.Index >= 0 {
@@ -71,29 +70,30 @@ func (e Entry) pointer(paths []EntryPath) string {
 // Pointer returns the path as a JSON Pointer (RFC 6901).
 func Pointer(path FieldPath) string {
 	var b strings.Builder
-	for _, step := range path {
-		b.WriteString("/" + escapePointer(step))
+	for _, segment := range path {
+		b.WriteString("/" + escapePointer(segment))
 	}
 	return b.String()
 }
 
-func escapePointer(step string) string {
-	return strings.NewReplacer("~", "~0", "/", "~1").Replace(step)
+func escapePointer(segment string) string {
+	return strings.NewReplacer("~", "~0", "/", "~1").Replace(segment)
 }
 
+// Quote returns s as a JSON string.
 func Quote(s string) json.RawMessage {
 	text, err := json.Marshal(s)
 	if err != nil {
-		panic("a string cannot be written as JSON: " + err.Error()) // json.Marshal has no error for strings
+		panic("marshal string: " + err.Error()) // unreachable
 	}
 	return text
 }
 
-// maxArgument is how long a patch may be to be an argument of a command; Linux takes 128 KiB.
-const maxArgument = 100_000
+// maxArgumentLength is the size in bytes of the largest patch passed as an argument. MAX_ARG_STRLEN is 128 KiB on
+// Linux.
+const maxArgumentLength = 100_000
 
-// PutBack is the command that writes a removed entry again. It fails, and changes nothing, where the key has an entry
-// again.
+// PutBack returns a kubectl command that restores a removed entry. For a map, the command fails if the key exists.
 func PutBack(resource schema.GroupVersionResource, subresource string, paths []EntryPath, r *Resource, e Entry) string {
 	var ops []Operation
 	at := paths[e.PathIndex].Path
@@ -113,13 +113,13 @@ func PutBack(resource schema.GroupVersionResource, subresource string, paths []E
 	}
 	command := fmt.Sprintf("kubectl patch %s %s%s%s --type json", kubectlResource(resource), r.Name, namespace,
 		subresource)
-	if len(patch) > maxArgument { // printf is the shell's own, and takes any length
+	if len(patch) > maxArgumentLength { // printf is a shell builtin, so the limit does not apply
 		return fmt.Sprintf("printf %%s %s | %s --patch-file /dev/stdin", shellQuote(patch), command)
 	}
 	return command + " --patch " + shellQuote(patch)
 }
 
-// kubectlResource names the resource so that kubectl takes this version of it and no other.
+// kubectlResource returns the fully qualified resource argument for kubectl.
 func kubectlResource(r schema.GroupVersionResource) string {
 	if r.Group == "" {
 		return r.Resource
@@ -129,13 +129,13 @@ func kubectlResource(r schema.GroupVersionResource) string {
 
 func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 
-// Encode writes a patch without escaping anything in it: the entries must reach the server as they came from it.
+// Encode marshals a patch without HTML escaping, to preserve the entries' bytes. It panics if a value is invalid JSON.
 func Encode(ops []Operation) []byte {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)
 	e.SetEscapeHTML(false)
 	if err := e.Encode(ops); err != nil {
-		panic("a patch cannot be written as JSON: " + err.Error()) // its values are JSON that was parsed before
+		panic("marshal patch: " + err.Error())
 	}
 	return b.Bytes()
 }

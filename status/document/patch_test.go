@@ -7,7 +7,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
-func parsed(t *testing.T, json string, at []EntryPath) *Resource {
+func mustParse(t *testing.T, json string, at []EntryPath) *Resource {
 	t.Helper()
 	r, err := ParseResource([]byte(json), at)
 	if err != nil {
@@ -28,7 +28,7 @@ func TestRemovalPatch(t *testing.T) {
 			`{"op":"test","path":"/status/nodes/a","value":{"x":"<é>"}}`,
 			`{"op":"remove","path":"/status/nodes/a"}`,
 		}},
-		{"lists from the highest index down, places in order",
+		{"lists from the highest index down, paths in order",
 			head + `"status":{"list":[{"name":"a"},{"name":"b"}],"a/b~c":["a","b","a"],"nodes":{"b":null}}}`, []string{
 				`{"op":"test","path":"/metadata/uid","value":"u"}`,
 				`{"op":"test","path":"/metadata/annotations","value":null}`,
@@ -45,17 +45,17 @@ func TestRemovalPatch(t *testing.T) {
 				`{"op":"test","path":"/status/a~1b~0c/0","value":"a"}`,
 				`{"op":"remove","path":"/status/a~1b~0c/0"}`,
 			}},
-		{"annotations without ours", `{"metadata":{"name":"r","uid":"u","annotations":{"x":"y"}}}`, []string{
+		{"unrelated annotations", `{"metadata":{"name":"r","uid":"u","annotations":{"x":"y"}}}`, []string{
 			`{"op":"test","path":"/metadata/uid","value":"u"}`,
 			`{"op":"test","path":"/metadata/annotations/unstale.dev~1keep","value":null}`,
 		}},
-		{"ours, but not true", `{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"no"}}}`, []string{
+		{"keep annotation is not true", `{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"no"}}}`, []string{
 			`{"op":"test","path":"/metadata/uid","value":"u"}`,
 			`{"op":"test","path":"/metadata/annotations/unstale.dev~1keep","value":"no"}`,
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			r := parsed(t, test.json, at)
+			r := mustParse(t, test.json, at)
 			got := string(Encode(RemovalPatch(r, at, r.Entries)))
 			if want := "[" + strings.Join(test.want, ",") + "]\n"; got != want {
 				t.Errorf("got  %s\nwant %s", got, want)
@@ -64,9 +64,9 @@ func TestRemovalPatch(t *testing.T) {
 	}
 }
 
-func TestPutBack(t *testing.T) {
+func TestRestoreCommand(t *testing.T) {
 	at := entryPaths("status.nodes", "status.list|name")
-	r := parsed(t, head+`"status":{"nodes":{"a":{"errors":"it's"}},"list":[{"name":"b"}]}}`, at)
+	r := mustParse(t, head+`"status":{"nodes":{"a":{"errors":"it's"}},"list":[{"name":"b"}]}}`, at)
 	things := schema.GroupVersionResource{Group: "g.io", Version: "v1", Resource: "things"}
 	for i, want := range []string{
 		`kubectl patch things.v1.g.io r --namespace ns --subresource status --type json --patch '[{"op":"test","path":"/status/nodes/a","value":null},{"op":"add","path":"/status/nodes/a","value":{"errors":"it'\''s"}}]'`,
@@ -76,13 +76,13 @@ func TestPutBack(t *testing.T) {
 			t.Errorf("got  %s\nwant %s", got, want)
 		}
 	}
-	// Control characters of 8-bit terminals, and marks of the text's direction, are printed as JSON writes them.
+	// C1 control characters and bidirectional marks are escaped.
 	hostile := Entry{Key: "a\u202eb", Index: -1, Raw: Quote("\u009b2J \U000e0041 \u00e9")}
 	if got, want := PutBack(things, "status", at, r, hostile), `"path":"/status/nodes/a\u202eb","value":"\u009b2J `+
 		`\udb40\udc41 é"}]'`; !strings.HasSuffix(got, want) {
 		t.Errorf("got  %s\nwant …%s", got, want)
 	}
-	long := Entry{Key: "a", Index: -1, Raw: Quote(strings.Repeat("x", maxArgument))}
+	long := Entry{Key: "a", Index: -1, Raw: Quote(strings.Repeat("x", maxArgumentLength))}
 	if got := PutBack(things, "status", at, r, long); !strings.HasPrefix(got, "printf %s '[{") ||
 		!strings.HasSuffix(got, " --type json --patch-file /dev/stdin") {
 		t.Errorf("an entry too long for an argument: %s…%s", got[:40], got[len(got)-80:])

@@ -7,8 +7,8 @@ import (
 	"unicode/utf16"
 )
 
-// Printable writes as \uXXXX what could confuse a terminal or its reader: control characters, line breaks too, marks of
-// the text's direction, and unusual spaces. In JSON, without spaces around its values, the result means the same.
+// Printable escapes control characters, line breaks, bidirectional marks and unusual spaces as \uXXXX, for output to a
+// terminal. It preserves the meaning of compact JSON.
 func Printable(text string) string {
 	if !strings.ContainsFunc(text, func(r rune) bool { return !unicode.IsPrint(r) }) {
 		return text

@@ -13,7 +13,7 @@ import (
 
 const head = `{"metadata":{"namespace":"ns","name":"r","uid":"u"},`
 
-// entryPaths returns places written as path, path|nodeField or path|nodeField|pattern.
+// entryPaths parses specs of the form path, path|nodeField or path|nodeField|pattern.
 func entryPaths(specs ...string) []EntryPath {
 	var all []EntryPath
 	for _, spec := range specs {
@@ -41,7 +41,7 @@ func TestParseResource(t *testing.T) {
 		name string
 		json string
 		at   []EntryPath
-		want string // entries as place:node:index:raw
+		want string // entries as pathIndex:node:index:raw
 	}{
 		{"a map", head + `"status":{"nodes":{"b":{"x":1.0},"a":{}}}}`, entryPaths("status.nodes"),
 			`0:a:-1:{} 0:b:-1:{"x":1.0}`},
@@ -49,26 +49,26 @@ func TestParseResource(t *testing.T) {
 			`0:b:0:{"name":"b"} 0:a:1:{"name":"a","y":null}`},
 		{"strings", head + `"status":{"nodes":["b","a","b"]}}`, entryPaths("status.nodes"),
 			`0:b:0:"b" 0:a:1:"a" 0:b:2:"b"`},
-		{"two places", head + `"status":{"ok":["a"],"bad":{"a":2}}}`, entryPaths("status.ok|.", "status.bad"),
+		{"two paths", head + `"status":{"ok":["a"],"bad":{"a":2}}}`, entryPaths("status.ok|.", "status.bad"),
 			`0:a:0:"a" 1:a:-1:2`},
 		{"items without a name", head + `"status":{"nodes":[{"name":7},{},null,"x",{"name":"a"}]}}`,
 			entryPaths("status.nodes|name"), `0::0:{"name":7} 0::1:{} 0::2:null 0::3:"x" 0:a:4:{"name":"a"}`},
-		{"strings that are none", head + `"status":{"nodes":[1,null,{"name":"a"},"a"]}}`, entryPaths("status.nodes|."),
+		{"non-string items", head + `"status":{"nodes":[1,null,{"name":"a"},"a"]}}`, entryPaths("status.nodes|."),
 			`0::0:1 0::1:null 0::2:{"name":"a"} 0:a:3:"a"`},
-		{"a step with dots", head + `"status":{"example.com/x":{"a":1}}}`, entryPaths("status[example.com/x]"),
+		{"segment with dots", head + `"status":{"example.com/x":{"a":1}}}`, entryPaths("status[example.com/x]"),
 			`0:a:-1:1`},
 		{"no status", head + `"spec":{}}`, entryPaths("status.nodes"), ``},
 		{"a null", head + `"status":{"nodes":null}}`, entryPaths("status.nodes"), ``},
-		// placements that are saved for each pod (kruise#2582)
+		// Per-pod placements (kruise#2582).
 		{"a map whose entries name the node",
 			head + `"status":{"pods":{"web-0":{"on":{"node":"a"}},"web-1":{"on":{}}}}}`,
 			entryPaths("status.pods|on.node"), `0:a:-1:{"on":{"node":"a"}} 0::-1:{"on":{}}`},
-		// the conditions of zones (ovn-kubernetes#6478)
+		// Per-zone conditions (ovn-kubernetes#6478).
 		{"a part of a field", head + `"status":{"c":[{"type":"Ready-In-Zone-a"},{"type":"Ready"}]}}`,
 			entryPaths("status.c|type|^Ready-In-Zone-(.+)$"), `0:a:0:{"type":"Ready-In-Zone-a"} 0::1:{"type":"Ready"}`},
 		{"a part of a key", head + `"status":{"m":{"on-a":1,"b":2}}}`, entryPaths("status.m||^on-(.+)$"),
 			`0::-1:2 0:a:-1:1`},
-		// the messages of zones (ovn-kubernetes#5679)
+		// Per-zone messages (ovn-kubernetes#5679).
 		{"a part of a string", head + `"status":{"m":["a: broken","all is well"]}}`, entryPaths("status.m||^([^:]+):"),
 			`0:a:0:"a: broken" 0::1:"all is well"`},
 		{"an annotation's value", `{"metadata":{"name":"r","uid":"u","annotations":{"x":"{\"node\":\"a\"}","y":"z"}}}`,
@@ -94,7 +94,7 @@ func TestParseResource(t *testing.T) {
 	}
 }
 
-func TestParseResourceRefuses(t *testing.T) {
+func TestParseResourceErrors(t *testing.T) {
 	for _, test := range []struct {
 		name, json, want string
 		at               []EntryPath
@@ -102,11 +102,11 @@ func TestParseResourceRefuses(t *testing.T) {
 	}{
 		{"neither a map nor a list", head + `"status":{"nodes":"a"}}`, "is neither a map nor a list",
 			entryPaths("status.nodes"), true},
-		{"a number on the way", head + `"status":{"nodes":7}}`, "status.nodes has no fields",
+		{"scalar parent", head + `"status":{"nodes":7}}`, "status.nodes has no fields",
 			entryPaths("status.nodes.deep"), true},
 		{"no uid", `{"metadata":{"name":"r"}}`, "no metadata.uid", nil, false},
 		{"not JSON", `<html>`, "invalid character", nil, false},
-		{"cut short", head + `"status":{"nodes":{"a":`, "unexpected end", entryPaths("status.nodes"), false},
+		{"truncated", head + `"status":{"nodes":{"a":`, "unexpected end", entryPaths("status.nodes"), false},
 		{"a list", `[]`, "cannot unmarshal", nil, false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -135,7 +135,7 @@ func TestKept(t *testing.T) {
 	}
 }
 
-// Whatever the bytes: no panic, and a removal of all entries is a JSON document.
+// Any resource that parses yields a valid removal patch.
 func FuzzParseResource(f *testing.F) {
 	f.Add([]byte(head + `"status":{"nodes":{"a":{"x":[1,2]}},"l":[{"name":"a"}],"s":["a"]}}`))
 	f.Add([]byte(`{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"true"}},"status":{"l":[null]}}`))
@@ -147,11 +147,11 @@ func FuzzParseResource(f *testing.F) {
 			return
 		}
 		if patch := Encode(RemovalPatch(r, at, r.Entries)); !json.Valid(patch) {
-			t.Errorf("the patch is no JSON: %s", patch)
+			t.Errorf("invalid JSON patch: %s", patch)
 		}
 		for _, e := range r.Entries {
 			if PutBack(schema.GroupVersionResource{}, "status", at, r, e) == "" {
-				t.Error("nothing puts it back")
+				t.Error("empty restore command")
 			}
 		}
 	})

@@ -2,51 +2,47 @@ package noderecovery
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
-// The annotations by which Cluster API says which Machine a Node is (https://github.com/kubernetes-sigs/cluster-api,
-// api/core: MachineAnnotation, ClusterNamespaceAnnotation).
+// Node annotations that identify a Machine. See MachineAnnotation and ClusterNamespaceAnnotation in
+// sigs.k8s.io/cluster-api/api/core.
 const (
 	machineAnnotation   = "cluster.x-k8s.io/machine"
 	namespaceAnnotation = "cluster.x-k8s.io/cluster-namespace"
 	machineGroup        = "cluster.x-k8s.io"
 )
 
-// machineTime is how long asking for one Node's Machine and its infrastructure may take.
-const machineTime = 10 * time.Second
+// machineTimeout limits the lookup of one Node's Machine and its infrastructure.
+const machineTimeout = 10 * time.Second
 
-// An infrastructureRef is the object that a Machine names, and whether it was there.
+// infrastructureRef identifies the infrastructure object of a Machine.
 type infrastructureRef struct {
-	machineUID string
+	machineUID types.UID
 	apiVersion string
 	kind       string
 	namespace  string
 	name       string
-	seen       bool // it was there at some time
+	seen       bool // the object has been observed
 }
 
-// A machine is what counts of a Cluster API Machine.
+// machine holds the relevant fields of a Cluster API Machine.
 type machine struct {
-	Metadata struct {
-		kubeapi.Object
-		DeletionTimestamp *metav1.Time `json:"deletionTimestamp"`
-	} `json:"metadata"`
-	Spec struct {
+	Metadata metav1.ObjectMeta `json:"metadata"`
+	Spec     struct {
 		InfrastructureRef struct {
 			APIVersion string `json:"apiVersion"` // until v1beta1
-			APIGroup   string `json:"apiGroup"`   // from v1beta2 on, which has no namespace either: it is the Machine's
+			APIGroup   string `json:"apiGroup"`   // since v1beta2, which also drops the namespace
 			Kind       string `json:"kind"`
 			Name       string `json:"name"`
 			Namespace  string `json:"namespace"`
@@ -59,133 +55,131 @@ type machine struct {
 	} `json:"status"`
 }
 
-// askMachine follows a Node's annotations to its Machine and on to its infrastructure.
-func (i *infrastructure) askMachine(ctx context.Context, n *NodeView, others []NodeView) infrastructureAnswer {
-	at, err := machineOf(n)
+// checkMachine follows the Node's annotations to its Machine and the Machine's infrastructure.
+func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, others []NodeView) machineStatus {
+	key, err := machineKey(n)
 	if err != nil {
 		return cannotConfirm("%v", err)
 	}
-	ctx, cancel := context.WithTimeout(ctx, machineTime)
+	ctx, cancel := context.WithTimeout(ctx, machineTimeout)
 	defer cancel()
 	client, resource, err := i.machinesResource(ctx)
 	if err != nil {
-		return cannotConfirm("Machine %s: %v", at, err)
+		return cannotConfirm("Machine %s: %v", key, err)
 	}
 	var m machine
-	err = client.Read(ctx, kubeapi.BriefGet(resource, at, false), &m)
+	err = getObject(ctx, client, objectRef(resource, key), &m)
 	switch {
-	case kubeapi.NotFound(err):
-		if !i.machinesProved(ctx, client, resource, at, others) {
-			return cannotConfirm("Machine %s is not there, but no other Node's Machine is either, so nothing shows "+
-				"that this is the management cluster", at)
+	case kube.IsNotFound(err):
+		if !i.verifyManagementCluster(ctx, client, resource, key, others) {
+			return cannotConfirm("Machine %s not found, and no Machine of another Node was found to verify the management cluster", key)
 		}
-		ref, seen := i.refs[at]
-		if !seen { // Cluster API lets a Machine go only after its infrastructure
-			return infrastructureAnswer{state: InfrastructureGone, why: fmt.Sprintf("Machine %s is gone", at)}
+		ref, seen := i.refs[key]
+		if !seen { // Cluster API finalizes a Machine only after its infrastructure
+			return machineStatus{state: InfrastructureGone, message: fmt.Sprintf("Machine %s was deleted", key)}
 		}
-		return i.askRef(ctx, client, at, ref, true)
+		return i.checkInfrastructureRef(ctx, client, key, ref, true)
 	case err != nil:
-		return cannotConfirm("Machine %s: %v", at, i.machines.failed(err))
+		return cannotConfirm("Machine %s: %v", key, i.machines.recordError(err))
 	}
-	if m.Metadata.Name != at.Name || m.Metadata.UID == "" {
-		return cannotConfirm("Machine %s: the answer is not that Machine", at)
+	if m.Metadata.Name != key.Name || m.Metadata.UID == "" {
+		return cannotConfirm("Machine %s: unexpected response", key)
 	}
 	if name := m.Status.NodeRef.Name; name != "" && name != n.Name {
-		return cannotConfirm("Machine %s says that its Node is %s", at, name)
+		return cannotConfirm("Machine %s belongs to Node %s", key, name)
 	}
 	r := m.Spec.InfrastructureRef
 	if r.Kind == "" || len(validation.IsDNS1123Subdomain(r.Name)) > 0 {
-		return cannotConfirm("Machine %s names no infrastructure", at)
+		return cannotConfirm("Machine %s has no valid infrastructureRef", key)
 	}
 	ref := infrastructureRef{machineUID: m.Metadata.UID, apiVersion: r.APIVersion, kind: r.Kind, namespace: r.Namespace,
 		name: r.Name}
 	if ref.apiVersion == "" {
-		if ref.apiVersion, err = client.PreferredVersion(ctx, r.APIGroup); err != nil {
-			return cannotConfirm("infrastructure %s %s of Machine %s: %v", r.Kind, r.Name, at, i.machines.failed(err))
+		gv, err := client.PreferredVersion(ctx, r.APIGroup)
+		if err != nil {
+			return cannotConfirm("infrastructure %s %s of Machine %s: %v", r.Kind, r.Name, key, i.machines.recordError(err))
 		}
+		ref.apiVersion = gv.String()
 	}
 	if ref.namespace == "" {
-		ref.namespace = at.Namespace
+		ref.namespace = key.Namespace
 	}
 	ref.seen = true
-	ref.seen = i.refs[at] == ref // the same one was there before
-	i.refs[at] = ref
-	return i.askRef(ctx, client, at, ref, m.Metadata.DeletionTimestamp != nil)
+	ref.seen = i.refs[key] == ref // stays true only if the same object was observed before
+	i.refs[key] = ref
+	return i.checkInfrastructureRef(ctx, client, key, ref, m.Metadata.DeletionTimestamp != nil)
 }
 
-// askRef asks for the infrastructure that a Machine names. That it is not there proves something if it was seen before,
-// or if the Machine is going or gone: otherwise it may only not be there yet.
-func (i *infrastructure) askRef(ctx context.Context, client *kubeapi.Client, at types.NamespacedName,
-	ref infrastructureRef, going bool) infrastructureAnswer {
-	what := fmt.Sprintf("infrastructure %s %s of Machine %s", ref.kind, ref.name, at)
-	resource, namespaced, err := client.ResourceOfKind(ctx, ref.apiVersion, ref.kind)
+// checkInfrastructureRef reads the infrastructure object of a Machine. NotFound is conclusive only if the object was
+// observed before or the Machine is terminating or deleted. Otherwise it may not have been created yet.
+func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kube.Client, key types.NamespacedName,
+	ref infrastructureRef, deleting bool) machineStatus {
+	description := fmt.Sprintf("infrastructure %s %s of Machine %s", ref.kind, ref.name, key)
+	resource, err := client.ResourceForKind(ctx, ref.apiVersion, ref.kind)
 	if err != nil {
-		return cannotConfirm("%s: %v", what, i.machines.failed(err))
+		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
 	}
 	name := types.NamespacedName{Namespace: ref.namespace, Name: ref.name}
-	if !namespaced {
+	if !resource.Namespaced {
 		name.Namespace = ""
 	}
-	_, err = client.Get(ctx, resource, name)
+	_, err = client.GetMetadata(ctx, objectRef(resource.GroupVersionResource, name))
 	switch {
-	case kubeapi.NotFound(err):
-		if !ref.seen && !going {
-			return cannotConfirm("%s is not there, but its Machine is not being deleted, and it never was while "+
-				"this agent looked", what)
+	case kube.IsNotFound(err):
+		if !ref.seen && !deleting {
+			return cannotConfirm("%s not found, but it was never observed and its Machine is not being deleted", description)
 		}
-		return infrastructureAnswer{state: InfrastructureGone, why: what + " is gone"}
+		return machineStatus{state: InfrastructureGone, message: description + " was deleted"}
 	case err != nil:
-		return cannotConfirm("%s: %v", what, i.machines.failed(err))
+		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
 	}
 	ref.seen = true
-	i.refs[at] = ref
-	if going {
-		return infrastructureAnswer{state: InfrastructureExists, why: what + ", which is being deleted, is still there"}
+	i.refs[key] = ref
+	if deleting {
+		return machineStatus{state: InfrastructureExists, message: description + ", which is being deleted, still exists"}
 	}
-	return infrastructureAnswer{state: InfrastructureExists, why: what + " is there"}
+	return machineStatus{state: InfrastructureExists, message: description + " exists"}
 }
 
-// machineOf is the Machine that a Node's annotations name.
-func machineOf(n *NodeView) (types.NamespacedName, error) {
-	at := types.NamespacedName{Namespace: n.Annotations[namespaceAnnotation], Name: n.Annotations[machineAnnotation]}
-	if len(validation.IsDNS1123Label(at.Namespace)) > 0 || len(validation.IsDNS1123Subdomain(at.Name)) > 0 {
-		return at, fmt.Errorf("the Node's annotations %s and %s are %q and %q, no name of a Machine", machineAnnotation,
-			namespaceAnnotation, at.Name, at.Namespace)
+// machineKey returns the name of the Machine in the Node's annotations.
+func machineKey(n *NodeView) (types.NamespacedName, error) {
+	key := types.NamespacedName{Namespace: n.Annotations[namespaceAnnotation], Name: n.Annotations[machineAnnotation]}
+	if len(validation.IsDNS1123Label(key.Namespace)) > 0 || len(validation.IsDNS1123Subdomain(key.Name)) > 0 {
+		return key, fmt.Errorf("the Node's annotations %s and %s are %q and %q, not a valid Machine name", machineAnnotation,
+			namespaceAnnotation, key.Name, key.Namespace)
 	}
-	return at, nil
+	return key, nil
 }
 
-// machinesProved reports whether the Machine of a Ready Node is there: then this is the management cluster. Of Nodes
-// that are not, many may have lost theirs.
-func (i *infrastructure) machinesProved(ctx context.Context, client *kubeapi.Client,
-	resource schema.GroupVersionResource, but types.NamespacedName, others []NodeView) bool {
+// verifyManagementCluster reports whether the cluster has the Machine of a Ready Node. It skips other Nodes, whose
+// Machines may have been deleted.
+func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *kube.Client,
+	resource schema.GroupVersionResource, exclude types.NamespacedName, others []NodeView) bool {
 	tried := 0
 	for k := range others {
-		at, err := machineOf(&others[k])
-		if err != nil || at == but || others[k].Ready != corev1.ConditionTrue {
+		key, err := machineKey(&others[k])
+		if err != nil || key == exclude || others[k].Ready != corev1.ConditionTrue {
 			continue
 		}
-		if _, err := client.Get(ctx, resource, at); err == nil {
+		if _, err := client.GetMetadata(ctx, objectRef(resource, key)); err == nil {
 			return true
 		}
-		if tried++; tried == proofMachines {
+		if tried++; tried == maxClusterProbes {
 			break
 		}
 	}
 	return false
 }
 
-// machinesResource is how the management cluster serves Machines.
-func (i *infrastructure) machinesResource(ctx context.Context) (*kubeapi.Client, schema.GroupVersionResource, error) {
-	client, err := i.machines.to()
+// machinesResource returns a client for the management cluster and its preferred version of Machines.
+func (i *infrastructure) machinesResource(ctx context.Context) (*kube.Client, schema.GroupVersionResource, error) {
+	client, err := i.machines.getClient()
 	if err != nil {
 		return nil, schema.GroupVersionResource{}, err
 	}
-	resource, err := client.PreferredResource(ctx, machineGroup, "machines")
-	var failure *kubeapi.Error
-	if errors.As(err, &failure) && failure.Code == http.StatusNotFound {
-		err = fmt.Errorf("the cluster that is asked has no API group %s; set nodeRecovery.clusterAPI.kubeconfig to "+
-			"one of the management cluster", machineGroup)
+	gv, err := client.PreferredVersion(ctx, machineGroup)
+	if apierrors.IsNotFound(err) {
+		err = fmt.Errorf("API group %s is not installed; set nodeRecovery.clusterAPI.kubeconfig to the management cluster's kubeconfig", machineGroup)
 	}
-	return client, resource, i.machines.failed(err)
+	return client, gv.WithResource("machines"), i.machines.recordError(err)
 }

@@ -9,360 +9,353 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/verdict"
 )
 
-// The verdicts on Nodes, beside Keep.
+// Verdicts for Nodes, in addition to verdict.Keep.
 const (
-	Taint   status.Verdict = "Taint"   // the out-of-service taint is added
-	Untaint status.Verdict = "Untaint" // it is taken off
-	Prune   status.Verdict = "Prune"   // the Node is deleted
-	Refuse  status.Verdict = "Refuse"  // it would be tainted or deleted, but something speaks against it
+	Taint   verdict.Verdict = "Taint"   // add the out-of-service taint
+	Untaint verdict.Verdict = "Untaint" // remove the taint
+	Prune   verdict.Verdict = "Prune"   // delete the Node
+	Refuse  verdict.Verdict = "Refuse"  // a guard blocks the taint or deletion
 )
 
-// The reasons for a verdict on a Node, beside KeptByAnnotation and MemberAlive (Refuse) and BeingDeleted (Keep);
-// docs/reasons.md explains each to an operator.
+// Reasons for Node verdicts, in addition to KeptByAnnotation, MemberAlive and BeingDeleted from package verdict. Each
+// is documented in docs/reasons.md.
 const (
-	NodeReady    status.Reason = "NodeReady"    // Keep: Ready is True
-	NodeNotReady status.Reason = "NodeNotReady" // Keep: Ready is False, so its kubelet answers
-	// Keep: neither taint nor deletion is on, or the one that is on is done
-	RecoveryOff    status.Reason = "RecoveryOff"
-	BelowThreshold status.Reason = "BelowThreshold" // Keep: it has not been Unknown, or Ready again, for long enough
-	LeaseWatched   status.Reason = "LeaseWatched"   // Keep: its Lease was not yet seen unchanged for a minute
+	NodeReady    verdict.Reason = "NodeReady"    // Keep: Ready is True
+	NodeNotReady verdict.Reason = "NodeNotReady" // Keep: Ready is False, so the kubelet is running
+	// Keep: every action is disabled or already applied
+	RecoveryOff    verdict.Reason = "RecoveryOff"
+	BelowThreshold verdict.Reason = "BelowThreshold" // Keep: the condition has not lasted long enough
+	LeaseWatched   verdict.Reason = "LeaseWatched"   // Keep: the Lease has not been idle for a minute yet
 
-	UnknownTooLong status.Reason = "UnknownTooLong" // Taint, Prune: Ready has been Unknown for long enough
-	// Prune: it has had one of the configured conditions for long enough, and its machine ends with it
-	UnhealthyTooLong status.Reason = "UnhealthyTooLong"
-	// Refuse: nobody has written that condition for an hour
-	ConditionOutdated status.Reason = "ConditionOutdated"
-	ReadyAgain        status.Reason = "ReadyAgain" // Untaint: Ready for a minute
+	UnknownTooLong verdict.Reason = "UnknownTooLong" // Taint, Prune: Ready is Unknown past the threshold
+	// Prune: a configured condition is past its threshold, and deleting the Node terminates the machine
+	UnhealthyTooLong verdict.Reason = "UnhealthyTooLong"
+	// Refuse: the condition has had no heartbeat for an hour
+	ConditionOutdated verdict.Reason = "ConditionOutdated"
+	ReadyAgain        verdict.Reason = "ReadyAgain" // Untaint: Ready for a minute
 
-	NoReadyCondition status.Reason = "NoReadyCondition" // Refuse: nobody says whether it is ready
-	AgentsOwnNode    status.Reason = "OwnNode"          // Refuse: this agent runs on it
-	ControlPlane     status.Reason = "ControlPlane"     // Refuse: it has a control-plane or etcd role
-	NotOptedIn       status.Reason = "NotOptedIn"       // Refuse: it lacks the labels
-	// Refuse: this agent sees too few others for their absence to mean anything
-	GossipUnsure       status.Reason = "GossipUnsure"
-	LeaseRenewed       status.Reason = "LeaseRenewed"       // Refuse: its kubelet renews its Lease
-	LeaseUnread        status.Reason = "LeaseUnread"        // Refuse: its Lease cannot be read
-	MachineExists      status.Reason = "MachineExists"      // Refuse: its infrastructure still exists
-	MachineUnconfirmed status.Reason = "MachineUnconfirmed" // Refuse: whether it does cannot be confirmed
-	// Refuse: nobody knows of any, and the taint wants it confirmed gone
-	NoInfrastructure  status.Reason = "NoInfrastructure"
-	VolumeAttached    status.Reason = "VolumeAttached"    // Refuse: a VolumeAttachment names it
-	VolumesUnread     status.Reason = "VolumesUnread"     // Refuse: VolumeAttachments cannot be read
-	TooFewEtcdMembers status.Reason = "TooFewEtcdMembers" // Refuse: too few Ready Nodes with the etcd role
-	TooManyUnhealthy  status.Reason = "TooManyUnhealthy"  // Refuse: so many at once are no dead machines
-	NoNodeReady       status.Reason = "NoNodeReady"       // Refuse: every zone is down
-	// Refuse: so is all of its zone, and its machine is not confirmed gone
-	ZoneDown status.Reason = "ZoneDown"
-	// Refuse: the SweepReport, which has what was deleted before, cannot be read or written
-	ReportUnread    status.Reason = "ReportUnread"
-	DeletedRecently status.Reason = "DeletedRecently" // Refuse: another Node was deleted a moment ago
-	Paused          status.Reason = "Paused"          // Refuse: somebody has paused all of it
+	NoReadyCondition verdict.Reason = "NoReadyCondition" // Refuse: the Ready condition is missing
+	AgentsOwnNode    verdict.Reason = "OwnNode"          // Refuse: this agent runs on the Node
+	ControlPlane     verdict.Reason = "ControlPlane"     // Refuse: the Node has a control-plane or etcd role
+	NotOptedIn       verdict.Reason = "NotOptedIn"       // Refuse: the Node lacks the opt-in labels
+	// Refuse: this agent may be in a minority partition
+	GossipUnsure       verdict.Reason = "GossipUnsure"
+	LeaseRenewed       verdict.Reason = "LeaseRenewed"       // Refuse: the kubelet is renewing its Lease
+	LeaseUnread        verdict.Reason = "LeaseUnread"        // Refuse: the Lease cannot be read
+	MachineExists      verdict.Reason = "MachineExists"      // Refuse: the infrastructure object exists
+	MachineUnconfirmed verdict.Reason = "MachineUnconfirmed" // Refuse: the infrastructure check is inconclusive
+	// Refuse: the action requires an infrastructure object, and the Node has none
+	NoInfrastructure  verdict.Reason = "NoInfrastructure"
+	VolumeAttached    verdict.Reason = "VolumeAttached"    // Refuse: a VolumeAttachment refers to the Node
+	VolumesUnread     verdict.Reason = "VolumesUnread"     // Refuse: VolumeAttachments cannot be read
+	TooFewEtcdMembers verdict.Reason = "TooFewEtcdMembers" // Refuse: too few Ready Nodes with the etcd role
+	TooManyUnhealthy  verdict.Reason = "TooManyUnhealthy"  // Refuse: maxUnhealthy is exceeded
+	NoNodeReady       verdict.Reason = "NoNodeReady"       // Refuse: every zone is down
+	// Refuse: the entire zone is unhealthy, and the machine is not confirmed deleted
+	ZoneDown verdict.Reason = "ZoneDown"
+	// Refuse: the SweepReport cannot be read or written
+	ReportUnread    verdict.Reason = "ReportUnread"
+	DeletedRecently verdict.Reason = "DeletedRecently" // Refuse: the prune interval has not elapsed
+	Paused          verdict.Reason = "Paused"          // Refuse: the SweepReport has PausedAnnotation
 )
 
 const (
-	// outOfService lets volumes be attached elsewhere
-	// (https://kubernetes.io/docs/reference/labels-annotations-taints/#node-kubernetes-io-out-of-service), and
-	// taintValue tells our taints from operators' own.
+	// outOfService makes Kubernetes detach the Node's volumes. taintValue distinguishes our taint from an operator's.
+	// See https://kubernetes.io/docs/reference/labels-annotations-taints/#node-kubernetes-io-out-of-service.
 	outOfService = "node.kubernetes.io/out-of-service"
 	taintValue   = "unstale"
-	// leaseWatch is how long a Lease must not change: a kubelet renews it every 10 s, by default.
-	leaseWatch = time.Minute
-	// readyWatch is how long a Node must be Ready before the taint is taken off.
-	readyWatch = time.Minute
-	etcdRole   = "node-role.kubernetes.io/etcd"
+	// leaseQuietPeriod is how long a Lease must be unchanged. By default, kubelets renew it every 10s.
+	leaseQuietPeriod = time.Minute
+	// untaintDelay is how long a Node must be Ready before the taint is removed.
+	untaintDelay = time.Minute
+	etcdRole     = "node-role.kubernetes.io/etcd"
 )
 
-// controlPlaneRoles are the labels of Nodes that are never touched. kubespray and RKE write the last one.
+// controlPlaneRoles lists the labels that exempt a Node. kubespray and RKE use the last one.
 var controlPlaneRoles = []string{
 	"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", etcdRole,
 	"node-role.kubernetes.io/controlplane",
 }
 
-// otherMarkers are the labels and annotations by which other tools are told to leave a broken Node alone, with their
-// values: medik8s' Node Healthcheck, Karpenter's node repair and NVSentinel.
-var otherMarkers = map[string]string{
+// optOutMarkers holds the labels and annotations that exclude a Node from remediation by medik8s, Karpenter and
+// NVSentinel.
+var optOutMarkers = map[string]string{
 	"remediation.medik8s.io/exclude-from-remediation": "true",
 	"karpenter.sh/do-not-repair":                      "true",
 	"k8saas.nvidia.com/ManagedByNVSentinel":           "false",
 	"nvsentinel.dgxc.nvidia.com/managed":              "false",
 }
 
-// A Policy says what becomes of Nodes that stay Unknown.
+// Policy configures when Nodes are tainted and deleted.
 type Policy struct {
-	TaintAfter, PruneAfter time.Duration // whole seconds; 0: off
-	// Label is proof enough for the taint; otherwise only infrastructure that is confirmed gone
+	TaintAfter, PruneAfter time.Duration // whole seconds; 0 disables the action
+	// ConfirmByLabel allows tainting a Node that has Label but no infrastructure object.
 	ConfirmByLabel      bool
-	TaintSelector       map[string]string // the labels that a Node has that is tainted; empty: every Node
-	Label               string            // the label whose value "true" opts a Node in to its deletion
-	MinReadyEtcdMembers int               // how many Ready Nodes with the etcd role there must be
+	TaintSelector       map[string]string // labels required for the taint; empty selects all Nodes
+	Label               string            // label that opts a Node in to deletion when "true"
+	MinReadyEtcdMembers int               // minimum number of Ready Nodes with the etcd role
 	MaxUnhealthy        int               // percent of all Nodes
-	PruneInterval       time.Duration     // the least time between two deletions; up to 24 h, too long for a taint
-	UnhealthyConditions []Condition       // Nodes with one are deleted too, where their machines end with them
+	PruneInterval       time.Duration     // minimum time between deletions; does not apply to taints
+	UnhealthyConditions []Condition       // conditions for which a running Node is replaced
 }
 
-// A NodeView is what counts of a Node.
+// NodeView holds the fields of a Node that affect decisions.
 type NodeView struct {
-	Name, UID, Version string
-	Labels             map[string]string
-	Annotations        map[string]string
-	ProviderID         string
-	Ready              corev1.ConditionStatus // "" without that condition
-	ReadySince         time.Time              // its last transition, by the clock of who wrote it
-	Taints             []corev1.Taint
-	Deleted            bool // it has a deletion timestamp
-	Finalizers         []string
-	Unhealthy          Condition // the one that counts of the policy's, zero without any
-	UnhealthySince     time.Time // likewise
-	UnhealthyWritten   time.Time // when it was last written; zero where its writer does not say
+	Name, UID, ResourceVersion string
+	Labels                     map[string]string
+	Annotations                map[string]string
+	ProviderID                 string
+	Ready                      corev1.ConditionStatus // empty if the condition is missing
+	ReadySince                 time.Time              // lastTransitionTime of Ready
+	Taints                     []corev1.Taint
+	Deleted                    bool // deletionTimestamp is set
+	Finalizers                 []string
+	Unhealthy                  Condition // matching condition of the policy, if any
+	UnhealthySince             time.Time // lastTransitionTime of Unhealthy
+	UnhealthyHeartbeat         time.Time // lastHeartbeatTime of Unhealthy; may be zero
 }
 
-// heldBy reports whether the Node has a finalizer of an API group, or of a domain above or below it: that of
-// karpenter.sh is karpenter.sh/termination.
-func (n *NodeView) heldBy(group string) bool {
+// hasFinalizerOf reports whether the Node has a finalizer in the API group, a parent domain or a subdomain. For
+// example, karpenter.sh matches karpenter.sh/termination.
+func (n *NodeView) hasFinalizerOf(group string) bool {
 	return group != "" && slices.ContainsFunc(n.Finalizers, func(finalizer string) bool {
 		domain, _, _ := strings.Cut(finalizer, "/")
 		return domain == group || strings.HasSuffix(group, "."+domain) || strings.HasSuffix(domain, "."+group)
 	})
 }
 
-// keptBy returns the annotation or label that says to leave the Node alone, with its value, as text for a message; ""
-// if there is none.
-func (n *NodeView) keptBy() string {
+// optOutMarker formats the annotation or label that exempts the Node. It returns "" if there is none.
+func (n *NodeView) optOutMarker() string {
 	if n.Annotations[document.KeepAnnotation] == "true" {
 		return document.KeepAnnotation + `: "true"`
 	}
-	for _, key := range slices.Sorted(maps.Keys(otherMarkers)) {
-		if value := otherMarkers[key]; n.Annotations[key] == value || n.Labels[key] == value {
+	for _, key := range slices.Sorted(maps.Keys(optOutMarkers)) {
+		if value := optOutMarkers[key]; n.Annotations[key] == value || n.Labels[key] == value {
 			return fmt.Sprintf("%s: %q", key, value)
 		}
 	}
 	return ""
 }
 
-// ours is the index of unstale's taint, -1 without one.
-func (n *NodeView) ours() int {
+// ownTaintIndex returns the index of unstale's taint, or -1.
+func (n *NodeView) ownTaintIndex() int {
 	return slices.IndexFunc(n.Taints, func(t corev1.Taint) bool {
 		return t.Key == outOfService && t.Value == taintValue
 	})
 }
 
-// role is a label for which the Node is never touched, "" without one.
-func (n *NodeView) role() string {
+// controlPlaneRole returns the Node's control-plane label, or "".
+func (n *NodeView) controlPlaneRole() string {
 	for _, role := range controlPlaneRoles {
-		if _, has := n.Labels[role]; has {
+		if _, ok := n.Labels[role]; ok {
 			return role
 		}
 	}
 	return ""
 }
 
-// etcd reports whether it counts as a member of etcd.
-func (n *NodeView) etcd() bool {
-	value, has := n.Labels[etcdRole]
-	return has && value != "false"
+// isEtcdMember reports whether the Node has the etcd role.
+func (n *NodeView) isEtcdMember() bool {
+	value, ok := n.Labels[etcdRole]
+	return ok && value != "false"
 }
 
-// LeaseState is what two looks at a Node's Lease showed.
+// LeaseState is the result of polling a Node's Lease.
 type LeaseState int
 
-// The states of a Lease.
+// Valid Lease states.
 const (
-	LeaseOnce    LeaseState = iota // the looks are less than a minute apart
-	LeaseStill                     // nobody renewed it for a minute, or there is none
-	LeaseChanged                   // somebody did
-	LeaseUnknown                   // it could not be read
+	LeasePending LeaseState = iota // observed for less than a minute
+	LeaseIdle                      // unchanged or missing for a minute
+	LeaseChanged                   // renewed within the last minute
+	LeaseUnknown                   // the read failed
 )
 
-// InfrastructureState is whether a Node's machine exists.
+// InfrastructureState describes whether a Node's machine exists.
 type InfrastructureState int
 
-// The states of a machine.
+// Valid infrastructure states.
 const (
-	InfrastructureNone         InfrastructureState = iota // nobody knows of any
-	InfrastructureExists                                  //
-	InfrastructureGone                                    // confirmed
-	InfrastructureUnknown                                 // cannot be confirmed
-	InfrastructureEndsWithNode                            // it ends before its Node goes, and may exist until then
+	InfrastructureNone         InfrastructureState = iota // no source has an object for the Node
+	InfrastructureExists                                  // the machine exists
+	InfrastructureGone                                    // the machine is confirmed deleted
+	InfrastructureUnknown                                 // the check is inconclusive
+	InfrastructureEndsWithNode                            // deleting the Node terminates the machine
 )
 
-// ClusterCounts are about all Nodes.
+// ClusterCounts holds the Node counts for the cluster-wide guards.
 type ClusterCounts struct {
-	Total, Unhealthy int // unhealthy: Ready is not True
-	HighWaterMark    int // the most that there were
-	ReadyEtcd        int // Ready ones with the etcd role
-	ZoneTotal        int // of the Node's zone, with it; 0 where it names none
+	Total, Unhealthy int // unhealthy Nodes are not Ready or have a configured condition
+	HighWaterMark    int // largest Total observed
+	ReadyEtcd        int // Ready Nodes with the etcd role
+	ZoneTotal        int // Nodes in this Node's zone; 0 if it has no zone
 	ZoneUnhealthy    int
-	// ReadyMembers is how many of the Ready ones have an agent that this one sees alive.
+	// ReadyMembers is the number of Ready Nodes whose agent is a live gossip member.
 	ReadyMembers int
 }
 
-// Evidence is all that a verdict on one Node depends on.
+// Evidence holds all inputs of the decision for one Node.
 type Evidence struct {
 	Policy Policy
 	Node   NodeView
-	Own    bool // this agent runs on it
-	Member bool // a live member has its name
+	Own    bool // this agent runs on the Node
+	Member bool // the Node's agent is a live gossip member
 
 	ServerNow time.Time     // by the API server's clock
-	Observed  time.Duration // how long this agent has seen Ready as it is, without an outage and without a sign of life
-	// UnhealthyObserved is how long it has seen the Node's unhealthy condition, without an outage.
+	Observed  time.Duration // time for which Ready was observed unchanged, without an outage or a sign of life
+	// UnhealthyObserved is the time for which the unhealthy condition was observed without an outage.
 	UnhealthyObserved time.Duration
 
-	Lease               LeaseState
-	Infrastructure      InfrastructureState
-	InfrastructureWhy   string   // what exists, or why it cannot be confirmed
-	InfrastructureGroup string   // the API group of what ends with the Node
-	Volumes             []string // the VolumeAttachments that name it
-	LeaseWhy            string   // why it could not be read
-	VolumesWhy          string   // likewise; empty: they were
-	ReportWhy           string   // likewise
-	Paused              string   // why nothing is to be done; empty: nobody has paused it
-	LastDeletion        time.Time
-	Counts              ClusterCounts
+	Lease                 LeaseState
+	Infrastructure        InfrastructureState
+	InfrastructureMessage string   // explains Infrastructure
+	InfrastructureGroup   string   // API group of the object, for InfrastructureEndsWithNode
+	Volumes               []string // names of the Node's VolumeAttachments
+	LeaseError            string   // set if the Lease could not be read
+	VolumesError          string   // set if VolumeAttachments could not be listed
+	ReportError           string   // set if the SweepReport could not be read or written
+	Paused                string   // reason for pausing; empty if not paused
+	LastDeletion          time.Time
+	Counts                ClusterCounts
 }
 
-// A Decision is a verdict on a Node, with its reason and a sentence for people.
+// Decision is the decision for a Node.
 type Decision struct {
-	Verdict status.Verdict
-	Reason  status.Reason
-	Message string
-	// NotBefore is when what it waits for is over, by the API server's clock; zero: no time is known.
+	verdict.Decision
+	// NotBefore is the end of the wait by the API server's clock, or zero if unknown.
 	NotBefore time.Time
 }
 
-func decided(v status.Verdict, r status.Reason, format string, args ...any) Decision {
-	return Decision{Verdict: v, Reason: r, Message: fmt.Sprintf(format, args...)}
+func newDecision(v verdict.Verdict, r verdict.Reason, format string, args ...any) Decision {
+	return Decision{Decision: v.Because(r, fmt.Sprintf(format, args...))}
 }
 
-// until adds when what the Node waits for is over.
-func (d Decision) until(at time.Time) Decision {
+func (d Decision) withNotBefore(at time.Time) Decision {
 	d.NotBefore = at
 	return d
 }
 
-// age is how long the Node has been as it is, as far as this agent may rely on it: by the server's clock, and by what
-// it saw itself. The shorter time counts: neither a wrong clock nor an outage may age a Node.
+// age returns the age of the Ready condition, capped at the observed time so that neither clock skew nor an outage can
+// inflate it.
 func (e *Evidence) age() time.Duration {
 	return max(min(e.ServerNow.Sub(e.Node.ReadySince), e.Observed), 0)
 }
 
-// in is the time after d by the API server's clock; zero while that is not known.
-func (e *Evidence) in(d time.Duration) time.Time {
+// serverTimeAfter returns the API server's time after d, or zero if its clock is unknown.
+func (e *Evidence) serverTimeAfter(d time.Duration) time.Time {
 	if e.ServerNow.IsZero() {
 		return time.Time{}
 	}
 	return e.ServerNow.Add(d)
 }
 
-// Decide returns what to do with a Node now, and why. It taints before it deletes, but a taint that is refused does not
-// stop a deletion. For a Node that runs but has one of the policy's conditions, replace decides.
+// Decide returns the next action for a Node. The taint precedes deletion, but a refused taint does not block it. Decide
+// has no side effects.
 func Decide(e Evidence) Decision {
-	d, settled := e.unasked()
+	d, settled := e.precheck()
 	if !settled {
 		d = e.taintOrPrune()
 	}
 	if e.mayReplace(d) {
-		return e.replace()
+		return e.decideUnhealthy()
 	}
 	return d
 }
 
-// taintOrPrune decides what comes next for a Node that is Unknown: the taint or the deletion. If neither may be done
-// now, it says why.
+// taintOrPrune chooses between the taint and deletion for an Unknown Node.
 func (e *Evidence) taintOrPrune() Decision {
-	taint, prune := e.taint(), e.prune()
+	taint, prune := e.decideTaint(), e.decidePrune()
 	switch {
 	case taint.Verdict == Taint:
 		if e.mayPrune() {
-			taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless something speaks against it",
+			taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless a guard blocks it",
 				e.Policy.PruneAfter)
 		}
 		return taint
-	case prune.Verdict == "": // deletion is off
+	case prune.Verdict == "": // deletion is disabled
 		return taint
-	case taint.Verdict == "" || prune.Reason != BelowThreshold: // the deletion is what comes next
+	case taint.Verdict == "" || prune.Reason != BelowThreshold: // deletion is the next step
 		return prune
 	}
 	return taint
 }
 
-// DecideUnasked is the part of Decide that needs neither the Node's Lease nor its volumes, infrastructure or the
-// cluster's counts. Its second result is false when those count: then the Node's Lease is to be looked at twice.
-func DecideUnasked(e Evidence) (Decision, bool) {
-	d, settled := e.unasked()
+// Precheck is the part of Decide that needs no further requests. It returns false if the decision depends on the Lease,
+// volumes, infrastructure or cluster counts.
+func Precheck(e Evidence) (Decision, bool) {
+	d, settled := e.precheck()
 	return d, settled && !e.mayReplace(d)
 }
 
-func (e *Evidence) unasked() (Decision, bool) {
+func (e *Evidence) precheck() (Decision, bool) {
 	n := &e.Node
-	never, exempt := e.exempt()
-	settled := func(v status.Verdict, r status.Reason, message string) (Decision, bool) {
-		return Decision{Verdict: v, Reason: r, Message: message}, true
+	exemption, exempt := e.checkExemptions()
+	settled := func(v verdict.Verdict, r verdict.Reason, message string) (Decision, bool) {
+		return Decision{Decision: v.Because(r, message)}, true
 	}
 	switch {
 	case n.Deleted:
-		return settled(status.Keep, status.BeingDeleted, "somebody has deleted the Node")
-	case n.Ready == corev1.ConditionTrue && n.ours() >= 0:
-		if left := readyWatch - e.age(); left > 0 {
-			return decided(status.Keep, BelowThreshold, "Ready again; our taint is taken off after %s of that",
-				readyWatch).until(e.in(left)), true
+		return settled(verdict.Keep, verdict.BeingDeleted, "the Node is being deleted")
+	case n.Ready == corev1.ConditionTrue && n.ownTaintIndex() >= 0:
+		if remaining := untaintDelay - e.age(); remaining > 0 {
+			return newDecision(verdict.Keep, BelowThreshold, "Ready again; the taint is removed after %s",
+				untaintDelay).withNotBefore(e.serverTimeAfter(remaining)), true
 		}
-		return settled(Untaint, ReadyAgain, "Ready for a minute, so our taint is taken off")
+		return settled(Untaint, ReadyAgain, "Ready for a minute, so the taint is removed")
 	case n.Ready == corev1.ConditionTrue:
-		return settled(status.Keep, NodeReady, "Ready")
+		return settled(verdict.Keep, NodeReady, "Ready")
 	case n.Ready == corev1.ConditionFalse:
-		return settled(status.Keep, NodeNotReady, "Ready is False: its kubelet answers, so the machine runs")
+		return settled(verdict.Keep, NodeNotReady, "Ready is False, so the kubelet is running")
 	case e.Policy.TaintAfter == 0 && e.Policy.PruneAfter == 0:
-		return settled(status.Keep, RecoveryOff, "neither taint.after nor prune.after is set")
+		return settled(verdict.Keep, RecoveryOff, "neither taint.after nor prune.after is set")
 	case n.Ready != corev1.ConditionUnknown:
-		return settled(Refuse, NoReadyCondition, "the Node has no Ready condition, so nobody says whether it is ready")
+		return settled(Refuse, NoReadyCondition, "the Node has no Ready condition")
 	case exempt:
-		return never, true
+		return exemption, true
 	case !e.mayTaint() && !e.mayPrune():
-		return settled(Refuse, NotOptedIn, e.notOptedIn())
+		return settled(Refuse, NotOptedIn, e.notOptedInMessage())
 	case e.Member:
-		return settled(Refuse, status.MemberAlive,
-			"its agent is alive in gossip, so the machine runs: its kubelet is down, or its way to the API server "+
-				"is; repair it, or restart or replace the machine")
+		return settled(Refuse, verdict.MemberAlive,
+			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine")
 	}
 	return Decision{}, false
 }
 
-// exempt refuses for a Node that nothing is ever done about: one that is marked so, this agent's own, and one of the
-// control plane.
-func (e *Evidence) exempt() (Decision, bool) {
+// checkExemptions blocks recovery of opted-out Nodes, this agent's Node and control-plane Nodes. Like the other check
+// methods, it returns true if its decision applies.
+func (e *Evidence) checkExemptions() (Decision, bool) {
 	n := &e.Node
 	switch {
-	case n.keptBy() != "":
-		return decided(Refuse, status.KeptByAnnotation, "the Node carries %s", n.keptBy()), true
+	case n.optOutMarker() != "":
+		return newDecision(Refuse, verdict.KeptByAnnotation, "the Node carries %s", n.optOutMarker()), true
 	case e.Own:
-		return decided(Refuse, AgentsOwnNode, "this agent runs on the Node"), true
-	case n.role() != "":
-		return decided(Refuse, ControlPlane, "the Node has the label %s", n.role()), true
+		return newDecision(Refuse, AgentsOwnNode, "this agent runs on the Node"), true
+	case n.controlPlaneRole() != "":
+		return newDecision(Refuse, ControlPlane, "the Node has the label %s", n.controlPlaneRole()), true
 	}
 	return Decision{}, false
 }
 
-// mayTaint reports whether tainting is on and meant for such a Node.
+// mayTaint reports whether tainting is enabled and selects the Node.
 func (e *Evidence) mayTaint() bool {
 	for key, value := range e.Policy.TaintSelector {
-		if got, has := e.Node.Labels[key]; !has || got != value {
+		if got, ok := e.Node.Labels[key]; !ok || got != value {
 			return false
 		}
 	}
 	return e.Policy.TaintAfter > 0
 }
 
-// mayPrune reports whether deleting is on and meant for such a Node.
+// mayPrune reports whether deletion is enabled and the Node has opted in.
 func (e *Evidence) mayPrune() bool { return e.Policy.PruneAfter > 0 && e.optedIn() }
 
 func (e *Evidence) optedIn() bool { return e.Node.Labels[e.Policy.Label] == "true" }
 
-func (e *Evidence) notOptedIn() string {
+func (e *Evidence) notOptedInMessage() string {
 	if e.Policy.PruneAfter > 0 {
 		return fmt.Sprintf("the Node lacks the label %s=true", e.Policy.Label)
 	}
@@ -373,8 +366,8 @@ func (e *Evidence) notOptedIn() string {
 	return "the Node lacks the labels of taint.nodeSelector, " + strings.Join(wanted, ",")
 }
 
-// taint decides on the taint; no verdict where there is none to decide on.
-func (e *Evidence) taint() Decision {
+// decideTaint returns the decision for the taint, or the zero value if tainting does not apply.
+func (e *Evidence) decideTaint() Decision {
 	switch {
 	case !e.mayTaint():
 		return Decision{}
@@ -382,141 +375,138 @@ func (e *Evidence) taint() Decision {
 		if e.mayPrune() {
 			return Decision{}
 		}
-		return decided(status.Keep, RecoveryOff, "the Node has the taint %s already", outOfService)
+		return newDecision(verdict.Keep, RecoveryOff, "the Node has the taint %s already", outOfService)
 	}
-	if d, refused := e.refuse("tainted", e.Policy.TaintAfter); refused {
+	if d, refused := e.checkCommonGuards("tainted", e.Policy.TaintAfter); refused {
 		return d
 	}
 	if e.Infrastructure == InfrastructureEndsWithNode {
-		return decided(Refuse, MachineExists, "its machine may run, and ends when the Node is deleted: %s",
-			e.InfrastructureWhy)
+		return newDecision(Refuse, MachineExists, "its machine may be running until the Node is deleted: %s",
+			e.InfrastructureMessage)
 	}
 	if !e.Policy.ConfirmByLabel && e.Infrastructure == InfrastructureNone {
-		return decided(Refuse, NoInfrastructure,
-			"nobody knows of the Node's infrastructure, and taint.confirm wants it confirmed gone")
+		return newDecision(Refuse, NoInfrastructure,
+			"the Node has no infrastructure object, and taint.confirm requires its machine to be confirmed deleted")
 	}
 	if e.Policy.ConfirmByLabel && e.Infrastructure == InfrastructureNone && !e.optedIn() {
-		return decided(Refuse, NotOptedIn,
-			"the Node lacks the label %s=true, with which taint.confirm: Label wants it vouched for", e.Policy.Label)
+		return newDecision(Refuse, NotOptedIn,
+			"the Node lacks the label %s=true, required by taint.confirm: Label", e.Policy.Label)
 	}
-	return decided(Taint, UnknownTooLong, "Unknown for %s", e.age().Round(time.Second))
+	return newDecision(Taint, UnknownTooLong, "Unknown for %s", e.age().Round(time.Second))
 }
 
-// prune decides on the deletion; no verdict where there is none to decide on.
-func (e *Evidence) prune() Decision {
+// decidePrune returns the decision for deletion, or the zero value if deletion does not apply.
+func (e *Evidence) decidePrune() Decision {
 	if !e.mayPrune() {
 		return Decision{}
 	}
-	if d, refused := e.refuse("deleted", e.Policy.PruneAfter); refused {
+	if d, refused := e.checkCommonGuards("deleted", e.Policy.PruneAfter); refused {
 		return d
 	}
 	switch {
-	case e.Infrastructure == InfrastructureEndsWithNode: // and so do its volumes' attachments
-		if d, refused := e.outlivesNode(); refused {
+	case e.Infrastructure == InfrastructureEndsWithNode: // terminating the machine also detaches its volumes
+		if d, refused := e.checkFinalizer(); refused {
 			return d
 		}
-	case e.VolumesWhy != "":
-		return decided(Refuse, VolumesUnread, "it is not known whether volumes are attached to it: %s", e.VolumesWhy)
+	case e.VolumesError != "":
+		return newDecision(Refuse, VolumesUnread, "cannot check for attached volumes: %s", e.VolumesError)
 	case len(e.Volumes) > 0:
-		return decided(Refuse, VolumeAttached, "volumes are attached to it: %s", strings.Join(e.Volumes, ", "))
+		return newDecision(Refuse, VolumeAttached, "volumes are attached to it: %s", strings.Join(e.Volumes, ", "))
 	}
-	if d, refused := e.tooSoon(); refused {
+	if d, refused := e.checkPruneInterval(); refused {
 		return d
 	}
-	return decided(Prune, UnknownTooLong, "Unknown for %s", e.age().Round(time.Second))
+	return newDecision(Prune, UnknownTooLong, "Unknown for %s", e.age().Round(time.Second))
 }
 
-// outlivesNode refuses a deletion if the Node has no finalizer that keeps it until its machine has ended. It is only
-// for Nodes whose machines end when they are deleted.
-func (e *Evidence) outlivesNode() (Decision, bool) {
+// checkFinalizer blocks deletion unless a finalizer retains the Node until its machine has terminated. It applies only
+// to InfrastructureEndsWithNode.
+func (e *Evidence) checkFinalizer() (Decision, bool) {
 	group := e.InfrastructureGroup
-	return decided(Refuse, MachineExists, "its machine may run (%s), and the Node has no finalizer of %s, by which it "+
-		"would end before the Node goes", e.InfrastructureWhy, group), !e.Node.heldBy(group)
+	return newDecision(Refuse, MachineExists, "its machine may be running (%s), and the Node has no finalizer of %s to terminate it", e.InfrastructureMessage, group), !e.Node.hasFinalizerOf(group)
 }
 
-// tooSoon refuses a deletion that would follow another one too soon.
-func (e *Evidence) tooSoon() (Decision, bool) {
-	// One that lies in the future was written by a clock that went wrong since; nothing is deleted until it has passed.
-	again := e.LastDeletion.Add(e.Policy.PruneInterval)
-	return decided(Refuse, DeletedRecently, "another Node was deleted at %s, and there are %s between two deletions",
-			e.LastDeletion.UTC().Format(time.RFC3339), e.Policy.PruneInterval).until(again),
-		!e.LastDeletion.IsZero() && e.ServerNow.Before(again)
+// checkPruneInterval blocks deletion within PruneInterval of the previous one.
+func (e *Evidence) checkPruneInterval() (Decision, bool) {
+	// A LastDeletion in the future indicates clock skew, and also blocks deletion.
+	notBefore := e.LastDeletion.Add(e.Policy.PruneInterval)
+	return newDecision(Refuse, DeletedRecently, "another Node was deleted at %s, and prune.interval requires %s between two deletions",
+			e.LastDeletion.UTC().Format(time.RFC3339), e.Policy.PruneInterval).withNotBefore(notBefore),
+		!e.LastDeletion.IsZero() && e.ServerNow.Before(notBefore)
 }
 
-// refuse is what taint and deletion are refused for alike.
-func (e *Evidence) refuse(what string, after time.Duration) (Decision, bool) {
-	because := func(v status.Verdict, r status.Reason, format string, args ...any) (Decision, bool) {
-		return decided(v, r, format, args...), true
+// checkCommonGuards evaluates the guards that apply to both the taint and deletion.
+func (e *Evidence) checkCommonGuards(action string, after time.Duration) (Decision, bool) {
+	because := func(v verdict.Verdict, r verdict.Reason, format string, args ...any) (Decision, bool) {
+		return newDecision(v, r, format, args...), true
 	}
-	d, unsure := e.gossipUnsure()
-	switch left := after - e.age(); {
-	case unsure:
+	d, minority := e.checkGossipMajority()
+	switch remaining := after - e.age(); {
+	case minority:
 		return d, true
 	case e.Lease == LeaseChanged:
 		return because(Refuse, LeaseRenewed,
-			"its kubelet renews its Lease, so the machine runs, although the Node is Unknown")
-	case left > 0:
-		return decided(status.Keep, BelowThreshold,
-			"Unknown and silent for %s, as far as this agent saw; it is %s after %s",
-			e.age().Round(time.Second), what, after).until(e.in(left)), true
+			"the Node is Unknown, but its kubelet is renewing its Lease")
+	case remaining > 0:
+		return newDecision(verdict.Keep, BelowThreshold,
+			"Unknown and silent for %s as observed by this agent; it is %s after %s",
+			e.age().Round(time.Second), action, after).withNotBefore(e.serverTimeAfter(remaining)), true
 	}
-	if d, refused := e.refuseAll(); refused {
+	if d, refused := e.checkClusterGuards(); refused {
 		return d, true
 	}
 	switch {
 	case e.Lease == LeaseUnknown:
-		return because(Refuse, LeaseUnread, "it is not known whether its kubelet renews its Lease: %s", e.LeaseWhy)
-	case e.Lease == LeaseOnce:
-		return because(status.Keep, LeaseWatched, "its Lease was not yet seen unchanged for %s", leaseWatch)
+		return because(Refuse, LeaseUnread, "cannot read its Lease: %s", e.LeaseError)
+	case e.Lease == LeasePending:
+		return because(verdict.Keep, LeaseWatched, "waiting for its Lease to be unchanged for %s", leaseQuietPeriod)
 	case e.Infrastructure == InfrastructureExists:
-		return because(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureWhy)
+		return because(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage)
 	case e.Infrastructure == InfrastructureUnknown:
-		return because(Refuse, MachineUnconfirmed, "cannot confirm that its machine is gone: %s", e.InfrastructureWhy)
+		return because(Refuse, MachineUnconfirmed, "cannot confirm that its machine was deleted: %s", e.InfrastructureMessage)
 	case e.Infrastructure != InfrastructureGone:
-		return e.zoneDown()
+		return e.checkZone()
 	}
 	return Decision{}, false
 }
 
-// zoneDown refuses if the Node's zone has at least two Nodes and none of them is healthy: it may be the zone's network.
-func (e *Evidence) zoneDown() (Decision, bool) {
+// checkZone blocks recovery if the zone has at least two Nodes and all are unhealthy, which suggests a network failure.
+func (e *Evidence) checkZone() (Decision, bool) {
 	c := &e.Counts
-	return decided(Refuse, ZoneDown, "none of the %d Nodes of its zone is healthy, so it may be the zone's network",
+	return newDecision(Refuse, ZoneDown, "all %d Nodes in its zone are unhealthy, which suggests a network failure",
 		c.ZoneTotal), c.ZoneTotal > 1 && c.ZoneUnhealthy == c.ZoneTotal
 }
 
-// gossipUnsure refuses if this agent sees the agents of at most half of the Ready Nodes: it may be cut off from the
-// others.
-func (e *Evidence) gossipUnsure() (Decision, bool) {
+// checkGossipMajority blocks recovery unless the agents of more than half of the Ready Nodes are live members.
+func (e *Evidence) checkGossipMajority() (Decision, bool) {
 	ready := e.Counts.Total - e.Counts.Unhealthy
-	return decided(Refuse, GossipUnsure, "only %d of %d Ready Nodes have an agent that this one sees, so it may be cut "+
-		"off from the others", e.Counts.ReadyMembers, ready), ready > 0 && 2*e.Counts.ReadyMembers <= ready
+	return newDecision(Refuse, GossipUnsure, "only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned", e.Counts.ReadyMembers, ready), ready > 0 && 2*e.Counts.ReadyMembers <= ready
 }
 
-// refuseAll is for what no Node is tainted or deleted.
-func (e *Evidence) refuseAll() (Decision, bool) {
+// checkClusterGuards blocks recovery if the SweepReport is unavailable, etcd quorum is at risk, too many Nodes are
+// unhealthy, or recovery is paused.
+func (e *Evidence) checkClusterGuards() (Decision, bool) {
 	c := &e.Counts
 	ready := c.Total - c.Unhealthy
-	most := max(c.HighWaterMark, c.Total)
-	lost := c.Unhealthy + most - c.Total // what is no longer there was unhealthy before
+	peak := max(c.HighWaterMark, c.Total)
+	lost := c.Unhealthy + peak - c.Total // deleted Nodes count as unhealthy
 	switch {
-	case e.ReportWhy != "":
-		return decided(Refuse, ReportUnread,
-			"the SweepReport has how many Nodes there were and when one was deleted, and cannot be used: %s",
-			e.ReportWhy), true
+	case e.ReportError != "":
+		return newDecision(Refuse, ReportUnread,
+			"the recovery state in the SweepReport is unavailable: %s",
+			e.ReportError), true
 	case c.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
-		return decided(Refuse, TooFewEtcdMembers,
-			"%d Ready Nodes have the label %s, fewer than %d; where no Node carries it, as with kubeadm or a "+
-				"managed control plane, set prune.minReadyEtcdMembers: 0",
+		return newDecision(Refuse, TooFewEtcdMembers,
+			"%d Ready Nodes have the label %s, fewer than %d; where no Node carries it, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0",
 			c.ReadyEtcd, etcdRole, e.Policy.MinReadyEtcdMembers), true
 	case ready == 0:
-		return decided(Refuse, NoNodeReady, "no Node is Ready: it is not the Nodes"), true
-	case 100*lost > e.Policy.MaxUnhealthy*most:
-		return decided(Refuse, TooManyUnhealthy,
-			"%d of %d Nodes are unhealthy or gone, more than %d%%: so many at once are no dead machines", lost, most,
+		return newDecision(Refuse, NoNodeReady, "no Node is Ready, which suggests a control plane or network failure"), true
+	case 100*lost > e.Policy.MaxUnhealthy*peak:
+		return newDecision(Refuse, TooManyUnhealthy,
+			"%d of %d Nodes are unhealthy or deleted, which exceeds maxUnhealthy (%d%%)", lost, peak,
 			e.Policy.MaxUnhealthy), true
 	case e.Paused != "":
-		return decided(Refuse, Paused, "paused: %s", e.Paused), true
+		return newDecision(Refuse, Paused, "paused: %s", e.Paused), true
 	}
 	return Decision{}, false
 }

@@ -8,14 +8,14 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
-// A nodeRow is a row of a table: what it says counts if it matches and none before it does.
+// nodeRow is a row of a decision table. The first matching row wins.
 type nodeRow struct {
 	matches   bool
-	verdict   status.Verdict
-	reason    status.Reason
+	verdict   verdict.Verdict
+	reason    verdict.Reason
 	notBefore time.Time
 }
 
@@ -28,8 +28,7 @@ func firstNodeRow(rows []nodeRow) nodeRow {
 	panic("no row matches")
 }
 
-// modelNode is DecideNode, slow and in plain words: it works out every row of every table and then looks for the first
-// that matches. It shares neither helpers nor the lists of keys with what it is compared to.
+// modelNode is a table-driven reference implementation of Decide. It shares no helpers or label lists with it.
 func modelNode(e Evidence) nodeRow {
 	p, n, c := e.Policy, e.Node, e.Counts
 	age := e.ServerNow.Sub(n.ReadySince)
@@ -44,13 +43,13 @@ func modelNode(e Evidence) nodeRow {
 		if e.ServerNow != when {
 			when = e.ServerNow.Add(after - age)
 		}
-		return nodeRow{age < after, status.Keep, BelowThreshold, when}
+		return nodeRow{age < after, verdict.Keep, BelowThreshold, when}
 	}
-	refuse := func(matches bool, reason status.Reason) nodeRow {
+	refuse := func(matches bool, reason verdict.Reason) nodeRow {
 		return nodeRow{matches: matches, verdict: Refuse, reason: reason}
 	}
-	keep := func(matches bool, reason status.Reason) nodeRow {
-		return nodeRow{matches: matches, verdict: status.Keep, reason: reason}
+	keep := func(matches bool, reason verdict.Reason) nodeRow {
+		return nodeRow{matches: matches, verdict: verdict.Keep, reason: reason}
 	}
 
 	tainted, taintedByUs := false, false
@@ -72,7 +71,7 @@ func modelNode(e Evidence) nodeRow {
 	}
 	selected := true
 	for key, want := range p.TaintSelector {
-		if value, has := n.Labels[key]; !has || value != want {
+		if value, ok := n.Labels[key]; !ok || value != want {
 			selected = false
 		}
 	}
@@ -81,21 +80,21 @@ func modelNode(e Evidence) nodeRow {
 	prunable := p.PruneAfter > 0 && labelled
 
 	ready := c.Total - c.Unhealthy
-	most, missing := c.Total, 0
+	peak, missing := c.Total, 0
 	if c.HighWaterMark > c.Total {
-		most, missing = c.HighWaterMark, c.HighWaterMark-c.Total
+		peak, missing = c.HighWaterMark, c.HighWaterMark-c.Total
 	}
-	inGeneral := []nodeRow{
-		refuse(e.ReportWhy != "", ReportUnread),
+	clusterGuards := []nodeRow{
+		refuse(e.ReportError != "", ReportUnread),
 		refuse(c.ReadyEtcd < p.MinReadyEtcdMembers, TooFewEtcdMembers),
 		refuse(ready <= 0, NoNodeReady),
-		refuse(100*(c.Unhealthy+missing) > p.MaxUnhealthy*most, TooManyUnhealthy),
+		refuse(100*(c.Unhealthy+missing) > p.MaxUnhealthy*peak, TooManyUnhealthy),
 		refuse(e.Paused != "", Paused),
 	}
 	zoneDown := c.ZoneTotal >= 2 && c.ZoneUnhealthy == c.ZoneTotal
 	endsWithNode := e.Infrastructure == InfrastructureEndsWithNode
 	held := slices.Contains(n.Finalizers, "karpenter.sh/termination")
-	unsure := refuse(ready > 0 && 2*c.ReadyMembers <= ready, GossipUnsure)
+	minority := refuse(ready > 0 && 2*c.ReadyMembers <= ready, GossipUnsure)
 	again := e.LastDeletion.Add(p.PruneInterval)
 	tooSoon := nodeRow{!e.LastDeletion.IsZero() && e.ServerNow.Before(again), Refuse, DeletedRecently, again}
 	marked := n.Annotations["unstale.dev/keep"] == "true"
@@ -104,15 +103,15 @@ func modelNode(e Evidence) nodeRow {
 			on["karpenter.sh/do-not-repair"] == "true" || on["k8saas.nvidia.com/ManagedByNVSentinel"] == "false" ||
 			on["nvsentinel.dgxc.nvidia.com/managed"] == "false"
 	}
-	// What speaks against either, whichever is asked for.
-	against := func(after time.Duration) []nodeRow {
+	// Guards for both actions.
+	commonGuards := func(after time.Duration) []nodeRow {
 		return slices.Concat([]nodeRow{
-			unsure,
+			minority,
 			refuse(e.Lease == LeaseChanged, LeaseRenewed),
 			notYet(after),
-		}, inGeneral, []nodeRow{
+		}, clusterGuards, []nodeRow{
 			refuse(e.Lease == LeaseUnknown, LeaseUnread),
-			keep(e.Lease == LeaseOnce, LeaseWatched),
+			keep(e.Lease == LeasePending, LeaseWatched),
 			refuse(e.Infrastructure == InfrastructureExists, MachineExists),
 			refuse(e.Infrastructure == InfrastructureUnknown, MachineUnconfirmed),
 			refuse(e.Infrastructure != InfrastructureGone && zoneDown, ZoneDown),
@@ -120,7 +119,7 @@ func modelNode(e Evidence) nodeRow {
 	}
 	taint := func() nodeRow {
 		none := e.Infrastructure == InfrastructureNone
-		return firstNodeRow(append(against(p.TaintAfter),
+		return firstNodeRow(append(commonGuards(p.TaintAfter),
 			refuse(endsWithNode, MachineExists),
 			refuse(none && !p.ConfirmByLabel, NoInfrastructure),
 			refuse(none && p.ConfirmByLabel && !labelled, NotOptedIn),
@@ -128,15 +127,15 @@ func modelNode(e Evidence) nodeRow {
 		))
 	}
 	prune := func() nodeRow {
-		return firstNodeRow(append(against(p.PruneAfter),
+		return firstNodeRow(append(commonGuards(p.PruneAfter),
 			refuse(endsWithNode && !held, MachineExists),
-			refuse(!endsWithNode && e.VolumesWhy != "", VolumesUnread),
+			refuse(!endsWithNode && e.VolumesError != "", VolumesUnread),
 			refuse(!endsWithNode && len(e.Volumes) > 0, VolumeAttached),
 			tooSoon,
 			nodeRow{matches: true, verdict: Prune, reason: UnknownTooLong},
 		))
 	}
-	questions := func() nodeRow {
+	taintOrPrune := func() nodeRow {
 		switch {
 		case !prunable && tainted:
 			return keep(true, RecoveryOff)
@@ -145,8 +144,8 @@ func modelNode(e Evidence) nodeRow {
 		case !taintable || tainted:
 			return prune()
 		}
-		// Both are asked for. The taint comes first, for it comes sooner. What speaks against it does not hide what is
-		// said of the deletion, unless that has only to wait.
+		// Both actions are enabled. The taint goes first, but its refusal is reported only while deletion is below its
+		// threshold.
 		t, d := taint(), prune()
 		if t.verdict == Taint || d.reason == BelowThreshold {
 			return t
@@ -156,44 +155,44 @@ func modelNode(e Evidence) nodeRow {
 
 	readyAgain := n.Ready == "True" && taintedByUs
 	silent := firstNodeRow([]nodeRow{
-		keep(n.Deleted, status.BeingDeleted),
+		keep(n.Deleted, verdict.BeingDeleted),
 		{matches: readyAgain && age >= time.Minute, verdict: Untaint, reason: ReadyAgain},
-		{readyAgain, status.Keep, BelowThreshold, notYet(time.Minute).notBefore},
+		{readyAgain, verdict.Keep, BelowThreshold, notYet(time.Minute).notBefore},
 		keep(n.Ready == "True", NodeReady),
 		keep(n.Ready == "False", NodeNotReady),
 		keep(p.TaintAfter == 0 && p.PruneAfter == 0, RecoveryOff),
 		refuse(n.Ready != "Unknown", NoReadyCondition),
-		refuse(marked, status.KeptByAnnotation),
+		refuse(marked, verdict.KeptByAnnotation),
 		refuse(e.Own, AgentsOwnNode),
 		refuse(controlPlane, ControlPlane),
 		refuse(!taintable && !prunable, NotOptedIn),
-		refuse(e.Member, status.MemberAlive),
-		questions(),
+		refuse(e.Member, verdict.MemberAlive),
+		taintOrPrune(),
 	})
 	if n.Unhealthy.Type == "" || !prunable || n.Deleted || silent.verdict == Untaint ||
 		n.Ready != "True" && n.Ready != "False" {
 		return silent
 	}
 
-	// It has a condition for which the operator wants it replaced, whether or not it runs.
-	sick := e.ServerNow.Sub(n.UnhealthySince)
-	if e.UnhealthyObserved < sick {
-		sick = e.UnhealthyObserved
+	// The Node is running and has a configured unhealthy condition.
+	unhealthyAge := e.ServerNow.Sub(n.UnhealthySince)
+	if e.UnhealthyObserved < unhealthyAge {
+		unhealthyAge = e.UnhealthyObserved
 	}
 	when := time.Time{}
 	if !e.ServerNow.IsZero() {
-		when = e.ServerNow.Add(n.Unhealthy.After - max(sick, 0))
+		when = e.ServerNow.Add(n.Unhealthy.After - max(unhealthyAge, 0))
 	}
 	return firstNodeRow(slices.Concat([]nodeRow{
-		refuse(marked, status.KeptByAnnotation),
+		refuse(marked, verdict.KeptByAnnotation),
 		refuse(e.Own, AgentsOwnNode),
 		refuse(controlPlane, ControlPlane),
-		refuse(!n.UnhealthyWritten.IsZero() && e.ServerNow.Sub(n.UnhealthyWritten) > time.Hour, ConditionOutdated),
-		unsure,
-		{max(sick, 0) < n.Unhealthy.After, status.Keep, BelowThreshold, when},
-	}, inGeneral, []nodeRow{
+		refuse(!n.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(n.UnhealthyHeartbeat) > time.Hour, ConditionOutdated),
+		minority,
+		{max(unhealthyAge, 0) < n.Unhealthy.After, verdict.Keep, BelowThreshold, when},
+	}, clusterGuards, []nodeRow{
 		refuse(zoneDown, ZoneDown),
-		keep(e.Lease == LeaseOnce, LeaseWatched),
+		keep(e.Lease == LeasePending, LeaseWatched),
 		refuse(e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureGone, MachineUnconfirmed),
 		refuse(e.Infrastructure == InfrastructureNone, NoInfrastructure),
 		refuse(!endsWithNode || !held, MachineExists),
@@ -202,9 +201,8 @@ func modelNode(e Evidence) nodeRow {
 	}))
 }
 
-// mustNever is what an operator was promised never happens, in no order: what a verdict that changes something breaks,
-// "" if nothing.
-func mustNever(e Evidence, d Decision) string {
+// violatedInvariant returns a safety invariant that the decision violates, or "".
+func violatedInvariant(e Evidence, d Decision) string {
 	v := d.Verdict
 	since := func(after time.Duration) bool {
 		return e.Observed >= after && !e.ServerNow.Before(e.Node.ReadySince.Add(after))
@@ -215,43 +213,42 @@ func mustNever(e Evidence, d Decision) string {
 		ours = ours || t.Key == outOfService && t.Value == taintValue
 	}
 	for _, key := range []string{"control-plane", "controlplane", "master", "etcd"} {
-		_, has := e.Node.Labels["node-role.kubernetes.io/"+key]
-		role = role || has
+		_, ok := e.Node.Labels["node-role.kubernetes.io/"+key]
+		role = role || ok
 	}
 	for key, value := range e.Policy.TaintSelector {
-		got, has := e.Node.Labels[key]
-		unselected = unselected || !has || got != value
+		got, ok := e.Node.Labels[key]
+		unselected = unselected || !ok || got != value
 	}
 	optedIn := e.Node.Labels[e.Policy.Label] == "true"
-	ready, most := e.Counts.Total-e.Counts.Unhealthy, max(e.Counts.Total, e.Counts.HighWaterMark)
+	ready, peak := e.Counts.Total-e.Counts.Unhealthy, max(e.Counts.Total, e.Counts.HighWaterMark)
 	gone := e.Infrastructure == InfrastructureGone
-	// its machine ends before the Node goes, whatever it does now
+	// The finalizer terminates the machine before the Node is removed.
 	ends := v == Prune && e.Infrastructure == InfrastructureEndsWithNode &&
 		slices.Contains(e.Node.Finalizers, "karpenter.sh/termination")
 	replaced := ends && d.Reason == UnhealthyTooLong
 	either, taint, prune, untaint := v == Taint || v == Prune, v == Taint, v == Prune, v == Untaint
-	for _, never := range []struct {
-		breaks bool
-		what   string
+	for _, invariant := range []struct {
+		breaks      bool
+		description string
 	}{
-		{(either || untaint) && e.Node.Deleted, "somebody has deleted it"},
+		{(either || untaint) && e.Node.Deleted, "terminating Node"},
 		{untaint && e.Node.Ready != corev1.ConditionTrue, "untainted, and not Ready"},
 		{untaint && !ours, "untainted without our taint"},
-		{untaint && !since(readyWatch), "untainted too soon"},
+		{untaint && !since(untaintDelay), "untainted too soon"},
 		{either && !replaced && e.Node.Ready != corev1.ConditionUnknown, "not Unknown"},
 		{either && e.Node.Annotations["unstale.dev/keep"] == "true", "annotated"},
 		{either && e.Own, "its own Node"},
 		{either && !replaced && e.Member, "a live member"},
 		{either && role, "a role"},
-		{either && !replaced && e.Lease != LeaseStill, "a Lease that is not still"},
+		{either && !replaced && e.Lease != LeaseIdle, "Lease not idle"},
 		{either && !gone && !ends && e.Infrastructure != InfrastructureNone, "a machine that may exist"},
-		{either && e.ReportWhy != "", "no report"},
+		{either && e.ReportError != "", "no report"},
 		{either && e.Paused != "", "paused"},
 		{either && e.Counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers, "too few members of etcd"},
 		{either && ready < 1, "nothing is Ready"},
-		// so does half of an odd number, rounded down
 		{either && e.Counts.ReadyMembers <= ready/2, "gossip sees too few"},
-		{either && (most-ready)*100 > most*e.Policy.MaxUnhealthy, "too many unhealthy"},
+		{either && (peak-ready)*100 > peak*e.Policy.MaxUnhealthy, "too many unhealthy"},
 		{either && !gone && e.Counts.ZoneTotal > 1 && e.Counts.ZoneUnhealthy >= e.Counts.ZoneTotal, "its zone is down"},
 		{taint && (e.Policy.TaintAfter <= 0 || !since(e.Policy.TaintAfter)), "tainted too soon"},
 		{taint && unselected, "tainted and not selected"},
@@ -259,32 +256,31 @@ func mustNever(e Evidence, d Decision) string {
 		{taint && !gone && !(e.Policy.ConfirmByLabel && optedIn), "tainted without proof"},
 		{prune && !replaced && (e.Policy.PruneAfter <= 0 || !since(e.Policy.PruneAfter)), "deleted too soon"},
 		{replaced && e.Node.Ready == corev1.ConditionUnknown, "replaced, and Unknown"},
-		{replaced && !e.Node.UnhealthyWritten.IsZero() && e.ServerNow.Sub(e.Node.UnhealthyWritten) > time.Hour,
-			"replaced for a condition that nobody writes"},
+		{replaced && !e.Node.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(e.Node.UnhealthyHeartbeat) > time.Hour,
+			"replaced for an outdated condition"},
 		{replaced && (e.UnhealthyObserved < e.Node.Unhealthy.After ||
 			e.ServerNow.Before(e.Node.UnhealthySince.Add(e.Node.Unhealthy.After))), "replaced too soon"},
 		{prune && !optedIn, "deleted and not opted in"},
-		{prune && !ends && (len(e.Volumes) > 0 || e.VolumesWhy != ""), "deleted with a volume"},
+		{prune && !ends && (len(e.Volumes) > 0 || e.VolumesError != ""), "deleted with a volume"},
 		{prune && !e.LastDeletion.IsZero() && e.ServerNow.Sub(e.LastDeletion) < e.Policy.PruneInterval,
 			"deleted right after another"},
 	} {
-		if never.breaks {
-			return never.what
+		if invariant.breaks {
+			return invariant.description
 		}
 	}
 	return ""
 }
 
-// randomRecovery draws what mostly speaks for a verdict, so that the last rows are reached too, and numbers at and
-// beside every limit.
-func randomRecovery(r *rand.Rand) Evidence {
+// randomEvidence is biased toward passing the guards, so that the last rows are reached, and toward boundary values.
+func randomEvidence(r *rand.Rand) Evidence {
 	trouble := []int{4, 12, 60}[r.IntN(3)]
 	rarely := func() bool { return r.IntN(trouble) == 0 }
 	coin := func() bool { return r.IntN(2) == 0 }
-	one := func(of ...string) string { return of[r.IntN(len(of))] }
-	why := func() string {
+	pick := func(of ...string) string { return of[r.IntN(len(of))] }
+	reason := func() string {
 		if rarely() {
-			return "on fire"
+			return "injected error"
 		}
 		return ""
 	}
@@ -295,61 +291,61 @@ func randomRecovery(r *rand.Rand) Evidence {
 		return []time.Duration{0, time.Second, 5 * time.Minute, 10 * time.Minute}[r.IntN(4)]
 	}
 
-	e := Evidence{Paused: why(), ServerNow: noon.Add(time.Duration(r.IntN(3600)) * time.Second), Own: rarely(),
+	e := Evidence{Paused: reason(), ServerNow: noon.Add(time.Duration(r.IntN(3600)) * time.Second), Own: rarely(),
 		Member: rarely()}
 	if rarely() && coin() {
 		e.ServerNow = time.Time{}
 	}
 	p, n, c := &e.Policy, &e.Node, &e.Counts
 	p.TaintAfter, p.PruneAfter, p.ConfirmByLabel, p.Label = after(), after(), coin(),
-		one("unstale.dev/removable", "unstale.dev/removable", "example.com/spot")
+		pick("unstale.dev/removable", "unstale.dev/removable", "example.com/spot")
 	p.TaintSelector = []map[string]string{nil, {}, {"pool": "a"}, {"pool": "a", "empty": ""},
 		{p.Label: "true"}}[r.IntN(5)]
 	p.MinReadyEtcdMembers, p.MaxUnhealthy = []int{0, 3}[r.IntN(2)], []int{0, 20, 25, 50, 50, 100}[r.IntN(6)]
 	p.PruneInterval = []time.Duration{0, time.Minute, time.Minute}[r.IntN(3)]
 
-	n.Name, n.UID, n.Version, n.ProviderID = "node-1", "u", "7", one("", "aws:///a/i-1")
+	n.Name, n.UID, n.ResourceVersion, n.ProviderID = "node-1", "u", "7", pick("", "aws:///a/i-1")
 	n.Labels, n.Annotations = map[string]string{"node-role.kubernetes.io/worker": ""}, map[string]string{}
 	if !rarely() {
-		n.Labels["pool"] = one("a", "a", "a", "b")
+		n.Labels["pool"] = pick("a", "a", "a", "b")
 	}
 	if coin() {
-		n.Labels["empty"] = one("", "", "x")
+		n.Labels["empty"] = pick("", "", "x")
 	}
 	if coin() {
-		n.Labels[one(p.Label, p.Label, "unstale.dev/removable")] = one("true", "true", "true", "true", "True", "false",
+		n.Labels[pick(p.Label, p.Label, "unstale.dev/removable")] = pick("true", "true", "true", "true", "True", "false",
 			"")
 	}
 	if rarely() {
-		n.Labels["node-role.kubernetes.io/"+one("control-plane", "master", "etcd", "controlplane")] = one("", "true",
+		n.Labels["node-role.kubernetes.io/"+pick("control-plane", "master", "etcd", "controlplane")] = pick("", "true",
 			"false")
 	}
 	if rarely() {
-		n.Annotations["unstale.dev/keep"] = one("true", "false", "")
+		n.Annotations["unstale.dev/keep"] = pick("true", "false", "")
 	}
 	if rarely() {
 		markers := []map[string]string{n.Labels, n.Annotations}[r.IntN(2)]
-		markers[one("remediation.medik8s.io/exclude-from-remediation", "karpenter.sh/do-not-repair",
-			"k8saas.nvidia.com/ManagedByNVSentinel", "nvsentinel.dgxc.nvidia.com/managed")] = one("true", "false")
+		markers[pick("remediation.medik8s.io/exclude-from-remediation", "karpenter.sh/do-not-repair",
+			"k8saas.nvidia.com/ManagedByNVSentinel", "nvsentinel.dgxc.nvidia.com/managed")] = pick("true", "false")
 	}
 	if coin() {
-		n.Finalizers = []string{one("karpenter.sh/termination", "karpenter.sh/termination", "wrangler.cattle.io/node")}
+		n.Finalizers = []string{pick("karpenter.sh/termination", "karpenter.sh/termination", "wrangler.cattle.io/node")}
 	}
 	e.InfrastructureGroup = "karpenter.sh"
 	n.Ready, n.Deleted = corev1.ConditionUnknown, rarely() && coin()
 	if rarely() {
-		n.Ready = corev1.ConditionStatus(one("True", "True", "False", "", "unknown"))
+		n.Ready = corev1.ConditionStatus(pick("True", "True", "False", "", "unknown"))
 	}
 	for r.IntN(3) == 0 {
 		n.Taints = append(n.Taints, corev1.Taint{
-			Key:    one(outOfService, outOfService, "node.kubernetes.io/unreachable"),
-			Value:  one("unstale", "unstale", "nodeshutdown", ""),
-			Effect: corev1.TaintEffect(one("NoExecute", "NoSchedule")),
+			Key:    pick(outOfService, outOfService, "node.kubernetes.io/unreachable"),
+			Value:  pick("unstale", "unstale", "nodeshutdown", ""),
+			Effect: corev1.TaintEffect(pick("NoExecute", "NoSchedule")),
 		})
 	}
 	limits := []time.Duration{p.TaintAfter, p.PruneAfter, time.Minute, time.Hour, time.Hour}
 	n.ReadySince, e.Observed = e.ServerNow.Add(-near(limits[r.IntN(5)])), near(limits[r.IntN(5)])
-	far := []time.Time{{}, noon.AddDate(-400, 0, 0), noon.AddDate(400, 0, 0)} // farther than a Duration reaches
+	far := []time.Time{{}, noon.AddDate(-400, 0, 0), noon.AddDate(400, 0, 0)} // overflows a Duration
 	if rarely() {
 		n.ReadySince = far[r.IntN(3)]
 	}
@@ -357,11 +353,11 @@ func randomRecovery(r *rand.Rand) Evidence {
 	if r.IntN(3) == 0 {
 		n.Unhealthy = Condition{"KernelDeadlock", "True", 10 * time.Minute}
 		n.UnhealthySince, e.UnhealthyObserved = e.ServerNow.Add(-near(10*time.Minute)), near(10*time.Minute)
-		n.Ready = corev1.ConditionStatus(one("True", "False", "Unknown"))
-		n.UnhealthyWritten = []time.Time{{}, e.ServerNow, e.ServerNow.Add(-near(time.Hour))}[r.IntN(3)]
+		n.Ready = corev1.ConditionStatus(pick("True", "False", "Unknown"))
+		n.UnhealthyHeartbeat = []time.Time{{}, e.ServerNow, e.ServerNow.Add(-near(time.Hour))}[r.IntN(3)]
 	}
 
-	e.Lease, e.Infrastructure = LeaseStill, []InfrastructureState{InfrastructureNone, InfrastructureGone,
+	e.Lease, e.Infrastructure = LeaseIdle, []InfrastructureState{InfrastructureNone, InfrastructureGone,
 		InfrastructureEndsWithNode}[r.IntN(3)]
 	if rarely() {
 		e.Lease = LeaseState(r.IntN(4))
@@ -369,7 +365,7 @@ func randomRecovery(r *rand.Rand) Evidence {
 	if rarely() {
 		e.Infrastructure = InfrastructureState(r.IntN(5))
 	}
-	e.InfrastructureWhy, e.LeaseWhy, e.VolumesWhy, e.ReportWhy = one("", "i-1"), one("", "down"), why(), why()
+	e.InfrastructureMessage, e.LeaseError, e.VolumesError, e.ReportError = pick("", "i-1"), pick("", "down"), reason(), reason()
 	if rarely() {
 		e.Volumes = []string{"csi-1", "csi-2"}[:1+r.IntN(2)]
 	}
@@ -403,30 +399,30 @@ func randomRecovery(r *rand.Rand) Evidence {
 
 func TestNodeModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	verdicts, reasons := map[status.Verdict]int{}, map[status.Reason]int{}
+	verdicts, reasons := map[verdict.Verdict]int{}, map[verdict.Reason]int{}
 	for range 100_000 {
-		e := randomRecovery(r)
+		e := randomEvidence(r)
 		got, want := Decide(e), modelNode(e)
 		if got.Verdict != want.verdict || got.Reason != want.reason || !got.NotBefore.Equal(want.notBefore) {
-			t.Fatalf("DecideNode says %s %s, not before %v (%s)\nthe model says %s %s, not before %v\n%+v",
+			t.Fatalf("got %s %s, not before %v (%s)\nwant %s %s, not before %v\n%+v",
 				got.Verdict, got.Reason, got.NotBefore, got.Message, want.verdict, want.reason, want.notBefore, e)
 		}
 		if got.Message == "" {
 			t.Fatalf("%s %s without a message: %+v", got.Verdict, got.Reason, e)
 		}
-		if broken := mustNever(e, got); broken != "" {
+		if broken := violatedInvariant(e, got); broken != "" {
 			t.Fatalf("%s %s, but %s: %+v", got.Verdict, got.Reason, broken, e)
 		}
 		verdicts[got.Verdict]++
 		reasons[got.Reason]++
 	}
-	for _, v := range []status.Verdict{status.Keep, Taint, Untaint, Prune, Refuse} {
+	for _, v := range []verdict.Verdict{verdict.Keep, Taint, Untaint, Prune, Refuse} {
 		if verdicts[v] < 10 {
-			t.Errorf("verdict %s only %d times: the test compares little", v, verdicts[v])
+			t.Errorf("verdict %s only %d times: insufficient coverage", v, verdicts[v])
 		}
 	}
-	for _, reason := range []status.Reason{
-		status.BeingDeleted, status.KeptByAnnotation, status.MemberAlive, NodeReady, NodeNotReady, RecoveryOff,
+	for _, reason := range []verdict.Reason{
+		verdict.BeingDeleted, verdict.KeptByAnnotation, verdict.MemberAlive, NodeReady, NodeNotReady, RecoveryOff,
 		BelowThreshold, LeaseWatched, UnknownTooLong, ReadyAgain,
 		NoReadyCondition, AgentsOwnNode, ControlPlane, NotOptedIn, GossipUnsure, LeaseRenewed, LeaseUnread,
 		MachineExists, MachineUnconfirmed,
@@ -434,7 +430,7 @@ func TestNodeModel(t *testing.T) {
 		ReportUnread, DeletedRecently, Paused, UnhealthyTooLong, ConditionOutdated,
 	} {
 		if reasons[reason] < 10 {
-			t.Errorf("reason %s only %d times: the test compares little", reason, reasons[reason])
+			t.Errorf("reason %s only %d times: insufficient coverage", reason, reasons[reason])
 		}
 	}
 }

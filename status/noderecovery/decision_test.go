@@ -8,14 +8,14 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/check"
 )
 
 var noon = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
-// deadNode is evidence that leads to Prune; each row of the table differs from it in what the row is about.
+// deadNode returns evidence that results in Prune.
 func deadNode() Evidence {
 	return Evidence{
 		Policy: Policy{
@@ -24,27 +24,27 @@ func deadNode() Evidence {
 			MinReadyEtcdMembers: 3, MaxUnhealthy: 40, PruneInterval: time.Minute,
 		},
 		Node: NodeView{
-			Name: "node-1", UID: "u", Version: "1", Labels: map[string]string{"unstale.dev/removable": "true"},
+			Name: "node-1", UID: "u", ResourceVersion: "1", Labels: map[string]string{"unstale.dev/removable": "true"},
 			Ready: corev1.ConditionUnknown, ReadySince: noon.Add(-time.Hour),
 		},
-		ServerNow: noon, Observed: time.Hour, Lease: LeaseStill,
+		ServerNow: noon, Observed: time.Hour, Lease: LeaseIdle,
 		Counts: ClusterCounts{Total: 10, Unhealthy: 1, HighWaterMark: 10, ReadyEtcd: 3, ReadyMembers: 9},
 	}
 }
 
-// tainting turns deletion off and the taint on.
-func tainting(e *Evidence) {
+// taintOnly disables deletion and enables the taint.
+func taintOnly(e *Evidence) {
 	e.Policy.PruneAfter, e.Policy.TaintAfter, e.Infrastructure = 0, 2*time.Minute, InfrastructureGone
 }
 
-// endsWithNode gives the Node a machine that ends before it goes.
+// endsWithNode adds a machine that a Node finalizer terminates.
 func endsWithNode(e *Evidence) {
 	e.Infrastructure, e.InfrastructureGroup = InfrastructureEndsWithNode, "karpenter.sh"
 	e.Node.Finalizers = []string{"wrangler.cattle.io/node", "karpenter.sh/termination"}
 }
 
-// unhealthy makes the Node a Ready one, with such a machine, that has a condition for which it is to be replaced.
-func unhealthy(e *Evidence) {
+// setUnhealthy makes the Node Ready but due for replacement.
+func setUnhealthy(e *Evidence) {
 	endsWithNode(e)
 	e.Node.Ready, e.Node.Unhealthy = corev1.ConditionTrue, Condition{"KernelDeadlock", "True", 10 * time.Minute}
 	e.Node.UnhealthySince, e.UnhealthyObserved = noon.Add(-30*time.Minute), 30*time.Minute
@@ -55,18 +55,18 @@ func TestDecideNode(t *testing.T) {
 	operators := corev1.Taint{Key: outOfService, Value: "nodeshutdown", Effect: corev1.TaintEffectNoExecute}
 	var seen []string
 	for _, test := range []struct {
-		name    string
-		change  func(*Evidence)
-		verdict status.Verdict
-		reason  status.Reason
-		words   string // of the message
+		name        string
+		change      func(*Evidence)
+		verdict     verdict.Verdict
+		reason      verdict.Reason
+		wantMessage string // substring
 	}{
 		{"a dead Node", func(*Evidence) {}, Prune, UnknownTooLong, "Unknown for 1h"},
-		{"one whose machine is gone", func(e *Evidence) { e.Infrastructure = InfrastructureGone }, Prune,
+		{"machine deleted", func(e *Evidence) { e.Infrastructure = InfrastructureGone }, Prune,
 			UnknownTooLong, ""},
-		{"tainting", tainting, Taint, UnknownTooLong, ""},
+		{"tainting", taintOnly, Taint, UnknownTooLong, ""},
 		{"tainted by its label", func(e *Evidence) {
-			tainting(e)
+			taintOnly(e)
 			e.Policy.ConfirmByLabel, e.Infrastructure = true, InfrastructureNone
 		}, Taint, UnknownTooLong, ""},
 		{"the taint comes first", func(e *Evidence) {
@@ -75,49 +75,49 @@ func TestDecideNode(t *testing.T) {
 		{"tainted, so it is deleted", func(e *Evidence) {
 			e.Policy.TaintAfter, e.Node.Taints = 2*time.Minute, []corev1.Taint{ours}
 		}, Prune, UnknownTooLong, ""},
-		{"no proof for the taint, and too soon for the deletion", func(e *Evidence) {
+		{"taint unconfirmed, deletion below threshold", func(e *Evidence) {
 			e.Policy.TaintAfter, e.Observed = 2*time.Minute, 5*time.Minute
-		}, Refuse, NoInfrastructure, "confirmed gone"},
-		{"no proof for the taint, but the label suffices for the deletion", func(e *Evidence) {
+		}, Refuse, NoInfrastructure, "confirmed deleted"},
+		{"taint unconfirmed, deletion opted in", func(e *Evidence) {
 			e.Policy.TaintAfter = 2 * time.Minute
 		}, Prune, UnknownTooLong, ""},
-		{"every Node is tainted, this one is not vouched for", func(e *Evidence) {
-			tainting(e)
+		{"empty selector without opt-in label", func(e *Evidence) {
+			taintOnly(e)
 			e.Policy.TaintSelector, e.Policy.ConfirmByLabel, e.Infrastructure, e.Node.Labels = nil, true,
 				InfrastructureNone, nil
-		}, Refuse, NotOptedIn, "vouched"},
-		{"every Node is tainted whose machine is gone", func(e *Evidence) {
-			tainting(e)
+		}, Refuse, NotOptedIn, "required by taint.confirm"},
+		{"empty selector with deleted machine", func(e *Evidence) {
+			taintOnly(e)
 			e.Policy.TaintSelector, e.Node.Labels = nil, nil
 		}, Taint, UnknownTooLong, ""},
-		{"an operator's taint is there", func(e *Evidence) { tainting(e); e.Node.Taints = []corev1.Taint{operators} },
-			status.Keep, RecoveryOff, "already"},
+		{"tainted by an operator", func(e *Evidence) { taintOnly(e); e.Node.Taints = []corev1.Taint{operators} },
+			verdict.Keep, RecoveryOff, "already"},
 
-		{"Ready", func(e *Evidence) { e.Node.Ready = corev1.ConditionTrue }, status.Keep, NodeReady, ""},
-		{"NotReady", func(e *Evidence) { e.Node.Ready = corev1.ConditionFalse }, status.Keep, NodeNotReady,
-			"kubelet answers"},
+		{"Ready", func(e *Evidence) { e.Node.Ready = corev1.ConditionTrue }, verdict.Keep, NodeReady, ""},
+		{"NotReady", func(e *Evidence) { e.Node.Ready = corev1.ConditionFalse }, verdict.Keep, NodeNotReady,
+			"kubelet is running"},
 		{"Ready again", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints = corev1.ConditionTrue, []corev1.Taint{operators, ours}
 		}, Untaint, ReadyAgain, ""},
-		{"Ready again, and all is off by now", func(e *Evidence) {
+		{"Ready again with recovery disabled", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints, e.Policy = corev1.ConditionTrue, []corev1.Taint{ours}, Policy{}
 		}, Untaint, ReadyAgain, ""},
 		{"Ready again just now", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints, e.Observed = corev1.ConditionTrue, []corev1.Taint{ours}, 59*time.Second
-		}, status.Keep, BelowThreshold, ""},
+		}, verdict.Keep, BelowThreshold, ""},
 		{"Ready, with an operator's taint", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints = corev1.ConditionTrue, []corev1.Taint{operators}
-		}, status.Keep, NodeReady, ""},
+		}, verdict.Keep, NodeReady, ""},
 		{"NotReady with our taint", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints = corev1.ConditionFalse, []corev1.Taint{ours}
-		}, status.Keep, NodeNotReady, ""},
-		{"all is off", func(e *Evidence) { e.Policy.PruneAfter = 0 }, status.Keep, RecoveryOff, "prune.after"},
-		{"somebody has deleted it", func(e *Evidence) { e.Node.Deleted = true }, status.Keep, status.BeingDeleted, ""},
+		}, verdict.Keep, NodeNotReady, ""},
+		{"recovery disabled", func(e *Evidence) { e.Policy.PruneAfter = 0 }, verdict.Keep, RecoveryOff, "prune.after"},
+		{"terminating Node", func(e *Evidence) { e.Node.Deleted = true }, verdict.Keep, verdict.BeingDeleted, ""},
 
 		{"no Ready condition", func(e *Evidence) { e.Node.Ready = "" }, Refuse, NoReadyCondition, ""},
 		{"kept", func(e *Evidence) { e.Node.Annotations = map[string]string{document.KeepAnnotation: "true"} }, Refuse,
-			status.KeptByAnnotation, ""},
-		{"its own", func(e *Evidence) { e.Own = true }, Refuse, AgentsOwnNode, ""},
+			verdict.KeptByAnnotation, ""},
+		{"own Node", func(e *Evidence) { e.Own = true }, Refuse, AgentsOwnNode, ""},
 		{"control plane", func(e *Evidence) { e.Node.Labels["node-role.kubernetes.io/control-plane"] = "" }, Refuse,
 			ControlPlane, "control-plane"},
 		{"master", func(e *Evidence) { e.Node.Labels["node-role.kubernetes.io/master"] = "true" }, Refuse, ControlPlane,
@@ -129,51 +129,51 @@ func TestDecideNode(t *testing.T) {
 		{"labelled, but not true", func(e *Evidence) { e.Node.Labels["unstale.dev/removable"] = "yes" }, Refuse,
 			NotOptedIn, ""},
 		{"not selected for the taint", func(e *Evidence) {
-			tainting(e)
+			taintOnly(e)
 			e.Policy.TaintSelector = map[string]string{"a": "b", "c": "d"}
 		}, Refuse, NotOptedIn, "a=b,c=d"},
-		{"its agent lives", func(e *Evidence) { e.Member = true }, Refuse, status.MemberAlive, "kubelet is down"},
-		{"few agents are seen", func(e *Evidence) { e.Counts.ReadyMembers = 4 }, Refuse, GossipUnsure, "4 of 9"},
+		{"agent alive", func(e *Evidence) { e.Member = true }, Refuse, verdict.MemberAlive, "kubelet is down"},
+		{"gossip minority", func(e *Evidence) { e.Counts.ReadyMembers = 4 }, Refuse, GossipUnsure, "4 of 9"},
 		{"half of the agents are seen", func(e *Evidence) { e.Counts.Total, e.Counts.ReadyMembers = 11, 5 }, Refuse,
 			GossipUnsure, ""},
 		{"not long enough by the server's clock", func(e *Evidence) {
 			e.Node.ReadySince = noon.Add(-10*time.Minute + time.Second)
-		}, status.Keep, BelowThreshold, "9m59s"},
-		{"not long enough as far as it was seen", func(e *Evidence) { e.Observed = 10*time.Minute - time.Second },
-			status.Keep, BelowThreshold, ""},
-		{"Unknown since a time to come", func(e *Evidence) { e.Node.ReadySince = noon.Add(time.Hour) }, status.Keep,
+		}, verdict.Keep, BelowThreshold, "9m59s"},
+		{"not observed long enough", func(e *Evidence) { e.Observed = 10*time.Minute - time.Second },
+			verdict.Keep, BelowThreshold, ""},
+		{"transition time in the future", func(e *Evidence) { e.Node.ReadySince = noon.Add(time.Hour) }, verdict.Keep,
 			BelowThreshold, ""},
 		{"the Lease is renewed, and it is too soon", func(e *Evidence) {
 			e.Lease, e.Observed = LeaseChanged, time.Minute
 		}, Refuse, LeaseRenewed, ""},
-		{"the server's time is not known", func(e *Evidence) { e.ServerNow = time.Time{} }, status.Keep, BelowThreshold,
+		{"the server's time is not known", func(e *Evidence) { e.ServerNow = time.Time{} }, verdict.Keep, BelowThreshold,
 			""},
-		{"the Lease was seen once", func(e *Evidence) { e.Lease = LeaseOnce }, status.Keep, LeaseWatched, ""},
+		{"the Lease was seen once", func(e *Evidence) { e.Lease = LeasePending }, verdict.Keep, LeaseWatched, ""},
 		{"the Lease is renewed", func(e *Evidence) { e.Lease = LeaseChanged }, Refuse, LeaseRenewed, ""},
-		{"the Lease cannot be read", func(e *Evidence) { e.Lease, e.LeaseWhy = LeaseUnknown, "on fire" }, Refuse,
-			LeaseUnread, "on fire"},
+		{"the Lease cannot be read", func(e *Evidence) { e.Lease, e.LeaseError = LeaseUnknown, "injected error" }, Refuse,
+			LeaseUnread, "injected error"},
 		{"the machine exists", func(e *Evidence) {
-			e.Infrastructure, e.InfrastructureWhy = InfrastructureExists, "host x is there"
+			e.Infrastructure, e.InfrastructureMessage = InfrastructureExists, "host x is there"
 		}, Refuse, MachineExists, "host x"},
 		{"the machine cannot be confirmed", func(e *Evidence) {
-			e.Infrastructure, e.InfrastructureWhy = InfrastructureUnknown, "on fire"
-		}, Refuse, MachineUnconfirmed, "on fire"},
+			e.Infrastructure, e.InfrastructureMessage = InfrastructureUnknown, "injected error"
+		}, Refuse, MachineUnconfirmed, "injected error"},
 		{"a volume", func(e *Evidence) { e.Volumes = []string{"csi-1"} }, Refuse, VolumeAttached, "csi-1"},
-		{"a volume does not keep it from the taint", func(e *Evidence) { tainting(e); e.Volumes = []string{"csi-1"} },
+		{"volumes do not block the taint", func(e *Evidence) { taintOnly(e); e.Volumes = []string{"csi-1"} },
 			Taint, UnknownTooLong, ""},
-		{"volumes cannot be read", func(e *Evidence) { e.VolumesWhy = "on fire" }, Refuse, VolumesUnread, "on fire"},
+		{"volumes cannot be read", func(e *Evidence) { e.VolumesError = "injected error" }, Refuse, VolumesUnread, "injected error"},
 		{"two etcd members", func(e *Evidence) { e.Counts.ReadyEtcd = 2 }, Refuse, TooFewEtcdMembers, "2 Ready Nodes"},
 		{"no etcd member, and none is wanted", func(e *Evidence) {
 			e.Counts.ReadyEtcd, e.Policy.MinReadyEtcdMembers = 0, 0
 		}, Prune, UnknownTooLong, ""},
 		{"no etcd member", func(e *Evidence) { e.Counts.ReadyEtcd = 0 }, Refuse, TooFewEtcdMembers,
 			"minReadyEtcdMembers: 0"},
-		{"the taint minds etcd too", func(e *Evidence) { tainting(e); e.Counts.ReadyEtcd = 2 }, Refuse,
+		{"etcd quorum blocks the taint", func(e *Evidence) { taintOnly(e); e.Counts.ReadyEtcd = 2 }, Refuse,
 			TooFewEtcdMembers, ""},
 		{"40 % unhealthy", func(e *Evidence) { e.Counts.Unhealthy = 4 }, Prune, UnknownTooLong, ""},
 		{"60 % unhealthy", func(e *Evidence) { e.Counts.Unhealthy = 6 }, Refuse, TooManyUnhealthy, "6 of 10"},
-		{"one after another", func(e *Evidence) { e.Counts.HighWaterMark = 14 }, Prune, UnknownTooLong, ""},
-		{"one after another under the floor", func(e *Evidence) { e.Counts.HighWaterMark = 16 }, Refuse,
+		{"earlier deletions within maxUnhealthy", func(e *Evidence) { e.Counts.HighWaterMark = 14 }, Prune, UnknownTooLong, ""},
+		{"earlier deletions exceed maxUnhealthy", func(e *Evidence) { e.Counts.HighWaterMark = 16 }, Refuse,
 			TooManyUnhealthy, "7 of 16"},
 		{"no Node is Ready", func(e *Evidence) {
 			e.Counts.Unhealthy, e.Policy.MaxUnhealthy, e.Policy.MinReadyEtcdMembers = 10, 100, 0
@@ -183,82 +183,82 @@ func TestDecideNode(t *testing.T) {
 		{"its zone is down, and its machine is gone", func(e *Evidence) {
 			e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy, e.Infrastructure = 2, 2, InfrastructureGone
 		}, Prune, UnknownTooLong, ""},
-		{"it is all of its zone", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 1, 1 }, Prune,
+		{"single-Node zone", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 1, 1 }, Prune,
 			UnknownTooLong, ""},
-		{"some of its zone lives", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 3, 2 }, Prune,
+		{"partially healthy zone", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 3, 2 }, Prune,
 			UnknownTooLong, ""},
-		{"no report", func(e *Evidence) { e.ReportWhy = "on fire" }, Refuse, ReportUnread, "on fire"},
-		{"another a moment ago", func(e *Evidence) { e.LastDeletion = noon.Add(-59 * time.Second) }, Refuse,
+		{"no report", func(e *Evidence) { e.ReportError = "injected error" }, Refuse, ReportUnread, "injected error"},
+		{"within the prune interval", func(e *Evidence) { e.LastDeletion = noon.Add(-59 * time.Second) }, Refuse,
 			DeletedRecently, "between two deletions"},
-		{"another a minute ago", func(e *Evidence) { e.LastDeletion = noon.Add(-time.Minute) }, Prune, UnknownTooLong,
+		{"after the prune interval", func(e *Evidence) { e.LastDeletion = noon.Add(-time.Minute) }, Prune, UnknownTooLong,
 			""},
-		{"another in 400 years", func(e *Evidence) { e.LastDeletion = noon.AddDate(400, 0, 0) }, Refuse,
+		{"last deletion in the future", func(e *Evidence) { e.LastDeletion = noon.AddDate(400, 0, 0) }, Refuse,
 			DeletedRecently, ""},
-		{"that does not keep it from the taint", func(e *Evidence) { tainting(e); e.LastDeletion = noon }, Taint,
+		{"prune interval does not block the taint", func(e *Evidence) { taintOnly(e); e.LastDeletion = noon }, Taint,
 			UnknownTooLong, ""},
 
 		{"paused", func(e *Evidence) { e.Paused = "an upgrade" }, Refuse, Paused, "an upgrade"},
-		{"not repaired by others either", func(e *Evidence) {
+		{"third-party opt-out", func(e *Evidence) {
 			e.Node.Annotations = map[string]string{"karpenter.sh/do-not-repair": "true"}
-		}, Refuse, status.KeptByAnnotation, "karpenter.sh/do-not-repair"},
-		{"its machine ends with it", func(e *Evidence) { endsWithNode(e); e.Volumes = []string{"csi-1"} }, Prune,
+		}, Refuse, verdict.KeptByAnnotation, "karpenter.sh/do-not-repair"},
+		{"EndsWithNode ignores volumes", func(e *Evidence) { endsWithNode(e); e.Volumes = []string{"csi-1"} }, Prune,
 			UnknownTooLong, ""},
-		{"its machine should end with it, but nothing holds the Node", func(e *Evidence) {
+		{"EndsWithNode without finalizer", func(e *Evidence) {
 			endsWithNode(e)
 			e.Node.Finalizers = []string{"wrangler.cattle.io/node"}
 		}, Refuse, MachineExists, "no finalizer"},
 		{"no taint while its machine may run", func(e *Evidence) {
-			tainting(e)
+			taintOnly(e)
 			endsWithNode(e)
 			e.Policy.ConfirmByLabel = true
-		}, Refuse, MachineExists, "may run"},
+		}, Refuse, MachineExists, "may be running"},
 
-		{"Ready and unhealthy", unhealthy, Prune, UnhealthyTooLong, "KernelDeadlock=True for 30m"},
-		{"unhealthy, and its agent lives", func(e *Evidence) { unhealthy(e); e.Member = true }, Prune, UnhealthyTooLong,
+		{"Ready and unhealthy", setUnhealthy, Prune, UnhealthyTooLong, "KernelDeadlock=True for 30m"},
+		{"unhealthy, and agent alive", func(e *Evidence) { setUnhealthy(e); e.Member = true }, Prune, UnhealthyTooLong,
 			""},
-		{"unhealthy for too short a time", func(e *Evidence) { unhealthy(e); e.UnhealthyObserved = time.Minute },
-			status.Keep, BelowThreshold, "KernelDeadlock=True for 1m0s"},
-		{"unhealthy, and nobody knows of its machine", func(e *Evidence) {
-			unhealthy(e)
+		{"unhealthy for too short a time", func(e *Evidence) { setUnhealthy(e); e.UnhealthyObserved = time.Minute },
+			verdict.Keep, BelowThreshold, "KernelDeadlock=True for 1m0s"},
+		{"unhealthy without infrastructure", func(e *Evidence) {
+			setUnhealthy(e)
 			e.Infrastructure = InfrastructureNone
 		}, Refuse, NoInfrastructure, "replace it yourself"},
 		{"unhealthy, and its machine outlives the Node", func(e *Evidence) {
-			unhealthy(e)
+			setUnhealthy(e)
 			e.Infrastructure = InfrastructureExists
 		}, Refuse, MachineExists, "replace it yourself"},
-		{"unhealthy by the word of a program that is gone", func(e *Evidence) {
-			unhealthy(e)
-			e.Node.UnhealthyWritten = noon.Add(-2 * time.Hour)
+		{"unhealthy with outdated heartbeat", func(e *Evidence) {
+			setUnhealthy(e)
+			e.Node.UnhealthyHeartbeat = noon.Add(-2 * time.Hour)
 		}, Refuse, ConditionOutdated, "since 2026"},
-		{"unhealthy, and few agents are seen", func(e *Evidence) { unhealthy(e); e.Counts.ReadyMembers = 4 }, Refuse,
+		{"unhealthy, and gossip minority", func(e *Evidence) { setUnhealthy(e); e.Counts.ReadyMembers = 4 }, Refuse,
 			GossipUnsure, ""},
-		{"unhealthy and not opted in", func(e *Evidence) { unhealthy(e); e.Node.Labels = nil }, status.Keep, NodeReady,
+		{"unhealthy and not opted in", func(e *Evidence) { setUnhealthy(e); e.Node.Labels = nil }, verdict.Keep, NodeReady,
 			""},
 		{"unhealthy, and so is all of its zone", func(e *Evidence) {
-			unhealthy(e)
+			setUnhealthy(e)
 			e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 2, 2
 		}, Refuse, ZoneDown, ""},
-		{"Unknown, with a condition that nobody writes any more", func(e *Evidence) {
-			unhealthy(e)
+		{"Unknown overrides the unhealthy condition", func(e *Evidence) {
+			setUnhealthy(e)
 			e.Node.Ready, e.Node.ReadySince, e.Observed, e.Member = corev1.ConditionUnknown, noon.Add(-time.Hour),
 				time.Hour, true
-		}, Refuse, status.MemberAlive, ""},
-		{"unhealthy, and not looked at twice", func(e *Evidence) { unhealthy(e); e.Lease = LeaseOnce }, status.Keep,
+		}, Refuse, verdict.MemberAlive, ""},
+		{"unhealthy with pending Lease", func(e *Evidence) { setUnhealthy(e); e.Lease = LeasePending }, verdict.Keep,
 			LeaseWatched, ""},
-		{"unhealthy, and its machine cannot be asked for", func(e *Evidence) {
-			unhealthy(e)
-			e.Infrastructure, e.InfrastructureWhy = InfrastructureUnknown, "on fire"
-		}, Refuse, MachineUnconfirmed, "on fire"},
+		{"unhealthy with unknown infrastructure", func(e *Evidence) {
+			setUnhealthy(e)
+			e.Infrastructure, e.InfrastructureMessage = InfrastructureUnknown, "injected error"
+		}, Refuse, MachineUnconfirmed, "injected error"},
 	} {
 		seen = append(seen, string(test.reason))
 		t.Run(test.name, func(t *testing.T) {
 			e := deadNode()
 			test.change(&e)
 			got := Decide(e)
-			if got.Verdict != test.verdict || got.Reason != test.reason || !strings.Contains(got.Message, test.words) ||
+			if got.Verdict != test.verdict || got.Reason != test.reason || !strings.Contains(got.Message, test.wantMessage) ||
 				got.Message == "" {
 				t.Errorf("%s %s: %s; want %s %s: …%s…", got.Verdict, got.Reason, got.Message, test.verdict, test.reason,
-					test.words)
+					test.wantMessage)
 			}
 		})
 	}
@@ -269,8 +269,7 @@ func TestDecideNode(t *testing.T) {
 	}
 }
 
-// When what a Node waits for is over is said by the server's clock.
-func TestDecideNodeSaysWhen(t *testing.T) {
+func TestDecideNotBefore(t *testing.T) {
 	e := deadNode()
 	e.Observed = 4 * time.Minute
 	if d := Decide(e); !d.NotBefore.Equal(noon.Add(6 * time.Minute)) {
@@ -286,15 +285,14 @@ func TestDecideNodeSaysWhen(t *testing.T) {
 	}
 }
 
-// Since when a Node is as it is counts only while it was watched; a Lease must not change for a minute.
-func TestSightings(t *testing.T) {
-	var s sightings
+func TestObservations(t *testing.T) {
+	var s observations
 	at := func(seconds int) time.Time { return noon.Add(time.Duration(seconds) * time.Second) }
 	node := NodeView{Name: "a", UID: "u", Ready: corev1.ConditionUnknown, ReadySince: noon}
-	saw := func(seconds int, n NodeView) { s.saw([]NodeView{n}, at(seconds)) }
+	saw := func(seconds int, n NodeView) { s.observeNodes([]NodeView{n}, at(seconds)) }
 	observed := func(seconds, want int) {
 		t.Helper()
-		if got := s.observed("a", at(seconds)); got != time.Duration(want)*time.Second {
+		if got := s.observedFor("a", at(seconds)); got != time.Duration(want)*time.Second {
 			t.Errorf("at %d s: observed for %s, want %d s", seconds, got, want)
 		}
 	}
@@ -305,29 +303,29 @@ func TestSightings(t *testing.T) {
 		}
 	}
 	observed(0, 0)
-	lease(0, LeaseOnce)
+	lease(0, LeasePending)
 	saw(0, node)
 	saw(100, node)
 	observed(100, 100)
-	s.sawLease("a", "1", at(100))
+	s.observeLease("a", "1", at(100))
 	observed(160, 160)
-	lease(159, LeaseOnce)
-	lease(160, LeaseStill)
-	s.sawLease("a", "2", at(170))
-	observed(180, 10) // it is renewed, so the machine lived
+	lease(159, LeasePending)
+	lease(160, LeaseIdle)
+	s.observeLease("a", "2", at(170))
+	observed(180, 10) // a renewal is a sign of life
 	lease(229, LeaseChanged)
-	s.sawLease("a", "2", at(229))
-	lease(230, LeaseStill)
-	s.lives("a", at(230))
+	s.observeLease("a", "2", at(229))
+	lease(230, LeaseIdle)
+	s.observeAlive("a", at(230))
 	observed(239, 9)
-	s.sawLease("stranger", "1", at(230))
-	s.lives("stranger", at(230))
-	s.outage()
+	s.observeLease("unlisted", "1", at(230))
+	s.observeAlive("unlisted", at(230))
+	s.reset()
 	observed(240, 0)
-	lease(240, LeaseOnce)
+	lease(240, LeasePending)
 	saw(240, node)
 	observed(250, 10)
-	node.ReadySince = at(245) // it was Ready in between
+	node.ReadySince = at(245) // the condition flapped between lists
 	saw(260, node)
 	observed(270, 10)
 	node.UID = "another"
@@ -335,14 +333,14 @@ func TestSightings(t *testing.T) {
 	observed(290, 10)
 	node.Ready = corev1.ConditionTrue
 	saw(300, node)
-	s.lives("a", at(305))
-	observed(310, 10) // how long it has been Ready is another thing
-	s.saw(nil, at(320))
+	s.observeAlive("a", at(305))
+	observed(310, 10) // a sign of life does not affect a Ready Node
+	s.observeNodes(nil, at(320))
 	observed(330, 0)
 }
 
-// A voter that says "false", or is not Ready, or is being deleted, is none; one zone of two regions is two.
-func TestCensus(t *testing.T) {
+// Terminating and unready Nodes are not etcd members, and zones are scoped to their region.
+func TestCountNodes(t *testing.T) {
 	node := func(ready corev1.ConditionStatus, labels ...string) NodeView {
 		n := NodeView{Ready: ready, Labels: map[string]string{}}
 		for _, l := range labels {
@@ -354,27 +352,26 @@ func TestCensus(t *testing.T) {
 	leaving := node(corev1.ConditionTrue, etcdRole+"=true")
 	leaving.Deleted = true
 	dead := node(corev1.ConditionUnknown, corev1.LabelTopologyZone+"=a", corev1.LabelTopologyRegion+"=r")
-	c := takeCensus([]NodeView{
+	c := countNodes([]NodeView{
 		node(corev1.ConditionTrue, etcdRole+"=true"), node(corev1.ConditionTrue, etcdRole),
 		node(corev1.ConditionTrue, etcdRole+"=false"),
 		node(corev1.ConditionFalse, etcdRole+"=true"), node("", etcdRole+"=true"), node(corev1.ConditionTrue), leaving,
 		dead,
 		node(corev1.ConditionTrue, corev1.LabelTopologyZone+"=a"),
 	})
-	if got, want := c.of(&dead),
+	if got, want := c.forNode(&dead),
 		(ClusterCounts{Total: 9, Unhealthy: 3, ReadyEtcd: 2, ZoneTotal: 1, ZoneUnhealthy: 1}); got != want {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
-	c.deleted(&dead)
-	if got, want := c.of(&dead), (ClusterCounts{Total: 8, Unhealthy: 2, ReadyEtcd: 2}); got != want {
+	c.removeNode(&dead)
+	if got, want := c.forNode(&dead), (ClusterCounts{Total: 8, Unhealthy: 2, ReadyEtcd: 2}); got != want {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
 }
 
-// docs/reasons.md explains every reason for what becomes of a Node, and none that is not one.
 func TestReasonsForNodesAreDocumented(t *testing.T) {
 	_, nodes, _ := strings.Cut(check.Read(t, "../../docs/reasons.md"), "## Nodes")
 	nodes, _, _ = strings.Cut(nodes, "## Entries of kernel tables")
-	nodes = strings.ReplaceAll(nodes, "`MemberAlive`", "") // package status has that
+	nodes = strings.ReplaceAll(nodes, "`MemberAlive`", "") // defined in package verdict
 	check.Documented(t, nodes, "(?m)^\\| (?:Keep|Refuse|Taint|Untaint|Prune) \\| `(\\w+)` \\|", "decision.go", "Reason")
 }

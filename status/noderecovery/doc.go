@@ -1,6 +1,6 @@
-// Package noderecovery taints and deletes Nodes that stay Unknown and will never come back.
+// Package noderecovery taints and deletes Nodes whose machines have failed permanently.
 //
-// decision.go decides what becomes of one Node, and does nothing else. recovery.go says when Nodes are looked at, and
-// pass.go looks at them all once: it gathers the evidence, decides, and acts. sightings.go remembers since when each
-// Node has been as it is, and infrastructure.go and clusterapi.go ask whether its machine still exists.
+// A Recovery periodically lists all Nodes and gathers Evidence from Leases, gossip, VolumeAttachments and
+// infrastructure objects. Decide maps the evidence to an action. Before each write, the Recovery reads the Node and
+// decides again. Time counts toward a threshold only while this process observes the Node without interruption.
 package noderecovery

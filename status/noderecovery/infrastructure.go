@@ -6,96 +6,93 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net/http"
 	"slices"
 	"strings"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
-// An InfrastructureSource is a resource with an object for each Node's machine.
+// InfrastructureSource is a resource with one object per machine.
 type InfrastructureSource struct {
-	Name      string // what messages call it
+	Name      string // used in messages
 	Resource  schema.GroupVersionResource
-	Namespace string // empty: all
-	// ProviderID is the field of the object that equals the Node's spec.providerID; empty: Annotation.
+	Namespace string // empty for all namespaces
+	// ProviderID is the field that equals the Node's spec.providerID. It is used if Annotation is empty.
 	ProviderID document.FieldPath
-	// Annotation is the key of the Node's annotation that has the object's namespace/name.
+	// Annotation is the Node annotation that holds the object's namespace/name.
 	Annotation string
-	// EndsWithNode: the object goes after its Node. Whoever has written it ends the machine when the Node is deleted,
-	// by a finalizer of the Node. So the object exists whether or not the machine lives.
+	// EndsWithNode is true if a Node finalizer terminates the machine and the object is deleted afterward. The object's
+	// existence then does not imply that the machine is running.
 	EndsWithNode bool
-	// Open makes the way to the cluster that has the objects. It is called in each pass, so that a changed kubeconfig
-	// counts; nil: the Nodes' own cluster.
-	Open func() (*kubeapi.Client, error)
+	// Open returns a client for the cluster with the objects. It is called for each Node list, to pick up kubeconfig
+	// changes. Defaults to the local cluster.
+	Open func() (*kube.Client, error)
 }
 
-// proofMachines is how many other objects are asked for until one shows that a cluster is the one that had the missing
-// one. A 404 from the wrong cluster looks just the same.
-const proofMachines = 3
+// maxClusterProbes limits the objects that are read to rule out that a NotFound came from the wrong cluster.
+const maxClusterProbes = 3
 
-// An infrastructureAnswer is whether a Node's machine exists, and what shows it.
-type infrastructureAnswer struct {
-	state InfrastructureState
-	why   string
-	group string // of InfrastructureEndsWithNode: the API group of the object
+// machineStatus is the result of an infrastructure check.
+type machineStatus struct {
+	state   InfrastructureState
+	message string
+	group   string // API group of the object, for InfrastructureEndsWithNode
 }
 
-func cannotConfirm(format string, args ...any) infrastructureAnswer {
-	return infrastructureAnswer{state: InfrastructureUnknown, why: fmt.Sprintf(format, args...)}
+func cannotConfirm(format string, args ...any) machineStatus {
+	return machineStatus{state: InfrastructureUnknown, message: fmt.Sprintf(format, args...)}
 }
 
-// A way leads to an API server that knows of machines. For the rest of a pass it is given up when nobody answers: a
-// cluster out of reach must not take so long for each Node that nothing is done about any.
-type way struct {
-	open   func() (*kubeapi.Client, error)
-	client *kubeapi.Client
+// connection is a lazily created client. Once the cluster is unreachable, it fails fast until reset, so that timeouts
+// do not delay other Nodes.
+type connection struct {
+	open   func() (*kube.Client, error)
+	client *kube.Client
 	err    error
 }
 
-func (w *way) begin() { w.client, w.err = nil, nil }
+func (w *connection) reset() { w.client, w.err = nil, nil }
 
-func (w *way) to() (*kubeapi.Client, error) {
+func (w *connection) getClient() (*kube.Client, error) {
 	if w.client == nil && w.err == nil {
 		w.client, w.err = w.open()
 	}
 	return w.client, w.err
 }
 
-// failed takes in why a request failed, and returns it.
-func (w *way) failed(err error) error {
-	var failure *kubeapi.Error
-	if errors.As(err, &failure) && failure.Retryable() {
+// recordError disables the connection if err indicates an unreachable cluster. It returns err.
+func (w *connection) recordError(err error) error {
+	if isUnreachable(err) {
 		w.err = err
 	}
 	return err
 }
 
-// An infrastructure knows the objects that stand for Nodes' machines, as far as it has seen them. It is not safe for
-// concurrent use.
+// infrastructure tracks the objects that represent machines. It is not safe for concurrent use.
 type infrastructure struct {
-	machines  way                                        // to Cluster API's Machines
-	elsewhere bool                                       // these are in another cluster
-	refs      map[types.NamespacedName]infrastructureRef // of the Machines that were seen
-	sources   []*source
+	machines connection                                 // Cluster API management cluster
+	remote   bool                                       // Machines are in another cluster
+	refs     map[types.NamespacedName]infrastructureRef // by Machine
+	sources  []*source
 }
 
-func newInfrastructure(own *kubeapi.Client, machines func() (*kubeapi.Client, error),
+func newInfrastructure(own *kube.Client, machines func() (*kube.Client, error),
 	sources []InfrastructureSource) *infrastructure {
-	ownClient := func() (*kubeapi.Client, error) { return own, nil }
-	i := &infrastructure{machines: way{open: machines}, elsewhere: machines != nil,
+	ownClient := func() (*kube.Client, error) { return own, nil }
+	i := &infrastructure{machines: connection{open: machines}, remote: machines != nil,
 		refs: map[types.NamespacedName]infrastructureRef{}}
 	if machines == nil {
 		i.machines.open = ownClient
 	}
 	for _, s := range sources {
-		next := &source{InfrastructureSource: s, way: way{open: s.Open}, seen: map[types.NamespacedName]seenObject{}}
+		next := &source{InfrastructureSource: s, connection: connection{open: s.Open}, seen: map[types.NamespacedName]seenObject{}}
 		if s.Open == nil {
 			next.open = ownClient
 		}
@@ -104,274 +101,280 @@ func newInfrastructure(own *kubeapi.Client, machines func() (*kubeapi.Client, er
 	return i
 }
 
-// learn begins a pass: it lists the sources' objects, so that one that is missing later is known to have been there.
-// What it returns is why some were not, for people.
-func (i *infrastructure) learn(ctx context.Context) (problems []string) {
-	i.machines.begin()
-	if i.elsewhere {
+// refresh resets the connections and lists all sources, so that later deletions can be detected. It returns a message
+// for each failure.
+func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
+	i.machines.reset()
+	if i.remote {
 		if _, _, err := i.machinesResource(ctx); err != nil {
 			problems = append(problems, fmt.Sprintf("clusterAPI: %v", err))
 		}
 	}
 	for _, s := range i.sources {
-		if s.learn(ctx); s.listErr != nil {
+		if s.refresh(ctx); s.listErr != nil {
 			problems = append(problems, fmt.Sprintf("infrastructure %s: %v", s.Name, s.listErr))
 		}
 	}
 	return problems
 }
 
-// match takes in which Nodes there are; what stands for none of them is forgotten.
-func (i *infrastructure) match(nodes []NodeView) {
+// matchNodes associates the listed objects with Nodes and drops the rest.
+func (i *infrastructure) matchNodes(nodes []NodeView) {
 	machines := map[types.NamespacedName]bool{}
 	for k := range nodes {
-		if at, err := machineOf(&nodes[k]); err == nil {
-			machines[at] = true
+		if key, err := machineKey(&nodes[k]); err == nil {
+			machines[key] = true
 		}
 	}
-	maps.DeleteFunc(i.refs, func(at types.NamespacedName, _ infrastructureRef) bool { return !machines[at] })
+	maps.DeleteFunc(i.refs, func(key types.NamespacedName, _ infrastructureRef) bool { return !machines[key] })
 	for _, s := range i.sources {
-		s.match(nodes)
+		s.matchNodes(nodes)
 	}
 }
 
-// ask reports whether the Node's machine exists: it does if anything says so, and is gone only if nothing that knows of
-// it is in doubt. others are Nodes whose machines may show that a cluster is the right one.
-func (i *infrastructure) ask(ctx context.Context, n *NodeView, others []NodeView) infrastructureAnswer {
-	var answers []infrastructureAnswer
+// checkNode combines the results of all sources. A machine is deleted only if no source finds it or is inconclusive.
+// The machines of the other Nodes are used to verify the management cluster.
+func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, others []NodeView) machineStatus {
+	var results []machineStatus
 	if n.Annotations[machineAnnotation] != "" {
-		answers = append(answers, i.askMachine(ctx, n, others))
+		results = append(results, i.checkMachine(ctx, n, others))
 	}
 	for _, s := range i.sources {
-		answers = append(answers, s.ask(ctx, n))
+		results = append(results, s.checkNode(ctx, n))
 	}
 	for _, state := range []InfrastructureState{InfrastructureExists, InfrastructureUnknown, InfrastructureEndsWithNode,
 		InfrastructureGone} {
-		at := slices.IndexFunc(answers, func(a infrastructureAnswer) bool { return a.state == state })
+		at := slices.IndexFunc(results, func(a machineStatus) bool { return a.state == state })
 		if at >= 0 {
-			return answers[at]
+			return results[at]
 		}
 	}
-	return infrastructureAnswer{}
+	return machineStatus{}
 }
 
-// A source is an InfrastructureSource with what was seen of it.
+// source is an InfrastructureSource with its observed state.
 type source struct {
 	InfrastructureSource
-	way
-	present []sourceObject // at the last list, until they are matched
-	listErr error          // why the last list failed
-	lists   int            // how many have not
-	seen    map[types.NamespacedName]seenObject
-	any     bool // there was any object at the last list
-	matched bool // and some of them stood for some Node
+	connection
+	listed     []sourceObject // result of the last list, until matchNodes
+	listErr    error          // error of the last list
+	generation int            // number of successful lists
+	seen       map[types.NamespacedName]seenObject
+	nonEmpty   bool // the last list had objects
+	matched    bool // at least one of them matched a Node
 }
 
-// A seenObject is an object that stood for a machine when it was seen.
+// seenObject records an object that matched a Node.
 type seenObject struct {
 	uid, providerID string
-	first, last     int // the lists that it was in
+	first, last     int // generations in which it was first and last observed
 }
 
-// A sourceObject is one object of a source.
+// sourceObject is a seenObject with its name.
 type sourceObject struct {
 	types.NamespacedName
 	seenObject
 }
 
-func (s *source) learn(ctx context.Context) {
-	s.begin()
-	client, err := s.to()
+func (s *source) refresh(ctx context.Context) {
+	s.reset()
+	client, err := s.getClient()
 	if err == nil {
-		l := kubeapi.Listing{Resource: s.Resource, Namespace: s.Namespace, Full: s.Annotation == "",
-			Page: nodesWholePage}
-		s.present, err = kubeapi.List(ctx, client, l, s.item)
+		s.listed, err = s.listObjects(ctx, client)
 	}
-	if s.listErr = s.failed(err); client != nil && err != nil && ctx.Err() == nil {
-		s.listErr = s.explain(ctx, client, err)
+	if s.listErr = s.recordError(err); client != nil && err != nil && ctx.Err() == nil {
+		s.listErr = s.explainListError(ctx, client, err)
 	}
 }
 
-// explain says what to do about a list that failed.
-func (s *source) explain(ctx context.Context, client *kubeapi.Client, err error) error {
-	var failure *kubeapi.Error
-	switch {
-	case !errors.As(err, &failure) || failure.Status == nil && failure.Code != http.StatusNotFound:
+// explainListError adds the cause and remedy to a list error.
+func (s *source) explainListError(ctx context.Context, client *kube.Client, err error) error {
+	target := &status.Target{Resource: s.Resource, Namespace: s.Namespace}
+	return kube.Explain(status.DiagnoseNotServed(ctx, client, target, err), s.rule())
+}
+
+// listObjects returns all objects of the source, or an error.
+func (s *source) listObjects(ctx context.Context, client *kube.Client) (objects []sourceObject, err error) {
+	add := func(o sourceObject, err error) error {
+		objects = append(objects, o)
 		return err
-	case failure.ByRBAC():
-		return errors.New(failure.Explain(s.rule()))
 	}
-	_, text := status.StateOf(ctx, client, &status.Target{Resource: s.Resource, Namespace: s.Namespace,
-		Objects: &status.Objects{}}, err)
-	return errors.New(text)
+	collection, opts := kube.Ref{Resource: s.Resource, Namespace: s.Namespace}, metav1.ListOptions{Limit: nodePageSize}
+	if s.Annotation == "" {
+		err = kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error { return add(s.parseObject(*raw)) })
+	} else {
+		err = kube.EachMetadata(ctx, client, collection, opts, func(m *metav1.PartialObjectMetadata) error {
+			return add(newSourceObject(m))
+		})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return objects, nil
 }
 
-// rule is what reading the source needs.
-func (s *InfrastructureSource) rule() kubeapi.Rule {
-	return kubeapi.Allow(s.Namespace, s.Resource.Group, s.Resource.Resource, "get", "list")
+func newSourceObject(m *metav1.PartialObjectMetadata) (sourceObject, error) {
+	if m.Name == "" || m.UID == "" {
+		return sourceObject{}, errors.New("an object has no name or UID")
+	}
+	return sourceObject{types.NamespacedName{Namespace: m.Namespace, Name: m.Name}, seenObject{uid: string(m.UID)}}, nil
 }
 
-func (s *source) match(nodes []NodeView) {
+// rule returns the RBAC rule for reading the source.
+func (s *InfrastructureSource) rule() kube.Rule {
+	return kube.Allow(s.Namespace, s.Resource.Group, s.Resource.Resource, "get", "list")
+}
+
+func (s *source) matchNodes(nodes []NodeView) {
 	if s.listErr != nil {
 		return
 	}
 	ids, names := map[string]bool{}, map[types.NamespacedName]bool{}
 	for k := range nodes {
-		if name, ok, _ := s.named(&nodes[k]); ok {
+		if name, ok, _ := s.objectFromAnnotation(&nodes[k]); ok {
 			names[name] = true
 		}
 		ids[nodes[k].ProviderID] = true
 	}
-	delete(ids, "") // neither a Node's nor an object's says anything
-	stands := func(name types.NamespacedName, o seenObject) bool {
+	delete(ids, "") // empty provider IDs never match
+	backsNode := func(name types.NamespacedName, o seenObject) bool {
 		return names[name] || s.Annotation == "" && ids[o.providerID]
 	}
-	maps.DeleteFunc(s.seen, func(name types.NamespacedName, o seenObject) bool { return !stands(name, o) })
-	s.lists++
-	s.any, s.matched = len(s.present) > 0, false
-	for _, o := range s.present {
-		if stands(o.NamespacedName, o.seenObject) {
+	maps.DeleteFunc(s.seen, func(name types.NamespacedName, o seenObject) bool { return !backsNode(name, o) })
+	s.generation++
+	s.nonEmpty, s.matched = len(s.listed) > 0, false
+	for _, o := range s.listed {
+		if backsNode(o.NamespacedName, o.seenObject) {
 			s.matched = true
-			s.saw(o)
+			s.observeObject(o)
 		}
 	}
-	s.present = nil
+	s.listed = nil
 }
 
-// saw remembers an object that is there.
-func (s *source) saw(o sourceObject) {
-	o.first, o.last = s.lists, s.lists
-	if was, seen := s.seen[o.NamespacedName]; seen && was.uid == o.uid {
-		o.first = was.first
+// observeObject records that an object exists in the current generation.
+func (s *source) observeObject(o sourceObject) {
+	o.first, o.last = s.generation, s.generation
+	if prev, seen := s.seen[o.NamespacedName]; seen && prev.uid == o.uid {
+		o.first = prev.first
 	}
 	s.seen[o.NamespacedName] = o.seenObject
 }
 
-// item reads one object of the source.
-func (s *source) item(d *json.Decoder) (sourceObject, error) {
-	var whole json.RawMessage
-	if err := d.Decode(&whole); err != nil {
+// parseObject extracts the identity and provider ID from an object's JSON.
+func (s *source) parseObject(raw json.RawMessage) (sourceObject, error) {
+	var m metav1.PartialObjectMetadata
+	if err := json.Unmarshal(raw, &m); err != nil {
 		return sourceObject{}, err
 	}
-	var head struct {
-		Metadata kubeapi.Object `json:"metadata"`
-	}
-	if err := json.Unmarshal(whole, &head); err != nil {
-		return sourceObject{}, err
-	}
-	m := head.Metadata
-	if m.Name == "" || m.UID == "" {
-		return sourceObject{}, errors.New("an object has no name or no uid")
-	}
-	o := sourceObject{types.NamespacedName{Namespace: m.Namespace, Name: m.Name}, seenObject{uid: m.UID}}
+	o, err := newSourceObject(&m)
 	if s.Annotation == "" {
-		if value, err := document.Lookup(whole, s.ProviderID); err == nil && value != nil {
-			_ = json.Unmarshal(value, &o.providerID) // what is no string is no providerID
+		if value, err := document.Lookup(raw, s.ProviderID); err == nil && value != nil {
+			_ = json.Unmarshal(value, &o.providerID) // non-string values are ignored
 		}
 	}
-	return o, nil
+	return o, err
 }
 
-// ask reports whether the source's object for the Node exists; InfrastructureNone: there is none for it.
-func (s *source) ask(ctx context.Context, n *NodeView) infrastructureAnswer {
-	name, ok, answer := s.objectOf(n)
+// checkNode reads the Node's object. The state is InfrastructureNone if the source has none for the Node.
+func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
+	name, ok, result := s.objectForNode(n)
 	if !ok {
-		return answer
+		return result
 	}
-	client, err := s.to()
+	client, err := s.getClient()
 	if err != nil {
 		return cannotConfirm("%s: %v", s.Name, err)
 	}
-	body, err := client.Do(ctx, kubeapi.BriefGet(s.Resource, name, false))
-	was, seen := s.seen[name]
+	var body json.RawMessage
+	err = getObject(ctx, client, objectRef(s.Resource, name), &body)
+	prev, seen := s.seen[name]
 	switch {
-	case kubeapi.NotFound(err):
+	case kube.IsNotFound(err):
 		switch {
-		case s.EndsWithNode: // its finalizer was taken off, say, and the machine runs on
-			return cannotConfirm("%s %s is not there, though it should go after the Node", s.Name, name)
+		case s.EndsWithNode: // its finalizer may have been removed while the machine is running
+			return cannotConfirm("%s %s not found, although it should outlive the Node", s.Name, name)
 		case !seen:
-			return cannotConfirm("%s %s is not there, and never was while this agent looked", s.Name, name)
-		case !s.proved(ctx, client, name):
-			return cannotConfirm("%s %s is not there, but no other object that was there with it shows that this is "+
-				"still the cluster that had it", s.Name, name)
+			return cannotConfirm("%s %s not found, and it was never observed", s.Name, name)
+		case !s.verifyCluster(ctx, client, name):
+			return cannotConfirm("%s %s not found, and no previously listed object remains to verify the cluster", s.Name, name)
 		}
-		return infrastructureAnswer{state: InfrastructureGone, why: fmt.Sprintf("%s %s is gone", s.Name, name)}
+		return machineStatus{state: InfrastructureGone, message: fmt.Sprintf("%s %s was deleted", s.Name, name)}
 	case err != nil:
-		return cannotConfirm("%s: %v", s.Name, s.failed(err))
+		return cannotConfirm("%s: %v", s.Name, s.recordError(err))
 	}
-	o, err := s.item(json.NewDecoder(strings.NewReader(string(body))))
+	o, err := s.parseObject(body)
 	switch {
 	case err != nil:
 		return cannotConfirm("%s %s: %v", s.Name, name, err)
 	case s.Annotation == "" && o.providerID != n.ProviderID:
-		return cannotConfirm("%s %s stands for another machine now, %q", s.Name, name, o.providerID)
-	case seen && was.uid != o.uid && s.Annotation != "":
-		return cannotConfirm("%s %s is another one of this name now", s.Name, name)
+		return cannotConfirm("%s %s now refers to another machine, %q", s.Name, name, o.providerID)
+	case seen && prev.uid != o.uid && s.Annotation != "":
+		return cannotConfirm("%s %s was recreated with a different UID", s.Name, name)
 	}
-	s.saw(o)
+	s.observeObject(o)
 	state := InfrastructureExists
 	if s.EndsWithNode {
 		state = InfrastructureEndsWithNode
 	}
-	return infrastructureAnswer{state, fmt.Sprintf("%s %s is there", s.Name, name), s.Resource.Group}
+	return machineStatus{state, fmt.Sprintf("%s %s exists", s.Name, name), s.Resource.Group}
 }
 
-// named is the object that a Node's annotation names; false: none, and the answer is given.
-func (s *source) named(n *NodeView) (name types.NamespacedName, ok bool, answer infrastructureAnswer) {
-	text, has := n.Annotations[s.Annotation]
-	if s.Annotation == "" || !has {
-		return name, false, answer
+// objectFromAnnotation returns the object in the Node's annotation. If ok is false, result is final.
+func (s *source) objectFromAnnotation(n *NodeView) (name types.NamespacedName, ok bool, result machineStatus) {
+	text, ok := n.Annotations[s.Annotation]
+	if s.Annotation == "" || !ok {
+		return name, false, result
 	}
 	name.Namespace, name.Name, ok = strings.Cut(text, "/")
 	if !ok || name.Namespace != "" && len(validation.IsDNS1123Label(name.Namespace)) > 0 ||
 		len(validation.IsDNS1123Subdomain(name.Name)) > 0 {
-		return name, false, cannotConfirm("%s: the Node's annotation %s is %q, no namespace/name", s.Name, s.Annotation,
+		return name, false, cannotConfirm("%s: the Node's annotation %s is %q, not a valid namespace/name", s.Name, s.Annotation,
 			text)
 	}
-	return name, true, answer
+	return name, true, result
 }
 
-// objectOf is the object that stands for the Node; false: there is none to ask for, and the answer is given.
-func (s *source) objectOf(n *NodeView) (at types.NamespacedName, found bool, answer infrastructureAnswer) {
+// objectForNode returns the object that represents the Node's machine. If found is false, result is final.
+func (s *source) objectForNode(n *NodeView) (key types.NamespacedName, found bool, result machineStatus) {
 	if s.Annotation != "" {
-		return s.named(n)
+		return s.objectFromAnnotation(n)
 	}
 	if n.ProviderID == "" {
-		return at, false, answer
+		return key, false, result
 	}
 	last := 0
-	for name, o := range s.seen { // one that is there counts more than one that was
+	for name, o := range s.seen { // prefer the most recently observed object
 		if o.providerID == n.ProviderID && (!found || o.last > last) {
-			at, found, last = name, true, o.last
+			key, found, last = name, true, o.last
 		}
 	}
 	switch {
 	case found:
 	case s.listErr != nil:
-		answer = cannotConfirm("%s: %v", s.Name, s.listErr)
-	case s.any && !s.matched:
-		answer = cannotConfirm("%s: no object's %s is any Node's providerID; is match.providerID right?", s.Name,
+		result = cannotConfirm("%s: %v", s.Name, s.listErr)
+	case s.nonEmpty && !s.matched:
+		result = cannotConfirm("%s: no object's %s matches a Node's providerID; check match.providerID", s.Name,
 			s.ProviderID)
-	case s.EndsWithNode && n.heldBy(s.Resource.Group): // its own finalizer was taken off, say
-		answer = cannotConfirm("%s: no object stands for the Node, though it has a finalizer", s.Name)
-	case !s.any:
-		answer = cannotConfirm("%s: there is no object at all, so nothing shows that this is the right cluster", s.Name)
+	case s.EndsWithNode && n.hasFinalizerOf(s.Resource.Group): // the object may have been force-deleted
+		result = cannotConfirm("%s: the Node has a finalizer but no matching object", s.Name)
+	case !s.nonEmpty:
+		result = cannotConfirm("%s: no objects found, so the cluster cannot be verified", s.Name)
 	}
-	return at, found, answer
+	return key, found, result
 }
 
-// proved reports whether another object that was there together with the missing one still is: then this is the cluster
-// that had that.
-func (s *source) proved(ctx context.Context, client *kubeapi.Client, missing types.NamespacedName) bool {
+// verifyCluster reports whether an object that was listed together with the missing one still has the same UID.
+func (s *source) verifyCluster(ctx context.Context, client *kube.Client, missing types.NamespacedName) bool {
 	tried := 0
 	for name, other := range s.seen {
-		if name == missing || other.last < s.lists || other.first > s.seen[missing].last {
+		if name == missing || other.last < s.generation || other.first > s.seen[missing].last {
 			continue
 		}
-		if now, err := client.Get(ctx, s.Resource, name); err == nil && now.UID == other.uid {
+		if now, err := client.GetMetadata(ctx, objectRef(s.Resource, name)); err == nil && string(now.UID) == other.uid {
 			return true
 		}
-		if tried++; tried == proofMachines {
+		if tried++; tried == maxClusterProbes {
 			break
 		}
 	}

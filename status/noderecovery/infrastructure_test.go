@@ -14,267 +14,264 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
-// A capiScene is a recoverScene with Cluster API's Machines and their infrastructure in the same cluster. dead is the
-// Node of Machine m-dead, worker-0 that of m-live.
-type capiScene struct {
-	*recoverScene
+// capiFixture adds Cluster API objects to a fixture. Node dead has Machine m-dead, and worker-0 has m-live.
+type capiFixture struct {
+	*fixture
 	namespace       string
 	machines, infra apiserver.CRD
-	contract        string // how a Machine names its infrastructure
+	contract        string // Cluster API version that determines the format of infrastructureRef
 }
 
-func newCAPIScene(t *testing.T, contract string) *capiScene {
+func newCAPIFixture(t *testing.T, contract string) *capiFixture {
 	t.Helper()
 	versions := []string{"v1beta1", "v1beta2"}
-	s := &capiScene{recoverScene: newRecoverScene(t), machines: apiserver.CRD{Group: machineGroup, Plural: "machines",
+	f := &capiFixture{fixture: newFixture(t), machines: apiserver.CRD{Group: machineGroup, Plural: "machines",
 		Kind: "Machine", Versions: versions}, contract: contract}
-	s.infra = apiserver.CRD{Group: "infrastructure.cluster.x-k8s.io", Plural: "testmachines", Kind: "TestMachine",
+	f.infra = apiserver.CRD{Group: "infrastructure.cluster.x-k8s.io", Plural: "testmachines", Kind: "TestMachine",
 		Versions: versions}
-	s.server.Install(t, s.machines.YAML())
-	s.server.Install(t, s.infra.YAML())
-	s.namespace = s.server.Namespace(t)
-	s.options.Policy.PruneAfter, s.options.Policy.TaintAfter = 5*time.Minute, 0
-	s.restart()
-	s.object("TestMachine", "i-dead", "")
-	s.object("TestMachine", "i-live", "")
-	s.machine("m-dead", "i-dead", "dead")
-	s.machine("m-live", "i-live", "worker-0")
-	s.node("dead", "Unknown", time.Hour, removable+"=true")
-	s.belongs("dead", "m-dead")
-	s.belongs("worker-0", "m-live")
-	return s
+	f.server.Install(t, f.machines.YAML())
+	f.server.Install(t, f.infra.YAML())
+	f.namespace = f.server.Namespace(t)
+	f.options.Policy.PruneAfter, f.options.Policy.TaintAfter = 5*time.Minute, 0
+	f.restart()
+	f.applyObject("TestMachine", "i-dead", "")
+	f.applyObject("TestMachine", "i-live", "")
+	f.applyMachine("m-dead", "i-dead", "dead")
+	f.applyMachine("m-live", "i-live", "worker-0")
+	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.linkNode("dead", "m-dead")
+	f.linkNode("worker-0", "m-live")
+	return f
 }
 
-// object makes an object of one of the two kinds.
-func (s *capiScene) object(kind, name, more string) {
-	s.Helper()
-	crd := s.infra
+// applyObject applies a Machine or TestMachine with a finalizer.
+func (f *capiFixture) applyObject(kind, name, more string) {
+	f.Helper()
+	crd := f.infra
 	if kind == "Machine" {
-		crd = s.machines
+		crd = f.machines
 	}
-	s.server.Apply(s, s.namespace,
+	f.server.Apply(f, f.namespace,
 		fmt.Sprintf("apiVersion: %s/%s\nkind: %s\nmetadata: {name: %s, finalizers: [example.com/f]}\n%s\n", crd.Group,
 			crd.Versions[0], kind, name, more))
-	s.Cleanup(func() { s.finalized(crd, name) })
+	f.Cleanup(func() { f.forceDelete(crd, name) })
 }
 
-// machine makes a Machine that names its infrastructure as its version does.
-func (s *capiScene) machine(name, infrastructure, node string) {
-	s.Helper()
-	ref := fmt.Sprintf("{apiVersion: %s/%s, kind: TestMachine, name: %s, namespace: %s}", s.infra.Group,
-		s.infra.Versions[0], infrastructure, s.namespace)
-	if s.contract == "v1beta2" {
-		ref = fmt.Sprintf("{apiGroup: %s, kind: TestMachine, name: %s}", s.infra.Group, infrastructure)
+func (f *capiFixture) applyMachine(name, infrastructure, node string) {
+	f.Helper()
+	ref := fmt.Sprintf("{apiVersion: %s/%s, kind: TestMachine, name: %s, namespace: %s}", f.infra.Group,
+		f.infra.Versions[0], infrastructure, f.namespace)
+	if f.contract == "v1beta2" {
+		ref = fmt.Sprintf("{apiGroup: %s, kind: TestMachine, name: %s}", f.infra.Group, infrastructure)
 	}
-	s.object("Machine", name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}}", ref, node))
+	f.applyObject("Machine", name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}}", ref, node))
 }
 
-func (s *capiScene) belongs(node, machine string) {
-	s.Helper()
-	s.server.Apply(s, "", fmt.Sprintf(
+func (f *capiFixture) linkNode(node, machine string) {
+	f.Helper()
+	f.server.Apply(f, "", fmt.Sprintf(
 		"apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}, annotations: {%s: %s, %s: %s}}\n",
-		node, removable, machineAnnotation, machine, namespaceAnnotation, s.namespace))
+		node, removable, machineAnnotation, machine, namespaceAnnotation, f.namespace))
 }
 
-// deleted deletes an object, which its finalizer keeps; finalized lets it go.
-func (s *capiScene) deleted(crd apiserver.CRD, name string) {
-	s.Helper()
-	if err := s.server.Dynamic().Resource(crd.GVR()).Namespace(s.namespace).Delete(s.Context(), name,
+// startDeletion leaves an object terminating until forceDelete.
+func (f *capiFixture) startDeletion(crd apiserver.CRD, name string) {
+	f.Helper()
+	if err := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace).Delete(f.Context(), name,
 		metav1.DeleteOptions{}); err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 }
 
-func (s *capiScene) finalized(crd apiserver.CRD, name string) {
-	resource := s.server.Dynamic().Resource(crd.GVR()).Namespace(s.namespace)
+func (f *capiFixture) forceDelete(crd apiserver.CRD, name string) {
+	resource := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
 	_, _ = resource.Patch(context.Background(), name, "application/merge-patch+json",
 		[]byte(`{"metadata": {"finalizers": null}}`), metav1.PatchOptions{})
 	_ = resource.Delete(context.Background(), name, metav1.DeleteOptions{})
 }
 
-// In the right order: the Machine is deleted and its infrastructure is still there: the Node stays; the infrastructure
-// is gone: it goes (cluster-api#2565).
+// The Node is kept until its Machine's infrastructure is deleted (cluster-api#2565).
 func TestClusterAPIInOrder(t *testing.T) {
 	for _, contract := range []string{"v1beta1", "v1beta2"} {
 		t.Run(contract, func(t *testing.T) {
-			s := newCAPIScene(t, contract)
-			report := s.pass(6 * time.Minute)
-			s.want(report, "dead", "Refuse/MachineExists", "infrastructure TestMachine i-dead of Machine", "is there")
-			s.deleted(s.machines, "m-dead")
-			s.want(s.pass(6*time.Minute), "dead", "Refuse/MachineExists", "still there")
-			s.deleted(s.infra, "i-dead")
-			s.want(s.pass(6*time.Minute), "dead", "Refuse/MachineExists", "still there")
-			s.finalized(s.infra, "i-dead")
-			s.pass(6 * time.Minute)
-			if s.exists("dead") {
-				t.Error("the Node stays")
+			f := newCAPIFixture(t, contract)
+			report := f.advance(6 * time.Minute)
+			f.expectDecision(report, "dead", "Refuse/MachineExists", "infrastructure TestMachine i-dead of Machine", "m-dead exists")
+			f.startDeletion(f.machines, "m-dead")
+			f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists", "still exists")
+			f.startDeletion(f.infra, "i-dead")
+			f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists", "still exists")
+			f.forceDelete(f.infra, "i-dead")
+			f.advance(6 * time.Minute)
+			if f.exists("dead") {
+				t.Error("the Node was not deleted")
 			}
 		})
 	}
 }
 
-// Whether the machine is gone, as far as anybody can tell.
-func TestClusterAPIConfirmsOrNot(t *testing.T) {
+func TestClusterAPIConfirmation(t *testing.T) {
 	for name, test := range map[string]struct {
-		first func(*capiScene) // before the first look
-		then  func(*capiScene) // after the first
-		want  string           // "": it goes
-		words string
+		first       func(*capiFixture) // runs before the first reconcile
+		then        func(*capiFixture) // runs after it
+		want        string             // empty if the Node must be deleted
+		wantMessage string
 	}{
-		"a Machine that is going, whose infrastructure was never seen": {func(s *capiScene) {
-			s.deleted(s.machines, "m-dead")
-			s.finalized(s.infra, "i-dead")
+		"terminating Machine, infrastructure never observed": {func(f *capiFixture) {
+			f.startDeletion(f.machines, "m-dead")
+			f.forceDelete(f.infra, "i-dead")
 		}, nil, "", ""},
-		"a Machine that is not, whose infrastructure was never seen": {
-			func(s *capiScene) { s.finalized(s.infra, "i-dead") }, nil, "Refuse/MachineUnconfirmed",
+		"live Machine whose infrastructure was never seen": {
+			func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") }, nil, "Refuse/MachineUnconfirmed",
 			"not being deleted"},
-		"a Machine that is not, whose infrastructure was seen": {nil,
-			func(s *capiScene) { s.finalized(s.infra, "i-dead") }, "", ""},
-		"all is gone before the first look": {func(s *capiScene) {
-			s.finalized(s.infra, "i-dead")
-			s.finalized(s.machines, "m-dead")
+		"live Machine whose infrastructure was seen": {nil,
+			func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") }, "", ""},
+		"both deleted before the first reconcile": {func(f *capiFixture) {
+			f.forceDelete(f.infra, "i-dead")
+			f.forceDelete(f.machines, "m-dead")
 		}, nil, "", ""},
 		"the Machine is gone, and its infrastructure is not": {nil,
-			func(s *capiScene) { s.finalized(s.machines, "m-dead") }, "Refuse/MachineExists", "still there"},
-		"the Machines of others are gone too": {func(s *capiScene) {
-			for i := range proofMachines {
+			func(f *capiFixture) { f.forceDelete(f.machines, "m-dead") }, "Refuse/MachineExists", "still exists"},
+		"Machines of other Unknown Nodes deleted": {func(f *capiFixture) {
+			for i := range maxClusterProbes {
 				name := fmt.Sprint("another-", i)
-				s.node(name, "Unknown", time.Minute, removable+"=true")
-				s.belongs(name, "m-"+name)
+				f.createNode(name, "Unknown", time.Minute, removable+"=true")
+				f.linkNode(name, "m-"+name)
 			}
-			s.finalized(s.infra, "i-dead")
-			s.finalized(s.machines, "m-dead")
+			f.forceDelete(f.infra, "i-dead")
+			f.forceDelete(f.machines, "m-dead")
 		}, nil, "", ""},
-		"no Machine at all": {func(s *capiScene) {
-			s.finalized(s.machines, "m-dead")
-			s.finalized(s.machines, "m-live")
-		}, nil, "Refuse/MachineUnconfirmed", "nothing shows that this is the management cluster"},
-		"another Node's Machine": {func(s *capiScene) {
-			s.finalized(s.machines, "m-dead")
-			s.machine("m-dead", "i-dead", "worker-3")
-		}, nil, "Refuse/MachineUnconfirmed", "its Node is worker-3"},
-		"no name of a Machine": {func(s *capiScene) { s.belongs("dead", `"../x"`) }, nil,
-			"Refuse/MachineUnconfirmed", "no name of a Machine"},
-		"no infrastructure named": {func(s *capiScene) {
-			s.object("Machine", "m-dead",
+		"no Machine at all": {func(f *capiFixture) {
+			f.forceDelete(f.machines, "m-dead")
+			f.forceDelete(f.machines, "m-live")
+		}, nil, "Refuse/MachineUnconfirmed", "verify the management cluster"},
+		"another Node's Machine": {func(f *capiFixture) {
+			f.forceDelete(f.machines, "m-dead")
+			f.applyMachine("m-dead", "i-dead", "worker-3")
+		}, nil, "Refuse/MachineUnconfirmed", "belongs to Node worker-3"},
+		"not a valid Machine name": {func(f *capiFixture) { f.linkNode("dead", `"../x"`) }, nil,
+			"Refuse/MachineUnconfirmed", "not a valid Machine name"},
+		"no infrastructure named": {func(f *capiFixture) {
+			f.applyObject("Machine", "m-dead",
 				"spec: {infrastructureRef: null}")
-		}, nil, "Refuse/MachineUnconfirmed", "names no infrastructure"},
-		"the CRD of it is gone": {nil, func(s *capiScene) {
-			s.finalized(s.infra, "i-live")
-			s.finalized(s.infra, "i-dead")
-			s.server.Uninstall(s, s.infra.GVR())
+		}, nil, "Refuse/MachineUnconfirmed", "has no valid infrastructureRef"},
+		"infrastructure CRD uninstalled": {nil, func(f *capiFixture) {
+			f.forceDelete(f.infra, "i-live")
+			f.forceDelete(f.infra, "i-dead")
+			f.server.Uninstall(f, f.infra.GVR())
 		}, "Refuse/MachineUnconfirmed", ""},
-		"Cluster API's CRD is gone": {nil, func(s *capiScene) {
-			s.finalized(s.machines, "m-live")
-			s.finalized(s.machines, "m-dead")
-			s.server.Uninstall(s, s.machines.GVR())
+		"Cluster API's CRD is gone": {nil, func(f *capiFixture) {
+			f.forceDelete(f.machines, "m-live")
+			f.forceDelete(f.machines, "m-dead")
+			f.server.Uninstall(f, f.machines.GVR())
 		}, "Refuse/MachineUnconfirmed", "set nodeRecovery.clusterAPI.kubeconfig"},
-		"no answer for the Machine": {nil, func(s *capiScene) {
-			s.proxy.SetFault(apiserver.On("GET machines.cluster.x-k8s.io", &apiserver.Fault{Drop: true}))
-		}, "Refuse/MachineUnconfirmed", "no answer"},
-		"no answer for its infrastructure": {nil, func(s *capiScene) {
-			s.proxy.SetFault(apiserver.On("GET testmachines.infrastructure.cluster.x-k8s.io", apiserver.HTMLNotFound))
+		"failed request for the Machine": {nil, func(f *capiFixture) {
+			f.proxy.SetFault(apiserver.On("GET machines.cluster.x-k8s.io", &apiserver.Fault{Drop: true}))
+		}, "Refuse/MachineUnconfirmed", "connection failed"},
+		"failed request for its infrastructure": {nil, func(f *capiFixture) {
+			f.proxy.SetFault(apiserver.On("GET testmachines.infrastructure.cluster.x-k8s.io", apiserver.HTMLNotFound))
 		}, "Refuse/MachineUnconfirmed", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newCAPIScene(t, "v1beta1")
+			f := newCAPIFixture(t, "v1beta1")
 			if test.first != nil {
-				test.first(s)
+				test.first(f)
 			}
-			s.pass(time.Second)
+			f.advance(time.Second)
 			if test.then != nil {
-				test.then(s)
+				test.then(f)
 			}
-			report := s.pass(6 * time.Minute)
+			report := f.advance(6 * time.Minute)
 			if test.want != "" {
-				s.want(report, "dead", test.want, test.words)
+				f.expectDecision(report, "dead", test.want, test.wantMessage)
 			}
-			if exists := s.exists("dead"); exists != (test.want != "") {
-				t.Errorf("exists: %v; %s %s; %s", exists, said(report, "dead"), message(report, "dead"), report.Message)
+			if exists := f.exists("dead"); exists != (test.want != "") {
+				t.Errorf("exists: %v; %s %s; %s", exists, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 			}
 		})
 	}
 }
 
-// The Machine's own controller deletes the Node at the same moment: no fight and no error.
-func TestClusterAPIDoesItItself(t *testing.T) {
-	s := newCAPIScene(t, "v1beta1")
-	s.deleted(s.machines, "m-dead")
-	s.finalized(s.infra, "i-dead")
-	s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+// Losing the race against the Machine controller is not an error.
+func TestClusterAPIDeletesNodeFirst(t *testing.T) {
+	f := newCAPIFixture(t, "v1beta1")
+	f.startDeletion(f.machines, "m-dead")
+	f.forceDelete(f.infra, "i-dead")
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if apiserver.Class(r) == "DELETE nodes" {
-			s.server.DeleteNode(t, "dead")
-			s.finalized(s.machines, "m-dead")
+			f.server.DeleteNode(t, "dead")
+			f.forceDelete(f.machines, "m-dead")
 		}
 		return nil
 	})
-	report := s.pass(6 * time.Minute)
-	s.want(report, "dead", "Keep/BeingDeleted")
+	report := f.advance(6 * time.Minute)
+	f.expectDecision(report, "dead", "Keep/BeingDeleted")
 	if report.State != status.OK {
 		t.Errorf("%s: %s", report.State, report.Message)
 	}
-	if report = s.pass(6 * time.Minute); report.State != status.OK || said(report, "dead") != "none" {
+	if report = f.advance(6 * time.Minute); report.State != status.OK || decisionFor(report, "dead") != "none" {
 		t.Errorf("%s: %s", report.State, report.Message)
 	}
 }
 
-// A management cluster that cannot be reached confirms nothing (cloud-provider-vsphere#479), and says why.
-func TestManagementClusterOutOfReach(t *testing.T) {
-	s := newCAPIScene(t, "v1beta1")
-	s.options.Machines = func() (*kubeapi.Client, error) { return nil, errors.New("kubeconfig /etc/m: no such file") }
-	s.restart()
-	s.want(s.pass(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "kubeconfig /etc/m: no such file")
-	config := s.proxy.Config()
+// See cloud-provider-vsphere#479.
+func TestManagementClusterUnreachable(t *testing.T) {
+	f := newCAPIFixture(t, "v1beta1")
+	f.options.Machines = func() (*kube.Client, error) { return nil, errors.New("kubeconfig /etc/m: no such file") }
+	f.restart()
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "kubeconfig /etc/m: no such file")
+	config := f.proxy.Config()
+	config.Wrap(failFast)
 	config.Host = "http://127.0.0.1:1" // unlike a closed ephemeral port, this cannot be reassigned to another test
-	s.options.Machines = func() (*kubeapi.Client, error) { return kubeapi.NewClient(config, "t") }
-	s.restart()
-	s.want(s.pass(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "no answer")
-	if !s.exists("dead") {
-		t.Error("it is gone")
+	f.options.Machines = func() (*kube.Client, error) { return kube.NewClient(config, "t") }
+	f.restart()
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "connection failed")
+	if !f.exists("dead") {
+		t.Error("the Node was deleted")
 	}
 }
 
-// Nor does it keep Nodes waiting that it knows nothing of, and it is not asked again for each of the others.
-func TestManagementClusterKeepsNobodyWaiting(t *testing.T) {
-	s := newCAPIScene(t, "v1beta1")
-	s.options.Policy.MaxUnhealthy = 100
+// An unreachable management cluster gets one request per list and does not delay unrelated Nodes.
+func TestManagementClusterFailsFast(t *testing.T) {
+	f := newCAPIFixture(t, "v1beta1")
+	f.options.Policy.MaxUnhealthy = 100
 	for i := range 3 {
 		name := fmt.Sprint("another-", i)
-		s.node(name, "Unknown", 2*time.Hour, removable+"=true")
-		s.belongs(name, "m-"+name)
+		f.createNode(name, "Unknown", 2*time.Hour, removable+"=true")
+		f.linkNode(name, "m-"+name)
 	}
-	s.node("plain", "Unknown", time.Hour, removable+"=true")
-	management := s.server.Proxy(t)
+	f.createNode("plain", "Unknown", time.Hour, removable+"=true")
+	management := f.server.Proxy(t)
 	management.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
-	client, err := kubeapi.NewClient(management.Config(), "t")
+	config := management.Config()
+	config.Wrap(failFast)
+	client, err := kube.NewClient(config, "t")
 	if err != nil {
 		t.Fatal(err)
 	}
-	client.Wait = func(ctx context.Context, _ time.Duration) error { return ctx.Err() }
-	s.options.Machines = func() (*kubeapi.Client, error) { return client, nil }
-	s.restart()
-	report := s.pass(time.Second)
-	if n := len(management.Requests()); n != kubeapi.MaxAttempts {
-		t.Errorf("%d requests to a cluster that does not answer", n)
+	f.options.Machines = func() (*kube.Client, error) { return client, nil }
+	f.restart()
+	report := f.advance(time.Second)
+	if n := len(management.Requests()); n != 1 {
+		t.Errorf("got %d requests to the unreachable cluster, want 1", n)
 	}
 	if report.State != status.Unavailable || !strings.Contains(report.Message, "clusterAPI: ") {
 		t.Errorf("%s: %s", report.State, report.Message)
 	}
-	report = s.pass(6 * time.Minute)
-	s.want(report, "dead", "Refuse/MachineUnconfirmed", "no answer")
-	if s.exists("plain") {
-		t.Errorf("plain waits: %s", message(report, "plain"))
+	report = f.advance(6 * time.Minute)
+	f.expectDecision(report, "dead", "Refuse/MachineUnconfirmed", "connection failed")
+	if f.exists("plain") {
+		t.Errorf("Node plain was not deleted: %s", messageFor(report, "plain"))
 	}
 }
 
-// Resources of the configuration, matched by providerID or by an annotation.
 func TestInfrastructureSources(t *testing.T) {
 	type host struct {
-		*recoverScene
+		*fixture
 		crd       apiserver.CRD
 		namespace string
 	}
@@ -282,9 +279,9 @@ func TestInfrastructureSources(t *testing.T) {
 		h.server.Apply(h, h.namespace,
 			fmt.Sprintf("apiVersion: %s/v1\nkind: Host\nmetadata: {name: %s}\nspec: {id: %q}\n", h.crd.Group, name, id))
 	}
-	held := func(h *host) { // the Node has the finalizer of who ends its machine
+	held := func(h *host) { // adds the termination finalizer to the Node
 		set := func(finalizers string) {
-			if _, err := h.server.Dynamic().Resource(kubeapi.Nodes).Patch(context.Background(), "dead",
+			if _, err := h.server.Dynamic().Resource(kube.Nodes).Patch(context.Background(), "dead",
 				types.MergePatchType, []byte(`{"metadata": {"finalizers": `+finalizers+`}}`),
 				metav1.PatchOptions{}); err != nil {
 				h.Error(err)
@@ -307,37 +304,37 @@ func TestInfrastructureSources(t *testing.T) {
 		return source
 	}
 	for name, test := range map[string]struct {
-		source  func(*host) InfrastructureSource
-		first   func(*host)
-		then    func(*host)
-		tainted bool // the taint wants it confirmed gone
-		want    string
-		words   string
+		source      func(*host) InfrastructureSource
+		first       func(*host)
+		then        func(*host)
+		tainted     bool // test the taint instead of deletion
+		want        string
+		wantMessage string
 	}{
-		"by providerID, there": {byID, nil, nil, false, "Refuse/MachineExists", "hosts "},
-		// karpenter-provider-aws#8629: the claim stays until its Node goes
-		"it ends with the Node":             {claims, held, nil, false, "", ""},
-		"it ends with the Node, not before": {claims, held, nil, true, "Refuse/MachineExists", "may run"},
-		"it ends with the Node, which nothing holds": {claims, nil, nil, false, "Refuse/MachineExists",
+		"by providerID, exists": {byID, nil, nil, false, "Refuse/MachineExists", "hosts "},
+		// The claim outlives its Node (karpenter-provider-aws#8629).
+		"EndsWithNode allows deletion":  {claims, held, nil, false, "", ""},
+		"EndsWithNode blocks the taint": {claims, held, nil, true, "Refuse/MachineExists", "may be running"},
+		"EndsWithNode without finalizer": {claims, nil, nil, false, "Refuse/MachineExists",
 			"no finalizer"},
-		"it ended before the Node": {claims, held, func(h *host) { del(h, "a") }, true, "Refuse/MachineUnconfirmed",
-			"should go after the Node"},
-		"by providerID, gone": {byID, nil, func(h *host) { del(h, "a") }, true, "", ""},
-		"by providerID, of another machine by now": {byID, nil, func(h *host) { set(h, "a", "x://other") }, false,
+		"EndsWithNode with deleted object": {claims, held, func(h *host) { del(h, "a") }, true, "Refuse/MachineUnconfirmed",
+			"should outlive the Node"},
+		"by providerID, deleted": {byID, nil, func(h *host) { del(h, "a") }, true, "", ""},
+		"by providerID, of another machine": {byID, nil, func(h *host) { set(h, "a", "x://other") }, false,
 			"Refuse/MachineUnconfirmed", "another machine"},
 		"by providerID, the same in another object": {byID, nil, func(h *host) {
 			del(h, "a")
 			set(h, "c", "x://dead")
 		}, false, "Refuse/MachineExists", ""},
-		"by providerID, never there, others are": {byID, func(h *host) { del(h, "a") }, nil, false, "", ""},
-		"by providerID, never there, and for a taint": {byID, func(h *host) { del(h, "a") }, nil, true,
+		"by providerID, no matching object": {byID, func(h *host) { del(h, "a") }, nil, false, "", ""},
+		"by providerID, never observed, and for a taint": {byID, func(h *host) { del(h, "a") }, nil, true,
 			"Refuse/NoInfrastructure", ""},
-		"by providerID, no object is any Node's": {byID, func(h *host) { del(h, "a"); set(h, "b", "y://b") }, nil,
-			false, "Refuse/MachineUnconfirmed", "is match.providerID right?"},
+		"by providerID, no Node matches": {byID, func(h *host) { del(h, "a"); set(h, "b", "y://b") }, nil,
+			false, "Refuse/MachineUnconfirmed", "check match.providerID"},
 		"by providerID, no object at all": {byID, func(h *host) { del(h, "a"); del(h, "b") }, nil, false,
-			"Refuse/MachineUnconfirmed", "no object at all"},
-		"by providerID, another cluster by now": {byID, nil, func(h *host) { del(h, "a"); del(h, "b") }, false,
-			"Refuse/MachineUnconfirmed", "the cluster that had it"},
+			"Refuse/MachineUnconfirmed", "no objects found"},
+		"by providerID, another cluster": {byID, nil, func(h *host) { del(h, "a"); del(h, "b") }, false,
+			"Refuse/MachineUnconfirmed", "remains to verify the cluster"},
 		"by providerID, the list fails": {byID, func(h *host) {
 			h.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if strings.HasPrefix(apiserver.Class(r), "LIST hosts") {
@@ -345,47 +342,46 @@ func TestInfrastructureSources(t *testing.T) {
 				}
 				return nil
 			})
-		}, nil, false, "Refuse/MachineUnconfirmed", "no answer"},
+		}, nil, false, "Refuse/MachineUnconfirmed", "connection failed"},
 		"by providerID, the CRD is gone": {byID, nil, func(h *host) { h.server.Uninstall(h, h.crd.GVR()) }, false,
 			"Refuse/MachineUnconfirmed", ""},
-		"by providerID, no object has any": {byID, func(h *host) {
+		"by providerID, empty IDs": {byID, func(h *host) {
 			set(h, "a", "")
 			set(h, "b", "")
-		}, nil, false, "Refuse/MachineUnconfirmed", "is match.providerID right?"},
-		"by annotation, another cluster by now": {byAnnotation, nil, func(h *host) {
+		}, nil, false, "Refuse/MachineUnconfirmed", "check match.providerID"},
+		"by annotation, another cluster": {byAnnotation, nil, func(h *host) {
 			del(h, "a")
 			del(h, "b")
 			set(h, "c", "")
-		}, false, "Refuse/MachineUnconfirmed", "the cluster that had it"},
+		}, false, "Refuse/MachineUnconfirmed", "remains to verify the cluster"},
 		"by annotation, another cluster with the same names": {byAnnotation, nil, func(h *host) {
 			del(h, "a")
 			del(h, "b")
 			set(h, "b", "")
 		}, false,
-			"Refuse/MachineUnconfirmed", "the cluster that had it"},
-		"by annotation, there": {byAnnotation, nil, nil, false, "Refuse/MachineExists", ""},
-		"by annotation, gone":  {byAnnotation, nil, func(h *host) { del(h, "a") }, true, "", ""},
-		"by annotation, made anew": {byAnnotation, nil, func(h *host) { del(h, "a"); set(h, "a", "") }, false,
+			"Refuse/MachineUnconfirmed", "remains to verify the cluster"},
+		"by annotation, exists":  {byAnnotation, nil, nil, false, "Refuse/MachineExists", ""},
+		"by annotation, deleted": {byAnnotation, nil, func(h *host) { del(h, "a") }, true, "", ""},
+		"by annotation, recreated": {byAnnotation, nil, func(h *host) { del(h, "a"); set(h, "a", "") }, false,
 			"Refuse/MachineExists", ""},
-		"by annotation, never there": {byAnnotation, func(h *host) { del(h, "a") }, nil, false,
-			"Refuse/MachineUnconfirmed", "never was"},
+		"by annotation, never observed": {byAnnotation, func(h *host) { del(h, "a") }, nil, false,
+			"Refuse/MachineUnconfirmed", "never observed"},
 		"by annotation, no name": {byAnnotation, func(h *host) {
 			h.server.Apply(h, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removable+
 				": \"true\"}, annotations: {example.com/host: \"../../x\"}}\nspec: {providerID: \"x://dead\"}\n")
-		}, nil, false, "Refuse/MachineUnconfirmed", "no namespace/name"},
+		}, nil, false, "Refuse/MachineUnconfirmed", "not a valid namespace/name"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			h := &host{recoverScene: newRecoverScene(t),
+			h := &host{fixture: newFixture(t),
 				crd: apiserver.CRD{Group: apiserver.Unique("hosts") + ".example.com", Plural: "hosts", Kind: "Host"}}
 			h.server.Install(t, h.crd.YAML())
 			h.namespace = h.server.Namespace(t)
 			set(h, "a", "x://dead")
 			set(h, "b", "x://worker-0")
-			h.node("dead", "Unknown", time.Hour, removable+"=true")
+			h.createNode("dead", "Unknown", time.Hour, removable+"=true")
 			for node, object := range map[string]string{"dead": "a", "worker-0": "b"} {
 				h.server.Apply(h, "", fmt.Sprintf(
-					"apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}, annotations: "+
-						"{example.com/host: %s/%s}}\nspec: {providerID: \"x://%s\"}\n",
+					"apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}, annotations: {example.com/host: %s/%s}}\nspec: {providerID: \"x://%s\"}\n",
 					node, removable, h.namespace, object, node))
 			}
 			h.options.Infrastructure = []InfrastructureSource{test.source(h)}
@@ -398,17 +394,17 @@ func TestInfrastructureSources(t *testing.T) {
 				test.first(h)
 			}
 			h.restart()
-			h.pass(time.Second)
+			h.advance(time.Second)
 			if test.then != nil {
 				test.then(h)
 			}
-			report := h.pass(6 * time.Minute)
-			done := !h.exists("dead") || h.taintsOf("dead") == ourTaint || h.view("dead").Deleted
+			report := h.advance(6 * time.Minute)
+			done := !h.exists("dead") || h.taintsOf("dead") == ourTaint || h.getNode("dead").Deleted
 			if test.want != "" {
-				h.want(report, "dead", test.want, test.words)
+				h.expectDecision(report, "dead", test.want, test.wantMessage)
 			}
 			if done != (test.want == "") {
-				t.Errorf("done: %v; %s: %s; %s", done, said(report, "dead"), message(report, "dead"), report.Message)
+				t.Errorf("done: %v; %s: %s; %s", done, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 			}
 		})
 	}

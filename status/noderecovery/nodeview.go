@@ -1,87 +1,71 @@
 package noderecovery
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
-// nodesWholePage is how many whole Nodes one page asks for; with the images that they list each has 10 to 30 kB.
-const nodesWholePage = 100
+// nodePageSize keeps pages small. A full Node with its image list takes 10 to 30 kB.
+const nodePageSize = 100
 
-// nodeReader returns what reads one Node of a list, or alone, and which of the unhealthy conditions it has: of several
-// the one whose time is over first. Any JSON may be passed.
-func nodeReader(unhealthy []Condition) func(*json.Decoder) (NodeView, error) {
-	return func(d *json.Decoder) (NodeView, error) {
-		var node struct {
-			Metadata struct {
-				Name              string            `json:"name"`
-				UID               string            `json:"uid"`
-				ResourceVersion   string            `json:"resourceVersion"`
-				Labels            map[string]string `json:"labels"`
-				Annotations       map[string]string `json:"annotations"`
-				DeletionTimestamp *metav1.Time      `json:"deletionTimestamp"`
-				Finalizers        []string          `json:"finalizers"`
-			} `json:"metadata"`
-			Spec struct {
-				ProviderID string         `json:"providerID"`
-				Taints     []corev1.Taint `json:"taints"`
-			} `json:"spec"`
-			Status struct {
-				Conditions []struct {
-					Type               corev1.NodeConditionType `json:"type"`
-					Status             corev1.ConditionStatus   `json:"status"`
-					LastTransitionTime metav1.Time              `json:"lastTransitionTime"`
-					LastHeartbeatTime  metav1.Time              `json:"lastHeartbeatTime"`
-				} `json:"conditions"`
-			} `json:"status"`
-		}
-		if err := d.Decode(&node); err != nil {
-			return NodeView{}, err
-		}
-		m := &node.Metadata
-		if m.Name == "" || m.UID == "" || m.ResourceVersion == "" {
-			return NodeView{}, errors.New("a Node has no name, no uid or no resourceVersion")
-		}
-		n := NodeView{
-			Name: m.Name, UID: m.UID, Version: m.ResourceVersion, Labels: m.Labels, Annotations: m.Annotations,
-			ProviderID: node.Spec.ProviderID,
-			Taints:     node.Spec.Taints, Deleted: m.DeletionTimestamp != nil, Finalizers: m.Finalizers,
-		}
-		for _, c := range node.Status.Conditions {
-			if c.Type == corev1.NodeReady {
-				n.Ready, n.ReadySince = c.Status, c.LastTransitionTime.Time
-			}
-			for _, one := range unhealthy {
-				if one.Type == c.Type && one.Status == c.Status && (n.Unhealthy == Condition{} ||
-					c.LastTransitionTime.Add(one.After).Before(n.UnhealthySince.Add(n.Unhealthy.After))) {
-					n.Unhealthy, n.UnhealthySince = one, c.LastTransitionTime.Time
-					n.UnhealthyWritten = c.LastHeartbeatTime.Time
-				}
-			}
-		}
-		return n, nil
+// newNodeView returns the view of a Node. Of several unhealthy conditions, it picks the one that expires first.
+func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
+	if node.Name == "" || node.UID == "" || node.ResourceVersion == "" {
+		return NodeView{}, errors.New("a Node has no name, UID or resourceVersion")
 	}
+	n := NodeView{
+		Name: node.Name, UID: string(node.UID), ResourceVersion: node.ResourceVersion,
+		Labels: node.Labels, Annotations: node.Annotations, Finalizers: node.Finalizers,
+		ProviderID: node.Spec.ProviderID, Taints: node.Spec.Taints, Deleted: node.DeletionTimestamp != nil,
+	}
+	for _, c := range node.Status.Conditions {
+		if c.Type == corev1.NodeReady {
+			n.Ready, n.ReadySince = c.Status, c.LastTransitionTime.Time
+		}
+		for _, configured := range unhealthy {
+			if configured.Type == c.Type && configured.Status == c.Status && (n.Unhealthy == Condition{} ||
+				c.LastTransitionTime.Add(configured.After).Before(n.UnhealthySince.Add(n.Unhealthy.After))) {
+				n.Unhealthy, n.UnhealthySince = configured, c.LastTransitionTime.Time
+				n.UnhealthyHeartbeat = c.LastHeartbeatTime.Time
+			}
+		}
+	}
+	return n, nil
 }
 
-// getNode reads a Node as it is now.
-func getNode(ctx context.Context, c *kubeapi.Client, name string, unhealthy []Condition) (n NodeView, err error) {
-	body, err := c.Do(ctx, kubeapi.BriefGet(kubeapi.Nodes, types.NamespacedName{Name: name}, false))
+// getNode reads a Node from the API server.
+func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condition) (NodeView, error) {
+	var node corev1.Node
+	if err := getObject(ctx, c, nodeRef(name), &node); err != nil {
+		return NodeView{}, err
+	}
+	return newNodeView(&node, unhealthy)
+}
+
+// listNodes returns all Nodes, or an error.
+func listNodes(ctx context.Context, c *kube.Client, unhealthy []Condition) ([]NodeView, error) {
+	var nodes []NodeView
+	err := retryRead(ctx, func() error {
+		nodes = nil
+		return kube.Each(ctx, c, nodeRef(""), metav1.ListOptions{Limit: nodePageSize}, func(node *corev1.Node) error {
+			n, err := newNodeView(node, unhealthy)
+			nodes = append(nodes, n)
+			return err
+		})
+	})
 	if err != nil {
-		return n, err
+		return nil, err
 	}
-	return nodeReader(unhealthy)(json.NewDecoder(bytes.NewReader(body)))
+	return nodes, nil
 }
 
-// zone is the Node's zone with its region, "" where it names none.
+// zone returns "region/zone", or "" if the Node has no zone label.
 func (n *NodeView) zone() string {
 	zone := n.Labels[corev1.LabelTopologyZone]
 	if zone == "" {
@@ -90,15 +74,15 @@ func (n *NodeView) zone() string {
 	return n.Labels[corev1.LabelTopologyRegion] + "/" + zone
 }
 
-// A census is what is counted of all Nodes.
-type census struct {
-	counts    ClusterCounts
-	zones     map[string][2]int // total and unhealthy Nodes of each zone
-	readyOnes []string
+// nodeCounts summarizes one list of Nodes.
+type nodeCounts struct {
+	counts     ClusterCounts
+	zones      map[string][2]int // total and unhealthy Nodes of each zone
+	readyNames []string
 }
 
-func takeCensus(nodes []NodeView) census {
-	c := census{zones: map[string][2]int{}}
+func countNodes(nodes []NodeView) nodeCounts {
+	c := nodeCounts{zones: map[string][2]int{}}
 	c.counts.Total = len(nodes)
 	for i := range nodes {
 		n := &nodes[i]
@@ -109,8 +93,8 @@ func takeCensus(nodes []NodeView) census {
 			c.counts.Unhealthy++
 			zone[1]++
 		default:
-			c.readyOnes = append(c.readyOnes, n.Name)
-			if n.etcd() && !n.Deleted {
+			c.readyNames = append(c.readyNames, n.Name)
+			if n.isEtcdMember() && !n.Deleted {
 				c.counts.ReadyEtcd++
 			}
 		}
@@ -119,8 +103,8 @@ func takeCensus(nodes []NodeView) census {
 	return c
 }
 
-// of are the counts for a decision about one Node.
-func (c *census) of(n *NodeView) ClusterCounts {
+// forNode returns the counts for the cluster and the Node's zone.
+func (c *nodeCounts) forNode(n *NodeView) ClusterCounts {
 	counts := c.counts
 	if n.zone() != "" {
 		zone := c.zones[n.zone()]
@@ -129,16 +113,15 @@ func (c *census) of(n *NodeView) ClusterCounts {
 	return counts
 }
 
-// deleted takes one unhealthy Node out of the count.
-func (c *census) deleted(n *NodeView) {
+// removeNode subtracts a deleted unhealthy Node.
+func (c *nodeCounts) removeNode(n *NodeView) {
 	c.counts.Total--
 	c.counts.Unhealthy--
 	zone := c.zones[n.zone()]
 	c.zones[n.zone()] = [2]int{zone[0] - 1, zone[1] - 1}
 }
 
-// listPause is how long after one list of whole Nodes the next one follows at the earliest: 15 s, and in large clusters
-// more, so that an owner reads no more than 80 Nodes in a second.
-func listPause(nodes int) time.Duration {
+// minListInterval returns the minimum time between Node lists, which limits the average to 80 Nodes per second.
+func minListInterval(nodes int) time.Duration {
 	return max(15*time.Second, time.Duration(nodes)*time.Second/80)
 }

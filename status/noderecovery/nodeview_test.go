@@ -5,10 +5,19 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	corev1 "k8s.io/api/core/v1"
 )
 
-// Whatever a server answers for a Node, it is read or refused; and what is read is never reason enough for what must
-// not happen.
+func parseNode(text string) (NodeView, error) {
+	var node corev1.Node
+	if err := json.Unmarshal([]byte(text), &node); err != nil {
+		return NodeView{}, err
+	}
+	return newNodeView(&node, nil)
+}
+
+// No Node that parses can lead to a decision that violates a safety invariant.
 func FuzzNodeView(f *testing.F) {
 	const removableNode = `{"kind": "Node", "metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "labels": {"unstale.dev/removable": "true"}},
 		"spec": {"providerID": "x://a", "taints": [{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}]},
@@ -21,19 +30,19 @@ func FuzzNodeView(f *testing.F) {
 		`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1"}, "status": {"conditions": [{"type": "Ready", "status": 1}]}}`)
 	f.Add(`{"metadata": null, "spec": [], "status": ""}`)
 	f.Fuzz(func(t *testing.T, text string) {
-		n, err := nodeReader(nil)(json.NewDecoder(strings.NewReader(text)))
+		n, err := parseNode(text)
 		if err != nil {
 			return
 		}
-		if n.Name == "" || n.UID == "" || n.Version == "" {
+		if n.Name == "" || n.UID == "" || n.ResourceVersion == "" {
 			t.Fatalf("%+v", n)
 		}
 		e := deadNode()
 		e.Node, e.Policy.TaintAfter, e.Infrastructure = n, time.Minute, InfrastructureGone
-		if d := Decide(e); mustNever(e, d) != "" {
-			t.Errorf("%s %s, but %s", d.Verdict, d.Reason, mustNever(e, d))
+		if d := Decide(e); violatedInvariant(e, d) != "" {
+			t.Errorf("%s %s, but %s", d.Verdict, d.Reason, violatedInvariant(e, d))
 		}
-		census := takeCensus([]NodeView{n})
-		census.of(&n)
+		counts := countNodes([]NodeView{n})
+		counts.forNode(&n)
 	})
 }

@@ -2,31 +2,36 @@ package noderecovery
 
 import (
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
-// Rules are the rules that a Recovery with these options needs beside NodeRules, in the Nodes' cluster, and no wider.
-// delete on nodes is among them only while Nodes are to be deleted. A SweepReport's rules are the agents' own. Of
-// Cluster API's infrastructure nobody knows the resources beforehand, so it is all of that group.
-func Rules(o *Options) []kubeapi.Rule {
-	verbs := []string{"patch"} // also where tainting is off, to take the taint off
+// NodeRules returns the RBAC rules for reading Nodes. Unlike status.NodeRules, they do not include watch.
+func NodeRules() []kube.Rule {
+	return []kube.Rule{kube.Allow("", "", "nodes", "get", "list")}
+}
+
+// Rules returns the minimal RBAC rules that a Recovery needs in the local cluster, in addition to NodeRules and access
+// to the SweepReport. They allow writes only in Enforce mode. Cluster API infrastructure resources depend on the
+// provider, so their rule uses a wildcard.
+func Rules(o *Options) []kube.Rule {
+	verbs := []string{"patch"} // needed to remove the taint even if tainting is disabled
 	if o.Policy.PruneAfter > 0 {
 		verbs = append(verbs, "delete")
 	}
-	var rules []kubeapi.Rule
-	if o.Mode != status.Report {
-		rules = append(rules, kubeapi.Allow("", "", "nodes", verbs...))
+	var rules []kube.Rule
+	if o.Mode == status.Enforce {
+		rules = append(rules, kube.Allow("", "", "nodes", verbs...))
 	}
 	if o.Policy.TaintAfter == 0 && o.Policy.PruneAfter == 0 {
 		return rules
 	}
-	rules = append(rules, kubeapi.Allow(nodeLeases, leases.Group, leases.Resource, "get"))
+	rules = append(rules, kube.Allow(nodeLeases, leases.Group, leases.Resource, "get"))
 	if o.Policy.PruneAfter > 0 {
-		rules = append(rules, kubeapi.Allow("", volumeAttachments.Group, volumeAttachments.Resource, "list"))
+		rules = append(rules, kube.Allow("", volumeAttachments.Group, volumeAttachments.Resource, "list"))
 	}
 	if o.Machines == nil {
-		rules = append(rules, kubeapi.Allow("", machineGroup, "machines", "get"),
-			kubeapi.Allow("", "infrastructure."+machineGroup, "*", "get"))
+		rules = append(rules, kube.Allow("", machineGroup, "machines", "get"),
+			kube.Allow("", "infrastructure."+machineGroup, "*", "get"))
 	}
 	for _, s := range o.Infrastructure {
 		if s.Open == nil {

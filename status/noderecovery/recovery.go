@@ -2,16 +2,16 @@ package noderecovery
 
 import (
 	"context"
-	"errors"
 	"net/http"
 	"time"
 
 	"go.uber.org/zap"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/kube"
 )
 
 var (
@@ -21,201 +21,204 @@ var (
 )
 
 const (
-	// Target is what Nodes that stay Unknown are called where targets are named, and Kind their kind.
+	// Target and Kind identify node recovery in reports, logs and metrics.
 	Target, Kind = "nodeRecovery", "nodeRecovery"
-	// nodeLeases is where kubelets renew their Leases.
+	// nodeLeases is the namespace of the kubelets' Leases.
 	nodeLeases = "kube-node-lease"
-	// watchPause is how often the Leases of Nodes that wait are looked at. It also shows whether the API server
-	// answers.
-	watchPause = 20 * time.Second
-	// maxWatched is how many Nodes are watched at once. Where more wait they take turns.
+	// leasePollInterval is the interval between reads of watched Leases. Polling also detects API server outages.
+	leasePollInterval = 20 * time.Second
+	// maxWatched limits the Nodes whose Leases are polled. Additional candidates are rotated in.
 	maxWatched = 20
-	// unknownAfter is how long after a member has died its Node is looked at: the node controller waits 50 s for a
-	// kubelet (40 s before Kubernetes 1.32).
-	unknownAfter = time.Minute
-	// volumesPage is how many VolumeAttachments one page asks for.
-	volumesPage = 200
-	// maxCountAge is how old a list of Nodes may be that something is done by.
-	maxCountAge = time.Minute
-	// calmTime is for how long no Node must have been unhealthy before a cluster that is smaller than it was counts as
-	// one of its present size. Otherwise a cluster that was made smaller on purpose would be refused for ever.
-	calmTime = time.Hour
+	// departureDelay is the time from a member's departure to the next list. It exceeds the node-monitor-grace-period
+	// of 50s (40s before Kubernetes 1.32).
+	departureDelay = time.Minute
+	// volumePageSize is the page size for VolumeAttachments.
+	volumePageSize = 200
+	// maxListAge is the maximum age of the Node list when an action starts.
+	maxListAge = time.Minute
+	// stablePeriod is how long the cluster must be stable before the high-water mark is lowered. Without it, a
+	// deliberate scale-down would block recovery forever.
+	stablePeriod = time.Hour
 )
 
-// Members is what a Recovery asks gossip.
+// Members provides gossip membership.
 type Members interface {
-	// Alive reports whether a live member has that name.
+	// Alive reports whether the named member is alive.
 	Alive(name string) bool
-	// Ping reports whether one answers now.
+	// Ping reports whether the named member responds to a direct probe.
 	Ping(ctx context.Context, name string) bool
-	// Departed are the names of those that have left or died, at least once, since it was last called.
+	// Departed returns the members that have left or failed since the last call.
 	Departed() []string
 }
 
-// Options say what a Recovery does.
+// Options configures a Recovery. It writes only if Mode is Enforce.
 type Options struct {
 	Policy         Policy
 	Mode           status.Mode
-	Report         string // the SweepReport that has what must outlive this process
-	Self           string // the Node that this process runs on
+	Report         string // name of the SweepReport that holds the persistent state
+	Self           string // name of the local Node
 	Interval       time.Duration
-	Members        Members // nil: for Plan only
-	Machines       func() (*kubeapi.Client, error)
+	Members        Members // may be nil for Plan
+	Machines       func() (*kube.Client, error)
 	Infrastructure []InfrastructureSource
 	Recorded       status.Recorder
 }
 
-// A Recovery taints and deletes Nodes that stay Unknown. It is not safe for concurrent use. It remembers since when
-// Nodes have been as they are, so whoever takes over begins anew.
+// Recovery taints and deletes failed Nodes. It is not safe for concurrent use. Observations are kept in memory, so all
+// thresholds restart with a new Recovery.
 type Recovery struct {
 	Options
-	// Now stands for the clock; it may be replaced before the first look.
+	// Now returns the current time. It may be replaced before first use.
 	Now func() time.Time
 
-	client *kubeapi.Client // hears the API server's clock
+	client *kube.Client // updates clock from each response
 	log    *zap.Logger
 	clock  serverClock
 
-	sightings      sightings
+	observations   observations
 	infrastructure *infrastructure
-	marks          status.RecoveryMarks
-	marksWhy       string    // why the marks are not known
-	paused         string    // why nothing is to be done; empty: nobody has paused it
-	calmSince      time.Time // since when no Node that may go is Unknown; zero: one is
+	state          v1alpha1.RecoveryStatus
+	stateError     string    // set if state is unknown
+	paused         string    // reason for pausing; empty if not paused
+	stableSince    time.Time // zero while a Node eligible for recovery is Unknown
 
-	total   int      // Nodes at the last list
-	ready   []string // Ready ones
-	watched []string // Nodes that wait
-	// members that left or died, and when that was heard, until a list shows what has become of their Nodes
-	left   map[string]time.Time
-	listed time.Time // when the last list began
-	looked time.Time // when the last look of any kind ended
-	due    time.Time // when the next list is, at the latest
+	total   int      // number of Nodes in the last list
+	ready   []string // names of healthy Nodes
+	watched []string // names of Nodes whose Leases are polled
+	// departed holds the departure time of each member until a list reflects it.
+	departed      map[string]time.Time
+	lastList      time.Time // start of the last list
+	lastReconcile time.Time // end of the last reconcile
+	listDeadline  time.Time // time by which the next list is due
 }
 
-// New makes a Recovery that has seen nothing.
-func New(options Options, client *kubeapi.Client, log *zap.Logger) *Recovery {
+// New returns a Recovery. It sends no requests.
+func New(options Options, client *kube.Client, log *zap.Logger) *Recovery {
 	r := &Recovery{
-		Options: options, log: log.With(zap.String("target", Target)), Now: time.Now, marksWhy: "not read yet",
+		Options: options, log: log.With(zap.String("target", Target)), Now: time.Now, stateError: "not read yet",
 		infrastructure: newInfrastructure(client, options.Machines, options.Infrastructure),
-		left:           map[string]time.Time{},
+		departed:       map[string]time.Time{},
 	}
-	r.client = client.Through(func(next http.RoundTripper) http.RoundTripper {
-		return r.clock.listen(next, func() time.Time { return r.Now() })
+	config := client.Config()
+	config.Wrap(func(next http.RoundTripper) http.RoundTripper {
+		return r.clock.wrapTransport(next, func() time.Time { return r.Now() })
 	})
+	var err error
+	if r.client, err = kube.NewClient(config, config.UserAgent); err != nil {
+		// Without the server's time no threshold expires, and every report is Unavailable.
+		r.log.Error("cannot track the API server's clock; no Node will be tainted or deleted", zap.Error(err))
+		r.client = client
+	}
 	return r
 }
 
-// serverNow is the time by the API server's clock; zero while it is not known.
+// serverNow returns the API server's time, or zero if it is unknown.
 func (r *Recovery) serverNow() time.Time {
 	if !r.clock.known {
 		return time.Time{}
 	}
-	return r.Now().Add(-r.clock.off)
+	return r.Now().Add(-r.clock.offset)
 }
 
-// Next is when to look. It changes when members do.
+// Next returns the time at which to call Look. Membership changes can affect it.
 func (r *Recovery) Next() time.Time {
-	r.takeIn()
+	r.observeDepartures()
 	next := r.nextList()
-	if tick := r.looked.Add(watchPause); len(r.watched) > 0 && tick.Before(next) {
+	if tick := r.lastReconcile.Add(leasePollInterval); len(r.watched) > 0 && tick.Before(next) {
 		return tick
 	}
 	return next
 }
 
 func (r *Recovery) nextList() time.Time {
-	next := r.due
-	for name, at := range r.left {
+	next := r.listDeadline
+	for name, at := range r.departed {
 		if r.Members.Alive(name) {
-			delete(r.left, name) // it was restarted, as all are when they are upgraded
-		} else if at = at.Add(unknownAfter); at.Before(next) {
+			delete(r.departed, name) // the agent only restarted
+		} else if at = at.Add(departureDelay); at.Before(next) {
 			next = at
 		}
 	}
-	if earliest := r.listed.Add(listPause(r.total)); next.Before(earliest) {
+	if earliest := r.lastList.Add(minListInterval(r.total)); next.Before(earliest) {
 		return earliest
 	}
 	return next
 }
 
-// takeIn takes in which members have left or died. Their Nodes will soon be Unknown, if at all; and the machine of one
-// that is already lived until now.
-func (r *Recovery) takeIn() {
+// observeDepartures schedules a list for departed members, and records that their machines were running until now.
+func (r *Recovery) observeDepartures() {
 	if r.Members == nil {
 		return
 	}
 	for _, name := range r.Members.Departed() {
-		r.left[name] = r.Now()
-		r.sightings.lives(name, r.left[name])
+		r.departed[name] = r.Now()
+		r.observations.observeAlive(name, r.departed[name])
 	}
 }
 
-// Settle puts the first look off: until then members may not see one another.
-func (r *Recovery) Settle(d time.Duration) { r.due = r.Now().Add(d) }
+// Settle delays the first list by d, to let gossip converge.
+func (r *Recovery) Settle(d time.Duration) { r.listDeadline = r.Now().Add(d) }
 
 func (r *Recovery) listBefore(at time.Time) {
-	if at.Before(r.due) {
-		r.due = at
+	if at.Before(r.listDeadline) {
+		r.listDeadline = at
 	}
 }
 
-// outage forgets since when Nodes have been as they are: what happened while nobody could see it must not age a Node.
-func (r *Recovery) outage(why string) {
-	if len(r.sightings.of) > 0 {
-		r.log.Info("the time that Nodes have been Unknown is counted from the start, as this agent could not see "+
-			"all of it", zap.String("why", why))
+// resetObservations restarts all thresholds, because unobserved time must not count toward them.
+func (r *Recovery) resetObservations(reason string) {
+	if len(r.observations.byNode) > 0 {
+		r.log.Info("observation was interrupted; restarting all thresholds", zap.String("why", reason))
 	}
-	r.sightings.outage()
+	r.observations.reset()
 }
 
-// Look lists all Nodes when that is due, taints or deletes them as decided, and returns a report and true. In between
-// it only reads the Leases of Nodes that wait, and returns false.
+// Look lists and evaluates all Nodes if a list is due, applies the decisions, and returns a report and true. Otherwise
+// it only polls the watched Leases and returns false.
 func (r *Recovery) Look(ctx context.Context) (status.TargetReport, bool) {
-	r.takeIn()
+	r.observeDepartures()
 	now := r.Now()
-	if !r.looked.IsZero() && now.Sub(r.looked) > 3*watchPause && len(r.watched) > 0 {
-		r.outage("it did not run")
+	if !r.lastReconcile.IsZero() && now.Sub(r.lastReconcile) > 3*leasePollInterval && len(r.watched) > 0 {
+		r.resetObservations("the process was stalled")
 	}
-	defer func() { r.looked = r.Now() }()
+	defer func() { r.lastReconcile = r.Now() }()
 	if now.Before(r.nextList()) {
-		r.watch(ctx)
+		r.pollLeases(ctx)
 		return status.TargetReport{}, false
 	}
-	return r.pass(ctx, false), true
+	return r.reconcileNodes(ctx, false), true
 }
 
-// Plan looks once, and tells what would be done if nothing changed. It knows nothing of members and writes nothing.
-func (r *Recovery) Plan(ctx context.Context) status.TargetReport { return r.pass(ctx, true) }
+// Plan reports the actions that would be taken if nothing changed. It writes nothing.
+func (r *Recovery) Plan(ctx context.Context) status.TargetReport { return r.reconcileNodes(ctx, true) }
 
-// watch looks at the Leases of the Nodes that wait.
-func (r *Recovery) watch(ctx context.Context) {
-	if unsure := r.gossipUnsure(); unsure {
-		r.outage("it sees few other agents")
+// pollLeases reads the Leases of the watched Nodes.
+func (r *Recovery) pollLeases(ctx context.Context) {
+	if minority := r.inMinority(); minority {
+		r.resetObservations("too few agents are reachable")
 	}
 	for _, name := range r.watched {
-		renewed := r.sightings.leaseState(name, r.Now()) == LeaseChanged
-		err := r.lookAtLease(ctx, name)
-		var failure *kubeapi.Error
+		renewed := r.observations.leaseState(name, r.Now()) == LeaseChanged
+		err := r.pollLease(ctx, name)
 		switch {
 		case ctx.Err() != nil:
 			return
-		case errors.As(err, &failure) && failure.Retryable():
-			r.outage(err.Error())
+		case isTransient(err):
+			r.resetObservations(err.Error())
 			return
-		case !renewed && r.sightings.leaseState(name, r.Now()) == LeaseChanged:
-			// the machine is back, will say soon whether it is ready, and may have our taint
-			r.listBefore(r.Now().Add(watchPause))
+		case !renewed && r.observations.leaseState(name, r.Now()) == LeaseChanged:
+			// The kubelet has recovered, so the taint may need to be removed soon.
+			r.listBefore(r.Now().Add(leasePollInterval))
 		}
 	}
 }
 
-// gossipUnsure reports whether this agent may be on the small side of a split, where a missing member proves nothing.
-func (r *Recovery) gossipUnsure() bool {
-	return len(r.ready) > 0 && 2*r.membersAmong(r.ready) <= len(r.ready)
+// inMinority reports whether this agent may be in a minority partition, where a missing member is inconclusive.
+func (r *Recovery) inMinority() bool {
+	return len(r.ready) > 0 && 2*r.countMembers(r.ready) <= len(r.ready)
 }
 
-func (r *Recovery) membersAmong(names []string) int {
+func (r *Recovery) countMembers(names []string) int {
 	if r.Members == nil {
 		return len(names)
 	}
@@ -228,17 +231,20 @@ func (r *Recovery) membersAmong(names []string) int {
 	return n
 }
 
-// lookAtLease remembers what a Node's Lease looks like now.
-func (r *Recovery) lookAtLease(ctx context.Context, name string) error {
-	at := types.NamespacedName{Namespace: nodeLeases, Name: name}
-	lease, err := r.client.Get(ctx, leases, at)
-	if kubeapi.NotFound(err) {
-		r.sightings.sawLease(name, "none", r.Now())
+// pollLease records the current version of a Node's Lease.
+func (r *Recovery) pollLease(ctx context.Context, name string) error {
+	var lease *metav1.PartialObjectMetadata
+	err := retryRead(ctx, func() (err error) {
+		lease, err = r.client.GetMetadata(ctx, kube.Ref{Resource: leases, Namespace: nodeLeases, Name: name})
+		return err
+	})
+	if kube.IsNotFound(err) {
+		r.observations.observeLease(name, "none", r.Now())
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	r.sightings.sawLease(name, lease.UID+" "+lease.Version, r.Now())
+	r.observations.observeLease(name, string(lease.UID)+" "+lease.ResourceVersion, r.Now())
 	return nil
 }

@@ -2,7 +2,7 @@ package noderecovery
 
 import (
 	"context"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -19,14 +19,15 @@ import (
 	"k8s.io/client-go/util/flowcontrol"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
-// A recoverScene is a cluster of real Nodes whose conditions the test writes, behind a proxy, and a Recovery whose
-// clock the test sets. The API server's clock appears frozen, so tests backdate conditions to age a Node.
-type recoverScene struct {
+// fixture runs a Recovery with a fake clock against a real API server behind a proxy. The server's clock appears
+// frozen, so tests backdate conditions to age a Node.
+type fixture struct {
 	*testing.T
 	server    *apiserver.Server
 	proxy     *apiserver.Proxy
@@ -36,25 +37,25 @@ type recoverScene struct {
 	logs      *observer.ObservedLogs
 	now       time.Time
 	serverNow time.Time             // reported in the Date header of every response
-	told      []status.TargetReport // of all lists
-	user      string                // who the Recovery is to the API server; empty: an administrator
+	reports   []status.TargetReport // one per list
+	user      string                // user to impersonate; empty for an administrator
 }
 
-// fakeMembers are members as the test says; every Ready Node's agent lives, unless it is among the dead.
+// fakeMembers implements Members.
 type fakeMembers struct {
-	alive, answer map[string]bool
-	departed      []string
-	asked         func() // called by Ping
-	away          bool   // none is seen
+	alive, reachable map[string]bool
+	departed         []string
+	onPing           func() // called by Ping
+	partitioned      bool   // hides all members
 }
 
-func (m *fakeMembers) Alive(name string) bool { return m.alive[name] && !m.away }
+func (m *fakeMembers) Alive(name string) bool { return m.alive[name] && !m.partitioned }
 
 func (m *fakeMembers) Ping(_ context.Context, name string) bool {
-	if m.asked != nil {
-		m.asked()
+	if m.onPing != nil {
+		m.onPing()
 	}
-	return m.answer[name]
+	return m.reachable[name]
 }
 
 func (m *fakeMembers) Departed() []string {
@@ -63,123 +64,133 @@ func (m *fakeMembers) Departed() []string {
 	return departed
 }
 
-// dies is how a member leaves or dies.
-func (m *fakeMembers) dies(name string) {
+func (m *fakeMembers) depart(name string) {
 	m.alive[name] = false
 	m.departed = append(m.departed, name)
 }
 
 const removable = "unstale.dev/removable"
 
-// newRecoverScene makes a cluster of three Ready members of etcd, cp-0 to cp-2, and four Ready workers, worker-0 to
-// worker-3, and a pruner on cp-0.
-func newRecoverScene(t *testing.T) *recoverScene {
+// newFixture creates the Ready etcd members cp-0 to cp-2, the Ready workers worker-0 to worker-3, and a pruner on cp-0.
+func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	s := &recoverScene{T: t, server: apiserver.Shared(t), members: &fakeMembers{alive: map[string]bool{},
-		answer: map[string]bool{}}, now: noon, serverNow: time.Now().Truncate(time.Second)}
-	definition, err := os.ReadFile("../../deploy/crds/sweepreports.yaml")
+	f := &fixture{T: t, server: apiserver.Shared(t), members: &fakeMembers{alive: map[string]bool{},
+		reachable: map[string]bool{}}, now: noon, serverNow: time.Now().Truncate(time.Second)}
+	definition, err := os.ReadFile("../../deploy/crds/unstale.dev_sweepreports.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.server.Install(t, string(definition))
-	s.server.Apply(t, nodeLeases, "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+nodeLeases+"}\n")
-	s.options = Options{
+	f.server.Install(t, string(definition))
+	f.server.Apply(t, nodeLeases, "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+nodeLeases+"}\n")
+	f.options = Options{
 		Policy: Policy{
 			PruneAfter: 10 * time.Minute, Label: removable, TaintSelector: map[string]string{removable: "true"},
 			MinReadyEtcdMembers: 3, MaxUnhealthy: 40,
 			PruneInterval: time.Minute,
 		},
 		Mode: status.Enforce, Report: apiserver.Unique("report"), Self: "cp-0", Interval: 5 * time.Minute,
-		Members: s.members,
+		Members: f.members,
 	}
-	s.server.Apply(t, "", fmt.Sprintf("apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n",
-		s.options.Report))
+	f.server.Apply(t, "", fmt.Sprintf("apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n",
+		f.options.Report))
 	for i := range 3 {
-		s.node(fmt.Sprint("cp-", i), "True", time.Hour, etcdRole+"=true", "node-role.kubernetes.io/control-plane=")
+		f.createNode(fmt.Sprint("cp-", i), "True", time.Hour, etcdRole+"=true", "node-role.kubernetes.io/control-plane=")
 	}
 	for i := range 4 {
-		s.node(fmt.Sprint("worker-", i), "True", time.Hour)
+		f.createNode(fmt.Sprint("worker-", i), "True", time.Hour)
 	}
-	s.proxy = s.server.Proxy(t)
-	s.restart()
-	return s
+	f.proxy = f.server.Proxy(t)
+	f.restart()
+	return f
 }
 
-// restart makes a Recovery that knows nothing, as a new process does.
-func (s *recoverScene) restart() {
-	s.Helper()
-	s.recovery = s.another()
+// restart simulates a process restart.
+func (f *fixture) restart() {
+	f.Helper()
+	f.recovery = f.newRecovery()
 }
 
-func (s *recoverScene) another() *Recovery {
-	s.Helper()
-	config := s.proxy.Config()
-	if s.user != "" {
-		config = s.proxy.As(s.user)
+func (f *fixture) newRecovery() *Recovery {
+	f.Helper()
+	config := f.proxy.Config()
+	if f.user != "" {
+		config = f.proxy.As(f.user)
 	}
-	config.Wrap(s.freezeServerClock)
-	client, err := kubeapi.NewClient(config, "unstale-test")
+	config.Wrap(f.freezeServerClock)
+	config.Wrap(failFast)
+	config.RateLimiter = flowcontrol.NewFakeAlwaysRateLimiter()
+	client, err := kube.NewClient(config, "unstale-test")
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
-	client.Wait, client.Limiter = func(ctx context.Context, _ time.Duration) error { return ctx.Err() },
-		flowcontrol.NewFakeAlwaysRateLimiter()
 	core, logs := observer.New(zapcore.InfoLevel)
-	s.logs = logs
-	r := New(s.options, client, zap.New(core))
-	r.Now = func() time.Time { return s.now }
+	f.logs = logs
+	r := New(f.options, client, zap.New(core))
+	r.Now = func() time.Time { return f.now }
 	return r
+}
+
+// failFast masks transport errors, because client-go retries a GET for ten seconds after an EOF or a connection reset.
+func failFast(next http.RoundTripper) http.RoundTripper {
+	return roundTripper(func(r *http.Request) (*http.Response, error) {
+		resp, err := next.RoundTrip(r)
+		if err != nil {
+			return nil, errors.New("connection failed")
+		}
+		return resp, nil
+	})
 }
 
 // freezeServerClock sets the Date header of each response to s.serverNow. Recovery derives the server time from that
 // header, so real time would otherwise shift its schedule and expire PruneInterval.
-func (s *recoverScene) freezeServerClock(next http.RoundTripper) http.RoundTripper {
+func (f *fixture) freezeServerClock(next http.RoundTripper) http.RoundTripper {
 	return roundTripper(func(r *http.Request) (*http.Response, error) {
 		resp, err := next.RoundTrip(r)
 		if err == nil {
-			resp.Header.Set("Date", s.serverNow.UTC().Format(http.TimeFormat))
+			resp.Header.Set("Date", f.serverNow.UTC().Format(http.TimeFormat))
 		}
 		return resp, err
 	})
 }
 
-// node makes a Node that has been as it is for so long; "" is without a Ready condition. Ready ones have a live agent.
-func (s *recoverScene) node(name string, ready corev1.ConditionStatus, age time.Duration, labels ...string) {
-	s.Helper()
+// createNode creates a Node whose Ready condition has the given age, or is missing if ready is empty. Ready Nodes have
+// a live agent.
+func (f *fixture) createNode(name string, ready corev1.ConditionStatus, age time.Duration, labels ...string) {
+	f.Helper()
 	set := map[string]string{}
 	for _, l := range labels {
 		key, value, _ := strings.Cut(l, "=")
 		set[key] = value
 	}
-	s.server.CreateNode(s, name, set)
-	s.taints(name) // admission has tainted it
+	f.server.CreateNode(f, name, set)
+	f.setTaints(name) // clear the taint added by admission
 	if ready != "" {
-		s.ready(name, ready, age)
+		f.setReady(name, ready, age)
 	}
-	s.members.alive[name] = ready == corev1.ConditionTrue
+	f.members.alive[name] = ready == corev1.ConditionTrue
 }
 
-func (s *recoverScene) ready(name string, ready corev1.ConditionStatus, age time.Duration) {
-	s.Helper()
-	s.server.PatchStatus(s, apiserver.Nodes, "", name,
+func (f *fixture) setReady(name string, ready corev1.ConditionStatus, age time.Duration) {
+	f.Helper()
+	f.server.PatchStatus(f, apiserver.Nodes, "", name,
 		fmt.Sprintf(`{"status": {"conditions": [{"type": "Ready", "status": %q, "lastTransitionTime": %q}]}}`,
-			ready, s.serverNow.Add(-age).UTC().Format(time.RFC3339)))
+			ready, f.serverNow.Add(-age).UTC().Format(time.RFC3339)))
 }
 
-// taints replaces a Node's taints.
-func (s *recoverScene) taints(name string, taints ...string) {
-	s.Helper()
+// setTaints replaces a Node's taints.
+func (f *fixture) setTaints(name string, taints ...string) {
+	f.Helper()
 	patch := fmt.Appendf(nil, `{"spec": {"taints": [%s]}}`, strings.Join(taints, ","))
-	if _, err := s.server.Dynamic().Resource(apiserver.Nodes).Patch(s.Context(), name, "application/merge-patch+json",
+	if _, err := f.server.Dynamic().Resource(apiserver.Nodes).Patch(f.Context(), name, "application/merge-patch+json",
 		patch, metav1.PatchOptions{}); err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 }
 
-// taintsOf are a Node's taints, each as key=value:effect.
-func (s *recoverScene) taintsOf(name string) string {
-	s.Helper()
-	n := s.view(name)
+// taintsOf formats a Node's taints as key=value:effect.
+func (f *fixture) taintsOf(name string) string {
+	f.Helper()
+	n := f.getNode(name)
 	var all []string
 	for _, t := range n.Taints {
 		all = append(all, t.ToString())
@@ -187,89 +198,87 @@ func (s *recoverScene) taintsOf(name string) string {
 	return strings.Join(all, " ")
 }
 
-func (s *recoverScene) view(name string) NodeView {
-	s.Helper()
-	n, err := nodeReader(nil)(json.NewDecoder(strings.NewReader(string(s.server.GetJSON(s, "/api/v1/nodes/"+name)))))
+func (f *fixture) getNode(name string) NodeView {
+	f.Helper()
+	n, err := parseNode(string(f.server.GetJSON(f, "/api/v1/nodes/"+name)))
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 	return n
 }
 
-func (s *recoverScene) exists(name string) bool { return s.server.Exists(s, apiserver.Nodes, "", name) }
+func (f *fixture) exists(name string) bool { return f.server.Exists(f, apiserver.Nodes, "", name) }
 
-// pass lets time pass, with every look that is due, and returns what the last list found.
-func (s *recoverScene) pass(d time.Duration) status.TargetReport {
-	s.Helper()
-	return passOf(s, s.recovery, d)
+// advance steps the clock by d, runs every reconcile that is due, and returns the last report.
+func (f *fixture) advance(d time.Duration) status.TargetReport {
+	f.Helper()
+	return advanceRecovery(f, f.recovery, d)
 }
 
-func passOf(s *recoverScene, r *Recovery, d time.Duration) (last status.TargetReport) {
-	end := s.now.Add(d)
+func advanceRecovery(f *fixture, r *Recovery, d time.Duration) (last status.TargetReport) {
+	end := f.now.Add(d)
 	for {
-		if report, told := r.Look(s.Context()); told {
+		if report, listed := r.Look(f.Context()); listed {
 			last = report
-			s.told = append(s.told, report)
+			f.reports = append(f.reports, report)
 		}
 		next := r.Next()
-		if !next.After(s.now) {
-			s.Fatalf("the next look is at %v, not after %v", next, s.now)
+		if !next.After(f.now) {
+			f.Fatalf("the next reconcile is at %v, not after %v", next, f.now)
 		}
 		if next.After(end) {
-			s.now = end
+			f.now = end
 			return last
 		}
-		s.now = next
+		f.now = next
 	}
 }
 
-// said is the finding on a Node, as Verdict/Reason.
-func said(report status.TargetReport, name string) string {
-	for f := range report.Findings() {
-		if f.Key == name {
-			return fmt.Sprintf("%s/%s", f.Verdict, f.Reason)
+// decisionFor formats a Node's finding as Verdict/Reason.
+func decisionFor(report status.TargetReport, name string) string {
+	for finding := range report.Findings() {
+		if finding.Key == name {
+			return fmt.Sprintf("%s/%s", finding.Verdict, finding.Reason)
 		}
 	}
 	return "none"
 }
 
-func message(report status.TargetReport, name string) string {
-	for f := range report.Findings() {
-		if f.Key == name {
-			return f.Message
+func messageFor(report status.TargetReport, name string) string {
+	for finding := range report.Findings() {
+		if finding.Key == name {
+			return finding.Message
 		}
 	}
 	return ""
 }
 
-func (s *recoverScene) want(report status.TargetReport, name, want string, words ...string) {
-	s.Helper()
-	if got := said(report, name); got != want {
-		s.Errorf("%s: %s (%s), want %s; %s %s", name, got, message(report, name), want, report.State, report.Message)
+func (f *fixture) expectDecision(report status.TargetReport, name, want string, substrings ...string) {
+	f.Helper()
+	if got := decisionFor(report, name); got != want {
+		f.Errorf("%s: %s (%s), want %s; %s %s", name, got, messageFor(report, name), want, report.State, report.Message)
 	}
-	for _, w := range words {
-		if got := message(report, name); !strings.Contains(got, w) {
-			s.Errorf("%s: the message %q does not say %q", name, got, w)
+	for _, w := range substrings {
+		if got := messageFor(report, name); !strings.Contains(got, w) {
+			f.Errorf("%s: the message %q does not contain %q", name, got, w)
 		}
 	}
 }
 
-// marksNow are the marks in the SweepReport.
-func (s *recoverScene) marksNow() status.RecoveryMarks {
-	s.Helper()
-	m, err := s.recovery.readMarks(s.Context())
+func (f *fixture) readState() v1alpha1.RecoveryStatus {
+	f.Helper()
+	m, err := f.recovery.readState(f.Context())
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
 	return m
 }
 
-// The Nodes that are to go, and those that are not, next to one another. A deletion names the UID, so that a new Node
-// of the same name stays (rancher#43686).
-func TestNodesGo(t *testing.T) {
-	s := newRecoverScene(t)
-	s.options.Policy.MaxUnhealthy = 100
-	s.restart()
+// Only eligible Nodes are deleted, with a UID precondition that protects a re-registered Node (rancher#43686).
+func TestPruneEligibleNodes(t *testing.T) {
+	f := newFixture(t)
+	f.options.Policy.MaxUnhealthy = 100
+	f.restart()
 	for _, n := range []struct {
 		name   string
 		ready  corev1.ConditionStatus
@@ -287,228 +296,228 @@ func TestNodesGo(t *testing.T) {
 			[]string{removable + "=true", "node-role.kubernetes.io/control-plane="}},
 		{"etcd", "Unknown", 2 * time.Hour, []string{removable + "=true", etcdRole + "=true"}},
 	} {
-		s.node(n.name, n.ready, n.age, n.labels...)
+		f.createNode(n.name, n.ready, n.age, n.labels...)
 	}
-	report := s.pass(9 * time.Minute)
-	s.want(report, "dead", "Keep/BelowThreshold")
-	if !s.exists("dead") {
-		t.Error("it went before this pruner had seen it for long enough")
+	report := f.advance(9 * time.Minute)
+	f.expectDecision(report, "dead", "Keep/BelowThreshold")
+	if !f.exists("dead") {
+		t.Error("the Node was deleted before the observation period ended")
 	}
-	report = s.pass(90 * time.Second)
+	report = f.advance(90 * time.Second)
 	for name, want := range map[string]string{
 		"not-labelled": "Refuse/NotOptedIn", "labelled-no": "Refuse/NotOptedIn", "not-yet": "Keep/BelowThreshold",
 		"ready":     "Keep/NodeReady",
 		"not-ready": "Keep/NodeNotReady", "no-condition": "Refuse/NoReadyCondition",
 		"control-plane": "Refuse/ControlPlane", "etcd": "Refuse/ControlPlane", "cp-0": "Keep/NodeReady",
 	} {
-		s.want(report, name, want)
-		if !s.exists(name) {
-			t.Errorf("%s is gone", name)
+		f.expectDecision(report, name, want)
+		if !f.exists(name) {
+			t.Errorf("%s was deleted", name)
 		}
 	}
-	if s.exists("dead") {
-		t.Error("dead is still there: ", message(report, "dead"))
+	if f.exists("dead") {
+		t.Error("Node dead was not deleted: ", messageFor(report, "dead"))
 	}
-	if m := s.marksNow(); m.HighWaterMark != 16 || !m.LastDeletion.Equal(s.serverNow) {
-		t.Errorf("the marks are %+v", m)
+	if m := f.readState(); m.HighWaterMark != 16 || !m.LastDeletion.Time.Equal(f.serverNow) {
+		t.Errorf("unexpected recovery state: %+v", m)
 	}
-	deletes := s.proxy.Matching("DELETE nodes")
+	deletes := f.proxy.Matching("DELETE nodes")
 	if len(deletes) != 1 || !strings.Contains(deletes[0].Body, `"resourceVersion"`) ||
 		!strings.Contains(deletes[0].Body, `"uid"`) {
-		t.Errorf("%d deletions", len(deletes))
+		t.Errorf("got %d deletions, want 1", len(deletes))
 	}
-	// One that comes back registers anew, and begins anew.
-	s.node("dead", "True", time.Minute, removable+"=true")
-	s.want(s.pass(6*time.Minute), "dead", "Keep/NodeReady")
-	// Its own is never touched.
-	s.ready("worker-0", "Unknown", time.Hour)
-	s.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-0, labels: {"+removable+": \"true\"}}\n")
-	s.options.Self = "worker-0"
-	s.restart()
-	s.want(s.pass(11*time.Minute), "worker-0", "Refuse/OwnNode")
+	// A re-registered Node starts over.
+	f.createNode("dead", "True", time.Minute, removable+"=true")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/NodeReady")
+	// The pruner's own Node is exempt.
+	f.setReady("worker-0", "Unknown", time.Hour)
+	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-0, labels: {"+removable+": \"true\"}}\n")
+	f.options.Self = "worker-0"
+	f.restart()
+	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/OwnNode")
 }
 
-// What keeps a Node that is Unknown, labelled, and past its time.
-func TestNodesStay(t *testing.T) {
-	lease := func(s *recoverScene, value string) {
-		s.server.Apply(s, nodeLeases,
+// Each case starts with an Unknown Node that has opted in.
+func TestPruneGuards(t *testing.T) {
+	lease := func(f *fixture, value string) {
+		f.server.Apply(f, nodeLeases,
 			"apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: dead, namespace: "+nodeLeases+
 				"}\nspec: {holderIdentity: dead, renewTime: "+value+"}\n")
 	}
-	unknown := func(s *recoverScene, names ...string) {
+	unknown := func(f *fixture, names ...string) {
 		for _, name := range names {
-			s.ready(name, "Unknown", time.Hour)
+			f.setReady(name, "Unknown", time.Hour)
 		}
 	}
 	for name, test := range map[string]struct {
-		change func(*recoverScene) // once the Node is there
-		late   func(*recoverScene) // right before its time is over
-		want   string
-		words  string
+		change      func(*fixture) // runs after the Node is created
+		late        func(*fixture) // runs just before the threshold
+		want        string
+		wantMessage string
 	}{
-		"nothing": {nil, nil, "", ""},
-		"its agent lives": {func(s *recoverScene) { s.members.alive["dead"] = true }, nil, "Refuse/MemberAlive",
-			"its kubelet is down, or its way to the API server is"},
-		"its agent answers now": {func(s *recoverScene) { s.members.answer["dead"] = true }, nil, "Refuse/MemberAlive",
-			"answers"},
-		"its Lease is renewed": {func(s *recoverScene) { lease(s, `"2026-01-01T00:00:00.000000Z"`) },
-			func(s *recoverScene) {
-				lease(s, `"2026-01-01T00:10:00.000000Z"`)
+		"no guard applies": {nil, nil, "", ""},
+		"agent alive": {func(f *fixture) { f.members.alive["dead"] = true }, nil, "Refuse/MemberAlive",
+			"its kubelet is down or cannot reach the API server"},
+		"agent responds to ping": {func(f *fixture) { f.members.reachable["dead"] = true }, nil, "Refuse/MemberAlive",
+			"responds"},
+		"its Lease is renewed": {func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) },
+			func(f *fixture) {
+				lease(f, `"2026-01-01T00:10:00.000000Z"`)
 			}, "Refuse/LeaseRenewed", ""},
-		"its Lease stands still": {func(s *recoverScene) { lease(s, `"2026-01-01T00:00:00.000000Z"`) }, nil, "", ""},
-		"its Leases are refused": {func(s *recoverScene) {
-			s.proxy.SetFault(apiserver.On("GET leases.coordination.k8s.io",
+		"Lease idle": {func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) }, nil, "", ""},
+		"Leases forbidden": {func(f *fixture) {
+			f.proxy.SetFault(apiserver.On("GET leases.coordination.k8s.io",
 				apiserver.Refuse(403, metav1.StatusReasonForbidden, `User "u" cannot get resource "leases"`)))
 		}, nil, "Refuse/LeaseUnread", "cannot get resource"},
-		"a volume": {func(s *recoverScene) {
+		"a volume": {func(f *fixture) {
 			name := apiserver.Unique("csi")
-			s.server.Apply(s, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+name+
+			f.server.Apply(f, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+name+
 				"}\nspec: {attacher: a, nodeName: dead, source: {persistentVolumeName: pv}}\n")
-			s.Cleanup(func() { s.server.Delete(s, volumeAttachments, "", name) })
+			f.Cleanup(func() { f.server.Delete(f, volumeAttachments, "", name) })
 		}, nil, "Refuse/VolumeAttached", "csi"},
-		"a volume of another": {func(s *recoverScene) {
+		"volume on another Node": {func(f *fixture) {
 			name := apiserver.Unique("csi")
-			s.server.Apply(s, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+name+
+			f.server.Apply(f, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+name+
 				"}\nspec: {attacher: a, nodeName: worker-0, source: {persistentVolumeName: pv}}\n")
-			s.Cleanup(func() { s.server.Delete(s, volumeAttachments, "", name) })
+			f.Cleanup(func() { f.server.Delete(f, volumeAttachments, "", name) })
 		}, nil, "", ""},
-		"volumes are refused": {func(s *recoverScene) {
-			s.proxy.SetFault(apiserver.On("LIST volumeattachments.storage.k8s.io",
+		"VolumeAttachments forbidden": {func(f *fixture) {
+			f.proxy.SetFault(apiserver.On("LIST volumeattachments.storage.k8s.io",
 				apiserver.Refuse(403, metav1.StatusReasonForbidden, "no")))
 		}, nil, "Refuse/VolumesUnread", ""},
-		"two members of etcd": {func(s *recoverScene) { s.server.DeleteNode(s, "cp-2") }, nil,
+		"two members of etcd": {func(f *fixture) { f.server.DeleteNode(f, "cp-2") }, nil,
 			"Refuse/TooFewEtcdMembers", "2 Ready"},
-		"one member is not Ready": {func(s *recoverScene) { s.ready("cp-2", "False", time.Hour) }, nil,
+		"one member is not Ready": {func(f *fixture) { f.setReady("cp-2", "False", time.Hour) }, nil,
 			"Refuse/TooFewEtcdMembers", ""},
-		"no member of etcd": {func(s *recoverScene) {
+		"no member of etcd": {func(f *fixture) {
 			for i := range 3 {
-				s.server.DeleteNode(s, fmt.Sprint("cp-", i))
+				f.server.DeleteNode(f, fmt.Sprint("cp-", i))
 			}
-			s.node("cp-3", "True", time.Hour, "node-role.kubernetes.io/control-plane=")
+			f.createNode("cp-3", "True", time.Hour, "node-role.kubernetes.io/control-plane=")
 		}, nil, "Refuse/TooFewEtcdMembers", "minReadyEtcdMembers: 0"},
-		"agents that pose as members of etcd": {func(s *recoverScene) {
-			s.server.DeleteNode(s, "cp-2")
-			s.node("poser", "True", time.Hour, etcdRole+"=false")
+		"etcd label is false": {func(f *fixture) {
+			f.server.DeleteNode(f, "cp-2")
+			f.createNode("poser", "True", time.Hour, etcdRole+"=false")
 		}, nil, "Refuse/TooFewEtcdMembers", "2 Ready"},
-		"the clocks are five minutes apart": {func(s *recoverScene) { s.ready("dead", "Unknown", -5*time.Minute) }, nil,
+		"the clocks are five minutes apart": {func(f *fixture) { f.setReady("dead", "Unknown", -5*time.Minute) }, nil,
 			"Keep/BelowThreshold", ""},
-		"60 % are Unknown at once": {func(s *recoverScene) {
-			unknown(s, "worker-0", "worker-1", "worker-2",
+		"60 % are Unknown at once": {func(f *fixture) {
+			unknown(f, "worker-0", "worker-1", "worker-2",
 				"worker-3")
 		}, nil, "Refuse/TooManyUnhealthy", "5 of 8"},
-		"all of a zone": {func(s *recoverScene) {
+		"all of a zone": {func(f *fixture) {
 			for _, n := range []string{"dead", "worker-0"} {
-				s.server.Apply(s, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+n+", labels: {"+removable+
+				f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+n+", labels: {"+removable+
 					": \"true\", topology.kubernetes.io/zone: a}}\n")
 			}
-			unknown(s, "worker-0")
+			unknown(f, "worker-0")
 		}, nil, "Refuse/ZoneDown", ""},
-		"few agents are seen": {func(s *recoverScene) { s.members.alive = map[string]bool{"cp-0": true, "cp-1": true} },
+		"gossip minority": {func(f *fixture) { f.members.alive = map[string]bool{"cp-0": true, "cp-1": true} },
 			nil, "Refuse/GossipUnsure", ""},
-		"an annotation": {func(s *recoverScene) {
-			s.server.Apply(s, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removable+
+		"an annotation": {func(f *fixture) {
+			f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removable+
 				": \"true\"}, annotations: {"+document.KeepAnnotation+": \"true\"}}\n")
 		}, nil, "Refuse/KeptByAnnotation", ""},
-		"no SweepReport": {func(s *recoverScene) { s.server.Delete(s, status.SweepReports, "", s.options.Report) }, nil,
+		"no SweepReport": {func(f *fixture) { f.server.Delete(f, v1alpha1.SweepReports, "", f.options.Report) }, nil,
 			"Refuse/ReportUnread", "unstale crd"},
-		"the SweepReport is refused": {func(s *recoverScene) {
-			s.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status",
+		"SweepReport forbidden": {func(f *fixture) {
+			f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status",
 				apiserver.Refuse(403, metav1.StatusReasonForbidden, "no")))
 		}, nil, "Refuse/ReportUnread", ""},
-		"many have gone before": {func(s *recoverScene) {
-			s.server.PatchStatus(s, status.SweepReports, "", s.options.Report,
+		"earlier deletions exceed maxUnhealthy": {func(f *fixture) {
+			f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report,
 				`{"status": {"recovery": {"highWaterMark": 14}}}`)
 		}, nil, "Refuse/TooManyUnhealthy", "7 of 14"},
-		"another a moment ago": {func(s *recoverScene) {
-			s.server.PatchStatus(s, status.SweepReports, "", s.options.Report,
+		"within the prune interval": {func(f *fixture) {
+			f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report,
 				fmt.Sprintf(`{"status": {"recovery": {"highWaterMark": 8, "lastDeletion": %q}}}`,
-					s.serverNow.UTC().Format(time.RFC3339)))
+					f.serverNow.UTC().Format(metav1.RFC3339Micro)))
 		}, nil, "Refuse/DeletedRecently", ""},
-		"it recovers between the list and the deletion": {nil, func(s *recoverScene) {
-			s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		"it recovers between the list and the deletion": {nil, func(f *fixture) {
+			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == "GET nodes" && strings.HasSuffix(r.URL.Path, "/dead") {
-					s.ready("dead", "True", 0)
+					f.setReady("dead", "True", 0)
 				}
 				return nil
 			})
 		}, "Keep/Changed", ""},
-		"it recovers between the look and the deletion": {nil, func(s *recoverScene) {
-			s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		"it recovers between the get and the deletion": {nil, func(f *fixture) {
+			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == "DELETE nodes" {
-					s.ready("dead", "True", 0)
+					f.setReady("dead", "True", 0)
 				}
 				return nil
 			})
-		}, "Keep/Changed", "written meanwhile"},
-		"its Lease is renewed between the look and the deletion": {
-			func(s *recoverScene) { lease(s, `"2026-01-01T00:00:00.000000Z"`) }, func(s *recoverScene) {
-				s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		}, "Keep/Changed", "was modified"},
+		"its Lease is renewed between the get and the deletion": {
+			func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) }, func(f *fixture) {
+				f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 					if apiserver.Class(r) == "GET nodes" && strings.HasSuffix(r.URL.Path, "/dead") {
-						lease(s, `"2026-01-01T00:10:00.000000Z"`)
+						lease(f, `"2026-01-01T00:10:00.000000Z"`)
 					}
 					return nil
 				})
 			}, "Refuse/LeaseRenewed", ""},
-		"somebody else deletes it": {nil, func(s *recoverScene) {
-			s.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		"concurrent deletion": {nil, func(f *fixture) {
+			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == "DELETE nodes" {
-					s.server.DeleteNode(s, "dead")
+					f.server.DeleteNode(f, "dead")
 				}
 				return nil
 			})
 		}, "Keep/BeingDeleted", ""},
-		"a policy refuses": {func(s *recoverScene) {
-			s.proxy.SetFault(apiserver.On("DELETE nodes", apiserver.Refuse(403, metav1.StatusReasonForbidden,
-				"not on my watch")))
-		}, nil, "Keep/Unconfirmed", "not on my watch"},
-		"the API server was away": {nil, func(s *recoverScene) {
-			s.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
-			s.pass(watchPause)
-			s.proxy.SetFault(nil)
+		"denied by admission": {func(f *fixture) {
+			f.proxy.SetFault(apiserver.On("DELETE nodes", apiserver.Refuse(403, metav1.StatusReasonForbidden,
+				"denied by policy")))
+		}, nil, "Keep/Unconfirmed", "denied by policy"},
+		"the API server outage": {nil, func(f *fixture) {
+			f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
+			f.advance(leasePollInterval)
+			f.proxy.SetFault(nil)
 		}, "Keep/BelowThreshold", ""},
-		"gossip was away": {nil, func(s *recoverScene) {
-			alive := s.members.alive
-			s.members.alive = map[string]bool{}
-			s.pass(watchPause)
-			s.members.alive = alive
+		"gossip outage": {nil, func(f *fixture) {
+			alive := f.members.alive
+			f.members.alive = map[string]bool{}
+			f.advance(leasePollInterval)
+			f.members.alive = alive
 		}, "Keep/BelowThreshold", ""},
-		"this process stood still": {nil, func(s *recoverScene) { s.now = s.now.Add(2 * time.Minute) },
+		"process stalled": {nil, func(f *fixture) { f.now = f.now.Add(2 * time.Minute) },
 			"Keep/BelowThreshold", ""},
-		"another pruner begins": {nil, func(s *recoverScene) { s.restart() }, "Keep/BelowThreshold", ""},
+		"pruner restarted": {nil, func(f *fixture) { f.restart() }, "Keep/BelowThreshold", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newRecoverScene(t)
+			f := newFixture(t)
 			t.Cleanup(func() {
-				_ = s.server.Dynamic().Resource(leases).Namespace(nodeLeases).Delete(context.Background(), "dead",
+				_ = f.server.Dynamic().Resource(leases).Namespace(nodeLeases).Delete(context.Background(), "dead",
 					metav1.DeleteOptions{})
 			})
-			s.node("dead", "Unknown", time.Hour, removable+"=true")
+			f.createNode("dead", "Unknown", time.Hour, removable+"=true")
 			if test.change != nil {
-				test.change(s)
+				test.change(f)
 			}
-			s.pass(590 * time.Second)
+			f.advance(590 * time.Second)
 			if test.late != nil {
-				test.late(s)
+				test.late(f)
 			}
-			s.told = nil
-			report := s.pass(time.Minute)
+			f.reports = nil
+			report := f.advance(time.Minute)
 			if len(report.Resources) == 0 { // no list was due
-				report = s.pass(6 * time.Minute)
+				report = f.advance(6 * time.Minute)
 			}
 			if test.want == "" {
-				if s.exists("dead") {
-					t.Errorf("it stays: %s: %s; %s", said(report, "dead"), message(report, "dead"), report.Message)
+				if f.exists("dead") {
+					t.Errorf("the Node was not deleted: %s: %s; %s", decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 				}
 				return
 			}
-			if test.want == "Keep/Changed" { // it is looked at again soon
-				report = s.told[slices.IndexFunc(s.told, func(r status.TargetReport) bool {
-					return said(r, "dead") != "Keep/BelowThreshold"
+			if test.want == "Keep/Changed" { // superseded by an early relist
+				report = f.reports[slices.IndexFunc(f.reports, func(r status.TargetReport) bool {
+					return decisionFor(r, "dead") != "Keep/BelowThreshold"
 				})]
 			}
-			s.want(report, "dead", test.want, test.words)
-			if name != "somebody else deletes it" && !s.exists("dead") {
-				t.Error("it is gone")
+			f.expectDecision(report, "dead", test.want, test.wantMessage)
+			if name != "concurrent deletion" && !f.exists("dead") {
+				t.Error("the Node was deleted")
 			}
 		})
 	}

@@ -5,28 +5,28 @@ import (
 	"time"
 )
 
-// A serverClock learns from an answer's Date how far this machine's clock is ahead of the API server's.
+// serverClock tracks how far the local clock is ahead of the API server's.
 type serverClock struct {
-	off   time.Duration
-	known bool
+	offset time.Duration
+	known  bool
 }
 
-// listen returns a transport that hears every answer's Date. The answers come one after another.
-func (c *serverClock) listen(next http.RoundTripper, now func() time.Time) http.RoundTripper {
+// wrapTransport observes the Date header of each response. Requests must not be concurrent.
+func (c *serverClock) wrapTransport(next http.RoundTripper, now func() time.Time) http.RoundTripper {
 	return roundTripper(func(r *http.Request) (*http.Response, error) {
-		asked := now()
+		sent := now()
 		resp, err := next.RoundTrip(r)
 		if err == nil {
-			c.hear(resp.Header.Get("Date"), asked, now())
+			c.observeDate(resp.Header.Get("Date"), sent, now())
 		}
 		return resp, err
 	})
 }
 
-func (c *serverClock) hear(date string, asked, answered time.Time) {
+func (c *serverClock) observeDate(date string, sent, received time.Time) {
 	at, err := http.ParseTime(date)
 	if c.known = err == nil; c.known {
-		c.off = asked.Add(answered.Sub(asked) / 2).Sub(at)
+		c.offset = sent.Add(received.Sub(sent) / 2).Sub(at)
 	}
 }
 

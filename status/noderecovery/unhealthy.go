@@ -6,10 +6,10 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
-// A Condition of Nodes that are to be replaced although they may run.
+// Condition is a Node condition for which a running Node is replaced.
 type Condition struct {
 	Type   corev1.NodeConditionType
 	Status corev1.ConditionStatus
@@ -18,62 +18,60 @@ type Condition struct {
 
 func (c Condition) String() string { return fmt.Sprintf("%s=%s", c.Type, c.Status) }
 
-// outdated is after how long a condition counts no more that nobody has written: kubelets and the node problem detector
-// do so every 5 minutes.
-const outdated = time.Hour
+// maxHeartbeatAge is the age at which a condition is outdated. Kubelets and node-problem-detector refresh conditions
+// every 5 minutes.
+const maxHeartbeatAge = time.Hour
 
-// mayReplace reports whether replace decides on the Node instead of d: the Node runs, has one of the policy's
-// conditions and may be deleted, and d does not take off its taint. While Ready is Unknown, nobody updates the others.
+// mayReplace reports whether decideUnhealthy overrides d. It excludes Unknown Nodes, whose other conditions are no
+// longer updated.
 func (e *Evidence) mayReplace(d Decision) bool {
 	return e.Node.Unhealthy != Condition{} && e.mayPrune() && !e.Node.Deleted && d.Verdict != Untaint &&
 		(e.Node.Ready == corev1.ConditionTrue || e.Node.Ready == corev1.ConditionFalse)
 }
 
-// replace decides on a Node that runs but has one of the policy's conditions: Prune only if its machine ends with it,
-// Keep while there is something to wait for, otherwise Refuse.
-func (e *Evidence) replace() Decision {
+// decideUnhealthy decides on a running Node with a configured condition. It returns Prune only if deleting the Node
+// terminates the machine.
+func (e *Evidence) decideUnhealthy() Decision {
 	n := &e.Node
 	age := max(min(e.ServerNow.Sub(n.UnhealthySince), e.UnhealthyObserved), 0)
-	if d, exempt := e.exempt(); exempt {
+	if d, exempt := e.checkExemptions(); exempt {
 		return d
 	}
-	d, unsure := e.gossipUnsure()
-	switch left := n.Unhealthy.After - age; {
-	case !n.UnhealthyWritten.IsZero() && e.ServerNow.Sub(n.UnhealthyWritten) > outdated:
-		return decided(Refuse, ConditionOutdated, "%s, but nobody has written that since %s", n.Unhealthy,
-			n.UnhealthyWritten.UTC().Format(time.RFC3339))
-	case unsure:
+	d, minority := e.checkGossipMajority()
+	switch remaining := n.Unhealthy.After - age; {
+	case !n.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(n.UnhealthyHeartbeat) > maxHeartbeatAge:
+		return newDecision(Refuse, ConditionOutdated, "%s, but the condition has had no heartbeat since %s", n.Unhealthy,
+			n.UnhealthyHeartbeat.UTC().Format(time.RFC3339))
+	case minority:
 		return d
-	case left > 0:
-		return decided(status.Keep, BelowThreshold, "%s for %s, as far as this agent saw; it is deleted after %s",
-			n.Unhealthy, age.Round(time.Second), n.Unhealthy.After).until(e.in(left))
+	case remaining > 0:
+		return newDecision(verdict.Keep, BelowThreshold, "%s for %s as observed by this agent; it is deleted after %s",
+			n.Unhealthy, age.Round(time.Second), n.Unhealthy.After).withNotBefore(e.serverTimeAfter(remaining))
 	}
-	if d, refused := e.refuseAll(); refused {
+	if d, refused := e.checkClusterGuards(); refused {
 		return d
 	}
-	if d, refused := e.zoneDown(); refused {
+	if d, refused := e.checkZone(); refused {
 		return d
 	}
 	switch {
-	case e.Lease == LeaseOnce: // so was nothing else about it
-		return decided(status.Keep, LeaseWatched, "%s for %s; it was not looked at twice yet", n.Unhealthy,
+	case e.Lease == LeasePending: // the infrastructure may not have been checked either
+		return newDecision(verdict.Keep, LeaseWatched, "%s for %s; waiting for a second observation", n.Unhealthy,
 			age.Round(time.Second))
 	case e.Infrastructure == InfrastructureEndsWithNode:
 	case e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureGone:
-		return decided(Refuse, MachineUnconfirmed, "%s for %s; whether its machine ends with it is not known: %s",
-			n.Unhealthy, age.Round(time.Second), e.InfrastructureWhy)
+		return newDecision(Refuse, MachineUnconfirmed, "%s for %s; cannot confirm that deleting the Node terminates its machine: %s",
+			n.Unhealthy, age.Round(time.Second), e.InfrastructureMessage)
 	case e.Infrastructure == InfrastructureNone:
-		return decided(Refuse, NoInfrastructure, "%s for %s; nobody knows of anything that would end its machine with "+
-			"the Node, so repair or replace it yourself", n.Unhealthy, age.Round(time.Second))
+		return newDecision(Refuse, NoInfrastructure, "%s for %s; no known controller terminates its machine, so repair or replace it yourself", n.Unhealthy, age.Round(time.Second))
 	default:
-		return decided(Refuse, MachineExists, "%s for %s; its machine does not end with the Node, so repair or replace "+
-			"it yourself: %s", n.Unhealthy, age.Round(time.Second), e.InfrastructureWhy)
+		return newDecision(Refuse, MachineExists, "%s for %s; deleting the Node would not terminate its machine, so repair or replace it yourself: %s", n.Unhealthy, age.Round(time.Second), e.InfrastructureMessage)
 	}
-	if d, refused := e.outlivesNode(); refused {
+	if d, refused := e.checkFinalizer(); refused {
 		return d
 	}
-	if d, refused := e.tooSoon(); refused {
+	if d, refused := e.checkPruneInterval(); refused {
 		return d
 	}
-	return decided(Prune, UnhealthyTooLong, "%s for %s", n.Unhealthy, age.Round(time.Second))
+	return newDecision(Prune, UnhealthyTooLong, "%s for %s", n.Unhealthy, age.Round(time.Second))
 }

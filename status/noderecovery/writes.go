@@ -5,25 +5,25 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
-// nodeWriteTime is how long a write to a Node may take; it is not tried again.
-const nodeWriteTime = 5 * time.Second
+// nodeWriteTimeout limits a single write.
+const nodeWriteTimeout = 5 * time.Second
 
-// untaintTries is how often UntaintAll writes a Node that somebody else writes too.
-const untaintTries = 3
+// maxUntaintAttempts limits the attempts of UntaintAll per Node.
+const maxUntaintAttempts = 3
 
-// taintNode appends our taint to a Node's, if the Node is still the version that was read.
-func taintNode(ctx context.Context, c *kubeapi.Client, n *NodeView, now time.Time) error {
+// taintNode appends unstale's taint, with a resourceVersion precondition.
+func taintNode(ctx context.Context, c *kube.Client, n *NodeView, now time.Time) error {
 	at := metav1.NewTime(now.Truncate(time.Second))
 	taint, err := json.Marshal(corev1.Taint{Key: outOfService, Value: taintValue, Effect: corev1.TaintEffectNoExecute,
 		TimeAdded: &at})
@@ -39,54 +39,41 @@ func taintNode(ctx context.Context, c *kubeapi.Client, n *NodeView, now time.Tim
 	return patchNode(ctx, c, n.Name, ops)
 }
 
-// untaintNode takes our taint off a Node, if the Node is still the version that was read.
-func untaintNode(ctx context.Context, c *kubeapi.Client, n *NodeView) error {
+// untaintNode removes unstale's taint, with a resourceVersion precondition.
+func untaintNode(ctx context.Context, c *kube.Client, n *NodeView) error {
 	return patchNode(ctx, c, n.Name,
-		[]document.Operation{versionGuard(n), document.Remove(fmt.Sprintf("/spec/taints/%d", n.ours()))})
+		[]document.Operation{versionGuard(n), document.Remove(fmt.Sprintf("/spec/taints/%d", n.ownTaintIndex()))})
 }
 
 func versionGuard(n *NodeView) document.Operation {
-	return document.Test("/metadata/resourceVersion", document.Quote(n.Version))
+	return document.Test("/metadata/resourceVersion", document.Quote(n.ResourceVersion))
 }
 
-func patchNode(ctx context.Context, c *kubeapi.Client, name string, ops []document.Operation) error {
-	_, err := c.Do(ctx, kubeapi.Request{
-		Verb: "patch", Resource: kubeapi.Nodes, Name: name, Metadata: true, ContentType: "application/json-patch+json",
-		Body: document.Encode(ops), Attempts: 1, Timeout: nodeWriteTime,
-	})
-	return err
+func patchNode(ctx context.Context, c *kube.Client, name string, ops []document.Operation) error {
+	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
+	defer cancel()
+	return c.Patch(ctx, nodeRef(name), "", types.JSONPatchType, document.Encode(ops))
 }
 
-// deleteNode deletes a Node, if it is still the version that was read.
-func deleteNode(ctx context.Context, c *kubeapi.Client, n *NodeView) error {
-	uid := types.UID(n.UID)
-	body, err := json.Marshal(metav1.DeleteOptions{
-		TypeMeta:      metav1.TypeMeta{APIVersion: "v1", Kind: "DeleteOptions"},
-		Preconditions: &metav1.Preconditions{UID: &uid, ResourceVersion: &n.Version},
-	})
-	if err != nil {
-		return err
-	}
-	_, err = c.Do(ctx, kubeapi.Request{
-		Verb: "delete", Resource: kubeapi.Nodes, Name: n.Name, Metadata: true, ContentType: "application/json",
-		Body: body, Attempts: 1, Timeout: nodeWriteTime,
-	})
-	return err
+// deleteNode deletes a Node, with UID and resourceVersion preconditions.
+func deleteNode(ctx context.Context, c *kube.Client, n *NodeView) error {
+	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
+	defer cancel()
+	return c.Delete(ctx, nodeRef(n.Name), types.UID(n.UID), n.ResourceVersion)
 }
 
-// UntaintAll takes off every taint of ours, whatever the Nodes' condition, and returns the names of the Nodes that had
-// one. It goes on after a Node that fails; the error tells of all that did.
-func UntaintAll(ctx context.Context, client *kubeapi.Client) (untainted []string, err error) {
-	nodes, err := kubeapi.List(ctx, client, kubeapi.Listing{Resource: kubeapi.Nodes, Full: true, Page: nodesWholePage},
-		nodeReader(nil))
+// UntaintAll removes unstale's taint from all Nodes regardless of their conditions, and returns their names. It
+// continues after a failure and joins the errors.
+func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, err error) {
+	nodes, err := listNodes(ctx, client, nil)
 	if err != nil {
 		return nil, err
 	}
 	var failures []error
 	for i := range nodes {
-		switch had, err := untaintUntilDone(ctx, client, &nodes[i]); {
+		switch had, err := untaintWithRetry(ctx, client, &nodes[i]); {
 		case err != nil:
-			failures = append(failures, fmt.Errorf("take the taint off Node %s: %w", nodes[i].Name, err))
+			failures = append(failures, fmt.Errorf("untaint Node %s: %w", nodes[i].Name, err))
 		case had:
 			untainted = append(untainted, nodes[i].Name)
 		}
@@ -94,22 +81,21 @@ func UntaintAll(ctx context.Context, client *kubeapi.Client) (untainted []string
 	return untainted, errors.Join(failures...)
 }
 
-// untaintUntilDone takes our taint off a Node that somebody else may write meanwhile.
-func untaintUntilDone(ctx context.Context, c *kubeapi.Client, n *NodeView) (had bool, err error) {
-	for try := 1; n.ours() >= 0; try++ {
-		had = true
+// untaintWithRetry removes unstale's taint, reading the Node again after each attempt.
+func untaintWithRetry(ctx context.Context, c *kube.Client, n *NodeView) (hadTaint bool, err error) {
+	for try := 1; n.ownTaintIndex() >= 0; try++ {
+		hadTaint = true
 		err := untaintNode(ctx, c, n)
-		var failure *kubeapi.Error
-		again := errors.As(err, &failure) && (failure.Code == http.StatusUnprocessableEntity || failure.Retryable())
-		if err != nil && (!again || try == untaintTries) {
-			return had, err
+		retriable := apierrors.IsInvalid(err) || apierrors.IsConflict(err) || isTransient(err)
+		if err != nil && (!retriable || try == maxUntaintAttempts) {
+			return hadTaint, err
 		}
 		switch *n, err = getNode(ctx, c, n.Name, nil); {
-		case kubeapi.NotFound(err):
-			return had, nil
+		case kube.IsNotFound(err):
+			return hadTaint, nil
 		case err != nil:
-			return had, err
+			return hadTaint, err
 		}
 	}
-	return had, nil
+	return hadTaint, nil
 }

@@ -1,8 +1,5 @@
-// Package scan finds where custom resources have entries of nodes, although nobody has described them.
+// Package scan heuristically detects per-node entries in custom resources that have no configured target.
 //
-// It only reports. Some of these entries exist because their node is gone, some are history, and some of the names were
-// never a node's. So a person looks at them, and says so in a configuration, before anything is removed.
-//
-//   - places.go: the rule, which finds the places in what objects say. Pure.
-//   - find.go: reads the Nodes and the custom resources, one after the other.
+// It never writes. An entry without a Node may be intentional history or may never have been a node name, so an
+// operator must review the results and configure a target before anything is removed.
 package scan

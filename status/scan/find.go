@@ -4,62 +4,52 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"time"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status/kube"
 )
 
-const (
-	// page is how many objects are read at once. They are read whole, and some have a megabyte.
-	page = 200
-	// maxBytes is how much is read of one resource. Reports of scanners can have gigabytes, and a part of them shows as
-	// well whether they name nodes.
-	maxBytes = 64 << 20
-)
+// maxBytes limits how much of one resource is read. The reports of security scanners can add up to gigabytes, and a
+// sample is enough to detect node names.
+const maxBytes = 64 << 20
 
-// ReadNodes lists the cluster's Nodes.
-func ReadNodes(ctx context.Context, client *kubeapi.Client) (Nodes, error) {
-	type node struct {
-		Metadata struct {
-			Name              string    `json:"name"`
-			CreationTimestamp time.Time `json:"creationTimestamp"`
-		} `json:"metadata"`
-	}
-	list, err := kubeapi.List(ctx, client, kubeapi.Listing{Resource: kubeapi.Nodes, Page: kubeapi.NamesPage},
-		func(d *json.Decoder) (n node, err error) { return n, d.Decode(&n) })
-	if err == nil && len(list) == 0 {
-		err = errors.New("the API server lists no Node at all")
-	}
+// ReadNodes lists the cluster's Nodes. It returns an error if there are none.
+func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
 	nodes := Nodes{}
-	for _, n := range list {
-		nodes[n.Metadata.Name] = n.Metadata.CreationTimestamp
+	err := kube.EachMetadata(ctx, client, kube.Ref{Resource: kube.Nodes}, metav1.ListOptions{},
+		func(node *metav1.PartialObjectMetadata) error {
+			nodes[node.Name] = node.CreationTimestamp.Time
+			return nil
+		})
+	if err != nil {
+		return nil, err
 	}
-	return nodes, err
+	if len(nodes) == 0 {
+		return nil, errors.New("the API server lists no Node at all")
+	}
+	return nodes, nil
 }
 
-// Find returns where the objects of a resource name nodes: in maps, in lists, or by their own names. whole is false if
-// there is more than it reads.
-func Find(ctx context.Context, client *kubeapi.Client, nodes Nodes, resource kubeapi.Served) (
-	places []Place, whole bool, _ error) {
-	var s *search
-	var read int64
-	err := kubeapi.Pages(ctx, client, kubeapi.Listing{Resource: resource.GroupVersionResource, Full: true, Page: page},
-		func(d *json.Decoder) (*object, error) {
-			o, start := &object{}, d.InputOffset()
-			err := d.Decode(o)
-			o.size = d.InputOffset() - start
-			return o, err
-		},
-		func() { s, read = newSearch(nodes), 0 },
-		func(page []*object) bool {
-			for _, o := range page {
-				s.add(o)
-				read += o.size
-			}
-			return read <= maxBytes
-		})
+// Find returns the locations of node names in a resource: maps, lists, or the names of its objects. complete is false
+// if it stopped reading after 64 MiB.
+func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource) (locations []Place, complete bool, err error) {
+	s, size, complete := newScanner(nodes), 0, true
+	collection := kube.Ref{Resource: resource.GroupVersionResource}
+	err = kube.Each(ctx, client, collection, metav1.ListOptions{}, func(raw *json.RawMessage) error {
+		if size += len(*raw); size > maxBytes {
+			complete = false
+			return kube.ErrStop
+		}
+		var o object
+		if err := json.Unmarshal(*raw, &o); err != nil {
+			return err
+		}
+		s.addObject(&o)
+		return nil
+	})
 	if err != nil {
 		return nil, false, err
 	}
-	return s.places(), read <= maxBytes, nil
+	return s.locations(), complete, nil
 }

@@ -1,4 +1,4 @@
-// Package undo puts back what was removed: the entries and objects of an undo file, or of an agent's log.
+// Package undo restores removed entries and objects from an undo file or an agent's log.
 package undo
 
 import (
@@ -8,35 +8,36 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"net/http"
 	"regexp"
 	"slices"
 	"strings"
 
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/util/retry"
 
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 )
 
-// A Loss is what one node lost at one place: an object, or all its entries in one map or list of a resource.
+// Loss holds a deleted object, or the entries of one node that were removed from one map or list.
 type Loss struct {
 	document.Removed // of the first entry
 	Resource         schema.GroupVersionResource
 	Values           []Value
 }
 
-// A Value is an entry with the key that it had in a map, or a whole object.
+// Value is a removed entry or object. MapKey is empty unless the entry was in a map.
 type Value struct {
 	MapKey string
 	Raw    json.RawMessage
 }
 
-// Read returns what each node lost at each place, by an undo file or an agent's log: each line is a document.Removed,
-// or has one in its field undo. Other lines are skipped. Where a place was cleaned more than once the last time counts.
+// Read parses an undo file or an agent's log. It skips lines that neither are a document.Removed nor have one in their
+// undo field. If a node was removed from a path more than once, the last removal wins.
 func Read(from io.Reader) ([]*Loss, error) {
-	var losses []*Loss
+	var records []*Loss
 	known := map[string]*Loss{}
 	lines := bufio.NewReader(from)
 	for {
@@ -44,20 +45,20 @@ func Read(from io.Reader) ([]*Loss, error) {
 		if removed, resource := parseLine(line); removed != nil {
 			key := strings.Join([]string{removed.Resource, removed.Namespace, removed.Name, removed.Path, removed.Node},
 				" ")
-			loss := known[key]
-			if loss == nil {
-				loss = &Loss{}
-				known[key], losses = loss, append(losses, loss)
+			record := known[key]
+			if record == nil {
+				record = &Loss{}
+				known[key], records = record, append(records, record)
 			}
-			if !removed.Write.Equal(loss.Write) {
-				*loss = Loss{Removed: *removed, Resource: *resource}
+			if !removed.Write.Equal(record.Write) {
+				*record = Loss{Removed: *removed, Resource: *resource}
 			}
 			if removed.Value != nil {
-				loss.Values = append(loss.Values, Value{removed.MapKey, removed.Value})
+				record.Values = append(record.Values, Value{removed.MapKey, removed.Value})
 			}
 		}
 		if errors.Is(err, io.EOF) {
-			return losses, nil
+			return records, nil
 		}
 		if err != nil {
 			return nil, err
@@ -69,7 +70,7 @@ func (v Value) equal(other Value) bool {
 	return v.MapKey == other.MapKey && bytes.Equal(v.Raw, other.Raw)
 }
 
-// parseLine returns what a line says was removed, and from which resource; nil: it is about something else.
+// parseLine returns the undo record in a line and its resource, or nil if there is none.
 func parseLine(line []byte) (*document.Removed, *schema.GroupVersionResource) {
 	var logged struct {
 		document.Removed
@@ -91,76 +92,71 @@ func parseLine(line []byte) (*document.Removed, *schema.GroupVersionResource) {
 	return removed, resource
 }
 
-// Errors that say why something was left alone.
+// Errors that PutBack returns without making a change.
 var (
-	ErrThere   = errors.New("it is there again")
-	ErrWritten = errors.New("somebody has written it again, and it is another one")
-	ErrNoPlace = errors.New("the resource that it was in does not exist")
+	ErrThere            = errors.New("it is there again")
+	ErrWritten          = errors.New("somebody has written it again, and it is another one")
+	ErrResourceNotFound = errors.New("the resource that it was in does not exist")
 )
 
-// maxTries is how often an entry is written while others write the same resource.
-const maxTries = 5
-
-// PutBack writes again what was lost. It changes nothing, and returns one of the errors above, where somebody has
-// written it since or where there is no place for it.
-func (l *Loss) PutBack(ctx context.Context, client *kubeapi.Client) error {
+// PutBack restores the entries or the object, retrying on conflict. It never overwrites existing data, and returns
+// ErrThere, ErrWritten or ErrResourceNotFound if it cannot restore anything.
+func (l *Loss) PutBack(ctx context.Context, client *kube.Client) error {
 	if l.Path == "" {
-		return l.create(ctx, client)
+		return l.restoreObject(ctx, client)
 	}
-	for try := 1; ; try++ {
-		body, err := client.Do(ctx, l.request("get"))
-		if kubeapi.NotFound(err) {
-			return ErrNoPlace
-		}
-		if err != nil {
-			return err
-		}
-		patch, err := l.patch(body)
-		if err != nil {
-			return err
-		}
-		request := l.request("patch")
-		request.Subresource, request.ContentType, request.Body = l.Subresource, string(types.JSONPatchType), patch
-		_, err = client.Do(ctx, request)
-		var failure *kubeapi.Error
-		if errors.As(err, &failure) && failure.Code == http.StatusUnprocessableEntity && try < maxTries {
-			continue // it was written meanwhile
-		}
+	// The API server reports a failed resourceVersion test as Invalid.
+	isConflict := func(err error) bool { return apierrors.IsInvalid(err) || apierrors.IsConflict(err) }
+	return retry.OnError(retry.DefaultRetry, isConflict, func() error { return l.restoreEntries(ctx, client) })
+}
+
+// restoreEntries reads the resource and makes one attempt to add the missing entries.
+func (l *Loss) restoreEntries(ctx context.Context, client *kube.Client) error {
+	body, err := client.GetRaw(ctx, l.ref())
+	if kube.IsNotFound(err) {
+		return ErrResourceNotFound
+	}
+	if err != nil {
 		return err
 	}
+	patch, err := l.buildPatch(body)
+	if err != nil {
+		return err
+	}
+	return client.Patch(ctx, l.ref(), l.Subresource, types.JSONPatchType, patch)
 }
 
-func (l *Loss) request(verb string) kubeapi.Request {
-	return kubeapi.Request{Verb: verb, Resource: l.Resource, Namespace: l.Namespace, Name: l.Name}
+func (l *Loss) ref() kube.Ref {
+	return kube.Ref{Resource: l.Resource, Namespace: l.Namespace, Name: l.Name}
 }
 
-// patch returns the JSON Patch that adds those of the entries that the resource lacks.
-func (l *Loss) patch(resource []byte) ([]byte, error) {
+// buildPatch returns a JSON Patch that adds the missing entries, with a resourceVersion precondition.
+func (l *Loss) buildPatch(resource []byte) ([]byte, error) {
 	path, err := document.ParseFieldPath(l.Path)
 	if err != nil {
 		return nil, err
 	}
-	place := document.EntryPath{Path: path}
+	entryPath := document.EntryPath{Path: path}
 	if l.NodeField == "." {
-		place.NodeField = document.FieldPath{}
+		entryPath.NodeField = document.FieldPath{}
 	} else if l.NodeField != "" {
-		if place.NodeField, err = document.ParseFieldPath(l.NodeField); err != nil {
+		if entryPath.NodeField, err = document.ParseFieldPath(l.NodeField); err != nil {
 			return nil, err
 		}
 	}
 	if l.Pattern != "" {
-		if place.Pattern, err = regexp.Compile(l.Pattern); err != nil {
+		if entryPath.Pattern, err = regexp.Compile(l.Pattern); err != nil {
 			return nil, err
 		}
 	}
-	now, err := document.ParseResource(resource, []document.EntryPath{place})
+	current, err := document.ParseResource(resource, []document.EntryPath{entryPath})
 	if err != nil {
 		return nil, err
 	}
 	missing := slices.Clone(l.Values)
-	for _, e := range now.Entries {
+	for _, e := range current.Entries {
 		sameKey := func(v Value) bool { return v.MapKey != "" && v.MapKey == e.Key }
-		if e.Node != l.Node && !slices.ContainsFunc(l.Values, sameKey) { // a key may be another node's by now
+		if e.Node != l.Node && !slices.ContainsFunc(l.Values, sameKey) { // another node may have reused the key
 			continue
 		}
 		i := slices.IndexFunc(missing, Value{e.Key, e.Raw}.equal)
@@ -182,7 +178,7 @@ func (l *Loss) patch(resource []byte) ([]byte, error) {
 	}
 	ops := []document.Operation{document.Test("/metadata/resourceVersion",
 		document.Quote(head.Metadata.ResourceVersion))}
-	for i := range path { // what was empty may have been left out
+	for i := range path { // empty parents may have been omitted
 		if value, err := document.Lookup(resource, path[:i+1]); err == nil &&
 			(value == nil || string(value) == "null") {
 			empty := "{}"
@@ -202,10 +198,10 @@ func (l *Loss) patch(resource []byte) ([]byte, error) {
 	return document.Encode(ops), nil
 }
 
-// create makes a deleted object again, with its status. The API server gives it another UID.
-func (l *Loss) create(ctx context.Context, client *kubeapi.Client) error {
+// restoreObject recreates a deleted object with its status. The object gets a new UID.
+func (l *Loss) restoreObject(ctx context.Context, client *kube.Client) error {
 	if len(l.Values) == 0 {
-		return errors.New("only its name was logged; an undo file of unstale sweep has whole objects")
+		return errors.New("only its name was logged; restoring an object requires an undo file from unstale sweep")
 	}
 	var object map[string]json.RawMessage
 	var metadata map[string]json.RawMessage
@@ -223,33 +219,27 @@ func (l *Loss) create(ctx context.Context, client *kubeapi.Client) error {
 	if object["metadata"], err = json.Marshal(metadata); err != nil {
 		return err
 	}
-	request := l.request("create")
-	request.Name, request.ContentType = "", "application/json"
-	if request.Body, err = json.Marshal(object); err != nil {
+	body, err := json.Marshal(object)
+	if err != nil {
 		return err
 	}
-	request.Attempts = 1 // a conflict says that there is one
-	made, err := client.Do(ctx, request)
-	var failure *kubeapi.Error
-	there := errors.As(err, &failure) && failure.Code == http.StatusConflict
-	if there {
-		made, err = client.Do(ctx, l.request("get"))
+	response, err := client.CreateRaw(ctx, kube.Ref{Resource: l.Resource, Namespace: l.Namespace}, body)
+	exists := apierrors.IsAlreadyExists(err)
+	if exists {
+		response, err = client.GetRaw(ctx, l.ref())
 	}
-	var now map[string]json.RawMessage
+	var current map[string]json.RawMessage
 	if err == nil {
-		err = json.Unmarshal(made, &now)
+		err = json.Unmarshal(response, &current)
 	}
 	if err != nil {
 		return err
 	}
-	if object["status"] != nil && now["status"] == nil { // as a subresource it is written apart, perhaps only now
-		status := l.request("patch")
-		status.Subresource, status.ContentType = "status", string(types.JSONPatchType)
-		status.Body = document.Encode([]document.Operation{document.Add("/status", object["status"])})
-		_, err = client.Do(ctx, status)
-		return err
+	if object["status"] != nil && current["status"] == nil { // create ignores a status subresource
+		patch := document.Encode([]document.Operation{document.Add("/status", object["status"])})
+		return client.Patch(ctx, l.ref(), "status", types.JSONPatchType, patch)
 	}
-	if there {
+	if exists {
 		return ErrThere
 	}
 	return nil

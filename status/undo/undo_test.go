@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// line is one of an undo file: an entry of a node, removed at a minute of an hour.
-func line(minute int, node, rest string) string {
+// undoLine returns an undo record for an entry that was removed at the given minute.
+func undoLine(minute int, node, rest string) string {
 	return fmt.Sprintf(`{"resource": "widgets.v1.example.com", "subresource": "status", "name": "w", "node": %q, `+
 		`"write": "2026-07-01T12:%02d:00Z", %s}`, node, minute, rest)
 }
@@ -19,22 +19,22 @@ func TestRead(t *testing.T) {
 		lines []string
 		want  string
 	}{
-		"an entry": {[]string{line(1, "a", fmt.Sprintf(entry, 1))}, `a {"g": 1}`},
-		"removed twice": {[]string{line(1, "a", fmt.Sprintf(entry, 1)),
-			line(2, "a", fmt.Sprintf(entry, 2))}, `a {"g": 2}`},
-		"two of a node, which match": {[]string{line(1, "a", `"path": "l", "value": 1`),
-			line(1, "a", `"path": "l", "value": 1`)}, "a 1 1"},
+		"an entry": {[]string{undoLine(1, "a", fmt.Sprintf(entry, 1))}, `a {"g": 1}`},
+		"removed twice": {[]string{undoLine(1, "a", fmt.Sprintf(entry, 1)),
+			undoLine(2, "a", fmt.Sprintf(entry, 2))}, `a {"g": 2}`},
+		"duplicate list items": {[]string{undoLine(1, "a", `"path": "l", "value": 1`),
+			undoLine(1, "a", `"path": "l", "value": 1`)}, "a 1 1"},
 		"a log": {[]string{"", "not JSON", `{"msg": "owns"}`, `{"msg": "removing", "key": "0a", "value": "00ff"}`,
-			`{"msg": "removing", "entry": "{\"x\": 1}", "undo": ` + line(1, "a", `"path": "p", "mapKey": "a"`) + "}",
+			`{"msg": "removing", "entry": "{\"x\": 1}", "undo": ` + undoLine(1, "a", `"path": "p", "mapKey": "a"`) + "}",
 			`{"msg": "removing", "entry": "{\"x\"`}, `a {"x": 1}`},
-		"nothing": {nil, ""},
+		"no guard applies": {nil, ""},
 	} {
-		losses, err := Read(strings.NewReader(strings.Join(test.lines, "\n")))
+		records, err := Read(strings.NewReader(strings.Join(test.lines, "\n")))
 		if err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		var got []string
-		for _, l := range losses {
+		for _, l := range records {
 			got = append(got, l.Node)
 			for _, v := range l.Values {
 				got = append(got, string(v.Raw))
@@ -53,23 +53,23 @@ func TestPatch(t *testing.T) {
 		lost, status, want string
 		err                error
 	}{
-		"it is missing": {byKey + byField, `{"m": {}}`,
+		"missing entry": {byKey + byField, `{"m": {}}`,
 			version + `{"op":"add","path":"/status/m/k","value":{"node":"a"}}`,
 			nil},
-		"its map is missing too": {byKey + byField, `{}`, version + `{"op":"add","path":"/status/m","value":{}},` +
+		"missing map": {byKey + byField, `{}`, version + `{"op":"add","path":"/status/m","value":{}},` +
 			`{"op":"add","path":"/status/m/k","value":{"node":"a"}}`, nil},
-		"all is missing": {`"path": "status.l", "value": "a"`, `null`,
+		"missing status": {`"path": "status.l", "value": "a"`, `null`,
 			version + `{"op":"add","path":"/status","value":{}},` +
 				`{"op":"add","path":"/status/l","value":[]},{"op":"add","path":"/status/l/-","value":"a"}`, nil},
-		"it is there":                   {byKey + byField, `{"m": {"k": {"node": "a"}}}`, "", ErrThere},
-		"it is another one":             {byKey + byField, `{"m": {"k": {"node": "a", "x": 1}}}`, "", ErrWritten},
-		"its key is another node's now": {byKey + byField, `{"m": {"k": {"node": "b"}}}`, "", ErrWritten},
+		"existing entry":             {byKey + byField, `{"m": {"k": {"node": "a"}}}`, "", ErrThere},
+		"modified entry":             {byKey + byField, `{"m": {"k": {"node": "a", "x": 1}}}`, "", ErrWritten},
+		"key reused by another node": {byKey + byField, `{"m": {"k": {"node": "b"}}}`, "", ErrWritten},
 	} {
-		losses, err := Read(strings.NewReader(line(1, "a", test.lost)))
-		if err != nil || len(losses) != 1 {
-			t.Fatalf("%s: %v, %v", name, losses, err)
+		records, err := Read(strings.NewReader(undoLine(1, "a", test.lost)))
+		if err != nil || len(records) != 1 {
+			t.Fatalf("%s: %v, %v", name, records, err)
 		}
-		patch, err := losses[0].patch(fmt.Appendf(nil,
+		patch, err := records[0].buildPatch(fmt.Appendf(nil,
 			`{"metadata": {"name": "w", "uid": "u", "resourceVersion": "7"}, "status": %s}`, test.status))
 		if got := strings.Trim(string(patch), "[]\n"); got != test.want || !errors.Is(err, test.err) {
 			t.Errorf("%s: got %s, %v; want %s, %v", name, got, err, test.want, test.err)

@@ -45,6 +45,7 @@ type auditEvent struct {
 	RequestURI               string
 	UserAgent                string
 	RequestReceivedTimestamp time.Time
+	StageTimestamp           time.Time
 	ObjectRef                *struct{ Resource, APIGroup, Subresource, Name string }
 	ResponseStatus           *struct{ Code int }
 }

@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"time"
 )
@@ -17,19 +16,20 @@ const (
 
 // A burst is what came of it when many agents had to write their keys in one resource at about the same time.
 type burst struct {
-	left    int           // keys that were not written burstPatience after the last event
-	lost    int           // keys that never were
-	settled time.Duration // from the last event until all keys were written, or were given up
-	nearly  time.Duration // likewise, until all but 1 % were
-	patches int           // sent
-	refused int           // of these
-	written []version     // of the resource
-	memory  int64         // the API server's peak; 0: not known on this platform
+	left      int           // keys that were not written burstPatience after the last event
+	lost      int           // keys that never were
+	settled   time.Duration // from the last event until all keys were written, or were given up
+	nearly    time.Duration // likewise, until all but 1 % were
+	patches   int           // sent to one resource, at most
+	refused   int           // of these
+	written   []version     // of all resources
+	keyWrites int           // keys added, changed or removed in one resource, at most
+	memory    int64         // the API server's peak; 0: not known on this platform
 }
 
 // measureBurst measures what play sets off, which returns the time of its last event. left counts the keys that are not
 // written after these versions; they are given up when the limit is over.
-func (c *cluster) measureBurst(ctx context.Context, log auditLog, program string, versions *versionLog,
+func (c *cluster) measureBurst(ctx context.Context, log auditLog, program string, logs []*versionLog,
 	limit time.Duration, left func([]version) int,
 	play func() (time.Time, error)) (b burst, err error) {
 	start := time.Now()
@@ -42,27 +42,35 @@ func (c *cluster) measureBurst(ctx context.Context, log auditLog, program string
 	if err != nil {
 		return b, err
 	}
-	b.left = left(versions.between(start, last.Add(burstPatience)))
-	var end time.Time
-	for {
-		end = time.Now()
-		b.written = versions.between(start, end)
-		if b.lost = left(b.written); b.lost == 0 || time.Since(last) > limit {
-			break
+	leftAt := func(t time.Time) (sum int) {
+		for _, versions := range logs {
+			sum += left(versions.between(start, t))
 		}
+		return sum
+	}
+	for leftAt(time.Now()) > 0 && time.Since(last) < limit {
 		if err := pause(ctx, 100*time.Millisecond); err != nil {
 			return b, err
 		}
 	}
+	end := time.Now()
+	b.left, b.lost = leftAt(last.Add(burstPatience)), leftAt(end)
+	for _, versions := range logs {
+		keyWrites := 0
+		for _, v := range versions.between(start, end) {
+			b.written, keyWrites = append(b.written, v), keyWrites+v.added+v.changed+v.removed
+		}
+		b.keyWrites = max(b.keyWrites, keyWrites)
+	}
 	b.settled, b.nearly = end.Sub(last), end.Sub(last)
-	few := left(nil) / 100
-	for i, v := range slices.Backward(b.written) {
-		n := left(b.written[:i+1])
+	few := leftAt(start) / 100
+	for _, v := range b.written {
+		n, elapsed := leftAt(v.at), max(0, v.at.Sub(last))
 		if n == 0 {
-			b.settled = max(0, v.at.Sub(last))
+			b.settled = min(b.settled, elapsed)
 		}
 		if n <= few {
-			b.nearly = max(0, v.at.Sub(last))
+			b.nearly = min(b.nearly, elapsed)
 		}
 	}
 	if err := pause(ctx, auditDelay); err != nil {
@@ -77,15 +85,14 @@ func (c *cluster) measureBurst(ctx context.Context, log auditLog, program string
 	return b, err
 }
 
-// patches are the requests that change a status.
-func patches(counts map[string]int) int {
-	sum := 0
+// patches returns the highest number of status patches for one resource type. A burst writes one resource of each type.
+func patches(counts map[string]int) (highest int) {
 	for class, n := range counts {
 		if strings.HasPrefix(class, "PATCH ") && strings.HasSuffix(class, "/status") {
-			sum += n
+			highest = max(highest, n)
 		}
 	}
-	return sum
+	return highest
 }
 
 // watchResident follows a process's resident memory; the function that it returns ends that and gives the most that was

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"sync"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
@@ -17,6 +16,7 @@ import (
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/tools/clientcmd"
 	clientcmdapi "k8s.io/client-go/tools/clientcmd/api"
+	"k8s.io/client-go/util/workqueue"
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/test/apiserver"
@@ -133,30 +133,34 @@ func (c *cluster) install(ctx context.Context, definition string) error {
 	}
 }
 
-// createNodes makes Nodes, several at a time.
-func (c *cluster) createNodes(ctx context.Context, nodes []*corev1.Node) error {
+// parallelize calls fn for each index below n, with that many workers. It stops at the first error.
+func parallelize(ctx context.Context, workers, n int, fn func(ctx context.Context, i int) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	next := make(chan *corev1.Node)
-	var writers sync.WaitGroup
-	for range nodeWriters {
-		writers.Go(func() {
-			for node := range next {
-				if err := c.createNode(ctx, node); err != nil {
-					cancel(err)
-				}
-			}
-		})
-	}
-	for _, node := range nodes {
-		if ctx.Err() != nil {
-			break
+	workqueue.ParallelizeUntil(ctx, workers, n, func(i int) {
+		if err := fn(ctx, i); err != nil {
+			cancel(err)
 		}
-		next <- node
-	}
-	close(next)
-	writers.Wait()
+	})
 	return context.Cause(ctx)
+}
+
+// populate creates Nodes, and policies with a key for each of them.
+func (c *cluster) populate(ctx context.Context, nodes []string, policies ...string) error {
+	if err := c.createNodes(ctx, newNodes(nodes)); err != nil {
+		return err
+	}
+	return parallelize(ctx, nodeWriters, len(policies), func(ctx context.Context, i int) error { return c.createPolicy(ctx, policies[i], nodes) })
+}
+
+func (c *cluster) createNodes(ctx context.Context, nodes []*corev1.Node) error {
+	return parallelize(ctx, nodeWriters, len(nodes), func(ctx context.Context, i int) error { return c.createNode(ctx, nodes[i]) })
+}
+
+func (c *cluster) deleteNodes(ctx context.Context, names ...string) error {
+	return parallelize(ctx, nodeWriters, len(names), func(ctx context.Context, i int) error {
+		return c.client.Resource(apiserver.Nodes).Delete(ctx, names[i], metav1.DeleteOptions{})
+	})
 }
 
 func (c *cluster) createNode(ctx context.Context, node *corev1.Node) error {

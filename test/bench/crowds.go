@@ -9,6 +9,9 @@ import (
 	"strconv"
 	"time"
 
+	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/lab"
 )
 
@@ -17,16 +20,14 @@ const (
 	gcRate = 20
 	// reloadTime is how long agents take to look at their configuration again.
 	reloadTime = 5 * time.Second
-	// crowdSettles is longer than an agent of 1,000 waits before it asks again for what no owner wrote when they all
-	// started.
-	crowdSettles = 30 * time.Second
+	burstGrace = 10 * time.Second
 	// serverHang is how long the API server does nothing where it hangs: longer than agents wait for an owner's answer.
 	serverHang = 4 * time.Second
 	// stopLimit and configureLimit are how long after the last event entries may be late: gossip takes minutes to carry
 	// 1,000 configurations.
 	stopLimit, configureLimit = 30 * time.Second, 6 * time.Minute
-	// crowdPatches is how many writes all agents' stops may take.
-	crowdPatches = 30
+	// crowdPatches is the goal for each resource: fewer than 30 patches.
+	crowdPatches = 29
 )
 
 // A crowdBenchmark is one thing that happens to all agents at about the same time.
@@ -66,63 +67,65 @@ var (
 		ownerDies: true, slow: true}.benchmark()
 )
 
-const crowdConfig = "report: {name: " + labReport + "}\ngrace: 10s\nmaxRemovals: 100"
-
-// run measures both sides on the same control plane, a fresh one each time.
+// run measures the agents on a new control plane for each run, and then the baseline.
 func (b crowdBenchmark) run(ctx context.Context, s *session) error {
-	var ours, theirs []burst
-	beside := min(naiveAgents, s.agents)
+	var ours []burst
 	for run := range s.runs {
 		s.logf("run %d of %d", run+1, s.runs)
-		if err := b.once(ctx, s, beside, &ours, &theirs); err != nil {
+		result, err := b.runOnce(ctx, s)
+		if err != nil {
 			return err
 		}
+		ours = append(ours, result)
 	}
-	s.reportBursts(b.name, ours, naiveWhat(beside), theirs)
+	opts := naiveOptions{agents: min(naiveAgents, s.agents), over: time.Second, clear: !b.configure}
+	if opts.clear {
+		opts.over = b.over(opts.agents)
+	}
+	baseline, ok := s.baselines[opts]
+	if !ok {
+		s.logf("run the baseline: %s", naiveWhat(opts.agents))
+		var err error
+		if baseline, err = s.runNaive(ctx, opts); err != nil {
+			return err
+		}
+		s.baselines[opts] = baseline
+	}
+	s.reportBursts(b.name, ours, naiveWhat(opts.agents), []burst{baseline})
 	return nil
 }
 
-func (b crowdBenchmark) once(ctx context.Context, s *session, beside int, ours, theirs *[]burst) (err error) {
-	probeSlowdown := noFailureSlowdown
-	if b.ownerDies {
-		probeSlowdown = labSlower(s.agents)
-	}
-	c, err := s.gather(ctx, s.agents, probeSlowdown, crowdConfig)
+func (b crowdBenchmark) runOnce(ctx context.Context, s *session) (result burst, err error) {
+	c, err := s.startLab(ctx, labOptions{agents: s.agents, grace: burstGrace, policies: []string{policyName}, clearOnStop: true})
 	if err != nil {
-		return err
+		return result, err
 	}
 	defer func() { err = errors.Join(err, c.close()) }()
-	s.logf("let the agents settle for %s", crowdSettles)
-	if err := pause(ctx, crowdSettles); err != nil {
-		return err
+	if err := c.waitForStable(ctx); err != nil {
+		return result, err
 	}
 	s.logf("%s", b.about)
-	one, err := b.surge(ctx, c)
-	if err != nil {
-		return err
+	if result, err = b.surge(ctx, c); err != nil {
+		return result, err
 	}
 	if !b.configure {
 		c.Wait()
 	}
-	s.logf("done\n%s", c.Report())
-	c.Lab.Close()
-	s.logf("the same with %d agents that each patch for themselves", beside)
-	over := time.Second
-	if !b.configure {
-		over = b.over(beside)
-	}
-	other, err := c.naively(ctx, c.log, beside, over, !b.configure)
-	*ours, *theirs = append(*ours, one), append(*theirs, other)
-	return err
+	s.logf("%d keys left, at most %d patches per resource\n%s", result.lost, result.patches, c.Report())
+	return result, nil
 }
 
 // surge has it happen to the agents.
-func (b crowdBenchmark) surge(ctx context.Context, c *crowd) (burst, error) {
+func (b crowdBenchmark) surge(ctx context.Context, c *labFixture) (burst, error) {
 	living := slices.Clone(c.nodes)
 	over := b.over(len(c.nodes))
 	var script []lab.Event
 	if b.ownerDies {
-		owner := ownerOf(c.nodes, reportKey)
+		report, err := c.getReport(ctx)
+		if err != nil {
+			return burst{}, err
+		}
+		owner := report.Reporter
 		living = slices.DeleteFunc(living, func(node string) bool { return node == owner })
 		script = append(script,
 			lab.Event{At: over / 2, Do: lab.Kill, Nodes: []string{owner}},
@@ -142,22 +145,26 @@ func (b crowdBenchmark) surge(ctx context.Context, c *crowd) (burst, error) {
 		if len(written) > 0 {
 			last = written[len(written)-1]
 		}
-		gone := len(c.nodes) - len(living) // a dead agent's key goes later
 		if !b.configure {
-			return max(0, last.keys-gone)
+			return len(sets.KeySet(last.entries).Intersection(sets.New(living...)))
 		}
+		gone := len(c.nodes) - len(living) // a killed agent's key is removed later
 		old := 0
 		for config := range first.configs {
 			old += last.configs[config]
 		}
 		return max(0, old-gone) + max(0, len(living)-last.keys)
 	}
-	limit := stopLimit
-	if b.configure {
-		limit = configureLimit
+	limit, logs := configureLimit, []*versionLog{c.report}
+	if !b.configure {
+		policy, err := c.watchVersions(ctx, apiserver.TopologyAwarePolicies, namespace, policyName)
+		if err != nil {
+			return burst{}, err
+		}
+		limit, logs = stopLimit, append(logs, policy)
 	}
-	return c.measureBurst(ctx, c.log, labAgent, c.report, limit, left, func() (time.Time, error) {
-		applied := c.Said(appliedMessage)
+	return c.measureBurst(ctx, c.log, labAgent, logs, limit, left, func() (time.Time, error) {
+		applied := c.Said(lab.AppliedMessage)
 		hung := make(chan error, 1)
 		go func() {
 			if !b.serverHangs {
@@ -171,14 +178,14 @@ func (b crowdBenchmark) surge(ctx context.Context, c *crowd) (burst, error) {
 		}
 		err := await(ctx, "all agents have the new configuration", time.Minute, 10*time.Millisecond,
 			func() (bool, error) {
-				return c.Said(appliedMessage) >= applied+len(living), nil
+				return c.Said(lab.AppliedMessage) >= applied+len(living), nil
 			})
 		return time.Now(), err
 	})
 }
 
 // hang has the API server do nothing for a while, from then on.
-func (c *crowd) hang(ctx context.Context, from time.Duration) error {
+func (c *labFixture) hang(ctx context.Context, from time.Duration) error {
 	if err := pause(ctx, from); err != nil {
 		return err
 	}
@@ -190,25 +197,12 @@ func (c *crowd) hang(ctx context.Context, from time.Duration) error {
 	return errors.Join(err, exec.Command("kill", "-CONT", pid).Run())
 }
 
-// appliedMessage is what an agent logs when it uses a new configuration, reportKey what the agents agree on the
-// SweepReport's owner for.
-const appliedMessage, reportKey = "configuration applied", "unstale.dev/sweepreports"
-
 func bursts(all []burst, value func(burst) float64) samples {
 	var s samples
 	for _, b := range all {
 		s = append(s, value(b))
 	}
 	return s
-}
-
-// again is how many keys were written more than once, if each of n had to be written.
-func (b burst) again(n int) float64 {
-	writes := 0
-	for _, v := range b.written {
-		writes += v.added + v.changed + v.removed
-	}
-	return float64(max(0, writes-n))
 }
 
 // bytes is how much was written in all.
@@ -228,11 +222,11 @@ func (s *session) reportBursts(name string, ours []burst, what string, theirs []
 	compare("left10s", "entries", func(b burst) float64 { return float64(b.left) })
 	compare("lost", "keys", func(b burst) float64 { return float64(b.lost) })
 	s.requireZero()
-	s.add(name+"/again", "keys", bursts(ours, func(b burst) float64 { return b.again(s.agents) }))
+	s.add(name+"/again", "keys", bursts(ours, func(b burst) float64 { return float64(max(0, b.keyWrites-s.agents)) }))
 	s.within(0)
 	compare("settled99%", "s", func(b burst) float64 { return b.nearly.Seconds() })
 	compare("settled", "s", func(b burst) float64 { return b.settled.Seconds() })
-	compare("patches", "patches", func(b burst) float64 { return float64(b.patches) })
+	compare("patchesPerResource", "patches", func(b burst) float64 { return float64(b.patches) })
 	s.within(crowdPatches)
 	compare("refused", "patches", func(b burst) float64 { return float64(b.refused) })
 	compare("written", "bytes", burst.bytes)

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -69,6 +70,14 @@ func (f fleet) kill() {
 	}
 }
 
+// running returns an error if any daemon has exited.
+func (f fleet) running() (err error) {
+	for _, d := range f {
+		err = errors.Join(err, d.running())
+	}
+	return err
+}
+
 // owner returns the one daemon of the fleet that owns what they share, by their logs; nil where none or several do. It
 // fails when a daemon has ended.
 func (f fleet) owner() (*daemon, error) {
@@ -116,25 +125,27 @@ func (f fleet) awaitOwner(ctx context.Context, settled time.Duration) (owner *da
 	return owner, err
 }
 
-// ownsLast reports whether a log's last word on the matter is that its writer is the owner.
+// ownsLast reports whether the last ownership change in a log left its writer with any resources.
 func ownsLast(log io.Reader) (bool, error) {
 	owns := false
 	lines := bufio.NewScanner(log)
 	lines.Buffer(nil, 1<<20) // an entry that is removed is logged whole
 	for lines.Scan() {
-		var line struct{ Msg string }
+		var line struct {
+			Msg       string
+			Resources int
+		}
 		if json.Unmarshal(lines.Bytes(), &line) != nil {
 			continue // another line, perhaps one that is being written
 		}
-		switch line.Msg {
-		case "owns":
-			owns = true
-		case "no longer owns":
-			owns = false
+		if line.Msg == "ownership changed" {
+			owns = line.Resources > 0
 		}
 	}
 	return owns, lines.Err()
 }
+
+var errTimeout = errors.New("timed out")
 
 // await calls check again and again until it is done or fails.
 func await(ctx context.Context, what string, limit, every time.Duration, check func() (done bool, err error)) error {
@@ -151,7 +162,7 @@ func await(ctx context.Context, what string, limit, every time.Duration, check f
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-tooLate.C:
-			return fmt.Errorf("wait until %s: not after %s", what, limit)
+			return fmt.Errorf("wait until %s: %w after %s", what, errTimeout, limit)
 		case <-again.C:
 		}
 	}

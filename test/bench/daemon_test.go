@@ -45,8 +45,8 @@ func startTestDaemon(t *testing.T, name, log string) *daemon {
 }
 
 const (
-	ownsLine    = `{"msg":"owns","target":"a"}` + "\n"
-	disownsLine = `{"msg":"no longer owns","target":"a"}` + "\n"
+	ownsLine    = `{"msg":"ownership changed","resources":1}` + "\n"
+	disownsLine = `{"msg":"ownership changed","resources":0}` + "\n"
 )
 
 func TestFleetOwner(t *testing.T) {

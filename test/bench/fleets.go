@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,15 +16,18 @@ import (
 )
 
 const (
-	gossipPort = 7947
+	policyTarget = "nri-topology-aware"
+	gossipPort   = 7947
 	// gossipSeeds is how many of the agents the others look for. Some are enough: the rest is gossip.
 	gossipSeeds = 5
 )
 
 // An agentsConfig is what the agents of a fleet do.
 type agentsConfig struct {
-	policies        []string // to keep clean, in namespace
-	grace, interval time.Duration
+	policies []string // names in namespace; empty selects all
+	grace    time.Duration
+	interval time.Duration // defaults to 5 minutes, as in the agent
+	report   string        // name of the SweepReport, if any
 }
 
 // startAgents starts unstale agent for each of the nodes, on loopback addresses of their own.
@@ -71,21 +74,31 @@ func (c agentsConfig) file(i int, key string) ([]byte, error) {
 	// JSON is YAML.
 	return json.Marshal(map[string]any{
 		"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration", "mode": "Enforce",
-		"grace": c.grace.String(), "sweepInterval": c.interval.String(),
-		"gossip": map[string]any{"bindAddress": gossipAddress(i), "port": gossipPort, "keyFile": key, "peers": peers},
-		"http":   map[string]any{"debugAddress": "", "metricsAddress": ""},
-		"report": map[string]any{"name": ""},
-		"entries": []any{map[string]any{
-			"name": "nri-topology-aware",
-			"resource": map[string]any{"group": "config.nri", "version": "v1alpha1",
-				"resource": "topologyawarepolicies"},
-			"namespace": namespace, "names": c.policies,
-			"paths": []any{map[string]any{"path": "status.nodes"}}, "trusted": true,
-		}},
+		"grace": c.grace.String(), "sweepInterval": cmp.Or(c.interval, 5*time.Minute).String(),
+		"gossip":  map[string]any{"bindAddress": gossipAddress(i), "port": gossipPort, "keyFile": key, "peers": peers},
+		"http":    map[string]any{"debugAddress": "", "metricsAddress": ""},
+		"report":  map[string]any{"name": c.report},
+		"entries": []any{policyEntries(c.policies, false)},
 	})
 }
 
-func gossipAddress(i int) string { return "127.0.1." + strconv.Itoa(i+1) }
+// policyEntries returns the configuration of a target that selects the named policies, or all of them.
+func policyEntries(names []string, clearOnStop bool) map[string]any {
+	target := map[string]any{
+		"name": policyTarget, "namespace": namespace, "trusted": true, "clearOnStop": clearOnStop,
+		"resource": map[string]any{"group": "config.nri", "version": "v1alpha1", "resource": "topologyawarepolicies"},
+		"paths":    []any{map[string]any{"path": "status.nodes"}},
+	}
+	if len(names) > 0 {
+		target["names"] = names
+	}
+	return target
+}
+
+// gossipAddress returns the loopback IP of agent i. It includes the PID, so that benchmarks can run concurrently.
+func gossipAddress(i int) string {
+	return fmt.Sprintf("127.%d.%d.%d", byte(os.Getpid()>>8), byte(os.Getpid()), i+1)
+}
 
 // startCandidates starts a program with client-go's leader election for each of the nodes; see candidate. policy is
 // what the leader keeps clean, "" for nothing.
@@ -117,9 +130,11 @@ func (s *session) buildCandidate(ctx context.Context) (string, error) {
 	return s.buildAsReleased(ctx, "candidate", filepath.Join("test", "bench", "candidate"))
 }
 
-// buildAsReleased builds the program in a folder of the checkout with the flags of `make build`. Done before, it takes
-// a moment.
+// buildAsReleased builds the program in a folder of the checkout with the flags of `make build`. The result is cached.
 func (s *session) buildAsReleased(ctx context.Context, name, folder string) (string, error) {
+	if program, ok := s.binaries[name]; ok {
+		return program, nil
+	}
 	program := filepath.Join(s.scratch, name+"-as-released"+executableSuffix())
 	cmd := exec.CommandContext(ctx, "go", "build", "-tags", "grpcnotrace", "-trimpath", "-buildvcs=false", "-ldflags",
 		"-s -w", "-o", program, ".")
@@ -129,5 +144,6 @@ func (s *session) buildAsReleased(ctx context.Context, name, folder string) (str
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("build %s: %w", name, errors.Join(err, errors.New(strings.TrimSpace(string(out)))))
 	}
+	s.binaries[name] = program
 	return program, nil
 }

@@ -2,128 +2,98 @@ package main
 
 import (
 	"context"
-	"fmt"
+	"errors"
 	"strings"
 	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
 const (
-	idleAgents   = 50
-	idleSweeps   = 10
+	idleAgents = 50
+	// idleInterval and idleGrace are far below the defaults, so the agents send more requests than in a cluster.
 	idleInterval = 5 * time.Second
-	idleGrace    = time.Second
-	// idleSettled is how long the agents must have owned the same and have asked for nothing but their resources:
-	// longer than it takes to find out that a key's node has no member, and to ask for the Node.
-	idleSettled = 3 * idleInterval
-	// idleLimit is how long that may take to come.
-	idleLimit = 3 * time.Minute
+	idleGrace    = 10 * time.Second
+	// idleRequestsGoal is relative to the requests of idleAgents Lease candidates.
+	idleRequestsGoal = 0.33
 )
 
 var idlePolicies = []string{"policy-a", "policy-b", "policy-c"}
 
 var idle = benchmark{
-	name: "idle",
-	about: fmt.Sprintf("%d unstale agents over %d sweeps of %d resources, 5 s apart, every key with a live member, "+
-		"beside leader election alone",
-		idleAgents, idleSweeps, len(idlePolicies)),
-	run: measureIdle,
+	name:  "idle",
+	about: "one minute of 50 idle agent processes with a SweepReport and 3 resources that are resynced every 5 s; baseline: 50 Lease candidates",
+	run:   measureIdle,
 }
 
-// measureIdle counts what agents ask of the server when nothing happens, and what each takes on its node. Beside them
-// stand as many candidates over the same time that do nothing but elect: what they would do besides is another matter.
+// idleWindow is the duration of an idle measurement. It covers one heartbeat.
+func (s *session) idleWindow() time.Duration {
+	return max(v1alpha1.HeartbeatInterval/time.Duration(s.scale), idleInterval)
+}
+
+// measureIdle measures both sides over the same period. CPU time and memory are those of the median process.
 func measureIdle(ctx context.Context, s *session) (err error) {
 	c, log, err := s.startAudited(ctx)
 	if err != nil {
 		return err
 	}
 	defer c.closing(&err)
-	nodes := nodeNames(idleAgents)
-	if err := c.createNodes(ctx, newNodes(nodes)); err != nil {
+	nodes := nodeNames(s.scaled(idleAgents))
+	if err := errors.Join(c.installReport(ctx), c.populate(ctx, nodes, idlePolicies...)); err != nil {
 		return err
 	}
-	for _, policy := range idlePolicies {
-		if err := c.createPolicy(ctx, policy, nodes); err != nil {
+	candidates, err := s.startCandidates(ctx, c.server.Kubeconfig, nodes, "election", "", idleGrace)
+	if err != nil {
+		return err
+	}
+	defer candidates.kill()
+	agents, err := s.startAgents(ctx, c.server.Kubeconfig, nodes,
+		agentsConfig{policies: idlePolicies, grace: idleGrace, interval: idleInterval, report: reportName})
+	if err != nil {
+		return err
+	}
+	defer agents.kill()
+	// The additional interval allows for the time that 50 processes take to start.
+	if err := c.waitForReady(ctx, len(agents), idleGrace+idleInterval); err != nil {
+		return errors.Join(err, agents.running())
+	}
+	ours, baseline := make([]measurement, s.runs), make([]measurement, s.runs)
+	for run := range s.runs {
+		s.logf("run %d of %d", run+1, s.runs)
+		var group errgroup.Group
+		group.Go(func() (err error) {
+			baseline[run], err = candidates.watch(ctx, log, "candidate", s.idleWindow())
+			return err
+		})
+		ours[run], err = agents.watch(ctx, log, "unstale", s.idleWindow())
+		if err := errors.Join(err, group.Wait()); err != nil {
 			return err
 		}
 	}
-	ours, err := s.idleSide(ctx, log, "unstale", func() (fleet, error) {
-		return s.startAgents(ctx, c.server.Kubeconfig, nodes, agentsConfig{policies: idlePolicies, grace: idleGrace,
-			interval: idleInterval})
-	})
-	if err != nil {
-		return err
-	}
-	theirs, err := s.idleSide(ctx, log, "candidate", func() (fleet, error) {
-		return s.startCandidates(ctx, c.server.Kubeconfig, nodes, "election", "", idleGrace)
-	})
-	if err != nil {
-		return err
-	}
-	s.reportIdle(ours, theirs)
-	return nil
-}
-
-// idleSide measures one side: its processor time and memory are those of a process, the median of all.
-func (s *session) idleSide(ctx context.Context, log auditLog, program string,
-	start func() (fleet, error)) ([]measurement, error) {
-	s.logf("start %d processes of %s", idleAgents, program)
-	f, err := start()
-	if err != nil {
-		return nil, err
-	}
-	defer f.kill()
-	s.logf("wait until they have settled")
-	if err := f.awaitQuiet(ctx, log, program); err != nil {
-		return nil, err
-	}
-	var runs []measurement
-	for run := range s.runs {
-		s.logf("run %d of %d: %s for %s", run+1, s.runs, program, idleSweeps*idleInterval)
-		m, err := f.watch(ctx, log, program)
-		if err != nil {
-			return nil, err
-		}
-		runs = append(runs, m)
-	}
-	return runs, nil
-}
-
-// awaitQuiet waits until the fleet does only what it will do for ever.
-func (f fleet) awaitQuiet(ctx context.Context, log auditLog, program string) error {
-	last := map[string]int{}
-	check := func() (bool, error) {
-		if _, err := f.awaitOwner(ctx, idleSettled); err != nil {
-			return false, err
-		}
-		now := time.Now()
-		var err error
-		last, err = log.counts(program, now.Add(-idleSettled), now)
-		return isQuiet(last), err
-	}
-	err := await(ctx, "nothing is asked but what is asked for ever", idleLimit, ownersPause, check)
-	if err != nil {
-		return fmt.Errorf("%w; the last %s had %v", err, idleSettled, last)
+	s.reportIdle(ours, baseline)
+	if peak := agents.peakMemory(); peak > 0 {
+		s.add("idle/maxAgentMemory", "bytes", samples{float64(peak)})
+		s.within(idleMemoryGoal)
 	}
 	return nil
 }
 
-// isQuiet reports whether these are the requests of programs that have settled: agents that only look at their
-// resources, or candidates that only look at their Lease, which the leader renews.
-func isQuiet(counts map[string]int) bool {
-	for class := range counts {
-		if class != "GET topologyawarepolicies.config.nri" && !strings.HasSuffix(class, " leases.coordination.k8s.io") {
-			return false
-		}
+// peakMemory returns the highest peak RSS of any daemon in bytes, or 0 if the platform does not report it.
+func (f fleet) peakMemory() (peak int64) {
+	for _, d := range f {
+		peak = max(peak, watchMemory(d.cmd.Process.Pid)())
 	}
-	return len(counts) > 0 && counts["CREATE leases.coordination.k8s.io"] == 0
+	return peak
 }
 
-// watch measures for the time of the sweeps.
-func (f fleet) watch(ctx context.Context, log auditLog, program string) (measurement, error) {
+// watch measures the fleet for the given duration.
+func (f fleet) watch(ctx context.Context, log auditLog, program string, window time.Duration) (measurement, error) {
 	var m measurement
 	before, _ := f.standing()
 	start := time.Now()
-	if err := pause(ctx, idleSweeps*idleInterval); err != nil {
+	if err := pause(ctx, window); err != nil {
 		return m, err
 	}
 	wall := time.Since(start)
@@ -171,6 +141,7 @@ func (s *session) reportIdle(ours, theirs []measurement) {
 		s.compare("idle/"+figure, unit, per(1, ours, value), what, per(1, theirs, value))
 	}
 	compare("requests", "requests", requestCount)
+	s.withinRatio(idleRequestsGoal)
 	s.compareRequests("idle/requests", ours, what, theirs)
 	compare("writes", "requests", func(m measurement) float64 { return float64(writes(m.requests)) })
 	s.add("idle/nodeRequests", "requests", per(1, ours, func(m measurement) float64 {

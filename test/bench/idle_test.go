@@ -9,28 +9,6 @@ import (
 	"github.com/unstale/unstale/agent/config"
 )
 
-func TestIsQuiet(t *testing.T) {
-	for name, test := range map[string]struct {
-		counts map[string]int
-		want   bool
-	}{
-		"nothing yet":      {nil, false},
-		"agents":           {map[string]int{"GET topologyawarepolicies.config.nri": 9}, true},
-		"asking for Nodes": {map[string]int{"GET topologyawarepolicies.config.nri": 9, "GET nodes": 1}, false},
-		"listing":          {map[string]int{"LIST topologyawarepolicies.config.nri": 9}, false},
-		"writing": {map[string]int{"GET topologyawarepolicies.config.nri": 9,
-			"PATCH topologyawarepolicies.config.nri/status": 1}, false},
-		"candidates": {map[string]int{"GET leases.coordination.k8s.io": 200,
-			"UPDATE leases.coordination.k8s.io": 7}, true},
-		"making their Lease": {map[string]int{"GET leases.coordination.k8s.io": 200,
-			"CREATE leases.coordination.k8s.io": 1}, false},
-	} {
-		if got := isQuiet(test.counts); got != test.want {
-			t.Errorf("%s: %t, want %t", name, got, test.want)
-		}
-	}
-}
-
 func TestWritesAndNodeRequests(t *testing.T) {
 	counts := map[string]int{
 		"GET nodes": 1, "LIST nodes": 2, "WATCH nodes": 4, "PATCH nodes/status": 8,

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/sweep"
 )
 
 const (
@@ -147,7 +147,7 @@ func (k *keysRun) sweep(ctx context.Context, maxRemovals int) (measurement, erro
 }
 
 // pauses is what a sweep waits between its batches.
-func pauses(m measurement) time.Duration { return time.Duration(m.batches-1) * status.BatchPause }
+func pauses(m measurement) time.Duration { return time.Duration(m.batches-1) * sweep.BatchInterval }
 
 // patch measures kubectl over a sample of the orphans. What a patch costs grows with the resource, so half of the
 // sample goes while the resource is full and half when nearly all orphans have gone: the mean is what a patch costs

@@ -2,20 +2,14 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"runtime/debug"
 	"time"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"sigs.k8s.io/yaml"
-
-	"github.com/unstale/unstale/deploy"
-	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/lab"
 	"github.com/unstale/unstale/test/network"
 )
@@ -25,31 +19,23 @@ const (
 	labStarts     = 50            // agents a second
 	labStartLimit = 10 * time.Minute
 	labProgress   = 10 * time.Second
-	labReport     = "unstale" // the SweepReport
-	// labBytesPerAgent sets the soft memory limit. With 1,000 members, an agent's live heap is 2 to 3 MB.
-	labBytesPerAgent = 8 << 20
-	// noFailureSlowdown is the probe slowdown for scenarios in which no agent crashes. A cold start saturates the shared
-	// CPUs, so probes time out, and the false suspicions and their refutations prolong the overload.
-	noFailureSlowdown = 120
-	// labMaxInFlight allows 32,000 packets per second at a 1 ms delay, twice the peak gossip rate of 1,000 members.
-	labMaxInFlight = 32
 )
 
 // labSlower is how many times less often than usual n members probe one another, so that they fit on two CPUs.
 func labSlower(n int) int { return 1 + n/300 }
 
-// ownerOf is the node whose agent owns a key, where all agents are alike.
-func ownerOf(nodes []string, key string) string {
-	members := make([]*gossip.Member, len(nodes))
-	for i, node := range nodes {
-		members[i] = &gossip.Member{Name: node}
-	}
-	return gossip.Owner(members, key, nil)
+// labOptions configures a labFixture.
+type labOptions struct {
+	agents      int
+	service     string // see lab.Options
+	grace       time.Duration
+	policies    []string // each has a key for every node
+	clearOnStop bool
+	config      string // additional lines of the agents' configuration
 }
 
-// A crowd is many agents in this process, a control plane that counts, and all versions of the SweepReport that they
-// share.
-type crowd struct {
+// labFixture runs many agents in this process, against a control plane with an audit log.
+type labFixture struct {
 	*session
 	*cluster
 	*lab.Lab
@@ -57,14 +43,21 @@ type crowd struct {
 	report *versionLog
 	nodes  []string
 	config string
+	grace  time.Duration
 }
 
-// gather starts a control plane and an agent for each of n Nodes, and waits until all have published their keys.
-func (s *session) gather(ctx context.Context, n, probeSlowdown int, config string) (c *crowd, err error) {
-	c = &crowd{session: s, nodes: nodeNames(n), config: config}
-	// A thousand agents' memory, looked through as often as usual, would take a good part of the CPUs from them.
+// startLab starts a control plane and the agents, and waits until the SweepReport lists all of them.
+func (s *session) startLab(ctx context.Context, opts labOptions) (_ *labFixture, err error) {
+	target, err := json.Marshal(policyEntries(opts.policies, opts.clearOnStop))
+	if err != nil {
+		return nil, err
+	}
+	c := &labFixture{
+		session: s, nodes: nodeNames(opts.agents), grace: opts.grace,
+		config: fmt.Sprintf("grace: %s\nentries: [%s]\n%s", opts.grace, target, opts.config),
+	}
+	// At the default GOGC, collecting the heap of 1,000 agents starves them of CPU.
 	debug.SetGCPercent(400)
-	debug.SetMemoryLimit(max(int64(n), 1000) * labBytesPerAgent)
 	if c.cluster, c.log, err = s.startAudited(ctx); err != nil {
 		return nil, err
 	}
@@ -73,23 +66,19 @@ func (s *session) gather(ctx context.Context, n, probeSlowdown int, config strin
 			err = errors.Join(err, c.close())
 		}
 	}()
-	if err := c.installReport(ctx); err != nil {
+	if err := errors.Join(c.installReport(ctx), c.populate(ctx, c.nodes, opts.policies...)); err != nil {
 		return nil, err
 	}
-	if c.report, err = c.watchVersions(ctx, status.SweepReports, "", labReport); err != nil {
+	if c.report, err = c.watchVersions(ctx, v1alpha1.SweepReports, "", reportName); err != nil {
 		return nil, err
 	}
-	s.logf("create %d Nodes", n)
-	if err := c.createNodes(ctx, newNodes(c.nodes)); err != nil {
-		return nil, err
-	}
-	folder, err := os.MkdirTemp(s.scratch, "lab-")
+	dir, err := os.MkdirTemp(s.scratch, "lab-")
 	if err != nil {
-		return nil, fmt.Errorf("make a folder for the agents: %w", err)
+		return nil, err
 	}
 	c.Lab, err = lab.New(lab.Options{
-		API: c.server.Config(), Folder: folder, Config: config,
-		Network: &network.Network{Delay: time.Millisecond, Slower: probeSlowdown, MaxInFlight: labMaxInFlight},
+		API: c.server.Config(), Folder: dir, Config: c.config, Service: opts.service,
+		Network: &network.Network{Delay: time.Millisecond, Slower: labSlower(opts.agents)},
 	})
 	if err != nil {
 		return nil, err
@@ -97,8 +86,27 @@ func (s *session) gather(ctx context.Context, n, probeSlowdown int, config strin
 	return c, c.startAgents(ctx, c.nodes)
 }
 
+// waitForStable waits until the SweepReport is Ready, and only one unchanging active set watches Nodes.
+func (c *labFixture) waitForStable(ctx context.Context) error {
+	c.logf("wait for a stable election")
+	if err := c.waitForReady(ctx, len(c.nodes), c.grace); err != nil {
+		return err
+	}
+	last, since := c.Stats(), time.Now()
+	err := await(ctx, "the active set is stable", readyTimeout, ownersPause, func() (bool, error) {
+		if stats := c.Stats(); stats.OpenWatches != activeAgents || stats.TotalWatches != last.TotalWatches {
+			last, since = stats, time.Now()
+		}
+		return time.Since(since) > settleTime+time.Second, nil
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %+v", err, last)
+	}
+	return nil
+}
+
 // startAgents starts agents and waits until all nodes' keys are there.
-func (c *crowd) startAgents(ctx context.Context, nodes []string) error {
+func (c *labFixture) startAgents(ctx context.Context, nodes []string) error {
 	c.logf("start %d agents", len(nodes))
 	begun := time.Now()
 	err := c.Play(ctx, lab.Event{Do: lab.Start, Nodes: nodes,
@@ -113,7 +121,7 @@ func (c *crowd) startAgents(ctx context.Context, nodes []string) error {
 			last, err = c.report.last()
 			if time.Since(told) > labProgress {
 				told = time.Now()
-				c.logf("%d agents have started, %d keys are there", c.Said(appliedMessage), last.keys)
+				c.logf("%d agents have started, %d keys are there", c.Said(lab.AppliedMessage), last.keys)
 			}
 			return last.keys == len(c.nodes), err
 		})
@@ -130,25 +138,10 @@ func (c *crowd) startAgents(ctx context.Context, nodes []string) error {
 }
 
 // close ends agents and control plane.
-func (c *crowd) close() error {
+func (c *labFixture) close() error {
 	if c.Lab != nil {
 		c.Lab.Close()
 	}
+	debug.FreeOSMemory() // the next run must not inherit a heap goal of many GB
 	return c.cluster.close()
-}
-
-// installReport makes the SweepReport.
-func (c *crowd) installReport(ctx context.Context) error {
-	definition, object := &unstructured.Unstructured{}, &unstructured.Unstructured{}
-	if err := errors.Join(yaml.Unmarshal([]byte(deploy.SweepReportCRD), &definition.Object),
-		yaml.Unmarshal([]byte(deploy.SweepReport), &object.Object)); err != nil {
-		return fmt.Errorf("decode the SweepReport: %w", err)
-	}
-	if _, err := c.client.Resource(apiserver.CRDs).Create(ctx, definition, metav1.CreateOptions{}); err != nil {
-		return fmt.Errorf("define SweepReport: %w", err)
-	}
-	return await(ctx, "the SweepReport can be made", installLimit, 50*time.Millisecond, func() (bool, error) {
-		_, err := c.client.Resource(status.SweepReports).Create(ctx, object, metav1.CreateOptions{})
-		return err == nil, nil
-	})
 }

@@ -8,6 +8,7 @@
 //	-run NAME,...    which to run; the same as naming them as arguments. Default: $B, else all but the slow ones
 //	-runs N          how often to measure each side, after a warm-up (3)
 //	-agents N        how many agents run in this process where many are needed (1000)
+//	-scale N         divide the sizes of resources, watches, idle, survey, objects-idle and objects-memory by N (1)
 //	-unstale FILE    the program to measure. Default: $UNSTALE, else it is built from the checkout
 //	-kubectl FILE    the kubectl to compare with. Default: the one that test/controlplane/program.sh builds
 //	-o FILE          where the figures go as JSON. Default: bench.json at the root of the checkout
@@ -15,11 +16,8 @@
 // The control plane's program must have been built: `make controlplane`. Exit status: 0 done; 1 something failed,
 // or a run missed a correctness goal; 2 usage.
 //
-// Both sides run as processes of their own, in turn (A B A B), against the same server. keys and plan run through an
-// HTTP proxy that counts requests and bytes (those of bodies as they were sent, compressed if they were, without
-// headers); idle counts in the API server's audit log, by user agent; objects-idle and objects-memory through a proxy
-// for each side; failover, owners, size and objects-departure need no count. Where 1,000 agents are needed they run in
-// this process (see test/lab), and what they write is counted by a watcher of the SweepReport, and in the audit log.
+// Requests are counted in the API server's audit log, or by an HTTP proxy that also counts body bytes as sent. Agents
+// are separate processes, except in the watches, stop and configure benchmarks, which use test/lab.
 // Server, proxies and fleets share the machine with what is measured, so times depend on the machine and its load more
 // than all else; requests and bytes do not. A figure is the median of its runs; the table shows the least and the
 // greatest too.
@@ -66,6 +64,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	list := flags.Bool("list", false, "list the benchmarks and end")
 	names := flags.String("run", "", "which to run, comma-separated; default: $B, else all but the slow ones")
 	runs := flags.Int("runs", 3, "how often to measure each side")
+	scale := flags.Int("scale", 1, "divide the sizes of resources, watches, idle, survey, objects-idle and objects-memory by `N`")
 	agents := flags.Int("agents", 1000, "how many agents run in this process where many are needed")
 	unstale := flags.String("unstale", os.Getenv("UNSTALE"),
 		"the unstale to measure; default: $UNSTALE, else it is built")
@@ -97,7 +96,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 		fmt.Fprintln(stderr, "bench:", err)
 		return exitUsage
 	}
-	return exitStatus(measure(ctx, chosen, options{*runs, *agents, *unstale, *kubectl, *output}, stdout, stderr),
+	return exitStatus(measure(ctx, chosen, options{*runs, max(*scale, 1), *agents, *unstale, *kubectl, *output}, stdout, stderr),
 		stderr)
 }
 

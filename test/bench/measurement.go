@@ -68,9 +68,15 @@ func (s *session) compare(name, unit string, values samples, what string, beside
 // within gives the figure that was added last a goal for itself.
 func (s *session) within(limit float64) { s.figures[len(s.figures)-1].limit = &limit }
 
+// withinRatio sets a goal for the ratio of the last figure added to its baseline.
+func (s *session) withinRatio(limit float64) { s.figures[len(s.figures)-1].atMost = limit }
+
 // requireZero sets a correctness goal on the last figure added: it must be zero in every run.
-func (s *session) requireZero() {
-	s.within(0)
+func (s *session) requireZero() { s.requireAtMost(0) }
+
+// requireAtMost sets a correctness goal on the last figure added: no run may exceed limit.
+func (s *session) requireAtMost(limit float64) {
+	s.within(limit)
 	s.figures[len(s.figures)-1].required = true
 }
 

@@ -32,7 +32,7 @@ var naive1000 = benchmark{
 		var all []burst
 		for run := range s.runs {
 			s.logf("run %d of %d", run+1, s.runs)
-			b, err := s.naivelyAlone(ctx, s.agents)
+			b, err := s.runNaive(ctx, naiveOptions{agents: s.agents, over: time.Second, clear: true})
 			if err != nil {
 				return err
 			}
@@ -45,14 +45,21 @@ var naive1000 = benchmark{
 	},
 }
 
-// naivelyAlone has a control plane to itself: what such a surge leaves of it is of no use for anything else.
-func (s *session) naivelyAlone(ctx context.Context, n int) (b burst, err error) {
+// naiveOptions holds the parameters of cluster.naively.
+type naiveOptions struct {
+	agents int
+	over   time.Duration
+	clear  bool
+}
+
+// runNaive runs the baseline on its own control plane, because it overloads the API server.
+func (s *session) runNaive(ctx context.Context, opts naiveOptions) (b burst, err error) {
 	c, log, err := s.startAudited(ctx)
 	if err != nil {
 		return b, err
 	}
 	defer c.closing(&err)
-	return c.naively(ctx, log, n, time.Second, true)
+	return c.naively(ctx, log, opts.agents, opts.over, opts.clear)
 }
 
 func naiveWhat(n int) string {
@@ -93,7 +100,7 @@ func (c *cluster) naively(ctx context.Context, log auditLog, n int, over time.Du
 		return left
 	}
 	// When play ends all have ended.
-	return c.measureBurst(ctx, log, naiveAgent, versions, 0, left, func() (time.Time, error) {
+	return c.measureBurst(ctx, log, naiveAgent, []*versionLog{versions}, 0, left, func() (time.Time, error) {
 		var patching sync.WaitGroup
 		for i, key := range keys {
 			patching.Go(func() {

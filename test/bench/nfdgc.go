@@ -70,7 +70,10 @@ func measureNFDGC(ctx context.Context, s *session) (err error) {
 		return err
 	}
 	defer collector.kill()
-	owner, err := agents.awaitOwner(ctx, 20*time.Second)
+	if err := pause(ctx, gcGrace); err != nil { // the owner can change until all agents have reached the minimum age
+		return err
+	}
+	owner, err := agents.awaitOwner(ctx, 2*settleTime)
 	if err != nil {
 		return err
 	}

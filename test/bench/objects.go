@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -28,7 +29,7 @@ const (
 
 	objectsIdleNodes = 1000
 	objectsIdleTime  = 5 * time.Minute
-	objectsRenewal   = 10 * time.Second // of each Node's status
+	objectsRenewal   = 5 * time.Minute // the kubelet's default nodeStatusReportFrequency
 
 	objectsLargeCount = 5000
 	objectsLargeAlive = 100
@@ -102,31 +103,7 @@ func (c *cluster) createObjects(ctx context.Context, s *session, nodes, orphans 
 // createAllFeatures makes an object for each of the nodes, several at a time.
 func (c *cluster) createAllFeatures(ctx context.Context, s *session, all []string, elements int) error {
 	s.logf("create %d objects", len(all))
-	next, failed := make(chan string), make(chan error, 1)
-	var writers sync.WaitGroup
-	for range nodeWriters {
-		writers.Go(func() {
-			for node := range next {
-				if err := c.createFeature(ctx, node, elements); err != nil {
-					select {
-					case failed <- err:
-					default:
-					}
-				}
-			}
-		})
-	}
-	for _, node := range all {
-		next <- node
-	}
-	close(next)
-	writers.Wait()
-	select {
-	case err := <-failed:
-		return err
-	default:
-		return nil
-	}
+	return parallelize(ctx, nodeWriters, len(all), func(ctx context.Context, i int) error { return c.createFeature(ctx, all[i], elements) })
 }
 
 // createFeature makes a node's object as Node Feature Discovery's worker does.
@@ -166,7 +143,7 @@ func (s *session) startObjectAgents(ctx context.Context, c *cluster, group strin
 	for i, node := range nodes {
 		text, err := json.Marshal(map[string]any{
 			"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration", "mode": "Enforce",
-			"grace": grace.String(), "maxRemovals": maxRemovals,
+			"grace": grace.String(), "maxRemovals": maxRemovals, "maxStale": "100%",
 			"gossip": map[string]any{"bindAddress": gossipAddress(i), "port": gossipPort, "keyFile": key,
 				"peers": []string{fmt.Sprintf("%s:%d", gossipAddress(0), gossipPort)}},
 			"http": map[string]any{"debugAddress": "", "metricsAddress": ""}, "report": map[string]any{"name": ""},
@@ -174,6 +151,7 @@ func (s *session) startObjectAgents(ctx context.Context, c *cluster, group strin
 				"name": "nfd-features", "resource": map[string]any{"group": group, "version": "v1alpha1",
 					"resource": "nodefeatures"},
 				"nodeName": map[string]any{"label": nodeFeatureLabel}, "trusted": true,
+				"deletesPerSecond": 100, // the QPS limit of the baseline
 			}},
 		})
 		if err != nil {
@@ -193,9 +171,13 @@ func (s *session) startObjectAgents(ctx context.Context, c *cluster, group strin
 	return f, nil
 }
 
+func (s *session) buildCollector(ctx context.Context) (string, error) {
+	return s.buildAsReleased(ctx, "collector", filepath.Join("test", "bench", "candidate", "collector"))
+}
+
 // startCollector starts what stands beside.
 func (s *session) startCollector(ctx context.Context, c *cluster) (*daemon, error) {
-	program, err := s.buildAsReleased(ctx, "collector", filepath.Join("test", "bench", "candidate", "collector"))
+	program, err := s.buildCollector(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -230,7 +212,8 @@ func (c *cluster) renew(ctx context.Context, nodes []string, failed chan<- error
 
 // measureObjectsIdle counts what both sides ask for and receive at the same time, over the same Nodes.
 func measureObjectsIdle(ctx context.Context, s *session) (err error) {
-	nodes := nodeNames(objectsIdleNodes)
+	nodes := nodeNames(s.scaled(objectsIdleNodes))
+	window := objectsIdleTime / time.Duration(s.scale)
 	c, err := s.startObjects(ctx, nodes, nil, 20)
 	if err != nil {
 		return err
@@ -251,16 +234,16 @@ func measureObjectsIdle(ctx context.Context, s *session) (err error) {
 	go func() { defer close(renewed); c.renew(ctx, nodes, failed) }()
 	defer func() { stop(); <-renewed }()
 	s.logf("wait until both have settled")
-	if err := pause(ctx, time.Minute); err != nil {
+	if _, err := agents.awaitOwner(ctx, 2*settleTime); err != nil {
 		return err
 	}
 	both := append(append(fleet{}, agents...), collector)
 	var ours, theirs []measurement
 	for run := range s.runs {
-		s.logf("run %d of %d: %s", run+1, s.runs, objectsIdleTime)
+		s.logf("run %d of %d: %s", run+1, s.runs, window)
 		beginOurs, beginTheirs := trafficNow(c.ours.proxy), trafficNow(c.beside.proxy)
 		before, known := both.standing()
-		if err := pause(ctx, objectsIdleTime); err != nil {
+		if err := pause(ctx, window); err != nil {
 			return err
 		}
 		after, _ := both.standing()
@@ -288,6 +271,7 @@ func measureObjectsIdle(ctx context.Context, s *session) (err error) {
 	compare("cpu", "ms", cpuMillis)
 	if knowsMemory(ours) && knowsMemory(theirs) {
 		compare("memory", "bytes", peakBytes)
+		s.within(idleMemoryGoal)
 	}
 	return nil
 }
@@ -314,13 +298,15 @@ func (m measurement) since(before measurement) measurement {
 
 // measureObjectsMemory lets each side delete the orphans among large objects, each on a control plane of its own.
 func measureObjectsMemory(ctx context.Context, s *session) error {
-	names := nodeNames(objectsLargeCount)
-	nodes, orphans := names[:objectsLargeAlive], names[objectsLargeAlive:]
+	names, live := nodeNames(s.scaled(objectsLargeCount)), s.scaled(objectsLargeAlive)
+	nodes, orphans := names[:live], names[live:]
 	var ours, theirs []measurement
-	var above samples
+	if _, err := s.buildCollector(ctx); err != nil { // must not count toward its time
+		return err
+	}
 	for run := range s.runs {
 		s.logf("run %d of %d: unstale agent", run+1, s.runs)
-		m, idle, err := s.collectLarge(ctx, nodes, orphans, func(c *cluster) (*daemon, error) {
+		m, err := s.collectLarge(ctx, nodes, orphans, func(c *cluster) (*daemon, error) {
 			f, err := s.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes[:1], 5*time.Second, 4500)
 			if err != nil {
 				return nil, err
@@ -330,9 +316,9 @@ func measureObjectsMemory(ctx context.Context, s *session) error {
 		if err != nil {
 			return err
 		}
-		ours, above = append(ours, m), append(above, float64(m.memory-idle))
+		ours = append(ours, m)
 		s.logf("run %d of %d: the collector", run+1, s.runs)
-		if m, _, err = s.collectLarge(ctx, nodes, orphans, func(c *cluster) (*daemon, error) {
+		if m, err = s.collectLarge(ctx, nodes, orphans, func(c *cluster) (*daemon, error) {
 			return s.startCollector(ctx, c)
 		},
 			func(c *cluster) *apiserver.Proxy { return c.beside.proxy }); err != nil {
@@ -343,8 +329,8 @@ func measureObjectsMemory(ctx context.Context, s *session) error {
 	compare := func(figure, unit string, value func(measurement) float64) {
 		s.compare("objects-memory/"+figure, unit, per(1, ours, value), collectorWhat, per(1, theirs, value))
 	}
-	s.add("objects-memory/aboveIdle", "bytes", above)
 	compare("peakMemory", "bytes", peakBytes)
+	s.within(busyMemoryGoal)
 	compare("time", "s", wallSeconds)
 	compare("cpu", "s", cpuSeconds)
 	compare("received", "bytes", bytesIn)
@@ -353,44 +339,22 @@ func measureObjectsMemory(ctx context.Context, s *session) error {
 	return nil
 }
 
-// collectLarge measures one side from its start until the orphans are gone. idle is the memory of the agent where there
-// is no object.
+// collectLarge measures one side from its start until the orphans are gone.
 func (s *session) collectLarge(ctx context.Context, nodes, orphans []string, start func(*cluster) (*daemon, error),
-	proxy func(*cluster) *apiserver.Proxy) (m measurement, idle int64, err error) {
-	c, err := s.startObjects(ctx, nodes[:1], nil, 1)
+	proxy func(*cluster) *apiserver.Proxy) (m measurement, err error) {
+	c, err := s.startObjects(ctx, nodes, orphans, objectsElements)
 	if err != nil {
-		return m, 0, err
+		return m, err
 	}
 	defer c.closing(&err)
-	waiting, err := start(c)
-	if err != nil {
-		return m, 0, err
-	}
-	peak := watchMemory(waiting.cmd.Process.Pid)
-	err = pause(ctx, objectsSettle)
-	idle = peak()
-	waiting.kill()
-	if err != nil {
-		return m, 0, err
-	}
-	if err := c.features().Delete(ctx, nodes[0], metav1.DeleteOptions{}); err != nil {
-		return m, 0, fmt.Errorf("delete the object of the idle agent's node: %w", err)
-	}
-	if err := c.createNodes(ctx, newNodes(nodes)[1:]); err != nil {
-		return m, 0, err
-	}
-	if err := c.createAllFeatures(ctx, s, append(append([]string{}, nodes...), orphans...),
-		objectsElements); err != nil {
-		return m, 0, err
-	}
 	proxy(c).Reset()
 	begun := time.Now()
 	d, err := start(c)
 	if err != nil {
-		return m, 0, err
+		return m, err
 	}
 	defer d.kill()
-	peak = watchMemory(d.cmd.Process.Pid)
+	peak := watchMemory(d.cmd.Process.Pid)
 	err = await(ctx, "the orphans are gone", 20*time.Minute, 2*time.Second, func() (bool, error) {
 		if err := d.running(); err != nil {
 			return false, err
@@ -403,18 +367,15 @@ func (s *session) collectLarge(ctx context.Context, nodes, orphans []string, sta
 		m.cpu = u.cpu
 	}
 	if err != nil {
-		return m, 0, err
+		return m, err
 	}
 	taken := trafficNow(proxy(c))
 	m.requests, m.sent, m.received = taken.requests, taken.sent, taken.received
-	return m, idle, c.onlyLeft(ctx, nodes)
+	return m, c.onlyLeft(ctx, nodes)
 }
 
 // deleteFeatures is the class of the deletions of objects.
 const deleteFeatures = "DELETE nodefeatures.nfd.k8s-sigs.io"
-
-// objectsSettle is how long an agent that has nothing to do is watched.
-const objectsSettle = 20 * time.Second
 
 // onlyLeft fails unless there are objects of these nodes and no others.
 func (c *cluster) onlyLeft(ctx context.Context, nodes []string) error {
@@ -445,67 +406,60 @@ func (c *cluster) features() dynamic.ResourceInterface {
 	return c.client.Resource(apiserver.NodeFeatures).Namespace(namespace)
 }
 
-// measureObjectsDeparture kills an agent and deletes its Node, and measures until its object is gone; beside it, the
-// same Nodes and objects with the collector.
+// measureObjectsDeparture kills an agent other than the owner, deletes its Node, and waits until its object is deleted.
+// All runs share a control plane, and each consumes one Node per side.
 func measureObjectsDeparture(ctx context.Context, s *session) (err error) {
-	var ours, theirs samples
+	nodes := nodeNames(departureNodes + 2*s.runs)
+	c, err := s.startObjects(ctx, nodes, nil, 20)
+	if err != nil {
+		return err
+	}
+	defer c.closing(&err)
+	var ours, baseline samples
 	for run := range s.runs {
 		s.logf("run %d of %d", run+1, s.runs)
-		took, err := s.departure(ctx)
+		deleted, elapsed, err := s.timeAgentDeparture(ctx, c, nodes[:departureNodes])
 		if err != nil {
 			return err
 		}
-		ours = append(ours, took.Seconds())
-		if took, err = s.departureBeside(ctx); err != nil {
+		nodes = slices.DeleteFunc(nodes, func(node string) bool { return node == deleted })
+		ours = append(ours, (elapsed - departureGrace).Seconds())
+	}
+	collector, err := s.startCollector(ctx, c)
+	if err != nil {
+		return err
+	}
+	defer collector.kill()
+	for i, node := range nodes[:s.runs+1] {
+		elapsed, err := c.timeDeparture(ctx, node)
+		if err != nil {
 			return err
 		}
-		theirs = append(theirs, took.Seconds())
+		if i > 0 { // the first deletion includes the collector's startup
+			baseline = append(baseline, elapsed.Seconds())
+		}
 	}
-	s.compare("objects-departure/time", "s", ours, collectorWhat+", without any grace", theirs)
-	return nil
+	s.compare("objects-departure/time", "s", ours, collectorWhat+", without any grace", baseline)
+	return c.onlyLeft(ctx, nodes[s.runs+1:])
 }
 
-func (s *session) departure(ctx context.Context) (took time.Duration, err error) {
-	nodes := nodeNames(departureNodes)
-	c, err := s.startObjects(ctx, nodes, nil, 20)
-	if err != nil {
-		return 0, err
-	}
-	defer c.closing(&err)
+func (s *session) timeAgentDeparture(ctx context.Context, c *cluster, nodes []string) (deleted string, elapsed time.Duration, err error) {
 	f, err := s.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes, departureGrace, 50)
 	if err != nil {
-		return 0, err
+		return "", 0, err
 	}
 	defer f.kill()
-	owner, err := f.awaitOwner(ctx, 10*time.Second)
+	owner, err := f.awaitOwner(ctx, departureGrace)
 	if err != nil {
-		return 0, err
+		return "", 0, err
 	}
-	dying := f[0]
-	if dying == owner {
-		dying = f[1]
+	victim := f[0]
+	if victim == owner {
+		victim = f[1]
 	}
-	dying.kill()
-	took, err = c.timeDeparture(ctx, dying.name)
-	return took - departureGrace, err
-}
-
-func (s *session) departureBeside(ctx context.Context) (took time.Duration, err error) {
-	nodes := nodeNames(departureNodes)
-	c, err := s.startObjects(ctx, nodes, nil, 20)
-	if err != nil {
-		return 0, err
-	}
-	defer c.closing(&err)
-	d, err := s.startCollector(ctx, c)
-	if err != nil {
-		return 0, err
-	}
-	defer d.kill()
-	if err := pause(ctx, 10*time.Second); err != nil {
-		return 0, err
-	}
-	return c.timeDeparture(ctx, nodes[0])
+	victim.kill()
+	elapsed, err = c.timeDeparture(ctx, victim.name)
+	return victim.name, elapsed, err
 }
 
 // timeDeparture deletes a Node, and measures until its object is gone.

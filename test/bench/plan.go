@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 const planNodes = 5000 // and as many keys
@@ -124,7 +124,7 @@ func checkPlan(output []byte) error {
 	}
 	findings := p.Targets[0].Resources[0].Findings
 	for _, f := range findings {
-		if f.Reason != string(status.NodeExists) {
+		if f.Reason != string(verdict.NodeExists) {
 			return fmt.Errorf("check the plan: a key is %s/%s, want all to be kept", f.Verdict, f.Reason)
 		}
 	}

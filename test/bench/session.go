@@ -17,6 +17,7 @@ import (
 // options are what the command line says.
 type options struct {
 	runs    int
+	scale   int    // divisor of the sizes
 	agents  int    // in this process, where many are needed
 	unstale string // program; empty: build it
 	kubectl string // program; empty: build it
@@ -30,12 +31,18 @@ type session struct {
 	scratch string    // a folder that goes at the end
 	log     io.Writer // for the person who waits
 	figures []figure
+	// baselines and binaries cache results that do not change between runs.
+	baselines map[naiveOptions]burst
+	binaries  map[string]string // paths by name
 }
 
-// measure runs the benchmarks, prints their figures and writes them as JSON. A missed correctness goal is an error,
-// but the figures are still written.
+// scaled divides a size by the -scale flag.
+func (s *session) scaled(n int) int { return max(n/s.scale, 1) }
+
+// measure runs the benchmarks, prints their figures and writes them as JSON. A failure or a missed correctness goal
+// is an error, but the remaining benchmarks still run and the figures are still written.
 func measure(ctx context.Context, chosen []benchmark, o options, stdout, stderr io.Writer) (err error) {
-	s := &session{options: o, log: stderr}
+	s := &session{options: o, log: stderr, baselines: map[naiveOptions]burst{}, binaries: map[string]string{}}
 	if s.root, err = findRoot(); err != nil {
 		return err
 	}
@@ -49,7 +56,11 @@ func measure(ctx context.Context, chosen []benchmark, o options, stdout, stderr 
 	if err := s.buildUnstale(ctx); err != nil {
 		return err
 	}
+	var errs []error
 	for _, b := range chosen {
+		if s.scale > 1 {
+			b.about += fmt.Sprintf(" (-scale %d)", s.scale)
+		}
 		first := len(s.figures)
 		s.logf("%s: %s", b.name, b.about)
 		before := loadAverage()
@@ -57,7 +68,8 @@ func measure(ctx context.Context, chosen []benchmark, o options, stdout, stderr 
 			if ctx.Err() != nil {
 				return fmt.Errorf("benchmark %s: interrupted", b.name)
 			}
-			return fmt.Errorf("benchmark %s: %w", b.name, err)
+			s.logf("%s failed: %v", b.name, err)
+			errs = append(errs, fmt.Errorf("benchmark %s: %w", b.name, err))
 		}
 		fmt.Fprintf(stdout, "\n%s: %s\n%s/%s, %d CPUs, %s; load average before %s, after %s\n\n", b.name, b.about,
 			runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version(), before, loadAverage())
@@ -65,7 +77,7 @@ func measure(ctx context.Context, chosen []benchmark, o options, stdout, stderr 
 			return fmt.Errorf("print the figures: %w", err)
 		}
 	}
-	return errors.Join(writeJSON(s.output, s.figures), checkCorrectness(s.figures))
+	return errors.Join(errors.Join(errs...), writeJSON(s.output, s.figures), checkCorrectness(s.figures))
 }
 
 // findRoot finds the checkout in or above the working folder.

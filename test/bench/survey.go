@@ -36,15 +36,15 @@ func measureSurvey(ctx context.Context, s *session) (err error) {
 		return err
 	}
 	defer c.closing(&err)
-	names := nodeNames(surveyNodes)
-	s.logf("create %d Nodes and %d objects", surveyNodes, surveyObjects)
+	names := nodeNames(s.scaled(surveyNodes))
+	s.logf("create %d Nodes and %d objects", len(names), s.scaled(surveyObjects))
 	if err := c.createNodes(ctx, newNodes(names)); err != nil {
 		return err
 	}
 	making, ctx := errgroup.WithContext(ctx)
 	making.SetLimit(nodeWriters)
 	for i := range surveyTypes {
-		making.Go(func() error { return c.createSurveyed(ctx, i, names) })
+		making.Go(func() error { return c.createSurveyed(ctx, i, s.scaled(surveyObjects/surveyTypes), names) })
 	}
 	if err := making.Wait(); err != nil {
 		return err
@@ -79,12 +79,12 @@ func measureSurvey(ctx context.Context, s *session) (err error) {
 
 // createSurveyed makes one type and its share of the objects. The first object of some has entries of all nodes, and of
 // some that are gone.
-func (c *cluster) createSurveyed(ctx context.Context, i int, nodes []string) error {
+func (c *cluster) createSurveyed(ctx context.Context, i, objects int, nodes []string) error {
 	crd := apiserver.CRD{Group: fmt.Sprintf("survey-%d.example.com", i), ClusterScoped: true}
 	if err := c.install(ctx, crd.YAML()); err != nil {
 		return err
 	}
-	for n := range surveyObjects / surveyTypes {
+	for n := range objects {
 		status := map[string]any{"phase": "Ready", "node": nodes[n%len(nodes)],
 			"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
 		if entries := map[string]any{}; n == 0 && i < surveyPlaces {

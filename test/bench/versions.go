@@ -24,6 +24,7 @@ type version struct {
 	added, changed, removed int
 	// keys by the configuration that their agents say they use, where they say so
 	configs map[string]int
+	entries map[string]json.RawMessage
 }
 
 // A versionLog follows a shared object with a key per node: the API server sends a watcher each version, whole.
@@ -47,6 +48,7 @@ func (c *cluster) watchVersions(ctx context.Context, resource schema.GroupVersio
 		path += "/namespaces/" + namespace
 	}
 	query := url.Values{"watch": {"1"}, "fieldSelector": {"metadata.name=" + name}, "timeoutSeconds": {"36000"}}
+	query.Set("resourceVersion", "0") // waiting for the latest one times out while the watch cache of a new CRD lags
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, c.server.Config().Host+path+"/"+resource.Resource+
 		"?"+query.Encode(), nil)
 	if err != nil {
@@ -96,7 +98,7 @@ func (l *versionLog) take(object json.RawMessage, at time.Time) error {
 	if shared.Kind == "Status" {
 		return errors.New(string(object))
 	}
-	v := version{at: at, bytes: len(object), keys: len(shared.Status.Nodes), configs: map[string]int{}}
+	v := version{at: at, bytes: len(object), keys: len(shared.Status.Nodes), entries: shared.Status.Nodes, configs: map[string]int{}}
 	for key, entry := range shared.Status.Nodes {
 		switch before, known := l.entries[key]; {
 		case !known:

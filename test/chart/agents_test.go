@@ -2,6 +2,7 @@ package chart
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"os"
@@ -13,6 +14,7 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
+	"k8s.io/apimachinery/pkg/api/meta"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"sigs.k8s.io/yaml"
@@ -21,6 +23,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/presets"
 )
@@ -232,20 +235,24 @@ func testAgentsWork(t *testing.T, extraValues string) {
 	before := text()
 	stop := c.run(t, nodes...)
 	apiserver.Eventually(t, "all targets and both agents in the SweepReport", func() error {
-		report, _, _ := unstructured.NestedMap(c.Get(t, status.SweepReports, "", "unstale").Object, "status")
-		targets, _ := report["targets"].(map[string]any)
+		var report v1alpha1.SweepReport
+		if err := json.Unmarshal(c.GetJSON(t, "/apis/unstale.dev/v1alpha1/sweepreports/unstale"), &report); err != nil {
+			return err
+		}
 		for _, target := range c.config.StatusTargets() {
 			want := status.OK
 			if !presets.IsServed(t, c.Server, target.Resource.GroupVersion().String()) {
 				want = status.NotInstalled
 			}
-			if state, _, _ := unstructured.NestedString(targets, target.Name, "state"); state != string(want) {
-				return fmt.Errorf("%s: %v", target.Name, targets[target.Name])
+			if got := report.Status.Target(target.Name); got == nil || got.State != want {
+				return fmt.Errorf("%s: got %+v, want state %s", target.Name, got, want)
 			}
 		}
-		keys, _ := report["nodes"].(map[string]any)
-		if keys[nodes[0]] == nil || keys[nodes[1]] == nil {
-			return fmt.Errorf("the keys are %v", keys)
+		if agents := report.Status.Nodes; !agents[nodes[0]].Applied || !agents[nodes[1]].Applied {
+			return fmt.Errorf("got agents %v, want %v", agents, nodes)
+		}
+		if !meta.IsStatusConditionTrue(report.Status.Conditions, v1alpha1.ConditionReady) {
+			return fmt.Errorf("not Ready: %v", report.Status.Conditions)
 		}
 		return nil
 	})
@@ -263,7 +270,7 @@ func testAgentsWork(t *testing.T, extraValues string) {
 			t.Errorf("%s stood in %d places, and stands in %d", name, was, is)
 		}
 	}
-	if keys, _, _ := unstructured.NestedMap(c.Get(t, status.SweepReports, "", "unstale").Object, "status",
+	if keys, _, _ := unstructured.NestedMap(c.Get(t, v1alpha1.SweepReports, "", "unstale").Object, "status",
 		"nodes"); keys[nodes[0]] != nil || keys[nodes[1]] != nil {
 		t.Errorf("keys that are left: %v", keys)
 	}

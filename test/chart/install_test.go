@@ -19,7 +19,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/test/apiserver"
 )
@@ -126,7 +126,7 @@ func finishUntaint(t *testing.T, s *apiserver.Server, ended <-chan error) {
 	s.CreateNode(t, node, nil)
 	s.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+node+
 		"}\nspec: {taints: [{key: node.kubernetes.io/out-of-service, value: unstale, effect: NoExecute}]}\n")
-	client, err := kubeapi.NewClient(s.Token(t, "unstale", name, nil), "unstale-test")
+	client, err := kube.NewClient(s.Token(t, "unstale", name, nil), "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}

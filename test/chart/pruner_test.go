@@ -11,7 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/test/apiserver"
 )
@@ -47,7 +47,7 @@ func TestPruner(t *testing.T) {
 	try{"GET", "/apis/storage.k8s.io/v1/volumeattachments", ""}.expect(t, api, 200, "")
 	try{"GET", "/apis/unstale.dev/v1alpha1/sweepreports/unstale", ""}.expect(t, api, 200, "")
 	try{"GET", "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/" + dead, ""}.expect(t, api, 404, "")
-	client, err := kubeapi.NewClient(api, "unstale-test")
+	client, err := kube.NewClient(api, "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}

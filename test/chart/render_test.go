@@ -22,7 +22,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
@@ -106,7 +106,7 @@ func rightsOf(t testing.TB, all []*unstructured.Unstructured, name string) right
 	return r
 }
 
-func sameRights(t testing.TB, what string, got rights, rules []kubeapi.Rule) {
+func sameRights(t testing.TB, what string, got rights, rules []kube.Rule) {
 	t.Helper()
 	want := rights{}
 	for _, rule := range rules {
@@ -165,7 +165,7 @@ func TestRights(t *testing.T) {
 			what := name + " " + string(mode)
 			all := objects(t, "config:\n  mode: "+string(mode)+"\n"+config)
 			c := configuration(t, all)
-			var needed []kubeapi.Rule
+			var needed []kube.Rule
 			for _, target := range c.StatusTargets() {
 				needed = append(needed, status.Rules(&target)...)
 			}
@@ -176,7 +176,7 @@ func TestRights(t *testing.T) {
 				}
 			}
 			sameRights(t, what, rightsOf(t, all, "unstale-targets"), needed)
-			var pruner []kubeapi.Rule
+			var pruner []kube.Rule
 			if c.NodeRecovery != nil {
 				o := c.RecoveryOptions("test")
 				pruner = noderecovery.Rules(&o)

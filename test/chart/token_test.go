@@ -248,8 +248,37 @@ status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
 		})
 	}
 	t.Run("nobody else writes the SweepReport", func(t *testing.T) {
-		try{http.MethodPatch, report, `{"status":{"nodes":{"a":{"status":"Success"}}}}`}.expect(t, c.Config(),
-			http.StatusForbidden, "only unstale's agents")
+		client, err := dynamic.NewForConfig(agent)
+		if err != nil {
+			t.Fatal(err)
+		}
+		values := map[string]string{
+			"conditions":        `[{"type":"Ready","status":"True","reason":"AsExpected","message":"","lastTransitionTime":"2026-07-01T12:00:00Z"}]`,
+			"lastHeartbeatTime": `"2026-07-01T12:00:00Z"`,
+			"reporter":          `"a"`,
+			"mode":              `"Enforce"`,
+			"kernelMode":        `"Enforce"`,
+			"stale":             "7",
+			"removed":           "7",
+			"problems":          "7",
+			"nodes":             `{"b":{"applied":true}}`,
+			"targets":           `[{"name":"a"}]`,
+			"pendingNodes":      `[{"name":"a","known":true}]`,
+		}
+		for field, value := range values {
+			set, unset := fmt.Sprintf(`{"status":{%q:%s}}`, field, value), fmt.Sprintf(`{"status":{%q:null}}`, field)
+			// The agent writes one state, and a cluster admin fails to change it to the other.
+			for _, patches := range [][2]string{{unset, set}, {set, unset}} {
+				if _, err := client.Resource(sweepReports).Patch(t.Context(), "unstale", types.MergePatchType,
+					[]byte(patches[0]), metav1.PatchOptions{}, "status"); err != nil {
+					t.Fatal(err)
+				}
+				try{http.MethodPatch, report, patches[1]}.expect(t, c.Config(), http.StatusForbidden, "only unstale's agents")
+			}
+		}
+		for _, patch := range []string{`{"status":{"pendingNodes":[{"name":"b","known":true}]}}`, `{"status":{"targets":[{"name":"a","state":"OK"}]}}`} {
+			try{http.MethodPatch, report, patch}.expect(t, c.Config(), http.StatusForbidden, "only unstale's agents")
+		}
 	})
 	t.Run("but who has the right may have pruners forget, as docs/node-recovery.md says", func(t *testing.T) {
 		client, err := dynamic.NewForConfig(pruner)

@@ -14,8 +14,10 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/runtime"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
@@ -122,12 +124,12 @@ func (f *fleet) say(name, word string) error {
 // inReport waits until the SweepReport has each of the agents.
 func (c *cluster) inReport(ctx context.Context, names []string) error {
 	return retry(ctx, "wait for the agents", func() error {
-		nodes, err := c.reported(ctx, "nodes")
+		status, err := c.getReport(ctx)
 		if err != nil {
 			return err
 		}
 		for _, name := range names {
-			if nodes[name] == nil {
+			if _, ok := status.Nodes[name]; !ok {
 				return fmt.Errorf("%s is not in the SweepReport", name)
 			}
 		}
@@ -135,23 +137,19 @@ func (c *cluster) inReport(ctx context.Context, names []string) error {
 	})
 }
 
-// owner is the agent that keeps the policy clean: the only one that logged last that it owns it. (The SweepReport says
-// so too, within a minute.)
-func (f *fleet) owner(ctx context.Context) (owner string, err error) {
+// waitForOwner returns the agent that owns the policy, according to the SweepReport.
+func (c *cluster) waitForOwner(ctx context.Context) (owner string, err error) {
 	err = retry(ctx, "find the owner", func() error {
+		status, err := c.getReport(ctx)
+		if err != nil {
+			return err
+		}
 		var owners []string
-		for name := range f.agents {
-			owns := false
-			err := f.lines(name, func(line string) {
-				if slices.Contains(strings.Fields(line), "target="+target) {
-					owns = (owns || strings.Contains(line, " owns ")) && !strings.Contains(line, " no longer owns ")
+		if t := status.Target(target); t != nil && t.Removed > 0 { // earlier rows may predate the last election
+			for _, o := range t.Owners {
+				if o.Resources > 0 {
+					owners = append(owners, o.Name)
 				}
-			})
-			if err != nil {
-				return err
-			}
-			if owns {
-				owners = append(owners, name)
 			}
 		}
 		if len(owners) != 1 {
@@ -194,13 +192,14 @@ func (f *fleet) lines(name string, each func(line string)) error {
 	return nil
 }
 
-func (c *cluster) reported(ctx context.Context, field string) (map[string]any, error) {
+func (c *cluster) getReport(ctx context.Context) (*v1alpha1.SweepReportStatus, error) {
 	object, err := c.client.Resource(sweepReports).Get(ctx, report, metav1.GetOptions{})
 	if err != nil {
 		return nil, fmt.Errorf("read the SweepReport: %w", err)
 	}
-	found, _, err := unstructured.NestedMap(object.Object, "status", field)
-	return found, err
+	var typed v1alpha1.SweepReport
+	err = runtime.DefaultUnstructuredConverter.FromUnstructured(object.Object, &typed)
+	return &typed.Status, err
 }
 
 // goes waits until a key is gone from the policy, and says how long that took.

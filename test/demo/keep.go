@@ -54,15 +54,17 @@ func (c *cluster) keep(ctx context.Context, f *fleet) error {
 		return err
 	}
 	if err := retry(ctx, "wait for the agent's report", func() error {
-		agents, _ := c.reported(ctx, "nodes")
-		if agents[nodes[0]] == nil {
-			return errors.New("its agent is not there yet")
+		status, err := c.getReport(ctx)
+		if err != nil {
+			return err
 		}
-		targets, err := c.reported(ctx, "targets")
-		if found, _ := targets["nfd-features"].(map[string]any); err == nil && found["stale"] != int64(len(gone)) {
-			err = fmt.Errorf("of nfd-features it says %v", found)
+		if _, ok := status.Nodes[nodes[0]]; !ok {
+			return errors.New("the agent is not listed")
 		}
-		return err
+		if t := status.Target("nfd-features"); t == nil || t.Stale != int64(len(gone)) {
+			return fmt.Errorf("unexpected status of nfd-features: %+v", t)
+		}
+		return nil
 	}); err != nil {
 		return f.explain(err)
 	}

@@ -71,7 +71,7 @@ func (f *fleet) play(ctx context.Context, c *cluster) error {
 	if err := f.say(remover, " removing "); err != nil {
 		return err
 	}
-	owner, err := f.owner(ctx)
+	owner, err := c.waitForOwner(ctx)
 	if err != nil {
 		return f.explain(err)
 	}
@@ -93,11 +93,11 @@ func (f *fleet) play(ctx context.Context, c *cluster) error {
 	if exit != 0 {
 		return f.explain(fmt.Errorf("the agent of %s ended with status %d", leaver, exit))
 	}
-	nodes, err := c.reported(ctx, "nodes")
+	status, err := c.getReport(ctx)
 	if err != nil {
 		return err
 	}
-	if nodes[leaver] != nil {
+	if _, ok := status.Nodes[leaver]; ok {
 		return f.explain(fmt.Errorf("%s has ended, and is still in the SweepReport", leaver))
 	}
 	if err := c.goes(ctx, leaver); err != nil {

@@ -198,6 +198,7 @@ func (c *cluster) repair(t testing.TB) {
 	}
 	c.install(t)
 	c.awaitAgents(t)
+	c.waitForReadyReport(t)
 }
 
 // kubectl runs it and shows what it is called with.

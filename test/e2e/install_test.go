@@ -14,7 +14,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
@@ -105,7 +105,7 @@ func (c *cluster) agentOf(t testing.TB, m *machine) string {
 // report has the agents' own keys, by their nodes' names.
 func (c *cluster) report(t testing.TB) map[string]any {
 	t.Helper()
-	keys, _, _ := unstructured.NestedMap(c.Get(t, status.SweepReports, "", "unstale").Object, "status", "nodes")
+	keys, _, _ := unstructured.NestedMap(c.Get(t, v1alpha1.SweepReports, "", "unstale").Object, "status", "nodes")
 	return keys
 }
 
@@ -135,6 +135,12 @@ func (c *cluster) awaitAgents(t testing.TB) {
 		}
 		return nil
 	})
+}
+
+// waitForReadyReport runs the command that the chart's notes recommend.
+func (c *cluster) waitForReadyReport(t testing.TB) {
+	t.Helper()
+	c.kubectl(t, "wait", "--for=condition=Ready", "sweepreport/unstale", "--timeout=5m")
 }
 
 // awaitNoAgent waits until the machine's agent has no key any more. Where it was killed, the cluster deletes its pod

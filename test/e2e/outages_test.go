@@ -48,6 +48,7 @@ func (c *cluster) heals(t testing.TB) {
 	stray := apiserver.Unique("stray")
 	c.stray(t, stray)
 	c.awaitStrayGone(t, stray)
+	c.waitForReadyReport(t)
 }
 
 // One node is cut off from the others, and another from the API server; then the first from both.

@@ -17,16 +17,21 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
 	"k8s.io/client-go/dynamic"
 	"k8s.io/client-go/rest"
 
 	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/network"
 )
 
 // UserAgent is how the API server's logs name all agents of a Lab.
 const UserAgent = "unstale-lab/1"
+
+// AppliedMessage is logged when an agent becomes ready, and after each configuration reload.
+const AppliedMessage = "configuration applied"
 
 // Options are what a Lab is made of.
 type Options struct {
@@ -34,6 +39,9 @@ type Options struct {
 	Network *network.Network
 	Folder  string // for the agents' configuration, which they share
 	Config  string // what stands in it besides gossip and http
+	// Service names a Service in the default namespace whose EndpointSlices the Lab maintains. If it is empty, the agents
+	// behave as with static peers.
+	Service string
 }
 
 // A Lab holds the agents.
@@ -42,6 +50,8 @@ type Lab struct {
 	file    string
 	nodes   dynamic.ResourceInterface
 	said    said
+	stats   statsRecorder
+	service *service // nil with static peers
 	running sync.WaitGroup
 
 	mu      sync.Mutex
@@ -72,26 +82,33 @@ const port = 7947
 
 // New makes a Lab without agents.
 func New(options Options) (*Lab, error) {
-	nodes, err := nodesOf(options.API)
+	client, err := dynamic.NewForConfig(options.API)
 	if err != nil {
 		return nil, err
 	}
 	l := &Lab{
-		options: options, file: filepath.Join(options.Folder, "agents.yaml"), nodes: nodes,
+		options: options, file: filepath.Join(options.Folder, "agents.yaml"), nodes: client.Resource(apiserver.Nodes),
 		agents: make(map[string]*process), numbers: make(map[string]int),
 	}
-	return l, l.configure(options.Config)
+	if err = l.configure(options.Config); err == nil && options.Service != "" {
+		l.service, err = startService(client, options.Service)
+	}
+	return l, err
 }
 
 // configure gives all agents a new configuration: those that run find it within 5 s, as they do in a cluster.
 func (l *Lab) configure(text string) error {
+	discovery := ""
+	if l.options.Service != "" {
+		discovery = fmt.Sprintf(", service: {namespace: default, name: %s}", l.options.Service)
+	}
 	text = fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
-gossip: {bindAddress: 127.0.0.1, port: %d, insecure: true}
+gossip: {bindAddress: 127.0.0.1, port: %d, insecure: true%s}
 http: {debugAddress: "", metricsAddress: ""}
 %s
-`, port, text)
+`, port, discovery, text)
 	err := os.WriteFile(l.file+".new", []byte(text), 0o600)
 	if err == nil {
 		err = os.Rename(l.file+".new", l.file)
@@ -114,18 +131,25 @@ func (l *Lab) start(node string) error {
 		number = len(l.numbers) + 1
 		l.numbers[node] = number
 	}
-	link, err := newLink(l.options.API)
+	link, err := newLink(l.options.API, &l.stats)
 	if err != nil {
 		return err
 	}
-	p := &process{link: link,
-		address: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(number >> 8), byte(number)}), port)}
+	p := &process{link: link, address: netip.AddrPortFrom(agentIP(number), port)}
 	a, err := agent.New(agent.Options{
 		ConfigFile: l.file, Node: node, Role: gossip.Agent, Version: "lab", API: link.config, UserAgent: UserAgent,
-		Log: zap.New(&listener{said: &l.said, link: link}),
+		Log: zap.New(&listener{said: &l.said, link: link}, zap.Hooks(func(e zapcore.Entry) error {
+			if e.Message == AppliedMessage {
+				l.service.setPhase(number, node, podReady)
+			}
+			return nil
+		})),
 		Gossip: func(c *gossip.Config) {
 			c.BindAddress, c.AdvertiseAddress = p.address.Addr().String(), p.address.Addr().String()
-			c.Transport, c.Peers = l.options.Network.Transport, l.peers
+			c.Transport = l.options.Network.Transport
+			if l.service == nil {
+				c.Peers = l.peers
+			}
 		},
 	})
 	if err != nil {
@@ -134,6 +158,7 @@ func (l *Lab) start(node string) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	p.cancel = cancel
 	l.agents[node] = p
+	l.service.setPhase(number, node, podStarting)
 	l.running.Go(func() {
 		defer cancel()
 		l.end(node, p, a.Run(ctx))
@@ -165,6 +190,7 @@ func (l *Lab) end(node string, p *process, err error) {
 		return // killed
 	}
 	delete(l.agents, node)
+	l.service.setPhase(l.numbers[node], node, podDeleted)
 	l.ended.Last = time.Now()
 	var left *agent.EntriesLeftError
 	switch {
@@ -187,6 +213,7 @@ func (l *Lab) stop(node string) error {
 	if p == nil {
 		return fmt.Errorf("stop the agent of %s: none runs", node)
 	}
+	l.service.setPhase(l.numbers[node], node, podTerminating)
 	p.cancel()
 	return nil
 }
@@ -236,4 +263,5 @@ func (l *Lab) Close() {
 		_ = l.kill(node) // or it has just ended
 	}
 	l.running.Wait()
+	l.service.close()
 }

@@ -11,7 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/unstale/unstale/deploy"
-	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/network"
 )
@@ -33,7 +33,7 @@ func TestLab(t *testing.T) {
 	server.CreateNodes(t, nodes...)
 	slices.Sort(nodes)
 	l, err := New(Options{
-		API: server.Config(), Network: &network.Network{Delay: 5 * time.Millisecond}, Folder: t.TempDir(),
+		API: server.Config(), Network: &network.Network{Delay: 5 * time.Millisecond}, Folder: t.TempDir(), Service: report,
 		Config: fmt.Sprintf("report: {name: %s}\ngrace: 1s\nsweepInterval: 5s", report),
 	})
 	if err != nil {
@@ -54,7 +54,7 @@ func TestLab(t *testing.T) {
 	await := func(what string, want []string) {
 		t.Helper()
 		apiserver.Eventually(t, what, func() error {
-			keys, _, _ := unstructured.NestedMap(server.Get(t, status.SweepReports, "", report).Object, "status",
+			keys, _, _ := unstructured.NestedMap(server.Get(t, v1alpha1.SweepReports, "", report).Object, "status",
 				"nodes")
 			if got := slices.Sorted(maps.Keys(keys)); !slices.Equal(got, want) {
 				return fmt.Errorf("%d keys: %v", len(got), got)
@@ -76,4 +76,10 @@ func TestLab(t *testing.T) {
 		t.Errorf("%+v", ended)
 	}
 	await("the end of all keys", nil)
+	apiserver.Eventually(t, "all Node watches are closed", func() error {
+		if stats := l.Stats(); stats.OpenWatches != 0 || stats.PeakWatches == 0 || stats.FirstRosterLoads == 0 {
+			return fmt.Errorf("unexpected stats: %+v", stats)
+		}
+		return nil
+	})
 }

@@ -21,7 +21,7 @@ type link struct {
 
 var errCut = errors.New("the agent is dead")
 
-func newLink(api *rest.Config) (*link, error) {
+func newLink(api *rest.Config, stats *statsRecorder) (*link, error) {
 	l := &link{conns: make(map[net.Conn]struct{})}
 	api = rest.CopyConfig(api)
 	api.Dial = l.dial
@@ -29,7 +29,7 @@ func newLink(api *rest.Config) (*link, error) {
 	if err != nil {
 		return nil, fmt.Errorf("prepare an agent's connections: %w", err)
 	}
-	l.config = &rest.Config{Host: api.Host, Transport: transport, QPS: -1}
+	l.config = &rest.Config{Host: api.Host, Transport: &countingTransport{next: transport, recorder: stats}, QPS: -1}
 	return l, nil
 }
 

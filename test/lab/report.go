@@ -24,6 +24,9 @@ func (l *Lab) Report() Report {
 		},
 		Scripted: []string{"the nodes: no kubelet and no pod runs on them"},
 	}
+	if l.service != nil {
+		r.Scripted = append(r.Scripted, "the EndpointSlice controller")
+	}
 	n := l.options.Network
 	if n.MaxInFlight > 0 {
 		r.Scripted = append(r.Scripted, fmt.Sprintf("at most %d gossip packets are in transit at once", n.MaxInFlight))

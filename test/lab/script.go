@@ -11,10 +11,6 @@ import (
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/rest"
-
-	"github.com/unstale/unstale/test/apiserver"
 )
 
 // An Action is what happens to nodes, their agents or the network between them.
@@ -123,14 +119,8 @@ func (l *Lab) deleteNode(ctx context.Context, node string) error {
 	if err != nil && !apierrors.IsNotFound(err) {
 		return fmt.Errorf("delete node %s: %w", node, err)
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.service.setPhase(l.numbers[node], node, podDeleted)
 	return nil
-}
-
-// nodesOf is a client for Nodes.
-func nodesOf(api *rest.Config) (dynamic.ResourceInterface, error) {
-	client, err := dynamic.NewForConfig(api)
-	if err != nil {
-		return nil, fmt.Errorf("make a client for Nodes: %w", err)
-	}
-	return client.Resource(apiserver.Nodes), nil
 }

@@ -1,22 +1,26 @@
 package presets
 
 import (
-	"context"
+	"fmt"
 	"os"
+	"sync"
 	"testing"
 	"time"
 
-	"go.uber.org/zap"
+	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/kubeapi"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/apiserver"
 )
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// Each preset cleans what its product leaves of a gone node, and nothing of a living one.
+// Each preset removes the state of a deleted node and keeps that of live nodes.
 func TestPresets(t *testing.T) {
 	server := apiserver.Shared(t)
 	server.CreateNodes(t, Living...)
@@ -27,110 +31,128 @@ func TestPresets(t *testing.T) {
 	}
 }
 
-// A scene is a preset's targets, as Enforce has them and with a grace of a minute, and a clock that the test sets.
-type scene struct {
-	targets  []status.Target
-	sweepers []*status.Sweeper
-	now      time.Time
+// fixture runs the targets of a preset in Enforce mode, with a grace period of one minute and a fake clock.
+type fixture struct {
+	targets     []status.Target
+	reconcilers []*sweep.Reconciler
+	tracker     *liveness.Tracker
+	clock       *clocktesting.FakeClock
 }
 
-func newScene(t *testing.T, server *apiserver.Server, preset string) *scene {
+func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture {
 	t.Helper()
 	c, err := config.Parse([]byte("mode: Enforce\npresets: [" + preset + "]\napiVersion: " + config.APIVersion +
 		"\nkind: " + config.Kind))
 	if err != nil {
 		t.Fatal(err)
 	}
-	client, err := kubeapi.NewClient(server.Config(), "unstale-test")
+	client, err := kube.NewClient(server.Config(), "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &scene{targets: c.StatusTargets(), now: time.Now()}
-	clock := func() time.Time { return s.now }
-	nodes := status.NewNodes(client)
-	nodes.Now = clock
-	for _, target := range s.targets {
+	f := &fixture{targets: c.StatusTargets(), clock: clocktesting.NewFakeClock(time.Now())}
+	f.tracker = liveness.NewTracker(client, f.clock, f.targets...)
+	var wg sync.WaitGroup
+	wg.Go(func() { f.tracker.Run(t.Context()) })
+	t.Cleanup(wg.Wait)
+	for _, target := range f.targets {
 		target.GracePeriod = time.Minute
-		sweeper := status.NewSweeper(target, client, nodes, zap.NewNop())
-		sweeper.Now, sweeper.Wait = clock, func(context.Context, time.Duration) error { return nil }
-		s.sweepers = append(s.sweepers, sweeper)
+		reconciler, err := sweep.NewReconciler(client, f.tracker, target, sweep.Options{Clock: f.clock})
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.reconcilers = append(f.reconcilers, reconciler)
 	}
-	return s
+	f.waitForNode(t, true)
+	return f
+}
+
+// waitForNode waits until the informer has observed the creation or deletion of the Node Gone.
+func (f *fixture) waitForNode(t *testing.T, exists bool) {
+	t.Helper()
+	apiserver.Eventually(t, "the Node informer is current", func() error {
+		if o := f.tracker.Source(nil).Lookup(Gone); o.Err != nil || o.Exists() != exists {
+			return fmt.Errorf("got %+v, want exists = %v", o, exists)
+		}
+		return nil
+	})
 }
 
 func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 	server.CreateNodes(t, Gone)
 	Apply(t, server, preset)
-	s := newScene(t, server, preset)
-	before := Text(t, server, s.targets)
-	for _, sweeper := range s.sweepers {
-		if report := sweeper.Sweep(t.Context()); report.State != status.OK || report.Count(status.Remove) > 0 {
-			t.Errorf("%s, while each node lives: %s %s, %d to remove", report.Target, report.State, report.Message,
-				report.Count(status.Remove))
+	f := newFixture(t, server, preset)
+	before := Text(t, server, f.targets)
+	for _, reconciler := range f.reconcilers {
+		if report := reconciler.Sweep(t.Context()).Report; report.State != status.OK || report.Count(verdict.Remove) > 0 {
+			t.Errorf("%s, with all Nodes present: %s %s, %d to remove", report.Target, report.State, report.Message,
+				report.Count(verdict.Remove))
 		}
 	}
 
 	server.DeleteNode(t, Gone)
+	f.waitForNode(t, false)
 	removed, stale := map[string]int{}, map[string]int{}
 	for range 5 {
-		s.now = s.now.Add(20 * time.Second)
-		for _, sweeper := range s.sweepers {
-			report := sweeper.Sweep(t.Context())
+		f.clock.Step(20 * time.Second)
+		for _, reconciler := range f.reconcilers {
+			report := reconciler.Sweep(t.Context()).Report
 			name := report.Target
 			removed[name] += report.Removed()
 			stale[name] = 0
-			for f := range report.Findings() {
-				if f.Key == Gone && f.Verdict == status.Remove {
+			for finding := range report.Findings() {
+				if finding.Key == Gone && finding.Verdict == verdict.Remove {
 					stale[name]++
 				}
 			}
 		}
 	}
 
-	after := Text(t, server, s.targets)
-	left := 0
-	for _, target := range s.targets {
+	after := Text(t, server, f.targets)
+	reportOnly := 0
+	for _, target := range f.targets {
 		switch {
 		case target.Mode == status.Report && (removed[target.Name] > 0 || stale[target.Name] == 0):
 			t.Errorf("%s removed %d and reports %d", target.Name, removed[target.Name], stale[target.Name])
 		case target.Mode == status.Enforce && removed[target.Name] == 0:
 			t.Errorf("%s removed nothing", target.Name)
 		case target.Mode == status.Report:
-			left++
+			reportOnly++
 		}
 	}
-	if names := Count(after, Gone); (names > 0) != (left > 0) {
-		t.Errorf("%d targets only report, and %s still stands in %d places:\n%s", left, Gone, names, after)
+	if names := Count(after, Gone); (names > 0) != (reportOnly > 0) {
+		t.Errorf("%d targets are report-only, but %s occurs %d times:\n%s", reportOnly, Gone, names, after)
 	}
 	for _, name := range Stays {
-		if was, is := Count(before, name), Count(after, name); was != is {
-			t.Errorf("%s stood in %d places, and stands in %d:\n%s", name, was, is, after)
+		if want, got := Count(before, name), Count(after, name); got != want {
+			t.Errorf("%s occurred %d times before and %d times after:\n%s", name, want, got, after)
 		}
 	}
 }
 
-// What belongs to a node stays when its Node is registered anew, as kubelets do after some upgrades. nfd-gc deletes it
-// each time.
-func TestObjectsOfANodeThatIsRegisteredAnewStay(t *testing.T) {
+// Kubelets re-register their Node after some upgrades. Unlike nfd-gc, the preset keeps the objects of such a Node.
+func TestReregisteredNodeKeepsObjects(t *testing.T) {
 	server := apiserver.Shared(t)
 	server.CreateNodes(t, Living...) // an empty Node list would block all removals
 	server.CreateNodes(t, Gone)
 	Apply(t, server, "nfd")
-	s := newScene(t, server, "nfd")
-	before := Count(Text(t, server, s.targets), Gone)
+	f := newFixture(t, server, "nfd")
+	before := Count(Text(t, server, f.targets), Gone)
 	for range 5 {
 		server.DeleteNode(t, Gone)
+		f.waitForNode(t, false)
 		for _, exists := range []bool{false, false, false, true} {
 			if exists {
 				server.CreateNodes(t, Gone)
+				f.waitForNode(t, true)
 			}
-			for _, sweeper := range s.sweepers {
-				sweeper.Sweep(t.Context())
+			for _, reconciler := range f.reconcilers {
+				reconciler.Sweep(t.Context())
 			}
-			s.now = s.now.Add(20 * time.Second)
+			f.clock.Step(20 * time.Second)
 		}
 	}
-	if after := Count(Text(t, server, s.targets), Gone); after != before || before == 0 {
-		t.Errorf("it stood in %d places, and stands in %d", before, after)
+	if after := Count(Text(t, server, f.targets), Gone); after != before || before == 0 {
+		t.Errorf("the node name occurred %d times before and %d times after", before, after)
 	}
 }

@@ -5,6 +5,7 @@ sweepInterval: 5m
 grace: 60s
 maxStale: 50%
 maxRemovals: 50
+activeAgents: 5
 presets: []
 report:
   name: unstale

@@ -10,6 +10,13 @@ rules:
   verbs:
   - get
   - list
+  - watch
+- apiGroups:
+  - unstale.dev
+  resources:
+  - sweepreports
+  verbs:
+  - get
 - apiGroups:
   - config.nri
   resources:

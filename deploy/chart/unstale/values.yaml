@@ -3,6 +3,8 @@
 config:
   # Report does everything but remove. Enforce removes.
   mode: Report
+  # Number of agents that watch Nodes and sweep targets, from 1 to 10. The others stand by.
+  activeAgents: 5
   # Built-in targets, such as [nfd, nri-plugins]; 'unstale presets' lists them. Without this line: those of what the cluster has.
   # presets: []
 
@@ -41,6 +43,7 @@ windows:
   enabled: false
   image: ""          # such as REGISTRY/unstale:dev-windows; default: image, which must have one for Windows then
 
+# The memory request covers an idle agent (50 MB). The limit leaves headroom above a busy, active agent (100 MB).
 # No limit of CPU: an agent that is throttled looks dead to the others.
 resources:
   requests: {cpu: 20m, memory: 64Mi}

@@ -105,14 +105,14 @@ func run(ctx context.Context, o options, log *slog.Logger) error {
 		Lock: lock, LeaseDuration: leaseDuration, RenewDeadline: renewDeadline, RetryPeriod: retryPeriod,
 		Callbacks: leaderelection.LeaderCallbacks{
 			OnStartedLeading: func(ctx context.Context) {
-				log.Info("owns", "name", o.lease)
+				log.Info("ownership changed", "resources", 1)
 				if o.policy != "" {
 					c := &cleaner{options: o, client: client, policies: policies, log: log,
 						since: map[string]time.Time{}}
 					c.run(ctx)
 				}
 			},
-			OnStoppedLeading: func() { log.Info("no longer owns", "name", o.lease) },
+			OnStoppedLeading: func() { log.Info("ownership changed", "resources", 0) },
 		},
 	})
 	if err != nil {

@@ -1,143 +1,348 @@
+---
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
+  annotations:
+    controller-gen.kubebuilder.io/version: v0.22.0
   name: sweepreports.unstale.dev
 spec:
   group: unstale.dev
-  scope: Cluster
   names:
     kind: SweepReport
     listKind: SweepReportList
     plural: sweepreports
     singular: sweepreport
+  scope: Cluster
   versions:
-  - name: v1alpha1
-    served: true
-    storage: true
-    subresources:
-      status: {}
-    additionalPrinterColumns:
-    - name: Mode
+  - additionalPrinterColumns:
+    - jsonPath: .status.conditions[?(@.type=="Ready")].status
+      name: Ready
       type: string
-      jsonPath: .status.mode
-      description: Enforce, or Report where nothing is removed.
-    - name: Stale
+    - jsonPath: .status.mode
+      name: Mode
+      type: string
+    - jsonPath: .status.stale
+      name: Stale
       type: integer
-      jsonPath: .status.stale
-      description: Entries whose nodes are gone.
-    - name: Removed
+    - jsonPath: .status.removed
+      name: Removed
       type: integer
-      jsonPath: .status.removed
-      description: Entries that were removed, all told.
-    - name: Problems
+    - jsonPath: .status.problems
+      name: Problems
       type: integer
-      jsonPath: .status.problems
-      description: Targets that something is wrong with; status.targets says what.
-    - name: Age
+    - jsonPath: .status.lastHeartbeatTime
+      name: Heartbeat
       type: date
-      jsonPath: .metadata.creationTimestamp
+    - jsonPath: .metadata.creationTimestamp
+      name: Age
+      type: date
+    name: v1alpha1
     schema:
       openAPIV3Schema:
-        type: object
-        description: A SweepReport is where the agents of unstale say what they do and find. It has no spec; only the agents write it.
+        description: SweepReport summarizes the configuration and findings of the
+          unstale agents. It has no spec.
         properties:
           apiVersion:
+            description: |-
+              APIVersion defines the versioned schema of this representation of an object.
+              Servers should convert recognized schemas to the latest internal value, and
+              may reject unrecognized values.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources
             type: string
           kind:
+            description: |-
+              Kind is a string value representing the REST resource this object represents.
+              Servers may infer this from the endpoint the client submits requests to.
+              Cannot be updated.
+              In CamelCase.
+              More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds
             type: string
           metadata:
             type: object
           status:
-            type: object
-            description: What the agents say.
+            description: Status is written by the agents.
             properties:
-              mode:
-                type: string
-                description: Enforce if agents remove entries from any target or kernel table. Report if they remove nothing.
-              kernelMode:
-                type: string
-                description: Enforce if agents remove entries from any kernel table. Absent if no kernel tables are configured.
-              stale:
-                type: integer
-                format: int64
-                description: How many entries are stale, of all targets.
-              removed:
-                type: integer
-                format: int64
-                description: How many entries were removed, of all targets, all told.
-              problems:
-                type: integer
-                format: int64
-                description: How many targets something is wrong with, and how many agents refused a new configuration.
-              nodes:
-                type: object
-                description: Each agent's configuration, by its node's name. That of an agent that stops goes.
-                x-kubernetes-map-type: atomic
-                additionalProperties:
-                  type: object
+              conditions:
+                description: Conditions holds the Ready and Degraded conditions, as
+                  of lastHeartbeatTime.
+                items:
+                  description: Condition contains details for one aspect of the current
+                    state of this API Resource.
                   properties:
-                    config:
-                      type: string
-                      description: The first 12 hex digits of the SHA-256 of the configuration in use. Agents with the same do the same.
-                    generation:
-                      type: integer
-                      format: int64
-                      description: How many configurations the agent's process has applied.
-                    applied:
-                      type: boolean
-                      description: Whether the configuration file, as it is now, is in use. If not, the agent's log says why.
-              targets:
-                type: object
-                description: What the last sweep of each configured target found, by its name.
-                additionalProperties:
-                  type: object
-                  properties:
-                    mode:
-                      type: string
-                      description: Enforce, or Report where nothing is removed.
-                    state:
-                      type: string
-                      description: OK, NotInstalled, TooManyStale, Invalid, Unavailable or Forbidden; docs/reasons.md explains them.
-                    owner:
-                      type: string
-                      description: The agent that looked, by its node's name.
-                    entries:
-                      type: integer
-                      format: int64
-                      description: Entries that are there.
-                    stale:
-                      type: integer
-                      format: int64
-                      description: Of these, those whose nodes are gone. They wait, or would be removed but for mode Report.
-                    staleNames:
-                      type: array
-                      description: The names of the first 100 of them; of the nodes, or where each node has an object, of the objects.
-                      items:
-                        type: string
-                    removed:
-                      type: integer
-                      format: int64
-                      description: Entries that were removed, all told.
-                    lastRemoval:
-                      type: string
+                    lastTransitionTime:
+                      description: |-
+                        lastTransitionTime is the last time the condition transitioned from one status to another.
+                        This should be when the underlying condition changed.  If that is not known, then using the time when the API field changed is acceptable.
                       format: date-time
-                      description: When one was last removed.
+                      type: string
                     message:
+                      description: |-
+                        message is a human readable message indicating details about the transition.
+                        This may be an empty string.
+                      maxLength: 32768
                       type: string
-                      description: What is wrong, and what to do.
-                    lastSweep:
+                    observedGeneration:
+                      description: |-
+                        observedGeneration represents the .metadata.generation that the condition was set based upon.
+                        For instance, if .metadata.generation is currently 12, but the .status.conditions[x].observedGeneration is 9, the condition is out of date
+                        with respect to the current state of the instance.
+                      format: int64
+                      minimum: 0
+                      type: integer
+                    reason:
+                      description: |-
+                        reason contains a programmatic identifier indicating the reason for the condition's last transition.
+                        Producers of specific condition types may define expected values and meanings for this field,
+                        and whether the values are considered a guaranteed API.
+                        The value should be a CamelCase string.
+                        This field may not be empty.
+                      maxLength: 1024
+                      minLength: 1
+                      pattern: ^[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?$
                       type: string
-                      format: date-time
-                      description: When the sweep was that this is from. Later ones that found the same are not written at once.
-              recovery:
+                    status:
+                      description: status of the condition, one of True, False, Unknown.
+                      enum:
+                      - "True"
+                      - "False"
+                      - Unknown
+                      type: string
+                    type:
+                      description: type of condition in CamelCase or in foo.example.com/CamelCase.
+                      maxLength: 316
+                      pattern: ^([a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*/)?(([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9])$
+                      type: string
+                  required:
+                  - lastTransitionTime
+                  - message
+                  - reason
+                  - status
+                  - type
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - type
+                x-kubernetes-list-type: map
+              kernelMode:
+                description: KernelMode is Enforce if any kernel table is enforced.
+                  It is empty if none is configured.
+                type: string
+              lastHeartbeatTime:
+                description: LastHeartbeatTime is updated every minute. The status
+                  is out of date if it is more than three minutes old.
+                format: date-time
+                type: string
+              mode:
+                description: Mode is Enforce if any target or kernel table is enforced,
+                  and Report otherwise.
+                type: string
+              nodes:
+                additionalProperties:
+                  description: AgentStatus describes the configuration of one agent.
+                  properties:
+                    applied:
+                      description: Applied is false if the agent rejected the latest
+                        change to its configuration file.
+                      type: boolean
+                    config:
+                      description: Config is the first 12 hex digits of the SHA-256
+                        of the configuration in use.
+                      type: string
+                    generation:
+                      description: Generation is the number of configurations that
+                        the agent's process has applied.
+                      format: int64
+                      type: integer
+                  type: object
+                description: Nodes holds the status of each agent by node name. An
+                  agent clears its key when it shuts down.
                 type: object
-                description: What the recovery of Nodes that stay Unknown remembers.
+                x-kubernetes-map-type: atomic
+              pendingNodes:
+                description: PendingNodes holds the state of recently stale nodes
+                  that must survive a change of owner.
+                items:
+                  description: |-
+                    PendingNode records what owners have observed about a node with stale entries. It expires three hours after its
+                    last update.
+                  properties:
+                    holdStartTime:
+                      description: HoldStartTime is when the node's entries first
+                        exceeded maxStale.
+                      format: date-time
+                      type: string
+                    known:
+                      description: Known is true if the name once identified a Node.
+                      type: boolean
+                    lastSeenTime:
+                      description: LastSeenTime is when the node was last known to
+                        exist. It invalidates any earlier hold.
+                      format: date-time
+                      type: string
+                    lastUpdateTime:
+                      description: LastUpdateTime is when an owner last updated or
+                        renewed the record.
+                      format: date-time
+                      type: string
+                    name:
+                      description: Name is the node name as it appears in entries.
+                      type: string
+                    target:
+                      description: Target is set if the record applies only to one
+                        target, whose entries follow pods instead of Nodes.
+                      type: string
+                  required:
+                  - name
+                  type: object
+                type: array
+                x-kubernetes-list-type: atomic
+              problems:
+                default: 0
+                description: Problems is the number of targets that need attention,
+                  plus the agents that rejected a configuration change.
+                format: int64
+                type: integer
+              recovery:
+                description: Recovery holds the state of node recovery that must survive
+                  a change of pruner.
                 properties:
                   highWaterMark:
-                    type: integer
+                    description: HighWaterMark is the largest number of Nodes observed.
                     format: int64
-                    description: The most Nodes that there were.
+                    type: integer
                   lastDeletion:
-                    type: string
+                    description: |-
+                      LastDeletion is when a Node was last deleted, by the API server's clock. It has microsecond precision so that two
+                      pruners never write the same value.
                     format: date-time
-                    description: When a Node was last deleted.
+                    type: string
+                type: object
+              removed:
+                default: 0
+                description: Removed is the total number of entries removed from all
+                  targets.
+                format: int64
+                type: integer
+              reporter:
+                description: Reporter is the node whose agent wrote the last heartbeat.
+                type: string
+              stale:
+                default: 0
+                description: Stale is the number of stale entries in all targets.
+                format: int64
+                type: integer
+              targets:
+                description: Targets holds the status of each configured target, sorted
+                  by name.
+                items:
+                  description: TargetStatus is the status of one target, summed over
+                    its owners.
+                  properties:
+                    entries:
+                      description: Entries is the number of entries or objects.
+                      format: int64
+                      type: integer
+                    lastRemoval:
+                      description: LastRemoval is the time of the latest removal.
+                      format: date-time
+                      type: string
+                    lastSweep:
+                      description: LastSweep is the time of the sweep. If the outcome
+                        does not change, it is updated only every 15 minutes.
+                      format: date-time
+                      type: string
+                    message:
+                      description: Message explains the state and how to fix it.
+                      type: string
+                    mode:
+                      description: Mode is Enforce or Report.
+                      type: string
+                    name:
+                      description: Name is the name of the target in the configuration.
+                      type: string
+                    owners:
+                      description: Owners has one item for each agent that owns part
+                        of the target.
+                      items:
+                        description: OwnerStatus is the status of the resources of
+                          a target that one agent owns.
+                        properties:
+                          entries:
+                            description: Entries is the number of entries or objects.
+                            format: int64
+                            type: integer
+                          lastSweep:
+                            description: LastSweep is the time of the sweep. If the
+                              outcome does not change, it is updated only every 15
+                              minutes.
+                            format: date-time
+                            type: string
+                          message:
+                            description: Message explains the state and how to fix
+                              it.
+                            type: string
+                          mode:
+                            description: Mode is Enforce or Report.
+                            type: string
+                          name:
+                            description: Name is the name of the owner's node.
+                            type: string
+                          resources:
+                            description: Resources is the number of resources that
+                              this owner has swept. All objects of a target count
+                              as one.
+                            format: int64
+                            type: integer
+                          stale:
+                            description: Stale is the number of entries that await
+                              removal, or would be removed in Enforce mode.
+                            format: int64
+                            type: integer
+                          staleNames:
+                            description: StaleNames lists up to 100 nodes with stale
+                              entries, or stale objects.
+                            items:
+                              type: string
+                            type: array
+                            x-kubernetes-list-type: atomic
+                          state:
+                            description: State is OK, NotInstalled, Pending, TooManyStale,
+                              Invalid, Unavailable or Forbidden.
+                            type: string
+                          totalResources:
+                            description: TotalResources is the number of resources
+                              in the target when this owner last listed them.
+                            format: int64
+                            type: integer
+                        required:
+                        - name
+                        type: object
+                      type: array
+                      x-kubernetes-list-type: atomic
+                    removed:
+                      description: Removed is the total number of entries removed
+                        from the target.
+                      format: int64
+                      type: integer
+                    stale:
+                      description: Stale is the number of entries that await removal,
+                        or would be removed in Enforce mode.
+                      format: int64
+                      type: integer
+                    state:
+                      description: State is OK, NotInstalled, Pending, TooManyStale,
+                        Invalid, Unavailable or Forbidden.
+                      type: string
+                  required:
+                  - name
+                  type: object
+                type: array
+                x-kubernetes-list-map-keys:
+                - name
+                x-kubernetes-list-type: map
+            type: object
+        type: object
+    served: true
+    storage: true
+    subresources:
+      status: {}

@@ -105,6 +105,7 @@ livesWith pods:
   - pods
   verbs:
   - list
+  - watch
 metadata entries Enforce:
 - apiGroups:
   - GROUP
@@ -439,6 +440,7 @@ nodes:
   verbs:
   - get
   - list
+  - watch
 objects Enforce:
 - apiGroups:
   - GROUP

@@ -143,14 +143,15 @@ The SweepReport: one agent writes for all, so any may write any key; only pruner
 So a cluster that was made smaller need not wait until its former size is forgotten.
 */}}
 {{- $agents := printf "request.userInfo.username in %s" (include "unstale.users" .) }}
-{{- $forgets := "!object.?status.?recovery.hasValue()" }}
-{{- range list "nodes" "targets" "conditions" }}{{ $forgets = printf "%s && object.?status.?%s == oldObject.?status.?%s" $forgets . . }}{{ end }}
+{{- $statuses := list (dict "name" "oldStatus" "expression" "dyn(oldObject).?status.orValue({})") (dict "name" "newStatus" "expression" "dyn(object).?status.orValue({})") }}
+{{- /* Iterating over the keys also guards fields that are added to the API later. */}}
+{{- $forgets := `variables.newStatus.all(k, k != "recovery" && k in variables.oldStatus && variables.newStatus[k] == variables.oldStatus[k]) && variables.oldStatus.all(k, k == "recovery" || k in variables.newStatus)` }}
 {{- $validations := list (dict "expression" (printf "%s || %s" $agents $forgets) "message" "only unstale's agents write a SweepReport's status; others may only take status.recovery out") }}
 {{- range $pods }}{{ $validations = append $validations (dict "expression" (printf "!(%s) || %s" $agents .expression) "message" .message) }}{{ end }}
 {{- $remember := printf "!(%s) || object.?status.?recovery == oldObject.?status.?recovery" $agents }}
 {{- if $facts.recovery }}{{ $remember = printf "%s || request.userInfo.username == %s" $remember (include "unstale.pruner" . | toJson) }}{{ end }}
 {{- $validations = append $validations (dict "expression" $remember "message" "only a pruner writes status.recovery") }}
-{{- include "unstale.policy" (dict "root" . "name" (printf "%s-reports" $name) "group" "unstale.dev" "resource" "sweepreports/status" "operation" "UPDATE" "everybody" true "validations" $validations) }}
+{{- include "unstale.policy" (dict "root" . "name" (printf "%s-reports" $name) "group" "unstale.dev" "resource" "sweepreports/status" "operation" "UPDATE" "everybody" true "variables" $statuses "validations" $validations) }}
 
 {{- /* Nodes. */}}
 {{- if and $facts.recovery (eq $facts.mode "Enforce") }}

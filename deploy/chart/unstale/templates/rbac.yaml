@@ -13,9 +13,9 @@ metadata:
   labels: {{- include "unstale.labels" $ | nindent 4 }}
 {{- end }}
 {{- /* Every agent: */}}
-{{- /* a candidate's Node is asked for by name; once an hour, and when there are many candidates, Nodes are listed; */}}
+{{- /* active agents watch Nodes, and confirm each deletion with a get; */}}
 {{- $rules := $known.nodes }}
-{{- /* its UID tells one cluster's agents from another's; */}}
+{{- /* the UID of kube-system tells one cluster's agents from another's; */}}
 {{- $rules = append $rules (dict "apiGroups" (list "") "resources" (list "namespaces") "resourceNames" (list "kube-system") "verbs" (list "get")) }}
 {{- /* what was removed is told in an event on the resource, which is in the resource's namespace; */}}
 {{- $rules = append $rules (dict "apiGroups" (list "") "resources" (list "events") "verbs" (list "create" "patch")) }}

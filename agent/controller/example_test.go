@@ -1,0 +1,39 @@
+package controller_test
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"time"
+
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
+	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/sweep"
+)
+
+// Remove the keys of deleted nodes from a shared status.
+func Example() {
+	ctx, stop := context.WithTimeout(context.Background(), 3*time.Minute)
+	defer stop()
+	opts := controller.Options{OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
+		if removed := result.Report.Removed(); removed > 0 {
+			fmt.Println("removed", removed)
+			stop() // a real program keeps running
+		}
+	}}
+	c, err := controller.New(newClient(), opts, status.Target{ // see kube.NewClient
+		Resource:    schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"},
+		Paths:       []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
+		Mode:        status.Enforce,
+		Trusted:     true, // every key is a node name
+		GracePeriod: time.Second,
+	})
+	if err != nil {
+		log.Fatal(err)
+	}
+	c.Run(ctx)
+	// Output: removed 1
+}

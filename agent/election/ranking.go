@@ -1,0 +1,122 @@
+// Package election assigns an owner to each shared resource, without a Lease and without messages.
+//
+// It uses two rounds of rendezvous hashing over the gossip members. The first selects the active set: the few agents
+// that watch Nodes and list targets. The second selects an active agent for each resource. Agents with different views
+// may elect two owners for a while, which the preconditions on every write make harmless.
+//
+// An agent is eligible if the Service's EndpointSlices list it, it has run for a grace period (unless none has), its
+// health check passes, and it is not in a minority.
+package election
+
+import (
+	"slices"
+	"time"
+
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status"
+)
+
+// Keys that all agents must agree on.
+const (
+	activeSetKey = "unstale.dev/active"
+	// PrunerKey elects the agent that performs node recovery.
+	PrunerKey = "/nodes"
+	// ReportKey elects the owner of the SweepReport.
+	ReportKey = "unstale.dev/sweepreports"
+)
+
+// Key returns the election key of a resource, GROUP/RESOURCE/NAMESPACE/NAME, or GROUP/RESOURCE if name is empty.
+func Key(resource schema.GroupVersionResource, name types.NamespacedName) string {
+	key := resource.Group + "/" + resource.Resource
+	if name.Name != "" {
+		key += "/" + name.String()
+	}
+	return key
+}
+
+// State is this agent's view of the election. It must not be modified.
+type State struct {
+	// Active lists the active set in rank order.
+	Active []string
+	// Pruner is the agent that performs node recovery, or empty if there is none.
+	Pruner string
+	// IsActive and IsPruner are true once this agent has held that rank for the settle time and has passed its checks.
+	IsActive, IsPruner bool
+	// Ineligible explains why this agent cannot own anything, or is empty.
+	Ineligible string
+	// Minority is true if this agent is ineligible because it sees fewer than half of the expected agents.
+	Minority bool
+	// IsFallbackReporter is true if this agent is ineligible, but outranks all other expected agents.
+	IsFallbackReporter bool
+	// Unreachable lists the expected agents that have not been members for a while.
+	Unreachable []string
+
+	forbidden []uint32 // gossip.Metadata.ForbiddenTargets for each element of Active
+}
+
+// Owner returns the owner of a resource, or "" if the active set is empty. Agents that are forbidden to access the
+// target are skipped. If all of them are, one owns the whole target, so that only it decides when access is restored.
+func (s *State) Owner(target *status.Target, name types.NamespacedName) string {
+	candidates := s.permitted(target.Name)
+	if len(candidates) == 0 {
+		candidates, name = s.Active, types.NamespacedName{}
+	}
+	return gossip.Owner(candidates, Key(target.Resource, name))
+}
+
+// ReportOwner returns the owner of the SweepReport, or "" if the active set is empty.
+func (s *State) ReportOwner() string { return gossip.Owner(s.Active, ReportKey) }
+
+// HandedOver reports whether some, but not all, active agents are skipped because they may not access the target.
+func (s *State) HandedOver(target string) bool {
+	n := len(s.permitted(target))
+	return n > 0 && n < len(s.Active)
+}
+
+func (s *State) permitted(target string) []string {
+	var names []string
+	for i, mask := range s.forbidden {
+		if mask&targetBit(target) == 0 {
+			names = append(names, s.Active[i])
+		}
+	}
+	return names
+}
+
+// targetBit maps a target to its bit in gossip.Metadata.ForbiddenTargets. A collision only moves another target too.
+func targetBit(target string) uint32 { return 1 << (gossip.Score("", target) % 32) }
+
+// elect returns the active set and the pruner among members. Agents that started after cutoff count only if there are
+// no others, because one that restarts in a loop would never complete a grace period.
+func elect(members []*gossip.Member, size int, cutoff time.Time) (active []string, pruner string) {
+	candidates := func(roles ...gossip.Role) []string {
+		var established, recent []string
+		for _, m := range members {
+			switch {
+			case !m.Able || !slices.Contains(roles, m.Role):
+			case startedAfter(m, cutoff):
+				recent = append(recent, m.Name)
+			default:
+				established = append(established, m.Name)
+			}
+		}
+		if len(established) == 0 {
+			return recent
+		}
+		return established
+	}
+	return gossip.Rank(candidates(gossip.Agent, gossip.Pruner), activeSetKey, size), gossip.Owner(candidates(gossip.Pruner), PrunerKey)
+}
+
+func startedAfter(m *gossip.Member, t time.Time) bool { return m.Incarnation > uint64(t.UnixNano()) }
+
+func namesOf(members []*gossip.Member) []string {
+	names := make([]string, len(members))
+	for i, m := range members {
+		names[i] = m.Name
+	}
+	return names
+}

@@ -1,0 +1,148 @@
+package telemetry
+
+import (
+	"net/http"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/collectors"
+	"github.com/prometheus/client_golang/prometheus/promauto"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status"
+)
+
+// maxConcurrentScrapes limits requests to the metrics handler. Further requests get a 503.
+const maxConcurrentScrapes = 4
+
+// sweepBuckets are in seconds.
+var sweepBuckets = []float64{.005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300}
+
+// Metrics holds an agent's metrics in their own registry. To bound cardinality, no label contains a node, key or pod
+// name. All methods but SetConfig are safe for concurrent use.
+type Metrics struct {
+	Kernel *kernel.Metrics
+
+	registry *prometheus.Registry
+	targets  []string
+
+	sweeps, decisions, removed, reloads, recoveries, refusals, requests *prometheus.CounterVec
+	intervals, keys, candidates                                         *prometheus.GaugeVec
+	generation, reloadSuccessful, owned                                 prometheus.Gauge
+	durations                                                           *prometheus.HistogramVec
+}
+
+// NewMetrics registers the metrics of an agent with the given version.
+func NewMetrics(version string) *Metrics {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	factory := promauto.With(registry)
+	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
+		return factory.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
+	}
+	gauge := func(name, help string, labels ...string) *prometheus.GaugeVec {
+		return factory.NewGaugeVec(prometheus.GaugeOpts{Name: name, Help: help}, labels)
+	}
+	m := &Metrics{
+		Kernel:   kernel.NewMetrics(registry),
+		registry: registry,
+
+		sweeps:     counter("unstale_sweeps_total", "Number of resources reconciled by this agent, by resulting state.", "target", "state"),
+		decisions:  counter("unstale_decisions_total", "Number of verdicts. Each reconcile produces one per key and path.", "target", "verdict", "reason"),
+		removed:    counter("unstale_removed_entries_total", "Number of entries and objects removed by this agent.", "target"),
+		reloads:    counter("unstale_config_reloads_total", "Number of configuration changes, by result.", "result"),
+		recoveries: counter("unstale_node_recovery_actions_total", "Number of Nodes tainted, untainted or deleted by this agent.", "action"),
+		refusals:   counter("unstale_node_recovery_refusals_total", "Number of times that recovery of a Node was refused. Counted when the reason changes, and hourly.", "reason"),
+		requests:   counter("unstale_api_requests_total", "Number of API requests, by verb and status code. The code is none if there was no response.", "verb", "code"),
+		intervals:  gauge("unstale_sweep_interval_seconds", "Configured resync interval. Every agent exports it for every target.", "target"),
+		keys:       gauge("unstale_keys", "Number of entries in the resources that this agent owns.", "target"),
+		candidates: gauge("unstale_candidates", "Number of stale entries in the resources that this agent owns.", "target"),
+
+		generation:       gauge("unstale_config_generation", "Number of configurations that this process has applied.").WithLabelValues(),
+		reloadSuccessful: gauge("unstale_config_last_reload_successful", "Whether the current configuration file is in use (1) or was rejected (0).").WithLabelValues(),
+		owned:            gauge("unstale_owned_resources", "Number of resources that this agent owns. A target of objects counts as one.").WithLabelValues(),
+
+		durations: factory.NewHistogramVec(prometheus.HistogramOpts{
+			Name: "unstale_sweep_duration_seconds", Help: "Duration of reconciling one resource.", Buckets: sweepBuckets,
+		}, []string{"target"}),
+	}
+	gauge("unstale_build_info", "Always 1. The label holds the version of the agent.", "version").WithLabelValues(version).Set(1)
+	// Initialize both series, so that the first failure is an increase.
+	m.reloads.WithLabelValues("success")
+	m.reloads.WithLabelValues("failure")
+	return m
+}
+
+// Sources provides the values that are read at scrape time.
+type Sources struct {
+	Eligible, Active func() bool
+	Gossip           func() gossip.Stats
+	LostAddresses    func() []kernel.LostAddress
+	Tombstones       func() map[string]int
+}
+
+// RegisterSources registers the metrics that are read at scrape time. It can be called only once.
+func (m *Metrics) RegisterSources(s Sources) {
+	boolGauge := func(name, help string, value func() bool) prometheus.Collector {
+		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return boolToFloat(value()) })
+	}
+	m.registry.MustRegister(
+		boolGauge("unstale_eligible", "Whether this agent can be elected as an owner (1) or not (0).", s.Eligible),
+		boolGauge("unstale_active", "Whether this agent is in the active set and watches Nodes (1) or not (0).", s.Active),
+		newGossipCollector(s.Gossip), kernel.NewKeptCollector(s.LostAddresses), kernel.NewTombstoneCollector(s.Tombstones),
+	)
+}
+
+// Handler serves the metrics.
+func (m *Metrics) Handler() http.Handler {
+	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxConcurrentScrapes})
+}
+
+// SetConfig records an applied configuration. Every agent exports series for every target, so that an alert can detect
+// a target that no agent sweeps.
+func (m *Metrics) SetConfig(generation int64, targets []string, interval time.Duration) {
+	m.reloads.WithLabelValues("success").Inc()
+	m.SetConfigError(nil)
+	m.generation.Set(float64(generation))
+	for former := range sets.New(m.targets...).Delete(targets...) {
+		for _, vec := range []*prometheus.MetricVec{m.sweeps.MetricVec, m.intervals.MetricVec, m.durations.MetricVec, m.decisions.MetricVec, m.removed.MetricVec} {
+			vec.DeletePartialMatch(prometheus.Labels{"target": former})
+		}
+	}
+	for _, target := range targets {
+		m.sweeps.WithLabelValues(target, string(status.OK))
+		m.intervals.WithLabelValues(target).Set(interval.Seconds())
+	}
+	m.targets = targets
+}
+
+// SetConfigError records why the configuration file was rejected, or nil if it is in use.
+func (m *Metrics) SetConfigError(err error) {
+	if err != nil {
+		m.reloads.WithLabelValues("failure").Inc()
+	}
+	m.reloadSuccessful.Set(boolToFloat(err == nil))
+}
+
+func (m *Metrics) observeSweep(report *status.TargetReport, elapsed time.Duration) {
+	target := report.Target
+	m.sweeps.WithLabelValues(target, string(report.State)).Inc()
+	m.durations.WithLabelValues(target).Observe(elapsed.Seconds())
+	m.removed.WithLabelValues(target).Add(float64(report.Removed()))
+	for f := range report.Findings() {
+		m.decisions.WithLabelValues(target, string(f.Verdict), string(f.Reason)).Inc()
+	}
+	for d, n := range report.Omitted {
+		m.decisions.WithLabelValues(target, string(d.Verdict), string(d.Reason)).Add(float64(n))
+	}
+}
+
+func boolToFloat(b bool) float64 {
+	if b {
+		return 1
+	}
+	return 0
+}

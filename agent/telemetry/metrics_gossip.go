@@ -1,0 +1,61 @@
+package telemetry
+
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/unstale/unstale/gossip"
+)
+
+// gossipCollector exports gossip.Stats at scrape time.
+type gossipCollector struct {
+	stats func() gossip.Stats
+
+	members, messages, problems, rejoins, health *prometheus.Desc
+}
+
+func newGossipCollector(stats func() gossip.Stats) *gossipCollector {
+	desc := func(name, help string, labels ...string) *prometheus.Desc {
+		return prometheus.NewDesc(name, help, labels, nil)
+	}
+	return &gossipCollector{
+		stats:   stats,
+		members: desc("unstale_gossip_members", "Number of live gossip members, including this agent."),
+		messages: desc("unstale_gossip_messages_total", "Number of messages exchanged with other agents, by result.",
+			"result"),
+		problems: desc("unstale_gossip_problems_total",
+			"Number of gossip problems detected, by type. See the log for details.", "problem"),
+		rejoins: desc("unstale_gossip_rejoins_total",
+			"Number of joins to peers that were not members, for example after a network partition."),
+		health: desc("unstale_gossip_health_score", "Health score of this agent in memberlist. 0 is healthy, and higher is worse."),
+	}
+}
+
+// Describe implements prometheus.Collector.
+func (c *gossipCollector) Describe(ch chan<- *prometheus.Desc) {
+	for _, d := range []*prometheus.Desc{c.members, c.messages, c.problems, c.rejoins, c.health} {
+		ch <- d
+	}
+}
+
+// Collect implements prometheus.Collector.
+func (c *gossipCollector) Collect(ch chan<- prometheus.Metric) {
+	s := c.stats()
+	gauge := func(d *prometheus.Desc, value int) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(value))
+	}
+	count := func(d *prometheus.Desc, value int64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(value), labels...)
+	}
+	gauge(c.members, s.Members)
+	gauge(c.health, s.Health)
+	count(c.rejoins, s.Rejoins)
+	count(c.messages, s.Sent, "sent")
+	count(c.messages, s.Failed, "failed")
+	count(c.messages, s.Received, "received")
+	count(c.messages, s.Invalid, "invalid")
+	count(c.messages, s.Refused, "refused")
+	count(c.messages, s.Dropped, "dropped")
+	for problem, n := range s.Problems {
+		count(c.problems, n, string(problem))
+	}
+}

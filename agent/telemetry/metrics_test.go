@@ -1,0 +1,212 @@
+package telemetry
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
+
+	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/check"
+)
+
+func scrape(t *testing.T, m *Metrics) string {
+	t.Helper()
+	response := httptest.NewRecorder()
+	m.Handler().ServeHTTP(response, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	if response.Code != http.StatusOK {
+		t.Fatalf("status %d: %s", response.Code, response.Body)
+	}
+	return response.Body.String()
+}
+
+func filterSamples(text, prefix string) []string {
+	var lines []string
+	for line := range strings.Lines(text) {
+		if strings.HasPrefix(line, prefix) {
+			lines = append(lines, strings.TrimSuffix(line, "\n"))
+		}
+	}
+	return lines
+}
+
+func assertSamples(t *testing.T, m *Metrics, prefix string, want ...string) {
+	t.Helper()
+	if got := filterSamples(scrape(t, m), prefix); !slices.Equal(got, want) {
+		t.Errorf("%s: got\n%s\nwant\n%s", prefix, strings.Join(got, "\n"), strings.Join(want, "\n"))
+	}
+}
+
+// newReport returns a report with every verdict.
+func newReport(target string) *status.TargetReport {
+	return &status.TargetReport{Target: target, State: status.OK, Resources: []status.ResourceReport{
+		{Name: "one", Entries: 5, Removed: 2, Findings: []verdict.Finding{
+			{Key: "a", Verdict: verdict.Keep, Reason: verdict.MemberAlive},
+			{Key: "b", Verdict: verdict.Keep, Reason: verdict.MemberAlive},
+			{Key: "c", Verdict: verdict.Wait, Reason: verdict.Waiting},
+			{Key: "d", Path: "status.a", Verdict: verdict.Remove, Reason: verdict.NodeGone, Removed: true},
+			{Key: "d", Path: "status.b", Verdict: verdict.Remove, Reason: verdict.NodeGone, Removed: true},
+		}},
+		{Name: "two", Entries: 2, Findings: []verdict.Finding{
+			{Key: "e", Verdict: verdict.Remove, Reason: verdict.NodeGone}, // as with mode Report
+			{Key: "f", Verdict: verdict.Wait, Reason: verdict.BatchFull},
+		}},
+	}}
+}
+
+var testStats = gossip.Stats{
+	Members: 5, Sent: 1, Failed: 2, Received: 3, Invalid: 5, Refused: 6, Dropped: 7, Rejoins: 8, Health: 9,
+	Problems: map[gossip.Problem]int64{gossip.WrongKey: 10, gossip.UDPBlocked: 0},
+}
+
+// Metric names, types and labels are an API. Run with -update to rewrite the golden file.
+func TestMetrics(t *testing.T) {
+	m := NewMetrics("v1.2.3")
+	kept := []kernel.LostAddress{{Pending: true,
+		Tables: []kernel.LostAddressTable{{Target: "npm-pods", Kept: 1, Reason: "InterfaceExists"}}}}
+	m.RegisterSources(Sources{
+		Eligible:      func() bool { return true },
+		Active:        func() bool { return false },
+		Gossip:        func() gossip.Stats { return testStats },
+		LostAddresses: func() []kernel.LostAddress { return kept },
+		Tombstones:    func() map[string]int { return map[string]int{"npm-pods": 3} },
+	})
+	m.Kernel.ObserveRestore(scrub.Restoration{Target: "npm-pods"})
+	m.refusals.WithLabelValues("OwnNode").Inc()
+	m.requests.WithLabelValues("get", "200").Inc()
+	m.Kernel.Lost(verdict.PodGone)
+	since := time.Now()
+	m.Kernel.Removed([]scrub.TargetReport{{Target: "pods", Findings: []scrub.Finding{
+		{Decision: verdict.Decision{Reason: verdict.PodGone}, Since: since, Removed: true},
+		{Decision: verdict.Decision{Reason: verdict.PodGone}, Since: since},
+	}}}, since.Add(11*time.Second))
+	report := newReport("nri")
+	m.observeSweep(report, 30*time.Millisecond)
+	newTestRecorder(m, nil).SetStatus("nri", &controller.TargetStatus{Report: *report, Owned: 2})
+	m.observeSweep(&status.TargetReport{Target: "nri", State: status.Unavailable}, time.Hour)
+	m.SetConfig(3, []string{"nri"}, 5*time.Minute)
+	m.SetConfigError(errors.New("bad"))
+	m.recoveries.WithLabelValues("Taint").Inc()
+	m.Kernel.PodUpdate(true, false)
+	text := scrape(t, m)
+	problems, err := promlint.New(strings.NewReader(text)).Lint()
+	if err != nil || len(problems) > 0 {
+		t.Errorf("promlint: %+v, %v", problems, err)
+	}
+	var own strings.Builder
+	for line := range strings.Lines(text) {
+		if strings.HasPrefix(strings.TrimPrefix(strings.TrimPrefix(line, "# HELP "), "# TYPE "), "unstale_") {
+			own.WriteString(line)
+		}
+	}
+	check.File(t, "testdata/metrics.txt", own.String())
+	// The reference is generated from the golden file, so it must include every metric.
+	for _, name := range regexp.MustCompile(`"(unstale_\w+)"`).FindAllStringSubmatch(check.Read(t, "metrics.go")+check.Read(t, "metrics_gossip.go"), -1) {
+		if len(filterSamples(text, name[1])) == 0 {
+			t.Errorf("%s has no sample", name[1])
+		}
+	}
+	for _, other := range []string{"go_goroutines ", "process_start_time_seconds "} {
+		if len(filterSamples(text, other)) != 1 {
+			t.Errorf("no %s", other)
+		}
+	}
+}
+
+func TestMetricsAddUp(t *testing.T) {
+	m := NewMetrics("v1.2.3")
+	m.observeSweep(newReport("nri"), time.Second)
+	m.observeSweep(newReport("nri"), time.Second)
+	assertSamples(t, m, "unstale_removed_entries_total", `unstale_removed_entries_total{target="nri"} 4`)
+	assertSamples(t, m, "unstale_decisions_total",
+		`unstale_decisions_total{reason="BatchFull",target="nri",verdict="Wait"} 2`,
+		`unstale_decisions_total{reason="MemberAlive",target="nri",verdict="Keep"} 4`,
+		`unstale_decisions_total{reason="NodeGone",target="nri",verdict="Remove"} 6`,
+		`unstale_decisions_total{reason="Waiting",target="nri",verdict="Wait"} 2`)
+	assertSamples(t, m, "unstale_config_reloads_total",
+		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 0`)
+	m.SetConfig(1, nil, time.Minute)
+	assertSamples(t, m, "unstale_config_reloads_total",
+		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 1`)
+	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
+	m.SetConfigError(errors.New("a bad one"))
+	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 0")
+	m.SetConfigError(nil)
+	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
+}
+
+// Gauges cover the owned resources. Counters exist for exactly the configured targets.
+func TestMetricsOfTargets(t *testing.T) {
+	m := NewMetrics("v1.2.3")
+	r := newTestRecorder(m, nil)
+	m.SetConfig(1, []string{"nri", "nfd"}, time.Minute)
+	assertSamples(t, m, "unstale_sweeps_total", `unstale_sweeps_total{state="OK",target="nfd"} 0`,
+		`unstale_sweeps_total{state="OK",target="nri"} 0`)
+	for _, target := range []string{"nri", "nfd"} {
+		r.SetStatus(target, &controller.TargetStatus{Report: *newReport(target), Owned: 2})
+		m.observeSweep(newReport(target), time.Second)
+	}
+	assertSamples(t, m, "unstale_candidates", `unstale_candidates{target="nfd"} 3`,
+		`unstale_candidates{target="nri"} 3`)
+	r.SetStatus("nri", nil)
+	assertSamples(t, m, "unstale_owned_resources", "unstale_owned_resources 2")
+	assertSamples(t, m, "unstale_keys", `unstale_keys{target="nfd"} 5`)
+	assertSamples(t, m, "unstale_candidates", `unstale_candidates{target="nfd"} 3`)
+	m.SetConfig(2, []string{"nfd"}, time.Minute)
+	text := scrape(t, m)
+	if strings.Contains(text, `target="nri"`) {
+		t.Errorf("series of the removed target remain:\n%s", text)
+	}
+	for _, name := range []string{"unstale_sweeps_total", "unstale_sweep_duration_seconds", "unstale_decisions_total",
+		"unstale_removed_entries_total", "unstale_keys", "unstale_candidates"} {
+		if len(filterSamples(text, name)) == 0 {
+			t.Errorf("%s of another target is gone", name)
+		}
+	}
+}
+
+type roundTripper func(*http.Request) (*http.Response, error)
+
+func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
+
+func TestAPIRequestsAreCounted(t *testing.T) {
+	m := NewMetrics("v1.2.3")
+	failure := errors.New("timeout")
+	send := m.InstrumentTransport(roundTripper(func(r *http.Request) (*http.Response, error) {
+		if r.Method == http.MethodDelete {
+			return nil, failure
+		}
+		return &http.Response{StatusCode: http.StatusTeapot}, nil
+	}))
+	for _, line := range []string{
+		"GET /api/v1/nodes", "GET /api/v1/nodes?watch=1", "GET /api/v1/nodes/n1", "GET /api/v1/namespaces",
+		"GET /api/v1/namespaces/ns", "GET /api/v1/namespaces/ns/pods",
+		"GET /apis/example.com/v1/namespaces/ns/things", "GET /apis/example.com/v1/things",
+		"GET /apis/example.com/v1/things/one/status", "GET /version", "GET /apis/example.com/v1",
+		"POST /a", "PUT /a", "PATCH /a", "DELETE /a",
+	} {
+		method, url, _ := strings.Cut(line, " ")
+		_, err := send.RoundTrip(httptest.NewRequest(method, url, nil))
+		if method == http.MethodDelete && !errors.Is(err, failure) {
+			t.Errorf("got %v", err)
+		}
+	}
+	assertSamples(t, m, "unstale_api_requests_total",
+		`unstale_api_requests_total{code="418",verb="create"} 1`, `unstale_api_requests_total{code="418",verb="get"} 5`,
+		`unstale_api_requests_total{code="418",verb="list"} 5`,
+		`unstale_api_requests_total{code="418",verb="patch"} 1`,
+		`unstale_api_requests_total{code="418",verb="update"} 1`,
+		`unstale_api_requests_total{code="418",verb="watch"} 1`,
+		`unstale_api_requests_total{code="none",verb="delete"} 1`)
+}

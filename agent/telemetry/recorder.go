@@ -1,0 +1,268 @@
+// Package telemetry turns sweep results into logs, metrics, Events and the data of the debug endpoint.
+package telemetry
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"strings"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/client-go/tools/record"
+
+	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/agent/server"
+	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+const (
+	// refusalRepeatInterval is how often a refused node recovery is reported again. Events expire after an hour.
+	refusalRepeatInterval = time.Hour
+	// maxKernelFindings bounds the findings that are remembered per kernel target to suppress duplicates.
+	maxKernelFindings = 10000
+	// maxEventKeys and maxEventKeysLength keep the message of an Event under the API's limit of 1 KiB.
+	maxEventKeys       = 10
+	maxEventKeysLength = 800
+)
+
+// Options configures a Recorder. All fields are required.
+type Options struct {
+	Metrics   *Metrics
+	Events    record.EventRecorder
+	Decisions *server.Decisions
+	// ReportName returns the name of the SweepReport, which may be empty.
+	ReportName func() string
+	Logger     *zap.Logger
+}
+
+// Recorder reports findings and states when they change. It is safe for concurrent use.
+type Recorder struct {
+	opts Options
+
+	mu       sync.Mutex
+	statuses map[string]*controller.TargetStatus // by target
+	reported map[string]findingSet               // by target; only for kernel tables and node recovery
+}
+
+// findingSet holds the last reported reason of each finding.
+type findingSet map[findingKey]reportedReason
+
+type findingKey struct {
+	namespace, name, key, path string
+	since                      time.Time // distinguishes successive releases of an IP
+}
+
+type reportedReason struct {
+	reason verdict.Reason
+	time   time.Time
+}
+
+func keyOf(kind string, resource *status.ResourceReport, f *verdict.Finding) findingKey {
+	key := findingKey{namespace: resource.Namespace, name: resource.Name, key: f.Key, path: f.Path}
+	if kind == kernel.Kind {
+		key.since = f.Since
+	}
+	return key
+}
+
+// NewRecorder returns an empty Recorder.
+func NewRecorder(opts Options) *Recorder {
+	return &Recorder{opts: opts, statuses: map[string]*controller.TargetStatus{}, reported: map[string]findingSet{}}
+}
+
+// RecordReconcile records the reconcile of one resource. previous is the last result for it, or nil.
+func (r *Recorder) RecordReconcile(previous, current *sweep.Result, elapsed time.Duration) {
+	before := findingSet{}
+	for _, resource := range cmp.Or(previous, &sweep.Result{}).Report.Resources {
+		for _, f := range resource.Findings {
+			before[keyOf(current.Report.Kind, &resource, &f)] = reportedReason{reason: f.Reason}
+		}
+	}
+	r.opts.Metrics.observeSweep(&current.Report, elapsed)
+	r.reportChanges(&current.Report, before)
+}
+
+// RecordCleared records entries that were removed because their agents shut down.
+func (r *Recorder) RecordCleared(report *status.TargetReport) {
+	r.opts.Metrics.removed.WithLabelValues(report.Target).Add(float64(report.Removed()))
+	r.reportChanges(report, nil)
+}
+
+// RecordSweep records a sweep of a kernel target or of the Nodes. Calls for one target must not be concurrent.
+func (r *Recorder) RecordSweep(report *status.TargetReport, elapsed time.Duration) {
+	r.opts.Metrics.observeSweep(report, elapsed)
+	r.mu.Lock()
+	before := r.reported[report.Target]
+	r.mu.Unlock()
+	after := r.reportChanges(report, before)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.reported[report.Target] = after
+}
+
+// RecordKernel records a sweep of this node's kernel tables.
+func (r *Recorder) RecordKernel(reports []scrub.TargetReport, elapsed time.Duration) {
+	now := time.Now()
+	r.opts.Metrics.Kernel.Removed(reports, now)
+	for _, note := range kernel.PodNotes(reports) {
+		r.opts.Events.Event(&note.Pod, corev1.EventTypeNormal, note.Reason, note.Note)
+	}
+	for i := range reports {
+		s := &controller.TargetStatus{Report: kernel.Report(&reports[i]), Time: now}
+		r.RecordSweep(&s.Report, elapsed)
+		r.SetStatus(s.Report.Target, s)
+	}
+}
+
+// Warn emits a Warning Event. It never blocks.
+func (r *Recorder) Warn(object corev1.ObjectReference, reason, message string) {
+	r.opts.Events.Event(&object, corev1.EventTypeWarning, reason, message)
+}
+
+// Status returns the last status of a target, or nil if this agent owns no part of it.
+func (r *Recorder) Status(target string) *controller.TargetStatus {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.statuses[target]
+}
+
+// SetStatus records the status of a target. s is nil if this agent owns no part of it.
+func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
+	r.mu.Lock()
+	previous := cmp.Or(r.statuses[target], &controller.TargetStatus{Report: status.TargetReport{State: status.OK}})
+	if r.statuses[target] = s; s == nil {
+		delete(r.statuses, target)
+		delete(r.reported, target)
+	}
+	r.mu.Unlock()
+
+	m, log := r.opts.Metrics, r.opts.Logger.With(zap.String("target", target))
+	if owned := cmp.Or(s, &controller.TargetStatus{}).Owned; owned != previous.Owned {
+		m.owned.Add(float64(owned - previous.Owned))
+		log.Info("ownership changed", zap.Int("resources", owned))
+	}
+	if s == nil {
+		m.keys.DeleteLabelValues(target)
+		m.candidates.DeleteLabelValues(target)
+		return
+	}
+	if s.Report.Kind != kernel.Kind {
+		entries, stale := s.Report.Remaining()
+		m.keys.WithLabelValues(target).Set(float64(entries))
+		m.candidates.WithLabelValues(target).Set(float64(stale))
+	}
+
+	state, message := s.Report.State, s.Report.Message
+	if state != previous.Report.State || message != previous.Report.Message {
+		level := zap.InfoLevel
+		if state.NeedsAttention() {
+			level = zap.WarnLevel
+		}
+		log.Log(level, "state", zap.String("state", string(state)), zap.String("message", message))
+	}
+	if name := r.opts.ReportName(); name != "" && state == status.TooManyStale && state != previous.Report.State {
+		r.Warn(corev1.ObjectReference{APIVersion: v1alpha1.GroupVersion.String(), Kind: "SweepReport", Name: name}, string(state), "target "+target+": "+message)
+	}
+}
+
+// reportChanges reports the findings that are not in before or that record an action, and returns the new set.
+func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet) findingSet {
+	now, after := time.Now(), findingSet{}
+	if report.Kind == kernel.Kind && len(before) < maxKernelFindings { // each sweep covers only a few IPs
+		maps.Copy(after, before)
+	}
+	for _, resource := range report.Resources {
+		var changes []verdict.Finding
+		for _, f := range resource.Findings {
+			if server.Quiet(&f) {
+				continue
+			}
+			key := keyOf(report.Kind, &resource, &f)
+			last := before[key]
+			if last.reason != f.Reason || f.Removed || f.Done || f.Verdict == noderecovery.Refuse && now.Sub(last.time) >= refusalRepeatInterval {
+				changes, last = append(changes, f), reportedReason{f.Reason, now}
+			}
+			if after[key] = last; f.Removed {
+				delete(after, key)
+			}
+		}
+		if len(changes) > 0 {
+			r.opts.Decisions.Add(now, report.Target, resource.Namespace, resource.Name, changes)
+			r.emit(report, &resource, changes)
+		}
+	}
+	return after
+}
+
+// emit writes the log entries and Events for the changed findings of one resource.
+func (r *Recorder) emit(report *status.TargetReport, resource *status.ResourceReport, changes []verdict.Finding) {
+	object := corev1.ObjectReference{
+		APIVersion: resource.Type.APIVersion, Kind: resource.Type.Kind, Namespace: resource.Namespace, Name: resource.Name, UID: types.UID(resource.UID),
+	}
+	log := r.opts.Logger.With(zap.String("target", report.Target))
+	removed := sets.New[string]()
+	var reason verdict.Reason
+	for _, f := range changes {
+		switch {
+		case report.Kind == kernel.Kind:
+			kernel.LogFinding(log, resource.Name, f)
+		case report.Kind == noderecovery.Kind:
+			r.emitRecovery(log, object, f)
+		case f.Removed:
+			removed, reason = removed.Insert(f.Key), f.Reason
+		case f.Reason == verdict.MemberWithoutNode:
+			log.Warn("agent is running without a Node", zap.String("key", f.Key), zap.String("reason", string(f.Reason)))
+			if object.Kind != "" {
+				r.Warn(object, string(f.Reason), f.Key+": "+f.Message)
+			}
+		}
+	}
+	if len(removed) > 0 && object.Kind != "" {
+		r.opts.Events.Event(&object, corev1.EventTypeNormal, string(reason), removalMessage(report.Target, sets.List(removed)))
+	}
+}
+
+var recoveryEvents = map[verdict.Verdict]struct{ reason, message string }{
+	noderecovery.Taint:   {"NodeTainted", "added the taint node.kubernetes.io/out-of-service=unstale"},
+	noderecovery.Untaint: {"NodeUntainted", "removed the taint node.kubernetes.io/out-of-service=unstale"},
+	noderecovery.Prune:   {"NodeDeleted", "deleted the Node"},
+}
+
+func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, f verdict.Finding) {
+	if f.Done {
+		event := recoveryEvents[f.Verdict]
+		r.opts.Metrics.recoveries.WithLabelValues(string(f.Verdict)).Inc()
+		r.opts.Events.Event(&node, corev1.EventTypeNormal, event.reason, event.message+": "+f.Message)
+	} else if f.Verdict == noderecovery.Refuse {
+		r.opts.Metrics.refusals.WithLabelValues(string(f.Reason)).Inc()
+		log.Warn("node recovery refused", zap.String("key", f.Key), zap.String("reason", string(f.Reason)), zap.String("message", f.Message))
+		r.Warn(node, string(f.Reason), "neither tainted nor deleted: "+f.Message)
+	}
+}
+
+func removalMessage(target string, keys []string) string {
+	listed := keys[:min(len(keys), maxEventKeys)]
+	for len(listed) > 1 && len(strings.Join(listed, "")) > maxEventKeysLength {
+		listed = listed[:len(listed)-1]
+	}
+	noun := "keys"
+	if len(keys) == 1 {
+		noun = "key"
+	}
+	message := fmt.Sprintf("removed %d %s (target %s): %s", len(keys), noun, target, strings.Join(listed, ", "))
+	if more := len(keys) - len(listed); more > 0 {
+		message += fmt.Sprintf(" and %d more", more)
+	}
+	return message
+}

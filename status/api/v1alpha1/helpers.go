@@ -1,0 +1,52 @@
+package v1alpha1
+
+import (
+	"slices"
+	"time"
+
+	"k8s.io/apimachinery/pkg/util/sets"
+)
+
+const (
+	// HeartbeatInterval is how often the owner of a SweepReport updates LastHeartbeatTime.
+	HeartbeatInterval = time.Minute
+	// maxHeartbeatAge tolerates two missed heartbeats.
+	maxHeartbeatAge = 3 * HeartbeatInterval
+)
+
+// IsFresh reports whether the last heartbeat is less than three minutes old.
+func (s *SweepReportStatus) IsFresh(now time.Time) bool {
+	return now.Sub(s.LastHeartbeatTime.Time) < maxHeartbeatAge
+}
+
+// Target returns the status of the named target, or nil if there is none.
+func (s *SweepReportStatus) Target(name string) *TargetStatus {
+	for i := range s.Targets {
+		if s.Targets[i].Name == name {
+			return &s.Targets[i]
+		}
+	}
+	return nil
+}
+
+// StaleNames returns the sorted union of the owners' stale names.
+func (t *TargetStatus) StaleNames() []string {
+	names := sets.New[string]()
+	for _, owner := range t.Owners {
+		names.Insert(owner.StaleNames...)
+	}
+	return sets.List(names)
+}
+
+var statesBySeverity = []State{OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable, Forbidden}
+
+// WorseThan reports whether s is more severe than other. Every valid state is more severe than the empty one.
+func (s State) WorseThan(other State) bool {
+	return slices.Index(statesBySeverity, s) > slices.Index(statesBySeverity, other)
+}
+
+// Failed reports whether the target could not be read or written.
+func (s State) Failed() bool { return s.WorseThan(TooManyStale) }
+
+// NeedsAttention reports whether the target failed or is on hold.
+func (s State) NeedsAttention() bool { return s.WorseThan(Pending) }

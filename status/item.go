@@ -1,0 +1,73 @@
+package status
+
+import (
+	"context"
+	"crypto/sha256"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// Item is the unit of a decision: all entries of one node in a shared resource, or one per-node object.
+type Item struct {
+	// ID is unique among the items of one read.
+	ID string
+	// Node is the node name, or empty if the item has none.
+	Node string
+	// Truncated is true if Node may be a longer name that was truncated to fit a label value.
+	Truncated bool
+	// Object is the shared resource, or the per-node object itself.
+	Object *corev1.ObjectReference
+	// Resource is the parsed shared resource. It is nil for objects.
+	Resource *document.Resource
+	// Paths lists the field paths at which the node has entries. For an object, it holds one empty string.
+	Paths []string
+	// Size is the number of entries.
+	Size int
+	// Hash changes whenever the item is modified or recreated.
+	Hash [sha256.Size]byte
+	// Protection, if set, keeps the item regardless of its node.
+	Protection verdict.Decision
+	// CheckOwners, if set, returns a decision to keep the item unless all of its owners are deleted.
+	CheckOwners func(context.Context) (verdict.Decision, error)
+}
+
+// ReadInfo describes a completed read of items.
+type ReadInfo struct {
+	// Object is the shared resource. It is nil for a target of objects.
+	Object *corev1.ObjectReference
+	// Partial is true if only the items of the requested nodes were read.
+	Partial bool
+	// PathUsage has one element for each of the target's paths, or a single element for a target of objects.
+	PathUsage []PathUsage
+}
+
+// PathUsage describes the content of a configured path, to help detect typos. Usages are combined with max.
+type PathUsage int
+
+// Valid path usages.
+const (
+	PathMissing PathUsage = iota
+	PathEmpty
+	PathWithoutNodeNames
+	PathWithNodeNames
+)
+
+// Observe records an entry with the given node name, which may be empty.
+func (u *PathUsage) Observe(node string) {
+	if *u = max(*u, PathWithoutNodeNames); node != "" {
+		*u = PathWithNodeNames
+	}
+}
+
+// Batch is a non-empty set of items from one read that are to be removed.
+type Batch struct {
+	Items  []*Item
+	Reason verdict.Reason
+	// TimeLeft returns the time within which a write that removes the item must complete, or zero if the item must not
+	// be removed. It must be called immediately before the write.
+	TimeLeft func(*Item) time.Duration
+}

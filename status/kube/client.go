@@ -1,0 +1,248 @@
+// Package kube bundles client-go's clients and adds the behavior that a garbage collector needs on top of them:
+//
+//   - Strict NotFound. client-go reports any HTTP 404 as NotFound, including one from a proxy or for an uninstalled CRD.
+//   - Single-attempt writes. client-go retries on Retry-After, by which time the checks behind a removal are out of date.
+//   - Raw and streaming reads. Entries are tested and restored byte for byte, and a page of objects can exceed 100 MB.
+package kube
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/go-logr/logr"
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/metadata"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/util/flowcontrol"
+	"k8s.io/klog/v2"
+)
+
+const (
+	// qps and burst limit all requests of a Client. At client-go's default of 5 QPS, confirming that 3,000 Nodes are
+	// deleted would take ten minutes.
+	qps   = 100
+	burst = 200
+	// RequestTimeout limits a single request, or one page of a list. It does not apply to Dynamic and Metadata.
+	RequestTimeout = 15 * time.Second
+	// CheckTimeout is the timeout for a read that guards a write. It is short because earlier checks expire meanwhile.
+	CheckTimeout = 2 * time.Second
+
+	acceptMetadata     = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
+	acceptMetadataList = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
+)
+
+// Built-in resources that several packages read.
+var (
+	Nodes = corev1.SchemeGroupVersion.WithResource("nodes")
+	Pods  = corev1.SchemeGroupVersion.WithResource("pods")
+)
+
+// Client is a set of clients that share a connection and a rate limiter. It is safe for concurrent use. Errors wrap
+// client-go's, so the apierrors predicates apply to them.
+type Client struct {
+	Dynamic  dynamic.Interface
+	Metadata metadata.Interface
+
+	rest   *rest.RESTClient
+	config *rest.Config
+}
+
+// NewClient returns a Client for config. It sends no requests. Unless config has a RateLimiter, the client is limited
+// to 100 requests per second.
+func NewClient(config *rest.Config, userAgent string) (*Client, error) {
+	config = rest.CopyConfig(config)
+	config.UserAgent = userAgent
+	config.Timeout = 0                        // it would also end watches
+	config.WarningHandler = rest.NoWarnings{} // a scan reads deprecated resources that the user did not choose
+	if config.RateLimiter == nil {
+		config.RateLimiter = flowcontrol.NewTokenBucketRateLimiter(qps, burst)
+	}
+	client, err := newClient(config)
+	if err != nil {
+		return nil, fmt.Errorf("create client for %s: %w", config.Host, err)
+	}
+	return client, nil
+}
+
+func newClient(config *rest.Config) (*Client, error) {
+	httpClient, err := rest.HTTPClientFor(config)
+	if err != nil {
+		return nil, err
+	}
+	restClient, err := rest.UnversionedRESTClientForConfigAndClient(dynamic.ConfigFor(config), httpClient)
+	if err != nil {
+		return nil, err
+	}
+	dynamicClient, err := dynamic.NewForConfigAndClient(config, httpClient)
+	if err != nil {
+		return nil, err
+	}
+	metadataClient, err := metadata.NewForConfigAndClient(config, httpClient)
+	if err != nil {
+		return nil, err
+	}
+	return &Client{Dynamic: dynamicClient, Metadata: metadataClient, rest: restClient, config: config}, nil
+}
+
+// Config returns a copy of the client's configuration. Clients created from it share the rate limiter.
+func (c *Client) Config() *rest.Config { return rest.CopyConfig(c.config) }
+
+// Ref identifies an object, or a collection if Name is empty.
+type Ref struct {
+	Resource  schema.GroupVersionResource
+	Namespace string
+	Name      string
+}
+
+// String formats the reference for messages, for example "widgets.example.com w1 in namespace default".
+func (r Ref) String() string {
+	s := strings.TrimSpace(r.Resource.GroupResource().String() + " " + r.Name)
+	if r.Namespace != "" {
+		s += " in namespace " + r.Namespace
+	}
+	return s
+}
+
+// newRequest returns a request for ref. References can come from untrusted owner references, so every path segment is
+// validated, either here or by client-go.
+func (c *Client) newRequest(method string, ref Ref) (*rest.Request, error) {
+	if ref.Resource.Resource == "" { // the name would take its place and address a collection
+		return nil, errors.New("resource must not be empty")
+	}
+	prefix, err := groupVersionPath(ref.Resource.GroupVersion())
+	if err != nil {
+		return nil, err
+	}
+	return c.rest.Verb(method).AbsPath(prefix).NamespaceIfScoped(ref.Namespace, ref.Namespace != "").Resource(ref.Resource.Resource), nil
+}
+
+func groupVersionPath(gv schema.GroupVersion) (string, error) {
+	if gv.Version == "" || len(rest.IsValidPathSegmentName(gv.Group))+len(rest.IsValidPathSegmentName(gv.Version)) > 0 {
+		return "", fmt.Errorf("invalid API version %.100q", gv)
+	}
+	if gv.Group == "" {
+		return "/api/" + gv.Version, nil
+	}
+	return "/apis/" + gv.String(), nil
+}
+
+// do sends a request for a single object and returns the response body.
+func (c *Client) do(ctx context.Context, method string, ref Ref, configure func(*rest.Request)) ([]byte, error) {
+	req, err := c.newRequest(method, ref)
+	if err != nil {
+		return nil, err
+	}
+	configure(req.Name(ref.Name))
+	body, err := readResponse(ctx, req)
+	return body, wrapError(strings.ToLower(method), ref, err)
+}
+
+func readResponse(ctx context.Context, req *rest.Request) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(WithoutLogging(ctx), RequestTimeout)
+	defer cancel()
+	result := req.Do(ctx)
+	if err := result.Error(); err != nil { // unlike Raw, Error decodes the server's Status
+		var code int // client-go leaves it zero for a response that is not JSON
+		if result.StatusCode(&code); apierrors.IsNotFound(err) && code != 0 && code != http.StatusNotFound {
+			return nil, errUnexpectedResponse
+		}
+		return nil, err
+	}
+	return result.Raw()
+}
+
+// WithoutLogging returns a context that discards client-go's log output, for calls whose errors the caller reports.
+func WithoutLogging(ctx context.Context) context.Context { return klog.NewContext(ctx, logr.Discard()) }
+
+// GetRaw returns the JSON of an object exactly as the API server sent it.
+func (c *Client) GetRaw(ctx context.Context, ref Ref) ([]byte, error) {
+	return c.do(ctx, http.MethodGet, ref, func(*rest.Request) {})
+}
+
+// Get reads an object and unmarshals its JSON into obj.
+func (c *Client) Get(ctx context.Context, ref Ref, obj any) error {
+	body, err := c.GetRaw(ctx, ref)
+	if err != nil {
+		return err
+	}
+	return wrapError("decode", ref, json.Unmarshal(body, obj))
+}
+
+// GetMetadata reads the metadata of an object within CheckTimeout. Use IsNotFound to test whether the object is deleted.
+func (c *Client) GetMetadata(ctx context.Context, ref Ref) (*metav1.PartialObjectMetadata, error) {
+	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
+	defer cancel()
+	body, err := c.do(ctx, http.MethodGet, ref, func(req *rest.Request) { req.SetHeader("Accept", acceptMetadata) })
+	if err != nil {
+		return nil, err
+	}
+	obj := &metav1.PartialObjectMetadata{}
+	if json.Unmarshal(body, obj) != nil || obj.Name != ref.Name || obj.UID == "" {
+		return nil, wrapError("get", ref, errUnexpectedResponse)
+	}
+	return obj, nil
+}
+
+// CreateRaw creates an object in a collection from its JSON, and returns the server's copy. It makes one attempt.
+func (c *Client) CreateRaw(ctx context.Context, collection Ref, obj []byte) ([]byte, error) {
+	req, err := c.newRequest(http.MethodPost, collection)
+	if err != nil {
+		return nil, err
+	}
+	body, err := readResponse(ctx, req.MaxRetries(0).SetHeader("Content-Type", runtime.ContentTypeJSON).Body(obj))
+	return body, wrapError("create", collection, err)
+}
+
+// Patch sends a patch exactly once. subresource may be empty. The API server abandons the write at the deadline of ctx.
+func (c *Client) Patch(ctx context.Context, ref Ref, subresource string, patchType types.PatchType, patch []byte) error {
+	_, err := c.do(ctx, http.MethodPatch, ref, func(req *rest.Request) {
+		singleAttempt(ctx, req).SubResource(subresource).SetHeader("Content-Type", string(patchType)).Body(patch)
+	})
+	return err
+}
+
+// Delete deletes an object if it has the given UID and resourceVersion, and its dependents in the background. Like
+// Patch, it makes one attempt.
+func (c *Client) Delete(ctx context.Context, ref Ref, uid types.UID, resourceVersion string) error {
+	body, err := json.Marshal(metav1.DeleteOptions{
+		TypeMeta:          metav1.TypeMeta{APIVersion: "v1", Kind: "DeleteOptions"},
+		Preconditions:     &metav1.Preconditions{UID: &uid, ResourceVersion: &resourceVersion},
+		PropagationPolicy: new(metav1.DeletePropagationBackground),
+	})
+	if err != nil {
+		return err
+	}
+	_, err = c.do(ctx, http.MethodDelete, ref, func(req *rest.Request) {
+		singleAttempt(ctx, req).SetHeader("Content-Type", runtime.ContentTypeJSON).Body(body)
+	})
+	return err
+}
+
+func singleAttempt(ctx context.Context, req *rest.Request) *rest.Request {
+	if deadline, ok := ctx.Deadline(); ok {
+		req.Timeout(max(time.Until(deadline).Truncate(time.Millisecond), time.Millisecond))
+	}
+	// Time spent in the rate limiter would not count toward the server-side timeout. Callers pace their own writes.
+	return req.MaxRetries(0).Throttle(nil).SetHeader("Accept", acceptMetadata)
+}
+
+// Sleep blocks for d. It returns the context's error if ctx is done first.
+func Sleep(ctx context.Context, d time.Duration) error {
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-time.After(d):
+		return nil
+	}
+}

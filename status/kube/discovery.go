@@ -1,0 +1,160 @@
+package kube
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/util/validation"
+)
+
+// This file does not use k8s.io/client-go/discovery, which links the scheme of every built-in API group into an agent
+// that runs on every node.
+
+// getDiscovery reads the discovery document at path into obj and verifies its kind.
+func (c *Client) getDiscovery(ctx context.Context, path, kind string, obj runtime.Object) error {
+	body, err := readResponse(ctx, c.rest.Get().AbsPath(path))
+	if err == nil && (json.Unmarshal(body, obj) != nil || obj.GetObjectKind().GroupVersionKind().Kind != kind) {
+		err = errUnexpectedResponse
+	}
+	if err != nil {
+		return fmt.Errorf("get %s: %w", path, err)
+	}
+	return nil
+}
+
+// GroupVersions returns the served API versions, including the core group's. Each group's preferred version comes first.
+func (c *Client) GroupVersions(ctx context.Context) ([]schema.GroupVersion, error) {
+	var list metav1.APIGroupList
+	if err := c.getDiscovery(ctx, "/apis", "APIGroupList", &list); err != nil {
+		return nil, err
+	}
+	versions := []schema.GroupVersion{corev1.SchemeGroupVersion}
+	for _, group := range list.Groups {
+		versions = append(versions, schema.GroupVersion{Group: group.Name, Version: group.PreferredVersion.Version})
+		for _, v := range group.Versions {
+			if v.Version != group.PreferredVersion.Version {
+				versions = append(versions, schema.GroupVersion{Group: group.Name, Version: v.Version})
+			}
+		}
+	}
+	return versions, nil
+}
+
+// PreferredVersion returns the preferred version of a named API group. The error is NotFound if it is not installed.
+func (c *Client) PreferredVersion(ctx context.Context, group string) (schema.GroupVersion, error) {
+	if len(validation.IsDNS1123Subdomain(group)) > 0 {
+		return schema.GroupVersion{}, fmt.Errorf("invalid API group %.100q", group)
+	}
+	var apiGroup metav1.APIGroup
+	err := c.getDiscovery(ctx, "/apis/"+group, "APIGroup", &apiGroup)
+	return schema.GroupVersion{Group: group, Version: apiGroup.PreferredVersion.Version}, err
+}
+
+// APIResource describes a served resource.
+type APIResource struct {
+	schema.GroupVersionResource
+	Kind       string
+	Namespaced bool
+	HasStatus  bool // the resource has a status subresource
+	Listable   bool
+}
+
+// String returns the resource in kubectl's format, for example "gpupools.acme.io".
+func (r APIResource) String() string { return r.GroupResource().String() }
+
+// builtInGroups lists the Kubernetes API groups whose names contain a dot.
+var builtInGroups = []string{
+	"admissionregistration.k8s.io", "apiextensions.k8s.io", "apiregistration.k8s.io", "authentication.k8s.io",
+	"authorization.k8s.io", "certificates.k8s.io", "coordination.k8s.io", "discovery.k8s.io", "events.k8s.io",
+	"flowcontrol.apiserver.k8s.io", "internal.apiserver.k8s.io", "metrics.k8s.io", "networking.k8s.io", "node.k8s.io",
+	"rbac.authorization.k8s.io", "resource.k8s.io", "scheduling.k8s.io", "storage.k8s.io", "storagemigration.k8s.io",
+}
+
+// IsCustom reports whether the resource is not built into Kubernetes.
+func (r APIResource) IsCustom() bool {
+	return strings.Contains(r.Group, ".") && !slices.Contains(builtInGroups, r.Group)
+}
+
+// Resources returns the resources of an API version, without subresources.
+func (c *Client) Resources(ctx context.Context, gv schema.GroupVersion) ([]APIResource, error) {
+	path, err := groupVersionPath(gv)
+	if err != nil {
+		return nil, err
+	}
+	var list metav1.APIResourceList
+	if err := c.getDiscovery(ctx, path, "APIResourceList", &list); err != nil {
+		return nil, err
+	}
+	var resources []APIResource
+	for _, r := range list.APIResources {
+		if strings.Contains(r.Name, "/") {
+			continue
+		}
+		resources = append(resources, APIResource{
+			GroupVersionResource: gv.WithResource(r.Name),
+			Kind:                 r.Kind,
+			Namespaced:           r.Namespaced,
+			HasStatus:            slices.ContainsFunc(list.APIResources, func(sub metav1.APIResource) bool { return sub.Name == r.Name+"/status" }),
+			Listable:             slices.Contains(r.Verbs, "list"),
+		})
+	}
+	return resources, nil
+}
+
+// ResourceForKind returns the resource of a kind. If apiVersion is no longer served, it uses the preferred version. The
+// error satisfies apierrors.IsNotFound or meta.IsNoMatchError if the kind is not installed.
+func (c *Client) ResourceForKind(ctx context.Context, apiVersion, kind string) (APIResource, error) {
+	gv, err := schema.ParseGroupVersion(apiVersion)
+	if err != nil {
+		return APIResource{}, fmt.Errorf("parse apiVersion of %s: %w", kind, err)
+	}
+	resources, err := c.Resources(ctx, gv)
+	if apierrors.IsNotFound(err) && gv.Group != "" {
+		if gv, err = c.PreferredVersion(ctx, gv.Group); err == nil {
+			resources, err = c.Resources(ctx, gv)
+		}
+	}
+	if err != nil {
+		return APIResource{}, err
+	}
+	for _, r := range resources {
+		if r.Kind == kind {
+			return r, nil
+		}
+	}
+	return APIResource{}, &meta.NoKindMatchError{GroupKind: gv.WithKind(kind).GroupKind(), SearchedVersions: []string{gv.Version}}
+}
+
+// PreferredResources returns every listable resource in its most preferred version. failed holds the errors of API
+// groups that could not be read, for example because an aggregated API server is down.
+func (c *Client) PreferredResources(ctx context.Context) (resources []APIResource, failed map[string]error, err error) {
+	versions, err := c.GroupVersions(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	failed = map[string]error{}
+	seen := sets.New[schema.GroupResource]()
+	for _, gv := range versions {
+		served, err := c.Resources(ctx, gv)
+		if err != nil {
+			failed[gv.Group] = err
+		}
+		for _, r := range served {
+			if r.Listable && !seen.Has(r.GroupResource()) {
+				seen.Insert(r.GroupResource())
+				resources = append(resources, r)
+			}
+		}
+	}
+	return resources, failed, nil
+}

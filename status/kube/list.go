@@ -1,0 +1,117 @@
+package kube
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/client-go/tools/pager"
+)
+
+// defaultPageSize keeps a page of large objects well within RequestTimeout.
+const defaultPageSize = 200
+
+// ErrStop can be returned by the callback of Each or EachMetadata to end the list without an error.
+var ErrStop = errors.New("stop listing")
+
+// Each lists a collection and calls fn for each item, holding only one item in memory at a time. It uses the selectors
+// of opts, and opts.Limit as the page size. After an error, the items seen so far are an incomplete list.
+func Each[T any](ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*T) error) error {
+	return streamList(ctx, c, collection, opts, runtime.ContentTypeJSON, fn)
+}
+
+// EachMetadata is like Each, but requests only the metadata of each item. An item without a name or UID is an error.
+func EachMetadata(ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*metav1.PartialObjectMetadata) error) error {
+	return streamList(ctx, c, collection, opts, acceptMetadataList, func(item *metav1.PartialObjectMetadata) error {
+		if item.Name == "" || item.UID == "" {
+			return errors.New("an item has no name or UID")
+		}
+		return fn(item)
+	})
+}
+
+func streamList[T any](ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error) error {
+	listPager := pager.New(func(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
+		req, err := c.newRequest(http.MethodGet, collection)
+		if err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
+		defer cancel()
+		body, err := req.SetHeader("Accept", accept).SpecificallyVersionedParams(&opts, metav1.ParameterCodec, metav1.SchemeGroupVersion).Stream(ctx)
+		if err != nil {
+			return nil, err
+		}
+		defer body.Close()
+		page, err := decodePage(json.NewDecoder(body), fn)
+		if err == nil && page.Continue != "" && page.Continue == opts.Continue {
+			err = errors.New("the server repeated a continue token")
+		}
+		return page, err
+	})
+	listPager.PageSize = defaultPageSize
+	listPager.FullListIfExpired = false // fn would see items twice
+	_, _, err := listPager.List(WithoutLogging(ctx), opts)
+	if errors.Is(err, ErrStop) {
+		return nil
+	}
+	return wrapError("list", collection, err)
+}
+
+// decodePage passes each item to fn and returns the page without its items. It fails unless the input is a complete list.
+func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, error) {
+	page := &metav1.List{}
+	if token, _ := decoder.Token(); token != json.Delim('{') {
+		return nil, errUnexpectedResponse
+	}
+	for decoder.More() {
+		field, err := decoder.Token()
+		switch {
+		case err != nil:
+		case field == "kind":
+			err = decoder.Decode(&page.Kind)
+		case field == "metadata":
+			err = decoder.Decode(&page.ListMeta)
+		case field == "items":
+			err = decodeItems(decoder, fn)
+		default:
+			err = decoder.Decode(new(json.RawMessage))
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
+	if _, err := decoder.Token(); err != nil {
+		return nil, fmt.Errorf("truncated response: %w", err)
+	}
+	if !strings.HasSuffix(page.Kind, "List") {
+		return nil, errUnexpectedResponse
+	}
+	return page, nil
+}
+
+func decodeItems[T any](decoder *json.Decoder, fn func(*T) error) error {
+	token, err := decoder.Token()
+	if err != nil || token == nil { // null is an empty list
+		return err
+	}
+	if token != json.Delim('[') {
+		return errUnexpectedResponse
+	}
+	for decoder.More() {
+		item := new(T)
+		if err := decoder.Decode(item); err != nil {
+			return err
+		}
+		if err := fn(item); err != nil {
+			return err
+		}
+	}
+	_, err = decoder.Token()
+	return err
+}

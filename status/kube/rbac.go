@@ -1,0 +1,43 @@
+package kube
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	rbacv1 "k8s.io/api/rbac/v1"
+)
+
+// Rule is an RBAC rule for a Role in Namespace, or for a ClusterRole if Namespace is empty.
+type Rule struct {
+	Namespace string
+	rbacv1.PolicyRule
+}
+
+// Allow returns the rule that grants verbs on a resource. An empty namespace means all namespaces.
+func Allow(namespace, group, resource string, verbs ...string) Rule {
+	return Rule{namespace, rbacv1.PolicyRule{APIGroups: []string{group}, Resources: []string{resource}, Verbs: verbs}}
+}
+
+func (r Rule) allows(group, resource, verb string) bool {
+	return slices.Contains(r.APIGroups, group) && slices.Contains(r.Resources, resource) && slices.Contains(r.Verbs, verb)
+}
+
+// String returns the rule as one line of YAML, followed by the kind of role that it belongs in.
+func (r Rule) String() string {
+	list := func(items []string) string {
+		quoted := make([]string, len(items))
+		for i, item := range items {
+			quoted[i] = fmt.Sprintf("%q", item)
+		}
+		return "[" + strings.Join(quoted, ", ") + "]"
+	}
+	line := fmt.Sprintf("{apiGroups: %s, resources: %s, verbs: %s", list(r.APIGroups), list(r.Resources), list(r.Verbs))
+	if len(r.ResourceNames) > 0 {
+		line += ", resourceNames: " + list(r.ResourceNames)
+	}
+	if r.Namespace == "" {
+		return line + "} in a ClusterRole"
+	}
+	return line + "} in a Role in namespace " + r.Namespace
+}

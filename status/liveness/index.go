@@ -1,0 +1,146 @@
+package liveness
+
+import (
+	"iter"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"k8s.io/apimachinery/pkg/util/validation"
+)
+
+// minPrefixLength is the length from which a prefix of a name counts as a truncated form of it. Controllers truncate
+// names to fit 63-character labels, often with an affix of their own.
+const minPrefixLength = 40
+
+// maxFormerNames bounds the earlier names of a record. A kubelet can change its hostname label at will.
+const maxFormerNames = 16
+
+// record describes a Node, pod or gossip member that exists or recently existed.
+type record struct {
+	// names lists the names that the record keeps alive. The first is its own.
+	names []string
+	live  bool
+	// stable is true for a Node, and for a pod that is scheduled and not terminating.
+	stable bool
+	// epoch and updated identify the last creation or deletion.
+	epoch   uint64
+	updated time.Time
+}
+
+// index finds records by any of their names or aliases. It is not safe for concurrent use.
+type index struct {
+	records map[string]*record   // by name and UID
+	byName  map[string][]*record // by exact name
+	byAlias map[string][]*record // by short name, and by the first minPrefixLength characters
+	stable  int                  // number of live, stable records
+}
+
+func newIndex() *index {
+	return &index{records: map[string]*record{}, byName: map[string][]*record{}, byAlias: map[string][]*record{}}
+}
+
+// set creates or updates a record. It keeps earlier names, which entries may still use.
+func (x *index) set(key string, update record) {
+	r := x.records[key]
+	if r == nil {
+		r = &record{}
+		x.records[key] = r
+	}
+	if len(r.names) > maxFormerNames+len(update.names) && len(update.names) > 0 {
+		r.names = []string{r.names[0]}
+		x.prune(time.Time{}) // rebuilds the lookup maps
+		r = x.records[key]
+	}
+	if r.live && r.stable {
+		x.stable--
+	}
+	if update.live && update.stable {
+		x.stable++
+	}
+	r.live, r.stable, r.epoch, r.updated = update.live, update.stable, update.epoch, update.updated
+	for _, name := range update.names {
+		if name == "" || slices.Contains(r.names, name) {
+			continue
+		}
+		r.names = append(r.names, name)
+		x.byName[name] = append(x.byName[name], r)
+		for _, alias := range append(ShortNames(name), prefixOf(name)) {
+			if alias != "" {
+				x.byAlias[alias] = append(x.byAlias[alias], r)
+			}
+		}
+	}
+}
+
+// find returns a live record that name identifies, or else the most recently deleted one, or else nil.
+func (x *index) find(name string) *record {
+	var latest *record
+	for r := range x.matches(name) {
+		if r.live {
+			return r
+		}
+		if latest == nil || r.epoch > latest.epoch {
+			latest = r
+		}
+	}
+	return latest
+}
+
+// matches iterates over the records for which name is the exact, short, fully qualified or truncated name.
+func (x *index) matches(name string) iter.Seq[*record] {
+	return func(yield func(*record) bool) {
+		yieldAll := func(records []*record) bool {
+			return !slices.ContainsFunc(records, func(r *record) bool { return !yield(r) })
+		}
+		if !yieldAll(x.byName[name]) || !yieldAll(x.byAlias[name]) {
+			return
+		}
+		for _, short := range ShortNames(name) {
+			if !yieldAll(x.byName[short]) {
+				return
+			}
+		}
+		for _, r := range x.byAlias[prefixOf(name)] {
+			if slices.ContainsFunc(r.names, func(full string) bool { return strings.HasPrefix(full, name) }) && !yield(r) {
+				return
+			}
+		}
+	}
+}
+
+// prune drops the records that were deleted before cutoff.
+func (x *index) prune(cutoff time.Time) {
+	records := x.records
+	*x = *newIndex()
+	for key, r := range records {
+		if r.live || !r.updated.Before(cutoff) {
+			x.set(key, *r)
+		}
+	}
+}
+
+func prefixOf(name string) string {
+	if len(name) < minPrefixLength {
+		return ""
+	}
+	return name[:minPrefixLength]
+}
+
+// ShortNames returns the shorter forms of a domain name, for example "n1.eu" and "n1" for "n1.eu.example".
+func ShortNames(name string) []string {
+	if len(name) > validation.DNS1123SubdomainMaxLength {
+		return nil
+	}
+	var names []string
+	for end := strings.LastIndexByte(name, '.'); end > 0; end = strings.LastIndexByte(name[:end], '.') {
+		names = append(names, name[:end])
+	}
+	return names
+}
+
+func isIP(name string) bool {
+	_, err := netip.ParseAddr(name)
+	return err == nil
+}

@@ -1,0 +1,21 @@
+package liveness
+
+import (
+	"fmt"
+	"testing"
+)
+
+func TestIndexBoundsFormerNames(t *testing.T) {
+	x := newIndex()
+	for i := range 1000 {
+		x.set("n1", record{names: []string{"n1", fmt.Sprint("host-", i)}, live: true, stable: true})
+	}
+	if len(x.byName) > 2*maxFormerNames || x.stable != 1 {
+		t.Errorf("got %d names and %d stable records for one Node", len(x.byName), x.stable)
+	}
+	for _, name := range []string{"n1", "host-999"} {
+		if r := x.find(name); r == nil || !r.live {
+			t.Errorf("%s is not alive", name)
+		}
+	}
+}

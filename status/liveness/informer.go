@@ -1,0 +1,210 @@
+package liveness
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/client-go/tools/cache"
+	"k8s.io/client-go/tools/pager"
+	"k8s.io/utils/lru"
+
+	"github.com/unstale/unstale/status/kube"
+)
+
+// resumeDelay is how long a resumed watch must be open before the cache is used again. The API server does not signal
+// when it has replayed the missed events.
+const resumeDelay = time.Second
+
+var (
+	errNotSynced     = errors.New("the watch is not established")
+	errListExpired   = errors.New("the continue token expired before the list was complete")
+	errRepeatedToken = errors.New("the server repeated a continue token")
+)
+
+// api adapts Nodes or pods to an informer.
+type api interface {
+	cache.ListerWatcherWithContext
+	// toRecord extracts the fields that the index keeps.
+	toRecord(obj any) (record, error)
+	// exists performs a live read for name.
+	exists(ctx context.Context, name string) (bool, error)
+	// emptyError explains why a cache without stable records is not trusted.
+	emptyError() error
+}
+
+// informer keeps an index up to date with a client-go Reflector. It replaces a SharedInformer, which exposes neither
+// relists nor the state of its watch, and delivers events only after they are visible in the cache.
+type informer struct {
+	tracker *Tracker
+	api     api
+	// confirmations caches recent live reads by name, so that resources with the same stale node share them.
+	confirmations *lru.Cache
+
+	// The remaining fields are guarded by tracker.mu.
+	index      *index
+	syncEpoch  uint64    // the epoch since which no event has been missed
+	requestErr error     // why listing or watching failed; cleared by a successful watch
+	usableAt   time.Time // when the cache is current, by the real clock; zero while no watch is open
+	downSince  time.Time // when the cache was last usable, or run started
+	relisted   bool      // the next watch follows a list
+	static     bool      // populated by load, so there is no watch
+}
+
+func newInformer(tracker *Tracker, api api) *informer {
+	return &informer{tracker: tracker, api: api, index: newIndex(), confirmations: lru.New(confirmationCacheSize)}
+}
+
+func (i *informer) run(ctx context.Context) {
+	i.tracker.mu.Lock()
+	i.downSince = time.Now()
+	i.static, i.usableAt = false, time.Time{} // the result of an earlier load is out of date
+	i.tracker.mu.Unlock()
+	lw := listThenWatch{&cache.ListWatch{ListWithContextFunc: i.list, WatchFuncWithContext: i.watch}}
+	cache.NewReflectorWithOptions(lw, nil, i, cache.ReflectorOptions{}).RunWithContext(kube.WithoutLogging(ctx))
+}
+
+// listThenWatch opts out of streaming lists, so that an open watch always implies a populated cache.
+type listThenWatch struct{ *cache.ListWatch }
+
+func (listThenWatch) IsWatchListSemanticsUnSupported() bool { return true }
+
+func (i *informer) load(ctx context.Context) {
+	var objs []any
+	err := pager.New(i.list).EachListItem(kube.WithoutLogging(ctx), metav1.ListOptions{}, func(obj runtime.Object) error {
+		objs = append(objs, obj)
+		return nil
+	})
+	if err == nil {
+		err = i.Replace(objs, "")
+	}
+	i.tracker.mu.Lock()
+	defer i.tracker.mu.Unlock()
+	i.requestErr, i.usableAt, i.static = err, time.Now(), true
+}
+
+// list returns one page of a consistent list. By default, a Reflector accepts arbitrarily old data in a single page.
+func (i *informer) list(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
+	ctx, cancel := context.WithTimeout(ctx, kube.RequestTimeout)
+	defer cancel()
+	list, err := i.api.ListWithContext(ctx, metav1.ListOptions{Continue: opts.Continue})
+	if apierrors.IsResourceExpired(err) {
+		// On this error, the pager would request an unpaginated list and mistake the first page for all of it.
+		err = errListExpired
+	} else if page, ok := list.(metav1.ListInterface); ok && opts.Continue != "" && page.GetContinue() == opts.Continue {
+		err = errRepeatedToken
+	}
+	if err != nil {
+		i.tracker.mu.Lock()
+		defer i.tracker.mu.Unlock()
+		i.requestErr = err
+	}
+	return list, err
+}
+
+func (i *informer) watch(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
+	w, err := i.api.WatchWithContext(ctx, opts)
+	i.tracker.mu.Lock()
+	defer i.tracker.mu.Unlock()
+	if err != nil {
+		i.requestErr, i.relisted = err, false
+		return nil, err
+	}
+	if i.requestErr != nil {
+		i.tracker.notify()
+	}
+	if i.usableAt = time.Now(); !i.relisted {
+		i.usableAt = i.usableAt.Add(resumeDelay)
+	}
+	i.requestErr, i.relisted = nil, false
+	return &trackedWatch{Interface: w, informer: i}, nil
+}
+
+// trackedWatch marks the cache as unusable when the watch ends. The Reflector calls Stop however that happens.
+type trackedWatch struct {
+	watch.Interface
+	informer *informer
+}
+
+func (w *trackedWatch) Stop() {
+	w.informer.tracker.mu.Lock()
+	// client-go turns some connection errors into a watch that ends immediately, which does not count as a recovery.
+	if time.Since(w.informer.usableAt) > resumeDelay && !w.informer.usableAt.IsZero() {
+		w.informer.downSince = time.Now()
+	}
+	w.informer.usableAt = time.Time{}
+	w.informer.tracker.mu.Unlock()
+	w.Interface.Stop()
+}
+
+// errLocked returns why absence from the cache is inconclusive, or nil. The caller must hold tracker.mu.
+func (i *informer) errLocked() error {
+	switch {
+	case i.requestErr != nil:
+		return i.requestErr
+	case i.usableAt.IsZero() || time.Now().Before(i.usableAt):
+		return errNotSynced
+	case i.index.stable == 0:
+		return i.api.emptyError()
+	}
+	return nil
+}
+
+// Add, Update, Delete, Replace and Resync implement cache.ReflectorStore.
+
+func (i *informer) Add(obj any) error    { return i.observe(obj, true) }
+func (i *informer) Update(obj any) error { return i.observe(obj, true) }
+func (i *informer) Delete(obj any) error { return i.observe(obj, false) }
+func (i *informer) Resync() error        { return nil }
+
+func (i *informer) Replace(objs []any, _ string) error {
+	i.tracker.mu.Lock()
+	defer i.tracker.mu.Unlock()
+	if i.syncEpoch > 0 {
+		i.tracker.notify()
+	}
+	// Events may have been missed, so all grace periods restart.
+	i.syncEpoch, i.relisted = i.tracker.stampLocked(record{}).epoch, true
+	for key, r := range i.index.records {
+		if r.live {
+			i.index.set(key, i.tracker.stampLocked(record{}))
+		}
+	}
+	for _, obj := range objs {
+		if err := i.setLocked(obj, true); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (i *informer) observe(obj any, live bool) error {
+	i.tracker.mu.Lock()
+	defer i.tracker.mu.Unlock()
+	if i.index.stable == 0 { // time spent with an empty cache does not count toward a grace period
+		i.syncEpoch = i.tracker.stampLocked(record{}).epoch
+	}
+	if !live || i.index.stable == 0 {
+		i.tracker.notify()
+	}
+	return i.setLocked(obj, live)
+}
+
+func (i *informer) setLocked(obj any, live bool) error {
+	accessor, err := meta.Accessor(obj)
+	if err != nil {
+		return err
+	}
+	r, err := i.api.toRecord(obj)
+	if err != nil {
+		return err
+	}
+	r.live = live
+	i.index.set(accessor.GetName()+"/"+string(accessor.GetUID()), i.tracker.stampLocked(r))
+	return nil
+}

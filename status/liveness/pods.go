@@ -1,0 +1,131 @@
+package liveness
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/fields"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/watch"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
+)
+
+const (
+	// nonTerminal is the field selector for pods that have not finished.
+	nonTerminal = "status.phase!=Succeeded,status.phase!=Failed"
+	// podPageSize is small because a page holds full, unstructured pods.
+	podPageSize = 100
+)
+
+// podAPI reads the pods that a target selects.
+type podAPI struct {
+	client   *kube.Client
+	selector status.PodSelector
+}
+
+// podRecord replaces a pod in a list, because the Reflector holds all pages until the list is complete.
+type podRecord struct {
+	metav1.PartialObjectMetadata
+	record record
+}
+
+func (a podAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
+	opts.LabelSelector, opts.FieldSelector, opts.Limit = a.selector.LabelSelector, nonTerminal, podPageSize
+	pods, err := a.client.Dynamic.Resource(kube.Pods).Namespace(a.selector.Namespace).List(ctx, opts)
+	if err != nil {
+		return nil, fmt.Errorf("list pods: %w", err)
+	}
+	list := &metav1.List{ListMeta: metav1.ListMeta{ResourceVersion: pods.GetResourceVersion(), Continue: pods.GetContinue()}}
+	for _, pod := range pods.Items {
+		item := &podRecord{}
+		item.Name, item.UID = pod.GetName(), pod.GetUID()
+		if item.record, err = a.toRecord(&pod); err != nil {
+			return nil, err
+		}
+		list.Items = append(list.Items, runtime.RawExtension{Object: item})
+	}
+	return list, nil
+}
+
+func (a podAPI) WatchWithContext(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
+	opts.LabelSelector, opts.FieldSelector = a.selector.LabelSelector, nonTerminal
+	w, err := a.client.Dynamic.Resource(kube.Pods).Namespace(a.selector.Namespace).Watch(ctx, opts)
+	if err != nil {
+		return nil, fmt.Errorf("watch pods: %w", err)
+	}
+	return w, nil
+}
+
+func (podAPI) toRecord(obj any) (record, error) {
+	switch obj := obj.(type) {
+	case *podRecord:
+		return obj.record, nil
+	case *unstructured.Unstructured:
+		var pod corev1.Pod
+		if err := runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, &pod); err != nil {
+			return record{}, fmt.Errorf("decode pod %s: %w", obj.GetName(), err)
+		}
+		// The pod's own name counts because some resources are keyed by it.
+		names := append([]string{pod.Name}, nodeNames(&pod.Spec)...)
+		return record{names: names, stable: pod.Spec.NodeName != "" && pod.DeletionTimestamp == nil}, nil
+	}
+	return record{}, fmt.Errorf("unexpected object of type %T", obj)
+}
+
+// nodeNames returns the node of a scheduled pod, or the nodes that an unscheduled pod requires by name or hostname.
+func nodeNames(spec *corev1.PodSpec) []string {
+	if spec.NodeName != "" {
+		return []string{spec.NodeName}
+	}
+	names := []string{spec.NodeSelector[corev1.LabelHostname]}
+	if spec.Affinity == nil || spec.Affinity.NodeAffinity == nil || spec.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
+		return names
+	}
+	for _, term := range spec.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms {
+		for _, r := range slices.Concat(term.MatchFields, term.MatchExpressions) {
+			if r.Operator == corev1.NodeSelectorOpIn && (r.Key == metav1.ObjectNameField || r.Key == corev1.LabelHostname) {
+				names = append(names, r.Values...)
+			}
+		}
+	}
+	return names
+}
+
+func (a podAPI) exists(ctx context.Context, name string) (found bool, err error) {
+	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	defer cancel()
+	pods := kube.Ref{Resource: kube.Pods, Namespace: a.selector.Namespace}
+	// Unscheduled pods come first, so that a pod that is scheduled in between is found on its node.
+	unscheduled := metav1.ListOptions{LabelSelector: a.selector.LabelSelector, FieldSelector: nonTerminal + ",spec.nodeName="}
+	err = kube.Each(ctx, a.client, pods, unscheduled, func(pod *corev1.Pod) error {
+		found = found || slices.Contains(nodeNames(&pod.Spec), name)
+		return nil
+	})
+	if found || err != nil {
+		return found, err
+	}
+	for _, field := range []string{"spec.nodeName", metav1.ObjectNameField} {
+		opts := metav1.ListOptions{
+			LabelSelector: a.selector.LabelSelector,
+			FieldSelector: nonTerminal + "," + fields.OneTermEqualSelector(field, name).String(),
+		}
+		err = kube.EachMetadata(ctx, a.client, pods, opts, func(*metav1.PartialObjectMetadata) error {
+			found = true
+			return kube.ErrStop
+		})
+		if found || err != nil {
+			return found, err
+		}
+	}
+	return false, nil
+}
+
+func (a podAPI) emptyError() error {
+	return status.Errorf(status.Invalid, "the selector %s matches no pod that is scheduled and not terminating; were the pods' labels renamed?", a.selector.LabelSelector)
+}

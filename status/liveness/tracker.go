@@ -1,0 +1,136 @@
+// Package liveness determines whether a name identifies something that is alive: a Node, a selected pod, a gossip
+// member, or an alias of one of them.
+//
+// A Tracker caches Nodes and pods, and remembers recent deletions. Source.Lookup reads that cache, and Source.Confirm
+// double-checks it against the API server before a removal.
+package liveness
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"k8s.io/utils/clock"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
+)
+
+const (
+	// retention is how long a deletion is remembered. It exceeds the longest grace period, which is 24 hours.
+	retention     = 25 * time.Hour
+	pruneInterval = time.Hour
+	// maxWatchDowntime is how long a watch can hang without an error before WatchErr reports it.
+	maxWatchDowntime = time.Minute
+)
+
+// Tracker tracks Nodes, gossip members, and the pods that targets select. It is safe for concurrent use.
+type Tracker struct {
+	clock   clock.PassiveClock
+	changed chan struct{}
+	nodes   *informer
+	pods    map[status.PodSelector]*informer
+
+	// mu guards the following fields and the state of all informers.
+	mu      sync.RWMutex
+	members *index
+	epoch   uint64 // incremented by every event
+}
+
+// NewTracker returns a Tracker for the given targets. Call Run or Load to populate it. A nil clk means the real clock.
+func NewTracker(client *kube.Client, clk clock.PassiveClock, targets ...status.Target) *Tracker {
+	if clk == nil {
+		clk = clock.RealClock{}
+	}
+	t := &Tracker{clock: clk, changed: make(chan struct{}, 1), members: newIndex(), pods: map[status.PodSelector]*informer{}}
+	t.nodes = newInformer(t, nodeAPI{client})
+	for _, target := range targets {
+		if selector := target.LivesWith; selector != nil {
+			t.pods[*selector] = newInformer(t, podAPI{client, *selector})
+		}
+	}
+	return t
+}
+
+// Run watches Nodes and pods until ctx is done.
+func (t *Tracker) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, inf := range t.informers() {
+		wg.Go(func() { inf.run(ctx) })
+	}
+	for kube.Sleep(ctx, pruneInterval) == nil {
+		t.mu.Lock()
+		cutoff := t.clock.Now().Add(-retention)
+		t.members.prune(cutoff)
+		for _, inf := range t.informers() {
+			inf.index.prune(cutoff)
+		}
+		t.mu.Unlock()
+	}
+}
+
+// Load lists Nodes and pods once, which needs no permission to watch. That is enough for a plan, but Confirm fails
+// without Run. Errors are reported by Source.Lookup and Source.WaitForSync.
+func (t *Tracker) Load(ctx context.Context) {
+	for _, inf := range t.informers() {
+		inf.load(ctx)
+	}
+}
+
+func (t *Tracker) informers() []*informer {
+	return append(slices.Collect(maps.Values(t.pods)), t.nodes)
+}
+
+// Changed returns a channel that receives a value when entries may have become stale. Notifications are coalesced, and
+// there must be only one receiver.
+func (t *Tracker) Changed() <-chan struct{} { return t.changed }
+
+func (t *Tracker) notify() {
+	select {
+	case t.changed <- struct{}{}:
+	default:
+	}
+}
+
+// SetMember records that the agent of a node has joined or left.
+func (t *Tracker) SetMember(name string, alive bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.members.set(name, t.stampLocked(record{names: []string{name}, live: alive}))
+	if node := t.nodes.index.find(name); !alive && (node == nil || !node.live) {
+		t.notify()
+	}
+}
+
+// stampLocked assigns the next epoch and the current time to r. The caller must hold t.mu.
+func (t *Tracker) stampLocked(r record) record {
+	t.epoch++
+	r.epoch, r.updated = t.epoch, t.clock.Now()
+	return r
+}
+
+// WatchErr returns the error that keeps the Tracker from listing or watching Nodes, if any.
+func (t *Tracker) WatchErr() error {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
+	if n := t.nodes; n.requestErr == nil && n.usableAt.IsZero() && !n.downSince.IsZero() && time.Since(n.downSince) > maxWatchDowntime {
+		return fmt.Errorf("watch nodes: %w", errNotSynced)
+	}
+	return t.nodes.requestErr
+}
+
+// Source returns the Source for entries that follow the selected pods, or Nodes if selector is nil. It returns nil
+// if no target passed to NewTracker has that selector.
+func (t *Tracker) Source(selector *status.PodSelector) *Source {
+	inf := t.nodes
+	if selector != nil {
+		if inf = t.pods[*selector]; inf == nil {
+			return nil
+		}
+	}
+	return &Source{tracker: t, informer: inf}
+}

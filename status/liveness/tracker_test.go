@@ -1,0 +1,49 @@
+package liveness
+
+import (
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	utilruntime "k8s.io/apimachinery/pkg/util/runtime"
+	"k8s.io/client-go/rest"
+
+	"github.com/unstale/unstale/status/kube"
+)
+
+// hangingWatch lists one Node and never responds to a watch.
+type hangingWatch struct{}
+
+func (hangingWatch) RoundTrip(req *http.Request) (*http.Response, error) {
+	if req.URL.Query().Has("watch") {
+		<-req.Context().Done()
+		return nil, req.Context().Err()
+	}
+	w := httptest.NewRecorder()
+	w.Header().Set("Content-Type", "application/json")
+	w.WriteString(`{"apiVersion": "meta.k8s.io/v1", "kind": "PartialObjectMetadataList", "items": [{"metadata": {"name": "n1"}}]}`)
+	return w.Result(), nil
+}
+
+func TestWatchErrReportsHangingWatch(t *testing.T) {
+	utilruntime.ErrorHandlers = nil // the default ones sleep relative to the real clock
+	synctest.Test(t, func(t *testing.T) {
+		client, err := kube.NewClient(&rest.Config{Host: "http://api", Transport: hangingWatch{}}, "test")
+		if err != nil {
+			t.Fatal(err)
+		}
+		tracker := NewTracker(client, nil)
+		go tracker.Run(t.Context())
+		time.Sleep(maxWatchDowntime / 2)
+		if err := tracker.WatchErr(); err != nil {
+			t.Errorf("got %v before the timeout", err)
+		}
+		time.Sleep(maxWatchDowntime)
+		if err := tracker.WatchErr(); !errors.Is(err, errNotSynced) {
+			t.Errorf("got %v, want %v", err, errNotSynced)
+		}
+	})
+}

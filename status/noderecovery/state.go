@@ -1,0 +1,71 @@
+package noderecovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+)
+
+// PausedAnnotation on the SweepReport keeps pruners from tainting and deleting Nodes. Its value is the reason.
+const PausedAnnotation = "unstale.dev/node-recovery-paused"
+
+// readState returns status.recovery of the SweepReport and updates r.paused.
+func (r *Recovery) readState(ctx context.Context) (v1alpha1.RecoveryStatus, error) {
+	s, err := r.client.GetReport(ctx, r.Report)
+	if err != nil {
+		return v1alpha1.RecoveryStatus{}, err
+	}
+	r.observePause(s)
+	if s.Status.Recovery == nil {
+		return v1alpha1.RecoveryStatus{}, nil
+	}
+	if n := s.Status.Recovery.HighWaterMark; n < 0 || n > math.MaxInt32/100 {
+		return v1alpha1.RecoveryStatus{},
+			fmt.Errorf("status.recovery.highWaterMark of SweepReport %s is %d, out of range", r.Report, n)
+	}
+	return *s.Status.Recovery, nil
+}
+
+// observePause updates r.paused from the report's annotations.
+func (r *Recovery) observePause(s *v1alpha1.SweepReport) {
+	r.paused = ""
+	if reason, ok := s.Annotations[PausedAnnotation]; ok {
+		r.paused = fmt.Sprintf("SweepReport %s has the annotation %s: %q", r.Report, PausedAnnotation, reason)
+	}
+}
+
+var errStateChanged = errors.New("another pruner modified status.recovery of the SweepReport")
+
+var errPaused = errors.New("node recovery is paused")
+
+// writeState replaces status.recovery with next. It returns errStateChanged if the current value is not expected, and
+// errPaused if next records a deletion while recovery is paused.
+func (r *Recovery) writeState(ctx context.Context, expected, next v1alpha1.RecoveryStatus) error {
+	// The evidence for a pending deletion ages during this call.
+	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
+	defer cancel()
+	changed := false
+	_, err := r.client.UpdateReportStatus(ctx, r.Report, func(s *v1alpha1.SweepReport) {
+		var current v1alpha1.RecoveryStatus
+		if s.Status.Recovery != nil {
+			current = *s.Status.Recovery
+		}
+		if r.observePause(s); r.paused != "" && !next.LastDeletion.Equal(&expected.LastDeletion) {
+			return
+		}
+		if changed = current.HighWaterMark != expected.HighWaterMark ||
+			!current.LastDeletion.Equal(&expected.LastDeletion); !changed {
+			s.Status.Recovery = &next
+		}
+	})
+	switch {
+	case err == nil && changed:
+		return errStateChanged
+	case err == nil && r.paused != "" && !next.LastDeletion.Equal(&expected.LastDeletion):
+		return errPaused
+	}
+	return err
+}

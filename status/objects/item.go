@@ -1,0 +1,127 @@
+package objects
+
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+const (
+	// maxNameLength truncates untrusted strings to bound memory. It exceeds the length of any valid name, so a
+	// truncated name stays invalid.
+	maxNameLength = 300
+	// maxOwners bounds the memory and requests for one object.
+	maxOwners = 16
+	// maxListedFinalizers limits the finalizers named in a message.
+	maxListedFinalizers = 5
+)
+
+// newItem converts an object. raw is required only if the node name is outside the metadata.
+func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.Item, error) {
+	if obj.Name == "" || obj.UID == "" || obj.ResourceVersion == "" {
+		return nil, errors.New("an item has no name, uid or resourceVersion")
+	}
+	value := s.nodeField(obj, raw)
+	node := truncate(document.FirstGroup(s.target.Objects.NodeName.Pattern, value))
+	item := &status.Item{
+		ID:         obj.Namespace + "/" + obj.Name,
+		Node:       node,
+		Truncated:  s.label() != "" && len(value) >= document.TruncatedLabelLength,
+		Object:     &corev1.ObjectReference{Namespace: obj.Namespace, Name: obj.Name, UID: obj.UID, ResourceVersion: obj.ResourceVersion},
+		Paths:      []string{""},
+		Size:       1,
+		Hash:       sha256.Sum256([]byte(string(obj.UID) + " " + obj.ResourceVersion + " " + node)),
+		Protection: protection(obj, s.target.Objects),
+	}
+	var owners []ownerRef
+	for _, ref := range obj.OwnerReferences {
+		if !(isNode(ref) && ref.Name == node) && !outlivesNodes(ref) {
+			owners = append(owners, ownerRef{
+				ownerKind: ownerKind{truncate(ref.APIVersion), truncate(ref.Kind)},
+				namespace: obj.Namespace, name: truncate(ref.Name), uid: truncate(string(ref.UID)),
+			})
+		}
+	}
+	if len(owners) > maxOwners {
+		item.Protection = cmp.Or(item.Protection, verdict.Keep.Because(verdict.OwnerExists, "the object has too many owners to check"))
+	} else if len(owners) > 0 {
+		item.Protection = cmp.Or(item.Protection, s.owners.checkCached(owners))
+		item.CheckOwners = func(ctx context.Context) (verdict.Decision, error) { return s.owners.check(ctx, owners) }
+	}
+	return item, nil
+}
+
+func truncate(s string) string { return strings.Clone(s[:min(len(s), maxNameLength)]) }
+
+// label returns the key of the label that holds the node name, or "" if another field holds it.
+func (s *Store) label() string {
+	if len(s.field) == 3 && s.field[0] == "metadata" && s.field[1] == "labels" {
+		return s.field[2]
+	}
+	return ""
+}
+
+// nodeField returns the value of the field that holds the node name, or "" if it is missing or not a string.
+func (s *Store) nodeField(obj *metav1.ObjectMeta, raw json.RawMessage) string {
+	if s.field[0] != "metadata" {
+		var name string
+		if value, err := document.Lookup(raw, s.field); err != nil || json.Unmarshal(value, &name) != nil {
+			return ""
+		}
+		return name
+	}
+	switch s.field[1] {
+	case "name":
+		return obj.Name
+	case "namespace":
+		return obj.Namespace
+	case "labels":
+		return obj.Labels[s.field[2]]
+	case "annotations":
+		return obj.Annotations[s.field[2]]
+	case "ownerReferences":
+		if i := slices.IndexFunc(obj.OwnerReferences, isNode); i >= 0 {
+			return obj.OwnerReferences[i].Name
+		}
+	}
+	return ""
+}
+
+func isNode(ref metav1.OwnerReference) bool { return ref.APIVersion == "v1" && ref.Kind == "Node" }
+
+// outlivesNodes reports whether an owner is shared by the objects of all nodes, and so does not protect any of them.
+// For example, Node Feature Discovery makes a Namespace the owner of its topology objects.
+func outlivesNodes(ref metav1.OwnerReference) bool {
+	return ref.Kind == "DaemonSet" && strings.HasPrefix(ref.APIVersion, "apps/") || ref.Kind == "Namespace" && ref.APIVersion == "v1"
+}
+
+// protection returns a decision to keep the object regardless of its node, or the zero value.
+func protection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.Decision {
+	finalizers := strings.Join(obj.Finalizers[:min(len(obj.Finalizers), maxListedFinalizers)], ", ")
+	value, annotated := obj.Annotations[settings.KeepAnnotation]
+	switch {
+	case obj.Annotations[document.KeepAnnotation] == "true":
+		return verdict.Keep.Because(verdict.KeptByAnnotation, "the object has the annotation "+document.KeepAnnotation)
+	case obj.DeletionTimestamp != nil:
+		return verdict.Keep.Because(verdict.BeingDeleted, fmt.Sprintf("the object has been terminating since %s; finalizers: %s",
+			obj.DeletionTimestamp.UTC().Format(time.RFC3339), cmp.Or(finalizers, "none")))
+	case finalizers != "" && !settings.ReportOnly:
+		return verdict.Keep.Because(verdict.Finalizers, "the object has finalizers: "+finalizers)
+	case annotated && (settings.KeepValue == "" || value == settings.KeepValue):
+		return verdict.Keep.Because(verdict.KeptByOwner, fmt.Sprintf("the annotation %s: %.100q matches keepIf", settings.KeepAnnotation, value))
+	}
+	return verdict.Decision{}
+}

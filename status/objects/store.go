@@ -1,0 +1,209 @@
+// Package objects reads and deletes objects that each belong to one node.
+package objects
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+	"golang.org/x/time/rate"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/fields"
+	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/selection"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/utils/clock"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+const (
+	// nodesPerSelector keeps a query with 63-character names under 4 KB. Proxies commonly accept 8 KB.
+	nodesPerSelector = 50
+	// maxSelectors is the number of filtered lists above which one full list is used instead.
+	maxSelectors = 20
+	// maxDeleteFailures is the number of failed deletions after which the rest of a batch is deferred.
+	maxDeleteFailures = 5
+)
+
+// Store accesses the objects of one target. Only Keys is safe for concurrent use.
+type Store struct {
+	client  *kube.Client
+	target  status.Target
+	undo    status.UndoLog
+	field   document.FieldPath // holds the node name
+	limiter *rate.Limiter
+	owners  *ownerChecker
+}
+
+// NewStore returns a Store for a completed target.
+func NewStore(client *kube.Client, target status.Target, undo status.UndoLog, clk clock.PassiveClock) *Store {
+	return &Store{
+		client:  client,
+		target:  target,
+		undo:    undo.ForTarget(target.Name),
+		field:   target.Objects.NodeName.Path(),
+		limiter: rate.NewLimiter(rate.Limit(cmp.Or(target.Objects.DeletesPerSecond, status.DefaultDeletesPerSecond)), 1),
+		owners:  &ownerChecker{client: client, clock: clk, cache: map[ownerRef]ownerState{}},
+	}
+}
+
+// Keys returns a single empty key. All objects are reconciled together, because maxStale and the delete rate apply to
+// the whole set.
+func (s *Store) Keys(context.Context) ([]types.NamespacedName, error) {
+	return []types.NamespacedName{{}}, nil
+}
+
+// Read calls visit for each object. If nodes is not nil, it may read only the objects of those nodes: even the metadata
+// of 5,000 objects can take hundreds of megabytes because of managedFields.
+func (s *Store) Read(ctx context.Context, _ types.NamespacedName, nodes sets.Set[string], visit func(*status.Item)) (status.ReadInfo, error) {
+	s.owners.reset()
+	selectors, partial := s.selectNodes(nodes)
+	if !partial {
+		selectors = []metav1.ListOptions{{LabelSelector: s.target.Objects.LabelSelector}}
+	}
+	usage := status.PathEmpty
+	for _, opts := range selectors {
+		err := s.list(ctx, opts, func(obj *metav1.ObjectMeta, raw json.RawMessage) error {
+			item, err := s.newItem(obj, raw)
+			if err == nil {
+				usage.Observe(item.Node)
+				visit(item)
+			}
+			return err
+		})
+		if err != nil {
+			return status.ReadInfo{}, status.DiagnoseNotServed(ctx, s.client, &s.target, err)
+		}
+	}
+	return status.ReadInfo{Partial: partial, PathUsage: []status.PathUsage{usage}}, nil
+}
+
+// list requests full objects only if the node name is outside the metadata. Otherwise, raw is nil.
+func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *metav1.ObjectMeta, raw json.RawMessage) error) error {
+	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
+	if s.field[0] == "metadata" {
+		return kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
+			return fn(&obj.ObjectMeta, nil)
+		})
+	}
+	return kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
+		var obj metav1.PartialObjectMetadata
+		if err := json.Unmarshal(*raw, &obj); err != nil {
+			return err
+		}
+		return fn(&obj.ObjectMeta, *raw)
+	})
+}
+
+// selectNodes returns selectors for the objects of the given nodes, or false if a full list is required or cheaper.
+func (s *Store) selectNodes(nodes sets.Set[string]) (selectors []metav1.ListOptions, ok bool) {
+	names, base := sets.List(nodes), s.target.Objects.LabelSelector
+	switch {
+	case nodes == nil || s.target.Objects.NodeName.Pattern != nil:
+		return nil, false
+	case s.label() != "":
+		names = slices.DeleteFunc(names, func(name string) bool { return len(validation.IsValidLabelValue(name)) > 0 })
+		for chunk := range slices.Chunk(names, nodesPerSelector) {
+			requirement, err := labels.NewRequirement(s.label(), selection.In, chunk)
+			if err != nil {
+				return nil, false
+			}
+			selectors = append(selectors, metav1.ListOptions{LabelSelector: strings.TrimPrefix(base+","+requirement.String(), ",")})
+		}
+	case s.field.String() == metav1.ObjectNameField:
+		for _, name := range names {
+			selectors = append(selectors, metav1.ListOptions{LabelSelector: base, FieldSelector: fields.OneTermEqualSelector(metav1.ObjectNameField, name).String()})
+		}
+	default:
+		return nil, false
+	}
+	return selectors, len(selectors) <= maxSelectors
+}
+
+// Remove deletes the objects one at a time, with UID and resourceVersion preconditions. It returns the first error.
+func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verdict.Decision, error) {
+	outcomes := map[string]verdict.Decision{}
+	var errs []error
+	stop := false
+	for _, item := range batch.Items {
+		if stop || batch.TimeLeft(item) == 0 || s.limiter.Wait(ctx) != nil {
+			continue
+		}
+		switch deleted, err := s.delete(ctx, batch, item); {
+		case deleted:
+			outcomes[item.ID] = verdict.Decision{Verdict: verdict.Remove}
+		case kube.IsNotFound(err):
+			outcomes[item.ID] = verdict.Keep.Because(batch.Reason, "the object was already deleted")
+		case isPreconditionFailure(err):
+			outcomes[item.ID] = verdict.Wait.Because(verdict.Changed, "the object was modified after it was read")
+		case err != nil:
+			outcomes[item.ID] = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
+			errs = append(errs, err)
+			// Throttling and an uninstalled resource affect the remaining objects too.
+			stop = len(errs) == maxDeleteFailures || apierrors.IsTooManyRequests(err) || apierrors.IsNotFound(err)
+		}
+	}
+	return outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, cmp.Or(errs...))
+}
+
+// isPreconditionFailure distinguishes a failed precondition from a webhook that denies a request with 409.
+func isPreconditionFailure(err error) bool {
+	return apierrors.IsConflict(err) && strings.Contains(err.Error(), "precondition")
+}
+
+// delete records and deletes one object. It returns false and no error if the liveness check expired first.
+func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Item) (bool, error) {
+	obj := item.Object
+	ref := kube.Ref{Resource: s.target.Resource, Namespace: obj.Namespace, Name: obj.Name}
+	log := s.undo.Logger.With(zap.String("namespace", obj.Namespace), zap.String("name", obj.Name), zap.String("key", item.Node))
+	verify, err := s.undo.Recorder.Begin()
+	if err == nil {
+		log.Info("deleting", zap.String("uid", string(obj.UID)), zap.String("resourceVersion", obj.ResourceVersion), zap.String("reason", string(batch.Reason)))
+		err = verify()
+	}
+	if err == nil {
+		err = s.save(ctx, ref, item.Node)
+	}
+	if err != nil {
+		return false, fmt.Errorf("%s was not deleted: %w", ref, err)
+	}
+
+	timeout := batch.TimeLeft(item)
+	if timeout == 0 {
+		log.Info("not deleted: the liveness check is out of date")
+		return false, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := s.client.Delete(ctx, ref, obj.UID, obj.ResourceVersion); err != nil {
+		log.Info("delete failed", zap.Error(err))
+		if kube.IsAmbiguous(err) {
+			err = fmt.Errorf("the object may have been deleted: %w", err)
+		}
+		return false, err
+	}
+	log.Info("deleted")
+	return true, nil
+}
+
+func (s *Store) save(ctx context.Context, ref kube.Ref, node string) error {
+	if s.undo.Save == nil {
+		return nil
+	}
+	raw, err := s.client.GetRaw(ctx, ref)
+	if err != nil {
+		return err
+	}
+	return s.undo.Save(document.RemovedObject(ref.Resource, ref.Namespace, ref.Name, node, raw))
+}

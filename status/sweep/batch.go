@@ -1,0 +1,151 @@
+package sweep
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+const (
+	// writeWindow is the maximum time from the final live read to the completion of a write.
+	writeWindow = 6 * time.Second
+	// minWriteTime is the least time in which a write is attempted. With less, its response would often be lost.
+	minWriteTime = 500 * time.Millisecond
+	// maxFinalConfirmationAge and confirmBudget, plus kube.CheckTimeout, leave at least 1s of writeWindow.
+	maxFinalConfirmationAge = time.Second
+	confirmBudget           = 2 * time.Second
+	// deleteSecondsPerBatch sizes a batch of objects so that it fits in writeWindow at the target's delete rate.
+	deleteSecondsPerBatch = 3
+	// maxBacklogAge is how long one list of objects is used for successive batches. Preconditions make that safe.
+	maxBacklogAge = 5 * time.Minute
+)
+
+// selectBatch returns the items to remove now, and defers the rest.
+func (r *run) selectBatch(expired []*item) []*item {
+	maxItems, maxEntries := r.target.MaxRemovals, status.MaxRemovalsLimit
+	if objects := r.target.Objects; objects != nil {
+		maxItems = min(maxItems, deleteSecondsPerBatch*cmp.Or(objects.DeletesPerSecond, status.DefaultDeletesPerSecond))
+	}
+	if r.now().Before(r.state.nextBatch) {
+		maxItems = 0
+	}
+	sortByLastFailure(expired)
+	var batch []*item
+	for _, it := range expired {
+		switch {
+		case it.Size > status.MaxRemovalsLimit:
+			err := status.Errorf(status.Invalid, "%s has %d entries of %s, more than one write can remove; remove them by hand", r.key, it.Size, it.Node)
+			it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
+			r.addError(err)
+		case len(batch) == maxItems || it.Size > maxEntries:
+			it.decision = batchFull
+		default:
+			batch = append(batch, it)
+			maxEntries -= it.Size
+		}
+	}
+	return batch
+}
+
+// confirmBatch repeats the live reads, and returns a batch of the confirmed items that expires after writeWindow.
+func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
+	confirmed, confirmations := r.confirm(ctx, items, maxFinalConfirmationAge, confirmBudget)
+	batch := status.Batch{TimeLeft: func(it *status.Item) time.Duration {
+		left := writeWindow - r.now().Sub(confirmations[it.Node].Time)
+		if o := r.source.Lookup(it.Node); left < minWriteTime || o.Err != nil || o.Epoch > r.state.candidates[it.ID].epoch {
+			return 0
+		}
+		return left
+	}}
+	for _, it := range confirmed {
+		batch.Items, batch.Reason = append(batch.Items, it.Item), it.decision.Reason
+	}
+	return batch
+}
+
+// recordOutcomes applies the result of Store.Remove to the items and their candidates.
+func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decision, err error) {
+	r.addError(err)
+	now := r.now()
+	for _, it := range expired {
+		switch outcome, ok := outcomes[it.ID]; {
+		case outcome.Verdict == verdict.Remove:
+			it.removed = true
+			r.removals.Add(itemKey{r.key, it.ID}, removalCount{r.recentRemovals(it) + 1, now})
+			delete(r.state.candidates, it.ID)
+			if r.state.fullList != nil {
+				r.state.fullList.named--
+			}
+		case ok:
+			it.decision, it.candidate.lastFailure = outcome, now
+		case it.decision.Verdict != verdict.Remove: // not in the batch
+		case err != nil && len(outcomes) == 0:
+			it.candidate.lastFailure = now
+		default:
+			it.decision = batchFull
+		}
+	}
+
+	r.state.retries++
+	if len(outcomes) > 0 || err != nil {
+		r.state.retries = 0
+	}
+	if r.state.retries >= maxRetries {
+		r.addError(fmt.Errorf("%d or more writes in a row lost a race with another writer or took too long", maxRetries))
+	}
+	// A partial batch incurs a proportional delay, which keeps the average rate at MaxRemovals per BatchInterval.
+	r.state.nextBatch = now.Add(BatchInterval * time.Duration(len(outcomes)) / time.Duration(r.target.MaxRemovals))
+}
+
+// batchProgress counts the expired items by outcome.
+type batchProgress struct {
+	removed, changed, deferred int
+	untried                    int // deferred items that have never failed
+}
+
+func countProgress(expired []*item) (p batchProgress) {
+	for _, it := range expired {
+		switch {
+		case it.removed:
+			p.removed++
+		case it.decision.Reason == verdict.Changed:
+			p.changed++
+		case it.decision.Reason == verdict.BatchFull:
+			p.deferred++
+			if it.candidate.lastFailure.IsZero() {
+				p.untried++
+			}
+		}
+	}
+	return p
+}
+
+// scheduleBacklog requeues the key if more items can be removed.
+func (r *run) scheduleBacklog(expired []*item) {
+	s, p := r.snapshot, countProgress(expired)
+	failed, untilNextBatch := r.result.Report.State.Failed(), r.state.nextBatch.Sub(r.now())
+	// After a failure, the caller's backoff applies, unless paced batches are still reaching untried items.
+	hasNextBatch := p.deferred > 0 && !failed || p.untried > 0 && untilNextBatch > 0
+	hasNextPortion := p.removed > 0 && s.omitted[verdict.Wait.Because(verdict.BatchFull, "")] > 0
+	if hasNextBatch || p.changed > 0 {
+		r.result.requeueAfter(max(untilNextBatch, retryDelay))
+	} else if hasNextPortion {
+		r.result.requeueAfter(retryDelay)
+	}
+
+	// Unlike entries, objects are independent of each other, so deleting some leaves the others' preconditions valid.
+	reusable := r.target.Objects != nil && r.now().Sub(s.time) < maxBacklogAge && p.removed+p.deferred == len(expired)
+	if hasNextBatch && reusable {
+		backlog := *s
+		backlog.items = slices.DeleteFunc(slices.Clone(s.items), func(it *item) bool { return it.removed })
+		backlog.reused = true
+		r.state.backlog = &backlog
+	} else if s.reused && !failed {
+		r.result.requeueAfter(retryDelay) // the backlog lacks the objects of nodes that were deleted since it was read
+	}
+}

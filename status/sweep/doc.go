@@ -1,0 +1,14 @@
+// Package sweep finds and removes stale per-node state. Agents and the CLI share its Reconciler.
+//
+// An item is removed only if all of the following hold:
+//
+//   - The mode is Enforce, and no annotation, finalizer or owner protects the item.
+//   - Its name has identified a Node, or the target is trusted.
+//   - For a full grace period, no Node, alias or gossip member had that name, and the item did not change. A relist
+//     restarts the period, and nothing is removed while the watch fails.
+//   - Any maxStale hold has expired.
+//   - A live read returned NotFound at the start of the period, and again at most 6s before the write completes.
+//   - Its undo record has been written, and the preconditions of the write hold.
+//
+// If a target sets LivesWith, the selected pods take the place of Nodes and members.
+package sweep

@@ -1,0 +1,150 @@
+package sweep
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"time"
+
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// maxStartConfirmationAge is how long one live read can start grace periods in different resources.
+const maxStartConfirmationAge = 5 * time.Second
+
+// itemKey identifies an item within a target.
+type itemKey struct {
+	resource types.NamespacedName
+	id       string
+}
+
+// removalCount records how often an item was removed without its node returning in between.
+type removalCount struct {
+	count int
+	last  time.Time
+}
+
+// updateCandidates gives each stale item a candidate and drops all others, except while the watch is down.
+func (r *run) updateCandidates(stale []*item) {
+	candidates := make(map[string]*candidate, len(stale))
+	for _, it := range stale {
+		candidates[it.ID] = cmp.Or(r.state.candidates[it.ID], &candidate{inherited: !r.state.observed})
+	}
+	for _, it := range r.snapshot.items {
+		if c := r.state.candidates[it.ID]; c != nil && it.decision.Reason == verdict.Unconfirmed {
+			candidates[it.ID] = c
+		}
+		if it.candidate = candidates[it.ID]; it.candidate != nil {
+			it.candidate.observe(it.Hash, it.observation.Epoch)
+		}
+	}
+	r.state.candidates = candidates
+	r.state.observed = r.state.observed || !r.result.Report.State.Failed()
+}
+
+// applyHold holds the stale items if they exceed maxStale. A hold continues even if their share then drops.
+func (r *run) applyHold(stale []*item) {
+	s, now := r.snapshot, r.now()
+	exceeded := len(stale) > 0 && exceedsMaxStale(&r.target, s.stale, s.live)
+	held := false
+	for _, it := range stale {
+		// History does not record which resource exceeded maxStale, so a new owner assumes that this one did.
+		if c := it.candidate; exceeded || now.Before(c.holdEnd) || c.inherited && r.target.MaxStale < 100 && r.opts.History.isHeld(&r.target, it.Node, now) {
+			previous := now
+			if start := c.holdEnd.Add(-holdDuration); !c.holdEnd.IsZero() && start.After(it.observation.LastSeen) {
+				previous = start
+			}
+			c.holdEnd = r.opts.History.hold(&r.target, it.Node, previous, now).Add(holdDuration)
+			held = held || now.Before(c.holdEnd)
+		}
+	}
+	if held || exceeded && r.target.Mode != status.Enforce {
+		r.result.Report.AddMessage(status.TooManyStale, fmt.Sprintf(
+			"%d of %d %s are stale and exceeded maxStale: %d%%, so removals are held for %s; if the nodes are gone for good, run unstale sweep",
+			s.stale, s.stale+s.live, r.target.Kind(), r.target.MaxStale, holdDuration))
+	}
+}
+
+// startGracePeriods starts the grace period of each new candidate whose absence a live read confirms.
+func (r *run) startGracePeriods(ctx context.Context, stale []*item) {
+	pending := slices.DeleteFunc(slices.Clone(stale), func(it *item) bool { return !it.candidate.start.IsZero() })
+	if r.target.Mode == status.Enforce {
+		pending, _ = r.confirm(ctx, pending, maxStartConfirmationAge, 0)
+	}
+	now := r.now()
+	for _, it := range pending {
+		it.candidate.start = now
+		it.candidate.gracePeriod = gracePeriodAfter(r.target.GracePeriod, r.recentRemovals(it))
+	}
+}
+
+// confirm performs live reads and returns the items that are confirmed to be stale. It updates the other decisions.
+func (r *run) confirm(ctx context.Context, items []*item, maxAge, budget time.Duration) ([]*item, map[string]liveness.Confirmation) {
+	// Nodes that failed before come last, so that they cannot starve the others.
+	sortByLastFailure(items)
+	var nodes []string
+	seen := sets.New[string]()
+	for _, it := range items {
+		if !seen.Has(it.Node) {
+			seen.Insert(it.Node)
+			nodes = append(nodes, it.Node)
+		}
+	}
+	results := r.source.Confirm(ctx, nodes, maxAge, budget)
+
+	var confirmed []*item
+	for _, it := range items {
+		switch result, ok := results[it.Node]; {
+		case !ok:
+			it.decision = batchFull
+		case result.Err == nil:
+			confirmed = append(confirmed, it)
+		default:
+			if r.evaluate(it); !it.observation.Exists() {
+				it.decision = unconfirmed(result.Err)
+				r.addError(result.Err)
+			}
+			if !result.Time.IsZero() {
+				it.candidate.lastFailure = result.Time
+			}
+		}
+	}
+	return confirmed, results
+}
+
+func sortByLastFailure(items []*item) {
+	slices.SortStableFunc(items, func(a, b *item) int { return a.candidate.lastFailure.Compare(b.candidate.lastFailure) })
+}
+
+// filterExpired returns the items that have waited long enough, and requeues the key for the others.
+func (r *run) filterExpired(stale []*item) []*item {
+	var expired []*item
+	for _, it := range stale {
+		if it.candidate.start.IsZero() {
+			continue
+		}
+		if decision, remaining := it.candidate.check(r.now()); remaining > 0 {
+			it.decision = decision
+			r.result.requeueAfter(remaining)
+		} else {
+			expired = append(expired, it)
+		}
+	}
+	return expired
+}
+
+// recentRemovals returns how often the item was removed and recreated since its node was last seen.
+func (r *run) recentRemovals(it *item) int {
+	value, _ := r.removals.Get(itemKey{r.key, it.ID})
+	removals, _ := value.(removalCount)
+	if it.observation.LastSeen.After(removals.last) || it.candidate.start.Sub(removals.last) >= maxGracePeriod {
+		return 0
+	}
+	return removals.count
+}

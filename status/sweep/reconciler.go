@@ -1,0 +1,265 @@
+package sweep
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/utils/clock"
+	"k8s.io/utils/lru"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/entries"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/objects"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+const (
+	// BatchInterval separates full batches, so that an operator who notices one can stop the next.
+	BatchInterval = 10 * time.Second
+	// retryDelay is the delay after a write was skipped or lost a race with another writer.
+	retryDelay = 200 * time.Millisecond
+	// maxRetries is the number of such attempts in a row after which the target is reported as Unavailable.
+	maxRetries = 3
+	// maxFailedResources is the number of unavailable resources after which Sweep and Plan skip the rest.
+	maxFailedResources = 5
+)
+
+// Store reads and removes the items of one target. Packages entries and objects implement it.
+type Store interface {
+	// Keys lists the units of reconciliation.
+	Keys(ctx context.Context) ([]types.NamespacedName, error)
+	// Read calls visit for each item under key. If nodes is not nil, it may skip the items of other nodes.
+	Read(ctx context.Context, key types.NamespacedName, nodes sets.Set[string], visit func(*status.Item)) (status.ReadInfo, error)
+	// Remove writes undo records and removes the items, provided that they are unchanged. It returns outcomes by item
+	// ID, where the verdict Remove means removed. Items without an outcome can be retried.
+	Remove(ctx context.Context, batch status.Batch) (map[string]verdict.Decision, error)
+}
+
+func newStore(client *kube.Client, target status.Target, undo status.UndoLog, clk clock.PassiveClock) Store {
+	if target.Objects != nil {
+		return objects.NewStore(client, target, undo, clk)
+	}
+	return entries.NewStore(client, target, undo)
+}
+
+// Options configures a Reconciler. All fields are optional.
+type Options struct {
+	Undo status.UndoLog
+	// History carries holds and known names across reconcilers. Defaults to an empty History.
+	History *History
+	// AllFindings lists every item in reports and lifts the memory bounds. By default, live items are only counted.
+	AllFindings bool
+	// FullListInterval is how long after listing all objects of a target the Reconciler may list only those of deleted
+	// nodes. By default, it always lists all of them.
+	FullListInterval time.Duration
+	// Clock must be the clock of the Tracker. Defaults to the real clock.
+	Clock clock.PassiveClock
+}
+
+// Reconciler removes the stale items of one target. Different keys can be reconciled concurrently.
+type Reconciler struct {
+	target status.Target
+	opts   Options
+	store  Store
+	source *liveness.Source
+	// removals maps an itemKey to its removalCount.
+	removals *lru.Cache
+	// retained is the sum of keyState.retained.
+	retained atomic.Int64
+
+	mu     sync.Mutex
+	states map[types.NamespacedName]*keyState // the map is guarded by mu
+}
+
+// keyState persists between reconciles of one key. It holds nothing per live item.
+type keyState struct {
+	candidates map[string]*candidate // by item ID
+	observed   bool                  // the key has been evaluated against a synced cache
+	retained   int                   // number of candidates charged to the target's budget
+	nextBatch  time.Time             // earliest time of the next write
+	retries    int                   // consecutive batches without an outcome
+	backlog    *snapshot             // reused instead of listing objects again for each batch
+	fullList   *fullList             // nil if the next read must be complete
+}
+
+// NewReconciler returns a Reconciler, or an error if the target is invalid. The tracker must have been created with
+// the same target.
+func NewReconciler(client *kube.Client, tracker *liveness.Tracker, target status.Target, opts Options) (*Reconciler, error) {
+	if err := target.Complete(); err != nil {
+		return nil, err
+	}
+	source := tracker.Source(target.LivesWith)
+	if source == nil {
+		return nil, fmt.Errorf("the tracker does not watch the pods of target %q", target.Name)
+	}
+	if opts.Clock == nil {
+		opts.Clock = clock.RealClock{}
+	}
+	opts.History = cmp.Or(opts.History, &History{})
+	return &Reconciler{
+		target:   target,
+		opts:     opts,
+		store:    newStore(client, target, opts.Undo, opts.Clock),
+		source:   source,
+		removals: lru.New(maxItemsPerTarget),
+		states:   map[types.NamespacedName]*keyState{},
+	}, nil
+}
+
+// Target returns the target with its defaults. The caller must not modify it.
+func (r *Reconciler) Target() *status.Target { return &r.target }
+
+// Reconcile evaluates the items under key, and removes at most one batch. Failures are part of the result.
+func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) Result {
+	run := r.newRun(key, r.stateFor(key))
+
+	// Read the items, and find those whose node is absent from the cache.
+	if err := run.read(ctx); err != nil {
+		return run.abort(err)
+	}
+	stale := run.findStale(ctx)
+
+	// Wait out the grace period, which starts with a live read, and any maxStale hold.
+	run.updateCandidates(stale)
+	run.applyHold(stale)
+	run.startGracePeriods(ctx, stale)
+	expired := run.filterExpired(stale)
+	if r.target.Mode != status.Enforce {
+		return run.finish()
+	}
+
+	// Repeat the live read for one batch, and remove it while that result is recent.
+	batch := run.confirmBatch(ctx, run.selectBatch(expired))
+	if len(batch.Items) > 0 {
+		outcomes, err := r.store.Remove(ctx, batch)
+		run.recordOutcomes(expired, outcomes, err)
+	}
+	run.scheduleBacklog(expired)
+	return run.finish()
+}
+
+// Keys lists the keys to reconcile. If that fails, the result describes the failure and its state is not OK.
+func (r *Reconciler) Keys(ctx context.Context) ([]types.NamespacedName, Result) {
+	result := Result{Report: r.target.NewReport()}
+	keys, err := r.store.Keys(ctx)
+	result.addError(&r.target, err)
+	return keys, result
+}
+
+// Forget discards the state of a key. It must not be called concurrently with Reconcile for that key.
+func (r *Reconciler) Forget(key types.NamespacedName) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if state := r.states[key]; state != nil {
+		r.retained.Add(-int64(state.retained))
+		delete(r.states, key)
+	}
+}
+
+func (r *Reconciler) stateFor(key types.NamespacedName) *keyState {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.states[key] == nil {
+		r.states[key] = &keyState{}
+	}
+	return r.states[key]
+}
+
+// Sweep reconciles each key once and merges the results. It is meant for callers without a work queue, and must not be
+// called concurrently.
+func (r *Reconciler) Sweep(ctx context.Context) Result {
+	r.mu.Lock()
+	deleted := sets.KeySet(r.states)
+	r.mu.Unlock()
+	result := r.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
+		deleted.Delete(key)
+		return r.Reconcile(ctx, key)
+	})
+	if !result.Report.State.Failed() { // otherwise, keys may have been skipped
+		for key := range deleted {
+			r.Forget(key)
+		}
+	}
+	return result
+}
+
+// Plan reports what would be removed if nothing changed for a grace period. It writes nothing and ignores maxStale.
+func (r *Reconciler) Plan(ctx context.Context) status.TargetReport {
+	return r.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
+		run := r.newRun(key, &keyState{})
+		if err := run.read(ctx); err != nil {
+			return run.abort(err)
+		}
+		run.findStale(ctx)
+		return run.buildResult()
+	}).Report
+}
+
+func (r *Reconciler) forEachKey(ctx context.Context, fn func(context.Context, types.NamespacedName) Result) Result {
+	keys, listResult := r.Keys(ctx)
+	results := []*Result{&listResult}
+	failures := 0
+	for i, key := range keys {
+		if failures == maxFailedResources || ctx.Err() != nil {
+			listResult.Report.AddMessage(status.Unavailable, fmt.Sprintf("%d more resources were not tried", len(keys)-i))
+			break
+		}
+		result := fn(ctx, key)
+		results = append(results, &result)
+		if result.Report.State == status.NotInstalled {
+			break
+		}
+		if result.Report.State == status.Unavailable && len(result.Report.Resources) == 0 {
+			failures++
+		}
+	}
+	return Merge(&r.target, results)
+}
+
+// run holds the state of one Reconcile call.
+type run struct {
+	*Reconciler
+	key      types.NamespacedName
+	state    *keyState
+	snapshot *snapshot
+	result   Result
+}
+
+func (r *Reconciler) newRun(key types.NamespacedName, state *keyState) *run {
+	return &run{Reconciler: r, key: key, state: state, result: Result{Report: r.target.NewReport()}}
+}
+
+func (r *run) now() time.Time { return r.opts.Clock.Now() }
+
+func (r *run) addError(err error) { r.result.addError(&r.target, err) }
+
+// abort ends a run whose read failed. Candidates are kept unless the resource is deleted.
+func (r *run) abort(err error) Result {
+	if kube.IsNotFound(err) {
+		r.retained.Add(-int64(r.state.retained))
+		*r.state = keyState{}
+	}
+	r.addError(err)
+	return r.result
+}
+
+// finish updates the memory budget and returns the result.
+func (r *run) finish() Result {
+	retained := len(r.state.candidates)
+	r.retained.Add(int64(retained - r.state.retained))
+	r.state.retained = retained
+
+	result := r.buildResult()
+	if r.target.Mode != status.Enforce && result.Report.Count(verdict.Remove) > 0 {
+		result.Report.AddMessage(status.OK, "nothing was removed, because the mode is Report")
+	}
+	return result
+}

@@ -1,0 +1,123 @@
+package sweep
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// maxKeyLength truncates keys in findings. It exceeds the length of any valid name.
+const maxKeyLength = 300
+
+// Result is the outcome of reconciling one or more keys.
+type Result struct {
+	Report status.TargetReport
+	// RequeueAfter is when to reconcile again, or zero if nothing is pending. If the report's state is Unavailable, the
+	// caller should also retry with backoff.
+	RequeueAfter time.Duration
+	// Forbidden is true if a request was not authorized, which other credentials might avoid.
+	Forbidden bool
+
+	pathUsage []status.PathUsage
+}
+
+func (r *Result) requeueAfter(d time.Duration) {
+	if d > 0 && (r.RequeueAfter == 0 || d < r.RequeueAfter) {
+		r.RequeueAfter = d
+	}
+}
+
+// addError records a non-nil error in the report. A deleted resource is not a failure.
+func (r *Result) addError(target *status.Target, err error) {
+	switch {
+	case kube.IsNotFound(err):
+		r.Report.AddMessage(status.OK, err.Error())
+	case err != nil:
+		r.Forbidden = r.Forbidden || kube.IsNotAuthorized(err)
+		r.Report.AddMessage(status.StateOf(err), kube.Explain(err, append(status.Rules(target), status.NodeRules()...)...).Error())
+	}
+}
+
+// Merge combines results for different keys of a target, and points out paths that match nothing in any of them.
+func Merge(target *status.Target, results []*Result) Result {
+	merged := Result{Report: target.NewReport()}
+	for _, result := range results {
+		merged.Report.Merge(&result.Report)
+		merged.requeueAfter(result.RequeueAfter)
+		merged.Forbidden = merged.Forbidden || result.Forbidden
+		if merged.pathUsage == nil {
+			merged.pathUsage = slices.Clone(result.pathUsage)
+		}
+		for i, usage := range result.pathUsage {
+			merged.pathUsage[i] = max(merged.pathUsage[i], usage)
+		}
+	}
+	for i, usage := range merged.pathUsage {
+		merged.Report.AddMessage(status.OK, pathHint(target, i, usage))
+	}
+	return merged
+}
+
+func pathHint(target *status.Target, i int, usage status.PathUsage) string {
+	switch {
+	case usage == status.PathMissing:
+		return fmt.Sprintf("no resource has %s; is the path right?", target.Paths[i].Path)
+	case usage != status.PathWithoutNodeNames:
+	case target.Objects == nil:
+		return fmt.Sprintf("no entry of %s names a node; are nodeField and pattern right?", target.Paths[i].Path)
+	case target.Objects.NodeName.Pattern == nil: // a pattern is expected to exclude objects
+		return "no object names a node; is nodeName right?"
+	}
+	return ""
+}
+
+func (r *run) buildResult() Result {
+	r.result.pathUsage = r.snapshot.PathUsage
+	r.result.Report.Omitted = r.snapshot.omitted
+	r.result.Report.Resources = r.snapshot.resourceReports()
+	return r.result
+}
+
+// resourceReports returns one report for a shared resource, or one for each retained object.
+func (s *snapshot) resourceReports() []status.ResourceReport {
+	if s.Object != nil {
+		return []status.ResourceReport{newResourceReport(s.Object, s.entries, s.items...)}
+	}
+	reports := make([]status.ResourceReport, len(s.items))
+	for i, it := range s.items {
+		reports[i] = newResourceReport(it.Object, it.Size, it)
+	}
+	return reports
+}
+
+func newResourceReport(obj *corev1.ObjectReference, entries int, items ...*item) status.ResourceReport {
+	report := status.ResourceReport{
+		Namespace: obj.Namespace, Name: obj.Name, Entries: entries, Findings: make([]verdict.Finding, 0, len(items)),
+		Type: metav1.TypeMeta{APIVersion: obj.APIVersion, Kind: obj.Kind}, UID: string(obj.UID),
+	}
+	for _, it := range items {
+		finding := verdict.Finding{
+			Key: it.Node, Verdict: it.decision.Verdict, Reason: it.decision.Reason, Message: it.decision.Message, Removed: it.removed,
+		}
+		if len(it.Node) > maxKeyLength {
+			finding.Key = it.Node[:maxKeyLength] + "..."
+		}
+		if it.candidate != nil {
+			finding.Since = it.candidate.start.UTC()
+		}
+		if it.removed {
+			report.Removed += it.Size
+		}
+		for _, finding.Path = range slices.Sorted(slices.Values(it.Paths)) {
+			report.Findings = append(report.Findings, finding)
+		}
+	}
+	return report
+}

@@ -1,0 +1,34 @@
+package verdict
+
+// Reason is the machine-readable cause of a verdict. Each value is documented in docs/reasons.md.
+type Reason string
+
+// Reasons for keeping an entry or object.
+const (
+	NoNodeName        Reason = "NoNodeName"        // the entry has no node name
+	NodeExists        Reason = "NodeExists"        // the name identifies an existing Node
+	PodExists         Reason = "PodExists"         // the name identifies a selected pod or its node
+	MemberAlive       Reason = "MemberAlive"       // the node's agent is running
+	MemberWithoutNode Reason = "MemberWithoutNode" // the agent has outlived its Node by a grace period
+	KeptByAnnotation  Reason = "KeptByAnnotation"  // the resource has the unstale.dev/keep annotation
+	Unconfirmed       Reason = "Unconfirmed"       // a check or the removal failed
+	UnknownName       Reason = "UnknownName"       // the name was never observed as a Node
+	BeingDeleted      Reason = "BeingDeleted"      // the object is terminating
+	Finalizers        Reason = "Finalizers"        // the object has finalizers
+	KeptByOwner       Reason = "KeptByOwner"       // the object matches the target's keepIf
+	OwnerExists       Reason = "OwnerExists"       // an owner of the object exists
+)
+
+// Reasons for delaying a removal.
+const (
+	Changed   Reason = "Changed"   // the entry was modified, which restarted the grace period
+	Waiting   Reason = "Waiting"   // the grace period or a maxStale hold has not expired
+	BatchFull Reason = "BatchFull" // deferred to a later batch
+)
+
+// Reasons for removing an entry or object.
+const (
+	NodeGone     Reason = "NodeGone"     // the Node was deleted
+	PodGone      Reason = "PodGone"      // no selected pod is on the node, or the pod that held the IP was deleted
+	AgentStopped Reason = "AgentStopped" // the agent is shutting down and the target sets clearOnStop
+)

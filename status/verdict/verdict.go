@@ -1,0 +1,40 @@
+// Package verdict defines the outcome of evaluating an entry. Logs, metrics, Events and JSON output all use these
+// values, which are stable.
+package verdict
+
+import "time"
+
+// Verdict is the action to take on an entry.
+type Verdict string
+
+// Verdicts for entries and objects.
+const (
+	Keep   Verdict = "Keep"
+	Wait   Verdict = "Wait"
+	Remove Verdict = "Remove"
+)
+
+// Decision is a verdict with its reason and a human-readable message. The zero value means that no decision was made.
+type Decision struct {
+	Verdict Verdict
+	Reason  Reason
+	Message string
+}
+
+// Because returns a Decision with this verdict.
+func (v Verdict) Because(reason Reason, message string) Decision {
+	return Decision{Verdict: v, Reason: reason, Message: message}
+}
+
+// Finding is the decision for the entries of one node or IP at one field path.
+type Finding struct {
+	Key       string    `json:"key"`                // node name, or IP for kernel tables
+	Path      string    `json:"path"`               // field path within the resource
+	Verdict   Verdict   `json:"verdict"`            // `Keep`, `Wait`, `Remove`, or a node recovery action
+	Reason    Reason    `json:"reason"`             // machine-readable cause of the verdict
+	Message   string    `json:"message"`            // human-readable cause of the verdict
+	Since     time.Time `json:"since,omitzero"`     // start of the grace period, if it has started
+	Removed   bool      `json:"removed,omitempty"`  // whether this sweep removed the entry
+	NotBefore time.Time `json:"notBefore,omitzero"` // node recovery only: earliest time of the action
+	Done      bool      `json:"done,omitempty"`     // node recovery only: whether this sweep performed the action
+}

@@ -1,0 +1,341 @@
+//go:build !race
+
+package simulation
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	jsonpatch "gopkg.in/evanphx/json-patch.v4"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/rest"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/status/kube"
+)
+
+const latency = 5 * time.Millisecond
+
+var (
+	widgetResource = schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"}
+
+	errRefused   = &net.OpError{Op: "dial", Net: "tcp", Err: syscall.ECONNREFUSED}
+	errLost      = errors.New("http2: client connection lost")
+	errForbidden = apierrors.NewForbidden(schema.GroupResource{}, "", errors.New("injected"))
+)
+
+type object = map[string]any
+
+// widget is a shared resource with an entry for each node.
+type widget struct {
+	metav1.ObjectMeta `json:"metadata"`
+	Status            struct {
+		Nodes map[string]int `json:"nodes"`
+	} `json:"status"`
+}
+
+// request describes an API request. action is a verb and a resource, such as "watch nodes".
+type request struct{ client, action, name string }
+
+// fault alters the handling of a request.
+type fault struct {
+	// delay postpones the request. Like a real write, it then takes effect even if the client has given up, unless
+	// its timeout parameter has expired.
+	delay time.Duration
+	// err rejects the request, with a Status if it is a StatusError.
+	err error
+	// loseResponse breaks the connection after the request has taken effect.
+	loseResponse bool
+}
+
+// apiServer is a fake API server for Nodes, widgets, one EndpointSlice and one SweepReport.
+type apiServer struct {
+	*testing.T
+	// mu guards all simulation state. The test goroutine holds it except in unlocked, so test code needs no locking.
+	mu    sync.Mutex
+	trace []string
+
+	revision   int
+	nodes      map[string]*metav1.PartialObjectMetadata
+	nodeEvents []nodeEvent
+	compacted  int // the oldest revision that a watch can resume from
+	watches    []*nodeWatch
+	widgets    map[string]*widget
+	endpoints  map[string]*discoveryv1.Endpoint // by node
+	report     v1alpha1.SweepReport
+	requests   map[string]int // by action
+
+	down bool
+	// The following hooks are optional.
+	inject         func(request) fault
+	onNodeNotFound func(request)
+	onRemove       func(req request, node string, injected fault)
+}
+
+func newAPIServer(t *testing.T) *apiServer {
+	s := &apiServer{
+		T: t, nodes: map[string]*metav1.PartialObjectMetadata{}, widgets: map[string]*widget{},
+		endpoints: map[string]*discoveryv1.Endpoint{}, requests: map[string]int{},
+	}
+	s.report.ObjectMeta = s.newMeta("", "unstale")
+	s.mu.Lock()
+	return s
+}
+
+// close releases mu, and lets the remaining timers expire.
+func (s *apiServer) close() {
+	s.mu.Unlock()
+	time.Sleep(time.Minute)
+}
+
+func (s *apiServer) tracef(format string, args ...any) {
+	s.trace = append(s.trace, time.Now().Format("15:04:05.000 ")+fmt.Sprintf(format, args...))
+}
+
+// logTrace logs the latest events if the test has failed.
+func (s *apiServer) logTrace() {
+	if s.Failed() {
+		s.Log(strings.Join(s.trace[max(0, len(s.trace)-80):], "\n"))
+	}
+}
+
+func (s *apiServer) unlocked(fn func()) {
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	fn()
+}
+
+// advance runs the simulation for d.
+func (s *apiServer) advance(d time.Duration) { s.unlocked(func() { time.Sleep(d) }) }
+
+func (s *apiServer) after(d time.Duration, fn func()) {
+	time.AfterFunc(d, func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		fn()
+	})
+}
+
+func (s *apiServer) nextRevision() string {
+	s.revision++
+	return strconv.Itoa(s.revision)
+}
+
+func (s *apiServer) newMeta(namespace, name string) metav1.ObjectMeta {
+	revision := s.nextRevision()
+	return metav1.ObjectMeta{Namespace: namespace, Name: name, UID: types.UID("uid-" + revision), ResourceVersion: revision}
+}
+
+func (s *apiServer) createWidget(name string) *widget {
+	w := &widget{ObjectMeta: s.newMeta("default", name)}
+	w.Status.Nodes, s.widgets[name] = map[string]int{}, w
+	return w
+}
+
+// setDown starts or ends an outage.
+func (s *apiServer) setDown(down bool) {
+	s.tracef("API server down: %t", down)
+	if s.down = down; down {
+		s.dropWatches()
+	}
+}
+
+// connection is the transport of one client process.
+type connection struct {
+	server *apiServer
+	client string
+	killed bool
+}
+
+func (c *connection) config() *rest.Config { return &rest.Config{Host: "http://api", Transport: c} }
+
+var resourcePath = regexp.MustCompile(`^/(?:api|apis/[^/]+)/[^/]+(?:/namespaces/default)?/([^/]+)/?([^/]*)`)
+
+func parseRequest(client string, r *http.Request) request {
+	match := resourcePath.FindStringSubmatch(r.URL.Path)
+	verb := strings.ToLower(r.Method)
+	switch {
+	case match == nil:
+		return request{client: client, action: "discover"}
+	case r.URL.Query().Has("watch"):
+		verb = "watch"
+	case verb == "get" && match[2] == "":
+		verb = "list"
+	}
+	return request{client, verb + " " + match[1], match[2]}
+}
+
+func (c *connection) RoundTrip(r *http.Request) (*http.Response, error) {
+	var (
+		body   []byte
+		result any
+		err    error
+		done   = make(chan struct{})
+	)
+	if r.Body != nil {
+		body, _ = io.ReadAll(r.Body)
+	}
+	if err := r.Context().Err(); err != nil {
+		return nil, err
+	}
+	c.server.after(latency, func() {
+		defer close(done)
+		result, err = c.handle(r, body)
+	})
+	select {
+	case <-done:
+	case <-r.Context().Done():
+		return nil, r.Context().Err()
+	}
+
+	resp := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Request: r}
+	if statusErr, ok := errors.AsType[*apierrors.StatusError](err); ok {
+		resp.StatusCode, result = int(statusErr.ErrStatus.Code), statusOf(statusErr)
+	} else if err != nil {
+		return nil, err
+	}
+	if resp.Body, _ = result.(io.ReadCloser); resp.Body == nil {
+		resp.Body = io.NopCloser(bytes.NewReader(mustMarshal(result)))
+	}
+	return resp, nil
+}
+
+// handle serves a request with any injected fault.
+func (c *connection) handle(r *http.Request, body []byte) (any, error) {
+	s, req := c.server, parseRequest(c.client, r)
+	if s.down || c.killed {
+		return nil, errRefused
+	}
+	s.requests[req.action]++
+	var injected fault
+	if s.inject != nil {
+		injected = s.inject(req)
+	}
+	if timeout, err := time.ParseDuration(r.URL.Query().Get("timeout")); err == nil && timeout < injected.delay {
+		injected = fault{delay: timeout, err: apierrors.NewTimeoutError("request did not complete within the allotted timeout", 0)}
+	}
+	if s.advance(injected.delay); injected.err != nil {
+		return nil, injected.err
+	}
+	if req.action == "watch nodes" {
+		return s.watchNodes(c.client, r), nil
+	}
+	result, err := s.serve(req, body, injected)
+	if injected.loseResponse {
+		return nil, errLost
+	}
+	return json.RawMessage(mustMarshal(result)), err
+}
+
+func (s *apiServer) serve(req request, body []byte, injected fault) (any, error) {
+	list := func(items any) object {
+		return object{
+			"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1",
+			"metadata": metav1.ListMeta{ResourceVersion: strconv.Itoa(s.revision)}, "items": items,
+		}
+	}
+	switch req.action {
+	case "discover":
+		return object{"kind": "APIResourceList", "resources": []metav1.APIResource{{Name: "widgets", Namespaced: true}, {Name: "widgets/status"}}}, nil
+	case "get namespaces":
+		return object{"metadata": metav1.ObjectMeta{Name: req.name, UID: "cluster"}}, nil
+	case "post events", "patch events":
+		return object{"kind": "Event", "apiVersion": "v1"}, nil
+	case "list endpointslices":
+		return list([]object{{"addressType": "IPv4", "endpoints": slices.Collect(maps.Values(s.endpoints))}}), nil
+	case "list nodes":
+		return list(slices.Collect(maps.Values(s.nodes))), nil
+	case "get nodes":
+		if node := s.nodes[req.name]; node != nil {
+			return node, nil
+		}
+		if s.onNodeNotFound != nil {
+			s.onNodeNotFound(req)
+		}
+		return nil, apierrors.NewNotFound(kube.Nodes.GroupResource(), req.name)
+	case "list widgets":
+		return list(slices.Collect(maps.Values(s.widgets))), nil
+	case "get widgets":
+		return s.widgets[req.name], nil
+	case "patch widgets":
+		return object{}, s.patchWidget(req, body, injected)
+	case "get sweepreports":
+		return &s.report, nil
+	case "patch sweepreports":
+		return object{}, s.patchReport(body)
+	}
+	s.Errorf("unexpected request %+v", req)
+	return nil, apierrors.NewBadRequest("not implemented")
+}
+
+func (s *apiServer) patchWidget(req request, body []byte, injected fault) error {
+	patch, err := jsonpatch.DecodePatch(body)
+	if err != nil {
+		s.Errorf("invalid patch %s: %v", body, err)
+		return err
+	}
+	current, patched := s.widgets[req.name], &widget{}
+	content, err := patch.Apply(mustMarshal(current))
+	if err != nil { // the real response does not say which operation failed
+		return apierrors.NewGenericServerResponse(http.StatusUnprocessableEntity, "", schema.GroupResource{}, "", "", 0, false)
+	}
+	if err := json.Unmarshal(content, patched); err != nil {
+		return err
+	}
+	for _, node := range sortedKeys(current.Status.Nodes) {
+		if _, ok := patched.Status.Nodes[node]; !ok {
+			if s.tracef("%s removed %s from %s", req.client, node, req.name); s.onRemove != nil {
+				s.onRemove(req, node, injected)
+			}
+		}
+	}
+	current.Status, current.ResourceVersion = patched.Status, s.nextRevision()
+	return nil
+}
+
+func (s *apiServer) patchReport(body []byte) error {
+	var patched v1alpha1.SweepReport
+	content, err := jsonpatch.MergePatch(mustMarshal(&s.report), body)
+	if err = cmp.Or(err, json.Unmarshal(content, &patched)); err != nil {
+		s.Errorf("invalid patch %s: %v", body, err)
+		return err
+	}
+	if patched.ResourceVersion != s.report.ResourceVersion {
+		return apierrors.NewConflict(v1alpha1.SweepReports.GroupResource(), patched.Name, errors.New("the object has been modified"))
+	}
+	s.report.Status, s.report.ResourceVersion = patched.Status, s.nextRevision()
+	return nil
+}
+
+func statusOf(err *apierrors.StatusError) metav1.Status {
+	s := err.ErrStatus
+	s.Kind, s.APIVersion = "Status", "v1"
+	return s
+}
+
+func mustMarshal(v any) []byte {
+	content, err := json.Marshal(v)
+	if err != nil {
+		panic(err)
+	}
+	return content
+}

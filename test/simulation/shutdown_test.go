@@ -1,0 +1,81 @@
+//go:build !race
+
+package simulation
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/gossip"
+)
+
+func TestShutdownOfAllAgents(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.clearOnStop = true
+		nodes := f.startCluster(8)
+		f.stopCleanly(nodes...)
+		f.expect(f.hasEntries(false, nodes...))
+		if f.isReady() == nil {
+			f.Error("the report is Ready without agents")
+		}
+	})
+}
+
+func TestShutdownInMinority(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		nodes := f.startCluster(3)
+		f.network.Split(nodes[0])
+		f.eventually(time.Minute, f.isWatchedBy(nodes[1:]...))
+		f.stopCleanly(nodes[0])
+	})
+}
+
+// The only agent that is old enough to be active has just failed.
+func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.start(time.Hour, "old")
+		f.start(0, "new-0", "new-1")
+		f.eventually(30*time.Second, f.listsAgents())
+		f.kill("old")
+		f.stopCleanly("new-0")
+		f.expect(f.listsAgents("old"))
+	})
+}
+
+func TestNonOwnerClearsKey(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		ranked := gossip.Rank(f.startCluster(3), election.ReportKey, 3)
+		f.injectOn("get sweepreports", fault{delay: 30 * time.Second}, ranked[0])
+		f.stopCleanly(ranked[2])
+		f.inject = nil
+		f.consistently(2*time.Minute, f.listsAgents())
+	})
+}
+
+// An agent remains a member for a while after another agent has cleared its key.
+func TestStoppingMemberGetsNoKey(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.staticPeers = true
+		f.startCluster(2)
+		f.join("stopping", errors.New("shutting down")).SetAble(false)
+		f.consistently(2*time.Minute, f.listsAgents())
+	})
+}
+
+// A slow owner serves a request after the requester has exited and its entry has been written again.
+func TestLateRequestClearsNothing(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.clearOnStop = true
+		nodes := f.startCluster(3)
+		slow := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
+		stopping := nodes[(slow+2)%3]
+		f.injectOn("get widgets", fault{delay: 7500 * time.Millisecond}, nodes[slow])
+		f.stopCleanly(stopping)
+		f.expect(f.hasEntries(false, stopping))
+		f.addNodes(stopping)
+		f.consistently(time.Minute, f.hasEntries(true, stopping))
+	})
+}
