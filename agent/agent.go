@@ -46,8 +46,8 @@ type Options struct {
 	UserAgent string
 	// Log defaults to a no-op logger.
 	Log *zap.Logger
-	// Recorded verifies that undo records reach the log.
-	Recorded status.Recorder
+	// Recorder verifies that undo records reach the log.
+	Recorder status.Recorder
 	// LogFailed returns the error of the last write to the log, which makes the agent unready.
 	LogFailed func() error
 	// Gossip can adjust the gossip configuration, for example to replace its transport.
@@ -102,7 +102,7 @@ func New(opts Options) (*Agent, error) {
 	if err := gossip.CheckKeys(cfg.Gossip.KeyFile, cfg.Gossip.Insecure); err != nil {
 		return nil, err
 	}
-	opts.Role = cmp.Or(opts.Role, gossip.Agent)
+	opts.Role = cmp.Or(opts.Role, gossip.RoleAgent)
 	opts.reloadInterval = cmp.Or(opts.reloadInterval, defaultReloadInterval)
 	opts.clearTimeout = cmp.Or(opts.clearTimeout, defaultClearTimeout)
 
@@ -248,7 +248,7 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 }
 
 func (a *Agent) undoLog() status.UndoLog {
-	return status.UndoLog{Logger: a.log.Named("sweep"), Recorder: a.opts.Recorded}
+	return status.UndoLog{Logger: a.log.Named("sweep"), Recorder: a.opts.Recorder}
 }
 
 // waitForClusterUID returns the UID of the kube-system namespace, which keeps the gossip of different clusters apart.

@@ -35,7 +35,7 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	members := a.cluster.Subscribe()
 	defer members.Close()
 	syncMembers := func() {
-		changes := members.Take()
+		changes := members.Drain()
 		for _, name := range slices.Concat(changes.Joined, changes.Departed) {
 			_, alive := a.cluster.Member(name)
 			c.Tracker().SetMember(name, alive)

@@ -308,7 +308,7 @@ func (a *testAgent) start(overrides ...func(*Options)) {
 }
 
 func (a *testAgent) newTransport(cfg *memberlist.Config) (memberlist.NodeAwareTransport, error) {
-	sockets, err := gossip.Sockets(cfg)
+	sockets, err := gossip.NewSocketTransport(cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -428,7 +428,7 @@ func (f *fixture) waitForMembers(count int) {
 			}
 			eligible, grace := 0, time.Duration(a.agent.config.Load().Grace)
 			for _, m := range a.agent.cluster.Members() {
-				if m.Able {
+				if m.Eligible {
 					eligible++
 				}
 				// The active set changes as members reach the minimum age, and the elector notices within a second.

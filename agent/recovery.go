@@ -19,9 +19,9 @@ const recoveryDelay = 10 * time.Second
 func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, members *gossip.Subscription) {
 	defer a.setTargetStatus(noderecovery.Target, nil)
 	opts := cfg.RecoveryOptions(a.opts.UserAgent)
-	opts.Self, opts.Recorded, opts.Members = a.opts.Node, a.opts.Recorded, recoveryMembers{a.cluster, members}
+	opts.Self, opts.Recorder, opts.Members = a.opts.Node, a.opts.Recorder, recoveryMembers{a.cluster, members}
 	recovery := noderecovery.New(opts, a.client, a.log.Named("recovery"))
-	recovery.Settle(recoveryDelay)
+	recovery.DelayStart(recoveryDelay)
 	for {
 		select {
 		case <-ctx.Done():
@@ -31,7 +31,7 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, members *go
 		case <-time.After(time.Until(recovery.Next())):
 		}
 		start := time.Now()
-		result, ok := recovery.Look(ctx)
+		result, ok := recovery.Reconcile(ctx)
 		acted := slices.ContainsFunc(slices.Collect(result.Findings()), func(f verdict.Finding) bool { return f.Done })
 		if !ok || ctx.Err() != nil && !acted {
 			continue
@@ -52,7 +52,7 @@ type recoveryMembers struct {
 	changes *gossip.Subscription
 }
 
-func (m recoveryMembers) Departed() []string { return m.changes.Take().Departed }
+func (m recoveryMembers) Departed() []string { return m.changes.Drain().Departed }
 
 func (m recoveryMembers) Alive(name string) bool {
 	_, alive := m.Member(name)

@@ -20,7 +20,7 @@ import (
 	"github.com/unstale/unstale/test/check"
 )
 
-func asPruner(o *Options) { o.Role = gossip.Pruner }
+func asPruner(o *Options) { o.Role = gossip.RolePruner }
 
 // setNodeReady sets a Ready condition that last changed an hour ago.
 func (f *fixture) setNodeReady(name, ready string) {

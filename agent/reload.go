@@ -78,7 +78,7 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 		components.start(func(ctx context.Context) {
 			a.elector.RunWhile(ctx, func(s *election.State) bool { return s.IsActive }, func(ctx context.Context) { a.runController(ctx, cfg) })
 		})
-		if cfg.NodeRecovery != nil && a.opts.Role == gossip.Pruner {
+		if cfg.NodeRecovery != nil && a.opts.Role == gossip.RolePruner {
 			components.start(func(ctx context.Context) {
 				members := a.cluster.Subscribe() // before the election, to include the previous pruner's departure
 				defer members.Close()
@@ -101,7 +101,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	}
 	cleaner, err := kernel.New(kernel.Options{
 		API: a.opts.API, Client: a.client, UserAgent: a.opts.UserAgent, Node: a.opts.Node, Config: kernelCfg, Mode: next.Mode,
-		Recorded: a.opts.Recorded, Metrics: a.metrics.Kernel, Warn: a.recorder.Warn, Log: a.log.Named("kernel"),
+		Recorder: a.opts.Recorder, Metrics: a.metrics.Kernel, Warn: a.recorder.Warn, Log: a.log.Named("kernel"),
 		OnReports: func(reports []scrub.TargetReport, elapsed time.Duration) {
 			a.lost.Add(reports)
 			a.recorder.RecordKernel(reports, elapsed)

@@ -135,7 +135,7 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 
 	otherIP := f.newAgent(nodes[0])
 	otherIP.start()
-	f.waitFor("the name conflict", func() bool { return otherIP.hasStarted() && otherIP.agent.cluster.Contested() })
+	f.waitFor("the name conflict", func() bool { return otherIP.hasStarted() && otherIP.agent.cluster.HasNameConflict() })
 	if err := otherIP.stop(); !errors.As(err, new(*EntriesLeftError)) {
 		t.Errorf("got %v, want an EntriesLeftError", err)
 	}

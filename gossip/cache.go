@@ -165,7 +165,7 @@ func (mc *memberCache) liveAddresses() map[netip.AddrPort]bool {
 }
 
 // Subscription delivers membership and metadata changes. Signals are coalesced, but names are not lost: a member that
-// fails and rejoins between two calls to Take is in both Joined and Departed. A slow subscriber never blocks gossip.
+// fails and rejoins between two calls to Drain is in both Joined and Departed. A slow subscriber never blocks gossip.
 type Subscription struct {
 	// C is signaled after a change. It has a buffer of one.
 	C <-chan struct{}
@@ -179,7 +179,7 @@ type changes struct{ joined, departed map[string]struct{} }
 
 func newChanges() changes { return changes{make(map[string]struct{}), make(map[string]struct{})} }
 
-// Changes holds the sorted names of the members that changed between two calls to Take. Use Cluster.Members for the
+// Changes holds the sorted names of the members that changed between two calls to Drain. Use Cluster.Members for the
 // current state.
 type Changes struct {
 	Joined   []string // joined at least once
@@ -207,8 +207,8 @@ func (s *Subscription) signal() {
 	}
 }
 
-// Take returns and clears the pending changes.
-func (s *Subscription) Take() Changes {
+// Drain returns and clears the pending changes.
+func (s *Subscription) Drain() Changes {
 	s.cache.mu.Lock()
 	pending := s.pending
 	s.pending = newChanges()

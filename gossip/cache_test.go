@@ -13,7 +13,7 @@ func TestMemberCache(t *testing.T) {
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 	member := func(name string, port uint16, eligible bool) *Member {
 		return &Member{Name: name, Address: netip.AddrPortFrom(netip.MustParseAddr("10.0.0.1"), port),
-			Metadata: Metadata{Role: Agent, Able: eligible}}
+			Metadata: Metadata{Role: RoleAgent, Eligible: eligible}}
 	}
 	early := mc.subscribe()
 	mc.updateMember(member("a", 1, true)) // has not joined
@@ -38,11 +38,11 @@ func TestMemberCache(t *testing.T) {
 		if len(test.s.C) != 1 {
 			t.Errorf("%s: %d signals", name, len(test.s.C))
 		}
-		got := test.s.Take()
+		got := test.s.Drain()
 		if !slices.Equal(got.Joined, test.want.Joined) || !slices.Equal(got.Departed, test.want.Departed) {
 			t.Errorf("%s: %+v", name, got)
 		}
-		if again := test.s.Take(); len(again.Joined)+len(again.Departed) != 0 {
+		if again := test.s.Drain(); len(again.Joined)+len(again.Departed) != 0 {
 			t.Errorf("%s: second Take returned %+v", name, again)
 		}
 	}
@@ -73,7 +73,7 @@ func TestMemberCache(t *testing.T) {
 	<-early.C
 	early.Close()
 	mc.removeMember("b", now)
-	if len(early.C) != 0 || len(early.Take().Departed) != 0 {
+	if len(early.C) != 0 || len(early.Drain().Departed) != 0 {
 		t.Error("a closed subscription gets changes")
 	}
 }

@@ -73,7 +73,7 @@ type Stats struct {
 	Failed   int64 // outbound requests that failed
 	Received int64 // requests passed to a handler
 	Invalid  int64 // malformed messages
-	Refused  int64 // requests with a wrong recipient or unknown method, or over the in-flight limit
+	Rejected int64 // requests with a wrong recipient or unknown method, or over the in-flight limit
 	Dropped  int64 // log lines dropped because the task queue was full
 	Rejoins  int64 // successful joins of peers that were not members
 	Health   int   // memberlist's health score; 0 is healthy
@@ -93,11 +93,11 @@ func New(cfg Config) (*Cluster, error) {
 	if cfg.keyPollInterval == 0 {
 		cfg.keyPollInterval = defaultKeyPollInterval
 	}
-	if cfg.Started.IsZero() {
-		cfg.Started = time.Now()
+	if cfg.StartTime.IsZero() {
+		cfg.StartTime = time.Now()
 	}
 	if cfg.Transport == nil {
-		cfg.Transport = Sockets
+		cfg.Transport = NewSocketTransport
 	}
 	if cfg.AdvertiseAddress == "" {
 		cfg.AdvertiseAddress = cfg.BindAddress
@@ -121,11 +121,11 @@ func New(cfg Config) (*Cluster, error) {
 		lastID:   rand.Uint64(), // avoids matching responses meant for a previous incarnation
 		meta: Metadata{
 			Role: cfg.Role, Version: cfg.Version,
-			Incarnation: uint64(cfg.Started.UnixNano()),
+			Incarnation: uint64(cfg.StartTime.UnixNano()),
 		},
 	}
 	// Truncate as encode does, because publishMetadata compares this value with the decoded one.
-	c.meta.Version = c.meta.Version[:min(len(c.meta.Version), MaxMetadata-metadataFixed)]
+	c.meta.Version = c.meta.Version[:min(len(c.meta.Version), MaxMetadataSize-metadataFixed)]
 	if cfg.KeyFile != "" {
 		keys, err := LoadKeys(cfg.KeyFile)
 		if err != nil {
@@ -344,12 +344,14 @@ func (c *Cluster) SetForbiddenTargets(mask uint32) {
 	c.updateMetadata(func(m *Metadata) { m.ForbiddenTargets = mask })
 }
 
-// SetAble advertises whether this member is eligible to own keys. The initial value is false.
-func (c *Cluster) SetAble(able bool) { c.updateMetadata(func(m *Metadata) { m.Able = able }) }
+// SetEligible advertises whether this member is eligible to own keys. The initial value is false.
+func (c *Cluster) SetEligible(eligible bool) {
+	c.updateMetadata(func(m *Metadata) { m.Eligible = eligible })
+}
 
 // SetConfig advertises this member's configuration state. See Metadata.
 func (c *Cluster) SetConfig(hash [6]byte, generation uint32, refused bool) {
-	c.updateMetadata(func(m *Metadata) { m.Config, m.Generation, m.Refused = hash, generation, refused })
+	c.updateMetadata(func(m *Metadata) { m.ConfigHash, m.ConfigGeneration, m.ConfigRejected = hash, generation, refused })
 }
 
 func (c *Cluster) updateMetadata(mutate func(*Metadata)) {
@@ -374,7 +376,7 @@ func (c *Cluster) Stats() Stats {
 	s := Stats{
 		Members: c.cache.liveCount(),
 		Sent:    c.stats.sent.Load(), Failed: c.stats.failed.Load(), Received: c.stats.received.Load(),
-		Invalid: c.stats.invalid.Load(), Refused: c.stats.refused.Load(),
+		Invalid: c.stats.invalid.Load(), Rejected: c.stats.refused.Load(),
 		Dropped: c.stats.dropped.Load(), Rejoins: c.stats.rejoins.Load(),
 		Problems: make(map[Problem]int64),
 	}
@@ -390,8 +392,8 @@ func (c *Cluster) Stats() Stats {
 	return s
 }
 
-// Contested reports whether another address claimed this member's name in the last 30 seconds.
-func (c *Cluster) Contested() bool {
+// HasNameConflict reports whether another address claimed this member's name in the last 30 seconds.
+func (c *Cluster) HasNameConflict() bool {
 	return time.Since(time.Unix(0, c.lastConflict.Load())) < conflictTTL
 }
 

@@ -31,21 +31,21 @@ func TestMembershipChanges(t *testing.T) {
 	}
 	waitForMembers(t, "n1 n2 n3 n4 n5 n6 n7", agents...)
 	first := agents[0]
-	if got := first.sub.Take(); len(got.Joined) != 7 {
+	if got := first.sub.Drain(); len(got.Joined) != 7 {
 		t.Errorf("joined: %v", got.Joined)
 	}
 
 	t.Run("metadata", func(t *testing.T) {
-		agents[1].SetAble(true)
+		agents[1].SetEligible(true)
 		agents[1].SetConfig([6]byte{1}, 2, true)
 		for _, a := range agents {
 			eventually(t, func() (bool, string) {
 				m, ok := a.Member("n2")
-				return ok && m.Able && m.Refused && m.Generation == 2, fmt.Sprintf("%s sees %+v", a.config.Name, m)
+				return ok && m.Eligible && m.ConfigRejected && m.ConfigGeneration == 2, fmt.Sprintf("%s sees %+v", a.config.Name, m)
 			})
 		}
 		m, _ := first.Member("n2")
-		if m.Role != Agent || m.Version != "v1.2.3" || m.Incarnation != agents[1].metadata().Incarnation ||
+		if m.Role != RoleAgent || m.Version != "v1.2.3" || m.Incarnation != agents[1].metadata().Incarnation ||
 			m.Address != agents[1].Address() {
 			t.Errorf("unexpected member: %+v", m)
 		}
@@ -59,7 +59,7 @@ func TestMembershipChanges(t *testing.T) {
 		}
 		agents = slices.Delete(agents, 2, 3)
 		waitForMembers(t, "n1 n2 n4 n5 n6 n7", agents...)
-		if got := first.sub.Take(); !slices.Contains(got.Departed, "n3") {
+		if got := first.sub.Drain(); !slices.Contains(got.Departed, "n3") {
 			t.Errorf("departed: %v", got.Departed)
 		}
 	})
@@ -67,14 +67,14 @@ func TestMembershipChanges(t *testing.T) {
 		agents[2].Close()
 		agents = slices.Delete(agents, 2, 3)
 		waitForMembers(t, "n1 n2 n5 n6 n7", agents...)
-		if got := first.sub.Take(); !slices.Contains(got.Departed, "n4") {
+		if got := first.sub.Drain(); !slices.Contains(got.Departed, "n4") {
 			t.Errorf("departed: %v", got.Departed)
 		}
 	})
 	t.Run("rejoin", func(t *testing.T) {
 		agents = append(agents, s.start(s.newConfig("n4")))
 		waitForMembers(t, "n1 n2 n4 n5 n6 n7", agents...)
-		if got := first.sub.Take(); !slices.Contains(got.Joined, "n4") {
+		if got := first.sub.Drain(); !slices.Contains(got.Joined, "n4") {
 			t.Errorf("joined: %v", got.Joined)
 		}
 	})
@@ -220,10 +220,10 @@ func TestRejoinAfterPartition(t *testing.T) {
 	waitForMembers(t, "a b", a, b)
 	waitForMembers(t, "c d", c, d)
 	// The update supersedes b's dead state on the other side, so b and d reconnect before a and c.
-	b.SetAble(true)
+	b.SetEligible(true)
 	eventually(t, func() (bool, string) {
 		m, _ := a.Member("b")
-		return m.Able, "a has not received b's update"
+		return m.Eligible, "a has not received b's update"
 	})
 	tick := time.NewTimer(quiet)
 	<-tick.C
@@ -243,14 +243,14 @@ func TestOneWayLoss(t *testing.T) {
 	waitForMembers(t, "a b c d", agents...)
 	s.net.blockLink(a, b)
 	for _, x := range agents {
-		x.sub.Take()
+		x.sub.Drain()
 	}
 	// Wait for several probe rounds.
 	tick := time.NewTimer(3 * time.Second)
 	<-tick.C
 	waitForMembers(t, "a b c d", agents...)
 	for _, x := range agents {
-		if departed := x.sub.Take().Departed; len(departed) > 0 {
+		if departed := x.sub.Drain().Departed; len(departed) > 0 {
 			t.Errorf("%s observed unexpected departures: %v", x.config.Name, departed)
 		}
 	}
@@ -412,7 +412,7 @@ func TestTwoClustersNeverMerge(t *testing.T) {
 	lookups := s.peerLookups.Load()
 	eventually(t, func() (bool, string) { return s.peerLookups.Load() > lookups+60, "too few peer lookups" })
 	for _, a := range append(left, right...) {
-		joined := a.sub.Take().Joined
+		joined := a.sub.Drain().Joined
 		for _, name := range joined {
 			if strings.HasPrefix(name, "other-") != strings.HasPrefix(a.config.Name, "other-") {
 				t.Errorf("%s joined %s of the other cluster", a.config.Name, name)
@@ -430,7 +430,7 @@ func TestKeyRotation(t *testing.T) {
 	}
 	waitForMembers(t, "n1 n2 n3 n4", agents...)
 	for _, a := range agents {
-		a.sub.Take()
+		a.sub.Drain()
 	}
 	// Send requests between all members throughout the rotation.
 	ctx, stop := context.WithCancel(t.Context())
@@ -440,7 +440,7 @@ func TestKeyRotation(t *testing.T) {
 		wg.Go(func() {
 			for n := i; ctx.Err() == nil; n++ {
 				to := agents[n%len(agents)].config.Name
-				if err := a.Ask(context.WithoutCancel(ctx), to, "test", ""); err != nil {
+				if err := a.Call(context.WithoutCancel(ctx), to, "test", ""); err != nil {
 					t.Error(err)
 				}
 				sent.Add(1)
@@ -494,7 +494,7 @@ func TestKeyRotation(t *testing.T) {
 		if n := a.Stats().Problems[WrongKey]; n > 0 {
 			t.Errorf("%s failed to decrypt %d messages", a.config.Name, n)
 		}
-		if departed := a.sub.Take().Departed; len(departed) > 0 {
+		if departed := a.sub.Drain().Departed; len(departed) > 0 {
 			t.Errorf("%s observed unexpected departures: %v", a.config.Name, departed)
 		}
 	}
@@ -553,7 +553,7 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 	release := make(chan struct{})
 	cfg := s.newConfig("slow")
 	cfg.Logger = zap.New(blockingCore{release})
-	slow := s.start(cfg, func(c *Cluster) { c.Handle("test", func(Question, func(error)) {}) })
+	slow := s.start(cfg, func(c *Cluster) { c.Handle("test", func(Request, func(error)) {}) })
 	t.Cleanup(func() { close(release) }) // runs before Close, which waits for queued tasks
 	a := s.start(s.newConfig("a"))
 	waitForMembers(t, "a slow", a, slow)
@@ -563,7 +563,7 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 	}
 	for range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
-		if err := a.Ask(ctx, "slow", "test", ""); !errors.Is(err, context.DeadlineExceeded) {
+		if err := a.Call(ctx, "slow", "test", ""); !errors.Is(err, context.DeadlineExceeded) {
 			t.Error(err)
 		}
 		cancel()
@@ -576,10 +576,10 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 		}
 		waitForMembers(t, "a slow", a, slow)
 	}
-	if departed := a.sub.Take().Departed; !slices.Equal(departed, []string{"b"}) {
+	if departed := a.sub.Drain().Departed; !slices.Equal(departed, []string{"b"}) {
 		t.Errorf("departed: %v", departed)
 	}
-	if got := slow.sub.Take(); !slices.Equal(got.Departed, []string{"b"}) ||
+	if got := slow.sub.Drain(); !slices.Equal(got.Departed, []string{"b"}) ||
 		!slices.Equal(got.Joined, []string{"a", "b", "slow"}) {
 		t.Errorf("unexpected result: %+v", got)
 	}
@@ -645,13 +645,13 @@ func TestShutdown(t *testing.T) {
 			if err := b.Run(t.Context()); !errors.Is(err, ErrNotRunning) {
 				t.Errorf("run again: %v", err)
 			}
-			if err := b.Ask(t.Context(), "a", "test", ""); !errors.Is(err, ErrNotRunning) {
+			if err := b.Call(t.Context(), "a", "test", ""); !errors.Is(err, ErrNotRunning) {
 				t.Errorf("request after shutdown: %v", err)
 			}
 			if b.Ping(t.Context(), "a") {
 				t.Error("Ping succeeded after shutdown")
 			}
-			b.SetAble(true)
+			b.SetEligible(true)
 			b.Members()
 			b.Stats()
 			a.Close()
@@ -662,7 +662,7 @@ func TestShutdown(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := c.Ask(t.Context(), "c", "test", ""); !errors.Is(err, ErrNotRunning) {
+		if err := c.Call(t.Context(), "c", "test", ""); !errors.Is(err, ErrNotRunning) {
 			t.Error(err)
 		}
 		c.Close()

@@ -22,8 +22,8 @@ type Config struct {
 	// Role and Version are advertised in Metadata. Role is required.
 	Role    Role
 	Version string
-	// Started is the process start time. Defaults to the current time.
-	Started time.Time
+	// StartTime is the process start time. Defaults to the current time.
+	StartTime time.Time
 
 	// BindAddress is the IP to listen on. AdvertiseAddress is the IP that peers connect to, and defaults to
 	// BindAddress.
@@ -48,7 +48,7 @@ type Config struct {
 	// Logger defaults to a no-op logger.
 	Logger *zap.Logger
 
-	// Transport creates the underlying transport, and may modify memberlist's configuration. Defaults to Sockets.
+	// Transport creates the underlying transport, and may modify memberlist's configuration. Defaults to NewSocketTransport.
 	Transport func(*memberlist.Config) (memberlist.NodeAwareTransport, error)
 
 	keyPollInterval time.Duration // overridden in tests
@@ -76,7 +76,7 @@ const (
 	// reannouncePeriods is how long a member re-announces itself after a name conflict, in multiples of
 	// DeadNodeReclaimTime.
 	reannouncePeriods = 12
-	// conflictTTL is how long Contested reports a name conflict. It spans three announcements of the other claimant.
+	// conflictTTL is how long HasNameConflict reports a name conflict. It spans three announcements of the other claimant.
 	conflictTTL = 30 * time.Second
 )
 
@@ -90,7 +90,7 @@ func (cfg *Config) validate() error {
 	if cfg.Label == "" {
 		addError("label is required")
 	}
-	if cfg.Role != Agent && cfg.Role != Pruner {
+	if cfg.Role != RoleAgent && cfg.Role != RolePruner {
 		addError("role is required")
 	}
 	if _, err := netip.ParseAddr(cfg.BindAddress); err != nil {

@@ -98,7 +98,7 @@ func setFastTimings(m *memberlist.Config) {
 func (s *fixture) newConfig(name string) Config {
 	ip := freeIP()
 	return Config{
-		Name: name, Label: s.label, Role: Agent, Version: "v1.2.3", BindAddress: ip, Insecure: true,
+		Name: name, Label: s.label, Role: RoleAgent, Version: "v1.2.3", BindAddress: ip, Insecure: true,
 		Peers: s.listPeers, RejoinInterval: 100 * time.Millisecond, RejoinProbability: 1,
 		Transport: s.newTransport(ip, s.tune), keyPollInterval: 10 * time.Millisecond,
 	}
@@ -109,7 +109,7 @@ func (s *fixture) newTransport(ip string, tune func(*memberlist.Config)) func(*m
 	memberlist.NodeAwareTransport, error) {
 	return func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 		tune(m)
-		inner, err := Sockets(m)
+		inner, err := NewSocketTransport(m)
 		if err != nil {
 			return nil, err
 		}

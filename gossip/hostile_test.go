@@ -41,7 +41,7 @@ func TestStreamFlood(t *testing.T) {
 				}
 			})
 		}
-		if err := b.Ask(t.Context(), "a", "test", ""); err != nil {
+		if err := b.Call(t.Context(), "a", "test", ""); err != nil {
 			t.Error(err)
 		}
 		wg.Wait()

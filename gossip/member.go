@@ -12,16 +12,16 @@ type Role byte
 
 // Member roles. A pruner replaces the agent on a control plane node, and may also write Nodes.
 const (
-	UnknownRole Role = 0 // unrecognized role or invalid metadata
-	Agent       Role = 1
-	Pruner      Role = 2
+	RoleUnknown Role = 0 // unrecognized role or invalid metadata
+	RoleAgent   Role = 1
+	RolePruner  Role = 2
 )
 
 func (r Role) String() string {
 	switch r {
-	case Agent:
+	case RoleAgent:
 		return "agent"
-	case Pruner:
+	case RolePruner:
 		return "pruner"
 	}
 	return "unknown"
@@ -37,15 +37,15 @@ type Member struct {
 // Metadata is the state that a member advertises. A change propagates in about a second, or in about a minute if 1,000
 // members change at once.
 type Metadata struct {
-	Role Role
-	Able bool // whether the member is eligible to own keys
+	Role     Role
+	Eligible bool // whether the member is eligible to own keys
 	// ForbiddenTargets is a bit mask of the targets for which the member recently got a 403.
 	ForbiddenTargets uint32
-	// Config is a prefix of the active configuration hash. Generation counts the configurations that the process has
-	// applied. Refused is true if the last reload was rejected.
-	Config     [6]byte
-	Generation uint32
-	Refused    bool
+	// ConfigHash is a prefix of the active configuration hash. ConfigGeneration counts the configurations that the process has
+	// applied. ConfigRejected is true if the last reload was rejected.
+	ConfigHash       [6]byte
+	ConfigGeneration uint32
+	ConfigRejected   bool
 	// KeySet is the member's Keys.Hash, or 0 if it has no key file.
 	KeySet uint32
 	// Incarnation identifies the process by its start time, in Unix nanoseconds on its own clock.
@@ -53,9 +53,9 @@ type Metadata struct {
 	Version     string // binary version, possibly truncated
 }
 
-// MaxMetadata limits encoded metadata, in bytes. It is well below memberlist's limit of 512, because metadata is part
+// MaxMetadataSize limits encoded metadata, in bytes. It is well below memberlist's limit of 512, because metadata is part
 // of every alive message and push/pull.
-const MaxMetadata = 63
+const MaxMetadataSize = 63
 
 // Metadata wire format, by byte offset. Integers are big-endian. A minor version may add fields or flags, which older
 // decoders ignore. An unknown major version is rejected.
@@ -76,23 +76,23 @@ const (
 	metadataMinor = 0
 	metadataFixed = 31
 
-	flagAble    = 1 << 0
-	flagRefused = 1 << 1
+	flagEligible       = 1 << 0
+	flagConfigRejected = 1 << 1
 )
 
 func (m Metadata) encode() []byte {
 	var flags byte
-	for flag, set := range map[byte]bool{flagAble: m.Able, flagRefused: m.Refused} {
+	for flag, set := range map[byte]bool{flagEligible: m.Eligible, flagConfigRejected: m.ConfigRejected} {
 		if set {
 			flags |= flag
 		}
 	}
-	version := m.Version[:min(len(m.Version), MaxMetadata-metadataFixed)]
+	version := m.Version[:min(len(m.Version), MaxMetadataSize-metadataFixed)]
 	data := []byte{metadataMajor, metadataMinor, byte(m.Role), flags}
 	data = binary.BigEndian.AppendUint32(data, m.KeySet)
 	data = binary.BigEndian.AppendUint64(data, m.Incarnation)
-	data = append(data, m.Config[:]...)
-	data = binary.BigEndian.AppendUint32(data, m.Generation)
+	data = append(data, m.ConfigHash[:]...)
+	data = binary.BigEndian.AppendUint32(data, m.ConfigGeneration)
 	data = binary.BigEndian.AppendUint32(data, m.ForbiddenTargets)
 	data = append(data, byte(len(version)))
 	return append(data, version...)
@@ -110,16 +110,16 @@ func decodeMetadata(data []byte) (Metadata, error) {
 	}
 	m := Metadata{
 		Role:             Role(data[2]),
-		Able:             data[3]&flagAble != 0,
+		Eligible:         data[3]&flagEligible != 0,
 		KeySet:           binary.BigEndian.Uint32(data[4:]),
-		Refused:          data[3]&flagRefused != 0,
+		ConfigRejected:   data[3]&flagConfigRejected != 0,
 		Incarnation:      binary.BigEndian.Uint64(data[8:]),
-		Config:           [6]byte(data[16:22]),
-		Generation:       binary.BigEndian.Uint32(data[22:]),
+		ConfigHash:       [6]byte(data[16:22]),
+		ConfigGeneration: binary.BigEndian.Uint32(data[22:]),
 		ForbiddenTargets: binary.BigEndian.Uint32(data[26:]),
 	}
-	if m.Role != Agent && m.Role != Pruner {
-		m.Role = UnknownRole
+	if m.Role != RoleAgent && m.Role != RolePruner {
+		m.Role = RoleUnknown
 	}
 	length := int(data[30])
 	if len(data) < metadataFixed+length {

@@ -11,21 +11,21 @@ import (
 
 func TestMetadata(t *testing.T) {
 	for _, m := range []Metadata{
-		{Role: Agent},
-		{Role: Pruner, Able: true, KeySet: 0xdeadbeef, Incarnation: 1<<64 - 1, Version: "v1.2.3", Refused: true,
-			Config: [6]byte{1, 2, 3, 4, 5, 6}, Generation: 1<<32 - 1, ForbiddenTargets: 1<<31 + 5},
-		{Role: Agent, Able: true, Version: strings.Repeat("v", MaxMetadata-metadataFixed)},
+		{Role: RoleAgent},
+		{Role: RolePruner, Eligible: true, KeySet: 0xdeadbeef, Incarnation: 1<<64 - 1, Version: "v1.2.3", ConfigRejected: true,
+			ConfigHash: [6]byte{1, 2, 3, 4, 5, 6}, ConfigGeneration: 1<<32 - 1, ForbiddenTargets: 1<<31 + 5},
+		{Role: RoleAgent, Eligible: true, Version: strings.Repeat("v", MaxMetadataSize-metadataFixed)},
 	} {
 		data := m.encode()
-		if len(data) > MaxMetadata {
+		if len(data) > MaxMetadataSize {
 			t.Errorf("%d bytes", len(data))
 		}
 		if got, err := decodeMetadata(data); err != nil || got != m {
 			t.Errorf("got %+v, %v, want %+v", got, err, m)
 		}
 	}
-	long := Metadata{Role: Agent, Version: strings.Repeat("v", 1000)}
-	if n := len(long.encode()); n != MaxMetadata {
+	long := Metadata{Role: RoleAgent, Version: strings.Repeat("v", 1000)}
+	if n := len(long.encode()); n != MaxMetadataSize {
 		t.Errorf("a long version encodes to %d bytes", n)
 	}
 }
@@ -52,15 +52,15 @@ func TestGoldenMetadata(t *testing.T) {
 		fmt.Fprintf(&text, "%s: %x\n  role %d %+v\n  %v\n", v[0], data, m.Role, m, err)
 	}
 	assertGolden(t, "metadata.golden", text.String())
-	first := Metadata{Role: Agent, Able: true, KeySet: 0x01020304, Incarnation: 0x1122334455667788, Version: "v1.2.3",
-		Refused: true, Config: [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff}, Generation: 7, ForbiddenTargets: 0x80000001}
+	first := Metadata{Role: RoleAgent, Eligible: true, KeySet: 0x01020304, Incarnation: 0x1122334455667788, Version: "v1.2.3",
+		ConfigRejected: true, ConfigHash: [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff}, ConfigGeneration: 7, ForbiddenTargets: 0x80000001}
 	if got := hex.EncodeToString(first.encode()); !strings.Contains(text.String(), got+"\n") {
 		t.Errorf("encoded as %s", got)
 	}
 }
 
 func FuzzDecodeMetadata(f *testing.F) {
-	f.Add(Metadata{Role: Pruner, Able: true, Version: "v1"}.encode())
+	f.Add(Metadata{Role: RolePruner, Eligible: true, Version: "v1"}.encode())
 	f.Add([]byte{1})
 	f.Fuzz(func(t *testing.T, data []byte) {
 		m, err := decodeMetadata(data)
@@ -68,7 +68,7 @@ func FuzzDecodeMetadata(f *testing.F) {
 			return
 		}
 		again, err := decodeMetadata(m.encode())
-		m.Version = m.Version[:min(len(m.Version), MaxMetadata-metadataFixed)]
+		m.Version = m.Version[:min(len(m.Version), MaxMetadataSize-metadataFixed)]
 		if err != nil || again != m {
 			t.Errorf("%+v became %+v, %v", m, again, err)
 		}

@@ -33,27 +33,27 @@ const (
 	// maxInflightRequests limits inbound requests whose response has not been sent. Each response needs a connection.
 	// Excess requests are dropped, and their senders time out.
 	maxInflightRequests = 8192
-	// requestTimeout limits Ask if its context has no earlier deadline.
+	// requestTimeout limits Call if its context has no earlier deadline.
 	requestTimeout = 10 * time.Second
 	// pingMethod is a built-in method that always succeeds.
 	pingMethod = "ping"
 )
 
-// Errors returned by Ask, in addition to network, context and handler errors.
+// Errors returned by Call, in addition to network, context and handler errors.
 var (
 	ErrNotMember  = errors.New("not a live member")
 	ErrNotRunning = errors.New("gossip is not running")
 )
 
-// Question is an inbound request.
-type Question struct {
-	From  string // sender's name, not authenticated
-	Life  uint64 // sender's Metadata.Incarnation
-	About string
+// Request is an inbound request.
+type Request struct {
+	From        string // sender's name, not authenticated
+	Incarnation uint64 // sender's Metadata.Incarnation
+	Payload     string
 }
 
 // Handler serves a request. It must not block, and must call respond exactly once, from any goroutine.
-type Handler func(req Question, respond func(error))
+type Handler func(req Request, respond func(error))
 
 // Handle registers the handler for a method. It must be called before Run, and panics on a duplicate method.
 func (c *Cluster) Handle(method string, handler Handler) {
@@ -63,9 +63,9 @@ func (c *Cluster) Handle(method string, handler Handler) {
 	c.handlers[method] = handler
 }
 
-// Ask sends a request to the named member and waits up to 10 seconds for the response. It returns nil if the handler
-// succeeded. The request may have been executed even if Ask returns an error.
-func (c *Cluster) Ask(ctx context.Context, to, method, payload string) error {
+// Call sends a request to the named member and waits up to 10 seconds for the response. It returns nil if the handler
+// succeeded. The request may have been executed even if Call returns an error.
+func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 	member, ok := c.cache.getMember(to)
 	if _, err := c.getMemberlist(); err != nil {
 		return fmt.Errorf("request to %s: %w", to, err)
@@ -196,7 +196,7 @@ func (c *Cluster) handleRequest(m message, respond func(error)) {
 		respond(fmt.Errorf("unknown method %.50q", m.Method))
 	default:
 		c.stats.received.Add(1)
-		handler(Question{m.From, m.Incarnation, m.Payload}, respond)
+		handler(Request{m.From, m.Incarnation, m.Payload}, respond)
 	}
 }
 

@@ -14,20 +14,20 @@ import (
 )
 
 // respondOK is a Handler that succeeds immediately.
-func respondOK(_ Question, respond func(error)) { respond(nil) }
+func respondOK(_ Request, respond func(error)) { respond(nil) }
 
 func TestRequest(t *testing.T) {
 	s := newFixtureWithoutProbes(t)
 	var mu sync.Mutex
 	var got []string
 	handle := func(c *Cluster) {
-		c.Handle("test", func(req Question, respond func(error)) {
+		c.Handle("test", func(req Request, respond func(error)) {
 			mu.Lock()
-			got = append(got, req.From+" "+req.About)
+			got = append(got, req.From+" "+req.Payload)
 			mu.Unlock()
 			go respond(nil) // handlers may respond asynchronously
 		})
-		c.Handle("no", func(req Question, respond func(error)) { respond(errors.New(req.About)) })
+		c.Handle("no", func(req Request, respond func(error)) { respond(errors.New(req.Payload)) })
 	}
 	a, b := s.start(s.newConfig("a")), s.start(s.newConfig("b"), handle)
 	waitForMembers(t, "a b", a, b)
@@ -50,7 +50,7 @@ func TestRequest(t *testing.T) {
 		{"unknown member", a, "c", "test", "", "not a live member"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			err := test.from.Ask(t.Context(), test.to, test.method, test.payload)
+			err := test.from.Call(t.Context(), test.to, test.method, test.payload)
 			if test.want == "" && err != nil || test.want != "" && !strings.Contains(fmt.Sprint(err), test.want) {
 				t.Errorf("got %.200v, want %q", err, test.want)
 			}
@@ -59,7 +59,7 @@ func TestRequest(t *testing.T) {
 	if want := []string{"a one", "a ", "b self"}; !slices.Equal(got, want) {
 		t.Errorf("got requests %q, want %q", got, want)
 	}
-	if got := b.Stats(); got.Received != 5 || got.Refused != 1 || got.Invalid != 0 {
+	if got := b.Stats(); got.Received != 5 || got.Rejected != 1 || got.Invalid != 0 {
 		t.Errorf("unexpected result: %+v", got)
 	}
 	if got := a.Stats(); got.Sent != 2 || got.Failed != 4 {
@@ -83,10 +83,10 @@ func TestNoResponse(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	result := make(chan error, 1)
-	go func() { result <- a.Ask(ctx, "b", "test", "") }()
+	go func() { result <- a.Call(ctx, "b", "test", "") }()
 	eventually(t, func() (bool, string) {
 		got := b.Stats()
-		return got.Received == 0 && got.Refused == 1, fmt.Sprintf("%+v", got)
+		return got.Received == 0 && got.Rejected == 1, fmt.Sprintf("%+v", got)
 	})
 	cancel()
 	if err := <-result; !errors.Is(err, context.Canceled) {
@@ -94,7 +94,7 @@ func TestNoResponse(t *testing.T) {
 	}
 	// The recipient does not accept connections.
 	s.net.blockProtocols(false, true)
-	if err := a.Ask(t.Context(), "b", "test", ""); !strings.Contains(fmt.Sprint(err), "dial tcp") {
+	if err := a.Call(t.Context(), "b", "test", ""); !strings.Contains(fmt.Sprint(err), "dial tcp") {
 		t.Error(err)
 	}
 	for range maxInflightRequests {
@@ -123,7 +123,7 @@ func TestInvalidMessages(t *testing.T) {
 	eventually(t, func() (bool, string) {
 		return b.Stats().Invalid == int64(len(invalid)), fmt.Sprintf("%+v", b.Stats())
 	})
-	if err := a.Ask(t.Context(), "b", "test", ""); err != nil {
+	if err := a.Call(t.Context(), "b", "test", ""); err != nil {
 		t.Error(err)
 	}
 }
@@ -134,13 +134,13 @@ func TestLeaveDrainsResponses(t *testing.T) {
 	left := make(chan error, 1)
 	a := s.start(s.newConfig("a"))
 	b := s.start(s.newConfig("b"), func(c *Cluster) {
-		c.Handle("test", func(_ Question, respond func(error)) {
+		c.Handle("test", func(_ Request, respond func(error)) {
 			go func() { left <- c.Leave(10 * time.Second) }()
 			go respond(nil)
 		})
 	})
 	waitForMembers(t, "a b", a, b)
-	if err := a.Ask(t.Context(), "b", "test", ""); err != nil {
+	if err := a.Call(t.Context(), "b", "test", ""); err != nil {
 		t.Error(err)
 	}
 	if err := <-left; err != nil {

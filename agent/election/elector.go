@@ -78,7 +78,7 @@ type forbiddenTarget struct {
 // metadata updates spread slowly in a large cluster.
 func New(opts Options) *Elector {
 	opts.SettleTime = cmp.Or(opts.SettleTime, defaultSettleTime)
-	opts.Cluster.SetAble(true)
+	opts.Cluster.SetEligible(true)
 	e := &Elector{opts: opts, state: &State{}, changed: make(chan struct{}), forbidden: map[string]forbiddenTarget{}}
 	e.checker.opts, e.checker.jitter = &e.opts, 0.5+rand.Float64()/2
 	e.checker.roster.Store(&Roster{})
@@ -127,7 +127,7 @@ func (e *Elector) Ranking() (active, others []string) {
 	active, _ = elect(members, settings.ActiveAgents, time.Now().Add(-settings.MinAge))
 	for _, eligible := range []bool{true, false} {
 		names := namesOf(slices.DeleteFunc(slices.Clone(members), func(m *gossip.Member) bool {
-			return m.Able != eligible || slices.Contains(active, m.Name)
+			return m.Eligible != eligible || slices.Contains(active, m.Name)
 		}))
 		others = append(others, gossip.Rank(names, activeSetKey, len(names))...)
 	}
@@ -178,7 +178,7 @@ func (e *Elector) Run(ctx context.Context) {
 	defer subscription.Close()
 	defer e.publish(&State{})
 	for ctx.Err() == nil {
-		subscription.Take()
+		subscription.Drain()
 		tick := e.sync(ctx)
 		select {
 		case <-ctx.Done():
@@ -221,7 +221,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 		outdated = !slices.Equal(active, state.Active) || pruner != state.Pruner
 	}
 	checked := c.sync(ctx, members, settled, outdated)
-	e.opts.Cluster.SetAble(c.err == nil)
+	e.opts.Cluster.SetEligible(c.err == nil)
 	e.opts.Cluster.SetForbiddenTargets(e.forbiddenMask(now))
 
 	c.describe(state, members, settled)

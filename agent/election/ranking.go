@@ -96,7 +96,7 @@ func elect(members []*gossip.Member, size int, cutoff time.Time) (active []strin
 		var established, recent []string
 		for _, m := range members {
 			switch {
-			case !m.Able || !slices.Contains(roles, m.Role):
+			case !m.Eligible || !slices.Contains(roles, m.Role):
 			case startedAfter(m, cutoff):
 				recent = append(recent, m.Name)
 			default:
@@ -108,7 +108,7 @@ func elect(members []*gossip.Member, size int, cutoff time.Time) (active []strin
 		}
 		return established
 	}
-	return gossip.Rank(candidates(gossip.Agent, gossip.Pruner), activeSetKey, size), gossip.Owner(candidates(gossip.Pruner), PrunerKey)
+	return gossip.Rank(candidates(gossip.RoleAgent, gossip.RolePruner), activeSetKey, size), gossip.Owner(candidates(gossip.RolePruner), PrunerKey)
 }
 
 func startedAfter(m *gossip.Member, t time.Time) bool { return m.Incarnation > uint64(t.UnixNano()) }

@@ -37,11 +37,11 @@ func TestElect(t *testing.T) {
 	cutoff := time.Unix(0, 100)
 	names := gossip.Rank([]string{"a", "b", "c"}, activeSetKey, 3)
 	var (
-		agent        = gossip.Metadata{Role: gossip.Agent, Able: true, Incarnation: 100}
-		recent       = gossip.Metadata{Role: gossip.Agent, Able: true, Incarnation: 101}
-		pruner       = gossip.Metadata{Role: gossip.Pruner, Able: true}
-		recentPruner = gossip.Metadata{Role: gossip.Pruner, Able: true, Incarnation: 101}
-		ineligible   = gossip.Metadata{Role: gossip.Pruner}
+		agent        = gossip.Metadata{Role: gossip.RoleAgent, Eligible: true, Incarnation: 100}
+		recent       = gossip.Metadata{Role: gossip.RoleAgent, Eligible: true, Incarnation: 101}
+		pruner       = gossip.Metadata{Role: gossip.RolePruner, Eligible: true}
+		recentPruner = gossip.Metadata{Role: gossip.RolePruner, Eligible: true, Incarnation: 101}
+		ineligible   = gossip.Metadata{Role: gossip.RolePruner}
 	)
 	for name, tc := range map[string]struct {
 		members []gossip.Metadata // in rank order
@@ -51,7 +51,7 @@ func TestElect(t *testing.T) {
 		"highest ranks":        {[]gossip.Metadata{agent, agent, agent}, names[:2], ""},
 		"ineligible":           {[]gossip.Metadata{ineligible, agent, agent}, names[1:], ""},
 		"none eligible":        {[]gossip.Metadata{ineligible}, names[:0], ""},
-		"unknown role":         {[]gossip.Metadata{{Able: true}, agent, agent}, names[1:], ""},
+		"unknown role":         {[]gossip.Metadata{{Eligible: true}, agent, agent}, names[1:], ""},
 		"recently started":     {[]gossip.Metadata{recent, recent, agent}, names[2:], ""},
 		"all recently started": {[]gossip.Metadata{recent, recent, ineligible}, names[:2], ""},
 		"inactive pruner":      {[]gossip.Metadata{agent, agent, pruner}, names[:2], names[2]},

@@ -37,7 +37,7 @@ type Options struct {
 	Node      string
 	Config    *config.Kernel // nil disables the Cleaner
 	Mode      status.Mode    // top-level mode of the configuration
-	Recorded  status.Recorder
+	Recorder  status.Recorder
 	Metrics   *Metrics
 	// OnReports is called after each sweep with its results and duration.
 	OnReports func([]scrub.TargetReport, time.Duration)
@@ -100,7 +100,7 @@ func (k *Cleaner) runScrubber(ctx context.Context) error {
 	}
 	scrubber, err := scrub.New(scrub.Options{
 		Cluster: k.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(k.Config.StateDir), BootID: bootID,
-		Recorder:  scrub.Recorder(k.Recorded),
+		Recorder:  scrub.Recorder(k.Recorder),
 		OnRelease: k.Metrics.Lost, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
 		GetPod: k.pods.getPod, Sets: &ipset.Table{}, OnRestore: k.recordRestore, OnRevoke: k.Metrics.observeRevocation,
 	})

@@ -127,7 +127,7 @@ func (r *Reporter) Run(ctx context.Context) {
 	defer subscription.Close()
 	lastErr := ""
 	for kube.Sleep(ctx, debounce) == nil {
-		subscription.Take()
+		subscription.Drain()
 		state, stateChanged := r.opts.Elector.Watch()
 		settings := r.opts.Settings()
 		switch updated, err := r.sync(ctx, state, settings); {

@@ -65,7 +65,7 @@ type Options struct {
 
 // IsRunning reports whether a member responds and has not started to clear its entries.
 func IsRunning(ctx context.Context, cluster *gossip.Cluster, name string) bool {
-	return cluster.Ask(ctx, name, methodRunning, "") == nil
+	return cluster.Call(ctx, name, methodRunning, "") == nil
 }
 
 // ClearSelf has this node's entries cleared from all targets with clearOnStop and, if hasReport is set, from the
@@ -107,7 +107,7 @@ func (s *Service) send(ctx context.Context, req clearRequest, members []string) 
 		if i == len(members)-1 {
 			callCtx = ctx
 		}
-		err = s.opts.Cluster.Ask(callCtx, member, methodClear, string(payload))
+		err = s.opts.Cluster.Call(callCtx, member, methodClear, string(payload))
 		cancel()
 		if err == nil {
 			return nil

@@ -64,7 +64,7 @@ func New(opts Options) *Service {
 	return s
 }
 
-func (s *Service) handleRunning(_ gossip.Question, respond func(error)) {
+func (s *Service) handleRunning(_ gossip.Request, respond func(error)) {
 	if s.stopping.Load() {
 		respond(errors.New("the agent is shutting down"))
 		return
@@ -72,14 +72,14 @@ func (s *Service) handleRunning(_ gossip.Question, respond func(error)) {
 	respond(nil)
 }
 
-func (s *Service) handleClear(call gossip.Question, respond func(error)) {
-	req := &pendingRequest{node: call.From, incarnation: call.Life, respond: respond}
-	switch err := json.Unmarshal([]byte(call.About), &req.clearRequest); {
+func (s *Service) handleClear(call gossip.Request, respond func(error)) {
+	req := &pendingRequest{node: call.From, incarnation: call.Incarnation, respond: respond}
+	switch err := json.Unmarshal([]byte(call.Payload), &req.clearRequest); {
 	case err != nil:
 		respond(fmt.Errorf("decode request: %w", err))
 	case !s.isCurrent(req):
 		respond(errNotMember)
-	case req.node == s.opts.Node && s.opts.Cluster.Contested():
+	case req.node == s.opts.Node && s.opts.Cluster.HasNameConflict():
 		respond(errors.New("another agent claims this node's name, and the entries may be its own"))
 	default:
 		s.mu.Lock()

@@ -55,9 +55,9 @@ func someView(t *testing.T) *View {
 	v.Members = func() []Member {
 		at := netip.MustParseAddrPort
 		return MembersOf([]*gossip.Member{
-			{Name: "n1", Address: at("192.0.2.1:7947"), Metadata: gossip.Metadata{Role: gossip.Agent, Able: true,
+			{Name: "n1", Address: at("192.0.2.1:7947"), Metadata: gossip.Metadata{Role: gossip.RoleAgent, Eligible: true,
 				KeySet: 0xabc, Version: "v1.2.3"}},
-			{Name: "n2", Address: at("[2001:db8::2]:7947"), Metadata: gossip.Metadata{Role: gossip.Pruner,
+			{Name: "n2", Address: at("[2001:db8::2]:7947"), Metadata: gossip.Metadata{Role: gossip.RolePruner,
 				Version: "v1.2.2"}},
 		}, []gossip.Departure{{Name: "n0", Address: at("192.0.2.9:7947"), At: now.Add(-time.Minute)}})
 	}

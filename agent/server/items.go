@@ -71,7 +71,7 @@ func MembersOf(alive []*gossip.Member, departed []gossip.Departure) []Member {
 	members := make([]Member, 0, len(alive)+len(departed))
 	for _, m := range alive {
 		member := Member{
-			Name: m.Name, Address: m.Address.String(), State: MemberLives, Role: m.Role.String(), Eligible: m.Able,
+			Name: m.Name, Address: m.Address.String(), State: MemberLives, Role: m.Role.String(), Eligible: m.Eligible,
 			Version: m.Version,
 		}
 		if m.KeySet != 0 {

@@ -53,7 +53,7 @@ func (c *gossipCollector) Collect(ch chan<- prometheus.Metric) {
 	count(c.messages, s.Failed, "failed")
 	count(c.messages, s.Received, "received")
 	count(c.messages, s.Invalid, "invalid")
-	count(c.messages, s.Refused, "refused")
+	count(c.messages, s.Rejected, "refused")
 	count(c.messages, s.Dropped, "dropped")
 	for problem, n := range s.Problems {
 		count(c.problems, n, string(problem))

@@ -66,7 +66,7 @@ func newReport(target string) *status.TargetReport {
 }
 
 var testStats = gossip.Stats{
-	Members: 5, Sent: 1, Failed: 2, Received: 3, Invalid: 5, Refused: 6, Dropped: 7, Rejoins: 8, Health: 9,
+	Members: 5, Sent: 1, Failed: 2, Received: 3, Invalid: 5, Rejected: 6, Dropped: 7, Rejoins: 8, Health: 9,
 	Problems: map[gossip.Problem]int64{gossip.WrongKey: 10, gossip.UDPBlocked: 0},
 }
 

@@ -44,7 +44,7 @@ wrong; 4 if a stop left an entry of this node behind; 128 and the signal's numbe
 					"say which Node this is: --node NAME, or NODE_NAME in the environment (in a pod: fieldRef " +
 						"spec.nodeName)"))
 			}
-			as, known := map[string]gossip.Role{"agent": gossip.Agent, "pruner": gossip.Pruner}[role]
+			as, known := map[string]gossip.Role{"agent": gossip.RoleAgent, "pruner": gossip.RolePruner}[role]
 			if !known {
 				return usageError(fmt.Errorf("--role is %q; it must be agent or pruner", role))
 			}
@@ -71,7 +71,7 @@ wrong; 4 if a stop left an entry of this node behind; 128 and the signal's numbe
 			}
 			a, err := agent.New(agent.Options{
 				ConfigFile: config, Node: node, Role: as, Version: version,
-				API: api, UserAgent: userAgent(), Log: log, Recorded: logged.recorder(log), LogFailed: logged.failure,
+				API: api, UserAgent: userAgent(), Log: log, Recorder: logged.recorder(log), LogFailed: logged.failure,
 			})
 			if err != nil {
 				return usageError(err)

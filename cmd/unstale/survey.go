@@ -104,7 +104,7 @@ func (in *inputs) survey(ctx context.Context, client *kube.Client, p *progress) 
 		}
 		// Where each node has an object that a preset describes, these can be many and large, and say no more.
 		if resource.IsCustom() && resource.Group != v1alpha1.SweepReports.Group &&
-			!described(targets, resource, &scan.Place{}) {
+			!described(targets, resource, &scan.Location{}) {
 			s.discover(ctx, client, nodes, resource, targets)
 			looked = true
 		}
@@ -215,7 +215,7 @@ func (s *survey) discover(ctx context.Context, client *kube.Client, nodes scan.N
 }
 
 // whereOf names a discovered place.
-func whereOf(resource kube.APIResource, p *scan.Place) string {
+func whereOf(resource kube.APIResource, p *scan.Location) string {
 	switch {
 	case p.Path == "":
 		return resource.Kind + " objects"

@@ -33,7 +33,7 @@ func TestSurvey(t *testing.T) {
 		t.Helper()
 		return runProgram(t, append(args, "--kubeconfig", kubeconfig)...)
 	}
-	run().want(t, exitFailed, "the API server lists no Node at all")
+	run().want(t, exitFailed, "the API server returned no Nodes")
 	server.CreateNodes(t, nodes...)
 	run().want(t, exitDone, "8 nodes, ", "No deleted node has left anything behind.")
 

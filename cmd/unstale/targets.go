@@ -244,7 +244,7 @@ func discovered(ctx context.Context, client *kube.Client, resource kube.APIResou
 }
 
 // configurationFor writes a configuration that cleans these places; empty: none of them can be cleaned.
-func configurationFor(resource kube.APIResource, places []scan.Place) string {
+func configurationFor(resource kube.APIResource, places []scan.Location) string {
 	var notes, entries, objects strings.Builder
 	target := func(name string) string {
 		return fmt.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n", name, resource.Group,
@@ -297,7 +297,7 @@ func configurationFor(resource kube.APIResource, places []scan.Place) string {
 }
 
 // described reports whether any of the targets is about this place of a resource, or about its objects.
-func described(targets []status.Target, resource kube.APIResource, place *scan.Place) bool {
+func described(targets []status.Target, resource kube.APIResource, place *scan.Location) bool {
 	return slices.ContainsFunc(targets, func(t status.Target) bool {
 		return t.Resource.GroupResource() == resource.GroupResource() && (t.Objects != nil ||
 			slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool { return p.Path.String() == place.Path }))

@@ -42,7 +42,7 @@ Exit status: 0, or 1 if something could not be put back.`,
 			if err != nil {
 				return usageError(fmt.Errorf("read %s: %w", args[0], err))
 			}
-			losses = slices.DeleteFunc(losses, func(l *undo.Loss) bool {
+			losses = slices.DeleteFunc(losses, func(l *undo.Record) bool {
 				return node != "" && node != l.Node ||
 					resource != "" && !names(resource, kube.APIResource{GroupVersionResource: l.Resource})
 			})
@@ -62,11 +62,11 @@ Exit status: 0, or 1 if something could not be put back.`,
 				if l.Path != "" {
 					what += ", " + l.Path + ", " + shown(l.Node)
 				}
-				switch err := l.PutBack(cmd.Context(), client); {
+				switch err := l.Restore(cmd.Context(), client); {
 				case err == nil:
 					back++
 					fmt.Fprintf(cmd.OutOrStdout(), "put back: %s\n", what)
-				case errors.Is(err, undo.ErrThere), errors.Is(err, undo.ErrWritten):
+				case errors.Is(err, undo.ErrAlreadyExists), errors.Is(err, undo.ErrModified):
 					alone++
 					fmt.Fprintf(cmd.OutOrStdout(), "left alone: %s: %v\n", what, err)
 				default:

@@ -93,7 +93,7 @@ func TestUndo(t *testing.T) {
 	}
 	sweep()
 	undo("--node", "gone-b", "--resource", "widgets").want(t, exitDone, "2 put back, 0 left alone, 0 failed")
-	undo().want(t, exitDone, "8 put back, 2 left alone, 0 failed", "it is there again")
+	undo().want(t, exitDone, "8 put back, 2 left alone, 0 failed", "already exists")
 	if after := state(); after != before {
 		t.Errorf("before\n%s\nafter\n%s", before, after)
 	}
@@ -104,9 +104,9 @@ func TestUndo(t *testing.T) {
 		`{"status": {"nodes": {"gone-a": {"status": "Success", "generation": 7, "errors": "", "timestamp": `+
 			`"2026-07-01T12:00:00Z"}}}}`)
 	undo("--resource", "topologyawarepolicies.config.nri").want(t, exitDone, "2 put back, 1 left alone",
-		"default, status.nodes, gone-a: somebody has written it again")
+		"default, status.nodes, gone-a: exists with a different value")
 	c.server.Delete(t, crd.GVR(), c.namespace, "shared")
-	undo("--node", "gone-a", "--resource", "widgets").want(t, exitFailed, "the resource that it was in does not exist")
+	undo("--node", "gone-a", "--resource", "widgets").want(t, exitFailed, "the containing resource does not exist")
 	undo("--node", "nonesuch").want(t, exitUsage, "nothing to put back of that node")
 	runProgram(t, "undo", "/nonexistent").want(t, exitUsage, "no such file")
 

@@ -132,7 +132,7 @@ func (c *cluster) whyDiscovered(ctx context.Context, w io.Writer, nodes scan.Nod
 	}
 	for _, resource := range served {
 		if !resource.IsCustom() || resource.Group == v1alpha1.SweepReports.Group ||
-			described(c.targets, resource, &scan.Place{}) {
+			described(c.targets, resource, &scan.Location{}) {
 			continue
 		}
 		places, _, err := scan.Find(ctx, c.client, nodes, resource)
@@ -140,7 +140,7 @@ func (c *cluster) whyDiscovered(ctx context.Context, w io.Writer, nodes scan.Nod
 			continue // what may not be read is no part of the answer
 		}
 		for _, p := range places {
-			if !p.Names(node) || described(c.targets, resource, &p) {
+			if !p.Contains(node) || described(c.targets, resource, &p) {
 				continue
 			}
 			found++

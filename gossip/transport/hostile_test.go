@@ -30,7 +30,7 @@ type attacker struct {
 func newAttacker(t testing.TB) attacker {
 	var fakeNet network.Network
 	member, err := gossip.New(gossip.Config{
-		Name: "a", Label: "cluster", Role: gossip.Agent, BindAddress: "10.0.0.1", Port: 7947, Insecure: true, Transport: fakeNet.Transport,
+		Name: "a", Label: "cluster", Role: gossip.RoleAgent, BindAddress: "10.0.0.1", Port: 7947, Insecure: true, Transport: fakeNet.Transport,
 	})
 	if err != nil {
 		t.Fatal(err)

@@ -93,8 +93,8 @@ func Quote(s string) json.RawMessage {
 // Linux.
 const maxArgumentLength = 100_000
 
-// PutBack returns a kubectl command that restores a removed entry. For a map, the command fails if the key exists.
-func PutBack(resource schema.GroupVersionResource, subresource string, paths []EntryPath, r *Resource, e Entry) string {
+// RestoreCommand returns a kubectl command that restores a removed entry. For a map, the command fails if the key exists.
+func RestoreCommand(resource schema.GroupVersionResource, subresource string, paths []EntryPath, r *Resource, e Entry) string {
 	var ops []Operation
 	at := paths[e.PathIndex].Path
 	if e.Index < 0 {

@@ -150,7 +150,7 @@ func FuzzParseResource(f *testing.F) {
 			t.Errorf("invalid JSON patch: %s", patch)
 		}
 		for _, e := range r.Entries {
-			if PutBack(schema.GroupVersionResource{}, "status", at, r, e) == "" {
+			if RestoreCommand(schema.GroupVersionResource{}, "status", at, r, e) == "" {
 				t.Error("empty restore command")
 			}
 		}

@@ -185,7 +185,7 @@ func (s *Store) writeUndoRecords(log *zap.Logger, resource *document.Resource, e
 		record.Write = now
 		log.Info("removing", zap.String("key", entry.Node), zap.String("path", record.Path), zap.String("reason", string(reason)),
 			zap.ByteString("entry", entry.Raw), zap.Reflect("undo", record),
-			zap.String("putBack", document.PutBack(t.Resource, t.Subresource(), t.Paths, resource, entry)))
+			zap.String("putBack", document.RestoreCommand(t.Resource, t.Subresource(), t.Paths, resource, entry)))
 		if record.Value = entry.Raw; s.undo.Save != nil {
 			if err := s.undo.Save(record); err != nil {
 				return err

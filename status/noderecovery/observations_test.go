@@ -259,7 +259,7 @@ func TestAgentDepartsDuringList(t *testing.T) {
 	})
 	var report status.TargetReport
 	for range 100 {
-		if report, _ = f.recovery.Look(t.Context()); died {
+		if report, _ = f.recovery.Reconcile(t.Context()); died {
 			break
 		}
 		f.now = f.recovery.Next()

@@ -61,7 +61,7 @@ type Options struct {
 	Members        Members // may be nil for Plan
 	Machines       func() (*kube.Client, error)
 	Infrastructure []InfrastructureSource
-	Recorded       status.Recorder
+	Recorder       status.Recorder
 }
 
 // Recovery taints and deletes failed Nodes. It is not safe for concurrent use. Observations are kept in memory, so all
@@ -120,7 +120,7 @@ func (r *Recovery) serverNow() time.Time {
 	return r.Now().Add(-r.clock.offset)
 }
 
-// Next returns the time at which to call Look. Membership changes can affect it.
+// Next returns the time at which to call Reconcile. Membership changes can affect it.
 func (r *Recovery) Next() time.Time {
 	r.observeDepartures()
 	next := r.nextList()
@@ -156,8 +156,8 @@ func (r *Recovery) observeDepartures() {
 	}
 }
 
-// Settle delays the first list by d, to let gossip converge.
-func (r *Recovery) Settle(d time.Duration) { r.listDeadline = r.Now().Add(d) }
+// DelayStart delays the first list by d, to let gossip converge.
+func (r *Recovery) DelayStart(d time.Duration) { r.listDeadline = r.Now().Add(d) }
 
 func (r *Recovery) listBefore(at time.Time) {
 	if at.Before(r.listDeadline) {
@@ -173,9 +173,9 @@ func (r *Recovery) resetObservations(reason string) {
 	r.observations.reset()
 }
 
-// Look lists and evaluates all Nodes if a list is due, applies the decisions, and returns a report and true. Otherwise
+// Reconcile lists and evaluates all Nodes if a list is due, applies the decisions, and returns a report and true. Otherwise
 // it only polls the watched Leases and returns false.
-func (r *Recovery) Look(ctx context.Context) (status.TargetReport, bool) {
+func (r *Recovery) Reconcile(ctx context.Context) (status.TargetReport, bool) {
 	r.observeDepartures()
 	now := r.Now()
 	if !r.lastReconcile.IsZero() && now.Sub(r.lastReconcile) > 3*leasePollInterval && len(r.watched) > 0 {

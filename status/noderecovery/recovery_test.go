@@ -218,7 +218,7 @@ func (f *fixture) advance(d time.Duration) status.TargetReport {
 func advanceRecovery(f *fixture, r *Recovery, d time.Duration) (last status.TargetReport) {
 	end := f.now.Add(d)
 	for {
-		if report, listed := r.Look(f.Context()); listed {
+		if report, listed := r.Reconcile(f.Context()); listed {
 			last = report
 			f.reports = append(f.reports, report)
 		}

@@ -382,7 +382,7 @@ func (p *run) applyDecision(ctx context.Context, i int, d Decision, e Evidence) 
 				"the deletion could not be recorded in the SweepReport, so it was skipped: %s", p.stateError)
 		}
 	}
-	verifyLog, err := p.Recorded.Begin()
+	verifyLog, err := p.Recorder.Begin()
 	if err != nil {
 		return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
 	}

@@ -89,7 +89,7 @@ func simulateMachines(t *testing.T, random *rand.Rand) {
 			if next.After(f.now) {
 				f.now = next
 			}
-			first.Look(t.Context())
+			first.Reconcile(t.Context())
 			for _, m := range machines {
 				if m.exists && !f.exists(m.name) {
 					t.Fatalf("%s was deleted, and its machine exists; %+v", m.name, *m)

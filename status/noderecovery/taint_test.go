@@ -90,7 +90,7 @@ func TestExpiredListDefersActions(t *testing.T) {
 	f.members.onPing = func() { f.now = f.now.Add(maxListAge + time.Second) }
 	var report status.TargetReport
 	for range 100 {
-		if report, _ = f.recovery.Look(t.Context()); tainted() > 0 {
+		if report, _ = f.recovery.Reconcile(t.Context()); tainted() > 0 {
 			break
 		}
 		f.now = f.recovery.Next()
@@ -296,7 +296,7 @@ func TestTwoPruners(t *testing.T) {
 	for step := time.Duration(0); step <= 8*time.Minute; step += leasePollInterval {
 		for _, r := range []*Recovery{f.recovery, other} {
 			f.now = start.Add(step)
-			r.Look(t.Context())
+			r.Reconcile(t.Context())
 		}
 	}
 	gone := 0
@@ -321,9 +321,9 @@ func TestTwoPruners(t *testing.T) {
 	f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status",
 		&apiserver.Fault{Before: func(*http.Request) {
 			raced = true
-			other.Look(t.Context())
+			other.Reconcile(t.Context())
 		}}).Times(1))
-	report, _ := f.recovery.Look(t.Context())
+	report, _ := f.recovery.Reconcile(t.Context())
 	if !raced {
 		t.Fatal("they did not race")
 	}

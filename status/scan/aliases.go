@@ -8,7 +8,7 @@ import (
 
 // ExcludeAliases removes from p.Stale the names that may identify an existing Node, such as its hostname label, its
 // truncated name or an IP address, and counts them as existing.
-func (p *Place) ExcludeAliases(nodes *liveness.Source) {
+func (p *Location) ExcludeAliases(nodes *liveness.Source) {
 	p.Stale = slices.DeleteFunc(p.Stale, func(name string) bool {
 		if o := nodes.Lookup(name); !o.Exists() && !o.AmbiguousIP {
 			return false

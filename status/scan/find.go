@@ -26,14 +26,14 @@ func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
 		return nil, err
 	}
 	if len(nodes) == 0 {
-		return nil, errors.New("the API server lists no Node at all")
+		return nil, errors.New("the API server returned no Nodes")
 	}
 	return nodes, nil
 }
 
 // Find returns the locations of node names in a resource: maps, lists, or the names of its objects. complete is false
 // if it stopped reading after 64 MiB.
-func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource) (locations []Place, complete bool, err error) {
+func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource) (locations []Location, complete bool, err error) {
 	s, size, complete := newScanner(nodes), 0, true
 	collection := kube.Ref{Resource: resource.GroupVersionResource}
 	err = kube.Each(ctx, client, collection, metav1.ListOptions{}, func(raw *json.RawMessage) error {

@@ -27,8 +27,8 @@ func (n Nodes) mostHaveDigits() bool {
 
 func hasDigit(name string) bool { return strings.ContainsAny(name, "0123456789") }
 
-// Place describes a field of a resource that holds per-node entries.
-type Place struct {
+// Location describes a field of a resource that holds per-node entries.
+type Location struct {
 	// Path locates the map or list, for example status.nodes. Variable segments are "*". It is empty if the objects
 	// themselves are named after nodes.
 	Path string
@@ -47,8 +47,8 @@ type Place struct {
 	entries map[string]int
 }
 
-// Names reports whether there is an entry for the node.
-func (p *Place) Names(node string) bool { return p.entries[node] > 0 }
+// Contains reports whether there is an entry for the node.
+func (p *Location) Contains(node string) bool { return p.entries[node] > 0 }
 
 // maxLocations limits the fields tracked per resource. Real CRDs have up to 300.
 const maxLocations = 2000
@@ -70,7 +70,7 @@ func (s *scanner) isNode(text string) bool {
 	return exists && (!s.numbered || hasDigit(text))
 }
 
-// locationKey holds the Path and NodeField of a Place.
+// locationKey holds the Path and NodeField of a Location.
 type locationKey struct{ path, field string }
 
 // nameStats summarizes the strings at one location.
@@ -203,8 +203,8 @@ func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, placement bool
 // locations returns the locations with at least two existing Nodes that make up at least half of the distinct names,
 // sorted by path. It excludes workload placements, which repeat a Node, and machine inventories, which predate their
 // Nodes.
-func (s *scanner) locations() []Place {
-	var locations []Place
+func (s *scanner) locations() []Location {
+	var locations []Location
 	for key, n := range s.stats {
 		existing := len(n.entries) - n.unknown
 		if existing < 2 || existing < n.unknown || n.repeated || 2*n.older > existing {
@@ -214,7 +214,7 @@ func (s *scanner) locations() []Place {
 		if placement {
 			continue
 		}
-		p := Place{Ambiguous: ambiguous, Path: key.path, NodeField: key.field, Existing: existing, entries: n.entries}
+		p := Location{Ambiguous: ambiguous, Path: key.path, NodeField: key.field, Existing: existing, entries: n.entries}
 		if !n.multipleObjects {
 			p.Object = n.object
 		}
@@ -227,7 +227,7 @@ func (s *scanner) locations() []Place {
 		slices.Sort(p.Stale)
 		locations = append(locations, p)
 	}
-	slices.SortFunc(locations, func(a, b Place) int {
+	slices.SortFunc(locations, func(a, b Location) int {
 		return strings.Compare(a.Path+" "+a.NodeField, b.Path+" "+b.NodeField)
 	})
 	return locations

@@ -21,8 +21,8 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// Loss holds a deleted object, or the entries of one node that were removed from one map or list.
-type Loss struct {
+// Record holds a deleted object, or the entries of one node that were removed from one map or list.
+type Record struct {
 	document.Removed // of the first entry
 	Resource         schema.GroupVersionResource
 	Values           []Value
@@ -36,9 +36,9 @@ type Value struct {
 
 // Read parses an undo file or an agent's log. It skips lines that neither are a document.Removed nor have one in their
 // undo field. If a node was removed from a path more than once, the last removal wins.
-func Read(from io.Reader) ([]*Loss, error) {
-	var records []*Loss
-	known := map[string]*Loss{}
+func Read(from io.Reader) ([]*Record, error) {
+	var records []*Record
+	known := map[string]*Record{}
 	lines := bufio.NewReader(from)
 	for {
 		line, err := lines.ReadBytes('\n')
@@ -47,11 +47,11 @@ func Read(from io.Reader) ([]*Loss, error) {
 				" ")
 			record := known[key]
 			if record == nil {
-				record = &Loss{}
+				record = &Record{}
 				known[key], records = record, append(records, record)
 			}
 			if !removed.Write.Equal(record.Write) {
-				*record = Loss{Removed: *removed, Resource: *resource}
+				*record = Record{Removed: *removed, Resource: *resource}
 			}
 			if removed.Value != nil {
 				record.Values = append(record.Values, Value{removed.MapKey, removed.Value})
@@ -92,16 +92,16 @@ func parseLine(line []byte) (*document.Removed, *schema.GroupVersionResource) {
 	return removed, resource
 }
 
-// Errors that PutBack returns without making a change.
+// Errors that Restore returns without making a change.
 var (
-	ErrThere            = errors.New("it is there again")
-	ErrWritten          = errors.New("somebody has written it again, and it is another one")
-	ErrResourceNotFound = errors.New("the resource that it was in does not exist")
+	ErrAlreadyExists    = errors.New("already exists")
+	ErrModified         = errors.New("exists with a different value")
+	ErrResourceNotFound = errors.New("the containing resource does not exist")
 )
 
-// PutBack restores the entries or the object, retrying on conflict. It never overwrites existing data, and returns
-// ErrThere, ErrWritten or ErrResourceNotFound if it cannot restore anything.
-func (l *Loss) PutBack(ctx context.Context, client *kube.Client) error {
+// Restore restores the entries or the object, retrying on conflict. It never overwrites existing data, and returns
+// ErrAlreadyExists, ErrModified or ErrResourceNotFound if it cannot restore anything.
+func (l *Record) Restore(ctx context.Context, client *kube.Client) error {
 	if l.Path == "" {
 		return l.restoreObject(ctx, client)
 	}
@@ -111,7 +111,7 @@ func (l *Loss) PutBack(ctx context.Context, client *kube.Client) error {
 }
 
 // restoreEntries reads the resource and makes one attempt to add the missing entries.
-func (l *Loss) restoreEntries(ctx context.Context, client *kube.Client) error {
+func (l *Record) restoreEntries(ctx context.Context, client *kube.Client) error {
 	body, err := client.GetRaw(ctx, l.ref())
 	if kube.IsNotFound(err) {
 		return ErrResourceNotFound
@@ -126,12 +126,12 @@ func (l *Loss) restoreEntries(ctx context.Context, client *kube.Client) error {
 	return client.Patch(ctx, l.ref(), l.Subresource, types.JSONPatchType, patch)
 }
 
-func (l *Loss) ref() kube.Ref {
+func (l *Record) ref() kube.Ref {
 	return kube.Ref{Resource: l.Resource, Namespace: l.Namespace, Name: l.Name}
 }
 
 // buildPatch returns a JSON Patch that adds the missing entries, with a resourceVersion precondition.
-func (l *Loss) buildPatch(resource []byte) ([]byte, error) {
+func (l *Record) buildPatch(resource []byte) ([]byte, error) {
 	path, err := document.ParseFieldPath(l.Path)
 	if err != nil {
 		return nil, err
@@ -161,12 +161,12 @@ func (l *Loss) buildPatch(resource []byte) ([]byte, error) {
 		}
 		i := slices.IndexFunc(missing, Value{e.Key, e.Raw}.equal)
 		if i < 0 {
-			return nil, ErrWritten
+			return nil, ErrModified
 		}
 		missing = slices.Delete(missing, i, i+1)
 	}
 	if len(missing) == 0 {
-		return nil, ErrThere
+		return nil, ErrAlreadyExists
 	}
 	var head struct {
 		Metadata struct {
@@ -199,7 +199,7 @@ func (l *Loss) buildPatch(resource []byte) ([]byte, error) {
 }
 
 // restoreObject recreates a deleted object with its status. The object gets a new UID.
-func (l *Loss) restoreObject(ctx context.Context, client *kube.Client) error {
+func (l *Record) restoreObject(ctx context.Context, client *kube.Client) error {
 	if len(l.Values) == 0 {
 		return errors.New("only its name was logged; restoring an object requires an undo file from unstale sweep")
 	}
@@ -240,7 +240,7 @@ func (l *Loss) restoreObject(ctx context.Context, client *kube.Client) error {
 		return client.Patch(ctx, l.ref(), "status", types.JSONPatchType, patch)
 	}
 	if exists {
-		return ErrThere
+		return ErrAlreadyExists
 	}
 	return nil
 }

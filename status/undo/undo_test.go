@@ -61,9 +61,9 @@ func TestPatch(t *testing.T) {
 		"missing status": {`"path": "status.l", "value": "a"`, `null`,
 			version + `{"op":"add","path":"/status","value":{}},` +
 				`{"op":"add","path":"/status/l","value":[]},{"op":"add","path":"/status/l/-","value":"a"}`, nil},
-		"existing entry":             {byKey + byField, `{"m": {"k": {"node": "a"}}}`, "", ErrThere},
-		"modified entry":             {byKey + byField, `{"m": {"k": {"node": "a", "x": 1}}}`, "", ErrWritten},
-		"key reused by another node": {byKey + byField, `{"m": {"k": {"node": "b"}}}`, "", ErrWritten},
+		"existing entry":             {byKey + byField, `{"m": {"k": {"node": "a"}}}`, "", ErrAlreadyExists},
+		"modified entry":             {byKey + byField, `{"m": {"k": {"node": "a", "x": 1}}}`, "", ErrModified},
+		"key reused by another node": {byKey + byField, `{"m": {"k": {"node": "b"}}}`, "", ErrModified},
 	} {
 		records, err := Read(strings.NewReader(undoLine(1, "a", test.lost)))
 		if err != nil || len(records) != 1 {

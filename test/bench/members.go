@@ -126,7 +126,7 @@ func (b *band) start(ctx context.Context, n int) error {
 	}
 	for i, name := range nodeNames(n) {
 		c, err := gossip.New(gossip.Config{
-			Name: name, Label: "bench", Role: gossip.Agent, BindAddress: address(i).String(), Port: gossipPort,
+			Name: name, Label: "bench", Role: gossip.RoleAgent, BindAddress: address(i).String(), Port: gossipPort,
 			Insecure: true, Transport: b.network.Transport,
 			Peers: func(context.Context) ([]string, error) { return peers, nil },
 		})

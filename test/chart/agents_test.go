@@ -98,7 +98,7 @@ func (c *cluster) run(t *testing.T, nodes ...string) (stop func()) {
 			try{http.MethodGet, read, ""}.expect(t, api, http.StatusOK, "")
 		}
 		a, err := agent.New(agent.Options{
-			ConfigFile: file, Node: node, Role: []gossip.Role{gossip.Agent, gossip.Pruner}[i], Version: "test",
+			ConfigFile: file, Node: node, Role: []gossip.Role{gossip.RoleAgent, gossip.RolePruner}[i], Version: "test",
 			API: api, UserAgent: "unstale-test", Log: zap.New(core),
 			Gossip: func(o *gossip.Config) {
 				o.BindAddress, o.AdvertiseAddress = ips[i], ips[i]

@@ -61,7 +61,7 @@ func TestPruner(t *testing.T) {
 		t.Helper()
 		apiserver.Eventually(t, what, func() error {
 			now = now.Add(20 * time.Second)
-			if report, whole := recovery.Look(t.Context()); whole && report.State != status.OK {
+			if report, whole := recovery.Reconcile(t.Context()); whole && report.State != status.OK {
 				t.Fatalf("%s: %s", report.State, report.Message)
 			}
 			return done()

@@ -137,7 +137,7 @@ func (l *Lab) start(node string) error {
 	}
 	p := &process{link: link, address: netip.AddrPortFrom(agentIP(number), port)}
 	a, err := agent.New(agent.Options{
-		ConfigFile: l.file, Node: node, Role: gossip.Agent, Version: "lab", API: link.config, UserAgent: UserAgent,
+		ConfigFile: l.file, Node: node, Role: gossip.RoleAgent, Version: "lab", API: link.config, UserAgent: UserAgent,
 		Log: zap.New(&listener{said: &l.said, link: link}, zap.Hooks(func(e zapcore.Entry) error {
 			if e.Message == AppliedMessage {
 				l.service.setPhase(number, node, podReady)

@@ -156,7 +156,7 @@ func (f *fixture) start(age time.Duration, nodes ...string) {
 			ConfigFile: filepath.Join(f.dir, node), Node: node, API: p.conn.config(),
 			Log: zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "msg"}), zapcore.AddSync(p), zap.InfoLevel)),
 			Gossip: func(cfg *gossip.Config) {
-				if cfg.Transport, cfg.Started = transport, time.Now().Add(-age); f.staticPeers {
+				if cfg.Transport, cfg.StartTime = transport, time.Now().Add(-age); f.staticPeers {
 					cfg.Peers = f.peers
 				}
 			},
@@ -241,15 +241,15 @@ func (f *fixture) kill(nodes ...string) {
 func (f *fixture) join(name string, response error) *gossip.Cluster {
 	f.lastIP = f.lastIP.Next()
 	member, err := gossip.New(gossip.Config{
-		Name: name, Label: "cluster", Role: gossip.Agent, Started: time.Now().Add(-time.Hour),
+		Name: name, Label: "cluster", Role: gossip.RoleAgent, StartTime: time.Now().Add(-time.Hour),
 		BindAddress: f.lastIP.String(), Port: gossipPort, Insecure: true, Transport: f.network.Transport, Peers: f.peers,
 	})
 	if err != nil {
 		f.Fatal(err)
 	}
-	member.SetAble(true)
+	member.SetEligible(true)
 	for _, method := range []string{"clear", "running"} {
-		member.Handle(method, func(_ gossip.Question, respond func(error)) { respond(response) })
+		member.Handle(method, func(_ gossip.Request, respond func(error)) { respond(response) })
 	}
 	go func() {
 		if err := member.Run(f.Context()); err != nil {

@@ -60,7 +60,7 @@ func TestStoppingMemberGetsNoKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.staticPeers = true
 		f.startCluster(2)
-		f.join("stopping", errors.New("shutting down")).SetAble(false)
+		f.join("stopping", errors.New("shutting down")).SetEligible(false)
 		f.consistently(2*time.Minute, f.listsAgents())
 	})
 }
