@@ -101,11 +101,11 @@ test: controlplane ## Run the unit and integration tests (ARGS is passed to go t
 test-race:
 	@$(TEST_ENV) CGO_ENABLED=$(if $(RACE),1,0) go test $(RACE) $(TEST_FLAGS) $(addprefix ./,$(RACE_PACKAGES))
 
-# The agent's scale tests and randomized tests are too slow for the race detector, and are tagged !race.
+# The agent's scale tests are too slow for the race detector, and are tagged !race.
 # Their names must match the -run pattern below. dataplane/scrub runs all of its seeds only without the race detector.
 test-norace:
 	@$(TEST_ENV) go test -p $$((($$(getconf _NPROCESSORS_ONLN) + 1) / 2)) $(TEST_FLAGS) $$(go list ./... | grep -vE '/unstale/($(subst $(space),|,$(RACE_PACKAGES)))$$')
-	@$(if $(RACE),$(TEST_ENV) go test -run 'Scale|Histor' $(TEST_FLAGS) ./agent)
+	@$(if $(RACE),$(TEST_ENV) go test -run 'Scale' $(TEST_FLAGS) ./agent)
 	@$(if $(RACE),$(TEST_ENV) go test -run 'TestRandomized|TestEnforceIsNoWorse' $(TEST_FLAGS) ./dataplane/scrub)
 
 test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34

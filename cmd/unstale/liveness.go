@@ -84,8 +84,7 @@ func (a *agentSource) refresh(ctx context.Context) *v1alpha1.SweepReportStatus {
 }
 
 func (a *agentSource) getFreshReport(ctx context.Context) (report *v1alpha1.SweepReport, err error) {
-	// OnError can return nil for a context error, so its result is not used.
-	_ = retry.OnError(retry.DefaultBackoff, func(err error) bool { return !a.warned && kube.IsAmbiguous(err) }, func() error {
+	err = retry.OnError(retry.DefaultBackoff, func(err error) bool { return !a.warned && kube.IsAmbiguous(err) }, func() error {
 		report, err = a.client.GetReport(ctx, a.reportName)
 		return err
 	})

@@ -96,7 +96,11 @@ func (b crowdBenchmark) run(ctx context.Context, s *session) error {
 }
 
 func (b crowdBenchmark) runOnce(ctx context.Context, s *session) (result burst, err error) {
-	c, err := s.startLab(ctx, labOptions{agents: s.agents, grace: burstGrace, policies: []string{policyName}, clearOnStop: true})
+	opts := labOptions{agents: s.agents, grace: burstGrace, policies: []string{policyName}, clearOnStop: true}
+	if !b.ownerDies {
+		opts.probeSlowdown = noFailureSlowdown
+	}
+	c, err := s.startLab(ctx, opts)
 	if err != nil {
 		return result, err
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,6 +20,13 @@ const (
 	labStarts     = 50            // agents a second
 	labStartLimit = 10 * time.Minute
 	labProgress   = 10 * time.Second
+	// labBytesPerAgent sets the soft memory limit. With 1,000 members, an agent's live heap is 2 to 3 MB.
+	labBytesPerAgent = 8 << 20
+	// noFailureSlowdown is the probe slowdown for scenarios in which no agent crashes. A cold start saturates the shared
+	// CPUs, so probes time out, and the false suspicions and their refutations prolong the overload.
+	noFailureSlowdown = 120
+	// labMaxInFlight allows 32,000 packets per second at a 1 ms delay, twice the peak gossip rate of 1,000 members.
+	labMaxInFlight = 32
 )
 
 // labSlower is how many times less often than usual n members probe one another, so that they fit on two CPUs.
@@ -26,12 +34,13 @@ func labSlower(n int) int { return 1 + n/300 }
 
 // labOptions configures a labFixture.
 type labOptions struct {
-	agents      int
-	service     string // see lab.Options
-	grace       time.Duration
-	policies    []string // each has a key for every node
-	clearOnStop bool
-	config      string // additional lines of the agents' configuration
+	agents        int
+	service       string // see lab.Options
+	grace         time.Duration
+	policies      []string // each has a key for every node
+	clearOnStop   bool
+	probeSlowdown int    // defaults to labSlower(agents)
+	config        string // additional lines of the agents' configuration
 }
 
 // labFixture runs many agents in this process, against a control plane with an audit log.
@@ -58,6 +67,7 @@ func (s *session) startLab(ctx context.Context, opts labOptions) (_ *labFixture,
 	}
 	// At the default GOGC, collecting the heap of 1,000 agents starves them of CPU.
 	debug.SetGCPercent(400)
+	debug.SetMemoryLimit(max(int64(opts.agents), 1000) * labBytesPerAgent)
 	if c.cluster, c.log, err = s.startAudited(ctx); err != nil {
 		return nil, err
 	}
@@ -78,7 +88,7 @@ func (s *session) startLab(ctx context.Context, opts labOptions) (_ *labFixture,
 	}
 	c.Lab, err = lab.New(lab.Options{
 		API: c.server.Config(), Folder: dir, Config: c.config, Service: opts.service,
-		Network: &network.Network{Delay: time.Millisecond, Slower: labSlower(opts.agents)},
+		Network: &network.Network{Delay: time.Millisecond, Slower: cmp.Or(opts.probeSlowdown, labSlower(opts.agents)), MaxInFlight: labMaxInFlight},
 	})
 	if err != nil {
 		return nil, err

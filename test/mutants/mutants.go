@@ -72,7 +72,7 @@ var mutants = []mutant{
 	{"shutdown clears the agent's key", simulation, "TestShutdownOfAllAgents",
 		"agent/report/agents.go", "delete(s.Nodes, node)", "_ = node"},
 	{"the key of an absent agent expires", simulation, "TestKeysOfKilledAgents",
-		"agent/report/agents.go", "in.now.Sub(absentSince[name]) < absentTimeout", "true"},
+		"agent/report/agents.go", "in.now.Sub(absentSince[name]) < timeout", "timeout > 0"},
 	{"owners read the report periodically", simulation, "TestEditedReportIsRepaired",
 		"agent/report/reporter.go", "age < maxAge", "age < in.SweepInterval"},
 	{"a lost response counts once", simulation, "TestLostResponseCountsOnce",
