@@ -20,6 +20,8 @@ const (
 	defaultSettleTime = 3 * time.Second
 	// debounce coalesces membership changes, which come in bursts in a large cluster.
 	debounce = 250 * time.Millisecond
+	// debouncePerMember slows down agents without a rank in a large cluster, where an election hashes thousands of names.
+	debouncePerMember = 3 * time.Millisecond
 	// busyTick is the resolution of the Elector's timeouts. idleTick applies while none of them concerns this agent.
 	busyTick = 500 * time.Millisecond
 	idleTick = 10 * time.Second
@@ -179,12 +181,15 @@ func (e *Elector) Run(ctx context.Context) {
 	defer e.publish(&State{})
 	for ctx.Err() == nil {
 		subscription.Drain()
-		tick := e.sync(ctx)
+		tick, delay := e.sync(ctx), debounce
+		if e.rankedSince.IsZero() {
+			delay = max(delay, time.Duration(e.opts.Cluster.Stats().Members)*debouncePerMember)
+		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(tick):
+		case <-time.After(max(tick, delay)):
 		case <-subscription.C:
-			_ = kube.Sleep(ctx, debounce)
+			_ = kube.Sleep(ctx, delay)
 		}
 	}
 }
