@@ -16,9 +16,9 @@ const (
 	// StopTimeout exceeds the sum of all shutdown steps, and is below the default termination grace period of a pod.
 	StopTimeout = 28 * time.Second
 	// defaultClearTimeout limits the wait for this node's entries to be cleared. It allows for one unresponsive owner.
-	defaultClearTimeout = 2 * selfcleanup.DefaultOwnerTimeout
-	// serveTimeout limits how long the agent keeps serving others that are shutting down.
-	serveTimeout = 10 * time.Second
+	defaultClearTimeout = 4 * selfcleanup.DefaultOwnerTimeout
+	// serveMargin is how long after the clear timeout the agent may keep serving others that are shutting down.
+	serveMargin = 3 * time.Second
 )
 
 // EntriesLeftError indicates that the agent shut down without clearing all of its node's entries.
@@ -99,6 +99,7 @@ func (a *Agent) shutdown(stages *stages) error {
 	// An agent that never started must clear nothing. The entries may belong to another agent on the same node.
 	var result error
 	if cfg := a.config.Load(); cfg.generation > 0 {
+		serveDeadline := time.Now().Add(a.opts.clearTimeout + serveMargin)
 		a.runStep("clear own entries", a.opts.clearTimeout, func(ctx context.Context) error {
 			err := a.cleanup.ClearSelf(ctx, cfg.Report.Name != "")
 			if err != nil {
@@ -106,7 +107,7 @@ func (a *Agent) shutdown(stages *stages) error {
 			}
 			return err
 		})
-		a.runStep("serve other agents", serveTimeout, a.cleanup.WaitUntilQuiet)
+		a.runStep("serve other agents", time.Until(serveDeadline), a.cleanup.WaitUntilQuiet)
 	}
 	a.runStep("stop reporting", time.Second, stages.reporting.stop)
 	if a.cluster != nil {

@@ -34,7 +34,7 @@ const (
 	// Excess requests are dropped, and their senders time out.
 	maxInflightRequests = 8192
 	// requestTimeout limits Call if its context has no earlier deadline.
-	requestTimeout = 10 * time.Second
+	requestTimeout = 30 * time.Second
 	// pingMethod is a built-in method that always succeeds.
 	pingMethod = "ping"
 )

@@ -59,7 +59,7 @@ type Options struct {
 	// OnRemoved receives the entries that this agent has cleared from a target.
 	OnRemoved func(*status.TargetReport)
 	Undo      status.UndoLog
-	// OwnerTimeout limits the request to one owner. Defaults to DefaultOwnerTimeout.
+	// OwnerTimeout limits the request to one owner of the SweepReport. Defaults to DefaultOwnerTimeout.
 	OwnerTimeout time.Duration
 }
 
@@ -95,6 +95,15 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	return group.Wait()
 }
 
+// timeoutFor returns how long to wait for one owner. The SweepReport takes one write, but a target takes one per
+// resource and maxRemovals nodes. Giving up on a busy owner would only add a competing writer.
+func (s *Service) timeoutFor(target string) time.Duration {
+	if target == "" {
+		return s.opts.OwnerTimeout
+	}
+	return 3 * s.opts.OwnerTimeout
+}
+
 // send tries the members in order until one succeeds. The last one gets all the remaining time.
 func (s *Service) send(ctx context.Context, req clearRequest, members []string) error {
 	payload, err := json.Marshal(req)
@@ -103,7 +112,7 @@ func (s *Service) send(ctx context.Context, req clearRequest, members []string) 
 	}
 	members = slices.Compact(members)
 	for i, member := range members {
-		callCtx, cancel := context.WithTimeout(ctx, s.opts.OwnerTimeout)
+		callCtx, cancel := context.WithTimeout(ctx, s.timeoutFor(req.Target))
 		if i == len(members)-1 {
 			callCtx = ctx
 		}

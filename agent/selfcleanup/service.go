@@ -114,8 +114,9 @@ func (s *Service) Run(ctx context.Context) {
 		}
 		wg.Go(func() {
 			defer s.queue.Done(target)
+			next := time.Now().Add(batchInterval)
 			if kube.Sleep(ctx, batchDelay) == nil && s.serveBatch(ctx, target) {
-				_ = kube.Sleep(ctx, batchInterval-batchDelay)
+				_ = kube.Sleep(ctx, time.Until(next))
 			}
 		})
 	}
@@ -131,7 +132,7 @@ func (s *Service) serveBatch(ctx context.Context, target string) bool {
 		return false
 	}
 
-	ctx, cancel := context.WithTimeout(ctx, 2*s.opts.OwnerTimeout) // requesters have given up by then
+	ctx, cancel := context.WithTimeout(ctx, 2*s.timeoutFor(target)) // requesters have given up by then
 	defer cancel()
 	var err error
 	if target == "" {
