@@ -33,6 +33,8 @@ const (
 	defaultWorkers = 4
 	// minRetryDelay is the initial backoff after a failure. It doubles up to the resync interval.
 	minRetryDelay = time.Second
+	// overloadPause is how long all workers but one pause after a timeout.
+	overloadPause = time.Minute
 	// maxTriggerDelay coalesces a burst of Node deletions, so that they share a grace period and a patch.
 	maxTriggerDelay = time.Second
 	// debounce coalesces status changes.
@@ -163,11 +165,8 @@ func (c *Controller) Run(ctx context.Context) {
 	wg.Go(func() { c.tracker.Run(ctx) })
 	wg.Go(func() { c.runResyncs(ctx, q) })
 	wg.Go(func() { c.handleDeletions(ctx) })
-	for range c.opts.Workers {
-		wg.Go(func() {
-			for c.processNext(ctx, q) {
-			}
-		})
+	for worker := range c.opts.Workers {
+		wg.Go(func() { c.runWorker(ctx, q, worker == 0) })
 	}
 	for kube.Sleep(ctx, debounce) == nil {
 		for _, t := range c.targets {
@@ -232,16 +231,24 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 	}
 }
 
-func (c *Controller) processNext(ctx context.Context, q queue) bool {
-	req, shutdown := q.Get()
-	if shutdown {
-		return false
+// runWorker processes requests until the queue shuts down. Writes have a fixed deadline, so if concurrent writes slow
+// the API server down, all of them can time out indefinitely. Therefore, only the primary worker continues after a timeout.
+func (c *Controller) runWorker(ctx context.Context, q queue, primary bool) {
+	for ctx.Err() == nil {
+		req, shutdown := q.Get()
+		if shutdown {
+			return
+		}
+		start := time.Now()
+		state := c.process(ctx, q, req)
+		if !primary && state == status.Unavailable && time.Since(start) >= kube.CheckTimeout {
+			_ = kube.Sleep(ctx, overloadPause)
+		}
 	}
-	defer q.Done(req)
-	if ctx.Err() != nil {
-		return false
-	}
+}
 
+func (c *Controller) process(ctx context.Context, q queue, req request) status.State {
+	defer q.Done(req)
 	var result sweep.Result
 	if req.list {
 		result = c.listKeys(ctx, req.target)
@@ -260,7 +267,7 @@ func (c *Controller) processNext(ctx context.Context, q queue) bool {
 	if result.RequeueAfter > 0 {
 		q.AddAfter(req, result.RequeueAfter)
 	}
-	return true
+	return result.Report.State
 }
 
 func (c *Controller) listKeys(ctx context.Context, t *target) sweep.Result {

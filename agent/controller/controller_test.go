@@ -1,9 +1,11 @@
 package controller_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"maps"
+	"net/http"
 	"os"
 	"slices"
 	"sync"
@@ -128,4 +130,50 @@ func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+// The API server in this test completes a patch in time only if no other patch overlaps it.
+func TestOverloadedServerGetsFewerWrites(t *testing.T) {
+	const widgets = 8
+	cfg, cluster, target := newClient().Config(), apiserver.Shared(t), newTarget(status.Enforce)
+	target.Namespace = cluster.Namespace(t)
+	for i := range widgets {
+		cluster.Apply(t, target.Namespace, fmt.Sprintf("apiVersion: example.com/v1\nkind: Widget\nmetadata: {name: w%d}\nstatus: {nodes: {deleted: Ready}}", i))
+	}
+	cfg.Wrap(func(next http.RoundTripper) http.RoundTripper { return &overloadedTransport{next: next} })
+	client, err := kube.NewClient(cfg, "test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	var removed atomic.Int64
+	c, err := controller.New(client, controller.Options{ResyncInterval: time.Second, OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
+		if removed.Add(int64(result.Report.Removed())) == widgets {
+			cancel()
+		}
+	}}, target)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c.Run(ctx)
+	check.Equal(t, removed.Load(), int64(widgets))
+}
+
+type overloadedTransport struct {
+	next    http.RoundTripper
+	patches atomic.Int64
+}
+
+func (o *overloadedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
+	if req.Method == http.MethodPatch {
+		o.patches.Add(1)
+		defer o.patches.Add(-1)
+		time.Sleep(200 * time.Millisecond) // the duration of a patch
+		if o.patches.Load() > 1 {
+			<-req.Context().Done()
+			return nil, req.Context().Err()
+		}
+	}
+	return o.next.RoundTrip(req)
 }

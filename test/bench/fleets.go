@@ -12,7 +12,10 @@ import (
 	"strings"
 	"time"
 
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/test/apiserver"
 )
 
 const (
@@ -24,7 +27,8 @@ const (
 
 // An agentsConfig is what the agents of a fleet do.
 type agentsConfig struct {
-	policies []string // names in namespace; empty selects all
+	resource schema.GroupVersionResource // defaults to TopologyAwarePolicies
+	policies []string                    // names in namespace; empty selects all
 	grace    time.Duration
 	interval time.Duration // defaults to 5 minutes, as in the agent
 	report   string        // name of the SweepReport, if any
@@ -78,15 +82,15 @@ func (c agentsConfig) file(i int, key string) ([]byte, error) {
 		"gossip":  map[string]any{"bindAddress": gossipAddress(i), "port": gossipPort, "keyFile": key, "peers": peers},
 		"http":    map[string]any{"debugAddress": "", "metricsAddress": ""},
 		"report":  map[string]any{"name": c.report},
-		"entries": []any{policyEntries(c.policies, false)},
+		"entries": []any{policyEntries(cmp.Or(c.resource, apiserver.TopologyAwarePolicies), c.policies, false)},
 	})
 }
 
 // policyEntries returns the configuration of a target that selects the named policies, or all of them.
-func policyEntries(names []string, clearOnStop bool) map[string]any {
+func policyEntries(resource schema.GroupVersionResource, names []string, clearOnStop bool) map[string]any {
 	target := map[string]any{
 		"name": policyTarget, "namespace": namespace, "trusted": true, "clearOnStop": clearOnStop,
-		"resource": map[string]any{"group": "config.nri", "version": "v1alpha1", "resource": "topologyawarepolicies"},
+		"resource": map[string]any{"group": resource.Group, "version": resource.Version, "resource": resource.Resource},
 		"paths":    []any{map[string]any{"path": "status.nodes"}},
 	}
 	if len(names) > 0 {

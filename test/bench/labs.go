@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/apiserver"
 	"github.com/unstale/unstale/test/lab"
 	"github.com/unstale/unstale/test/network"
 )
@@ -57,7 +58,7 @@ type labFixture struct {
 
 // startLab starts a control plane and the agents, and waits until the SweepReport lists all of them.
 func (s *session) startLab(ctx context.Context, opts labOptions) (_ *labFixture, err error) {
-	target, err := json.Marshal(policyEntries(opts.policies, opts.clearOnStop))
+	target, err := json.Marshal(policyEntries(apiserver.TopologyAwarePolicies, opts.policies, opts.clearOnStop))
 	if err != nil {
 		return nil, err
 	}

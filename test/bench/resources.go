@@ -30,6 +30,12 @@ const (
 	resourcesTimeout = 10 * time.Minute
 )
 
+// resourcesCRD has no schema, and its entries are short strings. With the NRI plugins' CRD and entries, the API server
+// needs about a second of CPU for each write.
+var resourcesCRD = apiserver.CRD{Group: "example.com"}
+
+const resourcesEntry = "Ready"
+
 var resources = benchmark{
 	name:  "resources",
 	about: "5 agents remove 10 of 1,000 keys from each of 1,000 resources, with 5,000 Nodes; baseline: a GET-and-PATCH loop; one run",
@@ -69,7 +75,7 @@ func measureResources(ctx context.Context, s *session) (err error) {
 
 	grace := max(resourcesGrace/time.Duration(s.scale), 5*time.Second)
 	s.logf("start the agents, with a grace period of %s", grace)
-	agents, err := s.startAgents(ctx, c.server.Kubeconfig, f.live[:activeAgents], agentsConfig{grace: grace, report: reportName})
+	agents, err := s.startAgents(ctx, c.server.Kubeconfig, f.live[:activeAgents], agentsConfig{grace: grace, report: reportName, resource: resourcesCRD.GVR()})
 	if err != nil {
 		return err
 	}
@@ -113,7 +119,7 @@ func measureResources(ctx context.Context, s *session) (err error) {
 	}
 	patches, maxPatches, early, finished := map[string]int{}, 0, 0, deleted
 	requests, err := audit.countsOf("unstale", deleted, time.Now(), func(e *auditEvent) bool {
-		if e.class() == "PATCH topologyawarepolicies.config.nri/status" {
+		if e.class() == "PATCH widgets.example.com/status" {
 			patches[e.ObjectRef.Name]++
 			maxPatches, finished = max(maxPatches, patches[e.ObjectRef.Name]), e.StageTimestamp // logged in order of completion
 			if e.RequestReceivedTimestamp.Sub(deleted) < grace {
@@ -162,11 +168,15 @@ func (s *session) newResourcesFixture(ctx context.Context, c *cluster) (*resourc
 		f.policies = append(f.policies, fmt.Sprintf("policy-%04d", i))
 	}
 	s.logf("create %d Nodes and %d resources", len(nodes), len(f.policies))
-	if err := errors.Join(c.installReport(ctx), c.createNodes(ctx, newNodes(nodes))); err != nil {
+	if err := errors.Join(c.install(ctx, resourcesCRD.YAML()), c.installReport(ctx), c.createNodes(ctx, newNodes(nodes))); err != nil {
 		return nil, err
 	}
 	return f, parallelize(ctx, nodeWriters, len(f.policies), func(ctx context.Context, i int) error {
-		return c.createPolicy(ctx, f.policies[i], slices.Concat(f.liveKeys(i), f.stale, f.extra))
+		widget := fmt.Appendf(nil, `{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": %q}}`, f.policies[i])
+		if err := f.rest.Post().AbsPath(path.Dir(f.policyPath(i))).Body(widget).Do(ctx).Error(); err != nil {
+			return err
+		}
+		return f.setKeys(ctx, i, slices.Concat(f.liveKeys(i), f.stale, f.extra), resourcesEntry)
 	})
 }
 
@@ -176,31 +186,36 @@ func (f *resourcesFixture) liveKeys(i int) []string {
 }
 
 func (f *resourcesFixture) policyPath(i int) string {
-	gvr := apiserver.TopologyAwarePolicies
+	gvr := resourcesCRD.GVR()
 	return path.Join("/apis", gvr.Group, gvr.Version, "namespaces", namespace, gvr.Resource, f.policies[i])
+}
+
+// setKeys sets keys of policy i with a merge patch. A nil value removes them.
+func (f *resourcesFixture) setKeys(ctx context.Context, i int, keys []string, value any) error {
+	nodes := map[string]any{}
+	for _, key := range keys {
+		nodes[key] = value
+	}
+	patch, err := json.Marshal(map[string]any{"status": map[string]any{"nodes": nodes}})
+	if err != nil {
+		return err
+	}
+	return f.rest.Patch(types.MergePatchType).AbsPath(f.policyPath(i), "status").Body(patch).Do(ctx).Error()
 }
 
 // runBaseline removes the extra keys. It decodes no response, checks no Node, and sets no precondition.
 func (f *resourcesFixture) runBaseline(ctx context.Context) error {
-	nulls := map[string]any{}
-	for _, key := range f.extra {
-		nulls[key] = nil
-	}
-	patch, err := json.Marshal(map[string]any{"status": map[string]any{"nodes": nulls}})
-	if err != nil {
-		return err
-	}
 	return parallelize(ctx, activeAgents*agentWorkers, len(f.policies), func(ctx context.Context, i int) error {
 		if err := f.rest.Get().AbsPath(f.policyPath(i)).Do(ctx).Error(); err != nil {
 			return err
 		}
-		return f.rest.Patch(types.MergePatchType).AbsPath(f.policyPath(i), "status").Body(patch).Do(ctx).Error()
+		return f.setKeys(ctx, i, f.extra, nil)
 	})
 }
 
 // verify counts the keys that should have been removed, and the live keys that are missing or were modified.
 func (f *resourcesFixture) verify(ctx context.Context) (staleLeft, liveLost int64, err error) {
-	want, err := json.Marshal(entry())
+	want, err := json.Marshal(resourcesEntry)
 	if err != nil {
 		return 0, 0, err
 	}
