@@ -431,6 +431,12 @@ func (c *Cluster) publishMetadata(ctx context.Context, list *memberlist.Memberli
 }
 
 func (c *Cluster) broadcastAlive(list *memberlist.Memberlist) {
+	c.mu.Lock()
+	running := c.state == stateRunning
+	c.mu.Unlock()
+	if !running {
+		return // UpdateNode panics once memberlist has reaped the local member after a Leave
+	}
 	// The only error is a timeout waiting for the broadcast, which stays queued.
 	_ = list.UpdateNode(time.Millisecond)
 }

@@ -754,3 +754,19 @@ func TestRejoinProbability(t *testing.T) {
 		}
 	}
 }
+
+func TestMetadataChangeDuringSlowLeave(t *testing.T) {
+	s := newFixture(t)
+	cfg := s.newConfig("a")
+	cfg.Transport = s.newTransport(cfg.BindAddress, func(m *memberlist.Config) {
+		setFastTimings(m)
+		// The broadcast never completes, and the member is reaped right after it leaves.
+		m.RetransmitMult, m.GossipToTheDeadTime = 1000000, 0
+	})
+	a, b := s.start(cfg), s.start(s.newConfig("b"))
+	waitForMembers(t, "a b", a, b)
+	go a.Leave(2 * time.Second)
+	waitForMembers(t, "b", b)
+	a.SetForbiddenTargets(1) // must not panic
+	a.Close()
+}
