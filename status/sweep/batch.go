@@ -128,6 +128,9 @@ func countProgress(expired []*item) (p batchProgress) {
 // scheduleBacklog requeues the key if more items can be removed.
 func (r *run) scheduleBacklog(expired []*item) {
 	s, p := r.snapshot, countProgress(expired)
+	if p.deferred == 0 {
+		r.state.retries = 0 // for example, a second owner won the race and removed the items
+	}
 	failed, untilNextBatch := r.result.Report.State.Failed(), r.state.nextBatch.Sub(r.now())
 	// After a failure, the caller's backoff applies, unless paced batches are still reaching untried items.
 	hasNextBatch := p.deferred > 0 && !failed || p.untried > 0 && untilNextBatch > 0

@@ -310,3 +310,13 @@ func TestUnreadableResources(t *testing.T) {
 	f.proxy.SetFault(apiserver.On(getWidget, serverError))
 	expectEqual(t, "reports skipped resources", strings.Contains(f.sweep().Report.Message, "not tried"), false)
 }
+
+func TestRacesLostToAnotherOwnerAreNotReported(t *testing.T) {
+	f := newFixture(t, 1, `{nodes: []}`)
+	f.proxy.SetFault(apiserver.On(patchWidget, runBefore(func() { f.patchStatus(`{"nodes":["live-0"]}`) })))
+	for i := range maxRetries {
+		f.patchStatus(fmt.Sprintf(`{"nodes":["gone-%d"]}`, i))
+		f.expectState(f.sweepTwice(), status.OK)
+	}
+	f.expectRequests(patchWidget, maxRetries)
+}
