@@ -107,6 +107,7 @@ func (a *Agent) shutdown(stages *stages) error {
 			}
 			return err
 		})
+		a.runStep("save pending nodes", serveMargin, a.reporter.FlushHistory)
 		a.runStep("serve other agents", time.Until(serveDeadline), a.cleanup.WaitUntilQuiet)
 	}
 	a.runStep("stop reporting", time.Second, stages.reporting.stop)

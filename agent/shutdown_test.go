@@ -228,3 +228,17 @@ func TestNoGoroutineLeaks(t *testing.T) {
 		return nil
 	})
 }
+
+func TestShutdownSavesPendingNodes(t *testing.T) {
+	f := newFixture(t)
+	f.createReport()
+	nodes, agents := f.startCluster(1)
+	f.waitForReportedAgents(nodes...)
+	agents[0].agent.history.AddKnown([]string{"just-deleted"}, time.Now())
+	if err := agents[0].stop(); err != nil {
+		t.Fatal(err)
+	}
+	if pending := f.getReport().PendingNodes; len(pending) != 1 || !pending[0].Known {
+		t.Errorf("got pending nodes %+v, want one known name", pending)
+	}
+}

@@ -257,6 +257,21 @@ func (r *Reporter) update(ctx context.Context, name string, mutate func(*v1alpha
 	return nil
 }
 
+// FlushHistory writes any History that the last update did not include. It is called on shutdown, because no other
+// agent may outlive this one.
+func (r *Reporter) FlushHistory(ctx context.Context) error {
+	r.mu.Lock()
+	written := cmp.Or(r.latest, &v1alpha1.SweepReport{}).Status.PendingNodes
+	r.mu.Unlock()
+	name, now := r.opts.Settings().Name, time.Now()
+	if records, _ := r.opts.History.Merge(written, now); name == "" || len(records) == 0 || equality.Semantic.DeepEqual(records, written) {
+		return nil
+	}
+	return r.update(ctx, name, func(report *v1alpha1.SweepReport) {
+		report.Status.PendingNodes, _ = r.opts.History.Merge(report.Status.PendingNodes, now)
+	})
+}
+
 // Get returns a recent status for display. If the report cannot be read, it returns the last known one, which may be
 // empty. The caller must not modify it.
 func (r *Reporter) Get(ctx context.Context) *v1alpha1.SweepReportStatus {

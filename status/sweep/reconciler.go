@@ -246,6 +246,7 @@ func (r *run) abort(err error) Result {
 	if kube.IsNotFound(err) {
 		r.retained.Add(-int64(r.state.retained))
 		*r.state = keyState{}
+		err = status.Errorf(status.OK, "%s does not exist", r.key)
 	}
 	r.addError(err)
 	return r.result

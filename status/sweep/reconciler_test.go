@@ -151,7 +151,7 @@ func TestResourceLifecycle(t *testing.T) {
 	}
 	f.expectState(f.sweep(), status.OK)
 	f.target.Names = []string{"default"}
-	expect(status.OK, "not found")
+	expect(status.OK, "does not exist")
 	f.applyObject("default", "", "spec: {}")
 	expect(status.OK, "no resource has status.nodes")
 	expectEqual(t, "Findings is nil", f.sweep().Report.Resources[0].Findings == nil, false)
