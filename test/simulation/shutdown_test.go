@@ -10,6 +10,7 @@ import (
 
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status/kube"
 )
 
 func TestShutdownOfAllAgents(t *testing.T) {
@@ -72,7 +73,8 @@ func TestLateRequestClearsNothing(t *testing.T) {
 		nodes := f.startCluster(3)
 		slow := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
 		stopping := nodes[(slow+2)%3]
-		f.injectOn("get widgets", fault{delay: 7500 * time.Millisecond}, nodes[slow])
+		// The requester gives up on this owner after 12s, but the read still succeeds.
+		f.injectOn("get widgets", fault{delay: kube.RequestTimeout - 100*time.Millisecond}, nodes[slow])
 		f.stopCleanly(stopping)
 		f.expect(f.hasEntries(false, stopping))
 		f.addNodes(stopping)
