@@ -22,7 +22,7 @@ sboms:
 - artifacts: binary
   cmd: go # it runs in bin/release, without the environment of make
   env: [GOFLAGS=-trimpath, CGO_ENABLED=0]
-  args: [tool, -modfile=../../test/release/go.mod, cyclonedx-gomod, bin, -json, -std, -noserial, -notimestamp, -version, "{{ .Tag }}", -output, $document, $artifact]
+  args: [tool, -modfile=../../test/tools/release/go.mod, cyclonedx-gomod, bin, -json, -std, -noserial, -notimestamp, -version, "{{ .Tag }}", -output, $document, $artifact]
 checksum:
   name_template: checksums.txt
   extra_files: &more

@@ -15,9 +15,9 @@ LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.dat
 # grpcnotrace drops golang.org/x/net/trace, which defeats the linker's dead code elimination and adds 7 MB.
 export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -trimpath -buildvcs=false -tags=grpcnotrace -gcflags=all=-dwarf=false
 export CGO_ENABLED := 0
-export MAKECMDGOALS # used in the hints of test/preflight.sh
+export MAKECMDGOALS # used in the hints of test/tools/preflight.sh
 
-CONTROLLER_GEN = "$$(test/tool.sh controllergen)" paths=./status/api/...
+CONTROLLER_GEN = "$$(test/tools/tool.sh controllergen)" paths=./status/api/...
 BUILD = go build -ldflags "$(LDFLAGS)"
 
 # A commit tagged vX.Y.Z is a release. Any other commit yields a snapshot.
@@ -25,24 +25,24 @@ TAG     := $(shell git describe --tags --exact-match --match 'v[0-9]*' 2>/dev/nu
 RELEASE := $(or $(TAG:v%=%),0.0.0-dev)
 IMAGE_TAG = $(or $(TAG),dev)
 CHART   = bin/unstale-$(RELEASE).tgz
-RELEASE_TOOL = GOFLAGS=-trimpath go tool -modfile=test/release/go.mod
+RELEASE_TOOL = GOFLAGS=-trimpath go tool -modfile=test/tools/release/go.mod
 
 ARCHITECTURES = amd64 arm64
 ARCHIVE = bin/unstale-image.tar
 IMAGE   = ghcr.io/unstale/unstale:$(IMAGE_TAG)
 
-# K8S selects the Kubernetes version; see test/controlplane/build.sh. By default, tests accept any prebuilt version.
+# K8S selects the Kubernetes version; see test/tools/controlplane/build.sh. By default, tests accept any prebuilt version.
 # e2e and bench use the pinned one: the API server must match the kubelet, and results must be comparable.
-e2e bench: export K8S ?= $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/controlplane/go.mod)
+e2e bench: export K8S ?= $(shell awk '$$1 == "k8s.io/kubernetes" { print $$2; exit }' test/tools/controlplane/go.mod)
 COMPAT_VERSIONS = v1.30 v1.34
 
 # Environment variables that locate the binaries for tests, the demo and benchmarks.
-BINARIES = UNSTALE="$(CURDIR)/bin/unstale" UNSTALE_CONTROLPLANE="$$(test/controlplane/build.sh)"
+BINARIES = UNSTALE="$(CURDIR)/bin/unstale" UNSTALE_CONTROLPLANE="$$(test/tools/controlplane/build.sh)"
 # GOGC=300 trades memory for CPU time in the tests and their API servers.
-TEST_ENV = GOGC=300 $(BINARIES) UNSTALE_HELM="$$(test/tool.sh helm)"
+TEST_ENV = GOGC=300 $(BINARIES) UNSTALE_HELM="$$(test/tools/tool.sh helm)"
 
 # Tests tagged "kernel" need root and the right to create network namespaces.
-KERNEL_TAGS := $(shell test/preflight.sh root 2>/dev/null && echo -tags=grpcnotrace,kernel)
+KERNEL_TAGS := $(shell test/tools/preflight.sh root 2>/dev/null && echo -tags=grpcnotrace,kernel)
 KERNEL_TOOLS = ip ipset iptables containerd
 RACE = -race
 RACE_PACKAGES = agent agent/controller agent/kernel agent/server dataplane/cri dataplane/scrub gossip gossip/transport status/liveness status/noderecovery status/sweep
@@ -55,7 +55,7 @@ help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' Makefile
 
 build: ## Build bin/unstale
-	@test/preflight.sh go
+	@test/tools/preflight.sh go
 	@echo "Building bin/unstale. The first build takes about 2 minutes." >&2
 	@$(BUILD) -o bin/unstale ./cmd/unstale
 
@@ -63,7 +63,7 @@ licenses:
 	@mkdir -p bin && deploy/licenses.sh >bin/LICENSES
 
 image: licenses ## Build the amd64 and arm64 image without a container engine (bin/unstale-image.tar)
-	@test/preflight.sh go
+	@test/tools/preflight.sh go
 	@for arch in $(ARCHITECTURES); do \
 		echo "Building unstale for linux/$$arch." >&2; \
 		GOOS=linux GOARCH=$$arch $(BUILD) -o $(ARCHIVE:.tar=-$$arch) ./cmd/unstale || exit; done
@@ -88,12 +88,12 @@ demo: build controlplane ## Run five agents against a local API server (ARGS=--k
 # Only Go, git and make are required. Tests with other prerequisites are skipped if those are missing, except in CI.
 # The recipe avoids $(MAKE), which would make "make -n" run the line and install packages.
 test: controlplane ## Run the unit and integration tests (ARGS is passed to go test)
-	@test/tool.sh helm >/dev/null
+	@test/tools/tool.sh helm >/dev/null
 	@skip() { [ -z "$$CI" ] || { echo "Cannot skip $$1, because CI is set." >&2; exit 1; }; \
 		echo "Skipping $$1." >&2; overrides="$$overrides $$2"; }; overrides=; \
-	test/preflight.sh cc || skip "the race detector" RACE=; \
-	test/preflight.sh promtool || skip "the alert and dashboard tests"; \
-	test/preflight.sh root && test/preflight.sh $(KERNEL_TOOLS) || skip "the kernel tests" KERNEL_TAGS=; \
+	test/tools/preflight.sh cc || skip "the race detector" RACE=; \
+	test/tools/preflight.sh promtool || skip "the alert and dashboard tests"; \
+	test/tools/preflight.sh root && test/tools/preflight.sh $(KERNEL_TOOLS) || skip "the kernel tests" KERNEL_TAGS=; \
 	echo "Running the tests. This takes about 8 minutes on 2 cores, plus compilation." >&2; \
 	$(MAKE_COMMAND) --no-print-directory --jobs=2 test-race test-norace $$overrides
 
@@ -109,53 +109,53 @@ test-norace:
 	@$(if $(RACE),$(TEST_ENV) go test -run 'TestRandomized|TestEnforceIsNoWorse' $(TEST_FLAGS) ./dataplane/scrub)
 
 test-compat: ## Test the chart, its admission policies and a cleanup on prebuilt Kubernetes 1.30 and 1.34
-	@test/preflight.sh go
-	@test/tool.sh helm >/dev/null
+	@test/tools/preflight.sh go
+	@test/tools/tool.sh helm >/dev/null
 	@for version in $(COMPAT_VERSIONS); do \
 		echo "Testing on Kubernetes $$version." >&2; \
-		export K8S=$$version; test/controlplane/build.sh >/dev/null || exit; \
-		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner)$$' $(TEST_FLAGS) ./test/chart || exit; done
+		export K8S=$$version; test/tools/controlplane/build.sh >/dev/null || exit; \
+		$(TEST_ENV) go test -run '^Test(Install|StolenToken|AgentsWork|Pruner)$$' $(TEST_FLAGS) ./test/integration/chart || exit; done
 
 test-dockerfile: ## Build the Dockerfile with buildah and run the image's binary (requires root)
-	@test/preflight.sh go root buildah
-	@test/release/dockerfile.sh
+	@test/tools/preflight.sh go root buildah
+	@test/tools/release/dockerfile.sh
 
 # Skipped tests need Unix sockets, permissions or renames, or features that Wine lacks (error texts, a name for localhost,
 # thousands of connections per second). wineserver starts first: go test would otherwise wait for it as a child process.
 test-windows: controlplane ## Run the Windows tests under Wine
-	@test/preflight.sh wine
-	@set -e; export WINEPREFIX="$$(test/windows/build.sh)" WINEDEBUG=-all; overlay="-overlay=$$WINEPREFIX/overlay.json"; \
+	@test/tools/preflight.sh wine
+	@set -e; export WINEPREFIX="$$(test/integration/windows/build.sh)" WINEDEBUG=-all; overlay="-overlay=$$WINEPREFIX/overlay.json"; \
 	trap 'wineserver --kill || true' EXIT; wineserver --persistent || true; wine cmd /c exit >/dev/null 2>&1 </dev/null; \
 	GOOS=windows go build $$overlay -ldflags "$(LDFLAGS)" -o bin/unstale.exe ./cmd/unstale; \
 	GOOS=windows go test $$overlay -exec wine -skip 'TestEnforceIsNoWorseThanReport|TestJournalDirErrors|TestPortInUse|TestWrongKey|TestKeyRotation|TestResolveNewPeers|TestStreamFlood' $(ARGS) ./dataplane/hns ./dataplane/scrub ./gossip/...; \
 	GOOS=windows go test $$overlay -exec wine -run '^Test(Service|Load|Reload|ValidAt|Kernel(Targets|Tables|Defaults))' $(ARGS) ./agent ./agent/config ./cmd/unstale/app; \
-	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" UNSTALE_CONTROLPLANE="$$(test/controlplane/build.sh)" go test -count=1 -tags=wine $(ARGS) ./test/windows
+	UNSTALE_WINDOWS="$(CURDIR)/bin/unstale.exe" UNSTALE_CONTROLPLANE="$$(test/tools/controlplane/build.sh)" go test -count=1 -tags=wine $(ARGS) ./test/integration/windows
 
 test-release: ## Build the release twice and verify that it is reproducible
-	@test/preflight.sh go
-	@test/release/check.sh
+	@test/tools/preflight.sh go
+	@test/tools/release/check.sh
 
 # setpriv tears the cluster down even if make is killed.
 e2e: ## Test the chart on three local nodes with real kubelets (requires root; ARGS="-test.run Name")
-	@test/preflight.sh go root $(KERNEL_TOOLS)
+	@test/tools/preflight.sh go root $(KERNEL_TOOLS)
 	@$(MAKE) --no-print-directory image chart TAG= ARCHITECTURES="$$(go env GOHOSTARCH)"
 	@exec setpriv --pdeathsig TERM test/e2e/run.sh $(ARCHIVE) bin/unstale-0.0.0-dev.tgz $(ARGS)
 
 lint: ## Run golangci-lint and actionlint, and verify the generated API and the go.mod files
-	@test/preflight.sh go
-	@set -e; lint=$$(test/tool.sh lint); \
+	@test/tools/preflight.sh go
+	@set -e; lint=$$(test/tools/tool.sh lint); \
 	for os in linux windows; do echo "golangci-lint: $$os"; GOOS=$$os "$$lint" run; done
-	@for dir in test/controlplane test/envtest; do go -C $$dir vet . || exit; done
+	@for dir in test/tools/controlplane test/tools/envtest; do go -C $$dir vet . || exit; done
 	@$(CONTROLLER_GEN) crd output:stdout | diff - deploy/crds/unstale.dev_sweepreports.yaml
 	@$(CONTROLLER_GEN) object output:stdout | diff - status/api/v1alpha1/zz_generated.deepcopy.go
-	@actionlint=$$(test/tool.sh actionlint) && "$$actionlint"
+	@actionlint=$$(test/tools/tool.sh actionlint) && "$$actionlint"
 	@for file in $$(find . -name go.mod); do go -C "$$(dirname $$file)" mod tidy -diff || exit; done
 
 generate: ## Regenerate the CRD, the chart's files, the manifests and the reference documentation
-	@test/preflight.sh go
+	@test/tools/preflight.sh go
 	@$(CONTROLLER_GEN) object
 	@$(CONTROLLER_GEN) crd output:dir=deploy/crds
-	@go run ./deploy/generate "$$(test/tool.sh helm)"
+	@go run ./deploy/generate "$$(test/tools/tool.sh helm)"
 
 screenshots: build controlplane ## Regenerate docs/images from the demo (requires Chromium)
 	@$(BINARIES) test/demo/screenshots.sh docs/images
@@ -164,7 +164,7 @@ bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME sel
 	@$(BINARIES) B="$(B)" go run ./test/bench $(ARGS)
 
 mutants: controlplane ## Verify that a test fails when a safety check is removed
-	@$(BINARIES) go run ./test/mutants $(ARGS)
+	@$(BINARIES) go run ./test/tools/mutants $(ARGS)
 
 fuzz: ## Run each fuzz target for FUZZTIME (default 10m)
 	@grep -rl '^func Fuzz' --include=*_test.go . | while read -r file; do \
@@ -172,15 +172,15 @@ fuzz: ## Run each fuzz target for FUZZTIME (default 10m)
 			go test "$$(dirname "$$file")" -run XXX -fuzz "^$$target\$$" -fuzztime $(or $(FUZZTIME),10m) -fuzzminimizetime 1x || exit; done || exit; done
 
 cover: controlplane ## Run the tests and report coverage (bin/cover.out)
-	@test/preflight.sh promtool $(if $(KERNEL_TAGS),$(KERNEL_TOOLS))
-	@test/tool.sh helm >/dev/null
+	@test/tools/preflight.sh promtool $(if $(KERNEL_TAGS),$(KERNEL_TOOLS))
+	@test/tools/tool.sh helm >/dev/null
 	@mkdir -p bin
 	@$(TEST_ENV) go test $(TEST_FLAGS) -coverprofile=bin/cover.out -coverpkg="$$(go list ./... | grep -v /test/ | paste -sd, -)" ./...
 	@go tool cover -func=bin/cover.out | tail -1
 
 controlplane: ## Download or build etcd and kube-apiserver for the tests
-	@test/preflight.sh go
-	@test/controlplane/build.sh >/dev/null
+	@test/tools/preflight.sh go
+	@test/tools/controlplane/build.sh >/dev/null
 
 clean: ## Remove bin, but not the cache
 	rm -rf bin

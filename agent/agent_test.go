@@ -15,8 +15,8 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestRemovesOnlyStaleKeys(t *testing.T) {
@@ -59,7 +59,7 @@ func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
 	f.waitForEvent(f.namespace, "shared", string(verdict.MemberWithoutNode))
 	f.waitForSweeps()
 	f.assertKeys(node, nodeless, nodeless+".example.net")
-	check.Equal(t, agents[1].logs.FilterMessageSnippet("--node").Len(), 1)
+	framework.Equal(t, agents[1].logs.FilterMessageSnippet("--node").Len(), 1)
 }
 
 func TestRestartsWriteNothing(t *testing.T) {
@@ -200,7 +200,7 @@ func TestWaitForClusterUID(t *testing.T) {
 			}
 			core, warnings := observer.New(zap.WarnLevel)
 			uid, _ := (&Agent{client: client, log: zap.New(core)}).waitForClusterUID(t.Context())
-			check.Equal(t, uid, cluster.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
+			framework.Equal(t, uid, cluster.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
 			if warnings.Len() == 0 {
 				t.Error("the failure was not logged")
 			}

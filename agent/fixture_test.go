@@ -33,8 +33,8 @@ import (
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/network"
+	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/network"
 )
 
 // fastConfig shortens the grace period and the resync interval. Gossip keeps its production timings.

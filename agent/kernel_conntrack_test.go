@@ -22,7 +22,7 @@ import (
 	"github.com/unstale/unstale/dataplane/conntrack"
 	"github.com/unstale/unstale/dataplane/neighbor"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // inNetworkNamespace reruns the test in a child process with its own network namespace. It returns true in the child.

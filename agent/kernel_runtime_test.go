@@ -11,8 +11,8 @@ import (
 
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/node"
+	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/node"
 )
 
 // runtimeFixture runs pod sandboxes in a real containerd.

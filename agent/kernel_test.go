@@ -24,8 +24,8 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/bpffs"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // kernelFixture runs one agent with real BPF maps that hold the IPs of its pods.
@@ -49,7 +49,7 @@ type kernelTable struct{ name, options string }
 func newKernelFixture(t *testing.T, tables ...kernelTable) *kernelFixture {
 	t.Helper()
 	s := newFixture(t)
-	k := &kernelFixture{fixture: s, pins: bpffs.New(t), state: filepath.Join(t.TempDir(), "state"),
+	k := &kernelFixture{fixture: s, pins: framework.NewBPFFS(t), state: filepath.Join(t.TempDir(), "state"),
 		net: byte(networks.Add(1)), maps: map[string]*ebpf.Map{}}
 	s.options = fastConfig + "\n" + k.kernelConfig("Enforce", append(tables, kernelTable{"node", "scope: node"})...)
 	k.testAgent = s.newAgent(s.createNode())

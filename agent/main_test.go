@@ -5,7 +5,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestMain(m *testing.M) {

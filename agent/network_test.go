@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func TestIsolatedAgentRemovesNothing(t *testing.T) {
@@ -23,7 +23,7 @@ func TestIsolatedAgentRemovesNothing(t *testing.T) {
 	f.waitForKeys(nodes...)
 	f.waitForSweeps()
 	f.assertKeys(nodes...)
-	check.Equal(t, isolated.proxy.Counts()[f.patchClass()], 0)
+	framework.Equal(t, isolated.proxy.Counts()[f.patchClass()], 0)
 	if s := isolated.agent.status(); !s.Ready || s.Eligible || s.Active {
 		t.Errorf("got status %+v, want ready, ineligible and inactive", s)
 	}
@@ -37,7 +37,7 @@ func TestEvenPartition(t *testing.T) {
 	nodes, agents := f.startCluster(4)
 	f.partition(agents[:2]...)
 	f.waitForMembers(2)
-	check.Equal(t, len(f.ownersOf("shared")), 2)
+	framework.Equal(t, len(f.ownersOf("shared")), 2)
 	f.addKeys("stale-1", "stale-2")
 	f.waitForKeys(nodes...)
 	f.waitForSweeps()
@@ -114,7 +114,7 @@ func TestGossipKeyIsCorrectedWithoutRestart(t *testing.T) {
 	f.createWidget("shared", nodes...)
 	first, second := f.newAgent(nodes[0]), f.newAgent(nodes[1])
 	first.start()
-	key := check.Read(t, f.keyFile)
+	key := framework.Read(t, f.keyFile)
 	f.keyFile += "-second"
 	writeFile(t, f.keyFile, gossip.GenerateKey())
 	second.start()
@@ -166,6 +166,6 @@ func testNewIsolatedAgent(t *testing.T, others int) {
 	f.waitFor("the minority check", func() bool { return isolated.hasStarted() && isolated.state().Minority })
 	f.waitForSweeps()
 	f.assertKeys(nodes...)
-	check.Equal(t, isolated.proxy.Counts()["WATCH nodes"], 0)
-	check.Equal(t, isolated.agent.status().Ready, true)
+	framework.Equal(t, isolated.proxy.Counts()["WATCH nodes"], 0)
+	framework.Equal(t, isolated.agent.status().Ready, true)
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/unstale/unstale/agent/server"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 var (
@@ -52,12 +52,12 @@ func TestResourcesAreSpreadOverOwners(t *testing.T) {
 		want = append(want, server.Owner{Key: f.electionKey(name), Target: "shared", Owner: owners[name]})
 	}
 	for _, a := range agents {
-		check.Equal(t, a.proxy.Counts()[f.patchClass()], perOwner)
+		framework.Equal(t, a.proxy.Counts()[f.patchClass()], perOwner)
 		var got struct{ Items []server.Owner }
 		if err := json.Unmarshal([]byte(getDebug(t, a.agent, "owners")), &got); err != nil {
 			t.Fatal(err)
 		}
-		check.Equal(t, got.Items, want)
+		framework.Equal(t, got.Items, want)
 	}
 }
 
@@ -66,7 +66,7 @@ func TestOnlyActiveAgentsWatchNodes(t *testing.T) {
 	_, agents := f.startCluster(4)
 	waitForWatches := func() []string {
 		active := f.waitForOwner("shared").state().Active
-		check.Equal(t, len(active), 2)
+		framework.Equal(t, len(active), 2)
 		apiserver.Eventually(t, "Node watches", func() error {
 			var watchers []string
 			for _, a := range agents {
@@ -153,7 +153,7 @@ func TestFailoverOnLogFailure(t *testing.T) {
 	failing.Store(owner)
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
-	check.Equal(t, owner.proxy.Counts()[f.patchClass()], 0)
+	framework.Equal(t, owner.proxy.Counts()[f.patchClass()], 0)
 	if s := owner.agent.status(); s.Ready || s.Eligible {
 		t.Errorf("got status %+v, want unready and ineligible", s)
 	}
@@ -243,7 +243,7 @@ func TestConcurrentOwners(t *testing.T) {
 	nodes := f.createNodes(4)
 	f.createWidget("shared", nodes[0])
 	f.startIsolatedAgents(nodes...)
-	check.Equal(t, len(f.ownersOf("shared")), 4)
+	framework.Equal(t, len(f.ownersOf("shared")), 4)
 	for i, node := range nodes {
 		f.addKeys(fmt.Sprint("stale-a", i), fmt.Sprint("stale-b", i))
 		f.addKeys(node)
@@ -279,7 +279,7 @@ endpoints: [{nodeName: %s, addresses: [192.0.2.1]}]
 	f.waitForMembers(2)
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
-	check.Equal(t, verified.state().Active, []string{verified.name})
+	framework.Equal(t, verified.state().Active, []string{verified.name})
 	// Slices that lack the agent itself cannot verify any member.
-	check.Equal(t, len(unverified.state().Active), 2)
+	framework.Equal(t, len(unverified.state().Active), 2)
 }

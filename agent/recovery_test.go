@@ -16,8 +16,8 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func asPruner(o *Options) { o.Role = gossip.RolePruner }
@@ -58,20 +58,20 @@ nodeRecovery:
 	assertAction := func(a *testAgent, action string) {
 		t.Helper()
 		got := regexp.MustCompile(`unstale_node_recovery_actions_total\{.*`).FindAllString(serveGet(t, a.agent.metrics.Handler(), "/"), -1)
-		check.Equal(t, got, []string{fmt.Sprintf("unstale_node_recovery_actions_total{action=%q} 1", action)})
+		framework.Equal(t, got, []string{fmt.Sprintf("unstale_node_recovery_actions_total{action=%q} 1", action)})
 	}
 
 	f.waitForEvent("default", "failed", "NodeTainted")
-	check.Equal(t, f.isTainted("failed"), true)
+	framework.Equal(t, f.isTainted("failed"), true)
 	assertAction(first, "Taint")
 	first.kill()
 	f.setNodeReady(first.name, "False") // Unknown would be another failed Node
 
 	f.waitForEvent("default", "failed", "NodeDeleted")
-	check.Equal(t, f.server.Exists(t, apiserver.Nodes, "", "failed"), false)
+	framework.Equal(t, f.server.Exists(t, apiserver.Nodes, "", "failed"), false)
 	assertAction(second, "Prune")
-	check.Equal(t, f.isTainted("running"), false)
-	check.Equal(t, f.listEvents("default", "running")[string(verdict.MemberAlive)], 1)
+	framework.Equal(t, f.isTainted("running"), false)
+	framework.Equal(t, f.listEvents("default", "running")[string(verdict.MemberAlive)], 1)
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
 		return s.Recovery != nil && s.Recovery.HighWaterMark == 5 && !s.Recovery.LastDeletion.IsZero()
 	})
@@ -100,7 +100,7 @@ func TestReportModeInterruptsRecovery(t *testing.T) {
 	f.waitFor("the first list", func() bool { return lists.Load() > 0 })
 	a.writeConfig("mode: Report")
 	a.waitForMode(status.Report)
-	check.Equal(t, lists.Load(), 1)
+	framework.Equal(t, lists.Load(), 1)
 }
 
 func TestMissingPrunerIsDegraded(t *testing.T) {
@@ -112,5 +112,5 @@ func TestMissingPrunerIsDegraded(t *testing.T) {
 	f.startCluster(1)
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.State == status.OK })
 	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonTargetNotSwept)
-	check.Equal(t, f.getReport().Target(noderecovery.Target).State, v1alpha1.Pending)
+	framework.Equal(t, f.getReport().Target(noderecovery.Target).State, v1alpha1.Pending)
 }

@@ -10,7 +10,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 const minimalConfig = "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\n"
@@ -69,15 +69,15 @@ func TestReloadKeepsImmutableFields(t *testing.T) {
 	r, initial := newTestReloader(t, "gossip: {port: 7001, peers: [\"10.0.0.1:7947\"]}\nhttp: {profiling: true}")
 	core, warnings := observer.New(zap.WarnLevel)
 	r.log = zap.New(core)
-	check.Equal(t, r.poll(initial), nil)
+	framework.Equal(t, r.poll(initial), nil)
 
 	writeFile(t, r.file, minimalConfig+"mode: Report\ngossip: {port: 7002, insecure: true}")
 	next := r.poll(initial)
-	check.Equal(t, next.Mode, "Report")
-	check.Equal(t, next.Gossip, initial.Gossip)
-	check.Equal(t, next.HTTP, initial.HTTP)
-	check.Equal(t, warnings.Len(), 1)
+	framework.Equal(t, next.Mode, "Report")
+	framework.Equal(t, next.Gossip, initial.Gossip)
+	framework.Equal(t, next.HTTP, initial.HTTP)
+	framework.Equal(t, warnings.Len(), 1)
 
 	writeFile(t, r.file, minimalConfig+"mode: Report\ngossip: {port: 7003}")
-	check.Equal(t, r.poll(next), nil)
+	framework.Equal(t, r.poll(next), nil)
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const patchReportClass = "PATCH sweepreports.unstale.dev/status"
@@ -87,12 +87,12 @@ func TestSweepReport(t *testing.T) {
 			len(s.Owners) == 1 && s.Owners[0].Name == owner.name
 	})
 	want := v1alpha1.AgentStatus{Config: agents[0].agent.status().Config, Generation: 1, Applied: true}
-	check.Equal(t, f.getReport().Nodes[nodes[0]], want)
+	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
 	agents[0].writeConfig("mode: Invalid")
 	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonConfigurationRejected)
 	want.Applied = false
-	check.Equal(t, f.getReport().Nodes[nodes[0]], want)
+	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
 	// Shutdown cleanup retries transient errors.
 	for _, a := range agents {
@@ -113,7 +113,7 @@ func TestSweepReport(t *testing.T) {
 	f.stopAgents(agents[0])
 	f.assertReportedAgents()
 	f.assertKeys(nodes...)
-	check.Equal(t, meta.FindStatusCondition(f.getReport().Conditions, v1alpha1.ConditionReady).Reason, v1alpha1.ReasonNoAgents)
+	framework.Equal(t, meta.FindStatusCondition(f.getReport().Conditions, v1alpha1.ConditionReady).Reason, v1alpha1.ReasonNoAgents)
 }
 
 func TestSweepReportIsRepaired(t *testing.T) {

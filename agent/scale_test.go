@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestScaleIdleRequests(t *testing.T) {

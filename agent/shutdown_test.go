@@ -18,8 +18,8 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // A component that ignores its context must not block shutdown (nri-plugins#799).
@@ -48,7 +48,7 @@ func TestFirstComponentFailureIsReported(t *testing.T) {
 	for _, name := range []string{"first", "second"} {
 		stages.fatal(name, func(context.Context) error { return io.EOF })(t.Context())
 	}
-	check.Equal(t, (<-stages.failed).Error(), "first: EOF")
+	framework.Equal(t, (<-stages.failed).Error(), "first: EOF")
 }
 
 func TestShutdownOrder(t *testing.T) {
@@ -79,7 +79,7 @@ func TestClearOnStopReachesEveryOwner(t *testing.T) {
 	f.stopAgents(agents[0])
 	f.assertKeys(nodes[1:]...)
 	for _, a := range agents {
-		check.Equal(t, a.proxy.Counts()[f.patchClass()], 2)
+		framework.Equal(t, a.proxy.Counts()[f.patchClass()], 2)
 	}
 	f.stopAgents(agents[1:]...)
 	f.assertKeys()
@@ -130,7 +130,7 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 		t.Errorf("got %v, want a port conflict", err)
 	}
 	for _, r := range sameIP.proxy.Requests() {
-		check.Equal(t, r.Method, http.MethodGet)
+		framework.Equal(t, r.Method, http.MethodGet)
 	}
 
 	otherIP := f.newAgent(nodes[0])
@@ -167,7 +167,7 @@ func TestShutdownBeforeStartup(t *testing.T) {
 	f.waitFor("the first request", blocked)
 	a.cancel()
 	f.waitFor("the exit", func() bool {
-		check.Equal(t, a.agent.status().Ready, false)
+		framework.Equal(t, a.agent.status().Ready, false)
 		return len(a.result) > 0
 	})
 	f.stopAgents(a)

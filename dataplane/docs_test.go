@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // TestReasonsAreDocumented verifies that docs/reasons.md lists exactly the reasons for kernel tables.
@@ -22,7 +22,7 @@ func TestReasonsAreDocumented(t *testing.T) {
 		section, -1) {
 		documented = append(documented, row[1])
 	}
-	want := append(check.Constants(t, "../status/verdict/kernel.go", "Reason"), "PodGone", "Waiting", "BatchFull", "Changed", "Unconfirmed")
+	want := append(framework.Constants(t, "../status/verdict/kernel.go", "Reason"), "PodGone", "Waiting", "BatchFull", "Changed", "Unconfirmed")
 	slices.Sort(documented)
 	documented = slices.Compact(documented) // a reason may appear in several rows
 	slices.Sort(want)

@@ -13,15 +13,15 @@ import (
 
 	"sigs.k8s.io/yaml"
 
-	"github.com/unstale/unstale/test/skip"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // promtool runs the promtool on PATH. Debian ships it in the prometheus package.
 func promtool(t *testing.T, args ...string) {
 	t.Helper()
-	skip.IfShort(t, "requires promtool")
+	framework.SkipIfShort(t, "requires promtool")
 	if _, err := exec.LookPath("promtool"); err != nil {
-		skip.OutsideCI(t, err)
+		framework.SkipOutsideCI(t, err)
 	}
 	out, err := exec.CommandContext(t.Context(), "promtool", args...).CombinedOutput()
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"github.com/unstale/unstale/test/skip"
+	"github.com/unstale/unstale/test/framework"
 
 	"github.com/unstale/unstale/gossip/transport"
 )
@@ -177,7 +177,7 @@ func TestAllRestartAtOnce(t *testing.T) {
 // Members rejoin after a partition, even if memberlist has reaped the other side (metallb#589, memberlist#222,
 // mimir#16254).
 func TestPartition(t *testing.T) {
-	skip.IfShort(t, "waits for memberlist's timeouts")
+	framework.SkipIfShort(t, "waits for memberlist's timeouts")
 	s := newFixture(t)
 	var agents []*agent
 	for _, name := range []string{"n1", "n2", "n3", "n4", "n5", "n6"} {
@@ -196,7 +196,7 @@ func TestPartition(t *testing.T) {
 
 // A single rejoin heals a partition whose sides still list each other as dead.
 func TestRejoinAfterPartition(t *testing.T) {
-	skip.IfShort(t, "waits for memberlist's timeouts")
+	framework.SkipIfShort(t, "waits for memberlist's timeouts")
 	const quiet = time.Second // until gossip about and to dead members stops
 	s := newFixture(t)
 	start := func(name string, probes bool) *agent {
@@ -509,7 +509,7 @@ func parseNotExist(text string) error {
 
 // Starting and stopping 200 members leaks no goroutine.
 func TestNoGoroutineLeak(t *testing.T) {
-	skip.IfShort(t, "waits for memberlist's timeouts")
+	framework.SkipIfShort(t, "waits for memberlist's timeouts")
 	s := newFixture(t)
 	hub := s.start(s.newConfig("hub"))
 	var wg sync.WaitGroup

@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/unstale/unstale/test/network"
+	"github.com/unstale/unstale/test/framework/network"
 )
 
 // fixture runs members over real sockets, each on its own loopback IP.

@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func TestReasonsAreDocumented(t *testing.T) {
-	reasons, states, _ := strings.Cut(check.Read(t, "../docs/reasons.md"), "A target is in one of these states")
+	reasons, states, _ := strings.Cut(framework.Read(t, "../docs/reasons.md"), "A target is in one of these states")
 	states, _, _ = strings.Cut(states, "## Nodes")
-	check.Documented(t, reasons, "(?m)^\\| (?:Keep|Wait|Remove|object|pods) \\| `(\\w+)` \\|", "verdict/reason.go", "Reason")
-	check.Documented(t, states, "(?m)^\\| `(\\w+)` \\|", "api/v1alpha1/types.go", "State")
+	framework.Documented(t, reasons, "(?m)^\\| (?:Keep|Wait|Remove|object|pods) \\| `(\\w+)` \\|", "verdict/reason.go", "Reason")
+	framework.Documented(t, states, "(?m)^\\| `(\\w+)` \\|", "api/v1alpha1/types.go", "State")
 }

@@ -11,7 +11,7 @@ import (
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/neighbor"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // The tables that a configuration has, each as cautious as the most cautious word about it.
@@ -72,7 +72,7 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 			got += fmt.Sprint(target.Name, " ", target.Scope, " ",
 				map[bool]string{true: "enforce", false: "report"}[target.Enforce], " [", prefix, "]")
 		}
-		check.Equal(t, got, want)
+		framework.Equal(t, got, want)
 	}
 }
 
@@ -91,9 +91,9 @@ func TestKernelTables(t *testing.T) {
     scope: node
 `)
 	sets := c.Kernel.IPSets[0].newTable().(*ipset.Table)
-	check.Equal(t, fmt.Sprint(sets.Match, sets.Types, sets.MaxElemNot), "^x [hash:ip hash:net] 7")
+	framework.Equal(t, fmt.Sprint(sets.Match, sets.Types, sets.MaxElemNot), "^x [hash:ip hash:net] 7")
 	maps := c.Kernel.BPFMaps[0].newTable().(*bpfmap.Table)
-	check.Equal(t, maps.Layout, bpfmap.Layout{
+	framework.Equal(t, maps.Layout, bpfmap.Layout{
 		Expect: bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "n"},
 		Addresses: []bpfmap.AddressField{{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1,
 			IPv6: 2}, Role: bpfmap.RoleOwner}},
@@ -104,7 +104,7 @@ func TestKernelTables(t *testing.T) {
 		},
 		OwnerInterface: &bpfmap.InterfaceField{Offset: 4},
 	})
-	check.Equal(t, maps.Pin, "/x/*")
+	framework.Equal(t, maps.Pin, "/x/*")
 }
 
 func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
@@ -130,7 +130,7 @@ func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
 					enforced = append(enforced, target.Name)
 				}
 			}
-			check.Equal(t, enforced, []string{enforceable[preset.Name], conntrack.TargetName, neighbor.TargetName})
+			framework.Equal(t, enforced, []string{enforceable[preset.Name], conntrack.TargetName, neighbor.TargetName})
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // header begins the configurations of the tests.
@@ -45,14 +45,14 @@ func TestErrorMessages(t *testing.T) {
 			if err == nil || c != nil {
 				t.Fatalf("got a configuration %v and the error %v, want an error only", c, err)
 			}
-			check.File(t, strings.TrimSuffix(file, ".yaml")+".txt", err.Error()+"\n")
+			framework.File(t, strings.TrimSuffix(file, ".yaml")+".txt", err.Error()+"\n")
 		})
 	}
 }
 
 // TestExample holds the format as it is documented: all of it is understood, and valid.
 func TestExample(t *testing.T) {
-	data := []byte(check.Read(t, "testdata/example.yaml"))
+	data := []byte(framework.Read(t, "testdata/example.yaml"))
 	if _, err := Parse(data); err != nil {
 		t.Fatalf("the example is not valid:\n%v", err)
 	}
@@ -62,7 +62,7 @@ func TestExample(t *testing.T) {
 func TestExampleIsComplete(t *testing.T) {
 	var c Config
 	d := newDecoder()
-	d.decode([]byte(check.Read(t, "testdata/example.yaml")), &c)
+	d.decode([]byte(framework.Read(t, "testdata/example.yaml")), &c)
 	inExample := map[string]bool{
 		// What the example shows in comments, because only one of its kind can be given.
 		"entries.livesWith.pods": true, "objects.livesWith.pods": true,
@@ -112,7 +112,7 @@ func TestDefaults(t *testing.T) {
 		Gossip:        Gossip{Port: 7947}, // 7946 is Docker Swarm's (metallb#581)
 		HTTP:          HTTP{DebugAddress: "127.0.0.1:9810", MetricsAddress: "127.0.0.1:9811"},
 	}
-	check.Equal(t, c, want)
+	framework.Equal(t, c, want)
 }
 
 func TestTargetDefaults(t *testing.T) {
@@ -139,12 +139,12 @@ objects:
 	paths := []Path{{Path: "status.nodes"}}
 	withNode := LivesWith{Node: &struct{}{}}
 	withPods := LivesWith{Pods: &Pods{LabelSelector: "app=x"}}
-	check.Equal(t, c.Entries, []Entries{
+	framework.Equal(t, c.Entries, []Entries{
 		{Name: "with-node", Resource: things, Paths: paths, LivesWith: withNode, Mode: "Enforce"},
 		{Name: "with-pods", Resource: things, Paths: paths, LivesWith: withPods, Mode: "Enforce"},
 		{Name: "explicit", Resource: things, Paths: paths, LivesWith: withPods, ClearOnStop: true, Mode: "Enforce"},
 	})
-	check.Equal(t, c.Objects, []Objects{
+	framework.Equal(t, c.Objects, []Objects{
 		{Name: "objects", Resource: things, NodeName: NodeName{Name: &struct{}{}}, LivesWith: withNode,
 			DeletesPerSecond: 20, Mode: "Enforce"},
 	})
@@ -156,7 +156,7 @@ kernel:
   ipsets: [{name: a, match: x, types: ["hash:ip"], scope: node}]
   bpfMaps: [{name: b, pin: /x, addresses: [{size: 4}], scope: node}]
 `)
-	check.Equal(t, c.Kernel, &Kernel{
+	framework.Equal(t, c.Kernel, &Kernel{
 		Mode:                  "Report",
 		Grace:                 Duration(10 * time.Second),
 		StateDir:              "/var/lib/unstale",
@@ -174,7 +174,7 @@ kernel:
 
 func TestRecoveryDefaults(t *testing.T) {
 	c := mustParse(t, "nodeRecovery: {}")
-	check.Equal(t, c.NodeRecovery, &NodeRecovery{
+	framework.Equal(t, c.NodeRecovery, &NodeRecovery{
 		Taint: Taint{Confirm: "Infrastructure", NodeSelector: map[string]string{"unstale.dev/removable": "true"}},
 		Prune: Prune{Label: "unstale.dev/removable", MinReadyEtcdMembers: 3, MaxUnhealthy: 40,
 			Interval: Duration(time.Minute)},
@@ -189,7 +189,7 @@ func TestEveryNodeIsNotTheDefaultSelector(t *testing.T) {
 		t.Errorf("an empty nodeSelector became %v", selector)
 	}
 	labelled := mustParse(t, "nodeRecovery: {prune: {label: example.com/gone}}")
-	check.Equal(t, labelled.NodeRecovery.Taint.NodeSelector, map[string]string{"example.com/gone": "true"})
+	framework.Equal(t, labelled.NodeRecovery.Taint.NodeSelector, map[string]string{"example.com/gone": "true"})
 	if every.Hash() == mustParse(t, "nodeRecovery: {}").Hash() {
 		t.Error("the hash does not tell an empty nodeSelector from an absent one")
 	}
@@ -199,7 +199,7 @@ func TestNullIsTheDefault(t *testing.T) {
 	c := mustParse(t, "mode:\ngrace: ~\npresets: null\nreport: null\ngossip: {port: null, service: null}\nkernel: "+
 		"null\nentries:\n")
 	want := mustParse(t, "")
-	check.Equal(t, c, want)
+	framework.Equal(t, c, want)
 }
 
 func TestJSONIsAccepted(t *testing.T) {
@@ -216,7 +216,7 @@ func TestJSONIsAccepted(t *testing.T) {
 
 // TestEffectiveConfigurationIsAConfiguration: what an agent shows as its configuration can be used as a file.
 func TestEffectiveConfigurationIsAConfiguration(t *testing.T) {
-	for _, text := range []string{check.Read(t, "testdata/example.yaml"), header + "presets: [nri-plugins, nfd]",
+	for _, text := range []string{framework.Read(t, "testdata/example.yaml"), header + "presets: [nri-plugins, nfd]",
 		header + "nodeRecovery: {taint: {nodeSelector: {}}}"} {
 		c, err := Parse([]byte(text))
 		if err != nil {

@@ -14,12 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/test/bpffs"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // The presets find in maps of the layouts that their writers use what they may remove, and nothing else.
 func TestPresetLayouts(t *testing.T) {
-	pins := bpffs.New(t)
+	pins := framework.NewBPFFS(t)
 	u32 := func(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
 	ip := func(text string, size int) []byte {
 		return append(netip.MustParseAddr(text).AsSlice(), make([]byte, size)...)[:size]

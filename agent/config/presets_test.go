@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // alsoOthers are the presets of places where other names than nodes' stand too.
@@ -55,10 +55,10 @@ func TestPresetsAreValid(t *testing.T) {
 				t.Errorf("%s has a kernel section without tables", preset.Name)
 			}
 			c.Kernel.IPSets, c.Kernel.BPFMaps = nil, nil
-			check.Equal(t, c, mustParse(t, "kernel: {}"))
+			framework.Equal(t, c, mustParse(t, "kernel: {}"))
 			c.Kernel = nil
 		}
-		check.Equal(t, c, mustParse(t, ""))
+		framework.Equal(t, c, mustParse(t, ""))
 	}
 }
 
@@ -118,7 +118,7 @@ func TestPresetsThatShareATarget(t *testing.T) {
 	want := Errors{{Path: "presets[1]",
 		Message: "the presets one and two both have a target shared; remove one preset, or give a target of that " +
 			"name in this file, which replaces both"}}
-	check.Equal(t, clash.addPresets(presets), want)
+	framework.Equal(t, clash.addPresets(presets), want)
 
 	overridden := Config{Presets: []string{"one", "two"}, Entries: []Entries{{Name: "shared", Namespace: "own"}}}
 	if errs := overridden.addPresets(presets); errs != nil {
@@ -161,7 +161,7 @@ func TestKernelPresets(t *testing.T) {
 		}
 		got = append(got, fmt.Sprint(line, " keepIf ", len(m.KeepIf)))
 	}
-	check.Equal(t, got, []string{
+	framework.Equal(t, got, []string{
 		"npm-pods ^azure-npm- [hash:net hash:ip,port] 4294967295 cluster Report",
 		"calico-pods ^cali[46]0 [hash:net hash:ip,port] 0 cluster Report",
 		"kube-router-pods ^(inet6:)?KUBE-(SRC|DST)- [hash:ip] 0 cluster Report",

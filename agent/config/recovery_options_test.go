@@ -8,7 +8,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // The configuration says what the Recovery does, and a kubeconfig that is not there is reported when it is needed, not
@@ -23,7 +23,7 @@ nodeRecovery:
   - {name: hosts, resource: {group: metal3.io, version: v1, resource: hosts}, namespace: n, match: {providerID: spec.id}}
   - {name: others, resource: {version: v1, resource: others}, match: {annotation: a/b}, kubeconfig: /nonexistent/other}`)
 	o := c.RecoveryOptions("test")
-	check.Equal(t, o.Policy, noderecovery.Policy{
+	framework.Equal(t, o.Policy, noderecovery.Policy{
 		TaintAfter: 2 * time.Minute, PruneAfter: 10 * time.Minute, ConfirmByLabel: true,
 		TaintSelector: map[string]string{"a": "b"}, Label: "x/y",
 		MaxUnhealthy: 25, PruneInterval: 2 * time.Minute,

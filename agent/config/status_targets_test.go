@@ -9,7 +9,7 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func TestStatusTargets(t *testing.T) {
@@ -32,7 +32,7 @@ entries:
     nodeField: .
   trusted: true
 `)
-	check.Equal(t, c.StatusTargets(), []status.Target{{
+	framework.Equal(t, c.StatusTargets(), []status.Target{{
 		Name:      "policies",
 		Resource:  schema.GroupVersionResource{Group: "config.nri", Version: "v1alpha1", Resource: "balloonspolicies"},
 		Namespace: "kube-system",
@@ -63,7 +63,7 @@ objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: 
 	for _, target := range targets {
 		got[target.Name] = target.GracePeriod
 	}
-	check.Equal(t, got, map[string]time.Duration{
+	framework.Equal(t, got, map[string]time.Duration{
 		"metallb-configuration-states": 90 * time.Second, "a": 10 * time.Second, "b": 5 * time.Minute,
 	})
 }

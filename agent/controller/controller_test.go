@@ -23,8 +23,8 @@ import (
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
@@ -97,7 +97,7 @@ func TestUnsetModeNeverWrites(t *testing.T) {
 		}
 		return nil
 	})
-	check.Equal(t, getKeys(t), []string{"deleted", "live"})
+	framework.Equal(t, getKeys(t), []string{"deleted", "live"})
 }
 
 func TestNewRejectsInvalidInput(t *testing.T) {
@@ -157,7 +157,7 @@ func TestOverloadedServerGetsFewerWrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.Run(ctx)
-	check.Equal(t, removed.Load(), int64(widgets))
+	framework.Equal(t, removed.Load(), int64(widgets))
 }
 
 type overloadedTransport struct {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 var widgets = schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"}
@@ -28,9 +28,9 @@ func TestGoldenKeys(t *testing.T) {
 		{Key(widgets, types.NamespacedName{Name: "a"}), "example.com/widgets//a"},
 		{Key(widgets, types.NamespacedName{Namespace: "ns", Name: "a"}), "example.com/widgets/ns/a"},
 	} {
-		check.Equal(t, tc.got, tc.want)
+		framework.Equal(t, tc.got, tc.want)
 	}
-	check.Equal(t, targetBit("widgets"), 1)
+	framework.Equal(t, targetBit("widgets"), 1)
 }
 
 func TestElect(t *testing.T) {
@@ -64,8 +64,8 @@ func TestElect(t *testing.T) {
 				members = append(members, &gossip.Member{Name: names[i], Metadata: m})
 			}
 			active, pruner := elect(members, 2, cutoff)
-			check.Equal(t, active, tc.active)
-			check.Equal(t, pruner, tc.pruner)
+			framework.Equal(t, active, tc.active)
+			framework.Equal(t, pruner, tc.pruner)
 		})
 	}
 }
@@ -87,7 +87,7 @@ func TestOwner(t *testing.T) {
 			for i := range 50 {
 				owners.Insert(tc.state.Owner(target, types.NamespacedName{Name: strconv.Itoa(i)}))
 			}
-			check.Equal(t, sets.List(owners), tc.want)
+			framework.Equal(t, sets.List(owners), tc.want)
 		})
 	}
 }

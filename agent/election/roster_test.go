@@ -15,8 +15,8 @@ import (
 
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func newClient(t *testing.T, config *rest.Config) *kube.Client {
@@ -169,9 +169,9 @@ func TestServiceRoster(t *testing.T) {
 		server.Apply(t, service.Namespace, sliceYAML(service.Name, "IPv4", "endpoints: ["+endpoint+"]"))
 	}
 	roster, err := ServiceRoster(newClient(t, server.Config()), service)(t.Context(), nil)
-	check.Equal(t, err, nil)
-	check.Equal(t, sets.List(roster.Expected), []string{"serving"})
+	framework.Equal(t, err, nil)
+	framework.Equal(t, sets.List(roster.Expected), []string{"serving"})
 	address := netip.MustParseAddrPort("192.0.2.2:7947")
 	members := []*gossip.Member{{Name: "serving", Address: address}, {Name: "unready", Address: address}, {Name: "unknown", Address: address}}
-	check.Equal(t, namesOf(roster.verify(members)), []string{"unready"})
+	framework.Equal(t, namesOf(roster.verify(members)), []string{"unready"})
 }

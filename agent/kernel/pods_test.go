@@ -13,7 +13,7 @@ import (
 	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/dataplane/podip"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func parsePod(t testing.TB, text string) *corev1.Pod {
@@ -129,14 +129,14 @@ status:
 				p.Created = p.Created.UTC()
 				return p
 			}
-			check.Equal(t, utc(convertPod(pod, annotationKeys)), want)
+			framework.Equal(t, utc(convertPod(pod, annotationKeys)), want)
 			// The informer transform must produce the same result.
 			p := &podClient{annotations: annotationKeys}
 			trimmed, err := p.trimPod(pod)
 			if err != nil {
 				t.Fatal(err)
 			}
-			check.Equal(t, utc(trimmed.(*watchedPod).pod), want)
+			framework.Equal(t, utc(trimmed.(*watchedPod).pod), want)
 			if again, err := p.trimPod(trimmed); err != nil || again != trimmed {
 				t.Errorf("trimPod(trimmed) = %v, %v, want the same object", again, err)
 			}
@@ -202,7 +202,7 @@ func TestPodIdentity(t *testing.T) {
 		},
 	}
 	before := convertPod(pod, nil)
-	check.Equal(t, before.Identity, &podip.Identity{
+	framework.Equal(t, before.Identity, &podip.Identity{
 		Namespace: "ns", Labels: pod.Labels, NamedPorts: []podip.NamedPort{{Name: "dns", Protocol: "UDP", Port: 53}},
 	})
 	pod.Labels = map[string]string{"app": "db"}

@@ -23,8 +23,8 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
-	"github.com/unstale/unstale/test/check"
-	"github.com/unstale/unstale/test/node"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/node"
 )
 
 // replay feeds recorded kubelet and container runtime state to a scrubber. It implements scrub.Cluster and
@@ -273,7 +273,7 @@ func runReplay(t *testing.T, recording []node.Moment, useRuntime bool) (transcri
 	return transcript, unsafeRemovals, leaked
 }
 
-// TestKubeletRecordings replays sandbox crashes, network failures and pod deletions captured by test/record. An entry
+// TestKubeletRecordings replays sandbox crashes, network failures and pod deletions captured by test/tools/record. An entry
 // must be kept while a sandbox holds its IP and removed afterward. Use -update to rewrite the transcripts in
 // testdata/kubelet.
 func TestKubeletRecordings(t *testing.T) {
@@ -304,7 +304,7 @@ func TestKubeletRecordings(t *testing.T) {
 				}
 				transcripts += fmt.Sprintf("# container runtime enabled: %v\n%s\n", useRuntime, transcript)
 			}
-			check.File(t, strings.TrimSuffix(file, ".jsonl")+".txt", transcripts)
+			framework.File(t, strings.TrimSuffix(file, ".jsonl")+".txt", transcripts)
 		})
 	}
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func TestSetConditions(t *testing.T) {
@@ -53,8 +53,8 @@ func TestSetConditions(t *testing.T) {
 			}
 			setConditions(s, &syncInput{Settings: Settings{SweepInterval: time.Minute}, now: testTime, state: &tc.election}, !tc.notReporter)
 			ready, degraded := s.Conditions[0], s.Conditions[1]
-			check.Equal(t, fmt.Sprintf("%s %s %s", ready.Status, degraded.Status, degraded.Reason), tc.want)
-			check.Equal(t, ready.Reason, degraded.Reason)
+			framework.Equal(t, fmt.Sprintf("%s %s %s", ready.Status, degraded.Status, degraded.Reason), tc.want)
+			framework.Equal(t, ready.Reason, degraded.Reason)
 		})
 	}
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 var testTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
@@ -35,7 +35,7 @@ func TestNewRow(t *testing.T) {
 			{Findings: []verdict.Finding{{Key: "n1", Verdict: verdict.Remove}, {Key: "n2", Verdict: verdict.Wait}}},
 		},
 	}})
-	check.Equal(t, got, v1alpha1.OwnerStatus{Name: "n9", Resources: 2, TotalResources: 3, StaleNames: []string{"n1", "n2"}, SweepSummary: v1alpha1.SweepSummary{
+	framework.Equal(t, got, v1alpha1.OwnerStatus{Name: "n9", Resources: 2, TotalResources: 3, StaleNames: []string{"n1", "n2"}, SweepSummary: v1alpha1.SweepSummary{
 		Mode: status.Enforce, State: status.OK, Message: strings.Repeat("ö", maxMessageLength-1) + "…",
 		Entries: 14, Stale: 3, LastSweep: metav1.NewTime(testTime),
 	}})
@@ -48,9 +48,9 @@ func TestNewRowLimitsStaleNames(t *testing.T) {
 	}
 	for total, want := range map[int]int{1: maxStaleNames, 2: maxStaleNames / 2, 100: minStaleNames} {
 		row := newRow("n1", &controller.TargetStatus{Report: result, Owned: 1, Total: total})
-		check.Equal(t, row.Stale, maxStaleNames+5)
-		check.Equal(t, len(row.StaleNames), want)
-		check.Equal(t, row.StaleNames[0], "ns/o0")
+		framework.Equal(t, row.Stale, maxStaleNames+5)
+		framework.Equal(t, len(row.StaleNames), want)
+		framework.Equal(t, row.StaleNames[0], "ns/o0")
 	}
 }
 
@@ -67,7 +67,7 @@ func TestSetRows(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := &v1alpha1.SweepReportStatus{Targets: []v1alpha1.TargetStatus{{Name: "owned", Removed: 1, Owners: tc.before}, {Name: "released", Owners: rows{own, other}}}}
 			setRows(s, "a", &syncInput{now: testTime, rows: map[string]v1alpha1.OwnerStatus{"owned": own}, removed: map[string]int64{"owned": 2}})
-			check.Equal(t, s.Targets, []v1alpha1.TargetStatus{
+			framework.Equal(t, s.Targets, []v1alpha1.TargetStatus{
 				{Name: "owned", Removed: 3, LastRemoval: new(metav1.NewTime(testTime)), Owners: tc.want},
 				{Name: "released", Owners: rows{other}},
 			})
@@ -93,7 +93,7 @@ func TestSumTargets(t *testing.T) {
 			s := &v1alpha1.SweepReportStatus{Targets: []v1alpha1.TargetStatus{{Owners: tc.rows}}}
 			sumTargets(s, &syncInput{now: testTime})
 			got := s.Targets[0]
-			check.Equal(t, fmt.Sprintf("%s %s %d %d", got.State, got.Mode, got.Entries, got.Stale), tc.want)
+			framework.Equal(t, fmt.Sprintf("%s %s %d %d", got.State, got.Mode, got.Entries, got.Stale), tc.want)
 		})
 	}
 }
@@ -104,7 +104,7 @@ func TestSumTotals(t *testing.T) {
 		{Removed: 1, SweepSummary: v1alpha1.SweepSummary{State: status.NotInstalled, Stale: 1}},
 	}}
 	sumTotals(s)
-	check.Equal(t, []int64{s.Stale, s.Removed, s.Problems}, []int64{3, 4, 2})
+	framework.Equal(t, []int64{s.Stale, s.Removed, s.Problems}, []int64{3, 4, 2})
 }
 
 // The mode must be Enforce while any owner removes entries, whatever the reporter's own configuration.

@@ -22,7 +22,7 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // newView returns an empty View.
@@ -157,7 +157,7 @@ func TestDebugResponses(t *testing.T) {
 		for _, kind := range []string{"status", "members", "owners", "targets", "lost-addresses", "recovery",
 			"decisions",
 			"config"} {
-			check.File(t, "testdata/debug/"+kind+".json", full.get(t, "/debug/"+kind))
+			framework.File(t, "testdata/debug/"+kind+".json", full.get(t, "/debug/"+kind))
 			if kind != "status" && kind != "config" {
 				if response := empty.get(t, "/debug/"+kind); !strings.Contains(response, `"items": []`) {
 					t.Errorf("%s of nothing: %s", kind, response)

@@ -15,8 +15,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
@@ -60,14 +60,14 @@ func TestEventsAreWrittenAndCounted(t *testing.T) {
 		emit("message")
 		emit("message")
 		event := waitForEvent(t, object, 2)
-		check.Equal(t, event.InvolvedObject, object)
-		check.Equal(t, event.Source, corev1.EventSource{Component: "unstale", Host: "n1"})
+		framework.Equal(t, event.InvolvedObject, object)
+		framework.Equal(t, event.Source, corev1.EventSource{Component: "unstale", Host: "n1"})
 
 		// An expired Event is recreated.
 		cluster.Delete(t, corev1.SchemeGroupVersion.WithResource("events"), event.Namespace, event.Name)
 		emit("message")
-		check.Equal(t, waitForEvent(t, object, 3).Message, "message")
-		check.Equal(t, logs.Len(), 0)
+		framework.Equal(t, waitForEvent(t, object, 3).Message, "message")
+		framework.Equal(t, logs.Len(), 0)
 	}
 }
 
@@ -85,7 +85,7 @@ func TestEventFailuresAreLoggedOncePerReason(t *testing.T) {
 	for i := range 4 {
 		emit(strconv.Itoa(i))
 	}
-	check.Equal(t, waitForEvent(t, object, 1).Message, "3")
+	framework.Equal(t, waitForEvent(t, object, 1).Message, "3")
 	if got := logs.All(); len(got) != 2 || !strings.Contains(fmt.Sprint(got[0].ContextMap()), `resources: ["events"], verbs: ["create", "patch"]`) {
 		t.Errorf("got %+v, want two entries, the first with the missing RBAC rule", got)
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func scrape(t *testing.T, m *Metrics) string {
@@ -110,9 +110,9 @@ func TestMetrics(t *testing.T) {
 			own.WriteString(line)
 		}
 	}
-	check.File(t, "testdata/metrics.txt", own.String())
+	framework.File(t, "testdata/metrics.txt", own.String())
 	// The reference is generated from the golden file, so it must include every metric.
-	for _, name := range regexp.MustCompile(`"(unstale_\w+)"`).FindAllStringSubmatch(check.Read(t, "metrics.go")+check.Read(t, "metrics_gossip.go"), -1) {
+	for _, name := range regexp.MustCompile(`"(unstale_\w+)"`).FindAllStringSubmatch(framework.Read(t, "metrics.go")+framework.Read(t, "metrics_gossip.go"), -1) {
 		if len(filterSamples(text, name[1])) == 0 {
 			t.Errorf("%s has no sample", name[1])
 		}

@@ -15,7 +15,7 @@ import (
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func newTestRecorder(m *Metrics, events chan string) *Recorder {
@@ -38,7 +38,7 @@ func TestReconcileEmitsEventsOnce(t *testing.T) {
 	r.RecordReconcile(first, &sweep.Result{Report: first.Report.WithoutRemoved()}, 0)
 	close(events)
 	for _, want := range []string{"Warning MemberWithoutNode a: message", "Normal NodeGone removed 1 key (target nri): b", ""} {
-		check.Equal(t, <-events, want)
+		framework.Equal(t, <-events, want)
 	}
 }
 
@@ -76,6 +76,6 @@ func TestRemovalMessage(t *testing.T) {
 		"a b " + long:             "removed 3 keys (target nri): a, b and 1 more",
 		long + " a":               "removed 2 keys (target nri): " + long + " and 1 more",
 	} {
-		check.Equal(t, removalMessage("nri", strings.Fields(keys)), want)
+		framework.Equal(t, removalMessage("nri", strings.Fields(keys)), want)
 	}
 }

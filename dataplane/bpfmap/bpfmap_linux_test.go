@@ -20,7 +20,7 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
-	"github.com/unstale/unstale/test/bpffs"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // setBatches overrides batchOpsEnabled until the test ends.
@@ -89,7 +89,7 @@ func TestHashMap(t *testing.T) {
 		for _, batches := range []bool{true, false} {
 			t.Run(fmt.Sprint(kind, batches), func(t *testing.T) {
 				setBatches(t, batches)
-				pin := filepath.Join(bpffs.New(t), "cilium_lxc")
+				pin := filepath.Join(framework.NewBPFFS(t), "cilium_lxc")
 				m := newMap(t, pin, ebpf.MapSpec{Name: "cilium_lxc", Type: kind, KeySize: 20, ValueSize: 16})
 				value := slices.Concat(u32(7), make([]byte, 12))
 				host := slices.Concat(u32(1), make([]byte, 4), u32(3), make([]byte, 4))
@@ -143,7 +143,7 @@ func TestHashMap(t *testing.T) {
 
 // TestDirectKeys checks that keys consisting only of an IP are looked up without a scan.
 func TestDirectKeys(t *testing.T) {
-	pins := bpffs.New(t)
+	pins := framework.NewBPFFS(t)
 	m := newMap(t, filepath.Join(pins, "plain"), ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	for i := range byte(100) {
 		putEntry(t, m, []byte{10, 0, 0, i}, u32(uint32(i)))
@@ -168,7 +168,7 @@ func TestTrie(t *testing.T) {
 	for _, batches := range []bool{true, false} {
 		t.Run(fmt.Sprint(batches), func(t *testing.T) {
 			setBatches(t, batches)
-			pin := filepath.Join(bpffs.New(t), "cilium_ipcache")
+			pin := filepath.Join(framework.NewBPFFS(t), "cilium_ipcache")
 			m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 24, ValueSize: 8})
 			key := func(bits uint32, family byte, address string) []byte {
 				return slices.Concat(u32(32+bits), []byte{0, 0, 0, family}, lxcKey(address, 0)[:16])
@@ -209,7 +209,7 @@ func TestTrie(t *testing.T) {
 }
 
 func TestMapStates(t *testing.T) {
-	pins := bpffs.New(t)
+	pins := framework.NewBPFFS(t)
 	pin := func(name string) string { return filepath.Join(pins, name) }
 	plain := Layout{Expect: Expect{Type: MapHash, KeySize: 4, ValueSize: 8, Name: "plain"},
 		Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}
@@ -309,7 +309,7 @@ func TestMapStates(t *testing.T) {
 
 // TestNonMapPins checks that programs, links and directories are rejected, and that globs skip directories.
 func TestNonMapPins(t *testing.T) {
-	pins := bpffs.New(t)
+	pins := framework.NewBPFFS(t)
 	pin := func(name string) string { return filepath.Join(pins, name) }
 	program := func(kind ebpf.ProgramType) *ebpf.Program {
 		p, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: kind, License: "GPL",
@@ -351,7 +351,7 @@ func TestNonMapPins(t *testing.T) {
 // TestMapPermissions checks that read-only maps return their entries along with StateForbidden, and that unreadable
 // directories are reported.
 func TestMapPermissions(t *testing.T) {
-	pins := bpffs.New(t)
+	pins := framework.NewBPFFS(t)
 	layout := Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}
 	one := &Table{Pin: filepath.Join(pins, "one"), Layout: layout}
 	all := &Table{Pin: filepath.Join(pins, "*"), Layout: layout}
@@ -394,7 +394,7 @@ func TestMapPermissions(t *testing.T) {
 
 // TestBucketLargerThanABatch uses values so large that the initial batch holds one entry and has to grow.
 func TestBucketLargerThanABatch(t *testing.T) {
-	pin := filepath.Join(bpffs.New(t), "large")
+	pin := filepath.Join(framework.NewBPFFS(t), "large")
 	const valueSize, all = batchBytes/2 + 1, 60
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: valueSize, MaxEntries: 64,
 		Flags: unix.BPF_F_NO_PREALLOC})
@@ -419,7 +419,7 @@ func TestBucketLargerThanABatch(t *testing.T) {
 func TestNewerEntryIsNeverMissing(t *testing.T) {
 	for _, kind := range []ebpf.MapType{ebpf.Hash, ebpf.LRUHash} {
 		t.Run(fmt.Sprint(kind), func(t *testing.T) {
-			pin := filepath.Join(bpffs.New(t), "m")
+			pin := filepath.Join(framework.NewBPFFS(t), "m")
 			m := newMap(t, pin, ebpf.MapSpec{Type: kind, KeySize: 4, ValueSize: 4})
 			key := []byte{10, 0, 0, 1}
 			putEntry(t, m, key, u32(2))
@@ -457,7 +457,7 @@ func TestNewerEntryIsNeverMissing(t *testing.T) {
 
 // TestUpdateDuringRemoval checks that an update racing with the deletion is not lost.
 func TestUpdateDuringRemoval(t *testing.T) {
-	pin := filepath.Join(bpffs.New(t), "m")
+	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 	e := dataplane.Entry{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}
@@ -490,7 +490,7 @@ func TestUpdateDuringRemoval(t *testing.T) {
 
 // TestMapReplacedAfterRead covers a pin that now refers to a map with different key and value sizes.
 func TestMapReplacedAfterRead(t *testing.T) {
-	pin := filepath.Join(bpffs.New(t), "m")
+	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 8, ValueSize: 8})
 	maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 	entries := []dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}}
@@ -504,7 +504,7 @@ func TestMapReplacedAfterRead(t *testing.T) {
 
 // TestLargeMap covers a scan that spans many batches.
 func TestLargeMap(t *testing.T) {
-	pin := filepath.Join(bpffs.New(t), "ct")
+	pin := filepath.Join(framework.NewBPFFS(t), "ct")
 	const all = 100000
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: all})
 	keys, bytes := newBatchBuffer(all, 14)
@@ -548,7 +548,7 @@ func TestMapConcurrentWriter(t *testing.T) {
 		for _, batches := range []bool{true, false} {
 			t.Run(fmt.Sprint(kind, batches), func(t *testing.T) {
 				setBatches(t, batches)
-				pin := filepath.Join(bpffs.New(t), "m")
+				pin := filepath.Join(framework.NewBPFFS(t), "m")
 				m := newMap(t, pin, ebpf.MapSpec{Type: kind, KeySize: 12, ValueSize: 4, MaxEntries: 20000})
 				key := func(c, d byte) []byte {
 					return slices.Concat(u32(32), []byte{10, 1, c, d}, []byte{0, 0, 0, 0})
@@ -612,7 +612,7 @@ func TestMapConcurrentWriter(t *testing.T) {
 
 // TestScanKeysInterrupted checks that scanKeys fails if its cursor key is repeatedly deleted.
 func TestScanKeysInterrupted(t *testing.T) {
-	pin := filepath.Join(bpffs.New(t), "m")
+	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 20})
 	encodeKey := func(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
 	putEntry(t, m, encodeKey(1), encodeKey(0))

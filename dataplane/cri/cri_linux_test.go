@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/dataplane/internal/testutil"
-	"github.com/unstale/unstale/test/node"
+	"github.com/unstale/unstale/test/framework/node"
 )
 
 // TestContainerd runs, stops and removes pods in a real containerd.

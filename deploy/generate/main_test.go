@@ -7,7 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
-	chartest "github.com/unstale/unstale/test/chart"
+	chartest "github.com/unstale/unstale/test/integration/chart"
 )
 
 // The chart's files are what the program says today, and the manifests what the chart says.

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/unstale/unstale/test/skip"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // root is the module's folder.
@@ -17,7 +17,7 @@ const root = "../.."
 
 // Whoever builds the same commit gets the same image, wherever it lies.
 func TestReproducible(t *testing.T) {
-	skip.IfShort(t, "requires make")
+	framework.SkipIfShort(t, "requires make")
 	here, err := filepath.Abs(root)
 	if err != nil {
 		t.Fatal(err)

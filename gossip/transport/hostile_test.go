@@ -13,7 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/network"
+	"github.com/unstale/unstale/test/framework/network"
 
 	"github.com/unstale/unstale/gossip/transport"
 )

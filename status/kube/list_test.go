@@ -11,8 +11,8 @@ import (
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const (
@@ -71,8 +71,8 @@ func TestEachPaginates(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	check.Equal(t, got, want)
-	check.Equal(t, len(proxy.Requests()), 3)
+	framework.Equal(t, got, want)
+	framework.Equal(t, len(proxy.Requests()), 3)
 
 	proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if r.URL.Query().Has("continue") {

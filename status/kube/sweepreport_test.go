@@ -12,8 +12,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const (
@@ -33,7 +33,7 @@ type reportFixture struct {
 func newReportFixture(t *testing.T) *reportFixture {
 	t.Helper()
 	f := &reportFixture{T: t, server: apiserver.Shared(t), name: apiserver.Unique("report")}
-	f.server.Install(t, check.Read(t, "../../deploy/crds/unstale.dev_sweepreports.yaml"))
+	f.server.Install(t, framework.Read(t, "../../deploy/crds/unstale.dev_sweepreports.yaml"))
 	f.createReport()
 	f.proxy = f.server.Proxy(t)
 	f.client = newTestClient(t, f.proxy.Config())
@@ -122,7 +122,7 @@ func TestUpdateReportStatusPatchesOnlyChanges(t *testing.T) {
 	if patches := f.proxy.Matching(patchReport); len(patches) != 1 || !strings.HasSuffix(patches[0].Body, `"status":{"nodes":{"n2":null}}}`) {
 		t.Errorf("got patches %+v, want one that removes n2", patches)
 	}
-	check.Equal(t, len(f.proxy.Matching(getReport)), 2)
+	framework.Equal(t, len(f.proxy.Matching(getReport)), 2)
 	f.expectStatus(v1alpha1.SweepReportStatus{
 		Nodes:    map[string]v1alpha1.AgentStatus{"n1": {}},
 		Recovery: &v1alpha1.RecoveryStatus{HighWaterMark: 7},

@@ -10,7 +10,7 @@ import (
 
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 var noon = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
@@ -262,7 +262,7 @@ func TestDecideNode(t *testing.T) {
 			}
 		})
 	}
-	for _, reason := range check.Constants(t, "decision.go", "Reason") {
+	for _, reason := range framework.Constants(t, "decision.go", "Reason") {
 		if !slices.Contains(seen, reason) {
 			t.Errorf("no row has the reason %s", reason)
 		}
@@ -370,8 +370,8 @@ func TestCountNodes(t *testing.T) {
 }
 
 func TestReasonsForNodesAreDocumented(t *testing.T) {
-	_, nodes, _ := strings.Cut(check.Read(t, "../../docs/reasons.md"), "## Nodes")
+	_, nodes, _ := strings.Cut(framework.Read(t, "../../docs/reasons.md"), "## Nodes")
 	nodes, _, _ = strings.Cut(nodes, "## Entries of kernel tables")
 	nodes = strings.ReplaceAll(nodes, "`MemberAlive`", "") // defined in package verdict
-	check.Documented(t, nodes, "(?m)^\\| (?:Keep|Refuse|Taint|Untaint|Prune) \\| `(\\w+)` \\|", "decision.go", "Reason")
+	framework.Documented(t, nodes, "(?m)^\\| (?:Keep|Refuse|Taint|Untaint|Prune) \\| `(\\w+)` \\|", "decision.go", "Reason")
 }

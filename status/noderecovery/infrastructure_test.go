@@ -15,7 +15,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // capiFixture adds Cluster API objects to a fixture. Node dead has Machine m-dead, and worker-0 has m-live.

@@ -4,7 +4,7 @@ import (
 	"os"
 	"testing"
 
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }

@@ -22,7 +22,7 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // fixture runs a Recovery with a fake clock against a real API server behind a proxy. The server's clock appears

@@ -13,7 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // simulatedMachine has a Node, a kubelet and an agent, which can fail or be partitioned.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/undo"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestRemovesOnlyStaleEntries(t *testing.T) {

@@ -29,7 +29,7 @@ import (
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestMain(m *testing.M) {

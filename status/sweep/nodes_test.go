@@ -12,7 +12,7 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // Case 90: the Node is absent at every reconcile, but exists in between.

@@ -20,7 +20,7 @@ import (
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestTargetDefaults(t *testing.T) {

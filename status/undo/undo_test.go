@@ -19,7 +19,7 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 var (
@@ -221,7 +221,7 @@ func TestDiffEntries(t *testing.T) {
 				tc.want = document.Canonical([]byte(tc.before))
 			}
 			got, _ := document.Lookup(after, document.FieldPath{"status"})
-			check.Equal(t, document.Canonical(got), tc.want)
+			framework.Equal(t, document.Canonical(got), tc.want)
 			if err := diff.errs[changes[0]]; !errors.Is(err, tc.wantErr) {
 				t.Errorf("got error %v, want %v", err, tc.wantErr)
 			}

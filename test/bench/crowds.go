@@ -11,8 +11,8 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/lab"
+	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/lab"
 )
 
 const (

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/lab"
-	"github.com/unstale/unstale/test/network"
+	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/lab"
+	"github.com/unstale/unstale/test/framework/network"
 )
 
 const (

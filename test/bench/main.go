@@ -10,14 +10,14 @@
 //	-agents N        how many agents run in this process where many are needed (1000)
 //	-scale N         divide the sizes of resources, watches, idle, survey, objects-idle and objects-memory by N (1)
 //	-unstale FILE    the program to measure. Default: $UNSTALE, else it is built from the checkout
-//	-kubectl FILE    the kubectl to compare with. Default: the one that test/controlplane/program.sh builds
+//	-kubectl FILE    the kubectl to compare with. Default: the one that test/tools/controlplane/program.sh builds
 //	-o FILE          where the figures go as JSON. Default: bench.json at the root of the checkout
 //
 // The control plane's program must have been built: `make controlplane`. Exit status: 0 done; 1 something failed,
 // or a run missed a correctness goal; 2 usage.
 //
 // Requests are counted in the API server's audit log, or by an HTTP proxy that also counts body bytes as sent. Agents
-// are separate processes, except in the watches, stop and configure benchmarks, which use test/lab.
+// are separate processes, except in the watches, stop and configure benchmarks, which use test/framework/lab.
 // Server, proxies and fleets share the machine with what is measured, so times depend on the machine and its load more
 // than all else; requests and bytes do not. A figure is the median of its runs; the table shows the least and the
 // greatest too.
@@ -69,7 +69,7 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	unstale := flags.String("unstale", os.Getenv("UNSTALE"),
 		"the unstale to measure; default: $UNSTALE, else it is built")
 	kubectl := flags.String("kubectl", "",
-		"the kubectl to compare with; default: the one that test/controlplane/program.sh builds")
+		"the kubectl to compare with; default: the one that test/tools/controlplane/program.sh builds")
 	output := flags.String("o", "", "where the figures go as JSON; default: bench.json at the root of the checkout")
 	switch err := flags.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // A measurement is what one run of one side took.

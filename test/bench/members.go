@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/network"
+	"github.com/unstale/unstale/test/framework/network"
 )
 
 const (

@@ -26,8 +26,8 @@ import (
 	"k8s.io/client-go/dynamic"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/bpffs"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const (
@@ -56,7 +56,7 @@ func measurePods(ctx context.Context, s *session) (err error) {
 	if err := os.Mkdir(pins, 0o700); err != nil {
 		return err
 	}
-	unmount, err := bpffs.Mount(pins)
+	unmount, err := framework.MountBPFFS(pins)
 	if err != nil {
 		return err
 	}

@@ -19,8 +19,8 @@ import (
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/dynamic"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/netns"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const (
@@ -63,7 +63,7 @@ var restoreBenchmark = benchmark{
 }
 
 func measureRestore(ctx context.Context, s *session) (err error) {
-	ns, err := netns.New()
+	ns, err := framework.NewNetNS()
 	if err != nil {
 		return fmt.Errorf("%w; this benchmark needs root", err)
 	}
@@ -111,7 +111,7 @@ func createRestoreSets(ctx context.Context) error {
 }
 
 // scrubAllPods releases the IPs of all pods, and waits until the agent has removed them from restoreSets.
-func (k *podBench) scrubAllPods(ctx context.Context, ns *netns.Namespace, agent *daemon) error {
+func (k *podBench) scrubAllPods(ctx context.Context, ns *framework.NetNS, agent *daemon) error {
 	if err := await(ctx, "the agent has listed the pods", time.Minute, restoreInterval, func() (bool, error) {
 		_, err := os.Stat(filepath.Join(agent.cmd.Dir, "state", "journal"))
 		return err == nil, agent.running()
@@ -140,7 +140,7 @@ func (k *podBench) scrubAllPods(ctx context.Context, ns *netns.Namespace, agent 
 
 // sampleRestores returns each pod's IP in turn. The agent and the baseline react to the same patch, and both latencies
 // include the request. Each IP is then released again, so that restores compete with sweeps.
-func (k *podBench) sampleRestores(ctx context.Context, ns *netns.Namespace) (err error) {
+func (k *podBench) sampleRestores(ctx context.Context, ns *framework.NetNS) (err error) {
 	client, err := dynamic.NewForConfig(k.cluster.server.Config()) // Unlike k.pods, it has no request timeout.
 	if err != nil {
 		return err
@@ -188,7 +188,7 @@ func (k *podBench) sampleRestores(ctx context.Context, ns *netns.Namespace) (err
 }
 
 // addWatchedIPs adds pod IPs to baselineSets until the watch stops.
-func addWatchedIPs(watcher watch.Interface, ns *netns.Namespace) error {
+func addWatchedIPs(watcher watch.Interface, ns *framework.NetNS) error {
 	for event := range watcher.ResultChan() {
 		pod, ok := event.Object.(*unstructured.Unstructured)
 		if !ok {
@@ -210,7 +210,7 @@ func addWatchedIPs(watcher watch.Interface, ns *netns.Namespace) error {
 }
 
 // waitForMember polls an ipset every millisecond until it contains ip.
-func waitForMember(ctx context.Context, ns *netns.Namespace, set string, ip net.IP) error {
+func waitForMember(ctx context.Context, ns *framework.NetNS, set string, ip net.IP) error {
 	return await(ctx, fmt.Sprintf("ipset %s contains %s", set, ip), time.Minute, time.Millisecond,
 		func() (found bool, err error) {
 			err = ns.Do(func() (err error) {

@@ -87,11 +87,11 @@ func findRoot() (string, error) {
 		return "", fmt.Errorf("find the checkout: %w", err)
 	}
 	for dir := start; ; dir = filepath.Dir(dir) {
-		if _, err := os.Stat(filepath.Join(dir, "test", "controlplane", "build.sh")); err == nil {
+		if _, err := os.Stat(filepath.Join(dir, "test", "tools", "controlplane", "build.sh")); err == nil {
 			return dir, nil
 		}
 		if dir == filepath.Dir(dir) {
-			return "", fmt.Errorf("find the checkout: no test/controlplane/build.sh in or above %s", start)
+			return "", fmt.Errorf("find the checkout: no test/tools/controlplane/build.sh in or above %s", start)
 		}
 	}
 }
@@ -121,7 +121,7 @@ func (s *session) needKubectl(ctx context.Context) error {
 	if s.kubectl != "" {
 		return nil
 	}
-	out, err := s.tool(ctx, "build kubectl", filepath.Join(s.root, "test", "controlplane", "program.sh"), "kubectl")
+	out, err := s.tool(ctx, "build kubectl", filepath.Join(s.root, "test", "tools", "controlplane", "program.sh"), "kubectl")
 	s.kubectl = strings.TrimSpace(out)
 	return err
 }

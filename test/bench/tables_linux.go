@@ -24,7 +24,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/ipset"
-	"github.com/unstale/unstale/test/bpffs"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // kernelBenchmarks are those of kernel tables. They need root.
@@ -174,7 +174,7 @@ func measureBPF(ctx context.Context, s *session) error {
 	if err := os.Mkdir(pins, 0o700); err != nil {
 		return err
 	}
-	unmount, err := bpffs.Mount(pins)
+	unmount, err := framework.MountBPFFS(pins)
 	if err != nil {
 		return err
 	}

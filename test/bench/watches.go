@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/unstale/unstale/test/lab"
+	"github.com/unstale/unstale/test/framework/lab"
 )
 
 const (

@@ -13,7 +13,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // watcher is the configuration of the agent that is left running, which only reports.

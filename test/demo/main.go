@@ -22,7 +22,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func main() {

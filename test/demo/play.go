@@ -14,7 +14,7 @@ import (
 
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // agents prepares the fleet: a gossip key, and the SweepReport.

@@ -13,8 +13,8 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/netns"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const (
@@ -75,11 +75,11 @@ func (c *cluster) showScrub(ctx context.Context, f *fleet) error {
 }
 
 // newNamespaceWithIPSet returns a network namespace in which webSet contains webIP.
-func newNamespaceWithIPSet() (*netns.Namespace, error) {
+func newNamespaceWithIPSet() (*framework.NetNS, error) {
 	if os.Geteuid() != 0 {
 		return nil, errors.New("it requires root")
 	}
-	ns, err := netns.New()
+	ns, err := framework.NewNetNS()
 	if err != nil {
 		return nil, fmt.Errorf("it requires CAP_SYS_ADMIN and CAP_NET_ADMIN (%w)", err)
 	}
@@ -96,7 +96,7 @@ func newNamespaceWithIPSet() (*netns.Namespace, error) {
 }
 
 // startScrubNode creates a Node with the pod web-1, starts its agent in ns, and waits until the agent tracks the pod.
-func (c *cluster) startScrubNode(ctx context.Context, f *fleet, ns *netns.Namespace) error {
+func (c *cluster) startScrubNode(ctx context.Context, f *fleet, ns *framework.NetNS) error {
 	if err := c.create(ctx, apiserver.Nodes, "",
 		"{apiVersion: v1, kind: Node, metadata: {name: "+scrubNode+"}, spec: {podCIDR: 10.244.0.0/24}}"); err != nil {
 		return err
@@ -134,7 +134,7 @@ status: {phase: Running, podIP: %s}`, name, scrubNode, webIP))
 }
 
 // waitForMembers waits until webSet has the given number of members.
-func waitForMembers(ctx context.Context, ns *netns.Namespace, want int) error {
+func waitForMembers(ctx context.Context, ns *framework.NetNS, want int) error {
 	return retry(ctx, "wait for ipset "+webSet, func() error {
 		return ns.Do(func() error {
 			set, err := netlink.IpsetList(webSet)

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/node"
+	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/node"
 )
 
 // A machine runs a node: containerd and a kubelet, in a network of its own that is joined to the others' by a bridge.

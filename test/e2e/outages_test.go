@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/agent/config"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // What lives stays, whoever cannot reach whom; and when all is well again, what is stale goes.

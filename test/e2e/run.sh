@@ -13,10 +13,10 @@ dir=/tmp/unstale-e2e # short: sockets' names have little room
 # Before anybody waits for this one: the first time that takes many minutes.
 programs="kube-controller-manager kube-scheduler kubelet kubectl"
 for name in $programs; do
-	test/controlplane/program.sh "$name" >/dev/null
+	test/tools/controlplane/program.sh "$name" >/dev/null
 done
-UNSTALE_CONTROLPLANE=$(test/controlplane/build.sh)
-helm=$(test/tool.sh helm)
+UNSTALE_CONTROLPLANE=$(test/tools/controlplane/build.sh)
+helm=$(test/tools/tool.sh helm)
 
 exec 9>"$dir.lock"
 flock -n 9 || { echo "Another one runs on this machine: waiting for its end." >&2 && flock 9; }
@@ -38,7 +38,7 @@ cleanup # what was left if this script was killed
 
 mkdir -p "$dir/bin"
 for name in $programs; do
-	program=$(test/controlplane/program.sh "$name")
+	program=$(test/tools/controlplane/program.sh "$name")
 	ln -s "$program" "$dir/bin/$name"
 done
 ln -s "$helm" "$dir/bin/helm"

@@ -14,8 +14,8 @@ import (
 	"github.com/cilium/ebpf"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/node"
+	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/framework/node"
 )
 
 // tables are kernel tables of a machine, as a policy agent keeps them: two ipsets, of which one is written anew for

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestAgentUsage(t *testing.T) {

@@ -16,7 +16,7 @@ import (
 
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // installCRD applies the output of "unstale crd" to the shared server. The SweepReport has a fixed name, so it is deleted

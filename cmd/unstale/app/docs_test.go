@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 // Each command of unstale that a document names exists, with its flags.
@@ -15,8 +15,8 @@ func TestDocumentedCommands(t *testing.T) {
 	code := regexp.MustCompile("(?m)`([^`]+)`|^(?:    |\\$ )(.*)$")
 	call := regexp.MustCompile(`^[ (\$]*(?:bin/|kubectl |/)?unstale(?: (.*))?$`)
 	calls := 0
-	for file, text := range check.Documents(t, "../../..") {
-		text = strings.ReplaceAll(check.IndentShellBlocks(text), "```", "") // fences would pair up with what is between code
+	for file, text := range framework.Documents(t, "../../..") {
+		text = strings.ReplaceAll(framework.IndentShellBlocks(text), "```", "") // fences would pair up with what is between code
 		for _, span := range code.FindAllStringSubmatch(text, -1) {
 			line, _, _ := strings.Cut(strings.ReplaceAll(span[1]+span[2], "\n", " "), " #")
 			for _, part := range regexp.MustCompile(`&&|;|\|| -- |[<>]`).Split(line, -1) {

@@ -12,13 +12,13 @@ import (
 
 	"github.com/cilium/ebpf"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/bpffs"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // plan --kernel and kernel dump tell of each entry who has its address.
 func TestKernelCommands(t *testing.T) {
-	pins := bpffs.New(t)
+	pins := framework.NewBPFFS(t)
 	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 10})
 	if err != nil {
 		t.Fatal(err)

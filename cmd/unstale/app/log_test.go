@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func TestConsoleLog(t *testing.T) {
@@ -23,7 +23,7 @@ func TestConsoleLog(t *testing.T) {
 	log.With(zap.String("name", "b")).Debug("not at this level")
 	first.Info("removing", zap.String("empty", ""), zap.Reflect("undo", map[string]string{"errors": "it's \u202e"}))
 	log.Warn("not removed", zap.Error(errors.New("line 1\nline 2\x1b[31m")))
-	check.Equal(t, regexp.MustCompile(`(?m)^\S+Z `).ReplaceAllString(out.String(), ""), `info removing target=nri name=a undo={"errors":"it's \u202e"}
+	framework.Equal(t, regexp.MustCompile(`(?m)^\S+Z `).ReplaceAllString(out.String(), ""), `info removing target=nri name=a undo={"errors":"it's \u202e"}
 warn not removed target=nri error="line 1\nline 2\x1b[31m"
 `)
 }

@@ -20,8 +20,8 @@ import (
 
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // programEnv makes the test binary run as the CLI, under the name in this environment variable.
@@ -116,7 +116,7 @@ func writeFile(t *testing.T, text string) string {
 
 func expectGolden(t *testing.T, name, got string) {
 	t.Helper()
-	check.File(t, filepath.Join("testdata", name), got)
+	framework.File(t, filepath.Join("testdata", name), got)
 }
 
 // fixture is a cluster with two Nodes, and an NRI policy with their keys and those of three deleted nodes.

@@ -11,8 +11,8 @@ import (
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
 
-	"github.com/unstale/unstale/test/apiserver"
-	chartest "github.com/unstale/unstale/test/chart"
+	"github.com/unstale/unstale/test/framework/apiserver"
+	chartest "github.com/unstale/unstale/test/integration/chart"
 )
 
 // newRecoveryFixture is a cluster with a Ready Node, and one that has been Unknown for an hour and is opted in, and a

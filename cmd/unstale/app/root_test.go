@@ -13,8 +13,8 @@ import (
 	rbacv1 "k8s.io/api/rbac/v1"
 	"sigs.k8s.io/yaml"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestUsage(t *testing.T) {
@@ -135,7 +135,7 @@ func TestHintsKeepFlags(t *testing.T) {
 		t.Fatal(err)
 	}
 	args := strings.Split(strings.TrimSpace(string(words)), "\n")
-	check.Equal(t, args, []string{
+	framework.Equal(t, args, []string{
 		"sweep", "nri", "--as=admin", "--as-group=system:masters", "--as-group=a,b", "--config=" + config,
 		"--namespace=" + f.namespace, "--trusted", "--kubeconfig=" + f.kubeconfig, "--context=test",
 	})
@@ -185,7 +185,7 @@ func TestScopeFlags(t *testing.T) {
 	f.run("plan", "-l", "a b").expect(t, exitUsage, "invalid --selector")
 
 	f.sweep("-n", f.namespace, "-l", "color=red").expect(t, exitOK, "Removed 1 of 1")
-	check.Equal(t, strings.Fields(f.run("plan", "-o", "name").stdout), []string{"gone-blue", "gone-global", "gone-other"})
+	framework.Equal(t, strings.Fields(f.run("plan", "-o", "name").stdout), []string{"gone-blue", "gone-global", "gone-other"})
 }
 
 func TestUserLimitedToNamespace(t *testing.T) {

@@ -9,8 +9,8 @@ import (
 
 	rbacv1 "k8s.io/api/rbac/v1"
 
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/presets"
+	"github.com/unstale/unstale/test/framework/apiserver"
+	"github.com/unstale/unstale/test/integration/presets"
 )
 
 // The scan finds stale state through presets and in three unknown resources, and ignores data that resembles node names.

@@ -15,8 +15,8 @@ import (
 
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestStatus(t *testing.T) {
@@ -85,7 +85,7 @@ func TestAgentStatusOfKey(t *testing.T) {
 	}))
 	runCLI(t, "status", "--addr", server.URL, "--key", "n7 & n8").expect(t, exitOK, "a candidate for 20s of 1m0s", "the agents on n2", "10.0.0.1 ")
 	server.Close() // waits for the handlers
-	check.Equal(t, queries, map[string]string{"/debug/status": "", "/debug/members": "", "/debug/targets": "n7 & n8", "/debug/lost-addresses": "n7 & n8"})
+	framework.Equal(t, queries, map[string]string{"/debug/status": "", "/debug/members": "", "/debug/targets": "n7 & n8", "/debug/lost-addresses": "n7 & n8"})
 }
 
 func TestAgentStatusOverTLS(t *testing.T) {

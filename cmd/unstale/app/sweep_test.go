@@ -17,8 +17,8 @@ import (
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestSweep(t *testing.T) {
@@ -31,7 +31,7 @@ func TestSweep(t *testing.T) {
 	if len(files) != 1 {
 		t.Fatalf("got undo files %v, want one", files)
 	}
-	expectGolden(t, "undo.jsonl", f.normalize(check.Read(t, files[0])))
+	expectGolden(t, "undo.jsonl", f.normalize(framework.Read(t, files[0])))
 	f.run("plan", "--exit-code").expect(t, exitOK)
 
 	cmd = f.command("sweep")
@@ -48,7 +48,7 @@ func TestSweepJSON(t *testing.T) {
 		Approved, Removed int
 	}
 	f.sweep("-o", "json", "-v=1").expect(t, exitOK, "Remove NodeGone", "removing").decode(t, &result)
-	check.Equal(t, fmt.Sprint(result), "{Sweep 3 3}")
+	framework.Equal(t, fmt.Sprint(result), "{Sweep 3 3}")
 }
 
 func TestSweepRequiresConfirmation(t *testing.T) {
@@ -95,11 +95,11 @@ func TestSweepYesHonorsMaxStale(t *testing.T) {
 	f.sweep().expect(t, exitFailed, "gone-7", "8 of 10 entries are stale", "--max-stale=100%")
 	f.sweep("--dry-run").expect(t, exitFailed)
 	f.sweep("--max-stale=79%").expect(t, exitFailed)
-	long := writeFile(t, strings.Replace(check.Read(t, f.config), "grace: 1s", "grace: 1h", 1))
+	long := writeFile(t, strings.Replace(framework.Read(t, f.config), "grace: 1s", "grace: 1h", 1))
 	runCLI(t, "sweep", "--yes", "--dry-run", "--config", long, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "exceeds maxStale")
 	f.expectNoWrites()
 	f.sweep("--max-stale=80").expect(t, exitOK)
-	check.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
+	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 }
 
 // The test is not parallel, because its requests would slow down the others.
@@ -108,12 +108,12 @@ func TestSweepOfLargeBacklog(t *testing.T) {
 	crd, file := f.createBacklog(4000), filepath.Join(t.TempDir(), "undo")
 	f.kubeconfig = f.server.Kubeconfig
 	r := f.sweep("--max-stale=100%", "--undo-file", file).expect(t, exitOK, "Removed 4000 of 4000")
-	check.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
+	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 	if lines := strings.Count(r.stdout+r.stderr, "\n"); lines > 500 {
 		t.Errorf("got %d lines of output", lines)
 	}
 	f.run("undo", file, "--yes").expect(t, exitOK, "4000 restored")
-	check.Equal(t, len(statusKeys(f.getWidget(crd, "shared"))), 4002)
+	framework.Equal(t, len(statusKeys(f.getWidget(crd, "shared"))), 4002)
 	f.server.Delete(t, crd.GVR(), f.namespace, "shared") // other tests scan the shared server
 }
 
@@ -149,7 +149,7 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(crd, "lock", "paths: [{path: status.nodes}], grace: 1h"))
 	f.sweep().expect(t, exitOK, "Skipped lock (1 stale item), because its grace period is 1h", "unstale sweep lock --config=", "Removed 3 of 3").expectAbsent(t, "gone-d")
 	f.expectKeys(liveKeys)
-	check.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
+	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
 	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "Skipped")
 }
 
@@ -298,7 +298,7 @@ func TestSweepObjects(t *testing.T) {
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 	f.run("-n", f.namespace).expect(t, exitOK, "a finalizer or a deployment tool: 4 entries")
 	expectGolden(t, "sweep-objects.txt", f.normalize(f.sweep().expect(t, exitOK).stdout))
-	check.Equal(t, f.widgetNames(crd), "gone-argo gone-finalizer gone-flux gone-helm n0")
+	framework.Equal(t, f.widgetNames(crd), "gone-argo gone-finalizer gone-flux gone-helm n0")
 
 	events, err := f.server.Dynamic().Resource(kube.Events).Namespace(f.namespace).List(t.Context(), metav1.ListOptions{})
 	if err != nil || len(events.Items) != 1 {
@@ -308,13 +308,13 @@ func TestSweepObjects(t *testing.T) {
 	if err := runtime.DefaultUnstructuredConverter.FromUnstructured(events.Items[0].Object, &event); err != nil {
 		t.Fatal(err)
 	}
-	check.Equal(t, event.InvolvedObject, corev1.ObjectReference{APIVersion: crd.Group + "/v1", Kind: "Widget", Namespace: f.namespace, Name: "gone-a", UID: uid})
+	framework.Equal(t, event.InvolvedObject, corev1.ObjectReference{APIVersion: crd.Group + "/v1", Kind: "Widget", Namespace: f.namespace, Name: "gone-a", UID: uid})
 
 	// A failed Event does not stop the sweep.
 	f.proxy.SetFault(apiserver.On("CREATE events", forbid("create", "events")))
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}, deleteManaged: true"))
 	f.sweep().expect(t, exitOK, "not recorded as Events")
-	check.Equal(t, f.widgetNames(crd), "gone-finalizer n0")
+	framework.Equal(t, f.widgetNames(crd), "gone-finalizer n0")
 }
 
 func TestSweepDeletesOnlyExpiredNodeLeases(t *testing.T) {

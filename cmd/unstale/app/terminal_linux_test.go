@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 const (
@@ -147,7 +147,7 @@ func TestPromptOverridesMaxStale(t *testing.T) {
 	f := newFixture(t)
 	crd := f.createBacklog(8)
 	startInTerminal(t, f.command("sweep")).waitFor("exceeds maxStale").waitFor(prompt).send("yes\n").wait().expect(t, exitOK)
-	check.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
+	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 }
 
 func TestUndoPrompt(t *testing.T) {
@@ -157,7 +157,7 @@ func TestUndoPrompt(t *testing.T) {
 	startInTerminal(t, f.command("undo", file)).waitFor(prompt).send(ctrlC).wait().expect(t, exitInterrupted)
 	f.expectKeys(liveKeys)
 	piped := f.command("undo", "-")
-	piped.Stdin = strings.NewReader(check.Read(t, file))
+	piped.Stdin = strings.NewReader(framework.Read(t, file))
 	r := startInTerminal(t, piped).waitFor(prompt).send("y\n").wait().expect(t, exitOK)
 	expectGolden(t, "undo-terminal.txt", f.normalize(r.stdout))
 	f.expectKeys(allKeys)
@@ -173,9 +173,9 @@ func TestUndoFileSurvivesFullDisk(t *testing.T) {
 	cmd := f.command("sweep", "--yes", "--undo-file", file)
 	cmd.Path, cmd.Args = "/bin/sh", append([]string{"sh", "-c", `ulimit -f 8 && exec "$@"`, "sh"}, cmd.Args...)
 	runCommand(t, cmd).expect(t, exitFailed, "Removed 1 of 2", "save undo records")
-	check.Equal(t, statusKeys(f.getWidget(crd, "big")), []string{"gone-x"})
-	check.Equal(t, len(statusKeys(f.getWidget(crd, "small"))), 0)
+	framework.Equal(t, statusKeys(f.getWidget(crd, "big")), []string{"gone-x"})
+	framework.Equal(t, len(statusKeys(f.getWidget(crd, "small"))), 0)
 
 	f.run("undo", file, "--yes").expect(t, exitOK, "1 restored")
-	check.Equal(t, statusKeys(f.getWidget(crd, "small")), []string{"gone-y"})
+	framework.Equal(t, statusKeys(f.getWidget(crd, "small")), []string{"gone-y"})
 }

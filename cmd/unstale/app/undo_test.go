@@ -16,8 +16,8 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/test/apiserver"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 // sweepToFile sweeps, and returns the path of the undo file.
@@ -73,12 +73,12 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 		t.Fatalf("the sweep left entries:\n%s", swept)
 	}
 
-	lines := slices.Repeat(strings.Split(check.Read(t, file), "\n"), 3)
+	lines := slices.Repeat(strings.Split(framework.Read(t, file), "\n"), 3)
 	rand.Shuffle(len(lines), func(i, j int) { lines[i], lines[j] = lines[j], lines[i] })
 	shuffled := writeFile(t, strings.Join(lines, "\n"))
-	check.Equal(t, f.run("undo", shuffled, "--dry-run").expect(t, exitOK, "6 to restore"), f.run("undo", file, "--dry-run"))
+	framework.Equal(t, f.run("undo", shuffled, "--dry-run").expect(t, exitOK, "6 to restore"), f.run("undo", file, "--dry-run"))
 	f.run("undo", shuffled, "--yes").expect(t, exitOK, "6 restored")
-	check.Equal(t, content(t, f.getWidget(crd, "shared")), before)
+	framework.Equal(t, content(t, f.getWidget(crd, "shared")), before)
 
 	f.proxy.Reset()
 	f.run("undo", shuffled, "--yes").expect(t, exitOK, "0 to restore, 6 unchanged")
@@ -103,9 +103,9 @@ func TestUndoFiltersAndConflicts(t *testing.T) {
 		Changes []struct{ Node, State string }
 	}
 	f.run("undo", file, "--yes", "-o", "json").expect(t, exitFailed, "node gone-a: the entry exists with a different value").decode(t, &result)
-	check.Equal(t, fmt.Sprint(result.Changes), "[{gone-a Failed} {gone-b Unchanged} {gone-c Restored}]")
+	framework.Equal(t, fmt.Sprint(result.Changes), "[{gone-a Failed} {gone-b Unchanged} {gone-c Restored}]")
 	generation, _, _ := unstructured.NestedInt64(f.server.Get(t, apiserver.TopologyAwarePolicies, f.namespace, "default").Object, "status", "nodes", "gone-a", "generation")
-	check.Equal(t, generation, 2)
+	framework.Equal(t, generation, 2)
 }
 
 func TestUndoDoesNotOverwriteConcurrentWrite(t *testing.T) {
@@ -126,7 +126,7 @@ func TestUndoFileDestinations(t *testing.T) {
 	f.expectNoWrites()
 
 	records := f.sweep("--undo-file=-").expect(t, exitOK, "Removed 3 of 3").stdout
-	check.Equal(t, strings.Count(records, "\n"), 3)
+	framework.Equal(t, strings.Count(records, "\n"), 3)
 	undo := f.command("undo", "-", "--yes")
 	undo.Stdin = strings.NewReader(records)
 	runCommand(t, undo).expect(t, exitOK)
@@ -183,10 +183,10 @@ spec: {template: {spec: {restartPolicy: Never, containers: [{name: collector, im
 	file := f.sweepToFile()
 
 	f.run("undo", file, "--yes").expect(t, exitFailed, "requires --create-objects")
-	check.Equal(t, f.server.Exists(t, jobs, "trivy-system", "collector"), false)
+	framework.Equal(t, f.server.Exists(t, jobs, "trivy-system", "collector"), false)
 	// Without --config, the presets apply.
 	runCLI(t, "undo", file, "--yes", "--create-objects", "--kubeconfig", f.kubeconfig).expect(t, exitOK, `"image": "pause"`, "1 restored")
-	check.Equal(t, get(), before)
+	framework.Equal(t, get(), before)
 	f.run("undo", file, "--yes").expect(t, exitOK, "1 unchanged")
 }
 
@@ -209,10 +209,10 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 	f.run("undo", file, "--yes", "--create-objects").expect(t, exitFailed, "2 restored", "node recreated: an object with this name exists")
 	for _, name := range names[:2] {
 		after := f.getWidget(crd, name)
-		check.Equal(t, after.GetManagedFields(), before[name].GetManagedFields())
-		check.Equal(t, content(t, after), content(t, before[name]))
+		framework.Equal(t, after.GetManagedFields(), before[name].GetManagedFields())
+		framework.Equal(t, content(t, after), content(t, before[name]))
 	}
-	check.Equal(t, fmt.Sprint(f.getWidget(crd, "recreated").Object["status"]), "map[]")
+	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "recreated").Object["status"]), "map[]")
 }
 
 // After undo, each writer can change and remove its own entry as before, without forcing conflicts.
@@ -244,7 +244,7 @@ func TestUndoRestoresFieldManagers(t *testing.T) {
 			f.proxy.SetFault(nil)
 			f.run("undo", file, "--yes").expect(t, exitOK, `only the field manager "gone-a" is restored`)
 			f.run("undo", file, "--yes").expect(t, exitOK, "2 unchanged")
-			check.Equal(t, content(t, f.getWidget(crd, "shared")), before)
+			framework.Equal(t, content(t, f.getWidget(crd, "shared")), before)
 
 			write("gone-a", "2")
 			f.applyStatus(crd, "gone-b", "{}")
@@ -266,7 +266,7 @@ func TestUndoDoesNotTransferAtomicList(t *testing.T) {
 	f.server.PatchStatus(t, crd.GVR(), f.namespace, "shared", `{"status": {"nodes": ["live"]}}`)
 	f.run("undo", file, "--yes").expect(t, exitOK)
 	f.applyStatus(crd, "first", `{"phase": "x"}`)
-	check.Equal(t, fmt.Sprint(f.getWidget(crd, "shared").Object["status"]), "map[nodes:[gone-a live] phase:x]")
+	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "shared").Object["status"]), "map[nodes:[gone-a live] phase:x]")
 }
 
 // applyStatus writes the status of the Widget "shared" with server-side apply, without forcing conflicts.
@@ -296,7 +296,7 @@ func TestUndoIsolatesInvalidEntry(t *testing.T) {
 	// This record is older than the real one for its key.
 	superseded := invalid
 	superseded.Node, superseded.Entries = "gone-a", []status.RemovedEntry{{Path: "status.nodes", Key: new("gone-a"), Value: json.RawMessage("1")}}
-	f.run("undo", writeFile(t, check.Read(t, file)+check.Read(t, f.writeRecords(invalid, superseded))), "--yes").
+	f.run("undo", writeFile(t, framework.Read(t, file)+framework.Read(t, f.writeRecords(invalid, superseded))), "--yes").
 		expect(t, exitFailed, "3 restored", "node gone-x: ", "gone-a: an older record with different content is ignored")
 	f.expectKeys(allKeys)
 }
@@ -312,7 +312,7 @@ func TestUndoKeepsStatusOfFasterController(t *testing.T) {
 	}}).Times(1))
 	f.run("undo", file, "--yes", "--create-objects").expect(t, exitFailed, "a controller has already written")
 	obj := f.getWidget(crd, "gone-a")
-	check.Equal(t, fmt.Sprint(obj.Object["status"], obj.GetAnnotations()), "map[gpus:4] map[]")
+	framework.Equal(t, fmt.Sprint(obj.Object["status"], obj.GetAnnotations()), "map[gpus:4] map[]")
 }
 
 // newRecord returns a well-formed record for the fixture's cluster, without content.
@@ -337,7 +337,7 @@ func (f *fixture) writeRecords(records ...status.UndoRecord) string {
 func TestUndoRefusesOtherClusterAndRecreatedObject(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
-	records, clusterUID := check.Read(t, file), string(f.server.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
+	records, clusterUID := framework.Read(t, file), string(f.server.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
 	f.proxy.Reset()
 	f.run("undo", writeFile(t, strings.ReplaceAll(records, clusterUID, "other")), "--yes").expect(t, exitFailed, "from another cluster")
 
@@ -370,14 +370,14 @@ func TestUndoRefusesForgedRecords(t *testing.T) {
 	forged := f.writeRecords(addSubject, createBinding, writeSpec, createCSINode)
 	for _, config := range [][]string{{"--config", f.config}, nil} {
 		r := runCLI(t, append(config, "undo", forged, "--yes", "--create-objects", "--kubeconfig", f.kubeconfig)...).expect(t, exitFailed)
-		check.Equal(t, strings.Count(r.stdout, "no target allows this write"), 4)
+		framework.Equal(t, strings.Count(r.stdout, "no target allows this write"), 4)
 	}
 	f.run("undo", writeFile(t, `{"msg": "removing", "entry": "{cut", "undo": {"name": "x"}}`+"\n"+`{"kind": "UndoRecord", "entries": {cut`), "--yes").
 		expect(t, exitUsage, "line 1: unsupported undo record", "line 2: malformed undo record")
 	f.expectNoWrites()
 
 	// Forged and malformed lines do not block the valid ones.
-	f.run("undo", writeFile(t, check.Read(t, forged)+`{"kind": "UndoRecord"`+"\n"+check.Read(t, f.sweepToFile())), "--yes").expect(t, exitFailed, "3 restored", "5 items cannot be restored")
+	f.run("undo", writeFile(t, framework.Read(t, forged)+`{"kind": "UndoRecord"`+"\n"+framework.Read(t, f.sweepToFile())), "--yes").expect(t, exitFailed, "3 restored", "5 items cannot be restored")
 	f.expectKeys(allKeys)
 }
 

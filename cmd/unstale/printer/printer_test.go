@@ -16,7 +16,7 @@ import (
 	"github.com/unstale/unstale/status/scan"
 	"github.com/unstale/unstale/status/undo"
 	"github.com/unstale/unstale/status/verdict"
-	"github.com/unstale/unstale/test/check"
+	"github.com/unstale/unstale/test/framework"
 )
 
 func render(result TextWriter, width int) string {
@@ -44,12 +44,12 @@ func TestStatus(t *testing.T) {
 		},
 	}}
 	header := Header{Context: "prod"}
-	check.File(t, "testdata/status-degraded.txt", render(NewStatus(header, report, now), 0))
-	check.File(t, "testdata/status-stale.txt", render(NewStatus(header, report, now.Add(7*time.Minute)), 0))
+	framework.File(t, "testdata/status-degraded.txt", render(NewStatus(header, report, now), 0))
+	framework.File(t, "testdata/status-stale.txt", render(NewStatus(header, report, now.Add(7*time.Minute)), 0))
 	report.Status.Nodes = nil
-	check.Equal(t, NewStatus(header, report, now).Health, NoAgents)
+	framework.Equal(t, NewStatus(header, report, now).Health, NoAgents)
 	report.Status = v1alpha1.SweepReportStatus{}
-	check.File(t, "testdata/status-no-data.txt", render(NewStatus(header, report, now), 0))
+	framework.File(t, "testdata/status-no-data.txt", render(NewStatus(header, report, now), 0))
 }
 
 func TestScanFitsTerminal(t *testing.T) {
@@ -64,7 +64,7 @@ func TestScanFitsTerminal(t *testing.T) {
 	}}
 	for _, width := range []int{80, 140} {
 		text := render(result, width)
-		check.File(t, fmt.Sprintf("testdata/scan-%d.txt", width), text)
+		framework.File(t, fmt.Sprintf("testdata/scan-%d.txt", width), text)
 		for line := range strings.SplitSeq(text, "\n") {
 			if utf8.RuneCountInString(line) > width {
 				t.Errorf("line exceeds %d columns: %s", width, line)
@@ -75,7 +75,7 @@ func TestScanFitsTerminal(t *testing.T) {
 
 func TestShorten(t *testing.T) {
 	for text, want := range map[string]string{"": "", "1234567": "1234567", "12345678": "123…678", "ääääääää": "äää…äää"} {
-		check.Equal(t, shorten(text, 7), want)
+		framework.Equal(t, shorten(text, 7), want)
 	}
 }
 

@@ -1,0 +1,10 @@
+package apiserver_test
+
+import (
+	"os"
+	"testing"
+
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }

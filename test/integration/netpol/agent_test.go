@@ -1,0 +1,232 @@
+//go:build linux && kernel
+
+package netpol
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// Each agent has its own network namespace, so all use the default ports.
+const (
+	debugURL   = "http://127.0.0.1:9810/debug"
+	metricsURL = "http://127.0.0.1:9811/metrics"
+)
+
+const configTemplate = `apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+presets: [%s]
+%s
+gossip: {bindAddress: 127.0.0.1, insecure: true}
+report: {name: ""}
+`
+
+// agent is an unstale process on a node.
+type agent struct {
+	t          *testing.T
+	node       *node
+	configFile string
+	stateDir   string
+	log        *os.File
+	client     *http.Client
+	cmd        *exec.Cmd
+	sweeps     bool // the configuration has a kernel section
+}
+
+// startAgent starts an agent and waits until it has observed the node's pods. preset may be empty.
+func startAgent(n *node, m mode, preset string) *agent {
+	t := n.t
+	t.Helper()
+	dir := t.TempDir()
+	log, err := os.Create(filepath.Join(dir, "log"))
+	must(t, err)
+	t.Cleanup(func() {
+		log.Close()
+		if t.Failed() {
+			t.Logf("agent log:\n%s", framework.Read(t, log.Name()))
+		}
+	})
+	dial := func(_ context.Context, network, address string) (conn net.Conn, err error) {
+		err = n.netns.Do(func() (err error) {
+			conn, err = net.Dial(network, address)
+			return err
+		})
+		return conn, err
+	}
+	a := &agent{
+		t: t, node: n, configFile: filepath.Join(dir, "config.yaml"), stateDir: filepath.Join(dir, "state"), log: log,
+		client: &http.Client{Transport: &http.Transport{DialContext: dial}, Timeout: ioTimeout},
+	}
+	a.writeConfig(m, preset)
+	a.startProcess()
+	t.Cleanup(a.killProcess)
+	a.waitForPodSync()
+	return a
+}
+
+// writeConfig replaces the configuration file. If m is empty, it has no kernel section.
+func (a *agent) writeConfig(m mode, preset string) {
+	a.t.Helper()
+	kernel := ""
+	if a.sweeps = m != ""; a.sweeps {
+		kernel = fmt.Sprintf("kernel: {mode: %s, grace: 1s, stateDir: %q}", m, a.stateDir)
+	}
+	must(a.t, os.WriteFile(a.configFile+".new", fmt.Appendf(nil, configTemplate, preset, kernel), 0o600))
+	must(a.t, os.Rename(a.configFile+".new", a.configFile))
+}
+
+// reloadConfig changes the configuration and waits until the agent has applied it. Call it at most once per process.
+func (a *agent) reloadConfig(m mode, preset string) {
+	a.t.Helper()
+	a.writeConfig(m, preset)
+	a.waitForMetric("unstale_config_generation", 2)
+}
+
+func (a *agent) startProcess() {
+	a.t.Helper()
+	n := a.node
+	args := []string{*unstaleBinary, "agent", "--config", a.configFile, "--node", n.name, "--kubeconfig", n.api.Kubeconfig}
+	if n.bpffs != "" {
+		const script = `mount --bind "$0" /sys/fs/bpf && exec "$@"`
+		args = append([]string{"unshare", "--mount", "sh", "-c", script, n.bpffs}, args...)
+	}
+	a.cmd = exec.Command(args[0], args[1:]...)
+	a.cmd.Stderr = a.log
+	a.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	must(a.t, n.netns.Do(a.cmd.Start))
+}
+
+// killProcess sends SIGKILL and waits for the process to exit.
+func (a *agent) killProcess() {
+	if a.cmd.Process != nil {
+		a.cmd.Process.Kill()
+		a.cmd.Wait()
+	}
+}
+
+// whileSuspended calls fn while the process is stopped. The agent then observes all of fn's changes within one grace
+// period, however long fn takes.
+func (a *agent) whileSuspended(fn func()) {
+	a.t.Helper()
+	must(a.t, a.cmd.Process.Signal(syscall.SIGSTOP))
+	fn()
+	must(a.t, a.cmd.Process.Signal(syscall.SIGCONT))
+}
+
+// waitForPodSync waits until the agent has observed all previous pod changes. It creates a marker pod, which the
+// watch delivers after those changes, and returns it once it is in the journal.
+func (a *agent) waitForPodSync() *pod {
+	a.t.Helper()
+	marker := a.node.createPod(markerApp, a.node.allocateIP())
+	marker.setStatus("Running", withIP)
+	apiserver.Eventually(a.t, "the agent to observe "+marker.name, func() error {
+		journal, err := os.ReadFile(filepath.Join(a.stateDir, "journal"))
+		if err == nil && !bytes.Contains(journal, []byte(marker.uid)) {
+			return errors.New("the pod is not in the journal")
+		}
+		return err
+	})
+	return marker
+}
+
+// markerApp labels the pods that only serve to synchronize with the agent. Writers ignore them.
+const markerApp = "marker"
+
+// waitForSweep waits until the agent has swept all previously released IPs, even if it removed nothing.
+//
+// It releases a marker pod's IP and waits for the verdict on a conntrack entry of that IP. The agent sweeps IPs in the
+// order of their release, and publishes verdicts at the end of a sweep.
+func (a *agent) waitForSweep() {
+	a.t.Helper()
+	marker := a.waitForPodSync()
+	if !a.sweeps {
+		return
+	}
+	ip := marker.ip.AsSlice()
+	must(a.t, a.node.netns.Do(func() error {
+		return netlink.ConntrackCreate(netlink.ConntrackTable, netlink.FAMILY_V4, &netlink.ConntrackFlow{
+			FamilyType: netlink.FAMILY_V4, TimeOut: 3600,
+			Forward: netlink.IPTuple{Protocol: syscall.IPPROTO_UDP, SrcIP: ip, SrcPort: 1, DstIP: gatewayIP, DstPort: 1},
+			Reverse: netlink.IPTuple{Protocol: syscall.IPPROTO_UDP, SrcIP: gatewayIP, SrcPort: 1, DstIP: ip, DstPort: 1},
+		})
+	}))
+	marker.setStatus("Succeeded", withIP)
+	a.waitForReason(marker.ip, "PodFinished")
+}
+
+// waitForReason waits until the agent reports an entry of a released IP with the given reason.
+func (a *agent) waitForReason(ip netip.Addr, reason string) {
+	a.t.Helper()
+	apiserver.Eventually(a.t, fmt.Sprintf("an entry of %s with reason %s", ip, reason), func() error {
+		body, err := a.getURL(debugURL + "/lost-addresses?key=" + ip.String())
+		if err != nil {
+			return err
+		}
+		type table struct{ Reason string }
+		var list struct{ Items []struct{ Tables []table } }
+		if err := json.Unmarshal(body, &list); err != nil {
+			return err
+		}
+		for _, item := range list.Items {
+			if slices.Contains(item.Tables, table{reason}) {
+				return nil
+			}
+		}
+		return fmt.Errorf("got %s", body)
+	})
+}
+
+// waitForMetric waits until the sum of all series that start with prefix reaches minimum.
+func (a *agent) waitForMetric(prefix string, minimum float64) {
+	a.t.Helper()
+	apiserver.Eventually(a.t, prefix, func() error {
+		body, err := a.getURL(metricsURL)
+		if err != nil {
+			return err
+		}
+		var sum float64
+		for line := range strings.SplitSeq(string(body), "\n") {
+			if strings.HasPrefix(line, prefix) {
+				value, err := strconv.ParseFloat(line[strings.LastIndex(line, " ")+1:], 64)
+				must(a.t, err)
+				sum += value
+			}
+		}
+		if sum < minimum {
+			return fmt.Errorf("got %g, want at least %g", sum, minimum)
+		}
+		return nil
+	})
+}
+
+func (a *agent) getURL(url string) ([]byte, error) {
+	resp, err := a.client.Get(url)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return nil, fmt.Errorf("GET %s: %s", url, resp.Status)
+	}
+	return io.ReadAll(resp.Body)
+}

@@ -1,0 +1,106 @@
+//go:build linux && kernel
+
+package netpol
+
+import (
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
+	"golang.org/x/sys/unix"
+
+	"github.com/unstale/unstale/test/framework"
+)
+
+// testDenyRuleSurvivesReuse checks that a rule that denies a /32 outlives the pod with that IP. Such a rule does not
+// depend on pods, so a healthy writer does not update it.
+func testDenyRuleSurvivesReuse(t *testing.T, preset string, installRule func(n *node, denied netip.Addr)) {
+	runInBothModes(t, func(t *testing.T, m mode) {
+		n := newNode(t)
+		web, db, denied := n.runPod("web", n.allocateIP()), n.runPod("db", n.allocateIP()), n.runPod("other", n.allocateIP())
+		installRule(n, denied.ip)
+		a := startAgent(n, m, preset)
+		expectTCP(t, web, db, allowed)
+		expectTCP(t, denied, db, blocked)
+
+		n.deletePod(denied)
+		a.waitForSweep()
+		successor := n.runPod("batch", denied.ip)
+		a.waitForSweep()
+		expectTCP(t, web, db, allowed)
+		expectTCP(t, successor, db, blocked)
+		if !t.Failed() {
+			// Verify that the preset matched the table.
+			a.waitForMetric(`unstale_decisions_total{reason="ReportOnly"`, 1)
+		}
+	})
+}
+
+func TestCalicoNetworkSetSurvivesReuse(t *testing.T) {
+	testDenyRuleSurvivesReuse(t, "calico", func(n *node, denied netip.Addr) {
+		const set = "cali40s:denied-network-set"
+		n.applyIPSets("create "+set+" hash:net", fmt.Sprintf("add %s %s/32", set, denied))
+		n.applyRules("filter", "-A POLICY -m set --match-set "+set+" src -j DENY")
+	})
+}
+
+func TestAWSIPBlockExceptionSurvivesReuse(t *testing.T) {
+	testDenyRuleSurvivesReuse(t, "aws-network-policy", installIPBlock)
+}
+
+// Values of the policy map, and return values of the program. The iptables bpf match treats nonzero as a match.
+const bpfAllow, bpfDeny = 0, 1
+
+// installIPBlock enforces ipBlock {cidr: 10.0.0.0/8, except: [denied/32]} with an LPM trie that has the AWS network
+// policy agent's pin path and key layout.
+func installIPBlock(n *node, denied netip.Addr) {
+	t := n.t
+	n.bpffs = framework.NewBPFFS(t)
+	dir := filepath.Join(n.bpffs, "globals/aws/maps")
+	must(t, os.MkdirAll(dir, 0o700))
+	trie, err := ebpf.NewMap(&ebpf.MapSpec{
+		Type: ebpf.LPMTrie, KeySize: 8, ValueSize: 4, MaxEntries: 16, Flags: unix.BPF_F_NO_PREALLOC,
+	})
+	must(t, err)
+	defer trie.Close()
+	must(t, trie.Pin(filepath.Join(dir, "db-default_ingress_map")))
+	type key struct {
+		PrefixLength uint32
+		IP           [4]byte
+	}
+	must(t, trie.Put(key{8, [4]byte{10}}, uint32(bpfAllow)))
+	must(t, trie.Put(key{32, denied.As4()}, uint32(bpfDeny)))
+
+	const sourceIPOffset = 12 // in the IPv4 header
+	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Type: ebpf.SocketFilter, License: "Apache-2.0",
+		Instructions: asm.Instructions{
+			// Build key{32, source IP} on the stack. R1 holds the packet.
+			asm.StoreImm(asm.RFP, -8, 32, asm.Word),
+			asm.Mov.Imm(asm.R2, sourceIPOffset),
+			asm.Mov.Reg(asm.R3, asm.RFP),
+			asm.Add.Imm(asm.R3, -4),
+			asm.Mov.Imm(asm.R4, 4),
+			asm.FnSkbLoadBytes.Call(),
+			// Return the value of the longest matching prefix.
+			asm.LoadMapPtr(asm.R1, trie.FD()),
+			asm.Mov.Reg(asm.R2, asm.RFP),
+			asm.Add.Imm(asm.R2, -8),
+			asm.FnMapLookupElem.Call(),
+			asm.JEq.Imm(asm.R0, 0, "miss"),
+			asm.LoadMem(asm.R0, asm.R0, 0, asm.Word),
+			asm.Return(),
+			asm.Mov.Imm(asm.R0, bpfDeny).WithSymbol("miss"),
+			asm.Return(),
+		},
+	})
+	must(t, err)
+	defer program.Close()
+	pin := filepath.Join(n.bpffs, "ingress")
+	must(t, program.Pin(pin))
+	n.applyRules("filter", "-A POLICY -m bpf --object-pinned "+pin+" -j DENY")
+}

@@ -1,0 +1,213 @@
+//go:build linux && kernel
+
+package netpol
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"net/netip"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/wait"
+
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// nodeCount gives each node a distinct pod CIDR. The tests share an API server, and the agent keeps the entries of an
+// IP that a pod on another node holds.
+var nodeCount atomic.Uint32
+
+// node is a Node and its network namespace. Its methods simulate the kubelet, and must be called from the test's
+// goroutine.
+type node struct {
+	t         *testing.T
+	api       *apiserver.Server
+	name      string
+	namespace string // Kubernetes namespace of all pods
+	netns     *framework.NetNS
+	lastIP    netip.Addr
+	lastPort  int
+	// bpffs, if set, is mounted at /sys/fs/bpf for the agent.
+	bpffs string
+	// onPodChange is called after each pod update or deletion.
+	onPodChange func(*pod)
+}
+
+// newNode creates a node that forwards established connections, and passes new ones through the empty chain POLICY.
+// Rules block a packet by jumping to DENY, which rejects it, so that no test has to wait for a timeout.
+func newNode(t *testing.T) *node {
+	t.Helper()
+	api := apiserver.Shared(t)
+	ns, err := framework.NewNetNS()
+	must(t, err)
+	t.Cleanup(ns.Close)
+	must(t, ns.Forward(api.Config().Host))
+	id := nodeCount.Add(1)
+	n := &node{
+		t: t, api: api, name: apiserver.Unique("node"), namespace: api.Namespace(t), netns: ns,
+		lastIP: netip.AddrFrom4([4]byte{10, byte(id >> 8), byte(id), 0}), lastPort: 10000, onPodChange: func(*pod) {},
+	}
+	api.CreateNode(t, n.name, nil)
+	patch := fmt.Appendf(nil, `{"spec": {"podCIDR": "%s/24"}}`, n.lastIP)
+	_, err = api.Dynamic().Resource(apiserver.Nodes).Patch(t.Context(), n.name, types.MergePatchType, patch,
+		metav1.PatchOptions{})
+	must(t, err)
+
+	n.applyRules("filter", ":POLICY -", ":DENY -",
+		"-A DENY -p tcp -j REJECT --reject-with tcp-reset",
+		"-A DENY -j REJECT",
+		"-A FORWARD -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT",
+		"-A FORWARD -j POLICY")
+	for name, value := range map[string]string{
+		"ipv4/ip_forward":    "1",
+		"ipv4/icmp_ratemask": "0", // Answer every rejected datagram.
+		// UDP flows must not expire during a slow test.
+		"netfilter/nf_conntrack_udp_timeout":        "3600",
+		"netfilter/nf_conntrack_udp_timeout_stream": "3600",
+	} {
+		must(t, ns.Do(func() error { return os.WriteFile("/proc/sys/net/"+name, []byte(value), 0) }))
+	}
+	return n
+}
+
+// runCommand runs a command in the node's network namespace, and returns its output.
+func (n *node) runCommand(stdin []string, name string, args ...string) string {
+	n.t.Helper()
+	var out bytes.Buffer
+	cmd := exec.Command(name, args...)
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(strings.Join(stdin, "\n")+"\n"), &out, &out
+	if err := n.netns.Do(cmd.Run); err != nil {
+		n.t.Fatalf("%s with input %q: %v\n%s", cmd, stdin, err, &out)
+	}
+	return out.String()
+}
+
+// applyRules atomically applies iptables commands to a table.
+func (n *node) applyRules(table string, commands ...string) {
+	n.t.Helper()
+	n.runCommand(slices.Concat([]string{"*" + table}, commands, []string{"COMMIT"}),
+		"iptables-restore", "--wait", "--noflush")
+}
+
+// applyIPSets runs ipset commands. Adding an existing member or deleting a missing one is not an error.
+func (n *node) applyIPSets(commands ...string) {
+	n.t.Helper()
+	if len(commands) > 0 {
+		n.runCommand(commands, "ipset", "-exist", "restore")
+	}
+}
+
+func (n *node) hasMember(set string, ip netip.Addr) bool {
+	n.t.Helper()
+	return slices.Contains(strings.Fields(n.runCommand(nil, "ipset", "save", set)), ip.String())
+}
+
+// waitForMember waits until an ipset does or does not contain ip. A timeout is not fatal, so that the test also reports
+// the effect on traffic.
+func (n *node) waitForMember(set string, ip netip.Addr, want bool) {
+	n.t.Helper()
+	wait.PollUntilContextTimeout(n.t.Context(), 100*time.Millisecond, ioTimeout, true,
+		func(context.Context) (bool, error) { return n.t.Failed() || n.hasMember(set, ip) == want, nil })
+	n.expectMember(set, ip, want)
+}
+
+// expectMember checks whether an ipset contains ip.
+func (n *node) expectMember(set string, ip netip.Addr, want bool) {
+	n.t.Helper()
+	if got := n.hasMember(set, ip); got != want {
+		n.t.Errorf("ipset %s contains %s: got %t, want %t", set, ip, got, want)
+	}
+}
+
+func (n *node) allocateIP() netip.Addr {
+	n.lastIP = n.lastIP.Next()
+	return n.lastIP
+}
+
+// allocatePort returns a source port that matches no existing conntrack entry.
+func (n *node) allocatePort() int {
+	n.lastPort++
+	return n.lastPort
+}
+
+// pod is a Pod on a node.
+type pod struct {
+	node *node
+	name string
+	uid  types.UID
+	app  string // value of the pod's only label, app
+	ip   netip.Addr
+
+	phase       string
+	statusHasIP bool
+	deleted     bool
+	// stopSandbox destroys the network namespace and the route to it. It is idempotent.
+	stopSandbox func()
+	netns       *framework.NetNS
+}
+
+// createPod creates a Pending pod without a sandbox.
+func (n *node) createPod(app string, ip netip.Addr) *pod {
+	n.t.Helper()
+	p := &pod{node: n, name: apiserver.Unique(app), app: app, ip: ip}
+	p.uid = n.api.CreatePod(n.t, n.namespace, p.name, n.name, map[string]string{"app": app}).GetUID()
+	return p
+}
+
+// runPod creates a Running pod with a sandbox.
+func (n *node) runPod(app string, ip netip.Addr) *pod {
+	n.t.Helper()
+	p := n.createPod(app, ip)
+	p.startSandbox()
+	p.setStatus("Running", withIP)
+	return p
+}
+
+// Arguments of setStatus.
+const withIP, withoutIP = true, false
+
+func (p *pod) setStatus(phase string, hasIP bool) {
+	n := p.node
+	n.t.Helper()
+	ips := `"podIP": null, "podIPs": null`
+	if hasIP {
+		ips = fmt.Sprintf(`"podIP": "%s", "podIPs": [{"ip": "%[1]s"}]`, p.ip)
+	}
+	n.api.PatchStatus(n.t, apiserver.Pods, n.namespace, p.name, fmt.Sprintf(`{"status": {"phase": %q, %s}}`, phase, ips))
+	p.phase, p.statusHasIP = phase, hasIP
+	n.onPodChange(p)
+}
+
+func (p *pod) setAppLabel(app string) {
+	n := p.node
+	n.t.Helper()
+	patch := fmt.Appendf(nil, `{"metadata": {"labels": {"app": %q}}}`, app)
+	_, err := n.api.Dynamic().Resource(apiserver.Pods).Namespace(n.namespace).Patch(n.t.Context(), p.name,
+		types.MergePatchType, patch, metav1.PatchOptions{})
+	must(n.t, err)
+	p.app = app
+	n.onPodChange(p)
+}
+
+// deletePod simulates a graceful deletion.
+func (n *node) deletePod(p *pod) {
+	n.t.Helper()
+	p.stopSandbox()
+	p.setStatus("Succeeded", withIP)
+	n.api.Delete(n.t, apiserver.Pods, n.namespace, p.name)
+	p.deleted = true
+	n.onPodChange(p)
+}
+
+// holdsIP reports whether the pod holds its IP according to its status.
+func (p *pod) holdsIP() bool { return p.phase == "Running" && p.statusHasIP }

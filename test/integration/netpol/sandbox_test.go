@@ -1,0 +1,179 @@
+//go:build linux && kernel
+
+package netpol
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+const (
+	// echoPort is the TCP and UDP port of each pod's echo server.
+	echoPort = 80
+	// ioTimeout only guards against a hang. A timeout fails the test, and never counts as a blocked packet.
+	ioTimeout = time.Minute
+)
+
+// gatewayIP is assigned to the node's end of every veth pair.
+var gatewayIP = net.IPv4(169, 254, 1, 1).To4()
+
+// startSandbox creates the pod's network namespace, connects it to the node with a veth pair and a /32 route, and
+// starts the echo servers.
+func (p *pod) startSandbox() {
+	n, t := p.node, p.node.t
+	t.Helper()
+	ns, err := framework.NewNetNS()
+	must(t, err)
+	veth := &netlink.Veth{
+		LinkAttrs: netlink.LinkAttrs{Name: apiserver.Unique("veth")}, PeerName: "eth0", PeerNamespace: ns.PID(),
+	}
+	ctx, stopServers := context.WithCancel(t.Context())
+	p.netns = ns
+	p.stopSandbox = sync.OnceFunc(func() {
+		defer ns.Close()
+		stopServers()
+		// The kernel destroys namespaces asynchronously. Deleting the link removes the route immediately.
+		must(t, n.netns.Do(func() error { return netlink.LinkDel(veth) }))
+	})
+	t.Cleanup(p.stopSandbox)
+
+	must(t, n.netns.Do(func() error {
+		if err := netlink.LinkAdd(veth); err != nil {
+			return fmt.Errorf("create veth pair: %w", err)
+		}
+		return configureLink(veth.Name, gatewayIP, p.ip.AsSlice())
+	}))
+	must(t, ns.Do(func() error {
+		return errors.Join(configureLink("eth0", p.ip.AsSlice(), gatewayIP),
+			netlink.RouteAdd(&netlink.Route{Gw: gatewayIP}), startTCPEcho(ctx), startUDPEcho(ctx))
+	}))
+}
+
+// configureLink brings up a link with a local IP and a route to its peer.
+func configureLink(name string, local, peer net.IP) error {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return err
+	}
+	route := &netlink.Route{LinkIndex: link.Attrs().Index, Dst: netlink.NewIPNet(peer), Scope: netlink.SCOPE_LINK}
+	return errors.Join(netlink.AddrAdd(link, &netlink.Addr{IPNet: netlink.NewIPNet(local)}), netlink.LinkSetUp(link),
+		netlink.RouteAdd(route))
+}
+
+func startTCPEcho(ctx context.Context) error {
+	listener, err := net.ListenTCP("tcp4", &net.TCPAddr{Port: echoPort})
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { listener.Close() })
+	go func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				return
+			}
+			context.AfterFunc(ctx, func() { conn.Close() })
+			go io.Copy(conn, conn)
+		}
+	}()
+	return nil
+}
+
+func startUDPEcho(ctx context.Context) error {
+	conn, err := net.ListenUDP("udp4", &net.UDPAddr{Port: echoPort})
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(ctx, func() { conn.Close() })
+	go func() {
+		buf := make([]byte, 1)
+		for {
+			_, peer, err := conn.ReadFrom(buf)
+			if err != nil {
+				return
+			}
+			conn.WriteTo(buf, peer)
+		}
+	}()
+	return nil
+}
+
+// dialEcho connects from the pod to the echo server at ip. The type of source selects TCP or UDP.
+func (p *pod) dialEcho(source net.Addr, ip netip.Addr) (conn net.Conn, err error) {
+	dialer := net.Dialer{LocalAddr: source, Timeout: ioTimeout, KeepAlive: -1}
+	err = p.netns.Do(func() (err error) {
+		conn, err = dialer.Dial(source.Network(), netip.AddrPortFrom(ip, echoPort).String())
+		return err
+	})
+	return conn, err
+}
+
+// roundTrip sends one byte and waits for the echo.
+func roundTrip(conn net.Conn) error {
+	conn.SetDeadline(time.Now().Add(ioTimeout))
+	buf := []byte{1}
+	if _, err := conn.Write(buf); err != nil {
+		return err
+	}
+	_, err := conn.Read(buf)
+	return err
+}
+
+// outcome is the result of a probe.
+type outcome string
+
+const (
+	allowed outcome = "allowed"
+	blocked outcome = "blocked"
+)
+
+// blockedOnlyInEnforce is the expected outcome of traffic that a stale entry lets through.
+func blockedOnlyInEnforce(m mode) outcome {
+	if m == enforce {
+		return blocked
+	}
+	return allowed
+}
+
+func (p *pod) sendProbe(source net.Addr, to *pod) outcome {
+	p.node.t.Helper()
+	conn, err := p.dialEcho(source, to.ip)
+	if err == nil {
+		defer conn.Close()
+		err = roundTrip(conn)
+	}
+	if errors.Is(err, syscall.ECONNREFUSED) {
+		return blocked
+	}
+	must(p.node.t, err)
+	return allowed
+}
+
+// expectTCP checks the outcome of a new TCP connection.
+func expectTCP(t *testing.T, from, to *pod, want outcome) {
+	t.Helper()
+	if got := from.sendProbe(&net.TCPAddr{Port: from.node.allocatePort()}, to); got != want {
+		t.Errorf("TCP from %s (%s) to %s (%s) is %s, want %s", from.name, from.ip, to.name, to.ip, got, want)
+	}
+}
+
+// expectUDP checks the outcome of a datagram from the given source port.
+func expectUDP(t *testing.T, from *pod, port int, to *pod, want outcome) {
+	t.Helper()
+	if got := from.sendProbe(&net.UDPAddr{Port: port}, to); got != want {
+		t.Errorf("UDP from %s (%s:%d) to %s (%s) is %s, want %s", from.name, from.ip, port, to.name, to.ip, got, want)
+	}
+}

@@ -1,0 +1,163 @@
+package presets
+
+import (
+	"fmt"
+	"os"
+	"sync"
+	"testing"
+	"time"
+
+	clocktesting "k8s.io/utils/clock/testing"
+
+	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
+
+// Each preset removes the state of a deleted node and keeps that of live nodes.
+func TestPresets(t *testing.T) {
+	server := apiserver.Shared(t)
+	server.CreateNodes(t, Living...)
+	for _, preset := range config.Presets() {
+		if len(preset.Entries)+len(preset.Objects) > 0 { // kernel tables have tests of their own
+			t.Run(preset.Name, func(t *testing.T) { testPreset(t, server, preset.Name) })
+		}
+	}
+}
+
+// fixture runs the targets of a preset in Enforce mode, with a grace period of one minute and a fake clock.
+type fixture struct {
+	targets     []status.Target
+	reconcilers []*sweep.Reconciler
+	tracker     *liveness.Tracker
+	clock       *clocktesting.FakeClock
+}
+
+func loadTargets(t *testing.T, preset string) []status.Target {
+	t.Helper()
+	c, err := config.Parse([]byte("mode: Enforce\npresets: [" + preset + "]\napiVersion: " + config.APIVersion +
+		"\nkind: " + config.Kind))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c.StatusTargets()
+}
+
+func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture {
+	t.Helper()
+	client, err := kube.NewClient(server.Config(), "unstale-test")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f := &fixture{targets: loadTargets(t, preset), clock: clocktesting.NewFakeClock(time.Now())}
+	f.tracker = liveness.NewTracker(client, f.clock, f.targets...)
+	var wg sync.WaitGroup
+	wg.Go(func() { f.tracker.Run(t.Context()) })
+	t.Cleanup(wg.Wait)
+	for _, target := range f.targets {
+		target.GracePeriod = time.Minute
+		reconciler, err := sweep.NewReconciler(client, f.tracker, target, sweep.Options{Clock: f.clock})
+		if err != nil {
+			t.Fatal(err)
+		}
+		f.reconcilers = append(f.reconcilers, reconciler)
+	}
+	f.waitForNode(t, true)
+	return f
+}
+
+// waitForNode waits until the informer has observed the creation or deletion of the Node Gone.
+func (f *fixture) waitForNode(t *testing.T, exists bool) {
+	t.Helper()
+	apiserver.Eventually(t, "the Node informer is current", func() error {
+		if o := f.tracker.Source(nil).Lookup(Gone); o.Err != nil || o.Exists() != exists {
+			return fmt.Errorf("got %+v, want exists = %v", o, exists)
+		}
+		return nil
+	})
+}
+
+func testPreset(t *testing.T, server *apiserver.Server, preset string) {
+	server.CreateNodes(t, Gone)
+	Apply(t, server, preset)
+	f := newFixture(t, server, preset)
+	before := Text(t, server, f.targets)
+	for _, reconciler := range f.reconcilers {
+		if report := reconciler.Sweep(t.Context()).Report; report.State != status.OK || report.Count(verdict.Remove) > 0 {
+			t.Errorf("%s, with all Nodes present: %s %s, %d to remove", report.Target, report.State, report.Message,
+				report.Count(verdict.Remove))
+		}
+	}
+
+	server.DeleteNode(t, Gone)
+	f.waitForNode(t, false)
+	removed, stale := map[string]int{}, map[string]int{}
+	for range 5 {
+		f.clock.Step(20 * time.Second)
+		for _, reconciler := range f.reconcilers {
+			report := reconciler.Sweep(t.Context()).Report
+			name := report.Target
+			removed[name] += report.Removed()
+			stale[name] = 0
+			for finding := range report.Findings() {
+				if finding.Key == Gone && finding.Verdict == verdict.Remove {
+					stale[name]++
+				}
+			}
+		}
+	}
+
+	after := Text(t, server, f.targets)
+	reportOnly := 0
+	for _, target := range f.targets {
+		switch {
+		case target.Mode == status.Report && (removed[target.Name] > 0 || stale[target.Name] == 0):
+			t.Errorf("%s removed %d and reports %d", target.Name, removed[target.Name], stale[target.Name])
+		case target.Mode == status.Enforce && removed[target.Name] == 0:
+			t.Errorf("%s removed nothing", target.Name)
+		case target.Mode == status.Report:
+			reportOnly++
+		}
+	}
+	if names := Count(after, Gone); (names > 0) != (reportOnly > 0) {
+		t.Errorf("%d targets are report-only, but %s occurs %d times:\n%s", reportOnly, Gone, names, after)
+	}
+	for _, name := range Stays {
+		if want, got := Count(before, name), Count(after, name); got != want {
+			t.Errorf("%s occurred %d times before and %d times after:\n%s", name, want, got, after)
+		}
+	}
+}
+
+// Kubelets re-register their Node after some upgrades. Unlike nfd-gc, the preset keeps the objects of such a Node.
+func TestReregisteredNodeKeepsObjects(t *testing.T) {
+	server := apiserver.Shared(t)
+	server.CreateNodes(t, Living...) // an empty Node list would block all removals
+	server.CreateNodes(t, Gone)
+	Apply(t, server, "nfd")
+	f := newFixture(t, server, "nfd")
+	before := Count(Text(t, server, f.targets), Gone)
+	for range 5 {
+		server.DeleteNode(t, Gone)
+		f.waitForNode(t, false)
+		for _, exists := range []bool{false, false, false, true} {
+			if exists {
+				server.CreateNodes(t, Gone)
+				f.waitForNode(t, true)
+			}
+			for _, reconciler := range f.reconcilers {
+				reconciler.Sweep(t.Context())
+			}
+			f.clock.Step(20 * time.Second)
+		}
+	}
+	if after := Count(Text(t, server, f.targets), Gone); after != before || before == 0 {
+		t.Errorf("the node name occurred %d times before and %d times after", before, after)
+	}
+}

@@ -1,0 +1,417 @@
+//go:build !race
+
+package simulation
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+	"go.uber.org/zap/zapcore"
+	discoveryv1 "k8s.io/api/discovery/v1"
+	"k8s.io/apimachinery/pkg/api/equality"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/agent"
+	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework/network"
+)
+
+const (
+	gossipPort = 7947
+	// activeSetKey ranks the members for the active set. TestGoldenKeys in agent/election pins it.
+	activeSetKey = "unstale.dev/active"
+)
+
+// fixture runs whole agents with one target, which covers all widgets.
+type fixture struct {
+	*apiServer
+	// These fields apply to the agents that start afterward.
+	network     *network.Network
+	extraConfig string // top-level YAML fields
+	staticPeers bool
+	clearOnStop bool
+
+	dir     string
+	agents  map[string]*process // running agents by node
+	members []*gossip.Cluster   // members that are not agents
+	lastIP  netip.Addr
+}
+
+// process is one run of an agent.
+type process struct {
+	conn   *connection
+	cancel context.CancelFunc
+	done   chan error
+	want   v1alpha1.AgentStatus
+}
+
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{
+		apiServer: newAPIServer(t), network: &network.Network{Delay: latency}, dir: t.TempDir(),
+		agents: map[string]*process{}, lastIP: netip.MustParseAddr("10.0.0.0"),
+	}
+	for _, name := range numbered("widget", 6) {
+		f.createWidget(name)
+	}
+	return f
+}
+
+func runScenario(t *testing.T, test func(*fixture)) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		defer f.close()
+		test(f)
+	})
+}
+
+func (f *fixture) close() {
+	f.tracef("SweepReport: %s", mustMarshal(f.report.Status))
+	f.logTrace()
+	f.kill(sortedKeys(f.agents)...)
+	for _, member := range f.members {
+		f.unlocked(member.Close)
+	}
+	f.apiServer.close()
+}
+
+// rankedNodes returns n node names in the order of their rank for the active set.
+func rankedNodes(n int) []string { return gossip.Rank(numbered("node", n), activeSetKey, n) }
+
+// addNodes creates Nodes, and their entries in all widgets.
+func (f *fixture) addNodes(names ...string) {
+	for _, name := range names {
+		f.setNode(name, true)
+		for _, w := range f.widgets {
+			w.Status.Nodes[name] = 1
+		}
+	}
+}
+
+// addEndpoint assigns a new IP to the node's agent pod.
+func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
+	f.lastIP = f.lastIP.Next()
+	f.endpoints[node] = &discoveryv1.Endpoint{
+		NodeName: &node, Addresses: []string{f.lastIP.String()}, Conditions: discoveryv1.EndpointConditions{Ready: new(true), Serving: new(true)},
+	}
+	return f.endpoints[node]
+}
+
+// writeConfig writes the node's configuration file. It returns the hash, or "" if the configuration is invalid.
+func (f *fixture) writeConfig(node, extra string) string {
+	discovery := "service: {namespace: default, name: unstale}"
+	if f.staticPeers {
+		discovery = `peers: ["10.0.0.1:7947"]`
+	}
+	content := fmt.Appendf(nil, `apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+mode: Enforce
+gossip: {bindAddress: %s, insecure: true, %s}
+http: {debugAddress: "", metricsAddress: ""}
+entries:
+- name: widgets
+  resource: {group: example.com, version: v1, resource: widgets}
+  paths: [{path: status.nodes}]
+  clearOnStop: %t
+%s
+`, f.endpoints[node].Addresses[0], discovery, f.clearOnStop, extra)
+	file := filepath.Join(f.dir, node)
+	if err := errors.Join(os.WriteFile(file+".new", content, 0o600), os.Rename(file+".new", file)); err != nil {
+		f.Fatal(err)
+	}
+	cfg, err := config.Parse(content)
+	if err != nil {
+		return ""
+	}
+	return cfg.Hash().String()
+}
+
+// start starts agents that appear to have been running for age. It creates missing Nodes and endpoints.
+func (f *fixture) start(age time.Duration, nodes ...string) {
+	for _, node := range nodes {
+		f.tracef("starting %s with age %s", node, age)
+		if f.addNodes(node); f.endpoints[node] == nil {
+			f.addEndpoint(node)
+		}
+		p := &process{conn: &connection{server: f.apiServer, client: node}, done: make(chan error, 1)}
+		p.want = v1alpha1.AgentStatus{Config: f.writeConfig(node, f.extraConfig), Generation: 1, Applied: true}
+		transport := f.network.Transport
+		a, err := agent.New(agent.Options{
+			ConfigFile: filepath.Join(f.dir, node), Node: node, API: p.conn.config(),
+			Log: zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "msg"}), zapcore.AddSync(p), zap.InfoLevel)),
+			Gossip: func(cfg *gossip.Config) {
+				if cfg.Transport, cfg.StartTime = transport, time.Now().Add(-age); f.staticPeers {
+					cfg.Peers = f.peers
+				}
+			},
+		})
+		if err != nil {
+			f.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(f.Context())
+		p.cancel, f.agents[node] = cancel, p
+		go func() { p.done <- a.Run(ctx) }()
+	}
+	f.advance(100 * time.Millisecond)
+}
+
+// Write adds the agent's log to the trace.
+func (p *process) Write(line []byte) (int, error) {
+	p.conn.server.mu.Lock()
+	defer p.conn.server.mu.Unlock()
+	if !p.conn.killed {
+		p.conn.server.tracef("%.200s", bytes.TrimSpace(line))
+	}
+	return len(line), nil
+}
+
+// startCluster starts n agents, waits until they are idle, and returns their nodes in rank order.
+func (f *fixture) startCluster(n int) []string {
+	f.Helper()
+	f.start(time.Hour, rankedNodes(n)...)
+	f.advance(time.Minute)
+	f.eventually(time.Minute, f.isReady, f.listsAgents())
+	return rankedNodes(n)
+}
+
+func (f *fixture) peers(context.Context) (addresses []string, _ error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, e := range f.endpoints {
+		addresses = append(addresses, fmt.Sprint(e.Addresses[0], ":", gossipPort))
+	}
+	return addresses, nil
+}
+
+// stop shuts agents down concurrently, as SIGTERM does, and deletes their pods.
+func (f *fixture) stop(nodes ...string) (err error) {
+	f.tracef("stopping %v", nodes)
+	for _, node := range nodes {
+		f.endpoints[node].Conditions.Terminating = new(true)
+		f.agents[node].cancel()
+	}
+	for _, node := range nodes {
+		done := f.agents[node].done
+		f.unlocked(func() { err = errors.Join(err, <-done) })
+		delete(f.agents, node)
+		delete(f.endpoints, node)
+	}
+	return err
+}
+
+// stopCleanly stops agents, and expects their keys in the SweepReport to be cleared when they exit.
+func (f *fixture) stopCleanly(nodes ...string) {
+	f.Helper()
+	if !sets.KeySet(f.report.Status.Nodes).HasAll(nodes...) {
+		f.Fatalf("not all of %v have a key to clear", nodes)
+	}
+	if err := f.stop(nodes...); err != nil || sets.KeySet(f.report.Status.Nodes).HasAny(nodes...) {
+		f.Fatalf("after stopping %v: got keys %v and error %v", nodes, sortedKeys(f.report.Status.Nodes), err)
+	}
+}
+
+// kill disconnects agents, as SIGKILL does. Their endpoints remain.
+func (f *fixture) kill(nodes ...string) {
+	f.tracef("killing %v", nodes)
+	for _, node := range nodes {
+		f.agents[node].conn.killed = true
+		f.network.Kill(node)
+		f.agents[node].cancel()
+		delete(f.agents, node)
+	}
+}
+
+// join adds a member that is not an agent. It claims to be eligible, and responds to every request with response.
+func (f *fixture) join(name string, response error) *gossip.Cluster {
+	f.lastIP = f.lastIP.Next()
+	member, err := gossip.New(gossip.Config{
+		Name: name, Label: "cluster", Role: gossip.RoleAgent, StartTime: time.Now().Add(-time.Hour),
+		BindAddress: f.lastIP.String(), Port: gossipPort, Insecure: true, Transport: f.network.Transport, Peers: f.peers,
+	})
+	if err != nil {
+		f.Fatal(err)
+	}
+	member.SetEligible(true)
+	for _, method := range []string{"clear", "running"} {
+		member.Handle(method, func(_ gossip.Request, respond func(error)) { respond(response) })
+	}
+	go func() {
+		if err := member.Run(f.Context()); err != nil {
+			f.Error(err)
+		}
+	}()
+	f.members = append(f.members, member)
+	return member
+}
+
+// injectOn applies a fault to an action of the given clients, or of all if there are none.
+func (f *fixture) injectOn(action string, injected fault, clients ...string) {
+	f.inject = func(req request) fault {
+		if req.action == action && (clients == nil || slices.Contains(clients, req.client)) {
+			return injected
+		}
+		return fault{}
+	}
+}
+
+// condition returns an error while it does not hold.
+type condition func() error
+
+func checkAll(conditions []condition) (err error) {
+	for _, check := range conditions {
+		err = errors.Join(err, check())
+	}
+	return err
+}
+
+func (f *fixture) expect(conditions ...condition) {
+	f.Helper()
+	f.eventually(0, conditions...)
+}
+
+func (f *fixture) eventually(timeout time.Duration, conditions ...condition) {
+	f.Helper()
+	for start := time.Now(); checkAll(conditions) != nil; f.advance(time.Second) {
+		if time.Since(start) >= timeout {
+			f.Fatalf("at %s: %v", time.Now().Format(time.TimeOnly), checkAll(conditions))
+		}
+	}
+}
+
+func (f *fixture) consistently(d time.Duration, conditions ...condition) {
+	f.Helper()
+	for start := time.Now(); time.Since(start) < d; f.advance(time.Second) {
+		f.expect(conditions...)
+	}
+}
+
+func compare[T any](subject string, got, want T) error {
+	if equality.Semantic.DeepEqual(got, want) {
+		return nil
+	}
+	return fmt.Errorf("%s: got %+v, want %+v", subject, got, want)
+}
+
+// checkConditions verifies that the report is fresh, and that only the given condition is true.
+func (f *fixture) checkConditions(conditionType, reason string) error {
+	var got []string
+	for _, c := range f.report.Status.Conditions {
+		if c.Status == metav1.ConditionTrue {
+			got = append(got, c.Type, c.Reason)
+		}
+	}
+	return cmp.Or(compare("fresh", f.report.Status.IsFresh(time.Now()), true), compare("conditions", got, []string{conditionType, reason}))
+}
+
+func (f *fixture) isReady() error {
+	return f.checkConditions(v1alpha1.ConditionReady, v1alpha1.ReasonAsExpected)
+}
+
+func (f *fixture) isDegraded(reason string) condition {
+	return func() error { return f.checkConditions(v1alpha1.ConditionDegraded, reason) }
+}
+
+// listsAgents holds if status.nodes describes exactly the running agents, apart from keys of the tolerated nodes.
+func (f *fixture) listsAgents(tolerated ...string) condition {
+	return func() error {
+		got, want := maps.Clone(f.report.Status.Nodes), map[string]v1alpha1.AgentStatus{}
+		maps.DeleteFunc(got, func(node string, _ v1alpha1.AgentStatus) bool {
+			return f.agents[node] == nil && slices.Contains(tolerated, node)
+		})
+		for node, p := range f.agents {
+			want[node] = p.want
+		}
+		return compare("status.nodes", got, want)
+	}
+}
+
+// owners returns the number of resources of each owner, according to the report.
+func (f *fixture) owners() map[string]int64 {
+	owners := map[string]int64{}
+	for _, target := range f.report.Status.Targets {
+		for _, row := range target.Owners {
+			owners[row.Name] += row.Resources
+		}
+	}
+	return owners
+}
+
+func (f *fixture) hasOwners(want map[string]int64) condition {
+	return func() error { return compare("owners", f.owners(), want) }
+}
+
+// isOwnedBy holds if the widgets are distributed over exactly this active set.
+func (f *fixture) isOwnedBy(active ...string) condition {
+	want := map[string]int64{}
+	for name := range f.widgets {
+		want[widgetOwner(active, name)]++
+	}
+	return f.hasOwners(want)
+}
+
+func widgetOwner(active []string, name string) string {
+	return gossip.Owner(active, election.Key(widgetResource, types.NamespacedName{Namespace: "default", Name: name}))
+}
+
+func (f *fixture) isWatchedBy(nodes ...string) condition {
+	return func() error {
+		var got []string
+		for _, w := range f.openWatches() {
+			got = append(got, w.client)
+		}
+		return compare("Node watches", slices.Sorted(slices.Values(got)), slices.Sorted(slices.Values(nodes)))
+	}
+}
+
+func (f *fixture) hasRequests(action string, want int) condition {
+	return func() error { return compare(action, f.requests[action], want) }
+}
+
+// hasEntries holds if all widgets have entries for the nodes, or, if want is false, if none has any.
+func (f *fixture) hasEntries(want bool, nodes ...string) condition {
+	return func() error {
+		for name, w := range f.widgets {
+			for _, node := range nodes {
+				if _, got := w.Status.Nodes[node]; got != want {
+					return compare(name+" has an entry for "+node, got, want)
+				}
+			}
+		}
+		return nil
+	}
+}
+
+// addStaleEntries creates Nodes with entries, and deletes the Nodes once the agents have seen them.
+func (f *fixture) addStaleEntries(nodes ...string) {
+	f.addNodes(nodes...)
+	f.advance(time.Second)
+	for _, node := range nodes {
+		f.setNode(node, false)
+	}
+}
+
+// expectCleanup deletes a Node, and expects one patch for each widget after the grace period.
+func (f *fixture) expectCleanup() {
+	f.Helper()
+	patches := f.requests["patch widgets"]
+	f.addStaleEntries("deleted")
+	f.consistently(gracePeriod, f.hasEntries(true, "deleted"))
+	f.advance(3 * time.Second)
+	f.expect(f.hasEntries(false, "deleted"), f.hasEntries(true, sortedKeys(f.nodes)...), f.hasRequests("patch widgets", patches+len(f.widgets)))
+}

@@ -1,0 +1,61 @@
+//go:build !race
+
+package simulation
+
+import (
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/go-logr/logr"
+	utilruntime "k8s.io/apimachinery/pkg/util/runtime"
+	"k8s.io/klog/v2"
+
+	"github.com/unstale/unstale/test/framework"
+)
+
+const gracePeriod = time.Minute
+
+func TestMain(m *testing.M) {
+	// A default handler rate-limits errors with a global timestamp, and would sleep for decades on the fake clock.
+	utilruntime.ErrorHandlers = nil
+	klog.SetLogger(logr.Discard())
+	debug.SetGCPercent(800) // the heap is small, so the default spends much of the time collecting
+	m.Run()
+}
+
+// forEachSeed runs test in a synctest bubble for UNSTALE_SEEDS seeds, or else for the given number.
+func forEachSeed(t *testing.T, seeds int, test func(t *testing.T, seed int, rng *rand.Rand)) {
+	framework.SkipIfShort(t, "long randomized test")
+	if n, err := strconv.Atoi(os.Getenv("UNSTALE_SEEDS")); err == nil {
+		seeds = n
+	}
+	for seed := range seeds {
+		t.Run(strconv.Itoa(seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { test(t, seed, rand.New(rand.NewPCG(uint64(seed), 0))) })
+		})
+	}
+}
+
+func randomDuration(rng *rand.Rand, limit time.Duration) time.Duration {
+	return time.Duration(rng.Int64N(int64(limit)))
+}
+
+func pick[T any](rng *rand.Rand, items []T) T { return items[rng.IntN(len(items))] }
+
+func numbered(prefix string, n int) []string {
+	names := make([]string, n)
+	for i := range names {
+		names[i] = fmt.Sprint(prefix, "-", i)
+	}
+	return names
+}
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }

@@ -1,0 +1,135 @@
+#!/bin/sh
+# Checks the prerequisites of a build or test run before it starts:
+#
+#   preflight.sh [go] [cc] [make] [promtool] [ipset] [iptables] [containerd] [ip] [root] [wine] [buildah]
+#
+# As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
+set -eu
+cd "$(dirname "$0")/../.."
+missing=   # Debian package names
+failed=
+
+want=$(awk '$1 == "go" { split($2, v, "."); print v[1] "." v[2]; exit }' go.mod)
+
+need_go() {
+	if ! command -v go >/dev/null; then
+		echo "Go $want or newer is missing: see https://go.dev/doc/install." >&2
+		failed=1
+		return
+	fi
+	# An older Go may switch to the toolchain that go.mod requires, and then reports that version.
+	if ! have=$(go env GOVERSION 2>&1); then
+		echo "Go $want or newer is needed, see https://go.dev/doc/install; this one says: $have" >&2
+		failed=1
+		return
+	fi
+	if ! echo "${have##*go} $want" | awk '{ split($1, h, "."); split($2, w, ".")
+		exit !(h[1] + 0 > w[1] + 0 || (h[1] + 0 == w[1] + 0 && h[2] + 0 >= w[2] + 0)) }'; then
+		echo "Go $want or newer is needed, and this is $have: see https://go.dev/doc/install." >&2
+		failed=1
+	fi
+}
+
+# The race detector needs cgo: a C compiler with the C library's headers.
+need_cc() {
+	cc=$(go env CC 2>/dev/null || echo gcc)
+	printf '#include <stdlib.h>\nint main(void) { return 0; }\n' | $cc -x c -o /dev/null - 2>/dev/null ||
+		missing="$missing gcc libc6-dev"
+}
+
+# Kernel tests use its output as a reference.
+need_ipset() {
+	command -v ipset >/dev/null || missing="$missing ipset"
+}
+
+# NetworkPolicy tests filter real packets with it.
+need_iptables() {
+	command -v iptables-restore >/dev/null || missing="$missing iptables"
+}
+
+# CRI tests run pods on a real runtime.
+need_containerd() {
+	for part in containerd:containerd runc:runc /usr/lib/cni/ptp:containernetworking-plugins; do
+		command -v "${part%:*}" >/dev/null || missing="$missing ${part#*:}"
+	done
+}
+
+# Kernel tests create network namespaces and links with it.
+need_ip() {
+	command -v ip >/dev/null || missing="$missing iproute2"
+}
+
+need_root() {
+	if [ "$(uname)" != Linux ] || [ "$(id -u)" != 0 ] || ! unshare --net --mount true 2>/dev/null; then
+		echo "Missing: root on Linux, with permission to create namespaces." >&2
+		failed=1
+	fi
+}
+
+# The tests check alert rules and the dashboard's expressions with it.
+need_promtool() {
+	command -v promtool >/dev/null || missing="$missing prometheus"
+}
+
+# Windows tests run under Wine, with stub DLLs built by MinGW.
+need_wine() {
+	command -v wine >/dev/null || missing="$missing wine"
+	command -v x86_64-w64-mingw32-gcc >/dev/null || missing="$missing gcc-mingw-w64-x86-64"
+}
+
+need_buildah() {
+	command -v buildah >/dev/null || missing="$missing buildah"
+}
+
+need_make() {
+	command -v make >/dev/null || missing="$missing make"
+}
+
+# Installs the missing packages. Their services are neither started nor enabled.
+install_missing() {
+	echo "Installing$missing, which takes a minute." >&2
+	trap 'exit 1' HUP INT TERM
+	log=$(mktemp)
+	policy=/usr/sbin/policy-rc.d # Debian's packages ask it whether they may start a service
+	if [ -e "$policy" ] && ! grep -q unstale "$policy"; then # ours may remain from an interrupted run
+		trap 'rm -f "$log"' EXIT
+	else
+		trap 'rm -f "$log" "$policy"' EXIT
+		printf '#!/bin/sh\n# unstale installs packages\nexit 101\n' >"$policy"
+		chmod +x "$policy"
+	fi
+	set -- install --no-install-recommends $missing
+	if ! apt_get "$@" && ! { apt_get update && apt_get "$@"; }; then # the lists of packages may be missing or old
+		tail -20 "$log" >&2
+		echo "Installing$missing failed. Try it yourself: $command" >&2
+		return 1
+	fi
+	for service in prometheus containerd; do
+		case "$missing " in
+		*" $service "*) systemctl disable "$service" >>"$log" 2>&1 || true ;; # there may be no systemd
+		esac
+	done
+}
+
+apt_get() {
+	DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=300 "$@" >>"$log" 2>&1 </dev/null
+}
+
+# Each need_* function appends to $missing or sets $failed.
+for name; do
+	"need_$name"
+done
+if [ -n "$missing" ]; then
+	command="apt-get install -y --no-install-recommends$missing"
+	if ! command -v apt-get >/dev/null; then
+		echo "Missing:$missing (Debian's names). A container can have them all:" >&2
+		echo "  docker run --rm -it --privileged -v \"\$PWD\":/src -w /src golang:$want make ${MAKECMDGOALS:-test}" >&2
+		failed=1
+	elif [ "$(id -u)" != 0 ]; then
+		echo "Missing:$missing. To install them:  sudo $command" >&2
+		failed=1
+	else
+		install_missing || failed=1
+	fi
+fi
+[ -z "$failed" ]
