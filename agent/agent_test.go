@@ -39,7 +39,7 @@ func TestRemovesOnlyStaleKeys(t *testing.T) {
 }
 
 func TestNodeDeletionTriggersSweep(t *testing.T) {
-	f := newFixture(t, "grace: 1s\nsweepInterval: 1h")
+	f := newFixture(t, "gracePeriod: 1s\nsweepInterval: 1h")
 	nodes := f.createNodes(2)
 	f.createWidget("shared", nodes...)
 	a := f.startAgents(nodes[0])[0]
@@ -56,14 +56,14 @@ func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
 	agents := f.startAgents(node, nodeless)
 	f.addKeys(nodeless, nodeless+".example.net", "stale")
 	f.waitForKeys(node, nodeless, nodeless+".example.net")
-	f.waitForEvent(f.namespace, "shared", string(verdict.MemberWithoutNode))
+	f.waitForEvent(f.namespace, "shared", string(verdict.AgentWithoutNode))
 	f.waitForSweeps()
 	f.assertKeys(node, nodeless, nodeless+".example.net")
 	framework.Equal(t, agents[1].logs.FilterMessageSnippet("--node").Len(), 1)
 }
 
 func TestRestartsWriteNothing(t *testing.T) {
-	f := newFixture(t, "grace: 1h\nsweepInterval: 1s")
+	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
 	nodes, agents := f.startCluster(3)
 	for _, a := range agents {
 		f.stopAgents(a)
@@ -91,7 +91,7 @@ func TestRestartsWriteNothing(t *testing.T) {
 
 // The new processes never see the Node, so only the SweepReport shows that the key once named one.
 func TestUntrustedTargetSurvivesRollout(t *testing.T) {
-	f := newFixture(t, "grace: 1h\nsweepInterval: 1s")
+	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
 	f.target = "names: [shared], trusted: false"
 	f.createReport()
 	nodes, deleted := f.createNodes(2), f.createNode()
@@ -104,7 +104,7 @@ func TestUntrustedTargetSurvivesRollout(t *testing.T) {
 
 	f.stopAgents(agents...)
 	f.assertPatches(0)
-	f.options = "grace: 1s\nsweepInterval: 1h"
+	f.options = "gracePeriod: 1s\nsweepInterval: 1h"
 	for _, a := range agents {
 		a.writeConfig()
 		a.start()

@@ -38,7 +38,7 @@ import (
 )
 
 // fastConfig shortens the grace period and the resync interval. Gossip keeps its production timings.
-const fastConfig = "grace: 1s\nsweepInterval: 1s"
+const fastConfig = "gracePeriod: 1s\nsweepInterval: 1s"
 
 // fixture runs agents in this process against a real API server. They gossip over loopback sockets, and clean the
 // target "shared", which by default is one Widget of the same name.
@@ -426,7 +426,7 @@ func (f *fixture) waitForMembers(count int) {
 			if !a.hasStarted() {
 				return errors.New("not started")
 			}
-			eligible, grace := 0, time.Duration(a.agent.config.Load().Grace)
+			eligible, grace := 0, time.Duration(a.agent.config.Load().GracePeriod)
 			for _, m := range a.agent.cluster.Members() {
 				if m.Eligible {
 					eligible++
@@ -524,7 +524,7 @@ func (f *fixture) assertNoSweepWarnings() {
 	for _, a := range f.agents {
 		for _, e := range a.logs.All() {
 			fields := e.ContextMap()
-			if e.LoggerName == "sweep" && e.Level >= zap.WarnLevel && !interruptedRequest.MatchString(fmt.Sprint(fields)) && fields["reason"] != string(verdict.MemberWithoutNode) {
+			if e.LoggerName == "sweep" && e.Level >= zap.WarnLevel && !interruptedRequest.MatchString(fmt.Sprint(fields)) && fields["reason"] != string(verdict.AgentWithoutNode) {
 				f.Errorf("%s logged %q: %v", a.name, e.Message, fields)
 			}
 		}

@@ -149,7 +149,7 @@ func TestKernelConnections(t *testing.T) {
 	}
 	k.setPodIP("ending", 0)
 	waitForConnections("removal for released IPs", append(liveFlows, terminatingFlow, oldFlow)...)
-	k.waitForDecision(conntrack.TargetName, 3, verdict.Terminating)
+	k.waitForDecision(conntrack.TargetName, 3, verdict.PodTerminating)
 
 	// The next pod starts more than a second after the old connection.
 	started := time.Now().Add(2 * time.Second).Truncate(time.Second)
@@ -166,7 +166,7 @@ func TestKernelConnections(t *testing.T) {
 	newFlow := "udp " + at(4, 4000) + " > " + peer
 	waitForConnections("removal of the previous pod's connections", append(liveFlows, terminatingFlow, newFlow)...)
 	k.waitForDecision(conntrack.TargetName, 4, verdict.OlderThanPod)
-	k.waitForDecision(conntrack.TargetName, 4, verdict.PodHasAddress)
+	k.waitForDecision(conntrack.TargetName, 4, verdict.IPInUse)
 
 	k.patchStatus("ending", containerTerminated)
 	k.deletePod("ending")

@@ -27,7 +27,7 @@ func newRuntimeFixture(t *testing.T) *runtimeFixture {
 	k := newKernelFixture(t)
 	c := node.NewContainerd(t, node.Options{IPv4: fmt.Sprintf("10.%d.0.0/24", k.net),
 		IPv6: fmt.Sprintf("fd00:%d::/64", k.net)})
-	k.options = strings.Replace(k.options, "  grace: 1s\n", "  grace: 1s\n  runtimeEndpoint: unix://"+
+	k.options = strings.Replace(k.options, "  gracePeriod: 1s\n", "  gracePeriod: 1s\n  runtimeEndpoint: unix://"+
 		c.Socket+"\n", 1)
 	return &runtimeFixture{k, c, map[string]string{}}
 }

@@ -59,7 +59,7 @@ func newKernelFixture(t *testing.T, tables ...kernelTable) *kernelFixture {
 
 // kernelConfig creates any missing maps and returns the kernel section of the configuration.
 func (k *kernelFixture) kernelConfig(mode string, tables ...kernelTable) string {
-	text := fmt.Sprintf("kernel:\n  mode: %s\n  grace: 1s\n  stateDir: %s\n  bpfMaps:\n", mode, k.state)
+	text := fmt.Sprintf("kernel:\n  mode: %s\n  gracePeriod: 1s\n  stateDir: %s\n  bpfMaps:\n", mode, k.state)
 	for _, table := range tables {
 		pin := filepath.Join(k.pins, table.name)
 		text += fmt.Sprintf("  - {name: %s, pin: %s, expect: {type: Hash, keySize: 4}, addresses: [{offset: 0, size: 4}], writer: PerSandbox, %s}\n", table.name, pin, table.options)
@@ -248,11 +248,11 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	k.setPodIP("moves", 7)
 	k.addEntries(7)
 	k.waitForEntries("node", 4, 6, 7)
-	k.waitForDecision("node", 1, verdict.AddressLost)
+	k.waitForDecision("node", 1, verdict.IPReleased)
 	k.waitForDecision("node", 2, verdict.PodFinished)
-	k.waitForDecision("node", 3, verdict.PodGone)
+	k.waitForDecision("node", 3, verdict.PodNotFound)
 	k.waitUntilIdle()
-	k.waitForEvent(k.namespace, "loses", "AddressLost")
+	k.waitForEvent(k.namespace, "loses", "IPReleased")
 	removed := map[string]string{}
 	for _, r := range k.agent.lostAddresses() {
 		for _, table := range r.Tables {
@@ -261,8 +261,8 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 			}
 		}
 	}
-	if want := map[string]string{"loses": "AddressLost", "ends": "PodFinished", "goes": "PodGone",
-		"moves": "AddressLost"}; !maps.Equal(removed, want) {
+	if want := map[string]string{"loses": "IPReleased", "ends": "PodFinished", "goes": "PodNotFound",
+		"moves": "IPReleased"}; !maps.Equal(removed, want) {
 		t.Errorf("removed %v, want %v", removed, want)
 	}
 	if err := k.stop(); err != nil {
@@ -318,7 +318,7 @@ func TestKernelIPReuse(t *testing.T) {
 	k.waitForJournal(1, 2, 3, 4)
 	k.createPod("b", 1) // before a releases the IP
 	k.setPodIP("a", 0)
-	k.waitForDecision("node", 1, verdict.PodHasAddress)
+	k.waitForDecision("node", 1, verdict.IPInUse)
 	k.patchStatus("a", containerTerminated)
 	k.deletePod("a")
 	k.patchStatus("same-name", containerTerminated)
@@ -332,7 +332,7 @@ func TestKernelIPReuse(t *testing.T) {
 		fmt.Sprintf("apiVersion: v1\nkind: Pod\nmetadata: {name: host}\nspec: {nodeName: %s, hostNetwork: true, containers: [{name: c, image: none}]}\nstatus: {phase: Running, podIP: %s, podIPs: [{ip: %[2]s}]}\n",
 			k.name, k.podIP(4)))
 	k.start()
-	k.waitForDecision("node", 3, verdict.PodHasAddress)
+	k.waitForDecision("node", 3, verdict.IPInUse)
 	k.waitForSync("node")
 	// A hostNetwork pod does not protect an IP.
 	if got := k.listEntries("node"); !slices.Equal(got, []byte{1, 2, 3}) {
@@ -425,7 +425,7 @@ func TestKernelClusterScope(t *testing.T) {
 	k.setPodIP("a", 0)
 	k.setPodIP("b", 0)
 	k.waitForEntries("cluster", 1)
-	k.waitForDecision("cluster", 1, verdict.UsedElsewhere)
+	k.waitForDecision("cluster", 1, verdict.IPInUseOnOtherNode)
 	k.waitForEntries("node")
 }
 
@@ -440,7 +440,7 @@ func TestKernelModes(t *testing.T) {
 	k.start()
 	k.waitForJournal(1, 2)
 	k.setPodIP("a", 0)
-	k.waitForDecision("node", 1, verdict.AddressLost)
+	k.waitForDecision("node", 1, verdict.IPReleased)
 	if got := k.listEntries("node"); !slices.Equal(got, []byte{1, 2}) {
 		t.Errorf("with mode Report the table has %v", got)
 	}

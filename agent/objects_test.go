@@ -90,7 +90,7 @@ func TestObjectsOfDeletedNodeAreListedByLabel(t *testing.T) {
 	t.Parallel()
 	const interval = 5 * time.Second
 	// Many Node deletions in other tests would cause a full list.
-	f := withGadgets(newFixtureOn(t, apiserver.Start(t), "grace: 1s\nsweepInterval: "+interval.String()))
+	f := withGadgets(newFixtureOn(t, apiserver.Start(t), "gracePeriod: 1s\nsweepInterval: "+interval.String()))
 	nodes := f.createNodes(4)
 	f.createGadgets(nodes[:3]...)
 	start := time.Now()

@@ -30,7 +30,7 @@ var (
 
 func TestResourcesAreSpreadOverOwners(t *testing.T) {
 	const perOwner, total = 5, 15
-	f := newFixture(t, "grace: 1s\nsweepInterval: 1h")
+	f := newFixture(t, "gracePeriod: 1s\nsweepInterval: 1h")
 	f.target = "trusted: true"
 	f.createReport()
 	nodes, deleted := f.createNodes(3), f.createNode()
@@ -62,7 +62,7 @@ func TestResourcesAreSpreadOverOwners(t *testing.T) {
 }
 
 func TestOnlyActiveAgentsWatchNodes(t *testing.T) {
-	f := newFixture(t, "grace: 1h\nsweepInterval: 1s\nactiveAgents: 2")
+	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s\nactiveAgents: 2")
 	_, agents := f.startCluster(4)
 	waitForWatches := func() []string {
 		active := f.waitForOwner("shared").state().Active
@@ -194,7 +194,7 @@ func TestOwnerCrashesDuringRemoval(t *testing.T) {
 }
 
 func TestNewOwnerRestartsGracePeriod(t *testing.T) {
-	f := newFixture(t, "grace: 4s\nsweepInterval: 1s")
+	f := newFixture(t, "gracePeriod: 4s\nsweepInterval: 1s")
 	f.createReport()
 	nodes, _ := f.startCluster(2)
 	owner := f.waitForOwner("shared")

@@ -38,7 +38,7 @@ func (f *fixture) isTainted(name string) bool {
 func TestNodeRecovery(t *testing.T) {
 	t.Parallel()
 	// Recovery depends on all Nodes, so it needs its own server.
-	f := newFixtureOn(t, apiserver.Start(t), `grace: 1s
+	f := newFixtureOn(t, apiserver.Start(t), `gracePeriod: 1s
 sweepInterval: 2s
 nodeRecovery:
   taint: {after: 1s, confirm: Label}
@@ -71,7 +71,7 @@ nodeRecovery:
 	framework.Equal(t, f.server.Exists(t, apiserver.Nodes, "", "failed"), false)
 	assertAction(second, "Prune")
 	framework.Equal(t, f.isTainted("running"), false)
-	framework.Equal(t, f.listEvents("default", "running")[string(verdict.MemberAlive)], 1)
+	framework.Equal(t, f.listEvents("default", "running")[string(verdict.AgentRunning)], 1)
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
 		return s.Recovery != nil && s.Recovery.HighWaterMark == 5 && !s.Recovery.LastDeletion.IsZero()
 	})

@@ -55,7 +55,7 @@ func (c *appliedConfig) clearOnStopTargets() []status.Target {
 }
 
 func (c *appliedConfig) electionSettings() election.Settings {
-	return election.Settings{ActiveAgents: c.ActiveAgents, MinAge: time.Duration(c.Grace)}
+	return election.Settings{ActiveAgents: c.ActiveAgents, MinAge: time.Duration(c.GracePeriod)}
 }
 
 func (c *appliedConfig) reportSettings() report.Settings {

@@ -37,15 +37,15 @@ func TestReload(t *testing.T) {
 		}
 	}
 	for _, step := range []struct{ name, options, want string }{
-		{"change before the first poll", "grace: 30s", "applied 30s"},
-		{"comment", "# comment\ngrace: 30s", ""},
+		{"change before the first poll", "gracePeriod: 30s", "applied 30s"},
+		{"comment", "# comment\ngracePeriod: 30s", ""},
 		{"invalid file", "mode: Invalid", "rejected"},
-		{"different error", "grace: 30d", "rejected"},
-		{"previous file", "grace: 30s", "reverted"},
+		{"different error", "gracePeriod: 30d", "rejected"},
+		{"previous file", "gracePeriod: 30s", "reverted"},
 		{"missing file", "", "rejected"},
-		{"restored file", "grace: 30s", "reverted"},
+		{"restored file", "gracePeriod: 30s", "reverted"},
 		{"same error after a revert", "", "rejected"},
-		{"new file", "grace: 40s", "applied 40s"},
+		{"new file", "gracePeriod: 40s", "applied 40s"},
 		{"same error after a change", "", "rejected"},
 	} {
 		events = nil
@@ -56,7 +56,7 @@ func TestReload(t *testing.T) {
 		}
 		for range 2 { // the second poll must have no effect
 			if next := r.poll(current); next != nil {
-				current, events = next, append(events, "applied "+next.Grace.String())
+				current, events = next, append(events, "applied "+next.GracePeriod.String())
 			}
 		}
 		if got := strings.Join(events, ", "); got != step.want {

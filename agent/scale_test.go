@@ -11,7 +11,7 @@ import (
 
 func TestScaleIdleRequests(t *testing.T) {
 	// This test is not parallel, because it would starve the others of CPU.
-	f := newFixtureOn(t, apiserver.Shared(t), "grace: 1h\nsweepInterval: 1s")
+	f := newFixtureOn(t, apiserver.Shared(t), "gracePeriod: 1h\nsweepInterval: 1s")
 	f.createReport()
 	nodes := f.createNodes(50)
 	f.createWidget("shared", nodes...)

@@ -71,7 +71,7 @@ func TestShutdownOrder(t *testing.T) {
 }
 
 func TestClearOnStopReachesEveryOwner(t *testing.T) {
-	f := newFixture(t, "grace: 1h\nsweepInterval: 1h")
+	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1h")
 	f.target = "clearOnStop: true"
 	nodes := f.createNodes(3)
 	f.createWidgetsPerOwner(nodes, 2, nodes...)
@@ -174,7 +174,7 @@ func TestShutdownBeforeStartup(t *testing.T) {
 }
 
 func TestReportOwnerCrashesDuringShutdown(t *testing.T) {
-	f := newFixture(t, "grace: 1h\nsweepInterval: 2s")
+	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 2s")
 	f.createReport()
 	nodes, agents := f.startCluster(4)
 	f.waitForReportedAgents(nodes...)

@@ -110,7 +110,7 @@ func (a *Agent) targets() []server.Target {
 	}
 	for _, t := range cfg.targets {
 		targets = append(targets, server.Target{
-			Target: t.Name, Kind: t.Kind(), Mode: t.Mode, Grace: config.Duration(t.GracePeriod), Key: election.Key(t.Resource, types.NamespacedName{}),
+			Target: t.Name, Kind: t.Kind(), Mode: t.Mode, GracePeriod: config.Duration(t.GracePeriod), Key: election.Key(t.Resource, types.NamespacedName{}),
 		})
 	}
 	if cfg.NodeRecovery != nil {
@@ -123,7 +123,7 @@ func (a *Agent) targets() []server.Target {
 				mode = status.Enforce
 			}
 			owners[t.Name] = []string{a.opts.Node}
-			targets = append(targets, server.Target{Target: t.Name, Kind: kernel.Kind, Mode: mode, Grace: cfg.Kernel.Grace})
+			targets = append(targets, server.Target{Target: t.Name, Kind: kernel.Kind, Mode: mode, GracePeriod: cfg.Kernel.GracePeriod})
 		}
 	}
 

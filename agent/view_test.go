@@ -40,7 +40,7 @@ func repeatInBackground(t *testing.T, period time.Duration, fn func()) {
 }
 
 func TestDebugEndpoint(t *testing.T) {
-	f := newFixture(t, "grace: 1h")
+	f := newFixture(t, "gracePeriod: 1h")
 	f.createReport()
 	nodes := f.createNodes(2)
 	f.createWidget("shared", append(nodes, "deleted")...)
@@ -60,7 +60,7 @@ func TestDebugEndpoint(t *testing.T) {
 	other := without(agents, owner)[0]
 	f.waitFor("the owner's finding", func() bool {
 		body := getDebug(t, owner.agent, "targets?key=deleted")
-		return strings.Contains(body, `"reason": "Waiting"`) && strings.Contains(body, `"since"`)
+		return strings.Contains(body, `"reason": "GracePeriodActive"`) && strings.Contains(body, `"since"`)
 	})
 	f.waitFor("the summary on the other agent", func() bool { return slices.Equal(other.agent.targets()[0].Stale, []string{"deleted"}) })
 	for _, a := range agents {

@@ -69,9 +69,9 @@ func TestSimilar(t *testing.T) {
 		word string
 		want []string
 	}{
-		{"NodGone", []string{"NodeGone", "PodGone"}},
+		{"NodGone", []string{"NodeNotFound", "PodNotFound"}},
 		{"unconfirmd", []string{"Unconfirmed"}},
-		{"Volume", []string{"VolumeAttached", "VolumesUnread"}},
+		{"Volume", []string{"VolumeAttached", "VolumeAttachmentsUnavailable"}},
 		{"Zebra", nil},
 		{"", nil},
 		{strings.Repeat("é", 1000), nil},

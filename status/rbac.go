@@ -17,8 +17,8 @@ func Rules(t *Target) []kube.Rule {
 	if t.Objects != nil {
 		rules = objectRules(t)
 	}
-	if t.LivesWith != nil {
-		rules = append(rules, kube.Allow(t.LivesWith.Namespace, "", "pods", "list", "watch"))
+	if t.LivenessSource != nil {
+		rules = append(rules, kube.Allow(t.LivenessSource.Namespace, "", "pods", "list", "watch"))
 	}
 	return rules
 }

@@ -31,7 +31,7 @@ func TestRules(t *testing.T) {
 {apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a ClusterRole`},
 		{"Report mode", Target{Resource: things, Mode: Report}, `
 {apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`},
-		{"unset mode with pods", Target{Resource: things, LivesWith: &PodSelector{Namespace: "ns"}}, `
+		{"unset mode with pods", Target{Resource: things, LivenessSource: &PodSelector{Namespace: "ns"}}, `
 {apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole
 {apiGroups: [""], resources: ["pods"], verbs: ["list", "watch"]} in a Role in namespace ns`},
 	} {

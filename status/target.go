@@ -56,8 +56,8 @@ type Target struct {
 	Paths []document.EntryPath
 	// Objects is set if each object of the resource belongs to one node.
 	Objects *Objects
-	// LivesWith ties entries to the selected pods on a node instead of to the Node.
-	LivesWith *PodSelector
+	// LivenessSource ties entries to the selected pods on a node instead of to the Node.
+	LivenessSource *PodSelector
 	// Trusted declares that every name in the target is a node name. Otherwise, only names that were observed as Nodes
 	// are removed.
 	Trusted bool
@@ -146,8 +146,8 @@ func (t *Target) Complete() error {
 		problem = "all Paths must start with the same field"
 	case t.Objects != nil && (!CanNameNode(t.Objects.NodeName.Path()) || len(t.Names) > 0):
 		problem = "Objects needs a valid NodeName and does not support Names"
-	case t.LivesWith != nil && t.LivesWith.LabelSelector == "":
-		problem = "LivesWith needs a label selector"
+	case t.LivenessSource != nil && t.LivenessSource.LabelSelector == "":
+		problem = "LivenessSource needs a label selector"
 	case t.GracePeriod < 0 || t.MaxStale < 0 || t.MaxRemovals < 0 || t.Objects != nil && t.Objects.DeletesPerSecond < 0:
 		problem = "durations and limits must not be negative"
 	default:

@@ -32,8 +32,8 @@ type Config struct {
 	Mode status.Mode `json:"mode"`
 	// SweepInterval is how often an owner looks at a target, ±10 %. 1s to 24h, default 5m.
 	SweepInterval Duration `json:"sweepInterval"`
-	// Grace is how long an entry must have been stale before it is removed. 1s to 1h, default 60s.
-	Grace Duration `json:"grace"`
+	// GracePeriod is how long an entry must have been stale before it is removed. 1s to 1h, default 60s.
+	GracePeriod Duration `json:"gracePeriod"`
 	// MaxStale is the share of a resource's entries, or of a target's objects, that may be stale at once. Where there
 	// are more, and at least five, agents wait for an hour instead of the grace. 1% to 100%, default 50%.
 	MaxStale Percent `json:"maxStale"`
@@ -61,7 +61,7 @@ type Config struct {
 
 func (c *Config) setDefaults() {
 	c.SweepInterval = Duration(5 * time.Minute)
-	c.Grace = Duration(60 * time.Second)
+	c.GracePeriod = Duration(60 * time.Second)
 	c.MaxStale = 50
 	c.MaxRemovals = 50
 	c.ActiveAgents = 5
@@ -73,7 +73,7 @@ func (c *Config) complete() {
 		c.Entries[i].complete()
 	}
 	for i := range c.Objects {
-		c.Objects[i].LivesWith.complete()
+		c.Objects[i].LivenessSource.complete()
 	}
 	if c.NodeRecovery != nil {
 		c.NodeRecovery.complete()

@@ -6,20 +6,20 @@ import (
 )
 
 func TestNearestName(t *testing.T) {
-	known := []string{"mode", "grace", "sweepInterval", "maxRemovals", "in"}
+	known := []string{"mode", "gracePeriod", "sweepInterval", "maxRemovals", "in"}
 	for name, want := range map[string]string{
-		"grcae":                     "grace",
-		"Mode":                      "mode",
-		"sweepinterval":             "sweepInterval",
-		"sweep-interval":            "sweepInterval",
-		"maxRemoval":                "maxRemovals",
-		"maxDeletions":              "",
-		"node":                      "mode",
-		"nice":                      "",
-		"IN":                        "in",
-		"on":                        "",
-		"":                          "",
-		strings.Repeat("grace", 99): "",
+		"grcae":                           "gracePeriod",
+		"Mode":                            "mode",
+		"sweepinterval":                   "sweepInterval",
+		"sweep-interval":                  "sweepInterval",
+		"maxRemoval":                      "maxRemovals",
+		"maxDeletions":                    "",
+		"node":                            "mode",
+		"nice":                            "",
+		"IN":                              "in",
+		"on":                              "",
+		"":                                "",
+		strings.Repeat("gracePeriod", 99): "",
 	} {
 		if got := Nearest(name, known); got != want {
 			t.Errorf("%q: got %q, want %q", name, got, want)
@@ -78,12 +78,12 @@ func TestOneMistakeIsReportedOnce(t *testing.T) {
 // TestExplicitZeroIsNotTheDefault: the default must not hide what the file says.
 func TestExplicitZeroIsNotTheDefault(t *testing.T) {
 	for text, want := range map[string]string{
-		"maxRemovals: 0":           "maxRemovals: must be from 1",
-		"grace: 0":                 "grace: must be from 1s",
-		"gossip: {port: 0}":        "gossip.port: must be from 1",
-		"maxStale: 0%":             "maxStale: must be from 1",
-		"entries: [{mode: ''}]":    "entries[0].mode: is required",
-		"kernel: {maxRemovals: 0}": "kernel.maxRemovals: must be from 1",
+		"maxRemovals: 0":                                 "maxRemovals: must be from 1",
+		"gracePeriod: 0":                                 "gracePeriod: must be from 1s",
+		"gossip: {port: 0}":                              "gossip.port: must be from 1",
+		"maxStale: 0%":                                   "maxStale: must be from 1",
+		"entries: [{mode: ''}]":                          "entries[0].mode: is required",
+		"kernel: {maxRemovals: 0}":                       "kernel.maxRemovals: must be from 1",
 		"nodeRecovery: {prune: {maxUnhealthy: 0%}}":      "nodeRecovery.prune.maxUnhealthy: must be from 1%",
 		"kernel: {bpfMaps: [{addresses: [{role: ''}]}]}": "kernel.bpfMaps[0].addresses[0].role: is required",
 	} {
@@ -92,9 +92,9 @@ func TestExplicitZeroIsNotTheDefault(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", text, err, want)
 		}
 	}
-	c := mustParse(t, "report: {name: ''}\nhttp: {debugAddress: ''}\nkernel: {podAddressAnnotations: [], conntrack: "+
+	c := mustParse(t, "report: {name: ''}\nhttp: {debugAddress: ''}\nkernel: {podIPAnnotations: [], conntrack: "+
 		"{enabled: false}}\nnodeRecovery: ~")
-	if c.Report.Name != "" || c.HTTP.DebugAddress != "" || len(c.Kernel.PodAddressAnnotations) != 0 ||
+	if c.Report.Name != "" || c.HTTP.DebugAddress != "" || len(c.Kernel.PodIPAnnotations) != 0 ||
 		c.Kernel.Conntrack.Enabled {
 		t.Errorf("a default replaced what the file says: %+v", c)
 	}

@@ -14,15 +14,15 @@ type Entries struct {
 	Names []string `json:"names,omitempty"`
 	// Paths are the places with entries of nodes. All are cleaned together.
 	Paths []Path `json:"paths,omitempty"`
-	// LivesWith says whose life an entry shares. Default: the Node's.
-	LivesWith LivesWith `json:"livesWith"`
+	// LivenessSource says whose life an entry shares. Default: the Node's.
+	LivenessSource LivenessSource `json:"livenessSource"`
 	// Trusted says that every name at these places is a node's. Default false: only names are removed that the agent
 	// once saw as a Node.
 	Trusted bool `json:"trusted"`
 	// ClearOnStop: an agent that stops clears its own node's entry. For programs that live and die with the agent.
 	ClearOnStop bool `json:"clearOnStop"`
-	// Grace of this target. 1s to 1h, default the grace of the whole file.
-	Grace *Duration `json:"grace,omitempty"`
+	// GracePeriod of this target. 1s to 1h, default the grace of the whole file.
+	GracePeriod *Duration `json:"grace,omitempty"`
 	// Mode Report decides and does not write. Default Enforce, which counts only where the mode of the whole file is
 	// Enforce.
 	Mode status.Mode `json:"mode"`
@@ -32,7 +32,7 @@ func (c *Entries) setDefaults() {
 	c.Mode = status.Enforce
 }
 
-func (c *Entries) complete() { c.LivesWith.complete() }
+func (c *Entries) complete() { c.LivenessSource.complete() }
 
 // Path is one place with entries of nodes: a map or a list.
 type Path struct {
@@ -46,15 +46,15 @@ type Path struct {
 	Pattern string `json:"pattern"`
 }
 
-// LivesWith says whose life an entry or an object shares: exactly one of the fields.
-type LivesWith struct {
+// LivenessSource says whose life an entry or an object shares: exactly one of the fields.
+type LivenessSource struct {
 	// Node: it is stale when the Node is gone.
 	Node *struct{} `json:"node,omitempty"`
 	// Pods: it is stale when none of these pods is bound to the node.
 	Pods *Pods `json:"pods,omitempty"`
 }
 
-func (c *LivesWith) complete() {
+func (c *LivenessSource) complete() {
 	if c.Node == nil && c.Pods == nil {
 		c.Node = &struct{}{}
 	}
@@ -72,8 +72,8 @@ type Objects struct {
 	NodeName NodeName `json:"nodeName"`
 	// LabelSelector limits the target, in the form that kubectl takes with -l. Empty: all objects.
 	LabelSelector string `json:"labelSelector"`
-	// LivesWith says whose life an object shares. Default: the Node's.
-	LivesWith LivesWith `json:"livesWith"`
+	// LivenessSource says whose life an object shares. Default: the Node's.
+	LivenessSource LivenessSource `json:"livenessSource"`
 	// Trusted says that what stands there is always a node's name. Default false: only objects are deleted whose node
 	// the agent once saw as a Node.
 	Trusted bool `json:"trusted"`
@@ -84,8 +84,8 @@ type Objects struct {
 	DeleteManaged bool `json:"deleteManaged,omitempty"`
 	// DeletesPerSecond is how many of the target's objects are deleted in a second at most. 1 to 1000, default 20.
 	DeletesPerSecond int `json:"deletesPerSecond"`
-	// Grace of this target. 1s to 1h, default the grace of the whole file.
-	Grace *Duration `json:"grace,omitempty"`
+	// GracePeriod of this target. 1s to 1h, default the grace of the whole file.
+	GracePeriod *Duration `json:"grace,omitempty"`
 	// Mode Report decides and does not delete. Default Enforce, which counts only where the mode of the whole file is
 	// Enforce.
 	Mode status.Mode `json:"mode"`

@@ -14,17 +14,17 @@ type Kernel struct {
 	// Mode is Report, which only logs stale entries, or Enforce, which removes them. Defaults to Report, because safe
 	// removal depends on the table's writer.
 	Mode status.Mode `json:"mode"`
-	// Grace is the grace period between the release of an IP and the removal of its entries. Must be between 1s and 1h.
+	// GracePeriod is the grace period between the release of an IP and the removal of its entries. Must be between 1s and 1h.
 	// Defaults to 10s.
-	Grace Duration `json:"grace"`
+	GracePeriod Duration `json:"gracePeriod"`
 	// StateDir is the directory that holds the journal. Defaults to /var/lib/unstale.
 	StateDir string `json:"stateDir"`
 	// RuntimeEndpoint is the CRI socket used to verify that no sandbox holds a released IP. If empty, the check is
 	// skipped.
 	RuntimeEndpoint string `json:"runtimeEndpoint"`
-	// PodAddressAnnotations lists the pod annotations that hold pod IPs. Defaults to the Calico and Amazon VPC CNI
+	// PodIPAnnotations lists the pod annotations that hold pod IPs. Defaults to the Calico and Amazon VPC CNI
 	// annotations.
-	PodAddressAnnotations []string `json:"podAddressAnnotations,omitempty"`
+	PodIPAnnotations []string `json:"podIPAnnotations,omitempty"`
 	// NodeLocalIPs declares that a pod IP is never reused on another node. By default, tables that need tombstones are
 	// scrubbed only for IPs in the Node's spec.podCIDRs.
 	NodeLocalIPs bool `json:"nodeLocalIPs,omitempty"`
@@ -39,15 +39,15 @@ type Kernel struct {
 	HNS       HNS       `json:"hns"`
 }
 
-// PodAddressAnnotations is the default for Kernel.PodAddressAnnotations. Calico and the Amazon VPC CNI set these
+// PodIPAnnotations is the default for Kernel.PodIPAnnotations. Calico and the Amazon VPC CNI set these
 // annotations before the IPs appear in the pod's status.
-var PodAddressAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"}
+var PodIPAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"}
 
 func (c *Kernel) setDefaults() {
 	c.Mode = status.Report
-	c.Grace = Duration(10 * time.Second)
+	c.GracePeriod = Duration(10 * time.Second)
 	c.StateDir = "/var/lib/unstale"
-	c.PodAddressAnnotations = slices.Clone(PodAddressAnnotations)
+	c.PodIPAnnotations = slices.Clone(PodIPAnnotations)
 	c.MaxRemovals = 64
 }
 
@@ -70,8 +70,8 @@ type IPSet struct {
 	Match string `json:"match"`
 	// Types lists the set types to scan. Sets of other types are ignored. Required.
 	Types []string `json:"types,omitempty"`
-	// MaxElemNot excludes sets with this maxelem. 0 disables the filter.
-	MaxElemNot uint32 `json:"maxElemNot"`
+	// ExcludeMaxElem excludes sets with this maxelem. 0 disables the filter.
+	ExcludeMaxElem uint32 `json:"excludeMaxElem"`
 	// Writer specifies when the table's writer recreates a removed entry: PerSandbox, Resyncing or Caching. If unset,
 	// the table is report-only.
 	Writer scrub.Behavior `json:"writer,omitempty"`

@@ -97,7 +97,7 @@ func (c *BPFMap) ReportOnlyReason() string { return c.writer().ReportOnlyReason(
 
 // newTable returns the table for the selected ipsets. c must have been validated: an invalid Match panics.
 func (c *IPSet) newTable() dataplane.Table {
-	return &ipset.Table{Match: regexp.MustCompile(c.Match), Types: c.Types, MaxElemNot: c.MaxElemNot}
+	return &ipset.Table{Match: regexp.MustCompile(c.Match), Types: c.Types, ExcludeMaxElem: c.ExcludeMaxElem}
 }
 
 // newTable returns the table for the selected BPF maps. c must have been validated.

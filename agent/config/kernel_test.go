@@ -79,7 +79,7 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 // What the configuration says of a table reaches the table.
 func TestKernelTables(t *testing.T) {
 	c := mustParse(t, `kernel:
-  ipsets: [{name: sets, match: "^x", types: ["hash:ip", "hash:net"], scope: node, maxElemNot: 7}]
+  ipsets: [{name: sets, match: "^x", types: ["hash:ip", "hash:net"], scope: node, excludeMaxElem: 7}]
   bpfMaps:
   - name: maps
     pin: /x/*
@@ -91,7 +91,7 @@ func TestKernelTables(t *testing.T) {
     scope: node
 `)
 	sets := c.Kernel.IPSets[0].newTable().(*ipset.Table)
-	framework.Equal(t, fmt.Sprint(sets.Match, sets.Types, sets.MaxElemNot), "^x [hash:ip hash:net] 7")
+	framework.Equal(t, fmt.Sprint(sets.Match, sets.Types, sets.ExcludeMaxElem), "^x [hash:ip hash:net] 7")
 	maps := c.Kernel.BPFMaps[0].newTable().(*bpfmap.Table)
 	framework.Equal(t, maps.Layout, bpfmap.Layout{
 		Expect: bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "n"},

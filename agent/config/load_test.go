@@ -65,7 +65,7 @@ func TestExampleIsComplete(t *testing.T) {
 	d.decode([]byte(framework.Read(t, "testdata/example.yaml")), &c)
 	inExample := map[string]bool{
 		// What the example shows in comments, because only one of its kind can be given.
-		"entries.livesWith.pods": true, "objects.livesWith.pods": true,
+		"entries.livenessSource.pods": true, "objects.livenessSource.pods": true,
 		"objects.nodeName.name": true, "objects.nodeName.field": true,
 		"nodeRecovery.infrastructure.match.annotation": true,
 		// A kernel target without a mode of its own is in the example too.
@@ -86,7 +86,7 @@ func TestExampleIsComplete(t *testing.T) {
 				if !inExample[string(inner)] {
 					t.Errorf("%s is not in the example", inner)
 				}
-				if !strings.HasSuffix(string(inner), "livesWith.pods") { // shown at report.pods
+				if !strings.HasSuffix(string(inner), "livenessSource.pods") { // shown at report.pods
 					visit(inner, kind.Field(i).Type)
 				}
 			}
@@ -104,7 +104,7 @@ func TestDefaults(t *testing.T) {
 		APIVersion:    "unstale.dev/v1alpha1",
 		Kind:          "AgentConfiguration",
 		SweepInterval: Duration(5 * time.Minute),
-		Grace:         Duration(time.Minute),
+		GracePeriod:   Duration(time.Minute),
 		MaxStale:      50,
 		MaxRemovals:   50,
 		ActiveAgents:  5,
@@ -124,11 +124,11 @@ entries:
 - name: with-pods
   resource: {version: v1, resource: things}
   paths: [{path: status.nodes}]
-  livesWith: {pods: {labelSelector: app=x}}
+  livenessSource: {pods: {labelSelector: app=x}}
 - name: explicit
   resource: {version: v1, resource: things}
   paths: [{path: status.nodes}]
-  livesWith: {node: , pods: {labelSelector: app=x}}
+  livenessSource: {node: , pods: {labelSelector: app=x}}
   clearOnStop: true
 objects:
 - name: objects
@@ -137,15 +137,15 @@ objects:
 `)
 	things := Resource{Version: "v1", Resource: "things"}
 	paths := []Path{{Path: "status.nodes"}}
-	withNode := LivesWith{Node: &struct{}{}}
-	withPods := LivesWith{Pods: &Pods{LabelSelector: "app=x"}}
+	withNode := LivenessSource{Node: &struct{}{}}
+	withPods := LivenessSource{Pods: &Pods{LabelSelector: "app=x"}}
 	framework.Equal(t, c.Entries, []Entries{
-		{Name: "with-node", Resource: things, Paths: paths, LivesWith: withNode, Mode: "Enforce"},
-		{Name: "with-pods", Resource: things, Paths: paths, LivesWith: withPods, Mode: "Enforce"},
-		{Name: "explicit", Resource: things, Paths: paths, LivesWith: withPods, ClearOnStop: true, Mode: "Enforce"},
+		{Name: "with-node", Resource: things, Paths: paths, LivenessSource: withNode, Mode: "Enforce"},
+		{Name: "with-pods", Resource: things, Paths: paths, LivenessSource: withPods, Mode: "Enforce"},
+		{Name: "explicit", Resource: things, Paths: paths, LivenessSource: withPods, ClearOnStop: true, Mode: "Enforce"},
 	})
 	framework.Equal(t, c.Objects, []Objects{
-		{Name: "objects", Resource: things, NodeName: NodeName{Name: &struct{}{}}, LivesWith: withNode,
+		{Name: "objects", Resource: things, NodeName: NodeName{Name: &struct{}{}}, LivenessSource: withNode,
 			DeletesPerSecond: 20, Mode: "Enforce"},
 	})
 }
@@ -157,11 +157,11 @@ kernel:
   bpfMaps: [{name: b, pin: /x, addresses: [{size: 4}], scope: node}]
 `)
 	framework.Equal(t, c.Kernel, &Kernel{
-		Mode:                  "Report",
-		Grace:                 Duration(10 * time.Second),
-		StateDir:              "/var/lib/unstale",
-		PodAddressAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
-		MaxRemovals:           64,
+		Mode:             "Report",
+		GracePeriod:      Duration(10 * time.Second),
+		StateDir:         "/var/lib/unstale",
+		PodIPAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
+		MaxRemovals:      64,
 		IPSets: []IPSet{{Name: "a", Match: "x", Types: []string{"hash:ip"}, Scope: "node",
 			OnSandboxLoss: "Report"}},
 		BPFMaps: []BPFMap{{Name: "b", Pin: "/x", Addresses: []Address{{Size: 4, Role: "owner"}},
@@ -196,7 +196,7 @@ func TestEveryNodeIsNotTheDefaultSelector(t *testing.T) {
 }
 
 func TestNullIsTheDefault(t *testing.T) {
-	c := mustParse(t, "mode:\ngrace: ~\npresets: null\nreport: null\ngossip: {port: null, service: null}\nkernel: "+
+	c := mustParse(t, "mode:\ngracePeriod: ~\npresets: null\nreport: null\ngossip: {port: null, service: null}\nkernel: "+
 		"null\nentries:\n")
 	want := mustParse(t, "")
 	framework.Equal(t, c, want)
@@ -209,8 +209,8 @@ func TestJSONIsAccepted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.Grace != Duration(90*time.Second) || len(c.Entries) != 1 {
-		t.Errorf("got the grace %s and %d targets, want 90s and 1", c.Grace, len(c.Entries))
+	if c.GracePeriod != Duration(90*time.Second) || len(c.Entries) != 1 {
+		t.Errorf("got the grace %s and %d targets, want 90s and 1", c.GracePeriod, len(c.Entries))
 	}
 }
 
@@ -241,13 +241,13 @@ func TestHash(t *testing.T) {
 	if len(base) != 12 || strings.Trim(base, "0123456789abcdef") != "" {
 		t.Errorf("%q is not 12 hex digits", base)
 	}
-	for _, same := range []string{"# a comment", "grace: 1m", "grace: 60s\nmaxRemovals: 50",
+	for _, same := range []string{"# a comment", "gracePeriod: 1m", "gracePeriod: 60s\nmaxRemovals: 50",
 		"presets: []\nentries: []"} {
 		if hash := mustParse(t, same).Hash().String(); hash != base {
 			t.Errorf("%q means the default, but its hash differs", same)
 		}
 	}
-	for _, other := range []string{"grace: 61s", "mode: Report", "mode: Enforce", "presets: [nfd]"} {
+	for _, other := range []string{"gracePeriod: 61s", "mode: Report", "mode: Enforce", "presets: [nfd]"} {
 		if hash := mustParse(t, other).Hash().String(); hash == base {
 			t.Errorf("%q does not change the hash", other)
 		}
@@ -256,13 +256,13 @@ func TestHash(t *testing.T) {
 
 func TestLoad(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "config.yaml")
-	writeFile(t, file, header+"grace: 30s\n")
+	writeFile(t, file, header+"gracePeriod: 30s\n")
 	c, err := Load(file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if c.Grace != Duration(30*time.Second) {
-		t.Errorf("got the grace %s, want 30s", c.Grace)
+	if c.GracePeriod != Duration(30*time.Second) {
+		t.Errorf("got the grace %s, want 30s", c.GracePeriod)
 	}
 }
 
@@ -277,7 +277,7 @@ func TestLoadErrors(t *testing.T) {
 	dir := t.TempDir()
 	missing, invalid, tooLarge, largest := filepath.Join(dir, "missing"), filepath.Join(dir, "invalid"),
 		filepath.Join(dir, "large"), filepath.Join(dir, "largest")
-	writeFile(t, invalid, header+"grace: 0s\n")
+	writeFile(t, invalid, header+"gracePeriod: 0s\n")
 	filler := func(size int) string { return header + "#" + strings.Repeat("x", size-len(header)-1) }
 	writeFile(t, tooLarge, filler(maxFileSize+1))
 	writeFile(t, largest, filler(maxFileSize))
@@ -289,7 +289,7 @@ func TestLoadErrors(t *testing.T) {
 		{dir, []string{"read the configuration file", dir, "is a directory; name the file in it"}},
 		{tooLarge, []string{"read the configuration file", tooLarge, "more than 1048576 bytes"}},
 		{invalid, []string{"the configuration file " + invalid + " is not valid:\n",
-			"grace: must be from 1s to 1h, got 0s (line 3)"}},
+			"gracePeriod: must be from 1s to 1h, got 0s (line 3)"}},
 	} {
 		c, err := Load(test.file)
 		if err == nil || c != nil {

@@ -146,7 +146,7 @@ func TestKernelPresets(t *testing.T) {
 	c := mustParse(t, "presets: [azure-npm, calico, cilium, kube-router, aws-network-policy]")
 	var got []string
 	for _, s := range c.Kernel.IPSets {
-		got = append(got, fmt.Sprint(s.Name, " ", s.Match, " ", s.Types, " ", s.MaxElemNot, " ", s.Scope, " ",
+		got = append(got, fmt.Sprint(s.Name, " ", s.Match, " ", s.Types, " ", s.ExcludeMaxElem, " ", s.Scope, " ",
 			s.OnSandboxLoss))
 	}
 	for _, m := range c.Kernel.BPFMaps {

@@ -102,9 +102,9 @@ type Infrastructure struct {
 	Namespace string `json:"namespace"`
 	// Match says which object is a Node's.
 	Match Match `json:"match"`
-	// EndsWithNode says that the object goes after its Node, whose deletion ends the machine, as Karpenter's NodeClaims
+	// DeletedWithNode says that the object goes after its Node, whose deletion ends the machine, as Karpenter's NodeClaims
 	// do.
-	EndsWithNode bool `json:"endsWithNode"`
+	DeletedWithNode bool `json:"deletedWithNode"`
 	// Kubeconfig of the cluster that has it, a file. Empty: this cluster.
 	Kubeconfig string `json:"kubeconfig"`
 }

@@ -36,7 +36,7 @@ func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
 		options.Infrastructure = append(options.Infrastructure, noderecovery.InfrastructureSource{
 			Name: i.Name, Resource: i.Resource.GroupVersionResource(), Namespace: i.Namespace,
 			ProviderID: optionalFieldPath(i.Match.ProviderID),
-			Annotation: i.Match.Annotation, EndsWithNode: i.EndsWithNode, Open: openCluster(i.Kubeconfig, userAgent),
+			Annotation: i.Match.Annotation, DeletedWithNode: i.DeletedWithNode, Open: openCluster(i.Kubeconfig, userAgent),
 		})
 	}
 	return options

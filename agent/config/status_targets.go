@@ -14,17 +14,17 @@ func (c *Config) StatusTargets() []status.Target {
 	targets := make([]status.Target, len(c.Entries), len(c.Entries)+len(c.Objects))
 	for i, target := range c.Entries {
 		targets[i] = status.Target{
-			Name:        target.Name,
-			Resource:    target.Resource.GroupVersionResource(),
-			Namespace:   target.Namespace,
-			Names:       target.Names,
-			Paths:       entryPaths(target.Paths),
-			Trusted:     target.Trusted,
-			LivesWith:   target.LivesWith.pods(),
-			Mode:        moreCautious(c.Mode, target.Mode),
-			GracePeriod: target.Grace.or(c.Grace),
-			MaxStale:    int(c.MaxStale),
-			MaxRemovals: c.MaxRemovals,
+			Name:           target.Name,
+			Resource:       target.Resource.GroupVersionResource(),
+			Namespace:      target.Namespace,
+			Names:          target.Names,
+			Paths:          entryPaths(target.Paths),
+			Trusted:        target.Trusted,
+			LivenessSource: target.LivenessSource.pods(),
+			Mode:           moreCautious(c.Mode, target.Mode),
+			GracePeriod:    target.GracePeriod.or(c.GracePeriod),
+			MaxStale:       int(c.MaxStale),
+			MaxRemovals:    c.MaxRemovals,
 		}
 	}
 	for _, target := range c.Objects {
@@ -42,19 +42,19 @@ func (c *Config) StatusTargets() []status.Target {
 				KeepAnnotation: target.KeepIf.Annotation, KeepValue: target.KeepIf.Value,
 				DeletesPerSecond: target.DeletesPerSecond, DeleteManaged: target.DeleteManaged, ReportOnly: target.Mode == status.Report,
 			},
-			Trusted:     target.Trusted,
-			LivesWith:   target.LivesWith.pods(),
-			Mode:        moreCautious(c.Mode, target.Mode),
-			GracePeriod: target.Grace.or(c.Grace),
-			MaxStale:    int(c.MaxStale),
-			MaxRemovals: c.MaxRemovals,
+			Trusted:        target.Trusted,
+			LivenessSource: target.LivenessSource.pods(),
+			Mode:           moreCautious(c.Mode, target.Mode),
+			GracePeriod:    target.GracePeriod.or(c.GracePeriod),
+			MaxStale:       int(c.MaxStale),
+			MaxRemovals:    c.MaxRemovals,
 		})
 	}
 	return targets
 }
 
 // pods are those that a key or object lives with; nil: it lives with its node.
-func (c *LivesWith) pods() *status.PodSelector {
+func (c *LivenessSource) pods() *status.PodSelector {
 	if c.Pods == nil {
 		return nil
 	}

@@ -15,7 +15,7 @@ import (
 func TestStatusTargets(t *testing.T) {
 	c := mustParse(t, `
 mode: Enforce
-grace: 90s
+gracePeriod: 90s
 maxRemovals: 7
 entries:
 - name: policies
@@ -54,10 +54,10 @@ entries:
 
 func TestATargetsOwnGrace(t *testing.T) {
 	targets := mustParse(t, `
-grace: 90s
+gracePeriod: 90s
 presets: [metallb]
-entries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: status.nodes}], grace: 10s}]
-objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: {}}, grace: 5m}]
+entries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: status.nodes}], gracePeriod: 10s}]
+objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: {}}, gracePeriod: 5m}]
 `).StatusTargets()
 	got := map[string]time.Duration{}
 	for _, target := range targets {

@@ -36,7 +36,7 @@ func validate(c *Config) Errors {
 	found.required("kind", c.Kind, Kind)
 	found.mode("mode", cmp.Or(c.Mode, status.Report))
 	found.between("sweepInterval", c.SweepInterval, time.Second, 24*time.Hour)
-	found.between("grace", c.Grace, time.Second, time.Hour)
+	found.between("gracePeriod", c.GracePeriod, time.Second, time.Hour)
 	found.inRange("maxStale", int(c.MaxStale), 1, 100)
 	found.inRange("maxRemovals", c.MaxRemovals, 1, status.MaxRemovalsLimit)
 	found.inRange("activeAgents", c.ActiveAgents, 1, 10)

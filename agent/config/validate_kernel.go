@@ -28,7 +28,7 @@ var ipsetTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,port,i
 
 func (f *checks) kernel(fldPath location, c Kernel) {
 	f.mode(fldPath.field("mode"), c.Mode)
-	f.between(fldPath.field("grace"), c.Grace, time.Second, time.Hour)
+	f.between(fldPath.field("gracePeriod"), c.GracePeriod, time.Second, time.Hour)
 	if !isAbsolutePath(c.StateDir) || path.Clean(c.StateDir) == "/" {
 		f.failf(fldPath.field("stateDir"), "must be the absolute path of a directory such as /var/lib/unstale, got %s",
 			quote(c.StateDir))
@@ -38,8 +38,8 @@ func (f *checks) kernel(fldPath location, c Kernel) {
 		f.failf(fldPath.field("runtimeEndpoint"), "must be a socket such as unix:///run/containerd/containerd.sock, got %s",
 			quote(e))
 	}
-	for i, key := range c.PodAddressAnnotations {
-		f.qualifiedKey(fldPath.field("podAddressAnnotations").item(i), key)
+	for i, key := range c.PodIPAnnotations {
+		f.qualifiedKey(fldPath.field("podIPAnnotations").item(i), key)
 	}
 	f.inRange(fldPath.field("maxRemovals"), c.MaxRemovals, 1, maxKernelRemovals)
 	for i, set := range c.IPSets {

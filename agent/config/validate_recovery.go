@@ -85,8 +85,8 @@ func (f *checks) infrastructure(at location, c Infrastructure) {
 	}
 	f.resource(at.field("resource"), c.Resource)
 	f.namespace(at.field("namespace"), c.Namespace)
-	if c.Resource.Group == "karpenter.sh" && !c.EndsWithNode {
-		f.failf(at.field("endsWithNode"), "must be true: Karpenter keeps its objects until the Node goes")
+	if c.Resource.Group == "karpenter.sh" && !c.DeletedWithNode {
+		f.failf(at.field("deletedWithNode"), "must be true: Karpenter keeps its objects until the Node goes")
 	}
 	match := at.field("match")
 	if (c.Match.ProviderID == "") == (c.Match.Annotation == "") {

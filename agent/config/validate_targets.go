@@ -101,9 +101,9 @@ func (f *checks) entries(at location, c Entries) {
 	if len(c.Paths) > 0 && c.ClearOnStop && strings.HasPrefix(c.Paths[0].Path, "metadata.") {
 		f.failf(at.field("clearOnStop"), "takes paths below status only")
 	}
-	f.livesWith(at.field("livesWith"), c.LivesWith)
-	if c.Grace != nil {
-		f.between(at.field("grace"), *c.Grace, time.Second, time.Hour)
+	f.livenessSource(at.field("livenessSource"), c.LivenessSource)
+	if c.GracePeriod != nil {
+		f.between(at.field("gracePeriod"), *c.GracePeriod, time.Second, time.Hour)
 	}
 	f.mode(at.field("mode"), c.Mode)
 }
@@ -195,7 +195,7 @@ func isInside(inner, outer document.FieldPath) bool {
 	return len(inner) > len(outer) && slices.Equal(inner[:len(outer)], outer)
 }
 
-func (f *checks) livesWith(at location, c LivesWith) {
+func (f *checks) livenessSource(at location, c LivenessSource) {
 	if c.Node != nil && c.Pods != nil {
 		f.failf(at, "must be either node or pods, not both")
 	}
@@ -215,9 +215,9 @@ func (f *checks) objects(at location, c Objects) {
 		f.failf(at.field("labelSelector"), "must be a label selector such as app=x, got %s: %v", quote(c.LabelSelector),
 			err)
 	}
-	f.livesWith(at.field("livesWith"), c.LivesWith)
-	if c.Grace != nil {
-		f.between(at.field("grace"), *c.Grace, time.Second, time.Hour)
+	f.livenessSource(at.field("livenessSource"), c.LivenessSource)
+	if c.GracePeriod != nil {
+		f.between(at.field("gracePeriod"), *c.GracePeriod, time.Second, time.Hour)
 	}
 	f.inRange(at.field("deletesPerSecond"), c.DeletesPerSecond, 1, maxDeletesPerSecond)
 	keepIf := at.field("keepIf")

@@ -7,9 +7,9 @@ func TestValidAtTheEdges(t *testing.T) {
 	const target = "entries:\n- name: a\n  resource: {version: v1, resource: things}\n  paths: [{path: status.nodes}]\n"
 	const bpf = "kernel: {bpfMaps: [{name: a, pin: /x, scope: node, "
 	for _, text := range []string{
-		"grace: 1s\nsweepInterval: 1s\nmaxRemovals: 1\nactiveAgents: 1",
-		"grace: 1h\nsweepInterval: 24h\nmaxRemovals: 4500\nactiveAgents: 10",
-		"entries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: status.nodes}], livesWith: " +
+		"gracePeriod: 1s\nsweepInterval: 1s\nmaxRemovals: 1\nactiveAgents: 1",
+		"gracePeriod: 1h\nsweepInterval: 24h\nmaxRemovals: 4500\nactiveAgents: 10",
+		"entries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: status.nodes}], livenessSource: " +
 			"{pods: {labelSelector: 'app in (a, b),!c'}}}]",
 		"gossip: {port: 1, bindAddress: '::', advertiseAddress: '2001:db8::1', insecure: true}",
 		"gossip: {port: 65535, bindAddress: 0.0.0.0, peers: ['[2001:db8::1]:1', 'Host.example.com:65535']}",
@@ -19,16 +19,16 @@ func TestValidAtTheEdges(t *testing.T) {
 		"http: {debugAddress: ':9810', metricsAddress: ':9811', secureMetrics: true, certFile: a, keyFile: b}",
 		"http: {debugAddress: ':65535', metricsAddress: '[::1]:1', profiling: true}",
 		target + "  clearOnStop: true\n  trusted: true",
-		target + "  livesWith: {}\n  names: [a.b]\n  namespace: a",
-		target + "  livesWith: {pods: {labelSelector: app}}",
+		target + "  livenessSource: {}\n  names: [a.b]\n  namespace: a",
+		target + "  livenessSource: {pods: {labelSelector: app}}",
 		"entries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: status.a}, {path: status.ab, " +
 			"nodeField: node_name}]}]",
 		"objects: [{name: a, resource: {version: v1, resource: things}, nodeName: {field: spec.nodeName}, keepIf: " +
 			"{annotation: example.com/a, value: b}}]",
 		"objects: [{name: a, resource: {group: example.com, version: v1, resource: nodes}, nodeName: {name: {}}, " +
 			"keepIf: {annotation: example.com/a}}]",
-		"kernel: {grace: 1s, maxRemovals: 1, stateDir: 'C:\\unstale'}",
-		"kernel: {grace: 1h, maxRemovals: 4096, runtimeEndpoint: 'unix:///run/containerd/containerd.sock', hns: " +
+		"kernel: {gracePeriod: 1s, maxRemovals: 1, stateDir: 'C:\\unstale'}",
+		"kernel: {gracePeriod: 1h, maxRemovals: 4096, runtimeEndpoint: 'unix:///run/containerd/containerd.sock', hns: " +
 			"{enabled: false, aclPrefix: ''}}",
 		bpf + "addresses: [{offset: 4, size: 16, family: {offset: 3, ipv4: 0, ipv6: 255}}, {offset: 0, size: 4}], " +
 			"expect: {keySize: 20, name: fifteen_letters}}]}",
@@ -51,8 +51,8 @@ func TestValidAtTheEdges(t *testing.T) {
 // TestOutsideTheEdges is the other side of TestValidAtTheEdges, where only the bound differs.
 func TestOutsideTheEdges(t *testing.T) {
 	for text, path := range map[string]string{
-		"grace: 999ms":                                             "grace",
-		"grace: 1h1s":                                              "grace",
+		"gracePeriod: 999ms":                                       "gracePeriod",
+		"gracePeriod: 1h1s":                                        "gracePeriod",
 		"sweepInterval: 999ms":                                     "sweepInterval",
 		"sweepInterval: 24h1s":                                     "sweepInterval",
 		"maxRemovals: 4501":                                        "maxRemovals",
@@ -67,7 +67,7 @@ func TestOutsideTheEdges(t *testing.T) {
 		"http: {certFile: a}":                                      "http.certFile",
 		"http: {keyFile: a}":                                       "http.certFile",
 		"http: {metricsAddress: '', secureMetrics: true}":          "http.secureMetrics",
-		"kernel: {grace: 999ms}":                                   "kernel.grace",
+		"kernel: {gracePeriod: 999ms}":                             "kernel.grace",
 		"kernel: {maxRemovals: 4097}":                              "kernel.maxRemovals",
 		"kernel: {hns: {aclPrefix: ''}}":                           "kernel.hns.aclPrefix",
 		"kernel: {stateDir: //}":                                   "kernel.stateDir",

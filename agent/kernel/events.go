@@ -30,7 +30,7 @@ func PodNotes(reports []scrub.TargetReport) []PodNote {
 	removed := map[release]int{}
 	for i := range reports {
 		for _, f := range reports[i].Findings {
-			if f.Removed && (f.ReleaseReason == verdict.AddressLost || f.ReleaseReason == verdict.SandboxLost) {
+			if f.Removed && (f.ReleaseReason == verdict.IPReleased || f.ReleaseReason == verdict.SandboxLost) {
 				removed[release{f.Pod, f.IP.String(), f.ReleaseReason}]++
 			}
 		}

@@ -223,6 +223,6 @@ func (k *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime
 	if client != nil {
 		scrubRuntime = client
 	}
-	scrubber.Configure(targets, time.Duration(cfg.Grace), cfg.MaxRemovals, scrubRuntime)
+	scrubber.Configure(targets, time.Duration(cfg.GracePeriod), cfg.MaxRemovals, scrubRuntime)
 	return client, nil
 }

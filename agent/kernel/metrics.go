@@ -28,27 +28,27 @@ type Metrics struct {
 func NewMetrics(registry *prometheus.Registry) *Metrics {
 	m := &Metrics{
 		released: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unstale_lost_addresses_total",
+			Name: "unstale_kernel_released_ips_total",
 			Help: "IPs released by pods on this node, by release reason.",
 		}, []string{"reason"}),
 		scrubbed: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unstale_scrubbed_entries_total",
+			Name: "unstale_kernel_removed_entries_total",
 			Help: "Kernel table entries removed for released IPs.",
 		}, []string{"target", "reason"}),
 		updates: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unstale_pod_updates_total",
+			Name: "unstale_kernel_pod_updates_total",
 			Help: "Pod updates on this node, by whether they are relevant to cleanup and whether the pod has an IP.",
 		}, []string{"relevant", "address"}),
 		restored: prometheus.NewCounterVec(prometheus.CounterOpts{
-			Name: "unstale_restored_entries_total",
+			Name: "unstale_kernel_restored_entries_total",
 			Help: "Kernel table entries restored from tombstones.",
 		}, []string{"target"}),
 		restoreFailures: prometheus.NewCounter(prometheus.CounterOpts{
-			Name: "unstale_restore_failures_total",
+			Name: "unstale_kernel_restore_failures_total",
 			Help: "Failed attempts to restore a kernel table entry. A corrupt tombstones file counts as one.",
 		}),
 		latency: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name:    "unstale_scrub_latency_seconds",
+			Name:    "unstale_kernel_removal_latency_seconds",
 			Help:    "Time from observing the release of an IP to removing an entry, including the grace period.",
 			Buckets: scrubBuckets,
 		}),
@@ -89,7 +89,7 @@ type keptCollector struct {
 
 // NewKeptCollector returns a collector that calls listReleases on each scrape and counts the kept entries.
 func NewKeptCollector(listReleases func() []LostAddress) *keptCollector {
-	return &keptCollector{listReleases, prometheus.NewDesc("unstale_kept_entries",
+	return &keptCollector{listReleases, prometheus.NewDesc("unstale_kernel_kept_entries",
 		"Kernel table entries currently kept for IPs released on this node, by reason.",
 		[]string{"target", "reason"}, nil)}
 }
@@ -124,7 +124,7 @@ func (m *Metrics) PodUpdate(relevant, noIP bool) {
 
 // NewTombstoneCollector returns a collector that calls count on each scrape for the number of tombstones by target.
 func NewTombstoneCollector(count func() map[string]int) prometheus.Collector {
-	return &tombstoneCollector{count, prometheus.NewDesc("unstale_tombstones",
+	return &tombstoneCollector{count, prometheus.NewDesc("unstale_kernel_tombstones",
 		"Removed kernel table entries that may still have to be restored.", []string{"target"}, nil)}
 }
 

@@ -61,7 +61,7 @@ func newPodClient(config *rest.Config, api *kube.Client, userAgent, node string,
 	if err != nil {
 		return nil, fmt.Errorf("create REST client for %s: %w", config.Host, err)
 	}
-	return &podClient{api: api, watchClient: client, node: node, annotations: cfg.PodAddressAnnotations, nodeLocalIPs: cfg.NodeLocalIPs}, nil
+	return &podClient{api: api, watchClient: client, node: node, annotations: cfg.PodIPAnnotations, nodeLocalIPs: cfg.NodeLocalIPs}, nil
 }
 
 // listPods lists the pods that match selector, bypassing the informer cache.
@@ -215,7 +215,7 @@ func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
 	if ready && len(pod.IPs) > 0 {
 		// Prefer the status, because the pod's creator can put any IP in an annotation.
 		annotations = slices.DeleteFunc(slices.Clone(annotations), func(key string) bool {
-			return slices.Contains(config.PodAddressAnnotations, key)
+			return slices.Contains(config.PodIPAnnotations, key)
 		})
 	}
 	pod.AnnotatedIPs = parseAnnotatedIPs(p.Annotations, annotations)

@@ -18,10 +18,10 @@ func sweepReports(address string, since time.Time, removed, kept int) []scrub.Ta
 	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{a: true}}
 	for i := range removed + kept {
 		f := scrub.Finding{Entry: dataplane.Entry{IP: a}, Since: since, Pod: podip.PodRef{UID: "u"},
-			ReleaseReason: verdict.PodGone}
+			ReleaseReason: verdict.PodNotFound}
 		f.Decision = verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists}
 		if i < removed {
-			f.Removed, f.Decision = true, verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodGone}
+			f.Removed, f.Decision = true, verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound}
 		}
 		report.Findings = append(report.Findings, f)
 	}
@@ -45,20 +45,20 @@ func TestLostAddressesCountEntries(t *testing.T) {
 		}
 	}
 	r.Add(sweepReports("10.0.0.1", now, 2, 1))
-	expect("first sweep", "10.0.0.1 PodGone removed 2 kept 0", "10.0.0.1 InterfaceExists removed 0 kept 1")
+	expect("first sweep", "10.0.0.1 PodNotFound removed 2 kept 0", "10.0.0.1 InterfaceExists removed 0 kept 1")
 	r.Add(sweepReports("10.0.0.2", now, 0, 0))
-	expect("sweep of another IP", "10.0.0.1 PodGone removed 2 kept 0",
+	expect("sweep of another IP", "10.0.0.1 PodNotFound removed 2 kept 0",
 		"10.0.0.1 InterfaceExists removed 0 kept 1")
 	partial := sweepReports("10.0.0.1", now, 1, 1)
 	partial[0].State = dataplane.StateUnavailable
 	r.Add(partial)
-	expect("partial read", "10.0.0.1 PodGone removed 3 kept 0",
+	expect("partial read", "10.0.0.1 PodNotFound removed 3 kept 0",
 		"10.0.0.1 InterfaceExists removed 0 kept 1")
 	r.Add(sweepReports("10.0.0.1", now, 1, 0))
-	expect("one entry removed, kept entry deleted by its writer", "10.0.0.1 PodGone removed 4 kept 0")
+	expect("one entry removed, kept entry deleted by its writer", "10.0.0.1 PodNotFound removed 4 kept 0")
 	r.Add(sweepReports("10.0.0.3", now, 0, 1))
 	r.Add(sweepReports("10.0.0.3", now, 0, 0))
-	expect("all kept entries deleted by their writer", "10.0.0.1 PodGone removed 4 kept 0")
+	expect("all kept entries deleted by their writer", "10.0.0.1 PodNotFound removed 4 kept 0")
 }
 
 func TestLostAddressesAreBounded(t *testing.T) {
@@ -77,12 +77,12 @@ func TestLostAddressesAreBounded(t *testing.T) {
 func TestPodNotes(t *testing.T) {
 	live, deleted := sweepReports("10.0.0.1", time.Now(), 2, 1), sweepReports("10.0.0.2", time.Now(), 2, 0)
 	for i := range live[0].Findings {
-		live[0].Findings[i].ReleaseReason = verdict.AddressLost
+		live[0].Findings[i].ReleaseReason = verdict.IPReleased
 	}
 	notes := PodNotes(append(live, deleted...))
-	if len(notes) != 1 || notes[0].Reason != "AddressLost" ||
+	if len(notes) != 1 || notes[0].Reason != "IPReleased" ||
 		notes[0].Note != "removed 2 entries for released IP 10.0.0.1 from the node's kernel tables" ||
 		notes[0].Pod.UID != "u" {
-		t.Errorf("PodNotes() = %+v, want one AddressLost note for 2 entries of 10.0.0.1", notes)
+		t.Errorf("PodNotes() = %+v, want one IPReleased note for 2 entries of 10.0.0.1", notes)
 	}
 }

@@ -37,7 +37,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	if err != nil {
 		return nil, err
 	}
-	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), grace: time.Duration(cfg.Kernel.Grace)}
+	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), grace: time.Duration(cfg.Kernel.GracePeriod)}
 	if v.journal, err = scrub.JournalDir(cfg.Kernel.StateDir).Load(); err != nil {
 		return nil, err
 	}

@@ -70,9 +70,9 @@ func someView(t *testing.T) *View {
 	}
 	keys := status.TargetReport{State: status.OK,
 		Resources: []status.ResourceReport{{Namespace: "ns", Name: "default", Entries: 3, Findings: []verdict.Finding{
-			{Key: "n1", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.MemberAlive,
+			{Key: "n1", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning,
 				Message: "its agent is alive"},
-			{Key: "n7", Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.Waiting,
+			{Key: "n7", Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.GracePeriodActive,
 				Message: "a candidate for 20s of 1m0s", Since: now.Add(-20 * time.Second).UTC()},
 			{Key: "n8", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.Unconfirmed, Message: "no answer",
 				Since: now.Add(-time.Hour).UTC()},
@@ -89,13 +89,13 @@ func someView(t *testing.T) *View {
 	v.Targets = func() []Target {
 		var targets []Target
 		for _, o := range v.Owners() {
-			t := Target{Target: o.Target, Kind: "entries", Mode: status.Enforce, Grace: config.Duration(time.Minute),
+			t := Target{Target: o.Target, Kind: "entries", Mode: status.Enforce, GracePeriod: config.Duration(time.Minute),
 				Key: o.Key, Owners: strings.Fields(o.Owner)}
 			switch o.Target {
 			case "nri":
 				t.SetResults("n1", &controller.TargetStatus{Report: keys, Time: now}, nil)
 			case noderecovery.Target:
-				t.Kind, t.Mode, t.Grace = noderecovery.Kind, status.Report, 0
+				t.Kind, t.Mode, t.GracePeriod = noderecovery.Kind, status.Report, 0
 				t.SetResults("n1", &controller.TargetStatus{Report: nodes, Time: now}, nil)
 			default:
 				t.SetResults("n1", nil, reported)
@@ -109,18 +109,18 @@ func someView(t *testing.T) *View {
 		entry := func(address string, d verdict.Decision, removed bool) scrub.Finding {
 			return scrub.Finding{
 				Entry: dataplane.Entry{Table: "pods", IP: netip.MustParseAddr(address)}, Decision: d,
-				Removed: removed, ReleaseReason: verdict.PodGone,
+				Removed: removed, ReleaseReason: verdict.PodNotFound,
 				Since: now.Add(-time.Minute), Pod: podip.PodRef{Namespace: "ns", Name: "web-1", UID: "u1"},
 			}
 		}
 		r.Add([]scrub.TargetReport{{Target: "npm-pods", State: dataplane.StateOK, Findings: []scrub.Finding{
-			entry("10.0.0.1", verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodGone,
+			entry("10.0.0.1", verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound,
 				Message: "the pod is gone"}, true),
 			entry("10.0.0.1", verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists,
 				Message: "its interface exists"}, false),
 		}}})
 		return r.All([]podip.Release{{IP: netip.MustParseAddr("10.0.0.2"),
-			Pod: podip.PodRef{Namespace: "ns", Name: "web-2", UID: "u2"}, Reason: verdict.AddressLost,
+			Pod: podip.PodRef{Namespace: "ns", Name: "web-2", UID: "u2"}, Reason: verdict.IPReleased,
 			Since: now}})
 	}
 	c, err := config.Parse([]byte(
@@ -130,9 +130,9 @@ func someView(t *testing.T) *View {
 	}
 	v.Config = func() *config.Config { return c }
 	v.Decisions.Add(now.In(time.FixedZone("elsewhere", 3600)), "nri", "ns", "default", []verdict.Finding{
-		{Key: "gone", Path: "status.nodes", Verdict: verdict.Remove, Reason: verdict.NodeGone,
+		{Key: "gone", Path: "status.nodes", Verdict: verdict.Remove, Reason: verdict.NodeNotFound,
 			Message: "its Node is gone", Since: now.Add(-time.Minute).UTC(), Removed: true},
-		{Key: "alive", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.MemberAlive,
+		{Key: "alive", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning,
 			Message: `<its "agent" is alive>`},
 	})
 	return v
@@ -175,18 +175,18 @@ func TestDebugFilters(t *testing.T) {
 		"owners?target=nodeRecovery":            {`"/nodes"`, "-", "balloonspolicies"},
 		"owners?key=/nodes":                     {"nodeRecovery", "-", "balloonspolicies"},
 		"targets?target=nodeRecovery":           {`"n9"`, "-", `"nri"`},
-		"targets?key=n1":                        {"MemberAlive", "the agents on n2", "-", "Waiting", "nodeRecovery"},
-		"targets?reason=Waiting":                {`"n7"`, "-", `"n8"`},
+		"targets?key=n1":                        {"AgentRunning", "the agents on n2", "-", "GracePeriodActive", "nodeRecovery"},
+		"targets?reason=GracePeriodActive":      {`"n7"`, "-", `"n8"`},
 		"targets?limit=1":                       {`"n7"`, `"more": 2`, "nodeRecovery", "-", `"n8"`},
 		"targets?target=nobody":                 {`"items": []`},
 		"recovery?key=n9":                       {"BelowThreshold"},
-		"recovery?reason=Waiting":               {`"items": []`},
+		"recovery?reason=GracePeriodActive":     {`"items": []`},
 		"lost-addresses?key=10.0.0.1":           {"web-1", "-", "web-2"},
 		"lost-addresses?target=npm-pods":        {"web-1", "-", "web-2"},
-		"lost-addresses?reason=AddressLost":     {"web-2", "-", "web-1"},
+		"lost-addresses?reason=IPReleased":      {"web-2", "-", "web-1"},
 		"lost-addresses?reason=InterfaceExists": {"web-1", "-", "web-2"},
 		"lost-addresses?limit=1":                {"web-2", `"more": 1`, "-", "web-1"},
-		"decisions?reason=NodeGone&key=ab":      {`"items": []`},
+		"decisions?reason=NodeNotFound&key=ab":  {`"items": []`},
 	} {
 		response, wantPresent := v.get(t, "/debug/"+path), true
 		for _, word := range want {

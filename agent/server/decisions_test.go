@@ -15,7 +15,7 @@ func newFindings(from, to int) []verdict.Finding {
 	var findings []verdict.Finding
 	for i := from; i < to; i++ {
 		findings = append(findings, verdict.Finding{Key: fmt.Sprintf("k%d", i), Verdict: verdict.Wait,
-			Reason: verdict.Waiting})
+			Reason: verdict.GracePeriodActive})
 	}
 	return findings
 }
@@ -55,21 +55,21 @@ func TestDecisionsAreTheLatest(t *testing.T) {
 func TestDecisionsAreFiltered(t *testing.T) {
 	d := NewDecisions("n1")
 	now := time.Now()
-	d.Add(now, "a", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.NodeGone},
-		{Key: "k2", Reason: verdict.Waiting}})
-	d.Add(now, "b", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.Waiting},
-		{Key: "k3", Reason: verdict.NodeGone}})
+	d.Add(now, "a", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.NodeNotFound},
+		{Key: "k2", Reason: verdict.GracePeriodActive}})
+	d.Add(now, "b", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.GracePeriodActive},
+		{Key: "k3", Reason: verdict.NodeNotFound}})
 	for query, want := range map[string]string{
-		"":                                    "k3 k1 k2 k1",
-		"target=a":                            "k2 k1",
-		"key=k1":                              "k1 k1",
-		"reason=NodeGone":                     "k3 k1",
-		"target=b&key=k1&reason=Waiting":      "k1",
-		"target=b&key=k2":                     "",
-		"limit=3":                             "k3 k1 k2",
-		"limit=1&reason=NodeGone&target=a":    "k1",
-		"key=":                                "k3 k1 k2 k1",
-		fmt.Sprintf("limit=%d", maxDecisions): "k3 k1 k2 k1",
+		"":                    "k3 k1 k2 k1",
+		"target=a":            "k2 k1",
+		"key=k1":              "k1 k1",
+		"reason=NodeNotFound": "k3 k1",
+		"target=b&key=k1&reason=GracePeriodActive": "k1",
+		"target=b&key=k2":                          "",
+		"limit=3":                                  "k3 k1 k2",
+		"limit=1&reason=NodeNotFound&target=a":     "k1",
+		"key=":                                     "k3 k1 k2 k1",
+		fmt.Sprintf("limit=%d", maxDecisions):      "k3 k1 k2 k1",
 	} {
 		q, err := parseQuery(query, maxDecisions, allParameters...)
 		if err != nil {

@@ -95,10 +95,10 @@ type Owner struct {
 
 // Target describes a configured target and its last sweep. The results of other owners come from the SweepReport.
 type Target struct {
-	Target string          `json:"target"`          // name of the target
-	Kind   string          `json:"kind"`            // entries, objects, kernel, nodeRecovery
-	Mode   status.Mode     `json:"mode"`            // `Report` or `Enforce`: whether anything is removed
-	Grace  config.Duration `json:"grace,omitempty"` // grace period, if the target has one
+	Target      string          `json:"target"`          // name of the target
+	Kind        string          `json:"kind"`            // entries, objects, kernel, nodeRecovery
+	Mode        status.Mode     `json:"mode"`            // `Report` or `Enforce`: whether anything is removed
+	GracePeriod config.Duration `json:"grace,omitempty"` // grace period, if the target has one
 	// GROUP/RESOURCE; empty for kernel tables, which have no election
 	Key        string    `json:"key"`
 	Owners     []string  `json:"owners"`             // nodes whose agents own its resources
@@ -156,10 +156,10 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 // Quiet reports whether a finding describes ordinary live state, such as the key of an existing Node.
 func Quiet(f *verdict.Finding) bool {
 	switch f.Reason {
-	case verdict.NodeExists, verdict.PodExists, verdict.MemberAlive, noderecovery.NodeReady:
+	case verdict.NodeExists, verdict.PodExists, verdict.AgentRunning, noderecovery.NodeReady:
 		return f.Verdict == verdict.Keep
-	case verdict.PodHasAddress, verdict.UsedElsewhere,
-		verdict.HostAddress:
+	case verdict.IPInUse, verdict.IPInUseOnOtherNode,
+		verdict.HostIP:
 		return f.Since.IsZero() // the IP has not been released
 	}
 	return false

@@ -213,8 +213,8 @@ func (t *pageTarget) writeRow(m *markup) {
 	m.add("<tr><td>")
 	m.find(t.Target.Target, t.Target.Target)
 	m.add(" <small>%v, %v, %v", t.Resource, t.Kind, t.Mode)
-	if t.Grace != 0 {
-		m.add(", grace %v", short(time.Duration(t.Grace)))
+	if t.GracePeriod != 0 {
+		m.add(", grace %v", short(time.Duration(t.GracePeriod)))
 	}
 	m.add("</small></td>\n<td>")
 	if t.State != "" {

@@ -235,7 +235,7 @@ func pageTargets(targets []Target, decisions []DecisionRecord, search finder, se
 			if d.Target == t.Target && d.Removed && removed < removedShown &&
 				search.in(d.Key, d.Target, string(d.Reason)) {
 				one.Findings = append(one.Findings, onTheWay(d.Finding, joined(d.Namespace, d.Name),
-					time.Duration(t.Grace), d.Time, now))
+					time.Duration(t.GracePeriod), d.Time, now))
 				removed++
 			}
 		}
@@ -275,7 +275,7 @@ func (t *pageTarget) addFindings(search finder, all bool, now time.Time) {
 	})
 	places, t.MoreFindings = cut(places, pageLimit(search, findingsShown, findingsFound))
 	for _, at := range places {
-		one := onTheWay(*at.Finding, joined(at.resource.Namespace, at.resource.Name), time.Duration(t.Grace),
+		one := onTheWay(*at.Finding, joined(at.resource.Namespace, at.resource.Name), time.Duration(t.GracePeriod),
 			time.Time{}, now)
 		one.Reported = t.Mode == status.Report &&
 			!slices.Contains([]verdict.Verdict{verdict.Keep, verdict.Wait, noderecovery.Refuse}, one.Verdict)

@@ -46,11 +46,11 @@ func crowd(members, keys int, now time.Time) *View {
 	}
 	report := status.ResourceReport{Name: "policy", Entries: keys}
 	for i := range keys {
-		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.MemberAlive,
+		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning,
 			Message: "its agent is alive"}
 		switch {
 		case i%100 == 50:
-			f.Verdict, f.Reason, f.Message, f.Since = verdict.Wait, verdict.Waiting, "a candidate for 20s of 1m0s",
+			f.Verdict, f.Reason, f.Message, f.Since = verdict.Wait, verdict.GracePeriodActive, "a candidate for 20s of 1m0s",
 				now.Add(-time.Duration(i%60)*time.Second)
 		case i%1000 == 51:
 			f.Reason, f.Message, f.Since = verdict.Unconfirmed,
@@ -63,20 +63,20 @@ func crowd(members, keys int, now time.Time) *View {
 	}
 	d := NewDecisions(node(0))
 	for i := range 1000 {
-		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.Waiting,
+		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.GracePeriodActive,
 			Message: "a candidate for 0s of 1m0s", Since: now.Add(-10 * time.Minute)}
 		if i%3 == 0 {
-			f.Verdict, f.Reason, f.Message, f.Removed = verdict.Remove, verdict.NodeGone, "the Node is gone", true
+			f.Verdict, f.Reason, f.Message, f.Removed = verdict.Remove, verdict.NodeNotFound, "the Node is gone", true
 		}
 		d.Add(now.Add(time.Duration(i-1000)*time.Second), "nri-topology-aware", "", "policy", []verdict.Finding{f})
 	}
 	targets := []Target{{
-		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, Grace: config.Duration(time.Minute),
+		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, GracePeriod: config.Duration(time.Minute),
 		Key: "config.nri/topologyawarepolicies//policy", Owners: []string{node(0)},
 		State: "OK", LastSweep: now.Add(-20 * time.Second), Keys: keys, Candidates: keys / 100,
 		Resources: []status.ResourceReport{report},
 	}, {
-		Target: "noderesourcetopology", Kind: "objects", Mode: status.Report, Grace: config.Duration(time.Minute),
+		Target: "noderesourcetopology", Kind: "objects", Mode: status.Report, GracePeriod: config.Duration(time.Minute),
 		Key: "topology.node.k8s.io/noderesourcetopologies//", Owners: []string{node(0)},
 		State:     "Forbidden",
 		Message:   `cannot list noderesourcetopologies.topology.node.k8s.io: forbidden; the role needs {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: ["list", "delete"]}`,
@@ -84,18 +84,18 @@ func crowd(members, keys int, now time.Time) *View {
 	}}
 	for _, o := range owners {
 		targets = append(targets, Target{Target: o.Target, Kind: "objects", Mode: status.Enforce,
-			Grace: config.Duration(time.Minute), Key: o.Key, Owners: []string{o.Owner}, Message: o.Owner +
+			GracePeriod: config.Duration(time.Minute), Key: o.Key, Owners: []string{o.Owner}, Message: o.Owner +
 				" owns it, and its agent knows more"})
 	}
 	lost := []kernel.LostAddress{{
 		Address: "10.244.1.17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
-		Since: now.Add(-2 * time.Minute), Reason: "PodGone",
-		Tables: []kernel.LostAddressTable{{Target: "npm-pods", Removed: 3, Reason: "PodGone",
+		Since: now.Add(-2 * time.Minute), Reason: "PodNotFound",
+		Tables: []kernel.LostAddressTable{{Target: "npm-pods", Removed: 3, Reason: "PodNotFound",
 			Message: "the API server no longer has the pod"}, {Target: "conntrack", Kept: 2, Reason: "PeerOnly",
 			Message: "the entry is another's"}},
 	}, {
 		Address: "fd00::17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
-		Since: now.Add(-5 * time.Second), Reason: "PodGone", Pending: true,
+		Since: now.Add(-5 * time.Second), Reason: "PodNotFound", Pending: true,
 	}}
 	return &View{
 		Node: node(0), Decisions: d,
@@ -209,9 +209,9 @@ func TestWhyIsThatKeyStillThere(t *testing.T) {
 		want []string
 		not  string
 	}{
-		{"IP-10-0-0-21.", []string{"MemberAlive", "its agent is alive", "10.0.0.21:7947"}, "10.0.0.22:7947"},
-		{"ip-10-0-0-51.", []string{"Unconfirmed", "the API server answered 503", "there for 3 h"}, "MemberAlive"},
-		{"unconfirmed", []string{"10 <span class=\"Keep\">Keep</span> Unconfirmed"}, "MemberAlive"},
+		{"IP-10-0-0-21.", []string{"AgentRunning", "its agent is alive", "10.0.0.21:7947"}, "10.0.0.22:7947"},
+		{"ip-10-0-0-51.", []string{"Unconfirmed", "the API server answered 503", "there for 3 h"}, "AgentRunning"},
+		{"unconfirmed", []string{"10 <span class=\"Keep\">Keep</span> Unconfirmed"}, "AgentRunning"},
 		{"10.244.1.17", []string{"cart-7d9f8b6c5-x2x4z", "3 removed", "PeerOnly"}, "fd00::17"},
 		{"part-14", []string{"ip-10-0-0-14.eu-west-1.compute.internal"}, "part-16"},
 		{"<script>", []string{"nothing with “&lt;script&gt;” in it"}, "<script>"},
@@ -256,7 +256,7 @@ func TestTargetsOfThePage(t *testing.T) {
 	targets := []Target{
 		{Target: "a", Key: "g/as", Owners: []string{"n1"}, State: "OK",
 			Resources: []status.ResourceReport{{Name: "r", Findings: []verdict.Finding{
-				{Key: "alive", Verdict: verdict.Keep, Reason: verdict.MemberAlive},
+				{Key: "alive", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
 				{Key: "odd", Verdict: verdict.Keep, Reason: verdict.NoNodeName},
 				{Key: "young", Verdict: verdict.Wait, Since: now}, {Key: "old", Verdict: verdict.Wait, Since: since},
 				{Key: "gone", Verdict: verdict.Remove, Since: since, Removed: true}}}}},
@@ -293,7 +293,7 @@ func TestThePageOfATargetInModeReport(t *testing.T) {
 		return []Target{{Target: "a", Kind: "objects", Mode: status.Report, Owners: []string{"n1"}, State: "OK",
 			Resources: []status.ResourceReport{
 				{Name: "speaker-n7", Findings: []verdict.Finding{{Key: "n7", Verdict: verdict.Remove,
-					Reason: verdict.NodeGone,
+					Reason: verdict.NodeNotFound,
 					Since:  now.Add(-time.Hour)}}},
 				{Name: "speaker-n8", Findings: []verdict.Finding{{Key: "n8", Verdict: verdict.Keep,
 					Reason: verdict.NodeExists}}},
@@ -309,12 +309,12 @@ func TestThePageOfATargetInModeReport(t *testing.T) {
 
 func TestReasonsPage(t *testing.T) {
 	for path, want := range map[string]string{
-		"/reasons?reason=NodeGone": "the Node was deleted",
-		"/reasons?reason=NodGone":  `Did you mean <a href="reasons?reason=NodeGone">`,
-		"/reasons?reason=%3Cb%3E":  "no reason or state “&lt;b&gt;”",
-		"/reasons":                 "<code>unstale.dev/keep: &#34;true&#34;</code>",
-		"/reasons?reson=Waiting":   "unknown parameter",
-		"/?fnd=x":                  "unknown parameter",
+		"/reasons?reason=NodeNotFound":     "the Node was deleted",
+		"/reasons?reason=NodGone":          `Did you mean <a href="reasons?reason=NodeNotFound">`,
+		"/reasons?reason=%3Cb%3E":          "no reason or state “&lt;b&gt;”",
+		"/reasons":                         "<code>unstale.dev/keep: &#34;true&#34;</code>",
+		"/reasons?reson=GracePeriodActive": "unknown parameter",
+		"/?fnd=x":                          "unknown parameter",
 	} {
 		if page := get(t, newView("n1"), path).Body.String(); !strings.Contains(page, want) {
 			t.Errorf("%s: the page does not say %q", path, want)

@@ -58,8 +58,8 @@ func NewMetrics(version string) *Metrics {
 		refusals:   counter("unstale_node_recovery_refusals_total", "Number of times that recovery of a Node was refused. Counted when the reason changes, and hourly.", "reason"),
 		requests:   counter("unstale_api_requests_total", "Number of API requests, by verb and status code. The code is none if there was no response.", "verb", "code"),
 		intervals:  gauge("unstale_sweep_interval_seconds", "Configured resync interval. Every agent exports it for every target.", "target"),
-		keys:       gauge("unstale_keys", "Number of entries in the resources that this agent owns.", "target"),
-		candidates: gauge("unstale_candidates", "Number of stale entries in the resources that this agent owns.", "target"),
+		keys:       gauge("unstale_entries", "Number of entries in the resources that this agent owns.", "target"),
+		candidates: gauge("unstale_stale_entries", "Number of stale entries in the resources that this agent owns.", "target"),
 
 		generation:       gauge("unstale_config_generation", "Number of configurations that this process has applied.").WithLabelValues(),
 		reloadSuccessful: gauge("unstale_config_last_reload_successful", "Whether the current configuration file is in use (1) or was rejected (0).").WithLabelValues(),

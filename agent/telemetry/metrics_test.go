@@ -52,14 +52,14 @@ func assertSamples(t *testing.T, m *Metrics, prefix string, want ...string) {
 func newReport(target string) *status.TargetReport {
 	return &status.TargetReport{Target: target, State: status.OK, Resources: []status.ResourceReport{
 		{Name: "one", Entries: 5, Removed: 2, Findings: []verdict.Finding{
-			{Key: "a", Verdict: verdict.Keep, Reason: verdict.MemberAlive},
-			{Key: "b", Verdict: verdict.Keep, Reason: verdict.MemberAlive},
-			{Key: "c", Verdict: verdict.Wait, Reason: verdict.Waiting},
-			{Key: "d", Path: "status.a", Verdict: verdict.Remove, Reason: verdict.NodeGone, Removed: true},
-			{Key: "d", Path: "status.b", Verdict: verdict.Remove, Reason: verdict.NodeGone, Removed: true},
+			{Key: "a", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
+			{Key: "b", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
+			{Key: "c", Verdict: verdict.Wait, Reason: verdict.GracePeriodActive},
+			{Key: "d", Path: "status.a", Verdict: verdict.Remove, Reason: verdict.NodeNotFound, Removed: true},
+			{Key: "d", Path: "status.b", Verdict: verdict.Remove, Reason: verdict.NodeNotFound, Removed: true},
 		}},
 		{Name: "two", Entries: 2, Findings: []verdict.Finding{
-			{Key: "e", Verdict: verdict.Remove, Reason: verdict.NodeGone}, // as with mode Report
+			{Key: "e", Verdict: verdict.Remove, Reason: verdict.NodeNotFound}, // as with mode Report
 			{Key: "f", Verdict: verdict.Wait, Reason: verdict.BatchFull},
 		}},
 	}}
@@ -83,13 +83,13 @@ func TestMetrics(t *testing.T) {
 		Tombstones:    func() map[string]int { return map[string]int{"npm-pods": 3} },
 	})
 	m.Kernel.ObserveRestore(scrub.Restoration{Target: "npm-pods"})
-	m.refusals.WithLabelValues("OwnNode").Inc()
+	m.refusals.WithLabelValues("LocalNode").Inc()
 	m.requests.WithLabelValues("get", "200").Inc()
-	m.Kernel.Lost(verdict.PodGone)
+	m.Kernel.Lost(verdict.PodNotFound)
 	since := time.Now()
 	m.Kernel.Removed([]scrub.TargetReport{{Target: "pods", Findings: []scrub.Finding{
-		{Decision: verdict.Decision{Reason: verdict.PodGone}, Since: since, Removed: true},
-		{Decision: verdict.Decision{Reason: verdict.PodGone}, Since: since},
+		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: since, Removed: true},
+		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: since},
 	}}}, since.Add(11*time.Second))
 	report := newReport("nri")
 	m.observeSweep(report, 30*time.Millisecond)
@@ -131,9 +131,9 @@ func TestMetricsAddUp(t *testing.T) {
 	assertSamples(t, m, "unstale_removed_entries_total", `unstale_removed_entries_total{target="nri"} 4`)
 	assertSamples(t, m, "unstale_decisions_total",
 		`unstale_decisions_total{reason="BatchFull",target="nri",verdict="Wait"} 2`,
-		`unstale_decisions_total{reason="MemberAlive",target="nri",verdict="Keep"} 4`,
-		`unstale_decisions_total{reason="NodeGone",target="nri",verdict="Remove"} 6`,
-		`unstale_decisions_total{reason="Waiting",target="nri",verdict="Wait"} 2`)
+		`unstale_decisions_total{reason="AgentRunning",target="nri",verdict="Keep"} 4`,
+		`unstale_decisions_total{reason="NodeNotFound",target="nri",verdict="Remove"} 6`,
+		`unstale_decisions_total{reason="GracePeriodActive",target="nri",verdict="Wait"} 2`)
 	assertSamples(t, m, "unstale_config_reloads_total",
 		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 0`)
 	m.SetConfig(1, nil, time.Minute)
@@ -157,19 +157,19 @@ func TestMetricsOfTargets(t *testing.T) {
 		r.SetStatus(target, &controller.TargetStatus{Report: *newReport(target), Owned: 2})
 		m.observeSweep(newReport(target), time.Second)
 	}
-	assertSamples(t, m, "unstale_candidates", `unstale_candidates{target="nfd"} 3`,
-		`unstale_candidates{target="nri"} 3`)
+	assertSamples(t, m, "unstale_stale_entries", `unstale_stale_entries{target="nfd"} 3`,
+		`unstale_stale_entries{target="nri"} 3`)
 	r.SetStatus("nri", nil)
 	assertSamples(t, m, "unstale_owned_resources", "unstale_owned_resources 2")
-	assertSamples(t, m, "unstale_keys", `unstale_keys{target="nfd"} 5`)
-	assertSamples(t, m, "unstale_candidates", `unstale_candidates{target="nfd"} 3`)
+	assertSamples(t, m, "unstale_entries", `unstale_entries{target="nfd"} 5`)
+	assertSamples(t, m, "unstale_stale_entries", `unstale_stale_entries{target="nfd"} 3`)
 	m.SetConfig(2, []string{"nfd"}, time.Minute)
 	text := scrape(t, m)
 	if strings.Contains(text, `target="nri"`) {
 		t.Errorf("series of the removed target remain:\n%s", text)
 	}
 	for _, name := range []string{"unstale_sweeps_total", "unstale_sweep_duration_seconds", "unstale_decisions_total",
-		"unstale_removed_entries_total", "unstale_keys", "unstale_candidates"} {
+		"unstale_removed_entries_total", "unstale_entries", "unstale_stale_entries"} {
 		if len(filterSamples(text, name)) == 0 {
 			t.Errorf("%s of another target is gone", name)
 		}

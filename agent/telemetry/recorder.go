@@ -220,7 +220,7 @@ func (r *Recorder) emit(report *status.TargetReport, resource *status.ResourceRe
 			r.opts.Events.Event(&object, corev1.EventTypeNormal, string(f.Reason), status.DeletionMessage(report.Target, f.Key))
 		case f.Removed:
 			removed, reason = removed.Insert(f.Key), f.Reason
-		case f.Reason == verdict.MemberWithoutNode:
+		case f.Reason == verdict.AgentWithoutNode:
 			log.Warn("agent is running without a Node", zap.String("key", f.Key), zap.String("reason", string(f.Reason)))
 			if object.Kind != "" {
 				r.Warn(object, string(f.Reason), f.Key+": "+f.Message)

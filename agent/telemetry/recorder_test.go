@@ -30,14 +30,14 @@ func TestReconcileEmitsEventsOnce(t *testing.T) {
 	r := newTestRecorder(NewMetrics("test"), events)
 	first := &sweep.Result{Report: status.TargetReport{Target: "nri", Resources: []status.ResourceReport{{
 		Type: metav1.TypeMeta{Kind: "Widget"}, Entries: 2, Removed: 1, Findings: []verdict.Finding{
-			{Key: "a", Verdict: verdict.Keep, Reason: verdict.MemberWithoutNode, Message: "message"},
-			{Key: "b", Verdict: verdict.Remove, Reason: verdict.NodeGone, Removed: true},
+			{Key: "a", Verdict: verdict.Keep, Reason: verdict.AgentWithoutNode, Message: "message"},
+			{Key: "b", Verdict: verdict.Remove, Reason: verdict.NodeNotFound, Removed: true},
 		},
 	}}}}
 	r.RecordReconcile(nil, first, 0)
 	r.RecordReconcile(first, &sweep.Result{Report: first.Report.WithoutRemoved()}, 0)
 	close(events)
-	for _, want := range []string{"Warning MemberWithoutNode a: message", "Normal NodeGone removed 1 key (target nri): b", ""} {
+	for _, want := range []string{"Warning AgentWithoutNode a: message", "Normal NodeNotFound removed 1 key (target nri): b", ""} {
 		framework.Equal(t, <-events, want)
 	}
 }
@@ -51,10 +51,10 @@ func TestRefusalIsRepeatedHourly(t *testing.T) {
 			reason verdict.Reason
 			total  int
 		}{
-			{0, verdict.MemberAlive, 1},
-			{59 * time.Minute, verdict.MemberAlive, 1},
-			{time.Minute, verdict.MemberAlive, 2},
-			{30 * time.Minute, verdict.MemberAlive, 2},
+			{0, verdict.AgentRunning, 1},
+			{59 * time.Minute, verdict.AgentRunning, 1},
+			{time.Minute, verdict.AgentRunning, 2},
+			{30 * time.Minute, verdict.AgentRunning, 2},
 			{time.Minute, noderecovery.LeaseRenewed, 3},
 			{30 * time.Minute, noderecovery.LeaseRenewed, 3},
 		} {

@@ -20,8 +20,8 @@ type Table struct {
 	Match *regexp.Regexp
 	// Types lists the set types to read, such as "hash:ip". Sets with a netmask or bitmask are always skipped.
 	Types []string
-	// MaxElemNot excludes sets with this maxelem. Zero excludes no sets.
-	MaxElemNot uint32
+	// ExcludeMaxElem excludes sets with this maxelem. Zero excludes no sets.
+	ExcludeMaxElem uint32
 }
 
 // Constants from linux/netfilter/ipset/ip_set.h. The definitions in vishvananda/netlink/nl are incomplete and partly

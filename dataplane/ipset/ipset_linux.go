@@ -70,7 +70,7 @@ func (s *Table) listSets(ctx context.Context, c *ipsetConn) ([]string, error) {
 	var names []string
 	err := c.dumpSets(ctx, newHeadersRequest(""), func(m setMessage) error {
 		if s.Match.MatchString(m.name) && slices.Contains(s.Types, m.kind) && !m.masked &&
-			(s.MaxElemNot == 0 || m.maxElem != s.MaxElemNot) {
+			(s.ExcludeMaxElem == 0 || m.maxElem != s.ExcludeMaxElem) {
 			names = append(names, m.name)
 		}
 		return nil

@@ -202,7 +202,7 @@ create a-pods hash:net
 add a-pods 10.0.0.1
 `, "ipset", "restore")
 	sets := newTestTable("^a-")
-	sets.MaxElemNot = 4294967295
+	sets.ExcludeMaxElem = 4294967295
 	if got := testutil.EntryTexts(testutil.ReadAll(t, sets, nil)); !slices.Equal(got, []string{"a-pods 10.0.0.1"}) {
 		t.Errorf("unexpected entries %v", got)
 	}

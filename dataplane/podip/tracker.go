@@ -20,7 +20,7 @@ type Release struct {
 	// Primary is true if the IP was first in status.podIPs in every observation, so that a field selector can find its
 	// current owner. An IP that is secondary for one pod is secondary for other pods too.
 	Primary bool
-	// Reason is AddressLost, PodFinished, PodGone or SandboxLost.
+	// Reason is IPReleased, PodFinished, PodNotFound or SandboxLost.
 	Reason verdict.Reason
 	// Since is when the release was observed.
 	Since time.Time
@@ -186,7 +186,7 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	default:
 		for a := range tracked.ips {
 			if !slices.Contains(p.IPs, a) {
-				tracked.releaseIP(a, verdict.AddressLost, now, now)
+				tracked.releaseIP(a, verdict.IPReleased, now, now)
 			}
 		}
 		for i, a := range p.IPs {
@@ -242,7 +242,7 @@ func (t *Tracker) Delete(uid string, now time.Time) {
 		notBefore = now.Add(tracked.GracePeriod + killTimeout)
 	}
 	for a, state := range tracked.ips {
-		tracked.releaseIP(a, verdict.PodGone, now, notBefore)
+		tracked.releaseIP(a, verdict.PodNotFound, now, notBefore)
 		state.renewRelease()
 		if notBefore.After(now) && state.release.NotBefore.Before(notBefore) {
 			// The IP may have been missing from the status only transiently.
@@ -360,11 +360,11 @@ func (r *Release) Overrides(p *Pod) bool {
 // Describe returns a human-readable description of the release.
 func (r *Release) Describe() string {
 	switch r.Reason {
-	case verdict.AddressLost:
+	case verdict.IPReleased:
 		return "pod " + r.Pod.String() + " no longer holds the IP"
 	case verdict.PodFinished:
 		return "pod " + r.Pod.String() + " has finished"
-	case verdict.PodGone:
+	case verdict.PodNotFound:
 		return "pod " + r.Pod.String() + " was deleted"
 	}
 	return "the sandbox of pod " + r.Pod.String() + " no longer exists, but the pod status still lists the IP"

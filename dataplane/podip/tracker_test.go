@@ -18,7 +18,7 @@ import (
 // expected changes to the releases. A line without an arrow must change none.
 //
 //	update A run 10.0.0.1
-//	+5s delete A → released A 10.0.0.1 PodGone not before 1m0s
+//	+5s delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 //
 // The commands are:
 //
@@ -145,24 +145,24 @@ func TestTrackerReleases(t *testing.T) {
 			update A pending
 			update A pending 10.0.0.1
 			+1s update A run 10.0.0.1
-			+5s update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
-			+5s update A run 10.0.0.3 → released A 10.0.0.2 AddressLost`,
+			+5s update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
+			+5s update A run 10.0.0.3 → released A 10.0.0.2 IPReleased`,
 		"terminating with an IP": `
 			update A run 10.0.0.1
 			update A run terminating 10.0.0.1
 			pods → A 10.0.0.1`,
 		"first observed terminating": `
 			update A run terminating 10.0.0.1
-			+1s update A run terminating → released A 10.0.0.1 AddressLost`,
+			+1s update A run terminating → released A 10.0.0.1 IPReleased`,
 		"running pod drops its IP": `
 			update A run 10.0.0.1
-			+3s update A run → released A 10.0.0.1 AddressLost
+			+3s update A run → released A 10.0.0.1 IPReleased
 			+3s update A run
 			+3s update A run 10.0.0.1 → cleared A 10.0.0.1
-			+3s update A run → released A 10.0.0.1 AddressLost`,
+			+3s update A run → released A 10.0.0.1 IPReleased`,
 		"terminating pod drops its IP": `
 			update A pending 10.0.0.1
-			update A pending terminating → released A 10.0.0.1 AddressLost`,
+			update A pending terminating → released A 10.0.0.1 IPReleased`,
 		"pod never had an IP": `
 			update A run
 			delete A`,
@@ -178,14 +178,14 @@ func TestTrackerReleases(t *testing.T) {
 		"sandbox recreated with another IP": `
 			update A run 10.0.0.1
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
-			+9s update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			+9s update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			pods → A 10.0.0.2`,
 		"sandbox lost, then IP cleared": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
-			+9s update A run sandboxlost → released A 10.0.0.1 AddressLost`,
+			+9s update A run sandboxlost → released A 10.0.0.1 IPReleased`,
 		"IP cleared, then reported without a sandbox": `
 			update A run 10.0.0.1
-			update A run → released A 10.0.0.1 AddressLost
+			update A run → released A 10.0.0.1 IPReleased
 			+9s update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost`,
 		"sandbox not created yet": `
 			update A pending sandboxlost
@@ -218,25 +218,25 @@ func TestTrackerReleases(t *testing.T) {
 		"deleted after containers stopped": `
 			update A run 10.0.0.1
 			update A run terminating stopped 10.0.0.1
-			+1s delete A → released A 10.0.0.1 PodGone`,
+			+1s delete A → released A 10.0.0.1 PodNotFound`,
 		"force-deleted, IP reused by a newer pod": `
 			update A run grace=45s 10.0.0.1 10.0.0.2
-			+1s delete A → released A 10.0.0.1 PodGone not before 1m15s, released A 10.0.0.2 (secondary) PodGone not before 1m15s
-			+3s update B run created=2s 10.0.0.1 → released A 10.0.0.1 PodGone since 3s ago`,
+			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m15s, released A 10.0.0.2 (secondary) PodNotFound not before 1m15s
+			+3s update B run created=2s 10.0.0.1 → released A 10.0.0.1 PodNotFound since 3s ago`,
 		"force-deleted, IP reported by an older pod": `
 			update A run created=9s 10.0.0.1
-			+1s delete A → released A 10.0.0.1 PodGone not before 1m0s
+			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			+3s update B run created=2s 10.0.0.1`,
 		"force-deleted": `
 			update A run grace=45s 10.0.0.1
-			+1s delete A → released A 10.0.0.1 PodGone not before 1m15s
+			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m15s
 			pods`,
 		"force-deleted after sandbox loss": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
-			+1s delete A → released A 10.0.0.1 PodGone not before 1m0s`,
+			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m0s`,
 		"the same name with a new UID": `
 			update A name=a 10.0.0.1 run
-			+5s update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodGone not before 1m0s
+			+5s update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodNotFound not before 1m0s
 			pods → B 10.0.0.2`,
 		"the same name in another namespace": `
 			update A name=a run 10.0.0.1
@@ -254,11 +254,11 @@ func TestTrackerEdgeCases(t *testing.T) {
 		"late delete after IP reuse": `
 			update A run 10.0.0.1
 			update B run 10.0.0.1
-			delete A → released A 10.0.0.1 PodGone not before 1m0s
+			delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			pods → B 10.0.0.1`,
 		"name reused, late delete": `
 			update A name=a run 10.0.0.1
-			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodGone
+			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodNotFound
 			+1s delete A
 			pods → B 10.0.0.1`,
 		"name reused, late update of unknown pod": `
@@ -269,7 +269,7 @@ func TestTrackerEdgeCases(t *testing.T) {
 			pods → B 10.0.0.1`,
 		"name reused, late update of known pod": `
 			update A name=a run 10.0.0.1
-			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodGone
+			+5s update B name=a created=5s run 10.0.0.1 → released A 10.0.0.1 PodNotFound
 			+1s update A name=a run 10.0.0.1
 			pods → B 10.0.0.1`,
 		"name reused within one second": `
@@ -277,15 +277,15 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update B name=a run 10.0.0.2
 			update A name=a run 10.0.0.1
 			pods → A 10.0.0.1, B 10.0.0.2
-			delete A → released A 10.0.0.1 PodGone not before 1m0s`,
+			delete A → released A 10.0.0.1 PodNotFound not before 1m0s`,
 		"name reused twice": `
 			update A name=a run 10.0.0.1
-			+1s update C name=a created=9s run 10.0.0.3 → released A 10.0.0.1 PodGone not before 1m0s
+			+1s update C name=a created=9s run 10.0.0.3 → released A 10.0.0.1 PodNotFound not before 1m0s
 			+1s update B name=a created=5s run 10.0.0.2
 			pods → C 10.0.0.3`,
 		"update after delete": `
 			update A run 10.0.0.1
-			delete A → released A 10.0.0.1 PodGone not before 1m0s
+			delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			+1s update A run 10.0.0.1
 			+1s delete A
 			pods`,
@@ -293,41 +293,41 @@ func TestTrackerEdgeCases(t *testing.T) {
 			delete A`,
 		"IP moves between pods": `
 			update A run 10.0.0.1
-			+1s update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			+1s update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			update B run 10.0.0.1
-			+1s update B run → released B 10.0.0.1 AddressLost
-			+1s update A run 10.0.0.1 → cleared A 10.0.0.1, released A 10.0.0.2 AddressLost`,
+			+1s update B run → released B 10.0.0.1 IPReleased
+			+1s update A run 10.0.0.1 → cleared A 10.0.0.1, released A 10.0.0.2 IPReleased`,
 		"IP families are independent": `
 			update A run 10.0.0.1 fd00::1
-			+1s update A run 10.0.0.1 → released A fd00::1 (secondary) AddressLost
+			+1s update A run 10.0.0.1 → released A fd00::1 (secondary) IPReleased
 			+1s update A run 10.0.0.1 fd00::2
-			+1s update A run fd00::2 → released A 10.0.0.1 AddressLost
-			+1s delete A → released A 10.0.0.1 AddressLost since 1s ago not before 1m0s, released A fd00::1 (secondary) AddressLost since 3s ago not before 1m0s, released A fd00::2 (secondary) PodGone not before 1m0s`,
+			+1s update A run fd00::2 → released A 10.0.0.1 IPReleased
+			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s, released A fd00::1 (secondary) IPReleased since 3s ago not before 1m0s, released A fd00::2 (secondary) PodNotFound not before 1m0s`,
 		// Other pods would hold it as a secondary IP, which the API server cannot look up.
 		"IP remains secondary after the primary is released": `
 			update A run 10.0.0.1 fd00::1
-			update A run fd00::1 → released A 10.0.0.1 AddressLost
+			update A run fd00::1 → released A 10.0.0.1 IPReleased
 			restart → cleared A 10.0.0.1
-			update A run fd00::1 → released A 10.0.0.1 AddressLost
+			update A run fd00::1 → released A 10.0.0.1 IPReleased
 			synced
-			update A run → released A fd00::1 (secondary) AddressLost`,
+			update A run → released A fd00::1 (secondary) IPReleased`,
 		"IP remains secondary after Done": `
 			update A run 10.0.0.1 fd00::1
-			update A run → released A 10.0.0.1 AddressLost, released A fd00::1 (secondary) AddressLost
+			update A run → released A 10.0.0.1 IPReleased, released A fd00::1 (secondary) IPReleased
 			done A fd00::1 → cleared A fd00::1
 			update A run fd00::1
-			+1s delete A → released A 10.0.0.1 AddressLost since 1s ago not before 1m0s, released A fd00::1 (secondary) PodGone not before 1m0s`,
+			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s, released A fd00::1 (secondary) PodNotFound not before 1m0s`,
 		"primary IP becomes secondary": `
 			update A run 10.0.0.1
 			update A run fd00::1 10.0.0.1
-			update A run fd00::1 → released A 10.0.0.1 (secondary) AddressLost`,
+			update A run fd00::1 → released A 10.0.0.1 (secondary) IPReleased`,
 		"IP becomes secondary while the sandbox is lost": `
 			update A run sandboxlost fd00::1 → released A fd00::1 SandboxLost
 			+1s update A run sandboxlost 10.0.0.1 fd00::1 → released A 10.0.0.1 SandboxLost, released A fd00::1 (secondary) SandboxLost
 			+1s update A run sandboxlost 10.0.0.1 fd00::1`,
 		"multiple IPs of one family": `
 			update A run 10.0.0.1 10.0.0.2 10.0.0.3
-			update A run 10.0.0.1 10.0.0.3 → released A 10.0.0.2 (secondary) AddressLost`,
+			update A run 10.0.0.1 10.0.0.3 → released A 10.0.0.2 (secondary) IPReleased`,
 		"no IP while pending": `
 			update A run 10.0.0.1
 			+1s update A pending
@@ -337,27 +337,27 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update A run 10.0.0.1
 			update A unknown
 			pods → A 10.0.0.1
-			update A unknown 10.0.0.2 → released A 10.0.0.1 AddressLost`,
+			update A unknown 10.0.0.2 → released A 10.0.0.1 IPReleased`,
 		"released IP is not held while pending": `
 			update A run 10.0.0.1
-			update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			update A pending
 			pods → A 10.0.0.2`,
 		// The containers may still hold the IP that the status omits.
 		"IP briefly cleared, then force-deleted": `
 			update A run 10.0.0.1
-			update A run → released A 10.0.0.1 AddressLost
-			+2s delete A → released A 10.0.0.1 AddressLost since 2s ago not before 1m0s`,
+			update A run → released A 10.0.0.1 IPReleased
+			+2s delete A → released A 10.0.0.1 IPReleased since 2s ago not before 1m0s`,
 		"IP released, then pod finishes": `
 			update A run 10.0.0.1
-			update A run → released A 10.0.0.1 AddressLost
-			+2s update A succeeded 10.0.0.1 → released A 10.0.0.1 AddressLost since 2s ago
-			+2s delete A → released A 10.0.0.1 AddressLost since 4s ago`,
+			update A run → released A 10.0.0.1 IPReleased
+			+2s update A succeeded 10.0.0.1 → released A 10.0.0.1 IPReleased since 2s ago
+			+2s delete A → released A 10.0.0.1 IPReleased since 4s ago`,
 		"IP released, then deleted after containers stopped": `
 			update A run 10.0.0.1
-			update A run → released A 10.0.0.1 AddressLost
+			update A run → released A 10.0.0.1 IPReleased
 			+2s update A run terminating stopped
-			+2s delete A → released A 10.0.0.1 AddressLost since 4s ago`,
+			+2s delete A → released A 10.0.0.1 IPReleased since 4s ago`,
 	} {
 		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
 	}
@@ -375,20 +375,20 @@ func TestTrackerCheckpoint(t *testing.T) {
 		"pod deleted": `
 			update A run grace=90s 10.0.0.1 fd00::1
 			+1h restart
-			+1s synced → released A 10.0.0.1 PodGone not before 2m0s, released A fd00::1 (secondary) PodGone not before 2m0s`,
+			+1s synced → released A 10.0.0.1 PodNotFound not before 2m0s, released A fd00::1 (secondary) PodNotFound not before 2m0s`,
 		"pod deleted after containers stopped": `
 			update A run terminating stopped 10.0.0.1
 			restart
-			synced → released A 10.0.0.1 PodGone`,
+			synced → released A 10.0.0.1 PodNotFound`,
 		"IP released": `
 			update A run 10.0.0.1
 			restart
-			update A run → released A 10.0.0.1 AddressLost
+			update A run → released A 10.0.0.1 IPReleased
 			synced`,
 		"IP changed": `
 			update A run 10.0.0.1
 			restart
-			update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			synced`,
 		"pod finished": `
 			update A run 10.0.0.1
@@ -409,32 +409,32 @@ func TestTrackerCheckpoint(t *testing.T) {
 		"name reused": `
 			update A name=a run 10.0.0.1
 			restart
-			update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodGone not before 1m0s
+			update B name=a created=5s run 10.0.0.2 → released A 10.0.0.1 PodNotFound not before 1m0s
 			synced`,
 		"name reused after the clock stepped back": `
 			update A name=a created=5s run 10.0.0.1
 			restart
-			update B name=a run 10.0.0.2 → released A 10.0.0.1 PodGone not before 1m0s
+			update B name=a run 10.0.0.2 → released A 10.0.0.1 PodNotFound not before 1m0s
 			synced`,
 		"IP reused": `
 			update A run 10.0.0.1
 			restart
 			update B run 10.0.0.1
-			synced → released A 10.0.0.1 PodGone not before 1m0s
+			synced → released A 10.0.0.1 PodNotFound not before 1m0s
 			pods → B 10.0.0.1`,
 		// The journal does not store release times, so the grace period restarts.
 		"pending release": `
 			update A run 10.0.0.1
-			update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
-			+5s delete A → released A 10.0.0.1 AddressLost since 5s ago not before 1m0s, released A 10.0.0.2 PodGone not before 1m0s
+			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
+			+5s delete A → released A 10.0.0.1 IPReleased since 5s ago not before 1m0s, released A 10.0.0.2 PodNotFound not before 1m0s
 			restart → cleared A 10.0.0.1, cleared A 10.0.0.2
-			+5s synced → released A 10.0.0.1 PodGone not before 1m0s, released A 10.0.0.2 PodGone not before 1m0s`,
+			+5s synced → released A 10.0.0.1 PodNotFound not before 1m0s, released A 10.0.0.2 PodNotFound not before 1m0s`,
 		"completed release": `
 			update A run 10.0.0.1
-			update A run 10.0.0.2 → released A 10.0.0.1 AddressLost
+			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			restart
-			synced → released A 10.0.0.2 PodGone not before 1m0s`,
+			synced → released A 10.0.0.2 PodNotFound not before 1m0s`,
 		"before initial sync": `
 			update A run 10.0.0.1
 			restart
@@ -451,7 +451,7 @@ func TestTrackerCheckpoint(t *testing.T) {
 		"delete event before initial sync": `
 			update A run 10.0.0.1
 			restart
-			delete A → released A 10.0.0.1 PodGone not before 1m0s
+			delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			synced`,
 	} {
 		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
@@ -463,7 +463,7 @@ func TestTrackerDone(t *testing.T) {
 	for name, text := range map[string]string{
 		"deleted pod": `
 			update A run 10.0.0.1 10.0.0.2
-			delete A → released A 10.0.0.1 PodGone not before 1m0s, released A 10.0.0.2 (secondary) PodGone not before 1m0s
+			delete A → released A 10.0.0.1 PodNotFound not before 1m0s, released A 10.0.0.2 (secondary) PodNotFound not before 1m0s
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			prune
 			done A 10.0.0.2 → cleared A 10.0.0.2
@@ -472,11 +472,11 @@ func TestTrackerDone(t *testing.T) {
 			pods → A 10.0.0.1`,
 		"live pod releases the IP again": `
 			update A run 10.0.0.1
-			update A run → released A 10.0.0.1 AddressLost
+			update A run → released A 10.0.0.1 IPReleased
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			+1s update A run
 			+1s update A run 10.0.0.1
-			+1s update A run → released A 10.0.0.1 AddressLost`,
+			+1s update A run → released A 10.0.0.1 IPReleased`,
 		"sandbox loss is kept to avoid reporting it again": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+1s done A 10.0.0.1
@@ -491,8 +491,8 @@ func TestTrackerDone(t *testing.T) {
 	tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
 	tracker.Done(late)
 	tracker.Delete("A", testutil.Epoch)
-	if releases := tracker.Releases(); len(releases) != 1 || releases[0].Reason != verdict.PodGone {
-		t.Errorf("got releases %v after an outdated Done, want one PodGone", releases)
+	if releases := tracker.Releases(); len(releases) != 1 || releases[0].Reason != verdict.PodNotFound {
+		t.Errorf("got releases %v after an outdated Done, want one PodNotFound", releases)
 	}
 	tracker.Done(late)
 	if len(tracker.Releases()) != 1 {

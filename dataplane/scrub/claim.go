@@ -17,7 +17,7 @@ import (
 func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	owner := ""
 	if e.AnyIP(func(ip netip.Addr) (ok bool) { owner, ok = a.network.IPs[ip]; return ok }) {
-		return &Claim{Reason: verdict.HostAddress, Owner: owner}
+		return &Claim{Reason: verdict.HostIP, Owner: owner}
 	}
 	var holder, annotated *Claim
 	for i := range a.pods {
@@ -26,10 +26,10 @@ func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release
 			continue
 		}
 		if e.AnyIP(p.HasIP) {
-			holder = holder.orOlder(&Claim{Reason: verdict.PodHasAddress, Owner: p.PodRef.String(), Started: p.Started})
+			holder = holder.orOlder(&Claim{Reason: verdict.IPInUse, Owner: p.PodRef.String(), Started: p.Started})
 		}
 		if annotated == nil && a.isAnnotated(p, e) {
-			annotated = &Claim{Reason: verdict.Annotated, Owner: p.PodRef.String()}
+			annotated = &Claim{Reason: verdict.IPInAnnotation, Owner: p.PodRef.String()}
 		}
 	}
 	if holder != nil {

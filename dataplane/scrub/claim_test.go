@@ -23,39 +23,39 @@ func TestScrubKeeps(t *testing.T) {
 		message     string
 		resolve     func(*fixture) // makes the entry removable; nil if the release completes and the entry is kept
 	}{
-		{"IP reused", "t", func(s *fixture) { s.setAPIPods("B run 10.0.0.1") }, "Keep PodHasAddress", "ns/b", nil},
-		{"IP reused as secondary", "t", func(s *fixture) { s.setAPIPods("B run fd00::1 10.0.0.1") }, "Keep PodHasAddress",
+		{"IP reused", "t", func(s *fixture) { s.setAPIPods("B run 10.0.0.1") }, "Keep IPInUse", "ns/b", nil},
+		{"IP reused as secondary", "t", func(s *fixture) { s.setAPIPods("B run fd00::1 10.0.0.1") }, "Keep IPInUse",
 			"ns/b", nil},
 		{"IP reused by pending pod", "t", func(s *fixture) { s.setAPIPods("B pending 10.0.0.1") },
-			"Keep PodHasAddress", "ns/b", nil},
+			"Keep IPInUse", "ns/b", nil},
 		{"IP reused by pod with lost sandbox", "t scrub", func(s *fixture) { s.setAPIPods("B run sandboxlost 10.0.0.1") },
-			"Keep PodHasAddress", "ns/b", nil},
-		{"pod regained IP", "t", func(s *fixture) { s.setAPIPods("A run 10.0.0.1") }, "Keep PodHasAddress", "ns/a",
+			"Keep IPInUse", "ns/b", nil},
+		{"pod regained IP", "t", func(s *fixture) { s.setAPIPods("A run 10.0.0.1") }, "Keep IPInUse", "ns/a",
 			nil},
 		{"pod regained IP with lost sandbox", "t scrub",
-			func(s *fixture) { s.setAPIPods("A run sandboxlost 10.0.0.1") }, "Keep PodHasAddress", "ns/a", nil},
+			func(s *fixture) { s.setAPIPods("A run sandboxlost 10.0.0.1") }, "Keep IPInUse", "ns/a", nil},
 		{"owner only in cache", "t",
 			func(s *fixture) { s.UpdatePod(testutil.ParsePod("B", strings.Fields("run 10.0.0.1"))) },
-			"Keep PodHasAddress", "ns/b",
+			"Keep IPInUse", "ns/b",
 			nil},
-		{"annotated by another pod", "t", func(s *fixture) { s.setAPIPods("B run note=10.0.0.1") }, "Keep Annotated", "ns/b",
+		{"annotated by another pod", "t", func(s *fixture) { s.setAPIPods("B run note=10.0.0.1") }, "Keep IPInAnnotation", "ns/b",
 			func(s *fixture) { s.setAPIPods("B run") }},
-		{"annotated by the same pod", "t", func(s *fixture) { s.setAPIPods("A run note=10.0.0.1") }, "Keep Annotated", "ns/a",
+		{"annotated by the same pod", "t", func(s *fixture) { s.setAPIPods("A run note=10.0.0.1") }, "Keep IPInAnnotation", "ns/a",
 			func(s *fixture) { s.setAPIPods("A run") }},
 		{"annotated by a cached pod", "t",
 			func(s *fixture) { s.UpdatePod(testutil.ParsePod("B", strings.Fields("pending note=10.0.0.1"))) },
-			"Keep Annotated",
+			"Keep IPInAnnotation",
 			"ns/b", func(s *fixture) { s.DeletePod("B") }},
 		// hostNetwork pods can put the node's IP in a pod set (antrea#3078).
 		{"host IP", "t", func(s *fixture) {
 			s.setHost(func(sim *dataplane.HostState) {
 				sim.IPs[testutil.IP("10.0.0.1")] = "eth1"
 			}, nil)
-		}, "Keep HostAddress", "eth1", nil},
+		}, "Keep HostIP", "eth1", nil},
 		{"host IP, interface deleted", "t", func(s *fixture) {
 			s.setHost(func(sim *dataplane.HostState) { sim.IPs[testutil.IP("10.0.0.1")] = "eth1" }, nil)
 			s.tables["t"].add(withInterface(9))
-		}, "Keep HostAddress", "eth1", nil},
+		}, "Keep HostIP", "eth1", nil},
 		{"interface exists", "t", func(s *fixture) { s.tables["t"].add(withInterface(2)) },
 			"Keep InterfaceExists", "interface 2", func(s *fixture) {
 				s.setHost(func(sim *dataplane.HostState) { delete(sim.Interfaces, 2) }, nil)
@@ -63,7 +63,7 @@ func TestScrubKeeps(t *testing.T) {
 		{"interface exists, IP reused", "t", func(s *fixture) {
 			s.tables["t"].add(withInterface(2))
 			s.setAPIPods("B run 10.0.0.1")
-		}, "Keep PodHasAddress", "ns/b", nil},
+		}, "Keep IPInUse", "ns/b", nil},
 		{"protected", "t", func(s *fixture) {
 			e := newEntry("t", "10.0.0.1")
 			e.Protected = "host flag is set"
@@ -75,9 +75,9 @@ func TestScrubKeeps(t *testing.T) {
 			s.tables["t"].add(e)
 		}, "Keep PeerOnly", "", nil},
 		{"remote owner", "t cluster", func(s *fixture) { s.setRemotePod("X run 10.0.0.1") },
-			"Keep UsedElsewhere", "ns/x", nil},
+			"Keep IPInUseOnOtherNode", "ns/x", nil},
 		{"remote hostNetwork owner", "t cluster", func(s *fixture) { s.setRemotePod("X host run 10.0.0.1") },
-			"Keep UsedElsewhere", "ns/x", nil},
+			"Keep IPInUseOnOtherNode", "ns/x", nil},
 		{"API error", "t", func(s *fixture) { s.setAPIError(errInjected) }, "Keep Unconfirmed", "injected error",
 			func(s *fixture) { s.setAPIError(nil) }},
 		{"API error, cluster scope", "t cluster",
@@ -107,7 +107,7 @@ func TestScrubKeeps(t *testing.T) {
 			func(s *fixture) { delete(s.tables["t"].removeErrs, "10.0.0.1") }},
 		{"concurrent modification", "t", func(s *fixture) {
 			s.tables["t"].beforeRemove = func(context.Context) error { s.tables["t"].modifyValue("10.0.0.1"); return nil }
-		}, "Wait Changed", "", func(s *fixture) { s.tables["t"].beforeRemove = nil }},
+		}, "Wait Modified", "", func(s *fixture) { s.tables["t"].beforeRemove = nil }},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			withFixture(t, test.target, func(s *fixture) {
@@ -174,30 +174,30 @@ func TestScrubRemoves(t *testing.T) {
 		reason string
 	}{
 		"finished pod lists IP": {"t",
-			func(s *fixture) { s.setAPIPods("B succeeded note=10.0.0.1 10.0.0.1") }, "AddressLost"},
+			func(s *fixture) { s.setAPIPods("B succeeded note=10.0.0.1 10.0.0.1") }, "IPReleased"},
 		"hostNetwork pod lists IP": {"t",
-			func(s *fixture) { s.setAPIPods("B host run 10.0.0.1") }, "AddressLost"},
+			func(s *fixture) { s.setAPIPods("B host run 10.0.0.1") }, "IPReleased"},
 		"remote owner, node scope": {"t",
-			func(s *fixture) { s.setRemotePod("X run 10.0.0.1") }, "AddressLost"},
+			func(s *fixture) { s.setRemotePod("X run 10.0.0.1") }, "IPReleased"},
 		"no recorder": {"t", func(s *fixture) {
 			s.Recorder = nil
-		}, "AddressLost"},
+		}, "IPReleased"},
 		"finished remote pod lists IP": {"t cluster",
-			func(s *fixture) { s.setRemotePod("X failed 10.0.0.1") }, "AddressLost"},
+			func(s *fixture) { s.setRemotePod("X failed 10.0.0.1") }, "IPReleased"},
 		"interface deleted": {"t",
-			func(s *fixture) { s.tables["t"].add(withInterface(9)) }, "AddressLost"},
+			func(s *fixture) { s.tables["t"].add(withInterface(9)) }, "IPReleased"},
 		"IP reused, interface deleted": {"t", func(s *fixture) {
 			s.tables["t"].add(withInterface(9))
 			s.setAPIPods("B run 10.0.0.1")
-		}, "InterfaceGone"},
+		}, "InterfaceDeleted"},
 		"IP annotated, interface deleted": {"t", func(s *fixture) {
 			s.tables["t"].add(withInterface(9))
 			s.setAPIPods("B run note=10.0.0.1")
-		}, "InterfaceGone"},
+		}, "InterfaceDeleted"},
 		"remote owner, interface deleted": {"t cluster", func(s *fixture) {
 			s.tables["t"].add(withInterface(9))
 			s.setRemotePod("X run 10.0.0.1")
-		}, "InterfaceGone"},
+		}, "InterfaceDeleted"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withFixture(t, test.target, func(s *fixture) {
@@ -226,9 +226,9 @@ func TestScrubClusterTable(t *testing.T) {
 		s.deletePods("A", "C")
 		s.drainRequests()
 		s.wait(10 * time.Second)
-		s.expectFinding("all", "10.0.0.1", "Keep UsedElsewhere")
+		s.expectFinding("all", "10.0.0.1", "Keep IPInUseOnOtherNode")
 		s.expectFinding("all", "fd00::1", "Keep SecondaryIP")
-		s.expectFinding("all", "10.0.0.3", "Remove PodGone, removed")
+		s.expectFinding("all", "10.0.0.3", "Remove PodNotFound, removed")
 		s.expectFinding("all", "fd00::3", "Keep SecondaryIP")
 		s.expectEntries("all", "10.0.0.1 fd00::1 fd00::3")
 		s.expectEntries("here", "")
@@ -306,7 +306,7 @@ func TestScrubMultipleReleases(t *testing.T) {
 		s.wait(5 * time.Second)
 		s.deletePods("B")
 		s.wait(5 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Wait MayStillRun")
+		s.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
 		s.drainSweepTimes()
 		s.wait(10*time.Minute + 25*time.Second - 1)
 		s.expectEntries("t", "10.0.0.1")
@@ -373,29 +373,29 @@ func TestScrubConnections(t *testing.T) {
 		"older than the pod": {-time.Hour, true, func(s *fixture) { s.setAPIPods("B run started=0s 10.0.0.1") },
 			"Remove OlderThanPod, removed"},
 		"newer than the pod": {time.Second, true, func(s *fixture) { s.setAPIPods("B run started=0s 10.0.0.1") },
-			"Keep PodHasAddress"},
+			"Keep IPInUse"},
 		"predates only the first owner": {-time.Hour, true,
 			func(s *fixture) { s.setAPIPods("B run started=0s 10.0.0.1", "C run started=-2h 10.0.0.1") },
-			"Keep PodHasAddress"},
+			"Keep IPInUse"},
 		"predates only the second owner": {-time.Hour, true,
 			func(s *fixture) { s.setAPIPods("B run started=-2h 10.0.0.1", "C run started=0s 10.0.0.1") },
-			"Keep PodHasAddress"},
+			"Keep IPInUse"},
 		"second owner has no start time": {-time.Hour, true,
-			func(s *fixture) { s.setAPIPods("B run started=0s 10.0.0.1", "C run 10.0.0.1") }, "Keep PodHasAddress"},
+			func(s *fixture) { s.setAPIPods("B run started=0s 10.0.0.1", "C run 10.0.0.1") }, "Keep IPInUse"},
 		"first owner has no start time": {-time.Hour, true,
-			func(s *fixture) { s.setAPIPods("B run 10.0.0.1", "C run started=0s 10.0.0.1") }, "Keep PodHasAddress"},
+			func(s *fixture) { s.setAPIPods("B run 10.0.0.1", "C run started=0s 10.0.0.1") }, "Keep IPInUse"},
 		"pod terminating": {-time.Hour, true,
-			func(s *fixture) { s.setAPIPods("A run terminating") }, "Keep Terminating"},
+			func(s *fixture) { s.setAPIPods("A run terminating") }, "Keep PodTerminating"},
 		"pod terminating, not TCP": {-time.Hour, false,
-			func(s *fixture) { s.setAPIPods("A run terminating") }, "Remove AddressLost, removed"},
+			func(s *fixture) { s.setAPIPods("A run terminating") }, "Remove IPReleased, removed"},
 		"terminating pod finished": {-time.Hour, true,
-			func(s *fixture) { s.setAPIPods("A failed terminating") }, "Remove AddressLost, removed"},
+			func(s *fixture) { s.setAPIPods("A failed terminating") }, "Remove IPReleased, removed"},
 		"unrelated pod terminating": {-time.Hour, true,
-			func(s *fixture) { s.setAPIPods("Z run terminating") }, "Remove AddressLost, removed"},
+			func(s *fixture) { s.setAPIPods("Z run terminating") }, "Remove IPReleased, removed"},
 		"predates one remote owner": {-time.Hour, true, func(s *fixture) {
 			s.setRemotePod("X run started=0s 10.0.0.1")
 			s.setRemotePod("Y run started=-2h 10.0.0.1")
-		}, "Keep UsedElsewhere"},
+		}, "Keep IPInUseOnOtherNode"},
 		"predates all remote owners": {-3 * time.Hour, true, func(s *fixture) {
 			s.setRemotePod("X run started=0s 10.0.0.1")
 			s.setRemotePod("Y run started=-2h 10.0.0.1")
@@ -415,7 +415,7 @@ func TestScrubConnections(t *testing.T) {
 				if kept := !strings.Contains(test.wantFinding, "removed"); kept != s.tables["t"].has("10.0.0.1") {
 					t.Errorf("entry present = %v, want %v", !kept, kept)
 				}
-				if test.wantFinding == "Keep Terminating" { // kept until the pod finishes
+				if test.wantFinding == "Keep PodTerminating" { // kept until the pod finishes
 					s.updatePods("A succeeded terminating")
 					s.wait(time.Second)
 					s.expectEntries("t", "")
@@ -435,10 +435,10 @@ func TestScrubConnectionsOfDeletedPod(t *testing.T) {
 		s.updatePods("A run 10.0.0.1")
 		s.updatePods("A run terminating stopped")
 		s.wait(time.Minute)
-		s.expectFinding("t", "10.0.0.1", "Keep Terminating")
+		s.expectFinding("t", "10.0.0.1", "Keep PodTerminating")
 		s.deletePods("A")
 		s.wait(time.Second)
-		s.expectFinding("t", "10.0.0.1", "Remove AddressLost, removed")
+		s.expectFinding("t", "10.0.0.1", "Remove IPReleased, removed")
 		s.expectEntries("t", "")
 	})
 }

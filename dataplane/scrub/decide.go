@@ -20,7 +20,7 @@ const (
 
 // Claim identifies the current owner of an IP.
 type Claim struct {
-	Reason  verdict.Reason // PodHasAddress, SandboxExists, Annotated, HostAddress, UsedElsewhere
+	Reason  verdict.Reason // IPInUse, SandboxExists, IPInAnnotation, HostIP, IPInUseOnOtherNode
 	Owner   string         // human-readable pod, interface or sandbox
 	Started time.Time      // pod start time; zero if unknown
 }
@@ -31,7 +31,7 @@ type Evidence struct {
 	Scope              Scope
 	ScrubOnSandboxLoss bool   // the target's onSandboxLoss is Scrub
 	ReportOnlyReason   string // see Target.ReportOnlyReason
-	Grace              time.Duration
+	GracePeriod        time.Duration
 	Now                time.Time
 
 	Release    *podip.Release // release of the entry's IP; nil if none was observed
@@ -87,26 +87,26 @@ func decideStale(e Evidence) verdict.Decision {
 	case e.SandboxMayExist && e.Now.Before(e.Release.NotBefore):
 		return verdict.Wait.Because(verdict.SandboxRunning, e.Release.Describe()+
 			", but its sandbox may still exist in the container runtime")
-	case e.Claim != nil && e.Claim.Reason == verdict.HostAddress:
-		return verdict.Keep.Because(verdict.HostAddress, "the IP is assigned to host interface "+e.Claim.Owner)
+	case e.Claim != nil && e.Claim.Reason == verdict.HostIP:
+		return verdict.Keep.Because(verdict.HostIP, "the IP is assigned to host interface "+e.Claim.Owner)
 	case e.NonMember != "":
 		return verdict.Remove.Because(verdict.NotMember,
 			"pod "+e.NonMember+" now holds the IP and is not selected by the entry's set or policy")
 	case (e.Claim != nil || e.RemoteClaim != nil) && interfaceGone:
-		return verdict.Remove.Because(verdict.InterfaceGone,
+		return verdict.Remove.Because(verdict.InterfaceDeleted,
 			fmt.Sprintf("the IP was reused, but the entry refers to deleted interface %d",
 				e.Entry.Interface))
 	case e.PodTerminating && e.Entry.Connection != nil && e.Entry.Connection.TCP:
-		return verdict.Keep.Because(verdict.Terminating, e.Release.Describe()+
+		return verdict.Keep.Because(verdict.PodTerminating, e.Release.Describe()+
 			", but is still terminating and TCP connections may be closing")
 	case e.Entry.Connection != nil && e.podClaim() != nil:
 		return decideByAge(*e.Entry.Connection, *e.podClaim())
 	case e.Claim != nil && e.Claim.Reason == verdict.SandboxExists:
 		return verdict.Keep.Because(verdict.SandboxExists, e.Claim.Owner+" holds the IP")
-	case e.Claim != nil && e.Claim.Reason == verdict.Annotated:
-		return verdict.Keep.Because(verdict.Annotated, "an annotation of pod "+e.Claim.Owner+" lists the IP")
+	case e.Claim != nil && e.Claim.Reason == verdict.IPInAnnotation:
+		return verdict.Keep.Because(verdict.IPInAnnotation, "an annotation of pod "+e.Claim.Owner+" lists the IP")
 	case e.Claim != nil:
-		return verdict.Keep.Because(verdict.PodHasAddress,
+		return verdict.Keep.Because(verdict.IPInUse,
 			"pod "+e.Claim.Owner+" now holds the IP and may own the entry")
 	case e.Entry.Policy != "":
 		// Policy entries are read from attached endpoints only, and their writer would not add them again.
@@ -118,7 +118,7 @@ func decideStale(e Evidence) verdict.Decision {
 		return verdict.Keep.Because(verdict.SecondaryIP,
 			"the table is cluster-scoped, and the API server cannot look up pods by secondary IP")
 	case e.RemoteClaim != nil:
-		return verdict.Keep.Because(verdict.UsedElsewhere, "pod "+e.RemoteClaim.Owner+" now holds the IP")
+		return verdict.Keep.Because(verdict.IPInUseOnOtherNode, "pod "+e.RemoteClaim.Owner+" now holds the IP")
 	}
 	return verdict.Remove.Because(e.Release.Reason, e.Release.Describe())
 }
@@ -129,7 +129,7 @@ func (e *Evidence) podClaim() *Claim {
 	switch {
 	case e.Claim == nil:
 		return e.RemoteClaim
-	case e.Claim.Reason == verdict.PodHasAddress:
+	case e.Claim.Reason == verdict.IPInUse:
 		return e.Claim
 	}
 	return nil
@@ -161,7 +161,7 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 	case r == nil && e.Claim != nil:
 		return verdict.Keep.Because(e.Claim.Reason, e.Claim.Owner+" holds the IP"), true
 	case r == nil:
-		return verdict.Keep.Because(verdict.LossNotSeen,
+		return verdict.Keep.Because(verdict.ReleaseNotObserved,
 			"no release of the IP was observed; entries that predate the journal are only reported"), true
 	case e.Entry.Peer:
 		return verdict.Keep.Because(verdict.PeerOnly, "the IP is only the entry's remote peer"), true
@@ -170,18 +170,18 @@ func Precheck(e Evidence) (verdict.Decision, bool) {
 	case r.Reason == verdict.SandboxLost && !e.ScrubOnSandboxLoss:
 		return verdict.Keep.Because(verdict.SandboxLost,
 			r.Describe()+"; set onSandboxLoss: Scrub to remove the entry"), true
-	case r.Reason == verdict.SandboxLost && e.Now.Before(r.DueAt(e.Grace, e.HasRuntime)):
+	case r.Reason == verdict.SandboxLost && e.Now.Before(r.DueAt(e.GracePeriod, e.HasRuntime)):
 		return verdict.Wait.Because(verdict.SandboxLost,
 			fmt.Sprintf("%s; %s of %s grace period elapsed", r.Describe(), e.Now.Sub(r.Since).Round(time.Second),
-				e.Grace)), true
+				e.GracePeriod)), true
 	case e.Now.Before(r.NotBefore) && !e.HasRuntime:
-		return verdict.Wait.Because(verdict.MayStillRun,
+		return verdict.Wait.Because(verdict.TerminationPending,
 			fmt.Sprintf("%s, but its containers may run until %s", r.Describe(),
 				r.NotBefore.UTC().Format(time.RFC3339))), true
-	case e.Now.Before(r.DueAt(e.Grace, e.HasRuntime)):
-		return verdict.Wait.Because(verdict.Waiting,
+	case e.Now.Before(r.DueAt(e.GracePeriod, e.HasRuntime)):
+		return verdict.Wait.Because(verdict.GracePeriodActive,
 			fmt.Sprintf("%s; %s of %s grace period elapsed", r.Describe(), e.Now.Sub(r.Since).Round(time.Second),
-				e.Grace)), true
+				e.GracePeriod)), true
 	case e.BatchFull:
 		return verdict.Wait.Because(verdict.BatchFull, "deferred to the next sweep"), true
 	}

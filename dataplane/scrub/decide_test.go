@@ -16,19 +16,19 @@ import (
 // staleEvidence returns evidence that yields Remove. Test cases modify the fields they cover.
 func staleEvidence() Evidence {
 	return Evidence{
-		Entry: newEntry("t", "10.0.0.1"), Scope: ScopeNode, Grace: 10 * time.Second,
+		Entry: newEntry("t", "10.0.0.1"), Scope: ScopeNode, GracePeriod: 10 * time.Second,
 		Now:     testutil.Epoch.Add(10 * time.Second),
 		Queried: true,
 		Release: &podip.Release{Pod: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}, IP: testutil.IP("10.0.0.1"),
-			Primary: true, Reason: verdict.PodGone,
+			Primary: true, Reason: verdict.PodNotFound,
 			Since: testutil.Epoch, NotBefore: testutil.Epoch},
 		Interfaces: map[uint32]bool{1: true, 2: true},
 	}
 }
 
 func TestDecide(t *testing.T) {
-	other, remote := &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"},
-		&Claim{Reason: verdict.UsedElsewhere, Owner: "ns/c"}
+	other, remote := &Claim{Reason: verdict.IPInUse, Owner: "ns/b"},
+		&Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
 	editRelease := func(e *Evidence, change func(*podip.Release)) {
 		r := *e.Release
 		change(&r)
@@ -40,9 +40,9 @@ func TestDecide(t *testing.T) {
 		verdict verdict.Verdict
 		reason  verdict.Reason
 	}{
-		{"pod deleted", func(*Evidence) {}, verdict.Remove, verdict.PodGone},
-		{"IP released", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.AddressLost }) }, verdict.Remove,
-			verdict.AddressLost},
+		{"pod deleted", func(*Evidence) {}, verdict.Remove, verdict.PodNotFound},
+		{"IP released", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.IPReleased }) }, verdict.Remove,
+			verdict.IPReleased},
 		{"pod finished", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.PodFinished }) }, verdict.Remove,
 			verdict.PodFinished},
 		{"report-only table", func(e *Evidence) { e.ReportOnlyReason = "no writer" }, verdict.Keep, verdict.ReportOnly},
@@ -51,12 +51,12 @@ func TestDecide(t *testing.T) {
 		{"IP reused by non-member", func(e *Evidence) { e.Claim, e.NonMember = other, "ns/b" }, verdict.Remove,
 			verdict.NotMember},
 		{"policy entry without holder", func(e *Evidence) { e.Entry.Policy = "ns-p" }, verdict.Keep, verdict.SandboxExists},
-		{"no release", func(e *Evidence) { e.Release = nil }, verdict.Keep, verdict.LossNotSeen},
+		{"no release", func(e *Evidence) { e.Release = nil }, verdict.Keep, verdict.ReleaseNotObserved},
 		{"no release, pod holds IP", func(e *Evidence) { e.Release, e.Claim = nil, other }, verdict.Keep,
-			verdict.PodHasAddress},
+			verdict.IPInUse},
 		{"no release, host IP", func(e *Evidence) {
-			e.Release, e.Claim = nil, &Claim{Reason: verdict.HostAddress, Owner: "eth0"}
-		}, verdict.Keep, verdict.HostAddress},
+			e.Release, e.Claim = nil, &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+		}, verdict.Keep, verdict.HostIP},
 		{"protected", func(e *Evidence) { e.Entry.Protected = "host flag is set" }, verdict.Keep, verdict.Protected},
 		{"protected during grace period", func(e *Evidence) { e.Entry.Protected, e.Now = "host flag is set", testutil.Epoch }, verdict.Keep,
 			verdict.Protected},
@@ -76,22 +76,22 @@ func TestDecide(t *testing.T) {
 			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
 		}, verdict.Wait, verdict.SandboxLost},
 		{"within grace period", func(e *Evidence) { e.Now = testutil.Epoch.Add(10*time.Second - 1) }, verdict.Wait,
-			verdict.Waiting},
+			verdict.GracePeriodActive},
 		{"clock stepped back", func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) }, verdict.Wait,
-			verdict.MayStillRun},
+			verdict.TerminationPending},
 		{"before NotBefore",
 			func(e *Evidence) {
 				editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 			}, verdict.Wait,
-			verdict.MayStillRun},
+			verdict.TerminationPending},
 		{"just before NotBefore", func(e *Evidence) {
 			e.Now = testutil.Epoch.Add(time.Minute - 1)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Wait, verdict.MayStillRun},
+		}, verdict.Wait, verdict.TerminationPending},
 		{"at NotBefore", func(e *Evidence) {
 			e.Now = testutil.Epoch.Add(time.Minute)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Remove, verdict.PodGone},
+		}, verdict.Remove, verdict.PodNotFound},
 		{"before NotBefore, runtime not queried", func(e *Evidence) {
 			e.HasRuntime, e.Queried = true, false
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
@@ -99,11 +99,11 @@ func TestDecide(t *testing.T) {
 		{"before NotBefore, no sandbox", func(e *Evidence) {
 			e.HasRuntime = true
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Remove, verdict.PodGone},
+		}, verdict.Remove, verdict.PodNotFound},
 		{"no sandbox, within grace period", func(e *Evidence) {
 			e.HasRuntime, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Wait, verdict.Waiting},
+		}, verdict.Wait, verdict.GracePeriodActive},
 		{"sandbox exists", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist = true, true
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
@@ -115,11 +115,11 @@ func TestDecide(t *testing.T) {
 		{"sandbox without IP at NotBefore", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist, e.Now = true, true, testutil.Epoch.Add(time.Minute)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Remove, verdict.PodGone},
+		}, verdict.Remove, verdict.PodNotFound},
 		{"live pod with a sandbox released IP", func(e *Evidence) {
 			e.HasRuntime, e.SandboxMayExist = true, true
-			editRelease(e, func(r *podip.Release) { r.Reason = verdict.AddressLost })
-		}, verdict.Remove, verdict.AddressLost},
+			editRelease(e, func(r *podip.Release) { r.Reason = verdict.IPReleased })
+		}, verdict.Remove, verdict.IPReleased},
 		{"a sandbox holds the IP", func(e *Evidence) {
 			e.HasRuntime, e.Claim = true, &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
 		}, verdict.Keep, verdict.SandboxExists},
@@ -129,21 +129,21 @@ func TestDecide(t *testing.T) {
 		}, verdict.Keep, verdict.SandboxExists},
 		{"sandbox holds IP, interface deleted", func(e *Evidence) {
 			e.HasRuntime, e.Claim, e.Entry.Interface = true, &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}, 9
-		}, verdict.Remove, verdict.InterfaceGone},
+		}, verdict.Remove, verdict.InterfaceDeleted},
 		{"connection, sandbox holds IP", func(e *Evidence) {
 			e.HasRuntime, e.Claim, e.Entry.Connection = true, &Claim{verdict.SandboxExists, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, verdict.Keep, verdict.SandboxExists},
 		{"connection predates remote pod, IP annotated", func(e *Evidence) {
 			e.Scope, e.Entry.Connection = ScopeCluster, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.RemoteClaim = &Claim{Reason: verdict.Annotated, Owner: "ns/b"},
-				&Claim{verdict.UsedElsewhere, "ns/c", testutil.Epoch}
-		}, verdict.Keep, verdict.Annotated},
+			e.Claim, e.RemoteClaim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"},
+				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch}
+		}, verdict.Keep, verdict.IPInAnnotation},
 		{"connection predates remote pod, sandbox holds IP", func(e *Evidence) {
 			e.HasRuntime, e.Scope, e.Entry.Connection = true, ScopeCluster,
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 			e.Claim, e.RemoteClaim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"},
-				&Claim{verdict.UsedElsewhere, "ns/c", testutil.Epoch}
+				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch}
 		}, verdict.Keep, verdict.SandboxExists},
 		{"batch full", func(e *Evidence) { e.BatchFull = true }, verdict.Wait, verdict.BatchFull},
 		{"batch full, not queried", func(e *Evidence) { e.BatchFull, e.Queried = true, false }, verdict.Wait,
@@ -152,54 +152,54 @@ func TestDecide(t *testing.T) {
 		{"query failed", func(e *Evidence) { e.QueryError = "injected error" }, verdict.Keep, verdict.Unconfirmed},
 		{"query failed, interface deleted", func(e *Evidence) { e.QueryError, e.Entry.Interface = "injected error", 9 }, verdict.Keep,
 			verdict.Unconfirmed},
-		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostAddress, Owner: "eth0"} }, verdict.Keep,
-			verdict.HostAddress},
+		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} }, verdict.Keep,
+			verdict.HostIP},
 		{"host IP, interface deleted", func(e *Evidence) {
-			e.Claim, e.Entry.Interface = &Claim{Reason: verdict.HostAddress, Owner: "eth0"}, 9
-		}, verdict.Keep, verdict.HostAddress},
-		{"IP reused", func(e *Evidence) { e.Claim = other }, verdict.Keep, verdict.PodHasAddress},
+			e.Claim, e.Entry.Interface = &Claim{Reason: verdict.HostIP, Owner: "eth0"}, 9
+		}, verdict.Keep, verdict.HostIP},
+		{"IP reused", func(e *Evidence) { e.Claim = other }, verdict.Keep, verdict.IPInUse},
 		{"IP reused, interface exists", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 1 },
-			verdict.Keep, verdict.PodHasAddress},
+			verdict.Keep, verdict.IPInUse},
 		{"IP reused, interface deleted", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 9 },
-			verdict.Remove, verdict.InterfaceGone},
+			verdict.Remove, verdict.InterfaceDeleted},
 		{"IP reused, interfaces unknown", func(e *Evidence) {
 			e.Claim, e.Entry.Interface, e.Interfaces = other, 9, nil
-		}, verdict.Keep, verdict.PodHasAddress},
-		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.Annotated, Owner: "ns/b"} }, verdict.Keep,
-			verdict.Annotated},
+		}, verdict.Keep, verdict.IPInUse},
+		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"} }, verdict.Keep,
+			verdict.IPInAnnotation},
 		{"IP annotated, interface deleted", func(e *Evidence) {
-			e.Claim, e.Entry.Interface = &Claim{Reason: verdict.Annotated, Owner: "ns/b"}, 9
-		}, verdict.Remove, verdict.InterfaceGone},
+			e.Claim, e.Entry.Interface = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}, 9
+		}, verdict.Remove, verdict.InterfaceDeleted},
 		{"no owner, interface exists", func(e *Evidence) { e.Entry.Interface = 2 }, verdict.Keep,
 			verdict.InterfaceExists},
 		{"no owner, interface used with another IP", func(e *Evidence) {
 			e.Entry.Interface, e.InterfaceOwner = 2, "ns/b"
-		}, verdict.Remove, verdict.PodGone},
+		}, verdict.Remove, verdict.PodNotFound},
 		{"no owner, interfaces unknown", func(e *Evidence) { e.Entry.Interface, e.Interfaces = 9, nil },
 			verdict.Keep, verdict.InterfaceExists},
-		{"no owner, interface deleted", func(e *Evidence) { e.Entry.Interface = 9 }, verdict.Remove, verdict.PodGone},
+		{"no owner, interface deleted", func(e *Evidence) { e.Entry.Interface = 9 }, verdict.Remove, verdict.PodNotFound},
 		{"host has no interfaces", func(e *Evidence) {
 			e.Entry.Interface, e.Interfaces = 9, map[uint32]bool{}
-		}, verdict.Remove, verdict.PodGone},
-		{"cluster scope, no owner", func(e *Evidence) { e.Scope = ScopeCluster }, verdict.Remove, verdict.PodGone},
+		}, verdict.Remove, verdict.PodNotFound},
+		{"cluster scope, no owner", func(e *Evidence) { e.Scope = ScopeCluster }, verdict.Remove, verdict.PodNotFound},
 		{"cluster scope, remote owner", func(e *Evidence) {
 			e.Scope, e.RemoteClaim = ScopeCluster, remote
-		}, verdict.Keep, verdict.UsedElsewhere},
+		}, verdict.Keep, verdict.IPInUseOnOtherNode},
 		{"cluster scope, remote owner, interface deleted", func(e *Evidence) {
 			e.Scope, e.RemoteClaim, e.Entry.Interface = ScopeCluster, remote, 9
-		}, verdict.Remove, verdict.InterfaceGone},
+		}, verdict.Remove, verdict.InterfaceDeleted},
 		{"cluster scope, secondary IP", func(e *Evidence) {
 			e.Scope = ScopeCluster
 			editRelease(e, func(r *podip.Release) { r.Primary = false })
 		}, verdict.Keep, verdict.SecondaryIP},
 		{"node scope, secondary IP", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Primary = false }) },
-			verdict.Remove, verdict.PodGone},
+			verdict.Remove, verdict.PodNotFound},
 		{"cluster scope, secondary IP with local owner", func(e *Evidence) {
 			e.Scope, e.Claim = ScopeCluster, other
 			editRelease(e, func(r *podip.Release) { r.Primary = false })
-		}, verdict.Keep, verdict.PodHasAddress},
+		}, verdict.Keep, verdict.IPInUse},
 		{"connection", func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} }, verdict.Remove,
-			verdict.PodGone},
+			verdict.PodNotFound},
 		{"connection without timestamp, local owner", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = other, &dataplane.Connection{}
 		}, verdict.Keep, verdict.AgeUnknown},
@@ -208,45 +208,45 @@ func TestDecide(t *testing.T) {
 		}, verdict.Keep, verdict.AgeUnknown},
 		{"connection, pod start time unknown", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = other, &dataplane.Connection{Started: testutil.Epoch}
-		}, verdict.Keep, verdict.PodHasAddress},
+		}, verdict.Keep, verdict.IPInUse},
 		{"connection within start margin", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{verdict.PodHasAddress, "ns/b", testutil.Epoch},
+			e.Claim, e.Entry.Connection = &Claim{verdict.IPInUse, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second)}
-		}, verdict.Keep, verdict.PodHasAddress},
+		}, verdict.Keep, verdict.IPInUse},
 		{"connection predates pod", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{verdict.PodHasAddress, "ns/b", testutil.Epoch},
+			e.Claim, e.Entry.Connection = &Claim{verdict.IPInUse, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second - 1)}
 		}, verdict.Remove, verdict.OlderThanPod},
 		{"connection predates remote pod", func(e *Evidence) {
 			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster,
-				&Claim{verdict.UsedElsewhere, "ns/c", testutil.Epoch},
+				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, verdict.Remove, verdict.OlderThanPod},
 		{"connection within start margin of remote pod", func(e *Evidence) {
 			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster,
-				&Claim{verdict.UsedElsewhere, "ns/c", testutil.Epoch},
+				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch}
-		}, verdict.Keep, verdict.UsedElsewhere},
+		}, verdict.Keep, verdict.IPInUseOnOtherNode},
 		{"connection, IP annotated", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{verdict.Annotated, "ns/b", testutil.Epoch},
+			e.Claim, e.Entry.Connection = &Claim{verdict.IPInAnnotation, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, verdict.Keep, verdict.Annotated},
+		}, verdict.Keep, verdict.IPInAnnotation},
 		{"connection, host IP", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{verdict.HostAddress, "eth0", testutil.Epoch},
+			e.Claim, e.Entry.Connection = &Claim{verdict.HostIP, "eth0", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, verdict.Keep, verdict.HostAddress},
+		}, verdict.Keep, verdict.HostIP},
 		{"TCP connection of terminating pod", func(e *Evidence) {
 			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{TCP: true}
-		}, verdict.Keep, verdict.Terminating},
+		}, verdict.Keep, verdict.PodTerminating},
 		{"old TCP connection of terminating pod, IP reused", func(e *Evidence) {
-			e.PodTerminating, e.Claim, e.Entry.Connection = true, &Claim{verdict.PodHasAddress, "ns/b", testutil.Epoch},
+			e.PodTerminating, e.Claim, e.Entry.Connection = true, &Claim{verdict.IPInUse, "ns/b", testutil.Epoch},
 				&dataplane.Connection{TCP: true, Started: testutil.Epoch.Add(-time.Hour)}
-		}, verdict.Keep, verdict.Terminating},
+		}, verdict.Keep, verdict.PodTerminating},
 		{"non-TCP connection of terminating pod", func(e *Evidence) {
 			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{}
-		}, verdict.Remove, verdict.PodGone},
+		}, verdict.Remove, verdict.PodNotFound},
 		{"non-connection entry of terminating pod", func(e *Evidence) { e.PodTerminating = true }, verdict.Remove,
-			verdict.PodGone},
+			verdict.PodNotFound},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			e := staleEvidence()
@@ -270,8 +270,8 @@ func TestDecideOrder(t *testing.T) {
 	e := staleEvidence()
 	e.Entry.Protected, e.Entry.Peer, e.Entry.Interface = "flags", true, 1
 	e.Now, e.BatchFull, e.Queried, e.QueryError = testutil.Epoch.Add(5*time.Second), true, false, "injected error"
-	e.Scope, e.Claim, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.HostAddress, Owner: "eth0"},
-		&Claim{Reason: verdict.UsedElsewhere, Owner: "ns/c"}
+	e.Scope, e.Claim, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.HostIP, Owner: "eth0"},
+		&Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
 	r := *e.Release
 	r.Reason, r.Primary, r.NotBefore = verdict.SandboxLost, false, testutil.Epoch.Add(time.Minute)
 	released := &r
@@ -281,34 +281,34 @@ func TestDecideOrder(t *testing.T) {
 		reason verdict.Reason // expected at this step
 		next   func()         // disables the matching rule
 	}{
-		{verdict.HostAddress, func() { e.Claim = nil }},
-		{verdict.LossNotSeen, func() { e.Release, e.Claim = released, &Claim{Reason: verdict.HostAddress, Owner: "eth0"} }},
+		{verdict.HostIP, func() { e.Claim = nil }},
+		{verdict.ReleaseNotObserved, func() { e.Release, e.Claim = released, &Claim{Reason: verdict.HostIP, Owner: "eth0"} }},
 		{verdict.PeerOnly, func() { e.Entry.Peer = false }},
 		{verdict.Protected, func() { e.Entry.Protected = "" }},
 		{verdict.SandboxLost, func() { e.ScrubOnSandboxLoss = true }},
-		{verdict.SandboxLost, func() { r.Reason = verdict.PodGone }},
-		{verdict.MayStillRun, func() { e.HasRuntime, e.SandboxMayExist = true, true }},
-		{verdict.Waiting, func() { e.Now = testutil.Epoch.Add(10 * time.Second) }},
+		{verdict.SandboxLost, func() { r.Reason = verdict.PodNotFound }},
+		{verdict.TerminationPending, func() { e.HasRuntime, e.SandboxMayExist = true, true }},
+		{verdict.GracePeriodActive, func() { e.Now = testutil.Epoch.Add(10 * time.Second) }},
 		{verdict.BatchFull, func() { e.BatchFull = false }},
 		{verdict.Unconfirmed, func() { e.Queried = true }},
 		{verdict.Unconfirmed, func() { e.QueryError = "" }},
 		{verdict.SandboxRunning, func() { r.NotBefore = testutil.Epoch }},
-		{verdict.HostAddress, func() { e.Claim = &Claim{Reason: verdict.Annotated, Owner: "ns/b"}; e.Entry.Interface = 9 }},
+		{verdict.HostIP, func() { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}; e.Entry.Interface = 9 }},
 		{verdict.NotMember, func() { e.NonMember = "" }},
-		{verdict.InterfaceGone, func() {
+		{verdict.InterfaceDeleted, func() {
 			e.Entry.Interface = 1
 			e.ReportOnlyReason, e.Unattributed, e.MayLeaveNode = "no writer", true, true // these override only Remove
 		}},
-		{verdict.Annotated, func() { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"} }},
-		{verdict.SandboxExists, func() { e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"} }},
-		{verdict.PodHasAddress, func() { e.Claim = nil }},
+		{verdict.IPInAnnotation, func() { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"} }},
+		{verdict.SandboxExists, func() { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} }},
+		{verdict.IPInUse, func() { e.Claim = nil }},
 		{verdict.InterfaceExists, func() { e.Entry.Interface = 0 }},
 		{verdict.SecondaryIP, func() { r.Primary = true }},
-		{verdict.UsedElsewhere, func() { e.RemoteClaim = nil }},
+		{verdict.IPInUseOnOtherNode, func() { e.RemoteClaim = nil }},
 		{verdict.ReportOnly, func() { e.ReportOnlyReason = "" }},
 		{verdict.Unattributed, func() { e.Unattributed = false }},
 		{verdict.NotNodeLocal, func() { e.MayLeaveNode = false }},
-		{verdict.PodGone, func() {}},
+		{verdict.PodNotFound, func() {}},
 	} {
 		if got := Decide(e); got.Reason != row.reason {
 			t.Fatalf("got %s %s (%s), want %s", got.Verdict, got.Reason, got.Message, row.reason)
@@ -323,9 +323,9 @@ func TestDecideMessages(t *testing.T) {
 		change func(*Evidence)
 		want   string
 	}{
-		{func(e *Evidence) { e.Release.Reason = verdict.AddressLost }, "pod ns/a no longer holds the IP"},
+		{func(e *Evidence) { e.Release.Reason = verdict.IPReleased }, "pod ns/a no longer holds the IP"},
 		{func(e *Evidence) { e.Release.Reason = verdict.PodFinished }, "pod ns/a has finished"},
-		{func(e *Evidence) { e.Release.Reason = verdict.PodGone }, "pod ns/a was deleted"},
+		{func(e *Evidence) { e.Release.Reason = verdict.PodNotFound }, "pod ns/a was deleted"},
 		{func(e *Evidence) {
 			e.Release.Reason, e.ScrubOnSandboxLoss = verdict.SandboxLost, true
 		}, "the sandbox of pod ns/a no longer exists, but the pod status still lists the IP"},
@@ -335,10 +335,10 @@ func TestDecideMessages(t *testing.T) {
 		{func(e *Evidence) { e.Release.NotBefore = testutil.Epoch.Add(time.Minute) },
 			"its containers may run until 2026-07-01T12:01:00Z"},
 		{func(e *Evidence) { e.QueryError = "injected error" }, "injected error"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostAddress, Owner: "eth0"} },
+		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} },
 			"assigned to host interface eth0"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"} }, "pod ns/b now holds the IP"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.Annotated, Owner: "ns/b"} }, "an annotation of pod ns/b"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} }, "pod ns/b now holds the IP"},
+		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"} }, "an annotation of pod ns/b"},
 		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox of pod ns/b"} },
 			"a sandbox of pod ns/b holds the IP"},
 		{func(e *Evidence) {
@@ -346,16 +346,16 @@ func TestDecideMessages(t *testing.T) {
 		},
 			"its sandbox may still exist in the container runtime"},
 		{func(e *Evidence) {
-			e.Scope, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.UsedElsewhere, Owner: "ns/c"}
+			e.Scope, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
 		},
 			"pod ns/c now holds the IP"},
 		{func(e *Evidence) { e.Entry.Interface = 2 }, "interface 2 of the entry still exists"},
 		{func(e *Evidence) {
-			e.Entry.Interface, e.Claim = 9, &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"}
+			e.Entry.Interface, e.Claim = 9, &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
 		},
 			"the entry refers to deleted interface 9"},
 		{func(e *Evidence) { e.Entry.Protected = "host flag is set" }, "host flag is set"},
-		{func(e *Evidence) { e.Release, e.Claim = nil, &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"} },
+		{func(e *Evidence) { e.Release, e.Claim = nil, &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
 			"ns/b holds the IP"},
 	} {
 		e := staleEvidence()
@@ -375,9 +375,9 @@ func referenceShouldRemove(e Evidence) bool {
 	unprotected := e.Entry.Protected == "" && !e.Entry.Peer
 	released := e.Release.Reason != verdict.SandboxLost || e.ScrubOnSandboxLoss
 	containersStopped := !e.Now.Before(e.Release.NotBefore) || (e.HasRuntime && !e.SandboxMayExist)
-	waited := !e.Now.Before(e.Release.Since.Add(e.Grace)) && containersStopped && !e.BatchFull
+	waited := !e.Now.Before(e.Release.Since.Add(e.GracePeriod)) && containersStopped && !e.BatchFull
 	confirmed := e.Queried && e.QueryError == ""
-	notHostIP := e.Claim == nil || e.Claim.Reason != verdict.HostAddress
+	notHostIP := e.Claim == nil || e.Claim.Reason != verdict.HostIP
 	noInterface := e.Entry.Interface == 0
 	interfaceDeleted := !noInterface && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
 	claimed := e.Claim != nil || e.RemoteClaim != nil
@@ -392,7 +392,7 @@ func referenceShouldRemove(e Evidence) bool {
 		if pod == nil {
 			pod = e.RemoteClaim
 		}
-		if e.Claim != nil && e.Claim.Reason != verdict.PodHasAddress {
+		if e.Claim != nil && e.Claim.Reason != verdict.IPInUse {
 			pod = nil
 		}
 		timesAreKnown := pod != nil && !c.Started.IsZero() && !pod.Started.IsZero()
@@ -407,11 +407,11 @@ func randomEvidence(r *rand.Rand) Evidence {
 	e := Evidence{
 		Entry: dataplane.Entry{Table: "t", Text: "10.0.0.1", IP: netip.MustParseAddr("10.0.0.1"),
 			Interface: []uint32{0, 1, 9}[r.IntN(3)]},
-		Scope: []Scope{ScopeNode, ScopeCluster}[r.IntN(2)], ScrubOnSandboxLoss: r.IntN(2) == 0, Grace: 10 * time.Second,
+		Scope: []Scope{ScopeNode, ScopeCluster}[r.IntN(2)], ScrubOnSandboxLoss: r.IntN(2) == 0, GracePeriod: 10 * time.Second,
 		Now: seconds(60), BatchFull: rarely(), Queried: !rarely(),
-		Claim: []*Claim{nil, nil, nil, {Reason: verdict.HostAddress, Owner: "h"},
-			{Reason: verdict.PodHasAddress, Owner: "b"},
-			{Reason: verdict.Annotated, Owner: "b"}, {Reason: verdict.SandboxExists, Owner: "b"}}[r.IntN(7)],
+		Claim: []*Claim{nil, nil, nil, {Reason: verdict.HostIP, Owner: "h"},
+			{Reason: verdict.IPInUse, Owner: "b"},
+			{Reason: verdict.IPInAnnotation, Owner: "b"}, {Reason: verdict.SandboxExists, Owner: "b"}}[r.IntN(7)],
 		Interfaces: []map[uint32]bool{nil, {}, {1: true}, {1: true}}[r.IntN(4)],
 	}
 	e.HasRuntime = r.IntN(2) == 0
@@ -430,16 +430,16 @@ func randomEvidence(r *rand.Rand) Evidence {
 		}
 	}
 	if e.Scope == ScopeCluster && r.IntN(3) == 0 {
-		e.RemoteClaim = &Claim{Reason: verdict.UsedElsewhere, Owner: "c"}
+		e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "c"}
 	}
 	for _, c := range []*Claim{e.Claim, e.RemoteClaim} {
-		if c != nil && c.Reason != verdict.HostAddress && c.Reason != verdict.Annotated && !rarely() {
+		if c != nil && c.Reason != verdict.HostIP && c.Reason != verdict.IPInAnnotation && !rarely() {
 			c.Started = seconds(5)
 		}
 	}
 	if !rarely() {
 		e.Release = &podip.Release{Since: seconds(50), NotBefore: seconds(60), Primary: !rarely(),
-			Reason: []verdict.Reason{verdict.AddressLost, verdict.PodFinished, verdict.PodGone,
+			Reason: []verdict.Reason{verdict.IPReleased, verdict.PodFinished, verdict.PodNotFound,
 				verdict.SandboxLost}[r.IntN(4)]}
 	}
 	return e
@@ -484,41 +484,41 @@ func TestDecideConnections(t *testing.T) {
 		want   verdict.Verdict
 		reason verdict.Reason
 	}{
-		{"no owner", func(*Evidence) {}, verdict.Remove, verdict.AddressLost},
-		{"TCP, pod terminating", func(e *Evidence) { e.PodTerminating = true }, verdict.Keep, verdict.Terminating},
+		{"no owner", func(*Evidence) {}, verdict.Remove, verdict.IPReleased},
+		{"TCP, pod terminating", func(e *Evidence) { e.PodTerminating = true }, verdict.Keep, verdict.PodTerminating},
 		{"UDP, pod terminating", func(e *Evidence) { e.PodTerminating, e.Entry.Connection.TCP = true, false },
-			verdict.Remove, verdict.AddressLost},
+			verdict.Remove, verdict.IPReleased},
 		{"predates local owner", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
+			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
 		}, verdict.Remove, verdict.OlderThanPod},
 		{"predates remote owner", func(e *Evidence) {
-			e.RemoteClaim = &Claim{Reason: verdict.UsedElsewhere, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
+			e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
 		}, verdict.Remove, verdict.OlderThanPod},
 		{"within start margin", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
-		}, verdict.Keep, verdict.PodHasAddress},
+			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
+		}, verdict.Keep, verdict.IPInUse},
 		{"newer than owner", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b", Started: noon.Add(-time.Minute)}
-		}, verdict.Keep, verdict.PodHasAddress},
-		{"pod start time unknown", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b"} },
-			verdict.Keep, verdict.PodHasAddress},
+			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-time.Minute)}
+		}, verdict.Keep, verdict.IPInUse},
+		{"pod start time unknown", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
+			verdict.Keep, verdict.IPInUse},
 		{"connection start time unknown", func(e *Evidence) {
-			e.Claim, e.Entry.Connection.Started = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b",
+			e.Claim, e.Entry.Connection.Started = &Claim{Reason: verdict.IPInUse, Owner: "ns/b",
 				Started: noon}, time.Time{}
 		}, verdict.Keep, verdict.AgeUnknown},
-		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.Annotated, Owner: "ns/b", Started: noon} },
-			verdict.Keep, verdict.Annotated},
-		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostAddress, Owner: "eth0", Started: noon} },
-			verdict.Keep, verdict.HostAddress},
+		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b", Started: noon} },
+			verdict.Keep, verdict.IPInAnnotation},
+		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0", Started: noon} },
+			verdict.Keep, verdict.HostIP},
 		{"not a connection", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{Reason: verdict.PodHasAddress, Owner: "ns/b", Started: noon}, nil
-		}, verdict.Keep, verdict.PodHasAddress},
+			e.Claim, e.Entry.Connection = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon}, nil
+		}, verdict.Keep, verdict.IPInUse},
 	} {
 		e := Evidence{
 			Entry: dataplane.Entry{IP: testutil.IP("10.0.0.1"),
 				Connection: &dataplane.Connection{TCP: true, Started: noon.Add(-20 * time.Second)}}, Scope: ScopeCluster,
-			Grace: 10 * time.Second, Now: noon, Queried: true, Interfaces: map[uint32]bool{},
-			Release: &podip.Release{Pod: pod, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: verdict.AddressLost,
+			GracePeriod: 10 * time.Second, Now: noon, Queried: true, Interfaces: map[uint32]bool{},
+			Release: &podip.Release{Pod: pod, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: verdict.IPReleased,
 				Since: noon.Add(-time.Minute), NotBefore: noon.Add(-time.Minute)},
 		}
 		test.change(&e)

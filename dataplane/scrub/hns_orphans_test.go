@@ -45,8 +45,8 @@ func TestHNSOrphanDeletion(t *testing.T) {
 		{"unrelated pod", "A failed, B run 10.0.0.3", "other", ""},
 		{"hostNetwork pod without an IP", "A failed, B run host", "other", ""},
 		{"pod running without an IP", "A run", "E other", "Keep Unconfirmed"},
-		{"IP reused", "A failed, B run 10.0.0.1", "E other", "Keep PodHasAddress"},
-		{"secondary IP reused", "A failed, B run fd00::1", "E other", "Keep PodHasAddress"},
+		{"IP reused", "A failed, B run 10.0.0.1", "E other", "Keep IPInUse"},
+		{"secondary IP reused", "A failed, B run fd00::1", "E other", "Keep IPInUse"},
 		{"pending pod", "A failed, B pending", "E other", "Keep Unconfirmed"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -83,7 +83,7 @@ func TestHNSOrphanDeletionRaces(t *testing.T) {
 				service.orphans = nil
 			}
 			return nil
-		}, "", "Wait Changed"},
+		}, "", "Wait Modified"},
 		{"deletion fails", func(_ *fixture, _ *fakeHNS, call string) error {
 			if call == "delete E" {
 				return errors.New("busy")
@@ -95,7 +95,7 @@ func TestHNSOrphanDeletionRaces(t *testing.T) {
 				s.setAPIPods("B run 10.0.0.1")
 			}
 			return nil
-		}, "", "Keep PodHasAddress, removed"},
+		}, "", "Keep IPInUse, removed"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			withOrphans(t, func(s *fixture, service *fakeHNS) {

@@ -360,7 +360,7 @@ func TestHNSDualStack(t *testing.T) {
 		s.updatePods("A run fd00::1")
 		s.wait(11 * time.Second)
 		service.expectACLs(t, "E", "azure-acl-ns-web")
-		s.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep PodHasAddress")
+		s.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep IPInUse")
 		s.updatePods("A run", otherNamespacePod)
 		s.wait(time.Minute)
 		service.expectACLs(t, "E")
@@ -404,7 +404,7 @@ func TestHNSPlan(t *testing.T) {
 	}, time.Second, testutil.Epoch)[0].Findings {
 		got = append(got, fmt.Sprint(f.Table, " ", f.Text, ": ", f.Verdict, " ", f.Reason))
 	}
-	want := "E azure-acl-ns-web In Block: Remove NotMember, E azure-acl-ns-both In Block: Keep PodHasAddress, F azure-acl-ns-web In Block: Keep PodHasAddress"
+	want := "E azure-acl-ns-web In Block: Remove NotMember, E azure-acl-ns-both In Block: Keep IPInUse, F azure-acl-ns-web In Block: Keep IPInUse"
 	if strings.Join(got, ", ") != want || fmt.Sprint(requests) != "[b]" {
 		t.Errorf("got\n%s\nwant\n%s\npolicy lookups: %v, want [b]", strings.Join(got, ", "), want, requests)
 	}

@@ -76,42 +76,42 @@ func TestPlan(t *testing.T) {
 		}
 	}
 	want := `t OK 
-  10.0.0.1 Remove AddressLost of A
+  10.0.0.1 Remove IPReleased of A
   10.0.0.1,tcp:53 Keep Protected of A
-  10.0.0.2 Keep PodHasAddress
+  10.0.0.2 Keep IPInUse
   10.0.0.3 Keep SandboxLost of S
-  10.0.0.4 Keep Annotated of D
-  10.0.0.5 Remove PodGone of E
-  10.0.0.6 Keep UsedElsewhere
-  192.168.0.1 Keep HostAddress
-  fd00::5 Remove PodGone of E
+  10.0.0.4 Keep IPInAnnotation of D
+  10.0.0.5 Remove PodNotFound of E
+  10.0.0.6 Keep IPInUseOnOtherNode
+  192.168.0.1 Keep HostIP
+  fd00::5 Remove PodNotFound of E
 all OK 
-  10.0.0.1 Keep UsedElsewhere of A
-  10.0.0.2 Keep PodHasAddress
+  10.0.0.1 Keep IPInUseOnOtherNode of A
+  10.0.0.2 Keep IPInUse
   10.0.0.3 Keep SandboxLost of S
-  10.0.0.4 Keep Annotated of D
-  10.0.0.5 Remove PodGone of E
-  10.0.0.6 Keep UsedElsewhere
-  192.168.0.1 Keep HostAddress
+  10.0.0.4 Keep IPInAnnotation of D
+  10.0.0.5 Remove PodNotFound of E
+  10.0.0.6 Keep IPInUseOnOtherNode
+  192.168.0.1 Keep HostIP
   fd00::5 Keep SecondaryIP of E
 scrub OK 
-  10.0.0.1 Remove AddressLost of A
-  10.0.0.2 Keep PodHasAddress
+  10.0.0.1 Remove IPReleased of A
+  10.0.0.2 Keep IPInUse
   10.0.0.3 Remove SandboxLost of S
-  10.0.0.4 Keep Annotated of D
-  10.0.0.5 Remove PodGone of E
-  10.0.0.6 Keep UsedElsewhere
-  192.168.0.1 Keep HostAddress
-  fd00::5 Remove PodGone of E
+  10.0.0.4 Keep IPInAnnotation of D
+  10.0.0.5 Remove PodNotFound of E
+  10.0.0.6 Keep IPInUseOnOtherNode
+  192.168.0.1 Keep HostIP
+  fd00::5 Remove PodNotFound of E
 bad Forbidden needs CAP_BPF
-  10.0.0.1 Remove AddressLost of A
-  10.0.0.2 Keep PodHasAddress
+  10.0.0.1 Remove IPReleased of A
+  10.0.0.2 Keep IPInUse
   10.0.0.3 Keep SandboxLost of S
-  10.0.0.4 Keep Annotated of D
-  10.0.0.5 Remove PodGone of E
-  10.0.0.6 Keep UsedElsewhere
-  192.168.0.1 Keep HostAddress
-  fd00::5 Remove PodGone of E
+  10.0.0.4 Keep IPInAnnotation of D
+  10.0.0.5 Remove PodNotFound of E
+  10.0.0.6 Keep IPInUseOnOtherNode
+  192.168.0.1 Keep HostIP
+  fd00::5 Remove PodNotFound of E
 away NotInstalled no such set
 `
 	if got.String() != want {
@@ -129,10 +129,10 @@ func TestPlanWithMissingInputs(t *testing.T) {
 		host    func() (dataplane.HostState, error)
 		want    string
 	}{
-		"no journal": {podip.Checkpoint{}, host, "[Keep LossNotSeen Keep PodHasAddress]"},
+		"no journal": {podip.Checkpoint{}, host, "[Keep ReleaseNotObserved Keep IPInUse]"},
 		"no host state": {newCheckpoint("A run 10.0.0.1"), func() (dataplane.HostState, error) {
 			return dataplane.HostState{}, errors.New("injected error")
-		}, "[Keep Unconfirmed Keep LossNotSeen]"},
+		}, "[Keep Unconfirmed Keep ReleaseNotObserved]"},
 	} {
 		var got []string
 		for _, f := range Plan(t.Context(), s.targets, test.journal, newSnapshot([]string{"B run 10.0.0.2"}, nil),

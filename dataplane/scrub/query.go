@@ -189,7 +189,7 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 		for i := range pods {
 			// Include host-network pods, which show that the IP belongs to a node.
 			if p := &pods[i]; !p.IsTerminal() && !isOverridden(sw.releases[ip], p) {
-				a.remoteClaims[ip] = a.remoteClaims[ip].orOlder(&Claim{Reason: verdict.UsedElsewhere,
+				a.remoteClaims[ip] = a.remoteClaims[ip].orOlder(&Claim{Reason: verdict.IPInUseOnOtherNode,
 					Owner:   p.PodRef.String(),
 					Started: p.Started})
 			}

@@ -132,7 +132,7 @@ func (sim *simulator) runPlan() []TargetReport {
 func (sim *simulator) checkPlan(planned []TargetReport) {
 	for i, report := range planned {
 		for _, f := range report.Findings {
-			if f.Reason == verdict.Annotated && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)),
+			if f.Reason == verdict.IPInAnnotation && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)),
 				func(p podip.Pod) bool {
 					return p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, f.IP)
 				}) {

@@ -103,7 +103,7 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 		case dataplane.NotFound:
 			f.Message += "; already removed by another process"
 		case dataplane.Conflict:
-			f.Decision = verdict.Wait.Because(verdict.Changed, "the entry was modified concurrently and was kept")
+			f.Decision = verdict.Wait.Because(verdict.Modified, "the entry was modified concurrently and was kept")
 			if outcome.Err != nil {
 				f.Message = outcome.Err.Error()
 				s.Log.Error("a newer entry was lost", zap.String("target", t.Name), zap.Error(outcome.Err))

@@ -65,7 +65,7 @@ func TestScrubConcurrentClaim(t *testing.T) {
 					if f, found := s.lastFinding("t", "10.0.0.1"); !found || f.Removed || f.Verdict == verdict.Remove {
 						t.Errorf("unexpected finding: %+v", f)
 					}
-					s.expectFinding("t", "10.0.0.3", "Remove AddressLost, removed")
+					s.expectFinding("t", "10.0.0.3", "Remove IPReleased, removed")
 					// A claim that is detected in time prevents the removal attempt.
 					known := stage == "during read" || stage == "after query" &&
 						claimant != "API pod" && claimant != "host IP"
@@ -87,13 +87,13 @@ func TestScrubRetriesRestoredEntry(t *testing.T) {
 		s.updatePods("B run 10.0.0.1")
 		s.tables["t"].beforeRemove = func(context.Context) error { s.updatePods("B run"); return nil }
 		s.wait(10 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Wait Waiting")
+		s.expectFinding("t", "10.0.0.1", "Wait GracePeriodActive")
 		s.expectEntries("t", "10.0.0.1")
 		s.tables["t"].beforeRemove = nil
 		s.updatePods("B run 10.0.0.1")
 		s.wait(10 * time.Second)
 		s.expectEntries("t", "")
-		s.expectFinding("t", "10.0.0.1", "Remove InterfaceGone, removed")
+		s.expectFinding("t", "10.0.0.1", "Remove InterfaceDeleted, removed")
 	})
 }
 
@@ -139,7 +139,7 @@ func TestScrubNewerEntryLost(t *testing.T) {
 		s.tables["t"].put("10.0.0.1")
 		s.updatePods("A run")
 		s.wait(10 * time.Second)
-		f := s.expectFinding("t", "10.0.0.1", "Wait Changed")
+		f := s.expectFinding("t", "10.0.0.1", "Wait Modified")
 		if f.Message != "a newer entry was removed, and the map is full" {
 			t.Errorf("unexpected message: %q", f.Message)
 		}
@@ -163,7 +163,7 @@ func TestScrubRecreatedEntry(t *testing.T) {
 		s.tables["t"].beforeRestore = func(context.Context) error { return fmt.Errorf("connection: %w", dataplane.ErrRecreated) }
 		s.wait(10 * time.Second)
 		s.expectEntries("t", "")
-		f := s.expectFinding("t", "10.0.0.1", "Keep PodHasAddress, removed")
+		f := s.expectFinding("t", "10.0.0.1", "Keep IPInUse, removed")
 		if f.Message != "removed, though right after its removal pod ns/b now holds the IP and may own the entry; connection: the entry is recreated on demand" {
 			t.Errorf("unexpected message: %q", f.Message)
 		}
@@ -203,7 +203,7 @@ func TestScrubRefreshesLiveState(t *testing.T) {
 				if test.latency > time.Second { // C took the IP during the removal from the first table
 					s.expectEntries("t", "10.0.0.1")
 					s.expectEntries("u", "10.0.0.1")
-					s.expectFinding("u", "10.0.0.1", "Keep PodHasAddress")
+					s.expectFinding("u", "10.0.0.1", "Keep IPInUse")
 				} else {
 					s.expectEntries("t", "")
 					s.expectEntries("u", "")
@@ -290,7 +290,7 @@ func TestScrubAlreadyRemoved(t *testing.T) {
 		s.tables["t"].beforeRemove = func(context.Context) error { s.tables["t"].remove("10.0.0.1"); return nil }
 		s.drainRequests()
 		s.wait(10 * time.Second)
-		f := s.expectFinding("t", "10.0.0.1", "Remove AddressLost")
+		f := s.expectFinding("t", "10.0.0.1", "Remove IPReleased")
 		if !strings.HasSuffix(f.Message, "; already removed by another process") || s.drainRequests() != "node" {
 			t.Errorf("unexpected message: %q", f.Message)
 		}
@@ -320,7 +320,7 @@ func TestScrubLogsBeforeRemoval(t *testing.T) {
 			t.Errorf("unexpected result: %v", got)
 		}
 		fields := s.logs.FilterMessage("removing").All()[0].ContextMap()
-		if got := fmt.Sprint(fields); got != "map[address:10.0.0.1 entry:10.0.0.1 key:31302e302e302e31 pod:ns/a reason:AddressLost table:t target:t uid:A value:7631]" {
+		if got := fmt.Sprint(fields); got != "map[address:10.0.0.1 entry:10.0.0.1 key:31302e302e302e31 pod:ns/a reason:IPReleased table:t target:t uid:A value:7631]" {
 			t.Errorf("unexpected result: %v", got)
 		}
 	})

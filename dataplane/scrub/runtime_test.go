@@ -38,7 +38,7 @@ func TestRuntimeConfirmsSandboxRemoval(t *testing.T) {
 		s.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
 		r.setSandboxes("B 10.0.0.2") // A's sandbox is removed 10s after the pod
 		s.wait(2 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Remove PodGone, removed")
+		s.expectFinding("t", "10.0.0.1", "Remove PodNotFound, removed")
 		s.expectEntries("t", "")
 	})
 }
@@ -196,7 +196,7 @@ func TestRuntimeDisabled(t *testing.T) {
 		s.runtime = nil
 		s.configure()
 		s.wait(24 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Wait MayStillRun")
+		s.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
 		s.runtime = r
 		s.configure()
 		s.wait(time.Second)
@@ -223,8 +223,8 @@ func TestPlanQueriesRuntime(t *testing.T) {
 		return reasons
 	}
 	r.setSandboxes("B 10.0.0.1")
-	if got := plan(); len(got) != 2 || got[0] != verdict.SandboxExists || got[1] != verdict.PodGone {
-		t.Errorf("got reasons %v, want [SandboxExists PodGone]", got)
+	if got := plan(); len(got) != 2 || got[0] != verdict.SandboxExists || got[1] != verdict.PodNotFound {
+		t.Errorf("got reasons %v, want [SandboxExists PodNotFound]", got)
 	}
 	r.setError(errors.New("runtime unavailable"))
 	if got := plan(); len(got) != 2 || got[0] != verdict.Unconfirmed || got[1] != verdict.Unconfirmed {

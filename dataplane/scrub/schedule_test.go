@@ -48,9 +48,9 @@ func dueAt(sched *schedule, releases []*podip.Release, after time.Duration, limi
 func TestScheduleFirstSweep(t *testing.T) {
 	sched := newSchedule()
 	checkNext(t, sched, "nothing released", -1)
-	gone := newRelease(1, verdict.PodGone, 0)
+	gone := newRelease(1, verdict.PodNotFound, 0)
 	gone.NotBefore = testutil.Epoch.Add(time.Minute)
-	lost, sandbox := newRelease(2, verdict.AddressLost, 5*time.Second), newRelease(3, verdict.SandboxLost, 7*time.Second)
+	lost, sandbox := newRelease(2, verdict.IPReleased, 5*time.Second), newRelease(3, verdict.SandboxLost, 7*time.Second)
 
 	sched.update([]*podip.Release{gone}, grace)
 	checkNext(t, sched, "NotBefore", time.Minute)
@@ -82,10 +82,10 @@ func TestScheduleFirstSweep(t *testing.T) {
 func TestScheduleCooldown(t *testing.T) {
 	for limit, want := range map[int]time.Duration{2: pollInterval, 3: minCooldown} {
 		sched := newSchedule()
-		all := []*podip.Release{newRelease(1, verdict.AddressLost, 0), newRelease(2, verdict.AddressLost, 0),
-			newRelease(2, verdict.PodGone, 0),
-			newRelease(3, verdict.AddressLost, 0)}
-		sched.update(append(all, newRelease(4, verdict.AddressLost, time.Hour)), grace)
+		all := []*podip.Release{newRelease(1, verdict.IPReleased, 0), newRelease(2, verdict.IPReleased, 0),
+			newRelease(2, verdict.PodNotFound, 0),
+			newRelease(3, verdict.IPReleased, 0)}
+		sched.update(append(all, newRelease(4, verdict.IPReleased, time.Hour)), grace)
 		sched.dueIPs(all, testutil.Epoch.Add(grace), limit)
 		sched.startCooldown(testutil.Epoch.Add(time.Hour), 0)
 		checkNext(t, sched, fmt.Sprint("batch limit ", limit), time.Hour+want)
@@ -101,10 +101,10 @@ func TestScheduleCooldown(t *testing.T) {
 		sched := newSchedule()
 		sched.startCooldown(testutil.Epoch.Add(time.Hour), took)
 		checkNext(t, sched, "idle", -1)
-		r := newRelease(1, verdict.AddressLost, 0)
+		r := newRelease(1, verdict.IPReleased, 0)
 		sched.update([]*podip.Release{r}, grace)
 		checkNext(t, sched, fmt.Sprint("overdue, sweep took ", took), time.Hour+want)
-		later := newRelease(2, verdict.AddressLost, 2*time.Hour)
+		later := newRelease(2, verdict.IPReleased, 2*time.Hour)
 		sched.update([]*podip.Release{later}, grace)
 		checkNext(t, sched, "due after the cooldown", 2*time.Hour+grace)
 	}
@@ -113,7 +113,7 @@ func TestScheduleCooldown(t *testing.T) {
 // TestScheduleMakeAllDue verifies that makeAllDue overrides the grace period and resets the backoff.
 func TestScheduleMakeAllDue(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, verdict.AddressLost, 0)
+	r := newRelease(1, verdict.IPReleased, 0)
 	sched.update([]*podip.Release{r}, grace)
 	for range 3 {
 		sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
@@ -130,9 +130,9 @@ func TestScheduleOldestFirst(t *testing.T) {
 	sched := newSchedule()
 	var releases []*podip.Release
 	for i := range 5 {
-		releases = append(releases, newRelease(i+1, verdict.AddressLost, time.Duration(i)*time.Second))
+		releases = append(releases, newRelease(i+1, verdict.IPReleased, time.Duration(i)*time.Second))
 	}
-	twin := newRelease(2, verdict.PodGone, 9*time.Second)
+	twin := newRelease(2, verdict.PodNotFound, 9*time.Second)
 	releases = append(releases, twin)
 	sched.update(releases, grace)
 	if got := dueAt(sched, releases, 30*time.Second, 2); got != "[10.0.0.1 10.0.0.2]" {
@@ -163,17 +163,17 @@ func TestScheduleReschedule(t *testing.T) {
 		result sweepResult
 		want   time.Duration // delay until the next sweep; negative if done
 	}{
-		{"nothing found", verdict.AddressLost, sweepResult{}, -1},
+		{"nothing found", verdict.IPReleased, sweepResult{}, -1},
 		{"nothing found, sandbox lost", verdict.SandboxLost, sweepResult{}, recheckInterval},
-		{"failed", verdict.AddressLost, sweepResult{failed: true}, initialBackoff},
-		{"partly failed", verdict.AddressLost, sweepResult{failed: true, removed: true, kept: true, waiting: true},
+		{"failed", verdict.IPReleased, sweepResult{failed: true}, initialBackoff},
+		{"partly failed", verdict.IPReleased, sweepResult{failed: true, removed: true, kept: true, waiting: true},
 			initialBackoff},
-		{"removed", verdict.AddressLost, sweepResult{removed: true}, grace},
-		{"partly removed", verdict.PodGone, sweepResult{removed: true, kept: true, waiting: true}, grace},
+		{"removed", verdict.IPReleased, sweepResult{removed: true}, grace},
+		{"partly removed", verdict.PodNotFound, sweepResult{removed: true, kept: true, waiting: true}, grace},
 		{"removed, sandbox lost", verdict.SandboxLost, sweepResult{removed: true}, grace},
-		{"waiting", verdict.AddressLost, sweepResult{waiting: true}, pollInterval},
-		{"partly waiting", verdict.AddressLost, sweepResult{waiting: true, kept: true}, pollInterval},
-		{"kept", verdict.AddressLost, sweepResult{kept: true}, recheckInterval},
+		{"waiting", verdict.IPReleased, sweepResult{waiting: true}, pollInterval},
+		{"partly waiting", verdict.IPReleased, sweepResult{waiting: true, kept: true}, pollInterval},
+		{"kept", verdict.IPReleased, sweepResult{kept: true}, recheckInterval},
 	} {
 		sched := newSchedule()
 		r := newRelease(1, test.reason, 0)
@@ -191,7 +191,7 @@ func TestScheduleReschedule(t *testing.T) {
 	}
 	// A release that is not ready yet is rescheduled for its ready time.
 	for _, result := range []sweepResult{{}, {waiting: true}, {kept: true}} {
-		for _, reason := range []verdict.Reason{verdict.AddressLost, verdict.SandboxLost} {
+		for _, reason := range []verdict.Reason{verdict.IPReleased, verdict.SandboxLost} {
 			sched := newSchedule()
 			r := newRelease(1, reason, 0)
 			r.NotBefore = testutil.Epoch.Add(time.Minute)
@@ -207,7 +207,7 @@ func TestScheduleReschedule(t *testing.T) {
 // TestScheduleKeptBackoff verifies that kept entries are rechecked with exponential backoff until reconfiguration.
 func TestScheduleKeptBackoff(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, verdict.AddressLost, 0)
+	r := newRelease(1, verdict.IPReleased, 0)
 	sched.update([]*podip.Release{r}, grace)
 	now := time.Hour
 	for _, want := range []time.Duration{5, 10, 20, 40, 60, 60} {
@@ -225,7 +225,7 @@ func TestScheduleKeptBackoff(t *testing.T) {
 // TestScheduleFailureBackoff verifies that the backoff doubles up to five minutes and resets on success.
 func TestScheduleFailureBackoff(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, verdict.AddressLost, 0)
+	r := newRelease(1, verdict.IPReleased, 0)
 	sched.update([]*podip.Release{r}, grace)
 	now := time.Minute
 	for _, want := range []time.Duration{2, 4, 8, 16, 32, 64, 128, 256, 300, 300} {

@@ -331,13 +331,13 @@ func (result sweepResult) withFinding(f Finding) sweepResult {
 	switch {
 	case f.Removed:
 		result.removed = true
-	case f.Reason == verdict.Unconfirmed, f.Reason == verdict.Changed, f.Reason == verdict.SandboxRunning,
+	case f.Reason == verdict.Unconfirmed, f.Reason == verdict.Modified, f.Reason == verdict.SandboxRunning,
 		f.Reason == verdict.SandboxExists, f.Reason == verdict.JournalFull:
 		result.failed = true
 	case f.Verdict == verdict.Wait:
 		result.waiting = true
-	case f.Verdict == verdict.Remove, f.Reason == verdict.InterfaceExists, f.Reason == verdict.Annotated,
-		f.Reason == verdict.SandboxLost, f.Reason == verdict.Terminating, f.Reason == verdict.ReportOnly,
+	case f.Verdict == verdict.Remove, f.Reason == verdict.InterfaceExists, f.Reason == verdict.IPInAnnotation,
+		f.Reason == verdict.SandboxLost, f.Reason == verdict.PodTerminating, f.Reason == verdict.ReportOnly,
 		f.Reason == verdict.NotNodeLocal, f.Reason == verdict.Unattributed:
 		result.kept = true
 	}

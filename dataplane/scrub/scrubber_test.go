@@ -41,11 +41,11 @@ func TestScrubAfterGracePeriod(t *testing.T) {
 		if got := s.tables["report"].String(); got != before {
 			t.Errorf("got\n%swant\n%s", got, before)
 		}
-		f := s.expectFinding("t", "10.0.0.1", "Remove AddressLost, removed")
+		f := s.expectFinding("t", "10.0.0.1", "Remove IPReleased, removed")
 		if f.Pod.UID != "A" || !f.Since.Equal(time.Now().Add(-10*time.Second)) {
 			t.Errorf("unexpected finding: %+v", f)
 		}
-		s.expectFinding("report", "10.0.0.1,tcp:80", "Remove AddressLost")
+		s.expectFinding("report", "10.0.0.1,tcp:80", "Remove IPReleased")
 		if got := s.loggedRemovals(); got != "t 10.0.0.1, t 10.0.0.1,tcp:80, other 10.0.0.1, other 10.0.0.1,tcp:80" {
 			t.Errorf("unexpected result: %v", got)
 		}
@@ -150,7 +150,7 @@ func TestScrubSandboxLost(t *testing.T) {
 		s.wait(1)
 		s.expectEntries("scrub", "10.0.0.2 10.0.0.3")
 		s.expectFinding("scrub", "10.0.0.1", "Remove SandboxLost, removed")
-		s.expectFinding("scrub", "10.0.0.3", "Keep PodHasAddress")
+		s.expectFinding("scrub", "10.0.0.3", "Keep IPInUse")
 		s.expectFinding("both", "10.0.0.1", "Remove SandboxLost")
 		s.expectEntries("t", "10.0.0.1 10.0.0.2 10.0.0.3")
 		s.expectEntries("both", "10.0.0.1 10.0.0.2 10.0.0.3")
@@ -171,7 +171,7 @@ func TestScrubSandboxLostSharedIP(t *testing.T) {
 		s.updatePods("A run sandboxlost 10.0.0.1", "C run sandboxlost 10.0.0.2", "D run sandboxlost 10.0.0.2")
 		s.setAPIPods("B run sandboxlost 10.0.0.1") // not observed yet
 		s.wait(10 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Keep PodHasAddress")
+		s.expectFinding("t", "10.0.0.1", "Keep IPInUse")
 		s.expectFinding("t", "10.0.0.2", "Remove SandboxLost, removed") // both grace periods have expired
 		s.expectEntries("t", "10.0.0.1")
 	})
@@ -186,7 +186,7 @@ func TestScrubSandboxLostInCluster(t *testing.T) {
 		s.setRemotePod("X run sandboxlost 10.0.0.2")
 		s.wait(10 * time.Second)
 		s.expectFinding("t", "10.0.0.1", "Remove SandboxLost, removed")
-		s.expectFinding("t", "10.0.0.2", "Keep UsedElsewhere")
+		s.expectFinding("t", "10.0.0.2", "Keep IPInUseOnOtherNode")
 		s.expectEntries("t", "10.0.0.2")
 	})
 }
@@ -231,7 +231,7 @@ func TestScrubModes(t *testing.T) {
 		s.deletePods("A")
 		s.wait(2 * time.Minute)
 		s.expectEntries("t", "10.0.0.1 10.0.0.2")
-		s.expectFinding("t", "10.0.0.1", "Remove PodGone")
+		s.expectFinding("t", "10.0.0.1", "Remove PodNotFound")
 		if got := s.loggedRemovals(); got != "" {
 			t.Errorf("unexpected removals in Report mode: %s", got)
 		}

@@ -160,7 +160,7 @@ func (sw *sweep) needsQuery(t *Target, e dataplane.Entry) bool {
 
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
-		Entry: e, Scope: t.Scope, ScrubOnSandboxLoss: t.ScrubOnSandboxLoss, Grace: sw.grace, Now: sw.now, Release: r,
+		Entry: e, Scope: t.Scope, ScrubOnSandboxLoss: t.ScrubOnSandboxLoss, GracePeriod: sw.grace, Now: sw.now, Release: r,
 		BatchFull: !sw.due[e.IP], ReportOnlyReason: t.ReportOnlyReason(),
 		HasRuntime: sw.runtime != nil, Queried: sw.queried, QueryError: sw.queryError, Interfaces: sw.network.Interfaces,
 	}

@@ -12,7 +12,7 @@ import (
 
 // TestSweepBatchFull verifies that an entry whose IP is not in the batch is deferred.
 func TestSweepBatchFull(t *testing.T) {
-	r := newRelease(1, verdict.AddressLost, 0)
+	r := newRelease(1, verdict.IPReleased, 0)
 	sw := sweep{now: testutil.Epoch.Add(time.Hour), grace: grace, releases: groupByIP([]*podip.Release{r}),
 		due:       map[netip.Addr]bool{},
 		liveState: liveState{queried: true}}

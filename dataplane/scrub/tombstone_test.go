@@ -369,7 +369,7 @@ func TestPendingPodAnnotationExpires(t *testing.T) {
 		s.addWebPod()
 		s.updatePods(fmt.Sprint("B pending note=10.0.0.1 created=", time.Since(testutil.Epoch)))
 		s.releaseWebIP()
-		s.expectFinding("sets", webIP, "Keep Annotated")
+		s.expectFinding("sets", webIP, "Keep IPInAnnotation")
 		s.wait(recheckInterval)
 		s.expectSets("")
 	})

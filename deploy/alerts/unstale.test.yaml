@@ -15,7 +15,7 @@ tests:
   - {series: 'unstale_gossip_members{job="unstale", instance="c"}', values: 3x180}
   - {series: 'unstale_owned_resources{job="unstale", instance="a"}', values: 2x180}
   - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="nri", state="OK"}', values: 0+0.2x180}
-  - {series: 'unstale_keys{job="unstale", instance="a", target="nri"}', values: 1000x180}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nri"}', values: 1000x180}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x60 0+1x120}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nri"}', values: 300x180}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="b", target="nri"}', values: 300x180}
@@ -105,9 +105,9 @@ tests:
   interval: 1m
   input_series:
   - *runs
-  - {series: 'unstale_keys{job="unstale", instance="a", target="nri"}', values: 100x60}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nri"}', values: 100x60}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x20 50x40}
-  - {series: 'unstale_keys{job="unstale", instance="a", target="nfd"}', values: 1000x60}
+  - {series: 'unstale_entries{job="unstale", instance="a", target="nfd"}', values: 1000x60}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nfd"}', values: 0x20 50x40}
   promql_expr_test:
   - expr: ALERTS{alertstate="firing"}
@@ -127,7 +127,7 @@ tests:
   - {series: 'unstale_gossip_members{job="unstale", instance="c"}', values: 1x120}
   - {series: 'unstale_config_last_reload_successful{job="unstale", instance="a"}', values: 0x120}
   - {series: 'unstale_config_last_reload_successful{job="unstale", instance="b"}', values: 1x120}
-  - {series: 'unstale_decisions_total{job="unstale", instance="a", target="nodeRecovery", verdict="Refuse", reason="OwnNode"}', values: 0+1x120}
+  - {series: 'unstale_decisions_total{job="unstale", instance="a", target="nodeRecovery", verdict="Refuse", reason="LocalNode"}', values: 0+1x120}
   promql_expr_test:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 4m
@@ -143,14 +143,14 @@ tests:
     - {labels: 'ALERTS{alertname="UnstaleGossipProblem", alertstate="firing", severity="warning", job="unstale", problem="WrongKey"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleAgentsApart", alertstate="firing", severity="warning", job="unstale"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleConfigRefused", alertstate="firing", severity="warning", job="unstale"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleNodesStayUnknown", alertstate="firing", severity="info", job="unstale", reason="OwnNode"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleNodesStayUnknown", alertstate="firing", severity="info", job="unstale", reason="LocalNode"}', value: 1}
 
 - name: a restore fails at runtime, or before the first scrape
   interval: 1m
   input_series:
-  - {series: 'unstale_restore_failures_total{instance="healthy"}', values: 0x60}
-  - {series: 'unstale_restore_failures_total{instance="runtime"}', values: 0x20 1x39}
-  - {series: 'unstale_restore_failures_total{instance="startup"}', values: _x20 1x39}
+  - {series: 'unstale_kernel_restore_failures_total{instance="healthy"}', values: 0x60}
+  - {series: 'unstale_kernel_restore_failures_total{instance="runtime"}', values: 0x20 1x39}
+  - {series: 'unstale_kernel_restore_failures_total{instance="startup"}', values: _x20 1x39}
   promql_expr_test:
   - expr: ALERTS{alertname="UnstaleRestoreFailed"}
     eval_time: 22m

@@ -155,8 +155,8 @@ func rules() map[string][]rule {
 		all["objects "+string(mode)] = plain(status.Rules(&target))
 	}
 	alone := len(status.Rules(&target))
-	target.LivesWith = &status.PodSelector{Namespace: "NAMESPACE"}
-	all["livesWith pods"] = plain(status.Rules(&target)[alone:])
+	target.LivenessSource = &status.PodSelector{Namespace: "NAMESPACE"}
+	all["livenessSource pods"] = plain(status.Rules(&target)[alone:])
 	addRecovery(all)
 	return all
 }

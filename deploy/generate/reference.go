@@ -263,7 +263,7 @@ func metricsPage(served string) []byte {
 
 ` + "`/metrics` on `http.metricsAddress`" + ` (127.0.0.1:9811) has these beside those of Go and of the process. Only owners
 count a target of shared resources, and each agent its own node's kernel tables. So add up over agents:
-` + "`sum by (target) (unstale_candidates)`" + `.
+` + "`sum by (target) (unstale_stale_entries)`" + `.
 
 | metric | type | labels | meaning |
 |---|---|---|---|

@@ -13,4 +13,4 @@ nodeRecovery:
   - name: nodeclaims
     resource: {group: karpenter.sh, version: v1, resource: nodeclaims}
     match: {providerID: status.providerID}
-    endsWithNode: true
+    deletedWithNode: true

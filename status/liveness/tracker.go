@@ -49,7 +49,7 @@ func NewTracker(client *kube.Client, clk clock.PassiveClock, targets ...status.T
 	t := &Tracker{clock: clk, client: client, changed: make(chan struct{}, 1), members: newIndex(), pods: map[status.PodSelector]*informer{}}
 	t.nodes = newInformer(t, nodeAPI{client})
 	for _, target := range targets {
-		if selector := target.LivesWith; selector != nil {
+		if selector := target.LivenessSource; selector != nil {
 			t.pods[*selector] = newInformer(t, podAPI{client, *selector})
 		}
 	}

@@ -21,46 +21,46 @@ const (
 	Refuse  verdict.Verdict = "Refuse"  // a guard blocks the taint or deletion
 )
 
-// Reasons for Node verdicts, in addition to KeptByAnnotation, MemberAlive and BeingDeleted from package verdict. Each
+// Reasons for Node verdicts, in addition to KeptByAnnotation, AgentRunning and DeletionInProgress from package verdict. Each
 // is documented in docs/reasons.md.
 const (
 	NodeReady    verdict.Reason = "NodeReady"    // Keep: Ready is True
 	NodeNotReady verdict.Reason = "NodeNotReady" // Keep: Ready is False, so the kubelet is running
 	// Keep: every action is disabled or already applied
-	RecoveryOff    verdict.Reason = "RecoveryOff"
-	BelowThreshold verdict.Reason = "BelowThreshold" // Keep: the condition has not lasted long enough
-	LeaseWatched   verdict.Reason = "LeaseWatched"   // Keep: the Lease has not been idle for a minute yet
+	RecoveryDisabled        verdict.Reason = "RecoveryDisabled"
+	BelowThreshold          verdict.Reason = "BelowThreshold"          // Keep: the condition has not lasted long enough
+	LeaseObservationPending verdict.Reason = "LeaseObservationPending" // Keep: the Lease has not been idle for a minute yet
 
-	UnknownTooLong verdict.Reason = "UnknownTooLong" // Taint, Prune: Ready is Unknown past the threshold
+	UnknownTimeoutExceeded verdict.Reason = "UnknownTimeoutExceeded" // Taint, Prune: Ready is Unknown past the threshold
 	// Prune: a configured condition is past its threshold, and deleting the Node terminates the machine
-	UnhealthyTooLong verdict.Reason = "UnhealthyTooLong"
+	UnhealthyTimeoutExceeded verdict.Reason = "UnhealthyTimeoutExceeded"
 	// Refuse: the condition has had no heartbeat for an hour
 	ConditionOutdated verdict.Reason = "ConditionOutdated"
-	ReadyAgain        verdict.Reason = "ReadyAgain" // Untaint: Ready for a minute
+	NodeRecovered     verdict.Reason = "NodeRecovered" // Untaint: Ready for a minute
 
 	NoReadyCondition verdict.Reason = "NoReadyCondition" // Refuse: the Ready condition is missing
-	AgentsOwnNode    verdict.Reason = "OwnNode"          // Refuse: this agent runs on the Node
+	LocalNode        verdict.Reason = "LocalNode"        // Refuse: this agent runs on the Node
 	ControlPlane     verdict.Reason = "ControlPlane"     // Refuse: the Node has a control-plane or etcd role
 	NotOptedIn       verdict.Reason = "NotOptedIn"       // Refuse: the Node lacks the opt-in labels
 	// Refuse: this agent may be in a minority partition
-	GossipUnsure       verdict.Reason = "GossipUnsure"
-	LeaseRenewed       verdict.Reason = "LeaseRenewed"       // Refuse: the kubelet is renewing its Lease
-	LeaseUnread        verdict.Reason = "LeaseUnread"        // Refuse: the Lease cannot be read
-	MachineExists      verdict.Reason = "MachineExists"      // Refuse: the infrastructure object exists
-	MachineUnconfirmed verdict.Reason = "MachineUnconfirmed" // Refuse: the infrastructure check is inconclusive
+	InsufficientMembers verdict.Reason = "InsufficientMembers"
+	LeaseRenewed        verdict.Reason = "LeaseRenewed"       // Refuse: the kubelet is renewing its Lease
+	LeaseUnavailable    verdict.Reason = "LeaseUnavailable"   // Refuse: the Lease cannot be read
+	MachineExists       verdict.Reason = "MachineExists"      // Refuse: the infrastructure object exists
+	MachineUnconfirmed  verdict.Reason = "MachineUnconfirmed" // Refuse: the infrastructure check is inconclusive
 	// Refuse: the action requires an infrastructure object, and the Node has none
-	NoInfrastructure  verdict.Reason = "NoInfrastructure"
-	VolumeAttached    verdict.Reason = "VolumeAttached"    // Refuse: a VolumeAttachment refers to the Node
-	VolumesUnread     verdict.Reason = "VolumesUnread"     // Refuse: VolumeAttachments cannot be read
-	TooFewEtcdMembers verdict.Reason = "TooFewEtcdMembers" // Refuse: too few Ready Nodes with the etcd role
-	TooManyUnhealthy  verdict.Reason = "TooManyUnhealthy"  // Refuse: maxUnhealthy is exceeded
-	NoNodeReady       verdict.Reason = "NoNodeReady"       // Refuse: every zone is down
+	NoInfrastructure             verdict.Reason = "NoInfrastructure"
+	VolumeAttached               verdict.Reason = "VolumeAttached"               // Refuse: a VolumeAttachment refers to the Node
+	VolumeAttachmentsUnavailable verdict.Reason = "VolumeAttachmentsUnavailable" // Refuse: VolumeAttachments cannot be read
+	TooFewEtcdMembers            verdict.Reason = "TooFewEtcdMembers"            // Refuse: too few Ready Nodes with the etcd role
+	TooManyUnhealthy             verdict.Reason = "TooManyUnhealthy"             // Refuse: maxUnhealthy is exceeded
+	NoReadyNodes                 verdict.Reason = "NoReadyNodes"                 // Refuse: every zone is down
 	// Refuse: the entire zone is unhealthy, and the machine is not confirmed deleted
-	ZoneDown verdict.Reason = "ZoneDown"
+	ZoneUnhealthy verdict.Reason = "ZoneUnhealthy"
 	// Refuse: the SweepReport cannot be read or written
-	ReportUnread    verdict.Reason = "ReportUnread"
-	DeletedRecently verdict.Reason = "DeletedRecently" // Refuse: the prune interval has not elapsed
-	Paused          verdict.Reason = "Paused"          // Refuse: the SweepReport has PausedAnnotation
+	ReportUnavailable verdict.Reason = "ReportUnavailable"
+	RateLimited       verdict.Reason = "RateLimited" // Refuse: the prune interval has not elapsed
+	Paused            verdict.Reason = "Paused"      // Refuse: the SweepReport has PausedAnnotation
 )
 
 const (
@@ -299,19 +299,19 @@ func (e *Evidence) precheck() (Decision, bool) {
 	}
 	switch {
 	case n.Deleted:
-		return settled(verdict.Keep, verdict.BeingDeleted, "the Node is being deleted")
+		return settled(verdict.Keep, verdict.DeletionInProgress, "the Node is being deleted")
 	case n.Ready == corev1.ConditionTrue && n.ownTaintIndex() >= 0:
 		if remaining := untaintDelay - e.age(); remaining > 0 {
 			return newDecision(verdict.Keep, BelowThreshold, "Ready again; the taint is removed after %s",
 				untaintDelay).withNotBefore(e.serverTimeAfter(remaining)), true
 		}
-		return settled(Untaint, ReadyAgain, "Ready for a minute, so the taint is removed")
+		return settled(Untaint, NodeRecovered, "Ready for a minute, so the taint is removed")
 	case n.Ready == corev1.ConditionTrue:
 		return settled(verdict.Keep, NodeReady, "Ready")
 	case n.Ready == corev1.ConditionFalse:
 		return settled(verdict.Keep, NodeNotReady, "Ready is False, so the kubelet is running")
 	case e.Policy.TaintAfter == 0 && e.Policy.PruneAfter == 0:
-		return settled(verdict.Keep, RecoveryOff, "neither taint.after nor prune.after is set")
+		return settled(verdict.Keep, RecoveryDisabled, "neither taint.after nor prune.after is set")
 	case n.Ready != corev1.ConditionUnknown:
 		return settled(Refuse, NoReadyCondition, "the Node has no Ready condition")
 	case exempt:
@@ -319,7 +319,7 @@ func (e *Evidence) precheck() (Decision, bool) {
 	case !e.mayTaint() && !e.mayPrune():
 		return settled(Refuse, NotOptedIn, e.notOptedInMessage())
 	case e.Member:
-		return settled(Refuse, verdict.MemberAlive,
+		return settled(Refuse, verdict.AgentRunning,
 			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine")
 	}
 	return Decision{}, false
@@ -333,7 +333,7 @@ func (e *Evidence) checkExemptions() (Decision, bool) {
 	case n.optOutMarker() != "":
 		return newDecision(Refuse, verdict.KeptByAnnotation, "the Node carries %s", n.optOutMarker()), true
 	case e.Own:
-		return newDecision(Refuse, AgentsOwnNode, "this agent runs on the Node"), true
+		return newDecision(Refuse, LocalNode, "this agent runs on the Node"), true
 	case n.controlPlaneRole() != "":
 		return newDecision(Refuse, ControlPlane, "the Node has the label %s", n.controlPlaneRole()), true
 	}
@@ -375,7 +375,7 @@ func (e *Evidence) decideTaint() Decision {
 		if e.mayPrune() {
 			return Decision{}
 		}
-		return newDecision(verdict.Keep, RecoveryOff, "the Node has the taint %s already", outOfService)
+		return newDecision(verdict.Keep, RecoveryDisabled, "the Node has the taint %s already", outOfService)
 	}
 	if d, refused := e.checkCommonGuards("tainted", e.Policy.TaintAfter); refused {
 		return d
@@ -392,7 +392,7 @@ func (e *Evidence) decideTaint() Decision {
 		return newDecision(Refuse, NotOptedIn,
 			"the Node lacks the label %s=true, required by taint.confirm: Label", e.Policy.Label)
 	}
-	return newDecision(Taint, UnknownTooLong, "Unknown for %s", e.age().Round(time.Second))
+	return newDecision(Taint, UnknownTimeoutExceeded, "Unknown for %s", e.age().Round(time.Second))
 }
 
 // decidePrune returns the decision for deletion, or the zero value if deletion does not apply.
@@ -409,14 +409,14 @@ func (e *Evidence) decidePrune() Decision {
 			return d
 		}
 	case e.VolumesError != "":
-		return newDecision(Refuse, VolumesUnread, "cannot check for attached volumes: %s", e.VolumesError)
+		return newDecision(Refuse, VolumeAttachmentsUnavailable, "cannot check for attached volumes: %s", e.VolumesError)
 	case len(e.Volumes) > 0:
 		return newDecision(Refuse, VolumeAttached, "volumes are attached to it: %s", strings.Join(e.Volumes, ", "))
 	}
 	if d, refused := e.checkPruneInterval(); refused {
 		return d
 	}
-	return newDecision(Prune, UnknownTooLong, "Unknown for %s", e.age().Round(time.Second))
+	return newDecision(Prune, UnknownTimeoutExceeded, "Unknown for %s", e.age().Round(time.Second))
 }
 
 // checkFinalizer blocks deletion unless a finalizer retains the Node until its machine has terminated. It applies only
@@ -430,7 +430,7 @@ func (e *Evidence) checkFinalizer() (Decision, bool) {
 func (e *Evidence) checkPruneInterval() (Decision, bool) {
 	// A LastDeletion in the future indicates clock skew, and also blocks deletion.
 	notBefore := e.LastDeletion.Add(e.Policy.PruneInterval)
-	return newDecision(Refuse, DeletedRecently, "another Node was deleted at %s, and prune.interval requires %s between two deletions",
+	return newDecision(Refuse, RateLimited, "another Node was deleted at %s, and prune.interval requires %s between two deletions",
 			e.LastDeletion.UTC().Format(time.RFC3339), e.Policy.PruneInterval).withNotBefore(notBefore),
 		!e.LastDeletion.IsZero() && e.ServerNow.Before(notBefore)
 }
@@ -457,9 +457,9 @@ func (e *Evidence) checkCommonGuards(action string, after time.Duration) (Decisi
 	}
 	switch {
 	case e.Lease == LeaseUnknown:
-		return because(Refuse, LeaseUnread, "cannot read its Lease: %s", e.LeaseError)
+		return because(Refuse, LeaseUnavailable, "cannot read its Lease: %s", e.LeaseError)
 	case e.Lease == LeasePending:
-		return because(verdict.Keep, LeaseWatched, "waiting for its Lease to be unchanged for %s", leaseQuietPeriod)
+		return because(verdict.Keep, LeaseObservationPending, "waiting for its Lease to be unchanged for %s", leaseQuietPeriod)
 	case e.Infrastructure == InfrastructureExists:
 		return because(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage)
 	case e.Infrastructure == InfrastructureUnknown:
@@ -473,14 +473,14 @@ func (e *Evidence) checkCommonGuards(action string, after time.Duration) (Decisi
 // checkZone blocks recovery if the zone has at least two Nodes and all are unhealthy, which suggests a network failure.
 func (e *Evidence) checkZone() (Decision, bool) {
 	c := &e.Counts
-	return newDecision(Refuse, ZoneDown, "all %d Nodes in its zone are unhealthy, which suggests a network failure",
+	return newDecision(Refuse, ZoneUnhealthy, "all %d Nodes in its zone are unhealthy, which suggests a network failure",
 		c.ZoneTotal), c.ZoneTotal > 1 && c.ZoneUnhealthy == c.ZoneTotal
 }
 
 // checkGossipMajority blocks recovery unless the agents of more than half of the Ready Nodes are live members.
 func (e *Evidence) checkGossipMajority() (Decision, bool) {
 	ready := e.Counts.Total - e.Counts.Unhealthy
-	return newDecision(Refuse, GossipUnsure, "only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned", e.Counts.ReadyMembers, ready), ready > 0 && 2*e.Counts.ReadyMembers <= ready
+	return newDecision(Refuse, InsufficientMembers, "only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned", e.Counts.ReadyMembers, ready), ready > 0 && 2*e.Counts.ReadyMembers <= ready
 }
 
 // checkClusterGuards blocks recovery if the SweepReport is unavailable, etcd quorum is at risk, too many Nodes are
@@ -492,7 +492,7 @@ func (e *Evidence) checkClusterGuards() (Decision, bool) {
 	lost := c.Unhealthy + peak - c.Total // deleted Nodes count as unhealthy
 	switch {
 	case e.ReportError != "":
-		return newDecision(Refuse, ReportUnread,
+		return newDecision(Refuse, ReportUnavailable,
 			"the recovery state in the SweepReport is unavailable: %s",
 			e.ReportError), true
 	case c.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
@@ -500,7 +500,7 @@ func (e *Evidence) checkClusterGuards() (Decision, bool) {
 			"%d Ready Nodes have the label %s, fewer than %d; where no Node carries it, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0",
 			c.ReadyEtcd, etcdRole, e.Policy.MinReadyEtcdMembers), true
 	case ready == 0:
-		return newDecision(Refuse, NoNodeReady, "no Node is Ready, which suggests a control plane or network failure"), true
+		return newDecision(Refuse, NoReadyNodes, "no Node is Ready, which suggests a control plane or network failure"), true
 	case 100*lost > e.Policy.MaxUnhealthy*peak:
 		return newDecision(Refuse, TooManyUnhealthy,
 			"%d of %d Nodes are unhealthy or deleted, which exceeds maxUnhealthy (%d%%)", lost, peak,

@@ -85,18 +85,18 @@ func modelNode(e Evidence) nodeRow {
 		peak, missing = c.HighWaterMark, c.HighWaterMark-c.Total
 	}
 	clusterGuards := []nodeRow{
-		refuse(e.ReportError != "", ReportUnread),
+		refuse(e.ReportError != "", ReportUnavailable),
 		refuse(c.ReadyEtcd < p.MinReadyEtcdMembers, TooFewEtcdMembers),
-		refuse(ready <= 0, NoNodeReady),
+		refuse(ready <= 0, NoReadyNodes),
 		refuse(100*(c.Unhealthy+missing) > p.MaxUnhealthy*peak, TooManyUnhealthy),
 		refuse(e.Paused != "", Paused),
 	}
 	zoneDown := c.ZoneTotal >= 2 && c.ZoneUnhealthy == c.ZoneTotal
-	endsWithNode := e.Infrastructure == InfrastructureEndsWithNode
+	deletedWithNode := e.Infrastructure == InfrastructureEndsWithNode
 	held := slices.Contains(n.Finalizers, "karpenter.sh/termination")
-	minority := refuse(ready > 0 && 2*c.ReadyMembers <= ready, GossipUnsure)
+	minority := refuse(ready > 0 && 2*c.ReadyMembers <= ready, InsufficientMembers)
 	again := e.LastDeletion.Add(p.PruneInterval)
-	tooSoon := nodeRow{!e.LastDeletion.IsZero() && e.ServerNow.Before(again), Refuse, DeletedRecently, again}
+	tooSoon := nodeRow{!e.LastDeletion.IsZero() && e.ServerNow.Before(again), Refuse, RateLimited, again}
 	marked := n.Annotations["unstale.dev/keep"] == "true"
 	for _, on := range []map[string]string{n.Labels, n.Annotations} {
 		marked = marked || on["remediation.medik8s.io/exclude-from-remediation"] == "true" ||
@@ -110,35 +110,35 @@ func modelNode(e Evidence) nodeRow {
 			refuse(e.Lease == LeaseChanged, LeaseRenewed),
 			notYet(after),
 		}, clusterGuards, []nodeRow{
-			refuse(e.Lease == LeaseUnknown, LeaseUnread),
-			keep(e.Lease == LeasePending, LeaseWatched),
+			refuse(e.Lease == LeaseUnknown, LeaseUnavailable),
+			keep(e.Lease == LeasePending, LeaseObservationPending),
 			refuse(e.Infrastructure == InfrastructureExists, MachineExists),
 			refuse(e.Infrastructure == InfrastructureUnknown, MachineUnconfirmed),
-			refuse(e.Infrastructure != InfrastructureGone && zoneDown, ZoneDown),
+			refuse(e.Infrastructure != InfrastructureGone && zoneDown, ZoneUnhealthy),
 		})
 	}
 	taint := func() nodeRow {
 		none := e.Infrastructure == InfrastructureNone
 		return firstNodeRow(append(commonGuards(p.TaintAfter),
-			refuse(endsWithNode, MachineExists),
+			refuse(deletedWithNode, MachineExists),
 			refuse(none && !p.ConfirmByLabel, NoInfrastructure),
 			refuse(none && p.ConfirmByLabel && !labelled, NotOptedIn),
-			nodeRow{matches: true, verdict: Taint, reason: UnknownTooLong},
+			nodeRow{matches: true, verdict: Taint, reason: UnknownTimeoutExceeded},
 		))
 	}
 	prune := func() nodeRow {
 		return firstNodeRow(append(commonGuards(p.PruneAfter),
-			refuse(endsWithNode && !held, MachineExists),
-			refuse(!endsWithNode && e.VolumesError != "", VolumesUnread),
-			refuse(!endsWithNode && len(e.Volumes) > 0, VolumeAttached),
+			refuse(deletedWithNode && !held, MachineExists),
+			refuse(!deletedWithNode && e.VolumesError != "", VolumeAttachmentsUnavailable),
+			refuse(!deletedWithNode && len(e.Volumes) > 0, VolumeAttached),
 			tooSoon,
-			nodeRow{matches: true, verdict: Prune, reason: UnknownTooLong},
+			nodeRow{matches: true, verdict: Prune, reason: UnknownTimeoutExceeded},
 		))
 	}
 	taintOrPrune := func() nodeRow {
 		switch {
 		case !prunable && tainted:
-			return keep(true, RecoveryOff)
+			return keep(true, RecoveryDisabled)
 		case !prunable:
 			return taint()
 		case !taintable || tainted:
@@ -155,18 +155,18 @@ func modelNode(e Evidence) nodeRow {
 
 	readyAgain := n.Ready == "True" && taintedByUs
 	silent := firstNodeRow([]nodeRow{
-		keep(n.Deleted, verdict.BeingDeleted),
-		{matches: readyAgain && age >= time.Minute, verdict: Untaint, reason: ReadyAgain},
+		keep(n.Deleted, verdict.DeletionInProgress),
+		{matches: readyAgain && age >= time.Minute, verdict: Untaint, reason: NodeRecovered},
 		{readyAgain, verdict.Keep, BelowThreshold, notYet(time.Minute).notBefore},
 		keep(n.Ready == "True", NodeReady),
 		keep(n.Ready == "False", NodeNotReady),
-		keep(p.TaintAfter == 0 && p.PruneAfter == 0, RecoveryOff),
+		keep(p.TaintAfter == 0 && p.PruneAfter == 0, RecoveryDisabled),
 		refuse(n.Ready != "Unknown", NoReadyCondition),
 		refuse(marked, verdict.KeptByAnnotation),
-		refuse(e.Own, AgentsOwnNode),
+		refuse(e.Own, LocalNode),
 		refuse(controlPlane, ControlPlane),
 		refuse(!taintable && !prunable, NotOptedIn),
-		refuse(e.Member, verdict.MemberAlive),
+		refuse(e.Member, verdict.AgentRunning),
 		taintOrPrune(),
 	})
 	if n.Unhealthy.Type == "" || !prunable || n.Deleted || silent.verdict == Untaint ||
@@ -185,19 +185,19 @@ func modelNode(e Evidence) nodeRow {
 	}
 	return firstNodeRow(slices.Concat([]nodeRow{
 		refuse(marked, verdict.KeptByAnnotation),
-		refuse(e.Own, AgentsOwnNode),
+		refuse(e.Own, LocalNode),
 		refuse(controlPlane, ControlPlane),
 		refuse(!n.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(n.UnhealthyHeartbeat) > time.Hour, ConditionOutdated),
 		minority,
 		{max(unhealthyAge, 0) < n.Unhealthy.After, verdict.Keep, BelowThreshold, when},
 	}, clusterGuards, []nodeRow{
-		refuse(zoneDown, ZoneDown),
-		keep(e.Lease == LeasePending, LeaseWatched),
+		refuse(zoneDown, ZoneUnhealthy),
+		keep(e.Lease == LeasePending, LeaseObservationPending),
 		refuse(e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureGone, MachineUnconfirmed),
 		refuse(e.Infrastructure == InfrastructureNone, NoInfrastructure),
-		refuse(!endsWithNode || !held, MachineExists),
+		refuse(!deletedWithNode || !held, MachineExists),
 		tooSoon,
-		{matches: true, verdict: Prune, reason: UnhealthyTooLong},
+		{matches: true, verdict: Prune, reason: UnhealthyTimeoutExceeded},
 	}))
 }
 
@@ -226,7 +226,7 @@ func violatedInvariant(e Evidence, d Decision) string {
 	// The finalizer terminates the machine before the Node is removed.
 	ends := v == Prune && e.Infrastructure == InfrastructureEndsWithNode &&
 		slices.Contains(e.Node.Finalizers, "karpenter.sh/termination")
-	replaced := ends && d.Reason == UnhealthyTooLong
+	replaced := ends && d.Reason == UnhealthyTimeoutExceeded
 	either, taint, prune, untaint := v == Taint || v == Prune, v == Taint, v == Prune, v == Untaint
 	for _, invariant := range []struct {
 		breaks      bool
@@ -422,12 +422,12 @@ func TestNodeModel(t *testing.T) {
 		}
 	}
 	for _, reason := range []verdict.Reason{
-		verdict.BeingDeleted, verdict.KeptByAnnotation, verdict.MemberAlive, NodeReady, NodeNotReady, RecoveryOff,
-		BelowThreshold, LeaseWatched, UnknownTooLong, ReadyAgain,
-		NoReadyCondition, AgentsOwnNode, ControlPlane, NotOptedIn, GossipUnsure, LeaseRenewed, LeaseUnread,
+		verdict.DeletionInProgress, verdict.KeptByAnnotation, verdict.AgentRunning, NodeReady, NodeNotReady, RecoveryDisabled,
+		BelowThreshold, LeaseObservationPending, UnknownTimeoutExceeded, NodeRecovered,
+		NoReadyCondition, LocalNode, ControlPlane, NotOptedIn, InsufficientMembers, LeaseRenewed, LeaseUnavailable,
 		MachineExists, MachineUnconfirmed,
-		NoInfrastructure, VolumeAttached, VolumesUnread, TooFewEtcdMembers, TooManyUnhealthy, NoNodeReady, ZoneDown,
-		ReportUnread, DeletedRecently, Paused, UnhealthyTooLong, ConditionOutdated,
+		NoInfrastructure, VolumeAttached, VolumeAttachmentsUnavailable, TooFewEtcdMembers, TooManyUnhealthy, NoReadyNodes, ZoneUnhealthy,
+		ReportUnavailable, RateLimited, Paused, UnhealthyTimeoutExceeded, ConditionOutdated,
 	} {
 		if reasons[reason] < 10 {
 			t.Errorf("reason %s only %d times: insufficient coverage", reason, reasons[reason])

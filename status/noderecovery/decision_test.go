@@ -37,15 +37,15 @@ func taintOnly(e *Evidence) {
 	e.Policy.PruneAfter, e.Policy.TaintAfter, e.Infrastructure = 0, 2*time.Minute, InfrastructureGone
 }
 
-// endsWithNode adds a machine that a Node finalizer terminates.
-func endsWithNode(e *Evidence) {
+// deletedWithNode adds a machine that a Node finalizer terminates.
+func deletedWithNode(e *Evidence) {
 	e.Infrastructure, e.InfrastructureGroup = InfrastructureEndsWithNode, "karpenter.sh"
 	e.Node.Finalizers = []string{"wrangler.cattle.io/node", "karpenter.sh/termination"}
 }
 
 // setUnhealthy makes the Node Ready but due for replacement.
 func setUnhealthy(e *Evidence) {
-	endsWithNode(e)
+	deletedWithNode(e)
 	e.Node.Ready, e.Node.Unhealthy = corev1.ConditionTrue, Condition{"KernelDeadlock", "True", 10 * time.Minute}
 	e.Node.UnhealthySince, e.UnhealthyObserved = noon.Add(-30*time.Minute), 30*time.Minute
 }
@@ -61,26 +61,26 @@ func TestDecideNode(t *testing.T) {
 		reason      verdict.Reason
 		wantMessage string // substring
 	}{
-		{"a dead Node", func(*Evidence) {}, Prune, UnknownTooLong, "Unknown for 1h"},
+		{"a dead Node", func(*Evidence) {}, Prune, UnknownTimeoutExceeded, "Unknown for 1h"},
 		{"machine deleted", func(e *Evidence) { e.Infrastructure = InfrastructureGone }, Prune,
-			UnknownTooLong, ""},
-		{"tainting", taintOnly, Taint, UnknownTooLong, ""},
+			UnknownTimeoutExceeded, ""},
+		{"tainting", taintOnly, Taint, UnknownTimeoutExceeded, ""},
 		{"tainted by its label", func(e *Evidence) {
 			taintOnly(e)
 			e.Policy.ConfirmByLabel, e.Infrastructure = true, InfrastructureNone
-		}, Taint, UnknownTooLong, ""},
+		}, Taint, UnknownTimeoutExceeded, ""},
 		{"the taint comes first", func(e *Evidence) {
 			e.Policy.TaintAfter, e.Infrastructure = 2*time.Minute, InfrastructureGone
-		}, Taint, UnknownTooLong, ""},
+		}, Taint, UnknownTimeoutExceeded, ""},
 		{"tainted, so it is deleted", func(e *Evidence) {
 			e.Policy.TaintAfter, e.Node.Taints = 2*time.Minute, []corev1.Taint{ours}
-		}, Prune, UnknownTooLong, ""},
+		}, Prune, UnknownTimeoutExceeded, ""},
 		{"taint unconfirmed, deletion below threshold", func(e *Evidence) {
 			e.Policy.TaintAfter, e.Observed = 2*time.Minute, 5*time.Minute
 		}, Refuse, NoInfrastructure, "confirmed deleted"},
 		{"taint unconfirmed, deletion opted in", func(e *Evidence) {
 			e.Policy.TaintAfter = 2 * time.Minute
-		}, Prune, UnknownTooLong, ""},
+		}, Prune, UnknownTimeoutExceeded, ""},
 		{"empty selector without opt-in label", func(e *Evidence) {
 			taintOnly(e)
 			e.Policy.TaintSelector, e.Policy.ConfirmByLabel, e.Infrastructure, e.Node.Labels = nil, true,
@@ -89,19 +89,19 @@ func TestDecideNode(t *testing.T) {
 		{"empty selector with deleted machine", func(e *Evidence) {
 			taintOnly(e)
 			e.Policy.TaintSelector, e.Node.Labels = nil, nil
-		}, Taint, UnknownTooLong, ""},
+		}, Taint, UnknownTimeoutExceeded, ""},
 		{"tainted by an operator", func(e *Evidence) { taintOnly(e); e.Node.Taints = []corev1.Taint{operators} },
-			verdict.Keep, RecoveryOff, "already"},
+			verdict.Keep, RecoveryDisabled, "already"},
 
 		{"Ready", func(e *Evidence) { e.Node.Ready = corev1.ConditionTrue }, verdict.Keep, NodeReady, ""},
 		{"NotReady", func(e *Evidence) { e.Node.Ready = corev1.ConditionFalse }, verdict.Keep, NodeNotReady,
 			"kubelet is running"},
 		{"Ready again", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints = corev1.ConditionTrue, []corev1.Taint{operators, ours}
-		}, Untaint, ReadyAgain, ""},
+		}, Untaint, NodeRecovered, ""},
 		{"Ready again with recovery disabled", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints, e.Policy = corev1.ConditionTrue, []corev1.Taint{ours}, Policy{}
-		}, Untaint, ReadyAgain, ""},
+		}, Untaint, NodeRecovered, ""},
 		{"Ready again just now", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints, e.Observed = corev1.ConditionTrue, []corev1.Taint{ours}, 59*time.Second
 		}, verdict.Keep, BelowThreshold, ""},
@@ -111,13 +111,13 @@ func TestDecideNode(t *testing.T) {
 		{"NotReady with our taint", func(e *Evidence) {
 			e.Node.Ready, e.Node.Taints = corev1.ConditionFalse, []corev1.Taint{ours}
 		}, verdict.Keep, NodeNotReady, ""},
-		{"recovery disabled", func(e *Evidence) { e.Policy.PruneAfter = 0 }, verdict.Keep, RecoveryOff, "prune.after"},
-		{"terminating Node", func(e *Evidence) { e.Node.Deleted = true }, verdict.Keep, verdict.BeingDeleted, ""},
+		{"recovery disabled", func(e *Evidence) { e.Policy.PruneAfter = 0 }, verdict.Keep, RecoveryDisabled, "prune.after"},
+		{"terminating Node", func(e *Evidence) { e.Node.Deleted = true }, verdict.Keep, verdict.DeletionInProgress, ""},
 
 		{"no Ready condition", func(e *Evidence) { e.Node.Ready = "" }, Refuse, NoReadyCondition, ""},
 		{"kept", func(e *Evidence) { e.Node.Annotations = map[string]string{document.KeepAnnotation: "true"} }, Refuse,
 			verdict.KeptByAnnotation, ""},
-		{"own Node", func(e *Evidence) { e.Own = true }, Refuse, AgentsOwnNode, ""},
+		{"own Node", func(e *Evidence) { e.Own = true }, Refuse, LocalNode, ""},
 		{"control plane", func(e *Evidence) { e.Node.Labels["node-role.kubernetes.io/control-plane"] = "" }, Refuse,
 			ControlPlane, "control-plane"},
 		{"master", func(e *Evidence) { e.Node.Labels["node-role.kubernetes.io/master"] = "true" }, Refuse, ControlPlane,
@@ -132,10 +132,10 @@ func TestDecideNode(t *testing.T) {
 			taintOnly(e)
 			e.Policy.TaintSelector = map[string]string{"a": "b", "c": "d"}
 		}, Refuse, NotOptedIn, "a=b,c=d"},
-		{"agent alive", func(e *Evidence) { e.Member = true }, Refuse, verdict.MemberAlive, "kubelet is down"},
-		{"gossip minority", func(e *Evidence) { e.Counts.ReadyMembers = 4 }, Refuse, GossipUnsure, "4 of 9"},
+		{"agent alive", func(e *Evidence) { e.Member = true }, Refuse, verdict.AgentRunning, "kubelet is down"},
+		{"gossip minority", func(e *Evidence) { e.Counts.ReadyMembers = 4 }, Refuse, InsufficientMembers, "4 of 9"},
 		{"half of the agents are seen", func(e *Evidence) { e.Counts.Total, e.Counts.ReadyMembers = 11, 5 }, Refuse,
-			GossipUnsure, ""},
+			InsufficientMembers, ""},
 		{"not long enough by the server's clock", func(e *Evidence) {
 			e.Node.ReadySince = noon.Add(-10*time.Minute + time.Second)
 		}, verdict.Keep, BelowThreshold, "9m59s"},
@@ -148,10 +148,10 @@ func TestDecideNode(t *testing.T) {
 		}, Refuse, LeaseRenewed, ""},
 		{"the server's time is not known", func(e *Evidence) { e.ServerNow = time.Time{} }, verdict.Keep, BelowThreshold,
 			""},
-		{"the Lease was seen once", func(e *Evidence) { e.Lease = LeasePending }, verdict.Keep, LeaseWatched, ""},
+		{"the Lease was seen once", func(e *Evidence) { e.Lease = LeasePending }, verdict.Keep, LeaseObservationPending, ""},
 		{"the Lease is renewed", func(e *Evidence) { e.Lease = LeaseChanged }, Refuse, LeaseRenewed, ""},
 		{"the Lease cannot be read", func(e *Evidence) { e.Lease, e.LeaseError = LeaseUnknown, "injected error" }, Refuse,
-			LeaseUnread, "injected error"},
+			LeaseUnavailable, "injected error"},
 		{"the machine exists", func(e *Evidence) {
 			e.Infrastructure, e.InfrastructureMessage = InfrastructureExists, "host x is there"
 		}, Refuse, MachineExists, "host x"},
@@ -160,61 +160,61 @@ func TestDecideNode(t *testing.T) {
 		}, Refuse, MachineUnconfirmed, "injected error"},
 		{"a volume", func(e *Evidence) { e.Volumes = []string{"csi-1"} }, Refuse, VolumeAttached, "csi-1"},
 		{"volumes do not block the taint", func(e *Evidence) { taintOnly(e); e.Volumes = []string{"csi-1"} },
-			Taint, UnknownTooLong, ""},
-		{"volumes cannot be read", func(e *Evidence) { e.VolumesError = "injected error" }, Refuse, VolumesUnread, "injected error"},
+			Taint, UnknownTimeoutExceeded, ""},
+		{"volumes cannot be read", func(e *Evidence) { e.VolumesError = "injected error" }, Refuse, VolumeAttachmentsUnavailable, "injected error"},
 		{"two etcd members", func(e *Evidence) { e.Counts.ReadyEtcd = 2 }, Refuse, TooFewEtcdMembers, "2 Ready Nodes"},
 		{"no etcd member, and none is wanted", func(e *Evidence) {
 			e.Counts.ReadyEtcd, e.Policy.MinReadyEtcdMembers = 0, 0
-		}, Prune, UnknownTooLong, ""},
+		}, Prune, UnknownTimeoutExceeded, ""},
 		{"no etcd member", func(e *Evidence) { e.Counts.ReadyEtcd = 0 }, Refuse, TooFewEtcdMembers,
 			"minReadyEtcdMembers: 0"},
 		{"etcd quorum blocks the taint", func(e *Evidence) { taintOnly(e); e.Counts.ReadyEtcd = 2 }, Refuse,
 			TooFewEtcdMembers, ""},
-		{"40 % unhealthy", func(e *Evidence) { e.Counts.Unhealthy = 4 }, Prune, UnknownTooLong, ""},
+		{"40 % unhealthy", func(e *Evidence) { e.Counts.Unhealthy = 4 }, Prune, UnknownTimeoutExceeded, ""},
 		{"60 % unhealthy", func(e *Evidence) { e.Counts.Unhealthy = 6 }, Refuse, TooManyUnhealthy, "6 of 10"},
-		{"earlier deletions within maxUnhealthy", func(e *Evidence) { e.Counts.HighWaterMark = 14 }, Prune, UnknownTooLong, ""},
+		{"earlier deletions within maxUnhealthy", func(e *Evidence) { e.Counts.HighWaterMark = 14 }, Prune, UnknownTimeoutExceeded, ""},
 		{"earlier deletions exceed maxUnhealthy", func(e *Evidence) { e.Counts.HighWaterMark = 16 }, Refuse,
 			TooManyUnhealthy, "7 of 16"},
 		{"no Node is Ready", func(e *Evidence) {
 			e.Counts.Unhealthy, e.Policy.MaxUnhealthy, e.Policy.MinReadyEtcdMembers = 10, 100, 0
-		}, Refuse, NoNodeReady, ""},
-		{"its zone is down", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 2, 2 }, Refuse, ZoneDown,
+		}, Refuse, NoReadyNodes, ""},
+		{"its zone is down", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 2, 2 }, Refuse, ZoneUnhealthy,
 			"zone"},
 		{"its zone is down, and its machine is gone", func(e *Evidence) {
 			e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy, e.Infrastructure = 2, 2, InfrastructureGone
-		}, Prune, UnknownTooLong, ""},
+		}, Prune, UnknownTimeoutExceeded, ""},
 		{"single-Node zone", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 1, 1 }, Prune,
-			UnknownTooLong, ""},
+			UnknownTimeoutExceeded, ""},
 		{"partially healthy zone", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 3, 2 }, Prune,
-			UnknownTooLong, ""},
-		{"no report", func(e *Evidence) { e.ReportError = "injected error" }, Refuse, ReportUnread, "injected error"},
+			UnknownTimeoutExceeded, ""},
+		{"no report", func(e *Evidence) { e.ReportError = "injected error" }, Refuse, ReportUnavailable, "injected error"},
 		{"within the prune interval", func(e *Evidence) { e.LastDeletion = noon.Add(-59 * time.Second) }, Refuse,
-			DeletedRecently, "between two deletions"},
-		{"after the prune interval", func(e *Evidence) { e.LastDeletion = noon.Add(-time.Minute) }, Prune, UnknownTooLong,
+			RateLimited, "between two deletions"},
+		{"after the prune interval", func(e *Evidence) { e.LastDeletion = noon.Add(-time.Minute) }, Prune, UnknownTimeoutExceeded,
 			""},
 		{"last deletion in the future", func(e *Evidence) { e.LastDeletion = noon.AddDate(400, 0, 0) }, Refuse,
-			DeletedRecently, ""},
+			RateLimited, ""},
 		{"prune interval does not block the taint", func(e *Evidence) { taintOnly(e); e.LastDeletion = noon }, Taint,
-			UnknownTooLong, ""},
+			UnknownTimeoutExceeded, ""},
 
 		{"paused", func(e *Evidence) { e.Paused = "an upgrade" }, Refuse, Paused, "an upgrade"},
 		{"third-party opt-out", func(e *Evidence) {
 			e.Node.Annotations = map[string]string{"karpenter.sh/do-not-repair": "true"}
 		}, Refuse, verdict.KeptByAnnotation, "karpenter.sh/do-not-repair"},
-		{"EndsWithNode ignores volumes", func(e *Evidence) { endsWithNode(e); e.Volumes = []string{"csi-1"} }, Prune,
-			UnknownTooLong, ""},
-		{"EndsWithNode without finalizer", func(e *Evidence) {
-			endsWithNode(e)
+		{"DeletedWithNode ignores volumes", func(e *Evidence) { deletedWithNode(e); e.Volumes = []string{"csi-1"} }, Prune,
+			UnknownTimeoutExceeded, ""},
+		{"DeletedWithNode without finalizer", func(e *Evidence) {
+			deletedWithNode(e)
 			e.Node.Finalizers = []string{"wrangler.cattle.io/node"}
 		}, Refuse, MachineExists, "no finalizer"},
 		{"no taint while its machine may run", func(e *Evidence) {
 			taintOnly(e)
-			endsWithNode(e)
+			deletedWithNode(e)
 			e.Policy.ConfirmByLabel = true
 		}, Refuse, MachineExists, "may be running"},
 
-		{"Ready and unhealthy", setUnhealthy, Prune, UnhealthyTooLong, "KernelDeadlock=True for 30m"},
-		{"unhealthy, and agent alive", func(e *Evidence) { setUnhealthy(e); e.Member = true }, Prune, UnhealthyTooLong,
+		{"Ready and unhealthy", setUnhealthy, Prune, UnhealthyTimeoutExceeded, "KernelDeadlock=True for 30m"},
+		{"unhealthy, and agent alive", func(e *Evidence) { setUnhealthy(e); e.Member = true }, Prune, UnhealthyTimeoutExceeded,
 			""},
 		{"unhealthy for too short a time", func(e *Evidence) { setUnhealthy(e); e.UnhealthyObserved = time.Minute },
 			verdict.Keep, BelowThreshold, "KernelDeadlock=True for 1m0s"},
@@ -231,20 +231,20 @@ func TestDecideNode(t *testing.T) {
 			e.Node.UnhealthyHeartbeat = noon.Add(-2 * time.Hour)
 		}, Refuse, ConditionOutdated, "since 2026"},
 		{"unhealthy, and gossip minority", func(e *Evidence) { setUnhealthy(e); e.Counts.ReadyMembers = 4 }, Refuse,
-			GossipUnsure, ""},
+			InsufficientMembers, ""},
 		{"unhealthy and not opted in", func(e *Evidence) { setUnhealthy(e); e.Node.Labels = nil }, verdict.Keep, NodeReady,
 			""},
 		{"unhealthy, and so is all of its zone", func(e *Evidence) {
 			setUnhealthy(e)
 			e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 2, 2
-		}, Refuse, ZoneDown, ""},
+		}, Refuse, ZoneUnhealthy, ""},
 		{"Unknown overrides the unhealthy condition", func(e *Evidence) {
 			setUnhealthy(e)
 			e.Node.Ready, e.Node.ReadySince, e.Observed, e.Member = corev1.ConditionUnknown, noon.Add(-time.Hour),
 				time.Hour, true
-		}, Refuse, verdict.MemberAlive, ""},
+		}, Refuse, verdict.AgentRunning, ""},
 		{"unhealthy with pending Lease", func(e *Evidence) { setUnhealthy(e); e.Lease = LeasePending }, verdict.Keep,
-			LeaseWatched, ""},
+			LeaseObservationPending, ""},
 		{"unhealthy with unknown infrastructure", func(e *Evidence) {
 			setUnhealthy(e)
 			e.Infrastructure, e.InfrastructureMessage = InfrastructureUnknown, "injected error"
@@ -372,6 +372,6 @@ func TestCountNodes(t *testing.T) {
 func TestReasonsForNodesAreDocumented(t *testing.T) {
 	_, nodes, _ := strings.Cut(framework.Read(t, "../../docs/reasons.md"), "## Nodes")
 	nodes, _, _ = strings.Cut(nodes, "## Entries of kernel tables")
-	nodes = strings.ReplaceAll(nodes, "`MemberAlive`", "") // defined in package verdict
+	nodes = strings.ReplaceAll(nodes, "`AgentRunning`", "") // defined in package verdict
 	framework.Documented(t, nodes, "(?m)^\\| (?:Keep|Refuse|Taint|Untaint|Prune) \\| `(\\w+)` \\|", "decision.go", "Reason")
 }

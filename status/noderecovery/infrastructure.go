@@ -28,9 +28,9 @@ type InfrastructureSource struct {
 	ProviderID document.FieldPath
 	// Annotation is the Node annotation that holds the object's namespace/name.
 	Annotation string
-	// EndsWithNode is true if a Node finalizer terminates the machine and the object is deleted afterward. The object's
+	// DeletedWithNode is true if a Node finalizer terminates the machine and the object is deleted afterward. The object's
 	// existence then does not imply that the machine is running.
-	EndsWithNode bool
+	DeletedWithNode bool
 	// Open returns a client for the cluster with the objects. It is called for each Node list, to pick up kubeconfig
 	// changes. Defaults to the local cluster.
 	Open func() (*kube.Client, error)
@@ -292,7 +292,7 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 	switch {
 	case kube.IsNotFound(err):
 		switch {
-		case s.EndsWithNode: // its finalizer may have been removed while the machine is running
+		case s.DeletedWithNode: // its finalizer may have been removed while the machine is running
 			return cannotConfirm("%s %s not found, although it should outlive the Node", s.Name, name)
 		case !seen:
 			return cannotConfirm("%s %s not found, and it was never observed", s.Name, name)
@@ -314,7 +314,7 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 	}
 	s.observeObject(o)
 	state := InfrastructureExists
-	if s.EndsWithNode {
+	if s.DeletedWithNode {
 		state = InfrastructureEndsWithNode
 	}
 	return machineStatus{state, fmt.Sprintf("%s %s exists", s.Name, name), s.Resource.Group}
@@ -356,7 +356,7 @@ func (s *source) objectForNode(n *NodeView) (key types.NamespacedName, found boo
 	case s.nonEmpty && !s.matched:
 		result = cannotConfirm("%s: no object's %s matches a Node's providerID; check match.providerID", s.Name,
 			s.ProviderID)
-	case s.EndsWithNode && n.hasFinalizerOf(s.Resource.Group): // the object may have been force-deleted
+	case s.DeletedWithNode && n.hasFinalizerOf(s.Resource.Group): // the object may have been force-deleted
 		result = cannotConfirm("%s: the Node has a finalizer but no matching object", s.Name)
 	case !s.nonEmpty:
 		result = cannotConfirm("%s: no objects found, so the cluster cannot be verified", s.Name)

@@ -209,7 +209,7 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 		return nil
 	})
 	report := f.advance(6 * time.Minute)
-	f.expectDecision(report, "dead", "Keep/BeingDeleted")
+	f.expectDecision(report, "dead", "Keep/DeletionInProgress")
 	if report.State != status.OK {
 		t.Errorf("%s: %s", report.State, report.Message)
 	}
@@ -300,7 +300,7 @@ func TestInfrastructureSources(t *testing.T) {
 	}
 	claims := func(h *host) InfrastructureSource {
 		source := byID(h)
-		source.EndsWithNode = true
+		source.DeletedWithNode = true
 		return source
 	}
 	for name, test := range map[string]struct {
@@ -313,11 +313,11 @@ func TestInfrastructureSources(t *testing.T) {
 	}{
 		"by providerID, exists": {byID, nil, nil, false, "Refuse/MachineExists", "hosts "},
 		// The claim outlives its Node (karpenter-provider-aws#8629).
-		"EndsWithNode allows deletion":  {claims, held, nil, false, "", ""},
-		"EndsWithNode blocks the taint": {claims, held, nil, true, "Refuse/MachineExists", "may be running"},
-		"EndsWithNode without finalizer": {claims, nil, nil, false, "Refuse/MachineExists",
+		"DeletedWithNode allows deletion":  {claims, held, nil, false, "", ""},
+		"DeletedWithNode blocks the taint": {claims, held, nil, true, "Refuse/MachineExists", "may be running"},
+		"DeletedWithNode without finalizer": {claims, nil, nil, false, "Refuse/MachineExists",
 			"no finalizer"},
-		"EndsWithNode with deleted object": {claims, held, func(h *host) { del(h, "a") }, true, "Refuse/MachineUnconfirmed",
+		"DeletedWithNode with deleted object": {claims, held, func(h *host) { del(h, "a") }, true, "Refuse/MachineUnconfirmed",
 			"should outlive the Node"},
 		"by providerID, deleted": {byID, nil, func(h *host) { del(h, "a") }, true, "", ""},
 		"by providerID, of another machine": {byID, nil, func(h *host) { set(h, "a", "x://other") }, false,

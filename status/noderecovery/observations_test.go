@@ -168,15 +168,15 @@ func TestUnavailableState(t *testing.T) {
 		return nil
 	})
 	report := f.advance(2 * time.Minute)
-	f.expectDecision(report, "dead", "Refuse/ReportUnread", "could not be recorded")
+	f.expectDecision(report, "dead", "Refuse/ReportUnavailable", "could not be recorded")
 	if n := len(f.proxy.Matching("PATCH sweepreports.unstale.dev/status")); n != 1 || !f.exists("dead") {
 		t.Errorf("%d writes; it exists: %v", n, f.exists("dead"))
 	}
 	f.proxy.SetFault(nil)
-	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/DeletedRecently") // the deletion was recorded
+	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited") // the deletion was recorded
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
 		`{"status": {"recovery": {"highWaterMark": 92233720368547758, "lastDeletion": null}}}`)
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnread", "out of range")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnavailable", "out of range")
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report, `{"status": {"recovery": null}}`)
 	if len(f.deletedAfter(6*time.Minute, "dead")) == 0 {
 		t.Error("the Node was not deleted")
@@ -194,7 +194,7 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 	}
 	plan := f.newRecovery().Plan(t.Context())
 	for _, name := range names {
-		f.expectDecision(plan, name, "Prune/UnknownTooLong")
+		f.expectDecision(plan, name, "Prune/UnknownTimeoutExceeded")
 	}
 	f.options.Policy.MaxUnhealthy = 40
 	f.proxy.Reset()
@@ -220,7 +220,7 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.Refuse(422, metav1.StatusReasonInvalid, "denied by policy")))
 	f.advance(3 * time.Minute)
 	f.proxy.Reset()
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Changed", "denied by policy")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
 	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || done() != "" {
 		t.Errorf("%d lists of Nodes; done: %s", n, done())
 	}

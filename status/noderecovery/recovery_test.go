@@ -334,7 +334,7 @@ func TestPruneEligibleNodes(t *testing.T) {
 	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-0, labels: {"+removable+": \"true\"}}\n")
 	f.options.Self = "worker-0"
 	f.restart()
-	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/OwnNode")
+	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/LocalNode")
 }
 
 // Each case starts with an Unknown Node that has opted in.
@@ -356,9 +356,9 @@ func TestPruneGuards(t *testing.T) {
 		wantMessage string
 	}{
 		"no guard applies": {nil, nil, "", ""},
-		"agent alive": {func(f *fixture) { f.members.alive["dead"] = true }, nil, "Refuse/MemberAlive",
+		"agent alive": {func(f *fixture) { f.members.alive["dead"] = true }, nil, "Refuse/AgentRunning",
 			"its kubelet is down or cannot reach the API server"},
-		"agent responds to ping": {func(f *fixture) { f.members.reachable["dead"] = true }, nil, "Refuse/MemberAlive",
+		"agent responds to ping": {func(f *fixture) { f.members.reachable["dead"] = true }, nil, "Refuse/AgentRunning",
 			"responds"},
 		"its Lease is renewed": {func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) },
 			func(f *fixture) {
@@ -368,7 +368,7 @@ func TestPruneGuards(t *testing.T) {
 		"Leases forbidden": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On("GET leases.coordination.k8s.io",
 				apiserver.Refuse(403, metav1.StatusReasonForbidden, `User "u" cannot get resource "leases"`)))
-		}, nil, "Refuse/LeaseUnread", "cannot get resource"},
+		}, nil, "Refuse/LeaseUnavailable", "cannot get resource"},
 		"a volume": {func(f *fixture) {
 			name := apiserver.Unique("csi")
 			f.server.Apply(f, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+name+
@@ -384,7 +384,7 @@ func TestPruneGuards(t *testing.T) {
 		"VolumeAttachments forbidden": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On("LIST volumeattachments.storage.k8s.io",
 				apiserver.Refuse(403, metav1.StatusReasonForbidden, "no")))
-		}, nil, "Refuse/VolumesUnread", ""},
+		}, nil, "Refuse/VolumeAttachmentsUnavailable", ""},
 		"two members of etcd": {func(f *fixture) { f.server.DeleteNode(f, "cp-2") }, nil,
 			"Refuse/TooFewEtcdMembers", "2 Ready"},
 		"one member is not Ready": {func(f *fixture) { f.setReady("cp-2", "False", time.Hour) }, nil,
@@ -411,19 +411,19 @@ func TestPruneGuards(t *testing.T) {
 					": \"true\", topology.kubernetes.io/zone: a}}\n")
 			}
 			unknown(f, "worker-0")
-		}, nil, "Refuse/ZoneDown", ""},
+		}, nil, "Refuse/ZoneUnhealthy", ""},
 		"gossip minority": {func(f *fixture) { f.members.alive = map[string]bool{"cp-0": true, "cp-1": true} },
-			nil, "Refuse/GossipUnsure", ""},
+			nil, "Refuse/InsufficientMembers", ""},
 		"an annotation": {func(f *fixture) {
 			f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removable+
 				": \"true\"}, annotations: {"+document.KeepAnnotation+": \"true\"}}\n")
 		}, nil, "Refuse/KeptByAnnotation", ""},
 		"no SweepReport": {func(f *fixture) { f.server.Delete(f, v1alpha1.SweepReports, "", f.options.Report) }, nil,
-			"Refuse/ReportUnread", "unstale crd"},
+			"Refuse/ReportUnavailable", "unstale crd"},
 		"SweepReport forbidden": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status",
 				apiserver.Refuse(403, metav1.StatusReasonForbidden, "no")))
-		}, nil, "Refuse/ReportUnread", ""},
+		}, nil, "Refuse/ReportUnavailable", ""},
 		"earlier deletions exceed maxUnhealthy": {func(f *fixture) {
 			f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report,
 				`{"status": {"recovery": {"highWaterMark": 14}}}`)
@@ -432,7 +432,7 @@ func TestPruneGuards(t *testing.T) {
 			f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report,
 				fmt.Sprintf(`{"status": {"recovery": {"highWaterMark": 8, "lastDeletion": %q}}}`,
 					f.serverNow.UTC().Format(metav1.RFC3339Micro)))
-		}, nil, "Refuse/DeletedRecently", ""},
+		}, nil, "Refuse/RateLimited", ""},
 		"it recovers between the list and the deletion": {nil, func(f *fixture) {
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == "GET nodes" && strings.HasSuffix(r.URL.Path, "/dead") {
@@ -440,7 +440,7 @@ func TestPruneGuards(t *testing.T) {
 				}
 				return nil
 			})
-		}, "Keep/Changed", ""},
+		}, "Keep/Modified", ""},
 		"it recovers between the get and the deletion": {nil, func(f *fixture) {
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == "DELETE nodes" {
@@ -448,7 +448,7 @@ func TestPruneGuards(t *testing.T) {
 				}
 				return nil
 			})
-		}, "Keep/Changed", "was modified"},
+		}, "Keep/Modified", "was modified"},
 		"its Lease is renewed between the get and the deletion": {
 			func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) }, func(f *fixture) {
 				f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -465,7 +465,7 @@ func TestPruneGuards(t *testing.T) {
 				}
 				return nil
 			})
-		}, "Keep/BeingDeleted", ""},
+		}, "Keep/DeletionInProgress", ""},
 		"denied by admission": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On("DELETE nodes", apiserver.Refuse(403, metav1.StatusReasonForbidden,
 				"denied by policy")))
@@ -510,7 +510,7 @@ func TestPruneGuards(t *testing.T) {
 				}
 				return
 			}
-			if test.want == "Keep/Changed" { // superseded by an early relist
+			if test.want == "Keep/Modified" { // superseded by an early relist
 				report = f.reports[slices.IndexFunc(f.reports, func(r status.TargetReport) bool {
 					return decisionFor(r, "dead") != "Keep/BelowThreshold"
 				})]

@@ -96,7 +96,7 @@ func (p *run) decideAll(ctx context.Context) {
 		if decisions[i] = d; !settled {
 			undecided = append(undecided, i)
 		}
-		stable = stable && settled && (d.Verdict != Refuse || d.Reason != verdict.MemberAlive)
+		stable = stable && settled && (d.Verdict != Refuse || d.Reason != verdict.AgentRunning)
 		if d.Verdict == Untaint {
 			actionable, evidence[i] = append(actionable, i), e
 		}
@@ -121,7 +121,7 @@ func (p *run) decideAll(ctx context.Context) {
 		switch d := decisions[i]; {
 		case d.Verdict == Taint || d.Verdict == Prune:
 			actionable, evidence[i] = append(actionable, i), e
-		case d.Verdict == Refuse && d.Reason != DeletedRecently && k < maxWatched:
+		case d.Verdict == Refuse && d.Reason != RateLimited && k < maxWatched:
 			p.observations.recordRefusal(p.nodes[i].Name, p.Now())
 		}
 	}
@@ -188,7 +188,7 @@ func (p *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 	result := p.infrastructure.checkNode(ctx, n, p.nodes)
 	e.Infrastructure, e.InfrastructureMessage, e.InfrastructureGroup = result.state, result.message, result.group
 	e.ServerNow = p.serverNow()
-	if d := Decide(e); d.Verdict == Prune || d.Reason == DeletedRecently {
+	if d := Decide(e); d.Verdict == Prune || d.Reason == RateLimited {
 		e.Volumes, e.VolumesError = p.attachedVolumes(ctx, n.Name)
 	}
 	return e
@@ -294,7 +294,7 @@ func (p *run) recordFinding(i int, d Decision, done bool) {
 // scheduleRecheck moves the next list forward to the end of the Node's wait.
 func (p *run) scheduleRecheck(i int, d Decision) {
 	switch {
-	case d.Reason == LeaseWatched:
+	case d.Reason == LeaseObservationPending:
 		if prev := p.observations.byNode[p.nodes[i].Name]; prev != nil && p.Now().Before(prev.leaseSince.Add(leaseQuietPeriod)) {
 			p.listBefore(prev.leaseSince.Add(leaseQuietPeriod))
 		}
@@ -319,10 +319,10 @@ func (p *run) applyDecisions(ctx context.Context, order []int, decisions []Decis
 		name := p.nodes[i].Name
 		// Relist soon, because another action may follow. Retry a conflict early only once, since it may be a rejection
 		// by an admission policy.
-		if done || d.Reason == verdict.Changed && p.observations.lastRefused(name).IsZero() {
+		if done || d.Reason == verdict.Modified && p.observations.lastRefused(name).IsZero() {
 			p.listBefore(p.Now())
 		}
-		if !done && d.Reason != DeletedRecently {
+		if !done && d.Reason != RateLimited {
 			p.observations.recordRefusal(name, p.Now())
 		}
 	}
@@ -335,25 +335,25 @@ func (p *run) applyDecision(ctx context.Context, i int, d Decision, e Evidence) 
 	skip := func(v verdict.Verdict, r verdict.Reason, format string, args ...any) (Decision, bool) {
 		return newDecision(v, r, format, args...), false
 	}
-	if d.Reason == UnknownTooLong && p.Members != nil && p.Members.Ping(ctx, listed.Name) {
+	if d.Reason == UnknownTimeoutExceeded && p.Members != nil && p.Members.Ping(ctx, listed.Name) {
 		p.observations.observeAlive(listed.Name, p.Now())
-		return skip(Refuse, verdict.MemberAlive, "its agent responds, so the machine is running")
+		return skip(Refuse, verdict.AgentRunning, "its agent responds, so the machine is running")
 	}
 	fresh, err := getNode(ctx, p.client, listed.Name, p.Policy.UnhealthyConditions)
 	if err != nil {
 		if kube.IsNotFound(err) {
-			return skip(verdict.Keep, verdict.BeingDeleted, "the Node was deleted by another client")
+			return skip(verdict.Keep, verdict.DeletionInProgress, "the Node was deleted by another client")
 		}
 		p.addError(err)
 		return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
 	}
 	// The UID and conditions must match the observation.
 	if prev := p.observations.byNode[listed.Name]; prev == nil || !prev.matchesReady(&fresh) || !prev.matchesUnhealthy(&fresh) {
-		return skip(verdict.Keep, verdict.Changed,
+		return skip(verdict.Keep, verdict.Modified,
 			"its condition changed before the write, or the observation was interrupted")
 	}
 	p.nodes[i] = fresh
-	if d.Reason == UnknownTooLong {
+	if d.Reason == UnknownTimeoutExceeded {
 		if err := p.pollLease(ctx, listed.Name); err != nil {
 			p.addError(err)
 			return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
@@ -378,7 +378,7 @@ func (p *run) applyDecision(ctx context.Context, i int, d Decision, e Evidence) 
 		case p.paused != "":
 			return skip(Refuse, Paused, "paused: %s", p.paused)
 		default:
-			return skip(Refuse, ReportUnread,
+			return skip(Refuse, ReportUnavailable,
 				"the deletion could not be recorded in the SweepReport, so it was skipped: %s", p.stateError)
 		}
 	}
@@ -410,10 +410,10 @@ func (p *run) applyDecision(ctx context.Context, i int, d Decision, e Evidence) 
 		}
 		return d, true
 	case kube.IsNotFound(err):
-		return skip(verdict.Keep, verdict.BeingDeleted, "the Node was deleted by another client")
+		return skip(verdict.Keep, verdict.DeletionInProgress, "the Node was deleted by another client")
 	case apierrors.IsConflict(err) || apierrors.IsInvalid(err):
 		log.Info("node action rejected by a precondition or admission policy", zap.Error(err))
-		return skip(verdict.Keep, verdict.Changed,
+		return skip(verdict.Keep, verdict.Modified,
 			"not applied, because the Node was modified or an admission policy rejected the request; will retry: %v", err)
 	}
 	log.Warn("node action failed", zap.Error(err))

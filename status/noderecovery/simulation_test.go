@@ -150,7 +150,7 @@ func TestKarpenterInOrder(t *testing.T) {
 	f.server.Install(t, claims.YAML())
 	f.options.Policy.Label = "karpenter.sh/registered"
 	f.options.Infrastructure = []InfrastructureSource{{Name: "nodeclaims", Resource: claims.GVR(),
-		ProviderID: document.FieldPath{"status", "providerID"}, EndsWithNode: true}}
+		ProviderID: document.FieldPath{"status", "providerID"}, DeletedWithNode: true}}
 	f.restart()
 	const claim = "default-sfpsl"
 	f.server.Apply(t, "", "apiVersion: karpenter.sh/v1\nkind: NodeClaim\nmetadata: {name: "+claim+
@@ -178,7 +178,7 @@ func TestKarpenterInOrder(t *testing.T) {
 		}
 		return n
 	}
-	f.expectDecision(f.advance(10*time.Minute), "dead", "Keep/BeingDeleted") // Karpenter is terminating the machine
+	f.expectDecision(f.advance(10*time.Minute), "dead", "Keep/DeletionInProgress") // Karpenter is terminating the machine
 	if n := deletions(); n != 1 {
 		t.Errorf("got %d deletions, want 1", n)
 	}

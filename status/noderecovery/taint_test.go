@@ -39,15 +39,15 @@ func TestTaintAndUntaint(t *testing.T) {
 	f.setTaints("operators",
 		`{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
 	report := f.advance(121 * time.Second)
-	f.expectDecision(report, "dead", "Taint/UnknownTooLong")
-	f.expectDecision(report, "operators", "Keep/RecoveryOff")
+	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
+	f.expectDecision(report, "operators", "Keep/RecoveryDisabled")
 	if got, want := f.taintsOf("dead"), "a:NoSchedule b=c:NoExecute "+ourTaint; got != want {
 		t.Errorf("dead: %s, want %s", got, want)
 	}
 	if got := f.taintsOf("bare"); got != ourTaint {
 		t.Errorf("bare: %s", got)
 	}
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/RecoveryOff", "already")
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/RecoveryDisabled", "already")
 
 	f.options.Policy.TaintAfter = 0
 	f.restart()
@@ -129,7 +129,7 @@ func TestTaintThenPrune(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(3 * time.Minute)
 	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
-	f.expectDecision(f.advance(2*time.Minute), "dead", "Taint/UnknownTooLong")
+	f.expectDecision(f.advance(2*time.Minute), "dead", "Taint/UnknownTimeoutExceeded")
 	if !f.exists("dead") || f.taintsOf("dead") != ourTaint {
 		t.Fatal("want the Node tainted but not deleted")
 	}
@@ -198,7 +198,7 @@ func TestTaintConflict(t *testing.T) {
 			if first {
 				t.Fatal("no patch was sent")
 			}
-			if got := decisionFor(report, "dead"); got != "Keep/Changed" && got != "Keep/BeingDeleted" {
+			if got := decisionFor(report, "dead"); got != "Keep/Modified" && got != "Keep/DeletionInProgress" {
 				t.Errorf("%s: %s", got, messageFor(report, "dead"))
 			}
 			if f.exists("dead") && strings.Contains(f.taintsOf("dead"), "unstale") {
@@ -232,7 +232,7 @@ func TestDeletionLimits(t *testing.T) {
 	}
 	refused := 0
 	for finding := range report.Findings() {
-		if finding.Reason == DeletedRecently && !finding.NotBefore.IsZero() {
+		if finding.Reason == RateLimited && !finding.NotBefore.IsZero() {
 			refused++
 		}
 	}
@@ -338,7 +338,7 @@ func TestTwoPruners(t *testing.T) {
 		t.Errorf("got %d deletions, %d by the losing pruner; want 2 and 0", gone, report.Removed())
 	}
 	for finding := range report.Findings() {
-		if finding.Reason == ReportUnread && strings.Contains(finding.Message, "another pruner") {
+		if finding.Reason == ReportUnavailable && strings.Contains(finding.Message, "another pruner") {
 			return
 		}
 	}
@@ -354,18 +354,18 @@ func TestRecoveryReportAndPlan(t *testing.T) {
 	f.createNode("back", "True", time.Hour)
 	f.setTaints("back", `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`)
 	report := f.advance(11 * time.Minute)
-	f.expectDecision(report, "dead", "Taint/UnknownTooLong")
-	f.expectDecision(report, "back", "Untaint/ReadyAgain")
+	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
+	f.expectDecision(report, "back", "Untaint/NodeRecovered")
 	if !strings.Contains(report.Message, "the mode is Report") {
 		t.Error(report.Message)
 	}
 	f.options.Members = nil
 	plan := f.newRecovery().Plan(t.Context())
-	f.expectDecision(plan, "long-dead", "Taint/UnknownTooLong")
-	f.expectDecision(plan, "back", "Untaint/ReadyAgain")
+	f.expectDecision(plan, "long-dead", "Taint/UnknownTimeoutExceeded")
+	f.expectDecision(plan, "back", "Untaint/NodeRecovered")
 	f.options.Policy.TaintAfter = 0
 	plan = f.newRecovery().Plan(t.Context())
-	f.expectDecision(plan, "long-dead", "Prune/UnknownTooLong")
+	f.expectDecision(plan, "long-dead", "Prune/UnknownTimeoutExceeded")
 	f.expectDecision(plan, "dead", "Keep/BelowThreshold")
 	for finding := range plan.Findings() {
 		if finding.Key == "dead" {
@@ -447,7 +447,7 @@ func TestRecoveryRules(t *testing.T) {
 	f.user = user
 	f.restart()
 	report := f.advance(130 * time.Second)
-	f.expectDecision(report, "plain", "Taint/UnknownTooLong")
+	f.expectDecision(report, "plain", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "dead", "Refuse/MachineExists")
 	f.advance(6 * time.Minute)
 	if f.exists("plain") {
@@ -538,9 +538,9 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 		f.options.Mode = mode
 		f.enableTaint(3 * time.Minute)
 		report := f.advance(4 * time.Minute)
-		f.expectDecision(report, "dead", "Taint/UnknownTooLong")
-		f.expectDecision(report, "tainted", "Prune/UnknownTooLong")
-		f.expectDecision(report, "worker-0", "Untaint/ReadyAgain")
+		f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
+		f.expectDecision(report, "tainted", "Prune/UnknownTimeoutExceeded")
+		f.expectDecision(report, "worker-0", "Untaint/NodeRecovered")
 		for _, r := range f.proxy.Requests() {
 			if r.Method != http.MethodGet {
 				t.Fatalf("mode %q: unexpected %s %s", mode, r.Method, r.Path)

@@ -56,7 +56,7 @@ func (e *Evidence) decideUnhealthy() Decision {
 	}
 	switch {
 	case e.Lease == LeasePending: // the infrastructure may not have been checked either
-		return newDecision(verdict.Keep, LeaseWatched, "%s for %s; waiting for a second observation", n.Unhealthy,
+		return newDecision(verdict.Keep, LeaseObservationPending, "%s for %s; waiting for a second observation", n.Unhealthy,
 			age.Round(time.Second))
 	case e.Infrastructure == InfrastructureEndsWithNode:
 	case e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureGone:
@@ -73,5 +73,5 @@ func (e *Evidence) decideUnhealthy() Decision {
 	if d, refused := e.checkPruneInterval(); refused {
 		return d
 	}
-	return newDecision(Prune, UnhealthyTooLong, "%s for %s", n.Unhealthy, age.Round(time.Second))
+	return newDecision(Prune, UnhealthyTimeoutExceeded, "%s for %s", n.Unhealthy, age.Round(time.Second))
 }

@@ -28,12 +28,12 @@ func protection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.Decisi
 	case obj.Annotations[document.KeepAnnotation] == "true":
 		return verdict.Keep.Because(verdict.KeptByAnnotation, "the object has the annotation "+document.KeepAnnotation)
 	case obj.DeletionTimestamp != nil:
-		return verdict.Keep.Because(verdict.BeingDeleted, fmt.Sprintf("the object has been terminating since %s; finalizers: %s",
+		return verdict.Keep.Because(verdict.DeletionInProgress, fmt.Sprintf("the object has been terminating since %s; finalizers: %s",
 			obj.DeletionTimestamp.UTC().Format(time.RFC3339), cmp.Or(finalizers, "none")))
 	case finalizers != "" && !settings.ReportOnly:
-		return verdict.Keep.Because(verdict.Finalizers, "the object has finalizers: "+finalizers)
+		return verdict.Keep.Because(verdict.HasFinalizers, "the object has finalizers: "+finalizers)
 	case annotated && (settings.KeepValue == "" || value == settings.KeepValue):
-		return verdict.Keep.Because(verdict.KeptByOwner, fmt.Sprintf("the annotation %s: %.100q matches keepIf", settings.KeepAnnotation, value))
+		return verdict.Keep.Because(verdict.KeepIfMatched, fmt.Sprintf("the annotation %s: %.100q matches keepIf", settings.KeepAnnotation, value))
 	case tool != "" && !settings.DeleteManaged && !settings.ReportOnly:
 		return verdict.Keep.Because(verdict.ExternallyManaged, "the object is managed by "+tool+"; remove it there, or set deleteManaged: true")
 	}

@@ -150,7 +150,7 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 		case kube.IsNotFound(err):
 			outcomes[item.ID] = verdict.Keep.Because(batch.Reason, "the object was already deleted")
 		case isPreconditionFailure(err):
-			outcomes[item.ID] = verdict.Wait.Because(verdict.Changed, "the object was modified after it was read")
+			outcomes[item.ID] = verdict.Wait.Because(verdict.Modified, "the object was modified after it was read")
 		case err != nil:
 			outcomes[item.ID] = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			errs = append(errs, err)

@@ -45,9 +45,9 @@ func TestNewItem(t *testing.T) {
 		{"spec.nodeName", `}, "spec": {"nodeName": 1}}`, "", ""},
 		{"spec.nodeName", `}, "spec": []}`, "", ""},
 		{"metadata.ownerReferences.Node", `, "ownerReferences": [{"apiVersion": "apps/v1", "kind": "Node", "name": "x"}, {"apiVersion": "v1", "kind": "Node", "name": "n"}]}}`, "n", ""},
-		{"metadata.name", `, "finalizers": ["f"]}}`, "o", verdict.Finalizers},
-		{"metadata.name", `, "finalizers": ["f"], "deletionTimestamp": "2026-01-01T00:00:00Z"}}`, "o", verdict.BeingDeleted},
-		{"metadata.name", `, "annotations": {"keep": "x"}}}`, "o", verdict.KeptByOwner},
+		{"metadata.name", `, "finalizers": ["f"]}}`, "o", verdict.HasFinalizers},
+		{"metadata.name", `, "finalizers": ["f"], "deletionTimestamp": "2026-01-01T00:00:00Z"}}`, "o", verdict.DeletionInProgress},
+		{"metadata.name", `, "annotations": {"keep": "x"}}}`, "o", verdict.KeepIfMatched},
 	} {
 		item, err := parseItem(strings.Split(tc.field, "."), objectPrefix+tc.suffix)
 		if err != nil || item.Node != tc.node || item.Protection.Reason != tc.protection {

@@ -236,7 +236,7 @@ func (s *search) isCovered(resource kube.APIResource, l *Location) bool {
 	})
 }
 
-var blockingReasons = sets.New(verdict.Finalizers, verdict.BeingDeleted, verdict.OwnerExists, verdict.ExternallyManaged, verdict.KeptByAnnotation, verdict.KeptByOwner)
+var blockingReasons = sets.New(verdict.HasFinalizers, verdict.DeletionInProgress, verdict.OwnerExists, verdict.ExternallyManaged, verdict.KeptByAnnotation, verdict.KeepIfMatched)
 
 // evaluate summarizes the plan for a target, and adds the names of its deleted nodes to deleted.
 func (s *search) evaluate(ctx context.Context, target status.Target, resource kube.APIResource, deleted sets.Set[string]) (Finding, error) {

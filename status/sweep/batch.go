@@ -117,7 +117,7 @@ func countProgress(expired []*item) (p batchProgress) {
 		switch {
 		case it.removed:
 			p.removed++
-		case it.decision.Reason == verdict.Changed:
+		case it.decision.Reason == verdict.Modified:
 			p.changed++
 		case it.decision.Reason == verdict.BatchFull:
 			p.deferred++

@@ -32,7 +32,7 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	case o.Node != "":
 		return keep(verdict.NodeExists, "the name is an alias of the Node "+o.Node)
 	case o.Pod != "":
-		return keep(verdict.PodExists, "a pod of "+target.LivesWith.LabelSelector+" is on the node or has this name")
+		return keep(verdict.PodExists, "a pod of "+target.LivenessSource.LabelSelector+" is on the node or has this name")
 	case !isValidNodeName(item.Node):
 		return keep(verdict.UnknownName, "not a valid Node name")
 	case item.Protection.Verdict != "":
@@ -42,17 +42,17 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	case o.AmbiguousIP:
 		return keep(verdict.UnknownName, "an IP address that may belong to an existing Node")
 	case o.Member && now.Sub(o.LastSeen) < target.GracePeriod:
-		return keep(verdict.MemberAlive, "the node's agent is running")
+		return keep(verdict.AgentRunning, "the node's agent is running")
 	case o.Member:
-		return keep(verdict.MemberWithoutNode, "the Node is gone, but its agent is running; restart the kubelet if the Node was deleted by mistake")
+		return keep(verdict.AgentWithoutNode, "the Node is gone, but its agent is running; restart the kubelet if the Node was deleted by mistake")
 	case !o.Known && item.Truncated:
 		return keep(verdict.UnknownName, "never seen as a Node, and possibly truncated to fit a label")
 	case !o.Known && !target.Trusted:
 		return keep(verdict.UnknownName, "never seen as a Node; if all names here are node names, set trusted: true or pass --trusted")
-	case target.LivesWith != nil:
-		return verdict.Remove.Because(verdict.PodGone, "no pod of "+target.LivesWith.LabelSelector+" is on the node")
+	case target.LivenessSource != nil:
+		return verdict.Remove.Because(verdict.PodNotFound, "no pod of "+target.LivenessSource.LabelSelector+" is on the node")
 	}
-	return verdict.Remove.Because(verdict.NodeGone, "the Node is gone")
+	return verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
 }
 
 func isValidNodeName(name string) bool { return len(validation.IsDNS1123Subdomain(name)) == 0 }
@@ -104,11 +104,11 @@ func (c *candidate) check(now time.Time) (verdict.Decision, time.Duration) {
 	grace, hold := c.start.Add(c.gracePeriod).Sub(now), c.holdEnd.Sub(now)
 	switch {
 	case c.changed:
-		return verdict.Wait.Because(verdict.Changed, "the entry was modified, which restarted the grace period"), max(grace, hold, retryDelay)
+		return verdict.Wait.Because(verdict.Modified, "the entry was modified, which restarted the grace period"), max(grace, hold, retryDelay)
 	case hold > max(grace, 0):
-		return verdict.Wait.Because(verdict.Waiting, "held by maxStale until "+c.holdEnd.UTC().Format(time.RFC3339)), hold
+		return verdict.Wait.Because(verdict.GracePeriodActive, "held by maxStale until "+c.holdEnd.UTC().Format(time.RFC3339)), hold
 	case grace > 0:
-		return verdict.Wait.Because(verdict.Waiting, "the grace period of "+c.gracePeriod.String()+" has not expired"), grace
+		return verdict.Wait.Because(verdict.GracePeriodActive, "the grace period of "+c.gracePeriod.String()+" has not expired"), grace
 	}
 	return verdict.Decision{}, 0
 }

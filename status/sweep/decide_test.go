@@ -20,7 +20,7 @@ func TestClassify(t *testing.T) {
 	var (
 		trusted   = status.Target{Trusted: true, GracePeriod: time.Minute}
 		untrusted = status.Target{}
-		pods      = status.Target{Trusted: true, LivesWith: &status.PodSelector{}}
+		pods      = status.Target{Trusted: true, LivenessSource: &status.PodSelector{}}
 		plain     = status.Item{Node: "n1"}
 		truncated = status.Item{Node: "n1", Truncated: true}
 		protected = status.Item{Node: "n1", Protection: verdict.Keep.Because(verdict.KeptByAnnotation, "annotated")}
@@ -32,19 +32,19 @@ func TestClassify(t *testing.T) {
 		observation observation
 		want        string
 	}{
-		"deleted Node":        {trusted, plain, observation{}, "Remove/NodeGone"},
+		"deleted Node":        {trusted, plain, observation{}, "Remove/NodeNotFound"},
 		"existing Node":       {trusted, plain, observation{Node: "n1"}, "Keep/NodeExists"},
 		"alias":               {trusted, plain, observation{Node: "n1.example"}, "Keep/NodeExists"},
-		"deleted pod":         {pods, plain, observation{}, "Remove/PodGone"},
+		"deleted pod":         {pods, plain, observation{}, "Remove/PodNotFound"},
 		"existing pod":        {pods, plain, observation{Pod: "p"}, "Keep/PodExists"},
-		"member":              {trusted, plain, observation{Member: true, LastSeen: startTime}, "Keep/MemberAlive"},
-		"member without Node": {trusted, plain, observation{Member: true}, "Keep/MemberWithoutNode"},
+		"member":              {trusted, plain, observation{Member: true, LastSeen: startTime}, "Keep/AgentRunning"},
+		"member without Node": {trusted, plain, observation{Member: true}, "Keep/AgentWithoutNode"},
 		"failed watch":        {trusted, plain, observation{Err: err}, "Keep/Unconfirmed"},
 		"ambiguous IP":        {trusted, plain, observation{AmbiguousIP: true}, "Keep/UnknownName"},
 		"untrusted":           {untrusted, plain, observation{}, "Keep/UnknownName"},
-		"untrusted but known": {untrusted, plain, observation{Known: true}, "Remove/NodeGone"},
+		"untrusted but known": {untrusted, plain, observation{Known: true}, "Remove/NodeNotFound"},
 		"truncated":           {trusted, truncated, observation{}, "Keep/UnknownName"},
-		"truncated but known": {trusted, truncated, observation{Known: true}, "Remove/NodeGone"},
+		"truncated but known": {trusted, truncated, observation{Known: true}, "Remove/NodeNotFound"},
 		"protected":           {trusted, protected, observation{}, "Keep/KeptByAnnotation"},
 		"no name":             {trusted, status.Item{}, observation{}, "Keep/NoNodeName"},
 		"uppercase":           {trusted, status.Item{Node: "N1"}, observation{}, "Keep/UnknownName"},
@@ -54,7 +54,7 @@ func TestClassify(t *testing.T) {
 		"Node precedes protection":  {trusted, protected, observation{Node: "n1"}, "Keep/NodeExists"},
 		"protection precedes error": {trusted, protected, observation{Err: err}, "Keep/KeptByAnnotation"},
 		"error precedes member":     {trusted, plain, observation{Err: err, Member: true}, "Keep/Unconfirmed"},
-		"member precedes trust":     {untrusted, plain, observation{Member: true}, "Keep/MemberWithoutNode"},
+		"member precedes trust":     {untrusted, plain, observation{Member: true}, "Keep/AgentWithoutNode"},
 	} {
 		got := classify(&tc.target, &tc.item, tc.observation, startTime)
 		expectEqual(t, name, fmt.Sprintf("%s/%s", got.Verdict, got.Reason), tc.want)
@@ -68,7 +68,7 @@ func TestClassifyMatchesModel(t *testing.T) {
 	const inputs = 10
 	for bits := range 1 << inputs {
 		isSet := func(i int) bool { return bits>>i&1 == 1 }
-		target := status.Target{Trusted: isSet(0), LivesWith: &status.PodSelector{}}
+		target := status.Target{Trusted: isSet(0), LivenessSource: &status.PodSelector{}}
 		it := status.Item{Node: "n1", Truncated: isSet(1)}
 		o := liveness.Observation{Known: isSet(2), Member: isSet(3), AmbiguousIP: isSet(4)}
 		for i, set := range []func(){
@@ -104,7 +104,7 @@ func TestCandidateMatchesModel(t *testing.T) {
 	expired := 0
 	for range 5000 {
 		holdEnd := startTime.Add(time.Duration(rng.IntN(300)-150) * time.Second)
-		c, current := candidate{gracePeriod: time.Minute, holdEnd: holdEnd}, step{time: startTime}
+		c, current := candidate{grace: time.Minute, holdEnd: holdEnd}, step{time: startTime}
 		var steps []step
 		for range 12 {
 			current.time, current.confirmed = current.time.Add(time.Duration(rng.IntN(40))*time.Second), rng.IntN(4) > 0

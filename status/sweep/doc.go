@@ -11,5 +11,5 @@
 //     For a large approved Plan, that read can be a consistent list of Nodes instead.
 //   - Its undo record has been written, and the preconditions of the write hold.
 //
-// If a target sets LivesWith, the selected pods take the place of Nodes and members.
+// If a target sets LivenessSource, the selected pods take the place of Nodes and members.
 package sweep

@@ -21,7 +21,7 @@ func TestRemovesOnlyStaleEntries(t *testing.T) {
 	f.target.Names, f.opts.AllFindings = []string{"default"}, true
 	result := f.sweepTwice()
 	f.expectState(result, status.OK)
-	f.expectFindings(result, "gone-a=Remove/NodeGone", "gone-b=Remove/NodeGone", "live-0=Keep/NodeExists", "live-1=Keep/NodeExists")
+	f.expectFindings(result, "gone-a=Remove/NodeNotFound", "gone-b=Remove/NodeNotFound", "live-0=Keep/NodeExists", "live-1=Keep/NodeExists")
 	expectEqual(t, "status", f.statusJSON(), `{"nodes":{"live-0":{"v":1},"live-1":{"v":2}}}`)
 	expectEqual(t, "removed", result.Report.Removed(), 2)
 	expectEqual(t, "entries", result.Report.Resources[0].Entries, 4)
@@ -67,11 +67,11 @@ func TestLayouts(t *testing.T) {
 func TestModifiedEntryRestartsGracePeriod(t *testing.T) {
 	f := newFixture(t, 1, oneStale)
 	expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, time.Minute)
-	f.expectFindings(f.sweepAfter(time.Minute-1), "gone=Wait/Waiting")
+	f.expectFindings(f.sweepAfter(time.Minute-1), "gone=Wait/GracePeriodActive")
 	f.patchStatus(`{"nodes":{"gone":2}}`)
-	f.expectFindings(f.sweepAfter(1), "gone=Wait/Changed")
-	f.expectFindings(f.sweepAfter(time.Minute-1), "gone=Wait/Waiting")
-	f.expectFindings(f.sweepAfter(1), "gone=Remove/NodeGone")
+	f.expectFindings(f.sweepAfter(1), "gone=Wait/Modified")
+	f.expectFindings(f.sweepAfter(time.Minute-1), "gone=Wait/GracePeriodActive")
+	f.expectFindings(f.sweepAfter(1), "gone=Remove/NodeNotFound")
 	f.expectRemaining("live-0")
 }
 
@@ -258,7 +258,7 @@ func TestUndoRecordsRestoreEntries(t *testing.T) {
 	f.sweepTwice()
 	f.expectRemaining("live-0")
 	values := f.logs.FilterMessage("removing").All()[0].ContextMap()
-	expectEqual(t, "fields", [4]any{values["target"], values["name"], values["key"], values["reason"]}, [4]any{"test", "default", "gone", "NodeGone"})
+	expectEqual(t, "fields", [4]any{values["target"], values["name"], values["key"], values["reason"]}, [4]any{"test", "default", "gone", "NodeNotFound"})
 	records := []status.UndoRecord{values["undo"].(status.UndoRecord)}
 	undo.NewPlan(t.Context(), f.newClient(), records, undo.Options{Targets: []status.Target{f.target}}).Apply(t.Context())
 	expectEqual(t, "restored status", f.statusJSON(), original)

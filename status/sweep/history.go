@@ -41,7 +41,7 @@ type historyKey struct{ target, node string }
 
 // newRecord returns an empty record. Targets that follow Nodes share their records.
 func newRecord(target *status.Target, node string) v1alpha1.PendingNode {
-	if target.LivesWith != nil {
+	if target.LivenessSource != nil {
 		return v1alpha1.PendingNode{Name: node, Target: target.Name}
 	}
 	return v1alpha1.PendingNode{Name: node}

@@ -19,7 +19,7 @@ import (
 func TestFlappingNode(t *testing.T) {
 	forEachKind(t, 1, []string{"live-0", "flapping"}, func(f *fixture) {
 		for range 6 {
-			f.expectFindings(f.sweepAfter(6*time.Second), "flapping=Wait/Waiting")
+			f.expectFindings(f.sweepAfter(6*time.Second), "flapping=Wait/GracePeriodActive")
 			f.createNodes("flapping")
 			f.clock.Step(14 * time.Second)
 			f.deleteNodes("flapping")
@@ -35,7 +35,7 @@ func TestNodeReturnsDuringGracePeriod(t *testing.T) {
 	forEachKind(t, 1, []string{"live-0", "back", "short", "gone"}, func(f *fixture) {
 		f.expireGracePeriod()
 		f.createNodes("back", "short.example.net")
-		f.expectFindings(f.sweep(), "gone=Remove/NodeGone")
+		f.expectFindings(f.sweep(), "gone=Remove/NodeNotFound")
 		f.start()
 		f.sweepTwice()
 		f.expectRemaining("back", "live-0", "short")
@@ -87,13 +87,13 @@ func TestMemberProtectsItems(t *testing.T) {
 		f.start()
 		f.tracker.SetMember("live-1", true)
 		f.deleteNodes("live-1")
-		f.expectFindings(f.sweep(), "live-1=Keep/MemberAlive")
-		f.expectFindings(f.sweepAfter(48*time.Hour), "live-1=Keep/MemberWithoutNode")
+		f.expectFindings(f.sweep(), "live-1=Keep/AgentRunning")
+		f.expectFindings(f.sweepAfter(48*time.Hour), "live-1=Keep/AgentWithoutNode")
 		f.tracker.SetMember("live-1", false)
 		f.expireGracePeriod()
 		f.tracker.SetMember("live-1", true)
 		f.tracker.SetMember("live-1", false)
-		f.expectFindings(f.sweep(), "live-1=Wait/Waiting")
+		f.expectFindings(f.sweep(), "live-1=Wait/GracePeriodActive")
 		f.sweepAfter(time.Minute)
 		f.expectRemaining("live-0")
 	})
@@ -143,7 +143,7 @@ func TestLiveReadRequiresStrictNotFound(t *testing.T) {
 			f.expireGracePeriod()
 			f.proxy.SetFault(onURL("GET nodes", "/gone-a", fault))
 			result := f.sweep()
-			f.expectFindings(result, "gone-a=Keep/Unconfirmed", "gone-b=Remove/NodeGone")
+			f.expectFindings(result, "gone-a=Keep/Unconfirmed", "gone-b=Remove/NodeNotFound")
 			expectEqual(t, "failed", result.Report.State.Failed(), true)
 			f.expectRemaining("gone-a", "live-0")
 		})
@@ -234,7 +234,7 @@ func TestNoNodes(t *testing.T) {
 	f.deleteNodes("live-0")
 	f.expectFindings(f.sweepTwice(), "gone=Keep/Unconfirmed", "live-0=Keep/Unconfirmed")
 	f.createNodes("live-0")
-	f.expectFindings(f.sweep(), "gone=Wait/Waiting")
+	f.expectFindings(f.sweep(), "gone=Wait/GracePeriodActive")
 	f.deleteNodes("live-0")
 	f.start()
 	f.expectState(f.sweepTwice(), status.Unavailable, "lists no Node at all")
@@ -303,7 +303,7 @@ func TestResumedWatchKeepsGracePeriod(t *testing.T) {
 	f.server.DeleteNode(t, "flapping")
 	f.repairWatch()
 	f.waitFor("the missed events", func() bool { return !f.reconciler.source.Lookup("flapping").LastSeen.IsZero() })
-	f.expectFindings(f.sweep(), "flapping=Wait/Waiting", "live-1=Remove/NodeGone")
+	f.expectFindings(f.sweep(), "flapping=Wait/GracePeriodActive", "live-1=Remove/NodeNotFound")
 	f.expectRequests("LIST nodes", 1)
 }
 

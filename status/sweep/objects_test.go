@@ -80,22 +80,22 @@ func TestObjectProtection(t *testing.T) {
 		want     verdict.Reason
 	}
 	cases := map[string]testCase{
-		"finalizer":        {"finalizers: [example.com/f]", verdict.Finalizers},
-		"terminating":      {"finalizers: [example.com/f]", verdict.BeingDeleted},
-		"keep-if":          {"annotations: {keep: always}", verdict.KeptByOwner},
-		"keep-if-mismatch": {"annotations: {keep: never}", verdict.NodeGone},
+		"finalizer":        {"finalizers: [example.com/f]", verdict.HasFinalizers},
+		"terminating":      {"finalizers: [example.com/f]", verdict.DeletionInProgress},
+		"keep-if":          {"annotations: {keep: always}", verdict.KeepIfMatched},
+		"keep-if-mismatch": {"annotations: {keep: never}", verdict.NodeNotFound},
 		"annotated":        {`annotations: {unstale.dev/keep: "true"}`, verdict.KeptByAnnotation},
-		"deleted-owner":    {ownedBy(deletedPod), verdict.NodeGone},
-		"replaced-owner":   {ownedBy(deletedPod, ownerRef("v1", "Pod", "owner", "old")), verdict.NodeGone},
+		"deleted-owner":    {ownedBy(deletedPod), verdict.NodeNotFound},
+		"replaced-owner":   {ownedBy(deletedPod, ownerRef("v1", "Pod", "owner", "old")), verdict.NodeNotFound},
 		"first-owner":      {ownedBy(livePod, deletedPod), verdict.OwnerExists},
 		"last-owner":       {ownedBy(deletedPod, livePod), verdict.OwnerExists},
-		"daemonset":        {ownedBy(ownerRef("apps/v1", "DaemonSet", "d", "u")), verdict.NodeGone},
-		"own-node":         {ownedBy(ownerRef("v1", "Node", "own-node", "u")), verdict.NodeGone},
-		"deleted-node":     {ownedBy(ownerRef("v1", "Node", "deleted", "u")), verdict.NodeGone},
-		"replaced-node":    {ownedBy(ownerRef("v1", "Node", "live-0", "old")), verdict.NodeGone},
+		"daemonset":        {ownedBy(ownerRef("apps/v1", "DaemonSet", "d", "u")), verdict.NodeNotFound},
+		"own-node":         {ownedBy(ownerRef("v1", "Node", "own-node", "u")), verdict.NodeNotFound},
+		"deleted-node":     {ownedBy(ownerRef("v1", "Node", "deleted", "u")), verdict.NodeNotFound},
+		"replaced-node":    {ownedBy(ownerRef("v1", "Node", "live-0", "old")), verdict.NodeNotFound},
 		"two-nodes":        {ownedBy(ownerRef("v1", "Node", "two-nodes", "u"), liveNode), verdict.OwnerExists},
 		"old-version":      {ownedBy(ownerRef("example.com/v1alpha1", "Widget", "live-0", widgetUID)), verdict.OwnerExists},
-		"old-version-gone": {ownedBy(ownerRef("example.com/v1alpha1", "Widget", "deleted", "u")), verdict.NodeGone},
+		"old-version-gone": {ownedBy(ownerRef("example.com/v1alpha1", "Widget", "deleted", "u")), verdict.NodeNotFound},
 		"unknown-kind":     {ownedBy(ownerRef("v1", "Unknown", "x", "u")), verdict.Unconfirmed},
 		"unknown-group":    {ownedBy(ownerRef("unknown.example.com/v1", "Widget", "x", "u")), verdict.Unconfirmed},
 		"invalid-group":    {ownedBy(ownerRef("../v1", "Pod", "x", "u")), verdict.Unconfirmed},
@@ -105,7 +105,7 @@ func TestObjectProtection(t *testing.T) {
 	}
 	kept := []string{"live-0"}
 	for name, tc := range cases {
-		if f.applyObject(name, tc.metadata, ""); tc.want != verdict.NodeGone {
+		if f.applyObject(name, tc.metadata, ""); tc.want != verdict.NodeNotFound {
 			kept = append(kept, name)
 		}
 	}
@@ -129,7 +129,7 @@ func TestGracePeriodStartsAfterOwnerDeletion(t *testing.T) {
 	result := f.sweep()
 	f.expectFindings(result, "gone=Keep/OwnerExists")
 	f.server.Delete(t, kube.Pods, f.target.Namespace, "owner")
-	f.expectFindings(f.sweepAfter(result.RequeueAfter), "gone=Wait/Waiting")
+	f.expectFindings(f.sweepAfter(result.RequeueAfter), "gone=Wait/GracePeriodActive")
 	f.sweepAfter(time.Minute)
 	f.expectRemaining()
 }
@@ -142,11 +142,11 @@ func TestOwnersAreCached(t *testing.T) {
 	f.sweep()
 	f.sweepAfter(20 * time.Minute)
 	f.proxy.Reset()
-	f.expectFindings(f.sweepAfter(5*time.Minute), "gone=Remove/NodeGone", "owned=Keep/OwnerExists")
+	f.expectFindings(f.sweepAfter(5*time.Minute), "gone=Remove/NodeNotFound", "owned=Keep/OwnerExists")
 	expectEqual(t, "requests", len(f.proxy.Requests()), 1)
 	f.server.Delete(t, kube.Pods, f.target.Namespace, "owner")
 	f.createNodes("gone")
-	f.expectFindings(f.sweepAfter(time.Hour), "owned=Wait/Waiting")
+	f.expectFindings(f.sweepAfter(time.Hour), "owned=Wait/GracePeriodActive")
 }
 
 func TestUnreadableOwners(t *testing.T) {
@@ -177,10 +177,10 @@ func TestWriteBetweenListAndDelete(t *testing.T) {
 		want      string
 		remaining []string
 	}{
-		"modified": {func(f *fixture) { f.applyObject("gone", "", "spec: {v: 1}") }, "gone=Wait/Changed", []string{"gone"}},
+		"modified": {func(f *fixture) { f.applyObject("gone", "", "spec: {v: 1}") }, "gone=Wait/Modified", []string{"gone"}},
 		// rancher#43686
-		"recreated": {func(f *fixture) { f.deleteObject("gone"); f.createObjects("gone") }, "gone=Wait/Changed", []string{"gone"}},
-		"deleted":   {func(f *fixture) { f.deleteObject("gone") }, "gone=Keep/NodeGone", nil},
+		"recreated": {func(f *fixture) { f.deleteObject("gone"); f.createObjects("gone") }, "gone=Wait/Modified", []string{"gone"}},
+		"deleted":   {func(f *fixture) { f.deleteObject("gone") }, "gone=Keep/NodeNotFound", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newObjectFixture(t, 1, "gone")
@@ -314,17 +314,17 @@ func TestPartialLists(t *testing.T) {
 			step("all", 2)
 			step("", 2)
 			f.deleteNodes("live-1")
-			step(selector, 1, "live-1=Wait/Waiting")
-			step(selector, 1, "live-1=Remove/NodeGone")
+			step(selector, 1, "live-1=Wait/GracePeriodActive")
+			step(selector, 1, "live-1=Remove/NodeNotFound")
 
 			// Only a full list finds the objects of a node that was never observed.
 			f.createObjects("unknown")
 			step(selector, 1)
 			f.clock.Step(time.Hour)
-			step("all", 1, "unknown=Wait/Waiting")
+			step("all", 1, "unknown=Wait/GracePeriodActive")
 			f.proxy.SetFault(apiserver.On(listWidgets, serverError).Times(1))
 			f.expectState(f.sweepAfter(time.Minute), status.Unavailable)
-			step("all", 1, "unknown=Remove/NodeGone")
+			step("all", 1, "unknown=Remove/NodeNotFound")
 		})
 	}
 }
@@ -343,7 +343,7 @@ func TestResourceUninstalledDuringBatch(t *testing.T) {
 	}
 	result := f.sweepTwice()
 	f.expectState(result, status.NotInstalled)
-	f.expectFindings(result, "gone-a=Remove/NodeGone", "gone-b=Keep/Unconfirmed", "gone-c=Wait/BatchFull")
+	f.expectFindings(result, "gone-a=Remove/NodeNotFound", "gone-b=Keep/Unconfirmed", "gone-c=Wait/BatchFull")
 	f.expectState(f.sweep(), status.NotInstalled)
 }
 
@@ -377,7 +377,7 @@ func TestClusterScopedObjects(t *testing.T) {
 		f.server.Apply(t, "", fmt.Sprintf("apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: %s, %s}\nzones: []", name, ownedBy(owner)))
 	}
 	// The namespace of the pod is unknown.
-	f.expectFindings(f.sweepTwice(), "gone=Remove/NodeGone", "pod-owned=Keep/Unconfirmed")
+	f.expectFindings(f.sweepTwice(), "gone=Remove/NodeNotFound", "pod-owned=Keep/Unconfirmed")
 	f.expectRemaining("live-0", "pod-owned")
 	f.expectRequests("GET pods", 0)
 }

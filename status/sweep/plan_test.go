@@ -53,7 +53,7 @@ func TestExecuteSkipsUnapprovedItems(t *testing.T) {
 		f.writeItem("new", 2)
 		reports := must(plan.Execute(f.Context(), ExecuteOptions{}))
 		f.expectFindings(Result{Report: reports[0]},
-			"gone=Remove/NodeGone", "live-0=Keep/NodeExists", "live-1=Keep/NotApproved", "modified=Keep/NotApproved", "new=Keep/NotApproved", "returned=Keep/NodeExists")
+			"gone=Remove/NodeNotFound", "live-0=Keep/NodeExists", "live-1=Keep/NotApproved", "modified=Keep/NotApproved", "new=Keep/NotApproved", "returned=Keep/NodeExists")
 		f.expectRemaining("live-0", "live-1", "modified", "new", "returned")
 	})
 }

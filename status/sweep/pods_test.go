@@ -21,7 +21,7 @@ var writerLabels = map[string]string{"app": "writer"}
 
 // followPods ties the target to pods, and creates the pod "anchor" on live-0.
 func (f *fixture) followPods() {
-	f.target.LivesWith = &status.PodSelector{Namespace: f.target.Namespace, LabelSelector: "app=writer"}
+	f.target.LivenessSource = &status.PodSelector{Namespace: f.target.Namespace, LabelSelector: "app=writer"}
 	f.createPod("anchor", "nodeName: live-0")
 }
 
@@ -86,7 +86,7 @@ func TestLivesWithPods(t *testing.T) {
   {key: kubernetes.io/hostname, operator: NotIn, values: [gone]}, {key: kubernetes.io/hostname, operator: In, values: [affinity]}]`))
 		f.server.CreatePod(f, f.target.Namespace, "unselected", "live-1", nil)
 		f.proxy.SetFault(paginate("LIST pods", nil))
-		f.expectFindings(f.sweepTwice(), "failed=Remove/PodGone", "gone=Remove/PodGone", "live-1=Remove/PodGone", "succeeded=Remove/PodGone")
+		f.expectFindings(f.sweepTwice(), "failed=Remove/PodNotFound", "gone=Remove/PodNotFound", "live-1=Remove/PodNotFound", "succeeded=Remove/PodNotFound")
 		f.deletePod("anchor")
 		f.drain()
 		f.expectRemaining(kept...)
@@ -98,7 +98,7 @@ func TestEntriesKeyedByPodName(t *testing.T) {
 	f.target.Paths = entryPaths("status.pods|id")
 	f.followPods()
 	f.createPod("writer-a", "nodeName: live-0")
-	f.expectFindings(f.sweepTwice(), "writer-b=Remove/PodGone")
+	f.expectFindings(f.sweepTwice(), "writer-b=Remove/PodNotFound")
 	f.deletePod("writer-a")
 	f.drain()
 	expectEqual(t, "status", f.statusJSON(), `{"pods":[{"id":"anchor"}]}`)
@@ -142,7 +142,7 @@ func TestUntrustedTargetWithPods(t *testing.T) {
 	f := newFixture(t, 2, `{nodes: {live-0: 1, live-1: 1, unknown: 1}}`)
 	f.followPods()
 	f.target.Trusted = false
-	f.expectFindings(f.sweepTwice(), "live-1=Remove/PodGone", "unknown=Keep/UnknownName")
+	f.expectFindings(f.sweepTwice(), "live-1=Remove/PodNotFound", "unknown=Keep/UnknownName")
 	f.expectRemaining("live-0", "unknown")
 }
 

@@ -144,7 +144,7 @@ func (r *run) findStale(ctx context.Context) []*item {
 			switch it.decision.Reason {
 			case verdict.Unconfirmed:
 				r.addError(it.observation.Err)
-			case verdict.MemberAlive:
+			case verdict.AgentRunning:
 				r.result.requeueAfter(r.target.GracePeriod)
 			}
 			continue
@@ -229,7 +229,7 @@ func (r *run) nodesToRead() sets.Set[string] {
 func (r *run) countUnreadItems() {
 	s, list := r.snapshot, r.state.fullList
 	reason := verdict.NodeExists
-	if r.target.LivesWith != nil {
+	if r.target.LivenessSource != nil {
 		reason = verdict.PodExists
 	}
 	unread := max(0, list.named-s.entries)

@@ -99,7 +99,7 @@ func NewReconciler(client *kube.Client, tracker *liveness.Tracker, target status
 	if err := target.Complete(); err != nil {
 		return nil, err
 	}
-	source := tracker.Source(target.LivesWith)
+	source := tracker.Source(target.LivenessSource)
 	if source == nil {
 		return nil, fmt.Errorf("the tracker does not watch the pods of target %q", target.Name)
 	}

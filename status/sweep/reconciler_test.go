@@ -32,7 +32,7 @@ func TestTargetDefaults(t *testing.T) {
 	expectEqual(t, "MaxStale", got.MaxStale, 50)
 	expectEqual(t, "MaxRemovals", got.MaxRemovals, 50)
 
-	target.LivesWith = &status.PodSelector{LabelSelector: "app=writer"}
+	target.LivenessSource = &status.PodSelector{LabelSelector: "app=writer"}
 	if _, err := NewReconciler(nil, liveness.NewTracker(nil, nil), target, Options{}); err == nil {
 		t.Error("NewReconciler accepted a Tracker that does not watch the target's pods")
 	}
@@ -50,7 +50,7 @@ func TestInvalidTargets(t *testing.T) {
 		"no node name":          {Resource: gvr, Objects: &status.Objects{}},
 		"unsupported field":     {Resource: gvr, Objects: &status.Objects{NodeName: status.NodeNameSource{Field: document.FieldPath{"metadata", "generation"}}}},
 		"objects with names":    {Resource: gvr, Objects: byName, Names: []string{"a"}},
-		"empty pod selector":    {Resource: gvr, Paths: paths, LivesWith: &status.PodSelector{}},
+		"empty pod selector":    {Resource: gvr, Paths: paths, LivenessSource: &status.PodSelector{}},
 		"negative grace period": {Resource: gvr, Paths: paths, GracePeriod: -1},
 		"negative batch size":   {Resource: gvr, Paths: paths, MaxRemovals: -1},
 	} {
@@ -70,7 +70,7 @@ func TestOnlyEnforceWrites(t *testing.T) {
 			expectEqual(f, "message during the grace period", f.sweep().Report.Message, "")
 			result := f.sweepAfter(time.Minute)
 			f.expectState(result, status.OK, "the mode is Report")
-			f.expectFindings(result, "gone=Remove/NodeGone")
+			f.expectFindings(result, "gone=Remove/NodeNotFound")
 			expectEqual(f, "removed", result.Report.Removed(), 0)
 			expectEqual(f, "message of a plan", f.reconciler.Plan(f.Context()).Message, "")
 			must(ClearNodes(f.Context(), f.newClient(), f.target, ClearOptions{}, "gone"))
@@ -95,7 +95,7 @@ func TestPlanWithoutWatchPermission(t *testing.T) {
 		f.reconciler = must(NewReconciler(client, tracker, f.target, f.opts))
 		plan := Result{Report: f.reconciler.Plan(f.Context())}
 		f.expectState(plan, status.OK)
-		f.expectFindings(plan, "gone=Remove/NodeGone")
+		f.expectFindings(plan, "gone=Remove/NodeNotFound")
 		f.expectRequests("WATCH nodes", 0)
 
 		// A single list does not justify a removal.
@@ -278,7 +278,7 @@ func TestNoStateForDeletedResources(t *testing.T) {
 	for _, f.target.Names = range [][]string{nil, {"default"}} {
 		f.applyWidget("default", oneStale)
 		f.start()
-		f.expectFindings(f.sweep(), "gone=Wait/Waiting")
+		f.expectFindings(f.sweep(), "gone=Wait/GracePeriodActive")
 		f.deleteObject("default")
 		f.sweep()
 		f.expectNoItemState()

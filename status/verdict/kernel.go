@@ -1,35 +1,35 @@
 package verdict
 
-// Kernel tables also use PodGone, Waiting, BatchFull, Changed and Unconfirmed.
+// Kernel tables also use PodNotFound, GracePeriodActive, BatchFull, Modified and Unconfirmed.
 
 // Reasons for releasing an IP or removing a kernel table entry.
 const (
-	AddressLost   Reason = "AddressLost"   // the pod exists but no longer holds the IP
-	PodFinished   Reason = "PodFinished"   // the pod is in a terminal phase
-	SandboxLost   Reason = "SandboxLost"   // the IP is in the pod's status, but the sandbox no longer exists
-	InterfaceGone Reason = "InterfaceGone" // the IP was reused, but the entry's interface was deleted
-	OlderThanPod  Reason = "OlderThanPod"  // the IP was reused, but the connection predates the new pod
-	NotMember     Reason = "NotMember"     // the IP was reused by a pod that the set or policy does not select
+	IPReleased       Reason = "IPReleased"       // the pod exists but no longer holds the IP
+	PodFinished      Reason = "PodFinished"      // the pod is in a terminal phase
+	SandboxLost      Reason = "SandboxLost"      // the IP is in the pod's status, but the sandbox no longer exists
+	InterfaceDeleted Reason = "InterfaceDeleted" // the IP was reused, but the entry's interface was deleted
+	OlderThanPod     Reason = "OlderThanPod"     // the IP was reused, but the connection predates the new pod
+	NotMember        Reason = "NotMember"        // the IP was reused by a pod that the set or policy does not select
 )
 
 // Reasons for keeping a kernel table entry or delaying its removal.
 const (
-	MayStillRun Reason = "MayStillRun" // the deleted pod's containers may still be running
+	TerminationPending Reason = "TerminationPending" // the deleted pod's containers may still be running
 	// SandboxRunning means that the deleted pod still has a sandbox, or that the container runtime is unverified.
-	SandboxRunning  Reason = "SandboxRunning"
-	PodHasAddress   Reason = "PodHasAddress"   // a pod on this node holds the IP
-	UsedElsewhere   Reason = "UsedElsewhere"   // a pod on another node holds the IP
-	SandboxExists   Reason = "SandboxExists"   // a sandbox holds the IP
-	Annotated       Reason = "Annotated"       // a pod annotation lists the IP
-	HostAddress     Reason = "HostAddress"     // the IP is assigned to a host interface
-	InterfaceExists Reason = "InterfaceExists" // the entry's interface exists, so a sandbox may be using it
-	PeerOnly        Reason = "PeerOnly"        // the IP is only the entry's remote peer
+	SandboxRunning     Reason = "SandboxRunning"
+	IPInUse            Reason = "IPInUse"            // a pod on this node holds the IP
+	IPInUseOnOtherNode Reason = "IPInUseOnOtherNode" // a pod on another node holds the IP
+	SandboxExists      Reason = "SandboxExists"      // a sandbox holds the IP
+	IPInAnnotation     Reason = "IPInAnnotation"     // a pod annotation lists the IP
+	HostIP             Reason = "HostIP"             // the IP is assigned to a host interface
+	InterfaceExists    Reason = "InterfaceExists"    // the entry's interface exists, so a sandbox may be using it
+	PeerOnly           Reason = "PeerOnly"           // the IP is only the entry's remote peer
 	// AgeUnknown means that the IP was reused and the connection has no start timestamp.
-	AgeUnknown  Reason = "AgeUnknown"
-	Terminating Reason = "Terminating" // a TCP connection of a terminating pod
-	Protected   Reason = "Protected"   // protected by keepIf or by the table implementation
-	SecondaryIP Reason = "SecondaryIP" // the API server cannot look up pods by secondary IP
-	LossNotSeen Reason = "LossNotSeen" // the IP has no owner, but no release was observed
+	AgeUnknown         Reason = "AgeUnknown"
+	PodTerminating     Reason = "PodTerminating"     // a TCP connection of a terminating pod
+	Protected          Reason = "Protected"          // protected by keepIf or by the table implementation
+	SecondaryIP        Reason = "SecondaryIP"        // the API server cannot look up pods by secondary IP
+	ReleaseNotObserved Reason = "ReleaseNotObserved" // the IP has no owner, but no release was observed
 
 	ReportOnly   Reason = "ReportOnly"   // the entry is stale, but its table cannot be scrubbed safely
 	Unattributed Reason = "Unattributed" // the set cannot be attributed to a pod that released the IP

@@ -5,34 +5,34 @@ type Reason string
 
 // Reasons for keeping an entry or object.
 const (
-	NoNodeName        Reason = "NoNodeName"        // the entry has no node name
-	NodeExists        Reason = "NodeExists"        // the name identifies an existing Node
-	PodExists         Reason = "PodExists"         // the name identifies a selected pod or its node
-	MemberAlive       Reason = "MemberAlive"       // the node's agent is running
-	MemberWithoutNode Reason = "MemberWithoutNode" // the agent has outlived its Node by a grace period
-	KeptByAnnotation  Reason = "KeptByAnnotation"  // the resource has the unstale.dev/keep annotation
-	Unconfirmed       Reason = "Unconfirmed"       // a check or the removal failed
-	UnknownName       Reason = "UnknownName"       // the name was never observed as a Node
-	BeingDeleted      Reason = "BeingDeleted"      // the object is terminating
-	Finalizers        Reason = "Finalizers"        // the object has finalizers
-	KeptByOwner       Reason = "KeptByOwner"       // the object matches the target's keepIf
-	OwnerExists       Reason = "OwnerExists"       // an owner of the object exists
-	ExternallyManaged Reason = "ExternallyManaged" // Argo CD, Flux or Helm manages the object
-	NotNodeLease      Reason = "NotNodeLease"      // the Lease is not held by its own name
-	LeaseNotExpired   Reason = "LeaseNotExpired"   // the node's Lease has not expired
-	NotApproved       Reason = "NotApproved"       // the entry was not in the approved plan, or has changed since
+	NoNodeName         Reason = "NoNodeName"         // the entry has no node name
+	NodeExists         Reason = "NodeExists"         // the name identifies an existing Node
+	PodExists          Reason = "PodExists"          // the name identifies a selected pod or its node
+	AgentRunning       Reason = "AgentRunning"       // the node's agent is running
+	AgentWithoutNode   Reason = "AgentWithoutNode"   // the agent has outlived its Node by a grace period
+	KeptByAnnotation   Reason = "KeptByAnnotation"   // the resource has the unstale.dev/keep annotation
+	Unconfirmed        Reason = "Unconfirmed"        // a check or the removal failed
+	UnknownName        Reason = "UnknownName"        // the name was never observed as a Node
+	DeletionInProgress Reason = "DeletionInProgress" // the object is terminating
+	HasFinalizers      Reason = "HasFinalizers"      // the object has finalizers
+	KeepIfMatched      Reason = "KeepIfMatched"      // the object matches the target's keepIf
+	OwnerExists        Reason = "OwnerExists"        // an owner of the object exists
+	ExternallyManaged  Reason = "ExternallyManaged"  // Argo CD, Flux or Helm manages the object
+	NotNodeLease       Reason = "NotNodeLease"       // the Lease is not held by its own name
+	LeaseNotExpired    Reason = "LeaseNotExpired"    // the node's Lease has not expired
+	NotApproved        Reason = "NotApproved"        // the entry was not in the approved plan, or has changed since
 )
 
 // Reasons for delaying a removal.
 const (
-	Changed   Reason = "Changed"   // the entry was modified, which restarted the grace period
-	Waiting   Reason = "Waiting"   // the grace period or a maxStale hold has not expired
-	BatchFull Reason = "BatchFull" // deferred to a later batch
+	Modified          Reason = "Modified"          // the entry was modified, which restarted the grace period
+	GracePeriodActive Reason = "GracePeriodActive" // the grace period or a maxStale hold has not expired
+	BatchFull         Reason = "BatchFull"         // deferred to a later batch
 )
 
 // Reasons for removing an entry or object.
 const (
-	NodeGone     Reason = "NodeGone"     // the Node was deleted
-	PodGone      Reason = "PodGone"      // no selected pod is on the node, or the pod that held the IP was deleted
+	NodeNotFound Reason = "NodeNotFound" // the Node was deleted
+	PodNotFound  Reason = "PodNotFound"  // no selected pod is on the node, or the pod that held the IP was deleted
 	AgentStopped Reason = "AgentStopped" // the agent is shutting down and the target sets clearOnStop
 )

@@ -78,7 +78,7 @@ func (c agentsConfig) file(i int, key string) ([]byte, error) {
 	// JSON is YAML.
 	return json.Marshal(map[string]any{
 		"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration", "mode": "Enforce",
-		"grace": c.grace.String(), "sweepInterval": cmp.Or(c.interval, 5*time.Minute).String(),
+		"gracePeriod": c.grace.String(), "sweepInterval": cmp.Or(c.interval, 5*time.Minute).String(),
 		"gossip":  map[string]any{"bindAddress": gossipAddress(i), "port": gossipPort, "keyFile": key, "peers": peers},
 		"http":    map[string]any{"debugAddress": "", "metricsAddress": ""},
 		"report":  map[string]any{"name": c.report},

@@ -48,7 +48,7 @@ func TestAgentsConfigIsValid(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if time.Duration(c.SweepInterval) != idleInterval || time.Duration(c.Grace) != idleGrace ||
+		if time.Duration(c.SweepInterval) != idleInterval || time.Duration(c.GracePeriod) != idleGrace ||
 			len(c.Entries[0].Names) != len(idlePolicies) {
 			t.Errorf("not what was asked for: %s", text)
 		}

@@ -210,7 +210,7 @@ func (s *session) writeConfig() (string, error) {
 	// JSON is YAML.
 	text, err := json.Marshal(map[string]any{
 		"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration",
-		"grace": keysGrace.String(),
+		"gracePeriod": keysGrace.String(),
 		"entries": []any{map[string]any{
 			"name": "nri-topology-aware",
 			"resource": map[string]any{"group": "config.nri", "version": "v1alpha1",

@@ -64,7 +64,7 @@ func (s *session) startLab(ctx context.Context, opts labOptions) (_ *labFixture,
 	}
 	c := &labFixture{
 		session: s, nodes: nodeNames(opts.agents), grace: opts.grace,
-		config: fmt.Sprintf("grace: %s\nentries: [%s]\n%s", opts.grace, target, opts.config),
+		config: fmt.Sprintf("gracePeriod: %s\nentries: [%s]\n%s", opts.grace, target, opts.config),
 	}
 	// At the default GOGC, collecting the heap of 1,000 agents starves them of CPU.
 	debug.SetGCPercent(400)

@@ -143,7 +143,7 @@ func (s *session) startObjectAgents(ctx context.Context, c *cluster, group strin
 	for i, node := range nodes {
 		text, err := json.Marshal(map[string]any{
 			"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration", "mode": "Enforce",
-			"grace": grace.String(), "maxRemovals": maxRemovals, "maxStale": "100%",
+			"gracePeriod": grace.String(), "maxRemovals": maxRemovals, "maxStale": "100%",
 			"gossip": map[string]any{"bindAddress": gossipAddress(i), "port": gossipPort, "keyFile": key,
 				"peers": []string{fmt.Sprintf("%s:%d", gossipAddress(0), gossipPort)}},
 			"http": map[string]any{"debugAddress": "", "metricsAddress": ""}, "report": map[string]any{"name": ""},

@@ -189,7 +189,7 @@ func (k *podBench) startAgent(ctx context.Context, name string, tables map[strin
 		config["presets"] = k.presets
 	}
 	if tables != nil {
-		kernel := map[string]any{"mode": "Enforce", "grace": kernelGrace.String(),
+		kernel := map[string]any{"mode": "Enforce", "gracePeriod": kernelGrace.String(),
 			"stateDir": filepath.Join(dir, "state")}
 		maps.Copy(kernel, tables)
 		config["kernel"] = kernel
@@ -461,7 +461,7 @@ func podUpdateCounts(ctx context.Context) (map[string]float64, error) {
 	for line := range strings.Lines(string(text)) {
 		var address, relevant string
 		var n float64
-		if _, err := fmt.Sscanf(line, `unstale_pod_updates_total{address=%q,relevant=%q} %f`, &address, &relevant,
+		if _, err := fmt.Sscanf(line, `unstale_kernel_pod_updates_total{address=%q,relevant=%q} %f`, &address, &relevant,
 			&n); err == nil {
 			counts[relevant+" "+address] = n
 		}

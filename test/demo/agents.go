@@ -32,7 +32,7 @@ const (
 const agentConfiguration = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
-grace: %s
+gracePeriod: %s
 sweepInterval: 5s
 presets: [nri-plugins]
 gossip: {bindAddress: %s, keyFile: %s, peers: ["127.0.0.11:7947", "127.0.0.12:7947", "127.0.0.13:7947"]}

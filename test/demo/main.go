@@ -42,7 +42,7 @@ const grace = 3 * time.Second
 
 const configuration = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-grace: %s
+gracePeriod: %s
 presets: [nri-plugins]
 `
 

@@ -27,7 +27,7 @@ kind: AgentConfiguration
 presets: [azure-npm]
 kernel:
   mode: Enforce
-  grace: %s
+  gracePeriod: %s
   stateDir: %q
   conntrack: {enabled: false}
   neighbors: {enabled: false}

@@ -104,7 +104,7 @@ func TestEditedConfigMap(t *testing.T) {
 		t.Errorf("that took %s", took)
 	}
 	c.stray(t, "stray-2")
-	c.awaitSaid(t, "the agents only say that it would go", "stray-2", "Remove", "NodeGone")
+	c.awaitSaid(t, "the agents only say that it would go", "stray-2", "Remove", "NodeNotFound")
 	if keys := c.writers.keys(t); !slices.Contains(keys, "stray-2") {
 		t.Errorf("it is gone: %v", keys)
 	}

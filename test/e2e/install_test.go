@@ -23,7 +23,7 @@ const values = `
 image: {tag: dev, pullPolicy: Never}
 config:
   mode: Enforce
-  grace: 5s
+  gracePeriod: 5s
   sweepInterval: 10s
   presets: [nri-plugins, nfd, kubernetes]
   nodeRecovery:
@@ -31,7 +31,7 @@ config:
     prune: {after: 15s, minReadyEtcdMembers: 0}
   kernel:
     mode: Enforce
-    grace: 2s
+    gracePeriod: 2s
     runtimeEndpoint: unix:///run/containerd/containerd.sock
     ipsets:
     - {name: again, match: "^again$", types: ["hash:net"], scope: cluster, writer: PerSandbox, onSandboxLoss: Scrub}

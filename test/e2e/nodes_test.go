@@ -47,7 +47,7 @@ func TestUnknownNode(t *testing.T) {
 	c.kubectl(t, "label", "node", m.name(), config.RemovableLabel+"=true")
 	m.stopKubelet(t)
 	await(t, "an event on its Node says that its agent answers", func() error {
-		return c.event(t, m.name(), "MemberAlive")
+		return c.event(t, m.name(), "AgentRunning")
 	})
 	say("It stays so for longer than a dead machine would")
 	pause(t, 90*time.Second)

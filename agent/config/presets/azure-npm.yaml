@@ -6,11 +6,11 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
   ipsets:
-  # Pod sets are hash:net and named port sets are hash:ip,port. maxElemNot excludes the CIDR sets.
+  # Pod sets are hash:net and named port sets are hash:ip,port. excludeMaxElem excludes the CIDR sets.
   - name: npm-pods
     writer: Caching
     membership: AzureNPM
     match: "^azure-npm-"
     types: ["hash:net", "hash:ip,port"]
-    maxElemNot: 4294967295
+    excludeMaxElem: 4294967295
     scope: cluster

@@ -13,4 +13,4 @@ entries:
   paths:
   - {path: metadata.annotations, nodeField: ., pattern: '^\{"nodeID":"([^"]+)",.*"created":'}
   trusted: true
-  grace: 1h
+  gracePeriod: 1h

@@ -2,7 +2,7 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
 sweepInterval: 5m
-grace: 60s
+gracePeriod: 60s
 maxStale: 50%
 maxRemovals: 50
 activeAgents: 5
@@ -33,10 +33,10 @@ entries:
   - path: status.nodes
     nodeField: ""            # the field of each entry with the node's name; empty: the key of a map, the string in a list
     pattern: ""              # finds the name in that text
-  livesWith: {node: {}}      # or {pods: {namespace: kube-system, labelSelector: "app=x"}}
+  livenessSource: {node: {}}      # or {pods: {namespace: kube-system, labelSelector: "app=x"}}
   trusted: false             # true: every name there is a node's, as in presets
   clearOnStop: false         # true: an agent that stops clears its own node's entry
-  grace: 2m                  # default: the one above
+  gracePeriod: 2m                  # default: the one above
   mode: Enforce
 objects:
 - name: nfd-features
@@ -44,23 +44,23 @@ objects:
   namespace: ""
   nodeName: {label: nfd.node.kubernetes.io/node-name, pattern: ""}   # or {name: {}}, or {field: spec.nodeName}
   labelSelector: ""
-  livesWith: {node: {}}
+  livenessSource: {node: {}}
   trusted: true
   keepIf: {annotation: "", value: ""}
   deletesPerSecond: 20
   deleteManaged: false
-  grace: 30s
+  gracePeriod: 30s
   mode: Enforce
 kernel:
   mode: Report
-  grace: 10s
+  gracePeriod: 10s
   stateDir: /var/lib/unstale
   runtimeEndpoint: ""        # CRI socket, a second opinion
-  podAddressAnnotations: [cni.projectcalico.org/podIP, vpc.amazonaws.com/pod-ips]
+  podIPAnnotations: [cni.projectcalico.org/podIP, vpc.amazonaws.com/pod-ips]
   maxRemovals: 64            # addresses, not entries, a pass
   nodeLocalIPs: false
   ipsets:
-  - {name: npm-pods, match: "^azure-npm-", types: ["hash:net", "hash:ip,port"], maxElemNot: 4294967295, writer: Caching, contents: Pods, membership: AzureNPM, scope: cluster, onSandboxLoss: Report, mode: Report}
+  - {name: npm-pods, match: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: Caching, contents: Pods, membership: AzureNPM, scope: cluster, onSandboxLoss: Report, mode: Report}
   bpfMaps:
   - name: cilium-lxc
     pin: /sys/fs/bpf/tc/globals/cilium_lxc              # or a glob
@@ -90,5 +90,5 @@ nodeRecovery:
     resource: {group: infrastructure.cluster.x-k8s.io, version: v1beta1, resource: metal3machines}
     namespace: ""
     match: {providerID: spec.providerID}                # or match: {annotation: KEY}
-    endsWithNode: false                                 # true: it goes after its Node, as Karpenter's NodeClaims do
+    deletedWithNode: false                                 # true: it goes after its Node, as Karpenter's NodeClaims do
     kubeconfig: ""

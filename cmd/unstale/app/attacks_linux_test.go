@@ -56,7 +56,7 @@ func TestAgentsUnderAttack(t *testing.T) {
 		config := writeFile(t, fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
-grace: 1s
+gracePeriod: 1s
 sweepInterval: 2s
 maxStale: 100%%
 report: {name: ""}

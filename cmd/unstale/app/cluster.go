@@ -90,7 +90,7 @@ func (c *cluster) watch(ctx context.Context) (stop func(), err error) {
 	syncCtx, cancelSync := context.WithTimeout(ctx, c.client.Timeout())
 	defer cancelSync()
 	for _, target := range c.targets {
-		if err := c.tracker.Source(target.LivesWith).WaitForSync(syncCtx); apierrors.IsForbidden(err) {
+		if err := c.tracker.Source(target.LivenessSource).WaitForSync(syncCtx); apierrors.IsForbidden(err) {
 			stop()
 			return nil, fmt.Errorf("cannot sweep %s: %w", target.Name, kube.Explain(err, append(status.Rules(&target), status.NodeRules()...)...))
 		}

@@ -61,13 +61,13 @@ func TestExamples(t *testing.T) {
 				"[karpenter.sh/termination]}\nstatus: {providerID: \"aws:///a/i-1\"}\n")
 			node("dead-karpenter", "Unknown", ", finalizers: [karpenter.sh/termination], labels: {karpenter.sh/registered: "+
 				"\"true\"}}\nspec: {providerID: \"aws:///a/i-1\"}")
-		}, []string{"dead-karpenter", "Prune", "UnknownTooLong"}},
+		}, []string{"dead-karpenter", "Prune", "UnknownTimeoutExceeded"}},
 		"cluster-api": {func() {
 			node("dead-capi", "Unknown", ", labels: {node.cluster.x-k8s.io/removable: \"true\"}}")
-		}, []string{"dead-capi", "Prune", "UnknownTooLong"}},
+		}, []string{"dead-capi", "Prune", "UnknownTimeoutExceeded"}},
 		"kubeadm": {func() {
 			node("dead-kubeadm", "Unknown", ", labels: {unstale.dev/removable: \"true\"}}")
-		}, []string{"dead-kubeadm", "Taint", "UnknownTooLong"}},
+		}, []string{"dead-kubeadm", "Taint", "UnknownTimeoutExceeded"}},
 	} {
 		t.Run(folder, func(t *testing.T) {
 			test.objects()

@@ -55,14 +55,14 @@ kernel:
 	args := []string{"--config", config, "--node", node, "--kubeconfig", server.Proxy(t).Kubeconfig(t)}
 
 	r := runCLI(t, append([]string{"kernel", "plan"}, args...)...)
-	r.expect(t, exitOK, "10.254.0.3", "LossNotSeen", "absent: NotInstalled",
-		"mine: OK: 4 entries in 1 resource; Keep HostAddress 1, Keep LossNotSeen 1, Keep PodHasAddress 1, Keep "+
-			"UsedElsewhere 1")
+	r.expect(t, exitOK, "10.254.0.3", "ReleaseNotObserved", "absent: NotInstalled",
+		"mine: OK: 4 entries in 1 resource; Keep HostIP 1, Keep ReleaseNotObserved 1, Keep IPInUse 1, Keep "+
+			"IPInUseOnOtherNode 1")
 	if strings.Contains(r.stdout, "10.254.0.1") {
 		t.Errorf("an address that its pod has is shown: %s", r.stdout)
 	}
 	runCLI(t, append([]string{"kernel", "plan", "--all"}, args...)...).expect(t, exitOK, "10.254.0.1",
-		"PodHasAddress")
+		"IPInUse")
 	r = runCLI(t, append([]string{"kernel", "plan", "-o", "json", "--exit-code"}, args...)...)
 	r.expect(t, exitOK)
 	var plan struct {
@@ -91,7 +91,7 @@ kernel:
 		1))
 	runCLI(t, append([]string{"kernel", "dump"}, args...)...).expect(t, exitFailed, "pod "+ns+"/pod-1",
 		"container runtime: Unavailable: query container runtime at /none/cri.sock: cannot connect to socket")
-	runCLI(t, append([]string{"kernel", "plan"}, args...)...).expect(t, exitOK, "10.254.0.3", "LossNotSeen")
+	runCLI(t, append([]string{"kernel", "plan"}, args...)...).expect(t, exitOK, "10.254.0.3", "ReleaseNotObserved")
 	args[1] = config
 	r = runCLI(t, append([]string{"kernel", "dump", "-o", "json"}, args...)...)
 	r.expect(t, exitOK)

@@ -62,12 +62,12 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 		t.Run(resource, func(t *testing.T) {
 			f := newFixture(t)
 			f.server.CreatePod(t, f.namespace, "writer", f.nodes[0], map[string]string{"app": "writer"})
-			f.configure("entries:\n" + f.policyTarget(fmt.Sprintf("trusted: true, livesWith: {pods: {namespace: %s, labelSelector: app=writer}}", f.namespace)))
+			f.configure("entries:\n" + f.policyTarget(fmt.Sprintf("trusted: true, livenessSource: {pods: {namespace: %s, labelSelector: app=writer}}", f.namespace)))
 			f.proxy.SetFault(apiserver.On("WATCH "+resource, forbid("watch", resource)))
 
 			f.run("plan", "--exit-code").expect(t, exitAttention)
-			f.run("sweep", "--dry-run").expect(t, exitOK, "Remove PodGone")
-			f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Remove PodGone")
+			f.run("sweep", "--dry-run").expect(t, exitOK, "Remove PodNotFound")
+			f.run("why", "gone-a", "-n", f.namespace).expect(t, exitOK, "Remove PodNotFound")
 			f.run("-n", f.namespace).expect(t, exitOK, "behind:")
 			if n := len(f.proxy.Matching("WATCH " + resource)); n > 0 {
 				t.Errorf("read-only commands opened %d watches", n)

@@ -44,7 +44,7 @@ func TestPlanOfNodes(t *testing.T) {
 	f := newRecoveryFixture(t)
 	f.recovery("{prune: {after: 10m, minReadyEtcdMembers: 0, maxUnhealthy: 100%}}")
 	r := f.run("plan", "--exit-code")
-	r.expect(t, exitAttention, "nodeRecovery", f.nodes[1], "Prune", "UnknownTooLong", "Unknown for 1h",
+	r.expect(t, exitAttention, "nodeRecovery", f.nodes[1], "Prune", "UnknownTimeoutExceeded", "Unknown for 1h",
 		"Keep NodeReady 1")
 	if strings.Contains(r.stdout, f.nodes[0]) {
 		t.Errorf("a Ready Node is shown:\n%s", r.stdout)

@@ -87,7 +87,7 @@ func TestValidateCommand(t *testing.T) {
 	runCLI(t, "validate", "--config", writeFile(t, configHeader+"presets: [nri-plugins]\n")).expect(t, exitOK, "is valid: 7 targets")
 	runCLI(t, "validate", writeFile(t, configHeader+"presets: [calico, nfd]\n")).expect(t, exitOK, "is valid: 7 targets")
 	runCLI(t, "validate").expect(t, exitUsage, "validate FILE")
-	invalid := writeFile(t, configHeader+`grace: soon
+	invalid := writeFile(t, configHeader+`gracePeriod: soon
 sweepIntervall: 5m
 maxRemovals: many
 entries:
@@ -99,7 +99,7 @@ entries:
   paths: [{path: "status..nodes"}]
 `)
 	for _, command := range []string{"validate", "plan", "sweep"} {
-		runCLI(t, command, "--config", invalid).expect(t, exitUsage, "grace: ", "sweepIntervall: unknown field", "maxRemovals: ", "entries[1].name: ", "entries[1].paths[0].path: ")
+		runCLI(t, command, "--config", invalid).expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: unknown field", "maxRemovals: ", "entries[1].name: ", "entries[1].paths[0].path: ")
 		runCLI(t, command, "--config", filepath.Join(t.TempDir(), "absent.yaml")).expect(t, exitUsage, "absent.yaml", "no such file")
 	}
 }
@@ -244,8 +244,8 @@ func TestStructuredOutput(t *testing.T) {
 		{[]string{"presets"}, "kind", "PresetList"},
 		{[]string{"presets", "nfd"}, "kind", "AgentConfiguration"},
 		{[]string{"presets", "--rbac", "--read-only"}, "kind", "ClusterRole"},
-		{[]string{"explain", "NodeGone"}, "kind", "ReasonList"},
-		{[]string{"validate", f.config}, "grace", "1s"},
+		{[]string{"explain", "NodeNotFound"}, "kind", "ReasonList"},
+		{[]string{"validate", f.config}, "gracePeriod", "1s"},
 		{[]string{"version"}, "version", "dev"},
 	} {
 		for _, format := range []string{"json", "yaml"} {

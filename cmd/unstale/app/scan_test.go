@@ -66,9 +66,9 @@ func TestScan(t *testing.T) {
 	server.Grant(t, nodeReader, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"}, Verbs: []string{"list"}})
 	run("--as", nodeReader).expect(t, exitOK, "in the resources that could be read", "Not checked (forbidden): Backup, CSINode, CSIStorageCapacity, DaemonSet")
 	run("why", deleted[0], "--as", nodeReader).expect(t, exitFailed, "Not checked (forbidden): Backup")
-	run("plan", "--exit-code", "--as", bindRole(t, server, runCLI(t, "presets", "--rbac", "--read-only").stdout)).expect(t, exitAttention, "Remove NodeGone 2").expectAbsent(t, "Warning")
+	run("plan", "--exit-code", "--as", bindRole(t, server, runCLI(t, "presets", "--rbac", "--read-only").stdout)).expect(t, exitAttention, "Remove NodeNotFound 2").expectAbsent(t, "Warning")
 
-	run("plan").expect(t, exitOK, "nri-topology-aware: OK: 10 entries in 1 resource; Keep NodeExists 8, Remove NodeGone 2")
+	run("plan").expect(t, exitOK, "nri-topology-aware: OK: 10 entries in 1 resource; Keep NodeExists 8, Remove NodeNotFound 2")
 	run("plan", "volumeset").expect(t, exitOK, "VolumeSet default/main, status.placements\n  Keep UnknownName: ", "unstale init volumesets.acme.io --kubeconfig=")
 	run("plan", "backups").expect(t, exitFailed, "no per-node entries were found")
 	run("plan", "nfd", "nfd").expect(t, exitOK, "nfd-features: OK")
@@ -82,7 +82,7 @@ func TestScan(t *testing.T) {
 
 	expectGolden(t, "init.yaml", run("init", "volumesets.acme.io").expect(t, exitOK).stdout)
 	for _, args := range [][]string{{"volumesets"}, {"gpupools"}, {"meshs", "-o", "json"}} {
-		run("plan", "--exit-code", "--config", writeFile(t, run(append([]string{"init"}, args...)...).stdout)).expect(t, exitAttention, "Remove NodeGone 2")
+		run("plan", "--exit-code", "--config", writeFile(t, run(append([]string{"init"}, args...)...).stdout)).expect(t, exitAttention, "Remove NodeNotFound 2")
 	}
 
 	presets.Apply(t, server, "ovn-kubernetes") // its names can also be zones

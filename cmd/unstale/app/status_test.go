@@ -36,7 +36,7 @@ func TestStatus(t *testing.T) {
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.namespace,
 		`{"status": {"mode": "Enforce", "conditions": [{"type": "Ready", "status": "True", "reason": "AsExpected", "message": "", "lastTransitionTime": "2026-07-01T12:00:00Z"}]}}`)
 	status("--exit-code").expect(t, exitOK, "Healthy", "Mode: Enforce", "Agents: 1")
-	runCLI(t, "plan", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep MemberWithoutNode")
+	runCLI(t, "plan", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep AgentWithoutNode")
 
 	// A user who cannot list reports is not told that there is none.
 	user := apiserver.Unique("user")

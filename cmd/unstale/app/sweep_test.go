@@ -47,7 +47,7 @@ func TestSweepJSON(t *testing.T) {
 		Kind              string
 		Approved, Removed int
 	}
-	f.sweep("-o", "json", "-v=1").expect(t, exitOK, "Remove NodeGone", "removing").decode(t, &result)
+	f.sweep("-o", "json", "-v=1").expect(t, exitOK, "Remove NodeNotFound", "removing").decode(t, &result)
 	framework.Equal(t, fmt.Sprint(result), "{Sweep 3 3}")
 }
 
@@ -63,7 +63,7 @@ func TestSweepRequiresConfirmation(t *testing.T) {
 
 func TestSweepInReportMode(t *testing.T) {
 	f := newFixture(t, "mode: Report")
-	f.sweep().expect(t, exitOK, "Remove NodeGone 3; report only", "Nothing to remove.")
+	f.sweep().expect(t, exitOK, "Remove NodeNotFound 3; report only", "Nothing to remove.")
 	f.expectNoWrites()
 }
 
@@ -95,7 +95,7 @@ func TestSweepYesHonorsMaxStale(t *testing.T) {
 	f.sweep().expect(t, exitFailed, "gone-7", "8 of 10 entries are stale", "--max-stale=100%")
 	f.sweep("--dry-run").expect(t, exitFailed)
 	f.sweep("--max-stale=79%").expect(t, exitFailed)
-	long := writeFile(t, strings.Replace(framework.Read(t, f.config), "grace: 1s", "grace: 1h", 1))
+	long := writeFile(t, strings.Replace(framework.Read(t, f.config), "gracePeriod: 1s", "gracePeriod: 1h", 1))
 	runCLI(t, "sweep", "--yes", "--dry-run", "--config", long, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "exceeds maxStale")
 	f.expectNoWrites()
 	f.sweep("--max-stale=80").expect(t, exitOK)
@@ -121,7 +121,7 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {gone-d: 1}}")
-	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(crd, "slow", "paths: [{path: status.nodes}], grace: 3s"))
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(crd, "slow", "paths: [{path: status.nodes}], gracePeriod: 3s"))
 	var mu sync.Mutex
 	var slowStart, firstWrite time.Time
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -146,7 +146,7 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {gone-d: 1}}")
-	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(crd, "lock", "paths: [{path: status.nodes}], grace: 1h"))
+	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(crd, "lock", "paths: [{path: status.nodes}], gracePeriod: 1h"))
 	f.sweep().expect(t, exitOK, "Skipped lock (1 stale item), because its grace period is 1h", "unstale sweep lock --config=", "Removed 3 of 3").expectAbsent(t, "gone-d")
 	f.expectKeys(liveKeys)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
@@ -253,7 +253,7 @@ func TestSweepKeepsEntryOfRunningAgent(t *testing.T) {
 	f.server.DeleteNode(t, node)
 
 	for _, r := range []result{f.run("plan"), f.run("why", node, "-n", f.namespace), f.sweep()} {
-		r.expect(t, exitOK, "Keep MemberWithoutNode").expectAbsent(t, "Warning")
+		r.expect(t, exitOK, "Keep AgentWithoutNode").expectAbsent(t, "Warning")
 	}
 	f.expectKeys("n0 n1 " + node)
 }

@@ -112,7 +112,7 @@ func TestSweepPrompt(t *testing.T) {
 
 func TestInterruptDuringCountdown(t *testing.T) {
 	f := newFixture(t)
-	f.configure("entries:\n" + f.policyTarget("trusted: true, grace: 1h"))
+	f.configure("entries:\n" + f.policyTarget("trusted: true, gracePeriod: 1h"))
 	cmd := f.command("sweep", "nri")
 	tty := startInTerminal(t, cmd).waitFor(prompt).send("y\n").waitFor("Removal starts in 59m").send(ctrlC)
 	tty.wait().expect(t, exitInterrupted, "Removed 0 of 3")

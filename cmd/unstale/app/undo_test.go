@@ -139,7 +139,7 @@ func TestUndoFromAgentLog(t *testing.T) {
 			f := newFixture(t)
 			crd := f.installWidgets()
 			f.applyWidget(crd, "gone-a", "spec: {password: confidential}")
-			f.config = writeFile(t, fmt.Sprintf("%smode: Enforce\ngrace: 1s\nreport: {name: ''}\ngossip: {bindAddress: %s, insecure: true}\nhttp: {debugAddress: '', metricsAddress: ''}\nentries:\n%s\nobjects:\n%s",
+			f.config = writeFile(t, fmt.Sprintf("%smode: Enforce\ngracePeriod: 1s\nreport: {name: ''}\ngossip: {bindAddress: %s, insecure: true}\nhttp: {debugAddress: '', metricsAddress: ''}\nentries:\n%s\nobjects:\n%s",
 				configHeader, apiserver.Address(), f.policyTarget("trusted: true"), widgetTarget(crd, "widgets", "nodeName: {name: {}}")))
 			// The log level must not suppress undo records.
 			agent, log := f.command("agent", "--node", f.nodes[0], "--log-format", format, "--log-level=error"), &logWatcher{}

@@ -101,7 +101,7 @@ func writeSummaries(out *Buffer, targets []status.TargetReport) {
 	}
 }
 
-// summarize returns a line such as "nri: OK: 8 entries in 1 resource; Keep NodeExists 5, Remove NodeGone 3".
+// summarize returns a line such as "nri: OK: 8 entries in 1 resource; Keep NodeExists 5, Remove NodeNotFound 3".
 func summarize(t *status.TargetReport) string {
 	text := strings.TrimSuffix(fmt.Sprintf("%s: %s: %s", t.Target, t.State, document.Printable(t.Message)), ": ")
 	if len(t.Resources) == 0 {

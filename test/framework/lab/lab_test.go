@@ -34,7 +34,7 @@ func TestLab(t *testing.T) {
 	slices.Sort(nodes)
 	l, err := New(Options{
 		API: server.Config(), Network: &network.Network{Delay: 5 * time.Millisecond}, Folder: t.TempDir(), Service: report,
-		Config: fmt.Sprintf("report: {name: %s}\ngrace: 1s\nsweepInterval: 5s", report),
+		Config: fmt.Sprintf("report: {name: %s}\ngracePeriod: 1s\nsweepInterval: 5s", report),
 	})
 	if err != nil {
 		t.Fatal(err)

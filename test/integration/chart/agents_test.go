@@ -209,7 +209,7 @@ func testAgentsWork(t *testing.T, extraValues string) {
   - name: keys-with-pods
     resource: {group: chart.test, version: v1, resource: gadgets}
     paths: [{path: status.nodes}]
-    livesWith: {pods: {labelSelector: with=pods}}
+    livenessSource: {pods: {labelSelector: with=pods}}
     trusted: true
   - name: annotations
     resource: {group: chart.test, version: v1, resource: gauges}
@@ -219,7 +219,7 @@ func testAgentsWork(t *testing.T, extraValues string) {
   - name: objects-with-pods
     resource: {group: chart.test, version: v1, resource: gears}
     nodeName: {name: {}}
-    livesWith: {pods: {labelSelector: with=pods}}
+    livenessSource: {pods: {labelSelector: with=pods}}
     trusted: true
 `+extraValues))
 	nodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}

@@ -31,7 +31,7 @@ func values(presets []string, more string) string {
 	return fmt.Sprintf(`
 config:
   mode: Enforce
-  grace: 1s
+  gracePeriod: 1s
   sweepInterval: 2s
   maxRemovals: 3
   presets: [%s]

@@ -30,7 +30,7 @@ func TestKernelTables(t *testing.T) {
 	c := install(t, apiserver.Start(t), values(usual, fmt.Sprintf(`
   kernel:
     mode: Enforce
-    grace: 1s
+    gracePeriod: 1s
     stateDir: %s
     bpfMaps: [{name: addresses, pin: %s, expect: {type: Hash, keySize: 4}, addresses: [{offset: 0, size: 4}], scope: cluster, writer: PerSandbox}]
     conntrack: {enabled: false}

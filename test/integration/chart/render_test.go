@@ -120,7 +120,7 @@ func sameRights(t testing.TB, what string, got rights, rules []kube.Rule) {
 
 // many is a configuration with targets of all kinds.
 const many = `
-  grace: 30s
+  gracePeriod: 30s
   maxRemovals: 100
   entries:
   - name: deep
@@ -128,7 +128,7 @@ const many = `
     namespace: here
     names: [a, b]
     paths: [{path: "status.groups[example.com/a].nodes"}, {path: status.groups.failed}]
-    livesWith: {pods: {namespace: x, labelSelector: "a=b"}}
+    livenessSource: {pods: {namespace: x, labelSelector: "a=b"}}
   - name: nri-balloons # instead of the preset's
     resource: {group: example.com, version: v1, resource: balloons}
     paths: [{path: status.nodes}]

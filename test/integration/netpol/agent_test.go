@@ -89,7 +89,7 @@ func (a *agent) writeConfig(m mode, preset string) {
 	a.t.Helper()
 	kernel := ""
 	if a.sweeps = m != ""; a.sweeps {
-		kernel = fmt.Sprintf("kernel: {mode: %s, grace: 1s, stateDir: %q}", m, a.stateDir)
+		kernel = fmt.Sprintf("kernel: {mode: %s, gracePeriod: 1s, stateDir: %q}", m, a.stateDir)
 	}
 	must(a.t, os.WriteFile(a.configFile+".new", fmt.Appendf(nil, configTemplate, preset, kernel), 0o600))
 	must(a.t, os.Rename(a.configFile+".new", a.configFile))

@@ -90,7 +90,7 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	f.deletePod(f.web)
 	f.waitForScrub(f.web)
 	const members = 3 // ns-NAMESPACE, podlabel-app and podlabel-app:web
-	f.agent.waitForMetric(`unstale_tombstones{target="npm-pods"}`, members)
+	f.agent.waitForMetric(`unstale_kernel_tombstones{target="npm-pods"}`, members)
 
 	var fillSet []string
 	for i := range npmSetCapacity {
@@ -98,7 +98,7 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	}
 	f.applyIPSets(fillSet...)
 	f.web = f.runPod("web", f.web.ip)
-	f.agent.waitForMetric("unstale_restore_failures_total", 1)
+	f.agent.waitForMetric("unstale_kernel_restore_failures_total", 1)
 	apiserver.Eventually(t, "a RestoreFailed Event", func() error {
 		var events corev1.EventList
 		must(t, json.Unmarshal(f.api.GetJSON(t, "/api/v1/namespaces/"+f.namespace+"/events"), &events))
@@ -112,6 +112,6 @@ func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	expectTCP(t, f.web, f.db, blocked)
 
 	f.applyIPSets("del " + azureNPM.webSet + " 192.0.2.0")
-	f.agent.waitForMetric(`unstale_restored_entries_total{target="npm-pods"}`, members)
+	f.agent.waitForMetric(`unstale_kernel_restored_entries_total{target="npm-pods"}`, members)
 	f.expectPolicyHolds()
 }

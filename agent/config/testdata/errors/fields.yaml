@@ -13,9 +13,9 @@ entries:
 - nmae: balloons
   resource: {group: config.nri, version: v1alpha1, resources: balloonspolicies}
   pats: [{path: status.nodes}]
-  livesWith: {nodes: {}}
+  livenessSource: {nodes: {}}
   grcae: 5m
 - name: templates
   resource: {group: config.nri, version: v1alpha1, resource: templatepolicies}
   paths: [{path: status.nodes, path: status.other}]
-  livesWith: {node: {name: x}}
+  livenessSource: {node: {name: x}}

@@ -2,14 +2,14 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
   mode: Off
-  grace: 2h
+  gracePeriod: 2h
   stateDir: var/lib
   runtimeEndpoint: tcp://127.0.0.1:1
-  podAddressAnnotations: [a b]
+  podIPAnnotations: [a b]
   maxRemovals: 0
   ipsets:
   - {}
-  - {name: npm, match: "(", types: ["list:set"], maxElemNot: 4294967296, scope: nodes, onSandboxLoss: scrub, mode: Off}
+  - {name: npm, match: "(", types: ["list:set"], excludeMaxElem: 4294967296, scope: nodes, onSandboxLoss: scrub, mode: Off}
   bpfMaps:
   - name: npm
     pin: sys/fs/bpf/x

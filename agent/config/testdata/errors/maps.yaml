@@ -1,9 +1,9 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-grace: [1m]
+gracePeriod: [1m]
 sweepInterval: {}
 nodeRecovery:
   taint: {nodeSelector: [a]}
   prune: {maxUnhealthy: [40%]}
 kernel:
-  ipsets: [{name: a, match: x, types: ["hash:ip"], scope: node, maxElemNot: many}]
+  ipsets: [{name: a, match: x, types: ["hash:ip"], scope: node, excludeMaxElem: many}]

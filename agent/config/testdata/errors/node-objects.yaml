@@ -4,14 +4,14 @@ entries:
 - name: things
   resource: {version: v1, resource: things}
   paths: [{path: status.nodes}]
-  livesWith: {pods: {namespace: Kube, labelSelector: ""}}
-  grace: 0s
+  livenessSource: {pods: {namespace: Kube, labelSelector: ""}}
+  gracePeriod: 0s
 objects:
 - name: things
   resource: {version: v1, resource: nodes}
   namespace: A
   nodeName: {}
-  livesWith: {node: {}, pods: {labelSelector: "=="}}
+  livenessSource: {node: {}, pods: {labelSelector: "=="}}
   trusted: Purge
   labelSelector: "=="
   keepIf: {value: "true"}
@@ -20,7 +20,7 @@ objects:
   resource: {group: a.example.com, version: v1}
   nodeName: {label: "not a label", name: {}}
   keepIf: {annotation: "not an annotation"}
-  grace: 2h
+  gracePeriod: 2h
 - name: fields
   resource: {group: a.example.com, version: v1, resource: things}
   nodeName: {field: spec..nodeName, pattern: "node-.*"}

@@ -1,4 +1,4 @@
 mode: Report
-grace: 1m
+gracePeriod: 1m
 ---
 mode: Enforce

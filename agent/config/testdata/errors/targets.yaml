@@ -24,7 +24,7 @@ entries:
   - path: metadata.annotations
   - path: status.list
     nodeField: name
-  livesWith: {node: {}, pods: {labelSelector: app=x}}
+  livenessSource: {node: {}, pods: {labelSelector: app=x}}
   trusted: keep
   clearOnStop: Sometimes
   mode: Off

@@ -1,7 +1,7 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 maxRemovals: many
-grace: 60
+gracePeriod: 60
 sweepInterval: soon
 mode: true
 presets: nfd
@@ -19,10 +19,10 @@ entries:
 - name: 17
   resource: [config.nri, v1alpha1, balloonspolicies]
   paths: status.nodes
-  livesWith: {node: yes}
+  livenessSource: {node: yes}
 - name: "a
     name over several lines that goes on for longer than anybody needs to see it repeated"
   resource: {group: config.nri, version: 1.5, resource: balloonspolicies}
   paths: {path: status.nodes}
-  livesWith: node
+  livenessSource: node
 - ~

@@ -2,7 +2,7 @@ apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: enforce
 sweepInterval: 25h
-grace: 0s
+gracePeriod: 0s
 maxRemovals: 0
 presets: [nri-plugins, nfd, no-such, nfd]
 report:

@@ -67,7 +67,7 @@ groups:
     expr: |
       sum by (cluster, job, target) (increase(unstale_removed_entries_total[1h])) > 20
       and
-      sum by (cluster, job, target) (increase(unstale_removed_entries_total[1h])) > 0.2 * sum by (cluster, job, target) (unstale_keys)
+      sum by (cluster, job, target) (increase(unstale_removed_entries_total[1h])) > 0.2 * sum by (cluster, job, target) (unstale_entries)
     labels: {severity: info}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstaleremovedmany
@@ -113,7 +113,7 @@ groups:
 
   # The second term catches a failure at startup, before the first scrape.
   - alert: UnstaleRestoreFailed
-    expr: sum by (cluster, job, instance) (increase(unstale_restore_failures_total[15m]) > 0 or (unstale_restore_failures_total > 0 unless unstale_restore_failures_total offset 15m))
+    expr: sum by (cluster, job, instance) (increase(unstale_kernel_restore_failures_total[15m]) > 0 or (unstale_kernel_restore_failures_total > 0 unless unstale_kernel_restore_failures_total offset 15m))
     labels: {severity: critical}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/alerts.md#unstalerestorefailed

@@ -34,7 +34,7 @@ calico-ipam:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: calico-block-affinities
@@ -61,7 +61,7 @@ cilium:
 cilium-legacy:
   entries:
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: cilium-network-policies
@@ -76,7 +76,7 @@ cilium-legacy:
       version: v2
     trusted: true
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: cilium-clusterwide-network-policies
@@ -101,7 +101,7 @@ cilium-nodes:
       annotation: cilium.io/do-not-gc
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: cilium-nodes
@@ -125,7 +125,7 @@ csi-capacities:
       annotation: ""
       value: ""
     labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: csi-capacities-scylla
@@ -144,7 +144,7 @@ csi-capacities:
       annotation: ""
       value: ""
     labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: csi-capacities-azure
@@ -163,7 +163,7 @@ csi-capacities:
       annotation: ""
       value: ""
     labelSelector: csi.storage.k8s.io/managed-by,csi.storage.k8s.io/managed-by!=external-provisioner
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: csi-capacities-hostpath
@@ -182,7 +182,7 @@ csi-capacities:
 kruise:
   entries:
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: kruise-placements
@@ -203,7 +203,7 @@ kruise:
 kserve:
   entries:
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kserve-model-caches
@@ -224,7 +224,7 @@ kserve:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kserve-model-nodes
@@ -254,7 +254,7 @@ kubernetes:
       annotation: ""
       value: ""
     labelSelector: '!k0s.k0sproject.io/lease-type'
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: node-leases
@@ -274,7 +274,7 @@ kubernetes:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: csi-nodes
@@ -294,7 +294,7 @@ kubernetes:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: resource-slices
@@ -318,7 +318,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-cloudproviderinfos
@@ -338,7 +338,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-cniinfos
@@ -358,7 +358,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-controlplaneinfos
@@ -378,7 +378,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-kernelversions
@@ -398,7 +398,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-kubeletinfos
@@ -418,7 +418,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-kubeproxyinfos
@@ -438,7 +438,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-linuxkernelvariables
@@ -458,7 +458,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-linuxsecurityhardeningstatuses
@@ -478,7 +478,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-openportslists
@@ -498,7 +498,7 @@ kubescape:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: kubescape-osreleasefiles
@@ -517,8 +517,8 @@ kubescape:
 kured:
   entries:
   - clearOnStop: false
-    grace: 1h
-    livesWith:
+    gracePeriod: 1h
+    livenessSource:
       node: {}
     mode: Enforce
     name: kured-lock
@@ -544,7 +544,7 @@ longhorn:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: longhorn-nodes
@@ -569,7 +569,7 @@ metallb:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: metallb-configuration-states
@@ -588,7 +588,7 @@ metallb:
 nfd:
   entries:
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: nfd-feature-groups
@@ -609,7 +609,7 @@ nfd:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: nfd-features
@@ -628,7 +628,7 @@ nfd:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: node-resource-topologies
@@ -653,7 +653,7 @@ nmstate:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: node-network-states
@@ -672,7 +672,7 @@ nmstate:
 node-readiness:
   entries:
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: node-readiness-rules
@@ -695,7 +695,7 @@ node-readiness:
 nodewright:
   entries:
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: nodewright-skyhooks
@@ -724,7 +724,7 @@ nodewright:
 nri-plugins:
   entries:
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: nri-topology-aware
@@ -739,7 +739,7 @@ nri-plugins:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: nri-balloons
@@ -754,7 +754,7 @@ nri-plugins:
       version: v1alpha1
     trusted: true
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: nri-template
@@ -775,7 +775,7 @@ nri-plugins:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: node-resource-topologies
@@ -795,7 +795,7 @@ nri-plugins:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: nri-topology-aware-of-node
@@ -815,7 +815,7 @@ nri-plugins:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: nri-balloons-of-node
@@ -835,7 +835,7 @@ nri-plugins:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: nri-template-of-node
@@ -856,7 +856,7 @@ nri-plugins:
 ovn-kubernetes:
   entries:
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: ovn-admin-network-policies
@@ -871,7 +871,7 @@ ovn-kubernetes:
       version: v1alpha1
     trusted: false
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: ovn-baseline-admin-network-policies
@@ -886,7 +886,7 @@ ovn-kubernetes:
       version: v1alpha1
     trusted: false
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: ovn-egress-qos
@@ -901,7 +901,7 @@ ovn-kubernetes:
       version: v1
     trusted: false
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: ovn-network-qos
@@ -916,7 +916,7 @@ ovn-kubernetes:
       version: v1alpha1
     trusted: false
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: ovn-egress-firewalls
@@ -931,7 +931,7 @@ ovn-kubernetes:
       version: v1
     trusted: false
   - clearOnStop: false
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: ovn-external-routes
@@ -956,7 +956,7 @@ piraeus:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: piraeus-satellites
@@ -981,7 +981,7 @@ sriov:
       annotation: sriovnetwork.openshift.io/keep-state-until
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: sriov-node-states
@@ -1006,7 +1006,7 @@ trident:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Report
     name: trident-nodes
@@ -1030,7 +1030,7 @@ trivy-operator:
       annotation: ""
       value: ""
     labelSelector: node-info.collector=Trivy,trivy-operator.resource.kind=Node
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: trivy-node-collectors
@@ -1054,7 +1054,7 @@ volcano:
       annotation: ""
       value: ""
     labelSelector: ""
-    livesWith:
+    livenessSource:
       node: {}
     mode: Enforce
     name: volcano-numatopologies

@@ -97,7 +97,7 @@ kernel on Windows:
   - networkpolicies
   verbs:
   - list
-livesWith pods:
+livenessSource pods:
 - apiGroups:
   - ""
   namespace: NAMESPACE

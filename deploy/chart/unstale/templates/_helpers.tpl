@@ -117,7 +117,7 @@ Older ones convert each Node at anybody's write: 200 s of CPU when each of 1,000
 {{- $lists := false -}}
 {{- range concat $facts.entries $facts.objects -}}
 {{- if eq .mode "Enforce" -}}
-{{- if not (.livesWith).pods }}{{ $ofNodes = true }}{{ end -}}
+{{- if not (.livenessSource).pods }}{{ $ofNodes = true }}{{ end -}}
 {{- range .paths }}{{ if .nodeField }}{{ $lists = true }}{{ end }}{{ end -}}
 {{- end -}}
 {{- end -}}

@@ -8,9 +8,9 @@
 {{- $which := printf "%s %s%s" $kind .mode (ternary " named" "" (not (empty .names))) -}}
 {{- range .paths }}{{ if hasPrefix "metadata." .path }}{{ $which = printf "metadata %s" ($which | trimPrefix "metadata ") }}{{ end }}{{ end -}}
 {{- range index $known $which }}{{ $rules = append $rules (include "unstale.rule" (dict "rule" . "target" $target) | fromJson) }}{{ end -}}
-{{- with (.livesWith).pods -}}
+{{- with (.livenessSource).pods -}}
 {{- $pods := . -}}
-{{- range index $known "livesWith pods" }}{{ $rules = append $rules (include "unstale.rule" (dict "rule" . "target" $pods) | fromJson) }}{{ end -}}
+{{- range index $known "livenessSource pods" }}{{ $rules = append $rules (include "unstale.rule" (dict "rule" . "target" $pods) | fromJson) }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}

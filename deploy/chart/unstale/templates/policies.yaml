@@ -21,7 +21,7 @@ What the API server refuses the agents, whatever their rights: so a stolen token
 {{- range .paths }}
 {{- $place := index $one.places .path | default (dict "steps" (include "unstale.steps" .path | fromJson).steps "nodeField" (.nodeField | default "") "live" true) }}
 {{- /* What lives with pods, or with the agent, may go from a node that lives. Which part of a text is the node's name only the agents know. */}}
-{{- if or ($target.livesWith).pods $target.clearOnStop .pattern }}{{ $_ := set $place "live" false }}{{ end }}
+{{- if or ($target.livenessSource).pods $target.clearOnStop .pattern }}{{ $_ := set $place "live" false }}{{ end }}
 {{- $_ := set $one.places .path $place }}
 {{- end }}
 {{- $_ := set $resources $id $one }}
@@ -122,7 +122,7 @@ What the API server refuses the agents, whatever their rights: so a stolen token
 {{- $id := printf "%s.%s" .resource.resource (.resource.group | default "") | trimSuffix "." }}
 {{- $one := index $resources $id | default (dict "resource" .resource "namespaces" list "names" list "live" true) }}
 {{- $_ := set $one "namespaces" (append $one.namespaces (.namespace | default "")) }}
-{{- if or (.livesWith).pods .nodeName.pattern }}{{ $_ := set $one "live" false }}{{ end }}
+{{- if or (.livenessSource).pods .nodeName.pattern }}{{ $_ := set $one "live" false }}{{ end }}
 {{- $_ := set $one "names" (append $one.names (include "unstale.isOfNode" .nodeName) | uniq) }}
 {{- $_ := set $resources $id $one }}
 {{- end }}
