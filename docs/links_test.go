@@ -73,12 +73,12 @@ func TestAlertsHaveHelp(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	known := anchors(framework.Documents(t, "..")["docs/alerts.md"])
+	known := anchors(framework.Documents(t, "..")["docs/troubleshooting/alerts.md"])
 	alerts := regexp.MustCompile(`(?m)^  - alert: (\w+)$`).FindAllStringSubmatch(string(rules), -1)
 	for _, alert := range alerts {
 		anchor := strings.ToLower(alert[1])
-		if !strings.Contains(string(rules), "/docs/alerts.md#"+anchor+"\n") || !slices.Contains(known, anchor) {
-			t.Errorf("%s has no runbook_url, or docs/alerts.md no heading for it", alert[1])
+		if !strings.Contains(string(rules), "/docs/troubleshooting/alerts.md#"+anchor+"\n") || !slices.Contains(known, anchor) {
+			t.Errorf("%s has no runbook_url, or docs/troubleshooting/alerts.md no heading for it", alert[1])
 		}
 	}
 	if len(alerts) < 10 || len(alerts)+1 != len(known) {

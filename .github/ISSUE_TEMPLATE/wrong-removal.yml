@@ -4,7 +4,7 @@ labels: [wrong removal]
 body:
 - type: markdown
   attributes:
-    value: "First stop it and put it back: [how](https://github.com/unstale/unstale/blob/main/docs/undo.md)."
+    value: "First stop it and put it back: [how](https://github.com/unstale/unstale/blob/main/docs/tasks/undo.md)."
 - type: textarea
   id: log
   attributes:

@@ -67,7 +67,7 @@ func (f *checks) kernel(fldPath location, c Kernel) {
 func (f *checks) validateTableMode(fldPath location, mode status.Mode, reportOnlyReason string) {
 	switch {
 	case mode == status.Enforce && reportOnlyReason != "":
-		f.failf(fldPath.field("mode"), "must not be Enforce, because the table is report-only: %s; see docs/kernel.md", reportOnlyReason)
+		f.failf(fldPath.field("mode"), "must not be Enforce, because the table is report-only: %s; see docs/concepts/kernel-tables.md", reportOnlyReason)
 	case mode != "":
 		f.mode(fldPath.field("mode"), mode)
 	}

@@ -6,5 +6,5 @@
 //
 // Each target declares its [Writer]. Unless the writer recreates entries for every sandbox, a removal first saves a
 // tombstone, and the entry is restored when a pod that belongs in the table acquires the IP. A table for which that cannot
-// be decided is report-only. See docs/kernel.md for the guarantees.
+// be decided is report-only. See docs/concepts/kernel-tables.md for the guarantees.
 package scrub

@@ -48,7 +48,7 @@ type policySim struct {
 }
 
 // TestEnforceIsNoWorseThanReport checks on random workloads that a connection handled correctly without scrubbing is also
-// handled correctly with it. See "Guarantees" in docs/kernel.md.
+// handled correctly with it. See "Guarantees" in docs/concepts/kernel-tables.md.
 func TestEnforceIsNoWorseThanReport(t *testing.T) {
 	for _, tc := range []struct {
 		name    string

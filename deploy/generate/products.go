@@ -8,7 +8,7 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// productsPage returns the text of docs/products.md, with products.md as its key: what each preset cleans, and what
+// productsPage returns the text of docs/reference/presets.md, with products.md as its key: what each preset cleans, and what
 // unstale leaves alone.
 func productsPage() map[string][]byte {
 	var b strings.Builder
@@ -16,9 +16,9 @@ func productsPage() map[string][]byte {
 # What products leave behind
 
 Each row is a preset. ` + "`unstale plan NAME`" + ` shows what it would remove, ` + "`unstale sweep NAME`" + ` removes it, once, and
-` + "`presets: [NAME]`" + ` turns it on for [agents](install.md). Of kernel tables ` + "`unstale kernel plan NAME`" + ` shows it, on a node.
+` + "`presets: [NAME]`" + ` turns it on for [agents](../getting-started/installation.md). Of kernel tables ` + "`unstale kernel plan NAME`" + ` shows it, on a node.
 Tests run each preset on resources of the product's shape. For Nodes themselves, such as Karpenter's and Cluster API's,
-see [node-recovery.md](node-recovery.md).
+see [node-recovery.md](../concepts/node-recovery.md).
 
 **Does a product run elsewhere than its preset expects?** Some look in one namespace only: kured in kube-system, Trivy
 operator in trivy-system. ` + "`unstale presets NAME > mine.yaml`" + ` writes the preset down; change the namespace, and use
@@ -41,7 +41,7 @@ it with ` + "`--config mine.yaml`" + `.
 | OVN-Kubernetes' EgressIPs, AWS's CNINodes, Azure's NodeNetworkConfigs | their own controllers clean them, and what they stand for |
 | finalizers that name a gone node, as Security Profiles Operator and Akri write them | unstale takes no finalizer off |
 `)
-	return map[string][]byte{"products.md": []byte(b.String())}
+	return map[string][]byte{"reference/presets.md": []byte(b.String())}
 }
 
 // whatUnstaleDoes is the last column of a preset's row: whether unstale removes or only reports what stays behind.

@@ -27,7 +27,7 @@ type referencePage struct {
 var referencePages = map[string]referencePage{
 	"configuration.md": {`# Configuration: all fields
 
-A file is YAML or JSON. [configuration.md](../configuration.md) explains it with examples;
+A file is YAML or JSON. [configuration.md](../tasks/configure.md) explains it with examples;
 ` + "`unstale validate --config FILE`" + ` checks one. A duration is written as ` + "`90s` or `5m`" + `.
 `, []string{"config.Config"}},
 	"sweepreport.md": {`# SweepReport: all fields of its status
@@ -38,7 +38,7 @@ A file is YAML or JSON. [configuration.md](../configuration.md) explains it with
 
 Each answer of ` + "`/debug/…`" + ` is an object with ` + "`apiVersion`, `kind`, `node`" + ` (whose agent answers) and ` + "`time`" + `; then
 ` + "`status`, or `items`" + ` of one of the kinds below and ` + "`more`" + `, how many items were left out.
-[observing.md](../observing.md) has the addresses. Names and meanings are stable within an ` + "`apiVersion`" + `; new fields may
+[observing.md](../tasks/monitor.md) has the addresses. Names and meanings are stable within an ` + "`apiVersion`" + `; new fields may
 come. A field without a value may be absent.
 `, []string{"server.Status", "server.Member", "server.Owner", "server.Target", "server.DecisionRecord", "kernel.LostAddress"}},
 }

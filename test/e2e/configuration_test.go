@@ -41,7 +41,7 @@ func (c *cluster) edit(t testing.TB, old, new string) time.Time {
 	return at
 }
 
-// nudge has the kubelets bring the agents their files at once, as docs/maintain.md has it. By themselves they do so
+// nudge has the kubelets bring the agents their files at once, as docs/tasks/maintain.md has it. By themselves they do so
 // every 60 to 90 s.
 func (c *cluster) nudge(t testing.TB) {
 	t.Helper()

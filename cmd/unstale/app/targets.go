@@ -184,7 +184,7 @@ func (c *cluster) targetsNamed(arg string, configured []status.Target, uncovered
 	case len(matches) > 0:
 		return matches, nil
 	case resource.GroupVersionResource == kube.Nodes:
-		return nil, usageErrorf("only agents remove Nodes; see docs/node-recovery.md")
+		return nil, usageErrorf("only agents remove Nodes; see docs/concepts/node-recovery.md")
 	case c.opts.configFile != "":
 		return nil, usageErrorf("%s has no target for %s", c.opts.configFile, resource)
 	}

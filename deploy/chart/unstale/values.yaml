@@ -1,4 +1,4 @@
-# The agents' configuration, as docs/configuration.md and docs/kernel.md have it. The chart adds apiVersion, kind, gossip.keyFile and
+# The agents' configuration, as docs/tasks/configure.md and docs/concepts/kernel-tables.md have it. The chart adds apiVersion, kind, gossip.keyFile and
 # gossip.service. Rights and admission policies are made for what stands here, and for no more.
 config:
   # Report does everything but remove. Enforce removes.

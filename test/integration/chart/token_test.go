@@ -280,7 +280,7 @@ status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
 			try{http.MethodPatch, report, patch}.expect(t, c.Config(), http.StatusForbidden, "only unstale's agents")
 		}
 	})
-	t.Run("but who has the right may have pruners forget, as docs/node-recovery.md says", func(t *testing.T) {
+	t.Run("but who has the right may have pruners forget, as docs/concepts/node-recovery.md says", func(t *testing.T) {
 		client, err := dynamic.NewForConfig(pruner)
 		if err != nil {
 			t.Fatal(err)
