@@ -9,7 +9,10 @@ linters:
     - copyloopvar
     - depguard
     - errorlint
+    - gocritic
+    - misspell
     - nolintlint
+    - revive
     - unconvert
   exclusions:
     presets: [std-error-handling]
@@ -20,6 +23,12 @@ linters:
   settings:
     staticcheck:
       checks: [all, -QF*, -ST1000, -ST1003, -ST1016, -ST1020, -ST1021, -ST1022] # the defaults, without refactoring hints
+    misspell:
+      locale: US
+    revive:
+      rules:
+        - name: exported
+        - name: package-comments
     nolintlint:
       require-explanation: true
       require-specific: true
