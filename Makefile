@@ -93,6 +93,7 @@ test: controlplane ## Run the unit and integration tests (ARGS is passed to go t
 		echo "Skipping $$1." >&2; overrides="$$overrides $$2"; }; overrides=; \
 	test/tools/preflight.sh cc || skip "the race detector" RACE=; \
 	test/tools/preflight.sh promtool || skip "the alert and dashboard tests"; \
+	test/tools/preflight.sh chromium || skip "the browser test"; \
 	test/tools/preflight.sh root && test/tools/preflight.sh $(KERNEL_TOOLS) || skip "the kernel tests" KERNEL_TAGS=; \
 	echo "Running the tests. This takes about 8 minutes on 2 cores, plus compilation." >&2; \
 	$(MAKE_COMMAND) --no-print-directory --jobs=2 test-race test-norace $$overrides
@@ -158,6 +159,7 @@ generate: ## Regenerate the CRD, the chart's files, the manifests and the refere
 	@go run ./deploy/generate "$$(test/tools/tool.sh helm)"
 
 screenshots: build controlplane ## Regenerate docs/images from the demo (requires Chromium)
+	@test/tools/preflight.sh chromium
 	@$(BINARIES) test/demo/screenshots.sh docs/images
 
 bench: build controlplane ## Run the benchmarks and write bench.json (B=NAME selects one)
@@ -172,7 +174,7 @@ fuzz: ## Run each fuzz target for FUZZTIME (default 10m)
 			go test "$$(dirname "$$file")" -run XXX -fuzz "^$$target\$$" -fuzztime $(or $(FUZZTIME),10m) -fuzzminimizetime 1x || exit; done || exit; done
 
 cover: controlplane ## Run the tests and report coverage (bin/cover.out)
-	@test/tools/preflight.sh promtool $(if $(KERNEL_TAGS),$(KERNEL_TOOLS))
+	@test/tools/preflight.sh promtool chromium $(if $(KERNEL_TAGS),$(KERNEL_TOOLS))
 	@test/tools/tool.sh helm >/dev/null
 	@mkdir -p bin
 	@$(TEST_ENV) go test $(TEST_FLAGS) -coverprofile=bin/cover.out -coverpkg="$$(go list ./... | grep -v /test/ | paste -sd, -)" ./...

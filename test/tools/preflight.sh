@@ -1,7 +1,7 @@
 #!/bin/sh
 # Checks the prerequisites of a build or test run before it starts:
 #
-#   preflight.sh [go] [cc] [make] [promtool] [ipset] [iptables] [containerd] [ip] [root] [wine] [buildah]
+#   preflight.sh [go] [cc] [make] [promtool] [chromium] [ipset] [iptables] [containerd] [ip] [root] [wine] [buildah]
 #
 # As root on Debian or Ubuntu it installs the missing packages. Otherwise it prints a command that provides them.
 set -eu
@@ -69,6 +69,11 @@ need_root() {
 # The tests check alert rules and the dashboard's expressions with it.
 need_promtool() {
 	command -v promtool >/dev/null || missing="$missing prometheus"
+}
+
+# The status page is tested in a headless browser.
+need_chromium() {
+	command -v chromium >/dev/null || missing="$missing chromium"
 }
 
 # Windows tests run under Wine, with stub DLLs built by MinGW.
