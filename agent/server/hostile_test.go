@@ -139,7 +139,6 @@ func FuzzHTTP(f *testing.F) {
 		f.Add("GET", "/debug/"+kind, "target=a&key=b&reason=c&limit=2", "localhost:9810")
 	}
 	f.Add("GET", "/", "find=%3Cscript%3E", "localhost")
-	f.Add("GET", "/reasons", "reason=%22%3E", "localhost")
 	f.Add("GET", "/readyz", "verbose", "127.0.0.1")
 	f.Add("POST", "/debug/../healthz", "limit=%zz", "evil.example")
 	f.Add("HEAD", "//debug//members", ";", "[::1]")

@@ -25,14 +25,6 @@ func servePages(mux *http.ServeMux, v *View) {
 		}
 		newPageData(v, q.find, time.Now()).write(w)
 	})
-	mux.HandleFunc("/reasons", func(w http.ResponseWriter, r *http.Request) {
-		q, err := parseQuery(r.URL.RawQuery, 1, "reason")
-		if err != nil {
-			http.Error(w, err.Error(), http.StatusBadRequest)
-			return
-		}
-		sendReasons(w, v.Node, q.Reason)
-	})
 	for name, kind := range map[string]string{"page.css": "text/css", "page.js": "text/javascript",
 		"icon.svg": "image/svg+xml"} {
 		mux.HandleFunc("/"+name, func(w http.ResponseWriter, r *http.Request) {
@@ -59,7 +51,7 @@ func (p *pageData) write(w http.ResponseWriter) {
 </form>
 <nav aria-label="Parts"><a href="%v#targets">Targets</a> <a href="%[1]v#decisions">Decisions</a> `+
 		`<a href="%[1]v#lost-addresses">Lost addresses</a> <a href="%[1]v#members">Members</a> `+
-		`<a href="reasons">Reasons</a></nav>
+		`<a href="`+reasonsURL+`">Reasons</a></nav>
 </header>
 <main id="main" tabindex="-1">
 `, top)
@@ -218,7 +210,7 @@ func (t *pageTarget) writeRow(m *markup) {
 	}
 	m.add("</small></td>\n<td>")
 	if t.State != "" {
-		m.add(`<a class="state %v" href="%v">%[1]v</a> `, t.State, queryOf("reasons", "reason", t.State))
+		m.add(`<a class="state %v" href="%v">%[1]v</a> `, t.State, reasonURL(string(t.State)))
 	}
 	m.add("<small>%v", t.Message)
 	if len(t.Stale) > 0 {
@@ -322,7 +314,7 @@ func (m *markup) verdict(f *verdict.Finding) {
 		word = "Removed"
 	}
 	m.add(`<span class="verdict %v">%v</span> `, f.Verdict, word)
-	m.link(queryOf("reasons", "reason", f.Reason), f.Reason)
+	m.link(reasonURL(string(f.Reason)), f.Reason)
 }
 
 func (p *pageData) writeDecisions(m *markup) {
@@ -397,7 +389,7 @@ func (l *pageLostAddress) writeRow(m *markup) {
 			m.add("%v kept", t.Kept)
 		}
 		m.add(" ")
-		m.link(queryOf("reasons", "reason", t.Reason), t.Reason)
+		m.link(reasonURL(string(t.Reason)), t.Reason)
 		m.add(" <small>%v</small></div>", t.Message)
 	}
 	if l.Pending {
@@ -486,3 +478,8 @@ func (p *pageMembers) writeNames(m *markup) {
 	}
 	m.add("</details>\n")
 }
+
+// reasonsURL is the published reference of reasons and states.
+const reasonsURL = "https://github.com/unstale/unstale/blob/main/docs/reference/reasons.md"
+
+func reasonURL(reason string) string { return reasonsURL + "#" + strings.ToLower(reason) }

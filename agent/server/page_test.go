@@ -307,21 +307,6 @@ func TestThePageOfATargetInModeReport(t *testing.T) {
 	}
 }
 
-func TestReasonsPage(t *testing.T) {
-	for path, want := range map[string]string{
-		"/reasons?reason=NodeNotFound":     "the Node was deleted",
-		"/reasons?reason=NodGone":          `Did you mean <a href="reasons?reason=NodeNotFound">`,
-		"/reasons?reason=%3Cb%3E":          "no reason or state “&lt;b&gt;”",
-		"/reasons":                         "<code>unstale.dev/keep: &#34;true&#34;</code>",
-		"/reasons?reson=GracePeriodActive": "unknown parameter",
-		"/?fnd=x":                          "unknown parameter",
-	} {
-		if page := get(t, newView("n1"), path).Body.String(); !strings.Contains(page, want) {
-			t.Errorf("%s: the page does not say %q", path, want)
-		}
-	}
-}
-
 // saying is the view of an agent that was told the text wherever others have a say: by names, messages, addresses and
 // versions.
 func saying(text string, now time.Time) *View {
