@@ -34,7 +34,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 // fastConfig shortens the grace period and the resync interval. Gossip keeps its production timings.
@@ -223,7 +223,7 @@ func (f *fixture) waitForEvent(namespace, name, reason string) {
 // newAgent adds an agent to the peers, but does not start it.
 func (f *fixture) newAgent(name string) *testAgent {
 	f.Helper()
-	a := &testAgent{f: f, name: name, ip: apiserver.Address(), proxy: f.server.Proxy(f.T), configFile: filepath.Join(f.TempDir(), "config.yaml")}
+	a := &testAgent{f: f, name: name, ip: apiserver.LoopbackIP(), proxy: f.server.Proxy(f.T), configFile: filepath.Join(f.TempDir(), "config.yaml")}
 	f.agents[name] = a
 	f.peers = append(f.peers, strconv.Quote(a.ip+":7947"))
 	return a
@@ -312,7 +312,7 @@ func (a *testAgent) newTransport(cfg *memberlist.Config) (memberlist.NodeAwareTr
 	if err != nil {
 		return nil, err
 	}
-	return network.Lossy(sockets, func(protocol string, to netip.Addr) bool {
+	return memnet.NewLossyTransport(sockets, func(protocol string, to netip.Addr) bool {
 		drop := a.f.packetLoss.Load()
 		return drop != nil && ((*drop)(protocol, a.ip, to.String()) || protocol == "tcp" && (*drop)(protocol, to.String(), a.ip))
 	}), nil

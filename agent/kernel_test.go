@@ -469,7 +469,7 @@ func TestKernelUnconfirmed(t *testing.T) {
 	k.createPod("a", 1)
 	k.start()
 	k.waitForJournal(1)
-	k.proxy.SetFault(apiserver.On("LIST pods", apiserver.Refuse(403, metav1.StatusReasonForbidden, "no")))
+	k.proxy.SetFault(apiserver.On("LIST pods", apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
 	k.setPodIP("a", 0)
 	k.waitForDecision("node", 1, verdict.Unconfirmed)
 	if got := k.listEntries("node"); !slices.Equal(got, []byte{1}) {

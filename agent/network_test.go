@@ -114,7 +114,7 @@ func TestGossipKeyIsCorrectedWithoutRestart(t *testing.T) {
 	f.createWidget("shared", nodes...)
 	first, second := f.newAgent(nodes[0]), f.newAgent(nodes[1])
 	first.start()
-	key := framework.Read(t, f.keyFile)
+	key := framework.ReadFile(t, f.keyFile)
 	f.keyFile += "-second"
 	writeFile(t, f.keyFile, gossip.GenerateKey())
 	second.start()

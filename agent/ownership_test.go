@@ -24,8 +24,8 @@ import (
 
 var (
 	errDiskFull  = errors.New("no space left on device")
-	unauthorized = apiserver.Refuse(http.StatusUnauthorized, metav1.StatusReasonUnauthorized, "Unauthorized")
-	forbidden    = apiserver.Refuse(http.StatusForbidden, metav1.StatusReasonForbidden, `User "u" cannot access resource`)
+	unauthorized = apiserver.StatusFault(http.StatusUnauthorized, metav1.StatusReasonUnauthorized, "Unauthorized")
+	forbidden    = apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, `User "u" cannot access resource`)
 )
 
 func TestResourcesAreSpreadOverOwners(t *testing.T) {
@@ -178,7 +178,7 @@ func TestOwnerCrashesDuringRemoval(t *testing.T) {
 	for name, fault := range map[string]apiserver.Fault{
 		"before the patch": {Drop: true},
 		"during the patch": {Hang: true},
-		"after the patch":  {Lose: true},
+		"after the patch":  {DropResponse: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, fastConfig)
@@ -225,7 +225,7 @@ func TestUnavailableTargetDoesNotAffectOthers(t *testing.T) {
 	states := map[*testAgent]*election.State{}
 	for _, a := range agents {
 		states[a] = a.state()
-		a.proxy.SetFault(apiserver.On(class, apiserver.Refuse(http.StatusInternalServerError, metav1.StatusReasonInternalError, "conversion webhook failed")))
+		a.proxy.SetFault(apiserver.On(class, apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "conversion webhook failed")))
 	}
 	f.waitForRequests(class, 30)
 	f.addKeys("stale")

@@ -97,9 +97,9 @@ func TestSweepReport(t *testing.T) {
 	// Shutdown cleanup retries transient errors.
 	for _, a := range agents {
 		faults := []*apiserver.Fault{
-			apiserver.Refuse(http.StatusConflict, metav1.StatusReasonConflict, "modified"),
-			apiserver.RefuseLater(http.StatusTooManyRequests, metav1.StatusReasonTooManyRequests, "overloaded", 1),
-			apiserver.Refuse(http.StatusServiceUnavailable, metav1.StatusReasonServiceUnavailable, "unavailable"),
+			apiserver.StatusFault(http.StatusConflict, metav1.StatusReasonConflict, "modified"),
+			apiserver.RetryAfterFault(http.StatusTooManyRequests, metav1.StatusReasonTooManyRequests, "overloaded", 1),
+			apiserver.StatusFault(http.StatusServiceUnavailable, metav1.StatusReasonServiceUnavailable, "unavailable"),
 		}
 		a.proxy.SetFault(func(r *http.Request) (fault *apiserver.Fault) {
 			if apiserver.Class(r) == patchReportClass && len(faults) > 0 {

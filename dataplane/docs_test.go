@@ -22,7 +22,7 @@ func TestReasonsAreDocumented(t *testing.T) {
 		section, -1) {
 		documented = append(documented, row[1])
 	}
-	want := append(framework.Constants(t, "../status/verdict/kernel.go", "Reason"), "PodNotFound", "GracePeriodActive", "BatchFull", "Modified", "Unconfirmed")
+	want := append(framework.StringConstants(t, "../status/verdict/kernel.go", "Reason"), "PodNotFound", "GracePeriodActive", "BatchFull", "Modified", "Unconfirmed")
 	slices.Sort(documented)
 	documented = slices.Compact(documented) // a reason may appear in several rows
 	slices.Sort(want)

@@ -29,7 +29,7 @@ func anchors(text string) (all []string) {
 
 // Each link of a document leads to a file, or to a heading that is there. Each document can be reached from the README.
 func TestLinks(t *testing.T) {
-	all := framework.Documents(t, "..")
+	all := framework.ReadMarkdownFiles(t, "..")
 	reached, todo := map[string]bool{}, []string{"README.md"}
 	leadsTo := map[string][]string{}
 	for from, text := range all {
@@ -73,7 +73,7 @@ func TestAlertsHaveHelp(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	known := anchors(framework.Documents(t, "..")["docs/troubleshooting/alerts.md"])
+	known := anchors(framework.ReadMarkdownFiles(t, "..")["docs/troubleshooting/alerts.md"])
 	alerts := regexp.MustCompile(`(?m)^  - alert: (\w+)$`).FindAllStringSubmatch(string(rules), -1)
 	for _, alert := range alerts {
 		anchor := strings.ToLower(alert[1])
@@ -93,7 +93,7 @@ func TestNamedTargetsExist(t *testing.T) {
 		t.Fatal(err)
 	}
 	target := regexp.MustCompile("(?m)(?:`|^    |&& )make ([a-z][a-z0-9-]*)")
-	for path, text := range framework.Documents(t, "..") {
+	for path, text := range framework.ReadMarkdownFiles(t, "..") {
 		for _, named := range target.FindAllStringSubmatch(framework.IndentShellBlocks(text), -1) {
 			if !strings.Contains(string(makefile), "\n"+named[1]+":") {
 				t.Errorf("%s names make %s, which does not exist", path, named[1])

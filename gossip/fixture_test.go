@@ -18,7 +18,7 @@ import (
 	"go.uber.org/zap/zapcore"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 // fixture runs members over real sockets, each on its own loopback IP.
@@ -113,7 +113,7 @@ func (s *fixture) newTransport(ip string, tune func(*memberlist.Config)) func(*m
 		if err != nil {
 			return nil, err
 		}
-		return network.Lossy(inner, s.net.dropFunc(ip)), nil
+		return memnet.NewLossyTransport(inner, s.net.dropFunc(ip)), nil
 	}
 }
 
@@ -254,7 +254,7 @@ func (n *networkFaults) heal() {
 }
 
 // dropFunc returns the drop predicate for a source IP. TCP needs both directions.
-func (n *networkFaults) dropFunc(from string) network.Loses {
+func (n *networkFaults) dropFunc(from string) memnet.DropFunc {
 	self := netip.MustParseAddr(from)
 	return func(network string, to netip.Addr) bool {
 		n.mu.Lock()

@@ -8,8 +8,8 @@ import (
 )
 
 func TestReasonsAreDocumented(t *testing.T) {
-	reasons, states, _ := strings.Cut(framework.Read(t, "../docs/reasons.md"), "A target is in one of these states")
+	reasons, states, _ := strings.Cut(framework.ReadFile(t, "../docs/reasons.md"), "A target is in one of these states")
 	states, _, _ = strings.Cut(states, "## Nodes")
-	framework.Documented(t, reasons, "(?m)^\\| (?:Keep|Wait|Remove|object|pods) \\| `(\\w+)` \\|", "verdict/reason.go", "Reason")
-	framework.Documented(t, states, "(?m)^\\| `(\\w+)` \\|", "api/v1alpha1/types.go", "State")
+	framework.AssertConstantsDocumented(t, reasons, "(?m)^\\| (?:Keep|Wait|Remove|object|pods) \\| `(\\w+)` \\|", "verdict/reason.go", "Reason")
+	framework.AssertConstantsDocumented(t, states, "(?m)^\\| `(\\w+)` \\|", "api/v1alpha1/types.go", "State")
 }

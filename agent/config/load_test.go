@@ -45,14 +45,14 @@ func TestErrorMessages(t *testing.T) {
 			if err == nil || c != nil {
 				t.Fatalf("got a configuration %v and the error %v, want an error only", c, err)
 			}
-			framework.File(t, strings.TrimSuffix(file, ".yaml")+".txt", err.Error()+"\n")
+			framework.AssertGolden(t, strings.TrimSuffix(file, ".yaml")+".txt", err.Error()+"\n")
 		})
 	}
 }
 
 // TestExample holds the format as it is documented: all of it is understood, and valid.
 func TestExample(t *testing.T) {
-	data := []byte(framework.Read(t, "testdata/example.yaml"))
+	data := []byte(framework.ReadFile(t, "testdata/example.yaml"))
 	if _, err := Parse(data); err != nil {
 		t.Fatalf("the example is not valid:\n%v", err)
 	}
@@ -62,7 +62,7 @@ func TestExample(t *testing.T) {
 func TestExampleIsComplete(t *testing.T) {
 	var c Config
 	d := newDecoder()
-	d.decode([]byte(framework.Read(t, "testdata/example.yaml")), &c)
+	d.decode([]byte(framework.ReadFile(t, "testdata/example.yaml")), &c)
 	inExample := map[string]bool{
 		// What the example shows in comments, because only one of its kind can be given.
 		"entries.livenessSource.pods": true, "objects.livenessSource.pods": true,
@@ -216,7 +216,7 @@ func TestJSONIsAccepted(t *testing.T) {
 
 // TestEffectiveConfigurationIsAConfiguration: what an agent shows as its configuration can be used as a file.
 func TestEffectiveConfigurationIsAConfiguration(t *testing.T) {
-	for _, text := range []string{framework.Read(t, "testdata/example.yaml"), header + "presets: [nri-plugins, nfd]",
+	for _, text := range []string{framework.ReadFile(t, "testdata/example.yaml"), header + "presets: [nri-plugins, nfd]",
 		header + "nodeRecovery: {taint: {nodeSelector: {}}}"} {
 		c, err := Parse([]byte(text))
 		if err != nil {

@@ -72,7 +72,7 @@ func TestListPoliciesForPodErrors(t *testing.T) {
 		fault   *apiserver.Fault
 		wantErr string
 	}{
-		"403":        {apiserver.Refuse(http.StatusForbidden, "Forbidden", "denied by policy"), "denied by policy"},
+		"403":        {apiserver.StatusFault(http.StatusForbidden, "Forbidden", "denied by policy"), "denied by policy"},
 		"404":        {apiserver.PlainNotFound, "a Kubernetes API server?"},
 		"not a list": {okResponse("{}"), "unexpected response"},
 		"invalid selector": {

@@ -304,7 +304,7 @@ func TestKubeletRecordings(t *testing.T) {
 				}
 				transcripts += fmt.Sprintf("# container runtime enabled: %v\n%s\n", useRuntime, transcript)
 			}
-			framework.File(t, strings.TrimSuffix(file, ".jsonl")+".txt", transcripts)
+			framework.AssertGolden(t, strings.TrimSuffix(file, ".jsonl")+".txt", transcripts)
 		})
 	}
 }

@@ -157,7 +157,7 @@ func TestDebugResponses(t *testing.T) {
 		for _, kind := range []string{"status", "members", "owners", "targets", "lost-addresses", "recovery",
 			"decisions",
 			"config"} {
-			framework.File(t, "testdata/debug/"+kind+".json", full.get(t, "/debug/"+kind))
+			framework.AssertGolden(t, "testdata/debug/"+kind+".json", full.get(t, "/debug/"+kind))
 			if kind != "status" && kind != "config" {
 				if response := empty.get(t, "/debug/"+kind); !strings.Contains(response, `"items": []`) {
 					t.Errorf("%s of nothing: %s", kind, response)

@@ -226,7 +226,7 @@ func TestHTTPAddresses(t *testing.T) {
 
 func TestListenReleasesAddressesOnError(t *testing.T) {
 	// Another process could take a released ephemeral port on 127.0.0.1.
-	address := apiserver.Address() + ":9810"
+	address := apiserver.LoopbackIP() + ":9810"
 	if _, err := Listen(optionsOf(config.HTTP{DebugAddress: address, MetricsAddress: address},
 		newView("n1"))); err == nil {
 		t.Fatal("two servers on one address")
@@ -275,7 +275,7 @@ func TestHTTPStops(t *testing.T) {
 		<-finish
 		fmt.Fprint(w, "done")
 	})
-	address := apiserver.Address() + ":9810" // not reused by another process after shutdown
+	address := apiserver.LoopbackIP() + ":9810" // not reused by another process after shutdown
 	if err := servers.listen("http.debugAddress", address, mux, optionsOf(config.HTTP{}, newView("n1")),
 		notOnLoopback); err != nil {
 		t.Fatal(err)

@@ -73,8 +73,8 @@ func TestEventsAreWrittenAndCounted(t *testing.T) {
 
 func TestEventFailuresAreLoggedOncePerReason(t *testing.T) {
 	proxy, object := apiserver.Shared(t).Proxy(t), newReference("")
-	forbidden := apiserver.Refuse(http.StatusForbidden, metav1.StatusReasonForbidden, `User "u" cannot create resource "events" in API group "" in the namespace "default"`)
-	faults := []*apiserver.Fault{forbidden, forbidden, apiserver.Refuse(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "invalid")}
+	forbidden := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, `User "u" cannot create resource "events" in API group "" in the namespace "default"`)
+	faults := []*apiserver.Fault{forbidden, forbidden, apiserver.StatusFault(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "invalid")}
 	proxy.SetFault(func(*http.Request) (fault *apiserver.Fault) {
 		if len(faults) > 0 {
 			fault, faults = faults[0], faults[1:]

@@ -110,9 +110,9 @@ func TestMetrics(t *testing.T) {
 			own.WriteString(line)
 		}
 	}
-	framework.File(t, "testdata/metrics.txt", own.String())
+	framework.AssertGolden(t, "testdata/metrics.txt", own.String())
 	// The reference is generated from the golden file, so it must include every metric.
-	for _, name := range regexp.MustCompile(`"(unstale_\w+)"`).FindAllStringSubmatch(framework.Read(t, "metrics.go")+framework.Read(t, "metrics_gossip.go"), -1) {
+	for _, name := range regexp.MustCompile(`"(unstale_\w+)"`).FindAllStringSubmatch(framework.ReadFile(t, "metrics.go")+framework.ReadFile(t, "metrics_gossip.go"), -1) {
 		if len(filterSamples(text, name[1])) == 0 {
 			t.Errorf("%s has no sample", name[1])
 		}

@@ -13,7 +13,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 
 	"github.com/unstale/unstale/gossip/transport"
 )
@@ -28,7 +28,7 @@ type attacker struct {
 
 // newAttacker starts a member and an attacker on an in-memory network.
 func newAttacker(t testing.TB) attacker {
-	var fakeNet network.Network
+	var fakeNet memnet.Network
 	member, err := gossip.New(gossip.Config{
 		Name: "a", Label: "cluster", Role: gossip.RoleAgent, BindAddress: "10.0.0.1", Port: 7947, Insecure: true, Transport: fakeNet.Transport,
 	})

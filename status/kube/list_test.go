@@ -76,7 +76,7 @@ func TestEachPaginates(t *testing.T) {
 
 	proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if r.URL.Query().Has("continue") {
-			return apiserver.Refuse(410, metav1.StatusReasonExpired, "expired")
+			return apiserver.StatusFault(410, metav1.StatusReasonExpired, "expired")
 		}
 		return nil
 	})

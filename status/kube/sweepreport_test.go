@@ -33,7 +33,7 @@ type reportFixture struct {
 func newReportFixture(t *testing.T) *reportFixture {
 	t.Helper()
 	f := &reportFixture{T: t, server: apiserver.Shared(t), name: apiserver.Unique("report")}
-	f.server.Install(t, framework.Read(t, "../../deploy/crds/unstale.dev_sweepreports.yaml"))
+	f.server.Install(t, framework.ReadFile(t, "../../deploy/crds/unstale.dev_sweepreports.yaml"))
 	f.createReport()
 	f.proxy = f.server.Proxy(t)
 	f.client = newTestClient(t, f.proxy.Config())
@@ -152,7 +152,7 @@ func TestUpdateReportStatusRereadsRecreatedReport(t *testing.T) {
 
 func TestUpdateReportStatusWithLostResponse(t *testing.T) {
 	f := newReportFixture(t)
-	f.proxy.SetFault(apiserver.On(patchReport, &apiserver.Fault{Lose: true}))
+	f.proxy.SetFault(apiserver.On(patchReport, &apiserver.Fault{DropResponse: true}))
 	f.updateStatus(incrementRemoved)
 	f.expectStatus(v1alpha1.SweepReportStatus{Removed: 1})
 }
@@ -164,7 +164,7 @@ func TestUpdateReportStatusErrors(t *testing.T) {
 	}
 	const forbidden = `User "u" cannot patch resource "sweepreports/status" in API group "unstale.dev"`
 	for want, fault := range map[string]apiserver.FaultFunc{
-		"lacks this rule":     apiserver.On(patchReport, apiserver.Refuse(403, metav1.StatusReasonForbidden, forbidden)),
+		"lacks this rule":     apiserver.On(patchReport, apiserver.StatusFault(403, metav1.StatusReasonForbidden, forbidden)),
 		"patch sweepreports":  apiserver.On(patchReport, &apiserver.Fault{Drop: true}),
 		"decode sweepreports": apiserver.On(getReport, &apiserver.Fault{Status: 200, Body: `{"status":{"nodes":[]}}`}),
 		"unexpected response": apiserver.On(getReport, &apiserver.Fault{Status: 200, Body: `{}`}),

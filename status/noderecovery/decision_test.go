@@ -262,7 +262,7 @@ func TestDecideNode(t *testing.T) {
 			}
 		})
 	}
-	for _, reason := range framework.Constants(t, "decision.go", "Reason") {
+	for _, reason := range framework.StringConstants(t, "decision.go", "Reason") {
 		if !slices.Contains(seen, reason) {
 			t.Errorf("no row has the reason %s", reason)
 		}
@@ -370,8 +370,8 @@ func TestCountNodes(t *testing.T) {
 }
 
 func TestReasonsForNodesAreDocumented(t *testing.T) {
-	_, nodes, _ := strings.Cut(framework.Read(t, "../../docs/reasons.md"), "## Nodes")
+	_, nodes, _ := strings.Cut(framework.ReadFile(t, "../../docs/reasons.md"), "## Nodes")
 	nodes, _, _ = strings.Cut(nodes, "## Entries of kernel tables")
 	nodes = strings.ReplaceAll(nodes, "`AgentRunning`", "") // defined in package verdict
-	framework.Documented(t, nodes, "(?m)^\\| (?:Keep|Refuse|Taint|Untaint|Prune) \\| `(\\w+)` \\|", "decision.go", "Reason")
+	framework.AssertConstantsDocumented(t, nodes, "(?m)^\\| (?:Keep|Refuse|Taint|Untaint|Prune) \\| `(\\w+)` \\|", "decision.go", "Reason")
 }

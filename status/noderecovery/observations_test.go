@@ -105,7 +105,7 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if apiserver.Class(r) == "DELETE nodes" && strings.HasSuffix(r.URL.Path, "/refused") {
-			return apiserver.Refuse(403, metav1.StatusReasonForbidden, "denied by policy")
+			return apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
 		}
 		return nil
 	})
@@ -161,9 +161,9 @@ func TestUnavailableState(t *testing.T) {
 		switch {
 		case apiserver.Class(r) == "PATCH sweepreports.unstale.dev/status":
 			lost = true
-			return &apiserver.Fault{Lose: true}
+			return &apiserver.Fault{DropResponse: true}
 		case lost && strings.HasSuffix(apiserver.Class(r), "sweepreports.unstale.dev"): // verification fails too
-			return apiserver.Refuse(500, metav1.StatusReasonInternalError, "down")
+			return apiserver.StatusFault(500, metav1.StatusReasonInternalError, "down")
 		}
 		return nil
 	})
@@ -217,19 +217,19 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 		}
 		return strings.Join(verdicts, " ")
 	}
-	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.Refuse(422, metav1.StatusReasonInvalid, "denied by policy")))
+	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(422, metav1.StatusReasonInvalid, "denied by policy")))
 	f.advance(3 * time.Minute)
 	f.proxy.Reset()
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
 	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || done() != "" {
 		t.Errorf("%d lists of Nodes; done: %s", n, done())
 	}
-	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{Lose: true}))
+	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{DropResponse: true}))
 	f.advance(6 * time.Minute)
 	if got := f.taintsOf("dead"); got != ourTaint || done() != "Taint" {
 		t.Errorf("got taints %q; done: %s", got, done())
 	}
-	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{Lose: true}))
+	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}))
 	f.advance(time.Hour)
 	if f.exists("dead") || done() != "Taint Prune" {
 		t.Errorf("it exists: %v; done: %s", f.exists("dead"), done())
@@ -284,7 +284,7 @@ func TestOutageRestartsThreshold(t *testing.T) {
 			f.members.partitioned = true
 		}, func(f *fixture) { f.members.partitioned = false }, false},
 		"the API server, at a list": {func(f *fixture) {
-			f.proxy.SetFault(apiserver.On(lists, apiserver.Refuse(503, metav1.StatusReasonServiceUnavailable,
+			f.proxy.SetFault(apiserver.On(lists, apiserver.StatusFault(503, metav1.StatusReasonServiceUnavailable,
 				"starting")))
 		}, func(f *fixture) { f.proxy.SetFault(nil) }, true},
 		"gossip, at a list": {func(f *fixture) {

@@ -367,7 +367,7 @@ func TestPruneGuards(t *testing.T) {
 		"Lease idle": {func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) }, nil, "", ""},
 		"Leases forbidden": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On("GET leases.coordination.k8s.io",
-				apiserver.Refuse(403, metav1.StatusReasonForbidden, `User "u" cannot get resource "leases"`)))
+				apiserver.StatusFault(403, metav1.StatusReasonForbidden, `User "u" cannot get resource "leases"`)))
 		}, nil, "Refuse/LeaseUnavailable", "cannot get resource"},
 		"a volume": {func(f *fixture) {
 			name := apiserver.Unique("csi")
@@ -383,7 +383,7 @@ func TestPruneGuards(t *testing.T) {
 		}, nil, "", ""},
 		"VolumeAttachments forbidden": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On("LIST volumeattachments.storage.k8s.io",
-				apiserver.Refuse(403, metav1.StatusReasonForbidden, "no")))
+				apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
 		}, nil, "Refuse/VolumeAttachmentsUnavailable", ""},
 		"two members of etcd": {func(f *fixture) { f.server.DeleteNode(f, "cp-2") }, nil,
 			"Refuse/TooFewEtcdMembers", "2 Ready"},
@@ -422,7 +422,7 @@ func TestPruneGuards(t *testing.T) {
 			"Refuse/ReportUnavailable", "unstale crd"},
 		"SweepReport forbidden": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status",
-				apiserver.Refuse(403, metav1.StatusReasonForbidden, "no")))
+				apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
 		}, nil, "Refuse/ReportUnavailable", ""},
 		"earlier deletions exceed maxUnhealthy": {func(f *fixture) {
 			f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report,
@@ -467,7 +467,7 @@ func TestPruneGuards(t *testing.T) {
 			})
 		}, "Keep/DeletionInProgress", ""},
 		"denied by admission": {func(f *fixture) {
-			f.proxy.SetFault(apiserver.On("DELETE nodes", apiserver.Refuse(403, metav1.StatusReasonForbidden,
+			f.proxy.SetFault(apiserver.On("DELETE nodes", apiserver.StatusFault(403, metav1.StatusReasonForbidden,
 				"denied by policy")))
 		}, nil, "Keep/Unconfirmed", "denied by policy"},
 		"the API server outage": {nil, func(f *fixture) {

@@ -165,7 +165,7 @@ func TestKarpenterInOrder(t *testing.T) {
 	}
 
 	f.expectDecision(f.advance(9*time.Minute), "dead", "Keep/BelowThreshold")
-	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{Lose: true}).Times(1))
+	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}).Times(1))
 	f.advance(2 * time.Minute)
 	if !f.getNode("dead").Deleted || f.logs.FilterMessage("node action applied").Len() != 1 {
 		t.Fatalf("deleted: %v; %v", f.getNode("dead").Deleted, f.logs.FilterMessage("node action applied").All())

@@ -147,7 +147,7 @@ func TestTaintThenPrune(t *testing.T) {
 		`{"status": {"recovery": {"lastDeletion": null}}}`)
 	f.createNode("both", "Unknown", time.Hour, removable+"=true")
 	f.restart()
-	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.Refuse(500, metav1.StatusReasonInternalError, "down")))
+	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(500, metav1.StatusReasonInternalError, "down")))
 	f.advance(4 * time.Minute)
 	f.proxy.SetFault(nil)
 	f.proxy.Reset()
@@ -418,7 +418,7 @@ func TestUntaintAll(t *testing.T) {
 	f.setTaints("worker-3", ours)
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if apiserver.Class(r) == "PATCH nodes" && strings.HasSuffix(r.URL.Path, "/worker-0") {
-			return apiserver.Refuse(403, metav1.StatusReasonForbidden, "denied by policy")
+			return apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
 		}
 		return nil
 	})

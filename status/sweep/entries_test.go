@@ -161,12 +161,12 @@ func TestPatchFails(t *testing.T) {
 		state   status.State
 		removed int
 	}{
-		"409":                {apiserver.Refuse(409, metav1.StatusReasonConflict, "conflict"), status.OK, 0},
-		"429":                {apiserver.RefuseLater(429, metav1.StatusReasonTooManyRequests, "busy", 1), status.Unavailable, 0},
+		"409":                {apiserver.StatusFault(409, metav1.StatusReasonConflict, "conflict"), status.OK, 0},
+		"429":                {apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 1), status.Unavailable, 0},
 		"500":                {serverError, status.Unavailable, 0},
 		"request dropped":    {&apiserver.Fault{Drop: true}, status.Unavailable, 0},
-		"response lost":      {&apiserver.Fault{Lose: true}, status.OK, 1},
-		"response truncated": {&apiserver.Fault{Cut: true, CutAfter: 10}, status.OK, 1},
+		"response lost":      {&apiserver.Fault{DropResponse: true}, status.OK, 1},
+		"response truncated": {&apiserver.Fault{Truncate: true, TruncateAfter: 10}, status.OK, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, 1, oneStale)

@@ -53,9 +53,9 @@ var (
 	startTime      = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 	widgets        = apiserver.CRD{Group: "example.com"}
 	installWidgets sync.Once
-	serverError    = apiserver.Refuse(500, metav1.StatusReasonInternalError, "etcd is down")
-	expiredError   = apiserver.Refuse(410, metav1.StatusReasonExpired, "too old")
-	deniedError    = apiserver.Refuse(403, metav1.StatusReasonForbidden, "denied by policy")
+	serverError    = apiserver.StatusFault(500, metav1.StatusReasonInternalError, "etcd is down")
+	expiredError   = apiserver.StatusFault(410, metav1.StatusReasonExpired, "too old")
+	deniedError    = apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
 )
 
 // fixture runs a Reconciler and a Tracker with a fake clock against a real API server, through a proxy that injects

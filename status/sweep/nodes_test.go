@@ -116,21 +116,21 @@ func TestLiveReadRequiresStrictNotFound(t *testing.T) {
 		return jsonResponse(code, fmt.Sprintf(`{"kind":"Status","apiVersion":"v1","status":"Failure","code":404,"reason":"NotFound","details":{"kind":%q,"name":%q}}`, kind, name))
 	}
 	for name, fault := range map[string]*apiserver.Fault{
-		"401":                   apiserver.Refuse(401, metav1.StatusReasonUnauthorized, "unauthorized"),
+		"401":                   apiserver.StatusFault(401, metav1.StatusReasonUnauthorized, "unauthorized"),
 		"403":                   deniedError,
 		"410":                   expiredError,
-		"429":                   apiserver.RefuseLater(429, metav1.StatusReasonTooManyRequests, "busy", 0),
+		"429":                   apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 0),
 		"500":                   serverError,
 		"503 without Status":    {Status: 503, Body: "upstream connect error"},
 		"dropped":               {Drop: true},
-		"truncated":             {Cut: true, CutAfter: 20},
+		"truncated":             {Truncate: true, TruncateAfter: 20},
 		"timeout":               {Hang: true},
 		"plain 404":             apiserver.PlainNotFound,
 		"HTML 404":              apiserver.HTMLNotFound,
 		"empty 404":             {Status: 404},
 		"404 for another name":  notFound(404, "nodes", "other"),
 		"404 for another kind":  notFound(404, "pods", "gone-a"),
-		"404 without details":   apiserver.Refuse(404, metav1.StatusReasonNotFound, "not found"),
+		"404 without details":   apiserver.StatusFault(404, metav1.StatusReasonNotFound, "not found"),
 		"500 with NotFound":     notFound(500, "nodes", "gone-a"),
 		"200 with NotFound":     notFound(200, "nodes", "gone-a"),
 		"200 with another Node": jsonResponse(200, `{"kind":"PartialObjectMetadata","metadata":{"name":"other","uid":"1"}}`),
@@ -246,7 +246,7 @@ func TestIncompleteNodeList(t *testing.T) {
 		"complete":       nil,
 		"expired":        expiredError,
 		"500":            serverError,
-		"truncated":      {Cut: true, CutAfter: 50},
+		"truncated":      {Truncate: true, TruncateAfter: 50},
 		"empty object":   jsonResponse(200, "{}"),
 		"HTML":           apiserver.HTMLNotFound,
 		"repeated token": metadataList("again", ""),
@@ -293,7 +293,7 @@ func TestResumedWatchKeepsGracePeriod(t *testing.T) {
 	f.start()
 	f.deleteNodes("live-1") // the Reflector relists after a short watch without events
 	f.expireGracePeriod()
-	f.breakWatch(apiserver.Refuse(429, metav1.StatusReasonTooManyRequests, "busy"))
+	f.breakWatch(apiserver.StatusFault(429, metav1.StatusReasonTooManyRequests, "busy"))
 	result := f.sweep()
 	f.expectState(result, status.Unavailable, "watch nodes")
 	f.expectFindings(result, "flapping=Keep/Unconfirmed", "live-1=Keep/Unconfirmed")

@@ -200,7 +200,7 @@ func TestWriteBetweenListAndDelete(t *testing.T) {
 func TestIncompleteObjectList(t *testing.T) {
 	f := newObjectFixture(t, 1, "gone-a", "gone-b", "live-0")
 	f.expireGracePeriod()
-	for _, fault := range []*apiserver.Fault{expiredError, serverError, apiserver.HTMLNotFound, {Cut: true, CutAfter: 100}} {
+	for _, fault := range []*apiserver.Fault{expiredError, serverError, apiserver.HTMLNotFound, {Truncate: true, TruncateAfter: 100}} {
 		f.proxy.SetFault(paginate(listWidgets, fault))
 		result := f.sweep()
 		f.expectState(result, status.Unavailable)
@@ -219,14 +219,14 @@ func TestDeleteFails(t *testing.T) {
 		remaining []string
 	}
 	cases := map[string]testCase{
-		"429":                {apiserver.RefuseLater(429, metav1.StatusReasonTooManyRequests, "busy", 1), status.Unavailable, []string{"gone-a", "gone-b"}},
+		"429":                {apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 1), status.Unavailable, []string{"gone-a", "gone-b"}},
 		"500":                {serverError, status.Unavailable, []string{"gone-a"}},
 		"request dropped":    {&apiserver.Fault{Drop: true}, status.Unavailable, []string{"gone-a"}},
-		"response lost":      {&apiserver.Fault{Lose: true}, status.Unavailable, nil},
-		"response truncated": {&apiserver.Fault{Cut: true, CutAfter: 20}, status.Unavailable, nil},
+		"response lost":      {&apiserver.Fault{DropResponse: true}, status.Unavailable, nil},
+		"response truncated": {&apiserver.Fault{Truncate: true, TruncateAfter: 20}, status.Unavailable, nil},
 	}
 	for _, code := range []int{400, 403, 409, 413, 422} { // a webhook can use any code
-		cases[fmt.Sprint(code)] = testCase{apiserver.Refuse(code, "", "denied"), status.Forbidden, []string{"gone-a"}}
+		cases[fmt.Sprint(code)] = testCase{apiserver.StatusFault(code, "", "denied"), status.Forbidden, []string{"gone-a"}}
 	}
 	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/test/framework/agentfleet"
 	"github.com/unstale/unstale/test/framework/apiserver"
-	"github.com/unstale/unstale/test/framework/lab"
 )
 
 const (
@@ -123,7 +123,7 @@ func (b crowdBenchmark) runOnce(ctx context.Context, s *session) (result burst, 
 func (b crowdBenchmark) surge(ctx context.Context, c *labFixture) (burst, error) {
 	living := slices.Clone(c.nodes)
 	over := b.over(len(c.nodes))
-	var script []lab.Event
+	var script []agentfleet.Event
 	if b.ownerDies {
 		report, err := c.getReport(ctx)
 		if err != nil {
@@ -132,13 +132,13 @@ func (b crowdBenchmark) surge(ctx context.Context, c *labFixture) (burst, error)
 		owner := report.Reporter
 		living = slices.DeleteFunc(living, func(node string) bool { return node == owner })
 		script = append(script,
-			lab.Event{At: over / 2, Do: lab.Kill, Nodes: []string{owner}},
-			lab.Event{At: over / 2, Do: lab.Delete, Nodes: []string{owner}})
+			agentfleet.Event{At: over / 2, Do: agentfleet.Kill, Nodes: []string{owner}},
+			agentfleet.Event{At: over / 2, Do: agentfleet.Delete, Nodes: []string{owner}})
 	}
 	if b.configure {
-		script = append(script, lab.Event{Do: lab.Configure, Config: c.config + "\nsweepInterval: 6m"})
+		script = append(script, agentfleet.Event{Do: agentfleet.Configure, Config: c.config + "\nsweepInterval: 6m"})
 	} else {
-		script = append(script, lab.Event{Do: lab.Stop, Nodes: living, Over: over})
+		script = append(script, agentfleet.Event{Do: agentfleet.Stop, Nodes: living, Over: over})
 	}
 	first, err := c.report.last()
 	if err != nil {
@@ -168,7 +168,7 @@ func (b crowdBenchmark) surge(ctx context.Context, c *labFixture) (burst, error)
 		limit, logs = stopLimit, append(logs, policy)
 	}
 	return c.measureBurst(ctx, c.log, labAgent, logs, limit, left, func() (time.Time, error) {
-		applied := c.Said(lab.AppliedMessage)
+		applied := c.Said(agentfleet.AppliedMessage)
 		hung := make(chan error, 1)
 		go func() {
 			if !b.serverHangs {
@@ -182,7 +182,7 @@ func (b crowdBenchmark) surge(ctx context.Context, c *labFixture) (burst, error)
 		}
 		err := await(ctx, "all agents have the new configuration", time.Minute, 10*time.Millisecond,
 			func() (bool, error) {
-				return c.Said(lab.AppliedMessage) >= applied+len(living), nil
+				return c.Said(agentfleet.AppliedMessage) >= applied+len(living), nil
 			})
 		return time.Now(), err
 	})

@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework/agentfleet"
 	"github.com/unstale/unstale/test/framework/apiserver"
-	"github.com/unstale/unstale/test/framework/lab"
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 const (
@@ -36,7 +36,7 @@ func labSlower(n int) int { return 1 + n/300 }
 // labOptions configures a labFixture.
 type labOptions struct {
 	agents        int
-	service       string // see lab.Options
+	service       string // see agentfleet.Options
 	grace         time.Duration
 	policies      []string // each has a key for every node
 	clearOnStop   bool
@@ -48,7 +48,7 @@ type labOptions struct {
 type labFixture struct {
 	*session
 	*cluster
-	*lab.Lab
+	*agentfleet.Fleet
 	log    auditLog
 	report *versionLog
 	nodes  []string
@@ -87,9 +87,9 @@ func (s *session) startLab(ctx context.Context, opts labOptions) (_ *labFixture,
 	if err != nil {
 		return nil, err
 	}
-	c.Lab, err = lab.New(lab.Options{
+	c.Fleet, err = agentfleet.New(agentfleet.Options{
 		API: c.server.Config(), Folder: dir, Config: c.config, Service: opts.service,
-		Network: &network.Network{Delay: time.Millisecond, Slower: cmp.Or(opts.probeSlowdown, labSlower(opts.agents)), MaxInFlight: labMaxInFlight},
+		Network: &memnet.Network{Delay: time.Millisecond, Slower: cmp.Or(opts.probeSlowdown, labSlower(opts.agents)), MaxInFlight: labMaxInFlight},
 	})
 	if err != nil {
 		return nil, err
@@ -120,7 +120,7 @@ func (c *labFixture) waitForStable(ctx context.Context) error {
 func (c *labFixture) startAgents(ctx context.Context, nodes []string) error {
 	c.logf("start %d agents", len(nodes))
 	begun := time.Now()
-	err := c.Play(ctx, lab.Event{Do: lab.Start, Nodes: nodes,
+	err := c.Play(ctx, agentfleet.Event{Do: agentfleet.Start, Nodes: nodes,
 		Over: time.Duration(len(nodes)) * time.Second / labStarts})
 	if err != nil {
 		return err
@@ -132,7 +132,7 @@ func (c *labFixture) startAgents(ctx context.Context, nodes []string) error {
 			last, err = c.report.last()
 			if time.Since(told) > labProgress {
 				told = time.Now()
-				c.logf("%d agents have started, %d keys are there", c.Said(lab.AppliedMessage), last.keys)
+				c.logf("%d agents have started, %d keys are there", c.Said(agentfleet.AppliedMessage), last.keys)
 			}
 			return last.keys == len(c.nodes), err
 		})
@@ -150,8 +150,8 @@ func (c *labFixture) startAgents(ctx context.Context, nodes []string) error {
 
 // close ends agents and control plane.
 func (c *labFixture) close() error {
-	if c.Lab != nil {
-		c.Lab.Close()
+	if c.Fleet != nil {
+		c.Fleet.Close()
 	}
 	debug.FreeOSMemory() // the next run must not inherit a heap goal of many GB
 	return c.cluster.close()

@@ -17,7 +17,7 @@
 // or a run missed a correctness goal; 2 usage.
 //
 // Requests are counted in the API server's audit log, or by an HTTP proxy that also counts body bytes as sent. Agents
-// are separate processes, except in the watches, stop and configure benchmarks, which use test/framework/lab.
+// are separate processes, except in the watches, stop and configure benchmarks, which use test/framework/agentfleet.
 // Server, proxies and fleets share the machine with what is measured, so times depend on the machine and its load more
 // than all else; requests and bytes do not. A figure is the median of its runs; the table shows the least and the
 // greatest too.

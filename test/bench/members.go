@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 const (
@@ -42,14 +42,14 @@ func membersBenchmark(name string, n, slower int) benchmark {
 
 // A band is many members that gossip in this process.
 type band struct {
-	network *network.Network
+	network *memnet.Network
 	members map[string]*gossip.Cluster
 	running sync.WaitGroup
 }
 
 func measureMembers(ctx context.Context, s *session, name string, n, slower int) (err error) {
 	b := &band{
-		network: &network.Network{Delay: time.Millisecond, Slower: slower},
+		network: &memnet.Network{Delay: time.Millisecond, Slower: slower},
 		members: map[string]*gossip.Cluster{},
 	}
 	if slower > 1 {
@@ -106,7 +106,7 @@ func (b *band) split(ctx context.Context, s *session, name string) error {
 	all := b.names()
 	few, many := all[:len(all)/3], all[len(all)/3:]
 	s.logf("split %d of %d members from the others", len(few), len(all))
-	b.network.Split(few...)
+	b.network.Partition(few...)
 	for _, side := range [][]string{many, few} {
 		took, err := b.agree(ctx, side)
 		if err != nil {

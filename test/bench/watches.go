@@ -9,7 +9,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/unstale/unstale/test/framework/lab"
+	"github.com/unstale/unstale/test/framework/agentfleet"
 )
 
 const (
@@ -84,8 +84,8 @@ func (c *labFixture) rollingUpdate(ctx context.Context) error {
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
 	c.logf("restart the agents in %d waves", rolloutWaves)
 	for wave := range slices.Chunk(nodes, len(nodes)/rolloutWaves) {
-		wantReady := c.Said(lab.AppliedMessage) + len(wave)
-		if err := c.Play(ctx, lab.Event{Do: lab.Stop, Nodes: wave}); err != nil {
+		wantReady := c.Said(agentfleet.AppliedMessage) + len(wave)
+		if err := c.Play(ctx, agentfleet.Event{Do: agentfleet.Stop, Nodes: wave}); err != nil {
 			return err
 		}
 		if err := await(ctx, "the old agents exit", readyTimeout, ownersPause, func() (bool, error) {
@@ -93,11 +93,11 @@ func (c *labFixture) rollingUpdate(ctx context.Context) error {
 		}); err != nil {
 			return err
 		}
-		if err := c.Play(ctx, lab.Event{At: podStartTime, Do: lab.Start, Nodes: wave}); err != nil {
+		if err := c.Play(ctx, agentfleet.Event{At: podStartTime, Do: agentfleet.Start, Nodes: wave}); err != nil {
 			return err
 		}
 		if err := await(ctx, "the new agents are ready", readyTimeout, ownersPause, func() (bool, error) {
-			return c.Said(lab.AppliedMessage) >= wantReady, nil
+			return c.Said(agentfleet.AppliedMessage) >= wantReady, nil
 		}); err != nil {
 			return err
 		}
@@ -131,7 +131,7 @@ func (s *session) compareIdleRequests(ctx context.Context, small, large *labFixt
 	if err := pause(ctx, s.idleWindow()); err != nil {
 		return err
 	}
-	end, stats := time.Now(), []lab.Stats{small.Stats(), large.Stats()}
+	end, stats := time.Now(), []agentfleet.Stats{small.Stats(), large.Stats()}
 	baseline, err := small.log.counts("candidate", start, end)
 	if err != nil {
 		return err

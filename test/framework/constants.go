@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-// Documented fails unless a part of a document explains every constant of a type and nothing else. row matches what
+// AssertConstantsDocumented fails unless a part of a document explains every constant of a type and nothing else. row matches what
 // explains one, whose value is the first group; file is the Go file that has the constants.
-func Documented(t testing.TB, part, row, file, typeName string) {
+func AssertConstantsDocumented(t testing.TB, part, row, file, typeName string) {
 	t.Helper()
 	var documented []string
 	for _, match := range regexp.MustCompile(row).FindAllStringSubmatch(part, -1) {
@@ -20,13 +20,13 @@ func Documented(t testing.TB, part, row, file, typeName string) {
 	}
 	slices.Sort(documented)
 	documented = slices.Compact(documented) // a value may have two rows
-	if want := Constants(t, file, typeName); !slices.Equal(documented, want) {
+	if want := StringConstants(t, file, typeName); !slices.Equal(documented, want) {
 		t.Errorf("%s: documented %v\nin the code %v", typeName, documented, want)
 	}
 }
 
-// Constants are the values of the string constants of that type, sorted.
-func Constants(t testing.TB, file, typeName string) []string {
+// StringConstants are the values of the string constants of that type, sorted.
+func StringConstants(t testing.TB, file, typeName string) []string {
 	t.Helper()
 	parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
 	if err != nil {

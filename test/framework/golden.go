@@ -24,22 +24,22 @@ func Equal[T any](t testing.TB, got, want T) {
 	t.Errorf("got\n%s\nwant\n%s", g, w)
 }
 
-// File compares a text with a golden file. With the flag -update it writes the file first.
-func File(t testing.TB, file, got string) {
+// AssertGolden compares a text with a golden file. With the flag -update it writes the file first.
+func AssertGolden(t testing.TB, file, got string) {
 	t.Helper()
 	if *update {
 		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if want := Read(t, file); got != want {
+	if want := ReadFile(t, file); got != want {
 		t.Errorf("%s differs (go test -update writes it anew): got\n%s\nwant\n%s", file, got, want)
 	}
 }
 
-// Documents returns the texts of all Markdown files for readers, by their paths from the module's folder; root leads
+// ReadMarkdownFiles returns the texts of all Markdown files for readers, by their paths from the module's folder; root leads
 // there.
-func Documents(t testing.TB, root string) map[string]string {
+func ReadMarkdownFiles(t testing.TB, root string) map[string]string {
 	t.Helper()
 	all := map[string]string{}
 	for _, pattern := range []string{"*.md", "docs/*.md", "docs/*/*.md", "examples/*.md", "examples/*/*.md"} {
@@ -48,7 +48,7 @@ func Documents(t testing.TB, root string) map[string]string {
 			t.Fatal(err)
 		}
 		for _, file := range files {
-			all[strings.TrimPrefix(file, root+"/")] = Read(t, file)
+			all[strings.TrimPrefix(file, root+"/")] = ReadFile(t, file)
 		}
 	}
 	if len(all) < 25 {
@@ -67,8 +67,8 @@ func IndentShellBlocks(markdown string) string {
 	})
 }
 
-// Read returns what a file says.
-func Read(t testing.TB, file string) string {
+// ReadFile returns what a file says.
+func ReadFile(t testing.TB, file string) string {
 	t.Helper()
 	data, err := os.ReadFile(file)
 	if err != nil {

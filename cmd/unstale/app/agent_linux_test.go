@@ -16,7 +16,7 @@ import (
 // A stop ends although nobody reads the log any more, so that the pipe it goes to is full.
 func TestAgentStopsWithoutAReader(t *testing.T) {
 	t.Parallel()
-	cmd := agentCommand(t, apiserver.Address(), apiserver.Shared(t).Proxy(t))
+	cmd := agentCommand(t, apiserver.LoopbackIP(), apiserver.Shared(t).Proxy(t))
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)

@@ -49,7 +49,7 @@ func TestAgentWithoutAKey(t *testing.T) {
 		{", keyFile: " + writeFile(t, ""), "no keys found; generate one with unstale keygen"},
 	} {
 		config := writeFile(t, "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\ngossip: {bindAddress: "+
-			apiserver.Address()+test.keyFile+"}\n"+
+			apiserver.LoopbackIP()+test.keyFile+"}\n"+
 			"http: {debugAddress: \"\", metricsAddress: \"\"}\n")
 		runCLI(t, "agent", "--config", config, "--node", "n", "--kubeconfig", proxy.Kubeconfig(t)).expect(t,
 			exitUsage, test.words)
@@ -110,7 +110,7 @@ func TestAgentStops(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			proxy := apiserver.Shared(t).Proxy(t)
-			cmd, log, wait := startAgent(t, apiserver.Address(), proxy)
+			cmd, log, wait := startAgent(t, apiserver.LoopbackIP(), proxy)
 			if test.fault != nil {
 				proxy.SetFault(apiserver.OnEach(test.fault))
 			}
@@ -128,7 +128,7 @@ func TestAgentStops(t *testing.T) {
 // A second signal ends an agent at once that waits for an API server which does not answer.
 func TestAgentStopsAtOnce(t *testing.T) {
 	proxy := apiserver.Shared(t).Proxy(t)
-	cmd, log, wait := startAgent(t, apiserver.Address(), proxy)
+	cmd, log, wait := startAgent(t, apiserver.LoopbackIP(), proxy)
 	waits := make(chan struct{}, 100)
 	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true, Before: func(*http.Request) { waits <- struct{}{} }}))
 	stopping := log.line("a second signal exits immediately")
@@ -196,7 +196,7 @@ func (w *logWatcher) String() string {
 // An agent that cannot start says why before anything else about its end, and its log stays JSON to the last line.
 func TestAgentThatCannotStart(t *testing.T) {
 	proxy := apiserver.Shared(t).Proxy(t)
-	ip := apiserver.Address()
+	ip := apiserver.LoopbackIP()
 	cmd, _, wait := startAgent(t, ip, proxy)
 	second := agentCommand(t, ip, proxy)
 	second.Args = append(second.Args, "--log-format", "json")

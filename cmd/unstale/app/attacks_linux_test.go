@@ -42,7 +42,7 @@ func TestAgentsUnderAttack(t *testing.T) {
 	}
 	var nodes, ips, peers []string
 	for range 5 {
-		nodes, ips = append(nodes, apiserver.Unique("node")), append(ips, apiserver.Address())
+		nodes, ips = append(nodes, apiserver.Unique("node")), append(ips, apiserver.LoopbackIP())
 		peers = append(peers, ips[len(ips)-1]+":7947")
 	}
 	server.CreateNodes(t, nodes...)
@@ -147,7 +147,7 @@ spec: {nodeName: %s, terminationGracePeriodSeconds: 31536000, containers: [{name
 
 // flood opens streams to a gossip port until ctx ends, and begins long messages in some.
 func flood(ctx context.Context, address string) {
-	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(apiserver.Address())}} // not that of the agents
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(apiserver.LoopbackIP())}} // not that of the agents
 	var open []net.Conn
 	defer func() {
 		for _, conn := range open {

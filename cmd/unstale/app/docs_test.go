@@ -15,7 +15,7 @@ func TestDocumentedCommands(t *testing.T) {
 	code := regexp.MustCompile("(?m)`([^`]+)`|^(?:    |\\$ )(.*)$")
 	call := regexp.MustCompile(`^[ (\$]*(?:bin/|kubectl |/)?unstale(?: (.*))?$`)
 	calls := 0
-	for file, text := range framework.Documents(t, "../../..") {
+	for file, text := range framework.ReadMarkdownFiles(t, "../../..") {
 		text = strings.ReplaceAll(framework.IndentShellBlocks(text), "```", "") // fences would pair up with what is between code
 		for _, span := range code.FindAllStringSubmatch(text, -1) {
 			line, _, _ := strings.Cut(strings.ReplaceAll(span[1]+span[2], "\n", " "), " #")

@@ -72,11 +72,11 @@ func TestExamples(t *testing.T) {
 		t.Run(folder, func(t *testing.T) {
 			test.objects()
 			file := "../../../examples/" + folder + "/unstale.yaml"
-			config := writeFile(t, framework.Read(t, file)) // the program runs elsewhere
+			config := writeFile(t, framework.ReadFile(t, file)) // the program runs elsewhere
 			runCLI(t, "validate", "--config", config).expect(t, exitOK)
 			runCLI(t, "plan", "--config", config, "--kubeconfig", server.Proxy(t).Kubeconfig(t)).expect(t, exitOK,
 				test.want...)
-			if readme := framework.Read(t, "../../../examples/README.md"); !strings.Contains(readme, "]("+folder+")") {
+			if readme := framework.ReadFile(t, "../../../examples/README.md"); !strings.Contains(readme, "]("+folder+")") {
 				t.Errorf("examples/README.md does not name %s", folder)
 			}
 		})

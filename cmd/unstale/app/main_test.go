@@ -116,7 +116,7 @@ func writeFile(t *testing.T, text string) string {
 
 func expectGolden(t *testing.T, name, got string) {
 	t.Helper()
-	framework.File(t, filepath.Join("testdata", name), got)
+	framework.AssertGolden(t, filepath.Join("testdata", name), got)
 }
 
 // fixture is a cluster with two Nodes, and an NRI policy with their keys and those of three deleted nodes.
@@ -290,6 +290,6 @@ func (f *fixture) normalize(text string) string {
 }
 
 func forbid(verb, resource string) *apiserver.Fault {
-	return apiserver.Refuse(http.StatusForbidden, metav1.StatusReasonForbidden,
+	return apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden,
 		fmt.Sprintf(`%s is forbidden: User "jane" cannot %s resource %[1]q in API group "" at the cluster scope`, resource, verb))
 }

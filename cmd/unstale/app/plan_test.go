@@ -42,7 +42,7 @@ func TestFailedTargetDoesNotAffectOthers(t *testing.T) {
 	f := newFixture(t)
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(apiserver.CRD{Group: "nowhere.example.com"}, "missing", "paths: [{path: status.nodes}]"))
 	f.run("plan").expect(t, exitOK, "missing: NotInstalled: the API group nowhere.example.com is not installed")
-	f.proxy.SetFault(apiserver.On("GET /apis/nowhere.example.com/v1", apiserver.Refuse(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")))
+	f.proxy.SetFault(apiserver.On("GET /apis/nowhere.example.com/v1", apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")))
 	f.run("plan").expect(t, exitFailed, "nri: OK", "missing is Unavailable")
 	f.sweep().expect(t, exitFailed, "missing is Unavailable")
 	f.expectKeys(liveKeys)

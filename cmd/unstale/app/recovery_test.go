@@ -121,7 +121,7 @@ func TestUntaint(t *testing.T) {
 		t.Error(text)
 	}
 	f.taint()
-	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.Refuse(403, metav1.StatusReasonForbidden,
+	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(403, metav1.StatusReasonForbidden,
 		"not on my watch")))
 	untaint().expect(t, exitFailed, "Node "+f.nodes[1], "not on my watch")
 	runCLI(t, "untaint", "--config", "x").expect(t, exitUsage, "unknown flag")

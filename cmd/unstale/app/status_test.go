@@ -107,7 +107,7 @@ func TestAgentStatusErrors(t *testing.T) {
 }
 
 func TestStatusOfRealAgent(t *testing.T) {
-	ip := apiserver.Address()
+	ip := apiserver.LoopbackIP()
 	address := ip + ":9810"
 	cmd, _, wait := startAgent(t, ip, apiserver.Shared(t).Proxy(t), address)
 	node := cmd.Args[slices.Index(cmd.Args, "--node")+1]

@@ -31,7 +31,7 @@ func TestSweep(t *testing.T) {
 	if len(files) != 1 {
 		t.Fatalf("got undo files %v, want one", files)
 	}
-	expectGolden(t, "undo.jsonl", f.normalize(framework.Read(t, files[0])))
+	expectGolden(t, "undo.jsonl", f.normalize(framework.ReadFile(t, files[0])))
 	f.run("plan", "--exit-code").expect(t, exitOK)
 
 	cmd = f.command("sweep")
@@ -95,7 +95,7 @@ func TestSweepYesHonorsMaxStale(t *testing.T) {
 	f.sweep().expect(t, exitFailed, "gone-7", "8 of 10 entries are stale", "--max-stale=100%")
 	f.sweep("--dry-run").expect(t, exitFailed)
 	f.sweep("--max-stale=79%").expect(t, exitFailed)
-	long := writeFile(t, strings.Replace(framework.Read(t, f.config), "gracePeriod: 1s", "gracePeriod: 1h", 1))
+	long := writeFile(t, strings.Replace(framework.ReadFile(t, f.config), "gracePeriod: 1s", "gracePeriod: 1h", 1))
 	runCLI(t, "sweep", "--yes", "--dry-run", "--config", long, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "exceeds maxStale")
 	f.expectNoWrites()
 	f.sweep("--max-stale=80").expect(t, exitOK)
@@ -158,7 +158,7 @@ func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 		return &apiserver.Fault{Before: func(*http.Request) { kill() }, Drop: true}
 	}
 	after := func(kill func()) *apiserver.Fault {
-		return &apiserver.Fault{After: func(*http.Request, int) { kill() }, Lose: true}
+		return &apiserver.Fault{After: func(*http.Request, int) { kill() }, DropResponse: true}
 	}
 	for _, tc := range []struct {
 		name, class, batchSize string
@@ -201,7 +201,7 @@ func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 }
 
 func TestSweepRetries(t *testing.T) {
-	unavailable := apiserver.Refuse(http.StatusInternalServerError, metav1.StatusReasonInternalError, "etcd is down")
+	unavailable := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "etcd is down")
 	// The first read of the policy is the plan's. The next two start and end the grace period.
 	for _, tc := range []struct {
 		class string
@@ -238,7 +238,7 @@ func TestSweepKeepsEntryOfRunningAgent(t *testing.T) {
 	node := apiserver.Unique("running")
 	f.server.CreateNodes(t, node)
 	f.addKeys(node)
-	config := writeFile(t, fmt.Sprintf("%sreport: {name: %s}\ngossip: {bindAddress: %s, insecure: true}\nhttp: {debugAddress: '', metricsAddress: ''}\n", configHeader, f.namespace, apiserver.Address()))
+	config := writeFile(t, fmt.Sprintf("%sreport: {name: %s}\ngossip: {bindAddress: %s, insecure: true}\nhttp: {debugAddress: '', metricsAddress: ''}\n", configHeader, f.namespace, apiserver.LoopbackIP()))
 	agent := newCommand(t, "agent", "--config", config, "--node", node, "--kubeconfig", f.server.Kubeconfig)
 	if err := agent.Start(); err != nil {
 		t.Fatal(err)

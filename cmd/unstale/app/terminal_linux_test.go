@@ -157,7 +157,7 @@ func TestUndoPrompt(t *testing.T) {
 	startInTerminal(t, f.command("undo", file)).waitFor(prompt).send(ctrlC).wait().expect(t, exitInterrupted)
 	f.expectKeys(liveKeys)
 	piped := f.command("undo", "-")
-	piped.Stdin = strings.NewReader(framework.Read(t, file))
+	piped.Stdin = strings.NewReader(framework.ReadFile(t, file))
 	r := startInTerminal(t, piped).waitFor(prompt).send("y\n").wait().expect(t, exitOK)
 	expectGolden(t, "undo-terminal.txt", f.normalize(r.stdout))
 	f.expectKeys(allKeys)

@@ -73,7 +73,7 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 		t.Fatalf("the sweep left entries:\n%s", swept)
 	}
 
-	lines := slices.Repeat(strings.Split(framework.Read(t, file), "\n"), 3)
+	lines := slices.Repeat(strings.Split(framework.ReadFile(t, file), "\n"), 3)
 	rand.Shuffle(len(lines), func(i, j int) { lines[i], lines[j] = lines[j], lines[i] })
 	shuffled := writeFile(t, strings.Join(lines, "\n"))
 	framework.Equal(t, f.run("undo", shuffled, "--dry-run").expect(t, exitOK, "6 to restore"), f.run("undo", file, "--dry-run"))
@@ -140,7 +140,7 @@ func TestUndoFromAgentLog(t *testing.T) {
 			crd := f.installWidgets()
 			f.applyWidget(crd, "gone-a", "spec: {password: confidential}")
 			f.config = writeFile(t, fmt.Sprintf("%smode: Enforce\ngracePeriod: 1s\nreport: {name: ''}\ngossip: {bindAddress: %s, insecure: true}\nhttp: {debugAddress: '', metricsAddress: ''}\nentries:\n%s\nobjects:\n%s",
-				configHeader, apiserver.Address(), f.policyTarget("trusted: true"), widgetTarget(crd, "widgets", "nodeName: {name: {}}")))
+				configHeader, apiserver.LoopbackIP(), f.policyTarget("trusted: true"), widgetTarget(crd, "widgets", "nodeName: {name: {}}")))
 			// The log level must not suppress undo records.
 			agent, log := f.command("agent", "--node", f.nodes[0], "--log-format", format, "--log-level=error"), &logWatcher{}
 			agent.Stderr = log
@@ -296,7 +296,7 @@ func TestUndoIsolatesInvalidEntry(t *testing.T) {
 	// This record is older than the real one for its key.
 	superseded := invalid
 	superseded.Node, superseded.Entries = "gone-a", []status.RemovedEntry{{Path: "status.nodes", Key: new("gone-a"), Value: json.RawMessage("1")}}
-	f.run("undo", writeFile(t, framework.Read(t, file)+framework.Read(t, f.writeRecords(invalid, superseded))), "--yes").
+	f.run("undo", writeFile(t, framework.ReadFile(t, file)+framework.ReadFile(t, f.writeRecords(invalid, superseded))), "--yes").
 		expect(t, exitFailed, "3 restored", "node gone-x: ", "gone-a: an older record with different content is ignored")
 	f.expectKeys(allKeys)
 }
@@ -337,7 +337,7 @@ func (f *fixture) writeRecords(records ...status.UndoRecord) string {
 func TestUndoRefusesOtherClusterAndRecreatedObject(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
-	records, clusterUID := framework.Read(t, file), string(f.server.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
+	records, clusterUID := framework.ReadFile(t, file), string(f.server.Get(t, apiserver.Namespaces, "", "kube-system").GetUID())
 	f.proxy.Reset()
 	f.run("undo", writeFile(t, strings.ReplaceAll(records, clusterUID, "other")), "--yes").expect(t, exitFailed, "from another cluster")
 
@@ -377,7 +377,7 @@ func TestUndoRefusesForgedRecords(t *testing.T) {
 	f.expectNoWrites()
 
 	// Forged and malformed lines do not block the valid ones.
-	f.run("undo", writeFile(t, framework.Read(t, forged)+`{"kind": "UndoRecord"`+"\n"+framework.Read(t, f.sweepToFile())), "--yes").expect(t, exitFailed, "3 restored", "5 items cannot be restored")
+	f.run("undo", writeFile(t, framework.ReadFile(t, forged)+`{"kind": "UndoRecord"`+"\n"+framework.ReadFile(t, f.sweepToFile())), "--yes").expect(t, exitFailed, "3 restored", "5 items cannot be restored")
 	f.expectKeys(allKeys)
 }
 

@@ -44,12 +44,12 @@ func TestStatus(t *testing.T) {
 		},
 	}}
 	header := Header{Context: "prod"}
-	framework.File(t, "testdata/status-degraded.txt", render(NewStatus(header, report, now), 0))
-	framework.File(t, "testdata/status-stale.txt", render(NewStatus(header, report, now.Add(7*time.Minute)), 0))
+	framework.AssertGolden(t, "testdata/status-degraded.txt", render(NewStatus(header, report, now), 0))
+	framework.AssertGolden(t, "testdata/status-stale.txt", render(NewStatus(header, report, now.Add(7*time.Minute)), 0))
 	report.Status.Nodes = nil
 	framework.Equal(t, NewStatus(header, report, now).Health, NoAgents)
 	report.Status = v1alpha1.SweepReportStatus{}
-	framework.File(t, "testdata/status-no-data.txt", render(NewStatus(header, report, now), 0))
+	framework.AssertGolden(t, "testdata/status-no-data.txt", render(NewStatus(header, report, now), 0))
 }
 
 func TestScanFitsTerminal(t *testing.T) {
@@ -64,7 +64,7 @@ func TestScanFitsTerminal(t *testing.T) {
 	}}
 	for _, width := range []int{80, 140} {
 		text := render(result, width)
-		framework.File(t, fmt.Sprintf("testdata/scan-%d.txt", width), text)
+		framework.AssertGolden(t, fmt.Sprintf("testdata/scan-%d.txt", width), text)
 		for line := range strings.SplitSeq(text, "\n") {
 			if utf8.RuneCountInString(line) > width {
 				t.Errorf("line exceeds %d columns: %s", width, line)

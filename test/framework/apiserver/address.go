@@ -29,9 +29,9 @@ var ownNetwork = sync.OnceValue(func() network {
 	panic("each network of 127.0.0.0/8 is in use by another test")
 })
 
-// Address is an address of this machine, in 127.0.0.0/8, that no other call gets, in this process or in another one
+// LoopbackIP is an address of this machine, in 127.0.0.0/8, that no other call gets, in this process or in another one
 // that runs at the same time.
-func Address() string {
+func LoopbackIP() string {
 	n := addresses.Add(1)
 	return fmt.Sprintf("127.%d.%d.%d", ownNetwork().number, 1+n/250, 1+n%250)
 }

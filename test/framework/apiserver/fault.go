@@ -25,11 +25,11 @@ type Fault struct {
 	// After runs when the server has begun to answer and before the client hears of it. One that waits for the
 	// request's context to end makes the client give up on a write that was done.
 	After func(r *http.Request, status int)
-	// Lose cuts the connection when the server has answered: the client cannot know whether its write was done.
-	Lose bool
-	// Cut cuts the connection in the middle of the answer, CutAfter bytes after the start of its body.
-	Cut      bool
-	CutAfter int64
+	// DropResponse cuts the connection when the server has answered: the client cannot know whether its write was done.
+	DropResponse bool
+	// Truncate cuts the connection in the middle of the answer, TruncateAfter bytes after the start of its body.
+	Truncate      bool
+	TruncateAfter int64
 }
 
 // A FaultFunc chooses a request's fault; nil means none. The proxy calls it for one request at a time, so it may count
@@ -62,8 +62,8 @@ func (choose FaultFunc) Times(n int) FaultFunc {
 	}
 }
 
-// Refuse answers as an API server refuses: with a Status object.
-func Refuse(code int, reason metav1.StatusReason, message string) *Fault {
+// StatusFault answers as an API server refuses: with a Status object.
+func StatusFault(code int, reason metav1.StatusReason, message string) *Fault {
 	return refuse(code, reason, message, nil)
 }
 
@@ -78,9 +78,9 @@ func refuse(code int, reason metav1.StatusReason, message string, details *metav
 	return &Fault{Status: code, Header: http.Header{"Content-Type": {"application/json"}}, Body: string(body)}
 }
 
-// RefuseLater is a refusal that tells the client to come back after so many seconds: in the Status, as an API server
+// RetryAfterFault is a refusal that tells the client to come back after so many seconds: in the Status, as an API server
 // does, and in the header.
-func RefuseLater(code int, reason metav1.StatusReason, message string, seconds int32) *Fault {
+func RetryAfterFault(code int, reason metav1.StatusReason, message string, seconds int32) *Fault {
 	f := refuse(code, reason, message, &metav1.StatusDetails{RetryAfterSeconds: seconds})
 	f.Header.Set("Retry-After", strconv.Itoa(int(seconds)))
 	return f

@@ -264,11 +264,11 @@ func afterAnswer(resp *http.Response) error {
 			return err // the client is gone: nobody is answered
 		}
 	}
-	if fault.Lose {
+	if fault.DropResponse {
 		return errors.New("answer lost on purpose")
 	}
-	if fault.Cut {
-		resp.Body = &cutBody{ReadCloser: resp.Body, left: fault.CutAfter}
+	if fault.Truncate {
+		resp.Body = &cutBody{ReadCloser: resp.Body, left: fault.TruncateAfter}
 	}
 	return nil
 }

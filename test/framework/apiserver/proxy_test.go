@@ -144,7 +144,7 @@ func TestFaultAnswers(t *testing.T) {
 		_, err := nodes.Get(t.Context(), "x", metav1.GetOptions{})
 		return err
 	}
-	p.SetFault(apiserver.On("GET nodes", apiserver.Refuse(http.StatusConflict, metav1.StatusReasonConflict, "not now")))
+	p.SetFault(apiserver.On("GET nodes", apiserver.StatusFault(http.StatusConflict, metav1.StatusReasonConflict, "not now")))
 	if err := get(); !apierrors.IsConflict(err) || err.Error() != "not now" {
 		t.Errorf("error %v, want a conflict", err)
 	}
@@ -152,7 +152,7 @@ func TestFaultAnswers(t *testing.T) {
 		t.Errorf("a request of another class: %v", err)
 	}
 
-	p.SetFault(apiserver.OnEach(apiserver.Refuse(http.StatusServiceUnavailable, metav1.StatusReasonServiceUnavailable,
+	p.SetFault(apiserver.OnEach(apiserver.StatusFault(http.StatusServiceUnavailable, metav1.StatusReasonServiceUnavailable,
 		"down")).Times(1))
 	if err := get(); !apierrors.IsServiceUnavailable(err) {
 		t.Errorf("error %v, want ServiceUnavailable", err)
@@ -182,7 +182,7 @@ func TestFaultAnswers(t *testing.T) {
 func TestRefuseLaterIsTriedAgain(t *testing.T) {
 	t.Parallel()
 	p := apiserver.Shared(t).Proxy(t)
-	p.SetFault(apiserver.OnEach(apiserver.RefuseLater(http.StatusTooManyRequests, metav1.StatusReasonTooManyRequests,
+	p.SetFault(apiserver.OnEach(apiserver.RetryAfterFault(http.StatusTooManyRequests, metav1.StatusReasonTooManyRequests,
 		"busy", 1)).Times(1))
 	if _, err := client(t, p.Config()).Resource(apiserver.Nodes).List(t.Context(), metav1.ListOptions{}); err != nil {
 		t.Error(err)
@@ -280,9 +280,9 @@ func TestFaultsThatCut(t *testing.T) {
 		done  bool // the server did what it was asked
 	}{
 		"drop":          {&apiserver.Fault{Drop: true}, false},
-		"lose":          {&apiserver.Fault{Lose: true}, true},
-		"cut at once":   {&apiserver.Fault{Cut: true}, true},
-		"cut in middle": {&apiserver.Fault{Cut: true, CutAfter: 100}, true},
+		"lose":          {&apiserver.Fault{DropResponse: true}, true},
+		"cut at once":   {&apiserver.Fault{Truncate: true}, true},
+		"cut in middle": {&apiserver.Fault{Truncate: true, TruncateAfter: 100}, true},
 	} {
 		node := apiserver.Unique("node")
 		s.CreateNode(t, node, nil)
@@ -297,7 +297,7 @@ func TestFaultsThatCut(t *testing.T) {
 		if got := s.Get(t, apiserver.Nodes, "", node).GetLabels()["a"] == "b"; got != c.done {
 			t.Errorf("%s: done %t, want %t", name, got, c.done)
 		}
-		if r := p.Requests(); len(r) != 1 || r[0].ResponseBytes != c.fault.CutAfter {
+		if r := p.Requests(); len(r) != 1 || r[0].ResponseBytes != c.fault.TruncateAfter {
 			t.Errorf("%s: remembered %+v", name, r)
 		}
 	}
@@ -308,7 +308,7 @@ func TestCutInTheMiddleOfAList(t *testing.T) {
 	s := apiserver.Shared(t)
 	p := s.Proxy(t)
 	s.CreateNode(t, apiserver.Unique("node"), nil)
-	p.SetFault(apiserver.OnEach(&apiserver.Fault{Cut: true, CutAfter: 200}))
+	p.SetFault(apiserver.OnEach(&apiserver.Fault{Truncate: true, TruncateAfter: 200}))
 	resp, err := http.Get(p.Config().Host + "/api/v1/nodes")
 	if err != nil {
 		t.Fatal(err)

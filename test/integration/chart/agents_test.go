@@ -90,7 +90,7 @@ func (c *cluster) run(t *testing.T, nodes ...string) (stop func()) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, len(nodes))
-	ips := []string{apiserver.Address(), apiserver.Address()}
+	ips := []string{apiserver.LoopbackIP(), apiserver.LoopbackIP()}
 	t.Setenv("HOST_IP", ips[0]) // as a pod has it
 	for i, node := range nodes {
 		api := c.token(t, []string{"unstale", "unstale-pruner"}[i], node)

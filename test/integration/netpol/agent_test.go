@@ -63,7 +63,7 @@ func startAgent(n *node, m mode, preset string) *agent {
 	t.Cleanup(func() {
 		log.Close()
 		if t.Failed() {
-			t.Logf("agent log:\n%s", framework.Read(t, log.Name()))
+			t.Logf("agent log:\n%s", framework.ReadFile(t, log.Name()))
 		}
 	})
 	dial := func(_ context.Context, network, address string) (conn net.Conn, err error) {

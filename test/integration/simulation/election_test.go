@@ -10,7 +10,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 // outrankingNames returns n names that outrank all nodes, both for the active set and for the SweepReport.
@@ -65,7 +65,7 @@ func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 func TestBlockedGossipPort(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		for _, node := range rankedNodes(7) {
-			f.network = &network.Network{}
+			f.network = &memnet.Network{}
 			f.start(0, node)
 		}
 		degraded := f.isDegraded(v1alpha1.ReasonAgentsUnreachable)
@@ -85,7 +85,7 @@ func TestMinorityPartition(t *testing.T) {
 			runScenario(t, func(f *fixture) {
 				f.staticPeers = static
 				nodes := f.startCluster(5)
-				f.network.Split(nodes[:2]...)
+				f.network.Partition(nodes[:2]...)
 				degraded := f.isDegraded(v1alpha1.ReasonAgentsUnreachable)
 				f.eventually(2*time.Minute, f.isWatchedBy(nodes[2:]...), f.isOwnedBy(nodes[2:]...))
 				f.expectCleanup()

@@ -30,7 +30,7 @@ import (
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 const (
@@ -43,7 +43,7 @@ const (
 type fixture struct {
 	*apiServer
 	// These fields apply to the agents that start afterward.
-	network     *network.Network
+	network     *memnet.Network
 	extraConfig string // top-level YAML fields
 	staticPeers bool
 	clearOnStop bool
@@ -64,7 +64,7 @@ type process struct {
 
 func newFixture(t *testing.T) *fixture {
 	f := &fixture{
-		apiServer: newAPIServer(t), network: &network.Network{Delay: latency}, dir: t.TempDir(),
+		apiServer: newAPIServer(t), network: &memnet.Network{Delay: latency}, dir: t.TempDir(),
 		agents: map[string]*process{}, lastIP: netip.MustParseAddr("10.0.0.0"),
 	}
 	for _, name := range numbered("widget", 6) {

@@ -87,7 +87,7 @@ func (f *fixture) disruptAgents(rng *rand.Rand, nodes []string, step int) {
 		}
 	case n == 4:
 		f.tracef("partitioning %s and %s", running, other)
-		f.network.Split(running, other)
+		f.network.Partition(running, other)
 	case n == 5:
 		f.tracef("healing the partition")
 		f.network.Heal()

@@ -42,7 +42,7 @@ func TestShutdownAfterOwnerCrash(t *testing.T) {
 func TestShutdownInMinority(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
-		f.network.Split(nodes[0])
+		f.network.Partition(nodes[0])
 		f.eventually(time.Minute, f.isWatchedBy(nodes[1:]...))
 		f.stopCleanly(nodes[0])
 	})

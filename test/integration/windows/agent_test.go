@@ -143,7 +143,7 @@ report: {name: ""}
 gossip: {bindAddress: %s, insecure: true}
 http: {debugAddress: "", metricsAddress: ""}
 kernel: {mode: Enforce, hns: {mode: Enforce, %s}, gracePeriod: 1s, stateDir: '%s'}
-`, apiserver.Address(), hnsOptions, windowsPath(h.state))
+`, apiserver.LoopbackIP(), hnsOptions, windowsPath(h.state))
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
 		h.Fatal(err)
 	}

@@ -19,7 +19,7 @@ func TestMutantsAreCurrent(t *testing.T) {
 		t.Run(m.name, func(t *testing.T) {
 			test, _, _ := strings.Cut(m.test, "/")
 			files, _ := filepath.Glob(m.pkg + "/*_test.go")
-			if !slices.ContainsFunc(files, func(file string) bool { return strings.Contains(framework.Read(t, file), "func "+test+"(") }) {
+			if !slices.ContainsFunc(files, func(file string) bool { return strings.Contains(framework.ReadFile(t, file), "func "+test+"(") }) {
 				t.Errorf("%s has no %s", m.pkg, test)
 			}
 			overlay, err := m.writeOverlay(t.TempDir())

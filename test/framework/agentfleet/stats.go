@@ -1,4 +1,4 @@
-package lab
+package agentfleet
 
 import (
 	"io"
@@ -19,13 +19,13 @@ type Stats struct {
 }
 
 // Stats returns the counts since the last ResetStats.
-func (l *Lab) Stats() (stats Stats) {
+func (l *Fleet) Stats() (stats Stats) {
 	l.stats.update(func(s *Stats) { stats = *s })
 	return stats
 }
 
 // ResetStats starts a new measurement. Open watches count toward its peak.
-func (l *Lab) ResetStats() {
+func (l *Fleet) ResetStats() {
 	l.stats.update(func(s *Stats) { *s = Stats{OpenWatches: s.OpenWatches, PeakWatches: s.OpenWatches} })
 }
 

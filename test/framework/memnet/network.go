@@ -1,6 +1,6 @@
-// Package network joins the members of memberlist that run in one process without sockets, and loses what a test wants
+// Package memnet joins the members of memberlist that run in one process without sockets, and loses what a test wants
 // to be lost.
-package network
+package memnet
 
 import (
 	"bytes"
@@ -103,8 +103,8 @@ func (n *Network) Kill(name string) {
 	}
 }
 
-// Split loses all between these members and the others, until Heal.
-func (n *Network) Split(names ...string) {
+// Partition loses all between these members and the others, until Heal.
+func (n *Network) Partition(names ...string) {
 	side := make(map[string]bool, len(names))
 	for _, name := range names {
 		side[name] = true
@@ -115,7 +115,7 @@ func (n *Network) Split(names ...string) {
 }
 
 // Heal ends a split.
-func (n *Network) Heal() { n.Split() }
+func (n *Network) Heal() { n.Partition() }
 
 // Sent is how many bytes all members have sent so far.
 func (n *Network) Sent() int64 { return n.sent.Load() }

@@ -1,9 +1,9 @@
-// Package lab runs many agents in one process against one real API server, and plays a script to them: starts, stops,
+// Package agentfleet runs many agents in one process against one real API server, and plays a script to them: starts, stops,
 // kills, Nodes that are deleted, new configurations, splits of the network.
 //
 // The agents are the real ones, agent.New and Run, each with connections of its own to the API server, and with
-// memberlist between them, over a network.Network. What a run was made of stands in its Report.
-package lab
+// memberlist between them, over a memnet.Network. What a run was made of stands in its Report.
+package agentfleet
 
 import (
 	"context"
@@ -24,28 +24,28 @@ import (
 	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/test/framework/apiserver"
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
-// UserAgent is how the API server's logs name all agents of a Lab.
+// UserAgent is how the API server's logs name all agents of a Fleet.
 const UserAgent = "unstale-lab/1"
 
 // AppliedMessage is logged when an agent becomes ready, and after each configuration reload.
 const AppliedMessage = "configuration applied"
 
-// Options are what a Lab is made of.
+// Options are what a Fleet is made of.
 type Options struct {
 	API     *rest.Config // the API server, with every right
-	Network *network.Network
+	Network *memnet.Network
 	Folder  string // for the agents' configuration, which they share
 	Config  string // what stands in it besides gossip and http
-	// Service names a Service in the default namespace whose EndpointSlices the Lab maintains. If it is empty, the agents
+	// Service names a Service in the default namespace whose EndpointSlices the Fleet maintains. If it is empty, the agents
 	// behave as with static peers.
 	Service string
 }
 
-// A Lab holds the agents.
-type Lab struct {
+// A Fleet holds the agents.
+type Fleet struct {
 	options Options
 	file    string
 	nodes   dynamic.ResourceInterface
@@ -80,13 +80,13 @@ type Ended struct {
 // port is where the agents gossip, each at an address of its own.
 const port = 7947
 
-// New makes a Lab without agents.
-func New(options Options) (*Lab, error) {
+// New makes a Fleet without agents.
+func New(options Options) (*Fleet, error) {
 	client, err := dynamic.NewForConfig(options.API)
 	if err != nil {
 		return nil, err
 	}
-	l := &Lab{
+	l := &Fleet{
 		options: options, file: filepath.Join(options.Folder, "agents.yaml"), nodes: client.Resource(apiserver.Nodes),
 		agents: make(map[string]*process), numbers: make(map[string]int),
 	}
@@ -97,7 +97,7 @@ func New(options Options) (*Lab, error) {
 }
 
 // configure gives all agents a new configuration: those that run find it within 5 s, as they do in a cluster.
-func (l *Lab) configure(text string) error {
+func (l *Fleet) configure(text string) error {
 	discovery := ""
 	if l.options.Service != "" {
 		discovery = fmt.Sprintf(", service: {namespace: default, name: %s}", l.options.Service)
@@ -120,7 +120,7 @@ http: {debugAddress: "", metricsAddress: ""}
 }
 
 // start starts the agent of a node.
-func (l *Lab) start(node string) error {
+func (l *Fleet) start(node string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.agents[node] != nil {
@@ -169,7 +169,7 @@ func (l *Lab) start(node string) error {
 // maxPeers is how many addresses of others a new agent gets, as from an EndpointSlice.
 const maxPeers = 100
 
-func (l *Lab) peers(context.Context) ([]string, error) {
+func (l *Fleet) peers(context.Context) ([]string, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var peers []string
@@ -182,7 +182,7 @@ func (l *Lab) peers(context.Context) ([]string, error) {
 }
 
 // end notes how an agent ended.
-func (l *Lab) end(node string, p *process, err error) {
+func (l *Fleet) end(node string, p *process, err error) {
 	p.link.cut() // nothing is left to be sent; this frees the connections
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -206,7 +206,7 @@ func (l *Lab) end(node string, p *process, err error) {
 }
 
 // stop does what SIGTERM does, and does not wait.
-func (l *Lab) stop(node string) error {
+func (l *Fleet) stop(node string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.agents[node]
@@ -220,7 +220,7 @@ func (l *Lab) stop(node string) error {
 
 // kill ends an agent as SIGKILL does: from now on nothing that it does reaches anybody. What is left of it ends by
 // itself.
-func (l *Lab) kill(node string) error {
+func (l *Fleet) kill(node string) error {
 	l.mu.Lock()
 	p := l.agents[node]
 	delete(l.agents, node)
@@ -235,7 +235,7 @@ func (l *Lab) kill(node string) error {
 }
 
 // Running are the nodes whose agents run, sorted.
-func (l *Lab) Running() []string {
+func (l *Fleet) Running() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	var nodes []string
@@ -247,10 +247,10 @@ func (l *Lab) Running() []string {
 }
 
 // Said tells how often living agents have logged a message, all together.
-func (l *Lab) Said(message string) int { return l.said.count(message) }
+func (l *Fleet) Said(message string) int { return l.said.count(message) }
 
 // Wait waits until all agents have ended that were stopped or killed, if no others run.
-func (l *Lab) Wait() Ended {
+func (l *Fleet) Wait() Ended {
 	l.running.Wait()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -258,7 +258,7 @@ func (l *Lab) Wait() Ended {
 }
 
 // Close kills what runs and waits for its end.
-func (l *Lab) Close() {
+func (l *Fleet) Close() {
 	for _, node := range l.Running() {
 		_ = l.kill(node) // or it has just ended
 	}

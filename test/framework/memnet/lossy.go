@@ -1,4 +1,4 @@
-package network
+package memnet
 
 import (
 	"net"
@@ -9,17 +9,17 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// Loses tells of each packet ("udp") and stream ("tcp") whether it is lost on its way to an address.
-type Loses func(network string, to netip.Addr) bool
+// DropFunc tells of each packet ("udp") and stream ("tcp") whether it is lost on its way to an address.
+type DropFunc func(network string, to netip.Addr) bool
 
 // A lossy transport loses some of what another one carries.
 type lossy struct {
 	memberlist.NodeAwareTransport
-	loses Loses
+	loses DropFunc
 }
 
-// Lossy makes a transport that loses some of what the inner one carries.
-func Lossy(inner memberlist.NodeAwareTransport, loses Loses) memberlist.NodeAwareTransport {
+// NewLossyTransport makes a transport that loses some of what the inner one carries.
+func NewLossyTransport(inner memberlist.NodeAwareTransport, loses DropFunc) memberlist.NodeAwareTransport {
 	return &lossy{inner, loses}
 }
 

@@ -1,4 +1,4 @@
-package lab
+package agentfleet
 
 import (
 	"fmt"
@@ -13,7 +13,7 @@ import (
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
-	"github.com/unstale/unstale/test/framework/network"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
@@ -33,7 +33,7 @@ func TestLab(t *testing.T) {
 	server.CreateNodes(t, nodes...)
 	slices.Sort(nodes)
 	l, err := New(Options{
-		API: server.Config(), Network: &network.Network{Delay: 5 * time.Millisecond}, Folder: t.TempDir(), Service: report,
+		API: server.Config(), Network: &memnet.Network{Delay: 5 * time.Millisecond}, Folder: t.TempDir(), Service: report,
 		Config: fmt.Sprintf("report: {name: %s}\ngracePeriod: 1s\nsweepInterval: 5s", report),
 	})
 	if err != nil {

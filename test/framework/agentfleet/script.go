@@ -1,4 +1,4 @@
-package lab
+package agentfleet
 
 import (
 	"cmp"
@@ -55,7 +55,7 @@ type turn struct {
 }
 
 // turns are what the event comes to.
-func (l *Lab) turns(e Event) []turn {
+func (l *Fleet) turns(e Event) []turn {
 	each := func(do func(context.Context, string) error) []turn {
 		var all []turn
 		for i, node := range e.Nodes {
@@ -79,7 +79,7 @@ func (l *Lab) turns(e Event) []turn {
 	case Configure:
 		return once(func() error { return l.configure(e.Config) })
 	case Split:
-		return once(func() error { l.options.Network.Split(e.Nodes...); return nil })
+		return once(func() error { l.options.Network.Partition(e.Nodes...); return nil })
 	case Heal:
 		return once(func() error { l.options.Network.Heal(); return nil })
 	}
@@ -87,7 +87,7 @@ func (l *Lab) turns(e Event) []turn {
 }
 
 // Play plays a script to its last event, and returns what failed. Agents that were told to stop may still be at it.
-func (l *Lab) Play(ctx context.Context, script ...Event) error {
+func (l *Fleet) Play(ctx context.Context, script ...Event) error {
 	var all []turn
 	for _, e := range script {
 		all = append(all, l.turns(e)...)
@@ -113,7 +113,7 @@ func (l *Lab) Play(ctx context.Context, script ...Event) error {
 }
 
 // deleteNode deletes a Node that may be gone already.
-func (l *Lab) deleteNode(ctx context.Context, node string) error {
+func (l *Fleet) deleteNode(ctx context.Context, node string) error {
 	atOnce := int64(0)
 	err := l.nodes.Delete(ctx, node, metav1.DeleteOptions{GracePeriodSeconds: &atOnce})
 	if err != nil && !apierrors.IsNotFound(err) {

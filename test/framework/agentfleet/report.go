@@ -1,4 +1,4 @@
-package lab
+package agentfleet
 
 import (
 	"fmt"
@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// A Report says what happened in a Lab, and what of that was real.
+// A Report says what happened in a Fleet, and what of that was real.
 type Report struct {
 	Real, Scripted []string
 	Events         []Event
@@ -15,7 +15,7 @@ type Report struct {
 }
 
 // Report is about all that was played so far.
-func (l *Lab) Report() Report {
+func (l *Fleet) Report() Report {
 	r := Report{
 		Real: []string{
 			"the agents, from their configuration file to their exit status",
