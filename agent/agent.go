@@ -64,9 +64,9 @@ type Agent struct {
 	log       *zap.Logger
 	auditLog  *zap.Logger // for components that record removals; it ignores LogLevel
 	client    *kube.Client
-	access    *server.Access
+	access    *server.Authorizer
 	metrics   *telemetry.Metrics
-	decisions *server.Decisions
+	decisions *server.DecisionLog
 	history   sweep.History
 	lost      kernel.LostAddresses
 	started   time.Time
@@ -131,9 +131,9 @@ func New(opts Options) (*Agent, error) {
 		log:       log,
 		auditLog:  auditLog,
 		client:    client,
-		access:    server.NewAccess(reviewClient, log.Named("http")),
+		access:    server.NewAuthorizer(reviewClient, log.Named("http")),
 		metrics:   metrics,
-		decisions: server.NewDecisions(opts.Node),
+		decisions: server.NewDecisionLog(),
 		started:   time.Now(),
 		phase:     "starting",
 	}
@@ -162,7 +162,7 @@ func (a *Agent) Run(ctx context.Context) error {
 func (a *Agent) start(ctx context.Context, stages *stages) error {
 	cfg := a.config.Load()
 	servers, err := server.Listen(server.Options{
-		HTTP: cfg.HTTP, View: a.view(), Metrics: a.metrics.Handler(), Access: a.access, Log: a.log.Named("http"),
+		HTTP: cfg.HTTP, View: a.view(), Metrics: a.metrics.Handler(), Authorizer: a.access, Log: a.log.Named("http"),
 	})
 	if err != nil {
 		return err

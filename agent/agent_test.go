@@ -146,7 +146,7 @@ func TestModeChanges(t *testing.T) {
 
 	a.writeConfig("mode: Invalid")
 	f.waitFor("the rejection", func() bool {
-		return slices.ContainsFunc(a.agent.conditions(), func(c server.Condition) bool { return c.Name == server.RefusedConfiguration })
+		return slices.ContainsFunc(a.agent.conditions(), func(c server.Condition) bool { return c.Name == server.ConfigurationCondition })
 	})
 	f.waitForSweeps()
 	f.assertKeys(a.name, "stale-2")

@@ -38,7 +38,7 @@ func (a *Agent) conditions() []server.Condition {
 		}
 	}
 	if configErr != nil {
-		conditions = append(conditions, server.Condition{Name: server.RefusedConfiguration, OK: true, Message: "the previous configuration is in use: " + configErr.Error()})
+		conditions = append(conditions, server.Condition{Name: server.ConfigurationCondition, OK: true, Message: "the previous configuration is in use: " + configErr.Error()})
 	}
 	return conditions
 }

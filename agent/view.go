@@ -37,7 +37,7 @@ func (a *Agent) status() server.Status {
 	s := server.Status{
 		Version:    a.opts.Version,
 		Role:       a.opts.Role.String(),
-		Started:    a.started.UTC(),
+		StartTime:  a.started.UTC(),
 		Uptime:     config.Duration(time.Since(a.started).Round(time.Second)),
 		Config:     cfg.Hash().String(),
 		Generation: cfg.generation,
@@ -50,7 +50,7 @@ func (a *Agent) status() server.Status {
 		s.Eligible, s.Active, s.Members = state.Ineligible == "", state.IsActive, len(a.cluster.Members())
 		for _, name := range cfg.targetNames() {
 			if target := a.recorder.Status(name); target != nil {
-				s.Owned += target.Owned
+				s.OwnedResources += target.Owned
 			}
 		}
 	}
@@ -61,7 +61,7 @@ func (a *Agent) members() []server.Member {
 	if a.config.Load().generation == 0 {
 		return nil
 	}
-	return server.MembersOf(a.cluster.Members(), a.cluster.Departures())
+	return server.ConvertMembers(a.cluster.Members(), a.cluster.Departures())
 }
 
 // owners returns the owner of each resource. Only active agents list resources, so the others return one item with a

@@ -50,7 +50,7 @@ func TestDebugEndpoint(t *testing.T) {
 		// Handlers must also work during startup and shutdown.
 		handler := server.NewHandler(a.agent.view(), false)
 		repeatInBackground(t, 50*time.Millisecond, func() {
-			for _, path := range []string{"status", "members", "owners", "targets", "lost-addresses", "recovery", "config"} {
+			for _, path := range []string{"status", "members", "owners", "targets", "released-ips", "recovery", "config"} {
 				serveGet(t, handler, "/debug/"+path)
 			}
 		})
@@ -62,9 +62,9 @@ func TestDebugEndpoint(t *testing.T) {
 		body := getDebug(t, owner.agent, "targets?key=deleted")
 		return strings.Contains(body, `"reason": "GracePeriodActive"`) && strings.Contains(body, `"since"`)
 	})
-	f.waitFor("the summary on the other agent", func() bool { return slices.Equal(other.agent.targets()[0].Stale, []string{"deleted"}) })
+	f.waitFor("the summary on the other agent", func() bool { return slices.Equal(other.agent.targets()[0].StaleNames, []string{"deleted"}) })
 	for _, a := range agents {
-		if got := a.agent.targets()[0]; got.State != "OK" || got.Keys != 3 || got.Candidates != 1 || !slices.Equal(got.Owners, []string{owner.name}) {
+		if got := a.agent.targets()[0]; got.State != "OK" || got.Entries != 3 || got.Stale != 1 || !slices.Equal(got.Owners, []string{owner.name}) {
 			t.Errorf("unexpected target on %s: %+v", a.name, got)
 		}
 		if got := a.agent.status(); !got.Ready || !got.Eligible || got.Members != 2 {

@@ -37,8 +37,8 @@ var (
 	accessReviews = authorizationv1.SchemeGroupVersion.WithResource("subjectaccessreviews")
 )
 
-// Access authorizes bearer tokens with TokenReviews and SubjectAccessReviews. It is safe for concurrent use.
-type Access struct {
+// Authorizer authorizes bearer tokens with TokenReviews and SubjectAccessReviews. It is safe for concurrent use.
+type Authorizer struct {
 	api     *kube.Client
 	log     *zap.Logger
 	reviews chan struct{} // semaphore
@@ -55,13 +55,13 @@ type authResult struct {
 	expires time.Time
 }
 
-// NewAccess returns an Access. The client needs its own rate limiter, so that invalid tokens cannot starve the agent.
-func NewAccess(api *kube.Client, log *zap.Logger) *Access {
-	return &Access{api: api, log: log, reviews: make(chan struct{}, maxReviews), cache: map[[sha256.Size]byte]authResult{}}
+// NewAuthorizer returns an Authorizer. The client needs its own rate limiter, so that invalid tokens cannot starve the agent.
+func NewAuthorizer(api *kube.Client, log *zap.Logger) *Authorizer {
+	return &Authorizer{api: api, log: log, reviews: make(chan struct{}, maxReviews), cache: map[[sha256.Size]byte]authResult{}}
 }
 
 // withAuth requires authorization for all paths except health checks.
-func (a *Access) withAuth(handler http.Handler) http.Handler {
+func (a *Authorizer) withAuth(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if !isHealth(r.URL.Path) {
 			if result := a.authorize(r); result.code != http.StatusOK {
@@ -77,7 +77,7 @@ func (a *Access) withAuth(handler http.Handler) http.Handler {
 }
 
 // authorize returns the cached result for a request, or performs a review.
-func (a *Access) authorize(r *http.Request) authResult {
+func (a *Authorizer) authorize(r *http.Request) authResult {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
 	if token = strings.TrimSpace(token); !strings.EqualFold(scheme, "Bearer") || token == "" {
 		return authResult{code: http.StatusUnauthorized,
@@ -115,7 +115,7 @@ func (a *Access) authorize(r *http.Request) authResult {
 }
 
 // logError logs a failed review, unless the previous error was the same.
-func (a *Access) logError(err error) {
+func (a *Authorizer) logError(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if text := err.Error(); text != a.lastErr {
@@ -124,14 +124,14 @@ func (a *Access) logError(err error) {
 	}
 }
 
-func (a *Access) getCached(id [sha256.Size]byte) (authResult, bool) {
+func (a *Authorizer) getCached(id [sha256.Size]byte) (authResult, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	result, ok := a.cache[id]
 	return result, ok && time.Now().Before(result.expires)
 }
 
-func (a *Access) addToCache(id [sha256.Size]byte, result authResult) {
+func (a *Authorizer) addToCache(id [sha256.Size]byte, result authResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.cache) >= authCacheSize {
@@ -148,7 +148,7 @@ func (a *Access) addToCache(id [sha256.Size]byte, result authResult) {
 }
 
 // review authenticates the token, and checks that its user may get the path.
-func (a *Access) review(ctx context.Context, token, path string) (authResult, error) {
+func (a *Authorizer) review(ctx context.Context, token, path string) (authResult, error) {
 	tokenReview := authenticationv1.TokenReview{
 		TypeMeta: metav1.TypeMeta{APIVersion: "authentication.k8s.io/v1", Kind: "TokenReview"},
 		Spec:     authenticationv1.TokenReviewSpec{Token: token},
@@ -184,7 +184,7 @@ func (a *Access) review(ctx context.Context, token, path string) (authResult, er
 }
 
 // create sends a review and decodes the response into it.
-func (a *Access) create(ctx context.Context, resource schema.GroupVersionResource, review any) error {
+func (a *Authorizer) create(ctx context.Context, resource schema.GroupVersionResource, review any) error {
 	body, err := json.Marshal(review)
 	if err != nil {
 		return err

@@ -33,7 +33,7 @@ import (
 type tlsFixture struct {
 	*testing.T
 	debug, metrics string // addresses on loopback
-	access         *Access
+	access         *Authorizer
 }
 
 func newTLSFixture(t *testing.T, api *rest.Config, adjust ...func(*config.HTTP)) *tlsFixture {
@@ -44,7 +44,7 @@ func newTLSFixture(t *testing.T, api *rest.Config, adjust ...func(*config.HTTP))
 	for _, f := range adjust {
 		f(&o.HTTP)
 	}
-	o.Access = NewAccess(newClient(t, api), zap.NewNop())
+	o.Authorizer = NewAuthorizer(newClient(t, api), zap.NewNop())
 	servers, err := Listen(o)
 	if err != nil {
 		t.Fatal(err)
@@ -56,7 +56,7 @@ func newTLSFixture(t *testing.T, api *rest.Config, adjust ...func(*config.HTTP))
 		}
 		return net.JoinHostPort("127.0.0.1", port)
 	}
-	s := &tlsFixture{t, at(0), at(1), o.Access}
+	s := &tlsFixture{t, at(0), at(1), o.Authorizer}
 	runHTTP(t, servers)
 	return s
 }
@@ -177,7 +177,7 @@ func TestNonLoopbackRequiresToken(t *testing.T) {
 
 func TestAuthCacheIsBounded(t *testing.T) {
 	api, _ := startReviewServer(t)
-	a := NewAccess(newClient(t, api), zap.NewNop())
+	a := NewAuthorizer(newClient(t, api), zap.NewNop())
 	reader := [32]byte{1, 2, 3, 4}
 	a.addToCache(reader, authResult{code: http.StatusOK, expires: time.Now().Add(time.Hour)})
 	for i := range authCacheSize + 10 {

@@ -116,7 +116,7 @@ func NewHandler(v *View, profiling bool) *http.ServeMux {
 			q.Target = noderecovery.Target
 			return q.findings(v.Targets())
 		}))
-	debug.HandleFunc("/debug/lost-addresses", serveList(v, "LostAddresses", maxItems, allParameters,
+	debug.HandleFunc("/debug/released-ips", serveList(v, "ReleasedIPs", maxItems, allParameters,
 		func(q Query) ([]kernel.LostAddress, int) {
 			return q.lostAddresses(v.LostAddresses())
 		}))

@@ -28,7 +28,7 @@ import (
 // newView returns an empty View.
 func newView(node string) *View {
 	return &View{
-		Node: node, Decisions: NewDecisions(node), Conditions: func() []Condition { return nil },
+		Node: node, Decisions: NewDecisionLog(), Conditions: func() []Condition { return nil },
 		Status: func() Status { return Status{Conditions: []Condition{}} },
 		Members: func() []Member {
 			return nil
@@ -46,15 +46,15 @@ func someView(t *testing.T) *View {
 	v := newView("n1")
 	v.Status = func() Status {
 		return Status{
-			Version: "v1.2.3", Role: "agent", Started: now.Add(-90 * time.Minute).UTC(),
+			Version: "v1.2.3", Role: "agent", StartTime: now.Add(-90 * time.Minute).UTC(),
 			Uptime: config.Duration(90 * time.Minute), Config: "0123456789ab", Generation: 2,
-			Mode: status.Enforce, Ready: true, Eligible: true, Members: 3, Owned: 1,
+			Mode: status.Enforce, Ready: true, Eligible: true, Members: 3, OwnedResources: 1,
 			Conditions: []Condition{{Name: "started", OK: true}},
 		}
 	}
 	v.Members = func() []Member {
 		at := netip.MustParseAddrPort
-		return MembersOf([]*gossip.Member{
+		return ConvertMembers([]*gossip.Member{
 			{Name: "n1", Address: at("192.0.2.1:7947"), Metadata: gossip.Metadata{Role: gossip.RoleAgent, Eligible: true,
 				KeySet: 0xabc, Version: "v1.2.3"}},
 			{Name: "n2", Address: at("[2001:db8::2]:7947"), Metadata: gossip.Metadata{Role: gossip.RolePruner,
@@ -154,7 +154,7 @@ func (v *View) get(t *testing.T, path string) string {
 func TestDebugResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // for the clock
 		full, empty := someView(t), newView("n1")
-		for _, kind := range []string{"status", "members", "owners", "targets", "lost-addresses", "recovery",
+		for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery",
 			"decisions",
 			"config"} {
 			framework.AssertGolden(t, "testdata/debug/"+kind+".json", full.get(t, "/debug/"+kind))
@@ -170,23 +170,23 @@ func TestDebugResponses(t *testing.T) {
 func TestDebugFilters(t *testing.T) {
 	v := someView(t)
 	for path, want := range map[string][]string{ // strings after "-" must be absent
-		"members?key=n2":                        {`"n2"`, "-", `"n0"`},
-		"members?limit=2":                       {`"n2"`, `"more": 1`, "-", `"n0"`},
-		"owners?target=nodeRecovery":            {`"/nodes"`, "-", "balloonspolicies"},
-		"owners?key=/nodes":                     {"nodeRecovery", "-", "balloonspolicies"},
-		"targets?target=nodeRecovery":           {`"n9"`, "-", `"nri"`},
-		"targets?key=n1":                        {"AgentRunning", "the agents on n2", "-", "GracePeriodActive", "nodeRecovery"},
-		"targets?reason=GracePeriodActive":      {`"n7"`, "-", `"n8"`},
-		"targets?limit=1":                       {`"n7"`, `"more": 2`, "nodeRecovery", "-", `"n8"`},
-		"targets?target=nobody":                 {`"items": []`},
-		"recovery?key=n9":                       {"BelowThreshold"},
-		"recovery?reason=GracePeriodActive":     {`"items": []`},
-		"lost-addresses?key=10.0.0.1":           {"web-1", "-", "web-2"},
-		"lost-addresses?target=npm-pods":        {"web-1", "-", "web-2"},
-		"lost-addresses?reason=IPReleased":      {"web-2", "-", "web-1"},
-		"lost-addresses?reason=InterfaceExists": {"web-1", "-", "web-2"},
-		"lost-addresses?limit=1":                {"web-2", `"more": 1`, "-", "web-1"},
-		"decisions?reason=NodeNotFound&key=ab":  {`"items": []`},
+		"members?key=n2":                       {`"n2"`, "-", `"n0"`},
+		"members?limit=2":                      {`"n2"`, `"more": 1`, "-", `"n0"`},
+		"owners?target=nodeRecovery":           {`"/nodes"`, "-", "balloonspolicies"},
+		"owners?key=/nodes":                    {"nodeRecovery", "-", "balloonspolicies"},
+		"targets?target=nodeRecovery":          {`"n9"`, "-", `"nri"`},
+		"targets?key=n1":                       {"AgentRunning", "the agents on n2", "-", "GracePeriodActive", "nodeRecovery"},
+		"targets?reason=GracePeriodActive":     {`"n7"`, "-", `"n8"`},
+		"targets?limit=1":                      {`"n7"`, `"more": 2`, "nodeRecovery", "-", `"n8"`},
+		"targets?target=nobody":                {`"items": []`},
+		"recovery?key=n9":                      {"BelowThreshold"},
+		"recovery?reason=GracePeriodActive":    {`"items": []`},
+		"released-ips?key=10.0.0.1":            {"web-1", "-", "web-2"},
+		"released-ips?target=npm-pods":         {"web-1", "-", "web-2"},
+		"released-ips?reason=IPReleased":       {"web-2", "-", "web-1"},
+		"released-ips?reason=InterfaceExists":  {"web-1", "-", "web-2"},
+		"released-ips?limit=1":                 {"web-2", `"more": 1`, "-", "web-1"},
+		"decisions?reason=NodeNotFound&key=ab": {`"items": []`},
 	} {
 		response, wantPresent := v.get(t, "/debug/"+path), true
 		for _, word := range want {

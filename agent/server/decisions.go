@@ -19,20 +19,18 @@ type DecisionRecord struct {
 	verdict.Finding
 }
 
-// Decisions is a ring buffer of recent decisions. It is safe for concurrent use.
-type Decisions struct {
-	node string
-
+// DecisionLog is a ring buffer of recent decisions. It is safe for concurrent use.
+type DecisionLog struct {
 	mu   sync.Mutex
 	ring []DecisionRecord // guarded by mu; grows to maxDecisions, then the oldest is replaced
 	next int              // index of the oldest record once the ring is full; guarded by mu
 }
 
-// NewDecisions returns an empty buffer for the agent on node.
-func NewDecisions(node string) *Decisions { return &Decisions{node: node} }
+// NewDecisionLog returns an empty log.
+func NewDecisionLog() *DecisionLog { return &DecisionLog{} }
 
 // Add records the findings for one resource.
-func (d *Decisions) Add(now time.Time, target, namespace, name string, findings []verdict.Finding) {
+func (d *DecisionLog) Add(now time.Time, target, namespace, name string, findings []verdict.Finding) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, f := range findings {
@@ -47,7 +45,7 @@ func (d *Decisions) Add(now time.Time, target, namespace, name string, findings 
 }
 
 // Find returns the matching records, newest first. The result is never nil, so that it encodes as a JSON array.
-func (d *Decisions) Find(q Query) []DecisionRecord {
+func (d *DecisionLog) Find(q Query) []DecisionRecord {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	found := []DecisionRecord{}

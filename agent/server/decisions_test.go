@@ -30,7 +30,7 @@ func keysOf(decisions []DecisionRecord) string {
 
 func TestDecisionsAreTheLatest(t *testing.T) {
 	all := Query{Limit: maxDecisions}
-	d := NewDecisions("n1")
+	d := NewDecisionLog()
 	if found := d.Find(all); found == nil || len(found) != 0 {
 		t.Errorf("at first: %v, want an empty list", found)
 	}
@@ -53,7 +53,7 @@ func TestDecisionsAreTheLatest(t *testing.T) {
 }
 
 func TestDecisionsAreFiltered(t *testing.T) {
-	d := NewDecisions("n1")
+	d := NewDecisionLog()
 	now := time.Now()
 	d.Add(now, "a", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.NodeNotFound},
 		{Key: "k2", Reason: verdict.GracePeriodActive}})
@@ -81,7 +81,7 @@ func TestDecisionsAreFiltered(t *testing.T) {
 }
 
 func TestDecisionsConcurrentAccess(t *testing.T) {
-	d := NewDecisions("n1")
+	d := NewDecisionLog()
 	var wg sync.WaitGroup
 	for range 4 {
 		wg.Go(func() {

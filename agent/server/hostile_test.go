@@ -134,7 +134,7 @@ func TestRequestFlood(t *testing.T) {
 }
 
 func FuzzHTTP(f *testing.F) {
-	for _, kind := range []string{"status", "members", "owners", "targets", "lost-addresses", "recovery", "decisions",
+	for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery", "decisions",
 		"config"} {
 		f.Add("GET", "/debug/"+kind, "target=a&key=b&reason=c&limit=2", "localhost:9810")
 	}
@@ -166,7 +166,7 @@ func FuzzHTTP(f *testing.F) {
 		if w.Code == http.StatusOK && (method != "GET" && method != "HEAD" || !isIPOrLocalhost(host)) {
 			t.Errorf("%s with Host %q was served", method, host)
 		}
-		if w.Code != http.StatusOK && w.Body.Len() > 1000 || w.Header().Get("Access-Control-Allow-Origin") != "" ||
+		if w.Code != http.StatusOK && w.Body.Len() > 1000 || w.Header().Get("Authorizer-Control-Allow-Origin") != "" ||
 			strings.Contains(w.Header().Get("Content-Type"), "html") &&
 				w.Header().Get("Content-Security-Policy") != pagePolicy {
 			t.Errorf("%d bytes of %s, headers %v", w.Body.Len(), fmt.Sprint(w.Code), w.Header())

@@ -23,23 +23,23 @@ import (
 
 // Status describes this agent.
 type Status struct {
-	Version    string          `json:"version"`    // version of the binary
-	Role       string          `json:"role"`       // `agent` or `pruner`
-	Started    time.Time       `json:"started"`    // start time of the process
-	Uptime     config.Duration `json:"uptime"`     // time since the process started
-	Config     string          `json:"config"`     // the hash of the configuration in use
-	Generation int64           `json:"generation"` // how many configurations this process has applied
-	Mode       status.Mode     `json:"mode"`       // `Enforce` if the top-level mode is, or if any kernel table is enforced
-	Ready      bool            `json:"ready"`      // result of `/readyz`
-	Eligible   bool            `json:"eligible"`   // whether the agent can be elected
-	Active     bool            `json:"active"`     // whether the agent is in the active set
-	Conditions []Condition     `json:"conditions"` // readiness conditions
-	Members    int             `json:"members"`    // number of live members, including this agent
-	Owned      int             `json:"owned"`      // number of resources that this agent owns
+	Version        string          `json:"version"`        // version of the binary
+	Role           string          `json:"role"`           // `agent` or `pruner`
+	StartTime      time.Time       `json:"startTime"`      // start time of the process
+	Uptime         config.Duration `json:"uptime"`         // time since the process started
+	Config         string          `json:"config"`         // the hash of the configuration in use
+	Generation     int64           `json:"generation"`     // how many configurations this process has applied
+	Mode           status.Mode     `json:"mode"`           // `Enforce` if the top-level mode is, or if any kernel table is enforced
+	Ready          bool            `json:"ready"`          // result of `/readyz`
+	Eligible       bool            `json:"eligible"`       // whether the agent can be elected
+	Active         bool            `json:"active"`         // whether the agent is in the active set
+	Conditions     []Condition     `json:"conditions"`     // readiness conditions
+	Members        int             `json:"members"`        // number of live members, including this agent
+	OwnedResources int             `json:"ownedResources"` // number of resources that this agent owns
 }
 
-// RefusedConfiguration names the condition that reports a rejected configuration file.
-const RefusedConfiguration = "configuration"
+// ConfigurationCondition names the condition that reports a rejected configuration file.
+const ConfigurationCondition = "configuration"
 
 // Condition is a readiness check.
 type Condition struct {
@@ -50,7 +50,7 @@ type Condition struct {
 
 // The states of a Member.
 const (
-	MemberLives    = "Alive"
+	MemberAlive    = "Alive"
 	MemberDeparted = "Departed"
 )
 
@@ -66,12 +66,12 @@ type Member struct {
 	KeySet   string    `json:"keySet"`         // hash of its gossip keys; empty without encryption
 }
 
-// MembersOf returns the live members, followed by the departed ones.
-func MembersOf(alive []*gossip.Member, departed []gossip.Departure) []Member {
+// ConvertMembers returns the live members, followed by the departed ones.
+func ConvertMembers(alive []*gossip.Member, departed []gossip.Departure) []Member {
 	members := make([]Member, 0, len(alive)+len(departed))
 	for _, m := range alive {
 		member := Member{
-			Name: m.Name, Address: m.Address.String(), State: MemberLives, Role: m.Role.String(), Eligible: m.Eligible,
+			Name: m.Name, Address: m.Address.String(), State: MemberAlive, Role: m.Role.String(), Eligible: m.Eligible,
 			Version: m.Version,
 		}
 		if m.KeySet != 0 {
@@ -95,24 +95,24 @@ type Owner struct {
 
 // Target describes a configured target and its last sweep. The results of other owners come from the SweepReport.
 type Target struct {
-	Target      string          `json:"target"`          // name of the target
-	Kind        string          `json:"kind"`            // entries, objects, kernel, nodeRecovery
-	Mode        status.Mode     `json:"mode"`            // `Report` or `Enforce`: whether anything is removed
-	GracePeriod config.Duration `json:"grace,omitempty"` // grace period, if the target has one
+	Target      string          `json:"target"`                // name of the target
+	Kind        string          `json:"kind"`                  // entries, objects, kernel, nodeRecovery
+	Mode        status.Mode     `json:"mode"`                  // `Report` or `Enforce`: whether anything is removed
+	GracePeriod config.Duration `json:"gracePeriod,omitempty"` // grace period, if the target has one
 	// GROUP/RESOURCE; empty for kernel tables, which have no election
 	Key        string    `json:"key"`
-	Owners     []string  `json:"owners"`             // nodes whose agents own its resources
-	State      string    `json:"state"`              // empty before the first sweep
-	Message    string    `json:"message"`            // details of the state
-	LastSweep  time.Time `json:"lastSweep,omitzero"` // time of the last sweep, if any
-	Keys       int       `json:"keys"`               // number of entries
-	Removed    int64     `json:"removed"`            // total removals by all agents, from the SweepReport
-	Candidates int       `json:"candidates"`         // number of stale entries
-	Stale      []string  `json:"stale,omitempty"`    // some of the stale names that other owners reported
+	Owners     []string  `json:"owners"`               // nodes whose agents own its resources
+	State      string    `json:"state"`                // empty before the first sweep
+	Message    string    `json:"message"`              // details of the state
+	LastSweep  time.Time `json:"lastSweep,omitzero"`   // time of the last sweep, if any
+	Entries    int       `json:"entries"`              // number of entries
+	Removed    int64     `json:"removed"`              // total removals by all agents, from the SweepReport
+	Stale      int       `json:"stale"`                // number of stale entries
+	StaleNames []string  `json:"staleNames,omitempty"` // some of the stale names that other owners reported
 	// Resources lists this agent's findings that match the query. Live entries are only counted.
 	Resources []status.ResourceReport `json:"resources"`
 
-	Elsewhere bool `json:"-"` // another agent owns part of the target
+	HasOtherOwners bool `json:"-"` // another agent owns part of the target
 }
 
 // SetResults combines the results of the agent on node with the other owners' rows in the SweepReport. local and
@@ -121,7 +121,7 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 	t.Resources = []status.ResourceReport{}
 	if local != nil {
 		t.State, t.Message, t.LastSweep, t.Resources = string(local.Report.State), local.Report.Message, local.Time.UTC(), local.Report.Resources
-		t.Keys, t.Candidates = local.Report.Remaining()
+		t.Entries, t.Stale = local.Report.Remaining()
 		if t.Mode != status.Enforce && t.Message == "" && local.Report.Count(verdict.Remove) > 0 {
 			t.Message = "nothing was removed, because the mode is Report"
 		}
@@ -136,25 +136,25 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 				t.State, t.Message = string(row.State), row.Message
 			}
 			t.LastSweep = cmp.Or(t.LastSweep, row.LastSweep.UTC())
-			t.Keys, t.Candidates = t.Keys+int(row.Entries), t.Candidates+int(row.Stale)
-			t.Stale = sets.List(sets.New(t.Stale...).Insert(row.StaleNames...))
+			t.Entries, t.Stale = t.Entries+int(row.Entries), t.Stale+int(row.Stale)
+			t.StaleNames = sets.List(sets.New(t.StaleNames...).Insert(row.StaleNames...))
 		}
 	}
 
 	rest := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
-	switch t.Elsewhere = len(rest) > 0; {
+	switch t.HasOtherOwners = len(rest) > 0; {
 	case len(t.Owners) == 0:
 		t.Message = "no agent is eligible to own this target"
 	case t.Message != "":
-	case t.Elsewhere:
+	case t.HasOtherOwners:
 		t.Message = "more details are available from the agents on " + strings.Join(rest, ", ")
 	case local == nil:
 		t.Message = "not swept yet"
 	}
 }
 
-// Quiet reports whether a finding describes ordinary live state, such as the key of an existing Node.
-func Quiet(f *verdict.Finding) bool {
+// IsRoutine reports whether a finding describes ordinary live state, such as the key of an existing Node.
+func IsRoutine(f *verdict.Finding) bool {
 	switch f.Reason {
 	case verdict.NodeExists, verdict.PodExists, verdict.AgentRunning, noderecovery.NodeReady:
 		return f.Verdict == verdict.Keep
@@ -166,7 +166,7 @@ func Quiet(f *verdict.Finding) bool {
 }
 
 // findings filters the findings of each target, and returns how many the limit omitted. Without a key or reason, it
-// drops Quiet findings. Otherwise, it also drops the targets that are known to have no match.
+// drops IsRoutine findings. Otherwise, it also drops the targets that are known to have no match.
 func (q *Query) findings(targets []Target) (found []Target, more int) {
 	found = []Target{}
 	remaining, all := q.Limit, q.Key == "" && q.Reason == ""
@@ -178,7 +178,7 @@ func (q *Query) findings(targets []Target) (found []Target, more int) {
 		for _, r := range t.Resources {
 			shown, rest := filterItems(r.Findings, remaining, func(f *verdict.Finding) bool {
 				if all {
-					return !Quiet(f)
+					return !IsRoutine(f)
 				}
 				return matches(q.Key, f.Key) && matches(q.Reason, string(f.Reason))
 			})
@@ -188,7 +188,7 @@ func (q *Query) findings(targets []Target) (found []Target, more int) {
 				resources = append(resources, r)
 			}
 		}
-		if t.Resources = resources; len(resources) > 0 || all || t.Elsewhere || t.State == "" {
+		if t.Resources = resources; len(resources) > 0 || all || t.HasOtherOwners || t.State == "" {
 			found = append(found, t)
 		}
 	}

@@ -50,7 +50,7 @@ func (p *pageData) write(w http.ResponseWriter) {
 	m.add(`
 </form>
 <nav aria-label="Parts"><a href="%v#targets">Targets</a> <a href="%[1]v#decisions">Decisions</a> `+
-		`<a href="%[1]v#lost-addresses">Lost addresses</a> <a href="%[1]v#members">Members</a> `+
+		`<a href="%[1]v#released-ips">Lost addresses</a> <a href="%[1]v#members">Members</a> `+
 		`<a href="`+reasonsURL+`">Reasons</a></nav>
 </header>
 <main id="main" tabindex="-1">
@@ -93,14 +93,14 @@ func (p *pageData) writeAnswer(m *markup) {
 	for i := range p.Targets {
 		t := &p.Targets[i]
 		removed += t.Removed
-		if t.Candidates > 0 {
-			stale, where = stale+t.Candidates, append(where, t)
+		if t.Stale > 0 {
+			stale, where = stale+t.Stale, append(where, t)
 		}
 		if t.rank() < 2 {
 			wrong = append(wrong, t)
 		}
 	}
-	slices.SortStableFunc(where, func(a, b *pageTarget) int { return cmp.Compare(b.Candidates, a.Candidates) })
+	slices.SortStableFunc(where, func(a, b *pageTarget) int { return cmp.Compare(b.Stale, a.Stale) })
 	m.add(`<section aria-label="The cluster">` + "\n" + `<p class="answer">`)
 	switch {
 	case len(p.Targets) == 0:
@@ -113,7 +113,7 @@ func (p *pageData) writeAnswer(m *markup) {
 			if i > 0 {
 				m.add(", ")
 			}
-			m.add("%v in ", t.Candidates)
+			m.add("%v in ", t.Stale)
 			m.find(t.Target.Target, t.Target.Target)
 		}
 		m.add(".")
@@ -147,7 +147,7 @@ func (p *pageData) writeStatus(m *markup) {
 		}
 	}))
 	fact("members", s.Members)
-	fact("owns", part(func(m *markup) { m.add("%v <small>resources</small>", s.Owned) }))
+	fact("owns", part(func(m *markup) { m.add("%v <small>resources</small>", s.OwnedResources) }))
 	fact("role", s.Role)
 	fact("version", s.Version)
 	fact("configuration", s.Config)
@@ -160,7 +160,7 @@ func (p *pageData) writeStatus(m *markup) {
 			continue
 		}
 		class := "note"
-		if !c.OK || c.Name == RefusedConfiguration {
+		if !c.OK || c.Name == ConfigurationCondition {
 			class = "note bad"
 		}
 		m.add(`<p class="%v"><b>%v:</b> %v</p>`+"\n", class, c.Name, c.Message)
@@ -213,8 +213,8 @@ func (t *pageTarget) writeRow(m *markup) {
 		m.add(`<a class="state %v" href="%v">%[1]v</a> `, t.State, reasonURL(string(t.State)))
 	}
 	m.add("<small>%v", t.Message)
-	if len(t.Stale) > 0 {
-		m.add(" Stale: %v.", strings.Join(t.Stale, ", "))
+	if len(t.StaleNames) > 0 {
+		m.add(" Stale: %v.", strings.Join(t.StaleNames, ", "))
 	}
 	m.add(`</small></td>` + "\n" + `<td data-label="owner">`)
 	switch {
@@ -232,7 +232,7 @@ func (t *pageTarget) writeRow(m *markup) {
 	}
 	var entries, stale any = "", ""
 	if t.State != "" {
-		entries, stale = t.Keys, t.Candidates
+		entries, stale = t.Entries, t.Stale
 	}
 	m.add(`</td>`+"\n"+`<td class="number" data-label="entries">%v</td><td class="number" data-label="stale">%v</td>`+
 		`<td data-label="last sweep">`, entries, stale)
@@ -347,7 +347,7 @@ func (p *pageData) writeDecisions(m *markup) {
 }
 
 func (p *pageData) writeLostAddresses(m *markup) {
-	if !p.section(m, "lost-addresses", "Addresses that pods have lost", len(p.LostAddresses) > 0) {
+	if !p.section(m, "released-ips", "Addresses that pods have lost", len(p.LostAddresses) > 0) {
 		return
 	}
 	if len(p.LostAddresses) == 0 {
@@ -363,7 +363,7 @@ func (p *pageData) writeLostAddresses(m *markup) {
 		m.add("</tbody>\n</table>\n")
 	}
 	if p.MoreLostAddresses > 0 {
-		m.add(`<p class="more">%v more: search, or see <a href="debug/lost-addresses">all as JSON</a>.</p>`+"\n",
+		m.add(`<p class="more">%v more: search, or see <a href="debug/released-ips">all as JSON</a>.</p>`+"\n",
 			p.MoreLostAddresses)
 	}
 	m.add("</section>\n")

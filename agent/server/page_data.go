@@ -100,7 +100,7 @@ func (t *pageTarget) rank() int {
 		return 0
 	case len(t.Owners) == 0:
 		return 1
-	case t.Candidates > 0:
+	case t.Stale > 0:
 		return 2
 	}
 	return 3
@@ -228,7 +228,7 @@ func pageTargets(targets []Target, decisions []DecisionRecord, search finder, se
 	var shown []pageTarget
 	for _, t := range targets {
 		one := pageTarget{Target: t, Resource: resourceOf(&t), Mine: slices.Equal(t.Owners, []string{self}), Looked: moment{t.LastSweep, now}}
-		found := search.in(slices.Concat(t.Stale, t.Owners, []string{t.Target, t.Key, t.State})...)
+		found := search.in(slices.Concat(t.StaleNames, t.Owners, []string{t.Target, t.Key, t.State})...)
 		one.addFindings(search, found, now)
 		removed := 0
 		for _, d := range decisions {
@@ -253,7 +253,7 @@ type place struct {
 	resource *status.ResourceReport
 }
 
-// addFindings adds what is there. all: the target itself was searched for, so whatever is not Quiet is wanted.
+// addFindings adds what is there. all: the target itself was searched for, so whatever is not IsRoutine is wanted.
 func (t *pageTarget) addFindings(search finder, all bool, now time.Time) {
 	var places []place
 	for i := range t.Resources {
@@ -261,7 +261,7 @@ func (t *pageTarget) addFindings(search finder, all bool, now time.Time) {
 		for j := range r.Findings {
 			f := &r.Findings[j]
 			named := search != "" && (search.in(f.Key, string(f.Reason)) || t.Kind == "objects" && search.in(r.Name))
-			if !f.Removed && (named || all && !Quiet(f)) { // the decisions have what was removed, with its time
+			if !f.Removed && (named || all && !IsRoutine(f)) { // the decisions have what was removed, with its time
 				places = append(places, place{f, r})
 			}
 		}

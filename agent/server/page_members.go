@@ -37,7 +37,7 @@ func newPageMembers(members []Member, search finder, now time.Time) pageMembers 
 	var p pageMembers
 	versions, keySets := map[string]int{}, map[string]int{}
 	for _, m := range members {
-		if m.State == MemberLives {
+		if m.State == MemberAlive {
 			p.Alive++
 			versions[m.Version]++
 			keySets[m.KeySet]++
@@ -53,7 +53,7 @@ func newPageMembers(members []Member, search finder, now time.Time) pageMembers 
 	for _, m := range members {
 		one := pageMember{Member: m, Short: strings.TrimSuffix(m.Name, p.Domain), Left: moment{m.Since, now}}
 		switch {
-		case m.State != MemberLives:
+		case m.State != MemberAlive:
 			p.Departed++
 			one.Why = "left or died"
 		case !m.Eligible:
@@ -61,7 +61,7 @@ func newPageMembers(members []Member, search finder, now time.Time) pageMembers 
 		case 2*keySets[m.KeySet] < p.Alive:
 			one.Why = "has other gossip keys than most"
 		}
-		if m.State == MemberLives {
+		if m.State == MemberAlive {
 			p.All = append(p.All, one)
 		}
 		if one.Why != "" {

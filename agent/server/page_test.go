@@ -29,7 +29,7 @@ func crowd(members, keys int, now time.Time) *View {
 	var agents []Member
 	var owners []Owner
 	for i := range members {
-		m := Member{Name: node(i), Address: fmt.Sprintf("10.0.%d.%d:7947", i/250, i%250), State: MemberLives,
+		m := Member{Name: node(i), Address: fmt.Sprintf("10.0.%d.%d:7947", i/250, i%250), State: MemberAlive,
 			Role: "agent", Eligible: i%100 != 7, Version: "v0.9.1", KeySet: "1a2b3c4d"}
 		if i%100 == 3 {
 			m.Version = "v0.9.0"
@@ -61,7 +61,7 @@ func crowd(members, keys int, now time.Time) *View {
 		}
 		report.Findings = append(report.Findings, f)
 	}
-	d := NewDecisions(node(0))
+	d := NewDecisionLog()
 	for i := range 1000 {
 		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.GracePeriodActive,
 			Message: "a candidate for 0s of 1m0s", Since: now.Add(-10 * time.Minute)}
@@ -73,7 +73,7 @@ func crowd(members, keys int, now time.Time) *View {
 	targets := []Target{{
 		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, GracePeriod: config.Duration(time.Minute),
 		Key: "config.nri/topologyawarepolicies//policy", Owners: []string{node(0)},
-		State: "OK", LastSweep: now.Add(-20 * time.Second), Keys: keys, Candidates: keys / 100,
+		State: "OK", LastSweep: now.Add(-20 * time.Second), Entries: keys, Stale: keys / 100,
 		Resources: []status.ResourceReport{report},
 	}, {
 		Target: "noderesourcetopology", Kind: "objects", Mode: status.Report, GracePeriod: config.Duration(time.Minute),
@@ -101,12 +101,12 @@ func crowd(members, keys int, now time.Time) *View {
 		Node: node(0), Decisions: d,
 		Conditions: func() []Condition { return []Condition{{Name: "started", OK: true}} },
 		Status: func() Status {
-			return Status{Version: "v0.9.1", Role: "agent", Started: now.Add(-50 * time.Hour),
+			return Status{Version: "v0.9.1", Role: "agent", StartTime: now.Add(-50 * time.Hour),
 				Uptime: config.Duration(50 * time.Hour), Config: "0123456789ab", Generation: 3, Mode: status.Enforce,
 				Ready:    true,
 				Eligible: true, Conditions: []Condition{{"started", true, ""},
 					{"configuration", true, "the earlier one is in use: unknown field \"gracee\""}}, Members: members,
-				Owned: 2}
+				OwnedResources: 2}
 		},
 		Members: func() []Member { return agents }, Owners: func() []Owner { return owners },
 		Targets: func() []Target { return targets },
@@ -261,7 +261,7 @@ func TestTargetsOfThePage(t *testing.T) {
 				{Key: "young", Verdict: verdict.Wait, Since: now}, {Key: "old", Verdict: verdict.Wait, Since: since},
 				{Key: "gone", Verdict: verdict.Remove, Since: since, Removed: true}}}}},
 		{Target: "b", Key: "g/bs", Owners: []string{"n1"}, State: "Forbidden"},
-		{Target: "c", Key: "g/cs", Owners: []string{"n2"}, Stale: []string{"n7"}},
+		{Target: "c", Key: "g/cs", Owners: []string{"n2"}, StaleNames: []string{"n7"}},
 	}
 	decisions := []DecisionRecord{{Time: now, Target: "a", Finding: verdict.Finding{Key: "gone", Verdict: verdict.Remove,
 		Since: since, Removed: true}}}
@@ -322,7 +322,7 @@ func saying(text string, now time.Time) *View {
 			Conditions: []Condition{{Name: at(5), Message: at(6)}}}
 	}
 	v.Members = func() []Member {
-		one := Member{Name: at(1), Address: at(2), State: MemberLives, Role: at(3), Version: at(4), KeySet: at(5)}
+		one := Member{Name: at(1), Address: at(2), State: MemberAlive, Role: at(3), Version: at(4), KeySet: at(5)}
 		other := one
 		other.Name, other.State, other.Since = at(2), MemberDeparted, now
 		return []Member{one, other}

@@ -42,10 +42,10 @@ type httpServer struct {
 // Options configures Servers.
 type Options struct {
 	config.HTTP
-	View    *View
-	Metrics http.Handler
-	Access  *Access // authorizes requests to secured servers
-	Log     *zap.Logger
+	View       *View
+	Metrics    http.Handler
+	Authorizer *Authorizer // authorizes requests to secured servers
+	Log        *zap.Logger
 }
 
 // Listen binds the configured addresses, so that conflicts are detected at startup. Run serves and releases them.
@@ -83,7 +83,7 @@ func (s *Servers) listen(field, address string, handler http.Handler, o Options,
 		}
 		listener = tls.NewListener(listener, &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"},
 			GetCertificate: cert.get})
-		handler = o.Access.withAuth(handler)
+		handler = o.Authorizer.withAuth(handler)
 	}
 	conns := &connections{}
 	s.servers = append(s.servers, &httpServer{field: field, listener: listener, server: &http.Server{

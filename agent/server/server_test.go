@@ -27,7 +27,7 @@ type httpFixture struct {
 func newHTTPFixture(t *testing.T, profiling bool, adjust ...func(*http.Server)) *httpFixture {
 	t.Helper()
 	s := &httpFixture{T: t, conditions: []Condition{{Name: "started", OK: true}}}
-	d := NewDecisions("n1")
+	d := NewDecisionLog()
 	d.Add(time.Now(), "nri", "ns", "one", []verdict.Finding{{Key: "k1"}})
 	v := newView("n1")
 	v.Decisions, v.Conditions = d, func() []Condition { return s.conditions }
@@ -144,7 +144,7 @@ func TestHTTPResponses(t *testing.T) {
 				test.want, test.contains)
 		}
 		if header.Get("X-Content-Type-Options") != "nosniff" || header.Get("Cache-Control") != "no-store" ||
-			header.Get("Access-Control-Allow-Origin") != "" {
+			header.Get("Authorizer-Control-Allow-Origin") != "" {
 			t.Errorf("%s %s: headers %v", test.method, test.path, header)
 		}
 		if test.want == 405 && header.Get("Allow") != "GET, HEAD" {

@@ -8,7 +8,7 @@ import (
 // View provides the data of the debug endpoint. Its functions are called concurrently, as soon as the servers run.
 type View struct {
 	Node          string
-	Decisions     *Decisions
+	Decisions     *DecisionLog
 	Conditions    func() []Condition
 	Status        func() Status
 	Members       func() []Member

@@ -39,7 +39,7 @@ const (
 type Options struct {
 	Metrics   *Metrics
 	Events    record.EventRecorder
-	Decisions *server.Decisions
+	Decisions *server.DecisionLog
 	// ReportName returns the name of the SweepReport, which may be empty.
 	ReportName func() string
 	Logger     *zap.Logger
@@ -184,7 +184,7 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 	for _, resource := range report.Resources {
 		var changes []verdict.Finding
 		for _, f := range resource.Findings {
-			if server.Quiet(&f) {
+			if server.IsRoutine(&f) {
 				continue
 			}
 			key := keyOf(report.Kind, &resource, &f)

@@ -20,7 +20,7 @@ import (
 
 func newTestRecorder(m *Metrics, events chan string) *Recorder {
 	return NewRecorder(Options{
-		Metrics: m, Events: &record.FakeRecorder{Events: events}, Decisions: server.NewDecisions("n1"),
+		Metrics: m, Events: &record.FakeRecorder{Events: events}, Decisions: server.NewDecisionLog(),
 		ReportName: func() string { return "" }, Logger: zap.NewNop(),
 	})
 }

@@ -85,7 +85,7 @@ func TestAgentStatusOfKey(t *testing.T) {
 	}))
 	runCLI(t, "status", "--addr", server.URL, "--key", "n7 & n8").expect(t, exitOK, "a candidate for 20s of 1m0s", "the agents on n2", "10.0.0.1 ")
 	server.Close() // waits for the handlers
-	framework.Equal(t, queries, map[string]string{"/debug/status": "", "/debug/members": "", "/debug/targets": "n7 & n8", "/debug/lost-addresses": "n7 & n8"})
+	framework.Equal(t, queries, map[string]string{"/debug/status": "", "/debug/members": "", "/debug/targets": "n7 & n8", "/debug/released-ips": "n7 & n8"})
 }
 
 func TestAgentStatusOverTLS(t *testing.T) {

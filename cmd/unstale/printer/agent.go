@@ -70,7 +70,7 @@ func writeRows(out io.Writer, heading string, rows [][]string) {
 func (a *AgentStatus) describeMembers() string {
 	live, ineligible, keySets := 0, 0, sets.New[string]()
 	for _, m := range a.Members {
-		if m.State == server.MemberLives {
+		if m.State == server.MemberAlive {
 			live++
 			if keySets.Insert(m.KeySet); !m.Eligible {
 				ineligible++
@@ -94,7 +94,7 @@ func (a *AgentStatus) targetRows() (rows [][]string) {
 	for _, t := range a.Targets {
 		var entries, stale string
 		if t.State != "" {
-			entries, stale = strconv.Itoa(t.Keys), strconv.Itoa(t.Candidates)
+			entries, stale = strconv.Itoa(t.Entries), strconv.Itoa(t.Stale)
 		}
 		rows = append(rows, []string{t.Target, t.Key, strings.Join(t.Owners, ","), t.State, entries, stale, age(t.LastSweep, a.Time), t.Message})
 	}
@@ -104,7 +104,7 @@ func (a *AgentStatus) targetRows() (rows [][]string) {
 func (a *AgentStatus) findingRows() (rows [][]string) {
 	for _, t := range a.Targets {
 		otherOwners := slices.DeleteFunc(slices.Clone(t.Owners), func(owner string) bool { return owner == a.Node })
-		for _, name := range t.Stale {
+		for _, name := range t.StaleNames {
 			if a.Key == "" || a.Key == name {
 				rows = append(rows, []string{t.Target, "", Quote(name), "stale", "", "", "for details, query the agent on " + strings.Join(otherOwners, " or ")})
 			}

@@ -57,7 +57,7 @@ func (p *Plan) WriteText(out *Buffer) {
 	deletesObjects := false
 	for _, target := range p.Targets {
 		writeFindings(out, &target, func(_ *status.ResourceReport, f *verdict.Finding) bool {
-			return p.ShowAll || !server.Quiet(f) && f.Reason != verdict.NoNodeName
+			return p.ShowAll || !server.IsRoutine(f) && f.Reason != verdict.NoNodeName
 		})
 		deletesObjects = deletesObjects || target.Kind == status.KindObjects && target.Mode == status.Enforce && target.Count(verdict.Remove) > 0
 	}
@@ -200,7 +200,7 @@ func (p *Plan) writeTable(out *Buffer) {
 	for _, t := range p.Targets {
 		for _, r := range t.Resources {
 			for _, f := range r.Findings {
-				if p.ShowAll || !server.Quiet(&f) {
+				if p.ShowAll || !server.IsRoutine(&f) {
 					fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Target, resourceName(&r), f.Path, Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f))
 				}
 			}

@@ -178,7 +178,7 @@ func (a *agent) waitForSweep() {
 func (a *agent) waitForReason(ip netip.Addr, reason string) {
 	a.t.Helper()
 	apiserver.Eventually(a.t, fmt.Sprintf("an entry of %s with reason %s", ip, reason), func() error {
-		body, err := a.getURL(debugURL + "/lost-addresses?key=" + ip.String())
+		body, err := a.getURL(debugURL + "/released-ips?key=" + ip.String())
 		if err != nil {
 			return err
 		}
