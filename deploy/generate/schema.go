@@ -80,24 +80,25 @@ func valuesSchema() schema {
 		"global": object, // Helm's own
 		"config": file,
 		"image": closed(schema{"repository": schema{"type": "string", "minLength": 1}, "tag": text, "digest": text,
-			"pullPolicy": schema{"enum": []string{"Always", "IfNotPresent", "Never"}}, "pullSecrets": list}),
-		"gossip":    closed(schema{"existingSecret": text}),
-		"policies":  switched(schema{"existingNodes": schema{"enum": []string{"Auto", "Always", "Never"}}}),
-		"logLevel":  schema{"enum": []string{"debug", "info", "warn", "error"}},
-		"bpfMaps":   schema{"enum": []string{"Auto", "Never"}},
-		"fairness":  switched(nil),
-		"windows":   switched(schema{"image": text}),
-		"resources": object, "nodeSelector": object, "tolerations": list, "podAnnotations": object,
+			"pullPolicy": schema{"enum": []string{"Always", "IfNotPresent", "Never"}}}),
+		"imagePullSecrets":  list,
+		"gossip":            closed(schema{"existingSecret": text}),
+		"admissionPolicies": switched(schema{"protectExistingNodes": schema{"enum": []string{"Auto", "Always", "Never"}}}),
+		"logLevel":          schema{"enum": []string{"debug", "info", "warn", "error"}},
+		"bpfAccess":         schema{"enum": []string{"Auto", "Never"}},
+		"flowControl":       switched(nil),
+		"windows":           switched(schema{"image": text}),
+		"resources":         object, "nodeSelector": object, "tolerations": list, "podAnnotations": object,
 		"podLabels": podLabels, "podSecurityContext": object,
 		"priorityClassName": text, "extraVolumes": list, "extraVolumeMounts": list,
-		"pruner":     closed(schema{"nodeLabels": schema{"type": "array", "minItems": 1, "items": text}}),
-		"podMonitor": switched(schema{"labels": object, "interval": text}),
-		"alerts":     switched(schema{"labels": object}),
-		"dashboard":  switched(schema{"labels": object}),
+		"pruner":           closed(schema{"nodeLabels": schema{"type": "array", "minItems": 1, "items": text}}),
+		"podMonitor":       switched(schema{"labels": object, "interval": text}),
+		"prometheusRule":   switched(schema{"labels": object}),
+		"grafanaDashboard": switched(schema{"labels": object}),
 	})
 	// A null takes the chart's own value away, and the templates look into these.
-	all["required"] = []string{"config", "image", "gossip", "policies", "fairness", "windows", "nodeSelector",
-		"podSecurityContext", "podMonitor", "alerts", "dashboard"}
+	all["required"] = []string{"config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
+		"podSecurityContext", "podMonitor", "prometheusRule", "grafanaDashboard"}
 	all["$schema"] = "http://json-schema.org/draft-07/schema#"
 	return all
 }

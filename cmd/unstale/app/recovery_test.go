@@ -131,7 +131,7 @@ func TestUntaint(t *testing.T) {
 // The Job that the chart's uninstall ends with does its work, with the rights that the chart gives it.
 func TestUninstallHook(t *testing.T) {
 	f := newRecoveryFixture(t)
-	text, err := chartest.Template(t, "config: {nodeRecovery: {}}", "--show-only", "templates/uninstall.yaml")
+	text, err := chartest.Template(t, "config: {nodeRecovery: {}}", "--show-only", "templates/untaint-job.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,25 +16,25 @@ image:
   tag: ""            # default: the chart's appVersion
   digest: ""         # sha256:…, wins over the tag
   pullPolicy: IfNotPresent
-  pullSecrets: []
+imagePullSecrets: []
 
 gossip:
   # A Secret with the keys under gossip.key, for who changes them. Empty: the chart has one, into which Kubernetes puts a key once.
   existingSecret: ""
 
 # ValidatingAdmissionPolicies, by which the API server itself refuses what an agent never does, also when its token is stolen.
-policies:
+admissionPolicies:
   enabled: true
   # Always, Never or Auto: whether they also protect keys and objects of Nodes that exist. For that the API server looks at all Nodes at each write to such a
   # resource, whoever writes: about 0.2 s of CPU with 5,000 Nodes, and 1 s before Kubernetes 1.37. So Auto does it from 1.37 on.
-  existingNodes: Auto
+  protectExistingNodes: Auto
 
 # Agents read BPF maps, which needs CAP_BPF and the node's BPF file system, where config has targets among them. The preset calico has some: where Calico uses
 # iptables, say Never.
-bpfMaps: Auto
+bpfAccess: Auto
 
 # A FlowSchema and a PriorityLevelConfiguration: the agents' requests queue among themselves and keep nobody else's waiting.
-fairness:
+flowControl:
   enabled: true
 
 # Nodes whose agent is a pruner while config.nodeRecovery is there: those with any of these labels.
@@ -68,11 +68,11 @@ podMonitor:
   enabled: false
   labels: {}
   interval: 30s
-alerts:
+prometheusRule:
   enabled: false
   labels: {}
 # A ConfigMap with a dashboard, for Grafana's sidecar.
-dashboard:
+grafanaDashboard:
   enabled: false
   labels: {grafana_dashboard: "1"}
 

@@ -15,10 +15,11 @@ import (
 // everything are values with all that can be turned on, and targets of all kinds.
 const everything = `
 podMonitor: {enabled: true}
-alerts: {enabled: true}
-dashboard: {enabled: true}
+prometheusRule: {enabled: true}
+grafanaDashboard: {enabled: true}
 windows: {enabled: true, image: "example.com/unstale:windows"}
-image: {digest: "sha256:0123456789012345678901234567890123456789012345678901234567890123", pullSecrets: [{name: a}]}
+image: {digest: "sha256:0123456789012345678901234567890123456789012345678901234567890123"}
+imagePullSecrets: [{name: a}]
 podLabels: {a: b}
 podAnnotations: {a: b}
 podSecurityContext: {seccompProfile: {type: Unconfined}}
@@ -50,7 +51,7 @@ func accepts(t *testing.T, s *apiserver.Server) {
 		"everything":                {everything, current},
 		"everything that removes":   {everything + "  mode: Enforce\n", current},
 		"nothing that can be off": {
-			"policies: {enabled: false}\nfairness: {enabled: false}\nbpfMaps: Never\ntolerations: []\nresources: " +
+			"admissionPolicies: {enabled: false}\nflowControl: {enabled: false}\nbpfAccess: Never\ntolerations: []\nresources: " +
 				"{}\nconfig: {report: {name: \"\"}, http: {debugAddress: \"\", metricsAddress: \"\"}, kernel: {}}",
 			current},
 		"Windows alone": {"windows: {enabled: true}", current},

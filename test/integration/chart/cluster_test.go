@@ -23,7 +23,7 @@ import (
 var usual = []string{"nri-plugins", "nfd", "kubernetes"}
 
 // strictPolicies enables the policies that protect existing Nodes, which are off by default before Kubernetes 1.37.
-const strictPolicies = "\npolicies: {existingNodes: Always}\n"
+const strictPolicies = "\nadmissionPolicies: {protectExistingNodes: Always}\n"
 
 // values are those that a cluster's chart is rendered with: some presets, a target with places of all forms, and more,
 // which goes on from there.

@@ -204,7 +204,7 @@ func TestBadValues(t *testing.T) {
 		"config: {entries: [{name: a, resource: {group: \"*\", version: v1, resource: widgets}, paths: [{path: " +
 			"status.nodes}]}]}": "entries/0/resource",
 		"image: {repository: \"\"}": "repository",
-		"alerts:":                   "alerts",
+		"prometheusRule:":           "prometheusRule",
 		"config:":                   "config",
 		"imagine: {}":               "imagine",
 		"{podMonitor: {enabled: true}, config: {http: {metricsAddress: \"127.0.0.1:9811\"}}}": "metricsAddress",
@@ -231,12 +231,12 @@ func TestLint(t *testing.T) {
 // Agents have no privilege but what their targets need.
 func TestPrivileges(t *testing.T) {
 	for values, want := range map[string]string{
-		"config: {}":                                  "",
-		"config: {presets: [nfd]}":                    "",
-		"config: {presets: [kube-router]}":            "[NET_ADMIN]",
-		"config: {presets: [cilium]}":                 "[NET_ADMIN BPF]",
-		"config: {kernel: {}}":                        "[NET_ADMIN]",
-		"config: {presets: [calico]}\nbpfMaps: Never": "[NET_ADMIN]",
+		"config: {}":                                    "",
+		"config: {presets: [nfd]}":                      "",
+		"config: {presets: [kube-router]}":              "[NET_ADMIN]",
+		"config: {presets: [cilium]}":                   "[NET_ADMIN BPF]",
+		"config: {kernel: {}}":                          "[NET_ADMIN]",
+		"config: {presets: [calico]}\nbpfAccess: Never": "[NET_ADMIN]",
 	} {
 		for _, obj := range objects(t, values) {
 			if obj.GetKind() != "DaemonSet" {
@@ -417,8 +417,8 @@ func TestOlderServers(t *testing.T) {
 		{enforced, "1.37.0", false, false},
 		{enforced, "1.36.2", true, false},
 		{enforced, "1.30.0", true, true},
-		{enforced + "\npolicies: {existingNodes: Always}", "1.36.2", false, false},
-		{enforced + "\npolicies: {enabled: false}", "1.30.0", false, false},
+		{enforced + "\nadmissionPolicies: {protectExistingNodes: Always}", "1.36.2", false, false},
+		{enforced + "\nadmissionPolicies: {enabled: false}", "1.30.0", false, false},
 		{"config: {presets: [nfd]}", "1.30.0", false, false},
 	} {
 		text, err := Template(t, test.values, "--kube-version", test.kubernetes)

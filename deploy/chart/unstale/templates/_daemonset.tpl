@@ -74,7 +74,7 @@ spec:
               {{- end }}
             {{- end }}
       {{- end }}
-      {{- with $values.image.pullSecrets }}
+      {{- with $values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}
       {{- end }}
       {{- if $windows }}

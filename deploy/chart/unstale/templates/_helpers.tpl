@@ -99,14 +99,14 @@ them that agents may read; whether nodeRecovery is on.
 {{- $conntrack := $kernel.conntrack | default dict -}}
 {{- $enforced := and (ne $mode "Report") (eq ($kernel.mode | default "Report") "Enforce") (ne ($conntrack.mode | default "Enforce") "Report") -}}
 {{- $_ := set $facts "connections" (and $enforced (dig "enabled" true $conntrack)) -}}
-{{- if eq .Values.bpfMaps "Never" }}{{ $_ := set $facts "bpf" false }}{{ end -}}
+{{- if eq .Values.bpfAccess "Never" }}{{ $_ := set $facts "bpf" false }}{{ end -}}
 {{- $facts | toJson -}}
 {{- end -}}
 
 {{/* Not empty where admission policies look at all Nodes: from Kubernetes 1.37 on they need no conversion for that, which takes the API server 0.2 ms for each.
 Older ones convert each Node at anybody's write: 200 s of CPU when each of 1,000 nodes writes once. */}}
 {{- define "unstale.looksAtNodes" -}}
-{{- $choice := .Values.policies.existingNodes -}}
+{{- $choice := .Values.admissionPolicies.protectExistingNodes -}}
 {{- if or (eq $choice "Always") (and (eq $choice "Auto") (semverCompare ">=1.37.0-0" .Capabilities.KubeVersion.Version)) }}yes{{ end -}}
 {{- end -}}
 
@@ -121,9 +121,9 @@ Older ones convert each Node at anybody's write: 200 s of CPU when each of 1,000
 {{- range .paths }}{{ if .nodeField }}{{ $lists = true }}{{ end }}{{ end -}}
 {{- end -}}
 {{- end -}}
-{{- if .Values.policies.enabled -}}
-{{- if and $ofNodes (eq .Values.policies.existingNodes "Auto") (not (include "unstale.looksAtNodes" .)) }}
-Before Kubernetes 1.37 the API server does not protect the entries and objects of Nodes that exist from a stolen token of an agent. With policies.existingNodes=Always it does; each write to these resources then takes it 0.2 ms for each Node.
+{{- if .Values.admissionPolicies.enabled -}}
+{{- if and $ofNodes (eq .Values.admissionPolicies.protectExistingNodes "Auto") (not (include "unstale.looksAtNodes" .)) }}
+Before Kubernetes 1.37 the API server does not protect the entries and objects of Nodes that exist from a stolen token of an agent. With admissionPolicies.protectExistingNodes=Always it does; each write to these resources then takes it 0.2 ms for each Node.
 {{- end }}
 {{- if and $lists (semverCompare "<1.33.0-0" .Capabilities.KubeVersion.Version) }}
 Before Kubernetes 1.33 the API server refuses to have lists cleaned that have more than about 1,000 nodes.

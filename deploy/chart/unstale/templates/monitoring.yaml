@@ -15,24 +15,24 @@ spec:
   - port: metrics
     interval: {{ .Values.podMonitor.interval }}
 {{- end }}
-{{- if .Values.alerts.enabled }}
+{{- if .Values.prometheusRule.enabled }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
-  labels: {{- merge (include "unstale.labels" . | fromYaml) .Values.alerts.labels | toYaml | nindent 4 }}
+  labels: {{- merge (include "unstale.labels" . | fromYaml) .Values.prometheusRule.labels | toYaml | nindent 4 }}
 spec: {{- .Files.Get "files/alerts.yaml" | nindent 2 }}
 {{- end }}
-{{- if .Values.dashboard.enabled }}
+{{- if .Values.grafanaDashboard.enabled }}
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}-dashboard
   namespace: {{ .Release.Namespace }}
-  labels: {{- merge (include "unstale.labels" . | fromYaml) .Values.dashboard.labels | toYaml | nindent 4 }}
+  labels: {{- merge (include "unstale.labels" . | fromYaml) .Values.grafanaDashboard.labels | toYaml | nindent 4 }}
 data:
   unstale.json: {{ .Files.Get "files/dashboard.json" | toJson }}
 {{- end }}

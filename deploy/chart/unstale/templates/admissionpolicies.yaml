@@ -1,7 +1,7 @@
 {{- /*
 What the API server refuses the agents, whatever their rights: so a stolen token does no more harm than this allows. Only what is written to has policies; all targets of one resource share them.
 */}}
-{{- if .Values.policies.enabled }}
+{{- if .Values.admissionPolicies.enabled }}
 {{- $facts := include "unstale.facts" . | fromJson }}
 {{- $name := include "unstale.fullname" . }}
 {{- $pods := list (dict "expression" `variables.self != ""` "message" "the token is not that of a pod on a node") }}

@@ -1,4 +1,4 @@
-{{- if .Values.fairness.enabled }}
+{{- if .Values.flowControl.enabled }}
 {{- $name := include "unstale.fullname" . }}
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: PriorityLevelConfiguration
