@@ -22,7 +22,7 @@ type Entries struct {
 	// ClearOnStop: an agent that stops clears its own node's entry. For programs that live and die with the agent.
 	ClearOnStop bool `json:"clearOnStop"`
 	// GracePeriod of this target. 1s to 1h, default the grace of the whole file.
-	GracePeriod *Duration `json:"grace,omitempty"`
+	GracePeriod *Duration `json:"gracePeriod,omitempty"`
 	// Mode Report decides and does not write. Default Enforce, which counts only where the mode of the whole file is
 	// Enforce.
 	Mode status.Mode `json:"mode"`
@@ -85,7 +85,7 @@ type Objects struct {
 	// DeletesPerSecond is how many of the target's objects are deleted in a second at most. 1 to 1000, default 20.
 	DeletesPerSecond int `json:"deletesPerSecond"`
 	// GracePeriod of this target. 1s to 1h, default the grace of the whole file.
-	GracePeriod *Duration `json:"grace,omitempty"`
+	GracePeriod *Duration `json:"gracePeriod,omitempty"`
 	// Mode Report decides and does not delete. Default Enforce, which counts only where the mode of the whole file is
 	// Enforce.
 	Mode status.Mode `json:"mode"`
