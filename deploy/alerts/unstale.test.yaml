@@ -36,7 +36,7 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 16m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleAbsent", alertstate="firing", severity="warning"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleDown", alertstate="firing", severity="warning"}', value: 1}
 
 - name: one agent is ineligible, then none is active
   interval: 1m
@@ -73,12 +73,12 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 30m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleTargetFails", alertstate="firing", severity="warning", job="unstale", target="nri", state="Forbidden"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleTooManyStale", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleTargetFailing", alertstate="firing", severity="warning", job="unstale", target="nri", state="Forbidden"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleTooManyStaleEntries", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
   - expr: ALERTS{alertstate="firing"}
     eval_time: 80m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleTooManyStale", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleTooManyStaleEntries", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
 
 - name: a target that nobody looks at any more, and one that nobody ever did
   interval: 1m
@@ -94,12 +94,12 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 60m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleNotSwept", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleTargetNotSwept", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
   - expr: ALERTS{alertstate="firing"}
     eval_time: 150m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleNotSwept", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleNotSwept", alertstate="firing", severity="warning", job="unstale", target="nri"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleTargetNotSwept", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleTargetNotSwept", alertstate="firing", severity="warning", job="unstale", target="nri"}', value: 1}
 
 - name: many removals of few keys
   interval: 1m
@@ -115,7 +115,7 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 25m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleRemovedMany", alertstate="firing", severity="info", job="unstale", target="nri"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleHighRemovalRate", alertstate="firing", severity="info", job="unstale", target="nri"}', value: 1}
 
 - name: gossip that stays bad, a split, a refused configuration, a Node that stays
   interval: 1m
@@ -134,16 +134,16 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 20m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleGossipProblem", alertstate="firing", severity="warning", job="unstale", problem="WrongKey"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleAgentsApart", alertstate="firing", severity="warning", job="unstale"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleConfigRefused", alertstate="firing", severity="warning", job="unstale"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleGossipDegraded", alertstate="firing", severity="warning", job="unstale", problem="WrongKey"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleMembersInconsistent", alertstate="firing", severity="warning", job="unstale"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleConfigReloadFailed", alertstate="firing", severity="warning", job="unstale"}', value: 1}
   - expr: ALERTS{alertstate="firing"}
     eval_time: 80m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleGossipProblem", alertstate="firing", severity="warning", job="unstale", problem="WrongKey"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleAgentsApart", alertstate="firing", severity="warning", job="unstale"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleConfigRefused", alertstate="firing", severity="warning", job="unstale"}', value: 1}
-    - {labels: 'ALERTS{alertname="UnstaleNodesStayUnknown", alertstate="firing", severity="info", job="unstale", reason="LocalNode"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleGossipDegraded", alertstate="firing", severity="warning", job="unstale", problem="WrongKey"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleMembersInconsistent", alertstate="firing", severity="warning", job="unstale"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleConfigReloadFailed", alertstate="firing", severity="warning", job="unstale"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleNodeRecoveryBlocked", alertstate="firing", severity="info", job="unstale", reason="LocalNode"}', value: 1}
 
 - name: a restore fails at runtime, or before the first scrape
   interval: 1m

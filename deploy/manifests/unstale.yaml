@@ -365,7 +365,7 @@ spec:
           defaultMode: 0400
           items: [{key: token, path: gossip.key}]
 ---
-# Source: unstale/templates/fairness.yaml
+# Source: unstale/templates/flowcontrol.yaml
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: FlowSchema
 metadata:
@@ -385,7 +385,7 @@ spec:
     resourceRules:
     - {verbs: ["*"], apiGroups: ["*"], resources: ["*"], clusterScope: true, namespaces: ["*"]}
 ---
-# Source: unstale/templates/fairness.yaml
+# Source: unstale/templates/flowcontrol.yaml
 apiVersion: flowcontrol.apiserver.k8s.io/v1
 kind: PriorityLevelConfiguration
 metadata:
@@ -414,7 +414,7 @@ metadata:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/version: "dev"
 ---
-# Source: unstale/templates/policies.yaml
+# Source: unstale/templates/admissionpolicies.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -447,7 +447,7 @@ spec:
     message: "only a pruner writes status.recovery"
     reason: Forbidden
 ---
-# Source: unstale/templates/policies.yaml
+# Source: unstale/templates/admissionpolicies.yaml
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata:

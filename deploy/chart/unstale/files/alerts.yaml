@@ -5,12 +5,12 @@
 groups:
 - name: unstale
   rules:
-  - alert: UnstaleAbsent
+  - alert: UnstaleDown
     expr: absent(unstale_build_info)
     for: 15m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleabsent
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaledown
       summary: No agent of unstale is scraped.
       description: Either none runs, or Prometheus does not reach http.metricsAddress, which is 127.0.0.1:9811 by default.
 
@@ -32,82 +32,82 @@ groups:
       summary: "Ineligible unstale agents: {{ $value }}."
       description: An agent is ineligible if it cannot read Nodes, cannot write its undo log, or sees fewer than half of the expected agents. Other agents own its resources. The query unstale_eligible == 0 shows which.
 
-  - alert: UnstaleTargetFails
+  - alert: UnstaleTargetFailing
     expr: sum by (cluster, job, target, state) (increase(unstale_sweeps_total{state=~"Forbidden|Invalid|Unavailable"}[30m])) > 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletargetfails
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletargetfailing
       summary: "unstale cannot keep {{ $labels.target }} clean: {{ $labels.state }}."
       description: >-
         The target's message says what to do, with the RBAC rule if one is missing: kubectl get sweepreport unstale -o yaml; of kernel tables, the node's agent has it (unstale status --addr 127.0.0.1:9810). "unstale explain {{ $labels.state }}" explains the state.
 
-  - alert: UnstaleTooManyStale
+  - alert: UnstaleTooManyStaleEntries
     expr: sum by (cluster, job, target) (increase(unstale_sweeps_total{state="TooManyStale"}[15m])) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletoomanystale
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletoomanystaleentries
       summary: "More than maxStale of the entries of {{ $labels.target }} are stale at once."
       description: They are removed after an hour. Were Nodes deleted by mistake, or etcd restored from an old copy? Then mend that first, or set mode to Report.
 
-  - alert: UnstaleNotSwept
+  - alert: UnstaleTargetNotSwept
     expr: |
       sum by (cluster, job, target) (increase(unstale_sweeps_total[30m])) == 0
       and on (cluster, job, target) unstale_sweep_interval_seconds
     for: 5m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalenotswept
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletargetnotswept
       summary: Nobody has looked at {{ $labels.target }} for three sweep intervals.
       description: >-
         "kubectl get sweepreport unstale -o yaml" lists its owners in status.targets[].owners; check their logs. If one is no agent of yours, somebody else has the gossip key. With a sweepInterval above 10 minutes, make the window three times as long.
 
-  - alert: UnstaleRemovedMany
+  - alert: UnstaleHighRemovalRate
     expr: |
       sum by (cluster, job, target) (increase(unstale_removed_entries_total[1h])) > 20
       and
       sum by (cluster, job, target) (increase(unstale_removed_entries_total[1h])) > 0.2 * sum by (cluster, job, target) (unstale_entries)
     labels: {severity: info}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleremovedmany
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalehighremovalrate
       summary: "unstale removed {{ $value | humanize }} entries of {{ $labels.target }} within an hour, more than a fifth of what there is."
       description: >-
         That is right if as many nodes or pods went. If not, mode: Report stops all removals at the next reload, and "unstale undo" restores the entries from the agents' logs.
 
-  - alert: UnstaleGossipProblem
+  - alert: UnstaleGossipDegraded
     expr: sum by (cluster, job, problem) (increase(unstale_gossip_problems_total[15m])) > 0
     for: 15m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalegossipproblem
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalegossipdegraded
       summary: "Agents of unstale cannot gossip as they should: {{ $labels.problem }}."
       description: The log of the agents that count it says with whom, and what to do.
 
-  - alert: UnstaleAgentsApart
+  - alert: UnstaleMembersInconsistent
     expr: min by (cluster, job) (unstale_gossip_members) < 0.9 * count by (cluster, job) (unstale_gossip_members)
     for: 15m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleagentsapart
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalemembersinconsistent
       summary: "Not all agents of unstale know one another; the loneliest knows {{ $value }}, itself among them."
       description: The network between them is split, or their gossip keys differ. Agents in a minority own no resources.
 
-  - alert: UnstaleConfigRefused
+  - alert: UnstaleConfigReloadFailed
     expr: count by (cluster, job) (unstale_config_last_reload_successful == 0) > 0
     for: 5m
     labels: {severity: warning}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleconfigrefused
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleconfigreloadfailed
       summary: "Agents of unstale that refuse their new configuration and go on with the earlier one: {{ $value }}."
       description: Their logs say why; "unstale validate --config FILE" finds them before.
 
-  - alert: UnstaleNodesStayUnknown
+  - alert: UnstaleNodeRecoveryBlocked
     expr: sum by (cluster, job, reason) (increase(unstale_decisions_total{target="nodeRecovery",verdict="Refuse"}[15m])) > 0
     for: 1h
     labels: {severity: info}
     annotations:
-      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalenodesstayunknown
+      runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalenoderecoveryblocked
       summary: "Nodes stay Unknown or unhealthy, and unstale leaves them so: {{ $labels.reason }}."
       description: "https://github.com/unstale/unstale/blob/main/docs/reference/reasons.md#{{ $labels.reason | toLower }} says what to do; /debug/decisions of the pruner names the Nodes."
 
