@@ -303,6 +303,6 @@ func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, er
 	return gossip.New(gossipCfg)
 }
 
-func serviceName(service *config.Service) types.NamespacedName {
+func serviceName(service *config.ServiceReference) types.NamespacedName {
 	return types.NamespacedName{Namespace: service.Namespace, Name: service.Name}
 }

@@ -106,7 +106,7 @@ func TestKernelChecksRuntime(t *testing.T) {
 	if got := r.listEntries("node"); !slices.Equal(got, []byte{last}) {
 		t.Errorf("the table has %v", got)
 	}
-	r.options = fastConfig + "\n" + r.kernelConfig("Enforce", kernelTable{"node", "scope: node"})
+	r.options = fastConfig + "\n" + r.kernelConfig("Enforce", kernelTable{"node", "scope: Node"})
 	r.writeConfig()
 	r.waitForEntries("node")
 	if err := r.stop(); err != nil {

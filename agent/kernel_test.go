@@ -51,7 +51,7 @@ func newKernelFixture(t *testing.T, tables ...kernelTable) *kernelFixture {
 	s := newFixture(t)
 	k := &kernelFixture{fixture: s, pins: framework.NewBPFFS(t), state: filepath.Join(t.TempDir(), "state"),
 		net: byte(networks.Add(1)), maps: map[string]*ebpf.Map{}}
-	s.options = fastConfig + "\n" + k.kernelConfig("Enforce", append(tables, kernelTable{"node", "scope: node"})...)
+	s.options = fastConfig + "\n" + k.kernelConfig("Enforce", append(tables, kernelTable{"node", "scope: Node"})...)
 	k.testAgent = s.newAgent(s.createNode())
 	s.createWidget("shared", k.name)
 	return k
@@ -62,7 +62,7 @@ func (k *kernelFixture) kernelConfig(mode string, tables ...kernelTable) string 
 	text := fmt.Sprintf("kernel:\n  mode: %s\n  gracePeriod: 1s\n  stateDir: %s\n  bpfMaps:\n", mode, k.state)
 	for _, table := range tables {
 		pin := filepath.Join(k.pins, table.name)
-		text += fmt.Sprintf("  - {name: %s, pin: %s, expect: {type: Hash, keySize: 4}, addresses: [{offset: 0, size: 4}], writer: PerSandbox, %s}\n", table.name, pin, table.options)
+		text += fmt.Sprintf("  - {name: %s, pinPath: %s, expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], writer: PerSandbox, %s}\n", table.name, pin, table.options)
 		if k.maps[table.name] != nil {
 			continue
 		}
@@ -290,7 +290,7 @@ func TestKernelIPReturnsWithinGracePeriod(t *testing.T) {
 
 // A lost sandbox is always reported, but scrubbed only with onSandboxLoss: Scrub.
 func TestKernelSandboxLost(t *testing.T) {
-	k := newKernelFixture(t, kernelTable{"scrubs", "scope: node, onSandboxLoss: Scrub"})
+	k := newKernelFixture(t, kernelTable{"scrubs", "scope: Node, onSandboxLoss: Scrub"})
 	k.addEntries(1, 2)
 	k.createPod("lost", 1)
 	k.createPod("back", 2)
@@ -414,7 +414,7 @@ func (k *kernelFixture) pendingReleases() []podip.Release {
 
 // A cluster-scoped table keeps an IP that a pod on another node holds.
 func TestKernelClusterScope(t *testing.T) {
-	k := newKernelFixture(t, kernelTable{"cluster", "scope: cluster"})
+	k := newKernelFixture(t, kernelTable{"cluster", "scope: Cluster"})
 	other := k.createNode()
 	k.addEntries(1, 2)
 	k.createPod("a", 1)
@@ -432,7 +432,7 @@ func TestKernelClusterScope(t *testing.T) {
 // Releases in Report mode, or without a kernel section, are scrubbed after a change to Enforce.
 func TestKernelModes(t *testing.T) {
 	k := newKernelFixture(t)
-	table := kernelTable{"node", "scope: node"}
+	table := kernelTable{"node", "scope: Node"}
 	k.options = k.kernelConfig("Report", table)
 	k.addEntries(1, 2)
 	k.createPod("a", 1)

@@ -50,9 +50,9 @@ type Config struct {
 	// HTTP is where the agent answers questions about itself.
 	HTTP HTTP `json:"http"`
 	// Entries are resources that have entries of nodes.
-	Entries []Entries `json:"entries,omitempty"`
+	Entries []EntryTarget `json:"entries,omitempty"`
 	// Objects are resources that have an object per node.
-	Objects []Objects `json:"objects,omitempty"`
+	Objects []ObjectTarget `json:"objects,omitempty"`
 	// Kernel is about kernel tables that hold pod addresses. Absent: they are left alone.
 	Kernel *Kernel `json:"kernel,omitempty"`
 	// NodeRecovery is about Nodes that stay Unknown. Absent: they are left alone.
@@ -106,8 +106,8 @@ type Report struct {
 
 func (c *Report) setDefaults() { c.Name = v1alpha1.DefaultReportName }
 
-// Pods selects pods.
-type Pods struct {
+// PodSelector selects pods.
+type PodSelector struct {
 	// Namespace of the pods. Empty: all namespaces.
 	Namespace string `json:"namespace"`
 	// LabelSelector in the form that kubectl takes with -l. Required: no selector would be every pod.
@@ -129,13 +129,13 @@ type Gossip struct {
 	// Peers are agents to join, as host:port.
 	Peers []string `json:"peers,omitempty"`
 	// Service is a headless Service in whose EndpointSlice the agents find one another. Instead of Peers.
-	Service *Service `json:"service,omitempty"`
+	Service *ServiceReference `json:"service,omitempty"`
 }
 
 func (c *Gossip) setDefaults() { c.Port = 7947 }
 
-// Service names a Service.
-type Service struct {
+// ServiceReference names a Service.
+type ServiceReference struct {
 	Namespace string `json:"namespace"` // that it is in
 	Name      string `json:"name"`      // of the Service
 }

@@ -78,14 +78,14 @@ func TestOneMistakeIsReportedOnce(t *testing.T) {
 // TestExplicitZeroIsNotTheDefault: the default must not hide what the file says.
 func TestExplicitZeroIsNotTheDefault(t *testing.T) {
 	for text, want := range map[string]string{
-		"maxRemovals: 0":                                 "maxRemovals: must be from 1",
-		"gracePeriod: 0":                                 "gracePeriod: must be from 1s",
-		"gossip: {port: 0}":                              "gossip.port: must be from 1",
-		"maxStale: 0%":                                   "maxStale: must be from 1",
-		"entries: [{mode: ''}]":                          "entries[0].mode: is required",
-		"kernel: {maxRemovals: 0}":                       "kernel.maxRemovals: must be from 1",
-		"nodeRecovery: {prune: {maxUnhealthy: 0%}}":      "nodeRecovery.prune.maxUnhealthy: must be from 1%",
-		"kernel: {bpfMaps: [{addresses: [{role: ''}]}]}": "kernel.bpfMaps[0].addresses[0].role: is required",
+		"maxRemovals: 0":                                "maxRemovals: must be from 1",
+		"gracePeriod: 0":                                "gracePeriod: must be from 1s",
+		"gossip: {port: 0}":                             "gossip.port: must be from 1",
+		"maxStale: 0%":                                  "maxStale: must be from 1",
+		"entries: [{mode: ''}]":                         "entries[0].mode: is required",
+		"kernel: {maxRemovals: 0}":                      "kernel.maxRemovals: must be from 1",
+		"nodeRecovery: {prune: {maxUnhealthy: 0%}}":     "nodeRecovery.prune.maxUnhealthy: must be from 1%",
+		"kernel: {bpfMaps: [{ipFields: [{role: ''}]}]}": "kernel.bpfMaps[0].addresses[0].role: is required",
 	} {
 		_, err := Parse([]byte(header + text))
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -102,8 +102,8 @@ func TestExplicitZeroIsNotTheDefault(t *testing.T) {
 
 // TestMask: all 64 bits can be given, and an absent mask is not a mask of 0.
 func TestMask(t *testing.T) {
-	c := mustParse(t, "kernel: {bpfMaps: [{name: a, pin: /x, addresses: [{size: 4}], scope: node, keepIf: [{in: "+
-		"key, size: 8, mask: 0xffffffffffffffff, equals: 18446744073709551615}, {in: key, size: 8}]}]}")
+	c := mustParse(t, "kernel: {bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node, keepIf: [{in: "+
+		"key, size: 8, mask: 0xffffffffffffffff, equals: 18446744073709551615}, {in: Key, size: 8}]}]}")
 	keep := c.Kernel.BPFMaps[0].KeepIf
 	if keep[0].Mask == nil || *keep[0].Mask != 1<<64-1 || keep[0].Equals != 1<<64-1 {
 		t.Errorf("got %+v, want all 64 bits", keep[0])

@@ -2,8 +2,8 @@ package config
 
 import "github.com/unstale/unstale/status"
 
-// Entries is a kind of resource that has entries of nodes.
-type Entries struct {
+// EntryTarget is a kind of resource that has entries of nodes.
+type EntryTarget struct {
 	// Name is what the target is called in logs, metrics and reports. A DNS label, unique among all targets.
 	Name string `json:"name"`
 	// Resource to look at.
@@ -13,7 +13,7 @@ type Entries struct {
 	// Names limits the target to resources of these names. Empty: all.
 	Names []string `json:"names,omitempty"`
 	// Paths are the places with entries of nodes. All are cleaned together.
-	Paths []Path `json:"paths,omitempty"`
+	Paths []EntryPath `json:"paths,omitempty"`
 	// LivenessSource says whose life an entry shares. Default: the Node's.
 	LivenessSource LivenessSource `json:"livenessSource"`
 	// Trusted says that every name at these places is a node's. Default false: only names are removed that the agent
@@ -28,14 +28,14 @@ type Entries struct {
 	Mode status.Mode `json:"mode"`
 }
 
-func (c *Entries) setDefaults() {
+func (c *EntryTarget) setDefaults() {
 	c.Mode = status.Enforce
 }
 
-func (c *Entries) complete() { c.LivenessSource.complete() }
+func (c *EntryTarget) complete() { c.LivenessSource.complete() }
 
-// Path is one place with entries of nodes: a map or a list.
-type Path struct {
+// EntryPath is one place with entries of nodes: a map or a list.
+type EntryPath struct {
 	// Path leads to it. It lies below status, or is metadata.annotations or metadata.labels.
 	Path string `json:"path"`
 	// NodeField is the field of each entry that has its node's name, such as nodeRef.name; "." is the entry itself.
@@ -51,7 +51,7 @@ type LivenessSource struct {
 	// Node: it is stale when the Node is gone.
 	Node *struct{} `json:"node,omitempty"`
 	// Pods: it is stale when none of these pods is bound to the node.
-	Pods *Pods `json:"pods,omitempty"`
+	Pods *PodSelector `json:"pods,omitempty"`
 }
 
 func (c *LivenessSource) complete() {
@@ -60,8 +60,8 @@ func (c *LivenessSource) complete() {
 	}
 }
 
-// Objects is a kind of resource with an object per node.
-type Objects struct {
+// ObjectTarget is a kind of resource with an object per node.
+type ObjectTarget struct {
 	// Name is what the target is called in logs, metrics and reports. A DNS label, unique among all targets.
 	Name string `json:"name"`
 	// Resource to look at.
@@ -91,7 +91,7 @@ type Objects struct {
 	Mode status.Mode `json:"mode"`
 }
 
-func (c *Objects) setDefaults() {
+func (c *ObjectTarget) setDefaults() {
 	c.DeletesPerSecond = status.DefaultDeletesPerSecond
 	c.Mode = status.Enforce
 }

@@ -66,8 +66,8 @@ const (
 type IPSet struct {
 	// Name identifies the target. Must be a DNS label and unique among all targets.
 	Name string `json:"name"`
-	// Match is an unanchored RE2 regular expression that selects sets by name.
-	Match string `json:"match"`
+	// NamePattern is an unanchored RE2 regular expression that selects sets by name.
+	NamePattern string `json:"namePattern"`
 	// Types lists the set types to scan. Sets of other types are ignored. Required.
 	Types []string `json:"types,omitempty"`
 	// ExcludeMaxElem excludes sets with this maxelem. 0 disables the filter.
@@ -93,12 +93,12 @@ func (c *IPSet) setDefaults() { c.OnSandboxLoss = SandboxLossReport }
 type BPFMap struct {
 	// Name identifies the target. Must be a DNS label and unique among all targets.
 	Name string `json:"name"`
-	// Pin is the absolute path of the pinned map. It may be a glob.
-	Pin string `json:"pin"`
+	// PinPath is the absolute path of the pinned map. It may be a glob.
+	PinPath string `json:"pinPath"`
 	// Expect specifies the properties that a map must have to be scanned.
 	Expect Expect `json:"expect"`
-	// Addresses locates the pod IPs in the key. An entry belongs to a pod if any of them matches.
-	Addresses []Address `json:"addresses,omitempty"`
+	// IPFields locates the pod IPs in the key. An entry belongs to a pod if any of them matches.
+	IPFields []IPField `json:"ipFields,omitempty"`
 	// PrefixLength is required for LPM tries and forbidden for other map types.
 	PrefixLength *PrefixLength `json:"prefixLength,omitempty"`
 	// KeepIf lists conditions that protect an entry. The entry is kept if any of them matches.
@@ -130,8 +130,8 @@ type Expect struct {
 	Name string `json:"name"`
 }
 
-// Address locates an IP, in network byte order, in a map key. Offsets and sizes are in bytes.
-type Address struct {
+// IPField locates an IP, in network byte order, in a map key. Offsets and sizes are in bytes.
+type IPField struct {
 	Offset int `json:"offset"` // in bytes
 	// Size is 4 (IPv4) or 16.
 	Size int `json:"size"`
@@ -141,7 +141,7 @@ type Address struct {
 	Role bpfmap.Role `json:"role"`
 }
 
-func (c *Address) setDefaults() { c.Role = bpfmap.RoleOwner }
+func (c *IPField) setDefaults() { c.Role = bpfmap.RoleOwner }
 
 // Family describes the key byte that identifies the IP family.
 type Family struct {

@@ -97,7 +97,7 @@ func (c *BPFMap) ReportOnlyReason() string { return c.writer().ReportOnlyReason(
 
 // newTable returns the table for the selected ipsets. c must have been validated: an invalid Match panics.
 func (c *IPSet) newTable() dataplane.Table {
-	return &ipset.Table{Match: regexp.MustCompile(c.Match), Types: c.Types, ExcludeMaxElem: c.ExcludeMaxElem}
+	return &ipset.Table{Match: regexp.MustCompile(c.NamePattern), Types: c.Types, ExcludeMaxElem: c.ExcludeMaxElem}
 }
 
 // newTable returns the table for the selected BPF maps. c must have been validated.
@@ -106,7 +106,7 @@ func (c *BPFMap) newTable() dataplane.Table {
 		Expect: bpfmap.Expect{Type: c.Expect.Type, KeySize: c.Expect.KeySize, ValueSize: c.Expect.ValueSize,
 			Name: c.Expect.Name},
 	}
-	for _, a := range c.Addresses {
+	for _, a := range c.IPFields {
 		field := bpfmap.AddressField{Offset: a.Offset, Size: a.Size, Role: a.Role}
 		if a.Family != nil {
 			field.Family = &bpfmap.FamilyField{Offset: a.Family.Offset, IPv4: a.Family.IPv4, IPv6: a.Family.IPv6}
@@ -127,5 +127,5 @@ func (c *BPFMap) newTable() dataplane.Table {
 	if c.OwnerInterface != nil {
 		l.OwnerInterface = &bpfmap.InterfaceField{Offset: c.OwnerInterface.Offset}
 	}
-	return &bpfmap.Table{Pin: c.Pin, Layout: l}
+	return &bpfmap.Table{Pin: c.PinPath, Layout: l}
 }

@@ -16,8 +16,8 @@ import (
 
 // The tables that a configuration has, each as cautious as the most cautious word about it.
 func TestKernelTargets(t *testing.T) {
-	const tables = "ipsets: [{name: sets, match: x, types: [\"hash:ip\"], scope: node, writer: PerSandbox, onSandboxLoss: Scrub}], " +
-		"bpfMaps: [{name: maps, pin: /x, addresses: [{offset: 0, size: 4}], scope: cluster, writer: PerSandbox, mode: Report}]"
+	const tables = "ipsets: [{name: sets, namePattern: x, types: [\"hash:ip\"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}], " +
+		"bpfMaps: [{name: maps, pinPath: /x, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox, mode: Report}]"
 	for _, test := range []struct{ text, want string }{
 		{"kernel: {}", "conntrack cluster report, neighbors cluster report"},
 		{"kernel: {mode: Enforce, conntrack: {enabled: false}, neighbors: {enabled: false}}", ""},
@@ -79,16 +79,16 @@ func TestKernelTargetsOnWindows(t *testing.T) {
 // What the configuration says of a table reaches the table.
 func TestKernelTables(t *testing.T) {
 	c := mustParse(t, `kernel:
-  ipsets: [{name: sets, match: "^x", types: ["hash:ip", "hash:net"], scope: node, excludeMaxElem: 7}]
+  ipsets: [{name: sets, namePattern: "^x", types: ["hash:ip", "hash:net"], scope: Node, excludeMaxElem: 7}]
   bpfMaps:
   - name: maps
-    pin: /x/*
+    pinPath: /x/*
     expect: {type: LPMTrie, keySize: 24, valueSize: 12, name: n}
-    addresses: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}, role: owner}]
+    ipFields: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}, role: Owner}]
     prefixLength: {offset: 0, baseBits: 32}
-    keepIf: [{in: value, offset: 8, size: 4, mask: 0x1, equals: 0x1}, {in: key, offset: 4, size: 2, equals: 0x3}]
+    keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}, {in: Key, offset: 4, size: 2, equals: 0x3}]
     ownerInterface: {offset: 4}
-    scope: node
+    scope: Node
 `)
 	sets := c.Kernel.IPSets[0].newTable().(*ipset.Table)
 	framework.Equal(t, fmt.Sprint(sets.Match, sets.Types, sets.ExcludeMaxElem), "^x [hash:ip hash:net] 7")
@@ -137,8 +137,8 @@ func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
 
 func TestReportOnlyTablesRejectEnforce(t *testing.T) {
 	const (
-		sets = `ipsets: [{name: a, match: x, types: ["hash:ip"], scope: node`
-		maps = `bpfMaps: [{name: a, pin: /x, addresses: [{size: 4}], scope: node`
+		sets = `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node`
+		maps = `bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node`
 	)
 	for table, enforceable := range map[string]bool{
 		sets:                          false,

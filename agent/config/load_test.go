@@ -136,15 +136,15 @@ objects:
   nodeName: {name: {}}
 `)
 	things := Resource{Version: "v1", Resource: "things"}
-	paths := []Path{{Path: "status.nodes"}}
+	paths := []EntryPath{{Path: "status.nodes"}}
 	withNode := LivenessSource{Node: &struct{}{}}
-	withPods := LivenessSource{Pods: &Pods{LabelSelector: "app=x"}}
-	framework.Equal(t, c.Entries, []Entries{
+	withPods := LivenessSource{Pods: &PodSelector{LabelSelector: "app=x"}}
+	framework.Equal(t, c.Entries, []EntryTarget{
 		{Name: "with-node", Resource: things, Paths: paths, LivenessSource: withNode, Mode: "Enforce"},
 		{Name: "with-pods", Resource: things, Paths: paths, LivenessSource: withPods, Mode: "Enforce"},
 		{Name: "explicit", Resource: things, Paths: paths, LivenessSource: withPods, ClearOnStop: true, Mode: "Enforce"},
 	})
-	framework.Equal(t, c.Objects, []Objects{
+	framework.Equal(t, c.Objects, []ObjectTarget{
 		{Name: "objects", Resource: things, NodeName: NodeName{Name: &struct{}{}}, LivenessSource: withNode,
 			DeletesPerSecond: 20, Mode: "Enforce"},
 	})
@@ -153,8 +153,8 @@ objects:
 func TestKernelDefaults(t *testing.T) {
 	c := mustParse(t, `
 kernel:
-  ipsets: [{name: a, match: x, types: ["hash:ip"], scope: node}]
-  bpfMaps: [{name: b, pin: /x, addresses: [{size: 4}], scope: node}]
+  ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node}]
+  bpfMaps: [{name: b, pinPath: /x, ipFields: [{size: 4}], scope: Node}]
 `)
 	framework.Equal(t, c.Kernel, &Kernel{
 		Mode:             "Report",
@@ -162,10 +162,10 @@ kernel:
 		StateDir:         "/var/lib/unstale",
 		PodIPAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
 		MaxRemovals:      64,
-		IPSets: []IPSet{{Name: "a", Match: "x", Types: []string{"hash:ip"}, Scope: "node",
+		IPSets: []IPSet{{Name: "a", NamePattern: "x", Types: []string{"hash:ip"}, Scope: "Node",
 			OnSandboxLoss: "Report"}},
-		BPFMaps: []BPFMap{{Name: "b", Pin: "/x", Addresses: []Address{{Size: 4, Role: "owner"}},
-			Scope: "node", OnSandboxLoss: "Report"}},
+		BPFMaps: []BPFMap{{Name: "b", PinPath: "/x", IPFields: []IPField{{Size: 4, Role: "Owner"}},
+			Scope: "Node", OnSandboxLoss: "Report"}},
 		Conntrack: Conntrack{Enabled: true},
 		Neighbors: Neighbors{Enabled: true},
 		HNS:       HNS{Enabled: true, ACLPrefix: "azure-acl-"},
@@ -203,7 +203,7 @@ func TestNullIsTheDefault(t *testing.T) {
 }
 
 func TestJSONIsAccepted(t *testing.T) {
-	data := "{\n\t\"apiVersion\": \"unstale.dev/v1alpha1\",\n\t\"kind\": \"AgentConfiguration\",\n\t\"grace\": " +
+	data := "{\n\t\"apiVersion\": \"unstale.dev/v1alpha1\",\n\t\"kind\": \"AgentConfiguration\",\n\t\"gracePeriod\": " +
 		"\"90s\", \"presets\": [\"nfd\"]\n}\n"
 	c, err := Parse([]byte(data))
 	if err != nil {

@@ -27,8 +27,8 @@ type Preset struct {
 	// YAML is the preset as a configuration, ready to be copied and changed.
 	YAML string
 	// Entries and Objects are its targets in the cluster, complete and valid.
-	Entries []Entries
-	Objects []Objects
+	Entries []EntryTarget
+	Objects []ObjectTarget
 	// Kernel holds the preset's kernel tables, or is nil.
 	Kernel *Kernel
 }

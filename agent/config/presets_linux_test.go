@@ -93,11 +93,11 @@ func TestPresetLayouts(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer m.Close()
-			if ok, err := filepath.Match(filepath.Base(config.Pin), test.name); !ok || err != nil {
-				t.Errorf("the preset looks for %s, not for %s", config.Pin, test.name)
+			if ok, err := filepath.Match(filepath.Base(config.PinPath), test.name); !ok || err != nil {
+				t.Errorf("the preset looks for %s, not for %s", config.PinPath, test.name)
 			}
-			config.Pin = filepath.Join(pins, fmt.Sprint(test.target))
-			if err := m.Pin(config.Pin); err != nil {
+			config.PinPath = filepath.Join(pins, fmt.Sprint(test.target))
+			if err := m.Pin(config.PinPath); err != nil {
 				t.Fatal(err)
 			}
 			for _, e := range test.entries {

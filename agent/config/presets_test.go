@@ -111,8 +111,8 @@ func TestTargetOfTheSameNameOverrides(t *testing.T) {
 
 func TestPresetsThatShareATarget(t *testing.T) {
 	presets := []Preset{
-		{Name: "one", Entries: []Entries{{Name: "shared"}, {Name: "first"}, {Name: "same"}}},
-		{Name: "two", Entries: []Entries{{Name: "shared", Trusted: true}, {Name: "second"}, {Name: "same"}}},
+		{Name: "one", Entries: []EntryTarget{{Name: "shared"}, {Name: "first"}, {Name: "same"}}},
+		{Name: "two", Entries: []EntryTarget{{Name: "shared", Trusted: true}, {Name: "second"}, {Name: "same"}}},
 	}
 	clash := Config{Presets: []string{"one", "two"}}
 	want := Errors{{Path: "presets[1]",
@@ -120,7 +120,7 @@ func TestPresetsThatShareATarget(t *testing.T) {
 			"name in this file, which replaces both"}}
 	framework.Equal(t, clash.addPresets(presets), want)
 
-	overridden := Config{Presets: []string{"one", "two"}, Entries: []Entries{{Name: "shared", Namespace: "own"}}}
+	overridden := Config{Presets: []string{"one", "two"}, Entries: []EntryTarget{{Name: "shared", Namespace: "own"}}}
 	if errs := overridden.addPresets(presets); errs != nil {
 		t.Errorf("the file replaces both targets, but got %v", errs)
 	}
@@ -134,9 +134,9 @@ func TestPresetsAreTheCallersOwn(t *testing.T) {
 		return Presets()[slices.IndexFunc(Presets(), func(p Preset) bool { return p.Name == name })]
 	}
 	preset("nfd").Entries[0].Paths[0].Path = "status.changed"
-	preset("calico").Kernel.IPSets[0].Match = "changed"
+	preset("calico").Kernel.IPSets[0].NamePattern = "changed"
 	if path, match := preset("nfd").Entries[0].Paths[0].Path,
-		preset("calico").Kernel.IPSets[0].Match; path != "status.nodes" || match == "changed" {
+		preset("calico").Kernel.IPSets[0].NamePattern; path != "status.nodes" || match == "changed" {
 		t.Errorf("a change by one caller reached the next: %s, %s", path, match)
 	}
 }
@@ -146,12 +146,12 @@ func TestKernelPresets(t *testing.T) {
 	c := mustParse(t, "presets: [azure-npm, calico, cilium, kube-router, aws-network-policy]")
 	var got []string
 	for _, s := range c.Kernel.IPSets {
-		got = append(got, fmt.Sprint(s.Name, " ", s.Match, " ", s.Types, " ", s.ExcludeMaxElem, " ", s.Scope, " ",
+		got = append(got, fmt.Sprint(s.Name, " ", s.NamePattern, " ", s.Types, " ", s.ExcludeMaxElem, " ", s.Scope, " ",
 			s.OnSandboxLoss))
 	}
 	for _, m := range c.Kernel.BPFMaps {
-		a := m.Addresses[0]
-		line := fmt.Sprint(m.Name, " ", m.Pin, " ", m.Expect.Type, " ", m.Expect.KeySize, " address ", a.Offset, "+",
+		a := m.IPFields[0]
+		line := fmt.Sprint(m.Name, " ", m.PinPath, " ", m.Expect.Type, " ", m.Expect.KeySize, " address ", a.Offset, "+",
 			a.Size, " ", m.Scope, " ", m.OnSandboxLoss)
 		if m.PrefixLength != nil {
 			line += fmt.Sprint(" prefix ", m.PrefixLength.BaseBits)
@@ -183,9 +183,9 @@ func TestKernelPresets(t *testing.T) {
 	})
 
 	// A table in the file replaces the preset's table of the same name.
-	c = mustParse(t, "presets: [calico]\nkernel: {mode: Enforce, ipsets: [{name: calico-pods, match: own, types: "+
-		"[hash:ip], scope: node}]}")
-	if len(c.Kernel.IPSets) != 1 || c.Kernel.IPSets[0].Match != "own" || len(c.Kernel.BPFMaps) != 3 {
+	c = mustParse(t, "presets: [calico]\nkernel: {mode: Enforce, ipsets: [{name: calico-pods, namePattern: own, types: "+
+		"[hash:ip], scope: Node}]}")
+	if len(c.Kernel.IPSets) != 1 || c.Kernel.IPSets[0].NamePattern != "own" || len(c.Kernel.BPFMaps) != 3 {
 		t.Errorf("got %+v", c.Kernel)
 	}
 }

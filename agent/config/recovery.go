@@ -32,7 +32,7 @@ type Taint struct {
 	// After is how long Ready must have been Unknown, in whole seconds. Absent: no Node is tainted.
 	After *Duration `json:"after,omitempty"`
 	// Confirm says what proves that the machine is gone. Default Infrastructure.
-	Confirm Confirm `json:"confirm"`
+	Confirm Confirmation `json:"confirm"`
 	// NodeSelector are labels that a Node must have. Absent: the label of Prune. Empty ({}): every Node but the
 	// agent's own.
 	NodeSelector map[string]string `json:"nodeSelector,omitzero"`
@@ -40,15 +40,15 @@ type Taint struct {
 
 func (c *Taint) setDefaults() { c.Confirm = ConfirmInfrastructure }
 
-// Confirm says what proves that a Node's machine is gone.
-type Confirm string
+// Confirmation says what proves that a Node's machine is gone.
+type Confirmation string
 
 // The proofs.
 const (
 	// ConfirmInfrastructure: its infrastructure object is confirmed gone.
-	ConfirmInfrastructure Confirm = "Infrastructure"
+	ConfirmInfrastructure Confirmation = "Infrastructure"
 	// ConfirmLabel: the operator vouches for it with the label.
-	ConfirmLabel Confirm = "Label"
+	ConfirmLabel Confirmation = "Label"
 )
 
 // Prune says when a Node is deleted.

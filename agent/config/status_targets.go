@@ -75,7 +75,7 @@ func moreCautious(modes ...status.Mode) status.Mode {
 	return status.Enforce
 }
 
-func entryPaths(paths []Path) []document.EntryPath {
+func entryPaths(paths []EntryPath) []document.EntryPath {
 	converted := make([]document.EntryPath, len(paths))
 	for i, p := range paths {
 		converted[i] = document.EntryPath{Path: mustParseFieldPath(p.Path), Pattern: optionalPattern(p.Pattern)}

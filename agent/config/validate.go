@@ -77,7 +77,7 @@ func (f *checks) report(at location, c Report) {
 	}
 }
 
-func (f *checks) pods(at location, c Pods) {
+func (f *checks) pods(at location, c PodSelector) {
 	f.namespace(at.field("namespace"), c.Namespace)
 	selector := at.field("labelSelector")
 	if !f.required(selector, c.LabelSelector, "app=x") {

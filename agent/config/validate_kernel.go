@@ -96,9 +96,9 @@ var windowsPath = regexp.MustCompile(`^[A-Za-z]:[\\/]`)
 func isAbsolutePath(file string) bool { return path.IsAbs(file) || windowsPath.MatchString(file) }
 
 func (f *checks) validateIPSet(fldPath location, c IPSet) {
-	match := fldPath.field("match")
-	if f.required(match, c.Match, "^azure-npm-") {
-		if _, err := regexp.Compile(c.Match); err != nil {
+	match := fldPath.field("namePattern")
+	if f.required(match, c.NamePattern, "^azure-npm-") {
+		if _, err := regexp.Compile(c.NamePattern); err != nil {
 			f.failf(match, "must be a regular expression (RE2): %v", err)
 		}
 	}
@@ -115,18 +115,18 @@ func (f *checks) validateIPSet(fldPath location, c IPSet) {
 }
 
 func (f *checks) validateBPFMap(fldPath location, c BPFMap) {
-	pin := fldPath.field("pin")
-	if _, err := path.Match(c.Pin, ""); err != nil {
-		f.failf(pin, "must be a path or a glob: %v in %s", err, quote(c.Pin))
-	} else if !path.IsAbs(c.Pin) {
-		f.failf(pin, "must be an absolute path such as /sys/fs/bpf/tc/globals/cilium_lxc, got %s", quote(c.Pin))
+	pin := fldPath.field("pinPath")
+	if _, err := path.Match(c.PinPath, ""); err != nil {
+		f.failf(pin, "must be a path or a glob: %v in %s", err, quote(c.PinPath))
+	} else if !path.IsAbs(c.PinPath) {
+		f.failf(pin, "must be an absolute path such as /sys/fs/bpf/tc/globals/cilium_lxc, got %s", quote(c.PinPath))
 	}
 	f.validateExpect(fldPath.field("expect"), c.Expect)
-	if len(c.Addresses) == 0 {
-		f.failf(fldPath.field("addresses"), "is required: at least one, such as {offset: 0, size: 16}")
+	if len(c.IPFields) == 0 {
+		f.failf(fldPath.field("ipFields"), "is required: at least one, such as {offset: 0, size: 16}")
 	}
-	for i, address := range c.Addresses {
-		f.validateAddress(fldPath.field("addresses").item(i), address, c.Expect.KeySize)
+	for i, address := range c.IPFields {
+		f.validateAddress(fldPath.field("ipFields").item(i), address, c.Expect.KeySize)
 	}
 	f.validatePrefixLength(fldPath.field("prefixLength"), c)
 	for i, condition := range c.KeepIf {
@@ -166,7 +166,7 @@ func (f *checks) validateOffset(fldPath location, offset, size int, part string,
 	}
 }
 
-func (f *checks) validateAddress(fldPath location, c Address, keySize int) {
+func (f *checks) validateAddress(fldPath location, c IPField, keySize int) {
 	if c.Size != 4 && c.Size != 16 {
 		f.failf(fldPath.field("size"), "must be 4 (IPv4) or 16, got %d", c.Size)
 	} else {
@@ -207,12 +207,12 @@ func (f *checks) validatePrefixLength(fldPath location, c BPFMap) {
 	if c.PrefixLength.BaseBits < 0 || c.PrefixLength.BaseBits%8 != 0 {
 		f.failf(base, "must be a non-negative multiple of 8, such as 0 or 32, got %d", c.PrefixLength.BaseBits)
 	}
-	if len(c.Addresses) > 1 {
+	if len(c.IPFields) > 1 {
 		f.failf(fldPath, "must not be set with multiple addresses, because host entries would be ambiguous")
 	}
-	if len(c.Addresses) == 1 && c.Expect.KeySize > 0 {
+	if len(c.IPFields) == 1 && c.Expect.KeySize > 0 {
 		// A dual-stack field must have room for an IPv6 host entry.
-		bits, host := 8*(c.Expect.KeySize-prefixLengthSize), c.PrefixLength.BaseBits+8*c.Addresses[0].Size
+		bits, host := 8*(c.Expect.KeySize-prefixLengthSize), c.PrefixLength.BaseBits+8*c.IPFields[0].Size
 		if host > bits {
 			f.failf(base, "is too large: a host entry needs %d bits, but the key has only %d", host, bits)
 		}

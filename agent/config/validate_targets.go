@@ -84,7 +84,7 @@ func (f *checks) targetNames(c *Config) {
 	}
 }
 
-func (f *checks) entries(at location, c Entries) {
+func (f *checks) entries(at location, c EntryTarget) {
 	f.resource(at.field("resource"), c.Resource)
 	f.namespace(at.field("namespace"), c.Namespace)
 	first := map[string]int{}
@@ -128,7 +128,7 @@ const entryItself = "."
 
 // entryPaths wants at least one path, all below status or all in the metadata, none the same as another or inside it:
 // two removals of one entry in one write would fail that write.
-func (f *checks) entryPaths(at location, paths []Path) {
+func (f *checks) entryPaths(at location, paths []EntryPath) {
 	if len(paths) == 0 {
 		f.failf(at, "is required: at least one, such as {path: status.nodes}")
 	}
@@ -204,7 +204,7 @@ func (f *checks) livenessSource(at location, c LivenessSource) {
 	}
 }
 
-func (f *checks) objects(at location, c Objects) {
+func (f *checks) objects(at location, c ObjectTarget) {
 	f.resource(at.field("resource"), c.Resource)
 	if c.Resource.Group == "" && c.Resource.Resource == "nodes" {
 		f.failf(at.field("resource"), "must not be the Nodes themselves; only nodeRecovery deletes those")

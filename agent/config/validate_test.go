@@ -5,7 +5,7 @@ import "testing"
 // TestValidAtTheEdges: what lies just inside the bounds is taken. What lies outside is in testdata/errors.
 func TestValidAtTheEdges(t *testing.T) {
 	const target = "entries:\n- name: a\n  resource: {version: v1, resource: things}\n  paths: [{path: status.nodes}]\n"
-	const bpf = "kernel: {bpfMaps: [{name: a, pin: /x, scope: node, "
+	const bpf = "kernel: {bpfMaps: [{name: a, pinPath: /x, scope: Node, "
 	for _, text := range []string{
 		"gracePeriod: 1s\nsweepInterval: 1s\nmaxRemovals: 1\nactiveAgents: 1",
 		"gracePeriod: 1h\nsweepInterval: 24h\nmaxRemovals: 4500\nactiveAgents: 10",
@@ -30,14 +30,14 @@ func TestValidAtTheEdges(t *testing.T) {
 		"kernel: {gracePeriod: 1s, maxRemovals: 1, stateDir: 'C:\\unstale'}",
 		"kernel: {gracePeriod: 1h, maxRemovals: 4096, runtimeEndpoint: 'unix:///run/containerd/containerd.sock', hns: " +
 			"{enabled: false, aclPrefix: ''}}",
-		bpf + "addresses: [{offset: 4, size: 16, family: {offset: 3, ipv4: 0, ipv6: 255}}, {offset: 0, size: 4}], " +
+		bpf + "ipFields: [{offset: 4, size: 16, family: {offset: 3, ipv4: 0, ipv6: 255}}, {offset: 0, size: 4}], " +
 			"expect: {keySize: 20, name: fifteen_letters}}]}",
-		bpf + "addresses: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}], expect: {type: LRUHash, " +
-			"keySize: 17, valueSize: 8}, ownerInterface: {offset: 4}, keepIf: [{in: value, offset: 7, size: 1, " +
-			"mask: 0xff, equals: 0xff}, {in: key, offset: 9, size: 8}]}]}",
-		bpf + "addresses: [{offset: 8, size: 16}], expect: {type: LPMTrie, keySize: 24}, prefixLength: {offset: 0, " +
+		bpf + "ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}], expect: {type: LRUHash, " +
+			"keySize: 17, valueSize: 8}, ownerInterface: {offset: 4}, keepIf: [{in: Value, offset: 7, size: 1, " +
+			"mask: 0xff, equals: 0xff}, {in: Key, offset: 9, size: 8}]}]}",
+		bpf + "ipFields: [{offset: 8, size: 16}], expect: {type: LPMTrie, keySize: 24}, prefixLength: {offset: 0, " +
 			"baseBits: 32}}]}",
-		bpf + "addresses: [{offset: 4, size: 4}], expect: {type: LPMTrie}, prefixLength: {offset: 0, baseBits: 640}}]}",
+		bpf + "ipFields: [{offset: 4, size: 4}], expect: {type: LPMTrie}, prefixLength: {offset: 0, baseBits: 640}}]}",
 		"nodeRecovery: {taint: {after: 1s, confirm: Label, nodeSelector: {a: ''}}, prune: {after: 2s, " +
 			"minReadyEtcdMembers: 0, maxUnhealthy: 100%, interval: 1s}}",
 		"nodeRecovery: {taint: {after: 10m}, prune: {maxUnhealthy: 1%, interval: 24h}, infrastructure: [{name: a, " +
@@ -67,7 +67,7 @@ func TestOutsideTheEdges(t *testing.T) {
 		"http: {certFile: a}":                                      "http.certFile",
 		"http: {keyFile: a}":                                       "http.certFile",
 		"http: {metricsAddress: '', secureMetrics: true}":          "http.secureMetrics",
-		"kernel: {gracePeriod: 999ms}":                             "kernel.grace",
+		"kernel: {gracePeriod: 999ms}":                             "kernel.gracePeriod",
 		"kernel: {maxRemovals: 4097}":                              "kernel.maxRemovals",
 		"kernel: {hns: {aclPrefix: ''}}":                           "kernel.hns.aclPrefix",
 		"kernel: {stateDir: //}":                                   "kernel.stateDir",

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"strings"
 
 	"github.com/unstale/unstale/dataplane"
 )
@@ -46,9 +47,9 @@ type Role string
 
 // Address roles. Only a RoleOwner IP makes an entry eligible for removal.
 const (
-	RoleOwner       Role = "owner"
-	RoleSource      Role = "source"
-	RoleDestination Role = "destination"
+	RoleOwner       Role = "Owner"
+	RoleSource      Role = "Source"
+	RoleDestination Role = "Destination"
 )
 
 // FamilyField locates the key byte that holds the family of a 16-byte AddressField. IPv4 uses the first 4 bytes.
@@ -73,8 +74,8 @@ type EntryPart string
 
 // Valid EntryPart values.
 const (
-	InKey   EntryPart = "key"
-	InValue EntryPart = "value"
+	InKey   EntryPart = "Key"
+	InValue EntryPart = "Value"
 )
 
 // InterfaceField locates an interface index, a host-endian uint32, in the value.
@@ -95,7 +96,7 @@ func (l *Layout) checkSizes(keySize, valueSize int) error {
 		}
 		if offset < 0 || size < 0 || offset > partSize-size {
 			return fmt.Errorf("%s at offset %d with %d bytes does not fit in the map's %s of %d bytes", op,
-				offset, size, part, partSize)
+				offset, size, strings.ToLower(string(part)), partSize)
 		}
 		return nil
 	}
@@ -227,7 +228,7 @@ func (l *Layout) newEntry(table string, a netip.Addr, role Role, key, value []by
 	}
 	for _, k := range l.KeepIf {
 		if number, kept := k.matchEntry(key, value); kept {
-			e.Protected = fmt.Sprintf("protected by keepIf: the %s has %#x at offset %d", k.In, number, k.Offset)
+			e.Protected = fmt.Sprintf("protected by keepIf: the %s has %#x at offset %d", strings.ToLower(string(k.In)), number, k.Offset)
 			break
 		}
 	}

@@ -14,8 +14,8 @@ type Scope string
 
 // Valid scopes.
 const (
-	ScopeNode    Scope = "node"    // pods on this node
-	ScopeCluster Scope = "cluster" // pods on any node
+	ScopeNode    Scope = "Node"    // pods on this node
+	ScopeCluster Scope = "Cluster" // pods on any node
 )
 
 // Claim identifies the current owner of an IP.

@@ -55,9 +55,9 @@ func must(text []byte, err error) []byte {
 type preset struct {
 	Summary string `json:"summary"`
 	// Group is the API group that shows that a cluster has what the preset cleans; "": people have to name the preset.
-	Group   string           `json:"group,omitempty"`
-	Entries []config.Entries `json:"entries,omitempty"`
-	Objects []config.Objects `json:"objects,omitempty"`
+	Group   string                `json:"group,omitempty"`
+	Entries []config.EntryTarget  `json:"entries,omitempty"`
+	Objects []config.ObjectTarget `json:"objects,omitempty"`
 	// IPSets and BPFMaps are the names of kernel tables.
 	IPSets  []string `json:"ipsets,omitempty"`
 	BPFMaps []string `json:"bpfMaps,omitempty"`

@@ -18,7 +18,7 @@ type schema map[string]any
 var words = map[reflect.Type][]string{
 	reflect.TypeFor[status.Mode]():          {string(status.Enforce), string(status.Report)},
 	reflect.TypeFor[config.OnSandboxLoss](): {string(config.SandboxLossReport), string(config.SandboxLossScrub)},
-	reflect.TypeFor[config.Confirm]():       {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
+	reflect.TypeFor[config.Confirmation]():  {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
 	reflect.TypeFor[scrub.Scope]():          {string(scrub.ScopeNode), string(scrub.ScopeCluster)},
 	reflect.TypeFor[scrub.Behavior]():       {string(scrub.PerSandbox), string(scrub.Resyncing), string(scrub.Caching)},
 	reflect.TypeFor[scrub.Contents]():       {string(scrub.ContentsPods), string(scrub.ContentsAllowedPods), string(scrub.ContentsCIDRs)},
@@ -27,13 +27,13 @@ var words = map[reflect.Type][]string{
 
 // required are fields without which a value is surely wrong. The agent checks the rest.
 var required = map[reflect.Type][]string{
-	reflect.TypeFor[config.Entries]():  {"name", "resource", "paths"},
-	reflect.TypeFor[config.Objects]():  {"name", "resource", "nodeName"},
-	reflect.TypeFor[config.Resource](): {"version", "resource"},
-	reflect.TypeFor[config.Path]():     {"path"},
-	reflect.TypeFor[config.Pods]():     {"labelSelector"},
-	reflect.TypeFor[config.IPSet]():    {"name", "scope"},
-	reflect.TypeFor[config.BPFMap]():   {"name", "pin", "scope"},
+	reflect.TypeFor[config.EntryTarget]():  {"name", "resource", "paths"},
+	reflect.TypeFor[config.ObjectTarget](): {"name", "resource", "nodeName"},
+	reflect.TypeFor[config.Resource]():     {"version", "resource"},
+	reflect.TypeFor[config.EntryPath]():    {"path"},
+	reflect.TypeFor[config.PodSelector]():  {"labelSelector"},
+	reflect.TypeFor[config.IPSet]():        {"name", "scope"},
+	reflect.TypeFor[config.BPFMap]():       {"name", "pinPath", "scope"},
 }
 
 // forms are those of fields that the chart makes rights from: it must not give any for what agents refuse, least of all

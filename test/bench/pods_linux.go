@@ -168,8 +168,8 @@ func podKey(pod, n int) []byte {
 // tables is the part of the configuration that has the map.
 func (k *podBench) tables() map[string]any {
 	return map[string]any{"bpfMaps": []any{map[string]any{
-		"name": "bench", "pin": k.pin, "expect": map[string]any{"type": "Hash", "keySize": 14}, "scope": "node",
-		"addresses": []any{map[string]any{"offset": 0, "size": 4}}, "writer": "PerSandbox",
+		"name": "bench", "pinPath": k.pin, "expect": map[string]any{"type": "Hash", "keySize": 14}, "scope": "Node",
+		"ipFields": []any{map[string]any{"offset": 0, "size": 4}}, "writer": "PerSandbox",
 	}}}
 }
 

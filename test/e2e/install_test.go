@@ -34,14 +34,14 @@ config:
     gracePeriod: 2s
     runtimeEndpoint: unix:///run/containerd/containerd.sock
     ipsets:
-    - {name: again, match: "^again$", types: ["hash:net"], scope: cluster, writer: PerSandbox, onSandboxLoss: Scrub}
-    - {name: once, match: "^once$", types: ["hash:net"], scope: cluster, writer: PerSandbox}
+    - {name: again, namePattern: "^again$", types: ["hash:net"], scope: Cluster, writer: PerSandbox, onSandboxLoss: Scrub}
+    - {name: once, namePattern: "^once$", types: ["hash:net"], scope: Cluster, writer: PerSandbox}
     bpfMaps:
     - name: endpoints
-      pin: /sys/fs/bpf/endpoints
+      pinPath: /sys/fs/bpf/endpoints
       expect: {type: Hash, keySize: 4}
-      addresses: [{offset: 0, size: 4}]
-      scope: node
+      ipFields: [{offset: 0, size: 4}]
+      scope: Node
       writer: PerSandbox
       onSandboxLoss: Scrub
 `

@@ -10,24 +10,24 @@ kernel:
   - name: aws-policy-ingress
     writer: Caching
     contents: CIDRs
-    pin: /sys/fs/bpf/globals/aws/maps/*_ingress_map
+    pinPath: /sys/fs/bpf/globals/aws/maps/*_ingress_map
     expect: {type: LPMTrie, keySize: 8}
-    addresses: [{offset: 4, size: 4}]
+    ipFields: [{offset: 4, size: 4}]
     prefixLength: {offset: 0, baseBits: 0}
-    scope: cluster
+    scope: Cluster
   - name: aws-policy-egress
     writer: Caching
     contents: CIDRs
-    pin: /sys/fs/bpf/globals/aws/maps/*_egress_map
+    pinPath: /sys/fs/bpf/globals/aws/maps/*_egress_map
     expect: {type: LPMTrie, keySize: 8}
-    addresses: [{offset: 4, size: 4}]
+    ipFields: [{offset: 4, size: 4}]
     prefixLength: {offset: 0, baseBits: 0}
-    scope: cluster
+    scope: Cluster
   # Connections allowed by the AWS agent's BPF programs. Each key includes the IP of the owning pod.
   # The key layout varies by release, so maps with a different key size are skipped.
   - name: aws-policy-connections
     writer: PerSandbox
-    pin: /sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map
+    pinPath: /sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map
     expect: {type: LRUHash, keySize: 24}
-    addresses: [{offset: 16, size: 4}, {offset: 0, size: 4, role: source}, {offset: 8, size: 4, role: destination}]
-    scope: node
+    ipFields: [{offset: 16, size: 4}, {offset: 0, size: 4, role: Source}, {offset: 8, size: 4, role: Destination}]
+    scope: Node

@@ -10,7 +10,7 @@ kernel:
   - name: npm-pods
     writer: Caching
     membership: AzureNPM
-    match: "^azure-npm-"
+    namePattern: "^azure-npm-"
     types: ["hash:net", "hash:ip,port"]
     excludeMaxElem: 4294967295
-    scope: cluster
+    scope: Cluster

@@ -10,35 +10,35 @@ kernel:
   - name: calico-pods
     writer: Resyncing
     contents: CIDRs # from NetworkSets, which Deny rules can select
-    match: "^cali[46]0"
+    namePattern: "^cali[46]0"
     types: ["hash:net", "hash:ip,port"]
-    scope: cluster
+    scope: Cluster
   bpfMaps:
   - name: calico-routes
     writer: PerSandbox
-    pin: /sys/fs/bpf/tc/globals/cali_v4_routes*
+    pinPath: /sys/fs/bpf/tc/globals/cali_v4_routes*
     expect: {type: LPMTrie, keySize: 8}
-    addresses: [{offset: 4, size: 4}]
+    ipFields: [{offset: 4, size: 4}]
     prefixLength: {offset: 0, baseBits: 0}
     keepIf:
-    - {in: value, offset: 0, size: 4, mask: 0x8, equals: 0}    # remote route: holds a next hop instead of an ifindex
-    - {in: value, offset: 0, size: 4, mask: 0x4, equals: 0}    # not a workload route
-    - {in: value, offset: 0, size: 4, mask: 0x10, equals: 0x10} # host route
+    - {in: Value, offset: 0, size: 4, mask: 0x8, equals: 0}    # remote route: holds a next hop instead of an ifindex
+    - {in: Value, offset: 0, size: 4, mask: 0x4, equals: 0}    # not a workload route
+    - {in: Value, offset: 0, size: 4, mask: 0x10, equals: 0x10} # host route
     ownerInterface: {offset: 4}
-    scope: node
+    scope: Node
   - name: calico-ip-sets
     writer: Resyncing
     contents: CIDRs
-    pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
+    pinPath: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
-    addresses: [{offset: 12, size: 4}]
+    ipFields: [{offset: 12, size: 4}]
     prefixLength: {offset: 0, baseBits: 64}
-    scope: cluster
+    scope: Cluster
   # The prefix of a named port entry also covers the port and protocol that follow the IP.
   - name: calico-named-ports
     writer: Resyncing
-    pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
+    pinPath: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
-    addresses: [{offset: 12, size: 4}]
+    ipFields: [{offset: 12, size: 4}]
     prefixLength: {offset: 0, baseBits: 88}
-    scope: cluster
+    scope: Cluster

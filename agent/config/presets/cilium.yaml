@@ -8,17 +8,17 @@ kernel:
   bpfMaps:
   - name: cilium-lxc
     writer: PerSandbox
-    pin: /sys/fs/bpf/tc/globals/cilium_lxc
+    pinPath: /sys/fs/bpf/tc/globals/cilium_lxc
     expect: {type: Hash, keySize: 20, name: cilium_lxc}
-    addresses: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}]
-    keepIf: [{in: value, offset: 8, size: 4, mask: 0x1, equals: 0x1}] # host endpoint
+    ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}]
+    keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}] # host endpoint
     ownerInterface: {offset: 0}
-    scope: node
+    scope: Node
   - name: cilium-ipcache
     writer: Caching
     contents: CIDRs
-    pin: /sys/fs/bpf/tc/globals/cilium_ipcache*
+    pinPath: /sys/fs/bpf/tc/globals/cilium_ipcache*
     expect: {type: LPMTrie, keySize: 24}
-    addresses: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}}]
+    ipFields: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}}]
     prefixLength: {offset: 0, baseBits: 32}
-    scope: cluster
+    scope: Cluster

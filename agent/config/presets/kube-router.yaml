@@ -10,6 +10,6 @@ kernel:
   - name: kube-router-pods
     writer: Resyncing
     contents: AllowedPods # pods enter their firewall chain by IP, so the sets are used only to accept traffic
-    match: "^(inet6:)?KUBE-(SRC|DST)-"
+    namePattern: "^(inet6:)?KUBE-(SRC|DST)-"
     types: ["hash:ip"]
-    scope: cluster
+    scope: Cluster

@@ -60,24 +60,24 @@ kernel:
   maxRemovals: 64            # addresses, not entries, a pass
   nodeLocalIPs: false
   ipsets:
-  - {name: npm-pods, match: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: Caching, contents: Pods, membership: AzureNPM, scope: cluster, onSandboxLoss: Report, mode: Report}
+  - {name: npm-pods, namePattern: "^azure-npm-", types: ["hash:net", "hash:ip,port"], excludeMaxElem: 4294967295, writer: Caching, contents: Pods, membership: AzureNPM, scope: Cluster, onSandboxLoss: Report, mode: Report}
   bpfMaps:
   - name: cilium-lxc
-    pin: /sys/fs/bpf/tc/globals/cilium_lxc              # or a glob
+    pinPath: /sys/fs/bpf/tc/globals/cilium_lxc              # or a glob
     expect: {type: Hash, keySize: 20, valueSize: 0, name: cilium_lxc}
-    addresses: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}, role: owner}]   # role: owner | source | destination
-    keepIf: [{in: value, offset: 8, size: 4, mask: 0x1, equals: 0x1}]
+    ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}, role: Owner}]   # role: Owner | source | destination
+    keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}]
     ownerInterface: {offset: 0}                         # in the value: the pod's host interface index
-    scope: node
+    scope: Node
     onSandboxLoss: Scrub
   - name: calico-ip-sets
-    pin: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
+    pinPath: /sys/fs/bpf/tc/globals/cali_v4_ip_sets*
     expect: {type: LPMTrie, keySize: 20}
-    addresses: [{offset: 12, size: 4}]
+    ipFields: [{offset: 12, size: 4}]
     prefixLength: {offset: 0, baseBits: 64}
     writer: Caching
     contents: CIDRs
-    scope: cluster
+    scope: Cluster
   conntrack: {enabled: true, mode: Report}
   neighbors: {enabled: true, mode: Report}
   hns: {enabled: true, aclPrefix: "azure-acl-", deleteOrphanEndpoints: false, mode: Report}

@@ -50,7 +50,7 @@ kernel:
   stateDir: %s
   conntrack: {enabled: false}
   neighbors: {enabled: false}
-  bpfMaps: [{name: mine, pin: %s/m, expect: {keySize: 4}, addresses: [{offset: 0, size: 4}], scope: cluster, writer: PerSandbox}, {name: absent, pin: %[2]s/none, addresses: [{offset: 0, size: 4}], scope: node}]
+  bpfMaps: [{name: mine, pinPath: %s/m, expect: {keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox}, {name: absent, pinPath: %[2]s/none, ipFields: [{offset: 0, size: 4}], scope: Node}]
 `, t.TempDir(), pins))
 	args := []string{"--config", config, "--node", node, "--kubeconfig", server.Proxy(t).Kubeconfig(t)}
 

@@ -148,7 +148,7 @@ func restorableTargets(cfg *config.Config) []status.Target {
 	return slices.DeleteFunc(cfg.StatusTargets(), func(t status.Target) bool {
 		preset, _ := presetOf(t.Name)
 		return t.Mode == status.Report &&
-			(slices.ContainsFunc(preset.Entries, func(e config.Entries) bool { return e.Name == t.Name && e.Mode == status.Report }) ||
-				slices.ContainsFunc(preset.Objects, func(o config.Objects) bool { return o.Name == t.Name && o.Mode == status.Report }))
+			(slices.ContainsFunc(preset.Entries, func(e config.EntryTarget) bool { return e.Name == t.Name && e.Mode == status.Report }) ||
+				slices.ContainsFunc(preset.Objects, func(o config.ObjectTarget) bool { return o.Name == t.Name && o.Mode == status.Report }))
 	})
 }

@@ -32,7 +32,7 @@ func TestKernelTables(t *testing.T) {
     mode: Enforce
     gracePeriod: 1s
     stateDir: %s
-    bpfMaps: [{name: addresses, pin: %s, expect: {type: Hash, keySize: 4}, addresses: [{offset: 0, size: 4}], scope: cluster, writer: PerSandbox}]
+    bpfMaps: [{name: addresses, pinPath: %s, expect: {type: Hash, keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox}]
     conntrack: {enabled: false}
     neighbors: {enabled: false}
 `, state, pin)))

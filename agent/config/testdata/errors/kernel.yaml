@@ -9,18 +9,18 @@ kernel:
   maxRemovals: 0
   ipsets:
   - {}
-  - {name: npm, match: "(", types: ["list:set"], excludeMaxElem: 4294967296, scope: nodes, onSandboxLoss: scrub, mode: Off}
+  - {name: npm, namePattern: "(", types: ["list:set"], excludeMaxElem: 4294967296, scope: nodes, onSandboxLoss: scrub, mode: Off}
   bpfMaps:
   - name: npm
-    pin: sys/fs/bpf/x
+    pinPath: sys/fs/bpf/x
     expect: {type: Array, keySize: -1, valueSize: -1, name: a_name_of_sixteen}
     keepIf: [{size: 3, offset: 0}]
-    scope: node
+    scope: Node
     onSandboxLoss: ""
   - name: bounds
-    pin: "/sys/fs/bpf/["
+    pinPath: "/sys/fs/bpf/["
     expect: {type: Hash, keySize: 20, valueSize: 8}
-    addresses:
+    ipFields:
     - {offset: 5, size: 16, family: {offset: 20, ipv4: 2, ipv6: 2}, role: both}
     - {offset: -1, size: 4, family: {offset: 1, ipv4: 256, ipv6: 2}}
     - {offset: 0, size: 6}
@@ -28,29 +28,29 @@ kernel:
     - {offset: 1, size: 16, family: {offset: 1, ipv4: 1, ipv6: 2}}
     prefixLength: {offset: 0, baseBits: 0}
     keepIf:
-    - {in: key, offset: 13, size: 8, mask: 0, equals: 0}
-    - {in: value, offset: 7, size: 2, mask: 0x10000, equals: 0}
-    - {in: value, offset: 4, size: 4, mask: 0x1, equals: 0x2}
+    - {in: Key, offset: 13, size: 8, mask: 0, equals: 0}
+    - {in: Value, offset: 7, size: 2, mask: 0x10000, equals: 0}
+    - {in: Value, offset: 4, size: 4, mask: 0x1, equals: 0x2}
     - {in: both, offset: -1, size: 1, equals: 0x100}
     ownerInterface: {offset: 5}
-    scope: cluster
+    scope: Cluster
   - name: trie
-    pin: /sys/fs/bpf/trie
+    pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie, keySize: 8}
-    addresses: [{offset: 4, size: 4}]
-    scope: cluster
+    ipFields: [{offset: 4, size: 4}]
+    scope: Cluster
   - name: trie-layout
-    pin: /sys/fs/bpf/trie
+    pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie, keySize: 8}
-    addresses: [{offset: 4, size: 4}]
+    ipFields: [{offset: 4, size: 4}]
     prefixLength: {offset: 4, baseBits: 8}
-    scope: cluster
+    scope: Cluster
   - name: trie-two
-    pin: /sys/fs/bpf/trie
+    pinPath: /sys/fs/bpf/trie
     expect: {type: LPMTrie}
-    addresses: [{offset: 4, size: 4}, {offset: 8, size: 4}]
+    ipFields: [{offset: 4, size: 4}, {offset: 8, size: 4}]
     prefixLength: {offset: 0, baseBits: 4}
-    scope: cluster
+    scope: Cluster
   conntrack: {mode: Off}
   neighbors: {mode: Off}
   hns: {mode: Off, aclPrefix: ""}

@@ -6,4 +6,4 @@ nodeRecovery:
   taint: {nodeSelector: [a]}
   prune: {maxUnhealthy: [40%]}
 kernel:
-  ipsets: [{name: a, match: x, types: ["hash:ip"], scope: node, excludeMaxElem: many}]
+  ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node, excludeMaxElem: many}]
