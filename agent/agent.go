@@ -68,7 +68,7 @@ type Agent struct {
 	metrics   *telemetry.Metrics
 	decisions *server.DecisionLog
 	history   sweep.History
-	lost      kernel.LostAddresses
+	lost      kernel.ReleaseHistory
 	started   time.Time
 
 	// These fields are set by start. HTTP handlers may read them once a configuration has been applied.
@@ -248,11 +248,11 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 		OwnerTimeout: a.opts.ownerTimeout,
 	})
 	a.metrics.RegisterSources(telemetry.Sources{
-		Eligible:      func() bool { return a.elector.State().Ineligible == "" },
-		Active:        func() bool { return a.elector.State().IsActive },
-		Gossip:        a.cluster.Stats,
-		LostAddresses: a.lostAddresses,
-		Tombstones:    a.countTombstones,
+		Eligible:    func() bool { return a.elector.State().Ineligible == "" },
+		Active:      func() bool { return a.elector.State().IsActive },
+		Gossip:      a.cluster.Stats,
+		ReleasedIPs: a.releasedIPs,
+		Tombstones:  a.countTombstones,
 	})
 }
 

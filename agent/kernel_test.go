@@ -254,7 +254,7 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	k.waitUntilIdle()
 	k.waitForEvent(k.namespace, "loses", "IPReleased")
 	removed := map[string]string{}
-	for _, r := range k.agent.lostAddresses() {
+	for _, r := range k.agent.releasedIPs() {
 		for _, table := range r.Tables {
 			if table.Removed == 1 && table.Kept == 0 && !r.Pending {
 				removed[r.Pod.Name] += r.Reason

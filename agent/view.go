@@ -20,15 +20,15 @@ import (
 // view returns the data sources of the debug endpoint, which is served before the other components exist.
 func (a *Agent) view() *server.View {
 	return &server.View{
-		Node:          a.opts.Node,
-		Decisions:     a.decisions,
-		Conditions:    a.conditions,
-		Status:        a.status,
-		Members:       a.members,
-		Owners:        a.owners,
-		Targets:       a.targets,
-		LostAddresses: a.lostAddresses,
-		Config:        func() *config.Config { return a.config.Load().Config },
+		Node:        a.opts.Node,
+		Decisions:   a.decisions,
+		Conditions:  a.conditions,
+		Status:      a.status,
+		Members:     a.members,
+		Owners:      a.owners,
+		Targets:     a.targets,
+		ReleasedIPs: a.releasedIPs,
+		Config:      func() *config.Config { return a.config.Load().Config },
 	}
 }
 
@@ -143,7 +143,7 @@ func (a *Agent) countTombstones() map[string]int {
 	return nil
 }
 
-func (a *Agent) lostAddresses() []kernel.LostAddress {
+func (a *Agent) releasedIPs() []kernel.ReleasedIP {
 	if cleaner := a.config.Load().kernel; cleaner != nil {
 		return a.lost.All(cleaner.Pending())
 	}

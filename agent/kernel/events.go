@@ -13,15 +13,15 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// PodNote holds the reason and message of an Event on a pod.
-type PodNote struct {
-	Pod          corev1.ObjectReference
-	Reason, Note string
+// PodEvent holds the reason and message of an Event on a pod.
+type PodEvent struct {
+	Pod             corev1.ObjectReference
+	Reason, Message string
 }
 
-// PodNotes returns one Event per pod, released IP and release reason for which entries were removed, sorted by pod UID.
+// PodEvents returns one Event per pod, released IP and release reason for which entries were removed, sorted by pod UID.
 // Terminated and deleted pods are skipped.
-func PodNotes(reports []scrub.TargetReport) []PodNote {
+func PodEvents(reports []scrub.TargetReport) []PodEvent {
 	type release struct {
 		pod    podip.PodRef
 		ip     string
@@ -35,19 +35,19 @@ func PodNotes(reports []scrub.TargetReport) []PodNote {
 			}
 		}
 	}
-	var notes []PodNote
+	var events []PodEvent
 	for key, n := range removed {
 		entries := "entries"
 		if n == 1 {
 			entries = "entry"
 		}
-		notes = append(notes, PodNote{podReference(key.pod), string(key.reason),
+		events = append(events, PodEvent{podReference(key.pod), string(key.reason),
 			fmt.Sprintf("removed %d %s for released IP %s from the node's kernel tables", n, entries, key.ip)})
 	}
-	slices.SortFunc(notes, func(a, b PodNote) int {
-		return cmp.Or(cmp.Compare(a.Pod.UID, b.Pod.UID), cmp.Compare(a.Note, b.Note))
+	slices.SortFunc(events, func(a, b PodEvent) int {
+		return cmp.Or(cmp.Compare(a.Pod.UID, b.Pod.UID), cmp.Compare(a.Message, b.Message))
 	})
-	return notes
+	return events
 }
 
 // recordRestore counts a restore. If it failed, it emits an Event on the pod, or on the Node if the pod is unknown.

@@ -101,7 +101,7 @@ func (k *Cleaner) runScrubber(ctx context.Context) error {
 	scrubber, err := scrub.New(scrub.Options{
 		Cluster: k.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(k.Config.StateDir), BootID: bootID,
 		Recorder:  scrub.Recorder(k.Recorder),
-		OnRelease: k.Metrics.Lost, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
+		OnRelease: k.Metrics.ObserveRelease, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
 		GetPod: k.pods.getPod, Sets: &ipset.Table{}, OnRestore: k.recordRestore, OnRevoke: k.Metrics.observeRevocation,
 	})
 	if err != nil {
@@ -142,7 +142,7 @@ func (k *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 		onUpdate: func(oldPod, newPod *watchedPod) {
 			if oldPod != nil {
 				relevant := podip.IsRelevantUpdate(oldPod.pod, newPod.pod)
-				k.Metrics.PodUpdate(relevant, len(newPod.pod.IPs) == 0)
+				k.Metrics.ObservePodUpdate(relevant, len(newPod.pod.IPs) > 0)
 				if !relevant {
 					return
 				}

@@ -38,7 +38,7 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 		updates: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unstale_kernel_pod_updates_total",
 			Help: "Pod updates on this node, by whether they are relevant to cleanup and whether the pod has an IP.",
-		}, []string{"relevant", "address"}),
+		}, []string{"relevant", "has_ip"}),
 		restored: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unstale_kernel_restored_entries_total",
 			Help: "Kernel table entries restored from tombstones.",
@@ -48,7 +48,7 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 			Help: "Failed attempts to restore a kernel table entry. A corrupt tombstones file counts as one.",
 		}),
 		latency: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name:    "unstale_kernel_removal_latency_seconds",
+			Name:    "unstale_kernel_removal_duration_seconds",
 			Help:    "Time from observing the release of an IP to removing an entry, including the grace period.",
 			Buckets: scrubBuckets,
 		}),
@@ -57,11 +57,13 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 	return m
 }
 
-// Lost counts a released IP.
-func (m *Metrics) Lost(reason verdict.Reason) { m.released.WithLabelValues(string(reason)).Inc() }
+// ObserveRelease counts a released IP.
+func (m *Metrics) ObserveRelease(reason verdict.Reason) {
+	m.released.WithLabelValues(string(reason)).Inc()
+}
 
-// Removed counts the entries removed by a sweep and records their latency.
-func (m *Metrics) Removed(reports []scrub.TargetReport, now time.Time) {
+// ObserveRemovals counts the entries removed by a sweep and records their latency.
+func (m *Metrics) ObserveRemovals(reports []scrub.TargetReport, now time.Time) {
 	for i := range reports {
 		for _, f := range reports[i].Findings {
 			if f.Removed {
@@ -83,12 +85,12 @@ func (m *Metrics) ObserveRestore(r scrub.Restoration) {
 
 // keptCollector reports the number of entries that are kept for released IPs.
 type keptCollector struct {
-	listReleases func() []LostAddress
+	listReleases func() []ReleasedIP
 	desc         *prometheus.Desc
 }
 
 // NewKeptCollector returns a collector that calls listReleases on each scrape and counts the kept entries.
-func NewKeptCollector(listReleases func() []LostAddress) *keptCollector {
+func NewKeptCollector(listReleases func() []ReleasedIP) *keptCollector {
 	return &keptCollector{listReleases, prometheus.NewDesc("unstale_kernel_kept_entries",
 		"Kernel table entries currently kept for IPs released on this node, by reason.",
 		[]string{"target", "reason"}, nil)}
@@ -113,13 +115,9 @@ func (c *keptCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 }
 
-// PodUpdate counts an update event for a pod on this node.
-func (m *Metrics) PodUpdate(relevant, noIP bool) {
-	address := "present"
-	if noIP {
-		address = "empty"
-	}
-	m.updates.WithLabelValues(strconv.FormatBool(relevant), address).Inc()
+// ObservePodUpdate counts an update event for a pod on this node.
+func (m *Metrics) ObservePodUpdate(relevant, hasIP bool) {
+	m.updates.WithLabelValues(strconv.FormatBool(relevant), strconv.FormatBool(hasIP)).Inc()
 }
 
 // NewTombstoneCollector returns a collector that calls count on each scrape for the number of tombstones by target.

@@ -20,7 +20,7 @@ func LogFinding(log *zap.Logger, table string, f verdict.Finding) {
 	case f.Reason == verdict.SandboxLost:
 		logFunc, msg = log.Warn, "found entry for lost pod sandbox"
 	}
-	logFunc(msg, zap.String("table", table), zap.String("address", f.Key), zap.String("entry", f.Path),
+	logFunc(msg, zap.String("table", table), zap.String("ip", f.Key), zap.String("entry", f.Path),
 		zap.String("verdict", string(f.Verdict)), zap.String("reason", string(f.Reason)), zap.String("message", f.Message))
 }
 

@@ -117,8 +117,8 @@ func NewHandler(v *View, profiling bool) *http.ServeMux {
 			return q.findings(v.Targets())
 		}))
 	debug.HandleFunc("/debug/released-ips", serveList(v, "ReleasedIPs", maxItems, allParameters,
-		func(q Query) ([]kernel.LostAddress, int) {
-			return q.lostAddresses(v.LostAddresses())
+		func(q Query) ([]kernel.ReleasedIP, int) {
+			return q.releasedIPs(v.ReleasedIPs())
 		}))
 	debug.HandleFunc("/debug/decisions", serveList(v, "Decisions", maxDecisions, allParameters,
 		func(q Query) ([]DecisionRecord, int) {

@@ -34,7 +34,7 @@ func newView(node string) *View {
 			return nil
 		}, Owners: func() []Owner {
 			return nil
-		}, Targets: func() []Target { return nil }, LostAddresses: func() []kernel.LostAddress { return nil },
+		}, Targets: func() []Target { return nil }, ReleasedIPs: func() []kernel.ReleasedIP { return nil },
 		Config: func() *config.Config { return &config.Config{} },
 	}
 }
@@ -104,8 +104,8 @@ func someView(t *testing.T) *View {
 		}
 		return targets
 	}
-	v.LostAddresses = func() []kernel.LostAddress {
-		var r kernel.LostAddresses
+	v.ReleasedIPs = func() []kernel.ReleasedIP {
+		var r kernel.ReleaseHistory
 		entry := func(address string, d verdict.Decision, removed bool) scrub.Finding {
 			return scrub.Finding{
 				Entry: dataplane.Entry{Table: "pods", IP: netip.MustParseAddr(address)}, Decision: d,

@@ -195,11 +195,11 @@ func (q *Query) findings(targets []Target) (found []Target, more int) {
 	return found, more
 }
 
-// lostAddresses returns the IPs that match the query, up to its limit, and how many more match.
-func (q *Query) lostAddresses(lost []kernel.LostAddress) ([]kernel.LostAddress, int) {
-	return filterItems(lost, q.Limit, func(r *kernel.LostAddress) bool {
-		return matches(q.Key, r.Address) && (q.Target == "" && matches(q.Reason, r.Reason) ||
-			slices.ContainsFunc(r.Tables, func(t kernel.LostAddressTable) bool {
+// releasedIPs returns the IPs that match the query, up to its limit, and how many more match.
+func (q *Query) releasedIPs(lost []kernel.ReleasedIP) ([]kernel.ReleasedIP, int) {
+	return filterItems(lost, q.Limit, func(r *kernel.ReleasedIP) bool {
+		return matches(q.Key, r.IP) && (q.Target == "" && matches(q.Reason, r.Reason) ||
+			slices.ContainsFunc(r.Tables, func(t kernel.ReleasedIPTable) bool {
 				return matches(q.Target, t.Target) && matches(q.Reason, t.Reason)
 			}))
 	})

@@ -50,7 +50,7 @@ func (p *pageData) write(w http.ResponseWriter) {
 	m.add(`
 </form>
 <nav aria-label="Parts"><a href="%v#targets">Targets</a> <a href="%[1]v#decisions">Decisions</a> `+
-		`<a href="%[1]v#released-ips">Lost addresses</a> <a href="%[1]v#members">Members</a> `+
+		`<a href="%[1]v#released-ips">Released IPs</a> <a href="%[1]v#members">Members</a> `+
 		`<a href="`+reasonsURL+`">Reasons</a></nav>
 </header>
 <main id="main" tabindex="-1">
@@ -70,7 +70,7 @@ func (p *pageData) write(w http.ResponseWriter) {
 	}
 	p.writeTargets(&m)
 	p.writeDecisions(&m)
-	p.writeLostAddresses(&m)
+	p.writeReleasedIPs(&m)
 	p.Members.write(&m, p.Find != "")
 	m.send(w)
 }
@@ -346,33 +346,33 @@ func (p *pageData) writeDecisions(m *markup) {
 	m.add("</section>\n")
 }
 
-func (p *pageData) writeLostAddresses(m *markup) {
-	if !p.section(m, "released-ips", "Addresses that pods have lost", len(p.LostAddresses) > 0) {
+func (p *pageData) writeReleasedIPs(m *markup) {
+	if !p.section(m, "released-ips", "Addresses that pods have lost", len(p.ReleasedIPs) > 0) {
 		return
 	}
-	if len(p.LostAddresses) == 0 {
+	if len(p.ReleasedIPs) == 0 {
 		m.add("<p>None, as far as this agent cleans kernel tables.</p>\n")
 	} else {
 		m.add(`<table class="decisions">
 <thead><tr><th>lost</th><th>address</th><th>pod</th><th>entries of kernel tables</th></tr></thead>
 <tbody>
 `)
-		for i := range p.LostAddresses {
-			p.LostAddresses[i].writeRow(m)
+		for i := range p.ReleasedIPs {
+			p.ReleasedIPs[i].writeRow(m)
 		}
 		m.add("</tbody>\n</table>\n")
 	}
-	if p.MoreLostAddresses > 0 {
+	if p.MoreReleasedIPs > 0 {
 		m.add(`<p class="more">%v more: search, or see <a href="debug/released-ips">all as JSON</a>.</p>`+"\n",
-			p.MoreLostAddresses)
+			p.MoreReleasedIPs)
 	}
 	m.add("</section>\n")
 }
 
-func (l *pageLostAddress) writeRow(m *markup) {
+func (l *pageReleasedIP) writeRow(m *markup) {
 	m.add("<tr><td>")
 	m.time(l.Lost)
-	m.add("</td><td><b>%v</b> <small>%v</small></td><td>%v <small>%v</small></td>\n<td>", l.Address, l.Reason,
+	m.add("</td><td><b>%v</b> <small>%v</small></td><td>%v <small>%v</small></td>\n<td>", l.IP, l.Reason,
 		l.Pod.Name,
 		l.Pod.Namespace)
 	for _, t := range l.Tables {

@@ -26,21 +26,21 @@ const (
 
 // pageData is what the page shows: what the debug answers say, put together for people and cut to what can be read.
 type pageData struct {
-	Node          string
-	Now           moment
-	Find          string
-	Status        Status
-	Targets       []pageTarget
-	Decisions     []pageDecision
-	LostAddresses []pageLostAddress
-	Members       pageMembers
+	Node        string
+	Now         moment
+	Find        string
+	Status      Status
+	Targets     []pageTarget
+	Decisions   []pageDecision
+	ReleasedIPs []pageReleasedIP
+	Members     pageMembers
 
-	MoreDecisions, MoreLostAddresses int
+	MoreDecisions, MoreReleasedIPs int
 }
 
 // Found reports whether there is anything to show of what was searched for.
 func (p *pageData) Found() bool {
-	return len(p.Targets)+len(p.Decisions)+len(p.LostAddresses)+len(p.Members.Found) > 0
+	return len(p.Targets)+len(p.Decisions)+len(p.ReleasedIPs)+len(p.Members.Found) > 0
 }
 
 // A moment is a time as the page shows it.
@@ -164,9 +164,9 @@ type pageDecision struct {
 	Made     moment
 }
 
-// A pageLostAddress is a release as the page shows it.
-type pageLostAddress struct {
-	kernel.LostAddress
+// A pageReleasedIP is a release as the page shows it.
+type pageReleasedIP struct {
+	kernel.ReleasedIP
 	Lost moment
 }
 
@@ -200,16 +200,16 @@ func newPageData(v *View, find string, now time.Time) *pageData {
 		}
 	}
 	most = pageLimit(search, lostShown, lostFound)
-	for _, r := range v.LostAddresses() {
+	for _, r := range v.ReleasedIPs() {
 		switch {
-		case !search.in(r.Address, r.Pod.Name, r.Pod.Namespace, r.Reason) &&
-			!slices.ContainsFunc(r.Tables, func(t kernel.LostAddressTable) bool {
+		case !search.in(r.IP, r.Pod.Name, r.Pod.Namespace, r.Reason) &&
+			!slices.ContainsFunc(r.Tables, func(t kernel.ReleasedIPTable) bool {
 				return search.in(t.Target, t.Reason)
 			}):
-		case len(p.LostAddresses) == most:
-			p.MoreLostAddresses++
+		case len(p.ReleasedIPs) == most:
+			p.MoreReleasedIPs++
 		default:
-			p.LostAddresses = append(p.LostAddresses, pageLostAddress{r, moment{r.Since, now}})
+			p.ReleasedIPs = append(p.ReleasedIPs, pageReleasedIP{r, moment{r.Since, now}})
 		}
 	}
 	p.Members = newPageMembers(v.Members(), search, now)

@@ -87,14 +87,14 @@ func crowd(members, keys int, now time.Time) *View {
 			GracePeriod: config.Duration(time.Minute), Key: o.Key, Owners: []string{o.Owner}, Message: o.Owner +
 				" owns it, and its agent knows more"})
 	}
-	lost := []kernel.LostAddress{{
-		Address: "10.244.1.17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
+	lost := []kernel.ReleasedIP{{
+		IP: "10.244.1.17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
 		Since: now.Add(-2 * time.Minute), Reason: "PodNotFound",
-		Tables: []kernel.LostAddressTable{{Target: "npm-pods", Removed: 3, Reason: "PodNotFound",
+		Tables: []kernel.ReleasedIPTable{{Target: "npm-pods", Removed: 3, Reason: "PodNotFound",
 			Message: "the API server no longer has the pod"}, {Target: "conntrack", Kept: 2, Reason: "PeerOnly",
 			Message: "the entry is another's"}},
 	}, {
-		Address: "fd00::17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
+		IP: "fd00::17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
 		Since: now.Add(-5 * time.Second), Reason: "PodNotFound", Pending: true,
 	}}
 	return &View{
@@ -110,7 +110,7 @@ func crowd(members, keys int, now time.Time) *View {
 		},
 		Members: func() []Member { return agents }, Owners: func() []Owner { return owners },
 		Targets: func() []Target { return targets },
-		LostAddresses: func() []kernel.LostAddress {
+		ReleasedIPs: func() []kernel.ReleasedIP {
 			return lost
 		}, Config: func() *config.Config { return &config.Config{} },
 	}
@@ -335,10 +335,10 @@ func saying(text string, now time.Time) *View {
 		return []Target{mine, {Target: at(1), Key: at(7), Owners: []string{at(1)}, Message: at(2)},
 			{Target: at(2), Key: at(8), Message: at(3)}}
 	}
-	v.LostAddresses = func() []kernel.LostAddress {
-		return []kernel.LostAddress{{Address: at(1), Pod: podip.PodRef{Namespace: at(2), Name: at(3)}, Since: now,
+	v.ReleasedIPs = func() []kernel.ReleasedIP {
+		return []kernel.ReleasedIP{{IP: at(1), Pod: podip.PodRef{Namespace: at(2), Name: at(3)}, Since: now,
 			Reason: at(4), Pending: true,
-			Tables: []kernel.LostAddressTable{{Target: at(5), Removed: 1, Kept: 1, Reason: at(6), Message: at(7)}}}}
+			Tables: []kernel.ReleasedIPTable{{Target: at(5), Removed: 1, Kept: 1, Reason: at(6), Message: at(7)}}}}
 	}
 	return v
 }

@@ -7,13 +7,13 @@ import (
 
 // View provides the data of the debug endpoint. Its functions are called concurrently, as soon as the servers run.
 type View struct {
-	Node          string
-	Decisions     *DecisionLog
-	Conditions    func() []Condition
-	Status        func() Status
-	Members       func() []Member
-	Owners        func() []Owner
-	Targets       func() []Target
-	LostAddresses func() []kernel.LostAddress
-	Config        func() *config.Config
+	Node        string
+	Decisions   *DecisionLog
+	Conditions  func() []Condition
+	Status      func() Status
+	Members     func() []Member
+	Owners      func() []Owner
+	Targets     func() []Target
+	ReleasedIPs func() []kernel.ReleasedIP
+	Config      func() *config.Config
 }

@@ -80,7 +80,7 @@ func NewMetrics(version string) *Metrics {
 type Sources struct {
 	Eligible, Active func() bool
 	Gossip           func() gossip.Stats
-	LostAddresses    func() []kernel.LostAddress
+	ReleasedIPs      func() []kernel.ReleasedIP
 	Tombstones       func() map[string]int
 }
 
@@ -92,7 +92,7 @@ func (m *Metrics) RegisterSources(s Sources) {
 	m.registry.MustRegister(
 		boolGauge("unstale_eligible", "Whether this agent can be elected as an owner (1) or not (0).", s.Eligible),
 		boolGauge("unstale_active", "Whether this agent is in the active set and watches Nodes (1) or not (0).", s.Active),
-		newGossipCollector(s.Gossip), kernel.NewKeptCollector(s.LostAddresses), kernel.NewTombstoneCollector(s.Tombstones),
+		newGossipCollector(s.Gossip), kernel.NewKeptCollector(s.ReleasedIPs), kernel.NewTombstoneCollector(s.Tombstones),
 	)
 }
 

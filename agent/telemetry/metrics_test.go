@@ -73,21 +73,21 @@ var testStats = gossip.Stats{
 // Metric names, types and labels are an API. Run with -update to rewrite the golden file.
 func TestMetrics(t *testing.T) {
 	m := NewMetrics("v1.2.3")
-	kept := []kernel.LostAddress{{Pending: true,
-		Tables: []kernel.LostAddressTable{{Target: "npm-pods", Kept: 1, Reason: "InterfaceExists"}}}}
+	kept := []kernel.ReleasedIP{{Pending: true,
+		Tables: []kernel.ReleasedIPTable{{Target: "npm-pods", Kept: 1, Reason: "InterfaceExists"}}}}
 	m.RegisterSources(Sources{
-		Eligible:      func() bool { return true },
-		Active:        func() bool { return false },
-		Gossip:        func() gossip.Stats { return testStats },
-		LostAddresses: func() []kernel.LostAddress { return kept },
-		Tombstones:    func() map[string]int { return map[string]int{"npm-pods": 3} },
+		Eligible:    func() bool { return true },
+		Active:      func() bool { return false },
+		Gossip:      func() gossip.Stats { return testStats },
+		ReleasedIPs: func() []kernel.ReleasedIP { return kept },
+		Tombstones:  func() map[string]int { return map[string]int{"npm-pods": 3} },
 	})
 	m.Kernel.ObserveRestore(scrub.Restoration{Target: "npm-pods"})
 	m.refusals.WithLabelValues("LocalNode").Inc()
 	m.requests.WithLabelValues("get", "200").Inc()
-	m.Kernel.Lost(verdict.PodNotFound)
+	m.Kernel.ObserveRelease(verdict.PodNotFound)
 	since := time.Now()
-	m.Kernel.Removed([]scrub.TargetReport{{Target: "pods", Findings: []scrub.Finding{
+	m.Kernel.ObserveRemovals([]scrub.TargetReport{{Target: "pods", Findings: []scrub.Finding{
 		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: since, Removed: true},
 		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: since},
 	}}}, since.Add(11*time.Second))
@@ -98,7 +98,7 @@ func TestMetrics(t *testing.T) {
 	m.SetConfig(3, []string{"nri"}, 5*time.Minute)
 	m.SetConfigError(errors.New("bad"))
 	m.recoveries.WithLabelValues("Taint").Inc()
-	m.Kernel.PodUpdate(true, false)
+	m.Kernel.ObservePodUpdate(true, true)
 	text := scrape(t, m)
 	problems, err := promlint.New(strings.NewReader(text)).Lint()
 	if err != nil || len(problems) > 0 {

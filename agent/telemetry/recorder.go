@@ -113,9 +113,9 @@ func (r *Recorder) RecordSweep(report *status.TargetReport, elapsed time.Duratio
 // RecordKernel records a sweep of this node's kernel tables.
 func (r *Recorder) RecordKernel(reports []scrub.TargetReport, elapsed time.Duration) {
 	now := time.Now()
-	r.opts.Metrics.Kernel.Removed(reports, now)
-	for _, note := range kernel.PodNotes(reports) {
-		r.opts.Events.Event(&note.Pod, corev1.EventTypeNormal, note.Reason, note.Note)
+	r.opts.Metrics.Kernel.ObserveRemovals(reports, now)
+	for _, event := range kernel.PodEvents(reports) {
+		r.opts.Events.Event(&event.Pod, corev1.EventTypeNormal, event.Reason, event.Message)
 	}
 	for i := range reports {
 		s := &controller.TargetStatus{Report: kernel.Report(&reports[i]), Time: now}

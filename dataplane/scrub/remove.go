@@ -213,7 +213,7 @@ func (s *Scrubber) logRemovals(target string, toRemove []*Finding) error {
 	}
 	for _, f := range toRemove {
 		s.Log.Info("removing", zap.String("target", target), zap.String("table", f.Table),
-			zap.Stringer("address", f.IP), zap.String("entry", f.Text),
+			zap.Stringer("ip", f.IP), zap.String("entry", f.Text),
 			zap.String("reason", string(f.Reason)), zap.Stringer("pod", f.Pod), zap.String("uid", f.Pod.UID),
 			zap.String("key", hex.EncodeToString(f.Key)), zap.String("value", hex.EncodeToString(f.Value)))
 	}

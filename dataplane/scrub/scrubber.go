@@ -263,7 +263,7 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	now := s.Now()
 	for _, r := range s.tracker.Prune() {
 		s.Log.Warn("too many released IPs are pending; dropping the oldest",
-			zap.Stringer("address", r.IP), zap.Stringer("pod", r.Pod))
+			zap.Stringer("ip", r.IP), zap.Stringer("pod", r.Pod))
 	}
 	releases := s.tracker.Releases()
 	sw := sweep{sources: s.sourcesLocked(), now: now, grace: s.grace, due: s.schedule.dueIPs(releases, now, s.limit),

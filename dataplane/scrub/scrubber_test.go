@@ -402,7 +402,7 @@ func TestScrubTooManyReleases(t *testing.T) {
 		s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
 		s.wait(recheckInterval)
 		if all := s.logs.FilterMessageSnippet("dropping the oldest").All(); len(all) != 2 ||
-			all[0].ContextMap()["address"] != "10.0.0.1" || all[1].ContextMap()["pod"] != "ns/p1" {
+			all[0].ContextMap()["ip"] != "10.0.0.1" || all[1].ContextMap()["pod"] != "ns/p1" {
 			t.Errorf("unexpected logs: %v", all)
 		}
 		if n := len(s.Releases()); n > podip.MaxReleases {

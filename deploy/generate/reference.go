@@ -40,7 +40,7 @@ Each answer of ` + "`/debug/…`" + ` is an object with ` + "`apiVersion`, `kind
 ` + "`status`, or `items`" + ` of one of the kinds below and ` + "`more`" + `, how many items were left out.
 [observing.md](../tasks/monitor.md) has the addresses. Names and meanings are stable within an ` + "`apiVersion`" + `; new fields may
 come. A field without a value may be absent.
-`, []string{"server.Status", "server.Member", "server.Owner", "server.Target", "server.DecisionRecord", "kernel.LostAddress"}},
+`, []string{"server.Status", "server.Member", "server.Owner", "server.Target", "server.DecisionRecord", "kernel.ReleasedIP"}},
 }
 
 // reference returns the reference pages by their names in docs; folder is the module's.

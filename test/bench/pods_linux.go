@@ -390,7 +390,7 @@ func (k *podBench) scale(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	all, empty := 0.0, counts["true empty"]
+	all, empty := 0.0, counts["true false"]
 	for _, n := range counts {
 		all += n
 	}
@@ -398,7 +398,7 @@ func (k *podBench) scale(ctx context.Context) error {
 		return fmt.Errorf("the agent saw %v updates only", all)
 	}
 	k.add("pods/updates", "updates", samples{all})
-	k.add("pods/updatesLookedAt", "updates", samples{counts["true empty"] + counts["true present"]})
+	k.add("pods/updatesLookedAt", "updates", samples{counts["true false"] + counts["true true"]})
 	k.add("pods/emptyLookedAt", "% of updates", samples{100 * empty / all})
 	return nil
 }
@@ -459,11 +459,11 @@ func podUpdateCounts(ctx context.Context) (map[string]float64, error) {
 	}
 	counts := map[string]float64{}
 	for line := range strings.Lines(string(text)) {
-		var address, relevant string
+		var hasIP, relevant string
 		var n float64
-		if _, err := fmt.Sscanf(line, `unstale_kernel_pod_updates_total{address=%q,relevant=%q} %f`, &address, &relevant,
+		if _, err := fmt.Sscanf(line, `unstale_kernel_pod_updates_total{has_ip=%q,relevant=%q} %f`, &hasIP, &relevant,
 			&n); err == nil {
-			counts[relevant+" "+address] = n
+			counts[relevant+" "+hasIP] = n
 		}
 	}
 	return counts, nil

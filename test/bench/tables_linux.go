@@ -147,14 +147,14 @@ func millis(d time.Duration) float64 { return float64(d) / float64(time.Millisec
 const (
 	hashEntries, hashOfAddress = 1_000_000, 50
 	trieEntries, trieOfAddress = 500_000, 10
-	lostAddresses              = 100
+	releasedIPs                = 100
 )
 
 var bpfMaps = benchmark{
 	name: "bpf",
 	about: fmt.Sprintf("find and delete the entries of %d addresses in a hash of %d entries with compound keys, and "+
 		"in a trie of %d, beside the bare batch system calls (goal: 1.2x) and bpftool; as root",
-		lostAddresses, hashEntries, trieEntries),
+		releasedIPs, hashEntries, trieEntries),
 	run: measureBPF,
 }
 
@@ -240,8 +240,8 @@ func (c *bpfCase) measure(ctx context.Context, s *session, pin string) error {
 	// The lost addresses lie apart.
 	var going []byte
 	var lost []netip.Addr
-	for k := range lostAddresses {
-		i := k * (c.entries / c.of / lostAddresses)
+	for k := range releasedIPs {
+		i := k * (c.entries / c.of / releasedIPs)
 		lost = append(lost, c.addressOf(i))
 		going = append(going, all[i*c.of*keySize:(i+1)*c.of*keySize]...)
 	}
@@ -256,7 +256,7 @@ func (c *bpfCase) measure(ctx context.Context, s *session, pin string) error {
 		if err := table.Read(ctx, wanted, func(e dataplane.Entry) { entries = append(entries, e) }); err != nil {
 			return err
 		}
-		if len(entries) != lostAddresses*c.of {
+		if len(entries) != releasedIPs*c.of {
 			return fmt.Errorf("found %d entries", len(entries))
 		}
 		for _, o := range table.Remove(ctx, entries) {

@@ -127,7 +127,7 @@ func (o *statusOptions) queryAgent(ctx context.Context) (*printer.AgentStatus, e
 	if o.key != "" {
 		query = "?key=" + url.QueryEscape(o.key)
 	}
-	for path, items := range map[string]any{"members": &result.Members, "targets" + query: &result.Targets, "released-ips" + query: &result.LostAddresses} {
+	for path, items := range map[string]any{"members": &result.Members, "targets" + query: &result.Targets, "released-ips" + query: &result.ReleasedIPs} {
 		list := struct {
 			Items any `json:"items"`
 		}{items}

@@ -19,12 +19,12 @@ import (
 // AgentStatus is the output of the status command for a single agent.
 type AgentStatus struct {
 	metav1.TypeMeta `json:",inline"`
-	Node            string               `json:"node"`
-	Time            time.Time            `json:"time"`
-	Status          server.Status        `json:"status"`
-	Members         []server.Member      `json:"members"`
-	Targets         []server.Target      `json:"targets"`
-	LostAddresses   []kernel.LostAddress `json:"lostAddresses"`
+	Node            string              `json:"node"`
+	Time            time.Time           `json:"time"`
+	Status          server.Status       `json:"status"`
+	Members         []server.Member     `json:"members"`
+	Targets         []server.Target     `json:"targets"`
+	ReleasedIPs     []kernel.ReleasedIP `json:"releasedIPs"`
 	// Key is the node name or IP that the user asked about, if any.
 	Key string `json:"-"`
 }
@@ -119,7 +119,7 @@ func (a *AgentStatus) findingRows() (rows [][]string) {
 }
 
 func (a *AgentStatus) addressRows() (rows [][]string) {
-	for _, r := range a.LostAddresses {
+	for _, r := range a.ReleasedIPs {
 		if !r.Pending && a.Key == "" {
 			continue
 		}
@@ -127,7 +127,7 @@ func (a *AgentStatus) addressRows() (rows [][]string) {
 		for _, t := range r.Tables {
 			tables = append(tables, fmt.Sprintf("%s: %d removed, %d kept (%s)", t.Target, t.Removed, t.Kept, t.Reason))
 		}
-		rows = append(rows, []string{fmt.Sprint(r.Address), fmt.Sprint(r.Pod), r.Reason, age(r.Since, a.Time), strings.Join(tables, ", ")})
+		rows = append(rows, []string{fmt.Sprint(r.IP), fmt.Sprint(r.Pod), r.Reason, age(r.Since, a.Time), strings.Join(tables, ", ")})
 	}
 	return rows
 }

@@ -28,15 +28,15 @@ func sweepReports(address string, since time.Time, removed, kept int) []scrub.Ta
 	return []scrub.TargetReport{report}
 }
 
-func TestLostAddressesCountEntries(t *testing.T) {
-	var r LostAddresses
+func TestReleaseHistoryCountEntries(t *testing.T) {
+	var r ReleaseHistory
 	now := time.Now()
 	expect := func(step string, want ...string) {
 		t.Helper()
 		var got []string
 		for _, release := range r.All(nil) {
 			for _, table := range release.Tables {
-				got = append(got, fmt.Sprintf("%s %s removed %d kept %d", release.Address, table.Reason, table.Removed,
+				got = append(got, fmt.Sprintf("%s %s removed %d kept %d", release.IP, table.Reason, table.Removed,
 					table.Kept))
 			}
 		}
@@ -61,8 +61,8 @@ func TestLostAddressesCountEntries(t *testing.T) {
 	expect("all kept entries deleted by their writer", "10.0.0.1 PodNotFound removed 4 kept 0")
 }
 
-func TestLostAddressesAreBounded(t *testing.T) {
-	var r LostAddresses
+func TestReleaseHistoryAreBounded(t *testing.T) {
+	var r ReleaseHistory
 	now := time.Now()
 	for i := range maxReleases + 5 {
 		r.Add(sweepReports("10.0.0.1", now.Add(time.Duration(i)), 1, 0))
@@ -74,15 +74,15 @@ func TestLostAddressesAreBounded(t *testing.T) {
 }
 
 // Removals produce Events for live pods but not for deleted pods.
-func TestPodNotes(t *testing.T) {
+func TestPodEvents(t *testing.T) {
 	live, deleted := sweepReports("10.0.0.1", time.Now(), 2, 1), sweepReports("10.0.0.2", time.Now(), 2, 0)
 	for i := range live[0].Findings {
 		live[0].Findings[i].ReleaseReason = verdict.IPReleased
 	}
-	notes := PodNotes(append(live, deleted...))
-	if len(notes) != 1 || notes[0].Reason != "IPReleased" ||
-		notes[0].Note != "removed 2 entries for released IP 10.0.0.1 from the node's kernel tables" ||
-		notes[0].Pod.UID != "u" {
-		t.Errorf("PodNotes() = %+v, want one IPReleased note for 2 entries of 10.0.0.1", notes)
+	events := PodEvents(append(live, deleted...))
+	if len(events) != 1 || events[0].Reason != "IPReleased" ||
+		events[0].Message != "removed 2 entries for released IP 10.0.0.1 from the node's kernel tables" ||
+		events[0].Pod.UID != "u" {
+		t.Errorf("PodEvents() = %+v, want one IPReleased event for 2 entries of 10.0.0.1", events)
 	}
 }

@@ -13,28 +13,28 @@ import (
 	"github.com/unstale/unstale/dataplane/scrub"
 )
 
-// maxReleases limits the releases tracked by LostAddresses. The oldest is evicted first.
+// maxReleases limits the releases tracked by ReleaseHistory. The oldest is evicted first.
 const maxReleases = 1000
 
-// LostAddresses tracks sweep results by released IP. The zero value is ready to use. It is safe for concurrent use.
-type LostAddresses struct {
+// ReleaseHistory tracks sweep results by released IP. The zero value is ready to use. It is safe for concurrent use.
+type ReleaseHistory struct {
 	mu       sync.Mutex
-	releases map[releaseKey]*LostAddress // guarded by mu
-	order    []releaseKey                // oldest first; guarded by mu
+	releases map[releaseKey]*ReleasedIP // guarded by mu
+	order    []releaseKey               // oldest first; guarded by mu
 }
 
-// LostAddress describes an IP released by a pod on this node and the state of its kernel table entries.
-type LostAddress struct {
-	Address string             `json:"address"` // the released IP
-	Pod     podip.PodRef       `json:"pod"`     // the pod that released the IP
-	Since   time.Time          `json:"since"`   // when the release was observed
-	Reason  string             `json:"reason"`  // why the IP was released
-	Pending bool               `json:"pending"` // whether entries may remain in a table
-	Tables  []LostAddressTable `json:"tables"`  // entry counts by target and reason
+// ReleasedIP describes an IP released by a pod on this node and the state of its kernel table entries.
+type ReleasedIP struct {
+	IP      string            `json:"ip"`      // the released IP
+	Pod     podip.PodRef      `json:"pod"`     // the pod that released the IP
+	Since   time.Time         `json:"since"`   // when the release was observed
+	Reason  string            `json:"reason"`  // why the IP was released
+	Pending bool              `json:"pending"` // whether entries may remain in a table
+	Tables  []ReleasedIPTable `json:"tables"`  // entry counts by target and reason
 }
 
-// LostAddressTable counts the entries of a released IP for one target and reason.
-type LostAddressTable struct {
+// ReleasedIPTable counts the entries of a released IP for one target and reason.
+type ReleasedIPTable struct {
 	Target  string `json:"target"`  // target name
 	Removed int    `json:"removed"` // number of entries removed
 	Kept    int    `json:"kept"`    // number of entries currently kept
@@ -54,7 +54,7 @@ func newReleaseKey(ip netip.Addr, pod podip.PodRef, since time.Time) releaseKey 
 }
 
 // Add records the results of a sweep. Removed counts accumulate. Kept counts are replaced if the table was read fully.
-func (r *LostAddresses) Add(reports []scrub.TargetReport) {
+func (r *ReleaseHistory) Add(reports []scrub.TargetReport) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i := range reports {
@@ -74,43 +74,43 @@ func (r *LostAddresses) Add(reports []scrub.TargetReport) {
 }
 
 // getOrCreateLocked returns the release that f belongs to, evicting the oldest if necessary. The caller must hold r.mu.
-func (r *LostAddresses) getOrCreateLocked(f *scrub.Finding) *LostAddress {
+func (r *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
 	id := newReleaseKey(f.IP, f.Pod, f.Since)
 	if existing := r.releases[id]; existing != nil {
 		return existing
 	}
 	if r.releases == nil {
-		r.releases = map[releaseKey]*LostAddress{}
+		r.releases = map[releaseKey]*ReleasedIP{}
 	}
 	if len(r.order) == maxReleases {
 		delete(r.releases, r.order[0])
 		r.order = slices.Delete(r.order, 0, 1)
 	}
-	release := &LostAddress{Address: f.IP.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.ReleaseReason),
-		Tables: []LostAddressTable{}}
+	release := &ReleasedIP{IP: f.IP.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.ReleaseReason),
+		Tables: []ReleasedIPTable{}}
 	r.releases[id], r.order = release, append(r.order, id)
 	return release
 }
 
-func (r *LostAddress) resetKept(target string) {
+func (r *ReleasedIP) resetKept(target string) {
 	for i := range r.Tables {
 		if r.Tables[i].Target == target {
 			r.Tables[i].Kept = 0
 		}
 	}
-	r.Tables = slices.DeleteFunc(r.Tables, func(row LostAddressTable) bool {
+	r.Tables = slices.DeleteFunc(r.Tables, func(row ReleasedIPTable) bool {
 		return row.Target == target && row.Removed == 0
 	})
 }
 
 // addFinding counts f as removed or kept.
-func (r *LostAddress) addFinding(target string, f *scrub.Finding) {
-	i := slices.IndexFunc(r.Tables, func(row LostAddressTable) bool {
+func (r *ReleasedIP) addFinding(target string, f *scrub.Finding) {
+	i := slices.IndexFunc(r.Tables, func(row ReleasedIPTable) bool {
 		return row.Target == target && row.Reason == string(f.Reason)
 	})
 	if i < 0 {
 		i = len(r.Tables)
-		r.Tables = append(r.Tables, LostAddressTable{Target: target, Reason: string(f.Reason)})
+		r.Tables = append(r.Tables, ReleasedIPTable{Target: target, Reason: string(f.Reason)})
 	}
 	row := &r.Tables[i]
 	row.Message = f.Message
@@ -122,9 +122,9 @@ func (r *LostAddress) addFinding(target string, f *scrub.Finding) {
 }
 
 // All returns copies of the pending releases and of the tracked releases with removed or kept entries, newest first.
-func (r *LostAddresses) All(pending []podip.Release) []LostAddress {
+func (r *ReleaseHistory) All(pending []podip.Release) []ReleasedIP {
 	r.mu.Lock()
-	releases := make(map[releaseKey]LostAddress, len(r.releases)+len(pending))
+	releases := make(map[releaseKey]ReleasedIP, len(r.releases)+len(pending))
 	for id, tracked := range r.releases {
 		if len(tracked.Tables) > 0 {
 			release := *tracked
@@ -137,16 +137,16 @@ func (r *LostAddresses) All(pending []podip.Release) []LostAddress {
 		id := newReleaseKey(p.IP, p.Pod, p.Since)
 		release, tracked := releases[id]
 		if !tracked {
-			release = LostAddress{Address: p.IP.String(), Pod: p.Pod, Since: p.Since.UTC(), Reason: string(p.Reason),
-				Tables: []LostAddressTable{}}
+			release = ReleasedIP{IP: p.IP.String(), Pod: p.Pod, Since: p.Since.UTC(), Reason: string(p.Reason),
+				Tables: []ReleasedIPTable{}}
 		}
 		release.Pending = true
 		releases[id] = release
 	}
-	return slices.SortedFunc(maps.Values(releases), func(a, b LostAddress) int {
+	return slices.SortedFunc(maps.Values(releases), func(a, b ReleasedIP) int {
 		if c := b.Since.Compare(a.Since); c != 0 {
 			return c
 		}
-		return strings.Compare(a.Address+a.Pod.UID, b.Address+b.Pod.UID)
+		return strings.Compare(a.IP+a.Pod.UID, b.IP+b.Pod.UID)
 	})
 }
