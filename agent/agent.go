@@ -47,8 +47,8 @@ type Options struct {
 	Log *zap.Logger
 	// LogLevel drops entries below this level, except those of the components that record removals.
 	LogLevel zapcore.Level
-	// Recorder verifies that undo records reach the log.
-	Recorder status.Recorder
+	// LogVerifier verifies that undo records reach the log.
+	LogVerifier status.LogVerifier
 	// LogFailed returns the error of the last write to the log, which makes the agent unready.
 	LogFailed func() error
 	// Gossip can adjust the gossip configuration, for example to replace its transport.
@@ -257,7 +257,7 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 }
 
 func (a *Agent) undoLog() status.UndoLog {
-	return status.UndoLog{ClusterUID: a.clusterUID, Logger: a.auditLog.Named("sweep"), Recorder: a.opts.Recorder}
+	return status.UndoLog{ClusterUID: a.clusterUID, Logger: a.auditLog.Named("sweep"), Verifier: a.opts.LogVerifier}
 }
 
 // waitForClusterUID returns the UID of the kube-system namespace, which keeps the gossip of different clusters apart.

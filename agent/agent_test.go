@@ -117,7 +117,7 @@ func TestUnrecordedEntryIsKept(t *testing.T) {
 	a := f.newAgent(f.createNode())
 	f.createWidget("shared", a.name, "stale")
 	a.start(func(o *Options) {
-		o.Recorder = func() (func() error, error) { return func() error { return errDiskFull }, nil }
+		o.LogVerifier = func() (func() error, error) { return func() error { return errDiskFull }, nil }
 	})
 	f.waitFor("the error in the target's status", func() bool {
 		return a.hasStarted() && strings.Contains(a.agent.targets()[0].Message, errDiskFull.Error())

@@ -120,7 +120,7 @@ func TestGossipKeyIsCorrectedWithoutRestart(t *testing.T) {
 	second.start()
 	f.waitForMembers(1)
 	f.waitFor("the diagnosis", func() bool {
-		return first.hasGossipProblem(gossip.WrongKey) && second.hasGossipProblem(gossip.WrongKey)
+		return first.hasGossipProblem(gossip.KeyMismatch) && second.hasGossipProblem(gossip.KeyMismatch)
 	})
 	f.addKeys("stale-1")
 	f.waitForKeys(nodes...)

@@ -145,7 +145,7 @@ func TestFailoverOnLogFailure(t *testing.T) {
 			return nil
 		}
 		a.start(func(o *Options) {
-			o.LogFailed, o.Recorder = logErr, func() (func() error, error) { return logErr, logErr() }
+			o.LogFailed, o.LogVerifier = logErr, func() (func() error, error) { return logErr, logErr() }
 		})
 	}
 	f.waitForMembers(2)

@@ -45,7 +45,7 @@ func (a *Agent) conditions() []server.Condition {
 
 // checkHealth returns an error if the agent cannot write undo records, or cannot get or watch Nodes.
 func (a *Agent) checkHealth(ctx context.Context) error {
-	if _, err := a.opts.Recorder.Begin(); err != nil {
+	if _, err := a.opts.LogVerifier.Begin(); err != nil {
 		return err
 	}
 	_, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node})

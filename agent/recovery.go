@@ -19,7 +19,7 @@ const recoveryDelay = 10 * time.Second
 func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, members *gossip.Subscription) {
 	defer a.setTargetStatus(noderecovery.Target, nil)
 	opts := cfg.RecoveryOptions(a.opts.UserAgent)
-	opts.Self, opts.Recorder, opts.Members = a.opts.Node, a.opts.Recorder, recoveryMembers{a.cluster, members}
+	opts.Self, opts.LogVerifier, opts.Members = a.opts.Node, a.opts.LogVerifier, recoveryMembers{a.cluster, members}
 	recovery := noderecovery.New(opts, a.client, a.auditLog.Named("recovery"))
 	recovery.DelayStart(recoveryDelay)
 	for {

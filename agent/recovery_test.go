@@ -73,7 +73,7 @@ nodeRecovery:
 	framework.Equal(t, f.isTainted("running"), false)
 	framework.Equal(t, f.listEvents("default", "running")[string(verdict.AgentRunning)], 1)
 	f.waitForReport(func(s *v1alpha1.SweepReportStatus) bool {
-		return s.Recovery != nil && s.Recovery.HighWaterMark == 5 && !s.Recovery.LastDeletion.IsZero()
+		return s.Recovery != nil && s.Recovery.HighWaterMark == 5 && !s.Recovery.LastDeletionTime.IsZero()
 	})
 	f.waitForTarget(noderecovery.Target, func(s *v1alpha1.TargetStatus) bool { return len(s.Owners) == 1 && s.Owners[0].Name == second.name })
 	for _, a := range f.agents {

@@ -101,7 +101,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	}
 	cleaner, err := kernel.New(kernel.Options{
 		API: a.opts.API, Client: a.client, UserAgent: a.opts.UserAgent, Node: a.opts.Node, Config: kernelCfg, Mode: next.Mode,
-		Recorder: a.opts.Recorder, Metrics: a.metrics.Kernel, Warn: a.recorder.Warn, Log: a.auditLog.Named("kernel"),
+		Recorder: a.opts.LogVerifier, Metrics: a.metrics.Kernel, Warn: a.recorder.Warn, Log: a.auditLog.Named("kernel"),
 		OnReports: func(reports []scrub.TargetReport, elapsed time.Duration) {
 			a.lost.Add(reports)
 			a.recorder.RecordKernel(reports, elapsed)
@@ -122,7 +122,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	a.metrics.SetConfig(cfg.generation, names, time.Duration(cfg.SweepInterval))
 	a.setConfigError(nil)
 	a.setPhase("")
-	a.log.Info("configuration applied", zap.Stringer("config", cfg.Hash()), zap.Int64("generation", cfg.generation),
+	a.log.Info("configuration applied", zap.Stringer("configHash", cfg.Hash()), zap.Int64("generation", cfg.generation),
 		zap.String("mode", string(cfg.EffectiveMode(runtime.GOOS))), zap.Strings("targets", names))
 	if len(names) == 0 && cfg.Kernel == nil {
 		a.log.Warn("the configuration has no targets; set presets, entries or objects")
@@ -156,7 +156,7 @@ type reloader struct {
 func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *config.Config {
 	for kube.Sleep(ctx, r.interval) == nil {
 		if next := r.poll(current); next != nil {
-			r.log.Info("configuration changed", zap.Stringer("from", current.Hash()), zap.Stringer("config", next.Hash()))
+			r.log.Info("configuration changed", zap.Stringer("previousConfigHash", current.Hash()), zap.Stringer("configHash", next.Hash()))
 			return next
 		}
 	}
@@ -169,7 +169,7 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 	if err != nil {
 		if r.lastLoaded = nil; err.Error() != r.lastErr {
 			r.lastErr = err.Error()
-			r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("config", current.Hash()), zap.Error(err))
+			r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("configHash", current.Hash()), zap.Error(err))
 			r.onError(err)
 		}
 		return nil
@@ -194,7 +194,7 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 		return next
 	}
 	if wasRejected {
-		r.log.Info("configuration file matches the one in use again", zap.Stringer("config", current.Hash()))
+		r.log.Info("configuration file matches the one in use again", zap.Stringer("configHash", current.Hash()))
 		r.onError(nil)
 	}
 	return nil

@@ -86,7 +86,7 @@ func TestSweepReport(t *testing.T) {
 		return s.Removed == 1 && s.Entries == 2 && s.Stale == 0 && s.State == status.OK && s.Mode == status.Enforce &&
 			len(s.Owners) == 1 && s.Owners[0].Name == owner.name
 	})
-	want := v1alpha1.AgentStatus{Config: agents[0].agent.status().Config, Generation: 1, Applied: true}
+	want := v1alpha1.AgentStatus{ConfigHash: agents[0].agent.status().Config, Generation: 1, Applied: true}
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
 	agents[0].writeConfig("mode: Invalid")
@@ -127,7 +127,7 @@ func TestSweepReportIsRepaired(t *testing.T) {
 	}
 	waitForRepair()
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.reportName,
-		fmt.Sprintf(`{"status": {"nodes": {%q: null, "unknown": {"config": "", "generation": 1, "applied": true}}}}`, nodes[0]))
+		fmt.Sprintf(`{"status": {"nodes": {%q: null, "unknown": {"configHash": "", "generation": 1, "applied": true}}}}`, nodes[0]))
 	waitForRepair()
 	f.server.Delete(t, v1alpha1.SweepReports, "", f.reportName)
 	f.createReport()

@@ -126,7 +126,7 @@ func (a *Agent) runStep(name string, timeout time.Duration, step func(context.Co
 	defer cancel()
 	start := time.Now()
 	err := step(ctx)
-	log := a.log.With(zap.String("step", name), zap.Duration("took", time.Since(start).Round(time.Millisecond)))
+	log := a.log.With(zap.String("step", name), zap.Duration("duration", time.Since(start).Round(time.Millisecond)))
 	if err != nil {
 		log.Warn("shutdown step failed", zap.Error(err))
 		return

@@ -63,23 +63,23 @@ type pendingRequest struct {
 }
 
 type counters struct {
-	sent, failed, received, invalid, refused, dropped, rejoins atomic.Int64
+	sent, failed, received, invalid, rejected, droppedLogs, rejoins atomic.Int64
 }
 
 // Stats is a snapshot of a Cluster's metrics. Counters are cumulative since New.
 type Stats struct {
-	Members  int
-	Sent     int64 // outbound requests that succeeded
-	Failed   int64 // outbound requests that failed
-	Received int64 // requests passed to a handler
-	Invalid  int64 // malformed messages
-	Rejected int64 // requests with a wrong recipient or unknown method, or over the in-flight limit
-	Dropped  int64 // log lines dropped because the task queue was full
-	Rejoins  int64 // successful joins of peers that were not members
-	Health   int   // memberlist's health score; 0 is healthy
-	Problems map[Problem]int64
-	KeySet   uint32
-	KeyError string // error of the last key reload; the previous keys remain in use
+	Members     int
+	Sent        int64 // outbound requests that succeeded
+	Failed      int64 // outbound requests that failed
+	Received    int64 // requests passed to a handler
+	Invalid     int64 // malformed messages
+	Rejected    int64 // requests with a wrong recipient or unknown method, or over the in-flight limit
+	DroppedLogs int64 // log lines dropped because the task queue was full
+	Rejoins     int64 // successful joins of peers that were not members
+	Health      int   // memberlist's health score; 0 is healthy
+	Problems    map[Problem]int64
+	KeySet      uint32
+	KeyError    string // error of the last key reload; the previous keys remain in use
 }
 
 // New applies defaults, validates cfg and loads the keys. Call Run to start the member.
@@ -376,8 +376,8 @@ func (c *Cluster) Stats() Stats {
 	s := Stats{
 		Members: c.cache.liveCount(),
 		Sent:    c.stats.sent.Load(), Failed: c.stats.failed.Load(), Received: c.stats.received.Load(),
-		Invalid: c.stats.invalid.Load(), Rejected: c.stats.refused.Load(),
-		Dropped: c.stats.dropped.Load(), Rejoins: c.stats.rejoins.Load(),
+		Invalid: c.stats.invalid.Load(), Rejected: c.stats.rejected.Load(),
+		DroppedLogs: c.stats.droppedLogs.Load(), Rejoins: c.stats.rejoins.Load(),
 		Problems: make(map[Problem]int64),
 	}
 	for problem := range problemMessages {

@@ -282,7 +282,7 @@ func TestTCPBlocked(t *testing.T) {
 		t.Error("no ping over UDP")
 	}
 	c := s.start(s.newConfig("c"))
-	if entry := c.waitForProblem(Unreachable); !strings.Contains(fmt.Sprint(entry.ContextMap()["error"]),
+	if entry := c.waitForProblem(JoinFailed); !strings.Contains(fmt.Sprint(entry.ContextMap()["error"]),
 		"no response over TCP") {
 		t.Error(entry.ContextMap())
 	}
@@ -355,10 +355,10 @@ func TestWrongKey(t *testing.T) {
 			s := newFixture(t)
 			a := s.start(test.a(s, "a"))
 			b := s.start(test.b(s, "b"))
-			if peer := fmt.Sprint(a.waitForProblem(WrongKey).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
+			if peer := fmt.Sprint(a.waitForProblem(KeyMismatch).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
 				t.Errorf("peer %v", peer)
 			}
-			entry := b.waitForProblem(Unreachable).ContextMap()
+			entry := b.waitForProblem(JoinFailed).ContextMap()
 			if text := fmt.Sprint(entry["error"]); !strings.Contains(text, a.Address().String()) ||
 				!strings.Contains(text, "encryption key mismatch") {
 				t.Error(entry)
@@ -373,7 +373,7 @@ func TestWrongKey(t *testing.T) {
 		waitForMembers(t, "a b", a, b)
 		writeKeys(t, b.config.KeyFile, two)
 		eventually(t, func() (bool, string) {
-			for _, entry := range a.logs.FilterField(zap.String("problem", string(WrongKey))).All() {
+			for _, entry := range a.logs.FilterField(zap.String("problem", string(KeyMismatch))).All() {
 				if entry.ContextMap()["peer"] == b.Address().String() {
 					return true, ""
 				}
@@ -389,10 +389,10 @@ func TestWrongLabel(t *testing.T) {
 	cfg := s.newConfig("b")
 	cfg.Label = "cluster-2"
 	b := s.start(cfg)
-	if peer := fmt.Sprint(a.waitForProblem(WrongLabel).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
+	if peer := fmt.Sprint(a.waitForProblem(ClusterMismatch).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
 		t.Errorf("peer %v", peer)
 	}
-	if text := fmt.Sprint(b.waitForProblem(Unreachable).ContextMap()["error"]); !strings.Contains(text, "label mismatch") {
+	if text := fmt.Sprint(b.waitForProblem(JoinFailed).ContextMap()["error"]); !strings.Contains(text, "label mismatch") {
 		t.Error(text)
 	}
 }
@@ -491,7 +491,7 @@ func TestKeyRotation(t *testing.T) {
 	stop()
 	wg.Wait()
 	for _, a := range agents {
-		if n := a.Stats().Problems[WrongKey]; n > 0 {
+		if n := a.Stats().Problems[KeyMismatch]; n > 0 {
 			t.Errorf("%s failed to decrypt %d messages", a.config.Name, n)
 		}
 		if departed := a.sub.Drain().Departed; len(departed) > 0 {

@@ -19,7 +19,7 @@ func (c *Cluster) enqueueTask(f func()) {
 	select {
 	case c.tasks <- f:
 	default:
-		c.stats.dropped.Add(1)
+		c.stats.droppedLogs.Add(1)
 	}
 }
 
@@ -83,9 +83,9 @@ func (c *Cluster) recordRejected(from net.Addr, err error) {
 	c.enqueueTask(func() {
 		switch {
 		case errors.Is(err, transport.ErrWrongKey):
-			c.problems.record(WrongKey, from.String())
+			c.problems.record(KeyMismatch, from.String())
 		case errors.Is(err, transport.ErrWrongLabel):
-			c.problems.record(WrongLabel, from.String())
+			c.problems.record(ClusterMismatch, from.String())
 		default:
 			c.stats.invalid.Add(1)
 			if c.problems.allowLog("refused", logInterval) {

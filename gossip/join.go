@@ -74,7 +74,7 @@ func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 	peers, err := c.config.Peers(lookupCtx)
 	if err != nil {
 		if ctx.Err() == nil {
-			c.problems.record(Unreachable, "", zap.Error(fmt.Errorf("find peers: %w", err)))
+			c.problems.record(JoinFailed, "", zap.Error(fmt.Errorf("find peers: %w", err)))
 		}
 		return nil
 	}
@@ -95,7 +95,7 @@ func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 	}
 	// If other members are known, an unreachable peer is probably starting or stopping.
 	if len(joined) == 0 && err != nil && c.cache.liveCount() <= 1 && ctx.Err() == nil {
-		c.problems.record(Unreachable, "", zap.Error(err))
+		c.problems.record(JoinFailed, "", zap.Error(err))
 	}
 	return joined
 }

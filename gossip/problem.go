@@ -21,13 +21,13 @@ type Problem string
 // Known problems.
 const (
 	// A peer uses an unknown key, or only one side has a key file.
-	WrongKey     Problem = "WrongKey"
-	WrongLabel   Problem = "WrongLabel"   // traffic arrives from another cluster
-	UDPBlocked   Problem = "UDPBlocked"   // a member is reachable only over TCP
-	TCPBlocked   Problem = "TCPBlocked"   // a member is reachable only over UDP
-	NameConflict Problem = "NameConflict" // two agents use the same name
-	Unreachable  Problem = "Unreachable"  // no peer could be joined
-	Overloaded   Problem = "Overloaded"   // the local member is dropping messages
+	KeyMismatch     Problem = "KeyMismatch"
+	ClusterMismatch Problem = "ClusterMismatch" // traffic arrives from another cluster
+	UDPBlocked      Problem = "UDPBlocked"      // a member is reachable only over TCP
+	TCPBlocked      Problem = "TCPBlocked"      // a member is reachable only over UDP
+	NameConflict    Problem = "NameConflict"    // two agents use the same name
+	JoinFailed      Problem = "JoinFailed"      // no peer could be joined
+	Overloaded      Problem = "Overloaded"      // the local member is dropping messages
 )
 
 // senderPattern matches the sender's address in a memberlist log line.
@@ -66,13 +66,13 @@ func substringBetween(s, after, before string) string {
 
 // problemMessages holds the warning logged for each problem.
 var problemMessages = map[Problem]string{
-	WrongKey:     "a peer uses an unknown gossip key, or only one side has a key file; configure the same keys on all agents, and distribute a new key before moving it to the first line",
-	WrongLabel:   "ignoring gossip from another cluster (the kube-system namespace UID differs); check the sender's peer list",
-	UDPBlocked:   "a member is reachable over TCP but not UDP; allow UDP on the gossip port in both directions",
-	TCPBlocked:   "a member is reachable over UDP but not TCP; allow TCP on the gossip port in both directions",
-	NameConflict: "two agents use the same node name; if the node's IP changed, the conflict resolves within a minute",
-	Unreachable:  "failed to join any peer; retrying",
-	Overloaded:   "dropping gossip messages; check for CPU throttling or a flood on the gossip port",
+	KeyMismatch:     "a peer uses an unknown gossip key, or only one side has a key file; configure the same keys on all agents, and distribute a new key before moving it to the first line",
+	ClusterMismatch: "ignoring gossip from another cluster (the kube-system namespace UID differs); check the sender's peer list",
+	UDPBlocked:      "a member is reachable over TCP but not UDP; allow UDP on the gossip port in both directions",
+	TCPBlocked:      "a member is reachable over UDP but not TCP; allow TCP on the gossip port in both directions",
+	NameConflict:    "two agents use the same node name; if the node's IP changed, the conflict resolves within a minute",
+	JoinFailed:      "failed to join any peer; retrying",
+	Overloaded:      "dropping gossip messages; check for CPU throttling or a flood on the gossip port",
 }
 
 const (

@@ -76,15 +76,15 @@ func TestWarnsOnceAMinute(t *testing.T) {
 	}
 	b := newLogger(zap.New(core), p, func(f func()) { f() })
 	for i := range 50 {
-		p.record(WrongKey, fmt.Sprintf("10.0.0.1:%d", i))
+		p.record(KeyMismatch, fmt.Sprintf("10.0.0.1:%d", i))
 	}
 	expectWarnings(1)
-	p.record(WrongKey, "10.0.0.2:7947")
+	p.record(KeyMismatch, "10.0.0.2:7947")
 	expectWarnings(2)
 	now = now.Add(warnInterval)
-	p.record(WrongKey, "10.0.0.2:7947")
+	p.record(KeyMismatch, "10.0.0.2:7947")
 	expectWarnings(3)
-	if n := p.count(WrongKey); n != 52 {
+	if n := p.count(KeyMismatch); n != 52 {
 		t.Errorf("got count %d, want 52", n)
 	}
 	// Similar unclassified lines are rate-limited too.
@@ -93,7 +93,7 @@ func TestWarnsOnceAMinute(t *testing.T) {
 	}
 	expectWarnings(4)
 	for i := range 10 * maxWarnings {
-		p.record(WrongKey, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
+		p.record(KeyMismatch, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
 	}
 	if len(p.lastLogged) > maxWarnings {
 		t.Errorf("tracking %d keys, want at most maxWarnings", len(p.lastLogged))

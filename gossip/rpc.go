@@ -18,12 +18,12 @@ type message struct {
 	Version     int    `json:"version"`
 	ID          uint64 `json:"id"` // a response echoes the request's ID
 	From        string `json:"from"`
-	Incarnation uint64 `json:"life,omitempty"` // the sender's; requests only
+	Incarnation uint64 `json:"incarnation,omitempty"` // the sender's; requests only
 	// To is the recipient's name. It detects an IP that was reassigned to another node.
 	To      string `json:"to"`
-	Method  string `json:"question,omitempty"` // empty in a response
-	Payload string `json:"about,omitempty"`
-	Error   string `json:"refusal,omitempty"` // responses only
+	Method  string `json:"method,omitempty"` // empty in a response
+	Payload string `json:"payload,omitempty"`
+	Error   string `json:"error,omitempty"` // responses only
 }
 
 const (
@@ -167,7 +167,7 @@ func (c *Cluster) handleMessage(data []byte) {
 	select {
 	case c.inflight <- struct{}{}:
 	default: // maxInflightRequests reached
-		c.stats.refused.Add(1)
+		c.stats.rejected.Add(1)
 		return
 	}
 	c.handleRequest(m, func(err error) {
@@ -187,12 +187,12 @@ func (c *Cluster) handleRequest(m message, respond func(error)) {
 	handler := c.handlers[m.Method]
 	switch {
 	case m.To != c.config.Name:
-		c.stats.refused.Add(1)
+		c.stats.rejected.Add(1)
 		respond(errors.New("address belongs to another member"))
 	case m.Method == pingMethod:
 		respond(nil)
 	case handler == nil:
-		c.stats.refused.Add(1)
+		c.stats.rejected.Add(1)
 		respond(fmt.Errorf("unknown method %.50q", m.Method))
 	default:
 		c.stats.received.Add(1)

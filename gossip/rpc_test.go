@@ -112,7 +112,7 @@ func TestInvalidMessages(t *testing.T) {
 		t.Fatal(err)
 	}
 	address := b.Address()
-	invalid := []string{"nonsense", `{"version":2,"from":"a"}`, `{"version":1}`, `{"version":1,"from":"a","about":"` +
+	invalid := []string{"nonsense", `{"version":2,"from":"a"}`, `{"version":1}`, `{"version":1,"from":"a","payload":"` +
 		strings.Repeat("x", maxMessageSize) + `"}`}
 	for _, data := range append(invalid, `{"version":1,"id":1,"from":"a","to":"b"}`) {
 		if err := list.SendReliable(&memberlist.Node{Name: "b", Addr: address.Addr().AsSlice(), Port: address.Port()},

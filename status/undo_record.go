@@ -80,8 +80,8 @@ type UndoLog struct {
 	ClusterUID types.UID
 	// Logger receives the records, without the manifests of objects. Defaults to a no-op logger.
 	Logger *zap.Logger
-	// Recorder optionally verifies the writes of Logger.
-	Recorder Recorder
+	// Verifier optionally verifies the writes of Logger.
+	Verifier LogVerifier
 	// Save optionally persists the records of one request, including manifests. It must be safe for concurrent use.
 	Save func(...UndoRecord) error
 }
@@ -94,7 +94,7 @@ func (u UndoLog) ForTarget(name string) UndoLog {
 
 // Write completes, logs and saves the records of one request. u must be the result of ForTarget.
 func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
-	verify, err := u.Recorder.Begin()
+	verify, err := u.Verifier.Begin()
 	if err != nil {
 		return err
 	}

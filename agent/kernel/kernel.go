@@ -37,7 +37,7 @@ type Options struct {
 	Node      string
 	Config    *config.Kernel // nil disables the Cleaner
 	Mode      status.Mode    // top-level mode of the configuration
-	Recorder  status.Recorder
+	Recorder  status.LogVerifier
 	Metrics   *Metrics
 	// OnReports is called after each sweep with its results and duration.
 	OnReports func([]scrub.TargetReport, time.Duration)

@@ -112,7 +112,7 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		}
 		delete(r.stopped, m.Name) // the agent has restarted
 		if _, ok := s.Nodes[m.Name]; ok || in.running.Has(m.Name) {
-			agents[m.Name] = v1alpha1.AgentStatus{Config: hex.EncodeToString(m.ConfigHash[:]), Generation: int64(m.ConfigGeneration), Applied: !m.ConfigRejected}
+			agents[m.Name] = v1alpha1.AgentStatus{ConfigHash: hex.EncodeToString(m.ConfigHash[:]), Generation: int64(m.ConfigGeneration), Applied: !m.ConfigRejected}
 		}
 	}
 

@@ -23,7 +23,7 @@ const (
 	minStaleNames = 20
 	// maxMessageLength is in runes.
 	maxMessageLength = 1000
-	// rowRefreshInterval is how often an unchanged row is written with a new lastSweep.
+	// rowRefreshInterval is how often an unchanged row is written with a new lastSweepTime.
 	rowRefreshInterval = 15 * time.Minute
 )
 
@@ -47,7 +47,7 @@ func newRow(node string, s *controller.TargetStatus) v1alpha1.OwnerStatus {
 		Name: node,
 		SweepSummary: v1alpha1.SweepSummary{
 			Mode: s.Report.Mode, State: s.Report.State, Message: truncateMessage(s.Report.Message),
-			Entries: int64(entries), Stale: int64(stale), LastSweep: metav1.NewTime(s.Time),
+			Entries: int64(entries), Stale: int64(stale), LastSweepTime: metav1.NewTime(s.Time),
 		},
 		Resources:      int64(s.Owned),
 		TotalResources: int64(s.Total),
@@ -75,7 +75,7 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 	for i := range s.Targets {
 		t := &s.Targets[i]
 		if n := in.removed[t.Name]; n > 0 {
-			t.Removed, t.LastRemoval = t.Removed+n, new(metav1.NewTime(in.now))
+			t.Removed, t.LastRemovalTime = t.Removed+n, new(metav1.NewTime(in.now))
 		}
 		row, ok := in.rows[t.Name]
 		if ok && slices.ContainsFunc(t.Owners, func(current v1alpha1.OwnerStatus) bool { return isUpToDate(current, row) }) {
@@ -88,10 +88,10 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 	}
 }
 
-// isUpToDate ignores small differences in lastSweep, so that an idle cluster causes no writes.
+// isUpToDate ignores small differences in lastSweepTime, so that an idle cluster causes no writes.
 func isUpToDate(current, desired v1alpha1.OwnerStatus) bool {
-	age := desired.LastSweep.Sub(current.LastSweep.Time).Abs()
-	current.LastSweep = desired.LastSweep
+	age := desired.LastSweepTime.Sub(current.LastSweepTime.Time).Abs()
+	current.LastSweepTime = desired.LastSweepTime
 	return age < rowRefreshInterval && equality.Semantic.DeepEqual(current, desired)
 }
 
@@ -123,11 +123,11 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
 			if row.State.WorseThan(sum.State) || row.State == sum.State && sum.Message == "" {
 				sum.State, sum.Message = row.State, row.Message
 			}
-			if sum.LastSweep.IsZero() || row.LastSweep.Before(&sum.LastSweep) {
-				sum.LastSweep = row.LastSweep
+			if sum.LastSweepTime.IsZero() || row.LastSweepTime.Before(&sum.LastSweepTime) {
+				sum.LastSweepTime = row.LastSweepTime
 			}
 			// Owners list the resources at different times, so their totals can differ.
-			if row.LastSweep.After(cutoff) {
+			if row.LastSweepTime.After(cutoff) {
 				swept, total = swept+row.Resources, min(total, row.TotalResources)
 			}
 		}

@@ -22,7 +22,7 @@ type rows = []v1alpha1.OwnerStatus
 // testRow returns a row that covers one of two resources.
 func testRow(node string, state status.State, age time.Duration) v1alpha1.OwnerStatus {
 	return v1alpha1.OwnerStatus{Name: node, Resources: 1, TotalResources: 2, SweepSummary: v1alpha1.SweepSummary{
-		Mode: status.Report, State: state, Entries: 10, Stale: 1, LastSweep: metav1.NewTime(testTime.Add(-age)),
+		Mode: status.Report, State: state, Entries: 10, Stale: 1, LastSweepTime: metav1.NewTime(testTime.Add(-age)),
 	}}
 }
 
@@ -37,7 +37,7 @@ func TestNewRow(t *testing.T) {
 	}})
 	framework.Equal(t, got, v1alpha1.OwnerStatus{Name: "n9", Resources: 2, TotalResources: 3, StaleNames: []string{"n1", "n2"}, SweepSummary: v1alpha1.SweepSummary{
 		Mode: status.Enforce, State: status.OK, Message: strings.Repeat("ö", maxMessageLength-1) + "…",
-		Entries: 14, Stale: 3, LastSweep: metav1.NewTime(testTime),
+		Entries: 14, Stale: 3, LastSweepTime: metav1.NewTime(testTime),
 	}})
 }
 
@@ -59,16 +59,16 @@ func TestSetRows(t *testing.T) {
 	recounted := recent
 	recounted.Stale++
 	for name, tc := range map[string]struct{ before, want rows }{
-		"added":          {rows{other}, rows{own, other}},
-		"only lastSweep": {rows{recent}, rows{recent}},
-		"refreshed":      {rows{testRow("a", status.OK, rowRefreshInterval)}, rows{own}},
-		"changed":        {rows{recounted}, rows{own}},
+		"added":              {rows{other}, rows{own, other}},
+		"only lastSweepTime": {rows{recent}, rows{recent}},
+		"refreshed":          {rows{testRow("a", status.OK, rowRefreshInterval)}, rows{own}},
+		"changed":            {rows{recounted}, rows{own}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &v1alpha1.SweepReportStatus{Targets: []v1alpha1.TargetStatus{{Name: "owned", Removed: 1, Owners: tc.before}, {Name: "released", Owners: rows{own, other}}}}
 			setRows(s, "a", &syncInput{now: testTime, rows: map[string]v1alpha1.OwnerStatus{"owned": own}, removed: map[string]int64{"owned": 2}})
 			framework.Equal(t, s.Targets, []v1alpha1.TargetStatus{
-				{Name: "owned", Removed: 3, LastRemoval: new(metav1.NewTime(testTime)), Owners: tc.want},
+				{Name: "owned", Removed: 3, LastRemovalTime: new(metav1.NewTime(testTime)), Owners: tc.want},
 				{Name: "released", Owners: rows{other}},
 			})
 		})

@@ -84,7 +84,7 @@ func someView(t *testing.T) *View {
 		}}}}
 	reported := &v1alpha1.TargetStatus{Owners: []v1alpha1.OwnerStatus{{
 		Name: "n2", StaleNames: []string{"nfd/n7"},
-		SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 3, Stale: 1, LastSweep: metav1.NewTime(now.Truncate(time.Second))},
+		SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 3, Stale: 1, LastSweepTime: metav1.NewTime(now.Truncate(time.Second))},
 	}}}
 	v.Targets = func() []Target {
 		var targets []Target

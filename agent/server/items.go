@@ -135,7 +135,7 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 			if row.State.WorseThan(status.State(t.State)) {
 				t.State, t.Message = string(row.State), row.Message
 			}
-			t.LastSweep = cmp.Or(t.LastSweep, row.LastSweep.UTC())
+			t.LastSweep = cmp.Or(t.LastSweep, row.LastSweepTime.UTC())
 			t.Entries, t.Stale = t.Entries+int(row.Entries), t.Stale+int(row.Stale)
 			t.StaleNames = sets.List(sets.New(t.StaleNames...).Insert(row.StaleNames...))
 		}

@@ -30,7 +30,7 @@ type Metrics struct {
 	targets  []string
 
 	sweeps, decisions, removed, reloads, recoveries, refusals, requests *prometheus.CounterVec
-	intervals, keys, candidates                                         *prometheus.GaugeVec
+	intervals, entries, staleEntries                                    *prometheus.GaugeVec
 	generation, reloadSuccessful, owned                                 prometheus.Gauge
 	durations                                                           *prometheus.HistogramVec
 }
@@ -50,26 +50,26 @@ func NewMetrics(version string) *Metrics {
 		Kernel:   kernel.NewMetrics(registry),
 		registry: registry,
 
-		sweeps:     counter("unstale_sweeps_total", "Number of resources reconciled by this agent, by resulting state.", "target", "state"),
-		decisions:  counter("unstale_decisions_total", "Number of verdicts. Each reconcile produces one per key and path.", "target", "verdict", "reason"),
-		removed:    counter("unstale_removed_entries_total", "Number of entries and objects removed by this agent.", "target"),
-		reloads:    counter("unstale_config_reloads_total", "Number of configuration changes, by result.", "result"),
-		recoveries: counter("unstale_node_recovery_actions_total", "Number of Nodes tainted, untainted or deleted by this agent.", "action"),
-		refusals:   counter("unstale_node_recovery_refusals_total", "Number of times that recovery of a Node was refused. Counted when the reason changes, and hourly.", "reason"),
-		requests:   counter("unstale_api_requests_total", "Number of API requests, by verb and status code. The code is none if there was no response.", "verb", "code"),
-		intervals:  gauge("unstale_sweep_interval_seconds", "Configured resync interval. Every agent exports it for every target.", "target"),
-		keys:       gauge("unstale_entries", "Number of entries in the resources that this agent owns.", "target"),
-		candidates: gauge("unstale_stale_entries", "Number of stale entries in the resources that this agent owns.", "target"),
+		sweeps:       counter("unstale_sweeps_total", "Number of resources reconciled by this agent, by resulting state.", "target", "state"),
+		decisions:    counter("unstale_decisions_total", "Number of decisions, by verdict and reason. Each sweep makes one decision for each node or IP at each path.", "target", "verdict", "reason"),
+		removed:      counter("unstale_removed_entries_total", "Number of entries and objects removed by this agent.", "target"),
+		reloads:      counter("unstale_config_reloads_total", "Number of attempts to apply a new configuration, by result: success or failure.", "result"),
+		recoveries:   counter("unstale_node_recovery_actions_total", "Number of Nodes tainted, untainted or deleted by this agent.", "action"),
+		refusals:     counter("unstale_node_recovery_refusals_total", "Number of times a safety check blocked the recovery of a Node. A blocked Node is counted when the reason changes, and then once an hour.", "reason"),
+		requests:     counter("unstale_api_requests_total", "Number of API requests, by verb and status code. The code is none if there was no response.", "verb", "code"),
+		intervals:    gauge("unstale_sweep_interval_seconds", "Configured sweepInterval. Every agent exports it for every target.", "target"),
+		entries:      gauge("unstale_entries", "Number of entries in the resources that this agent owns.", "target"),
+		staleEntries: gauge("unstale_stale_entries", "Number of stale entries in the resources that this agent owns.", "target"),
 
 		generation:       gauge("unstale_config_generation", "Number of configurations that this process has applied.").WithLabelValues(),
 		reloadSuccessful: gauge("unstale_config_last_reload_successful", "Whether the current configuration file is in use (1) or was rejected (0).").WithLabelValues(),
-		owned:            gauge("unstale_owned_resources", "Number of resources that this agent owns. A target of objects counts as one.").WithLabelValues(),
+		owned:            gauge("unstale_owned_resources", "Number of resources that this agent owns. Each objects target counts as one resource.").WithLabelValues(),
 
 		durations: factory.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "unstale_sweep_duration_seconds", Help: "Duration of reconciling one resource.", Buckets: sweepBuckets,
+			Name: "unstale_sweep_duration_seconds", Help: "Time taken to reconcile one resource, in seconds.", Buckets: sweepBuckets,
 		}, []string{"target"}),
 	}
-	gauge("unstale_build_info", "Always 1. The label holds the version of the agent.", "version").WithLabelValues(version).Set(1)
+	gauge("unstale_build_info", "A metric with a constant value of 1, labeled by the version of the agent.", "version").WithLabelValues(version).Set(1)
 	// Initialize both series, so that the first failure is an increase.
 	m.reloads.WithLabelValues("success")
 	m.reloads.WithLabelValues("failure")

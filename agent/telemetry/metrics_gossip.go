@@ -10,7 +10,7 @@ import (
 type gossipCollector struct {
 	stats func() gossip.Stats
 
-	members, messages, problems, rejoins, health *prometheus.Desc
+	members, messages, droppedLogs, problems, rejoins, health *prometheus.Desc
 }
 
 func newGossipCollector(stats func() gossip.Stats) *gossipCollector {
@@ -18,10 +18,10 @@ func newGossipCollector(stats func() gossip.Stats) *gossipCollector {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	return &gossipCollector{
-		stats:   stats,
-		members: desc("unstale_gossip_members", "Number of live gossip members, including this agent."),
-		messages: desc("unstale_gossip_messages_total", "Number of messages exchanged with other agents, by result.",
-			"result"),
+		stats:       stats,
+		members:     desc("unstale_gossip_members", "Number of live gossip members, including this agent."),
+		messages:    desc("unstale_gossip_messages_total", "Number of requests exchanged with other agents. The result is sent or failed for outbound requests, and received, invalid or rejected for inbound ones.", "result"),
+		droppedLogs: desc("unstale_gossip_dropped_logs_total", "Number of gossip log entries dropped because they were produced faster than they could be written."),
 		problems: desc("unstale_gossip_problems_total",
 			"Number of gossip problems detected, by type. See the log for details.", "problem"),
 		rejoins: desc("unstale_gossip_rejoins_total",
@@ -32,7 +32,7 @@ func newGossipCollector(stats func() gossip.Stats) *gossipCollector {
 
 // Describe implements prometheus.Collector.
 func (c *gossipCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.members, c.messages, c.problems, c.rejoins, c.health} {
+	for _, d := range []*prometheus.Desc{c.members, c.messages, c.droppedLogs, c.problems, c.rejoins, c.health} {
 		ch <- d
 	}
 }
@@ -43,19 +43,19 @@ func (c *gossipCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(d *prometheus.Desc, value int) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, float64(value))
 	}
-	count := func(d *prometheus.Desc, value int64, labels ...string) {
+	counter := func(d *prometheus.Desc, value int64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.CounterValue, float64(value), labels...)
 	}
 	gauge(c.members, s.Members)
 	gauge(c.health, s.Health)
-	count(c.rejoins, s.Rejoins)
-	count(c.messages, s.Sent, "sent")
-	count(c.messages, s.Failed, "failed")
-	count(c.messages, s.Received, "received")
-	count(c.messages, s.Invalid, "invalid")
-	count(c.messages, s.Rejected, "refused")
-	count(c.messages, s.Dropped, "dropped")
+	counter(c.rejoins, s.Rejoins)
+	counter(c.messages, s.Sent, "sent")
+	counter(c.messages, s.Failed, "failed")
+	counter(c.messages, s.Received, "received")
+	counter(c.messages, s.Invalid, "invalid")
+	counter(c.messages, s.Rejected, "rejected")
+	counter(c.droppedLogs, s.DroppedLogs)
 	for problem, n := range s.Problems {
-		count(c.problems, n, string(problem))
+		counter(c.problems, n, string(problem))
 	}
 }

@@ -66,8 +66,8 @@ func newReport(target string) *status.TargetReport {
 }
 
 var testStats = gossip.Stats{
-	Members: 5, Sent: 1, Failed: 2, Received: 3, Invalid: 5, Rejected: 6, Dropped: 7, Rejoins: 8, Health: 9,
-	Problems: map[gossip.Problem]int64{gossip.WrongKey: 10, gossip.UDPBlocked: 0},
+	Members: 5, Sent: 1, Failed: 2, Received: 3, Invalid: 5, Rejected: 6, DroppedLogs: 7, Rejoins: 8, Health: 9,
+	Problems: map[gossip.Problem]int64{gossip.KeyMismatch: 10, gossip.UDPBlocked: 0},
 }
 
 // Metric names, types and labels are an API. Run with -update to rewrite the golden file.
@@ -130,10 +130,10 @@ func TestMetricsAddUp(t *testing.T) {
 	m.observeSweep(newReport("nri"), time.Second)
 	assertSamples(t, m, "unstale_removed_entries_total", `unstale_removed_entries_total{target="nri"} 4`)
 	assertSamples(t, m, "unstale_decisions_total",
-		`unstale_decisions_total{reason="BatchFull",target="nri",verdict="Wait"} 2`,
 		`unstale_decisions_total{reason="AgentRunning",target="nri",verdict="Keep"} 4`,
-		`unstale_decisions_total{reason="NodeNotFound",target="nri",verdict="Remove"} 6`,
-		`unstale_decisions_total{reason="GracePeriodActive",target="nri",verdict="Wait"} 2`)
+		`unstale_decisions_total{reason="BatchFull",target="nri",verdict="Wait"} 2`,
+		`unstale_decisions_total{reason="GracePeriodActive",target="nri",verdict="Wait"} 2`,
+		`unstale_decisions_total{reason="NodeNotFound",target="nri",verdict="Remove"} 6`)
 	assertSamples(t, m, "unstale_config_reloads_total",
 		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 0`)
 	m.SetConfig(1, nil, time.Minute)

@@ -152,14 +152,14 @@ func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
 		log.Info("ownership changed", zap.Int("resources", owned))
 	}
 	if s == nil {
-		m.keys.DeleteLabelValues(target)
-		m.candidates.DeleteLabelValues(target)
+		m.entries.DeleteLabelValues(target)
+		m.staleEntries.DeleteLabelValues(target)
 		return
 	}
 	if s.Report.Kind != kernel.Kind {
 		entries, stale := s.Report.Remaining()
-		m.keys.WithLabelValues(target).Set(float64(entries))
-		m.candidates.WithLabelValues(target).Set(float64(stale))
+		m.entries.WithLabelValues(target).Set(float64(entries))
+		m.staleEntries.WithLabelValues(target).Set(float64(stale))
 	}
 
 	state, message := s.Report.State, s.Report.Message
@@ -168,7 +168,7 @@ func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
 		if state.NeedsAttention() {
 			level = zap.WarnLevel
 		}
-		log.Log(level, "state", zap.String("state", string(state)), zap.String("message", message))
+		log.Log(level, "target state changed", zap.String("state", string(state)), zap.String("message", message))
 	}
 	if name := r.opts.ReportName(); name != "" && state == status.TooManyStale && state != previous.Report.State {
 		r.Warn(corev1.ObjectReference{APIVersion: v1alpha1.GroupVersion.String(), Kind: "SweepReport", Name: name}, string(state), "target "+target+": "+message)

@@ -121,7 +121,7 @@ tests:
   interval: 1m
   input_series:
   - *runs
-  - {series: 'unstale_gossip_problems_total{job="unstale", instance="a", problem="WrongKey"}', values: 0+1x120}
+  - {series: 'unstale_gossip_problems_total{job="unstale", instance="a", problem="KeyMismatch"}', values: 0+1x120}
   - {series: 'unstale_gossip_members{job="unstale", instance="a"}', values: 2x120}
   - {series: 'unstale_gossip_members{job="unstale", instance="b"}', values: 2x120}
   - {series: 'unstale_gossip_members{job="unstale", instance="c"}', values: 1x120}
@@ -134,13 +134,13 @@ tests:
   - expr: ALERTS{alertstate="firing"}
     eval_time: 20m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleGossipDegraded", alertstate="firing", severity="warning", job="unstale", problem="WrongKey"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleGossipDegraded", alertstate="firing", severity="warning", job="unstale", problem="KeyMismatch"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleMembersInconsistent", alertstate="firing", severity="warning", job="unstale"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleConfigReloadFailed", alertstate="firing", severity="warning", job="unstale"}', value: 1}
   - expr: ALERTS{alertstate="firing"}
     eval_time: 80m
     exp_samples:
-    - {labels: 'ALERTS{alertname="UnstaleGossipDegraded", alertstate="firing", severity="warning", job="unstale", problem="WrongKey"}', value: 1}
+    - {labels: 'ALERTS{alertname="UnstaleGossipDegraded", alertstate="firing", severity="warning", job="unstale", problem="KeyMismatch"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleMembersInconsistent", alertstate="firing", severity="warning", job="unstale"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleConfigReloadFailed", alertstate="firing", severity="warning", job="unstale"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleNodeRecoveryBlocked", alertstate="firing", severity="info", job="unstale", reason="LocalNode"}', value: 1}

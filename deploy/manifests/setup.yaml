@@ -71,8 +71,8 @@ spec:
             description: Status is written by the agents.
             properties:
               conditions:
-                description: Conditions holds the Ready and Degraded conditions, as
-                  of lastHeartbeatTime.
+                description: Conditions holds the Ready and Degraded conditions. They
+                  are current only if lastHeartbeatTime is recent.
                 items:
                   description: Condition contains details for one aspect of the current
                     state of this API Resource.
@@ -132,8 +132,8 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               kernelMode:
-                description: KernelMode is Enforce if any kernel table is enforced.
-                  It is empty if none is configured.
+                description: KernelMode is Enforce if any kernel table is in Enforce
+                  mode, and Report otherwise. It is empty if no kernel table is configured.
                 type: string
               lastHeartbeatTime:
                 description: LastHeartbeatTime is updated every minute. The status
@@ -141,8 +141,8 @@ spec:
                 format: date-time
                 type: string
               mode:
-                description: Mode is Enforce if any target or kernel table is enforced,
-                  and Report otherwise.
+                description: Mode is Enforce if any target or kernel table is in Enforce
+                  mode, and Report otherwise.
                 type: string
               nodes:
                 additionalProperties:
@@ -152,39 +152,41 @@ spec:
                       description: Applied is false if the agent rejected the latest
                         change to its configuration file.
                       type: boolean
-                    config:
-                      description: Config is the first 12 hex digits of the SHA-256
-                        of the configuration in use.
+                    configHash:
+                      description: ConfigHash is the first 12 hex digits of the SHA-256
+                        hash of the configuration in use.
                       type: string
                     generation:
                       description: Generation is the number of configurations that
-                        the agent's process has applied.
+                        the agent has applied since it started.
                       format: int64
                       type: integer
                   type: object
-                description: Nodes holds the status of each agent by node name. An
-                  agent clears its key when it shuts down.
+                description: Nodes holds the status of each agent, keyed by node name.
+                  An agent's entry is removed when it shuts down.
                 type: object
                 x-kubernetes-map-type: atomic
               pendingNodes:
-                description: PendingNodes holds the state of recently stale nodes
-                  that must survive a change of owner.
+                description: PendingNodes records what the agents have observed about
+                  nodes with stale entries, so that another agent can take over the
+                  cleanup.
                 items:
                   description: |-
                     PendingNode records what owners have observed about a node with stale entries. It expires three hours after its
                     last update.
                   properties:
                     holdStartTime:
-                      description: HoldStartTime is when the node's entries first
-                        exceeded maxStale.
+                      description: HoldStartTime is when the removal of the node's
+                        entries was put on hold because maxStale was exceeded.
                       format: date-time
                       type: string
                     known:
-                      description: Known is true if the name once identified a Node.
+                      description: Known is true if a Node with this name has been
+                        observed.
                       type: boolean
                     lastSeenTime:
                       description: LastSeenTime is when the node was last known to
-                        exist. It invalidates any earlier hold.
+                        exist. A hold that started earlier no longer applies.
                       format: date-time
                       type: string
                     lastUpdateTime:
@@ -196,8 +198,9 @@ spec:
                       description: Name is the node name as it appears in entries.
                       type: string
                     target:
-                      description: Target is set if the record applies only to one
-                        target, whose entries follow pods instead of Nodes.
+                      description: Target is the name of the target that the record
+                        applies to. It is set only for targets with a livenessSource;
+                        all other targets share one record per node.
                       type: string
                   required:
                   - name
@@ -206,22 +209,24 @@ spec:
                 x-kubernetes-list-type: atomic
               problems:
                 default: 0
-                description: Problems is the number of targets that need attention,
-                  plus the agents that rejected a configuration change.
+                description: Problems is the number of targets that failed or exceed
+                  maxStale, plus the number of agents that rejected a configuration
+                  change.
                 format: int64
                 type: integer
               recovery:
-                description: Recovery holds the state of node recovery that must survive
-                  a change of pruner.
+                description: Recovery holds the state of node recovery, so that its
+                  limits still apply after another pruner takes over.
                 properties:
                   highWaterMark:
-                    description: HighWaterMark is the largest number of Nodes observed.
+                    description: HighWaterMark is the largest number of Nodes observed,
+                      of which maxUnhealthy is a percentage. It is lowered to the
+                      current number after an hour without a Node to recover.
                     format: int64
                     type: integer
-                  lastDeletion:
-                    description: |-
-                      LastDeletion is when a Node was last deleted, by the API server's clock. It has microsecond precision so that two
-                      pruners never write the same value.
+                  lastDeletionTime:
+                    description: LastDeletionTime is when a pruner last deleted a
+                      Node, according to the API server's clock.
                     format: date-time
                     type: string
                 type: object
@@ -232,7 +237,8 @@ spec:
                 format: int64
                 type: integer
               reporter:
-                description: Reporter is the node whose agent wrote the last heartbeat.
+                description: Reporter is the name of the node whose agent wrote the
+                  last heartbeat.
                 type: string
               stale:
                 default: 0
@@ -250,27 +256,30 @@ spec:
                       description: Entries is the number of entries or objects.
                       format: int64
                       type: integer
-                    lastRemoval:
-                      description: LastRemoval is the time of the latest removal.
+                    lastRemovalTime:
+                      description: LastRemovalTime is when an entry was last removed
+                        from the target.
                       format: date-time
                       type: string
-                    lastSweep:
-                      description: LastSweep is the time of the sweep. If the outcome
-                        does not change, it is updated only every 15 minutes.
+                    lastSweepTime:
+                      description: LastSweepTime is the time of the last sweep. While
+                        the outcome does not change, it is updated only every 15 minutes.
                       format: date-time
                       type: string
                     message:
-                      description: Message explains the state and how to fix it.
+                      description: Message is a human-readable explanation of the
+                        state.
                       type: string
                     mode:
-                      description: Mode is Enforce or Report.
+                      description: Mode is Enforce if stale entries are removed, and
+                        Report if they are only reported.
                       type: string
                     name:
                       description: Name is the name of the target in the configuration.
                       type: string
                     owners:
-                      description: Owners has one item for each agent that owns part
-                        of the target.
+                      description: Owners lists the agents that sweep the target's
+                        resources, with the results of each.
                       items:
                         description: OwnerStatus is the status of the resources of
                           a target that one agent owns.
@@ -279,26 +288,27 @@ spec:
                             description: Entries is the number of entries or objects.
                             format: int64
                             type: integer
-                          lastSweep:
-                            description: LastSweep is the time of the sweep. If the
-                              outcome does not change, it is updated only every 15
-                              minutes.
+                          lastSweepTime:
+                            description: LastSweepTime is the time of the last sweep.
+                              While the outcome does not change, it is updated only
+                              every 15 minutes.
                             format: date-time
                             type: string
                           message:
-                            description: Message explains the state and how to fix
-                              it.
+                            description: Message is a human-readable explanation of
+                              the state.
                             type: string
                           mode:
-                            description: Mode is Enforce or Report.
+                            description: Mode is Enforce if stale entries are removed,
+                              and Report if they are only reported.
                             type: string
                           name:
                             description: Name is the name of the owner's node.
                             type: string
                           resources:
                             description: Resources is the number of resources that
-                              this owner has swept. All objects of a target count
-                              as one.
+                              this owner has swept. An objects target counts as one
+                              resource.
                             format: int64
                             type: integer
                           stale:
@@ -307,15 +317,17 @@ spec:
                             format: int64
                             type: integer
                           staleNames:
-                            description: StaleNames lists up to 100 nodes with stale
-                              entries, or stale objects.
+                            description: StaleNames lists up to 100 names of nodes
+                              that have stale entries. For an objects target, it lists
+                              the stale objects.
                             items:
                               type: string
                             type: array
                             x-kubernetes-list-type: atomic
                           state:
-                            description: State is OK, NotInstalled, Pending, TooManyStale,
-                              Invalid, Unavailable or Forbidden.
+                            description: 'State is the outcome of the last sweep:
+                              OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable
+                              or Forbidden.'
                             type: string
                           totalResources:
                             description: TotalResources is the number of resources
@@ -338,8 +350,8 @@ spec:
                       format: int64
                       type: integer
                     state:
-                      description: State is OK, NotInstalled, Pending, TooManyStale,
-                        Invalid, Unavailable or Forbidden.
+                      description: 'State is the outcome of the last sweep: OK, NotInstalled,
+                        Pending, TooManyStale, Invalid, Unavailable or Forbidden.'
                       type: string
                   required:
                   - name

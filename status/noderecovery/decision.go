@@ -219,7 +219,7 @@ type Evidence struct {
 	VolumesError          string   // set if VolumeAttachments could not be listed
 	ReportError           string   // set if the SweepReport could not be read or written
 	Paused                string   // reason for pausing; empty if not paused
-	LastDeletion          time.Time
+	LastDeletionTime      time.Time
 	Counts                ClusterCounts
 }
 
@@ -428,11 +428,11 @@ func (e *Evidence) checkFinalizer() (Decision, bool) {
 
 // checkPruneInterval blocks deletion within PruneInterval of the previous one.
 func (e *Evidence) checkPruneInterval() (Decision, bool) {
-	// A LastDeletion in the future indicates clock skew, and also blocks deletion.
-	notBefore := e.LastDeletion.Add(e.Policy.PruneInterval)
+	// A LastDeletionTime in the future indicates clock skew, and also blocks deletion.
+	notBefore := e.LastDeletionTime.Add(e.Policy.PruneInterval)
 	return newDecision(Refuse, RateLimited, "another Node was deleted at %s, and prune.interval requires %s between two deletions",
-			e.LastDeletion.UTC().Format(time.RFC3339), e.Policy.PruneInterval).withNotBefore(notBefore),
-		!e.LastDeletion.IsZero() && e.ServerNow.Before(notBefore)
+			e.LastDeletionTime.UTC().Format(time.RFC3339), e.Policy.PruneInterval).withNotBefore(notBefore),
+		!e.LastDeletionTime.IsZero() && e.ServerNow.Before(notBefore)
 }
 
 // checkCommonGuards evaluates the guards that apply to both the taint and deletion.

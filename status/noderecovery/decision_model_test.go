@@ -95,8 +95,8 @@ func modelNode(e Evidence) nodeRow {
 	deletedWithNode := e.Infrastructure == InfrastructureEndsWithNode
 	held := slices.Contains(n.Finalizers, "karpenter.sh/termination")
 	minority := refuse(ready > 0 && 2*c.ReadyMembers <= ready, InsufficientMembers)
-	again := e.LastDeletion.Add(p.PruneInterval)
-	tooSoon := nodeRow{!e.LastDeletion.IsZero() && e.ServerNow.Before(again), Refuse, RateLimited, again}
+	again := e.LastDeletionTime.Add(p.PruneInterval)
+	tooSoon := nodeRow{!e.LastDeletionTime.IsZero() && e.ServerNow.Before(again), Refuse, RateLimited, again}
 	marked := n.Annotations["unstale.dev/keep"] == "true"
 	for _, on := range []map[string]string{n.Labels, n.Annotations} {
 		marked = marked || on["remediation.medik8s.io/exclude-from-remediation"] == "true" ||
@@ -262,7 +262,7 @@ func violatedInvariant(e Evidence, d Decision) string {
 			e.ServerNow.Before(e.Node.UnhealthySince.Add(e.Node.Unhealthy.After))), "replaced too soon"},
 		{prune && !optedIn, "deleted and not opted in"},
 		{prune && !ends && (len(e.Volumes) > 0 || e.VolumesError != ""), "deleted with a volume"},
-		{prune && !e.LastDeletion.IsZero() && e.ServerNow.Sub(e.LastDeletion) < e.Policy.PruneInterval,
+		{prune && !e.LastDeletionTime.IsZero() && e.ServerNow.Sub(e.LastDeletionTime) < e.Policy.PruneInterval,
 			"deleted right after another"},
 	} {
 		if invariant.breaks {
@@ -370,10 +370,10 @@ func randomEvidence(r *rand.Rand) Evidence {
 		e.Volumes = []string{"csi-1", "csi-2"}[:1+r.IntN(2)]
 	}
 	if coin() {
-		e.LastDeletion = e.ServerNow.Add(-near(p.PruneInterval))
+		e.LastDeletionTime = e.ServerNow.Add(-near(p.PruneInterval))
 	}
 	if rarely() {
-		e.LastDeletion = far[r.IntN(3)]
+		e.LastDeletionTime = far[r.IntN(3)]
 	}
 
 	c.Total = 1 + r.IntN(12)

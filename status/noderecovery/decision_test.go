@@ -188,13 +188,13 @@ func TestDecideNode(t *testing.T) {
 		{"partially healthy zone", func(e *Evidence) { e.Counts.ZoneTotal, e.Counts.ZoneUnhealthy = 3, 2 }, Prune,
 			UnknownTimeoutExceeded, ""},
 		{"no report", func(e *Evidence) { e.ReportError = "injected error" }, Refuse, ReportUnavailable, "injected error"},
-		{"within the prune interval", func(e *Evidence) { e.LastDeletion = noon.Add(-59 * time.Second) }, Refuse,
+		{"within the prune interval", func(e *Evidence) { e.LastDeletionTime = noon.Add(-59 * time.Second) }, Refuse,
 			RateLimited, "between two deletions"},
-		{"after the prune interval", func(e *Evidence) { e.LastDeletion = noon.Add(-time.Minute) }, Prune, UnknownTimeoutExceeded,
+		{"after the prune interval", func(e *Evidence) { e.LastDeletionTime = noon.Add(-time.Minute) }, Prune, UnknownTimeoutExceeded,
 			""},
-		{"last deletion in the future", func(e *Evidence) { e.LastDeletion = noon.AddDate(400, 0, 0) }, Refuse,
+		{"last deletion in the future", func(e *Evidence) { e.LastDeletionTime = noon.AddDate(400, 0, 0) }, Refuse,
 			RateLimited, ""},
-		{"prune interval does not block the taint", func(e *Evidence) { taintOnly(e); e.LastDeletion = noon }, Taint,
+		{"prune interval does not block the taint", func(e *Evidence) { taintOnly(e); e.LastDeletionTime = noon }, Taint,
 			UnknownTimeoutExceeded, ""},
 
 		{"paused", func(e *Evidence) { e.Paused = "an upgrade" }, Refuse, Paused, "an upgrade"},
@@ -279,7 +279,7 @@ func TestDecideNotBefore(t *testing.T) {
 		t.Error(Decide(e))
 	}
 	e = deadNode()
-	e.LastDeletion = noon.Add(-20 * time.Second)
+	e.LastDeletionTime = noon.Add(-20 * time.Second)
 	if d := Decide(e); !d.NotBefore.Equal(noon.Add(40 * time.Second)) {
 		t.Error(d)
 	}

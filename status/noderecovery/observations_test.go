@@ -90,7 +90,7 @@ func TestBlockedNodesAreRotated(t *testing.T) {
 		t.Error("the Node was starved by blocked Nodes")
 	}
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"lastDeletion": null}}}`)
+		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
 	f.advance(time.Minute)
 	lists := len(f.proxy.Matching("LIST nodes"))
 	f.advance(time.Hour)
@@ -114,7 +114,7 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 		t.Errorf("%d deletions; dead exists: %v", n, f.exists("dead"))
 	}
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		fmt.Sprintf(`{"status": {"recovery": {"lastDeletion": %q}}}`,
+		fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
 			f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)))
 	if got := f.deletedAfter(6*time.Minute, "dead", "refused"); !slices.Equal(got, []string{"dead"}) {
 		t.Errorf("deleted %v, want [dead]", got)
@@ -175,7 +175,7 @@ func TestUnavailableState(t *testing.T) {
 	f.proxy.SetFault(nil)
 	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited") // the deletion was recorded
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"highWaterMark": 92233720368547758, "lastDeletion": null}}}`)
+		`{"status": {"recovery": {"highWaterMark": 92233720368547758, "lastDeletionTime": null}}}`)
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnavailable", "out of range")
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report, `{"status": {"recovery": null}}`)
 	if len(f.deletedAfter(6*time.Minute, "dead")) == 0 {

@@ -61,7 +61,7 @@ type Options struct {
 	Members        Members // may be nil for Plan
 	Machines       func() (*kube.Client, error)
 	Infrastructure []InfrastructureSource
-	Recorder       status.Recorder
+	LogVerifier    status.LogVerifier
 }
 
 // Recovery taints and deletes failed Nodes. It is not safe for concurrent use. Observations are kept in memory, so all
@@ -168,7 +168,7 @@ func (r *Recovery) listBefore(at time.Time) {
 // resetObservations restarts all thresholds, because unobserved time must not count toward them.
 func (r *Recovery) resetObservations(reason string) {
 	if len(r.observations.byNode) > 0 {
-		r.log.Info("observation was interrupted; restarting all thresholds", zap.String("why", reason))
+		r.log.Info("observation was interrupted; restarting all thresholds", zap.String("reason", reason))
 	}
 	r.observations.reset()
 }

@@ -318,7 +318,7 @@ func TestPruneEligibleNodes(t *testing.T) {
 	if f.exists("dead") {
 		t.Error("Node dead was not deleted: ", messageFor(report, "dead"))
 	}
-	if m := f.readState(); m.HighWaterMark != 16 || !m.LastDeletion.Time.Equal(f.serverNow) {
+	if m := f.readState(); m.HighWaterMark != 16 || !m.LastDeletionTime.Time.Equal(f.serverNow) {
 		t.Errorf("unexpected recovery state: %+v", m)
 	}
 	deletes := f.proxy.Matching("DELETE nodes")
@@ -430,7 +430,7 @@ func TestPruneGuards(t *testing.T) {
 		}, nil, "Refuse/TooManyUnhealthy", "7 of 14"},
 		"within the prune interval": {func(f *fixture) {
 			f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report,
-				fmt.Sprintf(`{"status": {"recovery": {"highWaterMark": 8, "lastDeletion": %q}}}`,
+				fmt.Sprintf(`{"status": {"recovery": {"highWaterMark": 8, "lastDeletionTime": %q}}}`,
 					f.serverNow.UTC().Format(metav1.RFC3339Micro)))
 		}, nil, "Refuse/RateLimited", ""},
 		"it recovers between the list and the deletion": {nil, func(f *fixture) {

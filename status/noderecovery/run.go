@@ -141,7 +141,7 @@ func (p *run) cachedEvidence(i int) Evidence {
 	counts.HighWaterMark = int(p.state.HighWaterMark)
 	e := Evidence{
 		Policy: p.Policy, Node: *n, Own: n.Name == p.Self, ServerNow: p.serverNow(),
-		Counts: counts, ReportError: p.stateError, Paused: p.paused, LastDeletion: p.state.LastDeletion.Time,
+		Counts: counts, ReportError: p.stateError, Paused: p.paused, LastDeletionTime: p.state.LastDeletionTime.Time,
 	}
 	if p.Members != nil && n.Ready != corev1.ConditionTrue {
 		e.Member = p.Members.Alive(n.Name)
@@ -363,7 +363,7 @@ func (p *run) applyDecision(ctx context.Context, i int, d Decision, e Evidence) 
 	now := p.cachedEvidence(i) // reflects earlier actions of this run
 	e.Node, e.Member, e.Observed, e.Counts = fresh, now.Member, now.Observed, now.Counts
 	e.UnhealthyObserved, e.Paused = now.UnhealthyObserved, now.Paused
-	e.LastDeletion, e.ReportError, e.ServerNow = now.LastDeletion, now.ReportError, now.ServerNow
+	e.LastDeletionTime, e.ReportError, e.ServerNow = now.LastDeletionTime, now.ReportError, now.ServerNow
 	if latest := Decide(e); latest.Verdict != d.Verdict {
 		return latest, false
 	}
@@ -372,7 +372,7 @@ func (p *run) applyDecision(ctx context.Context, i int, d Decision, e Evidence) 
 	if d.Verdict == Prune {
 		// Record the deletion first, so that concurrent pruners delete at most one Node per interval.
 		next := p.state
-		next.LastDeletion = metav1.NewMicroTime(p.serverNow().Truncate(time.Microsecond))
+		next.LastDeletionTime = metav1.NewMicroTime(p.serverNow().Truncate(time.Microsecond))
 		switch {
 		case p.updateState(ctx, next):
 		case p.paused != "":
@@ -382,7 +382,7 @@ func (p *run) applyDecision(ctx context.Context, i int, d Decision, e Evidence) 
 				"the deletion could not be recorded in the SweepReport, so it was skipped: %s", p.stateError)
 		}
 	}
-	verifyLog, err := p.Recorder.Begin()
+	verifyLog, err := p.LogVerifier.Begin()
 	if err != nil {
 		return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
 	}

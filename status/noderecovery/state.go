@@ -53,18 +53,18 @@ func (r *Recovery) writeState(ctx context.Context, expected, next v1alpha1.Recov
 		if s.Status.Recovery != nil {
 			current = *s.Status.Recovery
 		}
-		if r.observePause(s); r.paused != "" && !next.LastDeletion.Equal(&expected.LastDeletion) {
+		if r.observePause(s); r.paused != "" && !next.LastDeletionTime.Equal(&expected.LastDeletionTime) {
 			return
 		}
 		if changed = current.HighWaterMark != expected.HighWaterMark ||
-			!current.LastDeletion.Equal(&expected.LastDeletion); !changed {
+			!current.LastDeletionTime.Equal(&expected.LastDeletionTime); !changed {
 			s.Status.Recovery = &next
 		}
 	})
 	switch {
 	case err == nil && changed:
 		return errStateChanged
-	case err == nil && r.paused != "" && !next.LastDeletion.Equal(&expected.LastDeletion):
+	case err == nil && r.paused != "" && !next.LastDeletionTime.Equal(&expected.LastDeletionTime):
 		return errPaused
 	}
 	return err

@@ -144,7 +144,7 @@ func TestTaintThenPrune(t *testing.T) {
 	}
 	// This also holds if both thresholds have expired.
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"lastDeletion": null}}}`)
+		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
 	f.createNode("both", "Unknown", time.Hour, removable+"=true")
 	f.restart()
 	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(500, metav1.StatusReasonInternalError, "down")))
@@ -241,7 +241,7 @@ func TestDeletionLimits(t *testing.T) {
 	}
 	minuteAgo := func() {
 		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-			fmt.Sprintf(`{"status": {"recovery": {"lastDeletion": %q}}}`,
+			fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
 				f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)))
 	}
 	minuteAgo()
@@ -313,7 +313,7 @@ func TestTwoPruners(t *testing.T) {
 	}
 	// This also holds if both read before either writes.
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"lastDeletion": null}}}`)
+		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
 	f.recovery.listBefore(f.now)
 	other.listBefore(f.now)
 	f.now = f.now.Add(leasePollInterval)

@@ -104,7 +104,7 @@ func TestCandidateMatchesModel(t *testing.T) {
 	expired := 0
 	for range 5000 {
 		holdEnd := startTime.Add(time.Duration(rng.IntN(300)-150) * time.Second)
-		c, current := candidate{grace: time.Minute, holdEnd: holdEnd}, step{time: startTime}
+		c, current := candidate{gracePeriod: time.Minute, holdEnd: holdEnd}, step{time: startTime}
 		var steps []step
 		for range 12 {
 			current.time, current.confirmed = current.time.Add(time.Duration(rng.IntN(40))*time.Second), rng.IntN(4) > 0

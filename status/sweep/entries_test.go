@@ -246,7 +246,7 @@ func TestBatchesPreserveConcurrentWrites(t *testing.T) {
 func TestUndoRecordsRestoreEntries(t *testing.T) {
 	f := newFixture(t, 1, `{nodes: {live-0: 1, gone: {s: "it's <é> \"q\"", i: 9007199254740993, z: null}}, list: [{name: live-0}, {name: gone, x: 1}]}`)
 	f.target.Paths = entryPaths("status.nodes", "status.list|name")
-	f.opts.Undo.Recorder = func() (func() error, error) {
+	f.opts.Undo.Verifier = func() (func() error, error) {
 		expectEqual(t, "records before Begin", f.logs.FilterMessage("removing").Len(), 0)
 		return func() error {
 			expectEqual(t, "verified records", f.logs.FilterMessage("removing").Len(), 1)

@@ -214,8 +214,8 @@ var errDiskFull = errors.New("no space left on device")
 func TestUnwritableUndoLog(t *testing.T) {
 	forEachKind(t, 1, []string{"live-0", "gone"}, func(f *fixture) {
 		for _, f.opts.Undo = range []status.UndoLog{
-			{Logger: f.opts.Undo.Logger, Recorder: func() (func() error, error) { return nil, errDiskFull }},
-			{Recorder: func() (func() error, error) { return func() error { return errDiskFull }, nil }},
+			{Logger: f.opts.Undo.Logger, Verifier: func() (func() error, error) { return nil, errDiskFull }},
+			{Verifier: func() (func() error, error) { return func() error { return errDiskFull }, nil }},
 			{Save: func(...status.UndoRecord) error { return errDiskFull }},
 		} {
 			f.start()

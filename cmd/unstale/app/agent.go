@@ -82,7 +82,7 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 	}
 	a, err := agent.New(agent.Options{
 		ConfigFile: o.configFile, Node: node, Role: agentRoles[o.role], Version: o.build.Version, API: restConfig, UserAgent: o.userAgent(),
-		Log: log, LogLevel: level, Recorder: writer.recorder(log), LogFailed: writer.lastWriteErr,
+		Log: log, LogLevel: level, LogVerifier: writer.recorder(log), LogFailed: writer.lastWriteErr,
 	})
 	if err != nil {
 		return usageErrorf("%w", err)

@@ -46,16 +46,16 @@ func TestCRDKeepsAndRefuses(t *testing.T) {
 	const many = int64(1) << 40 // more than 32 bits hold
 	full := map[string]any{
 		"mode": "Enforce", "stale": many, "removed": many, "problems": many,
-		"nodes": map[string]any{"node-1": map[string]any{"generation": many, "config": "0123456789ab",
+		"nodes": map[string]any{"node-1": map[string]any{"generation": many, "configHash": "0123456789ab",
 			"applied": true}},
 		"targets": []any{map[string]any{
 			"name": "nri", "mode": "Report", "state": "OK", "entries": many, "stale": many, "removed": many, "message": "",
-			"lastRemoval": "2026-07-01T12:00:00Z", "lastSweep": "2026-07-01T12:00:00Z",
+			"lastRemovalTime": "2026-07-01T12:00:00Z", "lastSweepTime": "2026-07-01T12:00:00Z",
 			"owners": []any{map[string]any{"name": "node-1", "resources": many, "staleNames": []any{"a"}}},
 		}},
 		"lastHeartbeatTime": "2026-07-01T12:00:00Z", "reporter": "node-1",
 		"pendingNodes": []any{map[string]any{"name": "a", "known": true, "holdStartTime": "2026-07-01T12:00:00Z"}},
-		"recovery":     map[string]any{"highWaterMark": many, "lastDeletion": "2026-07-01T12:00:00.000000Z"},
+		"recovery":     map[string]any{"highWaterMark": many, "lastDeletionTime": "2026-07-01T12:00:00.000000Z"},
 	}
 	set := server.SetStatus(t, v1alpha1.SweepReports, "", "unstale", full)
 	if got, want := asYAML(t, set.Object["status"]), asYAML(t, full); got != want {
@@ -65,8 +65,8 @@ func TestCRDKeepsAndRefuses(t *testing.T) {
 	for name, bad := range map[string]map[string]any{
 		"a generation that is no number": {"nodes": map[string]any{"node-1": map[string]any{"generation": "one"}}},
 		"a sweep at a time that is none": {
-			"targets": []any{map[string]any{"name": "nri", "lastSweep": "yesterday"}}},
-		"a deletion at a time that is none": {"recovery": map[string]any{"lastDeletion": "yesterday"}},
+			"targets": []any{map[string]any{"name": "nri", "lastSweepTime": "yesterday"}}},
+		"a deletion at a time that is none": {"recovery": map[string]any{"lastDeletionTime": "yesterday"}},
 	} {
 		object := server.Get(t, v1alpha1.SweepReports, "", "unstale")
 		object.Object["status"] = bad

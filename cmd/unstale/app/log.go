@@ -118,9 +118,9 @@ func (c *checkedWriter) failureCount() (failures int, lastFailure error) {
 	return c.failures, c.lastFailure
 }
 
-// recorder returns a status.Recorder for a logger that writes to c. A failed write cannot be attributed to one removal,
+// recorder returns a status.LogVerifier for a logger that writes to c. A failed write cannot be attributed to one removal,
 // so it fails all that are in progress.
-func (c *checkedWriter) recorder(log *zap.Logger) status.Recorder {
+func (c *checkedWriter) recorder(log *zap.Logger) status.LogVerifier {
 	return func() (func() error, error) {
 		if err := c.lastWriteErr(); err != nil {
 			// This entry also probes whether the log is writable again.

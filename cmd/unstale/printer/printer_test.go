@@ -30,17 +30,17 @@ func TestStatus(t *testing.T) {
 	swept := metav1.NewTime(now.Add(-time.Minute))
 	report := &v1alpha1.SweepReport{ObjectMeta: metav1.ObjectMeta{Name: "unstale"}, Status: v1alpha1.SweepReportStatus{
 		Mode: status.Enforce, Stale: 3, Removed: 12, Problems: 2, LastHeartbeatTime: swept,
-		Nodes: map[string]v1alpha1.AgentStatus{"n1": {Config: "a", Applied: true}, "n2": {Config: "b"}, "n3": {Config: "a", Applied: true}},
+		Nodes: map[string]v1alpha1.AgentStatus{"n1": {ConfigHash: "a", Applied: true}, "n2": {ConfigHash: "b"}, "n3": {ConfigHash: "a", Applied: true}},
 		Conditions: []metav1.Condition{
 			{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, Reason: v1alpha1.ReasonTargetFailed, Message: "wrong is Forbidden"},
 			{Type: v1alpha1.ConditionDegraded, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonTargetFailed, Message: "wrong is Forbidden"},
 		},
 		Targets: []v1alpha1.TargetStatus{
-			{Name: "clean", SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 5, LastSweep: swept}},
-			{Name: "full", Removed: 12, SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 9, Stale: 3, LastSweep: swept}},
-			{Name: "gone", SweepSummary: v1alpha1.SweepSummary{State: status.NotInstalled, LastSweep: swept}},
+			{Name: "clean", SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 5, LastSweepTime: swept}},
+			{Name: "full", Removed: 12, SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 9, Stale: 3, LastSweepTime: swept}},
+			{Name: "gone", SweepSummary: v1alpha1.SweepSummary{State: status.NotInstalled, LastSweepTime: swept}},
 			{Name: "new", SweepSummary: v1alpha1.SweepSummary{State: v1alpha1.Pending}},
-			{Name: "wrong", SweepSummary: v1alpha1.SweepSummary{State: status.Forbidden, Message: "not allowed to list widgets", LastSweep: swept}},
+			{Name: "wrong", SweepSummary: v1alpha1.SweepSummary{State: status.Forbidden, Message: "not allowed to list widgets", LastSweepTime: swept}},
 		},
 	}}
 	header := Header{Context: "prod"}

@@ -110,7 +110,7 @@ func (s *Status) writeTargets(out *Buffer) {
 			continue
 		}
 		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n", Quote(t.Name), Quote(string(t.State)), t.Stale, t.Entries, t.Removed,
-			age(t.LastSweep.Time, s.now), cmp.Or(document.Printable(t.Message), "-"))
+			age(t.LastSweepTime.Time, s.now), cmp.Or(document.Printable(t.Message), "-"))
 	}
 	table.Flush()
 	if len(missing) > 0 {
@@ -122,7 +122,7 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 	var rejecting []string
 	configurations := sets.New[string]()
 	for _, node := range slices.Sorted(maps.Keys(agents)) {
-		if configurations.Insert(agents[node].Config); !agents[node].Applied {
+		if configurations.Insert(agents[node].ConfigHash); !agents[node].Applied {
 			rejecting = append(rejecting, node)
 		}
 	}

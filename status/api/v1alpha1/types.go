@@ -35,17 +35,17 @@ type SweepReportList struct {
 
 // SweepReportStatus is the observed state of all agents and targets.
 type SweepReportStatus struct {
-	// Conditions holds the Ready and Degraded conditions, as of lastHeartbeatTime.
+	// Conditions holds the Ready and Degraded conditions. They are current only if lastHeartbeatTime is recent.
 	// +listType=map
 	// +listMapKey=type
 	Conditions []metav1.Condition `json:"conditions,omitempty"`
 	// LastHeartbeatTime is updated every minute. The status is out of date if it is more than three minutes old.
 	LastHeartbeatTime metav1.Time `json:"lastHeartbeatTime,omitzero"`
-	// Reporter is the node whose agent wrote the last heartbeat.
+	// Reporter is the name of the node whose agent wrote the last heartbeat.
 	Reporter string `json:"reporter,omitempty"`
-	// Mode is Enforce if any target or kernel table is enforced, and Report otherwise.
+	// Mode is Enforce if any target or kernel table is in Enforce mode, and Report otherwise.
 	Mode Mode `json:"mode,omitempty"`
-	// KernelMode is Enforce if any kernel table is enforced. It is empty if none is configured.
+	// KernelMode is Enforce if any kernel table is in Enforce mode, and Report otherwise. It is empty if no kernel table is configured.
 	KernelMode Mode `json:"kernelMode,omitempty"`
 	// Stale is the number of stale entries in all targets.
 	// +kubebuilder:default=0
@@ -53,20 +53,20 @@ type SweepReportStatus struct {
 	// Removed is the total number of entries removed from all targets.
 	// +kubebuilder:default=0
 	Removed int64 `json:"removed"`
-	// Problems is the number of targets that need attention, plus the agents that rejected a configuration change.
+	// Problems is the number of targets that failed or exceed maxStale, plus the number of agents that rejected a configuration change.
 	// +kubebuilder:default=0
 	Problems int64 `json:"problems"`
-	// Nodes holds the status of each agent by node name. An agent clears its key when it shuts down.
+	// Nodes holds the status of each agent, keyed by node name. An agent's entry is removed when it shuts down.
 	// +mapType=atomic
 	Nodes map[string]AgentStatus `json:"nodes,omitempty"`
 	// Targets holds the status of each configured target, sorted by name.
 	// +listType=map
 	// +listMapKey=name
 	Targets []TargetStatus `json:"targets,omitempty"`
-	// PendingNodes holds the state of recently stale nodes that must survive a change of owner.
+	// PendingNodes records what the agents have observed about nodes with stale entries, so that another agent can take over the cleanup.
 	// +listType=atomic
 	PendingNodes []PendingNode `json:"pendingNodes,omitempty"`
-	// Recovery holds the state of node recovery that must survive a change of pruner.
+	// Recovery holds the state of node recovery, so that its limits still apply after another pruner takes over.
 	Recovery *RecoveryStatus `json:"recovery,omitempty"`
 }
 
@@ -115,9 +115,9 @@ const (
 
 // AgentStatus describes the configuration of one agent.
 type AgentStatus struct {
-	// Config is the first 12 hex digits of the SHA-256 of the configuration in use.
-	Config string `json:"config"`
-	// Generation is the number of configurations that the agent's process has applied.
+	// ConfigHash is the first 12 hex digits of the SHA-256 hash of the configuration in use.
+	ConfigHash string `json:"configHash"`
+	// Generation is the number of configurations that the agent has applied since it started.
 	Generation int64 `json:"generation"`
 	// Applied is false if the agent rejected the latest change to its configuration file.
 	Applied bool `json:"applied"`
@@ -133,9 +133,9 @@ type TargetStatus struct {
 
 	// Removed is the total number of entries removed from the target.
 	Removed int64 `json:"removed"`
-	// LastRemoval is the time of the latest removal.
-	LastRemoval *metav1.Time `json:"lastRemoval,omitempty"`
-	// Owners has one item for each agent that owns part of the target.
+	// LastRemovalTime is when an entry was last removed from the target.
+	LastRemovalTime *metav1.Time `json:"lastRemovalTime,omitempty"`
+	// Owners lists the agents that sweep the target's resources, with the results of each.
 	// +listType=atomic
 	Owners []OwnerStatus `json:"owners,omitempty"`
 }
@@ -148,29 +148,29 @@ type OwnerStatus struct {
 
 	SweepSummary `json:",inline"`
 
-	// Resources is the number of resources that this owner has swept. All objects of a target count as one.
+	// Resources is the number of resources that this owner has swept. An objects target counts as one resource.
 	Resources int64 `json:"resources"`
 	// TotalResources is the number of resources in the target when this owner last listed them.
 	TotalResources int64 `json:"totalResources"`
-	// StaleNames lists up to 100 nodes with stale entries, or stale objects.
+	// StaleNames lists up to 100 names of nodes that have stale entries. For an objects target, it lists the stale objects.
 	// +listType=atomic
 	StaleNames []string `json:"staleNames,omitempty"`
 }
 
 // SweepSummary is the outcome of a sweep.
 type SweepSummary struct {
-	// Mode is Enforce or Report.
+	// Mode is Enforce if stale entries are removed, and Report if they are only reported.
 	Mode Mode `json:"mode,omitempty"`
-	// State is OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable or Forbidden.
+	// State is the outcome of the last sweep: OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable or Forbidden.
 	State State `json:"state,omitempty"`
-	// Message explains the state and how to fix it.
+	// Message is a human-readable explanation of the state.
 	Message string `json:"message,omitempty"`
 	// Entries is the number of entries or objects.
 	Entries int64 `json:"entries"`
 	// Stale is the number of entries that await removal, or would be removed in Enforce mode.
 	Stale int64 `json:"stale"`
-	// LastSweep is the time of the sweep. If the outcome does not change, it is updated only every 15 minutes.
-	LastSweep metav1.Time `json:"lastSweep,omitzero"`
+	// LastSweepTime is the time of the last sweep. While the outcome does not change, it is updated only every 15 minutes.
+	LastSweepTime metav1.Time `json:"lastSweepTime,omitzero"`
 }
 
 // PendingNode records what owners have observed about a node with stale entries. It expires three hours after its
@@ -179,23 +179,23 @@ type PendingNode struct {
 	// Name is the node name as it appears in entries.
 	// +required
 	Name string `json:"name"`
-	// Target is set if the record applies only to one target, whose entries follow pods instead of Nodes.
+	// Target is the name of the target that the record applies to. It is set only for targets with a livenessSource; all other targets share one record per node.
 	Target string `json:"target,omitempty"`
-	// Known is true if the name once identified a Node.
+	// Known is true if a Node with this name has been observed.
 	Known bool `json:"known,omitempty"`
-	// HoldStartTime is when the node's entries first exceeded maxStale.
+	// HoldStartTime is when the removal of the node's entries was put on hold because maxStale was exceeded.
 	HoldStartTime metav1.Time `json:"holdStartTime,omitzero"`
-	// LastSeenTime is when the node was last known to exist. It invalidates any earlier hold.
+	// LastSeenTime is when the node was last known to exist. A hold that started earlier no longer applies.
 	LastSeenTime metav1.Time `json:"lastSeenTime,omitzero"`
 	// LastUpdateTime is when an owner last updated or renewed the record.
 	LastUpdateTime metav1.Time `json:"lastUpdateTime,omitzero"`
 }
 
-// RecoveryStatus is the persistent state of node recovery.
+// RecoveryStatus is the persistent state of node recovery. LastDeletionTime has microsecond precision so that two
+// pruners never write the same value.
 type RecoveryStatus struct {
-	// HighWaterMark is the largest number of Nodes observed.
+	// HighWaterMark is the largest number of Nodes observed, of which maxUnhealthy is a percentage. It is lowered to the current number after an hour without a Node to recover.
 	HighWaterMark int64 `json:"highWaterMark"`
-	// LastDeletion is when a Node was last deleted, by the API server's clock. It has microsecond precision so that two
-	// pruners never write the same value.
-	LastDeletion metav1.MicroTime `json:"lastDeletion,omitzero"`
+	// LastDeletionTime is when a pruner last deleted a Node, according to the API server's clock.
+	LastDeletionTime metav1.MicroTime `json:"lastDeletionTime,omitzero"`
 }

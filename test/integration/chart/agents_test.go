@@ -181,7 +181,7 @@ func (c *cluster) left(t *testing.T, node string) (objects []string) {
 			reported[target.Resource] = true
 		}
 	}
-	all := presets.Text(t, c.Server, slices.DeleteFunc(c.config.StatusTargets(),
+	all := presets.Dump(t, c.Server, slices.DeleteFunc(c.config.StatusTargets(),
 		func(t status.Target) bool { return reported[t.Resource] || t.GracePeriod > time.Minute }))
 	for object := range strings.Lines(all) {
 		if presets.Count(object, node) > 0 {
@@ -223,15 +223,15 @@ func testAgentsWork(t *testing.T, extraValues string) {
     trusted: true
 `+extraValues))
 	nodes := []string{apiserver.Unique("agent"), apiserver.Unique("pruner")}
-	c.CreateNodes(t, slices.Concat(nodes, presets.Living, []string{presets.Gone})...)
-	for _, node := range presets.Living {
+	c.CreateNodes(t, slices.Concat(nodes, presets.LiveNodes, []string{presets.DeletedNode})...)
+	for _, node := range presets.LiveNodes {
 		c.CreatePod(t, c.Namespace(t), "p", node, map[string]string{"with": "pods"})
 	}
-	c.leave(t, append(presets.Living, presets.Gone)...)
+	c.leave(t, append(presets.LiveNodes, presets.DeletedNode)...)
 	for _, name := range names {
 		presets.Apply(t, c.Server, name)
 	}
-	text := func() string { return presets.Text(t, c.Server, c.config.StatusTargets()) }
+	text := func() string { return presets.Dump(t, c.Server, c.config.StatusTargets()) }
 	before := text()
 	stop := c.run(t, nodes...)
 	apiserver.Eventually(t, "all targets and both agents in the SweepReport", func() error {
@@ -256,16 +256,16 @@ func testAgentsWork(t *testing.T, extraValues string) {
 		}
 		return nil
 	})
-	c.DeleteNode(t, presets.Gone)
+	c.DeleteNode(t, presets.DeletedNode)
 	apiserver.Eventually(t, "all to be clean", func() error {
-		if left := c.left(t, presets.Gone); len(left) > 0 {
+		if left := c.left(t, presets.DeletedNode); len(left) > 0 {
 			return fmt.Errorf("the gone node still stands in %s", left)
 		}
 		return nil
 	})
 	stop()
 	after := text()
-	for _, name := range presets.Stays {
+	for _, name := range presets.KeptNames {
 		if was, is := presets.Count(before, name), presets.Count(after, name); was != is {
 			t.Errorf("%s stood in %d places, and stands in %d", name, was, is)
 		}

@@ -19,14 +19,14 @@ import (
 //go:embed testdata/*.yaml
 var files embed.FS
 
-// Gone is the node that goes.
-const Gone = "worker-10"
+// DeletedNode is the node that goes.
+const DeletedNode = "worker-10"
 
-// Living are the nodes that stay.
-var Living = []string{"worker-1", "worker-2"}
+// LiveNodes are the nodes that stay.
+var LiveNodes = []string{"worker-1", "worker-2"}
 
-// Stays are these, and names that stand in the same places and are no node's.
-var Stays = append([]string{"global", "load-balancer", "template-of-nodes-to-come", "of-no-node"}, Living...)
+// KeptNames are these, and names that stand in the same places and are no node's.
+var KeptNames = append([]string{"global", "load-balancer", "template-of-nodes-to-come", "of-no-node"}, LiveNodes...)
 
 // read returns what a preset's file says: the definitions of resources, and everything else.
 func read(t testing.TB, preset string) (definitions, objects []string) {
@@ -86,7 +86,7 @@ func Apply(t testing.TB, server *apiserver.Server, preset string) {
 }
 
 // Text is all that the targets' resources have, but for who has written it: a line for each object.
-func Text(t testing.TB, server *apiserver.Server, targets []status.Target) string {
+func Dump(t testing.TB, server *apiserver.Server, targets []status.Target) string {
 	t.Helper()
 	var all strings.Builder
 	read := map[schema.GroupVersionResource]bool{}

@@ -23,7 +23,7 @@ func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 // Each preset removes the state of a deleted node and keeps that of live nodes.
 func TestPresets(t *testing.T) {
 	server := apiserver.Shared(t)
-	server.CreateNodes(t, Living...)
+	server.CreateNodes(t, LiveNodes...)
 	for _, preset := range config.Presets() {
 		if len(preset.Entries)+len(preset.Objects) > 0 { // kernel tables have tests of their own
 			t.Run(preset.Name, func(t *testing.T) { testPreset(t, server, preset.Name) })
@@ -72,11 +72,11 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 	return f
 }
 
-// waitForNode waits until the informer has observed the creation or deletion of the Node Gone.
+// waitForNode waits until the informer has observed the creation or deletion of the Node DeletedNode.
 func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	t.Helper()
 	apiserver.Eventually(t, "the Node informer is current", func() error {
-		if o := f.tracker.Source(nil).Lookup(Gone); o.Err != nil || o.Exists() != exists {
+		if o := f.tracker.Source(nil).Lookup(DeletedNode); o.Err != nil || o.Exists() != exists {
 			return fmt.Errorf("got %+v, want exists = %v", o, exists)
 		}
 		return nil
@@ -84,10 +84,10 @@ func (f *fixture) waitForNode(t *testing.T, exists bool) {
 }
 
 func testPreset(t *testing.T, server *apiserver.Server, preset string) {
-	server.CreateNodes(t, Gone)
+	server.CreateNodes(t, DeletedNode)
 	Apply(t, server, preset)
 	f := newFixture(t, server, preset)
-	before := Text(t, server, f.targets)
+	before := Dump(t, server, f.targets)
 	for _, reconciler := range f.reconcilers {
 		if report := reconciler.Sweep(t.Context()).Report; report.State != status.OK || report.Count(verdict.Remove) > 0 {
 			t.Errorf("%s, with all Nodes present: %s %s, %d to remove", report.Target, report.State, report.Message,
@@ -95,7 +95,7 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 		}
 	}
 
-	server.DeleteNode(t, Gone)
+	server.DeleteNode(t, DeletedNode)
 	f.waitForNode(t, false)
 	removed, stale := map[string]int{}, map[string]int{}
 	for range 5 {
@@ -106,14 +106,14 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 			removed[name] += report.Removed()
 			stale[name] = 0
 			for finding := range report.Findings() {
-				if finding.Key == Gone && finding.Verdict == verdict.Remove {
+				if finding.Key == DeletedNode && finding.Verdict == verdict.Remove {
 					stale[name]++
 				}
 			}
 		}
 	}
 
-	after := Text(t, server, f.targets)
+	after := Dump(t, server, f.targets)
 	reportOnly := 0
 	for _, target := range f.targets {
 		switch {
@@ -125,10 +125,10 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 			reportOnly++
 		}
 	}
-	if names := Count(after, Gone); (names > 0) != (reportOnly > 0) {
-		t.Errorf("%d targets are report-only, but %s occurs %d times:\n%s", reportOnly, Gone, names, after)
+	if names := Count(after, DeletedNode); (names > 0) != (reportOnly > 0) {
+		t.Errorf("%d targets are report-only, but %s occurs %d times:\n%s", reportOnly, DeletedNode, names, after)
 	}
-	for _, name := range Stays {
+	for _, name := range KeptNames {
 		if want, got := Count(before, name), Count(after, name); got != want {
 			t.Errorf("%s occurred %d times before and %d times after:\n%s", name, want, got, after)
 		}
@@ -138,17 +138,17 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 // Kubelets re-register their Node after some upgrades. Unlike nfd-gc, the preset keeps the objects of such a Node.
 func TestReregisteredNodeKeepsObjects(t *testing.T) {
 	server := apiserver.Shared(t)
-	server.CreateNodes(t, Living...) // an empty Node list would block all removals
-	server.CreateNodes(t, Gone)
+	server.CreateNodes(t, LiveNodes...) // an empty Node list would block all removals
+	server.CreateNodes(t, DeletedNode)
 	Apply(t, server, "nfd")
 	f := newFixture(t, server, "nfd")
-	before := Count(Text(t, server, f.targets), Gone)
+	before := Count(Dump(t, server, f.targets), DeletedNode)
 	for range 5 {
-		server.DeleteNode(t, Gone)
+		server.DeleteNode(t, DeletedNode)
 		f.waitForNode(t, false)
 		for _, exists := range []bool{false, false, false, true} {
 			if exists {
-				server.CreateNodes(t, Gone)
+				server.CreateNodes(t, DeletedNode)
 				f.waitForNode(t, true)
 			}
 			for _, reconciler := range f.reconcilers {
@@ -157,7 +157,7 @@ func TestReregisteredNodeKeepsObjects(t *testing.T) {
 			f.clock.Step(20 * time.Second)
 		}
 	}
-	if after := Count(Text(t, server, f.targets), Gone); after != before || before == 0 {
+	if after := Count(Dump(t, server, f.targets), DeletedNode); after != before || before == 0 {
 		t.Errorf("the node name occurred %d times before and %d times after", before, after)
 	}
 }

@@ -22,7 +22,7 @@ var generatedValues = regexp.MustCompile(`"(resourceVersion|creationTimestamp|ge
 
 func TestUndoRestoresEveryPreset(t *testing.T) {
 	server := apiserver.Shared(t)
-	server.CreateNodes(t, Living...)
+	server.CreateNodes(t, LiveNodes...)
 	for _, preset := range config.Presets() {
 		if len(preset.Entries)+len(preset.Objects) > 0 {
 			t.Run(preset.Name, func(t *testing.T) { testUndo(t, server, preset.Name) })
@@ -33,7 +33,7 @@ func TestUndoRestoresEveryPreset(t *testing.T) {
 func testUndo(t *testing.T, server *apiserver.Server, preset string) {
 	Apply(t, server, preset)
 	targets := loadTargets(t, preset)
-	snapshot := func() string { return generatedValues.ReplaceAllString(Text(t, server, targets), "$1") }
+	snapshot := func() string { return generatedValues.ReplaceAllString(Dump(t, server, targets), "$1") }
 	before := snapshot()
 	client, err := kube.NewClient(server.Config(), "unstale-test")
 	if err != nil {

@@ -150,7 +150,7 @@ func (f *fixture) start(age time.Duration, nodes ...string) {
 			f.addEndpoint(node)
 		}
 		p := &process{conn: &connection{server: f.apiServer, client: node}, done: make(chan error, 1)}
-		p.want = v1alpha1.AgentStatus{Config: f.writeConfig(node, f.extraConfig), Generation: 1, Applied: true}
+		p.want = v1alpha1.AgentStatus{ConfigHash: f.writeConfig(node, f.extraConfig), Generation: 1, Applied: true}
 		transport := f.network.Transport
 		a, err := agent.New(agent.Options{
 			ConfigFile: filepath.Join(f.dir, node), Node: node, API: p.conn.config(),

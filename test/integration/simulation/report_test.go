@@ -95,7 +95,7 @@ func (f *fixture) disruptAgents(rng *rand.Rand, nodes []string, step int) {
 		want := &f.agents[running].want
 		hash := f.writeConfig(running, pick(rng, []string{"invalid: true", fmt.Sprint("maxRemovals: ", 100+step)}))
 		if want.Applied = hash != ""; want.Applied {
-			want.Config, want.Generation = hash, want.Generation+1
+			want.ConfigHash, want.Generation = hash, want.Generation+1
 		}
 		f.advance(30 * time.Second) // the agent must load this file before the next one is written
 	}
@@ -114,7 +114,7 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 		}
 		clear(f.requests)
 		last, heartbeats := f.report.Status.LastHeartbeatTime.Time, 0
-		// Beyond that, each owner refreshes lastSweep every 15 minutes.
+		// Beyond that, each owner refreshes lastSweepTime every 15 minutes.
 		f.consistently(12*time.Minute, f.isReady, f.hasRequests("list nodes", 0), func() error {
 			if current := f.report.Status.LastHeartbeatTime.Time; current.Sub(last) >= time.Minute {
 				last, heartbeats = current, heartbeats+1
@@ -146,7 +146,7 @@ func TestEditedReportIsRepaired(t *testing.T) {
 		future := metav1.NewTime(time.Now().AddDate(100, 0, 0))
 		f.report.ResourceVersion = f.nextRevision()
 		f.report.Status = v1alpha1.SweepReportStatus{LastHeartbeatTime: future, Targets: []v1alpha1.TargetStatus{
-			{Name: "former", Owners: []v1alpha1.OwnerStatus{{Name: "former", SweepSummary: v1alpha1.SweepSummary{LastSweep: future}}}},
+			{Name: "former", Owners: []v1alpha1.OwnerStatus{{Name: "former", SweepSummary: v1alpha1.SweepSummary{LastSweepTime: future}}}},
 		}}
 		f.eventually(90*time.Second, f.isReady, f.listsAgents(), f.isOwnedBy(nodes...), func() error {
 			return compare("targets", len(f.report.Status.Targets), 1)
