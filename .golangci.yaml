@@ -38,7 +38,6 @@ linters:
         leaves:
           list-mode: lax
           files:
-            - "${config-path}/docs/**"
             - "${config-path}/status/api/**"
             - "${config-path}/status/verdict/**"
             - "${config-path}/status/document/**"
@@ -108,7 +107,6 @@ linters:
           allow:
             - github.com/unstale/unstale/agent
             - github.com/unstale/unstale/dataplane
-            - github.com/unstale/unstale/docs
             - github.com/unstale/unstale/gossip
             - github.com/unstale/unstale/status
           deny:

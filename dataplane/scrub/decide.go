@@ -55,8 +55,8 @@ type Evidence struct {
 	MayLeaveNode bool // the IP is outside the node's pod CIDRs
 }
 
-// Decide returns the decision for an entry. The first matching rule wins; see docs/reasons.md. It returns Remove only
-// if the live queries succeeded.
+// Decide returns the decision for an entry. The first matching rule wins; see docs/reference/reasons.md. It returns
+// Remove only if the live queries succeeded.
 func Decide(e Evidence) verdict.Decision {
 	d := decideStale(e)
 	switch {

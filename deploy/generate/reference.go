@@ -6,7 +6,6 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"maps"
 	"os"
 	"path/filepath"
 	"reflect"
@@ -14,8 +13,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-
-	"github.com/unstale/unstale/docs"
 )
 
 // A referencePage lists the fields of Go structs, as their comments explain them.
@@ -277,30 +274,6 @@ count a target of shared resources, and each agent its own node's kernel tables.
 			}
 		}
 		fmt.Fprintf(&text, "| `%s` | %s | %s | %s |\n", m[1], m[3], strings.Join(labels, ", "), m[2])
-	}
-	return []byte(text.String())
-}
-
-// reasonsPage has a heading for each reason and state, so that others can link to it.
-func reasonsPage() []byte {
-	rows := map[string][]docs.Explanation{}
-	for _, part := range docs.Reasons() {
-		for _, row := range part.Rows {
-			rows[row.Word] = append(rows[row.Word], row)
-		}
-	}
-	text := strings.Builder{}
-	text.WriteString("<!-- Written by make generate from docs/reasons.md; do not edit. -->\n# Reasons and states, one by one\n\n" +
-		"[reasons.md](../reasons.md) has them in the order in which they are decided. `unstale explain WORD` says the same.\n")
-	for _, word := range slices.Sorted(maps.Keys(rows)) {
-		fmt.Fprintf(&text, "\n## %s\n", word)
-		for _, row := range rows[word] {
-			about := strings.Trim(row.Heading+", "+row.About, ", ")
-			fmt.Fprintf(&text, "\n%s\n", wrap(fmt.Sprintf("**%s:** %s.", about, row.Meaning)))
-			if row.Advice != "" {
-				fmt.Fprintf(&text, "\n%s\n", wrap("What to do: "+row.Advice+"."))
-			}
-		}
 	}
 	return []byte(text.String())
 }

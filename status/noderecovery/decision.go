@@ -22,7 +22,7 @@ const (
 )
 
 // Reasons for Node verdicts, in addition to KeptByAnnotation, AgentRunning and DeletionInProgress from package verdict. Each
-// is documented in docs/reasons.md.
+// must have an item in verdict.HelpSections.
 const (
 	NodeReady    verdict.Reason = "NodeReady"    // Keep: Ready is True
 	NodeNotReady verdict.Reason = "NodeNotReady" // Keep: Ready is False, so the kubelet is running

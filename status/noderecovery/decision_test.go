@@ -368,10 +368,3 @@ func TestCountNodes(t *testing.T) {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
 }
-
-func TestReasonsForNodesAreDocumented(t *testing.T) {
-	_, nodes, _ := strings.Cut(framework.ReadFile(t, "../../docs/reasons.md"), "## Nodes")
-	nodes, _, _ = strings.Cut(nodes, "## Entries of kernel tables")
-	nodes = strings.ReplaceAll(nodes, "`AgentRunning`", "") // defined in package verdict
-	framework.AssertConstantsDocumented(t, nodes, "(?m)^\\| (?:Keep|Refuse|Taint|Untaint|Prune) \\| `(\\w+)` \\|", "decision.go", "Reason")
-}

@@ -1,6 +1,6 @@
 package verdict
 
-// Reason is the machine-readable cause of a verdict. Each value is documented in docs/reasons.md.
+// Reason is the machine-readable cause of a verdict. Each value must have an item in HelpSections.
 type Reason string
 
 // Reasons for keeping an entry or object.

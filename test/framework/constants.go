@@ -4,26 +4,10 @@ import (
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
 )
-
-// AssertConstantsDocumented fails unless a part of a document explains every constant of a type and nothing else. row matches what
-// explains one, whose value is the first group; file is the Go file that has the constants.
-func AssertConstantsDocumented(t testing.TB, part, row, file, typeName string) {
-	t.Helper()
-	var documented []string
-	for _, match := range regexp.MustCompile(row).FindAllStringSubmatch(part, -1) {
-		documented = append(documented, match[1])
-	}
-	slices.Sort(documented)
-	documented = slices.Compact(documented) // a value may have two rows
-	if want := StringConstants(t, file, typeName); !slices.Equal(documented, want) {
-		t.Errorf("%s: documented %v\nin the code %v", typeName, documented, want)
-	}
-}
 
 // StringConstants are the values of the string constants of that type, sorted.
 func StringConstants(t testing.TB, file, typeName string) []string {

@@ -3,11 +3,14 @@ package app
 import "testing"
 
 func TestExplain(t *testing.T) {
-	runCLI(t, "explain", "NodeNotFound").expect(t, exitOK, "Entries and objects, Remove:", "the Node was deleted",
-		"What to do: nothing; the log has")
-	runCLI(t, "explain", "toomanystale").expect(t, exitOK, "TooManyStale\n", "States of targets:")
+	runCLI(t, "explain", "NodeNotFound").expect(t, exitOK, "Entries and objects (Remove):", "The Node was deleted.").expectAbsent(t, "What to do")
+	runCLI(t, "explain", "AgentRunning").expect(t, exitOK, "Entries and objects (Keep):", "Nodes (Refuse):", "What to do: Repair the kubelet")
+	runCLI(t, "explain", "toomanystale").expect(t, exitOK, "TooManyStale\n", "Target states:")
 	runCLI(t, "explain").expect(t, exitOK, "Nodes:", "UnknownTimeoutExceeded", "NotInstalled")
-	runCLI(t, "explain", "NodeGon").expect(t, exitUsage, `"NodeGon"; did you mean NodeNotFound`)
-	runCLI(t, "explain", "Zebra").expect(t, exitUsage, "omit it to list all")
+}
+
+func TestExplainUnknownReason(t *testing.T) {
+	runCLI(t, "explain", "unconfirmd").expect(t, exitUsage, `"unconfirmd"; did you mean Unconfirmed?`)
+	runCLI(t, "explain", "Zebra").expect(t, exitUsage, "omit the argument to list all")
 	runCLI(t, "explain", "OK", "OK").expect(t, exitUsage)
 }

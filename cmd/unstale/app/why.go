@@ -12,7 +12,6 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/cmd/unstale/printer"
-	"github.com/unstale/unstale/docs"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/scan"
@@ -113,8 +112,8 @@ func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	}
 	advice := sets.New[string]()
 	for f := range target.Findings() {
-		if rows := docs.Explain(string(f.Reason)); f.Verdict == verdict.Keep && len(rows) > 0 && !strings.HasPrefix(rows[0].Advice, "nothing") {
-			advice.Insert(fmt.Sprintf("To resolve %s: %s", f.Reason, rows[0].Advice))
+		if help := verdict.LookupHelp(string(f.Reason)); f.Verdict == verdict.Keep && help.Advice != "" {
+			advice.Insert(fmt.Sprintf("To resolve %s: %s", f.Reason, help.Advice))
 		}
 	}
 	target.Advice = sets.List(advice)

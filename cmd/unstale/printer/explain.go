@@ -1,0 +1,57 @@
+package printer
+
+import (
+	"fmt"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+// ReasonList is the output of the explain command.
+type ReasonList struct {
+	metav1.TypeMeta `json:",inline"`
+	Items           []ReasonHelp `json:"items"`
+	// Detailed selects the text format with advice. It requires at least one item, and all items must have the same name.
+	Detailed bool `json:"-"`
+}
+
+// ReasonHelp explains a reason or a target state. See verdict.Help for the fields.
+type ReasonHelp struct {
+	Name string `json:"name"`
+	// Category is the title of the verdict.HelpSection.
+	Category string `json:"category"`
+	Verdict  string `json:"verdict,omitempty"`
+	Meaning  string `json:"meaning"`
+	Advice   string `json:"advice,omitempty"`
+}
+
+// WriteText writes the details of one reason, or a table for each category.
+func (l *ReasonList) WriteText(out *Buffer) {
+	if l.Detailed {
+		l.writeDetails(out)
+		return
+	}
+	table := newTable(out)
+	defer table.Flush()
+	for i, item := range l.Items {
+		if i == 0 {
+			fmt.Fprintf(table, "%s:\n", item.Category)
+		} else if item.Category != l.Items[i-1].Category {
+			fmt.Fprintf(table, "\n%s:\n", item.Category)
+		}
+		fmt.Fprintf(table, "  %s\t%s\t%s\n", item.Name, item.Verdict, item.Meaning)
+	}
+}
+
+func (l *ReasonList) writeDetails(out *Buffer) {
+	out.Printf("%s\n", l.Items[0].Name)
+	for _, item := range l.Items {
+		heading := item.Category
+		if item.Verdict != "" {
+			heading += " (" + item.Verdict + ")"
+		}
+		out.Printf("\n%s:\n  %s\n", heading, item.Meaning)
+		if item.Advice != "" {
+			out.Printf("  What to do: %s\n", item.Advice)
+		}
+	}
+}
