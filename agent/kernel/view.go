@@ -2,7 +2,6 @@ package kernel
 
 import (
 	"context"
-	"encoding/hex"
 	"runtime"
 	"slices"
 	"time"
@@ -70,31 +69,4 @@ func (v *View) Plan(ctx context.Context) []status.TargetReport {
 		reports = append(reports, Report(&r))
 	}
 	return reports
-}
-
-// Entry describes a kernel table entry and the owner of its IP. Its JSON encoding is stable.
-type Entry struct {
-	Target  string `json:"target"`
-	Table   string `json:"table"`
-	Address string `json:"address"`
-	Entry   string `json:"entry"`
-	Key     string `json:"key"` // hex
-	Value   string `json:"value"`
-	Owner   string `json:"owner"`
-}
-
-// Dump calls visit for each entry of each table. It returns the state of each target.
-func (v *View) Dump(ctx context.Context, visit func(Entry)) ([]status.TargetReport, error) {
-	host, err := dataplane.ReadHost()
-	if err != nil {
-		return nil, err
-	}
-	reports := []status.TargetReport{}
-	for _, r := range scrub.Dump(ctx, v.targets, v.journal, &v.pods, host,
-		func(target string, e dataplane.Entry, owner string) {
-			visit(Entry{target, e.Table, e.IP.String(), e.Text, hex.EncodeToString(e.Key), hex.EncodeToString(e.Value), owner})
-		}) {
-		reports = append(reports, Report(&r))
-	}
-	return reports, nil
 }

@@ -3,14 +3,13 @@ package scrub
 import (
 	"context"
 	"net/netip"
-	"slices"
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// Snapshot is a Cluster backed by fixed pod lists, for use by Plan and Dump.
+// Snapshot is a Cluster backed by fixed pod lists, for use by Plan.
 type Snapshot struct {
 	Node []podip.Pod // pods on this node
 	All  []podip.Pod // pods on all nodes; required only for ScopeCluster targets
@@ -76,55 +75,4 @@ func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods 
 		}
 	}
 	return sw.buildReports()
-}
-
-// Dump calls found for every entry with a description of its IP's current or, from the journal, previous owner. It
-// returns the state of each target, without findings.
-func Dump(ctx context.Context, targets []Target, journal podip.Checkpoint, pods *Snapshot, host dataplane.HostState,
-	found func(target string, e dataplane.Entry, owner string)) []TargetReport {
-	owners := map[netip.Addr]string{}
-	for _, p := range journal.Pods {
-		for _, a := range slices.Concat(p.PrimaryIPs, p.SecondaryIPs) {
-			owners[a] = "none; released by pod " + p.PodRef.String()
-		}
-	}
-	for _, list := range [][]podip.Pod{pods.All, pods.Node} {
-		for i := range list {
-			for _, a := range list[i].IPs {
-				if list[i].HasIP(a) {
-					owners[a] = "pod " + list[i].PodRef.String()
-				}
-			}
-		}
-	}
-	var reports []TargetReport
-	if pods.Runtime != nil {
-		sandboxes, err := pods.Runtime.Sandboxes(ctx)
-		if err != nil {
-			reports = append(reports, TargetReport{Target: "container runtime", State: dataplane.StateUnavailable,
-				Message: err.Error()})
-		}
-		for _, s := range sandboxes {
-			for _, a := range s.IPs {
-				if owner := "pod " + s.Pod.String(); owners[a] != owner {
-					owners[a] = owner + ", reported by the container runtime"
-				}
-			}
-		}
-	}
-	for a, name := range host.IPs {
-		owners[a] = "this node, interface " + name
-	}
-	for _, t := range targets {
-		table := tableScan{target: t}
-		table.err = t.Table.Read(ctx, nil, func(e dataplane.Entry) {
-			owner, known := owners[e.IP]
-			if !known {
-				owner = "none"
-			}
-			found(t.Name, e, owner)
-		})
-		reports = append(reports, table.report())
-	}
-	return reports
 }

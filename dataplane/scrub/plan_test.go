@@ -145,37 +145,6 @@ func TestPlanWithMissingInputs(t *testing.T) {
 	}
 }
 
-func TestDump(t *testing.T) {
-	s := newFixture(t, "", "t, bad")
-	s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6", "192.168.0.1", "fd00::2")
-	s.tables["bad"].put("10.0.0.2")
-	s.tables["bad"].setReadErr(errors.New("injected error"))
-	pods := newSnapshot([]string{"B run 10.0.0.2 fd00::2", "F failed 10.0.0.3", "H host run 192.168.0.1"},
-		[]string{"X run 10.0.0.4"})
-	pods.All = append(pods.All, testutil.ParsePod("Z", strings.Fields("run 10.0.0.2")))
-	var got []string
-	reports := Dump(t.Context(), s.targets, newCheckpoint("A run 10.0.0.1 10.0.0.5", "C run 10.0.0.2"), pods, s.host,
-		func(target string, e dataplane.Entry, owner string) {
-			got = append(got, fmt.Sprintf("%s %s: %s", target, e.Text, owner))
-		})
-	want := `t 10.0.0.1: none; released by pod ns/a
-t 10.0.0.2: pod ns/b
-t 10.0.0.3: none
-t 10.0.0.4: pod ns/x
-t 10.0.0.5: none; released by pod ns/a
-t 10.0.0.6: none
-t 192.168.0.1: this node, interface eth0
-t fd00::2: pod ns/b
-bad 10.0.0.2: pod ns/b`
-	if text := strings.Join(got, "\n"); text != want {
-		t.Errorf("got\n%s\nwant\n%s", text, want)
-	}
-	if len(reports) != 2 || reports[0].State != dataplane.StateOK || reports[1].State != dataplane.StateUnavailable ||
-		reports[1].Message != "injected error" || reports[0].Target != "t" || len(reports[0].Findings) != 0 {
-		t.Errorf("unexpected reports: %+v", reports)
-	}
-}
-
 func TestSnapshot(t *testing.T) {
 	s := newSnapshot([]string{"A run 10.0.0.1 fd00::1", "N run"}, []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"})
 	node, err := s.ListNodePods(t.Context())

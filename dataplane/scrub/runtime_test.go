@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"net/netip"
-	"strings"
 	"testing"
 	"time"
 
@@ -229,39 +228,5 @@ func TestPlanQueriesRuntime(t *testing.T) {
 	r.setError(errors.New("runtime unavailable"))
 	if got := plan(); len(got) != 2 || got[0] != verdict.Unconfirmed || got[1] != verdict.Unconfirmed {
 		t.Errorf("got reasons %v, want [Unconfirmed Unconfirmed]", got)
-	}
-}
-
-// TestDumpQueriesRuntime verifies that Dump reports sandbox owners and runtime errors.
-func TestDumpQueriesRuntime(t *testing.T) {
-	r := &fakeRuntime{}
-	r.setSandboxes("A 10.0.0.1", "B 10.0.0.2", "C 10.0.0.3")
-	table := newMemTable(t, "t")
-	table.put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4")
-	journal := podip.Checkpoint{Pods: []podip.PodRecord{{PodRef: podip.PodRef{Namespace: "ns", Name: "x", UID: "X"},
-		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.2"), testutil.IP("10.0.0.4")}}}}
-	pods := &Snapshot{Node: []podip.Pod{testutil.ParsePod("A", []string{"run", "10.0.0.1"})}, Runtime: r}
-	host := dataplane.HostState{IPs: map[netip.Addr]string{testutil.IP("10.0.0.3"): "eth0"}}
-	dump := func() (owners string, reports []TargetReport) {
-		reports = Dump(t.Context(), []Target{{Name: "t", Table: table}}, journal, pods, host,
-			func(_ string, e dataplane.Entry, owner string) {
-				owners += e.Text + ": " + owner + "\n"
-			})
-		return owners, reports
-	}
-	owners, reports := dump()
-	want := "10.0.0.1: pod ns/a\n10.0.0.2: pod ns/b, reported by the container runtime\n10.0.0.3: this node, interface eth0\n10.0.0.4: none; released by pod ns/x\n"
-	if owners != want || len(reports) != 1 {
-		t.Errorf("got\n%s%v", owners, reports)
-	}
-	r.setError(errors.New("runtime unavailable"))
-	owners, reports = dump()
-	if len(reports) != 2 || reports[0].Target != "container runtime" || reports[0].State != dataplane.StateUnavailable ||
-		reports[0].Message != "runtime unavailable" {
-		t.Errorf("unexpected reports: %v", reports)
-	}
-	if want := strings.Replace(want, "pod ns/b, reported by the container runtime", "none; released by pod ns/x",
-		1); owners != want {
-		t.Errorf("got\n%s", owners)
 	}
 }

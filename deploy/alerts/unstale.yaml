@@ -40,7 +40,7 @@ groups:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletargetfailing
       summary: "unstale cannot keep {{ $labels.target }} clean: {{ $labels.state }}."
       description: >-
-        The target's message says what to do, with the RBAC rule if one is missing: kubectl get sweepreport unstale -o yaml; of kernel tables, the node's agent has it (unstale status --addr 127.0.0.1:9810). "unstale explain {{ $labels.state }}" explains the state.
+        The target's message says what to do, with the RBAC rule if one is missing: kubectl get sweepreport unstale -o yaml; of kernel tables, the node's agent has it (at /debug/targets). "unstale explain {{ $labels.state }}" explains the state.
 
   - alert: UnstaleTooManyStaleEntries
     expr: sum by (cluster, job, target) (increase(unstale_sweeps_total{state="TooManyStale"}[15m])) > 0
@@ -100,7 +100,7 @@ groups:
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleconfigreloadfailed
       summary: "Agents of unstale that refuse their new configuration and go on with the earlier one: {{ $value }}."
-      description: Their logs say why; "unstale validate --config FILE" finds them before.
+      description: Their logs say why; "unstale validate FILE" finds them before.
 
   - alert: UnstaleNodeRecoveryBlocked
     expr: sum by (cluster, job, reason) (increase(unstale_decisions_total{target="nodeRecovery",verdict="Refuse"}[15m])) > 0

@@ -25,7 +25,7 @@ var referencePages = map[string]referencePage{
 	"configuration.md": {`# Configuration: all fields
 
 A file is YAML or JSON. [configuration.md](../tasks/configure.md) explains it with examples;
-` + "`unstale validate --config FILE`" + ` checks one. A duration is written as ` + "`90s` or `5m`" + `.
+` + "`unstale validate FILE`" + ` checks one. A duration is written as ` + "`90s` or `5m`" + `.
 `, []string{"config.Config"}},
 	"sweepreport.md": {`# SweepReport: all fields of its status
 

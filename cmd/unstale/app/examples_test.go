@@ -73,7 +73,7 @@ func TestExamples(t *testing.T) {
 			test.objects()
 			file := "../../../examples/" + folder + "/unstale.yaml"
 			config := writeFile(t, framework.ReadFile(t, file)) // the program runs elsewhere
-			runCLI(t, "validate", "--config", config).expect(t, exitOK)
+			runCLI(t, "validate", config).expect(t, exitOK)
 			runCLI(t, "plan", "--config", config, "--kubeconfig", server.Proxy(t).Kubeconfig(t)).expect(t, exitOK,
 				test.want...)
 			if readme := framework.ReadFile(t, "../../../examples/README.md"); !strings.Contains(readme, "]("+folder+")") {

@@ -1,15 +1,9 @@
 package app
 
 import (
-	"bufio"
 	"cmp"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"io"
 	"os"
-	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
@@ -30,13 +24,8 @@ func newKernelCommand(global *globalOptions) *cobra.Command {
 		Args:  cobra.NoArgs,
 		RunE:  func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newKernelPlanCommand(&kernelOptions{globalOptions: global}), newKernelDumpCommand(&kernelOptions{globalOptions: global}))
+	cmd.AddCommand(newKernelPlanCommand(&kernelOptions{globalOptions: global}))
 	return cmd
-}
-
-func (o *kernelOptions) addFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.configFile, "config", "", "Path to a configuration `file`")
-	addNodeFlag(cmd, &o.node)
 }
 
 func addNodeFlag(cmd *cobra.Command, node *string) {
@@ -85,11 +74,13 @@ func newKernelPlanCommand(o *kernelOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "plan [PRESET]...",
 		Short: "Show which kernel table entries would be removed, and why the rest are kept",
-		Long: `Show the kernel table entries for IPs that a pod on this node has released, and that no pod holds now. Run this
-command as root on the node. It changes nothing.
+		Long: `Show the kernel table entries whose IP no pod holds, and the verdict that each gets after the grace period. With
+--all, also show the entries of IPs that are in use, and their owners. Run this command as root on the node. It changes
+nothing.
 
 The exit code is 1 if a table could not be read completely.`,
-		Example: "  unstale kernel plan calico --node worker-1",
+		Example: `  unstale kernel plan calico --node worker-1
+  unstale kernel plan --config unstale.yaml --node worker-1 --all -o wide`,
 		RunE: func(cmd *cobra.Command, presets []string) error {
 			view, host, err := o.newView(cmd, presets)
 			if err != nil {
@@ -98,64 +89,8 @@ The exit code is 1 if a table could not be read completely.`,
 			return out.print(cmd, &printer.Plan{Header: o.newHeader("Plan", host), Targets: view.Plan(cmd.Context())})
 		},
 	}
-	o.addFlags(cmd)
+	cmd.Flags().StringVar(&o.configFile, "config", "", "Path to a configuration `file`")
+	addNodeFlag(cmd, &o.node)
 	out.addFlags(cmd)
 	return cmd
-}
-
-func newKernelDumpCommand(o *kernelOptions) *cobra.Command {
-	var output printer.Format
-	cmd := &cobra.Command{
-		Use:   "dump [PRESET]...",
-		Short: "List the entries of the kernel tables, with the owner of each IP",
-		Long: `List the entries of the configured ipsets and BPF maps that hold a single IP, and the owner of that IP. Run this
-command as root on the node. It changes nothing. JSON and YAML output has one document per entry, with its bytes in hex.
-
-The exit code is 1 if a table could not be read completely.`,
-		Example: `  unstale kernel dump --config unstale.yaml --node worker-1
-  unstale kernel dump calico --node worker-1 -o json`,
-		RunE: func(cmd *cobra.Command, presets []string) error {
-			view, _, err := o.newView(cmd, presets)
-			if err != nil {
-				return err
-			}
-			return dumpKernel(cmd, view, output)
-		},
-	}
-	o.addFlags(cmd)
-	addOutputFlag(cmd, &output)
-	return cmd
-}
-
-// dumpKernel streams the entries, because a table can have millions. With structured output, the states of the targets
-// go to standard error.
-func dumpKernel(cmd *cobra.Command, view *kernel.View, output printer.Format) error {
-	out := bufio.NewWriter(cmd.OutOrStdout()) // Flush returns the first write error
-	table, states := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0), io.Writer(out)
-	if output.IsStructured() {
-		states = cmd.ErrOrStderr()
-	} else {
-		fmt.Fprintln(table, "TARGET\tTABLE\tADDRESS\tENTRY\tOWNER")
-	}
-	reports, err := view.Dump(cmd.Context(), func(e kernel.Entry) {
-		switch output {
-		case printer.JSON:
-			_ = json.NewEncoder(out).Encode(e)
-		case printer.YAML:
-			fmt.Fprintln(out, "---")
-			_ = printer.Structured(out, output, e)
-		default:
-			fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", e.Target, e.Table, e.Address, printer.Quote(e.Entry), e.Owner)
-		}
-	})
-	if err != nil {
-		return err
-	}
-	if table.Flush(); !output.IsStructured() {
-		fmt.Fprintln(out)
-	}
-	for _, r := range reports {
-		fmt.Fprintln(states, strings.TrimSuffix(fmt.Sprintf("%s: %s: %s", r.Target, r.State, r.Message), ": "))
-	}
-	return cmp.Or(out.Flush(), checkReports(reports))
 }

@@ -5,7 +5,6 @@ package app
 import (
 	"encoding/json"
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -78,32 +77,5 @@ kernel:
 		plan.Targets[0].Kind != "kernel" || len(plan.Targets[0].Resources) != 1 ||
 		plan.Targets[0].Resources[0].Name != pins+"/m" || len(plan.Targets[0].Resources[0].Findings) != 4 {
 		t.Errorf("%v: %s", err, r.stdout)
-	}
-
-	r = runCLI(t, append([]string{"kernel", "dump"}, args...)...)
-	r.expect(t, exitOK, "pod "+ns+"/pod-1", "pod "+ns+"/pod-2", "this node, interface lo", "none", "mine: OK",
-		"absent: NotInstalled")
-	text, err := os.ReadFile(config)
-	if err != nil {
-		t.Fatal(err)
-	}
-	args[1] = writeFile(t, strings.Replace(string(text), "kernel:\n", "kernel:\n  runtimeEndpoint: /none/cri.sock\n",
-		1))
-	runCLI(t, append([]string{"kernel", "dump"}, args...)...).expect(t, exitFailed, "pod "+ns+"/pod-1",
-		"container runtime: Unavailable: query container runtime at /none/cri.sock: cannot connect to socket")
-	runCLI(t, append([]string{"kernel", "plan"}, args...)...).expect(t, exitOK, "10.254.0.3", "ReleaseNotObserved")
-	args[1] = config
-	r = runCLI(t, append([]string{"kernel", "dump", "-o", "json"}, args...)...)
-	r.expect(t, exitOK)
-	lines := strings.Split(strings.TrimSpace(r.stdout), "\n")
-	for _, line := range lines {
-		var e struct{ Target, Table, Address, Entry, Key, Value, Owner string }
-		if err := json.Unmarshal([]byte(line), &e); err != nil || e.Target != "mine" || len(e.Key) != 8 ||
-			len(e.Value) != 8 || e.Owner == "" {
-			t.Errorf("%v: %s", err, line)
-		}
-	}
-	if len(lines) != 4 || !strings.Contains(r.stderr, "mine: OK") {
-		t.Errorf("%d lines; on standard error: %s", len(lines), r.stderr)
 	}
 }

@@ -47,8 +47,7 @@ func TestUsage(t *testing.T) {
 		{"kernel plan --config CONFIG nfd --node n", exitUsage, "either --config or presets"},
 		{"kernel plan ]{ --node n", exitUsage, `unknown preset "]{"`},
 		{"kernel plan calico --node n", exitUsage, "no kubeconfig was found"},
-		{"kernel dump calico --node n -o xml", exitUsage, "text, json, yaml"},
-		{"kernel dmp", exitUsage, `unknown command "dmp"`},
+		{"kernel plann", exitUsage, `unknown command "plann"`},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
 			runCLI(t, strings.Fields(strings.ReplaceAll(tc.args, "CONFIG", config))...).expect(t, tc.code, tc.want)
@@ -84,9 +83,9 @@ func openDevFull(t *testing.T) *os.File {
 
 func TestValidateCommand(t *testing.T) {
 	t.Parallel()
-	runCLI(t, "validate", "--config", writeFile(t, configHeader+"presets: [nri-plugins]\n")).expect(t, exitOK, "is valid: 7 targets")
+	runCLI(t, "validate", writeFile(t, configHeader+"presets: [nri-plugins]\n")).expect(t, exitOK, "is valid: 7 targets")
 	runCLI(t, "validate", writeFile(t, configHeader+"presets: [calico, nfd]\n")).expect(t, exitOK, "is valid: 7 targets")
-	runCLI(t, "validate").expect(t, exitUsage, "validate FILE")
+	runCLI(t, "validate").expect(t, exitUsage, "accepts 1 arg")
 	invalid := writeFile(t, configHeader+`gracePeriod: soon
 sweepIntervall: 5m
 maxRemovals: many
@@ -98,9 +97,9 @@ entries:
   resource: {group: g.example.com, version: v1, resource: widgets}
   paths: [{path: "status..nodes"}]
 `)
-	for _, command := range []string{"validate", "plan", "sweep"} {
-		runCLI(t, command, "--config", invalid).expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: unknown field", "maxRemovals: ", "entries[1].name: ", "entries[1].paths[0].path: ")
-		runCLI(t, command, "--config", filepath.Join(t.TempDir(), "absent.yaml")).expect(t, exitUsage, "absent.yaml", "no such file")
+	for _, command := range [][]string{{"validate"}, {"plan", "--config"}, {"sweep", "--config"}} {
+		runCLI(t, append(command, invalid)...).expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: unknown field", "maxRemovals: ", "entries[1].name: ", "entries[1].paths[0].path: ")
+		runCLI(t, append(command, filepath.Join(t.TempDir(), "absent.yaml"))...).expect(t, exitUsage, "absent.yaml", "no such file")
 	}
 }
 

@@ -1,13 +1,6 @@
 package app
 
 import (
-	"encoding/pem"
-	"net/http"
-	"net/http/httptest"
-	"os"
-	"path/filepath"
-	"slices"
-	"syscall"
 	"testing"
 	"time"
 
@@ -15,7 +8,6 @@ import (
 
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status/api/v1alpha1"
-	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -52,69 +44,4 @@ func TestStatus(t *testing.T) {
 	status().expect(t, exitUsage, "specify one of", f.namespace)
 	status("nonesuch").expect(t, exitFailed, "has no SweepReport nonesuch")
 	status("--as", user).expect(t, exitOK, "unstale: NoData")
-}
-
-// fakeDebugEndpoint serves the golden files of package server.
-func fakeDebugEndpoint(t *testing.T) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.TLS != nil && r.Header.Get("Authorization") != "Bearer secret" {
-			http.Error(w, "a bearer token is needed", http.StatusUnauthorized)
-			return
-		}
-		text, err := os.ReadFile(filepath.Join("../../../agent/server/testdata", r.URL.Path+".json"))
-		if err != nil {
-			t.Error(err)
-		}
-		w.Write(text)
-	})
-}
-
-func TestAgentStatus(t *testing.T) {
-	server := httptest.NewServer(fakeDebugEndpoint(t))
-	defer server.Close()
-	address := server.Listener.Addr().String()
-	expectGolden(t, "status.txt", runCLI(t, "status", "--addr", address).expect(t, exitOK).stdout)
-	expectGolden(t, "status.json", runCLI(t, "status", "--addr", address, "-o", "json").expect(t, exitOK).stdout)
-}
-
-func TestAgentStatusOfKey(t *testing.T) {
-	queries, endpoint := map[string]string{}, fakeDebugEndpoint(t)
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		queries[r.URL.Path] = r.URL.Query().Get("key")
-		endpoint.ServeHTTP(w, r)
-	}))
-	runCLI(t, "status", "--addr", server.URL, "--key", "n7 & n8").expect(t, exitOK, "a candidate for 20s of 1m0s", "the agents on n2", "10.0.0.1 ")
-	server.Close() // waits for the handlers
-	framework.Equal(t, queries, map[string]string{"/debug/status": "", "/debug/members": "", "/debug/targets": "n7 & n8", "/debug/released-ips": "n7 & n8"})
-}
-
-func TestAgentStatusOverTLS(t *testing.T) {
-	server := httptest.NewTLSServer(fakeDebugEndpoint(t))
-	defer server.Close()
-	token, ca := writeFile(t, "secret\n"), writeFile(t, string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw})))
-	runCLI(t, "status", "--addr", server.URL, "--token-file", token, "--ca-file", ca).expect(t, exitOK, "n1: ready")
-	runCLI(t, "status", "--addr", server.URL, "--token-file", token, "--insecure-skip-tls-verify").expect(t, exitOK, "n1: ready")
-	runCLI(t, "status", "--addr", server.URL, "--token-file", token).expect(t, exitFailed, "certificate")
-	runCLI(t, "status", "--addr", server.URL, "--ca-file", ca).expect(t, exitFailed, "401", "a bearer token is needed")
-}
-
-func TestAgentStatusErrors(t *testing.T) {
-	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.Write([]byte("<html>")) }))
-	defer other.Close()
-	runCLI(t, "status", "--addr", "127.0.0.1:1").expect(t, exitFailed, "check that it is running")
-	runCLI(t, "status", "--addr", other.URL).expect(t, exitFailed, "is not an unstale agent")
-	runCLI(t, "status", "--token-file", "x").expect(t, exitUsage, "https://")
-}
-
-func TestStatusOfRealAgent(t *testing.T) {
-	ip := apiserver.LoopbackIP()
-	address := ip + ":9810"
-	cmd, _, wait := startAgent(t, ip, apiserver.Shared(t).Proxy(t), address)
-	node := cmd.Args[slices.Index(cmd.Args, "--node")+1]
-	runCLI(t, "status", "--addr", address, "--exit-code").expect(t, exitOK, node+": ready; agent", "1 agent\n", "mode Report")
-	runCLI(t, "status", "--addr", address, "--key", "nonesuch").expect(t, exitOK, "no key nonesuch")
-	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
-	wait()
 }

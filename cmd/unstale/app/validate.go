@@ -10,7 +10,6 @@ import (
 )
 
 func newValidateCommand() *cobra.Command {
-	var file string
 	var output printer.Format
 	cmd := &cobra.Command{
 		Use:   "validate FILE",
@@ -20,14 +19,9 @@ func newValidateCommand() *cobra.Command {
 
 The exit code is 2 if the file is invalid.`,
 		Example: "  unstale validate unstale.yaml",
-		Args:    cobra.MaximumNArgs(1),
+		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 0 {
-				file = args[0]
-			}
-			if file == "" {
-				return usageErrorf("a configuration file is required: validate FILE")
-			}
+			file := args[0]
 			cfg, err := config.Load(file)
 			if err != nil {
 				return usageErrorf("%w", err)
@@ -39,7 +33,6 @@ The exit code is 2 if the file is invalid.`,
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&file, "config", "", "Path to the configuration `file`, instead of the argument")
 	addOutputFlag(cmd, &output)
 	return cmd
 }
