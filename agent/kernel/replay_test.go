@@ -146,28 +146,28 @@ func (r *replay) recordDecisions(reports []scrub.TargetReport, _ time.Duration) 
 }
 
 // applyEvent replays one recorded event.
-func (r *replay) applyEvent(m node.Moment) {
+func (r *replay) applyEvent(event node.Event) {
 	r.mu.Lock()
 	switch {
-	case m.Did != "":
-		r.logf("-- %s", m.Did)
-	case m.Sandboxes != nil:
-		r.setSandboxesLocked(*m.Sandboxes)
-	case m.Pod != nil:
-		object, err := (&podClient{}).trimPod(m.Pod)
+	case event.Action != "":
+		r.logf("-- %s", event.Action)
+	case event.Sandboxes != nil:
+		r.setSandboxesLocked(*event.Sandboxes)
+	case event.Pod != nil:
+		object, err := (&podClient{}).trimPod(event.Pod)
 		if err != nil {
 			r.Fatal(err)
 		}
 		newPod := object.(*watchedPod)
 		oldPod := r.pods[newPod.Name]
-		text := fmt.Sprint(m.Event, " ", newPod.Name, " ", newPod.pod.Phase, " ", newPod.pod.IPs)
+		text := fmt.Sprint(event.Type, " ", newPod.Name, " ", newPod.pod.Phase, " ", newPod.pod.IPs)
 		for i, ok := range []bool{newPod.pod.HostNetwork, newPod.pod.Terminating, newPod.pod.SandboxLost, newPod.pod.Stopped} {
 			if ok {
 				text += []string{" hostNetwork", " terminating", " sandbox lost", " stopped"}[i]
 			}
 		}
 		r.logf("%s", text)
-		if m.Event == "DELETED" {
+		if event.Type == "DELETED" {
 			delete(r.pods, newPod.Name)
 			r.mu.Unlock()
 			r.handler.onDelete(newPod)
@@ -194,7 +194,7 @@ func (r *replay) setSandboxesLocked(sandboxes []node.Sandbox) {
 	for _, s := range sandboxes {
 		sandbox := podip.Sandbox{Pod: podip.PodRef{Namespace: s.Namespace, Name: s.Name, UID: s.UID},
 			Ready: s.Ready}
-		for _, text := range s.Addresses {
+		for _, text := range s.IPs {
 			a := netip.MustParseAddr(text)
 			sandbox.IPs = append(sandbox.IPs, a)
 			if oldOwners[a] != s.UID {
@@ -216,7 +216,7 @@ func (r *replay) setSandboxesLocked(sandboxes []node.Sandbox) {
 
 // runReplay replays a recording and advances the clock by five minutes. It returns the transcript, the number of
 // entries removed while their IP was in use, and the number of stale entries that remain.
-func runReplay(t *testing.T, recording []node.Moment, useRuntime bool) (transcript string, unsafeRemovals, leaked int) {
+func runReplay(t *testing.T, recording []node.Event, useRuntime bool) (transcript string, unsafeRemovals, leaked int) {
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
 		r := &replay{T: t, pods: map[string]*watchedPod{}, start: time.Now()}
@@ -248,10 +248,10 @@ func runReplay(t *testing.T, recording []node.Moment, useRuntime bool) (transcri
 			runtime = r
 		}
 		r.scrubber.Configure(targets, 10*time.Second, 64, runtime)
-		for _, m := range recording {
-			time.Sleep(time.Until(r.start.Add(m.At)))
+		for _, event := range recording {
+			time.Sleep(time.Until(r.start.Add(event.At)))
 			synctest.Wait()
-			r.applyEvent(m)
+			r.applyEvent(event)
 			synctest.Wait()
 		}
 		time.Sleep(5 * time.Minute)
@@ -288,7 +288,7 @@ func TestKubeletRecordings(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer f.Close()
-			recording, err := node.ReadHistory(f)
+			recording, err := node.ReadRecording(f)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -297,7 +297,7 @@ func TestKubeletRecordings(t *testing.T) {
 				transcript, unsafeRemovals, leaked := runReplay(t, recording, useRuntime)
 				// If the kubelet is down for longer than the pod's grace period plus 30s, only the runtime can report
 				// that a force-deleted pod is still running.
-				wantUnsafe := !useRuntime && strings.Contains(file, "deleted-by-force-while-the-kubelet-is-down")
+				wantUnsafe := !useRuntime && strings.Contains(file, "force-deletion-kubelet-down")
 				if (unsafeRemovals > 0) != wantUnsafe || leaked > 0 {
 					t.Errorf("useRuntime=%v: got %d unsafe removals (expected: %v) and %d leaked entries (want 0):\n%s",
 						useRuntime, unsafeRemovals, wantUnsafe, leaked, transcript)

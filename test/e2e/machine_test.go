@@ -75,13 +75,13 @@ func (m *machine) start(t testing.TB) {
 	run(t, exec.Command("ip", "link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", containerd.PID()))
 	run(t, exec.Command("ip", "link", "set", cable, "master", "nodes", "up"))
 	run(t, exec.Command("ip", "route", "replace", fmt.Sprintf("10.88.%d.0/24", m.number), "via", m.address()))
-	run(t, containerd.In("sh", "-ec", fmt.Sprintf(`ip link set lo up
+	run(t, containerd.Command("sh", "-ec", fmt.Sprintf(`ip link set lo up
 ip address add %s/24 dev eth0
 ip link set eth0 up
 ip route add default via %s
 mount -t bpf bpf /sys/fs/bpf
 mount --make-shared /sys/fs/bpf`, m.address(), hub)))
-	if err := containerd.Import(os.Getenv("UNSTALE_IMAGE")); err != nil {
+	if err := containerd.ImportImage(os.Getenv("UNSTALE_IMAGE")); err != nil {
 		t.Fatal(err)
 	}
 	run(t, exec.Command("ctr", "--address", containerd.Socket, "--namespace", "k8s.io", "images", "tag",
@@ -158,9 +158,9 @@ func (m *machine) cutFromOthers(t testing.TB) {
 	m.cut = true
 	for _, other := range m.machines {
 		if other != m && other.containerd != nil {
-			run(t, m.containerd.In("ip", "neighbor", "replace", other.address(), "lladdr", bogus, "dev", "eth0", "nud",
+			run(t, m.containerd.Command("ip", "neighbor", "replace", other.address(), "lladdr", bogus, "dev", "eth0", "nud",
 				"permanent"))
-			run(t, other.containerd.In("ip", "neighbor", "replace", m.address(), "lladdr", bogus, "dev", "eth0", "nud",
+			run(t, other.containerd.Command("ip", "neighbor", "replace", m.address(), "lladdr", bogus, "dev", "eth0", "nud",
 				"permanent"))
 		}
 	}
@@ -186,10 +186,10 @@ func (m *machine) connect(t testing.TB) {
 	run(t, exec.Command("sh", "-c", forget, m.address(), "nodes"))
 	for _, other := range m.machines {
 		if other != m && other.containerd != nil {
-			run(t, other.containerd.In("sh", "-c", forget, m.address(), "eth0"))
+			run(t, other.containerd.Command("sh", "-c", forget, m.address(), "eth0"))
 		}
 		if other != m && m.containerd != nil {
-			run(t, m.containerd.In("sh", "-c", forget, other.address(), "eth0"))
+			run(t, m.containerd.Command("sh", "-c", forget, other.address(), "eth0"))
 		}
 	}
 }

@@ -28,8 +28,8 @@ type tables struct {
 func newTables(t testing.TB, m *machine) *tables {
 	t.Helper()
 	for _, set := range []string{"again", "once"} {
-		run(t, m.containerd.In("ipset", "-exist", "create", set, "hash:net"))
-		run(t, m.containerd.In("ipset", "flush", set))
+		run(t, m.containerd.Command("ipset", "-exist", "create", set, "hash:net"))
+		run(t, m.containerd.Command("ipset", "flush", set))
 	}
 	endpoints, err := ebpf.NewMap(&ebpf.MapSpec{Name: "endpoints", Type: ebpf.Hash, KeySize: 4, ValueSize: 4,
 		MaxEntries: 100})
@@ -50,8 +50,8 @@ func newTables(t testing.TB, m *machine) *tables {
 // add writes a pod's entries.
 func (k *tables) add(t testing.TB, address netip.Addr) {
 	t.Helper()
-	run(t, k.containerd.In("ipset", "-exist", "add", "again", address.String()))
-	run(t, k.containerd.In("ipset", "-exist", "add", "once", address.String()))
+	run(t, k.containerd.Command("ipset", "-exist", "add", "again", address.String()))
+	run(t, k.containerd.Command("ipset", "-exist", "add", "once", address.String()))
 	if err := k.endpoints.Put(address.AsSlice(), []byte{1, 2, 3, 4}); err != nil {
 		t.Fatal(err)
 	}
@@ -62,7 +62,7 @@ func (k *tables) have(t testing.TB, address netip.Addr) string {
 	t.Helper()
 	var have []string
 	for _, set := range []string{"again", "once"} {
-		if members := run(t, k.containerd.In("ipset", "list", set)); strings.Contains(members+"\n",
+		if members := run(t, k.containerd.Command("ipset", "list", set)); strings.Contains(members+"\n",
 			"\n"+address.String()+"\n") {
 			have = append(have, set)
 		}
@@ -88,7 +88,7 @@ func (k *tables) awaitHave(t testing.TB, what string, address netip.Addr, want s
 // runPod starts a real pod on the machine and returns its address: the lowest that is free there.
 func (m *machine) runPod(t testing.TB, name string) netip.Addr {
 	t.Helper()
-	if err := m.containerd.LowestAddress(); err != nil {
+	if err := m.containerd.ResetIPAllocator(); err != nil {
 		t.Fatal(err)
 	}
 	m.Apply(t, "default", fmt.Sprintf(`
@@ -124,7 +124,7 @@ func (m *machine) awaitAddress(t testing.TB, name string, other netip.Addr) neti
 func (m *machine) killSandbox(t testing.TB, name string) {
 	t.Helper()
 	say("The sandbox of pod %s is killed, and the node has run out of addresses, so that there is no new one", name)
-	if err := m.containerd.Exhaust(); err != nil {
+	if err := m.containerd.ExhaustIPs(); err != nil {
 		t.Fatal(err)
 	}
 	ctr := []string{"--address", m.containerd.Socket, "--namespace", "k8s.io"}
@@ -140,7 +140,7 @@ func TestLostSandbox(t *testing.T) {
 	m := c.machines[1]
 	await(t, "the agent has the kernel keep when connections begin", func() error {
 		const file = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
-		if got := strings.TrimSpace(run(t, m.containerd.In("cat", file))); got != "1" {
+		if got := strings.TrimSpace(run(t, m.containerd.Command("cat", file))); got != "1" {
 			return fmt.Errorf("%s is %s", file, got)
 		}
 		return nil
@@ -153,7 +153,7 @@ func TestLostSandbox(t *testing.T) {
 	k.awaitHave(t, "its entries are gone but where the table's writer does not write them again", first, "once")
 	c.awaitSaid(t, "the agent says why that one stays", "default/first", "SandboxLost")
 
-	if err := m.containerd.Connect(); err != nil {
+	if err := m.containerd.EnableNetwork(); err != nil {
 		t.Fatal(err)
 	}
 	moved := m.awaitAddress(t, "first", first)

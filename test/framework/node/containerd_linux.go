@@ -7,45 +7,46 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 )
 
-// A Containerd is a running containerd, with its pods, in namespaces for processes and mounts of its own: all of it
-// ends with it, and it with this process.
+// Containerd is a containerd process in its own PID and mount namespaces. Its pods are killed when it exits, and it is
+// killed when the test process exits.
 type Containerd struct {
-	// Socket is where it listens, as seen from outside.
+	// Socket is the path of the CRI socket in the test's mount namespace.
 	Socket string
-	// CNI is the folder with the configuration of the pods' network. While it is empty no pod starts.
-	CNI string
 
 	Options
 	dir     string
+	cniDir  string // CNI configuration; no pod starts while it is empty
 	process *process
 }
 
-// Options are about the pods' network.
+// Options configures the network of a Containerd.
 type Options struct {
-	// IPv4 and IPv6 are the subnets that pods' addresses come from, with prefixes of 24 and 64 bits.
+	// IPv4 and IPv6 are the pod CIDRs. They must be a /24 and a /64.
 	IPv4, IPv6 string
-	// Shared makes it use this process's network, where a kubelet reaches its API server. Otherwise it has one of its
-	// own.
-	Shared bool
+	// HostNetwork runs containerd in the test's network namespace instead of a new one, so that a kubelet can reach an
+	// API server on the loopback interface.
+	HostNetwork bool
 }
 
-// socket is where a program on the node finds it.
-const socket = "/run/containerd/containerd.sock"
+const (
+	// nodeSocket is the path of the CRI socket in the node's mount namespace.
+	nodeSocket = "/run/containerd/containerd.sock"
+	// cniConfigName is the name of the CNI configuration file.
+	cniConfigName = "10-ptp.conflist"
+	// startTimeout bounds the wait for containerd or the kubelet to become ready, which normally takes 1-2 seconds.
+	startTimeout = time.Minute
+)
 
-// startLimit is how long a program may take until it is ready. It takes a second or two on an idle machine.
-const startLimit = time.Minute
-
-// NewContainerd starts one for a test, and ends it with the test. The pods have addresses of both families.
+// NewContainerd starts containerd with a dual-stack pod network, and stops it when the test ends.
 func NewContainerd(t testing.TB, o Options) *Containerd {
 	t.Helper()
-	dir, err := os.MkdirTemp("", "node") // not the test's, whose name may be too long for a socket's
+	dir, err := os.MkdirTemp("", "node") // t.TempDir can exceed the length limit of a socket path
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,13 +67,14 @@ func NewContainerd(t testing.TB, o Options) *Containerd {
 	return c
 }
 
-// StartContainerd starts one whose files are below dir, which exists and has a short name.
+// StartContainerd starts containerd and imports Image. It keeps its files in dir, which must exist and be short enough to
+// hold a Unix socket. The caller must call Close.
 func StartContainerd(dir string, o Options) (*Containerd, error) {
-	c := &Containerd{Socket: filepath.Join(dir, "host", socket), CNI: filepath.Join(dir, "cni"), Options: o, dir: dir}
-	if err := os.Mkdir(c.CNI, 0o700); err != nil {
+	c := &Containerd{Socket: filepath.Join(dir, "host", nodeSocket), Options: o, dir: dir, cniDir: filepath.Join(dir, "cni")}
+	if err := os.Mkdir(c.cniDir, 0o700); err != nil {
 		return nil, err
 	}
-	if err := c.Connect(); err != nil {
+	if err := c.EnableNetwork(); err != nil {
 		return nil, err
 	}
 	image, err := pauseImage()
@@ -83,20 +85,20 @@ func StartContainerd(dir string, o Options) (*Containerd, error) {
 	if err := os.WriteFile(archive, image, 0o600); err != nil {
 		return nil, err
 	}
-	if err := os.WriteFile(filepath.Join(dir, "config.toml"), []byte(c.config()), 0o600); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "config.toml"), []byte(c.renderConfig()), 0o600); err != nil {
 		return nil, err
 	}
 	if err := c.start(); err != nil {
 		return nil, err
 	}
-	if err := c.Import(archive); err != nil {
+	if err := c.ImportImage(archive); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
 }
 
-// Import gives it the image in an archive.
-func (c *Containerd) Import(archive string) error {
+// ImportImage loads an OCI image archive into containerd.
+func (c *Containerd) ImportImage(archive string) error {
 	if out, err := exec.Command("ctr", "--address", c.Socket, "--namespace", "k8s.io", "images", "import",
 		archive).CombinedOutput(); err != nil {
 		return fmt.Errorf("import %s: %w: %s", archive, err, out)
@@ -104,9 +106,9 @@ func (c *Containerd) Import(archive string) error {
 	return nil
 }
 
-// config needs restrict_oom_score_adj where the capability CAP_SYS_RESOURCE is missing, and the snapshotter that works
-// everywhere.
-func (c *Containerd) config() string {
+// renderConfig returns the contents of config.toml. restrict_oom_score_adj lets pods start without CAP_SYS_RESOURCE, and
+// the native snapshotter works on any file system.
+func (c *Containerd) renderConfig() string {
 	return fmt.Sprintf(`version = 2
 root = "%[1]s/root"
 state = "%[1]s/state"
@@ -123,30 +125,30 @@ snapshotter = "native"
 [plugins."io.containerd.grpc.v1.cri".cni]
 bin_dir = "/usr/lib/cni"
 conf_dir = "%[4]s"
-`, c.dir, socket, Image, c.CNI)
+`, c.dir, nodeSocket, Image, c.cniDir)
 }
 
-// Around it /run, /var/lib and /var/log are folders of its own: containerd, kubelets and network plugins leave files
-// there, and several nodes on one machine would find one another's.
-const isolated = `mount -t proc proc /proc &&
-for folder in run var/lib var/log; do
-	mkdir -p "$0/host/$folder" && mount --bind "$0/host/$folder" "/$folder" || exit
+// startScript runs containerd with a private /run, /var/lib and /var/log, so that nodes on the same machine do not see
+// each other's runtime, kubelet and CNI state. $0 is the node's directory.
+const startScript = `mount -t proc proc /proc &&
+for dir in run var/lib var/log; do
+	mkdir -p "$0/host/$dir" && mount --bind "$0/host/$dir" "/$dir" || exit
 done
 exec containerd --config "$0/config.toml"`
 
 func (c *Containerd) start() error {
-	own := uintptr(syscall.CLONE_NEWPID)
-	if !c.Shared {
-		own |= syscall.CLONE_NEWNET
+	cloneFlags := uintptr(syscall.CLONE_NEWPID)
+	if !c.HostNetwork {
+		cloneFlags |= syscall.CLONE_NEWNET
 	}
-	p, err := start("containerd", filepath.Join(c.dir, "containerd.log"),
-		&syscall.SysProcAttr{Cloneflags: own, Unshareflags: syscall.CLONE_NEWNS},
-		"sh", "-c", isolated, c.dir)
+	p, err := startProcess("containerd", filepath.Join(c.dir, "containerd.log"),
+		&syscall.SysProcAttr{Cloneflags: cloneFlags, Unshareflags: syscall.CLONE_NEWNS},
+		"sh", "-c", startScript, c.dir)
 	if err != nil {
 		return err
 	}
 	c.process = p
-	err = p.await(startLimit, func() bool {
+	err = p.waitUntilReady(func() bool {
 		out, err := exec.Command("ctr", "--address", c.Socket, "--namespace", "k8s.io", "version").CombinedOutput()
 		return err == nil && strings.Contains(string(out), "Server:")
 	})
@@ -156,23 +158,24 @@ func (c *Containerd) start() error {
 	return nil
 }
 
-// Disconnect takes the network's configuration away: no pod gets an address any more, and none loses its one.
-func (c *Containerd) Disconnect() error { return os.Remove(filepath.Join(c.CNI, "10-ptp.conflist")) }
+// DisableNetwork removes the CNI configuration. containerd can then neither assign nor release pod IPs.
+func (c *Containerd) DisableNetwork() error { return os.Remove(filepath.Join(c.cniDir, cniConfigName)) }
 
-// Connect gives pods that start from now on addresses.
-func (c *Containerd) Connect() error {
+// EnableNetwork writes the default CNI configuration. It reverts DisableNetwork and ExhaustIPs.
+func (c *Containerd) EnableNetwork() error {
 	return c.configureNetwork(map[string]string{"subnet": c.IPv4}, map[string]string{"subnet": c.IPv6})
 }
 
-// Exhaust makes it run out of addresses: no pod gets one any more, and those that end give theirs back.
-func (c *Containerd) Exhaust() error {
-	gateway := strings.Replace(c.IPv4, ".0/24", ".1", 1) // which is nobody else's
+// ExhaustIPs makes IP allocation fail for new sandboxes. Existing sandboxes can still release their IPs.
+func (c *Containerd) ExhaustIPs() error {
+	gateway := strings.Replace(c.IPv4, ".0/24", ".1", 1) // host-local never allocates the gateway's IP
 	return c.configureNetwork(map[string]string{"subnet": c.IPv4, "rangeStart": gateway, "rangeEnd": gateway},
 		map[string]string{"subnet": c.IPv6})
 }
 
+// configureNetwork configures the ptp plugin to give each pod one IP from each of the host-local ranges.
 func (c *Containerd) configureNetwork(ranges ...map[string]string) error {
-	var sets []any // one address of each
+	var sets []any
 	for _, r := range ranges {
 		sets = append(sets, []any{r})
 	}
@@ -184,11 +187,11 @@ func (c *Containerd) configureNetwork(ranges ...map[string]string) error {
 		},
 	}
 	list := map[string]any{"cniVersion": "0.4.0", "name": "pods", "plugins": []any{plugin}}
-	return os.WriteFile(filepath.Join(c.CNI, "10-ptp.conflist"), jsonOf(list), 0o600)
+	return os.WriteFile(filepath.Join(c.cniDir, cniConfigName), jsonOf(list), 0o600)
 }
 
-// LowestAddress makes the next pod get the lowest address that is free, not the one after the last.
-func (c *Containerd) LowestAddress() error {
+// ResetIPAllocator makes the next pod get the lowest free IP. By default, host-local allocates IPs round-robin.
+func (c *Containerd) ResetIPAllocator() error {
 	last, err := filepath.Glob(filepath.Join(c.dir, "ipam/pods/last_reserved_ip.*"))
 	for _, file := range last {
 		err = errors.Join(err, os.Remove(file))
@@ -196,20 +199,20 @@ func (c *Containerd) LowestAddress() error {
 	return err
 }
 
-// In is a command that runs on the node: in its network, and with its folders.
-func (c *Containerd) In(command ...string) *exec.Cmd {
+// Command returns a command that runs in the node's mount and network namespaces.
+func (c *Containerd) Command(command ...string) *exec.Cmd {
 	return exec.Command("nsenter", append([]string{"--target", c.PID(), "--mount", "--net", "--"}, command...)...)
 }
 
-// PID is the first of the node's processes.
+// PID returns the process ID of containerd, in the test's PID namespace.
 func (c *Containerd) PID() string { return fmt.Sprint(c.process.cmd.Process.Pid) }
 
-// Close ends it with all that runs in it, as a power loss does.
+// Close kills containerd and all other processes of the node, like a power failure.
 func (c *Containerd) Close() error { return errors.Join(c.process.kill(), c.removeCgroups()) }
 
-// removeCgroups removes those of the containers that were killed: nobody else does.
+// removeCgroups deletes the cgroups of the killed containers, which would otherwise leak.
 func (c *Containerd) removeCgroups() error {
-	left, err := os.ReadDir(filepath.Join(c.dir, "state/io.containerd.runtime.v2.task/k8s.io"))
+	tasks, err := os.ReadDir(filepath.Join(c.dir, "state/io.containerd.runtime.v2.task/k8s.io"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -217,12 +220,12 @@ func (c *Containerd) removeCgroups() error {
 		return err
 	}
 	killed := map[string]bool{}
-	for _, container := range left {
+	for _, container := range tasks {
 		killed[container.Name()] = true
 	}
 	return filepath.WalkDir("/sys/fs/cgroup", func(path string, entry fs.DirEntry, err error) error {
 		switch {
-		case errors.Is(err, fs.ErrNotExist): // others' come and go meanwhile
+		case errors.Is(err, fs.ErrNotExist): // an unrelated cgroup was deleted during the walk
 			return nil
 		case err != nil:
 			return err
@@ -234,75 +237,4 @@ func (c *Containerd) removeCgroups() error {
 		}
 		return fs.SkipDir
 	})
-}
-
-// A process is a program that runs, and dies with this one.
-type process struct {
-	name, log string
-	cmd       *exec.Cmd
-	ended     chan struct{}
-}
-
-// start runs a program. It dies with this process: Linux sees to that by the thread that made it, which therefore lasts
-// as long.
-func start(name, log string, attributes *syscall.SysProcAttr, args ...string) (*process, error) {
-	out, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	defer out.Close()
-	p := &process{name: name, log: log, cmd: exec.Command(args[0], args[1:]...), ended: make(chan struct{})}
-	p.cmd.Stdout, p.cmd.Stderr = out, out
-	attributes.Pdeathsig = syscall.SIGKILL
-	p.cmd.SysProcAttr = attributes
-	started := make(chan error)
-	go func() {
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		err := p.cmd.Start()
-		started <- err
-		if err == nil {
-			_ = p.cmd.Wait() // that it ended, and how, its log tells
-			close(p.ended)
-		}
-	}()
-	if err := <-started; err != nil {
-		return nil, fmt.Errorf("start %s: %w", name, err)
-	}
-	return p, nil
-}
-
-// await returns when ready says so, or with the end of the log.
-func (p *process) await(limit time.Duration, ready func() bool) error {
-	deadline := time.NewTimer(limit)
-	defer deadline.Stop()
-	pause := time.NewTicker(100 * time.Millisecond)
-	defer pause.Stop()
-	for !ready() {
-		select {
-		case <-pause.C:
-		case <-p.ended:
-			return fmt.Errorf("%s ended before it was ready; its log ends:\n%s", p.name, p.tail())
-		case <-deadline.C:
-			return fmt.Errorf("%s was not ready after %s; its log ends:\n%s", p.name, limit, p.tail())
-		}
-	}
-	return nil
-}
-
-func (p *process) tail() string {
-	b, err := os.ReadFile(p.log)
-	if err != nil {
-		return err.Error()
-	}
-	return string(b[max(0, len(b)-2000):])
-}
-
-// kill ends it, with all in its namespace for processes, and waits for it.
-func (p *process) kill() error {
-	if err := p.cmd.Process.Kill(); err != nil && !errors.Is(err, os.ErrProcessDone) {
-		return fmt.Errorf("end %s, process %d: %w", p.name, p.cmd.Process.Pid, err)
-	}
-	<-p.ended
-	return nil
 }

@@ -12,22 +12,23 @@ import (
 	"time"
 )
 
-// A Kubelet is a real one, in the namespaces of a Containerd. It ends with its Containerd.
+// Kubelet is a kubelet process that runs in the namespaces of a Containerd, and is killed with it.
 type Kubelet struct {
-	// Manifests is the folder of static pods.
+	// Manifests is the directory of static pod manifests.
 	Manifests string
 
-	containerd                 *Containerd
-	program, dir, node, nodeIP string
-	kubeconfig                 string
-	process                    *process
+	containerd                *Containerd
+	binary, dir, node, nodeIP string
+	kubeconfig                string
+	process                   *process
 }
 
-// StartKubelet starts one for the Node of that name. Its program is what test/tools/controlplane/program.sh builds. nodeIP is
-// an address of the node's network that this process reaches, other than 127.0.0.1. Its files are below dir.
-func (c *Containerd) StartKubelet(program, kubeconfig, dir, node, nodeIP string) (*Kubelet, error) {
+// StartKubelet starts a kubelet for the named Node and waits until it is healthy. binary is the kubelet built by
+// test/tools/controlplane/program.sh, and dir holds its files. nodeIP must be a non-loopback IP of the node that the
+// test can reach.
+func (c *Containerd) StartKubelet(binary, kubeconfig, dir, node, nodeIP string) (*Kubelet, error) {
 	k := &Kubelet{
-		Manifests: filepath.Join(dir, "manifests"), containerd: c, program: program, dir: dir, node: node,
+		Manifests: filepath.Join(dir, "manifests"), containerd: c, binary: binary, dir: dir, node: node,
 		nodeIP: nodeIP, kubeconfig: kubeconfig,
 	}
 	if err := os.MkdirAll(k.Manifests, 0o700); err != nil {
@@ -35,12 +36,12 @@ func (c *Containerd) StartKubelet(program, kubeconfig, dir, node, nodeIP string)
 	}
 	config := map[string]any{
 		"apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
-		"containerRuntimeEndpoint": "unix://" + socket, "staticPodPath": k.Manifests, "fileCheckFrequency": "1s",
-		// What a test machine may lack: cgroups of its own, swap that is off, the right to set iptables up.
+		"containerRuntimeEndpoint": "unix://" + nodeSocket, "staticPodPath": k.Manifests, "fileCheckFrequency": "1s",
+		// A test machine may have swap enabled, and may not allow managing cgroups or iptables.
 		"failCgroupV1": false, "cgroupDriver": "cgroupfs", "cgroupsPerQOS": false, "enforceNodeAllocatable": []string{},
 		"failSwapOn":             false,
 		"makeIPTablesUtilChains": false, "localStorageCapacityIsolation": false,
-		// However full the machine's disk is, pods and images stay.
+		// Never evict pods or delete images because the machine's disk is full.
 		"imageGCHighThresholdPercent": 100, "evictionHard": map[string]string{"nodefs.available": "0%",
 			"imagefs.available": "0%", "nodefs.inodesFree": "0%", "imagefs.inodesFree": "0%"},
 		"authentication": map[string]any{"anonymous": map[string]any{"enabled": true},
@@ -58,18 +59,18 @@ func (c *Containerd) StartKubelet(program, kubeconfig, dir, node, nodeIP string)
 	return k, k.Start()
 }
 
-// Start starts it again after Stop.
+// Start starts the kubelet again after Stop, and waits until it is healthy.
 func (k *Kubelet) Start() error {
 	var err error
-	k.process, err = start("the kubelet", filepath.Join(k.dir, "kubelet.log"), &syscall.SysProcAttr{},
+	k.process, err = startProcess("the kubelet", filepath.Join(k.dir, "kubelet.log"), &syscall.SysProcAttr{},
 		"nsenter", "--target", k.containerd.PID(), "--mount", "--net", "--pid", "--",
-		k.program, "--config", filepath.Join(k.dir, "kubelet.json"), "--kubeconfig", k.kubeconfig, "--root-dir",
+		k.binary, "--config", filepath.Join(k.dir, "kubelet.json"), "--kubeconfig", k.kubeconfig, "--root-dir",
 		filepath.Join(k.dir, "root"),
 		"--cert-dir", filepath.Join(k.dir, "pki"), "--hostname-override", k.node, "--node-ip", k.nodeIP)
 	if err != nil {
 		return err
 	}
-	return k.process.await(startLimit, func() bool {
+	return k.process.waitUntilReady(func() bool {
 		client := http.Client{Timeout: time.Second}
 		response, err := client.Get("http://" + k.nodeIP + ":10248/healthz")
 		if err == nil {
@@ -79,17 +80,18 @@ func (k *Kubelet) Start() error {
 	})
 }
 
-// Stop ends the kubelet, not the pods.
+// Stop terminates the kubelet and waits for it to exit. Its pods keep running.
 func (k *Kubelet) Stop() error {
+	// k.process is nsenter, which runs the kubelet as its child.
 	children, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", k.process.cmd.Process.Pid))
 	if err != nil {
 		return err
 	}
 	for _, pid := range strings.Fields(string(children)) {
 		if out, err := exec.Command("kill", pid).CombinedOutput(); err != nil {
-			return fmt.Errorf("end the kubelet: %w: %s", err, out)
+			return fmt.Errorf("stop the kubelet: %w: %s", err, out)
 		}
 	}
-	<-k.process.ended
+	<-k.process.exited
 	return nil
 }

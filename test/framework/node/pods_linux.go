@@ -10,15 +10,15 @@ import (
 	cri "k8s.io/cri-api/pkg/apis/runtime/v1"
 )
 
-// A Pod is what a kubelet tells the container runtime of one.
+// Pod holds the metadata that a kubelet passes to the container runtime for a sandbox.
 type Pod struct {
 	Namespace, Name, UID string
 	HostNetwork          bool
 }
 
-// RunPod gives the pod a sandbox, as a kubelet does, and returns its id and addresses.
-func (c *Containerd) RunPod(ctx context.Context, p Pod) (id string, addresses []string, err error) {
-	err = c.ask(func(client cri.RuntimeServiceClient) error {
+// RunPod creates a sandbox for the pod, as a kubelet would, and returns its ID and IPs.
+func (c *Containerd) RunPod(ctx context.Context, p Pod) (id string, ips []string, err error) {
+	err = c.withCRIClient(func(client cri.RuntimeServiceClient) error {
 		logs, err := os.MkdirTemp(c.dir, "logs")
 		if err != nil {
 			return err
@@ -41,37 +41,38 @@ func (c *Containerd) RunPod(ctx context.Context, p Pod) (id string, addresses []
 			return err
 		}
 		if network := status.Status.Network; network.GetIp() != "" {
-			addresses = append(addresses, network.Ip)
+			ips = append(ips, network.Ip)
 			for _, ip := range network.AdditionalIps {
-				addresses = append(addresses, ip.Ip)
+				ips = append(ips, ip.Ip)
 			}
 		}
 		return nil
 	})
-	return id, addresses, err
+	return id, ips, err
 }
 
-// StopPod ends what runs in a sandbox and takes its network away. The runtime still lists it.
+// StopPod stops a sandbox and tears down its network. The runtime lists the sandbox until RemovePod is called.
 func (c *Containerd) StopPod(ctx context.Context, id string) error {
-	return c.ask(func(client cri.RuntimeServiceClient) error {
+	return c.withCRIClient(func(client cri.RuntimeServiceClient) error {
 		_, err := client.StopPodSandbox(ctx, &cri.StopPodSandboxRequest{PodSandboxId: id})
 		return err
 	})
 }
 
-// RemovePod removes a sandbox that was stopped.
+// RemovePod removes a stopped sandbox.
 func (c *Containerd) RemovePod(ctx context.Context, id string) error {
-	return c.ask(func(client cri.RuntimeServiceClient) error {
+	return c.withCRIClient(func(client cri.RuntimeServiceClient) error {
 		_, err := client.RemovePodSandbox(ctx, &cri.RemovePodSandboxRequest{PodSandboxId: id})
 		return err
 	})
 }
 
-func (c *Containerd) ask(do func(cri.RuntimeServiceClient) error) error {
-	connection, err := grpc.NewClient("unix:"+c.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
+// withCRIClient calls fn with a temporary connection to the runtime service.
+func (c *Containerd) withCRIClient(fn func(cri.RuntimeServiceClient) error) error {
+	conn, err := grpc.NewClient("unix:"+c.Socket, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		return err
 	}
-	defer connection.Close()
-	return do(cri.NewRuntimeServiceClient(connection))
+	defer conn.Close()
+	return fn(cri.NewRuntimeServiceClient(conn))
 }

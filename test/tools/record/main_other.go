@@ -1,8 +1,8 @@
 //go:build !linux
 
-// Command record needs Linux.
+// Command record is only supported on Linux.
 package main
 
 import "log"
 
-func main() { log.Fatal("record: a real node needs Linux") }
+func main() { log.Fatal("record: only supported on Linux") }

@@ -1,9 +1,10 @@
-// Command pause does nothing until it is told to end. It holds the network of the test node's pods, and is what runs in
-// them.
+// Command pause is the sandbox and container process of the pods on a test node. It only waits.
 //
-//	pause              ends when it is told to
-//	pause deaf         does not hear it, and must be killed
-//	pause TIME STATUS  ends by itself after a time, with an exit status
+// Usage:
+//
+//	pause                  exit on SIGTERM or SIGINT
+//	pause ignore-signals   run until killed
+//	pause DURATION [CODE]  like the first form, but also exit with CODE after DURATION
 package main
 
 import (
@@ -16,15 +17,15 @@ import (
 )
 
 func main() {
-	end := make(chan os.Signal, 1)
-	signal.Notify(end, syscall.SIGTERM, syscall.SIGINT)
+	signals := make(chan os.Signal, 1)
+	signal.Notify(signals, syscall.SIGTERM, syscall.SIGINT)
 	args := os.Args[1:]
 	switch {
 	case len(args) == 0:
-		<-end
-	case args[0] == "deaf":
+		<-signals
+	case args[0] == "ignore-signals":
 		for {
-			<-end
+			<-signals
 		}
 	default:
 		after, err := time.ParseDuration(args[0])
@@ -37,7 +38,7 @@ func main() {
 			os.Exit(2)
 		}
 		select {
-		case <-end:
+		case <-signals:
 		case <-time.After(after):
 			os.Exit(status)
 		}
