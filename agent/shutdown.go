@@ -13,10 +13,11 @@ import (
 )
 
 const (
-	// StopTimeout exceeds the sum of all shutdown steps, and is below the default termination grace period of a pod.
-	StopTimeout = 28 * time.Second
-	// defaultClearTimeout limits the wait for this node's entries to be cleared. It allows for one unresponsive owner.
-	defaultClearTimeout = 4 * selfcleanup.DefaultOwnerTimeout
+	// StopTimeout exceeds the sum of all shutdown steps, and is below the DaemonSet's terminationGracePeriodSeconds.
+	StopTimeout = 56 * time.Second
+	// defaultClearTimeout limits the wait for this node's entries to be cleared. It allows 32 seconds for the
+	// owner of a clearOnStop target, and 12 seconds for its successor.
+	defaultClearTimeout = 11 * selfcleanup.DefaultOwnerTimeout
 	// serveMargin is how long after the clear timeout the agent may keep serving others that are shutting down.
 	serveMargin = 3 * time.Second
 )

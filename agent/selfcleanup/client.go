@@ -32,6 +32,9 @@ const (
 // DefaultOwnerTimeout allows for batchInterval and one slow write.
 const DefaultOwnerTimeout = 4 * time.Second
 
+// maxReportOwners is the number of unresponsive owners of the SweepReport after which an agent gives up.
+const maxReportOwners = 4
+
 // clearRequest asks a member to clear the sender's entries. The zero value selects its key in the SweepReport.
 type clearRequest struct {
 	// Target names a target with clearOnStop.
@@ -80,6 +83,8 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	var group errgroup.Group
 	if hasReport {
 		group.Go(func() error {
+			ctx, cancel := context.WithTimeout(ctx, maxReportOwners*s.opts.OwnerTimeout)
+			defer cancel()
 			return s.send(ctx, clearRequest{}, slices.Concat(gossip.Rank(active, election.ReportKey, len(active)), others))
 		})
 	}
@@ -95,13 +100,14 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	return group.Wait()
 }
 
-// timeoutFor returns how long to wait for one owner. The SweepReport takes one write, but a target takes one per
-// resource and maxRemovals nodes. Giving up on a busy owner would only add a competing writer.
+// timeoutFor returns how long to wait for one owner that responds to pings. The SweepReport takes one write, but a
+// target takes one per resource and maxRemovals nodes: 20 writes of up to a second each for 1,000 nodes. Giving up on a
+// busy owner would only add a competing writer.
 func (s *Service) timeoutFor(target string) time.Duration {
 	if target == "" {
 		return s.opts.OwnerTimeout
 	}
-	return 3 * s.opts.OwnerTimeout
+	return 8 * s.opts.OwnerTimeout
 }
 
 // cancelIfUnreachable pings a member until ctx is done, and calls cancel if it does not respond. This distinguishes a

@@ -304,8 +304,8 @@ spec:
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
       priorityClassName: system-node-critical
-      # A stop takes less than 28 s, whatever happens: it clears the node's key.
-      terminationGracePeriodSeconds: 30
+      # The agent exits within 56 seconds, even if it cannot clear its entries.
+      terminationGracePeriodSeconds: 60
       os: {name: linux}
       nodeSelector:
         kubernetes.io/os: linux

@@ -25,7 +25,25 @@ func TestShutdownOfAllAgents(t *testing.T) {
 	})
 }
 
-// The successor of a crashed owner needs most of the shutdown timeout for its writes.
+// This is a small-scale version of 1,000 agents that stop at once, whose entries take 20 consecutive patches.
+func TestShutdownWaitsForBusyOwner(t *testing.T) {
+	runScenario(t, func(f *fixture) {
+		f.clearOnStop = true
+		nodes := f.startCluster(8)
+		for _, node := range nodes {
+			f.writeConfig(node, "maxRemovals: 1")
+		}
+		f.advance(30 * time.Second) // reload
+		f.injectOn("patch widgets", fault{delay: 3 * time.Second})
+		f.stopCleanly(nodes...)
+		f.expect(f.hasEntries(false, nodes...))
+		if got, want := f.requests["patch widgets"], len(nodes)*len(f.widgets); got != want {
+			f.Errorf("got %d patches, want %d: a second writer competed with the owner", got, want)
+		}
+	})
+}
+
+// An agent does not wait for the timeout of an owner that has crashed.
 func TestShutdownAfterOwnerCrash(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
@@ -34,7 +52,11 @@ func TestShutdownAfterOwnerCrash(t *testing.T) {
 		stopping := nodes[(owner+1)%3]
 		f.injectOn("get widgets", fault{delay: 5 * time.Second})
 		f.kill(nodes[owner])
+		start := time.Now()
 		f.stopCleanly(stopping)
+		if took := time.Since(start); took > 14*time.Second {
+			f.Errorf("shutdown took %s, so the agent waited for the crashed owner", took)
+		}
 		f.expect(f.hasEntries(false, stopping))
 	})
 }
@@ -87,8 +109,13 @@ func TestLateRequestClearsNothing(t *testing.T) {
 		nodes := f.startCluster(3)
 		slow := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
 		stopping := nodes[(slow+2)%3]
-		// The requester gives up on this owner after 12s, but the read still succeeds.
-		f.injectOn("get widgets", fault{delay: kube.RequestTimeout - 100*time.Millisecond}, nodes[slow])
+		// The requester gives up on this owner after 32s, during the owner's third request, which reads the widget.
+		f.inject = func(req request) fault {
+			if req.client == nodes[slow] && slices.Contains([]string{"discover", "list widgets", "get widgets"}, req.action) {
+				return fault{delay: kube.RequestTimeout - time.Second}
+			}
+			return fault{}
+		}
 		f.stopCleanly(stopping)
 		f.expect(f.hasEntries(false, stopping))
 		f.addNodes(stopping)

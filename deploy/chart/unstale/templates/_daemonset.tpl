@@ -53,8 +53,8 @@ spec:
       hostNetwork: true
       dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" $windows }}
       priorityClassName: {{ $values.priorityClassName }}
-      # A stop takes less than 28 s, whatever happens: it clears the node's key.
-      terminationGracePeriodSeconds: 30
+      # The agent exits within 56 seconds, even if it cannot clear its entries.
+      terminationGracePeriodSeconds: 60
       os: {name: {{ ternary "windows" "linux" $windows }}}
       nodeSelector: {{- merge (dict "kubernetes.io/os" (ternary "windows" "linux" $windows)) $values.nodeSelector | toYaml | nindent 8 }}
       tolerations: {{- toYaml $values.tolerations | nindent 8 }}
