@@ -1,53 +1,54 @@
 #!/bin/sh
-# Runs the end-to-end tests on a cluster of real nodes on this machine, as root:  run.sh IMAGE CHART [flags of the tests]
+# Runs the end-to-end tests on a local cluster with real kubelets. Requires root.
 #
-# All of it lives in namespaces for processes, mounts and networks that end with this script, whatever ends it; then its files go too. Nothing outside of
-# them is changed.
+#   run.sh IMAGE_ARCHIVE CHART [test flags]
+#
+# The cluster runs in its own PID, mount and network namespaces, which are destroyed when this script exits or is killed.
 set -eu
 cd "$(dirname "$0")/../.."
 image=$(realpath "$1")
 chart=$(realpath "$2")
 shift 2
-dir=/tmp/unstale-e2e # short: sockets' names have little room
+dir=/tmp/unstale-e2e # kept short because of the length limit on Unix socket paths
 
-# Before anybody waits for this one: the first time that takes many minutes.
-programs="kube-controller-manager kube-scheduler kubelet kubectl"
-for name in $programs; do
+# Build the binaries before taking the lock, because the first build takes many minutes.
+binaries="kube-controller-manager kube-scheduler kubelet kubectl"
+for name in $binaries; do
 	test/tools/controlplane/program.sh "$name" >/dev/null
 done
 UNSTALE_CONTROLPLANE=$(test/tools/controlplane/build.sh)
 helm=$(test/tools/tool.sh helm)
 
 exec 9>"$dir.lock"
-flock -n 9 || { echo "Another one runs on this machine: waiting for its end." >&2 && flock 9; }
+flock -n 9 || { echo "Waiting for another e2e run to finish." >&2 && flock 9; }
 
 cleanup() {
 	[ -z "${run-}" ] || kill -KILL "$run" 2>/dev/null || true
 	[ -d "$dir" ] || return 0
-	flock "$dir" true # whatever runs in there has a lock on it: this waits for the last of it
-	# The cgroups of containers that were killed: nobody else removes them. One that ended just now may still count as there.
+	flock "$dir" true # wait for the test processes, which hold this lock
+	# Remove the cgroups that killed containers leave behind. Retry, because a cgroup stays busy briefly after a kill.
 	for bundle in "$dir"/*/state/io.containerd.runtime.v2.task/k8s.io/*; do
 		[ ! -d "$bundle" ] || find /sys/fs/cgroup -depth -type d -name "${bundle##*/}" \
 			-exec timeout 10 sh -c 'until rmdir "$0"; do sleep 0.1; done' {} \; || true
 	done
 	rm -rf "$dir"
 }
-trap 'trap "" HUP INT TERM; cleanup' EXIT # to its end, however impatient somebody is
-trap 'echo "Stopped: the cluster is taken down." >&2; exit 130' HUP INT TERM
-cleanup # what was left if this script was killed
+trap 'trap "" HUP INT TERM; cleanup' EXIT # further signals must not interrupt the cleanup
+trap 'echo "Interrupted. Tearing down the cluster." >&2; exit 130' HUP INT TERM
+cleanup # a previous run may have been killed
 
 mkdir -p "$dir/bin"
-for name in $programs; do
-	program=$(test/tools/controlplane/program.sh "$name")
-	ln -s "$program" "$dir/bin/$name"
+for name in $binaries; do
+	binary=$(test/tools/controlplane/program.sh "$name")
+	ln -s "$binary" "$dir/bin/$name"
 done
 ln -s "$helm" "$dir/bin/helm"
-cp "$image" "$dir/image.tar" # somebody may build others meanwhile
+cp "$image" "$dir/image.tar" # a concurrent build may overwrite the originals
 cp "$chart" "$dir/unstale.tgz"
 CGO_ENABLED=0 go test -c -tags=e2e -o "$dir/bin/e2e" ./test/e2e
 
 export UNSTALE_CONTROLPLANE UNSTALE_IMAGE="$dir/image.tar" UNSTALE_CHART="$dir/unstale.tgz" TMPDIR="$dir" PATH="$dir/bin:$PATH"
-# In the background, so that a signal to this script is heard at once. It ends with this script, also when that is killed.
+# Run in the background, so that the shell handles signals immediately. setpriv kills the tests if this script dies.
 setpriv --pdeathsig KILL flock --no-fork "$dir" \
 	unshare --net --mount-proc --pid --fork --kill-child "$dir/bin/e2e" -test.v -test.timeout=30m "$@" 9>&- &
 run=$!

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Prints the folder for what is compiled once and kept outside the checkout, and makes it.
+# Creates the cache directory for tools and test binaries, which is outside the checkout, and prints its path.
 set -eu
 cache=${UNSTALE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/unstale}
 mkdir -p "$cache"

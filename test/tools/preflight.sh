@@ -19,13 +19,13 @@ need_go() {
 	fi
 	# An older Go may switch to the toolchain that go.mod requires, and then reports that version.
 	if ! have=$(go env GOVERSION 2>&1); then
-		echo "Go $want or newer is needed, see https://go.dev/doc/install; this one says: $have" >&2
+		echo "Go $want or newer is required (https://go.dev/doc/install), but \"go env\" failed: $have" >&2
 		failed=1
 		return
 	fi
 	if ! echo "${have##*go} $want" | awk '{ split($1, h, "."); split($2, w, ".")
 		exit !(h[1] + 0 > w[1] + 0 || (h[1] + 0 == w[1] + 0 && h[2] + 0 >= w[2] + 0)) }'; then
-		echo "Go $want or newer is needed, and this is $have: see https://go.dev/doc/install." >&2
+		echo "Go $want or newer is required, but found $have: see https://go.dev/doc/install." >&2
 		failed=1
 	fi
 }
@@ -95,8 +95,8 @@ install_missing() {
 	echo "Installing$missing, which takes a minute." >&2
 	trap 'exit 1' HUP INT TERM
 	log=$(mktemp)
-	policy=/usr/sbin/policy-rc.d # Debian's packages ask it whether they may start a service
-	if [ -e "$policy" ] && ! grep -q unstale "$policy"; then # ours may remain from an interrupted run
+	policy=/usr/sbin/policy-rc.d # decides whether a package may start its service
+	if [ -e "$policy" ] && ! grep -q unstale "$policy"; then # our own file may remain from an interrupted run
 		trap 'rm -f "$log"' EXIT
 	else
 		trap 'rm -f "$log" "$policy"' EXIT
@@ -104,9 +104,9 @@ install_missing() {
 		chmod +x "$policy"
 	fi
 	set -- install --no-install-recommends $missing
-	if ! apt_get "$@" && ! { apt_get update && apt_get "$@"; }; then # the lists of packages may be missing or old
+	if ! apt_get "$@" && ! { apt_get update && apt_get "$@"; }; then # the package lists may be missing or outdated
 		tail -20 "$log" >&2
-		echo "Installing$missing failed. Try it yourself: $command" >&2
+		echo "Installing$missing failed. Run this manually: $command" >&2
 		return 1
 	fi
 	for service in prometheus containerd; do
@@ -127,7 +127,7 @@ done
 if [ -n "$missing" ]; then
 	command="apt-get install -y --no-install-recommends$missing"
 	if ! command -v apt-get >/dev/null; then
-		echo "Missing:$missing (Debian's names). A container can have them all:" >&2
+		echo "Missing:$missing (Debian package names). Alternatively, run in a container:" >&2
 		echo "  docker run --rm -it --privileged -v \"\$PWD\":/src -w /src golang:$want make ${MAKECMDGOALS:-test}" >&2
 		failed=1
 	elif [ "$(id -u)" != 0 ]; then

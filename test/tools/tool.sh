@@ -1,11 +1,11 @@
 #!/bin/sh
-# Builds the tool pinned in test/NAME/go.mod, caches it outside the checkout, and prints its path on standard output.
+# Builds the tool pinned in test/tools/NAME/go.mod, caches it outside the checkout, and prints its path.
 #
 #   tool.sh actionlint|controllergen|envtest|helm|lint
 set -eu
 cache=$("$(dirname "$0")/cache.sh")
 cd "$(dirname "$0")/${1:?usage: tool.sh actionlint|controllergen|envtest|helm|lint}"
-unset GOOS GOARCH # the tool is for this machine
+unset GOOS GOARCH # build for the host
 package=$(awk '$1 == "tool" { print $2; exit }' go.mod)
 name=${package##*/}
 binary=$cache/$name-$(go env GOVERSION)-$(cat go.mod go.sum ./*.go 2>/dev/null | cksum | cut -d' ' -f1)

@@ -54,9 +54,9 @@ func TestProgramTellsWhatIsWrong(t *testing.T) {
 	}{
 		"port in use": {[]string{"--port", port}, "", "127.0.0.1:" + port + ": bind: address already in use"},
 		"unknown flag": {[]string{"--", "--no-such-flag"}, "unknown flag: --no-such-flag",
-			"kube-apiserver ended by itself"},
+			"kube-apiserver exited unexpectedly"},
 		"bad value": {[]string{"--", "--authorization-mode=Nobody"}, `is not a valid mode`,
-			"kube-apiserver ended by itself"},
+			"kube-apiserver exited unexpectedly"},
 		"folder in use": {[]string{"--dir", filepath.Join(shared.dir, "data")}, "",
 			"which another control plane may be using"},
 		"folder missing": {[]string{"--dir", ""}, "", "--dir and --kubeconfig are required"},

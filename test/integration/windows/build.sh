@@ -1,12 +1,14 @@
 #!/bin/sh
-# Makes a folder for Wine, once, outside the checkout, and prints its path (nothing else) on standard output. It has the two DLLs that the tests need, and
-# overlay.json, which go build must be given: Wine 8 lacks an option of UDP sockets without which Go opens none, and a way to delete files.
+# Creates a Wine prefix for the Windows tests, caches it outside the checkout, and prints its path.
+#
+# The prefix contains two stub DLLs, and an overlay.json to pass to "go build -overlay". The overlay patches the standard
+# library to avoid a UDP socket option and a file deletion API that Wine 8 lacks.
 set -eu
 cache=$("$(dirname "$0")/../../tools/cache.sh")
 cd "$(dirname "$0")/dll"
 prefix=$cache/wine-$(go env GOVERSION)-$(cat ./*.c ../build.sh | cksum | cut -d' ' -f1)
 if [ ! -e "$prefix/complete" ]; then
-	echo "Preparing Wine in $prefix: half a minute." >&2
+	echo "Creating a Wine prefix in $prefix. This takes about 30 seconds." >&2
 	rm -rf "$prefix"
 	mkdir -p "$prefix"
 	WINEPREFIX=$prefix WINEDEBUG=-all WINEDLLOVERRIDES="mscoree,mshtml=" wineboot --init >&2

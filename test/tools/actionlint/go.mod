@@ -1,5 +1,5 @@
 // Pins actionlint. It has its own module because golangci-lint must be built with the dependency versions it was released with.
-module github.com/unstale/unstale/test/actionlint
+module github.com/unstale/unstale/test/tools/actionlint
 
 go 1.26.0
 

@@ -1,5 +1,5 @@
 // Pins controller-gen, which generates the SweepReport CRD and its deep-copy functions.
-module github.com/unstale/unstale/test/controllergen
+module github.com/unstale/unstale/test/tools/controllergen
 
 go 1.26.0
 

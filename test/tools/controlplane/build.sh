@@ -17,7 +17,7 @@ cache=$("$(dirname "$0")/../cache.sh")
 assets=${KUBEBUILDER_ASSETS:+$(cd "$KUBEBUILDER_ASSETS" 2>/dev/null && pwd || echo "$KUBEBUILDER_ASSETS")}
 cd "$(dirname "$0")"
 export UNSTALE_CACHE="$cache" # absolute, because the working directory has changed
-unset GOOS GOARCH             # the binaries run on this machine
+unset GOOS GOARCH             # build for the host
 
 pinned=$(awk '$1 == "k8s.io/kubernetes" { print $2; exit }' go.mod)
 conda_default=v1.34 # conda-forge lags behind the version in go.mod
@@ -43,7 +43,7 @@ trap 'rm -rf "$staging"' EXIT
 trap 'exit 1' INT TERM
 mkdir -p "$staging"
 
-# Succeeds if directory $1 holds an etcd and a kube-apiserver of the requested version that run on this machine.
+# Succeeds if directory $1 holds an etcd and a kube-apiserver of the requested version that run on the host.
 check_binaries() {
 	if ! "$1/etcd" --version >/dev/null 2>&1 || ! found=$("$1/kube-apiserver" --version 2>/dev/null); then
 		echo "Skipping $1: no working etcd and kube-apiserver." >&2

@@ -20,7 +20,7 @@ func etcdFlags(dir string) []string {
 		"--listen-peer-urls=" + peer, "--initial-advertise-peer-urls=" + peer, "--initial-cluster=default=" + peer,
 		"--unsafe-no-fsync",
 		"--logger=zap", "--log-level=error",
-		// The load tests write 5,000 objects of 130 KB, more than etcd's 2 GiB default holds with their history.
+		// The load tests write 5,000 objects of 130 KB. With their history, that exceeds the default quota of 2 GiB.
 		"--quota-backend-bytes=8589934592",
 		"--auto-compaction-mode=periodic", "--auto-compaction-retention=5m",
 	}
@@ -34,15 +34,15 @@ func serverFlags(dir string, port int, creds credentials) []string {
 		"--bind-address=127.0.0.1", fmt.Sprintf("--secure-port=%d", port),
 		"--permit-port-sharing", // the port is reserved, see reservePort
 		"--advertise-address=127.0.0.1",
-		"--endpoint-reconciler-type=none", // a loopback address may not stand in an Endpoints object
+		"--endpoint-reconciler-type=none", // Endpoints cannot hold a loopback address
 		"--service-cluster-ip-range=10.96.0.0/16",
 		"--service-account-issuer=https://kubernetes.default.svc",
 		"--service-account-key-file=" + creds.signingKeyFile,
 		"--service-account-signing-key-file=" + creds.signingKeyFile,
 		"--authorization-mode=Node,RBAC",
 		"--token-auth-file=" + creds.tokenFile,
-		// Requests in flight are drained first, whatever this says. Without it the server then waits up to a minute for
-		// clients that keep a connection open, as everyone with a watch does; with it, 2 s.
+		// After draining in-flight requests, the server waits for open connections such as watches. This flag cuts that
+		// wait from up to a minute to 2 s.
 		"--shutdown-send-retry-after=true",
 	}
 }

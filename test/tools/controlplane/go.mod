@@ -1,4 +1,5 @@
-module github.com/unstale/unstale/test/controlplane
+// Pins the Kubernetes version of the tests. Change it with set-version.sh.
+module github.com/unstale/unstale/test/tools/controlplane
 
 go 1.26.0
 

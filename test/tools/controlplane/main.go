@@ -1,17 +1,16 @@
 //go:build unix
 
-// Command controlplane runs a real etcd and a real kube-apiserver, for the demo, the tests and the benchmarks.
+// Command controlplane runs etcd and kube-apiserver for the tests, the demo and the benchmarks.
 //
 //	controlplane --dir DIR --kubeconfig FILE [--port N] [-- kube-apiserver flags]
 //
-// The programs etcd and kube-apiserver lie in the folder that this one lies in: build.sh puts all three there.
-// Both run in DIR, so relative paths in kube-apiserver flags are resolved against it.
+// Both binaries must be next to this executable, where build.sh installs them. They run in DIR, so relative paths in
+// kube-apiserver flags are resolved against it. Data and credentials are stored in DIR and reused after a restart.
 //
-// Everything it writes lies below DIR. FILE, a kubeconfig with every right, appears when /readyz answers; until then a
-// file of that name is absent. SIGTERM or SIGINT ends it cleanly; the exit status is 0 then. Started again on the same
-// DIR it continues with the same data and the same credentials. The log goes to standard error.
+// FILE is an admin kubeconfig. It is deleted at startup, and written once /readyz succeeds. Logs go to standard error.
+// On SIGTERM or SIGINT, the command shuts down gracefully and exits with status 0.
 //
-// Nothing here is for production: fsync is off, so a power loss loses data.
+// Do not use it in production: etcd runs without fsync.
 package main
 
 import (
@@ -28,14 +27,14 @@ import (
 	"time"
 )
 
-// On Linux a program dies with the thread that started it. The main goroutine stays on the main thread, which lasts as
-// long as this process.
+// Linux sends Pdeathsig when the thread that started a child exits. Pin the main goroutine to the main thread, which
+// lives as long as the process.
 func init() { runtime.LockOSThread() }
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
 	defer stop()
-	context.AfterFunc(ctx, stop) // a second signal ends it at once
+	context.AfterFunc(ctx, stop) // a second signal terminates immediately
 	if err := run(ctx, os.Args[1:]); err != nil {
 		fmt.Fprintln(os.Stderr, "controlplane:", err)
 		os.Exit(1)
@@ -44,9 +43,9 @@ func main() {
 
 func run(ctx context.Context, args []string) error {
 	flags := flag.NewFlagSet("controlplane", flag.ExitOnError)
-	dir := flags.String("dir", "", "folder for data, certificates and keys; made when it is missing")
+	dir := flags.String("dir", "", "directory for data, certificates and keys; created if missing")
 	kubeconfig := flags.String("kubeconfig", "", "file to write when the API server is ready")
-	port := flags.Int("port", 0, "port of the API server on 127.0.0.1; 0 takes a free one")
+	port := flags.Int("port", 0, "port of the API server on 127.0.0.1; 0 picks a free port")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -60,7 +59,7 @@ func run(ctx context.Context, args []string) error {
 	if err := os.MkdirAll(root, 0o700); err != nil {
 		return err
 	}
-	lock, err := lockFolder(root)
+	lock, err := lockDir(root)
 	if err != nil {
 		return err
 	}
@@ -79,39 +78,39 @@ func run(ctx context.Context, args []string) error {
 	}
 	defer serverPort.release()
 
-	etcd, err := start("etcd", root, etcdFlags(root))
+	etcd, err := startProcess("etcd", root, etcdFlags(root))
 	if err != nil {
 		return err
 	}
 	defer etcd.kill()
-	server, err := start("kube-apiserver", root, append(serverFlags(root, serverPort.number, creds), flags.Args()...))
+	server, err := startProcess("kube-apiserver", root, append(serverFlags(root, serverPort.number, creds), flags.Args()...))
 	if err != nil {
 		return err
 	}
 	defer server.kill()
-	// Whoever measures the API server finds it by this.
-	if err := os.WriteFile(filepath.Join(root, "kube-apiserver.pid"), fmt.Appendln(nil, server.cmd.Process.Pid),
-		0o600); err != nil {
+	// Benchmarks use the PID to measure the API server's resource usage.
+	pidFile := filepath.Join(root, "kube-apiserver.pid")
+	if err := os.WriteFile(pidFile, fmt.Appendln(nil, server.cmd.Process.Pid), 0o600); err != nil {
 		return err
 	}
 
 	address := fmt.Sprintf("https://127.0.0.1:%d", serverPort.number)
-	waiting, stopWaiting := context.WithTimeout(ctx, 2*time.Minute)
-	defer stopWaiting()
+	readyCtx, cancel := context.WithTimeout(ctx, 2*time.Minute)
+	defer cancel()
 	ready := make(chan error, 1)
-	go func() { ready <- waitReady(waiting, address, creds) }()
+	go func() { ready <- waitReady(readyCtx, address, creds) }()
 	select {
 	case err := <-ready:
 		if ctx.Err() != nil {
-			return nil // asked to end before anybody was told that it runs
+			return nil // interrupted during startup
 		}
 		if err != nil {
 			return err
 		}
-	case <-etcd.ended:
-		return etcd.unexpectedEnd()
-	case <-server.ended:
-		return server.unexpectedEnd()
+	case <-etcd.exited:
+		return etcd.exitError()
+	case <-server.exited:
+		return server.exitError()
 	}
 
 	if err := writeKubeconfig(*kubeconfig, address, creds); err != nil {
@@ -120,18 +119,18 @@ func run(ctx context.Context, args []string) error {
 	fmt.Printf("ready: %s %s\n", address, *kubeconfig)
 	select {
 	case <-ctx.Done():
-		// The API server first: it still writes while it ends.
+		// Stop the API server first, because it writes to etcd during shutdown.
 		return errors.Join(server.stop(), etcd.stop())
-	case <-etcd.ended:
-		return etcd.unexpectedEnd()
-	case <-server.ended:
-		return server.unexpectedEnd()
+	case <-etcd.exited:
+		return etcd.exitError()
+	case <-server.exited:
+		return server.exitError()
 	}
 }
 
-// lockFolder locks dir until the returned file is closed, and fails at once if another control plane uses it: two would
-// destroy each other's data.
-func lockFolder(dir string) (*os.File, error) {
+// lockDir locks dir until the returned file is closed. It fails immediately if another control plane holds the lock,
+// because sharing the directory would corrupt the data.
+func lockDir(dir string) (*os.File, error) {
 	lock, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err

@@ -13,16 +13,16 @@ import (
 	"time"
 )
 
-// waitReady returns nil when /readyz at address answers 200. When ctx ends first, the error has the last answer.
+// waitReady polls /readyz until it returns 200. If ctx is done first, the error includes the last response.
 func waitReady(ctx context.Context, address string, creds credentials) error {
-	last := "no answer"
+	last := "no response"
 	for {
-		answer, ok := probe(ctx, address, creds)
+		detail, ok := probeReadyz(ctx, address, creds)
 		if ok {
 			return nil
 		}
-		if answer != "" {
-			last = answer
+		if detail != "" {
+			last = detail
 		}
 		select {
 		case <-ctx.Done():
@@ -32,8 +32,8 @@ func waitReady(ctx context.Context, address string, creds credentials) error {
 	}
 }
 
-// probe asks /readyz once, and returns the answer or the error as text.
-func probe(ctx context.Context, address string, creds credentials) (answer string, ready bool) {
+// probeReadyz requests /readyz once. It returns the response body, or the error text if the request fails.
+func probeReadyz(ctx context.Context, address string, creds credentials) (detail string, ready bool) {
 	ca, err := os.ReadFile(creds.caFile)
 	if err != nil {
 		return err.Error(), false
@@ -53,6 +53,6 @@ func probe(ctx context.Context, address string, creds credentials) (answer strin
 		return err.Error(), false
 	}
 	defer resp.Body.Close()
-	body, _ := io.ReadAll(resp.Body) // the status counts
+	body, _ := io.ReadAll(resp.Body) // the body is only used in error messages
 	return string(body), resp.StatusCode == http.StatusOK
 }

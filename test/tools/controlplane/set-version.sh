@@ -1,5 +1,7 @@
 #!/bin/sh
-# Sets the Kubernetes version of this module, with every staging module that follows from it:  set-version.sh v1.37.2
+# Sets the version of k8s.io/kubernetes and of all its staging modules in go.mod.
+#
+#   set-version.sh v1.37.2
 set -eu
 version=${1:?usage: set-version.sh vX.Y.Z}
 case "$version" in

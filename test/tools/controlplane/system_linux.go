@@ -8,22 +8,22 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// childAttributes makes a program end with this one, also when this one is killed, and keeps the terminal's Ctrl-C from
-// it.
+// childAttributes ties a child's lifetime to this process, even if this process is killed. The child gets its own
+// process group, so that Ctrl-C does not bypass the ordered shutdown.
 func childAttributes() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 }
 
-// A reservedPort is a port of 127.0.0.1 that only a program with SO_REUSEPORT and the same user can take.
+// reservedPort is a bound port on 127.0.0.1. Only a process of the same user that sets SO_REUSEPORT can listen on it.
 type reservedPort struct {
 	number int
 	socket int
 }
 
-// reservePort keeps a port of 127.0.0.1 free for a program that is started later; 0 means any free port. That program
-// must listen with SO_REUSEPORT. release gives the port up.
+// reservePort holds a port on 127.0.0.1 until release is called, for a child that listens with SO_REUSEPORT. If number
+// is 0, it picks a free port.
 func reservePort(number int) (reservedPort, error) {
-	if number != 0 { // with SO_REUSEPORT two control planes could share it
+	if number != 0 { // check without SO_REUSEPORT, which would let two control planes share the port
 		listener, err := net.Listen("tcp4", fmt.Sprintf("127.0.0.1:%d", number))
 		if err != nil {
 			return reservedPort{}, err

@@ -8,13 +8,13 @@ import (
 	"syscall"
 )
 
-// childAttributes has nothing to ask for: a program hears the terminal's Ctrl-C itself.
+// childAttributes returns the defaults, so children receive Ctrl-C directly from the terminal.
 func childAttributes() *syscall.SysProcAttr { return nil }
 
-// A reservedPort is a port of 127.0.0.1 that was free a moment ago. Only Linux can keep it free.
+// reservedPort is a port on 127.0.0.1 that was free when it was checked. Only the Linux implementation holds the port.
 type reservedPort struct{ number int }
 
-// reservePort finds a free port if number is 0, and otherwise checks that this one is free.
+// reservePort checks that the port is free. If number is 0, it picks a free port.
 func reservePort(number int) (reservedPort, error) {
 	listener, err := net.Listen("tcp4", fmt.Sprintf("127.0.0.1:%d", number))
 	if err != nil {

@@ -1,8 +1,9 @@
-module github.com/unstale/unstale/test/envtest
+// Pins setup-envtest, which downloads etcd and kube-apiserver for the tests.
+module github.com/unstale/unstale/test/tools/envtest
 
 go 1.26.0
 
-tool github.com/unstale/unstale/test/envtest
+tool github.com/unstale/unstale/test/tools/envtest
 
 require (
 	github.com/go-logr/logr v1.4.3

@@ -1,9 +1,9 @@
-// Command envtest downloads the ready-made etcd and kube-apiserver that the Kubernetes project publishes for tests.
+// Command envtest downloads prebuilt etcd and kube-apiserver binaries with controller-runtime's setup-envtest.
 //
 //	envtest --dir DIR --version 1.37 [--index URL]
 //
-// It prints the folder below DIR that has them. The download itself is that of controller-runtime's setup-envtest.
-// Where the network gives no answer it ends within 10 s: whoever calls it has another way to get them.
+// It prints the subdirectory of DIR that contains them. Unlike setup-envtest, it fails within 10 s if the server does
+// not respond, so that the caller can fall back to another source.
 package main
 
 import (
@@ -26,18 +26,17 @@ import (
 )
 
 const (
-	// silence is how long a server may take to accept a connection, and then to send the next byte. Less than half of
-	// the 10 s in which this program notices that there is no way to the index.
-	silence = 4 * time.Second
-	// slowest is how many bytes a second a server must send after that. At less, compiling the programs is sooner done.
-	slowest = 100_000
+	// idleTimeout limits the time to connect, and the time between two reads.
+	idleTimeout = 4 * time.Second
+	// minBytesPerSecond is the lowest acceptable download speed. Below it, building from source is faster.
+	minBytesPerSecond = 100_000
 )
 
 func main() {
 	defer env.HandleExitWithCode()
-	dir := flag.String("dir", "", "folder to download to")
+	dir := flag.String("dir", "", "download directory")
 	version := flag.String("version", "", "Kubernetes version, such as 1.37 or 1.37.2")
-	index := flag.String("index", remote.DefaultIndexURL, "list of what can be downloaded")
+	index := flag.String("index", remote.DefaultIndexURL, "URL of the release index")
 	flag.Parse()
 
 	selected, err := versions.FromExpr(*version)
@@ -45,7 +44,7 @@ func main() {
 		env.ExitCause(2, err, "--version")
 	}
 	transport := http.DefaultTransport.(*http.Transport)
-	transport.DialContext, transport.DisableKeepAlives = dial, true // a connection's age is that of its request
+	transport.DialContext, transport.DisableKeepAlives = dial, true // measure the speed per request
 	workflows.Use{PrintFormat: env.PrintPath}.Do(&env.Env{
 		Log:       logr.Discard(),
 		Client:    &remote.HTTPClient{Log: logr.Discard(), IndexURL: *index},
@@ -58,16 +57,16 @@ func main() {
 	})
 }
 
-// dial connects within 4 s, DNS included.
+// dial connects within idleTimeout, including the DNS lookup.
 func dial(ctx context.Context, network, address string) (net.Conn, error) {
-	conn, err := (&net.Dialer{Timeout: silence}).DialContext(ctx, network, address)
+	conn, err := (&net.Dialer{Timeout: idleTimeout}).DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
 	return &minSpeedConn{Conn: conn, since: time.Now()}, nil
 }
 
-// minSpeedConn is a connection that fails after 4 s without data, or when its average speed is too low.
+// minSpeedConn fails a read after idleTimeout without data, or if the average speed is below minBytesPerSecond.
 type minSpeedConn struct {
 	net.Conn
 	since time.Time
@@ -75,10 +74,10 @@ type minSpeedConn struct {
 }
 
 func (c *minSpeedConn) Read(p []byte) (int, error) {
-	if age := time.Since(c.since); age > silence && float64(c.read) < slowest*(age-silence).Seconds() {
-		return 0, fmt.Errorf("only %d bytes in %s", c.read, age.Round(time.Second))
+	if age := time.Since(c.since); age > idleTimeout && float64(c.read) < minBytesPerSecond*(age-idleTimeout).Seconds() {
+		return 0, fmt.Errorf("download too slow: %d bytes in %s", c.read, age.Round(time.Second))
 	}
-	if err := c.SetReadDeadline(time.Now().Add(silence)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(idleTimeout)); err != nil {
 		return 0, err
 	}
 	n, err := c.Conn.Read(p)

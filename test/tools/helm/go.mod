@@ -1,5 +1,5 @@
-// Helm, with which the chart is checked and the manifests are rendered, in a module of its own so that the product's go.mod stays small.
-module github.com/unstale/unstale/test/helm
+// Pins Helm, which renders the manifests and runs the chart tests.
+module github.com/unstale/unstale/test/tools/helm
 
 go 1.26.0
 

@@ -1,5 +1,5 @@
-// Krew's own check of manifests, alone because it needs versions of modules that other tools cannot have.
-module github.com/unstale/unstale/test/krew
+// Pins Krew's manifest validator. Its dependency versions conflict with those of the release tools.
+module github.com/unstale/unstale/test/tools/krew
 
 go 1.26.0
 

@@ -1,5 +1,5 @@
 // Pins golangci-lint in a separate module, to keep its dependencies out of the main go.mod.
-module github.com/unstale/unstale/test/lint
+module github.com/unstale/unstale/test/tools/lint
 
 go 1.26.0
 

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Makes a release twice, each in a clone of its own with a tag, and compares the two. Then it checks that what the other
-# tests run is what is released.
+# Builds a release in two separate clones and verifies that the artifacts are identical. Then verifies that the released
+# binary is the one in the image, and validates the chart and the Krew manifest.
 set -eu
 cd "$(dirname "$0")/../../.."
-# The clones' make must not get the flags of this one's.
+# Do not pass the parent make's flags to the builds.
 unset MAKEFLAGS MAKELEVEL MAKECMDGOALS
 dir=$(mktemp -d)
 trap 'rm -rf "$dir"' EXIT
@@ -18,12 +18,12 @@ diff "$dir/one/bin/release/checksums.txt" "$dir/two/bin/release/checksums.txt"
 cmp "$dir/one/bin/unstale-image.tar" "$dir/two/bin/unstale-image.tar"
 
 cd "$dir/one/bin"
-# The chart and the manifests lie elsewhere.
+# The chart and the manifests are outside the release directory.
 (cd release && grep -v -e ' [a-z]*\.yaml$' -e '\.tgz$' checksums.txt | sha256sum --check --quiet)
 tar -xzf release/unstale_0.0.1_linux_amd64.tar.gz
-cmp unstale unstale-image-amd64 # which make e2e runs
+cmp unstale unstale-image-amd64 # the binary that "make e2e" tests
 [ "$(go env GOHOSTARCH)" != amd64 ] || ./unstale version | grep -F v0.0.1
-# Helm itself takes itself for an old Kubernetes when it has no cluster.
+# Without a cluster, Helm assumes a Kubernetes version that the chart does not support.
 "$("$OLDPWD/test/tools/tool.sh" helm)" template x unstale-0.0.1.tgz --kube-version 1.37.0 | grep -F 'image: ghcr.io/unstale/unstale:v0.0.1'
 cd "$OLDPWD/test/tools/krew"
 GOFLAGS=-trimpath CGO_ENABLED=0 go run sigs.k8s.io/krew/cmd/validate-krew-manifest -skip-install -manifest "$dir/one/bin/release/krew/unstale.yaml"

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Builds the Linux image from the Dockerfile for amd64 and arm64, and runs the one for this machine. Requires root and
-# buildah, but no container engine or image registry: the builder image is assembled from this machine's Go toolchain.
+# Builds the Linux image from the Dockerfile for amd64 and arm64, and runs the one for the host. Requires root and
+# buildah, but no container engine or image registry: the builder image is assembled from the host's Go toolchain.
 set -eu
 cd "$(dirname "$0")/../../.."
 dir=$(mktemp -d)

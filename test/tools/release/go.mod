@@ -1,5 +1,5 @@
-// The tools that `make release` runs, in a module of their own so that the product's go.mod stays small.
-module github.com/unstale/unstale/test/release
+// Pins the tools of "make release", to keep their dependencies out of the main go.mod.
+module github.com/unstale/unstale/test/tools/release
 
 go 1.26.4
 
