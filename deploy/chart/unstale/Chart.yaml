@@ -1,8 +1,8 @@
 apiVersion: v2
 name: unstale
-description: An agent on each node that removes what departed nodes and pods leave behind, and nothing else.
+description: A garbage collector for per-node state in Kubernetes.
 type: application
 version: 0.1.0
 appVersion: dev
-# ValidatingAdmissionPolicies and the name of the node in a pod's token are there since 1.30.
+# Kubernetes 1.30 enables ValidatingAdmissionPolicy and the node name claim in service account tokens by default.
 kubeVersion: ">=1.30.0-0"

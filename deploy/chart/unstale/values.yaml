@@ -1,11 +1,12 @@
-# The agents' configuration, as docs/tasks/configure.md and docs/concepts/kernel-tables.md have it. The chart adds apiVersion, kind, gossip.keyFile and
-# gossip.service. Rights and admission policies are made for what stands here, and for no more.
+# The agent configuration; see docs/reference/configuration.md. The chart adds apiVersion, kind, gossip.keyFile and
+# gossip.service, and generates RBAC rules and admission policies for the configured targets.
 config:
-  # Report does everything but remove. Enforce removes.
+  # Report only reports stale state. Enforce also removes it.
   mode: Report
   # Number of agents that watch Nodes and sweep targets, from 1 to 10. The others stand by.
   activeAgents: 5
-  # Built-in targets, such as [nfd, nri-plugins]; 'unstale presets' lists them. Without this line: those of what the cluster has.
+  # Built-in targets, such as [nfd, nri-plugins]. Run "unstale presets" for the list.
+  # If unset, the chart selects presets from the API groups that the cluster serves.
   # presets: []
 
 # Minimum log level of the agents: debug, info, warn or error. Removals are logged at every level.
@@ -13,41 +14,46 @@ logLevel: info
 
 image:
   repository: ghcr.io/unstale/unstale
-  tag: ""            # default: the chart's appVersion
-  digest: ""         # sha256:…, wins over the tag
+  # Defaults to the chart's appVersion.
+  tag: ""
+  # An image digest (sha256:...). Takes precedence over the tag.
+  digest: ""
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
 gossip:
-  # A Secret with the keys under gossip.key, for who changes them. Empty: the chart has one, into which Kubernetes puts a key once.
+  # Name of a Secret that holds the gossip keys in its gossip.key field. Set this to rotate keys yourself.
+  # If empty, the chart creates a Secret and Kubernetes generates the key.
   existingSecret: ""
 
-# ValidatingAdmissionPolicies, by which the API server itself refuses what an agent never does, also when its token is stolen.
 admissionPolicies:
+  # Install ValidatingAdmissionPolicies that limit what a stolen agent token can do.
   enabled: true
-  # Always, Never or Auto: whether they also protect keys and objects of Nodes that exist. For that the API server looks at all Nodes at each write to such a
-  # resource, whoever writes: about 0.2 s of CPU with 5,000 Nodes, and 1 s before Kubernetes 1.37. So Auto does it from 1.37 on.
+  # Whether the policies also protect the entries and objects of existing Nodes: Always, Never or Auto.
+  # The API server then iterates over all Nodes on every write to a target resource, by any client. With 5,000 Nodes,
+  # that costs about 0.2 s of CPU, or 1 s before Kubernetes 1.37. Auto enables the protection on 1.37 and later.
   protectExistingNodes: Auto
 
-# Agents read BPF maps, which needs CAP_BPF and the node's BPF file system, where config has targets among them. The preset calico has some: where Calico uses
-# iptables, say Never.
+# Whether agents get CAP_BPF and the host's BPF file system: Auto or Never. Auto grants both if a target is a BPF map.
+# The calico preset includes BPF maps, so set Never if Calico uses iptables.
 bpfAccess: Auto
 
-# A FlowSchema and a PriorityLevelConfiguration: the agents' requests queue among themselves and keep nobody else's waiting.
 flowControl:
+  # Install a FlowSchema and a PriorityLevelConfiguration, so that the agents' requests cannot starve other clients.
   enabled: true
 
-# Nodes whose agent is a pruner while config.nodeRecovery is there: those with any of these labels.
 pruner:
+  # If config.nodeRecovery is set, agents on nodes with any of these labels run as pruners, which taint and delete Nodes.
   nodeLabels: [node-role.kubernetes.io/control-plane]
 
-# Agents on Windows nodes, as HostProcess containers, which need containerd 1.7 or newer.
 windows:
+  # Run agents on Windows nodes, as HostProcess containers. Requires containerd 1.7 or later.
   enabled: false
-  image: ""          # such as REGISTRY/unstale:dev-windows; default: image, which must have one for Windows then
+  # The Windows image, such as REGISTRY/unstale:dev-windows. If empty, the main image must include a Windows variant.
+  image: ""
 
 # The memory request covers an idle agent (50 MB). The limit leaves headroom above a busy, active agent (100 MB).
-# No limit of CPU: an agent that is throttled looks dead to the others.
+# There is no CPU limit, because a throttled agent misses gossip probes and is declared dead.
 resources:
   requests: {cpu: 20m, memory: 64Mi}
   limits: {memory: 256Mi}
@@ -57,22 +63,27 @@ tolerations: [{operator: Exists}]
 nodeSelector: {}
 podAnnotations: {}
 podLabels: {}
-podSecurityContext: {}   # over the chart's, such as seLinuxOptions
+# Merged into the chart's pod security context, for example to set seLinuxOptions.
+podSecurityContext: {}
 
-# For files that config names: kubeconfigs of other clusters (nodeRecovery), certificates (http).
+# Volumes for files that the configuration refers to, such as kubeconfigs (nodeRecovery) and certificates (http).
 extraVolumes: []
 extraVolumeMounts: []
 
-# For the Prometheus Operator. Metrics are served on all of the node's addresses then; they hold sums, no names of nodes or pods.
 podMonitor:
+  # Create a PodMonitor for the Prometheus Operator. Agents then serve metrics on all of the node's addresses.
+  # The metrics contain no node or pod names.
   enabled: false
   labels: {}
   interval: 30s
+
 prometheusRule:
+  # Create a PrometheusRule with the alerts.
   enabled: false
   labels: {}
-# A ConfigMap with a dashboard, for Grafana's sidecar.
+
 grafanaDashboard:
+  # Create a ConfigMap with the dashboard, labeled for Grafana's sidecar.
   enabled: false
   labels: {grafana_dashboard: "1"}
 

@@ -1,43 +1,55 @@
-{{/* The steps of a field's path, as a JSON object with a list: status.groups[example.com/a] has three. */}}
-{{- define "unstale.steps" -}}
-{{- $steps := list -}}
-{{- range regexFindAll "\\[[^\\]]+\\]|[^.\\[\\]]+" . -1 }}{{ $steps = append $steps (. | trimPrefix "[" | trimSuffix "]") }}{{ end -}}
-{{- dict "steps" $steps | toJson -}}
+{{/* unstale.splitPath splits a field path into a JSON list. For example, status.groups[example.com/a] has three elements. */}}
+{{- define "unstale.splitPath" -}}
+{{- $elements := list -}}
+{{- range regexFindAll "\\[[^\\]]+\\]|[^.\\[\\]]+" . -1 }}{{ $elements = append $elements (. | trimPrefix "[" | trimSuffix "]") }}{{ end -}}
+{{- $elements | toJson -}}
 {{- end -}}
 
-{{/* The value at a path, in CEL: of an object, its steps, and what stands for none. */}}
-{{- define "unstale.at" -}}
-{{- .of }}{{ range .steps }}[?{{ toJson . }}]{{ end }}.orValue({{ .none }})
-{{- end -}}
-
-{{/* The namespaces of all targets of a resource, as a JSON object with a list; an empty one when a target is in all of them. */}}
-{{- define "unstale.limited" -}}
-{{- dict "to" (ternary list (uniq .) (has "" .)) | toJson -}}
+{{/* unstale.cel.fieldOrDefault returns a CEL expression for the field at .path in .object, or .default if it is unset. */}}
+{{- define "unstale.cel.fieldOrDefault" -}}
+{{- .object }}{{ range .path }}[?{{ toJson . }}]{{ end }}.orValue({{ .default }})
 {{- end -}}
 
 {{/*
-The name of the node that an object is about, compared with that of the Node params, in CEL. A label holds 63 characters of it at most.
+unstale.policyNamespaces takes the namespace of each target of a resource, and returns a JSON list without duplicates.
+The list is empty if any target covers all namespaces.
 */}}
-{{- define "unstale.isOfNode" -}}
+{{- define "unstale.policyNamespaces" -}}
+{{- ternary list (uniq .) (has "" .) | toJson -}}
+{{- end -}}
+
+{{/*
+unstale.cel.belongsToNode takes a target's nodeName, and returns a CEL expression that is true if oldObject belongs to
+the Node in params. A label value holds only the first 63 characters of a node name.
+*/}}
+{{- define "unstale.cel.belongsToNode" -}}
 {{- $label := .label | default "" -}}
 {{- if $label -}}
-{{- $value := include "unstale.at" (dict "of" "oldObject" "steps" (list "metadata" "labels" $label) "none" "\"\"") -}}
+{{- $value := include "unstale.cel.fieldOrDefault" (dict "object" "oldObject" "path" (list "metadata" "labels" $label) "default" "\"\"") -}}
 ({{ $value }} == params.metadata.name || {{ $value }}.size() == 63 && params.metadata.name.startsWith({{ $value }}))
 {{- else if eq (.field | default "") "metadata.ownerReferences.Node" -}}
 oldObject.metadata.?ownerReferences.orValue([]).exists(o, o.apiVersion == "v1" && o.kind == "Node" && o.name == params.metadata.name)
 {{- else if .field -}}
-{{ include "unstale.at" (dict "of" "oldObject" "steps" (include "unstale.steps" .field | fromJson).steps "none" "\"\"") }} == params.metadata.name
+{{ include "unstale.cel.fieldOrDefault" (dict "object" "oldObject" "path" (include "unstale.splitPath" .field | fromJsonArray) "default" "\"\"") }} == params.metadata.name
 {{- else -}}
 oldObject.metadata.name == params.metadata.name
 {{- end -}}
 {{- end -}}
 
 {{/*
-A ValidatingAdmissionPolicy for requests of the agents, with its binding. perNode evaluates it once for each Node, which is params: that is how the API server
-knows who lives. Each of validations has an expression and a message. namespaces limits it to these; empty: all.
-only is another condition, which spares the API server the rest where it does not hold.
+unstale.admissionPolicy renders a ValidatingAdmissionPolicy and its binding. Arguments:
+
+  root                        the top-level context
+  name                        the name of both objects
+  group, resource, operation  the requests to match
+  namespaces                  the namespaces to match; empty means all
+  allUsers                    match requests from all users, not only from the agents
+  matchCondition              an additional CEL condition, to skip the validations early
+  perNode                     evaluate the policy once per existing Node, which is bound to params
+  variables                   a list of {name, expression}
+  validations                 a list of {expression, message}
 */}}
-{{- define "unstale.policy" -}}
+{{- define "unstale.admissionPolicy" -}}
 {{- $labels := include "unstale.labels" .root }}
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -47,7 +59,10 @@ metadata:
   labels: {{- $labels | nindent 4 }}
 spec:
   {{- if .perNode }}
-  {{- /* The Nodes are looked up before anybody asks whose request it is. While that fails, as in an API server's first moments, nobody else may be refused for it. */}}
+  {{- /*
+  The API server resolves params before it evaluates matchConditions. That can fail, for example during its startup,
+  and must not block other users' requests.
+  */}}
   failurePolicy: Ignore
   paramKind: {apiVersion: v1, kind: Node}
   {{- else }}
@@ -60,18 +75,18 @@ spec:
     namespaceSelector:
       matchExpressions: [{key: kubernetes.io/metadata.name, operator: In, values: {{ toJson . }}}]
     {{- end }}
-  {{- if not .everybody }}
+  {{- if not .allUsers }}
   matchConditions:
   - name: agents
-    expression: {{ printf "request.userInfo.username in %s" (include "unstale.users" .root) | squote }}
-  {{- with .only }}
-  - name: only
+    expression: {{ printf "request.userInfo.username in %s" (include "unstale.agentUsers" .root) | squote }}
+  {{- with .matchCondition }}
+  - name: target
     expression: {{ . | squote }}
   {{- end }}
   {{- end }}
   variables:
-  # The name of the node in the token of a pod.
-  - name: self
+  # The node name claim of a pod-bound token, or empty.
+  - name: callerNode
     expression: request.userInfo.?extra[?"authentication.kubernetes.io/node-name"][?0].orValue("")
   {{- range .variables }}
   - name: {{ .name }}

@@ -1,27 +1,36 @@
-{{/* The DaemonSet of agents, of windows (the agents on Windows nodes), or of pruners, which are the agents of the nodes with pruner.nodeLabels. */}}
+{{/*
+unstale.daemonset renders one DaemonSet. Arguments:
+
+  root       the top-level context
+  settings   the result of unstale.settings
+  component  "agent" (Linux nodes), "windows" (Windows nodes) or "pruner" (nodes with one of pruner.nodeLabels)
+*/}}
 {{- define "unstale.daemonset" -}}
 {{- $root := .root -}}
 {{- $values := $root.Values -}}
-{{- $facts := .facts -}}
+{{- $settings := .settings -}}
 {{- $component := .component -}}
 {{- $windows := eq $component "windows" -}}
 {{- $role := ternary "pruner" "agent" (eq $component "pruner") -}}
 {{- $name := include "unstale.fullname" $root -}}
-{{- $account := ternary (printf "%s-pruner" $name) $name (eq $role "pruner") -}}
-{{- $http := $facts.config.http | default dict -}}
-{{- $gossip := $facts.config.gossip -}}
+{{- $serviceAccount := ternary (printf "%s-pruner" $name) $name (eq $role "pruner") -}}
+{{- $http := $settings.config.http | default dict -}}
+{{- $gossip := $settings.config.gossip -}}
 {{- $port := $gossip.port | default 7947 | int -}}
-{{- $stateDir := ($facts.config.kernel).stateDir | default "/var/lib/unstale" -}}
-{{- /* What of the node is mounted for its kernel tables; on Windows agents see all of it. */ -}}
-{{- $tables := dict -}}
+{{- $stateDir := ($settings.config.kernel).stateDir | default "/var/lib/unstale" -}}
+{{- /* Host access for kernel tables. A Windows HostProcess container needs no mounts. */ -}}
+{{- $hostAccess := dict -}}
 {{- if not $windows -}}
-{{- $tables = dict "kernel" $facts.kernel "bpf" $facts.bpf "connections" $facts.connections "runtime" "" -}}
-{{- with ($facts.config.kernel).runtimeEndpoint -}}
+{{- $hostAccess = dict "kernel" $settings.kernel "bpf" $settings.bpf "conntrack" $settings.conntrack "runtime" "" -}}
+{{- with ($settings.config.kernel).runtimeEndpoint -}}
 {{- $socket := trimPrefix "unix://" . -}}
-{{- /* The folder, as the runtime makes its socket anew when it starts; but not all of /run, where other programs have theirs. */ -}}
-{{- $alone := has (dir $socket) (list "/run" "/var/run") -}}
-{{- $_ := set $tables "runtime" (ternary $socket (dir $socket) $alone) -}}
-{{- $_ := set $tables "runtimeType" (ternary "Socket" "Directory" $alone) -}}
+{{- /*
+Mount the socket's directory, because the runtime recreates the socket when it restarts. If that directory is /run,
+mount only the socket, to avoid exposing those of other daemons.
+*/ -}}
+{{- $socketOnly := has (dir $socket) (list "/run" "/var/run") -}}
+{{- $_ := set $hostAccess "runtime" (ternary $socket (dir $socket) $socketOnly) -}}
+{{- $_ := set $hostAccess "runtimeType" (ternary "Socket" "Directory" $socketOnly) -}}
 {{- end -}}
 {{- end }}
 ---
@@ -34,7 +43,7 @@ metadata:
     app.kubernetes.io/component: {{ $component }}
 spec:
   selector:
-    matchLabels: {{- include "unstale.selector" $root | nindent 6 }}
+    matchLabels: {{- include "unstale.selectorLabels" $root | nindent 6 }}
       app.kubernetes.io/component: {{ $component }}
   updateStrategy:
     rollingUpdate: {maxUnavailable: 10%}
@@ -44,12 +53,12 @@ spec:
         app.kubernetes.io/component: {{ $component }}
         {{- with $values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        # What agents read at their start only; the rest of the configuration they read again by themselves.
-        unstale.dev/restart-for: {{ list $facts.config.gossip $facts.config.http $stateDir | toJson | sha256sum | trunc 16 }}
+        # Restarts the pods when a setting changes that agents read only at startup. Agents reload all other settings.
+        checksum/startup-config: {{ list $settings.config.gossip $settings.config.http $stateDir | toJson | sha256sum | trunc 16 }}
         {{- with $values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      serviceAccountName: {{ $account }}
-      # Agents gossip from node to node, also where pods have no network yet, and kernel tables are the node's.
+      serviceAccountName: {{ $serviceAccount }}
+      # Gossip must work without the pod network, and kernel tables belong to the host's network namespace.
       hostNetwork: true
       dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" $windows }}
       priorityClassName: {{ $values.priorityClassName }}
@@ -58,7 +67,7 @@ spec:
       os: {name: {{ ternary "windows" "linux" $windows }}}
       nodeSelector: {{- merge (dict "kubernetes.io/os" (ternary "windows" "linux" $windows)) $values.nodeSelector | toYaml | nindent 8 }}
       tolerations: {{- toYaml $values.tolerations | nindent 8 }}
-      {{- if $facts.recovery }}
+      {{- if $settings.recovery }}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -78,15 +87,15 @@ spec:
       imagePullSecrets: {{- toYaml . | nindent 6 }}
       {{- end }}
       {{- if $windows }}
-      # A Windows node lends its network, and the endpoints of its pods, only to processes of its own.
+      # Only HostProcess containers can use the host network and manage the pods' HNS endpoints.
       securityContext:
         windowsOptions: {hostProcess: true, runAsUserName: 'NT AUTHORITY\SYSTEM'}
       {{- else }}
-      {{- $security := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 }}
-      {{- /* The tables, the BPF file system and the journal are root's. */}}
-      {{- if $tables.kernel }}{{ $security = dict "runAsUser" 0 }}{{ end }}
-      {{- $_ := set $security "seccompProfile" (dict "type" "RuntimeDefault") }}
-      securityContext: {{- mergeOverwrite $security (deepCopy $values.podSecurityContext) | toYaml | nindent 8 }}
+      {{- $securityContext := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "fsGroup" 65532 }}
+      {{- /* Kernel tables, the BPF file system and the journal require root. */}}
+      {{- if $hostAccess.kernel }}{{ $securityContext = dict "runAsUser" 0 }}{{ end }}
+      {{- $_ := set $securityContext "seccompProfile" (dict "type" "RuntimeDefault") }}
+      securityContext: {{- mergeOverwrite $securityContext (deepCopy $values.podSecurityContext) | toYaml | nindent 8 }}
       {{- end }}
       containers:
       - name: unstale
@@ -107,14 +116,14 @@ spec:
         {{- with dig "debugAddress" "127.0.0.1:9810" $http }}
         {{- $host := regexReplaceAll ":[0-9]+$" . "" | trimPrefix "[" | trimSuffix "]" }}
         {{- $loopback := or (hasPrefix "127." $host) (has $host (list "localhost" "::1")) }}
-        {{- $get := dict "port" (regexFind "[0-9]+$" . | int) "scheme" (ternary "HTTP" "HTTPS" $loopback) }}
-        {{- if not (has $host (list "" "0.0.0.0" "::")) }}{{ $_ := set $get "host" $host }}{{ end }}
+        {{- $httpGet := dict "port" (regexFind "[0-9]+$" . | int) "scheme" (ternary "HTTP" "HTTPS" $loopback) }}
+        {{- if not (has $host (list "" "0.0.0.0" "::")) }}{{ $_ := set $httpGet "host" $host }}{{ end }}
         readinessProbe:
-          httpGet: {{ merge (dict "path" "/readyz") $get | toJson }}
+          httpGet: {{ merge (dict "path" "/readyz") $httpGet | toJson }}
           periodSeconds: 10
           timeoutSeconds: 3
         livenessProbe:
-          httpGet: {{ merge (dict "path" "/healthz") $get | toJson }}
+          httpGet: {{ merge (dict "path" "/healthz") $httpGet | toJson }}
           initialDelaySeconds: 10
           periodSeconds: 20
           timeoutSeconds: 5
@@ -127,9 +136,9 @@ spec:
           readOnlyRootFilesystem: true
           capabilities:
             drop: [ALL]
-            {{- if $tables.bpf }}
+            {{- if $hostAccess.bpf }}
             add: [NET_ADMIN, BPF]
-            {{- else if $tables.kernel }}
+            {{- else if $hostAccess.kernel }}
             add: [NET_ADMIN]
             {{- end }}
         {{- end }}
@@ -138,16 +147,16 @@ spec:
         {{- if $gossip.keyFile }}
         - {name: gossip, mountPath: /etc/unstale-gossip, readOnly: true}
         {{- end }}
-        {{- if $tables.kernel }}
+        {{- if $hostAccess.kernel }}
         - {name: state, mountPath: {{ $stateDir }}}
         {{- end }}
-        {{- if $tables.bpf }}
+        {{- if $hostAccess.bpf }}
         - {name: bpf, mountPath: /sys/fs/bpf, mountPropagation: HostToContainer}
         {{- end }}
-        {{- if $tables.connections }}
+        {{- if $hostAccess.conntrack }}
         - {name: netfilter, mountPath: /run/netfilter}
         {{- end }}
-        {{- with $tables.runtime }}
+        {{- with $hostAccess.runtime }}
         - {name: runtime, mountPath: {{ . }}, readOnly: true}
         {{- end }}
         {{- with $values.extraVolumeMounts }}{{ toYaml . | nindent 8 }}{{ end }}
@@ -157,27 +166,27 @@ spec:
       {{- if $gossip.keyFile }}
       - name: gossip
         secret:
-          secretName: {{ include "unstale.secret" $root }}
+          secretName: {{ include "unstale.gossipSecretName" $root }}
           defaultMode: 0400
           {{- if not $values.gossip.existingSecret }}
           items: [{key: token, path: gossip.key}]
           {{- end }}
       {{- end }}
-      {{- if $tables.kernel }}
+      {{- if $hostAccess.kernel }}
       - name: state
         hostPath: {path: {{ $stateDir }}, type: DirectoryOrCreate}
       {{- end }}
-      {{- if $tables.bpf }}
+      {{- if $hostAccess.bpf }}
       - name: bpf
         hostPath: {path: /sys/fs/bpf, type: Directory}
       {{- end }}
-      {{- if $tables.connections }}
+      {{- if $hostAccess.conntrack }}
       - name: netfilter
         hostPath: {path: /proc/sys/net/netfilter, type: Directory}
       {{- end }}
-      {{- with $tables.runtime }}
+      {{- with $hostAccess.runtime }}
       - name: runtime
-        hostPath: {path: {{ . }}, type: {{ $tables.runtimeType }}}
+        hostPath: {path: {{ . }}, type: {{ $hostAccess.runtimeType }}}
       {{- end }}
       {{- with $values.extraVolumes }}{{ toYaml . | nindent 6 }}{{ end }}
 {{- end -}}

@@ -1,62 +1,65 @@
-{{/* The rights that the configured targets need, as a JSON object with a list: files/rules.yaml with the targets' own names. */}}
+{{/* unstale.targetRules returns a JSON list of the RBAC rules that the configured targets need. */}}
 {{- define "unstale.targetRules" -}}
-{{- $known := .Files.Get "files/rules.yaml" | fromYaml -}}
-{{- $facts := include "unstale.facts" . | fromJson -}}
+{{- $ruleSets := .Files.Get "files/rbac-rules.yaml" | fromYaml -}}
+{{- $settings := include "unstale.settings" . | fromJson -}}
 {{- $rules := list -}}
 {{- range $kind := list "entries" "objects" -}}
-{{- range $target := index $facts $kind -}}
-{{- $which := printf "%s %s%s" $kind .mode (ternary " named" "" (not (empty .names))) -}}
-{{- range .paths }}{{ if hasPrefix "metadata." .path }}{{ $which = printf "metadata %s" ($which | trimPrefix "metadata ") }}{{ end }}{{ end -}}
-{{- range index $known $which }}{{ $rules = append $rules (include "unstale.rule" (dict "rule" . "target" $target) | fromJson) }}{{ end -}}
+{{- range $target := index $settings $kind -}}
+{{- $key := printf "%s %s%s" $kind .mode (ternary " named" "" (not (empty .names))) -}}
+{{- range .paths }}{{ if hasPrefix "metadata." .path }}{{ $key = printf "metadata %s" ($key | trimPrefix "metadata ") }}{{ end }}{{ end -}}
+{{- range index $ruleSets $key }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $target) | fromJson) }}{{ end -}}
 {{- with (.livenessSource).pods -}}
 {{- $pods := . -}}
-{{- range index $known "livenessSource pods" }}{{ $rules = append $rules (include "unstale.rule" (dict "rule" . "target" $pods) | fromJson) }}{{ end -}}
+{{- range index $ruleSets "livenessSource pods" }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $pods) | fromJson) }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
-{{- if $facts.kernel }}{{ $rules = concat $rules $known.kernel }}{{ end -}}
-{{- if and $facts.kernel .Values.windows.enabled }}{{ $rules = concat $rules (index $known "kernel on Windows") }}{{ end -}}
-{{- dict "rules" $rules | toJson -}}
+{{- if $settings.kernel }}{{ $rules = concat $rules $ruleSets.kernel }}{{ end -}}
+{{- if and $settings.kernel .Values.windows.enabled }}{{ $rules = concat $rules $ruleSets.kernelWindows }}{{ end -}}
+{{- $rules | toJson -}}
 {{- end -}}
 
-{{/* A rule of files/rules.yaml for a target. */}}
-{{- define "unstale.rule" -}}
+{{/* unstale.expandRule fills in the placeholders of .rule, a rule from files/rbac-rules.yaml, with the values of .target. */}}
+{{- define "unstale.expandRule" -}}
 {{- $resource := .target.resource | default dict -}}
 {{- $names := .target.names | default list | toJson | trimPrefix "[" | trimSuffix "]" -}}
 {{- .rule | toJson | replace "\"NAMES\"" $names | replace "NAMESPACE" (.target.namespace | default "") | replace "GROUP" ($resource.group | default "") | replace "RESOURCE" ($resource.resource | default "") -}}
 {{- end -}}
 
-{{/* What a pruner may do beside what every agent may. */}}
+{{/* unstale.prunerRules returns a JSON list of the RBAC rules that pruners need in addition to those of an agent. */}}
 {{- define "unstale.prunerRules" -}}
-{{- $known := .Files.Get "files/rules.yaml" | fromYaml -}}
-{{- $facts := include "unstale.facts" . | fromJson -}}
-{{- $recovery := $facts.config.nodeRecovery -}}
-{{- $which := printf "nodeRecovery %s" $facts.mode -}}
-{{- if ($recovery.taint).after }}{{ $which = printf "%s taint" $which }}{{ end -}}
-{{- if ($recovery.prune).after }}{{ $which = printf "%s prune" $which }}{{ end -}}
-{{- if ($recovery.clusterAPI).kubeconfig }}{{ $which = printf "%s elsewhere" $which }}{{ end -}}
-{{- $rules := index $known $which -}}
+{{- $ruleSets := .Files.Get "files/rbac-rules.yaml" | fromYaml -}}
+{{- $settings := include "unstale.settings" . | fromJson -}}
+{{- $recovery := $settings.config.nodeRecovery -}}
+{{- $key := printf "nodeRecovery %s" $settings.mode -}}
+{{- if ($recovery.taint).after }}{{ $key = printf "%s taint" $key }}{{ end -}}
+{{- if ($recovery.prune).after }}{{ $key = printf "%s prune" $key }}{{ end -}}
+{{- if ($recovery.clusterAPI).kubeconfig }}{{ $key = printf "%s externalClusterAPI" $key }}{{ end -}}
+{{- $rules := index $ruleSets $key -}}
 {{- if or ($recovery.taint).after ($recovery.prune).after -}}
 {{- range $source := $recovery.infrastructure -}}
 {{- if not .kubeconfig -}}
-{{- range $known.infrastructure }}{{ $rules = append $rules (include "unstale.rule" (dict "rule" . "target" $source) | fromJson) }}{{ end -}}
+{{- range $ruleSets.infrastructure }}{{ $rules = append $rules (include "unstale.expandRule" (dict "rule" . "target" $source) | fromJson) }}{{ end -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
-{{- dict "rules" $rules | toJson -}}
+{{- $rules | toJson -}}
 {{- end -}}
 
-{{/* Roles for rules, one for the cluster and one for each namespace that a rule is limited to, bound to service accounts. */}}
+{{/*
+unstale.roles renders roles called .name for .rules, and binds them to the service accounts in .accounts.
+Rules with a namespace go into one Role per namespace, and the others into a ClusterRole.
+*/}}
 {{- define "unstale.roles" -}}
-{{- $in := dict -}}
+{{- $byNamespace := dict -}}
 {{- range .rules -}}
 {{- $namespace := .namespace | default "" -}}
-{{- $_ := set $in $namespace (append (index $in $namespace | default list) (omit . "namespace" | toJson)) -}}
+{{- $_ := set $byNamespace $namespace (append (index $byNamespace $namespace | default list) (omit . "namespace" | toJson)) -}}
 {{- end -}}
 {{- $root := .root -}}
 {{- $name := .name -}}
 {{- $accounts := .accounts -}}
-{{- range $namespace := keys $in | sortAlpha }}
+{{- range $namespace := keys $byNamespace | sortAlpha }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ ternary "Role" "ClusterRole" (ne $namespace "") }}
@@ -67,7 +70,7 @@ metadata:
   {{- end }}
   labels: {{- include "unstale.labels" $root | nindent 4 }}
 rules:
-{{- range index $in $namespace | uniq }}
+{{- range index $byNamespace $namespace | uniq }}
 - {{ . }}
 {{- end }}
 ---

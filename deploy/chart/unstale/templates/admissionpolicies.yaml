@@ -1,207 +1,215 @@
 {{- /*
-What the API server refuses the agents, whatever their rights: so a stolen token does no more harm than this allows. Only what is written to has policies; all targets of one resource share them.
+These policies restrict the agents beyond RBAC, to limit what a stolen token can do. Only enforced targets get policies,
+because agents cannot write to the others. All targets of a resource share its policies.
 */}}
 {{- if .Values.admissionPolicies.enabled }}
-{{- $facts := include "unstale.facts" . | fromJson }}
+{{- $settings := include "unstale.settings" . | fromJson }}
 {{- $name := include "unstale.fullname" . }}
-{{- $pods := list (dict "expression" `variables.self != ""` "message" "the token is not that of a pod on a node") }}
-{{- $keep := dict "expression" `oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"` "message" "unstale.dev/keep protects it" }}
-{{- $compare := include "unstale.looksAtNodes" . }}
-{{- $most := $facts.config.maxRemovals | default 50 | int }}
+{{- $requireBoundToken := list (dict "expression" `variables.callerNode != ""` "message" "the token must be bound to a pod on a node") }}
+{{- $requireNotKept := dict "expression" `oldObject.metadata.?annotations[?"unstale.dev/keep"].orValue("") != "true"` "message" "the object is protected by the unstale.dev/keep annotation" }}
+{{- $protectExistingNodes := include "unstale.protectExistingNodes" . }}
+{{- $maxRemovals := $settings.config.maxRemovals | default 50 | int }}
 
-{{- /* Entries of nodes, in the status of a resource or in its metadata. */}}
+{{- /* Entry targets. Group them by resource, keeping status and metadata apart. */}}
 {{- $resources := dict }}
-{{- range $facts.entries }}
+{{- range $settings.entries }}
 {{- if eq .mode "Enforce" }}
 {{- $inStatus := hasPrefix "status." (index .paths 0).path }}
 {{- $id := printf "%s%s.%s" .resource.resource (ternary "" "-metadata" $inStatus) (.resource.group | default "") | trimSuffix "." }}
-{{- $one := index $resources $id | default (dict "resource" .resource "inStatus" $inStatus "namespaces" list "places" dict) }}
-{{- $_ := set $one "namespaces" (append $one.namespaces (.namespace | default "")) }}
+{{- $spec := index $resources $id | default (dict "resource" .resource "inStatus" $inStatus "namespaces" list "paths" dict) }}
+{{- $_ := set $spec "namespaces" (append $spec.namespaces (.namespace | default "")) }}
 {{- $target := . }}
 {{- range .paths }}
-{{- $place := index $one.places .path | default (dict "steps" (include "unstale.steps" .path | fromJson).steps "nodeField" (.nodeField | default "") "live" true) }}
-{{- /* What lives with pods, or with the agent, may go from a node that lives. Which part of a text is the node's name only the agents know. */}}
-{{- if or ($target.livenessSource).pods $target.clearOnStop .pattern }}{{ $_ := set $place "live" false }}{{ end }}
-{{- $_ := set $one.places .path $place }}
+{{- $field := index $spec.paths .path | default (dict "path" (include "unstale.splitPath" .path | fromJsonArray) "nodeField" (.nodeField | default "") "protectExisting" true) }}
+{{- /* Entries tied to pods or to the agent may be removed while their Node exists, and the policy does not evaluate patterns. */}}
+{{- if or ($target.livenessSource).pods $target.clearOnStop .pattern }}{{ $_ := set $field "protectExisting" false }}{{ end }}
+{{- $_ := set $spec.paths .path $field }}
 {{- end }}
-{{- $_ := set $resources $id $one }}
+{{- $_ := set $resources $id $spec }}
 {{- end }}
 {{- end }}
-{{- range $id, $one := $resources }}
+{{- range $id, $spec := $resources }}
 {{- $variables := list }}
-{{- $validations := append $pods $keep }}
-{{- $inner := dict }}
-{{- $live := list }}
-{{- range $i, $path := keys $one.places | sortAlpha }}
-{{- $place := index $one.places $path }}
+{{- $validations := append $requireBoundToken $requireNotKept }}
+{{- $parents := dict }}
+{{- $existingNodeChecks := list }}
+{{- range $i, $path := keys $spec.paths | sortAlpha }}
+{{- $field := index $spec.paths $path }}
 {{- $old := printf "variables.old%d" $i }}
 {{- $new := printf "variables.new%d" $i }}
-{{- range $which, $of := dict "old" "oldObject" "new" "object" }}
-{{- $variables = append $variables (dict "name" (printf "%s%d" $which $i) "expression" (include "unstale.at" (dict "of" $of "steps" $place.steps "none" "[]"))) }}
+{{- range $version, $source := dict "old" "oldObject" "new" "object" }}
+{{- $variables = append $variables (dict "name" (printf "%s%d" $version $i) "expression" (include "unstale.cel.fieldOrDefault" (dict "object" $source "path" $field.path "default" "[]"))) }}
 {{- end }}
-{{- /* The node's name in an entry v of a list. */}}
-{{- $name := "v" }}
-{{- if not (has $place.nodeField (list "" ".")) }}{{ $name = include "unstale.at" (dict "of" "v" "steps" (include "unstale.steps" $place.nodeField | fromJson).steps "none" "\"\"") }}{{ end }}
-{{- $inMap := printf "type(%s) == map && %s.all(k, k in %s && %s[k] == %s[k])" $new $new $old $new $old }}
-{{- /* This work grows with the square of the list's length, and above some 1,000 items the API server refuses it. */}}
-{{- $inList := printf "type(%s) == list && %s.all(v, v in %s)" $new $new $old }}
+{{- /* A CEL expression for the node name of the entry v. */}}
+{{- $nodeName := "v" }}
+{{- if not (has $field.nodeField (list "" ".")) }}{{ $nodeName = include "unstale.cel.fieldOrDefault" (dict "object" "v" "path" (include "unstale.splitPath" $field.nodeField | fromJsonArray) "default" "\"\"") }}{{ end }}
+{{- $mapIsSubset := printf "type(%s) == map && %s.all(k, k in %s && %s[k] == %s[k])" $new $new $old $new $old }}
+{{- /* This check is quadratic, and exceeds the API server's CEL cost budget above about 1,000 items. */}}
+{{- $listIsSubset := printf "type(%s) == list && %s.all(v, v in %s)" $new $new $old }}
 {{- if semverCompare ">=1.33.0-0" $.Capabilities.KubeVersion.Version }}
-{{- /* Newer ones can make a map of a list in which no node is twice. Where one is that is an error, which does not count when the other side of || is true. */}}
-{{- range $which := list "old" "new" }}
-{{- $variables = append $variables (dict "name" (printf "%s%dBy" $which $i) "expression" (printf "variables.%s%d.transformMapEntry(i, v, {%s: v})" $which $i $name)) }}
+{{- /*
+Newer servers can index the list by node name. That fails if a node appears twice, in which case || falls back to
+the quadratic check.
+*/}}
+{{- range $version := list "old" "new" }}
+{{- $variables = append $variables (dict "name" (printf "%s%dByNode" $version $i) "expression" (printf "variables.%s%d.transformMapEntry(i, v, {%s: v})" $version $i $nodeName)) }}
 {{- end }}
-{{- $inList = printf "type(%s) == list && %sBy.all(k, k in %sBy && %sBy[k] == %sBy[k]) || %s" $new $new $old $new $old $inList }}
+{{- $listIsSubset = printf "type(%s) == list && %sByNode.all(k, k in %sByNode && %sByNode[k] == %sByNode[k]) || %s" $new $new $old $new $old $listIsSubset }}
 {{- end }}
-{{- $validations = append $validations (dict "expression" (printf "%s || %s.size() <= %s.size() && (%s)" $inMap $new $old $inList) "message" (printf "in %s entries may only be removed" $path)) }}
-{{- /* Nodes are counted, not entries: a list has as many as before when what goes gives way to copies of something else, and a node may have several. */}}
-{{- range $which := list "old" "new" }}
-{{- $of := printf "variables.%s%d" $which $i }}
+{{- $validations = append $validations (dict "expression" (printf "%s || %s.size() <= %s.size() && (%s)" $mapIsSubset $new $old $listIsSubset) "message" (printf "entries in %s may only be removed, not added or changed" $path)) }}
+{{- /*
+Enforce maxRemovals by counting nodes, not entries. A node may have several entries, and replacing entries with
+copies of another one would leave the length unchanged.
+*/}}
+{{- range $version := list "old" "new" }}
+{{- $source := printf "variables.%s%d" $version $i }}
 {{- $key := "k" }}
-{{- if $place.nodeField }}{{ $key = printf "[%s[k]].map(v, %s)[0]" $of $name }}{{ end }}
-{{- $variables = append $variables (dict "name" (printf "%s%dNames" $which $i) "expression" (printf "type(%s) == list ? %s.map(v, %s) : %s.map(k, %s)" $of $of $name $of $key)) }}
+{{- if $field.nodeField }}{{ $key = printf "[%s[k]].map(v, %s)[0]" $source $nodeName }}{{ end }}
+{{- $variables = append $variables (dict "name" (printf "%s%dNames" $version $i) "expression" (printf "type(%s) == list ? %s.map(v, %s) : %s.map(k, %s)" $source $source $nodeName $source $key)) }}
 {{- end }}
-{{- $few := printf "%s.size() - %s.size() <= %d" $old $new $most }}
-{{- $fewNodes := "" }}
-{{- $fewInList := "" }}
+{{- $entriesWithinLimit := printf "%s.size() - %s.size() <= %d" $old $new $maxRemovals }}
+{{- $nodesWithinLimit := "" }}
+{{- $listWithinLimit := "" }}
 {{- if semverCompare ">=1.33.0-0" $.Capabilities.KubeVersion.Version }}
-{{- $fewNodes = printf "%sNames.transformList(i, n, !(n in %sNames) && %sNames.indexOf(n) == i, n).size() <= %d" $old $new $old $most }}
-{{- $fewInList = printf "%sBy.size() - %sBy.size() <= %d || %s" $old $new $most $fewNodes }}
+{{- $nodesWithinLimit = printf "%sNames.transformList(i, n, !(n in %sNames) && %sNames.indexOf(n) == i, n).size() <= %d" $old $new $old $maxRemovals }}
+{{- $listWithinLimit = printf "%sByNode.size() - %sByNode.size() <= %d || %s" $old $new $maxRemovals $nodesWithinLimit }}
 {{- else }}
 {{- /* Older servers cannot deduplicate a list. Weighting each of a node's k entries by 1/k counts the node once; the 0.5 absorbs rounding. */}}
 {{- $variables = append $variables (dict "name" (printf "removed%d" $i) "expression" (printf "%sNames.filter(n, !(n in %sNames))" $old $new)) }}
-{{- $fewNodes = printf "%[1]s.size() <= %[2]d || %[1]s.map(n, 1.0 / double(%[1]s.filter(m, m == n).size())).sum() < %[2]d.5" (printf "variables.removed%d" $i) $most }}
-{{- $fewInList = $fewNodes }}
+{{- $nodesWithinLimit = printf "%[1]s.size() <= %[2]d || %[1]s.map(n, 1.0 / double(%[1]s.filter(m, m == n).size())).sum() < %[2]d.5" (printf "variables.removed%d" $i) $maxRemovals }}
+{{- $listWithinLimit = $nodesWithinLimit }}
 {{- end }}
-{{- $validations = append $validations (dict "expression" (printf "type(%s) == list ? (%s) : (%s || %s)" $old $fewInList $few $fewNodes) "message" (printf "more than %d nodes of %s at once" $most $path)) }}
-{{- if not $place.live }}
-{{- else if $place.nodeField }}
-{{- /* For each Node all entries are searched, which takes a second for 1,000: of more only the limit above is checked. */}}
-{{- $has := dict }}
-{{- range $which := list $old $new }}
-{{- $_ := set $has $which (printf "(type(%s) == list ? %s.exists(v, %s == params.metadata.name) : %s.exists(k, [%s[k]].exists(v, %s == params.metadata.name)))" $which $which $name $which $which $name) }}
+{{- $validations = append $validations (dict "expression" (printf "type(%s) == list ? (%s) : (%s || %s)" $old $listWithinLimit $entriesWithinLimit $nodesWithinLimit) "message" (printf "cannot remove more than %d nodes from %s in one request" $maxRemovals $path)) }}
+{{- if not $field.protectExisting }}
+{{- else if $field.nodeField }}
+{{- /* The check scans all entries for each Node, which takes a second for 1,000 entries. It is skipped above 500. */}}
+{{- $containsNode := dict }}
+{{- range $version := list $old $new }}
+{{- $_ := set $containsNode $version (printf "(type(%s) == list ? %s.exists(v, %s == params.metadata.name) : %s.exists(k, [%s[k]].exists(v, %s == params.metadata.name)))" $version $version $nodeName $version $version $nodeName) }}
 {{- end }}
-{{- $live = append $live (printf "%s.size() > 500 || %s || !%s" $old (index $has $new) (index $has $old)) }}
+{{- $existingNodeChecks = append $existingNodeChecks (printf "%s.size() > 500 || %s || !%s" $old (index $containsNode $new) (index $containsNode $old)) }}
 {{- else }}
-{{- $live = append $live (printf "!(params.metadata.name in %s) || params.metadata.name in %s" $old $new) }}
+{{- $existingNodeChecks = append $existingNodeChecks (printf "!(params.metadata.name in %s) || params.metadata.name in %s" $old $new) }}
 {{- end }}
-{{- /* Around the place, and around what is around it, nothing may change. */}}
-{{- range $depth := until (len $place.steps) }}
+{{- /* Record the parents of the path. Their other fields must not change. */}}
+{{- range $depth := until (len $field.path) }}
 {{- if $depth }}
-{{- $around := slice $place.steps 0 $depth }}
-{{- $at := $around | toJson }}
-{{- $level := index $inner $at | default (dict "steps" $around "next" list) }}
-{{- $_ := set $level "next" (append $level.next (index $place.steps $depth) | uniq) }}
-{{- $_ := set $inner $at $level }}
+{{- $parentPath := slice $field.path 0 $depth }}
+{{- $parentKey := $parentPath | toJson }}
+{{- $parent := index $parents $parentKey | default (dict "path" $parentPath "children" list) }}
+{{- $_ := set $parent "children" (append $parent.children (index $field.path $depth) | uniq) }}
+{{- $_ := set $parents $parentKey $parent }}
 {{- end }}
 {{- end }}
 {{- end }}
-{{- range $i, $at := keys $inner | sortAlpha }}
-{{- $level := index $inner $at }}
-{{- $variables = append $variables (dict "name" (printf "oldAround%d" $i) "expression" (include "unstale.at" (dict "of" "oldObject" "steps" $level.steps "none" "{}"))) }}
-{{- $variables = append $variables (dict "name" (printf "newAround%d" $i) "expression" (include "unstale.at" (dict "of" "object" "steps" $level.steps "none" "{}"))) }}
-{{- $o := printf "variables.oldAround%d" $i }}
-{{- $n := printf "variables.newAround%d" $i }}
-{{- $next := ternary (append $level.next "managedFields") $level.next (eq (index $level.steps 0) "metadata") | toJson }}
-{{- $validations = append $validations (dict "expression" (printf "%s.all(k, k in %s || k in %s && %s[k] == %s[k]) && %s.all(k, k in %s || k in %s)" $n $next $o $n $o $o $next $n) "message" (printf "nothing else in %s may change" (join "." $level.steps))) }}
+{{- range $i, $parentKey := keys $parents | sortAlpha }}
+{{- $parent := index $parents $parentKey }}
+{{- $variables = append $variables (dict "name" (printf "oldParent%d" $i) "expression" (include "unstale.cel.fieldOrDefault" (dict "object" "oldObject" "path" $parent.path "default" "{}"))) }}
+{{- $variables = append $variables (dict "name" (printf "newParent%d" $i) "expression" (include "unstale.cel.fieldOrDefault" (dict "object" "object" "path" $parent.path "default" "{}"))) }}
+{{- $oldParent := printf "variables.oldParent%d" $i }}
+{{- $newParent := printf "variables.newParent%d" $i }}
+{{- $children := ternary (append $parent.children "managedFields") $parent.children (eq (index $parent.path 0) "metadata") | toJson }}
+{{- $validations = append $validations (dict "expression" (printf "%s.all(k, k in %s || k in %s && %s[k] == %s[k]) && %s.all(k, k in %s || k in %s)" $newParent $children $oldParent $newParent $oldParent $oldParent $children $newParent) "message" (printf "other fields in %s must not change" (join "." $parent.path))) }}
 {{- end }}
-{{- $args := dict "root" $ "group" ($one.resource.group | default "") "resource" (printf "%s%s" $one.resource.resource (ternary "/status" "" $one.inStatus)) "operation" "UPDATE" "variables" $variables }}
-{{- if not $one.inStatus }}
-{{- $validations = append $validations (dict "expression" "dyn(object).all(k, k == \"metadata\" || k in dyn(oldObject) && dyn(object)[k] == dyn(oldObject)[k])" "message" "nothing but the metadata may change") }}
+{{- $args := dict "root" $ "group" ($spec.resource.group | default "") "resource" (printf "%s%s" $spec.resource.resource (ternary "/status" "" $spec.inStatus)) "operation" "UPDATE" "variables" $variables }}
+{{- if not $spec.inStatus }}
+{{- $validations = append $validations (dict "expression" "dyn(object).all(k, k == \"metadata\" || k in dyn(oldObject) && dyn(object)[k] == dyn(oldObject)[k])" "message" "only metadata may change") }}
 {{- end }}
-{{- include "unstale.policy" (merge (dict "name" (printf "%s-keys-%s" $name $id) "validations" $validations) $args) }}
-{{- if and $live $compare }}
-{{- $expression := printf "(%s)" (join ") && (" $live) }}
-{{- include "unstale.policy" (merge (dict "name" (printf "%s-live-keys-%s" $name $id) "perNode" true "namespaces" (include "unstale.limited" $one.namespaces | fromJson).to "validations" (list (dict "expression" $expression "message" "what belongs to a Node that exists may not be removed"))) $args) }}
+{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-entries-%s" $name $id) "validations" $validations) $args) }}
+{{- if and $existingNodeChecks $protectExistingNodes }}
+{{- $expression := printf "(%s)" (join ") && (" $existingNodeChecks) }}
+{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-live-entries-%s" $name $id) "perNode" true "namespaces" (include "unstale.policyNamespaces" $spec.namespaces | fromJsonArray) "validations" (list (dict "expression" $expression "message" "cannot remove the entry of an existing Node"))) $args) }}
 {{- end }}
 {{- end }}
 
-{{- /* Objects of nodes. */}}
+{{- /* Object targets. */}}
 {{- $resources = dict }}
-{{- range $facts.objects }}
+{{- range $settings.objects }}
 {{- if eq .mode "Enforce" }}
 {{- $id := printf "%s.%s" .resource.resource (.resource.group | default "") | trimSuffix "." }}
-{{- $one := index $resources $id | default (dict "resource" .resource "namespaces" list "names" list "live" true) }}
-{{- $_ := set $one "namespaces" (append $one.namespaces (.namespace | default "")) }}
-{{- if or (.livenessSource).pods .nodeName.pattern }}{{ $_ := set $one "live" false }}{{ end }}
-{{- $_ := set $one "names" (append $one.names (include "unstale.isOfNode" .nodeName) | uniq) }}
-{{- $_ := set $resources $id $one }}
+{{- $spec := index $resources $id | default (dict "resource" .resource "namespaces" list "nodeMatchers" list "protectExisting" true) }}
+{{- $_ := set $spec "namespaces" (append $spec.namespaces (.namespace | default "")) }}
+{{- if or (.livenessSource).pods .nodeName.pattern }}{{ $_ := set $spec "protectExisting" false }}{{ end }}
+{{- $_ := set $spec "nodeMatchers" (append $spec.nodeMatchers (include "unstale.cel.belongsToNode" .nodeName) | uniq) }}
+{{- $_ := set $resources $id $spec }}
 {{- end }}
 {{- end }}
-{{- range $id, $one := $resources }}
-{{- $args := dict "root" $ "group" ($one.resource.group | default "") "resource" $one.resource.resource "operation" "DELETE" }}
-{{- $validations := append $pods $keep }}
-{{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid` "message" "a deletion must name the object's UID as its precondition") }}
-{{- $validations = append $validations (dict "expression" `oldObject.metadata.?finalizers.orValue([]).size() == 0` "message" "the object has finalizers") }}
-{{- include "unstale.policy" (merge (dict "name" (printf "%s-objects-%s" $name $id) "validations" $validations) $args) }}
-{{- if and $one.live $compare }}
-{{- include "unstale.policy" (merge (dict "name" (printf "%s-live-objects-%s" $name $id) "perNode" true "namespaces" (include "unstale.limited" $one.namespaces | fromJson).to "only" (join " || " $one.names) "validations" (list (dict "expression" "false" "message" "the object is that of a Node that exists"))) $args) }}
+{{- range $id, $spec := $resources }}
+{{- $args := dict "root" $ "group" ($spec.resource.group | default "") "resource" $spec.resource.resource "operation" "DELETE" }}
+{{- $validations := append $requireBoundToken $requireNotKept }}
+{{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid` "message" "a deletion requires a UID precondition") }}
+{{- $validations = append $validations (dict "expression" `oldObject.metadata.?finalizers.orValue([]).size() == 0` "message" "cannot delete an object that has finalizers") }}
+{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-objects-%s" $name $id) "validations" $validations) $args) }}
+{{- if and $spec.protectExisting $protectExistingNodes }}
+{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-live-objects-%s" $name $id) "perNode" true "namespaces" (include "unstale.policyNamespaces" $spec.namespaces | fromJsonArray) "matchCondition" (join " || " $spec.nodeMatchers) "validations" (list (dict "expression" "false" "message" "cannot delete an object that belongs to an existing Node"))) $args) }}
 {{- end }}
 {{- end }}
 
 {{- /*
-The SweepReport: one agent writes for all, so any may write any key; only pruners write what pruners remember. Nobody else may, but for an operator who has them forget it.
-So a cluster that was made smaller need not wait until its former size is forgotten.
+The SweepReport. One agent reports on behalf of all, so any agent may write any node's entry. Only pruners may write
+status.recovery. Other users may only delete status.recovery, which resets the recorded cluster size after a scale-down.
 */}}
-{{- $agents := printf "request.userInfo.username in %s" (include "unstale.users" .) }}
-{{- $statuses := list (dict "name" "oldStatus" "expression" "dyn(oldObject).?status.orValue({})") (dict "name" "newStatus" "expression" "dyn(object).?status.orValue({})") }}
+{{- $isAgent := printf "request.userInfo.username in %s" (include "unstale.agentUsers" .) }}
+{{- $statusVariables := list (dict "name" "oldStatus" "expression" "dyn(oldObject).?status.orValue({})") (dict "name" "newStatus" "expression" "dyn(object).?status.orValue({})") }}
 {{- /* Iterating over the keys also guards fields that are added to the API later. */}}
-{{- $forgets := `variables.newStatus.all(k, k != "recovery" && k in variables.oldStatus && variables.newStatus[k] == variables.oldStatus[k]) && variables.oldStatus.all(k, k == "recovery" || k in variables.newStatus)` }}
-{{- $validations := list (dict "expression" (printf "%s || %s" $agents $forgets) "message" "only unstale's agents write a SweepReport's status; others may only take status.recovery out") }}
-{{- range $pods }}{{ $validations = append $validations (dict "expression" (printf "!(%s) || %s" $agents .expression) "message" .message) }}{{ end }}
-{{- $remember := printf "!(%s) || object.?status.?recovery == oldObject.?status.?recovery" $agents }}
-{{- if $facts.recovery }}{{ $remember = printf "%s || request.userInfo.username == %s" $remember (include "unstale.pruner" . | toJson) }}{{ end }}
-{{- $validations = append $validations (dict "expression" $remember "message" "only a pruner writes status.recovery") }}
-{{- include "unstale.policy" (dict "root" . "name" (printf "%s-reports" $name) "group" "unstale.dev" "resource" "sweepreports/status" "operation" "UPDATE" "everybody" true "variables" $statuses "validations" $validations) }}
+{{- $onlyRemovesRecovery := `variables.newStatus.all(k, k != "recovery" && k in variables.oldStatus && variables.newStatus[k] == variables.oldStatus[k]) && variables.oldStatus.all(k, k == "recovery" || k in variables.newStatus)` }}
+{{- $validations := list (dict "expression" (printf "%s || %s" $isAgent $onlyRemovesRecovery) "message" "only unstale's agents may write the SweepReport status; other users may only remove status.recovery") }}
+{{- range $requireBoundToken }}{{ $validations = append $validations (dict "expression" (printf "!(%s) || %s" $isAgent .expression) "message" .message) }}{{ end }}
+{{- $recoveryAllowed := printf "!(%s) || object.?status.?recovery == oldObject.?status.?recovery" $isAgent }}
+{{- if $settings.recovery }}{{ $recoveryAllowed = printf "%s || request.userInfo.username == %s" $recoveryAllowed (include "unstale.prunerUser" . | toJson) }}{{ end }}
+{{- $validations = append $validations (dict "expression" $recoveryAllowed "message" "only pruners may write status.recovery") }}
+{{- include "unstale.admissionPolicy" (dict "root" . "name" (printf "%s-reports" $name) "group" "unstale.dev" "resource" "sweepreports/status" "operation" "UPDATE" "allUsers" true "variables" $statusVariables "validations" $validations) }}
 
-{{- /* Nodes. */}}
-{{- if and $facts.recovery (eq $facts.mode "Enforce") }}
-{{- $recovery := $facts.config.nodeRecovery }}
+{{- /* Node recovery. */}}
+{{- if and $settings.recovery (eq $settings.mode "Enforce") }}
+{{- $recovery := $settings.config.nodeRecovery }}
 {{- $label := ($recovery.prune).label | default "unstale.dev/removable" }}
 {{- $variables := list (dict "name" "labels" "expression" "oldObject.metadata.?labels.orValue({})") }}
-{{- $variables = append $variables (dict "name" "unknown" "expression" `oldObject.?status.?conditions.orValue([]).exists(c, c.type == "Ready" && c.status == "Unknown")`) }}
-{{- $variables = append $variables (dict "name" "controls" "expression" `["control-plane", "master", "controlplane", "etcd"].exists(r, "node-role.kubernetes.io/" + r in variables.labels)`) }}
-{{- $ours := `t.key == "node.kubernetes.io/out-of-service" && t.?value.orValue("") == "unstale"` }}
-{{- range $which, $of := dict "old" "oldObject" "new" "object" }}
-{{- $variables = append $variables (dict "name" (printf "%sOurs" $which) "expression" (printf "%s.spec.?taints.orValue([]).filter(t, %s)" $of $ours)) }}
-{{- $variables = append $variables (dict "name" (printf "%sOthers" $which) "expression" (printf "%s.spec.?taints.orValue([]).filter(t, !(%s))" $of $ours)) }}
+{{- $variables = append $variables (dict "name" "readyUnknown" "expression" `oldObject.?status.?conditions.orValue([]).exists(c, c.type == "Ready" && c.status == "Unknown")`) }}
+{{- $variables = append $variables (dict "name" "controlPlane" "expression" `["control-plane", "master", "controlplane", "etcd"].exists(r, "node-role.kubernetes.io/" + r in variables.labels)`) }}
+{{- $isOwnTaint := `t.key == "node.kubernetes.io/out-of-service" && t.?value.orValue("") == "unstale"` }}
+{{- range $version, $source := dict "old" "oldObject" "new" "object" }}
+{{- $variables = append $variables (dict "name" (printf "%sOwnTaints" $version) "expression" (printf "%s.spec.?taints.orValue([]).filter(t, %s)" $source $isOwnTaint)) }}
+{{- $variables = append $variables (dict "name" (printf "%sOtherTaints" $version) "expression" (printf "%s.spec.?taints.orValue([]).filter(t, !(%s))" $source $isOwnTaint)) }}
 {{- end }}
-{{- $opted := printf "variables.labels[?%s].orValue(\"\") == \"true\"" (toJson $label) }}
+{{- $optedIn := printf "variables.labels[?%s].orValue(\"\") == \"true\"" (toJson $label) }}
 {{- $args := dict "root" $ "group" "" "resource" "nodes" "variables" $variables }}
-{{- $validations := $pods }}
+{{- $validations := $requireBoundToken }}
 {{- range $field := list "labels" "annotations" "finalizers" "ownerReferences" }}
-{{- $validations = append $validations (dict "expression" (printf "object.metadata.?%s == oldObject.metadata.?%s" $field $field) "message" (printf "metadata.%s of a Node may not change" $field)) }}
+{{- $validations = append $validations (dict "expression" (printf "object.metadata.?%s == oldObject.metadata.?%s" $field $field) "message" (printf "metadata.%s of a Node must not change" $field)) }}
 {{- end }}
-{{- $validations = append $validations (dict "expression" `dyn(object.spec).all(k, k == "taints" || k in dyn(oldObject.spec) && dyn(object.spec)[k] == dyn(oldObject.spec)[k]) && dyn(oldObject.spec).all(k, k == "taints" || k in dyn(object.spec))` "message" "nothing but taints may change in a Node's spec") }}
-{{- $validations = append $validations (dict "expression" "variables.oldOthers == variables.newOthers" "message" "only the taint node.kubernetes.io/out-of-service=unstale may change") }}
-{{- $adds := "variables.newOurs.size() <= variables.oldOurs.size()" }}
+{{- $validations = append $validations (dict "expression" `dyn(object.spec).all(k, k == "taints" || k in dyn(oldObject.spec) && dyn(object.spec)[k] == dyn(oldObject.spec)[k]) && dyn(oldObject.spec).all(k, k == "taints" || k in dyn(object.spec))` "message" "only taints may change in a Node's spec") }}
+{{- $validations = append $validations (dict "expression" "variables.oldOtherTaints == variables.newOtherTaints" "message" "only the taint node.kubernetes.io/out-of-service=unstale may change") }}
+{{- $addsNoTaint := "variables.newOwnTaints.size() <= variables.oldOwnTaints.size()" }}
 {{- if ($recovery.taint).after }}
 {{- $selected := list }}
 {{- $selector := ($recovery.taint).nodeSelector }}
 {{- if kindIs "map" $selector }}
 {{- range $key, $value := $selector }}{{ $selected = append $selected (printf "variables.labels[?%s].orValue(\"\") == %s" (toJson $key) (toJson $value)) }}{{ end }}
 {{- else }}
-{{- $selected = list $opted }}
+{{- $selected = list $optedIn }}
 {{- end }}
-{{- $validations = append $validations (dict "expression" (printf "%s || variables.unknown && !variables.controls && variables.self != oldObject.metadata.name" $adds) "message" "only a Node whose Ready is Unknown may be tainted, no control plane, and not the pruner's own") }}
-{{- $validations = append $validations (dict "expression" (join " && " $selected | default "true" | printf "%s || %s" $adds) "message" "the Node is not opted in") }}
+{{- $validations = append $validations (dict "expression" (printf "%s || variables.readyUnknown && !variables.controlPlane && variables.callerNode != oldObject.metadata.name" $addsNoTaint) "message" "cannot taint a control plane Node, the pruner's own Node, or a Node whose Ready condition is not Unknown") }}
+{{- $validations = append $validations (dict "expression" (join " && " $selected | default "true" | printf "%s || %s" $addsNoTaint) "message" "the Node is not opted in") }}
 {{- else }}
-{{- $validations = append $validations (dict "expression" $adds "message" "config.nodeRecovery.taint is off") }}
+{{- $validations = append $validations (dict "expression" $addsNoTaint "message" "cannot add the taint, because config.nodeRecovery.taint is disabled") }}
 {{- end }}
-{{- include "unstale.policy" (merge (dict "name" (printf "%s-node-taint" $name) "operation" "UPDATE" "validations" $validations) $args) }}
+{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-node-taint" $name) "operation" "UPDATE" "validations" $validations) $args) }}
 {{- if ($recovery.prune).after }}
-{{- $validations := append $pods $keep }}
-{{- $validations = append $validations (dict "expression" $opted "message" "the Node is not opted in") }}
-{{- $may := list "variables.unknown" }}
+{{- $validations := append $requireBoundToken $requireNotKept }}
+{{- $validations = append $validations (dict "expression" $optedIn "message" "the Node is not opted in") }}
+{{- $failureConditions := list "variables.readyUnknown" }}
 {{- range ($recovery.prune).unhealthyConditions }}
-{{- $may = append $may (printf "oldObject.?status.?conditions.orValue([]).exists(c, c.type == %s && c.status == %s)" (toJson .type) (toJson .status)) }}
+{{- $failureConditions = append $failureConditions (printf "oldObject.?status.?conditions.orValue([]).exists(c, c.type == %s && c.status == %s)" (toJson .type) (toJson .status)) }}
 {{- end }}
-{{- $validations = append $validations (dict "expression" (join " || " $may) "message" "the Node's Ready is not Unknown, nor has it one of config.nodeRecovery.prune.unhealthyConditions") }}
-{{- $validations = append $validations (dict "expression" "!variables.controls" "message" "the Node has the role of a control plane or of etcd") }}
-{{- $validations = append $validations (dict "expression" "variables.self != oldObject.metadata.name" "message" "it is the pruner's own Node") }}
-{{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid && request.?options.?preconditions.?resourceVersion.orValue("") == oldObject.metadata.resourceVersion` "message" "a deletion must name the Node's UID and resourceVersion as its preconditions") }}
+{{- $validations = append $validations (dict "expression" (join " || " $failureConditions) "message" "the Node must have Ready=Unknown or one of config.nodeRecovery.prune.unhealthyConditions") }}
+{{- $validations = append $validations (dict "expression" "!variables.controlPlane" "message" "cannot delete a control plane or etcd Node") }}
+{{- $validations = append $validations (dict "expression" "variables.callerNode != oldObject.metadata.name" "message" "a pruner cannot delete its own Node") }}
+{{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid && request.?options.?preconditions.?resourceVersion.orValue("") == oldObject.metadata.resourceVersion` "message" "a Node deletion requires UID and resourceVersion preconditions") }}
+{{- /* A DELETE request has no new object, so drop the taint variables. */}}
 {{- $args := set (deepCopy (omit $args "root")) "root" $ }}
 {{- $_ := set $args "variables" (slice $variables 0 3) }}
-{{- include "unstale.policy" (merge (dict "name" (printf "%s-node-delete" $name) "operation" "DELETE" "validations" $validations) $args) }}
+{{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-node-delete" $name) "operation" "DELETE" "validations" $validations) $args) }}
 {{- end }}
 {{- end }}
 {{- end }}

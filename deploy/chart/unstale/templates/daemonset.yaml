@@ -1,8 +1,8 @@
-{{- $facts := include "unstale.facts" . | fromJson }}
-{{- include "unstale.daemonset" (dict "root" . "facts" $facts "component" "agent") }}
+{{- $settings := include "unstale.settings" . | fromJson }}
+{{- include "unstale.daemonset" (dict "root" . "settings" $settings "component" "agent") }}
 {{- if .Values.windows.enabled }}
-{{- include "unstale.daemonset" (dict "root" . "facts" $facts "component" "windows") }}
+{{- include "unstale.daemonset" (dict "root" . "settings" $settings "component" "windows") }}
 {{- end }}
-{{- if $facts.recovery }}
-{{- include "unstale.daemonset" (dict "root" . "facts" $facts "component" "pruner") }}
+{{- if $settings.recovery }}
+{{- include "unstale.daemonset" (dict "root" . "settings" $settings "component" "pruner") }}
 {{- end }}

@@ -8,7 +8,7 @@ metadata:
 spec:
   type: Limited
   limited:
-    # A small share, half of which others may borrow. Requests above it wait for their turn.
+    # A small share, half of which other priority levels may borrow. Excess requests are queued.
     nominalConcurrencyShares: 10
     lendablePercent: 50
     limitResponse:

@@ -1,7 +1,7 @@
 {{- $name := include "unstale.fullname" . }}
 {{- if .Values.podMonitor.enabled }}
-{{- if (.Values.config.http).secureMetrics }}{{ fail "podMonitor.enabled: a PodMonitor of the chart sends no token, which config.http.secureMetrics asks for; turn one of them off" }}{{ end }}
-{{- if regexMatch "^(127\\.|localhost:|\\[::1\\]|$)" (dig "metricsAddress" ":9811" (.Values.config.http | default dict)) }}{{ fail "podMonitor.enabled: Prometheus cannot reach config.http.metricsAddress; leave it out, or name an address of the node's network" }}{{ end }}
+{{- if (.Values.config.http).secureMetrics }}{{ fail "podMonitor.enabled conflicts with config.http.secureMetrics, because the PodMonitor sends no bearer token; disable one of them" }}{{ end }}
+{{- if regexMatch "^(127\\.|localhost:|\\[::1\\]|$)" (dig "metricsAddress" ":9811" (.Values.config.http | default dict)) }}{{ fail "podMonitor.enabled requires a config.http.metricsAddress that Prometheus can reach; unset it, or use a non-loopback address" }}{{ end }}
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
@@ -10,7 +10,7 @@ metadata:
   labels: {{- merge (include "unstale.labels" . | fromYaml) .Values.podMonitor.labels | toYaml | nindent 4 }}
 spec:
   selector:
-    matchLabels: {{- include "unstale.selector" . | nindent 6 }}
+    matchLabels: {{- include "unstale.selectorLabels" . | nindent 6 }}
   podMetricsEndpoints:
   - port: metrics
     interval: {{ .Values.podMonitor.interval }}

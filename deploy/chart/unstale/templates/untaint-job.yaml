@@ -1,4 +1,7 @@
-{{- /* Without pruners nobody takes their taint off Nodes, so the last thing an uninstall does is that. The rights for it are there only then. */}}
+{{- /*
+After an uninstall, no pruner is left to remove the out-of-service taint, so a post-delete hook removes it.
+The RBAC objects are hooks too, and are deleted when the Job succeeds.
+*/}}
 {{- if kindIs "map" .Values.config.nodeRecovery }}
 {{- $name := printf "%s-untaint" (include "unstale.fullname" .) }}
 apiVersion: v1
@@ -41,7 +44,7 @@ spec:
       serviceAccountName: {{ $name }}
       restartPolicy: Never
       nodeSelector: {kubernetes.io/os: linux}
-      # Not the agents' own, which are for every node: a dead one, where nothing starts, has the most room.
+      # Omit wildcard tolerations. They would let the scheduler pick a failed node, which looks the least loaded.
       tolerations:
       {{- range .Values.pruner.nodeLabels }}
       - {key: {{ . }}, operator: Exists}

@@ -1,0 +1,22 @@
+{{- $settings := include "unstale.settings" . | fromJson }}
+{{- if and $settings.config.gossip.keyFile (not .Values.gossip.existingSecret) }}
+{{- /* The gossip key is the token that Kubernetes writes to this Secret. A random key would change with every rendering. */}}
+{{- $secret := include "unstale.gossipSecretName" . }}
+# This ServiceAccount has no permissions. It exists so that Kubernetes populates the Secret.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: {{ $secret }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "unstale.labels" . | nindent 4 }}
+automountServiceAccountToken: false
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $secret }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "unstale.labels" . | nindent 4 }}
+  annotations: {kubernetes.io/service-account.name: {{ $secret }}}
+type: kubernetes.io/service-account-token
+{{- end }}

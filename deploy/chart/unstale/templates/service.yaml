@@ -1,0 +1,17 @@
+{{- $settings := include "unstale.settings" . | fromJson }}
+{{- $name := include "unstale.fullname" . }}
+{{- if $settings.config.gossip.service }}
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "unstale.labels" . | nindent 4 }}
+spec:
+  clusterIP: None
+  # Agents must discover each other before they can become ready.
+  publishNotReadyAddresses: true
+  selector: {{- include "unstale.selectorLabels" . | nindent 4 }}
+  ports:
+  - {name: gossip, port: {{ $settings.config.gossip.port | default 7947 | int }}, protocol: TCP}
+{{- end }}
