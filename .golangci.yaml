@@ -171,6 +171,18 @@ linters:
             - "!$test"
           deny:
             - {pkg: github.com/hashicorp/memberlist, desc: use package gossip}
+        # Keeps go-containerregistry out of the unstale binary.
+        image-tooling:
+          list-mode: lax
+          files:
+            - "$all"
+            - "!${config-path}/deploy/image/**"
+            - "!${config-path}/deploy/oci/**"
+            - "!${config-path}/test/**"
+            - "!$test"
+          deny:
+            - {pkg: github.com/google/go-containerregistry, desc: only the image tooling may import it}
+            - {pkg: github.com/unstale/unstale/deploy/oci, desc: only the image tooling may import it}
         kernel:
           list-mode: lax
           files:

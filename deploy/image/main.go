@@ -1,7 +1,7 @@
-// Command image packs unstale's image for several architectures, without a container engine. `make image` calls it with
-// the programs that it has built.
+// Command image builds the multi-architecture unstale image from prebuilt binaries, without a container engine.
+// "make image" runs it.
 //
-//	image -o FILE -name NAME -version VERSION -commit COMMIT -date DATE -licenses FILE ARCHITECTURE=PROGRAM...
+//	image -o FILE -name NAME -version VERSION -commit COMMIT -date DATE -licenses FILE ARCH=BINARY...
 package main
 
 import (
@@ -16,19 +16,19 @@ import (
 )
 
 func main() {
-	out := flag.String("o", "unstale-image.tar", "`file` to write")
-	name := flag.String("name", "ghcr.io/unstale/unstale:dev", "the image's `name`, in full")
-	version := flag.String("version", "dev", "of the program")
-	commit := flag.String("commit", "unknown", "that it was built from")
-	date := flag.String("date", "unknown", "of the commit, as RFC 3339 has it")
-	licenses := flag.String("licenses", "/dev/null", "`file` with the licences of all that is in the program")
+	out := flag.String("o", "unstale-image.tar", "output `file`")
+	name := flag.String("name", "ghcr.io/unstale/unstale:dev", "fully qualified image `name`")
+	version := flag.String("version", "dev", "version of the binaries")
+	commit := flag.String("commit", "unknown", "commit that the binaries were built from")
+	date := flag.String("date", "unknown", "commit date in RFC 3339 format")
+	licenses := flag.String("licenses", "/dev/null", "`file` with the licenses of all dependencies")
 	flag.Parse()
 	image, err := newImage(*name, *version, *commit, *date, flag.Args())
 	if err == nil {
 		image.Licenses, err = os.ReadFile(*licenses)
 	}
 	if err == nil {
-		err = write(image, *out)
+		err = writeImage(image, *out)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "image:", err)
@@ -36,8 +36,8 @@ func main() {
 	}
 }
 
-// newImage is an image with a program for each architecture, given as ARCHITECTURE=PATH.
-func newImage(name, version, commit, date string, programs []string) (oci.Image, error) {
+// newImage describes the unstale image. Each element of binaries has the form ARCH=PATH.
+func newImage(name, version, commit, date string, binaries []string) (oci.Image, error) {
 	image := oci.Image{
 		Name: name, Entrypoint: "/unstale", User: "65532:65532",
 		Labels: map[string]string{
@@ -49,36 +49,36 @@ func newImage(name, version, commit, date string, programs []string) (oci.Image,
 			"org.opencontainers.image.revision":    commit,
 			"org.opencontainers.image.created":     date,
 		},
-		Created: time.Unix(0, 0), // outside a repository nobody knows
+		Created: time.Unix(0, 0), // the commit date is unknown outside a Git repository
 	}
 	if date != "unknown" {
 		var err error
 		if image.Created, err = time.Parse(time.RFC3339, date); err != nil {
-			return image, fmt.Errorf("read -date: %w", err)
+			return image, fmt.Errorf("parse -date: %w", err)
 		}
 	}
-	if len(programs) == 0 {
-		return image, errors.New("say which programs go into it: ARCHITECTURE=PROGRAM")
+	if len(binaries) == 0 {
+		return image, errors.New("no binaries specified; pass at least one ARCH=BINARY argument")
 	}
-	for _, p := range programs {
-		architecture, path, _ := strings.Cut(p, "=")
-		code, err := os.ReadFile(path)
+	for _, arg := range binaries {
+		architecture, path, _ := strings.Cut(arg, "=")
+		data, err := os.ReadFile(path)
 		if err != nil {
-			return image, fmt.Errorf("read the program for %s: %w", architecture, err)
+			return image, fmt.Errorf("read the %s binary: %w", architecture, err)
 		}
-		image.Programs = append(image.Programs, oci.Program{Architecture: architecture, Code: code})
+		image.Binaries = append(image.Binaries, oci.Binary{Architecture: architecture, Data: data})
 	}
 	return image, nil
 }
 
-// write makes the file appear whole, and prints the image's digest.
-func write(image oci.Image, path string) error {
-	part := fmt.Sprintf("%s.%d", path, os.Getpid())
-	file, err := os.Create(part)
+// writeImage writes the image archive to path atomically, and prints the digest.
+func writeImage(image oci.Image, path string) error {
+	tmp := fmt.Sprintf("%s.%d", path, os.Getpid())
+	file, err := os.Create(tmp)
 	if err != nil {
 		return err
 	}
-	defer os.Remove(part)
+	defer os.Remove(tmp)
 	defer file.Close()
 	digest, err := image.Write(file)
 	if err != nil {
@@ -87,7 +87,7 @@ func write(image oci.Image, path string) error {
 	if err := file.Close(); err != nil {
 		return err
 	}
-	if err := os.Rename(part, path); err != nil {
+	if err := os.Rename(tmp, path); err != nil {
 		return err
 	}
 	fmt.Printf("%s: %s, %s\n", path, image.Name, digest)

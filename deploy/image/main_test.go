@@ -12,32 +12,31 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// root is the module's folder.
-const root = "../.."
+// repoRoot is the path of the repository root.
+const repoRoot = "../.."
 
-// Whoever builds the same commit gets the same image, wherever it lies.
-func TestReproducible(t *testing.T) {
+// TestImageIsReproducible verifies that the digest depends neither on the checkout path nor on the Git configuration.
+func TestImageIsReproducible(t *testing.T) {
 	framework.SkipIfShort(t, "requires make")
-	here, err := filepath.Abs(root)
+	checkout, err := filepath.Abs(repoRoot)
 	if err != nil {
 		t.Fatal(err)
 	}
-	// The same files by another path, which is what a compiler would write down.
-	there := filepath.Join(t.TempDir(), "elsewhere")
-	if err := os.Symlink(here, there); err != nil {
+	// A symlink gives the compiler different absolute paths for the same files.
+	symlink := filepath.Join(t.TempDir(), "elsewhere")
+	if err := os.Symlink(checkout, symlink); err != nil {
 		t.Fatal(err)
 	}
-	build := func(folder, abbreviation string) string {
+	build := func(dir, abbrev string) string {
 		t.Helper()
 		archive := filepath.Join(t.TempDir(), "image.tar")
 		cmd := exec.CommandContext(t.Context(), "make", "image", "ARCHIVE="+archive, "ARCHITECTURES="+runtime.GOARCH)
-		cmd.Dir = folder // and PWD
-		// git abbreviates commits by how many objects a clone has.
-		cmd.Env = append(cmd.Environ(), "GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=core.abbrev", "GIT_CONFIG_VALUE_0="+
-			abbreviation)
+		cmd.Dir = dir // also sets PWD in cmd.Environ
+		// By default, the length of an abbreviated commit depends on the size of the clone.
+		cmd.Env = append(cmd.Environ(), "GIT_CONFIG_COUNT=1", "GIT_CONFIG_KEY_0=core.abbrev", "GIT_CONFIG_VALUE_0="+abbrev)
 		out, err := cmd.CombinedOutput()
 		if err != nil {
-			t.Fatalf("%v: %s", err, out)
+			t.Fatalf("make image: %v: %s", err, out)
 		}
 		digest := regexp.MustCompile(`sha256:[0-9a-f]{64}`).FindString(string(out))
 		if digest == "" {
@@ -45,24 +44,24 @@ func TestReproducible(t *testing.T) {
 		}
 		return digest
 	}
-	if a, b := build(here, "7"), build(there, "9"); a != b {
-		t.Errorf("%s here, %s elsewhere", a, b)
+	if a, b := build(checkout, "7"), build(symlink, "9"); a != b {
+		t.Errorf("got digest %s in the checkout and %s through a symlink, want them equal", a, b)
 	}
 }
 
-func TestProgramsThatAreMissing(t *testing.T) {
+func TestNewImageErrors(t *testing.T) {
 	for _, test := range []struct {
 		date     string
-		programs []string
+		binaries []string
 		want     string
 	}{
-		{"unknown", nil, "say which programs"},
-		{"unknown", []string{"amd64=/nowhere/unstale"}, "read the program for amd64"},
-		{"yesterday", []string{"amd64=/nowhere/unstale"}, "read -date"},
+		{"unknown", nil, "no binaries specified"},
+		{"unknown", []string{"amd64=/nowhere/unstale"}, "read the amd64 binary"},
+		{"yesterday", []string{"amd64=/nowhere/unstale"}, "parse -date"},
 	} {
-		if _, err := newImage("x", "v", "c", test.date, test.programs); err == nil ||
+		if _, err := newImage("x", "v", "c", test.date, test.binaries); err == nil ||
 			!strings.Contains(err.Error(), test.want) {
-			t.Errorf("%+v: %v", test, err)
+			t.Errorf("newImage(%q, %q): got error %v, want %q", test.date, test.binaries, err, test.want)
 		}
 	}
 }

@@ -1,176 +1,155 @@
-// Package oci writes container images without a container engine. It does without go-containerregistry, which has no
-// archive for several architectures: half of this would stay.
+// Package oci packages a static binary as a multi-architecture OCI image archive, without a container engine.
 package oci
 
 import (
 	"archive/tar"
 	"bytes"
 	"compress/gzip"
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"io"
+	"io/fs"
+	"os"
+	"strings"
 	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/layout"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+	"github.com/google/go-containerregistry/pkg/v1/types"
 )
 
-// An Image holds one static program, and the licences of what it is made of.
+// Image describes a Linux image that contains one static binary and a license file.
 type Image struct {
-	// Name is what pods call it, in full, and containerd after an import.
+	// Name is the fully qualified reference under which a container runtime imports the image.
 	Name string
-	// Entrypoint is where the program lies, in the root folder: /unstale.
+	// Entrypoint is the path of the binary in the image's root directory, such as /unstale.
 	Entrypoint string
-	// User runs it, as UID:GID. Empty: root.
+	// User is the UID:GID that runs the binary. Empty means root.
 	User string
-	// Labels are the image's, and also its annotations, which registries show.
-	Labels   map[string]string
-	Created  time.Time
-	Licenses []byte // of all that is in the program
-	// Programs are the program for each architecture, by Go's names for them.
-	Programs []Program
+	// Labels become both config labels and manifest annotations, which registries display.
+	Labels map[string]string
+	// Created is the creation time in the image config.
+	Created time.Time
+	// Licenses is the content of /LICENSES.
+	Licenses []byte
+	// Binaries has one element per architecture.
+	Binaries []Binary
 }
 
-// A Program is one for an architecture.
-type Program struct {
+// Binary is the executable for one architecture.
+type Binary struct {
+	// Architecture is a GOARCH value.
 	Architecture string
-	Code         []byte
+	// Data is the content of the executable.
+	Data []byte
 }
 
-const (
-	layoutVersion = "1.0.0"
-	typeIndex     = "application/vnd.oci.image.index.v1+json"
-	typeManifest  = "application/vnd.oci.image.manifest.v1+json"
-	typeConfig    = "application/vnd.oci.image.config.v1+json"
-	typeLayer     = "application/vnd.oci.image.layer.v1.tar+gzip"
-)
-
-// Write writes the image as a tar of an OCI image layout, and returns its digest, by which registries know it. The same
-// image gives the same bytes: nothing in it comes from a clock or from this machine.
-func (i Image) Write(w io.Writer) (string, error) {
-	archive := tar.NewWriter(w)
-	if err := add(archive, "oci-layout", 0o644,
-		jsonOf(map[string]string{"imageLayoutVersion": layoutVersion})); err != nil {
-		return "", err
-	}
-	var manifests []descriptor
-	for _, p := range i.Programs {
-		manifest, err := i.writeProgram(archive, p)
+// Write writes the image to w as a tar archive of an OCI image layout, and returns the digest of the image index.
+// The output is reproducible: it depends only on the fields of i.
+func (i Image) Write(w io.Writer) (digest string, err error) {
+	index := mutate.Annotations(empty.Index, i.Labels).(v1.ImageIndex)
+	for _, binary := range i.Binaries {
+		image, err := i.buildImage(binary)
 		if err != nil {
-			return "", fmt.Errorf("write the image for %s: %w", p.Architecture, err)
+			return "", fmt.Errorf("build the %s image: %w", binary.Architecture, err)
 		}
-		manifests = append(manifests, manifest)
+		platform := &v1.Platform{OS: "linux", Architecture: binary.Architecture}
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: image, Descriptor: v1.Descriptor{Platform: platform}})
 	}
-	all, err := addBlob(archive, typeIndex,
-		jsonOf(index{SchemaVersion: 2, MediaType: typeIndex, Manifests: manifests, Annotations: i.Labels}))
+	if err := writeArchive(w, i.Name, index); err != nil {
+		return "", fmt.Errorf("write the image archive: %w", err)
+	}
+	hash, err := index.Digest()
+	return hash.String(), err
+}
+
+// buildImage returns the single-layer image for one architecture.
+func (i Image) buildImage(binary Binary) (v1.Image, error) {
+	layer, err := i.buildLayer(binary)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
-	// What the archive holds. containerd and Podman take the name from here.
-	all.Annotations = map[string]string{"io.containerd.image.name": i.Name, "org.opencontainers.image.ref.name": i.Name}
-	if err := add(archive, "index.json", 0o644,
-		jsonOf(index{SchemaVersion: 2, MediaType: typeIndex, Manifests: []descriptor{all}})); err != nil {
-		return "", err
-	}
-	return all.Digest, archive.Close()
-}
-
-// writeProgram writes what belongs to one architecture.
-func (i Image) writeProgram(archive *tar.Writer, p Program) (descriptor, error) {
-	var files bytes.Buffer
-	layer := tar.NewWriter(&files)
-	if err := add(layer, i.Entrypoint[1:], 0o755, p.Code); err != nil {
-		return descriptor{}, err
-	}
-	if err := add(layer, "LICENSES", 0o644, i.Licenses); err != nil {
-		return descriptor{}, err
-	}
-	if err := layer.Close(); err != nil {
-		return descriptor{}, err
-	}
-	var packed bytes.Buffer
-	compress := gzip.NewWriter(&packed)
-	if _, err := compress.Write(files.Bytes()); err != nil {
-		return descriptor{}, err
-	}
-	if err := compress.Close(); err != nil {
-		return descriptor{}, err
-	}
-	ofLayer, err := addBlob(archive, typeLayer, packed.Bytes())
+	created := v1.Time{Time: i.Created.UTC()}
+	base := mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), types.OCIConfigJSON)
+	image, err := mutate.ConfigFile(base, &v1.ConfigFile{
+		OS:           "linux",
+		Architecture: binary.Architecture,
+		Created:      created,
+		Config:       v1.Config{User: i.User, Entrypoint: []string{i.Entrypoint}, Labels: i.Labels},
+		RootFS:       v1.RootFS{Type: "layers"},
+	})
 	if err != nil {
-		return descriptor{}, err
+		return nil, err
 	}
-	created := i.Created.UTC().Format(time.RFC3339)
-	ofConfig, err := addBlob(archive, typeConfig, jsonOf(map[string]any{
-		"created": created, "architecture": p.Architecture, "os": "linux",
-		"config": map[string]any{"User": i.User, "Entrypoint": []string{i.Entrypoint}, "Labels": i.Labels},
-		"rootfs": map[string]any{"type": "layers", "diff_ids": []string{digest(files.Bytes())}},
-		"history": []any{map[string]string{"created": created, "created_by": "COPY " + i.Entrypoint[1:] + " " +
-			i.Entrypoint}},
-	}))
+	image, err = mutate.Append(image, mutate.Addendum{Layer: layer, History: v1.History{Created: created}})
 	if err != nil {
-		return descriptor{}, err
+		return nil, err
 	}
-	ofManifest, err := addBlob(archive, typeManifest, jsonOf(manifest{
-		SchemaVersion: 2, MediaType: typeManifest, Config: ofConfig, Layers: []descriptor{ofLayer},
-		Annotations: i.Labels,
-	}))
-	ofManifest.Platform = &platform{Architecture: p.Architecture, OS: "linux"}
-	return ofManifest, err
+	return mutate.Annotations(image, i.Labels).(v1.Image), nil
 }
 
-type descriptor struct {
-	MediaType   string            `json:"mediaType"`
-	Digest      string            `json:"digest"`
-	Size        int               `json:"size"`
-	Platform    *platform         `json:"platform,omitempty"`
-	Annotations map[string]string `json:"annotations,omitempty"`
+// buildLayer returns a layer with the binary and the license file.
+func (i Image) buildLayer(binary Binary) (v1.Layer, error) {
+	var buf bytes.Buffer
+	tw := tar.NewWriter(&buf)
+	if err := addFile(tw, strings.TrimPrefix(i.Entrypoint, "/"), 0o755, binary.Data); err != nil {
+		return nil, err
+	}
+	if err := addFile(tw, "LICENSES", 0o644, i.Licenses); err != nil {
+		return nil, err
+	}
+	if err := tw.Close(); err != nil {
+		return nil, err
+	}
+	open := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(buf.Bytes())), nil }
+	return tarball.LayerFromOpener(open, tarball.WithMediaType(types.OCILayer),
+		tarball.WithCompressionLevel(gzip.DefaultCompression), tarball.WithCompressedCaching)
 }
 
-type platform struct {
-	Architecture string `json:"architecture"`
-	OS           string `json:"os"`
-}
-
-type index struct {
-	SchemaVersion int               `json:"schemaVersion"`
-	MediaType     string            `json:"mediaType"`
-	Manifests     []descriptor      `json:"manifests"`
-	Annotations   map[string]string `json:"annotations,omitempty"`
-}
-
-type manifest struct {
-	SchemaVersion int               `json:"schemaVersion"`
-	MediaType     string            `json:"mediaType"`
-	Config        descriptor        `json:"config"`
-	Layers        []descriptor      `json:"layers"`
-	Annotations   map[string]string `json:"annotations,omitempty"`
-}
-
-// addBlob adds content under the name that its digest gives it.
-func addBlob(archive *tar.Writer, mediaType string, content []byte) (descriptor, error) {
-	d := descriptor{MediaType: mediaType, Digest: digest(content), Size: len(content)}
-	return d, add(archive, "blobs/sha256/"+d.Digest[len("sha256:"):], 0o644, content)
-}
-
-// add adds a file of root's, without a time.
-func add(w *tar.Writer, name string, mode int64, content []byte) error {
-	if err := w.WriteHeader(&tar.Header{Name: name, Mode: mode, Size: int64(len(content)),
-		Format: tar.FormatUSTAR}); err != nil {
+// writeArchive writes index to w as a tar archive of an OCI image layout. It goes through a temporary directory,
+// because go-containerregistry's own archive format cannot hold an image index.
+func writeArchive(w io.Writer, name string, index v1.ImageIndex) error {
+	dir, err := os.MkdirTemp("", "oci-layout")
+	if err != nil {
 		return err
 	}
-	_, err := w.Write(content)
-	return err
-}
-
-func digest(content []byte) string {
-	sum := sha256.Sum256(content)
-	return "sha256:" + hex.EncodeToString(sum[:])
-}
-
-func jsonOf(v any) []byte {
-	text, err := json.Marshal(v)
+	defer os.RemoveAll(dir)
+	path, err := layout.Write(dir, empty.Index)
 	if err != nil {
-		panic(err) // it is made of strings and numbers here
+		return err
 	}
-	return text
+	// containerd and Podman read the image name from these annotations.
+	annotations := map[string]string{"io.containerd.image.name": name, "org.opencontainers.image.ref.name": name}
+	if err := path.AppendIndex(index, layout.WithAnnotations(annotations)); err != nil {
+		return err
+	}
+
+	// tar.Writer.AddFS would record owners and modification times.
+	tw, files := tar.NewWriter(w), os.DirFS(dir)
+	err = fs.WalkDir(files, ".", func(file string, entry fs.DirEntry, err error) error {
+		if err != nil || entry.IsDir() {
+			return err
+		}
+		data, err := fs.ReadFile(files, file)
+		if err != nil {
+			return err
+		}
+		return addFile(tw, file, 0o644, data)
+	})
+	if err != nil {
+		return err
+	}
+	return tw.Close()
+}
+
+// addFile adds a regular file that is owned by root and has no modification time.
+func addFile(tw *tar.Writer, name string, mode int64, data []byte) error {
+	header := &tar.Header{Name: name, Mode: mode, Size: int64(len(data)), Format: tar.FormatUSTAR}
+	if err := tw.WriteHeader(header); err != nil {
+		return err
+	}
+	_, err := tw.Write(data)
+	return err
 }

@@ -3,141 +3,138 @@ package oci
 import (
 	"archive/tar"
 	"bytes"
-	"compress/gzip"
-	"encoding/json"
+	"errors"
 	"io"
 	"maps"
+	"os"
 	"reflect"
-	"slices"
-	"strings"
 	"testing"
+	"testing/fstest"
 	"time"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/layout"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/types"
+	"github.com/google/go-containerregistry/pkg/v1/validate"
 )
 
 var example = Image{
-	Name: "docker.io/library/example:1", Entrypoint: "/example", User: "65532:65532",
-	Labels: map[string]string{"org.opencontainers.image.version": "1.2.3",
-		"org.opencontainers.image.revision": "abc"},
-	Created:  time.Date(2026, 1, 2, 4, 4, 5, 0, time.FixedZone("", 3600)),
-	Licenses: []byte("all allow it"),
-	Programs: []Program{{"amd64", []byte("a program")}, {"arm64", []byte("another")}},
+	Name:       "docker.io/library/example:1",
+	Entrypoint: "/example",
+	User:       "65532:65532",
+	Labels:     map[string]string{"org.opencontainers.image.version": "1.2.3", "org.opencontainers.image.revision": "abc"},
+	Created:    time.Date(2026, 1, 2, 4, 4, 5, 0, time.FixedZone("", 3600)),
+	Licenses:   []byte("license text"),
+	Binaries:   []Binary{{"amd64", []byte("amd64 binary")}, {"arm64", []byte("arm64 binary")}},
 }
 
-func write(t *testing.T, i Image) []byte {
+func check(t *testing.T, err error) {
 	t.Helper()
-	var b bytes.Buffer
-	digest, err := i.Write(&b)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if index := files(t, b.Bytes())["index.json"]; !bytes.Contains(index, []byte(digest)) {
-		t.Errorf("its digest is %s, and the index says %s", digest, index)
-	}
-	return b.Bytes()
 }
 
-// files reads a tar; of each file its content, by its name.
-func files(t *testing.T, archive []byte) map[string][]byte {
+func writeExample(t *testing.T) (archive []byte, digest string) {
 	t.Helper()
-	all := map[string][]byte{}
-	for r := tar.NewReader(bytes.NewReader(archive)); ; {
-		h, err := r.Next()
-		if err == io.EOF {
-			return all
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !h.ModTime.Equal(time.Unix(0, 0)) || h.Uid != 0 || h.Gid != 0 || h.Uname != "" || h.Typeflag != tar.TypeReg {
-			t.Errorf("%s: %+v", h.Name, h)
-		}
-		if all[h.Name], err = io.ReadAll(r); err != nil {
-			t.Fatal(err)
-		}
-		if strings.HasPrefix(h.Name, "example") && h.Mode != 0o755 {
-			t.Errorf("nobody can run it: %o", h.Mode)
-		}
-	}
+	var buf bytes.Buffer
+	digest, err := example.Write(&buf)
+	check(t, err)
+	return buf.Bytes(), digest
 }
 
-// blob is what a descriptor names, after a look whether it is what the descriptor says.
-func blob(t *testing.T, all map[string][]byte, d descriptor) []byte {
+// readTar returns the files in a tar archive. It fails the test if a header records an owner or a modification time.
+func readTar(t *testing.T, r io.Reader) fstest.MapFS {
 	t.Helper()
-	content, has := all["blobs/"+strings.Replace(d.Digest, ":", "/", 1)]
-	if !has || digest(content) != d.Digest || len(content) != d.Size {
-		t.Fatalf("%+v is not what the archive holds: %v, %d bytes", d, has, len(content))
+	files := fstest.MapFS{}
+	for tr := tar.NewReader(r); ; {
+		h, err := tr.Next()
+		if errors.Is(err, io.EOF) {
+			return files
+		}
+		check(t, err)
+		if h.ModTime.Unix() != 0 || h.Uid != 0 || h.Gid != 0 || h.Uname != "" || h.Typeflag != tar.TypeReg {
+			t.Errorf("got header %+v, want a regular file without an owner or time", h)
+		}
+		data, err := io.ReadAll(tr)
+		check(t, err)
+		files[h.Name] = &fstest.MapFile{Data: data, Mode: h.FileInfo().Mode()}
 	}
-	return content
 }
 
-func decode[T any](t *testing.T, text []byte) T {
+func TestWrite(t *testing.T) {
+	archive, digest := writeExample(t)
+	dir := t.TempDir()
+	check(t, os.CopyFS(dir, readTar(t, bytes.NewReader(archive))))
+	root, err := layout.ImageIndexFromPath(dir)
+	check(t, err)
+	check(t, validate.Index(root))
+	rootManifest, err := root.IndexManifest()
+	check(t, err)
+	if len(rootManifest.Manifests) != 1 {
+		t.Fatalf("index.json has %d manifests, want 1", len(rootManifest.Manifests))
+	}
+	desc := rootManifest.Manifests[0]
+	if desc.Digest.String() != digest || desc.Annotations["io.containerd.image.name"] != example.Name {
+		t.Errorf("got descriptor %+v, want digest %s and name %s", desc, digest, example.Name)
+	}
+
+	index, err := root.ImageIndex(desc.Digest)
+	check(t, err)
+	manifest, err := index.IndexManifest()
+	check(t, err)
+	if !maps.Equal(manifest.Annotations, example.Labels) || len(manifest.Manifests) != len(example.Binaries) {
+		t.Fatalf("got index %+v, want the labels as annotations and one manifest per architecture", manifest)
+	}
+	for i, binary := range example.Binaries {
+		t.Run(binary.Architecture, func(t *testing.T) {
+			desc := manifest.Manifests[i]
+			if got, want := desc.Platform.String(), "linux/"+binary.Architecture; got != want {
+				t.Errorf("got platform %s, want %s", got, want)
+			}
+			image, err := index.Image(desc.Digest)
+			check(t, err)
+			checkImage(t, image, binary)
+		})
+	}
+}
+
+// checkImage verifies the manifest, config and files of the example image for one architecture.
+func checkImage(t *testing.T, image v1.Image, binary Binary) {
 	t.Helper()
-	var v T
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&v); err != nil {
-		t.Fatalf("%v in %s", err, text)
+	manifest, err := image.Manifest()
+	check(t, err)
+	if manifest.MediaType != types.OCIManifestSchema1 || manifest.Config.MediaType != types.OCIConfigJSON ||
+		len(manifest.Layers) != 1 || manifest.Layers[0].MediaType != types.OCILayer {
+		t.Errorf("got manifest %+v, want OCI media types and one layer", manifest)
 	}
-	return v
-}
+	if !maps.Equal(manifest.Annotations, example.Labels) {
+		t.Errorf("got annotations %v, want %v", manifest.Annotations, example.Labels)
+	}
 
-// Whoever follows the archive from its index finds, for each architecture, the program and how it is run.
-func TestLayout(t *testing.T) {
-	all := files(t, write(t, example))
-	if got := string(all["oci-layout"]); got != `{"imageLayoutVersion":"1.0.0"}` {
-		t.Errorf("oci-layout is %s", got)
+	cfg, err := image.ConfigFile()
+	check(t, err)
+	want := v1.Config{User: example.User, Entrypoint: []string{example.Entrypoint}, Labels: example.Labels}
+	if !reflect.DeepEqual(cfg.Config, want) || cfg.OS != "linux" || cfg.Architecture != binary.Architecture {
+		t.Errorf("got config %+v, want %+v for linux/%s", cfg, want, binary.Architecture)
 	}
-	top := decode[index](t, all["index.json"])
-	if len(top.Manifests) != 1 || top.Manifests[0].Annotations["io.containerd.image.name"] != example.Name {
-		t.Fatalf("%+v", top)
+	if got, want := cfg.Created.Format(time.RFC3339), "2026-01-02T03:04:05Z"; got != want {
+		t.Errorf("got creation time %s, want %s", got, want)
 	}
-	whole := decode[index](t, blob(t, all, top.Manifests[0]))
-	if !maps.Equal(whole.Annotations, example.Labels) || len(whole.Manifests) != len(example.Programs) {
-		t.Fatalf("%+v", whole)
-	}
-	seen := 2 + 1 + 3*len(whole.Manifests) // files
-	for i, want := range example.Programs {
-		of := whole.Manifests[i]
-		if *of.Platform != (platform{want.Architecture, "linux"}) {
-			t.Errorf("%+v", of.Platform)
-		}
-		m := decode[manifest](t, blob(t, all, of))
-		if !maps.Equal(m.Annotations, example.Labels) || len(m.Layers) != 1 {
-			t.Fatalf("%+v", m)
-		}
-		unpack, err := gzip.NewReader(bytes.NewReader(blob(t, all, m.Layers[0])))
-		if err != nil {
-			t.Fatal(err)
-		}
-		layer, err := io.ReadAll(unpack)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got := files(t, layer); len(got) != 2 || !slices.Equal(got["example"], want.Code) ||
-			!slices.Equal(got["LICENSES"], example.Licenses) {
-			t.Errorf("%s holds %q", want.Architecture, got)
-		}
-		config := decode[map[string]any](t, blob(t, all, m.Config))
-		if got, want := config, map[string]any{
-			"created": "2026-01-02T03:04:05Z", "architecture": want.Architecture, "os": "linux",
-			"config": map[string]any{
-				"User": "65532:65532", "Entrypoint": []any{"/example"},
-				"Labels": map[string]any{"org.opencontainers.image.version": "1.2.3",
-					"org.opencontainers.image.revision": "abc"},
-			},
-			"rootfs":  map[string]any{"type": "layers", "diff_ids": []any{digest(layer)}},
-			"history": []any{map[string]any{"created": "2026-01-02T03:04:05Z", "created_by": "COPY example /example"}},
-		}; !reflect.DeepEqual(got, want) {
-			t.Errorf("the configuration is %v, not %v", got, want)
-		}
-	}
-	if len(all) != seen {
-		t.Errorf("%d files, of which %d are needed: %v", len(all), seen, slices.Sorted(maps.Keys(all)))
+
+	rootfs := mutate.Extract(image)
+	defer rootfs.Close()
+	wantFiles := fstest.MapFS{"example": {Data: binary.Data, Mode: 0o755}, "LICENSES": {Data: example.Licenses, Mode: 0o644}}
+	if got := readTar(t, rootfs); !reflect.DeepEqual(got, wantFiles) {
+		t.Errorf("got files %v, want %v", got, wantFiles)
 	}
 }
 
-func TestSameImageSameBytes(t *testing.T) {
-	if !bytes.Equal(write(t, example), write(t, example)) {
-		t.Error("they differ")
+func TestWriteIsReproducible(t *testing.T) {
+	first, _ := writeExample(t)
+	second, _ := writeExample(t)
+	if !bytes.Equal(first, second) {
+		t.Error("writing the same image twice produced different archives")
 	}
 }

@@ -36,7 +36,7 @@ var pauseImage = sync.OnceValues(func() ([]byte, error) {
 	}
 	var archive bytes.Buffer
 	_, err = oci.Image{Name: Image, Entrypoint: "/pause",
-		Programs: []oci.Program{{Architecture: runtime.GOARCH, Code: code}}}.Write(&archive)
+		Binaries: []oci.Binary{{Architecture: runtime.GOARCH, Data: code}}}.Write(&archive)
 	return archive.Bytes(), err
 })
 
