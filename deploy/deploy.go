@@ -1,14 +1,15 @@
-// Package deploy holds what is applied to a cluster for the agents to work in it.
+// Package deploy embeds the SweepReport manifests. Its subdirectories hold the Helm chart, static manifests, alerts,
+// dashboard and image tooling.
 package deploy
 
 import _ "embed"
 
-// SweepReportCRD defines the resource in which the agents publish what they do, SweepReport is the one that they use
-// unless their configuration names another. Both are YAML. The second can be created once the API server has
-// established the first.
-var (
-	//go:embed crds/unstale.dev_sweepreports.yaml
-	SweepReportCRD string
-	//go:embed sweepreport.yaml
-	SweepReport string
-)
+// SweepReportCRD is the CustomResourceDefinition of SweepReport, as YAML.
+//
+//go:embed crds/unstale.dev_sweepreports.yaml
+var SweepReportCRD string
+
+// SweepReport is the report that agents write by default, as YAML. It can only be created once the CRD is established.
+//
+//go:embed sweepreport.yaml
+var SweepReport string

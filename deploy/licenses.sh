@@ -1,8 +1,8 @@
 #!/bin/sh
-# Prints the licences of all modules that are part of the program on any system, and Go's own.
+# Prints the licenses of Go and of every module that is linked into the binary on any operating system.
 set -eu
 cd "$(dirname "$0")/.."
-echo "unstale is made with these modules. Their sources are at their names."
+echo "unstale includes the following modules. The source of each is available at its module path."
 for os in linux darwin windows; do
 	GOOS=$os go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}}@{{.Version}} {{.Dir}}{{end}}{{end}}' ./cmd/unstale
 done | LC_ALL=C sort -u | { echo "go.dev $(go env GOROOT)"; cat; } | while read -r module dir; do
@@ -11,5 +11,5 @@ done | LC_ALL=C sort -u | { echo "go.dev $(go env GOROOT)"; cat; } | while read 
 	for file in "$dir"/LICEN[CS]E* "$dir"/COPYING* "$dir"/NOTICE*; do
 		[ ! -f "$file" ] || { cat "$file"; found=1; }
 	done
-	[ -n "$found" ] || { echo "$module has no licence" >&2; exit 1; }
+	[ -n "$found" ] || { echo "$module has no license file" >&2; exit 1; }
 done

@@ -1,12 +1,12 @@
-# For promtool test rules. Each expression has all that fires at that time.
+# Run with "promtool test rules". Each exp_samples list holds all alerts that are expected at that time.
 rule_files: [unstale.yaml]
 evaluation_interval: 1m
 
 tests:
-- name: three agents that are well raise nothing, also while they remove something
+- name: healthy agents raise no alerts while they remove entries
   interval: 1m
   input_series:
-  - &runs {series: 'unstale_build_info{job="unstale", instance="a", version="v1"}', values: 1x180}
+  - &buildInfo {series: 'unstale_build_info{job="unstale", instance="a", version="v1"}', values: 1x180}
   - {series: 'unstale_eligible{job="unstale", instance="a"}', values: 1x180}
   - {series: 'unstale_eligible{job="unstale", instance="b"}', values: 1x180}
   - {series: 'unstale_eligible{job="unstale", instance="c"}', values: 1x180}
@@ -19,14 +19,14 @@ tests:
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x60 0+1x120}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nri"}', values: 300x180}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="b", target="nri"}', values: 300x180}
-  - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="pods", state="OK"}', values: 1x180} # a kernel table, where no address was lost
+  - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="pods", state="OK"}', values: 1x180} # a kernel table without released IPs
   - {series: 'unstale_gossip_problems_total{job="unstale", instance="a", problem="Overloaded"}', values: 0x60 1x120}
   - {series: 'unstale_config_last_reload_successful{job="unstale", instance="a"}', values: 1x180}
   promql_expr_test:
   - {expr: 'count(ALERTS) or vector(0)', eval_time: 30m, exp_samples: [{labels: '{}', value: 0}]}
   - {expr: 'count(ALERTS{alertstate="firing"}) or vector(0)', eval_time: 3h, exp_samples: [{labels: '{}', value: 0}]}
 
-- name: nobody is scraped
+- name: no agent is scraped
   interval: 1m
   input_series:
   - {series: 'up{job="other"}', values: 1x60}
@@ -41,7 +41,7 @@ tests:
 - name: one agent is ineligible, then none is active
   interval: 1m
   input_series:
-  - *runs
+  - *buildInfo
   - {series: 'unstale_eligible{cluster="x", job="unstale", instance="a"}', values: 1x60 0x60}
   - {series: 'unstale_eligible{cluster="x", job="unstale", instance="b"}', values: 0x120}
   - {series: 'unstale_eligible{cluster="x", job="unstale", instance="standby"}', values: 1x120} # runs no checks
@@ -61,10 +61,10 @@ tests:
     exp_samples:
     - {labels: 'ALERTS{alertname="UnstaleNoActiveAgents", alertstate="firing", severity="warning", cluster="x", job="unstale"}', value: 1}
 
-- name: a target whose passes fail, until it is mended; one with too many stale entries; the next owner goes on where the first one ended
+- name: a failing target recovers, and too many stale entries persist across a change of owner
   interval: 1m
   input_series:
-  - *runs
+  - *buildInfo
   - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="nri", state="Forbidden"}', values: 0+0.2x40 8x100}
   - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="nri", state="OK"}', values: 0x40 0+0.2x100}
   - {series: 'unstale_sweeps_total{job="unstale", instance="a", target="nfd", state="TooManyStale"}', values: 0+0.2x40 8x100}
@@ -80,10 +80,10 @@ tests:
     exp_samples:
     - {labels: 'ALERTS{alertname="UnstaleTooManyStaleEntries", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
 
-- name: a target that nobody looks at any more, and one that nobody ever did
+- name: one target is no longer swept, and another never was
   interval: 1m
   input_series:
-  - *runs
+  - *buildInfo
   - {series: 'unstale_eligible{job="unstale", instance="a"}', values: 1x180}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="a", target="nri"}', values: 300x180}
   - {series: 'unstale_sweep_interval_seconds{job="unstale", instance="b", target="nri"}', values: 300x180}
@@ -101,10 +101,10 @@ tests:
     - {labels: 'ALERTS{alertname="UnstaleTargetNotSwept", alertstate="firing", severity="warning", job="unstale", target="nfd"}', value: 1}
     - {labels: 'ALERTS{alertname="UnstaleTargetNotSwept", alertstate="firing", severity="warning", job="unstale", target="nri"}', value: 1}
 
-- name: many removals of few keys
+- name: removals are compared with the size of the target
   interval: 1m
   input_series:
-  - *runs
+  - *buildInfo
   - {series: 'unstale_entries{job="unstale", instance="a", target="nri"}', values: 100x60}
   - {series: 'unstale_removed_entries_total{job="unstale", instance="a", target="nri"}', values: 0x20 50x40}
   - {series: 'unstale_entries{job="unstale", instance="a", target="nfd"}', values: 1000x60}
@@ -117,10 +117,10 @@ tests:
     exp_samples:
     - {labels: 'ALERTS{alertname="UnstaleHighRemovalRate", alertstate="firing", severity="info", job="unstale", target="nri"}', value: 1}
 
-- name: gossip that stays bad, a split, a refused configuration, a Node that stays
+- name: gossip problems, a partition, a failed reload and a blocked node recovery
   interval: 1m
   input_series:
-  - *runs
+  - *buildInfo
   - {series: 'unstale_gossip_problems_total{job="unstale", instance="a", problem="KeyMismatch"}', values: 0+1x120}
   - {series: 'unstale_gossip_members{job="unstale", instance="a"}', values: 2x120}
   - {series: 'unstale_gossip_members{job="unstale", instance="b"}', values: 2x120}

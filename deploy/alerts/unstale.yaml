@@ -1,7 +1,8 @@
-# Alert rules for Prometheus about the agents of unstale; docs/troubleshooting/alerts.md says what to do about each. unstale.test.yaml tests them.
+# Prometheus alerting rules for unstale. The runbooks are in docs/troubleshooting/alerts.md, and the tests in unstale.test.yaml.
 #
-# None is critical: while unstale cannot work, what departed nodes left stays where it is. The windows are made for a sweepInterval of 10 minutes at
-# most; with a longer one, make them three times as long as that. Where one Prometheus has several clusters, the label cluster tells them apart.
+# Only UnstaleRestoreFailed is critical. If unstale stops working, stale state just remains until it recovers.
+# The 30m ranges assume a sweepInterval of at most 10m. For a longer interval, set them to three times its value.
+# If one Prometheus monitors several clusters, the cluster label separates their alerts.
 groups:
 - name: unstale
   rules:
@@ -11,8 +12,9 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaledown
-      summary: No agent of unstale is scraped.
-      description: Either none runs, or Prometheus does not reach http.metricsAddress, which is 127.0.0.1:9811 by default.
+      summary: "No unstale agent is being scraped."
+      description: >-
+        Either no agent is running, or Prometheus cannot reach http.metricsAddress, which defaults to 127.0.0.1:9811.
 
   - alert: UnstaleNoActiveAgents
     expr: sum by (cluster, job) (unstale_active) == 0
@@ -29,8 +31,8 @@ groups:
     labels: {severity: info}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleagentsineligible
-      summary: "Ineligible unstale agents: {{ $value }}."
-      description: An agent is ineligible if it cannot read Nodes, cannot write its undo log, or sees fewer than half of the expected agents. Other agents own its resources. The query unstale_eligible == 0 shows which.
+      summary: "{{ $value }} unstale agents are ineligible for election."
+      description: An agent is ineligible if it cannot read Nodes, cannot write its undo log, or sees fewer than half of the expected agents. Other agents own its resources. The query unstale_eligible == 0 lists the ineligible agents.
 
   - alert: UnstaleTargetFailing
     expr: sum by (cluster, job, target, state) (increase(unstale_sweeps_total{state=~"Forbidden|Invalid|Unavailable"}[30m])) > 0
@@ -38,9 +40,9 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletargetfailing
-      summary: "unstale cannot keep {{ $labels.target }} clean: {{ $labels.state }}."
+      summary: "Sweeps of target {{ $labels.target }} are failing with state {{ $labels.state }}."
       description: >-
-        The target's message says what to do, with the RBAC rule if one is missing: kubectl get sweepreport unstale -o yaml; of kernel tables, the node's agent has it (at /debug/targets). "unstale explain {{ $labels.state }}" explains the state.
+        Run "unstale status" to see the error and any missing RBAC rule. For a kernel table, check the log of the agent on the affected node. "unstale explain {{ $labels.state }}" describes the state.
 
   - alert: UnstaleTooManyStaleEntries
     expr: sum by (cluster, job, target) (increase(unstale_sweeps_total{state="TooManyStale"}[15m])) > 0
@@ -48,8 +50,9 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletoomanystaleentries
-      summary: "More than maxStale of the entries of {{ $labels.target }} are stale at once."
-      description: They are removed after an hour. Were Nodes deleted by mistake, or etcd restored from an old copy? Then mend that first, or set mode to Report.
+      summary: "The share of stale entries in target {{ $labels.target }} exceeds maxStale."
+      description: >-
+        Removal is delayed by one hour. If Nodes were deleted by mistake or etcd was restored from an old backup, restore the Nodes or set mode to Report before then.
 
   - alert: UnstaleTargetNotSwept
     expr: |
@@ -59,9 +62,9 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaletargetnotswept
-      summary: Nobody has looked at {{ $labels.target }} for three sweep intervals.
+      summary: "Target {{ $labels.target }} has not been swept for 30 minutes."
       description: >-
-        "kubectl get sweepreport unstale -o yaml" lists its owners in status.targets[].owners; check their logs. If one is no agent of yours, somebody else has the gossip key. With a sweepInterval above 10 minutes, make the window three times as long.
+        Check the logs of its owners, which the SweepReport lists in status.targets[].owners. An unknown owner means that the gossip key is compromised. If sweepInterval exceeds 10 minutes, increase the range of this rule.
 
   - alert: UnstaleHighRemovalRate
     expr: |
@@ -71,9 +74,9 @@ groups:
     labels: {severity: info}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalehighremovalrate
-      summary: "unstale removed {{ $value | humanize }} entries of {{ $labels.target }} within an hour, more than a fifth of what there is."
+      summary: "unstale removed {{ $value | humanize }} entries of target {{ $labels.target }} in the last hour, more than 20% of its current size."
       description: >-
-        That is right if as many nodes or pods went. If not, mode: Report stops all removals at the next reload, and "unstale undo" restores the entries from the agents' logs.
+        This is expected after a scale-down. Otherwise, set mode to Report to stop removals, and run "unstale undo" to restore the entries from the agents' logs.
 
   - alert: UnstaleGossipDegraded
     expr: sum by (cluster, job, problem) (increase(unstale_gossip_problems_total[15m])) > 0
@@ -81,8 +84,9 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalegossipdegraded
-      summary: "Agents of unstale cannot gossip as they should: {{ $labels.problem }}."
-      description: The log of the agents that count it says with whom, and what to do.
+      summary: "unstale agents are reporting the gossip problem {{ $labels.problem }}."
+      description: >-
+        The logs of the affected agents name the peer and suggest a fix.
 
   - alert: UnstaleMembersInconsistent
     expr: min by (cluster, job) (unstale_gossip_members) < 0.9 * count by (cluster, job) (unstale_gossip_members)
@@ -90,8 +94,9 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalemembersinconsistent
-      summary: "Not all agents of unstale know one another; the loneliest knows {{ $value }}, itself among them."
-      description: The network between them is split, or their gossip keys differ. Agents in a minority own no resources.
+      summary: "An unstale agent sees only {{ $value }} gossip members, less than 90% of the running agents."
+      description: >-
+        The network is partitioned, or the agents have different gossip keys. Agents in a minority partition own no resources.
 
   - alert: UnstaleConfigReloadFailed
     expr: count by (cluster, job) (unstale_config_last_reload_successful == 0) > 0
@@ -99,8 +104,9 @@ groups:
     labels: {severity: warning}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstaleconfigreloadfailed
-      summary: "Agents of unstale that refuse their new configuration and go on with the earlier one: {{ $value }}."
-      description: Their logs say why; "unstale validate FILE" finds them before.
+      summary: "{{ $value }} unstale agents failed to reload their configuration."
+      description: >-
+        They continue with the previous configuration. Check their logs, or run "unstale validate FILE", to see the errors.
 
   - alert: UnstaleNodeRecoveryBlocked
     expr: sum by (cluster, job, reason) (increase(unstale_decisions_total{target="nodeRecovery",verdict="Refuse"}[15m])) > 0
@@ -108,8 +114,9 @@ groups:
     labels: {severity: info}
     annotations:
       runbook_url: https://github.com/unstale/unstale/blob/main/docs/troubleshooting/alerts.md#unstalenoderecoveryblocked
-      summary: "Nodes stay Unknown or unhealthy, and unstale leaves them so: {{ $labels.reason }}."
-      description: "https://github.com/unstale/unstale/blob/main/docs/reference/reasons.md#{{ $labels.reason | toLower }} says what to do; /debug/decisions of the pruner names the Nodes."
+      summary: "Recovery of failed Nodes is blocked with reason {{ $labels.reason }}."
+      description: >-
+        Run "unstale status" to list the Nodes. For advice, see https://github.com/unstale/unstale/blob/main/docs/reference/reasons.md#{{ $labels.reason | toLower }}
 
   # The second term catches a failure at startup, before the first scrape.
   - alert: UnstaleRestoreFailed

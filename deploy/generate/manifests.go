@@ -10,20 +10,19 @@ import (
 	"github.com/unstale/unstale/deploy"
 )
 
-// oldest is the first version of Kubernetes that takes the manifests: its admission policies can look up the items of a
-// list by name.
-const oldest = "1.33.0"
+// manifestsKubeVersion is the minimum Kubernetes version for the static manifests. From this version on, admission
+// policies can index lists by node name.
+const manifestsKubeVersion = "1.33.0"
 
-// ofHelm are the labels that would make Helm take the objects for its own.
-var ofHelm = regexp.MustCompile(`(?m)^ +(app\.kubernetes\.io/managed-by|helm\.sh/chart): .*\n`)
+// helmLabels matches the labels that mark an object as managed by Helm.
+var helmLabels = regexp.MustCompile(`(?m)^ +(app\.kubernetes\.io/managed-by|helm\.sh/chart): .*\n`)
 
-// manifests are the manifests by their names, rendered by Helm, the program: agents that only report, for all that the
-// chart would find in a cluster.
-func manifests(helm, chart string) (map[string][]byte, error) {
-	const head = "# Written by make generate; do not edit.\n"
-	all := map[string][]byte{"setup.yaml": []byte(head + namespace + "---\n" + deploy.SweepReportCRD)}
-	args := []string{"template", "unstale", chart, "--namespace", "unstale", "--kube-version", oldest}
-	for _, p := range presets() {
+// renderManifests returns the static manifests. They use the default values, and enable every preset that the chart can
+// detect. helm is the path of the Helm binary.
+func renderManifests(helm string) (map[string][]byte, error) {
+	files := map[string][]byte{"setup.yaml": []byte(yamlHeader + namespaceYAML + "---\n" + deploy.SweepReportCRD)}
+	args := []string{"template", "unstale", chartDir, "--namespace", "unstale", "--kube-version", manifestsKubeVersion}
+	for _, p := range chartPresets() {
 		if p.Group != "" {
 			args = append(args, "--api-versions", p.Group+"/")
 		}
@@ -35,12 +34,12 @@ func manifests(helm, chart string) (map[string][]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("helm %s: %w: %s", strings.Join(args, " "), err, stderr.Bytes())
 	}
-	all["unstale.yaml"] = append([]byte(head), ofHelm.ReplaceAll(out, nil)...)
-	return all, nil
+	files["unstale.yaml"] = append([]byte(yamlHeader), helmLabels.ReplaceAll(out, nil)...)
+	return files, nil
 }
 
-// Agents are on the nodes' own network, which only privileged namespaces allow.
-const namespace = `apiVersion: v1
+// namespaceYAML uses the privileged Pod Security level, because agents run in the host network.
+const namespaceYAML = `apiVersion: v1
 kind: Namespace
 metadata:
   name: unstale

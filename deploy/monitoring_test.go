@@ -16,8 +16,8 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// promtool runs the promtool on PATH. Debian ships it in the prometheus package.
-func promtool(t *testing.T, args ...string) {
+// runPromtool runs promtool from PATH. Debian ships it in the prometheus package.
+func runPromtool(t *testing.T, args ...string) {
 	t.Helper()
 	framework.SkipIfShort(t, "requires promtool")
 	if _, err := exec.LookPath("promtool"); err != nil {
@@ -30,11 +30,11 @@ func promtool(t *testing.T, args ...string) {
 }
 
 func TestAlertRules(t *testing.T) {
-	promtool(t, "check", "rules", "--lint-fatal", "alerts/unstale.yaml")
-	promtool(t, "test", "rules", "alerts/unstale.test.yaml")
+	runPromtool(t, "check", "rules", "--lint-fatal", "alerts/unstale.yaml")
+	runPromtool(t, "test", "rules", "alerts/unstale.test.yaml")
 }
 
-// A dashboard is what the tests look at of Grafana's format.
+// dashboard is the subset of Grafana's dashboard format that the tests use.
 type dashboard struct {
 	Panels []struct {
 		ID      int
@@ -46,7 +46,7 @@ type dashboard struct {
 	Templating struct {
 		List []struct {
 			Name  string
-			Query json.RawMessage // of metrics: an object with the query in it
+			Query json.RawMessage // a string, or an object with a query field
 		}
 	}
 }
@@ -64,8 +64,8 @@ func readDashboard(t *testing.T) dashboard {
 	return d
 }
 
-// Prometheus understands each expression of the dashboard: promtool reads them as recording rules, with what Grafana
-// puts in.
+// TestDashboardExpressions verifies that each query is valid PromQL. It expands the Grafana variables, and has promtool
+// check the queries as recording rules.
 func TestDashboardExpressions(t *testing.T) {
 	type rule struct {
 		Record string `json:"record"`
@@ -74,7 +74,7 @@ func TestDashboardExpressions(t *testing.T) {
 	var rules []rule
 	for _, panel := range readDashboard(t).Panels {
 		if panel.Type != "row" && len(panel.Targets) == 0 {
-			t.Errorf("panel %q shows nothing", panel.Title)
+			t.Errorf("panel %q has no queries", panel.Title)
 		}
 		for _, target := range panel.Targets {
 			expr := strings.NewReplacer("$__rate_interval", "5m", "$cluster", ".*", "$job",
@@ -86,7 +86,7 @@ func TestDashboardExpressions(t *testing.T) {
 		}
 	}
 	if len(rules) < 15 {
-		t.Fatalf("only %d expressions were found", len(rules))
+		t.Fatalf("found %d expressions, want at least 15", len(rules))
 	}
 	text, err := yaml.Marshal(map[string]any{"groups": []any{map[string]any{"name": "dashboard", "rules": rules}}})
 	if err != nil {
@@ -96,24 +96,24 @@ func TestDashboardExpressions(t *testing.T) {
 	if err := os.WriteFile(file, text, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	promtool(t, "check", "rules", file)
+	runPromtool(t, "check", "rules", file)
 }
 
-// Each place on the dashboard has one panel.
-func TestDashboardPlaces(t *testing.T) {
+// TestDashboardLayout verifies that panels have unique IDs, fit the grid and do not overlap.
+func TestDashboardLayout(t *testing.T) {
 	taken, ids := map[[2]int]string{}, map[int]bool{}
 	for _, panel := range readDashboard(t).Panels {
 		if ids[panel.ID] {
-			t.Errorf("panel %q has the id of another", panel.Title)
+			t.Errorf("panel %q has a duplicate ID", panel.Title)
 		}
 		ids[panel.ID] = true
-		at := panel.GridPos
-		if at.X+at.W > 24 {
-			t.Errorf("panel %q is too wide for its place", panel.Title)
+		pos := panel.GridPos
+		if pos.X+pos.W > 24 {
+			t.Errorf("panel %q exceeds the 24-column grid", panel.Title)
 		}
-		for x := at.X; x < at.X+at.W; x++ {
-			for y := at.Y; y < at.Y+at.H; y++ {
-				if other, is := taken[[2]int{x, y}]; is {
+		for x := pos.X; x < pos.X+pos.W; x++ {
+			for y := pos.Y; y < pos.Y+pos.H; y++ {
+				if other, ok := taken[[2]int{x, y}]; ok {
 					t.Fatalf("panels %q and %q overlap", other, panel.Title)
 				}
 				taken[[2]int{x, y}] = panel.Title
@@ -122,10 +122,12 @@ func TestDashboardPlaces(t *testing.T) {
 	}
 }
 
-// An expression is a query of the dashboard or the alert rules, with what is said of its result.
-type expression struct{ where, expr, says string }
+// expression is a PromQL query from the dashboard or the alerts. template is the legend or annotation text, which may
+// refer to labels of the result.
+type expression struct{ source, expr, template string }
 
-func expressions(t *testing.T) []expression {
+// readExpressions returns all queries in the dashboard, the alerts and the alert tests.
+func readExpressions(t *testing.T) []expression {
 	t.Helper()
 	read := func(file string) []byte {
 		text, err := os.ReadFile(file)
@@ -161,11 +163,11 @@ func expressions(t *testing.T) []expression {
 		all = append(all, expression{"alert " + rule.Alert, rule.Expr,
 			strings.Join(slices.Collect(maps.Values(rule.Annotations)), " ")})
 	}
-	return append(all, expression{"the alerts' tests", string(read("alerts/unstale.test.yaml")), ""})
+	return append(all, expression{"alert tests", string(read("alerts/unstale.test.yaml")), ""})
 }
 
-// Dashboard and alerts use only metrics that docs/reference/metrics.md has, with labels that they have there.
-func TestMetricsInUseExist(t *testing.T) {
+// TestReferencedMetricsExist verifies that the dashboard and alerts only use documented metrics and labels.
+func TestReferencedMetricsExist(t *testing.T) {
 	text, err := os.ReadFile("../docs/reference/metrics.md")
 	if err != nil {
 		t.Fatal(err)
@@ -175,39 +177,39 @@ func TestMetricsInUseExist(t *testing.T) {
 		string(text), -1) {
 		documented[row[1]] = strings.Split(strings.TrimSpace(row[2]), ", ")
 	}
-	all := expressions(t)
+	all := readExpressions(t)
 	if len(all) < 30 {
-		t.Errorf("only %d expressions were found", len(all))
+		t.Errorf("found %d expressions, want at least 30", len(all))
 	}
 	for _, e := range all {
-		var grouped []string // the labels that are left
+		var grouped []string // labels that survive aggregation
 		for _, by := range regexp.MustCompile(`by \(([^)]*)\)`).FindAllStringSubmatch(e.expr, -1) {
 			grouped = append(grouped, strings.Split(by[1], ", ")...)
 		}
 		metrics := regexp.MustCompile(`(unstale_\w+)(?:\{([^}]*)\})?`).FindAllStringSubmatch(e.expr, -1)
 		for _, metric := range metrics {
 			name := strings.TrimSuffix(metric[1], "_bucket")
-			has, is := documented[name]
-			if !is {
-				t.Errorf("%s: there is no metric %s", e.where, name)
+			known, ok := documented[name]
+			if !ok {
+				t.Errorf("%s: unknown metric %s", e.source, name)
 			}
-			has = append(slices.Clone(has), "cluster", "job", "instance") // Prometheus's own
+			known = append(slices.Clone(known), "cluster", "job", "instance") // added by Prometheus
 			if name != metric[1] {
-				has = append(has, "le")
+				known = append(known, "le")
 			}
 			used := slices.Clone(grouped)
 			for _, label := range regexp.MustCompile(`(\w+) ?(?:=|!=|=~|!~)"`).FindAllStringSubmatch(metric[2], -1) {
 				used = append(used, label[1])
 			}
 			for _, label := range used {
-				if !slices.Contains(has, label) {
-					t.Errorf("%s: %s has no label %s", e.where, name, label)
+				if !slices.Contains(known, label) {
+					t.Errorf("%s: %s has no label %s", e.source, name, label)
 				}
 			}
 		}
-		for _, label := range regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`).FindAllStringSubmatch(e.says, -1) {
+		for _, label := range regexp.MustCompile(`\{\{ ?(?:\$labels\.)?(\w+) ?\}\}`).FindAllStringSubmatch(e.template, -1) {
 			if !slices.Contains(grouped, label[1]) {
-				t.Errorf("%s: its result has no label %s", e.where, label[1])
+				t.Errorf("%s: the query result has no label %s", e.source, label[1])
 			}
 		}
 	}

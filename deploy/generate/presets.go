@@ -1,0 +1,42 @@
+package main
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/status"
+)
+
+// presetsTable returns the table rows of docs/reference/presets.md.
+func presetsTable() string {
+	var rows strings.Builder
+	for _, p := range config.Presets() {
+		fmt.Fprintf(&rows, "| %s | %s | %s | %s |\n", p.Name, p.Summary, p.Origin, presetAction(&p))
+	}
+	return rows.String()
+}
+
+// presetAction summarizes whether the targets of a preset remove stale state or only report it.
+func presetAction(p *config.Preset) string {
+	removes, reports := 0, 0
+	if k := p.Kernel; k != nil {
+		reports = len(reportOnlyTables(k))
+		removes = len(k.IPSets) + len(k.BPFMaps) - reports
+	}
+	c := config.Config{Mode: status.Enforce, Entries: p.Entries, Objects: p.Objects}
+	for _, target := range c.StatusTargets() {
+		if target.Mode == status.Report {
+			reports++
+		} else {
+			removes++
+		}
+	}
+	switch {
+	case removes == 0:
+		return "Report only"
+	case reports == 0:
+		return "Remove"
+	}
+	return "Remove or report, depending on the target"
+}
