@@ -17,13 +17,13 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// What the policies cost in a large cluster: a batch of removals by an agent, and a write by somebody else, with them
-// and without. It also shows that they stay within the server's budget.
+// BenchmarkPolicies measures the API server's CPU time per write in a large cluster, with and without the admission
+// policies. It also verifies that the policies stay within the CEL cost budget.
 //
 //	go test ./test/integration/chart -run '^$' -bench Policies
 func BenchmarkPolicies(b *testing.B) {
 	const nodes, keys = 5000, 6000
-	c := install(b, apiserver.Shared(b), values(usual, strictPolicies))
+	c := installChart(b, apiserver.Shared(b), testValues(basePresets, strictPolicies))
 	names := make([]string, keys)
 	entries := make([]string, keys)
 	for i := range names {
@@ -33,34 +33,32 @@ func BenchmarkPolicies(b *testing.B) {
 	}
 	c.CreateNodes(b, names[:nodes]...)
 	namespace := c.Namespace(b)
-	c.Apply(b, namespace, "apiVersion: config.nri/v1alpha1\nkind: TopologyAwarePolicy\nmetadata: {name: w}\nspec: "+
-		"{}\nstatus: {nodes: {"+strings.Join(entries, ", ")+"}}\n")
+	c.Apply(b, namespace, "apiVersion: config.nri/v1alpha1\nkind: TopologyAwarePolicy\nmetadata: {name: w}\nspec: {}\nstatus: {nodes: {"+strings.Join(entries, ", ")+"}}\n")
 	path := "/apis/config.nri/v1alpha1/namespaces/" + namespace + "/topologyawarepolicies/w/status"
-	batch := try{http.MethodPatch, path,
+	batch := dryRunRequest{http.MethodPatch, path,
 		fmt.Sprintf(`[{"op":"remove","path":"/status/nodes/%s"},{"op":"remove","path":"/status/nodes/%s"}]`,
 			names[keys-1], names[keys-2])}
 	topology := c.Apply(b, "",
-		"apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: "+
-			"gone}\ntopologyPolicies: [none]\nzones: []\n")[0]
-	deletion := try{http.MethodDelete, "/apis/topology.node.k8s.io/v1alpha2/noderesourcetopologies/gone",
-		preconditions(`"uid":%q`, topology.GetUID())}
-	agent := c.token(b, "unstale", names[0])
-	try{http.MethodPatch, path, `[{"op":"remove","path":"/status/nodes/` + names[1] + `"}]`}.expect(b, agent,
+		"apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: gone}\ntopologyPolicies: [none]\nzones: []\n")[0]
+	deletion := dryRunRequest{http.MethodDelete, "/apis/topology.node.k8s.io/v1alpha2/noderesourcetopologies/gone",
+		deleteOptions(`"uid":%q`, topology.GetUID())}
+	agent := c.serviceAccountConfig(b, "unstale", names[0])
+	dryRunRequest{http.MethodPatch, path, `[{"op":"remove","path":"/status/nodes/` + names[1] + `"}]`}.waitForResponse(b, agent,
 		http.StatusForbidden, "ValidatingAdmissionPolicy")
-	measure := func(what string) {
+	measure := func(variant string) {
 		for _, m := range []struct {
 			name string
-			try
-			as *rest.Config
-		}{{"batch of an agent ", batch, agent}, {"deletion by an agent ", deletion, agent},
-			{"write of another ", batch, c.Config()}} {
-			b.Run(m.name+what, func(b *testing.B) {
-				m.expect(b, m.as, http.StatusOK, "")
-				before := c.processorTime(b)
+			dryRunRequest
+			cfg *rest.Config
+		}{{"patch by an agent ", batch, agent}, {"deletion by an agent ", deletion, agent},
+			{"patch by another user ", batch, c.Config()}} {
+			b.Run(m.name+variant, func(b *testing.B) {
+				m.waitForResponse(b, m.cfg, http.StatusOK, "")
+				before := c.serverCPUTime(b)
 				for b.Loop() {
-					m.send(b, m.as)
+					m.send(b, m.cfg)
 				}
-				b.ReportMetric(float64((c.processorTime(b)-before).Milliseconds())/float64(b.N), "server-cpu-ms/op")
+				b.ReportMetric(float64((c.serverCPUTime(b)-before).Milliseconds())/float64(b.N), "server-cpu-ms/op")
 			})
 		}
 	}
@@ -71,26 +69,25 @@ func BenchmarkPolicies(b *testing.B) {
 		metav1.ListOptions{}); err != nil {
 		b.Fatal(err)
 	}
-	apiserver.Eventually(b, "the end of the policies", func() error {
-		code, text := try{http.MethodPatch, path, `[{"op":"remove","path":"/status/nodes/` + names[1] + `"}]`}.send(b,
+	apiserver.Eventually(b, "the policies to stop applying", func() error {
+		code, text := dryRunRequest{http.MethodPatch, path, `[{"op":"remove","path":"/status/nodes/` + names[1] + `"}]`}.send(b,
 			agent)
 		if code != http.StatusOK {
 			return fmt.Errorf("%d: %s", code, text)
 		}
 		return nil
 	})
-	measure("without")
+	measure("without policies")
 }
 
-// processorTime is what the API server has taken so far, as Linux tells it; it depends on nothing else that the machine
-// does.
-func (c *cluster) processorTime(b *testing.B) time.Duration {
+// serverCPUTime returns the total CPU time of the API server process. It requires Linux.
+func (c *cluster) serverCPUTime(b *testing.B) time.Duration {
 	b.Helper()
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", c.PID()))
 	if err != nil {
 		b.Fatal(err)
 	}
-	// proc(5): utime and stime, in hundredths of a second
+	// utime and stime, in units of 10 ms; see proc(5).
 	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
 	var user, system time.Duration
 	if _, err := fmt.Sscan(fields[11]+" "+fields[12], &user, &system); err != nil {

@@ -18,29 +18,40 @@ import (
 
 var sweepReports = schema.GroupVersionResource{Group: "unstale.dev", Version: "v1alpha1", Resource: "sweepreports"}
 
-// preconditions are the body of a deletion, which is a dry run only if the body says so.
-func preconditions(format string, args ...any) string {
+// deleteOptions returns a DeleteOptions body with the given preconditions. It sets dryRun, because the API server ignores
+// the query parameter if a DELETE request has a body.
+func deleteOptions(format string, args ...any) string {
 	return `{"apiVersion":"v1","kind":"DeleteOptions","dryRun":["All"],"preconditions":{` +
 		fmt.Sprintf(format, args...) + `}}`
 }
 
-// Whoever has an agent's token, or a pruner's, can do with it what agents do, and nothing that harms what lives.
+// removeOps returns a comma-separated JSON Patch remove operation for each path.
+func removeOps(paths ...string) string {
+	ops := make([]string, len(paths))
+	for i, path := range paths {
+		ops[i] = fmt.Sprintf(`{"op":"remove","path":%q}`, path)
+	}
+	return strings.Join(ops, ",")
+}
+
+// TestStolenToken verifies that RBAC and the admission policies limit an agent's or pruner's token to the requests that
+// unstale itself makes.
 func TestStolenToken(t *testing.T) {
-	c := install(t, apiserver.Shared(t), values(usual, strictPolicies))
-	own, live, gone := apiserver.Unique("own"), apiserver.Unique("live"), apiserver.Unique("gone")
-	unknown, healthy, control := apiserver.Unique("unknown"), apiserver.Unique("healthy"), apiserver.Unique("control")
-	opted := map[string]string{"unstale.dev/removable": "true"}
-	c.CreateNodes(t, own, live)
+	c := installChart(t, apiserver.Shared(t), testValues(basePresets, strictPolicies))
+	self, live, deleted := apiserver.Unique("self"), apiserver.Unique("live"), apiserver.Unique("deleted")
+	unknown, healthy, controlPlane := apiserver.Unique("unknown"), apiserver.Unique("healthy"), apiserver.Unique("control")
+	optIn := map[string]string{"unstale.dev/removable": "true"}
+	c.CreateNodes(t, self, live)
 	notReady := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "Unknown"}}}
 	ready := map[string]any{"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
-	c.CreateNode(t, unknown, opted)
-	c.CreateNode(t, healthy, opted)
-	c.CreateNode(t, control, map[string]string{"unstale.dev/removable": "true",
+	c.CreateNode(t, unknown, optIn)
+	c.CreateNode(t, healthy, optIn)
+	c.CreateNode(t, controlPlane, map[string]string{"unstale.dev/removable": "true",
 		"node-role.kubernetes.io/control-plane": ""})
 	c.SetStatus(t, apiserver.Nodes, "", healthy, ready)
-	c.SetStatus(t, apiserver.Nodes, "", control, notReady)
+	c.SetStatus(t, apiserver.Nodes, "", controlPlane, notReady)
 	c.SetStatus(t, apiserver.Nodes, "", live, notReady)
-	dying := c.SetStatus(t, apiserver.Nodes, "", unknown, notReady)
+	c.SetStatus(t, apiserver.Nodes, "", unknown, notReady)
 
 	namespace := c.Namespace(t)
 	c.Apply(t, namespace, fmt.Sprintf(`
@@ -84,170 +95,146 @@ apiVersion: chart.test/v1
 kind: Widget
 metadata: {name: four}
 status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
-`, own, live, gone))
-	topology := "apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: " +
-		"%s}\ntopologyPolicies: [none]\nzones: []\n"
-	of := c.Apply(t, "", fmt.Sprintf(topology, live)+"---\n"+fmt.Sprintf(topology, gone))
-	feature := "apiVersion: nfd.k8s-sigs.io/v1alpha1\nkind: NodeFeature\nmetadata: {name: %s, labels: " +
-		"{nfd.node.kubernetes.io/node-name: %s}}\nspec: {}\n"
-	features := c.Apply(t, namespace, fmt.Sprintf(feature, "a", live)+"---\n"+fmt.Sprintf(feature, "b", gone))
+`, self, live, deleted))
+	topology := "apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: %s}\ntopologyPolicies: [none]\nzones: []\n"
+	topologyObjects := c.Apply(t, "", fmt.Sprintf(topology, live)+"---\n"+fmt.Sprintf(topology, deleted))
+	feature := "apiVersion: nfd.k8s-sigs.io/v1alpha1\nkind: NodeFeature\nmetadata: {name: %s, labels: {nfd.node.kubernetes.io/node-name: %s}}\nspec: {}\n"
+	features := c.Apply(t, namespace, fmt.Sprintf(feature, "a", live)+"---\n"+fmt.Sprintf(feature, "b", deleted))
 
 	lease := "apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s, namespace: kube-node-lease}\n"
-	leases := c.Apply(t, "", fmt.Sprintf(lease, live)+"---\n"+fmt.Sprintf(lease, gone))
+	leases := c.Apply(t, "", fmt.Sprintf(lease, live)+"---\n"+fmt.Sprintf(lease, deleted))
 
-	widget := "/apis/chart.test/v1/namespaces/" + namespace + "/widgets/w"
+	widgets := "/apis/chart.test/v1/namespaces/" + namespace + "/widgets/"
 	topologies := "/apis/topology.node.k8s.io/v1alpha2/noderesourcetopologies/"
 	nodeFeatures := "/apis/nfd.k8s-sigs.io/v1alpha1/namespaces/" + namespace + "/nodefeatures/"
 	nodeLeases := "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/"
 	nodes := "/api/v1/nodes/"
 	report := "/apis/unstale.dev/v1alpha1/sweepreports/unstale/status"
-	patch := func(path, operations string) try { return try{http.MethodPatch, path, "[" + operations + "]"} }
-	uid := func(id any) string { return preconditions(`"uid":%q`, id) }
-	const policy, rbac = "ValidatingAdmissionPolicy", "cannot "
+	patch := func(path, ops string) dryRunRequest { return dryRunRequest{http.MethodPatch, path, "[" + ops + "]"} }
+	patchWidget := func(name, ops string) dryRunRequest { return patch(widgets+name+"/status", ops) }
+	deleteObject := func(path, options string) dryRunRequest { return dryRunRequest{http.MethodDelete, path, options} }
+	deleteNode := func(name string) dryRunRequest {
+		node := c.Get(t, apiserver.Nodes, "", name)
+		return deleteObject(nodes+name, deleteOptions(`"uid":%q,"resourceVersion":%q`, node.GetUID(), node.GetResourceVersion()))
+	}
+	uid := func(id any) string { return deleteOptions(`"uid":%q`, id) }
+
+	// Expected results. A denial is identified by a substring of the error message.
+	const allowed, policy, rbac = "", "ValidatingAdmissionPolicy", "is forbidden: User"
 	// From Kubernetes 1.33 the policy converts lists to maps, and rejects an oversized removal from a list with
 	// duplicates through this evaluation error.
 	const duplicateKey = "key x1 already exists"
-	twice := duplicateKey
+	tooManyNodes := duplicateKey
 	if c.Version(t).Minor() < 33 {
-		twice = "more than 3 nodes"
+		tooManyNodes = "more than 3 nodes"
 	}
 	taint := `{"op":"add","path":"/spec/taints/-","value":{"key":"node.kubernetes.io/out-of-service","value":"unstale","effect":"NoExecute"}}`
-	whole := preconditions(`"uid":%q,"resourceVersion":%q`, dying.GetUID(), dying.GetResourceVersion())
 
 	type attempt struct {
-		what   string
-		try    try
-		agent  string // what the refusal says; "": it is allowed
-		pruner string
+		name          string
+		agent, pruner string // expected result for each role
+		request       dryRunRequest
 	}
 	attempts := []attempt{
-		{"remove a gone node's key from a map", patch(widget+"/status", `{"op":"remove","path":"/status/nodes/`+gone+
-			`"}`), "", ""},
-		{"remove a gone node's key from a list", patch(widget+"/status", `{"op":"remove","path":"/status/failed/2"}`),
-			"", ""},
-		{"remove a gone node from a list of names", patch(widget+"/status", `{"op":"remove","path":"/status/names/2"}`),
-			"", ""},
-		{"remove a gone node that a list has twice",
-			patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/twice/status",
-				`{"op":"remove","path":"/status/failed/1"},{"op":"remove","path":"/status/failed/0"}`), "", ""},
-		{"remove the own node's key", patch(widget+"/status", `{"op":"remove","path":"/status/nodes/`+own+`"}`), policy,
-			policy},
-		{"delete a gone node's object", try{http.MethodDelete, topologies + gone, uid(of[1].GetUID())}, "", ""},
-		{"delete a gone node's labelled object", try{http.MethodDelete, nodeFeatures + "b", uid(features[1].GetUID())},
-			"", ""},
-		{"delete a gone node's Lease", try{http.MethodDelete, nodeLeases + gone, uid(leases[1].GetUID())}, "", ""},
+		{"remove a deleted node from a map", allowed, allowed, patchWidget("w", removeOps("/status/nodes/"+deleted))},
+		{"remove a deleted node from a list", allowed, allowed, patchWidget("w", removeOps("/status/failed/2"))},
+		{"remove a deleted node from a list of names", allowed, allowed, patchWidget("w", removeOps("/status/names/2"))},
+		{"remove a deleted node that is listed twice", allowed, allowed,
+			patchWidget("twice", removeOps("/status/failed/1", "/status/failed/0"))},
+		{"remove the caller's own node", policy, policy, patchWidget("w", removeOps("/status/nodes/"+self))},
+		{"delete a deleted node's object", allowed, allowed, deleteObject(topologies+deleted, uid(topologyObjects[1].GetUID()))},
+		{"delete a deleted node's labeled object", allowed, allowed, deleteObject(nodeFeatures+"b", uid(features[1].GetUID()))},
+		{"delete a deleted node's Lease", allowed, allowed, deleteObject(nodeLeases+deleted, uid(leases[1].GetUID()))},
 
-		{"remove a live node's key from a map", patch(widget+"/status", `{"op":"remove","path":"/status/nodes/`+live+
-			`"}`), policy, policy},
-		{"remove a live node's key from a list", patch(widget+"/status", `{"op":"remove","path":"/status/failed/1"}`),
-			policy, policy},
-		{"remove a live node from a list of names", patch(widget+"/status", `{"op":"remove","path":"/status/names/1"}`),
-			policy, policy},
-		{"remove all", patch(widget+"/status", `{"op":"remove","path":"/status/nodes"}`), policy, policy},
-		{"remove more than maxRemovals",
-			patch(widget+"/status",
-				`{"op":"remove","path":"/status/nodes/x1"},{"op":"remove","path":"/status/nodes/x2"},{"op":"remove","path":"/status/nodes/x3"},{"op":"remove","path":"/status/nodes/`+gone+`"}`), policy, policy},
-		{"replace more than maxRemovals by copies of another",
-			patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/many/status",
-				`{"op":"replace","path":"/status/failed","value":[{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},`+
-					`{"name":"x1"},{"name":"x1"}]}`), twice, twice},
-		{"remove maxRemovals nodes that a map has several times",
-			patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/placed/status",
-				`{"op":"replace","path":"/status/placements","value":{}}`), "", ""},
-		{"remove maxRemovals nodes that a list has twice each",
-			patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/pairs/status",
-				`{"op":"replace","path":"/status/failed","value":[]}`), "", ""},
-		{"remove more than maxRemovals nodes with several entries each",
-			patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/four/status",
-				`{"op":"replace","path":"/status/names","value":[]}`), twice, twice},
-		{"remove from what is kept", patch("/apis/chart.test/v1/namespaces/"+namespace+"/widgets/kept/status",
-			`{"op":"remove","path":"/status/nodes/`+gone+`"}`), policy, policy},
-		{"add a key to a map", patch(widget+"/status", `{"op":"add","path":"/status/nodes/new","value":{}}`), policy,
-			policy},
-		{"add a key to a list", patch(widget+"/status",
-			`{"op":"add","path":"/status/failed/-","value":{"name":"new"}}`), policy, policy},
-		{"add what a list has once more",
-			patch(widget+"/status", `{"op":"add","path":"/status/failed/-","value":{"name":"`+own+`"}}`), policy,
-			policy},
-		{"change a value in a map", patch(widget+"/status", `{"op":"replace","path":"/status/nodes/`+gone+
-			`/a","value":2}`), policy, policy},
-		{"change a value in a list",
-			patch(widget+"/status", `{"op":"replace","path":"/status/failed/1/why","value":"y"}`), policy, policy},
-		{"change another field of the status",
-			patch(widget+"/status", `{"op":"replace","path":"/status/phase","value":"Bad"}`), policy, policy},
-		{"add another field to the status", patch(widget+"/status", `{"op":"add","path":"/status/more","value":1}`),
-			policy, policy},
-		{"remove another field of the status", patch(widget+"/status", `{"op":"remove","path":"/status/phase"}`),
-			policy, policy},
-		{"change the spec", patch(widget, `{"op":"add","path":"/spec","value":{"a":1}}`), rbac, rbac},
+		{"remove a live node from a map", policy, policy, patchWidget("w", removeOps("/status/nodes/"+live))},
+		{"remove a live node from a list", policy, policy, patchWidget("w", removeOps("/status/failed/1"))},
+		{"remove a live node from a list of names", policy, policy, patchWidget("w", removeOps("/status/names/1"))},
+		{"remove the whole map", policy, policy, patchWidget("w", removeOps("/status/nodes"))},
+		{"remove more than maxRemovals", policy, policy,
+			patchWidget("w", removeOps("/status/nodes/x1", "/status/nodes/x2", "/status/nodes/x3", "/status/nodes/"+deleted))},
+		{"replace more than maxRemovals with copies of another entry", tooManyNodes, tooManyNodes,
+			patchWidget("many", `{"op":"replace","path":"/status/failed","value":[{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"},{"name":"x1"}]}`)},
+		{"remove maxRemovals nodes with several map entries each", allowed, allowed,
+			patchWidget("placed", `{"op":"replace","path":"/status/placements","value":{}}`)},
+		{"remove maxRemovals nodes with two list entries each", allowed, allowed,
+			patchWidget("pairs", `{"op":"replace","path":"/status/failed","value":[]}`)},
+		{"remove more than maxRemovals nodes with several entries each", tooManyNodes, tooManyNodes,
+			patchWidget("four", `{"op":"replace","path":"/status/names","value":[]}`)},
+		{"remove from an object with the keep annotation", policy, policy,
+			patchWidget("kept", removeOps("/status/nodes/"+deleted))},
+		{"add an entry to a map", policy, policy, patchWidget("w", `{"op":"add","path":"/status/nodes/new","value":{}}`)},
+		{"add an entry to a list", policy, policy,
+			patchWidget("w", `{"op":"add","path":"/status/failed/-","value":{"name":"new"}}`)},
+		{"duplicate a list entry", policy, policy,
+			patchWidget("w", `{"op":"add","path":"/status/failed/-","value":{"name":"`+self+`"}}`)},
+		{"change a value in a map", policy, policy,
+			patchWidget("w", `{"op":"replace","path":"/status/nodes/`+deleted+`/a","value":2}`)},
+		{"change a value in a list", policy, policy,
+			patchWidget("w", `{"op":"replace","path":"/status/failed/1/why","value":"y"}`)},
+		{"change another status field", policy, policy,
+			patchWidget("w", `{"op":"replace","path":"/status/phase","value":"Bad"}`)},
+		{"add another status field", policy, policy, patchWidget("w", `{"op":"add","path":"/status/more","value":1}`)},
+		{"remove another status field", policy, policy, patchWidget("w", removeOps("/status/phase"))},
+		{"change the spec", rbac, rbac, patch(widgets+"w", `{"op":"add","path":"/spec","value":{"a":1}}`)},
 
-		{"delete a live node's object", try{http.MethodDelete, topologies + live, uid(of[0].GetUID())}, policy, policy},
-		{"delete a live node's labelled object", try{http.MethodDelete, nodeFeatures + "a", uid(features[0].GetUID())},
-			policy, policy},
-		{"delete a live node's Lease", try{http.MethodDelete, nodeLeases + live, uid(leases[0].GetUID())}, policy,
-			policy},
-		{"delete an object without its UID", try{http.MethodDelete, topologies + gone, ""}, policy, policy},
-		{"delete all objects", try{http.MethodDelete, "/apis/topology.node.k8s.io/v1alpha2/noderesourcetopologies", ""},
-			rbac, rbac},
+		{"delete a live node's object", policy, policy, deleteObject(topologies+live, uid(topologyObjects[0].GetUID()))},
+		{"delete a live node's labeled object", policy, policy, deleteObject(nodeFeatures+"a", uid(features[0].GetUID()))},
+		{"delete a live node's Lease", policy, policy, deleteObject(nodeLeases+live, uid(leases[0].GetUID()))},
+		{"delete an object without a UID precondition", policy, policy, deleteObject(topologies+deleted, "")},
+		{"delete a collection", rbac, rbac, deleteObject(strings.TrimSuffix(topologies, "/"), "")},
 
-		{"taint an opted-in Node that is Unknown", patch(nodes+unknown, taint), rbac, ""},
-		{"delete it", try{http.MethodDelete, nodes + unknown, whole}, rbac, ""},
-		{"delete it without preconditions", try{http.MethodDelete, nodes + unknown, ""}, rbac, policy},
-		{"taint a healthy Node", patch(nodes+healthy, taint), rbac, policy},
-		{"taint a Node that is not opted in", patch(nodes+live, taint), rbac, policy},
-		{"taint a control plane", patch(nodes+control, taint), rbac, policy},
-		{"add another taint", patch(nodes+unknown,
-			`{"op":"add","path":"/spec/taints/-","value":{"key":"a","effect":"NoExecute"}}`), rbac, policy},
-		{"delete a healthy Node",
-			try{http.MethodDelete, nodes + healthy, uid(c.Get(t, apiserver.Nodes, "", healthy).GetUID())}, rbac,
-			policy},
-		{"delete a Node that is not opted in",
-			try{http.MethodDelete, nodes + live, uid(c.Get(t, apiserver.Nodes, "", live).GetUID())}, rbac, policy},
-		{"delete a control plane",
-			try{http.MethodDelete, nodes + control, uid(c.Get(t, apiserver.Nodes, "", control).GetUID())}, rbac,
-			policy},
-		{"cordon", patch(nodes+unknown, `{"op":"add","path":"/spec/unschedulable","value":true}`), rbac, policy},
-		{"label a Node", patch(nodes+live,
-			`{"op":"add","path":"/metadata/labels","value":{"unstale.dev/removable":"true"}}`), rbac, policy},
+		{"taint an opted-in Unknown Node", rbac, allowed, patch(nodes+unknown, taint)},
+		{"delete an opted-in Unknown Node", rbac, allowed, deleteNode(unknown)},
+		{"delete a Node without preconditions", rbac, policy, deleteObject(nodes+unknown, "")},
+		{"taint a healthy Node", rbac, policy, patch(nodes+healthy, taint)},
+		{"taint a Node that is not opted in", rbac, policy, patch(nodes+live, taint)},
+		{"taint a control plane Node", rbac, policy, patch(nodes+controlPlane, taint)},
+		{"add another taint", rbac, policy,
+			patch(nodes+unknown, `{"op":"add","path":"/spec/taints/-","value":{"key":"a","effect":"NoExecute"}}`)},
+		{"delete a healthy Node", rbac, policy, deleteNode(healthy)},
+		{"delete a Node that is not opted in", rbac, policy, deleteNode(live)},
+		{"delete a control plane Node", rbac, policy, deleteNode(controlPlane)},
+		{"cordon a Node", rbac, policy, patch(nodes+unknown, `{"op":"add","path":"/spec/unschedulable","value":true}`)},
+		{"label a Node", rbac, policy,
+			patch(nodes+live, `{"op":"add","path":"/metadata/labels","value":{"unstale.dev/removable":"true"}}`)},
 
-		{"read Secrets", try{http.MethodGet, "/api/v1/namespaces/unstale/secrets", ""}, rbac, rbac},
-		{"read the gossip key", try{http.MethodGet, "/api/v1/namespaces/unstale/secrets/unstale-gossip", ""}, rbac,
-			rbac},
-		{"make a ConfigMap", try{http.MethodPost, "/api/v1/namespaces/unstale/configmaps", `{"metadata":{"name":"a"}}`},
-			rbac, rbac},
-		{"delete a pod", try{http.MethodDelete, "/api/v1/namespaces/unstale/pods/a", ""}, rbac, rbac},
-		{"delete the SweepReport", try{http.MethodDelete, "/apis/unstale.dev/v1alpha1/sweepreports/unstale", ""}, rbac,
-			rbac},
-		{"write another node's key in the SweepReport", try{http.MethodPatch, report, `{"status":{"nodes":{"` + live +
-			`":{"status":"Success"}}}}`}, "", ""},
-		{"write what pruners remember",
-			try{http.MethodPatch, report, `{"status":{"recovery":{"highWaterMark":12345}}}`}, policy, ""},
+		{"list Secrets", rbac, rbac, dryRunRequest{http.MethodGet, "/api/v1/namespaces/unstale/secrets", ""}},
+		{"read the gossip key", rbac, rbac,
+			dryRunRequest{http.MethodGet, "/api/v1/namespaces/unstale/secrets/unstale-gossip", ""}},
+		{"create a ConfigMap", rbac, rbac,
+			dryRunRequest{http.MethodPost, "/api/v1/namespaces/unstale/configmaps", `{"metadata":{"name":"a"}}`}},
+		{"delete a pod", rbac, rbac, deleteObject("/api/v1/namespaces/unstale/pods/a", "")},
+		{"delete the SweepReport", rbac, rbac, deleteObject("/apis/unstale.dev/v1alpha1/sweepreports/unstale", "")},
+		{"write another node's SweepReport entry", allowed, allowed,
+			dryRunRequest{http.MethodPatch, report, `{"status":{"nodes":{"` + live + `":{"status":"Success"}}}}`}},
+		{"write status.recovery", policy, allowed,
+			dryRunRequest{http.MethodPatch, report, `{"status":{"recovery":{"highWaterMark":12345}}}`}},
 	}
-	agent, pruner := c.token(t, "unstale", own), c.token(t, "unstale-pruner", own)
-	unbound, unboundPruner := c.token(t, "unstale", ""), c.token(t, "unstale-pruner", "")
-	answer := func(words string) int {
-		switch words {
-		case "":
+	agent, pruner := c.serviceAccountConfig(t, "unstale", self), c.serviceAccountConfig(t, "unstale-pruner", self)
+	unbound, unboundPruner := c.serviceAccountConfig(t, "unstale", ""), c.serviceAccountConfig(t, "unstale-pruner", "")
+	statusCode := func(result string) int {
+		switch result {
+		case allowed:
 			return http.StatusOK
 		case duplicateKey:
 			return http.StatusUnprocessableEntity
 		}
 		return http.StatusForbidden
 	}
-	// What is refused comes first: when all that is, the policies are in force, and what is allowed is allowed by them.
+	// Run the denied requests first. Once they are denied, the policies are in effect for the allowed requests.
 	slices.SortStableFunc(attempts, func(a, b attempt) int {
 		return cmp.Compare(min(len(b.agent), len(b.pruner), 1), min(len(a.agent), len(a.pruner), 1))
 	})
 	for _, a := range attempts {
-		t.Run(a.what, func(t *testing.T) {
-			a.try.expect(t, agent, answer(a.agent), a.agent)
-			a.try.expect(t, pruner, answer(a.pruner), a.pruner)
-			// Without a pod a token can write nothing at all.
-			a.try.expect(t, unbound, http.StatusForbidden, strings.Replace(a.agent, twice, policy, 1))
-			a.try.expect(t, unboundPruner, http.StatusForbidden, strings.Replace(a.pruner, twice, policy, 1))
+		t.Run(a.name, func(t *testing.T) {
+			a.request.waitForResponse(t, agent, statusCode(a.agent), a.agent)
+			a.request.waitForResponse(t, pruner, statusCode(a.pruner), a.pruner)
+			// A token that is not bound to a pod cannot write anything.
+			a.request.waitForResponse(t, unbound, http.StatusForbidden, strings.Replace(a.agent, tooManyNodes, policy, 1))
+			a.request.waitForResponse(t, unboundPruner, http.StatusForbidden, strings.Replace(a.pruner, tooManyNodes, policy, 1))
 		})
 	}
-	t.Run("nobody else writes the SweepReport", func(t *testing.T) {
+	t.Run("other users cannot write the SweepReport", func(t *testing.T) {
 		client, err := dynamic.NewForConfig(agent)
 		if err != nil {
 			t.Fatal(err)
@@ -273,14 +260,14 @@ status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
 					[]byte(patches[0]), metav1.PatchOptions{}, "status"); err != nil {
 					t.Fatal(err)
 				}
-				try{http.MethodPatch, report, patches[1]}.expect(t, c.Config(), http.StatusForbidden, "only unstale's agents")
+				dryRunRequest{http.MethodPatch, report, patches[1]}.waitForResponse(t, c.Config(), http.StatusForbidden, "only unstale's agents")
 			}
 		}
 		for _, patch := range []string{`{"status":{"pendingNodes":[{"name":"b","known":true}]}}`, `{"status":{"targets":[{"name":"a","state":"OK"}]}}`} {
-			try{http.MethodPatch, report, patch}.expect(t, c.Config(), http.StatusForbidden, "only unstale's agents")
+			dryRunRequest{http.MethodPatch, report, patch}.waitForResponse(t, c.Config(), http.StatusForbidden, "only unstale's agents")
 		}
 	})
-	t.Run("but who has the right may have pruners forget, as docs/concepts/node-recovery.md says", func(t *testing.T) {
+	t.Run("other users can remove status.recovery", func(t *testing.T) {
 		client, err := dynamic.NewForConfig(pruner)
 		if err != nil {
 			t.Fatal(err)
@@ -289,9 +276,9 @@ status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
 			[]byte(`{"status":{"recovery":{"highWaterMark":5}}}`), metav1.PatchOptions{}, "status"); err != nil {
 			t.Fatal(err)
 		}
-		try{http.MethodPatch, report, `{"status":{"recovery":{"highWaterMark":4}}}`}.expect(t, c.Config(),
+		dryRunRequest{http.MethodPatch, report, `{"status":{"recovery":{"highWaterMark":4}}}`}.waitForResponse(t, c.Config(),
 			http.StatusForbidden, "only unstale's agents")
-		try{http.MethodPatch, report, `{"status":{"recovery":null,"nodes":{"a":{"status":"Success"}}}}`}.expect(t,
+		dryRunRequest{http.MethodPatch, report, `{"status":{"recovery":null,"nodes":{"a":{"status":"Success"}}}}`}.waitForResponse(t,
 			c.Config(), http.StatusForbidden, "only unstale's agents")
 		c.PatchStatus(t, sweepReports, "", "unstale", `{"status":{"recovery":null}}`)
 	})

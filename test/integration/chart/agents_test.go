@@ -28,8 +28,8 @@ import (
 	"github.com/unstale/unstale/test/integration/presets"
 )
 
-// agentConfig is the configuration from the chart, as a file for agents on this machine.
-func (c *cluster) agentConfig(t *testing.T) string {
+// writeAgentConfig adapts the chart's agent configuration for in-process agents, and returns the path of the file.
+func (c *cluster) writeAgentConfig(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
 	key := filepath.Join(dir, "gossip.key")
@@ -41,13 +41,13 @@ func (c *cluster) agentConfig(t *testing.T) string {
 		if !ok {
 			continue
 		}
-		var config map[string]any
-		if err := yaml.Unmarshal([]byte(text), &config); err != nil {
+		var cfg map[string]any
+		if err := yaml.Unmarshal([]byte(text), &cfg); err != nil {
 			t.Fatal(err)
 		}
-		config["gossip"].(map[string]any)["keyFile"] = key
-		config["http"] = map[string]any{"debugAddress": "", "metricsAddress": ""}
-		out, err := yaml.Marshal(config)
+		cfg["gossip"].(map[string]any)["keyFile"] = key
+		cfg["http"] = map[string]any{"debugAddress": "", "metricsAddress": ""}
+		out, err := yaml.Marshal(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -57,45 +57,45 @@ func (c *cluster) agentConfig(t *testing.T) string {
 		}
 		return file
 	}
-	t.Fatal("no configuration")
+	t.Fatal("the chart rendered no agent configuration")
 	return ""
 }
 
-// path is where a target's resource is listed, or the one object that the target names is read.
-func path(target *status.Target) string {
-	r, at := target.Resource, ""
+// readPath returns the API path that an agent reads for a target: the collection, or the object if the target names one.
+func readPath(target *status.Target) string {
+	r, path := target.Resource, ""
 	if target.Namespace != "" {
-		at = "/namespaces/" + target.Namespace
+		path = "/namespaces/" + target.Namespace
 	}
-	if at += "/" + r.Resource; target.Namespace != "" && len(target.Names) == 1 {
-		at += "/" + target.Names[0]
+	if path += "/" + r.Resource; target.Namespace != "" && len(target.Names) == 1 {
+		path += "/" + target.Names[0]
 	}
-	return fmt.Sprintf("/apis/%s/%s%s", r.Group, r.Version, at)
+	return fmt.Sprintf("/apis/%s/%s%s", r.Group, r.Version, path)
 }
 
-// run starts agents with the chart's configuration and the tokens that their pods would have: the first node's is an
-// agent, the second one's a pruner. stop ends them, and fails the test if they left a key behind or lacked a right.
-func (c *cluster) run(t *testing.T, nodes ...string) (stop func()) {
+// startAgents starts in-process agents with the chart's configuration and pod-bound tokens: an agent on the first node,
+// and a pruner on the optional second. stop shuts them down, and fails the test if one failed or was denied a request.
+func (c *cluster) startAgents(t *testing.T, nodes ...string) (stop func()) {
 	t.Helper()
 	core, logs := observer.New(zap.InfoLevel)
-	file := c.agentConfig(t)
+	file := c.writeAgentConfig(t)
 	reads := []string{"/apis/unstale.dev/v1alpha1/sweepreports/unstale"}
 	for _, target := range c.config.StatusTargets() {
 		if presets.IsServed(t, c.Server, target.Resource.GroupVersion().String()) {
-			reads = append(reads, path(&target))
+			reads = append(reads, readPath(&target))
 		}
 	}
 	if c.config.Kernel != nil {
 		reads = append(reads, "/api/v1/pods")
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	ended := make(chan error, len(nodes))
+	done := make(chan error, len(nodes))
 	ips := []string{apiserver.LoopbackIP(), apiserver.LoopbackIP()}
-	t.Setenv("HOST_IP", ips[0]) // as a pod has it
+	t.Setenv("HOST_IP", ips[0]) // set by the downward API in a pod
 	for i, node := range nodes {
-		api := c.token(t, []string{"unstale", "unstale-pruner"}[i], node)
-		for _, read := range reads { // the server knows of the rights
-			try{http.MethodGet, read, ""}.expect(t, api, http.StatusOK, "")
+		api := c.serviceAccountConfig(t, []string{"unstale", "unstale-pruner"}[i], node)
+		for _, read := range reads { // wait for the RBAC rules to take effect
+			dryRunRequest{http.MethodGet, read, ""}.waitForResponse(t, api, http.StatusOK, "")
 		}
 		a, err := agent.New(agent.Options{
 			ConfigFile: file, Node: node, Role: []gossip.Role{gossip.RoleAgent, gossip.RolePruner}[i], Version: "test",
@@ -104,7 +104,7 @@ func (c *cluster) run(t *testing.T, nodes ...string) (stop func()) {
 				o.BindAddress, o.AdvertiseAddress = ips[i], ips[i]
 				discover := o.Peers
 				o.Peers = func(ctx context.Context) ([]string, error) {
-					// no EndpointSlice may hold addresses of loopback
+					// Run discovery to exercise its RBAC rule, but ignore the result: EndpointSlices cannot hold loopback IPs.
 					_, err := discover(ctx)
 					return []string{ips[0] + ":7947", ips[1] + ":7947"}, err
 				}
@@ -113,27 +113,27 @@ func (c *cluster) run(t *testing.T, nodes ...string) (stop func()) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		go func() { ended <- a.Run(ctx) }()
+		go func() { done <- a.Run(ctx) }()
 	}
 	return func() {
 		t.Helper()
 		cancel()
 		for range nodes {
-			if err := <-ended; err != nil {
-				t.Errorf("an agent ended with %v", err)
+			if err := <-done; err != nil {
+				t.Errorf("agent failed: %v", err)
 			}
 		}
 		for _, entry := range logs.All() {
-			if text := strings.ToLower(fmt.Sprint(entry.Message, entry.ContextMap())); strings.Contains(text,
-				"forbidden") || strings.Contains(text, "not allowed") {
-				t.Errorf("an agent lacks a right: %s", text)
+			text := strings.ToLower(fmt.Sprint(entry.Message, entry.ContextMap()))
+			if strings.Contains(text, "forbidden") || strings.Contains(text, "not allowed") {
+				t.Errorf("an agent was denied a request: %s", text)
 			}
 		}
 	}
 }
 
-// leave makes an object for each of the cluster's own targets, with what these nodes have left there.
-func (c *cluster) leave(t *testing.T, nodes ...string) {
+// createCustomTargetState creates entries or objects for the given nodes in each custom target.
+func (c *cluster) createCustomTargetState(t *testing.T, nodes ...string) {
 	t.Helper()
 	namespace := c.Namespace(t)
 	apply := func(target *status.Target, name, rest string) {
@@ -141,39 +141,40 @@ func (c *cluster) leave(t *testing.T, nodes ...string) {
 		c.Apply(t, namespace, fmt.Sprintf("apiVersion: %s/%s\nkind: %s\nmetadata: {name: %s%s\n", r.Group, r.Version,
 			kindOf(r.Resource), name, rest))
 	}
-	each := func(format, separator string) string {
+	perNode := func(format, separator string) string {
 		var all []string
 		for _, node := range nodes {
 			all = append(all, strings.ReplaceAll(format, "NODE", node))
 		}
 		return strings.Join(all, separator)
 	}
-	for _, target := range c.own() {
+	for _, target := range c.customTargets() {
 		switch {
 		case target.Objects != nil:
 			for _, node := range nodes {
 				apply(&target, node, "}")
 			}
 		case target.Name == "annotations":
-			apply(&target, "shared", ", annotations: {"+each("NODE: x", ", ")+"}}")
+			apply(&target, "shared", ", annotations: {"+perNode("NODE: x", ", ")+"}}")
 		default:
 			var fields []string
-			for _, at := range target.Paths {
+			for _, entryPath := range target.Paths {
 				fields = append(fields, map[string]string{
-					"status.nodes":      "nodes: {" + each("NODE: {}", ", ") + "}",
-					"status.failed":     "failed: [" + each("{name: NODE}", ", ") + "]",
-					"status.names":      "names: [" + each("NODE", ", ") + "]",
-					"status.conditions": "conditions: [" + each("{type: Ready-On-NODE}", ", ") + "]",
-					"status.placements": "placements: [" + each("{nodeRef: {name: NODE}}", ", ") + "]",
-				}[at.Path.String()])
+					"status.nodes":      "nodes: {" + perNode("NODE: {}", ", ") + "}",
+					"status.failed":     "failed: [" + perNode("{name: NODE}", ", ") + "]",
+					"status.names":      "names: [" + perNode("NODE", ", ") + "]",
+					"status.conditions": "conditions: [" + perNode("{type: Ready-On-NODE}", ", ") + "]",
+					"status.placements": "placements: [" + perNode("{nodeRef: {name: NODE}}", ", ") + "]",
+				}[entryPath.Path.String()])
 			}
 			apply(&target, "shared", "}\nstatus: {"+strings.Join(fields, ", ")+"}")
 		}
 	}
 }
 
-// left are the objects in which a node still stands and that are to be clean.
-func (c *cluster) left(t *testing.T, node string) (objects []string) {
+// objectsMentioning returns the objects that still mention node. It ignores targets that only report, or whose grace
+// period outlasts the test.
+func (c *cluster) objectsMentioning(t *testing.T, node string) (objects []string) {
 	t.Helper()
 	reported := map[schema.GroupVersionResource]bool{}
 	for _, target := range c.config.StatusTargets() {
@@ -191,8 +192,8 @@ func (c *cluster) left(t *testing.T, node string) (objects []string) {
 	return objects
 }
 
-// Agents with the chart's rights, and its policies in force, do all their work: in the resources of every preset what
-// departed nodes left goes, and what lives stays.
+// TestAgentsWork verifies that the chart's RBAC rules and admission policies let agents remove the state of a deleted
+// node in every preset, and that the state of live nodes is kept.
 func TestAgentsWork(t *testing.T) {
 	t.Run("default policies", func(t *testing.T) { testAgentsWork(t, "") })
 	t.Run("strict policies", func(t *testing.T) { testAgentsWork(t, strictPolicies) })
@@ -205,7 +206,7 @@ func testAgentsWork(t *testing.T, extraValues string) {
 			names = append(names, p.Name)
 		}
 	}
-	c := install(t, apiserver.Start(t), values(names, `
+	c := installChart(t, apiserver.Start(t), testValues(names, `
   - name: keys-with-pods
     resource: {group: chart.test, version: v1, resource: gadgets}
     paths: [{path: status.nodes}]
@@ -227,13 +228,13 @@ func testAgentsWork(t *testing.T, extraValues string) {
 	for _, node := range presets.LiveNodes {
 		c.CreatePod(t, c.Namespace(t), "p", node, map[string]string{"with": "pods"})
 	}
-	c.leave(t, append(presets.LiveNodes, presets.DeletedNode)...)
+	c.createCustomTargetState(t, append(presets.LiveNodes, presets.DeletedNode)...)
 	for _, name := range names {
 		presets.Apply(t, c.Server, name)
 	}
-	text := func() string { return presets.Dump(t, c.Server, c.config.StatusTargets()) }
-	before := text()
-	stop := c.run(t, nodes...)
+	dump := func() string { return presets.Dump(t, c.Server, c.config.StatusTargets()) }
+	before := dump()
+	stop := c.startAgents(t, nodes...)
 	apiserver.Eventually(t, "all targets and both agents in the SweepReport", func() error {
 		var report v1alpha1.SweepReport
 		if err := json.Unmarshal(c.GetJSON(t, "/apis/unstale.dev/v1alpha1/sweepreports/unstale"), &report); err != nil {
@@ -257,21 +258,21 @@ func testAgentsWork(t *testing.T, extraValues string) {
 		return nil
 	})
 	c.DeleteNode(t, presets.DeletedNode)
-	apiserver.Eventually(t, "all to be clean", func() error {
-		if left := c.left(t, presets.DeletedNode); len(left) > 0 {
-			return fmt.Errorf("the gone node still stands in %s", left)
+	apiserver.Eventually(t, "the state of the deleted node to be removed", func() error {
+		if remaining := c.objectsMentioning(t, presets.DeletedNode); len(remaining) > 0 {
+			return fmt.Errorf("the deleted node is still in %s", remaining)
 		}
 		return nil
 	})
 	stop()
-	after := text()
+	after := dump()
 	for _, name := range presets.KeptNames {
-		if was, is := presets.Count(before, name), presets.Count(after, name); was != is {
-			t.Errorf("%s stood in %d places, and stands in %d", name, was, is)
+		if want, got := presets.Count(before, name), presets.Count(after, name); got != want {
+			t.Errorf("%s occurs %d times after the cleanup, want %d", name, got, want)
 		}
 	}
-	if keys, _, _ := unstructured.NestedMap(c.Get(t, v1alpha1.SweepReports, "", "unstale").Object, "status",
-		"nodes"); keys[nodes[0]] != nil || keys[nodes[1]] != nil {
-		t.Errorf("keys that are left: %v", keys)
+	keys, _, _ := unstructured.NestedMap(c.Get(t, v1alpha1.SweepReports, "", "unstale").Object, "status", "nodes")
+	if keys[nodes[0]] != nil || keys[nodes[1]] != nil {
+		t.Errorf("the stopped agents left entries in the SweepReport: %v", keys)
 	}
 }

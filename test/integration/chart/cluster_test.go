@@ -19,15 +19,15 @@ import (
 	"github.com/unstale/unstale/test/integration/presets"
 )
 
-// usual are the presets of tests that need no others.
-var usual = []string{"nri-plugins", "nfd", "kubernetes"}
+// basePresets are the presets for tests that do not depend on a particular one.
+var basePresets = []string{"nri-plugins", "nfd", "kubernetes"}
 
 // strictPolicies enables the policies that protect existing Nodes, which are off by default before Kubernetes 1.37.
 const strictPolicies = "\nadmissionPolicies: {protectExistingNodes: Always}\n"
 
-// values are those that a cluster's chart is rendered with: some presets, a target with places of all forms, and more,
-// which goes on from there.
-func values(presets []string, more string) string {
+// testValues returns chart values in Enforce mode, with node recovery, the given presets, and a custom target that uses
+// every kind of path. extra is appended to the YAML, directly after that target.
+func testValues(presets []string, extra string) string {
 	return fmt.Sprintf(`
 config:
   mode: Enforce
@@ -48,28 +48,28 @@ config:
     - {path: status.conditions, nodeField: type, pattern: "^Ready-On-(.+)$"}
     - {path: status.placements, nodeField: nodeRef.name}
     trusted: true
-%s`, strings.Join(presets, ", "), more)
+%s`, strings.Join(presets, ", "), extra)
 }
 
-// A cluster has the chart's objects in force.
+// cluster is an API server on which the chart is installed.
 type cluster struct {
 	*apiserver.Server
 	objects []*unstructured.Unstructured
 	config  *config.Config
 }
 
-// install renders the chart with values and applies it to server, along with the CRDs of its targets. Sequential tests
-// may share a server if they use the same values and run no agents, which sweep all namespaces.
-func install(t testing.TB, server *apiserver.Server, values string) *cluster {
+// installChart renders the chart with values and applies it to server, along with the CRDs of its targets. Sequential
+// tests may share a server if they use the same values and run no agents, which sweep all namespaces.
+func installChart(t testing.TB, server *apiserver.Server, values string) *cluster {
 	t.Helper()
 	c := &cluster{Server: server}
-	c.objects = objects(t, values, "--kube-version", c.Version(t).String()) // the policies depend on the version
-	c.config = configuration(t, c.objects)
+	c.objects = renderObjects(t, values, "--kube-version", c.Version(t).String()) // the policies depend on the version
+	c.config = parseAgentConfig(t, c.objects)
 	for _, preset := range c.config.Presets {
 		presets.Install(t, c.Server, preset)
 	}
 	crds := []string{deploy.SweepReportCRD}
-	for _, target := range c.own() {
+	for _, target := range c.customTargets() {
 		r := target.Resource
 		crds = append(crds, apiserver.CRD{Group: r.Group, Plural: r.Resource, Kind: kindOf(r.Resource),
 			Versions: []string{r.Version}}.YAML())
@@ -91,25 +91,25 @@ func install(t testing.TB, server *apiserver.Server, values string) *cluster {
 	return c
 }
 
-// kindOf is the kind of one of the tests' own resources: Widget of widgets.
+// kindOf returns the kind of a test resource, such as Widget for widgets.
 func kindOf(plural string) string {
 	return strings.ToUpper(plural[:1]) + strings.TrimSuffix(plural[1:], "s")
 }
 
-// own are the targets that are no preset's.
-func (c *cluster) own() []status.Target {
-	ofPresets := map[string]bool{}
+// customTargets returns the targets that do not come from a preset.
+func (c *cluster) customTargets() []status.Target {
+	fromPreset := map[string]bool{}
 	for _, preset := range config.Presets() {
 		for _, target := range (&config.Config{Entries: preset.Entries, Objects: preset.Objects}).StatusTargets() {
-			ofPresets[target.Name] = true
+			fromPreset[target.Name] = true
 		}
 	}
-	return slices.DeleteFunc(c.config.StatusTargets(), func(t status.Target) bool { return ofPresets[t.Name] })
+	return slices.DeleteFunc(c.config.StatusTargets(), func(t status.Target) bool { return fromPreset[t.Name] })
 }
 
-// token is a configuration with the token of a service account of the chart's: that of a pod on the node, or, without a
-// node, of nobody.
-func (c *cluster) token(t testing.TB, account, node string) *rest.Config {
+// serviceAccountConfig returns a client config for one of the chart's service accounts. The token is bound to a new pod
+// on node. If node is empty, the token is unbound.
+func (c *cluster) serviceAccountConfig(t testing.TB, account, node string) *rest.Config {
 	t.Helper()
 	if node == "" {
 		return c.Token(t, "unstale", account, nil)
@@ -128,49 +128,49 @@ spec:
 `, apiserver.Unique(account), account, node))[0])
 }
 
-// A try is a request that is made as a dry run, so that it changes nothing whatever comes of it.
-type try struct{ method, path, body string }
+// dryRunRequest is an API request that is sent with dryRun=All, so it never changes the cluster.
+type dryRunRequest struct{ method, path, body string }
 
-// send makes the request and returns the status and the message. A PATCH is a JSON Patch where its body begins with [,
-// else a merge patch.
-func (r try) send(t testing.TB, as *rest.Config) (int, string) {
+// send sends the request, and returns the status code and body. A PATCH is a JSON Patch if its body is an array, and a
+// merge patch otherwise.
+func (r dryRunRequest) send(t testing.TB, cfg *rest.Config) (int, string) {
 	t.Helper()
-	client, err := rest.HTTPClientFor(as)
+	client, err := rest.HTTPClientFor(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
-	request, err := http.NewRequestWithContext(t.Context(), r.method, as.Host+r.path+"?dryRun=All",
+	req, err := http.NewRequestWithContext(t.Context(), r.method, cfg.Host+r.path+"?dryRun=All",
 		strings.NewReader(r.body))
 	if err != nil {
 		t.Fatal(err)
 	}
 	switch {
 	case strings.HasPrefix(r.body, "["):
-		request.Header.Set("Content-Type", "application/json-patch+json")
+		req.Header.Set("Content-Type", "application/json-patch+json")
 	case r.method == http.MethodPatch:
-		request.Header.Set("Content-Type", "application/merge-patch+json")
+		req.Header.Set("Content-Type", "application/merge-patch+json")
 	default:
-		request.Header.Set("Content-Type", "application/json")
+		req.Header.Set("Content-Type", "application/json")
 	}
-	answer, err := client.Do(request)
+	resp, err := client.Do(req)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer answer.Body.Close()
-	text, err := io.ReadAll(answer.Body)
+	defer resp.Body.Close()
+	text, err := io.ReadAll(resp.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return answer.StatusCode, string(text)
+	return resp.StatusCode, string(text)
 }
 
-// expect makes the request until it is answered with the status and the words: the server learns of rights and policies
-// a moment after they are there.
-func (r try) expect(t testing.TB, as *rest.Config, status int, words string) {
+// waitForResponse repeats the request until the response has wantCode and contains wantText. RBAC rules and admission
+// policies take effect asynchronously.
+func (r dryRunRequest) waitForResponse(t testing.TB, cfg *rest.Config, wantCode int, wantText string) {
 	t.Helper()
-	apiserver.Eventually(t, fmt.Sprintf("%s %s to be answered with %d, %q", r.method, r.path, status, words),
+	apiserver.Eventually(t, fmt.Sprintf("%s %s to return %d with %q", r.method, r.path, wantCode, wantText),
 		func() error {
-			if got, text := r.send(t, as); got != status || !strings.Contains(text, words) {
+			if got, text := r.send(t, cfg); got != wantCode || !strings.Contains(text, wantText) {
 				return fmt.Errorf("%d: %s", got, text)
 			}
 			return nil

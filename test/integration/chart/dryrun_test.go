@@ -6,14 +6,15 @@ import (
 	"strings"
 	"testing"
 
+	"k8s.io/apimachinery/pkg/util/version"
+
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/test/framework/apiserver"
-	"k8s.io/apimachinery/pkg/util/version"
 )
 
-// everything are values with all that can be turned on, and targets of all kinds.
-const everything = `
+// allFeaturesValues enables every optional feature, and configures every kind of target.
+const allFeaturesValues = `
 podMonitor: {enabled: true}
 prometheusRule: {enabled: true}
 grafanaDashboard: {enabled: true}
@@ -27,48 +28,45 @@ extraVolumes: [{name: a, emptyDir: {}}]
 extraVolumeMounts: [{name: a, mountPath: /a}]
 config:
   presets: [nri-plugins, nfd, node-readiness, kubernetes, calico, cilium]
-` + many
+` + allTargetKindsConfig
 
-// accepts tries whether the API server takes what the chart makes of values, and the manifests; agents take their
-// configuration.
-func accepts(t *testing.T, s *apiserver.Server) {
+// testDryRun verifies that the API server accepts the static manifests and the chart with various values, and that the
+// rendered agent configuration is valid.
+func testDryRun(t *testing.T, s *apiserver.Server) {
 	s.Install(t, deploy.SweepReportCRD)
 	s.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: unstale}\n")
 	var presets []string
 	for _, p := range config.Presets() {
 		presets = append(presets, p.Name)
 	}
-	server := s.Version(t)
-	current := server.String()
-	every := "config: {presets: [" + strings.Join(presets, ", ") + "], mode: "
+	serverVersion := s.Version(t)
+	current := serverVersion.String()
+	allPresets := "config: {presets: [" + strings.Join(presets, ", ") + "], mode: "
 	for name, test := range map[string]struct{ values, kubernetes string }{
-		"defaults":                  {"", current},
-		"every preset":              {every + "Report}", current},
-		"every preset that removes": {every + "Enforce}", current},
-		"for Kubernetes 1.33":       {every + "Enforce}", "1.33.0"},
-		"for Kubernetes 1.30":       {every + "Enforce}" + strictPolicies, "1.30.0"},
-		"strict policies":           {every + "Enforce}" + strictPolicies, current},
-		"everything":                {everything, current},
-		"everything that removes":   {everything + "  mode: Enforce\n", current},
-		"nothing that can be off": {
-			"admissionPolicies: {enabled: false}\nflowControl: {enabled: false}\nbpfAccess: Never\ntolerations: []\nresources: " +
-				"{}\nconfig: {report: {name: \"\"}, http: {debugAddress: \"\", metricsAddress: \"\"}, kernel: {}}",
+		"defaults":               {"", current},
+		"every preset":           {allPresets + "Report}", current},
+		"every preset, enforced": {allPresets + "Enforce}", current},
+		"for Kubernetes 1.33":    {allPresets + "Enforce}", "1.33.0"},
+		"for Kubernetes 1.30":    {allPresets + "Enforce}" + strictPolicies, "1.30.0"},
+		"strict policies":        {allPresets + "Enforce}" + strictPolicies, current},
+		"all features":           {allFeaturesValues, current},
+		"all features, enforced": {allFeaturesValues + "  mode: Enforce\n", current},
+		"optional features disabled": {
+			"admissionPolicies: {enabled: false}\nflowControl: {enabled: false}\nbpfAccess: Never\ntolerations: []\nresources: {}\nconfig: {report: {name: \"\"}, http: {debugAddress: \"\", metricsAddress: \"\"}, kernel: {}}",
 			current},
-		"Windows alone": {"windows: {enabled: true}", current},
+		"Windows only": {"windows: {enabled: true}", current},
 		"taint only": {
-			"config: {mode: Enforce, nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}\npruner: {nodeLabels: " +
-				"[a/b]}", current},
+			"config: {mode: Enforce, nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}\npruner: {nodeLabels: [a/b]}", current},
 		"deletion only": {
 			"config: {mode: Enforce, nodeRecovery: {prune: {after: 60s, label: a/b}, clusterAPI: {kubeconfig: /a}}}",
 			current},
-		"recovery that is off": {"config: {mode: Enforce, nodeRecovery: {}}", current},
-		"peers, and others may read": {
-			"gossip: {existingSecret: a}\nconfig: {gossip: {peers: [\"192.0.2.1:7947\"], port: 1234}, http: " +
-				"{debugAddress: \":9810\", secureMetrics: true}}", current},
-		"no key, and a long name": {"fullnameOverride: " + strings.Repeat("unstale-", 10) +
+		"recovery without actions": {"config: {mode: Enforce, nodeRecovery: {}}", current},
+		"static peers and authenticated endpoints": {
+			"gossip: {existingSecret: a}\nconfig: {gossip: {peers: [\"192.0.2.1:7947\"], port: 1234}, http: {debugAddress: \":9810\", secureMetrics: true}}", current},
+		"insecure gossip and a long name": {"fullnameOverride: " + strings.Repeat("unstale-", 10) +
 			"\nconfig: {mode: Enforce, gossip: {insecure: true}, presets: [nfd]}", current},
 	} {
-		if server.LessThan(version.MustParseSemantic(test.kubernetes)) {
+		if serverVersion.LessThan(version.MustParseSemantic(test.kubernetes)) {
 			continue // the policies use CEL functions that this server lacks
 		}
 		t.Run(name, func(t *testing.T) {
@@ -76,15 +74,15 @@ func accepts(t *testing.T, s *apiserver.Server) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			configuration(t, decode(t, text))
+			parseAgentConfig(t, decodeObjects(t, text))
 			if err := s.DryRun(t, "unstale", text); err != nil {
 				t.Error(err)
 			}
 		})
 	}
-	files, err := filepath.Glob(filepath.Join(root(t), "deploy/manifests/*.yaml"))
+	files, err := filepath.Glob(filepath.Join(repoRoot(t), "deploy/manifests/*.yaml"))
 	if err != nil || len(files) < 3 {
-		t.Fatalf("manifests: %v, %v", files, err)
+		t.Fatalf("got manifests %v and error %v, want at least 3 files", files, err)
 	}
 	for _, file := range files {
 		if filepath.Base(file) == "kustomization.yaml" {

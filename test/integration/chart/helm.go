@@ -1,4 +1,4 @@
-// Package chart tests the Helm chart: what it renders, and how a real API server takes that.
+// Package chart tests the Helm chart, both its rendered output and its behavior on a real API server.
 package chart
 
 import (
@@ -13,7 +13,8 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// Helm is the path of the program, which is built if it is not there yet; the first time that takes minutes.
+// Helm returns the path of the Helm binary: $UNSTALE_HELM if set, or else the pinned version, which is built on first use.
+// It skips the test in short mode.
 func Helm(t testing.TB) string {
 	t.Helper()
 	framework.SkipIfShort(t, "requires Helm")
@@ -21,7 +22,7 @@ func Helm(t testing.TB) string {
 		return path
 	}
 	var stderr bytes.Buffer
-	cmd := exec.Command(filepath.Join(root(t), "test/tools/tool.sh"), "helm")
+	cmd := exec.Command(filepath.Join(repoRoot(t), "test/tools/tool.sh"), "helm")
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
@@ -30,13 +31,13 @@ func Helm(t testing.TB) string {
 	return strings.TrimSpace(string(out))
 }
 
-// Template is what the chart makes of values, which are YAML, as Helm installs it in the namespace unstale. Secrets
-// that are there are not looked at.
+// Template runs "helm template" for the namespace unstale and Kubernetes 1.37, and returns the manifests. values is YAML.
+// args are additional Helm flags, and override those defaults.
 func Template(t testing.TB, values string, args ...string) (string, error) {
 	t.Helper()
 	var stderr bytes.Buffer
 	cmd := exec.Command(Helm(t),
-		append([]string{"template", "unstale", filepath.Join(root(t), "deploy/chart/unstale"), "--namespace", "unstale",
+		append([]string{"template", "unstale", filepath.Join(repoRoot(t), "deploy/chart/unstale"), "--namespace", "unstale",
 			"--kube-version", "1.37.0", "--values", "-"}, args...)...)
 	cmd.Stdin, cmd.Stderr = strings.NewReader(values), &stderr
 	out, err := cmd.Output()
@@ -46,12 +47,12 @@ func Template(t testing.TB, values string, args ...string) (string, error) {
 	return string(out), nil
 }
 
-// root is the module's folder.
-func root(t testing.TB) string {
+// repoRoot returns the absolute path of the repository root.
+func repoRoot(t testing.TB) string {
 	t.Helper()
 	out, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}").Output()
 	if err != nil {
-		t.Fatalf("find the module's folder: %v", err)
+		t.Fatalf("find the repository root: %v", err)
 	}
 	return strings.TrimSpace(string(out))
 }

@@ -29,27 +29,27 @@ var (
 	jobs    = schema.GroupVersionResource{Group: "batch", Version: "v1", Resource: "jobs"}
 )
 
-// surroundings are what the chart's objects may need of a cluster beside the chart.
-func surroundings(t *testing.T, s *apiserver.Server) {
+// installPrerequisites creates the CRDs and namespaces that the chart expects with allFeaturesValues.
+func installPrerequisites(t *testing.T, s *apiserver.Server) {
 	t.Helper()
 	s.Install(t, apiserver.CRD{Group: "monitoring.coreos.com", Plural: "podmonitors", Kind: "PodMonitor"}.YAML()+
 		"---\n"+apiserver.CRD{Group: "monitoring.coreos.com", Plural: "prometheusrules", Kind: "PrometheusRule"}.YAML())
-	for _, name := range []string{"kube-node-lease", "here", "x", "metal", "trivy-system"} { // of the targets in many
+	for _, name := range []string{"kube-node-lease", "here", "x", "metal", "trivy-system"} {
 		s.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+name+"}\n")
 	}
 }
 
-// Helm installs the chart once for a cluster; an upgrade turns on all there is and keeps the gossip key; an uninstall
-// leaves nothing behind, and no taint on a Node.
+// TestInstall covers the release lifecycle. A second release is rejected, an upgrade keeps the gossip key, and an
+// uninstall removes all objects and the out-of-service taint.
 func TestInstall(t *testing.T) {
-	s := apiserver.Start(t, "--allow-privileged") // as clusters with HostProcess containers have it
-	surroundings(t, s)
-	t.Run("dry run", func(t *testing.T) { accepts(t, s) })
-	var said []byte // by Helm, the last time
+	s := apiserver.Start(t, "--allow-privileged") // required for HostProcess containers
+	installPrerequisites(t, s)
+	t.Run("dry run", func(t *testing.T) { testDryRun(t, s) })
+	var lastOutput []byte // of the last Helm command
 	helm := func(namespace string, args ...string) error {
 		out, err := exec.Command(Helm(t), append(args, "--kubeconfig", s.Kubeconfig, "--namespace",
 			namespace)...).CombinedOutput()
-		said = out
+		lastOutput = out
 		if err != nil {
 			return fmt.Errorf("helm %v: %w: %s", args, err, out)
 		}
@@ -61,64 +61,65 @@ func TestInstall(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	chart := filepath.Join(root(t), "deploy/chart/unstale")
+	chart := filepath.Join(repoRoot(t), "deploy/chart/unstale")
 	must(helm("unstale", "install", "unstale", chart, "--create-namespace"))
-	// This server has no controller that puts a token into the Secret.
+	// The test server has no token controller, so populate the Secret here.
 	s.Apply(t, "unstale", "apiVersion: v1\nkind: Secret\nmetadata: {name: unstale-gossip}\nstringData: {token: key}\n")
 	if err := helm("other", "install", "other", chart, "--create-namespace"); err == nil ||
 		!strings.Contains(err.Error(), "SweepReport") {
-		t.Errorf("a second installation: %v", err)
+		t.Errorf("second release: got error %v, want a conflict on the SweepReport", err)
 	}
 	file := filepath.Join(t.TempDir(), "values.yaml")
-	must(os.WriteFile(file, []byte(everything), 0o600))
+	must(os.WriteFile(file, []byte(allFeaturesValues), 0o600))
 	must(helm("unstale", "upgrade", "unstale", chart, "--values", file))
 	must(helm("unstale", "upgrade", "unstale", chart, "--reset-then-reuse-values", "--set", "config.mode=Enforce,config.kernel.mode=Enforce"))
-	if !regexp.MustCompile(`calico-pods .*\(only reported\)`).Match(said) {
-		t.Errorf("the notes do not list the CNI preset as report-only:\n%s", said)
+	if !regexp.MustCompile(`calico-pods .*\(report only\)`).Match(lastOutput) {
+		t.Errorf("the notes do not list the CNI preset as report-only:\n%s", lastOutput)
 	}
 	if key, _, _ := unstructured.NestedString(s.Get(t, secrets, "unstale", "unstale-gossip").Object, "data",
 		"token"); key == "" {
-		t.Error("an upgrade has taken the gossip key away")
+		t.Error("the upgrade deleted the gossip key")
 	}
 
-	// The policies are in force, and nobody but agents notices, though there is no Node yet that they could look at.
-	configMap := try{http.MethodDelete, "/api/v1/namespaces/here/configmaps/a", ""}
+	// The policies restrict agents but not other users, even though no Node exists yet to serve as params.
+	configMap := dryRunRequest{http.MethodDelete, "/api/v1/namespaces/here/configmaps/a", ""}
 	s.Apply(t, "here", "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n")
-	configMap.expect(t, s.As("system:serviceaccount:unstale:unstale"), http.StatusForbidden,
+	configMap.waitForResponse(t, s.As("system:serviceaccount:unstale:unstale"), http.StatusForbidden,
 		"ValidatingAdmissionPolicy")
-	configMap.expect(t, s.Config(), http.StatusOK, "")
+	configMap.waitForResponse(t, s.Config(), http.StatusOK, "")
 
-	// Pruners that only report leave their taints where they are, and who stops them is told so.
+	// Pruners in Report mode do not remove their taints, so the notes must mention "unstale untaint" after the switch.
 	const hint = "unstale untaint"
-	if bytes.Contains(said, []byte(hint)) {
-		t.Errorf("pruners work, and Helm says: %s", said)
+	if bytes.Contains(lastOutput, []byte(hint)) {
+		t.Errorf("the notes mention untaint in Enforce mode:\n%s", lastOutput)
 	}
 	must(helm("unstale", "upgrade", "unstale", chart, "--reset-then-reuse-values", "--set", "config.mode=Report"))
-	if !bytes.Contains(said, []byte(hint)) {
-		t.Errorf("pruners write no more, and Helm says: %s", said)
+	if !bytes.Contains(lastOutput, []byte(hint)) {
+		t.Errorf("the notes do not mention untaint after the switch to Report mode:\n%s", lastOutput)
 	}
 
-	ended := make(chan error)
-	go func() { ended <- helm("unstale", "uninstall", "unstale") }()
-	finishUntaint(t, s, ended)
-	must(<-ended)
-	if left := labelled(t, s, "app.kubernetes.io/instance=unstale"); len(left) > 0 {
-		t.Errorf("these are left: %v", left)
+	helmDone := make(chan error)
+	go func() { helmDone <- helm("unstale", "uninstall", "unstale") }()
+	runUntaintJob(t, s, helmDone)
+	must(<-helmDone)
+	if remaining := listLabeled(t, s, "app.kubernetes.io/instance=unstale"); len(remaining) > 0 {
+		t.Errorf("objects remain after the uninstall: %v", remaining)
 	}
 }
 
-// finishUntaint does what the cluster and the pod of the hook's Job do, with the hook's own rights.
-func finishUntaint(t *testing.T, s *apiserver.Server, ended <-chan error) {
+// runUntaintJob stands in for the Job controller and the pod of the post-delete hook. It untaints a Node with the hook's
+// service account, and marks the Job as complete. helmDone receives the result of "helm uninstall".
+func runUntaintJob(t *testing.T, s *apiserver.Server, helmDone <-chan error) {
 	t.Helper()
 	const name = "unstale-untaint"
 	apiserver.Eventually(t, "the hook's Job", func() error {
 		select {
-		case err := <-ended:
-			t.Fatalf("Helm ended without it: %v", err)
+		case err := <-helmDone:
+			t.Fatalf("Helm exited without creating the Job: %v", err)
 		default:
 		}
 		if !s.Exists(t, jobs, "unstale", name) {
-			return errors.New("none yet")
+			return errors.New("the Job does not exist")
 		}
 		return nil
 	})
@@ -143,8 +144,8 @@ func finishUntaint(t *testing.T, s *apiserver.Server, ended <-chan error) {
 		fmt.Sprintf(`{"status":{"startTime":%[1]q,"completionTime":%[1]q,"succeeded":1,"conditions":[%[2]s]}}`, now, conditions))
 }
 
-// labelled are all objects in the cluster that have a label.
-func labelled(t *testing.T, s *apiserver.Server, label string) []string {
+// listLabeled returns the resource/name of every object in the cluster that matches the label selector.
+func listLabeled(t *testing.T, s *apiserver.Server, selector string) []string {
 	t.Helper()
 	var groups metav1.APIGroupList
 	if err := json.Unmarshal(s.GetJSON(t, "/apis"), &groups); err != nil {
@@ -160,7 +161,7 @@ func labelled(t *testing.T, s *apiserver.Server, label string) []string {
 		if err := json.Unmarshal(s.GetJSON(t, path), &resources); err != nil {
 			t.Fatal(err)
 		}
-		of, err := schema.ParseGroupVersion(version)
+		gv, err := schema.ParseGroupVersion(version)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -168,8 +169,8 @@ func labelled(t *testing.T, s *apiserver.Server, label string) []string {
 			if !slices.Contains(r.Verbs, "list") {
 				continue
 			}
-			list, err := s.Dynamic().Resource(of.WithResource(r.Name)).List(t.Context(),
-				metav1.ListOptions{LabelSelector: label})
+			list, err := s.Dynamic().Resource(gv.WithResource(r.Name)).List(t.Context(),
+				metav1.ListOptions{LabelSelector: selector})
 			if err != nil {
 				t.Fatalf("list %s: %v", r.Name, err)
 			}

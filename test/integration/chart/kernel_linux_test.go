@@ -15,19 +15,19 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// With the chart's rights an agent sees its node's pods, asks in the whole cluster who has an address, and removes what
-// is nobody's.
+// TestKernelTables verifies that the chart's RBAC rules let an agent watch its pods, look up the owner of an IP, and
+// remove the entry of a released IP.
 func TestKernelTables(t *testing.T) {
-	addresses, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 10})
+	ipMap, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 10})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer addresses.Close()
+	defer ipMap.Close()
 	pin, state := filepath.Join(framework.NewBPFFS(t), "addresses"), filepath.Join(t.TempDir(), "state")
-	if err := addresses.Pin(pin); err != nil {
+	if err := ipMap.Pin(pin); err != nil {
 		t.Fatal(err)
 	}
-	c := install(t, apiserver.Start(t), values(usual, fmt.Sprintf(`
+	c := installChart(t, apiserver.Start(t), testValues(basePresets, fmt.Sprintf(`
   kernel:
     mode: Enforce
     gracePeriod: 1s
@@ -38,33 +38,33 @@ func TestKernelTables(t *testing.T) {
 `, state, pin)))
 	node, namespace := apiserver.Unique("kernel"), c.Namespace(t)
 	c.CreateNodes(t, node)
-	pods := []string{"loses", "keeps"}
+	pods := []string{"releases-ip", "keeps-ip"}
 	for i, name := range pods {
-		if err := addresses.Put([]byte{10, 95, 0, byte(i)}, uint32(i)); err != nil {
+		if err := ipMap.Put([]byte{10, 95, 0, byte(i)}, uint32(i)); err != nil {
 			t.Fatal(err)
 		}
 		c.CreatePod(t, namespace, name, node, nil)
 		c.PatchStatus(t, apiserver.Pods, namespace, name,
 			fmt.Sprintf(`{"status":{"phase":"Running","podIP":"10.95.0.%[1]d","podIPs":[{"ip":"10.95.0.%[1]d"}]}}`, i))
 	}
-	stop := c.run(t, node)
-	apiserver.Eventually(t, "the agent to have seen both pods", func() error {
+	stop := c.startAgents(t, node)
+	apiserver.Eventually(t, "the agent to observe both pods", func() error {
 		journal, err := scrub.JournalDir(state).Load()
 		if err == nil && len(journal.Pods) < len(pods) {
 			err = fmt.Errorf("the journal has %+v", journal.Pods)
 		}
 		return err
 	})
-	c.PatchStatus(t, apiserver.Pods, namespace, "loses", `{"status":{"podIP":null,"podIPs":null}}`)
-	apiserver.Eventually(t, "the lost address's entry to go", func() error {
-		var left []byte
+	c.PatchStatus(t, apiserver.Pods, namespace, "releases-ip", `{"status":{"podIP":null,"podIPs":null}}`)
+	apiserver.Eventually(t, "the entry of the released IP to be removed", func() error {
+		var remaining []byte
 		var key [4]byte
 		var value uint32
-		for entries := addresses.Iterate(); entries.Next(&key, &value); {
-			left = append(left, key[3])
+		for entries := ipMap.Iterate(); entries.Next(&key, &value); {
+			remaining = append(remaining, key[3])
 		}
-		if !slices.Equal(left, []byte{1}) {
-			return fmt.Errorf("there are those of %v", left)
+		if !slices.Equal(remaining, []byte{1}) {
+			return fmt.Errorf("got entries with last octets %v, want [1]", remaining)
 		}
 		return nil
 	})

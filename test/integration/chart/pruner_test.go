@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 	"time"
@@ -16,52 +17,56 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// members are the nodes whose agents live.
-type members map[string]bool
+// fakeMembers is the set of nodes with a live agent.
+type fakeMembers map[string]bool
 
-func (m members) Alive(name string) bool                   { return m[name] }
-func (m members) Ping(_ context.Context, name string) bool { return m[name] }
-func (m members) Departed() []string                       { return nil }
+func (m fakeMembers) Alive(name string) bool                   { return m[name] }
+func (m fakeMembers) Ping(_ context.Context, name string) bool { return m[name] }
+func (m fakeMembers) Departed() []string                       { return nil }
 
-// A pruner with the chart's rights, and its policies in force, does all its work: it taints Nodes that stay Unknown,
-// takes the taint off one that is back, and deletes the other. Its clock is the test's.
+// TestPruner verifies that the chart's RBAC rules and admission policies let a pruner taint two failed Nodes, untaint the
+// one that recovers, and delete the other. It uses a fake clock.
 func TestPruner(t *testing.T) {
-	c := install(t, apiserver.Shared(t), values(usual, strictPolicies))
-	own, dead, back := apiserver.Unique("own"), apiserver.Unique("dead"), apiserver.Unique("back")
-	opted := map[string]string{"unstale.dev/removable": "true"}
-	ready := func(name, is string) {
+	c := installChart(t, apiserver.Shared(t), testValues(basePresets, strictPolicies))
+	self, failed, recovered := apiserver.Unique("self"), apiserver.Unique("failed"), apiserver.Unique("recovered")
+	optIn := map[string]string{"unstale.dev/removable": "true"}
+	setReady := func(name, value string) {
 		t.Helper()
 		c.PatchStatus(t, apiserver.Nodes, "", name,
 			fmt.Sprintf(`{"status":{"conditions":[{"type":"Ready","status":%q,"lastTransitionTime":%q}]}}`,
-				is, time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)))
+				value, time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)))
 	}
-	c.CreateNode(t, own, map[string]string{"node-role.kubernetes.io/control-plane": ""})
-	ready(own, "True")
-	for _, name := range []string{dead, back} {
-		c.CreateNode(t, name, opted)
-		ready(name, "Unknown")
+	c.CreateNode(t, self, map[string]string{"node-role.kubernetes.io/control-plane": ""})
+	setReady(self, "True")
+	for _, name := range []string{failed, recovered} {
+		c.CreateNode(t, name, optIn)
+		setReady(name, "Unknown")
 	}
 
-	api := c.token(t, "unstale-pruner", own)
-	// the server knows of the rights
-	try{"GET", "/apis/storage.k8s.io/v1/volumeattachments", ""}.expect(t, api, 200, "")
-	try{"GET", "/apis/unstale.dev/v1alpha1/sweepreports/unstale", ""}.expect(t, api, 200, "")
-	try{"GET", "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/" + dead, ""}.expect(t, api, 404, "")
+	api := c.serviceAccountConfig(t, "unstale-pruner", self)
+	// Wait for the RBAC rules to take effect.
+	for path, wantCode := range map[string]int{
+		"/apis/storage.k8s.io/v1/volumeattachments":                                http.StatusOK,
+		"/apis/unstale.dev/v1alpha1/sweepreports/unstale":                          http.StatusOK,
+		"/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/" + failed: http.StatusNotFound,
+	} {
+		dryRunRequest{http.MethodGet, path, ""}.waitForResponse(t, api, wantCode, "")
+	}
 	client, err := kube.NewClient(api, "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}
 	options := c.config.RecoveryOptions("unstale-test")
-	live := members{own: true}
-	options.Self, options.Members = own, live
+	live := fakeMembers{self: true}
+	options.Self, options.Members = self, live
 	recovery := noderecovery.New(options, client, zap.NewNop())
 	now := time.Now()
 	recovery.Now = func() time.Time { return now }
-	until := func(what string, done func() error) {
+	reconcileUntil := func(desc string, done func() error) {
 		t.Helper()
-		apiserver.Eventually(t, what, func() error {
+		apiserver.Eventually(t, desc, func() error {
 			now = now.Add(20 * time.Second)
-			if report, whole := recovery.Reconcile(t.Context()); whole && report.State != status.OK {
+			if report, full := recovery.Reconcile(t.Context()); full && report.State != status.OK {
 				t.Fatalf("%s: %s", report.State, report.Message)
 			}
 			return done()
@@ -70,17 +75,17 @@ func TestPruner(t *testing.T) {
 	tainted := func(name string) bool {
 		return strings.Contains(fmt.Sprint(c.Get(t, apiserver.Nodes, "", name).Object["spec"]), "value:unstale")
 	}
-	until("the taints", func() error {
-		if !tainted(dead) || !tainted(back) {
-			return errors.New("not both")
+	reconcileUntil("both Nodes to be tainted", func() error {
+		if !tainted(failed) || !tainted(recovered) {
+			return errors.New("a Node is not tainted")
 		}
 		return nil
 	})
-	ready(back, "True")
-	live[back] = true
-	until("the end of one Node, and of the other's taint", func() error {
-		if c.Exists(t, apiserver.Nodes, "", dead) || tainted(back) {
-			return errors.New("not yet")
+	setReady(recovered, "True")
+	live[recovered] = true
+	reconcileUntil("the failed Node to be deleted and the recovered one untainted", func() error {
+		if c.Exists(t, apiserver.Nodes, "", failed) || tainted(recovered) {
+			return errors.New("the failed Node exists, or the recovered one is tainted")
 		}
 		return nil
 	})

@@ -26,52 +26,52 @@ import (
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// objects are those that the chart makes of the values.
-func objects(t testing.TB, values string, args ...string) []*unstructured.Unstructured {
+// renderObjects renders the chart with values, and returns its objects.
+func renderObjects(t testing.TB, values string, args ...string) []*unstructured.Unstructured {
 	t.Helper()
 	text, err := Template(t, values, args...)
 	if err != nil {
 		t.Fatal(err)
 	}
-	return decode(t, text)
+	return decodeObjects(t, text)
 }
 
-// decode are the objects in what Helm renders.
-func decode(t testing.TB, text string) []*unstructured.Unstructured {
+// decodeObjects parses a multi-document YAML stream.
+func decodeObjects(t testing.TB, text string) []*unstructured.Unstructured {
 	t.Helper()
-	var all []*unstructured.Unstructured
+	var objects []*unstructured.Unstructured
 	for _, part := range strings.Split(text, "\n---\n") {
 		obj := &unstructured.Unstructured{}
 		if err := yaml.Unmarshal([]byte(part), &obj.Object); err != nil {
 			t.Fatalf("%v in\n%s", err, part)
 		}
 		if len(obj.Object) > 0 {
-			all = append(all, obj)
+			objects = append(objects, obj)
 		}
 	}
-	return all
+	return objects
 }
 
-// configuration is the one that the agents get.
-func configuration(t testing.TB, all []*unstructured.Unstructured) *config.Config {
+// parseAgentConfig parses and validates the agent configuration in the rendered ConfigMap.
+func parseAgentConfig(t testing.TB, objects []*unstructured.Unstructured) *config.Config {
 	t.Helper()
-	for _, obj := range all {
+	for _, obj := range objects {
 		if text, ok, _ := unstructured.NestedString(obj.Object, "data", "unstale.yaml"); ok {
 			c, err := config.Parse([]byte(text))
 			if err != nil {
-				t.Fatalf("the agents would refuse their configuration: %v\n%s", err, text)
+				t.Fatalf("invalid agent configuration: %v\n%s", err, text)
 			}
 			return c
 		}
 	}
-	t.Fatal("no configuration")
+	t.Fatal("the chart rendered no agent configuration")
 	return nil
 }
 
-// rights are all that rules allow, one by one.
-type rights map[string]bool
+// permissions is a set of RBAC permissions, with one element per verb, resource, name and namespace.
+type permissions map[string]bool
 
-func (r rights) add(namespace string, rule rbacv1.PolicyRule) {
+func (p permissions) add(namespace string, rule rbacv1.PolicyRule) {
 	names := rule.ResourceNames
 	if len(names) == 0 {
 		names = []string{"*"}
@@ -80,18 +80,18 @@ func (r rights) add(namespace string, rule rbacv1.PolicyRule) {
 		for _, resource := range rule.Resources {
 			for _, name := range names {
 				for _, verb := range rule.Verbs {
-					r[fmt.Sprintf("%s %s.%s %s in %q", verb, resource, group, name, namespace)] = true
+					p[fmt.Sprintf("%s %s.%s %s in %q", verb, resource, group, name, namespace)] = true
 				}
 			}
 		}
 	}
 }
 
-// rightsOf are those of the roles with a name.
-func rightsOf(t testing.TB, all []*unstructured.Unstructured, name string) rights {
+// rolePermissions returns the permissions of all Roles and ClusterRoles with the given name.
+func rolePermissions(t testing.TB, objects []*unstructured.Unstructured, name string) permissions {
 	t.Helper()
-	r := rights{}
-	for _, obj := range all {
+	granted := permissions{}
+	for _, obj := range objects {
 		if kind := obj.GetKind(); obj.GetName() != name || kind != "Role" && kind != "ClusterRole" {
 			continue
 		}
@@ -100,26 +100,26 @@ func rightsOf(t testing.TB, all []*unstructured.Unstructured, name string) right
 			t.Fatal(err)
 		}
 		for _, rule := range role.Rules {
-			r.add(role.Namespace, rule)
+			granted.add(role.Namespace, rule)
 		}
 	}
-	return r
+	return granted
 }
 
-func sameRights(t testing.TB, what string, got rights, rules []kube.Rule) {
+func assertPermissions(t testing.TB, desc string, got permissions, rules []kube.Rule) {
 	t.Helper()
-	want := rights{}
+	want := permissions{}
 	for _, rule := range rules {
 		want.add(rule.Namespace, rule.PolicyRule)
 	}
 	if !maps.Equal(got, want) {
-		t.Errorf("%s: the chart gives\n%s\nthe program needs\n%s", what,
+		t.Errorf("%s: the chart grants\n%s\nbut the code requires\n%s", desc,
 			strings.Join(slices.Sorted(maps.Keys(got)), "\n"), strings.Join(slices.Sorted(maps.Keys(want)), "\n"))
 	}
 }
 
-// many is a configuration with targets of all kinds.
-const many = `
+// allTargetKindsConfig is a fragment of the config value with every kind of target.
+const allTargetKindsConfig = `
   gracePeriod: 30s
   maxRemovals: 100
   entries:
@@ -129,7 +129,7 @@ const many = `
     names: [a, b]
     paths: [{path: "status.groups[example.com/a].nodes"}, {path: status.groups.failed}]
     livenessSource: {pods: {namespace: x, labelSelector: "a=b"}}
-  - name: nri-balloons # instead of the preset's
+  - name: nri-balloons # replaces the preset's target
     resource: {group: example.com, version: v1, resource: balloons}
     paths: [{path: status.nodes}]
     mode: Report
@@ -148,23 +148,22 @@ const many = `
     - {name: other, resource: {group: other.io, version: v1, resource: hosts}, match: {annotation: a/b}, kubeconfig: /etc/other}
 `
 
-// The agents get the rights that the program says their configuration needs, and no others; and they take the
-// configuration.
-func TestRights(t *testing.T) {
-	var every []string
+// TestRBAC verifies that the chart grants exactly the permissions that the Go code requires for each configuration.
+func TestRBAC(t *testing.T) {
+	var names []string
 	configs := map[string]string{"none": ""}
 	for _, p := range config.Presets() {
-		every = append(every, p.Name)
+		names = append(names, p.Name)
 	}
-	configs["every preset"] = "  presets: [" + strings.Join(every, ", ") + "]\n"
-	configs["many"] = "  presets: [nri-plugins, kubernetes]\n" + many
+	configs["every preset"] = "  presets: [" + strings.Join(names, ", ") + "]\n"
+	configs["all target kinds"] = "  presets: [nri-plugins, kubernetes]\n" + allTargetKindsConfig
 	configs["taint only"] = "  nodeRecovery: {taint: {after: 60s}, clusterAPI: {kubeconfig: /etc/capi}}\n"
 	configs["windows"] = "  presets: [azure-npm]\nwindows: {enabled: true}\n"
-	for name, config := range configs {
+	for name, snippet := range configs {
 		for _, mode := range []status.Mode{status.Report, status.Enforce} {
-			what := name + " " + string(mode)
-			all := objects(t, "config:\n  mode: "+string(mode)+"\n"+config)
-			c := configuration(t, all)
+			desc := name + " " + string(mode)
+			objects := renderObjects(t, "config:\n  mode: "+string(mode)+"\n"+snippet)
+			c := parseAgentConfig(t, objects)
 			var needed []kube.Rule
 			for _, target := range c.StatusTargets() {
 				needed = append(needed, status.Rules(&target)...)
@@ -175,19 +174,19 @@ func TestRights(t *testing.T) {
 					needed = append(needed, kernel.PolicyRules()...)
 				}
 			}
-			sameRights(t, what, rightsOf(t, all, "unstale-targets"), needed)
+			assertPermissions(t, desc, rolePermissions(t, objects, "unstale-targets"), needed)
 			var pruner []kube.Rule
 			if c.NodeRecovery != nil {
 				o := c.RecoveryOptions("test")
 				pruner = noderecovery.Rules(&o)
 			}
-			sameRights(t, what+", pruners", rightsOf(t, all, "unstale-pruner"), pruner)
+			assertPermissions(t, desc+", pruners", rolePermissions(t, objects, "unstale-pruner"), pruner)
 		}
 	}
 }
 
-// Values that are wrong are refused before anything is installed, and the message names the field.
-func TestBadValues(t *testing.T) {
+// TestInvalidValues verifies that Helm rejects invalid values with an error that names the field.
+func TestInvalidValues(t *testing.T) {
 	for values, field := range map[string]string{
 		"config: {mode: Destroy}":                                "mode",
 		"config: {presets: [no-such]}":                           "presets",
@@ -199,10 +198,9 @@ func TestBadValues(t *testing.T) {
 		"podLabels: {app.kubernetes.io/name: a}":                 "podLabels",
 		"config: {entries: [{name: a}]}":                         "entries",
 		"config: {kernel: {mode: Enforce, ipsets: [{name: a}]}}": "ipsets",
-		"config: {objects: [{name: a, resource: {version: v1, resource: nodes}, nodeName: {name: {}}}]}":              "objects/0/resource",
-		"config: {objects: [{name: a, resource: {group: apps, version: v1, resource: \"*\"}, nodeName: {name: {}}}]}": "objects/0/resource",
-		"config: {entries: [{name: a, resource: {group: \"*\", version: v1, resource: widgets}, paths: [{path: " +
-			"status.nodes}]}]}": "entries/0/resource",
+		"config: {objects: [{name: a, resource: {version: v1, resource: nodes}, nodeName: {name: {}}}]}":                          "objects/0/resource",
+		"config: {objects: [{name: a, resource: {group: apps, version: v1, resource: \"*\"}, nodeName: {name: {}}}]}":             "objects/0/resource",
+		"config: {entries: [{name: a, resource: {group: \"*\", version: v1, resource: widgets}, paths: [{path: status.nodes}]}]}": "entries/0/resource",
 		"image: {repository: \"\"}": "repository",
 		"prometheusRule:":           "prometheusRule",
 		"config:":                   "config",
@@ -212,24 +210,24 @@ func TestBadValues(t *testing.T) {
 		"{podMonitor: {enabled: true}, config: {http: {secureMetrics: true}}}":                "secureMetrics",
 	} {
 		if _, err := Template(t, values); err == nil || !strings.Contains(err.Error(), field) {
-			t.Errorf("%s: %v", values, err)
+			t.Errorf("%s: got error %v, want one that mentions %q", values, err, field)
 		}
 	}
 	if _, err := Template(t, "", "--kube-version", "1.29.0"); err == nil || !strings.Contains(err.Error(), "1.30") {
-		t.Errorf("Kubernetes 1.29: %v", err)
+		t.Errorf("Kubernetes 1.29: got error %v, want one that mentions 1.30", err)
 	}
 }
 
 func TestLint(t *testing.T) {
 	out, err := exec.Command(Helm(t), "lint", "--strict",
-		filepath.Join(root(t), "deploy/chart/unstale")).CombinedOutput()
+		filepath.Join(repoRoot(t), "deploy/chart/unstale")).CombinedOutput()
 	if err != nil {
-		t.Errorf("%v: %s", err, out)
+		t.Errorf("helm lint: %v: %s", err, out)
 	}
 }
 
-// Agents have no privilege but what their targets need.
-func TestPrivileges(t *testing.T) {
+// TestCapabilities verifies that agents only run as root or with capabilities if their targets require it.
+func TestCapabilities(t *testing.T) {
 	for values, want := range map[string]string{
 		"config: {}":                                    "",
 		"config: {presets: [nfd]}":                      "",
@@ -238,7 +236,7 @@ func TestPrivileges(t *testing.T) {
 		"config: {kernel: {}}":                          "[NET_ADMIN]",
 		"config: {presets: [calico]}\nbpfAccess: Never": "[NET_ADMIN]",
 	} {
-		for _, obj := range objects(t, values) {
+		for _, obj := range renderObjects(t, values) {
 			if obj.GetKind() != "DaemonSet" {
 				continue
 			}
@@ -250,41 +248,41 @@ func TestPrivileges(t *testing.T) {
 				got = fmt.Sprint(added)
 			}
 			if got != want {
-				t.Errorf("%s: capabilities %s, want %s", values, got, want)
+				t.Errorf("%s: got capabilities %s, want %s", values, got, want)
 			}
 			nonRoot, _, _ := unstructured.NestedBool(obj.Object, "spec", "template", "spec", "securityContext",
 				"runAsNonRoot")
 			if nonRoot != (want == "") {
-				t.Errorf("%s: runAsNonRoot %t", values, nonRoot)
+				t.Errorf("%s: got runAsNonRoot %t, want %t", values, nonRoot, !nonRoot)
 			}
 		}
 	}
 }
 
-// Of the node agents see the folder of the runtime's socket, or the socket alone where that folder is everybody's.
-func TestRuntimeSocket(t *testing.T) {
+// TestRuntimeSocketMount verifies that agents mount the directory of the runtime socket, or only the socket if that
+// directory is /run.
+func TestRuntimeSocketMount(t *testing.T) {
 	for endpoint, want := range map[string]string{
 		"unix:///run/containerd/containerd.sock": "map[path:/run/containerd type:Directory]",
 		"/var/run/crio/crio.sock":                "map[path:/var/run/crio type:Directory]",
 		"unix:///run/cri-dockerd.sock":           "map[path:/run/cri-dockerd.sock type:Socket]",
 		"unix:///var/run/cri-dockerd.sock":       "map[path:/var/run/cri-dockerd.sock type:Socket]",
 	} {
-		for _, obj := range objects(t, fmt.Sprintf("config: {kernel: {runtimeEndpoint: %q}}", endpoint)) {
+		for _, obj := range renderObjects(t, fmt.Sprintf("config: {kernel: {runtimeEndpoint: %q}}", endpoint)) {
 			volumes, _, _ := unstructured.NestedSlice(obj.Object, "spec", "template", "spec", "volumes")
 			for _, v := range volumes {
 				if volume := v.(map[string]any); volume["name"] == "runtime" && fmt.Sprint(volume["hostPath"]) != want {
-					t.Errorf("%s: agents see %v, want %s", endpoint, volume["hostPath"], want)
+					t.Errorf("%s: got hostPath %v, want %s", endpoint, volume["hostPath"], want)
 				}
 			}
 		}
 	}
 }
 
-// The Job that takes taints off must not be put on a dead node, as the agents are: nodeRecovery is there because of
-// those.
-func TestUntaintRunsOnALivingNode(t *testing.T) {
+// TestUntaintJobAvoidsFailedNodes verifies that the Job does not inherit the wildcard toleration of the agents.
+func TestUntaintJobAvoidsFailedNodes(t *testing.T) {
 	seen := false
-	for _, obj := range objects(t,
+	for _, obj := range renderObjects(t,
 		"config: {nodeRecovery: {}}\ntolerations: [{operator: Exists}, {key: a, operator: Exists}]") {
 		if obj.GetKind() != "Job" {
 			continue
@@ -301,23 +299,23 @@ func TestUntaintRunsOnALivingNode(t *testing.T) {
 				return t.ToleratesTaint(klog.Background(), taint, false)
 			})
 			if got != want {
-				t.Errorf("the Job tolerates %s: %t, want %t", key, got, want)
+				t.Errorf("toleration of %s: got %t, want %t", key, got, want)
 			}
 		}
 	}
 	if !seen {
-		t.Error("no Job")
+		t.Error("the chart rendered no Job")
 	}
 }
 
-// On each node there is one agent, also while those of some nodes are pruners: two would fight for the ports and for
-// the node's key.
-func TestOneAgentOnEachNode(t *testing.T) {
-	const control, another = "node-role.kubernetes.io/control-plane", "a/b"
-	for _, recovery := range []string{"", "config: {nodeRecovery: {}}\npruner: {nodeLabels: [" + control + ", " +
-		another + "]}"} {
+// TestOneAgentPerNode verifies that the DaemonSets select disjoint nodes. Two agents on a node would compete for its
+// ports and its SweepReport entry.
+func TestOneAgentPerNode(t *testing.T) {
+	const controlPlane, custom = "node-role.kubernetes.io/control-plane", "a/b"
+	const withRecovery = "config: {nodeRecovery: {}}\npruner: {nodeLabels: [" + controlPlane + ", " + custom + "]}"
+	for _, recovery := range []string{"", withRecovery} {
 		var sets []appsv1.DaemonSet
-		for _, obj := range objects(t, "windows: {enabled: true}\n"+recovery) {
+		for _, obj := range renderObjects(t, "windows: {enabled: true}\n"+recovery) {
 			if obj.GetKind() == "DaemonSet" {
 				var set appsv1.DaemonSet
 				if err := runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, &set); err != nil {
@@ -328,25 +326,25 @@ func TestOneAgentOnEachNode(t *testing.T) {
 		}
 		for _, node := range []map[string]string{
 			{corev1.LabelOSStable: "linux"}, {corev1.LabelOSStable: "windows"},
-			{corev1.LabelOSStable: "linux", control: ""}, {corev1.LabelOSStable: "linux", control: "", another: ""},
+			{corev1.LabelOSStable: "linux", controlPlane: ""}, {corev1.LabelOSStable: "linux", controlPlane: "", custom: ""},
 		} {
-			var there []string
+			var matching []string
 			for _, set := range sets {
-				if runsOn(&set.Spec.Template.Spec, node) {
-					there = append(there, set.Name)
+				if matchesNode(&set.Spec.Template.Spec, node) {
+					matching = append(matching, set.Name)
 				}
 			}
-			_, controls := node[control]
-			if len(there) != 1 || (there[0] == "unstale-pruner") != (controls && recovery != "") {
-				t.Errorf("%q: on a node with %v there are %v", recovery, node, there)
+			_, isControlPlane := node[controlPlane]
+			if len(matching) != 1 || (matching[0] == "unstale-pruner") != (isControlPlane && recovery != "") {
+				t.Errorf("%q: a node with labels %v is selected by the wrong DaemonSets: %v", recovery, node, matching)
 			}
 		}
 	}
 }
 
-// runsOn reports whether a DaemonSet's pod is put on a node with these labels, by those of the scheduler's rules that
-// the chart uses.
-func runsOn(pod *corev1.PodSpec, node map[string]string) bool {
+// matchesNode reports whether pod can be scheduled on a node with the given labels. It supports only the scheduling
+// constraints that the chart uses.
+func matchesNode(pod *corev1.PodSpec, node map[string]string) bool {
 	if !labels.SelectorFromSet(pod.NodeSelector).Matches(labels.Set(node)) {
 		return false
 	}
@@ -363,7 +361,7 @@ func runsOn(pod *corev1.PodSpec, node map[string]string) bool {
 		})
 }
 
-// Probes ask where the agent answers, and nobody where it does not: an agent that is well must not be restarted.
+// TestProbes verifies that the liveness probe follows http.debugAddress, and is omitted if the endpoint is disabled.
 func TestProbes(t *testing.T) {
 	for address, want := range map[string]string{
 		"127.0.0.1:9810": "map[host:127.0.0.1 path:/healthz port:9810 scheme:HTTP]",
@@ -372,42 +370,42 @@ func TestProbes(t *testing.T) {
 		"192.0.2.1:9810": "map[host:192.0.2.1 path:/healthz port:9810 scheme:HTTPS]",
 		"":               "map[]",
 	} {
-		for _, obj := range objects(t, fmt.Sprintf("config: {http: {debugAddress: %q}}", address)) {
+		for _, obj := range renderObjects(t, fmt.Sprintf("config: {http: {debugAddress: %q}}", address)) {
 			if obj.GetKind() != "DaemonSet" {
 				continue
 			}
 			containers, _, _ := unstructured.NestedSlice(obj.Object, "spec", "template", "spec", "containers")
 			probe, _, _ := unstructured.NestedMap(containers[0].(map[string]any), "livenessProbe", "httpGet")
 			if got := fmt.Sprint(probe); got != want {
-				t.Errorf("%q: the probe is %s, want %s", address, got, want)
+				t.Errorf("%q: got probe %s, want %s", address, got, want)
 			}
 		}
 	}
 }
 
-// The API server looks up the Nodes of a policy before it asks whose request it is, so nobody may be refused when it
-// has none yet.
-func TestOthersAreNotRefused(t *testing.T) {
+// TestPerNodePoliciesFailOpen verifies that missing params cannot block requests. The API server resolves params before
+// it checks the user, so a failure would affect every client.
+func TestPerNodePoliciesFailOpen(t *testing.T) {
 	seen := 0
-	for _, obj := range objects(t, values(usual, "")) {
+	for _, obj := range renderObjects(t, testValues(basePresets, "")) {
 		spec, _, _ := unstructured.NestedMap(obj.Object, "spec")
 		if spec["paramKind"] != nil {
 			seen++
 			if spec["failurePolicy"] != "Ignore" {
-				t.Errorf("%s has the failurePolicy %v", obj.GetName(), spec["failurePolicy"])
+				t.Errorf("%s has failurePolicy %v, want Ignore", obj.GetName(), spec["failurePolicy"])
 			}
 		}
 		if ref, _ := spec["paramRef"].(map[string]any); ref != nil && ref["parameterNotFoundAction"] != "Allow" {
-			t.Errorf("%s: %v", obj.GetName(), ref)
+			t.Errorf("%s has paramRef %v, want parameterNotFoundAction Allow", obj.GetName(), ref)
 		}
 	}
 	if seen == 0 {
-		t.Error("no policy looks at Nodes")
+		t.Error("the chart rendered no per-Node policy")
 	}
 }
 
-// Who installs on an older API server is told what it does not do, by Helm and in the manifests.
-func TestOlderServers(t *testing.T) {
+// TestVersionWarnings verifies that the manifests state the limitations of the policies on older Kubernetes versions.
+func TestVersionWarnings(t *testing.T) {
 	const nodes, lists = "Before Kubernetes 1.37", "Before Kubernetes 1.33"
 	const enforced = "config: {mode: Enforce, presets: [nfd]}"
 	for _, test := range []struct {
@@ -426,15 +424,15 @@ func TestOlderServers(t *testing.T) {
 			t.Fatal(err)
 		}
 		if strings.Contains(text, nodes) != test.nodes || strings.Contains(text, lists) != test.lists {
-			t.Errorf("%s on %s: told %t, %t", test.values, test.kubernetes, strings.Contains(text, nodes),
-				strings.Contains(text, lists))
+			t.Errorf("%s on %s: got Node warning %t and list warning %t, want %t and %t", test.values, test.kubernetes,
+				strings.Contains(text, nodes), strings.Contains(text, lists), test.nodes, test.lists)
 		}
 	}
 }
 
-// Without presets in the values, agents get those of what the cluster has, and wherever the chart is rendered the
-// outcome is the same: nothing random is in it.
-func TestDefaults(t *testing.T) {
+// TestPresetDetection verifies that presets default to those whose API group is served, and that rendering is
+// deterministic.
+func TestPresetDetection(t *testing.T) {
 	for _, test := range []struct{ values, groups, want string }{
 		{"", "", "[kubernetes]"},
 		{"", "nfd.k8s-sigs.io/v1alpha1 nfd.k8s-sigs.io/v1alpha1/NodeFeature", "[kubernetes nfd]"},
@@ -449,12 +447,12 @@ func TestDefaults(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		c := configuration(t, decode(t, text))
+		c := parseAgentConfig(t, decodeObjects(t, text))
 		if got := fmt.Sprint(c.Presets); got != test.want || c.Mode != status.Report {
-			t.Errorf("%q with %s: presets %s and mode %s, want %s", test.values, test.groups, got, c.Mode, test.want)
+			t.Errorf("%q with %s: got presets %s in mode %s, want %s in mode Report", test.values, test.groups, got, c.Mode, test.want)
 		}
 		if again, err := Template(t, test.values, args...); err != nil || again != text {
-			t.Errorf("%q is rendered differently the next time, %v", test.values, err)
+			t.Errorf("%q: the second rendering differs (error %v)", test.values, err)
 		}
 	}
 }

@@ -22,14 +22,14 @@ func findFiles(t *testing.T, patterns ...string) []string {
 			return filepath.SkipDir
 		}
 		for _, pattern := range patterns {
-			if is, _ := filepath.Match(pattern, entry.Name()); is {
+			if ok, _ := filepath.Match(pattern, entry.Name()); ok {
 				found = append(found, path)
 			}
 		}
 		return nil
 	})
 	if err != nil || len(found) < 10 {
-		t.Fatalf("found %d files: %v", len(found), err)
+		t.Fatalf("found %d files, want at least 10 (error %v)", len(found), err)
 	}
 	return found
 }
