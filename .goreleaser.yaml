@@ -1,4 +1,4 @@
-# What `make release` makes of a version: see CONTRIBUTING.md. All dates are the commit's, so that anybody can make the same archives.
+# Used by "make release"; see CONTRIBUTING.md. All timestamps are the commit date, so the archives are reproducible.
 version: 2
 project_name: unstale
 dist: bin/release
@@ -8,7 +8,7 @@ builds:
 - main: ./cmd/unstale
   goos: [linux, darwin, windows]
   goarch: [amd64, arm64]
-  ldflags: ["{{ .Env.LDFLAGS }}"] # make sets the flags, so the image has the same program
+  ldflags: ["{{ .Env.LDFLAGS }}"] # set by make, so that the binary matches the one in the image
   mod_timestamp: "{{ .CommitTimestamp }}"
 archives:
 - formats: [tar.gz]
@@ -17,19 +17,19 @@ archives:
   files:
   - {src: LICENSE, info: &file {owner: root, group: root, mode: 0644, mtime: "{{ .CommitDate }}"}}
   - {src: CHANGELOG.md, info: *file}
-  - {src: bin/LICENSES, strip_parent: true, info: *file} # of what it is made of
+  - {src: bin/LICENSES, strip_parent: true, info: *file} # licenses of the dependencies
 sboms:
 - artifacts: binary
-  cmd: go # it runs in bin/release, without the environment of make
+  cmd: go # runs in bin/release, and does not inherit make's environment
   env: [GOFLAGS=-trimpath, CGO_ENABLED=0]
   args: [tool, -modfile=../../test/tools/release/go.mod, cyclonedx-gomod, bin, -json, -std, -noserial, -notimestamp, -version, "{{ .Tag }}", -output, $document, $artifact]
 checksum:
   name_template: checksums.txt
-  extra_files: &more
+  extra_files: &extraFiles
   - {glob: "bin/unstale-{{ .Version }}.tgz"}
   - {glob: bin/manifests/*.yaml}
 signs:
-- artifacts: checksum # which has all the others
+- artifacts: checksum # the checksums cover all other artifacts
   cmd: cosign
   signature: "${artifact}.sigstore.json"
   args: [sign-blob, "--bundle=${signature}", "${artifact}", --yes]
@@ -38,14 +38,14 @@ krews:
   homepage: https://github.com/unstale/unstale
   short_description: Find and remove what deleted nodes leave behind
   description: |
-    When a Kubernetes node goes away, much of what it wrote about itself stays:
-    entries in the status of shared resources, and objects named after it.
-    This plugin finds these leftovers, says why each is stale, and removes them
-    when you say so. What it removed can be put back.
-  skip_upload: true # a pull request to krew-index is for people to make
+    Deleted Kubernetes nodes leave state behind: entries in the status of shared
+    resources, and objects named after them. This plugin finds that state,
+    explains why it is stale, and removes it after you confirm. Removals can be
+    undone.
+  skip_upload: true # maintainers submit the manifest to krew-index manually
 release:
   github: {owner: unstale, name: unstale}
   prerelease: auto
-  extra_files: *more
+  extra_files: *extraFiles
 changelog:
   disable: true # CHANGELOG.md is written by hand

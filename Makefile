@@ -41,7 +41,7 @@ BINARIES = UNSTALE="$(CURDIR)/bin/unstale" UNSTALE_CONTROLPLANE="$$(test/tools/c
 # GOGC=300 trades memory for CPU time in the tests and their API servers.
 TEST_ENV = GOGC=300 $(BINARIES) UNSTALE_HELM="$$(test/tools/tool.sh helm)"
 
-# Tests tagged "kernel" need root and the right to create network namespaces.
+# Tests tagged "kernel" need root and permission to create network namespaces.
 KERNEL_TAGS := $(shell test/tools/preflight.sh root 2>/dev/null && echo -tags=grpcnotrace,kernel)
 KERNEL_TOOLS = ip ipset iptables containerd
 RACE = -race
@@ -59,7 +59,7 @@ build: ## Build bin/unstale
 	@echo "Building bin/unstale. The first build takes about 2 minutes." >&2
 	@$(BUILD) -o bin/unstale ./cmd/unstale
 
-licenses:
+licenses: ## Collect the licenses of all dependencies (bin/LICENSES)
 	@mkdir -p bin && deploy/licenses.sh >bin/LICENSES
 
 image: licenses ## Build the amd64 and arm64 image without a container engine (bin/unstale-image.tar)

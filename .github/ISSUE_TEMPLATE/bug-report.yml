@@ -1,5 +1,5 @@
-name: Something else is wrong
-description: It fails, it is slow, it says something that is not true or not clear.
+name: Bug report
+description: Report a failure, a performance problem, or incorrect or unclear output.
 body:
 - type: textarea
   id: what
@@ -9,10 +9,10 @@ body:
 - type: textarea
   id: output
   attributes:
-    label: What it printed
-    description: "Of agents: 'unstale status', and the log of one."
+    label: Output and logs
+    description: "For agents, include the output of 'unstale status' and the log of an affected agent."
     render: text
 - type: input
   id: version
-  attributes: {label: "What do 'unstale version' and 'kubectl version' say?"}
+  attributes: {label: "Output of 'unstale version' and 'kubectl version'"}
   validations: {required: true}

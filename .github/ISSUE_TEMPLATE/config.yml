@@ -1,5 +1,5 @@
 blank_issues_enabled: true
 contact_links:
-- name: A security fault
+- name: Security vulnerability
   url: https://github.com/unstale/unstale/security/advisories/new
-  about: Report it in private, please.
+  about: Please report vulnerabilities privately.

@@ -1,18 +1,18 @@
-name: Something is left behind that unstale does not know
-description: For a new preset.
+name: Preset request
+description: Request a preset for stale state that unstale does not cover yet.
 labels: [preset]
 body:
 - type: input
   id: product
-  attributes: {label: "Which product writes it, in which version?"}
+  attributes: {label: "Product and version that write the state"}
   validations: {required: true}
 - type: textarea
   id: example
   attributes:
-    label: An example
-    description: "The resource with 'kubectl get … -o yaml', with an entry of a node that exists and one of a node that is gone."
+    label: Example resource
+    description: "The output of 'kubectl get -o yaml', with entries for both an existing node and a deleted node."
     render: yaml
   validations: {required: true}
 - type: textarea
-  id: harm
-  attributes: {label: "What harm does it do?"}
+  id: impact
+  attributes: {label: "What problems does the stale state cause?"}

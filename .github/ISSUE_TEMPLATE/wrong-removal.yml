@@ -1,22 +1,22 @@
-name: It removed something that was alive
-description: The worst thing that unstale can do. We look at these first.
+name: Wrong removal
+description: Report that unstale removed live state. These issues have the highest priority.
 labels: [wrong removal]
 body:
 - type: markdown
   attributes:
-    value: "First stop it and put it back: [how](https://github.com/unstale/unstale/blob/main/docs/tasks/undo.md)."
+    value: "First, [stop the agents and restore the removed state](https://github.com/unstale/unstale/blob/main/docs/tasks/undo.md)."
 - type: textarea
   id: log
   attributes:
-    label: The log of the removal
-    description: The lines with "removing" or "deleting". They hold the entry; take out what is secret.
+    label: Log of the removal
+    description: Include the lines with "removing" or "deleting". They contain the removed entry, so redact any secrets.
     render: text
   validations: {required: true}
 - type: textarea
   id: node
-  attributes: {label: "What was the node doing at that time?"}
+  attributes: {label: "What state was the node in at the time?"}
   validations: {required: true}
 - type: input
   id: version
-  attributes: {label: "What does 'unstale version' say?"}
+  attributes: {label: "Output of 'unstale version'"}
   validations: {required: true}

@@ -9,10 +9,10 @@ jobs:
     needs: test
     runs-on: ubuntu-24.04
     permissions:
-      contents: write       # the release
-      packages: write       # the image and the chart
-      id-token: write       # signatures without a key
-      attestations: write   # provenance
+      contents: write       # create the release
+      packages: write       # push the image and the chart
+      id-token: write       # keyless signing
+      attestations: write   # build provenance
     env:
       REGISTRY: ghcr.io/${{ github.repository_owner }}
     steps:

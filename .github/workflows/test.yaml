@@ -13,9 +13,9 @@ jobs:
       with: {fetch-depth: 0} # the version comes from the tags
     - uses: actions/setup-go@v5
       with: {go-version-file: go.mod}
-    - uses: actions/cache@v4 # the control plane and tools that the tests compile
+    - uses: actions/cache@v4 # the test control plane and tools
       with:
-        path: /root/.cache/unstale
-        key: tools-${{ hashFiles('test/*/go.sum') }}
-    # As root, as the tests of kernel tables and of real nodes need it.
-    - run: sudo env "PATH=$PATH" HOME=/root CI=true bash .ci/run
+        path: ~/.cache/unstale
+        key: tools-${{ hashFiles('test/tools/**') }}
+    # The kernel and end-to-end tests require root.
+    - run: sudo env "PATH=$PATH" "UNSTALE_CACHE=$HOME/.cache/unstale" HOME=/root CI=true bash .ci/run
