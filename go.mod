@@ -3,35 +3,35 @@ module github.com/unstale/unstale
 go 1.26.0
 
 require (
-	github.com/KimMachineGun/automemlimit v1.0.2 // the container's memory limit
-	github.com/Microsoft/hnslib v0.1.3 // Windows' endpoints; Kubernetes itself uses it
-	github.com/cespare/xxhash/v2 v2.3.0 // the hash that elects owners
+	github.com/KimMachineGun/automemlimit v1.0.2 // sets GOMEMLIMIT from the cgroup limit
+	github.com/Microsoft/hnslib v0.1.3 // Windows HNS endpoints
+	github.com/cespare/xxhash/v2 v2.3.0 // rendezvous hashing
 	github.com/cilium/ebpf v0.22.0 // BPF maps
-	github.com/go-logr/logr v1.4.3 // keeps client-go's own log quiet
+	github.com/go-logr/logr v1.4.3 // discards client-go's logs
 	github.com/google/go-containerregistry v0.21.7 // builds the image; not linked into the binary
-	github.com/hashicorp/go-msgpack/v2 v2.1.5 // tests: writes gossip as memberlist does
+	github.com/hashicorp/go-msgpack/v2 v2.1.5 // tests: encodes memberlist messages
 	github.com/hashicorp/memberlist v0.7.0 // gossip
 	github.com/prometheus/client_golang v1.24.1 // metrics
-	github.com/spf13/cobra v1.10.2 // the command line
+	github.com/spf13/cobra v1.10.2 // CLI
 	github.com/spf13/pflag v1.0.10
-	github.com/vishvananda/netlink v1.3.1 // ipsets, connections, neighbours
-	go.uber.org/zap v1.28.0 // the log
+	github.com/vishvananda/netlink v1.3.1 // ipset, conntrack and neighbor tables
+	go.uber.org/zap v1.28.0 // logging
 	go.yaml.in/yaml/v3 v3.0.6 // line numbers in errors about the configuration
-	golang.org/x/net v0.58.0 // tests: reads a page as a browser does
+	golang.org/x/net v0.58.0 // tests: parses HTML
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.47.0
-	golang.org/x/term v0.45.0 // whether somebody can be asked
-	golang.org/x/time v0.15.0 // how fast objects are deleted
-	google.golang.org/grpc v1.82.1 // the container runtime; the build tag grpcnotrace saves 7 MB
-	gopkg.in/evanphx/json-patch.v4 v4.13.0 // what changed in the SweepReport, as a merge patch
+	golang.org/x/term v0.45.0 // terminal detection
+	golang.org/x/time v0.15.0 // rate limits
+	google.golang.org/grpc v1.82.1 // CRI client; the build tag grpcnotrace saves 7 MB
+	gopkg.in/evanphx/json-patch.v4 v4.13.0 // merge patches for the SweepReport
 	k8s.io/api v0.37.2
 	k8s.io/apimachinery v0.37.2
 	k8s.io/client-go v0.37.2
-	k8s.io/cri-api v0.37.2 // the container runtime
+	k8s.io/cri-api v0.37.2 // CRI client
 	k8s.io/klog/v2 v2.140.0
 	k8s.io/utils v0.0.0-20260626114624-be93311217bd
-	pgregory.net/rapid v1.3.0 // tests: random histories that are shrunk
-	sigs.k8s.io/yaml v1.6.0 // output in Kubernetes' order of fields
+	pgregory.net/rapid v1.3.0 // tests: property-based testing
+	sigs.k8s.io/yaml v1.6.0 // YAML with JSON field names
 )
 
 require (
