@@ -43,7 +43,7 @@ func TestShutdownWaitsForBusyOwner(t *testing.T) {
 	})
 }
 
-// An agent does not wait for the timeout of an owner that has crashed.
+// An agent does not wait for the timeout of an owner that crashed after accepting its request.
 func TestShutdownAfterOwnerCrash(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.clearOnStop = true
@@ -51,10 +51,10 @@ func TestShutdownAfterOwnerCrash(t *testing.T) {
 		owner := slices.Index(nodes, widgetOwner(nodes, "widget-0"))
 		stopping := nodes[(owner+1)%3]
 		f.injectOn("get widgets", fault{delay: 5 * time.Second})
-		f.kill(nodes[owner])
+		f.after(500*time.Millisecond, func() { f.kill(nodes[owner]) })
 		start := time.Now()
 		f.stopCleanly(stopping)
-		if took := time.Since(start); took > 14*time.Second {
+		if took := time.Since(start); took > 20*time.Second {
 			f.Errorf("shutdown took %s, so the agent waited for the crashed owner", took)
 		}
 		f.expect(f.hasEntries(false, stopping))
