@@ -9,7 +9,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -75,21 +74,6 @@ const (
 	etcdRole     = "node-role.kubernetes.io/etcd"
 )
 
-// controlPlaneRoles lists the labels that exempt a Node. kubespray and RKE use the last one.
-var controlPlaneRoles = []string{
-	"node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", etcdRole,
-	"node-role.kubernetes.io/controlplane",
-}
-
-// optOutMarkers holds the labels and annotations that exclude a Node from remediation by medik8s, Karpenter and
-// NVSentinel.
-var optOutMarkers = map[string]string{
-	"remediation.medik8s.io/exclude-from-remediation": "true",
-	"karpenter.sh/do-not-repair":                      "true",
-	"k8saas.nvidia.com/ManagedByNVSentinel":           "false",
-	"nvsentinel.dgxc.nvidia.com/managed":              "false",
-}
-
 // Policy configures when Nodes are tainted and deleted.
 type Policy struct {
 	TaintAfter, PruneAfter time.Duration // whole seconds; 0 disables the action
@@ -101,126 +85,6 @@ type Policy struct {
 	MaxUnhealthy        int               // percent of all Nodes
 	PruneInterval       time.Duration     // minimum time between deletions; does not apply to taints
 	UnhealthyConditions []Condition       // conditions for which a running Node is replaced
-}
-
-// NodeView holds the fields of a Node that affect decisions.
-type NodeView struct {
-	Name, UID, ResourceVersion string
-	Labels                     map[string]string
-	Annotations                map[string]string
-	ProviderID                 string
-	Ready                      corev1.ConditionStatus // empty if the condition is missing
-	ReadySince                 time.Time              // lastTransitionTime of Ready
-	Taints                     []corev1.Taint
-	Deleted                    bool // deletionTimestamp is set
-	Finalizers                 []string
-	Unhealthy                  Condition // matching condition of the policy, if any
-	UnhealthySince             time.Time // lastTransitionTime of Unhealthy
-	UnhealthyHeartbeat         time.Time // lastHeartbeatTime of Unhealthy; may be zero
-}
-
-// hasFinalizerOf reports whether the Node has a finalizer in the API group, a parent domain or a subdomain. For
-// example, karpenter.sh matches karpenter.sh/termination.
-func (n *NodeView) hasFinalizerOf(group string) bool {
-	return group != "" && slices.ContainsFunc(n.Finalizers, func(finalizer string) bool {
-		domain, _, _ := strings.Cut(finalizer, "/")
-		return domain == group || strings.HasSuffix(group, "."+domain) || strings.HasSuffix(domain, "."+group)
-	})
-}
-
-// optOutMarker formats the annotation or label that exempts the Node. It returns "" if there is none.
-func (n *NodeView) optOutMarker() string {
-	if n.Annotations[document.KeepAnnotation] == "true" {
-		return document.KeepAnnotation + `: "true"`
-	}
-	for _, key := range slices.Sorted(maps.Keys(optOutMarkers)) {
-		if value := optOutMarkers[key]; n.Annotations[key] == value || n.Labels[key] == value {
-			return fmt.Sprintf("%s: %q", key, value)
-		}
-	}
-	return ""
-}
-
-// ownTaintIndex returns the index of unstale's taint, or -1.
-func (n *NodeView) ownTaintIndex() int {
-	return slices.IndexFunc(n.Taints, func(t corev1.Taint) bool {
-		return t.Key == outOfService && t.Value == taintValue
-	})
-}
-
-// controlPlaneRole returns the Node's control-plane label, or "".
-func (n *NodeView) controlPlaneRole() string {
-	for _, role := range controlPlaneRoles {
-		if _, ok := n.Labels[role]; ok {
-			return role
-		}
-	}
-	return ""
-}
-
-// isEtcdMember reports whether the Node has the etcd role.
-func (n *NodeView) isEtcdMember() bool {
-	value, ok := n.Labels[etcdRole]
-	return ok && value != "false"
-}
-
-// LeaseState is the result of polling a Node's Lease.
-type LeaseState int
-
-// Valid Lease states.
-const (
-	LeasePending LeaseState = iota // observed for less than a minute
-	LeaseIdle                      // unchanged or missing for a minute
-	LeaseChanged                   // renewed within the last minute
-	LeaseUnknown                   // the read failed
-)
-
-// InfrastructureState describes whether a Node's machine exists.
-type InfrastructureState int
-
-// Valid infrastructure states.
-const (
-	InfrastructureNone         InfrastructureState = iota // no source has an object for the Node
-	InfrastructureExists                                  // the machine exists
-	InfrastructureGone                                    // the machine is confirmed deleted
-	InfrastructureUnknown                                 // the check is inconclusive
-	InfrastructureEndsWithNode                            // deleting the Node terminates the machine
-)
-
-// ClusterCounts holds the Node counts for the cluster-wide guards.
-type ClusterCounts struct {
-	Total, Unhealthy int // unhealthy Nodes are not Ready or have a configured condition
-	HighWaterMark    int // largest Total observed
-	ReadyEtcd        int // Ready Nodes with the etcd role
-	ZoneTotal        int // Nodes in this Node's zone; 0 if it has no zone
-	ZoneUnhealthy    int
-	// ReadyMembers is the number of Ready Nodes whose agent is a live gossip member.
-	ReadyMembers int
-}
-
-// Evidence holds all inputs of the decision for one Node.
-type Evidence struct {
-	Policy Policy
-	Node   NodeView
-	Own    bool // this agent runs on the Node
-	Member bool // the Node's agent is a live gossip member
-
-	ServerNow time.Time     // by the API server's clock
-	Observed  time.Duration // time for which Ready was observed unchanged, without an outage or a sign of life
-	// UnhealthyObserved is the time for which the unhealthy condition was observed without an outage.
-	UnhealthyObserved time.Duration
-
-	Lease                 LeaseState
-	Infrastructure        InfrastructureState
-	InfrastructureMessage string   // explains Infrastructure
-	InfrastructureGroup   string   // API group of the object, for InfrastructureEndsWithNode
-	Volumes               []string // names of the Node's VolumeAttachments
-	LeaseError            string   // set if the Lease could not be read
-	VolumesError          string   // set if VolumeAttachments could not be listed
-	ReportError           string   // set if the SweepReport could not be read or written
-	Paused                string   // reason for pausing; empty if not paused
-	LastDeletionTime      time.Time
-	Counts                ClusterCounts
 }
 
 // Decision is the decision for a Node.
@@ -237,20 +101,6 @@ func newDecision(v verdict.Verdict, r verdict.Reason, format string, args ...any
 func (d Decision) withNotBefore(at time.Time) Decision {
 	d.NotBefore = at
 	return d
-}
-
-// age returns the age of the Ready condition, capped at the observed time so that neither clock skew nor an outage can
-// inflate it.
-func (e *Evidence) age() time.Duration {
-	return max(min(e.ServerNow.Sub(e.Node.ReadySince), e.Observed), 0)
-}
-
-// serverTimeAfter returns the API server's time after d, or zero if its clock is unknown.
-func (e *Evidence) serverTimeAfter(d time.Duration) time.Time {
-	if e.ServerNow.IsZero() {
-		return time.Time{}
-	}
-	return e.ServerNow.Add(d)
 }
 
 // Decide returns the next action for a Node. The taint precedes deletion, but a refused taint does not block it. Decide
@@ -321,21 +171,6 @@ func (e *Evidence) precheck() (Decision, bool) {
 	case e.Member:
 		return settled(Refuse, verdict.AgentRunning,
 			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine")
-	}
-	return Decision{}, false
-}
-
-// checkExemptions blocks recovery of opted-out Nodes, this agent's Node and control-plane Nodes. Like the other check
-// methods, it returns true if its decision applies.
-func (e *Evidence) checkExemptions() (Decision, bool) {
-	n := &e.Node
-	switch {
-	case n.optOutMarker() != "":
-		return newDecision(Refuse, verdict.KeptByAnnotation, "the Node carries %s", n.optOutMarker()), true
-	case e.Own:
-		return newDecision(Refuse, LocalNode, "this agent runs on the Node"), true
-	case n.controlPlaneRole() != "":
-		return newDecision(Refuse, ControlPlane, "the Node has the label %s", n.controlPlaneRole()), true
 	}
 	return Decision{}, false
 }
@@ -417,96 +252,4 @@ func (e *Evidence) decidePrune() Decision {
 		return d
 	}
 	return newDecision(Prune, UnknownTimeoutExceeded, "Unknown for %s", e.age().Round(time.Second))
-}
-
-// checkFinalizer blocks deletion unless a finalizer retains the Node until its machine has terminated. It applies only
-// to InfrastructureEndsWithNode.
-func (e *Evidence) checkFinalizer() (Decision, bool) {
-	group := e.InfrastructureGroup
-	return newDecision(Refuse, MachineExists, "its machine may be running (%s), and the Node has no finalizer of %s to terminate it", e.InfrastructureMessage, group), !e.Node.hasFinalizerOf(group)
-}
-
-// checkPruneInterval blocks deletion within PruneInterval of the previous one.
-func (e *Evidence) checkPruneInterval() (Decision, bool) {
-	// A LastDeletionTime in the future indicates clock skew, and also blocks deletion.
-	notBefore := e.LastDeletionTime.Add(e.Policy.PruneInterval)
-	return newDecision(Refuse, RateLimited, "another Node was deleted at %s, and prune.interval requires %s between two deletions",
-			e.LastDeletionTime.UTC().Format(time.RFC3339), e.Policy.PruneInterval).withNotBefore(notBefore),
-		!e.LastDeletionTime.IsZero() && e.ServerNow.Before(notBefore)
-}
-
-// checkCommonGuards evaluates the guards that apply to both the taint and deletion.
-func (e *Evidence) checkCommonGuards(action string, after time.Duration) (Decision, bool) {
-	because := func(v verdict.Verdict, r verdict.Reason, format string, args ...any) (Decision, bool) {
-		return newDecision(v, r, format, args...), true
-	}
-	d, minority := e.checkGossipMajority()
-	switch remaining := after - e.age(); {
-	case minority:
-		return d, true
-	case e.Lease == LeaseChanged:
-		return because(Refuse, LeaseRenewed,
-			"the Node is Unknown, but its kubelet is renewing its Lease")
-	case remaining > 0:
-		return newDecision(verdict.Keep, BelowThreshold,
-			"Unknown and silent for %s as observed by this agent; it is %s after %s",
-			e.age().Round(time.Second), action, after).withNotBefore(e.serverTimeAfter(remaining)), true
-	}
-	if d, refused := e.checkClusterGuards(); refused {
-		return d, true
-	}
-	switch {
-	case e.Lease == LeaseUnknown:
-		return because(Refuse, LeaseUnavailable, "cannot read its Lease: %s", e.LeaseError)
-	case e.Lease == LeasePending:
-		return because(verdict.Keep, LeaseObservationPending, "waiting for its Lease to be unchanged for %s", leaseQuietPeriod)
-	case e.Infrastructure == InfrastructureExists:
-		return because(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage)
-	case e.Infrastructure == InfrastructureUnknown:
-		return because(Refuse, MachineUnconfirmed, "cannot confirm that its machine was deleted: %s", e.InfrastructureMessage)
-	case e.Infrastructure != InfrastructureGone:
-		return e.checkZone()
-	}
-	return Decision{}, false
-}
-
-// checkZone blocks recovery if the zone has at least two Nodes and all are unhealthy, which suggests a network failure.
-func (e *Evidence) checkZone() (Decision, bool) {
-	c := &e.Counts
-	return newDecision(Refuse, ZoneUnhealthy, "all %d Nodes in its zone are unhealthy, which suggests a network failure",
-		c.ZoneTotal), c.ZoneTotal > 1 && c.ZoneUnhealthy == c.ZoneTotal
-}
-
-// checkGossipMajority blocks recovery unless the agents of more than half of the Ready Nodes are live members.
-func (e *Evidence) checkGossipMajority() (Decision, bool) {
-	ready := e.Counts.Total - e.Counts.Unhealthy
-	return newDecision(Refuse, InsufficientMembers, "only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned", e.Counts.ReadyMembers, ready), ready > 0 && 2*e.Counts.ReadyMembers <= ready
-}
-
-// checkClusterGuards blocks recovery if the SweepReport is unavailable, etcd quorum is at risk, too many Nodes are
-// unhealthy, or recovery is paused.
-func (e *Evidence) checkClusterGuards() (Decision, bool) {
-	c := &e.Counts
-	ready := c.Total - c.Unhealthy
-	peak := max(c.HighWaterMark, c.Total)
-	lost := c.Unhealthy + peak - c.Total // deleted Nodes count as unhealthy
-	switch {
-	case e.ReportError != "":
-		return newDecision(Refuse, ReportUnavailable,
-			"the recovery state in the SweepReport is unavailable: %s",
-			e.ReportError), true
-	case c.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
-		return newDecision(Refuse, TooFewEtcdMembers,
-			"%d Ready Nodes have the label %s, fewer than %d; where no Node carries it, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0",
-			c.ReadyEtcd, etcdRole, e.Policy.MinReadyEtcdMembers), true
-	case ready == 0:
-		return newDecision(Refuse, NoReadyNodes, "no Node is Ready, which suggests a control plane or network failure"), true
-	case 100*lost > e.Policy.MaxUnhealthy*peak:
-		return newDecision(Refuse, TooManyUnhealthy,
-			"%d of %d Nodes are unhealthy or deleted, which exceeds maxUnhealthy (%d%%)", lost, peak,
-			e.Policy.MaxUnhealthy), true
-	case e.Paused != "":
-		return newDecision(Refuse, Paused, "paused: %s", e.Paused), true
-	}
-	return Decision{}, false
 }

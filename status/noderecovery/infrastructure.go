@@ -2,19 +2,13 @@ package noderecovery
 
 import (
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
-	"k8s.io/apimachinery/pkg/util/validation"
 
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -35,6 +29,18 @@ type InfrastructureSource struct {
 	// changes. Defaults to the local cluster.
 	Open func() (*kube.Client, error)
 }
+
+// InfrastructureState describes whether a Node's machine exists.
+type InfrastructureState int
+
+// Valid infrastructure states.
+const (
+	InfrastructureNone         InfrastructureState = iota // no source has an object for the Node
+	InfrastructureExists                                  // the machine exists
+	InfrastructureGone                                    // the machine is confirmed deleted
+	InfrastructureUnknown                                 // the check is inconclusive
+	InfrastructureEndsWithNode                            // deleting the Node terminates the machine
+)
 
 // maxClusterProbes limits the objects that are read to rule out that a NotFound came from the wrong cluster.
 const maxClusterProbes = 3
@@ -150,233 +156,4 @@ func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, others []No
 		}
 	}
 	return machineStatus{}
-}
-
-// source is an InfrastructureSource with its observed state.
-type source struct {
-	InfrastructureSource
-	connection
-	listed     []sourceObject // result of the last list, until matchNodes
-	listErr    error          // error of the last list
-	generation int            // number of successful lists
-	seen       map[types.NamespacedName]seenObject
-	nonEmpty   bool // the last list had objects
-	matched    bool // at least one of them matched a Node
-}
-
-// seenObject records an object that matched a Node.
-type seenObject struct {
-	uid, providerID string
-	first, last     int // generations in which it was first and last observed
-}
-
-// sourceObject is a seenObject with its name.
-type sourceObject struct {
-	types.NamespacedName
-	seenObject
-}
-
-func (s *source) refresh(ctx context.Context) {
-	s.reset()
-	client, err := s.getClient()
-	if err == nil {
-		s.listed, err = s.listObjects(ctx, client)
-	}
-	if s.listErr = s.recordError(err); client != nil && err != nil && ctx.Err() == nil {
-		s.listErr = s.explainListError(ctx, client, err)
-	}
-}
-
-// explainListError adds the cause and remedy to a list error.
-func (s *source) explainListError(ctx context.Context, client *kube.Client, err error) error {
-	target := &status.Target{Resource: s.Resource, Namespace: s.Namespace}
-	return kube.Explain(status.DiagnoseNotServed(ctx, client, target, err), s.rule())
-}
-
-// listObjects returns all objects of the source, or an error.
-func (s *source) listObjects(ctx context.Context, client *kube.Client) (objects []sourceObject, err error) {
-	add := func(o sourceObject, err error) error {
-		objects = append(objects, o)
-		return err
-	}
-	collection, opts := kube.Ref{Resource: s.Resource, Namespace: s.Namespace}, metav1.ListOptions{Limit: nodePageSize}
-	if s.Annotation == "" {
-		err = kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error { return add(s.parseObject(*raw)) })
-	} else {
-		err = kube.EachMetadata(ctx, client, collection, opts, func(m *metav1.PartialObjectMetadata) error {
-			return add(newSourceObject(m))
-		})
-	}
-	if err != nil {
-		return nil, err
-	}
-	return objects, nil
-}
-
-func newSourceObject(m *metav1.PartialObjectMetadata) (sourceObject, error) {
-	if m.Name == "" || m.UID == "" {
-		return sourceObject{}, errors.New("an object has no name or UID")
-	}
-	return sourceObject{types.NamespacedName{Namespace: m.Namespace, Name: m.Name}, seenObject{uid: string(m.UID)}}, nil
-}
-
-// rule returns the RBAC rule for reading the source.
-func (s *InfrastructureSource) rule() kube.Rule {
-	return kube.Allow(s.Namespace, s.Resource.Group, s.Resource.Resource, "get", "list")
-}
-
-func (s *source) matchNodes(nodes []NodeView) {
-	if s.listErr != nil {
-		return
-	}
-	ids, names := map[string]bool{}, map[types.NamespacedName]bool{}
-	for k := range nodes {
-		if name, ok, _ := s.objectFromAnnotation(&nodes[k]); ok {
-			names[name] = true
-		}
-		ids[nodes[k].ProviderID] = true
-	}
-	delete(ids, "") // empty provider IDs never match
-	backsNode := func(name types.NamespacedName, o seenObject) bool {
-		return names[name] || s.Annotation == "" && ids[o.providerID]
-	}
-	maps.DeleteFunc(s.seen, func(name types.NamespacedName, o seenObject) bool { return !backsNode(name, o) })
-	s.generation++
-	s.nonEmpty, s.matched = len(s.listed) > 0, false
-	for _, o := range s.listed {
-		if backsNode(o.NamespacedName, o.seenObject) {
-			s.matched = true
-			s.observeObject(o)
-		}
-	}
-	s.listed = nil
-}
-
-// observeObject records that an object exists in the current generation.
-func (s *source) observeObject(o sourceObject) {
-	o.first, o.last = s.generation, s.generation
-	if prev, seen := s.seen[o.NamespacedName]; seen && prev.uid == o.uid {
-		o.first = prev.first
-	}
-	s.seen[o.NamespacedName] = o.seenObject
-}
-
-// parseObject extracts the identity and provider ID from an object's JSON.
-func (s *source) parseObject(raw json.RawMessage) (sourceObject, error) {
-	var m metav1.PartialObjectMetadata
-	if err := json.Unmarshal(raw, &m); err != nil {
-		return sourceObject{}, err
-	}
-	o, err := newSourceObject(&m)
-	if s.Annotation == "" {
-		if value, err := document.Lookup(raw, s.ProviderID); err == nil && value != nil {
-			_ = json.Unmarshal(value, &o.providerID) // non-string values are ignored
-		}
-	}
-	return o, err
-}
-
-// checkNode reads the Node's object. The state is InfrastructureNone if the source has none for the Node.
-func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
-	name, ok, result := s.objectForNode(n)
-	if !ok {
-		return result
-	}
-	client, err := s.getClient()
-	if err != nil {
-		return cannotConfirm("%s: %v", s.Name, err)
-	}
-	var body json.RawMessage
-	err = getObject(ctx, client, objectRef(s.Resource, name), &body)
-	prev, seen := s.seen[name]
-	switch {
-	case kube.IsNotFound(err):
-		switch {
-		case s.DeletedWithNode: // its finalizer may have been removed while the machine is running
-			return cannotConfirm("%s %s not found, although it should outlive the Node", s.Name, name)
-		case !seen:
-			return cannotConfirm("%s %s not found, and it was never observed", s.Name, name)
-		case !s.verifyCluster(ctx, client, name):
-			return cannotConfirm("%s %s not found, and no previously listed object remains to verify the cluster", s.Name, name)
-		}
-		return machineStatus{state: InfrastructureGone, message: fmt.Sprintf("%s %s was deleted", s.Name, name)}
-	case err != nil:
-		return cannotConfirm("%s: %v", s.Name, s.recordError(err))
-	}
-	o, err := s.parseObject(body)
-	switch {
-	case err != nil:
-		return cannotConfirm("%s %s: %v", s.Name, name, err)
-	case s.Annotation == "" && o.providerID != n.ProviderID:
-		return cannotConfirm("%s %s now refers to another machine, %q", s.Name, name, o.providerID)
-	case seen && prev.uid != o.uid && s.Annotation != "":
-		return cannotConfirm("%s %s was recreated with a different UID", s.Name, name)
-	}
-	s.observeObject(o)
-	state := InfrastructureExists
-	if s.DeletedWithNode {
-		state = InfrastructureEndsWithNode
-	}
-	return machineStatus{state, fmt.Sprintf("%s %s exists", s.Name, name), s.Resource.Group}
-}
-
-// objectFromAnnotation returns the object in the Node's annotation. If ok is false, result is final.
-func (s *source) objectFromAnnotation(n *NodeView) (name types.NamespacedName, ok bool, result machineStatus) {
-	text, ok := n.Annotations[s.Annotation]
-	if s.Annotation == "" || !ok {
-		return name, false, result
-	}
-	name.Namespace, name.Name, ok = strings.Cut(text, "/")
-	if !ok || name.Namespace != "" && len(validation.IsDNS1123Label(name.Namespace)) > 0 ||
-		len(validation.IsDNS1123Subdomain(name.Name)) > 0 {
-		return name, false, cannotConfirm("%s: the Node's annotation %s is %q, not a valid namespace/name", s.Name, s.Annotation,
-			text)
-	}
-	return name, true, result
-}
-
-// objectForNode returns the object that represents the Node's machine. If found is false, result is final.
-func (s *source) objectForNode(n *NodeView) (key types.NamespacedName, found bool, result machineStatus) {
-	if s.Annotation != "" {
-		return s.objectFromAnnotation(n)
-	}
-	if n.ProviderID == "" {
-		return key, false, result
-	}
-	last := 0
-	for name, o := range s.seen { // prefer the most recently observed object
-		if o.providerID == n.ProviderID && (!found || o.last > last) {
-			key, found, last = name, true, o.last
-		}
-	}
-	switch {
-	case found:
-	case s.listErr != nil:
-		result = cannotConfirm("%s: %v", s.Name, s.listErr)
-	case s.nonEmpty && !s.matched:
-		result = cannotConfirm("%s: no object's %s matches a Node's providerID; check match.providerID", s.Name,
-			s.ProviderID)
-	case s.DeletedWithNode && n.hasFinalizerOf(s.Resource.Group): // the object may have been force-deleted
-		result = cannotConfirm("%s: the Node has a finalizer but no matching object", s.Name)
-	case !s.nonEmpty:
-		result = cannotConfirm("%s: no objects found, so the cluster cannot be verified", s.Name)
-	}
-	return key, found, result
-}
-
-// verifyCluster reports whether an object that was listed together with the missing one still has the same UID.
-func (s *source) verifyCluster(ctx context.Context, client *kube.Client, missing types.NamespacedName) bool {
-	tried := 0
-	for name, other := range s.seen {
-		if name == missing || other.last < s.generation || other.first > s.seen[missing].last {
-			continue
-		}
-		if now, err := client.GetMetadata(ctx, objectRef(s.Resource, name)); err == nil && string(now.UID) == other.uid {
-			return true
-		}
-		if tried++; tried == maxClusterProbes {
-			break
-		}
-	}
-	return false
 }

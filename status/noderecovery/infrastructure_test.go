@@ -10,6 +10,7 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
@@ -407,5 +408,55 @@ func TestInfrastructureSources(t *testing.T) {
 				t.Errorf("done: %v; %s: %s; %s", done, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 			}
 		})
+	}
+}
+
+// Karpenter terminates the machine, then finalizes the Node, then the NodeClaim (karpenter-provider-aws#8629).
+func TestKarpenterInOrder(t *testing.T) {
+	f := newFixture(t)
+	claims := apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}
+	f.server.Install(t, claims.YAML())
+	f.options.Policy.Label = "karpenter.sh/registered"
+	f.options.Infrastructure = []InfrastructureSource{{Name: "nodeclaims", Resource: claims.GVR(),
+		ProviderID: document.FieldPath{"status", "providerID"}, DeletedWithNode: true}}
+	f.restart()
+	const claim = "default-sfpsl"
+	f.server.Apply(t, "", "apiVersion: karpenter.sh/v1\nkind: NodeClaim\nmetadata: {name: "+claim+
+		", finalizers: [karpenter.sh/termination]}\nstatus: {providerID: \"aws:///a/i-1\"}\n")
+	f.createNode("dead", "Unknown", time.Hour)
+	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {karpenter.sh/registered: \"true\"}, finalizers: [karpenter.sh/termination]}\nspec: {providerID: \"aws:///a/i-1\"}\n")
+	unlock := func(gvr schema.GroupVersionResource, name string) {
+		if _, err := f.server.Dynamic().Resource(gvr).Patch(t.Context(), name, "application/merge-patch+json",
+			[]byte(`{"metadata": {"finalizers": null}}`), metav1.PatchOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	f.expectDecision(f.advance(9*time.Minute), "dead", "Keep/BelowThreshold")
+	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}).Times(1))
+	f.advance(2 * time.Minute)
+	if !f.getNode("dead").Deleted || f.logs.FilterMessage("node action applied").Len() != 1 {
+		t.Fatalf("deleted: %v; %v", f.getNode("dead").Deleted, f.logs.FilterMessage("node action applied").All())
+	}
+	deletions := func() (n int) {
+		for _, r := range f.proxy.Requests() {
+			if r.Method == "DELETE" {
+				n++
+			}
+		}
+		return n
+	}
+	f.expectDecision(f.advance(10*time.Minute), "dead", "Keep/DeletionInProgress") // Karpenter is terminating the machine
+	if n := deletions(); n != 1 {
+		t.Errorf("got %d deletions, want 1", n)
+	}
+	unlock(apiserver.Nodes, "dead")
+	if f.exists("dead") || !f.server.Exists(t, claims.GVR(), "", claim) {
+		t.Error("want the Node deleted and the claim kept")
+	}
+	unlock(claims.GVR(), claim)
+	f.server.Delete(t, claims.GVR(), "", claim)
+	if report := f.advance(10 * time.Minute); report.Removed() > 0 || report.Count(Refuse) > 0 {
+		t.Errorf("%+v", report)
 	}
 }

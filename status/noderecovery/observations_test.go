@@ -1,38 +1,16 @@
 package noderecovery
 
 import (
-	"fmt"
 	"net/http"
-	"slices"
-	"strings"
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
-
-func (f *fixture) renewLease(node, renewed string) {
-	f.Helper()
-	f.server.Apply(f, nodeLeases,
-		fmt.Sprintf("apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s, namespace: %s}\nspec: {holderIdentity: %s, renewTime: %q}\n",
-			node, nodeLeases, node, renewed))
-}
-
-// deletedAfter advances the clock by d and returns the named Nodes that no longer exist.
-func (f *fixture) deletedAfter(d time.Duration, names ...string) (gone []string) {
-	f.Helper()
-	f.advance(d)
-	for _, name := range names {
-		if !f.exists(name) {
-			gone = append(gone, name)
-		}
-	}
-	return gone
-}
 
 func TestSignOfLifeRestartsThreshold(t *testing.T) {
 	for name, last := range map[string]func(*fixture){
@@ -70,174 +48,6 @@ func TestSignOfLifeRestartsThreshold(t *testing.T) {
 				t.Error("the Node was not deleted")
 			}
 		})
-	}
-}
-
-func TestBlockedNodesAreRotated(t *testing.T) {
-	f := newFixture(t)
-	f.options.Policy.MaxUnhealthy, f.options.Policy.PruneAfter = 100, 2*time.Minute
-	f.restart()
-	for i := range maxWatched + 2 {
-		name := fmt.Sprint("attached-", i)
-		f.createNode(name, "Unknown", 2*time.Hour, removable+"=true")
-		attachment := apiserver.Unique("csi")
-		f.server.Apply(t, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+attachment+
-			"}\nspec: {attacher: a, nodeName: "+name+", source: {persistentVolumeName: pv}}\n")
-		t.Cleanup(func() { f.server.Delete(t, volumeAttachments, "", attachment) })
-	}
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
-	if len(f.deletedAfter(10*time.Minute, "dead")) == 0 {
-		t.Error("the Node was starved by blocked Nodes")
-	}
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
-	f.advance(time.Minute)
-	lists := len(f.proxy.Matching("LIST nodes"))
-	f.advance(time.Hour)
-	if lists = len(f.proxy.Matching("LIST nodes")) - lists; lists > 16 {
-		t.Errorf("%d lists of Nodes in an hour in which nothing changed", lists)
-	}
-}
-
-func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
-	f := newFixture(t)
-	f.createNode("refused", "Unknown", 2*time.Hour, removable+"=true")
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
-	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		if apiserver.Class(r) == "DELETE nodes" && strings.HasSuffix(r.URL.Path, "/refused") {
-			return apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
-		}
-		return nil
-	})
-	f.advance(11 * time.Minute)
-	if n := len(f.proxy.Matching("DELETE nodes")); n != 1 || !f.exists("dead") {
-		t.Errorf("%d deletions; dead exists: %v", n, f.exists("dead"))
-	}
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
-			f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)))
-	if got := f.deletedAfter(6*time.Minute, "dead", "refused"); !slices.Equal(got, []string{"dead"}) {
-		t.Errorf("deleted %v, want [dead]", got)
-	}
-}
-
-// A departure triggers a list a minute later, unless the member has rejoined, as in a rolling update.
-func TestDepartures(t *testing.T) {
-	f := newFixture(t)
-	f.advance(10 * time.Second)
-	lists := func(d time.Duration) int {
-		f.proxy.Reset()
-		f.advance(d)
-		return len(f.proxy.Matching("LIST nodes"))
-	}
-	for _, name := range []string{"worker-0", "worker-1", "worker-2"} {
-		f.members.depart(name)
-		f.recovery.Next()
-		f.members.alive[name] = true
-	}
-	if n := lists(2 * time.Minute); n != 0 {
-		t.Errorf("%d lists for agents that were restarted", n)
-	}
-	f.members.depart("worker-0")
-	if n := lists(59 * time.Second); n != 0 {
-		t.Errorf("%d lists before the Node is Unknown", n)
-	}
-	if n := lists(time.Second); n != 1 {
-		t.Errorf("got %d lists after departureDelay, want 1", n)
-	}
-	if n := lists(time.Minute); n != 0 {
-		t.Errorf("%d lists afterwards", n)
-	}
-}
-
-// An ambiguous write of the state is not repeated, and invalid state blocks recovery.
-func TestUnavailableState(t *testing.T) {
-	f := newFixture(t)
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
-	f.advance(9 * time.Minute)
-	f.proxy.Reset()
-	lost := false
-	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		switch {
-		case apiserver.Class(r) == "PATCH sweepreports.unstale.dev/status":
-			lost = true
-			return &apiserver.Fault{DropResponse: true}
-		case lost && strings.HasSuffix(apiserver.Class(r), "sweepreports.unstale.dev"): // verification fails too
-			return apiserver.StatusFault(500, metav1.StatusReasonInternalError, "down")
-		}
-		return nil
-	})
-	report := f.advance(2 * time.Minute)
-	f.expectDecision(report, "dead", "Refuse/ReportUnavailable", "could not be recorded")
-	if n := len(f.proxy.Matching("PATCH sweepreports.unstale.dev/status")); n != 1 || !f.exists("dead") {
-		t.Errorf("%d writes; it exists: %v", n, f.exists("dead"))
-	}
-	f.proxy.SetFault(nil)
-	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited") // the deletion was recorded
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"highWaterMark": 92233720368547758, "lastDeletionTime": null}}}`)
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnavailable", "out of range")
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report, `{"status": {"recovery": null}}`)
-	if len(f.deletedAfter(6*time.Minute, "dead")) == 0 {
-		t.Error("the Node was not deleted")
-	}
-}
-
-func TestPlanIgnoresWatchLimit(t *testing.T) {
-	f := newFixture(t)
-	f.options.Policy.MaxUnhealthy = 100
-	f.options.Members = nil
-	var names []string
-	for i := range maxWatched + 2 {
-		names = append(names, fmt.Sprint("dead-", i))
-		f.createNode(names[i], "Unknown", time.Hour, removable+"=true")
-	}
-	plan := f.newRecovery().Plan(t.Context())
-	for _, name := range names {
-		f.expectDecision(plan, name, "Prune/UnknownTimeoutExceeded")
-	}
-	f.options.Policy.MaxUnhealthy = 40
-	f.proxy.Reset()
-	plan = f.newRecovery().Plan(t.Context())
-	f.expectDecision(plan, "dead-0", "Refuse/TooManyUnhealthy")
-	if n := len(f.proxy.Matching("GET leases.coordination.k8s.io")); n != 0 {
-		t.Errorf("got %d Lease reads, want 0", n)
-	}
-}
-
-// A write whose response is lost counts as applied, and a rejected write is not retried in a tight loop.
-func TestAmbiguousNodeWrites(t *testing.T) {
-	f := newFixture(t)
-	f.enableTaint(time.Hour)
-	f.createNode("dead", "Unknown", 2*time.Hour, removable+"=true")
-	done := func() string {
-		var verdicts []string
-		for _, e := range f.logs.FilterMessage("node action applied").All() {
-			verdicts = append(verdicts, fmt.Sprint(e.ContextMap()["verdict"]))
-		}
-		return strings.Join(verdicts, " ")
-	}
-	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(422, metav1.StatusReasonInvalid, "denied by policy")))
-	f.advance(3 * time.Minute)
-	f.proxy.Reset()
-	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
-	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || done() != "" {
-		t.Errorf("%d lists of Nodes; done: %s", n, done())
-	}
-	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{DropResponse: true}))
-	f.advance(6 * time.Minute)
-	if got := f.taintsOf("dead"); got != ourTaint || done() != "Taint" {
-		t.Errorf("got taints %q; done: %s", got, done())
-	}
-	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}))
-	f.advance(time.Hour)
-	if f.exists("dead") || done() != "Taint Prune" {
-		t.Errorf("it exists: %v; done: %s", f.exists("dead"), done())
-	}
-	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{Drop: true}))
-	f.createNode("other", "Unknown", 2*time.Hour, removable+"=true")
-	if f.advance(10 * time.Minute); done() != "Taint Prune" {
-		t.Errorf("done: %s", done())
 	}
 }
 
@@ -317,4 +127,58 @@ func TestOutageRestartsThreshold(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestObservations(t *testing.T) {
+	var s observations
+	at := func(seconds int) time.Time { return noon.Add(time.Duration(seconds) * time.Second) }
+	node := NodeView{Name: "a", UID: "u", Ready: corev1.ConditionUnknown, ReadySince: noon}
+	saw := func(seconds int, n NodeView) { s.observeNodes([]NodeView{n}, at(seconds)) }
+	observed := func(seconds, want int) {
+		t.Helper()
+		if got := s.observedFor("a", at(seconds)); got != time.Duration(want)*time.Second {
+			t.Errorf("at %d s: observed for %s, want %d s", seconds, got, want)
+		}
+	}
+	lease := func(seconds int, want LeaseState) {
+		t.Helper()
+		if got := s.leaseState("a", at(seconds)); got != want {
+			t.Errorf("at %d s: Lease %d, want %d", seconds, got, want)
+		}
+	}
+	observed(0, 0)
+	lease(0, LeasePending)
+	saw(0, node)
+	saw(100, node)
+	observed(100, 100)
+	s.observeLease("a", "1", at(100))
+	observed(160, 160)
+	lease(159, LeasePending)
+	lease(160, LeaseIdle)
+	s.observeLease("a", "2", at(170))
+	observed(180, 10) // a renewal is a sign of life
+	lease(229, LeaseChanged)
+	s.observeLease("a", "2", at(229))
+	lease(230, LeaseIdle)
+	s.observeAlive("a", at(230))
+	observed(239, 9)
+	s.observeLease("unlisted", "1", at(230))
+	s.observeAlive("unlisted", at(230))
+	s.reset()
+	observed(240, 0)
+	lease(240, LeasePending)
+	saw(240, node)
+	observed(250, 10)
+	node.ReadySince = at(245) // the condition flapped between lists
+	saw(260, node)
+	observed(270, 10)
+	node.UID = "another"
+	saw(280, node)
+	observed(290, 10)
+	node.Ready = corev1.ConditionTrue
+	saw(300, node)
+	s.observeAlive("a", at(305))
+	observed(310, 10) // a sign of life does not affect a Ready Node
+	s.observeNodes(nil, at(320))
+	observed(330, 0)
 }

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status"
@@ -192,27 +191,6 @@ func (r *Recovery) Reconcile(ctx context.Context) (status.TargetReport, bool) {
 // Plan reports the actions that would be taken if nothing changed. It writes nothing.
 func (r *Recovery) Plan(ctx context.Context) status.TargetReport { return r.reconcileNodes(ctx, true) }
 
-// pollLeases reads the Leases of the watched Nodes.
-func (r *Recovery) pollLeases(ctx context.Context) {
-	if minority := r.inMinority(); minority {
-		r.resetObservations("too few agents are reachable")
-	}
-	for _, name := range r.watched {
-		renewed := r.observations.leaseState(name, r.Now()) == LeaseChanged
-		err := r.pollLease(ctx, name)
-		switch {
-		case ctx.Err() != nil:
-			return
-		case isTransient(err):
-			r.resetObservations(err.Error())
-			return
-		case !renewed && r.observations.leaseState(name, r.Now()) == LeaseChanged:
-			// The kubelet has recovered, so the taint may need to be removed soon.
-			r.listBefore(r.Now().Add(leasePollInterval))
-		}
-	}
-}
-
 // inMinority reports whether this agent may be in a minority partition, where a missing member is inconclusive.
 func (r *Recovery) inMinority() bool {
 	return len(r.ready) > 0 && 2*r.countMembers(r.ready) <= len(r.ready)
@@ -231,20 +209,7 @@ func (r *Recovery) countMembers(names []string) int {
 	return n
 }
 
-// pollLease records the current version of a Node's Lease.
-func (r *Recovery) pollLease(ctx context.Context, name string) error {
-	var lease *metav1.PartialObjectMetadata
-	err := retryRead(ctx, func() (err error) {
-		lease, err = r.client.GetMetadata(ctx, kube.Ref{Resource: leases, Namespace: nodeLeases, Name: name})
-		return err
-	})
-	if kube.IsNotFound(err) {
-		r.observations.observeLease(name, "none", r.Now())
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	r.observations.observeLease(name, string(lease.UID)+" "+lease.ResourceVersion, r.Now())
-	return nil
+// minListInterval returns the minimum time between Node lists, which limits the average to 80 Nodes per second.
+func minListInterval(nodes int) time.Duration {
+	return max(15*time.Second, time.Duration(nodes)*time.Second/80)
 }

@@ -2,277 +2,23 @@ package noderecovery
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
-	"go.uber.org/zap/zaptest/observer"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/client-go/util/flowcontrol"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
-	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
-
-// fixture runs a Recovery with a fake clock against a real API server behind a proxy. The server's clock appears
-// frozen, so tests backdate conditions to age a Node.
-type fixture struct {
-	*testing.T
-	server    *apiserver.Server
-	proxy     *apiserver.Proxy
-	options   Options
-	recovery  *Recovery
-	members   *fakeMembers
-	logs      *observer.ObservedLogs
-	now       time.Time
-	serverNow time.Time             // reported in the Date header of every response
-	reports   []status.TargetReport // one per list
-	user      string                // user to impersonate; empty for an administrator
-}
-
-// fakeMembers implements Members.
-type fakeMembers struct {
-	alive, reachable map[string]bool
-	departed         []string
-	onPing           func() // called by Ping
-	partitioned      bool   // hides all members
-}
-
-func (m *fakeMembers) Alive(name string) bool { return m.alive[name] && !m.partitioned }
-
-func (m *fakeMembers) Ping(_ context.Context, name string) bool {
-	if m.onPing != nil {
-		m.onPing()
-	}
-	return m.reachable[name]
-}
-
-func (m *fakeMembers) Departed() []string {
-	departed := m.departed
-	m.departed = nil
-	return departed
-}
-
-func (m *fakeMembers) depart(name string) {
-	m.alive[name] = false
-	m.departed = append(m.departed, name)
-}
-
-const removable = "unstale.dev/removable"
-
-// newFixture creates the Ready etcd members cp-0 to cp-2, the Ready workers worker-0 to worker-3, and a pruner on cp-0.
-func newFixture(t *testing.T) *fixture {
-	t.Helper()
-	f := &fixture{T: t, server: apiserver.Shared(t), members: &fakeMembers{alive: map[string]bool{},
-		reachable: map[string]bool{}}, now: noon, serverNow: time.Now().Truncate(time.Second)}
-	definition, err := os.ReadFile("../../deploy/crds/unstale.dev_sweepreports.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	f.server.Install(t, string(definition))
-	f.server.Apply(t, nodeLeases, "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+nodeLeases+"}\n")
-	f.options = Options{
-		Policy: Policy{
-			PruneAfter: 10 * time.Minute, Label: removable, TaintSelector: map[string]string{removable: "true"},
-			MinReadyEtcdMembers: 3, MaxUnhealthy: 40,
-			PruneInterval: time.Minute,
-		},
-		Mode: status.Enforce, Report: apiserver.Unique("report"), Self: "cp-0", Interval: 5 * time.Minute,
-		Members: f.members,
-	}
-	f.server.Apply(t, "", fmt.Sprintf("apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n",
-		f.options.Report))
-	for i := range 3 {
-		f.createNode(fmt.Sprint("cp-", i), "True", time.Hour, etcdRole+"=true", "node-role.kubernetes.io/control-plane=")
-	}
-	for i := range 4 {
-		f.createNode(fmt.Sprint("worker-", i), "True", time.Hour)
-	}
-	f.proxy = f.server.Proxy(t)
-	f.restart()
-	return f
-}
-
-// restart simulates a process restart.
-func (f *fixture) restart() {
-	f.Helper()
-	f.recovery = f.newRecovery()
-}
-
-func (f *fixture) newRecovery() *Recovery {
-	f.Helper()
-	config := f.proxy.Config()
-	if f.user != "" {
-		config = f.proxy.As(f.user)
-	}
-	config.Wrap(f.freezeServerClock)
-	config.Wrap(failFast)
-	config.RateLimiter = flowcontrol.NewFakeAlwaysRateLimiter()
-	client, err := kube.NewClient(config, "unstale-test")
-	if err != nil {
-		f.Fatal(err)
-	}
-	core, logs := observer.New(zapcore.InfoLevel)
-	f.logs = logs
-	r := New(f.options, client, zap.New(core))
-	r.Now = func() time.Time { return f.now }
-	return r
-}
-
-// failFast masks transport errors, because client-go retries a GET for ten seconds after an EOF or a connection reset.
-func failFast(next http.RoundTripper) http.RoundTripper {
-	return roundTripper(func(r *http.Request) (*http.Response, error) {
-		resp, err := next.RoundTrip(r)
-		if err != nil {
-			return nil, errors.New("connection failed")
-		}
-		return resp, nil
-	})
-}
-
-// freezeServerClock sets the Date header of each response to s.serverNow. Recovery derives the server time from that
-// header, so real time would otherwise shift its schedule and expire PruneInterval.
-func (f *fixture) freezeServerClock(next http.RoundTripper) http.RoundTripper {
-	return roundTripper(func(r *http.Request) (*http.Response, error) {
-		resp, err := next.RoundTrip(r)
-		if err == nil {
-			resp.Header.Set("Date", f.serverNow.UTC().Format(http.TimeFormat))
-		}
-		return resp, err
-	})
-}
-
-// createNode creates a Node whose Ready condition has the given age, or is missing if ready is empty. Ready Nodes have
-// a live agent.
-func (f *fixture) createNode(name string, ready corev1.ConditionStatus, age time.Duration, labels ...string) {
-	f.Helper()
-	set := map[string]string{}
-	for _, l := range labels {
-		key, value, _ := strings.Cut(l, "=")
-		set[key] = value
-	}
-	f.server.CreateNode(f, name, set)
-	f.setTaints(name) // clear the taint added by admission
-	if ready != "" {
-		f.setReady(name, ready, age)
-	}
-	f.members.alive[name] = ready == corev1.ConditionTrue
-}
-
-func (f *fixture) setReady(name string, ready corev1.ConditionStatus, age time.Duration) {
-	f.Helper()
-	f.server.PatchStatus(f, apiserver.Nodes, "", name,
-		fmt.Sprintf(`{"status": {"conditions": [{"type": "Ready", "status": %q, "lastTransitionTime": %q}]}}`,
-			ready, f.serverNow.Add(-age).UTC().Format(time.RFC3339)))
-}
-
-// setTaints replaces a Node's taints.
-func (f *fixture) setTaints(name string, taints ...string) {
-	f.Helper()
-	patch := fmt.Appendf(nil, `{"spec": {"taints": [%s]}}`, strings.Join(taints, ","))
-	if _, err := f.server.Dynamic().Resource(apiserver.Nodes).Patch(f.Context(), name, "application/merge-patch+json",
-		patch, metav1.PatchOptions{}); err != nil {
-		f.Fatal(err)
-	}
-}
-
-// taintsOf formats a Node's taints as key=value:effect.
-func (f *fixture) taintsOf(name string) string {
-	f.Helper()
-	n := f.getNode(name)
-	var all []string
-	for _, t := range n.Taints {
-		all = append(all, t.ToString())
-	}
-	return strings.Join(all, " ")
-}
-
-func (f *fixture) getNode(name string) NodeView {
-	f.Helper()
-	n, err := parseNode(string(f.server.GetJSON(f, "/api/v1/nodes/"+name)))
-	if err != nil {
-		f.Fatal(err)
-	}
-	return n
-}
-
-func (f *fixture) exists(name string) bool { return f.server.Exists(f, apiserver.Nodes, "", name) }
-
-// advance steps the clock by d, runs every reconcile that is due, and returns the last report.
-func (f *fixture) advance(d time.Duration) status.TargetReport {
-	f.Helper()
-	return advanceRecovery(f, f.recovery, d)
-}
-
-func advanceRecovery(f *fixture, r *Recovery, d time.Duration) (last status.TargetReport) {
-	end := f.now.Add(d)
-	for {
-		if report, listed := r.Reconcile(f.Context()); listed {
-			last = report
-			f.reports = append(f.reports, report)
-		}
-		next := r.Next()
-		if !next.After(f.now) {
-			f.Fatalf("the next reconcile is at %v, not after %v", next, f.now)
-		}
-		if next.After(end) {
-			f.now = end
-			return last
-		}
-		f.now = next
-	}
-}
-
-// decisionFor formats a Node's finding as Verdict/Reason.
-func decisionFor(report status.TargetReport, name string) string {
-	for finding := range report.Findings() {
-		if finding.Key == name {
-			return fmt.Sprintf("%s/%s", finding.Verdict, finding.Reason)
-		}
-	}
-	return "none"
-}
-
-func messageFor(report status.TargetReport, name string) string {
-	for finding := range report.Findings() {
-		if finding.Key == name {
-			return finding.Message
-		}
-	}
-	return ""
-}
-
-func (f *fixture) expectDecision(report status.TargetReport, name, want string, substrings ...string) {
-	f.Helper()
-	if got := decisionFor(report, name); got != want {
-		f.Errorf("%s: %s (%s), want %s; %s %s", name, got, messageFor(report, name), want, report.State, report.Message)
-	}
-	for _, w := range substrings {
-		if got := messageFor(report, name); !strings.Contains(got, w) {
-			f.Errorf("%s: the message %q does not contain %q", name, got, w)
-		}
-	}
-}
-
-func (f *fixture) readState() v1alpha1.RecoveryStatus {
-	f.Helper()
-	m, err := f.recovery.readState(f.Context())
-	if err != nil {
-		f.Fatal(err)
-	}
-	return m
-}
 
 // Only eligible Nodes are deleted, with a UID precondition that protects a re-registered Node (rancher#43686).
 func TestPruneEligibleNodes(t *testing.T) {
@@ -520,5 +266,396 @@ func TestPruneGuards(t *testing.T) {
 				t.Error("the Node was deleted")
 			}
 		})
+	}
+}
+
+// PruneInterval and MaxUnhealthy hold across restarts.
+func TestDeletionLimits(t *testing.T) {
+	f := newFixture(t)
+	for i := range 3 {
+		f.createNode(fmt.Sprint("dead-", i), "Unknown", time.Hour, removable+"=true") // 3 of 10
+	}
+	remaining := func() (n int) {
+		for i := range 3 {
+			if f.exists(fmt.Sprint("dead-", i)) {
+				n++
+			}
+		}
+		return n
+	}
+	report := f.advance(11 * time.Minute)
+	if remaining() != 2 {
+		t.Fatalf("%d are left after the first", remaining())
+	}
+	refused := 0
+	for finding := range report.Findings() {
+		if finding.Reason == RateLimited && !finding.NotBefore.IsZero() {
+			refused++
+		}
+	}
+	if refused != 2 {
+		t.Errorf("%d are reported as waiting for the first: %+v", refused, report)
+	}
+	minuteAgo := func() {
+		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
+			fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
+				f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)))
+	}
+	minuteAgo()
+	f.restart()
+	f.advance(11 * time.Minute)
+	if remaining() != 1 {
+		t.Errorf("%d are left after the second", remaining())
+	}
+	// Two more Nodes fail. Including the two deleted Nodes, 5 of 10 are unhealthy.
+	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-1, labels: {"+removable+": \"true\"}}\n")
+	for _, name := range []string{"worker-0", "worker-1"} {
+		f.setReady(name, "Unknown", time.Hour)
+		f.members.alive[name] = false
+	}
+	minuteAgo()
+	f.restart()
+	report = f.advance(11 * time.Minute)
+	if remaining() != 1 || !f.exists("worker-1") {
+		t.Error("deletions exceeded maxUnhealthy")
+	}
+	f.expectDecision(report, "worker-1", "Refuse/TooManyUnhealthy", "5 of 10")
+	// The high-water mark is lowered after an hour of stability.
+	for _, name := range []string{"dead-0", "dead-1", "dead-2"} {
+		if f.exists(name) {
+			f.server.DeleteNode(t, name)
+		}
+	}
+	for _, name := range []string{"worker-0", "worker-1"} {
+		f.setReady(name, "True", time.Hour)
+		f.members.alive[name] = true
+	}
+	f.createNode("not-ours", "Unknown", time.Hour) // not opted in, so it is ignored
+	f.advance(59 * time.Minute)
+	if m := f.readState(); m.HighWaterMark != 10 {
+		t.Errorf("before an hour: %+v", m)
+	}
+	f.advance(15 * time.Minute) // covers two lists, including jitter
+	if m := f.readState(); m.HighWaterMark != 8 {
+		t.Errorf("after an hour: %+v", m)
+	}
+}
+
+// Two independent pruners share one deletion per interval.
+func TestTwoPruners(t *testing.T) {
+	f := newFixture(t)
+	f.enableTaint(5 * time.Minute)
+	for i := range 3 {
+		f.createNode(fmt.Sprint("dead-", i), "Unknown", time.Hour, removable+"=true")
+	}
+	other := f.newRecovery()
+	start := f.now
+	for step := time.Duration(0); step <= 8*time.Minute; step += leasePollInterval {
+		for _, r := range []*Recovery{f.recovery, other} {
+			f.now = start.Add(step)
+			r.Reconcile(t.Context())
+		}
+	}
+	gone := 0
+	for i := range 3 {
+		name := fmt.Sprint("dead-", i)
+		if !f.exists(name) {
+			gone++
+		} else if got := f.taintsOf(name); got != ourTaint {
+			t.Errorf("%s has %s", name, got)
+		}
+	}
+	if gone != 1 {
+		t.Errorf("%d Nodes were deleted within a minute", gone)
+	}
+	// This also holds if both read before either writes.
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
+		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
+	f.recovery.listBefore(f.now)
+	other.listBefore(f.now)
+	f.now = f.now.Add(leasePollInterval)
+	raced := false
+	f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status",
+		&apiserver.Fault{Before: func(*http.Request) {
+			raced = true
+			other.Reconcile(t.Context())
+		}}).Times(1))
+	report, _ := f.recovery.Reconcile(t.Context())
+	if !raced {
+		t.Fatal("they did not race")
+	}
+	f.proxy.SetFault(nil)
+	gone = 0
+	for i := range 3 {
+		if !f.exists(fmt.Sprint("dead-", i)) {
+			gone++
+		}
+	}
+	if gone != 2 || report.Removed() != 0 {
+		t.Errorf("got %d deletions, %d by the losing pruner; want 2 and 0", gone, report.Removed())
+	}
+	for finding := range report.Findings() {
+		if finding.Reason == ReportUnavailable && strings.Contains(finding.Message, "another pruner") {
+			return
+		}
+	}
+	t.Errorf("no finding reports the conflict: %s %s", report.State, report.Message)
+}
+
+func TestRecoveryReportAndPlan(t *testing.T) {
+	f := newFixture(t)
+	f.options.Mode = status.Report
+	f.enableTaint(10 * time.Minute)
+	f.createNode("dead", "Unknown", 5*time.Minute, removable+"=true")
+	f.createNode("long-dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("back", "True", time.Hour)
+	f.setTaints("back", `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`)
+	report := f.advance(11 * time.Minute)
+	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
+	f.expectDecision(report, "back", "Untaint/NodeRecovered")
+	if !strings.Contains(report.Message, "the mode is Report") {
+		t.Error(report.Message)
+	}
+	f.options.Members = nil
+	plan := f.newRecovery().Plan(t.Context())
+	f.expectDecision(plan, "long-dead", "Taint/UnknownTimeoutExceeded")
+	f.expectDecision(plan, "back", "Untaint/NodeRecovered")
+	f.options.Policy.TaintAfter = 0
+	plan = f.newRecovery().Plan(t.Context())
+	f.expectDecision(plan, "long-dead", "Prune/UnknownTimeoutExceeded")
+	f.expectDecision(plan, "dead", "Keep/BelowThreshold")
+	for finding := range plan.Findings() {
+		if finding.Key == "dead" {
+			if in := finding.NotBefore.Sub(f.serverNow); in < 4*time.Minute || in > 6*time.Minute {
+				t.Errorf("not before %v", finding.NotBefore)
+			}
+		}
+	}
+	for _, r := range f.proxy.Requests() {
+		if r.Method != http.MethodGet {
+			t.Errorf("%s %s", r.Method, r.Path)
+		}
+	}
+}
+
+// The annotation blocks a deletion even if it is added after the decision.
+func TestPaused(t *testing.T) {
+	f := newFixture(t)
+	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	pause := func(value string) {
+		if _, err := f.server.Dynamic().Resource(v1alpha1.SweepReports).Patch(t.Context(), f.options.Report,
+			types.MergePatchType, fmt.Appendf(nil, `{"metadata": {"annotations": {%q: %s}}}`, PausedAnnotation, value),
+			metav1.PatchOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	pause(`"an upgrade"`)
+	f.expectDecision(f.advance(11*time.Minute), "dead", "Refuse/Paused", "an upgrade")
+	pause("null")
+	f.members.onPing = func() { pause(`"a late one"`) } // right before the deletion
+	maxInterval := f.options.Interval * 11 / 10         // including jitter
+	f.expectDecision(f.advance(maxInterval), "dead", "Refuse/Paused", "a late one")
+	if !f.exists("dead") {
+		t.Fatal("the Node was deleted while paused")
+	}
+	f.members.onPing = nil
+	pause("null")
+	if f.advance(maxInterval); f.exists("dead") {
+		t.Error("the Node was not deleted after resuming")
+	}
+}
+
+func TestOnlyEnforceModeWrites(t *testing.T) {
+	f := newFixture(t)
+	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("tainted", "Unknown", time.Hour, removable+"=true")
+	for _, name := range []string{"tainted", "worker-0"} {
+		f.setTaints(name, `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`)
+	}
+	for _, mode := range []status.Mode{"", "enforce", status.Report} {
+		f.options.Mode = mode
+		f.enableTaint(3 * time.Minute)
+		report := f.advance(4 * time.Minute)
+		f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
+		f.expectDecision(report, "tainted", "Prune/UnknownTimeoutExceeded")
+		f.expectDecision(report, "worker-0", "Untaint/NodeRecovered")
+		for _, r := range f.proxy.Requests() {
+			if r.Method != http.MethodGet {
+				t.Fatalf("mode %q: unexpected %s %s", mode, r.Method, r.Path)
+			}
+		}
+		for _, rule := range Rules(&f.options) {
+			if !sets.New("get", "list").HasAll(rule.Verbs...) {
+				t.Errorf("mode %q: rule is not read-only: %s", mode, rule)
+			}
+		}
+	}
+}
+
+func TestBlockedNodesAreRotated(t *testing.T) {
+	f := newFixture(t)
+	f.options.Policy.MaxUnhealthy, f.options.Policy.PruneAfter = 100, 2*time.Minute
+	f.restart()
+	for i := range maxWatched + 2 {
+		name := fmt.Sprint("attached-", i)
+		f.createNode(name, "Unknown", 2*time.Hour, removable+"=true")
+		attachment := apiserver.Unique("csi")
+		f.server.Apply(t, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+attachment+
+			"}\nspec: {attacher: a, nodeName: "+name+", source: {persistentVolumeName: pv}}\n")
+		t.Cleanup(func() { f.server.Delete(t, volumeAttachments, "", attachment) })
+	}
+	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	if len(f.deletedAfter(10*time.Minute, "dead")) == 0 {
+		t.Error("the Node was starved by blocked Nodes")
+	}
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
+		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
+	f.advance(time.Minute)
+	lists := len(f.proxy.Matching("LIST nodes"))
+	f.advance(time.Hour)
+	if lists = len(f.proxy.Matching("LIST nodes")) - lists; lists > 16 {
+		t.Errorf("%d lists of Nodes in an hour in which nothing changed", lists)
+	}
+}
+
+func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
+	f := newFixture(t)
+	f.createNode("refused", "Unknown", 2*time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		if apiserver.Class(r) == "DELETE nodes" && strings.HasSuffix(r.URL.Path, "/refused") {
+			return apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
+		}
+		return nil
+	})
+	f.advance(11 * time.Minute)
+	if n := len(f.proxy.Matching("DELETE nodes")); n != 1 || !f.exists("dead") {
+		t.Errorf("%d deletions; dead exists: %v", n, f.exists("dead"))
+	}
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
+		fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
+			f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)))
+	if got := f.deletedAfter(6*time.Minute, "dead", "refused"); !slices.Equal(got, []string{"dead"}) {
+		t.Errorf("deleted %v, want [dead]", got)
+	}
+}
+
+// A departure triggers a list a minute later, unless the member has rejoined, as in a rolling update.
+func TestDepartures(t *testing.T) {
+	f := newFixture(t)
+	f.advance(10 * time.Second)
+	lists := func(d time.Duration) int {
+		f.proxy.Reset()
+		f.advance(d)
+		return len(f.proxy.Matching("LIST nodes"))
+	}
+	for _, name := range []string{"worker-0", "worker-1", "worker-2"} {
+		f.members.depart(name)
+		f.recovery.Next()
+		f.members.alive[name] = true
+	}
+	if n := lists(2 * time.Minute); n != 0 {
+		t.Errorf("%d lists for agents that were restarted", n)
+	}
+	f.members.depart("worker-0")
+	if n := lists(59 * time.Second); n != 0 {
+		t.Errorf("%d lists before the Node is Unknown", n)
+	}
+	if n := lists(time.Second); n != 1 {
+		t.Errorf("got %d lists after departureDelay, want 1", n)
+	}
+	if n := lists(time.Minute); n != 0 {
+		t.Errorf("%d lists afterwards", n)
+	}
+}
+
+// An ambiguous write of the state is not repeated, and invalid state blocks recovery.
+func TestUnavailableState(t *testing.T) {
+	f := newFixture(t)
+	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.advance(9 * time.Minute)
+	f.proxy.Reset()
+	lost := false
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		switch {
+		case apiserver.Class(r) == "PATCH sweepreports.unstale.dev/status":
+			lost = true
+			return &apiserver.Fault{DropResponse: true}
+		case lost && strings.HasSuffix(apiserver.Class(r), "sweepreports.unstale.dev"): // verification fails too
+			return apiserver.StatusFault(500, metav1.StatusReasonInternalError, "down")
+		}
+		return nil
+	})
+	report := f.advance(2 * time.Minute)
+	f.expectDecision(report, "dead", "Refuse/ReportUnavailable", "could not be recorded")
+	if n := len(f.proxy.Matching("PATCH sweepreports.unstale.dev/status")); n != 1 || !f.exists("dead") {
+		t.Errorf("%d writes; it exists: %v", n, f.exists("dead"))
+	}
+	f.proxy.SetFault(nil)
+	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited") // the deletion was recorded
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
+		`{"status": {"recovery": {"highWaterMark": 92233720368547758, "lastDeletionTime": null}}}`)
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnavailable", "out of range")
+	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report, `{"status": {"recovery": null}}`)
+	if len(f.deletedAfter(6*time.Minute, "dead")) == 0 {
+		t.Error("the Node was not deleted")
+	}
+}
+
+func TestPlanIgnoresWatchLimit(t *testing.T) {
+	f := newFixture(t)
+	f.options.Policy.MaxUnhealthy = 100
+	f.options.Members = nil
+	var names []string
+	for i := range maxWatched + 2 {
+		names = append(names, fmt.Sprint("dead-", i))
+		f.createNode(names[i], "Unknown", time.Hour, removable+"=true")
+	}
+	plan := f.newRecovery().Plan(t.Context())
+	for _, name := range names {
+		f.expectDecision(plan, name, "Prune/UnknownTimeoutExceeded")
+	}
+	f.options.Policy.MaxUnhealthy = 40
+	f.proxy.Reset()
+	plan = f.newRecovery().Plan(t.Context())
+	f.expectDecision(plan, "dead-0", "Refuse/TooManyUnhealthy")
+	if n := len(f.proxy.Matching("GET leases.coordination.k8s.io")); n != 0 {
+		t.Errorf("got %d Lease reads, want 0", n)
+	}
+}
+
+// A write whose response is lost counts as applied, and a rejected write is not retried in a tight loop.
+func TestAmbiguousNodeWrites(t *testing.T) {
+	f := newFixture(t)
+	f.enableTaint(time.Hour)
+	f.createNode("dead", "Unknown", 2*time.Hour, removable+"=true")
+	done := func() string {
+		var verdicts []string
+		for _, e := range f.logs.FilterMessage("node action applied").All() {
+			verdicts = append(verdicts, fmt.Sprint(e.ContextMap()["verdict"]))
+		}
+		return strings.Join(verdicts, " ")
+	}
+	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(422, metav1.StatusReasonInvalid, "denied by policy")))
+	f.advance(3 * time.Minute)
+	f.proxy.Reset()
+	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
+	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || done() != "" {
+		t.Errorf("%d lists of Nodes; done: %s", n, done())
+	}
+	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{DropResponse: true}))
+	f.advance(6 * time.Minute)
+	if got := f.taintsOf("dead"); got != ourTaint || done() != "Taint" {
+		t.Errorf("got taints %q; done: %s", got, done())
+	}
+	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}))
+	f.advance(time.Hour)
+	if f.exists("dead") || done() != "Taint Prune" {
+		t.Errorf("it exists: %v; done: %s", f.exists("dead"), done())
+	}
+	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{Drop: true}))
+	f.createNode("other", "Unknown", 2*time.Hour, removable+"=true")
+	if f.advance(10 * time.Minute); done() != "Taint Prune" {
+		t.Errorf("done: %s", done())
 	}
 }

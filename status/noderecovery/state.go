@@ -5,7 +5,9 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"time"
 
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
@@ -68,4 +70,59 @@ func (r *Recovery) writeState(ctx context.Context, expected, next v1alpha1.Recov
 		return errPaused
 	}
 	return err
+}
+
+// syncState reads the persistent state if needed and updates the high-water mark. stable means that no Node eligible
+// for recovery is Unknown. Other Nodes can remain unhealthy for months and are ignored.
+func (p *run) syncState(ctx context.Context, needed, stable bool) {
+	r := p.Recovery
+	if p.Policy.TaintAfter == 0 && p.Policy.PruneAfter == 0 {
+		return
+	}
+	if needed || r.stateError != "" {
+		state, err := r.readState(ctx)
+		if err != nil {
+			r.stateError = err.Error()
+			if ctx.Err() == nil {
+				p.report.AddMessage(status.Unavailable, err.Error())
+			}
+			return
+		}
+		r.state, r.stateError = state, ""
+	}
+	total := int64(p.nodeCounts.counts.Total)
+	switch {
+	case !stable:
+		r.stableSince = time.Time{}
+	case r.stableSince.IsZero():
+		r.stableSince = p.startTime
+	}
+	stable = !r.stableSince.IsZero() && p.startTime.Sub(r.stableSince) >= stablePeriod
+	if p.plan || total == r.state.HighWaterMark || total < r.state.HighWaterMark && !stable {
+		return
+	}
+	next := r.state
+	next.HighWaterMark = total
+	if !p.enforces() { // track it in memory only
+		r.state = next
+		return
+	}
+	p.updateState(ctx, next)
+}
+
+// updateState persists next and reports whether it succeeded. After a failure, the next run reads the state again.
+func (p *run) updateState(ctx context.Context, next v1alpha1.RecoveryStatus) bool {
+	r := p.Recovery
+	if err := r.writeState(ctx, r.state, next); err != nil {
+		if errors.Is(err, errPaused) {
+			return false
+		}
+		r.stateError = err.Error()
+		if ctx.Err() == nil && !errors.Is(err, errStateChanged) {
+			p.report.AddMessage(status.Unavailable, err.Error())
+		}
+		return false
+	}
+	r.state = next
+	return true
 }

@@ -55,13 +55,6 @@ func patchNode(ctx context.Context, c *kube.Client, name string, ops []document.
 	return c.Patch(ctx, nodeRef(name), "", types.JSONPatchType, document.Encode(ops))
 }
 
-// deleteNode deletes a Node, with UID and resourceVersion preconditions.
-func deleteNode(ctx context.Context, c *kube.Client, n *NodeView) error {
-	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
-	defer cancel()
-	return c.Delete(ctx, nodeRef(n.Name), types.UID(n.UID), n.ResourceVersion)
-}
-
 // UntaintAll removes unstale's taint from all Nodes regardless of their conditions, and returns their names. It
 // continues after a failure and joins the errors.
 func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, err error) {
