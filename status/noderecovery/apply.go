@@ -14,131 +14,160 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// applyDecisions applies the decisions in order, until the Node list is older than maxListAge.
-func (p *run) applyDecisions(ctx context.Context, order []int, decisions []Decision, evidence map[int]Evidence) {
-	for _, i := range order {
+// action is a pending write to a Node.
+type action struct {
+	index    int // into run.nodes
+	decision Decision
+	evidence Evidence
+}
+
+// applyActions applies the actions in order. It stops once the Node list is older than maxListAge.
+func (r *run) applyActions(ctx context.Context, actions []action) {
+	for _, a := range actions {
 		if ctx.Err() != nil {
 			return
 		}
-		if p.Now().Sub(p.startTime) > maxListAge {
-			p.report.AddMessage(status.Unavailable,
-				"evaluating Nodes took too long; the remaining actions are deferred to the next list")
+		if r.Now().Sub(r.startTime) > maxListAge {
+			r.report.AddMessage(status.Unavailable, "evaluating Nodes took too long; the remaining actions are deferred to the next list")
 			return
 		}
-		d, done := p.applyDecision(ctx, i, decisions[i], evidence[i])
-		p.recordFinding(i, d, done)
-		name := p.nodes[i].Name
+		d, ok := r.revalidate(ctx, a)
+		done := false
+		if ok {
+			d, done = r.applyDecision(ctx, &r.nodes[a.index], d)
+		}
+		r.recordFinding(a.index, d, done)
+		name := r.nodes[a.index].Name
 		// Relist soon, because another action may follow. Retry a conflict early only once, since it may be a rejection
 		// by an admission policy.
-		if done || d.Reason == verdict.Modified && p.observations.lastRefused(name).IsZero() {
-			p.listBefore(p.Now())
+		if done || d.Reason == verdict.Modified && r.observations.lastRefused(name).IsZero() {
+			r.listBefore(r.Now())
 		}
 		if !done && d.Reason != RateLimited {
-			p.observations.recordRefusal(name, p.Now())
+			r.observations.recordRefusal(name, r.Now())
 		}
 	}
 }
 
-// applyDecision revalidates a decision with live reads and performs the write. It returns the final decision and
-// whether it was applied.
-func (p *run) applyDecision(ctx context.Context, i int, d Decision, e Evidence) (Decision, bool) {
-	listed := &p.nodes[i]
-	skip := func(v verdict.Verdict, r verdict.Reason, format string, args ...any) (Decision, bool) {
-		return newDecision(v, r, format, args...), false
+// revalidate repeats a decision with live reads, and updates the Node in r.nodes. It returns the original decision and
+// true if the action may proceed, and otherwise a decision that explains why not.
+func (r *run) revalidate(ctx context.Context, a action) (Decision, bool) {
+	name, e := r.nodes[a.index].Name, a.evidence
+	isUnknown := a.decision.Reason == UnknownTimeoutExceeded
+	if isUnknown && r.Members != nil && r.Members.Ping(ctx, name) {
+		r.observations.observeAlive(name, r.Now())
+		return newDecision(Refuse, verdict.AgentRunning, "its agent responds, so the machine is running"), false
 	}
-	if d.Reason == UnknownTimeoutExceeded && p.Members != nil && p.Members.Ping(ctx, listed.Name) {
-		p.observations.observeAlive(listed.Name, p.Now())
-		return skip(Refuse, verdict.AgentRunning, "its agent responds, so the machine is running")
+
+	node, err := getNode(ctx, r.client, name, r.Policy.UnhealthyConditions)
+	if kube.IsNotFound(err) {
+		return alreadyDeleted, false
 	}
-	fresh, err := getNode(ctx, p.client, listed.Name, p.Policy.UnhealthyConditions)
 	if err != nil {
-		if kube.IsNotFound(err) {
-			return skip(verdict.Keep, verdict.DeletionInProgress, "the Node was deleted by another client")
+		r.addError(err)
+		return notApplied(err), false
+	}
+	if observed := r.observations.byNode[name]; observed == nil || !observed.matchesReady(&node) || !observed.matchesUnhealthy(&node) {
+		return newDecision(verdict.Keep, verdict.Modified, "its condition changed before the write, or the observation was interrupted"), false
+	}
+	r.nodes[a.index] = node
+
+	if isUnknown {
+		if err := r.pollLease(ctx, name); err != nil {
+			r.addError(err)
+			return notApplied(err), false
 		}
-		p.addError(err)
-		return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
+		e.Lease = r.observations.leaseState(name, r.Now())
 	}
-	// The UID and conditions must match the observation.
-	if prev := p.observations.byNode[listed.Name]; prev == nil || !prev.matchesReady(&fresh) || !prev.matchesUnhealthy(&fresh) {
-		return skip(verdict.Keep, verdict.Modified,
-			"its condition changed before the write, or the observation was interrupted")
-	}
-	p.nodes[i] = fresh
-	if d.Reason == UnknownTimeoutExceeded {
-		if err := p.pollLease(ctx, listed.Name); err != nil {
-			p.addError(err)
-			return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
-		}
-		e.Lease = p.observations.leaseState(listed.Name, p.Now())
-	}
-	now := p.cachedEvidence(i) // reflects earlier actions of this run
-	e.Node, e.Member, e.Observed, e.Counts = fresh, now.Member, now.Observed, now.Counts
-	e.UnhealthyObserved, e.Paused = now.UnhealthyObserved, now.Paused
-	e.LastDeletionTime, e.ReportError, e.ServerNow = now.LastDeletionTime, now.ReportError, now.ServerNow
-	if latest := Decide(e); latest.Verdict != d.Verdict {
+	current := r.cachedEvidence(a.index) // reflects earlier actions of this run
+	e.Node, e.AgentAlive, e.Observed, e.Counts = node, current.AgentAlive, current.Observed, current.Counts
+	e.UnhealthyObserved, e.Paused = current.UnhealthyObserved, current.Paused
+	e.LastDeletionTime, e.ReportError, e.ServerNow = current.LastDeletionTime, current.ReportError, current.ServerNow
+	if latest := Decide(e); latest.Verdict != a.decision.Verdict {
 		return latest, false
 	}
-	log := p.log.With(zap.String("key", fresh.Name), zap.String("uid", fresh.UID),
-		zap.String("resourceVersion", fresh.ResourceVersion), zap.String("reason", string(d.Reason)))
+	return a.decision, true
+}
+
+// applyDecision logs a revalidated decision and taints, untaints or deletes the Node. It returns d and true if the write
+// succeeded, and otherwise a decision that explains why not.
+func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (Decision, bool) {
 	if d.Verdict == Prune {
-		// Record the deletion first, so that concurrent pruners delete at most one Node per interval.
-		next := p.state
-		next.LastDeletionTime = metav1.NewMicroTime(p.serverNow().Truncate(time.Microsecond))
-		switch {
-		case p.updateState(ctx, next):
-		case p.paused != "":
-			return skip(Refuse, Paused, "paused: %s", p.paused)
-		default:
-			return skip(Refuse, ReportUnavailable,
-				"the deletion could not be recorded in the SweepReport, so it was skipped: %s", p.stateError)
+		if refusal, ok := r.recordDeletion(ctx); !ok {
+			return refusal, false
 		}
 	}
-	verifyLog, err := p.LogVerifier.Begin()
+
+	log := r.log.With(zap.String("key", node.Name), zap.String("uid", node.UID),
+		zap.String("resourceVersion", node.ResourceVersion), zap.String("reason", string(d.Reason)))
+	verifyLog, err := r.LogVerifier.Begin()
 	if err != nil {
-		return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
+		return notApplied(err), false
 	}
 	log.Info("applying node action", zap.String("verdict", string(d.Verdict)), zap.String("message", d.Message),
-		zap.Any("labels", fresh.Labels), zap.Any("taints", fresh.Taints))
+		zap.Any("labels", node.Labels), zap.Any("taints", node.Taints))
 	if err := verifyLog(); err != nil {
-		return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
+		return notApplied(err), false
 	}
+
 	switch d.Verdict {
 	case Taint:
-		err = taintNode(ctx, p.client, &fresh, p.serverNow())
+		err = taintNode(ctx, r.client, node, r.serverNow())
 	case Untaint:
-		err = untaintNode(ctx, p.client, &fresh)
+		err = untaintNode(ctx, r.client, node)
 	default:
-		err = deleteNode(ctx, p.client, &fresh)
+		err = deleteNode(ctx, r.client, node)
 	}
-	if kube.IsAmbiguous(err) && p.wasApplied(ctx, d.Verdict, &fresh) {
+	if kube.IsAmbiguous(err) && r.wasApplied(ctx, d.Verdict, node) {
 		err = nil // only the response was lost
 	}
 	switch {
 	case err == nil:
 		log.Info("node action applied", zap.String("verdict", string(d.Verdict)))
 		if d.Verdict == Prune {
-			p.nodeCounts.removeNode(&fresh)
+			r.summary.removeNode(node)
 		}
 		return d, true
 	case kube.IsNotFound(err):
-		return skip(verdict.Keep, verdict.DeletionInProgress, "the Node was deleted by another client")
+		return alreadyDeleted, false
 	case apierrors.IsConflict(err) || apierrors.IsInvalid(err):
 		log.Info("node action rejected by a precondition or admission policy", zap.Error(err))
-		return skip(verdict.Keep, verdict.Modified,
-			"not applied, because the Node was modified or an admission policy rejected the request; will retry: %v", err)
+		return newDecision(verdict.Keep, verdict.Modified,
+			"not applied, because the Node was modified or an admission policy rejected the request; will retry: %v", err), false
 	}
 	log.Warn("node action failed", zap.Error(err))
-	p.addError(err)
-	return skip(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
+	r.addError(err)
+	return notApplied(err), false
+}
+
+// recordDeletion writes the time of an upcoming deletion to the SweepReport, so that concurrent pruners delete at most
+// one Node per interval. If that fails, it returns a refusal and false.
+func (r *run) recordDeletion(ctx context.Context) (Decision, bool) {
+	next := r.state
+	next.LastDeletionTime = metav1.NewMicroTime(r.serverNow().Truncate(time.Microsecond))
+	if r.updateState(ctx, next) {
+		return Decision{}, true
+	}
+	if r.paused != "" {
+		return newDecision(Refuse, Paused, "paused: %s", r.paused), false
+	}
+	return newDecision(Refuse, ReportUnavailable, "the deletion could not be recorded in the SweepReport, so it was skipped: %s", r.stateError), false
+}
+
+var alreadyDeleted = newDecision(verdict.Keep, verdict.DeletionInProgress, "the Node was deleted by another client")
+
+// notApplied returns the decision for an action that an error prevented.
+func notApplied(err error) Decision {
+	return newDecision(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
 }
 
 // wasApplied reads the Node to determine whether an ambiguous write succeeded.
-func (p *run) wasApplied(ctx context.Context, action verdict.Verdict, prev *NodeView) bool {
-	current, err := getNode(ctx, p.client, prev.Name, nil)
-	if action == Prune { // a finalizer may retain the Node
-		return kube.IsNotFound(err) || err == nil && (current.Deleted || current.UID != prev.UID)
+func (r *run) wasApplied(ctx context.Context, v verdict.Verdict, prev *NodeView) bool {
+	current, err := getNode(ctx, r.client, prev.Name, nil)
+	if v == Prune { // a finalizer may retain the Node
+		return kube.IsNotFound(err) || err == nil && (current.Terminating || current.UID != prev.UID)
 	}
-	return err == nil && current.UID == prev.UID && (current.ownTaintIndex() >= 0) == (action == Taint)
+	return err == nil && current.UID == prev.UID && (current.ownTaintIndex() >= 0) == (v == Taint)
 }
 
 // deleteNode deletes a Node, with UID and resourceVersion preconditions.

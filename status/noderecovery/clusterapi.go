@@ -36,7 +36,7 @@ type infrastructureRef struct {
 	seen       bool // the object has been observed
 }
 
-// machine holds the relevant fields of a Cluster API Machine.
+// machine holds the relevant fields of a Cluster API Machine, which avoids a dependency on sigs.k8s.io/cluster-api.
 type machine struct {
 	Metadata metav1.ObjectMeta `json:"metadata"`
 	Spec     struct {
@@ -76,7 +76,7 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, others [
 		}
 		ref, seen := i.refs[key]
 		if !seen { // Cluster API finalizes a Machine only after its infrastructure
-			return machineStatus{state: InfrastructureGone, message: fmt.Sprintf("Machine %s was deleted", key)}
+			return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("Machine %s was deleted", key)}
 		}
 		return i.checkInfrastructureRef(ctx, client, key, ref, true)
 	case err != nil:
@@ -104,8 +104,10 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, others [
 	if ref.namespace == "" {
 		ref.namespace = key.Namespace
 	}
-	ref.seen = true
-	ref.seen = i.refs[key] == ref // stays true only if the same object was observed before
+	// An earlier observation counts only if it was of the same Machine and the same infrastructure object.
+	observed := ref
+	observed.seen = true
+	ref.seen = i.refs[key] == observed
 	i.refs[key] = ref
 	return i.checkInfrastructureRef(ctx, client, key, ref, m.Metadata.DeletionTimestamp != nil)
 }
@@ -129,7 +131,7 @@ func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kub
 		if !ref.seen && !deleting {
 			return cannotConfirm("%s not found, but it was never observed and its Machine is not being deleted", description)
 		}
-		return machineStatus{state: InfrastructureGone, message: description + " was deleted"}
+		return machineStatus{state: InfrastructureDeleted, message: description + " was deleted"}
 	case err != nil:
 		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
 	}
@@ -151,8 +153,8 @@ func machineKey(n *NodeView) (types.NamespacedName, error) {
 	return key, nil
 }
 
-// verifyManagementCluster reports whether the cluster has the Machine of a Ready Node. It skips other Nodes, whose
-// Machines may have been deleted.
+// verifyManagementCluster rules out that a NotFound came from the wrong cluster. It reports whether the Machine of
+// another Node exists. Only Ready Nodes are tried, because the Machines of the rest may have been deleted.
 func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *kube.Client,
 	resource schema.GroupVersionResource, exclude types.NamespacedName, others []NodeView) bool {
 	tried := 0

@@ -15,27 +15,30 @@ type ClusterCounts struct {
 	ReadyMembers int
 }
 
-// nodeCounts summarizes one list of Nodes.
-type nodeCounts struct {
+// clusterSummary summarizes one list of Nodes.
+type clusterSummary struct {
 	counts     ClusterCounts
-	zones      map[string][2]int // total and unhealthy Nodes of each zone
-	readyNames []string
+	zones      map[string]zoneCounts // by NodeView.zone
+	readyNames []string              // names of the healthy Nodes
 }
 
-func countNodes(nodes []NodeView) nodeCounts {
-	c := nodeCounts{zones: map[string][2]int{}}
+type zoneCounts struct{ total, unhealthy int }
+
+// countNodes counts the Nodes in the cluster and in each zone. It does not set HighWaterMark or ReadyMembers.
+func countNodes(nodes []NodeView) clusterSummary {
+	c := clusterSummary{zones: map[string]zoneCounts{}}
 	c.counts.Total = len(nodes)
 	for i := range nodes {
 		n := &nodes[i]
 		zone := c.zones[n.zone()]
-		zone[0]++
+		zone.total++
 		switch {
 		case n.Ready != corev1.ConditionTrue || n.Unhealthy != Condition{}:
 			c.counts.Unhealthy++
-			zone[1]++
+			zone.unhealthy++
 		default:
 			c.readyNames = append(c.readyNames, n.Name)
-			if n.isEtcdMember() && !n.Deleted {
+			if n.isEtcdMember() && !n.Terminating {
 				c.counts.ReadyEtcd++
 			}
 		}
@@ -45,19 +48,19 @@ func countNodes(nodes []NodeView) nodeCounts {
 }
 
 // forNode returns the counts for the cluster and the Node's zone.
-func (c *nodeCounts) forNode(n *NodeView) ClusterCounts {
+func (c *clusterSummary) forNode(n *NodeView) ClusterCounts {
 	counts := c.counts
 	if n.zone() != "" {
 		zone := c.zones[n.zone()]
-		counts.ZoneTotal, counts.ZoneUnhealthy = zone[0], zone[1]
+		counts.ZoneTotal, counts.ZoneUnhealthy = zone.total, zone.unhealthy
 	}
 	return counts
 }
 
-// removeNode subtracts a deleted unhealthy Node.
-func (c *nodeCounts) removeNode(n *NodeView) {
+// removeNode updates the counts after an unhealthy Node was deleted.
+func (c *clusterSummary) removeNode(n *NodeView) {
 	c.counts.Total--
 	c.counts.Unhealthy--
 	zone := c.zones[n.zone()]
-	c.zones[n.zone()] = [2]int{zone[0] - 1, zone[1] - 1}
+	c.zones[n.zone()] = zoneCounts{total: zone.total - 1, unhealthy: zone.unhealthy - 1}
 }

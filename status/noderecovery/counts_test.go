@@ -17,13 +17,13 @@ func TestCountNodes(t *testing.T) {
 		}
 		return n
 	}
-	leaving := node(corev1.ConditionTrue, etcdRole+"=true")
-	leaving.Deleted = true
+	terminating := node(corev1.ConditionTrue, etcdRole+"=true")
+	terminating.Terminating = true
 	dead := node(corev1.ConditionUnknown, corev1.LabelTopologyZone+"=a", corev1.LabelTopologyRegion+"=r")
 	c := countNodes([]NodeView{
 		node(corev1.ConditionTrue, etcdRole+"=true"), node(corev1.ConditionTrue, etcdRole),
 		node(corev1.ConditionTrue, etcdRole+"=false"),
-		node(corev1.ConditionFalse, etcdRole+"=true"), node("", etcdRole+"=true"), node(corev1.ConditionTrue), leaving,
+		node(corev1.ConditionFalse, etcdRole+"=true"), node("", etcdRole+"=true"), node(corev1.ConditionTrue), terminating,
 		dead,
 		node(corev1.ConditionTrue, corev1.LabelTopologyZone+"=a"),
 	})

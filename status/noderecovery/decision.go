@@ -63,28 +63,30 @@ const (
 )
 
 const (
-	// outOfService makes Kubernetes detach the Node's volumes. taintValue distinguishes our taint from an operator's.
-	// See https://kubernetes.io/docs/reference/labels-annotations-taints/#node-kubernetes-io-out-of-service.
-	outOfService = "node.kubernetes.io/out-of-service"
-	taintValue   = "unstale"
+	// taintValue distinguishes unstale's out-of-service taint from one that an operator added. The taint makes
+	// Kubernetes force-delete the Node's pods and detach its volumes.
+	taintValue = "unstale"
 	// leaseQuietPeriod is how long a Lease must be unchanged. By default, kubelets renew it every 10s.
 	leaseQuietPeriod = time.Minute
 	// untaintDelay is how long a Node must be Ready before the taint is removed.
 	untaintDelay = time.Minute
-	etcdRole     = "node-role.kubernetes.io/etcd"
+	// etcdRole is the label of Nodes that run an etcd member.
+	etcdRole = "node-role.kubernetes.io/etcd"
 )
 
 // Policy configures when Nodes are tainted and deleted.
 type Policy struct {
-	TaintAfter, PruneAfter time.Duration // whole seconds; 0 disables the action
+	// TaintAfter and PruneAfter are how long a Node must be Unknown before it is tainted or deleted. Zero disables
+	// the action.
+	TaintAfter, PruneAfter time.Duration
 	// ConfirmByLabel allows tainting a Node that has Label but no infrastructure object.
 	ConfirmByLabel      bool
 	TaintSelector       map[string]string // labels required for the taint; empty selects all Nodes
 	Label               string            // label that opts a Node in to deletion when "true"
 	MinReadyEtcdMembers int               // minimum number of Ready Nodes with the etcd role
-	MaxUnhealthy        int               // percent of all Nodes
+	MaxUnhealthy        int               // percentage of unhealthy Nodes above which recovery stops
 	PruneInterval       time.Duration     // minimum time between deletions; does not apply to taints
-	UnhealthyConditions []Condition       // conditions for which a running Node is replaced
+	UnhealthyConditions []Condition       // conditions that cause a running Node to be deleted
 }
 
 // Decision is the decision for a Node.
@@ -106,18 +108,19 @@ func (d Decision) withNotBefore(at time.Time) Decision {
 // Decide returns the next action for a Node. The taint precedes deletion, but a refused taint does not block it. Decide
 // has no side effects.
 func Decide(e Evidence) Decision {
-	d, settled := e.precheck()
-	if !settled {
-		d = e.taintOrPrune()
+	d, ok := e.checkNodeState()
+	if !ok {
+		d = e.decideTaintOrPrune()
 	}
-	if e.mayReplace(d) {
+	if e.needsReplacement(d) {
 		return e.decideUnhealthy()
 	}
 	return d
 }
 
-// taintOrPrune chooses between the taint and deletion for an Unknown Node.
-func (e *Evidence) taintOrPrune() Decision {
+// decideTaintOrPrune chooses between tainting and deleting an Unknown Node. If neither action is due, it returns the
+// decision for the action that comes next.
+func (e *Evidence) decideTaintOrPrune() Decision {
 	taint, prune := e.decideTaint(), e.decidePrune()
 	switch {
 	case taint.Verdict == Taint:
@@ -134,42 +137,44 @@ func (e *Evidence) taintOrPrune() Decision {
 	return taint
 }
 
-// Precheck is the part of Decide that needs no further requests. It returns false if the decision depends on the Lease,
-// volumes, infrastructure or cluster counts.
+// Precheck returns the result of Decide and true if that result depends only on the Node and its agent. Otherwise it
+// returns false, and the caller must gather the remaining evidence and call Decide.
 func Precheck(e Evidence) (Decision, bool) {
-	d, settled := e.precheck()
-	return d, settled && !e.mayReplace(d)
+	d, ok := e.checkNodeState()
+	return d, ok && !e.needsReplacement(d)
 }
 
-func (e *Evidence) precheck() (Decision, bool) {
+// checkNodeState returns a decision and true unless the Node is a candidate for recovery: Unknown, opted in, not
+// exempt, and without a running agent.
+func (e *Evidence) checkNodeState() (Decision, bool) {
 	n := &e.Node
 	exemption, exempt := e.checkExemptions()
-	settled := func(v verdict.Verdict, r verdict.Reason, message string) (Decision, bool) {
+	decided := func(v verdict.Verdict, r verdict.Reason, message string) (Decision, bool) {
 		return Decision{Decision: v.Because(r, message)}, true
 	}
 	switch {
-	case n.Deleted:
-		return settled(verdict.Keep, verdict.DeletionInProgress, "the Node is being deleted")
+	case n.Terminating:
+		return decided(verdict.Keep, verdict.DeletionInProgress, "the Node is being deleted")
 	case n.Ready == corev1.ConditionTrue && n.ownTaintIndex() >= 0:
 		if remaining := untaintDelay - e.age(); remaining > 0 {
 			return newDecision(verdict.Keep, BelowThreshold, "Ready again; the taint is removed after %s",
 				untaintDelay).withNotBefore(e.serverTimeAfter(remaining)), true
 		}
-		return settled(Untaint, NodeRecovered, "Ready for a minute, so the taint is removed")
+		return decided(Untaint, NodeRecovered, "Ready for a minute, so the taint is removed")
 	case n.Ready == corev1.ConditionTrue:
-		return settled(verdict.Keep, NodeReady, "Ready")
+		return decided(verdict.Keep, NodeReady, "Ready")
 	case n.Ready == corev1.ConditionFalse:
-		return settled(verdict.Keep, NodeNotReady, "Ready is False, so the kubelet is running")
+		return decided(verdict.Keep, NodeNotReady, "Ready is False, so the kubelet is running")
 	case e.Policy.TaintAfter == 0 && e.Policy.PruneAfter == 0:
-		return settled(verdict.Keep, RecoveryDisabled, "neither taint.after nor prune.after is set")
+		return decided(verdict.Keep, RecoveryDisabled, "neither taint.after nor prune.after is set")
 	case n.Ready != corev1.ConditionUnknown:
-		return settled(Refuse, NoReadyCondition, "the Node has no Ready condition")
+		return decided(Refuse, NoReadyCondition, "the Node has no Ready condition")
 	case exempt:
 		return exemption, true
 	case !e.mayTaint() && !e.mayPrune():
-		return settled(Refuse, NotOptedIn, e.notOptedInMessage())
-	case e.Member:
-		return settled(Refuse, verdict.AgentRunning,
+		return decided(Refuse, NotOptedIn, e.notOptedInMessage())
+	case e.AgentAlive:
+		return decided(Refuse, verdict.AgentRunning,
 			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine")
 	}
 	return Decision{}, false
@@ -186,10 +191,12 @@ func (e *Evidence) mayTaint() bool {
 }
 
 // mayPrune reports whether deletion is enabled and the Node has opted in.
-func (e *Evidence) mayPrune() bool { return e.Policy.PruneAfter > 0 && e.optedIn() }
+func (e *Evidence) mayPrune() bool { return e.Policy.PruneAfter > 0 && e.isOptedIn() }
 
-func (e *Evidence) optedIn() bool { return e.Node.Labels[e.Policy.Label] == "true" }
+// isOptedIn reports whether the Node has the opt-in label.
+func (e *Evidence) isOptedIn() bool { return e.Node.Labels[e.Policy.Label] == "true" }
 
+// notOptedInMessage names the labels that the Node lacks for the enabled action.
 func (e *Evidence) notOptedInMessage() string {
 	if e.Policy.PruneAfter > 0 {
 		return fmt.Sprintf("the Node lacks the label %s=true", e.Policy.Label)
@@ -206,16 +213,16 @@ func (e *Evidence) decideTaint() Decision {
 	switch {
 	case !e.mayTaint():
 		return Decision{}
-	case slices.ContainsFunc(e.Node.Taints, func(t corev1.Taint) bool { return t.Key == outOfService }):
+	case slices.ContainsFunc(e.Node.Taints, func(t corev1.Taint) bool { return t.Key == corev1.TaintNodeOutOfService }):
 		if e.mayPrune() {
 			return Decision{}
 		}
-		return newDecision(verdict.Keep, RecoveryDisabled, "the Node has the taint %s already", outOfService)
+		return newDecision(verdict.Keep, RecoveryDisabled, "the Node already has the taint %s", corev1.TaintNodeOutOfService)
 	}
 	if d, refused := e.checkCommonGuards("tainted", e.Policy.TaintAfter); refused {
 		return d
 	}
-	if e.Infrastructure == InfrastructureEndsWithNode {
+	if e.Infrastructure == InfrastructureDeletedWithNode {
 		return newDecision(Refuse, MachineExists, "its machine may be running until the Node is deleted: %s",
 			e.InfrastructureMessage)
 	}
@@ -223,7 +230,7 @@ func (e *Evidence) decideTaint() Decision {
 		return newDecision(Refuse, NoInfrastructure,
 			"the Node has no infrastructure object, and taint.confirm requires its machine to be confirmed deleted")
 	}
-	if e.Policy.ConfirmByLabel && e.Infrastructure == InfrastructureNone && !e.optedIn() {
+	if e.Policy.ConfirmByLabel && e.Infrastructure == InfrastructureNone && !e.isOptedIn() {
 		return newDecision(Refuse, NotOptedIn,
 			"the Node lacks the label %s=true, required by taint.confirm: Label", e.Policy.Label)
 	}
@@ -239,7 +246,7 @@ func (e *Evidence) decidePrune() Decision {
 		return d
 	}
 	switch {
-	case e.Infrastructure == InfrastructureEndsWithNode: // terminating the machine also detaches its volumes
+	case e.Infrastructure == InfrastructureDeletedWithNode: // terminating the machine also detaches its volumes
 		if d, refused := e.checkFinalizer(); refused {
 			return d
 		}

@@ -11,15 +11,16 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// nodeRow is a row of a decision table. The first matching row wins.
-type nodeRow struct {
+// modelRow is a row of a decision table. The first matching row wins.
+type modelRow struct {
 	matches   bool
 	verdict   verdict.Verdict
 	reason    verdict.Reason
 	notBefore time.Time
 }
 
-func firstNodeRow(rows []nodeRow) nodeRow {
+// firstMatch returns the first row whose condition holds.
+func firstMatch(rows []modelRow) modelRow {
 	for _, row := range rows {
 		if row.matches {
 			return row
@@ -28,8 +29,8 @@ func firstNodeRow(rows []nodeRow) nodeRow {
 	panic("no row matches")
 }
 
-// modelNode is a table-driven reference implementation of Decide. It shares no helpers or label lists with it.
-func modelNode(e Evidence) nodeRow {
+// modelDecide is a table-driven reference implementation of Decide. It shares no helpers or label lists with it.
+func modelDecide(e Evidence) modelRow {
 	p, n, c := e.Policy, e.Node, e.Counts
 	age := e.ServerNow.Sub(n.ReadySince)
 	if e.Observed < age {
@@ -38,18 +39,18 @@ func modelNode(e Evidence) nodeRow {
 	if age < 0 {
 		age = 0
 	}
-	notYet := func(after time.Duration) nodeRow {
-		when := time.Time{}
-		if e.ServerNow != when {
-			when = e.ServerNow.Add(after - age)
+	belowThreshold := func(after time.Duration) modelRow {
+		notBefore := time.Time{}
+		if !e.ServerNow.IsZero() {
+			notBefore = e.ServerNow.Add(after - age)
 		}
-		return nodeRow{age < after, verdict.Keep, BelowThreshold, when}
+		return modelRow{age < after, verdict.Keep, BelowThreshold, notBefore}
 	}
-	refuse := func(matches bool, reason verdict.Reason) nodeRow {
-		return nodeRow{matches: matches, verdict: Refuse, reason: reason}
+	refuse := func(matches bool, reason verdict.Reason) modelRow {
+		return modelRow{matches: matches, verdict: Refuse, reason: reason}
 	}
-	keep := func(matches bool, reason verdict.Reason) nodeRow {
-		return nodeRow{matches: matches, verdict: verdict.Keep, reason: reason}
+	keep := func(matches bool, reason verdict.Reason) modelRow {
+		return modelRow{matches: matches, verdict: verdict.Keep, reason: reason}
 	}
 
 	tainted, taintedByUs := false, false
@@ -75,67 +76,67 @@ func modelNode(e Evidence) nodeRow {
 			selected = false
 		}
 	}
-	labelled := n.Labels[p.Label] == "true"
+	labeled := n.Labels[p.Label] == "true"
 	taintable := p.TaintAfter > 0 && selected
-	prunable := p.PruneAfter > 0 && labelled
+	prunable := p.PruneAfter > 0 && labeled
 
 	ready := c.Total - c.Unhealthy
 	peak, missing := c.Total, 0
 	if c.HighWaterMark > c.Total {
 		peak, missing = c.HighWaterMark, c.HighWaterMark-c.Total
 	}
-	clusterGuards := []nodeRow{
+	clusterGuards := []modelRow{
 		refuse(e.ReportError != "", ReportUnavailable),
 		refuse(c.ReadyEtcd < p.MinReadyEtcdMembers, TooFewEtcdMembers),
 		refuse(ready <= 0, NoReadyNodes),
 		refuse(100*(c.Unhealthy+missing) > p.MaxUnhealthy*peak, TooManyUnhealthy),
 		refuse(e.Paused != "", Paused),
 	}
-	zoneDown := c.ZoneTotal >= 2 && c.ZoneUnhealthy == c.ZoneTotal
-	deletedWithNode := e.Infrastructure == InfrastructureEndsWithNode
-	held := slices.Contains(n.Finalizers, "karpenter.sh/termination")
+	zoneUnhealthy := c.ZoneTotal >= 2 && c.ZoneUnhealthy == c.ZoneTotal
+	deletedWithNode := e.Infrastructure == InfrastructureDeletedWithNode
+	hasFinalizer := slices.Contains(n.Finalizers, "karpenter.sh/termination")
 	minority := refuse(ready > 0 && 2*c.ReadyMembers <= ready, InsufficientMembers)
-	again := e.LastDeletionTime.Add(p.PruneInterval)
-	tooSoon := nodeRow{!e.LastDeletionTime.IsZero() && e.ServerNow.Before(again), Refuse, RateLimited, again}
-	marked := n.Annotations["unstale.dev/keep"] == "true"
-	for _, on := range []map[string]string{n.Labels, n.Annotations} {
-		marked = marked || on["remediation.medik8s.io/exclude-from-remediation"] == "true" ||
-			on["karpenter.sh/do-not-repair"] == "true" || on["k8saas.nvidia.com/ManagedByNVSentinel"] == "false" ||
-			on["nvsentinel.dgxc.nvidia.com/managed"] == "false"
+	nextDeletion := e.LastDeletionTime.Add(p.PruneInterval)
+	rateLimited := modelRow{!e.LastDeletionTime.IsZero() && e.ServerNow.Before(nextDeletion), Refuse, RateLimited, nextDeletion}
+	optedOut := n.Annotations["unstale.dev/keep"] == "true"
+	for _, metadata := range []map[string]string{n.Labels, n.Annotations} {
+		optedOut = optedOut || metadata["remediation.medik8s.io/exclude-from-remediation"] == "true" ||
+			metadata["karpenter.sh/do-not-repair"] == "true" || metadata["k8saas.nvidia.com/ManagedByNVSentinel"] == "false" ||
+			metadata["nvsentinel.dgxc.nvidia.com/managed"] == "false"
 	}
 	// Guards for both actions.
-	commonGuards := func(after time.Duration) []nodeRow {
-		return slices.Concat([]nodeRow{
+	commonGuards := func(after time.Duration) []modelRow {
+		return slices.Concat([]modelRow{
 			minority,
 			refuse(e.Lease == LeaseChanged, LeaseRenewed),
-			notYet(after),
-		}, clusterGuards, []nodeRow{
+			belowThreshold(after),
+		}, clusterGuards, []modelRow{
 			refuse(e.Lease == LeaseUnknown, LeaseUnavailable),
 			keep(e.Lease == LeasePending, LeaseObservationPending),
 			refuse(e.Infrastructure == InfrastructureExists, MachineExists),
 			refuse(e.Infrastructure == InfrastructureUnknown, MachineUnconfirmed),
-			refuse(e.Infrastructure != InfrastructureGone && zoneDown, ZoneUnhealthy),
+			refuse(e.Infrastructure != InfrastructureDeleted && zoneUnhealthy, ZoneUnhealthy),
 		})
 	}
-	taint := func() nodeRow {
+	taint := func() modelRow {
 		none := e.Infrastructure == InfrastructureNone
-		return firstNodeRow(append(commonGuards(p.TaintAfter),
+		return firstMatch(append(commonGuards(p.TaintAfter),
 			refuse(deletedWithNode, MachineExists),
 			refuse(none && !p.ConfirmByLabel, NoInfrastructure),
-			refuse(none && p.ConfirmByLabel && !labelled, NotOptedIn),
-			nodeRow{matches: true, verdict: Taint, reason: UnknownTimeoutExceeded},
+			refuse(none && p.ConfirmByLabel && !labeled, NotOptedIn),
+			modelRow{matches: true, verdict: Taint, reason: UnknownTimeoutExceeded},
 		))
 	}
-	prune := func() nodeRow {
-		return firstNodeRow(append(commonGuards(p.PruneAfter),
-			refuse(deletedWithNode && !held, MachineExists),
+	prune := func() modelRow {
+		return firstMatch(append(commonGuards(p.PruneAfter),
+			refuse(deletedWithNode && !hasFinalizer, MachineExists),
 			refuse(!deletedWithNode && e.VolumesError != "", VolumeAttachmentsUnavailable),
 			refuse(!deletedWithNode && len(e.Volumes) > 0, VolumeAttached),
-			tooSoon,
-			nodeRow{matches: true, verdict: Prune, reason: UnknownTimeoutExceeded},
+			rateLimited,
+			modelRow{matches: true, verdict: Prune, reason: UnknownTimeoutExceeded},
 		))
 	}
-	taintOrPrune := func() nodeRow {
+	decideTaintOrPrune := func() modelRow {
 		switch {
 		case !prunable && tainted:
 			return keep(true, RecoveryDisabled)
@@ -153,25 +154,25 @@ func modelNode(e Evidence) nodeRow {
 		return d
 	}
 
-	readyAgain := n.Ready == "True" && taintedByUs
-	silent := firstNodeRow([]nodeRow{
-		keep(n.Deleted, verdict.DeletionInProgress),
-		{matches: readyAgain && age >= time.Minute, verdict: Untaint, reason: NodeRecovered},
-		{readyAgain, verdict.Keep, BelowThreshold, notYet(time.Minute).notBefore},
+	recovered := n.Ready == "True" && taintedByUs
+	byReadiness := firstMatch([]modelRow{
+		keep(n.Terminating, verdict.DeletionInProgress),
+		{matches: recovered && age >= time.Minute, verdict: Untaint, reason: NodeRecovered},
+		{recovered, verdict.Keep, BelowThreshold, belowThreshold(time.Minute).notBefore},
 		keep(n.Ready == "True", NodeReady),
 		keep(n.Ready == "False", NodeNotReady),
 		keep(p.TaintAfter == 0 && p.PruneAfter == 0, RecoveryDisabled),
 		refuse(n.Ready != "Unknown", NoReadyCondition),
-		refuse(marked, verdict.KeptByAnnotation),
-		refuse(e.Own, LocalNode),
+		refuse(optedOut, verdict.KeptByAnnotation),
+		refuse(e.IsLocalNode, LocalNode),
 		refuse(controlPlane, ControlPlane),
 		refuse(!taintable && !prunable, NotOptedIn),
-		refuse(e.Member, verdict.AgentRunning),
-		taintOrPrune(),
+		refuse(e.AgentAlive, verdict.AgentRunning),
+		decideTaintOrPrune(),
 	})
-	if n.Unhealthy.Type == "" || !prunable || n.Deleted || silent.verdict == Untaint ||
+	if n.Unhealthy.Type == "" || !prunable || n.Terminating || byReadiness.verdict == Untaint ||
 		n.Ready != "True" && n.Ready != "False" {
-		return silent
+		return byReadiness
 	}
 
 	// The Node is running and has a configured unhealthy condition.
@@ -179,106 +180,107 @@ func modelNode(e Evidence) nodeRow {
 	if e.UnhealthyObserved < unhealthyAge {
 		unhealthyAge = e.UnhealthyObserved
 	}
-	when := time.Time{}
+	notBefore := time.Time{}
 	if !e.ServerNow.IsZero() {
-		when = e.ServerNow.Add(n.Unhealthy.After - max(unhealthyAge, 0))
+		notBefore = e.ServerNow.Add(n.Unhealthy.After - max(unhealthyAge, 0))
 	}
-	return firstNodeRow(slices.Concat([]nodeRow{
-		refuse(marked, verdict.KeptByAnnotation),
-		refuse(e.Own, LocalNode),
+	return firstMatch(slices.Concat([]modelRow{
+		refuse(optedOut, verdict.KeptByAnnotation),
+		refuse(e.IsLocalNode, LocalNode),
 		refuse(controlPlane, ControlPlane),
 		refuse(!n.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(n.UnhealthyHeartbeat) > time.Hour, ConditionOutdated),
 		minority,
-		{max(unhealthyAge, 0) < n.Unhealthy.After, verdict.Keep, BelowThreshold, when},
-	}, clusterGuards, []nodeRow{
-		refuse(zoneDown, ZoneUnhealthy),
+		{max(unhealthyAge, 0) < n.Unhealthy.After, verdict.Keep, BelowThreshold, notBefore},
+	}, clusterGuards, []modelRow{
+		refuse(zoneUnhealthy, ZoneUnhealthy),
 		keep(e.Lease == LeasePending, LeaseObservationPending),
-		refuse(e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureGone, MachineUnconfirmed),
+		refuse(e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureDeleted, MachineUnconfirmed),
 		refuse(e.Infrastructure == InfrastructureNone, NoInfrastructure),
-		refuse(!deletedWithNode || !held, MachineExists),
-		tooSoon,
+		refuse(!deletedWithNode || !hasFinalizer, MachineExists),
+		rateLimited,
 		{matches: true, verdict: Prune, reason: UnhealthyTimeoutExceeded},
 	}))
 }
 
-// violatedInvariant returns a safety invariant that the decision violates, or "".
+// violatedInvariant describes the first safety invariant that the decision violates, or returns "" if there is none.
 func violatedInvariant(e Evidence, d Decision) string {
 	v := d.Verdict
-	since := func(after time.Duration) bool {
+	hasLasted := func(after time.Duration) bool {
 		return e.Observed >= after && !e.ServerNow.Before(e.Node.ReadySince.Add(after))
 	}
-	ours, anyTaint, role, unselected := false, false, false, false
+	hasOwnTaint, hasTaint, controlPlane, notSelected := false, false, false, false
 	for _, t := range e.Node.Taints {
-		anyTaint = anyTaint || t.Key == outOfService
-		ours = ours || t.Key == outOfService && t.Value == taintValue
+		hasTaint = hasTaint || t.Key == corev1.TaintNodeOutOfService
+		hasOwnTaint = hasOwnTaint || t.Key == corev1.TaintNodeOutOfService && t.Value == taintValue
 	}
 	for _, key := range []string{"control-plane", "controlplane", "master", "etcd"} {
 		_, ok := e.Node.Labels["node-role.kubernetes.io/"+key]
-		role = role || ok
+		controlPlane = controlPlane || ok
 	}
 	for key, value := range e.Policy.TaintSelector {
 		got, ok := e.Node.Labels[key]
-		unselected = unselected || !ok || got != value
+		notSelected = notSelected || !ok || got != value
 	}
-	optedIn := e.Node.Labels[e.Policy.Label] == "true"
+	isOptedIn := e.Node.Labels[e.Policy.Label] == "true"
 	ready, peak := e.Counts.Total-e.Counts.Unhealthy, max(e.Counts.Total, e.Counts.HighWaterMark)
-	gone := e.Infrastructure == InfrastructureGone
+	machineDeleted := e.Infrastructure == InfrastructureDeleted
 	// The finalizer terminates the machine before the Node is removed.
-	ends := v == Prune && e.Infrastructure == InfrastructureEndsWithNode &&
+	terminatesMachine := v == Prune && e.Infrastructure == InfrastructureDeletedWithNode &&
 		slices.Contains(e.Node.Finalizers, "karpenter.sh/termination")
-	replaced := ends && d.Reason == UnhealthyTimeoutExceeded
-	either, taint, prune, untaint := v == Taint || v == Prune, v == Taint, v == Prune, v == Untaint
+	replaced := terminatesMachine && d.Reason == UnhealthyTimeoutExceeded
+	taintOrPrune, taint, prune, untaint := v == Taint || v == Prune, v == Taint, v == Prune, v == Untaint
 	for _, invariant := range []struct {
-		breaks      bool
+		violated    bool
 		description string
 	}{
-		{(either || untaint) && e.Node.Deleted, "terminating Node"},
-		{untaint && e.Node.Ready != corev1.ConditionTrue, "untainted, and not Ready"},
-		{untaint && !ours, "untainted without our taint"},
-		{untaint && !since(untaintDelay), "untainted too soon"},
-		{either && !replaced && e.Node.Ready != corev1.ConditionUnknown, "not Unknown"},
-		{either && e.Node.Annotations["unstale.dev/keep"] == "true", "annotated"},
-		{either && e.Own, "its own Node"},
-		{either && !replaced && e.Member, "a live member"},
-		{either && role, "a role"},
-		{either && !replaced && e.Lease != LeaseIdle, "Lease not idle"},
-		{either && !gone && !ends && e.Infrastructure != InfrastructureNone, "a machine that may exist"},
-		{either && e.ReportError != "", "no report"},
-		{either && e.Paused != "", "paused"},
-		{either && e.Counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers, "too few members of etcd"},
-		{either && ready < 1, "nothing is Ready"},
-		{either && e.Counts.ReadyMembers <= ready/2, "gossip sees too few"},
-		{either && (peak-ready)*100 > peak*e.Policy.MaxUnhealthy, "too many unhealthy"},
-		{either && !gone && e.Counts.ZoneTotal > 1 && e.Counts.ZoneUnhealthy >= e.Counts.ZoneTotal, "its zone is down"},
-		{taint && (e.Policy.TaintAfter <= 0 || !since(e.Policy.TaintAfter)), "tainted too soon"},
-		{taint && unselected, "tainted and not selected"},
-		{taint && anyTaint, "tainted twice"},
-		{taint && !gone && !(e.Policy.ConfirmByLabel && optedIn), "tainted without proof"},
-		{prune && !replaced && (e.Policy.PruneAfter <= 0 || !since(e.Policy.PruneAfter)), "deleted too soon"},
-		{replaced && e.Node.Ready == corev1.ConditionUnknown, "replaced, and Unknown"},
+		{(taintOrPrune || untaint) && e.Node.Terminating, "the Node is terminating"},
+		{untaint && e.Node.Ready != corev1.ConditionTrue, "the Node is not Ready"},
+		{untaint && !hasOwnTaint, "the Node does not have unstale's taint"},
+		{untaint && !hasLasted(untaintDelay), "the Node has not been Ready for untaintDelay"},
+		{taintOrPrune && !replaced && e.Node.Ready != corev1.ConditionUnknown, "the Node is not Unknown"},
+		{taintOrPrune && e.Node.Annotations["unstale.dev/keep"] == "true", "the Node has the keep annotation"},
+		{taintOrPrune && e.IsLocalNode, "the pruner runs on the Node"},
+		{taintOrPrune && !replaced && e.AgentAlive, "the Node's agent is alive"},
+		{taintOrPrune && controlPlane, "the Node has a control plane role"},
+		{taintOrPrune && !replaced && e.Lease != LeaseIdle, "the Lease is not idle"},
+		{taintOrPrune && !machineDeleted && !terminatesMachine && e.Infrastructure != InfrastructureNone, "the machine may exist"},
+		{taintOrPrune && e.ReportError != "", "the SweepReport is unavailable"},
+		{taintOrPrune && e.Paused != "", "recovery is paused"},
+		{taintOrPrune && e.Counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers, "too few etcd members are Ready"},
+		{taintOrPrune && ready < 1, "no Node is Ready"},
+		{taintOrPrune && e.Counts.ReadyMembers <= ready/2, "the pruner is in a gossip minority"},
+		{taintOrPrune && (peak-ready)*100 > peak*e.Policy.MaxUnhealthy, "maxUnhealthy is exceeded"},
+		{taintOrPrune && !machineDeleted && e.Counts.ZoneTotal > 1 && e.Counts.ZoneUnhealthy >= e.Counts.ZoneTotal, "the whole zone is unhealthy"},
+		{taint && (e.Policy.TaintAfter <= 0 || !hasLasted(e.Policy.TaintAfter)), "TaintAfter has not elapsed"},
+		{taint && notSelected, "TaintSelector does not match"},
+		{taint && hasTaint, "the Node is already tainted"},
+		{taint && !machineDeleted && !(e.Policy.ConfirmByLabel && isOptedIn), "the machine is not confirmed deleted"},
+		{prune && !replaced && (e.Policy.PruneAfter <= 0 || !hasLasted(e.Policy.PruneAfter)), "PruneAfter has not elapsed"},
+		{replaced && e.Node.Ready == corev1.ConditionUnknown, "the conditions of an Unknown Node are outdated"},
 		{replaced && !e.Node.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(e.Node.UnhealthyHeartbeat) > time.Hour,
-			"replaced for an outdated condition"},
+			"the condition has no recent heartbeat"},
 		{replaced && (e.UnhealthyObserved < e.Node.Unhealthy.After ||
-			e.ServerNow.Before(e.Node.UnhealthySince.Add(e.Node.Unhealthy.After))), "replaced too soon"},
-		{prune && !optedIn, "deleted and not opted in"},
-		{prune && !ends && (len(e.Volumes) > 0 || e.VolumesError != ""), "deleted with a volume"},
+			e.ServerNow.Before(e.Node.UnhealthySince.Add(e.Node.Unhealthy.After))), "the condition's threshold has not elapsed"},
+		{prune && !isOptedIn, "the Node is not opted in"},
+		{prune && !terminatesMachine && (len(e.Volumes) > 0 || e.VolumesError != ""), "volumes may be attached"},
 		{prune && !e.LastDeletionTime.IsZero() && e.ServerNow.Sub(e.LastDeletionTime) < e.Policy.PruneInterval,
-			"deleted right after another"},
+			"PruneInterval has not elapsed"},
 	} {
-		if invariant.breaks {
+		if invariant.violated {
 			return invariant.description
 		}
 	}
 	return ""
 }
 
-// randomEvidence is biased toward passing the guards, so that the last rows are reached, and toward boundary values.
+// randomEvidence returns a random input for Decide. It favors boundary values, and values that pass the guards so that
+// the last rows of the model are reached.
 func randomEvidence(r *rand.Rand) Evidence {
-	trouble := []int{4, 12, 60}[r.IntN(3)]
-	rarely := func() bool { return r.IntN(trouble) == 0 }
-	coin := func() bool { return r.IntN(2) == 0 }
+	rarity := []int{4, 12, 60}[r.IntN(3)]
+	rarely := func() bool { return r.IntN(rarity) == 0 }
+	flipCoin := func() bool { return r.IntN(2) == 0 }
 	pick := func(of ...string) string { return of[r.IntN(len(of))] }
-	reason := func() string {
+	maybeError := func() string {
 		if rarely() {
 			return "injected error"
 		}
@@ -287,17 +289,17 @@ func randomEvidence(r *rand.Rand) Evidence {
 	near := func(d time.Duration) time.Duration {
 		return d + []time.Duration{-time.Minute, -time.Second, -1, 0, 1, time.Second, time.Hour}[r.IntN(7)]
 	}
-	after := func() time.Duration {
+	threshold := func() time.Duration {
 		return []time.Duration{0, time.Second, 5 * time.Minute, 10 * time.Minute}[r.IntN(4)]
 	}
 
-	e := Evidence{Paused: reason(), ServerNow: noon.Add(time.Duration(r.IntN(3600)) * time.Second), Own: rarely(),
-		Member: rarely()}
-	if rarely() && coin() {
+	e := Evidence{Paused: maybeError(), ServerNow: testTime.Add(time.Duration(r.IntN(3600)) * time.Second), IsLocalNode: rarely(),
+		AgentAlive: rarely()}
+	if rarely() && flipCoin() {
 		e.ServerNow = time.Time{}
 	}
 	p, n, c := &e.Policy, &e.Node, &e.Counts
-	p.TaintAfter, p.PruneAfter, p.ConfirmByLabel, p.Label = after(), after(), coin(),
+	p.TaintAfter, p.PruneAfter, p.ConfirmByLabel, p.Label = threshold(), threshold(), flipCoin(),
 		pick("unstale.dev/removable", "unstale.dev/removable", "example.com/spot")
 	p.TaintSelector = []map[string]string{nil, {}, {"pool": "a"}, {"pool": "a", "empty": ""},
 		{p.Label: "true"}}[r.IntN(5)]
@@ -309,10 +311,10 @@ func randomEvidence(r *rand.Rand) Evidence {
 	if !rarely() {
 		n.Labels["pool"] = pick("a", "a", "a", "b")
 	}
-	if coin() {
+	if flipCoin() {
 		n.Labels["empty"] = pick("", "", "x")
 	}
-	if coin() {
+	if flipCoin() {
 		n.Labels[pick(p.Label, p.Label, "unstale.dev/removable")] = pick("true", "true", "true", "true", "True", "false",
 			"")
 	}
@@ -328,26 +330,26 @@ func randomEvidence(r *rand.Rand) Evidence {
 		markers[pick("remediation.medik8s.io/exclude-from-remediation", "karpenter.sh/do-not-repair",
 			"k8saas.nvidia.com/ManagedByNVSentinel", "nvsentinel.dgxc.nvidia.com/managed")] = pick("true", "false")
 	}
-	if coin() {
+	if flipCoin() {
 		n.Finalizers = []string{pick("karpenter.sh/termination", "karpenter.sh/termination", "wrangler.cattle.io/node")}
 	}
 	e.InfrastructureGroup = "karpenter.sh"
-	n.Ready, n.Deleted = corev1.ConditionUnknown, rarely() && coin()
+	n.Ready, n.Terminating = corev1.ConditionUnknown, rarely() && flipCoin()
 	if rarely() {
 		n.Ready = corev1.ConditionStatus(pick("True", "True", "False", "", "unknown"))
 	}
 	for r.IntN(3) == 0 {
 		n.Taints = append(n.Taints, corev1.Taint{
-			Key:    pick(outOfService, outOfService, "node.kubernetes.io/unreachable"),
+			Key:    pick(corev1.TaintNodeOutOfService, corev1.TaintNodeOutOfService, "node.kubernetes.io/unreachable"),
 			Value:  pick("unstale", "unstale", "nodeshutdown", ""),
 			Effect: corev1.TaintEffect(pick("NoExecute", "NoSchedule")),
 		})
 	}
 	limits := []time.Duration{p.TaintAfter, p.PruneAfter, time.Minute, time.Hour, time.Hour}
 	n.ReadySince, e.Observed = e.ServerNow.Add(-near(limits[r.IntN(5)])), near(limits[r.IntN(5)])
-	far := []time.Time{{}, noon.AddDate(-400, 0, 0), noon.AddDate(400, 0, 0)} // overflows a Duration
+	extremeTimes := []time.Time{{}, testTime.AddDate(-400, 0, 0), testTime.AddDate(400, 0, 0)} // overflows a Duration
 	if rarely() {
-		n.ReadySince = far[r.IntN(3)]
+		n.ReadySince = extremeTimes[r.IntN(3)]
 	}
 
 	if r.IntN(3) == 0 {
@@ -357,23 +359,23 @@ func randomEvidence(r *rand.Rand) Evidence {
 		n.UnhealthyHeartbeat = []time.Time{{}, e.ServerNow, e.ServerNow.Add(-near(time.Hour))}[r.IntN(3)]
 	}
 
-	e.Lease, e.Infrastructure = LeaseIdle, []InfrastructureState{InfrastructureNone, InfrastructureGone,
-		InfrastructureEndsWithNode}[r.IntN(3)]
+	e.Lease, e.Infrastructure = LeaseIdle, []InfrastructureState{InfrastructureNone, InfrastructureDeleted,
+		InfrastructureDeletedWithNode}[r.IntN(3)]
 	if rarely() {
 		e.Lease = LeaseState(r.IntN(4))
 	}
 	if rarely() {
 		e.Infrastructure = InfrastructureState(r.IntN(5))
 	}
-	e.InfrastructureMessage, e.LeaseError, e.VolumesError, e.ReportError = pick("", "i-1"), pick("", "down"), reason(), reason()
+	e.InfrastructureMessage, e.LeaseError, e.VolumesError, e.ReportError = pick("", "i-1"), pick("", "down"), maybeError(), maybeError()
 	if rarely() {
 		e.Volumes = []string{"csi-1", "csi-2"}[:1+r.IntN(2)]
 	}
-	if coin() {
+	if flipCoin() {
 		e.LastDeletionTime = e.ServerNow.Add(-near(p.PruneInterval))
 	}
 	if rarely() {
-		e.LastDeletionTime = far[r.IntN(3)]
+		e.LastDeletionTime = extremeTimes[r.IntN(3)]
 	}
 
 	c.Total = 1 + r.IntN(12)
@@ -397,12 +399,13 @@ func randomEvidence(r *rand.Rand) Evidence {
 	return e
 }
 
+// TestNodeModel compares Decide with the reference model and the safety invariants, on random inputs.
 func TestNodeModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	verdicts, reasons := map[verdict.Verdict]int{}, map[verdict.Reason]int{}
 	for range 100_000 {
 		e := randomEvidence(r)
-		got, want := Decide(e), modelNode(e)
+		got, want := Decide(e), modelDecide(e)
 		if got.Verdict != want.verdict || got.Reason != want.reason || !got.NotBefore.Equal(want.notBefore) {
 			t.Fatalf("got %s %s, not before %v (%s)\nwant %s %s, not before %v\n%+v",
 				got.Verdict, got.Reason, got.NotBefore, got.Message, want.verdict, want.reason, want.notBefore, e)
@@ -410,15 +413,15 @@ func TestNodeModel(t *testing.T) {
 		if got.Message == "" {
 			t.Fatalf("%s %s without a message: %+v", got.Verdict, got.Reason, e)
 		}
-		if broken := violatedInvariant(e, got); broken != "" {
-			t.Fatalf("%s %s, but %s: %+v", got.Verdict, got.Reason, broken, e)
+		if violation := violatedInvariant(e, got); violation != "" {
+			t.Fatalf("%s %s, but %s: %+v", got.Verdict, got.Reason, violation, e)
 		}
 		verdicts[got.Verdict]++
 		reasons[got.Reason]++
 	}
 	for _, v := range []verdict.Verdict{verdict.Keep, Taint, Untaint, Prune, Refuse} {
 		if verdicts[v] < 10 {
-			t.Errorf("verdict %s only %d times: insufficient coverage", v, verdicts[v])
+			t.Errorf("got the verdict %s only %d times, want at least 10", v, verdicts[v])
 		}
 	}
 	for _, reason := range []verdict.Reason{
@@ -430,7 +433,7 @@ func TestNodeModel(t *testing.T) {
 		ReportUnavailable, RateLimited, Paused, UnhealthyTimeoutExceeded, ConditionOutdated,
 	} {
 		if reasons[reason] < 10 {
-			t.Errorf("reason %s only %d times: insufficient coverage", reason, reasons[reason])
+			t.Errorf("got the reason %s only %d times, want at least 10", reason, reasons[reason])
 		}
 	}
 }

@@ -14,26 +14,29 @@ import (
 
 // Evidence holds all inputs of the decision for one Node.
 type Evidence struct {
-	Policy Policy
-	Node   NodeView
-	Own    bool // this agent runs on the Node
-	Member bool // the Node's agent is a live gossip member
+	Policy      Policy
+	Node        NodeView
+	IsLocalNode bool // this agent runs on the Node
+	AgentAlive  bool // the Node's agent is a live gossip member
 
-	ServerNow time.Time     // by the API server's clock
-	Observed  time.Duration // time for which Ready was observed unchanged, without an outage or a sign of life
-	// UnhealthyObserved is the time for which the unhealthy condition was observed without an outage.
+	// ServerNow is the current time according to the API server, or zero if it is unknown.
+	ServerNow time.Time
+	// Observed is how long this agent has observed the Ready condition unchanged. It restarts after an outage, and
+	// whenever the Node's agent or kubelet is seen running.
+	Observed time.Duration
+	// UnhealthyObserved is how long this agent has observed Node.Unhealthy without an outage.
 	UnhealthyObserved time.Duration
 
 	Lease                 LeaseState
 	Infrastructure        InfrastructureState
-	InfrastructureMessage string   // explains Infrastructure
-	InfrastructureGroup   string   // API group of the object, for InfrastructureEndsWithNode
-	Volumes               []string // names of the Node's VolumeAttachments
-	LeaseError            string   // set if the Lease could not be read
-	VolumesError          string   // set if VolumeAttachments could not be listed
-	ReportError           string   // set if the SweepReport could not be read or written
-	Paused                string   // reason for pausing; empty if not paused
-	LastDeletionTime      time.Time
+	InfrastructureMessage string    // explains Infrastructure
+	InfrastructureGroup   string    // API group of the object, for InfrastructureDeletedWithNode
+	Volumes               []string  // names of the Node's VolumeAttachments
+	LeaseError            string    // set if the Lease could not be read
+	VolumesError          string    // set if VolumeAttachments could not be listed
+	ReportError           string    // set if the SweepReport could not be read or written
+	Paused                string    // reason for pausing; empty if not paused
+	LastDeletionTime      time.Time // when any pruner last deleted a Node
 	Counts                ClusterCounts
 }
 
@@ -51,80 +54,87 @@ func (e *Evidence) serverTimeAfter(d time.Duration) time.Time {
 	return e.ServerNow.Add(d)
 }
 
-// cachedEvidence returns the evidence that needs no requests.
-func (p *run) cachedEvidence(i int) Evidence {
-	n := &p.nodes[i]
-	counts := p.nodeCounts.forNode(n)
-	counts.HighWaterMark = int(p.state.HighWaterMark)
+// cachedEvidence returns the evidence for r.nodes[i] that is available without further requests.
+func (r *run) cachedEvidence(i int) Evidence {
+	n := &r.nodes[i]
+	counts := r.summary.forNode(n)
+	counts.HighWaterMark = int(r.state.HighWaterMark)
 	e := Evidence{
-		Policy: p.Policy, Node: *n, Own: n.Name == p.Self, ServerNow: p.serverNow(),
-		Counts: counts, ReportError: p.stateError, Paused: p.paused, LastDeletionTime: p.state.LastDeletionTime.Time,
+		Policy: r.Policy, Node: *n, IsLocalNode: n.Name == r.Self, ServerNow: r.serverNow(),
+		Counts: counts, ReportError: r.stateError, Paused: r.paused, LastDeletionTime: r.state.LastDeletionTime.Time,
 	}
-	if p.Members != nil && n.Ready != corev1.ConditionTrue {
-		e.Member = p.Members.Alive(n.Name)
-		p.observeDepartures() // after Alive, so that a concurrent departure is not missed
+	if r.Members != nil && n.Ready != corev1.ConditionTrue {
+		e.AgentAlive = r.Members.Alive(n.Name)
+		r.observeDepartures() // after Alive, so that a concurrent departure is not missed
 	}
-	e.Observed = p.observations.observedFor(n.Name, p.Now())
-	e.UnhealthyObserved = p.observations.unhealthyFor(n.Name, p.Now())
-	if p.plan {
+	e.Observed = r.observations.observedFor(n.Name, r.Now())
+	e.UnhealthyObserved = r.observations.unhealthyFor(n.Name, r.Now())
+	if r.dryRun {
 		e.Observed, e.UnhealthyObserved = math.MaxInt64, math.MaxInt64
 	}
 	return e
 }
 
-// gatherEvidence adds the Lease, infrastructure and volumes of a watched Node to its cached evidence. A plan ignores
-// watched, and reads them whenever they can affect the verdict.
-func (p *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence {
-	e := p.cachedEvidence(i)
-	n := &p.nodes[i]
-	if p.plan {
+// gatherEvidence returns the evidence for r.nodes[i], reading its Lease, infrastructure and VolumeAttachments if the
+// Node is watched. A dry run ignores watched, and reads them whenever they can affect the verdict.
+func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence {
+	e := r.cachedEvidence(i)
+	n := &r.nodes[i]
+	if r.dryRun {
 		e.Lease = LeaseIdle
-		bestCase := e
-		bestCase.Node.Finalizers, bestCase.InfrastructureGroup = []string{"any.example.com/x"}, "any.example.com"
-		watched = false
-		for _, bestCase.Infrastructure = range []InfrastructureState{InfrastructureGone, InfrastructureEndsWithNode} {
-			v := Decide(bestCase).Verdict
-			watched = watched || v == Taint || v == Prune
-		}
+		watched = mayLeadToAction(e)
 	}
 	if !watched {
 		return e
 	}
-	switch err := p.pollLease(ctx, n.Name); {
+	switch err := r.pollLease(ctx, n.Name); {
 	case err != nil:
 		e.Lease, e.LeaseError = LeaseUnknown, err.Error()
-		p.addError(err)
+		r.addError(err)
 		if isTransient(err) {
-			p.resetObservations(err.Error())
+			r.resetObservations(err.Error())
 			e.Observed, e.UnhealthyObserved = 0, 0
 		}
-	case p.plan:
-	default:
-		e.Lease = p.observations.leaseState(n.Name, p.Now())
+	case !r.dryRun:
+		e.Lease = r.observations.leaseState(n.Name, r.Now())
 	}
-	result := p.infrastructure.checkNode(ctx, n, p.nodes)
+	result := r.infrastructure.checkNode(ctx, n, r.nodes)
 	e.Infrastructure, e.InfrastructureMessage, e.InfrastructureGroup = result.state, result.message, result.group
-	e.ServerNow = p.serverNow()
+	e.ServerNow = r.serverNow()
 	if d := Decide(e); d.Verdict == Prune || d.Reason == RateLimited {
-		e.Volumes, e.VolumesError = p.attachedVolumes(ctx, n.Name)
+		e.Volumes, e.VolumesError = r.attachedVolumes(ctx, n.Name)
 	}
 	return e
 }
 
-// attachedVolumes returns the names of the Node's VolumeAttachments, or the reason that they are unknown.
-func (p *run) attachedVolumes(ctx context.Context, node string) (names []string, reason string) {
-	if p.volumes == nil {
+// mayLeadToAction reports whether any result of the infrastructure check would get the Node tainted or deleted.
+func mayLeadToAction(e Evidence) bool {
+	// Assume that the Node has the finalizer that InfrastructureDeletedWithNode requires.
+	e.Node.Finalizers, e.InfrastructureGroup = []string{"example.com/termination"}, "example.com"
+	for _, state := range []InfrastructureState{InfrastructureDeleted, InfrastructureDeletedWithNode} {
+		e.Infrastructure = state
+		if v := Decide(e).Verdict; v == Taint || v == Prune {
+			return true
+		}
+	}
+	return false
+}
+
+// attachedVolumes returns the names of the Node's VolumeAttachments, or an error message if they cannot be listed. It
+// lists them at most once per run, unless that fails.
+func (r *run) attachedVolumes(ctx context.Context, node string) (names []string, errMessage string) {
+	if r.volumes == nil {
 		volumes := map[string][]string{}
 		opts := metav1.ListOptions{Limit: volumePageSize}
-		err := kube.Each(ctx, p.client, kube.Ref{Resource: volumeAttachments}, opts, func(v *storagev1.VolumeAttachment) error {
+		err := kube.Each(ctx, r.client, kube.Ref{Resource: volumeAttachments}, opts, func(v *storagev1.VolumeAttachment) error {
 			volumes[v.Spec.NodeName] = append(volumes[v.Spec.NodeName], v.Name)
 			return nil
 		})
 		if err != nil {
-			p.addError(err)
+			r.addError(err)
 			return nil, err.Error()
 		}
-		p.volumes = volumes
+		r.volumes = volumes
 	}
-	return p.volumes[node], ""
+	return r.volumes[node], ""
 }

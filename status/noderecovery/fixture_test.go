@@ -67,22 +67,22 @@ func (m *fakeMembers) depart(name string) {
 	m.departed = append(m.departed, name)
 }
 
-const removable = "unstale.dev/removable"
+const removableLabel = "unstale.dev/removable"
 
 // newFixture creates the Ready etcd members cp-0 to cp-2, the Ready workers worker-0 to worker-3, and a pruner on cp-0.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
 	f := &fixture{T: t, server: apiserver.Shared(t), members: &fakeMembers{alive: map[string]bool{},
-		reachable: map[string]bool{}}, now: noon, serverNow: time.Now().Truncate(time.Second)}
-	definition, err := os.ReadFile("../../deploy/crds/unstale.dev_sweepreports.yaml")
+		reachable: map[string]bool{}}, now: testTime, serverNow: time.Now().Truncate(time.Second)}
+	crd, err := os.ReadFile("../../deploy/crds/unstale.dev_sweepreports.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	f.server.Install(t, string(definition))
-	f.server.Apply(t, nodeLeases, "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+nodeLeases+"}\n")
+	f.server.Install(t, string(crd))
+	f.server.Apply(t, corev1.NamespaceNodeLease, "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+corev1.NamespaceNodeLease+"}\n")
 	f.options = Options{
 		Policy: Policy{
-			PruneAfter: 10 * time.Minute, Label: removable, TaintSelector: map[string]string{removable: "true"},
+			PruneAfter: 10 * time.Minute, Label: removableLabel, TaintSelector: map[string]string{removableLabel: "true"},
 			MinReadyEtcdMembers: 3, MaxUnhealthy: 40,
 			PruneInterval: time.Minute,
 		},
@@ -139,7 +139,7 @@ func failFast(next http.RoundTripper) http.RoundTripper {
 	})
 }
 
-// freezeServerClock sets the Date header of each response to s.serverNow. Recovery derives the server time from that
+// freezeServerClock sets the Date header of each response to f.serverNow. Recovery derives the server time from that
 // header, so real time would otherwise shift its schedule and expire PruneInterval.
 func (f *fixture) freezeServerClock(next http.RoundTripper) http.RoundTripper {
 	return roundTripper(func(r *http.Request) (*http.Response, error) {
@@ -198,23 +198,20 @@ func (f *fixture) taintsOf(name string) string {
 
 func (f *fixture) getNode(name string) NodeView {
 	f.Helper()
-	n, err := parseNode(string(f.server.GetJSON(f, "/api/v1/nodes/"+name)))
+	n, err := parseNodeView(string(f.server.GetJSON(f, "/api/v1/nodes/"+name)))
 	if err != nil {
 		f.Fatal(err)
 	}
 	return n
 }
 
-func (f *fixture) exists(name string) bool { return f.server.Exists(f, apiserver.Nodes, "", name) }
+func (f *fixture) nodeExists(name string) bool { return f.server.Exists(f, apiserver.Nodes, "", name) }
 
 // advance steps the clock by d, runs every reconcile that is due, and returns the last report.
 func (f *fixture) advance(d time.Duration) status.TargetReport {
 	f.Helper()
-	return advanceRecovery(f, f.recovery, d)
-}
-
-func advanceRecovery(f *fixture, r *Recovery, d time.Duration) (last status.TargetReport) {
-	end := f.now.Add(d)
+	var last status.TargetReport
+	r, end := f.recovery, f.now.Add(d)
 	for {
 		if report, listed := r.Reconcile(f.Context()); listed {
 			last = report
@@ -242,6 +239,7 @@ func decisionFor(report status.TargetReport, name string) string {
 	return "none"
 }
 
+// messageFor returns the message of a Node's finding, or "".
 func messageFor(report status.TargetReport, name string) string {
 	for finding := range report.Findings() {
 		if finding.Key == name {
@@ -251,10 +249,11 @@ func messageFor(report status.TargetReport, name string) string {
 	return ""
 }
 
+// expectDecision verifies a Node's Verdict/Reason, and that its message contains the substrings.
 func (f *fixture) expectDecision(report status.TargetReport, name, want string, substrings ...string) {
 	f.Helper()
 	if got := decisionFor(report, name); got != want {
-		f.Errorf("%s: %s (%s), want %s; %s %s", name, got, messageFor(report, name), want, report.State, report.Message)
+		f.Errorf("Node %s: got %s (%s), want %s; report: %s %s", name, got, messageFor(report, name), want, report.State, report.Message)
 	}
 	for _, w := range substrings {
 		if got := messageFor(report, name); !strings.Contains(got, w) {
@@ -272,32 +271,33 @@ func (f *fixture) readState() v1alpha1.RecoveryStatus {
 	return m
 }
 
+// renewLease applies a Node's Lease with the given renewTime.
 func (f *fixture) renewLease(node, renewed string) {
 	f.Helper()
-	f.server.Apply(f, nodeLeases,
+	f.server.Apply(f, corev1.NamespaceNodeLease,
 		fmt.Sprintf("apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s, namespace: %s}\nspec: {holderIdentity: %s, renewTime: %q}\n",
-			node, nodeLeases, node, renewed))
+			node, corev1.NamespaceNodeLease, node, renewed))
 }
 
 // deletedAfter advances the clock by d and returns the named Nodes that no longer exist.
-func (f *fixture) deletedAfter(d time.Duration, names ...string) (gone []string) {
+func (f *fixture) deletedAfter(d time.Duration, names ...string) (deleted []string) {
 	f.Helper()
 	f.advance(d)
 	for _, name := range names {
-		if !f.exists(name) {
-			gone = append(gone, name)
+		if !f.nodeExists(name) {
+			deleted = append(deleted, name)
 		}
 	}
-	return gone
+	return deleted
 }
 
-// enableTaint enables the taint with ConfirmByLabel, and sets PruneAfter.
-func (f *fixture) enableTaint(prune time.Duration) {
-	f.options.Policy.TaintAfter, f.options.Policy.PruneAfter, f.options.Policy.ConfirmByLabel = 2*time.Minute, prune,
+// enableTaint restarts the pruner with a TaintAfter of two minutes, ConfirmByLabel, and the given PruneAfter.
+func (f *fixture) enableTaint(pruneAfter time.Duration) {
+	f.options.Policy.TaintAfter, f.options.Policy.PruneAfter, f.options.Policy.ConfirmByLabel = 2*time.Minute, pruneAfter,
 		true
 	f.restart()
 }
 
-const ourTaint = "node.kubernetes.io/out-of-service=unstale:NoExecute"
+const ownTaintString = "node.kubernetes.io/out-of-service=unstale:NoExecute"
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }

@@ -35,11 +35,11 @@ type InfrastructureState int
 
 // Valid infrastructure states.
 const (
-	InfrastructureNone         InfrastructureState = iota // no source has an object for the Node
-	InfrastructureExists                                  // the machine exists
-	InfrastructureGone                                    // the machine is confirmed deleted
-	InfrastructureUnknown                                 // the check is inconclusive
-	InfrastructureEndsWithNode                            // deleting the Node terminates the machine
+	InfrastructureNone            InfrastructureState = iota // no object represents the Node's machine
+	InfrastructureExists                                     // the machine exists
+	InfrastructureDeleted                                    // the machine is confirmed deleted
+	InfrastructureUnknown                                    // the check is inconclusive
+	InfrastructureDeletedWithNode                            // deleting the Node terminates the machine
 )
 
 // maxClusterProbes limits the objects that are read to rule out that a NotFound came from the wrong cluster.
@@ -49,9 +49,10 @@ const maxClusterProbes = 3
 type machineStatus struct {
 	state   InfrastructureState
 	message string
-	group   string // API group of the object, for InfrastructureEndsWithNode
+	group   string // API group of the object, for InfrastructureDeletedWithNode
 }
 
+// cannotConfirm returns an inconclusive result with the given message.
 func cannotConfirm(format string, args ...any) machineStatus {
 	return machineStatus{state: InfrastructureUnknown, message: fmt.Sprintf(format, args...)}
 }
@@ -64,19 +65,20 @@ type connection struct {
 	err    error
 }
 
-func (w *connection) reset() { w.client, w.err = nil, nil }
+func (c *connection) reset() { c.client, c.err = nil, nil }
 
-func (w *connection) getClient() (*kube.Client, error) {
-	if w.client == nil && w.err == nil {
-		w.client, w.err = w.open()
+// getClient returns the client, creating it on first use, and any error recorded since the last reset.
+func (c *connection) getClient() (*kube.Client, error) {
+	if c.client == nil && c.err == nil {
+		c.client, c.err = c.open()
 	}
-	return w.client, w.err
+	return c.client, c.err
 }
 
 // recordError disables the connection if err indicates an unreachable cluster. It returns err.
-func (w *connection) recordError(err error) error {
+func (c *connection) recordError(err error) error {
 	if isUnreachable(err) {
-		w.err = err
+		c.err = err
 	}
 	return err
 }
@@ -89,18 +91,19 @@ type infrastructure struct {
 	sources  []*source
 }
 
-func newInfrastructure(own *kube.Client, machines func() (*kube.Client, error),
+// newInfrastructure returns an empty tracker. The local client is used unless machines or a source's Open is set.
+func newInfrastructure(local *kube.Client, machines func() (*kube.Client, error),
 	sources []InfrastructureSource) *infrastructure {
-	ownClient := func() (*kube.Client, error) { return own, nil }
+	localClient := func() (*kube.Client, error) { return local, nil }
 	i := &infrastructure{machines: connection{open: machines}, remote: machines != nil,
 		refs: map[types.NamespacedName]infrastructureRef{}}
 	if machines == nil {
-		i.machines.open = ownClient
+		i.machines.open = localClient
 	}
 	for _, s := range sources {
 		next := &source{InfrastructureSource: s, connection: connection{open: s.Open}, seen: map[types.NamespacedName]seenObject{}}
 		if s.Open == nil {
-			next.open = ownClient
+			next.open = localClient
 		}
 		i.sources = append(i.sources, next)
 	}
@@ -124,7 +127,7 @@ func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	return problems
 }
 
-// matchNodes associates the listed objects with Nodes and drops the rest.
+// matchNodes associates the listed objects with Nodes, and forgets the objects that belong to none.
 func (i *infrastructure) matchNodes(nodes []NodeView) {
 	machines := map[types.NamespacedName]bool{}
 	for k := range nodes {
@@ -138,8 +141,8 @@ func (i *infrastructure) matchNodes(nodes []NodeView) {
 	}
 }
 
-// checkNode combines the results of all sources. A machine is deleted only if no source finds it or is inconclusive.
-// The machines of the other Nodes are used to verify the management cluster.
+// checkNode determines whether the Node's machine exists, according to Cluster API and all sources. If they disagree,
+// the most conservative result wins. others lists all Nodes; their Machines are used to verify the management cluster.
 func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, others []NodeView) machineStatus {
 	var results []machineStatus
 	if n.Annotations[machineAnnotation] != "" {
@@ -148,11 +151,10 @@ func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, others []No
 	for _, s := range i.sources {
 		results = append(results, s.checkNode(ctx, n))
 	}
-	for _, state := range []InfrastructureState{InfrastructureExists, InfrastructureUnknown, InfrastructureEndsWithNode,
-		InfrastructureGone} {
-		at := slices.IndexFunc(results, func(a machineStatus) bool { return a.state == state })
-		if at >= 0 {
-			return results[at]
+	for _, state := range []InfrastructureState{InfrastructureExists, InfrastructureUnknown, InfrastructureDeletedWithNode,
+		InfrastructureDeleted} {
+		if index := slices.IndexFunc(results, func(s machineStatus) bool { return s.state == state }); index >= 0 {
+			return results[index]
 		}
 	}
 	return machineStatus{}

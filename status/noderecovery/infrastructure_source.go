@@ -41,6 +41,7 @@ type sourceObject struct {
 	seenObject
 }
 
+// refresh lists the source's objects into s.listed, or sets s.listErr.
 func (s *source) refresh(ctx context.Context) {
 	s.reset()
 	client, err := s.getClient()
@@ -58,7 +59,7 @@ func (s *source) explainListError(ctx context.Context, client *kube.Client, err 
 	return kube.Explain(status.DiagnoseNotServed(ctx, client, target, err), s.rule())
 }
 
-// listObjects returns all objects of the source, or an error.
+// listObjects returns all objects of the source. It never returns a partial list.
 func (s *source) listObjects(ctx context.Context, client *kube.Client) (objects []sourceObject, err error) {
 	add := func(o sourceObject, err error) error {
 		objects = append(objects, o)
@@ -90,6 +91,8 @@ func (s *InfrastructureSource) rule() kube.Rule {
 	return kube.Allow(s.Namespace, s.Resource.Group, s.Resource.Resource, "get", "list")
 }
 
+// matchNodes records the listed objects that belong to a Node, and forgets earlier ones whose Node no longer exists.
+// It does nothing if the last list failed.
 func (s *source) matchNodes(nodes []NodeView) {
 	if s.listErr != nil {
 		return
@@ -102,14 +105,14 @@ func (s *source) matchNodes(nodes []NodeView) {
 		ids[nodes[k].ProviderID] = true
 	}
 	delete(ids, "") // empty provider IDs never match
-	backsNode := func(name types.NamespacedName, o seenObject) bool {
+	belongsToNode := func(name types.NamespacedName, o seenObject) bool {
 		return names[name] || s.Annotation == "" && ids[o.providerID]
 	}
-	maps.DeleteFunc(s.seen, func(name types.NamespacedName, o seenObject) bool { return !backsNode(name, o) })
+	maps.DeleteFunc(s.seen, func(name types.NamespacedName, o seenObject) bool { return !belongsToNode(name, o) })
 	s.generation++
 	s.nonEmpty, s.matched = len(s.listed) > 0, false
 	for _, o := range s.listed {
-		if backsNode(o.NamespacedName, o.seenObject) {
+		if belongsToNode(o.NamespacedName, o.seenObject) {
 			s.matched = true
 			s.observeObject(o)
 		}
@@ -164,7 +167,7 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 		case !s.verifyCluster(ctx, client, name):
 			return cannotConfirm("%s %s not found, and no previously listed object remains to verify the cluster", s.Name, name)
 		}
-		return machineStatus{state: InfrastructureGone, message: fmt.Sprintf("%s %s was deleted", s.Name, name)}
+		return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("%s %s was deleted", s.Name, name)}
 	case err != nil:
 		return cannotConfirm("%s: %v", s.Name, s.recordError(err))
 	}
@@ -180,12 +183,13 @@ func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 	s.observeObject(o)
 	state := InfrastructureExists
 	if s.DeletedWithNode {
-		state = InfrastructureEndsWithNode
+		state = InfrastructureDeletedWithNode
 	}
 	return machineStatus{state, fmt.Sprintf("%s %s exists", s.Name, name), s.Resource.Group}
 }
 
-// objectFromAnnotation returns the object in the Node's annotation. If ok is false, result is final.
+// objectFromAnnotation returns the name of the object that the Node's annotation refers to. If the annotation is missing
+// or invalid, ok is false and result holds the outcome of the check.
 func (s *source) objectFromAnnotation(n *NodeView) (name types.NamespacedName, ok bool, result machineStatus) {
 	text, ok := n.Annotations[s.Annotation]
 	if s.Annotation == "" || !ok {
@@ -200,7 +204,8 @@ func (s *source) objectFromAnnotation(n *NodeView) (name types.NamespacedName, o
 	return name, true, result
 }
 
-// objectForNode returns the object that represents the Node's machine. If found is false, result is final.
+// objectForNode returns the name of the object that represents the Node's machine. If there is none, found is false and
+// result holds the outcome of the check: InfrastructureNone, or InfrastructureUnknown if the absence is inconclusive.
 func (s *source) objectForNode(n *NodeView) (key types.NamespacedName, found bool, result machineStatus) {
 	if s.Annotation != "" {
 		return s.objectFromAnnotation(n)
@@ -229,7 +234,8 @@ func (s *source) objectForNode(n *NodeView) (key types.NamespacedName, found boo
 	return key, found, result
 }
 
-// verifyCluster reports whether an object that was listed together with the missing one still has the same UID.
+// verifyCluster rules out that a NotFound came from the wrong cluster, for example after a kubeconfig change. It
+// reports whether another object that was listed together with the missing one still exists with the same UID.
 func (s *source) verifyCluster(ctx context.Context, client *kube.Client, missing types.NamespacedName) bool {
 	tried := 0
 	for name, other := range s.seen {

@@ -43,14 +43,14 @@ func newCAPIFixture(t *testing.T, contract string) *capiFixture {
 	f.applyObject("TestMachine", "i-live", "")
 	f.applyMachine("m-dead", "i-dead", "dead")
 	f.applyMachine("m-live", "i-live", "worker-0")
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	f.linkNode("dead", "m-dead")
 	f.linkNode("worker-0", "m-live")
 	return f
 }
 
 // applyObject applies a Machine or TestMachine with a finalizer.
-func (f *capiFixture) applyObject(kind, name, more string) {
+func (f *capiFixture) applyObject(kind, name, fields string) {
 	f.Helper()
 	crd := f.infra
 	if kind == "Machine" {
@@ -58,7 +58,7 @@ func (f *capiFixture) applyObject(kind, name, more string) {
 	}
 	f.server.Apply(f, f.namespace,
 		fmt.Sprintf("apiVersion: %s/%s\nkind: %s\nmetadata: {name: %s, finalizers: [example.com/f]}\n%s\n", crd.Group,
-			crd.Versions[0], kind, name, more))
+			crd.Versions[0], kind, name, fields))
 	f.Cleanup(func() { f.forceDelete(crd, name) })
 }
 
@@ -76,7 +76,7 @@ func (f *capiFixture) linkNode(node, machine string) {
 	f.Helper()
 	f.server.Apply(f, "", fmt.Sprintf(
 		"apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}, annotations: {%s: %s, %s: %s}}\n",
-		node, removable, machineAnnotation, machine, namespaceAnnotation, f.namespace))
+		node, removableLabel, machineAnnotation, machine, namespaceAnnotation, f.namespace))
 }
 
 // startDeletion leaves an object terminating until forceDelete.
@@ -96,7 +96,7 @@ func (f *capiFixture) forceDelete(crd apiserver.CRD, name string) {
 }
 
 // The Node is kept until its Machine's infrastructure is deleted (cluster-api#2565).
-func TestClusterAPIInOrder(t *testing.T) {
+func TestClusterAPIDeletionOrder(t *testing.T) {
 	for _, contract := range []string{"v1beta1", "v1beta2"} {
 		t.Run(contract, func(t *testing.T) {
 			f := newCAPIFixture(t, contract)
@@ -108,7 +108,7 @@ func TestClusterAPIInOrder(t *testing.T) {
 			f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists", "still exists")
 			f.forceDelete(f.infra, "i-dead")
 			f.advance(6 * time.Minute)
-			if f.exists("dead") {
+			if f.nodeExists("dead") {
 				t.Error("the Node was not deleted")
 			}
 		})
@@ -117,8 +117,8 @@ func TestClusterAPIInOrder(t *testing.T) {
 
 func TestClusterAPIConfirmation(t *testing.T) {
 	for name, test := range map[string]struct {
-		first       func(*capiFixture) // runs before the first reconcile
-		then        func(*capiFixture) // runs after it
+		before      func(*capiFixture) // runs before the first reconcile
+		after       func(*capiFixture) // runs after the first reconcile
 		want        string             // empty if the Node must be deleted
 		wantMessage string
 	}{
@@ -135,28 +135,28 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			f.forceDelete(f.infra, "i-dead")
 			f.forceDelete(f.machines, "m-dead")
 		}, nil, "", ""},
-		"the Machine is gone, and its infrastructure is not": {nil,
+		"Machine deleted, infrastructure exists": {nil,
 			func(f *capiFixture) { f.forceDelete(f.machines, "m-dead") }, "Refuse/MachineExists", "still exists"},
 		"Machines of other Unknown Nodes deleted": {func(f *capiFixture) {
 			for i := range maxClusterProbes {
 				name := fmt.Sprint("another-", i)
-				f.createNode(name, "Unknown", time.Minute, removable+"=true")
+				f.createNode(name, "Unknown", time.Minute, removableLabel+"=true")
 				f.linkNode(name, "m-"+name)
 			}
 			f.forceDelete(f.infra, "i-dead")
 			f.forceDelete(f.machines, "m-dead")
 		}, nil, "", ""},
-		"no Machine at all": {func(f *capiFixture) {
+		"no Machines": {func(f *capiFixture) {
 			f.forceDelete(f.machines, "m-dead")
 			f.forceDelete(f.machines, "m-live")
 		}, nil, "Refuse/MachineUnconfirmed", "verify the management cluster"},
-		"another Node's Machine": {func(f *capiFixture) {
+		"Machine belongs to another Node": {func(f *capiFixture) {
 			f.forceDelete(f.machines, "m-dead")
 			f.applyMachine("m-dead", "i-dead", "worker-3")
 		}, nil, "Refuse/MachineUnconfirmed", "belongs to Node worker-3"},
 		"not a valid Machine name": {func(f *capiFixture) { f.linkNode("dead", `"../x"`) }, nil,
 			"Refuse/MachineUnconfirmed", "not a valid Machine name"},
-		"no infrastructure named": {func(f *capiFixture) {
+		"no infrastructureRef": {func(f *capiFixture) {
 			f.applyObject("Machine", "m-dead",
 				"spec: {infrastructureRef: null}")
 		}, nil, "Refuse/MachineUnconfirmed", "has no valid infrastructureRef"},
@@ -165,7 +165,7 @@ func TestClusterAPIConfirmation(t *testing.T) {
 			f.forceDelete(f.infra, "i-dead")
 			f.server.Uninstall(f, f.infra.GVR())
 		}, "Refuse/MachineUnconfirmed", ""},
-		"Cluster API's CRD is gone": {nil, func(f *capiFixture) {
+		"Machine CRD uninstalled": {nil, func(f *capiFixture) {
 			f.forceDelete(f.machines, "m-live")
 			f.forceDelete(f.machines, "m-dead")
 			f.server.Uninstall(f, f.machines.GVR())
@@ -179,19 +179,19 @@ func TestClusterAPIConfirmation(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newCAPIFixture(t, "v1beta1")
-			if test.first != nil {
-				test.first(f)
+			if test.before != nil {
+				test.before(f)
 			}
 			f.advance(time.Second)
-			if test.then != nil {
-				test.then(f)
+			if test.after != nil {
+				test.after(f)
 			}
 			report := f.advance(6 * time.Minute)
 			if test.want != "" {
 				f.expectDecision(report, "dead", test.want, test.wantMessage)
 			}
-			if exists := f.exists("dead"); exists != (test.want != "") {
-				t.Errorf("exists: %v; %s %s; %s", exists, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
+			if exists := f.nodeExists("dead"); exists != (test.want != "") {
+				t.Errorf("unexpected result: Node exists: %t; decision: %s (%s); report: %s", exists, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 			}
 		})
 	}
@@ -212,14 +212,14 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	report := f.advance(6 * time.Minute)
 	f.expectDecision(report, "dead", "Keep/DeletionInProgress")
 	if report.State != status.OK {
-		t.Errorf("%s: %s", report.State, report.Message)
+		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
 	if report = f.advance(6 * time.Minute); report.State != status.OK || decisionFor(report, "dead") != "none" {
-		t.Errorf("%s: %s", report.State, report.Message)
+		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
 }
 
-// See cloud-provider-vsphere#479.
+// An unreachable management cluster is not evidence that a machine was deleted (cloud-provider-vsphere#479).
 func TestManagementClusterUnreachable(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1")
 	f.options.Machines = func() (*kube.Client, error) { return nil, errors.New("kubeconfig /etc/m: no such file") }
@@ -231,7 +231,7 @@ func TestManagementClusterUnreachable(t *testing.T) {
 	f.options.Machines = func() (*kube.Client, error) { return kube.NewClient(config, "t") }
 	f.restart()
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "connection failed")
-	if !f.exists("dead") {
+	if !f.nodeExists("dead") {
 		t.Error("the Node was deleted")
 	}
 }
@@ -242,10 +242,10 @@ func TestManagementClusterFailsFast(t *testing.T) {
 	f.options.Policy.MaxUnhealthy = 100
 	for i := range 3 {
 		name := fmt.Sprint("another-", i)
-		f.createNode(name, "Unknown", 2*time.Hour, removable+"=true")
+		f.createNode(name, "Unknown", 2*time.Hour, removableLabel+"=true")
 		f.linkNode(name, "m-"+name)
 	}
-	f.createNode("plain", "Unknown", time.Hour, removable+"=true")
+	f.createNode("plain", "Unknown", time.Hour, removableLabel+"=true")
 	management := f.server.Proxy(t)
 	management.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
 	config := management.Config()
@@ -261,11 +261,11 @@ func TestManagementClusterFailsFast(t *testing.T) {
 		t.Errorf("got %d requests to the unreachable cluster, want 1", n)
 	}
 	if report.State != status.Unavailable || !strings.Contains(report.Message, "clusterAPI: ") {
-		t.Errorf("%s: %s", report.State, report.Message)
+		t.Errorf("got state %s (%s), want Unavailable with a clusterAPI message", report.State, report.Message)
 	}
 	report = f.advance(6 * time.Minute)
 	f.expectDecision(report, "dead", "Refuse/MachineUnconfirmed", "connection failed")
-	if f.exists("plain") {
+	if f.nodeExists("plain") {
 		t.Errorf("Node plain was not deleted: %s", messageFor(report, "plain"))
 	}
 }
@@ -276,22 +276,22 @@ func TestInfrastructureSources(t *testing.T) {
 		crd       apiserver.CRD
 		namespace string
 	}
-	set := func(h *host, name, id string) {
+	applyHost := func(h *host, name, id string) {
 		h.server.Apply(h, h.namespace,
 			fmt.Sprintf("apiVersion: %s/v1\nkind: Host\nmetadata: {name: %s}\nspec: {id: %q}\n", h.crd.Group, name, id))
 	}
-	held := func(h *host) { // adds the termination finalizer to the Node
-		set := func(finalizers string) {
+	addFinalizer := func(h *host) { // adds the termination finalizer to the Node
+		setFinalizers := func(finalizers string) {
 			if _, err := h.server.Dynamic().Resource(kube.Nodes).Patch(context.Background(), "dead",
 				types.MergePatchType, []byte(`{"metadata": {"finalizers": `+finalizers+`}}`),
 				metav1.PatchOptions{}); err != nil {
 				h.Error(err)
 			}
 		}
-		set(`["example.com/termination"]`)
-		h.Cleanup(func() { set("null") })
+		setFinalizers(`["example.com/termination"]`)
+		h.Cleanup(func() { setFinalizers("null") })
 	}
-	del := func(h *host, name string) { h.server.Delete(h, h.crd.GVR(), h.namespace, name) }
+	deleteHost := func(h *host, name string) { h.server.Delete(h, h.crd.GVR(), h.namespace, name) }
 	byID := func(h *host) InfrastructureSource {
 		return InfrastructureSource{Name: "hosts", Resource: h.crd.GVR(), Namespace: h.namespace,
 			ProviderID: document.FieldPath{"spec", "id"}}
@@ -306,35 +306,35 @@ func TestInfrastructureSources(t *testing.T) {
 	}
 	for name, test := range map[string]struct {
 		source      func(*host) InfrastructureSource
-		first       func(*host)
-		then        func(*host)
-		tainted     bool // test the taint instead of deletion
+		before      func(*host)
+		after       func(*host)
+		testTaint   bool // test the taint instead of deletion
 		want        string
 		wantMessage string
 	}{
 		"by providerID, exists": {byID, nil, nil, false, "Refuse/MachineExists", "hosts "},
 		// The claim outlives its Node (karpenter-provider-aws#8629).
-		"DeletedWithNode allows deletion":  {claims, held, nil, false, "", ""},
-		"DeletedWithNode blocks the taint": {claims, held, nil, true, "Refuse/MachineExists", "may be running"},
+		"DeletedWithNode allows deletion":  {claims, addFinalizer, nil, false, "", ""},
+		"DeletedWithNode blocks the taint": {claims, addFinalizer, nil, true, "Refuse/MachineExists", "may be running"},
 		"DeletedWithNode without finalizer": {claims, nil, nil, false, "Refuse/MachineExists",
 			"no finalizer"},
-		"DeletedWithNode with deleted object": {claims, held, func(h *host) { del(h, "a") }, true, "Refuse/MachineUnconfirmed",
+		"DeletedWithNode with deleted object": {claims, addFinalizer, func(h *host) { deleteHost(h, "a") }, true, "Refuse/MachineUnconfirmed",
 			"should outlive the Node"},
-		"by providerID, deleted": {byID, nil, func(h *host) { del(h, "a") }, true, "", ""},
-		"by providerID, of another machine": {byID, nil, func(h *host) { set(h, "a", "x://other") }, false,
+		"by providerID, deleted": {byID, nil, func(h *host) { deleteHost(h, "a") }, true, "", ""},
+		"by providerID, object refers to another machine": {byID, nil, func(h *host) { applyHost(h, "a", "x://other") }, false,
 			"Refuse/MachineUnconfirmed", "another machine"},
-		"by providerID, the same in another object": {byID, nil, func(h *host) {
-			del(h, "a")
-			set(h, "c", "x://dead")
+		"by providerID, moved to another object": {byID, nil, func(h *host) {
+			deleteHost(h, "a")
+			applyHost(h, "c", "x://dead")
 		}, false, "Refuse/MachineExists", ""},
-		"by providerID, no matching object": {byID, func(h *host) { del(h, "a") }, nil, false, "", ""},
-		"by providerID, never observed, and for a taint": {byID, func(h *host) { del(h, "a") }, nil, true,
+		"by providerID, no matching object": {byID, func(h *host) { deleteHost(h, "a") }, nil, false, "", ""},
+		"by providerID, taint without a matching object": {byID, func(h *host) { deleteHost(h, "a") }, nil, true,
 			"Refuse/NoInfrastructure", ""},
-		"by providerID, no Node matches": {byID, func(h *host) { del(h, "a"); set(h, "b", "y://b") }, nil,
+		"by providerID, no Node matches": {byID, func(h *host) { deleteHost(h, "a"); applyHost(h, "b", "y://b") }, nil,
 			false, "Refuse/MachineUnconfirmed", "check match.providerID"},
-		"by providerID, no object at all": {byID, func(h *host) { del(h, "a"); del(h, "b") }, nil, false,
+		"by providerID, no objects": {byID, func(h *host) { deleteHost(h, "a"); deleteHost(h, "b") }, nil, false,
 			"Refuse/MachineUnconfirmed", "no objects found"},
-		"by providerID, another cluster": {byID, nil, func(h *host) { del(h, "a"); del(h, "b") }, false,
+		"by providerID, another cluster": {byID, nil, func(h *host) { deleteHost(h, "a"); deleteHost(h, "b") }, false,
 			"Refuse/MachineUnconfirmed", "remains to verify the cluster"},
 		"by providerID, the list fails": {byID, func(h *host) {
 			h.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -344,31 +344,31 @@ func TestInfrastructureSources(t *testing.T) {
 				return nil
 			})
 		}, nil, false, "Refuse/MachineUnconfirmed", "connection failed"},
-		"by providerID, the CRD is gone": {byID, nil, func(h *host) { h.server.Uninstall(h, h.crd.GVR()) }, false,
+		"by providerID, CRD uninstalled": {byID, nil, func(h *host) { h.server.Uninstall(h, h.crd.GVR()) }, false,
 			"Refuse/MachineUnconfirmed", ""},
 		"by providerID, empty IDs": {byID, func(h *host) {
-			set(h, "a", "")
-			set(h, "b", "")
+			applyHost(h, "a", "")
+			applyHost(h, "b", "")
 		}, nil, false, "Refuse/MachineUnconfirmed", "check match.providerID"},
 		"by annotation, another cluster": {byAnnotation, nil, func(h *host) {
-			del(h, "a")
-			del(h, "b")
-			set(h, "c", "")
+			deleteHost(h, "a")
+			deleteHost(h, "b")
+			applyHost(h, "c", "")
 		}, false, "Refuse/MachineUnconfirmed", "remains to verify the cluster"},
 		"by annotation, another cluster with the same names": {byAnnotation, nil, func(h *host) {
-			del(h, "a")
-			del(h, "b")
-			set(h, "b", "")
+			deleteHost(h, "a")
+			deleteHost(h, "b")
+			applyHost(h, "b", "")
 		}, false,
 			"Refuse/MachineUnconfirmed", "remains to verify the cluster"},
 		"by annotation, exists":  {byAnnotation, nil, nil, false, "Refuse/MachineExists", ""},
-		"by annotation, deleted": {byAnnotation, nil, func(h *host) { del(h, "a") }, true, "", ""},
-		"by annotation, recreated": {byAnnotation, nil, func(h *host) { del(h, "a"); set(h, "a", "") }, false,
+		"by annotation, deleted": {byAnnotation, nil, func(h *host) { deleteHost(h, "a") }, true, "", ""},
+		"by annotation, recreated": {byAnnotation, nil, func(h *host) { deleteHost(h, "a"); applyHost(h, "a", "") }, false,
 			"Refuse/MachineExists", ""},
-		"by annotation, never observed": {byAnnotation, func(h *host) { del(h, "a") }, nil, false,
+		"by annotation, never observed": {byAnnotation, func(h *host) { deleteHost(h, "a") }, nil, false,
 			"Refuse/MachineUnconfirmed", "never observed"},
-		"by annotation, no name": {byAnnotation, func(h *host) {
-			h.server.Apply(h, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removable+
+		"by annotation, invalid name": {byAnnotation, func(h *host) {
+			h.server.Apply(h, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removableLabel+
 				": \"true\"}, annotations: {example.com/host: \"../../x\"}}\nspec: {providerID: \"x://dead\"}\n")
 		}, nil, false, "Refuse/MachineUnconfirmed", "not a valid namespace/name"},
 	} {
@@ -377,42 +377,42 @@ func TestInfrastructureSources(t *testing.T) {
 				crd: apiserver.CRD{Group: apiserver.Unique("hosts") + ".example.com", Plural: "hosts", Kind: "Host"}}
 			h.server.Install(t, h.crd.YAML())
 			h.namespace = h.server.Namespace(t)
-			set(h, "a", "x://dead")
-			set(h, "b", "x://worker-0")
-			h.createNode("dead", "Unknown", time.Hour, removable+"=true")
+			applyHost(h, "a", "x://dead")
+			applyHost(h, "b", "x://worker-0")
+			h.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 			for node, object := range map[string]string{"dead": "a", "worker-0": "b"} {
 				h.server.Apply(h, "", fmt.Sprintf(
 					"apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}, annotations: {example.com/host: %s/%s}}\nspec: {providerID: \"x://%s\"}\n",
-					node, removable, h.namespace, object, node))
+					node, removableLabel, h.namespace, object, node))
 			}
 			h.options.Infrastructure = []InfrastructureSource{test.source(h)}
-			if test.tainted {
+			if test.testTaint {
 				h.options.Policy.TaintAfter, h.options.Policy.PruneAfter = 5*time.Minute, 0
 			} else {
 				h.options.Policy.PruneAfter = 5 * time.Minute
 			}
-			if test.first != nil {
-				test.first(h)
+			if test.before != nil {
+				test.before(h)
 			}
 			h.restart()
 			h.advance(time.Second)
-			if test.then != nil {
-				test.then(h)
+			if test.after != nil {
+				test.after(h)
 			}
 			report := h.advance(6 * time.Minute)
-			done := !h.exists("dead") || h.taintsOf("dead") == ourTaint || h.getNode("dead").Deleted
+			done := !h.nodeExists("dead") || h.taintsOf("dead") == ownTaintString || h.getNode("dead").Terminating
 			if test.want != "" {
 				h.expectDecision(report, "dead", test.want, test.wantMessage)
 			}
 			if done != (test.want == "") {
-				t.Errorf("done: %v; %s: %s; %s", done, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
+				t.Errorf("unexpected result: action applied: %t; decision: %s (%s); report: %s", done, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 			}
 		})
 	}
 }
 
 // Karpenter terminates the machine, then finalizes the Node, then the NodeClaim (karpenter-provider-aws#8629).
-func TestKarpenterInOrder(t *testing.T) {
+func TestKarpenterDeletionOrder(t *testing.T) {
 	f := newFixture(t)
 	claims := apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}
 	f.server.Install(t, claims.YAML())
@@ -425,7 +425,7 @@ func TestKarpenterInOrder(t *testing.T) {
 		", finalizers: [karpenter.sh/termination]}\nstatus: {providerID: \"aws:///a/i-1\"}\n")
 	f.createNode("dead", "Unknown", time.Hour)
 	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {karpenter.sh/registered: \"true\"}, finalizers: [karpenter.sh/termination]}\nspec: {providerID: \"aws:///a/i-1\"}\n")
-	unlock := func(gvr schema.GroupVersionResource, name string) {
+	removeFinalizers := func(gvr schema.GroupVersionResource, name string) {
 		if _, err := f.server.Dynamic().Resource(gvr).Patch(t.Context(), name, "application/merge-patch+json",
 			[]byte(`{"metadata": {"finalizers": null}}`), metav1.PatchOptions{}); err != nil {
 			t.Fatal(err)
@@ -435,8 +435,8 @@ func TestKarpenterInOrder(t *testing.T) {
 	f.expectDecision(f.advance(9*time.Minute), "dead", "Keep/BelowThreshold")
 	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}).Times(1))
 	f.advance(2 * time.Minute)
-	if !f.getNode("dead").Deleted || f.logs.FilterMessage("node action applied").Len() != 1 {
-		t.Fatalf("deleted: %v; %v", f.getNode("dead").Deleted, f.logs.FilterMessage("node action applied").All())
+	if !f.getNode("dead").Terminating || f.logs.FilterMessage("node action applied").Len() != 1 {
+		t.Fatalf("got terminating = %t and log entries %v, want a terminating Node and one entry", f.getNode("dead").Terminating, f.logs.FilterMessage("node action applied").All())
 	}
 	deletions := func() (n int) {
 		for _, r := range f.proxy.Requests() {
@@ -450,13 +450,13 @@ func TestKarpenterInOrder(t *testing.T) {
 	if n := deletions(); n != 1 {
 		t.Errorf("got %d deletions, want 1", n)
 	}
-	unlock(apiserver.Nodes, "dead")
-	if f.exists("dead") || !f.server.Exists(t, claims.GVR(), "", claim) {
+	removeFinalizers(apiserver.Nodes, "dead")
+	if f.nodeExists("dead") || !f.server.Exists(t, claims.GVR(), "", claim) {
 		t.Error("want the Node deleted and the claim kept")
 	}
-	unlock(claims.GVR(), claim)
+	removeFinalizers(claims.GVR(), claim)
 	f.server.Delete(t, claims.GVR(), "", claim)
 	if report := f.advance(10 * time.Minute); report.Removed() > 0 || report.Count(Refuse) > 0 {
-		t.Errorf("%+v", report)
+		t.Errorf("got report %+v, want no removals or refusals", report)
 	}
 }

@@ -3,6 +3,7 @@ package noderecovery
 import (
 	"context"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status/kube"
@@ -13,15 +14,16 @@ type LeaseState int
 
 // Valid Lease states.
 const (
-	LeasePending LeaseState = iota // observed for less than a minute
-	LeaseIdle                      // unchanged or missing for a minute
-	LeaseChanged                   // renewed within the last minute
+	LeasePending LeaseState = iota // not read yet, or observed for less than leaseQuietPeriod
+	LeaseIdle                      // unchanged or missing for leaseQuietPeriod
+	LeaseChanged                   // renewed within leaseQuietPeriod
 	LeaseUnknown                   // the read failed
 )
 
-// pollLeases reads the Leases of the watched Nodes.
+// pollLeases reads the Leases of the watched Nodes between two Node lists. It restarts all thresholds if the API server
+// or most agents are unreachable.
 func (r *Recovery) pollLeases(ctx context.Context) {
-	if minority := r.inMinority(); minority {
+	if r.inMinority() {
 		r.resetObservations("too few agents are reachable")
 	}
 	for _, name := range r.watched {
@@ -44,7 +46,7 @@ func (r *Recovery) pollLeases(ctx context.Context) {
 func (r *Recovery) pollLease(ctx context.Context, name string) error {
 	var lease *metav1.PartialObjectMetadata
 	err := retryRead(ctx, func() (err error) {
-		lease, err = r.client.GetMetadata(ctx, kube.Ref{Resource: leases, Namespace: nodeLeases, Name: name})
+		lease, err = r.client.GetMetadata(ctx, kube.Ref{Resource: leases, Namespace: corev1.NamespaceNodeLease, Name: name})
 		return err
 	})
 	if kube.IsNotFound(err) {

@@ -28,7 +28,7 @@ type NodeView struct {
 	Ready                      corev1.ConditionStatus // empty if the condition is missing
 	ReadySince                 time.Time              // lastTransitionTime of Ready
 	Taints                     []corev1.Taint
-	Deleted                    bool // deletionTimestamp is set
+	Terminating                bool // deletionTimestamp is set
 	Finalizers                 []string
 	Unhealthy                  Condition // matching condition of the policy, if any
 	UnhealthySince             time.Time // lastTransitionTime of Unhealthy
@@ -53,7 +53,8 @@ var optOutMarkers = map[string]string{
 	"nvsentinel.dgxc.nvidia.com/managed":              "false",
 }
 
-// optOutMarker formats the annotation or label that exempts the Node. It returns "" if there is none.
+// optOutMarker returns the annotation or label that opts the Node out of recovery as `key: "value"`, or "" if there is
+// none.
 func (n *NodeView) optOutMarker() string {
 	if n.Annotations[document.KeepAnnotation] == "true" {
 		return document.KeepAnnotation + `: "true"`
@@ -69,7 +70,7 @@ func (n *NodeView) optOutMarker() string {
 // ownTaintIndex returns the index of unstale's taint, or -1.
 func (n *NodeView) ownTaintIndex() int {
 	return slices.IndexFunc(n.Taints, func(t corev1.Taint) bool {
-		return t.Key == outOfService && t.Value == taintValue
+		return t.Key == corev1.TaintNodeOutOfService && t.Value == taintValue
 	})
 }
 
@@ -95,7 +96,8 @@ func (n *NodeView) isEtcdMember() bool {
 	return ok && value != "false"
 }
 
-// newNodeView returns the view of a Node. Of several unhealthy conditions, it picks the one that expires first.
+// newNodeView converts a Node. If the Node matches several of the unhealthy conditions, the view holds the one that
+// reaches its threshold first.
 func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
 	if node.Name == "" || node.UID == "" || node.ResourceVersion == "" {
 		return NodeView{}, errors.New("a Node has no name, UID or resourceVersion")
@@ -103,7 +105,7 @@ func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
 	n := NodeView{
 		Name: node.Name, UID: string(node.UID), ResourceVersion: node.ResourceVersion,
 		Labels: node.Labels, Annotations: node.Annotations, Finalizers: node.Finalizers,
-		ProviderID: node.Spec.ProviderID, Taints: node.Spec.Taints, Deleted: node.DeletionTimestamp != nil,
+		ProviderID: node.Spec.ProviderID, Taints: node.Spec.Taints, Terminating: node.DeletionTimestamp != nil,
 	}
 	for _, c := range node.Status.Conditions {
 		if c.Type == corev1.NodeReady {
@@ -129,7 +131,7 @@ func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condi
 	return newNodeView(&node, unhealthy)
 }
 
-// listNodes returns all Nodes, or an error.
+// listNodes returns all Nodes. It never returns a partial list.
 func listNodes(ctx context.Context, c *kube.Client, unhealthy []Condition) ([]NodeView, error) {
 	var nodes []NodeView
 	err := retryRead(ctx, func() error {

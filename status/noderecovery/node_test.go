@@ -9,7 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-func parseNode(text string) (NodeView, error) {
+func parseNodeView(text string) (NodeView, error) {
 	var node corev1.Node
 	if err := json.Unmarshal([]byte(text), &node); err != nil {
 		return NodeView{}, err
@@ -24,21 +24,19 @@ func FuzzNodeView(f *testing.F) {
 		"status": {"conditions": [{"type": "Ready", "status": "Unknown", "lastTransitionTime": "2026-07-01T11:00:00Z"}]}}`
 	f.Add(removableNode)
 	f.Add(strings.ReplaceAll(removableNode, "Unknown", "True"))
-	f.Add(
-		`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "deletionTimestamp": "2026-07-01T11:00:00Z", "labels": {"node-role.kubernetes.io/etcd": ""}}}`)
-	f.Add(
-		`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1"}, "status": {"conditions": [{"type": "Ready", "status": 1}]}}`)
+	f.Add(`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "deletionTimestamp": "2026-07-01T11:00:00Z", "labels": {"node-role.kubernetes.io/etcd": ""}}}`)
+	f.Add(`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1"}, "status": {"conditions": [{"type": "Ready", "status": 1}]}}`)
 	f.Add(`{"metadata": null, "spec": [], "status": ""}`)
 	f.Fuzz(func(t *testing.T, text string) {
-		n, err := parseNode(text)
+		n, err := parseNodeView(text)
 		if err != nil {
 			return
 		}
 		if n.Name == "" || n.UID == "" || n.ResourceVersion == "" {
-			t.Fatalf("%+v", n)
+			t.Fatalf("accepted a Node without a name, UID or resourceVersion: %+v", n)
 		}
-		e := deadNode()
-		e.Node, e.Policy.TaintAfter, e.Infrastructure = n, time.Minute, InfrastructureGone
+		e := prunableEvidence()
+		e.Node, e.Policy.TaintAfter, e.Infrastructure = n, time.Minute, InfrastructureDeleted
 		if d := Decide(e); violatedInvariant(e, d) != "" {
 			t.Errorf("%s %s, but %s", d.Verdict, d.Reason, violatedInvariant(e, d))
 		}

@@ -17,106 +17,108 @@ type observation struct {
 	uid            string
 	ready          corev1.ConditionStatus
 	readySince     time.Time // lastTransitionTime of Ready
-	since          time.Time // first observation of this state, or the last sign of life
+	since          time.Time // first observation of this state, or when the agent or kubelet was last seen running
 	unhealthy      Condition
 	unhealthySince time.Time // lastTransitionTime of unhealthy
 	unhealthySeen  time.Time // first observation of unhealthy
-	// refused is when an action was last refused. It is used to rotate the watched Nodes.
+	// refused is when an action was last refused. The least recently refused Nodes are watched first.
 	refused time.Time
 
 	lease        string    // UID and resourceVersion; empty before the first read
 	leaseSince   time.Time // first observation of this version
-	leaseChanged bool      // an earlier version was observed
+	leaseChanged bool      // the Lease has been renewed since the first read
 }
 
 // observeNodes records a complete list. It drops missing Nodes and resets those whose UID or condition changed.
-func (s *observations) observeNodes(nodes []NodeView, now time.Time) {
+func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 	byNode := make(map[string]*observation, len(nodes))
 	for i := range nodes {
 		n := &nodes[i]
-		prev := s.byNode[n.Name]
-		if prev == nil || !prev.matchesReady(n) {
-			prev = &observation{uid: n.UID, ready: n.Ready, readySince: n.ReadySince, since: now}
+		node := o.byNode[n.Name]
+		if node == nil || !node.matchesReady(n) {
+			node = &observation{uid: n.UID, ready: n.Ready, readySince: n.ReadySince, since: now}
 		}
-		if !prev.matchesUnhealthy(n) {
-			prev.unhealthy, prev.unhealthySince, prev.unhealthySeen = n.Unhealthy, n.UnhealthySince, now
+		if !node.matchesUnhealthy(n) {
+			node.unhealthy, node.unhealthySince, node.unhealthySeen = n.Unhealthy, n.UnhealthySince, now
 		}
-		byNode[n.Name] = prev
+		byNode[n.Name] = node
 	}
-	s.byNode = byNode
+	o.byNode = byNode
 }
 
 // matchesReady reports whether the Node's UID and Ready condition are unchanged.
-func (s *observation) matchesReady(n *NodeView) bool {
-	return s.uid == n.UID && s.ready == n.Ready && s.readySince.Equal(n.ReadySince)
+func (o *observation) matchesReady(n *NodeView) bool {
+	return o.uid == n.UID && o.ready == n.Ready && o.readySince.Equal(n.ReadySince)
 }
 
 // matchesUnhealthy reports whether the Node's unhealthy condition, or its absence, is unchanged.
-func (s *observation) matchesUnhealthy(n *NodeView) bool {
-	return !s.unhealthySeen.IsZero() && s.unhealthy == n.Unhealthy && s.unhealthySince.Equal(n.UnhealthySince)
+func (o *observation) matchesUnhealthy(n *NodeView) bool {
+	return !o.unhealthySeen.IsZero() && o.unhealthy == n.Unhealthy && o.unhealthySince.Equal(n.UnhealthySince)
 }
 
 // reset discards all observations.
-func (s *observations) reset() { s.byNode = nil }
+func (o *observations) reset() { o.byNode = nil }
 
-// observeAlive restarts the period of a Node that is not Ready. A machine can keep running for hours after its kubelet
-// fails, and that time must not count.
-func (s *observations) observeAlive(name string, now time.Time) {
-	if prev := s.byNode[name]; prev != nil && prev.ready != corev1.ConditionTrue {
-		prev.since = now
+// observeAlive records that the Node's agent or kubelet is running, which restarts the threshold unless the Node is
+// Ready. A machine can keep running for hours after its kubelet fails, and that time must not count.
+func (o *observations) observeAlive(name string, now time.Time) {
+	if node := o.byNode[name]; node != nil && node.ready != corev1.ConditionTrue {
+		node.since = now
 	}
 }
 
 // recordRefusal records that an action on the Node was refused.
-func (s *observations) recordRefusal(name string, now time.Time) {
-	if prev := s.byNode[name]; prev != nil {
-		prev.refused = now
+func (o *observations) recordRefusal(name string, now time.Time) {
+	if node := o.byNode[name]; node != nil {
+		node.refused = now
 	}
 }
 
 // lastRefused returns the time of the last refusal, or zero.
-func (s *observations) lastRefused(name string) time.Time {
-	if prev := s.byNode[name]; prev != nil {
-		return prev.refused
+func (o *observations) lastRefused(name string) time.Time {
+	if node := o.byNode[name]; node != nil {
+		return node.refused
 	}
 	return time.Time{}
 }
 
-// observedFor returns how long the Node has been unchanged without a sign of life.
-func (s *observations) observedFor(name string, now time.Time) time.Duration {
-	if prev := s.byNode[name]; prev != nil {
-		return now.Sub(prev.since)
+// observedFor returns how long the Node's Ready condition has been unchanged since the last observeAlive.
+func (o *observations) observedFor(name string, now time.Time) time.Duration {
+	if node := o.byNode[name]; node != nil {
+		return now.Sub(node.since)
 	}
 	return 0
 }
 
 // unhealthyFor returns how long the current unhealthy condition has been observed. It is undefined for a healthy Node.
-func (s *observations) unhealthyFor(name string, now time.Time) time.Duration {
-	if prev := s.byNode[name]; prev != nil {
-		return now.Sub(prev.unhealthySeen)
+func (o *observations) unhealthyFor(name string, now time.Time) time.Duration {
+	if node := o.byNode[name]; node != nil {
+		return now.Sub(node.unhealthySeen)
 	}
 	return 0
 }
 
-// observeLease records a Lease version, which must be non-empty and change with each renewal.
-func (s *observations) observeLease(name, lease string, now time.Time) {
-	if prev := s.byNode[name]; prev != nil && prev.lease != lease {
-		if prev.leaseChanged = prev.lease != ""; prev.leaseChanged {
-			s.observeAlive(name, now)
+// observeLease records the version of a Node's Lease, which must be non-empty and change with each renewal. A renewal
+// restarts the Node's threshold.
+func (o *observations) observeLease(name, lease string, now time.Time) {
+	if node := o.byNode[name]; node != nil && node.lease != lease {
+		node.leaseChanged = node.lease != ""
+		if node.leaseChanged {
+			o.observeAlive(name, now)
 		}
-		prev.lease, prev.leaseSince = lease, now
+		node.lease, node.leaseSince = lease, now
 	}
 }
 
 // leaseState returns the state of the Node's Lease.
-func (s *observations) leaseState(name string, now time.Time) LeaseState {
-	prev := s.byNode[name]
+func (o *observations) leaseState(name string, now time.Time) LeaseState {
+	node := o.byNode[name]
 	switch {
-	case prev == nil || prev.lease == "":
+	case node == nil || node.lease == "":
 		return LeasePending
-	case now.Sub(prev.leaseSince) >= leaseQuietPeriod:
+	case now.Sub(node.leaseSince) >= leaseQuietPeriod:
 		return LeaseIdle
-	case prev.leaseChanged:
+	case node.leaseChanged:
 		return LeaseChanged
 	}
 	return LeasePending

@@ -12,9 +12,9 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-func TestSignOfLifeRestartsThreshold(t *testing.T) {
-	for name, last := range map[string]func(*fixture){
-		"its agent stops": func(f *fixture) { f.members.depart("dead") },
+func TestAgentOrKubeletActivityRestartsThreshold(t *testing.T) {
+	for name, lastActivity := range map[string]func(*fixture){
+		"agent stops": func(f *fixture) { f.members.depart("dead") },
 		"agent responds to ping": func(f *fixture) {
 			f.members.depart("dead")
 			f.members.reachable["dead"] = true
@@ -26,10 +26,10 @@ func TestSignOfLifeRestartsThreshold(t *testing.T) {
 			f.advance(9 * time.Minute)
 			f.members.depart("dead")
 		},
-		"its Lease is renewed for the last time": func(f *fixture) {
+		"Lease is renewed": func(f *fixture) {
 			f.members.depart("dead")
 			f.renewLease("dead", "2026-01-01T00:00:00.000000Z")
-			f.Cleanup(func() { f.server.Delete(f, leases, nodeLeases, "dead") })
+			f.Cleanup(func() { f.server.Delete(f, leases, corev1.NamespaceNodeLease, "dead") })
 			f.advance(9 * time.Minute)
 			f.renewLease("dead", "2026-01-01T00:10:00.000000Z")
 			f.advance(leasePollInterval)
@@ -37,12 +37,12 @@ func TestSignOfLifeRestartsThreshold(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+			f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 			f.members.alive["dead"] = true
 			f.advance(30 * time.Minute)
-			last(f)
+			lastActivity(f)
 			if len(f.deletedAfter(8*time.Minute, "dead")) != 0 {
-				t.Error("the Node was deleted despite a recent sign of life")
+				t.Error("the Node was deleted despite recent activity")
 			}
 			if len(f.deletedAfter(8*time.Minute, "dead")) == 0 {
 				t.Error("the Node was not deleted")
@@ -51,31 +51,32 @@ func TestSignOfLifeRestartsThreshold(t *testing.T) {
 	}
 }
 
+// An agent that departs while the Nodes are being listed restarts the threshold of its Node.
 func TestAgentDepartsDuringList(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.PruneAfter = 2 * time.Minute
 	f.restart()
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	f.advance(100 * time.Second) // the Lease becomes idle
 	f.members.alive["dead"] = true
 	f.advance(10 * time.Minute)
-	died := false
+	departed := false
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		if apiserver.Class(r) == "LIST nodes" && !died {
-			died = true
+		if apiserver.Class(r) == "LIST nodes" && !departed {
+			departed = true
 			f.members.depart("dead")
 		}
 		return nil
 	})
 	var report status.TargetReport
 	for range 100 {
-		if report, _ = f.recovery.Reconcile(t.Context()); died {
+		if report, _ = f.recovery.Reconcile(t.Context()); departed {
 			break
 		}
 		f.now = f.recovery.Next()
 	}
 	f.expectDecision(report, "dead", "Keep/BelowThreshold", "silent for 0s")
-	if !f.exists("dead") {
+	if !f.nodeExists("dead") {
 		t.Error("the Node was deleted")
 	}
 }
@@ -83,21 +84,21 @@ func TestAgentDepartsDuringList(t *testing.T) {
 func TestOutageRestartsThreshold(t *testing.T) {
 	const lists = "LIST nodes"
 	for name, test := range map[string]struct {
-		begins, ends func(*fixture)
-		atList       bool // the outage covers a Node list
+		start, end func(*fixture)
+		atList     bool // the outage covers a Node list
 	}{
-		"the API server, between two lists": {
+		"API server outage between lists": {
 			func(f *fixture) { f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true})) },
 			func(f *fixture) { f.proxy.SetFault(nil) }, false,
 		},
-		"gossip, between two lists": {func(f *fixture) {
+		"gossip partition between lists": {func(f *fixture) {
 			f.members.partitioned = true
 		}, func(f *fixture) { f.members.partitioned = false }, false},
-		"the API server, at a list": {func(f *fixture) {
+		"API server outage during a list": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On(lists, apiserver.StatusFault(503, metav1.StatusReasonServiceUnavailable,
 				"starting")))
 		}, func(f *fixture) { f.proxy.SetFault(nil) }, true},
-		"gossip, at a list": {func(f *fixture) {
+		"gossip partition during a list": {func(f *fixture) {
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				f.members.partitioned = apiserver.Class(r) == lists
 				return nil
@@ -106,20 +107,21 @@ func TestOutageRestartsThreshold(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+			f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 			f.advance(2 * time.Minute) // includes the list that finds the Lease idle
 			before := len(f.proxy.Matching(lists))
-			if test.begins(f); test.atList {
+			test.start(f)
+			if test.atList {
 				f.advance(4 * time.Minute)
 			} else {
 				f.advance(leasePollInterval)
 			}
-			test.ends(f)
-			if n := len(f.proxy.Matching(lists)) - before; n > 0 != test.atList {
+			test.end(f)
+			if n := len(f.proxy.Matching(lists)) - before; (n > 0) != test.atList {
 				t.Fatalf("got %d lists during the outage", n)
 			}
-			f.advance(11*time.Minute - f.now.Sub(noon))
-			if !f.exists("dead") {
+			f.advance(11*time.Minute - f.now.Sub(testTime))
+			if !f.nodeExists("dead") {
 				t.Error("the Node was deleted despite an interrupted observation")
 			}
 			if len(f.deletedAfter(12*time.Minute, "dead")) == 0 {
@@ -131,54 +133,54 @@ func TestOutageRestartsThreshold(t *testing.T) {
 
 func TestObservations(t *testing.T) {
 	var s observations
-	at := func(seconds int) time.Time { return noon.Add(time.Duration(seconds) * time.Second) }
-	node := NodeView{Name: "a", UID: "u", Ready: corev1.ConditionUnknown, ReadySince: noon}
-	saw := func(seconds int, n NodeView) { s.observeNodes([]NodeView{n}, at(seconds)) }
-	observed := func(seconds, want int) {
+	at := func(seconds int) time.Time { return testTime.Add(time.Duration(seconds) * time.Second) }
+	node := NodeView{Name: "a", UID: "u", Ready: corev1.ConditionUnknown, ReadySince: testTime}
+	observeNode := func(seconds int, n NodeView) { s.observeNodes([]NodeView{n}, at(seconds)) }
+	expectObserved := func(seconds, want int) {
 		t.Helper()
 		if got := s.observedFor("a", at(seconds)); got != time.Duration(want)*time.Second {
 			t.Errorf("at %d s: observed for %s, want %d s", seconds, got, want)
 		}
 	}
-	lease := func(seconds int, want LeaseState) {
+	expectLease := func(seconds int, want LeaseState) {
 		t.Helper()
 		if got := s.leaseState("a", at(seconds)); got != want {
-			t.Errorf("at %d s: Lease %d, want %d", seconds, got, want)
+			t.Errorf("at %d s: got Lease state %d, want %d", seconds, got, want)
 		}
 	}
-	observed(0, 0)
-	lease(0, LeasePending)
-	saw(0, node)
-	saw(100, node)
-	observed(100, 100)
+	expectObserved(0, 0)
+	expectLease(0, LeasePending)
+	observeNode(0, node)
+	observeNode(100, node)
+	expectObserved(100, 100)
 	s.observeLease("a", "1", at(100))
-	observed(160, 160)
-	lease(159, LeasePending)
-	lease(160, LeaseIdle)
+	expectObserved(160, 160)
+	expectLease(159, LeasePending)
+	expectLease(160, LeaseIdle)
 	s.observeLease("a", "2", at(170))
-	observed(180, 10) // a renewal is a sign of life
-	lease(229, LeaseChanged)
+	expectObserved(180, 10) // a renewal restarts the threshold
+	expectLease(229, LeaseChanged)
 	s.observeLease("a", "2", at(229))
-	lease(230, LeaseIdle)
+	expectLease(230, LeaseIdle)
 	s.observeAlive("a", at(230))
-	observed(239, 9)
+	expectObserved(239, 9)
 	s.observeLease("unlisted", "1", at(230))
 	s.observeAlive("unlisted", at(230))
 	s.reset()
-	observed(240, 0)
-	lease(240, LeasePending)
-	saw(240, node)
-	observed(250, 10)
+	expectObserved(240, 0)
+	expectLease(240, LeasePending)
+	observeNode(240, node)
+	expectObserved(250, 10)
 	node.ReadySince = at(245) // the condition flapped between lists
-	saw(260, node)
-	observed(270, 10)
+	observeNode(260, node)
+	expectObserved(270, 10)
 	node.UID = "another"
-	saw(280, node)
-	observed(290, 10)
+	observeNode(280, node)
+	expectObserved(290, 10)
 	node.Ready = corev1.ConditionTrue
-	saw(300, node)
+	observeNode(300, node)
 	s.observeAlive("a", at(305))
-	observed(310, 10) // a sign of life does not affect a Ready Node
+	expectObserved(310, 10) // observeAlive does not affect a Ready Node
 	s.observeNodes(nil, at(320))
-	observed(330, 0)
+	expectObserved(330, 0)
 }

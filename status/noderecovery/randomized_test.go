@@ -17,10 +17,10 @@ import (
 
 // simulatedMachine has a Node, a kubelet and an agent, which can fail or be partitioned.
 type simulatedMachine struct {
-	name            string
-	exists          bool // the infrastructure object exists
-	kubelet, cutOff bool
-	renewed         int // number of Lease renewals
+	name                        string
+	exists                      bool // the infrastructure object exists
+	kubeletRunning, partitioned bool
+	renewed                     int // number of Lease renewals
 }
 
 // Two independent pruners observe random failures on a real API server. They never delete a Node whose machine exists,
@@ -31,6 +31,7 @@ func TestRandomMachineFailures(t *testing.T) {
 	}
 }
 
+// simulateMachines injects 25 random events into a cluster with five machines, and runs two pruners after each.
 func simulateMachines(t *testing.T, random *rand.Rand) {
 	f := newFixture(t)
 	hosts := apiserver.CRD{Group: apiserver.Unique("hosts") + ".example.com", Plural: "hosts", Kind: "Host"}
@@ -44,25 +45,25 @@ func simulateMachines(t *testing.T, random *rand.Rand) {
 	pruners := []*Recovery{f.recovery, f.newRecovery()}
 
 	transitions := 0
-	condition := func(m *simulatedMachine, ready corev1.ConditionStatus) {
+	setReady := func(m *simulatedMachine, ready corev1.ConditionStatus) {
 		transitions++ // makes each lastTransitionTime unique
 		f.setReady(m.name, ready, 2*time.Hour-time.Duration(transitions)*time.Second)
 	}
-	renew := func(m *simulatedMachine) {
+	renewLease := func(m *simulatedMachine) {
 		m.renewed++
-		f.server.Apply(t, nodeLeases, fmt.Sprintf("apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s}\nspec: {holderIdentity: \"%d\"}\n", m.name, m.renewed))
+		f.server.Apply(t, corev1.NamespaceNodeLease, fmt.Sprintf("apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s}\nspec: {holderIdentity: \"%d\"}\n", m.name, m.renewed))
 	}
-	register := func(m *simulatedMachine) {
-		f.server.Apply(t, "", fmt.Sprintf("apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}}\nspec: {providerID: \"x://%s\"}\n", m.name, removable, m.name))
+	registerNode := func(m *simulatedMachine) {
+		f.server.Apply(t, "", fmt.Sprintf("apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}}\nspec: {providerID: \"x://%s\"}\n", m.name, removableLabel, m.name))
 		f.setTaints(m.name)
-		condition(m, corev1.ConditionTrue)
+		setReady(m, corev1.ConditionTrue)
 	}
 	var machines []*simulatedMachine
-	create := func(name string) {
-		m := &simulatedMachine{name: name, exists: true, kubelet: true}
+	createMachine := func(name string) {
+		m := &simulatedMachine{name: name, exists: true, kubeletRunning: true}
 		f.server.Apply(t, namespace, fmt.Sprintf("apiVersion: %s/v1\nkind: Host\nmetadata: {name: %s}\nspec: {id: \"x://%s\"}\n", hosts.Group, name, name))
-		register(m)
-		renew(m)
+		registerNode(m)
+		renewLease(m)
 		f.members.alive[name] = true
 		machines = append(machines, m)
 	}
@@ -73,11 +74,11 @@ func simulateMachines(t *testing.T, random *rand.Rand) {
 		}
 	})
 	for i := range 5 {
-		create(fmt.Sprint("machine-", i))
+		createMachine(fmt.Sprint("machine-", i))
 	}
 
-	// pass advances the clock and runs each pruner on its own schedule.
-	pass := func(d time.Duration) {
+	// advance advances the clock and runs each pruner on its own schedule.
+	advance := func(d time.Duration) {
 		for end := f.now.Add(d); ; {
 			first := slices.MinFunc(pruners, func(a, b *Recovery) int { return a.Next().Compare(b.Next()) })
 			next := first.Next()
@@ -90,51 +91,51 @@ func simulateMachines(t *testing.T, random *rand.Rand) {
 			}
 			first.Reconcile(t.Context())
 			for _, m := range machines {
-				if m.exists && !f.exists(m.name) {
-					t.Fatalf("%s was deleted, and its machine exists; %+v", m.name, *m)
+				if m.exists && !f.nodeExists(m.name) {
+					t.Fatalf("Node %s was deleted although its machine exists: %+v", m.name, *m)
 				}
 			}
 		}
 	}
-	pass(time.Minute)
+	advance(time.Minute)
 	eventCounts := map[string]int{}
 	for range 25 {
 		m := machines[random.IntN(len(machines))]
-		event := []string{"delete", "fail", "return", "cut off", "renew late", "re-register", "list failure"}[random.IntN(7)]
+		event := []string{"delete", "fail", "recover", "partition", "renew late", "re-register", "list failure"}[random.IntN(7)]
 		switch {
 		case event == "delete" && m.exists:
 			m.exists = false
 			f.server.Delete(t, hosts.GVR(), namespace, m.name)
 			f.members.depart(m.name)
-			condition(m, corev1.ConditionUnknown)
-			create(fmt.Sprint("machine-", len(machines)))
+			setReady(m, corev1.ConditionUnknown)
+			createMachine(fmt.Sprint("machine-", len(machines)))
 		case event == "fail" && m.exists: // the agent keeps running
-			m.kubelet = false
-			condition(m, corev1.ConditionUnknown)
-		case event == "cut off" && m.exists:
-			m.cutOff = true
+			m.kubeletRunning = false
+			setReady(m, corev1.ConditionUnknown)
+		case event == "partition" && m.exists:
+			m.partitioned = true
 			f.members.depart(m.name)
-			condition(m, corev1.ConditionUnknown)
-		case event == "return" && m.exists:
-			m.kubelet, m.cutOff, f.members.alive[m.name] = true, false, true
-			renew(m)
-			condition(m, corev1.ConditionTrue)
+			setReady(m, corev1.ConditionUnknown)
+		case event == "recover" && m.exists:
+			m.kubeletRunning, m.partitioned, f.members.alive[m.name] = true, false, true
+			renewLease(m)
+			setReady(m, corev1.ConditionTrue)
 		case event == "renew late" && m.exists:
-			renew(m)
-		case event == "re-register" && m.exists && m.kubelet && !m.cutOff:
+			renewLease(m)
+		case event == "re-register" && m.exists && m.kubeletRunning && !m.partitioned:
 			f.server.Delete(t, apiserver.Nodes, "", m.name)
-			register(m)
+			registerNode(m)
 		case event == "list failure":
 			f.proxy.SetFault(apiserver.On("LIST hosts."+hosts.Group, &apiserver.Fault{Drop: true}).Times(3))
 		default:
 			continue
 		}
 		eventCounts[event]++
-		pass(time.Duration(random.IntN(240)) * time.Second)
+		advance(time.Duration(random.IntN(240)) * time.Second)
 	}
-	pass(30 * time.Minute)
+	advance(30 * time.Minute)
 	for _, m := range machines {
-		if !m.exists && f.exists(m.name) {
+		if !m.exists && f.nodeExists(m.name) {
 			report := f.recovery.Plan(t.Context())
 			t.Errorf("%s was kept although its machine was deleted: %s", m.name, messageFor(report, m.name))
 		}

@@ -1,6 +1,8 @@
 package noderecovery
 
 import (
+	corev1 "k8s.io/api/core/v1"
+
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 )
@@ -25,7 +27,7 @@ func Rules(o *Options) []kube.Rule {
 	if o.Policy.TaintAfter == 0 && o.Policy.PruneAfter == 0 {
 		return rules
 	}
-	rules = append(rules, kube.Allow(nodeLeases, leases.Group, leases.Resource, "get"))
+	rules = append(rules, kube.Allow(corev1.NamespaceNodeLease, leases.Group, leases.Resource, "get"))
 	if o.Policy.PruneAfter > 0 {
 		rules = append(rules, kube.Allow("", volumeAttachments.Group, volumeAttachments.Resource, "list"))
 	}

@@ -19,7 +19,7 @@ import (
 func TestRecoveryRules(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta2").fixture
 	f.enableTaint(5 * time.Minute)
-	f.createNode("plain", "Unknown", 2*time.Hour, removable+"=true")
+	f.createNode("plain", "Unknown", 2*time.Hour, removableLabel+"=true")
 	user := apiserver.Unique("pruner")
 	var rules []rbacv1.PolicyRule
 	for _, r := range append(append(Rules(&f.options), NodeRules()...),
@@ -36,11 +36,11 @@ func TestRecoveryRules(t *testing.T) {
 	f.expectDecision(report, "plain", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "dead", "Refuse/MachineExists")
 	f.advance(6 * time.Minute)
-	if f.exists("plain") {
+	if f.nodeExists("plain") {
 		t.Errorf("the Node was not deleted: %s: %s", decisionFor(report, "plain"), report.Message)
 	}
 	if report.State != status.OK {
-		t.Errorf("%s: %s", report.State, report.Message)
+		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
 
 	formatRules := func(o Options) string {
@@ -51,24 +51,24 @@ func TestRecoveryRules(t *testing.T) {
 		return strings.Join(all, " ")
 	}
 	hosts := schema.GroupVersionResource{Group: "metal3.io", Version: "v1", Resource: "hosts"}
-	elsewhere := func() (*kube.Client, error) { return nil, nil }
+	openRemote := func() (*kube.Client, error) { return nil, nil }
 	for name, test := range map[string]struct {
 		options Options
 		want    string
 	}{
-		"off":          {Options{Mode: status.Enforce}, "[] [nodes] [patch]"},
-		"empty mode":   {Options{}, ""},
-		"invalid mode": {Options{Mode: "enforce"}, ""},
-		"Report mode":  {Options{Mode: status.Report}, ""},
+		"recovery disabled": {Options{Mode: status.Enforce}, "[] [nodes] [patch]"},
+		"empty mode":        {Options{}, ""},
+		"invalid mode":      {Options{Mode: "enforce"}, ""},
+		"Report mode":       {Options{Mode: status.Report}, ""},
 		"taint": {
 			Options{Mode: status.Enforce, Policy: Policy{TaintAfter: 1}},
 			"[] [nodes] [patch] kube-node-lease[coordination.k8s.io] [leases] [get] [cluster.x-k8s.io] [machines] [get] [infrastructure.cluster.x-k8s.io] [*] [get]",
 		},
 		"prune": {
 			Options{
-				Mode: status.Enforce, Policy: Policy{PruneAfter: 1}, Machines: elsewhere,
+				Mode: status.Enforce, Policy: Policy{PruneAfter: 1}, Machines: openRemote,
 				Infrastructure: []InfrastructureSource{{Resource: hosts, Namespace: "a"},
-					{Resource: hosts, Open: elsewhere}},
+					{Resource: hosts, Open: openRemote}},
 			},
 			"[] [nodes] [patch delete] kube-node-lease[coordination.k8s.io] [leases] [get] [storage.k8s.io] [volumeattachments] [list] a[metal3.io] [hosts] [get list]",
 		},
@@ -78,10 +78,10 @@ func TestRecoveryRules(t *testing.T) {
 			t.Errorf("%s:\n got %s\nwant %s", name, got, test.want)
 		}
 	}
-	f.user = apiserver.Unique("nobody")
+	f.user = apiserver.Unique("unprivileged")
 	f.restart()
 	if report := f.advance(time.Second); report.State != status.Forbidden ||
 		!strings.Contains(report.Message, `resources: ["nodes"], verbs: ["get", "list"]`) {
-		t.Errorf("%s: %s", report.State, report.Message)
+		t.Errorf("got state %s (%s), want Forbidden with the missing rule", report.State, report.Message)
 	}
 }

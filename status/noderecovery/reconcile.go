@@ -4,12 +4,12 @@ import (
 	"cmp"
 	"context"
 	"maps"
-	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -19,118 +19,141 @@ import (
 // run holds the state of one evaluation of all Nodes.
 type run struct {
 	*Recovery
-	plan       bool // dry run that assumes a complete observation period
-	startTime  time.Time
-	nodes      []NodeView
-	nodeCounts nodeCounts
-	volumes    map[string][]string // by node; nil until listed
-	report     status.TargetReport
+	dryRun    bool // set by Plan: write nothing, and assume that all observation periods are complete
+	startTime time.Time
+	nodes     []NodeView
+	summary   clusterSummary
+	volumes   map[string][]string // VolumeAttachment names by node; nil until listed
+	report    status.TargetReport
 }
 
 // enforces reports whether the run may write.
-func (p *run) enforces() bool { return !p.plan && p.Mode == status.Enforce }
+func (r *run) enforces() bool { return !r.dryRun && r.Mode == status.Enforce }
 
-func (r *Recovery) reconcileNodes(ctx context.Context, plan bool) status.TargetReport {
-	p := &run{Recovery: r, plan: plan, report: status.TargetReport{
+// reconcileNodes lists and evaluates all Nodes, applies the decisions unless dryRun is set, and returns the report.
+func (r *Recovery) reconcileNodes(ctx context.Context, dryRun bool) status.TargetReport {
+	run := &run{Recovery: r, dryRun: dryRun, report: status.TargetReport{
 		Target: Target, Kind: Kind, State: status.OK, Resources: []status.ResourceReport{},
 	}}
-	on := r.Policy.TaintAfter > 0 || r.Policy.PruneAfter > 0
-	if on {
+	if !run.observeCluster(ctx) {
+		return run.report
+	}
+	run.decideAll(ctx)
+	actions := run.report.Count(Taint) + run.report.Count(Untaint) + run.report.Count(Prune)
+	if !dryRun && r.Mode != status.Enforce && actions > 0 {
+		run.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
+	}
+	return run.report
+}
+
+// observeCluster lists the infrastructure objects and the Nodes, updates the observations, and schedules the next list.
+// It returns false if the Nodes could not be listed.
+func (r *run) observeCluster(ctx context.Context) bool {
+	if r.Policy.TaintAfter > 0 || r.Policy.PruneAfter > 0 {
 		// A remote cluster can be slow, so query it first to keep the Node list recent.
 		for _, problem := range r.infrastructure.refresh(ctx) {
-			p.report.AddMessage(status.Unavailable, problem)
+			r.report.AddMessage(status.Unavailable, problem)
 		}
 	}
-	p.startTime = r.Now()
-	maps.DeleteFunc(r.departed, func(_ string, at time.Time) bool { return p.startTime.Sub(at) >= departureDelay })
-	r.lastList, r.listDeadline = p.startTime, p.startTime.Add(r.Interval+time.Duration((rand.Float64()*2-1)*float64(r.Interval)/10))
+	r.startTime = r.Now()
+	maps.DeleteFunc(r.departed, func(_ string, at time.Time) bool { return r.startTime.Sub(at) >= departureDelay })
+	r.lastList = r.startTime
+	r.listDeadline = r.startTime.Add(wait.Jitter(r.Interval*9/10, 2.0/9)) // Interval ±10%
+
 	nodes, err := listNodes(ctx, r.client, r.Policy.UnhealthyConditions)
 	if err != nil {
 		if ctx.Err() == nil {
 			r.resetObservations(err.Error())
-			p.addError(err)
+			r.addError(err)
 		}
 		r.watched = nil
-		return p.report
+		return false
 	}
 	slices.SortFunc(nodes, func(a, b NodeView) int { return strings.Compare(a.Name, b.Name) })
-	p.nodes, p.nodeCounts = nodes, countNodes(nodes)
+	r.nodes, r.summary = nodes, countNodes(nodes)
 	r.infrastructure.matchNodes(nodes)
-	r.total, r.ready = len(nodes), p.nodeCounts.readyNames
-	p.nodeCounts.counts.ReadyMembers = r.countMembers(r.ready)
+	r.total, r.ready = len(nodes), r.summary.readyNames
+	r.summary.counts.ReadyMembers = r.countMembers(r.ready)
 	if r.inMinority() {
 		r.resetObservations("too few agents are reachable")
 	}
 	if !r.clock.known {
-		p.report.AddMessage(status.Unavailable,
-			"nothing is tainted or deleted, because the API server's responses have no Date header")
+		r.report.AddMessage(status.Unavailable, "nothing is tainted or deleted, because the API server's responses have no Date header")
 	}
-	r.observations.observeNodes(nodes, p.startTime)
-	p.decideAll(ctx)
-	if !plan && r.Mode != status.Enforce && (p.report.Count(Taint)+p.report.Count(Untaint)+p.report.Count(Prune)) > 0 {
-		p.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
-	}
-	return p.report
+	r.observations.observeNodes(nodes, r.startTime)
+	return true
 }
 
-func (p *run) addError(err error) {
-	p.report.AddMessage(status.StateOf(err), kube.Explain(err, append(Rules(&p.Options), NodeRules()...)...).Error())
+// addError records a failed request in the report, naming the missing RBAC rule if there is one.
+func (r *run) addError(err error) {
+	r.report.AddMessage(status.StateOf(err), kube.Explain(err, append(Rules(&r.Options), NodeRules()...)...).Error())
 }
 
 // decideAll evaluates every Node and, in Enforce mode, applies the decisions.
-func (p *run) decideAll(ctx context.Context) {
-	var undecided []int
-	stable := true       // no Node that may be tainted or deleted is Unknown
-	var actionable []int // indexes of Nodes with an action
-	decisions := make([]Decision, len(p.nodes))
-	evidence := map[int]Evidence{} // for actionable Nodes
-	for i := range p.nodes {
-		e := p.cachedEvidence(i)
-		d, settled := Precheck(e)
-		if decisions[i] = d; !settled {
-			undecided = append(undecided, i)
-		}
-		stable = stable && settled && (d.Verdict != Refuse || d.Reason != verdict.AgentRunning)
-		if d.Verdict == Untaint {
-			actionable, evidence[i] = append(actionable, i), e
-		}
-	}
-	// Sort the least recently refused Nodes first, so that blocked Nodes cannot starve the rest. Break ties by age.
-	slices.SortStableFunc(undecided, func(a, b int) int {
-		n, m := &p.nodes[a], &p.nodes[b]
-		return cmp.Or(p.observations.lastRefused(n.Name).Compare(p.observations.lastRefused(m.Name)),
-			n.ReadySince.Compare(m.ReadySince))
-	})
-	p.Recovery.watched = nil
-	if !p.plan {
-		for _, i := range undecided[:min(len(undecided), maxWatched)] {
-			p.Recovery.watched = append(p.Recovery.watched, p.nodes[i].Name)
+func (r *run) decideAll(ctx context.Context) {
+	var (
+		decisions  = make([]Decision, len(r.nodes))
+		candidates []int // indexes of the Nodes that need more evidence
+		actions    []action
+		stable     = true // no Node is a candidate, or would be one without its running agent
+	)
+	for i := range r.nodes {
+		e := r.cachedEvidence(i)
+		d, ok := Precheck(e)
+		decisions[i] = d
+		switch {
+		case !ok:
+			candidates, stable = append(candidates, i), false
+		case d.Verdict == Refuse && d.Reason == verdict.AgentRunning:
+			stable = false
+		case d.Verdict == Untaint:
+			actions = append(actions, action{index: i, decision: d, evidence: e})
 		}
 	}
-	p.syncState(ctx, len(undecided) > 0, stable)
-	p.report.Resources = make([]status.ResourceReport, len(p.nodes))
-	for k, i := range undecided {
-		e := p.gatherEvidence(ctx, i, k < maxWatched)
-		decisions[i] = Decide(e)
-		switch d := decisions[i]; {
+	r.watchCandidates(candidates)
+	r.syncState(ctx, len(candidates) > 0, stable)
+
+	for position, i := range candidates {
+		watched := position < maxWatched
+		e := r.gatherEvidence(ctx, i, watched)
+		d := Decide(e)
+		decisions[i] = d
+		switch {
 		case d.Verdict == Taint || d.Verdict == Prune:
-			actionable, evidence[i] = append(actionable, i), e
-		case d.Verdict == Refuse && d.Reason != RateLimited && k < maxWatched:
-			p.observations.recordRefusal(p.nodes[i].Name, p.Now())
+			actions = append(actions, action{index: i, decision: d, evidence: e})
+		case d.Verdict == Refuse && d.Reason != RateLimited && watched:
+			r.observations.recordRefusal(r.nodes[i].Name, r.Now())
 		}
 	}
-	for i := range p.nodes {
-		p.recordFinding(i, decisions[i], false)
-		p.scheduleRecheck(i, decisions[i])
+
+	r.report.Resources = make([]status.ResourceReport, len(r.nodes))
+	for i, d := range decisions {
+		r.recordFinding(i, d, false)
+		r.scheduleRecheck(i, d)
 	}
-	if p.enforces() {
-		p.applyDecisions(ctx, actionable, decisions, evidence)
+	if r.enforces() {
+		r.applyActions(ctx, actions)
 	}
 }
 
-// recordFinding stores the decision for a Node in the report.
-func (p *run) recordFinding(i int, d Decision, done bool) {
-	n := &p.nodes[i]
+// watchCandidates sorts the candidates in place and watches the first maxWatched. The least recently refused Nodes come
+// first, so that blocked Nodes cannot starve the rest. Ties go to the Node whose Ready condition is oldest.
+func (r *run) watchCandidates(candidates []int) {
+	slices.SortStableFunc(candidates, func(i, j int) int {
+		a, b := &r.nodes[i], &r.nodes[j]
+		return cmp.Or(r.observations.lastRefused(a.Name).Compare(r.observations.lastRefused(b.Name)), a.ReadySince.Compare(b.ReadySince))
+	})
+	r.watched = nil
+	if !r.dryRun {
+		for _, i := range candidates[:min(len(candidates), maxWatched)] {
+			r.watched = append(r.watched, r.nodes[i].Name)
+		}
+	}
+}
+
+// recordFinding stores the decision for r.nodes[i] in the report. done is true if the decision has been applied.
+func (r *run) recordFinding(i int, d Decision, done bool) {
+	n := &r.nodes[i]
 	f := verdict.Finding{Key: n.Name, Verdict: d.Verdict, Reason: d.Reason, Message: d.Message,
 		NotBefore: d.NotBefore.UTC(), Done: done, Removed: done && d.Verdict == Prune}
 	if d.Reason != NodeReady {
@@ -141,17 +164,17 @@ func (p *run) recordFinding(i int, d Decision, done bool) {
 	if f.Removed {
 		report.Removed = 1
 	}
-	p.report.Resources[i] = report
+	r.report.Resources[i] = report
 }
 
-// scheduleRecheck moves the next list forward to the end of the Node's wait.
-func (p *run) scheduleRecheck(i int, d Decision) {
+// scheduleRecheck schedules a Node list for the time at which the decision for r.nodes[i] can change.
+func (r *run) scheduleRecheck(i int, d Decision) {
 	switch {
 	case d.Reason == LeaseObservationPending:
-		if prev := p.observations.byNode[p.nodes[i].Name]; prev != nil && p.Now().Before(prev.leaseSince.Add(leaseQuietPeriod)) {
-			p.listBefore(prev.leaseSince.Add(leaseQuietPeriod))
+		if prev := r.observations.byNode[r.nodes[i].Name]; prev != nil && r.Now().Before(prev.leaseSince.Add(leaseQuietPeriod)) {
+			r.listBefore(prev.leaseSince.Add(leaseQuietPeriod))
 		}
 	case !d.NotBefore.IsZero():
-		p.listBefore(p.Now().Add(d.NotBefore.Sub(p.serverNow())))
+		r.listBefore(r.Now().Add(d.NotBefore.Sub(r.serverNow())))
 	}
 }

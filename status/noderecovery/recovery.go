@@ -6,7 +6,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
-	"k8s.io/apimachinery/pkg/runtime/schema"
+	coordinationv1 "k8s.io/api/coordination/v1"
+	storagev1 "k8s.io/api/storage/v1"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -14,19 +15,16 @@ import (
 )
 
 var (
-	leases            = schema.GroupVersionResource{Group: "coordination.k8s.io", Version: "v1", Resource: "leases"}
-	volumeAttachments = schema.GroupVersionResource{Group: "storage.k8s.io", Version: "v1",
-		Resource: "volumeattachments"}
+	leases            = coordinationv1.SchemeGroupVersion.WithResource("leases")
+	volumeAttachments = storagev1.SchemeGroupVersion.WithResource("volumeattachments")
 )
 
 const (
 	// Target and Kind identify node recovery in reports, logs and metrics.
 	Target, Kind = "nodeRecovery", "nodeRecovery"
-	// nodeLeases is the namespace of the kubelets' Leases.
-	nodeLeases = "kube-node-lease"
 	// leasePollInterval is the interval between reads of watched Leases. Polling also detects API server outages.
 	leasePollInterval = 20 * time.Second
-	// maxWatched limits the Nodes whose Leases are polled. Additional candidates are rotated in.
+	// maxWatched limits the Nodes whose Leases are polled. If there are more candidates, they take turns.
 	maxWatched = 20
 	// departureDelay is the time from a member's departure to the next list. It exceeds the node-monitor-grace-period
 	// of 50s (40s before Kubernetes 1.32).
@@ -52,15 +50,20 @@ type Members interface {
 
 // Options configures a Recovery. It writes only if Mode is Enforce.
 type Options struct {
-	Policy         Policy
-	Mode           status.Mode
-	Report         string // name of the SweepReport that holds the persistent state
-	Self           string // name of the local Node
-	Interval       time.Duration
-	Members        Members // may be nil for Plan
-	Machines       func() (*kube.Client, error)
+	Policy Policy
+	Mode   status.Mode
+	Report string // name of the SweepReport that holds the persistent state
+	Self   string // name of the local Node
+	// Interval is the time between two Node lists, ±10%. A pending action can bring the next list forward.
+	Interval time.Duration
+	// Members is required for Reconcile, and optional for Plan.
+	Members Members
+	// Machines returns a client for the Cluster API management cluster. Defaults to the local cluster.
+	Machines func() (*kube.Client, error)
+	// Infrastructure lists resources, other than Cluster API Machines, that show whether a Node's machine exists.
 	Infrastructure []InfrastructureSource
-	LogVerifier    status.LogVerifier
+	// LogVerifier optionally verifies that each action is logged before it is applied.
+	LogVerifier status.LogVerifier
 }
 
 // Recovery taints and deletes failed Nodes. It is not safe for concurrent use. Observations are kept in memory, so all
@@ -70,14 +73,14 @@ type Recovery struct {
 	// Now returns the current time. It may be replaced before first use.
 	Now func() time.Time
 
-	client *kube.Client // updates clock from each response
+	client *kube.Client // records the Date header of each response in clock
 	log    *zap.Logger
 	clock  serverClock
 
 	observations   observations
 	infrastructure *infrastructure
 	state          v1alpha1.RecoveryStatus
-	stateError     string    // set if state is unknown
+	stateError     string    // why state could not be read or written; empty if it is current
 	paused         string    // reason for pausing; empty if not paused
 	stableSince    time.Time // zero while a Node eligible for recovery is Unknown
 
@@ -119,7 +122,7 @@ func (r *Recovery) serverNow() time.Time {
 	return r.Now().Add(-r.clock.offset)
 }
 
-// Next returns the time at which to call Reconcile. Membership changes can affect it.
+// Next returns the time at which Reconcile should be called next. Call it again after a membership change.
 func (r *Recovery) Next() time.Time {
 	r.observeDepartures()
 	next := r.nextList()
@@ -129,6 +132,8 @@ func (r *Recovery) Next() time.Time {
 	return next
 }
 
+// nextList returns when the Nodes should be listed next: at listDeadline, or departureDelay after an agent departed,
+// but no sooner than minListInterval allows.
 func (r *Recovery) nextList() time.Time {
 	next := r.listDeadline
 	for name, at := range r.departed {
@@ -158,6 +163,7 @@ func (r *Recovery) observeDepartures() {
 // DelayStart delays the first list by d, to let gossip converge.
 func (r *Recovery) DelayStart(d time.Duration) { r.listDeadline = r.Now().Add(d) }
 
+// listBefore schedules a Node list for the given time, unless one is due earlier.
 func (r *Recovery) listBefore(at time.Time) {
 	if at.Before(r.listDeadline) {
 		r.listDeadline = at
@@ -196,6 +202,7 @@ func (r *Recovery) inMinority() bool {
 	return len(r.ready) > 0 && 2*r.countMembers(r.ready) <= len(r.ready)
 }
 
+// countMembers returns how many of the named Nodes have a live agent. Without Members, it assumes that all do.
 func (r *Recovery) countMembers(names []string) int {
 	if r.Members == nil {
 		return len(names)

@@ -31,41 +31,41 @@ func TestPruneEligibleNodes(t *testing.T) {
 		age    time.Duration
 		labels []string
 	}{
-		{"dead", "Unknown", time.Hour, []string{removable + "=true"}},
-		{"not-labelled", "Unknown", time.Hour, nil},
-		{"labelled-no", "Unknown", time.Hour, []string{removable + "=no"}},
-		{"not-yet", "Unknown", 9 * time.Minute, []string{removable + "=true"}},
-		{"ready", "True", time.Hour, []string{removable + "=true"}},
-		{"not-ready", "False", time.Hour, []string{removable + "=true"}},
-		{"no-condition", "", 0, []string{removable + "=true"}},
+		{"dead", "Unknown", time.Hour, []string{removableLabel + "=true"}},
+		{"not-labeled", "Unknown", time.Hour, nil},
+		{"labeled-no", "Unknown", time.Hour, []string{removableLabel + "=no"}},
+		{"not-yet", "Unknown", 9 * time.Minute, []string{removableLabel + "=true"}},
+		{"ready", "True", time.Hour, []string{removableLabel + "=true"}},
+		{"not-ready", "False", time.Hour, []string{removableLabel + "=true"}},
+		{"no-condition", "", 0, []string{removableLabel + "=true"}},
 		{"control-plane", "Unknown", 2 * time.Hour,
-			[]string{removable + "=true", "node-role.kubernetes.io/control-plane="}},
-		{"etcd", "Unknown", 2 * time.Hour, []string{removable + "=true", etcdRole + "=true"}},
+			[]string{removableLabel + "=true", "node-role.kubernetes.io/control-plane="}},
+		{"etcd", "Unknown", 2 * time.Hour, []string{removableLabel + "=true", etcdRole + "=true"}},
 	} {
 		f.createNode(n.name, n.ready, n.age, n.labels...)
 	}
 	report := f.advance(9 * time.Minute)
 	f.expectDecision(report, "dead", "Keep/BelowThreshold")
-	if !f.exists("dead") {
+	if !f.nodeExists("dead") {
 		t.Error("the Node was deleted before the observation period ended")
 	}
 	report = f.advance(90 * time.Second)
 	for name, want := range map[string]string{
-		"not-labelled": "Refuse/NotOptedIn", "labelled-no": "Refuse/NotOptedIn", "not-yet": "Keep/BelowThreshold",
+		"not-labeled": "Refuse/NotOptedIn", "labeled-no": "Refuse/NotOptedIn", "not-yet": "Keep/BelowThreshold",
 		"ready":     "Keep/NodeReady",
 		"not-ready": "Keep/NodeNotReady", "no-condition": "Refuse/NoReadyCondition",
 		"control-plane": "Refuse/ControlPlane", "etcd": "Refuse/ControlPlane", "cp-0": "Keep/NodeReady",
 	} {
 		f.expectDecision(report, name, want)
-		if !f.exists(name) {
+		if !f.nodeExists(name) {
 			t.Errorf("%s was deleted", name)
 		}
 	}
-	if f.exists("dead") {
+	if f.nodeExists("dead") {
 		t.Error("Node dead was not deleted: ", messageFor(report, "dead"))
 	}
-	if m := f.readState(); m.HighWaterMark != 16 || !m.LastDeletionTime.Time.Equal(f.serverNow) {
-		t.Errorf("unexpected recovery state: %+v", m)
+	if state := f.readState(); state.HighWaterMark != 16 || !state.LastDeletionTime.Time.Equal(f.serverNow) {
+		t.Errorf("unexpected recovery state: %+v", state)
 	}
 	deletes := f.proxy.Matching("DELETE nodes")
 	if len(deletes) != 1 || !strings.Contains(deletes[0].Body, `"resourceVersion"`) ||
@@ -73,11 +73,11 @@ func TestPruneEligibleNodes(t *testing.T) {
 		t.Errorf("got %d deletions, want 1", len(deletes))
 	}
 	// A re-registered Node starts over.
-	f.createNode("dead", "True", time.Minute, removable+"=true")
+	f.createNode("dead", "True", time.Minute, removableLabel+"=true")
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/NodeReady")
 	// The pruner's own Node is exempt.
 	f.setReady("worker-0", "Unknown", time.Hour)
-	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-0, labels: {"+removable+": \"true\"}}\n")
+	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-0, labels: {"+removableLabel+": \"true\"}}\n")
 	f.options.Self = "worker-0"
 	f.restart()
 	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/LocalNode")
@@ -85,37 +85,37 @@ func TestPruneEligibleNodes(t *testing.T) {
 
 // Each case starts with an Unknown Node that has opted in.
 func TestPruneGuards(t *testing.T) {
-	lease := func(f *fixture, value string) {
-		f.server.Apply(f, nodeLeases,
-			"apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: dead, namespace: "+nodeLeases+
+	applyLease := func(f *fixture, value string) {
+		f.server.Apply(f, corev1.NamespaceNodeLease,
+			"apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: dead, namespace: "+corev1.NamespaceNodeLease+
 				"}\nspec: {holderIdentity: dead, renewTime: "+value+"}\n")
 	}
-	unknown := func(f *fixture, names ...string) {
+	setUnknown := func(f *fixture, names ...string) {
 		for _, name := range names {
 			f.setReady(name, "Unknown", time.Hour)
 		}
 	}
 	for name, test := range map[string]struct {
-		change      func(*fixture) // runs after the Node is created
-		late        func(*fixture) // runs just before the threshold
-		want        string
-		wantMessage string
+		change          func(*fixture) // runs after the Node is created
+		beforeThreshold func(*fixture) // runs just before the threshold
+		want            string
+		wantMessage     string
 	}{
 		"no guard applies": {nil, nil, "", ""},
 		"agent alive": {func(f *fixture) { f.members.alive["dead"] = true }, nil, "Refuse/AgentRunning",
 			"its kubelet is down or cannot reach the API server"},
 		"agent responds to ping": {func(f *fixture) { f.members.reachable["dead"] = true }, nil, "Refuse/AgentRunning",
 			"responds"},
-		"its Lease is renewed": {func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) },
+		"Lease renewed": {func(f *fixture) { applyLease(f, `"2026-01-01T00:00:00.000000Z"`) },
 			func(f *fixture) {
-				lease(f, `"2026-01-01T00:10:00.000000Z"`)
+				applyLease(f, `"2026-01-01T00:10:00.000000Z"`)
 			}, "Refuse/LeaseRenewed", ""},
-		"Lease idle": {func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) }, nil, "", ""},
+		"Lease idle": {func(f *fixture) { applyLease(f, `"2026-01-01T00:00:00.000000Z"`) }, nil, "", ""},
 		"Leases forbidden": {func(f *fixture) {
 			f.proxy.SetFault(apiserver.On("GET leases.coordination.k8s.io",
 				apiserver.StatusFault(403, metav1.StatusReasonForbidden, `User "u" cannot get resource "leases"`)))
 		}, nil, "Refuse/LeaseUnavailable", "cannot get resource"},
-		"a volume": {func(f *fixture) {
+		"volume attached": {func(f *fixture) {
 			name := apiserver.Unique("csi")
 			f.server.Apply(f, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+name+
 				"}\nspec: {attacher: a, nodeName: dead, source: {persistentVolumeName: pv}}\n")
@@ -131,11 +131,11 @@ func TestPruneGuards(t *testing.T) {
 			f.proxy.SetFault(apiserver.On("LIST volumeattachments.storage.k8s.io",
 				apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
 		}, nil, "Refuse/VolumeAttachmentsUnavailable", ""},
-		"two members of etcd": {func(f *fixture) { f.server.DeleteNode(f, "cp-2") }, nil,
+		"two etcd members": {func(f *fixture) { f.server.DeleteNode(f, "cp-2") }, nil,
 			"Refuse/TooFewEtcdMembers", "2 Ready"},
-		"one member is not Ready": {func(f *fixture) { f.setReady("cp-2", "False", time.Hour) }, nil,
+		"etcd member not Ready": {func(f *fixture) { f.setReady("cp-2", "False", time.Hour) }, nil,
 			"Refuse/TooFewEtcdMembers", ""},
-		"no member of etcd": {func(f *fixture) {
+		"no etcd members": {func(f *fixture) {
 			for i := range 3 {
 				f.server.DeleteNode(f, fmt.Sprint("cp-", i))
 			}
@@ -143,25 +143,25 @@ func TestPruneGuards(t *testing.T) {
 		}, nil, "Refuse/TooFewEtcdMembers", "minReadyEtcdMembers: 0"},
 		"etcd label is false": {func(f *fixture) {
 			f.server.DeleteNode(f, "cp-2")
-			f.createNode("poser", "True", time.Hour, etcdRole+"=false")
+			f.createNode("not-etcd", "True", time.Hour, etcdRole+"=false")
 		}, nil, "Refuse/TooFewEtcdMembers", "2 Ready"},
-		"the clocks are five minutes apart": {func(f *fixture) { f.setReady("dead", "Unknown", -5*time.Minute) }, nil,
+		"clock skew": {func(f *fixture) { f.setReady("dead", "Unknown", -5*time.Minute) }, nil,
 			"Keep/BelowThreshold", ""},
-		"60 % are Unknown at once": {func(f *fixture) {
-			unknown(f, "worker-0", "worker-1", "worker-2",
+		"60% are Unknown at once": {func(f *fixture) {
+			setUnknown(f, "worker-0", "worker-1", "worker-2",
 				"worker-3")
 		}, nil, "Refuse/TooManyUnhealthy", "5 of 8"},
-		"all of a zone": {func(f *fixture) {
+		"unhealthy zone": {func(f *fixture) {
 			for _, n := range []string{"dead", "worker-0"} {
-				f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+n+", labels: {"+removable+
+				f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+n+", labels: {"+removableLabel+
 					": \"true\", topology.kubernetes.io/zone: a}}\n")
 			}
-			unknown(f, "worker-0")
+			setUnknown(f, "worker-0")
 		}, nil, "Refuse/ZoneUnhealthy", ""},
 		"gossip minority": {func(f *fixture) { f.members.alive = map[string]bool{"cp-0": true, "cp-1": true} },
 			nil, "Refuse/InsufficientMembers", ""},
-		"an annotation": {func(f *fixture) {
-			f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removable+
+		"keep annotation": {func(f *fixture) {
+			f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removableLabel+
 				": \"true\"}, annotations: {"+document.KeepAnnotation+": \"true\"}}\n")
 		}, nil, "Refuse/KeptByAnnotation", ""},
 		"no SweepReport": {func(f *fixture) { f.server.Delete(f, v1alpha1.SweepReports, "", f.options.Report) }, nil,
@@ -179,7 +179,7 @@ func TestPruneGuards(t *testing.T) {
 				fmt.Sprintf(`{"status": {"recovery": {"highWaterMark": 8, "lastDeletionTime": %q}}}`,
 					f.serverNow.UTC().Format(metav1.RFC3339Micro)))
 		}, nil, "Refuse/RateLimited", ""},
-		"it recovers between the list and the deletion": {nil, func(f *fixture) {
+		"Node recovers between the list and the deletion": {nil, func(f *fixture) {
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == "GET nodes" && strings.HasSuffix(r.URL.Path, "/dead") {
 					f.setReady("dead", "True", 0)
@@ -187,7 +187,7 @@ func TestPruneGuards(t *testing.T) {
 				return nil
 			})
 		}, "Keep/Modified", ""},
-		"it recovers between the get and the deletion": {nil, func(f *fixture) {
+		"Node recovers between the get and the deletion": {nil, func(f *fixture) {
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == "DELETE nodes" {
 					f.setReady("dead", "True", 0)
@@ -195,11 +195,11 @@ func TestPruneGuards(t *testing.T) {
 				return nil
 			})
 		}, "Keep/Modified", "was modified"},
-		"its Lease is renewed between the get and the deletion": {
-			func(f *fixture) { lease(f, `"2026-01-01T00:00:00.000000Z"`) }, func(f *fixture) {
+		"Lease renewed between the get and the deletion": {
+			func(f *fixture) { applyLease(f, `"2026-01-01T00:00:00.000000Z"`) }, func(f *fixture) {
 				f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 					if apiserver.Class(r) == "GET nodes" && strings.HasSuffix(r.URL.Path, "/dead") {
-						lease(f, `"2026-01-01T00:10:00.000000Z"`)
+						applyLease(f, `"2026-01-01T00:10:00.000000Z"`)
 					}
 					return nil
 				})
@@ -216,7 +216,7 @@ func TestPruneGuards(t *testing.T) {
 			f.proxy.SetFault(apiserver.On("DELETE nodes", apiserver.StatusFault(403, metav1.StatusReasonForbidden,
 				"denied by policy")))
 		}, nil, "Keep/Unconfirmed", "denied by policy"},
-		"the API server outage": {nil, func(f *fixture) {
+		"API server outage": {nil, func(f *fixture) {
 			f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
 			f.advance(leasePollInterval)
 			f.proxy.SetFault(nil)
@@ -234,16 +234,16 @@ func TestPruneGuards(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			t.Cleanup(func() {
-				_ = f.server.Dynamic().Resource(leases).Namespace(nodeLeases).Delete(context.Background(), "dead",
+				_ = f.server.Dynamic().Resource(leases).Namespace(corev1.NamespaceNodeLease).Delete(context.Background(), "dead",
 					metav1.DeleteOptions{})
 			})
-			f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+			f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 			if test.change != nil {
 				test.change(f)
 			}
 			f.advance(590 * time.Second)
-			if test.late != nil {
-				test.late(f)
+			if test.beforeThreshold != nil {
+				test.beforeThreshold(f)
 			}
 			f.reports = nil
 			report := f.advance(time.Minute)
@@ -251,7 +251,7 @@ func TestPruneGuards(t *testing.T) {
 				report = f.advance(6 * time.Minute)
 			}
 			if test.want == "" {
-				if f.exists("dead") {
+				if f.nodeExists("dead") {
 					t.Errorf("the Node was not deleted: %s: %s; %s", decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 				}
 				return
@@ -262,7 +262,7 @@ func TestPruneGuards(t *testing.T) {
 				})]
 			}
 			f.expectDecision(report, "dead", test.want, test.wantMessage)
-			if name != "concurrent deletion" && !f.exists("dead") {
+			if name != "concurrent deletion" && !f.nodeExists("dead") {
 				t.Error("the Node was deleted")
 			}
 		})
@@ -273,11 +273,11 @@ func TestPruneGuards(t *testing.T) {
 func TestDeletionLimits(t *testing.T) {
 	f := newFixture(t)
 	for i := range 3 {
-		f.createNode(fmt.Sprint("dead-", i), "Unknown", time.Hour, removable+"=true") // 3 of 10
+		f.createNode(fmt.Sprint("dead-", i), "Unknown", time.Hour, removableLabel+"=true") // 3 of 10
 	}
 	remaining := func() (n int) {
 		for i := range 3 {
-			if f.exists(fmt.Sprint("dead-", i)) {
+			if f.nodeExists(fmt.Sprint("dead-", i)) {
 				n++
 			}
 		}
@@ -285,7 +285,7 @@ func TestDeletionLimits(t *testing.T) {
 	}
 	report := f.advance(11 * time.Minute)
 	if remaining() != 2 {
-		t.Fatalf("%d are left after the first", remaining())
+		t.Fatalf("got %d Nodes after the first deletion, want 2", remaining())
 	}
 	refused := 0
 	for finding := range report.Findings() {
@@ -294,35 +294,35 @@ func TestDeletionLimits(t *testing.T) {
 		}
 	}
 	if refused != 2 {
-		t.Errorf("%d are reported as waiting for the first: %+v", refused, report)
+		t.Errorf("got %d rate-limited Nodes, want 2: %+v", refused, report)
 	}
-	minuteAgo := func() {
+	backdateLastDeletion := func() {
 		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
 			fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
 				f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)))
 	}
-	minuteAgo()
+	backdateLastDeletion()
 	f.restart()
 	f.advance(11 * time.Minute)
 	if remaining() != 1 {
-		t.Errorf("%d are left after the second", remaining())
+		t.Errorf("got %d Nodes after the second deletion, want 1", remaining())
 	}
 	// Two more Nodes fail. Including the two deleted Nodes, 5 of 10 are unhealthy.
-	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-1, labels: {"+removable+": \"true\"}}\n")
+	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-1, labels: {"+removableLabel+": \"true\"}}\n")
 	for _, name := range []string{"worker-0", "worker-1"} {
 		f.setReady(name, "Unknown", time.Hour)
 		f.members.alive[name] = false
 	}
-	minuteAgo()
+	backdateLastDeletion()
 	f.restart()
 	report = f.advance(11 * time.Minute)
-	if remaining() != 1 || !f.exists("worker-1") {
+	if remaining() != 1 || !f.nodeExists("worker-1") {
 		t.Error("deletions exceeded maxUnhealthy")
 	}
 	f.expectDecision(report, "worker-1", "Refuse/TooManyUnhealthy", "5 of 10")
 	// The high-water mark is lowered after an hour of stability.
 	for _, name := range []string{"dead-0", "dead-1", "dead-2"} {
-		if f.exists(name) {
+		if f.nodeExists(name) {
 			f.server.DeleteNode(t, name)
 		}
 	}
@@ -332,12 +332,12 @@ func TestDeletionLimits(t *testing.T) {
 	}
 	f.createNode("not-ours", "Unknown", time.Hour) // not opted in, so it is ignored
 	f.advance(59 * time.Minute)
-	if m := f.readState(); m.HighWaterMark != 10 {
-		t.Errorf("before an hour: %+v", m)
+	if state := f.readState(); state.HighWaterMark != 10 {
+		t.Errorf("within an hour: got high-water mark %d, want 10", state.HighWaterMark)
 	}
 	f.advance(15 * time.Minute) // covers two lists, including jitter
-	if m := f.readState(); m.HighWaterMark != 8 {
-		t.Errorf("after an hour: %+v", m)
+	if state := f.readState(); state.HighWaterMark != 8 {
+		t.Errorf("after an hour: got high-water mark %d, want 8", state.HighWaterMark)
 	}
 }
 
@@ -346,7 +346,7 @@ func TestTwoPruners(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(5 * time.Minute)
 	for i := range 3 {
-		f.createNode(fmt.Sprint("dead-", i), "Unknown", time.Hour, removable+"=true")
+		f.createNode(fmt.Sprint("dead-", i), "Unknown", time.Hour, removableLabel+"=true")
 	}
 	other := f.newRecovery()
 	start := f.now
@@ -356,17 +356,17 @@ func TestTwoPruners(t *testing.T) {
 			r.Reconcile(t.Context())
 		}
 	}
-	gone := 0
+	deleted := 0
 	for i := range 3 {
 		name := fmt.Sprint("dead-", i)
-		if !f.exists(name) {
-			gone++
-		} else if got := f.taintsOf(name); got != ourTaint {
-			t.Errorf("%s has %s", name, got)
+		if !f.nodeExists(name) {
+			deleted++
+		} else if got := f.taintsOf(name); got != ownTaintString {
+			t.Errorf("Node %s: got taints %q, want %q", name, got, ownTaintString)
 		}
 	}
-	if gone != 1 {
-		t.Errorf("%d Nodes were deleted within a minute", gone)
+	if deleted != 1 {
+		t.Errorf("got %d deletions within the prune interval, want 1", deleted)
 	}
 	// This also holds if both read before either writes.
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
@@ -382,17 +382,17 @@ func TestTwoPruners(t *testing.T) {
 		}}).Times(1))
 	report, _ := f.recovery.Reconcile(t.Context())
 	if !raced {
-		t.Fatal("they did not race")
+		t.Fatal("the pruners did not race")
 	}
 	f.proxy.SetFault(nil)
-	gone = 0
+	deleted = 0
 	for i := range 3 {
-		if !f.exists(fmt.Sprint("dead-", i)) {
-			gone++
+		if !f.nodeExists(fmt.Sprint("dead-", i)) {
+			deleted++
 		}
 	}
-	if gone != 2 || report.Removed() != 0 {
-		t.Errorf("got %d deletions, %d by the losing pruner; want 2 and 0", gone, report.Removed())
+	if deleted != 2 || report.Removed() != 0 {
+		t.Errorf("got %d deletions, %d by the losing pruner; want 2 and 0", deleted, report.Removed())
 	}
 	for finding := range report.Findings() {
 		if finding.Reason == ReportUnavailable && strings.Contains(finding.Message, "another pruner") {
@@ -402,19 +402,19 @@ func TestTwoPruners(t *testing.T) {
 	t.Errorf("no finding reports the conflict: %s %s", report.State, report.Message)
 }
 
-func TestRecoveryReportAndPlan(t *testing.T) {
+func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	f := newFixture(t)
 	f.options.Mode = status.Report
 	f.enableTaint(10 * time.Minute)
-	f.createNode("dead", "Unknown", 5*time.Minute, removable+"=true")
-	f.createNode("long-dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", 5*time.Minute, removableLabel+"=true")
+	f.createNode("long-dead", "Unknown", time.Hour, removableLabel+"=true")
 	f.createNode("back", "True", time.Hour)
 	f.setTaints("back", `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`)
 	report := f.advance(11 * time.Minute)
 	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "back", "Untaint/NodeRecovered")
 	if !strings.Contains(report.Message, "the mode is Report") {
-		t.Error(report.Message)
+		t.Errorf("got message %q, want one that names the mode", report.Message)
 	}
 	f.options.Members = nil
 	plan := f.newRecovery().Plan(t.Context())
@@ -427,13 +427,13 @@ func TestRecoveryReportAndPlan(t *testing.T) {
 	for finding := range plan.Findings() {
 		if finding.Key == "dead" {
 			if in := finding.NotBefore.Sub(f.serverNow); in < 4*time.Minute || in > 6*time.Minute {
-				t.Errorf("not before %v", finding.NotBefore)
+				t.Errorf("got NotBefore %v, want about 5m from now", finding.NotBefore)
 			}
 		}
 	}
 	for _, r := range f.proxy.Requests() {
 		if r.Method != http.MethodGet {
-			t.Errorf("%s %s", r.Method, r.Path)
+			t.Errorf("unexpected write: %s %s", r.Method, r.Path)
 		}
 	}
 }
@@ -441,7 +441,7 @@ func TestRecoveryReportAndPlan(t *testing.T) {
 // The annotation blocks a deletion even if it is added after the decision.
 func TestPaused(t *testing.T) {
 	f := newFixture(t)
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	pause := func(value string) {
 		if _, err := f.server.Dynamic().Resource(v1alpha1.SweepReports).Patch(t.Context(), f.options.Report,
 			types.MergePatchType, fmt.Appendf(nil, `{"metadata": {"annotations": {%q: %s}}}`, PausedAnnotation, value),
@@ -452,23 +452,23 @@ func TestPaused(t *testing.T) {
 	pause(`"an upgrade"`)
 	f.expectDecision(f.advance(11*time.Minute), "dead", "Refuse/Paused", "an upgrade")
 	pause("null")
-	f.members.onPing = func() { pause(`"a late one"`) } // right before the deletion
-	maxInterval := f.options.Interval * 11 / 10         // including jitter
-	f.expectDecision(f.advance(maxInterval), "dead", "Refuse/Paused", "a late one")
-	if !f.exists("dead") {
+	f.members.onPing = func() { pause(`"a late pause"`) } // right before the deletion
+	maxInterval := f.options.Interval * 11 / 10           // including jitter
+	f.expectDecision(f.advance(maxInterval), "dead", "Refuse/Paused", "a late pause")
+	if !f.nodeExists("dead") {
 		t.Fatal("the Node was deleted while paused")
 	}
 	f.members.onPing = nil
 	pause("null")
-	if f.advance(maxInterval); f.exists("dead") {
+	if f.advance(maxInterval); f.nodeExists("dead") {
 		t.Error("the Node was not deleted after resuming")
 	}
 }
 
 func TestOnlyEnforceModeWrites(t *testing.T) {
 	f := newFixture(t)
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
-	f.createNode("tainted", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
+	f.createNode("tainted", "Unknown", time.Hour, removableLabel+"=true")
 	for _, name := range []string{"tainted", "worker-0"} {
 		f.setTaints(name, `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`)
 	}
@@ -492,19 +492,20 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 	}
 }
 
+// More than maxWatched blocked Nodes neither starve another Node nor cause frequent lists.
 func TestBlockedNodesAreRotated(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy, f.options.Policy.PruneAfter = 100, 2*time.Minute
 	f.restart()
 	for i := range maxWatched + 2 {
 		name := fmt.Sprint("attached-", i)
-		f.createNode(name, "Unknown", 2*time.Hour, removable+"=true")
+		f.createNode(name, "Unknown", 2*time.Hour, removableLabel+"=true")
 		attachment := apiserver.Unique("csi")
 		f.server.Apply(t, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+attachment+
 			"}\nspec: {attacher: a, nodeName: "+name+", source: {persistentVolumeName: pv}}\n")
 		t.Cleanup(func() { f.server.Delete(t, volumeAttachments, "", attachment) })
 	}
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	if len(f.deletedAfter(10*time.Minute, "dead")) == 0 {
 		t.Error("the Node was starved by blocked Nodes")
 	}
@@ -514,14 +515,14 @@ func TestBlockedNodesAreRotated(t *testing.T) {
 	lists := len(f.proxy.Matching("LIST nodes"))
 	f.advance(time.Hour)
 	if lists = len(f.proxy.Matching("LIST nodes")) - lists; lists > 16 {
-		t.Errorf("%d lists of Nodes in an hour in which nothing changed", lists)
+		t.Errorf("got %d Node lists in an idle hour, want at most 16", lists)
 	}
 }
 
 func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 	f := newFixture(t)
-	f.createNode("refused", "Unknown", 2*time.Hour, removable+"=true")
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("refused", "Unknown", 2*time.Hour, removableLabel+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if apiserver.Class(r) == "DELETE nodes" && strings.HasSuffix(r.URL.Path, "/refused") {
 			return apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
@@ -529,8 +530,8 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 		return nil
 	})
 	f.advance(11 * time.Minute)
-	if n := len(f.proxy.Matching("DELETE nodes")); n != 1 || !f.exists("dead") {
-		t.Errorf("%d deletions; dead exists: %v", n, f.exists("dead"))
+	if n := len(f.proxy.Matching("DELETE nodes")); n != 1 || !f.nodeExists("dead") {
+		t.Errorf("got %d deletions (Node dead exists: %t), want only the denied one", n, f.nodeExists("dead"))
 	}
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
 		fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
@@ -544,7 +545,7 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 func TestDepartures(t *testing.T) {
 	f := newFixture(t)
 	f.advance(10 * time.Second)
-	lists := func(d time.Duration) int {
+	countLists := func(d time.Duration) int {
 		f.proxy.Reset()
 		f.advance(d)
 		return len(f.proxy.Matching("LIST nodes"))
@@ -554,25 +555,25 @@ func TestDepartures(t *testing.T) {
 		f.recovery.Next()
 		f.members.alive[name] = true
 	}
-	if n := lists(2 * time.Minute); n != 0 {
-		t.Errorf("%d lists for agents that were restarted", n)
+	if n := countLists(2 * time.Minute); n != 0 {
+		t.Errorf("got %d lists after agents restarted, want 0", n)
 	}
 	f.members.depart("worker-0")
-	if n := lists(59 * time.Second); n != 0 {
-		t.Errorf("%d lists before the Node is Unknown", n)
+	if n := countLists(59 * time.Second); n != 0 {
+		t.Errorf("got %d lists before departureDelay, want 0", n)
 	}
-	if n := lists(time.Second); n != 1 {
+	if n := countLists(time.Second); n != 1 {
 		t.Errorf("got %d lists after departureDelay, want 1", n)
 	}
-	if n := lists(time.Minute); n != 0 {
-		t.Errorf("%d lists afterwards", n)
+	if n := countLists(time.Minute); n != 0 {
+		t.Errorf("got %d more lists, want 0", n)
 	}
 }
 
 // An ambiguous write of the state is not repeated, and invalid state blocks recovery.
 func TestUnavailableState(t *testing.T) {
 	f := newFixture(t)
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	f.advance(9 * time.Minute)
 	f.proxy.Reset()
 	lost := false
@@ -588,8 +589,8 @@ func TestUnavailableState(t *testing.T) {
 	})
 	report := f.advance(2 * time.Minute)
 	f.expectDecision(report, "dead", "Refuse/ReportUnavailable", "could not be recorded")
-	if n := len(f.proxy.Matching("PATCH sweepreports.unstale.dev/status")); n != 1 || !f.exists("dead") {
-		t.Errorf("%d writes; it exists: %v", n, f.exists("dead"))
+	if n := len(f.proxy.Matching("PATCH sweepreports.unstale.dev/status")); n != 1 || !f.nodeExists("dead") {
+		t.Errorf("got %d writes (Node exists: %t), want one write and no deletion", n, f.nodeExists("dead"))
 	}
 	f.proxy.SetFault(nil)
 	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited") // the deletion was recorded
@@ -609,7 +610,7 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 	var names []string
 	for i := range maxWatched + 2 {
 		names = append(names, fmt.Sprint("dead-", i))
-		f.createNode(names[i], "Unknown", time.Hour, removable+"=true")
+		f.createNode(names[i], "Unknown", time.Hour, removableLabel+"=true")
 	}
 	plan := f.newRecovery().Plan(t.Context())
 	for _, name := range names {
@@ -628,8 +629,8 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 func TestAmbiguousNodeWrites(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(time.Hour)
-	f.createNode("dead", "Unknown", 2*time.Hour, removable+"=true")
-	done := func() string {
+	f.createNode("dead", "Unknown", 2*time.Hour, removableLabel+"=true")
+	appliedActions := func() string {
 		var verdicts []string
 		for _, e := range f.logs.FilterMessage("node action applied").All() {
 			verdicts = append(verdicts, fmt.Sprint(e.ContextMap()["verdict"]))
@@ -640,22 +641,22 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 	f.advance(3 * time.Minute)
 	f.proxy.Reset()
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
-	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || done() != "" {
-		t.Errorf("%d lists of Nodes; done: %s", n, done())
+	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || appliedActions() != "" {
+		t.Errorf("got %d Node lists and actions %q, want at most 3 lists and no action", n, appliedActions())
 	}
 	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{DropResponse: true}))
 	f.advance(6 * time.Minute)
-	if got := f.taintsOf("dead"); got != ourTaint || done() != "Taint" {
-		t.Errorf("got taints %q; done: %s", got, done())
+	if got := f.taintsOf("dead"); got != ownTaintString || appliedActions() != "Taint" {
+		t.Errorf("got taints %q and actions %q, want the taint applied once", got, appliedActions())
 	}
 	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}))
 	f.advance(time.Hour)
-	if f.exists("dead") || done() != "Taint Prune" {
-		t.Errorf("it exists: %v; done: %s", f.exists("dead"), done())
+	if f.nodeExists("dead") || appliedActions() != "Taint Prune" {
+		t.Errorf("Node exists: %t; got actions %q, want Taint and Prune", f.nodeExists("dead"), appliedActions())
 	}
 	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{Drop: true}))
-	f.createNode("other", "Unknown", 2*time.Hour, removable+"=true")
-	if f.advance(10 * time.Minute); done() != "Taint Prune" {
-		t.Errorf("done: %s", done())
+	f.createNode("other", "Unknown", 2*time.Hour, removableLabel+"=true")
+	if f.advance(10 * time.Minute); appliedActions() != "Taint Prune" {
+		t.Errorf("after a dropped request: got actions %q, want no new one", appliedActions())
 	}
 }

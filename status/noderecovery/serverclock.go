@@ -23,9 +23,11 @@ func (c *serverClock) wrapTransport(next http.RoundTripper, now func() time.Time
 	})
 }
 
+// observeDate updates the offset, assuming that the server generated the Date header halfway through the request.
 func (c *serverClock) observeDate(date string, sent, received time.Time) {
 	at, err := http.ParseTime(date)
-	if c.known = err == nil; c.known {
+	c.known = err == nil
+	if c.known {
 		c.offset = sent.Add(received.Sub(sent) / 2).Sub(at)
 	}
 }

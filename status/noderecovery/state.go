@@ -11,7 +11,8 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// PausedAnnotation on the SweepReport keeps pruners from tainting and deleting Nodes. Its value is the reason.
+// PausedAnnotation pauses the tainting and deletion of Nodes while it is set on the SweepReport. Its value is a
+// free-form reason.
 const PausedAnnotation = "unstale.dev/node-recovery-paused"
 
 // readState returns status.recovery of the SweepReport and updates r.paused.
@@ -43,83 +44,84 @@ var errStateChanged = errors.New("another pruner modified status.recovery of the
 
 var errPaused = errors.New("node recovery is paused")
 
-// writeState replaces status.recovery with next. It returns errStateChanged if the current value is not expected, and
+// writeState replaces status.recovery with next. It returns errStateChanged if the current value differs from expected, and
 // errPaused if next records a deletion while recovery is paused.
 func (r *Recovery) writeState(ctx context.Context, expected, next v1alpha1.RecoveryStatus) error {
-	// The evidence for a pending deletion ages during this call.
+	// Keep this short: a deletion that follows is based on evidence gathered before the call.
 	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
 	defer cancel()
+	recordsDeletion := !next.LastDeletionTime.Equal(&expected.LastDeletionTime)
 	changed := false
 	_, err := r.client.UpdateReportStatus(ctx, r.Report, func(s *v1alpha1.SweepReport) {
 		var current v1alpha1.RecoveryStatus
 		if s.Status.Recovery != nil {
 			current = *s.Status.Recovery
 		}
-		if r.observePause(s); r.paused != "" && !next.LastDeletionTime.Equal(&expected.LastDeletionTime) {
+		r.observePause(s)
+		if r.paused != "" && recordsDeletion {
 			return
 		}
-		if changed = current.HighWaterMark != expected.HighWaterMark ||
-			!current.LastDeletionTime.Equal(&expected.LastDeletionTime); !changed {
+		changed = current.HighWaterMark != expected.HighWaterMark || !current.LastDeletionTime.Equal(&expected.LastDeletionTime)
+		if !changed {
 			s.Status.Recovery = &next
 		}
 	})
 	switch {
 	case err == nil && changed:
 		return errStateChanged
-	case err == nil && r.paused != "" && !next.LastDeletionTime.Equal(&expected.LastDeletionTime):
+	case err == nil && r.paused != "" && recordsDeletion:
 		return errPaused
 	}
 	return err
 }
 
-// syncState reads the persistent state if needed and updates the high-water mark. stable means that no Node eligible
-// for recovery is Unknown. Other Nodes can remain unhealthy for months and are ignored.
-func (p *run) syncState(ctx context.Context, needed, stable bool) {
-	r := p.Recovery
-	if p.Policy.TaintAfter == 0 && p.Policy.PruneAfter == 0 {
+// syncState reads the persistent state if refresh is set or the last attempt failed, and updates the high-water mark.
+// The mark rises immediately, and is lowered only after stable has been true for stablePeriod. stable means that no
+// Node is a candidate for recovery; Nodes that are not opted in do not count, because they can be unhealthy for months.
+func (r *run) syncState(ctx context.Context, refresh, stable bool) {
+	if r.Policy.TaintAfter == 0 && r.Policy.PruneAfter == 0 {
 		return
 	}
-	if needed || r.stateError != "" {
+	if refresh || r.stateError != "" {
 		state, err := r.readState(ctx)
 		if err != nil {
 			r.stateError = err.Error()
 			if ctx.Err() == nil {
-				p.report.AddMessage(status.Unavailable, err.Error())
+				r.report.AddMessage(status.Unavailable, err.Error())
 			}
 			return
 		}
 		r.state, r.stateError = state, ""
 	}
-	total := int64(p.nodeCounts.counts.Total)
+	total := int64(r.summary.counts.Total)
 	switch {
 	case !stable:
 		r.stableSince = time.Time{}
 	case r.stableSince.IsZero():
-		r.stableSince = p.startTime
+		r.stableSince = r.startTime
 	}
-	stable = !r.stableSince.IsZero() && p.startTime.Sub(r.stableSince) >= stablePeriod
-	if p.plan || total == r.state.HighWaterMark || total < r.state.HighWaterMark && !stable {
+	mayLower := !r.stableSince.IsZero() && r.startTime.Sub(r.stableSince) >= stablePeriod
+	if r.dryRun || total == r.state.HighWaterMark || total < r.state.HighWaterMark && !mayLower {
 		return
 	}
 	next := r.state
 	next.HighWaterMark = total
-	if !p.enforces() { // track it in memory only
+	if !r.enforces() { // track it in memory only
 		r.state = next
 		return
 	}
-	p.updateState(ctx, next)
+	r.updateState(ctx, next)
 }
 
 // updateState persists next and reports whether it succeeded. After a failure, the next run reads the state again.
-func (p *run) updateState(ctx context.Context, next v1alpha1.RecoveryStatus) bool {
-	r := p.Recovery
+func (r *run) updateState(ctx context.Context, next v1alpha1.RecoveryStatus) bool {
 	if err := r.writeState(ctx, r.state, next); err != nil {
 		if errors.Is(err, errPaused) {
 			return false
 		}
 		r.stateError = err.Error()
 		if ctx.Err() == nil && !errors.Is(err, errStateChanged) {
-			p.report.AddMessage(status.Unavailable, err.Error())
+			r.report.AddMessage(status.Unavailable, err.Error())
 		}
 		return false
 	}

@@ -25,12 +25,12 @@ const maxUntaintAttempts = 3
 // taintNode appends unstale's taint, with a resourceVersion precondition.
 func taintNode(ctx context.Context, c *kube.Client, n *NodeView, now time.Time) error {
 	at := metav1.NewTime(now.Truncate(time.Second))
-	taint, err := json.Marshal(corev1.Taint{Key: outOfService, Value: taintValue, Effect: corev1.TaintEffectNoExecute,
+	taint, err := json.Marshal(corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: taintValue, Effect: corev1.TaintEffectNoExecute,
 		TimeAdded: &at})
 	if err != nil {
 		return err
 	}
-	ops := []document.Operation{versionGuard(n)}
+	ops := []document.Operation{testResourceVersion(n)}
 	if len(n.Taints) == 0 {
 		ops = append(ops, document.Add("/spec/taints", json.RawMessage("["+string(taint)+"]")))
 	} else {
@@ -42,10 +42,11 @@ func taintNode(ctx context.Context, c *kube.Client, n *NodeView, now time.Time) 
 // untaintNode removes unstale's taint, with a resourceVersion precondition.
 func untaintNode(ctx context.Context, c *kube.Client, n *NodeView) error {
 	return patchNode(ctx, c, n.Name,
-		[]document.Operation{versionGuard(n), document.Remove(fmt.Sprintf("/spec/taints/%d", n.ownTaintIndex()))})
+		[]document.Operation{testResourceVersion(n), document.Remove(fmt.Sprintf("/spec/taints/%d", n.ownTaintIndex()))})
 }
 
-func versionGuard(n *NodeView) document.Operation {
+// testResourceVersion returns a patch operation that fails if the Node has changed since it was read.
+func testResourceVersion(n *NodeView) document.Operation {
 	return document.Test("/metadata/resourceVersion", document.Quote(n.ResourceVersion))
 }
 
@@ -64,10 +65,10 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 	}
 	var failures []error
 	for i := range nodes {
-		switch had, err := untaintWithRetry(ctx, client, &nodes[i]); {
+		switch hadTaint, err := untaintWithRetry(ctx, client, &nodes[i]); {
 		case err != nil:
 			failures = append(failures, fmt.Errorf("untaint Node %s: %w", nodes[i].Name, err))
-		case had:
+		case hadTaint:
 			untainted = append(untainted, nodes[i].Name)
 		}
 	}
@@ -76,11 +77,11 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 
 // untaintWithRetry removes unstale's taint, reading the Node again after each attempt.
 func untaintWithRetry(ctx context.Context, c *kube.Client, n *NodeView) (hadTaint bool, err error) {
-	for try := 1; n.ownTaintIndex() >= 0; try++ {
+	for attempt := 1; n.ownTaintIndex() >= 0; attempt++ {
 		hadTaint = true
 		err := untaintNode(ctx, c, n)
 		retriable := apierrors.IsInvalid(err) || apierrors.IsConflict(err) || isTransient(err)
-		if err != nil && (!retriable || try == maxUntaintAttempts) {
+		if err != nil && (!retriable || attempt == maxUntaintAttempts) {
 			return hadTaint, err
 		}
 		switch *n, err = getNode(ctx, c, n.Name, nil); {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/status"
@@ -18,56 +19,57 @@ import (
 func TestTaintAndUntaint(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(0)
-	for _, name := range []string{"dead", "operators", "bare"} {
-		f.createNode(name, "Unknown", time.Hour, removable+"=true")
+	for _, name := range []string{"dead", "operator-tainted", "no-taints"} {
+		f.createNode(name, "Unknown", time.Hour, removableLabel+"=true")
 	}
 	f.setTaints("dead", `{"key": "a", "effect": "NoSchedule"}`, `{"key": "b", "value": "c", "effect": "NoExecute"}`)
-	f.setTaints("operators",
+	f.setTaints("operator-tainted",
 		`{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
 	report := f.advance(121 * time.Second)
 	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
-	f.expectDecision(report, "operators", "Keep/RecoveryDisabled")
-	if got, want := f.taintsOf("dead"), "a:NoSchedule b=c:NoExecute "+ourTaint; got != want {
-		t.Errorf("dead: %s, want %s", got, want)
+	f.expectDecision(report, "operator-tainted", "Keep/RecoveryDisabled")
+	if got, want := f.taintsOf("dead"), "a:NoSchedule b=c:NoExecute "+ownTaintString; got != want {
+		t.Errorf("Node dead: got taints %q, want %q", got, want)
 	}
-	if got := f.taintsOf("bare"); got != ourTaint {
-		t.Errorf("bare: %s", got)
+	if got := f.taintsOf("no-taints"); got != ownTaintString {
+		t.Errorf("Node no-taints: got taints %q, want %q", got, ownTaintString)
 	}
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/RecoveryDisabled", "already")
 
 	f.options.Policy.TaintAfter = 0
 	f.restart()
 	f.setReady("dead", "True", time.Hour)
-	f.setReady("operators", "True", time.Hour)
-	f.members.alive["dead"], f.members.alive["operators"] = true, true
+	f.setReady("operator-tainted", "True", time.Hour)
+	f.members.alive["dead"], f.members.alive["operator-tainted"] = true, true
 	report = f.advance(time.Second)
 	f.expectDecision(report, "dead", "Keep/BelowThreshold", "Ready again")
 	report = f.advance(2 * time.Minute)
 	f.expectDecision(report, "dead", "Keep/NodeReady")
 	if got, want := f.taintsOf("dead"), "a:NoSchedule b=c:NoExecute"; got != want {
-		t.Errorf("dead: %s, want %s", got, want)
+		t.Errorf("Node dead: got taints %q, want %q", got, want)
 	}
-	if got := f.taintsOf("operators"); !strings.Contains(got, "nodeshutdown") {
-		t.Errorf("operators: %s", got)
+	if got := f.taintsOf("operator-tainted"); !strings.Contains(got, "nodeshutdown") {
+		t.Errorf("Node operator-tainted: got taints %q, want the operator's taint", got)
 	}
-	if got := f.taintsOf("bare"); got != ourTaint {
-		t.Errorf("bare is Unknown still, and has %q", got)
+	if got := f.taintsOf("no-taints"); got != ownTaintString {
+		t.Errorf("Node no-taints is still Unknown: got taints %q, want %q", got, ownTaintString)
 	}
 	if n := len(f.proxy.Matching("PATCH nodes")); n != 3 {
-		t.Errorf("%d patches of Nodes", n)
+		t.Errorf("got %d Node patches, want 3", n)
 	}
 }
 
+// Once the Node list is older than maxListAge, the remaining actions wait for the next list.
 func TestExpiredListDefersActions(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(0)
 	names := []string{"dead-0", "dead-1"}
 	for _, name := range names {
-		f.createNode(name, "Unknown", time.Hour, removable+"=true")
+		f.createNode(name, "Unknown", time.Hour, removableLabel+"=true")
 	}
 	tainted := func() (n int) {
 		for _, name := range names {
-			if f.taintsOf(name) == ourTaint {
+			if f.taintsOf(name) == ownTaintString {
 				n++
 			}
 		}
@@ -82,7 +84,7 @@ func TestExpiredListDefersActions(t *testing.T) {
 		f.now = f.recovery.Next()
 	}
 	if tainted() != 1 || !strings.Contains(report.Message, "took too long") {
-		t.Errorf("%d are tainted: %s", tainted(), report.Message)
+		t.Errorf("got %d tainted Nodes and message %q, want one and a deferral", tainted(), report.Message)
 	}
 	f.members.onPing = nil
 	if f.advance(10 * time.Minute); tainted() != 2 {
@@ -91,16 +93,16 @@ func TestExpiredListDefersActions(t *testing.T) {
 }
 
 // A Lease renewal triggers a list regardless of the interval.
-func TestUntaintSoon(t *testing.T) {
+func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	f := newFixture(t)
 	f.options.Interval = 24 * time.Hour
 	f.enableTaint(0)
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	f.renewLease("dead", "2026-01-01T00:00:00.000000Z")
-	t.Cleanup(func() { f.server.Delete(t, leases, nodeLeases, "dead") })
+	t.Cleanup(func() { f.server.Delete(t, leases, corev1.NamespaceNodeLease, "dead") })
 	f.advance(3 * time.Minute)
-	if got := f.taintsOf("dead"); got != ourTaint {
-		t.Fatalf("got taints %q", got)
+	if got := f.taintsOf("dead"); got != ownTaintString {
+		t.Fatalf("got taints %q, want %q", got, ownTaintString)
 	}
 	f.renewLease("dead", "2026-01-01T00:03:00.000000Z")
 	f.setReady("dead", "True", time.Hour)
@@ -114,35 +116,32 @@ func TestUntaintSoon(t *testing.T) {
 func TestTaintThenPrune(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(3 * time.Minute)
-	f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	f.expectDecision(f.advance(2*time.Minute), "dead", "Taint/UnknownTimeoutExceeded")
-	if !f.exists("dead") || f.taintsOf("dead") != ourTaint {
+	if !f.nodeExists("dead") || f.taintsOf("dead") != ownTaintString {
 		t.Fatal("want the Node tainted but not deleted")
 	}
 	f.restart()
 	f.advance(179 * time.Second)
-	if !f.exists("dead") {
+	if !f.nodeExists("dead") {
 		t.Error("the new pruner skipped its observation period")
 	}
 	f.advance(time.Minute)
-	if f.exists("dead") {
-		t.Error("not deleted")
+	if f.nodeExists("dead") {
+		t.Error("the Node was not deleted")
 	}
 	// This also holds if both thresholds have expired.
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
 		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
-	f.createNode("both", "Unknown", time.Hour, removable+"=true")
+	f.createNode("both", "Unknown", time.Hour, removableLabel+"=true")
 	f.restart()
 	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(500, metav1.StatusReasonInternalError, "down")))
 	f.advance(4 * time.Minute)
 	f.proxy.SetFault(nil)
 	f.proxy.Reset()
-	at := f.now
-	for f.exists("both") && f.now.Sub(at) < 10*time.Minute {
+	start := f.now
+	for f.nodeExists("both") && f.now.Sub(start) < 10*time.Minute {
 		f.advance(time.Second)
-		if n := len(f.proxy.Matching("PATCH nodes")); n > 0 && f.exists("both") {
-			f.proxy.SetFault(nil)
-		}
 	}
 	order := ""
 	for _, r := range f.proxy.Requests() {
@@ -153,17 +152,18 @@ func TestTaintThenPrune(t *testing.T) {
 			order += "LIST "
 		}
 	}
-	if at, del := strings.Index(order, "PATCH"), strings.Index(order, "DELETE"); at < 0 || del < at ||
-		!strings.Contains(order[at:del], "LIST") {
-		t.Errorf("the requests are %s", order)
+	if patch, deletion := strings.Index(order, "PATCH"), strings.Index(order, "DELETE"); patch < 0 || deletion < patch ||
+		!strings.Contains(order[patch:deletion], "LIST") {
+		t.Errorf("got requests %q, want PATCH, LIST and DELETE in that order", order)
 	}
 }
 
+// A write to the Node between the last read and the patch makes the patch fail.
 func TestTaintConflict(t *testing.T) {
 	for name, race := range map[string]func(*fixture){
-		"it recovers":   func(f *fixture) { f.setReady("dead", "True", 0) },
-		"another taint": func(f *fixture) { f.setTaints("dead", `{"key": "x", "effect": "NoSchedule"}`) },
-		"it is deleted": func(f *fixture) { f.server.DeleteNode(f, "dead") },
+		"Node recovers":   func(f *fixture) { f.setReady("dead", "True", 0) },
+		"another taint":   func(f *fixture) { f.setTaints("dead", `{"key": "x", "effect": "NoSchedule"}`) },
+		"Node is deleted": func(f *fixture) { f.server.DeleteNode(f, "dead") },
 		"same taint key": func(f *fixture) {
 			f.setTaints("dead", `{"key": "node.kubernetes.io/out-of-service", "value": "x", "effect": "NoExecute"}`)
 		},
@@ -171,7 +171,7 @@ func TestTaintConflict(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.enableTaint(0)
-			f.createNode("dead", "Unknown", time.Hour, removable+"=true")
+			f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 			first := true
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == "PATCH nodes" && first {
@@ -185,14 +185,14 @@ func TestTaintConflict(t *testing.T) {
 				t.Fatal("no patch was sent")
 			}
 			if got := decisionFor(report, "dead"); got != "Keep/Modified" && got != "Keep/DeletionInProgress" {
-				t.Errorf("%s: %s", got, messageFor(report, "dead"))
+				t.Errorf("got %s (%s), want Keep/Modified or Keep/DeletionInProgress", got, messageFor(report, "dead"))
 			}
-			if f.exists("dead") && strings.Contains(f.taintsOf("dead"), "unstale") {
-				t.Errorf("tainted: %s", f.taintsOf("dead"))
+			if f.nodeExists("dead") && strings.Contains(f.taintsOf("dead"), "unstale") {
+				t.Errorf("the Node was tainted despite the conflict: %s", f.taintsOf("dead"))
 			}
 			f.advance(5 * time.Minute)
-			if got := name == "another taint" && f.taintsOf("dead") != "x:NoSchedule "+ourTaint; got {
-				t.Errorf("later: %s", f.taintsOf("dead"))
+			if name == "another taint" && f.taintsOf("dead") != "x:NoSchedule "+ownTaintString {
+				t.Errorf("after the retry: got taints %q, want both", f.taintsOf("dead"))
 			}
 		})
 	}
@@ -201,9 +201,9 @@ func TestTaintConflict(t *testing.T) {
 // UntaintAll removes only unstale's taint, even with concurrent writers.
 func TestUntaintAll(t *testing.T) {
 	f := newFixture(t)
-	ours := `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`
-	f.setTaints("worker-0", ours)
-	f.setTaints("worker-1", `{"key": "a", "effect": "NoSchedule"}`, ours, `{"key": "b", "effect": "NoSchedule"}`)
+	ownTaint := `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`
+	f.setTaints("worker-0", ownTaint)
+	f.setTaints("worker-1", `{"key": "a", "effect": "NoSchedule"}`, ownTaint, `{"key": "b", "effect": "NoSchedule"}`)
 	f.setTaints("worker-2", `{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
 	f.setReady("worker-0", "Unknown", time.Hour)
 	raced := map[string]bool{}
@@ -217,22 +217,22 @@ func TestUntaintAll(t *testing.T) {
 		case "worker-0":
 			f.setReady(name, "Unknown", time.Minute)
 		case "worker-1": // changes the index of the taint
-			f.setTaints(name, ours, `{"key": "b", "effect": "NoSchedule"}`)
+			f.setTaints(name, ownTaint, `{"key": "b", "effect": "NoSchedule"}`)
 		}
 		return nil
 	})
 	untainted, err := UntaintAll(t.Context(), f.recovery.client)
 	if err != nil || fmt.Sprint(untainted) != "[worker-0 worker-1]" {
-		t.Error(untainted, err)
+		t.Errorf("got %v, %v; want [worker-0 worker-1]", untainted, err)
 	}
 	for name, want := range map[string]string{"worker-0": "", "worker-1": "b:NoSchedule",
 		"worker-2": "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"} {
 		if got := f.taintsOf(name); got != want {
-			t.Errorf("%s: %s, want %s", name, got, want)
+			t.Errorf("Node %s: got taints %q, want %q", name, got, want)
 		}
 	}
-	f.setTaints("worker-0", ours)
-	f.setTaints("worker-3", ours)
+	f.setTaints("worker-0", ownTaint)
+	f.setTaints("worker-3", ownTaint)
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if apiserver.Class(r) == "PATCH nodes" && strings.HasSuffix(r.URL.Path, "/worker-0") {
 			return apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
@@ -242,6 +242,6 @@ func TestUntaintAll(t *testing.T) {
 	untainted, err = UntaintAll(t.Context(), f.recovery.client)
 	if err == nil || !strings.Contains(err.Error(), "Node worker-0: ") ||
 		!strings.Contains(err.Error(), "denied by policy") || fmt.Sprint(untainted) != "[worker-3]" {
-		t.Error(untainted, err)
+		t.Errorf("got %v, %v; want [worker-3] and an error for worker-0", untainted, err)
 	}
 }

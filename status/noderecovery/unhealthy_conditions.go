@@ -9,28 +9,29 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// Condition is a Node condition for which a running Node is replaced.
+// Condition is a Node condition that causes a running Node to be deleted, so that its machine is replaced.
 type Condition struct {
 	Type   corev1.NodeConditionType
 	Status corev1.ConditionStatus
-	After  time.Duration // whole seconds
+	After  time.Duration // how long the condition must last
 }
 
+// String returns the condition as TYPE=STATUS.
 func (c Condition) String() string { return fmt.Sprintf("%s=%s", c.Type, c.Status) }
 
 // maxHeartbeatAge is the age at which a condition is outdated. Kubelets and node-problem-detector refresh conditions
 // every 5 minutes.
 const maxHeartbeatAge = time.Hour
 
-// mayReplace reports whether decideUnhealthy overrides d. It excludes Unknown Nodes, whose other conditions are no
-// longer updated.
-func (e *Evidence) mayReplace(d Decision) bool {
-	return e.Node.Unhealthy != Condition{} && e.mayPrune() && !e.Node.Deleted && d.Verdict != Untaint &&
+// needsReplacement reports whether the Node is opted in, running, and has a configured unhealthy condition, in which
+// case decideUnhealthy overrides d. It is false for Unknown Nodes, whose other conditions are no longer updated.
+func (e *Evidence) needsReplacement(d Decision) bool {
+	return e.Node.Unhealthy != Condition{} && e.mayPrune() && !e.Node.Terminating && d.Verdict != Untaint &&
 		(e.Node.Ready == corev1.ConditionTrue || e.Node.Ready == corev1.ConditionFalse)
 }
 
-// decideUnhealthy decides on a running Node with a configured condition. It returns Prune only if deleting the Node
-// terminates the machine.
+// decideUnhealthy returns the decision for a running Node with a configured unhealthy condition. It returns Prune only
+// if deleting the Node also terminates its machine.
 func (e *Evidence) decideUnhealthy() Decision {
 	n := &e.Node
 	age := max(min(e.ServerNow.Sub(n.UnhealthySince), e.UnhealthyObserved), 0)
@@ -58,8 +59,8 @@ func (e *Evidence) decideUnhealthy() Decision {
 	case e.Lease == LeasePending: // the infrastructure may not have been checked either
 		return newDecision(verdict.Keep, LeaseObservationPending, "%s for %s; waiting for a second observation", n.Unhealthy,
 			age.Round(time.Second))
-	case e.Infrastructure == InfrastructureEndsWithNode:
-	case e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureGone:
+	case e.Infrastructure == InfrastructureDeletedWithNode:
+	case e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureDeleted:
 		return newDecision(Refuse, MachineUnconfirmed, "%s for %s; cannot confirm that deleting the Node terminates its machine: %s",
 			n.Unhealthy, age.Round(time.Second), e.InfrastructureMessage)
 	case e.Infrastructure == InfrastructureNone:
