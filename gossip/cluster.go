@@ -47,40 +47,15 @@ type Cluster struct {
 	workers  sync.WaitGroup            // Add is guarded by mu and allowed only while running
 }
 
+// state is the lifecycle phase of a Cluster.
 type state int
 
 const (
-	stateIdle     state = iota
-	stateRunning        // list is set
-	stateStopping       // shutdown has started; list is still usable
-	stateStopped        // list must not be used
+	stateIdle     state = iota // Run has not been called
+	stateRunning               // list is set
+	stateStopping              // shutdown has started; list is still usable
+	stateStopped               // list must not be used
 )
-
-// pendingRequest is an outbound request that awaits its response.
-type pendingRequest struct {
-	to     string
-	result chan error // size 1
-}
-
-type counters struct {
-	sent, failed, received, invalid, rejected, droppedLogs, rejoins atomic.Int64
-}
-
-// Stats is a snapshot of a Cluster's metrics. Counters are cumulative since New.
-type Stats struct {
-	Members     int
-	Sent        int64 // outbound requests that succeeded
-	Failed      int64 // outbound requests that failed
-	Received    int64 // requests passed to a handler
-	Invalid     int64 // malformed messages
-	Rejected    int64 // requests with a wrong recipient or unknown method, or over the in-flight limit
-	DroppedLogs int64 // log lines dropped because the task queue was full
-	Rejoins     int64 // successful joins of peers that were not members
-	Health      int   // memberlist's health score; 0 is healthy
-	Problems    map[Problem]int64
-	KeySet      uint32
-	KeyError    string // error of the last key reload; the previous keys remain in use
-}
 
 // New applies defaults, validates cfg and loads the keys. Call Run to start the member.
 func New(cfg Config) (*Cluster, error) {
@@ -115,7 +90,7 @@ func New(cfg Config) (*Cluster, error) {
 		quit:     make(chan struct{}),
 		done:     make(chan struct{}),
 		dirty:    make(chan struct{}, 1),
-		tasks:    make(chan func(), 1024),
+		tasks:    make(chan func(), maxQueuedTasks),
 		inflight: make(chan struct{}, maxInflightRequests),
 		pending:  make(map[uint64]pendingRequest),
 		lastID:   rand.Uint64(), // avoids matching responses meant for a previous incarnation
@@ -125,7 +100,7 @@ func New(cfg Config) (*Cluster, error) {
 		},
 	}
 	// Truncate as encode does, because publishMetadata compares this value with the decoded one.
-	c.meta.Version = c.meta.Version[:min(len(c.meta.Version), MaxMetadataSize-metadataFixed)]
+	c.meta.Version = c.meta.Version[:min(len(c.meta.Version), MaxMetadataSize-metadataHeaderSize)]
 	if cfg.KeyFile != "" {
 		keys, err := LoadKeys(cfg.KeyFile)
 		if err != nil {
@@ -141,14 +116,14 @@ func New(cfg Config) (*Cluster, error) {
 // waiting up to LeaveTimeout for the broadcast. Run can be called only once. It returns an error if memberlist fails to
 // start or shut down; unreachable peers are not an error.
 func (c *Cluster) Run(ctx context.Context) error {
-	list, reclaim, err := c.start()
+	list, reclaimTime, err := c.start()
 	if err != nil {
 		return err
 	}
 	workerCtx, cancel := context.WithCancel(ctx)
 	for _, loop := range []func(context.Context){
 		c.runJoinLoop,
-		func(ctx context.Context) { c.runAnnouncer(ctx, list, reclaim) },
+		func(ctx context.Context) { c.runAnnouncer(ctx, list, reclaimTime) },
 		c.watchKeys,
 	} {
 		c.startWorker(func() { loop(workerCtx) })
@@ -186,9 +161,9 @@ func (c *Cluster) Run(ctx context.Context) error {
 // start moves the cluster to stateRunning. It returns the memberlist and its DeadNodeReclaimTime.
 func (c *Cluster) start() (*memberlist.Memberlist, time.Duration, error) {
 	c.mu.Lock()
-	fresh := c.state == stateIdle
+	idle := c.state == stateIdle
 	c.mu.Unlock()
-	if !fresh {
+	if !idle {
 		return nil, 0, fmt.Errorf("gossip cannot run twice: %w", ErrNotRunning)
 	}
 	cfg := c.memberlistConfig()
@@ -217,11 +192,11 @@ func (c *Cluster) createMemberlist(cfg *memberlist.Config) (*memberlist.Memberli
 	if err != nil {
 		return nil, netip.AddrPort{}, err
 	}
-	secure := transport.New(inner, c.cipher, c.recordRejected)
-	cfg.Transport = secure
+	encrypted := transport.New(inner, c.cipher, c.recordRejected)
+	cfg.Transport = encrypted
 	list, err := memberlist.Create(cfg)
 	if err != nil {
-		_ = secure.Shutdown()
+		_ = encrypted.Shutdown()
 		return nil, netip.AddrPort{}, fmt.Errorf("start gossip: %w", err)
 	}
 	return list, advertisedAddress(cfg), nil
@@ -280,7 +255,8 @@ func (c *Cluster) stop(leaveTimeout time.Duration) error {
 // responseDrainTimeout limits how long a leaving member waits for in-flight requests.
 const responseDrainTimeout = 500 * time.Millisecond
 
-// drainResponses waits until all in-flight responses are sent or the timeout expires.
+// drainResponses waits until the responses to all inbound requests have been sent, or the timeout expires. It does so
+// by acquiring every slot of the inflight semaphore.
 func (c *Cluster) drainResponses(timeout time.Duration) {
 	deadline := time.After(timeout)
 	acquired := 0
@@ -349,11 +325,12 @@ func (c *Cluster) SetEligible(eligible bool) {
 	c.updateMetadata(func(m *Metadata) { m.Eligible = eligible })
 }
 
-// SetConfig advertises this member's configuration state. See Metadata.
-func (c *Cluster) SetConfig(hash [6]byte, generation uint32, refused bool) {
-	c.updateMetadata(func(m *Metadata) { m.ConfigHash, m.ConfigGeneration, m.ConfigRejected = hash, generation, refused })
+// SetConfig advertises Metadata.ConfigHash, ConfigGeneration and ConfigRejected.
+func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected bool) {
+	c.updateMetadata(func(m *Metadata) { m.ConfigHash, m.ConfigGeneration, m.ConfigRejected = hash, generation, rejected })
 }
 
+// updateMetadata applies mutate to the local metadata, and schedules a broadcast if that changed it.
 func (c *Cluster) updateMetadata(mutate func(*Metadata)) {
 	c.mu.Lock()
 	before := c.meta
@@ -371,106 +348,7 @@ func (c *Cluster) metadata() Metadata {
 	return c.meta
 }
 
-// Stats returns the current metrics.
-func (c *Cluster) Stats() Stats {
-	s := Stats{
-		Members: c.cache.liveCount(),
-		Sent:    c.stats.sent.Load(), Failed: c.stats.failed.Load(), Received: c.stats.received.Load(),
-		Invalid: c.stats.invalid.Load(), Rejected: c.stats.rejected.Load(),
-		DroppedLogs: c.stats.droppedLogs.Load(), Rejoins: c.stats.rejoins.Load(),
-		Problems: make(map[Problem]int64),
-	}
-	for problem := range problemMessages {
-		s.Problems[problem] = c.problems.count(problem)
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	s.KeySet, s.KeyError = c.meta.KeySet, c.keyError
-	if c.list != nil {
-		s.Health = c.list.GetHealthScore() // does not take memberlist's node lock
-	}
-	return s
-}
-
-// HasNameConflict reports whether another address claimed this member's name in the last 30 seconds.
-func (c *Cluster) HasNameConflict() bool {
-	return time.Since(time.Unix(0, c.lastConflict.Load())) < conflictTTL
-}
-
-// runAnnouncer broadcasts metadata changes. After a name conflict it also re-announces this member periodically,
-// because peers accept a new address only once the old one has been dead for DeadNodeReclaimTime.
-func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist, reclaim time.Duration) {
-	ticker := time.NewTicker(reclaim)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-c.dirty:
-			c.publishMetadata(ctx, list)
-		case <-ticker.C:
-			if time.Since(time.Unix(0, c.lastConflict.Load())) < reannouncePeriods*reclaim {
-				c.broadcastAlive(list)
-			}
-		}
-	}
-}
-
-// publishMetadata retries until memberlist has the current metadata. memberlist drops an update that races with a
-// refutation.
-func (c *Cluster) publishMetadata(ctx context.Context, list *memberlist.Memberlist) {
-	for {
-		if own, ok := c.cache.getMember(c.config.Name); ok && own.Metadata == c.metadata() {
-			return
-		}
-		c.broadcastAlive(list)
-		if sleep(ctx, 50*time.Millisecond) != nil {
-			return
-		}
-	}
-}
-
-func (c *Cluster) broadcastAlive(list *memberlist.Memberlist) {
-	c.mu.Lock()
-	running := c.state == stateRunning
-	c.mu.Unlock()
-	if !running {
-		return // UpdateNode panics once memberlist has reaped the local member after a Leave
-	}
-	// The only error is a timeout waiting for the broadcast, which stays queued.
-	_ = list.UpdateNode(time.Millisecond)
-}
-
-// watchKeys polls the key file and applies changes. It keeps the previous keys if the file is invalid.
-func (c *Cluster) watchKeys(ctx context.Context) {
-	if c.config.KeyFile == "" {
-		return
-	}
-	current := c.initialKeys
-	lastErr := ""
-	for sleep(ctx, c.config.keyPollInterval) == nil {
-		keys, err := LoadKeys(c.config.KeyFile)
-		if err == nil && !keys.equal(current) {
-			c.cipher.SetKeys(keys.list)
-			current = keys
-			c.log.Info("reloaded gossip keys", zap.Int("keys", len(keys.list)),
-				zap.String("keySet", fmt.Sprintf("%08x", keys.Hash())))
-			c.updateMetadata(func(m *Metadata) { m.KeySet = keys.Hash() })
-		}
-		errText := ""
-		if err != nil {
-			errText = err.Error()
-		}
-		if errText != lastErr && err != nil {
-			c.log.Warn("failed to reload gossip keys; keeping the previous keys", zap.Error(err))
-		}
-		lastErr = errText
-		c.mu.Lock()
-		c.keyError = errText
-		c.mu.Unlock()
-	}
-}
-
+// trySignal sends on c unless a signal is already pending.
 func trySignal(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:

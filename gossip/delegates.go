@@ -14,6 +14,9 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
+// maxQueuedTasks limits the work, mostly logging, that memberlist's callbacks have deferred.
+const maxQueuedTasks = 1024
+
 // enqueueTask schedules f to run outside memberlist's lock. It never blocks, and drops f if the queue is full.
 func (c *Cluster) enqueueTask(f func()) {
 	select {
@@ -50,6 +53,7 @@ func (e *eventDelegate) NotifyJoin(n *memberlist.Node) {
 	m := (*Cluster)(e).toMember(n)
 	e.cache.addMember(&m)
 }
+
 func (e *eventDelegate) NotifyUpdate(n *memberlist.Node) {
 	m := (*Cluster)(e).toMember(n)
 	e.cache.updateMember(&m)
@@ -88,7 +92,7 @@ func (c *Cluster) recordRejected(from net.Addr, err error) {
 			c.problems.record(ClusterMismatch, from.String())
 		default:
 			c.stats.invalid.Add(1)
-			if c.problems.allowLog("refused", logInterval) {
+			if c.problems.allowLog("rejected", logInterval) {
 				c.log.Info("rejected invalid gossip message", zap.Stringer("from", from), zap.Error(err))
 			}
 		}
@@ -106,7 +110,7 @@ const maxNameDots = 16
 type aliveDelegate Cluster
 
 // NotifyAlive rejects members with an invalid name or protocol version, and new members beyond maxKnownMembers.
-func (n *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
+func (d *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
 	// A single incompatible member would make every push/pull fail memberlist's protocol check.
 	if v := uint8(memberlist.ProtocolVersion2Compatible); member.PMin > v || member.PMax < v || member.PCur != v ||
 		member.DMin != 0 || member.DCur != 0 {
@@ -115,8 +119,8 @@ func (n *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
 	if !isValidName(member.Name) {
 		return fmt.Errorf("%.50q is not a valid node name", member.Name)
 	}
-	if n.cache.knownCount() >= maxKnownMembers {
-		if _, known := n.cache.lastAddress(member.Name); !known {
+	if d.cache.knownCount() >= maxKnownMembers {
+		if _, known := d.cache.lastAddress(member.Name); !known {
 			return fmt.Errorf("reached the limit of %d distinct members in 24 hours", maxKnownMembers)
 		}
 	}
@@ -145,6 +149,7 @@ func isValidName(name string) bool {
 // conflictDelegate implements memberlist.ConflictDelegate, which is called when two addresses claim one name.
 type conflictDelegate Cluster
 
+// NotifyConflict records the conflict, and remembers when the local name was last involved in one.
 func (c *conflictDelegate) NotifyConflict(existing, other *memberlist.Node) {
 	cluster := (*Cluster)(c)
 	current, claimant := cluster.toMember(existing), cluster.toMember(other)
@@ -156,3 +161,16 @@ func (c *conflictDelegate) NotifyConflict(existing, other *memberlist.Node) {
 			zap.Stringer("otherAddress", claimant.Address))
 	})
 }
+
+// delegate implements memberlist.Delegate. It provides the local metadata and receives RPC messages.
+type delegate Cluster
+
+func (d *delegate) NodeMeta(int) []byte { return (*Cluster)(d).metadata().encode() }
+
+func (d *delegate) NotifyMsg(data []byte) { (*Cluster)(d).handleMessage(data) }
+
+func (d *delegate) GetBroadcasts(_, _ int) [][]byte { return nil }
+
+func (d *delegate) LocalState(bool) []byte { return nil }
+
+func (d *delegate) MergeRemoteState([]byte, bool) {}

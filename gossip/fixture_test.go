@@ -40,26 +40,26 @@ func newFixture(t *testing.T) *fixture {
 // newFixtureWithoutProbes returns a fixture with failure detection disabled, for tests in which no member fails. With
 // setFastTimings, a live member that is starved of CPU for a second can be declared dead.
 func newFixtureWithoutProbes(t *testing.T) *fixture {
-	s := newFixture(t)
-	s.tune = func(m *memberlist.Config) {
+	f := newFixture(t)
+	f.tune = func(m *memberlist.Config) {
 		setFastTimings(m)
 		m.ProbeInterval, m.ProbeTimeout = time.Hour, testTimeout // ProbeTimeout also limits Ping over UDP
 	}
-	return s
+	return f
 }
 
-func (s *fixture) listPeers(context.Context) ([]string, error) {
-	s.peerLookups.Add(1)
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Clone(s.peers), nil
+func (f *fixture) listPeers(context.Context) ([]string, error) {
+	f.peerLookups.Add(1)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Clone(f.peers), nil
 }
 
-func (s *fixture) addPeer(address netip.AddrPort) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if !slices.Contains(s.peers, address.String()) {
-		s.peers = append(s.peers, address.String())
+func (f *fixture) addPeer(address netip.AddrPort) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !slices.Contains(f.peers, address.String()) {
+		f.peers = append(f.peers, address.String())
 	}
 }
 
@@ -68,19 +68,19 @@ var (
 	firstIP = os.Getpid() % 200 * 256 * 256 // avoids collisions with other test processes
 )
 
-// freeIP returns an unused IP in 127.0.0.0/8.
-func freeIP() string {
+// nextLoopbackIP returns an unused IP in 127.0.0.0/8.
+func nextLoopbackIP() string {
 	n := firstIP + int(lastIP.Add(1))
 	return fmt.Sprintf("127.%d.%d.%d", 16+n>>16, n>>8&255, n&255)
 }
 
-// agent is a running member.
-type agent struct {
+// testMember is a running Cluster with its logs and a subscription.
+type testMember struct {
 	*Cluster
-	t    *testing.T
-	sub  *Subscription
-	logs *observer.ObservedLogs
-	run  chan error
+	t      *testing.T
+	sub    *Subscription
+	logs   *observer.ObservedLogs
+	runErr chan error // receives the result of Run
 }
 
 // setFastTimings shortens memberlist's intervals, so that it detects failures in about a second.
@@ -95,17 +95,17 @@ func setFastTimings(m *memberlist.Config) {
 }
 
 // newConfig returns an insecure configuration with a new IP and frequent rejoins.
-func (s *fixture) newConfig(name string) Config {
-	ip := freeIP()
+func (f *fixture) newConfig(name string) Config {
+	ip := nextLoopbackIP()
 	return Config{
-		Name: name, Label: s.label, Role: RoleAgent, Version: "v1.2.3", BindAddress: ip, Insecure: true,
-		Peers: s.listPeers, RejoinInterval: 100 * time.Millisecond, RejoinProbability: 1,
-		Transport: s.newTransport(ip, s.tune), keyPollInterval: 10 * time.Millisecond,
+		Name: name, Label: f.label, Role: RoleAgent, Version: "v1.2.3", BindAddress: ip, Insecure: true,
+		Peers: f.listPeers, RejoinInterval: 100 * time.Millisecond, RejoinProbability: 1,
+		Transport: f.newTransport(ip, f.tune), keyPollInterval: 10 * time.Millisecond,
 	}
 }
 
 // newTransport returns a Config.Transport that injects the fixture's network faults.
-func (s *fixture) newTransport(ip string, tune func(*memberlist.Config)) func(*memberlist.Config) (
+func (f *fixture) newTransport(ip string, tune func(*memberlist.Config)) func(*memberlist.Config) (
 	memberlist.NodeAwareTransport, error) {
 	return func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 		tune(m)
@@ -113,52 +113,52 @@ func (s *fixture) newTransport(ip string, tune func(*memberlist.Config)) func(*m
 		if err != nil {
 			return nil, err
 		}
-		return memnet.NewLossyTransport(inner, s.net.dropFunc(ip)), nil
+		return memnet.NewLossyTransport(inner, f.net.dropFunc(ip)), nil
 	}
 }
 
 // start runs a member until the test ends, waits for its first join attempt, and adds it to the peers.
-func (s *fixture) start(cfg Config, before ...func(*Cluster)) *agent {
-	s.t.Helper()
-	a := s.startUnlisted(cfg, before...)
-	s.addPeer(a.Address())
+func (f *fixture) start(cfg Config, before ...func(*Cluster)) *testMember {
+	f.t.Helper()
+	a := f.startUnlisted(cfg, before...)
+	f.addPeer(a.Address())
 	return a
 }
 
-func (s *fixture) startUnlisted(cfg Config, before ...func(*Cluster)) *agent {
-	s.t.Helper()
+func (f *fixture) startUnlisted(cfg Config, before ...func(*Cluster)) *testMember {
+	f.t.Helper()
 	core, logs := observer.New(zapcore.DebugLevel)
 	if cfg.Logger == nil {
 		cfg.Logger = zap.New(core)
 	}
 	c, err := New(cfg)
 	if err != nil {
-		s.t.Fatal(err)
+		f.t.Fatal(err)
 	}
 	for _, f := range before {
 		f(c)
 	}
-	a := &agent{Cluster: c, t: s.t, sub: c.Subscribe(), logs: logs, run: make(chan error, 1)}
-	go func() { a.run <- c.Run(s.t.Context()) }()
-	s.t.Cleanup(c.Close)
+	a := &testMember{Cluster: c, t: f.t, sub: c.Subscribe(), logs: logs, runErr: make(chan error, 1)}
+	go func() { a.runErr <- c.Run(f.t.Context()) }()
+	f.t.Cleanup(c.Close)
 	select {
 	case <-c.Ready():
-	case err := <-a.run:
-		s.t.Fatalf("%s: %v", cfg.Name, err)
+	case err := <-a.runErr:
+		f.t.Fatalf("%s: %v", cfg.Name, err)
 	}
 	return a
 }
 
 // restart starts a new member with a's name and address.
-func (s *fixture) restart(a *agent) *agent {
-	s.t.Helper()
+func (f *fixture) restart(a *testMember) *testMember {
+	f.t.Helper()
 	cfg := a.config
 	cfg.Port = int(a.Address().Port())
 	cfg.Logger = nil
-	return s.start(cfg)
+	return f.start(cfg)
 }
 
-func (a *agent) memberNames() string {
+func (a *testMember) memberNames() string {
 	var names []string
 	for _, m := range a.Members() {
 		names = append(names, m.Name)
@@ -166,10 +166,10 @@ func (a *agent) memberNames() string {
 	return strings.Join(names, " ")
 }
 
-// waitForMembers waits until every agent lists exactly the given space-separated names.
-func waitForMembers(t *testing.T, names string, agents ...*agent) {
+// waitForMembers waits until every member lists exactly the given space-separated names.
+func waitForMembers(t *testing.T, names string, members ...*testMember) {
 	t.Helper()
-	for _, a := range agents {
+	for _, a := range members {
 		eventually(t, func() (bool, string) {
 			return a.memberNames() == names, a.config.Name + " sees " + a.memberNames() + ", want " + names
 		})
@@ -199,8 +199,8 @@ func eventually(t *testing.T, check func() (bool, string)) {
 	}
 }
 
-// waitForProblem waits until the agent has counted and logged p, and returns the first log entry.
-func (a *agent) waitForProblem(p Problem) observer.LoggedEntry {
+// waitForProblem waits until the member has counted and logged p, and returns the first log entry.
+func (a *testMember) waitForProblem(p Problem) observer.LoggedEntry {
 	a.t.Helper()
 	var entries []observer.LoggedEntry
 	eventually(a.t, func() (bool, string) {
@@ -224,14 +224,14 @@ type networkFaults struct {
 type link struct{ from, to netip.Addr }
 
 // blockLink drops traffic in one direction.
-func (n *networkFaults) blockLink(from, to *agent) {
+func (n *networkFaults) blockLink(from, to *testMember) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.drop[link{from.Address().Addr(), to.Address().Addr()}] = true
 }
 
 // partition drops all traffic between two groups.
-func (n *networkFaults) partition(left, right []*agent) {
+func (n *networkFaults) partition(left, right []*testMember) {
 	for _, a := range left {
 		for _, b := range right {
 			n.blockLink(a, b)
@@ -278,10 +278,10 @@ func writeKeys(t *testing.T, path string, keys ...string) {
 }
 
 // newConfigWithKeys returns a configuration with its own key file.
-func (s *fixture) newConfigWithKeys(name string, keys ...string) Config {
-	cfg := s.newConfig(name)
+func (f *fixture) newConfigWithKeys(name string, keys ...string) Config {
+	cfg := f.newConfig(name)
 	cfg.Insecure = false
-	cfg.KeyFile = filepath.Join(s.t.TempDir(), "keys")
-	writeKeys(s.t, cfg.KeyFile, keys...)
+	cfg.KeyFile = filepath.Join(f.t.TempDir(), "keys")
+	writeKeys(f.t, cfg.KeyFile, keys...)
 	return cfg
 }

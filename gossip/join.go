@@ -8,9 +8,12 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/unstale/unstale/gossip/transport"
 )
 
 // runJoinLoop joins peers with backoff until a second member is known, and then rejoins at random. Rejoining heals
@@ -35,12 +38,13 @@ func (c *Cluster) runJoinLoop(ctx context.Context) {
 		if alone { // back off only until the first member is seen
 			delay, backoff = backoff, min(2*backoff, c.config.RejoinInterval)
 		}
-		if sleep(ctx, delay*9/10+rand.N(delay/5+1)) != nil {
+		if sleep(ctx, delay*9/10+rand.N(delay/5+1)) != nil { // ±10% jitter
 			return
 		}
 	}
 }
 
+// rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval.
 func (c *Cluster) rejoinProbability(members int) float64 {
 	if c.config.RejoinProbability > 0 {
 		return c.config.RejoinProbability
@@ -134,4 +138,21 @@ func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string
 		}
 	}
 	return found, lastErr
+}
+
+// wrapJoinError adds the likely cause to a join error.
+func wrapJoinError(address netip.AddrPort, err error) error {
+	text := err.Error()
+	hint := ""
+	switch {
+	case strings.Contains(text, transport.ErrWrongKey.Error()), strings.Contains(text, transport.ErrWrongLabel.Error()):
+	case strings.Contains(text, "EOF"), strings.Contains(text, "reset by peer"),
+		strings.Contains(text, "forcibly closed"):
+		hint = ": the peer closed the connection and may not be a compatible agent"
+	case strings.Contains(text, "refused"):
+		hint = ": no agent is listening"
+	case strings.Contains(text, "timeout"), strings.Contains(text, "no route"), strings.Contains(text, "unreachable"):
+		hint = ": no response over TCP; the host is down, or a firewall blocks the gossip port"
+	}
+	return fmt.Errorf("join %s%s: %w", address, hint, err)
 }

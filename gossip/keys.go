@@ -2,6 +2,7 @@ package gossip
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
@@ -11,6 +12,8 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	"go.uber.org/zap"
 )
 
 const (
@@ -34,28 +37,28 @@ func GenerateKey() string {
 // starting with # are ignored. Errors never contain key material.
 func ParseKeys(data []byte) (Keys, error) {
 	var keys Keys
-	number := 0
+	lineNumber := 0
 	for line := range strings.Lines(string(data)) {
-		number++
+		lineNumber++
 		line = strings.TrimSpace(line)
 		if line == "" || line[0] == '#' {
 			continue
 		}
 		if len(line) < minKeyLength {
-			return Keys{}, fmt.Errorf("line %d: %d characters, a key requires at least %d; generate one with unstale keygen", number, len(line),
+			return Keys{}, fmt.Errorf("line %d: %d characters, a key requires at least %d; generate one with unstale keygen", lineNumber, len(line),
 				minKeyLength)
 		}
 		if strings.ContainsAny(line, " \t") {
-			return Keys{}, fmt.Errorf("line %d: key contains whitespace; put each key on its own line", number)
+			return Keys{}, fmt.Errorf("line %d: key contains whitespace; put each key on its own line", lineNumber)
 		}
 		key := sha256.Sum256([]byte(line))
 		if keys.contains(key[:]) {
-			return Keys{}, fmt.Errorf("line %d: duplicate key", number)
+			return Keys{}, fmt.Errorf("line %d: duplicate key", lineNumber)
 		}
 		keys.list = append(keys.list, key[:])
 	}
 	if len(keys.list) == 0 {
-		return Keys{}, fmt.Errorf("no keys found; generate one with unstale keygen")
+		return Keys{}, errors.New("no keys found; generate one with unstale keygen")
 	}
 	return keys, nil
 }
@@ -118,4 +121,34 @@ func (k Keys) equal(other Keys) bool {
 		return false
 	}
 	return !slices.ContainsFunc(k.list, func(key []byte) bool { return !other.contains(key) })
+}
+
+// watchKeys polls the key file and applies changes. It keeps the previous keys if the file is invalid.
+func (c *Cluster) watchKeys(ctx context.Context) {
+	if c.config.KeyFile == "" {
+		return
+	}
+	current := c.initialKeys
+	lastErr := ""
+	for sleep(ctx, c.config.keyPollInterval) == nil {
+		keys, err := LoadKeys(c.config.KeyFile)
+		if err == nil && !keys.equal(current) {
+			c.cipher.SetKeys(keys.list)
+			current = keys
+			c.log.Info("reloaded gossip keys", zap.Int("keys", len(keys.list)),
+				zap.String("keySet", fmt.Sprintf("%08x", keys.Hash())))
+			c.updateMetadata(func(m *Metadata) { m.KeySet = keys.Hash() })
+		}
+		errText := ""
+		if err != nil {
+			errText = err.Error()
+		}
+		if errText != lastErr && err != nil {
+			c.log.Warn("failed to reload gossip keys; keeping the previous keys", zap.Error(err))
+		}
+		lastErr = errText
+		c.mu.Lock()
+		c.keyError = errText
+		c.mu.Unlock()
+	}
 }

@@ -28,24 +28,26 @@ const maxLogLineSize = 1000
 // logInterval is the minimum interval between similar log lines. A failed node or a port scan causes many.
 const logInterval = 10 * time.Second
 
-func (b *logAdapter) Write(line []byte) (int, error) {
+// Write implements io.Writer. It never blocks.
+func (a *logAdapter) Write(line []byte) (int, error) {
 	text := string(line[:min(len(line), maxLogLineSize)])
-	b.enqueue(func() { b.handleLine(text) })
+	a.enqueue(func() { a.handleLine(text) })
 	return len(line), nil
 }
 
-func (b *logAdapter) handleLine(line string) {
+// handleLine records any Problem that the line indicates, and logs the line unless a similar one was logged recently.
+func (a *logAdapter) handleLine(line string) {
 	level, text := parseLine(line)
 	problem, peer, known := classifyLogLine(text)
 	if known {
-		b.problems.record(problem, peer)
+		a.problems.record(problem, peer)
 	}
 	// problemRecorder logs these with advice.
 	if known || strings.HasPrefix(text, "Conflicting address") {
 		level = zapcore.DebugLevel
 	}
-	if level <= zapcore.DebugLevel || b.problems.allowLog("line "+rateLimitKey(text), logInterval) {
-		if entry := b.log.Check(level, text); entry != nil {
+	if level <= zapcore.DebugLevel || a.problems.allowLog("line "+rateLimitKey(text), logInterval) {
+		if entry := a.log.Check(level, text); entry != nil {
 			entry.Write()
 		}
 	}

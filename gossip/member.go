@@ -17,6 +17,7 @@ const (
 	RolePruner  Role = 2
 )
 
+// String returns "agent", "pruner" or "unknown".
 func (r Role) String() string {
 	switch r {
 	case RoleAgent:
@@ -72,22 +73,24 @@ const MaxMetadataSize = 63
 //	30 length of the binary version
 //	31 the binary version
 const (
-	metadataMajor = 1
-	metadataMinor = 0
-	metadataFixed = 31
+	metadataMajor      = 1
+	metadataMinor      = 0
+	metadataHeaderSize = 31
 
 	flagEligible       = 1 << 0
 	flagConfigRejected = 1 << 1
 )
 
+// encode returns the wire format of m. It truncates Version to fit MaxMetadataSize.
 func (m Metadata) encode() []byte {
 	var flags byte
-	for flag, set := range map[byte]bool{flagEligible: m.Eligible, flagConfigRejected: m.ConfigRejected} {
-		if set {
-			flags |= flag
-		}
+	if m.Eligible {
+		flags |= flagEligible
 	}
-	version := m.Version[:min(len(m.Version), MaxMetadataSize-metadataFixed)]
+	if m.ConfigRejected {
+		flags |= flagConfigRejected
+	}
+	version := m.Version[:min(len(m.Version), MaxMetadataSize-metadataHeaderSize)]
 	data := []byte{metadataMajor, metadataMinor, byte(m.Role), flags}
 	data = binary.BigEndian.AppendUint32(data, m.KeySet)
 	data = binary.BigEndian.AppendUint64(data, m.Incarnation)
@@ -98,6 +101,7 @@ func (m Metadata) encode() []byte {
 	return append(data, version...)
 }
 
+// decodeMetadata parses untrusted metadata. It ignores trailing bytes and unknown flags.
 func decodeMetadata(data []byte) (Metadata, error) {
 	if len(data) == 0 {
 		return Metadata{}, errors.New("empty metadata: not an unstale agent")
@@ -105,8 +109,8 @@ func decodeMetadata(data []byte) (Metadata, error) {
 	if data[0] != metadataMajor {
 		return Metadata{}, fmt.Errorf("unsupported metadata major version %d, want %d", data[0], metadataMajor)
 	}
-	if len(data) < metadataFixed {
-		return Metadata{}, fmt.Errorf("truncated metadata: got %d bytes, want at least %d", len(data), metadataFixed)
+	if len(data) < metadataHeaderSize {
+		return Metadata{}, fmt.Errorf("truncated metadata: got %d bytes, want at least %d", len(data), metadataHeaderSize)
 	}
 	m := Metadata{
 		Role:             Role(data[2]),
@@ -122,10 +126,10 @@ func decodeMetadata(data []byte) (Metadata, error) {
 		m.Role = RoleUnknown
 	}
 	length := int(data[30])
-	if len(data) < metadataFixed+length {
-		return Metadata{}, fmt.Errorf("truncated version in metadata: got %d bytes, want %d", len(data)-metadataFixed,
+	if len(data) < metadataHeaderSize+length {
+		return Metadata{}, fmt.Errorf("truncated version in metadata: got %d bytes, want %d", len(data)-metadataHeaderSize,
 			length)
 	}
-	m.Version = string(data[metadataFixed : metadataFixed+length])
+	m.Version = string(data[metadataHeaderSize : metadataHeaderSize+length])
 	return m, nil
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"k8s.io/apimachinery/pkg/util/validation"
+
+	"github.com/unstale/unstale/test/framework"
 )
 
 func TestMetadata(t *testing.T) {
@@ -14,11 +16,11 @@ func TestMetadata(t *testing.T) {
 		{Role: RoleAgent},
 		{Role: RolePruner, Eligible: true, KeySet: 0xdeadbeef, Incarnation: 1<<64 - 1, Version: "v1.2.3", ConfigRejected: true,
 			ConfigHash: [6]byte{1, 2, 3, 4, 5, 6}, ConfigGeneration: 1<<32 - 1, ForbiddenTargets: 1<<31 + 5},
-		{Role: RoleAgent, Eligible: true, Version: strings.Repeat("v", MaxMetadataSize-metadataFixed)},
+		{Role: RoleAgent, Eligible: true, Version: strings.Repeat("v", MaxMetadataSize-metadataHeaderSize)},
 	} {
 		data := m.encode()
 		if len(data) > MaxMetadataSize {
-			t.Errorf("%d bytes", len(data))
+			t.Errorf("got %d bytes, want at most %d", len(data), MaxMetadataSize)
 		}
 		if got, err := decodeMetadata(data); err != nil || got != m {
 			t.Errorf("got %+v, %v, want %+v", got, err, m)
@@ -51,11 +53,11 @@ func TestGoldenMetadata(t *testing.T) {
 		m, err := decodeMetadata(data)
 		fmt.Fprintf(&text, "%s: %x\n  role %d %+v\n  %v\n", v[0], data, m.Role, m, err)
 	}
-	assertGolden(t, "metadata.golden", text.String())
+	framework.AssertGolden(t, "testdata/metadata.golden", text.String())
 	first := Metadata{Role: RoleAgent, Eligible: true, KeySet: 0x01020304, Incarnation: 0x1122334455667788, Version: "v1.2.3",
 		ConfigRejected: true, ConfigHash: [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff}, ConfigGeneration: 7, ForbiddenTargets: 0x80000001}
 	if got := hex.EncodeToString(first.encode()); !strings.Contains(text.String(), got+"\n") {
-		t.Errorf("encoded as %s", got)
+		t.Errorf("the encoding %s is not in the golden file", got)
 	}
 }
 
@@ -68,7 +70,7 @@ func FuzzDecodeMetadata(f *testing.F) {
 			return
 		}
 		again, err := decodeMetadata(m.encode())
-		m.Version = m.Version[:min(len(m.Version), MaxMetadataSize-metadataFixed)]
+		m.Version = m.Version[:min(len(m.Version), MaxMetadataSize-metadataHeaderSize)]
 		if err != nil || again != m {
 			t.Errorf("%+v became %+v, %v", m, again, err)
 		}

@@ -1,18 +1,14 @@
 package gossip
 
 import (
-	"fmt"
 	"maps"
 	"net"
-	"net/netip"
 	"regexp"
 	"strings"
 	"sync"
 	"time"
 
 	"go.uber.org/zap"
-
-	"github.com/unstale/unstale/gossip/transport"
 )
 
 // Problem is a gossip failure that an operator can fix. Its values appear in metrics and logs.
@@ -20,8 +16,7 @@ type Problem string
 
 // Known problems.
 const (
-	// A peer uses an unknown key, or only one side has a key file.
-	KeyMismatch     Problem = "KeyMismatch"
+	KeyMismatch     Problem = "KeyMismatch"     // a peer uses an unknown key, or only one side has a key file
 	ClusterMismatch Problem = "ClusterMismatch" // traffic arrives from another cluster
 	UDPBlocked      Problem = "UDPBlocked"      // a member is reachable only over TCP
 	TCPBlocked      Problem = "TCPBlocked"      // a member is reachable only over UDP
@@ -98,75 +93,41 @@ func newProblemRecorder(log *zap.Logger) *problemRecorder {
 }
 
 // record counts a problem, and logs it at most once per warnInterval and host.
-func (p *problemRecorder) record(problem Problem, peer string, fields ...zap.Field) {
-	p.mu.Lock()
-	p.counts[problem]++
-	p.mu.Unlock()
+func (r *problemRecorder) record(problem Problem, peer string, fields ...zap.Field) {
+	r.mu.Lock()
+	r.counts[problem]++
+	r.mu.Unlock()
 	// Ignore the ephemeral source port.
 	host := peer
 	if h, _, err := net.SplitHostPort(peer); err == nil {
 		host = h
 	}
-	if p.allowLog(string(problem)+" "+host, warnInterval) {
-		p.log.Warn(problemMessages[problem], append([]zap.Field{zap.String("problem", string(problem)), zap.String("peer", peer)},
+	if r.allowLog(string(problem)+" "+host, warnInterval) {
+		r.log.Warn(problemMessages[problem], append([]zap.Field{zap.String("problem", string(problem)), zap.String("peer", peer)},
 			fields...)...)
 	}
 }
 
 // allowLog reports whether key may be logged now, and if so records the time.
-func (p *problemRecorder) allowLog(key string, interval time.Duration) bool {
-	now := p.now()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if last, ok := p.lastLogged[key]; ok && now.Sub(last) < interval {
+func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
+	now := r.now()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if last, ok := r.lastLogged[key]; ok && now.Sub(last) < interval {
 		return false
 	}
-	if len(p.lastLogged) >= maxWarnings {
-		maps.DeleteFunc(p.lastLogged, func(_ string, last time.Time) bool { return now.Sub(last) >= warnInterval })
+	if len(r.lastLogged) >= maxWarnings {
+		maps.DeleteFunc(r.lastLogged, func(_ string, last time.Time) bool { return now.Sub(last) >= warnInterval })
 	}
-	if len(p.lastLogged) >= maxWarnings {
+	if len(r.lastLogged) >= maxWarnings {
 		return false
 	}
-	p.lastLogged[key] = now
+	r.lastLogged[key] = now
 	return true
 }
 
-func (p *problemRecorder) count(problem Problem) int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.counts[problem]
-}
-
-// wrapListenError adds advice to a listen error.
-func wrapListenError(address string, err error) error {
-	text := err.Error()
-	switch {
-	// memberlist does not wrap errors, so match their text for Linux and Windows.
-	case strings.Contains(text, "address already in use"),
-		strings.Contains(text, "Only one usage of each socket address"):
-		return fmt.Errorf("gossip cannot listen on %s: the port is in use by another process; stop it, or set gossip.port to a free port on all agents: %w", address, err)
-	case strings.Contains(text, "cannot assign requested address"), strings.Contains(text, "not valid in its context"):
-		return fmt.Errorf("gossip cannot listen on %s: the IP is not assigned to a local interface; set gossip.bindAddress: %w", address, err)
-	case strings.Contains(text, "permission denied"):
-		return fmt.Errorf("gossip cannot listen on %s: not permitted; set gossip.port to a port above 1023: %w", address,
-			err)
-	}
-	return fmt.Errorf("gossip cannot listen on %s: %w", address, err)
-}
-
-// wrapJoinError adds the likely cause to a join error.
-func wrapJoinError(address netip.AddrPort, err error) error {
-	text := err.Error()
-	hint := ""
-	switch {
-	case strings.Contains(text, transport.ErrWrongKey.Error()), strings.Contains(text, transport.ErrWrongLabel.Error()):
-	case strings.Contains(text, "EOF"), strings.Contains(text, "reset by peer"),
-		strings.Contains(text, "forcibly closed"):
-		hint = ": the peer closed the connection and may not be a compatible agent"
-	case strings.Contains(text, "refused"):
-		hint = ": no agent is listening"
-	case strings.Contains(text, "timeout"), strings.Contains(text, "no route"), strings.Contains(text, "unreachable"):
-		hint = ": no response over TCP; the host is down, or a firewall blocks the gossip port"
-	}
-	return fmt.Errorf("join %s%s: %w", address, hint, err)
+func (r *problemRecorder) count(problem Problem) int64 {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.counts[problem]
 }

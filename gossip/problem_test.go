@@ -1,12 +1,9 @@
 package gossip
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net"
-	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -32,7 +29,7 @@ func TestClassifyLogLine(t *testing.T) {
 	} {
 		problem, peer, known := classifyLogLine(test.line)
 		if problem != test.problem || peer != test.peer || known != (test.problem != "") {
-			t.Errorf("%s: %s %q", test.line, problem, peer)
+			t.Errorf("classifyLogLine(%q) = %q, %q; want %q, %q", test.line, problem, peer, test.problem, test.peer)
 		}
 	}
 	for problem := range problemMessages {
@@ -63,7 +60,7 @@ func TestParseLine(t *testing.T) {
 }
 
 // Warnings are rate-limited per problem and host, regardless of the port.
-func TestWarnsOnceAMinute(t *testing.T) {
+func TestWarningsAreRateLimited(t *testing.T) {
 	core, logs := observer.New(zapcore.DebugLevel)
 	p := newProblemRecorder(zap.New(core))
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
@@ -117,43 +114,143 @@ func TestWrapListenError(t *testing.T) {
 	}
 }
 
-func TestResolveNewPeers(t *testing.T) {
-	known := map[netip.AddrPort]bool{netip.MustParseAddrPort("10.0.0.1:7947"): true}
-	noDNS := &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
-		return nil, errors.New("no DNS here")
-	}}
+func TestUDPBlocked(t *testing.T) {
+	f := newFixture(t)
+	f.net.blockProtocols(true, false)
+	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
+	waitForMembers(t, "a b", a, b)
+	if peer := a.waitForProblem(UDPBlocked).ContextMap()["peer"]; peer != "b" {
+		t.Errorf("the warning names an unexpected peer: %v", peer)
+	}
+	if !a.Ping(t.Context(), "b") {
+		t.Error("Ping did not fall back to TCP")
+	}
+	waitForMembers(t, "a b", a, b)
+}
+
+func TestTCPBlocked(t *testing.T) {
+	f := newFixtureWithoutProbes(t)
+	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
+	waitForMembers(t, "a b", a, b)
+	f.net.blockProtocols(false, true)
+	if peer := a.waitForProblem(TCPBlocked).ContextMap()["peer"]; peer != "b" {
+		t.Errorf("the warning names an unexpected peer: %v", peer)
+	}
+	if !a.Ping(t.Context(), "b") {
+		t.Error("Ping over UDP failed")
+	}
+	c := f.start(f.newConfig("c"))
+	if entry := c.waitForProblem(JoinFailed); !strings.Contains(fmt.Sprint(entry.ContextMap()["error"]),
+		"no response over TCP") {
+		t.Errorf("unexpected warning fields: %v", entry.ContextMap())
+	}
+}
+
+func TestNameConflict(t *testing.T) {
+	f := newFixtureWithoutProbes(t)
+	a := f.start(f.newConfig("a"))
+	twin := f.start(f.newConfig("twin"))
+	waitForMembers(t, "a twin", a, twin)
+	other := f.start(f.newConfig("twin"))
+	entry := a.waitForProblem(NameConflict).ContextMap()
+	if entry["peer"] != "twin" || entry["address"] != twin.Address().String() ||
+		entry["otherAddress"] != other.Address().String() {
+		t.Errorf("unexpected warning fields: %v", entry)
+	}
+	other.waitForProblem(NameConflict)
+}
+
+func TestPortInUse(t *testing.T) {
+	f := newFixture(t)
+	a := f.start(f.newConfig("a"))
+	for _, network := range []string{"tcp", "udp"} {
+		cfg := f.newConfig("b")
+		if network == "tcp" {
+			cfg.BindAddress, cfg.Port = a.config.BindAddress, int(a.Address().Port())
+		} else {
+			taken, err := net.ListenPacket("udp", cfg.BindAddress+":0")
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer taken.Close()
+			cfg.Port = taken.LocalAddr().(*net.UDPAddr).Port
+		}
+		c, err := New(cfg)
+		if err != nil {
+			t.Fatal(err)
+		}
+		err = c.Run(t.Context())
+		want := fmt.Sprintf("gossip cannot listen on %s:%d: the port is in use", cfg.BindAddress, cfg.Port)
+		if err == nil || !strings.HasPrefix(err.Error(), want) || !strings.Contains(err.Error(), "set gossip.port") {
+			t.Errorf("%s: %v", network, err)
+		}
+		c.Close()
+	}
+	cfg := f.newConfig("c")
+	cfg.BindAddress = "192.0.2.1"
+	c, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := c.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "set gossip.bindAddress") {
+		t.Error(err)
+	}
+}
+
+func TestWrongKey(t *testing.T) {
+	one, two := GenerateKey(), GenerateKey()
 	for _, test := range []struct {
-		name  string
-		peers []string
-		want  string
-		err   string
+		name string
+		a, b func(*fixture, string) Config
 	}{
-		{"none", nil, "", ""},
-		{"known, unknown, twice", []string{"10.0.0.1:7947", "10.0.0.2:7947", "10.0.0.2:7947"}, "10.0.0.2:7947", ""},
-		{"known address, another port", []string{"10.0.0.1:7948"}, "10.0.0.1:7948", ""},
-		{"known, as IPv6", []string{"[::ffff:10.0.0.1]:7947"}, "", ""},
-		{"IPv6", []string{"[fd00::1]:7947"}, "[fd00::1]:7947", ""},
-		{"a name", []string{"localhost:7947"}, "127.0.0.1:7947", ""},
-		{"no port", []string{"10.0.0.2", "10.0.0.3:7947"}, "10.0.0.3:7947", `peer "10.0.0.2" is not host:port`},
-		{"invalid port", []string{"host:x"}, "", `peer "host:x" is not host:port`},
-		{"unresolvable name", []string{"unknown.invalid:7947", "10.0.0.3:7947"}, "10.0.0.3:7947",
-			`look up peer "unknown.invalid:7947"`},
+		{"two keys", func(f *fixture, n string) Config {
+			return f.newConfigWithKeys(n, one)
+		}, func(f *fixture, n string) Config { return f.newConfigWithKeys(n, two) }},
+		{"joining member has no key", func(f *fixture, n string) Config { return f.newConfigWithKeys(n, one) }, (*fixture).newConfig},
+		{"only joining member has a key", (*fixture).newConfig, func(f *fixture, n string) Config { return f.newConfigWithKeys(n, two) }},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			found, err := resolveNewPeers(t.Context(), noDNS, test.peers, known)
-			var texts []string
-			for _, a := range found {
-				if a.Addr() != netip.IPv6Loopback() { // localhost may also resolve to ::1
-					texts = append(texts, a.String())
+			f := newFixture(t)
+			a := f.start(test.a(f, "a"))
+			b := f.start(test.b(f, "b"))
+			if peer := fmt.Sprint(a.waitForProblem(KeyMismatch).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
+				t.Errorf("the warning names an unexpected peer: %v", peer)
+			}
+			entry := b.waitForProblem(JoinFailed).ContextMap()
+			if text := fmt.Sprint(entry["error"]); !strings.Contains(text, a.Address().String()) ||
+				!strings.Contains(text, "encryption key mismatch") {
+				t.Errorf("unexpected warning fields: %v", entry)
+			}
+			waitForMembers(t, "a", a)
+			waitForMembers(t, "b", b)
+		})
+	}
+	t.Run("key changed at runtime", func(t *testing.T) {
+		f := newFixture(t)
+		a, b := f.start(f.newConfigWithKeys("a", one)), f.start(f.newConfigWithKeys("b", one))
+		waitForMembers(t, "a b", a, b)
+		writeKeys(t, b.config.KeyFile, two)
+		eventually(t, func() (bool, string) {
+			for _, entry := range a.logs.FilterField(zap.String("problem", string(KeyMismatch))).All() {
+				if entry.ContextMap()["peer"] == b.Address().String() {
+					return true, ""
 				}
 			}
-			slices.Sort(texts)
-			if got := strings.Join(texts, " "); got != test.want {
-				t.Errorf("got %s, want %s", got, test.want)
-			}
-			if (err == nil) != (test.err == "") || err != nil && !strings.Contains(err.Error(), test.err) {
-				t.Errorf("error %v, want %q", err, test.err)
-			}
+			return false, "no warning with b's address"
 		})
+	})
+}
+
+func TestClusterMismatch(t *testing.T) {
+	f := newFixture(t)
+	a := f.start(f.newConfig("a"))
+	cfg := f.newConfig("b")
+	cfg.Label = "cluster-2"
+	b := f.start(cfg)
+	if peer := fmt.Sprint(a.waitForProblem(ClusterMismatch).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
+		t.Errorf("the warning names an unexpected peer: %v", peer)
+	}
+	if text := fmt.Sprint(b.waitForProblem(JoinFailed).ContextMap()["error"]); !strings.Contains(text, "label mismatch") {
+		t.Errorf("got error %q, want a label mismatch", text)
 	}
 }

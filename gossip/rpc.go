@@ -18,12 +18,12 @@ type message struct {
 	Version     int    `json:"version"`
 	ID          uint64 `json:"id"` // a response echoes the request's ID
 	From        string `json:"from"`
-	Incarnation uint64 `json:"incarnation,omitempty"` // the sender's; requests only
+	Incarnation uint64 `json:"incarnation,omitempty"` // the sender's Metadata.Incarnation; set only in requests
 	// To is the recipient's name. It detects an IP that was reassigned to another node.
 	To      string `json:"to"`
 	Method  string `json:"method,omitempty"` // empty in a response
 	Payload string `json:"payload,omitempty"`
-	Error   string `json:"error,omitempty"` // responses only
+	Error   string `json:"error,omitempty"` // the handler's error; set only in responses
 }
 
 const (
@@ -63,8 +63,8 @@ func (c *Cluster) Handle(method string, handler Handler) {
 	c.handlers[method] = handler
 }
 
-// Call sends a request to the named member and waits up to 10 seconds for the response. It returns nil if the handler
-// succeeded. The request may have been executed even if Call returns an error.
+// Call sends a request to the named member and waits for the response, until ctx is done or for at most 30
+// seconds. It returns nil if the handler succeeded. The request may have been executed even if Call returns an error.
 func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 	member, ok := c.cache.getMember(to)
 	if _, err := c.getMemberlist(); err != nil {
@@ -82,6 +82,8 @@ func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 	return nil
 }
 
+// sendRequest sends a request to a member at the given address and waits for the response. A request to the local
+// member is handled without using the network.
 func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.AddrPort, method, payload string) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -99,16 +101,17 @@ func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.Addr
 		defer c.mu.Unlock()
 		delete(c.pending, m.ID)
 	}()
-	if to == c.config.Name {
-		c.handleRequest(m, func(err error) { result <- err })
-	} else if !c.sendMessage(m, address, func(err error) {
+	onSent := func(err error) {
 		if err != nil {
 			select {
 			case result <- err:
-			default:
+			default: // a response has already arrived
 			}
 		}
-	}) {
+	}
+	if to == c.config.Name {
+		c.handleRequest(m, func(err error) { result <- err })
+	} else if !c.sendMessage(m, address, onSent) {
 		return ErrNotRunning
 	}
 	select {
@@ -204,13 +207,14 @@ func (c *Cluster) handleRequest(m message, respond func(error)) {
 func (c *Cluster) handleResponse(m message) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// Only the recipient can report success. An error may also come from a member that now has the recipient's IP.
 	request, ok := c.pending[m.ID]
 	if !ok || m.To != c.config.Name || request.to != m.From && m.Error == "" {
 		return
 	}
 	var err error
 	if m.Error != "" {
-		err = errors.New("refused: " + m.Error)
+		err = errors.New("remote error: " + m.Error)
 	}
 	select {
 	case request.result <- err:
@@ -249,11 +253,8 @@ func (c *Cluster) Ping(ctx context.Context, name string) bool {
 	return c.sendRequest(ctx, name, address, pingMethod, "") == nil
 }
 
-// delegate implements memberlist.Delegate.
-type delegate Cluster
-
-func (d *delegate) NodeMeta(int) []byte             { return (*Cluster)(d).metadata().encode() }
-func (d *delegate) NotifyMsg(data []byte)           { (*Cluster)(d).handleMessage(data) }
-func (d *delegate) GetBroadcasts(_, _ int) [][]byte { return nil }
-func (d *delegate) LocalState(bool) []byte          { return nil }
-func (d *delegate) MergeRemoteState([]byte, bool)   {}
+// pendingRequest is an outbound request that awaits its response.
+type pendingRequest struct {
+	to     string
+	result chan error // size 1
+}

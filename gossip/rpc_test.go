@@ -16,8 +16,8 @@ import (
 // respondOK is a Handler that succeeds immediately.
 func respondOK(_ Request, respond func(error)) { respond(nil) }
 
-func TestRequest(t *testing.T) {
-	s := newFixtureWithoutProbes(t)
+func TestCall(t *testing.T) {
+	f := newFixtureWithoutProbes(t)
 	var mu sync.Mutex
 	var got []string
 	handle := func(c *Cluster) {
@@ -27,13 +27,13 @@ func TestRequest(t *testing.T) {
 			mu.Unlock()
 			go respond(nil) // handlers may respond asynchronously
 		})
-		c.Handle("no", func(req Request, respond func(error)) { respond(errors.New(req.Payload)) })
+		c.Handle("fail", func(req Request, respond func(error)) { respond(errors.New(req.Payload)) })
 	}
-	a, b := s.start(s.newConfig("a")), s.start(s.newConfig("b"), handle)
+	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"), handle)
 	waitForMembers(t, "a b", a, b)
 	for _, test := range []struct {
 		name    string
-		from    *agent
+		from    *testMember
 		to      string
 		method  string
 		payload string
@@ -42,11 +42,11 @@ func TestRequest(t *testing.T) {
 		{"success", a, "b", "test", "one", ""},
 		{"empty payload", a, "b", "test", "", ""},
 		{"local member", b, "b", "test", "self", ""},
-		{"refused", a, "b", "no", "not today", "request to b: refused: not today"},
-		{"long error", a, "b", "no", strings.Repeat("x", maxMessageSize/2), "refused: xxx"},
-		{"too long", a, "b", "test", strings.Repeat("x", maxMessageSize), "exceeds the limit of 4096"},
+		{"handler error", a, "b", "fail", "injected error", "request to b: remote error: injected error"},
+		{"long error", a, "b", "fail", strings.Repeat("x", maxMessageSize/2), "remote error: xxx"},
+		{"payload too large", a, "b", "test", strings.Repeat("x", maxMessageSize), "exceeds the limit of 4096"},
 		{"unknown method", a, "b", "other", "",
-			`refused: unknown method "other"`},
+			`remote error: unknown method "other"`},
 		{"unknown member", a, "c", "test", "", "not a live member"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -60,10 +60,10 @@ func TestRequest(t *testing.T) {
 		t.Errorf("got requests %q, want %q", got, want)
 	}
 	if got := b.Stats(); got.Received != 5 || got.Rejected != 1 || got.Invalid != 0 {
-		t.Errorf("unexpected result: %+v", got)
+		t.Errorf("got recipient stats %+v, want 5 received, 1 rejected and 0 invalid", got)
 	}
 	if got := a.Stats(); got.Sent != 2 || got.Failed != 4 {
-		t.Errorf("unexpected result: %+v", got)
+		t.Errorf("got sender stats %+v, want 2 sent and 4 failed", got)
 	}
 	// The IP was reassigned to another member.
 	if err := a.sendRequest(t.Context(), "c", b.Address(), "test", ""); !strings.Contains(fmt.Sprint(err),
@@ -74,8 +74,8 @@ func TestRequest(t *testing.T) {
 
 // A request that is delivered but gets no response fails.
 func TestNoResponse(t *testing.T) {
-	s := newFixtureWithoutProbes(t)
-	a, b := s.start(s.newConfig("a")), s.start(s.newConfig("b"), func(c *Cluster) { c.Handle("test", respondOK) })
+	f := newFixtureWithoutProbes(t)
+	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"), func(c *Cluster) { c.Handle("test", respondOK) })
 	waitForMembers(t, "a b", a, b)
 	for range maxInflightRequests {
 		b.inflight <- struct{}{} // exhaust the semaphore
@@ -93,7 +93,7 @@ func TestNoResponse(t *testing.T) {
 		t.Error(err)
 	}
 	// The recipient does not accept connections.
-	s.net.blockProtocols(false, true)
+	f.net.blockProtocols(false, true)
 	if err := a.Call(t.Context(), "b", "test", ""); !strings.Contains(fmt.Sprint(err), "dial tcp") {
 		t.Error(err)
 	}
@@ -104,8 +104,8 @@ func TestNoResponse(t *testing.T) {
 
 // Invalid messages are counted and dropped. Unsolicited responses are ignored.
 func TestInvalidMessages(t *testing.T) {
-	s := newFixtureWithoutProbes(t)
-	a, b := s.start(s.newConfig("a")), s.start(s.newConfig("b"), func(c *Cluster) { c.Handle("test", respondOK) })
+	f := newFixtureWithoutProbes(t)
+	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"), func(c *Cluster) { c.Handle("test", respondOK) })
 	waitForMembers(t, "a b", a, b)
 	list, err := a.getMemberlist()
 	if err != nil {
@@ -130,10 +130,10 @@ func TestInvalidMessages(t *testing.T) {
 
 // Leave sends pending responses first, so that requesters do not have to time out.
 func TestLeaveDrainsResponses(t *testing.T) {
-	s := newFixtureWithoutProbes(t)
+	f := newFixtureWithoutProbes(t)
 	left := make(chan error, 1)
-	a := s.start(s.newConfig("a"))
-	b := s.start(s.newConfig("b"), func(c *Cluster) {
+	a := f.start(f.newConfig("a"))
+	b := f.start(f.newConfig("b"), func(c *Cluster) {
 		c.Handle("test", func(_ Request, respond func(error)) {
 			go func() { left <- c.Leave(10 * time.Second) }()
 			go respond(nil)
@@ -146,4 +146,46 @@ func TestLeaveDrainsResponses(t *testing.T) {
 	if err := <-left; err != nil {
 		t.Error(err)
 	}
+}
+
+// Ping succeeds only if the named agent itself responds, whether or not it is still a member.
+func TestPing(t *testing.T) {
+	f := newFixture(t)
+	a, b, c := f.start(f.newConfig("a")), f.start(f.newConfig("b")), f.start(f.newConfig("c"))
+	waitForMembers(t, "a b c", a, b, c)
+	if !a.Ping(t.Context(), "b") || !a.Ping(t.Context(), "a") {
+		t.Error("Ping failed for a live member")
+	}
+	if a.Ping(t.Context(), "unknown") {
+		t.Error("Ping succeeded for an unknown member")
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	if a.Ping(ctx, "b") {
+		t.Error("Ping succeeded with a canceled context")
+	}
+	b.Close()
+	if a.Ping(t.Context(), "b") {
+		t.Error("Ping succeeded for a crashed member")
+	}
+	waitForMembers(t, "a c", a, c)
+	if a.Ping(t.Context(), "b") {
+		t.Error("Ping succeeded for a departed member")
+	}
+	// Another member reuses b's address.
+	cfg := f.newConfig("d")
+	cfg.BindAddress, cfg.Port = b.config.BindAddress, int(b.Address().Port())
+	d := f.start(cfg)
+	waitForMembers(t, "a c d", a, c, d)
+	if a.Ping(t.Context(), "b") {
+		t.Error("Ping succeeded for a reused address")
+	}
+	// A live member that was declared dead still responds.
+	f.mu.Lock()
+	f.peers = nil // prevent rejoins
+	f.mu.Unlock()
+	f.net.partition([]*testMember{a, d}, []*testMember{c})
+	waitForMembers(t, "a d", a, d)
+	f.net.heal()
+	eventually(t, func() (bool, string) { return a.Ping(t.Context(), "c"), "c does not respond" })
 }

@@ -7,14 +7,14 @@ import (
 
 // A message cannot be forged without the key.
 func FuzzOpen(f *testing.F) {
-	e := NewCipher("cluster", nil)
+	c := NewCipher("cluster", nil)
 	known := []byte("known") // must be identical in all fuzz workers, unlike an encoded map
-	f.Add(e.Seal(KindPacket, known))
-	f.Add(e.Seal(KindStream, known))
-	f.Add(e.newHeader(kindRejection, headerSize))
+	f.Add(c.Seal(KindPacket, known))
+	f.Add(c.Seal(KindStream, known))
+	f.Add(c.newHeader(kindRejection, headerSize))
 	f.Fuzz(func(t *testing.T, message []byte) {
 		for _, kind := range []byte{KindPacket, KindStream} {
-			if data, err := e.Open(kind, message); err == nil && !bytes.Equal(data, known) {
+			if data, err := c.Open(kind, message); err == nil && !bytes.Equal(data, known) {
 				t.Errorf("forged message %x was decrypted: %x", message, data)
 			}
 		}

@@ -32,7 +32,7 @@ var (
 		"Name": "b", "Addr": []byte{10, 0, 0, 3}, "Port": 1, "Incarnation": 1, "State": 0, "Meta": []byte{1},
 		"Vsn": []byte{1, 5, 2, 0, 0, 0},
 	})[1:]
-	pingMessage = encodeMessage(0, map[string]any{"SeqNo": 1, "Node": "a"})
+	pingMessage = encodeMessage(pingMsg, map[string]any{"SeqNo": 1, "Node": "a"})
 )
 
 func TestCheckMessages(t *testing.T) {
@@ -40,19 +40,19 @@ func TestCheckMessages(t *testing.T) {
 	nested := encodeMessage(ackMsg, map[string]any{"SeqNo": 1, "More": []int{1}})
 	huge := append(encodeMessage(pingMsg, map[string]any{"SeqNo": 1})[:2], 0xdb, 0xff, 0xff, 0xff, 0xff)
 	for _, test := range []struct {
-		name string
-		data []byte
-		ok   string // "packet", "stream", both or neither
+		name    string
+		data    []byte
+		validAs string // "packet", "stream", both or neither
 	}{
-		{"a ping", pingMessage, "packet stream"},
-		{"a ping with its checksum", append([]byte{crcMsg, 1, 2, 3, 4}, pingMessage...), "packet"},
+		{"ping", pingMessage, "packet stream"},
+		{"ping with checksum", append([]byte{crcMsg, 1, 2, 3, 4}, pingMessage...), "packet"},
 		{"compound", encodeCompound(pingMessage, pingMessage), "packet"},
 		{"empty compound", encodeCompound(), "packet"},
 		{"push/pull", append(pushPull(map[string]any{"Nodes": 1, "UserStateLen": 0, "Join": true}), memberState...),
 			"stream"},
-		{"1,000 members that are empty", append(pushPull(map[string]any{"Nodes": 1000}), bytes.Repeat([]byte{0x80}, 1000)...),
+		{"1,000 empty members", append(pushPull(map[string]any{"Nodes": 1000}), bytes.Repeat([]byte{0x80}, 1000)...),
 			""},
-		{"a name of 60 KB", encodeMessage(aliveMsg, map[string]any{"Node": strings.Repeat("a", 60_000)}), ""},
+		{"60 KB name", encodeMessage(aliveMsg, map[string]any{"Node": strings.Repeat("a", 60_000)}), ""},
 		{"user message", append(encodeMessage(userMsg, map[string]any{"UserMsgLen": 2}), "{}"...), "stream"},
 		{"empty", nil, ""},
 		{"empty, with a checksum", []byte{crcMsg, 1, 2, 3, 4}, ""},
@@ -60,8 +60,8 @@ func TestCheckMessages(t *testing.T) {
 		{"compressed message in compound", encodeCompound(pingMessage, compressedMessage), ""},
 		{"nested compound", encodeCompound(encodeCompound(pingMessage)), ""},
 		{"empty message in compound", encodeCompound(pingMessage, nil), ""},
-		{"compound, truncated", encodeCompound(pingMessage, pingMessage)[:10], ""},
-		{"a ping, truncated", pingMessage[:len(pingMessage)-1], ""},
+		{"truncated compound", encodeCompound(pingMessage, pingMessage)[:10], ""},
+		{"truncated ping", pingMessage[:len(pingMessage)-1], ""},
 		{"trailing data", append(bytes.Clone(pingMessage), 0), ""},
 		{"array field", nested, ""},
 		{"4 GB string", huge, ""},
@@ -72,9 +72,9 @@ func TestCheckMessages(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			packet, stream := checkPacket(test.data), checkStream(test.data)
-			if (packet == nil) != strings.Contains(test.ok, "packet") ||
-				(stream == nil) != strings.Contains(test.ok, "stream") {
-				t.Errorf("packet: %v, stream: %v; want valid in %q", packet, stream, test.ok)
+			if (packet == nil) != strings.Contains(test.validAs, "packet") ||
+				(stream == nil) != strings.Contains(test.validAs, "stream") {
+				t.Errorf("packet: %v, stream: %v; want valid in %q", packet, stream, test.validAs)
 			}
 		})
 	}
@@ -82,13 +82,13 @@ func TestCheckMessages(t *testing.T) {
 
 var fuzzSeeds = [][]byte{
 	nil, pingMessage, compressedMessage, encodeCompound(pingMessage, pingMessage),
-	encodeMessage(1, map[string]any{"SeqNo": 1, "Target": []byte{10, 0, 0, 2}, "Port": 7947, "Node": "b", "Nack": true}),
-	encodeMessage(2, map[string]any{"SeqNo": 1, "Payload": []byte("x")}),
-	encodeMessage(3, map[string]any{"Incarnation": 1 << 31, "Node": "a", "From": "b"}),
-	encodeMessage(4, map[string]any{
+	encodeMessage(indirectPingMsg, map[string]any{"SeqNo": 1, "Target": []byte{10, 0, 0, 2}, "Port": 7947, "Node": "b", "Nack": true}),
+	encodeMessage(ackMsg, map[string]any{"SeqNo": 1, "Payload": []byte("x")}),
+	encodeMessage(suspectMsg, map[string]any{"Incarnation": 1 << 31, "Node": "a", "From": "b"}),
+	encodeMessage(aliveMsg, map[string]any{
 		"Incarnation": 1, "Node": "b", "Addr": []byte{10, 0, 0, 3}, "Port": 1, "Meta": []byte{1}, "Vsn": []byte{1, 5, 2, 0, 0, 0},
 	}),
-	encodeMessage(5, map[string]any{"Incarnation": 1, "Node": "b", "From": "b"}),
+	encodeMessage(deadMsg, map[string]any{"Incarnation": 1, "Node": "b", "From": "b"}),
 	append(encodeMessage(pushPullMsg, map[string]any{"Nodes": 1, "Join": true}), memberState...),
 	append(encodeMessage(userMsg, map[string]any{"UserMsgLen": 2}), "{}"...),
 }

@@ -7,16 +7,17 @@ import (
 	"time"
 )
 
-// evictionGrace is how long a host within its share has to authenticate a stream before it can be evicted. It covers one
-// TCP retransmission (200 ms), and still drains a listen backlog of 4,096 idle connections in a second.
-const evictionGrace = 250 * time.Millisecond
+// evictionDelay is how long a new stream has to authenticate before it can be evicted, provided that its host is within
+// its share. It covers one TCP retransmission (200 ms), and still drains a listen backlog of 4,096 idle connections in
+// a second.
+const evictionDelay = 250 * time.Millisecond
 
 // streamLimiter bounds the memory held by inbound streams. At capacity, it evicts the oldest unauthenticated stream of
 // the host with the highest usage. If that host is within its share, the load looks like a burst of members, and new
-// streams wait for up to evictionGrace instead. Authenticated streams are never evicted.
+// streams wait for up to evictionDelay instead. Authenticated streams are never evicted.
 type streamLimiter struct {
 	capacity  int // bytes
-	hostShare int // unauthenticated bytes per host to which evictionGrace applies
+	hostShare int // unauthenticated bytes per host to which evictionDelay applies
 
 	mu      sync.Mutex
 	freed   *sync.Cond
@@ -69,12 +70,12 @@ func (s *inboundStream) grow(bytes int) bool {
 // reserveLocked evicts streams or waits until the bytes fit. The caller must hold l.mu.
 func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	for !s.closed && !l.closed && l.used+bytes > l.capacity {
-		victim, grace := l.selectVictimLocked(s)
+		victim, delay := l.selectVictimLocked(s)
 		switch {
 		case victim == nil:
 			l.freed.Wait()
-		case grace > 0:
-			timer := time.AfterFunc(grace, func() {
+		case delay > 0:
+			timer := time.AfterFunc(delay, func() {
 				l.mu.Lock()
 				defer l.mu.Unlock()
 				l.freed.Broadcast()
@@ -96,9 +97,9 @@ func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	return true
 }
 
-// selectVictimLocked returns the next stream to evict, or nil, and its remaining grace period. The caller must hold
+// selectVictimLocked returns the next stream to evict, or nil, and how long to wait before evicting it. The caller must hold
 // l.mu.
-func (l *streamLimiter) selectVictimLocked(except *inboundStream) (victim *inboundStream, grace time.Duration) {
+func (l *streamLimiter) selectVictimLocked(except *inboundStream) (victim *inboundStream, delay time.Duration) {
 	usage := make(map[string]int)
 	for _, s := range l.streams {
 		if !s.authenticated && s != except {
@@ -111,9 +112,9 @@ func (l *streamLimiter) selectVictimLocked(except *inboundStream) (victim *inbou
 		}
 	}
 	if victim != nil && usage[victim.host] <= l.hostShare {
-		grace = evictionGrace - time.Since(victim.admitted)
+		delay = evictionDelay - time.Since(victim.admitted)
 	}
-	return victim, grace
+	return victim, delay
 }
 
 // removeLocked closes a stream and releases its bytes. The caller must hold l.mu.
@@ -135,6 +136,7 @@ func (s *inboundStream) markAuthenticated() {
 	s.authenticated = true
 }
 
+// Close closes the connection and releases its bytes. It is idempotent.
 func (s *inboundStream) Close() error {
 	s.limiter.mu.Lock()
 	defer s.limiter.mu.Unlock()

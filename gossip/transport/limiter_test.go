@@ -8,14 +8,14 @@ import (
 )
 
 // Under random operations, usage stays within capacity and no authenticated stream is evicted.
-func TestStreamLimit(t *testing.T) {
+func TestStreamLimiter(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	limit := newStreamLimiter(100, 0)
+	limiter := newStreamLimiter(100, 0)
 	var streams, authenticated []*inboundStream
 	for range 20_000 {
 		switch n := r.IntN(10); {
 		case n < 5:
-			streams = append(streams, limit.admit(fakeConn{host: byte(r.IntN(5))}, 1+r.IntN(10)))
+			streams = append(streams, limiter.admit(fakeConn{host: byte(r.IntN(5))}, 1+r.IntN(10)))
 		case n < 8 && len(streams) > 0:
 			if stream := streams[r.IntN(len(streams))]; !stream.authenticated && stream.reserved < 30 {
 				stream.grow(r.IntN(10))
@@ -30,11 +30,11 @@ func TestStreamLimit(t *testing.T) {
 			authenticated = authenticated[1:]
 		}
 		used := 0
-		for _, s := range limit.streams {
+		for _, s := range limiter.streams {
 			used += s.reserved
 		}
-		if used != limit.used || used > limit.capacity {
-			t.Fatalf("streams reserve %d bytes, limiter counts %d, capacity is %d", used, limit.used, limit.capacity)
+		if used != limiter.used || used > limiter.capacity {
+			t.Fatalf("streams reserve %d bytes, limiter counts %d, capacity is %d", used, limiter.used, limiter.capacity)
 		}
 		if slices.ContainsFunc(authenticated, func(s *inboundStream) bool { return s.closed }) {
 			t.Fatal("an authenticated stream was evicted")

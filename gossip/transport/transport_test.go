@@ -38,15 +38,15 @@ func TestBurstFromManyHostsIsNotEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts = 3000
 		listener := fakeListener{streams: make(chan net.Conn)}
-		e := NewCipher("cluster", nil)
-		server := New(listener, e, func(net.Addr, error) {})
+		c := NewCipher("cluster", nil)
+		server := New(listener, c, func(net.Addr, error) {})
 		defer server.Shutdown()
 		for host := range hosts {
 			go func() {
 				conn := listener.connect(host)
 				defer conn.Close()
 				time.Sleep(10 * time.Millisecond)
-				_, _ = conn.Write(encodeFrame(e.Seal(KindStream, pingMessage)))
+				_, _ = conn.Write(encodeFrame(c.Seal(KindStream, pingMessage)))
 			}()
 		}
 		for received := range hosts {
@@ -65,14 +65,14 @@ func TestIdleStreamsFromManyHostsAreEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const backlog = 4096 // Linux's default net.core.somaxconn
 		listener := fakeListener{streams: make(chan net.Conn)}
-		e := NewCipher("cluster", nil)
-		server := New(listener, e, func(net.Addr, error) {})
+		c := NewCipher("cluster", nil)
+		server := New(listener, c, func(net.Addr, error) {})
 		defer server.Shutdown()
 		start := time.Now()
 		for host := range backlog {
 			listener.connect(host)
 		}
-		if _, err := listener.connect(backlog).Write(encodeFrame(e.Seal(KindStream, pingMessage))); err != nil {
+		if _, err := listener.connect(backlog).Write(encodeFrame(c.Seal(KindStream, pingMessage))); err != nil {
 			t.Fatal(err)
 		}
 		(<-server.StreamCh()).Close()

@@ -21,7 +21,7 @@ type memberCache struct {
 // departure records the last address of a member, and when it left or failed.
 type departure struct {
 	address netip.AddrPort
-	when    time.Time
+	at      time.Time
 }
 
 // Departure describes a member that left or failed in the last 24 hours and has not rejoined.
@@ -60,7 +60,7 @@ func (mc *memberCache) addMember(m *Member) {
 	}
 	delete(mc.departed, m.Name)
 	for s := range mc.subscribers {
-		s.pending.joined[m.Name] = struct{}{}
+		s.pending.joined.Insert(m.Name)
 		s.signal()
 	}
 }
@@ -80,6 +80,7 @@ func (mc *memberCache) updateMember(m *Member) bool {
 	return true
 }
 
+// removeMember records that a live member has left or failed.
 func (mc *memberCache) removeMember(name string, now time.Time) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -90,7 +91,7 @@ func (mc *memberCache) removeMember(name string, now time.Time) {
 	mc.departed[name] = departure{mc.alive[i].Address, now}
 	mc.alive = slices.Delete(mc.alive, i, i+1)
 	for s := range mc.subscribers {
-		s.pending.departed[name] = struct{}{}
+		s.pending.departed.Insert(name)
 		s.signal()
 	}
 }
@@ -99,7 +100,7 @@ func (mc *memberCache) removeMember(name string, now time.Time) {
 func (mc *memberCache) expireDepartures(now time.Time) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
-	maps.DeleteFunc(mc.departed, func(_ string, departed departure) bool { return now.Sub(departed.when) > departureTTL })
+	maps.DeleteFunc(mc.departed, func(_ string, departed departure) bool { return now.Sub(departed.at) > departureTTL })
 }
 
 func (mc *memberCache) getMember(name string) (Member, bool) {
@@ -133,7 +134,7 @@ func (mc *memberCache) listDepartures() []Departure {
 	mc.mu.Lock()
 	departed := make([]Departure, 0, len(mc.departed))
 	for name, entry := range mc.departed {
-		departed = append(departed, Departure{name, entry.address, entry.when})
+		departed = append(departed, Departure{name, entry.address, entry.at})
 	}
 	mc.mu.Unlock()
 	slices.SortFunc(departed, func(a, b Departure) int { return strings.Compare(a.Name, b.Name) })
@@ -157,71 +158,9 @@ func (mc *memberCache) knownCount() int {
 func (mc *memberCache) liveAddresses() map[netip.AddrPort]bool {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
-	all := make(map[netip.AddrPort]bool, len(mc.alive))
+	addresses := make(map[netip.AddrPort]bool, len(mc.alive))
 	for _, m := range mc.alive {
-		all[m.Address] = true
+		addresses[m.Address] = true
 	}
-	return all
-}
-
-// Subscription delivers membership and metadata changes. Signals are coalesced, but names are not lost: a member that
-// fails and rejoins between two calls to Drain is in both Joined and Departed. A slow subscriber never blocks gossip.
-type Subscription struct {
-	// C is signaled after a change. It has a buffer of one.
-	C <-chan struct{}
-
-	c       chan struct{}
-	cache   *memberCache
-	pending changes // guarded by cache.mu
-}
-
-type changes struct{ joined, departed map[string]struct{} }
-
-func newChanges() changes { return changes{make(map[string]struct{}), make(map[string]struct{})} }
-
-// Changes holds the sorted names of the members that changed between two calls to Drain. Use Cluster.Members for the
-// current state.
-type Changes struct {
-	Joined   []string // joined at least once
-	Departed []string // left or failed at least once
-}
-
-// subscribe returns a subscription with all current members pending as joined.
-func (mc *memberCache) subscribe() *Subscription {
-	c := make(chan struct{}, 1)
-	s := &Subscription{C: c, c: c, cache: mc, pending: newChanges()}
-	mc.mu.Lock()
-	defer mc.mu.Unlock()
-	mc.subscribers[s] = struct{}{}
-	for _, m := range mc.alive {
-		s.pending.joined[m.Name] = struct{}{}
-		s.signal()
-	}
-	return s
-}
-
-func (s *Subscription) signal() {
-	select {
-	case s.c <- struct{}{}:
-	default: // a signal is already pending
-	}
-}
-
-// Drain returns and clears the pending changes.
-func (s *Subscription) Drain() Changes {
-	s.cache.mu.Lock()
-	pending := s.pending
-	s.pending = newChanges()
-	s.cache.mu.Unlock()
-	return Changes{
-		Joined:   slices.Sorted(maps.Keys(pending.joined)),
-		Departed: slices.Sorted(maps.Keys(pending.departed)),
-	}
-}
-
-// Close unsubscribes. It does not close C.
-func (s *Subscription) Close() {
-	s.cache.mu.Lock()
-	defer s.cache.mu.Unlock()
-	delete(s.cache.subscribers, s)
+	return addresses
 }

@@ -12,15 +12,15 @@ import (
 // Requests and joins succeed while attackers hold thousands of streams open, either idle or with a partial 4 MiB
 // message.
 func TestStreamFlood(t *testing.T) {
-	s := newFixture(t)
+	f := newFixture(t)
 	key := GenerateKey()
-	a := s.start(s.newConfigWithKeys("a", key), func(c *Cluster) { c.Handle("test", respondOK) })
-	b := s.start(s.newConfigWithKeys("b", key))
+	a := f.start(f.newConfigWithKeys("a", key), func(c *Cluster) { c.Handle("test", respondOK) })
+	b := f.start(f.newConfigWithKeys("b", key))
 	waitForMembers(t, "a b", a, b)
 
 	var attackers [4]net.Dialer
 	for i := range attackers {
-		attackers[i].LocalAddr = &net.TCPAddr{IP: net.ParseIP(freeIP())}
+		attackers[i].LocalAddr = &net.TCPAddr{IP: net.ParseIP(nextLoopbackIP())}
 	}
 	for range 20 {
 		// Open streams in batches that a busy machine can accept before b's request times out.
@@ -46,6 +46,6 @@ func TestStreamFlood(t *testing.T) {
 		}
 		wg.Wait()
 	}
-	c := s.start(s.newConfigWithKeys("c", key))
+	c := f.start(f.newConfigWithKeys("c", key))
 	waitForMembers(t, "a b c", a, b, c)
 }

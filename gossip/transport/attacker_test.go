@@ -9,13 +9,11 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
-
 	"k8s.io/apimachinery/pkg/util/wait"
 
 	"github.com/unstale/unstale/gossip"
-	"github.com/unstale/unstale/test/framework/memnet"
-
 	"github.com/unstale/unstale/gossip/transport"
+	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 const testTimeout = 90 * time.Second
@@ -42,23 +40,23 @@ func newAttacker(t testing.TB) attacker {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := attacker{transport.New(inner, transport.NewCipher("cluster", nil), func(from net.Addr, err error) {
+	a := attacker{transport.New(inner, transport.NewCipher("cluster", nil), func(from net.Addr, err error) {
 		panic(fmt.Sprintf("the member at %v sent an invalid response: %v", from, err))
 	}), member}
-	t.Cleanup(func() { s.Shutdown() })
-	return s
+	t.Cleanup(func() { a.Shutdown() })
+	return a
 }
 
 // waitForAck pings the member until it responds.
-func (s attacker) waitForAck(t testing.TB) {
+func (a attacker) waitForAck(t testing.TB) {
 	t.Helper()
 	deadline := time.After(testTimeout)
 	for {
-		if _, err := s.WriteTo(transport.PingMessage, "10.0.0.1:7947"); err != nil {
+		if _, err := a.WriteTo(transport.PingMessage, "10.0.0.1:7947"); err != nil {
 			t.Fatal(err)
 		}
 		select {
-		case <-s.PacketCh():
+		case <-a.PacketCh():
 			return
 		case <-time.After(time.Second): // the member may have dropped the ping
 		case <-deadline:
@@ -68,9 +66,9 @@ func (s attacker) waitForAck(t testing.TB) {
 }
 
 // sendStream sends data on a new stream, and waits for a response or EOF.
-func (s attacker) sendStream(t testing.TB, data []byte) {
+func (a attacker) sendStream(t testing.TB, data []byte) {
 	t.Helper()
-	conn, err := s.DialTimeout("10.0.0.1:7947", testTimeout)
+	conn, err := a.DialTimeout("10.0.0.1:7947", testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -85,12 +83,12 @@ func FuzzPacket(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
 		f.Add(seed)
 	}
-	s := newAttacker(f)
+	a := newAttacker(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if _, err := s.WriteTo(data, "10.0.0.1:7947"); err != nil {
+		if _, err := a.WriteTo(data, "10.0.0.1:7947"); err != nil {
 			t.Fatal(err)
 		}
-		s.waitForAck(t)
+		a.waitForAck(t)
 	})
 }
 
@@ -98,16 +96,16 @@ func FuzzStream(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
 		f.Add(seed)
 	}
-	s := newAttacker(f)
+	a := newAttacker(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		s.sendStream(t, data)
-		s.waitForAck(t)
+		a.sendStream(t, data)
+		a.waitForAck(t)
 	})
 }
 
 // Members with an invalid name or protocol version are rejected. They could break push/pull or exhaust memory.
 func TestInvalidMembers(t *testing.T) {
-	s := newAttacker(t)
+	a := newAttacker(t)
 	alive := func(name string, versions ...byte) []byte {
 		return transport.EncodeMessage(transport.AliveMsg, map[string]any{"Incarnation": 1, "Node": name, "Addr": []byte{10, 0, 0, 3}, "Port": 1,
 			"Vsn": versions})
@@ -116,19 +114,19 @@ func TestInvalidMembers(t *testing.T) {
 		alive("Not_a_node", 1, 5, 2, 0, 0, 0), alive("a"+strings.Repeat(".a", 17), 1, 5, 2, 0, 0, 0),
 		alive("newer", 5, 5, 5, 0, 0, 0), alive("good", 1, 5, 2, 0, 0, 0),
 	} {
-		if _, err := s.WriteTo(message, "10.0.0.1:7947"); err != nil {
+		if _, err := a.WriteTo(message, "10.0.0.1:7947"); err != nil {
 			t.Fatal(err)
 		}
 	}
 	err := wait.PollUntilContextTimeout(t.Context(), 5*time.Millisecond, testTimeout, true, func(context.Context) (bool, error) {
-		_, ok := s.member.Member("good")
+		_, ok := a.member.Member("good")
 		return ok, nil
 	})
 	if err != nil {
 		t.Fatalf("the valid member was not admitted: %v", err)
 	}
-	s.waitForAck(t)
-	if got := len(s.member.Members()) + len(s.member.Departures()); got != 2 {
+	a.waitForAck(t)
+	if got := len(a.member.Members()) + len(a.member.Departures()); got != 2 {
 		t.Errorf("%d members, want 2", got)
 	}
 }

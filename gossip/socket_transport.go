@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -88,6 +89,7 @@ func (t *socketTransport) Shutdown() error {
 	return t.NodeAwareTransport.Shutdown()
 }
 
+// trackedConn is an outbound connection that unregisters itself from its transport on Close.
 type trackedConn struct {
 	net.Conn
 	t *socketTransport
@@ -98,4 +100,21 @@ func (c *trackedConn) Close() error {
 	delete(c.t.conns, c)
 	c.t.mu.Unlock()
 	return c.Conn.Close()
+}
+
+// wrapListenError adds advice to a listen error.
+func wrapListenError(address string, err error) error {
+	text := err.Error()
+	switch {
+	// memberlist does not wrap errors, so match their text for Linux and Windows.
+	case strings.Contains(text, "address already in use"),
+		strings.Contains(text, "Only one usage of each socket address"):
+		return fmt.Errorf("gossip cannot listen on %s: the port is in use by another process; stop it, or set gossip.port to a free port on all agents: %w", address, err)
+	case strings.Contains(text, "cannot assign requested address"), strings.Contains(text, "not valid in its context"):
+		return fmt.Errorf("gossip cannot listen on %s: the IP is not assigned to a local interface; set gossip.bindAddress: %w", address, err)
+	case strings.Contains(text, "permission denied"):
+		return fmt.Errorf("gossip cannot listen on %s: not permitted; set gossip.port to a port above 1023: %w", address,
+			err)
+	}
+	return fmt.Errorf("gossip cannot listen on %s: %w", address, err)
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 )
 
+// Subscribers see every name that joined or departed, and the addresses of departed members expire.
 func TestMemberCache(t *testing.T) {
 	mc := newMemberCache()
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
@@ -36,21 +37,21 @@ func TestMemberCache(t *testing.T) {
 		"late":  {late, Changes{Joined: []string{"a", "b"}, Departed: []string{"a", "b"}}},
 	} {
 		if len(test.s.C) != 1 {
-			t.Errorf("%s: %d signals", name, len(test.s.C))
+			t.Errorf("%s: got %d signals, want 1", name, len(test.s.C))
 		}
 		got := test.s.Drain()
 		if !slices.Equal(got.Joined, test.want.Joined) || !slices.Equal(got.Departed, test.want.Departed) {
-			t.Errorf("%s: %+v", name, got)
+			t.Errorf("%s: got changes %+v, want %+v", name, got, test.want)
 		}
 		if again := test.s.Drain(); len(again.Joined)+len(again.Departed) != 0 {
-			t.Errorf("%s: second Take returned %+v", name, again)
+			t.Errorf("%s: second Drain returned %+v", name, again)
 		}
 	}
 	if got := fmt.Sprint(*mc.listMembers()[0], len(mc.listMembers())); got != fmt.Sprint(*member("b", 3, false), 1) {
-		t.Errorf("members: %s", got)
+		t.Errorf("got first member and count %s, want only the latest b", got)
 	}
 	if !mc.liveAddresses()[netip.MustParseAddrPort("10.0.0.1:3")] || len(mc.liveAddresses()) != 1 {
-		t.Errorf("addresses: %v", mc.liveAddresses())
+		t.Errorf("got live addresses %v, want only 10.0.0.1:3", mc.liveAddresses())
 	}
 	// The address of a departed member is kept for departureTTL.
 	for _, test := range []struct {
@@ -59,11 +60,11 @@ func TestMemberCache(t *testing.T) {
 	}{{0, true}, {departureTTL, true}, {departureTTL + 1, false}} {
 		mc.expireDepartures(now.Add(test.later))
 		if address, found := mc.lastAddress("a"); found != test.found || found && address.Port() != 1 {
-			t.Errorf("after %v: %v %v", test.later, address, found)
+			t.Errorf("after %v: got address %v, found = %t; want found = %t", test.later, address, found, test.found)
 		}
 	}
 	if address, found := mc.lastAddress("b"); !found || address.Port() != 3 {
-		t.Errorf("b at %v", address)
+		t.Errorf("got address %v for b, want port 3", address)
 	}
 	<-early.C
 	mc.updateMember(member("b", 3, true))
@@ -74,6 +75,6 @@ func TestMemberCache(t *testing.T) {
 	early.Close()
 	mc.removeMember("b", now)
 	if len(early.C) != 0 || len(early.Drain().Departed) != 0 {
-		t.Error("a closed subscription gets changes")
+		t.Error("a closed subscription received changes")
 	}
 }

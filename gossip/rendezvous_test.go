@@ -1,35 +1,14 @@
 package gossip
 
 import (
-	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/unstale/unstale/test/framework"
 )
-
-var update = flag.Bool("update", false, "update the golden files")
-
-// assertGolden compares got with a file in testdata.
-func assertGolden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got != string(want) {
-		t.Errorf("%s differs:\n%s\nwant\n%s", path, got, want)
-	}
-}
 
 // All versions must elect the same owners, so these vectors must not change. They were verified with an independent
 // XXH64 implementation.
@@ -50,7 +29,7 @@ func TestGoldenOwners(t *testing.T) {
 		key := fmt.Sprintf("config.nri/balloonspolicies/kube-system/policy-%d", i)
 		fmt.Fprintf(&text, "owner %s %s\n", key, Owner(members, key))
 	}
-	assertGolden(t, "owners.golden", text.String())
+	framework.AssertGolden(t, "testdata/owners.golden", text.String())
 }
 
 func generateNames(prefix string, n int) []string {

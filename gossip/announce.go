@@ -1,0 +1,58 @@
+package gossip
+
+import (
+	"context"
+	"time"
+
+	"github.com/hashicorp/memberlist"
+)
+
+// runAnnouncer broadcasts metadata changes. After a name conflict it also re-announces this member periodically,
+// because peers accept a new address only once the old one has been dead for DeadNodeReclaimTime.
+func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist, reclaimTime time.Duration) {
+	ticker := time.NewTicker(reclaimTime)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-c.dirty:
+			c.publishMetadata(ctx, list)
+		case <-ticker.C:
+			if time.Since(time.Unix(0, c.lastConflict.Load())) < reannouncePeriods*reclaimTime {
+				c.broadcastAlive(list)
+			}
+		}
+	}
+}
+
+// publishMetadata retries until memberlist has the current metadata. memberlist drops an update that races with a
+// refutation.
+func (c *Cluster) publishMetadata(ctx context.Context, list *memberlist.Memberlist) {
+	for {
+		if local, ok := c.cache.getMember(c.config.Name); ok && local.Metadata == c.metadata() {
+			return
+		}
+		c.broadcastAlive(list)
+		if sleep(ctx, 50*time.Millisecond) != nil {
+			return
+		}
+	}
+}
+
+// broadcastAlive queues an alive message with the current metadata. It does nothing once shutdown has started.
+func (c *Cluster) broadcastAlive(list *memberlist.Memberlist) {
+	c.mu.Lock()
+	running := c.state == stateRunning
+	c.mu.Unlock()
+	if !running {
+		return // UpdateNode panics once memberlist has reaped the local member after a Leave
+	}
+	// The only error is a timeout waiting for the broadcast, which stays queued.
+	_ = list.UpdateNode(time.Millisecond)
+}
+
+// HasNameConflict reports whether another address claimed this member's name in the last 30 seconds.
+func (c *Cluster) HasNameConflict() bool {
+	return time.Since(time.Unix(0, c.lastConflict.Load())) < conflictTTL
+}

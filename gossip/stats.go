@@ -1,0 +1,48 @@
+package gossip
+
+import (
+	"sync/atomic"
+)
+
+// counters holds the cumulative values of Stats.
+type counters struct {
+	sent, failed, received, invalid, rejected, droppedLogs, rejoins atomic.Int64
+}
+
+// Stats is a snapshot of a Cluster's metrics. Counters are cumulative since New.
+type Stats struct {
+	Members     int   // live members, including the local one
+	Sent        int64 // outbound requests that succeeded
+	Failed      int64 // outbound requests that failed
+	Received    int64 // requests passed to a handler
+	Invalid     int64 // malformed messages
+	Rejected    int64 // requests with a wrong recipient or unknown method, or over the in-flight limit
+	DroppedLogs int64 // log lines dropped because the task queue was full
+	Rejoins     int64 // successful joins of peers that were not members
+	Health      int   // memberlist's health score; 0 is healthy
+	// Problems counts the occurrences of each known Problem.
+	Problems map[Problem]int64
+	KeySet   uint32 // Keys.Hash of the keys in use, or 0 without a key file
+	KeyError string // error of the last key reload; the previous keys remain in use
+}
+
+// Stats returns the current metrics.
+func (c *Cluster) Stats() Stats {
+	s := Stats{
+		Members: c.cache.liveCount(),
+		Sent:    c.stats.sent.Load(), Failed: c.stats.failed.Load(), Received: c.stats.received.Load(),
+		Invalid: c.stats.invalid.Load(), Rejected: c.stats.rejected.Load(),
+		DroppedLogs: c.stats.droppedLogs.Load(), Rejoins: c.stats.rejoins.Load(),
+		Problems: make(map[Problem]int64),
+	}
+	for problem := range problemMessages {
+		s.Problems[problem] = c.problems.count(problem)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s.KeySet, s.KeyError = c.meta.KeySet, c.keyError
+	if c.list != nil {
+		s.Health = c.list.GetHealthScore() // does not take memberlist's node lock
+	}
+	return s
+}
