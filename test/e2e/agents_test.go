@@ -8,55 +8,56 @@ import (
 	"time"
 )
 
-// Whatever becomes of the agents, what other programs wrote stays, and the agents' own keys come back.
+// These tests restart or delete agents. The state of live nodes must survive, which useCluster verifies.
 
-func TestDeletedPod(t *testing.T) {
-	c := scene(t)
+// The replacement of a deleted agent pod adds its key to the SweepReport again.
+func TestAgentPodDeletion(t *testing.T) {
+	c := useCluster(t)
 	m := c.machines[1]
-	m.agentSince = now()
-	c.kubectl(t, "delete", "pod", "--namespace", "unstale", c.agents(t)[m.name()].GetName())
-	c.awaitAgents(t)
+	m.agentSince = apiNow()
+	c.kubectl(t, "delete", "pod", "--namespace", "unstale", c.agentPods(t)[m.name()].GetName())
+	c.waitForAgents(t)
 }
 
-// upgrade replaces all agents by those of another image.
+// upgrade rolls out the image with the given tag, and waits until all agents have been replaced.
 func (c *cluster) upgrade(t testing.TB, tag string) {
 	t.Helper()
-	before := c.agents(t)
+	before := c.agentPods(t)
 	for _, m := range c.machines {
-		m.agentSince = now()
+		m.agentSince = apiNow()
 	}
-	c.helm(t, "image.tag="+tag)
-	await(t, "each node has a new agent", func() error {
-		for node, pod := range c.agents(t) {
+	c.helmUpgrade(t, "image.tag="+tag)
+	waitFor(t, "all agent pods to be replaced", func() error {
+		for node, pod := range c.agentPods(t) {
 			if before[node] != nil && before[node].GetUID() == pod.GetUID() {
-				return fmt.Errorf("%s has the old one", node)
+				return fmt.Errorf("%s still runs the old pod", node)
 			}
 		}
 		return nil
 	})
-	c.awaitAgents(t)
+	c.waitForAgents(t)
 }
 
-func TestDeletedDaemonSet(t *testing.T) {
-	c := scene(t)
+// When the DaemonSet is deleted, the agents clear their keys from the SweepReport and nothing else.
+func TestDaemonSetDeletion(t *testing.T) {
+	c := useCluster(t)
 	c.installed = false
 	c.kubectl(t, "delete", "daemonset", "--namespace", "unstale", "--all")
-	await(t, "every agent's own key is gone", func() error {
-		if keys := c.report(t); len(keys) > 0 {
-			return fmt.Errorf("there are %v", keys)
+	waitFor(t, "all agents to clear their keys", func() error {
+		if keys := c.reportedAgents(t); len(keys) > 0 {
+			return fmt.Errorf("remaining keys: %v", keys)
 		}
 		return nil
 	})
-	c.awaitKeys(t, "all other keys are there", c.machines...)
+	c.waitForKeys(t, "the policy to have a key for each node", c.machines...)
 }
 
-// Ten upgrades, which are rolling updates of the DaemonSet, one after another, while every node's programs write all
-// the time.
-func TestTenUpgrades(t *testing.T) {
-	c := scene(t)
-	begun := time.Now()
+// Consecutive rolling updates remove no live state, while the writers keep updating it.
+func TestRollingUpdates(t *testing.T) {
+	c := useCluster(t)
+	start := time.Now()
 	for i := range 10 {
 		c.upgrade(t, []string{"next", "dev"}[i%2])
 	}
-	say("  ten upgrades took %.0f s", time.Since(begun).Seconds())
+	logStep("  ten upgrades took %.0f s", time.Since(start).Seconds())
 }

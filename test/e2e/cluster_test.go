@@ -3,7 +3,6 @@
 package e2e
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -21,18 +20,18 @@ import (
 )
 
 const (
-	hub     = "172.31.0.1" // the control plane's address in the nodes' network
-	service = "10.96.0.1"  // the API server's, as pods know it
+	controlPlaneIP = "172.31.0.1" // IP of the control plane on the nodes' bridge
+	apiServerIP    = "10.96.0.1"  // ClusterIP of the kubernetes Service
 )
 
-// A cluster has a control plane and three machines. All tests share it; each finds it whole, and leaves it as it likes.
+// cluster is a control plane with three machines. All tests share one cluster; see useCluster.
 type cluster struct {
 	*apiserver.Server
-	kubeconfig string // as nodes use it
+	kubeconfig string // path of the kubeconfig for nodes and control plane components
 	machines   []*machine
 	writers    *writers
-	values     string // the chart's file
-	installed  bool
+	values     string // path of the Helm values file
+	installed  bool   // the release matches the values file
 }
 
 var shared struct {
@@ -41,8 +40,9 @@ var shared struct {
 	started bool
 }
 
-// scene gives a test the whole cluster: three Ready nodes, an agent on each, and all keys in their places.
-func scene(t *testing.T) *cluster {
+// useCluster gives the test exclusive use of the shared cluster, reset to three Ready nodes with an agent on each. When
+// the test ends, it verifies that no state of a live node was removed.
+func useCluster(t *testing.T) *cluster {
 	t.Helper()
 	shared.Lock()
 	t.Cleanup(shared.Unlock)
@@ -52,83 +52,84 @@ func scene(t *testing.T) *cluster {
 	}
 	c := shared.cluster
 	if c == nil {
-		t.Fatal("there is no cluster: the first test says why")
+		t.Fatal("the cluster failed to start; see the first test")
 	}
 	t.Cleanup(func() {
 		if t.Failed() {
-			c.tellAll()
+			c.dumpState()
 		}
 	})
-	t.Cleanup(func() { c.writers.check(t) })
-	c.repair(t)
+	t.Cleanup(func() { c.writers.verify(t) })
+	c.reset(t)
 	return c
 }
 
-var begun = time.Now()
+var startTime = time.Now()
 
-// say tells whoever watches what is being done.
-func say(format string, args ...any) {
-	now := time.Since(begun)
-	fmt.Printf("%3d:%02d  %s\n", int(now.Minutes()), int(now.Seconds())%60, fmt.Sprintf(format, args...))
+// logStep prints a progress message with the time since the tests started.
+func logStep(format string, args ...any) {
+	elapsed := time.Since(startTime)
+	fmt.Printf("%3d:%02d  %s\n", int(elapsed.Minutes()), int(elapsed.Seconds())%60, fmt.Sprintf(format, args...))
 }
 
-// waitLimit is generous: nothing is slow by it when all is well.
-const waitLimit = 8 * time.Minute
+// waitTimeout is the limit for waitFor. It is generous, because only a failing test reaches it.
+const waitTimeout = 8 * time.Minute
 
-// await waits until check returns nil, and says how long that took.
-func await(t testing.TB, what string, check func() error) {
+// waitFor polls check until it returns nil, and logs how long that took. It fails the test after waitTimeout.
+func waitFor(t testing.TB, description string, check func() error) {
 	t.Helper()
 	start := time.Now()
-	deadline := time.After(waitLimit)
-	pause := time.NewTicker(250 * time.Millisecond)
-	defer pause.Stop()
+	deadline := time.After(waitTimeout)
+	ticker := time.NewTicker(250 * time.Millisecond)
+	defer ticker.Stop()
 	for {
 		err := check()
 		if err == nil {
-			say("  ✓ %s (%.0f s)", what, time.Since(start).Seconds())
+			logStep("  ✓ waited for %s (%.0f s)", description, time.Since(start).Seconds())
 			return
 		}
 		select {
-		case <-pause.C:
+		case <-ticker.C:
 		case <-deadline:
-			t.Fatalf("not after %s: %s: %v", waitLimit, what, err)
+			t.Fatalf("timed out after %s waiting for %s: %v", waitTimeout, description, err)
 		}
 	}
 }
 
+// newCluster creates the node network and starts the control plane. The machines are started by reset.
 func newCluster(t *testing.T) *cluster {
 	t.Helper()
-	say("Starting a control plane: etcd, kube-apiserver, kube-controller-manager, kube-scheduler")
+	logStep("Starting a control plane: etcd, kube-apiserver, kube-controller-manager, kube-scheduler")
 	for _, command := range []string{
-		"ip link set lo up", "ip link add nodes type bridge", "ip address add " + hub + "/24 dev nodes",
-		"ip address add " + service + "/32 dev nodes",
+		"ip link set lo up", "ip link add nodes type bridge", "ip address add " + controlPlaneIP + "/24 dev nodes",
+		"ip address add " + apiServerIP + "/32 dev nodes",
 		"ip link set nodes up",
 	} {
 		if out, err := exec.Command("sh", "-c", command).CombinedOutput(); err != nil {
 			t.Fatalf("%s: %v: %s", command, err, out)
 		}
 	}
-	server, err := apiserver.Launch("--kubelet-preferred-address-types=InternalIP") // nobody resolves the nodes' names
+	server, err := apiserver.Launch("--kubelet-preferred-address-types=InternalIP") // node names do not resolve
 	if err != nil {
 		t.Fatal(err)
 	}
 	c := &cluster{Server: server, kubeconfig: filepath.Join(os.TempDir(), "kubeconfig")}
 	address := strings.TrimPrefix(server.Config().Host, "https://")
-	forward(t, service+":443", address)
+	forwardTCP(t, apiServerIP+":443", address)
 	text, err := os.ReadFile(server.Kubeconfig)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(c.kubeconfig, []byte(strings.ReplaceAll(string(text), address, service+":443")),
+	if err := os.WriteFile(c.kubeconfig, []byte(strings.ReplaceAll(string(text), address, apiServerIP+":443")),
 		0o600); err != nil {
 		t.Fatal(err)
 	}
 	data := filepath.Join(filepath.Dir(server.Kubeconfig), "data")
-	background(t, "kube-controller-manager", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0",
+	startProcess(t, "kube-controller-manager", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0",
 		"--service-account-private-key-file="+filepath.Join(data, "service-account.key"), "--root-ca-file="+
 			filepath.Join(data, "certs/apiserver.crt"),
 		"--node-monitor-grace-period=30s") // the default is 50 s
-	background(t, "kube-scheduler", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0")
+	startProcess(t, "kube-scheduler", "--kubeconfig="+c.kubeconfig, "--leader-elect=false", "--secure-port=0")
 
 	c.writers = newWriters(t, c)
 	for i := range 3 {
@@ -137,8 +138,9 @@ func newCluster(t *testing.T) *cluster {
 	return c
 }
 
-// background runs a program until the tests end: everything here ends with them.
-func background(t testing.TB, name string, args ...string) {
+// startProcess starts a binary in the background and logs its output to a file. It is killed with the tests' PID
+// namespace.
+func startProcess(t testing.TB, name string, args ...string) {
 	t.Helper()
 	log, err := os.Create(filepath.Join(os.TempDir(), name+".log"))
 	if err != nil {
@@ -152,8 +154,8 @@ func background(t testing.TB, name string, args ...string) {
 	}
 }
 
-// forward does for the API server's Service what kube-proxy does on each node.
-func forward(t testing.TB, from, to string) {
+// forwardTCP proxies connections from one address to another. It replaces kube-proxy for the kubernetes Service.
+func forwardTCP(t testing.TB, from, to string) {
 	t.Helper()
 	listener, err := net.Listen("tcp", from)
 	if err != nil {
@@ -173,7 +175,7 @@ func forward(t testing.TB, from, to string) {
 				}
 				defer server.Close()
 				go func() {
-					_, _ = io.Copy(server, client) // whoever ends first ends both
+					_, _ = io.Copy(server, client) // closing either side closes the other
 					server.Close()
 				}()
 				_, _ = io.Copy(client, server)
@@ -182,29 +184,29 @@ func forward(t testing.TB, from, to string) {
 	}()
 }
 
-// repair makes the cluster whole, whatever the tests before have left.
-func (c *cluster) repair(t testing.TB) {
+// reset reverts the failures that earlier tests injected, and waits until all nodes and agents are ready.
+func (c *cluster) reset(t testing.TB) {
 	t.Helper()
 	for _, m := range c.machines {
-		m.connect(t)
+		m.reconnect(t)
 		if m.containerd == nil {
 			m.start(t)
 		}
 		m.startKubelet(t)
 	}
 	for _, m := range c.machines {
-		m.awaitReady(t)
-		c.writers.join(t, m)
+		m.waitForReady(t)
+		c.writers.start(t, m)
 	}
 	c.install(t)
-	c.awaitAgents(t)
+	c.waitForAgents(t)
 	c.waitForReadyReport(t)
 }
 
-// kubectl runs it and shows what it is called with.
+// kubectl logs and runs a kubectl command, and returns its output. It fails the test on error.
 func (c *cluster) kubectl(t testing.TB, args ...string) string {
 	t.Helper()
-	say("$ kubectl %s", strings.Join(args, " "))
+	logStep("$ kubectl %s", strings.Join(args, " "))
 	out, err := exec.Command("kubectl", append([]string{"--kubeconfig", c.Kubeconfig}, args...)...).CombinedOutput()
 	if err != nil {
 		t.Fatalf("kubectl %s: %v: %s", strings.Join(args, " "), err, out)
@@ -212,63 +214,26 @@ func (c *cluster) kubectl(t testing.TB, args ...string) string {
 	return string(out)
 }
 
-// said is what the agents say of what matches all the words: lines of `unstale status --addr`, from each.
-func (c *cluster) said(t testing.TB, words ...string) []string {
-	t.Helper()
-	var said []string
-	for _, m := range c.machines {
-		pod := c.agentOf(t, m)
-		if pod == "" {
-			continue
-		}
-		ctx, stop := context.WithTimeout(t.Context(), 10*time.Second) // a node that is cut off says nothing
-		out, _ := exec.CommandContext(ctx, "kubectl", "--kubeconfig", c.Kubeconfig, "exec", "--namespace", "unstale",
-			pod, "--", "/unstale", "status", "--addr", "127.0.0.1:9810").CombinedOutput()
-		stop()
-	lines:
-		for line := range strings.Lines(string(out)) {
-			for _, word := range words {
-				if !strings.Contains(line, word) {
-					continue lines
-				}
-			}
-			said = append(said, m.name()+": "+strings.TrimSpace(line))
-		}
-	}
-	return said
-}
-
-// awaitSaid waits until some agent says so.
-func (c *cluster) awaitSaid(t testing.TB, what string, words ...string) {
-	t.Helper()
-	await(t, what, func() error {
-		if len(c.said(t, words...)) == 0 {
-			return fmt.Errorf("no agent says %q; they say %s", words, strings.Join(c.said(t), "\n"))
-		}
-		return nil
-	})
-}
-
-// tellAll prints how the cluster is, after a test has failed.
-func (c *cluster) tellAll() {
+// dumpState prints the nodes, pods, SweepReport, Events and agent logs, to help debug a failed test.
+func (c *cluster) dumpState() {
 	for _, args := range [][]string{
 		{"get", "nodes,pods", "-A", "-o", "wide"},
 		{"get", "sweepreport", "unstale", "-o", "yaml"},
 		{"get", "events", "-A", "--sort-by=.lastTimestamp"},
 		{"logs", "-n", "unstale", "-l", "app.kubernetes.io/name=unstale", "--tail=60", "--prefix"},
 	} {
-		// what it cannot get, it says
+		// Errors appear in the output.
 		out, _ := exec.Command("kubectl", append([]string{"--kubeconfig", c.Kubeconfig}, args...)...).CombinedOutput()
 		lines := strings.Split(string(out), "\n")
 		fmt.Printf("\n$ kubectl %s\n%s\n", strings.Join(args, " "), strings.Join(lines[max(0, len(lines)-250):], "\n"))
 	}
 }
 
-// condition is a Node's or pod's; nil where it has none.
-func condition(obj *unstructured.Unstructured, name string) map[string]any {
+// findCondition returns the status condition of the given type, or nil.
+func findCondition(obj *unstructured.Unstructured, conditionType string) map[string]any {
 	conditions, _, _ := unstructured.NestedSlice(obj.Object, "status", "conditions")
 	for _, c := range conditions {
-		if c := c.(map[string]any); c["type"] == name {
+		if c := c.(map[string]any); c["type"] == conditionType {
 			return c
 		}
 	}

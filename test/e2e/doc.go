@@ -1,8 +1,11 @@
-// Package e2e installs unstale by its chart on a cluster of real nodes on this machine, and lets happen to it what
-// happens to clusters: `make e2e`.
+// Package e2e installs the Helm chart on a three-node cluster, and injects node, agent, network and API server failures.
+// The nodes run real kubelets and containerd in namespaces on the local machine. Run the tests with "make e2e".
 //
-// run.sh builds what it needs, and runs the tests in namespaces that end with them. cluster_test.go starts the control
-// plane and the nodes (machine_test.go), install_test.go installs the chart, writers_test.go does what other programs'
-// agents do, and watches that nothing of theirs is lost while its node lives. Each of the other files is about one kind
-// of thing that happens.
+// run.sh builds the binaries and starts the tests in their own namespaces. The fixture is in these files:
+//
+//   - cluster_test.go starts the control plane.
+//   - machine_test.go starts, stops and isolates the nodes.
+//   - install_test.go installs the chart.
+//   - debug_test.go queries the agents' debug endpoints.
+//   - writers_test.go simulates the components that write per-node state, and fails a test if live state is removed.
 package e2e

@@ -18,7 +18,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// values are the chart's. The times are shorter than anybody's, so that nobody has to wait for the defaults.
+// values holds the Helm values. The durations are much shorter than the defaults, to keep the tests fast.
 const values = `
 image: {tag: dev, pullPolicy: Never}
 config:
@@ -34,8 +34,8 @@ config:
     gracePeriod: 2s
     runtimeEndpoint: unix:///run/containerd/containerd.sock
     ipsets:
-    - {name: again, namePattern: "^again$", types: ["hash:net"], scope: Cluster, writer: PerSandbox, onSandboxLoss: Scrub}
-    - {name: once, namePattern: "^once$", types: ["hash:net"], scope: Cluster, writer: PerSandbox}
+    - {name: scrubbed, namePattern: "^scrubbed$", types: ["hash:net"], scope: Cluster, writer: PerSandbox, onSandboxLoss: Scrub}
+    - {name: kept, namePattern: "^kept$", types: ["hash:net"], scope: Cluster, writer: PerSandbox}
     bpfMaps:
     - name: endpoints
       pinPath: /sys/fs/bpf/endpoints
@@ -46,19 +46,19 @@ config:
       onSandboxLoss: Scrub
 `
 
-// helm runs it for the one release, with values beside those above.
-func (c *cluster) helm(t testing.TB, set ...string) {
+// helmUpgrade installs or upgrades the release with the values file and the given --set overrides.
+func (c *cluster) helmUpgrade(t testing.TB, set ...string) {
 	t.Helper()
 	args := []string{"upgrade", "--install", "unstale", os.Getenv("UNSTALE_CHART"), "--namespace", "unstale"}
 	for _, s := range set {
 		args = append(args, "--set", s)
 	}
-	say("$ helm %s", strings.Join(args, " "))
-	run(t, exec.Command("helm", append(args, "--create-namespace", "--values", c.values, "--kubeconfig",
+	logStep("$ helm %s", strings.Join(args, " "))
+	runCommand(t, exec.Command("helm", append(args, "--create-namespace", "--values", c.values, "--kubeconfig",
 		c.Kubeconfig)...))
 }
 
-// install installs the chart, or brings back what tests have changed.
+// install installs the chart, or upgrades the release if a test has modified it.
 func (c *cluster) install(t testing.TB) {
 	t.Helper()
 	if c.values == "" {
@@ -66,17 +66,17 @@ func (c *cluster) install(t testing.TB) {
 		if err := os.WriteFile(c.values, []byte(values), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		// Its agent is a pruner.
+		// Agents on control plane nodes run as pruners.
 		c.kubectl(t, "label", "node", "node-1", "node-role.kubernetes.io/control-plane=")
 	}
 	if !c.installed {
-		c.helm(t)
+		c.helmUpgrade(t)
 		c.installed = true
 	}
 }
 
-// agents are the pods of the agents that are not being deleted, by their nodes' names.
-func (c *cluster) agents(t testing.TB) map[string]*unstructured.Unstructured {
+// agentPods returns the agent pods that are not terminating, by node name.
+func (c *cluster) agentPods(t testing.TB) map[string]*unstructured.Unstructured {
 	t.Helper()
 	list, err := c.Dynamic().Resource(apiserver.Pods).Namespace("unstale").List(t.Context(),
 		metav1.ListOptions{LabelSelector: "app.kubernetes.io/name=unstale"})
@@ -93,31 +93,22 @@ func (c *cluster) agents(t testing.TB) map[string]*unstructured.Unstructured {
 	return pods
 }
 
-// agentOf is the name of the machine's agent's pod; "" if it has none.
-func (c *cluster) agentOf(t testing.TB, m *machine) string {
-	t.Helper()
-	if pod := c.agents(t)[m.name()]; pod != nil {
-		return pod.GetName()
-	}
-	return ""
-}
-
-// report has the agents' own keys, by their nodes' names.
-func (c *cluster) report(t testing.TB) map[string]any {
+// reportedAgents returns status.nodes of the SweepReport.
+func (c *cluster) reportedAgents(t testing.TB) map[string]any {
 	t.Helper()
 	keys, _, _ := unstructured.NestedMap(c.Get(t, v1alpha1.SweepReports, "", "unstale").Object, "status", "nodes")
 	return keys
 }
 
-// awaitAgents waits until each node has an agent that is ready, of the chart's present version, and is in the
-// SweepReport.
-func (c *cluster) awaitAgents(t testing.TB) {
+// waitForAgents waits until each machine has a ready agent that started no earlier than its agentSince, and the
+// SweepReport lists exactly those agents.
+func (c *cluster) waitForAgents(t testing.TB) {
 	t.Helper()
-	await(t, "an agent is ready on each node, and in the SweepReport", func() error {
-		pods, keys := c.agents(t), c.report(t)
+	waitFor(t, "a ready agent on each node", func() error {
+		pods, keys := c.agentPods(t), c.reportedAgents(t)
 		for _, m := range c.machines {
 			pod, key := pods[m.name()], keys[m.name()]
-			if pod == nil || condition(pod, "Ready")["status"] != "True" {
+			if pod == nil || findCondition(pod, "Ready")["status"] != "True" {
 				return fmt.Errorf("the agent of %s is not ready", m.name())
 			}
 			var started any
@@ -126,12 +117,12 @@ func (c *cluster) awaitAgents(t testing.TB) {
 				started, _, _ = unstructured.NestedString(containers[0].(map[string]any), "state", "running",
 					"startedAt")
 			}
-			if entry, _ := key.(map[string]any); entry["applied"] != true || !after(started, m.agentSince) {
-				return fmt.Errorf("the entry of %s, whose agent runs since %v, is %v", m.name(), started, entry)
+			if entry, _ := key.(map[string]any); entry["applied"] != true || !isAtOrAfter(started, m.agentSince) {
+				return fmt.Errorf("the agent of %s started at %v and has the status %v", m.name(), started, entry)
 			}
 		}
 		if len(keys) != len(c.machines) {
-			return fmt.Errorf("the keys are %v", keys)
+			return fmt.Errorf("the SweepReport lists unexpected agents: %v", keys)
 		}
 		return nil
 	})
@@ -143,28 +134,28 @@ func (c *cluster) waitForReadyReport(t testing.TB) {
 	c.kubectl(t, "wait", "--for=condition=Ready", "sweepreport/unstale", "--timeout=5m")
 }
 
-// awaitNoAgent waits until the machine's agent has no key any more. Where it was killed, the cluster deletes its pod
-// before, a minute after the Node.
-func (c *cluster) awaitNoAgent(t testing.TB, m *machine) {
+// waitForAgentKeyRemoval waits until the SweepReport no longer lists the machine's agent. For a killed agent, that
+// happens after the pod garbage collector has deleted its pod, about a minute after the Node.
+func (c *cluster) waitForAgentKeyRemoval(t testing.TB, m *machine) {
 	t.Helper()
-	await(t, "its agent's own key is gone", func() error {
-		if key := c.report(t)[m.name()]; key != nil {
-			return fmt.Errorf("it is %v", key)
+	waitFor(t, "the SweepReport to drop the agent of "+m.name(), func() error {
+		if key := c.reportedAgents(t)[m.name()]; key != nil {
+			return fmt.Errorf("the agent still has the status %v", key)
 		}
 		return nil
 	})
 }
 
-// awaitKeys waits until the foreign keys are those of these machines.
-func (c *cluster) awaitKeys(t testing.TB, what string, of ...*machine) {
+// waitForKeys waits until the shared policy has keys for exactly the given machines.
+func (c *cluster) waitForKeys(t testing.TB, description string, machines ...*machine) {
 	t.Helper()
 	var want []string
-	for _, m := range of {
+	for _, m := range machines {
 		want = append(want, m.name())
 	}
-	await(t, what, func() error {
+	waitFor(t, description, func() error {
 		if got := c.writers.keys(t); !slices.Equal(got, want) {
-			return fmt.Errorf("the policy has %v", got)
+			return fmt.Errorf("got keys %v", got)
 		}
 		return nil
 	})

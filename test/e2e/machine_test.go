@@ -16,37 +16,39 @@ import (
 	"github.com/unstale/unstale/test/framework/node"
 )
 
-// A machine runs a node: containerd and a kubelet, in a network of its own that is joined to the others' by a bridge.
+// machine runs containerd and a kubelet in a network namespace that is attached to the cluster's bridge.
 type machine struct {
 	*cluster
-	number int
-	starts int
-	cut    bool // from the others, or from the API server
-	// What its kubelet and its agent say counts from these times on: before, it was another's word.
+	number   int
+	starts   int  // number of boots
+	isolated bool // from its peers or from the API server
+	// kubeletSince and agentSince are when the kubelet and the agent were last restarted. Older status was written by
+	// a previous process.
 	kubeletSince, agentSince time.Time
 
-	containerd *node.Containerd // nil: the machine is off
-	kubelet    *node.Kubelet    // nil: it does not run
+	containerd *node.Containerd // nil while the machine is off
+	kubelet    *node.Kubelet    // nil while the kubelet is stopped
 }
 
-func (m *machine) name() string    { return fmt.Sprintf("node-%d", m.number) }
-func (m *machine) address() string { return fmt.Sprintf("172.31.0.%d", 10+m.number) }
+func (m *machine) name() string { return fmt.Sprintf("node-%d", m.number) }
+func (m *machine) ip() string   { return fmt.Sprintf("172.31.0.%d", 10+m.number) }
 
-// bogus is a hardware address that nobody has. What is sent there is lost without a word, as in a network that has
-// failed.
-const bogus = "02:00:00:00:00:ff"
+// blackholeMAC belongs to no interface. A neighbor entry with this address silently drops traffic, like a failed
+// network.
+const blackholeMAC = "02:00:00:00:00:ff"
 
-// now is the time as the API's objects have it.
-func now() time.Time { return time.Now().Truncate(time.Second) }
+// apiNow returns the current time at the precision of API timestamps.
+func apiNow() time.Time { return time.Now().Truncate(time.Second) }
 
-// after reports whether a time from an object is that time or later.
-func after(text any, than time.Time) bool {
-	s, _ := text.(string)
+// isAtOrAfter reports whether timestamp is an RFC 3339 string that is not before reference.
+func isAtOrAfter(timestamp any, reference time.Time) bool {
+	s, _ := timestamp.(string)
 	at, err := time.Parse(time.RFC3339, s)
-	return err == nil && !at.Before(than)
+	return err == nil && !at.Before(reference)
 }
 
-func run(t testing.TB, cmd *exec.Cmd) string {
+// runCommand returns the combined output of cmd. It fails the test on error.
+func runCommand(t testing.TB, cmd *exec.Cmd) string {
 	t.Helper()
 	out, err := cmd.CombinedOutput()
 	if err != nil {
@@ -55,12 +57,12 @@ func run(t testing.TB, cmd *exec.Cmd) string {
 	return string(out)
 }
 
-// start turns the machine on, with an empty disk.
+// start boots the machine with an empty disk.
 func (m *machine) start(t testing.TB) {
 	t.Helper()
 	m.starts++
-	m.agentSince = now()
-	say("Starting %s: containerd and a kubelet", m.name())
+	m.agentSince = apiNow()
+	logStep("Starting %s: containerd and a kubelet", m.name())
 	dir := filepath.Join(os.TempDir(), fmt.Sprintf("%s.%d", m.name(), m.starts))
 	if err := os.Mkdir(dir, 0o755); err != nil {
 		t.Fatal(err)
@@ -71,55 +73,56 @@ func (m *machine) start(t testing.TB) {
 		t.Fatal(err)
 	}
 	m.containerd = containerd
-	cable := fmt.Sprintf("node%d-%d", m.number, m.starts)
-	run(t, exec.Command("ip", "link", "add", cable, "type", "veth", "peer", "name", "eth0", "netns", containerd.PID()))
-	run(t, exec.Command("ip", "link", "set", cable, "master", "nodes", "up"))
-	run(t, exec.Command("ip", "route", "replace", fmt.Sprintf("10.88.%d.0/24", m.number), "via", m.address()))
-	run(t, containerd.Command("sh", "-ec", fmt.Sprintf(`ip link set lo up
+	veth := fmt.Sprintf("node%d-%d", m.number, m.starts)
+	runCommand(t, exec.Command("ip", "link", "add", veth, "type", "veth", "peer", "name", "eth0", "netns", containerd.PID()))
+	runCommand(t, exec.Command("ip", "link", "set", veth, "master", "nodes", "up"))
+	runCommand(t, exec.Command("ip", "route", "replace", fmt.Sprintf("10.88.%d.0/24", m.number), "via", m.ip()))
+	runCommand(t, containerd.Command("sh", "-ec", fmt.Sprintf(`ip link set lo up
 ip address add %s/24 dev eth0
 ip link set eth0 up
 ip route add default via %s
 mount -t bpf bpf /sys/fs/bpf
-mount --make-shared /sys/fs/bpf`, m.address(), hub)))
+mount --make-shared /sys/fs/bpf`, m.ip(), controlPlaneIP)))
 	if err := containerd.ImportImage(os.Getenv("UNSTALE_IMAGE")); err != nil {
 		t.Fatal(err)
 	}
-	run(t, exec.Command("ctr", "--address", containerd.Socket, "--namespace", "k8s.io", "images", "tag",
+	runCommand(t, exec.Command("ctr", "--address", containerd.Socket, "--namespace", "k8s.io", "images", "tag",
 		"ghcr.io/unstale/unstale:dev", "ghcr.io/unstale/unstale:next"))
 	m.startKubelet(t)
 }
 
+// startKubelet starts the kubelet unless it is running.
 func (m *machine) startKubelet(t testing.TB) {
 	t.Helper()
 	if m.kubelet != nil {
 		return
 	}
-	m.kubeletSince = now()
-	program, err := exec.LookPath("kubelet")
+	m.kubeletSince = apiNow()
+	binary, err := exec.LookPath("kubelet")
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.kubelet, err = m.containerd.StartKubelet(program, m.kubeconfig,
-		filepath.Join(os.TempDir(), fmt.Sprintf("%s.%d/kubelet", m.name(), m.starts)), m.name(), m.address())
+	m.kubelet, err = m.containerd.StartKubelet(binary, m.kubeconfig,
+		filepath.Join(os.TempDir(), fmt.Sprintf("%s.%d/kubelet", m.name(), m.starts)), m.name(), m.ip())
 	if err != nil {
 		t.Fatal(err)
 	}
 }
 
-// stopKubelet ends it; the pods run on.
+// stopKubelet stops the kubelet. Its pods keep running.
 func (m *machine) stopKubelet(t testing.TB) {
 	t.Helper()
-	say("The kubelet of %s stops; its pods run on", m.name())
+	logStep("Stopping the kubelet of %s", m.name())
 	if err := m.kubelet.Stop(); err != nil {
 		t.Fatal(err)
 	}
 	m.kubelet = nil
 }
 
-// powerOff ends the kubelet, containerd and all pods at once.
+// powerOff kills the kubelet, containerd and all pods at once.
 func (m *machine) powerOff(t testing.TB) {
 	t.Helper()
-	say("%s loses its power: kubelet, containerd and agent end at once", m.name())
+	logStep("Powering off %s", m.name())
 	m.writers.stop(m)
 	if err := m.containerd.Close(); err != nil {
 		t.Fatal(err)
@@ -127,69 +130,69 @@ func (m *machine) powerOff(t testing.TB) {
 	m.containerd, m.kubelet = nil, nil
 }
 
-func (m *machine) awaitReady(t testing.TB) {
+func (m *machine) waitForReady(t testing.TB) {
 	t.Helper()
-	await(t, m.name()+" is Ready", func() error {
+	waitFor(t, "Node "+m.name()+" to be Ready", func() error {
 		if !m.Exists(t, apiserver.Nodes, "", m.name()) {
-			return errors.New("no Node")
+			return errors.New("the Node does not exist")
 		}
-		ready := condition(m.Get(t, apiserver.Nodes, "", m.name()), "Ready")
-		if ready["status"] != "True" || !after(ready["lastHeartbeatTime"], m.kubeletSince) {
-			return fmt.Errorf("Ready is %v", ready)
-		}
-		return nil
-	})
-}
-
-func (m *machine) awaitUnknown(t testing.TB) {
-	t.Helper()
-	await(t, "the Node of "+m.name()+" is Unknown", func() error {
-		if ready := condition(m.Get(t, apiserver.Nodes, "", m.name()), "Ready"); ready["status"] != "Unknown" {
-			return fmt.Errorf("Ready is %v", ready)
+		ready := findCondition(m.Get(t, apiserver.Nodes, "", m.name()), "Ready")
+		if ready["status"] != "True" || !isAtOrAfter(ready["lastHeartbeatTime"], m.kubeletSince) {
+			return fmt.Errorf("the Ready condition is %v", ready)
 		}
 		return nil
 	})
 }
 
-// cutFromOthers loses what it and the other machines send one another.
-func (m *machine) cutFromOthers(t testing.TB) {
+func (m *machine) waitForUnknown(t testing.TB) {
 	t.Helper()
-	say("%s is cut off from the other nodes", m.name())
-	m.cut = true
+	waitFor(t, "Node "+m.name()+" to be Unknown", func() error {
+		if ready := findCondition(m.Get(t, apiserver.Nodes, "", m.name()), "Ready"); ready["status"] != "Unknown" {
+			return fmt.Errorf("the Ready condition is %v", ready)
+		}
+		return nil
+	})
+}
+
+// isolateFromPeers drops all traffic between this machine and the other machines.
+func (m *machine) isolateFromPeers(t testing.TB) {
+	t.Helper()
+	logStep("Isolating %s from the other nodes", m.name())
+	m.isolated = true
 	for _, other := range m.machines {
 		if other != m && other.containerd != nil {
-			run(t, m.containerd.Command("ip", "neighbor", "replace", other.address(), "lladdr", bogus, "dev", "eth0", "nud",
+			runCommand(t, m.containerd.Command("ip", "neighbor", "replace", other.ip(), "lladdr", blackholeMAC, "dev", "eth0", "nud",
 				"permanent"))
-			run(t, other.containerd.Command("ip", "neighbor", "replace", m.address(), "lladdr", bogus, "dev", "eth0", "nud",
+			runCommand(t, other.containerd.Command("ip", "neighbor", "replace", m.ip(), "lladdr", blackholeMAC, "dev", "eth0", "nud",
 				"permanent"))
 		}
 	}
 }
 
-// cutFromServer loses what the API server answers it.
-func (m *machine) cutFromServer(t testing.TB) {
+// isolateFromAPIServer drops all traffic from the control plane to this machine.
+func (m *machine) isolateFromAPIServer(t testing.TB) {
 	t.Helper()
-	say("%s is cut off from the API server", m.name())
-	m.cut = true
-	run(t, exec.Command("ip", "neighbor", "replace", m.address(), "lladdr", bogus, "dev", "nodes", "nud", "permanent"))
+	logStep("Isolating %s from the API server", m.name())
+	m.isolated = true
+	runCommand(t, exec.Command("ip", "neighbor", "replace", m.ip(), "lladdr", blackholeMAC, "dev", "nodes", "nud", "permanent"))
 }
 
-// connect undoes both.
-func (m *machine) connect(t testing.TB) {
+// reconnect reverts isolateFromPeers and isolateFromAPIServer.
+func (m *machine) reconnect(t testing.TB) {
 	t.Helper()
-	if !m.cut {
+	if !m.isolated {
 		return
 	}
-	say("%s is connected again", m.name())
-	m.cut = false
-	const forget = `ip neighbor show to "$0" nud permanent | grep -q . || exit 0; ip neighbor del "$0" dev "$1"`
-	run(t, exec.Command("sh", "-c", forget, m.address(), "nodes"))
+	logStep("Reconnecting %s", m.name())
+	m.isolated = false
+	const deleteNeighbor = `ip neighbor show to "$0" nud permanent | grep -q . || exit 0; ip neighbor del "$0" dev "$1"`
+	runCommand(t, exec.Command("sh", "-c", deleteNeighbor, m.ip(), "nodes"))
 	for _, other := range m.machines {
 		if other != m && other.containerd != nil {
-			run(t, other.containerd.Command("sh", "-c", forget, m.address(), "eth0"))
+			runCommand(t, other.containerd.Command("sh", "-c", deleteNeighbor, m.ip(), "eth0"))
 		}
 		if other != m && m.containerd != nil {
-			run(t, m.containerd.Command("sh", "-c", forget, other.address(), "eth0"))
+			runCommand(t, m.containerd.Command("sh", "-c", deleteNeighbor, other.ip(), "eth0"))
 		}
 	}
 }

@@ -16,66 +16,65 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// Two nodes go, and all they left goes once nothing of them lives. One is drained and deleted while its machine runs
-// on. Of the other the kubelet, containerd and the agent end at once: what it left goes after its Node does, and not
-// before.
-func TestGoneNodes(t *testing.T) {
-	c := scene(t)
+// The state of a node is removed after its Node is deleted and its agent has stopped. One node is drained and deleted
+// while its machine keeps running. The other loses power, and its state is kept until its Node is deleted.
+func TestNodeDeletion(t *testing.T) {
+	c := useCluster(t)
 	drained, dead := c.machines[1], c.machines[2]
 	dead.powerOff(t)
 	c.kubectl(t, "drain", drained.name(), "--ignore-daemonsets", "--delete-emptydir-data", "--force")
-	c.writers.leave(t, drained)
+	c.writers.allowRemoval(t, drained)
 	c.kubectl(t, "delete", "node", drained.name())
-	dead.awaitUnknown(t)
-	if c.report(t)[dead.name()] == nil {
-		t.Error("its agent's own key is gone already")
+	dead.waitForUnknown(t)
+	if c.reportedAgents(t)[dead.name()] == nil {
+		t.Error("the agent's key was removed before its Node was deleted")
 	}
-	c.writers.leave(t, dead)
+	c.writers.allowRemoval(t, dead)
 	c.kubectl(t, "delete", "node", dead.name())
 	for _, m := range []*machine{dead, drained} {
-		c.writers.awaitGone(t, m)
-		c.awaitNoAgent(t, m)
+		c.writers.waitForCleanup(t, m)
+		c.waitForAgentKeyRemoval(t, m)
 	}
 	drained.powerOff(t)
 }
 
-// A Node goes Unknown because its kubelet stopped. Its agent lives, so it is neither tainted nor deleted, and the
-// operator is told why. Then the machine dies, and both are done, as configured.
-func TestUnknownNode(t *testing.T) {
-	c := scene(t)
+// A Node whose kubelet has stopped is neither tainted nor deleted while its agent is running, and an Event explains
+// why. After the machine loses power, the Node is tainted and then deleted.
+func TestNodeRecovery(t *testing.T) {
+	c := useCluster(t)
 	m := c.machines[2]
 	c.kubectl(t, "label", "node", m.name(), config.RemovableLabel+"=true")
 	m.stopKubelet(t)
-	await(t, "an event on its Node says that its agent answers", func() error {
-		return c.event(t, m.name(), "AgentRunning")
+	waitFor(t, "an AgentRunning Event on the Node", func() error {
+		return c.findEvent(t, m.name(), "AgentRunning")
 	})
-	say("It stays so for longer than a dead machine would")
-	pause(t, 90*time.Second)
-	if taints := c.taints(t, m.name()); len(taints) > 0 {
-		t.Errorf("it has the taints %v", taints)
+	logStep("Waiting past the taint and prune thresholds")
+	sleep(t, 90*time.Second)
+	if taints := c.unstaleTaints(t, m.name()); len(taints) > 0 {
+		t.Errorf("the Node was tainted although its agent is running: %v", taints)
 	}
-	c.writers.leave(t, m)
+	c.writers.allowRemoval(t, m)
 	m.powerOff(t)
-	await(t, "it is tainted as out of service", func() error {
+	waitFor(t, "the out-of-service taint", func() error {
 		if !c.Exists(t, apiserver.Nodes, "", m.name()) {
-			return errors.New("it is deleted already")
+			return errors.New("the Node was deleted before the taint was observed")
 		}
-		if taints := c.taints(t, m.name()); !taints["node.kubernetes.io/out-of-service"] {
-			return fmt.Errorf("it has %v", taints)
+		if taints := c.unstaleTaints(t, m.name()); !taints["node.kubernetes.io/out-of-service"] {
+			return fmt.Errorf("got taints %v", taints)
 		}
 		return nil
 	})
-	await(t, "its Node is deleted", func() error {
+	waitFor(t, "the Node to be deleted", func() error {
 		if c.Exists(t, apiserver.Nodes, "", m.name()) {
-			return errors.New("it is there")
+			return errors.New("the Node still exists")
 		}
 		return nil
 	})
-	c.writers.awaitGone(t, m)
+	c.writers.waitForCleanup(t, m)
 }
 
-// event reports whether there is an event about the Node with that reason.
-func (c *cluster) event(t testing.TB, node, reason string) error {
+// findEvent returns an error unless the Node has an Event with the given reason.
+func (c *cluster) findEvent(t testing.TB, node, reason string) error {
 	t.Helper()
 	events, err := c.Dynamic().Resource(schema.GroupVersionResource{Version: "v1", Resource: "events"}).Namespace(
 		"default").List(t.Context(), metav1.ListOptions{
@@ -87,23 +86,23 @@ func (c *cluster) event(t testing.TB, node, reason string) error {
 	var reasons []any
 	for _, e := range events.Items {
 		if e.Object["reason"] == reason {
-			say("    %v", e.Object["message"])
+			logStep("    %v", e.Object["message"])
 			return nil
 		}
 		reasons = append(reasons, e.Object["reason"])
 	}
-	return fmt.Errorf("the reasons are %v", reasons)
+	return fmt.Errorf("got Events with the reasons %v", reasons)
 }
 
-// taints are the keys of unstale's taints of the Node.
-func (c *cluster) taints(t testing.TB, node string) map[string]bool {
+// unstaleTaints returns the keys of the taints that unstale added to the Node.
+func (c *cluster) unstaleTaints(t testing.TB, node string) map[string]bool {
 	t.Helper()
 	taints, _, _ := unstructured.NestedSlice(c.Get(t, apiserver.Nodes, "", node).Object, "spec", "taints")
-	ours := map[string]bool{}
+	keys := map[string]bool{}
 	for _, taint := range taints {
 		if taint := taint.(map[string]any); taint["value"] == "unstale" {
-			ours[taint["key"].(string)] = true
+			keys[taint["key"].(string)] = true
 		}
 	}
-	return ours
+	return keys
 }

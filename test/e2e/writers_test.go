@@ -25,27 +25,27 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// writers do what other programs' agents do on each node: they keep a key in a shared policy, and an object or two of
-// the node's own. They also see whatever of a node that lives is removed. Its key they write again and again, so they
-// look at each version of the policy that the API server tells of; its objects they write once, so one that was removed
-// is missing ever after.
+// writers simulates the node agents of other projects, and detects the removal of a live node's state.
+//
+// Each node has a key in a shared policy and two objects. Keys are rewritten every second, which would hide a removal,
+// so writers checks every version of the policy with a watch. Objects are written once, so a removed one stays missing.
 type writers struct {
 	*cluster
 	client dynamic.Interface
 
-	mu    sync.Mutex
-	alive map[string]life // by the nodes' names: what they wrote must stay; guarded by mu
-	seen  uint64          // the last version of the policy that was looked at; guarded by mu
-	lost  []string        // guarded by mu
+	mu         sync.Mutex
+	protected  map[string]nodeWriter // guarded by mu; the nodes whose state must not be removed
+	seen       uint64                // guarded by mu; the last resourceVersion of the policy that was checked
+	violations []string              // guarded by mu; descriptions of wrongly removed state
 }
 
-// A life is the time for which a node's programs have written something that nobody may remove.
-type life struct {
-	since uint64             // the policy's version that had its key first
-	stop  context.CancelFunc // ends the programs; nil: they have ended
+// nodeWriter is the simulated writer of one node.
+type nodeWriter struct {
+	since uint64             // the first resourceVersion of the policy that had the node's key
+	stop  context.CancelFunc // stops the writer; nil if it has stopped
 }
 
-// objects are the resources with one named after each node.
+// objects lists, by kind, the resources that have one object named after each node.
 var objects = map[string]schema.GroupVersionResource{"NodeFeature": apiserver.NodeFeatures,
 	"NodeResourceTopology": apiserver.NodeResourceTopologies}
 
@@ -55,16 +55,16 @@ func newWriters(t testing.TB, c *cluster) *writers {
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &writers{cluster: c, client: client, alive: map[string]life{}}
+	w := &writers{cluster: c, client: client, protected: map[string]nodeWriter{}}
 	for _, crd := range []string{
 		apiserver.TopologyAwarePolicyCRD, apiserver.NodeFeatureGroupCRD, apiserver.NodeFeatureCRD,
 		apiserver.NodeResourceTopologyCRD,
 	} {
 		c.Install(t, crd)
 	}
-	apiserver.Eventually(t, "the API server's own namespaces", func() error {
+	apiserver.Eventually(t, "the kube-system namespace", func() error {
 		if !c.Exists(t, apiserver.Namespaces, "", "kube-system") {
-			return errors.New("there is no kube-system")
+			return errors.New("not found")
 		}
 		return nil
 	})
@@ -74,16 +74,17 @@ func newWriters(t testing.TB, c *cluster) *writers {
 	return w
 }
 
-// join writes what the machine's programs write, and from then on nobody may remove it.
-func (w *writers) join(t testing.TB, m *machine) {
+// start writes the machine's key and objects, protects them, and keeps updating the key. It does nothing if the
+// machine's writer is running.
+func (w *writers) start(t testing.TB, m *machine) {
 	t.Helper()
 	w.mu.Lock()
-	writes := w.alive[m.name()].stop != nil
+	running := w.protected[m.name()].stop != nil
 	w.mu.Unlock()
-	if writes {
+	if running {
 		return
 	}
-	policy, err := w.write(context.Background(), m.name())
+	policy, err := w.writeKey(context.Background(), m.name())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -101,43 +102,43 @@ zones: []
 `, m.name()))
 	ctx, stop := context.WithCancel(context.Background())
 	w.mu.Lock()
-	w.alive[m.name()] = life{versionOf(policy), stop}
+	w.protected[m.name()] = nodeWriter{resourceVersion(policy), stop}
 	w.mu.Unlock()
-	go func() { // the load: each node's key changes again and again
-		for every := time.NewTicker(time.Second); ; {
+	go func() {
+		for ticker := time.NewTicker(time.Second); ; {
 			select {
 			case <-ctx.Done():
-				every.Stop()
+				ticker.Stop()
 				return
-			case <-every.C:
-				_, _ = w.write(ctx, m.name()) // in an outage nobody can
+			case <-ticker.C:
+				_, _ = w.writeKey(ctx, m.name()) // fails during an outage
 			}
 		}
 	}()
 }
 
-// stop ends the machine's programs; what they wrote must stay until leave.
+// stop stops the machine's writer. Its state remains protected until allowRemoval.
 func (w *writers) stop(m *machine) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if one := w.alive[m.name()]; one.stop != nil {
-		one.stop()
-		w.alive[m.name()] = life{since: one.since}
+	if writer := w.protected[m.name()]; writer.stop != nil {
+		writer.stop()
+		w.protected[m.name()] = nodeWriter{since: writer.since}
 	}
 }
 
-// leave says that from now on what the machine's programs wrote may go.
-func (w *writers) leave(t testing.TB, m *machine) {
+// allowRemoval stops the machine's writer, and no longer treats the removal of its state as a violation.
+func (w *writers) allowRemoval(t testing.TB, m *machine) {
 	t.Helper()
-	w.catchUp(t)
+	w.waitForWatch(t)
 	w.stop(m)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.alive, m.name())
+	delete(w.protected, m.name())
 }
 
-// write writes the node's key as the NRI plugins do.
-func (w *writers) write(ctx context.Context, node string) (*unstructured.Unstructured, error) {
+// writeKey writes the node's key with a merge patch, as the NRI plugins do.
+func (w *writers) writeKey(ctx context.Context, node string) (*unstructured.Unstructured, error) {
 	patch := fmt.Sprintf(
 		`{"status": {"nodes": {%q: {"status": "Success", "generation": 1, "errors": "", "timestamp": %q}}}}`, node,
 		time.Now().UTC().Format(time.RFC3339))
@@ -145,7 +146,7 @@ func (w *writers) write(ctx context.Context, node string) (*unstructured.Unstruc
 		types.MergePatchType, []byte(patch), metav1.PatchOptions{}, "status")
 }
 
-// keys are the names of the nodes in the shared policy.
+// keys returns the sorted node names in the shared policy.
 func (w *writers) keys(t testing.TB) []string {
 	t.Helper()
 	return policyKeys(w.Get(t, apiserver.TopologyAwarePolicies, "kube-system", "default"))
@@ -156,24 +157,24 @@ func policyKeys(policy *unstructured.Unstructured) []string {
 	return slices.Sorted(maps.Keys(keys))
 }
 
-// awaitGone waits until nothing is left of what the machine's programs wrote.
-func (w *writers) awaitGone(t testing.TB, m *machine) {
+// waitForCleanup waits until the machine's key and objects have been removed.
+func (w *writers) waitForCleanup(t testing.TB, m *machine) {
 	t.Helper()
-	await(t, "the key and the objects of "+m.name()+" are gone", func() error {
+	waitFor(t, "the key and objects of "+m.name()+" to be removed", func() error {
 		if keys := w.keys(t); slices.Contains(keys, m.name()) {
-			return fmt.Errorf("the policy has %v", keys)
+			return fmt.Errorf("got keys %v", keys)
 		}
 		for kind, gvr := range objects {
-			if w.has(t, gvr, m.name()) {
-				return fmt.Errorf("its %s is there", kind)
+			if w.objectExists(t, gvr, m.name()) {
+				return fmt.Errorf("the %s still exists", kind)
 			}
 		}
 		return nil
 	})
 }
 
-// has reports whether the node's object is there.
-func (w *writers) has(t testing.TB, gvr schema.GroupVersionResource, node string) bool {
+// objectExists reports whether the node's object of the given resource exists.
+func (w *writers) objectExists(t testing.TB, gvr schema.GroupVersionResource, node string) bool {
 	t.Helper()
 	namespace := "kube-system"
 	if gvr == apiserver.NodeResourceTopologies {
@@ -182,13 +183,13 @@ func (w *writers) has(t testing.TB, gvr schema.GroupVersionResource, node string
 	return w.Exists(t, gvr, namespace, node)
 }
 
-// watch looks at each version of the policy. After an outage the API server no longer tells of those before it; then it
-// looks at the present one.
+// watch passes every version of the policy to checkPolicy. It relists if its resourceVersion expires, for example after
+// an API server restart.
 func (w *writers) watch() {
 	policies := w.client.Resource(apiserver.TopologyAwarePolicies)
 	version := ""
 	for {
-		time.Sleep(100 * time.Millisecond) // between tries; no test waits for it
+		time.Sleep(100 * time.Millisecond) // retry delay
 		if version == "" {
 			list, err := policies.List(context.Background(), metav1.ListOptions{})
 			if err != nil {
@@ -196,7 +197,7 @@ func (w *writers) watch() {
 			}
 			version = list.GetResourceVersion()
 			for i := range list.Items {
-				w.look(&list.Items[i])
+				w.checkPolicy(&list.Items[i])
 			}
 		}
 		events, err := policies.Watch(context.Background(), metav1.ListOptions{ResourceVersion: version})
@@ -204,8 +205,8 @@ func (w *writers) watch() {
 			continue
 		}
 		for e := range events.ResultChan() {
-			policy, is := e.Object.(*unstructured.Unstructured)
-			if e.Type == watch.Error || !is {
+			policy, ok := e.Object.(*unstructured.Unstructured)
+			if e.Type == watch.Error || !ok {
 				if apierrors.IsResourceExpired(apierrors.FromObject(e.Object)) ||
 					apierrors.IsGone(apierrors.FromObject(e.Object)) {
 					version = ""
@@ -213,70 +214,71 @@ func (w *writers) watch() {
 				break
 			}
 			version = policy.GetResourceVersion()
-			w.look(policy)
+			w.checkPolicy(policy)
 		}
 		events.Stop()
 	}
 }
 
-// look looks for what is missing in a version of the policy.
-func (w *writers) look(policy *unstructured.Unstructured) {
+// checkPolicy records a violation for each protected node whose key is missing from this version of the policy.
+func (w *writers) checkPolicy(policy *unstructured.Unstructured) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.seen = versionOf(policy)
+	w.seen = resourceVersion(policy)
 	keys := policyKeys(policy)
-	for node, life := range w.alive {
-		if w.seen > life.since && !slices.Contains(keys, node) {
-			w.lost = append(w.lost, fmt.Sprintf("the key of %s, in version %d of the policy", node, w.seen))
+	for node, writer := range w.protected {
+		if w.seen > writer.since && !slices.Contains(keys, node) {
+			w.violations = append(w.violations, fmt.Sprintf("the key of %s, in version %d of the policy", node, w.seen))
 		}
 	}
 }
 
-// catchUp returns when all that has been removed until now is known.
-func (w *writers) catchUp(t testing.TB) {
+// waitForWatch waits until the watch has reached the current version of the policy, and records a violation for each missing
+// object of a protected node.
+func (w *writers) waitForWatch(t testing.TB) {
 	t.Helper()
-	present := versionOf(w.Get(t, apiserver.TopologyAwarePolicies, "kube-system", "default"))
-	apiserver.Eventually(t, "the watch of the policy", func() error {
+	latest := resourceVersion(w.Get(t, apiserver.TopologyAwarePolicies, "kube-system", "default"))
+	apiserver.Eventually(t, "the policy watch", func() error {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.seen < present {
-			return fmt.Errorf("it has told of version %d, and there is %d", w.seen, present)
+		if w.seen < latest {
+			return fmt.Errorf("the watch is at version %d, want at least %d", w.seen, latest)
 		}
 		return nil
 	})
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for node := range w.alive {
+	for node := range w.protected {
 		for kind, gvr := range objects {
-			if !w.has(t, gvr, node) {
-				w.lost = append(w.lost, fmt.Sprintf("the %s of %s", kind, node))
+			if !w.objectExists(t, gvr, node) {
+				w.violations = append(w.violations, fmt.Sprintf("the %s of %s", kind, node))
 			}
 		}
 	}
 }
 
-// versionOf is an object's resource version: they are numbers, and grow.
-func versionOf(obj *unstructured.Unstructured) uint64 {
+// resourceVersion returns the object's resourceVersion as a number, which increases with each write.
+func resourceVersion(obj *unstructured.Unstructured) uint64 {
 	version, _ := strconv.ParseUint(obj.GetResourceVersion(), 10, 64)
 	return version
 }
 
-// check fails the test if anything was lost that lives.
-func (w *writers) check(t testing.TB) {
+// verify fails the test if the state of a protected node was removed.
+func (w *writers) verify(t testing.TB) {
 	t.Helper()
-	w.catchUp(t)
+	w.waitForWatch(t)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if len(w.lost) > 0 {
-		t.Errorf("REMOVED ALTHOUGH ITS NODE LIVES: %s", strings.Join(w.lost, "; "))
-		for _, one := range w.alive { // the next test begins anew
-			if one.stop != nil {
-				one.stop()
+	if len(w.violations) > 0 {
+		t.Errorf("the state of a live node was removed: %s", strings.Join(w.violations, "; "))
+		for _, writer := range w.protected { // the next test restarts the writers
+			if writer.stop != nil {
+				writer.stop()
 			}
 		}
-		clear(w.alive)
+		clear(w.protected)
 	} else if !t.Failed() {
-		say("  ✓ nothing was removed whose node lives")
+		logStep("  ✓ no live state was removed")
 	}
-	w.lost = nil
+	w.violations = nil
 }

@@ -1,0 +1,95 @@
+//go:build linux && e2e
+
+package e2e
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// getDebug decodes a response of the agent's debug endpoint into out. The agent uses the host network and listens on
+// loopback, so the request is sent from the machine's network namespace.
+func (m *machine) getDebug(path string, out any) error {
+	if m.containerd == nil {
+		return fmt.Errorf("%s is off", m.name())
+	}
+	body, err := m.containerd.Command("curl", "--silent", "--fail", "--noproxy", "*", "--max-time", "10", "http://127.0.0.1:9810/debug/"+path).Output()
+	if err != nil {
+		return fmt.Errorf("get /debug/%s on %s: %w", path, m.name(), err)
+	}
+	return json.Unmarshal(body, out)
+}
+
+// waitForAnyAgent waits until check returns nil for at least one machine.
+func (c *cluster) waitForAnyAgent(t testing.TB, description string, check func(*machine) error) {
+	t.Helper()
+	waitFor(t, description, func() error {
+		var errs []error
+		for _, m := range c.machines {
+			err := check(m)
+			if err == nil {
+				return nil
+			}
+			errs = append(errs, err)
+		}
+		return errors.Join(errs...)
+	})
+}
+
+// waitForFinding waits until an agent reports the given verdict and reason for a key.
+func (c *cluster) waitForFinding(t testing.TB, key string, v verdict.Verdict, reason verdict.Reason) {
+	t.Helper()
+	c.waitForAnyAgent(t, fmt.Sprintf("the finding %s/%s for %s", v, reason, key), func(m *machine) error {
+		var targets struct{ Items []status.TargetReport }
+		if err := m.getDebug("targets?key="+key, &targets); err != nil {
+			return err
+		}
+		for _, target := range targets.Items {
+			for finding := range target.Findings() {
+				if finding.Key == key && finding.Verdict == v && finding.Reason == reason {
+					return nil
+				}
+			}
+		}
+		return fmt.Errorf("%s reports %+v", m.name(), targets.Items)
+	})
+}
+
+// waitForMemberCount waits until an agent sees exactly want live members.
+func (c *cluster) waitForMemberCount(t testing.TB, want int) {
+	t.Helper()
+	c.waitForAnyAgent(t, fmt.Sprintf("an agent to see %d members", want), func(m *machine) error { return m.checkMemberCount(want) })
+}
+
+// checkMemberCount returns an error unless the machine's agent sees exactly want live members, including itself.
+func (m *machine) checkMemberCount(want int) error {
+	var response struct{ Status struct{ Members int } }
+	if err := m.getDebug("status", &response); err != nil {
+		return err
+	}
+	if got := response.Status.Members; got != want {
+		return fmt.Errorf("%s sees %d members, want %d", m.name(), got, want)
+	}
+	return nil
+}
+
+// pendingReleases returns the release reason of each IP of a pod whose entries may remain in the machine's kernel
+// tables. pod has the form NAMESPACE/NAME.
+func (m *machine) pendingReleases(pod string) (reasons []string, err error) {
+	var released struct{ Items []kernel.ReleasedIP }
+	if err := m.getDebug("released-ips", &released); err != nil {
+		return nil, err
+	}
+	for _, ip := range released.Items {
+		if ip.Pending && ip.Pod.String() == pod {
+			reasons = append(reasons, ip.Reason)
+		}
+	}
+	return reasons, nil
+}

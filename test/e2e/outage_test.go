@@ -1,0 +1,71 @@
+//go:build linux && e2e
+
+package e2e
+
+import (
+	"testing"
+	"time"
+
+	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// These tests verify that no live state is removed during an outage, and that cleanup resumes afterward.
+
+// No Node is tainted or deleted after a one-minute API server outage, although all Nodes have opted in.
+func TestAPIServerOutage(t *testing.T) {
+	c := useCluster(t)
+	c.kubectl(t, "label", "nodes", "--all", config.RemovableLabel+"=true")
+	logStep("Stopping the API server for a minute")
+	c.Stop(t)
+	sleep(t, time.Minute)
+	c.Restart(t)
+	logStep("The API server has restarted")
+	c.expectRecovery(t)
+	c.kubectl(t, "label", "nodes", "--all", config.RemovableLabel+"-")
+}
+
+// sleep waits for d. It is for tests that expect nothing to happen, and therefore have no condition to poll.
+func sleep(t testing.TB, d time.Duration) {
+	t.Helper()
+	select {
+	case <-time.After(d):
+	case <-t.Context().Done():
+		t.Fatal(t.Context().Err())
+	}
+}
+
+// expectRecovery waits until all nodes and agents are ready, and verifies that no Node was tainted and that a new stale
+// key is removed.
+func (c *cluster) expectRecovery(t testing.TB) {
+	t.Helper()
+	for _, m := range c.machines {
+		m.waitForReady(t)
+		if taints := c.unstaleTaints(t, m.name()); len(taints) > 0 {
+			t.Errorf("Node %s has unexpected taints %v", m.name(), taints)
+		}
+	}
+	c.waitForAgents(t)
+	stale := apiserver.Unique("stale")
+	c.addStaleKey(t, stale)
+	c.waitForKeyRemoval(t, stale)
+	c.waitForReadyReport(t)
+}
+
+// One node is isolated from its peers and another from the API server. Then the first is isolated from both.
+func TestNetworkPartitions(t *testing.T) {
+	c := useCluster(t)
+	first, second := c.machines[1], c.machines[2]
+	first.isolateFromPeers(t)
+	second.isolateFromAPIServer(t)
+	sleep(t, time.Minute)
+	c.waitForMemberCount(t, 2)
+	second.waitForUnknown(t)
+	second.reconnect(t)
+	first.isolateFromPeers(t) // reconnecting second has restored the link between the two
+	first.isolateFromAPIServer(t)
+	sleep(t, time.Minute)
+	first.waitForUnknown(t)
+	first.reconnect(t)
+	c.expectRecovery(t)
+}
