@@ -34,13 +34,15 @@ import (
 
 // Options configures an Agent. ConfigFile, Node and API are required.
 type Options struct {
+	// ConfigFile is the path of the configuration file, which is reloaded when it changes.
 	ConfigFile string
 	// Node is the name of the agent's Node, and its member name.
 	Node string
-	// Role defaults to gossip.Agent.
+	// Role defaults to gossip.RoleAgent.
 	Role gossip.Role
 	// Version is advertised to other agents and in metrics.
-	Version   string
+	Version string
+	// API and UserAgent configure the API server clients.
 	API       *rest.Config
 	UserAgent string
 	// Log defaults to a no-op logger.
@@ -58,7 +60,7 @@ type Options struct {
 	reloadInterval, settleTime, clearTimeout, ownerTimeout time.Duration
 }
 
-// Agent keeps the configured targets clean, together with the agents on other nodes.
+// Agent removes stale state from the configured targets, in cooperation with the agents on other nodes.
 type Agent struct {
 	opts      Options
 	log       *zap.Logger
@@ -277,6 +279,7 @@ func (a *Agent) waitForClusterUID(ctx context.Context) (uid types.UID, ok bool) 
 	return uid, err == nil
 }
 
+// newCluster creates the gossip member. label identifies the Kubernetes cluster.
 func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, error) {
 	bind, advertise, err := gossipAddresses(cfg, a.opts.API.Host, os.Getenv)
 	if err != nil {

@@ -48,7 +48,8 @@ func TestNodeDeletionTriggersSweep(t *testing.T) {
 	f.waitForKeys(nodes[0])
 }
 
-// A membership protects a key if --node is wrong, or if the Node of a running machine is deleted (kubernetes#71398).
+// Gossip membership protects the key of an agent that has no Node, because --node is wrong or the Node of a running
+// machine was deleted (kubernetes#71398).
 func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	node, nodeless := f.createNode(), apiserver.Unique("nodeless")
@@ -89,7 +90,8 @@ func TestRestartsWriteNothing(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
-// The new processes never see the Node, so only the SweepReport shows that the key once named one.
+// A Node is deleted and then all agents restart. The new agents never observe the Node, so they rely on the SweepReport
+// to know that the key was a node name.
 func TestUntrustedTargetSurvivesRollout(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
 	f.target = "names: [shared], trusted: false"
@@ -155,7 +157,8 @@ func TestModeChanges(t *testing.T) {
 	f.waitForKeys(a.name)
 }
 
-// A controller can delete most Nodes by mistake (deckhouse#20743).
+// Exceeding maxStale, as when a controller deletes most Nodes by mistake (deckhouse#20743), is reported in the
+// SweepReport, an Event and the log.
 func TestMaxStaleHoldIsReported(t *testing.T) {
 	f := newFixture(t, fastConfig, "maxStale: 50%")
 	f.createReport()

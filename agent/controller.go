@@ -64,6 +64,7 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	a.log.Info("left the active set")
 }
 
+// recordResult passes the result of a reconcile to telemetry, the SweepReport and the election.
 func (a *Agent) recordResult(target *status.Target, previous, current *sweep.Result, elapsed time.Duration) {
 	a.recorder.RecordReconcile(previous, current, elapsed)
 	a.reporter.AddRemoved(target.Name, current.Report.Removed())
@@ -73,6 +74,7 @@ func (a *Agent) recordResult(target *status.Target, previous, current *sweep.Res
 	}
 }
 
+// setTargetStatus publishes the status of a target. s is nil if this agent owns no part of it.
 func (a *Agent) setTargetStatus(target string, s *controller.TargetStatus) {
 	a.recorder.SetStatus(target, s)
 	a.reporter.SetStatus(target, s)
@@ -84,7 +86,8 @@ func (a *Agent) resyncController() {
 	}
 }
 
-// isNodeDeleted reports whether a synced Node cache lacks the name.
+// isNodeDeleted reports whether the Node is known not to exist. It returns false unless this agent has a synced Node
+// cache.
 func (a *Agent) isNodeDeleted(name string) bool {
 	c := a.controller.Load()
 	if c == nil {

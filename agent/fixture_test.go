@@ -118,6 +118,7 @@ func diffNames(got, want []string) error {
 	return nil
 }
 
+// without returns a copy of items that lacks item.
 func without[T comparable](items []T, item T) []T {
 	return slices.DeleteFunc(slices.Clone(items), func(other T) bool { return other == item })
 }
@@ -307,6 +308,7 @@ func (a *testAgent) start(overrides ...func(*Options)) {
 	})
 }
 
+// newTransport returns a gossip transport that applies the fixture's packet loss.
 func (a *testAgent) newTransport(cfg *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 	sockets, err := gossip.NewSocketTransport(cfg)
 	if err != nil {
@@ -353,6 +355,7 @@ func (a *testAgent) kill() {
 	a.proxy.SetFault(nil)
 }
 
+// disconnectAPI closes the agent's connections to the API server, and drops its new requests.
 func (a *testAgent) disconnectAPI() {
 	a.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
 	a.proxy.CutConnections()

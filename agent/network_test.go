@@ -17,7 +17,7 @@ func TestIsolatedAgentRemovesNothing(t *testing.T) {
 	f.partition(isolated)
 	f.waitFor("the minority check", func() bool { return isolated.state().Minority })
 
-	// Only a membership that the isolated agent cannot see protects this key.
+	// Only its gossip membership protects this node's key now, and the isolated agent cannot see that member.
 	f.server.DeleteNode(t, without(agents, isolated)[0].name)
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
@@ -151,13 +151,15 @@ func TestUDPIsBlocked(t *testing.T) {
 // A firewall can isolate an agent from the start, so that it has never seen the other members.
 func TestNewIsolatedAgentRemovesNothing(t *testing.T) { testNewIsolatedAgent(t, 3) }
 
-// Not counting the agent whose Node is deleted, the isolated agent sees one of two.
+// The isolated agent sees exactly half of the agents that have a Node. It must also count the agent whose Node is
+// deleted, which puts it in a minority.
 func TestAgentWithoutNodeBreaksTie(t *testing.T) { testNewIsolatedAgent(t, 2) }
 
-func testNewIsolatedAgent(t *testing.T, others int) {
+// testNewIsolatedAgent starts a cluster of the given size, deletes one Node, and adds an agent that cannot reach it.
+func testNewIsolatedAgent(t *testing.T, size int) {
 	f := newFixture(t, fastConfig)
 	f.createReport()
-	nodes, _ := f.startCluster(others)
+	nodes, _ := f.startCluster(size)
 	f.waitForReportedAgents(nodes...)
 	f.server.DeleteNode(t, nodes[0])
 	isolated := f.newAgent(f.createNode())

@@ -237,7 +237,7 @@ func TestUnavailableTargetDoesNotAffectOthers(t *testing.T) {
 	}
 }
 
-// Preconditions, not the election, make writes safe.
+// Four agents that all own the same resource remove only stale keys, because every write has preconditions.
 func TestConcurrentOwners(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	nodes := f.createNodes(4)
@@ -254,7 +254,7 @@ func TestConcurrentOwners(t *testing.T) {
 	f.assertNoSweepWarnings()
 }
 
-// A stolen gossip key allows joining under a top-ranked name.
+// A member that is not in the Service's EndpointSlices is not elected, even if it has the gossip key and the top rank.
 func TestUnverifiedMemberOwnsNothing(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.service = "agents"

@@ -20,8 +20,8 @@ func (a *Agent) setPhase(phase string) {
 	}
 }
 
-// conditions returns the readiness conditions. An ineligible agent stays ready: only ready agents are expected members,
-// so readiness that depended on the election would let a minority count as a majority.
+// conditions returns the readiness conditions. An ineligible agent stays ready, because the majority check expects only
+// ready agents. If the agents in a minority became unready, a partition could change which side is the majority.
 func (a *Agent) conditions() []server.Condition {
 	a.mu.Lock()
 	phase, configErr := a.phase, a.configErr

@@ -44,6 +44,7 @@ func (c *appliedConfig) targetNames() []string {
 	return names
 }
 
+// clearOnStopTargets returns the targets from which this agent's entries are removed when it shuts down.
 func (c *appliedConfig) clearOnStopTargets() []status.Target {
 	var targets []status.Target
 	for i, entries := range c.Entries { // StatusTargets lists these first
@@ -65,7 +66,8 @@ func (c *appliedConfig) reportSettings() report.Settings {
 	}
 }
 
-// runConfigs applies the configuration, and restarts the components that depend on it whenever the file changes.
+// runConfigs runs the components that depend on the configuration, and restarts them whenever the file changes. It
+// returns when ctx is done, or with an error if a configuration cannot be applied.
 func (a *Agent) runConfigs(ctx context.Context) error {
 	watcher := &reloader{file: a.opts.ConfigFile, interval: a.opts.reloadInterval, log: a.log.Named("configuration"), onError: a.setConfigError}
 	for next := a.config.Load().Config; ctx.Err() == nil; {
@@ -91,6 +93,8 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 	return nil
 }
 
+// applyConfig makes next the current configuration, and publishes it in metrics and gossip. The caller starts the
+// components that depend on it.
 func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	previous := a.config.Load()
 	kernelCfg := next.Kernel

@@ -24,7 +24,7 @@ type StateError struct {
 func (e *StateError) Error() string { return e.Err.Error() }
 func (e *StateError) Unwrap() error { return e.Err }
 
-// Errorf formats a StateError.
+// Errorf is like fmt.Errorf, but returns a StateError with the given state.
 func Errorf(state State, format string, args ...any) error {
 	return &StateError{State: state, Err: fmt.Errorf(format, args...)}
 }

@@ -49,7 +49,7 @@ type ReadInfo struct {
 // PathUsage describes the content of a configured path, to help detect typos. Usages are combined with max.
 type PathUsage int
 
-// Valid path usages.
+// Path usages, from least to most evidence that the path is correct.
 const (
 	PathMissing PathUsage = iota
 	PathEmpty

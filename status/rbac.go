@@ -23,6 +23,7 @@ func Rules(t *Target) []kube.Rule {
 	return rules
 }
 
+// objectRules returns the rules for a target of per-node objects.
 func objectRules(t *Target) []kube.Rule {
 	rule := kube.Allow(t.Namespace, t.Resource.Group, t.Resource.Resource, "list")
 	if t.Mode == Enforce {
@@ -32,6 +33,7 @@ func objectRules(t *Target) []kube.Rule {
 	return []kube.Rule{rule, kube.Allow(t.Namespace, "", "pods", "get")}
 }
 
+// entryRules returns the rules for a target of entries, limited to its resource names where possible.
 func entryRules(t *Target) []kube.Rule {
 	group, resource := t.Resource.Group, t.Resource.Resource
 	rules := []kube.Rule{kube.Allow(t.Namespace, group, resource, "get")}

@@ -50,6 +50,7 @@ const (
 
 // Options configures a Controller. All fields are optional, and the functions must be safe for concurrent use.
 type Options struct {
+	// Sweep configures the Reconciler of each target.
 	Sweep sweep.Options
 	// ResyncInterval is how often every resource is reconciled, ±10%. Defaults to 5 minutes.
 	ResyncInterval time.Duration
@@ -141,7 +142,7 @@ func (c *Controller) Tracker() *liveness.Tracker { return c.tracker }
 // Resync schedules all owned resources for reconciliation. It never blocks.
 func (c *Controller) Resync() { notify(c.resync) }
 
-// Rebalance starts on newly owned resources and releases the others. It never blocks.
+// Rebalance reevaluates Options.Owns, reconciles newly owned resources and releases the rest. It never blocks.
 func (c *Controller) Rebalance() { notify(c.rebalance) }
 
 // Keys returns the sorted resources of the named target, as last listed.
@@ -247,6 +248,7 @@ func (c *Controller) runWorker(ctx context.Context, q queue, primary bool) {
 	}
 }
 
+// process handles one request, requeues it if necessary, and returns the resulting state.
 func (c *Controller) process(ctx context.Context, q queue, req request) status.State {
 	defer q.Done(req)
 	var result sweep.Result
@@ -270,6 +272,7 @@ func (c *Controller) process(ctx context.Context, q queue, req request) status.S
 	return result.Report.State
 }
 
+// listKeys updates the keys of a target. It keeps the previous keys if the list fails.
 func (c *Controller) listKeys(ctx context.Context, t *target) sweep.Result {
 	start := time.Now()
 	keys, result := t.Keys(ctx)
@@ -298,6 +301,7 @@ func (c *Controller) enqueueKeys(q queue, t *target, all bool) {
 	}
 }
 
+// reconcile reconciles a key and stores the result, or discards the key's state if it is no longer owned.
 func (c *Controller) reconcile(ctx context.Context, t *target, key types.NamespacedName) sweep.Result {
 	var previous *sweep.Result
 	t.mu.Lock()
@@ -331,6 +335,7 @@ func (c *Controller) reportResult(ctx context.Context, t *target, previous, curr
 	}
 }
 
+// publishStatus calls OnStatus if the target's status has changed.
 func (c *Controller) publishStatus(t *target) {
 	if c.opts.OnStatus == nil {
 		return
@@ -340,7 +345,8 @@ func (c *Controller) publishStatus(t *target) {
 	}
 }
 
-// takeStatus returns false if nothing has changed, or if an owned resource has not been reconciled yet.
+// takeStatus merges the target's results and marks them as published. It returns false if nothing has changed, or if an
+// owned resource has not been reconciled yet. The status is nil if the Controller owns no part of the target.
 func (c *Controller) takeStatus(t *target) (*TargetStatus, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -20,14 +20,16 @@ const (
 	defaultSettleTime = 3 * time.Second
 	// debounce coalesces membership changes, which come in bursts in a large cluster.
 	debounce = 250 * time.Millisecond
-	// debouncePerMember slows down agents without a rank in a large cluster, where an election hashes thousands of names.
+	// debouncePerMember slows down the election on agents that are neither active nor the pruner. In a large cluster,
+	// each election hashes thousands of names.
 	debouncePerMember = 3 * time.Millisecond
 	// busyTick is the resolution of the Elector's timeouts. idleTick applies while none of them concerns this agent.
 	busyTick = 500 * time.Millisecond
 	idleTick = 10 * time.Second
-	// forbiddenTTL, plus a few grace periods, is how long an agent leaves a target to others after a 403.
+	// forbiddenTTL, plus a few grace periods, is how long an agent gives up ownership of a target after a 403.
 	forbiddenTTL = 10 * time.Minute
-	// recoveryDelay allows for one resync of all resources of a target.
+	// recoveryDelay is how long a target stays flagged after a successful reconcile. It allows for one resync of all of
+	// its resources.
 	recoveryDelay = time.Minute
 )
 
@@ -41,16 +43,16 @@ type Settings struct {
 
 // Options configures an Elector. All fields but SettleTime and VerifyMembers are required.
 type Options struct {
-	Node     string
+	Node     string // name of the local member
 	Cluster  *gossip.Cluster
 	Settings func() Settings
 	Roster   RosterFunc
-	// VerifyMembers declares that Roster returns Endpoints.
+	// VerifyMembers must be true if Roster sets Roster.Endpoints.
 	VerifyMembers bool
 	// HealthCheck returns an error if this agent cannot do an owner's work.
 	HealthCheck func(context.Context) error
-	// SettleTime is how long this agent must hold a rank before it acts, so that transient views open no watches.
-	// Defaults to 3s.
+	// SettleTime is how long this agent must be in the active set, or be the pruner, before it starts working. It keeps
+	// transient membership changes from opening watches. Defaults to 3s.
 	SettleTime time.Duration
 	Logger     *zap.Logger
 }
@@ -122,7 +124,8 @@ func (e *Elector) RunWhile(ctx context.Context, condition func(*State) bool, run
 	}
 }
 
-// Ranking returns the current active set, and all other verified members in rank order. It works without Run.
+// Ranking returns the current active set, and the remaining verified members in rank order, eligible ones first. It
+// does not require Run to be running.
 func (e *Elector) Ranking() (active, others []string) {
 	settings := e.opts.Settings()
 	members := e.VerifiedMembers()
@@ -159,8 +162,9 @@ func (e *Elector) ObserveAccess(target *status.Target, forbidden bool) {
 	}
 }
 
-// forbiddenMask drops expired 403s and returns the bits of the others. If all agents are forbidden, only a success
-// ends that, so that the target does not keep moving between them.
+// forbiddenMask returns the value of gossip.Metadata.ForbiddenTargets, after dropping expired 403s. If a target is
+// forbidden to all active agents, its 403 expires only after a successful reconcile, so that ownership does not keep
+// moving between them.
 func (e *Elector) forbiddenMask(now time.Time) (mask uint32) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -229,7 +233,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	e.opts.Cluster.SetEligible(c.err == nil)
 	e.opts.Cluster.SetForbiddenTargets(e.forbiddenMask(now))
 
-	c.describe(state, members, settled)
+	c.setEligibility(state, members, settled)
 	if settled && c.passed {
 		state.IsActive, state.IsPruner = active, state.Pruner == e.opts.Node
 	}
@@ -244,6 +248,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	return idleTick
 }
 
+// publish stores state and notifies watchers if it has changed.
 func (e *Elector) publish(state *State) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

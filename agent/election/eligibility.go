@@ -100,12 +100,13 @@ func (c *checker) interval(members []*gossip.Member, rosterOutdated bool) time.D
 	return min(max(c.opts.Settings().MinAge/2, minCheckInterval), maxCheckInterval)
 }
 
+// check runs the health check and the majority check, and updates the agent's eligibility and backoff.
 func (c *checker) check(ctx context.Context) {
 	c.requested.Store(false)
 	err := c.opts.HealthCheck(ctx)
 	// A healthy owner that only rechecks after a failed request reuses a recent roster.
-	_, suspect := c.roster.Load().missing(c.opts.Cluster.Members())
-	if err == nil && (!c.passed || suspect || time.Since(c.rosterTime) >= minCheckInterval) {
+	_, wasMinority := c.roster.Load().missing(c.opts.Cluster.Members())
+	if err == nil && (!c.passed || wasMinority || time.Since(c.rosterTime) >= minCheckInterval) {
 		err = c.loadRoster(ctx)
 	}
 	if ctx.Err() != nil {
@@ -145,13 +146,14 @@ func (c *checker) check(ctx context.Context) {
 	c.backoff = min(max(2*c.backoff, minBackoff), slowInterval(max(len(members), len(roster.Expected))))
 }
 
+// loadRoster reloads the roster, and logs each member that it fails to verify once.
 func (c *checker) loadRoster(ctx context.Context) error {
 	members := c.opts.Cluster.Members()
 	roster, err := c.opts.Roster(ctx, namesOf(members))
 	if err != nil {
 		return err
 	}
-	// If this agent is not listed, the slices lag or agents advertise other IPs, so they cannot verify anyone.
+	// If this agent is not listed, the slices lag or agents advertise other IPs, so they cannot verify members.
 	if self, _ := c.opts.Cluster.Member(c.opts.Node); !roster.Endpoints.Has(endpointOf(&self)) {
 		roster.Endpoints = nil
 	}
@@ -171,8 +173,8 @@ func (c *checker) loadRoster(ctx context.Context) error {
 	return nil
 }
 
-// describe sets the fields of state that describe eligibility and reachability.
-func (c *checker) describe(state *State, members []*gossip.Member, ranked bool) {
+// setEligibility sets the fields of state that describe eligibility and reachability.
+func (c *checker) setEligibility(state *State, members []*gossip.Member, ranked bool) {
 	now, roster := time.Now(), c.roster.Load()
 	missingSince := map[string]time.Time{}
 	if c.err != nil {

@@ -76,6 +76,7 @@ func (s *State) HandedOver(target string) bool {
 	return n > 0 && n < len(s.Active)
 }
 
+// permitted returns the active agents that have not recently been forbidden to access the target.
 func (s *State) permitted(target string) []string {
 	var names []string
 	for i, mask := range s.forbidden {
@@ -86,11 +87,12 @@ func (s *State) permitted(target string) []string {
 	return names
 }
 
-// targetBit maps a target to its bit in gossip.Metadata.ForbiddenTargets. A collision only moves another target too.
+// targetBit maps a target to its bit in gossip.Metadata.ForbiddenTargets. A collision is harmless: it only changes the
+// owner of a second target.
 func targetBit(target string) uint32 { return 1 << (gossip.Score("", target) % 32) }
 
-// elect returns the active set and the pruner among members. Agents that started after cutoff count only if there are
-// no others, because one that restarts in a loop would never complete a grace period.
+// elect returns the active set and the pruner. Agents that started after cutoff are elected only if there are no older
+// ones, because an agent in a crash loop would never complete a grace period.
 func elect(members []*gossip.Member, size int, cutoff time.Time) (active []string, pruner string) {
 	candidates := func(roles ...gossip.Role) []string {
 		var established, recent []string

@@ -29,8 +29,8 @@ type Endpoint struct{ Node, IP string }
 
 // Roster lists the agents that the API server knows about.
 type Roster struct {
-	// Endpoints holds all agent pods, ready or not. Anyone with the gossip key can join under a top-ranked name, so
-	// other members own nothing. If it is nil, members are not verified.
+	// Endpoints holds all agent pods, ready or not. Members that are not listed own nothing, because any holder of the
+	// gossip key can join under a top-ranked name. If it is nil, members are not verified.
 	Endpoints sets.Set[Endpoint]
 	// Expected holds the nodes whose agents should be reachable. If it is empty, the majority check is skipped.
 	Expected sets.Set[string]
@@ -78,8 +78,8 @@ func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc
 	}
 }
 
-// ReportRoster expects the current members, and the agents in a fresh SweepReport whose Node exists. It is for
-// installations with static peers. reportName may return "" if there is no report.
+// ReportRoster returns a RosterFunc for installations with static peers. The expected agents are the current members,
+// plus the agents in a fresh SweepReport whose Node exists. reportName may return "" if there is no report.
 func ReportRoster(client *kube.Client, reportName func() string) RosterFunc {
 	return func(ctx context.Context, members []string) (Roster, error) {
 		name := reportName()
@@ -101,7 +101,8 @@ func ReportRoster(client *kube.Client, reportName func() string) RosterFunc {
 				}
 				return nil
 			})
-			// Agents without a Node break a tie. They may be running on the other side, with entries to protect.
+			// If exactly half of the agents are members, also expect those whose Node is deleted. They may be running on
+			// the other side of a partition, where their membership protects their entries.
 			if len(expected) == 2*len(members) {
 				expected = expected.Union(others)
 			}
@@ -145,6 +146,7 @@ func ServicePeers(ctx context.Context, client *kube.Client, service types.Namesp
 	return nil, fmt.Errorf("the Service %s has no EndpointSlices; check that it exists and selects the agents' pods", service)
 }
 
+// eachSlice calls fn for each EndpointSlice of the Service. A pageSize of 0 selects the default.
 func eachSlice(ctx context.Context, client *kube.Client, service types.NamespacedName, pageSize int64, fn func(*discoveryv1.EndpointSlice) error) error {
 	opts := metav1.ListOptions{LabelSelector: discoveryv1.LabelServiceName + "=" + service.Name, Limit: pageSize}
 	if err := kube.Each(ctx, client, kube.Ref{Resource: endpointSlices, Namespace: service.Namespace}, opts, fn); err != nil {

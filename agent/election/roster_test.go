@@ -36,7 +36,7 @@ func sliceYAML(service, family string, lines ...string) string {
 		apiserver.Unique(service), service, family, strings.Join(lines, "\n"))
 }
 
-func TestPeers(t *testing.T) {
+func TestServicePeers(t *testing.T) {
 	server := apiserver.Shared(t)
 	for name, test := range map[string]struct {
 		slices []string
@@ -50,13 +50,13 @@ func TestPeers(t *testing.T) {
 			[]string{sliceYAML("gossip", "IPv6", `endpoints: [{addresses: ["2001:db8::1"]}]`)},
 			[]string{"[2001:db8::1]:7947"},
 		},
-		"the gossip port, not the others": {
+		"gossip port among other ports": {
 			[]string{sliceYAML("gossip", "IPv4",
 				"ports: [{name: http, port: 80}, {name: gossip, port: 9000, protocol: UDP}]",
 				"endpoints: [{addresses: [192.0.2.1]}]")},
 			[]string{"192.0.2.1:9000"},
 		},
-		"a port of another name": {
+		"no gossip port": {
 			[]string{sliceYAML("gossip", "IPv4", "ports: [{name: http, port: 80}]",
 				"endpoints: [{addresses: [192.0.2.1]}]")},
 			[]string{"192.0.2.1:7947"},
@@ -100,7 +100,7 @@ func TestPeers(t *testing.T) {
 	}
 }
 
-func TestPeersOfSeveralSlices(t *testing.T) {
+func TestServicePeersReadsOneSlice(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
 	for i := range 3 {
@@ -114,7 +114,7 @@ func TestPeersOfSeveralSlices(t *testing.T) {
 }
 
 // Slices of the other address family are unreachable, and may be listed first.
-func TestPeersOfADualStackService(t *testing.T) {
+func TestServicePeersDualStack(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
 	peersOf := func(family discoveryv1.AddressType) string {
@@ -125,22 +125,22 @@ func TestPeersOfADualStackService(t *testing.T) {
 	server.Apply(t, namespace, sliceYAML("gossip", "IPv6", `endpoints: [{addresses: ["2001:db8::1"]}]`))
 	if got := peersOf(discoveryv1.AddressTypeIPv4); !strings.Contains(got,
 		"has IPv6 endpoints, but this agent gossips over IPv4") {
-		t.Error(got)
+		t.Errorf("unexpected peers and error: %s", got)
 	}
 	server.Apply(t, namespace, sliceYAML("gossip", "IPv4", "endpoints: []"))
 	if got := peersOf(discoveryv1.AddressTypeIPv4); got != "[] <nil>" {
-		t.Error(got)
+		t.Errorf("unexpected peers and error: %s", got)
 	}
 	server.Apply(t, namespace, sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1]}]"))
 	if got := peersOf(discoveryv1.AddressTypeIPv4); got != "[192.0.2.1:7947] <nil>" {
-		t.Error(got)
+		t.Errorf("unexpected peers and error: %s", got)
 	}
 	if got := peersOf(discoveryv1.AddressTypeIPv6); got != "[[2001:db8::1]:7947] <nil>" {
-		t.Error(got)
+		t.Errorf("unexpected peers and error: %s", got)
 	}
 }
 
-func TestPeersErrors(t *testing.T) {
+func TestServicePeersErrors(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
 	service := types.NamespacedName{Namespace: namespace, Name: "gossip"}

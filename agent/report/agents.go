@@ -22,8 +22,8 @@ import (
 const (
 	// absentTimeout is how long an agent can be absent from gossip before its key is removed, even if its Node exists.
 	absentTimeout = time.Hour
-	// deletedTimeout applies instead if the Node is deleted. An agent that is being cut off loses members one at a
-	// time, and must find out that it is in a minority before it removes their keys.
+	// deletedTimeout replaces absentTimeout if the Node is deleted. It gives a partitioned agent, which loses members
+	// one at a time, a chance to detect that it is in a minority before it removes their keys.
 	deletedTimeout = 10 * time.Second
 	// confirmParallelism and confirmTimeout limit the requests to new members in one sync. The rest wait for the next.
 	confirmParallelism = 50
@@ -74,8 +74,8 @@ func isServerBusy(err error) bool {
 	return apierrors.IsTooManyRequests(err) || apierrors.IsServiceUnavailable(err) || apierrors.IsInternalError(err) || apierrors.IsServerTimeout(err) || apierrors.IsTimeout(err)
 }
 
-// confirmNewAgents returns the verified members without a key that are running. Membership alone is not enough: another agent
-// may have just cleared the key, and gossip can miss a departure for a while.
+// confirmNewAgents asks each verified member that has no key in status.nodes whether it is running, and returns those
+// that are. Membership alone is not enough: another agent may have just cleared the key of a member that is stopping.
 func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set[string] {
 	known := cmp.Or(in.previous, &v1alpha1.SweepReport{}).Status.Nodes
 	if in.previous == nil {
@@ -120,7 +120,8 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	for name, agent := range s.Nodes {
 		_, isMember := agents[name]
 		_, stopped := r.stopped[name]
-		// The next heartbeat would vouch for the agents in an outdated report, and could put this agent in a minority.
+		// Drop the absent agents of an outdated report. Otherwise, the next heartbeat would make them expected members,
+		// which could put this agent in a minority.
 		if isMember || stopped || !s.IsFresh(in.now) {
 			continue
 		}

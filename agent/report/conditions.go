@@ -95,6 +95,7 @@ func setCondition(s *v1alpha1.SweepReportStatus, conditionType string, value boo
 	meta.SetStatusCondition(&s.Conditions, condition)
 }
 
+// listNames joins up to maxListedNames names, and counts the rest.
 func listNames(names []string) string {
 	list := strings.Join(names[:min(len(names), maxListedNames)], ", ")
 	if more := len(names) - maxListedNames; more > 0 {

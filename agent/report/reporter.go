@@ -1,8 +1,9 @@
 // Package report maintains the SweepReport.
 //
-// Each owner writes its own rows. The report's owner also writes the heartbeat and the agents' keys, and drops the rows
-// of former owners. All writes are level-triggered: an agent compares the desired status with the last one it read, and
-// patches the difference. Kernel tables are not reported, because 5,000 nodes would write constantly.
+// Each agent that owns part of a target writes its own row, which is an item of status.targets[].owners. The agent that
+// owns the report also writes the heartbeat and status.nodes, and drops the rows of former owners. All writes are
+// level-triggered: an agent compares the desired status with the last one it read, and patches the difference. Kernel
+// tables are not reported, because 5,000 nodes would write constantly.
 package report
 
 import (
@@ -98,7 +99,8 @@ func New(opts Options) *Reporter {
 func (r *Reporter) SetStatus(target string, s *controller.TargetStatus) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if delete(r.rows, target); s != nil {
+	delete(r.rows, target)
+	if s != nil {
 		r.rows[target] = newRow(r.opts.Node, s)
 	}
 	r.notify()
@@ -189,7 +191,8 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	}
 	if in.previous != nil && in.previous.Name == in.Name && age < maxAge {
 		desired := in.previous.DeepCopy()
-		if r.apply(desired, in); equality.Semantic.DeepEqual(desired.Status, in.previous.Status) {
+		r.apply(desired, in)
+		if equality.Semantic.DeepEqual(desired.Status, in.previous.Status) {
 			return false, nil
 		}
 	}
@@ -241,6 +244,7 @@ func (r *Reporter) apply(report *v1alpha1.SweepReport, in *syncInput) {
 	}
 }
 
+// update applies mutate to the report on the API server, and caches the result.
 func (r *Reporter) update(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
 	if err := r.writing.Acquire(ctx, 1); err != nil {
 		return err
@@ -257,8 +261,8 @@ func (r *Reporter) update(ctx context.Context, name string, mutate func(*v1alpha
 	return nil
 }
 
-// FlushHistory writes any History that the last update did not include. It is called on shutdown, because no other
-// agent may outlive this one.
+// FlushHistory writes any History that the last update did not include. It is called on shutdown, because this may be
+// the last agent that has it.
 func (r *Reporter) FlushHistory(ctx context.Context) error {
 	r.mu.Lock()
 	written := cmp.Or(r.latest, &v1alpha1.SweepReport{}).Status.PendingNodes

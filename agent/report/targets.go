@@ -81,14 +81,16 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 		if ok && slices.ContainsFunc(t.Owners, func(current v1alpha1.OwnerStatus) bool { return isUpToDate(current, row) }) {
 			continue
 		}
-		if t.Owners = slices.DeleteFunc(t.Owners, func(o v1alpha1.OwnerStatus) bool { return o.Name == node }); ok {
+		t.Owners = slices.DeleteFunc(t.Owners, func(o v1alpha1.OwnerStatus) bool { return o.Name == node })
+		if ok {
 			t.Owners = append(t.Owners, row)
 			slices.SortFunc(t.Owners, func(a, b v1alpha1.OwnerStatus) int { return strings.Compare(a.Name, b.Name) })
 		}
 	}
 }
 
-// isUpToDate ignores small differences in lastSweepTime, so that an idle cluster causes no writes.
+// isUpToDate reports whether a row needs no write. It ignores small differences in lastSweepTime, so that an idle cluster
+// causes no writes.
 func isUpToDate(current, desired v1alpha1.OwnerStatus) bool {
 	age := desired.LastSweepTime.Sub(current.LastSweepTime.Time).Abs()
 	current.LastSweepTime = desired.LastSweepTime

@@ -119,12 +119,12 @@ func TestMetrics(t *testing.T) {
 	}
 	for _, other := range []string{"go_goroutines ", "process_start_time_seconds "} {
 		if len(filterSamples(text, other)) != 1 {
-			t.Errorf("no %s", other)
+			t.Errorf("the runtime metric %s is missing", other)
 		}
 	}
 }
 
-func TestMetricsAddUp(t *testing.T) {
+func TestCountersAccumulate(t *testing.T) {
 	m := NewMetrics("v1.2.3")
 	m.observeSweep(newReport("nri"), time.Second)
 	m.observeSweep(newReport("nri"), time.Second)
@@ -140,14 +140,14 @@ func TestMetricsAddUp(t *testing.T) {
 	assertSamples(t, m, "unstale_config_reloads_total",
 		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 1`)
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
-	m.SetConfigError(errors.New("a bad one"))
+	m.SetConfigError(errors.New("invalid configuration"))
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 0")
 	m.SetConfigError(nil)
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
 }
 
 // Gauges cover the owned resources. Counters exist for exactly the configured targets.
-func TestMetricsOfTargets(t *testing.T) {
+func TestTargetSeries(t *testing.T) {
 	m := NewMetrics("v1.2.3")
 	r := newTestRecorder(m, nil)
 	m.SetConfig(1, []string{"nri", "nfd"}, time.Minute)
@@ -171,7 +171,7 @@ func TestMetricsOfTargets(t *testing.T) {
 	for _, name := range []string{"unstale_sweeps_total", "unstale_sweep_duration_seconds", "unstale_decisions_total",
 		"unstale_removed_entries_total", "unstale_entries", "unstale_stale_entries"} {
 		if len(filterSamples(text, name)) == 0 {
-			t.Errorf("%s of another target is gone", name)
+			t.Errorf("%s of the remaining target was deleted", name)
 		}
 	}
 }
@@ -199,7 +199,7 @@ func TestAPIRequestsAreCounted(t *testing.T) {
 		method, url, _ := strings.Cut(line, " ")
 		_, err := send.RoundTrip(httptest.NewRequest(method, url, nil))
 		if method == http.MethodDelete && !errors.Is(err, failure) {
-			t.Errorf("got %v", err)
+			t.Errorf("got error %v, want %v", err, failure)
 		}
 	}
 	assertSamples(t, m, "unstale_api_requests_total",

@@ -140,7 +140,8 @@ func (r *Recorder) Status(target string) *controller.TargetStatus {
 func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
 	r.mu.Lock()
 	previous := cmp.Or(r.statuses[target], &controller.TargetStatus{Report: status.TargetReport{State: status.OK}})
-	if r.statuses[target] = s; s == nil {
+	r.statuses[target] = s
+	if s == nil {
 		delete(r.statuses, target)
 		delete(r.reported, target)
 	}
@@ -175,7 +176,8 @@ func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
 	}
 }
 
-// reportChanges reports the findings that are not in before or that record an action, and returns the new set.
+// reportChanges logs and emits Events for the findings that are new, have a different reason than in before, or record
+// an action. It returns the findings to compare the next report with.
 func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet) findingSet {
 	now, after := time.Now(), findingSet{}
 	if report.Kind == kernel.Kind && len(before) < maxKernelFindings { // each sweep covers only a few IPs
@@ -192,7 +194,8 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 			if last.reason != f.Reason || f.Removed || f.Done || f.Verdict == noderecovery.Refuse && now.Sub(last.time) >= refusalRepeatInterval {
 				changes, last = append(changes, f), reportedReason{f.Reason, now}
 			}
-			if after[key] = last; f.Removed {
+			after[key] = last
+			if f.Removed {
 				delete(after, key)
 			}
 		}
@@ -238,6 +241,7 @@ var recoveryEvents = map[verdict.Verdict]struct{ reason, message string }{
 	noderecovery.Prune:   {"NodeDeleted", "deleted the Node"},
 }
 
+// emitRecovery records the metric and Event for a node recovery action, or for a refusal.
 func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, f verdict.Finding) {
 	if f.Done {
 		event := recoveryEvents[f.Verdict]
@@ -250,6 +254,7 @@ func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, f 
 	}
 }
 
+// removalMessage returns the message of the Event for removed entries, listing as many keys as fit.
 func removalMessage(target string, keys []string) string {
 	listed := keys[:min(len(keys), maxEventKeys)]
 	for len(listed) > 1 && len(strings.Join(listed, "")) > maxEventKeysLength {

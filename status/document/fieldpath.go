@@ -1,6 +1,7 @@
 package document
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 )
@@ -12,23 +13,23 @@ type FieldPath []string
 // ParseFieldPath parses the text form of a FieldPath. Positions in errors start at 1.
 func ParseFieldPath(text string) (FieldPath, error) {
 	if text == "" {
-		return nil, fmt.Errorf("is empty; write a path such as status.nodes")
+		return nil, errors.New("is empty; write a path such as status.nodes")
 	}
 	var path FieldPath
 	rest := text
 	for first := true; rest != ""; first = false {
-		at := len(text) - len(rest) + 1
+		position := len(text) - len(rest) + 1
 		switch {
 		case rest[0] == '[':
 			end := strings.IndexByte(rest, ']')
 			if end < 0 {
-				return nil, fmt.Errorf("%q: the bracket at character %d is not closed", text, at)
+				return nil, fmt.Errorf("%q: the bracket at character %d is not closed", text, position)
 			}
 			if end == 1 {
-				return nil, fmt.Errorf("%q: nothing between the brackets at character %d", text, at)
+				return nil, fmt.Errorf("%q: nothing between the brackets at character %d", text, position)
 			}
 			if strings.ContainsAny(rest[1:end], `"'`) {
-				return nil, fmt.Errorf("%q: the segment in brackets at character %d needs no quotes", text, at)
+				return nil, fmt.Errorf("%q: the segment in brackets at character %d needs no quotes", text, position)
 			}
 			if first {
 				return nil, fmt.Errorf("%q: starts with a bracket; the first segment must be a plain name", text)
@@ -38,23 +39,23 @@ func ParseFieldPath(text string) (FieldPath, error) {
 			continue
 		case rest[0] == '.' && !first:
 			rest = rest[1:]
-			at++
+			position++
 		case !first:
-			return nil, fmt.Errorf("%q: a dot or a bracket is missing before character %d", text, at)
+			return nil, fmt.Errorf("%q: a dot or a bracket is missing before character %d", text, position)
 		}
 		end := strings.IndexAny(rest, ".[]")
 		if end < 0 {
 			end = len(rest)
 		}
 		if end == 0 {
-			return nil, fmt.Errorf("%q: a name is missing at character %d", text, at)
+			return nil, fmt.Errorf("%q: a name is missing at character %d", text, position)
 		}
 		if wildcard := strings.IndexByte(rest[:end], '*'); wildcard >= 0 {
-			return nil, fmt.Errorf("%q: character %d is a wildcard, which is not supported; list each path separately", text, at+wildcard)
+			return nil, fmt.Errorf("%q: character %d is a wildcard, which is not supported; list each path separately", text, position+wildcard)
 		}
-		if bad := strings.IndexFunc(rest[:end], needsBrackets); bad >= 0 {
+		if invalid := strings.IndexFunc(rest[:end], needsBrackets); invalid >= 0 {
 			return nil, fmt.Errorf("%q: character %d is not allowed in a plain name; put the segment in brackets", text,
-				at+bad)
+				position+invalid)
 		}
 		path = append(path, rest[:end])
 		rest = rest[end:]

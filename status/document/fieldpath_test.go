@@ -50,7 +50,7 @@ func FuzzParseFieldPath(f *testing.F) {
 		}
 		again, err := ParseFieldPath(path.String())
 		if err != nil || !slices.Equal(path, again) {
-			t.Errorf("%q is %q, written %q, read back as %q, %v", text, path, path, again, err)
+			t.Errorf("round trip of %q: parsed as %q, formatted as %q, parsed again as %q with error %v", text, path, path, again, err)
 		}
 	})
 }

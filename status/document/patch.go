@@ -18,19 +18,23 @@ type Operation struct {
 }
 
 // Test returns an operation that fails the patch unless path has the given value.
-func Test(path string, value json.RawMessage) Operation { return Operation{"test", path, value} }
+func Test(path string, value json.RawMessage) Operation {
+	return Operation{Op: "test", Path: path, Value: value}
+}
 
-// Add returns the operation that adds a value at a path.
-func Add(path string, value json.RawMessage) Operation { return Operation{"add", path, value} }
+// Add returns an operation that adds value at path.
+func Add(path string, value json.RawMessage) Operation {
+	return Operation{Op: "add", Path: path, Value: value}
+}
 
 // Remove returns an operation that removes the value at path.
-func Remove(path string) Operation { return Operation{"remove", path, nil} }
+func Remove(path string) Operation { return Operation{Op: "remove", Path: path} }
 
 // RemovalPatch returns a JSON Patch that removes entries from r. The API server rejects it with 422 if the UID, the
 // keep annotation or any of the entries has changed. List items are removed in descending index order.
 func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	ops := append(make([]Operation, 0, 2+2*len(entries)),
-		Test("/metadata/uid", Quote(r.UID)), keepGuard(r))
+		Test("/metadata/uid", Quote(r.UID)), testKeepAnnotation(r))
 	ordered := slices.Clone(entries)
 	slices.SortStableFunc(ordered, func(a, b Entry) int {
 		if a.PathIndex != b.PathIndex {
@@ -45,9 +49,9 @@ func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	return ops
 }
 
-// keepGuard tests that the keep annotation is unchanged. A test for null matches a missing field only if its parent
-// exists, so for a resource without annotations it tests the parent.
-func keepGuard(r *Resource) Operation {
+// testKeepAnnotation returns an operation that fails if the keep annotation has changed. A test for null matches a
+// missing field only if its parent exists, so for a resource without annotations it tests the parent.
+func testKeepAnnotation(r *Resource) Operation {
 	switch {
 	case !r.annotated:
 		return Test("/metadata/annotations", json.RawMessage("null"))
@@ -100,6 +104,7 @@ func Quote(s string) json.RawMessage {
 // Encode marshals a patch without HTML escaping, to preserve the entries' bytes. It panics if a value is invalid JSON.
 func Encode(ops []Operation) []byte { return marshal(ops) }
 
+// marshal encodes value without HTML escaping. The result ends with a newline.
 func marshal(value any) []byte {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)

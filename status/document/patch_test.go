@@ -5,9 +5,9 @@ import (
 	"testing"
 )
 
-func mustParse(t *testing.T, json string, at []EntryPath) *Resource {
+func mustParse(t *testing.T, json string, paths []EntryPath) *Resource {
 	t.Helper()
-	r, err := ParseResource([]byte(json), at)
+	r, err := ParseResource([]byte(json), paths)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -15,19 +15,19 @@ func mustParse(t *testing.T, json string, at []EntryPath) *Resource {
 }
 
 func TestRemovalPatch(t *testing.T) {
-	at := entryPaths("status.nodes", "status.list|name", "status[a/b~c]|.")
+	paths := entryPaths("status.nodes", "status.list|name", "status[a/b~c]|.")
 	for _, test := range []struct {
 		name, json string
 		want       []string
 	}{
-		{"a map, without annotations", head + `"status":{"nodes":{"a":{"x":"<é>"}}}}`, []string{
+		{"map without annotations", resourcePrefix + `"status":{"nodes":{"a":{"x":"<é>"}}}}`, []string{
 			`{"op":"test","path":"/metadata/uid","value":"u"}`,
 			`{"op":"test","path":"/metadata/annotations","value":null}`,
 			`{"op":"test","path":"/status/nodes/a","value":{"x":"<é>"}}`,
 			`{"op":"remove","path":"/status/nodes/a"}`,
 		}},
-		{"lists from the highest index down, paths in order",
-			head + `"status":{"list":[{"name":"a"},{"name":"b"}],"a/b~c":["a","b","a"],"nodes":{"b":null}}}`, []string{
+		{"multiple paths, list items in descending order",
+			resourcePrefix + `"status":{"list":[{"name":"a"},{"name":"b"}],"a/b~c":["a","b","a"],"nodes":{"b":null}}}`, []string{
 				`{"op":"test","path":"/metadata/uid","value":"u"}`,
 				`{"op":"test","path":"/metadata/annotations","value":null}`,
 				`{"op":"test","path":"/status/nodes/b","value":null}`,
@@ -53,8 +53,8 @@ func TestRemovalPatch(t *testing.T) {
 		}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			r := mustParse(t, test.json, at)
-			got := string(Encode(RemovalPatch(r, at, r.Entries)))
+			r := mustParse(t, test.json, paths)
+			got := string(Encode(RemovalPatch(r, paths, r.Entries)))
 			if want := "[" + strings.Join(test.want, ",") + "]\n"; got != want {
 				t.Errorf("got  %s\nwant %s", got, want)
 			}

@@ -55,7 +55,7 @@ func (r *Resource) Kept() bool { return r.keep != nil && *r.keep == "true" }
 // LayoutError indicates that the structure of a resource does not match a configured path.
 type LayoutError struct {
 	Path FieldPath
-	Text string
+	Text string // describes the mismatch, as a predicate that follows the path
 }
 
 func (e *LayoutError) Error() string { return e.Path.String() + " " + e.Text }
@@ -63,7 +63,7 @@ func (e *LayoutError) Error() string { return e.Path.String() + " " + e.Text }
 // ParseResource extracts the entries at paths from untrusted JSON. A missing or null path has no entries. A value of
 // the wrong type results in a *LayoutError. The result refers to data, which must not be modified.
 func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
-	var head struct {
+	var header struct {
 		metav1.TypeMeta
 		Metadata struct {
 			Namespace   string            `json:"namespace"`
@@ -72,16 +72,16 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 			Annotations map[string]string `json:"annotations"`
 		} `json:"metadata"`
 	}
-	if err := json.Unmarshal(data, &head); err != nil {
+	if err := json.Unmarshal(data, &header); err != nil {
 		return nil, fmt.Errorf("decode resource: %w", err)
 	}
-	m := head.Metadata
+	m := header.Metadata
 	if m.Name == "" || m.UID == "" {
-		return nil, errors.New("decode resource: it has no metadata.name or no metadata.uid")
+		return nil, errors.New("decode resource: no metadata.name or no metadata.uid")
 	}
 	r := &Resource{
 		NamespacedName: types.NamespacedName{Namespace: m.Namespace, Name: m.Name},
-		Type:           head.TypeMeta,
+		Type:           header.TypeMeta,
 		UID:            m.UID,
 		annotated:      m.Annotations != nil,
 		raw:            data,
@@ -126,7 +126,7 @@ func (p *EntryPath) parseEntries(data json.RawMessage, pathIndex int) (entries [
 		return nil, true, &LayoutError{p.Path, "is neither a map nor a list"}
 	}
 	if len(items) > maxListItems {
-		return nil, true, &LayoutError{p.Path, fmt.Sprintf("has %d items, which cannot all be entries of nodes", len(items))}
+		return nil, true, &LayoutError{p.Path, fmt.Sprintf("has %d items, more than the limit of %d", len(items), maxListItems)}
 	}
 	entries = slices.Grow(entries, len(items))
 	for i, raw := range items {

@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-const head = `{"metadata":{"namespace":"ns","name":"r","uid":"u"},`
+// resourcePrefix is the start of a resource's JSON, up to its status.
+const resourcePrefix = `{"metadata":{"namespace":"ns","name":"r","uid":"u"},`
 
 // entryPaths parses specs of the form path, path|nodeField or path|nodeField|pattern.
 func entryPaths(specs ...string) []EntryPath {
@@ -20,64 +21,64 @@ func entryPaths(specs ...string) []EntryPath {
 		if err != nil {
 			panic(err)
 		}
-		at := EntryPath{Path: path}
+		entryPath := EntryPath{Path: path}
 		if parts[1] == "." {
-			at.NodeField = FieldPath{}
+			entryPath.NodeField = FieldPath{}
 		} else if parts[1] != "" {
-			at.NodeField, _ = ParseFieldPath(parts[1])
+			entryPath.NodeField, _ = ParseFieldPath(parts[1])
 		}
 		if parts[2] != "" {
-			at.Pattern = regexp.MustCompile(parts[2])
+			entryPath.Pattern = regexp.MustCompile(parts[2])
 		}
-		all = append(all, at)
+		all = append(all, entryPath)
 	}
 	return all
 }
 
 func TestParseResource(t *testing.T) {
 	for _, test := range []struct {
-		name string
-		json string
-		at   []EntryPath
-		want string // entries as pathIndex:node:index:raw
+		name  string
+		json  string
+		paths []EntryPath
+		want  string // entries as pathIndex:node:index:raw
 	}{
-		{"a map", head + `"status":{"nodes":{"b":{"x":1.0},"a":{}}}}`, entryPaths("status.nodes"),
+		{"map", resourcePrefix + `"status":{"nodes":{"b":{"x":1.0},"a":{}}}}`, entryPaths("status.nodes"),
 			`0:a:-1:{} 0:b:-1:{"x":1.0}`},
-		{"items", head + `"status":{"nodes":[{"name":"b"},{"name":"a","y":null}]}}`, entryPaths("status.nodes|name"),
+		{"list of objects", resourcePrefix + `"status":{"nodes":[{"name":"b"},{"name":"a","y":null}]}}`, entryPaths("status.nodes|name"),
 			`0:b:0:{"name":"b"} 0:a:1:{"name":"a","y":null}`},
-		{"strings", head + `"status":{"nodes":["b","a","b"]}}`, entryPaths("status.nodes"),
+		{"list of strings", resourcePrefix + `"status":{"nodes":["b","a","b"]}}`, entryPaths("status.nodes"),
 			`0:b:0:"b" 0:a:1:"a" 0:b:2:"b"`},
-		{"two paths", head + `"status":{"ok":["a"],"bad":{"a":2}}}`, entryPaths("status.ok|.", "status.bad"),
+		{"two paths", resourcePrefix + `"status":{"ok":["a"],"bad":{"a":2}}}`, entryPaths("status.ok|.", "status.bad"),
 			`0:a:0:"a" 1:a:-1:2`},
-		{"items without a name", head + `"status":{"nodes":[{"name":7},{},null,"x",{"name":"a"}]}}`,
+		{"items without a name", resourcePrefix + `"status":{"nodes":[{"name":7},{},null,"x",{"name":"a"}]}}`,
 			entryPaths("status.nodes|name"), `0::0:{"name":7} 0::1:{} 0::2:null 0::3:"x" 0:a:4:{"name":"a"}`},
-		{"non-string items", head + `"status":{"nodes":[1,null,{"name":"a"},"a"]}}`, entryPaths("status.nodes|."),
+		{"non-string items", resourcePrefix + `"status":{"nodes":[1,null,{"name":"a"},"a"]}}`, entryPaths("status.nodes|."),
 			`0::0:1 0::1:null 0::2:{"name":"a"} 0:a:3:"a"`},
-		{"segment with dots", head + `"status":{"example.com/x":{"a":1}}}`, entryPaths("status[example.com/x]"),
+		{"segment with dots", resourcePrefix + `"status":{"example.com/x":{"a":1}}}`, entryPaths("status[example.com/x]"),
 			`0:a:-1:1`},
-		{"no status", head + `"spec":{}}`, entryPaths("status.nodes"), ``},
-		{"a null", head + `"status":{"nodes":null}}`, entryPaths("status.nodes"), ``},
+		{"no status", resourcePrefix + `"spec":{}}`, entryPaths("status.nodes"), ``},
+		{"null path", resourcePrefix + `"status":{"nodes":null}}`, entryPaths("status.nodes"), ``},
 		// Per-pod placements (kruise#2582).
-		{"a map whose entries name the node",
-			head + `"status":{"pods":{"web-0":{"on":{"node":"a"}},"web-1":{"on":{}}}}}`,
+		{"node name in a map value",
+			resourcePrefix + `"status":{"pods":{"web-0":{"on":{"node":"a"}},"web-1":{"on":{}}}}}`,
 			entryPaths("status.pods|on.node"), `0:a:-1:{"on":{"node":"a"}} 0::-1:{"on":{}}`},
 		// Per-zone conditions (ovn-kubernetes#6478).
-		{"a part of a field", head + `"status":{"c":[{"type":"Ready-In-Zone-a"},{"type":"Ready"}]}}`,
+		{"pattern on a field", resourcePrefix + `"status":{"c":[{"type":"Ready-In-Zone-a"},{"type":"Ready"}]}}`,
 			entryPaths("status.c|type|^Ready-In-Zone-(.+)$"), `0:a:0:{"type":"Ready-In-Zone-a"} 0::1:{"type":"Ready"}`},
-		{"a part of a key", head + `"status":{"m":{"on-a":1,"b":2}}}`, entryPaths("status.m||^on-(.+)$"),
+		{"pattern on a key", resourcePrefix + `"status":{"m":{"on-a":1,"b":2}}}`, entryPaths("status.m||^on-(.+)$"),
 			`0::-1:2 0:a:-1:1`},
 		// Per-zone messages (ovn-kubernetes#5679).
-		{"a part of a string", head + `"status":{"m":["a: broken","all is well"]}}`, entryPaths("status.m||^([^:]+):"),
+		{"pattern on a string", resourcePrefix + `"status":{"m":["a: broken","all is well"]}}`, entryPaths("status.m||^([^:]+):"),
 			`0:a:0:"a: broken" 0::1:"all is well"`},
-		{"an annotation's value", `{"metadata":{"name":"r","uid":"u","annotations":{"x":"{\"node\":\"a\"}","y":"z"}}}`,
+		{"pattern on an annotation value", `{"metadata":{"name":"r","uid":"u","annotations":{"x":"{\"node\":\"a\"}","y":"z"}}}`,
 			entryPaths(`metadata.annotations|.|"node":"([^"]+)"`),
 			`0:a:-1:"{\"node\":\"a\"}" 0::-1:"z"`},
-		{"an empty key", head + `"status":{"nodes":{"":1}}}`, entryPaths("status.nodes"), `0::-1:1`},
-		{"escapes kept as they came", head + `"status":{"nodes":{"a":"\u003c\u00e9"}}}`, entryPaths("status.nodes"),
+		{"empty key", resourcePrefix + `"status":{"nodes":{"":1}}}`, entryPaths("status.nodes"), `0::-1:1`},
+		{"escapes are preserved", resourcePrefix + `"status":{"nodes":{"a":"\u003c\u00e9"}}}`, entryPaths("status.nodes"),
 			`0:a:-1:"\u003c\u00e9"`},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			r, err := ParseResource([]byte(test.json), test.at)
+			r, err := ParseResource([]byte(test.json), test.paths)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -95,26 +96,26 @@ func TestParseResource(t *testing.T) {
 func TestParseResourceErrors(t *testing.T) {
 	for _, test := range []struct {
 		name, json, want string
-		at               []EntryPath
+		paths            []EntryPath
 		layout           bool
 	}{
-		{"neither a map nor a list", head + `"status":{"nodes":"a"}}`, "is neither a map nor a list",
+		{"neither a map nor a list", resourcePrefix + `"status":{"nodes":"a"}}`, "is neither a map nor a list",
 			entryPaths("status.nodes"), true},
-		{"scalar parent", head + `"status":{"nodes":7}}`, "status.nodes has no fields",
+		{"scalar parent", resourcePrefix + `"status":{"nodes":7}}`, "status.nodes has no fields",
 			entryPaths("status.nodes.deep"), true},
 		{"no uid", `{"metadata":{"name":"r"}}`, "no metadata.uid", nil, false},
 		{"not JSON", `<html>`, "invalid character", nil, false},
-		{"truncated", head + `"status":{"nodes":{"a":`, "unexpected end", entryPaths("status.nodes"), false},
-		{"a list", `[]`, "cannot unmarshal", nil, false},
+		{"truncated", resourcePrefix + `"status":{"nodes":{"a":`, "unexpected end", entryPaths("status.nodes"), false},
+		{"top-level array", `[]`, "cannot unmarshal", nil, false},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			_, err := ParseResource([]byte(test.json), test.at)
+			_, err := ParseResource([]byte(test.json), test.paths)
 			if err == nil || !strings.Contains(err.Error(), test.want) {
 				t.Fatalf("got %v, want an error with %q", err, test.want)
 			}
 			var layout *LayoutError
 			if errors.As(err, &layout) != test.layout {
-				t.Errorf("a *LayoutError: %v, want %v", !test.layout, test.layout)
+				t.Errorf("got LayoutError = %t, want %t", !test.layout, test.layout)
 			}
 		})
 	}
@@ -135,19 +136,19 @@ func TestKept(t *testing.T) {
 
 // Any resource that parses yields a valid removal patch.
 func FuzzParseResource(f *testing.F) {
-	f.Add([]byte(head + `"status":{"nodes":{"a":{"x":[1,2]}},"l":[{"name":"a"}],"s":["a"]}}`))
+	f.Add([]byte(resourcePrefix + `"status":{"nodes":{"a":{"x":[1,2]}},"l":[{"name":"a"}],"s":["a"]}}`))
 	f.Add([]byte(`{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"true"}},"status":{"l":[null]}}`))
 	f.Add([]byte(`{"metadata":{"name":"\ud800","uid":"\\"},"status":{"nodes":{"~/":0}}}`))
-	at := entryPaths("status.nodes", "status.l|name", "status.s|.")
+	paths := entryPaths("status.nodes", "status.l|name", "status.s|.")
 	f.Fuzz(func(t *testing.T, data []byte) {
-		r, err := ParseResource(data, at)
+		r, err := ParseResource(data, paths)
 		if err != nil {
 			return
 		}
-		if patch := Encode(RemovalPatch(r, at, r.Entries)); !json.Valid(patch) {
+		if patch := Encode(RemovalPatch(r, paths, r.Entries)); !json.Valid(patch) {
 			t.Errorf("invalid JSON patch: %s", patch)
 		}
-		if managers := r.FieldManagers(at, r.Entries); len(managers) != len(r.Entries) {
+		if managers := r.FieldManagers(paths, r.Entries); len(managers) != len(r.Entries) {
 			t.Errorf("got %d field managers for %d entries", len(managers), len(r.Entries))
 		}
 	})

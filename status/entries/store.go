@@ -56,14 +56,14 @@ func (s *Store) Keys(ctx context.Context) ([]types.NamespacedName, error) {
 		return nil
 	})
 	if err != nil {
-		return nil, s.diagnose(ctx, err)
+		return nil, s.diagnoseNotFound(ctx, err)
 	}
 	return keys, nil
 }
 
 // Read calls visit for each node with entries in a resource, in order of name. It always reads all entries.
 func (s *Store) Read(ctx context.Context, key types.NamespacedName, _ sets.Set[string], visit func(*status.Item)) (status.ReadInfo, error) {
-	resource, err := s.get(ctx, key)
+	resource, err := s.getResource(ctx, key)
 	if err != nil {
 		return status.ReadInfo{}, err
 	}
@@ -150,9 +150,9 @@ func (s *Store) resolveFailure(ctx context.Context, before *document.Resource, n
 	case apierrors.IsConflict(patchErr):
 		return false, nil
 	case !ambiguous && !apierrors.IsInvalid(patchErr):
-		return false, s.diagnose(ctx, patchErr)
+		return false, s.diagnoseNotFound(ctx, patchErr)
 	}
-	after, err := s.get(ctx, before.NamespacedName)
+	after, err := s.getResource(ctx, before.NamespacedName)
 	switch {
 	case ambiguous && err != nil:
 		return false, fmt.Errorf("the entries may have been removed: %w", patchErr)
@@ -167,6 +167,8 @@ func (s *Store) resolveFailure(ctx context.Context, before *document.Resource, n
 	return false, nil
 }
 
+// removalPatch returns the encoded patch that removes the nodes' entries. It is deterministic, so that resolveFailure
+// can compare two patches.
 func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte {
 	entries := resource.EntriesOf(nodes)
 	slices.SortFunc(entries, func(a, b document.Entry) int { return strings.Compare(a.Key, b.Key) })
@@ -194,10 +196,11 @@ func (s *Store) undoRecords(items []*status.Item, entries []document.Entry) []st
 	return records
 }
 
-func (s *Store) get(ctx context.Context, key types.NamespacedName) (*document.Resource, error) {
+// getResource reads and parses a resource.
+func (s *Store) getResource(ctx context.Context, key types.NamespacedName) (*document.Resource, error) {
 	body, err := s.client.GetRaw(ctx, s.ref(key))
 	if err != nil {
-		return nil, s.diagnose(ctx, err)
+		return nil, s.diagnoseNotFound(ctx, err)
 	}
 	resource, err := document.ParseResource(body, s.target.Paths)
 	if err != nil {
@@ -209,7 +212,8 @@ func (s *Store) get(ctx context.Context, key types.NamespacedName) (*document.Re
 	return resource, nil
 }
 
-func (s *Store) diagnose(ctx context.Context, err error) error {
+// diagnoseNotFound replaces a 404 for the resource type with its cause, and returns other errors unchanged.
+func (s *Store) diagnoseNotFound(ctx context.Context, err error) error {
 	if !apierrors.IsNotFound(err) {
 		return err
 	}

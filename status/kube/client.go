@@ -141,6 +141,7 @@ func (c *Client) newRequest(method string, ref Ref) (*rest.Request, error) {
 	return req, nil
 }
 
+// groupVersionPath returns the URL prefix of an API version, or an error if gv is not a valid path.
 func groupVersionPath(gv schema.GroupVersion) (string, error) {
 	if gv.Version == "" || len(rest.IsValidPathSegmentName(gv.Group))+len(rest.IsValidPathSegmentName(gv.Version)) > 0 {
 		return "", fmt.Errorf("invalid API version %.100q", gv)
@@ -162,6 +163,7 @@ func (c *Client) do(ctx context.Context, method string, ref Ref, configure func(
 	return body, wrapError(strings.ToLower(method), ref, err)
 }
 
+// readResponse sends req within the client's timeout and returns the response body.
 func (c *Client) readResponse(ctx context.Context, req *rest.Request) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(WithoutLogging(ctx), c.timeout)
 	defer cancel()
@@ -197,6 +199,11 @@ func (c *Client) Get(ctx context.Context, ref Ref, obj any) error {
 func (c *Client) GetMetadata(ctx context.Context, ref Ref) (*metav1.PartialObjectMetadata, error) {
 	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
 	defer cancel()
+	return c.getMetadata(ctx, ref)
+}
+
+// getMetadata reads the metadata of an object, and verifies that the response describes that object.
+func (c *Client) getMetadata(ctx context.Context, ref Ref) (*metav1.PartialObjectMetadata, error) {
 	body, err := c.do(ctx, http.MethodGet, ref, func(req *rest.Request) { req.SetHeader("Accept", acceptMetadata) })
 	if err != nil {
 		return nil, err
@@ -210,13 +217,9 @@ func (c *Client) GetMetadata(ctx context.Context, ref Ref) (*metav1.PartialObjec
 
 // ClusterUID returns the UID of the kube-system namespace, which by convention identifies a cluster.
 func (c *Client) ClusterUID(ctx context.Context) (types.UID, error) {
-	ref := Ref{Resource: Namespaces, Name: metav1.NamespaceSystem}
-	var namespace metav1.PartialObjectMetadata
-	if err := c.Get(ctx, ref, &namespace); err != nil {
+	namespace, err := c.getMetadata(ctx, Ref{Resource: Namespaces, Name: metav1.NamespaceSystem})
+	if err != nil {
 		return "", Explain(err, ClusterUIDRule())
-	}
-	if namespace.Name != ref.Name || namespace.UID == "" {
-		return "", wrapError("get", ref, errUnexpectedResponse)
 	}
 	return namespace.UID, nil
 }
@@ -263,6 +266,8 @@ func (c *Client) Delete(ctx context.Context, ref Ref, uid types.UID, resourceVer
 	return err
 }
 
+// singleAttempt disables retries and client-side throttling for a write, and passes the deadline of ctx to the API
+// server.
 func singleAttempt(ctx context.Context, req *rest.Request) *rest.Request {
 	if deadline, ok := ctx.Deadline(); ok {
 		req.Timeout(max(time.Until(deadline).Truncate(time.Millisecond), time.Millisecond))

@@ -23,7 +23,8 @@ func (e notFoundError) Unwrap() error { return e.error }
 // Unlike apierrors.IsNotFound, it is false for a 404 from a proxy or for a resource that is not served.
 func IsNotFound(err error) bool { return errors.As(err, &notFoundError{}) }
 
-// wrapError adds the request to a non-nil error.
+// wrapError adds the verb and object to an error, and marks it for IsNotFound if the response names that object. It
+// returns nil if err is nil.
 func wrapError(verb string, ref Ref, err error) error {
 	if err == nil {
 		return nil
@@ -36,7 +37,7 @@ func wrapError(verb string, ref Ref, err error) error {
 	return err
 }
 
-// serverStatus returns the Status in the response, or the zero value if client-go made one up or there is none.
+// serverStatus returns the Status in the response, or the zero value if client-go synthesized it or there is none.
 func serverStatus(err error) metav1.Status {
 	var status apierrors.APIStatus
 	if !errors.As(err, &status) || apierrors.IsUnexpectedServerError(err) {

@@ -35,6 +35,7 @@ func EachMetadata(ctx context.Context, c *Client, collection Ref, opts metav1.Li
 	})
 }
 
+// streamList implements Each for the given Accept header.
 func streamList[T any](ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error) error {
 	listPager := pager.New(func(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
 		req, err := c.newRequest(http.MethodGet, collection)
@@ -95,6 +96,7 @@ func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, 
 	return page, nil
 }
 
+// decodeItems decodes a JSON array and passes each item to fn.
 func decodeItems[T any](decoder *json.Decoder, fn func(*T) error) error {
 	token, err := decoder.Token()
 	if err != nil || token == nil { // null is an empty list

@@ -121,6 +121,7 @@ func (x *index) prune(cutoff time.Time) {
 	}
 }
 
+// prefixOf returns the first minPrefixLength characters of name, or "" if it is shorter.
 func prefixOf(name string) string {
 	if len(name) < minPrefixLength {
 		return ""

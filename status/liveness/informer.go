@@ -27,8 +27,8 @@ var (
 	errRepeatedToken = errors.New("the server repeated a continue token")
 )
 
-// api adapts Nodes or pods to an informer.
-type api interface {
+// resourceAPI adapts Nodes or pods to an informer.
+type resourceAPI interface {
 	cache.ListerWatcherWithContext
 	// toRecord extracts the fields that the index keeps.
 	toRecord(obj any) (record, error)
@@ -42,7 +42,7 @@ type api interface {
 // relists nor the state of its watch, and delivers events only after they are visible in the cache.
 type informer struct {
 	tracker *Tracker
-	api     api
+	api     resourceAPI
 	// confirmations caches recent live reads by name, so that resources with the same stale node share them.
 	confirmations *lru.Cache
 
@@ -56,10 +56,11 @@ type informer struct {
 	static     bool      // populated by load, so there is no watch
 }
 
-func newInformer(tracker *Tracker, api api) *informer {
+func newInformer(tracker *Tracker, api resourceAPI) *informer {
 	return &informer{tracker: tracker, api: api, index: newIndex(), confirmations: lru.New(confirmationCacheSize)}
 }
 
+// run lists and watches until ctx is done.
 func (i *informer) run(ctx context.Context) {
 	i.tracker.mu.Lock()
 	i.downSince = time.Now()
@@ -74,6 +75,7 @@ type listThenWatch struct{ *cache.ListWatch }
 
 func (listThenWatch) IsWatchListSemanticsUnSupported() bool { return true }
 
+// load populates the index with a single list, without starting a watch.
 func (i *informer) load(ctx context.Context) {
 	var objs []any
 	err := pager.New(i.list).EachListItem(kube.WithoutLogging(ctx), metav1.ListOptions{}, func(obj runtime.Object) error {
@@ -107,6 +109,7 @@ func (i *informer) list(ctx context.Context, opts metav1.ListOptions) (runtime.O
 	return list, err
 }
 
+// watch opens a watch, and records from when the cache can be trusted.
 func (i *informer) watch(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
 	w, err := i.api.WatchWithContext(ctx, opts)
 	i.tracker.mu.Lock()
@@ -183,6 +186,7 @@ func (i *informer) Replace(objs []any, _ string) error {
 	return nil
 }
 
+// observe applies a watch event. live is false for a deletion.
 func (i *informer) observe(obj any, live bool) error {
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
@@ -195,6 +199,7 @@ func (i *informer) observe(obj any, live bool) error {
 	return i.setLocked(obj, live)
 }
 
+// setLocked stores an object in the index. The caller must hold tracker.mu.
 func (i *informer) setLocked(obj any, live bool) error {
 	accessor, err := meta.Accessor(obj)
 	if err != nil {

@@ -97,6 +97,7 @@ func nodeNames(spec *corev1.PodSpec) []string {
 	return names
 }
 
+// exists reports whether a selected pod has the given name, runs on the node of that name, or is waiting for that node.
 func (a podAPI) exists(ctx context.Context, name string) (found bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
 	defer cancel()

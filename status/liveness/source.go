@@ -96,6 +96,7 @@ func (s *Source) Lookup(name string) Observation {
 	return o
 }
 
+// nodesNamedByIPLocked reports whether the name of every live Node is an IP address. The caller must hold t.mu.
 func (t *Tracker) nodesNamedByIPLocked() bool {
 	for _, r := range t.nodes.index.records {
 		if r.live && !isIP(r.names[0]) {
@@ -105,6 +106,7 @@ func (t *Tracker) nodesNamedByIPLocked() bool {
 	return true
 }
 
+// errLocked returns why absence from the cache is inconclusive, or nil. The caller must hold tracker.mu.
 func (s *Source) errLocked() error {
 	return cmp.Or(s.tracker.nodes.errLocked(), s.informer.errLocked())
 }
@@ -228,6 +230,8 @@ func (s *Source) newConfirmation(name string, maxAge time.Duration) (_ Confirmat
 	return result, false
 }
 
+// confirm verifies that one name is absent. It also reads the Node that the name is an alias of or, for a name that was
+// never observed, each of its short forms.
 func (s *Source) confirm(ctx context.Context, name string, maxAge time.Duration) Confirmation {
 	t, inf := s.tracker, s.informer
 	result, cached := s.newConfirmation(name, maxAge)
@@ -249,7 +253,7 @@ func (s *Source) confirm(ctx context.Context, name string, maxAge time.Duration)
 	for _, objectName := range names {
 		exists, err := inf.api.exists(ctx, objectName)
 		if exists {
-			// The watch lags. Recording the sighting restarts the name's grace periods.
+			// The watch lags. Recording the observation restarts the name's grace periods.
 			t.mu.Lock()
 			inf.index.set(objectName, t.stampLocked(record{names: []string{objectName, name}}))
 			t.mu.Unlock()

@@ -32,23 +32,23 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 		return nil, errors.New("an item has no name, uid or resourceVersion")
 	}
 	value := nodeField(s.field, obj, raw)
-	node := truncate(document.FirstGroup(s.target.Objects.NodeName.Pattern, value))
+	node := truncateName(document.FirstGroup(s.target.Objects.NodeName.Pattern, value))
 	item := &status.Item{
 		ID:         obj.Namespace + "/" + obj.Name,
 		Node:       node,
-		Truncated:  s.label() != "" && len(value) >= document.TruncatedLabelLength,
+		Truncated:  s.nodeLabel() != "" && len(value) >= document.TruncatedLabelLength,
 		Object:     &corev1.ObjectReference{Namespace: obj.Namespace, Name: obj.Name, UID: obj.UID, ResourceVersion: obj.ResourceVersion},
 		Paths:      []string{""},
 		Size:       1,
 		Hash:       sha256.Sum256([]byte(string(obj.UID) + " " + obj.ResourceVersion + " " + node)),
-		Protection: protection(obj, s.target.Objects),
+		Protection: checkProtection(obj, s.target.Objects),
 	}
 	var owners []ownerRef
 	for _, ref := range obj.OwnerReferences {
 		if !(isNode(ref) && ref.Name == node) && !outlivesNodes(ref) {
 			owners = append(owners, ownerRef{
-				ownerKind: ownerKind{truncate(ref.APIVersion), truncate(ref.Kind)},
-				namespace: obj.Namespace, name: truncate(ref.Name), uid: truncate(string(ref.UID)),
+				ownerKind: ownerKind{truncateName(ref.APIVersion), truncateName(ref.Kind)},
+				namespace: obj.Namespace, name: truncateName(ref.Name), uid: truncateName(string(ref.UID)),
 			})
 		}
 	}
@@ -78,10 +78,10 @@ func NodeName(source *status.NodeNameSource, obj *metav1.ObjectMeta, raw json.Ra
 	return document.FirstGroup(source.Pattern, nodeField(source.Path(), obj, raw))
 }
 
-func truncate(s string) string { return strings.Clone(s[:min(len(s), maxNameLength)]) }
+func truncateName(s string) string { return strings.Clone(s[:min(len(s), maxNameLength)]) }
 
-// label returns the key of the label that holds the node name, or "" if another field holds it.
-func (s *Store) label() string {
+// nodeLabel returns the key of the label that holds the node name, or "" if another field holds it.
+func (s *Store) nodeLabel() string {
 	if len(s.field) == 3 && s.field[0] == "metadata" && s.field[1] == "labels" {
 		return s.field[2]
 	}

@@ -57,6 +57,7 @@ type ownerChecker struct {
 	failures  map[ownerRef][]error // by kind and namespace
 }
 
+// reset prepares for a new read. It forgets discovery results and failures, and drops long-expired cache entries.
 func (c *ownerChecker) reset() {
 	c.now = c.clock.Now()
 	c.resources = map[ownerKind]func() (kube.APIResource, error){}

@@ -20,8 +20,8 @@ import (
 // maxListedFinalizers limits the finalizers named in a message.
 const maxListedFinalizers = 5
 
-// protection returns a decision to keep the object regardless of its node, or the zero value.
-func protection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.Decision {
+// checkProtection returns a decision to keep the object regardless of its node, or the zero value.
+func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.Decision {
 	finalizers := strings.Join(obj.Finalizers[:min(len(obj.Finalizers), maxListedFinalizers)], ", ")
 	value, annotated := obj.Annotations[settings.KeepAnnotation]
 	switch tool := deploymentTool(obj); {

@@ -115,10 +115,10 @@ func (s *Store) selectNodes(nodes sets.Set[string]) (selectors []metav1.ListOpti
 	switch {
 	case nodes == nil || s.target.Objects.NodeName.Pattern != nil:
 		return nil, false
-	case s.label() != "":
+	case s.nodeLabel() != "":
 		names = slices.DeleteFunc(names, func(name string) bool { return len(validation.IsValidLabelValue(name)) > 0 })
 		for chunk := range slices.Chunk(names, nodesPerSelector) {
-			requirement, err := labels.NewRequirement(s.label(), selection.In, chunk)
+			requirement, err := labels.NewRequirement(s.nodeLabel(), selection.In, chunk)
 			if err != nil {
 				return nil, false
 			}

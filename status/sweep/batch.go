@@ -14,7 +14,7 @@ import (
 const (
 	// writeWindow is the maximum time from the final live read to the completion of a write.
 	writeWindow = 6 * time.Second
-	// minWriteTime is the least time in which a write is attempted. With less, its response would often be lost.
+	// minWriteTime is how much of writeWindow must remain for a write to be attempted. With less, it would often time out.
 	minWriteTime = 500 * time.Millisecond
 	// maxFinalConfirmationAge and confirmBudget, plus kube.CheckTimeout, leave at least 1s of writeWindow.
 	maxFinalConfirmationAge = time.Second
@@ -25,7 +25,7 @@ const (
 	maxBacklogAge = 5 * time.Minute
 )
 
-// selectBatch returns the items to remove now, and defers the rest.
+// selectBatch returns as many of the expired items as the batch limits allow, and defers the rest.
 func (r *run) selectBatch(expired []*item) []*item {
 	maxItems, maxEntries := r.target.MaxRemovals, status.MaxRemovalsLimit
 	if objects := r.target.Objects; objects != nil {
@@ -106,7 +106,7 @@ func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decisi
 	}
 }
 
-// batchProgress counts the expired items by outcome.
+// batchProgress counts, by outcome, the items whose grace period has expired.
 type batchProgress struct {
 	removed, changed, deferred int
 	untried                    int // deferred items that have never failed
@@ -129,7 +129,8 @@ func countProgress(expired []*item) (p batchProgress) {
 	return p
 }
 
-// scheduleBacklog requeues the key if more items can be removed.
+// scheduleBacklog requeues the key if more items can be removed. For an objects target, it saves the remaining items so
+// that the next batch needs no list.
 func (r *run) scheduleBacklog(expired []*item) {
 	s, p := r.snapshot, countProgress(expired)
 	if p.deferred == 0 {
@@ -138,10 +139,10 @@ func (r *run) scheduleBacklog(expired []*item) {
 	failed, untilNextBatch := r.result.Report.State.Failed(), r.state.nextBatch.Sub(r.now())
 	// After a failure, the caller's backoff applies, unless batches are still reaching untried items.
 	hasNextBatch := p.deferred > 0 && !failed || p.untried > 0 && (r.hasOutcomes || untilNextBatch > 0)
-	hasNextPortion := p.removed > 0 && s.omitted[verdict.Wait.Because(verdict.BatchFull, "")] > 0
+	hasOmittedItems := p.removed > 0 && s.omitted[verdict.Wait.Because(verdict.BatchFull, "")] > 0
 	if hasNextBatch || p.changed > 0 {
 		r.result.requeueAfter(max(untilNextBatch, retryDelay))
-	} else if hasNextPortion {
+	} else if hasOmittedItems {
 		r.result.requeueAfter(retryDelay)
 	}
 

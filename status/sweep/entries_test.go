@@ -229,7 +229,7 @@ func TestPatchSizeLimit(t *testing.T) {
 	expectEqual(t, "removed", result.Report.Removed(), 1)
 }
 
-// nri-plugins#718 reports 135 keys for 126 Nodes.
+// Batched removals do not overwrite concurrent updates of live entries. The counts are those of nri-plugins#718.
 func TestBatchesPreserveConcurrentWrites(t *testing.T) {
 	live := numbered("live-%d", 126)
 	f := newFixture(t, len(live), statusWithKeys(live, numbered("gone-%d", 9)))
@@ -294,7 +294,7 @@ func TestUnreadableResources(t *testing.T) {
 	f.expectState(f.sweepAfter(time.Minute), status.Forbidden, "denied by policy")
 	f.expectRemaining("live-0")
 
-	// Cancellation does.
+	// Cancellation skips the remaining resources.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	f.proxy.Reset()

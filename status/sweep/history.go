@@ -39,7 +39,7 @@ type History struct {
 
 type historyKey struct{ target, node string }
 
-// newRecord returns an empty record. Targets that follow Nodes share their records.
+// newRecord returns an empty record for a node. Only targets with a LivenessSource have records of their own.
 func newRecord(target *status.Target, node string) v1alpha1.PendingNode {
 	if target.LivenessSource != nil {
 		return v1alpha1.PendingNode{Name: node, Target: target.Name}
@@ -84,8 +84,8 @@ func (h *History) AddKnown(names []string, now time.Time) {
 	}
 }
 
-// hold records that a node's hold started no later than start, and returns the earliest valid start.
-func (h *History) hold(target *status.Target, node string, start, now time.Time) time.Time {
+// recordHold records that a node's hold started no later than start, and returns the earliest valid start.
+func (h *History) recordHold(target *status.Target, node string, start, now time.Time) time.Time {
 	update := newRecord(target, node)
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -112,6 +112,7 @@ func (h *History) updateLocked(update v1alpha1.PendingNode, now time.Time) v1alp
 	return record
 }
 
+// storeLocked saves a record, unless it is new and the History is full. The caller must hold h.mu.
 func (h *History) storeLocked(record v1alpha1.PendingNode) {
 	if h.records == nil {
 		h.records = map[historyKey]v1alpha1.PendingNode{}
@@ -153,7 +154,7 @@ func (h *History) Merge(persisted []v1alpha1.PendingNode, now time.Time) (record
 	return records, learned
 }
 
-// mergeRecords combines two records for the node of a. The earliest hold since the node was last seen wins.
+// mergeRecords combines two records for the same node. The earliest hold since the node was last seen wins.
 func mergeRecords(a, b v1alpha1.PendingNode) v1alpha1.PendingNode {
 	merged := v1alpha1.PendingNode{
 		Name:           a.Name,

@@ -27,7 +27,7 @@ func (f *fixture) changeOwner() {
 	f.start()
 }
 
-// See deckhouse#20743 for an accidental mass deletion.
+// Removals are held for an hour if too many items are stale, as after an accidental mass deletion (deckhouse#20743).
 func TestMaxStale(t *testing.T) {
 	f := newFixture(t, 6, "")
 	for _, tc := range []struct {

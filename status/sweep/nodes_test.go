@@ -15,7 +15,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// Case 90: the Node is absent at every reconcile, but exists in between.
+// The Node is absent at every reconcile, but exists in between.
 func TestFlappingNode(t *testing.T) {
 	forEachKind(t, 1, []string{"live-0", "flapping"}, func(f *fixture) {
 		for range 6 {
@@ -42,12 +42,12 @@ func TestNodeReturnsDuringGracePeriod(t *testing.T) {
 	})
 }
 
-// Case 59.
+// Short, fully qualified and truncated names, hostname labels and IPs are kept. Names that are only similar are not.
 func TestAliases(t *testing.T) {
 	long := "pool-" + strings.Repeat("a", 50) + "-" + strings.Repeat("b", 20)
 	aliases := []string{"live-0.example.net", "n1", "n1.example", "n1.example.net.more", "host-1", long[:40], long[:63], "10.0.0.1", "fd00::1"}
-	lookAlikes := []string{"live", "live-00", "n11", "n1.other", "n1.example.org", "host-11", long[:39], long[:45] + "x", long + "b", "10-0-0-1"}
-	f := newFixture(t, 1, statusWithKeys(aliases, lookAlikes))
+	similarNames := []string{"live", "live-00", "n11", "n1.other", "n1.example.org", "host-11", long[:39], long[:45] + "x", long + "b", "10-0-0-1"}
+	f := newFixture(t, 1, statusWithKeys(aliases, similarNames))
 	f.createNodes("n1.example.net", long)
 	f.server.CreateNode(t, "labeled", map[string]string{corev1.LabelHostname: "host-1"})
 	f.drain()

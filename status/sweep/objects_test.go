@@ -178,7 +178,7 @@ func TestWriteBetweenListAndDelete(t *testing.T) {
 		remaining []string
 	}{
 		"modified": {func(f *fixture) { f.applyObject("gone", "", "spec: {v: 1}") }, "gone=Wait/Modified", []string{"gone"}},
-		// rancher#43686
+		// See rancher#43686.
 		"recreated": {func(f *fixture) { f.deleteObject("gone"); f.createObjects("gone") }, "gone=Wait/Modified", []string{"gone"}},
 		"deleted":   {func(f *fixture) { f.deleteObject("gone") }, "gone=Keep/NodeNotFound", nil},
 	} {
@@ -196,7 +196,7 @@ func TestWriteBetweenListAndDelete(t *testing.T) {
 	}
 }
 
-// See node-feature-discovery#2408.
+// A list that fails on a later page must not cause a deletion (node-feature-discovery#2408).
 func TestIncompleteObjectList(t *testing.T) {
 	f := newObjectFixture(t, 1, "gone-a", "gone-b", "live-0")
 	f.expireGracePeriod()

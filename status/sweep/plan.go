@@ -27,11 +27,13 @@ type Plan struct {
 	targets []plannedTarget
 }
 
+// plannedTarget holds the removals of one target. Add builds a new one for each attempt, so that a retry counts nothing
+// twice.
 type plannedTarget struct {
 	status.Target
 	items     approvedItems
-	size      int // number of entries or objects
-	overLimit []string
+	size      int      // number of entries or objects
+	overLimit []string // this target's elements of Plan.OverLimit
 }
 
 // approvedItems maps the items that may be removed to the hash that they had in the plan.
@@ -50,26 +52,29 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 		return err
 	}
 	var planned plannedTarget
-	pass := func() Result {
+	attempt := func() Result {
 		planned = plannedTarget{Target: r.target, items: approvedItems{}}
 		return r.inspect(ctx, planned.add)
 	}
 	// If the last target failed despite retries, the cause is probably not transient.
 	var result Result
 	if n := len(p.Reports); n > 0 && p.Reports[n-1].State == status.Unavailable {
-		result = pass()
+		result = attempt()
 	} else {
-		result = retryUnavailable(ctx, pass)
+		result = retryUnavailable(ctx, attempt)
 	}
 	if target.Objects != nil {
 		p.Objects += planned.size
 	} else {
 		p.Entries += planned.size
 	}
-	p.Reports, p.OverLimit, p.targets = append(p.Reports, result.Report), append(p.OverLimit, planned.overLimit...), append(p.targets, planned)
+	p.Reports = append(p.Reports, result.Report)
+	p.OverLimit = append(p.OverLimit, planned.overLimit...)
+	p.targets = append(p.targets, planned)
 	return nil
 }
 
+// add plans the removal of one resource's stale items, unless the target is in Report mode.
 func (t *plannedTarget) add(run *run, stale []*item) {
 	if t.Mode != status.Enforce {
 		return

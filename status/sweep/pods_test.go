@@ -69,7 +69,7 @@ func daemonSetAffinity(node string) string {
 	return nodeAffinity("matchFields: [{key: metadata.name, operator: In, values: [" + node + "]}]")
 }
 
-func TestLivesWithPods(t *testing.T) {
+func TestLivenessSource(t *testing.T) {
 	kept := []string{"running", "pending", "terminating", "daemonset", "selector", "affinity"}
 	forEachKind(t, 2, append(kept, "live-0", "live-1", "succeeded", "failed", "gone"), func(f *fixture) {
 		f.followPods()

@@ -56,7 +56,8 @@ type fullList struct {
 	protected int // named objects that do not count toward maxStale
 }
 
-// read sets r.snapshot.
+// read reads and classifies the items of the run's key, and stores them in r.snapshot. It reuses the backlog of the
+// previous reconcile if there is one.
 func (r *run) read(ctx context.Context) error {
 	syncErr := r.source.WaitForSync(ctx)
 	if r.state.backlog != nil {
@@ -180,12 +181,14 @@ func (s *snapshot) count(it *item) {
 	}
 }
 
+// setCounts replaces the item's contribution to the live and stale counts.
 func (s *snapshot) setCounts(it *item, live, stale int) {
 	s.live += live - it.live
 	s.stale += stale - it.stale
 	it.live, it.stale = live, stale
 }
 
+// omit counts the findings of an item that is not retained. A stale item counts as deferred to a later batch.
 func (s *snapshot) omit(d verdict.Decision, findings int) {
 	if d.Verdict == verdict.Remove {
 		d = batchFull

@@ -167,6 +167,7 @@ func (r *Reconciler) Forget(key types.NamespacedName) {
 	}
 }
 
+// stateFor returns the state of a key, creating it if necessary.
 func (r *Reconciler) stateFor(key types.NamespacedName) *keyState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -211,6 +212,8 @@ func (r *Reconciler) inspect(ctx context.Context, visit func(*run, []*item)) Res
 	})
 }
 
+// forEachKey lists the keys, calls fn for each, and merges the results. It stops early if the resource is not
+// installed, or after maxFailedResources unreadable resources.
 func (r *Reconciler) forEachKey(ctx context.Context, fn func(context.Context, types.NamespacedName) Result) Result {
 	keys, listResult := r.Keys(ctx)
 	results := []*Result{&listResult}

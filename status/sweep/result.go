@@ -28,6 +28,7 @@ type Result struct {
 	pathUsage []status.PathUsage
 }
 
+// requeueAfter lowers RequeueAfter to d, if d is positive.
 func (r *Result) requeueAfter(d time.Duration) {
 	if d > 0 && (r.RequeueAfter == 0 || d < r.RequeueAfter) {
 		r.RequeueAfter = d
@@ -65,6 +66,7 @@ func Merge(target *status.Target, results []*Result) Result {
 	return merged
 }
 
+// pathHint returns a message if the target's i-th path appears to be misconfigured, and otherwise "".
 func pathHint(target *status.Target, i int, usage status.PathUsage) string {
 	switch {
 	case usage == status.PathMissing:
@@ -97,6 +99,7 @@ func (s *snapshot) resourceReports() []status.ResourceReport {
 	return reports
 }
 
+// newResourceReport returns a report with one finding for each item and path.
 func newResourceReport(obj *corev1.ObjectReference, entries int, items ...*item) status.ResourceReport {
 	report := status.ResourceReport{
 		Namespace: obj.Namespace, Name: obj.Name, Entries: entries, Findings: make([]verdict.Finding, 0, len(items)),

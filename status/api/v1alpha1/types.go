@@ -191,11 +191,10 @@ type PendingNode struct {
 	LastUpdateTime metav1.Time `json:"lastUpdateTime,omitzero"`
 }
 
-// RecoveryStatus is the persistent state of node recovery. LastDeletionTime has microsecond precision so that two
-// pruners never write the same value.
+// RecoveryStatus is the persistent state of node recovery.
 type RecoveryStatus struct {
 	// HighWaterMark is the largest number of Nodes observed, of which maxUnhealthy is a percentage. It is lowered to the current number after an hour without a Node to recover.
 	HighWaterMark int64 `json:"highWaterMark"`
-	// LastDeletionTime is when a pruner last deleted a Node, according to the API server's clock.
+	// LastDeletionTime is when a pruner last deleted a Node, according to the API server's clock. It has microsecond precision so that two pruners never write the same value.
 	LastDeletionTime metav1.MicroTime `json:"lastDeletionTime,omitzero"`
 }

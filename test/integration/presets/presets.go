@@ -1,5 +1,5 @@
-// Package presets has what the products of the presets write, as their own definitions have it: for each preset a file
-// in testdata. There are two living nodes in each, and one that is to go.
+// Package presets provides test data for the built-in presets. Each preset has a file in testdata with the CRDs of its
+// project, and objects that refer to LiveNodes and to DeletedNode.
 package presets
 
 import (
@@ -19,34 +19,34 @@ import (
 //go:embed testdata/*.yaml
 var files embed.FS
 
-// DeletedNode is the node that goes.
+// DeletedNode is the node whose state the presets must remove.
 const DeletedNode = "worker-10"
 
-// LiveNodes are the nodes that stay.
+// LiveNodes are the nodes whose state the presets must keep.
 var LiveNodes = []string{"worker-1", "worker-2"}
 
-// KeptNames are these, and names that stand in the same places and are no node's.
+// KeptNames lists LiveNodes, and the names in the test data that appear in the same fields but are not node names.
 var KeptNames = append([]string{"global", "load-balancer", "template-of-nodes-to-come", "of-no-node"}, LiveNodes...)
 
-// read returns what a preset's file says: the definitions of resources, and everything else.
-func read(t testing.TB, preset string) (definitions, objects []string) {
+// loadManifests returns the YAML documents of a preset, separated into CRDs and other objects.
+func loadManifests(t testing.TB, preset string) (crds, objects []string) {
 	t.Helper()
 	text, err := files.ReadFile("testdata/" + preset + ".yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
-	for one := range strings.SplitSeq(string(text), "\n---\n") {
-		if strings.Contains(one, "\nkind: CustomResourceDefinition\n") {
-			definitions = append(definitions, one)
+	for manifest := range strings.SplitSeq(string(text), "\n---\n") {
+		if strings.Contains(manifest, "\nkind: CustomResourceDefinition\n") {
+			crds = append(crds, manifest)
 		} else {
-			objects = append(objects, one)
+			objects = append(objects, manifest)
 		}
 	}
 	if preset == "nfd" || preset == "nri-plugins" {
-		definitions = append(definitions, apiserver.NodeFeatureCRD, apiserver.NodeFeatureGroupCRD,
+		crds = append(crds, apiserver.NodeFeatureCRD, apiserver.NodeFeatureGroupCRD,
 			apiserver.NodeResourceTopologyCRD)
 	}
-	return definitions, objects
+	return crds, objects
 }
 
 // IsServed reports whether server is recent enough for apiVersion. ResourceSlices reached v1 in Kubernetes 1.34; the
@@ -56,45 +56,45 @@ func IsServed(t testing.TB, server *apiserver.Server, apiVersion string) bool {
 	return apiVersion != "resource.k8s.io/v1" || server.Version(t).Minor() >= 34
 }
 
-// Install defines a preset's resources.
+// Install creates the CRDs of a preset.
 func Install(t testing.TB, server *apiserver.Server, preset string) {
 	t.Helper()
-	definitions, _ := read(t, preset)
-	for _, one := range definitions {
-		server.Install(t, one)
+	crds, _ := loadManifests(t, preset)
+	for _, manifest := range crds {
+		server.Install(t, manifest)
 	}
 }
 
-// Apply defines a preset's resources, and makes its objects and the namespaces that they name.
+// Apply creates the CRDs and objects of a preset, and the namespaces that the objects refer to.
 func Apply(t testing.TB, server *apiserver.Server, preset string) {
 	t.Helper()
 	Install(t, server, preset)
-	_, objects := read(t, preset)
-	for _, one := range objects {
+	_, objects := loadManifests(t, preset)
+	for _, manifest := range objects {
 		var meta metav1.TypeMeta
-		if err := yaml.Unmarshal([]byte(one), &meta); err != nil {
+		if err := yaml.Unmarshal([]byte(manifest), &meta); err != nil {
 			t.Fatal(err)
 		}
 		if !IsServed(t, server, meta.APIVersion) {
 			continue
 		}
-		for _, namespace := range regexp.MustCompile(`namespace: ([\w-]+)`).FindAllStringSubmatch(one, -1) {
+		for _, namespace := range regexp.MustCompile(`namespace: ([\w-]+)`).FindAllStringSubmatch(manifest, -1) {
 			server.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+namespace[1]+"}\n")
 		}
-		server.Apply(t, "", one)
+		server.Apply(t, "", manifest)
 	}
 }
 
-// Text is all that the targets' resources have, but for who has written it: a line for each object.
+// Dump returns the JSON of all objects of the targets' resources, one per line and without managedFields.
 func Dump(t testing.TB, server *apiserver.Server, targets []status.Target) string {
 	t.Helper()
-	var all strings.Builder
-	read := map[schema.GroupVersionResource]bool{}
+	var dump strings.Builder
+	seen := map[schema.GroupVersionResource]bool{}
 	for _, target := range targets {
-		if read[target.Resource] || !IsServed(t, server, target.Resource.GroupVersion().String()) {
+		if seen[target.Resource] || !IsServed(t, server, target.Resource.GroupVersion().String()) {
 			continue
 		}
-		read[target.Resource] = true
+		seen[target.Resource] = true
 		list, err := server.Dynamic().Resource(target.Resource).List(t.Context(), metav1.ListOptions{})
 		if err != nil {
 			t.Fatal(err)
@@ -105,10 +105,10 @@ func Dump(t testing.TB, server *apiserver.Server, targets []status.Target) strin
 			if err != nil {
 				t.Fatal(err)
 			}
-			all.Write(append(text, '\n'))
+			dump.Write(append(text, '\n'))
 		}
 	}
-	return all.String()
+	return dump.String()
 }
 
 // Count returns how often name occurs in text without a letter, digit or underscore after it. So worker-1 is not

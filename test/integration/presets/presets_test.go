@@ -72,7 +72,7 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 	return f
 }
 
-// waitForNode waits until the informer has observed the creation or deletion of the Node DeletedNode.
+// waitForNode waits until the informer has observed the creation or deletion of DeletedNode.
 func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	t.Helper()
 	apiserver.Eventually(t, "the Node informer is current", func() error {
@@ -83,6 +83,7 @@ func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	})
 }
 
+// testPreset sweeps a preset's test data before and after the deletion of a Node.
 func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 	server.CreateNodes(t, DeletedNode)
 	Apply(t, server, preset)

@@ -30,6 +30,7 @@ func TestUndoRestoresEveryPreset(t *testing.T) {
 	}
 }
 
+// testUndo sweeps a preset's test data, and verifies that undo restores it and that a second undo changes nothing.
 func testUndo(t *testing.T, server *apiserver.Server, preset string) {
 	Apply(t, server, preset)
 	targets := loadTargets(t, preset)

@@ -118,6 +118,7 @@ func (s *apiServer) logTrace() {
 	}
 }
 
+// unlocked calls fn without holding mu, so that other goroutines can make progress.
 func (s *apiServer) unlocked(fn func()) {
 	s.mu.Unlock()
 	defer s.mu.Lock()
@@ -127,6 +128,7 @@ func (s *apiServer) unlocked(fn func()) {
 // advance runs the simulation for d.
 func (s *apiServer) advance(d time.Duration) { s.unlocked(func() { time.Sleep(d) }) }
 
+// after calls fn with mu held once d has elapsed.
 func (s *apiServer) after(d time.Duration, fn func()) {
 	time.AfterFunc(d, func() {
 		s.mu.Lock()
@@ -246,6 +248,7 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 	return json.RawMessage(mustMarshal(result)), err
 }
 
+// serve returns the response to a request that is not a watch.
 func (s *apiServer) serve(req request, body []byte, injected fault) (any, error) {
 	list := func(items any) object {
 		return object{
@@ -287,6 +290,7 @@ func (s *apiServer) serve(req request, body []byte, injected fault) (any, error)
 	return nil, apierrors.NewBadRequest("not implemented")
 }
 
+// patchWidget applies a JSON Patch, and calls onRemove for each entry that it removes.
 func (s *apiServer) patchWidget(req request, body []byte, injected fault) error {
 	patch, err := jsonpatch.DecodePatch(body)
 	if err != nil {
@@ -312,6 +316,7 @@ func (s *apiServer) patchWidget(req request, body []byte, injected fault) error 
 	return nil
 }
 
+// patchReport applies a merge patch with a resourceVersion precondition.
 func (s *apiServer) patchReport(body []byte) error {
 	var patched v1alpha1.SweepReport
 	content, err := jsonpatch.MergePatch(mustMarshal(&s.report), body)

@@ -186,7 +186,7 @@ func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 	})
 }
 
-// No process lives to see both the start and the end of the hold. The target is not trusted, so the SweepReport must
+// All agents restart several times during a maxStale hold. The target is not trusted, so the SweepReport must
 // also record that the names were once Nodes.
 func TestHoldSurvivesOwnerChanges(t *testing.T) {
 	runScenario(t, func(f *fixture) {

@@ -73,6 +73,7 @@ func newFixture(t *testing.T) *fixture {
 	return f
 }
 
+// runScenario runs test with a new fixture in a synctest bubble.
 func runScenario(t *testing.T, test func(*fixture)) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFixture(t)
@@ -285,6 +286,7 @@ func (f *fixture) expect(conditions ...condition) {
 	f.eventually(0, conditions...)
 }
 
+// eventually advances the clock until all conditions hold, and fails the test after timeout.
 func (f *fixture) eventually(timeout time.Duration, conditions ...condition) {
 	f.Helper()
 	for start := time.Now(); checkAll(conditions) != nil; f.advance(time.Second) {
@@ -294,6 +296,7 @@ func (f *fixture) eventually(timeout time.Duration, conditions ...condition) {
 	}
 }
 
+// consistently advances the clock by d, and fails the test unless all conditions hold every second.
 func (f *fixture) consistently(d time.Duration, conditions ...condition) {
 	f.Helper()
 	for start := time.Now(); time.Since(start) < d; f.advance(time.Second) {

@@ -35,7 +35,7 @@ func TestRandomizedRemovals(t *testing.T) {
 			s.widget.Status.Nodes["default"] = 1 // not a node name
 		}
 		for _, name := range append(numbered("node", 12), "node-x.example.net") {
-			s.boot(name)
+			s.bootMachine(name)
 		}
 		s.startOwner()
 		s.startOwner()
@@ -48,7 +48,7 @@ func TestRandomizedRemovals(t *testing.T) {
 
 		for _, m := range s.machines {
 			if m.flapping = false; m.alive {
-				s.register(m, true)
+				s.setNodeExists(m, true)
 				s.setAgent(m, true)
 			}
 		}
@@ -68,11 +68,11 @@ func TestNodeWithoutAgentIsCleanedAfterGracePeriod(t *testing.T) {
 	forEachSeed(t, 20, func(t *testing.T, seed int, rng *rand.Rand) {
 		s := newSimulator(t, rng, seed%2 == 0)
 		defer s.close()
-		s.boot("node-0")
-		s.boot("node-1")
+		s.bootMachine("node-0")
+		s.bootMachine("node-1")
 		s.startOwner()
 		s.advance(time.Second + randomDuration(rng, time.Hour))
-		s.register(s.machines["node-0"], false)
+		s.setNodeExists(s.machines["node-0"], false)
 		s.advance(gracePeriod + 3*time.Second)
 		if got := sortedKeys(s.widget.Status.Nodes); !slices.Equal(got, []string{"node-1"}) {
 			t.Errorf("got entries %v, want only node-1", got)
@@ -92,6 +92,7 @@ type timeline []interval
 
 func (l timeline) exists() bool { return len(l) > 0 && l[len(l)-1].end.IsZero() }
 
+// toggled starts a new interval now, or ends the current one.
 func (l timeline) toggled() timeline {
 	if !l.exists() {
 		return append(l, interval{start: time.Now()})
@@ -178,14 +179,14 @@ func (s *simulator) step() {
 		s.deleteNodeFor(m, upTo(3*time.Second))
 	case n < 18 && m.alive && !m.flapping:
 		m.flapping = true
-		s.flap(m)
+		s.flapNode(m)
 	case n < 30 && m.alive:
 		s.tracef("%s failed", m.name)
 		m.alive, m.flapping = false, false
 		s.after(upTo(10*time.Second), func() { s.setAgent(m, false) })
-		s.after(upTo(5*time.Minute), func() { s.register(m, m.alive) })
+		s.after(upTo(5*time.Minute), func() { s.setNodeExists(m, m.alive) })
 	case n < 45 && !m.alive:
-		s.boot(m.name)
+		s.bootMachine(m.name)
 	case n < 60 && m.alive:
 		s.setAgent(m, !m.hasAgent)
 	case n < 68 && m.alive: // deleted by mistake, until the kubelet restarts
@@ -226,20 +227,22 @@ func (s *simulator) step() {
 	case n < 108:
 		s.stallWatch(pick(s.rng, s.running), upTo(2*gracePeriod))
 	default: // the Node appears only briefly
-		s.register(m, true)
-		s.after(upTo(time.Second), func() { s.register(m, m.alive) })
+		s.setNodeExists(m, true)
+		s.after(upTo(time.Second), func() { s.setNodeExists(m, m.alive) })
 	}
 }
 
-func (s *simulator) boot(name string) {
+// bootMachine starts a machine, registers its Node and writes its entry. node-0 never has an agent.
+func (s *simulator) bootMachine(name string) {
 	m := cmp.Or(s.machines[name], &machine{name: name})
 	m.alive, s.machines[name] = true, m
-	s.register(m, true)
+	s.setNodeExists(m, true)
 	s.writeEntry(m)
 	s.setAgent(m, name != "node-0")
 }
 
-func (s *simulator) register(m *machine, exists bool) {
+// setNodeExists creates or deletes a machine's Node.
+func (s *simulator) setNodeExists(m *machine, exists bool) {
 	if s.setNode(m.name, exists) {
 		m.node = m.node.toggled()
 		for _, o := range s.running {
@@ -248,16 +251,17 @@ func (s *simulator) register(m *machine, exists bool) {
 	}
 }
 
+// deleteNodeFor deletes a machine's Node, and registers it again after d if the machine is alive by then.
 func (s *simulator) deleteNodeFor(m *machine, d time.Duration) {
-	s.register(m, false)
-	s.after(d, func() { s.register(m, m.alive) })
+	s.setNodeExists(m, false)
+	s.after(d, func() { s.setNodeExists(m, m.alive) })
 }
 
-// flap deletes a Node briefly once per grace period, so that both live reads can miss it.
-func (s *simulator) flap(m *machine) {
+// flapNode deletes a Node briefly once per grace period, so that both live reads can miss it.
+func (s *simulator) flapNode(m *machine) {
 	if m.flapping {
 		s.deleteNodeFor(m, 500*time.Millisecond)
-		s.after(gracePeriod, func() { s.flap(m) })
+		s.after(gracePeriod, func() { s.flapNode(m) })
 	}
 }
 
@@ -286,6 +290,7 @@ func (s *simulator) writeEntry(m *machine) {
 	s.tracef("entry of %s set to %d", m.name, m.value)
 }
 
+// stallWatch withholds the events of an owner's Node watch for d.
 func (s *simulator) stallWatch(o *owner, d time.Duration) {
 	for _, w := range s.openWatches() {
 		if now := time.Now(); s.owners[w.client] == o && now.After(w.stalledUntil) {
@@ -306,8 +311,8 @@ func (s *simulator) saveOrRestore() {
 	s.dropWatches()
 	for _, name := range sortedKeys(s.machines) {
 		m := s.machines[name]
-		s.register(m, s.backup.nodes.Has(name))
-		s.after(randomDuration(s.rng, 10*time.Minute), func() { s.register(m, m.alive) })
+		s.setNodeExists(m, s.backup.nodes.Has(name))
+		s.after(randomDuration(s.rng, 10*time.Minute), func() { s.setNodeExists(m, m.alive) })
 		if value, ok := s.backup.entries[name]; ok {
 			// An owner may not have seen any of the values in between.
 			m.value, m.written, m.modified = value, time.Time{}, time.Time{}
@@ -321,6 +326,7 @@ func (s *simulator) saveOrRestore() {
 	s.backup = nil
 }
 
+// startOwner starts a controller that owns the widget.
 func (s *simulator) startOwner() {
 	conn := &connection{server: s.apiServer, client: fmt.Sprint("owner-", len(s.owners))}
 	client, err := kube.NewClient(conn.config(), "simulation")

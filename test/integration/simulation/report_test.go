@@ -114,7 +114,7 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 		}
 		clear(f.requests)
 		last, heartbeats := f.report.Status.LastHeartbeatTime.Time, 0
-		// Beyond that, each owner refreshes lastSweepTime every 15 minutes.
+		// The test ends before the owners refresh lastSweepTime, which they do every 15 minutes.
 		f.consistently(12*time.Minute, f.isReady, f.hasRequests("list nodes", 0), func() error {
 			if current := f.report.Status.LastHeartbeatTime.Time; current.Sub(last) >= time.Minute {
 				last, heartbeats = current, heartbeats+1

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -16,10 +17,9 @@ import (
 // hostIPEnv is set to status.hostIP in the agent's pod.
 const hostIPEnv = "HOST_IP"
 
-// gossipAddresses returns the IPs to bind and to advertise. The advertised IP defaults to the bind address, unless that
-// is a wildcard. Otherwise, both default to nodeAddress. apiServer is a rest.Config.Host.
-func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) string) (bind, advertise string,
-	err error) {
+// gossipAddresses returns the IPs to bind and to advertise. An unset advertise address defaults to the bind address,
+// unless that is a wildcard. Whatever is still unset then defaults to the node's IP. apiServer is a rest.Config.Host.
+func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) string) (bind, advertise string, err error) {
 	bind, advertise = cfg.BindAddress, cfg.AdvertiseAddress
 	if advertise == "" && bind != "" {
 		if ip, err := netip.ParseAddr(bind); err == nil && !ip.IsUnspecified() {
@@ -33,13 +33,7 @@ func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) st
 	if err != nil {
 		return "", "", err
 	}
-	if bind == "" {
-		bind = nodeIP
-	}
-	if advertise == "" {
-		advertise = nodeIP
-	}
-	return bind, advertise, nil
+	return cmp.Or(bind, nodeIP), cmp.Or(advertise, nodeIP), nil
 }
 
 // nodeAddress returns HOST_IP if it is set, or else the source IP of the route to the API server.

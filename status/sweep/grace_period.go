@@ -30,7 +30,8 @@ type removalCount struct {
 	last  time.Time
 }
 
-// updateCandidates gives each stale item a candidate and drops all others, except while the watch is down.
+// updateCandidates starts or continues tracking each stale item, and stops tracking the rest. An item that cannot be
+// confirmed because the watch is down keeps its candidate.
 func (r *run) updateCandidates(stale []*item) {
 	candidates := make(map[string]*candidate, len(stale))
 	for _, it := range stale {
@@ -48,19 +49,22 @@ func (r *run) updateCandidates(stale []*item) {
 	r.state.observed = r.state.observed || !r.result.Report.State.Failed()
 }
 
-// applyHold holds the stale items if they exceed maxStale. A hold continues even if their share then drops.
+// applyHold delays the removal of the stale items by HoldDuration if they exceed maxStale. Once started, a hold
+// continues even if the share of stale items drops.
 func (r *run) applyHold(stale []*item) {
 	s, now := r.snapshot, r.now()
 	exceeded := len(stale) > 0 && exceedsMaxStale(&r.target, s.stale, s.live) && r.target.GracePeriod < HoldDuration
 	held := false
 	for _, it := range stale {
+		c := it.candidate
 		// History does not record which resource exceeded maxStale, so a new owner assumes that this one did.
-		if c := it.candidate; exceeded || now.Before(c.holdEnd) || c.inherited && r.target.MaxStale < 100 && r.opts.History.isHeld(&r.target, it.Node, now) {
-			previous := now
+		inheritsHold := c.inherited && r.target.MaxStale < 100 && r.opts.History.isHeld(&r.target, it.Node, now)
+		if exceeded || now.Before(c.holdEnd) || inheritsHold {
+			holdStart := now
 			if start := c.holdEnd.Add(-HoldDuration); !c.holdEnd.IsZero() && start.After(it.observation.LastSeen) {
-				previous = start
+				holdStart = start
 			}
-			c.holdEnd = r.opts.History.hold(&r.target, it.Node, previous, now).Add(HoldDuration)
+			c.holdEnd = r.opts.History.recordHold(&r.target, it.Node, holdStart, now).Add(HoldDuration)
 			held = held || now.Before(c.holdEnd)
 		}
 	}
@@ -122,6 +126,7 @@ func (r *run) confirm(ctx context.Context, items []*item, maxAge, budget time.Du
 	return confirmed, results
 }
 
+// sortByLastFailure orders items that have never failed first, and the most recently failed last.
 func sortByLastFailure(items []*item) {
 	slices.SortStableFunc(items, func(a, b *item) int { return a.candidate.lastFailure.Compare(b.candidate.lastFailure) })
 }

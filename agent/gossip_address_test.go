@@ -14,7 +14,7 @@ func TestGossipAddresses(t *testing.T) {
 		wantBind, wantAdvertise string
 		wantError               string
 	}{
-		"as configured": {bind: "192.0.2.1", advertise: "198.51.100.1", wantBind: "192.0.2.1",
+		"both addresses set": {bind: "192.0.2.1", advertise: "198.51.100.1", wantBind: "192.0.2.1",
 			wantAdvertise: "198.51.100.1"},
 		"bind address is advertised": {bind: "192.0.2.1", hostIP: "192.0.2.9", wantBind: "192.0.2.1",
 			wantAdvertise: "192.0.2.1"},
@@ -25,8 +25,8 @@ func TestGossipAddresses(t *testing.T) {
 			wantAdvertise: "2001:db8::9"},
 		"wildcard with advertise address": {bind: "0.0.0.0", advertise: "198.51.100.1", wantBind: "0.0.0.0",
 			wantAdvertise: "198.51.100.1"},
-		"HOST_IP":                        {hostIP: "192.0.2.9", wantBind: "192.0.2.9", wantAdvertise: "192.0.2.9"},
-		"HOST_IP is loopback on purpose": {hostIP: "127.0.0.1", wantBind: "127.0.0.1", wantAdvertise: "127.0.0.1"},
+		"HOST_IP":          {hostIP: "192.0.2.9", wantBind: "192.0.2.9", wantAdvertise: "192.0.2.9"},
+		"loopback HOST_IP": {hostIP: "127.0.0.1", wantBind: "127.0.0.1", wantAdvertise: "127.0.0.1"},
 		"advertise address only": {advertise: "198.51.100.1", hostIP: "192.0.2.9", wantBind: "192.0.2.9",
 			wantAdvertise: "198.51.100.1"},
 		"invalid HOST_IP": {hostIP: "node-1",
