@@ -226,7 +226,8 @@ spec:
                     type: integer
                   lastDeletionTime:
                     description: LastDeletionTime is when a pruner last deleted a
-                      Node, according to the API server's clock.
+                      Node, according to the API server's clock. It has microsecond
+                      precision so that two pruners never write the same value.
                     format: date-time
                     type: string
                 type: object
