@@ -56,7 +56,7 @@ type Result struct {
 	ResourceTypes int `json:"resourceTypes"`
 	// DeletedNodes lists the names that have entries but no Node, except unverified ones.
 	DeletedNodes []string `json:"deletedNodes"`
-	// Findings lists those of targets first, each group in descending order of stale entries.
+	// Findings lists targets before discovered locations. Both are sorted by descending number of stale entries.
 	Findings   []Finding    `json:"findings"`
 	NotChecked []NotChecked `json:"notChecked"`
 }
@@ -92,7 +92,8 @@ type NotChecked struct {
 // ReasonForbidden is the NotChecked reason for a lack of RBAC permissions.
 const ReasonForbidden = "forbidden"
 
-// Cluster evaluates the targets and searches all other custom resources. It fails only if the Nodes cannot be listed.
+// Cluster evaluates the targets and searches all other custom resources. A resource that cannot be read is
+// reported in Result.NotChecked. Cluster fails if the Nodes cannot be listed, a target is invalid or ctx is done.
 func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, error) {
 	s, err := newSearch(ctx, client, opts)
 	if err != nil {
@@ -105,7 +106,7 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 			opts.OnResource(i)
 		}
 		failures := len(s.notChecked)
-		locations, checked := s.discover(ctx, resource)
+		locations, checked := s.discoverLocations(ctx, resource)
 		for _, l := range locations {
 			if len(l.Stale) > 0 {
 				deleted.Insert(l.Stale...)
@@ -119,7 +120,7 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 			if target.Resource.GroupResource() != resource.GroupResource() {
 				continue
 			}
-			finding, err := s.evaluate(ctx, target, resource, deleted)
+			finding, err := s.evaluateTarget(ctx, target, resource, deleted)
 			if err != nil {
 				return nil, err
 			}
@@ -132,9 +133,14 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 			result.ResourceTypes++
 		}
 	}
-	isDiscovered := func(f Finding) int { return min(f.Names, 1) }
+	rank := func(f Finding) int {
+		if f.Target != "" {
+			return 0
+		}
+		return 1
+	}
 	slices.SortStableFunc(result.Findings, func(a, b Finding) int {
-		return cmp.Or(cmp.Compare(isDiscovered(a), isDiscovered(b)), cmp.Compare(b.Stale, a.Stale), strings.Compare(a.Location, b.Location))
+		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Stale, a.Stale), strings.Compare(a.Location, b.Location))
 	})
 	result.DeletedNodes, result.NotChecked = sets.List(deleted), s.notChecked
 	return result, ctx.Err()
@@ -162,7 +168,7 @@ func Node(ctx context.Context, client *kube.Client, name string, opts Options) (
 	}
 	result := &NodeResult{Nodes: s.nodes, References: []Reference{}}
 	for _, resource := range opts.Resources {
-		locations, _ := s.discover(ctx, resource)
+		locations, _ := s.discoverLocations(ctx, resource)
 		for _, l := range locations {
 			if l.Contains(name) {
 				result.References = append(result.References, Reference{resource.String(), l.Describe(resource)})
@@ -182,6 +188,7 @@ type search struct {
 	notChecked []NotChecked
 }
 
+// newSearch lists the Nodes, and records the API groups whose discovery failed.
 func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search, error) {
 	nodes, err := ReadNodes(ctx, client)
 	if err != nil {
@@ -189,12 +196,13 @@ func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search,
 	}
 	s := &search{Options: opts, client: client, nodes: nodes, notChecked: []NotChecked{}}
 	for _, group := range slices.Sorted(maps.Keys(opts.FailedGroups)) {
-		s.skip(group, opts.FailedGroups[group])
+		s.addNotChecked(group, opts.FailedGroups[group])
 	}
 	return s, nil
 }
 
-func (s *search) skip(name string, err error) {
+// addNotChecked records that a kind or API group could not be read completely.
+func (s *search) addNotChecked(name string, err error) {
 	entry := NotChecked{Name: name, Reason: err.Error()}
 	if apierrors.IsForbidden(err) {
 		entry.Reason = ReasonForbidden
@@ -204,9 +212,10 @@ func (s *search) skip(name string, err error) {
 	}
 }
 
-// discover returns the locations in a custom resource that no target covers. searched is false if it read nothing.
-func (s *search) discover(ctx context.Context, resource kube.APIResource) (locations []Location, searched bool) {
-	// Per-node objects can be numerous and large, and their target already reports them.
+// discoverLocations returns the locations in a custom resource that no target covers. searched is false if the
+// resource was skipped.
+func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource) (locations []Location, searched bool) {
+	// Also skip a resource whose objects a target covers, because per-node objects can be numerous and large.
 	if !resource.IsCustom() || !s.Includes(resource) || resource.Group == v1alpha1.SweepReports.Group || s.isCovered(resource, &Location{}) {
 		return nil, false
 	}
@@ -215,7 +224,7 @@ func (s *search) discover(ctx context.Context, resource kube.APIResource) (locat
 		err = errors.New("too large to read completely")
 	}
 	if err != nil {
-		s.skip(resource.Kind, err)
+		s.addNotChecked(resource.Kind, err)
 	}
 	locations = slices.DeleteFunc(locations, func(l Location) bool { return s.isCovered(resource, &l) })
 	for i := range locations {
@@ -224,8 +233,8 @@ func (s *search) discover(ctx context.Context, resource kube.APIResource) (locat
 	return locations, true
 }
 
-// isCovered reports whether a target covers a location in all objects that have it. Partly covered locations are
-// reported twice rather than missed.
+// isCovered reports whether a target covers a location in all objects that have it. A partly covered location counts
+// as not covered, because reporting entries twice is better than missing them.
 func (s *search) isCovered(resource kube.APIResource, l *Location) bool {
 	return slices.ContainsFunc(s.Targets, func(t status.Target) bool {
 		// l.Object is empty if the location occurs in several objects.
@@ -236,19 +245,20 @@ func (s *search) isCovered(resource kube.APIResource, l *Location) bool {
 	})
 }
 
+// blockingReasons holds the reasons that count toward Finding.Blocked.
 var blockingReasons = sets.New(verdict.HasFinalizers, verdict.DeletionInProgress, verdict.OwnerExists, verdict.ExternallyManaged, verdict.KeptByAnnotation, verdict.KeepIfMatched)
 
-// evaluate summarizes the plan for a target, and adds the names of its deleted nodes to deleted.
-func (s *search) evaluate(ctx context.Context, target status.Target, resource kube.APIResource, deleted sets.Set[string]) (Finding, error) {
+// evaluateTarget summarizes the plan for a target, and adds the names of its deleted nodes to deleted.
+func (s *search) evaluateTarget(ctx context.Context, target status.Target, resource kube.APIResource, deleted sets.Set[string]) (Finding, error) {
 	reconciler, err := sweep.NewReconciler(s.client, s.Tracker, target, sweep.Options{AllFindings: true})
 	if err != nil {
 		return Finding{}, err
 	}
 	report := reconciler.Plan(ctx)
 	if report.State == status.Forbidden {
-		s.skip(resource.Kind, errors.New(ReasonForbidden))
+		s.addNotChecked(resource.Kind, errors.New(ReasonForbidden))
 	} else if report.State != status.OK { // NotInstalled means that only another version is served
-		s.skip(resource.Kind, errors.New(report.Message))
+		s.addNotChecked(resource.Kind, errors.New(report.Message))
 	}
 
 	finding := Finding{Target: target.Name, Resource: resource.String(), HasStatus: resource.HasStatus}
@@ -283,15 +293,4 @@ func (s *search) evaluate(ctx context.Context, target status.Target, resource ku
 		finding.Location = fmt.Sprintf("%d %s", len(affected), resource.Resource)
 	}
 	return finding, nil
-}
-
-// Describe returns the objects and the path of a location in the resource, for display.
-func (p *Location) Describe(resource kube.APIResource) string {
-	switch {
-	case p.Path == "":
-		return resource.Kind + " objects"
-	case p.Object.Name != "":
-		return fmt.Sprintf("%s %s, %s", resource.Kind, strings.TrimPrefix(p.Object.String(), "/"), p.Path)
-	}
-	return resource.Resource + ", " + p.Path
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// maxBytes limits how much of one resource is read. The reports of security scanners can add up to gigabytes, and a
+// maxBytesPerResource limits how much of one resource is read. The reports of security scanners can add up to gigabytes, and a
 // sample is enough to detect node names.
-const maxBytes = 64 << 20
+const maxBytesPerResource = 64 << 20
 
 // ReadNodes lists the cluster's Nodes. It returns an error if there are none.
 func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
@@ -34,10 +34,12 @@ func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
 // Find returns the locations of node names in a resource: maps, lists, or the names of its objects. complete is false
 // if it stopped reading after 64 MiB.
 func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource, scope Scope) (locations []Location, complete bool, err error) {
-	s, size, complete := newScanner(nodes), 0, true
+	s, size := newScanner(nodes), 0
+	complete = true
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: scope.Namespace}
 	err = kube.Each(ctx, client, collection, metav1.ListOptions{LabelSelector: scope.LabelSelector}, func(raw *json.RawMessage) error {
-		if size += len(*raw); size > maxBytes {
+		size += len(*raw)
+		if size > maxBytesPerResource {
 			complete = false
 			return kube.ErrStop
 		}

@@ -27,47 +27,24 @@ func (n Nodes) mostHaveDigits() bool {
 
 func hasDigit(name string) bool { return strings.ContainsAny(name, "0123456789") }
 
-// Location describes a field of a resource that holds per-node entries.
-type Location struct {
-	// Path locates the map or list, for example status.nodes. Variable segments are "*". It is empty if the objects
-	// themselves are named after nodes.
-	Path string
-	// NodeField is the field of a list item that holds the node name. It is empty for map keys and lists of strings.
-	NodeField string
-	// Ambiguous is true if another field of the items also holds node names.
-	Ambiguous bool
-	// Object is set if all entries are in a single object.
-	Object types.NamespacedName
-	// Entries is the total number of entries. Existing is the number of distinct existing Nodes among them.
-	Entries, Existing int
-	// Stale lists the names without a Node, sorted. StaleEntries is the number of entries with such a name.
-	Stale        []string
-	StaleEntries int
-
-	entries map[string]int
-}
-
-// Contains reports whether there is an entry for the node.
-func (p *Location) Contains(node string) bool { return p.entries[node] > 0 }
-
 // maxLocations limits the fields tracked per resource. Real CRDs have up to 300.
 const maxLocations = 2000
 
 // scanner accumulates statistics for the objects of one resource.
 type scanner struct {
-	nodes    Nodes
-	numbered bool
-	stats    map[locationKey]*nameStats
+	nodes        Nodes
+	requireDigit bool // ignore Node names without a digit; see Nodes.mostHaveDigits
+	stats        map[locationKey]*nameStats
 }
 
 func newScanner(nodes Nodes) *scanner {
-	return &scanner{nodes: nodes, numbered: nodes.mostHaveDigits(), stats: map[locationKey]*nameStats{}}
+	return &scanner{nodes: nodes, requireDigit: nodes.mostHaveDigits(), stats: map[locationKey]*nameStats{}}
 }
 
 // isNode reports whether text unambiguously names an existing Node.
 func (s *scanner) isNode(text string) bool {
 	_, exists := s.nodes[text]
-	return exists && (!s.numbered || hasDigit(text))
+	return exists && (!s.requireDigit || hasDigit(text))
 }
 
 // locationKey holds the Path and NodeField of a Location.
@@ -100,18 +77,18 @@ type object struct {
 // addObject scans the name and status of an object.
 func (s *scanner) addObject(o *object) {
 	name := types.NamespacedName{Namespace: o.Metadata.Namespace, Name: o.Metadata.Name}
-	if o.mayEndWithNode() {
-		s.observeNames(locationKey{}, name, []string{name.Name})
-		if n := s.stats[locationKey{}]; n != nil && o.Metadata.CreationTimestamp.Before(s.nodes[name.Name]) {
-			n.older++
+	if o.mayBePerNodeRecord() {
+		s.recordNames(locationKey{}, name, []string{name.Name})
+		if stats := s.stats[locationKey{}]; stats != nil && o.Metadata.CreationTimestamp.Before(s.nodes[name.Name]) {
+			stats.older++
 		}
 	}
 	s.walk(o.Status, "status", false, name)
 }
 
-// mayEndWithNode reports whether the object could be a per-node record. Machine inventories have finalizers or other
-// owners.
-func (o *object) mayEndWithNode() bool {
+// mayBePerNodeRecord reports whether the object could be a per-node record. Objects with finalizers, or with
+// owners other than a Node, DaemonSet or Namespace, usually represent machines and outlive their Nodes.
+func (o *object) mayBePerNodeRecord() bool {
 	for _, owner := range o.Metadata.OwnerReferences {
 		if !slices.Contains([]string{"Node", "DaemonSet", "Namespace"}, owner.Kind) {
 			return false
@@ -123,18 +100,19 @@ func (o *object) mayEndWithNode() bool {
 // fieldName matches API field names. Other map keys are data, such as node, image or zone names.
 var fieldName = regexp.MustCompile(`^[a-z][A-Za-z]*$`)
 
-// walk scans a value recursively. Below a data key it considers only lists, because maps there describe a single entry.
-func (s *scanner) walk(value any, path string, belowData bool, owner types.NamespacedName) {
+// walk records the map keys and list items in a value, recursively. belowData is true below a key that is data, such as a
+// node name. Map keys are ignored there, because such a map describes a single entry.
+func (s *scanner) walk(value any, path string, belowData bool, objectName types.NamespacedName) {
 	switch value := value.(type) {
 	case map[string]any:
 		if !belowData {
-			s.observeNames(locationKey{path, ""}, owner, slices.Collect(maps.Keys(value)))
+			s.recordNames(locationKey{path, ""}, objectName, slices.Collect(maps.Keys(value)))
 		}
 		for key, v := range value {
 			if fieldName.MatchString(key) && !s.isNode(key) {
-				s.walk(v, path+"."+key, belowData, owner)
+				s.walk(v, path+"."+key, belowData, objectName)
 			} else {
-				s.walk(v, path+".*", true, owner)
+				s.walk(v, path+".*", true, objectName)
 			}
 		}
 	case []any:
@@ -143,7 +121,7 @@ func (s *scanner) walk(value any, path string, belowData bool, owner types.Names
 			collectStrings(item, "", fields)
 		}
 		for field, found := range fields {
-			s.observeNames(locationKey{path, field}, owner, found)
+			s.recordNames(locationKey{path, field}, objectName, found)
 		}
 	}
 }
@@ -162,70 +140,70 @@ func collectStrings(value any, field string, into map[string][]string) {
 	}
 }
 
-// observeNames records the strings of one map or list.
-func (s *scanner) observeNames(key locationKey, owner types.NamespacedName, found []string) {
-	n := s.stats[key]
-	if n == nil {
+// recordNames adds the strings of one map or list to the statistics of its location.
+func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, found []string) {
+	stats := s.stats[key]
+	if stats == nil {
 		if len(s.stats) == maxLocations {
 			return
 		}
-		n = &nameStats{entries: map[string]int{}, object: owner}
-		s.stats[key] = n
+		stats = &nameStats{entries: map[string]int{}, object: objectName}
+		s.stats[key] = stats
 	}
 	seen := map[string]bool{}
 	for _, name := range found {
 		_, exists := s.nodes[name]
 		switch isNode := s.isNode(name); {
-		case name == "" || exists && !isNode || n.unknown > len(s.nodes):
+		case name == "" || exists && !isNode || stats.unknown > len(s.nodes):
 			continue // the name is inconclusive, or the location can no longer qualify
 		case isNode && seen[name]:
-			n.repeated = true
-		case !isNode && n.entries[name] == 0:
-			n.unknown++
+			stats.repeated = true
+		case !isNode && stats.entries[name] == 0:
+			stats.unknown++
 		}
 		seen[name] = true
-		n.entries[name]++
-		n.multipleObjects = n.multipleObjects || n.object != owner
+		stats.entries[name]++
+		stats.multipleObjects = stats.multipleObjects || stats.object != objectName
 	}
 }
 
-// checkSiblingFields reports whether another field of the same list holds Node names, and whether that field repeats a
-// Node, which indicates workload placement.
+// checkSiblingFields inspects the other fields of the same list. ambiguous is true if one of them also holds Node names.
+// placement is true if such a field repeats a Node, which indicates that the items are workloads rather than nodes.
 func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, placement bool) {
-	for other, n := range s.stats {
-		if other.path == key.path && other.field != key.field && len(n.entries) > n.unknown {
-			ambiguous, placement = true, placement || n.repeated
+	for other, stats := range s.stats {
+		if other.path == key.path && other.field != key.field && len(stats.entries) > stats.unknown {
+			ambiguous, placement = true, placement || stats.repeated
 		}
 	}
 	return ambiguous, placement
 }
 
-// locations returns the locations with at least two existing Nodes that make up at least half of the distinct names,
-// sorted by path. It excludes workload placements, which repeat a Node, and machine inventories, which predate their
-// Nodes.
+// locations returns the locations that appear to hold per-node entries, sorted by path. A location qualifies if at least
+// two, and at least half, of its distinct names are existing Nodes. It is excluded if a Node occurs twice in one list,
+// as in workload placements, or if most objects are older than their Nodes, as in machine inventories.
 func (s *scanner) locations() []Location {
 	var locations []Location
-	for key, n := range s.stats {
-		existing := len(n.entries) - n.unknown
-		if existing < 2 || existing < n.unknown || n.repeated || 2*n.older > existing {
+	for key, stats := range s.stats {
+		existing := len(stats.entries) - stats.unknown
+		if existing < 2 || existing < stats.unknown || stats.repeated || 2*stats.older > existing {
 			continue
 		}
 		ambiguous, placement := s.checkSiblingFields(key)
 		if placement {
 			continue
 		}
-		p := Location{Ambiguous: ambiguous, Path: key.path, NodeField: key.field, Existing: existing, entries: n.entries}
-		if !n.multipleObjects {
-			p.Object = n.object
+		l := Location{Ambiguous: ambiguous, Path: key.path, NodeField: key.field, Existing: existing, entries: stats.entries}
+		if !stats.multipleObjects {
+			l.Object = stats.object
 		}
-		for name, entries := range n.entries {
-			p.Entries += entries
+		for name, entries := range stats.entries {
+			l.Entries += entries
 			if _, exists := s.nodes[name]; !exists {
-				p.Stale, p.StaleEntries = append(p.Stale, name), p.StaleEntries+entries
+				l.Stale, l.StaleEntries = append(l.Stale, name), l.StaleEntries+entries
 			}
 		}
-		slices.Sort(p.Stale)
-		locations = append(locations, p)
+		slices.Sort(l.Stale)
+		locations = append(locations, l)
 	}
 	slices.SortFunc(locations, func(a, b Location) int {
 		return strings.Compare(a.Path+" "+a.NodeField, b.Path+" "+b.NodeField)

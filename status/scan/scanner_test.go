@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-var noon = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
+var nodeCreationTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
-func nodesOf(names ...string) Nodes {
+func newNodes(names ...string) Nodes {
 	nodes := Nodes{}
 	for _, name := range names {
-		nodes[name] = noon
+		nodes[name] = nodeCreationTime
 	}
 	return nodes
 }
@@ -32,48 +32,46 @@ func scanObjects(t *testing.T, nodes Nodes, objects ...string) string {
 			status = "null"
 		}
 		var o object
-		if err := json.Unmarshal(fmt.Appendf(nil, `{"metadata": {%s}, "status": %s}`, metadata, status),
-			&o); err != nil {
+		if err := json.Unmarshal(fmt.Appendf(nil, `{"metadata": {%s}, "status": %s}`, metadata, status), &o); err != nil {
 			t.Fatalf("%s: %v", text, err)
 		}
 		if o.Metadata.CreationTimestamp.IsZero() {
-			o.Metadata.CreationTimestamp = noon
+			o.Metadata.CreationTimestamp = nodeCreationTime
 		}
 		s.addObject(&o)
 	}
 	var lines []string
-	for _, p := range s.locations() {
-		lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s[%s] %d of %d, stale %s %s", p.Path, p.NodeField,
-			p.Existing, p.Entries, strings.Join(p.Stale, ","), strings.Trim(p.Object.String(), "/"))))
+	for _, l := range s.locations() {
+		lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s[%s] %d of %d, stale %s %s", l.Path, l.NodeField,
+			l.Existing, l.Entries, strings.Join(l.Stale, ","), strings.Trim(l.Object.String(), "/"))))
 	}
 	return strings.Join(lines, "\n")
 }
 
 func TestLocations(t *testing.T) {
-	nodes := nodesOf("n1", "n2", "n3", "default")
-	for name, test := range map[string]struct {
+	nodes := newNodes("n1", "n2", "n3", "default")
+	for name, tc := range map[string]struct {
 		objects []string
 		want    string
 	}{
-		"the keys of a map": {[]string{`"name": "a", "namespace": "ns" | {"nodes": {"n1": {}, "n2": {}, "gone1": {}}}`},
+		"map keys": {[]string{`"name": "a", "namespace": "ns" | {"nodes": {"n1": {}, "n2": {}, "gone1": {}}}`},
 			"status.nodes[] 2 of 3, stale gone1 ns/a"},
-		"the strings of a list": {[]string{` | {"attached": ["n1", "n2", "gone1"]}`},
+		"list of strings": {[]string{` | {"attached": ["n1", "n2", "gone1"]}`},
 			"status.attached[] 2 of 3, stale gone1 object-0"},
-		"the items of a list": {[]string{` | {"pool": {"members": [{"node": "n1", "state": "Ready"}, ` +
-			`{"node": "n2", "state": "Ready"}, {"node": "gone1", "state": "Ready"}]}}`},
+		"list of objects": {[]string{` | {"pool": {"members": [{"node": "n1", "state": "Ready"}, {"node": "n2", "state": "Ready"}, {"node": "gone1", "state": "Ready"}]}}`},
 			"status.pool.members[node] 2 of 3, stale gone1 object-0"},
-		"a field within the items": {[]string{` | {"a": [{"ref": {"name": "n1"}}, {"ref": {"name": "n2"}}]}`},
+		"nested field of list items": {[]string{` | {"a": [{"ref": {"name": "n1"}}, {"ref": {"name": "n2"}}]}`},
 			"status.a[ref.name] 2 of 2, stale  object-0"},
-		"in several objects": {[]string{` | {"nodes": {"n1": {}, "gone1": {}}}`,
+		"several objects": {[]string{` | {"nodes": {"n1": {}, "gone1": {}}}`,
 			` | {"nodes": {"n2": {}, "gone1": {}}}`},
 			"status.nodes[] 2 of 4, stale gone1"},
-		"lists below data": {[]string{` | {"failures": {"img:1": [{"node": "n1"}], "img:2": [{"node": "n2"}]}}`},
+		"lists below data keys": {[]string{` | {"failures": {"img:1": [{"node": "n1"}], "img:2": [{"node": "n2"}]}}`},
 			"status.failures.*[node] 2 of 2, stale  object-0"},
-		"objects of nodes": {[]string{`"name": "n1"`, `"name": "n2"`, `"name": "gone1"`}, "[] 2 of 3, stale gone1"},
+		"objects named after Nodes": {[]string{`"name": "n1"`, `"name": "n2"`, `"name": "gone1"`}, "[] 2 of 3, stale gone1"},
 
 		"one existing Node only":            {[]string{` | {"nodes": {"n1": {}}}`}, ""},
 		"less than half are existing Nodes": {[]string{` | {"a": ["n1", "n2", "x", "y", "z"]}`}, ""},
-		"half": {[]string{` | {"a": ["n1", "n2", "x", "y"]}`},
+		"exactly half are existing Nodes": {[]string{` | {"a": ["n1", "n2", "x", "y"]}`},
 			"status.a[] 2 of 4, stale x,y object-0"},
 		"workload placement": {[]string{` | {"a": [{"node": "n1"}, {"node": "n2"}, {"node": "n1"}]}`},
 			""},
@@ -81,36 +79,35 @@ func TestLocations(t *testing.T) {
 		"map below a data key":     {[]string{` | {"nodes": {"x-1": {"n1": {}, "n2": {}}}}`}, ""},
 		"placement in a sibling field": {[]string{` | {"a": [{"on": "n1", "was": "n2"}, {"on": "n1", "was": "n3"}]}`},
 			""},
-		"machines": {[]string{`"name": "n1", "finalizers": ["f"]`,
+		"objects with finalizers": {[]string{`"name": "n1", "finalizers": ["f"]`,
 			`"name": "n2", "finalizers": ["f"]`}, ""},
 		"objects with other owners": {[]string{`"name": "n1", "ownerReferences": [{"kind": "MachineSet"}]`,
 			`"name": "n2", "ownerReferences": [{"kind": "MachineSet"}]`}, ""},
 		"objects older than their Nodes": {
 			[]string{`"name": "n1", "creationTimestamp": "2026-06-01T12:00:00Z"`,
 				`"name": "n2", "creationTimestamp": "2026-06-01T12:00:00Z"`}, ""},
-		"no status, or none that is an object": {[]string{``, ` | "Ready"`, ` | [["n1"], ["n2"]]`, ` | {"a": null}`},
+		"missing or non-object status": {[]string{``, ` | "Ready"`, ` | [["n1"], ["n2"]]`, ` | {"a": null}`},
 			""},
 	} {
-		if got := scanObjects(t, nodes, test.objects...); got != test.want {
-			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		if got := scanObjects(t, nodes, tc.objects...); got != tc.want {
+			t.Errorf("%s: got %q, want %q", name, got, tc.want)
 		}
 	}
 }
 
 func TestNodeNamesWithoutDigits(t *testing.T) {
-	nodes := nodesOf("alpha", "beta", "gamma")
-	if got := scanObjects(t, nodes, ` | {"nodes": {"alpha": {}, "beta": {}, "delta": {}}}`); got !=
-		"status.nodes[] 2 of 3, stale delta object-0" {
-		t.Errorf("got %q", got)
+	nodes := newNodes("alpha", "beta", "gamma")
+	got := scanObjects(t, nodes, ` | {"nodes": {"alpha": {}, "beta": {}, "delta": {}}}`)
+	if want := "status.nodes[] 2 of 3, stale delta object-0"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
 func TestScannerMemoryIsBounded(t *testing.T) {
-	s := newScanner(nodesOf("n1", "n2"))
+	s := newScanner(newNodes("n1", "n2"))
 	for i := range 1000 {
 		var o object
-		if err := json.Unmarshal(fmt.Appendf(nil, `{"status": {"images": ["a%d"], "k%d": {"x": 1}}}`, i, i),
-			&o); err != nil {
+		if err := json.Unmarshal(fmt.Appendf(nil, `{"status": {"images": ["a%d"], "k%d": {"x": 1}}}`, i, i), &o); err != nil {
 			t.Fatal(err)
 		}
 		s.addObject(&o)
@@ -133,19 +130,19 @@ func TestNoFalsePositives(t *testing.T) {
 		{"default", "main", "worker-3"}} {
 		kinds = 0
 		for line := range strings.Lines(string(file)) {
-			at := strings.Index(line, "{")
-			if strings.HasPrefix(line, "#") || at < 0 {
+			start := strings.Index(line, "{")
+			if strings.HasPrefix(line, "#") || start < 0 {
 				continue
 			}
 			kinds++
-			status := strings.NewReplacer("NODE1", nodes[0], "NODE2", nodes[1], "NODE3", nodes[2]).Replace(line[at:])
+			status := strings.NewReplacer("NODE1", nodes[0], "NODE2", nodes[1], "NODE3", nodes[2]).Replace(line[start:])
 			// Use two objects to exercise aggregation.
-			if got := scanObjects(t, nodesOf(nodes...), " | "+strings.TrimSpace(status), " | "+strings.TrimSpace(status)); got != "" {
-				t.Errorf("%s with Nodes such as %s: %s", line[:at], nodes[0], got)
+			if got := scanObjects(t, newNodes(nodes...), " | "+strings.TrimSpace(status), " | "+strings.TrimSpace(status)); got != "" {
+				t.Errorf("%s with Nodes such as %s: got locations %q, want none", line[:start], nodes[0], got)
 			}
 		}
 	}
 	if kinds < 40 {
-		t.Errorf("only %d kinds", kinds)
+		t.Errorf("read %d kinds from the test data, want at least 40", kinds)
 	}
 }

@@ -42,10 +42,13 @@ type recordedEntry struct {
 	time time.Time
 }
 
-// recordedEntries merges the change's sources. For a map, the latest record of each key wins. List items have no
-// identity, so the latest record of each target wins, and two targets may have recorded the same item.
+// recordedEntries merges the entries of the change's records. For a map, it uses the latest record of each key. List
+// items have no identity, so it uses the latest record of each target, and includes an item only once if two targets
+// recorded it. superseded is true if it ignored an older record with different content.
 func (c *Change) recordedEntries() (entries []recordedEntry, superseded bool) {
-	keys, items, targets := map[string]string{}, map[string]int{}, sets.New[string]()
+	keys := map[string]string{}   // value of each included map key
+	items := map[string]int{}     // number of included copies of each list item
+	targets := sets.New[string]() // targets of the newer records
 	for _, s := range c.sources {
 		copies := map[string]int{} // a list can hold equal items
 		for i := range s.Entries {
@@ -60,7 +63,7 @@ func (c *Change) recordedEntries() (entries []recordedEntry, superseded bool) {
 				superseded = superseded || keys[*entry.Key] != value
 			case entry.Key != nil:
 				keys[*entry.Key], entries = value, append(entries, recordedEntry{entry, s.Time})
-			case copies[value] <= items[value]:
+			case copies[value] <= items[value]: // already included
 			case targets.Has(s.Target):
 				superseded = true
 			default:
@@ -77,13 +80,14 @@ type entriesDiff struct {
 	metadata   metav1.ObjectMeta
 	errs       map[*Change]error
 	missing    map[*Change][]recordedEntry
-	transfers  map[*Change][]transfer
+	transfers  map[*Change][]ownershipTransfer
 	operations []document.Operation // add the missing entries
 }
 
-// diffEntries compares the result of reading a resource with changes that share a subresource. It performs no I/O.
+// diffEntries compares changes with the current content of their resource. raw and readErr are the result of reading it.
+// All changes must be for the same object and subresource. diffEntries performs no I/O.
 func diffEntries(raw []byte, readErr error, changes []*Change) *entriesDiff {
-	d := &entriesDiff{errs: map[*Change]error{}, missing: map[*Change][]recordedEntry{}, transfers: map[*Change][]transfer{}}
+	d := &entriesDiff{errs: map[*Change]error{}, missing: map[*Change][]recordedEntry{}, transfers: map[*Change][]ownershipTransfer{}}
 	var obj metav1.PartialObjectMetadata
 	err := readErr
 	if err == nil {
@@ -98,7 +102,8 @@ func diffEntries(raw []byte, readErr error, changes []*Change) *entriesDiff {
 
 	byPath := map[string][]*Change{}
 	for _, c := range changes {
-		if d.errs[c] = err; err == nil {
+		d.errs[c] = err
+		if err == nil {
 			byPath[c.Path] = append(byPath[c.Path], c)
 		}
 	}
@@ -109,7 +114,8 @@ func diffEntries(raw []byte, readErr error, changes []*Change) *entriesDiff {
 	return d
 }
 
-// diffPath handles the changes of one map or list. created tracks the parents that earlier operations add.
+// diffPath adds the differences for one map or list to d. created holds the JSON pointers of the parent fields that
+// earlier operations add.
 func (d *entriesDiff) diffPath(raw []byte, changes []*Change, created map[string]bool) {
 	path := findPath(changes[0].sources[0].target, changes[0].Path).Path
 	// If two nodes held the same key at different times, the later one gets it.
@@ -118,7 +124,8 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*Change, created map[string
 	var missing []recordedEntry
 	var valid []*Change
 	for _, c := range changes {
-		if d.errs[c] = err; err == nil {
+		d.errs[c] = err
+		if err == nil {
 			d.missing[c], d.errs[c] = current.findMissing(c)
 		}
 		if d.errs[c] == nil {
@@ -131,7 +138,8 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*Change, created map[string
 	}
 
 	null, sameVersion := json.RawMessage("null"), document.Test("/metadata/resourceVersion", document.Quote(d.metadata.ResourceVersion))
-	for i := range path { // empty parents may have been omitted
+	// Create any missing parents. A writer may have omitted them once they were empty.
+	for i := range path {
 		pointer, empty := document.Pointer(path[:i+1]), "{}"
 		if i == len(path)-1 && !current.isMap {
 			empty = "[]"
@@ -168,6 +176,7 @@ type container struct {
 	itemsByNode   map[*document.EntryPath]map[string][]int
 }
 
+// parseContainer parses the map or list at path in a resource. A missing or null field yields an empty container.
 func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
 	c := &container{claimed: map[string]bool{}, addedItems: map[string]int{}, itemsByNode: map[*document.EntryPath]map[string][]int{}}
 	value, err := document.Lookup(raw, path)
@@ -181,7 +190,8 @@ func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
 	return c, nil
 }
 
-// findMissing returns the recorded entries that the container lacks, or an error if the node has other entries by now.
+// findMissing returns the recorded entries that the container lacks, and reserves them for the change. It fails if
+// the container holds different entries for the same keys or node.
 func (c *container) findMissing(change *Change) (missing []recordedEntry, _ error) {
 	entries, _ := change.recordedEntries()
 	isMap := entries[0].Key != nil
@@ -209,6 +219,7 @@ func (c *container) findMissing(change *Change) (missing []recordedEntry, _ erro
 	return missing, nil
 }
 
+// findMissingItems implements findMissing for a list. Items are compared by value, and equal items are counted.
 func (c *container) findMissingItems(change *Change, entries []recordedEntry) (missing []recordedEntry, _ error) {
 	present, wanted := map[string]int{}, map[string]int{}
 	for _, index := range c.itemsOf(change) {
@@ -250,8 +261,8 @@ func (c *container) itemsOf(change *Change) (indexes []int) {
 	return slices.Compact(indexes)
 }
 
-// describe records in a change what Apply would write.
-func (d *entriesDiff) describe(c *Change) {
+// updatePlan records in a change what Apply would write, or marks the change as Unchanged or Failed.
+func (d *entriesDiff) updatePlan(c *Change) {
 	switch {
 	case d.errs[c] != nil:
 		c.fail(d.errs[c])
@@ -273,8 +284,9 @@ func (d *entriesDiff) describe(c *Change) {
 	}
 }
 
-// settle moves the changes that need no further write out of the Pending state, and returns the others.
-func (d *entriesDiff) settle(changes []*Change) (pending []*Change) {
+// updateStates marks changes as Restored or Failed if they need no further write, and returns those that are still pending.
+// A change fails if it would add an entry that the user has not reviewed.
+func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 	for _, c := range changes {
 		unplanned := func(entry recordedEntry) bool { return !c.planned.Has(entry.RemovedEntry) }
 		switch {
@@ -291,8 +303,8 @@ func (d *entriesDiff) settle(changes []*Change) (pending []*Change) {
 	return pending
 }
 
-// patch returns the next write: one that adds entries, or else one that restores their field managers.
-func (d *entriesDiff) patch(changes []*Change) (subresource string, patch []byte) {
+// nextPatch returns a JSON Patch that adds the missing entries. If none are missing, it restores their field managers.
+func (d *entriesDiff) nextPatch(changes []*Change) (subresource string, patch []byte) {
 	subresource, operations := changes[0].sources[0].target.Subresource(), d.operations
 	if len(operations) == 0 {
 		// A subresource ignores changes to managedFields.
@@ -302,10 +314,10 @@ func (d *entriesDiff) patch(changes []*Change) (subresource string, patch []byte
 	return subresource, document.Encode(append([]document.Operation{document.Test("/metadata/uid", document.Quote(string(d.metadata.UID)))}, operations...))
 }
 
-// remaining returns a measure of the outstanding work, which each successful write reduces.
-func (d *entriesDiff) remaining(changes []*Change) (n int) {
+// remainingWork returns a number that each effective write reduces. It detects writes that the API server discards.
+func (d *entriesDiff) remainingWork(changes []*Change) (n int) {
 	for _, c := range changes {
-		n += 2*len(d.missing[c]) + len(d.transfers[c]) // an added entry may need one transfer
+		n += 2*len(d.missing[c]) + len(d.transfers[c]) // an added entry may need one ownershipTransfer
 	}
 	return n
 }
@@ -325,18 +337,18 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 	for {
 		raw, err := client.GetRaw(ctx, ref)
 		diff := diffEntries(raw, err, changes)
-		pending := diff.settle(changes)
+		pending := diff.updateStates(changes)
 		if len(pending) == 0 {
 			return
 		}
-		if len(pending) < len(changes) { // the operations must not include those of settled changes
+		if len(pending) < len(changes) { // the operations must not include those of finished changes
 			changes, diff = pending, diffEntries(raw, nil, pending)
 		}
 
-		subresource, patch := diff.patch(changes)
-		rejected := apierrors.IsInvalid(lastErr) && bytes.Equal(patch, lastPatch) // its tests still hold
+		subresource, patch := diff.nextPatch(changes)
+		rejected := apierrors.IsInvalid(lastErr) && bytes.Equal(patch, lastPatch) // the patch is unchanged, so it did not lose a race
 		switch {
-		case diff.remaining(changes) == lastRemaining:
+		case diff.remainingWork(changes) == lastRemaining:
 			failAll(changes, errNotStored)
 			return
 		case rejected && len(changes) > 1: // bisect, so that one invalid entry does not block the others
@@ -350,7 +362,7 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 
 		lastPatch, lastErr = patch, client.Patch(ctx, ref, subresource, types.JSONPatchType, patch)
 		if lastErr == nil {
-			lastRemaining = diff.remaining(changes)
+			lastRemaining = diff.remainingWork(changes)
 		} else if !isTestFailure(lastErr) || backoff.Steps == 0 || kube.Sleep(ctx, backoff.Step()) != nil {
 			failAll(changes, lastErr)
 			return

@@ -9,20 +9,22 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-// A patch makes fieldManager the owner of the entries that it adds. A writer that uses server-side apply could then
-// neither change its entry without a conflict nor remove it, so the ownership is transferred back. Applying under the
-// writer's name instead would delete all other fields that it owns. An atomic map or list is never transferred, because
+// When undo adds an entry, the API server makes undo its field manager. A writer that uses server-side apply could then
+// no longer change the entry without a conflict, or remove it. Undo therefore edits managedFields to return the entry
+// to its original manager. Applying under the writer's name instead would delete all other fields that the writer owns.
+//
+// An atomic map or list is never transferred, because
 // that would hand over the entries of other nodes too.
 
-// transfer moves the ownership of an entry from fieldManager to its original manager.
-type transfer struct {
+// ownershipTransfer moves the ownership of an entry from fieldManager to its original manager.
+type ownershipTransfer struct {
 	path    document.FieldPath
 	element string // key in the FieldSet at path
 	manager string
 }
 
-// findTransfers returns the transfers that the existing entries of the changes need.
-func findTransfers(managedFields []metav1.ManagedFieldsEntry, path document.FieldPath, changes []*Change) map[*Change][]transfer {
+// findTransfers returns the transfers for the recorded entries at path that fieldManager currently owns.
+func findTransfers(managedFields []metav1.ManagedFieldsEntry, path document.FieldPath, changes []*Change) map[*Change][]ownershipTransfer {
 	if len(changes) == 0 {
 		return nil
 	}
@@ -51,15 +53,16 @@ func findTransfers(managedFields []metav1.ManagedFieldsEntry, path document.Fiel
 			entries, owners, managers = append(entries, entry), append(owners, c), append(managers, e.FieldManager.Name)
 		}
 	}
-	transfers := map[*Change][]transfer{}
+	transfers := map[*Change][]ownershipTransfer{}
 	for i, element := range owned.Elements(entries) {
 		if element != "" {
-			transfers[owners[i]] = append(transfers[owners[i]], transfer{path, element, managers[i]})
+			transfers[owners[i]] = append(transfers[owners[i]], ownershipTransfer{path, element, managers[i]})
 		}
 	}
 	return transfers
 }
 
+// indexOfManager returns the index of the matching entry in managedFields, or -1.
 func indexOfManager(managedFields []metav1.ManagedFieldsEntry, name string, operation metav1.ManagedFieldsOperationType, subresource string) int {
 	return slices.IndexFunc(managedFields, func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == name && e.Operation == operation && e.Subresource == subresource
@@ -67,7 +70,7 @@ func indexOfManager(managedFields []metav1.ManagedFieldsEntry, name string, oper
 }
 
 // transferOperations returns the operations that perform the transfers. There must be at least one.
-func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfers map[*Change][]transfer) []document.Operation {
+func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfers map[*Change][]ownershipTransfer) []document.Operation {
 	managedFields, subresource := slices.Clone(metadata.ManagedFields), changes[0].sources[0].target.Subresource()
 	own := indexOfManager(managedFields, fieldManager, metav1.ManagedFieldsOperationUpdate, subresource)
 	sets := map[int]document.FieldSet{own: document.ParseFieldSet(&managedFields[own])}
@@ -104,7 +107,8 @@ func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfer
 	}
 }
 
-// pruneEmpty removes the fields along path that have no children left, because a leaf would claim the whole field.
+// pruneEmpty removes the fields along path that have no children left. In a FieldSet, a field without children would claim
+// ownership of the field itself.
 func pruneEmpty(set document.FieldSet, path document.FieldPath) {
 	for i := len(path); i > 0; i-- {
 		if subtree := set.At(path[:i]); len(subtree) > 1 || len(subtree) == 1 && subtree["."] == nil {

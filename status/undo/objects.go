@@ -25,11 +25,11 @@ const restoringAnnotation = "unstale.dev/restoring"
 
 var (
 	errObjectConflict = errors.New("an object with this name exists, and has different content")
-	errStatusConflict = errors.New("a controller has already written a new one")
+	errStatusConflict = errors.New("a controller has already written a new status")
 )
 
-// sanitize returns a copy of obj without the fields that the API server generates.
-func sanitize(obj *unstructured.Unstructured) *unstructured.Unstructured {
+// withoutGeneratedFields returns a copy of obj without the fields that the API server generates.
+func withoutGeneratedFields(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj = obj.DeepCopy()
 	for _, field := range []string{"uid", "resourceVersion", "creationTimestamp", "generation", "managedFields", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"} {
 		unstructured.RemoveNestedField(obj.Object, "metadata", field)
@@ -55,7 +55,7 @@ func isIncomplete(c *Change, obj *unstructured.Unstructured) bool {
 	return obj.GetAnnotations()[restoringAnnotation] == string(c.Object.UID)
 }
 
-// savedObject returns the manifest of the latest record, which has passed validation.
+// savedObject decodes the manifest of the latest record. That cannot fail, because the record was validated.
 func (c *Change) savedObject() *unstructured.Unstructured {
 	obj, _ := decodeObject(c.sources[0].Manifest)
 	return obj
@@ -64,14 +64,14 @@ func (c *Change) savedObject() *unstructured.Unstructured {
 // evaluateObject records in a change what Apply would write, given the result of reading the object.
 func evaluateObject(c *Change, raw []byte, readErr error) {
 	saved := c.savedObject()
-	want := sanitize(saved)
+	want := withoutGeneratedFields(saved)
 	switch current, err := decodeObject(raw); {
-	case kube.IsNotFound(readErr):
+	case kube.IsNotFound(readErr): // the change stays pending
 	case readErr != nil || err != nil:
 		c.fail(cmp.Or(readErr, err))
 	case isIncomplete(c, current):
 		c.addNote("an interrupted restoration is completed")
-	case current.GetUID() == c.Object.UID || equality.Semantic.DeepEqual(sanitize(current).Object, want.Object):
+	case current.GetUID() == c.Object.UID || equality.Semantic.DeepEqual(withoutGeneratedFields(current).Object, want.Object):
 		c.State = Unchanged
 	default:
 		c.fail(errObjectConflict)
@@ -132,6 +132,7 @@ func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
 	return statusErr
 }
 
+// otherManagers returns the managedFields entries of all managers except undo.
 func otherManagers(obj *unstructured.Unstructured) []metav1.ManagedFieldsEntry {
 	return slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 }

@@ -55,7 +55,7 @@ type Change struct {
 
 	// sources holds the valid records, newest first.
 	sources []source
-	// planned identifies the elements of Entries within sources.
+	// planned holds the entries of sources that the user reviews as Entries. Apply adds no others.
 	planned sets.Set[*status.RemovedEntry]
 }
 
@@ -68,6 +68,7 @@ type source struct {
 // noteSuperseded is the note for a change whose records disagree.
 const noteSuperseded = "an older record with different content is ignored"
 
+// addNote appends a note to the message.
 func (c *Change) addNote(note string) { c.Message = strings.TrimPrefix(c.Message+"; "+note, "; ") }
 
 // fail marks the change as Failed. It does nothing if err is nil.
@@ -100,7 +101,7 @@ func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoReco
 		}
 		diff := diffEntries(raw, err, group)
 		for _, c := range group {
-			diff.describe(c)
+			diff.updatePlan(c)
 		}
 	}
 	return p
@@ -128,7 +129,7 @@ func (p *Plan) Count(state State) (n int) {
 	return n
 }
 
-// pendingGroups groups the pending changes that one request can write.
+// pendingGroups returns the pending changes, grouped so that one request can write each group.
 func (p *Plan) pendingGroups() (groups [][]*Change) {
 	type groupKey struct {
 		object      status.ObjectRef
@@ -157,7 +158,7 @@ func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
 	}
 	changes := map[changeKey]*Change{}
 	for _, record := range newestFirst(records) {
-		target, err := validate(record, opts)
+		target, err := validateRecord(record, opts)
 		if err != nil {
 			c := &Change{Object: record.Object, Node: record.Node}
 			c.fail(err)

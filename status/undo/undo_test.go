@@ -44,15 +44,15 @@ const (
 	widgetRecord = recordHeader + `"object": {"group": "example.com", "version": "v1", "resource": "widgets", "namespace": "ns", "name": "shared", "uid": "u"}, `
 	mapRecord    = widgetRecord + `"entries": [{"path": "status.map", "key": "k/~", "value": {"node": "a"}}]}`
 	listRecord   = widgetRecord + `"entries": [{"path": "status.list", "index": 1, "value": "a-x"}]}`
-	objectRecord = recordHeader + `"object": {"group": "example.com", "version": "v1", "resource": "gadgets", "namespace": "ns", "name": "a", "uid": "u"}, ` +
-		`"manifest": {"apiVersion": "example.com/v1", "kind": "Gadget", "metadata": {"name": "a", "namespace": "ns", "uid": "u", "labels": {"app": "a"}}}}`
+	gadgetRecord = recordHeader + `"object": {"group": "example.com", "version": "v1", "resource": "gadgets", "namespace": "ns", "name": "a", "uid": "u"}, `
+	objectRecord = gadgetRecord + `"manifest": {"apiVersion": "example.com/v1", "kind": "Gadget", "metadata": {"name": "a", "namespace": "ns", "uid": "u", "labels": {"app": "a"}}}}`
 )
 
-// edit replaces pairs of substrings, each of which must occur.
-func edit(text string, pairs ...string) string {
+// mustReplace replaces pairs of substrings, each of which must occur.
+func mustReplace(text string, pairs ...string) string {
 	for i := 0; i < len(pairs); i += 2 {
 		if !strings.Contains(text, pairs[i]) {
-			panic("no " + pairs[i])
+			panic("substring not found: " + pairs[i])
 		}
 		text = strings.ReplaceAll(text, pairs[i], pairs[i+1])
 	}
@@ -72,11 +72,11 @@ func TestRead(t *testing.T) {
 	records, malformed, err := Read(strings.NewReader(strings.Join([]string{
 		mapRecord,
 		`2026-07-01T12:00:00Z {"msg": "removing", "undo": ` + listRecord + "}",
-		"12:00:00Z info deleting key=a undo=" + objectRecord,
+		`2026-07-01T12:00:00Z info sweep deleting {"key": "a", "undo": ` + objectRecord + "}",
 		"", "not JSON", `{"msg": "removing", "key": "0a", "value": "00ff"}`,
 		mapRecord[:100],
-		edit(mapRecord, "v1alpha1", "v2"),
-		edit(mapRecord, `"k/~"`, "7"),
+		mustReplace(mapRecord, "v1alpha1", "v2"),
+		mustReplace(mapRecord, `"k/~"`, "7"),
 	}, "\n")))
 	if err != nil || len(records) != 3 || len(malformed) != 3 || !strings.HasPrefix(malformed[0].Error(), "line 7: ") {
 		t.Errorf("got %d records, malformed lines %v and error %v", len(records), malformed, err)
@@ -91,7 +91,8 @@ type limitedWriter struct {
 
 func (w *limitedWriter) Write(p []byte) (int, error) {
 	n, _ := w.Buffer.Write(p[:min(len(p), w.limit)])
-	if w.limit -= n; n < len(p) {
+	w.limit -= n
+	if n < len(p) {
 		return n, errors.New("no space left on device")
 	}
 	return n, nil
@@ -136,30 +137,30 @@ func TestValidate(t *testing.T) {
 		"map entry":                {mapRecord, ""},
 		"list item":                {listRecord, ""},
 		"object":                   {objectRecord, ""},
-		"renamed target":           {edit(mapRecord, `"target": "entries"`, `"target": "x"`), ""},
-		"another cluster":          {edit(mapRecord, `"cluster",`, `"x",`), "another cluster"},
-		"no UID":                   {edit(mapRecord, `"u"`, `""`), "does not identify"},
-		"deep nesting":             {edit(mapRecord, `{"node": "a"}`, `{"node": "a", "x": `+strings.Repeat("[", 5000)+strings.Repeat("]", 5000)+"}"), "nesting"},
-		"invalid field manager":    {edit(mapRecord, `"key"`, `"fieldManager": {"name": "a\u0007"}, "key"`), "invalid field manager"},
-		"no node":                  {edit(mapRecord, `"a"`, `""`), "no valid node"},
-		"deleted by an agent":      {edit(objectRecord, `"manifest"`, `"ignored"`), "no manifest"},
-		"another resource":         {edit(mapRecord, "widgets", "secrets"), noTarget},
-		"another version":          {edit(mapRecord, `"v1"`, `"v2"`), noTarget},
-		"another namespace":        {edit(mapRecord, `"ns"`, `"x"`), noTarget},
-		"another name":             {edit(mapRecord, "shared", "x"), noTarget},
-		"another path":             {edit(mapRecord, "status.map", "spec.map"), noTarget},
-		"parent path":              {edit(mapRecord, "status.map", "status"), noTarget},
-		"entry of another node":    {edit(mapRecord, `{"node": "a"}`, `{"node": "b"}`), noTarget},
-		"item outside the pattern": {edit(listRecord, "a-x", "a"), noTarget},
-		"key and index":            {edit(listRecord, `"index"`, `"key": "a-x", "index"`), noTarget},
-		"no value":                 {edit(mapRecord, `"value"`, `"ignored"`), noTarget},
-		"object of entry target":   {edit(objectRecord, "gadgets", "widgets"), noTarget},
-		"unselected object":        {edit(objectRecord, `"app": "a"`, `"app": "b"`), noTarget},
-		"manifest with other name": {edit(objectRecord, `{"name": "a"`, `{"name": "b"`), noTarget},
-		"duplicate metadata":       {edit(objectRecord, `{"app": "a"}}`, `{"app": "a"}}, "metadata": {"name": "a", "namespace": "ns", "uid": "u"}`), noTarget},
-		"manifest in other group":  {edit(objectRecord, "example.com/v1", "v1"), noTarget},
+		"renamed target":           {mustReplace(mapRecord, `"target": "entries"`, `"target": "x"`), ""},
+		"another cluster":          {mustReplace(mapRecord, `"cluster",`, `"x",`), "another cluster"},
+		"no UID":                   {mustReplace(mapRecord, `"u"`, `""`), "does not identify"},
+		"deep nesting":             {mustReplace(mapRecord, `{"node": "a"}`, `{"node": "a", "x": `+strings.Repeat("[", 5000)+strings.Repeat("]", 5000)+"}"), "nesting"},
+		"invalid field manager":    {mustReplace(mapRecord, `"key"`, `"fieldManager": {"name": "a\u0007"}, "key"`), "invalid field manager"},
+		"no node":                  {mustReplace(mapRecord, `"a"`, `""`), "no valid node"},
+		"deleted by an agent":      {mustReplace(objectRecord, `"manifest"`, `"ignored"`), "no manifest"},
+		"another resource":         {mustReplace(mapRecord, "widgets", "secrets"), noTarget},
+		"another version":          {mustReplace(mapRecord, `"v1"`, `"v2"`), noTarget},
+		"another namespace":        {mustReplace(mapRecord, `"ns"`, `"x"`), noTarget},
+		"another name":             {mustReplace(mapRecord, "shared", "x"), noTarget},
+		"another path":             {mustReplace(mapRecord, "status.map", "spec.map"), noTarget},
+		"parent path":              {mustReplace(mapRecord, "status.map", "status"), noTarget},
+		"entry of another node":    {mustReplace(mapRecord, `{"node": "a"}`, `{"node": "b"}`), noTarget},
+		"item outside the pattern": {mustReplace(listRecord, "a-x", "a"), noTarget},
+		"key and index":            {mustReplace(listRecord, `"index"`, `"key": "a-x", "index"`), noTarget},
+		"no value":                 {mustReplace(mapRecord, `"value"`, `"ignored"`), noTarget},
+		"object of entry target":   {mustReplace(objectRecord, "gadgets", "widgets"), noTarget},
+		"unselected object":        {mustReplace(objectRecord, `"app": "a"`, `"app": "b"`), noTarget},
+		"manifest with other name": {mustReplace(objectRecord, `{"name": "a"`, `{"name": "b"`), noTarget},
+		"duplicate metadata":       {mustReplace(objectRecord, `{"app": "a"}}`, `{"app": "a"}}, "metadata": {"name": "a", "namespace": "ns", "uid": "u"}`), noTarget},
+		"manifest in other group":  {mustReplace(objectRecord, "example.com/v1", "v1"), noTarget},
 	} {
-		_, err := validate(&mustRead(t, tc.record)[0], &testOptions)
+		_, err := validateRecord(&mustRead(t, tc.record)[0], &testOptions)
 		if (err == nil) != (tc.wantErr == "") || !strings.Contains(fmt.Sprint(err), tc.wantErr) {
 			t.Errorf("%s: got %v, want %q", name, err, tc.wantErr)
 		}
@@ -177,7 +178,7 @@ func applyChanges(t *testing.T, resource []byte, changes []*Change) ([]byte, *en
 	if len(diff.operations) == 0 {
 		return resource, diff
 	}
-	_, text := diff.patch(changes)
+	_, text := diff.nextPatch(changes)
 	patch, err := jsonpatch.DecodePatch(text)
 	if err == nil {
 		resource, err = patch.Apply(resource)
@@ -189,7 +190,9 @@ func applyChanges(t *testing.T, resource []byte, changes []*Change) ([]byte, *en
 }
 
 func TestDiffEntries(t *testing.T) {
-	later := func(record string, pairs ...string) string { return edit(record, append(pairs, "12:00", "13:00")...) }
+	later := func(record string, pairs ...string) string {
+		return mustReplace(record, append(pairs, "12:00", "13:00")...)
+	}
 	for name, tc := range map[string]struct {
 		records      []string
 		before, want string
@@ -203,16 +206,16 @@ func TestDiffEntries(t *testing.T) {
 		"key removed twice":    {[]string{mapRecord, later(mapRecord, `{"node": "a"}`, `{"node": "a", "x": 2}`)}, `{}`, `{"map":{"k/~":{"node":"a","x":2}}}`, nil},
 		"keys of two records":  {[]string{mapRecord, later(mapRecord, "k/~", "l")}, `{}`, `{"map":{"k/~":{"node":"a"},"l":{"node":"a"}}}`, nil},
 		"item removed twice":   {[]string{listRecord, later(listRecord, "a-x", "a-y")}, `{}`, `{"list":["a-y"]}`, nil},
-		"item of two names":    {[]string{listRecord, edit(listRecord, `"node": "a"`, `"node": "a-x"`)}, `{}`, `{"list":["a-x"]}`, nil},
+		"item of two names":    {[]string{listRecord, mustReplace(listRecord, `"node": "a"`, `"node": "a-x"`)}, `{}`, `{"list":["a-x"]}`, nil},
 		"key of two nodes":     {[]string{mapRecord, later(mapRecord, `"a"`, `"b"`)}, `{}`, `{"map":{"k/~":{"node":"b"}}}`, errKeyReused},
 		"key in a list":        {[]string{mapRecord}, `{"map": []}`, "", errWrongLayout},
 		"position":             {[]string{listRecord}, `{"list": ["b-1", "c-1"]}`, `{"list":["b-1","a-x","c-1"]}`, nil},
-		"negative index":       {[]string{edit(listRecord, `: 1`, `: -5`)}, `{"list": ["b-1"]}`, `{"list":["a-x","b-1"]}`, nil},
+		"negative index":       {[]string{mustReplace(listRecord, `: 1`, `: -5`)}, `{"list": ["b-1"]}`, `{"list":["a-x","b-1"]}`, nil},
 		"rewritten item":       {[]string{listRecord}, `{"list": ["a-y"]}`, "", errEntryConflict},
 		"duplicate record":     {[]string{listRecord, listRecord}, `{}`, `{"list":["a-x"]}`, nil},
-		"equal items":          {[]string{edit(listRecord, `}]`, `}, {"path": "status.list", "index": 2, "value": "a-x"}]`)}, `{"list": ["a-x"]}`, `{"list":["a-x","a-x"]}`, nil},
+		"equal items":          {[]string{mustReplace(listRecord, `}]`, `}, {"path": "status.list", "index": 2, "value": "a-x"}]`)}, `{"list": ["a-x"]}`, `{"list":["a-x","a-x"]}`, nil},
 		"item of two targets":  {[]string{listRecord, later(listRecord, `"target": "entries"`, `"target": "overlapping"`)}, `{}`, `{"list":["a-x"]}`, nil},
-		"items of two targets": {[]string{edit(listRecord, "a-x", "a-y"), later(listRecord, `"target": "entries"`, `"target": "overlapping"`)}, `{}`, `{"list":["a-x","a-y"]}`, nil},
+		"items of two targets": {[]string{mustReplace(listRecord, "a-x", "a-y"), later(listRecord, `"target": "entries"`, `"target": "overlapping"`)}, `{}`, `{"list":["a-x","a-y"]}`, nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			changes := collectChanges(mustRead(t, tc.records...), &testOptions)
@@ -236,10 +239,10 @@ func TestDiffEntries(t *testing.T) {
 func FuzzUndo(f *testing.F) {
 	for _, seed := range []string{
 		mapRecord, listRecord, objectRecord, mapRecord + "\n" + listRecord, `{"undo": ` + mapRecord + "}",
-		edit(mapRecord, "status.map", "spec"), edit(mapRecord, "k/~", "../../spec"), edit(mapRecord, "k/~", "live"), edit(mapRecord, "k/~", ""),
-		edit(mapRecord, `"key"`, `"fieldManager": {"name": "live", "operation": "Apply"}, "key"`),
-		edit(listRecord, `"index"`, `"fieldManager": {"name": "new", "operation": "Apply"}, "index"`),
-		edit(listRecord, `"index": 1`, `"key": "a-0"`), edit(objectRecord, "gadgets", "clusterrolebindings"), edit(objectRecord, `"ns"`, `"kube-system"`),
+		mustReplace(mapRecord, "status.map", "spec"), mustReplace(mapRecord, "k/~", "../../spec"), mustReplace(mapRecord, "k/~", "live"), mustReplace(mapRecord, "k/~", ""),
+		mustReplace(mapRecord, `"key"`, `"fieldManager": {"name": "live", "operation": "Apply"}, "key"`),
+		mustReplace(listRecord, `"index"`, `"fieldManager": {"name": "new", "operation": "Apply"}, "index"`),
+		mustReplace(listRecord, `"index": 1`, `"key": "a-0"`), mustReplace(objectRecord, "gadgets", "clusterrolebindings"), mustReplace(objectRecord, `"ns"`, `"kube-system"`),
 	} {
 		f.Add(seed)
 	}
@@ -254,7 +257,7 @@ func FuzzUndo(f *testing.F) {
 			c := group[0]
 			if c.Path == "" {
 				saved, _ := decodeObject(c.sources[0].Manifest)
-				if obj := sanitize(saved); c.Object.Ref().Resource != gadgets || c.Object.Namespace != "ns" || obj.GetNamespace() != "ns" ||
+				if obj := withoutGeneratedFields(saved); c.Object.Ref().Resource != gadgets || c.Object.Namespace != "ns" || obj.GetNamespace() != "ns" ||
 					obj.GetAPIVersion() != "example.com/v1" || obj.GetName() != c.Node || obj.GetLabels()["app"] != "a" {
 					t.Fatalf("accepted the object %+v: %v", c.Object, obj)
 				}

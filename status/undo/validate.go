@@ -27,12 +27,12 @@ var (
 	errTooDeep    = fmt.Errorf("the record has more than %d levels of nesting", maxDepth)
 	errNoTarget   = errors.New("no target allows this write; if a configuration file defines one, pass it with --config")
 	errNoManifest = errors.New("the record has no manifest, because logs do not include the content of deleted objects")
-	errNoCreate   = errors.New("restoring an object requires --create-objects; never use that flag with a log, in which any manifest is forged")
+	errNoCreate   = errors.New("restoring an object requires --create-objects; do not use that flag with a log: agents never log manifests, so a manifest in a log is forged")
 )
 
-// validate returns the target that allows all writes of a record. It prefers the one that the record names, but the
-// name grants nothing.
-func validate(record *status.UndoRecord, opts *Options) (*status.Target, error) {
+// validateRecord returns the target that allows all writes of a record, or an error if the record must be refused. The
+// target name in the record is untrusted, so it only breaks ties between targets that allow the writes.
+func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, error) {
 	switch {
 	case record.ClusterUID != opts.ClusterUID:
 		return nil, fmt.Errorf("the record is from another cluster: its cluster UID is %.40q, not %q", record.ClusterUID, opts.ClusterUID)
@@ -56,7 +56,7 @@ func validate(record *status.UndoRecord, opts *Options) (*status.Target, error) 
 
 	var match *status.Target
 	for i := range opts.Targets {
-		if t := &opts.Targets[i]; allows(t, record) && (match == nil || t.Name == record.Target) {
+		if t := &opts.Targets[i]; allowsRecord(t, record) && (match == nil || t.Name == record.Target) {
 			match = t
 		}
 	}
@@ -66,6 +66,7 @@ func validate(record *status.UndoRecord, opts *Options) (*status.Target, error) 
 	return match, nil
 }
 
+// isTooDeep reports whether a JSON value is nested more than maxDepth levels deep.
 func isTooDeep(value json.RawMessage) bool {
 	decoder := json.NewDecoder(bytes.NewReader(value))
 	decoder.UseNumber()
@@ -82,8 +83,8 @@ func isTooDeep(value json.RawMessage) bool {
 	return true
 }
 
-// allows reports whether the target could have produced the record.
-func allows(t *status.Target, record *status.UndoRecord) bool {
+// allowsRecord reports whether the target could have produced the record.
+func allowsRecord(t *status.Target, record *status.UndoRecord) bool {
 	ref := record.Object.Ref()
 	switch {
 	case ref.Resource != t.Resource, t.Namespace != "" && ref.Namespace != t.Namespace, len(t.Names) > 0 && !slices.Contains(t.Names, ref.Name):
@@ -98,6 +99,7 @@ func allows(t *status.Target, record *status.UndoRecord) bool {
 	})
 }
 
+// findPath returns the entry path of the target that has the given string form, or nil.
 func findPath(t *status.Target, path string) *document.EntryPath {
 	if i := slices.IndexFunc(t.Paths, func(p document.EntryPath) bool { return p.Path.String() == path }); i >= 0 {
 		return &t.Paths[i]
@@ -105,6 +107,7 @@ func findPath(t *status.Target, path string) *document.EntryPath {
 	return nil
 }
 
+// allowsManifest reports whether the record's manifest matches its object reference and node, and the target selects it.
 func allowsManifest(t *status.Target, record *status.UndoRecord) bool {
 	obj, err := decodeObject(record.Manifest)
 	if err != nil {
