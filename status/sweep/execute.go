@@ -123,32 +123,32 @@ func (e *execution) startGracePeriods(ctx context.Context) {
 func (e *execution) removeApproved(ctx context.Context) {
 	var removed []status.ResourceReport
 	idleTimeout := 2*e.target.GracePeriod + idleSlack
-	backoff, giveUp := unavailableBackoff, time.Now().Add(idleTimeout)
-	for ctx.Err() == nil {
+	giveUp := time.Now().Add(idleTimeout)
+	pass := func() Result {
 		e.opts.BeforePass(ctx)
-		result := e.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
+		return e.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
 			result := e.Reconcile(ctx, key)
 			if result.Report.Removed() > 0 {
 				removed = append(removed, onlyRemoved(result.Report.Resources)...)
-				backoff, giveUp = unavailableBackoff, time.Now().Add(idleTimeout)
+				giveUp = time.Now().Add(idleTimeout)
 				e.opts.OnRemoved(&result.Report)
 			}
 			return result
 		})
+	}
+	for ctx.Err() == nil {
+		removedBefore := len(removed)
+		result := retryUnavailable(ctx, pass)
 		*e.report = result.Report.WithoutRemoved()
-
-		var delay time.Duration
-		switch {
-		// Reconcile also requeues to poll the blockers of kept objects, which is not worth waiting for.
-		case result.RequeueAfter > 0 && e.report.Count(verdict.Wait) > 0:
-			delay = result.RequeueAfter
-		case e.report.State == status.Unavailable && backoff.Steps > 0:
-			delay = backoff.Step()
+		if e.report.State == status.Unavailable && len(removed) > removedBefore {
+			continue // the target is making progress despite errors
 		}
-		if delay == 0 || time.Now().Add(delay).After(giveUp) {
+		// Reconcile also requeues to poll the blockers of kept objects, which is not worth waiting for.
+		waiting := result.RequeueAfter > 0 && e.report.Count(verdict.Wait) > 0
+		if !waiting || time.Now().Add(result.RequeueAfter).After(giveUp) {
 			break
 		}
-		_ = kube.Sleep(ctx, delay)
+		_ = kube.Sleep(ctx, result.RequeueAfter)
 	}
 	e.report.Resources = mergeResources(append(removed, e.report.Resources...))
 }

@@ -89,7 +89,7 @@ func (t *plannedTarget) add(run *run, stale []*item) {
 	}
 }
 
-// retryUnavailable repeats a read-only pass while the target is Unavailable, and returns the last result.
+// retryUnavailable repeats a pass with unavailableBackoff while the target is Unavailable, and returns the last result.
 func retryUnavailable(ctx context.Context, pass func() Result) Result {
 	for backoff := unavailableBackoff; ; {
 		if result := pass(); result.Report.State != status.Unavailable || backoff.Steps == 0 || kube.Sleep(ctx, backoff.Step()) != nil {
