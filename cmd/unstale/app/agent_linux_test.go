@@ -13,10 +13,10 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// A stop ends although nobody reads the log any more, so that the pipe it goes to is full.
-func TestAgentStopsWithoutAReader(t *testing.T) {
+// An agent must exit after SIGTERM even if its log is a full pipe, which blocks every write.
+func TestAgentExitsWithBlockedLog(t *testing.T) {
 	t.Parallel()
-	cmd := agentCommand(t, apiserver.LoopbackIP(), apiserver.Shared(t).Proxy(t))
+	cmd := newAgentProcess(t, apiserver.LoopbackIP(), apiserver.Shared(t).Proxy(t))
 	r, w, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)
@@ -30,27 +30,27 @@ func TestAgentStopsWithoutAReader(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	var said []byte
-	for buf := make([]byte, 4096); !bytes.Contains(said, []byte("configuration applied")); {
+	var log []byte
+	for buf := make([]byte, 4096); !bytes.Contains(log, []byte(agentStartedMessage)); {
 		n, err := r.Read(buf)
 		if err != nil {
-			t.Fatalf("it said %q, then: %v", said, err)
+			t.Fatalf("read the log: %v; got %q", err, log)
 		}
-		said = append(said, buf[:n]...)
+		log = append(log, buf[:n]...)
 	}
-	go w.Write(make([]byte, 1<<20)) // until it is full; it ends when the reader is closed
+	go w.Write(make([]byte, 1<<20)) // fills the pipe, and blocks until r is closed
 	apiserver.Eventually(t, "the pipe is full", func() error {
 		writable, err := unix.Poll([]unix.PollFd{{Fd: int32(w.Fd()), Events: unix.POLLOUT}}, 0)
 		if writable > 0 {
-			return errors.New("it is not")
+			return errors.New("the pipe is still writable")
 		}
 		return err
 	})
-	begun := time.Now()
+	start := time.Now()
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
 	if err := cmd.Wait(); cmd.ProcessState.ExitCode() != exitEntriesLeft {
-		t.Errorf("it ended with %v after %s", err, time.Since(begun))
+		t.Errorf("got %v after %s, want exit code %d", err, time.Since(start), exitEntriesLeft)
 	}
 }

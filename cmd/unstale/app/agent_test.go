@@ -1,10 +1,9 @@
 package app
 
 import (
-	"bytes"
 	"encoding/json"
+	"fmt"
 	"net/http"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -14,216 +13,191 @@ import (
 	"time"
 
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-func TestAgentUsage(t *testing.T) {
-	t.Setenv("NODE_NAME", "")
-	config := writeFile(t, "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\n")
-	for _, test := range []struct {
-		args  []string
-		words string
-	}{
-		{[]string{"--node", "n"}, "--config is required"},
-		{[]string{"--config", config}, "NODE_NAME"},
-		{[]string{"--config", config, "--node", "n", "--role", "king"}, "agent, pruner"},
-		{[]string{"--config", config, "--node", "n", "--log-format", "song"}, "json, console"},
-		{[]string{"--config", config, "--node", "n", "--log-level", "loud"}, "info, debug, warn, error"},
-		{[]string{"--config", config, "--node", "Not_a_node", "--kubeconfig", apiserver.Shared(t).Kubeconfig},
-			"invalid Node name"},
-		{[]string{"--config", "/no/such/file", "--node", "n", "--kubeconfig", apiserver.Shared(t).Kubeconfig},
-			"/no/such/file"},
-	} {
-		runCLI(t, append([]string{"agent"}, test.args...)...).expect(t, exitUsage, test.words)
-	}
+// agentStartedMessage is logged when an agent has started.
+const agentStartedMessage = "configuration applied"
+
+// syncBuffer collects output. It is safe for concurrent use.
+type syncBuffer struct {
+	mu   sync.Mutex
+	text strings.Builder
 }
 
-// An agent without a gossip key does not start, and says what to do, whether or not the API server answers.
-func TestAgentWithoutAKey(t *testing.T) {
-	proxy := apiserver.Shared(t).Proxy(t)
-	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true}))
-	for _, test := range []struct{ keyFile, words string }{
-		{"", "unstale keygen"},
-		{", keyFile: /no/such/keys", "read the gossip keys: open /no/such/keys"},
-		{", keyFile: " + writeFile(t, "not a key\n"), "read the gossip keys"},
-		{", keyFile: " + writeFile(t, ""), "no keys found; generate one with unstale keygen"},
-	} {
-		config := writeFile(t, "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\ngossip: {bindAddress: "+
-			apiserver.LoopbackIP()+test.keyFile+"}\n"+
-			"http: {debugAddress: \"\", metricsAddress: \"\"}\n")
-		runCLI(t, "agent", "--config", config, "--node", "n", "--kubeconfig", proxy.Kubeconfig(t)).expect(t,
-			exitUsage, test.words)
-	}
-	if n := len(proxy.Requests()); n != 0 {
-		t.Errorf("%d requests", n)
-	}
+func (b *syncBuffer) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.Write(p)
 }
 
-// agentCommand runs an agent of a new node behind the proxy. It serves HTTP at an address if one is given.
-func agentCommand(t *testing.T, ip string, proxy *apiserver.Proxy, debug ...string) *exec.Cmd {
+func (b *syncBuffer) String() string {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.text.String()
+}
+
+// writeAgentConfig returns the path of a configuration without targets or HTTP servers. keyFile may be empty.
+func writeAgentConfig(t *testing.T, gossipIP, keyFile string) string {
+	t.Helper()
+	return writeFile(t, fmt.Sprintf("%sgossip: {bindAddress: %s, keyFile: %q}\nhttp: {debugAddress: '', metricsAddress: ''}\n", configHeader, gossipIP, keyFile))
+}
+
+// newAgentProcess creates a Node, and returns a command that runs its agent against the proxy.
+func newAgentProcess(t *testing.T, gossipIP string, proxy *apiserver.Proxy) *exec.Cmd {
 	t.Helper()
 	node := apiserver.Unique("node")
 	apiserver.Shared(t).CreateNodes(t, node)
-	key := filepath.Join(t.TempDir(), "gossip.key")
-	if err := os.WriteFile(key, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	config := writeFile(t, "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\ngossip: {bindAddress: "+ip+
-		", keyFile: "+key+"}\n"+
-		"http: {debugAddress: \""+strings.Join(debug, "")+"\", metricsAddress: \"\"}\n")
-	return newCommand(t, "agent", "--config", config, "--node", node, "--kubeconfig", proxy.Kubeconfig(t), "--log-format",
-		"console")
+	config := writeAgentConfig(t, gossipIP, writeFile(t, gossip.GenerateKey()+"\n"))
+	return newCommand(t, "agent", "--config", config, "--node", node, "--kubeconfig", proxy.Kubeconfig(t))
 }
 
-// startAgent starts an agent, and returns when it works. wait waits for its end.
-func startAgent(t *testing.T, ip string, proxy *apiserver.Proxy, debug ...string) (cmd *exec.Cmd, log *logWatcher,
-	wait func()) {
+// runningAgent is an agent process and its log. The process is killed when the test ends.
+type runningAgent struct {
+	t   *testing.T
+	cmd *exec.Cmd
+	log syncBuffer
+}
+
+// startAgent starts the command, and waits until the agent has applied its configuration.
+func startAgent(t *testing.T, cmd *exec.Cmd) *runningAgent {
 	t.Helper()
-	cmd = agentCommand(t, ip, proxy, debug...)
-	log = &logWatcher{}
-	cmd.Stderr = log
-	applied := log.line("configuration applied")
+	a := &runningAgent{t: t, cmd: cmd}
+	cmd.Stderr = &a.log
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
-	ended := make(chan struct{})
-	go func() {
-		cmd.Wait()
-		close(ended)
-	}()
-	select {
-	case <-applied:
-	case <-ended:
-		t.Fatalf("it ended; it said\n%s", log.String())
-	}
-	return cmd, log, func() { <-ended }
+	a.waitForLog(agentStartedMessage)
+	return a
 }
 
-// SIGTERM stops an agent in good order, with status 0; where it cannot clear its key, with 4.
-func TestAgentStops(t *testing.T) {
-	for name, test := range map[string]struct {
-		fault *apiserver.Fault
-		code  int
+func (a *runningAgent) waitForLog(substring string) {
+	a.t.Helper()
+	apiserver.Eventually(a.t, "the agent logs "+substring, func() error {
+		if log := a.log.String(); !strings.Contains(log, substring) {
+			return fmt.Errorf("got log:\n%s", log)
+		}
+		return nil
+	})
+}
+
+func (a *runningAgent) sendSIGTERM() {
+	a.t.Helper()
+	if err := a.cmd.Process.Signal(syscall.SIGTERM); err != nil {
+		a.t.Fatal(err)
+	}
+}
+
+// wait waits for the agent to exit, and returns its exit code and log.
+func (a *runningAgent) wait() result {
+	a.cmd.Wait()
+	return result{code: a.cmd.ProcessState.ExitCode(), stderr: a.log.String()}
+}
+
+func TestAgentUsage(t *testing.T) {
+	config, kubeconfig := writeFile(t, configHeader), apiserver.Shared(t).Kubeconfig
+	for _, tc := range []struct {
+		args []string
+		want string
 	}{
-		"all cleared": {nil, exitOK},
-		"a key left":  {&apiserver.Fault{Hang: true}, exitEntriesLeft},
+		{[]string{"--node", "n"}, "--config is required"},
+		{[]string{"--config", config}, "NODE_NAME"},
+		{[]string{"--config", config, "--node", "n", "--role", "invalid"}, "agent, pruner"},
+		{[]string{"--config", config, "--node", "n", "--log-format", "invalid"}, "json, console"},
+		{[]string{"--config", config, "--node", "n", "--log-level", "invalid"}, "info, debug, warn, error"},
+		{[]string{"--config", config, "--node", "Not_a_node", "--kubeconfig", kubeconfig}, "invalid Node name"},
+		{[]string{"--config", "/no/such/file", "--node", "n", "--kubeconfig", kubeconfig}, "/no/such/file"},
+	} {
+		runCLI(t, append([]string{"agent"}, tc.args...)...).expect(t, exitUsage, tc.want)
+	}
+}
+
+// The gossip key is checked before any request, so that an unreachable API server cannot hide the error.
+func TestAgentRequiresGossipKey(t *testing.T) {
+	proxy := apiserver.Shared(t).Proxy(t)
+	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true}))
+	for _, tc := range []struct{ keyFile, want string }{
+		{"", "unstale keygen"},
+		{"/no/such/keys", "read the gossip keys: open /no/such/keys"},
+		{writeFile(t, "not a key\n"), "read the gossip keys"},
+		{writeFile(t, ""), "no keys found; generate one with unstale keygen"},
+	} {
+		config := writeAgentConfig(t, apiserver.LoopbackIP(), tc.keyFile)
+		runCLI(t, "agent", "--config", config, "--node", "n", "--kubeconfig", proxy.Kubeconfig(t)).expect(t, exitUsage, tc.want)
+	}
+	if n := len(proxy.Requests()); n != 0 {
+		t.Errorf("got %d API requests, want none", n)
+	}
+}
+
+func TestAgentExitCodeAfterSIGTERM(t *testing.T) {
+	for name, tc := range map[string]struct {
+		fault *apiserver.Fault
+		want  int
+	}{
+		"entries cleared":         {nil, exitOK},
+		"API server unresponsive": {&apiserver.Fault{Hang: true}, exitEntriesLeft},
 	} {
 		t.Run(name, func(t *testing.T) {
 			proxy := apiserver.Shared(t).Proxy(t)
-			cmd, log, wait := startAgent(t, apiserver.LoopbackIP(), proxy)
-			if test.fault != nil {
-				proxy.SetFault(apiserver.OnEach(test.fault))
-			}
-			if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
-				t.Fatal(err)
-			}
-			wait()
-			if got := cmd.ProcessState.ExitCode(); got != test.code {
-				t.Errorf("exit status %d, want %d; it said\n%s", got, test.code, log.String())
-			}
+			agent := startAgent(t, newAgentProcess(t, apiserver.LoopbackIP(), proxy))
+			proxy.SetFault(apiserver.OnEach(tc.fault))
+			agent.sendSIGTERM()
+			agent.wait().expect(t, tc.want)
 		})
 	}
 }
 
-// A second signal ends an agent at once that waits for an API server which does not answer.
-func TestAgentStopsAtOnce(t *testing.T) {
+func TestAgentExitsOnSecondSignal(t *testing.T) {
+	// clearTimeout is how long an agent would otherwise keep trying to clear its entry.
+	const clearTimeout = 8 * time.Second
 	proxy := apiserver.Shared(t).Proxy(t)
-	cmd, log, wait := startAgent(t, apiserver.LoopbackIP(), proxy)
-	waits := make(chan struct{}, 100)
-	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true, Before: func(*http.Request) { waits <- struct{}{} }}))
-	stopping := log.line("a second signal exits immediately")
-	begun := time.Now()
-	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
-	<-stopping
-	<-waits // its entry is to be cleared, which has 8 seconds
-	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
-	wait()
-	if got, want := cmd.ProcessState.ExitCode(), exitSignal+int(syscall.SIGTERM); got != want {
-		t.Errorf("exit status %d, want %d; it said\n%s", got, want, log.String())
-	}
-	if took := time.Since(begun); took >= 8*time.Second {
-		t.Errorf("it took %s", took)
+	agent := startAgent(t, newAgentProcess(t, apiserver.LoopbackIP(), proxy))
+	blocked := make(chan struct{}, 100)
+	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true, Before: func(*http.Request) { blocked <- struct{}{} }}))
+
+	start := time.Now()
+	agent.sendSIGTERM()
+	agent.waitForLog("a second signal exits immediately")
+	<-blocked
+	agent.sendSIGTERM()
+	agent.wait().expect(t, exitSignal+int(syscall.SIGTERM))
+	if elapsed := time.Since(start); elapsed >= clearTimeout {
+		t.Errorf("the agent exited after %s, want less than %s", elapsed, clearTimeout)
 	}
 }
 
-// logWatcher is a log that signals when it contains a substring.
-type logWatcher struct {
-	mu    sync.Mutex
-	text  bytes.Buffer             // guarded by mu
-	lines map[string]chan struct{} // waited for, by a part of them; guarded by mu
-}
+// An agent that fails to start logs the cause once, before its shutdown messages, and prints nothing but JSON.
+func TestAgentLogsStartupFailure(t *testing.T) {
+	proxy, ip := apiserver.Shared(t).Proxy(t), apiserver.LoopbackIP()
+	portOwner := startAgent(t, newAgentProcess(t, ip, proxy))
+	r := runCommand(t, newAgentProcess(t, ip, proxy)).expect(t, exitFailed)
 
-// line returns what is closed when the log has a line with this part.
-func (w *logWatcher) line(part string) <-chan struct{} {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	seen := make(chan struct{})
-	if w.lines == nil {
-		w.lines = map[string]chan struct{}{}
-	}
-	w.lines[part] = seen
-	w.tell()
-	return seen
-}
-
-func (w *logWatcher) tell() {
-	for part, seen := range w.lines {
-		if strings.Contains(w.text.String(), part) {
-			close(seen)
-			delete(w.lines, part)
-		}
-	}
-}
-
-func (w *logWatcher) Write(p []byte) (int, error) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	n, err := w.text.Write(p)
-	w.tell()
-	return n, err
-}
-
-func (w *logWatcher) String() string {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.text.String()
-}
-
-// An agent that cannot start says why before anything else about its end, and its log stays JSON to the last line.
-func TestAgentThatCannotStart(t *testing.T) {
-	proxy := apiserver.Shared(t).Proxy(t)
-	ip := apiserver.LoopbackIP()
-	cmd, _, wait := startAgent(t, ip, proxy)
-	second := agentCommand(t, ip, proxy)
-	second.Args = append(second.Args, "--log-format", "json")
-	var out bytes.Buffer
-	second.Stderr = &out
-	second.Run()
-	if got := second.ProcessState.ExitCode(); got != exitFailed {
-		t.Errorf("exit status %d, want %d", got, exitFailed)
-	}
-	var why []string
-	for _, line := range strings.Split(strings.TrimSpace(out.String()), "\n") {
-		var record struct{ Level, Msg, Error string }
-		if err := json.Unmarshal([]byte(line), &record); err != nil {
-			t.Errorf("no JSON: %s", line)
+	var errs []string
+	for line := range strings.Lines(r.stderr) {
+		var entry struct{ Level, Msg, Error string }
+		if err := json.Unmarshal([]byte(line), &entry); err != nil {
+			t.Errorf("log line is not JSON: %s", line)
 		}
 		switch {
-		case record.Level == "error":
-			why = append(why, record.Error)
-		case strings.HasPrefix(record.Msg, "shutting down") && len(why) == 0:
-			t.Errorf("it says %q before it says why", record.Msg)
+		case entry.Level == "error":
+			errs = append(errs, entry.Error)
+		case strings.HasPrefix(entry.Msg, "shutting down") && len(errs) == 0:
+			t.Errorf("%q was logged before the cause", entry.Msg)
 		}
 	}
-	if len(why) != 1 || !strings.Contains(why[0], "the port is in use") {
-		t.Errorf("the causes it told are %q", why)
+	if len(errs) != 1 || !strings.Contains(errs[0], "the port is in use") {
+		t.Errorf("got errors %q, want one about the port", errs)
 	}
-	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		t.Fatal(err)
+	portOwner.sendSIGTERM()
+	portOwner.wait()
+}
+
+func TestAgentWritesFinalErrorToLogFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "unstale.log")
+	r := runCLI(t, "agent", "--config", writeFile(t, configHeader), "--node", "n", "--log-file", path).expect(t, exitUsage)
+	if log := framework.ReadFile(t, path); r.stderr != "" || !strings.Contains(log, "no kubeconfig was found") {
+		t.Errorf("got log file %q and standard error %q, want the error only in the file", log, r.stderr)
 	}
-	wait()
 }

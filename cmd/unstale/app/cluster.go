@@ -32,12 +32,15 @@ type cluster struct {
 	targets  []status.Target
 	tracker  *liveness.Tracker     // empty until it is loaded or started
 	agents   *liveness.AgentSource // nil if the configuration disables the SweepReport
-	warnings []string              // for the header
+	warnings []string              // printed with the result
 }
 
-// connect selects the targets that args name, or all of them. uncovered handles a resource without a preset, and may
-// be nil if args is empty.
-func (o *targetOptions) connect(cmd *cobra.Command, args []string, uncovered func(*cluster, kube.APIResource) ([]status.Target, error)) (*cluster, error) {
+// uncoveredResourceFunc returns the targets for an argument that names a resource without a preset, or an error.
+type uncoveredResourceFunc func(*cluster, kube.APIResource) ([]status.Target, error)
+
+// connect loads the configuration, creates a client, and selects the targets that args name, or all targets if args is
+// empty. onUncovered may be nil in that case.
+func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered uncoveredResourceFunc) (*cluster, error) {
 	cfg, err := o.loadConfig()
 	if err != nil {
 		return nil, err
@@ -47,12 +50,12 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string, uncovered fun
 		return nil, err
 	}
 	c := &cluster{cmd: cmd, opts: o, cfg: cfg, client: client, discover: lazyDiscovery(cmd.Context(), client), progress: printer.NewProgress(cmd.ErrOrStderr())}
-	if err := c.selectTargets(args, uncovered); err != nil {
+	if err := c.selectTargets(args, onUncovered); err != nil {
 		return nil, err
 	}
 	c.tracker = liveness.NewTracker(client, nil, c.targets...)
 	switch cfg.Report.Name {
-	case "":
+	case "": // the SweepReport is disabled
 	case v1alpha1.DefaultReportName: // the agents may have another configuration, so consult all reports
 		c.agents = liveness.NewAgentSource(client, c.tracker, "")
 	default:
@@ -61,7 +64,7 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string, uncovered fun
 	return c, nil
 }
 
-// refreshAgents passes the running agents to the tracker, and returns their fresh reports.
+// refreshAgents updates the tracker with the running agents, and returns the SweepReports that have a recent heartbeat.
 func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, error) {
 	if c.agents == nil {
 		return nil, nil
@@ -69,17 +72,17 @@ func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, e
 	return c.agents.Refresh(ctx)
 }
 
-// load populates the tracker without a watch, and returns the fresh SweepReports.
-func (c *cluster) load(ctx context.Context) []*v1alpha1.SweepReport {
+// loadTracker populates the tracker without a watch, and returns the SweepReports that have a recent heartbeat.
+func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
 	c.tracker.Load(ctx)
 	reports, err := c.refreshAgents(ctx)
 	c.addWarning(err)
 	return reports
 }
 
-// watch runs the tracker until stop is called, and waits for its caches. It fails if a watch is forbidden. Other errors
-// may be transient, so they are left to the reports of the affected targets.
-func (c *cluster) watch(ctx context.Context) (stop func(), err error) {
+// startTracker runs the tracker until stop is called, and waits for its caches. It fails if a watch is forbidden. Other
+// errors may be transient, so they are left to the reports of the affected targets.
+func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() { c.tracker.Run(ctx) })
@@ -100,14 +103,15 @@ func (c *cluster) watch(ctx context.Context) (stop func(), err error) {
 	return stop, nil
 }
 
+// addWarning adds err to the warnings of the result, unless it is nil.
 func (c *cluster) addWarning(err error) {
 	if err != nil {
 		c.warnings = append(c.warnings, err.Error())
 	}
 }
 
-// plan evaluates targets. The tracker must be loaded or running.
-func (c *cluster) plan(ctx context.Context, targets []status.Target) (*sweep.Plan, error) {
+// buildPlan evaluates targets. The tracker must be loaded or running.
+func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*sweep.Plan, error) {
 	defer c.progress.Clear()
 	plan := sweep.NewPlan(c.client, c.tracker)
 	for i, target := range targets {
@@ -119,7 +123,7 @@ func (c *cluster) plan(ctx context.Context, targets []status.Target) (*sweep.Pla
 	return plan, ctx.Err()
 }
 
-// scanOptions returns the options for a search beyond the targets. The tracker must be loaded.
+// scanOptions returns the options for searching the resources that no target covers. The tracker must be loaded.
 func (c *cluster) scanOptions() (scan.Options, error) {
 	api, err := c.discover()
 	if err != nil {
@@ -128,14 +132,16 @@ func (c *cluster) scanOptions() (scan.Options, error) {
 	return scan.Options{Scope: c.opts.scope(), Resources: api.served, FailedGroups: api.failed, Targets: c.targets, Tracker: c.tracker}, nil
 }
 
+// newHeader returns the header for a result of the given kind, with the scope and the warnings so far.
 func (c *cluster) newHeader(kind string) printer.Header {
 	header, scope := c.opts.newHeader(kind, c.client.Config().Host), c.opts.scope()
 	header.Namespace, header.LabelSelector, header.Warnings = scope.Namespace, scope.LabelSelector, c.warnings
 	return header
 }
 
-func (c *cluster) hint(description, subcommand string, args ...string) printer.Hint {
-	return printer.Hint{Description: description, Command: c.opts.suggest(c.cmd, subcommand, args...)}
+// newHint suggests running a subcommand against the same cluster and targets.
+func (c *cluster) newHint(description, subcommand string, args ...string) printer.Hint {
+	return printer.Hint{Description: description, Command: c.opts.suggestCommand(c.cmd, subcommand, args...)}
 }
 
 // checkReports returns an error that names the targets that could not be evaluated or swept completely.

@@ -25,6 +25,7 @@ func registerCompletion(cmd *cobra.Command, flag string, complete cobra.Completi
 	}
 }
 
+// filterCompletions returns the candidates that start with prefix. It modifies the slice.
 func filterCompletions(candidates []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	return slices.DeleteFunc(candidates, func(c string) bool { return !strings.HasPrefix(c, prefix) }), cobra.ShellCompDirectiveNoFileComp
 }
@@ -38,6 +39,7 @@ func (o *globalOptions) queryCompletions(cmd *cobra.Command, query func(context.
 	}
 }
 
+// listNames returns the names of all objects of a resource. It ignores errors.
 func listNames(ctx context.Context, client *kube.Client, resource schema.GroupVersionResource) (names []string) {
 	_ = kube.EachMetadata(ctx, client, kube.Ref{Resource: resource}, metav1.ListOptions{}, func(obj *metav1.PartialObjectMetadata) error {
 		names = append(names, obj.Name)
@@ -71,10 +73,12 @@ func (o *globalOptions) completeNodes(cmd *cobra.Command, _ []string, prefix str
 			}
 		}
 	})
+	typePrefix := prefix[:strings.IndexByte(prefix, '/')+1] // such as "node/", or empty
 	var candidates []string
 	for _, name := range sets.List(names) {
-		if len(validation.IsDNS1123Subdomain(name)) == 0 { // any agent can write the report
-			candidates = append(candidates, prefix[:strings.IndexByte(prefix, '/')+1]+name)
+		// Any agent can write the report, so do not pass arbitrary text to the shell.
+		if len(validation.IsDNS1123Subdomain(name)) == 0 {
+			candidates = append(candidates, typePrefix+name)
 		}
 	}
 	return filterCompletions(candidates, prefix)

@@ -17,7 +17,7 @@ type writeOptions struct {
 	output printer.Format
 	yes    bool
 	dryRun string
-	// terminal replaces standard input for the prompt, if that has been consumed.
+	// terminal, if set, is read for the confirmation, because standard input has the undo records.
 	terminal *os.File
 }
 
@@ -29,6 +29,7 @@ func (w *writeOptions) addFlags(cmd *cobra.Command) {
 
 func (w *writeOptions) isDryRun() bool { return w.dryRun != "none" }
 
+// promptInput returns the stream from which the confirmation is read.
 func (w *writeOptions) promptInput(cmd *cobra.Command) io.Reader {
 	if w.terminal != nil {
 		return w.terminal
@@ -36,14 +37,14 @@ func (w *writeOptions) promptInput(cmd *cobra.Command) io.Reader {
 	return cmd.InOrStdin()
 }
 
-// planOutput returns where and how to print the plan. That is standard error if standard output is reserved for the
-// result, or if the user would otherwise be asked to approve a plan that was redirected.
+// planOutput returns the stream and the format for the plan. The plan goes to standard error if standard output is
+// reserved for other data, or if it is redirected and the user would not see the plan that they are asked to approve.
 func (w *writeOptions) planOutput(cmd *cobra.Command, stdoutReserved bool) (io.Writer, printer.Format) {
-	hidden := !w.yes && printer.IsTerminal(w.promptInput(cmd)) && !printer.IsTerminal(cmd.OutOrStdout())
+	redirected := !w.yes && printer.IsTerminal(w.promptInput(cmd)) && !printer.IsTerminal(cmd.OutOrStdout())
 	switch {
 	case w.isDryRun():
 		return cmd.OutOrStdout(), w.output
-	case stdoutReserved || hidden || w.output.IsStructured():
+	case stdoutReserved || redirected || w.output.IsStructured():
 		return cmd.ErrOrStderr(), printer.Text
 	}
 	return cmd.OutOrStdout(), printer.Text
@@ -59,7 +60,8 @@ func (w *writeOptions) confirm(cmd *cobra.Command, question string) (bool, error
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "\n%s [y/N] ", question)
 	answers := make(chan string, 1)
-	go func() { // a read from a terminal cannot be canceled, but the process is about to exit then
+	// The read cannot be canceled. After a signal, the goroutine blocks until the process exits.
+	go func() {
 		line, _ := bufio.NewReader(w.promptInput(cmd)).ReadString('\n')
 		answers <- strings.ToLower(strings.TrimSpace(line))
 	}()

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -10,58 +11,73 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// Each command of unstale that a document names exists, with its flags.
+var (
+	// codePattern matches an inline code span, or a line of an indented block or a shell session.
+	codePattern = regexp.MustCompile("(?m)`([^`]+)`|^(?:    |\\$ )(.*)$")
+	// shellOperatorPattern matches the operators that separate the commands of a shell line.
+	shellOperatorPattern = regexp.MustCompile(`&&|;|\|| -- |[<>]`)
+	// invocationPattern matches an invocation of unstale, and captures its arguments.
+	invocationPattern = regexp.MustCompile(`^[ (\$]*(?:bin/|kubectl |/)?unstale(?: (.*))?$`)
+)
+
+// TestDocumentedCommands verifies that all commands and flags of unstale in the documentation exist.
 func TestDocumentedCommands(t *testing.T) {
-	code := regexp.MustCompile("(?m)`([^`]+)`|^(?:    |\\$ )(.*)$")
-	call := regexp.MustCompile(`^[ (\$]*(?:bin/|kubectl |/)?unstale(?: (.*))?$`)
-	calls := 0
-	for file, text := range framework.ReadMarkdownFiles(t, "../../..") {
-		text = strings.ReplaceAll(framework.IndentShellBlocks(text), "```", "") // fences would pair up with what is between code
-		for _, span := range code.FindAllStringSubmatch(text, -1) {
-			line, _, _ := strings.Cut(strings.ReplaceAll(span[1]+span[2], "\n", " "), " #")
-			for _, part := range regexp.MustCompile(`&&|;|\|| -- |[<>]`).Split(line, -1) {
-				found := call.FindStringSubmatch(strings.TrimSpace(part))
-				if found == nil || strings.Contains(part, "   ") { // a table that a command prints
-					continue
-				}
-				calls++
-				if wrong := wrongCall(strings.Fields(strings.Trim(found[1], ")"))); wrong != "" {
-					t.Errorf("%s: %s: %s", file, strings.TrimSpace(part), wrong)
-				}
+	count := 0
+	for file, markdown := range framework.ReadMarkdownFiles(t, "../../..") {
+		for _, args := range findInvocations(markdown) {
+			count++
+			if err := checkInvocation(strings.Fields(args)); err != nil {
+				t.Errorf("%s: unstale %s: %v", file, args, err)
 			}
 		}
 	}
-	if calls < 50 {
-		t.Errorf("only %d calls were found", calls)
+	if count < 50 {
+		t.Errorf("found %d invocations, want at least 50", count)
 	}
 }
 
-// wrongCall names a command or flag that does not exist; "" if all do.
-func wrongCall(args []string) string {
+// findInvocations returns the arguments of each invocation of unstale in a Markdown document.
+func findInvocations(markdown string) (invocations []string) {
+	// Code fences would be mistaken for the delimiters of inline code.
+	markdown = strings.ReplaceAll(framework.IndentShellBlocks(markdown), "```", "")
+	for _, code := range codePattern.FindAllStringSubmatch(markdown, -1) {
+		line, _, _ := strings.Cut(strings.ReplaceAll(code[1]+code[2], "\n", " "), " #")
+		for _, command := range shellOperatorPattern.Split(line, -1) {
+			isTableRow := strings.Contains(command, "   ") // example output in which a column is "unstale"
+			if match := invocationPattern.FindStringSubmatch(strings.TrimSpace(command)); match != nil && !isTableRow {
+				invocations = append(invocations, strings.Trim(match[1], ")"))
+			}
+		}
+	}
+	return invocations
+}
+
+// checkInvocation returns an error if args has an unknown command or flag.
+func checkInvocation(args []string) error {
 	root := newRootCommand(BuildInfo{}, "unstale")
 	root.InitDefaultHelpFlag()
 	root.InitDefaultCompletionCmd()
 	cmd, rest, err := root.Find(args)
 	if err != nil {
-		return err.Error()
+		return err
 	}
-	if cmd == root && len(rest) > 0 && !strings.HasPrefix(rest[0], "-") && rest[0] != "…" {
-		return "there is no such command"
+	if cmd.HasSubCommands() && len(rest) > 0 && !strings.HasPrefix(rest[0], "-") && rest[0] != "…" {
+		return fmt.Errorf("unknown command %s", rest[0])
 	}
 	for _, arg := range rest {
 		name, _, _ := strings.Cut(strings.TrimLeft(arg, "-"), "=")
-		if !strings.HasPrefix(arg, "-") || arg == stdioName || known(cmd, name) {
-			continue
+		if strings.HasPrefix(arg, "-") && arg != stdioName && !hasFlag(cmd, name) {
+			return fmt.Errorf("unknown flag %s", arg)
 		}
-		return "there is no flag " + arg
 	}
-	return ""
+	return nil
 }
 
-func known(cmd *cobra.Command, flag string) bool {
+// hasFlag reports whether cmd has or inherits a flag with this name or shorthand.
+func hasFlag(cmd *cobra.Command, name string) bool {
 	cmd.InitDefaultHelpFlag()
-	if len(flag) == 1 {
-		return cmd.Flags().ShorthandLookup(flag) != nil || cmd.InheritedFlags().ShorthandLookup(flag) != nil
+	if len(name) == 1 {
+		return cmd.Flags().ShorthandLookup(name) != nil || cmd.InheritedFlags().ShorthandLookup(name) != nil
 	}
-	return cmd.Flags().Lookup(flag) != nil || cmd.InheritedFlags().Lookup(flag) != nil
+	return cmd.Flags().Lookup(name) != nil || cmd.InheritedFlags().Lookup(name) != nil
 }

@@ -1,9 +1,7 @@
 package app
 
 import (
-	"cmp"
 	"errors"
-	"os"
 
 	"github.com/spf13/cobra"
 
@@ -24,23 +22,11 @@ func newKernelCommand(global *globalOptions) *cobra.Command {
 		Args:  cobra.NoArgs,
 		RunE:  func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newKernelPlanCommand(&kernelOptions{globalOptions: global}))
+	cmd.AddCommand(newKernelPlanCommand(global))
 	return cmd
 }
 
-func addNodeFlag(cmd *cobra.Command, node *string) {
-	cmd.Flags().StringVar(node, "node", "", "The `name` of the local Node. Defaults to $NODE_NAME")
-}
-
-// localNodeName returns the value of --node, or its default.
-func localNodeName(flag string) (string, error) {
-	if name := cmp.Or(flag, os.Getenv("NODE_NAME")); name != "" {
-		return name, nil
-	}
-	return "", usageErrorf("the name of the local Node is required; pass --node or set NODE_NAME")
-}
-
-// newView prepares to read the kernel tables of --config, or of presets.
+// newView returns a view of the kernel tables that --config or the presets define, and the address of the API server.
 func (o *kernelOptions) newView(cmd *cobra.Command, presets []string) (_ *kernel.View, host string, _ error) {
 	node, err := localNodeName(o.node)
 	if err != nil {
@@ -69,8 +55,8 @@ func (o *kernelOptions) newView(cmd *cobra.Command, presets []string) (_ *kernel
 	return view, restConfig.Host, err
 }
 
-func newKernelPlanCommand(o *kernelOptions) *cobra.Command {
-	out := &planOutputOptions{}
+func newKernelPlanCommand(global *globalOptions) *cobra.Command {
+	o, out := &kernelOptions{globalOptions: global}, &planOutputOptions{}
 	cmd := &cobra.Command{
 		Use:   "plan [PRESET]...",
 		Short: "Show which kernel table entries would be removed, and why the rest are kept",
@@ -86,7 +72,7 @@ The exit code is 1 if a table could not be read completely.`,
 			if err != nil {
 				return err
 			}
-			return out.print(cmd, &printer.Plan{Header: o.newHeader("Plan", host), Targets: view.Plan(cmd.Context())})
+			return out.printPlan(cmd, &printer.Plan{Header: o.newHeader("Plan", host), Targets: view.Plan(cmd.Context())})
 		},
 	}
 	cmd.Flags().StringVar(&o.configFile, "config", "", "Path to a configuration `file`")

@@ -3,10 +3,8 @@
 package app
 
 import (
-	"encoding/json"
 	"fmt"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"github.com/cilium/ebpf"
@@ -15,67 +13,61 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// plan --kernel and kernel dump tell of each entry who has its address.
-func TestKernelCommands(t *testing.T) {
-	pins := framework.NewBPFFS(t)
-	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 10})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer m.Close()
-	for n := range byte(3) {
-		if err := m.Put([]byte{10, 254, 0, 1 + n}, []byte{0, 0, 0, n}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := m.Put([]byte{127, 0, 0, 1}, make([]byte, 4)); err != nil {
-		t.Fatal(err)
-	}
-	if err := m.Pin(filepath.Join(pins, "m")); err != nil {
-		t.Fatal(err)
-	}
-	server := apiserver.Shared(t)
-	ns, node := server.Namespace(t), apiserver.Unique("node")
-	for n, on := range []string{node, apiserver.Unique("other")} {
-		name := fmt.Sprint("pod-", n+1)
-		server.CreatePod(t, ns, name, on, nil)
-		server.PatchStatus(t, apiserver.Pods, ns, name,
-			fmt.Sprintf(
-				`{"status": {"phase": "Running", "podIP": "10.254.0.%d", "podIPs": [{"ip": "10.254.0.%[1]d"}]}}`, n+1))
-	}
-	config := writeFile(t, fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
-kind: AgentConfiguration
-kernel:
+// kernelConfig is a format string. Its arguments are the runtime endpoint, the state directory and the BPF file system.
+const kernelConfig = configHeader + `kernel:
+  runtimeEndpoint: %q
   stateDir: %s
   conntrack: {enabled: false}
   neighbors: {enabled: false}
-  bpfMaps: [{name: mine, pinPath: %s/m, expect: {keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox}, {name: absent, pinPath: %[2]s/none, ipFields: [{offset: 0, size: 4}], scope: Node}]
-`, t.TempDir(), pins))
-	args := []string{"--config", config, "--node", node, "--kubeconfig", server.Proxy(t).Kubeconfig(t)}
+  bpfMaps:
+  - {name: pods, pinPath: %s/pods, expect: {keySize: 4}, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox}
+  - {name: absent, pinPath: %[3]s/absent, ipFields: [{offset: 0, size: 4}], scope: Node}
+`
 
-	r := runCLI(t, append([]string{"kernel", "plan"}, args...)...)
-	r.expect(t, exitOK, "10.254.0.3", "ReleaseNotObserved", "absent: NotInstalled",
-		"mine: OK: 4 entries in 1 resource; Keep HostIP 1, Keep ReleaseNotObserved 1, Keep IPInUse 1, Keep "+
-			"IPInUseOnOtherNode 1")
-	if strings.Contains(r.stdout, "10.254.0.1") {
-		t.Errorf("an address that its pod has is shown: %s", r.stdout)
+// TestKernelPlan plans a BPF map with the IPs of a local pod, a remote pod and the host, and one IP without an owner.
+func TestKernelPlan(t *testing.T) {
+	bpffs := framework.NewBPFFS(t)
+	pinPath := filepath.Join(bpffs, "pods")
+	bpfMap, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 10})
+	if err != nil {
+		t.Fatal(err)
 	}
-	runCLI(t, append([]string{"kernel", "plan", "--all"}, args...)...).expect(t, exitOK, "10.254.0.1",
-		"IPInUse")
-	r = runCLI(t, append([]string{"kernel", "plan", "-o", "json", "--exit-code"}, args...)...)
-	r.expect(t, exitOK)
-	var plan struct {
-		Targets []struct {
-			Target, Kind, State string
-			Resources           []struct {
-				Name     string
-				Findings []struct{ Key, Verdict, Reason string }
-			}
+	defer bpfMap.Close()
+	for _, ip := range [][]byte{{10, 254, 0, 1}, {10, 254, 0, 2}, {10, 254, 0, 3}, {127, 0, 0, 1}} {
+		if err := bpfMap.Put(ip, make([]byte, 4)); err != nil {
+			t.Fatal(err)
 		}
 	}
-	if err := json.Unmarshal([]byte(r.stdout), &plan); err != nil || len(plan.Targets) != 2 ||
-		plan.Targets[0].Kind != "kernel" || len(plan.Targets[0].Resources) != 1 ||
-		plan.Targets[0].Resources[0].Name != pins+"/m" || len(plan.Targets[0].Resources[0].Findings) != 4 {
-		t.Errorf("%v: %s", err, r.stdout)
+	if err := bpfMap.Pin(pinPath); err != nil {
+		t.Fatal(err)
 	}
+
+	server := apiserver.Shared(t)
+	namespace, node := server.Namespace(t), apiserver.Unique("node")
+	createPod := func(name, node, ip string) {
+		server.CreatePod(t, namespace, name, node, nil)
+		server.PatchStatus(t, apiserver.Pods, namespace, name, fmt.Sprintf(`{"status": {"phase": "Running", "podIP": %q, "podIPs": [{"ip": %[1]q}]}}`, ip))
+	}
+	createPod("local", node, "10.254.0.1")
+	createPod("remote", apiserver.Unique("other"), "10.254.0.2")
+	kubeconfig := server.Proxy(t).Kubeconfig(t)
+	plan := func(runtimeEndpoint string, flags ...string) result {
+		config := writeFile(t, fmt.Sprintf(kernelConfig, runtimeEndpoint, t.TempDir(), bpffs))
+		return runCLI(t, append([]string{"kernel", "plan", "--config", config, "--node", node, "--kubeconfig", kubeconfig}, flags...)...)
+	}
+
+	// The plan must show the key of an entry without an owner, so that the user can remove it with bpftool.
+	plan("").expect(t, exitOK, "Keep ReleaseNotObserved", "10.254.0.3 key hex 0a fe 00 03", "absent: NotInstalled",
+		"pods: OK: 4 entries in 1 resource; Keep HostIP 1, Keep IPInUse 1, Keep IPInUseOnOtherNode 1, Keep ReleaseNotObserved 1").
+		expectAbsent(t, "10.254.0.1")
+	plan("", "--all").expect(t, exitOK, "10.254.0.1", namespace+"/local holds the IP", namespace+"/remote holds the IP", "lo holds the IP")
+
+	targets := plan("", "-o", "json", "--exit-code").expect(t, exitOK).decodePlan(t)
+	if len(targets) != 2 || targets[0].Kind != "kernel" || len(targets[0].Resources) != 1 ||
+		targets[0].Resources[0].Name != pinPath || len(targets[0].Resources[0].Findings) != 4 {
+		t.Errorf("got %+v, want two kernel targets, the first with four findings in %s", targets, pinPath)
+	}
+
+	// An unreachable container runtime does not hide the entry.
+	plan("/nonexistent/cri.sock").expect(t, exitOK, "10.254.0.3", "ReleaseNotObserved")
 }

@@ -1,31 +1,32 @@
 package app
 
 import (
-	"strings"
+	"regexp"
 	"testing"
 
 	"github.com/unstale/unstale/gossip"
 )
 
-func TestKeysAreAddedToAKeyFile(t *testing.T) {
-	first, second := runCLI(t, "keygen"), runCLI(t, "keygen")
-	first.expect(t, 0)
-	if first.stderr != "" || !strings.HasPrefix(first.stdout, "# ") || strings.Count(first.stdout, "\n") != 2 ||
-		!strings.HasSuffix(first.stdout, "\n") {
-		t.Errorf("it is no comment and a key:\n%s%s", first.stdout, first.stderr)
+func TestKeygen(t *testing.T) {
+	first, second := runCLI(t, "keygen").expect(t, exitOK), runCLI(t, "keygen").expect(t, exitOK)
+	if first.stderr != "" || !regexp.MustCompile(`^# .*\n.+\n$`).MatchString(first.stdout) {
+		t.Errorf("got the following output, want a comment and a key:\n%s%s", first.stdout, first.stderr)
 	}
-	one, err := gossip.ParseKeys([]byte(first.stdout))
+	oneKey, err := gossip.ParseKeys([]byte(first.stdout))
 	if err != nil {
 		t.Fatal(err)
 	}
-	// As its help says, a second one is added at the end. ParseKeys refuses the same key twice.
-	both, err := gossip.ParseKeys([]byte(first.stdout + second.stdout))
+	// Key rotation appends the output to an existing file. ParseKeys would reject a duplicate key.
+	twoKeys, err := gossip.ParseKeys([]byte(first.stdout + second.stdout))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if one.Hash() == both.Hash() {
-		t.Error("the second key is not read")
+	if oneKey.Hash() == twoKeys.Hash() {
+		t.Error("the appended key was ignored")
 	}
-	runCLI(t, "keygen", "--help").expect(t, 0, "last line", "first line", "Remove the old key")
+}
+
+func TestKeygenUsage(t *testing.T) {
+	runCLI(t, "keygen", "--help").expect(t, exitOK, "last line", "first line", "Remove the old key")
 	runCLI(t, "keygen", "32").expect(t, exitUsage)
 }

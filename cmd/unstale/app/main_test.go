@@ -17,8 +17,11 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/yaml"
 
+	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/deploy"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework"
 	"github.com/unstale/unstale/test/framework/apiserver"
@@ -29,11 +32,15 @@ const programEnv = "UNSTALE_TEST_AS_PROGRAM"
 
 const (
 	configHeader = "apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\n"
-	allKeys      = "gone-a gone-b gone-c n0 n1"
-	liveKeys     = "n0 n1"
-	getPolicy    = "GET topologyawarepolicies.config.nri"
-	patchPolicy  = "PATCH topologyawarepolicies.config.nri/status"
-	getReport    = "GET sweepreports.unstale.dev"
+
+	// The normalized keys of the fixture's policy before and after a sweep.
+	allKeys  = "gone-a gone-b gone-c n0 n1"
+	liveKeys = "n0 n1"
+
+	// Request classes for apiserver.On and Proxy.Matching.
+	getPolicy   = "GET topologyawarepolicies.config.nri"
+	patchPolicy = "PATCH topologyawarepolicies.config.nri/status"
+	getReport   = "GET sweepreports.unstale.dev"
 )
 
 func TestMain(m *testing.M) {
@@ -44,6 +51,7 @@ func TestMain(m *testing.M) {
 	os.Exit(apiserver.Run(m))
 }
 
+// result is the outcome of one run of the CLI.
 type result struct {
 	code           int
 	stdout, stderr string
@@ -67,10 +75,12 @@ func runCLI(t *testing.T, args ...string) result {
 	return runCommand(t, newCommand(t, args...))
 }
 
+// runCommand runs cmd to completion. It captures standard output unless cmd.Stdout is set.
 func runCommand(t *testing.T, cmd *exec.Cmd) result {
 	t.Helper()
 	var stdout, stderr bytes.Buffer
-	if cmd.Stderr = &stderr; cmd.Stdout == nil {
+	cmd.Stderr = &stderr
+	if cmd.Stdout == nil {
 		cmd.Stdout = &stdout
 	}
 	if err := cmd.Run(); cmd.ProcessState == nil {
@@ -89,6 +99,7 @@ func (r result) expect(t *testing.T, code int, substrings ...string) result {
 	return r
 }
 
+// expectAbsent checks that the combined output contains none of the substrings.
 func (r result) expectAbsent(t *testing.T, substrings ...string) {
 	t.Helper()
 	for _, s := range substrings {
@@ -98,6 +109,7 @@ func (r result) expectAbsent(t *testing.T, substrings ...string) {
 	}
 }
 
+// decode parses standard output as JSON.
 func (r result) decode(t *testing.T, into any) {
 	t.Helper()
 	if err := json.Unmarshal([]byte(r.stdout), into); err != nil {
@@ -105,6 +117,24 @@ func (r result) decode(t *testing.T, into any) {
 	}
 }
 
+// decodePlan returns the targets of a plan in JSON format.
+func (r result) decodePlan(t *testing.T) []status.TargetReport {
+	t.Helper()
+	var plan printer.Plan
+	r.decode(t, &plan)
+	return plan.Targets
+}
+
+func asYAML(t *testing.T, value any) string {
+	t.Helper()
+	text, err := yaml.Marshal(value)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// writeFile writes text to a temporary file, and returns its path.
 func writeFile(t *testing.T, text string) string {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "unstale.yaml")
@@ -119,7 +149,7 @@ func expectGolden(t *testing.T, name, got string) {
 	framework.AssertGolden(t, filepath.Join("testdata", name), got)
 }
 
-// fixture is a cluster with two Nodes, and an NRI policy with their keys and those of three deleted nodes.
+// fixture is a cluster with two Nodes and an NRI policy. The policy has entries for both Nodes and for three deleted ones.
 type fixture struct {
 	*testing.T
 	server     *apiserver.Server
@@ -138,6 +168,7 @@ func newFixture(t *testing.T, settings ...string) *fixture {
 	return newFixtureOn(t, apiserver.Shared(t), settings...)
 }
 
+// newFixtureOn creates a fixture on the given server. settings are additional top-level lines of its configuration.
 func newFixtureOn(t *testing.T, server *apiserver.Server, settings ...string) *fixture {
 	t.Helper()
 	f := &fixture{T: t, server: server, namespace: server.Namespace(t), proxy: server.Proxy(t)}
@@ -185,7 +216,8 @@ func widgetTarget(crd apiserver.CRD, name, fields string) string {
 	return fmt.Sprintf("- {name: %s, resource: {group: %s, version: v1, resource: widgets}, trusted: true, %s}\n", name, crd.Group, fields)
 }
 
-// applyWidget applies a Widget. metadata starts with its name, and fields has further top-level fields.
+// applyWidget applies a Widget. metadata is its name, optionally followed by more metadata in YAML flow style. fields
+// has its other top-level fields.
 func (f *fixture) applyWidget(crd apiserver.CRD, metadata, fields string) {
 	f.Helper()
 	f.server.Apply(f.T, f.namespace, fmt.Sprintf("apiVersion: %s/v1\nkind: Widget\nmetadata: {name: %s}\n%s\n", crd.Group, metadata, fields))
@@ -196,6 +228,7 @@ func (f *fixture) getWidget(crd apiserver.CRD, name string) *unstructured.Unstru
 	return f.server.Get(f.T, crd.GVR(), f.namespace, name)
 }
 
+// widgetNames returns the normalized names of the Widgets in the fixture's namespace, separated by spaces.
 func (f *fixture) widgetNames(crd apiserver.CRD) string {
 	f.Helper()
 	list, err := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace).List(f.Context(), metav1.ListOptions{})
@@ -215,6 +248,7 @@ func statusKeys(obj *unstructured.Unstructured) []string {
 	return slices.Sorted(maps.Keys(nodes))
 }
 
+// expectKeys checks the normalized keys of the fixture's policy.
 func (f *fixture) expectKeys(want string) {
 	f.Helper()
 	keys := statusKeys(f.server.Get(f, apiserver.TopologyAwarePolicies, f.namespace, "default"))
@@ -223,6 +257,7 @@ func (f *fixture) expectKeys(want string) {
 	}
 }
 
+// addKeys adds entries to the fixture's policy, or modifies them if they exist.
 func (f *fixture) addKeys(keys ...string) {
 	f.Helper()
 	for _, key := range keys {
@@ -271,6 +306,7 @@ func (f *fixture) setReport(agent string, age time.Duration, targets ...any) {
 	})
 }
 
+// variableText maps placeholders to the patterns that they replace.
 var variableText = map[string]*regexp.Regexp{
 	"TIME":  regexp.MustCompile(`\d{4}-\d\d-\d\dT[0-9:.]+Z|\d{8}T\d{6}Z|\d\d:\d\d:\d\d \S+\b`),
 	"=FILE": regexp.MustCompile(`=/\S+`),
@@ -289,7 +325,8 @@ func (f *fixture) normalize(text string) string {
 	return strings.ReplaceAll(text, f.namespace, "NAMESPACE")
 }
 
-func forbid(verb, resource string) *apiserver.Fault {
+// forbiddenFault returns a fault that looks like an RBAC denial.
+func forbiddenFault(verb, resource string) *apiserver.Fault {
 	return apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden,
 		fmt.Sprintf(`%s is forbidden: User "jane" cannot %s resource %[1]q in API group "" at the cluster scope`, resource, verb))
 }

@@ -5,12 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"path/filepath"
-	"regexp"
 	"runtime"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -117,58 +112,6 @@ func (o *globalOptions) newHeader(kind, host string) printer.Header {
 	return printer.Header{TypeMeta: printer.TypeOf(kind), Context: name}
 }
 
-// selectionFlags determine the targets, so a suggested command inherits them if it supports them.
-var selectionFlags = []string{"config", "all-namespaces", "selector", "trusted"}
-
-// suggest returns a shell command that runs a subcommand against the same cluster and targets as cmd. It names the
-// context and the kubeconfig even if the user did not, because the defaults may differ when the command is pasted.
-func (o *globalOptions) suggest(cmd *cobra.Command, subcommand string, args ...string) string {
-	sub, _, _ := cmd.Root().Find([]string{subcommand})
-	words := append([]string{subcommand}, args...)
-	cmd.Flags().Visit(func(flag *pflag.Flag) {
-		if o.connectionFlags.Lookup(flag.Name) == nil && (!slices.Contains(selectionFlags, flag.Name) || sub.Flags().Lookup(flag.Name) == nil) {
-			return
-		}
-		values := []string{flag.Value.String()}
-		if slice, ok := flag.Value.(pflag.SliceValue); ok {
-			values = slice.GetSlice()
-		} else if flag.Name == clientcmd.FlagBearerToken || flag.Name == clientcmd.FlagPassword {
-			values = []string{"REDACTED"}
-		}
-		for _, value := range values {
-			if flag.NoOptDefVal != "" && value == flag.NoOptDefVal {
-				words = append(words, "--"+flag.Name)
-			} else {
-				words = append(words, "--"+flag.Name+"="+value)
-			}
-		}
-	})
-	program := cmd.Root().DisplayName()
-	switch env := os.Getenv(clientcmd.RecommendedConfigPathEnvVar); {
-	case o.kubeconfig != "" || env == "":
-	case len(filepath.SplitList(env)) == 1:
-		words = append(words, "--kubeconfig="+env)
-	default: // the flag accepts only one path
-		program = clientcmd.RecommendedConfigPathEnvVar + "=" + shellQuote(env) + " " + program
-	}
-	if name := o.contextName(); o.overrides.CurrentContext == "" && name != "" {
-		words = append(words, "--context="+name)
-	}
-	for i := range words {
-		words[i] = shellQuote(words[i])
-	}
-	return program + " " + strings.Join(words, " ")
-}
-
-var shellSafe = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
-
-func shellQuote(word string) string {
-	if shellSafe.MatchString(word) {
-		return word
-	}
-	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
-}
-
 // requestLogger logs requests. client-go's own wrapper uses the context's logger, which package kube discards.
 type requestLogger struct {
 	next http.RoundTripper
@@ -184,43 +127,4 @@ func (l requestLogger) RoundTrip(req *http.Request) (*http.Response, error) {
 	}
 	fmt.Fprintf(l.out, "%s %s %s in %s\n", req.Method, req.URL.Redacted(), outcome, time.Since(start).Round(time.Millisecond))
 	return resp, err
-}
-
-// enumFlag is a pflag.Value that accepts a fixed set of strings.
-type enumFlag[T ~string] struct {
-	value   *T
-	allowed []string
-}
-
-func (e enumFlag[T]) String() string { return string(*e.value) }
-func (e enumFlag[T]) Type() string   { return "string" }
-
-func (e enumFlag[T]) Set(value string) error {
-	if !slices.Contains(e.allowed, value) {
-		return fmt.Errorf("must be one of: %s", strings.Join(e.allowed, ", "))
-	}
-	*e.value = T(value)
-	return nil
-}
-
-// addEnumFlag adds a flag with completion. The first allowed value is the default.
-func addEnumFlag[T ~string](cmd *cobra.Command, value *T, name, shorthand, usage string, allowed ...T) *pflag.Flag {
-	enum := enumFlag[T]{value: value}
-	for _, v := range allowed {
-		enum.allowed = append(enum.allowed, string(v))
-	}
-	*value = allowed[0]
-	flag := cmd.Flags().VarPF(enum, name, shorthand, usage+". One of: "+strings.Join(enum.allowed, ", "))
-	registerCompletion(cmd, name, cobra.FixedCompletions(enum.allowed, cobra.ShellCompDirectiveNoFileComp))
-	return flag
-}
-
-// addOutputFlag adds --output with text, JSON, YAML and any further formats.
-func addOutputFlag(cmd *cobra.Command, format *printer.Format, extra ...printer.Format) {
-	addEnumFlag(cmd, format, "output", "o", "Output format", append([]printer.Format{printer.Text, printer.JSON, printer.YAML}, extra...)...)
-}
-
-// addManifestOutputFlag adds --output for a command that prints YAML by default.
-func addManifestOutputFlag(cmd *cobra.Command, format *printer.Format) {
-	addEnumFlag(cmd, format, "output", "o", "Output format", printer.YAML, printer.JSON)
 }

@@ -32,8 +32,8 @@ func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
 	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries. JSON and YAML always include them")
 }
 
-// print prints a plan, and returns an error that determines the exit code.
-func (o *planOutputOptions) print(cmd *cobra.Command, plan *printer.Plan) error {
+// printPlan prints a plan. It returns an error if the plan is incomplete, or if it has actions and --exit-code is set.
+func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) error {
 	plan.ShowAll = o.showAll
 	if err := plan.Print(cmd.OutOrStdout(), cmd.ErrOrStderr(), o.output); err != nil {
 		return err
@@ -79,21 +79,21 @@ The exit code is 1 if a target could not be evaluated completely.`,
 func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutputOptions) error {
 	var hints []printer.Hint
 	c, err := o.connect(cmd, args, func(c *cluster, resource kube.APIResource) ([]status.Target, error) {
-		hints = append(hints, c.hint("No preset covers "+resource.String()+". To sweep it, generate a configuration for --config", "init", resource.String()))
+		hints = append(hints, c.newHint("No preset covers "+resource.String()+". To sweep it, generate a configuration for --config", "init", resource.String()))
 		return c.discoverTargets(resource)
 	})
 	if err != nil {
 		return err
 	}
 	ctx := cmd.Context()
-	c.load(ctx)
-	plan, err := c.plan(ctx, c.targets)
+	c.loadTracker(ctx)
+	plan, err := c.buildPlan(ctx, c.targets)
 	if err != nil {
 		return err
 	}
 	c.warnings = append(c.warnings, plan.OverLimit...)
 	if plan.Size() > 0 && len(hints) == 0 {
-		hints = append(hints, c.hint("To remove the stale entries", "sweep", args...))
+		hints = append(hints, c.newHint("To remove the stale entries", "sweep", args...))
 	}
 	reports := plan.Reports
 	if c.cfg.NodeRecovery != nil && len(args) == 0 && o.scope() == (scan.Scope{}) {
@@ -102,7 +102,7 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 	if slices.ContainsFunc(reports, func(t status.TargetReport) bool { return t.State == status.Forbidden }) {
 		hints = append(hints, printer.Hint{Description: "To print a role that can read all presets", Command: cmd.Root().DisplayName() + " presets --rbac --read-only"})
 	}
-	return out.print(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
+	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 }
 
 // discoverTargets returns untrusted targets for the locations of node names in a resource.

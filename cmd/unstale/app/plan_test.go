@@ -17,7 +17,8 @@ func TestPlan(t *testing.T) {
 	expectGolden(t, "plan.txt", f.normalize(f.run("plan").expect(t, exitOK).stdout))
 	expectGolden(t, "plan-all.txt", f.normalize(f.run("plan", "--all").expect(t, exitOK).stdout))
 	r := f.run("plan", "-o", "json").expect(t, exitOK)
-	if expectGolden(t, "plan.json", f.normalize(r.stdout)); r.stderr != "" {
+	expectGolden(t, "plan.json", f.normalize(r.stdout))
+	if r.stderr != "" {
 		t.Errorf("unexpected output on standard error: %s", r.stderr)
 	}
 	f.run("plan", "-o", "wide").expect(t, exitOK, "VERDICT", "gone-a")
@@ -50,7 +51,7 @@ func TestFailedTargetDoesNotAffectOthers(t *testing.T) {
 
 func TestNodeListIsForbidden(t *testing.T) {
 	f := newFixture(t)
-	f.proxy.SetFault(apiserver.On("LIST nodes", forbid("list", "nodes")))
+	f.proxy.SetFault(apiserver.On("LIST nodes", forbiddenFault("list", "nodes")))
 	f.run("plan").expect(t, exitFailed, "nri: Forbidden", `{apiGroups: [""], resources: ["nodes"], verbs: ["get", "list", "watch"]} in a ClusterRole`)
 	f.run().expect(t, exitFailed, "lacks this rule")
 	f.sweep().expect(t, exitFailed, "cannot sweep nri", "lacks this rule")
@@ -63,7 +64,7 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 			f := newFixture(t)
 			f.server.CreatePod(t, f.namespace, "writer", f.nodes[0], map[string]string{"app": "writer"})
 			f.configure("entries:\n" + f.policyTarget(fmt.Sprintf("trusted: true, livenessSource: {pods: {namespace: %s, labelSelector: app=writer}}", f.namespace)))
-			f.proxy.SetFault(apiserver.On("WATCH "+resource, forbid("watch", resource)))
+			f.proxy.SetFault(apiserver.On("WATCH "+resource, forbiddenFault("watch", resource)))
 
 			f.run("plan", "--exit-code").expect(t, exitAttention)
 			f.run("sweep", "--dry-run").expect(t, exitOK, "Remove PodNotFound")
@@ -85,10 +86,10 @@ func TestOnlySweepRequiresWatch(t *testing.T) {
 	}
 }
 
-func TestAgentsNotConsulted(t *testing.T) {
+func TestWarnsIfSweepReportIsUnusable(t *testing.T) {
 	for name, setup := range map[string]func(*fixture){
 		"stale":     func(f *fixture) { f.setReport("gone-a", time.Hour) },
-		"forbidden": func(f *fixture) { f.proxy.SetFault(apiserver.On(getReport, forbid("get", "sweepreports"))) },
+		"forbidden": func(f *fixture) { f.proxy.SetFault(apiserver.On(getReport, forbiddenFault("get", "sweepreports"))) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)

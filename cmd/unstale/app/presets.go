@@ -2,13 +2,11 @@ package app
 
 import (
 	"encoding/json"
-	"fmt"
 	"maps"
 	"reflect"
 	"slices"
 	"strings"
 	"sync"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 	rbacv1 "k8s.io/api/rbac/v1"
@@ -54,9 +52,10 @@ sweeping it requires. With --rbac and --read-only, print one ClusterRole that ca
 				manifests, err = presetRoles(args[0])
 			default:
 				preset, ok := findPreset(args[0])
-				if manifests = preset.YAML; !ok {
-					err = unknownPresetError(args[0])
+				if !ok {
+					return unknownPresetError(args[0])
 				}
+				manifests = preset.YAML
 			}
 			if err != nil {
 				return err
@@ -89,8 +88,8 @@ func findPreset(name string) (config.Preset, bool) {
 	return firstPreset(func(p config.Preset) bool { return p.Name == name })
 }
 
-// presetOf returns the first preset that has a target with this name.
-func presetOf(target string) (config.Preset, bool) {
+// presetForTarget returns the first preset that has a target with this name.
+func presetForTarget(target string) (config.Preset, bool) {
 	return firstPreset(func(p config.Preset) bool { return slices.Contains(targetNames(p), target) })
 }
 
@@ -119,31 +118,12 @@ func presetConfig(names ...string) (*config.Config, error) {
 	return config.Parse(text)
 }
 
-type presetList struct {
-	metav1.TypeMeta `json:",inline"`
-	Items           []presetSummary `json:"items"`
-}
-
-type presetSummary struct {
-	Name    string `json:"name"`
-	Summary string `json:"summary"`
-}
-
-func newPresetList() *presetList {
-	list := &presetList{TypeMeta: printer.TypeOf("PresetList")}
+func newPresetList() *printer.PresetList {
+	list := &printer.PresetList{TypeMeta: printer.TypeOf("PresetList")}
 	for _, preset := range builtinPresets() {
-		list.Items = append(list.Items, presetSummary{preset.Name, preset.Summary})
+		list.Items = append(list.Items, printer.PresetSummary{Name: preset.Name, Summary: preset.Summary})
 	}
 	return list
-}
-
-func (l *presetList) WriteText(out *printer.Buffer) {
-	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	defer table.Flush()
-	fmt.Fprintln(table, "NAME\tSUMMARY")
-	for _, item := range l.Items {
-		fmt.Fprintf(table, "%s\t%s\n", item.Name, item.Summary)
-	}
 }
 
 // presetRoles returns a ClusterRole for sweeping a preset, and a Role for each namespace that a target is limited to.
@@ -157,8 +137,9 @@ func presetRoles(name string) (string, error) {
 	if targets := cfg.StatusTargets(); len(targets) > 0 {
 		rules = append(status.NodeRules(), kube.ClusterUIDRule(), kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get", "list"))
 		for _, t := range targets {
-			if rules = append(rules, status.Rules(&t)...); t.Objects != nil && t.Mode == status.Enforce {
-				// A sweep saves each object, and records its deletion.
+			rules = append(rules, status.Rules(&t)...)
+			if t.Objects != nil && t.Mode == status.Enforce {
+				// A sweep reads each object for the undo file, and records an Event for its deletion.
 				rules = append(rules, kube.Allow(t.Namespace, t.Resource.Group, t.Resource.Resource, "get"), kube.Allow(t.Namespace, "", "events", "create"))
 			}
 		}
@@ -202,7 +183,7 @@ func formatRoles(name string, rules []kube.Rule) (string, error) {
 			Rules:      byNamespace[namespace],
 		}
 		if namespace == "" {
-			role.Kind = "ClusterRole" // it has the same fields
+			role.Kind = "ClusterRole" // a ClusterRole has all the fields of a Role
 		}
 		text, err := yaml.Marshal(role)
 		if err != nil {

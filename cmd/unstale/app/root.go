@@ -41,6 +41,7 @@ func Main(build BuildInfo) int {
 	return runAsService(signals, func() int { return execute(contextWithSignals(signals), build, os.Args) })
 }
 
+// execute runs a command line, prints its error if there is one, and returns the exit code. args[0] is the binary.
 func execute(ctx context.Context, build BuildInfo, args []string) int {
 	program, args := strings.TrimSuffix(filepath.Base(args[0]), ".exe"), args[1:]
 	if program == "kubectl_complete-unstale" { // kubectl runs this to complete the arguments of a plugin
@@ -48,7 +49,7 @@ func execute(ctx context.Context, build BuildInfo, args []string) int {
 	}
 	root := newRootCommand(build, program)
 	root.SetArgs(args)
-	parsed := false
+	parsed := false // an error before parsing completes is a usage error
 	root.PersistentPreRun = func(*cobra.Command, []string) { parsed = true }
 
 	cmd, err := root.ExecuteContextC(ctx)
@@ -101,6 +102,7 @@ func (e *exitError) Error() string {
 	return e.cause.Error()
 }
 
+// usageErrorf formats an error that results in exitUsage.
 func usageErrorf(format string, args ...any) error {
 	return &exitError{exitUsage, fmt.Errorf(format, args...)}
 }

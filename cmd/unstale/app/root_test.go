@@ -150,7 +150,7 @@ func TestHintsPreserveValuesButNotCredentials(t *testing.T) {
 	if err := root.ParseFlags([]string{"--token=secret", "--password=secret", "-l", "env=", "-n", "", "-A"}); err != nil {
 		t.Fatal(err)
 	}
-	if got := o.suggest(root, "plan"); !strings.HasPrefix(got, "KUBECONFIG=/nonexistent/a:/nonexistent/b unstale plan --all-namespaces --namespace= --password=REDACTED --selector=env= --token=REDACTED") {
+	if got := o.suggestCommand(root, "plan"); !strings.HasPrefix(got, "KUBECONFIG=/nonexistent/a:/nonexistent/b unstale plan --all-namespaces --namespace= --password=REDACTED --selector=env= --token=REDACTED") {
 		t.Errorf("got %s", got)
 	}
 }

@@ -38,7 +38,7 @@ func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error 
 	if err != nil {
 		return err
 	}
-	c.load(cmd.Context())
+	c.loadTracker(cmd.Context())
 	if err := c.tracker.WatchErr(); err != nil {
 		return kube.Explain(err)
 	}
@@ -62,14 +62,16 @@ func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error 
 	return printer.Print(cmd.OutOrStdout(), output, &printer.Scan{Header: c.newHeader("Scan"), Result: result, Presets: presets, Hints: c.scanHints(result)})
 }
 
-// argumentFor returns the argument that selects a target: the name of its preset, or its own with --config.
+// argumentFor returns the command-line argument that selects a target. That is the name of its preset, or the target's
+// own name if --config is set.
 func (c *cluster) argumentFor(target string) string {
-	if preset, ok := presetOf(target); ok && c.opts.configFile == "" {
+	if preset, ok := presetForTarget(target); ok && c.opts.configFile == "" {
 		return preset.Name
 	}
 	return target
 }
 
+// scanHints suggests the commands to run next, given the result of a scan.
 func (c *cluster) scanHints(result *scan.Result) (hints []printer.Hint) {
 	if len(result.Findings) == 0 {
 		return nil
@@ -77,19 +79,22 @@ func (c *cluster) scanHints(result *scan.Result) (hints []printer.Hint) {
 	var covered, removable bool
 	discovered := sets.New[string]()
 	for _, f := range result.Findings {
-		covered, removable = covered || f.Target != "", removable || f.Target != "" && f.Stale > f.Blocked
+		if f.Target != "" {
+			covered = true
+			removable = removable || f.Stale > f.Blocked
+		}
 		// With --config, plan accepts only the file's targets.
 		if f.Target == "" && !discovered.Has(f.Resource) && c.opts.configFile == "" {
 			discovered.Insert(f.Resource)
 			description := fmt.Sprintf("Review %s, where %d of %d names are existing Nodes", f.Resource, f.ExistingNames, f.Names)
-			hints = append(hints, c.hint(description, "plan", f.Resource))
+			hints = append(hints, c.newHint(description, "plan", f.Resource))
 		}
 	}
 	if covered {
-		hints = append(hints, c.hint("List the entries of presets and targets, with reasons", "plan"))
+		hints = append(hints, c.newHint("List the entries of presets and targets, with reasons", "plan"))
 	}
 	if removable {
-		hints = append(hints, c.hint("Remove the entries of presets and targets, after confirmation", "sweep"))
+		hints = append(hints, c.newHint("Remove the entries of presets and targets, after confirmation", "sweep"))
 	}
-	return append(hints, c.hint("Explain the entries of one node", "why", "NODE"))
+	return append(hints, c.newHint("Explain the entries of one node", "why", "NODE"))
 }

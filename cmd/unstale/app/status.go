@@ -74,7 +74,7 @@ func (o *statusOptions) readReport(cmd *cobra.Command, name string) (*printer.St
 	}
 	result := printer.NewStatus(header, reports[0], time.Now())
 	if slices.ContainsFunc(result.Report.Targets, func(t v1alpha1.TargetStatus) bool { return t.State == status.TooManyStale }) {
-		result.Hints = []printer.Hint{{Description: "To review and remove the held entries of presets", Command: o.suggest(cmd, "sweep")}}
+		result.Hints = []printer.Hint{{Description: "To review and remove the held entries of presets", Command: o.suggestCommand(cmd, "sweep")}}
 	}
 	return result, nil
 }

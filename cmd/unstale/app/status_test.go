@@ -30,7 +30,7 @@ func TestStatus(t *testing.T) {
 	status("--exit-code").expect(t, exitOK, "Healthy", "Mode: Enforce", "Agents: 1")
 	runCLI(t, "plan", "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Keep AgentWithoutNode")
 
-	// A user who cannot list reports is not told that there is none.
+	// A user who cannot list SweepReports gets an RBAC hint instead of "has no SweepReport".
 	user := apiserver.Unique("user")
 	f.server.Grant(t, user, rbacv1.PolicyRule{APIGroups: []string{"unstale.dev"}, Resources: []string{"sweepreports"}, Verbs: []string{"get"}})
 	status("--as", user).expect(t, exitFailed, "lacks this rule")

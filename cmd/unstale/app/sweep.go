@@ -72,11 +72,15 @@ The exit code is 1 if a target could not be evaluated or swept completely.`,
 	return cmd
 }
 
-// validate checks the flags, and returns the value of --max-stale or 0.
+// validate checks the flags, and returns the value of --max-stale, or 0 if it is not set.
 func (o *sweepOptions) validate() (maxStale config.Percent, _ error) {
+	if o.maxStale != "" {
+		err := maxStale.UnmarshalText([]byte(strings.TrimSuffix(o.maxStale, "%") + "%"))
+		if err != nil || maxStale < 1 || maxStale > 100 {
+			return 0, usageErrorf("invalid --max-stale %q: must be between 1%% and 100%%", o.maxStale)
+		}
+	}
 	switch {
-	case o.maxStale != "" && (maxStale.UnmarshalText([]byte(strings.TrimSuffix(o.maxStale, "%")+"%")) != nil || maxStale < 1 || maxStale > 100):
-		return 0, usageErrorf("invalid --max-stale %q: must be between 1%% and 100%%", o.maxStale)
 	case o.batchSize < 1 || o.batchSize > status.MaxRemovalsLimit:
 		return 0, usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, status.MaxRemovalsLimit)
 	case o.undoFile == stdioName && o.output.IsStructured():
@@ -91,7 +95,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 		return err
 	}
 	c, err := o.connect(cmd, args, func(c *cluster, resource kube.APIResource) ([]status.Target, error) {
-		return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s", resource, o.suggest(cmd, "init", resource.String()))
+		return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s", resource, o.suggestCommand(cmd, "init", resource.String()))
 	})
 	if err != nil {
 		return err
@@ -103,9 +107,9 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	}
 	ctx := cmd.Context()
 	if o.isDryRun() {
-		c.load(ctx)
+		c.loadTracker(ctx)
 	} else {
-		stop, err := c.watch(ctx)
+		stop, err := c.startTracker(ctx)
 		if err != nil {
 			return err
 		}
@@ -116,6 +120,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return err
 	}
+	// With --yes, the plan is not reviewed, so maxStale applies.
 	if o.yes && len(plan.OverLimit) > 0 {
 		return errors.New("nothing was removed, because the plan exceeds maxStale; if the nodes were deleted on purpose, pass --max-stale=100%")
 	}
@@ -134,7 +139,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 	if approved, err := o.confirm(cmd, confirmationQuestion(plan, result.Context)); !approved {
 		return err
 	}
-	if err := o.execute(c, plan, status.UndoLog{ClusterUID: clusterUID}, result); err != nil {
+	if err := o.executePlan(c, plan, status.UndoLog{ClusterUID: clusterUID}, result); err != nil {
 		return err
 	}
 	return o.printResult(cmd, result)
@@ -150,7 +155,7 @@ func (o *sweepOptions) printPlan(c *cluster, named bool) (*sweep.Plan, error) {
 			included = append(included, target)
 		}
 	}
-	deferredPlan, err := c.plan(c.cmd.Context(), deferred)
+	deferredPlan, err := c.buildPlan(c.cmd.Context(), deferred)
 	if err != nil {
 		return nil, err
 	}
@@ -162,11 +167,11 @@ func (o *sweepOptions) printPlan(c *cluster, named bool) (*sweep.Plan, error) {
 				state = string(report.State)
 			}
 			description := fmt.Sprintf("Skipped %s (%s), because its grace period is %s. To sweep it", report.Target, state, config.Duration(deferred[i].GracePeriod))
-			hints = append(hints, c.hint(description, "sweep", report.Target))
+			hints = append(hints, c.newHint(description, "sweep", report.Target))
 		}
 	}
 
-	plan, err := c.plan(c.cmd.Context(), included)
+	plan, err := c.buildPlan(c.cmd.Context(), included)
 	if err != nil {
 		return nil, err
 	}
@@ -186,8 +191,8 @@ func confirmationQuestion(plan *sweep.Plan, contextName string) string {
 	return fmt.Sprintf("Remove %s from context %s?", strings.Join(items, " and "), document.Printable(contextName))
 }
 
-// execute removes the approved items, and records the outcome in result.
-func (o *sweepOptions) execute(c *cluster, plan *sweep.Plan, undoLog status.UndoLog, result *printer.Sweep) error {
+// executePlan removes the approved items, and records the outcome in result.
+func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, undoLog status.UndoLog, result *printer.Sweep) error {
 	writer, name, err := o.createUndoFile(c.cmd)
 	if err != nil {
 		return fmt.Errorf("create the undo file: %w; choose another with --undo-file", err)
@@ -232,13 +237,15 @@ func (o *sweepOptions) execute(c *cluster, plan *sweep.Plan, undoLog status.Undo
 		if plan.Objects > 0 {
 			args = append(args, "--create-objects")
 		}
-		result.UndoFile, result.Hints = name, []printer.Hint{c.hint("To restore them", "undo", args...)}
+		result.UndoFile, result.Hints = name, []printer.Hint{c.newHint("To restore them", "undo", args...)}
 	}
 	return nil
 }
 
+// createUndoFile returns a writer for --undo-file, and the name of the file. The default name has the current time.
 func (o *sweepOptions) createUndoFile(cmd *cobra.Command) (_ *undo.Writer, name string, err error) {
-	if name = o.undoFile; name == stdioName {
+	name = o.undoFile
+	if name == stdioName {
 		return undo.NewWriter(cmd.OutOrStdout()), name, nil
 	}
 	if name == "" {
@@ -248,7 +255,7 @@ func (o *sweepOptions) createUndoFile(cmd *cobra.Command) (_ *undo.Writer, name 
 	return writer, name, err
 }
 
-// countDown blocks until the deadline, or until ctx is done.
+// countDown shows the remaining seconds until the deadline. It returns at the deadline, or when ctx is done.
 func countDown(ctx context.Context, progress *printer.Progress, deadline time.Time) {
 	progress.Println("Waiting for the grace period. Nothing is removed before %s. Press Ctrl-C to cancel.", deadline.Format("15:04:05 MST"))
 	defer progress.Clear()
@@ -260,7 +267,7 @@ func countDown(ctx context.Context, progress *printer.Progress, deadline time.Ti
 }
 
 // newEventRecorder returns a function that records an Event for each deleted object in a report. It is synchronous,
-// because client-go's broadcaster drops its queue when the process exits. After one failure, it warns and gives up.
+// because client-go's broadcaster drops its queue when the process exits. After one failure, it warns and records no more.
 func (c *cluster) newEventRecorder() func(*status.TargetReport) {
 	var failed atomic.Bool
 	ctx := context.WithoutCancel(c.cmd.Context())
@@ -277,7 +284,7 @@ func (c *cluster) newEventRecorder() func(*status.TargetReport) {
 	}
 }
 
-// printResult prints the result, and returns an error if the sweep failed or gave up. Skipping an item is no error.
+// printResult prints the result, and returns an error if the sweep failed or timed out. Skipped items are not errors.
 func (o *sweepOptions) printResult(cmd *cobra.Command, result *printer.Sweep) error {
 	out := cmd.OutOrStdout()
 	if o.undoFile == stdioName {

@@ -1,6 +1,7 @@
 package app
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -202,12 +203,12 @@ func TestSweepCanBeRepeatedAfterKill(t *testing.T) {
 
 func TestSweepRetries(t *testing.T) {
 	unavailable := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "etcd is down")
-	// The first read of the policy is the plan's. The next two start and end the grace period.
+	// The policy is read three times: for the plan, and at the start and the end of the grace period.
 	for _, tc := range []struct {
 		class string
 		nth   int
 	}{{"LIST nodes", 1}, {"GET nodes", 1}, {getPolicy, 1}, {getPolicy, 2}, {getPolicy, 3}, {patchPolicy, 1}} {
-		t.Run(fmt.Sprint(tc), func(t *testing.T) {
+		t.Run(fmt.Sprintf("%s #%d", tc.class, tc.nth), func(t *testing.T) {
 			f := newFixture(t)
 			seen := 0
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
@@ -246,7 +247,7 @@ func TestSweepKeepsEntryOfRunningAgent(t *testing.T) {
 	t.Cleanup(func() { agent.Wait() })
 	apiserver.Eventually(t, "the agent is in the SweepReport", func() error {
 		if keys := statusKeys(f.server.Get(t, v1alpha1.SweepReports, "", f.namespace)); len(keys) == 0 {
-			return fmt.Errorf("no agents")
+			return errors.New("the SweepReport has no agents")
 		}
 		return nil
 	})
@@ -311,7 +312,7 @@ func TestSweepObjects(t *testing.T) {
 	framework.Equal(t, event.InvolvedObject, corev1.ObjectReference{APIVersion: crd.Group + "/v1", Kind: "Widget", Namespace: f.namespace, Name: "gone-a", UID: uid})
 
 	// A failed Event does not stop the sweep.
-	f.proxy.SetFault(apiserver.On("CREATE events", forbid("create", "events")))
+	f.proxy.SetFault(apiserver.On("CREATE events", forbiddenFault("create", "events")))
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}, deleteManaged: true"))
 	f.sweep().expect(t, exitOK, "not recorded as Events")
 	framework.Equal(t, f.widgetNames(crd), "gone-finalizer n0")

@@ -46,7 +46,8 @@ func (o *targetOptions) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&o.trusted, "trusted", false, "Treat every name as a node name, as if all targets set trusted: true")
 }
 
-// scope ignores the namespace of the kubeconfig context, because the state of a node is spread over all namespaces.
+// scope returns the scope that the flags select. It ignores the namespace of the kubeconfig context, because the state of
+// a node is spread over all namespaces.
 func (o *targetOptions) scope() scan.Scope {
 	if o.allNamespaces {
 		return scan.Scope{LabelSelector: o.labelSelector}
@@ -54,8 +55,8 @@ func (o *targetOptions) scope() scan.Scope {
 	return scan.Scope{Namespace: o.overrides.Context.Namespace, LabelSelector: o.labelSelector}
 }
 
-// loadConfig returns the configuration file, or else all presets. Running a command implies Enforce, unless the file
-// sets another mode.
+// loadConfig loads --config, or returns all presets if it is not set. Unlike for an agent, the mode defaults to Enforce,
+// because the user confirms each sweep.
 func (o *targetOptions) loadConfig() (cfg *config.Config, err error) {
 	if o.configFile == "" {
 		cfg, err = presetConfig(presetNames()...)
@@ -84,7 +85,8 @@ func (a *apiResources) find(t *status.Target) (kube.APIResource, bool) {
 	return a.served[i], true
 }
 
-// resolve returns the resource that a command-line argument names. alternatives are considered as suggestions.
+// resolve returns the resource that a command-line argument names. If there is none, the error suggests the most
+// similar name among the resources and alternatives.
 func (a *apiResources) resolve(name string, alternatives []string) (kube.APIResource, error) {
 	for _, r := range a.served {
 		if r.HasName(name) {
@@ -99,6 +101,7 @@ func (a *apiResources) resolve(name string, alternatives []string) (kube.APIReso
 	return kube.APIResource{}, usageErrorf("%s is not a preset, a target or a resource of this cluster%s", printer.Quote(name), suggestion)
 }
 
+// lazyDiscovery returns a function that performs API discovery on its first call, and caches the result.
 func lazyDiscovery(ctx context.Context, client *kube.Client) func() (*apiResources, error) {
 	return sync.OnceValues(func() (*apiResources, error) {
 		served, failed, err := client.PreferredResources(ctx)
@@ -110,7 +113,7 @@ func lazyDiscovery(ctx context.Context, client *kube.Client) func() (*apiResourc
 }
 
 // selectTargets sets c.targets to the targets that the arguments name, within the scope.
-func (c *cluster) selectTargets(args []string, uncovered func(*cluster, kube.APIResource) ([]status.Target, error)) error {
+func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc) error {
 	if _, err := labels.Parse(c.opts.labelSelector); err != nil {
 		return usageErrorf("invalid --selector: %w", err)
 	}
@@ -120,7 +123,7 @@ func (c *cluster) selectTargets(args []string, uncovered func(*cluster, kube.API
 		selected = configured
 	}
 	for _, arg := range args {
-		matches, err := c.targetsNamed(arg, configured, uncovered)
+		matches, err := c.resolveArgument(arg, configured, onUncovered)
 		if err != nil {
 			return err
 		}
@@ -129,7 +132,7 @@ func (c *cluster) selectTargets(args []string, uncovered func(*cluster, kube.API
 
 	scope, onlyInstalled := c.opts.scope(), len(args) == 0 && c.opts.configFile == ""
 	if scope.Namespace != "" {
-		// A user who is limited to the namespace may not be able to get it.
+		// Ignore other errors, because a user who is limited to the namespace may not be allowed to get it.
 		if _, err := c.client.GetRaw(c.cmd.Context(), kube.Ref{Resource: kube.Namespaces, Name: scope.Namespace}); kube.IsNotFound(err) {
 			return usageErrorf("namespace %s does not exist", scope.Namespace)
 		}
@@ -144,7 +147,8 @@ func (c *cluster) selectTargets(args []string, uncovered func(*cluster, kube.API
 	seen := sets.New[string]()
 	for _, target := range selected {
 		switch resource, served := api.find(&target); {
-		case seen.Has(target.Name), onlyInstalled && !served && api.failed[target.Resource.Group] == nil:
+		case seen.Has(target.Name): // selected by several arguments
+		case onlyInstalled && !served && api.failed[target.Resource.Group] == nil: // not installed
 		case served && !scope.Includes(resource), !target.Restrict(scope.Namespace, scope.LabelSelector):
 			if len(args) > 0 {
 				c.warnings = append(c.warnings, fmt.Sprintf("target %s was skipped, because it is outside namespace %s", target.Name, scope.Namespace))
@@ -158,9 +162,9 @@ func (c *cluster) selectTargets(args []string, uncovered func(*cluster, kube.API
 	return nil
 }
 
-// targetsNamed returns the targets of a preset, a target name or a resource. If a resource has no preset, it returns the
-// result of uncovered.
-func (c *cluster) targetsNamed(arg string, configured []status.Target, uncovered func(*cluster, kube.APIResource) ([]status.Target, error)) ([]status.Target, error) {
+// resolveArgument returns the targets of a preset, a target name or a resource. For a resource without a preset, it
+// returns the result of onUncovered.
+func (c *cluster) resolveArgument(arg string, configured []status.Target, onUncovered uncoveredResourceFunc) ([]status.Target, error) {
 	filter := func(match func(*status.Target) bool) []status.Target {
 		return slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool { return !match(&t) })
 	}
@@ -180,7 +184,8 @@ func (c *cluster) targetsNamed(arg string, configured []status.Target, uncovered
 	if err != nil {
 		return nil, err
 	}
-	switch matches = filter(func(t *status.Target) bool { return t.Resource.GroupResource() == resource.GroupResource() }); {
+	matches = filter(func(t *status.Target) bool { return t.Resource.GroupResource() == resource.GroupResource() })
+	switch {
 	case len(matches) > 0:
 		return matches, nil
 	case resource.GroupVersionResource == kube.Nodes:
@@ -188,5 +193,5 @@ func (c *cluster) targetsNamed(arg string, configured []status.Target, uncovered
 	case c.opts.configFile != "":
 		return nil, usageErrorf("%s has no target for %s", c.opts.configFile, resource)
 	}
-	return uncovered(c, resource)
+	return onUncovered(c, resource)
 }

@@ -63,17 +63,20 @@ func startInTerminal(t *testing.T, cmd *exec.Cmd) *terminal {
 	return &terminal{t: t, cmd: cmd, master: master}
 }
 
+// waitFor reads the output until it contains substring.
 func (p *terminal) waitFor(substring string) *terminal {
 	p.t.Helper()
 	for buffer := make([]byte, 4096); !strings.Contains(p.output, substring); {
 		n, err := p.master.Read(buffer)
-		if p.output += string(buffer[:n]); err != nil {
+		p.output += string(buffer[:n])
+		if err != nil {
 			p.t.Fatalf("the command exited without printing %q:\n%s", substring, p.output)
 		}
 	}
 	return p
 }
 
+// send types the keys.
 func (p *terminal) send(keys string) *terminal {
 	p.t.Helper()
 	if _, err := p.master.WriteString(keys); err != nil {
@@ -82,6 +85,7 @@ func (p *terminal) send(keys string) *terminal {
 	return p
 }
 
+// erasedText matches status lines that the command has overwritten.
 var erasedText = regexp.MustCompile(`(?m)^.*\r\x1b\[K`)
 
 // wait returns the exit code, and the text that remains on the screen as stdout.
@@ -122,7 +126,7 @@ func TestInterruptDuringCountdown(t *testing.T) {
 	}
 }
 
-// Most Nodes are deleted by mistake while the user reads the plan.
+// Entries that become stale or change while the user reads the plan must be skipped.
 func TestSweepRemovesOnlyApprovedEntries(t *testing.T) {
 	f := newFixture(t)
 	var deleted []string

@@ -65,7 +65,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 		return usageErrorf("read the undo records: %w", err)
 	}
 	if args[0] == stdioName {
-		o.terminal, _ = os.Open("/dev/tty") // without one, confirm asks for --yes
+		o.terminal, _ = os.Open("/dev/tty") // if this fails, confirm tells the user to pass --yes
 	}
 	client, err := o.newClient(cmd)
 	if err != nil {
@@ -111,6 +111,7 @@ func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
+// readRecords reads the undo records in a file, or in standard input if name is "-". See undo.Read for the results.
 func readRecords(cmd *cobra.Command, name string) (records []status.UndoRecord, malformed []error, err error) {
 	if name == stdioName {
 		return undo.Read(cmd.InOrStdin())
@@ -142,11 +143,11 @@ func (o *undoOptions) filterRecords(cmd *cobra.Command, client *kube.Client, rec
 	}), nil
 }
 
-// restorableTargets returns the targets that may have removed something. That excludes the report-only targets of
-// presets, but not those that a user switched to Report, which is the first step after an incident.
+// restorableTargets returns the targets that may have removed something. It excludes targets that a preset defines as
+// report-only. It includes targets that the user has set to Report, because that is the first step after an incident.
 func restorableTargets(cfg *config.Config) []status.Target {
 	return slices.DeleteFunc(cfg.StatusTargets(), func(t status.Target) bool {
-		preset, _ := presetOf(t.Name)
+		preset, _ := presetForTarget(t.Name)
 		return t.Mode == status.Report &&
 			(slices.ContainsFunc(preset.Entries, func(e config.EntryTarget) bool { return e.Name == t.Name && e.Mode == status.Report }) ||
 				slices.ContainsFunc(preset.Objects, func(o config.ObjectTarget) bool { return o.Name == t.Name && o.Mode == status.Report }))

@@ -28,8 +28,8 @@ func (f *fixture) sweepToFile(args ...string) string {
 	return file
 }
 
-// content returns the JSON of an object, without the metadata that the API server assigns.
-func content(t *testing.T, obj *unstructured.Unstructured) string {
+// comparableYAML removes the metadata that the API server assigns from obj, and returns the rest as YAML.
+func comparableYAML(t *testing.T, obj *unstructured.Unstructured) string {
 	t.Helper()
 	for _, field := range []string{"uid", "resourceVersion", "creationTimestamp", "generation", "managedFields"} {
 		unstructured.RemoveNestedField(obj.Object, "metadata", field)
@@ -67,9 +67,9 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 		widgetTarget(crd, "lists", "paths: [{path: status.items, nodeField: node}, {path: status.names}, {path: status.only}]") +
 		widgetTarget(crd, "in", `paths: [{path: status.mixed, pattern: '^in\.(.+)$'}]`) +
 		widgetTarget(crd, "out", `paths: [{path: status.mixed, pattern: '^out\.(.+)$'}]`))
-	before := content(t, f.getWidget(crd, "shared"))
+	before := comparableYAML(t, f.getWidget(crd, "shared"))
 	file := f.sweepToFile("--batch-size=1")
-	if swept := content(t, f.getWidget(crd, "shared")); strings.Contains(swept, "gone") {
+	if swept := comparableYAML(t, f.getWidget(crd, "shared")); strings.Contains(swept, "gone") {
 		t.Fatalf("the sweep left entries:\n%s", swept)
 	}
 
@@ -78,7 +78,7 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 	shuffled := writeFile(t, strings.Join(lines, "\n"))
 	framework.Equal(t, f.run("undo", shuffled, "--dry-run").expect(t, exitOK, "6 to restore"), f.run("undo", file, "--dry-run"))
 	f.run("undo", shuffled, "--yes").expect(t, exitOK, "6 restored")
-	framework.Equal(t, content(t, f.getWidget(crd, "shared")), before)
+	framework.Equal(t, comparableYAML(t, f.getWidget(crd, "shared")), before)
 
 	f.proxy.Reset()
 	f.run("undo", shuffled, "--yes").expect(t, exitOK, "0 to restore, 6 unchanged")
@@ -142,7 +142,7 @@ func TestUndoFromAgentLog(t *testing.T) {
 			f.config = writeFile(t, fmt.Sprintf("%smode: Enforce\ngracePeriod: 1s\nreport: {name: ''}\ngossip: {bindAddress: %s, insecure: true}\nhttp: {debugAddress: '', metricsAddress: ''}\nentries:\n%s\nobjects:\n%s",
 				configHeader, apiserver.LoopbackIP(), f.policyTarget("trusted: true"), widgetTarget(crd, "widgets", "nodeName: {name: {}}")))
 			// The log level must not suppress undo records.
-			agent, log := f.command("agent", "--node", f.nodes[0], "--log-format", format, "--log-level=error"), &logWatcher{}
+			agent, log := f.command("agent", "--node", f.nodes[0], "--log-format", format, "--log-level=error"), &syncBuffer{}
 			agent.Stderr = log
 			if err := agent.Start(); err != nil {
 				t.Fatal(err)
@@ -157,7 +157,7 @@ func TestUndoFromAgentLog(t *testing.T) {
 			agent.Process.Kill()
 			agent.Wait()
 			f.expectKeys(liveKeys)
-			result{stderr: log.String()}.expectAbsent(t, "configuration applied", "confidential", "kubectl")
+			result{stderr: log.String()}.expectAbsent(t, agentStartedMessage, "confidential", "kubectl")
 
 			prefixed := "not JSON\n" + strings.ReplaceAll("\n"+log.String(), "\n", "\n[pod/unstale-x/unstale] ")
 			f.run("undo", writeFile(t, prefixed), "--yes", "--create-objects").expect(t, exitFailed, "3 restored", "Cannot restore widgets."+crd.Group+" "+f.namespace+"/gone-a")
@@ -177,7 +177,9 @@ kind: Job
 metadata: {name: collector, labels: {node-info.collector: Trivy, trivy-operator.resource.kind: Node, trivy-operator.resource.name: gone-a}}
 spec: {template: {spec: {restartPolicy: Never, containers: [{name: collector, image: pause}]}}}
 `)
-	get := func() string { return f.normalize(content(t, f.server.Get(t, jobs, "trivy-system", "collector"))) }
+	get := func() string {
+		return f.normalize(comparableYAML(t, f.server.Get(t, jobs, "trivy-system", "collector")))
+	}
 	before := get()
 	f.configure("presets: [trivy-operator]")
 	file := f.sweepToFile()
@@ -201,16 +203,16 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 	}
 	f.configure("objects:\n" + widgetTarget(crd, "widgets", "nodeName: {name: {}}"))
 	file := f.sweepToFile()
-	f.applyWidget(crd, "recreated, labels: {a: b}", "") // by a new node with the same name
+	f.applyWidget(crd, "recreated, labels: {a: b}", "") // as if a new node had the same name
 
-	f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group+"/status", forbid("patch", "widgets")))
+	f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group+"/status", forbiddenFault("patch", "widgets")))
 	f.run("undo", file, "--yes", "--create-objects", "--node=interrupted").expect(t, exitFailed, "its status was not restored")
 	f.proxy.SetFault(nil)
 	f.run("undo", file, "--yes", "--create-objects").expect(t, exitFailed, "2 restored", "node recreated: an object with this name exists")
 	for _, name := range names[:2] {
 		after := f.getWidget(crd, name)
 		framework.Equal(t, after.GetManagedFields(), before[name].GetManagedFields())
-		framework.Equal(t, content(t, after), content(t, before[name]))
+		framework.Equal(t, comparableYAML(t, after), comparableYAML(t, before[name]))
 	}
 	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "recreated").Object["status"]), "map[]")
 }
@@ -234,28 +236,29 @@ func TestUndoRestoresFieldManagers(t *testing.T) {
 			for _, node := range []string{"gone-a", f.nodes[0], "gone-b"} {
 				write(node, "1")
 			}
-			before := content(t, f.getWidget(crd, "shared"))
+			before := comparableYAML(t, f.getWidget(crd, "shared"))
 			f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: ["+tc.path+"]"))
 			file := f.sweepToFile()
 
 			// The second run resumes after the entries have been added.
-			f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group, forbid("patch", "widgets")))
+			f.proxy.SetFault(apiserver.On("PATCH widgets."+crd.Group, forbiddenFault("patch", "widgets")))
 			f.run("undo", file, "--yes").expect(t, exitFailed, "# field manager gone-a")
 			f.proxy.SetFault(nil)
 			f.run("undo", file, "--yes").expect(t, exitOK, `only the field manager "gone-a" is restored`)
 			f.run("undo", file, "--yes").expect(t, exitOK, "2 unchanged")
-			framework.Equal(t, content(t, f.getWidget(crd, "shared")), before)
+			framework.Equal(t, comparableYAML(t, f.getWidget(crd, "shared")), before)
 
 			write("gone-a", "2")
 			f.applyStatus(crd, "gone-b", "{}")
-			if got := content(t, f.getWidget(crd, "shared")); strings.Contains(got, "gone-b") || !strings.Contains(got, "gone-a") || !strings.Contains(got, f.nodes[0]) {
+			if got := comparableYAML(t, f.getWidget(crd, "shared")); strings.Contains(got, "gone-b") || !strings.Contains(got, "gone-a") || !strings.Contains(got, f.nodes[0]) {
 				t.Errorf("after gone-b removed its entry:\n%s", got)
 			}
 		})
 	}
 }
 
-// A writer that has stopped applying an atomic list would delete all of it if it became its manager again.
+// Undo must not return an atomic list to its former manager. That writer no longer applies the list, so its next apply
+// would delete all of it.
 func TestUndoDoesNotTransferAtomicList(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installCRDWithStatus("{type: object, properties: {phase: {type: string}, nodes: {type: array, items: {type: string}}}}")
@@ -301,7 +304,7 @@ func TestUndoIsolatesInvalidEntry(t *testing.T) {
 	f.expectKeys(allKeys)
 }
 
-func TestUndoKeepsStatusOfFasterController(t *testing.T) {
+func TestUndoKeepsStatusWrittenByController(t *testing.T) {
 	f := newFixture(t)
 	crd := f.installWidgets()
 	f.applyWidget(crd, "gone-a", "status: {gpus: 8}")
@@ -381,7 +384,7 @@ func TestUndoRefusesForgedRecords(t *testing.T) {
 	f.expectKeys(allKeys)
 }
 
-func TestUndoWorksAfterEmergencyStop(t *testing.T) {
+func TestUndoWorksInReportMode(t *testing.T) {
 	f := newFixture(t)
 	file := f.sweepToFile()
 	f.configure("mode: Report\nentries:\n" + f.policyTarget("mode: Report"))

@@ -40,7 +40,7 @@ The exit code is 1 if a target could not be evaluated completely.`,
 	return cmd
 }
 
-// trimNodePrefix accepts the TYPE/NAME form of kubectl.
+// trimNodePrefix returns the name in an argument of the form node/NAME, as in kubectl. It returns others unchanged.
 func trimNodePrefix(arg string) string {
 	if resource, name, ok := strings.Cut(arg, "/"); ok && slices.Contains([]string{"node", "nodes", "no"}, strings.ToLower(resource)) {
 		return name
@@ -57,7 +57,7 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 		return err
 	}
 	ctx := cmd.Context()
-	sweepReports := c.load(ctx)
+	sweepReports := c.loadTracker(ctx)
 	opts, err := c.scanOptions()
 	if err != nil {
 		return err
@@ -66,7 +66,7 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 	if err != nil {
 		return err
 	}
-	plan, err := c.plan(ctx, c.targets)
+	plan, err := c.buildPlan(ctx, c.targets)
 	if err != nil {
 		return err
 	}
@@ -79,7 +79,8 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 	api, _ := c.discover() // scanOptions has checked the error
 	for i, report := range plan.Reports {
 		_, served := api.find(&c.targets[i])
-		if report.State.Failed() || report.State == status.NotInstalled && served { // in another version
+		otherVersionServed := report.State == status.NotInstalled && served
+		if report.State.Failed() || otherVersionServed {
 			why.NotChecked = append(why.NotChecked, scan.NotChecked{Name: report.Target, Reason: report.Message})
 		}
 		target := explainTarget(report, node)
@@ -93,10 +94,10 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 		why.Targets = append(why.Targets, target)
 	}
 	if len(removable) > 0 {
-		why.Hints = append(why.Hints, c.hint("To remove the entries of all deleted nodes from these targets", "sweep", removable...))
+		why.Hints = append(why.Hints, c.newHint("To remove the entries of all deleted nodes from these targets", "sweep", removable...))
 	}
 	if len(found.References) > 0 {
-		why.Hints = append(why.Hints, c.hint("To generate a configuration for a location without a target", "init", found.References[0].Resource))
+		why.Hints = append(why.Hints, c.newHint("To generate a configuration for a location without a target", "init", found.References[0].Resource))
 	}
 	return cmp.Or(printer.Print(cmd.OutOrStdout(), output, why), checkReports(plan.Reports))
 }
@@ -106,7 +107,8 @@ func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	target := printer.WhyTarget{TargetReport: report}
 	target.Resources = nil
 	for _, r := range report.Resources {
-		if r.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f verdict.Finding) bool { return f.Key != node }); len(r.Findings) > 0 {
+		r.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f verdict.Finding) bool { return f.Key != node })
+		if len(r.Findings) > 0 {
 			target.Resources = append(target.Resources, r)
 		}
 	}
@@ -120,7 +122,7 @@ func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	return target
 }
 
-// agentOutlook determines from fresh SweepReports whether agents are going to remove a node's stale entries.
+// agentOutlook determines from up-to-date SweepReports whether agents are going to remove a node's stale entries.
 func agentOutlook(reports []*v1alpha1.SweepReport, planned *status.TargetReport, node string, now time.Time) *printer.AgentOutlook {
 	outlook := &printer.AgentOutlook{Message: "no running agent was found"}
 	for _, report := range reports {

@@ -38,7 +38,7 @@ type TextWriter interface {
 	WriteText(out *Buffer)
 }
 
-// Buffer collects text for a destination.
+// Buffer collects text output, and describes the terminal that it is meant for.
 type Buffer struct {
 	strings.Builder
 	// Width is the number of columns available, or 0 if it is unlimited.
@@ -50,7 +50,7 @@ type Buffer struct {
 // Printf appends formatted text.
 func (b *Buffer) Printf(format string, args ...any) { fmt.Fprintf(b, format, args...) }
 
-// Print writes a result as JSON or YAML, and otherwise as text.
+// Print writes a result in the given format. Any format other than JSON and YAML selects text.
 func Print(w io.Writer, format Format, result TextWriter) error {
 	if format.IsStructured() {
 		return Structured(w, format, result)
@@ -61,19 +61,23 @@ func Print(w io.Writer, format Format, result TextWriter) error {
 	return err
 }
 
-// Structured writes a value as YAML if that is the format, and otherwise as JSON.
+// Structured writes a value as YAML if format is YAML, and otherwise as JSON.
 func Structured(w io.Writer, format Format, value any) error {
 	text, err := json.MarshalIndent(value, "", "  ")
-	if text = append(text, '\n'); err == nil && format == YAML {
-		text, err = yaml.JSONToYAML(text)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = w.Write(text)
+	text = append(text, '\n')
+	if format == YAML {
+		if text, err = yaml.JSONToYAML(text); err != nil {
+			return err
+		}
 	}
+	_, err = w.Write(text)
 	return err
 }
 
-// Manifests writes YAML documents unchanged, or as a stream of JSON objects if that is the format.
+// Manifests writes YAML documents unchanged, or converts them to a stream of JSON objects if format is JSON.
 func Manifests(w io.Writer, format Format, manifests string) error {
 	if format != JSON {
 		_, err := io.WriteString(w, manifests)
@@ -97,7 +101,7 @@ func Manifests(w io.Writer, format Format, manifests string) error {
 // Header starts the output of every command that reads a cluster.
 type Header struct {
 	metav1.TypeMeta `json:",inline"`
-	// Context is the kubeconfig context. It is followed by the server's URL if the context does not determine that.
+	// Context is the kubeconfig context. The server's URL is appended if there is no context, or if flags override it.
 	Context       string `json:"context"`
 	Namespace     string `json:"namespace,omitempty"`
 	LabelSelector string `json:"labelSelector,omitempty"`
@@ -157,6 +161,7 @@ func Count(n int, noun string) string {
 // maxListedNames limits the names in a one-line list.
 const maxListedNames = 8
 
+// joinNames returns a comma-separated list of the first maxListedNames names, followed by the number of remaining ones.
 func joinNames(names []string) string {
 	list := strings.Join(names[:min(len(names), maxListedNames)], ", ")
 	if more := len(names) - maxListedNames; more > 0 {

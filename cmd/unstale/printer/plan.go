@@ -19,9 +19,9 @@ import (
 )
 
 const (
-	// maxSingleNames is the number of names above which a list has several on each line.
+	// maxSingleNames is the length up to which a list has one name per line. Longer lists are wrapped.
 	maxSingleNames = 10
-	// defaultWidth is the width of such a list if the output is not a terminal.
+	// defaultWidth is the width of a wrapped list if the output is not a terminal.
 	defaultWidth = 120
 )
 
@@ -34,7 +34,7 @@ type Plan struct {
 	Hints   []Hint `json:"-"`
 }
 
-// Print writes the plan in any format. Tables and lists of names have no room for warnings, which go to errOut.
+// Print writes the plan in the given format. For Wide and Name, which scripts may parse, warnings go to errOut.
 func (p *Plan) Print(out, errOut io.Writer, format Format) error {
 	var table, warnings Buffer
 	switch format {
@@ -85,14 +85,14 @@ func writeSummaries(out *Buffer, targets []status.TargetReport) {
 			empty = append(empty, target.Target)
 		case target.State.Failed() && first != "":
 			target.Message = "same error as " + first
-			out.Printf("%s\n", summarize(&target))
+			out.Printf("%s\n", summarizeTarget(&target))
 		default:
 			firstWithMessage[target.Message] = target.Target
-			out.Printf("%s\n", summarize(&target))
+			out.Printf("%s\n", summarizeTarget(&target))
 		}
 	}
 	if len(missing) == 1 { // the message may point out that another version is served
-		out.Printf("%s\n", summarize(&missing[0]))
+		out.Printf("%s\n", summarizeTarget(&missing[0]))
 	} else if len(missing) > 1 {
 		out.Printf("Not installed: %s\n", strings.Join(missingNames, ", "))
 	}
@@ -101,8 +101,8 @@ func writeSummaries(out *Buffer, targets []status.TargetReport) {
 	}
 }
 
-// summarize returns a line such as "nri: OK: 8 entries in 1 resource; Keep NodeExists 5, Remove NodeNotFound 3".
-func summarize(t *status.TargetReport) string {
+// summarizeTarget returns a line such as "nri: OK: 8 entries in 1 resource; Keep NodeExists 5, Remove NodeNotFound 3".
+func summarizeTarget(t *status.TargetReport) string {
 	text := strings.TrimSuffix(fmt.Sprintf("%s: %s: %s", t.Target, t.State, document.Printable(t.Message)), ": ")
 	if len(t.Resources) == 0 {
 		return text
@@ -121,7 +121,8 @@ func summarize(t *status.TargetReport) string {
 	}
 	separator := "; "
 	for _, decision := range slices.Sorted(maps.Keys(counts)) {
-		text, separator = fmt.Sprintf("%s%s%s %d", text, separator, decision, counts[decision]), ", "
+		text += fmt.Sprintf("%s%s %d", separator, decision, counts[decision])
+		separator = ", "
 	}
 	if t.Mode == status.Report {
 		text += "; report only"
@@ -139,7 +140,7 @@ func writeFindings(out *Buffer, t *status.TargetReport, selected func(*status.Re
 			if !selected(&r, &f) {
 				continue
 			}
-			location, name := locate(t, &r, &f)
+			location, name := locateFinding(t, &r, &f)
 			g := group{location, verdictOf(&f), string(f.Reason) + ": " + messageOf(&f)}
 			if f.Verdict == verdict.Remove && t.Mode == status.Report {
 				g.explanation += " (report only)"
@@ -163,8 +164,8 @@ func writeFindings(out *Buffer, t *status.TargetReport, selected func(*status.Re
 	}
 }
 
-// locate returns the heading under which a finding is listed, and its name in that list.
-func locate(t *status.TargetReport, r *status.ResourceReport, f *verdict.Finding) (location, name string) {
+// locateFinding returns the heading under which a finding is listed, and its name in that list.
+func locateFinding(t *status.TargetReport, r *status.ResourceReport, f *verdict.Finding) (location, name string) {
 	kind, objects := cmp.Or(r.Type.Kind, t.Target), fmt.Sprintf("Objects of %s (target %s)", t.Resource, t.Target)
 	switch {
 	case t.Kind == status.KindObjects && r.Name == f.Key:
@@ -174,9 +175,10 @@ func locate(t *status.TargetReport, r *status.ResourceReport, f *verdict.Finding
 	case f.Path == "":
 		return kind + " " + resourceName(r), Quote(f.Key)
 	}
-	return kind + " " + resourceName(r) + ", " + f.Path, Quote(f.Key)
+	return kind + " " + resourceName(r) + ", " + document.Printable(f.Path), Quote(f.Key)
 }
 
+// writeNameList writes an indented list of at least one name.
 func writeNameList(out *Buffer, names []string) {
 	const indent = "    "
 	line := indent + names[0]
@@ -193,6 +195,7 @@ func writeNameList(out *Buffer, names []string) {
 
 func newTable(out io.Writer) *tabwriter.Writer { return tabwriter.NewWriter(out, 0, 0, 2, ' ', 0) }
 
+// writeTable writes the Wide format, which has one row per finding.
 func (p *Plan) writeTable(out *Buffer) {
 	table := newTable(out)
 	defer table.Flush()
@@ -201,7 +204,7 @@ func (p *Plan) writeTable(out *Buffer) {
 		for _, r := range t.Resources {
 			for _, f := range r.Findings {
 				if p.ShowAll || !server.IsRoutine(&f) {
-					fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Target, resourceName(&r), f.Path, Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f))
+					fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Target, resourceName(&r), document.Printable(f.Path), Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f))
 				}
 			}
 		}
@@ -234,6 +237,7 @@ func verdictOf(f *verdict.Finding) string {
 	return string(f.Verdict)
 }
 
+// messageOf returns the escaped message of a finding, followed by the earliest time of the action if that is known.
 func messageOf(f *verdict.Finding) string {
 	if f.NotBefore.IsZero() {
 		return document.Printable(f.Message)
@@ -241,6 +245,7 @@ func messageOf(f *verdict.Finding) string {
 	return document.Printable(f.Message) + "; not before " + f.NotBefore.Format(time.RFC3339)
 }
 
+// resourceName returns NAMESPACE/NAME, or NAME for a cluster-scoped object.
 func resourceName(r *status.ResourceReport) string {
 	if r.Namespace == "" {
 		return document.Printable(r.Name)

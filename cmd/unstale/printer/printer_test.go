@@ -84,7 +84,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 	object := status.ObjectRef{Group: hostile, Resource: hostile, Namespace: hostile, Name: hostile}
 	for _, result := range []TextWriter{
 		&Plan{Header: Header{Warnings: []string{hostile}}, Targets: []status.TargetReport{{Message: hostile, Resources: []status.ResourceReport{{
-			Name: hostile, Findings: []verdict.Finding{{Key: hostile, Message: hostile}},
+			Name: hostile, Findings: []verdict.Finding{{Key: hostile, Path: hostile, Message: hostile}},
 		}}}}},
 		&Undo{Changes: []*undo.Change{
 			{Object: object, Node: hostile, State: undo.Failed, Message: hostile},

@@ -70,6 +70,7 @@ func (s *Scan) WriteText(out *Buffer) {
 	writeHints(out, s.Hints)
 }
 
+// writeNotChecked lists the resources that could not be read, with one line per reason.
 func writeNotChecked(out *Buffer, notChecked []scan.NotChecked) {
 	byReason := map[string][]string{}
 	for _, n := range notChecked {

@@ -25,7 +25,7 @@ const (
 	Pending  Health = "Pending"  // agents are running, but have not swept all targets yet
 	Degraded Health = "Degraded" // the report is fresh and Degraded
 	NoAgents Health = "NoAgents" // all agents have shut down
-	Stale    Health = "Stale"    // the heartbeat is out of date, so the report says nothing about the present
+	Stale    Health = "Stale"    // the heartbeat is out of date, so the current state is unknown
 	NoData   Health = "NoData"   // no agent has ever written a heartbeat
 )
 
@@ -91,6 +91,7 @@ func (s *Status) WriteText(out *Buffer) {
 	writeHints(out, s.Hints)
 }
 
+// writeTargets writes a table of the targets, sorted by urgency. Targets that are not installed share one line.
 func (s *Status) writeTargets(out *Buffer) {
 	rank := func(t v1alpha1.TargetStatus) int {
 		if t.State.NeedsAttention() {
@@ -110,7 +111,7 @@ func (s *Status) writeTargets(out *Buffer) {
 			continue
 		}
 		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n", Quote(t.Name), Quote(string(t.State)), t.Stale, t.Entries, t.Removed,
-			age(t.LastSweepTime.Time, s.now), cmp.Or(document.Printable(t.Message), "-"))
+			formatAge(t.LastSweepTime.Time, s.now), cmp.Or(document.Printable(t.Message), "-"))
 	}
 	table.Flush()
 	if len(missing) > 0 {
@@ -118,11 +119,13 @@ func (s *Status) writeTargets(out *Buffer) {
 	}
 }
 
+// describeAgents returns the number of agents, and notes whether their configurations differ or were rejected.
 func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 	var rejecting []string
 	configurations := sets.New[string]()
 	for _, node := range slices.Sorted(maps.Keys(agents)) {
-		if configurations.Insert(agents[node].ConfigHash); !agents[node].Applied {
+		configurations.Insert(agents[node].ConfigHash)
+		if !agents[node].Applied {
 			rejecting = append(rejecting, node)
 		}
 	}
@@ -136,8 +139,8 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 	return text
 }
 
-// age returns how long before now t was, or "-" if t is zero.
-func age(t, now time.Time) string {
+// formatAge returns how long before now t was, or "-" if t is zero.
+func formatAge(t, now time.Time) string {
 	if t.IsZero() {
 		return "-"
 	}

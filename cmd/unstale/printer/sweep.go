@@ -45,7 +45,7 @@ func (s *Sweep) WriteText(out *Buffer) {
 		}
 		before := out.Len()
 		writeFindings(out, &target, func(r *status.ResourceReport, f *verdict.Finding) bool {
-			// A finding is still Remove if the sweep ended first, which the totals show.
+			// Omit findings that are still Remove. The sweep ended before it reached them, and the totals show that.
 			return f.Reason == verdict.NotApproved || f.Verdict != verdict.Remove && planned.Has(findingKey{r.Namespace, r.Name, f.Path, f.Key})
 		})
 		if len(planned) > 0 || out.Len() > before || target.State.Failed() {

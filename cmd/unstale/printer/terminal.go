@@ -31,7 +31,7 @@ func terminalWidth(w io.Writer) int {
 	return 0
 }
 
-// useColor follows the convention at no-color.org.
+// useColor reports whether w is a terminal and NO_COLOR is not set. See https://no-color.org.
 func useColor(w io.Writer) bool { return IsTerminal(w) && os.Getenv("NO_COLOR") == "" }
 
 // verdictColors holds the ANSI codes for red, yellow and green.
@@ -75,7 +75,8 @@ func (p *Progress) Update(format string, args ...any) {
 	p.mu.Lock()
 	due := !IsTerminal(p.out) && time.Since(p.lastLine) >= logInterval
 	p.mu.Unlock()
-	if p.Status(format, args...); due {
+	p.Status(format, args...)
+	if due {
 		p.Println(format, args...)
 	}
 }

@@ -22,7 +22,7 @@ func (u *Undo) WriteText(out *Buffer) {
 	heading := ""
 	for _, c := range u.Changes {
 		if c.State == undo.Unchanged && c.Message != "" {
-			heading = "-"
+			heading = "-" // matches no heading, so the next pending change repeats its own
 			out.Printf("Unchanged: %s, node %s: %s\n", describeObject(c.Object), Quote(c.Node), document.Printable(c.Message))
 		}
 		if c.State != undo.Pending {
@@ -43,7 +43,7 @@ func (u *Undo) WriteText(out *Buffer) {
 			writeEntry(out, &entry)
 		}
 		if c.Manifest != nil {
-			manifest, _ := json.MarshalIndent(c.Manifest, "", "  ") // unlike YAML, JSON can encode all that was decoded from it
+			manifest, _ := json.MarshalIndent(c.Manifest, "", "  ") // cannot fail, because the manifest was decoded from JSON
 			for line := range strings.Lines(string(manifest)) {
 				out.Printf("  + %s\n", document.Printable(strings.TrimSuffix(line, "\n")))
 			}
@@ -58,6 +58,7 @@ func (u *Undo) WriteText(out *Buffer) {
 	out.Printf("%d to restore, %d unchanged, %d cannot be restored.\n", counts[undo.Pending], counts[undo.Unchanged], counts[undo.Failed])
 }
 
+// writeEntry writes an entry as an added line of a diff, with its field manager if undo restores that too.
 func writeEntry(out *Buffer, entry *status.RemovedEntry) {
 	line := document.Canonical(entry.Value)
 	if entry.Key != nil {
@@ -69,7 +70,7 @@ func writeEntry(out *Buffer, entry *status.RemovedEntry) {
 	out.Printf("  + %s\n", document.Printable(line))
 }
 
-// UndoSummary is the text that follows the writes of the undo command.
+// UndoSummary is the output of the undo command after it has applied the plan.
 type UndoSummary struct {
 	Undo
 	// Attempted lists the changes that were pending in the plan.

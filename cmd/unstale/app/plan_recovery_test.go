@@ -1,0 +1,76 @@
+package app
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// recoveryFixture is a cluster with two Nodes that have opted in to node recovery.
+type recoveryFixture struct {
+	*fixture
+	readyNode   string
+	unknownNode string // Unknown for one hour
+}
+
+// newRecoveryFixture uses the shared API server. The test must not be parallel, because node recovery lists all Nodes.
+func newRecoveryFixture(t *testing.T) *recoveryFixture {
+	t.Helper()
+	f := &recoveryFixture{fixture: &fixture{T: t, server: installCRD(t)}, readyNode: apiserver.Unique("ready"), unknownNode: apiserver.Unique("unknown")}
+	since := time.Now().Add(-time.Hour).UTC().Format(time.RFC3339)
+	for node, ready := range map[string]string{f.readyNode: "True", f.unknownNode: "Unknown"} {
+		f.server.CreateNode(t, node, map[string]string{"unstale.dev/removable": "true"})
+		f.server.PatchStatus(t, apiserver.Nodes, "", node, fmt.Sprintf(`{"status": {"conditions": [{"type": "Ready", "status": %q, "lastTransitionTime": %q}]}}`, ready, since))
+	}
+	f.proxy = f.server.Proxy(t)
+	f.kubeconfig = f.proxy.Kubeconfig(t)
+	return f
+}
+
+// configurePrune writes a configuration that deletes Nodes after the given time. fields is appended to nodeRecovery.
+func (f *recoveryFixture) configurePrune(after, fields string) {
+	f.Helper()
+	f.config = writeFile(f.T, fmt.Sprintf("%snodeRecovery: {prune: {after: %s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}, %s}\n", configHeader, after, fields))
+}
+
+func TestPlanShowsNodeDeletion(t *testing.T) {
+	f := newRecoveryFixture(t)
+	f.configurePrune("10m", "")
+	f.run("plan", "--exit-code").
+		expect(t, exitAttention, "nodeRecovery", f.unknownNode, "Prune", "UnknownTimeoutExceeded", "Unknown for 1h", "Keep NodeReady 1").
+		expectAbsent(t, f.readyNode)
+	f.expectNoWrites()
+}
+
+func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
+	f := newRecoveryFixture(t)
+	f.configurePrune("2h", "")
+	targets := f.run("plan", "--exit-code", "-o", "json").expect(t, exitOK).decodePlan(t)
+	if len(targets) != 1 || targets[0].Kind != "nodeRecovery" || len(targets[0].Resources) != 2 {
+		t.Fatalf("got %+v, want one nodeRecovery target with two Nodes", targets)
+	}
+	findings := map[string]verdict.Finding{}
+	for _, resource := range targets[0].Resources {
+		findings[resource.Name] = resource.Findings[0]
+		if key := resource.Findings[0].Key; key != resource.Name {
+			t.Errorf("Node %s has a finding with key %s", resource.Name, key)
+		}
+	}
+	got := findings[f.unknownNode]
+	if got.Verdict != verdict.Keep || got.Reason != noderecovery.BelowThreshold || (time.Until(got.NotBefore)-time.Hour).Abs() > 2*time.Minute {
+		t.Errorf("got %+v, want Keep BelowThreshold for about one more hour", got)
+	}
+	f.run("plan").expect(t, exitOK, "not before "+got.NotBefore.UTC().Format("2006"))
+	f.expectNoWrites()
+}
+
+// Broken infrastructure sources fail the plan, but do not affect the verdict for a Node that refers to none of them.
+func TestPlanReportsBrokenInfrastructureSources(t *testing.T) {
+	f := newRecoveryFixture(t)
+	f.configurePrune("10m", "infrastructure: [{name: hosts, resource: {group: no.such, version: v1, resource: hosts}, match: {annotation: a/b}}], clusterAPI: {kubeconfig: /nonexistent}")
+	f.run("plan").expect(t, exitFailed, "Prune", "infrastructure hosts: the API group no.such is not installed", "clusterAPI: ", "/nonexistent")
+}

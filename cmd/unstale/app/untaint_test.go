@@ -1,0 +1,67 @@
+package app
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/unstale/unstale/test/framework/apiserver"
+	chartest "github.com/unstale/unstale/test/integration/chart"
+)
+
+// taintUnknownNode adds unstale's out-of-service taint and an unrelated one.
+func (f *recoveryFixture) taintUnknownNode() {
+	f.Helper()
+	const patch = `{"spec": {"taints": [{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}, {"key": "unrelated", "effect": "NoSchedule"}]}}`
+	if _, err := f.server.Dynamic().Resource(apiserver.Nodes).Patch(f.Context(), f.unknownNode, types.MergePatchType, []byte(patch), metav1.PatchOptions{}); err != nil {
+		f.Fatal(err)
+	}
+}
+
+func TestUntaint(t *testing.T) {
+	f := newRecoveryFixture(t)
+	untaint := func() result { return runCLI(t, "untaint", "--kubeconfig", f.kubeconfig) }
+	untaint().expect(t, exitOK, "no Node has the taint")
+
+	f.taintUnknownNode()
+	untaint().expect(t, exitOK, "node/"+f.unknownNode+" untainted")
+	if node := string(f.server.GetJSON(t, "/api/v1/nodes/"+f.unknownNode)); strings.Contains(node, "out-of-service") || !strings.Contains(node, `"key":"unrelated"`) {
+		t.Errorf("got Node %s, want only the unrelated taint", node)
+	}
+
+	f.taintUnknownNode()
+	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, "denied by a policy")))
+	untaint().expect(t, exitFailed, "Node "+f.unknownNode, "denied by a policy")
+}
+
+func TestUntaintUsage(t *testing.T) {
+	runCLI(t, "untaint", "--config", "x").expect(t, exitUsage, "unknown flag")
+	runCLI(t, "untaint", "--kubeconfig", "/nonexistent").expect(t, exitUsage, "/nonexistent")
+}
+
+// TestUninstallHook runs the command of the chart's uninstall Job with that Job's service account.
+func TestUninstallHook(t *testing.T) {
+	f := newRecoveryFixture(t)
+	manifests, err := chartest.Template(t, "config: {nodeRecovery: {}}", "--show-only", "templates/untaint-job.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.server.Apply(t, "", "{apiVersion: v1, kind: Namespace, metadata: {name: unstale}}")
+	var serviceAccount string
+	var args []string
+	for _, obj := range f.server.Apply(t, "unstale", manifests) {
+		if obj.GetKind() == "Job" {
+			podSpec, _, _ := unstructured.NestedMap(obj.Object, "spec", "template", "spec")
+			serviceAccount, _ = podSpec["serviceAccountName"].(string)
+			args, _, _ = unstructured.NestedStringSlice(podSpec["containers"].([]any)[0].(map[string]any), "args")
+		}
+	}
+	f.taintUnknownNode()
+	kubeconfig := apiserver.WriteKubeconfig(t, f.server.Token(t, "unstale", serviceAccount, nil))
+	f.server.WaitForNodeAccess(t, "system:serviceaccount:unstale:"+serviceAccount, "patch")
+	runCLI(t, append(args, "--kubeconfig", kubeconfig)...).expect(t, exitOK, "node/"+f.unknownNode+" untainted")
+}

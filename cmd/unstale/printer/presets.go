@@ -1,0 +1,29 @@
+package printer
+
+import (
+	"fmt"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+)
+
+// PresetList is the output of the presets command without arguments.
+type PresetList struct {
+	metav1.TypeMeta `json:",inline"`
+	Items           []PresetSummary `json:"items"`
+}
+
+// PresetSummary describes a built-in preset in one line.
+type PresetSummary struct {
+	Name    string `json:"name"`
+	Summary string `json:"summary"`
+}
+
+// WriteText writes a table of the presets.
+func (l *PresetList) WriteText(out *Buffer) {
+	table := newTable(out)
+	defer table.Flush()
+	fmt.Fprintln(table, "NAME\tSUMMARY")
+	for _, item := range l.Items {
+		fmt.Fprintf(table, "%s\t%s\n", item.Name, item.Summary)
+	}
+}
