@@ -24,6 +24,7 @@ require (
 	golang.org/x/time v0.15.0 // rate limits
 	google.golang.org/grpc v1.82.1 // CRI client; the build tag grpcnotrace saves 7 MB
 	gopkg.in/evanphx/json-patch.v4 v4.13.0 // merge patches for the SweepReport
+	gopkg.in/natefinch/lumberjack.v2 v2.2.1 // rotates --log-file
 	k8s.io/api v0.37.2
 	k8s.io/apimachinery v0.37.2
 	k8s.io/client-go v0.37.2

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -166,9 +165,8 @@ func (f *fleet) remover(key string) (string, error) {
 	for _, name := range living {
 		found := false
 		err := f.lines(name, func(line string) {
-			words := strings.Fields(line)
-			found = found || slices.Contains(words, "removing") && slices.Contains(words, "key="+key) &&
-				slices.Contains(words, "target="+target)
+			found = found || strings.Contains(line, " removing ") && strings.Contains(line, `"key": "`+key+`"`) &&
+				strings.Contains(line, `"target": "`+target+`"`)
 		})
 		if err != nil {
 			return "", err

@@ -44,7 +44,7 @@ The exit code is 1 if the agent failed, 2 for invalid flags or configuration, an
 	addEnumFlag(cmd, &o.role, "role", "", "Role of the agent. Only pruners perform node recovery", "agent", "pruner")
 	addEnumFlag(cmd, &o.logFormat, "log-format", "", "Log format", logFormatJSON, logFormatConsole)
 	addEnumFlag(cmd, &o.logLevel, "log-level", "", "Minimum log level. Removals are always logged", "info", "debug", "warn", "error")
-	cmd.Flags().StringVar(&o.logFile, "log-file", "", "Log to this `file`, for example as a Windows service. At 50 MB, it is rotated to FILE.old")
+	cmd.Flags().StringVar(&o.logFile, "log-file", "", "Log to this `file`, for example as a Windows service. It is rotated at 50 MiB, and one backup is kept")
 	return cmd
 }
 
@@ -68,9 +68,10 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 		if err != nil {
 			return err
 		}
-		cmd.Root().SetErr(file) // includes the final error
+		cmd.Root().SetErr(file) // so that the error with which the command exits is logged too
 	}
 	writer := &checkedWriter{out: cmd.ErrOrStderr()}
+	// Undo records are logged at info level, so the agent applies a higher level itself, to its other entries only.
 	log := newLogger(writer, o.logFormat, min(level, zap.InfoLevel))
 	restConfig, err := o.restConfig(writer)
 	if err != nil {
@@ -82,13 +83,13 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 	}
 	a, err := agent.New(agent.Options{
 		ConfigFile: o.configFile, Node: node, Role: agentRoles[o.role], Version: o.build.Version, API: restConfig, UserAgent: o.userAgent(),
-		Log: log, LogLevel: level, LogVerifier: writer.recorder(log), LogFailed: writer.lastWriteErr,
+		Log: log, LogLevel: level, LogVerifier: writer.newVerifier(log), LogFailed: writer.lastWriteErr,
 	})
 	if err != nil {
 		return usageErrorf("%w", err)
 	}
 	context.AfterFunc(cmd.Context(), func() {
-		// Shutdown takes less time, unless the log is a full pipe.
+		// A shutdown only exceeds StopTimeout if it is stuck, for example writing its log to a full pipe.
 		time.AfterFunc(agent.StopTimeout, func() { os.Exit(exitEntriesLeft) })
 	})
 

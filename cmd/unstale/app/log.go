@@ -1,11 +1,7 @@
 package app
 
 import (
-	"encoding/json"
-	"fmt"
 	"io"
-	"slices"
-	"strconv"
 	"strings"
 	"sync"
 
@@ -16,77 +12,49 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
+// Values of --log-format.
 const (
 	logFormatJSON    = "json"
 	logFormatConsole = "console"
 )
 
+// newLogger returns a logger that writes one line per entry to w. Both formats encode the fields as JSON, so the undo
+// command can read either.
 func newLogger(w io.Writer, format string, level zapcore.Level) *zap.Logger {
-	out := zapcore.Lock(zapcore.AddSync(w))
-	if format == logFormatConsole {
-		return zap.New(&consoleCore{LevelEnabler: level, out: out})
-	}
 	cfg := zap.NewProductionEncoderConfig()
 	cfg.TimeKey, cfg.EncodeTime = "time", zapcore.RFC3339TimeEncoder
-	return zap.New(zapcore.NewCore(zapcore.NewJSONEncoder(cfg), out, level))
-}
-
-// consoleCore is a zapcore.Core that writes lines such as "12:00:00Z info removing key=worker-7".
-type consoleCore struct {
-	zapcore.LevelEnabler
-	out    zapcore.WriteSyncer
-	fields []zapcore.Field
-}
-
-func (c *consoleCore) With(fields []zapcore.Field) zapcore.Core {
-	return &consoleCore{c.LevelEnabler, c.out, slices.Concat(c.fields, fields)}
-}
-
-func (c *consoleCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if c.Enabled(entry.Level) {
-		return checked.AddCore(entry, c)
+	encoder := zapcore.NewJSONEncoder(cfg)
+	if format == logFormatConsole {
+		cfg.ConsoleSeparator, cfg.EncodeDuration = " ", zapcore.StringDurationEncoder
+		encoder = zapcore.NewConsoleEncoder(cfg)
 	}
-	return checked
+	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(escapingWriter{w})), level))
 }
 
-func (c *consoleCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
-	var line strings.Builder
-	fmt.Fprintf(&line, "%s %s %s", entry.Time.UTC().Format("15:04:05Z"), entry.Level, entry.Message)
-	for _, field := range slices.Concat(c.fields, fields) {
-		if value := formatField(field); value != "" {
-			fmt.Fprintf(&line, " %s=%s", field.Key, value)
-		}
-	}
-	_, err := fmt.Fprintln(c.out, line.String())
-	return err
+// escapingWriter replaces unprintable characters with JSON escapes, so that untrusted names cannot forge log lines or
+// control a terminal. zap itself does not escape C1 controls, bidirectional overrides or the message of a console entry.
+type escapingWriter struct {
+	out io.Writer
 }
 
-func (c *consoleCore) Sync() error { return nil }
-
-// formatField returns the value of a field without line breaks or control characters.
-func formatField(field zapcore.Field) string {
-	if field.Type == zapcore.ReflectType { // undo can read such a record
-		text, _ := json.Marshal(field.Interface)
-		return document.Printable(string(text))
+// Write writes p, which must be one complete log entry, as a single line.
+func (w escapingWriter) Write(p []byte) (int, error) {
+	line := document.Printable(strings.TrimSuffix(string(p), "\n"))
+	if _, err := io.WriteString(w.out, line+"\n"); err != nil {
+		return 0, err
 	}
-	values := zapcore.NewMapObjectEncoder()
-	field.AddTo(values)
-	text := fmt.Sprint(values.Fields[field.Key])
-	if text != document.Printable(text) {
-		return strconv.Quote(text)
-	}
-	return text
+	return len(p), nil
 }
 
-// checkedWriter records write errors, which zap discards. It is safe for concurrent use.
+// checkedWriter records write errors, which zap does not return to the caller. It is safe for concurrent use.
 type checkedWriter struct {
 	out io.Writer
 
 	mu          sync.Mutex // guards the following fields
-	failures    int
-	lastFailure error
-	lastErr     error // result of the last write
-	partial     bool  // the output ends with an incomplete line
+	failures    int        // number of failed writes
+	lastFailure error      // error of the last failed write
+	lastErr     error      // result of the last write
+	partial     bool       // the output ends with an incomplete line
 }
 
 // Write writes complete lines. It first terminates any line that an earlier failure left incomplete.
@@ -100,27 +68,30 @@ func (c *checkedWriter) Write(p []byte) (n int, err error) {
 		n, err = c.out.Write(p)
 		c.partial = err != nil && n > 0
 	}
-	if c.lastErr = err; err != nil {
+	c.lastErr = err
+	if err != nil {
 		c.failures, c.lastFailure = c.failures+1, err
 	}
 	return n, err
 }
 
+// lastWriteErr returns the error of the most recent write, or nil if it succeeded.
 func (c *checkedWriter) lastWriteErr() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.lastErr
 }
 
+// failureCount returns the number of failed writes so far, and the error of the last one.
 func (c *checkedWriter) failureCount() (failures int, lastFailure error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.failures, c.lastFailure
 }
 
-// recorder returns a status.LogVerifier for a logger that writes to c. A failed write cannot be attributed to one removal,
-// so it fails all that are in progress.
-func (c *checkedWriter) recorder(log *zap.Logger) status.LogVerifier {
+// newVerifier returns a status.LogVerifier for a logger that writes to c. A failed write cannot be attributed to one
+// removal, so it fails all removals that are in progress.
+func (c *checkedWriter) newVerifier(log *zap.Logger) status.LogVerifier {
 	return func() (func() error, error) {
 		if err := c.lastWriteErr(); err != nil {
 			// This entry also probes whether the log is writable again.

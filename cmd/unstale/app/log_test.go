@@ -9,162 +9,172 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
+	"unicode"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 )
 
-func TestConsoleLog(t *testing.T) {
+func TestConsoleLogFormat(t *testing.T) {
 	var out strings.Builder
-	log := newLogger(&out, logFormatConsole, zap.InfoLevel).With(zap.String("target", "nri"))
-	first := log.With(zap.String("name", "a"))
-	log.With(zap.String("name", "b")).Debug("not at this level")
-	first.Info("removing", zap.String("empty", ""), zap.Reflect("undo", map[string]string{"errors": "it's \u202e"}))
-	log.Warn("not removed", zap.Error(errors.New("line 1\nline 2\x1b[31m")))
-	framework.Equal(t, regexp.MustCompile(`(?m)^\S+Z `).ReplaceAllString(out.String(), ""), `info removing target=nri name=a undo={"errors":"it's \u202e"}
-warn not removed target=nri error="line 1\nline 2\x1b[31m"
-`)
+	log := newLogger(&out, logFormatConsole, zap.InfoLevel).Named("sweep").With(zap.String("target", "nri"))
+	log.Debug("below the log level")
+	log.Info("removing", zap.Duration("gracePeriod", time.Minute))
+	timestamp := regexp.MustCompile(`^\d{4}-\S+ `)
+	framework.Equal(t, timestamp.ReplaceAllString(out.String(), ""), `info sweep removing {"target": "nri", "gracePeriod": "1m0s"}`+"\n")
 }
 
-// A disk is a writer that is full now and then, and takes part of a line then.
-type disk struct {
-	text strings.Builder
-	full bool
-	fits int // bytes of a line that still go on it while it is full
+// A hostile name must not start a new line or control the terminal, and must still be decodable for undo.
+func TestLogEscapesUntrustedText(t *testing.T) {
+	const hostile = "a\r\ninfo forged\x1b[2J\u009b2J\x7f\u202e\U000e0001"
+	for _, format := range []string{logFormatJSON, logFormatConsole} {
+		t.Run(format, func(t *testing.T) {
+			var out strings.Builder
+			newLogger(&out, format, zap.InfoLevel).Info(hostile, zap.String("key", hostile), zap.Error(errors.New(hostile)), zap.Reflect("undo", []string{hostile}))
+			line, terminated := strings.CutSuffix(out.String(), "\n")
+			if !terminated || strings.ContainsFunc(line, func(r rune) bool { return !unicode.IsPrint(r) }) {
+				t.Fatalf("got %q, want one line of printable characters", out.String())
+			}
+			var fields struct {
+				Key, Error string
+				Undo       [1]string
+			}
+			if err := json.Unmarshal([]byte(line[strings.Index(line, "{"):]), &fields); err != nil {
+				t.Fatalf("decode the fields of %s: %v", line, err)
+			}
+			framework.Equal(t, []string{fields.Key, fields.Error, fields.Undo[0]}, []string{hostile, hostile, hostile})
+		})
+	}
 }
 
-func (d *disk) Write(p []byte) (int, error) {
-	if !d.full || len(p) <= d.fits {
+var errDiskFull = errors.New("no space left on device")
+
+// fakeDisk is a writer that accepts only the first bytes of each write while it is full.
+type fakeDisk struct {
+	text          strings.Builder
+	full          bool
+	bytesPerWrite int // limit while the disk is full
+}
+
+func (d *fakeDisk) Write(p []byte) (int, error) {
+	if !d.full || len(p) <= d.bytesPerWrite {
 		return d.text.Write(p)
 	}
-	n, _ := d.text.Write(p[:d.fits])
-	return n, errors.New("no space left on device")
+	n, _ := d.text.Write(p[:d.bytesPerWrite])
+	return n, errDiskFull
 }
 
-// What counts for a removal are the writes since it began to be logged: an earlier failure does not, and a later
-// success hides none.
-func TestRecorder(t *testing.T) {
-	var d disk
-	out := &checkedWriter{out: &d}
-	log := newLogger(out, logFormatJSON, zap.InfoLevel).WithOptions(zap.ErrorOutput(zapcore.AddSync(io.Discard)))
-	recorder := out.recorder(log)
-	begin := func() func() error {
-		t.Helper()
-		written, err := recorder()
-		if err != nil {
-			t.Fatal(err)
-		}
-		return written
-	}
-	check := func(what string, err error, bad bool) {
-		t.Helper()
-		if (err != nil) != bad || bad && err.Error() != "no space left on device" {
-			t.Errorf("%s: %v", what, err)
-		}
-	}
+// newVerifiedLogger returns a logger that writes to out, and its verifier. It discards zap's own reports of failed writes.
+func newVerifiedLogger(out *checkedWriter, format string) (*zap.Logger, status.LogVerifier) {
+	log := newLogger(out, format, zap.InfoLevel).WithOptions(zap.ErrorOutput(zapcore.AddSync(io.Discard)))
+	return log, out.newVerifier(log)
+}
 
-	first := begin()
-	log.Info("removing")
-	check("all is well", first(), false)
+// A removal fails verification if any write failed after it started. Earlier failures and later successes are irrelevant.
+func TestLogVerifier(t *testing.T) {
+	for _, format := range []string{logFormatJSON, logFormatConsole} {
+		t.Run(format, func(t *testing.T) {
+			var disk fakeDisk
+			out := &checkedWriter{out: &disk}
+			log, verifier := newVerifiedLogger(out, format)
+			startRemoval := func() (verify func() error) {
+				t.Helper()
+				verify, err := verifier()
+				if err != nil {
+					t.Fatal(err)
+				}
+				return verify
+			}
+			expectError := func(step string, got, want error) {
+				t.Helper()
+				if !errors.Is(got, want) {
+					t.Errorf("%s: got error %v, want %v", step, got, want)
+				}
+			}
 
-	second, third := begin(), begin()
-	d.full, d.fits = true, 5
-	log.Info("removing")
-	check("the log failed, for all we know in the second", out.lastWriteErr(), true)
-	d.full = false
-	log.Info("something else")
-	check("and works again", out.lastWriteErr(), false)
-	check("the second", second(), true)
-	check("the third", third(), true)
-	check("a removal that begins later", begin()(), false)
+			verify := startRemoval()
+			log.Info("removing")
+			expectError("removal without failures", verify(), nil)
 
-	d.full, d.fits = true, 0
-	log.Info("removing")
-	lines := strings.Count(d.text.String(), "\n")
-	_, err := recorder()
-	check("nothing can be logged", err, true)
-	d.full = false
-	if got := strings.Count(d.text.String(), "\n"); got != lines {
-		t.Errorf("%d lines", got-lines)
-	}
-	fourth := begin()
-	check("it works again, as a short line has shown", out.lastWriteErr(), false)
-	log.Info("removing")
-	check("the fourth", fourth(), false)
+			verifyFirst, verifySecond := startRemoval(), startRemoval()
+			disk.full, disk.bytesPerWrite = true, 5
+			log.Info("removing")
+			expectError("last write on a full disk", out.lastWriteErr(), errDiskFull)
+			disk.full = false
+			log.Info("unrelated")
+			expectError("last write after recovery", out.lastWriteErr(), nil)
+			expectError("first concurrent removal", verifyFirst(), errDiskFull)
+			expectError("second concurrent removal", verifySecond(), errDiskFull)
+			expectError("removal that starts after recovery", startRemoval()(), nil)
 
-	// The torn line does not spoil the next.
-	valid := 0
-	for _, line := range strings.Split(strings.TrimSpace(d.text.String()), "\n") {
-		if json.Valid([]byte(line)) {
-			valid++
-		}
-	}
-	if total := strings.Count(d.text.String(), "\n"); valid != total-1 {
-		t.Errorf("%d of %d lines are whole:\n%s", valid, total, d.text.String())
+			disk.full, disk.bytesPerWrite = true, 0
+			log.Info("removing")
+			_, err := verifier()
+			expectError("removal that starts on a full disk", err, errDiskFull)
+			disk.full = false
+			verify = startRemoval()
+			expectError("probe after recovery", out.lastWriteErr(), nil)
+			log.Info("removing")
+			expectError("removal after the probe", verify(), nil)
+
+			// The four successful writes each have their own line, next to the one partial write.
+			if text := disk.text.String(); strings.Count(text, "\n") != 5 {
+				t.Errorf("got the following log, want 5 lines:\n%s", text)
+			}
+		})
 	}
 }
 
-// While a torn line cannot be ended nothing else is written.
-func TestALineStaysTornWhileTheDiskIsFull(t *testing.T) {
-	d := disk{full: true, fits: 3}
-	out := &checkedWriter{out: &d}
+func TestCheckedWriterTerminatesPartialLine(t *testing.T) {
+	disk := fakeDisk{full: true, bytesPerWrite: 3}
+	out := &checkedWriter{out: &disk}
 	out.Write([]byte("first\n"))
-	d.fits = 0
-	if _, err := out.Write([]byte("second\n")); err == nil {
-		t.Error("no error")
+	disk.bytesPerWrite = 0
+	if _, err := out.Write([]byte("second\n")); !errors.Is(err, errDiskFull) {
+		t.Errorf("got error %v, want %v", err, errDiskFull)
 	}
-	d.full = false
+	disk.full = false
 	out.Write([]byte("third\n"))
-	if got := d.text.String(); got != "fir\nthird\n" {
-		t.Errorf("wrote %q", got)
-	}
+	framework.Equal(t, disk.text.String(), "fir\nthird\n")
 }
 
-// Removals that are logged at the same time do not hide one another's failures.
-func TestRecorderOfSeveralAtOnce(t *testing.T) {
-	var d lossy
-	out := &checkedWriter{out: &d}
-	log := newLogger(out, logFormatJSON, zap.InfoLevel).WithOptions(zap.ErrorOutput(zapcore.AddSync(io.Discard)))
-	recorder := out.recorder(log)
-	var working sync.WaitGroup
+// The successful write of one removal must not mask the failed write of a concurrent one.
+func TestLogVerifierWithConcurrentRemovals(t *testing.T) {
+	var disk flakyWriter
+	log, verifier := newVerifiedLogger(&checkedWriter{out: &disk}, logFormatJSON)
+	var wg sync.WaitGroup
 	for worker := range 4 {
-		working.Go(func() {
-			for n := range 200 {
-				name := fmt.Sprintf("%d-%d", worker, n)
-				written, err := recorder()
+		wg.Go(func() {
+			for i := range 200 {
+				key := fmt.Sprintf("%d-%d", worker, i)
+				verify, err := verifier()
 				if err != nil {
 					continue
 				}
-				log.Info("removing", zap.String("key", name))
-				if written() == nil && !d.has(`"`+name+`"`) {
-					t.Errorf("%s counts as written and is not", name)
+				log.Info("removing", zap.String("key", key))
+				if verify() == nil && !strings.Contains(disk.String(), `"`+key+`"`) {
+					t.Errorf("the removal of %s was verified, but is not in the log", key)
 				}
 			}
 		})
 	}
-	working.Wait()
+	wg.Wait()
 }
 
-// lossy fails every third write.
-type lossy struct {
-	mu     sync.Mutex
-	text   strings.Builder // guarded by mu
-	writes int             // guarded by mu
+// flakyWriter fails every third write. Write is not safe for concurrent use, but String is.
+type flakyWriter struct {
+	syncBuffer
+	writes int
 }
 
-func (l *lossy) Write(p []byte) (int, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.writes++; l.writes%3 == 0 {
-		return 0, errors.New("no space left on device")
+func (w *flakyWriter) Write(p []byte) (int, error) {
+	w.writes++
+	if w.writes%3 == 0 {
+		return 0, errDiskFull
 	}
-	return l.text.Write(p)
-}
-
-func (l *lossy) has(text string) bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return strings.Contains(l.text.String(), text)
+	return w.syncBuffer.Write(p)
 }

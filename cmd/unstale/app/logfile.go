@@ -1,55 +1,50 @@
 package app
 
 import (
+	"errors"
 	"fmt"
 	"os"
+
+	"gopkg.in/natefinch/lumberjack.v2"
 )
 
-// maxLogSize is the size in bytes at which a log file is rotated. One previous file is kept.
-const maxLogSize = 50 << 20
+const (
+	// maxLogFileMiB is the size at which the log file is rotated. One backup is kept.
+	maxLogFileMiB = 50
+	// logFileMode is the mode of a new log file. lumberjack preserves the mode of an existing file when it rotates it.
+	logFileMode = 0o640
+)
 
-// logFile is a rotating log for an agent without standard error, such as a Windows service. It is not safe for
+// logFile is a rotating log for an agent that has no standard error, such as a Windows service. It is not safe for
 // concurrent use.
 type logFile struct {
-	path    string
-	maxSize int64
-	file    *os.File // nil after a failure
-	size    int64
+	*lumberjack.Logger
 }
 
-func openLogFile(path string) (*logFile, error) {
-	l := &logFile{path: path, maxSize: maxLogSize}
-	return l, l.open()
+// openLogFile creates the file if it does not exist, so that an invalid path is reported at startup.
+func openLogFile(path string) (logFile, error) {
+	if _, err := appendToFile(path, nil); err != nil {
+		return logFile{}, fmt.Errorf("open the log file: %w", err)
+	}
+	return logFile{&lumberjack.Logger{Filename: path, MaxSize: maxLogFileMiB, MaxBackups: 1}}, nil
 }
 
-func (l *logFile) open() error {
-	file, err := os.OpenFile(l.path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o640)
+// Write appends p, and rotates the file first if necessary. Rotation fails on Windows while another process has the file
+// open. In that case the file keeps growing, because a failed write would block removals.
+func (l logFile) Write(p []byte) (int, error) {
+	if n, err := l.Logger.Write(p); err == nil || n > 0 {
+		return n, err
+	}
+	_ = l.Close() // makes lumberjack reopen the file, instead of overwriting p from its old offset
+	return appendToFile(l.Filename, p)
+}
+
+// appendToFile appends p to a file, which it creates if necessary. It returns the number of bytes written.
+func appendToFile(path string, p []byte) (int, error) {
+	file, err := os.OpenFile(path, os.O_APPEND|os.O_CREATE|os.O_WRONLY, logFileMode)
 	if err != nil {
-		return fmt.Errorf("open the log file: %w", err)
+		return 0, err
 	}
-	info, err := file.Stat()
-	if err != nil {
-		file.Close()
-		return fmt.Errorf("open the log file: %w", err)
-	}
-	l.file, l.size = file, info.Size()
-	return nil
-}
-
-// Write appends to the file, and rotates it first if necessary. If rotation fails, the file keeps growing, because a
-// failed write would block removals.
-func (l *logFile) Write(p []byte) (int, error) {
-	if l.file != nil && l.size > 0 && l.size+int64(len(p)) > l.maxSize {
-		l.file.Close() // Windows cannot rename an open file
-		l.file = nil
-		_ = os.Rename(l.path, l.path+".old")
-	}
-	if l.file == nil {
-		if err := l.open(); err != nil {
-			return 0, err
-		}
-	}
-	n, err := l.file.Write(p)
-	l.size += int64(n)
-	return n, err
+	n, err := file.Write(p)
+	return n, errors.Join(err, file.Close())
 }

@@ -3,54 +3,77 @@ package app
 import (
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
+
+	"github.com/unstale/unstale/test/framework"
 )
 
-// A log file keeps to its size, with one old one beside it, and goes on where the last process ended.
-func TestLogFile(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "log")
-	holds := func(name, want string) {
-		t.Helper()
-		if text, err := os.ReadFile(path + name); string(text) != want {
-			t.Errorf("%s has %q (%v), want %q", name, text, err, want)
-		}
-	}
-	for _, line := range []string{"one\n", "two\n", "three\n", "four\n"} {
-		l, err := openLogFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
-		l.maxSize = 10
-		if n, err := l.Write([]byte(line)); err != nil || n != len(line) {
-			t.Errorf("%d, %v", n, err)
-		}
-		l.file.Close()
-	}
-	holds("", "four\n")
-	holds(".old", "three\n")
-	if _, err := openLogFile(filepath.Join(path, "no", "folder")); err == nil {
-		t.Error("a file in no folder was opened")
-	}
-}
-
-// An old log that cannot be moved away is written on.
-func TestLogFileThatStays(t *testing.T) {
-	path := filepath.Join(t.TempDir(), "log")
-	if err := os.MkdirAll(filepath.Join(path+".old", "full"), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	l, err := openLogFile(path)
+// writeLogFile opens a log file that is rotated at 1 MiB, writes each line and closes the file.
+func writeLogFile(t *testing.T, path string, lines ...string) {
+	t.Helper()
+	file, err := openLogFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
-	l.maxSize = 3
-	for range 2 {
-		if _, err := l.Write([]byte("one\n")); err != nil {
-			t.Error(err)
+	defer file.Close()
+	file.MaxSize = 1
+	for _, line := range lines {
+		if n, err := file.Write([]byte(line)); err != nil || n != len(line) {
+			t.Errorf("Write() = %d, %v; want %d", n, err, len(line))
 		}
 	}
-	l.file.Close()
-	if text, err := os.ReadFile(path); string(text) != "one\none\n" {
-		t.Errorf("%q, %v", text, err)
+}
+
+// largeLine fills more than half of a 1 MiB log file.
+var largeLine = strings.Repeat("x", 600<<10) + "\n"
+
+func TestLogFileAppendsAfterRestart(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "unstale.log")
+	writeLogFile(t, path, "one\n")
+	writeLogFile(t, path, "two\n")
+	framework.Equal(t, framework.ReadFile(t, path), "one\ntwo\n")
+}
+
+func TestLogFileRotation(t *testing.T) {
+	dir := t.TempDir()
+	writeLogFile(t, filepath.Join(dir, "unstale.log"), largeLine, largeLine)
+
+	// The umask and the platform determine the mode that a file really gets.
+	reference := filepath.Join(t.TempDir(), "reference")
+	if err := os.WriteFile(reference, nil, 0o640); err != nil {
+		t.Fatal(err)
+	}
+	want, err := os.Stat(reference)
+	if err != nil {
+		t.Fatal(err)
+	}
+	files, err := os.ReadDir(dir)
+	if err != nil || len(files) != 2 {
+		t.Fatalf("got files %v and error %v, want the log and one backup", files, err)
+	}
+	for _, file := range files {
+		info, err := file.Info()
+		if err != nil {
+			t.Fatal(err)
+		}
+		if info.Size() != int64(len(largeLine)) || info.Mode() != want.Mode() {
+			t.Errorf("%s has size %d and mode %s, want %d and %s", file.Name(), info.Size(), info.Mode(), len(largeLine), want.Mode())
+		}
+	}
+}
+
+func TestLogFileGrowsIfRotationFails(t *testing.T) {
+	// With its timestamp, the name of the backup exceeds the limit of 255 bytes.
+	path := filepath.Join(t.TempDir(), strings.Repeat("n", 250))
+	writeLogFile(t, path, largeLine, largeLine, "last\n")
+	if got, want := framework.ReadFile(t, path), largeLine+largeLine+"last\n"; got != want {
+		t.Errorf("got %d bytes, want all %d", len(got), len(want))
+	}
+}
+
+func TestLogFileInMissingDirectory(t *testing.T) {
+	if _, err := openLogFile(filepath.Join(t.TempDir(), "missing", "unstale.log")); err == nil {
+		t.Error("openLogFile() succeeded, want an error")
 	}
 }
