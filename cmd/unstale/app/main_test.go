@@ -196,7 +196,7 @@ status:
 
 // configure writes a configuration with a grace period of one second.
 func (f *fixture) configure(text string) {
-	f.config = writeFile(f.T, fmt.Sprintf("%sgrace: 1s\nreport: {name: %s}\n%s\n", configHeader, f.namespace, text))
+	f.config = writeFile(f.T, fmt.Sprintf("%sgracePeriod: 1s\nreport: {name: %s}\n%s\n", configHeader, f.namespace, text))
 }
 
 // policyTarget returns the list item of a target for the fixture's policy.
