@@ -38,7 +38,7 @@ type tlsFixture struct {
 
 func newTLSFixture(t *testing.T, api *rest.Config, adjust ...func(*config.HTTP)) *tlsFixture {
 	t.Helper()
-	v := someView(t)
+	v := newSampleView(t)
 	v.Conditions = func() []Condition { return []Condition{{Name: "started", OK: true, Message: "10.0.0.1 is odd"}} }
 	o := optionsOf(config.HTTP{DebugAddress: "0.0.0.0:0", MetricsAddress: "127.0.0.1:0", SecureMetrics: true}, v)
 	for _, f := range adjust {

@@ -90,9 +90,9 @@ func NewHandler(v *View, profiling bool) *http.ServeMux {
 	})
 	debug := http.NewServeMux()
 	mux.Handle("/", limitConcurrency(debug, maxDebugRequests))
-	servePages(debug, v)
+	registerPage(debug, v)
 	debug.HandleFunc("/debug/status", func(w http.ResponseWriter, r *http.Request) {
-		if _, err := parseQuery(r.URL.RawQuery, 1); err != nil {
+		if _, err := parseParameters(r.URL.RawQuery); err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}

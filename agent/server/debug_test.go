@@ -25,8 +25,8 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// newView returns an empty View.
-func newView(node string) *View {
+// newEmptyView returns an empty View.
+func newEmptyView(node string) *View {
 	return &View{
 		Node: node, Decisions: NewDecisionLog(), Conditions: func() []Condition { return nil },
 		Status: func() Status { return Status{Conditions: []Condition{}} },
@@ -39,11 +39,11 @@ func newView(node string) *View {
 	}
 }
 
-// someView returns a View with every kind of item.
-func someView(t *testing.T) *View {
+// newSampleView returns a View with every kind of item.
+func newSampleView(t *testing.T) *View {
 	t.Helper()
 	now := time.Now()
-	v := newView("n1")
+	v := newEmptyView("n1")
 	v.Status = func() Status {
 		return Status{
 			Version: "v1.2.3", Role: "agent", StartTime: now.Add(-90 * time.Minute).UTC(),
@@ -153,7 +153,7 @@ func (v *View) get(t *testing.T, path string) string {
 // The JSON format is an API. Run with -update to rewrite the golden files.
 func TestDebugResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // for the clock
-		full, empty := someView(t), newView("n1")
+		full, empty := newSampleView(t), newEmptyView("n1")
 		for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery",
 			"decisions",
 			"config"} {
@@ -168,7 +168,7 @@ func TestDebugResponses(t *testing.T) {
 }
 
 func TestDebugFilters(t *testing.T) {
-	v := someView(t)
+	v := newSampleView(t)
 	for path, want := range map[string][]string{ // strings after "-" must be absent
 		"members?key=n2":                       {`"n2"`, "-", `"n0"`},
 		"members?limit=2":                      {`"n2"`, `"more": 1`, "-", `"n0"`},

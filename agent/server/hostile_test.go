@@ -138,7 +138,7 @@ func FuzzHTTP(f *testing.F) {
 		"config"} {
 		f.Add("GET", "/debug/"+kind, "target=a&key=b&reason=c&limit=2", "localhost:9810")
 	}
-	f.Add("GET", "/", "find=%3Cscript%3E", "localhost")
+	f.Add("GET", "/", "q=%3Cscript%3E", "localhost")
 	f.Add("GET", "/readyz", "verbose", "127.0.0.1")
 	f.Add("POST", "/debug/../healthz", "limit=%zz", "evil.example")
 	f.Add("HEAD", "//debug//members", ";", "[::1]")
@@ -146,7 +146,7 @@ func FuzzHTTP(f *testing.F) {
 	var handler http.Handler
 	f.Fuzz(func(t *testing.T, method, path, query, host string) {
 		if handler == nil {
-			handler = filterRequests(NewHandler(someView(t), false))
+			handler = filterRequests(NewHandler(newSampleView(t), false))
 		}
 		r := httptest.NewRequest(http.MethodGet, "/", nil)
 		r.Method, r.URL.Path, r.URL.RawQuery, r.Host = method, path, query, host
@@ -168,7 +168,7 @@ func FuzzHTTP(f *testing.F) {
 		}
 		if w.Code != http.StatusOK && w.Body.Len() > 1000 || w.Header().Get("Authorizer-Control-Allow-Origin") != "" ||
 			strings.Contains(w.Header().Get("Content-Type"), "html") &&
-				w.Header().Get("Content-Security-Policy") != pagePolicy {
+				w.Header().Get("Content-Security-Policy") != contentSecurityPolicy {
 			t.Errorf("%d bytes of %s, headers %v", w.Body.Len(), fmt.Sprint(w.Code), w.Header())
 		}
 	})

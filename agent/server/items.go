@@ -153,6 +153,11 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 	}
 }
 
+// needsAttention reports whether the target has failed, is on hold or has no owner.
+func (t *Target) needsAttention() bool {
+	return status.State(t.State).NeedsAttention() || len(t.Owners) == 0
+}
+
 // IsRoutine reports whether a finding describes ordinary live state, such as the key of an existing Node.
 func IsRoutine(f *verdict.Finding) bool {
 	switch f.Reason {

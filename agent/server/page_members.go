@@ -1,91 +1,83 @@
 package server
 
 import (
-	"cmp"
-	"slices"
 	"strings"
 	"time"
 )
 
-// pageMembers are the agents: few lines however many they are.
-type pageMembers struct {
+const (
+	// maxMemberRows limits the members that are listed with a warning.
+	maxMemberRows = 10
+	// maxMemberNames limits the list of live members.
+	maxMemberNames = 1000
+	// maxExpandedNames is the largest list of live members that is expanded by default.
+	maxExpandedNames = 60
+)
+
+// memberSection summarizes the gossip members.
+type memberSection struct {
 	Alive, Departed int
-	Versions        []versionCount // the most frequent first
-	Odd             []pageMember   // that need a look
-	MoreOdd         int
-	All             []pageMember // the living, by name
-	MoreMembers     int
-	Domain          string // that all names end in, and All leaves out
-	Few             bool
-	Found           []pageMember // that were searched for
+	Versions        []valueCount         // of live members
+	Rows            truncated[memberRow] // members with a warning, or those that match the search
+	Names           truncated[memberRow] // live members
+	Expanded        bool                 // whether Names is visible by default
+	Domain          string               // DNS suffix of all names, which ShortName omits
 }
 
-type versionCount struct {
-	Version string
-	Count   int
-}
-
-// A pageMember is one agent.
-type pageMember struct {
+// memberRow is a member as shown on the page.
+type memberRow struct {
 	Member
-	Short string // the name without the domain
-	Why   string // it needs a look; empty: it does not
-	Left  moment
+	ShortName  string
+	Warning    string // empty if the member is healthy
+	DepartedAt timestamp
 }
 
-func newPageMembers(members []Member, search finder, now time.Time) pageMembers {
-	var p pageMembers
+func newMemberSection(members []Member, term searchTerm, now time.Time) memberSection {
+	s := memberSection{Domain: commonDomain(members)}
 	versions, keySets := map[string]int{}, map[string]int{}
 	for _, m := range members {
 		if m.State == MemberAlive {
-			p.Alive++
+			s.Alive++
 			versions[m.Version]++
 			keySets[m.KeySet]++
 		}
 	}
-	for version, count := range versions {
-		p.Versions = append(p.Versions, versionCount{version, count})
-	}
-	slices.SortFunc(p.Versions, func(a, b versionCount) int {
-		return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Version, b.Version))
-	})
-	p.Domain = commonDomain(members)
+	s.Departed, s.Versions, s.Expanded = len(members)-s.Alive, sortByCount(versions), s.Alive <= maxExpandedNames
+
+	var rows, names []memberRow
 	for _, m := range members {
-		one := pageMember{Member: m, Short: strings.TrimSuffix(m.Name, p.Domain), Left: moment{m.Since, now}}
+		row := memberRow{Member: m, ShortName: strings.TrimSuffix(m.Name, s.Domain), DepartedAt: timestamp{m.Since, now}}
 		switch {
 		case m.State != MemberAlive:
-			p.Departed++
-			one.Why = "left or died"
+			row.Warning = "Departed"
 		case !m.Eligible:
-			one.Why = "does not reach the API server, so others do its work"
-		case 2*keySets[m.KeySet] < p.Alive:
-			one.Why = "has other gossip keys than most"
+			row.Warning = "Ineligible"
+		case 2*keySets[m.KeySet] < s.Alive:
+			row.Warning = "Gossip keys differ"
 		}
 		if m.State == MemberAlive {
-			p.All = append(p.All, one)
+			names = append(names, row)
 		}
-		if one.Why != "" {
-			p.Odd = append(p.Odd, one)
-		}
-		if search != "" && search.in(m.Name, m.Address, m.Version) {
-			p.Found = append(p.Found, one)
+		if term == "" && row.Warning != "" || term != "" && term.matches(m.Name, m.Address, m.Version) {
+			rows = append(rows, row)
 		}
 	}
-	p.Few = p.Alive <= fewMembers
-	p.All, p.MoreMembers = cut(p.All, membersShown)
-	p.Odd, p.MoreOdd = cut(p.Odd, oddShown)
-	p.Found, _ = cut(p.Found, membersFound)
-	return p
+	s.Rows, s.Names = truncate(rows, term.rowLimit(maxMemberRows)), truncate(names, maxMemberNames)
+	return s
 }
 
-// commonDomain is what all names end in, from a dot on.
+// commonDomain returns the part of the members' names from the first dot on, such as ".ec2.internal". It returns "" if
+// there are fewer than two members, or if not all names end in it.
 func commonDomain(members []Member) string {
 	if len(members) < 2 {
 		return ""
 	}
-	_, domain, dotted := strings.Cut(members[0].Name, ".")
+	_, domain, ok := strings.Cut(members[0].Name, ".")
+	if !ok {
+		return ""
+	}
 	for _, m := range members {
-		if !dotted || !strings.HasSuffix(m.Name, "."+domain) {
+		if !strings.HasSuffix(m.Name, "."+domain) {
 			return ""
 		}
 	}

@@ -8,12 +8,12 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"net/url"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"golang.org/x/net/html"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
@@ -22,115 +22,145 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// A crowd is what an agent among that many members knows, with a target of that many keys; every hundredth member has a
-// problem, or is gone.
-func crowd(members, keys int, now time.Time) *View {
-	node := func(i int) string { return fmt.Sprintf("ip-10-0-%d-%d.eu-west-1.compute.internal", i/250, i%250) }
-	var agents []Member
-	var owners []Owner
-	for i := range members {
-		m := Member{Name: node(i), Address: fmt.Sprintf("10.0.%d.%d:7947", i/250, i%250), State: MemberAlive,
-			Role: "agent", Eligible: i%100 != 7, Version: "v0.9.1", KeySet: "1a2b3c4d"}
+// nodeName returns the name of node i in a large view.
+func nodeName(i int) string {
+	return fmt.Sprintf("ip-10-0-%d-%d.eu-west-1.compute.internal", i/250, i%250)
+}
+
+// newLargeView returns the view of node 0 in a cluster with the given number of members. The agent owns a target with
+// the given number of entries, a failing target and a kernel table. Other agents own 19 more targets.
+func newLargeView(members, entries int) *View {
+	now, self, minute := time.Now(), nodeName(0), config.Duration(time.Minute)
+	targets := []Target{{
+		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, GracePeriod: minute,
+		Key: "config.nri/topologyawarepolicies", Owners: []string{self},
+		State: "OK", LastSweep: now.Add(-20 * time.Second), Entries: entries, Stale: entries / 100, Removed: 334,
+		Resources: []status.ResourceReport{{Name: "policy", Entries: entries, Findings: newLargeFindings(entries, now)}},
+	}, {
+		Target: "node-resource-topologies", Kind: "objects", Mode: status.Report, GracePeriod: minute,
+		Key: "topology.node.k8s.io/noderesourcetopologies", Owners: []string{self},
+		State: "Forbidden", LastSweep: now.Add(-time.Minute),
+		Message: `cannot list noderesourcetopologies.topology.node.k8s.io: forbidden; the role needs {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: ["list", "delete"]}`,
+	}, {
+		Target: "npm-pods", Kind: kernel.Kind, Mode: status.Enforce, GracePeriod: minute, Owners: []string{self},
+		State: "OK", LastSweep: now, Entries: 40,
+	}}
+	for i := 1; i < 20; i++ {
+		targets = append(targets, Target{
+			Target: fmt.Sprintf("target-%d", i), Kind: "objects", Mode: status.Enforce, GracePeriod: minute,
+			Key: fmt.Sprintf("example.com/resource-%d", i), Owners: []string{nodeName(i)}, State: "OK", LastSweep: now,
+		})
+	}
+
+	v, allMembers := newEmptyView(self), newLargeMembers(members, now)
+	v.Members = func() []Member { return allMembers }
+	v.Targets = func() []Target { return targets }
+	v.Status = func() Status {
+		return Status{
+			Version: "v0.9.1", Role: "agent", Uptime: config.Duration(50 * time.Hour), Config: "0123456789ab",
+			Mode: status.Enforce, Ready: true, Eligible: true, Active: true, Members: members, OwnedResources: 2,
+			Conditions: []Condition{
+				{Name: "started", OK: true},
+				{Name: ConfigurationCondition, OK: true, Message: "the previous configuration is in use: gracePeriood: unknown field"},
+			},
+		}
+	}
+	v.ReleasedIPs = func() []kernel.ReleasedIP {
+		pod := podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z"}
+		return []kernel.ReleasedIP{
+			{IP: "10.244.1.17", Pod: pod, Since: now.Add(-2 * time.Minute), Reason: "PodNotFound", Tables: []kernel.ReleasedIPTable{
+				{Target: "npm-pods", Removed: 3, Reason: "PodNotFound", Message: "the pod was deleted"},
+				{Target: "conntrack", Kept: 2, Reason: "PeerOnly", Message: "the IP is only the peer"},
+			}},
+			{IP: "fd00::17", Pod: pod, Since: now.Add(-5 * time.Second), Reason: "PodNotFound", Pending: true},
+		}
+	}
+	for i := range maxDecisions {
+		f := verdict.Finding{
+			Key: nodeName(i), Path: "status.nodes", Since: now.Add(-20 * time.Minute),
+			Verdict: verdict.Wait, Reason: verdict.GracePeriodActive, Message: "stale for 0s of 1m0s",
+		}
+		if i%3 == 0 {
+			f.Verdict, f.Reason, f.Message, f.Removed = verdict.Remove, verdict.NodeNotFound, "the Node was deleted", true
+		}
+		v.Decisions.Add(now.Add(time.Duration(i-maxDecisions)*time.Second), "nri-topology-aware", "", "policy", []verdict.Finding{f})
+	}
+	return v
+}
+
+// newLargeMembers returns n live members. Per 100, one is ineligible, one runs an older version and one more has departed.
+func newLargeMembers(n int, now time.Time) []Member {
+	var members []Member
+	for i := range n {
+		m := Member{
+			Name: nodeName(i), Address: fmt.Sprintf("10.0.%d.%d:7947", i/250, i%250), State: MemberAlive,
+			Role: "agent", Eligible: i%100 != 7, Version: "v0.9.1", KeySet: "1a2b3c4d",
+		}
 		if i%100 == 3 {
 			m.Version = "v0.9.0"
 		}
-		agents = append(agents, m)
-		if i < 20 {
-			owners = append(owners, Owner{Key: fmt.Sprintf("example.com/part-%d", i),
-				Target: fmt.Sprintf("target-%d", i), Owner: m.Name})
-		}
+		members = append(members, m)
 	}
-	for i := range members / 100 {
-		agents = append(agents, Member{Name: node(members + i), Address: "10.1.0.9:7947", State: MemberDeparted,
-			Since: now.Add(-time.Duration(i+1) * time.Minute)})
+	for i := range n / 100 {
+		members = append(members, Member{Name: nodeName(n + i), Address: "10.1.0.9:7947", State: MemberDeparted, Since: now.Add(-time.Minute)})
 	}
-	report := status.ResourceReport{Name: "policy", Entries: keys}
-	for i := range keys {
-		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning,
-			Message: "its agent is alive"}
-		switch {
-		case i%100 == 50:
-			f.Verdict, f.Reason, f.Message, f.Since = verdict.Wait, verdict.GracePeriodActive, "a candidate for 20s of 1m0s",
-				now.Add(-time.Duration(i%60)*time.Second)
-		case i%1000 == 51:
-			f.Reason, f.Message, f.Since = verdict.Unconfirmed,
-				"cannot prove that the Node is gone: the API server answered 503: the server is currently unable to "+
-					"handle the request", now.Add(-3*time.Hour)
-		case i >= members:
-			f.Reason, f.Message = verdict.NodeExists, "the Node exists"
-		}
-		report.Findings = append(report.Findings, f)
-	}
-	d := NewDecisionLog()
-	for i := range 1000 {
-		f := verdict.Finding{Key: node(i), Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.GracePeriodActive,
-			Message: "a candidate for 0s of 1m0s", Since: now.Add(-10 * time.Minute)}
-		if i%3 == 0 {
-			f.Verdict, f.Reason, f.Message, f.Removed = verdict.Remove, verdict.NodeNotFound, "the Node is gone", true
-		}
-		d.Add(now.Add(time.Duration(i-1000)*time.Second), "nri-topology-aware", "", "policy", []verdict.Finding{f})
-	}
-	targets := []Target{{
-		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, GracePeriod: config.Duration(time.Minute),
-		Key: "config.nri/topologyawarepolicies//policy", Owners: []string{node(0)},
-		State: "OK", LastSweep: now.Add(-20 * time.Second), Entries: keys, Stale: keys / 100,
-		Resources: []status.ResourceReport{report},
-	}, {
-		Target: "noderesourcetopology", Kind: "objects", Mode: status.Report, GracePeriod: config.Duration(time.Minute),
-		Key: "topology.node.k8s.io/noderesourcetopologies//", Owners: []string{node(0)},
-		State:     "Forbidden",
-		Message:   `cannot list noderesourcetopologies.topology.node.k8s.io: forbidden; the role needs {apiGroups: ["topology.node.k8s.io"], resources: ["noderesourcetopologies"], verbs: ["list", "delete"]}`,
-		LastSweep: now.Add(-time.Minute), Resources: []status.ResourceReport{},
-	}}
-	for _, o := range owners {
-		targets = append(targets, Target{Target: o.Target, Kind: "objects", Mode: status.Enforce,
-			GracePeriod: config.Duration(time.Minute), Key: o.Key, Owners: []string{o.Owner}, Message: o.Owner +
-				" owns it, and its agent knows more"})
-	}
-	lost := []kernel.ReleasedIP{{
-		IP: "10.244.1.17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
-		Since: now.Add(-2 * time.Minute), Reason: "PodNotFound",
-		Tables: []kernel.ReleasedIPTable{{Target: "npm-pods", Removed: 3, Reason: "PodNotFound",
-			Message: "the API server no longer has the pod"}, {Target: "conntrack", Kept: 2, Reason: "PeerOnly",
-			Message: "the entry is another's"}},
-	}, {
-		IP: "fd00::17", Pod: podip.PodRef{Namespace: "shop", Name: "cart-7d9f8b6c5-x2x4z", UID: "u"},
-		Since: now.Add(-5 * time.Second), Reason: "PodNotFound", Pending: true,
-	}}
-	return &View{
-		Node: node(0), Decisions: d,
-		Conditions: func() []Condition { return []Condition{{Name: "started", OK: true}} },
-		Status: func() Status {
-			return Status{Version: "v0.9.1", Role: "agent", StartTime: now.Add(-50 * time.Hour),
-				Uptime: config.Duration(50 * time.Hour), Config: "0123456789ab", Generation: 3, Mode: status.Enforce,
-				Ready:    true,
-				Eligible: true, Conditions: []Condition{{"started", true, ""},
-					{"configuration", true, "the earlier one is in use: unknown field \"gracee\""}}, Members: members,
-				OwnedResources: 2}
-		},
-		Members: func() []Member { return agents }, Owners: func() []Owner { return owners },
-		Targets: func() []Target { return targets },
-		ReleasedIPs: func() []kernel.ReleasedIP {
-			return lost
-		}, Config: func() *config.Config { return &config.Config{} },
-	}
+	return members
 }
 
-// get asks for a path of the debug address.
-func get(t testing.TB, v *View, path string) *httptest.ResponseRecorder {
+// newLargeFindings returns n findings. One in 100 is in its grace period, one in 1,000 is unconfirmed, and the rest are live.
+func newLargeFindings(n int, now time.Time) []verdict.Finding {
+	findings := make([]verdict.Finding, n)
+	for i := range findings {
+		f := verdict.Finding{Key: nodeName(i), Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning, Message: "its agent is running"}
+		switch {
+		case i%100 == 50:
+			f.Verdict, f.Reason, f.Message, f.Since = verdict.Wait, verdict.GracePeriodActive, "stale for 20s of 1m0s", now.Add(-20*time.Second)
+		case i%1000 == 51:
+			f.Reason, f.Message, f.Since = verdict.Unconfirmed, "failed to get the Node: 503 Service Unavailable", now.Add(-3*time.Hour-time.Minute)
+		}
+		findings[i] = f
+	}
+	return findings
+}
+
+// mustGet requests a path from the debug handler, and fails the test unless the status is 200.
+func mustGet(t testing.TB, v *View, path string) *httptest.ResponseRecorder {
 	t.Helper()
 	w := httptest.NewRecorder()
-	filterRequests(NewHandler(v, false)).ServeHTTP(w, httptest.NewRequestWithContext(t.Context(), http.MethodGet,
-		"http://localhost"+path, nil))
+	filterRequests(NewHandler(v, false)).ServeHTTP(w, httptest.NewRequest(http.MethodGet, "http://localhost"+path, nil))
+	if w.Code != http.StatusOK {
+		t.Fatalf("GET %s: got status %d, want 200: %s", path, w.Code, w.Body)
+	}
 	return w
 }
 
-// read takes a page apart: its links and ids. The templates write what XML is too, so that a tag that is not closed is
-// found.
-func read(t *testing.T, path, page string) (links []string, ids map[string]bool) {
+// searchPage returns the parsed page for a search term, which may be empty.
+func searchPage(t *testing.T, v *View, term string) *html.Node {
 	t.Helper()
-	ids = map[string]bool{}
-	decoder := xml.NewDecoder(strings.NewReader(page))
+	root, err := html.Parse(mustGet(t, v, "/?q="+url.QueryEscape(term)).Body)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return root
+}
+
+// textContent returns the text of a page, with each run of white space replaced by one space.
+func textContent(root *html.Node) string {
+	var text strings.Builder
+	for node := range root.Descendants() {
+		if node.Type == html.TextNode {
+			text.WriteString(node.Data)
+		}
+	}
+	return strings.Join(strings.Fields(text.String()), " ")
+}
+
+// validateMarkup checks that a page is well-formed XML, with unique IDs and without inline styles or event handlers. It
+// returns the page's links and IDs.
+func validateMarkup(t *testing.T, path string, body io.Reader) (links []string, ids sets.Set[string]) {
+	t.Helper()
+	ids = sets.New[string]()
+	decoder := xml.NewDecoder(body)
 	for {
 		token, err := decoder.Token()
 		if errors.Is(err, io.EOF) {
@@ -139,295 +169,315 @@ func read(t *testing.T, path, page string) (links []string, ids map[string]bool)
 		if err != nil {
 			t.Fatalf("%s: %v", path, err)
 		}
-		element, is := token.(xml.StartElement)
-		if !is {
+		element, ok := token.(xml.StartElement)
+		if !ok {
 			continue
 		}
-		for _, a := range element.Attr {
-			switch name := a.Name.Local; {
-			case name == "id" && ids[a.Value]:
-				t.Errorf("%s: two elements have the id %s", path, a.Value)
+		for _, attr := range element.Attr {
+			switch name := attr.Name.Local; {
+			case name == "id" && ids.Has(attr.Value):
+				t.Errorf("%s: duplicate ID %q", path, attr.Value)
 			case name == "id":
-				ids[a.Value] = true
+				ids.Insert(attr.Value)
 			case name == "href" || name == "src" || name == "action":
-				links = append(links, a.Value)
+				links = append(links, attr.Value)
 			case name == "style" || strings.HasPrefix(name, "on"):
-				t.Errorf("%s: the browser is told to ignore %s=%q", path, name, a.Value)
+				t.Errorf("%s: %s=%q violates the content security policy", path, name, attr.Value)
 			}
 		}
 	}
 }
 
-// Every link leads somewhere on this agent, from the first page on.
-func TestAllLinksOfThePages(t *testing.T) {
-	v := crowd(100, 120, time.Now())
-	seen, waiting := map[string]bool{"/": true}, []string{"/"}
-	for len(waiting) > 0 {
-		path := waiting[0]
-		waiting = waiting[1:]
-		answer := get(t, v, path)
-		if answer.Code != http.StatusOK {
-			t.Errorf("%s: %d %s", path, answer.Code, answer.Body)
+// TestPageLinks crawls the page. Except for the reasons reference, every link must be relative and resolve.
+func TestPageLinks(t *testing.T) {
+	const members = 100
+	v := newLargeView(members, 120)
+	_, anchors := validateMarkup(t, "/", mustGet(t, v, "/").Body)
+	visited := sets.New("/")
+	for queue := []string{"/"}; len(queue) > 0; queue = queue[1:] {
+		path := queue[0]
+		response := mustGet(t, v, path)
+		if !strings.HasPrefix(response.Header().Get("Content-Type"), "text/html") {
 			continue
 		}
-		if !strings.HasPrefix(answer.Header().Get("Content-Type"), "text/html") {
-			continue
+		if got := response.Header().Get("Content-Security-Policy"); got != contentSecurityPolicy {
+			t.Errorf("%s: got content security policy %q, want %q", path, got, contentSecurityPolicy)
 		}
-		if answer.Header().Get("Content-Security-Policy") != pagePolicy {
-			t.Errorf("%s: a browser may load what it likes", path)
-		}
-		links, ids := read(t, path, answer.Body.String())
+		links, _ := validateMarkup(t, path, response.Body)
 		for _, link := range links {
-			to, err := url.Parse(link)
-			if err != nil || to.Host != "" || to.Scheme != "" || strings.HasPrefix(link, "/") {
-				t.Errorf("%s: %q leads away, or does not work behind a proxy", path, link)
+			if strings.HasPrefix(link, reasonsURL) {
 				continue
 			}
-			if fragment := to.Fragment; fragment != "" {
-				if !ids[fragment] && to.Path == "" {
-					t.Errorf("%s: there is no #%s", path, fragment)
-				}
+			ref, err := url.Parse(link)
+			if err != nil || ref.Host != "" || ref.Scheme != "" || strings.HasPrefix(link, "/") {
+				t.Errorf("%s: link %q is not relative", path, link)
 				continue
 			}
-			next := (&url.URL{Path: "/"}).ResolveReference(to).String()
-			if !seen[next] {
-				seen[next] = true
-				waiting = append(waiting, next)
+			if ref.Fragment != "" && !anchors.Has(ref.Fragment) {
+				t.Errorf("%s: link %q points to a missing anchor", path, link)
+			}
+			if next := (&url.URL{Path: "/"}).ResolveReference(ref).RequestURI(); !visited.Has(next) {
+				visited.Insert(next)
+				queue = append(queue, next)
 			}
 		}
 	}
-	if len(seen) < 150 { // each member, and each reason
-		t.Errorf("only %d pages were seen", len(seen))
+	if len(visited) < members {
+		t.Errorf("visited %d URLs, want at least one for each of %d members", len(visited), members)
 	}
 }
 
-// Whoever searches for a key sees why it is there, also when its node lives.
-func TestWhyIsThatKeyStillThere(t *testing.T) {
-	v := crowd(1000, 10000, time.Now())
+func TestPageLinksToReasons(t *testing.T) {
+	body := mustGet(t, newLargeView(100, 120), "/").Body.String()
+	for _, anchor := range []string{"#graceperiodactive", "#forbidden"} {
+		if !strings.Contains(body, `href="`+reasonsURL+anchor+`"`) {
+			t.Errorf("page has no link to %s", anchor)
+		}
+	}
+}
+
+func TestPageSearch(t *testing.T) {
+	v := newLargeView(1000, 10000)
 	for _, test := range []struct {
-		find string
-		want []string
-		not  string
+		name, term string
+		want       []string
+		unwanted   string
 	}{
-		{"IP-10-0-0-21.", []string{"AgentRunning", "its agent is alive", "10.0.0.21:7947"}, "10.0.0.22:7947"},
-		{"ip-10-0-0-51.", []string{"Unconfirmed", "the API server answered 503", "there for 3 h"}, "AgentRunning"},
-		{"unconfirmed", []string{"10 <span class=\"Keep\">Keep</span> Unconfirmed"}, "AgentRunning"},
-		{"10.244.1.17", []string{"cart-7d9f8b6c5-x2x4z", "3 removed", "PeerOnly"}, "fd00::17"},
-		{"part-14", []string{"ip-10-0-0-14.eu-west-1.compute.internal"}, "part-16"},
-		{"<script>", []string{"nothing with “&lt;script&gt;” in it"}, "<script>"},
+		{"no search", "", []string{"Health Degraded", "Stale entries 100", "Removed entries 334", "GracePeriodActive: 100"}, "AgentRunning"},
+		{"live node in uppercase", "IP-10-0-0-21.", []string{"AgentRunning", "its agent is running", "10.0.0.21:7947"}, "10.0.0.22:7947"},
+		{"unconfirmed node", "ip-10-0-0-51.", []string{"Unconfirmed", "503 Service Unavailable", "ended 3h ago"}, "AgentRunning"},
+		{"reason", "unconfirmed", []string{"Unconfirmed: 10"}, "AgentRunning"},
+		{"released IP", "10.244.1.17", []string{"shop/cart-7d9f8b6c5-x2x4z", "3 removed", "PeerOnly"}, "fd00::17"},
+		{"resource of another owner", "resource-14", []string{nodeName(14)}, "resource-16"},
+		{"no match", "<script>", []string{"No results for “<script>”"}, "Last sweep"},
 	} {
-		page := get(t, v, "/?find="+url.QueryEscape(test.find)).Body.String()
-		_, body, _ := strings.Cut(page, "<body>")
-		for _, want := range test.want {
-			if !strings.Contains(body, want) {
-				t.Errorf("%s: the page does not say %q", test.find, want)
+		t.Run(test.name, func(t *testing.T) {
+			text := textContent(searchPage(t, v, test.term))
+			for _, want := range test.want {
+				if !strings.Contains(text, want) {
+					t.Errorf("page does not contain %q", want)
+				}
 			}
-		}
-		if strings.Contains(body, test.not) {
-			t.Errorf("%s: the page has %q", test.find, test.not)
-		}
-	}
-}
-
-// What a page of a large cluster has is bounded: nobody reads more, and each agent makes it beside its work.
-func TestThePageOfACrowdIsShort(t *testing.T) {
-	small, large := get(t, crowd(1000, 10000, time.Now()), "/").Body.Len(),
-		get(t, crowd(5000, 100000, time.Now()), "/").Body.Len()
-	if small > 200<<10 || large > small+2<<10 {
-		t.Errorf("it has %d bytes, and %d with many times the members and keys", small, large)
-	}
-}
-
-func TestWhatAnAgentShowsBeforeItHasStarted(t *testing.T) {
-	v := newView("n1")
-	for _, path := range []string{"/", "/?find=n2"} {
-		answer := get(t, v, path)
-		if answer.Code != http.StatusOK {
-			t.Errorf("%s: %d", path, answer.Code)
-		}
-		read(t, path, answer.Body.String())
-	}
-}
-
-// What was removed a moment ago is found, though it is in no resource any more.
-func TestTargetsOfThePage(t *testing.T) {
-	now := time.Now()
-	since := now.Add(-time.Hour)
-	targets := []Target{
-		{Target: "a", Key: "g/as", Owners: []string{"n1"}, State: "OK",
-			Resources: []status.ResourceReport{{Name: "r", Findings: []verdict.Finding{
-				{Key: "alive", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
-				{Key: "odd", Verdict: verdict.Keep, Reason: verdict.NoNodeName},
-				{Key: "young", Verdict: verdict.Wait, Since: now}, {Key: "old", Verdict: verdict.Wait, Since: since},
-				{Key: "gone", Verdict: verdict.Remove, Since: since, Removed: true}}}}},
-		{Target: "b", Key: "g/bs", Owners: []string{"n1"}, State: "Forbidden"},
-		{Target: "c", Key: "g/cs", Owners: []string{"n2"}, StaleNames: []string{"n7"}},
-	}
-	decisions := []DecisionRecord{{Time: now, Target: "a", Finding: verdict.Finding{Key: "gone", Verdict: verdict.Remove,
-		Since: since, Removed: true}}}
-	for search, want := range map[finder]string{
-		"":      "b: a: old young odd gone c:",
-		"alive": "a: alive",
-		"gone":  "a: gone",
-		"n7":    "c:",
-		"other": "",
-	} {
-		var got []string
-		for _, target := range pageTargets(targets, decisions, search, "n1", now) {
-			got = append(got, target.Target.Target+":")
-			for _, f := range target.Findings {
-				got = append(got, f.Key)
+			if strings.Contains(text, test.unwanted) {
+				t.Errorf("page contains %q", test.unwanted)
 			}
-		}
-		if text := strings.Join(got, " "); text != want {
-			t.Errorf("%q: got %s, want %s", search, text, want)
-		}
+		})
 	}
 }
 
-// What only the mode keeps is told from what is still in its grace; an object is found by its name as well as by its
-// node's.
-func TestThePageOfATargetInModeReport(t *testing.T) {
-	v, now := newView("n1"), time.Now()
+func TestPageSizeIsBounded(t *testing.T) {
+	small := mustGet(t, newLargeView(1000, 10000), "/").Body.Len()
+	if limit := 200 << 10; small > limit {
+		t.Errorf("page for 1,000 members has %d bytes, want at most %d", small, limit)
+	}
+	large := mustGet(t, newLargeView(5000, 100000), "/").Body.Len()
+	if limit := small + 2<<10; large > limit {
+		t.Errorf("page for 5,000 members has %d bytes, want at most %d", large, limit)
+	}
+}
+
+func TestPageBeforeStartup(t *testing.T) {
+	for _, path := range []string{"/", "/?q=n2"} {
+		validateMarkup(t, path, mustGet(t, newEmptyView("n1"), path).Body)
+	}
+}
+
+func TestPageInReportMode(t *testing.T) {
+	v := newEmptyView("n1")
 	v.Targets = func() []Target {
-		return []Target{{Target: "a", Kind: "objects", Mode: status.Report, Owners: []string{"n1"}, State: "OK",
+		return []Target{{
+			Target: "a", Kind: status.KindObjects, Mode: status.Report, Owners: []string{"n1"}, State: "OK",
 			Resources: []status.ResourceReport{
-				{Name: "speaker-n7", Findings: []verdict.Finding{{Key: "n7", Verdict: verdict.Remove,
-					Reason: verdict.NodeNotFound,
-					Since:  now.Add(-time.Hour)}}},
-				{Name: "speaker-n8", Findings: []verdict.Finding{{Key: "n8", Verdict: verdict.Keep,
-					Reason: verdict.NodeExists}}},
-			}}}
+				{Name: "speaker-n7", Findings: []verdict.Finding{{Key: "n7", Verdict: verdict.Remove, Reason: verdict.NodeNotFound}}},
+				{Name: "speaker-n8", Findings: []verdict.Finding{{Key: "n8", Verdict: verdict.Keep, Reason: verdict.NodeExists}}},
+			},
+		}}
 	}
-	for find, want := range map[string]string{"": "only reported", " speaker-n7\n": "only reported",
-		"speaker-n8": "NodeExists"} {
-		if page := get(t, v, "/?find="+url.QueryEscape(find)).Body.String(); !strings.Contains(page, want) {
-			t.Errorf("%q: the page does not say %q", find, want)
+	for term, want := range map[string]string{
+		"":              "not applied in Report mode",
+		" speaker-n7\n": "not applied in Report mode", // an object name, pasted with white space
+		"speaker-n8":    "Keep NodeExists",
+	} {
+		if !strings.Contains(textContent(searchPage(t, v, term)), want) {
+			t.Errorf("search %q: page does not contain %q", term, want)
 		}
 	}
 }
 
-// saying is the view of an agent that was told the text wherever others have a say: by names, messages, addresses and
-// versions.
-func saying(text string, now time.Time) *View {
-	v := newView("n" + text)
-	at := func(i int) string { return fmt.Sprintf("n%s%d", text, i) }
-	finding := verdict.Finding{Key: at(1), Path: at(2), Verdict: verdict.Wait, Reason: verdict.Reason(at(3)),
-		Message: at(4), Since: now}
+// newTaintedView returns a view in which every string that comes from the cluster or from other agents contains text.
+func newTaintedView(text string) *View {
+	now, a, b := time.Now(), "n"+text+"1", "n"+text+"2"
+	v := newEmptyView("n" + text)
+	finding := verdict.Finding{Key: a, Path: a, Verdict: verdict.Verdict(a), Reason: verdict.Reason(a), Message: a, Since: now}
 	removed := finding
 	removed.Removed = true
-	v.Decisions.Add(now, at(1), at(2), at(3), []verdict.Finding{finding, removed})
+	v.Decisions.Add(now, a, a, a, []verdict.Finding{finding, removed})
 	v.Status = func() Status {
-		return Status{Version: at(1), Role: at(2), Config: at(3), Mode: status.Mode(at(4)),
-			Conditions: []Condition{{Name: at(5), Message: at(6)}}}
+		return Status{Version: a, Role: a, Config: a, Mode: status.Mode(a), Conditions: []Condition{{Name: a, Message: a}}}
 	}
 	v.Members = func() []Member {
-		one := Member{Name: at(1), Address: at(2), State: MemberAlive, Role: at(3), Version: at(4), KeySet: at(5)}
-		other := one
-		other.Name, other.State, other.Since = at(2), MemberDeparted, now
-		return []Member{one, other}
+		return []Member{
+			{Name: a, Address: a, State: MemberAlive, Role: a, Version: a, KeySet: a},
+			{Name: b, Address: b, State: MemberDeparted, Since: now},
+		}
 	}
-	v.Owners = func() []Owner { return []Owner{{Key: at(1), Target: at(1), Owner: at(1)}} }
 	v.Targets = func() []Target {
-		mine := Target{Target: at(1), Kind: at(2), Mode: status.Mode(at(3)), Key: at(4), Owners: []string{v.Node}, State: at(5),
-			Message: at(6), LastSweep: now,
-			Resources: []status.ResourceReport{{Namespace: at(1), Name: at(2), Findings: []verdict.Finding{finding}}}}
-		return []Target{mine, {Target: at(1), Key: at(7), Owners: []string{at(1)}, Message: at(2)},
-			{Target: at(2), Key: at(8), Message: at(3)}}
+		resources := []status.ResourceReport{{Namespace: a, Name: a, Findings: []verdict.Finding{finding}}}
+		return []Target{
+			{Target: a, Kind: a, Mode: status.Mode(a), Key: a, Owners: []string{v.Node}, State: a, Message: a, LastSweep: now, Resources: resources},
+			{Target: a, Key: a, Owners: []string{a}, Message: a, StaleNames: []string{a}},
+			{Target: b, Key: b, Message: b},
+			{Target: b, Kind: kernel.Kind, Owners: []string{v.Node}, State: b, Message: b},
+			{Target: b, Owners: []string{b}, State: string(status.NotInstalled)},
+		}
 	}
 	v.ReleasedIPs = func() []kernel.ReleasedIP {
-		return []kernel.ReleasedIP{{IP: at(1), Pod: podip.PodRef{Namespace: at(2), Name: at(3)}, Since: now,
-			Reason: at(4), Pending: true,
-			Tables: []kernel.ReleasedIPTable{{Target: at(5), Removed: 1, Kept: 1, Reason: at(6), Message: at(7)}}}}
+		return []kernel.ReleasedIP{{
+			IP: a, Pod: podip.PodRef{Namespace: a, Name: a}, Since: now, Reason: a, Pending: true,
+			Tables: []kernel.ReleasedIPTable{{Target: a, Removed: 1, Kept: 1, Reason: a, Message: a}},
+		}}
 	}
 	return v
 }
 
-// skeleton is what a browser makes of a page but for its text: each element with its attributes, of which those that
-// lead somewhere must stay on this agent.
-func skeleton(t *testing.T, page string) string {
-	t.Helper()
-	root, err := html.Parse(strings.NewReader(page))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var all strings.Builder
+// describeStructure lists a page's elements with their attribute names, classes and link destinations. It omits all text,
+// including the queries and fragments of links.
+func describeStructure(root *html.Node) string {
+	var out strings.Builder
 	for node := range root.Descendants() {
 		if node.Type == html.TextNode {
 			continue
 		}
-		fmt.Fprintf(&all, "%d %s", node.Type, node.Data)
-		for _, a := range node.Attr {
-			fmt.Fprintf(&all, " %s", a.Key)
-			if slices.Contains([]string{"href", "src", "action"}, a.Key) {
-				path, _, _ := strings.Cut(a.Val, "?")
-				fmt.Fprintf(&all, "=%s", path)
+		fmt.Fprintf(&out, "%d %s", node.Type, node.Data)
+		for _, attr := range node.Attr {
+			fmt.Fprintf(&out, " %s", attr.Key)
+			switch attr.Key {
+			case "class", "href", "src", "action":
+				end := strings.IndexAny(attr.Val+"#", "?#")
+				fmt.Fprintf(&out, "=%s", attr.Val[:end])
 			}
 		}
-		all.WriteString("\n")
+		out.WriteString("\n")
 	}
-	return all.String()
+	return out.String()
 }
 
-// Whatever others say stands on the pages as text: a browser makes the same elements of it, with the same attributes,
-// as of a harmless word.
-func FuzzPages(f *testing.F) {
-	for _, text := range []string{"<script>alert(1)</script>", "\"><b a='", "' onclick=x", "`{{.}}%v%!s\x00\xff",
-		"--><!--", "</title></textarea>", "javascript:x", "&lt;&quot;&#34;", "\r\n\t ?&=#/../"} {
+// FuzzPageEscaping checks that untrusted text cannot change the structure of the page.
+func FuzzPageEscaping(f *testing.F) {
+	for _, text := range []string{
+		"<script>alert(1)</script>", `"><b a='`, "' onclick=x", "`{{.}}%v%!s\x00\xff", "--><!--", "</title></textarea>",
+		"javascript:x", "&lt;&quot;&#34;", "\r\n\t ?&=#/../",
+	} {
 		f.Add(text)
 	}
-	now := time.Now()
 	f.Fuzz(func(t *testing.T, text string) {
-		for _, path := range []string{"/", "/?find=nTEXT", "/reasons?reason=" + strings.Repeat("-", 40) + "TEXT"} {
-			// which is like no reason that there is
-			ask := func(text string) string {
-				answer := get(t, saying(text, now), strings.ReplaceAll(path, "TEXT", url.QueryEscape(text)))
-				if answer.Code != http.StatusOK {
-					t.Fatalf("%s with the text %q: %d", path, text, answer.Code)
-				}
-				return skeleton(t, answer.Body.String())
-			}
-			if got, want := ask(text), ask("m"); got != want {
-				t.Errorf("%s: of the text %q a browser makes\n%s\nwant\n%s", path, text, got, want)
+		const harmless = "m"
+		for term, harmlessTerm := range map[string]string{"": "", "n" + text: "n" + harmless} {
+			got := describeStructure(searchPage(t, newTaintedView(text), term))
+			want := describeStructure(searchPage(t, newTaintedView(harmless), harmlessTerm))
+			if got != want {
+				t.Errorf("search %q: text %q changed the structure to\n%s\nwant\n%s", term, text, got, want)
 			}
 		}
 	})
 }
 
-func TestOnTheWay(t *testing.T) {
-	now := time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)
+func TestSummaryHealth(t *testing.T) {
+	ready, owners := Status{Ready: true}, []string{"n1"}
+	ok := Target{State: "OK", Owners: owners}
 	for _, test := range []struct {
-		finding verdict.Finding
-		removed time.Time
-		line    int
-		says    string
+		name    string
+		agent   Status
+		targets []Target
+		want    string
 	}{
-		{verdict.Finding{}, time.Time{}, 0, ""},
-		{verdict.Finding{Since: now}, time.Time{}, 0, "for another 1 min"},
-		{verdict.Finding{Since: now.Add(-15 * time.Second)}, time.Time{}, graceLine / 4, "for another 45 s"},
-		{verdict.Finding{Since: now.Add(time.Hour)}, time.Time{}, 0, "for another 1 h 1 min"}, // the clock was set back
-		{verdict.Finding{Since: now.Add(-time.Minute), NotBefore: now.Add(time.Minute)}, time.Time{}, graceLine / 2,
-			"for another 1 min"},
-		{verdict.Finding{Since: now.Add(-72 * time.Hour)}, time.Time{}, graceLine, "there for 3 days"},
-		{verdict.Finding{Since: now.Add(-90 * time.Second), Removed: true}, now.Add(-time.Second), graceLine,
-			"after 1 min 29 s"},
+		{"all targets swept", ready, []Target{ok, {State: "NotInstalled", Owners: owners}}, "Healthy"},
+		{"no targets", ready, nil, "Idle"},
+		{"target without a result", ready, []Target{ok, {Owners: owners}}, "Pending"},
+		{"partly swept target", ready, []Target{ok, {State: "Pending", Owners: owners}}, "Pending"},
+		{"failed target", ready, []Target{ok, {State: "Forbidden", Owners: owners}}, "Degraded"},
+		{"target on hold", ready, []Target{{State: "TooManyStale", Owners: owners}}, "Degraded"},
+		{"target without an owner", ready, []Target{{State: "OK"}}, "Degraded"},
+		{"condition with a warning", Status{Ready: true, Conditions: []Condition{{OK: true, Message: "warning"}}}, []Target{ok}, "Degraded"},
+		{"agent not ready", Status{}, []Target{ok}, "Not ready"},
 	} {
-		if got := onTheWay(test.finding, "", time.Minute, test.removed, now); got.Line != test.line ||
-			got.Says != test.says {
-			t.Errorf("%+v: %d, %q; want %d, %q", test.finding, got.Line, got.Says, test.line, test.says)
+		if got := summarize(&test.agent, test.targets).Health; got != test.want {
+			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
 	}
 }
 
-func TestMoment(t *testing.T) {
+func TestPageSelectsAndSortsRows(t *testing.T) {
+	now := time.Now()
+	removed := verdict.Finding{Key: "deleted", Verdict: verdict.Remove, Since: now.Add(-time.Hour), Removed: true}
+	targets := []Target{
+		{Target: "a", Owners: []string{"n1"}, State: "OK", Resources: []status.ResourceReport{{Name: "r", Findings: []verdict.Finding{
+			{Key: "alive", Verdict: verdict.Keep, Reason: verdict.AgentRunning},
+			{Key: "unnamed", Verdict: verdict.Keep, Reason: verdict.NoNodeName},
+			{Key: "new", Verdict: verdict.Wait, Since: now},
+			{Key: "old", Verdict: verdict.Wait, Since: now.Add(-time.Hour)},
+			removed,
+		}}}},
+		{Target: "b", Owners: []string{"n1"}, State: "Forbidden"},
+		{Target: "c", Owners: []string{"n2"}, StaleNames: []string{"n7"}},
+	}
+	decisions := []DecisionRecord{{Time: now, Target: "a", Finding: removed}}
+	for term, want := range map[searchTerm]string{
+		"":        "targets [b a c], findings [old new unnamed deleted]",
+		"alive":   "targets [a], findings [alive]",
+		"deleted": "targets [a], findings [deleted]",
+		"n7":      "targets [c], findings []",
+		"other":   "targets [], findings []",
+	} {
+		var p page
+		p.addTargets(targets, decisions, term, now)
+		var names, keys []string
+		for _, row := range p.Targets {
+			names = append(names, row.Target.Target)
+		}
+		for _, group := range p.Findings {
+			for _, row := range group.Rows.Items {
+				keys = append(keys, row.Key)
+			}
+		}
+		if got := fmt.Sprintf("targets %v, findings %v", names, keys); got != want {
+			t.Errorf("search %q: got %s, want %s", term, got, want)
+		}
+	}
+}
+
+func TestGracePeriodProgress(t *testing.T) {
+	now := time.Now()
+	for _, test := range []struct {
+		name         string
+		finding      verdict.Finding
+		wantPercent  int
+		wantProgress string
+	}{
+		{"not started", verdict.Finding{}, 0, ""},
+		{"just started", verdict.Finding{Since: now}, 0, "60s left"},
+		{"in progress", verdict.Finding{Since: now.Add(-15 * time.Second)}, 25, "45s left"},
+		{"clock set back", verdict.Finding{Since: now.Add(time.Hour)}, 0, "61m left"},
+		{"extended by notBefore", verdict.Finding{Since: now.Add(-time.Minute), NotBefore: now.Add(time.Minute)}, 50, "60s left"},
+		{"ended", verdict.Finding{Since: now.Add(-72*time.Hour - time.Minute)}, 100, "ended 3d ago"},
+		{"removed", verdict.Finding{Since: now.Add(-90 * time.Second), Removed: true}, 100, "removed after 89s"},
+	} {
+		got := newFindingRow(&test.finding, time.Minute, now.Add(-time.Second), now)
+		if got.Percent != test.wantPercent || got.Progress != test.wantProgress {
+			t.Errorf("%s: got %d%% %q, want %d%% %q", test.name, got.Percent, got.Progress, test.wantPercent, test.wantProgress)
+		}
+	}
+}
+
+func TestTimestampString(t *testing.T) {
 	now := time.Date(2026, 1, 2, 0, 0, 1, 0, time.UTC)
 	for at, want := range map[time.Time]string{
 		now:                              "00:00:01",
 		now.Add(-time.Minute):            "Jan 1 23:59:01",
 		now.In(time.FixedZone("", 3600)): "00:00:01",
 	} {
-		if got := (moment{at, now}).String(); got != want {
-			t.Errorf("%s: %s, want %s", at, got, want)
+		if got := (timestamp{at, now}).String(); got != want {
+			t.Errorf("%s: got %q, want %q", at, got, want)
 		}
 	}
 }
@@ -442,18 +492,11 @@ func TestCommonDomain(t *testing.T) {
 		"10.0.0.1 10.0.0.2":             "",
 	} {
 		var members []Member
-		for _, name := range strings.Fields(names) {
+		for name := range strings.FieldsSeq(names) {
 			members = append(members, Member{Name: name})
 		}
 		if got := commonDomain(members); got != want {
-			t.Errorf("%s: %q, want %q", names, got, want)
+			t.Errorf("commonDomain(%s) = %q, want %q", names, got, want)
 		}
-	}
-}
-
-func BenchmarkPage(b *testing.B) {
-	v := crowd(1000, 10000, time.Now())
-	for b.Loop() {
-		get(b, v, "/")
 	}
 }

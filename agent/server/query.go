@@ -12,39 +12,44 @@ import (
 // maxItems limits the items in a debug response.
 const maxItems = 10000
 
-// Query filters a debug response. Empty fields match everything.
+// Query filters a debug response. Empty strings match everything.
 type Query struct {
 	Target, Key, Reason string
-	find                string // case-insensitive search in all fields
-	Limit               int    // at least 1
+	Limit               int // maximum number of items; at least 1
 }
 
-// parseQuery parses a query string. maxCount is the default and maximum limit. Unknown parameters are errors, so that a
-// typo does not return an unfiltered list.
-func parseQuery(raw string, maxCount int, allowed ...string) (Query, error) {
-	q := Query{Limit: maxCount}
-	values, err := url.ParseQuery(raw)
+// parseParameters parses a query string in which each allowed parameter can appear once. Unknown parameters are errors,
+// so that a typo does not return an unfiltered list.
+func parseParameters(raw string, allowed ...string) (url.Values, error) {
+	params, err := url.ParseQuery(raw)
 	if err != nil {
-		return q, errors.New("invalid query; it must look like ?target=NAME&limit=20")
+		return nil, errors.New("invalid query; it must look like ?target=NAME&limit=20")
 	}
-	for name, given := range values {
+	for name, values := range params {
 		switch {
 		case len(allowed) == 0:
-			return q, fmt.Errorf("unknown parameter %.100q; this path has no parameters", name)
+			return nil, fmt.Errorf("unknown parameter %.100q; this path has no parameters", name)
 		case !slices.Contains(allowed, name):
-			return q, fmt.Errorf("unknown parameter %.100q; allowed are %s", name, strings.Join(allowed, ", "))
-		case len(given) > 1:
-			return q, fmt.Errorf("parameter %s is given %d times; give it once", name, len(given))
+			return nil, fmt.Errorf("unknown parameter %.100q; supported parameters: %s", name, strings.Join(allowed, ", "))
+		case len(values) > 1:
+			return nil, fmt.Errorf("parameter %s must not be repeated", name)
 		}
 	}
-	q.Target, q.Key, q.Reason = values.Get("target"), values.Get("key"), values.Get("reason")
-	q.find = values.Get("find")
-	if values.Has("limit") {
-		limit, err := strconv.Atoi(values.Get("limit"))
-		if err != nil || limit < 1 || limit > maxCount {
-			return q, fmt.Errorf("limit must be a number from 1 to %d, got %.100q", maxCount, values.Get("limit"))
+	return params, nil
+}
+
+// parseQuery parses the query string of a list request. maxLimit is both the default and the maximum limit.
+func parseQuery(raw string, maxLimit int, allowed ...string) (Query, error) {
+	params, err := parseParameters(raw, allowed...)
+	if err != nil {
+		return Query{}, err
+	}
+	q := Query{Target: params.Get("target"), Key: params.Get("key"), Reason: params.Get("reason"), Limit: maxLimit}
+	if params.Has("limit") {
+		q.Limit, err = strconv.Atoi(params.Get("limit"))
+		if err != nil || q.Limit < 1 || q.Limit > maxLimit {
+			return Query{}, fmt.Errorf("limit must be a number from 1 to %d, got %.100q", maxLimit, params.Get("limit"))
 		}
-		q.Limit = limit
 	}
 	return q, nil
 }

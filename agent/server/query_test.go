@@ -12,13 +12,13 @@ func TestQueryErrors(t *testing.T) {
 		"limit=-1":         "limit must be a number from 1 to 1000",
 		"limit=1001":       "limit must be a number from 1 to 1000",
 		"limit=":           "limit must be a number from 1 to 1000",
-		"node=n1":          "allowed are target, key, reason, limit",
-		"Key=n1":           "allowed are target, key, reason, limit",
-		"key=n1&key=n2":    "parameter key is given 2 times",
+		"node=n1":          "supported parameters: target, key, reason, limit",
+		"Key=n1":           "supported parameters: target, key, reason, limit",
+		"key=n1&key=n2":    "parameter key must not be repeated",
 		"key=%zz":          "invalid query",
 		"limit=1;limit=2":  "invalid query",
-		"=":                "allowed are target, key, reason, limit",
-		"limit=1&limit=99": "parameter limit is given 2 times",
+		"=":                "supported parameters: target, key, reason, limit",
+		"limit=1&limit=99": "parameter limit must not be repeated",
 	} {
 		if _, err := parseQuery(query, maxDecisions, allParameters...); err == nil ||
 			!strings.Contains(err.Error(), want) {

@@ -29,7 +29,7 @@ func newHTTPFixture(t *testing.T, profiling bool, adjust ...func(*http.Server)) 
 	s := &httpFixture{T: t, conditions: []Condition{{Name: "started", OK: true}}}
 	d := NewDecisionLog()
 	d.Add(time.Now(), "nri", "ns", "one", []verdict.Finding{{Key: "k1"}})
-	v := newView("n1")
+	v := newEmptyView("n1")
 	v.Decisions, v.Conditions = d, func() []Condition { return s.conditions }
 	servers, err := Listen(optionsOf(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0",
 		Profiling: profiling}, v))
@@ -98,14 +98,14 @@ func TestHTTPResponses(t *testing.T) {
 		{"GET", s.debug, "/debug/decisions", "", 200, `"key": "k1"`},
 		{"GET", s.debug, "/debug/decisions?key=k2", "", 200, `"items": []`},
 		{"GET", s.debug, "/debug/decisions?limit=abc", "", 400, "limit must be a number from 1 to 1000"},
-		{"GET", s.debug, "/debug/decisions?nod=n1", "", 400, "allowed are target, key, reason, limit"},
+		{"GET", s.debug, "/debug/decisions?nod=n1", "", 400, "supported parameters: target, key, reason, limit"},
 		{"GET", s.debug, "/debug/decisions?a;b", "", 400, "unknown parameter"},
 		{"GET", s.metrics, "/metrics", "", 200, "unstale_build_info"},
 
 		{"GET", s.debug, "/metrics", "", 404, ""},
 		{"GET", s.metrics, "/debug/decisions", "", 404, ""},
 		{"GET", s.metrics, "/readyz", "", 404, ""},
-		{"GET", s.debug, "/", "", 200, "<h1>unstale"},
+		{"GET", s.debug, "/", "", 200, "<title>n1 · unstale</title>"},
 		{"GET", s.debug, "/more", "", 404, ""},
 		{"GET", s.metrics, "/", "", 404, ""},
 		{"GET", s.debug, "/healthz/more", "", 404, ""},
@@ -212,12 +212,12 @@ func TestHTTPAddresses(t *testing.T) {
 		{config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: address}, "http.metricsAddress: cannot listen on " +
 			address},
 	} {
-		if _, err := Listen(optionsOf(test.config, newView("n1"))); err == nil ||
+		if _, err := Listen(optionsOf(test.config, newEmptyView("n1"))); err == nil ||
 			!strings.Contains(err.Error(), test.want) {
 			t.Errorf("%+v: got %v, want an error with %q", test.config, err, test.want)
 		}
 	}
-	servers, err := Listen(optionsOf(config.HTTP{}, newView("n1")))
+	servers, err := Listen(optionsOf(config.HTTP{}, newEmptyView("n1")))
 	if err != nil || len(servers.servers) != 0 {
 		t.Errorf("without addresses: %d servers, %v", len(servers.servers), err)
 	}
@@ -228,7 +228,7 @@ func TestListenReleasesAddressesOnError(t *testing.T) {
 	// Another process could take a released ephemeral port on 127.0.0.1.
 	address := apiserver.LoopbackIP() + ":9810"
 	if _, err := Listen(optionsOf(config.HTTP{DebugAddress: address, MetricsAddress: address},
-		newView("n1"))); err == nil {
+		newEmptyView("n1"))); err == nil {
 		t.Fatal("two servers on one address")
 	}
 	again, err := net.Listen("tcp", address)
@@ -248,7 +248,7 @@ func TestHTTPRejectsLargeHeaders(t *testing.T) {
 
 func TestHTTPTimeouts(t *testing.T) {
 	servers, err := Listen(optionsOf(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
-		newView("n1")))
+		newEmptyView("n1")))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -276,7 +276,7 @@ func TestHTTPStops(t *testing.T) {
 		fmt.Fprint(w, "done")
 	})
 	address := apiserver.LoopbackIP() + ":9810" // not reused by another process after shutdown
-	if err := servers.listen("http.debugAddress", address, mux, optionsOf(config.HTTP{}, newView("n1")),
+	if err := servers.listen("http.debugAddress", address, mux, optionsOf(config.HTTP{}, newEmptyView("n1")),
 		notOnLoopback); err != nil {
 		t.Fatal(err)
 	}
@@ -323,7 +323,7 @@ func TestHTTPStops(t *testing.T) {
 // The failure of one server stops the other.
 func TestHTTPFails(t *testing.T) {
 	servers, err := Listen(optionsOf(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
-		newView("n1")))
+		newEmptyView("n1")))
 	if err != nil {
 		t.Fatal(err)
 	}

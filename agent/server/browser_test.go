@@ -1,0 +1,290 @@
+package server
+
+import (
+	"bufio"
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"os/exec"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/unstale/unstale/test/framework"
+)
+
+// browserTimeout limits each exchange with Chromium. The first one includes its startup.
+const browserTimeout = 2 * time.Minute
+
+// TestPageInBrowser checks the layout and the script of the page in headless Chromium.
+func TestPageInBrowser(t *testing.T) {
+	b := startBrowser(t)
+
+	for name, v := range map[string]*View{
+		"large cluster": newLargeView(1000, 2000),
+		"hostile names": newTaintedView(`"><script>alert(1)</script>` + strings.Repeat("x", 200)),
+	} {
+		url := serveView(t, NewHandler(v, false))
+		for _, width := range []int{400, 1400} {
+			for _, scheme := range []string{"light", "dark"} {
+				t.Run(fmt.Sprintf("layout/%s/%dpx/%s", name, width, scheme), func(t *testing.T) {
+					b.emulate(t, width, scheme)
+					b.open(t, url)
+					b.eval(t, `document.querySelector("details").open = true`)
+					b.expect(t, `document.documentElement.scrollWidth <= document.documentElement.clientWidth`)
+					b.expect(t, `[...document.querySelectorAll("td, dd")].every((cell) => cell.scrollWidth <= cell.clientWidth)`)
+					b.expectNoErrors(t)
+				})
+			}
+		}
+	}
+
+	v, removed, failing := newLargeView(100, 120), new(atomic.Int64), new(atomic.Bool)
+	targets := v.Targets()
+	v.Targets = func() []Target {
+		counter := Target{Target: "counter", State: "OK", Owners: []string{v.Node}, Removed: removed.Load()}
+		return append([]Target{counter}, targets...)
+	}
+	handler := NewHandler(v, false)
+	url := serveView(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if failing.Load() {
+			rejectOverloaded(w)
+			return
+		}
+		handler.ServeHTTP(w, r)
+	}))
+
+	t.Run("copied text keeps values apart", func(t *testing.T) {
+		for _, width := range []int{400, 1400} {
+			b.emulate(t, width, "light")
+			b.open(t, url)
+			b.expect(t, `/Wait[\t\n]+GracePeriodActive\n/.test(document.body.innerText)`)
+			b.expect(t, `/Stale entries\n1\n/.test(document.body.innerText)`)
+		}
+	})
+
+	t.Run("search", func(t *testing.T) {
+		b.open(t, url)
+		b.call(t, "Input.dispatchKeyEvent", params{"type": "keyDown", "key": "/"})
+		b.call(t, "Input.insertText", params{"text": "10.244.1.17"})
+		b.navigate(t, "Input.dispatchKeyEvent", params{"type": "keyDown", "key": "Enter", "text": "\r"})
+		b.eval(t, `refresh()`)
+		b.expect(t, `location.search === "?q=10.244.1.17"`)
+		b.expect(t, `document.body.innerText.includes("cart-7d9f8b6c5-x2x4z") && !document.body.innerText.includes("fd00::17")`)
+		b.expectNoErrors(t)
+	})
+
+	t.Run("refresh", func(t *testing.T) {
+		b.open(t, url)
+		b.eval(t, `document.querySelector("details").open = true; getSelection().selectAllChildren(document.querySelector("h2"))`)
+		removed.Store(1000)
+		b.eval(t, `refresh()`)
+		b.expect(t, `document.body.innerText.includes("Removed entries\n334\n")`) // skipped because of the selection
+		b.eval(t, `getSelection().empty(); refresh()`)
+		b.expect(t, `document.body.innerText.includes("Removed entries\n1334\n")`)
+		b.expect(t, `document.querySelector("details").open`)
+		b.expectNoErrors(t)
+	})
+
+	t.Run("refresh failure", func(t *testing.T) {
+		b.open(t, url)
+		failing.Store(true)
+		b.eval(t, `refresh()`)
+		b.expect(t, `document.body.innerText.includes("not responding")`)
+		failing.Store(false)
+		b.eval(t, `refresh()`)
+		b.expect(t, `!document.body.innerText.includes("not responding")`)
+	})
+}
+
+// serveView serves a debug handler until the test ends, and returns its URL.
+func serveView(t *testing.T, handler http.Handler) string {
+	server := httptest.NewServer(filterRequests(handler))
+	t.Cleanup(server.Close)
+	return server.URL
+}
+
+// browser controls one tab of a headless Chromium through the DevTools protocol, which exchanges NUL-terminated JSON
+// messages over a pair of pipes. It is not safe for concurrent use.
+type browser struct {
+	requests, responses *os.File
+	reader              *bufio.Reader // reads responses
+	sessionID           string
+	lastID              int
+
+	loaded bool     // whether the load event has fired since the last navigation
+	errors []string // uncaught exceptions, CSP violations and failed requests since the last call to open
+}
+
+// params holds the parameters of a DevTools command.
+type params map[string]any
+
+// devToolsMessage is the response to a command, or an event if ID is zero.
+type devToolsMessage struct {
+	ID                    int
+	Method                string
+	Params, Result, Error json.RawMessage
+}
+
+// startBrowser runs Chromium until the test ends. Outside CI, it skips the test if Chromium is not installed.
+func startBrowser(t *testing.T) *browser {
+	t.Helper()
+	framework.SkipIfShort(t, "requires Chromium")
+	path, err := exec.LookPath("chromium")
+	if err != nil {
+		framework.SkipOutsideCI(t, err)
+	}
+	requestsReader, requests := newPipe(t)
+	responses, responsesWriter := newPipe(t)
+	// Chromium refuses to run as root with its sandbox enabled.
+	cmd := exec.Command(path, "--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage",
+		"--disable-background-networking", "--remote-debugging-pipe", "--user-data-dir="+t.TempDir())
+	cmd.ExtraFiles = []*os.File{requestsReader, responsesWriter} // file descriptors 3 and 4
+	// Child processes inherit stderr, so Wait also waits until they have stopped writing to the profile directory.
+	var stderr bytes.Buffer
+	cmd.Stderr = &stderr
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	responsesWriter.Close() // lets reads fail if Chromium crashes
+	t.Cleanup(func() {
+		requests.Close() // makes Chromium exit
+		defer time.AfterFunc(browserTimeout, func() { _ = cmd.Process.Kill() }).Stop()
+		if err := cmd.Wait(); t.Failed() {
+			t.Logf("Chromium exited with error %v; stderr:\n%s", err, &stderr)
+		}
+	})
+
+	b := &browser{requests: requests, responses: responses, reader: bufio.NewReader(responses)}
+	var tab struct{ TargetID, SessionID string }
+	mustUnmarshal(t, b.call(t, "Target.createTarget", params{"url": "about:blank"}), &tab)
+	mustUnmarshal(t, b.call(t, "Target.attachToTarget", params{"targetId": tab.TargetID, "flatten": true}), &tab)
+	b.sessionID = tab.SessionID
+	for _, domain := range []string{"Page", "Runtime", "Log"} {
+		b.call(t, domain+".enable", params{})
+	}
+	return b
+}
+
+func newPipe(t *testing.T) (r, w *os.File) {
+	t.Helper()
+	r, w, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		r.Close()
+		w.Close()
+	})
+	return r, w
+}
+
+func mustUnmarshal(t *testing.T, data []byte, into any) {
+	t.Helper()
+	if err := json.Unmarshal(data, into); err != nil {
+		t.Fatalf("decode %s: %v", data, err)
+	}
+}
+
+// call sends a DevTools command and returns its result.
+func (b *browser) call(t *testing.T, method string, p params) json.RawMessage {
+	t.Helper()
+	b.lastID++
+	request := params{"id": b.lastID, "method": method, "params": p}
+	if b.sessionID != "" {
+		request["sessionId"] = b.sessionID
+	}
+	data, err := json.Marshal(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := b.requests.Write(append(data, 0)); err != nil {
+		t.Fatalf("send %s: %v", method, err)
+	}
+	for {
+		if m := b.receive(t); m.ID == b.lastID {
+			if m.Error != nil {
+				t.Fatalf("%s failed: %s", method, m.Error)
+			}
+			return m.Result
+		}
+	}
+}
+
+// receive reads the next message, and records load events and errors.
+func (b *browser) receive(t *testing.T) devToolsMessage {
+	t.Helper()
+	if err := b.responses.SetReadDeadline(time.Now().Add(browserTimeout)); err != nil {
+		t.Fatal(err)
+	}
+	data, err := b.reader.ReadBytes(0)
+	if err != nil {
+		t.Fatalf("read from Chromium: %v", err)
+	}
+	var m devToolsMessage
+	mustUnmarshal(t, data[:len(data)-1], &m)
+	switch {
+	case m.Method == "Page.loadEventFired":
+		b.loaded = true
+	case m.Method == "Runtime.exceptionThrown", m.Method == "Log.entryAdded" && bytes.Contains(m.Params, []byte(`"level":"error"`)):
+		b.errors = append(b.errors, string(m.Params))
+	}
+	return m
+}
+
+// navigate sends a command that causes a navigation, and waits until the new page has loaded.
+func (b *browser) navigate(t *testing.T, method string, p params) {
+	t.Helper()
+	b.loaded = false
+	b.call(t, method, p)
+	for !b.loaded {
+		b.receive(t)
+	}
+}
+
+// open discards the recorded errors and loads url.
+func (b *browser) open(t *testing.T, url string) {
+	t.Helper()
+	b.errors = nil
+	b.navigate(t, "Page.navigate", params{"url": url})
+}
+
+// emulate sets the viewport width in pixels, and the color scheme to "light" or "dark".
+func (b *browser) emulate(t *testing.T, width int, scheme string) {
+	t.Helper()
+	b.call(t, "Emulation.setDeviceMetricsOverride", params{"width": width, "height": 900, "deviceScaleFactor": 1, "mobile": false})
+	b.call(t, "Emulation.setEmulatedMedia", params{"features": []params{{"name": "prefers-color-scheme", "value": scheme}}})
+}
+
+// eval runs JavaScript in the page and returns its value. If the value is a promise, eval waits for it.
+func (b *browser) eval(t *testing.T, script string) any {
+	t.Helper()
+	var response struct {
+		Result           struct{ Value any }
+		ExceptionDetails json.RawMessage
+	}
+	mustUnmarshal(t, b.call(t, "Runtime.evaluate", params{"expression": script, "awaitPromise": true, "returnByValue": true}), &response)
+	if response.ExceptionDetails != nil {
+		t.Fatalf("%s threw an exception: %s", script, response.ExceptionDetails)
+	}
+	return response.Result.Value
+}
+
+// expect fails the test unless the JavaScript expression is true.
+func (b *browser) expect(t *testing.T, expression string) {
+	t.Helper()
+	if got := b.eval(t, expression); got != true {
+		t.Errorf("%s = %v, want true", expression, got)
+	}
+}
+
+func (b *browser) expectNoErrors(t *testing.T) {
+	t.Helper()
+	for _, message := range b.errors {
+		t.Errorf("browser reported an error: %s", message)
+	}
+}

@@ -1,0 +1,197 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/api/v1alpha1"
+)
+
+// Row limits keep the page small and readable in a cluster of any size. The debug API serves the omitted rows.
+const (
+	// maxRecentRows limits the decisions and the released IPs.
+	maxRecentRows = 20
+	// maxSearchRows replaces the default limit of each table during a search.
+	maxSearchRows = 200
+)
+
+// page is the data of assets/page.html.
+type page struct {
+	Node   string
+	Now    timestamp
+	Search string // empty unless the page shows search results
+	Status Status
+	Uptime string
+
+	Summary      summary
+	Targets      []targetRow
+	NotInstalled []string // names of the targets that have no row because the cluster lacks their resource
+	Members      memberSection
+	KernelTables []targetRow
+	ReleasedIPs  truncated[releasedIPRow]
+	Findings     []findingGroup
+	Decisions    truncated[decisionRow]
+}
+
+// releasedIPRow is a row of the released IPs table.
+type releasedIPRow struct {
+	kernel.ReleasedIP
+	ReleasedAt timestamp
+}
+
+// decisionRow is a row of the decisions table.
+type decisionRow struct {
+	DecisionRecord
+	Resource  string
+	DecidedAt timestamp
+}
+
+// newPage takes a snapshot of v. If search is not blank, the tables contain only the matching rows.
+func newPage(v *View, search string, now time.Time) *page {
+	p := &page{Node: v.Node, Now: timestamp{now, now}, Search: strings.TrimSpace(search), Status: v.Status()}
+	term := searchTerm(strings.ToLower(p.Search))
+	targets, decisions := v.Targets(), v.Decisions.Find(Query{Limit: maxDecisions})
+
+	p.Uptime = formatDuration(time.Duration(p.Status.Uptime))
+	p.Summary = summarize(&p.Status, targets)
+	p.addTargets(targets, decisions, term, now)
+	p.Members = newMemberSection(v.Members(), term, now)
+	p.ReleasedIPs = newReleasedIPRows(v.ReleasedIPs(), term, now)
+	p.Decisions = newDecisionRows(decisions, term, now)
+	return p
+}
+
+// HasResults reports whether any row matches the search.
+func (p *page) HasResults() bool {
+	return len(p.Targets)+len(p.KernelTables)+len(p.Members.Rows.Items)+len(p.ReleasedIPs.Items)+len(p.Decisions.Items) > 0
+}
+
+func newReleasedIPRows(released []kernel.ReleasedIP, term searchTerm, now time.Time) truncated[releasedIPRow] {
+	matchesTable := func(t kernel.ReleasedIPTable) bool { return term.matches(t.Target, t.Reason) }
+	var rows []releasedIPRow
+	for _, r := range released {
+		if term.matches(r.IP, r.Pod.Name, r.Pod.Namespace, r.Reason) || slices.ContainsFunc(r.Tables, matchesTable) {
+			rows = append(rows, releasedIPRow{ReleasedIP: r, ReleasedAt: timestamp{r.Since, now}})
+		}
+	}
+	return truncate(rows, term.rowLimit(maxRecentRows))
+}
+
+func newDecisionRows(decisions []DecisionRecord, term searchTerm, now time.Time) truncated[decisionRow] {
+	var rows []decisionRow
+	for _, d := range decisions {
+		if term.matches(d.Key, d.Target, d.Name, d.Namespace, string(d.Reason)) {
+			rows = append(rows, decisionRow{DecisionRecord: d, Resource: qualifiedName(d.Namespace, d.Name), DecidedAt: timestamp{d.Time, now}})
+		}
+	}
+	return truncate(rows, term.rowLimit(maxRecentRows))
+}
+
+// summary is the overview at the top of the page. It covers all targets, even during a search.
+type summary struct {
+	Health         string
+	HealthClass    string // CSS class
+	HealthDetail   string
+	Entries, Stale int
+	Removed        int64
+	Problems       []problem
+}
+
+// problem describes an agent condition or a target that needs an operator's attention.
+type problem struct {
+	Subject, Message string
+}
+
+// summarize adds up the targets and determines the overall health. The result is Healthy only if every target has been
+// swept.
+func summarize(agent *Status, targets []Target) summary {
+	var s summary
+	for _, c := range agent.Conditions {
+		if !c.OK || c.Message != "" {
+			s.Problems = append(s.Problems, problem{Subject: "This agent (" + c.Name + ")", Message: c.Message})
+		}
+	}
+	unswept := 0
+	for i := range targets {
+		t := &targets[i]
+		s.Entries += t.Entries
+		s.Stale += t.Stale
+		s.Removed += t.Removed
+		switch {
+		case t.needsAttention():
+			s.Problems = append(s.Problems, problem{Subject: "Target " + t.Target, Message: cmp.Or(t.Message, t.State)})
+		case t.State == "" || status.State(t.State) == v1alpha1.Pending:
+			unswept++
+		}
+	}
+
+	switch {
+	case !agent.Ready:
+		s.Health, s.HealthClass, s.HealthDetail = "Not ready", classError, "a readiness check fails"
+	case len(s.Problems) > 0:
+		s.Health, s.HealthClass, s.HealthDetail = "Degraded", classError, "see the problems below"
+	case len(targets) == 0:
+		s.Health, s.HealthClass, s.HealthDetail = "Idle", classNeutral, "no targets are configured"
+	case unswept > 0:
+		s.Health, s.HealthClass, s.HealthDetail = "Pending", classWarning, fmt.Sprintf("no result for %d of %d targets", unswept, len(targets))
+	default:
+		s.Health, s.HealthClass, s.HealthDetail = "Healthy", classOK, "no target reports a problem"
+	}
+	return s
+}
+
+// searchTerm is the content of the search box in lowercase. The empty term matches everything.
+type searchTerm string
+
+// matches reports whether any field contains the term, ignoring case.
+func (s searchTerm) matches(fields ...string) bool {
+	return slices.ContainsFunc(fields, func(field string) bool { return strings.Contains(strings.ToLower(field), string(s)) })
+}
+
+// rowLimit returns maxSearchRows during a search, and defaultLimit otherwise.
+func (s searchTerm) rowLimit(defaultLimit int) int {
+	if s == "" {
+		return defaultLimit
+	}
+	return maxSearchRows
+}
+
+// truncated holds the first items of a list.
+type truncated[T any] struct {
+	Items []T
+	More  int // number of omitted items
+}
+
+func truncate[T any](items []T, limit int) truncated[T] {
+	n := min(len(items), limit)
+	return truncated[T]{Items: items[:n], More: len(items) - n}
+}
+
+// qualifiedName returns NAMESPACE/NAME, or only the name for a cluster-scoped object.
+func qualifiedName(namespace, name string) string {
+	if namespace == "" {
+		return name
+	}
+	return namespace + "/" + name
+}
+
+// valueCount is the number of occurrences of a value, such as a reason or a version.
+type valueCount struct {
+	Value string
+	Count int
+}
+
+// sortByCount returns the counts in descending order. Ties are sorted by value.
+func sortByCount(counts map[string]int) []valueCount {
+	sorted := make([]valueCount, 0, len(counts))
+	for value, count := range counts {
+		sorted = append(sorted, valueCount{value, count})
+	}
+	slices.SortFunc(sorted, func(a, b valueCount) int { return cmp.Or(cmp.Compare(b.Count, a.Count), cmp.Compare(a.Value, b.Value)) })
+	return sorted
+}
