@@ -17,7 +17,8 @@ import (
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// view returns the data sources of the debug endpoint, which is served before the other components exist.
+// view returns the data sources of the debug endpoint, which is served before the other components exist. The
+// sources use those components only once the configuration generation is nonzero.
 func (a *Agent) view() *server.View {
 	return &server.View{
 		Node:        a.opts.Node,
@@ -32,6 +33,7 @@ func (a *Agent) view() *server.View {
 	}
 }
 
+// status describes this agent. The election fields are unset until the first configuration is applied.
 func (a *Agent) status() server.Status {
 	cfg, conditions := a.config.Load(), a.conditions()
 	s := server.Status{
@@ -57,6 +59,7 @@ func (a *Agent) status() server.Status {
 	return s
 }
 
+// members returns the live and the recently departed gossip members.
 func (a *Agent) members() []server.Member {
 	if a.config.Load().generation == 0 {
 		return nil
@@ -71,20 +74,20 @@ func (a *Agent) owners() []server.Owner {
 	if cfg.generation == 0 {
 		return owners
 	}
-	state, c := a.elector.State(), a.controller.Load()
+	state, ctrl := a.elector.State(), a.controller.Load()
 	for _, target := range cfg.targets {
 		keys := target.FixedKeys()
-		if keys == nil && c != nil {
-			keys = c.Keys(target.Name)
+		if keys == nil && ctrl != nil {
+			keys = ctrl.Keys(target.Name)
 		}
-		if keys == nil && c == nil && target.Objects == nil && len(state.Active) > 0 {
+		if keys == nil && ctrl == nil && target.Objects == nil && len(state.Active) > 0 {
 			for _, name := range state.Active {
 				owners = append(owners, server.Owner{Key: election.Key(target.Resource, types.NamespacedName{}) + "/*", Target: target.Name, Owner: name})
 			}
 			continue
 		}
 		if len(keys) == 0 {
-			keys = []types.NamespacedName{{}}
+			keys = []types.NamespacedName{{}} // the target as a whole
 		}
 		for _, key := range keys {
 			owners = append(owners, server.Owner{Key: election.Key(target.Resource, key), Target: target.Name, Owner: state.Owner(&target, key)})
@@ -136,6 +139,7 @@ func (a *Agent) targets() []server.Target {
 	return targets
 }
 
+// countTombstones returns the number of tombstones by target, or nil if kernel cleanup is off.
 func (a *Agent) countTombstones() map[string]int {
 	if cleaner := a.config.Load().kernel; cleaner != nil {
 		return cleaner.Tombstones()
@@ -143,6 +147,7 @@ func (a *Agent) countTombstones() map[string]int {
 	return nil
 }
 
+// releasedIPs returns the IPs that this node's pods recently released, or nil if kernel cleanup is off.
 func (a *Agent) releasedIPs() []kernel.ReleasedIP {
 	if cleaner := a.config.Load().kernel; cleaner != nil {
 		return a.lost.All(cleaner.Pending())

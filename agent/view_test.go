@@ -17,6 +17,7 @@ import (
 	"github.com/unstale/unstale/agent/server"
 )
 
+// getDebug returns the body of the response to /debug/<path>.
 func getDebug(t *testing.T, a *Agent, path string) string {
 	t.Helper()
 	return serveGet(t, server.NewHandler(a.view(), false), "/debug/"+path)
@@ -86,7 +87,7 @@ func TestHTTPFloodDoesNotBlockSweeps(t *testing.T) {
 	f.waitForMembers(1)
 	for i := range 50 {
 		request := fmt.Sprintf("GET /debug/targets?key=%s HTTP/1.1\r\nHost: localhost\r\n", strings.Repeat("x", i*300))
-		if i%2 == 0 { // the others never complete their headers
+		if i%2 == 0 { // odd-numbered clients never complete their headers
 			request += "\r\n"
 		}
 		repeatInBackground(t, time.Millisecond, func() {

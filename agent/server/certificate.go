@@ -24,55 +24,56 @@ const (
 	selfSignedValidity = 10 * 365 * 24 * time.Hour
 )
 
-// certificate provides the serving certificate, which is either reloaded from files or self-signed.
-type certificate struct {
+// certificateProvider holds the serving certificate, which is either reloaded from files or self-signed. It is safe for
+// concurrent use.
+type certificateProvider struct {
 	certFile, keyFile string
 	log               *zap.Logger
 
 	mu       sync.Mutex
 	current  *tls.Certificate // guarded by mu
-	loadedAt time.Time        // guarded by mu
-	lastErr  string           // guarded by mu
+	loadedAt time.Time        // time of the last attempt to load the files; guarded by mu
+	lastErr  string           // last error logged; guarded by mu
 }
 
-// newCertificate loads the configured files, or generates a self-signed certificate if there are none.
-func newCertificate(c config.HTTP, node string, log *zap.Logger) (*certificate, error) {
-	cert := &certificate{certFile: c.CertFile, keyFile: c.KeyFile, log: log, loadedAt: time.Now()}
+// newCertificateProvider loads the configured files, or generates a self-signed certificate if there are none.
+func newCertificateProvider(cfg config.HTTP, node string, log *zap.Logger) (*certificateProvider, error) {
+	p := &certificateProvider{certFile: cfg.CertFile, keyFile: cfg.KeyFile, log: log, loadedAt: time.Now()}
 	var err error
-	if c.CertFile == "" {
-		cert.current, err = generateSelfSigned(node)
-		return cert, err
+	if cfg.CertFile == "" {
+		p.current, err = generateSelfSigned(node)
+		return p, err
 	}
-	if cert.current, err = cert.load(); err != nil {
+	if p.current, err = p.load(); err != nil {
 		return nil, fmt.Errorf("http.certFile, http.keyFile: %w", err)
 	}
-	return cert, nil
+	return p, nil
 }
 
-func (c *certificate) load() (*tls.Certificate, error) {
-	pair, err := tls.LoadX509KeyPair(c.certFile, c.keyFile)
+func (p *certificateProvider) load() (*tls.Certificate, error) {
+	pair, err := tls.LoadX509KeyPair(p.certFile, p.keyFile)
 	if err != nil {
 		return nil, fmt.Errorf("load TLS certificate: %w", err)
 	}
 	return &pair, nil
 }
 
-// get implements tls.Config.GetCertificate. It keeps the current certificate if a reload fails.
-func (c *certificate) get(*tls.ClientHelloInfo) (*tls.Certificate, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.certFile == "" || time.Since(c.loadedAt) < certificateReloadInterval {
-		return c.current, nil
+// getCertificate implements tls.Config.GetCertificate. It keeps the current certificate if a reload fails.
+func (p *certificateProvider) getCertificate(*tls.ClientHelloInfo) (*tls.Certificate, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.certFile == "" || time.Since(p.loadedAt) < certificateReloadInterval {
+		return p.current, nil
 	}
-	c.loadedAt = time.Now()
-	switch renewed, err := c.load(); {
+	p.loadedAt = time.Now()
+	switch renewed, err := p.load(); {
 	case err == nil:
-		c.current, c.lastErr = renewed, ""
-	case err.Error() != c.lastErr:
-		c.lastErr = err.Error()
-		c.log.Error("failed to reload the certificate; keeping the previous one", zap.Error(err))
+		p.current, p.lastErr = renewed, ""
+	case err.Error() != p.lastErr:
+		p.lastErr = err.Error()
+		p.log.Error("failed to reload the certificate; keeping the previous one", zap.Error(err))
 	}
-	return c.current, nil
+	return p.current, nil
 }
 
 // generateSelfSigned returns a certificate that encrypts connections but does not authenticate the agent.

@@ -2,15 +2,15 @@ package server
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/http"
-	"net/http/pprof"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // debugAPIVersion identifies the JSON format of debug responses.
@@ -24,7 +24,7 @@ type debugHeader struct {
 	Time       time.Time `json:"time"`
 }
 
-// debugList is a response with items.
+// debugList is the response to all debug requests except /debug/status.
 type debugList[T any] struct {
 	debugHeader
 	Items []T `json:"items"`
@@ -37,146 +37,122 @@ type debugStatus struct {
 	Status Status `json:"status"`
 }
 
-func (v *View) head(kind string) debugHeader {
-	return debugHeader{debugAPIVersion, kind, v.Node, time.Now().UTC()}
+func (v *View) newHeader(kind string) debugHeader {
+	return debugHeader{APIVersion: debugAPIVersion, Kind: kind, Node: v.Node, Time: time.Now().UTC()}
 }
 
-// maxProfiles limits concurrent pprof requests.
-const maxProfiles = 2
-
-// allParameters lists the supported query parameters.
+// allParameters lists the query parameters that a Query can hold.
 var allParameters = []string{"target", "key", "reason", "limit"}
 
-// serveList returns a handler that accepts the given query parameters and serves up to maxCount items.
-func serveList[T any](v *View, kind string, maxCount int, parameters []string,
-	items func(Query) (found []T, more int)) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		q, err := parseQuery(r.URL.RawQuery, maxCount, parameters...)
+// registerDebugAPI adds the JSON endpoints under /debug to mux.
+func registerDebugAPI(mux *http.ServeMux, v *View) {
+	mux.HandleFunc("/debug/status", v.serveStatus)
+	mux.Handle("/debug/members", newListHandler(v, "Members", v.listMembers, maxItems, "key", "limit"))
+	mux.Handle("/debug/owners", newListHandler(v, "Owners", v.listOwners, maxItems, "target", "key", "limit"))
+	mux.Handle("/debug/targets", newListHandler(v, "Targets", v.listTargets, maxItems, allParameters...))
+	mux.Handle("/debug/recovery", newListHandler(v, "Recovery", v.listRecovery, maxItems, "key", "reason", "limit"))
+	mux.Handle("/debug/released-ips", newListHandler(v, "ReleasedIPs", v.listReleasedIPs, maxItems, allParameters...))
+	mux.Handle("/debug/decisions", newListHandler(v, "Decisions", v.listDecisions, maxDecisions, allParameters...))
+	mux.Handle("/debug/config", newListHandler(v, "Config", v.listConfig, 1))
+}
+
+func (v *View) serveStatus(w http.ResponseWriter, r *http.Request) {
+	if _, err := parseParameters(r.URL.RawQuery); err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	writeJSON(w, debugStatus{debugHeader: v.newHeader("Status"), Status: v.Status()})
+}
+
+// listFunc returns the items that match a query, and the number of matches that its limit omitted.
+type listFunc[T any] func(Query) (items []T, more int)
+
+// newListHandler returns a handler that responds with a debugList of the given kind. It accepts only the given query
+// parameters, and a limit of at most maxLimit.
+func newListHandler[T any](v *View, kind string, list listFunc[T], maxLimit int, parameters ...string) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		q, err := parseQuery(r.URL.RawQuery, maxLimit, parameters...)
 		if err != nil {
 			http.Error(w, err.Error(), http.StatusBadRequest)
 			return
 		}
-		found, more := items(q)
-		sendJSON(w, debugList[T]{v.head(kind), found, more})
-	}
+		items, more := list(q)
+		writeJSON(w, debugList[T]{debugHeader: v.newHeader(kind), Items: items, More: more})
+	})
 }
 
-func sendJSON(w http.ResponseWriter, response any) {
+func writeJSON(w http.ResponseWriter, response any) {
 	w.Header().Set("Content-Type", "application/json")
 	encoder := json.NewEncoder(w)
 	encoder.SetIndent("", "  ")
 	_ = encoder.Encode(response) // fails only if the client disconnects
 }
 
-// NewHandler serves the page, /healthz, /readyz, /debug and, with profiling, /debug/pprof.
-func NewHandler(v *View, profiling bool) *http.ServeMux {
-	mux := http.NewServeMux()
-	mux.HandleFunc("/healthz", serveHealth)
-	mux.HandleFunc("/readyz", func(w http.ResponseWriter, r *http.Request) {
-		conditions := v.Conditions()
-		if !onLoopback(r) { // the request is unauthenticated
-			for i := range conditions {
-				if conditions[i].Message != "" {
-					conditions[i].Message = "see /debug/status or the agent's log"
-				}
+func (v *View) listMembers(q Query) ([]Member, int) {
+	return filterItems(v.Members(), q.Limit, func(m *Member) bool { return matches(q.Key, m.Name) })
+}
+
+func (v *View) listOwners(q Query) ([]Owner, int) {
+	return filterItems(v.Owners(), q.Limit, func(o *Owner) bool { return matches(q.Target, o.Target) && matches(q.Key, o.Key) })
+}
+
+// listTargets returns the targets with their matching findings. The limit applies to findings, not to targets.
+//
+// Without a key or reason, it returns every finding that is not routine. With one, it omits the targets that have no
+// match, unless another owner or the first sweep could still have one.
+func (v *View) listTargets(q Query) (targets []Target, more int) {
+	unfiltered := q.Key == "" && q.Reason == ""
+	include := func(f *verdict.Finding) bool {
+		if unfiltered {
+			return !IsRoutine(f)
+		}
+		return matches(q.Key, f.Key) && matches(q.Reason, string(f.Reason))
+	}
+	targets = []Target{}
+	remaining := q.Limit
+	for _, t := range v.Targets() {
+		if !matches(q.Target, t.Target) {
+			continue
+		}
+		resources := []status.ResourceReport{}
+		for _, r := range t.Resources {
+			findings, omitted := filterItems(r.Findings, remaining, include)
+			remaining -= len(findings)
+			more += omitted
+			if len(findings) > 0 {
+				r.Findings = findings
+				resources = append(resources, r)
 			}
 		}
-		ready, text := readiness(conditions, r.URL.Query().Has("verbose"))
-		w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-		if !ready {
-			w.WriteHeader(http.StatusServiceUnavailable)
+		t.Resources = resources
+		if unfiltered || len(resources) > 0 || t.HasOtherOwners || t.State == "" {
+			targets = append(targets, t)
 		}
-		fmt.Fprint(w, text)
+	}
+	return targets, more
+}
+
+// listRecovery is listTargets for the node recovery target.
+func (v *View) listRecovery(q Query) ([]Target, int) {
+	q.Target = noderecovery.Target
+	return v.listTargets(q)
+}
+
+// listReleasedIPs matches the key against the IP. The reason can be that of the release or of a table's entries. If the
+// query has a target, only the entries of that target count.
+func (v *View) listReleasedIPs(q Query) ([]kernel.ReleasedIP, int) {
+	matchesTable := func(t kernel.ReleasedIPTable) bool { return matches(q.Target, t.Target) && matches(q.Reason, t.Reason) }
+	return filterItems(v.ReleasedIPs(), q.Limit, func(r *kernel.ReleasedIP) bool {
+		matchesRelease := q.Target == "" && matches(q.Reason, r.Reason)
+		return matches(q.Key, r.IP) && (matchesRelease || slices.ContainsFunc(r.Tables, matchesTable))
 	})
-	debug := http.NewServeMux()
-	mux.Handle("/", limitConcurrency(debug, maxDebugRequests))
-	registerPage(debug, v)
-	debug.HandleFunc("/debug/status", func(w http.ResponseWriter, r *http.Request) {
-		if _, err := parseParameters(r.URL.RawQuery); err != nil {
-			http.Error(w, err.Error(), http.StatusBadRequest)
-			return
-		}
-		sendJSON(w, debugStatus{v.head("Status"), v.Status()})
-	})
-	debug.HandleFunc("/debug/members", serveList(v, "Members", maxItems, []string{"key", "limit"},
-		func(q Query) ([]Member, int) {
-			return filterItems(v.Members(), q.Limit, func(m *Member) bool { return matches(q.Key, m.Name) })
-		}))
-	debug.HandleFunc("/debug/owners", serveList(v, "Owners", maxItems, []string{"target", "key", "limit"},
-		func(q Query) ([]Owner, int) {
-			return filterItems(v.Owners(), q.Limit, func(o *Owner) bool {
-				return matches(q.Target, o.Target) && matches(q.Key, o.Key)
-			})
-		}))
-	debug.HandleFunc("/debug/targets", serveList(v, "Targets", maxItems, allParameters, func(q Query) ([]Target, int) {
-		return q.findings(v.Targets())
-	}))
-	debug.HandleFunc("/debug/recovery", serveList(v, "Recovery", maxItems, []string{"key", "reason", "limit"},
-		func(q Query) ([]Target, int) {
-			q.Target = noderecovery.Target
-			return q.findings(v.Targets())
-		}))
-	debug.HandleFunc("/debug/released-ips", serveList(v, "ReleasedIPs", maxItems, allParameters,
-		func(q Query) ([]kernel.ReleasedIP, int) {
-			return q.releasedIPs(v.ReleasedIPs())
-		}))
-	debug.HandleFunc("/debug/decisions", serveList(v, "Decisions", maxDecisions, allParameters,
-		func(q Query) ([]DecisionRecord, int) {
-			return v.Decisions.Find(q), 0
-		}))
-	debug.HandleFunc("/debug/config", serveList(v, "Config", 1, nil, func(Query) ([]*config.Config, int) {
-		return []*config.Config{v.Config()}, 0
-	}))
-	if profiling {
-		profiles := http.NewServeMux()
-		mux.Handle("/debug/pprof/", limitConcurrency(profiles, maxProfiles))
-		profiles.HandleFunc("/debug/pprof/", pprof.Index)
-		profiles.HandleFunc("/debug/pprof/cmdline", pprof.Cmdline)
-		profiles.HandleFunc("/debug/pprof/profile", pprof.Profile)
-		profiles.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
-		profiles.HandleFunc("/debug/pprof/trace", pprof.Trace)
-	}
-	return mux
 }
 
-// newMetricsHandler serves /metrics and /healthz.
-func newMetricsHandler(metrics http.Handler) *http.ServeMux {
-	mux := http.NewServeMux()
-	mux.Handle("/metrics", metrics)
-	mux.HandleFunc("/healthz", serveHealth)
-	return mux
+// listDecisions returns the newest matching decisions. It does not count the older ones.
+func (v *View) listDecisions(q Query) ([]DecisionRecord, int) {
+	return v.Decisions.Find(q), 0
 }
 
-// serveHealth always succeeds. The agent retries after failures, so a restart would not help.
-func serveHealth(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
-	fmt.Fprintln(w, "ok")
-}
-
-// readiness reports whether all conditions hold. The text lists the failed conditions, or all of them if verbose is
-// set.
-func readiness(conditions []Condition, verbose bool) (bool, string) {
-	ready := true
-	var text strings.Builder
-	for _, c := range conditions {
-		ready = ready && c.OK
-		mark, message := "+", c.Message
-		if !c.OK {
-			mark = "-"
-		} else if message == "" {
-			message = "ok"
-		}
-		if verbose {
-			fmt.Fprintf(&text, "[%s] %s: %s\n", mark, c.Name, message)
-		} else if !c.OK {
-			fmt.Fprintf(&text, "%s: %s\n", c.Name, message)
-		}
-	}
-	switch {
-	case ready:
-		text.WriteString("ready\n")
-	case verbose:
-		text.WriteString("not ready\n")
-	}
-	return ready, text.String()
+func (v *View) listConfig(Query) ([]*config.Config, int) {
+	return []*config.Config{v.Config()}, 0
 }

@@ -1,8 +1,6 @@
 package server
 
 import (
-	"net/http"
-	"net/http/httptest"
 	"net/netip"
 	"strings"
 	"testing"
@@ -28,14 +26,15 @@ import (
 // newEmptyView returns an empty View.
 func newEmptyView(node string) *View {
 	return &View{
-		Node: node, Decisions: NewDecisionLog(), Conditions: func() []Condition { return nil },
-		Status: func() Status { return Status{Conditions: []Condition{}} },
-		Members: func() []Member {
-			return nil
-		}, Owners: func() []Owner {
-			return nil
-		}, Targets: func() []Target { return nil }, ReleasedIPs: func() []kernel.ReleasedIP { return nil },
-		Config: func() *config.Config { return &config.Config{} },
+		Node:        node,
+		Decisions:   NewDecisionLog(),
+		Conditions:  func() []Condition { return nil },
+		Status:      func() Status { return Status{Conditions: []Condition{}} },
+		Members:     func() []Member { return nil },
+		Owners:      func() []Owner { return nil },
+		Targets:     func() []Target { return nil },
+		ReleasedIPs: func() []kernel.ReleasedIP { return nil },
+		Config:      func() *config.Config { return &config.Config{} },
 	}
 }
 
@@ -53,13 +52,13 @@ func newSampleView(t *testing.T) *View {
 		}
 	}
 	v.Members = func() []Member {
-		at := netip.MustParseAddrPort
+		addr := netip.MustParseAddrPort
 		return ConvertMembers([]*gossip.Member{
-			{Name: "n1", Address: at("192.0.2.1:7947"), Metadata: gossip.Metadata{Role: gossip.RoleAgent, Eligible: true,
+			{Name: "n1", Address: addr("192.0.2.1:7947"), Metadata: gossip.Metadata{Role: gossip.RoleAgent, Eligible: true,
 				KeySet: 0xabc, Version: "v1.2.3"}},
-			{Name: "n2", Address: at("[2001:db8::2]:7947"), Metadata: gossip.Metadata{Role: gossip.RolePruner,
+			{Name: "n2", Address: addr("[2001:db8::2]:7947"), Metadata: gossip.Metadata{Role: gossip.RolePruner,
 				Version: "v1.2.2"}},
-		}, []gossip.Departure{{Name: "n0", Address: at("192.0.2.9:7947"), At: now.Add(-time.Minute)}})
+		}, []gossip.Departure{{Name: "n0", Address: addr("192.0.2.9:7947"), At: now.Add(-time.Minute)}})
 	}
 	v.Owners = func() []Owner {
 		return []Owner{
@@ -68,16 +67,16 @@ func newSampleView(t *testing.T) *View {
 			{"/nodes", noderecovery.Target, "n1"},
 		}
 	}
-	keys := status.TargetReport{State: status.OK,
+	entriesReport := status.TargetReport{State: status.OK,
 		Resources: []status.ResourceReport{{Namespace: "ns", Name: "default", Entries: 3, Findings: []verdict.Finding{
 			{Key: "n1", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning,
-				Message: "its agent is alive"},
+				Message: "its agent is running"},
 			{Key: "n7", Path: "status.nodes", Verdict: verdict.Wait, Reason: verdict.GracePeriodActive,
-				Message: "a candidate for 20s of 1m0s", Since: now.Add(-20 * time.Second).UTC()},
-			{Key: "n8", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.Unconfirmed, Message: "no answer",
+				Message: "stale for 20s of 1m0s", Since: now.Add(-20 * time.Second).UTC()},
+			{Key: "n8", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.Unconfirmed, Message: "the request timed out",
 				Since: now.Add(-time.Hour).UTC()},
 		}}}}
-	nodes := status.TargetReport{State: status.OK,
+	recoveryReport := status.TargetReport{State: status.OK,
 		Resources: []status.ResourceReport{{Name: "n9", Entries: 1, Findings: []verdict.Finding{
 			{Key: "n9", Verdict: verdict.Keep, Reason: noderecovery.BelowThreshold, Message: "Unknown for 10s",
 				NotBefore: now.Add(time.Minute).UTC()},
@@ -93,10 +92,10 @@ func newSampleView(t *testing.T) *View {
 				Key: o.Key, Owners: strings.Fields(o.Owner)}
 			switch o.Target {
 			case "nri":
-				t.SetResults("n1", &controller.TargetStatus{Report: keys, Time: now}, nil)
+				t.SetResults("n1", &controller.TargetStatus{Report: entriesReport, Time: now}, nil)
 			case noderecovery.Target:
 				t.Kind, t.Mode, t.GracePeriod = noderecovery.Kind, status.Report, 0
-				t.SetResults("n1", &controller.TargetStatus{Report: nodes, Time: now}, nil)
+				t.SetResults("n1", &controller.TargetStatus{Report: recoveryReport, Time: now}, nil)
 			default:
 				t.SetResults("n1", nil, reported)
 			}
@@ -106,7 +105,7 @@ func newSampleView(t *testing.T) *View {
 	}
 	v.ReleasedIPs = func() []kernel.ReleasedIP {
 		var r kernel.ReleaseHistory
-		entry := func(address string, d verdict.Decision, removed bool) scrub.Finding {
+		newFinding := func(address string, d verdict.Decision, removed bool) scrub.Finding {
 			return scrub.Finding{
 				Entry: dataplane.Entry{Table: "pods", IP: netip.MustParseAddr(address)}, Decision: d,
 				Removed: removed, ReleaseReason: verdict.PodNotFound,
@@ -114,9 +113,9 @@ func newSampleView(t *testing.T) *View {
 			}
 		}
 		r.Add([]scrub.TargetReport{{Target: "npm-pods", State: dataplane.StateOK, Findings: []scrub.Finding{
-			entry("10.0.0.1", verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound,
-				Message: "the pod is gone"}, true),
-			entry("10.0.0.1", verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists,
+			newFinding("10.0.0.1", verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound,
+				Message: "the pod was deleted"}, true),
+			newFinding("10.0.0.1", verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists,
 				Message: "its interface exists"}, false),
 		}}})
 		return r.All([]podip.Release{{IP: netip.MustParseAddr("10.0.0.2"),
@@ -131,36 +130,32 @@ func newSampleView(t *testing.T) *View {
 	v.Config = func() *config.Config { return c }
 	v.Decisions.Add(now.In(time.FixedZone("elsewhere", 3600)), "nri", "ns", "default", []verdict.Finding{
 		{Key: "gone", Path: "status.nodes", Verdict: verdict.Remove, Reason: verdict.NodeNotFound,
-			Message: "its Node is gone", Since: now.Add(-time.Minute).UTC(), Removed: true},
+			Message: "the Node was deleted", Since: now.Add(-time.Minute).UTC(), Removed: true},
 		{Key: "alive", Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning,
 			Message: `<its "agent" is alive>`},
 	})
 	return v
 }
 
-// get calls the debug handler and expects JSON.
-func (v *View) get(t *testing.T, path string) string {
+// getJSON returns the body of a debug response, and checks its content type.
+func getJSON(t *testing.T, v *View, path string) string {
 	t.Helper()
-	response := httptest.NewRecorder()
-	NewHandler(v, false).ServeHTTP(response, httptest.NewRequest(http.MethodGet, path, nil))
-	if response.Code != http.StatusOK || response.Header().Get("Content-Type") != "application/json" {
-		t.Errorf("%s: status %d, content type %s: %s", path, response.Code, response.Header().Get("Content-Type"),
-			response.Body)
+	response := mustGet(t, v, path)
+	if got := response.Header().Get("Content-Type"); got != "application/json" {
+		t.Errorf("GET %s: got content type %q, want application/json", path, got)
 	}
 	return response.Body.String()
 }
 
 // The JSON format is an API. Run with -update to rewrite the golden files.
 func TestDebugResponses(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) { // for the clock
+	synctest.Test(t, func(t *testing.T) { // the fake clock makes timestamps reproducible
 		full, empty := newSampleView(t), newEmptyView("n1")
-		for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery",
-			"decisions",
-			"config"} {
-			framework.AssertGolden(t, "testdata/debug/"+kind+".json", full.get(t, "/debug/"+kind))
+		for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery", "decisions", "config"} {
+			framework.AssertGolden(t, "testdata/debug/"+kind+".json", getJSON(t, full, "/debug/"+kind))
 			if kind != "status" && kind != "config" {
-				if response := empty.get(t, "/debug/"+kind); !strings.Contains(response, `"items": []`) {
-					t.Errorf("%s of nothing: %s", kind, response)
+				if response := getJSON(t, empty, "/debug/"+kind); !strings.Contains(response, `"items": []`) {
+					t.Errorf("%s of an empty view: got %s, want an empty list", kind, response)
 				}
 			}
 		}
@@ -178,7 +173,7 @@ func TestDebugFilters(t *testing.T) {
 		"targets?key=n1":                       {"AgentRunning", "the agents on n2", "-", "GracePeriodActive", "nodeRecovery"},
 		"targets?reason=GracePeriodActive":     {`"n7"`, "-", `"n8"`},
 		"targets?limit=1":                      {`"n7"`, `"more": 2`, "nodeRecovery", "-", `"n8"`},
-		"targets?target=nobody":                {`"items": []`},
+		"targets?target=missing":               {`"items": []`},
 		"recovery?key=n9":                      {"BelowThreshold"},
 		"recovery?reason=GracePeriodActive":    {`"items": []`},
 		"released-ips?key=10.0.0.1":            {"web-1", "-", "web-2"},
@@ -188,12 +183,12 @@ func TestDebugFilters(t *testing.T) {
 		"released-ips?limit=1":                 {"web-2", `"more": 1`, "-", "web-1"},
 		"decisions?reason=NodeNotFound&key=ab": {`"items": []`},
 	} {
-		response, wantPresent := v.get(t, "/debug/"+path), true
+		response, wantPresent := getJSON(t, v, "/debug/"+path), true
 		for _, word := range want {
 			if word == "-" {
 				wantPresent = false
 			} else if strings.Contains(response, word) != wantPresent {
-				t.Errorf("%s: %s there: %t, want %t in\n%s", path, word, !wantPresent, wantPresent, response)
+				t.Errorf("%s: response contains %s = %t, want %t:\n%s", path, word, !wantPresent, wantPresent, response)
 			}
 		}
 	}

@@ -7,7 +7,7 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// maxDecisions is the capacity of the ring buffer, which uses less than 1 MB.
+// maxDecisions is the capacity of a DecisionLog. A full log uses less than 1 MB.
 const maxDecisions = 1000
 
 // DecisionRecord is a decision about one key of a resource. Its JSON format is stable.
@@ -29,28 +29,28 @@ type DecisionLog struct {
 // NewDecisionLog returns an empty log.
 func NewDecisionLog() *DecisionLog { return &DecisionLog{} }
 
-// Add records the findings for one resource.
-func (d *DecisionLog) Add(now time.Time, target, namespace, name string, findings []verdict.Finding) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+// Add records the findings for one resource. If the log is full, they replace the oldest records.
+func (l *DecisionLog) Add(now time.Time, target, namespace, name string, findings []verdict.Finding) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	for _, f := range findings {
 		decision := DecisionRecord{Time: now.UTC(), Target: target, Namespace: namespace, Name: name, Finding: f}
-		if len(d.ring) < maxDecisions {
-			d.ring = append(d.ring, decision)
+		if len(l.ring) < maxDecisions {
+			l.ring = append(l.ring, decision)
 			continue
 		}
-		d.ring[d.next] = decision
-		d.next = (d.next + 1) % maxDecisions
+		l.ring[l.next] = decision
+		l.next = (l.next + 1) % maxDecisions
 	}
 }
 
-// Find returns the matching records, newest first. The result is never nil, so that it encodes as a JSON array.
-func (d *DecisionLog) Find(q Query) []DecisionRecord {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+// Find returns up to q.Limit matching records, newest first. The result is never nil, so that it encodes as a JSON array.
+func (l *DecisionLog) Find(q Query) []DecisionRecord {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	found := []DecisionRecord{}
-	for i := len(d.ring) - 1; i >= 0 && len(found) < q.Limit; i-- {
-		decision := d.ring[(d.next+i)%len(d.ring)]
+	for i := len(l.ring) - 1; i >= 0 && len(found) < q.Limit; i-- {
+		decision := l.ring[(l.next+i)%len(l.ring)]
 		if q.matchesDecision(&decision) {
 			found = append(found, decision)
 		}

@@ -20,7 +20,7 @@ func newFindings(from, to int) []verdict.Finding {
 	return findings
 }
 
-func keysOf(decisions []DecisionRecord) string {
+func joinKeys(decisions []DecisionRecord) string {
 	var keys []string
 	for _, d := range decisions {
 		keys = append(keys, d.Key)
@@ -28,31 +28,31 @@ func keysOf(decisions []DecisionRecord) string {
 	return strings.Join(keys, " ")
 }
 
-func TestDecisionsAreTheLatest(t *testing.T) {
+func TestDecisionLogKeepsNewestRecords(t *testing.T) {
 	all := Query{Limit: maxDecisions}
 	d := NewDecisionLog()
 	if found := d.Find(all); found == nil || len(found) != 0 {
-		t.Errorf("at first: %v, want an empty list", found)
+		t.Errorf("empty log: got %v, want an empty, non-nil slice", found)
 	}
 	now := time.Now()
 	d.Add(now, "a", "ns", "one", newFindings(0, 3))
-	if got := keysOf(d.Find(all)); got != "k2 k1 k0" {
+	if got := joinKeys(d.Find(all)); got != "k2 k1 k0" {
 		t.Errorf("got %q, want the newest first", got)
 	}
 	d.Add(now, "a", "ns", "one", newFindings(3, maxDecisions+5))
 	found := d.Find(all)
 	if len(found) != maxDecisions || found[0].Key != fmt.Sprintf("k%d", maxDecisions+4) ||
 		found[maxDecisions-1].Key != "k5" {
-		t.Errorf("got %d from %s to %s, want the last %d", len(found), found[0].Key, found[len(found)-1].Key,
+		t.Errorf("got %d records from %s to %s, want the last %d", len(found), found[0].Key, found[len(found)-1].Key,
 			maxDecisions)
 	}
 	d.Add(now, "a", "ns", "one", newFindings(maxDecisions+5, 5*maxDecisions))
-	if found := d.Find(Query{Limit: 2}); keysOf(found) != fmt.Sprintf("k%d k%d", 5*maxDecisions-1, 5*maxDecisions-2) {
-		t.Errorf("got %q, want the last two", keysOf(found))
+	if found := d.Find(Query{Limit: 2}); joinKeys(found) != fmt.Sprintf("k%d k%d", 5*maxDecisions-1, 5*maxDecisions-2) {
+		t.Errorf("got %q, want the last two", joinKeys(found))
 	}
 }
 
-func TestDecisionsAreFiltered(t *testing.T) {
+func TestDecisionLogFilters(t *testing.T) {
 	d := NewDecisionLog()
 	now := time.Now()
 	d.Add(now, "a", "ns", "one", []verdict.Finding{{Key: "k1", Reason: verdict.NodeNotFound},
@@ -74,13 +74,13 @@ func TestDecisionsAreFiltered(t *testing.T) {
 		q, err := parseQuery(query, maxDecisions, allParameters...)
 		if err != nil {
 			t.Errorf("?%s: %v", query, err)
-		} else if got := keysOf(d.Find(q)); got != want {
+		} else if got := joinKeys(d.Find(q)); got != want {
 			t.Errorf("?%s: got %q, want %q", query, got, want)
 		}
 	}
 }
 
-func TestDecisionsConcurrentAccess(t *testing.T) {
+func TestDecisionLogConcurrentAccess(t *testing.T) {
 	d := NewDecisionLog()
 	var wg sync.WaitGroup
 	for range 4 {
@@ -93,7 +93,7 @@ func TestDecisionsConcurrentAccess(t *testing.T) {
 			for range 100 {
 				for _, found := range d.Find(Query{Limit: 10}) {
 					if found.Target != "a" || found.Key == "" {
-						t.Errorf("half a decision: %+v", found)
+						t.Errorf("incomplete record: %+v", found)
 					}
 				}
 			}
@@ -101,6 +101,6 @@ func TestDecisionsConcurrentAccess(t *testing.T) {
 	}
 	wg.Wait()
 	if n := len(d.Find(Query{Limit: maxDecisions})); n != maxDecisions {
-		t.Errorf("%d decisions are left, want %d", n, maxDecisions)
+		t.Errorf("got %d records, want %d", n, maxDecisions)
 	}
 }

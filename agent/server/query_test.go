@@ -27,7 +27,7 @@ func TestQueryErrors(t *testing.T) {
 	}
 	if _, err := parseQuery("x"+strings.Repeat("%00", 5000), maxDecisions, allParameters...); err == nil ||
 		len(err.Error()) > 1000 {
-		t.Errorf("a huge parameter makes an error of %d bytes", len(err.Error()))
+		t.Errorf("long parameter name: got error %.2000v, want one of at most 1000 bytes", err)
 	}
 }
 
@@ -36,6 +36,6 @@ func TestQueryWithoutParameters(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := parseQuery("key=n1", 1); err == nil || !strings.Contains(err.Error(), "this path has no parameters") {
-		t.Errorf("got %v", err)
+		t.Errorf("got %v, want an error about the unknown parameter", err)
 	}
 }

@@ -18,10 +18,12 @@ import (
 )
 
 const (
-	// pprof handlers extend writeTimeout by the duration of the profile.
-	readTimeout  = 5 * time.Second
+	// readTimeout limits the time to read a request.
+	readTimeout = 5 * time.Second
+	// writeTimeout limits the time to write a response. pprof handlers extend it by the duration of the profile.
 	writeTimeout = 20 * time.Second
-	idleTimeout  = 2 * time.Minute
+	// idleTimeout is how long an unused keep-alive connection stays open.
+	idleTimeout = 2 * time.Minute
 	// maxHeaderBytes limits the request line and headers.
 	maxHeaderBytes = 16 << 10
 	// shutdownTimeout is how long active requests can continue during shutdown.
@@ -33,8 +35,9 @@ type Servers struct {
 	servers []*httpServer
 }
 
+// httpServer is an HTTP server with its bound listener.
 type httpServer struct {
-	field    string // configuration field of the address
+	field    string // configuration field that sets the address, for error messages
 	listener net.Listener
 	server   *http.Server
 }
@@ -44,7 +47,7 @@ type Options struct {
 	config.HTTP
 	View       *View
 	Metrics    http.Handler
-	Authorizer *Authorizer // authorizes requests to secured servers
+	Authorizer *Authorizer // required if a server uses TLS
 	Log        *zap.Logger
 }
 
@@ -52,14 +55,13 @@ type Options struct {
 func Listen(o Options) (*Servers, error) {
 	s := &Servers{}
 	if o.DebugAddress != "" {
-		if err := s.listen("http.debugAddress", o.DebugAddress, NewHandler(o.View, o.Profiling), o,
-			notOnLoopback); err != nil {
+		if err := s.listen("http.debugAddress", o.DebugAddress, NewHandler(o.View, o.Profiling), o, isNotLoopback); err != nil {
 			return nil, err
 		}
 	}
 	if o.MetricsAddress != "" {
-		if err := s.listen("http.metricsAddress", o.MetricsAddress, newMetricsHandler(o.Metrics), o,
-			func(net.Addr) bool { return o.SecureMetrics }); err != nil {
+		needsAuth := func(net.Addr) bool { return o.SecureMetrics }
+		if err := s.listen("http.metricsAddress", o.MetricsAddress, newMetricsHandler(o.Metrics), o, needsAuth); err != nil {
 			s.close()
 			return nil, err
 		}
@@ -67,79 +69,90 @@ func Listen(o Options) (*Servers, error) {
 	return s, nil
 }
 
-func notOnLoopback(a net.Addr) bool { return !isLoopback(a) }
+func isNotLoopback(a net.Addr) bool { return !isLoopback(a) }
 
-// listen adds a server. If secured returns true for its address, it requires TLS and a bearer token.
-func (s *Servers) listen(field, address string, handler http.Handler, o Options, secured func(net.Addr) bool) error {
+// listen binds address and adds a server for it. If needsAuth returns true for the bound address, the server requires
+// TLS and a bearer token.
+func (s *Servers) listen(field, address string, handler http.Handler, o Options, needsAuth func(net.Addr) bool) error {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
 		return fmt.Errorf("%s: cannot listen on %s: %w; stop the process that uses it, set another address, or set \"\" to disable the server", field, address, err)
 	}
-	if secured(listener.Addr()) {
-		cert, err := newCertificate(o.HTTP, o.View.Node, o.Log)
+	if needsAuth(listener.Addr()) {
+		certs, err := newCertificateProvider(o.HTTP, o.View.Node, o.Log)
 		if err != nil {
 			listener.Close()
 			return err
 		}
-		listener = tls.NewListener(listener, &tls.Config{MinVersion: tls.VersionTLS12, NextProtos: []string{"http/1.1"},
-			GetCertificate: cert.get})
+		listener = tls.NewListener(listener, &tls.Config{
+			MinVersion:     tls.VersionTLS12,
+			NextProtos:     []string{"http/1.1"},
+			GetCertificate: certs.getCertificate,
+		})
 		handler = o.Authorizer.withAuth(handler)
 	}
-	conns := &connections{}
+	conns := &connTracker{}
 	s.servers = append(s.servers, &httpServer{field: field, listener: listener, server: &http.Server{
-		// AllowQuerySemicolons keeps the server from logging each query that has one.
+		// AllowQuerySemicolons keeps the server from logging each query that contains a semicolon.
 		Handler:           http.AllowQuerySemicolons(conns.limitRequests(filterRequests(handler))),
-		ReadHeaderTimeout: readTimeout, ReadTimeout: readTimeout, WriteTimeout: writeTimeout, IdleTimeout: idleTimeout,
-		MaxHeaderBytes: maxHeaderBytes,
-		ConnState:      conns.onStateChange, ConnContext: conns.connContext, ErrorLog: log.New(serverLog{o.Log}, "", 0),
+		ReadHeaderTimeout: readTimeout,
+		ReadTimeout:       readTimeout,
+		WriteTimeout:      writeTimeout,
+		IdleTimeout:       idleTimeout,
+		MaxHeaderBytes:    maxHeaderBytes,
+		ConnState:         conns.onStateChange,
+		ConnContext:       conns.connContext,
+		ErrorLog:          log.New(errorLogWriter{o.Log}, "", 0),
 	}})
 	return nil
 }
 
-// serverLog adapts http.Server.ErrorLog. Clients can trigger most messages, so only panics are logged as errors.
-type serverLog struct{ log *zap.Logger }
+// errorLogWriter forwards http.Server.ErrorLog to zap. Clients can trigger most messages, so only panics are logged as
+// errors.
+type errorLogWriter struct{ log *zap.Logger }
 
-func (l serverLog) Write(text []byte) (int, error) {
+func (l errorLogWriter) Write(text []byte) (int, error) {
 	logFunc := l.log.Debug
 	if bytes.Contains(text, []byte("panic")) {
 		logFunc = l.log.Error
 	}
-	logFunc("HTTP", zap.ByteString("message", bytes.TrimSpace(text)))
+	logFunc("HTTP server error", zap.ByteString("message", bytes.TrimSpace(text)))
 	return len(text), nil
 }
 
 // close releases the addresses of servers that were never run.
 func (s *Servers) close() {
-	for _, entry := range s.servers {
-		entry.listener.Close()
+	for _, srv := range s.servers {
+		srv.listener.Close()
 	}
 }
 
-// Run serves until ctx is done or a server fails, and then waits up to shutdownTimeout for active requests.
+// Run serves until ctx is done or a server fails, and then waits up to shutdownTimeout for active requests. It returns
+// the error of the failed server, if any.
 func (s *Servers) Run(ctx context.Context) error {
-	failed := make(chan error, len(s.servers))
-	var serving sync.WaitGroup
-	for _, entry := range s.servers {
-		serving.Go(func() {
-			if err := entry.server.Serve(entry.listener); !errors.Is(err, http.ErrServerClosed) {
-				failed <- fmt.Errorf("%s: serve on %s: %w", entry.field, entry.listener.Addr(), err)
+	errCh := make(chan error, len(s.servers))
+	var wg sync.WaitGroup
+	for _, srv := range s.servers {
+		wg.Go(func() {
+			if err := srv.server.Serve(srv.listener); !errors.Is(err, http.ErrServerClosed) {
+				errCh <- fmt.Errorf("%s: serve on %s: %w", srv.field, srv.listener.Addr(), err)
 			}
 		})
 	}
 	var err error
 	select {
 	case <-ctx.Done():
-	case err = <-failed:
+	case err = <-errCh:
 	}
-	stopping, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
+	shutdownCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
-	for _, entry := range s.servers {
-		serving.Go(func() {
-			if entry.server.Shutdown(stopping) != nil {
-				entry.server.Close()
+	for _, srv := range s.servers {
+		wg.Go(func() {
+			if srv.server.Shutdown(shutdownCtx) != nil {
+				srv.server.Close()
 			}
 		})
 	}
-	serving.Wait()
+	wg.Wait()
 	return err
 }

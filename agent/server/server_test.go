@@ -24,6 +24,7 @@ type httpFixture struct {
 	conditions     []Condition
 }
 
+// newHTTPFixture runs the servers until the test ends. Each adjust function is applied to both before they start.
 func newHTTPFixture(t *testing.T, profiling bool, adjust ...func(*http.Server)) *httpFixture {
 	t.Helper()
 	s := &httpFixture{T: t, conditions: []Condition{{Name: "started", OK: true}}}
@@ -31,7 +32,7 @@ func newHTTPFixture(t *testing.T, profiling bool, adjust ...func(*http.Server)) 
 	d.Add(time.Now(), "nri", "ns", "one", []verdict.Finding{{Key: "k1"}})
 	v := newEmptyView("n1")
 	v.Decisions, v.Conditions = d, func() []Condition { return s.conditions }
-	servers, err := Listen(optionsOf(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0",
+	servers, err := Listen(newOptions(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0",
 		Profiling: profiling}, v))
 	if err != nil {
 		t.Fatal(err)
@@ -42,16 +43,16 @@ func newHTTPFixture(t *testing.T, profiling bool, adjust ...func(*http.Server)) 
 			f(server.server)
 		}
 	}
-	runHTTP(t, servers)
+	runServers(t, servers)
 	return s
 }
 
-func optionsOf(c config.HTTP, v *View) Options {
-	return Options{c, v, http.HandlerFunc(serveSomeMetrics), nil, zap.NewNop()}
+func newOptions(c config.HTTP, v *View) Options {
+	return Options{HTTP: c, View: v, Metrics: http.HandlerFunc(serveFakeMetrics), Log: zap.NewNop()}
 }
 
-// runHTTP serves until the test ends.
-func runHTTP(t *testing.T, servers *Servers) {
+// runServers serves until the test ends.
+func runServers(t *testing.T, servers *Servers) {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- servers.Run(ctx) }()
@@ -63,6 +64,7 @@ func runHTTP(t *testing.T, servers *Servers) {
 	})
 }
 
+// doRequest returns the status code, body and header of a response. If host is set, it overrides the Host header.
 func (s *httpFixture) doRequest(method, address, path, host string) (int, string, http.Header) {
 	s.Helper()
 	request, err := http.NewRequestWithContext(s.Context(), method, "http://"+address+path, nil)
@@ -106,6 +108,7 @@ func TestHTTPResponses(t *testing.T) {
 		{"GET", s.metrics, "/debug/decisions", "", 404, ""},
 		{"GET", s.metrics, "/readyz", "", 404, ""},
 		{"GET", s.debug, "/", "", 200, "<title>n1 · unstale</title>"},
+		{"GET", s.debug, "/?typo=x", "", 400, "supported parameters: q"},
 		{"GET", s.debug, "/more", "", 404, ""},
 		{"GET", s.metrics, "/", "", 404, ""},
 		{"GET", s.debug, "/healthz/more", "", 404, ""},
@@ -145,31 +148,11 @@ func TestHTTPResponses(t *testing.T) {
 		}
 		if header.Get("X-Content-Type-Options") != "nosniff" || header.Get("Cache-Control") != "no-store" ||
 			header.Get("Authorizer-Control-Allow-Origin") != "" {
-			t.Errorf("%s %s: headers %v", test.method, test.path, header)
+			t.Errorf("%s %s: unexpected security headers: %v", test.method, test.path, header)
 		}
 		if test.want == 405 && header.Get("Allow") != "GET, HEAD" {
-			t.Errorf("%s %s: Allow is %q", test.method, test.path, header.Get("Allow"))
+			t.Errorf("%s %s: got Allow %q, want GET, HEAD", test.method, test.path, header.Get("Allow"))
 		}
-	}
-}
-
-// The Host check applies only on loopback, so that a Service name works elsewhere.
-func TestHostOnOtherAddresses(t *testing.T) {
-	for local, want := range map[string]bool{
-		"127.0.0.1:9810": true, "127.8.8.8:9810": true, "[::1]:9810": true, "[::ffff:127.0.0.1]:9810": true,
-		"192.0.2.1:9810": false, "[2001:db8::1]:9810": false,
-	} {
-		address, err := net.ResolveTCPAddr("tcp", local)
-		if err != nil {
-			t.Fatal(err)
-		}
-		r := new(http.Request).WithContext(context.WithValue(t.Context(), http.LocalAddrContextKey, net.Addr(address)))
-		if got := onLoopback(r); got != want {
-			t.Errorf("%s: loopback %t, want %t", local, got, want)
-		}
-	}
-	if !onLoopback(new(http.Request)) {
-		t.Error("an unknown address does not count as loopback")
 	}
 }
 
@@ -181,11 +164,11 @@ func TestReadiness(t *testing.T) {
 		text, verbose string
 	}{
 		{nil, 200, "ready\n", "ready\n"},
-		{[]Condition{{"started", true, ""}, {"configuration", true, "the earlier one is in use"}}, 200, "ready\n",
-			"[+] started: ok\n[+] configuration: the earlier one is in use\nready\n"},
-		{[]Condition{{"started", true, ""}, {"api-server", false, "no answer"}, {"other", false, "broken"}}, 503,
-			"api-server: no answer\nother: broken\n",
-			"[+] started: ok\n[-] api-server: no answer\n[-] other: broken\nnot ready\n"},
+		{[]Condition{{"started", true, ""}, {"configuration", true, "the previous one is in use"}}, 200, "ready\n",
+			"[+] started: ok\n[+] configuration: the previous one is in use\nready\n"},
+		{[]Condition{{"started", true, ""}, {"api-server", false, "timed out"}, {"other", false, "broken"}}, 503,
+			"api-server: timed out\nother: broken\n",
+			"[+] started: ok\n[-] api-server: timed out\n[-] other: broken\nnot ready\n"},
 	} {
 		s.conditions = test.conditions
 		if code, body, _ := s.doRequest("GET", s.debug, "/readyz", ""); code != test.want || body != test.text {
@@ -197,7 +180,7 @@ func TestReadiness(t *testing.T) {
 	}
 }
 
-func TestHTTPAddresses(t *testing.T) {
+func TestListen(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -212,24 +195,24 @@ func TestHTTPAddresses(t *testing.T) {
 		{config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: address}, "http.metricsAddress: cannot listen on " +
 			address},
 	} {
-		if _, err := Listen(optionsOf(test.config, newEmptyView("n1"))); err == nil ||
+		if _, err := Listen(newOptions(test.config, newEmptyView("n1"))); err == nil ||
 			!strings.Contains(err.Error(), test.want) {
 			t.Errorf("%+v: got %v, want an error with %q", test.config, err, test.want)
 		}
 	}
-	servers, err := Listen(optionsOf(config.HTTP{}, newEmptyView("n1")))
+	servers, err := Listen(newOptions(config.HTTP{}, newEmptyView("n1")))
 	if err != nil || len(servers.servers) != 0 {
-		t.Errorf("without addresses: %d servers, %v", len(servers.servers), err)
+		t.Errorf("without addresses: got %d servers and error %v, want neither", len(servers.servers), err)
 	}
-	runHTTP(t, servers) // ends only with the test
+	runServers(t, servers) // Run must also work without servers
 }
 
 func TestListenReleasesAddressesOnError(t *testing.T) {
 	// Another process could take a released ephemeral port on 127.0.0.1.
 	address := apiserver.LoopbackIP() + ":9810"
-	if _, err := Listen(optionsOf(config.HTTP{DebugAddress: address, MetricsAddress: address},
+	if _, err := Listen(newOptions(config.HTTP{DebugAddress: address, MetricsAddress: address},
 		newEmptyView("n1"))); err == nil {
-		t.Fatal("two servers on one address")
+		t.Fatal("Listen succeeded with the same address for both servers")
 	}
 	again, err := net.Listen("tcp", address)
 	if err != nil {
@@ -247,7 +230,7 @@ func TestHTTPRejectsLargeHeaders(t *testing.T) {
 }
 
 func TestHTTPTimeouts(t *testing.T) {
-	servers, err := Listen(optionsOf(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
+	servers, err := Listen(newOptions(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
 		newEmptyView("n1")))
 	if err != nil {
 		t.Fatal(err)
@@ -256,13 +239,13 @@ func TestHTTPTimeouts(t *testing.T) {
 	for _, server := range servers.servers {
 		if s := server.server; s.ReadHeaderTimeout <= 0 || s.ReadTimeout <= 0 || s.WriteTimeout <= 0 ||
 			s.IdleTimeout <= 0 || s.MaxHeaderBytes <= 0 {
-			t.Errorf("%s: a bound is missing: %+v", server.field, s)
+			t.Errorf("%s: a timeout or size limit is unset: %+v", server.field, s)
 		}
 	}
 }
 
 // Shutdown waits for slow requests and aborts stuck ones.
-func TestHTTPStops(t *testing.T) {
+func TestRunShutsDownGracefully(t *testing.T) {
 	servers := &Servers{}
 	started, finish := make(chan struct{}, 2), make(chan struct{})
 	mux := http.NewServeMux()
@@ -276,8 +259,8 @@ func TestHTTPStops(t *testing.T) {
 		fmt.Fprint(w, "done")
 	})
 	address := apiserver.LoopbackIP() + ":9810" // not reused by another process after shutdown
-	if err := servers.listen("http.debugAddress", address, mux, optionsOf(config.HTTP{}, newEmptyView("n1")),
-		notOnLoopback); err != nil {
+	if err := servers.listen("http.debugAddress", address, mux, newOptions(config.HTTP{}, newEmptyView("n1")),
+		isNotLoopback); err != nil {
 		t.Fatal(err)
 	}
 	base := "http://" + servers.servers[0].listener.Addr().String()
@@ -289,7 +272,7 @@ func TestHTTPStops(t *testing.T) {
 		go func() {
 			response, err := http.Get(base + path)
 			if err != nil {
-				result <- "cut off"
+				result <- "aborted"
 				return
 			}
 			defer response.Body.Close()
@@ -304,25 +287,24 @@ func TestHTTPStops(t *testing.T) {
 	cancel()
 	close(finish)
 	if got := <-slow; got != "done" {
-		t.Errorf("the slow response is %q, want it whole", got)
+		t.Errorf("slow request: got %q, want done", got)
 	}
 	if err := <-done; err != nil {
 		t.Error(err)
 	}
-	if got := <-endless; got != "cut off" {
-		t.Errorf("the endless response is %q, want it cut off", got)
+	if got := <-endless; got != "aborted" {
+		t.Errorf("endless request: got %q, want aborted", got)
 	}
 	if took := time.Since(canceled); took > 10*time.Second {
-		t.Errorf("stopping took %s", took)
+		t.Errorf("shutdown took %s, want at most 10s", took)
 	}
 	if _, err := http.Get(base + "/slow"); err == nil {
-		t.Error("still serves")
+		t.Error("a request succeeded after shutdown")
 	}
 }
 
-// The failure of one server stops the other.
-func TestHTTPFails(t *testing.T) {
-	servers, err := Listen(optionsOf(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
+func TestRunStopsIfOneServerFails(t *testing.T) {
+	servers, err := Listen(newOptions(config.HTTP{DebugAddress: "127.0.0.1:0", MetricsAddress: "127.0.0.1:0"},
 		newEmptyView("n1")))
 	if err != nil {
 		t.Fatal(err)
@@ -333,6 +315,6 @@ func TestHTTPFails(t *testing.T) {
 	}
 }
 
-func serveSomeMetrics(w http.ResponseWriter, _ *http.Request) {
+func serveFakeMetrics(w http.ResponseWriter, _ *http.Request) {
 	fmt.Fprintln(w, "unstale_build_info 1")
 }

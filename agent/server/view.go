@@ -5,11 +5,12 @@ import (
 	"github.com/unstale/unstale/agent/kernel"
 )
 
-// View provides the data of the debug endpoint. Its functions are called concurrently, as soon as the servers run.
+// View provides the data of the status page, the debug API and /readyz. All fields are required. The functions must be
+// safe for concurrent use, and must work while the agent is starting or stopping.
 type View struct {
 	Node        string
 	Decisions   *DecisionLog
-	Conditions  func() []Condition
+	Conditions  func() []Condition // must return a slice that the caller may modify
 	Status      func() Status
 	Members     func() []Member
 	Owners      func() []Owner

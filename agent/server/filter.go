@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"path"
 	"strings"
-	"time"
 )
 
 // filterRequests allows only GET and HEAD requests for canonical paths. On loopback, it also checks the Host header to
@@ -18,10 +17,9 @@ func filterRequests(handler http.Handler) http.Handler {
 		switch {
 		case r.Method != http.MethodGet && r.Method != http.MethodHead:
 			w.Header().Set("Allow", "GET, HEAD")
-			http.Error(w, "only GET and HEAD: this endpoint is read-only", http.StatusMethodNotAllowed)
+			http.Error(w, "this endpoint is read-only; use GET or HEAD", http.StatusMethodNotAllowed)
 		case onLoopback(r) && !isIPOrLocalhost(r.Host):
-			http.Error(w, "on a loopback address the Host header must be an IP address or localhost",
-				http.StatusForbidden)
+			http.Error(w, "on a loopback address the Host header must be an IP address or localhost", http.StatusForbidden)
 		case !isCanonicalPath(r):
 			// Authorization is by path, so one path must not resolve to another.
 			http.Error(w, "the path must be canonical, without .. or %2F", http.StatusBadRequest)
@@ -38,8 +36,8 @@ func isCanonicalPath(r *http.Request) bool {
 	return r.URL.RawPath == "" && strings.HasPrefix(p, "/") && (p == clean || p == clean+"/" && clean != "/")
 }
 
-// isHealth reports whether path is a probe endpoint. The kubelet sends no token.
-func isHealth(path string) bool { return path == "/healthz" || path == "/readyz" }
+// isProbePath reports whether path is a health check. These need no token, because the kubelet sends none.
+func isProbePath(path string) bool { return path == "/healthz" || path == "/readyz" }
 
 // onLoopback reports whether the request arrived on a loopback address. It returns true if the address is unknown.
 func onLoopback(r *http.Request) bool {
@@ -47,6 +45,7 @@ func onLoopback(r *http.Request) bool {
 	return local == nil || isLoopback(local)
 }
 
+// isLoopback reports whether a is a loopback address. It returns true if a is not an IP address with a port.
 func isLoopback(a net.Addr) bool {
 	address, err := netip.ParseAddrPort(a.String())
 	return err != nil || address.Addr().Unmap().IsLoopback()
@@ -64,33 +63,4 @@ func isIPOrLocalhost(host string) bool {
 	}
 	_, err := netip.ParseAddr(host)
 	return err == nil
-}
-
-const (
-	// maxDebugRequests limits concurrent debug requests. Encoding 10,000 keys takes up to 14 MB.
-	maxDebugRequests = 2
-	// queueTimeout is how long a request waits in limitConcurrency.
-	queueTimeout = 2 * time.Second
-)
-
-// limitConcurrency serves up to maxCount requests at a time. Further requests get a 503 after queueTimeout.
-func limitConcurrency(handler http.Handler, maxCount int) http.Handler {
-	semaphore := make(chan struct{}, maxCount)
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		timer := time.NewTimer(queueTimeout)
-		defer timer.Stop()
-		select {
-		case semaphore <- struct{}{}:
-			defer func() { <-semaphore }()
-			handler.ServeHTTP(w, r)
-		case <-timer.C:
-			rejectOverloaded(w)
-		case <-r.Context().Done():
-		}
-	})
-}
-
-func rejectOverloaded(w http.ResponseWriter) {
-	w.Header().Set("Retry-After", "1")
-	http.Error(w, "too many concurrent requests; try again", http.StatusServiceUnavailable)
 }

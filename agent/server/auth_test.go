@@ -2,15 +2,11 @@ package server
 
 import (
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
-	"encoding/pem"
 	"io"
 	"net"
 	"net/http"
 	"net/http/httptest"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -33,38 +29,34 @@ import (
 type tlsFixture struct {
 	*testing.T
 	debug, metrics string // addresses on loopback
-	access         *Authorizer
 }
 
-func newTLSFixture(t *testing.T, api *rest.Config, adjust ...func(*config.HTTP)) *tlsFixture {
+func newTLSFixture(t *testing.T, api *rest.Config) *tlsFixture {
 	t.Helper()
 	v := newSampleView(t)
-	v.Conditions = func() []Condition { return []Condition{{Name: "started", OK: true, Message: "10.0.0.1 is odd"}} }
-	o := optionsOf(config.HTTP{DebugAddress: "0.0.0.0:0", MetricsAddress: "127.0.0.1:0", SecureMetrics: true}, v)
-	for _, f := range adjust {
-		f(&o.HTTP)
-	}
+	v.Conditions = func() []Condition { return []Condition{{Name: "started", OK: true, Message: "a warning"}} }
+	o := newOptions(config.HTTP{DebugAddress: "0.0.0.0:0", MetricsAddress: "127.0.0.1:0", SecureMetrics: true}, v)
 	o.Authorizer = NewAuthorizer(newClient(t, api), zap.NewNop())
 	servers, err := Listen(o)
 	if err != nil {
 		t.Fatal(err)
 	}
-	at := func(i int) string {
+	loopbackAddress := func(i int) string {
 		_, port, err := net.SplitHostPort(servers.servers[i].listener.Addr().String())
 		if err != nil {
 			t.Fatal(err)
 		}
 		return net.JoinHostPort("127.0.0.1", port)
 	}
-	s := &tlsFixture{t, at(0), at(1), o.Authorizer}
-	runHTTP(t, servers)
+	s := &tlsFixture{T: t, debug: loopbackAddress(0), metrics: loopbackAddress(1)}
+	runServers(t, servers)
 	return s
 }
 
 // doRequest sends a GET with an optional token, and returns the status code and body.
 func (s *tlsFixture) doRequest(url, token string) (int, string) {
 	s.Helper()
-	// the certificate is self-signed
+	// The certificate is self-signed.
 	transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true}
 	request, err := http.NewRequestWithContext(s.Context(), http.MethodGet, url, nil)
 	if err != nil {
@@ -87,7 +79,8 @@ func (s *tlsFixture) doRequest(url, token string) (int, string) {
 	return response.StatusCode, string(body)
 }
 
-// startReviewServer starts a fake API server that authenticates the tokens "reader" and "guest", and counts requests.
+// startReviewServer starts a fake API server for reviews, and returns its configuration and a request counter. The token
+// "reader" may get every path except /debug/config, "guest" has no permissions, and the review of "broken" fails.
 func startReviewServer(t *testing.T) (*rest.Config, *atomic.Int32) {
 	t.Helper()
 	var requests atomic.Int32
@@ -106,7 +99,7 @@ func startReviewServer(t *testing.T) (*rest.Config, *atomic.Int32) {
 		var status map[string]any
 		switch {
 		case strings.HasSuffix(r.URL.Path, "tokenreviews") && review.Spec.Token == "broken":
-			http.Error(w, "no", http.StatusForbidden)
+			http.Error(w, "forbidden", http.StatusForbidden)
 			return
 		case strings.HasSuffix(r.URL.Path, "tokenreviews"):
 			ok := review.Spec.Token == "reader" || review.Spec.Token == "guest"
@@ -137,7 +130,7 @@ func TestNonLoopbackRequiresToken(t *testing.T) {
 		{s.debug, "/debug/members?limit=1", "reader", 200, `"more": 2`},
 		{s.debug, "/debug/config", "reader", 403, ""},
 		{s.debug, "/debug/members", "broken", 503, "see the agent's log"},
-		{s.debug, "/nothing", "", 401, ""}, // does not reveal which paths exist
+		{s.debug, "/missing", "", 401, ""}, // does not reveal which paths exist
 		{s.debug, "/", "", 401, ""},
 		{s.metrics, "/metrics", "", 401, ""},
 		{s.metrics, "/metrics", "guest", 403, ""},
@@ -168,87 +161,42 @@ func TestNonLoopbackRequiresToken(t *testing.T) {
 		s.doRequest("https://"+s.debug+"/debug/members", "")
 	}
 	if more := requests.Load() - before; more != 0 {
-		t.Errorf("got %d reviews for cached results", more)
+		t.Errorf("got %d reviews for cached results, want 0", more)
 	}
 	if code, text := s.doRequest("http://"+s.debug+"/healthz", ""); code != http.StatusBadRequest {
-		t.Errorf("without TLS: %d %q", code, text)
+		t.Errorf("request without TLS: got %d %q, want 400", code, text)
 	}
 }
 
 func TestAuthCacheIsBounded(t *testing.T) {
 	api, _ := startReviewServer(t)
 	a := NewAuthorizer(newClient(t, api), zap.NewNop())
-	reader := [32]byte{1, 2, 3, 4}
+	reader := authCacheKey{1, 2, 3, 4}
 	a.addToCache(reader, authResult{code: http.StatusOK, expires: time.Now().Add(time.Hour)})
 	for i := range authCacheSize + 10 {
-		a.addToCache([32]byte{byte(i), byte(i >> 8)},
+		a.addToCache(authCacheKey{byte(i), byte(i >> 8)},
 			authResult{code: http.StatusUnauthorized, expires: time.Now().Add(time.Hour)})
 	}
 	if n := len(a.cache); n > authCacheSize {
-		t.Errorf("%d results are cached", n)
+		t.Errorf("got %d cached results after denials, want at most %d", n, authCacheSize)
 	}
 	if _, ok := a.getCached(reader); !ok {
 		t.Error("denials evicted an allowed result")
 	}
 	for i := range authCacheSize + 10 {
-		a.addToCache([32]byte{byte(i), byte(i >> 8)}, authResult{code: http.StatusOK, expires: time.Now().Add(time.Hour)})
+		a.addToCache(authCacheKey{byte(i), byte(i >> 8)}, authResult{code: http.StatusOK, expires: time.Now().Add(time.Hour)})
 	}
 	if n := len(a.cache); n > authCacheSize {
-		t.Errorf("%d allowed results are cached", n)
+		t.Errorf("got %d cached results after approvals, want at most %d", n, authCacheSize)
 	}
-	old := [32]byte{1, 2, 3}
-	a.addToCache(old, authResult{code: http.StatusOK, expires: time.Now().Add(-time.Nanosecond)})
-	if _, ok := a.getCached(old); ok {
+	expired := authCacheKey{1, 2, 3}
+	a.addToCache(expired, authResult{code: http.StatusOK, expires: time.Now().Add(-time.Nanosecond)})
+	if _, ok := a.getCached(expired); ok {
 		t.Error("an expired result was used")
 	}
 }
 
-func TestCertificateReload(t *testing.T) {
-	dir := t.TempDir()
-	c := config.HTTP{CertFile: filepath.Join(dir, "tls.crt"), KeyFile: filepath.Join(dir, "tls.key")}
-	if _, err := newCertificate(c, "n1", zap.NewNop()); err == nil || !strings.Contains(err.Error(), "http.certFile") {
-		t.Errorf("without the files: %v", err)
-	}
-	write := func() []byte {
-		pair, err := generateSelfSigned("n1")
-		if err != nil {
-			t.Fatal(err)
-		}
-		key, err := x509.MarshalPKCS8PrivateKey(pair.PrivateKey)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for file, block := range map[string]*pem.Block{c.CertFile: {Type: "CERTIFICATE", Bytes: pair.Certificate[0]},
-			c.KeyFile: {Type: "PRIVATE KEY", Bytes: key}} {
-			if err := os.WriteFile(file, pem.EncodeToMemory(block), 0o600); err != nil {
-				t.Fatal(err)
-			}
-		}
-		return pair.Certificate[0]
-	}
-	expect := func(description string, cert *certificate, want []byte) {
-		t.Helper()
-		if got, err := cert.get(nil); err != nil || string(got.Certificate[0]) != string(want) {
-			t.Errorf("%s: another certificate, %v", description, err)
-		}
-	}
-	first := write()
-	cert, err := newCertificate(c, "n1", zap.NewNop())
-	if err != nil {
-		t.Fatal(err)
-	}
-	second := write()
-	expect("a moment after the start", cert, first)
-	cert.loadedAt = time.Now().Add(-certificateReloadInterval)
-	expect("a minute later", cert, second)
-	if err := os.WriteFile(c.KeyFile, []byte("broken"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	cert.loadedAt = time.Now().Add(-certificateReloadInterval)
-	expect("with a broken file", cert, second)
-}
-
-func TestAccessWithAPIServer(t *testing.T) {
+func TestAuthorizerWithAPIServer(t *testing.T) {
 	server := apiserver.Shared(t)
 	agent, namespace := apiserver.Unique("agent"), server.Namespace(t)
 	s := newTLSFixture(t, server.As(agent))
@@ -265,28 +213,28 @@ func TestAccessWithAPIServer(t *testing.T) {
 	token, _, _ := unstructured.NestedString(tokenRequest.Object, "status", "token")
 	url := "https://" + s.debug + "/debug/members"
 	if code, _ := s.doRequest(url, token); code != http.StatusServiceUnavailable {
-		t.Errorf("agent without review permissions: %d, want 503", code)
+		t.Errorf("agent without review permissions: got %d, want 503", code)
 	}
 	for _, rule := range AccessRules() {
 		server.Grant(t, agent, rule.PolicyRule)
 	}
 	if code, text := s.doRequest(url, token); code != http.StatusForbidden ||
 		!strings.Contains(text, "system:serviceaccount:"+namespace+":reader") {
-		t.Errorf("a token without permission: %d %s", code, text)
+		t.Errorf("token without permission: got %d %q, want 403 with the user name", code, text)
 	}
 	if code, _ := s.doRequest(url, token+"x"); code != http.StatusUnauthorized {
-		t.Errorf("invalid token: %d", code)
+		t.Errorf("invalid token: got %d, want 401", code)
 	}
 	server.Grant(t, "system:serviceaccount:"+namespace+":reader",
 		rbacv1.PolicyRule{NonResourceURLs: []string{"/debug/*"}, Verbs: []string{"get"}})
 	if code, text := s.doRequest("https://"+s.debug+"/debug/owners", token); code != http.StatusOK {
-		t.Errorf("a token with permission: %d %s", code, text)
+		t.Errorf("token with permission: got %d %q, want 200", code, text)
 	}
 }
 
-func newClient(t *testing.T, config *rest.Config) *kube.Client {
+func newClient(t *testing.T, cfg *rest.Config) *kube.Client {
 	t.Helper()
-	client, err := kube.NewClient(config, "unstale-test")
+	client, err := kube.NewClient(cfg, "unstale-test")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/controller"
-	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -19,7 +18,8 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// The JSON format of the types in this file is stable.
+// The types in this file are the debug API. Their JSON format is stable, and docs/reference/debug.md is generated from
+// their comments.
 
 // Status describes this agent.
 type Status struct {
@@ -27,9 +27,9 @@ type Status struct {
 	Role           string          `json:"role"`           // `agent` or `pruner`
 	StartTime      time.Time       `json:"startTime"`      // start time of the process
 	Uptime         config.Duration `json:"uptime"`         // time since the process started
-	Config         string          `json:"config"`         // the hash of the configuration in use
-	Generation     int64           `json:"generation"`     // how many configurations this process has applied
-	Mode           status.Mode     `json:"mode"`           // `Enforce` if the top-level mode is, or if any kernel table is enforced
+	Config         string          `json:"config"`         // hash of the configuration in use
+	Generation     int64           `json:"generation"`     // number of configurations that this process has applied
+	Mode           status.Mode     `json:"mode"`           // `Enforce` if the top-level mode or any kernel table is enforced, otherwise `Report`
 	Ready          bool            `json:"ready"`          // result of `/readyz`
 	Eligible       bool            `json:"eligible"`       // whether the agent can be elected
 	Active         bool            `json:"active"`         // whether the agent is in the active set
@@ -48,7 +48,7 @@ type Condition struct {
 	Message string `json:"message"` // reason for a failure, or a warning
 }
 
-// The states of a Member.
+// Values of Member.State.
 const (
 	MemberAlive    = "Alive"
 	MemberDeparted = "Departed"
@@ -58,15 +58,15 @@ const (
 type Member struct {
 	Name     string    `json:"name"`           // node name
 	Address  string    `json:"address"`        // last known gossip address
-	State    string    `json:"state"`          // Alive, or Departed for a day after it left or died
-	Since    time.Time `json:"since,omitzero"` // when it departed
+	State    string    `json:"state"`          // `Alive`, or `Departed` for one day after the member left or failed
+	Since    time.Time `json:"since,omitzero"` // time of departure
 	Role     string    `json:"role"`           // `agent` or `pruner`
 	Eligible bool      `json:"eligible"`       // whether the member can be elected
 	Version  string    `json:"version"`        // version of the binary
-	KeySet   string    `json:"keySet"`         // hash of its gossip keys; empty without encryption
+	KeySet   string    `json:"keySet"`         // hash of the member's gossip keys; empty without encryption
 }
 
-// ConvertMembers returns the live members, followed by the departed ones.
+// ConvertMembers converts gossip members to the debug API type. Live members precede departed ones.
 func ConvertMembers(alive []*gossip.Member, departed []gossip.Departure) []Member {
 	members := make([]Member, 0, len(alive)+len(departed))
 	for _, m := range alive {
@@ -80,8 +80,7 @@ func ConvertMembers(alive []*gossip.Member, departed []gossip.Departure) []Membe
 		members = append(members, member)
 	}
 	for _, d := range departed {
-		members = append(members, Member{Name: d.Name, Address: d.Address.String(), State: MemberDeparted,
-			Since: d.At.UTC()})
+		members = append(members, Member{Name: d.Name, Address: d.Address.String(), State: MemberDeparted, Since: d.At.UTC()})
 	}
 	return members
 }
@@ -89,38 +88,39 @@ func ConvertMembers(alive []*gossip.Member, departed []gossip.Departure) []Membe
 // Owner identifies the agent that sweeps a resource.
 type Owner struct {
 	Key    string `json:"key"`    // GROUP/RESOURCE/NAMESPACE/NAME, or GROUP/RESOURCE for a whole target; inactive agents show GROUP/RESOURCE/* instead of listing resources
-	Target string `json:"target"` // the configured target that it belongs to
+	Target string `json:"target"` // name of the target
 	Owner  string `json:"owner"`  // node name; empty if no agent is eligible
 }
 
 // Target describes a configured target and its last sweep. The results of other owners come from the SweepReport.
 type Target struct {
 	Target      string          `json:"target"`                // name of the target
-	Kind        string          `json:"kind"`                  // entries, objects, kernel, nodeRecovery
-	Mode        status.Mode     `json:"mode"`                  // `Report` or `Enforce`: whether anything is removed
+	Kind        string          `json:"kind"`                  // `entries`, `objects`, `kernel` or `nodeRecovery`
+	Mode        status.Mode     `json:"mode"`                  // `Enforce` if stale entries are removed, otherwise `Report`
 	GracePeriod config.Duration `json:"gracePeriod,omitempty"` // grace period, if the target has one
-	// GROUP/RESOURCE; empty for kernel tables, which have no election
-	Key        string    `json:"key"`
-	Owners     []string  `json:"owners"`               // nodes whose agents own its resources
-	State      string    `json:"state"`                // empty before the first sweep
-	Message    string    `json:"message"`              // details of the state
-	LastSweep  time.Time `json:"lastSweep,omitzero"`   // time of the last sweep, if any
-	Entries    int       `json:"entries"`              // number of entries
-	Removed    int64     `json:"removed"`              // total removals by all agents, from the SweepReport
-	Stale      int       `json:"stale"`                // number of stale entries
-	StaleNames []string  `json:"staleNames,omitempty"` // some of the stale names that other owners reported
+	Key         string          `json:"key"`                   // GROUP/RESOURCE; empty for kernel tables, which have no election
+	Owners      []string        `json:"owners"`                // nodes whose agents own the target's resources
+	State       string          `json:"state"`                 // outcome of the last sweep; empty before the first one
+	Message     string          `json:"message"`               // details of the state
+	LastSweep   time.Time       `json:"lastSweep,omitzero"`    // time of the last sweep, if any
+	Entries     int             `json:"entries"`               // number of entries
+	Removed     int64           `json:"removed"`               // total removals by all agents, from the SweepReport
+	Stale       int             `json:"stale"`                 // number of stale entries
+	StaleNames  []string        `json:"staleNames,omitempty"`  // some of the stale names that other owners reported
 	// Resources lists this agent's findings that match the query. Live entries are only counted.
 	Resources []status.ResourceReport `json:"resources"`
 
 	HasOtherOwners bool `json:"-"` // another agent owns part of the target
 }
 
-// SetResults combines the results of the agent on node with the other owners' rows in the SweepReport. local and
-// reported may be nil. t.Owners must be set.
+// SetResults fills in the state and the counts of t. It combines local, the last sweep by the agent on node, with the
+// other owners' rows in reported, the target's status in the SweepReport. Either may be nil. t.Mode and t.Owners must
+// already be set.
 func (t *Target) SetResults(node string, local *controller.TargetStatus, reported *v1alpha1.TargetStatus) {
 	t.Resources = []status.ResourceReport{}
 	if local != nil {
-		t.State, t.Message, t.LastSweep, t.Resources = string(local.Report.State), local.Report.Message, local.Time.UTC(), local.Report.Resources
+		t.State, t.Message = string(local.Report.State), local.Report.Message
+		t.LastSweep, t.Resources = local.Time.UTC(), local.Report.Resources
 		t.Entries, t.Stale = local.Report.Remaining()
 		if t.Mode != status.Enforce && t.Message == "" && local.Report.Count(verdict.Remove) > 0 {
 			t.Message = "nothing was removed, because the mode is Report"
@@ -141,13 +141,14 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 		}
 	}
 
-	rest := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
-	switch t.HasOtherOwners = len(rest) > 0; {
+	otherOwners := slices.DeleteFunc(slices.Clone(t.Owners), func(name string) bool { return name == node })
+	t.HasOtherOwners = len(otherOwners) > 0
+	switch {
 	case len(t.Owners) == 0:
 		t.Message = "no agent is eligible to own this target"
-	case t.Message != "":
+	case t.Message != "": // keep the message of the sweep
 	case t.HasOtherOwners:
-		t.Message = "more details are available from the agents on " + strings.Join(rest, ", ")
+		t.Message = "more details are available from the agents on " + strings.Join(otherOwners, ", ")
 	case local == nil:
 		t.Message = "not swept yet"
 	}
@@ -158,54 +159,14 @@ func (t *Target) needsAttention() bool {
 	return status.State(t.State).NeedsAttention() || len(t.Owners) == 0
 }
 
-// IsRoutine reports whether a finding describes ordinary live state, such as the key of an existing Node.
+// IsRoutine reports whether a finding describes ordinary live state, such as the entry of an existing Node. Such
+// findings are counted, but not listed by default.
 func IsRoutine(f *verdict.Finding) bool {
 	switch f.Reason {
 	case verdict.NodeExists, verdict.PodExists, verdict.AgentRunning, noderecovery.NodeReady:
 		return f.Verdict == verdict.Keep
-	case verdict.IPInUse, verdict.IPInUseOnOtherNode,
-		verdict.HostIP:
+	case verdict.IPInUse, verdict.IPInUseOnOtherNode, verdict.HostIP:
 		return f.Since.IsZero() // the IP has not been released
 	}
 	return false
-}
-
-// findings filters the findings of each target, and returns how many the limit omitted. Without a key or reason, it
-// drops IsRoutine findings. Otherwise, it also drops the targets that are known to have no match.
-func (q *Query) findings(targets []Target) (found []Target, more int) {
-	found = []Target{}
-	remaining, all := q.Limit, q.Key == "" && q.Reason == ""
-	for _, t := range targets {
-		if !matches(q.Target, t.Target) {
-			continue
-		}
-		resources := []status.ResourceReport{}
-		for _, r := range t.Resources {
-			shown, rest := filterItems(r.Findings, remaining, func(f *verdict.Finding) bool {
-				if all {
-					return !IsRoutine(f)
-				}
-				return matches(q.Key, f.Key) && matches(q.Reason, string(f.Reason))
-			})
-			remaining, more = remaining-len(shown), more+rest
-			if len(shown) > 0 {
-				r.Findings = shown
-				resources = append(resources, r)
-			}
-		}
-		if t.Resources = resources; len(resources) > 0 || all || t.HasOtherOwners || t.State == "" {
-			found = append(found, t)
-		}
-	}
-	return found, more
-}
-
-// releasedIPs returns the IPs that match the query, up to its limit, and how many more match.
-func (q *Query) releasedIPs(lost []kernel.ReleasedIP) ([]kernel.ReleasedIP, int) {
-	return filterItems(lost, q.Limit, func(r *kernel.ReleasedIP) bool {
-		return matches(q.Key, r.IP) && (q.Target == "" && matches(q.Reason, r.Reason) ||
-			slices.ContainsFunc(r.Tables, func(t kernel.ReleasedIPTable) bool {
-				return matches(q.Target, t.Target) && matches(q.Reason, t.Reason)
-			}))
-	})
 }

@@ -21,14 +21,16 @@ import (
 )
 
 const (
-	// allowTTL and denyTTL are how long authorization results are cached. Without the cache, scraping 5,000 agents
-	// would cause hundreds of API requests per second.
-	allowTTL, denyTTL = 5 * time.Minute, 10 * time.Second
+	// allowTTL is how long a successful authorization is cached. Without the cache, scraping 5,000 agents would cause
+	// hundreds of API requests per second.
+	allowTTL = 5 * time.Minute
+	// denyTTL is how long a denial is cached. It is short, so that new permissions take effect quickly.
+	denyTTL = 10 * time.Second
 	// authCacheSize limits the cached authorization results.
 	authCacheSize = 1000
 	// maxReviews limits concurrent reviews. Further requests wait.
 	maxReviews = 4
-	// reviewTimeout limits a review, including the wait for its turn.
+	// reviewTimeout limits a review, including the time spent waiting for maxReviews.
 	reviewTimeout = 5 * time.Second
 )
 
@@ -39,14 +41,17 @@ var (
 
 // Authorizer authorizes bearer tokens with TokenReviews and SubjectAccessReviews. It is safe for concurrent use.
 type Authorizer struct {
-	api     *kube.Client
+	client  *kube.Client
 	log     *zap.Logger
-	reviews chan struct{} // semaphore
+	reviews chan struct{} // semaphore with the capacity maxReviews
 
 	mu      sync.Mutex
-	cache   map[[sha256.Size]byte]authResult // by token and path; guarded by mu
-	lastErr string                           // guarded by mu
+	cache   map[authCacheKey]authResult // guarded by mu
+	lastErr string                      // last error logged; guarded by mu
 }
+
+// authCacheKey is the SHA-256 of a token and a path. Tokens are not kept in memory.
+type authCacheKey [sha256.Size]byte
 
 // authResult is the outcome of a review.
 type authResult struct {
@@ -56,14 +61,14 @@ type authResult struct {
 }
 
 // NewAuthorizer returns an Authorizer. The client needs its own rate limiter, so that invalid tokens cannot starve the agent.
-func NewAuthorizer(api *kube.Client, log *zap.Logger) *Authorizer {
-	return &Authorizer{api: api, log: log, reviews: make(chan struct{}, maxReviews), cache: map[[sha256.Size]byte]authResult{}}
+func NewAuthorizer(client *kube.Client, log *zap.Logger) *Authorizer {
+	return &Authorizer{client: client, log: log, reviews: make(chan struct{}, maxReviews), cache: map[authCacheKey]authResult{}}
 }
 
 // withAuth requires authorization for all paths except health checks.
 func (a *Authorizer) withAuth(handler http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if !isHealth(r.URL.Path) {
+		if !isProbePath(r.URL.Path) {
 			if result := a.authorize(r); result.code != http.StatusOK {
 				if result.code == http.StatusUnauthorized {
 					w.Header().Set("WWW-Authenticate", "Bearer")
@@ -83,8 +88,8 @@ func (a *Authorizer) authorize(r *http.Request) authResult {
 		return authResult{code: http.StatusUnauthorized,
 			message: "a bearer token is required; get one with kubectl create token, and send Authorization: Bearer TOKEN"}
 	}
-	id := sha256.Sum256([]byte(token + "\x00" + r.URL.Path))
-	if result, ok := a.getCached(id); ok {
+	key := authCacheKey(sha256.Sum256([]byte(token + "\x00" + r.URL.Path)))
+	if result, ok := a.getCached(key); ok {
 		return result
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), reviewTimeout)
@@ -95,7 +100,7 @@ func (a *Authorizer) authorize(r *http.Request) authResult {
 	case <-ctx.Done():
 		return authResult{code: http.StatusServiceUnavailable, message: "too many concurrent reviews; try again"}
 	}
-	if result, ok := a.getCached(id); ok { // a concurrent request completed the review
+	if result, ok := a.getCached(key); ok { // a concurrent request completed the review
 		return result
 	}
 	result, err := a.review(ctx, token, r.URL.Path)
@@ -103,14 +108,13 @@ func (a *Authorizer) authorize(r *http.Request) authResult {
 		if r.Context().Err() == nil {
 			a.logError(err)
 		}
-		return authResult{code: http.StatusServiceUnavailable,
-			message: "the token could not be reviewed; see the agent's log"}
+		return authResult{code: http.StatusServiceUnavailable, message: "the token could not be reviewed; see the agent's log"}
 	}
 	result.expires = time.Now().Add(denyTTL)
 	if result.code == http.StatusOK {
 		result.expires = time.Now().Add(allowTTL)
 	}
-	a.addToCache(id, result)
+	a.addToCache(key, result)
 	return result
 }
 
@@ -124,30 +128,32 @@ func (a *Authorizer) logError(err error) {
 	}
 }
 
-func (a *Authorizer) getCached(id [sha256.Size]byte) (authResult, bool) {
+// getCached returns a cached result, unless it has expired.
+func (a *Authorizer) getCached(key authCacheKey) (authResult, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	result, ok := a.cache[id]
+	result, ok := a.cache[key]
 	return result, ok && time.Now().Before(result.expires)
 }
 
-func (a *Authorizer) addToCache(id [sha256.Size]byte, result authResult) {
+// addToCache stores a result. If the cache is full, it evicts denials and expired results, or failing that, everything.
+func (a *Authorizer) addToCache(key authCacheKey, result authResult) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if len(a.cache) >= authCacheSize {
 		// Evict denials first, because unauthenticated clients can create any number of them.
 		now := time.Now()
-		maps.DeleteFunc(a.cache, func(_ [sha256.Size]byte, old authResult) bool {
+		maps.DeleteFunc(a.cache, func(_ authCacheKey, old authResult) bool {
 			return old.code != http.StatusOK || !now.Before(old.expires)
 		})
 	}
 	if len(a.cache) >= authCacheSize {
 		clear(a.cache)
 	}
-	a.cache[id] = result
+	a.cache[key] = result
 }
 
-// review authenticates the token, and checks that its user may get the path.
+// review authenticates the token, and checks that its user may get the path. A denial is a result, not an error.
 func (a *Authorizer) review(ctx context.Context, token, path string) (authResult, error) {
 	tokenReview := authenticationv1.TokenReview{
 		TypeMeta: metav1.TypeMeta{APIVersion: "authentication.k8s.io/v1", Kind: "TokenReview"},
@@ -157,15 +163,14 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 		return authResult{}, fmt.Errorf("create TokenReview: %w", kube.Explain(err))
 	}
 	if !tokenReview.Status.Authenticated {
-		return authResult{code: http.StatusUnauthorized, message: "the token is invalid or has expired"},
-			nil
+		return authResult{code: http.StatusUnauthorized, message: "the token is invalid or has expired"}, nil
 	}
 	user := tokenReview.Status.User
 	accessReview := authorizationv1.SubjectAccessReview{
 		TypeMeta: metav1.TypeMeta{APIVersion: "authorization.k8s.io/v1", Kind: "SubjectAccessReview"},
 		Spec: authorizationv1.SubjectAccessReviewSpec{
-			User: user.Username, UID: user.UID, Groups: user.Groups, Extra: make(map[string]authorizationv1.ExtraValue,
-				len(user.Extra)),
+			User: user.Username, UID: user.UID, Groups: user.Groups,
+			Extra:                 make(map[string]authorizationv1.ExtraValue, len(user.Extra)),
 			NonResourceAttributes: &authorizationv1.NonResourceAttributes{Path: path, Verb: "get"},
 		},
 	}
@@ -176,9 +181,8 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 		return authResult{}, fmt.Errorf("create SubjectAccessReview: %w", kube.Explain(err))
 	}
 	if !accessReview.Status.Allowed || accessReview.Status.Denied {
-		return authResult{code: http.StatusForbidden,
-			message: fmt.Sprintf("%s may not read this; a ClusterRole with nonResourceURLs: [%q], verbs: [get] allows it",
-				user.Username, path)}, nil
+		message := fmt.Sprintf("user %s cannot get this path; grant a ClusterRole with nonResourceURLs: [%q], verbs: [get]", user.Username, path)
+		return authResult{code: http.StatusForbidden, message: message}, nil
 	}
 	return authResult{code: http.StatusOK}, nil
 }
@@ -191,8 +195,16 @@ func (a *Authorizer) create(ctx context.Context, resource schema.GroupVersionRes
 	}
 	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
 	defer cancel()
-	if body, err = a.api.CreateRaw(ctx, kube.Ref{Resource: resource}, body); err != nil {
+	if body, err = a.client.CreateRaw(ctx, kube.Ref{Resource: resource}, body); err != nil {
 		return err
 	}
 	return json.Unmarshal(body, review)
+}
+
+// AccessRules returns the RBAC rules that an agent needs to authorize bearer tokens.
+func AccessRules() []kube.Rule {
+	return []kube.Rule{
+		kube.Allow("", tokenReviews.Group, tokenReviews.Resource, "create"),
+		kube.Allow("", accessReviews.Group, accessReviews.Resource, "create"),
+	}
 }

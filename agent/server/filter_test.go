@@ -1,0 +1,74 @@
+package server
+
+import (
+	"context"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+)
+
+func TestOnLoopback(t *testing.T) {
+	for local, want := range map[string]bool{
+		"127.0.0.1:9810": true, "127.8.8.8:9810": true, "[::1]:9810": true, "[::ffff:127.0.0.1]:9810": true,
+		"192.0.2.1:9810": false, "[2001:db8::1]:9810": false,
+	} {
+		address, err := net.ResolveTCPAddr("tcp", local)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := new(http.Request).WithContext(context.WithValue(t.Context(), http.LocalAddrContextKey, net.Addr(address)))
+		if got := onLoopback(r); got != want {
+			t.Errorf("onLoopback(%s) = %t, want %t", local, got, want)
+		}
+	}
+	if !onLoopback(new(http.Request)) {
+		t.Error("onLoopback(unknown address) = false, want true")
+	}
+}
+
+// FuzzHTTP checks that no request causes a server error, bypasses filterRequests, or is echoed at length.
+func FuzzHTTP(f *testing.F) {
+	for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery", "decisions", "config"} {
+		f.Add("GET", "/debug/"+kind, "target=a&key=b&reason=c&limit=2", "localhost:9810")
+	}
+	f.Add("GET", "/", "q=%3Cscript%3E", "localhost")
+	f.Add("GET", "/readyz", "verbose", "127.0.0.1")
+	f.Add("POST", "/debug/../healthz", "limit=%zz", "evil.example")
+	f.Add("HEAD", "//debug//members", ";", "[::1]")
+	f.Add("GET", "//", "verbose", "[::1]")
+	var handler http.Handler
+	f.Fuzz(func(t *testing.T, method, path, query, host string) {
+		if handler == nil {
+			handler = filterRequests(NewHandler(newSampleView(t), false))
+		}
+		r := httptest.NewRequest(http.MethodGet, "/", nil)
+		r.Method, r.URL.Path, r.URL.RawQuery, r.Host = method, path, query, host
+		w := httptest.NewRecorder()
+		handler.ServeHTTP(w, r)
+		switch w.Code {
+		case 200, 400, 403, 404, 405:
+		case http.StatusMovedPermanently, http.StatusTemporaryRedirect, http.StatusPermanentRedirect:
+			// ServeMux may add a trailing slash.
+			if to := w.Header().Get("Location"); !strings.HasPrefix(to, "/debug/") {
+				t.Errorf("%q redirects to %q, want a path under /debug/", path, to)
+			}
+			return
+		default:
+			t.Errorf("%s %q?%q, Host %q: unexpected status %d", method, path, query, host, w.Code)
+		}
+		if w.Code == http.StatusOK && (method != "GET" && method != "HEAD" || !isIPOrLocalhost(host)) {
+			t.Errorf("%s with Host %q was served", method, host)
+		}
+		if w.Code != http.StatusOK && w.Body.Len() > 1000 {
+			t.Errorf("response with status %d has %d bytes, want at most 1000", w.Code, w.Body.Len())
+		}
+		if origin := w.Header().Get("Access-Control-Allow-Origin"); origin != "" {
+			t.Errorf("response allows cross-origin requests from %q", origin)
+		}
+		if strings.Contains(w.Header().Get("Content-Type"), "html") && w.Header().Get("Content-Security-Policy") != contentSecurityPolicy {
+			t.Errorf("HTML response lacks the content security policy: %v", w.Header())
+		}
+	})
+}
