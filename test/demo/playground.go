@@ -3,129 +3,127 @@ package main
 import (
 	"bufio"
 	"context"
-	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// watcher is the configuration of the agent that is left running, which only reports.
-const watcher = `apiVersion: unstale.dev/v1alpha1
+// debugAddress is the default address of an agent's status page.
+const debugAddress = "127.0.0.1:9810"
+
+// playgroundConfig configures the playground's agent, which runs in the default Report mode.
+const playgroundConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 sweepInterval: 5s
 presets: [nri-plugins, nfd, kubernetes]
 gossip: {bindAddress: 127.0.0.1, insecure: true}
 `
 
-// page is where the watcher's page is, by default.
-const page = "127.0.0.1:9810"
-
-// pools is a resource that no preset knows.
-var pools = apiserver.CRD{Group: "example.com", Plural: "gpupools", Kind: "GPUPool"}
-
-// keep makes 24 nodes, and what 3 deleted ones have left, with an agent that only reports. It returns after Enter or
-// Ctrl-C.
-func (c *cluster) keep(ctx context.Context, f *fleet) error {
-	var nodes []string
-	for i := range 24 {
-		nodes = append(nodes, fmt.Sprintf("worker-%d", i+1))
-	}
-	gone := []string{"worker-25", "worker-26", "worker-27"}
-	if err := c.leaveBehind(ctx, nodes, gone); err != nil {
-		return err
-	}
-	// The agents from before were killed, and would stand in the report for an hour.
-	if _, err := c.client.Resource(sweepReports).Patch(ctx, report, types.MergePatchType, []byte(`{"status": null}`),
-		metav1.PatchOptions{}, "status"); err != nil {
-		return fmt.Errorf("empty the SweepReport: %w", err)
-	}
-	file := filepath.Join(f.dir, "watcher.yaml")
-	if err := os.WriteFile(file, []byte(watcher), 0o600); err != nil {
-		return err
-	}
-	if err := f.run(nodes[0], file); err != nil {
-		return err
-	}
-	if err := retry(ctx, "wait for the agent's report", func() error {
-		status, err := c.getReport(ctx)
-		if err != nil {
-			return err
-		}
-		if _, ok := status.Nodes[nodes[0]]; !ok {
-			return errors.New("the agent is not listed")
-		}
-		if t := status.Target("nfd-features"); t == nil || t.Stale != int64(len(gone)) {
-			return fmt.Errorf("unexpected status of nfd-features: %+v", t)
-		}
-		return nil
-	}); err != nil {
-		return f.explain(err)
-	}
-	fmt.Printf(`
-Three more nodes are gone, and have left entries behind. An agent looks on, and removes nothing. Try:
+// playgroundHelp is printed once the playground is ready. screenshots.sh waits for its last line.
+const playgroundHelp = `
+The cluster now has 24 more Nodes, and stale entries of three deleted ones. An agent is running in Report mode. Try:
 
     export KUBECONFIG=%s
-    %[2]s                  # what is left?
-    %[2]s why worker-25    # where, and why?
-    %[2]s sweep            # remove it, after a minute's grace; undo puts it back
+    %[2]s                  # list stale entries
+    %[2]s why worker-25    # explain the entries of one node
+    %[2]s sweep            # remove them after a one-minute grace period; "undo" restores them
 
-The agent's page is http://127.0.0.1:9810/. All of this runs until you press Enter (or Ctrl-C).
-`, f.tool.kubeconfig, f.tool.program)
-	enter := make(chan struct{})
-	go func() {
-		if _, err := bufio.NewReader(os.Stdin).ReadString('\n'); err == nil { // without a terminal, until a signal
-			close(enter)
-		}
-	}()
-	select {
-	case <-enter:
-	case <-ctx.Done():
+The status page is at http://%s/. Press Enter or Ctrl-C to stop.
+`
+
+const nodeFeatureManifest = `apiVersion: nfd.k8s-sigs.io/v1alpha1
+kind: NodeFeature
+metadata: {name: %s, labels: {nfd.node.kubernetes.io/node-name: %[1]s}}
+spec: {}`
+
+const gpuPoolManifest = `apiVersion: example.com/v1
+kind: GPUPool
+metadata: {name: a100}
+status: {nodes: {%s}}`
+
+// gpuPools is a resource that no preset covers, so that the CLI has something to discover.
+var gpuPools = apiserver.CRD{Group: "example.com", Plural: "gpupools", Kind: "GPUPool"}
+
+// runPlayground adds new stale entries to the cluster, and runs one agent until the user presses Enter or ctx is done.
+func (d *demo) runPlayground(ctx context.Context) error {
+	var live []string
+	for i := range 24 {
+		live = append(live, fmt.Sprintf("worker-%d", i+1))
 	}
+	deleted := []string{"worker-25", "worker-26", "worker-27"}
+	if err := d.cluster.createNodes(ctx, live); err != nil {
+		return err
+	}
+	if err := d.cluster.createPerNodeState(ctx, slices.Concat(live, deleted)); err != nil {
+		return err
+	}
+	if err := d.startPlaygroundAgent(ctx, live[0], len(deleted)); err != nil {
+		return d.agents.withLogs(err)
+	}
+	fmt.Printf(playgroundHelp, d.cli.kubeconfig, d.cli.binary, debugAddress)
+	waitForEnter(ctx)
 	fmt.Println("Stopping the API server and removing its data.")
 	return nil
 }
 
-// leaveBehind makes Nodes, and what products have written for these and for nodes that are gone.
-func (c *cluster) leaveBehind(ctx context.Context, nodes, gone []string) error {
-	all := slices.Concat(nodes, gone)
-	each := func(format, separator string) string {
-		var texts []string
-		for _, node := range all {
-			texts = append(texts, strings.ReplaceAll(format, "NODE", node))
-		}
-		return strings.Join(texts, separator)
+// startPlaygroundAgent starts an agent on node, and waits until it reports the expected number of stale NodeFeatures.
+func (d *demo) startPlaygroundAgent(ctx context.Context, node string, wantStale int) error {
+	// The previous agents were killed, so they did not remove themselves from the SweepReport.
+	_, err := d.cluster.client.Resource(v1alpha1.SweepReports).Patch(ctx, reportName, types.MergePatchType, []byte(`{"status": null}`), metav1.PatchOptions{}, "status")
+	if err != nil {
+		return fmt.Errorf("reset the SweepReport: %w", err)
 	}
-	if err := c.createNodes(ctx, nodes); err != nil {
+	if err := d.agents.start(node, playgroundConfig); err != nil {
 		return err
 	}
-	for _, definition := range []string{apiserver.NodeFeatureCRD, pools.YAML()} {
-		if err := c.create(ctx, apiserver.CRDs, "", definition); err != nil {
+	if err := d.cluster.waitForAgents(ctx, node); err != nil {
+		return err
+	}
+	return d.cluster.waitForReport(ctx, func(report *v1alpha1.SweepReportStatus) error {
+		if target := report.Target("nfd-features"); target == nil || target.Stale != int64(wantStale) {
+			return fmt.Errorf("unexpected status of nfd-features: %+v", target)
+		}
+		return nil
+	})
+}
+
+// createPerNodeState creates a NodeFeature for each node, and a TopologyAwarePolicy and a GPUPool with an entry for each.
+func (c *cluster) createPerNodeState(ctx context.Context, nodes []string) error {
+	for _, crd := range []string{apiserver.NodeFeatureCRD, gpuPools.YAML()} {
+		if err := c.create(ctx, apiserver.CRDs, "", crd); err != nil {
 			return err
 		}
 	}
-	for _, node := range all {
-		if err := c.create(ctx, apiserver.NodeFeatures, namespace, strings.ReplaceAll(`apiVersion: nfd.k8s-sigs.io/v1alpha1
-kind: NodeFeature
-metadata: {name: NODE, labels: {nfd.node.kubernetes.io/node-name: NODE}}
-spec: {}`, "NODE", node)); err != nil {
+	var poolEntries []string
+	for _, node := range nodes {
+		if err := c.create(ctx, apiserver.NodeFeatures, metav1.NamespaceSystem, fmt.Sprintf(nodeFeatureManifest, node)); err != nil {
 			return err
 		}
+		poolEntries = append(poolEntries, node+": {ready: true}")
 	}
-	if err := c.create(ctx, apiserver.TopologyAwarePolicies, namespace, `apiVersion: config.nri/v1alpha1
-kind: TopologyAwarePolicy
-metadata: {name: workers}
-spec: {}
-status: {nodes: {`+each(`NODE: {status: Success, generation: 1, errors: "", timestamp: "2026-07-01T12:00:00Z"}`, ", ")+
-		"}}"); err != nil {
+	if err := c.createPolicy(ctx, "workers", nodes); err != nil {
 		return err
 	}
-	return c.create(ctx, pools.GVR(), "default", "{apiVersion: example.com/v1, kind: GPUPool, metadata: {name: a100}, "+
-		"status: {nodes: {"+each("NODE: {ready: true}", ", ")+"}}}")
+	return c.create(ctx, gpuPools.GVR(), metav1.NamespaceDefault, fmt.Sprintf(gpuPoolManifest, strings.Join(poolEntries, ", ")))
+}
+
+// waitForEnter blocks until a line is read from stdin or ctx is done. If stdin is closed, it waits only for ctx.
+func waitForEnter(ctx context.Context) {
+	pressed := make(chan struct{})
+	go func() {
+		if _, err := bufio.NewReader(os.Stdin).ReadString('\n'); err == nil {
+			close(pressed)
+		}
+	}()
+	select {
+	case <-pressed:
+	case <-ctx.Done():
+	}
 }

@@ -3,161 +3,222 @@ package main
 import (
 	"context"
 	"fmt"
-	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
 
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// agents prepares the fleet: a gossip key, and the SweepReport.
-func (c *cluster) agents(ctx context.Context, tool *tool, dir string) (*fleet, error) {
-	f := &fleet{tool: tool, dir: dir, agents: map[string]*exec.Cmd{}, ended: map[string]chan error{}}
-	if err := os.WriteFile(filepath.Join(dir, "gossip.key"), []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
-		return nil, err
-	}
-	if err := c.create(ctx, apiserver.CRDs, "", deploy.SweepReportCRD); err != nil {
-		return nil, err
-	}
-	return f, c.create(ctx, sweepReports, "", deploy.SweepReport)
-}
+// The nodes at the start of the demo.
+var (
+	liveNodes    = []string{"node-1", "node-2", "node-3", "node-4", "node-5"}
+	deletedNodes = []string{"node-6", "node-7", "node-8"}
+	allNodes     = slices.Concat(liveNodes, deletedNodes)
+)
 
-// play lets nodes go in every way there is, and checks what becomes of their keys.
-func (f *fleet) play(ctx context.Context, c *cluster) error {
-	var mu sync.Mutex
-	gone := map[string]bool{} // guarded by mu
-	watching, stopWatching := context.WithCancel(ctx)
-	defer stopWatching()
-	guard, err := c.watch(watching, func(name string) bool {
-		mu.Lock()
-		defer mu.Unlock()
-		return !gone[name]
-	})
-	if err != nil {
-		return err
-	}
-	leaves := func(name string) {
-		mu.Lock()
-		defer mu.Unlock()
-		gone[name] = true
-	}
+const planConfig = `apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+gracePeriod: %s
+presets: [nri-plugins]
+`
 
-	step("An agent on each node, on 127.0.0.11 to 15. They find one another by gossip, and agree which of them " +
-		"cleans the policy")
-	for i, name := range living {
-		if err := f.start(name, i); err != nil {
-			return err
-		}
-	}
-	if err := c.inReport(ctx, living); err != nil {
-		return f.explain(err)
-	}
-	fmt.Println("    ✓ the SweepReport has all five agents")
-	if err := c.goes(ctx, departed...); err != nil {
-		return f.explain(err)
-	}
-	remover, err := f.remover(departed[0])
-	if err != nil {
-		return f.explain(err)
-	}
-	fmt.Printf("    %s removed them, and logged what puts each back:\n", remover)
-	if err := f.say(remover, " removing "); err != nil {
-		return err
-	}
-	owner, err := c.waitForOwner(ctx)
-	if err != nil {
-		return f.explain(err)
-	}
-	fmt.Printf("    the owner of the policy is %s\n", owner)
-	others := slices.DeleteFunc(slices.Clone(living), func(name string) bool { return name == owner })
+const agentConfig = `apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+mode: Enforce
+gracePeriod: %s
+sweepInterval: 5s
+presets: [nri-plugins]
+gossip: {bindAddress: 127.0.0.%d, keyFile: %q, peers: ["127.0.0.11:7947", "127.0.0.12:7947", "127.0.0.13:7947"]}
+http: {debugAddress: "", metricsAddress: ""}
+`
 
-	leaver := others[0]
-	step(fmt.Sprintf("%s leaves: its Node is deleted, and its agent gets SIGTERM. Its entry in the SweepReport goes "+
-		"before it ends;\n"+
-		"    the owner removes the node's key in the policy a grace (%s) later", leaver, grace))
-	leaves(leaver)
-	if err := c.deleteNode(ctx, leaver); err != nil {
+// showPlan creates a policy with stale entries, and shows that "unstale plan" finds them without changing anything.
+func (d *demo) showPlan(ctx context.Context) error {
+	printStep("Create five Nodes and a TopologyAwarePolicy (containers/nri-plugins)")
+	printLine("Each node has an entry in the policy's status. Three deleted nodes have left theirs behind.")
+	if err := d.cluster.createNodes(ctx, liveNodes); err != nil {
 		return err
 	}
-	exit, err := f.signal(leaver, syscall.SIGTERM)
-	if err != nil {
+	if err := d.cluster.create(ctx, apiserver.CRDs, "", apiserver.TopologyAwarePolicyCRD); err != nil {
 		return err
 	}
-	if exit != 0 {
-		return f.explain(fmt.Errorf("the agent of %s ended with status %d", leaver, exit))
-	}
-	status, err := c.getReport(ctx)
-	if err != nil {
+	if err := d.cluster.createPolicy(ctx, policyName, allNodes); err != nil {
 		return err
 	}
-	if _, ok := status.Nodes[leaver]; ok {
-		return f.explain(fmt.Errorf("%s has ended, and is still in the SweepReport", leaver))
-	}
-	if err := c.goes(ctx, leaver); err != nil {
-		return f.explain(err)
+	if err := d.cluster.printEntries(ctx); err != nil {
+		return err
 	}
 
-	victim := others[1]
-	step(fmt.Sprintf("%s loses its power: its agent is killed with SIGKILL, and its Node is deleted. So does %s, "+
-		"the owner itself.\n"+
-		"    Gossip notices within about 10 s. The next owner waits a grace (%s), and removes both keys", victim, owner,
-		grace))
-	for _, name := range []string{victim, owner} {
-		leaves(name)
-		if _, err := f.signal(name, syscall.SIGKILL); err != nil {
-			return err
-		}
-		if err := c.deleteNode(ctx, name); err != nil {
-			return err
-		}
+	printStep("Preview the cleanup")
+	if err := os.WriteFile(d.cli.configFile, fmt.Appendf(nil, planConfig, gracePeriod), 0o600); err != nil {
+		return err
 	}
-	if err := c.goes(ctx, victim, owner); err != nil {
-		return f.explain(err)
-	}
-	heir, err := f.remover(owner)
+	printLine("$ unstale plan --exit-code --config unstale.yaml")
+	output, err := d.cli.plan(ctx, exitStale)
 	if err != nil {
-		return f.explain(err)
-	}
-	if heir == owner {
-		return f.explain(fmt.Errorf("the key of %s was removed by itself, although it was dead", owner))
-	}
-	fmt.Printf("    ✓ removed by %s, the next owner\n", heir)
-
-	step("What is left")
-	if err := c.show(ctx); err != nil {
 		return err
 	}
-	if err := c.expect(ctx, "the keys of the two living nodes are there, all others are gone", others[2:]); err != nil {
+	for line := range strings.Lines(output) {
+		printLine("%s", strings.TrimSuffix(line, "\n"))
+	}
+	if err := d.cluster.verifyEntries(ctx, allNodes); err != nil {
 		return err
 	}
-	if err := c.expectUntouched(ctx); err != nil {
-		return err
-	}
-	stopWatching()
-	<-guard.done
-	if guard.lost != nil {
-		return guard.lost
-	}
-	fmt.Printf("    ✓ in none of the %d states that the policy was in did a living node's key lack\n", guard.seen)
+	printCheck("plan changed nothing")
 	return nil
 }
 
-// explain adds what the agents logged last.
-func (f *fleet) explain(err error) error {
-	for _, name := range slices.Sorted(maps.Keys(f.agents)) {
-		text, readErr := os.ReadFile(f.log(name))
-		if readErr != nil {
-			continue
-		}
-		lines := strings.Split(strings.TrimSpace(string(text)), "\n")
-		err = fmt.Errorf("%w\n%s logged:\n    %s", err, name, strings.Join(lines[max(0, len(lines)-15):], "\n    "))
+// showCleanup starts the agents, simulates a graceful shutdown and two node failures, and verifies that only the entries
+// of deleted nodes are removed.
+func (d *demo) showCleanup(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx) // stops the monitor on an early return
+	defer cancel()
+	monitor, err := d.cluster.startSafetyMonitor(ctx, liveNodes)
+	if err != nil {
+		return err
 	}
-	return err
+	if err := d.startAgents(ctx); err != nil {
+		return err
+	}
+	owner, err := d.showFirstSweep(ctx)
+	if err != nil {
+		return err
+	}
+	others := slices.DeleteFunc(slices.Clone(liveNodes), func(node string) bool { return node == owner })
+	if err := d.showGracefulShutdown(ctx, monitor, others[0]); err != nil {
+		return err
+	}
+	if err := d.showNodeFailure(ctx, monitor, others[1], owner); err != nil {
+		return err
+	}
+	return d.showResult(ctx, monitor, others[2:])
+}
+
+// startAgents creates the SweepReport and a gossip key, and starts an agent for each live node.
+func (d *demo) startAgents(ctx context.Context) error {
+	printStep("Start an agent on each node")
+	printLine("The agents listen on 127.0.0.11 to 127.0.0.15, discover each other through gossip, and elect an owner for the policy.")
+	if err := d.cluster.create(ctx, apiserver.CRDs, "", deploy.SweepReportCRD); err != nil {
+		return err
+	}
+	if err := d.cluster.create(ctx, v1alpha1.SweepReports, "", deploy.SweepReport); err != nil {
+		return err
+	}
+	keyFile := filepath.Join(d.dir, "gossip.key")
+	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
+		return err
+	}
+	for i, node := range liveNodes {
+		if err := d.agents.start(node, fmt.Sprintf(agentConfig, gracePeriod, 11+i, keyFile)); err != nil {
+			return err
+		}
+	}
+	if err := d.cluster.waitForAgents(ctx, liveNodes...); err != nil {
+		return err
+	}
+	printCheck("the SweepReport lists all five agents")
+	return nil
+}
+
+// showFirstSweep waits until the initial stale entries are removed, and returns the node whose agent owns the policy.
+func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
+	if err := d.cluster.waitForRemoval(ctx, deletedNodes...); err != nil {
+		return "", err
+	}
+	printLine("Each removal is logged with an undo record:")
+	for _, key := range deletedNodes {
+		node, line, err := d.agents.findRemoval(liveNodes, key)
+		if err != nil {
+			return "", err
+		}
+		printLine("  %s: %.200s…", node, line)
+	}
+	owner, err := d.cluster.waitForOwner(ctx)
+	if err != nil {
+		return "", err
+	}
+	printCheck("the agent on %s owns the policy", owner)
+	return owner, nil
+}
+
+// showGracefulShutdown deletes a Node and stops its agent with SIGTERM.
+func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor, node string) error {
+	printStep("Shut down %s gracefully", node)
+	printLine("Its Node is deleted and its agent receives SIGTERM. The owner removes its entry after the grace period (%s).", gracePeriod)
+	monitor.allowRemoval(node)
+	if err := d.cluster.deleteNode(ctx, node); err != nil {
+		return err
+	}
+	code, err := d.agents.stop(node, syscall.SIGTERM)
+	if err != nil {
+		return err
+	}
+	if code != 0 {
+		return fmt.Errorf("the agent on %s exited with code %d", node, code)
+	}
+	report, err := d.cluster.getReport(ctx)
+	if err != nil {
+		return err
+	}
+	if _, ok := report.Nodes[node]; ok {
+		return fmt.Errorf("the agent on %s has exited, but the SweepReport still lists it", node)
+	}
+	printCheck("the agent left the SweepReport before it exited")
+	return d.cluster.waitForRemoval(ctx, node)
+}
+
+// showNodeFailure kills the agents of a node and of the policy's owner, and deletes both Nodes.
+func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node, owner string) error {
+	printStep("Simulate a power failure on %s and on the owner, %s", node, owner)
+	printLine("Both agents receive SIGKILL and both Nodes are deleted. Gossip detects the failures in about 10s.")
+	printLine("A new owner then waits for the grace period (%s) and removes both entries.", gracePeriod)
+	for _, name := range []string{node, owner} {
+		monitor.allowRemoval(name)
+		if _, err := d.agents.stop(name, syscall.SIGKILL); err != nil {
+			return err
+		}
+		if err := d.cluster.deleteNode(ctx, name); err != nil {
+			return err
+		}
+	}
+	if err := d.cluster.waitForRemoval(ctx, node, owner); err != nil {
+		return err
+	}
+	newOwner, _, err := d.agents.findRemoval(liveNodes, owner)
+	if err != nil {
+		return err
+	}
+	if newOwner == owner {
+		return fmt.Errorf("the agent on %s removed its own entry before it was killed", owner)
+	}
+	printCheck("the agent on %s took over", newOwner)
+	return nil
+}
+
+// showResult verifies that the entries of the remaining nodes were never changed, and that no stale entry is left.
+func (d *demo) showResult(ctx context.Context, monitor *safetyMonitor, remaining []string) error {
+	printStep("Verify the result")
+	if err := d.cluster.printEntries(ctx); err != nil {
+		return err
+	}
+	if err := d.cluster.verifyEntries(ctx, remaining); err != nil {
+		return err
+	}
+	printCheck("only the entries of the two live nodes remain, with their original values")
+	versions, err := monitor.stop()
+	if err != nil {
+		return err
+	}
+	printCheck("all %d updates of the policy kept the entries of live nodes", versions)
+	if _, err := d.cli.plan(ctx, 0); err != nil {
+		return err
+	}
+	printCheck("plan finds nothing to remove")
+	return nil
 }

@@ -1,26 +1,24 @@
 #!/bin/sh
-# Makes the pictures of the README from what a demo leaves: screenshots.sh FOLDER. It needs chromium.
+# Runs the demo and saves a screenshot of the status page as DIRECTORY/page.png. Requires Chromium.
+#
+# Usage: screenshots.sh DIRECTORY
 set -eu
 cd "$(dirname "$0")/../.."
-folder=$(realpath "$1")
-dir=$(mktemp -d)
-demo=
-trap '[ -z "$demo" ] || kill "$demo"; wait; rm -rf "$dir"' EXIT
+output=$(realpath "$1")
+tmp=$(mktemp -d)
+pid=
+trap '[ -z "$pid" ] || kill "$pid"; wait; rm -rf "$tmp"' EXIT
 trap 'exit 1' INT TERM
 
-go build -o "$dir/program" ./test/demo
-"$dir/program" --keep </dev/null >"$dir/demo" 2>&1 &
-demo=$!
-until grep -q '^The agent.s page' "$dir/demo"; do # it has looked at all by then
-	kill -0 "$demo" || { cat "$dir/demo" >&2; exit 1; }
+go build -o "$tmp/demo" ./test/demo
+"$tmp/demo" --keep </dev/null >"$tmp/log" 2>&1 &
+pid=$!
+until grep -q '^The status page is at' "$tmp/log"; do
+	kill -0 "$pid" || { cat "$tmp/log" >&2; exit 1; }
 	sleep 1
 done
-export $(grep -o 'KUBECONFIG=.*' "$dir/demo")
+cat "$tmp/log"
 
-# picture NAME WIDTH HEIGHT URL
-picture() {
-	chromium --headless --no-sandbox --hide-scrollbars --disable-gpu --user-data-dir="$dir/chromium" --force-device-scale-factor=2 \
-		--window-size="$2,$3" --timeout=5000 --run-all-compositor-stages-before-draw --screenshot="$folder/$1.png" "$4" 2>/dev/null
-}
-
-picture page 1400 860 http://127.0.0.1:9810/
+chromium --headless --no-sandbox --hide-scrollbars --disable-gpu --user-data-dir="$tmp/chromium" \
+	--force-device-scale-factor=2 --window-size=1400,1320 --run-all-compositor-stages-before-draw \
+	--screenshot="$output/page.png" http://127.0.0.1:9810/ 2>/dev/null

@@ -22,7 +22,7 @@ const (
 	webIP     = "10.244.0.7"
 )
 
-const scrubConfiguration = `apiVersion: unstale.dev/v1alpha1
+const scrubConfig = `apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 presets: [azure-npm]
 kernel:
@@ -40,48 +40,50 @@ const webSet = "azure-npm-59kyrqgp6q7laa0ahopm"
 
 // showScrub shows an agent removing a stale ipset member, and restoring it when a matching pod reuses the IP. It skips
 // the step if it cannot create an ipset in a private network namespace.
-func (c *cluster) showScrub(ctx context.Context, f *fleet) error {
+func (d *demo) showScrub(ctx context.Context) error {
+	printStep("Scrub an ipset")
 	ns, err := newNamespaceWithIPSet()
 	if err != nil {
-		fmt.Printf("    Skipping the ipset scrub: %v.\n", err)
+		printLine("Skipped: %v.", err)
 		return nil
 	}
 	defer ns.Close()
-	defer f.close()
-	if err := c.startScrubNode(ctx, f, ns); err != nil {
-		return f.explain(err)
-	}
-	fmt.Printf("    Pod web-1 has the IP %s, a member of %s (app=web).\n", webIP, webSet)
-
-	fmt.Println("    web-1 fails, and NPM misses the update. Any pod that reuses the IP would be treated as app=web.")
-	if _, err := c.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault).Patch(ctx, "web-1",
-		types.MergePatchType, []byte(`{"status": {"phase": "Failed"}}`), metav1.PatchOptions{}, "status"); err != nil {
-		return fmt.Errorf("update the status of pod web-1: %w", err)
-	}
-	if err := waitForMembers(ctx, ns, 0); err != nil {
-		return f.explain(err)
-	}
-	fmt.Printf("    ✓ the agent removed the stale member after the grace period (%s)\n", grace)
-
-	fmt.Println("    Pod web-2 (app=web) reuses the IP. NPM still has the member cached, so it does not add it again.")
-	if err := c.createWebPod(ctx, "web-2"); err != nil {
+	printLine("This step simulates Azure Network Policy Manager (NPM) in a private network namespace.")
+	if err := d.startScrubNode(ctx, ns); err != nil {
 		return err
 	}
-	if err := waitForMembers(ctx, ns, 1); err != nil {
-		return f.explain(err)
+	printLine("Pod web-1 has the IP %s, a member of %s (app=web).", webIP, webSet)
+
+	printLine("web-1 fails, and NPM misses the update. Any pod that reuses the IP would be treated as app=web.")
+	pods := d.cluster.client.Resource(apiserver.Pods).Namespace(metav1.NamespaceDefault)
+	_, err = pods.Patch(ctx, "web-1", types.MergePatchType, []byte(`{"status": {"phase": "Failed"}}`), metav1.PatchOptions{}, "status")
+	if err != nil {
+		return fmt.Errorf("update the status of pod web-1: %w", err)
 	}
-	fmt.Println("    ✓ the agent restored the member")
-	return c.deleteNode(ctx, scrubNode)
+	if err := waitForSetSize(ctx, ns, 0); err != nil {
+		return err
+	}
+	printCheck("the agent removed the stale member after the grace period (%s)", gracePeriod)
+
+	printLine("Pod web-2 (app=web) reuses the IP. NPM still has the member cached, so it does not add it again.")
+	if err := d.cluster.createWebPod(ctx, "web-2"); err != nil {
+		return err
+	}
+	if err := waitForSetSize(ctx, ns, 1); err != nil {
+		return err
+	}
+	printCheck("the agent restored the member")
+	return d.cluster.deleteNode(ctx, scrubNode)
 }
 
 // newNamespaceWithIPSet returns a network namespace in which webSet contains webIP.
 func newNamespaceWithIPSet() (*framework.NetNS, error) {
 	if os.Geteuid() != 0 {
-		return nil, errors.New("it requires root")
+		return nil, errors.New("this step requires root")
 	}
 	ns, err := framework.NewNetNS()
 	if err != nil {
-		return nil, fmt.Errorf("it requires CAP_SYS_ADMIN and CAP_NET_ADMIN (%w)", err)
+		return nil, fmt.Errorf("this step requires CAP_SYS_ADMIN and CAP_NET_ADMIN (%w)", err)
 	}
 	if err := ns.Do(func() error {
 		if err := netlink.IpsetCreate(webSet, "hash:net", netlink.IpsetCreateOptions{}); err != nil {
@@ -90,13 +92,14 @@ func newNamespaceWithIPSet() (*framework.NetNS, error) {
 		return netlink.IpsetAdd(webSet, &netlink.IPSetEntry{IP: net.ParseIP(webIP).To4()})
 	}); err != nil {
 		ns.Close()
-		return nil, fmt.Errorf("it requires a kernel with ipset support (%w)", err)
+		return nil, fmt.Errorf("this step requires a kernel with ipset support (%w)", err)
 	}
 	return ns, nil
 }
 
 // startScrubNode creates a Node with the pod web-1, starts its agent in ns, and waits until the agent tracks the pod.
-func (c *cluster) startScrubNode(ctx context.Context, f *fleet, ns *framework.NetNS) error {
+func (d *demo) startScrubNode(ctx context.Context, ns *framework.NetNS) error {
+	c := d.cluster
 	if err := c.create(ctx, apiserver.Nodes, "",
 		"{apiVersion: v1, kind: Node, metadata: {name: "+scrubNode+"}, spec: {podCIDR: 10.244.0.0/24}}"); err != nil {
 		return err
@@ -108,14 +111,12 @@ func (c *cluster) startScrubNode(ctx context.Context, f *fleet, ns *framework.Ne
 	if err := c.createWebPod(ctx, "web-1"); err != nil {
 		return err
 	}
-	config, stateDir := filepath.Join(f.dir, scrubNode+".yaml"), filepath.Join(f.dir, "state")
-	if err := os.WriteFile(config, fmt.Appendf(nil, scrubConfiguration, grace, stateDir), 0o600); err != nil {
-		return err
-	}
+	stateDir := filepath.Join(d.dir, "state")
+	config := fmt.Sprintf(scrubConfig, gracePeriod, stateDir)
 	if err := ns.Forward(c.server.Config().Host); err != nil {
 		return err
 	}
-	if err := ns.Do(func() error { return f.run(scrubNode, config) }); err != nil {
+	if err := ns.Do(func() error { return d.agents.start(scrubNode, config) }); err != nil {
 		return err
 	}
 	// The agent first writes its journal after it has listed the node's pods.
@@ -133,8 +134,8 @@ spec: {nodeName: %s, containers: [{name: web, image: web}]}
 status: {phase: Running, podIP: %s}`, name, scrubNode, webIP))
 }
 
-// waitForMembers waits until webSet has the given number of members.
-func waitForMembers(ctx context.Context, ns *framework.NetNS, want int) error {
+// waitForSetSize waits until webSet has the given number of members.
+func waitForSetSize(ctx context.Context, ns *framework.NetNS, want int) error {
 	return retry(ctx, "wait for ipset "+webSet, func() error {
 		return ns.Do(func() error {
 			set, err := netlink.IpsetList(webSet)

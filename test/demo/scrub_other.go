@@ -2,12 +2,10 @@
 
 package main
 
-import (
-	"context"
-	"fmt"
-)
+import "context"
 
-func (*cluster) showScrub(context.Context, *fleet) error {
-	fmt.Println("    Skipping the ipset scrub: it requires root on Linux.")
+func (*demo) showScrub(context.Context) error {
+	printStep("Scrub an ipset")
+	printLine("Skipped: this step requires root on Linux.")
 	return nil
 }

@@ -1,0 +1,236 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/client-go/dynamic"
+
+	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// The shared resource of the demo is a TopologyAwarePolicy, which has one entry per node in status.nodes.
+const (
+	policyNamespace = "kube-system"
+	policyName      = "default"
+	policyTarget    = "nri-topology-aware" // the target of the nri-plugins preset that covers it
+)
+
+func (c *cluster) policies() dynamic.ResourceInterface {
+	return c.client.Resource(apiserver.TopologyAwarePolicies).Namespace(policyNamespace)
+}
+
+// newEntries returns a policy entry for each node.
+func newEntries(nodes []string) map[string]any {
+	entries := map[string]any{}
+	for i, node := range nodes {
+		entries[node] = map[string]any{"status": "Success", "generation": int64(i + 1), "errors": "", "timestamp": "2026-07-01T12:00:00Z"}
+	}
+	return entries
+}
+
+// createPolicy creates a TopologyAwarePolicy with an entry for each node.
+func (c *cluster) createPolicy(ctx context.Context, name string, nodes []string) error {
+	manifest, err := json.Marshal(map[string]any{
+		"apiVersion": "config.nri/v1alpha1",
+		"kind":       "TopologyAwarePolicy",
+		"metadata":   map[string]any{"name": name},
+		"spec":       map[string]any{},
+		"status":     map[string]any{"nodes": newEntries(nodes)},
+	})
+	if err != nil {
+		return err
+	}
+	return c.create(ctx, apiserver.TopologyAwarePolicies, policyNamespace, string(manifest))
+}
+
+// getEntries returns the policy's entries by node name.
+func (c *cluster) getEntries(ctx context.Context) (map[string]any, error) {
+	policy, err := c.policies().Get(ctx, policyName, metav1.GetOptions{})
+	if err != nil {
+		return nil, fmt.Errorf("get the policy: %w", err)
+	}
+	entries, _, err := unstructured.NestedMap(policy.Object, "status", "nodes")
+	return entries, err
+}
+
+// printEntries prints a table that compares the Nodes with the policy's entries.
+func (c *cluster) printEntries(ctx context.Context) error {
+	entries, err := c.getEntries(ctx)
+	if err != nil {
+		return err
+	}
+	nodes, err := c.client.Resource(apiserver.Nodes).List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return fmt.Errorf("list Nodes: %w", err)
+	}
+	existing := sets.New[string]()
+	for _, node := range nodes.Items {
+		existing.Insert(node.GetName())
+	}
+	fmt.Println()
+	printLine("%-8s  %-8s  ENTRY IN status.nodes", "NAME", "NODE")
+	for _, name := range allNodes {
+		nodeColumn, entryColumn := "deleted", "-"
+		if existing.Has(name) {
+			nodeColumn = "exists"
+		}
+		if entry, ok := entries[name].(map[string]any); ok {
+			entryColumn = fmt.Sprintf("%v, generation %v", entry["status"], entry["generation"])
+			if !existing.Has(name) {
+				entryColumn += "   ← stale"
+			}
+		}
+		printLine("%-8s  %-8s  %s", name, nodeColumn, entryColumn)
+	}
+	fmt.Println()
+	return nil
+}
+
+// verifyEntries checks that the policy has entries for exactly the given nodes, which must be sorted, and that they
+// still have their original values.
+func (c *cluster) verifyEntries(ctx context.Context, nodes []string) error {
+	entries, err := c.getEntries(ctx)
+	if err != nil {
+		return err
+	}
+	if got := slices.Sorted(maps.Keys(entries)); !slices.Equal(got, nodes) {
+		return fmt.Errorf("the policy has entries for %v, want %v", got, nodes)
+	}
+	original := newEntries(allNodes)
+	for node, entry := range entries {
+		if !reflect.DeepEqual(entry, original[node]) {
+			return fmt.Errorf("the entry of %s changed from %v to %v", node, original[node], entry)
+		}
+	}
+	return nil
+}
+
+// waitForRemoval waits until the policy has no entries for the given nodes, and prints how long that took.
+func (c *cluster) waitForRemoval(ctx context.Context, nodes ...string) error {
+	start := time.Now()
+	err := retry(ctx, "wait for the removal of stale entries", func() error {
+		entries, err := c.getEntries(ctx)
+		if err != nil {
+			return err
+		}
+		for _, node := range nodes {
+			if entries[node] != nil {
+				return fmt.Errorf("the entry of %s still exists", node)
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	printCheck("removed after %.1fs: %s", time.Since(start).Seconds(), strings.Join(nodes, ", "))
+	return nil
+}
+
+// waitForOwner returns the node whose agent owns the policy, according to the SweepReport.
+func (c *cluster) waitForOwner(ctx context.Context) (string, error) {
+	var owners []string
+	err := c.waitForReport(ctx, func(report *v1alpha1.SweepReportStatus) error {
+		owners = nil
+		// Rows that were written before the first removal may predate the last election.
+		if target := report.Target(policyTarget); target != nil && target.Removed > 0 {
+			for _, owner := range target.Owners {
+				if owner.Resources > 0 {
+					owners = append(owners, owner.Name)
+				}
+			}
+		}
+		if len(owners) != 1 {
+			return fmt.Errorf("the policy has the owners %v, want exactly one", owners)
+		}
+		return nil
+	})
+	if err != nil {
+		return "", err
+	}
+	return owners[0], nil
+}
+
+// safetyMonitor watches the policy and checks that every version of it has the entries of all live nodes.
+type safetyMonitor struct {
+	cancel context.CancelFunc
+	done   chan struct{} // closed when the watch has ended
+
+	mu       sync.Mutex
+	live     sets.Set[string] // guarded by mu
+	versions int              // number of versions checked; guarded by mu
+	err      error            // violations so far; guarded by mu
+}
+
+// startSafetyMonitor watches the policy from its current version until stop is called or ctx is done.
+func (c *cluster) startSafetyMonitor(ctx context.Context, live []string) (*safetyMonitor, error) {
+	policy, err := c.policies().Get(ctx, policyName, metav1.GetOptions{})
+	if err != nil {
+		return nil, fmt.Errorf("get the policy: %w", err)
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	watcher, err := c.policies().Watch(ctx, metav1.ListOptions{FieldSelector: "metadata.name=" + policyName, ResourceVersion: policy.GetResourceVersion()})
+	if err != nil {
+		cancel()
+		return nil, fmt.Errorf("watch the policy: %w", err)
+	}
+	m := &safetyMonitor{cancel: cancel, done: make(chan struct{}), live: sets.New(live...)}
+	go func() {
+		defer close(m.done)
+		defer watcher.Stop()
+		for event := range watcher.ResultChan() {
+			policy, ok := event.Object.(*unstructured.Unstructured)
+			if !ok {
+				break
+			}
+			m.checkVersion(policy)
+		}
+		if ctx.Err() == nil {
+			m.mu.Lock()
+			defer m.mu.Unlock()
+			m.err = errors.Join(m.err, errors.New("the watch ended early, so some versions of the policy were not checked"))
+		}
+	}()
+	return m, nil
+}
+
+func (m *safetyMonitor) checkVersion(policy *unstructured.Unstructured) {
+	entries, _, _ := unstructured.NestedMap(policy.Object, "status", "nodes")
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.versions++
+	for node := range m.live {
+		if entries[node] == nil {
+			m.err = errors.Join(m.err, fmt.Errorf("the entry of live node %s was removed", node))
+		}
+	}
+}
+
+// allowRemoval stops treating a node as live.
+func (m *safetyMonitor) allowRemoval(node string) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.live.Delete(node)
+}
+
+// stop ends the watch, and returns the number of versions checked and any violations.
+func (m *safetyMonitor) stop() (int, error) {
+	m.cancel()
+	<-m.done
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.versions, m.err
+}
