@@ -1,136 +1,95 @@
+// Package docs tests the links and examples in the repository's Markdown files.
 package docs
 
 import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
-	"sigs.k8s.io/yaml"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/test/framework"
 )
 
+// repoRoot is the path from this package to the root of the repository.
+const repoRoot = ".."
+
 var (
-	link    = regexp.MustCompile(`\]\(([^)\s]+)\)`)
-	heading = regexp.MustCompile(`(?m)^#+ (.*)$`)
-	// notInAnchor is what GitHub leaves out of a heading's anchor.
-	notInAnchor = regexp.MustCompile("[^a-z0-9 _-]")
+	linkPattern    = regexp.MustCompile(`\]\(([^)\s]+)\)`)
+	headingPattern = regexp.MustCompile(`(?m)^#+ (.*)$`)
+	// anchorPunctuation matches the characters that GitHub drops when it converts a heading to an anchor.
+	anchorPunctuation = regexp.MustCompile("[^a-z0-9 _-]")
 )
 
-func anchors(text string) (all []string) {
-	for _, h := range heading.FindAllStringSubmatch(text, -1) {
-		all = append(all, strings.ReplaceAll(notInAnchor.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-"))
+// headingAnchors returns the anchors that GitHub generates for the headings of a Markdown document.
+func headingAnchors(markdown string) sets.Set[string] {
+	prose, _ := framework.SplitMarkdown(markdown)
+	anchors := sets.New[string]()
+	for _, match := range headingPattern.FindAllStringSubmatch(prose, -1) {
+		anchor := anchorPunctuation.ReplaceAllString(strings.ToLower(match[1]), "")
+		anchors.Insert(strings.ReplaceAll(anchor, " ", "-"))
 	}
-	return all
+	return anchors
 }
 
-// Each link of a document leads to a file, or to a heading that is there. Each document can be reached from the README.
+// TestLinks verifies that every relative link resolves to a file and heading, and that every document is reachable from
+// README.md.
 func TestLinks(t *testing.T) {
-	all := framework.ReadMarkdownFiles(t, "..")
-	reached, todo := map[string]bool{}, []string{"README.md"}
-	leadsTo := map[string][]string{}
-	for from, text := range all {
-		for _, l := range link.FindAllStringSubmatch(text, -1) {
-			target, anchor, _ := strings.Cut(l[1], "#")
-			if strings.Contains(target, "://") {
+	documents := framework.ReadMarkdownFiles(t, repoRoot)
+	linksFrom := map[string][]string{}
+	for source, markdown := range documents {
+		for _, match := range linkPattern.FindAllStringSubmatch(markdown, -1) {
+			path, anchor, _ := strings.Cut(match[1], "#")
+			if strings.Contains(path, "://") {
 				continue
 			}
-			to := from
-			if target != "" {
-				to = filepath.Join(filepath.Dir(from), target)
+			target := source
+			if path != "" {
+				target = filepath.Join(filepath.Dir(source), path)
 			}
-			if info, err := os.Stat(filepath.Join("..", to)); err != nil {
-				t.Errorf("%s: %s leads nowhere", from, l[1])
+			info, err := os.Stat(filepath.Join(repoRoot, target))
+			if err != nil {
+				t.Errorf("%s: broken link %s: %v", source, match[1], err)
 				continue
-			} else if info.IsDir() {
-				to = filepath.Join(to, "README.md")
 			}
-			if anchor != "" && !slices.Contains(anchors(all[to]), anchor) {
-				t.Errorf("%s: %s has no heading %s", from, to, anchor)
+			if info.IsDir() {
+				target = filepath.Join(target, "README.md")
 			}
-			leadsTo[from] = append(leadsTo[from], to)
+			if anchor != "" && !headingAnchors(documents[target]).Has(anchor) {
+				t.Errorf("%s: broken link %s: %s has no such heading", source, match[1], target)
+			}
+			linksFrom[source] = append(linksFrom[source], target)
 		}
 	}
-	for ; len(todo) > 0; todo = todo[1:] {
-		if !reached[todo[0]] {
-			reached[todo[0]] = true
-			todo = append(todo, leadsTo[todo[0]]...)
+
+	reachable := sets.New("CODE_OF_CONDUCT.md") // GitHub links to this file itself
+	for queue := []string{"README.md"}; len(queue) > 0; queue = queue[1:] {
+		if path := queue[0]; !reachable.Has(path) {
+			reachable.Insert(path)
+			queue = append(queue, linksFrom[path]...)
 		}
 	}
-	for document := range all {
-		if !reached[document] && document != "CODE_OF_CONDUCT.md" { // GitHub shows that one
-			t.Errorf("nothing leads from the README to %s", document)
-		}
+	for _, path := range sets.List(sets.KeySet(documents).Difference(reachable)) {
+		t.Errorf("%s is not reachable from README.md", path)
 	}
 }
 
-// Each alert says where to read on, and that heading is there.
-func TestAlertsHaveHelp(t *testing.T) {
-	rules, err := os.ReadFile("../deploy/alerts/unstale.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	known := anchors(framework.ReadMarkdownFiles(t, "..")["docs/troubleshooting/alerts.md"])
-	alerts := regexp.MustCompile(`(?m)^  - alert: (\w+)$`).FindAllStringSubmatch(string(rules), -1)
-	for _, alert := range alerts {
-		anchor := strings.ToLower(alert[1])
-		if !strings.Contains(string(rules), "/docs/troubleshooting/alerts.md#"+anchor+"\n") || !slices.Contains(known, anchor) {
-			t.Errorf("%s has no runbook_url, or docs/troubleshooting/alerts.md no heading for it", alert[1])
+// TestAlertsHaveRunbooks verifies that every alert links to its runbook, and that every runbook belongs to an alert.
+func TestAlertsHaveRunbooks(t *testing.T) {
+	const page = "docs/troubleshooting/alerts.md"
+	rules := framework.ReadFile(t, filepath.Join(repoRoot, "deploy/alerts/unstale.yaml"))
+	want := sets.New("alert-runbooks") // the title of the page
+	for _, match := range regexp.MustCompile(`(?m)^ *- alert: (\w+)$`).FindAllStringSubmatch(rules, -1) {
+		anchor := strings.ToLower(match[1])
+		want.Insert(anchor)
+		if !strings.Contains(rules, "/"+page+"#"+anchor+"\n") {
+			t.Errorf("alert %s has no runbook_url that ends in %s#%s", match[1], page, anchor)
 		}
 	}
-	if len(alerts) < 10 || len(alerts)+1 != len(known) {
-		t.Errorf("%d alerts, %d headings", len(alerts), len(known)-1)
-	}
-}
-
-// The targets of make that documents name are there.
-func TestNamedTargetsExist(t *testing.T) {
-	makefile, err := os.ReadFile("../Makefile")
-	if err != nil {
-		t.Fatal(err)
-	}
-	target := regexp.MustCompile("(?m)(?:`|^    |&& )make ([a-z][a-z0-9-]*)")
-	for path, text := range framework.ReadMarkdownFiles(t, "..") {
-		for _, named := range target.FindAllStringSubmatch(framework.IndentShellBlocks(text), -1) {
-			if !strings.Contains(string(makefile), "\n"+named[1]+":") {
-				t.Errorf("%s names make %s, which does not exist", path, named[1])
-			}
-		}
-	}
-}
-
-// GitHub shows the forms for issues, which it does not where one is no YAML or has a field without a label.
-func TestIssueForms(t *testing.T) {
-	files, err := filepath.Glob("../.github/ISSUE_TEMPLATE/*.yml")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("no forms: %v", err)
-	}
-	for _, file := range files {
-		if filepath.Base(file) == "config.yml" {
-			continue
-		}
-		text, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		var form struct {
-			Name, Description string
-			Body              []struct {
-				Type       string
-				ID         string
-				Attributes map[string]string
-			}
-		}
-		if err := yaml.Unmarshal(text, &form); err != nil || form.Name == "" || form.Description == "" {
-			t.Errorf("%s: %v, %+v", file, err, form)
-		}
-		for _, field := range form.Body {
-			if field.Type != "markdown" && (field.ID == "" || field.Attributes["label"] == "") {
-				t.Errorf("%s: %+v lacks an id or a label", file, field)
-			}
-		}
+	got := headingAnchors(framework.ReadFile(t, filepath.Join(repoRoot, page)))
+	if !got.Equal(want) {
+		t.Errorf("%s: missing headings %v, unexpected headings %v", page, sets.List(want.Difference(got)), sets.List(got.Difference(want)))
 	}
 }

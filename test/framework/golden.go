@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
-	"regexp"
 	"strings"
 	"testing"
 )
@@ -55,16 +54,6 @@ func ReadMarkdownFiles(t testing.TB, root string) map[string]string {
 		t.Fatalf("only %d documents were found", len(all))
 	}
 	return all
-}
-
-var shellBlock = regexp.MustCompile("(?s)```shell\n.*?```")
-
-// IndentShellBlocks indents the lines of fenced shell blocks, so that one pattern finds the commands in both styles of
-// Markdown code block.
-func IndentShellBlocks(markdown string) string {
-	return shellBlock.ReplaceAllStringFunc(markdown, func(block string) string {
-		return strings.ReplaceAll(block, "\n", "\n    ")
-	})
 }
 
 // ReadFile returns what a file says.

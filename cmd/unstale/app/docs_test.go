@@ -12,8 +12,6 @@ import (
 )
 
 var (
-	// codePattern matches an inline code span, or a line of an indented block or a shell session.
-	codePattern = regexp.MustCompile("(?m)`([^`]+)`|^(?:    |\\$ )(.*)$")
 	// shellOperatorPattern matches the operators that separate the commands of a shell line.
 	shellOperatorPattern = regexp.MustCompile(`&&|;|\|| -- |[<>]`)
 	// invocationPattern matches an invocation of unstale, and captures its arguments.
@@ -41,13 +39,9 @@ func TestDocumentedCommands(t *testing.T) {
 
 // findInvocations returns the arguments of each invocation of unstale in a Markdown document.
 func findInvocations(markdown string) (invocations []string) {
-	// Code fences would be mistaken for the delimiters of inline code.
-	markdown = strings.ReplaceAll(framework.IndentShellBlocks(markdown), "```", "")
-	for _, code := range codePattern.FindAllStringSubmatch(markdown, -1) {
-		line, _, _ := strings.Cut(strings.ReplaceAll(code[1]+code[2], "\n", " "), " #")
+	for _, line := range framework.FindCommands(markdown) {
 		for _, command := range shellOperatorPattern.Split(line, -1) {
-			isTableRow := strings.Contains(command, "   ") // example output in which a column is "unstale"
-			if match := invocationPattern.FindStringSubmatch(strings.TrimSpace(command)); match != nil && !isTableRow {
+			if match := invocationPattern.FindStringSubmatch(strings.TrimSpace(command)); match != nil {
 				invocations = append(invocations, strings.Trim(match[1], ")"))
 			}
 		}
