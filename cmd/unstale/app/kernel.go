@@ -42,7 +42,7 @@ func (o *kernelOptions) newView(cmd *cobra.Command, presets []string) (_ *kernel
 		cfg, err = presetConfig(presets...)
 	}
 	if err == nil && cfg.Kernel == nil {
-		err = errors.New("the configuration has no kernel tables; see docs/concepts/kernel-tables.md")
+		err = errors.New("the configuration has no kernel tables; see docs/tasks/enable-kernel-scrubbing.md")
 	}
 	if err != nil {
 		return nil, "", usageErrorf("%w", err)
