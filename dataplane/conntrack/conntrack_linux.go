@@ -18,7 +18,7 @@ const (
 	conntrackSubsystem = 1
 	// IPCTNL_MSG_CT_{GET,DELETE,GET_STATS} from linux/netfilter/nfnetlink_conntrack.h.
 	conntrackGet, conntrackDelete, conntrackStats = 1, 2, 5
-	// deleteBatchSize limits pipelined deletes so that their acknowledgments fit in the socket receive buffer.
+	// deleteBatchSize limits the deletes in flight, so that their acknowledgments fit in the socket's receive buffer.
 	deleteBatchSize = 100
 )
 
@@ -39,7 +39,11 @@ func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(da
 	defer c.Close()
 	anyFamily := []byte{unix.AF_UNSPEC, 0, 0, 0}
 	if filter.Empty() {
-		if err := sendAndWait(ctx, c, conntrackSubsystem<<8|conntrackStats, anyFamily); err != nil {
+		ack, err := c.Request(ctx, conntrackSubsystem<<8|conntrackStats, 0, anyFamily)
+		if err == nil && ack.Errno() != 0 {
+			err = ack.Errno()
+		}
+		if err != nil {
 			return newTableError(op, err)
 		}
 		return nil
@@ -61,23 +65,6 @@ func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(da
 		return newTableError(op, err)
 	}
 	return nil
-}
-
-// sendAndWait sends a request, waits for the acknowledgment and returns its errno, if any.
-func sendAndWait(ctx context.Context, c *nfnetlink.Conn, kind uint16, body []byte) error {
-	b, seq := c.AppendRequest(nil, kind, unix.NLM_F_ACK, body)
-	if err := c.Send(b); err != nil {
-		return err
-	}
-	return c.Receive(ctx, func(m nfnetlink.Message) (bool, error) {
-		if m.Seq != seq || m.Type != unix.NLMSG_ERROR {
-			return false, nil
-		}
-		if n := m.Errno(); n != 0 {
-			return true, n
-		}
-		return true, nil
-	})
 }
 
 func newTableError(op string, err error) *dataplane.TableError {
@@ -111,21 +98,19 @@ func (Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.
 	return outcomes
 }
 
-// deleteFlows sends a batch of delete requests and records the acknowledgments in outcomes.
-func deleteFlows(ctx context.Context, c *nfnetlink.Conn, entries []dataplane.Entry, outcomes []dataplane.Outcome) error {
-	var b []byte
+// deleteFlows sends all delete requests before it reads any acknowledgment, and records the results in outcomes.
+func deleteFlows(ctx context.Context, c *nfnetlink.Conn, entries []dataplane.Entry, outcomes []dataplane.Outcome) (err error) {
 	seqs := make([]uint32, len(entries))
 	for i, e := range entries {
-		body := append([]byte{e.Key[0], 0, 0, 0}, e.Key[1:]...)
-		b, seqs[i] = c.AppendRequest(b, conntrackSubsystem<<8|conntrackDelete, unix.NLM_F_ACK, body)
-	}
-	if err := c.Send(b); err != nil {
-		return err
+		body := append([]byte{e.Key[0], 0, 0, 0}, e.Key[1:]...) // struct nfgenmsg, then the identifying attributes
+		if seqs[i], err = c.Send(conntrackSubsystem<<8|conntrackDelete, unix.NLM_F_ACK, body); err != nil {
+			return err
+		}
 	}
 	acks := 0
 	return c.Receive(ctx, func(m nfnetlink.Message) (bool, error) {
-		i := slices.Index(seqs, m.Seq)
-		if i < 0 || m.Type != unix.NLMSG_ERROR {
+		i := slices.Index(seqs, m.Header.Seq)
+		if i < 0 || m.Header.Type != unix.NLMSG_ERROR {
 			return false, nil
 		}
 		switch n := m.Errno(); n {

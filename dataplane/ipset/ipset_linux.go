@@ -307,39 +307,23 @@ func (c *ipsetConn) dumpEntries(ctx context.Context, set string, filter *datapla
 // modifySet adds or deletes entries and returns the number processed before the first error. Adding an existing entry
 // or deleting a missing one fails with ipsetErrExist.
 func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, entries [][]byte) (done int, err error) {
-	b, seq := c.AppendRequest(nil, ipsetSubsystem<<8|command, unix.NLM_F_ACK|unix.NLM_F_EXCL,
-		newEntriesRequest(set, entries, 1))
-	if err := c.Send(b); err != nil {
+	ack, err := c.Request(ctx, ipsetSubsystem<<8|command, unix.NLM_F_EXCL, newEntriesRequest(set, entries, 1))
+	if err != nil {
 		return 0, err
 	}
-	err = c.Receive(ctx, func(m nfnetlink.Message) (bool, error) {
-		if m.Seq != seq || m.Type != unix.NLMSG_ERROR {
-			return false, nil
-		}
-		n := m.Errno()
-		if n == 0 {
-			done = len(entries)
-			return true, nil
-		}
-		if lineNo, numbered := parseErrorLineNo(m.Data); numbered {
-			done = min(lineNo-1, len(entries)-1)
-		}
-		return true, ipsetError(n)
-	})
-	return done, err
+	if ack.Errno() == 0 {
+		return len(entries), nil
+	}
+	if lineNo, ok := parseErrorLineNo(ack.Data); ok {
+		done = min(lineNo-1, len(entries)-1)
+	}
+	return done, ipsetError(ack.Errno())
 }
 
 // isAbsent reports whether the set definitely lacks e. False is inconclusive, because IPSET_CMD_TEST also matches a network
 // that contains the IP.
-func (c *ipsetConn) isAbsent(ctx context.Context, e *dataplane.Entry) (absent bool) {
+func (c *ipsetConn) isAbsent(ctx context.Context, e *dataplane.Entry) bool {
 	body := nfnetlink.AppendAttr(newRequest(e.Table), ipsetAttrData|nfnetlink.AttrNested, e.Key)
-	b, seq := c.AppendRequest(nil, ipsetSubsystem<<8|ipsetCmdTest, unix.NLM_F_ACK, body)
-	if c.Send(b) != nil {
-		return false
-	}
-	err := c.Receive(ctx, func(m nfnetlink.Message) (bool, error) {
-		absent = m.Errno() == ipsetErrExist
-		return m.Seq == seq && m.Type == unix.NLMSG_ERROR, nil
-	})
-	return err == nil && absent
+	ack, err := c.Request(ctx, ipsetSubsystem<<8|ipsetCmdTest, 0, body)
+	return err == nil && ack.Errno() == ipsetErrExist
 }

@@ -1,4 +1,3 @@
-// Package nfnetlink provides a minimal NETLINK_NETFILTER client and zero-copy attribute parsing.
 package nfnetlink
 
 import (

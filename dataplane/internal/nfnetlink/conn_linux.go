@@ -5,150 +5,97 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"os"
 	"syscall"
 	"time"
 
+	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
 
 	"github.com/unstale/unstale/dataplane"
 )
 
-const (
-	// netlinkTimeout bounds each send and receive. The kernel normally responds within milliseconds.
-	netlinkTimeout = 5 * time.Second
-	// receiveBufferBytes fits any datagram. The kernel sizes dump datagrams to the reader's buffer, up to 32 KiB.
-	receiveBufferBytes = 64 << 10
-)
+// timeout bounds each send and receive. The kernel normally responds within milliseconds.
+const timeout = 5 * time.Second
 
-// Conn is a NETLINK_NETFILTER socket. Unlike vishvananda/netlink, it batches requests and does not copy dump messages.
-// It is not safe for concurrent use.
+// Conn is a NETLINK_NETFILTER socket. It is not safe for concurrent use.
 type Conn struct {
-	file   *os.File
-	raw    syscall.RawConn
-	seq    uint32
-	port   uint32
-	buffer []byte
+	socket *nl.NetlinkSocket
+	port   uint32 // netlink port ID of the socket
 }
 
-// Message is a netlink message. Data is only valid until the next message is received.
-type Message struct {
-	unix.NlMsghdr
-	Data []byte
-}
+// Message is a netlink message received from the kernel.
+type Message syscall.NetlinkMessage
 
 // Dial opens a Conn in the network namespace of the calling thread. The caller must call Close.
 func Dial() (*Conn, error) {
-	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_NETFILTER)
+	socket, err := nl.Subscribe(unix.NETLINK_NETFILTER) // no multicast groups
 	if err != nil {
-		return nil, os.NewSyscallError("socket", err)
+		return nil, fmt.Errorf("open netlink socket: %w", err)
 	}
-	c := &Conn{file: os.NewFile(uintptr(fd), "netlink"), buffer: make([]byte, receiveBufferBytes)}
-	err = unix.Bind(fd, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
-	if err == nil {
-		var address unix.Sockaddr
-		if address, err = unix.Getsockname(fd); err == nil {
-			c.port = address.(*unix.SockaddrNetlink).Pid
-			c.raw, err = c.file.SyscallConn()
-		}
+	timeval := unix.NsecToTimeval(timeout.Nanoseconds())
+	port, err := socket.GetPid()
+	if err := errors.Join(err, socket.SetSendTimeout(&timeval), socket.SetReceiveTimeout(&timeval)); err != nil {
+		socket.Close()
+		return nil, fmt.Errorf("configure netlink socket: %w", err)
 	}
-	if err != nil {
-		c.file.Close()
-		return nil, err
-	}
-	return c, nil
+	return &Conn{socket: socket, port: port}, nil
 }
 
 // Close closes the socket.
-func (c *Conn) Close() error { return c.file.Close() }
+func (c *Conn) Close() { c.socket.Close() }
 
-// AppendRequest appends a request to b and returns the buffer and the sequence number. kind is subsystem<<8|command.
-func (c *Conn) AppendRequest(b []byte, kind, flags uint16, body []byte) ([]byte, uint32) {
-	c.seq++
-	b = binary.NativeEndian.AppendUint32(b, uint32(unix.SizeofNlMsghdr+len(body)))
-	b = binary.NativeEndian.AppendUint16(b, kind)
-	b = binary.NativeEndian.AppendUint16(b, flags|unix.NLM_F_REQUEST)
-	b = binary.NativeEndian.AppendUint32(b, c.seq)
-	b = binary.NativeEndian.AppendUint32(b, c.port)
-	b = append(b, body...)
-	return append(b, make([]byte, -len(body)&3)...), c.seq
-}
-
-// Send sends one or more requests built by AppendRequest.
-func (c *Conn) Send(b []byte) error {
-	if err := c.file.SetWriteDeadline(time.Now().Add(netlinkTimeout)); err != nil {
-		return err
-	}
-	var opErr error
-	err := c.raw.Write(func(fd uintptr) bool {
-		opErr = unix.Sendto(int(fd), b, 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
-		return !errors.Is(opErr, unix.EAGAIN)
-	})
-	return describeTimeout(errors.Join(err, opErr))
+// Send sends a request without waiting for the response, and returns its sequence number. msgType is
+// subsystem<<8|command, and body starts with a struct nfgenmsg.
+func (c *Conn) Send(msgType, flags uint16, body []byte) (seq uint32, err error) {
+	request := nl.NewNetlinkRequest(int(msgType), int(flags))
+	request.RawData = body
+	return request.Seq, describeTimeout(c.socket.Send(request))
 }
 
 // Receive calls fn for each kernel message addressed to c until fn returns true or an error. ctx is checked between
-// reads, and each read times out after netlinkTimeout.
+// reads, and each read times out after 5 seconds.
 func (c *Conn) Receive(ctx context.Context, fn func(Message) (done bool, err error)) error {
-	for {
-		if err := ctx.Err(); err != nil {
-			return err
-		}
-		if err := c.file.SetReadDeadline(time.Now().Add(netlinkTimeout)); err != nil {
-			return err
-		}
-		var n, flags int
-		var from unix.Sockaddr
-		var opErr error
-		err := c.raw.Read(func(fd uintptr) bool {
-			n, _, flags, from, opErr = unix.Recvmsg(int(fd), c.buffer, nil, 0)
-			return !errors.Is(opErr, unix.EAGAIN)
-		})
-		if err := errors.Join(err, opErr); err != nil {
+	for ctx.Err() == nil {
+		messages, sender, err := c.socket.Receive()
+		switch {
+		case errors.Is(err, unix.EINVAL):
+			// nl failed to parse the datagram. TableError would mistake EINVAL for a missing kernel module.
+			return ErrMalformed
+		case err != nil:
 			return describeTimeout(err)
+		case sender.Pid != nl.PidKernel:
+			continue
 		}
-		if flags&unix.MSG_TRUNC != 0 {
-			return ErrMalformed // exceeds receiveBufferBytes
-		}
-		if sender, ok := from.(*unix.SockaddrNetlink); !ok || sender.Pid != 0 {
-			continue // not sent by the kernel
-		}
-		for b := c.buffer[:n]; len(b) > 0; {
-			m, rest, err := nextMessage(b)
-			if err != nil {
-				return err
-			}
-			if b = rest; m.Pid != c.port {
+		for _, m := range messages {
+			if m.Header.Pid != c.port {
 				continue
 			}
-			if done, err := fn(m); done || err != nil {
+			if done, err := fn(Message(m)); done || err != nil {
 				return err
 			}
 		}
 	}
+	return ctx.Err()
 }
 
-// nextMessage parses the first message in b.
-func nextMessage(b []byte) (m Message, rest []byte, err error) {
-	if len(b) < unix.SizeofNlMsghdr {
-		return m, nil, ErrMalformed
+// Request sends a request and returns the kernel's acknowledgment. err covers only socket failures: the caller must also
+// check ack.Errno.
+func (c *Conn) Request(ctx context.Context, msgType, flags uint16, body []byte) (ack Message, err error) {
+	seq, err := c.Send(msgType, flags|unix.NLM_F_ACK, body)
+	if err != nil {
+		return Message{}, err
 	}
-	m.NlMsghdr = unix.NlMsghdr{
-		Len: binary.NativeEndian.Uint32(b), Type: binary.NativeEndian.Uint16(b[4:]),
-		Flags: binary.NativeEndian.Uint16(b[6:]),
-		Seq:   binary.NativeEndian.Uint32(b[8:]), Pid: binary.NativeEndian.Uint32(b[12:]),
-	}
-	size := int(m.Len)
-	if size < unix.SizeofNlMsghdr || size > len(b) {
-		return m, nil, ErrMalformed
-	}
-	m.Data = b[unix.SizeofNlMsghdr:size]
-	return m, b[min(len(b), (size+3)&^3):], nil
+	err = c.Receive(ctx, func(m Message) (bool, error) {
+		ack = m
+		return m.Header.Seq == seq && m.Header.Type == unix.NLMSG_ERROR, nil
+	})
+	return ack, err
 }
 
+// describeTimeout replaces EAGAIN, which nl returns when a deadline expires, with a readable error.
 func describeTimeout(err error) error {
-	if errors.Is(err, os.ErrDeadlineExceeded) {
-		return fmt.Errorf("netlink request timed out after %s", netlinkTimeout)
+	if errors.Is(err, unix.EAGAIN) {
+		return fmt.Errorf("netlink request timed out after %s", timeout)
 	}
 	return err
 }
@@ -161,8 +108,8 @@ func (m *Message) Errno() unix.Errno {
 	return unix.Errno(-int32(binary.NativeEndian.Uint32(m.Data)))
 }
 
-// TableError classifies an error from operation op and adds a troubleshooting hint. unsupportedFormat, with one verb
-// for err, is used if the kernel lacks the subsystem. Leave it empty for subsystems that are always available.
+// TableError converts an error from operation op to a table state with a troubleshooting hint. If the kernel lacks the
+// subsystem, the hint is unsupportedFormat, formatted with err. Pass "" for a subsystem that is always available.
 func TableError(op, unsupportedFormat string, err error) *dataplane.TableError {
 	switch {
 	case errors.Is(err, unix.EPERM):
@@ -178,14 +125,13 @@ func TableError(op, unsupportedFormat string, err error) *dataplane.TableError {
 
 // Dump sends a dump request and calls fn with the family and attributes of each message. On error the results may be
 // incomplete. It returns dataplane.ErrDumpInterrupted if the kernel reports a concurrent change.
-func (c *Conn) Dump(ctx context.Context, kind uint16, body []byte,
-	fn func(family byte, attributes []byte) error) error {
-	b, seq := c.AppendRequest(nil, kind, unix.NLM_F_DUMP, body)
-	if err := c.Send(b); err != nil {
+func (c *Conn) Dump(ctx context.Context, msgType uint16, body []byte, fn func(family byte, attributes []byte) error) error {
+	seq, err := c.Send(msgType, unix.NLM_F_DUMP, body)
+	if err != nil {
 		return err
 	}
-	l := dumpState{seq: seq, fn: fn}
-	return l.finalError(c.Receive(ctx, l.handleMessage))
+	d := dumpState{seq: seq, fn: fn}
+	return d.finalError(c.Receive(ctx, d.handleMessage))
 }
 
 // dumpState tracks a multipart dump response.
@@ -197,34 +143,34 @@ type dumpState struct {
 }
 
 // handleMessage processes m and reports whether it ends the dump.
-func (l *dumpState) handleMessage(m Message) (last bool, err error) {
-	if m.Seq != l.seq {
+func (d *dumpState) handleMessage(m Message) (last bool, err error) {
+	if m.Header.Seq != d.seq {
 		return false, nil
 	}
-	l.interrupted = l.interrupted || m.Flags&unix.NLM_F_DUMP_INTR != 0
+	d.interrupted = d.interrupted || m.Header.Flags&unix.NLM_F_DUMP_INTR != 0
 	switch {
-	case m.Type == unix.NLMSG_DONE, m.Type == unix.NLMSG_ERROR:
+	case m.Header.Type == unix.NLMSG_DONE, m.Header.Type == unix.NLMSG_ERROR:
 		if n := m.Errno(); n != 0 {
 			return true, n
 		}
 		return true, nil
-	case l.opErr != nil:
+	case d.opErr != nil:
 	case len(m.Data) < SizeofNfgenmsg:
-		l.opErr = ErrMalformed
+		d.opErr = ErrMalformed
 	default:
-		l.opErr = l.fn(m.Data[0], m.Data[SizeofNfgenmsg:])
+		d.opErr = d.fn(m.Data[0], m.Data[SizeofNfgenmsg:])
 	}
 	return false, nil
 }
 
 // finalError returns nil if the dump was complete and consistent. err is the result of Receive.
-func (l *dumpState) finalError(err error) error {
+func (d *dumpState) finalError(err error) error {
 	switch {
 	case err != nil:
 		return err
-	case l.opErr != nil:
-		return l.opErr
-	case l.interrupted:
+	case d.opErr != nil:
+		return d.opErr
+	case d.interrupted:
 		return dataplane.ErrDumpInterrupted
 	}
 	return nil

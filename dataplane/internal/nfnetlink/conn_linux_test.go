@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -15,10 +16,10 @@ import (
 // TestDumpState checks that a dump only succeeds if it is complete, uninterrupted and well-formed.
 func TestDumpState(t *testing.T) {
 	dataMsg := func(seq uint32, flags uint16, data ...byte) Message {
-		return Message{unix.NlMsghdr{Type: 1, Seq: seq, Flags: unix.NLM_F_MULTI | flags}, data}
+		return Message{syscall.NlMsghdr{Type: 1, Seq: seq, Flags: unix.NLM_F_MULTI | flags}, data}
 	}
 	finalMsg := func(kind uint16, errno unix.Errno) Message {
-		return Message{unix.NlMsghdr{Type: kind, Seq: 7},
+		return Message{syscall.NlMsghdr{Type: kind, Seq: 7},
 			binary.NativeEndian.AppendUint32(nil, uint32(-int32(errno)))}
 	}
 	done, errCallback := finalMsg(unix.NLMSG_DONE, 0), errors.New("bad")
@@ -31,11 +32,11 @@ func TestDumpState(t *testing.T) {
 		"two messages": {[]Message{dataMsg(7, 0, 2, 0, 0, 0, 'a'), dataMsg(7, 0, 2, 0, 0, 0, 'b'),
 			done}, "ab", nil},
 		"other sequence number": {[]Message{dataMsg(6, 0, 2, 0, 0, 0, 'x'),
-			{unix.NlMsghdr{Type: unix.NLMSG_DONE, Seq: 6}, nil}, dataMsg(7, 0, 2, 0, 0, 0, 'a'), done}, "a", nil},
+			{syscall.NlMsghdr{Type: unix.NLMSG_DONE, Seq: 6}, nil}, dataMsg(7, 0, 2, 0, 0, 0, 'a'), done}, "a", nil},
 		"interrupted": {[]Message{dataMsg(7, unix.NLM_F_DUMP_INTR, 2, 0, 0, 0, 'a'),
 			dataMsg(7, 0, 2, 0, 0, 0, 'b'), done}, "ab", dataplane.ErrDumpInterrupted},
 		"interrupted on done": {[]Message{dataMsg(7, 0, 2, 0, 0, 0, 'a'),
-			{unix.NlMsghdr{Type: unix.NLMSG_DONE, Seq: 7, Flags: unix.NLM_F_DUMP_INTR}, nil}}, "a",
+			{syscall.NlMsghdr{Type: unix.NLMSG_DONE, Seq: 7, Flags: unix.NLM_F_DUMP_INTR}, nil}}, "a",
 			dataplane.ErrDumpInterrupted},
 		"error on done": {[]Message{dataMsg(7, 0, 2, 0, 0, 0, 'a'),
 			finalMsg(unix.NLMSG_DONE, unix.ENOMEM)}, "a", unix.ENOMEM},
@@ -49,7 +50,7 @@ func TestDumpState(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			received := ""
-			l := dumpState{seq: 7, fn: func(family byte, attributes []byte) error {
+			d := dumpState{seq: 7, fn: func(family byte, attributes []byte) error {
 				if family != unix.AF_INET || slices.Equal(attributes, []byte("!")) {
 					return errCallback
 				}
@@ -62,9 +63,9 @@ func TestDumpState(t *testing.T) {
 				if finished {
 					t.Fatal("dump finished before the last message")
 				}
-				finished, err = l.handleMessage(m)
+				finished, err = d.handleMessage(m)
 			}
-			if got := l.finalError(err); !finished || !errors.Is(got, test.err) || (got == nil) != (test.err == nil) {
+			if got := d.finalError(err); !finished || !errors.Is(got, test.err) || (got == nil) != (test.err == nil) {
 				t.Errorf("got finished=%v, error %v; want true, %v", finished, got, test.err)
 			}
 			if received != test.received {
