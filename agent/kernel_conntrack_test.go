@@ -28,13 +28,13 @@ import (
 // inNetworkNamespace reruns the test in a child process with its own network namespace. It returns true in the child.
 func inNetworkNamespace(t *testing.T) bool {
 	t.Helper()
-	const mark = "UNSTALE_TEST_IN_OWN_NETWORK"
-	if os.Getenv(mark) == t.Name() {
+	const envVar = "UNSTALE_TEST_NETNS"
+	if os.Getenv(envVar) == t.Name() {
 		return true
 	}
 	cmd := exec.Command("unshare", "--net", "sh", "-c", `ip link set lo up && exec "$0" "$@"`, os.Args[0],
 		"-test.run=^"+t.Name()+"$", "-test.count=1")
-	cmd.Env = append(os.Environ(), mark+"="+t.Name())
+	cmd.Env = append(os.Environ(), envVar+"="+t.Name())
 	var out bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &out
 	if err := cmd.Run(); err != nil || !strings.Contains(out.String(), "PASS") {
@@ -60,11 +60,11 @@ func addConnection(t *testing.T, protocol uint8, source, destination string) {
 	}
 }
 
-// readTable returns the sorted, non-empty results of filter for all entries.
-func readTable(t *testing.T, table dataplane.Table, filter func(dataplane.Entry) string) []string {
+// readTable formats each entry of a table and returns the sorted results. Entries that format to "" are omitted.
+func readTable(t *testing.T, table dataplane.Table, format func(dataplane.Entry) string) []string {
 	t.Helper()
 	var all []string
-	if err := table.Read(t.Context(), nil, func(e dataplane.Entry) { all = append(all, filter(e)) }); err != nil {
+	if err := table.Read(t.Context(), nil, func(e dataplane.Entry) { all = append(all, format(e)) }); err != nil {
 		t.Fatal(err)
 	}
 	all = slices.DeleteFunc(all, func(s string) bool { return s == "" })
@@ -72,13 +72,13 @@ func readTable(t *testing.T, table dataplane.Table, filter func(dataplane.Entry)
 	return all
 }
 
-// The connections and neighbors of a released IP are removed (vpc-cni#3628, plugins#858), except for connections of a
-// terminating pod or of the IP's next pod.
+// TestKernelConnections verifies that the connections and neighbors of a released IP are removed, except for the TCP
+// connections of a terminating pod and the connections of the next pod with that IP.
 func TestKernelConnections(t *testing.T) {
 	if !inNetworkNamespace(t) {
 		return
 	}
-	k := newKernelFixture(t)
+	f := newKernelFixture(t)
 	link := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "v0"}, PeerName: "v1"}
 	if err := netlink.LinkAdd(link); err != nil {
 		t.Fatal(err)
@@ -96,36 +96,36 @@ func TestKernelConnections(t *testing.T) {
 	addNeighbor := func(n byte, state, flags int) {
 		t.Helper()
 		err := netlink.NeighSet(&netlink.Neigh{
-			LinkIndex: index, IP: k.podIP(n).AsSlice(), State: state, Flags: flags,
+			LinkIndex: index, IP: f.podIP(n).AsSlice(), State: state, Flags: flags,
 			HardwareAddr: net.HardwareAddr{2, 0, 0, 0, 0, n},
 		})
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	at := func(n byte, port int) string { return fmt.Sprintf("%s:%d", k.podIP(n), port) }
+	at := func(n byte, port int) string { return fmt.Sprintf("%s:%d", f.podIP(n), port) }
 	const tcp, udp, peer = unix.IPPROTO_TCP, unix.IPPROTO_UDP, "192.0.2.1:80"
 	waitForConnections := func(description string, want ...string) {
 		t.Helper()
 		apiserver.Eventually(t, description, func() error {
 			got := readTable(t, conntrack.Table{}, func(e dataplane.Entry) string {
-				if !strings.Contains(e.Text, fmt.Sprintf("10.%d.", k.net)) {
+				if !strings.Contains(e.Text, fmt.Sprintf("10.%d.", f.subnet)) {
 					return "" // API traffic
 				}
 				return e.Text
 			})
 			if slices.Sort(want); !slices.Equal(got, want) {
-				return fmt.Errorf("the connections are %q, want %q", got, want)
+				return fmt.Errorf("got connections %q, want %q", got, want)
 			}
 			return nil
 		})
 	}
-	k.createPod("loses", 1)
-	k.createPod("stays", 2)
-	k.createPod("ending", 3)
-	k.createPod("before", 4)
-	k.start()
-	k.waitForJournal(1, 2, 3, 4) // conntrack timestamps are now enabled
+	f.createPod("releases-ip", 1)
+	f.createPod("live", 2)
+	f.createPod("terminating", 3)
+	f.createPod("predecessor", 4)
+	f.start()
+	f.waitForJournal(1, 2, 3, 4) // conntrack timestamps are now enabled
 	addConnection(t, tcp, at(1, 4000), peer)
 	addConnection(t, udp, "192.0.2.1:4000", at(1, 53))
 	addConnection(t, tcp, at(2, 4000), peer)
@@ -140,45 +140,45 @@ func TestKernelConnections(t *testing.T) {
 	liveFlows := []string{"tcp " + at(2, 4000) + " > " + peer, "udp 172.16.0.1:4000 > " + at(2, 53)}
 	terminatingFlow, oldFlow := "tcp "+at(3, 4000)+" > "+peer, "tcp "+at(4, 4000)+" > "+peer
 
-	k.setPodIP("loses", 0)
+	f.setPodIP("releases-ip", 0)
 	grace := int64(30) // no kubelet completes the deletion
-	err := k.server.Dynamic().Resource(apiserver.Pods).Namespace(k.namespace).Delete(t.Context(), "ending",
+	err := f.server.Dynamic().Resource(apiserver.Pods).Namespace(f.namespace).Delete(t.Context(), "terminating",
 		metav1.DeleteOptions{GracePeriodSeconds: &grace})
 	if err != nil {
 		t.Fatal(err)
 	}
-	k.setPodIP("ending", 0)
+	f.setPodIP("terminating", 0)
 	waitForConnections("removal for released IPs", append(liveFlows, terminatingFlow, oldFlow)...)
-	k.waitForDecision(conntrack.TargetName, 3, verdict.PodTerminating)
+	f.waitForDecision(conntrack.TargetName, 3, verdict.PodTerminating)
 
 	// The next pod starts more than a second after the old connection.
 	started := time.Now().Add(2 * time.Second).Truncate(time.Second)
-	k.createPod("after", 4)
-	k.patchStatus("after", fmt.Sprintf(`"startTime": %q`, metav1.NewTime(started).UTC().Format(time.RFC3339)))
+	f.createPod("successor", 4)
+	f.patchStatus("successor", fmt.Sprintf(`"startTime": %q`, metav1.NewTime(started).UTC().Format(time.RFC3339)))
 	apiserver.Eventually(t, "the pod's start time", func() error {
 		if now := time.Now(); now.Before(started) {
-			return fmt.Errorf("it is %s", now)
+			return fmt.Errorf("the current time %s is before %s", now, started)
 		}
 		return nil
 	})
 	addConnection(t, udp, at(4, 4000), peer)
-	k.setPodIP("before", 0)
+	f.setPodIP("predecessor", 0)
 	newFlow := "udp " + at(4, 4000) + " > " + peer
 	waitForConnections("removal of the previous pod's connections", append(liveFlows, terminatingFlow, newFlow)...)
-	k.waitForDecision(conntrack.TargetName, 4, verdict.OlderThanPod)
-	k.waitForDecision(conntrack.TargetName, 4, verdict.IPInUse)
+	f.waitForDecision(conntrack.TargetName, 4, verdict.OlderThanPod)
+	f.waitForDecision(conntrack.TargetName, 4, verdict.IPInUse)
 
-	k.patchStatus("ending", containerTerminated)
-	k.deletePod("ending")
+	f.patchStatus("terminating", containerTerminated)
+	f.deletePod("terminating")
 	waitForConnections("removal after termination", append(liveFlows, newFlow)...)
 	neighbors := readTable(t, neighbor.Table{}, func(e dataplane.Entry) string { return e.IP.String() })
-	if want := []string{k.podIP(2).String(), k.podIP(4).String()}; !slices.Equal(neighbors, want) {
-		t.Errorf("the neighbors are %v, want %v", neighbors, want)
+	if want := []string{f.podIP(2).String(), f.podIP(4).String()}; !slices.Equal(neighbors, want) {
+		t.Errorf("got neighbors %v, want %v", neighbors, want)
 	}
 	if all, err := netlink.NeighList(index, netlink.FAMILY_V4); err != nil || len(all) != 3 {
 		t.Errorf("the permanent neighbor was removed: %v, %v", all, err)
 	}
-	if err := k.stop(); err != nil {
+	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}
 }

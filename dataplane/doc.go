@@ -1,5 +1,12 @@
-// Package dataplane defines the interface to kernel tables that hold pod IPs.
+// Package dataplane defines [Table], the interface to the kernel tables of a node that hold pod IPs.
 //
-// Packages ipset, bpfmap, conntrack, neighbor and hns implement [Table]. Package podip tracks the IPs that the node's
-// pods hold and release, and package cri lists their sandboxes. Package scrub combines them to remove stale entries.
+// When a pod releases its IP, the network plugin or the kernel may leave entries for it behind, and the next pod to get
+// that IP inherits them. The subpackages find and remove such entries:
+//
+//   - ipset, bpfmap, conntrack, neighbor and hns implement Table, one for each kind of table.
+//   - podip tracks the IPs that the node's pods hold and release.
+//   - cri lists the pod sandboxes in the container runtime.
+//   - scrub decides which entries are stale, removes them, and restores them if they are needed again.
+//
+// A Table only reads, removes and restores entries. It has no knowledge of pods.
 package dataplane

@@ -13,23 +13,23 @@ import (
 
 // ReadHost lists the IPs, interfaces and host routes in the caller's network namespace.
 func ReadHost() (HostState, error) {
-	s := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}, Routes: map[netip.Addr]string{}}
+	host := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}, Routes: map[netip.Addr]string{}}
 	links, err := netlink.LinkList()
 	if err != nil {
-		return s, fmt.Errorf("list interfaces: %w", err)
+		return host, fmt.Errorf("list interfaces: %w", err)
 	}
 	names := map[int]string{}
 	for _, l := range links {
 		names[l.Attrs().Index] = l.Attrs().Name
-		s.Interfaces[uint32(l.Attrs().Index)] = true
+		host.Interfaces[uint32(l.Attrs().Index)] = true
 	}
 	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
-		return s, fmt.Errorf("list addresses: %w", err)
+		return host, fmt.Errorf("list addresses: %w", err)
 	}
-	for _, a := range addrs {
-		if ip, ok := netip.AddrFromSlice(a.IP); ok {
-			s.IPs[ip.Unmap()] = names[a.LinkIndex]
+	for _, addr := range addrs {
+		if ip, ok := netip.AddrFromSlice(addr.IP); ok {
+			host.IPs[ip.Unmap()] = names[addr.LinkIndex]
 		}
 	}
 	err = netlink.RouteListFilteredIter(netlink.FAMILY_ALL, &netlink.Route{}, 0, func(r netlink.Route) bool {
@@ -39,14 +39,14 @@ func ReadHost() (HostState, error) {
 		ip, ok := netip.AddrFromSlice(r.Dst.IP)
 		if ones, bits := r.Dst.Mask.Size(); ok && ones == bits {
 			// The interface may be newer than the list of links.
-			s.Routes[ip.Unmap()] = cmp.Or(names[r.LinkIndex], fmt.Sprint("if", r.LinkIndex))
+			host.Routes[ip.Unmap()] = cmp.Or(names[r.LinkIndex], fmt.Sprint("if", r.LinkIndex))
 		}
 		return true
 	})
 	if err != nil {
-		return s, fmt.Errorf("list routes: %w", err)
+		return host, fmt.Errorf("list routes: %w", err)
 	}
-	return s, nil
+	return host, nil
 }
 
 // BootID returns an identifier that changes on every boot. See boot_id in random(4).

@@ -12,24 +12,24 @@ import (
 
 // ReadHost lists the node's IPs and interfaces.
 func ReadHost() (HostState, error) {
-	s := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
+	host := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}}
 	interfaces, err := net.Interfaces()
 	if err != nil {
-		return s, fmt.Errorf("list interfaces: %w", err)
+		return host, fmt.Errorf("list interfaces: %w", err)
 	}
 	for _, i := range interfaces {
-		s.Interfaces[uint32(i.Index)] = true
+		host.Interfaces[uint32(i.Index)] = true
 		addrs, err := i.Addrs()
 		if err != nil {
-			return s, fmt.Errorf("list addresses of %s: %w", i.Name, err)
+			return host, fmt.Errorf("list addresses of %s: %w", i.Name, err)
 		}
-		for _, a := range addrs {
-			if prefix, err := netip.ParsePrefix(a.String()); err == nil {
-				s.IPs[prefix.Addr().Unmap().WithZone("")] = i.Name
+		for _, addr := range addrs {
+			if prefix, err := netip.ParsePrefix(addr.String()); err == nil {
+				host.IPs[prefix.Addr().Unmap().WithZone("")] = i.Name
 			}
 		}
 	}
-	return s, nil
+	return host, nil
 }
 
 // bootIDAddress is the address of KUSER_SHARED_DATA.BootId (ntddk.h), which is readable by every process. Windows 10

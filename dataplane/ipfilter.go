@@ -15,27 +15,27 @@ type IPFilter struct {
 	suffixes [1 << 16 / 64]uint64
 }
 
-// NewIPFilter returns a filter that matches addrs. IPv4-mapped addresses are treated as IPv4, and zones are ignored.
-func NewIPFilter(addrs ...netip.Addr) *IPFilter {
-	s := &IPFilter{v4: map[[4]byte]struct{}{}, v6: map[[16]byte]struct{}{}}
-	for _, a := range addrs {
-		s.Add(a)
+// NewIPFilter returns a filter that matches ips. IPv4-mapped addresses are treated as IPv4, and zones are ignored.
+func NewIPFilter(ips ...netip.Addr) *IPFilter {
+	f := &IPFilter{v4: map[[4]byte]struct{}{}, v6: map[[16]byte]struct{}{}}
+	for _, ip := range ips {
+		f.Add(ip)
 	}
-	return s
+	return f
 }
 
-// Add adds a to the filter, which must not be nil. Invalid addresses are ignored.
-func (s *IPFilter) Add(a netip.Addr) {
-	if a = a.Unmap(); a.Is4() {
-		b := a.As4()
-		s.v4[b] = struct{}{}
+// Add adds ip to the filter, which must not be nil. An invalid IP is ignored.
+func (f *IPFilter) Add(ip netip.Addr) {
+	if ip = ip.Unmap(); ip.Is4() {
+		b := ip.As4()
+		f.v4[b] = struct{}{}
 		word, bit := suffixBit(b[2], b[3])
-		s.suffixes[word] |= bit
-	} else if a.IsValid() {
-		b := a.As16()
-		s.v6[b] = struct{}{}
+		f.suffixes[word] |= bit
+	} else if ip.IsValid() {
+		b := ip.As16()
+		f.v6[b] = struct{}{}
 		word, bit := suffixBit(b[14], b[15])
-		s.suffixes[word] |= bit
+		f.suffixes[word] |= bit
 	}
 }
 
@@ -46,32 +46,32 @@ func suffixBit(a, b byte) (word int, bit uint64) {
 }
 
 // MayEndWith reports whether the filter contains an IP ending in the bytes a, b. The filter must not be nil.
-func (s *IPFilter) MayEndWith(a, b byte) bool {
+func (f *IPFilter) MayEndWith(a, b byte) bool {
 	word, bit := suffixBit(a, b)
-	return s.suffixes[word]&bit != 0
+	return f.suffixes[word]&bit != 0
 }
 
-// Has reports whether the filter matches a.
-func (s *IPFilter) Has(a netip.Addr) bool {
-	if a = a.Unmap(); a.Is4() {
-		return s.Has4(a.As4())
+// Has reports whether the filter matches ip.
+func (f *IPFilter) Has(ip netip.Addr) bool {
+	if ip = ip.Unmap(); ip.Is4() {
+		return f.Has4(ip.As4())
 	}
-	return a.IsValid() && s.Has6(a.As16())
+	return ip.IsValid() && f.Has6(ip.As16())
 }
 
 // Empty reports whether the filter matches no IP.
-func (s *IPFilter) Empty() bool { return s != nil && len(s.v4)+len(s.v6) == 0 }
+func (f *IPFilter) Empty() bool { return f != nil && len(f.v4)+len(f.v6) == 0 }
 
 // All iterates over the IPs in unspecified order. The filter must not be nil.
-func (s *IPFilter) All() iter.Seq[netip.Addr] {
+func (f *IPFilter) All() iter.Seq[netip.Addr] {
 	return func(yield func(netip.Addr) bool) {
-		for a := range s.v4 {
-			if !yield(netip.AddrFrom4(a)) {
+		for ip := range f.v4 {
+			if !yield(netip.AddrFrom4(ip)) {
 				return
 			}
 		}
-		for a := range s.v6 {
-			if !yield(netip.AddrFrom16(a)) {
+		for ip := range f.v6 {
+			if !yield(netip.AddrFrom16(ip)) {
 				return
 			}
 		}
@@ -79,25 +79,25 @@ func (s *IPFilter) All() iter.Seq[netip.Addr] {
 }
 
 // Has4 is like Has for a raw IPv4 address.
-func (s *IPFilter) Has4(a [4]byte) bool {
-	if s == nil {
+func (f *IPFilter) Has4(ip [4]byte) bool {
+	if f == nil {
 		return true
 	}
-	if word, bit := suffixBit(a[2], a[3]); s.suffixes[word]&bit == 0 {
+	if word, bit := suffixBit(ip[2], ip[3]); f.suffixes[word]&bit == 0 {
 		return false
 	}
-	_, ok := s.v4[a]
+	_, ok := f.v4[ip]
 	return ok
 }
 
 // Has6 is like Has for a raw IPv6 address. It does not unmap IPv4-mapped addresses.
-func (s *IPFilter) Has6(a [16]byte) bool {
-	if s == nil {
+func (f *IPFilter) Has6(ip [16]byte) bool {
+	if f == nil {
 		return true
 	}
-	if word, bit := suffixBit(a[14], a[15]); s.suffixes[word]&bit == 0 {
+	if word, bit := suffixBit(ip[14], ip[15]); f.suffixes[word]&bit == 0 {
 		return false
 	}
-	_, ok := s.v6[a]
+	_, ok := f.v6[ip]
 	return ok
 }

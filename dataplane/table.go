@@ -13,10 +13,10 @@ import (
 // the BPF maps matching a glob. Implementations need not be safe for concurrent use. Errors that an operator can act on
 // are of type *TableError.
 type Table interface {
-	// Read calls found for each entry whose IP matches the filter. A nil filter matches all entries; an empty one only
+	// Read calls visit for each entry whose IP matches the filter. A nil filter matches all entries; an empty one only
 	// checks the table's state. Entries that do not belong to a single IP (CIDRs, nomatch entries, nested sets) are
 	// skipped. On error, the reported entries are valid but may be incomplete.
-	Read(ctx context.Context, filter *IPFilter, found func(Entry)) error
+	Read(ctx context.Context, filter *IPFilter, visit func(Entry)) error
 	// Remove deletes entries returned by Read, unless they have since been modified. It returns one Outcome per entry,
 	// in order.
 	Remove(ctx context.Context, entries []Entry) []Outcome
@@ -75,9 +75,9 @@ type Presence string
 
 // Lookup results.
 const (
-	Present   Presence = "Present"
-	Absent    Presence = "Absent"
-	TableGone Presence = "TableGone" // the table does not exist, or does not match a non-zero Entry.Generation
+	Present      Presence = "Present"
+	Absent       Presence = "Absent"
+	TableDeleted Presence = "TableDeleted" // the table does not exist, or does not match a non-zero Entry.Generation
 )
 
 // Outcome is the result of removing one entry.
@@ -91,11 +91,11 @@ type Result string
 
 // Valid results.
 const (
-	Removed  Result = "Removed"     // the kernel confirmed the removal
-	NotFound Result = "AlreadyGone" // the entry no longer existed
-	Conflict Result = "WasChanged"  // modified since it was read; not removed
-	Failed   Result = "Failed"      // the entry probably still exists
-	Deferred Result = "NotBegun"    // not attempted in time; recheck IP ownership before retrying
+	Removed  Result = "Removed"  // the kernel confirmed the removal
+	NotFound Result = "NotFound" // the entry no longer existed
+	Conflict Result = "Conflict" // modified since it was read; not removed
+	Failed   Result = "Failed"   // the entry probably still exists
+	Deferred Result = "Deferred" // not attempted in time; recheck IP ownership before retrying
 )
 
 // TableError reports that all or part of a table cannot be read or modified, for a reason an operator may be able to

@@ -11,29 +11,29 @@ import (
 )
 
 func TestIPFilter(t *testing.T) {
-	s := dataplane.NewIPFilter(testutil.IP("10.0.0.1"), testutil.IP("::ffff:10.0.0.2"), testutil.IP("fd00::1"),
+	filter := dataplane.NewIPFilter(testutil.IP("10.0.0.1"), testutil.IP("::ffff:10.0.0.2"), testutil.IP("fd00::1"),
 		testutil.IP("fe80::1%eth0"), netip.Addr{})
 	for text, want := range map[string]bool{
 		"10.0.0.1": true, "::ffff:10.0.0.1": true, "10.0.0.2": true, "fd00::1": true, "fe80::1": true,
 		"fe80::1%eth1": true,
 		"10.0.0.3":     false, "::10.0.0.1": false, "fd00::2": false,
 	} {
-		if got := s.Has(testutil.IP(text)); got != want {
+		if got := filter.Has(testutil.IP(text)); got != want {
 			t.Errorf("Has(%s) = %v, want %v", text, got, want)
 		}
 	}
-	if s.Has(netip.Addr{}) || s.Empty() || !dataplane.NewIPFilter().Empty() || !dataplane.NewIPFilter(netip.Addr{}).Empty() ||
+	if filter.Has(netip.Addr{}) || filter.Empty() || !dataplane.NewIPFilter().Empty() || !dataplane.NewIPFilter(netip.Addr{}).Empty() ||
 		dataplane.NewIPFilter().Has(testutil.IP("10.0.0.1")) {
 		t.Error("Has or Empty mishandles the zero IP or an empty filter")
 	}
 	var all []string
-	for a := range s.All() {
-		all = append(all, a.String())
+	for ip := range filter.All() {
+		all = append(all, ip.String())
 	}
 	if slices.Sort(all); fmt.Sprint(all) != "[10.0.0.1 10.0.0.2 fd00::1 fe80::1]" {
 		t.Errorf("unexpected IPs: %v", all)
 	}
-	for range s.All() {
+	for range filter.All() {
 		break
 	}
 	var nilFilter *dataplane.IPFilter
@@ -51,9 +51,9 @@ func TestJoinErrors(t *testing.T) {
 		"NotInstalled: m0", "Unavailable: m0; m1", "Unavailable: m0; m1; m2", "Forbidden: m0; m1; m2; and 1 more",
 		"Forbidden: m0; m1; m2; and 2 more",
 	} {
-		errs = append(errs, &dataplane.TableError{[]dataplane.TableState{dataplane.StateNotInstalled,
-			dataplane.StateUnavailable, dataplane.StateInvalid, dataplane.StateForbidden,
-			dataplane.StateInvalid}[i], fmt.Sprint("m", i)})
+		states := []dataplane.TableState{dataplane.StateNotInstalled, dataplane.StateUnavailable, dataplane.StateInvalid,
+			dataplane.StateForbidden, dataplane.StateInvalid}
+		errs = append(errs, &dataplane.TableError{State: states[i], Message: fmt.Sprint("m", i)})
 		if got := dataplane.JoinErrors(errs).Error(); got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

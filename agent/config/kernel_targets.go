@@ -97,7 +97,7 @@ func (c *BPFMap) ReportOnlyReason() string { return c.writer().ReportOnlyReason(
 
 // newTable returns the table for the selected ipsets. c must have been validated: an invalid Match panics.
 func (c *IPSet) newTable() dataplane.Table {
-	return &ipset.Table{Match: regexp.MustCompile(c.NamePattern), Types: c.Types, ExcludeMaxElem: c.ExcludeMaxElem}
+	return &ipset.Table{NamePattern: regexp.MustCompile(c.NamePattern), Types: c.Types, ExcludeMaxElem: c.ExcludeMaxElem}
 }
 
 // newTable returns the table for the selected BPF maps. c must have been validated.
@@ -107,11 +107,11 @@ func (c *BPFMap) newTable() dataplane.Table {
 			Name: c.Expect.Name},
 	}
 	for _, a := range c.IPFields {
-		field := bpfmap.AddressField{Offset: a.Offset, Size: a.Size, Role: a.Role}
+		field := bpfmap.IPField{Offset: a.Offset, Size: a.Size, Role: a.Role}
 		if a.Family != nil {
 			field.Family = &bpfmap.FamilyField{Offset: a.Family.Offset, IPv4: a.Family.IPv4, IPv6: a.Family.IPv6}
 		}
-		l.Addresses = append(l.Addresses, field)
+		l.IPFields = append(l.IPFields, field)
 	}
 	if c.PrefixLength != nil {
 		l.PrefixLength = &bpfmap.PrefixLengthField{Offset: c.PrefixLength.Offset, BaseBits: c.PrefixLength.BaseBits}
@@ -127,5 +127,5 @@ func (c *BPFMap) newTable() dataplane.Table {
 	if c.OwnerInterface != nil {
 		l.OwnerInterface = &bpfmap.InterfaceField{Offset: c.OwnerInterface.Offset}
 	}
-	return &bpfmap.Table{Pin: c.PinPath, Layout: l}
+	return &bpfmap.Table{PinPath: c.PinPath, Layout: l}
 }

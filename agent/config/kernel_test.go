@@ -91,11 +91,11 @@ func TestKernelTables(t *testing.T) {
     scope: Node
 `)
 	sets := c.Kernel.IPSets[0].newTable().(*ipset.Table)
-	framework.Equal(t, fmt.Sprint(sets.Match, sets.Types, sets.ExcludeMaxElem), "^x [hash:ip hash:net] 7")
+	framework.Equal(t, fmt.Sprint(sets.NamePattern, sets.Types, sets.ExcludeMaxElem), "^x [hash:ip hash:net] 7")
 	maps := c.Kernel.BPFMaps[0].newTable().(*bpfmap.Table)
 	framework.Equal(t, maps.Layout, bpfmap.Layout{
 		Expect: bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "n"},
-		Addresses: []bpfmap.AddressField{{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1,
+		IPFields: []bpfmap.IPField{{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1,
 			IPv6: 2}, Role: bpfmap.RoleOwner}},
 		PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 32},
 		KeepIf: []bpfmap.KeepBits{
@@ -104,7 +104,7 @@ func TestKernelTables(t *testing.T) {
 		},
 		OwnerInterface: &bpfmap.InterfaceField{Offset: 4},
 	})
-	framework.Equal(t, maps.Pin, "/x/*")
+	framework.Equal(t, maps.PinPath, "/x/*")
 }
 
 func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {

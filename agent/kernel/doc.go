@@ -1,6 +1,9 @@
-// Package kernel removes stale entries for released pod IPs from the node's kernel tables. It supplies package scrub
-// with pod state from the API server and the container runtime, and converts the results to metrics, Events and
-// reports.
+// Package kernel runs kernel table cleanup inside the agent. It connects package scrub, which does not depend on
+// Kubernetes clients, to the rest of the system.
 //
-// Cleaner runs continuously in the agent. View provides a read-only snapshot for CLI commands.
+// A [Cleaner] watches the node's pods, passes them to a scrub.Scrubber, and answers the Scrubber's live queries from the
+// API server and the container runtime. The results of each sweep are converted to [Metrics], Events ([PodEvents]),
+// target reports ([Report]) and the per-IP history of the debug endpoint ([ReleaseHistory]).
+//
+// A [View] evaluates the same rules once, without removing anything, for "unstale kernel plan".
 package kernel

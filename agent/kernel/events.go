@@ -20,7 +20,7 @@ type PodEvent struct {
 }
 
 // PodEvents returns one Event per pod, released IP and release reason for which entries were removed, sorted by pod UID.
-// Terminated and deleted pods are skipped.
+// The reason is IPReleased or SandboxLost. Pods that have finished or were deleted get no Event.
 func PodEvents(reports []scrub.TargetReport) []PodEvent {
 	type release struct {
 		pod    podip.PodRef
@@ -50,19 +50,23 @@ func PodEvents(reports []scrub.TargetReport) []PodEvent {
 	return events
 }
 
+// reasonRestoreFailed is the reason of the Warning Event for a failed restore.
+const reasonRestoreFailed = "RestoreFailed"
+
 // recordRestore counts a restore. If it failed, it emits an Event on the pod, or on the Node if the pod is unknown.
-func (k *Cleaner) recordRestore(r scrub.Restoration) {
-	k.Metrics.ObserveRestore(r)
+func (c *Cleaner) recordRestore(r scrub.Restoration) {
+	c.Metrics.ObserveRestore(r)
 	if r.Err == nil {
 		return
 	}
 	object := podReference(r.Pod)
 	if r.Pod.UID == "" {
-		object = corev1.ObjectReference{APIVersion: "v1", Kind: "Node", Name: k.Node, UID: types.UID(k.Node)} // as the kubelet does
+		// Like the kubelet, use the Node's name as its UID, which is what "kubectl describe node" looks for.
+		object = corev1.ObjectReference{APIVersion: "v1", Kind: "Node", Name: c.Node, UID: types.UID(c.Node)}
 	}
-	k.Warn(object, "RestoreFailed", fmt.Sprintf(
+	c.Warn(object, reasonRestoreFailed, fmt.Sprintf(
 		"NetworkPolicies may be applied incorrectly until the policy agent on node %s is restarted or the restore succeeds: %v",
-		k.Node, r.Err))
+		c.Node, r.Err))
 }
 
 func podReference(pod podip.PodRef) corev1.ObjectReference {

@@ -53,45 +53,47 @@ func newReleaseKey(ip netip.Addr, pod podip.PodRef, since time.Time) releaseKey 
 	return releaseKey{ip, pod.UID, since.UnixNano()}
 }
 
-// Add records the results of a sweep. Removed counts accumulate. Kept counts are replaced if the table was read fully.
-func (r *ReleaseHistory) Add(reports []scrub.TargetReport) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// Add records the results of a sweep. Removed counts accumulate across sweeps. Kept counts describe the current state,
+// so they are replaced, but only by a sweep that read the whole table.
+func (h *ReleaseHistory) Add(reports []scrub.TargetReport) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
 	for i := range reports {
 		t := &reports[i]
 		complete := t.State == dataplane.StateOK // a partial read may omit existing entries
-		for id, release := range r.releases {
+		for id, release := range h.releases {
 			if complete && t.SweptIPs[id.ip] {
 				release.resetKept(t.Target) // remaining entries are counted again below
 			}
 		}
 		for j := range t.Findings {
 			if f := &t.Findings[j]; !f.Since.IsZero() && (complete || f.Removed) {
-				r.getOrCreateLocked(f).addFinding(t.Target, f)
+				h.getOrCreateLocked(f).addFinding(t.Target, f)
 			}
 		}
 	}
 }
 
-// getOrCreateLocked returns the release that f belongs to, evicting the oldest if necessary. The caller must hold r.mu.
-func (r *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
+// getOrCreateLocked returns the release that f belongs to, evicting the oldest if necessary. The caller must hold h.mu.
+func (h *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
 	id := newReleaseKey(f.IP, f.Pod, f.Since)
-	if existing := r.releases[id]; existing != nil {
+	if existing := h.releases[id]; existing != nil {
 		return existing
 	}
-	if r.releases == nil {
-		r.releases = map[releaseKey]*ReleasedIP{}
+	if h.releases == nil {
+		h.releases = map[releaseKey]*ReleasedIP{}
 	}
-	if len(r.order) == maxReleases {
-		delete(r.releases, r.order[0])
-		r.order = slices.Delete(r.order, 0, 1)
+	if len(h.order) == maxReleases {
+		delete(h.releases, h.order[0])
+		h.order = slices.Delete(h.order, 0, 1)
 	}
 	release := &ReleasedIP{IP: f.IP.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.ReleaseReason),
 		Tables: []ReleasedIPTable{}}
-	r.releases[id], r.order = release, append(r.order, id)
+	h.releases[id], h.order = release, append(h.order, id)
 	return release
 }
 
+// resetKept sets the kept counts of a target to zero, and drops the rows that become empty.
 func (r *ReleasedIP) resetKept(target string) {
 	for i := range r.Tables {
 		if r.Tables[i].Target == target {
@@ -121,18 +123,19 @@ func (r *ReleasedIP) addFinding(target string, f *scrub.Finding) {
 	}
 }
 
-// All returns copies of the pending releases and of the tracked releases with removed or kept entries, newest first.
-func (r *ReleaseHistory) All(pending []podip.Release) []ReleasedIP {
-	r.mu.Lock()
-	releases := make(map[releaseKey]ReleasedIP, len(r.releases)+len(pending))
-	for id, tracked := range r.releases {
+// All returns the given pending releases and all recorded releases that have removed or kept entries, newest first. The
+// result is a copy.
+func (h *ReleaseHistory) All(pending []podip.Release) []ReleasedIP {
+	h.mu.Lock()
+	releases := make(map[releaseKey]ReleasedIP, len(h.releases)+len(pending))
+	for id, tracked := range h.releases {
 		if len(tracked.Tables) > 0 {
 			release := *tracked
 			release.Tables = slices.Clone(tracked.Tables)
 			releases[id] = release
 		}
 	}
-	r.mu.Unlock()
+	h.mu.Unlock()
 	for _, p := range pending {
 		id := newReleaseKey(p.IP, p.Pod, p.Since)
 		release, tracked := releases[id]

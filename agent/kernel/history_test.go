@@ -13,11 +13,11 @@ import (
 )
 
 // sweepReports returns the result of sweeping one IP, with the given numbers of removed and kept entries.
-func sweepReports(address string, since time.Time, removed, kept int) []scrub.TargetReport {
-	a := netip.MustParseAddr(address)
-	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{a: true}}
+func sweepReports(ipText string, since time.Time, removed, kept int) []scrub.TargetReport {
+	ip := netip.MustParseAddr(ipText)
+	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{ip: true}}
 	for i := range removed + kept {
-		f := scrub.Finding{Entry: dataplane.Entry{IP: a}, Since: since, Pod: podip.PodRef{UID: "u"},
+		f := scrub.Finding{Entry: dataplane.Entry{IP: ip}, Since: since, Pod: podip.PodRef{UID: "u"},
 			ReleaseReason: verdict.PodNotFound}
 		f.Decision = verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists}
 		if i < removed {
@@ -29,12 +29,12 @@ func sweepReports(address string, since time.Time, removed, kept int) []scrub.Ta
 }
 
 func TestReleaseHistoryCountEntries(t *testing.T) {
-	var r ReleaseHistory
+	var h ReleaseHistory
 	now := time.Now()
 	expect := func(step string, want ...string) {
 		t.Helper()
 		var got []string
-		for _, release := range r.All(nil) {
+		for _, release := range h.All(nil) {
 			for _, table := range release.Tables {
 				got = append(got, fmt.Sprintf("%s %s removed %d kept %d", release.IP, table.Reason, table.Removed,
 					table.Kept))
@@ -44,32 +44,32 @@ func TestReleaseHistoryCountEntries(t *testing.T) {
 			t.Errorf("%s: got %v, want %v", step, got, want)
 		}
 	}
-	r.Add(sweepReports("10.0.0.1", now, 2, 1))
+	h.Add(sweepReports("10.0.0.1", now, 2, 1))
 	expect("first sweep", "10.0.0.1 PodNotFound removed 2 kept 0", "10.0.0.1 InterfaceExists removed 0 kept 1")
-	r.Add(sweepReports("10.0.0.2", now, 0, 0))
+	h.Add(sweepReports("10.0.0.2", now, 0, 0))
 	expect("sweep of another IP", "10.0.0.1 PodNotFound removed 2 kept 0",
 		"10.0.0.1 InterfaceExists removed 0 kept 1")
 	partial := sweepReports("10.0.0.1", now, 1, 1)
 	partial[0].State = dataplane.StateUnavailable
-	r.Add(partial)
+	h.Add(partial)
 	expect("partial read", "10.0.0.1 PodNotFound removed 3 kept 0",
 		"10.0.0.1 InterfaceExists removed 0 kept 1")
-	r.Add(sweepReports("10.0.0.1", now, 1, 0))
+	h.Add(sweepReports("10.0.0.1", now, 1, 0))
 	expect("one entry removed, kept entry deleted by its writer", "10.0.0.1 PodNotFound removed 4 kept 0")
-	r.Add(sweepReports("10.0.0.3", now, 0, 1))
-	r.Add(sweepReports("10.0.0.3", now, 0, 0))
+	h.Add(sweepReports("10.0.0.3", now, 0, 1))
+	h.Add(sweepReports("10.0.0.3", now, 0, 0))
 	expect("all kept entries deleted by their writer", "10.0.0.1 PodNotFound removed 4 kept 0")
 }
 
 func TestReleaseHistoryAreBounded(t *testing.T) {
-	var r ReleaseHistory
+	var h ReleaseHistory
 	now := time.Now()
 	for i := range maxReleases + 5 {
-		r.Add(sweepReports("10.0.0.1", now.Add(time.Duration(i)), 1, 0))
+		h.Add(sweepReports("10.0.0.1", now.Add(time.Duration(i)), 1, 0))
 	}
-	all := r.All(nil)
-	if len(all) != maxReleases || len(r.releases) != maxReleases || !all[0].Since.Equal(now.Add(maxReleases+4)) {
-		t.Errorf("got %d releases (%d tracked), newest at %s, want the latest %d", len(all), len(r.releases), all[0].Since, maxReleases)
+	all := h.All(nil)
+	if len(all) != maxReleases || len(h.releases) != maxReleases || !all[0].Since.Equal(now.Add(maxReleases+4)) {
+		t.Errorf("got %d releases (%d tracked), newest at %s, want the latest %d", len(all), len(h.releases), all[0].Since, maxReleases)
 	}
 }
 

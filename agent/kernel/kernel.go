@@ -31,13 +31,13 @@ import (
 
 // Options configures a Cleaner.
 type Options struct {
-	API       *rest.Config // used to watch the node's pods
-	Client    *kube.Client
-	UserAgent string
-	Node      string
-	Config    *config.Kernel // nil disables the Cleaner
-	Mode      status.Mode    // top-level mode of the configuration
-	Recorder  status.LogVerifier
+	API       *rest.Config       // used to watch the node's pods
+	Client    *kube.Client       // used for all other API requests
+	UserAgent string             // of the pod watch
+	Node      string             // name of this node
+	Config    *config.Kernel     // nil disables the Cleaner
+	Mode      status.Mode        // top-level mode of the configuration
+	Recorder  status.LogVerifier // verifies that removals are logged
 	Metrics   *Metrics
 	// OnReports is called after each sweep with its results and duration.
 	OnReports func([]scrub.TargetReport, time.Duration)
@@ -58,71 +58,72 @@ type Cleaner struct {
 
 // New creates a Cleaner. Call Run to start it.
 func New(options Options) (*Cleaner, error) {
-	k := &Cleaner{Options: options}
-	if k.Config == nil {
-		return k, nil
+	c := &Cleaner{Options: options}
+	if c.Config == nil {
+		return c, nil
 	}
 	var err error
-	k.pods, err = newPodClient(k.API, k.Client, k.UserAgent, k.Node, k.Config)
-	return k, err
+	c.pods, err = newPodClient(c.API, c.Client, c.UserAgent, c.Node, c.Config)
+	return c, err
 }
 
 // Run scrubs the tables until ctx is canceled, then saves the journal. Startup errors are logged and retried with
 // exponential backoff. Run returns immediately if Config is nil.
-func (k *Cleaner) Run(ctx context.Context) {
-	if k.Config == nil {
+func (c *Cleaner) Run(ctx context.Context) {
+	if c.Config == nil {
 		return
 	}
 	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Steps: 10, Cap: time.Minute}.DelayFunc()
 	_ = backoff.Until(ctx, true, true, func(ctx context.Context) (done bool, _ error) { // fails only on cancellation
-		err := k.runScrubber(ctx)
+		err := c.runScrubber(ctx)
 		if err != nil {
-			k.Log.Error("failed to start kernel table cleanup; retrying", zap.Error(err))
+			c.Log.Error("failed to start kernel table cleanup; retrying", zap.Error(err))
 		}
 		return err == nil, nil
 	})
 }
 
-// RestoreOnlyConfig returns a configuration without tables, under which a new Cleaner continues to restore k's tombstones.
-// It returns nil if there are none. Call it after Run has returned.
-func (k *Cleaner) RestoreOnlyConfig() *config.Kernel {
-	if len(k.Tombstones()) == 0 {
+// RestoreOnlyConfig is for a reload that removes the kernel section. It returns a configuration without tables, under
+// which a new Cleaner removes nothing but still restores the entries that c removed. It returns nil if there are no
+// tombstones. Call it after Run has returned.
+func (c *Cleaner) RestoreOnlyConfig() *config.Kernel {
+	if len(c.Tombstones()) == 0 {
 		return nil
 	}
-	return &config.Kernel{StateDir: k.Config.StateDir, RuntimeEndpoint: k.Config.RuntimeEndpoint}
+	return &config.Kernel{StateDir: c.Config.StateDir, RuntimeEndpoint: c.Config.RuntimeEndpoint}
 }
 
 // runScrubber runs the pod informer and the scrubber until ctx is canceled. It returns only startup errors.
-func (k *Cleaner) runScrubber(ctx context.Context) error {
+func (c *Cleaner) runScrubber(ctx context.Context) error {
 	bootID, err := dataplane.BootID()
 	if err != nil {
 		return err
 	}
 	scrubber, err := scrub.New(scrub.Options{
-		Cluster: k.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(k.Config.StateDir), BootID: bootID,
-		Recorder:  scrub.Recorder(k.Recorder),
-		OnRelease: k.Metrics.ObserveRelease, OnReports: k.OnReports, Log: k.Log, Now: time.Now,
-		GetPod: k.pods.getPod, Sets: &ipset.Table{}, OnRestore: k.recordRestore, OnRevoke: k.Metrics.observeRevocation,
+		Cluster: c.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(c.Config.StateDir), BootID: bootID,
+		Recorder:  scrub.Recorder(c.Recorder),
+		OnRelease: c.Metrics.ObserveRelease, OnReports: c.OnReports, Log: c.Log, Now: time.Now,
+		GetPod: c.pods.getPod, Sets: &ipset.Table{}, OnRestore: c.recordRestore, OnRevoke: c.Metrics.observeRevocation,
 	})
 	if err != nil {
 		return fmt.Errorf("create scrubber: %w", err)
 	}
-	k.setScrubber(scrubber)
-	informer, registration, err := k.pods.newInformer(k.newPodHandler(scrubber))
+	c.setScrubber(scrubber)
+	informer, registration, err := c.pods.newInformer(c.newPodHandler(scrubber))
 	if err != nil {
 		return fmt.Errorf("watch the node's pods: %w", err)
 	}
-	if err := informer.SetWatchErrorHandlerWithContext(k.newWatchErrorHandler()); err != nil {
+	if err := informer.SetWatchErrorHandlerWithContext(c.newWatchErrorHandler()); err != nil {
 		return fmt.Errorf("watch the node's pods: %w", err)
 	}
-	runtime, err := k.configureScrubber(scrubber)
+	runtimeClient, err := c.configureScrubber(scrubber)
 	if err != nil {
 		return err
 	}
-	defer runtime.close()
 	var wg sync.WaitGroup
-	if runtime != nil {
-		wg.Go(func() { runtime.checkConnection(ctx) })
+	if runtimeClient != nil {
+		defer runtimeClient.Close()
+		wg.Go(func() { runtimeClient.checkConnection(ctx) })
 	}
 	// Discard client-go's log output. The watch error handler reports failures.
 	wg.Go(func() { informer.RunWithContext(klog.NewContext(ctx, logr.Discard())) })
@@ -131,18 +132,18 @@ func (k *Cleaner) runScrubber(ctx context.Context) error {
 			scrubber.MarkSynced()
 		}
 	})
-	wg.Go(func() { _ = scrubber.Run(ctx) }) // always nil
+	wg.Go(func() { scrubber.Run(ctx) })
 	wg.Wait()
 	return nil
 }
 
 // newPodHandler returns a handler that forwards pod events to scrubber, dropping irrelevant updates.
-func (k *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
+func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 	return podHandler{
 		onUpdate: func(oldPod, newPod *watchedPod) {
 			if oldPod != nil {
 				relevant := podip.IsRelevantUpdate(oldPod.pod, newPod.pod)
-				k.Metrics.ObservePodUpdate(relevant, len(newPod.pod.IPs) > 0)
+				c.Metrics.ObservePodUpdate(relevant, len(newPod.pod.IPs) > 0)
 				if !relevant {
 					return
 				}
@@ -157,10 +158,10 @@ func (k *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
 }
 
 // Pending returns the released IPs that may still have entries. It returns nil if the scrubber is not running.
-func (k *Cleaner) Pending() []podip.Release {
-	k.mu.Lock()
-	scrubber := k.scrubber
-	k.mu.Unlock()
+func (c *Cleaner) Pending() []podip.Release {
+	c.mu.Lock()
+	scrubber := c.scrubber
+	c.mu.Unlock()
 	if scrubber == nil {
 		return nil
 	}
@@ -168,25 +169,25 @@ func (k *Cleaner) Pending() []podip.Release {
 }
 
 // Tombstones returns the number of removed entries that may still have to be restored, by target name.
-func (k *Cleaner) Tombstones() map[string]int {
-	k.mu.Lock()
-	scrubber := k.scrubber
-	k.mu.Unlock()
+func (c *Cleaner) Tombstones() map[string]int {
+	c.mu.Lock()
+	scrubber := c.scrubber
+	c.mu.Unlock()
 	if scrubber == nil {
 		return nil
 	}
 	return scrubber.Tombstones()
 }
 
-func (k *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.scrubber = scrubber
+func (c *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.scrubber = scrubber
 }
 
 // newWatchErrorHandler returns a handler that logs watch errors, suppressing duplicates until the informer makes
 // progress. A stale cache delays restores, but the scrubber confirms each removal with a direct API request.
-func (k *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
+func (c *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
 	var lastErr, lastVersion string
 	return func(ctx context.Context, reflector *cache.Reflector, err error) {
 		if ctx.Err() != nil || errors.Is(err, io.EOF) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
@@ -195,28 +196,28 @@ func (k *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
 		}
 		if text, version := err.Error(), reflector.LastSyncResourceVersion(); text != lastErr || version != lastVersion {
 			lastErr, lastVersion = text, version
-			k.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kube.Explain(err)))
+			c.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kube.Explain(err)))
 		}
 	}
 }
 
 // configureScrubber applies the configuration to scrubber and enables conntrack timestamps if conntrack is enforced. It
 // returns the container runtime client, which the caller must close, or nil if no endpoint is configured.
-func (k *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime, error) {
-	cfg := k.Config
-	client, err := newContainerRuntime(cfg.RuntimeEndpoint, k.Log)
+func (c *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime, error) {
+	cfg := c.Config
+	client, err := newContainerRuntime(cfg.RuntimeEndpoint, c.Log)
 	if err != nil {
 		return nil, err
 	}
-	targets := cfg.Targets(k.Mode, runtime.GOOS)
+	targets := cfg.Targets(c.Mode, runtime.GOOS)
 	if slices.ContainsFunc(targets, func(t scrub.Target) bool {
 		return t.Name == conntrack.TargetName && t.Enforce
 	}) {
 		switch changed, err := conntrack.EnableTimestamps(); {
 		case err != nil:
-			k.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
+			c.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
 		case changed:
-			k.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to detect stale connections of reused IPs; it is not reset on exit")
+			c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to detect stale connections of reused IPs; it is not reset on exit")
 		}
 	}
 	var scrubRuntime scrub.Runtime // avoid a typed nil in the interface

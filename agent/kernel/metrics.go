@@ -10,15 +10,15 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// scrubBuckets are the latency buckets in seconds. They are densest just above the default grace period of 10s. A
-// force-deleted pod can keep running for another minute.
-var scrubBuckets = []float64{1, 5, 10, 10.25, 10.5, 11, 12.5, 15, 20, 30, 60, 90, 120, 300, 900, 3600}
+// removalDurationBuckets are in seconds. They are densest just above the default grace period of 10s, and extend to an
+// hour because a force-deleted pod or a lingering sandbox delays the removal.
+var removalDurationBuckets = []float64{1, 5, 10, 10.25, 10.5, 11, 12.5, 15, 20, 30, 60, 90, 120, 300, 900, 3600}
 
 // Metrics holds the Prometheus metrics for kernel table cleanup. It is safe for concurrent use.
 type Metrics struct {
 	released        *prometheus.CounterVec
-	scrubbed        *prometheus.CounterVec
-	latency         prometheus.Histogram
+	removed         *prometheus.CounterVec
+	removalDuration prometheus.Histogram
 	updates         *prometheus.CounterVec
 	restored        *prometheus.CounterVec
 	restoreFailures prometheus.Counter
@@ -31,7 +31,7 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 			Name: "unstale_kernel_released_ips_total",
 			Help: "IPs released by pods on this node, by release reason.",
 		}, []string{"reason"}),
-		scrubbed: prometheus.NewCounterVec(prometheus.CounterOpts{
+		removed: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "unstale_kernel_removed_entries_total",
 			Help: "Kernel table entries removed for released IPs.",
 		}, []string{"target", "reason"}),
@@ -47,13 +47,13 @@ func NewMetrics(registry *prometheus.Registry) *Metrics {
 			Name: "unstale_kernel_restore_failures_total",
 			Help: "Failed attempts to restore a kernel table entry. A corrupt tombstones file counts as one.",
 		}),
-		latency: prometheus.NewHistogram(prometheus.HistogramOpts{
+		removalDuration: prometheus.NewHistogram(prometheus.HistogramOpts{
 			Name:    "unstale_kernel_removal_duration_seconds",
 			Help:    "Time from observing the release of an IP to removing an entry, including the grace period.",
-			Buckets: scrubBuckets,
+			Buckets: removalDurationBuckets,
 		}),
 	}
-	registry.MustRegister(m.released, m.scrubbed, m.latency, m.updates, m.restored, m.restoreFailures)
+	registry.MustRegister(m.released, m.removed, m.removalDuration, m.updates, m.restored, m.restoreFailures)
 	return m
 }
 
@@ -62,16 +62,21 @@ func (m *Metrics) ObserveRelease(reason verdict.Reason) {
 	m.released.WithLabelValues(string(reason)).Inc()
 }
 
-// ObserveRemovals counts the entries removed by a sweep and records their latency.
+// ObserveRemovals counts the entries removed by a sweep, and records the time since the release of each one's IP.
 func (m *Metrics) ObserveRemovals(reports []scrub.TargetReport, now time.Time) {
 	for i := range reports {
 		for _, f := range reports[i].Findings {
 			if f.Removed {
-				m.scrubbed.WithLabelValues(reports[i].Target, string(f.Reason)).Inc()
-				m.latency.Observe(now.Sub(f.Since).Seconds())
+				m.removed.WithLabelValues(reports[i].Target, string(f.Reason)).Inc()
+				m.removalDuration.Observe(now.Sub(f.Since).Seconds())
 			}
 		}
 	}
+}
+
+// observeRevocation counts a restored entry that was removed again because its pod no longer belongs in the set.
+func (m *Metrics) observeRevocation(target string) {
+	m.removed.WithLabelValues(target, string(verdict.NotMember)).Inc()
 }
 
 // ObserveRestore counts an attempt to restore an entry.
@@ -90,7 +95,7 @@ type keptCollector struct {
 }
 
 // NewKeptCollector returns a collector that calls listReleases on each scrape and counts the kept entries.
-func NewKeptCollector(listReleases func() []ReleasedIP) *keptCollector {
+func NewKeptCollector(listReleases func() []ReleasedIP) prometheus.Collector {
 	return &keptCollector{listReleases, prometheus.NewDesc("unstale_kernel_kept_entries",
 		"Kernel table entries currently kept for IPs released on this node, by reason.",
 		[]string{"target", "reason"}, nil)}
@@ -139,8 +144,4 @@ func (c *tombstoneCollector) Collect(ch chan<- prometheus.Metric) {
 	for target, n := range c.count() {
 		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(n), target)
 	}
-}
-
-func (m *Metrics) observeRevocation(target string) {
-	m.scrubbed.WithLabelValues(target, string(verdict.NotMember)).Inc()
 }

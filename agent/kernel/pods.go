@@ -43,35 +43,35 @@ type podClient struct {
 }
 
 // newPodClient creates a podClient for the given node. It sends no requests.
-func newPodClient(config *rest.Config, api *kube.Client, userAgent, node string, cfg *config.Kernel) (*podClient, error) {
+func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node string, cfg *config.Kernel) (*podClient, error) {
 	scheme := runtime.NewScheme() // register only core/v1
 	if err := corev1.AddToScheme(scheme); err != nil {
 		return nil, err
 	}
 	metav1.AddToGroupVersion(scheme, schema.GroupVersion{Version: "v1"})
-	config = rest.CopyConfig(config)
-	config.UserAgent = userAgent
-	config.APIPath = "/api"
-	config.GroupVersion = &corev1.SchemeGroupVersion
-	config.ContentType, config.AcceptContentTypes = runtime.ContentTypeProtobuf, runtime.ContentTypeProtobuf+","+
-		runtime.ContentTypeJSON
-	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
-	config.Timeout = 0 // watches are long-running
-	client, err := rest.RESTClientFor(config)
+	restConfig = rest.CopyConfig(restConfig)
+	restConfig.UserAgent = userAgent
+	restConfig.APIPath = "/api"
+	restConfig.GroupVersion = &corev1.SchemeGroupVersion
+	restConfig.ContentType = runtime.ContentTypeProtobuf
+	restConfig.AcceptContentTypes = runtime.ContentTypeProtobuf + "," + runtime.ContentTypeJSON
+	restConfig.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
+	restConfig.Timeout = 0 // watches are long-running
+	client, err := rest.RESTClientFor(restConfig)
 	if err != nil {
-		return nil, fmt.Errorf("create REST client for %s: %w", config.Host, err)
+		return nil, fmt.Errorf("create REST client for %s: %w", restConfig.Host, err)
 	}
 	return &podClient{api: api, watchClient: client, node: node, annotations: cfg.PodIPAnnotations, nodeLocalIPs: cfg.NodeLocalIPs}, nil
 }
 
 // listPods lists the pods that match selector, bypassing the informer cache.
-func (p *podClient) listPods(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
+func (c *podClient) listPods(ctx context.Context, selector fields.Selector) ([]podip.Pod, error) {
 	ctx, cancel := context.WithTimeout(ctx, podsTimeout)
 	defer cancel()
 	var pods []podip.Pod
 	opts := metav1.ListOptions{FieldSelector: selector.String(), Limit: podsPageSize}
-	err := kube.Each(ctx, p.api, kube.Ref{Resource: podsResource}, opts, func(pod *corev1.Pod) error {
-		pods = append(pods, convertPod(pod, p.annotations))
+	err := kube.Each(ctx, c.api, kube.Ref{Resource: podsResource}, opts, func(pod *corev1.Pod) error {
+		pods = append(pods, convertPod(pod, c.annotations))
 		return nil
 	})
 	if err != nil {
@@ -81,51 +81,51 @@ func (p *podClient) listPods(ctx context.Context, selector fields.Selector) ([]p
 }
 
 // getObject reads an object into obj within kube.CheckTimeout.
-func (p *podClient) getObject(ctx context.Context, ref kube.Ref, obj any) error {
+func (c *podClient) getObject(ctx context.Context, ref kube.Ref, obj any) error {
 	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
 	defer cancel()
-	return p.api.Get(ctx, ref, obj)
+	return c.api.Get(ctx, ref, obj)
 }
 
 // ListNodePods lists the pods bound to this node.
-func (p *podClient) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
-	return p.listPods(ctx, fields.OneTermEqualSelector("spec.nodeName", p.node))
+func (c *podClient) ListNodePods(ctx context.Context) ([]podip.Pod, error) {
+	return c.listPods(ctx, fields.OneTermEqualSelector("spec.nodeName", c.node))
 }
 
 // ListPodsByIP lists the pods on any node whose primary IP (status.podIP) is ip.
-func (p *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Pod, error) {
-	return p.listPods(ctx, fields.OneTermEqualSelector("status.podIP", ip.String()))
+func (c *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Pod, error) {
+	return c.listPods(ctx, fields.OneTermEqualSelector("status.podIP", ip.String()))
 }
 
-// getPod reads a pod with its complete identity. It fails if the pod has been deleted or replaced.
-func (p *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
+// getPod reads a pod without truncating its identity. It fails if the pod has been deleted or replaced.
+func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
 	var object corev1.Pod
 	name := kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name}
-	if err := p.getObject(ctx, name, &object); err != nil {
+	if err := c.getObject(ctx, name, &object); err != nil {
 		return podip.Pod{}, kube.Explain(err)
 	}
 	if string(object.UID) != ref.UID {
 		return podip.Pod{}, fmt.Errorf("get pod %s: it was replaced by a pod with the same name", ref)
 	}
-	pod := convertPod(&object, p.annotations)
+	pod := convertPod(&object, c.annotations)
 	pod.Identity = podIdentity(&object)
 	return pod, nil
 }
 
 // PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs, or all IPs if kernel.nodeLocalIPs is set.
-func (p *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
-	if p.nodeLocalIPs {
+func (c *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
+	if c.nodeLocalIPs {
 		return []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, nil
 	}
 	var node corev1.Node
-	if err := p.getObject(ctx, kube.Ref{Resource: kube.Nodes, Name: p.node}, &node); err != nil {
+	if err := c.getObject(ctx, kube.Ref{Resource: kube.Nodes, Name: c.node}, &node); err != nil {
 		return nil, kube.Explain(err)
 	}
 	var cidrs []netip.Prefix
 	for _, text := range node.Spec.PodCIDRs {
 		cidr, err := netip.ParsePrefix(text)
 		if err != nil {
-			return nil, fmt.Errorf("parse spec.podCIDRs of Node %s: %w", p.node, err)
+			return nil, fmt.Errorf("parse spec.podCIDRs of Node %s: %w", c.node, err)
 		}
 		cidrs = append(cidrs, cidr)
 	}
@@ -146,11 +146,11 @@ type watchedPod struct {
 
 // newInformer creates an informer that stores the node's pods as *watchedPod. Wait on the returned registration's
 // HasSynced: the informer's own HasSynced can return true before h has received the initial list.
-func (p *podClient) newInformer(h podHandler) (cache.SharedInformer, cache.ResourceEventHandlerRegistration, error) {
-	source := cache.NewListWatchFromClient(p.watchClient, "pods", metav1.NamespaceAll,
-		fields.OneTermEqualSelector("spec.nodeName", p.node))
+func (c *podClient) newInformer(h podHandler) (cache.SharedInformer, cache.ResourceEventHandlerRegistration, error) {
+	source := cache.NewListWatchFromClient(c.watchClient, "pods", metav1.NamespaceAll,
+		fields.OneTermEqualSelector("spec.nodeName", c.node))
 	informer := cache.NewSharedInformer(source, &corev1.Pod{}, 0)
-	if err := informer.SetTransform(p.trimPod); err != nil {
+	if err := informer.SetTransform(c.trimPod); err != nil {
 		return nil, nil, err
 	}
 	registration, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
@@ -167,7 +167,7 @@ func (p *podClient) newInformer(h podHandler) (cache.SharedInformer, cache.Resou
 }
 
 // trimPod is a cache.TransformFunc that converts a *corev1.Pod to a *watchedPod to save memory. It is idempotent.
-func (p *podClient) trimPod(object any) (any, error) {
+func (c *podClient) trimPod(object any) (any, error) {
 	pod, ok := object.(*corev1.Pod)
 	if !ok { // already trimmed
 		return object, nil
@@ -175,7 +175,7 @@ func (p *podClient) trimPod(object any) (any, error) {
 	return &watchedPod{
 		ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID,
 			ResourceVersion: pod.ResourceVersion},
-		pod: convertPod(pod, p.annotations),
+		pod: convertPod(pod, c.annotations),
 	}, nil
 }
 
@@ -183,8 +183,9 @@ func (p *podClient) trimPod(object any) (any, error) {
 // and the kubelet recreates it within 90s (the default syncFrequency of 1m plus up to 50% jitter).
 const mirrorPodGracePeriod = 2 * time.Minute
 
-// convertPod extracts the fields that determine IP ownership. The default IP annotations only anticipate the status, so
-// they are ignored once the sandbox is ready and the status has an IP.
+// convertPod extracts the fields that determine IP ownership. annotations are the keys of the annotations that hold pod
+// IPs. CNI plugins set the default ones (config.PodIPAnnotations) before the kubelet reports the same IP in the status, so
+// those are ignored once the sandbox is ready and the status has an IP.
 func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
 	pod := podip.Pod{
 		PodRef:  podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
@@ -251,12 +252,13 @@ func allContainersTerminated(p *corev1.Pod) bool {
 	return seen > 0 && seen >= len(p.Spec.InitContainers)+len(p.Spec.Containers)+len(p.Spec.EphemeralContainers)
 }
 
+// appendIP parses text and appends the normalized IP to ips. Invalid text is ignored.
 func appendIP(ips []netip.Addr, text string) []netip.Addr {
-	a, err := netip.ParseAddr(text)
+	ip, err := netip.ParseAddr(text)
 	if err != nil {
 		return ips
 	}
-	return append(ips, a.Unmap().WithZone(""))
+	return append(ips, ip.Unmap().WithZone(""))
 }
 
 // maxAnnotatedIPs limits the IPs read from a pod's annotations. It allows for eight dual-stack networks. Without it,

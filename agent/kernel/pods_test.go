@@ -183,9 +183,9 @@ func FuzzParseAnnotatedIPs(f *testing.F) {
 		if len(ips) > maxAnnotatedIPs {
 			t.Errorf("got %d IPs, want at most %d", len(ips), maxAnnotatedIPs)
 		}
-		for _, a := range ips {
-			if !a.IsValid() || a.Zone() != "" || a.Is4In6() {
-				t.Errorf("parseAnnotatedIPs(%q) returned %v, want a valid, unmapped IP without a zone", text, a)
+		for _, ip := range ips {
+			if !ip.IsValid() || ip.Zone() != "" || ip.Is4In6() {
+				t.Errorf("parseAnnotatedIPs(%q) returned %v, want a valid, unmapped IP without a zone", text, ip)
 			}
 		}
 	})

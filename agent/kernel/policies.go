@@ -24,8 +24,8 @@ var networkPolicies = schema.GroupVersionResource{Group: "networking.k8s.io", Ve
 
 // ListPoliciesForPod returns the names of the NetworkPolicies that currently select the pod. It fails if the pod has
 // been deleted or replaced, or if a policy has an invalid selector.
-func (p *podClient) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([]string, error) {
-	pod, err := p.api.GetMetadata(ctx, kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name})
+func (c *podClient) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([]string, error) {
+	pod, err := c.api.GetMetadata(ctx, kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name})
 	if err != nil {
 		return nil, kube.Explain(err)
 	}
@@ -34,7 +34,7 @@ func (p *podClient) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([
 	}
 	var names []string
 	collection := kube.Ref{Resource: networkPolicies, Namespace: ref.Namespace}
-	err = kube.Each(ctx, p.api, collection, metav1.ListOptions{}, func(policy *networkPolicy) error {
+	err = kube.Each(ctx, c.api, collection, metav1.ListOptions{}, func(policy *networkPolicy) error {
 		selector, err := metav1.LabelSelectorAsSelector(&policy.Spec.PodSelector)
 		if err == nil && selector.Matches(labels.Set(pod.Labels)) {
 			names = append(names, policy.Metadata.Name)

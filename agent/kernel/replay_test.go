@@ -15,9 +15,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"go.uber.org/zap"
-
 	"github.com/prometheus/client_golang/prometheus"
+	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane"
@@ -51,6 +50,7 @@ type replayTable struct {
 	lastDecision map[netip.Addr]string // guarded by mu
 }
 
+// logf appends a timestamped line to the transcript. The caller must hold r.mu while the scrubber is running.
 func (r *replay) logf(format string, args ...any) {
 	r.transcript = append(r.transcript, fmt.Sprintf("%7.1fs  ", time.Since(r.start).Seconds())+fmt.Sprintf(format, args...))
 }
@@ -66,14 +66,16 @@ func (r *replay) ListNodePods(context.Context) ([]podip.Pod, error) {
 	return pods, nil
 }
 
-func (r *replay) ListPodsByIP(ctx context.Context, a netip.Addr) ([]podip.Pod, error) {
+func (r *replay) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Pod, error) {
 	pods, err := r.ListNodePods(ctx)
-	return slices.DeleteFunc(pods, func(p podip.Pod) bool { return len(p.IPs) == 0 || p.IPs[0] != a }), err
+	return slices.DeleteFunc(pods, func(p podip.Pod) bool { return len(p.IPs) == 0 || p.IPs[0] != ip }), err
 }
 
 func (r *replay) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
 	return nil, errors.New("unexpected call to ListPoliciesForPod")
 }
+
+func (r *replay) PodCIDRs(context.Context) ([]netip.Prefix, error) { return nil, nil }
 
 // Sandboxes implements scrub.Runtime.
 func (r *replay) Sandboxes(context.Context) ([]podip.Sandbox, error) {
@@ -89,10 +91,10 @@ var agentPod = podip.Pod{PodRef: podip.PodRef{Namespace: "unstale", Name: "agent
 func (t *replayTable) Read(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for _, a := range slices.SortedFunc(maps.Keys(t.entries), netip.Addr.Compare) {
-		if filter == nil || filter.Has(a) {
-			visit(dataplane.Entry{Table: t.name, IP: a, Text: a.String(), Key: a.AsSlice(),
-				Value: []byte(t.entries[a])})
+	for _, ip := range slices.SortedFunc(maps.Keys(t.entries), netip.Addr.Compare) {
+		if filter == nil || filter.Has(ip) {
+			visit(dataplane.Entry{Table: t.name, IP: ip, Text: ip.String(), Key: ip.AsSlice(),
+				Value: []byte(t.entries[ip])})
 		}
 	}
 	return nil
@@ -185,8 +187,8 @@ func (r *replay) applyEvent(event node.Event) {
 func (r *replay) setSandboxesLocked(sandboxes []node.Sandbox) {
 	oldOwners := map[netip.Addr]string{}
 	for _, s := range r.sandboxes {
-		for _, a := range s.IPs {
-			oldOwners[a] = s.Pod.UID
+		for _, ip := range s.IPs {
+			oldOwners[ip] = s.Pod.UID
 		}
 	}
 	r.sandboxes = nil
@@ -195,11 +197,11 @@ func (r *replay) setSandboxesLocked(sandboxes []node.Sandbox) {
 		sandbox := podip.Sandbox{Pod: podip.PodRef{Namespace: s.Namespace, Name: s.Name, UID: s.UID},
 			Ready: s.Ready}
 		for _, text := range s.IPs {
-			a := netip.MustParseAddr(text)
-			sandbox.IPs = append(sandbox.IPs, a)
-			if oldOwners[a] != s.UID {
+			ip := netip.MustParseAddr(text)
+			sandbox.IPs = append(sandbox.IPs, ip)
+			if oldOwners[ip] != s.UID {
 				for _, t := range r.tables {
-					t.entries[a] = s.UID
+					t.entries[ip] = s.UID
 				}
 			}
 		}
@@ -241,7 +243,7 @@ func runReplay(t *testing.T, recording []node.Event, useRuntime bool) (transcrip
 			Config: &config.Kernel{}}}).newPodHandler(r.scrubber)
 		ctx, stop := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { _ = r.scrubber.Run(ctx) }) // always nil
+		wg.Go(func() { r.scrubber.Run(ctx) })
 		r.scrubber.MarkSynced()
 		var runtime scrub.Runtime
 		if useRuntime {
@@ -259,10 +261,10 @@ func runReplay(t *testing.T, recording []node.Event, useRuntime bool) (transcrip
 		stop()
 		wg.Wait()
 		for _, table := range r.tables {
-			for _, a := range slices.SortedFunc(maps.Keys(table.entries), netip.Addr.Compare) {
-				r.logf("%s: %s remains", table.name, a)
+			for _, ip := range slices.SortedFunc(maps.Keys(table.entries), netip.Addr.Compare) {
+				r.logf("%s: %s remains", table.name, ip)
 				if !slices.ContainsFunc(r.sandboxes, func(s podip.Sandbox) bool {
-					return slices.Contains(s.IPs, a)
+					return slices.Contains(s.IPs, ip)
 				}) {
 					leaked++
 				}
@@ -308,5 +310,3 @@ func TestKubeletRecordings(t *testing.T) {
 		})
 	}
 }
-
-func (r *replay) PodCIDRs(context.Context) ([]netip.Prefix, error) { return nil, nil }

@@ -11,7 +11,8 @@ import (
 // Kind is the kind of kernel targets in reports.
 const Kind = "kernel"
 
-// LogFinding logs the verdict for a kernel table entry. A remaining entry of a lost sandbox is logged as a warning.
+// LogFinding logs the verdict for a kernel table entry. It logs a warning if the entry is kept although its pod has lost
+// its sandbox.
 func LogFinding(log *zap.Logger, table string, f verdict.Finding) {
 	logFunc, msg := log.Info, "found entry for released IP"
 	switch {

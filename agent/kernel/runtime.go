@@ -27,18 +27,11 @@ func newContainerRuntime(endpoint string, log *zap.Logger) (*containerRuntime, e
 	if endpoint == "" {
 		return nil, nil
 	}
-	cri, err := cri.New(endpoint)
+	client, err := cri.New(endpoint)
 	if err != nil {
 		return nil, err
 	}
-	return &containerRuntime{Client: cri, endpoint: endpoint, log: log}, nil
-}
-
-// close closes the connection. It is a no-op on a nil receiver.
-func (r *containerRuntime) close() {
-	if r != nil {
-		_ = r.Close() // the client is read-only, so no data can be lost
-	}
+	return &containerRuntime{Client: client, endpoint: endpoint, log: log}, nil
 }
 
 // checkConnection requests the runtime's version, so that a misconfigured endpoint is logged at startup.
@@ -81,8 +74,8 @@ type runtimeSnapshot struct {
 }
 
 // Sandboxes implements scrub.Runtime.
-func (a runtimeSnapshot) Sandboxes(context.Context) ([]podip.Sandbox, error) {
-	return a.sandboxes, a.err
+func (s runtimeSnapshot) Sandboxes(context.Context) ([]podip.Sandbox, error) {
+	return s.sandboxes, s.err
 }
 
 // snapshotRuntime lists the sandboxes once. A list error is returned by the snapshot's Sandboxes method. It returns
@@ -91,11 +84,11 @@ func snapshotRuntime(ctx context.Context, cfg *config.Kernel) (scrub.Runtime, er
 	if cfg.RuntimeEndpoint == "" {
 		return nil, nil
 	}
-	cri, err := cri.New(cfg.RuntimeEndpoint)
+	client, err := cri.New(cfg.RuntimeEndpoint)
 	if err != nil {
 		return nil, err
 	}
-	defer cri.Close()
-	sandboxes, err := cri.Sandboxes(ctx)
+	defer client.Close()
+	sandboxes, err := client.Sandboxes(ctx)
 	return runtimeSnapshot{sandboxes, err}, nil
 }

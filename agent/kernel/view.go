@@ -19,10 +19,10 @@ import (
 
 // View gives CLI commands read-only access to this node's kernel tables. It works whether or not the agent is running.
 type View struct {
-	targets []scrub.Target
-	grace   time.Duration
-	journal podip.Checkpoint
-	pods    scrub.Snapshot
+	targets     []scrub.Target
+	gracePeriod time.Duration
+	journal     podip.Checkpoint
+	pods        scrub.Snapshot
 }
 
 // NewView loads the agent's journal and lists the node's pods, and all pods if any target is cluster-scoped. A journal
@@ -36,7 +36,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	if err != nil {
 		return nil, err
 	}
-	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), grace: time.Duration(cfg.Kernel.GracePeriod)}
+	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), gracePeriod: time.Duration(cfg.Kernel.GracePeriod)}
 	if v.journal, err = scrub.JournalDir(cfg.Kernel.StateDir).Load(); err != nil {
 		return nil, err
 	}
@@ -65,7 +65,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 // Plan performs a dry run. It returns the verdict that each entry would get once the grace period has expired.
 func (v *View) Plan(ctx context.Context) []status.TargetReport {
 	reports := []status.TargetReport{}
-	for _, r := range scrub.Plan(ctx, v.targets, v.journal, &v.pods, dataplane.ReadHost, v.grace, time.Now()) {
+	for _, r := range scrub.Plan(ctx, v.targets, v.journal, &v.pods, dataplane.ReadHost, v.gracePeriod, time.Now()) {
 		reports = append(reports, Report(&r))
 	}
 	return reports

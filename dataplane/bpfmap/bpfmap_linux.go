@@ -37,40 +37,39 @@ var mapTypes = map[ebpf.MapType]MapType{ebpf.Hash: MapHash, ebpf.LRUHash: MapLRU
 
 // Read calls visit for each entry that matches filter. A failure in one map does not prevent reading the remaining
 // maps. Errors are of type *dataplane.TableError.
-func (b *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
-	pins, tableErr := b.resolvePins()
+func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	pins, tableErr := t.resolvePins()
 	if tableErr != nil {
 		return tableErr
 	}
 	var errs []*dataplane.TableError
 	for _, pin := range pins {
-		if err := b.readMap(ctx, pin, filter, visit); err != nil {
+		if err := t.readMap(ctx, pin, filter, visit); err != nil {
 			errs = append(errs, err)
 		}
 	}
 	return dataplane.JoinErrors(errs)
 }
 
-func (b *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
+// readMap is Read for a single map. A map that is readable but not writable yields both its entries and an error.
+func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) *dataplane.TableError {
-	m, writeErr, tableErr := b.openToRead(pin)
+	m, writeErr, tableErr := t.openToRead(pin)
 	if tableErr != nil {
 		return tableErr
 	}
 	defer m.Close()
-	if tableErr := b.validateMap(pin, m); tableErr != nil {
+	if tableErr := t.validateMap(pin, m); tableErr != nil {
 		return tableErr
 	}
 	var err error
-	switch keys, direct := b.directKeys(m, filter); {
-	case direct:
-		err = b.lookupKeys(m, pin, keys, visit)
-	case filter.Empty():
-	default:
-		err = b.scanMap(ctx, m, pin, filter, visit)
+	if keys, direct := t.directKeys(m, filter); direct {
+		err = t.lookupKeys(m, pin, keys, visit)
+	} else if !filter.Empty() {
+		err = t.scanMap(ctx, m, pin, filter, visit)
 	}
 	if err != nil {
-		return b.newReadError(pin, err)
+		return t.newReadError(pin, err)
 	}
 	if writeErr != nil {
 		return writeErr
@@ -78,9 +77,10 @@ func (b *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFil
 	return checkFrozen(pin, m)
 }
 
-// openToRead opens a map, falling back to read-only access. After a fallback, writeErr holds the original error.
-func (b *Table) openToRead(pin string) (m *ebpf.Map, writeErr, tableErr *dataplane.TableError) {
-	m, tableErr = b.openMap(pin)
+// openToRead opens a map read-write, or read-only if writing is forbidden. In the latter case, writeErr explains why
+// entries cannot be removed. tableErr is set if the map cannot be opened at all.
+func (t *Table) openToRead(pin string) (m *ebpf.Map, writeErr, tableErr *dataplane.TableError) {
+	m, tableErr = t.openMap(pin)
 	if tableErr == nil || tableErr.State != dataplane.StateForbidden {
 		return m, nil, tableErr
 	}
@@ -91,28 +91,28 @@ func (b *Table) openToRead(pin string) (m *ebpf.Map, writeErr, tableErr *datapla
 	return m, tableErr, nil
 }
 
-// resolvePins expands Pin to a list of paths.
-func (b *Table) resolvePins() ([]string, *dataplane.TableError) {
-	if !b.isGlob() {
-		if _, err := os.Stat(b.Pin); errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
-			return nil, b.diagnoseMissingPin()
+// resolvePins expands PinPath to the paths of existing pins. It returns an error if there are none.
+func (t *Table) resolvePins() ([]string, *dataplane.TableError) {
+	if !t.isGlob() {
+		if _, err := os.Stat(t.PinPath); errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
+			return nil, t.diagnoseMissingPin()
 		}
-		return []string{b.Pin}, nil // openMap reports any other error
+		return []string{t.PinPath}, nil // openMap reports any other error
 	}
-	pins, err := filepath.Glob(b.Pin)
+	pins, err := filepath.Glob(t.PinPath)
 	if err != nil {
 		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("find maps %s: %v; check the pin path", b.Pin, err)}
+			Message: fmt.Sprintf("find maps %s: %v; check the pin path", t.PinPath, err)}
 	}
 	// The glob may also match directories.
 	pins = slices.DeleteFunc(pins, isDirectory)
 	if len(pins) == 0 {
-		return nil, b.diagnoseMissingPin()
+		return nil, t.diagnoseMissingPin()
 	}
 	return pins, nil
 }
 
-func (b *Table) isGlob() bool { return strings.ContainsAny(b.Pin, `*?[\`) }
+func (t *Table) isGlob() bool { return strings.ContainsAny(t.PinPath, `*?[\`) }
 
 func isDirectory(path string) bool {
 	info, err := os.Stat(path)
@@ -128,30 +128,30 @@ func isPermissionDenied(dir string) bool {
 	return errors.Is(err, fs.ErrPermission)
 }
 
-// diagnoseMissingPin inspects the closest existing parent directory to explain why Pin matched no map.
-func (b *Table) diagnoseMissingPin() *dataplane.TableError {
-	dir := filepath.Dir(b.Pin)
+// diagnoseMissingPin inspects the closest existing parent directory to explain why PinPath matched no map.
+func (t *Table) diagnoseMissingPin() *dataplane.TableError {
+	dir := filepath.Dir(t.PinPath)
 	for {
 		var s unix.Statfs_t
 		err := unix.Statfs(dir, &s)
 		switch {
 		case err == nil && s.Type != unix.BPF_FS_MAGIC:
 			return &dataplane.TableError{State: dataplane.StateNotInstalled,
-				Message: fmt.Sprintf("map %s not found: no BPF file system at %s; mount it into the pod or wait for the network plugin to start", b.Pin, dir)}
-		case err == nil && b.isGlob() && isPermissionDenied(dir):
+				Message: fmt.Sprintf("map %s not found: no BPF file system at %s; mount it into the pod or wait for the network plugin to start", t.PinPath, dir)}
+		case err == nil && t.isGlob() && isPermissionDenied(dir):
 			return &dataplane.TableError{State: dataplane.StateForbidden,
-				Message: fmt.Sprintf("find maps %s: permission denied for %s; grant the agent read access to the directory", b.Pin, dir)}
+				Message: fmt.Sprintf("find maps %s: permission denied for %s; grant the agent read access to the directory", t.PinPath, dir)}
 		case err == nil, dir == "/", dir == ".":
 			return &dataplane.TableError{State: dataplane.StateNotInstalled,
-				Message: fmt.Sprintf("map %s not found; the network plugin may not be running on this node", b.Pin)}
+				Message: fmt.Sprintf("map %s not found; the network plugin may not be running on this node", t.PinPath)}
 		}
 		dir = filepath.Dir(dir)
 	}
 }
 
-// openMap opens a pinned map read-write. In any other mode a pinned link fails with a generic EINVAL and cannot be
-// reported as the wrong object type.
-func (b *Table) openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
+// openMap opens a pinned map read-write and classifies any failure. The mode matters for the diagnosis: opening a pinned
+// BPF link read-only fails with a generic EINVAL instead of an error about the object's type.
+func (t *Table) openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
 	m, err := ebpf.LoadPinnedMap(pin, nil)
 	var s unix.Statfs_t
 	switch {
@@ -181,19 +181,19 @@ func (b *Table) openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
 }
 
 // validateMap returns an error if m does not match the configured layout.
-func (b *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
-	invalid := func(op string, got, want any) *dataplane.TableError {
+func (t *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
+	invalid := func(property string, got, want any) *dataplane.TableError {
 		return &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version", pin, op, got, want)}
+			Message: fmt.Sprintf("skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version", pin, property, got, want)}
 	}
 	kind, known := mapTypes[m.Type()]
-	want := b.Layout.Expect
+	want := t.Layout.Expect
 	switch {
 	case !known:
 		return invalid("type", m.Type(), "Hash, LRUHash or LPMTrie")
 	case want.Type != "" && want.Type != kind:
 		return invalid("type", kind, want.Type)
-	case kind == MapLPMTrie && b.Layout.PrefixLength == nil:
+	case kind == MapLPMTrie && t.Layout.PrefixLength == nil:
 		return invalid("type", kind, "Hash or LRUHash because prefixLength is not set")
 	case want.KeySize != 0 && want.KeySize != int(m.KeySize()):
 		return invalid("key size", m.KeySize(), want.KeySize)
@@ -203,13 +203,13 @@ func (b *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
 	if want.Name != "" {
 		info, err := m.Info()
 		if err != nil {
-			return b.newReadError(pin, err)
+			return t.newReadError(pin, err)
 		}
 		if info.Name != want.Name {
 			return invalid("name", info.Name, want.Name)
 		}
 	}
-	if err := b.Layout.checkSizes(int(m.KeySize()), int(m.ValueSize())); err != nil {
+	if err := t.Layout.checkSizes(int(m.KeySize()), int(m.ValueSize())); err != nil {
 		return &dataplane.TableError{State: dataplane.StateInvalid, Message: fmt.Sprintf("skipping map %s: %v", pin, err)}
 	}
 	return nil
@@ -225,7 +225,7 @@ func checkFrozen(pin string, m *ebpf.Map) *dataplane.TableError {
 	return nil
 }
 
-func (b *Table) newReadError(pin string, err error) *dataplane.TableError {
+func (t *Table) newReadError(pin string, err error) *dataplane.TableError {
 	state, hint := dataplane.StateUnavailable, "will retry"
 	if errors.Is(err, unix.EPERM) {
 		state, hint = dataplane.StateForbidden, "the agent needs CAP_BPF and read access to the map"
@@ -235,21 +235,22 @@ func (b *Table) newReadError(pin string, err error) *dataplane.TableError {
 
 // directKeys returns the keys for the IPs in filter. It returns false if the map must be scanned instead: filter is
 // nil, the IP does not determine the key, or the map is a trie, where a lookup is a longest prefix match.
-func (b *Table) directKeys(m *ebpf.Map, filter *dataplane.IPFilter) ([][]byte, bool) {
+func (t *Table) directKeys(m *ebpf.Map, filter *dataplane.IPFilter) ([][]byte, bool) {
 	size := int(m.KeySize())
-	if filter == nil || !b.Layout.canBuildKey(size) {
+	if filter == nil || !t.Layout.canBuildKey(size) {
 		return nil, false
 	}
 	var keys [][]byte
-	for a := range filter.All() {
-		if key := b.Layout.buildKey(a, size); key != nil {
+	for ip := range filter.All() {
+		if key := t.Layout.buildKey(ip, size); key != nil {
 			keys = append(keys, key)
 		}
 	}
 	return keys, true
 }
 
-func (b *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(dataplane.Entry)) error {
+// lookupKeys calls visit for each of the keys that exists in m.
+func (t *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(dataplane.Entry)) error {
 	value := make([]byte, m.ValueSize())
 	for _, key := range keys {
 		err := m.Lookup(key, value)
@@ -259,24 +260,25 @@ func (b *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(da
 		if err != nil {
 			return err
 		}
-		if a, role, ok := b.Layout.findIP(key, nil); ok {
-			visit(b.Layout.newEntry(pin, a, role, key, value))
+		if ip, role, ok := t.Layout.findIP(key, nil); ok {
+			visit(t.Layout.newEntry(pin, ip, role, key, value))
 		}
 	}
 	return nil
 }
 
-// scanMap iterates over the entire map. Batch lookups on a hash map return each entry once and are streamed to visit.
-// Other scans can skip or repeat entries when interrupted, so they are buffered, deduplicated and retried.
-func (b *Table) scanMap(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter,
+// scanMap iterates over the entire map. Batch lookups on a hash map return each entry exactly once, so their results are
+// streamed to visit. Tries and key-by-key iteration can skip or repeat entries under concurrent writes, so their results
+// are buffered and deduplicated, and an interrupted scan is retried.
+func (t *Table) scanMap(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) error {
 	newVisitor := func(fn func(dataplane.Entry)) func(key, value []byte) {
 		return func(key, value []byte) {
-			if !b.Layout.mayMatch(key, filter) {
+			if !t.Layout.mayMatch(key, filter) {
 				return
 			}
-			if a, role, ok := b.Layout.findIP(key, filter); ok {
-				fn(b.Layout.newEntry(pin, a, role, key, value))
+			if ip, role, ok := t.Layout.findIP(key, filter); ok {
+				fn(t.Layout.newEntry(pin, ip, role, key, value))
 			}
 		}
 	}
@@ -371,21 +373,21 @@ func scanKeys(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) erro
 
 // Remove deletes entries whose value is unchanged since Read and returns one outcome per entry. It relies on the
 // syscall result, because rescanning a large map would cost more than the removal.
-func (b *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+func (t *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
-	b.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
+	t.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
 		if tableErr != nil {
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: tableErr}
 			return
 		}
-		outcomes[i] = b.removeUnchanged(m, &entries[i])
+		outcomes[i] = t.removeUnchanged(m, &entries[i])
 	})
 	return outcomes
 }
 
 // removeUnchanged deletes an entry if its value is unchanged. If an update races with the deletion, the new value is
 // restored. That race cannot be detected for tries or before Linux 5.14.
-func (b *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outcome {
+func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outcome {
 	value := make([]byte, m.ValueSize())
 	// Compare before deleting. An updated entry may belong to a live pod, so it must not disappear even briefly, and
 	// restoring it could fail if the map fills up. In a trie, an existing host entry is its own longest prefix match.
@@ -410,7 +412,7 @@ func (b *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outco
 		return deleteOutcome(e, err)
 	}
 	if err := m.Update(e.Key, value, ebpf.UpdateNoExist); err != nil && !errors.Is(err, ebpf.ErrKeyExist) {
-		// Failed would let the caller restore the stale value in place of the new one.
+		// Report Conflict rather than Failed: after Failed, the caller might restore the stale value.
 		return dataplane.Outcome{Result: dataplane.Conflict,
 			Err: fmt.Errorf("map %s: entry %s changed to value %x during removal and could not be restored: %w",
 				e.Table, e.Text, value, err)}
@@ -435,9 +437,9 @@ func deleteOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
 }
 
 // Restore re-adds entries. Existing keys are not overwritten.
-func (b *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
+func (t *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
 	var errs []error
-	b.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
+	t.forEachEntry(entries, func(m *ebpf.Map, i int, tableErr *dataplane.TableError) {
 		if tableErr != nil {
 			errs = append(errs, tableErr)
 			return
@@ -452,17 +454,16 @@ func (b *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
 
 // forEachEntry opens and validates each map once and calls fn with the index of each of its entries. fn must not use m
 // if tableErr is non-nil.
-func (b *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, tableErr *dataplane.TableError)) {
+func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, tableErr *dataplane.TableError)) {
 	byMap := map[string][]int{}
 	for i := range entries {
 		byMap[entries[i].Table] = append(byMap[entries[i].Table], i)
 	}
 	for pin, indexes := range byMap {
-		m, tableErr := b.openMap(pin)
+		m, tableErr := t.openMap(pin)
 		if tableErr == nil {
-			tableErr = b.validateMap(pin, m)
+			tableErr = t.validateMap(pin, m)
 		}
-		slices.Sort(indexes)
 		for _, i := range indexes {
 			fn(m, i, tableErr)
 		}
@@ -473,23 +474,23 @@ func (b *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i i
 }
 
 // buildKey returns the key for an IP, or nil if the IP does not determine the key or does not fit the layout.
-func (l *Layout) buildKey(a netip.Addr, keySize int) []byte {
+func (l *Layout) buildKey(ip netip.Addr, keySize int) []byte {
 	if !l.canBuildKey(keySize) {
 		return nil
 	}
-	f := &l.Addresses[0]
+	f := &l.IPFields[0]
 	key := make([]byte, keySize)
 	switch {
-	case f.Family != nil && a.Is4():
-		ipv4 := a.As4()
+	case f.Family != nil && ip.Is4():
+		ipv4 := ip.As4()
 		copy(key[f.Offset:], ipv4[:])
 		key[f.Family.Offset] = f.Family.IPv4
 	case f.Family != nil:
-		ipv6 := a.As16()
+		ipv6 := ip.As16()
 		copy(key[f.Offset:], ipv6[:])
 		key[f.Family.Offset] = f.Family.IPv6
-	case f.Size == ipv4Size && a.Is4():
-		ipv4 := a.As4()
+	case f.Size == ipv4Size && ip.Is4():
+		ipv4 := ip.As4()
 		copy(key[f.Offset:], ipv4[:])
 	default:
 		return nil
@@ -500,10 +501,10 @@ func (l *Layout) buildKey(a netip.Addr, keySize int) []byte {
 // canBuildKey reports whether a key consists only of an IP and an optional family. A 16-byte field without a family
 // does not qualify, because it has two possible IPv4 encodings.
 func (l *Layout) canBuildKey(keySize int) bool {
-	if len(l.Addresses) != 1 || l.PrefixLength != nil {
+	if len(l.IPFields) != 1 || l.PrefixLength != nil {
 		return false
 	}
-	f := &l.Addresses[0]
+	f := &l.IPFields[0]
 	size := f.Size
 	if f.Family != nil {
 		size++

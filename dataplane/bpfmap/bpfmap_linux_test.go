@@ -23,12 +23,13 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// setBatches overrides batchOpsEnabled until the test ends.
-func setBatches(t *testing.T, enabled bool) {
+// setBatchOps overrides batchOpsEnabled until the test ends.
+func setBatchOps(t *testing.T, enabled bool) {
 	batchOpsEnabled = enabled
 	t.Cleanup(func() { batchOpsEnabled = true })
 }
 
+// newMap creates and pins a map, with defaults for MaxEntries and the flags that its type requires.
 func newMap(t testing.TB, pin string, spec ebpf.MapSpec) *ebpf.Map {
 	t.Helper()
 	if spec.MaxEntries == 0 {
@@ -70,25 +71,25 @@ func dumpMap(t testing.TB, m *ebpf.Map) []string {
 func u32(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
 
 // lxcKey builds a cilium_lxc key.
-func lxcKey(address string, family byte) []byte {
+func lxcKey(ip string, family byte) []byte {
 	key := make([]byte, 20)
-	a := testutil.IP(address)
-	copy(key, a.AsSlice())
+	copy(key, testutil.IP(ip).AsSlice())
 	key[16] = family
 	return key
 }
 
+// lxc is the layout of Cilium's endpoint map.
 var lxc = Layout{
-	Expect:    Expect{Type: MapHash, KeySize: 20, Name: "cilium_lxc"},
-	Addresses: []AddressField{{Offset: 0, Size: 16, Family: &FamilyField{16, 1, 2}, Role: RoleOwner}},
-	KeepIf:    []KeepBits{{InValue, 8, 4, 1, 1}}, OwnerInterface: &InterfaceField{0},
+	Expect:   Expect{Type: MapHash, KeySize: 20, Name: "cilium_lxc"},
+	IPFields: []IPField{{Offset: 0, Size: 16, Family: &FamilyField{16, 1, 2}, Role: RoleOwner}},
+	KeepIf:   []KeepBits{{InValue, 8, 4, 1, 1}}, OwnerInterface: &InterfaceField{0},
 }
 
 func TestHashMap(t *testing.T) {
 	for _, kind := range []ebpf.MapType{ebpf.Hash, ebpf.LRUHash} {
 		for _, batches := range []bool{true, false} {
-			t.Run(fmt.Sprint(kind, batches), func(t *testing.T) {
-				setBatches(t, batches)
+			t.Run(fmt.Sprintf("%s batchOps=%v", kind, batches), func(t *testing.T) {
+				setBatchOps(t, batches)
 				pin := filepath.Join(framework.NewBPFFS(t), "cilium_lxc")
 				m := newMap(t, pin, ebpf.MapSpec{Name: "cilium_lxc", Type: kind, KeySize: 20, ValueSize: 16})
 				value := slices.Concat(u32(7), make([]byte, 12))
@@ -99,28 +100,28 @@ func TestHashMap(t *testing.T) {
 				putEntry(t, m, lxcKey("fd00::1", 2), value)
 				putEntry(t, m, lxcKey("10.0.0.1", 9), value)                                      // unknown family
 				putEntry(t, m, append(lxcKey("10.0.0.1", 1)[:12], 1, 0, 0, 0, 1, 0, 0, 0), value) // nonzero padding
-				maps := &Table{Pin: pin, Layout: lxc}
+				table := &Table{PinPath: pin, Layout: lxc}
 				if kind == ebpf.LRUHash {
-					maps.Layout.Expect.Type = MapLRUHash
+					table.Layout.Expect.Type = MapLRUHash
 				}
 				before := dumpMap(t, m)
-				all := testutil.ReadAll(t, maps, nil)
+				all := testutil.ReadAll(t, table, nil)
 				if len(all) != 4 {
-					t.Errorf("unexpected entries %v", testutil.EntryTexts(all))
+					t.Errorf("got entries %v, want 4", testutil.EntryTexts(all))
 				}
-				got := testutil.ReadAll(t, maps, testutil.IPFilter("10.0.0.1", "10.0.0.2", "fd00::1", "10.0.0.9"))
+				got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.2", "fd00::1", "10.0.0.9"))
 				if len(got) != 3 || got[0].IP != testutil.IP("10.0.0.1") || got[0].Interface != 7 ||
 					got[0].Protected != "" ||
 					!strings.Contains(got[1].Protected, "keepIf") || got[2].IP != testutil.IP("fd00::1") {
-					t.Fatalf("found %+v", got)
+					t.Fatalf("got %+v, want 10.0.0.1 on interface 7, a protected 10.0.0.2, and fd00::1", got)
 				}
 				toDelete := []dataplane.Entry{got[0], got[2]}
-				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), toDelete), dataplane.Removed, dataplane.Removed)
+				testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.Removed, dataplane.Removed)
 				if remaining := dumpMap(t, m); len(remaining) != len(before)-2 {
 					t.Errorf("entries after Remove = %v, want two fewer than %v", remaining, before)
 				}
-				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), toDelete), dataplane.NotFound, dataplane.NotFound)
-				if err := maps.Restore(t.Context(), toDelete); err != nil {
+				testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.NotFound, dataplane.NotFound)
+				if err := table.Restore(t.Context(), toDelete); err != nil {
 					t.Fatal(err)
 				}
 				if restored := dumpMap(t, m); !slices.Equal(restored, before) {
@@ -129,8 +130,8 @@ func TestHashMap(t *testing.T) {
 				// Neither Remove nor Restore may modify an entry that was updated after Read.
 				putEntry(t, m, toDelete[0].Key, slices.Concat(u32(8), make([]byte, 12)))
 				changed := dumpMap(t, m)
-				testutil.ExpectOutcomes(t, maps.Remove(t.Context(), toDelete[:1]), dataplane.Conflict)
-				if err := maps.Restore(t.Context(), toDelete[:1]); err != nil {
+				testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete[:1]), dataplane.Conflict)
+				if err := table.Restore(t.Context(), toDelete[:1]); err != nil {
 					t.Fatal(err)
 				}
 				if current := dumpMap(t, m); !slices.Equal(current, changed) {
@@ -148,57 +149,57 @@ func TestDirectKeys(t *testing.T) {
 	for i := range byte(100) {
 		putEntry(t, m, []byte{10, 0, 0, i}, u32(uint32(i)))
 	}
-	maps := &Table{Pin: filepath.Join(pins, "plain"),
-		Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
-	if keys, direct := maps.directKeys(m, testutil.IPFilter("10.0.0.1", "fd00::1")); !direct || len(keys) != 1 {
+	table := &Table{PinPath: filepath.Join(pins, "plain"),
+		Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
+	if keys, direct := table.directKeys(m, testutil.IPFilter("10.0.0.1", "fd00::1")); !direct || len(keys) != 1 {
 		t.Errorf("directKeys() = %x, %v, want one key", keys, direct)
 	}
-	got := testutil.ReadAll(t, maps, testutil.IPFilter("10.0.0.1", "10.0.0.99", "10.0.0.200", "fd00::1"))
+	got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.99", "10.0.0.200", "fd00::1"))
 	if len(got) != 2 || got[0].IP != testutil.IP("10.0.0.1") || got[1].IP != testutil.IP("10.0.0.99") {
-		t.Errorf("unexpected entries %v", testutil.EntryTexts(got))
+		t.Errorf("got entries %v, want 10.0.0.1 and 10.0.0.99", testutil.EntryTexts(got))
 	}
-	testutil.ExpectOutcomes(t, maps.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
+	testutil.ExpectOutcomes(t, table.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
 	if remaining := dumpMap(t, m); len(remaining) != 98 {
-		t.Errorf("unexpected number of remaining entries: %d", len(remaining))
+		t.Errorf("got %d remaining entries, want 98", len(remaining))
 	}
 }
 
 // TestTrie checks that host entries are removed and their covering subnets are kept.
 func TestTrie(t *testing.T) {
 	for _, batches := range []bool{true, false} {
-		t.Run(fmt.Sprint(batches), func(t *testing.T) {
-			setBatches(t, batches)
+		t.Run(fmt.Sprintf("batchOps=%v", batches), func(t *testing.T) {
+			setBatchOps(t, batches)
 			pin := filepath.Join(framework.NewBPFFS(t), "cilium_ipcache")
 			m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 24, ValueSize: 8})
-			key := func(bits uint32, family byte, address string) []byte {
-				return slices.Concat(u32(32+bits), []byte{0, 0, 0, family}, lxcKey(address, 0)[:16])
+			key := func(bits uint32, family byte, ip string) []byte {
+				return slices.Concat(u32(32+bits), []byte{0, 0, 0, family}, lxcKey(ip, 0)[:16])
 			}
-			putEntry(t, m, key(32, 1, "10.0.0.1"), []byte("ten-0-1."))
-			putEntry(t, m, key(24, 1, "10.0.0.0"), []byte("network."))
-			putEntry(t, m, key(31, 1, "10.0.0.2"), []byte("two of 2"))
-			putEntry(t, m, key(32, 1, "10.0.0.9"), []byte("ten-0-9."))
-			putEntry(t, m, key(128, 2, "fd00::1"), []byte("fd00::1."))
-			putEntry(t, m, key(64, 2, "fd00::"), []byte("network6"))
-			maps := &Table{Pin: pin, Layout: Layout{
+			putEntry(t, m, key(32, 1, "10.0.0.1"), []byte("host-v4a"))
+			putEntry(t, m, key(24, 1, "10.0.0.0"), []byte("subnet24"))
+			putEntry(t, m, key(31, 1, "10.0.0.2"), []byte("subnet31"))
+			putEntry(t, m, key(32, 1, "10.0.0.9"), []byte("host-v4b"))
+			putEntry(t, m, key(128, 2, "fd00::1"), []byte("host-v6a"))
+			putEntry(t, m, key(64, 2, "fd00::"), []byte("subnet64"))
+			table := &Table{PinPath: pin, Layout: Layout{
 				Expect:       Expect{Type: MapLPMTrie, KeySize: 24},
-				Addresses:    []AddressField{{Offset: 8, Size: 16, Family: &FamilyField{7, 1, 2}, Role: RoleOwner}},
+				IPFields:     []IPField{{Offset: 8, Size: 16, Family: &FamilyField{7, 1, 2}, Role: RoleOwner}},
 				PrefixLength: &PrefixLengthField{0, 32},
 			}}
-			got := testutil.ReadAll(t, maps,
+			got := testutil.ReadAll(t, table,
 				testutil.IPFilter("10.0.0.1", "10.0.0.0", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::"))
 			if len(got) != 2 || got[0].IP != testutil.IP("10.0.0.1") || got[1].IP != testutil.IP("fd00::1") {
-				t.Fatalf("unexpected entries %v", testutil.EntryTexts(got))
+				t.Fatalf("got entries %v, want 10.0.0.1 and fd00::1", testutil.EntryTexts(got))
 			}
 			before := dumpMap(t, m)
-			testutil.ExpectOutcomes(t, maps.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
+			testutil.ExpectOutcomes(t, table.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
 			if remaining := dumpMap(t, m); len(remaining) != 4 {
-				t.Errorf("remaining entries: %v", remaining)
+				t.Errorf("got remaining entries %v, want 4", remaining)
 			}
 			// The lookup now matches the covering subnet, which must be kept.
-			if o := maps.Remove(t.Context(), got); o[0].Result != dataplane.Conflict || len(dumpMap(t, m)) != 4 {
+			if o := table.Remove(t.Context(), got); o[0].Result != dataplane.Conflict || len(dumpMap(t, m)) != 4 {
 				t.Errorf("second Remove() = %v, want Conflict and no deletion", o)
 			}
-			if err := maps.Restore(t.Context(), got); err != nil {
+			if err := table.Restore(t.Context(), got); err != nil {
 				t.Fatal(err)
 			}
 			if restored := dumpMap(t, m); !slices.Equal(restored, before) {
@@ -212,7 +213,7 @@ func TestMapStates(t *testing.T) {
 	pins := framework.NewBPFFS(t)
 	pin := func(name string) string { return filepath.Join(pins, name) }
 	plain := Layout{Expect: Expect{Type: MapHash, KeySize: 4, ValueSize: 8, Name: "plain"},
-		Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}
+		IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}
 	m := newMap(t, pin("good-1"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
 	putEntry(t, m, []byte{10, 0, 0, 1}, make([]byte, 8))
 	newMap(t, pin("key-size"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 8, ValueSize: 8})
@@ -233,7 +234,7 @@ func TestMapStates(t *testing.T) {
 	if err := os.WriteFile(regularFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	anyType := Layout{Addresses: plain.Addresses}
+	anyType := Layout{IPFields: plain.IPFields}
 	for _, test := range []struct {
 		name, pin string
 		layout    Layout
@@ -258,18 +259,18 @@ func TestMapStates(t *testing.T) {
 		{"a map of maps", pin("map-in-map"), anyType, 0, dataplane.StateInvalid, "its type is HashOfMaps"},
 		{"a trie without a prefix length", pin("trie"), anyType, 0, dataplane.StateInvalid, "prefixLength is not set"},
 		{"field out of bounds", pin("good-1"),
-			Layout{Addresses: []AddressField{{Offset: 1, Size: 4, Role: RoleOwner}}}, 0, dataplane.StateInvalid,
+			Layout{IPFields: []IPField{{Offset: 1, Size: 4, Role: RoleOwner}}}, 0, dataplane.StateInvalid,
 			"offset 1 with 4 bytes"},
 		{"a family in 4 bytes", pin("good-1"),
-			Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Family: &FamilyField{3, 1, 2}, Role: RoleOwner}}}, 0,
+			Layout{IPFields: []IPField{{Offset: 0, Size: 4, Family: &FamilyField{3, 1, 2}, Role: RoleOwner}}}, 0,
 			dataplane.StateInvalid, "cannot have a family"},
 		{"frozen", pin("frozen"), plain, 1, dataplane.StateForbidden, "is frozen"},
 		{"one invalid map in glob", pin("[gk]*"), plain, 1, dataplane.StateInvalid, "its key size is 8"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			maps := &Table{Pin: test.pin, Layout: test.layout}
+			table := &Table{PinPath: test.pin, Layout: test.layout}
 			var entries []dataplane.Entry
-			err := maps.Read(t.Context(), testutil.IPFilter("10.0.0.1"),
+			err := table.Read(t.Context(), testutil.IPFilter("10.0.0.1"),
 				func(e dataplane.Entry) { entries = append(entries, e) })
 			var tableErr *dataplane.TableError
 			state, message := dataplane.StateOK, ""
@@ -279,17 +280,17 @@ func TestMapStates(t *testing.T) {
 				t.Errorf("got error %v, want a *TableError", err)
 			}
 			if state != test.state || !strings.Contains(message, test.message) || len(entries) != test.entries {
-				t.Errorf("got %d entries, %s: %s", len(entries), state, message)
+				t.Errorf("got %d entries, %s: %q; want %d, %s: %q", len(entries), state, message, test.entries, test.state, test.message)
 			}
-			err = maps.Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) { t.Error("unexpected entry") })
+			err = table.Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) { t.Error("unexpected entry") })
 			if (err == nil) != (state == dataplane.StateOK) {
-				t.Errorf("Read with an empty filter: unexpected result %v", err)
+				t.Errorf("Read() with an empty filter = %v, want state %s", err, state)
 			}
 		})
 	}
-	maps := &Table{Pin: pin("frozen"), Layout: plain}
+	table := &Table{PinPath: pin("frozen"), Layout: plain}
 	entry := dataplane.Entry{Table: pin("frozen"), Key: []byte{10, 0, 0, 1}, Value: make([]byte, 8)}
-	if o := maps.Remove(t.Context(), []dataplane.Entry{entry}); o[0].Result != dataplane.Failed || o[0].Err == nil ||
+	if o := table.Remove(t.Context(), []dataplane.Entry{entry}); o[0].Result != dataplane.Failed || o[0].Err == nil ||
 		len(dumpMap(t, frozen)) != 1 {
 		t.Errorf("Remove() on a frozen map = %v, want Failed", o)
 	}
@@ -299,7 +300,7 @@ func TestMapStates(t *testing.T) {
 	}
 	testutil.RunUnprivileged(t, func() {
 		var tableErr *dataplane.TableError
-		err := (&Table{Pin: pin("good-1"), Layout: plain}).Read(t.Context(), nil, func(dataplane.Entry) {})
+		err := (&Table{PinPath: pin("good-1"), Layout: plain}).Read(t.Context(), nil, func(dataplane.Entry) {})
 		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateForbidden ||
 			!strings.Contains(tableErr.Message, "CAP_BPF") {
 			t.Errorf("got %v, want a missing capability error", err)
@@ -332,19 +333,19 @@ func TestNonMapPins(t *testing.T) {
 	}
 	m := newMap(t, pin("map-1"), ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	putEntry(t, m, []byte{10, 0, 0, 1}, u32(1))
-	layout := Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}
+	layout := Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}
 	for name, message := range map[string]string{"program": "object is not a map",
 		"link": "object is not a map", "map-directory": "is a directory"} {
 		var tableErr *dataplane.TableError
-		err := (&Table{Pin: pin(name), Layout: layout}).Read(t.Context(), nil,
+		err := (&Table{PinPath: pin(name), Layout: layout}).Read(t.Context(), nil,
 			func(dataplane.Entry) { t.Error("unexpected entry") })
 		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateInvalid ||
 			!strings.Contains(tableErr.Message, message) {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: got error %v, want StateInvalid with %q", name, err, message)
 		}
 	}
-	if got := testutil.ReadAll(t, &Table{Pin: pin("map-*"), Layout: layout}, nil); len(got) != 1 {
-		t.Errorf("unexpected entries %v", testutil.EntryTexts(got))
+	if got := testutil.ReadAll(t, &Table{PinPath: pin("map-*"), Layout: layout}, nil); len(got) != 1 {
+		t.Errorf("got entries %v, want 1", testutil.EntryTexts(got))
 	}
 }
 
@@ -352,21 +353,21 @@ func TestNonMapPins(t *testing.T) {
 // directories are reported.
 func TestMapPermissions(t *testing.T) {
 	pins := framework.NewBPFFS(t)
-	layout := Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}
-	one := &Table{Pin: filepath.Join(pins, "one"), Layout: layout}
-	all := &Table{Pin: filepath.Join(pins, "*"), Layout: layout}
-	m := newMap(t, one.Pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
+	layout := Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}
+	one := &Table{PinPath: filepath.Join(pins, "one"), Layout: layout}
+	all := &Table{PinPath: filepath.Join(pins, "*"), Layout: layout}
+	m := newMap(t, one.PinPath, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	putEntry(t, m, []byte{10, 0, 0, 1}, u32(1))
-	check := func(maps *Table, entries int, message string) {
+	check := func(table *Table, entries int, message string) {
 		t.Helper()
 		var got []dataplane.Entry
-		err := maps.Read(t.Context(), nil, func(e dataplane.Entry) { got = append(got, e) })
+		err := table.Read(t.Context(), nil, func(e dataplane.Entry) { got = append(got, e) })
 		var tableErr *dataplane.TableError
 		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateForbidden ||
 			!strings.Contains(tableErr.Message, message) || len(got) != entries {
-			t.Errorf("read %d entries: %v", len(got), err)
+			t.Errorf("got %d entries and error %v, want %d and StateForbidden with %q", len(got), err, entries, message)
 		}
-		for _, o := range maps.Remove(t.Context(), got) {
+		for _, o := range table.Remove(t.Context(), got) {
 			if o.Result != dataplane.Failed || !strings.Contains(o.Err.Error(), message) {
 				t.Errorf("Remove() = %v, want Failed", o)
 			}
@@ -381,7 +382,7 @@ func TestMapPermissions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	chmod(one.Pin, 0o400)
+	chmod(one.PinPath, 0o400)
 	testutil.RunUnprivileged(t, func() { check(one, 1, "permission denied") })
 	chmod(pins, 0o300)
 	testutil.RunUnprivileged(t, func() { check(all, 0, "permission denied for "+pins) })
@@ -392,8 +393,8 @@ func TestMapPermissions(t *testing.T) {
 	check(one, 1, "read-only file system")
 }
 
-// TestBucketLargerThanABatch uses values so large that the initial batch holds one entry and has to grow.
-func TestBucketLargerThanABatch(t *testing.T) {
+// TestBatchGrowsToFitBucket uses values so large that the initial batch holds one entry, fewer than a hash bucket.
+func TestBatchGrowsToFitBucket(t *testing.T) {
 	pin := filepath.Join(framework.NewBPFFS(t), "large")
 	const valueSize, all = batchBytes/2 + 1, 60
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: valueSize, MaxEntries: 64,
@@ -402,16 +403,13 @@ func TestBucketLargerThanABatch(t *testing.T) {
 		putEntry(t, m, []byte{10, 0, 0, i + 1}, make([]byte, valueSize))
 	}
 	seen := map[string]bool{}
-	maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
-	if got := testutil.ReadAll(t, maps, nil); len(got) != all {
-		t.Errorf("read %d entries of %d", len(got), all)
-	} else {
-		for _, e := range got {
-			seen[e.Text] = true
-		}
-		if len(seen) != all {
-			t.Errorf("read %d different entries of %d", len(seen), all)
-		}
+	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
+	got := testutil.ReadAll(t, table, nil)
+	for _, e := range got {
+		seen[e.Text] = true
+	}
+	if len(got) != all || len(seen) != all {
+		t.Errorf("got %d entries, of which %d are distinct, want %d", len(got), len(seen), all)
 	}
 }
 
@@ -423,7 +421,7 @@ func TestNewerEntryIsNeverMissing(t *testing.T) {
 			m := newMap(t, pin, ebpf.MapSpec{Type: kind, KeySize: 4, ValueSize: 4})
 			key := []byte{10, 0, 0, 1}
 			putEntry(t, m, key, u32(2))
-			maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
+			table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 			stale := slices.Repeat([]dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: key, Value: u32(1)}}, 100)
 			missed := make(chan error)
 			go func() {
@@ -445,7 +443,7 @@ func TestNewerEntryIsNeverMissing(t *testing.T) {
 					return
 				default:
 				}
-				for _, o := range maps.Remove(t.Context(), stale) {
+				for _, o := range table.Remove(t.Context(), stale) {
 					if o.Result != dataplane.Conflict {
 						t.Errorf("outcome = %v, want Conflict", o)
 					}
@@ -459,7 +457,7 @@ func TestNewerEntryIsNeverMissing(t *testing.T) {
 func TestUpdateDuringRemoval(t *testing.T) {
 	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
-	maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
+	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 	e := dataplane.Entry{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}
 	for range 500 {
 		putEntry(t, m, e.Key, u32(0))
@@ -479,7 +477,7 @@ func TestUpdateDuringRemoval(t *testing.T) {
 			}
 		}()
 		var o dataplane.Outcome
-		for o = maps.removeUnchanged(m, &e); o.Result == dataplane.Conflict; o = maps.removeUnchanged(m, &e) {
+		for o = table.removeUnchanged(m, &e); o.Result == dataplane.Conflict; o = table.removeUnchanged(m, &e) {
 		}
 		close(stop)
 		if wrote := <-last; o.Result != dataplane.Removed || wrote != 1 {
@@ -492,12 +490,12 @@ func TestUpdateDuringRemoval(t *testing.T) {
 func TestMapReplacedAfterRead(t *testing.T) {
 	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 8, ValueSize: 8})
-	maps := &Table{Pin: pin, Layout: Layout{Addresses: []AddressField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
+	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
 	entries := []dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}}
-	if o := maps.Remove(t.Context(), entries); o[0].Result != dataplane.Failed || o[0].Err == nil {
+	if o := table.Remove(t.Context(), entries); o[0].Result != dataplane.Failed || o[0].Err == nil {
 		t.Errorf("Remove() = %v, want Failed", o)
 	}
-	if err := maps.Restore(t.Context(), entries); err == nil {
+	if err := table.Restore(t.Context(), entries); err == nil {
 		t.Error("expected Restore to fail on a size mismatch")
 	}
 }
@@ -516,10 +514,10 @@ func TestLargeMap(t *testing.T) {
 	if _, err := m.BatchUpdate(keys, values, nil); err != nil {
 		t.Fatal(err)
 	}
-	maps := &Table{Pin: pin,
-		Layout: Layout{Addresses: []AddressField{{Offset: 4, Size: 4, Role: RoleSource},
+	table := &Table{PinPath: pin,
+		Layout: Layout{IPFields: []IPField{{Offset: 4, Size: 4, Role: RoleSource},
 			{Offset: 0, Size: 4, Role: RoleOwner}}}}
-	got := testutil.ReadAll(t, maps, testutil.IPFilter("10.0.7.0", "10.0.8.1", "10.1.0.3"))
+	got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.7.0", "10.0.8.1", "10.1.0.3"))
 	var toDelete []dataplane.Entry
 	peers := 0
 	for _, e := range got {
@@ -532,13 +530,13 @@ func TestLargeMap(t *testing.T) {
 	if len(toDelete) != 500 || peers == 0 {
 		t.Fatalf("got %d owner and %d peer entries, want 500 and at least 1", len(toDelete), peers)
 	}
-	for _, o := range maps.Remove(t.Context(), toDelete) {
+	for _, o := range table.Remove(t.Context(), toDelete) {
 		if o.Result != dataplane.Removed {
 			t.Fatal(o)
 		}
 	}
-	if remaining := testutil.ReadAll(t, maps, nil); len(remaining) != all-500 {
-		t.Errorf("unexpected number of remaining entries: %d", len(remaining))
+	if remaining := testutil.ReadAll(t, table, nil); len(remaining) != all-500 {
+		t.Errorf("got %d remaining entries, want %d", len(remaining), all-500)
 	}
 }
 
@@ -546,8 +544,8 @@ func TestLargeMap(t *testing.T) {
 func TestMapConcurrentWriter(t *testing.T) {
 	for _, kind := range []ebpf.MapType{ebpf.Hash, ebpf.LPMTrie} {
 		for _, batches := range []bool{true, false} {
-			t.Run(fmt.Sprint(kind, batches), func(t *testing.T) {
-				setBatches(t, batches)
+			t.Run(fmt.Sprintf("%s batchOps=%v", kind, batches), func(t *testing.T) {
+				setBatchOps(t, batches)
 				pin := filepath.Join(framework.NewBPFFS(t), "m")
 				m := newMap(t, pin, ebpf.MapSpec{Type: kind, KeySize: 12, ValueSize: 4, MaxEntries: 20000})
 				key := func(c, d byte) []byte {
@@ -557,11 +555,11 @@ func TestMapConcurrentWriter(t *testing.T) {
 					putEntry(t, m, key(byte(10+i>>8), byte(i)), u32(1))
 				}
 				putEntry(t, m, key(0, 1), u32(1))
-				layout := Layout{Addresses: []AddressField{{Offset: 4, Size: 4, Role: RoleOwner}}}
+				layout := Layout{IPFields: []IPField{{Offset: 4, Size: 4, Role: RoleOwner}}}
 				if kind == ebpf.LPMTrie {
 					layout.PrefixLength = &PrefixLengthField{0, 0}
 				}
-				maps := &Table{Pin: pin, Layout: layout}
+				table := &Table{PinPath: pin, Layout: layout}
 				stop, stopped := make(chan struct{}), make(chan error, 1)
 				go func() {
 					for i := 0; ; i++ {
@@ -583,7 +581,7 @@ func TestMapConcurrentWriter(t *testing.T) {
 				for end := time.Now().Add(time.Second); scans < 10 || time.Now().Before(end); scans++ {
 					putEntry(t, m, key(0, 2), u32(1))
 					var entries []dataplane.Entry
-					err := maps.Read(t.Context(), testutil.IPFilter("10.1.0.1", "10.1.0.2"), func(e dataplane.Entry) {
+					err := table.Read(t.Context(), testutil.IPFilter("10.1.0.1", "10.1.0.2"), func(e dataplane.Entry) {
 						entries = append(entries, e)
 					})
 					var tableErr *dataplane.TableError
@@ -596,7 +594,7 @@ func TestMapConcurrentWriter(t *testing.T) {
 					}
 					toDelete := slices.DeleteFunc(entries,
 						func(e dataplane.Entry) bool { return e.IP != testutil.IP("10.1.0.2") })
-					testutil.ExpectOutcomes(t, maps.Remove(t.Context(), toDelete), dataplane.Removed)
+					testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.Removed)
 				}
 				if interrupted == scans {
 					t.Errorf("all %d scans were interrupted", scans)

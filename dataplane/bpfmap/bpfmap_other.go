@@ -9,14 +9,14 @@ import (
 )
 
 // Read returns dataplane.ErrUnsupported on this platform.
-func (b *Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) error {
+func (t *Table) Read(context.Context, *dataplane.IPFilter, func(dataplane.Entry)) error {
 	return dataplane.ErrUnsupported
 }
 
 // Remove reports every entry as unsupported on this platform.
-func (b *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+func (t *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	return dataplane.UnsupportedOutcomes(entries)
 }
 
 // Restore returns dataplane.ErrUnsupported on this platform.
-func (b *Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrUnsupported }
+func (t *Table) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrUnsupported }

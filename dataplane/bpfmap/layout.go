@@ -12,7 +12,7 @@ import (
 // Layout describes the relevant fields of a BPF map's keys and values. Offsets and sizes are in bytes.
 type Layout struct {
 	Expect         Expect
-	Addresses      []AddressField
+	IPFields       []IPField
 	PrefixLength   *PrefixLengthField // required for LPM tries
 	KeepIf         []KeepBits
 	OwnerInterface *InterfaceField
@@ -35,8 +35,8 @@ type Expect struct {
 	Name               string
 }
 
-// AddressField locates a 4-byte or 16-byte IP in the key, in network byte order.
-type AddressField struct {
+// IPField locates a 4-byte or 16-byte IP in the key, in network byte order.
+type IPField struct {
 	Offset, Size int
 	Family       *FamilyField
 	Role         Role
@@ -45,14 +45,14 @@ type AddressField struct {
 // Role describes how an IP relates to its entry.
 type Role string
 
-// Address roles. Only a RoleOwner IP makes an entry eligible for removal.
+// Valid roles. Only a RoleOwner IP makes an entry eligible for removal.
 const (
 	RoleOwner       Role = "Owner"
 	RoleSource      Role = "Source"
 	RoleDestination Role = "Destination"
 )
 
-// FamilyField locates the key byte that holds the family of a 16-byte AddressField. IPv4 uses the first 4 bytes.
+// FamilyField locates the key byte that holds the family of a 16-byte IPField. IPv4 uses the first 4 bytes.
 type FamilyField struct {
 	Offset     int
 	IPv4, IPv6 uint8
@@ -89,29 +89,29 @@ const (
 
 // checkSizes returns an error for the first field that is invalid or exceeds the given sizes, in bytes.
 func (l *Layout) checkSizes(keySize, valueSize int) error {
-	checkBounds := func(op string, offset, size int, part EntryPart) error {
+	checkBounds := func(field string, offset, size int, part EntryPart) error {
 		partSize := keySize
 		if part == InValue {
 			partSize = valueSize
 		}
 		if offset < 0 || size < 0 || offset > partSize-size {
-			return fmt.Errorf("%s at offset %d with %d bytes does not fit in the map's %s of %d bytes", op,
+			return fmt.Errorf("%s at offset %d with %d bytes does not fit in the map's %s of %d bytes", field,
 				offset, size, strings.ToLower(string(part)), partSize)
 		}
 		return nil
 	}
-	for _, a := range l.Addresses {
-		if a.Size != ipv4Size && a.Size != ipv6Size {
-			return fmt.Errorf("invalid address size %d: must be 4 or 16", a.Size)
+	for _, f := range l.IPFields {
+		if f.Size != ipv4Size && f.Size != ipv6Size {
+			return fmt.Errorf("invalid IP field size %d: must be 4 or 16", f.Size)
 		}
-		if err := checkBounds("address", a.Offset, a.Size, InKey); err != nil {
+		if err := checkBounds("IP field", f.Offset, f.Size, InKey); err != nil {
 			return err
 		}
-		if a.Family != nil && a.Size != ipv6Size {
-			return fmt.Errorf("a %d-byte address cannot have a family", a.Size)
+		if f.Family != nil && f.Size != ipv6Size {
+			return fmt.Errorf("a %d-byte IP field cannot have a family", f.Size)
 		}
-		if a.Family != nil {
-			if err := checkBounds("address family", a.Family.Offset, 1, InKey); err != nil {
+		if f.Family != nil {
+			if err := checkBounds("IP family", f.Family.Offset, 1, InKey); err != nil {
 				return err
 			}
 		}
@@ -141,8 +141,8 @@ func (l *Layout) mayMatch(key []byte, filter *dataplane.IPFilter) bool {
 	if filter == nil {
 		return true
 	}
-	for i := range l.Addresses {
-		f := &l.Addresses[i]
+	for i := range l.IPFields {
+		f := &l.IPFields[i]
 		last := f.Offset + f.Size - 2 // also covers IPv4-mapped IPv6
 		if filter.MayEndWith(key[last], key[last+1]) {
 			return true
@@ -156,58 +156,59 @@ func (l *Layout) mayMatch(key []byte, filter *dataplane.IPFilter) bool {
 
 // findIP returns the first IP in key that matches filter, preferring RoleOwner fields. Subnet keys never match. The
 // layout must have passed checkSizes.
-func (l *Layout) findIP(key []byte, filter *dataplane.IPFilter) (a netip.Addr, role Role, found bool) {
-	for i := range l.Addresses {
-		f := &l.Addresses[i]
+func (l *Layout) findIP(key []byte, filter *dataplane.IPFilter) (ip netip.Addr, role Role, found bool) {
+	for i := range l.IPFields {
+		f := &l.IPFields[i]
 		if f.Role != RoleOwner && found {
 			continue
 		}
-		if address, ok := l.matchField(f, key, filter); ok {
+		if match, ok := l.matchField(f, key, filter); ok {
 			if f.Role == RoleOwner {
-				return address, f.Role, true
+				return match, f.Role, true
 			}
-			a, role, found = address, f.Role, true
+			ip, role, found = match, f.Role, true
 		}
 	}
-	return a, role, found
+	return ip, role, found
 }
 
-// matchField returns the IP in f if it matches filter and key is a host entry.
-func (l *Layout) matchField(f *AddressField, key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
-	var a netip.Addr
+// matchField returns the IP that f locates in key, if it matches filter. It returns false for a key that describes a
+// subnet or has an unknown family.
+func (l *Layout) matchField(f *IPField, key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
+	var ip netip.Addr
 	switch is4 := f.Size == ipv4Size; {
 	case !is4 && f.Family != nil && key[f.Family.Offset] != f.Family.IPv4 && key[f.Family.Offset] != f.Family.IPv6:
-		return a, false
+		return ip, false
 	case is4, f.Family != nil && key[f.Family.Offset] == f.Family.IPv4:
 		ipv4 := [ipv4Size]byte(key[f.Offset:])
 		if !filter.Has4(ipv4) || !isZero(key[f.Offset+ipv4Size:f.Offset+f.Size]) {
-			return a, false
+			return ip, false
 		}
-		a = netip.AddrFrom4(ipv4)
+		ip = netip.AddrFrom4(ipv4)
 	default:
 		ipv6 := [ipv6Size]byte(key[f.Offset:])
-		a = netip.AddrFrom16(ipv6)
-		if a.Is4In6() {
+		ip = netip.AddrFrom16(ipv6)
+		if ip.Is4In6() {
 			if f.Family != nil {
-				return a, false // an IPv4-mapped address is not a valid IPv6 pod IP
+				return ip, false // an IPv4-mapped address is not a valid IPv6 pod IP
 			}
-			a = a.Unmap()
+			ip = ip.Unmap()
 		}
-		if !filter.Has(a) {
-			return a, false
+		if !filter.Has(ip) {
+			return ip, false
 		}
 	}
 	if l.PrefixLength != nil {
 		// Cilium stores IPv4 in a 16-byte field but counts only 32 bits in the prefix length.
-		bits := l.PrefixLength.BaseBits + a.BitLen()
+		bits := l.PrefixLength.BaseBits + ip.BitLen()
 		if f.Size == ipv6Size && f.Family == nil {
 			bits = l.PrefixLength.BaseBits + 8*ipv6Size // also covers IPv4-mapped IPv6
 		}
 		if int64(binary.NativeEndian.Uint32(key[l.PrefixLength.Offset:])) != int64(bits) {
-			return a, false
+			return ip, false
 		}
 	}
-	return a, !a.IsUnspecified()
+	return ip, !ip.IsUnspecified()
 }
 
 func isZero(b []byte) bool {
@@ -220,10 +221,10 @@ func isZero(b []byte) bool {
 }
 
 // newEntry builds the Entry for a key matched by findIP. It copies key and value.
-func (l *Layout) newEntry(table string, a netip.Addr, role Role, key, value []byte) dataplane.Entry {
+func (l *Layout) newEntry(table string, ip netip.Addr, role Role, key, value []byte) dataplane.Entry {
 	e := dataplane.Entry{
 		// Text uses bpftool's key syntax.
-		Table: table, IP: a, Peer: role != RoleOwner, Text: fmt.Sprintf("%s key hex % x", a, key),
+		Table: table, IP: ip, Peer: role != RoleOwner, Text: fmt.Sprintf("%s key hex % x", ip, key),
 		Key: append([]byte(nil), key...), Value: append([]byte(nil), value...),
 	}
 	for _, k := range l.KeepIf {
@@ -238,6 +239,7 @@ func (l *Layout) newEntry(table string, a netip.Addr, role Role, key, value []by
 	return e
 }
 
+// matchEntry returns the integer that k locates in an entry, and whether it protects the entry.
 func (k *KeepBits) matchEntry(key, value []byte) (number uint64, ok bool) {
 	part := key
 	if k.In == InValue {

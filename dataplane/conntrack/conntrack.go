@@ -1,4 +1,3 @@
-// Package conntrack implements dataplane.Table for the netfilter connection tracking table.
 package conntrack
 
 import (
@@ -31,11 +30,11 @@ const (
 	ctaTupleIP    = 1 // enum ctattr_tuple
 	ctaTupleProto = 2
 
-	ctaV4Source, ctaV4Destination, ctaV6Source, ctaV6Destination = 1, 2, 3, 4
+	ctaV4Source, ctaV4Destination, ctaV6Source, ctaV6Destination = 1, 2, 3, 4 // enum ctattr_ip
 
-	ctaProtoNumber, ctaSourcePort, ctaDestinationPort = 1, 2, 3
+	ctaProtoNumber, ctaSourcePort, ctaDestinationPort = 1, 2, 3 // enum ctattr_l4proto
 
-	ctaTimestampStart = 1
+	ctaTimestampStart = 1 // enum ctattr_tstamp
 
 	protocolTCP = 6
 )
@@ -55,7 +54,8 @@ type flow struct {
 	key []byte
 }
 
-// parseFlow parses the attributes of a dump message. The tuples alias b. key is only set if withKey is true.
+// parseFlow parses the attributes of a dump message. The tuples alias b. Building f.key allocates, so it is done only if
+// withKey is true.
 func parseFlow(b []byte, withKey bool) (f flow, err error) {
 	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, raw []byte) (err error) {
 		switch kind {
@@ -77,11 +77,12 @@ func parseFlow(b []byte, withKey bool) (f flow, err error) {
 	return f, err
 }
 
+// parse fills t from the payload of CTA_TUPLE_ORIG or CTA_TUPLE_REPLY.
 func (t *tuple) parse(b []byte) error {
 	err := nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		switch kind {
 		case ctaTupleIP:
-			return nfnetlink.ForEachAttr(value, t.parseAddress)
+			return nfnetlink.ForEachAttr(value, t.parseIP)
 		case ctaTupleProto:
 			return nfnetlink.ForEachAttr(value, t.parseProtocol)
 		}
@@ -93,7 +94,7 @@ func (t *tuple) parse(b []byte) error {
 	return err
 }
 
-func (t *tuple) parseAddress(kind uint16, value, _ []byte) (err error) {
+func (t *tuple) parseIP(kind uint16, value, _ []byte) (err error) {
 	switch kind {
 	case ctaV4Source:
 		t.source, err = nfnetlink.CheckSize(value, net.IPv4len)
@@ -142,9 +143,9 @@ func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 				continue
 			}
 		}
-		a, _ := netip.AddrFromSlice(source)
-		if a = a.Unmap(); !a.IsUnspecified() && filter.Has(a) {
-			return a, true
+		ip, _ := netip.AddrFromSlice(source)
+		if ip = ip.Unmap(); !ip.IsUnspecified() && filter.Has(ip) {
+			return ip, true
 		}
 	}
 	return netip.Addr{}, false
@@ -152,22 +153,22 @@ func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 
 // format returns the original tuple, followed by the reply source if DNAT changed the destination.
 func (f *flow) format() string {
-	text := formatProtocol(f.original.protocol) + " " + formatAddrPort(f.original.source, f.original.sourcePort) + " > " +
-		formatAddrPort(f.original.destination, f.original.destinationPort)
-	if replySource := formatAddrPort(f.reply.source,
-		f.reply.sourcePort); replySource != formatAddrPort(f.original.destination,
-		f.original.destinationPort) {
+	source := formatAddrPort(f.original.source, f.original.sourcePort)
+	destination := formatAddrPort(f.original.destination, f.original.destinationPort)
+	text := formatProtocol(f.original.protocol) + " " + source + " > " + destination
+	if replySource := formatAddrPort(f.reply.source, f.reply.sourcePort); replySource != destination {
 		text += " (" + replySource + ")"
 	}
 	return text
 }
 
-func formatAddrPort(address, port []byte) string {
-	a, _ := netip.AddrFromSlice(address)
+// formatAddrPort formats a raw IP and a big-endian port, which may be nil.
+func formatAddrPort(rawIP, port []byte) string {
+	ip, _ := netip.AddrFromSlice(rawIP)
 	if port == nil {
-		return a.String()
+		return ip.String()
 	}
-	return netip.AddrPortFrom(a, binary.BigEndian.Uint16(port)).String()
+	return netip.AddrPortFrom(ip, binary.BigEndian.Uint16(port)).String()
 }
 
 // protocolNames maps IANA protocol numbers to names.
@@ -181,9 +182,9 @@ func formatProtocol(n byte) string {
 }
 
 // newEntry builds the Entry for a matched flow. Its Key is the address family byte followed by f.key.
-func (f *flow) newEntry(a netip.Addr, family byte) dataplane.Entry {
+func (f *flow) newEntry(ip netip.Addr, family byte) dataplane.Entry {
 	return dataplane.Entry{
-		Table: TargetName, IP: a, Text: f.format(), Key: append([]byte{family}, f.key...),
+		Table: TargetName, IP: ip, Text: f.format(), Key: append([]byte{family}, f.key...),
 		Connection: &dataplane.Connection{TCP: f.original.protocol == protocolTCP, Started: f.started},
 	}
 }

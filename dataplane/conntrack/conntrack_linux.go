@@ -53,11 +53,11 @@ func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(da
 		if err != nil {
 			return err
 		}
-		if a, ok := f.matchIP(filter); ok {
+		if ip, ok := f.matchIP(filter); ok {
 			if f, err = parseFlow(attributes, true); err != nil {
 				return err
 			}
-			visit(f.newEntry(a, family))
+			visit(f.newEntry(ip, family))
 		}
 		return nil
 	})

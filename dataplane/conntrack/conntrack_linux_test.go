@@ -103,7 +103,7 @@ func TestConntrack(t *testing.T) {
 		texts = append(texts, e.Text)
 		if e.Connection == nil || e.Connection.TCP != strings.HasPrefix(e.Text, "tcp") ||
 			!e.Connection.Started.IsZero() {
-			t.Errorf("%s: %+v", e.Text, e.Connection)
+			t.Errorf("%s: got connection %+v, want the flow's protocol and no start time", e.Text, e.Connection)
 		}
 	}
 	if !slices.Equal(texts, want) {
@@ -140,7 +140,7 @@ func TestConntrackTimestamps(t *testing.T) {
 	testFlow{protocol: unix.IPPROTO_TCP, source: "10.0.0.1:4000", destination: "10.0.0.9:80"}.create(t)
 	got := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.9"))
 	if len(got) != 1 || got[0].Connection == nil || time.Since(got[0].Connection.Started).Abs() > time.Minute {
-		t.Errorf("unexpected result %+v", got)
+		t.Errorf("got %+v, want one connection that started within the last minute", got)
 	}
 }
 
@@ -176,13 +176,16 @@ func TestManyConnections(t *testing.T) {
 	entries := testutil.ReadAll(t, Table{}, nil)
 	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), entries[100:101]), dataplane.Removed)
 	for i, o := range (Table{}).Remove(t.Context(), entries[:1000]) {
-		if want := map[bool]dataplane.Result{true: dataplane.NotFound,
-			false: dataplane.Removed}[i == 100]; o.Result != want {
-			t.Errorf("entry %d: unexpected outcome %v", i, o)
+		want := dataplane.Removed
+		if i == 100 {
+			want = dataplane.NotFound
+		}
+		if o.Result != want {
+			t.Errorf("entry %d: got outcome %v, want %s", i, o, want)
 		}
 	}
 	if remaining := listFlows(t); len(remaining) != all-1000 {
-		t.Errorf("unexpected number of remaining entries: %d", len(remaining))
+		t.Errorf("got %d remaining entries, want %d", len(remaining), all-1000)
 	}
 }
 
@@ -206,7 +209,7 @@ func TestConntrackConcurrentWriter(t *testing.T) {
 		// An entry at a dump message boundary can be returned twice.
 		entries = slices.CompactFunc(entries, func(a, b dataplane.Entry) bool { return a.Text == b.Text })
 		if len(entries) != stale {
-			t.Fatalf("%d of %d connections were found", len(entries), stale)
+			t.Fatalf("got %d connections, want %d", len(entries), stale)
 		}
 		for i, o := range (Table{}).Remove(t.Context(), entries) {
 			if o.Result != dataplane.Removed {
@@ -214,7 +217,7 @@ func TestConntrackConcurrentWriter(t *testing.T) {
 			}
 		}
 		if remaining := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.1")); len(remaining) != 0 {
-			t.Fatalf("unexpected number of remaining entries: %d", len(remaining))
+			t.Fatalf("got %d remaining entries, want none", len(remaining))
 		}
 	}
 	stop()

@@ -51,10 +51,10 @@ func TestParseFlow(t *testing.T) {
 		testutil.Attr(ctaID, 1, 2, 3, 4), testutil.Attr(ctaZone, 0, 7)); !slices.Equal(f.key, want) {
 		t.Errorf("key = %x, want %x", f.key, want)
 	}
-	for address, want := range map[string]bool{"10.0.0.8": true, "10.0.0.1": true, "10.96.0.1": false,
+	for ip, want := range map[string]bool{"10.0.0.8": true, "10.0.0.1": true, "10.96.0.1": false,
 		"10.0.0.9": false, "fd00::1": false} {
-		if a, ok := f.matchIP(testutil.IPFilter(address)); ok != want || ok && a != testutil.IP(address) {
-			t.Errorf("matchIP(%s): unexpected result %v, %s", address, ok, a)
+		if got, ok := f.matchIP(testutil.IPFilter(ip)); ok != want || ok && got != testutil.IP(ip) {
+			t.Errorf("matchIP(%s) = %s, %v, want a match: %v", ip, got, ok, want)
 		}
 	}
 	for size := range len(message) {
@@ -76,14 +76,14 @@ func FuzzParseFlow(f *testing.F) {
 			return
 		}
 		_ = flow.format()
-		if a, ok := flow.matchIP(nil); ok {
-			if !a.IsValid() || a.IsUnspecified() || a.Is4In6() {
-				t.Errorf("matched invalid IP %s", a)
+		if ip, ok := flow.matchIP(nil); ok {
+			if !ip.IsValid() || ip.IsUnspecified() || ip.Is4In6() {
+				t.Errorf("matched invalid IP %s", ip)
 			}
-			if b, ok := flow.matchIP(dataplane.NewIPFilter(a)); !ok || b != a {
-				t.Errorf("matchIP() = %s, %v, want %s, true", b, ok, a)
+			if b, ok := flow.matchIP(dataplane.NewIPFilter(ip)); !ok || b != ip {
+				t.Errorf("matchIP() = %s, %v, want %s, true", b, ok, ip)
 			}
-			_ = flow.newEntry(a, 2)
+			_ = flow.newEntry(ip, 2)
 		}
 	})
 }

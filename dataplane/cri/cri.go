@@ -1,4 +1,3 @@
-// Package cri lists pod sandboxes and their IPs through the Container Runtime Interface (CRI).
 package cri
 
 import (
@@ -79,8 +78,9 @@ func (c *Client) Version(ctx context.Context) (string, error) {
 	return v.RuntimeName + " " + v.RuntimeVersion, nil
 }
 
-// Sandboxes returns the sandboxes that are ready or still hold IPs. It returns no partial results on error. Statuses
-// are cached, because a ready sandbox keeps its IPs and a stopped one never regains released IPs.
+// Sandboxes returns the sandboxes that are ready or still hold IPs. It returns no partial results on error.
+//
+// Fetching a sandbox's IPs takes an extra RPC, so the result is cached until the sandbox changes state.
 func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -93,42 +93,41 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	cache := make(map[string]cachedSandbox, len(list.Items))
 	var live []podip.Sandbox
 	for _, item := range list.Items {
-		k, ok := c.cache[item.Id]
-		if !ok || k.state != item.State {
-			var cacheable bool
-			if k, cacheable, err = c.getSandbox(ctx, item); err != nil {
+		sandbox, cacheable := c.cache[item.Id]
+		if !cacheable || sandbox.state != item.State {
+			if sandbox, cacheable, err = c.getSandbox(ctx, item); err != nil {
 				return nil, err
 			}
-			ok = cacheable
 		}
-		if ok {
-			cache[item.Id] = k
+		if cacheable {
+			cache[item.Id] = sandbox
 		}
-		if k.Ready || len(k.IPs) > 0 {
-			live = append(live, k.Sandbox)
+		if sandbox.Ready || len(sandbox.IPs) > 0 {
+			live = append(live, sandbox.Sandbox)
 		}
 	}
 	c.cache = cache
 	return live, nil
 }
 
-// getSandbox fetches the status of a sandbox. cacheable reports whether it is valid until the next state change.
-func (c *Client) getSandbox(ctx context.Context, item *cri.PodSandbox) (k cachedSandbox, cacheable bool, err error) {
+// getSandbox fetches the status of a sandbox. cacheable is false if its IPs can change without a change of state: a
+// ready sandbox may not have its IPs yet, and a stopped one may still have to release them.
+func (c *Client) getSandbox(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
 	m := item.GetMetadata()
-	k.Pod = podip.PodRef{Namespace: m.GetNamespace(), Name: m.GetName(), UID: m.GetUid()}
+	sandbox.Pod = podip.PodRef{Namespace: m.GetNamespace(), Name: m.GetName(), UID: m.GetUid()}
 	response, err := c.client.PodSandboxStatus(ctx, &cri.PodSandboxStatusRequest{PodSandboxId: item.Id})
 	switch {
 	case status.Code(err) == codes.NotFound: // removed since it was listed
-		k.state = cri.PodSandboxState_SANDBOX_NOTREADY
-		return k, false, nil
+		sandbox.state = cri.PodSandboxState_SANDBOX_NOTREADY
+		return sandbox, false, nil
 	case err != nil:
-		return k, false, c.describeError(err)
+		return sandbox, false, c.describeError(err)
 	}
 	s := response.GetStatus()
-	k.state = s.GetState()
-	k.Ready = k.state == cri.PodSandboxState_SANDBOX_READY
+	sandbox.state = s.GetState()
+	sandbox.Ready = sandbox.state == cri.PodSandboxState_SANDBOX_READY
 	if s.GetLinux().GetNamespaces().GetOptions().GetNetwork() == cri.NamespaceMode_NODE {
-		return k, true, nil
+		return sandbox, true, nil
 	}
 	texts := []string{s.GetNetwork().GetIp()}
 	for _, ip := range s.GetNetwork().GetAdditionalIps() {
@@ -138,14 +137,14 @@ func (c *Client) getSandbox(ctx context.Context, item *cri.PodSandbox) (k cached
 		if text == "" {
 			continue
 		}
-		a, err := netip.ParseAddr(text)
+		ip, err := netip.ParseAddr(text)
 		if err != nil {
-			return k, false, fmt.Errorf("container runtime at %s reported pod %s with invalid IP %q",
-				c.endpoint, k.Pod, text)
+			return sandbox, false, fmt.Errorf("container runtime at %s reported pod %s with invalid IP %q",
+				c.endpoint, sandbox.Pod, text)
 		}
-		k.IPs = append(k.IPs, a.Unmap().WithZone(""))
+		sandbox.IPs = append(sandbox.IPs, ip.Unmap().WithZone(""))
 	}
-	return k, k.Ready == (len(k.IPs) > 0), nil
+	return sandbox, sandbox.Ready == (len(sandbox.IPs) > 0), nil
 }
 
 // describeError adds the endpoint and a troubleshooting hint to a gRPC error.
@@ -156,11 +155,9 @@ func (c *Client) describeError(err error) error {
 	case st.Code() == codes.DeadlineExceeded:
 		text = fmt.Sprintf("timed out after %s (%s)", requestTimeout, text)
 	case st.Code() == codes.Unimplemented:
-		text = "CRI v1 is not supported (" + text +
-			"); use the same socket as the kubelet"
+		text = fmt.Sprintf("CRI v1 is not supported (%s); use the same socket as the kubelet", text)
 	case strings.Contains(text, "no such file"), strings.Contains(text, "connection refused"):
-		text = "cannot connect to socket (" + text +
-			"); check that kernel.runtimeEndpoint is correct and the socket is mounted into the agent's container"
+		text = fmt.Sprintf("cannot connect to socket (%s); check that kernel.runtimeEndpoint is correct and the socket is mounted into the agent's container", text)
 	case strings.Contains(text, "permission denied"):
 		text = "access denied (" + text + "); run the agent as root"
 	}

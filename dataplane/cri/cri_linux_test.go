@@ -34,14 +34,14 @@ func TestContainerd(t *testing.T) {
 		}
 	}
 	expectSandboxes("")
-	a := run("A", false)
+	idA := run("A", false)
 	run("B", true)
 	expectSandboxes("A 10.99.1.2 fd99:1::2, B")
-	testutil.NoError(t, c.StopPod(t.Context(), a))
+	testutil.NoError(t, c.StopPod(t.Context(), idA))
 	expectSandboxes("B")
 	run("C", false)
 	expectSandboxes("B, C 10.99.1.3 fd99:1::3")
-	testutil.NoError(t, c.RemovePod(t.Context(), a))
+	testutil.NoError(t, c.RemovePod(t.Context(), idA))
 	expectSandboxes("B, C 10.99.1.3 fd99:1::3")
 	testutil.NoError(t, c.Close())
 	if _, err := runtime.Sandboxes(t.Context()); err == nil {

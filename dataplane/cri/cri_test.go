@@ -2,8 +2,6 @@ package cri
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net"
 	"path/filepath"
 	"slices"
@@ -31,16 +29,7 @@ type fakeCRI struct {
 	onStatus  func(id string)
 }
 
-func (f *fakeCRI) String() string {
-	var b strings.Builder
-	for id, s := range f.sandboxes {
-		fmt.Fprintln(&b, id, s.State, s.Metadata.GetUid(), s.Network.GetIp())
-	}
-	return b.String()
-}
-
-func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxRequest) (*cri.ListPodSandboxResponse,
-	error) {
+func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxRequest) (*cri.ListPodSandboxResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.hang {
@@ -55,8 +44,7 @@ func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxReque
 	return list, f.err
 }
 
-func (f *fakeCRI) PodSandboxStatus(_ context.Context, r *cri.PodSandboxStatusRequest) (*cri.PodSandboxStatusResponse,
-	error) {
+func (f *fakeCRI) PodSandboxStatus(_ context.Context, r *cri.PodSandboxStatusRequest) (*cri.PodSandboxStatusResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.requested = append(f.requested, r.PodSandboxId)
@@ -157,8 +145,8 @@ func listSandboxes(t *testing.T, c *Client) string {
 		if !s.Ready {
 			text += " (stopped)"
 		}
-		for _, a := range s.IPs {
-			text += " " + a.String()
+		for _, ip := range s.IPs {
+			text += " " + ip.String()
 		}
 		texts = append(texts, text)
 	}
@@ -176,7 +164,7 @@ const (
 func TestCRISandboxes(t *testing.T) {
 	f, c := newFakeCRI(t)
 	if got := listSandboxes(t, c); got != "" {
-		t.Errorf("unexpected result %q", got)
+		t.Errorf("got %q, want none", got)
 	}
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1", "fd00::1")
 	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2") // network not yet torn down
@@ -185,11 +173,11 @@ func TestCRISandboxes(t *testing.T) {
 	f.setSandbox("5", "E", ready, podNetwork, "::ffff:10.0.0.5")
 	f.setSandbox("6", "F", ready, podNetwork) // IP not yet reported
 	f.withLock(func() { f.sandboxes["7"] = &cri.PodSandboxStatus{Id: "7"} })
-	if got := listSandboxes(t, c); got != ", A 10.0.0.1 fd00::1, B (stopped) 10.0.0.2, D, E 10.0.0.5, F" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := listSandboxes(t, c), ", A 10.0.0.1 fd00::1, B (stopped) 10.0.0.2, D, E 10.0.0.5, F"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := listSandboxes(t, c); got != ", A 10.0.0.1 fd00::1, B (stopped) 10.0.0.2, D, E 10.0.0.5, F" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := listSandboxes(t, c), ", A 10.0.0.1 fd00::1, B (stopped) 10.0.0.2, D, E 10.0.0.5, F"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -211,19 +199,19 @@ func TestCRICachesStatus(t *testing.T) {
 	f.setSandbox("2", "B", notReady, podNetwork)
 	f.setSandbox("6", "F", ready, podNetwork, "10.0.0.6")
 	f.setSandbox("4", "", notReady, nodeNetwork)
-	if got := listSandboxes(t, c); got != "A (stopped) 10.0.0.1, F 10.0.0.6" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := listSandboxes(t, c), "A (stopped) 10.0.0.1, F 10.0.0.6"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := f.drainRequests(); got != "1 2 6" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := f.drainRequests(), "1 2 6"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 	f.setSandbox("1", "A", notReady, podNetwork)
-	if got := listSandboxes(t, c); got != "F 10.0.0.6" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := listSandboxes(t, c), "F 10.0.0.6"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 	f.setSandbox("4", "D", ready, podNetwork, "10.0.0.4") // reused ID
-	if got := listSandboxes(t, c); got != "D 10.0.0.4, F 10.0.0.6" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := listSandboxes(t, c), "D 10.0.0.4, F 10.0.0.6"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 	if len(c.cache) != 5 {
 		t.Errorf("cache size = %d, want 5", len(c.cache))
@@ -236,7 +224,7 @@ func TestCRISandboxChangesAfterList(t *testing.T) {
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
 	f.withLock(func() { f.onStatus = func(id string) { delete(f.sandboxes, id) } })
 	if got := listSandboxes(t, c); got != "" {
-		t.Errorf("unexpected result %q", got)
+		t.Errorf("got %q, want none", got)
 	}
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
 	f.withLock(func() {
@@ -245,12 +233,12 @@ func TestCRISandboxChangesAfterList(t *testing.T) {
 		}
 	})
 	if got := listSandboxes(t, c); got != "" {
-		t.Errorf("unexpected result %q", got)
+		t.Errorf("got %q, want none", got)
 	}
 	f.withLock(func() { f.onStatus = nil })
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	if got := listSandboxes(t, c); got != "A 10.0.0.1" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := listSandboxes(t, c), "A 10.0.0.1"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -265,9 +253,9 @@ func TestCRIErrors(t *testing.T) {
 			t.Errorf("Sandboxes() = %v, %v, want nil and an error", sandboxes, err)
 			return
 		}
-		for _, w := range append(substrings, "query container runtime at "+c.endpoint) {
-			if !strings.Contains(err.Error(), w) {
-				t.Errorf("error %q does not contain %q", err, w)
+		for _, substring := range append(substrings, "query container runtime at "+c.endpoint) {
+			if !strings.Contains(err.Error(), substring) {
+				t.Errorf("error %q does not contain %q", err, substring)
 			}
 		}
 	}
@@ -284,8 +272,8 @@ func TestCRIErrors(t *testing.T) {
 		t.Errorf("got %v, want an invalid IP error", err)
 	}
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	if got := listSandboxes(t, c); got != "A 10.0.0.1" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := listSandboxes(t, c), "A 10.0.0.1"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 
 	missingSocket := filepath.Join(t.TempDir(), "missing.sock")
@@ -310,8 +298,8 @@ func TestCRIReconnects(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "cri.sock")
 	stop := f.serve(t, socket)
 	c := newTestClient(t, socket)
-	if got := listSandboxes(t, c); got != "A 10.0.0.1" {
-		t.Errorf("unexpected result %q", got)
+	if got, want := listSandboxes(t, c), "A 10.0.0.1"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 	stop()
 	if _, err := c.Sandboxes(t.Context()); err == nil {
@@ -335,7 +323,8 @@ func TestCRIReconnects(t *testing.T) {
 func TestNewRejectsInvalidEndpoint(t *testing.T) {
 	for _, endpoint := range []string{"", "tcp://127.0.0.1:1", "unix://relative", "relative", "npipe:////./pipe/x"} {
 		if c, err := New(endpoint); err == nil {
-			testutil.NoError(t, errors.Join(errors.New(endpoint+": expected an invalid endpoint error"), c.Close()))
+			t.Errorf("New(%q) succeeded, want an error", endpoint)
+			testutil.NoError(t, c.Close())
 		}
 	}
 }

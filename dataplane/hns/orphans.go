@@ -21,17 +21,16 @@ const OrphanTargetName = "hnsOrphans"
 
 // Read calls visit for each unattached endpoint that matches filter. An empty filter is a no-op, because ACLTable
 // already probes HNS.
-func (h OrphanTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+func (t OrphanTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	if filter.Empty() {
 		return nil
 	}
-	orphans, err := h.listOrphans(ctx)
+	orphans, err := t.listOrphans(ctx)
 	for _, e := range orphans {
 		if i := slices.IndexFunc(e.IPs, filter.Has); i >= 0 {
 			visit(dataplane.Entry{
 				Table: e.ID, IP: e.IPs[i], OtherIPs: slices.Delete(slices.Clone(e.IPs), i, i+1),
-				Text: "the endpoint itself",
-				Key:  []byte(e.ID), Value: e.Properties, Irreversible: true,
+				Text: "unattached endpoint", Key: []byte(e.ID), Value: e.Properties, Irreversible: true,
 			})
 		}
 	}
@@ -39,9 +38,9 @@ func (h OrphanTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit
 }
 
 // Remove deletes the endpoints that are still unattached and returns one outcome per entry.
-func (h OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+func (t OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
-	orphans, err := h.listOrphans(ctx)
+	orphans, err := t.listOrphans(ctx)
 	start := time.Now()
 	for i, e := range entries {
 		switch {
@@ -53,7 +52,7 @@ func (h OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []da
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Deferred}
 		default:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
-			if callErr := h.Client.mutate(ctx, "delete endpoint "+e.Table, func(s Service) error {
+			if callErr := t.Client.mutate(ctx, "delete endpoint "+e.Table, func(s Service) error {
 				return s.Delete(e.Table)
 			}); callErr != nil {
 				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: callErr}
@@ -67,6 +66,6 @@ func (h OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []da
 func (OrphanTable) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
 
 // listOrphans uses CallTimeout rather than ListTimeout because Remove also calls it, and must finish during shutdown.
-func (h OrphanTable) listOrphans(ctx context.Context) ([]Endpoint, error) {
-	return callHNS(ctx, h.Client, CallTimeout, "list unattached endpoints", Service.Orphans)
+func (t OrphanTable) listOrphans(ctx context.Context) ([]Endpoint, error) {
+	return callHNS(ctx, t.Client, CallTimeout, "list unattached endpoints", Service.Orphans)
 }

@@ -1,4 +1,3 @@
-// Package ipset implements dataplane.Table for Linux ipsets, using netlink.
 package ipset
 
 import (
@@ -17,7 +16,8 @@ import (
 // Table selects ipsets by name and type. The first IP of an entry is treated as the pod IP. Each call opens its own
 // netlink socket, so a Table is safe for concurrent use.
 type Table struct {
-	Match *regexp.Regexp
+	// NamePattern selects the sets by name.
+	NamePattern *regexp.Regexp
 	// Types lists the set types to read, such as "hash:ip". Sets with a netmask or bitmask are always skipped.
 	Types []string
 	// ExcludeMaxElem excludes sets with this maxelem. Zero excludes no sets.
@@ -61,11 +61,12 @@ const (
 
 // setMessage is one message of a dump. It holds a set header, a batch of entries, or both.
 type setMessage struct {
-	name, kind string // kind is only set in the first message of a set
-	maxElem    uint32
-	initVal    uint32 // random hash seed, which identifies the set across renames; 0 before Linux 5.11
-	masked     bool   // the set has a netmask or bitmask
-	entries    []byte // one nested attribute per entry
+	name     string
+	typeName string // such as "hash:ip"; only set in the first message of a set
+	maxElem  uint32
+	initVal  uint32 // random hash seed, which identifies the set across renames; 0 before Linux 5.11
+	masked   bool   // the set has a netmask or bitmask
+	entries  []byte // one nested attribute per entry
 }
 
 // parseSetMessage parses the attributes of a dump message. It returns nfnetlink.ErrMalformed on invalid input.
@@ -73,9 +74,9 @@ func parseSetMessage(b []byte) (m setMessage, err error) {
 	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		switch kind {
 		case ipsetAttrSetName:
-			m.name = cString(value)
+			m.name = parseCString(value)
 		case ipsetAttrTypeName:
-			m.kind = cString(value)
+			m.typeName = parseCString(value)
 		case ipsetAttrData:
 			return m.parseHeader(value)
 		case ipsetAttrADT:
@@ -89,6 +90,7 @@ func parseSetMessage(b []byte) (m setMessage, err error) {
 	return m, err
 }
 
+// parseHeader fills in the properties of the set from the payload of IPSET_ATTR_DATA.
 func (m *setMessage) parseHeader(b []byte) error {
 	return nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		switch kind {
@@ -109,7 +111,7 @@ func (m *setMessage) parseHeader(b []byte) error {
 	})
 }
 
-func cString(b []byte) string {
+func parseCString(b []byte) string {
 	text, _, _ := strings.Cut(string(b), "\x00")
 	return text
 }
@@ -159,6 +161,7 @@ func parseMember(data []byte) (m member, err error) {
 	return m, err
 }
 
+// parseIP returns the 4 or 16 bytes of the IP that is nested in an IPSET_ATTR_IP or IPSET_ATTR_IP2 payload.
 func parseIP(b []byte) ([]byte, error) {
 	kind, value, _, err := nfnetlink.NextAttr(b)
 	switch {
@@ -173,24 +176,24 @@ func parseIP(b []byte) ([]byte, error) {
 // matchHostIP returns the first IP of the entry if it matches filter. Subnets, nomatch entries and the unspecified
 // address never match.
 func (m *member) matchHostIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
-	var a netip.Addr
+	var ip netip.Addr
 	bits := 8 * len(m.ip)
 	if m.cidr != nil && int(m.cidr[0]) != bits || m.flags&ipsetFlagNoMatch != 0 {
-		return a, false
+		return ip, false
 	}
 	if len(m.ip) == net.IPv4len {
 		ipv4 := [net.IPv4len]byte(m.ip)
 		if !filter.Has4(ipv4) {
-			return a, false
+			return ip, false
 		}
-		a = netip.AddrFrom4(ipv4)
+		ip = netip.AddrFrom4(ipv4)
 	} else {
-		a = netip.AddrFrom16([net.IPv6len]byte(m.ip)).Unmap()
-		if !filter.Has(a) {
-			return a, false
+		ip = netip.AddrFrom16([net.IPv6len]byte(m.ip)).Unmap()
+		if !filter.Has(ip) {
+			return ip, false
 		}
 	}
-	return a, !a.IsUnspecified()
+	return ip, !ip.IsUnspecified()
 }
 
 // format returns the entry in ipset(8) syntax.
@@ -213,6 +216,7 @@ func (m *member) format() string {
 // protocolNames maps the IANA numbers of protocols that have ports to their names.
 var protocolNames = map[byte]string{6: "tcp", 17: "udp", 132: "sctp", 136: "udplite"}
 
+// formatPort formats the protocol and port as ipset(8) does. For ICMP, the port field holds the type and code.
 func (m *member) formatPort(ipv6 bool) string {
 	port := binary.BigEndian.Uint16(m.port)
 	var proto byte

@@ -38,20 +38,20 @@ var ipsetErrors = map[int]string{
 
 // Read calls visit for each host entry that matches filter. Errors are of type *dataplane.TableError, with
 // StateNotInstalled if no set is selected.
-func (s *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	c, err := dialIPSet()
 	if err != nil {
 		return newTableError("list ipsets", err)
 	}
 	defer c.Close()
-	sets, err := s.listSets(ctx, c)
+	sets, err := t.listSets(ctx, c)
 	if err != nil {
 		return newTableError("list ipsets", err)
 	}
 	if len(sets) == 0 {
 		return &dataplane.TableError{State: dataplane.StateNotInstalled,
 			Message: fmt.Sprintf("no ipset matches %q with a type in %v; the network plugin may not be running on this node",
-				s.Match, s.Types)}
+				t.NamePattern, t.Types)}
 	}
 	if filter.Empty() {
 		return nil
@@ -66,11 +66,11 @@ func (s *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 }
 
 // listSets returns the names of the selected sets.
-func (s *Table) listSets(ctx context.Context, c *ipsetConn) ([]string, error) {
+func (t *Table) listSets(ctx context.Context, c *ipsetConn) ([]string, error) {
 	var names []string
 	err := c.dumpSets(ctx, newHeadersRequest(""), func(m setMessage) error {
-		if s.Match.MatchString(m.name) && slices.Contains(s.Types, m.kind) && !m.masked &&
-			(s.ExcludeMaxElem == 0 || m.maxElem != s.ExcludeMaxElem) {
+		if t.NamePattern.MatchString(m.name) && slices.Contains(t.Types, m.typeName) && !m.masked &&
+			(t.ExcludeMaxElem == 0 || m.maxElem != t.ExcludeMaxElem) {
 			names = append(names, m.name)
 		}
 		return nil
@@ -88,9 +88,9 @@ func newHeadersRequest(set string) []byte {
 		binary.BigEndian.AppendUint32(nil, ipsetFlagListHeader))
 }
 
-// Remove deletes entries and returns one outcome per entry, based on the kernel's acknowledgments. Sets that support
-// nomatch are read again first, because an entry may have been replaced by a nomatch entry with the same key.
-func (s *Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+// Remove deletes entries and returns one outcome per entry, based on the kernel's acknowledgments. Sets that support the
+// nomatch flag are read again first: a delete ignores that flag, and would remove an exception added since Read.
+func (t *Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
 	c, err := dialIPSet()
 	if err != nil {
@@ -105,12 +105,14 @@ func (s *Table) Remove(ctx context.Context, entries []dataplane.Entry) []datapla
 		bySet[entries[i].Table] = append(bySet[entries[i].Table], i)
 	}
 	for set, indexes := range bySet {
-		s.removeFromSet(ctx, c, set, entries, indexes, outcomes)
+		t.removeFromSet(ctx, c, set, entries, indexes, outcomes)
 	}
 	return outcomes
 }
 
-func (s *Table) removeFromSet(ctx context.Context, c *ipsetConn, set string, entries []dataplane.Entry, indexes []int,
+// removeFromSet deletes the entries at the given indexes, which all belong to set, and fills in their outcomes. The kernel
+// aborts a batch at the first missing entry, so the remainder of the batch is sent again.
+func (t *Table) removeFromSet(ctx context.Context, c *ipsetConn, set string, entries []dataplane.Entry, indexes []int,
 	outcomes []dataplane.Outcome) {
 	indexes, err := c.filterUnchanged(ctx, set, entries, indexes, outcomes)
 	if err != nil {
@@ -132,13 +134,13 @@ func (s *Table) removeFromSet(ctx context.Context, c *ipsetConn, set string, ent
 			if chunk = chunk[done:]; err == nil {
 				break
 			}
-			var errno unix.Errno
-			switch errors.As(err, &errno); {
-			case errno == ipsetErrExist:
+			errno, _ := errors.AsType[unix.Errno](err)
+			switch errno {
+			case ipsetErrExist:
 				outcomes[chunk[0]] = dataplane.Outcome{Result: dataplane.NotFound}
 				chunk = chunk[1:]
 				continue
-			case errno == unix.ENOENT: // the set was destroyed
+			case unix.ENOENT: // the set was destroyed
 				for _, i := range chunk {
 					outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
 				}
@@ -179,14 +181,14 @@ func (c *ipsetConn) filterUnchanged(ctx context.Context, set string, entries []d
 	return unchanged, nil
 }
 
-// mayBeNoMatch reports whether key has a CIDR attribute. Only such set types support nomatch.
+// mayBeNoMatch reports whether the set type of key supports the nomatch flag. Only types with a CIDR attribute do.
 func mayBeNoMatch(key []byte) bool {
 	m, err := parseMember(key)
 	return err == nil && m.cidr != nil
 }
 
 // Restore re-adds entries with their extensions. Existing entries are not overwritten.
-func (s *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
+func (t *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	c, err := dialIPSet()
 	if err != nil {
 		return newTableError("restore ipset entries", err)
@@ -195,15 +197,16 @@ func (s *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	var errs []error
 	for _, e := range entries {
 		_, err := c.modifySet(ctx, ipsetCmdAdd, e.Table, [][]byte{slices.Concat(e.Key, e.Value)})
-		if errno := unix.Errno(0); err != nil && !(errors.As(err, &errno) && errno == ipsetErrExist) {
+		if err != nil && !errors.Is(err, unix.Errno(ipsetErrExist)) {
 			errs = append(errs, newTableError("restore "+e.Text+" to ipset "+e.Table, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// Lookup returns the presence of each entry, in order. Like Remove and Restore, it works on a zero Table.
-func (s *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]dataplane.Presence, error) {
+// Lookup returns the presence of each entry, in order. Like Remove and Restore, it finds sets by Entry.Table and ignores
+// the fields of t.
+func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]dataplane.Presence, error) {
 	c, err := dialIPSet()
 	if err != nil {
 		return nil, newTableError("look up ipset entries", err)
@@ -218,7 +221,7 @@ func (s *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 	for set, indexes := range bySet {
 		found := map[string]bool{}
 		var generation uint32
-		// Restores look up absent entries and are latency-sensitive, so dump the set only if an entry may be present.
+		// Dumping a large set would delay a restore, so read only the header if all entries are known to be absent.
 		if slices.ContainsFunc(indexes, func(i int) bool { return !c.isAbsent(ctx, &entries[i]) }) {
 			generation, err = c.dumpEntries(ctx, set, filter, func(e dataplane.Entry) { found[e.Text] = true })
 		} else {
@@ -233,7 +236,7 @@ func (s *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 		for _, i := range indexes {
 			switch e := &entries[i]; {
 			case err != nil, e.Generation != 0 && e.Generation != generation:
-				presence[i] = dataplane.TableGone
+				presence[i] = dataplane.TableDeleted
 			case found[e.Text]:
 				presence[i] = dataplane.Present
 			default:
@@ -269,8 +272,8 @@ func (c *ipsetConn) dumpSets(ctx context.Context, body []byte, fn func(setMessag
 		}
 		return fn(m)
 	})
-	if n := unix.Errno(0); errors.As(err, &n) {
-		return ipsetError(n)
+	if errno, ok := errors.AsType[unix.Errno](err); ok {
+		return ipsetError(errno)
 	}
 	return err
 }
@@ -294,9 +297,9 @@ func (c *ipsetConn) dumpEntries(ctx context.Context, set string, filter *datapla
 			if err != nil {
 				return err
 			}
-			if a, ok := member.matchHostIP(filter); ok {
+			if ip, ok := member.matchHostIP(filter); ok {
 				key, value := splitAttrs(data)
-				visit(dataplane.Entry{Table: set, Generation: generation, IP: a, Text: member.format(), Key: key, Value: value})
+				visit(dataplane.Entry{Table: set, Generation: generation, IP: ip, Text: member.format(), Key: key, Value: value})
 			}
 			return nil
 		})
@@ -320,8 +323,8 @@ func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, e
 	return done, ipsetError(ack.Errno())
 }
 
-// isAbsent reports whether the set definitely lacks e. False is inconclusive, because IPSET_CMD_TEST also matches a network
-// that contains the IP.
+// isAbsent reports whether the set definitely lacks e. A false result does not prove that e is present, because
+// IPSET_CMD_TEST also matches a subnet that contains the IP.
 func (c *ipsetConn) isAbsent(ctx context.Context, e *dataplane.Entry) bool {
 	body := nfnetlink.AppendAttr(newRequest(e.Table), ipsetAttrData|nfnetlink.AttrNested, e.Key)
 	ack, err := c.Request(ctx, ipsetSubsystem<<8|ipsetCmdTest, 0, body)

@@ -18,7 +18,7 @@ import (
 var allIPSetTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,port,ip", "hash:net,port"}
 
 func newTestTable(match string) *Table {
-	return &Table{Match: regexp.MustCompile(match), Types: allIPSetTypes}
+	return &Table{NamePattern: regexp.MustCompile(match), Types: allIPSetTypes}
 }
 
 // protocolReplacer converts the symbolic protocol and ICMP names printed by ipset(8) to numbers.
@@ -79,7 +79,7 @@ add b-ip 10.0.0.1
 func TestIPSetTypes(t *testing.T) {
 	testutil.EnterNetNS(t)
 	testutil.Run(t, allTypesFixture, "ipset", "restore")
-	sets := newTestTable("^a-")
+	table := newTestTable("^a-")
 	var want []string
 	for _, m := range listMembers(t) {
 		if strings.HasPrefix(m, "a-") && !strings.Contains(m, "/24") && !strings.Contains(m, "/64") &&
@@ -87,18 +87,18 @@ func TestIPSetTypes(t *testing.T) {
 			want = append(want, m)
 		}
 	}
-	if got := testutil.EntryTexts(testutil.ReadAll(t, sets, nil)); !slices.Equal(got, want) {
+	if got := testutil.EntryTexts(testutil.ReadAll(t, table, nil)); !slices.Equal(got, want) {
 		t.Errorf("got entries\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 	before := listMembers(t)
-	entries := testutil.ReadAll(t, sets, testutil.IPFilter("10.0.0.1", "fd00::1"))
+	entries := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "fd00::1"))
 	for _, e := range entries {
 		if strings.HasPrefix(e.Text, "10.0.0.2") || e.IP.String() != "10.0.0.1" &&
 			e.IP.String() != "fd00::1" {
 			t.Errorf("unexpected entry %s for IP %s", e.Text, e.IP)
 		}
 	}
-	for i, o := range sets.Remove(t.Context(), entries) {
+	for i, o := range table.Remove(t.Context(), entries) {
 		if o.Result != dataplane.Removed {
 			t.Errorf("%s: %v", entries[i].Text, o)
 		}
@@ -108,7 +108,7 @@ func TestIPSetTypes(t *testing.T) {
 	if got := listMembers(t); !slices.Equal(got, want) {
 		t.Errorf("remaining entries:\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
-	if err := sets.Restore(t.Context(), entries); err != nil {
+	if err := table.Restore(t.Context(), entries); err != nil {
 		t.Fatal(err)
 	}
 	if got := listMembers(t); !slices.Equal(got, before) {
@@ -125,14 +125,14 @@ add a 10.0.0.2 timeout 0 packets 7 bytes 800 comment "of pod b"
 add a 10.0.0.3 nomatch
 add a 10.0.0.0/24
 `, "ipset", "restore")
-	sets := newTestTable("^a$")
+	table := newTestTable("^a$")
 	before := listMembers(t)
-	entries := testutil.ReadAll(t, sets, nil)
+	entries := testutil.ReadAll(t, table, nil)
 	if got := testutil.EntryTexts(entries); !slices.Equal(got, []string{"a 10.0.0.1", "a 10.0.0.2"}) {
 		t.Fatalf("unexpected entries %v", got)
 	}
-	testutil.ExpectOutcomes(t, sets.Remove(t.Context(), entries), dataplane.Removed, dataplane.Removed)
-	if err := sets.Restore(t.Context(), entries); err != nil {
+	testutil.ExpectOutcomes(t, table.Remove(t.Context(), entries), dataplane.Removed, dataplane.Removed)
+	if err := table.Restore(t.Context(), entries); err != nil {
 		t.Fatal(err)
 	}
 	// The timeout counts down while the test runs.
@@ -144,7 +144,7 @@ add a 10.0.0.0/24
 	}
 	// Restore must not overwrite an existing entry.
 	testutil.Run(t, "del a 10.0.0.2\nadd a 10.0.0.2 comment \"new\"\n", "ipset", "restore")
-	if err := sets.Restore(t.Context(), entries); err != nil {
+	if err := table.Restore(t.Context(), entries); err != nil {
 		t.Fatal(err)
 	}
 	if got := strings.Join(listMembers(t), "\n"); !strings.Contains(got,
@@ -178,10 +178,10 @@ func TestIPSetsChangeBeforeRemoval(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			testutil.EnterNetNS(t)
 			testutil.Run(t, test.sets, "ipset", "restore")
-			sets := newTestTable("^a$")
-			entries := testutil.ReadAll(t, sets, testutil.IPFilter("10.0.0.1"))
+			table := newTestTable("^a$")
+			entries := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1"))
 			testutil.Run(t, test.change, "ipset", "restore")
-			testutil.ExpectOutcomes(t, sets.Remove(t.Context(), entries), test.want)
+			testutil.ExpectOutcomes(t, table.Remove(t.Context(), entries), test.want)
 			if got := listMembers(t); !slices.Equal(got, test.remaining) {
 				t.Errorf("remaining entries: %v, want %v", got, test.remaining)
 			}
@@ -201,39 +201,39 @@ add a-bitmap 10.0.0.1
 create a-pods hash:net
 add a-pods 10.0.0.1
 `, "ipset", "restore")
-	sets := newTestTable("^a-")
-	sets.ExcludeMaxElem = 4294967295
-	if got := testutil.EntryTexts(testutil.ReadAll(t, sets, nil)); !slices.Equal(got, []string{"a-pods 10.0.0.1"}) {
+	table := newTestTable("^a-")
+	table.ExcludeMaxElem = 4294967295
+	if got := testutil.EntryTexts(testutil.ReadAll(t, table, nil)); !slices.Equal(got, []string{"a-pods 10.0.0.1"}) {
 		t.Errorf("unexpected entries %v", got)
 	}
 }
 
 func TestIPSetStates(t *testing.T) {
 	testutil.EnterNetNS(t)
-	state := func(sets *Table) *dataplane.TableError {
+	state := func(table *Table) *dataplane.TableError {
 		t.Helper()
 		var tableErr *dataplane.TableError
-		if err := sets.Read(t.Context(), dataplane.NewIPFilter(),
+		if err := table.Read(t.Context(), dataplane.NewIPFilter(),
 			func(dataplane.Entry) { t.Error("unexpected entry") }); err != nil &&
 			!errors.As(err, &tableErr) {
 			t.Errorf("got error %v, want a *TableError", err)
 		}
 		return tableErr
 	}
-	if p := state(newTestTable("^a$")); p == nil || p.State != dataplane.StateNotInstalled ||
-		!strings.Contains(p.Message, "no ipset matches") {
-		t.Errorf("missing set: got %v, want StateNotInstalled", p)
+	if tableErr := state(newTestTable("^a$")); tableErr == nil || tableErr.State != dataplane.StateNotInstalled ||
+		!strings.Contains(tableErr.Message, "no ipset matches") {
+		t.Errorf("missing set: got %v, want StateNotInstalled", tableErr)
 	}
 	testutil.Run(t, "create a hash:ip\nadd a 10.0.0.1\n", "ipset", "restore")
-	if p := state(newTestTable("^a$")); p != nil {
-		t.Errorf("existing set: unexpected error: %v", p)
+	if tableErr := state(newTestTable("^a$")); tableErr != nil {
+		t.Errorf("existing set: unexpected error: %v", tableErr)
 	}
 	entries := testutil.ReadAll(t, newTestTable("^a$"), nil)
 
 	testutil.DropCapabilities(t)
-	if p := state(newTestTable("^a$")); p == nil || p.State != dataplane.StateForbidden ||
-		!strings.Contains(p.Message, "CAP_NET_ADMIN") {
-		t.Errorf("got %v, want a missing capability error", p)
+	if tableErr := state(newTestTable("^a$")); tableErr == nil || tableErr.State != dataplane.StateForbidden ||
+		!strings.Contains(tableErr.Message, "CAP_NET_ADMIN") {
+		t.Errorf("got %v, want a missing capability error", tableErr)
 	}
 	if o := newTestTable("^a$").Remove(t.Context(), entries); o[0].Result != dataplane.Failed ||
 		!strings.Contains(o[0].Err.Error(), "CAP_NET_ADMIN") {
@@ -252,17 +252,17 @@ func TestLargeIPSet(t *testing.T) {
 		fmt.Fprintf(&lines, "add a 10.%d.%d.%d,tcp:80\n", i>>16, i>>8&255, i&255)
 	}
 	testutil.Run(t, lines.String(), "ipset", "restore")
-	sets := newTestTable("^a$")
-	allEntries := testutil.ReadAll(t, sets, nil)
+	table := newTestTable("^a$")
+	allEntries := testutil.ReadAll(t, table, nil)
 	if len(allEntries) != all {
-		t.Fatalf("unexpected entry count %d", len(allEntries))
+		t.Fatalf("got %d entries, want %d", len(allEntries), all)
 	}
 	for _, e := range allEntries[:toDelete] {
 		filter.Add(e.IP)
 	}
-	entries := testutil.ReadAll(t, sets, filter)
+	entries := testutil.ReadAll(t, table, filter)
 	if len(entries) != toDelete {
-		t.Fatalf("unexpected entry count %d", len(entries))
+		t.Fatalf("got %d entries, want %d", len(entries), toDelete)
 	}
 	missing := map[int]bool{0: true, 1: true, 499: true, 500: true, 777: true, toDelete - 1: true}
 	lines.Reset()
@@ -270,13 +270,16 @@ func TestLargeIPSet(t *testing.T) {
 		fmt.Fprintf(&lines, "del a %s\n", entries[i].Text)
 	}
 	testutil.Run(t, lines.String(), "ipset", "restore")
-	for i, o := range sets.Remove(t.Context(), entries) {
-		if want := map[bool]dataplane.Result{true: dataplane.NotFound,
-			false: dataplane.Removed}[missing[i]]; o.Result != want {
+	for i, o := range table.Remove(t.Context(), entries) {
+		want := dataplane.Removed
+		if missing[i] {
+			want = dataplane.NotFound
+		}
+		if o.Result != want {
 			t.Errorf("entry %d: %v, want %s", i, o, want)
 		}
 	}
-	if remaining := testutil.ReadAll(t, sets, nil); len(remaining) != all-toDelete {
+	if remaining := testutil.ReadAll(t, table, nil); len(remaining) != all-toDelete {
 		t.Errorf("got %d remaining entries, want %d", len(remaining), all-toDelete)
 	}
 }
@@ -310,14 +313,14 @@ func TestIPSetConcurrentWriter(t *testing.T) {
 			}
 		}
 	}()
-	sets := newTestTable("^a$")
+	table := newTestTable("^a$")
 	for end := time.Now().Add(2 * time.Second); time.Now().Before(end); {
 		testutil.Run(t, "add a 10.2.0.1 -exist\n", "ipset", "restore")
-		entries := testutil.ReadAll(t, sets, testutil.IPFilter("10.2.0.1"))
-		testutil.ExpectOutcomes(t, sets.Remove(t.Context(), entries), dataplane.Removed)
-		if got := testutil.ReadAll(t, sets, testutil.IPFilter("10.1.0.1", "10.2.0.1")); len(got) != 1 ||
+		entries := testutil.ReadAll(t, table, testutil.IPFilter("10.2.0.1"))
+		testutil.ExpectOutcomes(t, table.Remove(t.Context(), entries), dataplane.Removed)
+		if got := testutil.ReadAll(t, table, testutil.IPFilter("10.1.0.1", "10.2.0.1")); len(got) != 1 ||
 			got[0].Text != "10.1.0.1" {
-			t.Fatalf("got %v", testutil.EntryTexts(got))
+			t.Fatalf("got entries %v, want only 10.1.0.1", testutil.EntryTexts(got))
 		}
 	}
 	close(stop)
@@ -339,13 +342,13 @@ func TestLookup(t *testing.T) {
 		"resized":              {grow.String(), dataplane.Present},
 		"flushed":              {"flush pods\n", dataplane.Absent},
 		"covered by a network": {"del pods 10.0.0.1\nadd pods 10.0.0.0/24\n", dataplane.Absent},
-		"destroyed":            {"destroy pods\n", dataplane.TableGone},
-		"swapped":              {"create tmp hash:net\nswap tmp pods\n", dataplane.TableGone},
+		"destroyed":            {"destroy pods\n", dataplane.TableDeleted},
+		"swapped":              {"create tmp hash:net\nswap tmp pods\n", dataplane.TableDeleted},
 	} {
 		t.Run(name, func(t *testing.T) {
 			testutil.EnterNetNS(t)
 			testutil.Run(t, "create pods hash:net hashsize 64\nadd pods 10.0.0.1\n", "ipset", "restore")
-			entries := testutil.ReadAll(t, &Table{Match: regexp.MustCompile("pods"), Types: []string{"hash:net"}}, nil)
+			entries := testutil.ReadAll(t, &Table{NamePattern: regexp.MustCompile("pods"), Types: []string{"hash:net"}}, nil)
 			testutil.Run(t, tc.commands, "ipset", "restore")
 			got, err := new(Table).Lookup(t.Context(), entries)
 			if err != nil || !slices.Equal(got, []dataplane.Presence{tc.want}) {

@@ -4,25 +4,25 @@ import (
 	"bytes"
 	"encoding/binary"
 	"net/netip"
+	"slices"
 	"testing"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
 // encodeMember encodes an entry as in a kernel dump, where the nested IP lacks NLA_F_NET_BYTEORDER.
-func encodeMember(address string, extra ...byte) []byte {
-	a := testutil.IP(address)
+func encodeMember(text string, extra ...byte) []byte {
+	ip := testutil.IP(text)
 	kind := uint16(ipsetAttrIPv4)
-	if a.Is6() {
+	if ip.Is6() {
 		kind = ipsetAttrIPv6
 	}
 	return append(nfnetlink.AppendAttr(nil, ipsetAttrIP|nfnetlink.AttrNested,
-		nfnetlink.AppendAttr(nil, kind, a.AsSlice())), extra...)
+		nfnetlink.AppendAttr(nil, kind, ip.AsSlice())), extra...)
 }
 
-func TestMember(t *testing.T) {
+func TestParseMember(t *testing.T) {
 	port := func(proto byte, port uint16) []byte {
 		return append(testutil.Attr(ipsetAttrPort|nfnetlink.AttrNetByteOrder, binary.BigEndian.AppendUint16(nil, port)...),
 			testutil.Attr(ipsetAttrProto, proto)...)
@@ -52,14 +52,14 @@ func TestMember(t *testing.T) {
 			t.Errorf("%s: %v", test.text, err)
 			continue
 		}
-		a, host := m.matchHostIP(nil)
+		ip, host := m.matchHostIP(nil)
 		if m.format() != test.text || host != test.host {
 			t.Errorf("got %s (%v), want %s (%v)", m.format(), host, test.text, test.host)
 		}
-		if host && !testutil.IPFilter(a.String()).Has(a) {
-			t.Errorf("%s: IP %s does not match its own filter", test.text, a)
+		if host && !testutil.IPFilter(ip.String()).Has(ip) {
+			t.Errorf("%s: IP %s does not match its own filter", test.text, ip)
 		}
-		if _, filter := m.matchHostIP(testutil.IPFilter("10.9.9.9", "fd99::9")); filter {
+		if _, ok := m.matchHostIP(testutil.IPFilter("10.9.9.9", "fd99::9")); ok {
 			t.Errorf("%s matched an unrelated filter", test.text)
 		}
 	}
@@ -87,7 +87,7 @@ func TestSplitAttrs(t *testing.T) {
 	}
 }
 
-func TestSetMessage(t *testing.T) {
+func TestParseSetMessage(t *testing.T) {
 	entries := append(testutil.Attr(ipsetAttrData|nfnetlink.AttrNested, encodeMember("10.0.0.1")...),
 		testutil.Attr(ipsetAttrData|nfnetlink.AttrNested, encodeMember("10.0.0.2")...)...)
 	message := testutil.Attr(ipsetAttrProtocol, ipsetProtocol)
@@ -98,8 +98,8 @@ func TestSetMessage(t *testing.T) {
 			testutil.Attr(ipsetAttrNetmask, 24)...))
 	message = nfnetlink.AppendAttr(message, ipsetAttrADT|nfnetlink.AttrNested, entries)
 	m, err := parseSetMessage(message)
-	if err != nil || m.name != "name" || m.kind != "hash:ip" || m.maxElem != 65536 || !m.masked {
-		t.Errorf("unexpected result %+v, %v", m, err)
+	if err != nil || m.name != "name" || m.typeName != "hash:ip" || m.maxElem != 65536 || !m.masked {
+		t.Errorf("parseSetMessage() = %+v, %v, want a masked hash:ip set with maxelem 65536", m, err)
 	}
 	n := 0
 	if err := forEachEntry(m.entries, func([]byte) error { n++; return nil }); err != nil || n != 2 {
@@ -154,11 +154,10 @@ func TestEntriesRequest(t *testing.T) {
 	}
 
 	// An error payload echoes the request with the failed line number: errno, nlmsghdr, nfgenmsg, attributes.
-	response := append(append(make([]byte, 20), newRequest("name")...), testutil.Attr(ipsetAttrLineNo, 7, 0, 0, 0)...)
-	if binary.NativeEndian.Uint16([]byte{1, 0}) == 1 {
-		if lineNo, numbered := parseErrorLineNo(response); lineNo != 7 || !numbered {
-			t.Errorf("parseErrorLineNo() = %d, %v, want 7, true", lineNo, numbered)
-		}
+	response := slices.Concat(make([]byte, 20), newRequest("name"),
+		testutil.Attr(ipsetAttrLineNo, binary.NativeEndian.AppendUint32(nil, 7)...))
+	if lineNo, ok := parseErrorLineNo(response); lineNo != 7 || !ok {
+		t.Errorf("parseErrorLineNo() = %d, %v, want 7, true", lineNo, ok)
 	}
 	for size := range len(response) {
 		parseErrorLineNo(response[:size]) // must not panic
@@ -185,13 +184,13 @@ func FuzzParseSetMessage(f *testing.F) {
 			if err != nil {
 				return err
 			}
-			a, host := member.matchHostIP(nil)
-			if host && (!a.IsValid() || a.Is4In6()) {
-				t.Errorf("invalid host IP %v", a)
+			ip, host := member.matchHostIP(nil)
+			if host && (!ip.IsValid() || ip.Is4In6()) {
+				t.Errorf("invalid host IP %v", ip)
 			}
-			if filter := (dataplane.NewIPFilter(netip.MustParseAddr("10.0.0.1"))); host {
-				if _, ok := member.matchHostIP(filter); ok != (a == netip.MustParseAddr("10.0.0.1")) {
-					t.Errorf("unexpected filter result for %s: %v", a, ok)
+			if filter := testutil.IPFilter("10.0.0.1"); host {
+				if _, ok := member.matchHostIP(filter); ok != (ip == netip.MustParseAddr("10.0.0.1")) {
+					t.Errorf("unexpected filter result for %s: %v", ip, ok)
 				}
 			}
 			_ = member.format()

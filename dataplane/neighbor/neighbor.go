@@ -1,4 +1,3 @@
-// Package neighbor implements dataplane.Table for the Linux neighbor (ARP and NDP) tables.
 package neighbor
 
 // Table exposes the dynamically learned neighbors on all interfaces. It is safe for concurrent use.

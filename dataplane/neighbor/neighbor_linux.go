@@ -43,15 +43,16 @@ func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(data
 
 // neighborEntry converts n to an Entry. It returns false if n must not be removed.
 func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
-	a, ok := netip.AddrFromSlice(n.IP)
-	if a = a.Unmap(); !ok || a.IsUnspecified() || a.IsMulticast() || n.State&(staticStates|unresolvedStates) != 0 ||
+	ip, ok := netip.AddrFromSlice(n.IP)
+	if ip = ip.Unmap(); !ok || ip.IsUnspecified() || ip.IsMulticast() || n.State&(staticStates|unresolvedStates) != 0 ||
 		n.State == unix.NUD_NONE || n.Flags&protectedFlags != 0 || n.FlagsExt != 0 {
 		return dataplane.Entry{}, false
 	}
 	index := binary.NativeEndian.AppendUint32(nil, uint32(n.LinkIndex))
+	// The key is the interface index followed by the IP.
 	return dataplane.Entry{
-		Table: TargetName, IP: a, Text: fmt.Sprintf("%s on interface %d, %s", a, n.LinkIndex, n.HardwareAddr),
-		Key: append(index, a.AsSlice()...), Value: n.HardwareAddr,
+		Table: TargetName, IP: ip, Text: fmt.Sprintf("%s on interface %d, %s", ip, n.LinkIndex, n.HardwareAddr),
+		Key: append(index, ip.AsSlice()...), Value: n.HardwareAddr,
 	}, true
 }
 
@@ -63,10 +64,10 @@ func newTableError(op string, err error) *dataplane.TableError {
 }
 
 // Remove deletes neighbors that are still removable and have the same MAC address. It returns one outcome per entry.
-func (n Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+func (t Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
 	byKey := map[string]dataplane.Entry{}
-	err := n.Read(ctx, nil, func(e dataplane.Entry) { byKey[string(e.Key)] = e })
+	err := t.Read(ctx, nil, func(e dataplane.Entry) { byKey[string(e.Key)] = e })
 	for i, e := range entries {
 		current, ok := byKey[string(e.Key)]
 		switch {

@@ -27,14 +27,14 @@ func TestNeighbors(t *testing.T) {
 	if err := netlink.LinkSetUp(link); err != nil {
 		t.Fatal(err)
 	}
-	add := func(address string, state, flags int, mac byte) {
+	add := func(ip string, state, flags int, mac byte) {
 		t.Helper()
 		n := &netlink.Neigh{
-			LinkIndex: link.Attrs().Index, IP: testutil.IP(address).AsSlice(), State: state, Flags: flags,
+			LinkIndex: link.Attrs().Index, IP: testutil.IP(ip).AsSlice(), State: state, Flags: flags,
 			HardwareAddr: []byte{2, 0, 0, 0, 0, mac},
 		}
 		if err := netlink.NeighSet(n); err != nil {
-			t.Fatalf("%s: %v", address, err)
+			t.Fatalf("%s: %v", ip, err)
 		}
 	}
 	add("10.0.0.1", unix.NUD_REACHABLE, 0, 1)

@@ -21,7 +21,7 @@ type NamedPort struct {
 	Port     int32  `json:"port"`
 }
 
-// Equal reports whether both identities are nil or are known to have the same fields.
+// Equal reports whether both identities are nil or have the same fields. A truncated identity is not equal to any identity.
 func (i *Identity) Equal(other *Identity) bool {
 	if i == nil || other == nil {
 		return i == other

@@ -45,23 +45,23 @@ type Pod struct {
 // IsTerminal reports whether the phase is Succeeded or Failed.
 func (p *Pod) IsTerminal() bool { return p.Phase == PodSucceeded || p.Phase == PodFailed }
 
-// HasIP reports whether the pod holds a according to its status. Host-network and terminal pods hold no IPs.
-func (p *Pod) HasIP(a netip.Addr) bool {
-	return !p.HostNetwork && !p.IsTerminal() && slices.Contains(p.IPs, a)
+// HasIP reports whether the pod holds ip according to its status. Host-network and terminal pods hold no IPs.
+func (p *Pod) HasIP(ip netip.Addr) bool {
+	return !p.HostNetwork && !p.IsTerminal() && slices.Contains(p.IPs, ip)
 }
 
-// NeedsIP reports whether the pod shows no IP, but may be assigned one.
+// NeedsIP reports whether the pod has no IP in its status but may still be assigned one.
 func (p *Pod) NeedsIP() bool {
 	return !p.HostNetwork && !p.Terminating && !p.IsTerminal() && len(p.IPs) == 0
 }
 
-// pendingAnnotationTTL limits how long the annotations of a Pending pod claim IPs, since its author can list any IP
-// there. It exceeds the 4 minutes that the kubelet allows by default for creating a sandbox.
+// pendingAnnotationTTL limits how long the annotations of a Pending pod claim IPs, because the pod's creator can list any
+// IP there. It exceeds the 4 minutes that the kubelet allows by default for creating a sandbox.
 const pendingAnnotationTTL = 5 * time.Minute
 
-// HasAnnotatedIP is like HasIP, but checks the pod's annotations. Those of a Pending pod expire 5 minutes after its start
-// time, or after its creation if it has none.
-func (p *Pod) HasAnnotatedIP(a netip.Addr, now time.Time) bool {
+// HasAnnotatedIP is like HasIP, but checks the pod's annotations. The annotations of a Pending pod are ignored from 5
+// minutes after its start time, or after its creation if it has not started.
+func (p *Pod) HasAnnotatedIP(ip netip.Addr, now time.Time) bool {
 	since := p.Created
 	if p.Started.After(since) {
 		since = p.Started
@@ -69,16 +69,16 @@ func (p *Pod) HasAnnotatedIP(a netip.Addr, now time.Time) bool {
 	if p.Phase == PodPending && now.Sub(since) >= pendingAnnotationTTL {
 		return false
 	}
-	return !p.HostNetwork && !p.IsTerminal() && slices.Contains(p.AnnotatedIPs, a)
+	return !p.HostNetwork && !p.IsTerminal() && slices.Contains(p.AnnotatedIPs, ip)
 }
 
-// HasLostSandbox reports whether a running pod still lists IPs although its sandbox no longer exists. The Linux kubelet
-// does not clear them. The check is level-triggered, so it also works after an agent restart.
+// HasLostSandbox reports whether a running pod still lists IPs although its sandbox no longer exists. The kubelet on Linux
+// does not clear the IPs in that case.
 func (p *Pod) HasLostSandbox() bool {
 	return p.Phase == PodRunning && p.SandboxLost && len(p.IPs) > 0
 }
 
-// ipsUnknown reports whether an empty status.podIPs is inconclusive because the pod's phase is Pending or Unknown.
+// ipsUnknown reports whether status.podIPs is empty in phase Pending or Unknown, where that does not imply a release.
 func (p *Pod) ipsUnknown() bool {
 	return len(p.IPs) == 0 && !p.Terminating && p.Phase != PodRunning && !p.IsTerminal()
 }

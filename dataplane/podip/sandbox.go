@@ -12,8 +12,8 @@ type Sandbox struct {
 	Ready bool         // false if it has stopped but its network has not been torn down
 }
 
-// HasIP reports whether the sandbox holds a.
-func (s *Sandbox) HasIP(a netip.Addr) bool { return slices.Contains(s.IPs, a) }
+// HasIP reports whether the sandbox holds ip.
+func (s *Sandbox) HasIP(ip netip.Addr) bool { return slices.Contains(s.IPs, ip) }
 
 // BelongsTo reports whether s is a sandbox of p. It compares names, because a mirror pod's UID differs from its static
 // pod's.

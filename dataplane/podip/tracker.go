@@ -17,8 +17,8 @@ type Release struct {
 	IP  netip.Addr
 	// Identity is the pod's identity at the time of the release, or nil if unknown.
 	Identity *Identity
-	// Primary is true if the IP was first in status.podIPs in every observation, so that a field selector can find its
-	// current owner. An IP that is secondary for one pod is secondary for other pods too.
+	// Primary is true if the IP was always first in status.podIPs. Only then can the status.podIP field selector find its
+	// current owner: pods order their IP families alike, so a secondary IP is also secondary for the next pod.
 	Primary bool
 	// Reason is IPReleased, PodFinished, PodNotFound or SandboxLost.
 	Reason verdict.Reason
@@ -29,8 +29,8 @@ type Release struct {
 }
 
 // ReadyAt returns the end of the grace period or NotBefore, whichever is later.
-func (r *Release) ReadyAt(grace time.Duration) time.Time {
-	if at := r.Since.Add(grace); at.After(r.NotBefore) {
+func (r *Release) ReadyAt(gracePeriod time.Duration) time.Time {
+	if at := r.Since.Add(gracePeriod); at.After(r.NotBefore) {
 		return at
 	}
 	return r.NotBefore
@@ -38,11 +38,11 @@ func (r *Release) ReadyAt(grace time.Duration) time.Time {
 
 // DueAt returns the earliest time at which the IP's entries may be removed. If hasRuntime is true, NotBefore is ignored
 // because the container runtime can report whether the sandbox still exists.
-func (r *Release) DueAt(grace time.Duration, hasRuntime bool) time.Time {
+func (r *Release) DueAt(gracePeriod time.Duration, hasRuntime bool) time.Time {
 	if hasRuntime {
-		return r.Since.Add(grace)
+		return r.Since.Add(gracePeriod)
 	}
-	return r.ReadyAt(grace)
+	return r.ReadyAt(gracePeriod)
 }
 
 const (
@@ -84,11 +84,11 @@ func NewTracker(checkpoint Checkpoint) *Tracker {
 			Pod:            Pod{PodRef: p.PodRef, Identity: p.Identity, GracePeriod: GracePeriod(p.GraceSeconds), Stopped: p.Stopped},
 			fromCheckpoint: true, ips: map[netip.Addr]*trackedIP{}, secondary: map[netip.Addr]bool{},
 		}
-		for _, a := range p.PrimaryIPs {
-			tracked.ips[a] = &trackedIP{primary: true}
+		for _, ip := range p.PrimaryIPs {
+			tracked.ips[ip] = &trackedIP{primary: true}
 		}
-		for _, a := range p.SecondaryIPs {
-			tracked.ips[a], tracked.secondary[a] = &trackedIP{}, true
+		for _, ip := range p.SecondaryIPs {
+			tracked.ips[ip], tracked.secondary[ip] = &trackedIP{}, true
 		}
 		t.pods[p.UID] = tracked
 	}
@@ -103,11 +103,11 @@ func (t *Tracker) Checkpoint(bootID string) Checkpoint {
 		tracked := t.pods[uid]
 		p := PodRecord{PodRef: tracked.PodRef, GraceSeconds: int64(tracked.GracePeriod / time.Second),
 			Stopped: tracked.Stopped, Identity: tracked.Identity}
-		for _, a := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
-			if tracked.ips[a].primary {
-				p.PrimaryIPs = append(p.PrimaryIPs, a)
+		for _, ip := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
+			if tracked.ips[ip].primary {
+				p.PrimaryIPs = append(p.PrimaryIPs, ip)
 			} else {
-				p.SecondaryIPs = append(p.SecondaryIPs, a)
+				p.SecondaryIPs = append(p.SecondaryIPs, ip)
 			}
 		}
 		if len(tracked.ips) > 0 {
@@ -143,19 +143,19 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 		t.pods[p.UID] = tracked
 	}
 	tracked.observeStatus(p, now)
-	for _, a := range p.IPs {
-		if tracked.ips[a] != nil && tracked.ips[a].release == nil {
-			t.expediteReleases(a, p.Created, now)
+	for _, ip := range p.IPs {
+		if tracked.ips[ip] != nil && tracked.ips[ip].release == nil {
+			t.expediteReleases(ip, p.Created, now)
 		}
 	}
 	t.changed = true
 }
 
-// expediteReleases resets NotBefore to now for releases of a by deleted pods older than created. A newer pod holds the
-// IP, so their containers can no longer be using it.
-func (t *Tracker) expediteReleases(a netip.Addr, created, now time.Time) {
+// expediteReleases stops waiting for the containers of force-deleted pods that held ip, because a newer pod now holds it.
+// created is the creation time of that newer pod.
+func (t *Tracker) expediteReleases(ip netip.Addr, created, now time.Time) {
 	for _, tracked := range t.pods {
-		if state := tracked.ips[a]; tracked.deleted && state != nil && state.release.NotBefore.After(now) && tracked.Created.Before(created) {
+		if state := tracked.ips[ip]; tracked.deleted && state != nil && state.release.NotBefore.After(now) && tracked.Created.Before(created) {
 			state.renewRelease()
 			state.release.NotBefore = now
 		}
@@ -170,60 +170,61 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	case p.HostNetwork:
 		clear(tracked.ips)
 	case p.IsTerminal():
-		for i, a := range p.IPs {
-			if wasActive && tracked.ips[a] == nil {
+		for i, ip := range p.IPs {
+			if wasActive && tracked.ips[ip] == nil {
 				// A short-lived pod may first report its IP in a terminal phase.
-				tracked.observeIP(a, i == 0, now)
+				tracked.observeIP(ip, i == 0, now)
 			}
 		}
-		for a, state := range tracked.ips {
-			tracked.releaseIP(a, verdict.PodFinished, now, now)
+		for ip, state := range tracked.ips {
+			tracked.releaseIP(ip, verdict.PodFinished, now, now)
 			if wasActive {
 				state.renewRelease()
 			}
 		}
-	case p.ipsUnknown():
+	case p.ipsUnknown(): // keep the previous IPs
 	default:
-		for a := range tracked.ips {
-			if !slices.Contains(p.IPs, a) {
-				tracked.releaseIP(a, verdict.IPReleased, now, now)
+		for ip := range tracked.ips {
+			if !slices.Contains(p.IPs, ip) {
+				tracked.releaseIP(ip, verdict.IPReleased, now, now)
 			}
 		}
-		for i, a := range p.IPs {
-			tracked.observeIP(a, i == 0, now)
+		for i, ip := range p.IPs {
+			tracked.observeIP(ip, i == 0, now)
 		}
 	}
 }
 
 // observeIP records an IP from status.podIPs.
-func (tracked *trackedPod) observeIP(a netip.Addr, primary bool, now time.Time) {
-	state := tracked.ips[a]
+func (tracked *trackedPod) observeIP(ip netip.Addr, primary bool, now time.Time) {
+	state := tracked.ips[ip]
 	if state == nil {
 		state = &trackedIP{}
-		tracked.ips[a] = state
+		tracked.ips[ip] = state
 	}
-	tracked.secondary[a] = tracked.secondary[a] || !primary
-	state.primary = !tracked.secondary[a]
+	tracked.secondary[ip] = tracked.secondary[ip] || !primary
+	state.primary = !tracked.secondary[ip]
 	switch {
 	case !tracked.HasLostSandbox():
 		state.release = nil
 	case state.release == nil || state.release.Reason != verdict.SandboxLost || state.release.Primary != state.primary:
-		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: verdict.SandboxLost,
+		state.release = &Release{Pod: tracked.PodRef, IP: ip, Primary: state.primary, Reason: verdict.SandboxLost,
 			Since: now, NotBefore: now, Identity: tracked.Identity}
 	}
 }
 
-// releaseIP records the release of a. An existing release is kept unless it is the provisional SandboxLost.
-func (tracked *trackedPod) releaseIP(a netip.Addr, reason verdict.Reason, now, notBefore time.Time) {
-	state := tracked.ips[a]
+// releaseIP records the release of ip. An existing release is kept, unless its reason is SandboxLost, which applies only
+// while the status still lists the IP.
+func (tracked *trackedPod) releaseIP(ip netip.Addr, reason verdict.Reason, now, notBefore time.Time) {
+	state := tracked.ips[ip]
 	if state.release == nil || state.release.Reason == verdict.SandboxLost {
-		state.release = &Release{Pod: tracked.PodRef, IP: a, Primary: state.primary, Reason: reason, Since: now,
+		state.release = &Release{Pod: tracked.PodRef, IP: ip, Primary: state.primary, Reason: reason, Since: now,
 			NotBefore: notBefore, Identity: tracked.Identity}
 	}
 }
 
-// renewRelease replaces the release with a copy so that it is swept again. Entries that were kept while the pod was
-// active may now be stale.
+// renewRelease replaces the release with a copy. Releases are compared by pointer, so the copy is swept again, which
+// re-evaluates the entries that were kept while the pod was active.
 func (state *trackedIP) renewRelease() {
 	r := *state.release // a sweep in progress may still be reading the original
 	state.release = &r
@@ -241,8 +242,8 @@ func (t *Tracker) Delete(uid string, now time.Time) {
 	if !tracked.Stopped && !tracked.IsTerminal() {
 		notBefore = now.Add(tracked.GracePeriod + killTimeout)
 	}
-	for a, state := range tracked.ips {
-		tracked.releaseIP(a, verdict.PodNotFound, now, notBefore)
+	for ip, state := range tracked.ips {
+		tracked.releaseIP(ip, verdict.PodNotFound, now, notBefore)
 		state.renewRelease()
 		if notBefore.After(now) && state.release.NotBefore.Before(notBefore) {
 			// The IP may have been missing from the status only transiently.
@@ -297,14 +298,14 @@ func (t *Tracker) Releases() []*Release {
 			}
 		}
 	}
-	slices.SortFunc(releases, func(a, b *Release) int {
-		if c := a.Since.Compare(b.Since); c != 0 {
+	slices.SortFunc(releases, func(ip, b *Release) int {
+		if c := ip.Since.Compare(b.Since); c != 0 {
 			return c
 		}
-		if c := a.IP.Compare(b.IP); c != 0 {
+		if c := ip.IP.Compare(b.IP); c != 0 {
 			return c
 		}
-		return strings.Compare(a.Pod.UID, b.Pod.UID)
+		return strings.Compare(ip.Pod.UID, b.Pod.UID)
 	})
 	return releases
 }
@@ -321,9 +322,9 @@ func (t *Tracker) Pods() []Pod {
 		p := tracked.Pod
 		if p.ipsUnknown() {
 			p.IPs = nil
-			for a, state := range tracked.ips {
+			for ip, state := range tracked.ips {
 				if state.release == nil {
-					p.IPs = append(p.IPs, a)
+					p.IPs = append(p.IPs, ip)
 				}
 			}
 		}
@@ -352,7 +353,7 @@ func IsRelevantUpdate(before, after Pod) bool {
 		!slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 }
 
-// Overrides reports whether r invalidates the IP in p's status because p has lost its sandbox.
+// Overrides reports whether r is the sandbox loss of p, in which case the IP in p's status does not count as held.
 func (r *Release) Overrides(p *Pod) bool {
 	return r.Reason == verdict.SandboxLost && p.UID == r.Pod.UID && p.HasLostSandbox()
 }

@@ -37,14 +37,14 @@ type transcript struct {
 
 func runTranscript(t *testing.T, text string) {
 	t.Helper()
-	s := transcript{tracker: podip.NewTracker(podip.Checkpoint{}), now: testutil.Epoch, known: map[string]*podip.Release{}}
+	tr := transcript{tracker: podip.NewTracker(podip.Checkpoint{}), now: testutil.Epoch, known: map[string]*podip.Release{}}
 	for line := range strings.Lines(text) {
 		if line = strings.TrimSpace(line); line == "" {
 			continue
 		}
 		command, _, _ := strings.Cut(line, "→")
 		got := strings.TrimSpace(command)
-		if outcome := s.step(strings.Fields(command)); outcome != "" {
+		if outcome := tr.step(strings.Fields(command)); outcome != "" {
 			got += " → " + outcome
 		}
 		if strings.Join(strings.Fields(got), " ") != strings.Join(strings.Fields(line), " ") {
@@ -53,19 +53,20 @@ func runTranscript(t *testing.T, text string) {
 	}
 }
 
-func (s *transcript) step(fields []string) string {
+// step runs one command and returns its output, or the resulting changes to the releases.
+func (tr *transcript) step(fields []string) string {
 	if wait, ok := strings.CutPrefix(fields[0], "+"); ok {
-		s.now = s.now.Add(testutil.Must(time.ParseDuration(wait)))
+		tr.now = tr.now.Add(testutil.Must(time.ParseDuration(wait)))
 		fields = fields[1:]
 	}
-	tracker := s.tracker
+	tracker := tr.tracker
 	switch fields[0] {
 	case "update":
-		tracker.Update(testutil.ParsePod(fields[1], fields[2:]), s.now)
+		tracker.Update(testutil.ParsePod(fields[1], fields[2:]), tr.now)
 	case "delete":
-		tracker.Delete(fields[1], s.now)
+		tracker.Delete(fields[1], tr.now)
 	case "synced":
-		tracker.MarkSynced(s.now)
+		tracker.MarkSynced(tr.now)
 	case "restart":
 		var journal podip.Checkpoint
 		if err := json.Unmarshal(testutil.Must(json.Marshal(tracker.Checkpoint("boot"))), &journal); err != nil {
@@ -74,9 +75,9 @@ func (s *transcript) step(fields []string) string {
 		if strings.Join(fields, " ") == "restart without a journal" {
 			journal = podip.Checkpoint{}
 		}
-		s.tracker = podip.NewTracker(journal)
+		tr.tracker = podip.NewTracker(journal)
 	case "done":
-		if r := s.known[fields[1]+" "+fields[2]]; r != nil {
+		if r := tr.known[fields[1]+" "+fields[2]]; r != nil {
 			tracker.Done(r)
 		}
 	case "prune":
@@ -91,17 +92,17 @@ func (s *transcript) step(fields []string) string {
 	default:
 		return "unknown command " + fields[0]
 	}
-	return s.diffReleases()
+	return tr.diffReleases()
 }
 
 // diffReleases describes how the releases changed since the previous line.
-func (s *transcript) diffReleases() string {
+func (tr *transcript) diffReleases() string {
 	var changes []string
 	current := map[string]*podip.Release{}
-	for _, r := range s.tracker.Releases() {
+	for _, r := range tr.tracker.Releases() {
 		id := r.Pod.UID + " " + r.IP.String()
 		current[id] = r
-		if s.known[id] == r {
+		if tr.known[id] == r {
 			continue
 		}
 		text := "released " + id
@@ -109,20 +110,20 @@ func (s *transcript) diffReleases() string {
 			text += " (secondary)"
 		}
 		text += " " + string(r.Reason)
-		if !r.Since.Equal(s.now) {
-			text += fmt.Sprintf(" since %s ago", s.now.Sub(r.Since))
+		if !r.Since.Equal(tr.now) {
+			text += fmt.Sprintf(" since %s ago", tr.now.Sub(r.Since))
 		}
-		if r.NotBefore.After(s.now) {
-			text += fmt.Sprintf(" not before %s", r.NotBefore.Sub(s.now))
+		if r.NotBefore.After(tr.now) {
+			text += fmt.Sprintf(" not before %s", r.NotBefore.Sub(tr.now))
 		}
 		changes = append(changes, text)
 	}
-	for id := range s.known {
+	for id := range tr.known {
 		if current[id] == nil {
 			changes = append(changes, "cleared "+id)
 		}
 	}
-	s.known = current
+	tr.known = current
 	slices.Sort(changes)
 	return strings.Join(changes, ", ")
 }
@@ -536,11 +537,11 @@ func TestTrackerChanged(t *testing.T) {
 // TestTrackerPrune verifies that Prune evicts the oldest releases beyond MaxReleases and keeps live pods.
 func TestTrackerPrune(t *testing.T) {
 	tracker := podip.NewTracker(podip.Checkpoint{})
-	a := testutil.IP("10.0.0.0")
+	ip := testutil.IP("10.0.0.0")
 	for i := range podip.MaxReleases + 3 {
-		a = a.Next()
+		ip = ip.Next()
 		p := testutil.ParsePod(fmt.Sprint("P", i), []string{"run"})
-		p.IPs = []netip.Addr{a}
+		p.IPs = []netip.Addr{ip}
 		tracker.Update(p, testutil.Epoch)
 		if i < podip.MaxReleases {
 			tracker.Delete(p.UID, testutil.Epoch.Add(time.Duration(i)*time.Second))
@@ -585,19 +586,19 @@ func TestTrackerReleaseOrder(t *testing.T) {
 		got = append(got, r.Pod.UID)
 	}
 	if fmt.Sprint(got) != "[A B D C]" {
-		t.Errorf("unexpected result: %v", got)
+		t.Errorf("got releases of pods %v, want [A B D C]", got)
 	}
 }
 
 // TestReleaseReadyAt verifies that ReadyAt waits for both the grace period and NotBefore.
 func TestReleaseReadyAt(t *testing.T) {
-	for _, test := range []struct{ grace, notBefore, want time.Duration }{
+	for _, test := range []struct{ gracePeriod, notBefore, want time.Duration }{
 		{10 * time.Second, 0, 10 * time.Second}, {10 * time.Second, 10 * time.Second, 10 * time.Second},
 		{10 * time.Second, 60 * time.Second, 60 * time.Second}, {time.Minute, 10 * time.Second, time.Minute},
 	} {
 		r := podip.Release{Since: testutil.Epoch, NotBefore: testutil.Epoch.Add(test.notBefore)}
-		if got := r.ReadyAt(test.grace).Sub(testutil.Epoch); got != test.want {
-			t.Errorf("%+v: ReadyAt() = %s", test, got)
+		if got := r.ReadyAt(test.gracePeriod).Sub(testutil.Epoch); got != test.want {
+			t.Errorf("%+v: ReadyAt() = %s, want %s", test, got, test.want)
 		}
 	}
 }
@@ -610,9 +611,9 @@ func TestIsRelevantUpdate(t *testing.T) {
 	}{
 		{"A pending", "A pending", false},
 		{"A pending", "A pending sandboxlost", false},
-		{"A pending note=10.0.0.1", "A pending note=10.0.0.1", false},
-		{"A pending note=10.0.0.1", "A pending", true},
-		{"A pending", "A pending note=10.0.0.1", true},
+		{"A pending annotated=10.0.0.1", "A pending annotated=10.0.0.1", false},
+		{"A pending annotated=10.0.0.1", "A pending", true},
+		{"A pending", "A pending annotated=10.0.0.1", true},
 		{"A unknown", "A pending", false},
 		{"A pending", "A run", true},
 		{"A pending", "A pending 10.0.0.1", true},
@@ -630,7 +631,7 @@ func TestIsRelevantUpdate(t *testing.T) {
 		{"A run 10.0.0.1", "A run terminating 10.0.0.1", true},
 		{"A run 10.0.0.1", "A run stopped 10.0.0.1", true},
 		{"A run 10.0.0.1", "A run grace=5s 10.0.0.1", true},
-		{"A run 10.0.0.1", "A run note=10.0.0.1 10.0.0.1", true},
+		{"A run 10.0.0.1", "A run annotated=10.0.0.1 10.0.0.1", true},
 		{"A run 10.0.0.1", "A run started=5s 10.0.0.1", true},
 		{"A run started=5s 10.0.0.1", "A run started=5s 10.0.0.1", false},
 		{"A pending", "A pending started=5s", false},

@@ -11,32 +11,31 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// findLocalClaim returns a possible owner of e on this node, or nil. Host interfaces take precedence, followed by pod
-// status, sandboxes, routes and annotations. Pods that lost their sandbox are skipped because their own release determines the
-// verdict.
-func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
+// findLocalClaim returns a possible owner of e on this node, or nil. In order of precedence, it checks host interfaces, pod
+// statuses, sandboxes, routes and pod annotations. It skips any pod whose sandbox loss is among releases.
+func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	owner := ""
-	if e.AnyIP(func(ip netip.Addr) (ok bool) { owner, ok = a.network.IPs[ip]; return ok }) {
+	if e.AnyIP(func(ip netip.Addr) (ok bool) { owner, ok = live.network.IPs[ip]; return ok }) {
 		return &Claim{Reason: verdict.HostIP, Owner: owner}
 	}
 	var holder, annotated *Claim
-	for i := range a.pods {
-		p := &a.pods[i]
-		if isOverridden(releases, p) || !a.mayOwnEntry(p.PodRef, e) {
+	for i := range live.pods {
+		p := &live.pods[i]
+		if isOverridden(releases, p) || !live.mayOwnEntry(p.PodRef, e) {
 			continue
 		}
 		if e.AnyIP(p.HasIP) {
-			holder = holder.orOlder(&Claim{Reason: verdict.IPInUse, Owner: p.PodRef.String(), Started: p.Started})
+			holder = olderClaim(holder, &Claim{Reason: verdict.IPInUse, Owner: p.PodRef.String(), Started: p.Started})
 		}
-		if annotated == nil && a.isAnnotated(p, e) {
+		if annotated == nil && live.isAnnotated(p, e) {
 			annotated = &Claim{Reason: verdict.IPInAnnotation, Owner: p.PodRef.String()}
 		}
 	}
 	if holder != nil {
 		return holder
 	}
-	for i := range a.sandboxes {
-		if s := &a.sandboxes[i]; e.AnyIP(s.HasIP) && a.mayOwnEntry(s.Pod, e) {
+	for i := range live.sandboxes {
+		if s := &live.sandboxes[i]; e.AnyIP(s.HasIP) && live.mayOwnEntry(s.Pod, e) {
 			owner := "a sandbox of pod " + s.Pod.String()
 			if !s.Ready {
 				owner += " (stopped, network not torn down)"
@@ -44,26 +43,27 @@ func (a *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release
 			return &Claim{Reason: verdict.SandboxExists, Owner: owner}
 		}
 	}
-	if link := a.network.Routes[e.IP]; link != "" {
+	if link := live.network.Routes[e.IP]; link != "" {
 		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox routed through interface " + link}
 	}
 	return annotated
 }
 
-func (a *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
-	return e.AnyIP(func(ip netip.Addr) bool { return p.HasAnnotatedIP(ip, a.at) })
+// isAnnotated reports whether the annotations of p list an IP of e.
+func (live *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
+	return e.AnyIP(func(ip netip.Addr) bool { return p.HasAnnotatedIP(ip, live.at) })
 }
 
-// findHolders returns the pods whose status shows an IP of the entry, except those that lost their sandbox. It returns
-// nil if the container runtime contradicts them.
-func (a *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
-	for i := range a.pods {
-		if p := &a.pods[i]; e.AnyIP(p.HasIP) && !p.HasLostSandbox() {
+// findHolders returns the pods whose status shows an IP of the entry, except those that lost their sandbox. It returns nil
+// if the container runtime reports that a ready sandbox of any other pod has the IP, because the statuses are then outdated.
+func (live *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
+	for i := range live.pods {
+		if p := &live.pods[i]; e.AnyIP(p.HasIP) && !p.HasLostSandbox() {
 			holders = append(holders, p)
 		}
 	}
-	for i := range a.sandboxes {
-		if s := &a.sandboxes[i]; s.Ready && e.AnyIP(s.HasIP) && !slices.ContainsFunc(holders, s.BelongsTo) {
+	for i := range live.sandboxes {
+		if s := &live.sandboxes[i]; s.Ready && e.AnyIP(s.HasIP) && !slices.ContainsFunc(holders, s.BelongsTo) {
 			return nil
 		}
 	}
@@ -72,9 +72,9 @@ func (a *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
 
 // checkPodsWithoutIP returns a message naming a pod that is waiting for an IP, or "" if there is none. Such a pod may
 // be assigned any released IP.
-func (a *liveState) checkPodsWithoutIP() string {
-	for i := range a.pods {
-		if p := &a.pods[i]; p.NeedsIP() {
+func (live *liveState) checkPodsWithoutIP() string {
+	for i := range live.pods {
+		if p := &live.pods[i]; p.NeedsIP() {
 			return "pod " + p.PodRef.String() + " has no IP yet and may be assigned this one"
 		}
 	}
@@ -83,26 +83,26 @@ func (a *liveState) checkPodsWithoutIP() string {
 
 // mayOwnEntry reports whether a pod that holds the entry's IP may also own the entry. A policy entry can belong only to
 // pods that the NetworkPolicy selects.
-func (a *liveState) mayOwnEntry(pod podip.PodRef, e *dataplane.Entry) bool {
+func (live *liveState) mayOwnEntry(pod podip.PodRef, e *dataplane.Entry) bool {
 	if e.Policy == "" {
 		return true
 	}
-	policies, known := a.policies[pod.UID]
+	policies, known := live.policies[pod.UID]
 	return matchesPolicyNamespace(e, pod) && (!known || slices.Contains(policies, e.Policy))
 }
 
-// orOlder returns the claim with the earlier start time. A connection that predates it belongs to neither pod. c may be
-// nil.
-func (c *Claim) orOlder(other *Claim) *Claim {
-	if c == nil || other.Started.Before(c.Started) { // an unknown start time sorts first
-		return other
+// olderClaim returns the claim with the earlier start time, because a connection is stale only if it predates every
+// holder of its IP. current may be nil.
+func olderClaim(current, candidate *Claim) *Claim {
+	if current == nil || candidate.Started.Before(current.Started) { // an unknown start time sorts first
+		return candidate
 	}
-	return c
+	return current
 }
 
 // isTerminating reports whether the releasing pod still exists and is terminating.
-func (a *liveState) isTerminating(r *podip.Release) bool {
-	return slices.ContainsFunc(a.pods, func(p podip.Pod) bool {
+func (live *liveState) isTerminating(r *podip.Release) bool {
+	return slices.ContainsFunc(live.pods, func(p podip.Pod) bool {
 		return p.UID == r.Pod.UID && p.Terminating && !p.IsTerminal()
 	})
 }
@@ -128,13 +128,15 @@ func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 	return false, nil
 }
 
-// mayHaveSandbox reports whether the releasing pod has a sandbox or the runtime is unverified.
-func (a *liveState) mayHaveSandbox(r *podip.Release) bool {
-	return !a.runtimeVerified || slices.ContainsFunc(a.sandboxes, func(s podip.Sandbox) bool {
+// mayHaveSandbox reports whether the releasing pod still has a sandbox. If it is not verified that the kubelet uses this
+// runtime, it assumes so.
+func (live *liveState) mayHaveSandbox(r *podip.Release) bool {
+	return !live.runtimeVerified || slices.ContainsFunc(live.sandboxes, func(s podip.Sandbox) bool {
 		return s.Pod.UID == r.Pod.UID
 	})
 }
 
+// isOverridden reports whether releases includes the sandbox loss of p.
 func isOverridden(releases []*podip.Release, p *podip.Pod) bool {
 	return slices.ContainsFunc(releases, func(r *podip.Release) bool { return r.Overrides(p) })
 }

@@ -55,12 +55,12 @@ type Evidence struct {
 	MayLeaveNode bool // the IP is outside the node's pod CIDRs
 }
 
-// Decide returns the decision for an entry. The first matching rule wins; see docs/reference/reasons.md. It returns
-// Remove only if the live queries succeeded.
+// Decide returns the decision for an entry. The first matching rule wins, and Remove requires that the live queries
+// succeeded. docs/reference/reasons.md describes the reasons.
 func Decide(e Evidence) verdict.Decision {
 	d := decideStale(e)
 	switch {
-	case d.Verdict != verdict.Remove:
+	case d.Verdict != verdict.Remove: // the remaining rules only prevent removals
 	case e.ReportOnlyReason != "":
 		return verdict.Keep.Because(verdict.ReportOnly, d.Message+", but the table is report-only: "+e.ReportOnlyReason)
 	case e.Unattributed:
@@ -78,7 +78,7 @@ func decideStale(e Evidence) verdict.Decision {
 	if d, decided := Precheck(e); decided {
 		return d
 	}
-	interfaceGone := e.Entry.Interface != 0 && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
+	interfaceDeleted := e.Entry.Interface != 0 && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
 	switch {
 	case !e.Queried:
 		return verdict.Keep.Because(verdict.Unconfirmed, "IP ownership has not been checked yet")
@@ -92,7 +92,7 @@ func decideStale(e Evidence) verdict.Decision {
 	case e.NonMember != "":
 		return verdict.Remove.Because(verdict.NotMember,
 			"pod "+e.NonMember+" now holds the IP and is not selected by the entry's set or policy")
-	case (e.Claim != nil || e.RemoteClaim != nil) && interfaceGone:
+	case (e.Claim != nil || e.RemoteClaim != nil) && interfaceDeleted:
 		return verdict.Remove.Because(verdict.InterfaceDeleted,
 			fmt.Sprintf("the IP was reused, but the entry refers to deleted interface %d",
 				e.Entry.Interface))
@@ -109,9 +109,9 @@ func decideStale(e Evidence) verdict.Decision {
 		return verdict.Keep.Because(verdict.IPInUse,
 			"pod "+e.Claim.Owner+" now holds the IP and may own the entry")
 	case e.Entry.Policy != "":
-		// Policy entries are read from attached endpoints only, and their writer would not add them again.
+		// HNS ACLs are read only from attached endpoints, and the policy agent would not recreate a removed one.
 		return verdict.Keep.Because(verdict.SandboxExists, "the endpoint is still attached to a sandbox")
-	case e.Entry.Interface != 0 && !interfaceGone && e.InterfaceOwner == "":
+	case e.Entry.Interface != 0 && !interfaceDeleted && e.InterfaceOwner == "":
 		return verdict.Keep.Because(verdict.InterfaceExists,
 			fmt.Sprintf("interface %d of the entry still exists", e.Entry.Interface))
 	case e.Scope == ScopeCluster && !e.Release.Primary:
@@ -139,12 +139,13 @@ func (e *Evidence) podClaim() *Claim {
 // precision.
 const startMargin = time.Second
 
-// decideByAge decides on a connection whose IP was reused by another pod.
+// decideByAge decides on a connection whose IP now belongs to another pod. The connection is stale only if it started
+// before that pod did.
 func decideByAge(c dataplane.Connection, claim Claim) verdict.Decision {
 	switch {
 	case c.Started.IsZero():
-		return verdict.Keep.Because(verdict.AgeUnknown, "pod "+claim.Owner+
-			" now holds the IP, and the connection has no timestamp: net.netfilter.nf_conntrack_timestamp was not 1")
+		return verdict.Keep.Because(verdict.AgeUnknown, fmt.Sprintf(
+			"pod %s now holds the IP, and the connection has no timestamp: net.netfilter.nf_conntrack_timestamp was not 1", claim.Owner))
 	case claim.Started.IsZero() || !c.Started.Before(claim.Started.Add(-startMargin)):
 		return verdict.Keep.Because(claim.Reason,
 			"pod "+claim.Owner+" now holds the IP and may own the connection")

@@ -401,6 +401,7 @@ func referenceShouldRemove(e Evidence) bool {
 	return unprotected && released && waited && confirmed && notHostIP && (predatesOwner || unowned)
 }
 
+// randomEvidence returns evidence in which conditions that prevent removal are rare, so that every rule is reached.
 func randomEvidence(r *rand.Rand) Evidence {
 	rarely := func() bool { return r.IntN(8) == 0 }
 	seconds := func(n int) time.Time { return testutil.Epoch.Add(time.Duration(r.IntN(n)) * time.Second) }

@@ -1,10 +1,23 @@
 // Package scrub removes the kernel table entries of released pod IPs.
 //
-// A [Scrubber] sweeps each released IP after a grace period. A sweep reads the matching entries, queries the host, the
-// container runtime and the API server for a current owner, and calls [Decide]. It logs and removes stale entries, then
-// repeats the queries and restores any entry that is no longer confirmed stale. [Plan] is read-only.
+// # Sweeps
 //
-// Each target declares its [Writer]. Unless the writer recreates entries for every sandbox, a removal first saves a
-// tombstone, and the entry is restored when a pod that belongs in the table acquires the IP. A table for which that cannot
-// be decided is report-only. See docs/concepts/kernel-tables.md for the guarantees.
+// A [Scrubber] sweeps each released IP after a grace period. A sweep reads the matching entries from every [Target], makes
+// live queries to the host, the container runtime and the API server for a current owner of the IP, and passes the results
+// to [Decide]. It logs and removes the stale entries, then repeats the queries and restores any entry that is no longer
+// confirmed stale. [Plan] makes the same decisions without removing anything.
+//
+// # Writers and tombstones
+//
+// The [Writer] of a table is the component that fills it, such as a network policy agent. Some writers assume that their
+// entries stay in place, and do not add a removed entry again for the next pod with the same IP. For their tables, the
+// Scrubber saves a tombstone before each removal, and restores the entry when a pod that belongs in the set acquires the
+// IP. A [Membership] rule computes which sets a pod belongs in. If a pod stops belonging in a set that it was restored to,
+// the Scrubber revokes the entry by removing it again. A table whose entries cannot be restored safely is report-only.
+//
+// # Journal
+//
+// The IPs of the node's pods and the tombstones are saved in a [JournalDir], so that both survive an agent restart.
+//
+// See docs/concepts/kernel-tables.md for the guarantees.
 package scrub

@@ -26,6 +26,7 @@ type fakeSet struct {
 
 func newFakeSets() *fakeSets { return &fakeSets{sets: map[string]*fakeSet{}} }
 
+// update calls mutate with f.mu held.
 func (f *fakeSets) update(mutate func()) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -50,14 +51,14 @@ func (f *fakeSets) has(set, member string) (ok bool) {
 	return ok
 }
 
-func (f *fakeSets) Read(_ context.Context, filter *dataplane.IPFilter, found func(dataplane.Entry)) error {
+func (f *fakeSets) Read(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for name, set := range f.sets {
 		for member, present := range set.members {
 			if e := newEntry(name, member); present && filter.Has(e.IP) {
 				e.Generation = set.generation
-				found(e)
+				visit(e)
 			}
 		}
 	}
@@ -70,7 +71,7 @@ func (f *fakeSets) Lookup(_ context.Context, entries []dataplane.Entry) (presenc
 	for _, e := range entries {
 		switch set := f.sets[e.Table]; {
 		case set == nil, e.Generation != 0 && e.Generation != set.generation:
-			presence = append(presence, dataplane.TableGone)
+			presence = append(presence, dataplane.TableDeleted)
 		case set.members[e.Text]:
 			presence = append(presence, dataplane.Present)
 		default:

@@ -32,9 +32,10 @@ type fakeCluster struct {
 	policies              map[string][]string // names of the selecting policies, by pod UID
 	requests              []string
 	cidrErr               error
-	afterResponse         func(question string) // called without mu once the response is computed
+	afterResponse         func(request string) // called without mu once the response is computed
 }
 
+// listPods records a request, and returns the pods that satisfy match or the injected error.
 func (c *fakeCluster) listPods(request string, pods map[string]podip.Pod, match func(*podip.Pod) bool) ([]podip.Pod, error) {
 	c.mu.Lock()
 	c.requests = append(c.requests, request)
@@ -59,20 +60,20 @@ func (c *fakeCluster) ListNodePods(context.Context) ([]podip.Pod, error) {
 	return c.listPods("node", c.localPods, func(*podip.Pod) bool { return true })
 }
 
-func (c *fakeCluster) ListPodsByIP(_ context.Context, a netip.Addr) ([]podip.Pod, error) {
+func (c *fakeCluster) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
 	c.mu.Lock()
-	err, all := c.errByIP[a], maps.Clone(c.localPods)
+	err, all := c.errByIP[ip], maps.Clone(c.localPods)
 	maps.Copy(all, c.remotePods)
 	c.mu.Unlock()
-	pods, listErr := c.listPods(a.String(), all, func(p *podip.Pod) bool { return len(p.IPs) > 0 && p.IPs[0] == a })
+	pods, listErr := c.listPods(ip.String(), all, func(p *podip.Pod) bool { return len(p.IPs) > 0 && p.IPs[0] == ip })
 	return pods, errors.Join(err, listErr)
 }
 
 func (c *fakeCluster) ListPoliciesForPod(_ context.Context, pod podip.PodRef) ([]string, error) {
-	found, err := c.listPods("policies of "+pod.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == pod.UID })
+	visit, err := c.listPods("policies of "+pod.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == pod.UID })
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err == nil && len(found) == 0 {
+	if err == nil && len(visit) == 0 {
 		err = errors.New("no such pod")
 	}
 	return c.policies[pod.UID], err
@@ -118,12 +119,12 @@ func (r *fakeRuntime) setSandboxes(sandboxes ...string) {
 	for _, text := range sandboxes {
 		fields := strings.Fields(text)
 		s := podip.Sandbox{Pod: podip.PodRef{Namespace: "ns", Name: strings.ToLower(fields[0]), UID: fields[0]}, Ready: true}
-		for _, w := range fields[1:] {
-			if w == "stopped" {
+		for _, token := range fields[1:] {
+			if token == "stopped" {
 				s.Ready = false
 				continue
 			}
-			s.IPs = append(s.IPs, testutil.IP(w))
+			s.IPs = append(s.IPs, testutil.IP(token))
 		}
 		r.sandboxes = append(r.sandboxes, s)
 	}
@@ -145,8 +146,8 @@ type fixture struct {
 	sets           *fakeSets
 	failedRestores atomic.Int32
 	targets        []Target
-	grace          time.Duration
-	limit          int
+	gracePeriod    time.Duration
+	maxIPs         int
 	runtime        *fakeRuntime // nil if no runtime is configured
 	logs           *observer.ObservedLogs
 	cancel         context.CancelFunc
@@ -161,25 +162,28 @@ type fixture struct {
 	startTime  time.Time
 }
 
-// withFixture runs fn with a started, synced Scrubber in a synctest bubble. targets is a comma-separated list of names,
-// each followed by any of "cluster", "scrub" (on sandbox loss) and "report". It defaults to "t".
+// withFixture runs fn with a started, synced Scrubber in a synctest bubble.
+//
+// targets is a comma-separated list of target names, and defaults to "t". Each name can be followed by options: "cluster"
+// sets ScopeCluster, "scrub" sets ScrubOnSandboxLoss, and "report" selects Report mode.
 func withFixture(t *testing.T, targets string, fn func(*fixture)) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		s := newFixture(t, dir, targets)
-		s.start()
-		s.MarkSynced()
-		s.configure()
+		f := newFixture(t, dir, targets)
+		f.start()
+		f.MarkSynced()
+		f.configure()
 		synctest.Wait() // finish the initial sweep so that it does not race with fn
-		fn(s)
-		s.shutDown()
+		fn(f)
+		f.shutDown()
 	})
 }
 
+// newFixture returns a fixture whose Scrubber is not started yet. See withFixture for the format of targets.
 func newFixture(t *testing.T, dir, targets string) *fixture {
-	s := &fixture{
-		T: t, sets: newFakeSets(), dir: dir, grace: 10 * time.Second, limit: 64, tables: map[string]*memTable{},
+	f := &fixture{
+		T: t, sets: newFakeSets(), dir: dir, gracePeriod: 10 * time.Second, maxIPs: 64, tables: map[string]*memTable{},
 		startTime: time.Now(),
 		api: &fakeCluster{localPods: map[string]podip.Pod{}, remotePods: map[string]podip.Pod{},
 			errByIP: map[netip.Addr]error{}},
@@ -194,8 +198,8 @@ func newFixture(t *testing.T, dir, targets string) *fixture {
 		fields := strings.Fields(line)
 		table := newMemTable(t, fields[0])
 		target := Target{Name: fields[0], Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}
-		for _, w := range fields[1:] {
-			switch w {
+		for _, token := range fields[1:] {
+			switch token {
 			case "cluster":
 				target.Scope = ScopeCluster
 			case "scrub":
@@ -203,199 +207,199 @@ func newFixture(t *testing.T, dir, targets string) *fixture {
 			case "report":
 				target.Enforce = false
 			default:
-				t.Fatalf("unknown target option %q", w)
+				t.Fatalf("unknown target option %q", token)
 			}
 		}
-		s.tables[fields[0]], s.targets = table, append(s.targets, target)
+		f.tables[fields[0]], f.targets = table, append(f.targets, target)
 	}
-	return s
+	return f
 }
 
 // start runs a new Scrubber on the existing journal and tables.
-func (s *fixture) start() {
-	s.Helper()
+func (f *fixture) start() {
+	f.Helper()
 	core, logs := observer.New(zap.InfoLevel)
-	s.logs = logs
+	f.logs = logs
 	scrubber, err := New(Options{
-		Cluster: s.api, Journal: JournalDir(s.dir), BootID: "boot", Log: zap.New(core), Now: time.Now,
-		Sets: s.sets, GetPod: s.api.getPod,
+		Cluster: f.api, Journal: JournalDir(f.dir), BootID: "boot", Log: zap.New(core), Now: time.Now,
+		Sets: f.sets, GetPod: f.api.getPod,
 		OnRestore: func(r Restoration) {
 			if r.Err != nil {
-				s.failedRestores.Add(1)
+				f.failedRestores.Add(1)
 			}
 		},
 		Host: func() (dataplane.HostState, error) {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			return dataplane.HostState{IPs: maps.Clone(s.host.IPs), Interfaces: maps.Clone(s.host.Interfaces),
-				Routes: s.host.Routes}, s.hostErr
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			return dataplane.HostState{IPs: maps.Clone(f.host.IPs), Interfaces: maps.Clone(f.host.Interfaces),
+				Routes: f.host.Routes}, f.hostErr
 		},
 		Recorder: func() (func() error, error) {
-			s.mu.Lock()
-			recorder := s.recorder
-			s.mu.Unlock()
+			f.mu.Lock()
+			recorder := f.recorder
+			f.mu.Unlock()
 			return recorder()
 		},
 		OnReports: func(reports []TargetReport, _ time.Duration) {
-			s.mu.Lock()
-			defer s.mu.Unlock()
-			s.reports, s.sweepTimes = append(s.reports, reports), append(s.sweepTimes, time.Since(s.startTime))
+			f.mu.Lock()
+			defer f.mu.Unlock()
+			f.reports, f.sweepTimes = append(f.reports, reports), append(f.sweepTimes, time.Since(f.startTime))
 		},
 	})
 	if err != nil {
-		s.Fatal(err)
+		f.Fatal(err)
 	}
-	s.Scrubber = scrubber
+	f.Scrubber = scrubber
 	ctx, stop := context.WithCancel(context.Background())
-	s.cancel, s.done = stop, make(chan struct{})
+	f.cancel, f.done = stop, make(chan struct{})
 	go func() {
-		defer close(s.done)
-		if err := scrubber.Run(ctx); err != nil {
-			s.Error(err)
-		}
+		defer close(f.done)
+		scrubber.Run(ctx)
 	}()
 }
 
-func (s *fixture) configure() {
-	if s.runtime == nil {
-		s.Configure(s.targets, s.grace, s.limit, nil)
+// configure applies the fixture's targets and settings to the Scrubber.
+func (f *fixture) configure() {
+	if f.runtime == nil {
+		f.Configure(f.targets, f.gracePeriod, f.maxIPs, nil)
 		return
 	}
-	s.Configure(s.targets, s.grace, s.limit, s.runtime)
+	f.Configure(f.targets, f.gracePeriod, f.maxIPs, f.runtime)
 }
 
 // shutDown stops the Scrubber and checks that Run returns.
-func (s *fixture) shutDown() {
-	s.Helper()
-	s.cancel()
+func (f *fixture) shutDown() {
+	f.Helper()
+	f.cancel()
 	synctest.Wait()
 	select {
-	case <-s.done:
+	case <-f.done:
 	default:
-		s.Error("Run did not return after cancellation")
+		f.Error("Run did not return after cancellation")
 	}
 }
 
 // wait advances the fake clock by d. The test's earlier writes happen before any sweep that starts during the wait.
-func (s *fixture) wait(d time.Duration) {
-	if s.Scrubber != nil {
-		s.Releases() // synchronizes with sweeps through the Scrubber's lock
+func (f *fixture) wait(d time.Duration) {
+	if f.Scrubber != nil {
+		f.Releases() // synchronizes with sweeps through the Scrubber's lock
 	}
 	time.Sleep(d)
 	synctest.Wait()
 }
 
 // setAPIPods stores pods in the API server without notifying the Scrubber. See testutil.ParsePod for the format.
-func (s *fixture) setAPIPods(pods ...string) {
-	s.api.mu.Lock()
-	defer s.api.mu.Unlock()
+func (f *fixture) setAPIPods(pods ...string) {
+	f.api.mu.Lock()
+	defer f.api.mu.Unlock()
 	for _, p := range pods {
 		fields := strings.Fields(p)
-		s.api.localPods[fields[0]] = testutil.ParsePod(fields[0], fields[1:])
+		f.api.localPods[fields[0]] = testutil.ParsePod(fields[0], fields[1:])
 	}
 }
 
 // updatePods stores pods in the API server and notifies the Scrubber.
-func (s *fixture) updatePods(pods ...string) {
-	s.setAPIPods(pods...)
+func (f *fixture) updatePods(pods ...string) {
+	f.setAPIPods(pods...)
 	for _, p := range pods {
 		fields := strings.Fields(p)
 		pod := testutil.ParsePod(fields[0], fields[1:])
 		pod.Identity = pod.Identity.Bounded()
-		s.UpdatePod(pod)
+		f.UpdatePod(pod)
 	}
 }
 
 // deleteAPIPods deletes pods from the API server without notifying the Scrubber.
-func (s *fixture) deleteAPIPods(uids ...string) {
-	s.api.mu.Lock()
-	defer s.api.mu.Unlock()
+func (f *fixture) deleteAPIPods(uids ...string) {
+	f.api.mu.Lock()
+	defer f.api.mu.Unlock()
 	for _, uid := range uids {
-		delete(s.api.localPods, uid)
+		delete(f.api.localPods, uid)
 	}
 }
 
 // deletePods deletes pods from the API server and notifies the Scrubber.
-func (s *fixture) deletePods(uids ...string) {
-	s.deleteAPIPods(uids...)
+func (f *fixture) deletePods(uids ...string) {
+	f.deleteAPIPods(uids...)
 	for _, uid := range uids {
-		s.DeletePod(uid)
+		f.DeletePod(uid)
 	}
 }
 
 // setRemotePod stores a pod of another node in the API server.
-func (s *fixture) setRemotePod(pod string) {
-	s.api.mu.Lock()
-	defer s.api.mu.Unlock()
+func (f *fixture) setRemotePod(pod string) {
+	f.api.mu.Lock()
+	defer f.api.mu.Unlock()
 	fields := strings.Fields(pod)
-	s.api.remotePods[fields[0]] = testutil.ParsePod(fields[0], fields[1:])
+	f.api.remotePods[fields[0]] = testutil.ParsePod(fields[0], fields[1:])
 }
 
 // setAPIError makes pod and policy requests fail with err. nil clears the error.
-func (s *fixture) setAPIError(err error) {
-	s.api.mu.Lock()
-	defer s.api.mu.Unlock()
-	s.api.err = err
+func (f *fixture) setAPIError(err error) {
+	f.api.mu.Lock()
+	defer f.api.mu.Unlock()
+	f.api.err = err
 }
 
 // onResponse sets a hook that runs after each API response is computed.
-func (s *fixture) onResponse(fn func(request string)) {
-	s.api.mu.Lock()
-	defer s.api.mu.Unlock()
-	s.api.afterResponse = fn
+func (f *fixture) onResponse(fn func(request string)) {
+	f.api.mu.Lock()
+	defer f.api.mu.Unlock()
+	f.api.afterResponse = fn
 }
 
 // drainRequests returns the API requests since the last call.
-func (s *fixture) drainRequests() string {
-	s.api.mu.Lock()
-	defer s.api.mu.Unlock()
-	all := strings.Join(s.api.requests, " ")
-	s.api.requests = nil
+func (f *fixture) drainRequests() string {
+	f.api.mu.Lock()
+	defer f.api.mu.Unlock()
+	all := strings.Join(f.api.requests, " ")
+	f.api.requests = nil
 	return all
 }
 
-func (s *fixture) setHost(change func(*dataplane.HostState), err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	change(&s.host)
-	s.hostErr = err
+// setHost modifies the host state, and makes reading it fail with err unless that is nil.
+func (f *fixture) setHost(change func(*dataplane.HostState), err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	change(&f.host)
+	f.hostErr = err
 }
 
-func (s *fixture) setRecorder(r Recorder) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.recorder = r
+func (f *fixture) setRecorder(r Recorder) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.recorder = r
 }
 
 // drainSweepTimes returns the completion times of the sweeps since the last call.
-func (s *fixture) drainSweepTimes() string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (f *fixture) drainSweepTimes() string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	var at []string
-	for _, p := range s.sweepTimes {
+	for _, p := range f.sweepTimes {
 		at = append(at, p.String())
 	}
-	s.sweepTimes = nil
+	f.sweepTimes = nil
 	return strings.Join(at, " ")
 }
 
 // expectEntries checks a table's entries, given as a sorted, space-separated list.
-func (s *fixture) expectEntries(table, texts string) {
-	s.Helper()
-	if got := s.tables[table].entryTexts(); got != texts {
-		s.Errorf("after %s table %s has [%s], want [%s]", time.Since(s.startTime), table, got, texts)
+func (f *fixture) expectEntries(table, texts string) {
+	f.Helper()
+	if got := f.tables[table].entryTexts(); got != texts {
+		f.Errorf("after %s table %s has [%s], want [%s]", time.Since(f.startTime), table, got, texts)
 	}
 }
 
 // lastFinding returns the latest sweep's finding for an entry.
-func (s *fixture) lastFinding(target, text string) (Finding, bool) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if len(s.reports) > 0 {
-		for _, report := range s.reports[len(s.reports)-1] {
-			for _, f := range report.Findings {
-				if report.Target == target && f.Text == text {
-					return f, true
+func (f *fixture) lastFinding(target, text string) (Finding, bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if len(f.reports) > 0 {
+		for _, report := range f.reports[len(f.reports)-1] {
+			for _, finding := range report.Findings {
+				if report.Target == target && finding.Text == text {
+					return finding, true
 				}
 			}
 		}
@@ -405,55 +409,52 @@ func (s *fixture) lastFinding(target, text string) (Finding, bool) {
 
 // expectFinding checks and returns the latest sweep's finding for an entry. want is "<verdict> <reason>[, removed]", or
 // empty for no finding.
-func (s *fixture) expectFinding(target, text, want string) Finding {
-	s.Helper()
-	f, found := s.lastFinding(target, text)
+func (f *fixture) expectFinding(target, text, want string) Finding {
+	f.Helper()
+	finding, found := f.lastFinding(target, text)
 	got := ""
 	if found {
-		got = string(f.Verdict) + " " + string(f.Reason)
-		if f.Removed {
+		got = string(finding.Verdict) + " " + string(finding.Reason)
+		if finding.Removed {
 			got += ", removed"
 		}
 	}
 	if got != want {
-		s.Errorf("after %s: finding for %s in %s is %q (%s), want %q", time.Since(s.startTime), text, target, got, f.Message,
+		f.Errorf("after %s: finding for %s in %s is %q (%s), want %q", time.Since(f.startTime), text, target, got, finding.Message,
 			want)
 	}
-	return f
+	return finding
 }
 
 // expectState checks a target's state and message in the latest sweep.
-func (s *fixture) expectState(target string, want dataplane.TableState, wantMessage string) {
-	s.Helper()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, report := range s.reports[len(s.reports)-1] {
+func (f *fixture) expectState(target string, want dataplane.TableState, wantMessage string) {
+	f.Helper()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, report := range f.reports[len(f.reports)-1] {
 		if report.Target == target && (report.State != want || !strings.Contains(report.Message, wantMessage)) {
-			s.Errorf("%s is %s: %q, want %s: %q", target, report.State, report.Message, want, wantMessage)
+			f.Errorf("%s is %s: %q, want %s: %q", target, report.State, report.Message, want, wantMessage)
 		}
 	}
 }
 
 // expectReleases checks the pending releases, given as "A 10.0.0.1, B 10.0.0.2".
-func (s *fixture) expectReleases(want string) {
-	s.Helper()
+func (f *fixture) expectReleases(want string) {
+	f.Helper()
 	var got []string
-	for _, r := range s.Releases() {
+	for _, r := range f.Releases() {
 		got = append(got, fmt.Sprint(r.Pod.UID, " ", r.IP))
 	}
 	if strings.Join(got, ", ") != want {
-		s.Errorf("after %s: got releases [%s], want [%s]", time.Since(s.startTime), strings.Join(got, ", "), want)
+		f.Errorf("after %s: got releases [%s], want [%s]", time.Since(f.startTime), strings.Join(got, ", "), want)
 	}
 }
 
 // loggedRemovals returns the target and entry of each "removing" log record.
-func (s *fixture) loggedRemovals() string {
+func (f *fixture) loggedRemovals() string {
 	var texts []string
-	for _, e := range s.logs.FilterMessage("removing").All() {
+	for _, e := range f.logs.FilterMessage("removing").All() {
 		texts = append(texts, fmt.Sprint(e.ContextMap()["target"], " ", e.ContextMap()["entry"]))
 	}
 	return strings.Join(texts, ", ")
 }
-
-// sleep blocks for d. Unlike wait, it can be called from any goroutine.
-func (s *fixture) sleep(d time.Duration) { time.Sleep(d) }

@@ -30,18 +30,18 @@ func TestHNSErrors(t *testing.T) {
 			"timed out waiting"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			withHNS(t, func(s *fixture, service *fakeHNS) {
+			withHNS(t, func(f *fixture, service *fakeHNS) {
 				recovered := make(chan struct{})
 				service.withLock(func() { service.before = func(string) error { return test.inject(recovered) } })
-				s.updatePods("A run 10.0.0.1")
-				s.updatePods("A run", otherNamespacePod)
-				s.wait(131 * time.Second)
+				f.updatePods("A run 10.0.0.1")
+				f.updatePods("A run", otherNamespacePod)
+				f.wait(131 * time.Second)
 				service.expectACLs(t, "E", web)
-				s.expectState(hns.ACLTargetName, test.state, test.wantMessage)
-				s.wait(time.Minute)
+				f.expectState(hns.ACLTargetName, test.state, test.wantMessage)
+				f.wait(time.Minute)
 				service.withLock(func() { service.before = nil })
 				close(recovered)
-				s.wait(5 * time.Minute)
+				f.wait(5 * time.Minute)
 				service.expectACLs(t, "E")
 			}, newEndpoint("E", "10.0.0.1", web))
 		})
@@ -84,7 +84,7 @@ func TestHNSRemovalRaces(t *testing.T) {
 		}, nil, nil, "list, list E, replace E, list E, list E, add E"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			withHNS(t, func(s *fixture, service *fakeHNS) {
+			withHNS(t, func(f *fixture, service *fakeHNS) {
 				happened := false
 				service.withLock(func() {
 					service.before = func(call string) error {
@@ -95,14 +95,14 @@ func TestHNSRemovalRaces(t *testing.T) {
 						return test.inject(service)
 					}
 				})
-				s.updatePods("A run 10.0.0.1")
-				s.updatePods("A run", otherNamespacePod)
-				s.wait(11 * time.Second)
+				f.updatePods("A run 10.0.0.1")
+				f.updatePods("A run", otherNamespacePod)
+				f.wait(11 * time.Second)
 				service.expectACLs(t, "E", test.wantFirst...)
 				if got := service.drainCalls(); got != test.calls {
 					t.Errorf("got calls %s, want %s", got, test.calls)
 				}
-				s.wait(10 * time.Minute)
+				f.wait(10 * time.Minute)
 				service.expectACLs(t, "E", test.wantFinal...)
 			}, newEndpoint("E", "10.0.0.1", web))
 		})
@@ -111,19 +111,19 @@ func TestHNSRemovalRaces(t *testing.T) {
 
 // TestHNSRestore verifies that if another pod takes the IP during a removal, only the ACLs that select it are restored.
 func TestHNSRestore(t *testing.T) {
-	withHNS(t, func(s *fixture, service *fakeHNS) {
-		s.updatePods("A run 10.0.0.1")
-		s.updatePods("A run", otherNamespacePod)
+	withHNS(t, func(f *fixture, service *fakeHNS) {
+		f.updatePods("A run 10.0.0.1")
+		f.updatePods("A run", otherNamespacePod)
 		service.withLock(func() {
 			service.before = func(call string) error {
 				if call == "replace E" {
-					s.setAPIPods("B run 10.0.0.1")
+					f.setAPIPods("B run 10.0.0.1")
 				}
 				return nil
 			}
 		})
-		s.setPolicies("B", "both")
-		s.wait(11 * time.Second)
+		f.setPolicies("B", "both")
+		f.wait(11 * time.Second)
 		service.expectACLs(t, "E", "azure-acl-ns-both")
 		if got, want := service.drainCalls(), "list, list E, replace E, list E, list E, add E"; got != want {
 			t.Errorf("got calls %s, want %s", got, want)
@@ -140,12 +140,12 @@ func TestHNSSlowCalls(t *testing.T) {
 			endpoints = append(endpoints, newEndpoint(fmt.Sprint("E", i), fmt.Sprint("10.0.0.", i+1),
 				"azure-acl-ns-web"))
 		}
-		withHNS(t, func(s *fixture, service *fakeHNS) {
+		withHNS(t, func(f *fixture, service *fakeHNS) {
 			for i := range 20 {
-				s.updatePods(fmt.Sprint("A", i, " run 10.0.0.", i+1))
-				s.updatePods(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other 10.0.0.", i+1))
+				f.updatePods(fmt.Sprint("A", i, " run 10.0.0.", i+1))
+				f.updatePods(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other 10.0.0.", i+1))
 			}
-			s.setPolicies("B", "web")
+			f.setPolicies("B", "web")
 			var removedAt time.Time
 			var restoreDelay time.Duration
 			service.withLock(func() {
@@ -153,7 +153,7 @@ func TestHNSSlowCalls(t *testing.T) {
 					time.Sleep(latency)
 					switch call {
 					case "replace E0":
-						s.setAPIPods("B run 10.0.0.1")
+						f.setAPIPods("B run 10.0.0.1")
 						removedAt = time.Now()
 					case "add E0":
 						restoreDelay = time.Since(removedAt)
@@ -161,7 +161,7 @@ func TestHNSSlowCalls(t *testing.T) {
 					return nil
 				}
 			})
-			s.wait(11*time.Second + 80*latency)
+			f.wait(11*time.Second + 80*latency)
 			if calls, _, last := strings.Cut(service.drainCalls(), "replace E19"); !last ||
 				strings.Count(calls, "list,") != 1 {
 				t.Errorf("unexpected HNS calls: %s", calls)
@@ -179,7 +179,7 @@ func TestHNSSlowCalls(t *testing.T) {
 
 // TestHNSSlowList verifies that a slow endpoint list completes instead of timing out repeatedly.
 func TestHNSSlowList(t *testing.T) {
-	withHNS(t, func(s *fixture, service *fakeHNS) {
+	withHNS(t, func(f *fixture, service *fakeHNS) {
 		service.withLock(func() {
 			service.before = func(call string) error {
 				if call == "list" {
@@ -188,11 +188,11 @@ func TestHNSSlowList(t *testing.T) {
 				return nil
 			}
 		})
-		s.updatePods("A run 10.0.0.1")
-		s.updatePods("A run", otherNamespacePod)
-		s.wait(2 * time.Minute)
+		f.updatePods("A run 10.0.0.1")
+		f.updatePods("A run", otherNamespacePod)
+		f.wait(2 * time.Minute)
 		service.expectACLs(t, "E")
-		s.wait(10 * time.Minute) // let the follow-up sweep finish
+		f.wait(10 * time.Minute) // let the follow-up sweep finish
 	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web"))
 }
 
@@ -212,25 +212,25 @@ func TestHNSDuplicateEndpoint(t *testing.T) {
 func TestHNSRestoreRetry(t *testing.T) {
 	for name, failPartway := range map[string]bool{"IP reused": false, "partial update": true} {
 		t.Run(name, func(t *testing.T) {
-			withHNS(t, func(s *fixture, service *fakeHNS) {
-				s.setPolicies("B", "web")
-				s.updatePods("A run 10.0.0.1")
-				s.updatePods("A run", otherNamespacePod)
+			withHNS(t, func(f *fixture, service *fakeHNS) {
+				f.setPolicies("B", "web")
+				f.updatePods("A run 10.0.0.1")
+				f.updatePods("A run", otherNamespacePod)
 				service.withLock(func() {
 					service.failPartway = failPartway
 					service.before = func(call string) error {
 						switch {
 						case call == "replace E" && !failPartway:
-							s.setAPIPods("B run 10.0.0.1")
+							f.setAPIPods("B run 10.0.0.1")
 						case call == "add E":
 							return errors.New("injected error")
 						}
 						return nil
 					}
 				})
-				s.wait(15 * time.Second)
+				f.wait(15 * time.Second)
 				service.withLock(func() { service.before = nil })
-				s.wait(10 * time.Second)
+				f.wait(10 * time.Second)
 				if failPartway {
 					service.expectACLs(t, "E")
 				} else {
@@ -242,8 +242,8 @@ func TestHNSRestoreRetry(t *testing.T) {
 }
 
 func TestHNSPartialUpdateOfUnreadableEndpoint(t *testing.T) {
-	withHNS(t, func(s *fixture, service *fakeHNS) {
-		s.updatePods("A run 10.0.0.1", "A run", otherNamespacePod)
+	withHNS(t, func(f *fixture, service *fakeHNS) {
+		f.updatePods("A run 10.0.0.1", "A run", otherNamespacePod)
 		replaced := false
 		service.withLock(func() {
 			service.failPartway = true
@@ -255,20 +255,20 @@ func TestHNSPartialUpdateOfUnreadableEndpoint(t *testing.T) {
 				return nil
 			}
 		})
-		s.wait(15 * time.Second)
+		f.wait(15 * time.Second)
 		service.withLock(func() { service.before = nil })
-		s.wait(time.Minute)
+		f.wait(time.Minute)
 		service.expectACLs(t, "E", "azure-acl-other-db")
 	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web", "azure-acl-other-db"))
 }
 
 func TestHNSSuccessorSkipsBackoff(t *testing.T) {
-	withHNS(t, func(s *fixture, service *fakeHNS) {
-		s.updatePods("A run 10.0.0.1", "A run")
-		s.wait(time.Hour)
+	withHNS(t, func(f *fixture, service *fakeHNS) {
+		f.updatePods("A run 10.0.0.1", "A run")
+		f.wait(time.Hour)
 		service.expectACLs(t, "E", "azure-acl-ns-web")
-		s.updatePods(otherNamespacePod)
-		s.wait(time.Second)
+		f.updatePods(otherNamespacePod)
+		f.wait(time.Second)
 		service.expectACLs(t, "E")
 	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web"))
 }

@@ -12,14 +12,14 @@ import (
 // withOrphans runs fn with a Scrubber that deletes orphaned (unattached) HNS endpoints.
 func withOrphans(t *testing.T, fn func(*fixture, *fakeHNS), orphans ...hns.Endpoint) {
 	t.Helper()
-	withFixture(t, "", func(s *fixture) {
+	withFixture(t, "", func(f *fixture) {
 		service := &fakeHNS{orphans: orphans}
-		s.targets = []Target{{Name: hns.OrphanTargetName, Table: hns.OrphanTable{Client: hns.NewClient(service)},
+		f.targets = []Target{{Name: hns.OrphanTargetName, Table: hns.OrphanTable{Client: hns.NewClient(service)},
 			Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode,
 			Enforce: true}}
-		s.configure()
-		s.wait(time.Second)
-		fn(s, service)
+		f.configure()
+		f.wait(time.Second)
+		fn(f, service)
 	})
 }
 
@@ -50,20 +50,20 @@ func TestHNSOrphanDeletion(t *testing.T) {
 		{"pending pod", "A failed, B pending", "E other", "Keep Unconfirmed"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			withOrphans(t, func(s *fixture, service *fakeHNS) {
-				s.updatePods("A run 10.0.0.1")
-				s.wait(time.Second)
-				s.updatePods(strings.Split(test.pods, ", ")...)
-				s.wait(9 * time.Second)
+			withOrphans(t, func(f *fixture, service *fakeHNS) {
+				f.updatePods("A run 10.0.0.1")
+				f.wait(time.Second)
+				f.updatePods(strings.Split(test.pods, ", ")...)
+				f.wait(9 * time.Second)
 				if got := service.orphanIDs(); got != "E other" {
 					t.Errorf("got endpoints %q during the grace period, want both", got)
 				}
-				s.wait(2 * time.Second)
+				f.wait(2 * time.Second)
 				if got := service.orphanIDs(); got != test.want {
 					t.Errorf("got endpoints %q, want %q", got, test.want)
 				}
 				if test.wantFinding != "" {
-					s.expectFinding(hns.OrphanTargetName, "the endpoint itself", test.wantFinding)
+					f.expectFinding(hns.OrphanTargetName, "unattached endpoint", test.wantFinding)
 				}
 			}, newEndpoint("E", "10.0.0.1 fd00::1"), newEndpoint("other", "10.0.0.9"))
 		})
@@ -74,7 +74,7 @@ func TestHNSOrphanDeletion(t *testing.T) {
 func TestHNSOrphanDeletionRaces(t *testing.T) {
 	for _, test := range []struct {
 		name        string
-		inject      func(s *fixture, service *fakeHNS, call string) error
+		inject      func(f *fixture, service *fakeHNS, call string) error
 		wantFirst   string // orphans after the first sweep
 		wantFinding string
 	}{
@@ -90,30 +90,30 @@ func TestHNSOrphanDeletionRaces(t *testing.T) {
 			}
 			return nil
 		}, "E", "Keep Unconfirmed"},
-		{"IP reused", func(s *fixture, _ *fakeHNS, call string) error {
+		{"IP reused", func(f *fixture, _ *fakeHNS, call string) error {
 			if call == "delete E" {
-				s.setAPIPods("B run 10.0.0.1")
+				f.setAPIPods("B run 10.0.0.1")
 			}
 			return nil
 		}, "", "Keep IPInUse, removed"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			withOrphans(t, func(s *fixture, service *fakeHNS) {
-				s.updatePods("A run 10.0.0.1")
-				s.updatePods("A failed")
+			withOrphans(t, func(f *fixture, service *fakeHNS) {
+				f.updatePods("A run 10.0.0.1")
+				f.updatePods("A failed")
 				service.withLock(func() {
 					service.before = func(call string) (err error) {
-						service.withLock(func() { err = test.inject(s, service, call) })
+						service.withLock(func() { err = test.inject(f, service, call) })
 						return err
 					}
 				})
-				s.wait(10 * time.Second)
+				f.wait(10 * time.Second)
 				if got := service.orphanIDs(); got != test.wantFirst {
 					t.Errorf("got endpoints %q, want %q", got, test.wantFirst)
 				}
-				s.expectFinding(hns.OrphanTargetName, "the endpoint itself", test.wantFinding)
+				f.expectFinding(hns.OrphanTargetName, "unattached endpoint", test.wantFinding)
 				service.withLock(func() { service.before = nil })
-				s.wait(5 * time.Minute)
+				f.wait(5 * time.Minute)
 				if got := service.orphanIDs(); got != "" {
 					t.Errorf("got endpoints %q after retries, want none", got)
 				}

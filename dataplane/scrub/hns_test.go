@@ -26,7 +26,7 @@ type fakeHNS struct {
 	orphans   []hns.Endpoint
 	calls     []string
 	// before runs at the start of each call, without mu. It may block, modify the endpoints or fail the call.
-	before func(recordCall string) error
+	before func(call string) error
 	// failPartway makes Replace drop all policies and then fail.
 	failPartway bool
 }
@@ -37,15 +37,15 @@ func newACL(id string) hns.Policy {
 		id)}
 }
 
-// newEndpoint returns an endpoint with baseline policies and ACLs with the given IDs.
-func newEndpoint(id, address string, acls ...string) hns.Endpoint {
+// newEndpoint returns an endpoint with space-separated ips, baseline policies, and ACLs with the given IDs.
+func newEndpoint(id, ips string, acls ...string) hns.Endpoint {
 	e := hns.Endpoint{ID: id, Policies: []hns.Policy{
 		{Type: "OutBoundNAT", Settings: `{"Exceptions":["10.0.0.0/8"]}`}, {Type: "L2Driver", Settings: ""},
 		{Type: "SomethingNew", Settings: `{"Id":"azure-acl-ns-web"}`},
 		{Type: hns.PolicyTypeACL, Settings: `{"Action":"Allow","Direction":"Out","Priority":65500}`}, newACL("azure-acl-baseallowinswitch"),
 	}}
-	for _, a := range strings.Fields(address) {
-		e.IPs = append(e.IPs, testutil.IP(a))
+	for _, ip := range strings.Fields(ips) {
+		e.IPs = append(e.IPs, testutil.IP(ip))
 	}
 	for _, acl := range acls {
 		e.Policies = append(e.Policies, newACL(acl))
@@ -53,6 +53,7 @@ func newEndpoint(id, address string, acls ...string) hns.Endpoint {
 	return e
 }
 
+// recordCall appends call to f.calls and runs the before hook.
 func (f *fakeHNS) recordCall(call string) error {
 	f.mu.Lock()
 	f.calls = append(f.calls, call)
@@ -98,6 +99,7 @@ func (f *fakeHNS) Delete(id string) error {
 	return err
 }
 
+// updatePolicies records a call and applies change to the policies of an endpoint.
 func (f *fakeHNS) updatePolicies(call, id string, change func([]hns.Policy) ([]hns.Policy, error)) error {
 	if err := f.recordCall(call + " " + id); err != nil {
 		return err
@@ -124,7 +126,7 @@ func (f *fakeHNS) Replace(id string, policies []hns.Policy) error {
 }
 
 func (f *fakeHNS) Add(id string, policies []hns.Policy) error {
-	return f.updatePolicies("add", id, func(now []hns.Policy) ([]hns.Policy, error) { return append(now, policies...), nil })
+	return f.updatePolicies("add", id, func(current []hns.Policy) ([]hns.Policy, error) { return append(current, policies...), nil })
 }
 
 // drainCalls returns and clears the recorded calls.
@@ -146,23 +148,23 @@ func (f *fakeHNS) withLock(change func()) {
 // withHNS runs fn with a Scrubber that scrubs the ACLs of attached endpoints.
 func withHNS(t *testing.T, fn func(*fixture, *fakeHNS), endpoints ...hns.Endpoint) {
 	t.Helper()
-	withFixture(t, "", func(s *fixture) {
+	withFixture(t, "", func(f *fixture) {
 		service := &fakeHNS{endpoints: endpoints}
-		s.targets = []Target{{Name: hns.ACLTargetName,
+		f.targets = []Target{{Name: hns.ACLTargetName,
 			Table:  &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)},
 			Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}}
-		s.configure()
-		s.wait(time.Second)
+		f.configure()
+		f.wait(time.Second)
 		service.drainCalls()
-		fn(s, service)
+		fn(f, service)
 	})
 }
 
 // setPolicies sets the NetworkPolicies that select a pod, and clears them for all other pods.
-func (s *fixture) setPolicies(uid string, policies ...string) {
-	s.api.mu.Lock()
-	defer s.api.mu.Unlock()
-	s.api.policies = map[string][]string{uid: policies}
+func (f *fixture) setPolicies(uid string, policies ...string) {
+	f.api.mu.Lock()
+	defer f.api.mu.Unlock()
+	f.api.policies = map[string][]string{uid: policies}
 }
 
 // expectACLs checks that the endpoint, if it exists, has exactly the baseline policies and the given ACLs.
@@ -203,7 +205,7 @@ func TestHNSACLRemoval(t *testing.T) {
 		{"ambiguous namespace, different policy", "ns-a-web", "A run, B run 10.0.0.1 namespace=ns-a", "b", "",
 			"node policies of b node policies of b"},
 		{"pod still holds the IP", "ns-web", "A run 10.0.0.1", "", "ns-web", ""},
-		{"IP annotated", "ns-web", "A run, B run note=10.0.0.1", "web", "ns-web", "node policies of b"},
+		{"IP annotated", "ns-web", "A run, B run annotated=10.0.0.1", "web", "ns-web", "node policies of b"},
 		{"pod finished without a successor", "ns-web", "A failed 10.0.0.1", "", "ns-web", "node"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -213,16 +215,16 @@ func TestHNSACLRemoval(t *testing.T) {
 				}
 				return ids
 			}
-			withHNS(t, func(s *fixture, service *fakeHNS) {
-				s.updatePods("A run 10.0.0.1")
-				s.wait(time.Second)
-				s.setPolicies("B", strings.Fields(test.policies)...)
-				s.updatePods(strings.Split(test.pods, ", ")...)
-				s.wait(9 * time.Second)
+			withHNS(t, func(f *fixture, service *fakeHNS) {
+				f.updatePods("A run 10.0.0.1")
+				f.wait(time.Second)
+				f.setPolicies("B", strings.Fields(test.policies)...)
+				f.updatePods(strings.Split(test.pods, ", ")...)
+				f.wait(9 * time.Second)
 				service.expectACLs(t, "E", prefixed(test.acls)...)
-				s.wait(1500 * time.Millisecond)
+				f.wait(1500 * time.Millisecond)
 				service.expectACLs(t, "E", prefixed(test.want)...)
-				if got := s.drainRequests(); got != test.requests {
+				if got := f.drainRequests(); got != test.requests {
 					t.Errorf("got requests %q, want %q", got, test.requests)
 				}
 			}, newEndpoint("E", "10.0.0.1", prefixed(test.acls)...))
@@ -240,7 +242,7 @@ func TestHNSAgentRestarts(t *testing.T) {
 		"predecessor deleted":               {"B run 10.0.0.1", "A terminating stopped", "-A", ""},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// Each step is a base-3 digit: the agent keeps running (0), restarts afterward (1), or is down (2).
+			// Try every combination of agent behaviors; see runHNSRestartScenario.
 			variants := 1
 			for range steps {
 				variants *= 3
@@ -252,30 +254,33 @@ func TestHNSAgentRestarts(t *testing.T) {
 	}
 }
 
+// runHNSRestartScenario applies steps and checks the resulting ACLs. A step is a pod spec, "-UID" to delete a pod, or ""
+// to do nothing. variant has one base-3 digit per step: the agent keeps running (0), restarts after the step (1), or is
+// down during the step (2).
 func runHNSRestartScenario(t *testing.T, steps []string, variant int) {
 	t.Helper()
-	withHNS(t, func(s *fixture, service *fakeHNS) {
-		s.setPolicies("B", "b", "both")
+	withHNS(t, func(f *fixture, service *fakeHNS) {
+		f.setPolicies("B", "b", "both")
 		want := []string{"azure-acl-ns-a", "azure-acl-ns-both"}
-		s.updatePods("A run 10.0.0.1")
-		s.wait(time.Second)
+		f.updatePods("A run 10.0.0.1")
+		f.wait(time.Second)
 		digits := variant
 		for _, step := range steps {
 			action := digits % 3
 			digits /= 3
 			if action == 2 {
-				s.shutDown()
+				f.shutDown()
 			}
 			switch {
 			case step == "":
 			case strings.HasPrefix(step, "-") && action == 2:
-				s.deleteAPIPods(step[1:])
+				f.deleteAPIPods(step[1:])
 			case strings.HasPrefix(step, "-"):
-				s.deletePods(step[1:])
+				f.deletePods(step[1:])
 			case action == 2:
-				s.setAPIPods(step)
+				f.setAPIPods(step)
 			default:
-				s.updatePods(step)
+				f.updatePods(step)
 			}
 			if strings.HasPrefix(step, "B") {
 				want = []string{"azure-acl-ns-both", "azure-acl-ns-b"}
@@ -283,16 +288,16 @@ func runHNSRestartScenario(t *testing.T, steps []string, variant int) {
 					service.endpoints[0].Policies = append(service.endpoints[0].Policies, newACL("azure-acl-ns-b"))
 				})
 			}
-			s.wait(time.Second)
+			f.wait(time.Second)
 			if action == 1 {
-				s.shutDown()
+				f.shutDown()
 			}
 			if action > 0 {
-				s.startAndSync(variant%2 == 0)
+				f.startAndSync(variant%2 == 0)
 			}
-			s.wait(time.Second)
+			f.wait(time.Second)
 		}
-		s.wait(2 * time.Minute)
+		f.wait(2 * time.Minute)
 		service.expectACLs(t, "E", want...)
 		if t.Failed() {
 			t.Fatalf("failed with steps %q, variant %d", steps, variant)
@@ -301,17 +306,17 @@ func runHNSRestartScenario(t *testing.T, steps []string, variant int) {
 }
 
 // startAndSync starts a Scrubber and delivers the API server's pods, optionally in reverse order.
-func (s *fixture) startAndSync(reverse bool) {
-	s.start()
-	pods, _ := s.api.ListNodePods(context.Background())
+func (f *fixture) startAndSync(reverse bool) {
+	f.start()
+	pods, _ := f.api.ListNodePods(context.Background())
 	if reverse {
 		slices.Reverse(pods)
 	}
 	for _, p := range pods {
-		s.UpdatePod(p)
+		f.UpdatePod(p)
 	}
-	s.MarkSynced()
-	s.configure()
+	f.MarkSynced()
+	f.configure()
 }
 
 // TestHNSManyEndpoints verifies that a batch of reused IPs needs one endpoint list, and that unaffected endpoints are
@@ -322,14 +327,14 @@ func TestHNSManyEndpoints(t *testing.T) {
 		endpoints = append(endpoints, newEndpoint(fmt.Sprint("E", i), fmt.Sprintf("10.0.%d.%d", i/250, i%250+1),
 			"azure-acl-ns-web"))
 	}
-	withHNS(t, func(s *fixture, service *fakeHNS) {
+	withHNS(t, func(f *fixture, service *fakeHNS) {
 		for i, e := range endpoints[:40] {
-			s.updatePods(fmt.Sprint("A", i, " run ", e.IPs[0]))
+			f.updatePods(fmt.Sprint("A", i, " run ", e.IPs[0]))
 		}
 		for i := range 40 {
-			s.updatePods(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other ", endpoints[i].IPs[0]))
+			f.updatePods(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other ", endpoints[i].IPs[0]))
 		}
-		s.wait(11 * time.Second)
+		f.wait(11 * time.Second)
 		calls := service.drainCalls()
 		if lists := strings.Count(", "+calls+",", ", list,"); lists != 1 || strings.Count(calls, "replace") != 40 ||
 			strings.Contains(calls, "E40") {
@@ -342,9 +347,9 @@ func TestHNSManyEndpoints(t *testing.T) {
 				service.expectACLs(t, fmt.Sprint("E", i), "azure-acl-ns-web")
 			}
 		}
-		s.wait(time.Hour)
+		f.wait(time.Hour)
 		service.drainCalls()
-		s.wait(time.Hour) // an idle Scrubber fetches no endpoints
+		f.wait(time.Hour) // an idle Scrubber fetches no endpoints
 		if calls := strings.ReplaceAll(service.drainCalls(), "list none", ""); strings.Trim(calls, ", ") != "" {
 			t.Errorf("unexpected HNS calls: %s", calls)
 		}
@@ -354,32 +359,32 @@ func TestHNSManyEndpoints(t *testing.T) {
 // TestHNSDualStack verifies that a pod keeps its ACLs while it holds either IP. They are removed once it has released
 // both and an unselected successor holds one.
 func TestHNSDualStack(t *testing.T) {
-	withHNS(t, func(s *fixture, service *fakeHNS) {
-		s.updatePods("A run 10.0.0.1 fd00::1")
-		s.setPolicies("A", "web")
-		s.updatePods("A run fd00::1")
-		s.wait(11 * time.Second)
+	withHNS(t, func(f *fixture, service *fakeHNS) {
+		f.updatePods("A run 10.0.0.1 fd00::1")
+		f.setPolicies("A", "web")
+		f.updatePods("A run fd00::1")
+		f.wait(11 * time.Second)
 		service.expectACLs(t, "E", "azure-acl-ns-web")
-		s.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep IPInUse")
-		s.updatePods("A run", otherNamespacePod)
-		s.wait(time.Minute)
+		f.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep IPInUse")
+		f.updatePods("A run", otherNamespacePod)
+		f.wait(time.Minute)
 		service.expectACLs(t, "E")
 	}, newEndpoint("E", "10.0.0.1 fd00::1", "azure-acl-ns-web"))
 }
 
 // TestHNSPolicyLookupError verifies that ACLs are kept until the successor's policies can be listed.
 func TestHNSPolicyLookupError(t *testing.T) {
-	withHNS(t, func(s *fixture, service *fakeHNS) {
-		s.updatePods("A run 10.0.0.1")
-		s.updatePods("A run", "B run 10.0.0.1")
-		s.deleteAPIPods("B") // B remains in the Scrubber's cache
-		s.wait(11 * time.Second)
-		f := s.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep Unconfirmed")
-		if !strings.Contains(f.Message, "no such pod") {
-			t.Errorf("unexpected message: %q", f.Message)
+	withHNS(t, func(f *fixture, service *fakeHNS) {
+		f.updatePods("A run 10.0.0.1")
+		f.updatePods("A run", "B run 10.0.0.1")
+		f.deleteAPIPods("B") // B remains in the Scrubber's cache
+		f.wait(11 * time.Second)
+		finding := f.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep Unconfirmed")
+		if want := "no such pod"; !strings.Contains(finding.Message, want) {
+			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
 		}
-		s.setAPIPods("B run 10.0.0.1")
-		s.wait(5 * time.Second)
+		f.setAPIPods("B run 10.0.0.1")
+		f.wait(5 * time.Second)
 		service.expectACLs(t, "E")
 	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web"))
 }

@@ -80,14 +80,15 @@ func (e *CorruptError) quarantine() error {
 	return nil
 }
 
-// Save atomically replaces the journal, creating the directory if needed.
-func (d JournalDir) Save(j podip.Checkpoint) error {
-	if err := d.writeAtomic(journalName, formatJournal(j)); err != nil {
+// Save atomically replaces the pod checkpoint, creating the directory if needed.
+func (d JournalDir) Save(checkpoint podip.Checkpoint) error {
+	if err := d.writeAtomic(journalName, formatJournal(checkpoint)); err != nil {
 		return fmt.Errorf("write the journal: %w; check kernel.stateDir and its disk", err)
 	}
 	return nil
 }
 
+// writeAtomic replaces the named file, so that a crash or power failure leaves either the old or the new contents.
 func (d JournalDir) writeAtomic(name string, data []byte) (err error) {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
@@ -112,10 +113,10 @@ func (d JournalDir) writeAtomic(name string, data []byte) (err error) {
 }
 
 // formatJournal encodes j as a checksum header followed by JSON with one line per pod.
-func formatJournal(j podip.Checkpoint) []byte {
+func formatJournal(checkpoint podip.Checkpoint) []byte {
 	var body bytes.Buffer
-	fmt.Fprintf(&body, "{\"boot\": %s, \"pods\": [", mustJSON(j.BootID))
-	for i, p := range j.Pods {
+	fmt.Fprintf(&body, "{\"boot\": %s, \"pods\": [", mustJSON(checkpoint.BootID))
+	for i, p := range checkpoint.Pods {
 		if i > 0 {
 			body.WriteByte(',')
 		}
@@ -126,6 +127,7 @@ func formatJournal(j podip.Checkpoint) []byte {
 	return prependChecksum(body.Bytes())
 }
 
+// mustJSON marshals a value that consists of strings, numbers and IPs.
 func mustJSON(v any) []byte {
 	text, err := json.Marshal(v)
 	if err != nil {
@@ -135,16 +137,18 @@ func mustJSON(v any) []byte {
 	return text
 }
 
+// checksum returns the SHA-256 digest of data in hex.
 func checksum(data []byte) string {
 	sum := sha256.Sum256(data)
 	return hex.EncodeToString(sum[:])
 }
 
+// prependChecksum returns body preceded by a header line with the format version and a checksum.
 func prependChecksum(body []byte) []byte {
 	return append(fmt.Appendf(nil, "%s%s\n", journalHeader, checksum(body)), body...)
 }
 
-// verifyChecksum returns the body that was passed to prependChecksum.
+// verifyChecksum validates the header line that prependChecksum added, and returns the body.
 func verifyChecksum(data []byte) ([]byte, error) {
 	header, body, _ := bytes.Cut(data, []byte{'\n'})
 	sum, ok := bytes.CutPrefix(header, []byte(journalHeader))
@@ -165,25 +169,25 @@ func parseJournal(data []byte) (podip.Checkpoint, error) {
 	if err != nil {
 		return podip.Checkpoint{}, err
 	}
-	var j podip.Checkpoint
-	if err := json.Unmarshal(body, &j); err != nil {
+	var checkpoint podip.Checkpoint
+	if err := json.Unmarshal(body, &checkpoint); err != nil {
 		return podip.Checkpoint{}, err
 	}
 	seen := map[string]bool{}
-	for i := range j.Pods {
-		p := &j.Pods[i]
+	for i := range checkpoint.Pods {
+		p := &checkpoint.Pods[i]
 		if p.UID == "" || seen[p.UID] || p.GraceSeconds < 0 || len(p.PrimaryIPs)+len(p.SecondaryIPs) == 0 {
 			return podip.Checkpoint{}, fmt.Errorf("invalid record for pod %s (UID %s)", p.PodRef, p.UID)
 		}
 		seen[p.UID] = true
 		for _, list := range [][]netip.Addr{p.PrimaryIPs, p.SecondaryIPs} {
-			for k, a := range list {
-				if !a.IsValid() {
+			for k, ip := range list {
+				if !ip.IsValid() {
 					return podip.Checkpoint{}, fmt.Errorf("pod %s has an empty IP", p.PodRef)
 				}
-				list[k] = a.Unmap().WithZone("")
+				list[k] = ip.Unmap().WithZone("")
 			}
 		}
 	}
-	return j, nil
+	return checkpoint, nil
 }

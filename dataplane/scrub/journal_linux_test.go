@@ -31,6 +31,7 @@ func TestJournalDiskErrors(t *testing.T) {
 	}
 }
 
+// TestJournalOnSmallDisk is the helper process of TestJournalDiskErrors. It is a no-op when run directly.
 func TestJournalOnSmallDisk(t *testing.T) {
 	dir, ok := os.LookupEnv(journalDiskDir)
 	if !ok {
@@ -43,13 +44,13 @@ func TestJournalOnSmallDisk(t *testing.T) {
 	var last podip.Checkpoint
 	var err error
 	for n := 1; err == nil && n < 10_000; n++ {
-		j := podip.Checkpoint{BootID: fmt.Sprint(n)}
+		checkpoint := podip.Checkpoint{BootID: fmt.Sprint(n)}
 		for i := range n {
-			j.Pods = append(j.Pods, podip.PodRecord{PodRef: podip.PodRef{Namespace: "ns", Name: "pod", UID: fmt.Sprint(i)},
+			checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{PodRef: podip.PodRef{Namespace: "ns", Name: "pod", UID: fmt.Sprint(i)},
 				PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})}})
 		}
-		if err = d.Save(j); err == nil {
-			last = j
+		if err = d.Save(checkpoint); err == nil {
+			last = checkpoint
 		}
 	}
 	check := func(err error, wantErr string) {

@@ -81,26 +81,26 @@ func TestFormatJournal(t *testing.T) {
 // drawJournal generates a valid checkpoint.
 func drawJournal(t *rapid.T) podip.Checkpoint {
 	name := rapid.StringMatching(`[a-z0-9.-]{0,20}|\PC{0,8}`)
-	address := rapid.Map(rapid.SliceOfN(rapid.Byte(), 4, 4), func(b []byte) netip.Addr {
+	ip := rapid.Map(rapid.SliceOfN(rapid.Byte(), 4, 4), func(b []byte) netip.Addr {
 		return netip.AddrFrom4([4]byte(b))
 	})
-	address6 := rapid.Map(rapid.SliceOfN(rapid.Byte(), 15, 15), func(b []byte) netip.Addr {
+	ipv6 := rapid.Map(rapid.SliceOfN(rapid.Byte(), 15, 15), func(b []byte) netip.Addr {
 		return netip.AddrFrom16([16]byte(append([]byte{0xfd}, b...)))
 	})
-	j := podip.Checkpoint{BootID: name.Draw(t, "boot")}
+	checkpoint := podip.Checkpoint{BootID: name.Draw(t, "boot")}
 	for i := range rapid.IntRange(0, 5).Draw(t, "pods") {
 		p := podip.PodRecord{
 			PodRef: podip.PodRef{Namespace: name.Draw(t, "namespace"), Name: name.Draw(t, "name"),
 				UID: fmt.Sprint("uid", i)},
-			PrimaryIPs:   rapid.SliceOfN(address, 1, 3).Draw(t, "addresses"),
+			PrimaryIPs:   rapid.SliceOfN(ip, 1, 3).Draw(t, "addresses"),
 			GraceSeconds: rapid.Int64Min(0).Draw(t, "grace"), Stopped: rapid.Bool().Draw(t, "stopped"),
 		}
-		if others := rapid.SliceOfN(address6, 0, 3).Draw(t, "others"); len(others) > 0 {
+		if others := rapid.SliceOfN(ipv6, 0, 3).Draw(t, "others"); len(others) > 0 {
 			p.SecondaryIPs = others
 		}
-		j.Pods = append(j.Pods, p)
+		checkpoint.Pods = append(checkpoint.Pods, p)
 	}
-	return j
+	return checkpoint
 }
 
 func TestJournalRoundTrip(t *testing.T) {
@@ -123,27 +123,27 @@ func TestJournalRoundTrip(t *testing.T) {
 func TestJournalDetectsCorruption(t *testing.T) {
 	text := formatJournal(sampleCheckpoint())
 	for i := range text {
-		if j, err := parseJournal(text[:i]); err == nil {
-			t.Errorf("accepted truncation at byte %d of %d: %+v", i, len(text), j)
+		if checkpoint, err := parseJournal(text[:i]); err == nil {
+			t.Errorf("accepted truncation at byte %d of %d: %+v", i, len(text), checkpoint)
 		}
 		for _, flip := range []byte{0x01, 0x20, 0x80, 0xff, text[i]} { // the last mask zeroes the byte
 			damaged := bytes.Clone(text)
 			damaged[i] ^= flip
-			if j, err := parseJournal(damaged); err == nil {
-				t.Errorf("accepted byte %d as %q instead of %q: %+v", i, damaged[i], text[i], j)
+			if checkpoint, err := parseJournal(damaged); err == nil {
+				t.Errorf("accepted byte %d as %q instead of %q: %+v", i, damaged[i], text[i], checkpoint)
 			}
 		}
-		if j, err := parseJournal(slices.Concat(text[:i], text[i+1:])); err == nil {
-			t.Errorf("accepted missing byte %d: %+v", i, j)
+		if checkpoint, err := parseJournal(slices.Concat(text[:i], text[i+1:])); err == nil {
+			t.Errorf("accepted missing byte %d: %+v", i, checkpoint)
 		}
-		if j, err := parseJournal(slices.Concat(text[:i], make([]byte, len(text)-i))); err == nil {
+		if checkpoint, err := parseJournal(slices.Concat(text[:i], make([]byte, len(text)-i))); err == nil {
 			// A power loss can leave unwritten blocks.
-			t.Errorf("accepted zeros from byte %d: %+v", i, j)
+			t.Errorf("accepted zeros from byte %d: %+v", i, checkpoint)
 		}
 	}
 	for _, more := range []string{"\n", " ", "{}", string(text)} {
-		if j, err := parseJournal(append(bytes.Clone(text), more...)); err == nil {
-			t.Errorf("accepted trailing %q: %+v", more, j)
+		if checkpoint, err := parseJournal(append(bytes.Clone(text), more...)); err == nil {
+			t.Errorf("accepted trailing %q: %+v", more, checkpoint)
 		}
 	}
 }
@@ -166,20 +166,16 @@ func TestJournalValidation(t *testing.T) {
 		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.256"]}]}`:                                  "10.0.0.256",
 		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":9223372036854775808}]}`: "graceSeconds",
 	} {
-		j, err := parseJournal(withChecksum(body))
+		checkpoint, err := parseJournal(prependChecksum([]byte(body)))
 		if err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%s: %v, %+v; want an error with %q", body, err, j, wantErr)
+			t.Errorf("%s: %v, %+v; want an error with %q", body, err, checkpoint, wantErr)
 		}
 	}
-	j, err := parseJournal(withChecksum(
-		`{"pods": [{"uid":"u","addresses":["::ffff:10.0.0.1","fe80::1%eth0"],"others":["::ffff:10.0.0.2"]}]}`))
-	if err != nil || fmt.Sprint(j.Pods[0].PrimaryIPs, j.Pods[0].SecondaryIPs) != "[10.0.0.1 fe80::1] [10.0.0.2]" {
-		t.Errorf("unexpected journal %+v, error %v", j, err)
+	checkpoint, err := parseJournal(prependChecksum([]byte(
+		`{"pods": [{"uid":"u","addresses":["::ffff:10.0.0.1","fe80::1%eth0"],"others":["::ffff:10.0.0.2"]}]}`)))
+	if err != nil || fmt.Sprint(checkpoint.Pods[0].PrimaryIPs, checkpoint.Pods[0].SecondaryIPs) != "[10.0.0.1 fe80::1] [10.0.0.2]" {
+		t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 	}
-}
-
-func withChecksum(body string) []byte {
-	return []byte(journalHeader + checksum([]byte(body)) + "\n" + body)
 }
 
 // FuzzParseJournal verifies that parsing never panics and that accepted input round-trips.
@@ -192,22 +188,22 @@ func FuzzParseJournal(f *testing.F) {
 	_, body, _ := bytes.Cut(formatJournal(sampleCheckpoint()), []byte("\n"))
 	f.Add(body)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		for _, text := range [][]byte{data, withChecksum(string(data))} {
-			j, err := parseJournal(text)
+		for _, text := range [][]byte{data, prependChecksum(data)} {
+			checkpoint, err := parseJournal(text)
 			if err != nil {
-				if len(j.Pods) > 0 {
-					t.Errorf("got pods along with an error: %+v", j)
+				if len(checkpoint.Pods) > 0 {
+					t.Errorf("got pods along with an error: %+v", checkpoint)
 				}
 				continue
 			}
-			again, err := parseJournal(formatJournal(j))
+			again, err := parseJournal(formatJournal(checkpoint))
 			if err != nil {
-				t.Fatalf("reparse failed: %v: %+v", err, j)
+				t.Fatalf("reparse failed: %v: %+v", err, checkpoint)
 			}
-			if len(j.Pods) == 0 {
-				j.Pods, again.Pods = nil, nil
+			if len(checkpoint.Pods) == 0 {
+				checkpoint.Pods, again.Pods = nil, nil
 			}
-			for _, pods := range [][]podip.PodRecord{j.Pods, again.Pods} {
+			for _, pods := range [][]podip.PodRecord{checkpoint.Pods, again.Pods} {
 				for i := range pods { // empty lists are not written
 					if len(pods[i].PrimaryIPs) == 0 {
 						pods[i].PrimaryIPs = nil
@@ -217,10 +213,10 @@ func FuzzParseJournal(f *testing.F) {
 					}
 				}
 			}
-			if !reflect.DeepEqual(again, j) {
-				t.Errorf("round trip changed %+v to %+v", j, again)
+			if !reflect.DeepEqual(again, checkpoint) {
+				t.Errorf("round trip changed %+v to %+v", checkpoint, again)
 			}
-			podip.NewTracker(j).MarkSynced(testutil.Epoch)
+			podip.NewTracker(checkpoint).MarkSynced(testutil.Epoch)
 		}
 	})
 }
@@ -228,15 +224,15 @@ func FuzzParseJournal(f *testing.F) {
 func TestJournalSaveAndLoad(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "lib", "unstale")
 	d := JournalDir(dir)
-	if j, err := d.Load(); err != nil || !reflect.DeepEqual(j, podip.Checkpoint{}) {
-		t.Errorf("Load() without a file = %+v, %v; want an empty checkpoint", j, err)
+	if checkpoint, err := d.Load(); err != nil || !reflect.DeepEqual(checkpoint, podip.Checkpoint{}) {
+		t.Errorf("Load() without a file = %+v, %v; want an empty checkpoint", checkpoint, err)
 	}
-	for _, j := range []podip.Checkpoint{sampleCheckpoint(), {BootID: "b", Pods: []podip.PodRecord{}}, sampleCheckpoint()} {
-		if err := d.Save(j); err != nil {
+	for _, checkpoint := range []podip.Checkpoint{sampleCheckpoint(), {BootID: "b", Pods: []podip.PodRecord{}}, sampleCheckpoint()} {
+		if err := d.Save(checkpoint); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, j) {
-			t.Errorf("%v\ngot  %+v\nwant %+v", err, got, j)
+		if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, checkpoint) {
+			t.Errorf("%v\ngot  %+v\nwant %+v", err, got, checkpoint)
 		}
 	}
 	if names := journalFiles(t, dir); !slices.Equal(names, []string{"journal"}) {
@@ -265,7 +261,7 @@ func TestJournalSaveAndLoad(t *testing.T) {
 func TestJournalQuarantine(t *testing.T) {
 	valid := formatJournal(sampleCheckpoint())
 	for name, test := range map[string]struct {
-		make    func(file string) error
+		create  func(file string) error
 		wantErr string
 	}{
 		"empty": {func(f string) error { return os.WriteFile(f, nil, 0o600) }, "file is empty"},
@@ -274,7 +270,7 @@ func TestJournalQuarantine(t *testing.T) {
 		"unknown version": {func(f string) error {
 			return os.WriteFile(f, []byte("unstale journal v2 crc:1\n{}\n"), 0o600)
 		}, "another version of unstale may have written it"},
-		"wrong JSON type": {func(f string) error { return os.WriteFile(f, withChecksum("[]"), 0o600) },
+		"wrong JSON type": {func(f string) error { return os.WriteFile(f, prependChecksum([]byte("[]")), 0o600) },
 			"cannot unmarshal array"},
 		"too large": {func(f string) error {
 			return errors.Join(os.WriteFile(f, valid, 0o600), os.Truncate(f, maxJournalBytes+1))
@@ -284,17 +280,17 @@ func TestJournalQuarantine(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			file := filepath.Join(dir, "journal")
-			if err := test.make(file); err != nil {
+			if err := test.create(file); err != nil {
 				t.Fatal(err)
 			}
 			before, _ := os.ReadFile(file)
-			var damaged *CorruptError
-			if _, err := JournalDir(dir).Load(); !errors.As(err, &damaged) || damaged.File != file ||
-				!strings.Contains(damaged.Reason, test.wantErr) {
+			var corrupt *CorruptError
+			if _, err := JournalDir(dir).Load(); !errors.As(err, &corrupt) || corrupt.File != file ||
+				!strings.Contains(corrupt.Reason, test.wantErr) {
 				t.Fatalf("got error %v, want a CorruptError containing %q", err, test.wantErr)
 			}
-			o, logs := idleOptions(dir)
-			s, err := New(o)
+			opts, logs := idleOptions(dir)
+			s, err := New(opts)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -310,7 +306,7 @@ func TestJournalQuarantine(t *testing.T) {
 				t.Error("quarantined file differs from the original")
 			}
 			if all := logs.All(); len(all) != 1 || !strings.Contains(fmt.Sprint(all[0].ContextMap()["error"]),
-				damaged.Error()) || !strings.Contains(damaged.Error(), "is corrupt: "+damaged.Reason) {
+				corrupt.Error()) || !strings.Contains(corrupt.Error(), "is corrupt: "+corrupt.Reason) {
 				t.Errorf("unexpected logs: %v", all)
 			}
 		})
@@ -325,8 +321,8 @@ func TestJournalQuarantineOverwrites(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "journal"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		o, _ := idleOptions(dir)
-		if _, err := New(o); err != nil {
+		opts, _ := idleOptions(dir)
+		if _, err := New(opts); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -338,31 +334,31 @@ func TestJournalQuarantineOverwrites(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := JournalDir(dir).Load(); err == nil || strings.Contains(err.Error(), "exceeds the limit") {
-		t.Error(err)
+		t.Errorf("Load() = %v, want an error other than the size limit", err)
 	}
 }
 
 // TestJournalMaxSize verifies that a journal with MaxReleases releases and 1,000 live pods can be loaded.
 func TestJournalMaxSize(t *testing.T) {
-	j := podip.Checkpoint{BootID: "b"}
+	checkpoint := podip.Checkpoint{BootID: "b"}
 	a, b := testutil.IP("10.0.0.0"), testutil.IP("fd00:1111:2222:3333:4444:5555:6666:0")
 	for i := range podip.MaxReleases + 1000 {
 		a, b = a.Next(), b.Next()
-		j.Pods = append(j.Pods, podip.PodRecord{
+		checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{
 			PodRef: podip.PodRef{Namespace: strings.Repeat("n", 63), Name: strings.Repeat("p", 253),
 				UID: fmt.Sprint("01234567-0123-0123-0123-0123456789ab", i)}, PrimaryIPs: []netip.Addr{a},
 			SecondaryIPs: []netip.Addr{b},
 		})
 	}
-	if text := formatJournal(j); len(text) > maxJournalBytes/2 {
+	if text := formatJournal(checkpoint); len(text) > maxJournalBytes/2 {
 		t.Errorf("journal has %d bytes, want at most half of maxJournalBytes", len(text))
 	}
 	d := JournalDir(t.TempDir())
-	if err := d.Save(j); err != nil {
+	if err := d.Save(checkpoint); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, j) {
-		t.Error(err)
+	if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, checkpoint) {
+		t.Errorf("Load() returned %d pods and error %v, want the %d saved pods", len(got.Pods), err, len(checkpoint.Pods))
 	}
 }
 
@@ -370,19 +366,19 @@ func TestJournalMaxSize(t *testing.T) {
 func TestJournalFromPreviousBoot(t *testing.T) {
 	for boot, releases := range map[string]int{"8c0b1f6e": 3, "another": 0, "": 3} {
 		dir := t.TempDir()
-		j := sampleCheckpoint()
-		j.BootID = boot
-		if err := JournalDir(dir).Save(j); err != nil {
+		checkpoint := sampleCheckpoint()
+		checkpoint.BootID = boot
+		if err := JournalDir(dir).Save(checkpoint); err != nil {
 			t.Fatal(err)
 		}
-		o, logs := idleOptions(dir)
-		s, err := New(o)
+		opts, logs := idleOptions(dir)
+		s, err := New(opts)
 		if err != nil {
 			t.Fatal(err)
 		}
 		s.MarkSynced()
 		if got := len(s.Releases()); got != releases {
-			t.Errorf("boot ID %q: unexpected release count %d", boot, got)
+			t.Errorf("boot ID %q: got %d releases, want %d", boot, got, releases)
 		}
 		if reported := logs.FilterMessageSnippet("from a previous boot").Len(); (reported == 1) != (releases == 0) {
 			t.Errorf("boot ID %q: unexpected log count %d", boot, reported)
@@ -399,8 +395,8 @@ func TestJournalDirErrors(t *testing.T) {
 	}
 	d := JournalDir(filepath.Join(file, "unstale"))
 	_, loadErr := d.Load()
-	var damaged *CorruptError
-	if loadErr == nil || errors.As(loadErr, &damaged) || !strings.HasPrefix(loadErr.Error(), "read the journal: ") ||
+	var corrupt *CorruptError
+	if loadErr == nil || errors.As(loadErr, &corrupt) || !strings.HasPrefix(loadErr.Error(), "read the journal: ") ||
 		!strings.Contains(loadErr.Error(), "check kernel.stateDir") {
 		t.Errorf("unexpected Load error: %v", loadErr)
 	}
@@ -408,8 +404,8 @@ func TestJournalDirErrors(t *testing.T) {
 		!strings.Contains(err.Error(), "check kernel.stateDir and its disk") {
 		t.Errorf("unexpected Save error: %v", err)
 	}
-	o, _ := idleOptions(string(d))
-	if s, err := New(o); err == nil || s != nil || err.Error() != loadErr.Error() {
+	opts, _ := idleOptions(string(d))
+	if s, err := New(opts); err == nil || s != nil || err.Error() != loadErr.Error() {
 		t.Errorf("New() = %v, want the Load error", err)
 	}
 	// The temporary file cannot be created.
@@ -418,31 +414,31 @@ func TestJournalDirErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := d.Save(podip.Checkpoint{}); err == nil || !strings.Contains(err.Error(), "journal.new") {
-		t.Error(err)
+		t.Errorf("Save() = %v, want an error about journal.new", err)
 	}
-	if j, err := d.Load(); err != nil || !reflect.DeepEqual(j, sampleCheckpoint()) {
-		t.Errorf("unexpected journal %+v, error %v", j, err)
+	if checkpoint, err := d.Load(); err != nil || !reflect.DeepEqual(checkpoint, sampleCheckpoint()) {
+		t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 	}
 	// A corrupt journal cannot be quarantined.
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, "journal"), nil, 0o600),
 		os.MkdirAll(filepath.Join(dir, "journal.damaged", "x"), 0o700)); err != nil {
 		t.Fatal(err)
 	}
-	o, _ = idleOptions(dir)
-	if _, err := New(o); err == nil || !strings.HasPrefix(err.Error(), "quarantine corrupt journal: ") {
-		t.Error(err)
+	opts, _ = idleOptions(dir)
+	if _, err := New(opts); err == nil || !strings.HasPrefix(err.Error(), "quarantine corrupt journal: ") {
+		t.Errorf("New() = %v, want a quarantine error", err)
 	}
 }
 
 // nthCheckpoint returns the nth checkpoint that TestJournalWriter saves. Consecutive checkpoints differ in size.
 func nthCheckpoint(n int) podip.Checkpoint {
-	j := podip.Checkpoint{BootID: strconv.Itoa(n), Pods: []podip.PodRecord{}} // Load returns a non-nil slice for an empty journal
+	checkpoint := podip.Checkpoint{BootID: strconv.Itoa(n), Pods: []podip.PodRecord{}} // Load returns a non-nil slice for an empty journal
 	for i := range n * 7 % 120 {
-		j.Pods = append(j.Pods, podip.PodRecord{PodRef: podip.PodRef{Namespace: "ns", Name: fmt.Sprint("pod-", n),
+		checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{PodRef: podip.PodRef{Namespace: "ns", Name: fmt.Sprint("pod-", n),
 			UID: fmt.Sprint(i)},
 			PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(n), byte(i)})}})
 	}
-	return j
+	return checkpoint
 }
 
 const journalWriterDir = "UNSTALE_TEST_JOURNAL_WRITER"
@@ -487,13 +483,13 @@ func TestJournalSurvivesKill(t *testing.T) {
 			_, _ = fmt.Sscanf(lines.Text(), "saved %d", &acked)
 		}
 		_ = c.Wait() // always fails after Kill
-		j, err := JournalDir(dir).Load()
+		checkpoint, err := JournalDir(dir).Load()
 		if err != nil {
 			t.Fatalf("kill %d: %v", i, err)
 		}
-		n, err := strconv.Atoi(j.BootID)
-		if err != nil || n < acked || n > acked+1 || !reflect.DeepEqual(j, nthCheckpoint(n)) {
-			t.Fatalf("kill %d: last acknowledged save is %d, got save %s with %d pods", i, acked, j.BootID, len(j.Pods))
+		n, err := strconv.Atoi(checkpoint.BootID)
+		if err != nil || n < acked || n > acked+1 || !reflect.DeepEqual(checkpoint, nthCheckpoint(n)) {
+			t.Fatalf("kill %d: last acknowledged save is %d, got save %s with %d pods", i, acked, checkpoint.BootID, len(checkpoint.Pods))
 		}
 		found[n-acked]++
 		for _, name := range journalFiles(t, dir) {
@@ -507,15 +503,15 @@ func TestJournalSurvivesKill(t *testing.T) {
 
 // TestFormatTrackerCheckpoint verifies that the journal lists only pods that hold or released an IP, in a stable order.
 func TestFormatTrackerCheckpoint(t *testing.T) {
-	o := podip.NewTracker(podip.Checkpoint{})
+	tracker := podip.NewTracker(podip.Checkpoint{})
 	for _, line := range []string{"C run 10.0.0.3 fd00::3", "A run stopped grace=5s 10.0.0.2 10.0.0.1", "B run",
 		"H host run 10.0.0.9"} {
 		fields := strings.Fields(line)
-		o.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
+		tracker.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
 	}
-	o.Update(testutil.ParsePod("A", strings.Fields("run stopped grace=5s 10.0.0.2")), testutil.Epoch)
-	o.Delete("C", testutil.Epoch)
-	_, got, _ := strings.Cut(string(formatJournal(o.Checkpoint("b"))), "\n")
+	tracker.Update(testutil.ParsePod("A", strings.Fields("run stopped grace=5s 10.0.0.2")), testutil.Epoch)
+	tracker.Delete("C", testutil.Epoch)
+	_, got, _ := strings.Cut(string(formatJournal(tracker.Checkpoint("b"))), "\n")
 	want := `{"boot": "b", "pods": [
 {"namespace":"ns","name":"a","uid":"A","addresses":["10.0.0.2"],"others":["10.0.0.1"],"graceSeconds":5,"stopped":true,"identity":{"namespace":"ns"}},
 {"namespace":"ns","name":"c","uid":"C","addresses":["10.0.0.3"],"others":["fd00::3"],"graceSeconds":30,"stopped":false,"identity":{"namespace":"ns"}}

@@ -16,94 +16,94 @@ import (
 
 // TestScrubShutdown verifies that cancellation finishes the removal in progress and starts no new ones.
 func TestScrubShutdown(t *testing.T) {
-	withFixture(t, "t, u", func(s *fixture) {
+	withFixture(t, "t, u", func(f *fixture) {
 		prepare := func() {
-			s.updatePods("A run 10.0.0.1")
-			s.tables["t"].put("10.0.0.1")
-			s.tables["u"].put("10.0.0.1")
-			s.updatePods("A run")
+			f.updatePods("A run 10.0.0.1")
+			f.tables["t"].put("10.0.0.1")
+			f.tables["u"].put("10.0.0.1")
+			f.updatePods("A run")
 		}
 		prepare()
-		s.tables["t"].beforeRead = func(ctx context.Context) error { s.cancel(); return ctx.Err() }
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "10.0.0.1")
-		s.expectEntries("u", "10.0.0.1")
-		s.shutDown()
-		if got := s.drainRequests(); got != "" {
-			t.Errorf("unexpected API requests: %s", got)
+		f.tables["t"].beforeRead = func(ctx context.Context) error { f.cancel(); return ctx.Err() }
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "10.0.0.1")
+		f.expectEntries("u", "10.0.0.1")
+		f.shutDown()
+		if got := f.drainRequests(); got != "" {
+			t.Errorf("got API requests %q, want none", got)
 		}
-		if _, reported := s.lastFinding("u", "10.0.0.1"); reported {
+		if _, reported := f.lastFinding("u", "10.0.0.1"); reported {
 			t.Error("an interrupted sweep was reported")
 		}
-		s.tables["t"].beforeRead = nil
+		f.tables["t"].beforeRead = nil
 
-		s.start()
-		s.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		s.MarkSynced()
-		s.configure()
-		s.expectReleases("A 10.0.0.1") // loaded from the journal
-		s.tables["t"].afterRemove = func(context.Context) error { s.cancel(); s.setAPIPods("B run 10.0.0.1"); return nil }
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "10.0.0.1") // restored
-		s.expectEntries("u", "10.0.0.1") // not attempted
-		s.shutDown()
-		s.deleteAPIPods("B")
+		f.start()
+		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
+		f.MarkSynced()
+		f.configure()
+		f.expectReleases("A 10.0.0.1") // loaded from the journal
+		f.tables["t"].afterRemove = func(context.Context) error { f.cancel(); f.setAPIPods("B run 10.0.0.1"); return nil }
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "10.0.0.1") // restored
+		f.expectEntries("u", "10.0.0.1") // not attempted
+		f.shutDown()
+		f.deleteAPIPods("B")
 
-		s.start()
-		s.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		s.MarkSynced()
-		s.configure()
-		s.tables["t"].afterRemove = func(context.Context) error { s.cancel(); return nil }
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "")
-		s.expectEntries("u", "10.0.0.1")
-		s.shutDown()
+		f.start()
+		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
+		f.MarkSynced()
+		f.configure()
+		f.tables["t"].afterRemove = func(context.Context) error { f.cancel(); return nil }
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "")
+		f.expectEntries("u", "10.0.0.1")
+		f.shutDown()
 
-		s.start()
-		s.tables["t"].put("10.0.0.1")
-		s.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		s.MarkSynced()
-		s.configure()
-		s.tables["t"].beforeRemove = func(ctx context.Context) error { s.cancel(); return ctx.Err() }
-		s.tables["t"].afterRemove = nil
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "") // a removal in progress is not canceled
-		s.expectEntries("u", "10.0.0.1")
-		s.shutDown()
+		f.start()
+		f.tables["t"].put("10.0.0.1")
+		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
+		f.MarkSynced()
+		f.configure()
+		f.tables["t"].beforeRemove = func(ctx context.Context) error { f.cancel(); return ctx.Err() }
+		f.tables["t"].afterRemove = nil
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "") // a removal in progress is not canceled
+		f.expectEntries("u", "10.0.0.1")
+		f.shutDown()
 
-		s.start() // the next agent removes the remaining entry
-		s.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		s.MarkSynced()
-		s.configure()
-		s.wait(10 * time.Second)
-		s.expectEntries("u", "")
+		f.start() // the next agent removes the remaining entry
+		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
+		f.MarkSynced()
+		f.configure()
+		f.wait(10 * time.Second)
+		f.expectEntries("u", "")
 	})
 }
 
 // TestScrubTableBlocks verifies that a blocked table does not block pod updates or journal writes.
 func TestScrubTableBlocks(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
-		s.tables["t"].beforeRead = func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
-		s.updatePods("A run")
-		s.wait(15 * time.Second)
-		s.updatePods("B run 10.0.0.2")
-		s.deletePods("B")
-		s.configure()
-		s.expectReleases("A 10.0.0.1, B 10.0.0.2")
-		s.wait(time.Second)
-		if j, err := JournalDir(s.dir).Load(); err != nil || len(j.Pods) != 2 {
-			t.Errorf("unexpected journal %+v, error %v", j, err)
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.tables["t"].beforeRead = func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+		f.updatePods("A run")
+		f.wait(15 * time.Second)
+		f.updatePods("B run 10.0.0.2")
+		f.deletePods("B")
+		f.configure()
+		f.expectReleases("A 10.0.0.1, B 10.0.0.2")
+		f.wait(time.Second)
+		if checkpoint, err := JournalDir(f.dir).Load(); err != nil || len(checkpoint.Pods) != 2 {
+			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 		}
-		s.shutDown()
-		s.tables["t"].beforeRead = nil
-		s.start()
-		s.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		s.MarkSynced()
-		s.configure()
-		s.wait(time.Minute)
-		s.expectEntries("t", "")
+		f.shutDown()
+		f.tables["t"].beforeRead = nil
+		f.start()
+		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
+		f.MarkSynced()
+		f.configure()
+		f.wait(time.Minute)
+		f.expectEntries("t", "")
 	})
 }
 
@@ -117,28 +117,28 @@ func TestScrubWaitsForSync(t *testing.T) {
 		t.Fatal(err)
 	}
 	synctest.Test(t, func(t *testing.T) {
-		s := newFixture(t, dir, "")
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
-		s.start()
-		s.configure()
-		s.updatePods("B run 10.0.0.2")
-		s.updatePods("B run")
-		s.wait(time.Hour)
-		s.shutDown()
-		s.expectEntries("t", "10.0.0.1 10.0.0.2")
-		if got := s.drainSweepTimes() + s.drainRequests(); got != "" {
-			t.Errorf("unexpected result: %v", got)
+		f := newFixture(t, dir, "")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.start()
+		f.configure()
+		f.updatePods("B run 10.0.0.2")
+		f.updatePods("B run")
+		f.wait(time.Hour)
+		f.shutDown()
+		f.expectEntries("t", "10.0.0.1 10.0.0.2")
+		if got := f.drainSweepTimes() + f.drainRequests(); got != "" {
+			t.Errorf("got sweeps or API requests before the initial sync: %s", got)
 		}
-		if j, err := JournalDir(dir).Load(); err != nil || fmt.Sprint(j) != fmt.Sprint(before) {
-			t.Errorf("unexpected journal %+v, error %v", j, err)
+		if checkpoint, err := JournalDir(dir).Load(); err != nil || fmt.Sprint(checkpoint) != fmt.Sprint(before) {
+			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 		}
-		s.start()
-		s.configure()
-		s.UpdatePod(testutil.ParsePod("B", []string{"run"}))
-		s.MarkSynced()
-		s.wait(30 * time.Second)
-		s.expectEntries("t", "10.0.0.2") // B's IP was never journaled
-		s.shutDown()
+		f.start()
+		f.configure()
+		f.UpdatePod(testutil.ParsePod("B", []string{"run"}))
+		f.MarkSynced()
+		f.wait(30 * time.Second)
+		f.expectEntries("t", "10.0.0.2") // B's IP was never journaled
+		f.shutDown()
 	})
 }
 
@@ -158,101 +158,102 @@ func TestScrubAfterCrash(t *testing.T) {
 			"10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFixture(t, "", func(s *fixture) {
-				s.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "D run 10.0.0.4")
-				s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4")
-				s.wait(time.Second)
-				kept := testutil.Must(os.ReadFile(filepath.Join(s.dir, journalName)))
-				s.shutDown()
+			withFixture(t, "", func(f *fixture) {
+				f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "D run 10.0.0.4")
+				f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4")
+				f.wait(time.Second)
+				kept := testutil.Must(os.ReadFile(filepath.Join(f.dir, journalName)))
+				f.shutDown()
 				// Simulate a crash by undoing the save on shutdown.
-				testutil.NoError(t, os.WriteFile(filepath.Join(s.dir, journalName), kept, 0o600))
-				test.journal(t, filepath.Join(s.dir, journalName))
-				s.deleteAPIPods("D")
-				s.start()
-				s.updatePods("A run", "B run 10.0.0.2")
-				s.MarkSynced()
-				s.configure()
-				s.wait(time.Hour)
-				s.expectEntries("t", test.want)
+				testutil.NoError(t, os.WriteFile(filepath.Join(f.dir, journalName), kept, 0o600))
+				test.journal(t, filepath.Join(f.dir, journalName))
+				f.deleteAPIPods("D")
+				f.start()
+				f.updatePods("A run", "B run 10.0.0.2")
+				f.MarkSynced()
+				f.configure()
+				f.wait(time.Hour)
+				f.expectEntries("t", test.want)
 			})
 		})
 	}
 }
 
+// changeBootID rewrites a journal file as if it had been saved before a reboot.
 func changeBootID(t *testing.T, file string) {
 	d := JournalDir(filepath.Dir(file))
-	j, err := d.Load()
+	checkpoint, err := d.Load()
 	testutil.NoError(t, err)
-	j.BootID = "another"
-	testutil.NoError(t, d.Save(j))
+	checkpoint.BootID = "another"
+	testutil.NoError(t, d.Save(checkpoint))
 }
 
 // TestScrubSavesJournal verifies that saves are rate-limited, and that a failure is retried and logged once.
 func TestScrubSavesJournal(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
+	withFixture(t, "", func(f *fixture) {
 		written := func() string {
-			j, err := JournalDir(s.dir).Load()
+			checkpoint, err := JournalDir(f.dir).Load()
 			testutil.NoError(t, err)
 			var uids []string
-			for _, p := range j.Pods {
+			for _, p := range checkpoint.Pods {
 				uids = append(uids, p.UID)
 			}
 			return strings.Join(uids, " ")
 		}
-		s.wait(time.Minute)
-		s.updatePods("A run 10.0.0.1")
+		f.wait(time.Minute)
+		f.updatePods("A run 10.0.0.1")
 		synctest.Wait()
 		if got := written(); got != "A" {
 			t.Errorf("got pods %q after the first update, want A", got)
 		}
-		s.updatePods("B run 10.0.0.2")
-		s.wait(saveInterval - 1)
-		s.updatePods("C run 10.0.0.3")
+		f.updatePods("B run 10.0.0.2")
+		f.wait(saveInterval - 1)
+		f.updatePods("C run 10.0.0.3")
 		if got := written(); got != "A" {
 			t.Errorf("got pods %q before saveInterval, want A", got)
 		}
-		s.wait(1)
+		f.wait(1)
 		if got := written(); got != "A B C" {
 			t.Errorf("got pods %q after saveInterval, want A to C", got)
 		}
-		s.wait(time.Minute)
-		testutil.NoError(t, os.Mkdir(filepath.Join(s.dir, "journal.new"), 0o700)) // makes saves fail
-		s.updatePods("D run 10.0.0.4")
-		s.wait(time.Minute)
-		s.updatePods("E run 10.0.0.5")
-		s.wait(time.Minute)
+		f.wait(time.Minute)
+		testutil.NoError(t, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700)) // makes saves fail
+		f.updatePods("D run 10.0.0.4")
+		f.wait(time.Minute)
+		f.updatePods("E run 10.0.0.5")
+		f.wait(time.Minute)
 		if got := written(); got != "A B C" {
 			t.Errorf("got pods %q while saves fail, want A to C", got)
 		}
-		if n := s.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 1 {
+		if n := f.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 1 {
 			t.Errorf("failure logged %d times, want 1", n)
 		}
-		testutil.NoError(t, os.Remove(filepath.Join(s.dir, "journal.new")))
-		s.wait(recheckInterval)
+		testutil.NoError(t, os.Remove(filepath.Join(f.dir, "journal.new")))
+		f.wait(recheckInterval)
 		if got := written(); got != "A B C D E" {
 			t.Errorf("got pods %q after the retry, want A to E", got)
 		}
-		testutil.NoError(t, os.Mkdir(filepath.Join(s.dir, "journal.new"), 0o700))
-		s.updatePods("F run 10.0.0.6")
-		s.wait(time.Second)
-		if n := s.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 2 {
+		testutil.NoError(t, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700))
+		f.updatePods("F run 10.0.0.6")
+		f.wait(time.Second)
+		if n := f.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 2 {
 			t.Errorf("failure logged %d times, want 2", n)
 		}
-		testutil.NoError(t, os.Remove(filepath.Join(s.dir, "journal.new")))
-		s.updatePods("G run 10.0.0.7")
+		testutil.NoError(t, os.Remove(filepath.Join(f.dir, "journal.new")))
+		f.updatePods("G run 10.0.0.7")
 		synctest.Wait()
-		s.updatePods("H run 10.0.0.8")
-		s.shutDown() // saves the journal
+		f.updatePods("H run 10.0.0.8")
+		f.shutDown() // saves the journal
 		if got := written(); got != "A B C D E F G H" {
 			t.Errorf("got pods %q after shutdown, want A to H", got)
 		}
-		testutil.NoError(t, os.Remove(filepath.Join(s.dir, journalName)))
-		s.start() // no changes to save
-		s.MarkSynced()
-		s.configure()
-		s.wait(time.Minute)
-		s.shutDown()
-		if names := journalFiles(t, s.dir); len(names) != 0 {
+		testutil.NoError(t, os.Remove(filepath.Join(f.dir, journalName)))
+		f.start() // no changes to save
+		f.MarkSynced()
+		f.configure()
+		f.wait(time.Minute)
+		f.shutDown()
+		if names := journalFiles(t, f.dir); len(names) != 0 {
 			t.Errorf("got files %v, want none", names)
 		}
 	})
@@ -260,30 +261,30 @@ func TestScrubSavesJournal(t *testing.T) {
 
 // TestScrubSavesJournalOnShutdown verifies that a failed save is retried on shutdown.
 func TestScrubSavesJournalOnShutdown(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.wait(time.Minute)
-		testutil.NoError(t, os.Mkdir(filepath.Join(s.dir, "journal.new"), 0o700))
-		s.updatePods("A run 10.0.0.1")
-		s.wait(time.Second)
-		testutil.NoError(t, os.Remove(filepath.Join(s.dir, "journal.new")))
-		s.shutDown()
-		if j, err := JournalDir(s.dir).Load(); err != nil || len(j.Pods) != 1 {
-			t.Errorf("unexpected journal %+v, error %v", j, err)
+	withFixture(t, "", func(f *fixture) {
+		f.wait(time.Minute)
+		testutil.NoError(t, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700))
+		f.updatePods("A run 10.0.0.1")
+		f.wait(time.Second)
+		testutil.NoError(t, os.Remove(filepath.Join(f.dir, "journal.new")))
+		f.shutDown()
+		if checkpoint, err := JournalDir(f.dir).Load(); err != nil || len(checkpoint.Pods) != 1 {
+			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 		}
 	})
 }
 
 // TestScrubSavesCompletedReleases verifies that completed releases are dropped from the journal.
 func TestScrubSavesCompletedReleases(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.updatePods("A run terminating stopped 10.0.0.1")
-		s.deletePods("A")
-		s.wait(20 * time.Second)
-		s.expectReleases("")
-		s.wait(time.Second)
-		if j, err := JournalDir(s.dir).Load(); err != nil || len(j.Pods) != 0 {
-			t.Errorf("unexpected journal %+v, error %v", j, err)
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.updatePods("A run terminating stopped 10.0.0.1")
+		f.deletePods("A")
+		f.wait(20 * time.Second)
+		f.expectReleases("")
+		f.wait(time.Second)
+		if checkpoint, err := JournalDir(f.dir).Load(); err != nil || len(checkpoint.Pods) != 0 {
+			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 		}
 	})
 }

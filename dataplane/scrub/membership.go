@@ -11,12 +11,13 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// Membership names a rule that computes exactly which sets a writer adds a pod to.
+// Membership names a rule that computes the sets that a writer adds a pod to, from the pod's namespace, labels and ports.
 type Membership string
 
 // AzureNPM is the membership rule of Azure Network Policy Manager v2 on Linux.
 const AzureNPM Membership = "AzureNPM"
 
+// membershipRules maps each rule to a function that visits all set members of a pod.
 var membershipRules = map[Membership]func(*podip.Identity, func(setMember)){AzureNPM: visitAzureNPMMembers}
 
 // setMember identifies an ipset entry independently of its IP.
@@ -45,8 +46,8 @@ type membershipKey struct {
 	identity *podip.Identity
 }
 
-// belongs reports whether the writer would create e for a pod with the given identity and the entry's IP. It returns
-// false if the rule is unknown or the identity is nil.
+// belongs reports whether, under the given rule, a pod with this identity is a member of the set of e. It returns false if
+// the rule is unknown or the identity is nil.
 func (c *membershipCache) belongs(rule Membership, identity *podip.Identity, e *dataplane.Entry) bool {
 	visitMembers := membershipRules[rule]
 	if visitMembers == nil || identity == nil {
@@ -68,7 +69,8 @@ func (c *membershipCache) belongs(rule Membership, identity *podip.Identity, e *
 	return c.members[key][setMember{e.Table, port}]
 }
 
-// visitAzureNPMMembers follows the v2 pod controller of Azure/azure-container-networking at cbd7560c.
+// visitAzureNPMMembers calls visit for each set that Azure NPM adds the pod to: one for its namespace, two for each label
+// and one for each named port. It follows the v2 pod controller of Azure/azure-container-networking at commit cbd7560c.
 func visitAzureNPMMembers(pod *podip.Identity, visit func(setMember)) {
 	add := func(name, port string) {
 		for _, set := range azureNPMSetNames(name) {

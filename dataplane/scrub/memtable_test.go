@@ -43,8 +43,8 @@ func newMemTable(t errorReporter, name string, entries ...dataplane.Entry) *memT
 
 // newEntry returns an ipset-style entry. text is "<ip>" or "<ip>,<suffix>".
 func newEntry(table, text string) dataplane.Entry {
-	address, _, _ := strings.Cut(text, ",")
-	return dataplane.Entry{Table: table, IP: netip.MustParseAddr(address), Text: text, Key: []byte(text),
+	ip, _, _ := strings.Cut(text, ",")
+	return dataplane.Entry{Table: table, IP: netip.MustParseAddr(ip), Text: text, Key: []byte(text),
 		Value: []byte("v1")}
 }
 
@@ -73,7 +73,7 @@ func (m *memTable) remove(text string) {
 func (m *memTable) modifyValue(text string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if e, has := m.entries[text]; has {
+	if e, ok := m.entries[text]; ok {
 		e.Value = append(slices.Clone(e.Value), '\'')
 		m.entries[text] = e
 	}
@@ -88,8 +88,8 @@ func (m *memTable) setReadErr(err error) {
 func (m *memTable) has(text string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	_, has := m.entries[text]
-	return has
+	_, ok := m.entries[text]
+	return ok
 }
 
 // entryTexts returns the entries, sorted and space-separated.
@@ -132,7 +132,7 @@ func (m *memTable) beginCall(ctx context.Context, hook func(context.Context) err
 	return done, hook(ctx)
 }
 
-func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, found func(dataplane.Entry)) error {
+func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	done, err := m.beginCall(ctx, m.beforeRead)
 	defer done()
 	if err != nil {
@@ -142,7 +142,7 @@ func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, found f
 	defer m.mu.Unlock()
 	for _, text := range slices.Sorted(maps.Keys(m.entries)) {
 		if e := m.entries[text]; filter.Has(e.IP) {
-			found(e)
+			visit(e)
 		}
 	}
 	return m.readErr
@@ -154,16 +154,16 @@ func (m *memTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 	m.mu.Lock()
 	var outcomes []dataplane.Outcome
 	for _, e := range entries {
-		now, has := m.entries[e.Text]
+		current, ok := m.entries[e.Text]
 		failure := m.removeErrs[e.Text]
 		switch {
 		case err != nil:
 			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Failed, Err: err})
 		case failure != nil:
 			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Failed, Err: failure})
-		case !has:
+		case !ok:
 			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.NotFound})
-		case !bytes.Equal(now.Value, e.Value):
+		case !bytes.Equal(current.Value, e.Value):
 			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Conflict})
 		default:
 			delete(m.entries, e.Text)
@@ -186,7 +186,7 @@ func (m *memTable) Restore(ctx context.Context, entries []dataplane.Entry) error
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range entries {
-		if _, has := m.entries[e.Text]; !has {
+		if _, ok := m.entries[e.Text]; !ok {
 			m.entries[e.Text] = e
 		}
 	}
@@ -204,17 +204,17 @@ func TestMemTable(t *testing.T) {
 		}
 		return texts
 	}
-	if got := fmt.Sprint(read(nil), read(dataplane.NewIPFilter()),
-		read(dataplane.NewIPFilter(netip.MustParseAddr("10.0.0.1")))); got != "[10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 fd00::1] [] [10.0.0.1 10.0.0.1,tcp:80]" {
-		t.Errorf("unexpected result: %v", got)
+	got := fmt.Sprint(read(nil), read(dataplane.NewIPFilter()), read(dataplane.NewIPFilter(netip.MustParseAddr("10.0.0.1"))))
+	if want := "[10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 fd00::1] [] [10.0.0.1 10.0.0.1,tcp:80]"; got != want {
+		t.Errorf("got entries %s, want %s", got, want)
 	}
 	entries := []dataplane.Entry{newEntry("t", "10.0.0.1"), newEntry("t", "10.0.0.1,tcp:80"), newEntry("t", "10.0.0.2"),
 		newEntry("t", "10.0.0.9")}
 	m.modifyValue("10.0.0.1,tcp:80")
 	m.removeErrs["10.0.0.2"] = errors.New("busy")
-	if got := fmt.Sprint(m.Remove(t.Context(),
-		entries)); got != "[{Removed <nil>} {WasChanged <nil>} {Failed busy} {AlreadyGone <nil>}]" {
-		t.Errorf("unexpected result: %v", got)
+	got = fmt.Sprint(m.Remove(t.Context(), entries))
+	if want := "[{Removed <nil>} {Conflict <nil>} {Failed busy} {NotFound <nil>}]"; got != want {
+		t.Errorf("Remove() = %s, want %s", got, want)
 	}
 	if err := m.Restore(t.Context(), entries); err != nil {
 		t.Error(err)

@@ -32,14 +32,15 @@ type podEvent struct {
 
 // savedPod is the pod state that survives an agent restart.
 type savedPod struct {
-	grace   time.Duration
-	stopped bool
-	ips     map[netip.Addr]savedIP
+	gracePeriod time.Duration
+	stopped     bool
+	ips         map[netip.Addr]savedIP
 }
 
+// savedIP is an IP in the journal.
 type savedIP struct {
 	primary      bool // see ownership
-	maybePrimary bool
+	maybePrimary bool // see ownership
 	certain      bool // false if the journal may have dropped the IP
 }
 
@@ -51,15 +52,15 @@ type ownership struct {
 	deletedAt    time.Time // when the pod's deletion was observed
 	primary      bool      // the IP was always the pod's primary IP
 	maybePrimary bool      // an agent with incomplete history may consider the IP primary
-	certain      bool
-	unconfirmed  bool // released before the last restart, and not confirmed since
+	certain      bool      // the agent is known to track the IP; false if its journal may have dropped it
+	unconfirmed  bool      // released before the last restart, and not confirmed since
 }
 
 // readyAt returns the earliest removal time. With a container runtime, only the grace period applies.
-func (s *ownership) readyAt(grace time.Duration, hasRuntime bool) time.Time {
-	at := s.since.Add(grace)
-	if s.until.After(at) && !hasRuntime {
-		return s.until
+func (state *ownership) readyAt(gracePeriod time.Duration, hasRuntime bool) time.Time {
+	at := state.since.Add(gracePeriod)
+	if state.until.After(at) && !hasRuntime {
+		return state.until
 	}
 	return at
 }
@@ -78,6 +79,7 @@ func (m *model) observeDelete(uid string, at time.Time) {
 	m.addEvent(uid, podEvent{at: at, deleted: true})
 }
 
+// addEvent appends an event to the history of a pod, unless the pod was already deleted.
 func (m *model) addEvent(uid string, event podEvent) {
 	p := m.ensurePod(uid)
 	if n := len(p.events); n > 0 && p.events[n-1].deleted {
@@ -95,22 +97,22 @@ func (m *model) markSynced(at time.Time) {
 	}
 }
 
-// ownershipOf replays the pod's events for one IP.
-func (p *modelPod) ownershipOf(a netip.Addr, grace time.Duration) ownership {
-	var s ownership
-	if r, has := p.saved.ips[a]; has {
-		s = ownership{kind: "held", primary: r.primary, maybePrimary: r.maybePrimary, certain: true}
+// ownershipOf replays the pod's events to determine whether it holds or has released ip, and since when.
+func (p *modelPod) ownershipOf(ip netip.Addr, gracePeriod time.Duration) ownership {
+	var state ownership
+	if r, ok := p.saved.ips[ip]; ok {
+		state = ownership{kind: "held", primary: r.primary, maybePrimary: r.maybePrimary, certain: true}
 		if !r.certain { // already released, whether or not the journal still lists it
-			s = ownership{kind: "released", primary: r.primary, maybePrimary: true, unconfirmed: true}
+			state = ownership{kind: "released", primary: r.primary, maybePrimary: true, unconfirmed: true}
 		}
 	}
 	release := func(at time.Time) {
-		if s.kind == "held" || s.kind == "sandboxLost" {
-			s.kind, s.since = "released", at
+		if state.kind == "held" || state.kind == "sandboxLost" {
+			state.kind, state.since = "released", at
 		}
 	}
-	terminationGrace, stopped := p.saved.grace, p.saved.stopped
-	alive, known := len(p.saved.ips) > 0, false // possibly and definitely observed alive
+	terminationGrace, stopped := p.saved.gracePeriod, p.saved.stopped
+	alive, known := len(p.saved.ips) > 0, false // whether the agent may have, and definitely has, seen the pod active
 	for _, r := range p.saved.ips {
 		known = known || r.certain
 	}
@@ -118,33 +120,33 @@ func (p *modelPod) ownershipOf(a netip.Addr, grace time.Duration) ownership {
 		inconclusive := len(event.pod.IPs) == 0 && event.pod.Phase != podip.PodRunning &&
 			event.pod.Phase != podip.PodSucceeded &&
 			event.pod.Phase != podip.PodFailed && !event.pod.Terminating
-		s.unconfirmed = s.unconfirmed && !event.deleted && inconclusive
-		position := slices.Index(event.pod.IPs, a)
+		state.unconfirmed = state.unconfirmed && !event.deleted && inconclusive
+		position := slices.Index(event.pod.IPs, ip)
 		terminal := event.pod.Phase == podip.PodSucceeded || event.pod.Phase == podip.PodFailed
 		switch {
 		case event.deleted:
-			s.deletedAt = event.at
+			state.deletedAt = event.at
 			// An IP missing for less than the grace period may be a transient status error.
-			transient := s.kind == "released" && event.at.Before(s.since.Add(grace))
-			if (s.kind == "held" || s.kind == "sandboxLost" || transient) && !stopped {
-				s.until = event.at.Add(terminationGrace + 30*time.Second)
+			transient := state.kind == "released" && event.at.Before(state.since.Add(gracePeriod))
+			if (state.kind == "held" || state.kind == "sandboxLost" || transient) && !stopped {
+				state.until = event.at.Add(terminationGrace + 30*time.Second)
 			}
 			release(event.at)
 		case event.pod.HostNetwork:
 		case terminal:
-			if s.kind == "" && alive && position >= 0 { // the IP was first reported in a terminal phase
-				s = ownership{kind: "held", primary: position == 0, maybePrimary: position == 0, certain: known}
+			if state.kind == "" && alive && position >= 0 { // the IP was first reported in a terminal phase
+				state = ownership{kind: "held", primary: position == 0, maybePrimary: position == 0, certain: known}
 			}
 			release(event.at)
 		case position >= 0:
-			was := s
-			s = ownership{kind: "held", certain: true}
-			s.primary = position == 0 && (was.kind == "" || was.primary)
-			s.maybePrimary = position == 0 && (was.kind == "" || was.maybePrimary)
+			was := state
+			state = ownership{kind: "held", certain: true}
+			state.primary = position == 0 && (was.kind == "" || was.primary)
+			state.maybePrimary = position == 0 && (was.kind == "" || was.maybePrimary)
 			if event.pod.Phase == podip.PodRunning && event.pod.SandboxLost {
-				s.kind, s.since = "sandboxLost", event.at
+				state.kind, state.since = "sandboxLost", event.at
 				if was.kind == "sandboxLost" {
-					s.since = was.since
+					state.since = was.since
 				}
 			}
 		case inconclusive:
@@ -156,43 +158,44 @@ func (p *modelPod) ownershipOf(a netip.Addr, grace time.Duration) ownership {
 			known = alive
 		}
 	}
-	return s
+	return state
 }
 
 // allIPs returns every IP observed for the pod, sorted.
 func (p *modelPod) allIPs() []netip.Addr {
 	all := map[netip.Addr]bool{}
-	for a := range p.saved.ips {
-		all[a] = true
+	for ip := range p.saved.ips {
+		all[ip] = true
 	}
 	for _, event := range p.events {
-		for _, a := range event.pod.IPs {
-			all[a] = true
+		for _, ip := range event.pod.IPs {
+			all[ip] = true
 		}
 	}
 	return slices.SortedFunc(maps.Keys(all), netip.Addr.Compare)
 }
 
 // ownerships returns the state of each pod that ever held the IP, by UID.
-func (m *model) ownerships(a netip.Addr, grace time.Duration) map[string]ownership {
+func (m *model) ownerships(ip netip.Addr, gracePeriod time.Duration) map[string]ownership {
 	all := map[string]ownership{}
 	for uid, p := range m.pods {
-		if s := p.ownershipOf(a, grace); s.kind != "" {
-			if given := m.reusedAt(a, p.creationTime(), s.deletedAt); !given.IsZero() && given.Before(s.until) {
-				s.until = given
+		if state := p.ownershipOf(ip, gracePeriod); state.kind != "" {
+			if given := m.reusedAt(ip, p.creationTime(), state.deletedAt); !given.IsZero() && given.Before(state.until) {
+				state.until = given
 			}
-			all[uid] = s
+			all[uid] = state
 		}
 	}
 	return all
 }
 
-// reusedAt returns the first time, no earlier than after, that a pod newer than created held the IP, or zero.
-func (m *model) reusedAt(a netip.Addr, created, after time.Time) (first time.Time) {
+// reusedAt returns the first time, no earlier than after, at which a pod newer than created was observed holding ip. It
+// returns the zero time if there is none.
+func (m *model) reusedAt(ip netip.Addr, created, after time.Time) (first time.Time) {
 	for _, p := range m.pods {
 		for _, event := range p.events {
 			if !event.deleted && !event.at.Before(after) && created.Before(event.pod.Created) && !event.pod.HostNetwork &&
-				slices.Contains(event.pod.IPs, a) && event.pod.Phase != podip.PodSucceeded &&
+				slices.Contains(event.pod.IPs, ip) && event.pod.Phase != podip.PodSucceeded &&
 				event.pod.Phase != podip.PodFailed &&
 				(event.pod.Phase != podip.PodRunning || !event.pod.SandboxLost) &&
 				(first.IsZero() || event.at.Before(first)) {
@@ -215,19 +218,19 @@ func (p *modelPod) creationTime() (at time.Time) {
 
 // checkpoint returns the state that survives a restart. A release past its grace period may already have been dropped
 // from the journal.
-func (m *model) checkpoint(now time.Time, grace time.Duration, hasRuntime bool) map[string]savedPod {
+func (m *model) checkpoint(now time.Time, gracePeriod time.Duration, hasRuntime bool) map[string]savedPod {
 	all := map[string]savedPod{}
 	for uid, p := range m.pods {
-		r := savedPod{grace: p.saved.grace, stopped: p.saved.stopped, ips: map[netip.Addr]savedIP{}}
+		r := savedPod{gracePeriod: p.saved.gracePeriod, stopped: p.saved.stopped, ips: map[netip.Addr]savedIP{}}
 		for _, event := range p.events {
 			if !event.deleted {
-				r.grace, r.stopped = event.pod.GracePeriod, event.pod.Stopped
+				r.gracePeriod, r.stopped = event.pod.GracePeriod, event.pod.Stopped
 			}
 		}
-		for _, a := range p.allIPs() {
-			if s := m.ownerships(a, grace)[uid]; s.kind != "" {
-				r.ips[a] = savedIP{s.primary, s.maybePrimary, s.certain &&
-					(s.kind != "released" || now.Before(s.readyAt(grace, hasRuntime)))}
+		for _, ip := range p.allIPs() {
+			if state := m.ownerships(ip, gracePeriod)[uid]; state.kind != "" {
+				r.ips[ip] = savedIP{state.primary, state.maybePrimary, state.certain &&
+					(state.kind != "released" || now.Before(state.readyAt(gracePeriod, hasRuntime)))}
 			}
 		}
 		if len(r.ips) > 0 {
@@ -260,9 +263,9 @@ type actualState struct {
 }
 
 // keepReason returns why the entry must be kept now, or "" if it may be removed.
-func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, grace time.Duration) string {
+func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gracePeriod time.Duration) string {
 	_, isHost := actual.host.IPs[e.IP]
-	interfaceGone := e.Interface != 0 && !actual.host.Interfaces[e.Interface]
+	interfaceDeleted := e.Interface != 0 && !actual.host.Interfaces[e.Interface]
 	switch {
 	case !t.Enforce:
 		return "the target is in Report mode"
@@ -270,30 +273,30 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 		return "the entry is protected"
 	case isHost:
 		return "the host holds the IP"
-	case e.Interface != 0 && !interfaceGone && len(actual.interfaceIPs[e.Interface]) < 2:
+	case e.Interface != 0 && !interfaceDeleted && len(actual.interfaceIPs[e.Interface]) < 2:
 		return "the entry's interface exists"
 	case actual.hasRuntime && actual.runtimeDown:
 		return "the container runtime is unavailable"
 	}
 	claim, releases, queryable := "", 0, false
-	ownerships := m.ownerships(e.IP, grace)
+	ownerships := m.ownerships(e.IP, gracePeriod)
 	for _, uid := range slices.Sorted(maps.Keys(ownerships)) {
-		s := ownerships[uid]
+		state := ownerships[uid]
 		switch {
-		case s.kind == "held":
+		case state.kind == "held":
 			claim = "pod " + uid + " was observed with the IP"
 			continue
-		case s.kind == "sandboxLost" && !t.ScrubOnSandboxLoss:
+		case state.kind == "sandboxLost" && !t.ScrubOnSandboxLoss:
 			return "the sandbox of pod " + uid + " is lost, but ScrubOnSandboxLoss is false"
-		case actual.now.Before(s.since.Add(grace)):
+		case actual.now.Before(state.since.Add(gracePeriod)):
 			return "the grace period of pod " + uid + " has not expired"
-		case actual.now.Before(s.until) && !actual.hasRuntime:
+		case actual.now.Before(state.until) && !actual.hasRuntime:
 			return "containers of pod " + uid + " may still run"
-		case actual.now.Before(s.until) && actual.sandboxes[uid].Pod.UID != "":
+		case actual.now.Before(state.until) && actual.sandboxes[uid].Pod.UID != "":
 			return "pod " + uid + " still has a sandbox"
 		}
 		releases++
-		queryable = queryable || s.maybePrimary
+		queryable = queryable || state.maybePrimary
 	}
 	for where, pods := range map[string]map[string]podip.Pod{"local": actual.localPods, "remote": actual.remotePods} {
 		for uid, p := range pods {
@@ -321,7 +324,7 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 	switch {
 	case releases == 0:
 		return "no release was observed"
-	case claim != "" && !interfaceGone:
+	case claim != "" && !interfaceDeleted:
 		return claim
 	case claim == "" && t.Scope == ScopeCluster && !queryable:
 		return "a secondary IP cannot be looked up"

@@ -31,10 +31,10 @@ func (s *Snapshot) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) { retur
 func (s *Snapshot) ListNodePods(context.Context) ([]podip.Pod, error) { return s.Node, nil }
 
 // ListPodsByIP implements Cluster.
-func (s *Snapshot) ListPodsByIP(_ context.Context, a netip.Addr) ([]podip.Pod, error) {
+func (s *Snapshot) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
 	var pods []podip.Pod
 	for _, p := range s.All {
-		if len(p.IPs) > 0 && p.IPs[0] == a {
+		if len(p.IPs) > 0 && p.IPs[0] == ip {
 			pods = append(pods, p)
 		}
 	}
@@ -50,14 +50,14 @@ func (s *Snapshot) ListPoliciesForPod(ctx context.Context, pod podip.PodRef) ([]
 // is safe to call while the agent that wrote journal is running.
 func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods *Snapshot,
 	host func() (dataplane.HostState, error),
-	grace time.Duration, now time.Time) []TargetReport {
+	gracePeriod time.Duration, now time.Time) []TargetReport {
 	tracker := podip.NewTracker(journal)
 	for _, p := range pods.Node {
 		tracker.Update(p, now)
 	}
 	tracker.MarkSynced(now)
 	releases := tracker.Releases()
-	sw := sweep{sources: sources{pods, host, pods.Runtime, pods.GetPod}, now: now, grace: grace, releases: groupByIP(releases),
+	sw := sweep{sources: sources{pods, host, pods.Runtime, pods.GetPod}, now: now, gracePeriod: gracePeriod, releases: groupByIP(releases),
 		due: map[netip.Addr]bool{}}
 	sw.readTables(ctx, targets, nil)
 	queries := ipQueries{}
@@ -70,7 +70,7 @@ func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods 
 	sw.findInterfaceOwners(ctx)
 	for _, r := range releases {
 		sw.due[r.IP] = true
-		if ready := r.ReadyAt(grace); ready.After(sw.now) {
+		if ready := r.ReadyAt(gracePeriod); ready.After(sw.now) {
 			sw.now = ready // advance past every grace period
 		}
 	}

@@ -16,61 +16,62 @@ import (
 
 // newSnapshot returns a Snapshot of local and remote pods. See testutil.ParsePod for the format.
 func newSnapshot(local, remote []string) *Snapshot {
-	s := &Snapshot{}
+	snapshot := &Snapshot{}
 	for _, line := range local {
 		fields := strings.Fields(line)
-		s.Node = append(s.Node, testutil.ParsePod(fields[0], fields[1:]))
+		snapshot.Node = append(snapshot.Node, testutil.ParsePod(fields[0], fields[1:]))
 	}
-	s.All = slices.Clone(s.Node)
+	snapshot.All = slices.Clone(snapshot.Node)
 	for _, line := range remote {
 		fields := strings.Fields(line)
-		s.All = append(s.All, testutil.ParsePod(fields[0], fields[1:]))
+		snapshot.All = append(snapshot.All, testutil.ParsePod(fields[0], fields[1:]))
 	}
-	return s
+	return snapshot
 }
 
+// newCheckpoint returns the checkpoint of a Tracker that has observed the given pods. See testutil.ParsePod for the format.
 func newCheckpoint(pods ...string) podip.Checkpoint {
-	o := podip.NewTracker(podip.Checkpoint{})
+	tracker := podip.NewTracker(podip.Checkpoint{})
 	for _, line := range pods {
 		fields := strings.Fields(line)
-		o.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
+		tracker.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
 	}
-	return o.Checkpoint("boot")
+	return tracker.Checkpoint("boot")
 }
 
 func TestPlan(t *testing.T) {
-	s := newFixture(t, "", "t, all cluster, scrub scrub, bad report, away")
-	for _, m := range s.tables {
+	f := newFixture(t, "", "t, all cluster, scrub scrub, bad report, away")
+	for _, m := range f.tables {
 		m.put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::5", "10.0.0.6", "192.168.0.1")
 		m.cidrs["10.0.0.0/24"] = true
 	}
 	protected := newEntry("t", "10.0.0.1,tcp:53")
 	protected.Protected = "host flag is set"
-	s.tables["t"].add(protected)
-	s.tables["bad"].setReadErr(&dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_BPF"})
-	s.tables["away"].beforeRead = func(context.Context) error {
+	f.tables["t"].add(protected)
+	f.tables["bad"].setReadErr(&dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_BPF"})
+	f.tables["away"].beforeRead = func(context.Context) error {
 		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: "no such set"}
 	}
-	before := fmt.Sprint(s.tables)
+	before := fmt.Sprint(f.tables)
 
-	pods := newSnapshot([]string{"A run", "B run 10.0.0.2", "S run sandboxlost 10.0.0.3", "N pending note=10.0.0.4",
+	pods := newSnapshot([]string{"A run", "B run 10.0.0.2", "S run sandboxlost 10.0.0.3", "N pending annotated=10.0.0.4",
 		"F failed 10.0.0.6"}, []string{"X run 10.0.0.1", "Y run 10.0.0.6"})
 	journal := newCheckpoint("A run 10.0.0.1", "D run grace=1h 10.0.0.4", "E run 10.0.0.5 fd00::5")
-	host := func() (dataplane.HostState, error) { return s.host, nil }
-	reports := Plan(t.Context(), s.targets, journal, pods, host, 10*time.Second, testutil.Epoch)
-	if after := fmt.Sprint(s.tables); after != before {
+	host := func() (dataplane.HostState, error) { return f.host, nil }
+	reports := Plan(t.Context(), f.targets, journal, pods, host, 10*time.Second, testutil.Epoch)
+	if after := fmt.Sprint(f.tables); after != before {
 		t.Errorf("Plan modified the tables: %s", after)
 	}
 	var got strings.Builder
 	for _, r := range reports {
 		fmt.Fprintf(&got, "%s %s %s\n", r.Target, r.State, r.Message)
-		for _, f := range r.Findings {
-			fmt.Fprintf(&got, "  %s %s %s", f.Text, f.Verdict, f.Reason)
-			if f.Pod.UID != "" {
-				fmt.Fprintf(&got, " of %s", f.Pod.UID)
+		for _, finding := range r.Findings {
+			fmt.Fprintf(&got, "  %s %s %s", finding.Text, finding.Verdict, finding.Reason)
+			if finding.Pod.UID != "" {
+				fmt.Fprintf(&got, " of %s", finding.Pod.UID)
 			}
-			if f.Removed || (f.Pod.UID != "") != f.Since.Equal(testutil.Epoch) {
-				fmt.Fprintf(&got, " removed %v, since %s", f.Removed, f.Since)
+			if finding.Removed || (finding.Pod.UID != "") != finding.Since.Equal(testutil.Epoch) {
+				fmt.Fprintf(&got, " removed %v, since %s", finding.Removed, finding.Since)
 			}
 			got.WriteByte('\n')
 		}
@@ -121,9 +122,9 @@ away NotInstalled no such set
 
 // TestPlanWithMissingInputs verifies that Plan keeps entries if the journal or the host state is unavailable.
 func TestPlanWithMissingInputs(t *testing.T) {
-	s := newFixture(t, "", "t")
-	s.tables["t"].put("10.0.0.1", "10.0.0.2")
-	host := func() (dataplane.HostState, error) { return s.host, nil }
+	f := newFixture(t, "", "t")
+	f.tables["t"].put("10.0.0.1", "10.0.0.2")
+	host := func() (dataplane.HostState, error) { return f.host, nil }
 	for name, test := range map[string]struct {
 		journal podip.Checkpoint
 		host    func() (dataplane.HostState, error)
@@ -135,9 +136,9 @@ func TestPlanWithMissingInputs(t *testing.T) {
 		}, "[Keep Unconfirmed Keep ReleaseNotObserved]"},
 	} {
 		var got []string
-		for _, f := range Plan(t.Context(), s.targets, test.journal, newSnapshot([]string{"B run 10.0.0.2"}, nil),
+		for _, finding := range Plan(t.Context(), f.targets, test.journal, newSnapshot([]string{"B run 10.0.0.2"}, nil),
 			test.host, time.Second, testutil.Epoch)[0].Findings {
-			got = append(got, fmt.Sprint(f.Verdict, " ", f.Reason))
+			got = append(got, fmt.Sprint(finding.Verdict, " ", finding.Reason))
 		}
 		if fmt.Sprint(got) != test.want {
 			t.Errorf("%s: got %s, want %s", name, got, test.want)
@@ -146,12 +147,12 @@ func TestPlanWithMissingInputs(t *testing.T) {
 }
 
 func TestSnapshot(t *testing.T) {
-	s := newSnapshot([]string{"A run 10.0.0.1 fd00::1", "N run"}, []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"})
-	node, err := s.ListNodePods(t.Context())
+	snapshot := newSnapshot([]string{"A run 10.0.0.1 fd00::1", "N run"}, []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"})
+	node, err := snapshot.ListNodePods(t.Context())
 	if err != nil || len(node) != 2 {
 		t.Errorf("ListNodePods() = %v, %v; want 2 pods", node, err)
 	}
-	pods, err := s.ListPodsByIP(t.Context(), testutil.IP("10.0.0.1"))
+	pods, err := snapshot.ListPodsByIP(t.Context(), testutil.IP("10.0.0.1"))
 	if err != nil || len(pods) != 2 || pods[0].UID != "A" || pods[1].UID != "X" {
 		t.Errorf("ListPodsByIP() = %v, %v; want A and X", pods, err)
 	}

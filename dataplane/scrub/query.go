@@ -14,14 +14,14 @@ import (
 
 // liveState holds the results of the ownership queries made immediately before or after a removal.
 type liveState struct {
-	queried         bool
-	at              time.Time // for the expiry of annotations
-	queryError      string    // set if a node-wide query failed
+	queried         bool      // false for the zero value
+	at              time.Time // the time against which pod annotations expire
+	queryError      string    // set if a query that all IPs depend on failed
 	network         dataplane.HostState
 	sandboxes       []podip.Sandbox
-	runtimeVerified bool        // see verifyRuntime
-	pods            []podip.Pod // pods on this node, both listed and cached
-	remoteClaims    map[netip.Addr]*Claim
+	runtimeVerified bool                  // see verifyRuntime
+	pods            []podip.Pod           // pods on this node, both listed and cached
+	remoteClaims    map[netip.Addr]*Claim // owners found by ListPodsByIP
 	remoteErrors    map[netip.Addr]string // ListPodsByIP errors
 	// policies maps a pod UID to the policyID of each NetworkPolicy that selects the pod. It covers only pods that may
 	// own a policy entry.
@@ -29,11 +29,13 @@ type liveState struct {
 	policyErrors  map[netip.Addr]string // ListPoliciesForPod errors, by pod IP
 	podCIDRs      []netip.Prefix
 	podCIDRsError string
-	// excluded holds the entries that pods with a truncated identity are known not to belong in.
+	// excluded is true for each pod and entry where the pod's cached identity is truncated, and a live read showed that the
+	// pod does not belong in the entry's set.
 	excluded       map[podEntry]bool
 	identityErrors map[netip.Addr]string // GetPod errors
 }
 
+// podEntry identifies a pair of a pod and a table entry.
 type podEntry struct{ uid, table, text string }
 
 // ruleEntry is an entry of a target that has a membership rule.
@@ -50,11 +52,12 @@ type ipQuery struct {
 	clusterWide   bool              // look for an owner on all nodes
 	podCIDRs      bool              // check that the IP stays on this node
 	policyEntries []dataplane.Entry // one entry per NetworkPolicy and table
-	ruleEntries   []ruleEntry
+	ruleEntries   []ruleEntry       // entries to evaluate membership rules for
 }
 
-func (n ipQueries) add(t *Target, e dataplane.Entry) {
-	query := n[e.IP]
+// add records the queries that are required to decide on entry e of target t.
+func (q ipQueries) add(t *Target, e dataplane.Entry) {
+	query := q[e.IP]
 	query.clusterWide = query.clusterWide || t.Scope == ScopeCluster
 	query.podCIDRs = query.podCIDRs || t.needsTombstones()
 	if e.Policy != "" && !slices.ContainsFunc(query.policyEntries, func(other dataplane.Entry) bool {
@@ -65,7 +68,7 @@ func (n ipQueries) add(t *Target, e dataplane.Entry) {
 	if t.Writer.Membership != "" {
 		query.ruleEntries = append(query.ruleEntries, ruleEntry{t.Writer.Membership, e})
 	}
-	n[e.IP] = query
+	q[e.IP] = query
 }
 
 // maxClusterQueries limits the IPs looked up cluster-wide per sweep. Each lookup makes the API server scan all pods.
@@ -105,17 +108,19 @@ func (sw *sweep) refreshLiveState(ctx context.Context, cachedPods []podip.Pod, n
 	sw.findInterfaceOwners(ctx)
 }
 
-// findInterfaceOwners maps interfaces to pods using the entries of the pods' current IPs. An interface whose pod has a
-// new IP no longer protects the entry of the old IP (cilium#29571). The extra read happens only if an interface would
-// keep an entry and no pod is waiting for an IP.
+// findInterfaceOwners fills in sw.interfaceOwners by reading the entries of the pods' current IPs, which name their
+// interfaces. An entry is normally kept while its interface exists. If that interface now serves a pod with a different
+// IP, the entry is stale anyway (cilium#29571).
+//
+// The extra read is skipped if no entry is kept for its interface, or if a pod is waiting for an IP.
 func (sw *sweep) findInterfaceOwners(ctx context.Context) {
 	sw.interfaceOwners = map[uint32]string{}
 	podByIP, filter := map[netip.Addr]string{}, dataplane.NewIPFilter()
 	for i := range sw.pods {
 		if p := &sw.pods[i]; !p.HostNetwork && !p.IsTerminal() && !p.HasLostSandbox() {
-			for _, a := range p.IPs {
-				podByIP[a] = p.PodRef.String()
-				filter.Add(a)
+			for _, ip := range p.IPs {
+				podByIP[ip] = p.PodRef.String()
+				filter.Add(ip)
 			}
 		}
 	}
@@ -137,103 +142,103 @@ func (sw *sweep) findInterfaceOwners(ctx context.Context) {
 
 // fetchLiveState queries the host network, the container runtime and the API server. Errors are recorded in the result.
 func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPods []podip.Pod) liveState {
-	a := liveState{
+	live := liveState{
 		queried: true, at: sw.now, remoteClaims: map[netip.Addr]*Claim{}, remoteErrors: map[netip.Addr]string{},
 		policies: map[string][]string{}, policyErrors: map[netip.Addr]string{},
 		excluded: map[podEntry]bool{}, identityErrors: map[netip.Addr]string{},
 	}
 	var err error
-	if a.network, err = sw.host(); err != nil {
-		a.queryError = "read host IPs and interfaces: " + err.Error()
-		return a
+	if live.network, err = sw.host(); err != nil {
+		live.queryError = "read host IPs and interfaces: " + err.Error()
+		return live
 	}
 	if sw.runtime != nil {
-		if a.sandboxes, err = sw.runtime.Sandboxes(ctx); err != nil {
-			a.queryError = err.Error()
-			return a
+		if live.sandboxes, err = sw.runtime.Sandboxes(ctx); err != nil {
+			live.queryError = err.Error()
+			return live
 		}
 	}
 	pods, err := sw.cluster.ListNodePods(ctx)
 	if err != nil {
-		a.queryError = err.Error()
-		return a
+		live.queryError = err.Error()
+		return live
 	}
 	if sw.runtime != nil {
-		if a.runtimeVerified, err = verifyRuntime(a.sandboxes, pods); err != nil {
-			a.queryError = err.Error()
-			return a
+		if live.runtimeVerified, err = verifyRuntime(live.sandboxes, pods); err != nil {
+			live.queryError = err.Error()
+			return live
 		}
 	}
-	a.pods = slices.Concat(pods, cachedPods) // a claim from either source counts
+	live.pods = slices.Concat(pods, cachedPods) // a claim from either source counts
 	if slices.ContainsFunc(slices.Collect(maps.Values(queries)), func(q ipQuery) bool { return q.podCIDRs }) {
-		if a.podCIDRs, err = sw.cluster.PodCIDRs(ctx); err != nil {
-			a.podCIDRsError = err.Error()
+		if live.podCIDRs, err = sw.cluster.PodCIDRs(ctx); err != nil {
+			live.podCIDRsError = err.Error()
 		}
 	}
 	for ip, query := range queries {
 		if len(query.policyEntries) > 0 && len(sw.releases[ip]) > 0 {
-			sw.fetchPolicies(ctx, &a, ip, query.policyEntries)
+			sw.fetchPolicies(ctx, &live, ip, query.policyEntries)
 		}
 		if len(query.ruleEntries) > 0 && len(sw.releases[ip]) > 0 {
-			sw.resolveTruncated(ctx, &a, ip, query.ruleEntries)
+			sw.resolveTruncated(ctx, &live, ip, query.ruleEntries)
 		}
+		// A cluster-wide lookup is expensive. Skip it if it cannot find the IP, or if the IP has a local owner.
 		if !query.clusterWide || !allPrimary(sw.releases[ip]) ||
-			a.findLocalClaim(&dataplane.Entry{IP: ip}, sw.releases[ip]) != nil {
+			live.findLocalClaim(&dataplane.Entry{IP: ip}, sw.releases[ip]) != nil {
 			continue
 		}
 		pods, err := sw.cluster.ListPodsByIP(ctx, ip)
 		if err != nil {
-			a.remoteErrors[ip] = err.Error()
+			live.remoteErrors[ip] = err.Error()
 			continue
 		}
 		for i := range pods {
 			// Include host-network pods, which show that the IP belongs to a node.
 			if p := &pods[i]; !p.IsTerminal() && !isOverridden(sw.releases[ip], p) {
-				a.remoteClaims[ip] = a.remoteClaims[ip].orOlder(&Claim{Reason: verdict.IPInUseOnOtherNode,
-					Owner:   p.PodRef.String(),
-					Started: p.Started})
+				claim := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: p.PodRef.String(), Started: p.Started}
+				live.remoteClaims[ip] = olderClaim(live.remoteClaims[ip], claim)
 			}
 		}
 	}
-	return a
+	return live
 }
 
 // fetchPolicies lists the NetworkPolicies that select each pod that may own one of entries. Most pods are ruled out by
 // namespace, without a request.
-func (s *sources) fetchPolicies(ctx context.Context, a *liveState, ip netip.Addr, entries []dataplane.Entry) {
-	for i := range a.pods {
-		p := &a.pods[i]
-		_, known := a.policies[p.UID]
+func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
+	for i := range live.pods {
+		p := &live.pods[i]
+		_, known := live.policies[p.UID]
 		if known || !slices.ContainsFunc(entries, func(e dataplane.Entry) bool {
-			return matchesPolicyNamespace(&e, p.PodRef) && (e.AnyIP(p.HasIP) || a.isAnnotated(p, &e))
+			return matchesPolicyNamespace(&e, p.PodRef) && (e.AnyIP(p.HasIP) || live.isAnnotated(p, &e))
 		}) {
 			continue
 		}
 		names, err := s.cluster.ListPoliciesForPod(ctx, p.PodRef)
 		if err != nil {
-			a.policyErrors[ip] = err.Error()
+			live.policyErrors[ip] = err.Error()
 			continue
 		}
 		ids := make([]string, len(names))
 		for i, name := range names {
 			ids[i] = policyID(p.Namespace, name)
 		}
-		a.policies[p.UID] = ids
+		live.policies[p.UID] = ids
 	}
 }
 
-// resolveTruncated evaluates the membership rules for the holders of ip that have a truncated identity. Otherwise a pod
-// could keep its predecessor's access by padding its labels. Only the results are retained.
-func (s *sources) resolveTruncated(ctx context.Context, a *liveState, ip netip.Addr, entries []ruleEntry) {
+// resolveTruncated fills in live.excluded for the holders of ip whose cached identity is truncated, by reading each pod in
+// full. Without this, a pod could stay in its predecessor's sets by making its labels too large to cache.
+func (s *sources) resolveTruncated(ctx context.Context, live *liveState, ip netip.Addr, entries []ruleEntry) {
 	seen := map[string]bool{}
-	for _, holder := range a.findHolders(&entries[0].Entry) {
+	for _, holder := range live.findHolders(&entries[0].Entry) {
 		if holder.Identity.IsComplete() || seen[holder.UID] {
 			continue
 		}
 		seen[holder.UID] = true
 		pod, err := s.getPod(ctx, holder.PodRef)
 		if err != nil {
-			a.identityErrors[ip] = err.Error()
+			live.identityErrors[ip] = err.Error()
 			continue
 		}
 		cache := membershipCache{sets: map[string]bool{}}
@@ -241,7 +246,7 @@ func (s *sources) resolveTruncated(ctx context.Context, a *liveState, ip netip.A
 			cache.sets[e.Table] = true
 		}
 		for _, e := range entries {
-			a.excluded[podEntry{pod.UID, e.Table, e.Text}] = !cache.belongs(e.rule, pod.Identity, &e.Entry)
+			live.excluded[podEntry{pod.UID, e.Table, e.Text}] = !cache.belongs(e.rule, pod.Identity, &e.Entry)
 		}
 	}
 }

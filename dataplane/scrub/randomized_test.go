@@ -18,11 +18,11 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-var simulations = flag.Int("histories", 1000, "number of simulations in TestRandomized (seeded by -rapid.seed)")
+var simulations = flag.Int("simulations", 1000, "number of simulations in TestRandomizedSweeps (seeded by -rapid.seed)")
 
-// TestRandomized verifies that no sweep in a random simulation drops an entry that the model keeps, and that stale
+// TestRandomizedSweeps verifies that no sweep in a random simulation drops an entry that the model keeps, and that stale
 // entries are eventually removed.
-func TestRandomized(t *testing.T) {
+func TestRandomizedSweeps(t *testing.T) {
 	setFlag(t, "rapid.checks", fmt.Sprint(*simulations))
 	setFlag(t, "rapid.nofailfile", "true")
 	if flag.Lookup("rapid.seed").Value.String() == "0" { // deterministic unless a seed is given
@@ -60,9 +60,9 @@ func (sim *simulator) settle() {
 	for range len(sim.sandboxes) { // the loop deletes from the map
 		sim.applyOp(op{kind: "stop"})
 	}
-	for _, t := range sim.tables {
-		t.setReadErr(nil)
-		t.beforeRead = nil
+	for _, table := range sim.tables {
+		table.setReadErr(nil)
+		table.beforeRead = nil
 	}
 	if sim.apiDown {
 		sim.applyOp(op{kind: "api"})
@@ -87,17 +87,17 @@ func (sim *simulator) settle() {
 	sim.checkPlan(planned)
 	strict := sim.actualState
 	strict.interfaceIPs = nil // an interface that exists may protect an entry
-	for i, t := range sim.tables {
-		if !strings.HasSuffix(t.String(), t.name+" 10.0.0.0/24 (CIDR)\n") {
+	for i, table := range sim.tables {
+		if !strings.HasSuffix(table.String(), table.name+" 10.0.0.0/24 (CIDR)\n") {
 			sim.failWithTrace("CIDR entry was removed")
 		}
-		for _, text := range strings.Fields(t.entryTexts()) {
+		for _, text := range strings.Fields(table.entryTexts()) {
 			sim.stats.kept++
-			e := t.entries[text]
-			if reason := sim.mustRemoveReason(&sim.targets[i], t, e); reason != "" &&
+			e := table.entries[text]
+			if reason := sim.mustRemoveReason(&sim.targets[i], table, e); reason != "" &&
 				sim.model.keepReason(&sim.targets[i], e, strict,
-					simGrace) == "" {
-				sim.failWithTrace("stale entry %s remains in %s: %s", text, t.name, reason)
+					simGracePeriod) == "" {
+				sim.failWithTrace("stale entry %s remains in %s: %s", text, table.name, reason)
 			}
 		}
 	}
@@ -116,13 +116,13 @@ func (sim *simulator) runPlan() []TargetReport {
 	local := slices.Collect(maps.Values(sim.localPods))
 	pods := &Snapshot{Node: local, All: slices.AppendSeq(local, maps.Values(sim.remotePods)), Runtime: sim.runtime()}
 	before := sim.tablesText()
-	planned := Plan(context.Background(), sim.targets, journal, pods, sim.Host, simGrace, sim.now)
+	planned := Plan(context.Background(), sim.targets, journal, pods, sim.Host, simGracePeriod, sim.now)
 	if after := sim.tablesText(); after != before {
 		sim.failWithTrace("Plan modified the tables")
 	}
 	for _, report := range planned {
-		for _, f := range report.Findings {
-			sim.tracef("plan: %s in %s: %s %s", f.Text, report.Target, f.Verdict, f.Reason)
+		for _, finding := range report.Findings {
+			sim.tracef("plan: %s in %s: %s %s", finding.Text, report.Target, finding.Verdict, finding.Reason)
 		}
 	}
 	return planned
@@ -131,58 +131,58 @@ func (sim *simulator) runPlan() []TargetReport {
 // checkPlan checks that the agent removed exactly the planned entries.
 func (sim *simulator) checkPlan(planned []TargetReport) {
 	for i, report := range planned {
-		for _, f := range report.Findings {
-			if f.Reason == verdict.IPInAnnotation && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)),
+		for _, finding := range report.Findings {
+			if finding.Reason == verdict.IPInAnnotation && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)),
 				func(p podip.Pod) bool {
-					return p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, f.IP)
+					return p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, finding.IP)
 				}) {
 				continue // the annotation expired after the plan; the model has checked any removal
 			}
-			wantRemoved := f.Verdict == verdict.Remove && sim.targets[i].Enforce
+			wantRemoved := finding.Verdict == verdict.Remove && sim.targets[i].Enforce
 			if wantRemoved {
 				sim.stats.planned++
 			}
-			if wantRemoved == sim.tables[i].has(f.Text) {
-				sim.failWithTrace("outcome for %s in %s differs from plan %s %s (%s)", f.Text, report.Target,
-					f.Verdict, f.Reason, f.Message)
+			if wantRemoved == sim.tables[i].has(finding.Text) {
+				sim.failWithTrace("outcome for %s in %s differs from plan %s %s (%s)", finding.Text, report.Target,
+					finding.Verdict, finding.Reason, finding.Message)
 			}
 		}
 	}
 }
 
-// mustRemoveReason returns why a removable entry must have been removed by now. It returns "" if the release may have
-// completed before the entry was written, or while the IP had another owner.
+// mustRemoveReason explains why the agent must have removed e by now, assuming that the model allows its removal. It returns
+// "" if the agent may have missed e: the entry was written after the release completed, or the IP had another owner then.
 func (sim *simulator) mustRemoveReason(target *Target, t *simTable, e dataplane.Entry) string {
-	ownerships := sim.model.ownerships(e.IP, simGrace)
-	for _, s := range ownerships {
-		if target.Scope == ScopeCluster && !s.primary {
+	ownerships := sim.model.ownerships(e.IP, simGracePeriod)
+	for _, state := range ownerships {
+		if target.Scope == ScopeCluster && !state.primary {
 			return "" // a secondary IP cannot be looked up
 		}
-		if s.unconfirmed {
+		if state.unconfirmed {
 			return "" // the agent may consider the IP held
 		}
 	}
 	for _, uid := range slices.Sorted(maps.Keys(ownerships)) {
-		s := ownerships[uid]
-		if !s.certain || s.kind == "held" {
+		state := ownerships[uid]
+		if !state.certain || state.kind == "held" {
 			continue
 		}
-		ready := s.readyAt(simGrace, sim.hasRuntime)
+		ready := state.readyAt(simGracePeriod, sim.hasRuntime)
 		scrubbed := sim.scrubbedAt[e.IP]
-		inTime := t.added[e.Text].Before(ready) ||
-			(!sim.hadErrors && !scrubbed.Before(s.since) && t.added[e.Text].Before(scrubbed.Add(simGrace)))
-		free := target.Scope == ScopeNode || !sim.remoteClaimedAt[e.IP].After(s.since)
+		writtenInTime := t.added[e.Text].Before(ready) ||
+			(!sim.hadErrors && !scrubbed.Before(state.since) && t.added[e.Text].Before(scrubbed.Add(simGracePeriod)))
+		free := target.Scope == ScopeNode || !sim.remoteClaimedAt[e.IP].After(state.since)
 		for other, at := range sim.claimedAt[e.IP] {
-			free = free && (!at.After(s.since) || (other == uid && s.kind == "sandboxLost" && !at.After(s.since)) ||
+			free = free && (!at.After(state.since) || (other == uid && state.kind == "sandboxLost" && !at.After(state.since)) ||
 				other == "the sandbox of "+uid)
 		}
 		for other, at := range sim.sandboxLostAt[e.IP] {
-			free = free && (!at.After(s.since) || (other == uid && s.kind == "sandboxLost"))
+			free = free && (!at.After(state.since) || (other == uid && state.kind == "sandboxLost"))
 		}
-		gone, isGone := sim.linkDeletedAt[e.Interface]
-		_, byNode := sim.claimedAt[e.IP]["the node"]
-		if inTime && (free || (isGone && gone.Before(ready) && !byNode)) {
-			return fmt.Sprintf("ownership by pod %s is %q since %s", uid, s.kind, s.since.Sub(testutil.Epoch))
+		deletedAt, interfaceDeleted := sim.linkDeletedAt[e.Interface]
+		_, heldByNode := sim.claimedAt[e.IP]["the node"]
+		if writtenInTime && (free || (interfaceDeleted && deletedAt.Before(ready) && !heldByNode)) {
+			return fmt.Sprintf("ownership by pod %s is %q since %s", uid, state.kind, state.since.Sub(testutil.Epoch))
 		}
 	}
 	return ""
@@ -199,17 +199,17 @@ func (sim *simulator) checkAgent() {
 		sim.failWithTrace("got cached pods %v, want %v", cachedPods, local)
 	}
 	for _, r := range sim.agent.Releases() {
-		left := r.Reason == verdict.SandboxLost
-		for _, t := range sim.tables {
-			left = left || slices.ContainsFunc(strings.Fields(t.entryTexts()), func(text string) bool {
+		justified := r.Reason == verdict.SandboxLost
+		for _, table := range sim.tables {
+			justified = justified || slices.ContainsFunc(strings.Fields(table.entryTexts()), func(text string) bool {
 				return newEntry("", text).IP == r.IP
 			})
 		}
-		if !left {
+		if !justified {
 			sim.failWithTrace("release of %s by %s is pending but has no entries", r.IP, r.Pod.UID)
 		}
 	}
-	if left := sim.agent.tracker.Len(); left > len(sim.localPods)+len(sim.agent.Releases()) {
-		sim.failWithTrace("tracker leaks pods: Len() = %d", left)
+	if n := sim.agent.tracker.Len(); n > len(sim.localPods)+len(sim.agent.Releases()) {
+		sim.failWithTrace("tracker leaks pods: Len() = %d", n)
 	}
 }

@@ -4,10 +4,10 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"go.uber.org/zap"
@@ -32,8 +32,7 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 	}
 	if err := s.logRemovals(t.Name, toRemove); err != nil {
 		for _, f := range toRemove {
-			f.Decision = verdict.Keep.Because(verdict.Unconfirmed,
-				"not removed, because it cannot be logged: "+err.Error())
+			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: failed to log the removal: "+err.Error())
 		}
 		return nil
 	}
@@ -65,7 +64,7 @@ func (s *Scrubber) undoRemovals(ctx context.Context, t *Target, findings []*Find
 	if !t.needsTombstones() {
 		return t.Table.Restore(ctx, findingEntries(findings))
 	}
-	defer signal(s.unsaved)
+	defer notify(s.saveNeeded)
 	var ids []string
 	for _, f := range findings {
 		ids = append(ids, tombstoneID(f.Table, f.Text))
@@ -106,11 +105,11 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 			f.Decision = verdict.Wait.Because(verdict.Modified, "the entry was modified concurrently and was kept")
 			if outcome.Err != nil {
 				f.Message = outcome.Err.Error()
-				s.Log.Error("a newer entry was lost", zap.String("target", t.Name), zap.Error(outcome.Err))
+				s.Log.Error("failed to restore an entry that was updated during its removal", zap.String("target", t.Name), zap.Error(outcome.Err))
 			}
 		case dataplane.Deferred:
-			f.Decision = verdict.Wait.Because(verdict.BatchFull,
-				"the agent stopped before the removal was attempted")
+			// The caller retries deferred entries and overwrites this decision, unless the agent stops first.
+			f.Decision = verdict.Wait.Because(verdict.BatchFull, "the agent stopped before the removal was attempted")
 			deferred = append(deferred, f)
 		case dataplane.Failed:
 			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: "+outcome.Err.Error())
@@ -143,8 +142,7 @@ func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, to
 	})
 }
 
-// snapshotTracker returns the current pods and releases. A pod may have acquired and released an IP since the sweep
-// started.
+// snapshotTracker returns the current pods, and the releases by IP. They can differ from those at the start of the sweep.
 func (s *Scrubber) snapshotTracker() ([]podip.Pod, map[netip.Addr][]*podip.Release) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -168,41 +166,47 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
 		queries.add(t, f.Entry)
 	}
 	cachedPods, releases := s.snapshotTracker()
-	after := sweep{sources: sw.sources, now: sw.now, grace: sw.grace, releases: releases, due: sw.due,
+	after := sweep{sources: sw.sources, now: sw.now, gracePeriod: sw.gracePeriod, releases: releases, due: sw.due,
 		interfaceOwners: sw.interfaceOwners}
 	after.liveState = after.fetchLiveState(ctx, queries, cachedPods)
-	var restored, toRestore []*Finding
+	var restored, toRestore []*Finding // toRestore also includes failed removals
 	for _, f := range removed {
 		d, _ := after.decideEntry(t, f.Entry)
 		switch {
-		case d.Verdict == verdict.Remove:
+		case d.Verdict == verdict.Remove: // still stale
 		case !f.Removed: // keep the message of the failed removal
 			toRestore = append(toRestore, f)
 		default:
-			f.Decision, f.Removed = d.Verdict.Because(d.Reason, "restored because right after its removal "+d.Message), false
+			f.Decision, f.Removed = d, false
 			restored, toRestore = append(restored, f), append(toRestore, f)
 		}
 	}
 	if len(toRestore) == 0 {
 		return
 	}
-	switch err := s.undoRemovals(context.WithoutCancel(ctx), t, toRestore); { // verifyTimeout covers only the queries
-	case errors.Is(err, dataplane.ErrRecreated):
-		for _, f := range restored {
+	err := s.undoRemovals(context.WithoutCancel(ctx), t, toRestore) // verifyTimeout covers only the queries
+	recreated := errors.Is(err, dataplane.ErrRecreated)
+	for _, f := range restored {
+		switch {
+		case err == nil:
+			f.Message = "restored after removal: " + f.Message
+		case recreated:
 			f.Removed = true
-			f.Message = "removed, though" + strings.TrimPrefix(f.Message, "restored because") + "; " + err.Error()
+			f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; %v", f.Message, err)
+		default:
+			f.Reason = verdict.Unconfirmed // triggers a retry
+			f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; the restore failed: %v", f.Message, err)
 		}
-	case err != nil:
-		for _, f := range restored { // Unconfirmed triggers a retry
-			f.Reason, f.Message = verdict.Unconfirmed, f.Message+", but the restore failed: "+err.Error()
-		}
+	}
+	if err != nil && !recreated {
 		for _, f := range toRestore {
 			s.reportRestore(Restoration{Target: t.Name, Entry: f.Entry, Pod: f.Pod, Err: err})
 		}
 	}
 }
 
-// logRemovals logs each entry before its removal, with the data needed to restore it.
+// logRemovals logs each entry with the data needed to restore it. If it returns an error, the log may be incomplete and the
+// entries must not be removed.
 func (s *Scrubber) logRemovals(target string, toRemove []*Finding) error {
 	checkWritten := func() error { return nil }
 	if s.Recorder != nil {

@@ -17,60 +17,60 @@ import (
 
 // TestScrubConcurrentClaim verifies that an entry is kept or restored if its IP is claimed at any stage of a sweep.
 func TestScrubConcurrentClaim(t *testing.T) {
-	claim := map[string]func(*fixture){
-		"API pod":            func(s *fixture) { s.setAPIPods("B run 10.0.0.1") },
-		"cached pod":         func(s *fixture) { s.UpdatePod(testutil.ParsePod("B", strings.Fields("run 10.0.0.1"))) },
-		"cached and API pod": func(s *fixture) { s.updatePods("B run 10.0.0.1") },
-		"force-deleted cached pod": func(s *fixture) {
-			s.UpdatePod(testutil.ParsePod("B", strings.Fields("run 10.0.0.1")))
-			s.DeletePod("B")
+	claims := map[string]func(*fixture){
+		"API pod":            func(f *fixture) { f.setAPIPods("B run 10.0.0.1") },
+		"cached pod":         func(f *fixture) { f.UpdatePod(testutil.ParsePod("B", strings.Fields("run 10.0.0.1"))) },
+		"cached and API pod": func(f *fixture) { f.updatePods("B run 10.0.0.1") },
+		"force-deleted cached pod": func(f *fixture) {
+			f.UpdatePod(testutil.ParsePod("B", strings.Fields("run 10.0.0.1")))
+			f.DeletePod("B")
 		},
-		"host IP": func(s *fixture) {
-			s.setHost(func(sim *dataplane.HostState) { sim.IPs[testutil.IP("10.0.0.1")] = "eth1" },
+		"host IP": func(f *fixture) {
+			f.setHost(func(host *dataplane.HostState) { host.IPs[testutil.IP("10.0.0.1")] = "eth1" },
 				nil)
 		},
 	}
-	when := map[string]func(*fixture, func()){
-		"during read": func(s *fixture, fn func()) {
-			s.tables["t"].beforeRead = func(context.Context) error { fn(); return nil }
+	stages := map[string]func(*fixture, func()){
+		"during read": func(f *fixture, fn func()) {
+			f.tables["t"].beforeRead = func(context.Context) error { fn(); return nil }
 		},
-		"after query": func(s *fixture, fn func()) { s.onResponse(func(string) { fn() }) },
-		"before removal": func(s *fixture, fn func()) {
-			s.tables["t"].beforeRemove = func(context.Context) error { fn(); return nil }
+		"after query": func(f *fixture, fn func()) { f.onResponse(func(string) { fn() }) },
+		"before removal": func(f *fixture, fn func()) {
+			f.tables["t"].beforeRemove = func(context.Context) error { fn(); return nil }
 		},
-		"after removal": func(s *fixture, fn func()) {
-			s.tables["t"].afterRemove = func(context.Context) error { fn(); return nil }
+		"after removal": func(f *fixture, fn func()) {
+			f.tables["t"].afterRemove = func(context.Context) error { fn(); return nil }
 		},
 	}
-	for claimant, claim := range claim {
-		for stage, when := range when {
+	for claimant, claimIP := range claims {
+		for stage, runAtStage := range stages {
 			t.Run(claimant+" "+stage, func(t *testing.T) {
-				withFixture(t, "", func(s *fixture) {
-					s.updatePods("A run 10.0.0.1", "C run 10.0.0.3")
-					s.tables["t"].put("10.0.0.1", "10.0.0.3")
-					before := s.tables["t"].entries["10.0.0.1"]
-					s.updatePods("A run", "C run")
+				withFixture(t, "", func(f *fixture) {
+					f.updatePods("A run 10.0.0.1", "C run 10.0.0.3")
+					f.tables["t"].put("10.0.0.1", "10.0.0.3")
+					before := f.tables["t"].entries["10.0.0.1"]
+					f.updatePods("A run", "C run")
 					done := false
-					when(s, func() {
-						if !done && time.Since(s.startTime) >= s.grace {
+					runAtStage(f, func() {
+						if !done && time.Since(f.startTime) >= f.gracePeriod {
 							done = true
-							claim(s)
+							claimIP(f)
 						}
 					})
-					s.wait(10 * time.Second)
-					s.expectEntries("t", "10.0.0.1")
-					if after := s.tables["t"].entries["10.0.0.1"]; fmt.Sprint(after) != fmt.Sprint(before) {
+					f.wait(10 * time.Second)
+					f.expectEntries("t", "10.0.0.1")
+					if after := f.tables["t"].entries["10.0.0.1"]; fmt.Sprint(after) != fmt.Sprint(before) {
 						t.Errorf("entry changed from %+v to %+v", before, after)
 					}
-					if f, found := s.lastFinding("t", "10.0.0.1"); !found || f.Removed || f.Verdict == verdict.Remove {
-						t.Errorf("unexpected finding: %+v", f)
+					if finding, found := f.lastFinding("t", "10.0.0.1"); !found || finding.Removed || finding.Verdict == verdict.Remove {
+						t.Errorf("unexpected finding: %+v", finding)
 					}
-					s.expectFinding("t", "10.0.0.3", "Remove IPReleased, removed")
+					f.expectFinding("t", "10.0.0.3", "Remove IPReleased, removed")
 					// A claim that is detected in time prevents the removal attempt.
 					known := stage == "during read" || stage == "after query" &&
 						claimant != "API pod" && claimant != "host IP"
-					if attempted := strings.Contains(s.loggedRemovals(), "t 10.0.0.1"); attempted == known {
-						t.Errorf("unexpected removal attempts: %s", s.loggedRemovals())
+					if attempted := strings.Contains(f.loggedRemovals(), "t 10.0.0.1"); attempted == known {
+						t.Errorf("unexpected removal attempts: %s", f.loggedRemovals())
 					}
 				})
 			})
@@ -80,45 +80,45 @@ func TestScrubConcurrentClaim(t *testing.T) {
 
 // TestScrubRetriesRestoredEntry verifies that an entry restored because of a newer release is reevaluated later.
 func TestScrubRetriesRestoredEntry(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].add(withInterface(9))
-		s.updatePods("A run")
-		s.updatePods("B run 10.0.0.1")
-		s.tables["t"].beforeRemove = func(context.Context) error { s.updatePods("B run"); return nil }
-		s.wait(10 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Wait GracePeriodActive")
-		s.expectEntries("t", "10.0.0.1")
-		s.tables["t"].beforeRemove = nil
-		s.updatePods("B run 10.0.0.1")
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "")
-		s.expectFinding("t", "10.0.0.1", "Remove InterfaceDeleted, removed")
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].add(newInterfaceEntry(9))
+		f.updatePods("A run")
+		f.updatePods("B run 10.0.0.1")
+		f.tables["t"].beforeRemove = func(context.Context) error { f.updatePods("B run"); return nil }
+		f.wait(10 * time.Second)
+		f.expectFinding("t", "10.0.0.1", "Wait GracePeriodActive")
+		f.expectEntries("t", "10.0.0.1")
+		f.tables["t"].beforeRemove = nil
+		f.updatePods("B run 10.0.0.1")
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "")
+		f.expectFinding("t", "10.0.0.1", "Remove InterfaceDeleted, removed")
 	})
 }
 
 // TestScrubRemovalFails verifies that ownership is rechecked after a failed removal, which may have taken effect.
 func TestScrubRemovalFails(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
-		s.updatePods("A run")
-		s.tables["t"].removeErrs["10.0.0.1"] = errors.New("timeout")
-		s.tables["t"].afterRemove = func(context.Context) error { // the removal took effect despite the error
-			s.tables["t"].remove("10.0.0.1")
-			s.setAPIPods("B run 10.0.0.1")
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.updatePods("A run")
+		f.tables["t"].removeErrs["10.0.0.1"] = errors.New("timeout")
+		f.tables["t"].afterRemove = func(context.Context) error { // the removal took effect despite the error
+			f.tables["t"].remove("10.0.0.1")
+			f.setAPIPods("B run 10.0.0.1")
 			return nil
 		}
-		s.wait(10 * time.Second)
-		f := s.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if f.Message != "not removed: timeout" {
-			t.Errorf("unexpected message: %q", f.Message)
+		f.wait(10 * time.Second)
+		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
+		if want := "not removed: timeout"; finding.Message != want {
+			t.Errorf("got message %q, want %q", finding.Message, want)
 		}
-		s.expectEntries("t", "10.0.0.1 10.0.0.2")
+		f.expectEntries("t", "10.0.0.1 10.0.0.2")
 	})
 }
 
-// lossyTable reports that each removal lost a newer entry.
+// lossyTable simulates entries that are updated during their removal and cannot be restored.
 type lossyTable struct{ *memTable }
 
 func (t lossyTable) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
@@ -130,44 +130,44 @@ func (t lossyTable) Remove(_ context.Context, entries []dataplane.Entry) []datap
 	return outcomes
 }
 
-// TestScrubNewerEntryLost verifies that the loss of a newer entry is logged and the removal is retried.
+// TestScrubNewerEntryLost verifies that losing a concurrently updated entry is logged, and that the removal is retried.
 func TestScrubNewerEntryLost(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.targets[0].Table = lossyTable{s.tables["t"]}
-		s.configure()
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.updatePods("A run")
-		s.wait(10 * time.Second)
-		f := s.expectFinding("t", "10.0.0.1", "Wait Modified")
-		if f.Message != "a newer entry was removed, and the map is full" {
-			t.Errorf("unexpected message: %q", f.Message)
+	withFixture(t, "", func(f *fixture) {
+		f.targets[0].Table = lossyTable{f.tables["t"]}
+		f.configure()
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.updatePods("A run")
+		f.wait(10 * time.Second)
+		finding := f.expectFinding("t", "10.0.0.1", "Wait Modified")
+		if want := "a newer entry was removed, and the map is full"; finding.Message != want {
+			t.Errorf("got message %q, want %q", finding.Message, want)
 		}
-		if s.logs.FilterMessage("a newer entry was lost").FilterField(zap.String("target", "t")).Len() != 1 {
-			t.Errorf("unexpected logs: %v", s.logs.All())
+		if f.logs.FilterMessageSnippet("updated during its removal").FilterField(zap.String("target", "t")).Len() != 1 {
+			t.Errorf("unexpected logs: %v", f.logs.All())
 		}
-		s.targets[0].Table = s.tables["t"]
-		s.configure()
-		s.wait(2 * time.Second)
-		s.expectEntries("t", "")
+		f.targets[0].Table = f.tables["t"]
+		f.configure()
+		f.wait(2 * time.Second)
+		f.expectEntries("t", "")
 	})
 }
 
 // TestScrubRecreatedEntry verifies that ErrRecreated is not treated as a restore failure.
 func TestScrubRecreatedEntry(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.updatePods("A run")
-		s.tables["t"].afterRemove = func(context.Context) error { s.setAPIPods("B run 10.0.0.1"); return nil }
-		s.tables["t"].beforeRestore = func(context.Context) error { return fmt.Errorf("connection: %w", dataplane.ErrRecreated) }
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "")
-		f := s.expectFinding("t", "10.0.0.1", "Keep IPInUse, removed")
-		if f.Message != "removed, though right after its removal pod ns/b now holds the IP and may own the entry; connection: the entry is recreated on demand" {
-			t.Errorf("unexpected message: %q", f.Message)
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.updatePods("A run")
+		f.tables["t"].afterRemove = func(context.Context) error { f.setAPIPods("B run 10.0.0.1"); return nil }
+		f.tables["t"].beforeRestore = func(context.Context) error { return fmt.Errorf("connection: %w", dataplane.ErrRecreated) }
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "")
+		finding := f.expectFinding("t", "10.0.0.1", "Keep IPInUse, removed")
+		if want := "no longer confirmed stale after removal: pod ns/b now holds the IP and may own the entry; connection: the entry is recreated on demand"; finding.Message != want {
+			t.Errorf("got message %q, want %q", finding.Message, want)
 		}
-		if s.logs.FilterMessage("failed to restore entry").Len() != 0 {
+		if f.logs.FilterMessage("failed to restore entry").Len() != 0 {
 			t.Error("ErrRecreated was logged as a restore failure")
 		}
 	})
@@ -183,145 +183,144 @@ func TestScrubRefreshesLiveState(t *testing.T) {
 		"slow":  {time.Second + 1, "node node node node"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFixture(t, "t, u", func(s *fixture) {
-				s.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
-				s.tables["t"].put("10.0.0.1", "10.0.0.2")
-				s.tables["u"].put("10.0.0.1", "10.0.0.2")
-				s.updatePods("A run", "B run")
-				s.tables["t"].afterRemove = func(context.Context) error {
-					s.sleep(test.latency)
+			withFixture(t, "t, u", func(f *fixture) {
+				f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
+				f.tables["t"].put("10.0.0.1", "10.0.0.2")
+				f.tables["u"].put("10.0.0.1", "10.0.0.2")
+				f.updatePods("A run", "B run")
+				f.tables["t"].afterRemove = func(context.Context) error {
+					time.Sleep(test.latency)
 					if test.latency > time.Second {
-						s.setAPIPods("C run 10.0.0.1")
+						f.setAPIPods("C run 10.0.0.1")
 					}
 					return nil
 				}
-				s.drainRequests()
-				s.wait(15 * time.Second)
-				if got := s.drainRequests(); got != test.requests {
+				f.drainRequests()
+				f.wait(15 * time.Second)
+				if got := f.drainRequests(); got != test.requests {
 					t.Errorf("got requests %s, want %s", got, test.requests)
 				}
 				if test.latency > time.Second { // C took the IP during the removal from the first table
-					s.expectEntries("t", "10.0.0.1")
-					s.expectEntries("u", "10.0.0.1")
-					s.expectFinding("u", "10.0.0.1", "Keep IPInUse")
+					f.expectEntries("t", "10.0.0.1")
+					f.expectEntries("u", "10.0.0.1")
+					f.expectFinding("u", "10.0.0.1", "Keep IPInUse")
 				} else {
-					s.expectEntries("t", "")
-					s.expectEntries("u", "")
+					f.expectEntries("t", "")
+					f.expectEntries("u", "")
 				}
 			})
 		})
 	}
 }
 
-// TestScrubRestores verifies that an entry is restored if the ownership recheck fails, and that restore errors are
-// reported.
-func TestScrubRestores(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.updatePods("A run")
-		s.tables["t"].afterRemove = func(context.Context) error { s.setAPIError(errors.New("injected error")); return nil }
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "10.0.0.1")
-		f := s.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if !strings.HasPrefix(f.Message,
-			"restored because right after its removal cannot confirm that the IP is unused: injected error") {
-			t.Errorf("unexpected message: %q", f.Message)
+// TestScrubRestoresAfterFailedRecheck verifies that an entry is restored if the ownership recheck fails, and
+// that restore errors are reported.
+func TestScrubRestoresAfterFailedRecheck(t *testing.T) {
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.updatePods("A run")
+		f.tables["t"].afterRemove = func(context.Context) error { f.setAPIError(errors.New("injected error")); return nil }
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "10.0.0.1")
+		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
+		if want := "restored after removal: cannot confirm that the IP is unused: injected error"; !strings.HasPrefix(finding.Message, want) {
+			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
 		}
-		s.setAPIError(nil)
-		s.tables["t"].afterRemove = func(context.Context) error { s.setAPIPods("B run 10.0.0.1"); return nil }
-		s.tables["t"].beforeRestore = func(context.Context) error { return errors.New("full") }
-		s.wait(2 * time.Second)
-		s.expectEntries("t", "")
-		f = s.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if !strings.HasSuffix(f.Message, ", but the restore failed: full") ||
-			s.logs.FilterMessage("failed to restore entry").Len() != 1 {
-			t.Errorf("unexpected message: %q", f.Message)
+		f.setAPIError(nil)
+		f.tables["t"].afterRemove = func(context.Context) error { f.setAPIPods("B run 10.0.0.1"); return nil }
+		f.tables["t"].beforeRestore = func(context.Context) error { return errors.New("full") }
+		f.wait(2 * time.Second)
+		f.expectEntries("t", "")
+		finding = f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
+		if want := "; the restore failed: full"; !strings.HasSuffix(finding.Message, want) ||
+			f.logs.FilterMessage("failed to restore entry").Len() != 1 {
+			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
 		}
 	})
 	// A restore does not overwrite an entry that the writer re-added.
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.updatePods("A run")
-		s.tables["t"].afterRemove = func(context.Context) error {
-			s.setAPIPods("B run 10.0.0.1")
-			s.tables["t"].put("10.0.0.1")
-			s.tables["t"].modifyValue("10.0.0.1")
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.updatePods("A run")
+		f.tables["t"].afterRemove = func(context.Context) error {
+			f.setAPIPods("B run 10.0.0.1")
+			f.tables["t"].put("10.0.0.1")
+			f.tables["t"].modifyValue("10.0.0.1")
 			return nil
 		}
-		s.wait(10 * time.Second)
-		if got := s.tables["t"].String(); got != "t 10.0.0.1 = v1'\n" {
-			t.Errorf("unexpected result: %v", got)
+		f.wait(10 * time.Second)
+		if got, want := f.tables["t"].String(), "t 10.0.0.1 = v1'\n"; got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	})
 }
 
-// TestScrubLateWriter verifies that an entry re-added by a lagging writer is removed again.
-func TestScrubLateWriter(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.updatePods("A run")
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "")
+// TestScrubRemovesReaddedEntry verifies that an entry re-added by a lagging writer is removed again.
+func TestScrubRemovesReaddedEntry(t *testing.T) {
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.updatePods("A run")
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "")
 		for range 5 {
-			s.wait(time.Second)
-			s.tables["t"].put("10.0.0.1", "10.0.0.1,tcp:80")
-			s.wait(9*time.Second - 1)
-			s.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80")
-			s.wait(1)
-			s.expectEntries("t", "")
+			f.wait(time.Second)
+			f.tables["t"].put("10.0.0.1", "10.0.0.1,tcp:80")
+			f.wait(9*time.Second - 1)
+			f.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80")
+			f.wait(1)
+			f.expectEntries("t", "")
 		}
-		s.wait(10 * time.Second)
-		s.expectReleases("")
-		s.tables["t"].put("10.0.0.1") // the release is complete, so the entry cannot be attributed
-		s.wait(time.Hour)
-		s.expectEntries("t", "10.0.0.1")
+		f.wait(10 * time.Second)
+		f.expectReleases("")
+		f.tables["t"].put("10.0.0.1") // the release is complete, so the entry cannot be attributed
+		f.wait(time.Hour)
+		f.expectEntries("t", "10.0.0.1")
 	})
 }
 
 // TestScrubAlreadyRemoved verifies that an entry that its writer removes first is not reported as removed.
 func TestScrubAlreadyRemoved(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.updatePods("A run")
-		s.tables["t"].beforeRemove = func(context.Context) error { s.tables["t"].remove("10.0.0.1"); return nil }
-		s.drainRequests()
-		s.wait(10 * time.Second)
-		f := s.expectFinding("t", "10.0.0.1", "Remove IPReleased")
-		if !strings.HasSuffix(f.Message, "; already removed by another process") || s.drainRequests() != "node" {
-			t.Errorf("unexpected message: %q", f.Message)
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.updatePods("A run")
+		f.tables["t"].beforeRemove = func(context.Context) error { f.tables["t"].remove("10.0.0.1"); return nil }
+		f.drainRequests()
+		f.wait(10 * time.Second)
+		finding := f.expectFinding("t", "10.0.0.1", "Remove IPReleased")
+		if want := "; already removed by another process"; !strings.HasSuffix(finding.Message, want) || f.drainRequests() != "node" {
+			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
 		}
-		s.wait(recheckInterval)
-		s.expectReleases("")
+		f.wait(recheckInterval)
+		f.expectReleases("")
 	})
 }
 
 // TestScrubLogsBeforeRemoval verifies that an entry's raw bytes are logged, and the write confirmed, before its
 // removal.
 func TestScrubLogsBeforeRemoval(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.updatePods("A run")
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.updatePods("A run")
 		var order []string
-		s.setRecorder(func() (func() error, error) {
-			order = append(order, fmt.Sprint("opened, logged ", s.logs.FilterMessage("removing").Len()))
+		f.setRecorder(func() (func() error, error) {
+			order = append(order, fmt.Sprint("opened, logged ", f.logs.FilterMessage("removing").Len()))
 			return func() error {
-				order = append(order, fmt.Sprint("written, logged ", s.logs.FilterMessage("removing").Len()))
+				order = append(order, fmt.Sprint("written, logged ", f.logs.FilterMessage("removing").Len()))
 				return nil
 			}, nil
 		})
-		s.tables["t"].beforeRemove = func(context.Context) error { order = append(order, "removed"); return nil }
-		s.wait(10 * time.Second)
-		if got := strings.Join(order, ", "); got != "opened, logged 0, written, logged 1, removed" {
-			t.Errorf("unexpected result: %v", got)
+		f.tables["t"].beforeRemove = func(context.Context) error { order = append(order, "removed"); return nil }
+		f.wait(10 * time.Second)
+		if got, want := strings.Join(order, ", "), "opened, logged 0, written, logged 1, removed"; got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
-		fields := s.logs.FilterMessage("removing").All()[0].ContextMap()
-		if got := fmt.Sprint(fields); got != "map[address:10.0.0.1 entry:10.0.0.1 key:31302e302e302e31 pod:ns/a reason:IPReleased table:t target:t uid:A value:7631]" {
-			t.Errorf("unexpected result: %v", got)
+		fields := f.logs.FilterMessage("removing").All()[0].ContextMap()
+		if got, want := fmt.Sprint(fields), "map[entry:10.0.0.1 ip:10.0.0.1 key:31302e302e302e31 pod:ns/a reason:IPReleased table:t target:t uid:A value:7631]"; got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
 	})
 }

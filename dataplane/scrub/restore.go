@@ -43,7 +43,8 @@ func (s *Scrubber) Tombstones() map[string]int {
 	return counts
 }
 
-// runOnSignal calls reconcile after each signal, and retries until it returns true or ctx is canceled.
+// runOnSignal calls reconcile after each signal until ctx is canceled. If reconcile returns false, it is called again after
+// restoreRetryInterval.
 func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(context.Context) bool) {
 	var retry <-chan time.Time
 	for {
@@ -53,17 +54,19 @@ func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(co
 		case <-signals:
 		case <-retry:
 		}
-		if retry = nil; !reconcile(ctx) {
+		retry = nil
+		if !reconcile(ctx) {
 			retry = time.After(restoreRetryInterval)
 		}
 	}
 }
 
-// restoreFromCache restores the members of pods whose status shows their IP, in any mode. It has its own goroutine and
-// makes no API requests, so that a slow sweep cannot leave a pod unprotected.
+// restoreFromCache restores the set members of the cached pods, even for targets in Report mode. It returns false if it
+// needs to be retried. It runs on its own goroutine and makes no API requests, so that a slow sweep or API server cannot
+// leave a pod unprotected.
 func (s *Scrubber) restoreFromCache(ctx context.Context) bool {
-	defer signal(s.recheckNeeded)
-	return s.tombstones.isEmpty() || s.restoreFor(ctx, holdersByIP(s.snapshotPods()))
+	defer notify(s.recheckNeeded)
+	return s.tombstones.isEmpty() || s.restoreForHolders(ctx, holdersByIP(s.snapshotPods()))
 }
 
 // snapshotPods returns a copy of the cached pods.
@@ -73,11 +76,12 @@ func (s *Scrubber) snapshotPods() []podip.Pod {
 	return s.tracker.Pods()
 }
 
-// restoreFor restores the members that the given holders belong in. It returns false if it needs to be retried.
+// restoreForHolders restores each removed member whose IP is held by a pod that belongs in the set. It returns false if it
+// needs to be retried.
 //
-// Pods with many labels must not delay other pods, so it starts with the IPs that have the fewest members, and yields to
-// pod updates between IPs.
-func (s *Scrubber) restoreFor(ctx context.Context, holders map[netip.Addr][]*podip.Pod) (ok bool) {
+// A pod with many labels must not delay the other pods. The IPs with the fewest members are therefore restored first, and
+// the function returns early if another pod update is waiting.
+func (s *Scrubber) restoreForHolders(ctx context.Context, holders map[netip.Addr][]*podip.Pod) (ok bool) {
 	tombstones := s.tombstones.list()
 	cache := newMembershipCache(tombstones)
 	byIP := map[netip.Addr][]tombstone{}
@@ -102,11 +106,12 @@ func (s *Scrubber) restoreFor(ctx context.Context, holders map[netip.Addr][]*pod
 				ok = ok && err == nil
 			}
 		}
-		signal(s.unsaved)
+		notify(s.saveNeeded)
 	}
 	return ok
 }
 
+// reportRestore logs the result of a restore and passes it to OnRestore.
 func (s *Scrubber) reportRestore(r Restoration) {
 	log := s.Log.With(zap.String("target", r.Target), zap.String("table", r.Entry.Table),
 		zap.String("entry", r.Entry.Text), zap.Stringer("pod", r.Pod))
@@ -143,7 +148,8 @@ func (t *tombstone) findMatch(holders map[netip.Addr][]*podip.Pod, cache *member
 	return nil
 }
 
-// runTombstoneMaintenance does the work on tombstones that needs polling.
+// runTombstoneMaintenance periodically drops obsolete tombstones, and restores members for sandboxes that no pod status
+// shows yet. It runs until ctx is canceled.
 func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 	var pruneAt time.Time
 	var candidates map[netip.Addr][]*podip.Pod
@@ -158,15 +164,16 @@ func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 			if err := s.tombstones.prune(ctx); err != nil && ctx.Err() == nil {
 				s.Log.Warn("failed to check tombstones", zap.Error(err))
 			}
-			signal(s.unsaved)
-			signal(s.recheckNeeded)
+			notify(s.saveNeeded)
+			notify(s.recheckNeeded)
 		}
 		candidates = s.restoreUnreported(ctx, candidates)
 	}
 }
 
-// restoreUnreported restores members for pods that have a sandbox, but whose status does not show its IP. The watch may
-// lag behind the node, so it acts only on IPs that the previous call returned too.
+// restoreUnreported restores members for pods that have a sandbox, but whose status does not show its IP yet. It returns
+// the inferred holders, which the caller passes as previous to the next call. Only IPs that appear in two consecutive calls
+// are restored, which gives a lagging pod watch time to catch up.
 func (s *Scrubber) restoreUnreported(ctx context.Context, previous map[netip.Addr][]*podip.Pod) map[netip.Addr][]*podip.Pod {
 	tombstones := slices.DeleteFunc(s.tombstones.list(), func(t tombstone) bool { return t.Restored })
 	if len(tombstones) == 0 {
@@ -192,15 +199,17 @@ func (s *Scrubber) restoreUnreported(ctx context.Context, previous map[netip.Add
 	for ip := range previous {
 		confirmed[ip] = current[ip]
 	}
-	s.restoreFor(ctx, confirmed)
+	s.restoreForHolders(ctx, confirmed)
 	return current
 }
 
 // awaitsSandbox reports whether the pod may get a sandbox that its status does not show yet.
 func awaitsSandbox(p podip.Pod) bool { return p.NeedsIP() || !p.HostNetwork && p.HasLostSandbox() }
 
-// inferHolders attributes sandboxes to pods for the IPs that no status shows. A route does not name its pod, so it is
-// attributed to the pod that released the IP, and only if every pod that needs an IP is accounted for in that way.
+// inferHolders determines which pods hold the IPs that no pod status shows, from sandboxes and host routes.
+//
+// A sandbox names its pod, but a route does not. A route is assumed to belong to the pod that released its IP. Without
+// sandboxes, that assumption is safe only if it accounts for every pod that awaits a sandbox; otherwise the result is nil.
 func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostState,
 	sandboxes []podip.Sandbox) map[netip.Addr][]*podip.Pod {
 	reported, inferred := holdersByIP(pods), map[netip.Addr][]*podip.Pod{}
@@ -232,10 +241,10 @@ func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostS
 	return inferred
 }
 
-// removeWithTombstones removes members and wakes the restorer, which may have handled a pod update before the tombstones
-// existed.
+// removeWithTombstones saves tombstones and removes their members. It then triggers restoreFromCache, because a pod may have
+// acquired one of the IPs just before the tombstones existed.
 func (s *Scrubber) removeWithTombstones(ctx context.Context, tombstones []tombstone) ([]dataplane.Outcome, error) {
-	defer signal(s.restoreNeeded)
-	defer signal(s.unsaved)
+	defer notify(s.restoreNeeded)
+	defer notify(s.saveNeeded)
 	return s.tombstones.remove(context.WithoutCancel(ctx), tombstones)
 }

@@ -13,8 +13,9 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// recheckHolders handles the pods that need a live read: those with a truncated identity, and those that no longer appear
-// to belong in a set they were restored to. It returns false if it needs to be retried.
+// recheckHolders reads pods from the API server where the cache is not enough to restore or revoke members. That applies to
+// pods with a truncated identity, and to pods that no longer appear to belong in a set that they were restored to. It
+// returns false if it needs to be retried.
 func (s *Scrubber) recheckHolders(ctx context.Context) (ok bool) {
 	if s.tombstones.isEmpty() {
 		s.rechecked = nil
@@ -50,7 +51,8 @@ func (s *Scrubber) recheckHolders(ctx context.Context) (ok bool) {
 	return ok
 }
 
-// recheckInput identifies the state that an IP was rechecked in, so that updates of other pods cause no API requests.
+// recheckInput summarizes the pods and tombstones of an IP. An IP is rechecked only if its summary has changed, so that
+// updates of unrelated pods cause no API requests.
 type recheckInput struct {
 	identities            []*podip.Identity // compared by pointer, which changes with each update of the pod
 	tombstones, revocable int
@@ -64,8 +66,8 @@ func (r recheckInput) equal(other recheckInput) bool {
 func (s *Scrubber) recheckIP(ctx context.Context, cached []*podip.Pod, revocable []tombstone, targets []Target) (ok bool) {
 	holders, err := s.refreshHolders(ctx, cached)
 	if err == nil {
-		ok = s.restoreFor(ctx, holders)
-		err = s.revoke(ctx, findRevocable(revocable, targets, holders))
+		ok = s.restoreForHolders(ctx, holders)
+		err = s.revokeMembers(ctx, findRevocable(revocable, targets, holders))
 	}
 	if err != nil && ctx.Err() == nil {
 		s.Log.Warn("failed to recheck set membership", zap.Stringer("pod", cached[0].PodRef), zap.Error(err))
@@ -86,8 +88,8 @@ func (s *Scrubber) refreshHolders(ctx context.Context, cached []*podip.Pod) (map
 	return holdersByIP(pods), nil
 }
 
-// findRevocable returns the restored members of enforced targets whose IP is held only by pods that do not belong in the
-// set. Left in place, they could grant access that the writer does not know about and never revokes.
+// findRevocable returns the tombstones of restored members that should be removed again: the target is enforced, and no
+// current holder of the IP belongs in the set. The writer does not know about such a member and would never remove it.
 func findRevocable(tombstones []tombstone, targets []Target, holders map[netip.Addr][]*podip.Pod) (revocable []tombstone) {
 	cache := newMembershipCache(tombstones)
 	for _, t := range tombstones {
@@ -100,8 +102,8 @@ func findRevocable(tombstones []tombstone, targets []Target, holders map[netip.A
 	return revocable
 }
 
-// revoke logs and removes the restored members that still exist.
-func (s *Scrubber) revoke(ctx context.Context, tombstones []tombstone) error {
+// revokeMembers logs and removes restored members, skipping those that no longer exist.
+func (s *Scrubber) revokeMembers(ctx context.Context, tombstones []tombstone) error {
 	tombstones, err := s.tombstones.dropObsolete(ctx, tombstones)
 	if err != nil || len(tombstones) == 0 {
 		return err

@@ -14,80 +14,80 @@ import (
 )
 
 // withRuntime runs fn with a Scrubber that queries a container runtime.
-func withRuntime(t *testing.T, targets string, fn func(s *fixture, r *fakeRuntime)) {
+func withRuntime(t *testing.T, targets string, fn func(f *fixture, r *fakeRuntime)) {
 	t.Helper()
-	withFixture(t, targets, func(s *fixture) {
-		s.runtime = &fakeRuntime{}
-		s.runtime.setSandboxes()
-		s.updatePods("Z host run 192.168.0.1") // lets the Scrubber verify the runtime
-		s.configure()
-		s.wait(time.Second)
-		fn(s, s.runtime)
+	withFixture(t, targets, func(f *fixture) {
+		f.runtime = &fakeRuntime{}
+		f.runtime.setSandboxes()
+		f.updatePods("Z host run 192.168.0.1") // lets the Scrubber verify the runtime
+		f.configure()
+		f.wait(time.Second)
+		fn(f, f.runtime)
 	})
 }
 
 // TestRuntimeConfirmsSandboxRemoval verifies that a force-deleted pod is scrubbed as soon as its sandbox is removed.
 func TestRuntimeConfirmsSandboxRemoval(t *testing.T) {
-	withRuntime(t, "", func(s *fixture, r *fakeRuntime) {
-		s.updatePods("A run 10.0.0.1")
+	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+		f.updatePods("A run 10.0.0.1")
 		r.setSandboxes("A 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.deletePods("A")
-		s.wait(10 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
+		f.tables["t"].put("10.0.0.1")
+		f.deletePods("A")
+		f.wait(10 * time.Second)
+		f.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
 		r.setSandboxes("B 10.0.0.2") // A's sandbox is removed 10s after the pod
-		s.wait(2 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Remove PodNotFound, removed")
-		s.expectEntries("t", "")
+		f.wait(2 * time.Second)
+		f.expectFinding("t", "10.0.0.1", "Remove PodNotFound, removed")
+		f.expectEntries("t", "")
 	})
 }
 
 // TestRuntimeLateEntry verifies that a release remains pending while the deleted pod's containers may still run.
 func TestRuntimeLateEntry(t *testing.T) {
-	withRuntime(t, "", func(s *fixture, r *fakeRuntime) {
-		s.updatePods("A run 10.0.0.1")
+	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+		f.updatePods("A run 10.0.0.1")
 		r.setSandboxes("A 10.0.0.1")
-		s.deletePods("A")
-		s.wait(15 * time.Second)
-		s.tables["t"].put("10.0.0.1")
+		f.deletePods("A")
+		f.wait(15 * time.Second)
+		f.tables["t"].put("10.0.0.1")
 		r.setSandboxes()
-		s.wait(45 * time.Second)
-		s.expectEntries("t", "")
-		s.expectReleases("A 10.0.0.1")
-		s.wait(10 * time.Second)
-		s.expectReleases("")
+		f.wait(45 * time.Second)
+		f.expectEntries("t", "")
+		f.expectReleases("A 10.0.0.1")
+		f.wait(10 * time.Second)
+		f.expectReleases("")
 	})
 }
 
 // TestRuntimeSandboxHoldsIP verifies that entries are kept, and rechecked with backoff, while a sandbox holds the IP.
 func TestRuntimeSandboxHoldsIP(t *testing.T) {
-	withRuntime(t, "", func(s *fixture, r *fakeRuntime) {
-		s.updatePods("A run 10.0.0.1")
+	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+		f.updatePods("A run 10.0.0.1")
 		r.setSandboxes("A 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.deletePods("A")
-		s.wait(9 * time.Second)
-		s.drainSweepTimes()
-		s.wait(time.Minute)
-		if got := s.drainSweepTimes(); got != "11s 13s 17s 25s 41s" {
-			t.Errorf("unexpected sweep times: %s", got)
+		f.tables["t"].put("10.0.0.1")
+		f.deletePods("A")
+		f.wait(9 * time.Second)
+		f.drainSweepTimes()
+		f.wait(time.Minute)
+		if got, want := f.drainSweepTimes(), "11s 13s 17s 25s 41s"; got != want {
+			t.Errorf("got sweeps at %q, want %q", got, want)
 		}
-		s.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
-		s.wait(5 * time.Minute)
-		f := s.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
-		if want := "a sandbox of pod ns/a holds the IP"; f.Message != want {
-			t.Errorf("got %q, want %q", f.Message, want)
+		f.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
+		f.wait(5 * time.Minute)
+		finding := f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
+		if want := "a sandbox of pod ns/a holds the IP"; finding.Message != want {
+			t.Errorf("got %q, want %q", finding.Message, want)
 		}
-		s.expectEntries("t", "10.0.0.1")
+		f.expectEntries("t", "10.0.0.1")
 		r.setSandboxes("A stopped 10.0.0.1")
-		s.wait(5 * time.Minute)
-		f = s.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
-		if want := "a sandbox of pod ns/a (stopped, network not torn down) holds the IP"; f.Message != want {
-			t.Errorf("got %q, want %q", f.Message, want)
+		f.wait(5 * time.Minute)
+		finding = f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
+		if want := "a sandbox of pod ns/a (stopped, network not torn down) holds the IP"; finding.Message != want {
+			t.Errorf("got %q, want %q", finding.Message, want)
 		}
 		r.setSandboxes()
-		s.wait(5 * time.Minute)
-		s.expectEntries("t", "")
+		f.wait(5 * time.Minute)
+		f.expectEntries("t", "")
 	})
 }
 
@@ -102,20 +102,20 @@ func TestRuntimeClaims(t *testing.T) {
 		"static pod with a different UID": {"", "0123 10.0.0.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRuntime(t, "t scrub", func(s *fixture, r *fakeRuntime) {
-				s.updatePods("A run 10.0.0.1")
-				s.tables["t"].put("10.0.0.1")
+			withRuntime(t, "t scrub", func(f *fixture, r *fakeRuntime) {
+				f.updatePods("A run 10.0.0.1")
+				f.tables["t"].put("10.0.0.1")
 				r.setSandboxes(test.sandbox)
 				if test.then == "" {
-					s.deletePods("A")
+					f.deletePods("A")
 				} else {
-					s.updatePods(test.then)
+					f.updatePods(test.then)
 				}
-				s.wait(time.Hour)
-				s.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
+				f.wait(time.Hour)
+				f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
 				r.setSandboxes("C 10.0.0.3")
-				s.wait(time.Hour)
-				s.expectEntries("t", "")
+				f.wait(time.Hour)
+				f.expectEntries("t", "")
 			})
 		})
 	}
@@ -124,25 +124,25 @@ func TestRuntimeClaims(t *testing.T) {
 // TestRuntimeUnavailable verifies that a runtime error prevents removals and API requests, and that an idle Scrubber
 // does not query the runtime.
 func TestRuntimeUnavailable(t *testing.T) {
-	withRuntime(t, "", func(s *fixture, r *fakeRuntime) {
-		s.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
+	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 		r.setError(errors.New("runtime unavailable"))
-		s.drainRequests()
-		s.updatePods("A run")
-		s.wait(time.Hour)
-		f := s.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if f.Message != "cannot confirm that the IP is unused: runtime unavailable" {
-			t.Errorf("unexpected message: %q", f.Message)
+		f.drainRequests()
+		f.updatePods("A run")
+		f.wait(time.Hour)
+		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
+		if want := "cannot confirm that the IP is unused: runtime unavailable"; finding.Message != want {
+			t.Errorf("got message %q, want %q", finding.Message, want)
 		}
-		if got := s.drainRequests(); got != "" {
-			t.Errorf("unexpected API requests: %s", got)
+		if got := f.drainRequests(); got != "" {
+			t.Errorf("got API requests %q, want none", got)
 		}
 		r.setError(nil)
-		s.wait(10 * time.Minute)
-		s.expectEntries("t", "10.0.0.2")
+		f.wait(10 * time.Minute)
+		f.expectEntries("t", "10.0.0.2")
 		requests := r.calls
-		s.wait(time.Hour)
+		f.wait(time.Hour)
 		if r.calls != requests {
 			t.Error("runtime was queried with no pending releases")
 		}
@@ -152,54 +152,54 @@ func TestRuntimeUnavailable(t *testing.T) {
 // TestRuntimeWrongEndpoint verifies that a runtime with none of the node's pods, such as a separate Docker daemon, is
 // not trusted.
 func TestRuntimeWrongEndpoint(t *testing.T) {
-	withRuntime(t, "", func(s *fixture, r *fakeRuntime) {
-		s.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
+	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 		r.mu.Lock()
 		r.sandboxes = nil
 		r.mu.Unlock()
-		s.deletePods("A")
-		s.wait(10 * time.Second)
-		f := s.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if want := "cannot confirm that the IP is unused: the container runtime has none of the 2 pods that run on this node; set kernel.runtimeEndpoint to the kubelet's endpoint"; f.Message != want {
-			t.Errorf("got %q, want %q", f.Message, want)
+		f.deletePods("A")
+		f.wait(10 * time.Second)
+		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
+		if want := "cannot confirm that the IP is unused: the container runtime has none of the 2 pods that run on this node; set kernel.runtimeEndpoint to the kubelet's endpoint"; finding.Message != want {
+			t.Errorf("got %q, want %q", finding.Message, want)
 		}
-		s.deletePods("B", "Z") // without running pods, the runtime cannot be verified
-		s.wait(40 * time.Second)
-		s.expectEntries("t", "10.0.0.1 10.0.0.2")
-		s.wait(2 * time.Minute)
-		s.expectEntries("t", "")
+		f.deletePods("B", "Z") // without running pods, the runtime cannot be verified
+		f.wait(40 * time.Second)
+		f.expectEntries("t", "10.0.0.1 10.0.0.2")
+		f.wait(2 * time.Minute)
+		f.expectEntries("t", "")
 	})
 }
 
 // TestRuntimeRecheck verifies that an entry is restored if a sandbox holds its IP right after the removal.
 func TestRuntimeRecheck(t *testing.T) {
-	withRuntime(t, "", func(s *fixture, r *fakeRuntime) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.tables["t"].afterRemove = func(context.Context) error { r.setSandboxes("B 10.0.0.1"); return nil }
-		s.updatePods("A run")
-		s.wait(10 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
-		s.expectEntries("t", "10.0.0.1")
+	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.tables["t"].afterRemove = func(context.Context) error { r.setSandboxes("B 10.0.0.1"); return nil }
+		f.updatePods("A run")
+		f.wait(10 * time.Second)
+		f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
+		f.expectEntries("t", "10.0.0.1")
 	})
 }
 
 // TestRuntimeDisabled verifies that the termination grace period applies while no runtime is configured.
 func TestRuntimeDisabled(t *testing.T) {
-	withRuntime(t, "", func(s *fixture, r *fakeRuntime) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.deletePods("A")
-		s.wait(5 * time.Second)
-		s.runtime = nil
-		s.configure()
-		s.wait(24 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
-		s.runtime = r
-		s.configure()
-		s.wait(time.Second)
-		s.expectEntries("t", "")
+	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.deletePods("A")
+		f.wait(5 * time.Second)
+		f.runtime = nil
+		f.configure()
+		f.wait(24 * time.Second)
+		f.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
+		f.runtime = r
+		f.configure()
+		f.wait(time.Second)
+		f.expectEntries("t", "")
 	})
 }
 
@@ -216,8 +216,8 @@ func TestPlanQueriesRuntime(t *testing.T) {
 			Scope: ScopeNode}}, journal,
 			&Snapshot{Node: []podip.Pod{testutil.ParsePod("Z", []string{"host", "run"})}, Runtime: r}, host,
 			time.Second, testutil.Epoch)
-		for _, f := range reports[0].Findings {
-			reasons = append(reasons, f.Reason)
+		for _, finding := range reports[0].Findings {
+			reasons = append(reasons, finding.Reason)
 		}
 		return reasons
 	}

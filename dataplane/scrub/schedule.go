@@ -30,6 +30,7 @@ type schedule struct {
 	hasRuntime    bool      // a container runtime is configured
 }
 
+// scheduleEntry holds the time of a release's next sweep, and its backoff state.
 type scheduleEntry struct {
 	at             time.Time
 	failureBackoff time.Duration // current delay after a failure
@@ -40,37 +41,38 @@ func newSchedule() *schedule { return &schedule{entries: map[*podip.Release]*sch
 
 // update syncs the schedule with releases and returns the new ones. They are due after their grace period, except that
 // SandboxLost is due immediately so that it is reported.
-func (g *schedule) update(releases []*podip.Release, grace time.Duration) (added []*podip.Release) {
+func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) (added []*podip.Release) {
 	current := make(map[*podip.Release]bool, len(releases))
 	for _, r := range releases {
 		current[r] = true
-		if g.entries[r] == nil {
-			at := r.DueAt(grace, g.hasRuntime)
+		if s.entries[r] == nil {
+			at := r.DueAt(gracePeriod, s.hasRuntime)
 			if r.Reason == verdict.SandboxLost {
 				at = r.Since
 			}
-			g.entries[r] = &scheduleEntry{at: at}
+			s.entries[r] = &scheduleEntry{at: at}
 			added = append(added, r)
 		}
 	}
-	for r := range g.entries {
+	for r := range s.entries {
 		if !current[r] {
-			delete(g.entries, r)
+			delete(s.entries, r)
 		}
 	}
 	return added
 }
 
-// makeAllDue makes all releases due and resets their backoff after a configuration change.
-func (g *schedule) makeAllDue(now time.Time) {
-	for _, e := range g.entries {
+// makeAllDue makes all releases due and resets their backoff. It is called after a configuration change.
+func (s *schedule) makeAllDue(now time.Time) {
+	for _, e := range s.entries {
 		e.at, e.failureBackoff, e.recheckBackoff = now, 0, 0
 	}
 }
 
-// skipBackoff makes the releases of ips due if they are backing off. A new holder may resolve an unidentified sandbox.
-func (g *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
-	for r, e := range g.entries {
+// skipBackoff makes the releases of ips due now if they are backing off after a failure. It is called when a pod reports
+// those IPs, because knowing the new holder may allow a decision on entries that were kept for an unidentified sandbox.
+func (s *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
+	for r, e := range s.entries {
 		if e.failureBackoff > 0 && slices.Contains(ips, r.IP) {
 			e.at = now
 		}
@@ -78,45 +80,45 @@ func (g *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
 }
 
 // next returns when the next sweep is due, or false if the schedule is empty.
-func (g *schedule) next() (time.Time, bool) {
+func (s *schedule) next() (time.Time, bool) {
 	var next time.Time
-	for _, e := range g.entries {
+	for _, e := range s.entries {
 		if next.IsZero() || e.at.Before(next) {
 			next = e.at
 		}
 	}
-	if next.Before(g.cooldownUntil) {
-		next = g.cooldownUntil
+	if next.Before(s.cooldownUntil) {
+		next = s.cooldownUntil
 	}
-	return next, len(g.entries) > 0
+	return next, len(s.entries) > 0
 }
 
 // dueIPs returns up to limit due IPs, preferring the most overdue, and updates batchFull.
-func (g *schedule) dueIPs(releases []*podip.Release, now time.Time, limit int) map[netip.Addr]bool {
+func (s *schedule) dueIPs(releases []*podip.Release, now time.Time, limit int) map[netip.Addr]bool {
 	var waiting []*podip.Release
 	for _, r := range releases {
-		if e := g.entries[r]; e != nil && !e.at.After(now) {
+		if e := s.entries[r]; e != nil && !e.at.After(now) {
 			waiting = append(waiting, r)
 		}
 	}
-	slices.SortStableFunc(waiting, func(a, b *podip.Release) int { return g.entries[a].at.Compare(g.entries[b].at) })
+	slices.SortStableFunc(waiting, func(a, b *podip.Release) int { return s.entries[a].at.Compare(s.entries[b].at) })
 	due := map[netip.Addr]bool{}
 	for _, r := range waiting {
 		if len(due) < limit {
 			due[r.IP] = true
 		}
 	}
-	g.batchFull = slices.ContainsFunc(waiting, func(r *podip.Release) bool { return !due[r.IP] })
+	s.batchFull = slices.ContainsFunc(waiting, func(r *podip.Release) bool { return !due[r.IP] })
 	return due
 }
 
 // startCooldown delays the next sweep based on the duration of the one that just finished.
-func (g *schedule) startCooldown(now time.Time, took time.Duration) {
+func (s *schedule) startCooldown(now time.Time, took time.Duration) {
 	minInterval := minCooldown
-	if g.batchFull { // pace bulk removals so that an operator can intervene
+	if s.batchFull { // pace bulk removals so that an operator can intervene
 		minInterval = pollInterval
 	}
-	g.cooldownUntil = now.Add(min(max(cooldownFactor*took, minInterval), maxCooldown))
+	s.cooldownUntil = now.Add(min(max(cooldownFactor*took, minInterval), maxCooldown))
 }
 
 // sweepResult summarizes a sweep's findings for one IP.
@@ -129,9 +131,9 @@ type sweepResult struct {
 
 // reschedule sets when r is next due, or returns true if it needs no further sweeps. ready is the latest due time of
 // all releases of r.IP; no entry is removed before then.
-func (g *schedule) reschedule(r *podip.Release, result sweepResult, ready, now time.Time,
-	grace time.Duration) (done bool) {
-	e := g.entries[r]
+func (s *schedule) reschedule(r *podip.Release, result sweepResult, ready, now time.Time,
+	gracePeriod time.Duration) (done bool) {
+	e := s.entries[r]
 	if e == nil {
 		return false
 	}
@@ -143,7 +145,7 @@ func (g *schedule) reschedule(r *podip.Release, result sweepResult, ready, now t
 		e.failureBackoff = min(max(initialBackoff, 2*e.failureBackoff), recheckInterval)
 		e.at = now.Add(e.failureBackoff)
 	case result.removed: // check that the entry is not re-added
-		e.at = now.Add(grace)
+		e.at = now.Add(gracePeriod)
 	case now.Before(ready):
 		e.at = ready
 	case result.waiting:

@@ -12,7 +12,7 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-const grace = 10 * time.Second
+const gracePeriod = 10 * time.Second
 
 // newRelease returns a release of 10.0.0.n.
 func newRelease(n int, reason verdict.Reason, since time.Duration) *podip.Release {
@@ -36,10 +36,11 @@ func checkNext(t *testing.T, sched *schedule, desc string, want time.Duration) {
 	}
 }
 
+// dueAt formats the sorted IPs that are due at the given offset from testutil.Epoch.
 func dueAt(sched *schedule, releases []*podip.Release, after time.Duration, limit int) string {
 	var due []string
-	for a := range sched.dueIPs(releases, testutil.Epoch.Add(after), limit) {
-		due = append(due, a.String())
+	for ip := range sched.dueIPs(releases, testutil.Epoch.Add(after), limit) {
+		due = append(due, ip.String())
 	}
 	slices.Sort(due)
 	return fmt.Sprint(due)
@@ -48,30 +49,30 @@ func dueAt(sched *schedule, releases []*podip.Release, after time.Duration, limi
 func TestScheduleFirstSweep(t *testing.T) {
 	sched := newSchedule()
 	checkNext(t, sched, "nothing released", -1)
-	gone := newRelease(1, verdict.PodNotFound, 0)
-	gone.NotBefore = testutil.Epoch.Add(time.Minute)
-	lost, sandbox := newRelease(2, verdict.IPReleased, 5*time.Second), newRelease(3, verdict.SandboxLost, 7*time.Second)
+	deleted := newRelease(1, verdict.PodNotFound, 0)
+	deleted.NotBefore = testutil.Epoch.Add(time.Minute)
+	released, sandbox := newRelease(2, verdict.IPReleased, 5*time.Second), newRelease(3, verdict.SandboxLost, 7*time.Second)
 
-	sched.update([]*podip.Release{gone}, grace)
+	sched.update([]*podip.Release{deleted}, gracePeriod)
 	checkNext(t, sched, "NotBefore", time.Minute)
-	sched.update([]*podip.Release{gone, lost}, grace)
+	sched.update([]*podip.Release{deleted, released}, gracePeriod)
 	checkNext(t, sched, "grace period", 15*time.Second)
-	sched.update([]*podip.Release{gone, lost, sandbox}, grace)
+	sched.update([]*podip.Release{deleted, released, sandbox}, gracePeriod)
 	checkNext(t, sched, "sandbox loss is due immediately", 7*time.Second)
-	all := []*podip.Release{gone, lost, sandbox}
-	if got := dueAt(sched, all, 15*time.Second-1, 9); got != "[10.0.0.3]" {
-		t.Errorf("unexpected result: %v", got)
+	all := []*podip.Release{deleted, released, sandbox}
+	if got, want := dueAt(sched, all, 15*time.Second-1, 9), "[10.0.0.3]"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := dueAt(sched, all, 15*time.Second, 9); got != "[10.0.0.2 10.0.0.3]" {
-		t.Errorf("unexpected result: %v", got)
+	if got, want := dueAt(sched, all, 15*time.Second, 9), "[10.0.0.2 10.0.0.3]"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
-	sched.update([]*podip.Release{gone}, grace)
+	sched.update([]*podip.Release{deleted}, gracePeriod)
 	checkNext(t, sched, "other releases completed", time.Minute)
 	if got := dueAt(sched, all, time.Hour, 9); got != "[10.0.0.1]" {
 		t.Errorf("got due IPs %s, want only the scheduled IP", got)
 	}
-	sched.update(nil, grace)
-	if sched.update([]*podip.Release{gone}, grace); len(sched.entries) != 1 {
+	sched.update(nil, gracePeriod)
+	if sched.update([]*podip.Release{deleted}, gracePeriod); len(sched.entries) != 1 {
 		t.Errorf("got %d entries, want 1", len(sched.entries))
 	}
 	checkNext(t, sched, "release added again", time.Minute)
@@ -85,11 +86,11 @@ func TestScheduleCooldown(t *testing.T) {
 		all := []*podip.Release{newRelease(1, verdict.IPReleased, 0), newRelease(2, verdict.IPReleased, 0),
 			newRelease(2, verdict.PodNotFound, 0),
 			newRelease(3, verdict.IPReleased, 0)}
-		sched.update(append(all, newRelease(4, verdict.IPReleased, time.Hour)), grace)
-		sched.dueIPs(all, testutil.Epoch.Add(grace), limit)
+		sched.update(append(all, newRelease(4, verdict.IPReleased, time.Hour)), gracePeriod)
+		sched.dueIPs(all, testutil.Epoch.Add(gracePeriod), limit)
 		sched.startCooldown(testutil.Epoch.Add(time.Hour), 0)
 		checkNext(t, sched, fmt.Sprint("batch limit ", limit), time.Hour+want)
-		sched.dueIPs(all, testutil.Epoch.Add(grace), 3)
+		sched.dueIPs(all, testutil.Epoch.Add(gracePeriod), 3)
 		sched.startCooldown(testutil.Epoch.Add(time.Hour), 0)
 		checkNext(t, sched, "backlog drained", time.Hour+minCooldown)
 	}
@@ -102,11 +103,11 @@ func TestScheduleCooldown(t *testing.T) {
 		sched.startCooldown(testutil.Epoch.Add(time.Hour), took)
 		checkNext(t, sched, "idle", -1)
 		r := newRelease(1, verdict.IPReleased, 0)
-		sched.update([]*podip.Release{r}, grace)
+		sched.update([]*podip.Release{r}, gracePeriod)
 		checkNext(t, sched, fmt.Sprint("overdue, sweep took ", took), time.Hour+want)
 		later := newRelease(2, verdict.IPReleased, 2*time.Hour)
-		sched.update([]*podip.Release{later}, grace)
-		checkNext(t, sched, "due after the cooldown", 2*time.Hour+grace)
+		sched.update([]*podip.Release{later}, gracePeriod)
+		checkNext(t, sched, "due after the cooldown", 2*time.Hour+gracePeriod)
 	}
 }
 
@@ -114,14 +115,14 @@ func TestScheduleCooldown(t *testing.T) {
 func TestScheduleMakeAllDue(t *testing.T) {
 	sched := newSchedule()
 	r := newRelease(1, verdict.IPReleased, 0)
-	sched.update([]*podip.Release{r}, grace)
+	sched.update([]*podip.Release{r}, gracePeriod)
 	for range 3 {
-		sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
+		sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(gracePeriod), testutil.Epoch, gracePeriod)
 	}
 	checkNext(t, sched, "after three failures", 8*time.Second)
 	sched.makeAllDue(testutil.Epoch.Add(3 * time.Second))
 	checkNext(t, sched, "after makeAllDue", 3*time.Second)
-	sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch, grace)
+	sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(gracePeriod), testutil.Epoch, gracePeriod)
 	checkNext(t, sched, "backoff reset", initialBackoff)
 }
 
@@ -134,24 +135,24 @@ func TestScheduleOldestFirst(t *testing.T) {
 	}
 	twin := newRelease(2, verdict.PodNotFound, 9*time.Second)
 	releases = append(releases, twin)
-	sched.update(releases, grace)
-	if got := dueAt(sched, releases, 30*time.Second, 2); got != "[10.0.0.1 10.0.0.2]" {
-		t.Errorf("unexpected result: %v", got)
+	sched.update(releases, gracePeriod)
+	if got, want := dueAt(sched, releases, 30*time.Second, 2), "[10.0.0.1 10.0.0.2]"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 	// Rescheduled releases move to the back of the queue.
-	sched.reschedule(releases[0], sweepResult{failed: true}, releases[0].ReadyAt(grace),
-		testutil.Epoch.Add(30*time.Second), grace)
-	sched.reschedule(releases[1], sweepResult{waiting: true}, releases[1].ReadyAt(grace),
-		testutil.Epoch.Add(30*time.Second), grace)
-	sched.reschedule(twin, sweepResult{waiting: true}, twin.ReadyAt(grace), testutil.Epoch.Add(30*time.Second), grace)
+	sched.reschedule(releases[0], sweepResult{failed: true}, releases[0].ReadyAt(gracePeriod),
+		testutil.Epoch.Add(30*time.Second), gracePeriod)
+	sched.reschedule(releases[1], sweepResult{waiting: true}, releases[1].ReadyAt(gracePeriod),
+		testutil.Epoch.Add(30*time.Second), gracePeriod)
+	sched.reschedule(twin, sweepResult{waiting: true}, twin.ReadyAt(gracePeriod), testutil.Epoch.Add(30*time.Second), gracePeriod)
 	if got := dueAt(sched, releases, 40*time.Second, 3); got != "[10.0.0.3 10.0.0.4 10.0.0.5]" {
 		t.Errorf("got due IPs %s, want only IPs that were not rescheduled", got)
 	}
-	if got := dueAt(sched, releases, 40*time.Second, 99); got != "[10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5]" {
-		t.Errorf("unexpected result: %v", got)
+	if got, want := dueAt(sched, releases, 40*time.Second, 99), "[10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5]"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
-	if got := dueAt(sched, releases, 40*time.Second, 0); got != "[]" {
-		t.Errorf("unexpected result: %v", got)
+	if got, want := dueAt(sched, releases, 40*time.Second, 0), "[]"; got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
@@ -168,20 +169,20 @@ func TestScheduleReschedule(t *testing.T) {
 		{"failed", verdict.IPReleased, sweepResult{failed: true}, initialBackoff},
 		{"partly failed", verdict.IPReleased, sweepResult{failed: true, removed: true, kept: true, waiting: true},
 			initialBackoff},
-		{"removed", verdict.IPReleased, sweepResult{removed: true}, grace},
-		{"partly removed", verdict.PodNotFound, sweepResult{removed: true, kept: true, waiting: true}, grace},
-		{"removed, sandbox lost", verdict.SandboxLost, sweepResult{removed: true}, grace},
+		{"removed", verdict.IPReleased, sweepResult{removed: true}, gracePeriod},
+		{"partly removed", verdict.PodNotFound, sweepResult{removed: true, kept: true, waiting: true}, gracePeriod},
+		{"removed, sandbox lost", verdict.SandboxLost, sweepResult{removed: true}, gracePeriod},
 		{"waiting", verdict.IPReleased, sweepResult{waiting: true}, pollInterval},
 		{"partly waiting", verdict.IPReleased, sweepResult{waiting: true, kept: true}, pollInterval},
 		{"kept", verdict.IPReleased, sweepResult{kept: true}, recheckInterval},
 	} {
 		sched := newSchedule()
 		r := newRelease(1, test.reason, 0)
-		if sched.reschedule(r, test.result, r.ReadyAt(grace), testutil.Epoch.Add(at), grace) {
+		if sched.reschedule(r, test.result, r.ReadyAt(gracePeriod), testutil.Epoch.Add(at), gracePeriod) {
 			t.Errorf("%s: completed an unscheduled release", test.name)
 		}
-		sched.update([]*podip.Release{r}, grace)
-		done := sched.reschedule(r, test.result, r.ReadyAt(grace), testutil.Epoch.Add(at), grace)
+		sched.update([]*podip.Release{r}, gracePeriod)
+		done := sched.reschedule(r, test.result, r.ReadyAt(gracePeriod), testutil.Epoch.Add(at), gracePeriod)
 		if done != (test.want < 0) {
 			t.Errorf("%s: reschedule() = %v, want %v", test.name, done, test.want < 0)
 		}
@@ -195,8 +196,8 @@ func TestScheduleReschedule(t *testing.T) {
 			sched := newSchedule()
 			r := newRelease(1, reason, 0)
 			r.NotBefore = testutil.Epoch.Add(time.Minute)
-			sched.update([]*podip.Release{r}, grace)
-			if sched.reschedule(r, result, r.ReadyAt(grace), testutil.Epoch.Add(time.Minute-1), grace) {
+			sched.update([]*podip.Release{r}, gracePeriod)
+			if sched.reschedule(r, result, r.ReadyAt(gracePeriod), testutil.Epoch.Add(time.Minute-1), gracePeriod) {
 				t.Error("release completed before it was ready")
 			}
 			checkNext(t, sched, fmt.Sprintf("%s %+v before ready time", reason, result), time.Minute)
@@ -208,17 +209,17 @@ func TestScheduleReschedule(t *testing.T) {
 func TestScheduleKeptBackoff(t *testing.T) {
 	sched := newSchedule()
 	r := newRelease(1, verdict.IPReleased, 0)
-	sched.update([]*podip.Release{r}, grace)
+	sched.update([]*podip.Release{r}, gracePeriod)
 	now := time.Hour
 	for _, want := range []time.Duration{5, 10, 20, 40, 60, 60} {
-		if sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
+		if sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod) {
 			t.Error("release completed unexpectedly")
 		}
 		checkNext(t, sched, "kept", now+want*time.Minute)
 		now += want * time.Minute
 	}
 	sched.makeAllDue(testutil.Epoch.Add(now))
-	sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
+	sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod)
 	checkNext(t, sched, "kept after reconfiguration", now+5*time.Minute)
 }
 
@@ -226,16 +227,16 @@ func TestScheduleKeptBackoff(t *testing.T) {
 func TestScheduleFailureBackoff(t *testing.T) {
 	sched := newSchedule()
 	r := newRelease(1, verdict.IPReleased, 0)
-	sched.update([]*podip.Release{r}, grace)
+	sched.update([]*podip.Release{r}, gracePeriod)
 	now := time.Minute
 	for _, want := range []time.Duration{2, 4, 8, 16, 32, 64, 128, 256, 300, 300} {
-		if sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace) {
+		if sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod) {
 			t.Error("release completed unexpectedly")
 		}
 		checkNext(t, sched, "failed", now+want*time.Second)
 		now += want * time.Second
 	}
-	sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
-	sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(grace), testutil.Epoch.Add(now), grace)
+	sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod)
+	sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod)
 	checkNext(t, sched, "failed after a success", now+initialBackoff)
 }

@@ -43,35 +43,37 @@ type Options struct {
 // Releases are safe for concurrent use and do not block on I/O.
 type Scrubber struct {
 	Options
-	wake          chan struct{} // size 1
-	unsaved       chan struct{} // size 1
-	recheckNeeded chan struct{} // size 1
-	restoreNeeded chan struct{} // size 1
-	tombstones    tombstoneStore
-	rechecked     map[netip.Addr]recheckInput // used only by recheckHolders
+	// These channels have capacity 1 and are written with notify. Each wakes one goroutine of Run.
+	scheduleChanged chan struct{} // the sweep loop
+	saveNeeded      chan struct{} // runJournalWriter
+	recheckNeeded   chan struct{} // recheckHolders
+	restoreNeeded   chan struct{} // restoreFromCache
 
-	mu       sync.Mutex
-	tracker  *podip.Tracker // guarded by mu
-	schedule *schedule      // guarded by mu
-	synced   bool           // MarkSynced was called; guarded by mu
-	targets  []Target       // guarded by mu
-	grace    time.Duration  // guarded by mu
-	limit    int            // maximum IPs per sweep; guarded by mu
-	runtime  Runtime        // optional; guarded by mu
-	checkAt  time.Time      // next periodic check of table states; guarded by mu
+	tombstones tombstoneStore
+	rechecked  map[netip.Addr]recheckInput // used only by recheckHolders
+
+	mu          sync.Mutex
+	tracker     *podip.Tracker // guarded by mu
+	schedule    *schedule      // guarded by mu
+	synced      bool           // MarkSynced was called; guarded by mu
+	targets     []Target       // guarded by mu
+	gracePeriod time.Duration  // guarded by mu
+	maxIPs      int            // per sweep; guarded by mu
+	runtime     Runtime        // optional; guarded by mu
+	checkAt     time.Time      // next periodic check of table states; guarded by mu
 }
 
 // New returns a Scrubber initialized from the journal. A corrupt journal is quarantined, and one from a previous boot
 // is ignored. It returns an error if the journal cannot be read or quarantined.
 func New(options Options) (*Scrubber, error) {
 	s := &Scrubber{
-		Options:       options,
-		wake:          make(chan struct{}, 1),
-		unsaved:       make(chan struct{}, 1),
-		recheckNeeded: make(chan struct{}, 1),
-		restoreNeeded: make(chan struct{}, 1),
-		tombstones:    tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
-		schedule:      newSchedule(),
+		Options:         options,
+		scheduleChanged: make(chan struct{}, 1),
+		saveNeeded:      make(chan struct{}, 1),
+		recheckNeeded:   make(chan struct{}, 1),
+		restoreNeeded:   make(chan struct{}, 1),
+		tombstones:      tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
+		schedule:        newSchedule(),
 	}
 	checkpoint, err := s.loadCheckpoint()
 	if err == nil {
@@ -105,15 +107,15 @@ func (s *Scrubber) loadCheckpoint() (podip.Checkpoint, error) {
 }
 
 // Configure replaces the configuration and triggers a sweep. maxIPs limits the IPs per sweep. runtime may be nil.
-func (s *Scrubber) Configure(targets []Target, grace time.Duration, maxIPs int, runtime Runtime) {
+func (s *Scrubber) Configure(targets []Target, gracePeriod time.Duration, maxIPs int, runtime Runtime) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.targets, s.grace, s.limit, s.runtime = targets, grace, maxIPs, runtime
+	s.targets, s.gracePeriod, s.maxIPs, s.runtime = targets, gracePeriod, maxIPs, runtime
 	s.schedule.hasRuntime = runtime != nil
 	s.schedule.makeAllDue(s.Now())
 	s.checkAt = s.Now()
-	signal(s.recheckNeeded)
-	signal(s.wake)
+	notify(s.recheckNeeded)
+	notify(s.scheduleChanged)
 }
 
 // UpdatePod records the current state of a pod.
@@ -137,15 +139,16 @@ func (s *Scrubber) MarkSynced() {
 	})
 }
 
+// updateTracker calls mutate with s.mu held, and wakes the goroutines that depend on pod state.
 func (s *Scrubber) updateTracker(mutate func(now time.Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	mutate(s.Now())
 	if s.synced && s.tracker.Changed() {
-		signal(s.unsaved)
+		notify(s.saveNeeded)
 	}
-	signal(s.restoreNeeded)
-	signal(s.wake)
+	notify(s.restoreNeeded)
+	notify(s.scheduleChanged)
 }
 
 // Releases returns a copy of the releases that may still have entries, oldest first.
@@ -159,8 +162,8 @@ func (s *Scrubber) Releases() []podip.Release {
 	return releases
 }
 
-// Run sweeps until ctx is canceled, then saves the journal and returns nil. It must be called only once.
-func (s *Scrubber) Run(ctx context.Context) error {
+// Run sweeps until ctx is canceled, then saves the journal. It must be called only once.
+func (s *Scrubber) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	var lastSaveErr string
 	workers.Go(func() { s.runJournalWriter(ctx, &lastSaveErr) })
@@ -177,8 +180,8 @@ func (s *Scrubber) Run(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return nil
-		case <-s.wake:
+			return
+		case <-s.scheduleChanged:
 		case <-timer:
 		}
 		if at, ok := s.nextSweepTime(); ok && !at.After(s.Now()) {
@@ -196,7 +199,7 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 		s.tracker.Prune() // otherwise done by sweeps
 		return time.Time{}, false
 	}
-	for _, r := range s.schedule.update(s.tracker.Releases(), s.grace) {
+	for _, r := range s.schedule.update(s.tracker.Releases(), s.gracePeriod) {
 		if s.OnRelease != nil {
 			s.OnRelease(r.Reason)
 		}
@@ -217,7 +220,7 @@ func (s *Scrubber) runJournalWriter(ctx context.Context, lastErr *string) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.unsaved:
+		case <-s.saveNeeded:
 			s.saveJournal(lastErr)
 		}
 		select {
@@ -237,9 +240,9 @@ func (s *Scrubber) saveJournal(lastErr *string) {
 		s.mu.Unlock()
 		return
 	}
-	journal := s.tracker.Checkpoint(s.BootID)
+	checkpoint := s.tracker.Checkpoint(s.BootID)
 	s.mu.Unlock()
-	err := s.Options.Journal.Save(journal)
+	err := s.Journal.Save(checkpoint)
 	switch {
 	case err == nil:
 		*lastErr = ""
@@ -266,15 +269,15 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 			zap.Stringer("ip", r.IP), zap.Stringer("pod", r.Pod))
 	}
 	releases := s.tracker.Releases()
-	sw := sweep{sources: s.sourcesLocked(), now: now, grace: s.grace, due: s.schedule.dueIPs(releases, now, s.limit),
+	sw := sweep{sources: s.sourcesLocked(), now: now, gracePeriod: s.gracePeriod, due: s.schedule.dueIPs(releases, now, s.maxIPs),
 		releases: groupByIP(releases)}
 	targets, cachedPods := s.targets, s.tracker.Pods()
 	s.checkAt = now.Add(recheckInterval)
 	s.mu.Unlock()
 
 	filter := dataplane.NewIPFilter()
-	for a := range sw.due {
-		filter.Add(a)
+	for ip := range sw.due {
+		filter.Add(ip)
 	}
 	sw.readTables(ctx, targets, filter)
 	if ctx.Err() != nil {
@@ -299,34 +302,34 @@ func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	incomplete := false
 	for i := range sw.tables {
 		incomplete = incomplete || !sw.tables[i].isComplete()
-		for _, f := range reports[i].Findings {
-			results[f.IP] = results[f.IP].withFinding(f)
+		for _, finding := range reports[i].Findings {
+			results[finding.IP] = results[finding.IP].withFinding(finding)
 		}
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.schedule.startCooldown(s.Now(), s.Now().Sub(sw.now))
-	for a := range sw.due {
-		result := results[a]
+	for ip := range sw.due {
+		result := results[ip]
 		result.failed = result.failed || incomplete
 		var ready time.Time
-		for _, r := range sw.releases[a] {
-			if at := r.DueAt(sw.grace, sw.runtime != nil); at.After(ready) {
+		for _, r := range sw.releases[ip] {
+			if at := r.DueAt(sw.gracePeriod, sw.runtime != nil); at.After(ready) {
 				ready = at
 			}
 		}
-		for _, r := range sw.releases[a] {
-			if s.schedule.reschedule(r, result, ready, sw.now, sw.grace) {
+		for _, r := range sw.releases[ip] {
+			if s.schedule.reschedule(r, result, ready, sw.now, sw.gracePeriod) {
 				s.tracker.Done(r)
 			}
 		}
 	}
 	if s.tracker.Changed() {
-		signal(s.unsaved)
+		notify(s.saveNeeded)
 	}
 }
 
-// withFinding returns the result updated with f.
+// withFinding adds the outcome of f to the result. An entry that is kept for a permanent reason has no effect.
 func (result sweepResult) withFinding(f Finding) sweepResult {
 	switch {
 	case f.Removed:
@@ -344,8 +347,8 @@ func (result sweepResult) withFinding(f Finding) sweepResult {
 	return result
 }
 
-// signal does a non-blocking send on c, which must have capacity 1.
-func signal(c chan<- struct{}) {
+// notify does a non-blocking send on c, which must have capacity 1.
+func notify(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:

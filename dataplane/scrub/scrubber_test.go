@@ -17,69 +17,69 @@ import (
 // TestScrubAfterGracePeriod verifies that only the entries of a released IP are removed, exactly one grace period later
 // (azure-container-networking#1503).
 func TestScrubAfterGracePeriod(t *testing.T) {
-	withFixture(t, "t, other, report report", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1 fd00::1", "B run 10.0.0.2")
-		for _, m := range s.tables {
+	withFixture(t, "t, other, report report", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1 fd00::1", "B run 10.0.0.2")
+		for _, m := range f.tables {
 			m.put("10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "10.0.0.3", "192.168.0.1", "fd00::1")
 			m.cidrs["10.0.0.0/24"] = true
 		}
-		before := s.tables["report"].String()
-		s.wait(time.Hour)
-		s.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
+		before := f.tables["report"].String()
+		f.wait(time.Hour)
+		f.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
 
-		s.updatePods("A run fd00::1")
-		s.drainSweepTimes()
-		s.wait(10*time.Second - 1)
-		s.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
-		s.wait(1)
-		s.expectEntries("t", "10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
+		f.updatePods("A run fd00::1")
+		f.drainSweepTimes()
+		f.wait(10*time.Second - 1)
+		f.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
+		f.wait(1)
+		f.expectEntries("t", "10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
 		want := "t 10.0.0.2 = v1\nt 10.0.0.3 = v1\nt 192.168.0.1 = v1\nt fd00::1 = v1\nt 10.0.0.0/24 (CIDR)\n"
-		if got := s.tables["t"].String(); got != want {
+		if got := f.tables["t"].String(); got != want {
 			t.Errorf("got\n%swant\n%s", got, want)
 		}
-		s.expectEntries("other", "10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
-		if got := s.tables["report"].String(); got != before {
+		f.expectEntries("other", "10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
+		if got := f.tables["report"].String(); got != before {
 			t.Errorf("got\n%swant\n%s", got, before)
 		}
-		f := s.expectFinding("t", "10.0.0.1", "Remove IPReleased, removed")
-		if f.Pod.UID != "A" || !f.Since.Equal(time.Now().Add(-10*time.Second)) {
-			t.Errorf("unexpected finding: %+v", f)
+		finding := f.expectFinding("t", "10.0.0.1", "Remove IPReleased, removed")
+		if finding.Pod.UID != "A" || !finding.Since.Equal(time.Now().Add(-10*time.Second)) {
+			t.Errorf("unexpected finding: %+v", finding)
 		}
-		s.expectFinding("report", "10.0.0.1,tcp:80", "Remove IPReleased")
-		if got := s.loggedRemovals(); got != "t 10.0.0.1, t 10.0.0.1,tcp:80, other 10.0.0.1, other 10.0.0.1,tcp:80" {
-			t.Errorf("unexpected result: %v", got)
+		f.expectFinding("report", "10.0.0.1,tcp:80", "Remove IPReleased")
+		if got, want := f.loggedRemovals(), "t 10.0.0.1, t 10.0.0.1,tcp:80, other 10.0.0.1, other 10.0.0.1,tcp:80"; got != want {
+			t.Errorf("got %q, want %q", got, want)
 		}
-		if got := s.drainSweepTimes(); got != "1h0m10s" {
-			t.Errorf("unexpected sweep times: %s", got)
+		if got, want := f.drainSweepTimes(), "1h0m10s"; got != want {
+			t.Errorf("got sweeps at %q, want %q", got, want)
 		}
 	})
 }
 
 // TestScrubBecomesIdle verifies that only periodic table checks run once all releases are complete.
 func TestScrubBecomesIdle(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
-		s.wait(time.Minute)
-		s.deletePods("A")
-		s.expectReleases("A 10.0.0.1")
-		s.drainSweepTimes()
-		s.wait(time.Minute)
-		s.expectEntries("t", "")
-		s.expectReleases("A 10.0.0.1") // pending in case the writer re-adds the entry
-		s.wait(10 * time.Second)
-		s.expectReleases("")
-		s.wait(30 * time.Minute)
-		if got := s.drainSweepTimes(); got != "2m0s 2m10s 7m10s 12m10s 17m10s 22m10s 27m10s 32m10s" {
-			t.Errorf("unexpected sweep times: %s", got)
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.wait(time.Minute)
+		f.deletePods("A")
+		f.expectReleases("A 10.0.0.1")
+		f.drainSweepTimes()
+		f.wait(time.Minute)
+		f.expectEntries("t", "")
+		f.expectReleases("A 10.0.0.1") // pending in case the writer re-adds the entry
+		f.wait(10 * time.Second)
+		f.expectReleases("")
+		f.wait(30 * time.Minute)
+		if got, want := f.drainSweepTimes(), "2m0s 2m10s 7m10s 12m10s 17m10s 22m10s 27m10s 32m10s"; got != want {
+			t.Errorf("got sweeps at %q, want %q", got, want)
 		}
-		s.drainRequests()
-		s.wait(time.Hour)
-		if got := s.drainRequests(); got != "" {
-			t.Errorf("unexpected API requests: %s", got)
+		f.drainRequests()
+		f.wait(time.Hour)
+		if got := f.drainRequests(); got != "" {
+			t.Errorf("got API requests %q, want none", got)
 		}
-		if s.tracker.Len() != 0 || len(s.schedule.entries) != 0 {
-			t.Errorf("leaked %v pods and schedule entries %v", s.tracker.Len(), s.schedule.entries)
+		if f.tracker.Len() != 0 || len(f.schedule.entries) != 0 {
+			t.Errorf("leaked %v pods and schedule entries %v", f.tracker.Len(), f.schedule.entries)
 		}
 	})
 }
@@ -87,19 +87,19 @@ func TestScrubBecomesIdle(t *testing.T) {
 // TestScrubIgnoresTransientRelease verifies that an IP that returns within the grace period is kept
 // (kubernetes#125370).
 func TestScrubIgnoresTransientRelease(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.tables["t"].put("10.0.0.1")
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
 		for range 20 {
-			s.updatePods("A run")
-			s.wait(9 * time.Second)
-			s.updatePods("A run 10.0.0.1")
-			s.wait(9 * time.Second)
+			f.updatePods("A run")
+			f.wait(9 * time.Second)
+			f.updatePods("A run 10.0.0.1")
+			f.wait(9 * time.Second)
 		}
-		s.expectEntries("t", "10.0.0.1")
-		s.expectReleases("")
-		if got := s.loggedRemovals(); got != "" {
-			t.Errorf("unexpected result: %v", got)
+		f.expectEntries("t", "10.0.0.1")
+		f.expectReleases("")
+		if got := f.loggedRemovals(); got != "" {
+			t.Errorf("got %q, want none", got)
 		}
 	})
 }
@@ -107,167 +107,167 @@ func TestScrubIgnoresTransientRelease(t *testing.T) {
 // TestScrubForceDeletedPod verifies that entries are kept for the termination grace period plus 30s, unless the
 // containers were observed to stop.
 func TestScrubForceDeletedPod(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run grace=45s 10.0.0.1", "B run grace=45s 10.0.0.2")
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
-		s.updatePods("B run stopped terminating grace=45s 10.0.0.2")
-		s.deletePods("A", "B")
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "10.0.0.1")
-		s.wait(65*time.Second - 1)
-		s.expectEntries("t", "10.0.0.1")
-		s.wait(1)
-		s.expectEntries("t", "")
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run grace=45s 10.0.0.1", "B run grace=45s 10.0.0.2")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.updatePods("B run stopped terminating grace=45s 10.0.0.2")
+		f.deletePods("A", "B")
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "10.0.0.1")
+		f.wait(65*time.Second - 1)
+		f.expectEntries("t", "10.0.0.1")
+		f.wait(1)
+		f.expectEntries("t", "")
 	})
 }
 
 // TestScrubSandboxLost verifies that sandbox loss is reported immediately, but scrubbed only if it persists and the
 // target opts in.
 func TestScrubSandboxLost(t *testing.T) {
-	withFixture(t, "t, scrub scrub, both scrub report", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
-		for _, m := range s.tables {
+	withFixture(t, "t, scrub scrub, both scrub report", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
+		for _, m := range f.tables {
 			m.put("10.0.0.1", "10.0.0.2", "10.0.0.3")
 		}
-		s.wait(time.Minute)
-		s.drainSweepTimes()
-		s.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2", "C run sandboxlost 10.0.0.3")
+		f.wait(time.Minute)
+		f.drainSweepTimes()
+		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2", "C run sandboxlost 10.0.0.3")
 		synctest.Wait()
-		if got := s.drainSweepTimes(); got != "1m0s" {
-			t.Errorf("unexpected sweep times: %s", got)
+		if got, want := f.drainSweepTimes(), "1m0s"; got != want {
+			t.Errorf("got sweeps at %q, want %q", got, want)
 		}
-		if got := s.drainRequests(); got != "" {
-			t.Errorf("unexpected API requests: %s", got)
+		if got := f.drainRequests(); got != "" {
+			t.Errorf("got API requests %q, want none", got)
 		}
-		s.expectFinding("t", "10.0.0.1", "Keep SandboxLost")
-		s.expectFinding("scrub", "10.0.0.1", "Wait SandboxLost")
-		s.expectFinding("both", "10.0.0.1", "Wait SandboxLost")
-		s.wait(5 * time.Second)
-		s.updatePods("B run 10.0.0.2")
-		s.setAPIPods("C run 10.0.0.3") // recovered, but the watch lags
-		s.wait(5*time.Second - 1)
-		s.expectEntries("scrub", "10.0.0.1 10.0.0.2 10.0.0.3")
-		s.wait(1)
-		s.expectEntries("scrub", "10.0.0.2 10.0.0.3")
-		s.expectFinding("scrub", "10.0.0.1", "Remove SandboxLost, removed")
-		s.expectFinding("scrub", "10.0.0.3", "Keep IPInUse")
-		s.expectFinding("both", "10.0.0.1", "Remove SandboxLost")
-		s.expectEntries("t", "10.0.0.1 10.0.0.2 10.0.0.3")
-		s.expectEntries("both", "10.0.0.1 10.0.0.2 10.0.0.3")
-		s.updatePods("C run 10.0.0.3")
-		s.wait(time.Hour)
-		s.expectEntries("scrub", "10.0.0.2 10.0.0.3")
-		s.expectReleases("A 10.0.0.1") // the sandbox is still lost
-		s.updatePods("A run 10.0.0.1")
-		s.expectReleases("")
+		f.expectFinding("t", "10.0.0.1", "Keep SandboxLost")
+		f.expectFinding("scrub", "10.0.0.1", "Wait SandboxLost")
+		f.expectFinding("both", "10.0.0.1", "Wait SandboxLost")
+		f.wait(5 * time.Second)
+		f.updatePods("B run 10.0.0.2")
+		f.setAPIPods("C run 10.0.0.3") // recovered, but the watch lags
+		f.wait(5*time.Second - 1)
+		f.expectEntries("scrub", "10.0.0.1 10.0.0.2 10.0.0.3")
+		f.wait(1)
+		f.expectEntries("scrub", "10.0.0.2 10.0.0.3")
+		f.expectFinding("scrub", "10.0.0.1", "Remove SandboxLost, removed")
+		f.expectFinding("scrub", "10.0.0.3", "Keep IPInUse")
+		f.expectFinding("both", "10.0.0.1", "Remove SandboxLost")
+		f.expectEntries("t", "10.0.0.1 10.0.0.2 10.0.0.3")
+		f.expectEntries("both", "10.0.0.1 10.0.0.2 10.0.0.3")
+		f.updatePods("C run 10.0.0.3")
+		f.wait(time.Hour)
+		f.expectEntries("scrub", "10.0.0.2 10.0.0.3")
+		f.expectReleases("A 10.0.0.1") // the sandbox is still lost
+		f.updatePods("A run 10.0.0.1")
+		f.expectReleases("")
 	})
 }
 
 // TestScrubSandboxLostSharedIP verifies that an IP is scrubbed only after the sandbox loss of every holder was
 // observed.
 func TestScrubSandboxLostSharedIP(t *testing.T) {
-	withFixture(t, "t scrub", func(s *fixture) {
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
-		s.updatePods("A run sandboxlost 10.0.0.1", "C run sandboxlost 10.0.0.2", "D run sandboxlost 10.0.0.2")
-		s.setAPIPods("B run sandboxlost 10.0.0.1") // not observed yet
-		s.wait(10 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Keep IPInUse")
-		s.expectFinding("t", "10.0.0.2", "Remove SandboxLost, removed") // both grace periods have expired
-		s.expectEntries("t", "10.0.0.1")
+	withFixture(t, "t scrub", func(f *fixture) {
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.updatePods("A run sandboxlost 10.0.0.1", "C run sandboxlost 10.0.0.2", "D run sandboxlost 10.0.0.2")
+		f.setAPIPods("B run sandboxlost 10.0.0.1") // not observed yet
+		f.wait(10 * time.Second)
+		f.expectFinding("t", "10.0.0.1", "Keep IPInUse")
+		f.expectFinding("t", "10.0.0.2", "Remove SandboxLost, removed") // both grace periods have expired
+		f.expectEntries("t", "10.0.0.1")
 	})
 }
 
 // TestScrubSandboxLostInCluster verifies that the cluster lookup ignores the local pod that lost its sandbox, but not
 // remote pods.
 func TestScrubSandboxLostInCluster(t *testing.T) {
-	withFixture(t, "t cluster scrub", func(s *fixture) {
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
-		s.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2")
-		s.setRemotePod("X run sandboxlost 10.0.0.2")
-		s.wait(10 * time.Second)
-		s.expectFinding("t", "10.0.0.1", "Remove SandboxLost, removed")
-		s.expectFinding("t", "10.0.0.2", "Keep IPInUseOnOtherNode")
-		s.expectEntries("t", "10.0.0.2")
+	withFixture(t, "t cluster scrub", func(f *fixture) {
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2")
+		f.setRemotePod("X run sandboxlost 10.0.0.2")
+		f.wait(10 * time.Second)
+		f.expectFinding("t", "10.0.0.1", "Remove SandboxLost, removed")
+		f.expectFinding("t", "10.0.0.2", "Keep IPInUseOnOtherNode")
+		f.expectEntries("t", "10.0.0.2")
 	})
 }
 
 // TestScrubInBatches verifies that the batch limit counts IPs, oldest first, and that full batches are one second
 // apart.
 func TestScrubInBatches(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.limit = 3
-		s.configure()
+	withFixture(t, "", func(f *fixture) {
+		f.maxIPs = 3
+		f.configure()
 		for i := range 8 {
 			p := fmt.Sprintf("P%d run 10.0.0.%d", i, i+1)
-			s.updatePods(p)
-			s.tables["t"].put(fmt.Sprintf("10.0.0.%d", i+1), fmt.Sprintf("10.0.0.%d,tcp:80", i+1))
+			f.updatePods(p)
+			f.tables["t"].put(fmt.Sprintf("10.0.0.%d", i+1), fmt.Sprintf("10.0.0.%d,tcp:80", i+1))
 		}
-		s.wait(time.Minute)
-		s.drainSweepTimes()
+		f.wait(time.Minute)
+		f.drainSweepTimes()
 		for i := range 8 {
-			s.updatePods(fmt.Sprintf("P%d run", i))
+			f.updatePods(fmt.Sprintf("P%d run", i))
 		}
-		s.wait(10 * time.Second)
-		s.expectEntries("t", "10.0.0.4 10.0.0.4,tcp:80 10.0.0.5 10.0.0.5,tcp:80 10.0.0.6 10.0.0.6,tcp:80 10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
-		s.wait(time.Second - 1)
-		s.expectEntries("t", "10.0.0.4 10.0.0.4,tcp:80 10.0.0.5 10.0.0.5,tcp:80 10.0.0.6 10.0.0.6,tcp:80 10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
-		s.wait(1)
-		s.expectEntries("t", "10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
-		s.wait(time.Second)
-		s.expectEntries("t", "")
-		s.wait(time.Minute)
-		if got := s.drainSweepTimes(); got != "1m10s 1m11s 1m12s 1m20s 1m21s 1m22s" {
-			t.Errorf("unexpected sweep times: %s", got)
+		f.wait(10 * time.Second)
+		f.expectEntries("t", "10.0.0.4 10.0.0.4,tcp:80 10.0.0.5 10.0.0.5,tcp:80 10.0.0.6 10.0.0.6,tcp:80 10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
+		f.wait(time.Second - 1)
+		f.expectEntries("t", "10.0.0.4 10.0.0.4,tcp:80 10.0.0.5 10.0.0.5,tcp:80 10.0.0.6 10.0.0.6,tcp:80 10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
+		f.wait(1)
+		f.expectEntries("t", "10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
+		f.wait(time.Second)
+		f.expectEntries("t", "")
+		f.wait(time.Minute)
+		if got, want := f.drainSweepTimes(), "1m10s 1m11s 1m12s 1m20s 1m21s 1m22s"; got != want {
+			t.Errorf("got sweeps at %q, want %q", got, want)
 		}
-		s.expectReleases("")
+		f.expectReleases("")
 	})
 }
 
 // TestScrubModes verifies that Report mode removes nothing and that mode changes apply to pending releases.
 func TestScrubModes(t *testing.T) {
-	withFixture(t, "t report", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
-		s.tables["t"].put("10.0.0.1", "10.0.0.2")
-		s.deletePods("A")
-		s.wait(2 * time.Minute)
-		s.expectEntries("t", "10.0.0.1 10.0.0.2")
-		s.expectFinding("t", "10.0.0.1", "Remove PodNotFound")
-		if got := s.loggedRemovals(); got != "" {
+	withFixture(t, "t report", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.deletePods("A")
+		f.wait(2 * time.Minute)
+		f.expectEntries("t", "10.0.0.1 10.0.0.2")
+		f.expectFinding("t", "10.0.0.1", "Remove PodNotFound")
+		if got := f.loggedRemovals(); got != "" {
 			t.Errorf("unexpected removals in Report mode: %s", got)
 		}
-		s.drainSweepTimes()
-		s.wait(15 * time.Minute)
-		if got := strings.Count(s.drainSweepTimes(), " "); got != 2 {
+		f.drainSweepTimes()
+		f.wait(15 * time.Minute)
+		if got := strings.Count(f.drainSweepTimes(), " "); got != 2 {
 			t.Errorf("got %d sweeps, want 3", got+1)
 		}
-		s.targets[0].Enforce = true
-		s.configure()
+		f.targets[0].Enforce = true
+		f.configure()
 		synctest.Wait()
-		s.expectEntries("t", "10.0.0.2")
-		s.deletePods("B")
-		s.wait(59 * time.Second)
-		s.targets = []Target{s.targets[0]}
-		s.targets[0].Enforce = false
-		s.configure()
-		s.wait(time.Hour)
-		s.expectEntries("t", "10.0.0.2")
+		f.expectEntries("t", "10.0.0.2")
+		f.deletePods("B")
+		f.wait(59 * time.Second)
+		f.targets = []Target{f.targets[0]}
+		f.targets[0].Enforce = false
+		f.configure()
+		f.wait(time.Hour)
+		f.expectEntries("t", "10.0.0.2")
 	})
 }
 
 // TestScrubChecksTables verifies that table state is checked periodically and on reconfiguration.
 func TestScrubChecksTables(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.wait(time.Minute)
-		s.configure()
-		s.wait(time.Second)
-		if got := s.drainSweepTimes(); got != "0s 1m0s" {
-			t.Errorf("unexpected sweep times: %s", got)
+	withFixture(t, "", func(f *fixture) {
+		f.wait(time.Minute)
+		f.configure()
+		f.wait(time.Second)
+		if got, want := f.drainSweepTimes(), "0s 1m0s"; got != want {
+			t.Errorf("got sweeps at %q, want %q", got, want)
 		}
-		s.updatePods("A run grace=1h 10.0.0.1")
-		s.deletePods("A") // its containers may keep running
-		s.wait(11 * time.Minute)
-		if got := s.drainSweepTimes(); got != "6m0s 11m0s" {
-			t.Errorf("unexpected sweep times: %s", got)
+		f.updatePods("A run grace=1h 10.0.0.1")
+		f.deletePods("A") // its containers may keep running
+		f.wait(11 * time.Minute)
+		if got, want := f.drainSweepTimes(), "6m0s 11m0s"; got != want {
+			t.Errorf("got sweeps at %q, want %q", got, want)
 		}
 	})
 }
@@ -275,50 +275,50 @@ func TestScrubChecksTables(t *testing.T) {
 // TestScrubReconfigure verifies that a new grace period applies to pending releases, and that no sweeps run without
 // targets.
 func TestScrubReconfigure(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
-		s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
-		s.updatePods("A run")
-		s.wait(5 * time.Second)
-		s.grace = 20 * time.Second
-		s.configure()
-		s.wait(15*time.Second - 1)
-		s.expectEntries("t", "10.0.0.1 10.0.0.2 10.0.0.3")
-		s.wait(1)
-		s.expectEntries("t", "10.0.0.2 10.0.0.3")
-		s.updatePods("B run")
-		s.wait(5 * time.Second)
-		s.grace = 2 * time.Second
-		s.configure()
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
+		f.updatePods("A run")
+		f.wait(5 * time.Second)
+		f.gracePeriod = 20 * time.Second
+		f.configure()
+		f.wait(15*time.Second - 1)
+		f.expectEntries("t", "10.0.0.1 10.0.0.2 10.0.0.3")
+		f.wait(1)
+		f.expectEntries("t", "10.0.0.2 10.0.0.3")
+		f.updatePods("B run")
+		f.wait(5 * time.Second)
+		f.gracePeriod = 2 * time.Second
+		f.configure()
 		synctest.Wait()
-		s.expectEntries("t", "10.0.0.3")
-		s.updatePods("C run")
-		s.Configure(nil, s.grace, s.limit, nil)
-		s.drainSweepTimes()
-		s.wait(time.Hour)
-		s.expectEntries("t", "10.0.0.3")
-		if got := s.drainSweepTimes(); got != "" {
-			t.Errorf("unexpected sweep times: %s", got)
+		f.expectEntries("t", "10.0.0.3")
+		f.updatePods("C run")
+		f.Configure(nil, f.gracePeriod, f.maxIPs, nil)
+		f.drainSweepTimes()
+		f.wait(time.Hour)
+		f.expectEntries("t", "10.0.0.3")
+		if got := f.drainSweepTimes(); got != "" {
+			t.Errorf("got sweeps at %q, want none", got)
 		}
-		s.configure()
+		f.configure()
 		synctest.Wait()
-		s.expectEntries("t", "")
+		f.expectEntries("t", "")
 	})
 }
 
 // TestScrubCooldown verifies that a slow table is not read continuously.
 func TestScrubCooldown(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.tables["t"].beforeRead = func(context.Context) error { s.sleep(3 * time.Second); return nil }
+	withFixture(t, "", func(f *fixture) {
+		f.tables["t"].beforeRead = func(context.Context) error { time.Sleep(3 * time.Second); return nil }
 		for i := range 60 {
-			s.updatePods(fmt.Sprintf("P%d run 10.0.0.%d", i, i+1))
-			s.tables["t"].put(fmt.Sprintf("10.0.0.%d", i+1))
-			s.updatePods(fmt.Sprintf("P%d run", i))
-			s.wait(time.Second)
+			f.updatePods(fmt.Sprintf("P%d run 10.0.0.%d", i, i+1))
+			f.tables["t"].put(fmt.Sprintf("10.0.0.%d", i+1))
+			f.updatePods(fmt.Sprintf("P%d run", i))
+			f.wait(time.Second)
 		}
-		s.wait(time.Minute)
-		s.expectEntries("t", "")
-		if n := len(strings.Fields(s.drainSweepTimes())); n > 9 { // each sweep takes 15s including its cooldown
+		f.wait(time.Minute)
+		f.expectEntries("t", "")
+		if n := len(strings.Fields(f.drainSweepTimes())); n > 9 { // each sweep takes 15s including its cooldown
 			t.Errorf("got %d sweeps, want at most 9", n)
 		}
 	})
@@ -345,43 +345,43 @@ func TestScrubTableStates(t *testing.T) {
 		"untyped error": {errors.New("injected error"), dataplane.StateUnavailable, "injected error", false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFixture(t, "bad, t", func(s *fixture) {
-				s.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
-				s.tables["t"].put("10.0.0.1", "10.0.0.2")
-				s.tables["bad"].put("10.0.0.1", "10.0.0.2")
-				s.tables["bad"].setReadErr(test.err)
+			withFixture(t, "bad, t", func(f *fixture) {
+				f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
+				f.tables["t"].put("10.0.0.1", "10.0.0.2")
+				f.tables["bad"].put("10.0.0.1", "10.0.0.2")
+				f.tables["bad"].setReadErr(test.err)
 				synctest.Wait()
-				s.wait(recheckInterval)
-				s.expectState("bad", test.state, test.wantMessage)
-				s.expectState("t", dataplane.StateOK, "")
-				s.updatePods("A run")
-				s.wait(10 * time.Second)
-				s.expectEntries("t", "10.0.0.2")
-				s.expectEntries("bad", "10.0.0.2") // partial results are valid
-				s.tables["bad"].put("10.0.0.1")
-				s.wait(14 * time.Second)
-				s.expectEntries("bad", "10.0.0.2") // removed by the next sweep
-				s.wait(time.Hour)
+				f.wait(recheckInterval)
+				f.expectState("bad", test.state, test.wantMessage)
+				f.expectState("t", dataplane.StateOK, "")
+				f.updatePods("A run")
+				f.wait(10 * time.Second)
+				f.expectEntries("t", "10.0.0.2")
+				f.expectEntries("bad", "10.0.0.2") // partial results are valid
+				f.tables["bad"].put("10.0.0.1")
+				f.wait(14 * time.Second)
+				f.expectEntries("bad", "10.0.0.2") // removed by the next sweep
+				f.wait(time.Hour)
 				if test.completes {
-					s.expectReleases("")
+					f.expectReleases("")
 					return
 				}
-				s.expectReleases("A 10.0.0.1")
-				s.tables["bad"].beforeRead = func(context.Context) error { return test.err }
-				s.tables["bad"].put("10.0.0.1")
-				s.drainSweepTimes()
-				s.wait(time.Hour)
-				s.expectEntries("bad", "10.0.0.1 10.0.0.2")
-				if n := len(strings.Fields(s.drainSweepTimes())); n > 13 {
+				f.expectReleases("A 10.0.0.1")
+				f.tables["bad"].beforeRead = func(context.Context) error { return test.err }
+				f.tables["bad"].put("10.0.0.1")
+				f.drainSweepTimes()
+				f.wait(time.Hour)
+				f.expectEntries("bad", "10.0.0.1 10.0.0.2")
+				if n := len(strings.Fields(f.drainSweepTimes())); n > 13 {
 					t.Errorf("got %d sweeps in an hour, want at most 13", n)
 				}
-				s.tables["bad"].beforeRead = nil
-				s.tables["bad"].setReadErr(nil)
-				s.wait(recheckInterval)
-				s.expectState("bad", dataplane.StateOK, "")
-				s.expectEntries("bad", "10.0.0.2")
-				s.wait(time.Minute)
-				s.expectReleases("")
+				f.tables["bad"].beforeRead = nil
+				f.tables["bad"].setReadErr(nil)
+				f.wait(recheckInterval)
+				f.expectState("bad", dataplane.StateOK, "")
+				f.expectEntries("bad", "10.0.0.2")
+				f.wait(time.Minute)
+				f.expectReleases("")
 			})
 		})
 	}
@@ -389,23 +389,23 @@ func TestScrubTableStates(t *testing.T) {
 
 // TestScrubTooManyReleases verifies that the oldest releases beyond MaxReleases are dropped and logged.
 func TestScrubTooManyReleases(t *testing.T) {
-	withFixture(t, "t report", func(s *fixture) {
-		a := testutil.IP("10.0.0.0")
-		s.updateTracker(func(now time.Time) { // in one update, because each one reschedules all releases
+	withFixture(t, "t report", func(f *fixture) {
+		ip := testutil.IP("10.0.0.0")
+		f.updateTracker(func(now time.Time) { // in one update, because each one reschedules all releases
 			for i := range podip.MaxReleases + 2 {
-				a = a.Next()
+				ip = ip.Next()
 				uid := fmt.Sprint("P", i)
-				s.tracker.Update(testutil.ParsePod(uid, []string{"run", a.String()}), now)
-				s.tracker.Delete(uid, now)
+				f.tracker.Update(testutil.ParsePod(uid, []string{"run", ip.String()}), now)
+				f.tracker.Delete(uid, now)
 			}
 		})
-		s.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
-		s.wait(recheckInterval)
-		if all := s.logs.FilterMessageSnippet("dropping the oldest").All(); len(all) != 2 ||
+		f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
+		f.wait(recheckInterval)
+		if all := f.logs.FilterMessageSnippet("dropping the oldest").All(); len(all) != 2 ||
 			all[0].ContextMap()["ip"] != "10.0.0.1" || all[1].ContextMap()["pod"] != "ns/p1" {
 			t.Errorf("unexpected logs: %v", all)
 		}
-		if n := len(s.Releases()); n > podip.MaxReleases {
+		if n := len(f.Releases()); n > podip.MaxReleases {
 			t.Errorf("got %d releases, want at most MaxReleases", n)
 		}
 	})
@@ -413,38 +413,38 @@ func TestScrubTooManyReleases(t *testing.T) {
 
 // TestScrubUnderLoad verifies that tables converge without deadlock under pod churn and concurrent writes.
 func TestScrubUnderLoad(t *testing.T) {
-	withFixture(t, "t, u cluster, v scrub", func(s *fixture) {
+	withFixture(t, "t, u cluster, v scrub", func(f *fixture) {
 		ctx, stop := context.WithCancel(context.Background())
 		done := make(chan struct{})
 		go func() { // continuously rewrites a live pod's entries
 			defer close(done)
 			for i := 0; ctx.Err() == nil; i++ {
-				for _, m := range s.tables {
+				for _, m := range f.tables {
 					m.put("10.0.9.9", fmt.Sprintf("10.0.9.9,tcp:%d", i%5))
 					if !m.has("10.0.9.9") {
-						s.Error("a live pod's entry is missing")
+						f.Error("a live pod's entry is missing")
 					}
 					m.remove(fmt.Sprintf("10.0.9.9,tcp:%d", (i+2)%5))
 				}
-				s.sleep(7 * time.Millisecond)
+				time.Sleep(7 * time.Millisecond)
 			}
 		}()
-		s.updatePods("Z run 10.0.9.9")
+		f.updatePods("Z run 10.0.9.9")
 		workers := make(chan struct{})
 		for w := range 4 {
 			go func() {
 				for i := range 50 {
-					uid, a := fmt.Sprintf("P%d-%d", w, i), fmt.Sprintf("10.0.%d.%d", w, i%10+1)
-					s.updatePods(uid + " run grace=1s " + a)
-					for _, m := range s.tables {
-						m.put(a, a+",tcp:80")
+					uid, ip := fmt.Sprintf("P%d-%d", w, i), fmt.Sprintf("10.0.%d.%d", w, i%10+1)
+					f.updatePods(uid + " run grace=1s " + ip)
+					for _, m := range f.tables {
+						m.put(ip, ip+",tcp:80")
 					}
-					s.sleep(time.Duration(w+1) * 90 * time.Millisecond)
+					time.Sleep(time.Duration(w+1) * 90 * time.Millisecond)
 					if i%3 == 0 {
-						s.updatePods(uid + " run grace=1s")
+						f.updatePods(uid + " run grace=1s")
 					}
-					s.Releases()
-					s.deletePods(uid)
+					f.Releases()
+					f.deletePods(uid)
 				}
 				workers <- struct{}{}
 			}()
@@ -452,10 +452,10 @@ func TestScrubUnderLoad(t *testing.T) {
 		for range 4 {
 			<-workers
 		}
-		s.wait(2 * time.Minute)
+		f.wait(2 * time.Minute)
 		stop()
 		<-done
-		for name, m := range s.tables {
+		for name, m := range f.tables {
 			for text := range strings.FieldsSeq(m.entryTexts()) {
 				if !strings.HasPrefix(text, "10.0.9.9") {
 					t.Errorf("stale entry in %s: %s", name, text)
@@ -465,16 +465,16 @@ func TestScrubUnderLoad(t *testing.T) {
 				t.Errorf("%s has lost a live pod's entry", name)
 			}
 		}
-		s.expectReleases("")
+		f.expectReleases("")
 	})
 }
 
-// TestScrubIsQuiet verifies that an idle Scrubber logs nothing.
-func TestScrubIsQuiet(t *testing.T) {
-	withFixture(t, "", func(s *fixture) {
-		s.updatePods("A run 10.0.0.1")
-		s.wait(time.Hour)
-		if all := s.logs.All(); len(all) != 0 {
+// TestIdleScrubberLogsNothing verifies that an idle Scrubber logs nothing.
+func TestIdleScrubberLogsNothing(t *testing.T) {
+	withFixture(t, "", func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.wait(time.Hour)
+		if all := f.logs.All(); len(all) != 0 {
 			t.Errorf("unexpected logs: %v", all)
 		}
 	})

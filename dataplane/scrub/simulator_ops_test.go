@@ -15,7 +15,8 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// op is one simulation step. The meaning of its operands depends on the kind and the current state.
+// op is one simulation step. pod, addr and table select the objects that it applies to. n is a random number whose bits
+// select among the variants of the kind; see applyOp.
 type op struct {
 	kind                string
 	pod, addr, table, n int
@@ -58,6 +59,7 @@ var (
 	v6s         = []netip.Addr{testutil.IP("fd00::1"), testutil.IP("fd00::2"), testutil.IP("fd00::3")}
 )
 
+// drawOp returns a generator of ops with one of the given kinds.
 func drawOp(kinds []string) *rapid.Generator[op] {
 	return rapid.Custom(func(t *rapid.T) op {
 		return op{
@@ -80,6 +82,7 @@ func (sim *simulator) findPod(n int) (podip.Pod, bool) {
 
 func podName(n int) string { return string(rune('a' + n)) }
 
+// newPod returns a Pending pod with a new UID. o.n selects its grace period and whether it uses the host network.
 func (sim *simulator) newPod(o op) podip.Pod {
 	sim.uids++
 	return podip.Pod{
@@ -91,14 +94,14 @@ func (sim *simulator) newPod(o op) podip.Pod {
 
 // writePodEntries adds the pod's IPs to the tables selected by the bits of o.n.
 func (sim *simulator) writePodEntries(p podip.Pod, o op) {
-	for i, t := range sim.tables {
+	for i, table := range sim.tables {
 		if o.n>>i&1 != 0 {
-			for _, a := range p.IPs {
-				e := newEntry(t.name, a.String())
+			for _, ip := range p.IPs {
+				e := newEntry(table.name, ip.String())
 				if sim.hasInterfaces[i] {
 					e.Interface = sim.link[p.UID]
 				}
-				t.put(e)
+				table.put(e)
 			}
 		}
 	}
@@ -127,6 +130,7 @@ func (sim *simulator) deleteSandbox(uid string) {
 	}
 }
 
+// applyOp performs one simulation step. An op that does not apply to the current state is ignored.
 func (sim *simulator) applyOp(o op) {
 	p, ok := sim.findPod(o.pod)
 	alive := ok && !p.IsTerminal() && !p.HostNetwork
@@ -137,7 +141,7 @@ func (sim *simulator) applyOp(o op) {
 		sim.recordOwners()
 		sim.now = sim.now.Add(2 * time.Second)
 		sim.recordOwners()
-	case "run":
+	case "run": // a pod starts running or changes its IP
 		if !ok {
 			p = sim.newPod(o)
 		} else if !alive {
@@ -145,10 +149,10 @@ func (sim *simulator) applyOp(o op) {
 		}
 		p.Phase, p.SandboxLost = podip.PodRunning, false
 		p.IPs = v4s[o.addr : o.addr+1 : o.addr+1]
-		if o.n&8 != 0 {
+		if o.n&8 != 0 { // dual-stack
 			p.IPs = append(p.IPs, v6s[o.addr])
 		}
-		if sim.link[p.UID] == 0 || o.n&16 != 0 {
+		if sim.link[p.UID] == 0 || o.n&16 != 0 { // new interface
 			sim.deleteSandbox(p.UID)
 			sim.links++
 			sim.link[p.UID], sim.host.Interfaces[sim.links] = sim.links, true
@@ -161,7 +165,7 @@ func (sim *simulator) applyOp(o op) {
 			sim.updatePod(p)
 			sim.writePodEntries(p, o)
 		}
-	case "pend":
+	case "pend": // a pod is created in phase Pending, or returns to it
 		if !ok {
 			sim.updatePod(sim.newPod(o))
 		} else if alive {
@@ -169,7 +173,7 @@ func (sim *simulator) applyOp(o op) {
 			p.Phase, p.IPs = podip.PodPending, nil
 			sim.updatePod(p)
 		}
-	case "empty":
+	case "empty": // some or all IPs disappear from a pod's status
 		if alive && len(p.IPs) > 0 {
 			sim.lastIPs[p.UID] = p.IPs
 			switch {
@@ -182,12 +186,12 @@ func (sim *simulator) applyOp(o op) {
 			}
 			sim.updatePod(p)
 		}
-	case "back":
+	case "back": // the previous IPs reappear in a pod's status
 		if alive && len(sim.lastIPs[p.UID]) > 0 {
 			p.Phase, p.IPs = podip.PodRunning, sim.lastIPs[p.UID]
 			sim.updatePod(p)
 		}
-	case "sandbox":
+	case "sandbox": // a pod loses or regains its sandbox
 		if !alive || p.Phase != podip.PodRunning {
 			return
 		}
@@ -201,7 +205,7 @@ func (sim *simulator) applyOp(o op) {
 			sim.createSandbox(p)
 		}
 		sim.updatePod(p)
-	case "finish":
+	case "finish": // a pod succeeds or fails
 		if ok {
 			p.Phase = []podip.Phase{podip.PodSucceeded, podip.PodFailed}[o.n&1]
 			if o.n&2 != 0 {
@@ -212,7 +216,7 @@ func (sim *simulator) applyOp(o op) {
 			}
 			sim.updatePod(p)
 		}
-	case "delete":
+	case "delete": // o.n%4 selects: terminating (0), containers stopped (1), graceful deletion (2), force deletion (3)
 		if !ok {
 			return
 		}
@@ -226,7 +230,7 @@ func (sim *simulator) applyOp(o op) {
 		if o.n%4 >= 2 {
 			sim.deletePod(p)
 		}
-	case "recreate":
+	case "recreate": // a pod is replaced by one with the same name
 		if ok {
 			sim.deletePod(p)
 		}
@@ -236,14 +240,14 @@ func (sim *simulator) applyOp(o op) {
 			sim.applyOp(op{"run", o.pod, o.addr, o.table, o.n})
 			sim.applyOp(op{"delete", o.pod, 0, 0, 3})
 		}
-	case "annotate":
+	case "annotate": // a pod's IP annotation is set or cleared
 		if ok {
 			if p.AnnotatedIPs = nil; o.n&1 != 0 {
 				p.AnnotatedIPs = v4s[o.addr : o.addr+1]
 			}
 			sim.updatePod(p)
 		}
-	case "there":
+	case "there": // a pod on another node is created, finishes or is deleted
 		uid := "x" + podName(o.pod)
 		if delete(sim.remotePods, uid); o.n%4 != 0 {
 			x := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: uid, UID: uid}, Phase: podip.PodRunning,
@@ -256,21 +260,21 @@ func (sim *simulator) applyOp(o op) {
 		} else {
 			sim.tracef("remote pod %s deleted", uid)
 		}
-	case "host":
-		if _, has := sim.host.IPs[v4s[o.addr]]; has {
+	case "host": // a pod IP is assigned to a host interface, or removed from it
+		if _, ok := sim.host.IPs[v4s[o.addr]]; ok {
 			delete(sim.host.IPs, v4s[o.addr])
 			sim.tracef("the node no longer has %s", v4s[o.addr])
 		} else if o.n&1 != 0 {
 			sim.host.IPs[v4s[o.addr]] = "eth1"
 			sim.tracef("the node has %s", v4s[o.addr])
 		}
-	case "interface":
+	case "interface": // a pod's sandbox and interface are deleted without a status update
 		if ok {
 			sim.deleteSandbox(p.UID)
 		}
 	case "write":
 		sim.runWriter(o)
-	case "cri":
+	case "cri": // the container runtime fails or recovers
 		sim.runtimeDown, sim.hadErrors = !sim.runtimeDown, true
 		sim.tracef("the container runtime is down: %v", sim.runtimeDown)
 	case "stop": // the runtime removes a leftover sandbox
@@ -280,11 +284,11 @@ func (sim *simulator) applyOp(o op) {
 				break
 			}
 		}
-	case "kill":
+	case "kill": // the agent crashes
 		if sim.agent != nil && !sim.sweeping {
 			sim.killAgent()
 		}
-	case "start":
+	case "start": // the agent starts or restarts
 		if sim.sweeping {
 			return
 		}
@@ -295,36 +299,36 @@ func (sim *simulator) applyOp(o op) {
 			sim.killAgent()
 		}
 		sim.startAgent(o.n % 8)
-	case "api":
+	case "api": // the API server fails or recovers
 		sim.apiDown = !sim.apiDown
 		sim.hadErrors = true
 		sim.tracef("the API server is down: %v", sim.apiDown)
 		if !sim.apiDown && sim.agent != nil {
 			sim.catchUp()
 		}
-	case "lag":
+	case "lag": // the pod watch falls behind or catches up
 		if sim.lagging = !sim.lagging && sim.agent != nil; !sim.lagging && sim.agent != nil && !sim.apiDown {
 			sim.catchUp()
 		}
 		sim.tracef("watch lagging: %v", sim.lagging)
-	case "table":
-		t := sim.tables[o.table%len(sim.tables)]
+	case "table": // reading a table fails or recovers
+		table := sim.tables[o.table%len(sim.tables)]
 		sim.hadErrors = true
 		err := &dataplane.TableError{State: []dataplane.TableState{dataplane.StateForbidden,
 			dataplane.StateUnavailable, dataplane.StateInvalid}[o.n%3], Message: "injected error"}
-		t.setReadErr(nil)
-		t.beforeRead = func(context.Context) error { sim.runInjected("read"); return nil }
+		table.setReadErr(nil)
+		table.beforeRead = func(context.Context) error { sim.runInjected("read"); return nil }
 		switch o.n >> 2 % 3 {
 		case 0:
-			sim.tracef("table %s recovered", t.name)
+			sim.tracef("table %s recovered", table.name)
 		case 1:
-			t.setReadErr(err)
-			sim.tracef("table %s is %s after reporting entries", t.name, err.State)
+			table.setReadErr(err)
+			sim.tracef("table %s is %s after reporting entries", table.name, err.State)
 		case 2:
-			t.beforeRead = func(context.Context) error { sim.runInjected("read"); return err }
-			sim.tracef("table %s is %s", t.name, err.State)
+			table.beforeRead = func(context.Context) error { sim.runInjected("read"); return err }
+			sim.tracef("table %s is %s", table.name, err.State)
 		}
-	case "mode":
+	case "mode": // a target is reconfigured
 		target := &sim.targets[o.table%len(sim.targets)]
 		if o.n&1 != 0 {
 			target.Enforce = !target.Enforce
@@ -334,10 +338,10 @@ func (sim *simulator) applyOp(o op) {
 		sim.targets = slices.Clone(sim.targets)
 		sim.tracef("table %s: enforce %v, scrub on loss %v", target.Name, target.Enforce, target.ScrubOnSandboxLoss)
 		sim.configure()
-	case "recorder":
+	case "recorder": // the log fails or recovers
 		sim.recorderDown, sim.hadErrors = !sim.recorderDown, true
 		sim.tracef("recorder down: %v", sim.recorderDown)
-	case "during":
+	case "during": // another op is queued for a stage of the next sweep
 		inner := op{midSweepKinds[(o.n*4+o.pod)%len(midSweepKinds)], o.pod, o.addr, o.table, o.n}
 		stage := sweepStages[(o.n+o.table)%len(sweepStages)]
 		sim.injected[stage] = append(sim.injected[stage], inner)
@@ -361,30 +365,30 @@ func (sim *simulator) catchUp() {
 
 // runWriter adds, modifies or removes an entry independently of pod events.
 func (sim *simulator) runWriter(o op) {
-	t := sim.tables[o.table%len(sim.tables)]
-	a := v4s[o.addr]
+	table := sim.tables[o.table%len(sim.tables)]
+	ip := v4s[o.addr]
 	if o.n&8 != 0 {
-		a = v6s[o.addr]
+		ip = v6s[o.addr]
 	}
-	e := newEntry(t.name, a.String())
-	if sim.hasInterfaces[t.index] && sim.links > 10 {
+	e := newEntry(table.name, ip.String())
+	if sim.hasInterfaces[table.index] && sim.links > 10 {
 		e.Interface = 11 + uint32(o.n)%(sim.links-10)
 	}
 	switch o.n % 8 {
 	case 0, 1, 2:
-		t.put(e)
+		table.put(e)
 	case 3, 4:
 		e.Text += ",tcp:80"
-		t.put(e)
+		table.put(e)
 	case 5:
 		e.Text, e.Protected = e.Text+",tcp:53", "host entry"
-		t.put(e)
+		table.put(e)
 	case 6:
-		t.modifyValue(e.Text)
-		t.added[e.Text] = sim.now
-		sim.tracef("table %s: writer modified %s", t.name, e.Text)
+		table.modifyValue(e.Text)
+		table.added[e.Text] = sim.now
+		sim.tracef("table %s: writer modified %s", table.name, e.Text)
 	case 7:
-		t.remove(e.Text)
-		sim.tracef("table %s: writer removed %s", t.name, e.Text)
+		table.remove(e.Text)
+		sim.tracef("table %s: writer removed %s", table.name, e.Text)
 	}
 }

@@ -58,6 +58,8 @@ type simulator struct {
 	stats           *simStats
 }
 
+// simStats counts events across simulations, to verify that they cover all code paths. early counts removals while the
+// containers of a force-deleted pod could still have been running, which only the container runtime can allow.
 type simStats struct{ removed, restored, planned, kept, sweeps, early int }
 
 // simTable checks each removal against the model.
@@ -69,8 +71,9 @@ type simTable struct {
 	mustRestore map[string]string    // entries that the sweep must restore, with the reason
 }
 
-const simGrace = 10 * time.Second
+const simGracePeriod = 10 * time.Second
 
+// put adds an entry as the table's writer would, and records the write for the model.
 func (t *simTable) put(e dataplane.Entry) {
 	t.add(e)
 	t.added[e.Text] = t.sim.now
@@ -81,6 +84,7 @@ func (t *simTable) put(e dataplane.Entry) {
 	t.sim.interfaceIPs[e.Interface][e.IP] = true
 }
 
+// Remove removes entries and notes those that the model keeps, which the sweep must then restore.
 func (t *simTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := t.memTable.Remove(ctx, entries)
 	for i, e := range entries {
@@ -89,12 +93,12 @@ func (t *simTable) Remove(ctx context.Context, entries []dataplane.Entry) []data
 		}
 		t.sim.tracef("table %s: removed %s", t.name, e.Text)
 		t.sim.stats.removed++
-		for _, s := range t.sim.model.ownerships(e.IP, simGrace) {
-			if t.sim.now.Before(s.until) {
+		for _, state := range t.sim.model.ownerships(e.IP, simGracePeriod) {
+			if t.sim.now.Before(state.until) {
 				t.sim.stats.early++
 			}
 		}
-		if reason := t.sim.model.keepReason(&t.sim.targets[t.index], e, t.sim.actualState, simGrace); reason != "" {
+		if reason := t.sim.model.keepReason(&t.sim.targets[t.index], e, t.sim.actualState, simGracePeriod); reason != "" {
 			t.mustRestore[e.Text] = reason
 		} else {
 			t.sim.scrubbedAt[e.IP] = t.sim.now
@@ -111,6 +115,7 @@ func (t *simTable) Restore(ctx context.Context, entries []dataplane.Entry) error
 	return t.memTable.Restore(ctx, entries)
 }
 
+// newSimulator starts an agent on a node with one to three randomly configured tables.
 func newSimulator(rt *rapid.T, dir string, stats *simStats) *simulator {
 	sim := &simulator{
 		T: rt, dir: dir, stats: stats, injected: map[string][]op{}, lastIPs: map[string][]netip.Addr{},
@@ -153,6 +158,7 @@ func newSimulator(rt *rapid.T, dir string, stats *simStats) *simulator {
 	return sim
 }
 
+// tracef appends a timestamped line to the trace that failWithTrace prints.
 func (sim *simulator) tracef(format string, args ...any) {
 	at := fmt.Sprintf("%6.0fs ", sim.now.Sub(testutil.Epoch).Seconds())
 	if sim.sweeping {
@@ -168,8 +174,8 @@ func (sim *simulator) failWithTrace(format string, args ...any) {
 
 func (sim *simulator) tablesText() string {
 	var b strings.Builder
-	for _, t := range sim.tables {
-		b.WriteString(t.String())
+	for _, table := range sim.tables {
+		b.WriteString(table.String())
 	}
 	return b.String()
 }
@@ -197,14 +203,14 @@ func (sim *simulator) ListNodePods(context.Context) ([]podip.Pod, error) {
 	return pods, nil
 }
 
-func (sim *simulator) ListPodsByIP(_ context.Context, a netip.Addr) ([]podip.Pod, error) {
+func (sim *simulator) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
 	if sim.apiDown {
 		return nil, errors.New("API server unavailable")
 	}
 	var found []podip.Pod
 	for _, pods := range []map[string]podip.Pod{sim.localPods, sim.remotePods} {
 		for _, p := range pods {
-			if len(p.IPs) > 0 && p.IPs[0] == a {
+			if len(p.IPs) > 0 && p.IPs[0] == ip {
 				found = append(found, p)
 			}
 		}
@@ -242,37 +248,37 @@ func (sim *simulator) Host() (dataplane.HostState, error) {
 
 // recordOwners records the current owners of each IP.
 func (sim *simulator) recordOwners() {
-	put := func(m map[netip.Addr]map[string]time.Time, a netip.Addr, uid string) {
-		if m[a] == nil {
-			m[a] = map[string]time.Time{}
+	put := func(m map[netip.Addr]map[string]time.Time, ip netip.Addr, uid string) {
+		if m[ip] == nil {
+			m[ip] = map[string]time.Time{}
 		}
-		m[a][uid] = sim.now
+		m[ip][uid] = sim.now
 	}
-	for _, a := range slices.Concat(v4s, v6s) {
+	for _, ip := range slices.Concat(v4s, v6s) {
 		for uid, p := range sim.localPods {
-			if p.HasIP(a) && p.HasLostSandbox() {
-				put(sim.sandboxLostAt, a, uid)
-			} else if p.HasIP(a) {
-				put(sim.claimedAt, a, uid)
+			if p.HasIP(ip) && p.HasLostSandbox() {
+				put(sim.sandboxLostAt, ip, uid)
+			} else if p.HasIP(ip) {
+				put(sim.claimedAt, ip, uid)
 			}
 		}
-		for uid, s := range sim.model.ownerships(a, simGrace) {
-			if s.kind == "held" {
-				put(sim.claimedAt, a, uid)
+		for uid, state := range sim.model.ownerships(ip, simGracePeriod) {
+			if state.kind == "held" {
+				put(sim.claimedAt, ip, uid)
 			}
 		}
 		for _, p := range slices.AppendSeq(slices.Collect(maps.Values(sim.remotePods)), maps.Values(sim.localPods)) {
-			if (p.HostNetwork || sim.localPods[p.UID].UID == "") && !p.IsTerminal() && len(p.IPs) > 0 && p.IPs[0] == a {
-				sim.remoteClaimedAt[a] = sim.now
+			if (p.HostNetwork || sim.localPods[p.UID].UID == "") && !p.IsTerminal() && len(p.IPs) > 0 && p.IPs[0] == ip {
+				sim.remoteClaimedAt[ip] = sim.now
 			}
 		}
 		for uid, s := range sim.sandboxes {
-			if sim.hasRuntime && slices.Contains(s.IPs, a) {
-				put(sim.claimedAt, a, "the sandbox of "+uid)
+			if sim.hasRuntime && slices.Contains(s.IPs, ip) {
+				put(sim.claimedAt, ip, "the sandbox of "+uid)
 			}
 		}
-		if _, has := sim.host.IPs[a]; has {
-			put(sim.claimedAt, a, "the node")
+		if _, ok := sim.host.IPs[ip]; ok {
+			put(sim.claimedAt, ip, "the node")
 		}
 	}
 }
@@ -373,9 +379,9 @@ func (sim *simulator) startAgent(scenario int) {
 		sim.tracef("node rebooted")
 		sim.boot++
 		sim.saved = nil
-		for _, t := range sim.tables {
-			for text := range t.added {
-				t.remove(text)
+		for _, table := range sim.tables {
+			for text := range table.added {
+				table.remove(text)
 			}
 		}
 	}
@@ -428,7 +434,7 @@ func (sim *simulator) killAgent() {
 
 func (sim *simulator) configure() {
 	if sim.agent != nil {
-		sim.agent.Configure(sim.targets, simGrace, sim.limit, sim.runtime())
+		sim.agent.Configure(sim.targets, simGracePeriod, sim.limit, sim.runtime())
 	}
 }
 
@@ -438,7 +444,7 @@ func (sim *simulator) saveJournal() {
 		if sim.agent.tracker.Changed() {
 			sim.journal = formatJournal(sim.agent.tracker.Checkpoint(sim.agent.BootID))
 		}
-		sim.saved = sim.model.checkpoint(sim.now, simGrace, sim.hasRuntime)
+		sim.saved = sim.model.checkpoint(sim.now, simGracePeriod, sim.hasRuntime)
 	}
 }
 
@@ -471,6 +477,7 @@ func maxTime(a, b time.Time) time.Time {
 	return b
 }
 
+// runSweep runs one sweep. It checks that the agent does not busy-loop, and has restored every entry that the model keeps.
 func (sim *simulator) runSweep() {
 	before := sim.now
 	sim.sweeping, sim.removing = true, false
@@ -484,12 +491,12 @@ func (sim *simulator) runSweep() {
 	if at, ok := sim.agent.nextSweepTime(); ok && !at.After(before) {
 		sim.failWithTrace("next sweep is due without a cooldown")
 	}
-	for _, t := range sim.tables {
-		for text, reason := range t.mustRestore {
-			if !t.has(text) {
-				sim.failWithTrace("%s was removed from %s, though %s", text, t.name, reason)
+	for _, table := range sim.tables {
+		for text, reason := range table.mustRestore {
+			if !table.has(text) {
+				sim.failWithTrace("%s was removed from %s, though %s", text, table.name, reason)
 			}
 		}
-		clear(t.mustRestore)
+		clear(table.mustRestore)
 	}
 }

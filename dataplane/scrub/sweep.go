@@ -16,13 +16,13 @@ import (
 // sweep holds the entries and live query results for one batch of IPs. It is not safe for concurrent use.
 type sweep struct {
 	sources
-	now       time.Time
-	grace     time.Duration
-	releases  map[netip.Addr][]*podip.Release // all releases, by IP
-	due       map[netip.Addr]bool             // IPs covered by this sweep
-	tables    []tableScan                     // in the order of the targets
-	queries   ipQueries
-	queriedAt time.Time // when the live queries started
+	now         time.Time
+	gracePeriod time.Duration
+	releases    map[netip.Addr][]*podip.Release // all releases, by IP
+	due         map[netip.Addr]bool             // IPs covered by this sweep
+	tables      []tableScan                     // in the order of the targets
+	queries     ipQueries
+	queriedAt   time.Time // when the live queries started
 	liveState
 	// interfaceOwners maps interface indexes to pod names, as derived from table entries.
 	interfaceOwners map[uint32]string
@@ -95,6 +95,7 @@ func (sw *sweep) buildReports() []TargetReport {
 	return reports
 }
 
+// buildFinding decides on an entry and adds the details of the release that determined the decision.
 func (sw *sweep) buildFinding(t *Target, e dataplane.Entry) Finding {
 	decision, r := sw.decideEntry(t, e)
 	f := Finding{Entry: e, Decision: decision}
@@ -158,18 +159,20 @@ func (sw *sweep) needsQuery(t *Target, e dataplane.Entry) bool {
 	return len(releases) > 0
 }
 
+// buildEvidence collects the input to Decide for an entry and one release of its IP. The results of live queries are
+// included only if the queries have run and succeeded.
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
-		Entry: e, Scope: t.Scope, ScrubOnSandboxLoss: t.ScrubOnSandboxLoss, GracePeriod: sw.grace, Now: sw.now, Release: r,
+		Entry: e, Scope: t.Scope, ScrubOnSandboxLoss: t.ScrubOnSandboxLoss, GracePeriod: sw.gracePeriod, Now: sw.now, Release: r,
 		BatchFull: !sw.due[e.IP], ReportOnlyReason: t.ReportOnlyReason(),
 		HasRuntime: sw.runtime != nil, Queried: sw.queried, QueryError: sw.queryError, Interfaces: sw.network.Interfaces,
 	}
 	if !sw.queried || sw.queryError != "" {
 		return evidence
 	}
-	evidence.Claim, evidence.PodTerminating, evidence.SandboxMayExist = sw.findLocalClaim(&e, sw.releases[e.IP]),
-		sw.isTerminating(r),
-		sw.runtime != nil && sw.mayHaveSandbox(r)
+	evidence.Claim = sw.findLocalClaim(&e, sw.releases[e.IP])
+	evidence.PodTerminating = sw.isTerminating(r)
+	evidence.SandboxMayExist = sw.runtime != nil && sw.mayHaveSandbox(r)
 	evidence.InterfaceOwner = sw.interfaceOwners[e.Interface]
 	if e.Policy != "" && evidence.Claim != nil {
 		evidence.QueryError = sw.policyErrors[e.IP]

@@ -20,19 +20,19 @@ const (
 	maxTombstones = 40 * 256
 )
 
-var errJournalFull = errors.New("the journal has no room for more tombstones; restart the table's writer so that it rebuilds its sets")
+var errJournalFull = errors.New("the journal cannot hold more tombstones; restart the table's writer so that it rebuilds its sets")
 
 // tombstone records a removed set member that its writer may still consider present. It is self-contained, so that it can
 // be restored after its target has been removed from the configuration.
 type tombstone struct {
 	Target string       `json:"target"`
 	Pod    podip.PodRef `json:"pod"` // the pod that released the IP
-	// Membership is the exact rule, if any. Otherwise the member is restored for Pod, or for a pod whose labelsHash is
-	// in LabelHashes.
+	// Membership is the rule that selects the pods to restore the member for. Without a rule, the member is restored only
+	// for Pod, or for a pod with the same namespace and labels, as identified by LabelHashes.
 	Membership  Membership `json:"membership,omitempty"`
 	LabelHashes []string   `json:"labelHashes,omitempty"`
-	// Restored is true once the member is present again under a membership rule. The writer may have forgotten a
-	// member that unstale added, and would never remove it, so the record is kept for as long as the member exists.
+	// Restored is true while the member is back in its set. It is used only with a membership rule. The writer may not know
+	// about a restored member, so the tombstone is kept in order to revoke the member later.
 	Restored bool `json:"restored,omitempty"`
 
 	// The remaining fields are those of dataplane.Entry.
@@ -84,7 +84,7 @@ func (t *tombstone) matches(pod *podip.Pod, cache *membershipCache) bool {
 	return pod.UID == t.Pod.UID || slices.Contains(t.LabelHashes, labelsHash(pod.Identity))
 }
 
-// isObsolete reports whether the record is no longer needed, given the member's presence.
+// isObsolete reports whether the tombstone is no longer needed, given the presence of its member in the kernel.
 func (t *tombstone) isObsolete(presence dataplane.Presence) bool {
 	switch presence {
 	case dataplane.Present:
@@ -92,7 +92,7 @@ func (t *tombstone) isObsolete(presence dataplane.Presence) bool {
 	case dataplane.Absent:
 		return t.Restored // the writer deleted it
 	}
-	return true
+	return true // the set was destroyed or rebuilt
 }
 
 // tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written
@@ -102,7 +102,8 @@ type tombstoneFile struct {
 	Tombstones []tombstone `json:"tombstones"`
 }
 
-// loadTombstones returns the tombstones of the given boot by id. It returns a *CorruptError if the file is invalid.
+// loadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *CorruptError if
+// the file is invalid.
 func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) {
 	tombstones := map[string]tombstone{}
 	err := d.readFile(tombstonesName, func(data []byte) error {

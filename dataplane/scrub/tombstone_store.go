@@ -10,7 +10,7 @@ import (
 )
 
 // SetStore is implemented by tables whose entries are plain set members, and so remain valid for a later pod. Its methods
-// address entries by Entry.Table, regardless of configuration, and must be safe to call concurrently with Table.Read.
+// locate entries by Entry.Table, regardless of configuration, and must be safe to call concurrently with Table.Read.
 type SetStore interface {
 	// Lookup returns the presence of each entry, in order.
 	Lookup(context.Context, []dataplane.Entry) ([]dataplane.Presence, error)
@@ -46,7 +46,8 @@ func (s *tombstoneStore) list() []tombstone {
 	return slices.Collect(maps.Values(s.items))
 }
 
-// remove saves the tombstones and then removes their members. If it returns an error, no member was removed.
+// remove saves the tombstones to disk and then removes their members from the kernel. If it returns an error, no member was
+// removed. A tombstone is discarded again if its member turns out to be missing or modified.
 func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]dataplane.Outcome, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,8 +72,9 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 				items[t.id()] = old
 			}
 			s.dirty = true
-		case err != nil, presence[i] == dataplane.TableGone:
-			// The set may have been replaced after it was read, so that the member was removed from the new one.
+		case err != nil, presence[i] == dataplane.TableDeleted:
+			// The set may have been replaced since it was read, in which case the member was removed from the new set.
+			// Clear the generation so that the tombstone applies to either.
 			t.Generation = 0
 			items[t.id()], s.dirty = t, true
 		default:
@@ -82,7 +84,8 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 	return outcomes, nil
 }
 
-// restore adds members back. It returns the result of each attempt by id, and skips those that need no restoring.
+// restore adds the members of the given tombstones back to their sets. It returns the result of each attempt by ID.
+// Tombstones that are obsolete or already restored are omitted.
 func (s *tombstoneStore) restore(ctx context.Context, ids []string) map[string]error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,7 +108,8 @@ func (s *tombstoneStore) restore(ctx context.Context, ids []string) map[string]e
 	return results
 }
 
-// observeLocked records the presence of a member. The caller must hold s.mu.
+// observeLocked drops a tombstone or marks it as restored, according to the presence of its member. The caller must hold
+// s.mu.
 func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence) {
 	switch {
 	case t.isObsolete(presence):
@@ -131,7 +135,8 @@ func (s *tombstoneStore) prune(ctx context.Context) (lastErr error) {
 	return lastErr
 }
 
-// dropObsolete drops the obsolete tombstones among candidates from the store, and returns the other candidates.
+// dropObsolete looks up the members of candidates in the kernel, drops the obsolete tombstones from the store, and returns
+// the remaining candidates.
 func (s *tombstoneStore) dropObsolete(ctx context.Context, candidates []tombstone) ([]tombstone, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -162,7 +167,7 @@ func (s *tombstoneStore) pruneLocked(ctx context.Context, ids []string) error {
 	return nil
 }
 
-// flush saves pending changes. Losing them is safe, because pruning detects members that are present again.
+// flush saves pending changes to the journal. Losing them in a crash is safe, because prune recomputes them from the kernel.
 func (s *tombstoneStore) flush() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()

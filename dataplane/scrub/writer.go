@@ -21,17 +21,17 @@ const (
 	Caching Behavior = "Caching"
 )
 
-// Contents specifies what a table's entries stand for.
+// Contents specifies how policy rules use a table's entries, and therefore what a missing entry can cause.
 type Contents string
 
 // Valid contents.
 const (
-	// ContentsPods entries select pods in any role. A missing entry can allow traffic, for example by leaving a pod
-	// unprotected.
+	// ContentsPods means that entries are pod IPs, used in any kind of rule. A missing entry can allow traffic, for example
+	// by leaving a pod unprotected.
 	ContentsPods Contents = "Pods"
-	// ContentsAllowedPods entries select pods for allow rules only. A missing entry can only block traffic.
+	// ContentsAllowedPods means that entries are pod IPs, used only in allow rules. A missing entry can only block traffic.
 	ContentsAllowedPods Contents = "AllowedPods"
-	// ContentsCIDRs entries may also come from CIDR rules.
+	// ContentsCIDRs means that entries may also come from CIDR rules, which do not depend on any pod.
 	ContentsCIDRs Contents = "CIDRs"
 )
 

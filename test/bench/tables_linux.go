@@ -62,7 +62,7 @@ func onOwnNetwork(do func() error) error {
 }
 
 func measureIPSets(ctx context.Context, s *session) error {
-	sets := &ipset.Table{Match: regexp.MustCompile("^bench$"), Types: []string{"hash:ip"}}
+	sets := &ipset.Table{NamePattern: regexp.MustCompile("^bench$"), Types: []string{"hash:ip"}}
 	var fill, del strings.Builder
 	fmt.Fprintf(&fill, "create bench hash:ip hashsize 65536 maxelem %d\n", 2*setEntries)
 	var going []netip.Addr
@@ -186,8 +186,8 @@ func measureBPF(ctx context.Context, s *session) error {
 			name: "hash", spec: ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: hashEntries},
 			entries: hashEntries, of: hashOfAddress,
 			layout: bpfmap.Layout{
-				Expect:    bpfmap.Expect{Type: bpfmap.MapHash, KeySize: 14},
-				Addresses: []bpfmap.AddressField{{Offset: 0, Size: 4, Role: bpfmap.RoleOwner}},
+				Expect:   bpfmap.Expect{Type: bpfmap.MapHash, KeySize: 14},
+				IPFields: []bpfmap.IPField{{Offset: 0, Size: 4, Role: bpfmap.RoleOwner}},
 			},
 			key: func(key []byte, address, n int) {
 				copy(key, four(address).AsSlice())
@@ -201,7 +201,7 @@ func measureBPF(ctx context.Context, s *session) error {
 				Flags: unix.BPF_F_NO_PREALLOC}, entries: trieEntries, of: trieOfAddress,
 			layout: bpfmap.Layout{
 				Expect:       bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 20},
-				Addresses:    []bpfmap.AddressField{{Offset: 12, Size: 4, Role: bpfmap.RoleOwner}},
+				IPFields:     []bpfmap.IPField{{Offset: 12, Size: 4, Role: bpfmap.RoleOwner}},
 				PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 64},
 			},
 			key: func(key []byte, address, n int) {
@@ -246,7 +246,7 @@ func (c *bpfCase) measure(ctx context.Context, s *session, pin string) error {
 		going = append(going, all[i*c.of*keySize:(i+1)*c.of*keySize]...)
 	}
 	wanted := dataplane.NewIPFilter(lost...)
-	table := &bpfmap.Table{Pin: pin, Layout: c.layout}
+	table := &bpfmap.Table{PinPath: pin, Layout: c.layout}
 
 	var ours, bare, tool samples
 	for run := range s.runs + 1 { // the first one warms up

@@ -18,7 +18,8 @@ const SizeofNfgenmsg = 4
 // ErrMalformed is returned for a truncated or invalid message.
 var ErrMalformed = errors.New("malformed netlink message")
 
-// NextAttr parses the first attribute in b, or returns ErrMalformed. kind excludes the flags. value and rest alias b.
+// NextAttr parses the first attribute in b, or returns ErrMalformed. kind is the attribute type without its flags, and
+// rest holds the following attributes. value and rest alias b.
 func NextAttr(b []byte) (kind uint16, value, rest []byte, err error) {
 	if len(b) < 4 {
 		return 0, nil, nil, ErrMalformed

@@ -1,4 +1,5 @@
-// Package testutil provides fixtures and helpers for the dataplane tests.
+// Package testutil provides pod fixtures and helpers for the dataplane tests. With the kernel build tag, it also
+// provides helpers for tests that modify real kernel tables.
 package testutil
 
 import (
@@ -25,11 +26,11 @@ func NoError(t *testing.T, err error) {
 
 // IPFilter returns a filter for the given IPs and panics if one is invalid.
 func IPFilter(texts ...string) *dataplane.IPFilter {
-	s := dataplane.NewIPFilter()
+	filter := dataplane.NewIPFilter()
 	for _, text := range texts {
-		s.Add(netip.MustParseAddr(text))
+		filter.Add(netip.MustParseAddr(text))
 	}
-	return s
+	return filter
 }
 
 // Must returns v, or panics if err is non-nil.
@@ -43,15 +44,26 @@ func Must[T any](v T, err error) T {
 // Epoch is an arbitrary fixed base time for fixtures.
 var Epoch = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 
-// ParsePod builds a pod from flags ("run"), key=value pairs ("grace=5s") and IPs. Times are offsets from Epoch. It
-// panics on invalid input.
+// ParsePod builds a pod from the tokens of a spec such as "run 10.0.0.1 grace=5s". It panics on invalid input.
+//
+//	pending, run, succeeded, failed, unknown  the phase
+//	host                                      hostNetwork
+//	terminating                               deletionTimestamp is set
+//	sandboxlost                               PodReadyToStartContainers is False
+//	stopped                                   all containers have terminated
+//	name=NAME, namespace=NAME                 default to the lowercase UID and "ns"
+//	label=KEY:VALUE                           a label
+//	grace=DURATION                            the termination grace period; defaults to 30s
+//	created=DURATION, started=DURATION        offsets from Epoch
+//	annotated=IP                              an IP in an annotation
+//	IP                                        an IP in the status; the first is the primary IP
 func ParsePod(uid string, tokens []string) podip.Pod {
 	labels := map[string]string{}
 	p := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: strings.ToLower(uid), UID: uid},
 		GracePeriod: 30 * time.Second,
 		Created:     Epoch}
-	for _, w := range tokens {
-		key, value, _ := strings.Cut(w, "=")
+	for _, token := range tokens {
+		key, value, _ := strings.Cut(token, "=")
 		switch key {
 		case "pending":
 			p.Phase = podip.PodPending
@@ -84,10 +96,10 @@ func ParsePod(uid string, tokens []string) podip.Pod {
 			p.Created = Epoch.Add(Must(time.ParseDuration(value)))
 		case "started":
 			p.Started = Epoch.Add(Must(time.ParseDuration(value)))
-		case "note":
+		case "annotated":
 			p.AnnotatedIPs = append(p.AnnotatedIPs, IP(value))
 		default:
-			p.IPs = append(p.IPs, IP(w))
+			p.IPs = append(p.IPs, IP(token))
 		}
 	}
 	p.Identity = &podip.Identity{Namespace: p.Namespace, Labels: labels}

@@ -133,8 +133,8 @@ func (a *agent) whileSuspended(fn func()) {
 	must(a.t, a.cmd.Process.Signal(syscall.SIGCONT))
 }
 
-// waitForPodSync waits until the agent has observed all previous pod changes. It creates a marker pod, which the
-// watch delivers after those changes, and returns it once it is in the journal.
+// waitForPodSync waits until the agent has observed all previous pod changes. It creates a marker pod and waits for it to
+// appear in the journal, which works because the watch delivers events in order. It returns the marker pod.
 func (a *agent) waitForPodSync() *pod {
 	a.t.Helper()
 	marker := a.node.createPod(markerApp, a.node.allocateIP())

@@ -66,7 +66,8 @@ func (f *fixture) waitForRestore() {
 	f.agent.waitForSweep()
 }
 
-// testPodRegainsIP recreates a pod's sandbox with the same IP. The lagging writer observes no change.
+// testPodRegainsIP recreates a pod's sandbox with the same IP while the writer lags, so that the writer sees no change and
+// only the agent can restore the pod's set members.
 func testPodRegainsIP(f *fixture, p *pod) {
 	f.writer.startLagging()
 	p.stopSandbox()
@@ -105,7 +106,8 @@ func TestLiveSandboxKeepsMembers(t *testing.T) {
 	})
 }
 
-// A healthy NPM ignores a pod that fails without an IP. The member stays cached, so NPM does not add it again.
+// Even a healthy NPM ignores a pod that fails without an IP. It still considers the member present, and does not add it for
+// the next pod with that IP.
 func TestSuccessorOfFailedPodIsProtected(t *testing.T) {
 	runInBothModes(t, func(t *testing.T, m mode) {
 		f := newFixture(t, m, azureNPM)

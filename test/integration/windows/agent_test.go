@@ -1,7 +1,7 @@
 //go:build wine
 
-// Package windows runs the program for Windows under Wine, with a Host Networking Service of files
-// (dll/computenetwork.c), against a real API server.
+// Package windows tests the Windows agent under Wine, against a real API server. The Host Networking Service (HNS) is
+// replaced by dll/computenetwork.c, which stores endpoints in files. Run the tests with "make test-windows".
 package windows
 
 import (
@@ -23,270 +23,270 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// endpointID is a GUID as HNS has them, with a number.
+// endpointID returns the GUID of the nth endpoint.
 func endpointID(n int) string { return fmt.Sprintf("00000000-0000-0000-0000-%012d", n) }
 
-// A host is a Windows node with its HNS.
-type host struct {
+// fixture is a Windows Node and the state of its fake HNS.
+type fixture struct {
 	*testing.T
-	server          *apiserver.Server
-	node, namespace string
-	hns, state      string
-	kubeconfig      string
+	server           *apiserver.Server
+	node, namespace  string
+	hnsDir, stateDir string
+	kubeconfig       string
 }
 
-func newHost(t *testing.T) *host {
+func newFixture(t *testing.T) *fixture {
 	server := apiserver.Shared(t)
-	h := &host{T: t, server: server, node: apiserver.Unique("windows"), namespace: server.Namespace(t),
-		hns: t.TempDir(), state: t.TempDir()}
-	server.CreateNodes(t, h.node)
-	h.kubeconfig = server.Proxy(t).Kubeconfig(t)
-	return h
+	f := &fixture{T: t, server: server, node: apiserver.Unique("windows"), namespace: server.Namespace(t),
+		hnsDir: t.TempDir(), stateDir: t.TempDir()}
+	server.CreateNodes(t, f.node)
+	f.kubeconfig = server.Proxy(t).Kubeconfig(t)
+	return f
 }
 
-// write replaces a file at once.
-func (h *host) write(name, text string) {
-	h.Helper()
-	part := filepath.Join(h.state, "part")
-	if err := os.WriteFile(part, []byte(text), 0o644); err != nil {
-		h.Fatal(err)
+// writeHNSFile atomically replaces a file of the fake HNS.
+func (f *fixture) writeHNSFile(name, text string) {
+	f.Helper()
+	temp := filepath.Join(f.stateDir, "hns.tmp")
+	if err := os.WriteFile(temp, []byte(text), 0o644); err != nil {
+		f.Fatal(err)
 	}
-	if err := os.Rename(part, filepath.Join(h.hns, name)); err != nil {
-		h.Fatal(err)
+	if err := os.Rename(temp, filepath.Join(f.hnsDir, name)); err != nil {
+		f.Fatal(err)
 	}
 }
 
-func (h *host) read(name string) string {
-	text, err := os.ReadFile(filepath.Join(h.hns, name))
+// readHNSFile returns a file of the fake HNS, or "" if it does not exist.
+func (f *fixture) readHNSFile(name string) string {
+	text, err := os.ReadFile(filepath.Join(f.hnsDir, name))
 	if err != nil && !os.IsNotExist(err) {
-		h.Fatal(err)
+		f.Fatal(err)
 	}
 	return string(text)
 }
 
+// nat is an endpoint policy that the agent must preserve byte for byte.
 const nat = `{"Type":"OutBoundNAT","Settings":{"Exceptions":["10.0.0.0/8"],"New":[1,2.50]}}`
 
-// acl is a rule of a network policy, with a field that nobody knows.
-func (h *host) acl(policy string) string {
+// newACL returns the ACL of the named NetworkPolicy. It has an unknown field, which the agent must preserve.
+func (f *fixture) newACL(policy string) string {
 	return fmt.Sprintf(
 		`{"Type":"ACL","Settings":{"Id":"azure-acl-%s-%s","Action":"Block","Direction":"In","New":{"b":1,"a":2}}}`,
-		h.namespace, policy)
+		f.namespace, policy)
 }
 
-// The states of endpoints that count here.
+// HNS endpoint states.
 const (
 	attached        = 2
 	attachedSharing = 3
 	detached        = 4
 )
 
-// endpoint makes one that is attached to a container, or to none.
-func (h *host) endpoint(n int, address string, state int, policies ...string) {
-	h.Helper()
-	h.endpointWith(0, n, address, state, policies...)
+// addEndpoint creates or replaces the nth endpoint as a local endpoint.
+func (f *fixture) addEndpoint(n int, ip string, state int, policies ...string) {
+	f.Helper()
+	f.addEndpointWithFlags(0, n, ip, state, policies...)
 }
 
-// remote are the flags of an endpoint of another host.
-const remote = 1
+// flagRemote marks an endpoint that belongs to another node.
+const flagRemote = 1
 
-func (h *host) endpointWith(flags, n int, address string, state int, policies ...string) {
-	h.Helper()
+func (f *fixture) addEndpointWithFlags(flags, n int, ip string, state int, policies ...string) {
+	f.Helper()
 	id := endpointID(n)
-	h.write(id+".state", fmt.Sprint(state))
-	h.write(id+".policies", "["+strings.Join(policies, ",")+"]")
-	h.write(id+".endpoint", fmt.Sprintf(
+	f.writeHNSFile(id+".state", fmt.Sprint(state))
+	f.writeHNSFile(id+".policies", "["+strings.Join(policies, ",")+"]")
+	f.writeHNSFile(id+".endpoint", fmt.Sprintf(
 		`{"ID":"%s","Name":"e%d","Flags":%d,"IpConfigurations":[{"IpAddress":"%s","PrefixLength":24}]`,
-		strings.ToUpper(id), n, flags, address))
+		strings.ToUpper(id), n, flags, ip))
 }
 
-// pod makes a running pod of this node, or changes its address; "": none.
-func (h *host) pod(name, address string, labels map[string]string) {
-	h.Helper()
-	if !h.server.Exists(h.T, apiserver.Pods, h.namespace, name) {
-		h.server.CreatePod(h.T, h.namespace, name, h.node, labels)
+// setPodIP sets the IP of a running pod, creating the pod with the given labels if needed. An empty ip clears it.
+func (f *fixture) setPodIP(name, ip string, labels map[string]string) {
+	f.Helper()
+	if !f.server.Exists(f.T, apiserver.Pods, f.namespace, name) {
+		f.server.CreatePod(f.T, f.namespace, name, f.node, labels)
 	}
-	ips := fmt.Sprintf(`"podIP": "%s", "podIPs": [{"ip": "%[1]s"}]`, address)
-	if address == "" {
+	ips := fmt.Sprintf(`"podIP": "%s", "podIPs": [{"ip": "%[1]s"}]`, ip)
+	if ip == "" {
 		ips = `"podIP": null, "podIPs": null`
 	}
-	h.server.PatchStatus(h.T, apiserver.Pods, h.namespace, name, `{"status": {"phase": "Running", `+ips+`}}`)
+	f.server.PatchStatus(f.T, apiserver.Pods, f.namespace, name, `{"status": {"phase": "Running", `+ips+`}}`)
 }
 
-// A log is what the program says.
-type log struct {
+// logBuffer collects the agent's output. It is safe for concurrent use.
+type logBuffer struct {
 	mu   sync.Mutex
 	text bytes.Buffer // guarded by mu
 }
 
-func (l *log) Write(p []byte) (int, error) {
+func (l *logBuffer) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.Write(p)
 }
 
-func (l *log) String() string {
+func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.text.String()
 }
 
-// windowsPath is how Wine has a file.
+// windowsPath returns the path under which Wine exposes a Unix file.
 func windowsPath(file string) string { return `Z:` + strings.ReplaceAll(file, "/", `\`) }
 
-// agent starts the agent in Enforce mode. hnsOptions holds additional YAML fields for kernel.hns.
-func (h *host) agent(hnsOptions string) (stop func(), said *log) {
-	h.Helper()
-	config := filepath.Join(h.state, "unstale.yaml")
+// startAgent starts the agent in Enforce mode. hnsOptions holds additional YAML fields for kernel.hns. stop interrupts the
+// agent and waits for it to exit.
+func (f *fixture) startAgent(hnsOptions string) (stop func(), log *logBuffer) {
+	f.Helper()
+	config := filepath.Join(f.stateDir, "unstale.yaml")
 	text := fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 report: {name: ""}
 gossip: {bindAddress: %s, insecure: true}
 http: {debugAddress: "", metricsAddress: ""}
 kernel: {mode: Enforce, hns: {mode: Enforce, %s}, gracePeriod: 1s, stateDir: '%s'}
-`, apiserver.LoopbackIP(), hnsOptions, windowsPath(h.state))
+`, apiserver.LoopbackIP(), hnsOptions, windowsPath(f.stateDir))
 	if err := os.WriteFile(config, []byte(text), 0o644); err != nil {
-		h.Fatal(err)
+		f.Fatal(err)
 	}
-	said = &log{}
+	log = &logBuffer{}
 	cmd := exec.Command("wine", os.Getenv("UNSTALE_WINDOWS"), "agent", "--config", windowsPath(config), "--node",
-		h.node, "--kubeconfig", windowsPath(h.kubeconfig), "--log-format", "console")
-	cmd.Env = append(os.Environ(), "WINEDEBUG=-all", "UNSTALE_TEST_HNS="+windowsPath(h.hns))
-	cmd.Stderr = said
+		f.node, "--kubeconfig", windowsPath(f.kubeconfig), "--log-format", "console")
+	cmd.Env = append(os.Environ(), "WINEDEBUG=-all", "UNSTALE_TEST_HNS="+windowsPath(f.hnsDir))
+	cmd.Stderr = log
 	if err := cmd.Start(); err != nil {
-		h.Fatal(err)
+		f.Fatal(err)
 	}
-	ended := make(chan error, 1)
-	go func() { ended <- cmd.Wait() }()
-	var once sync.Once
-	stop = func() {
-		once.Do(func() {
-			if err := cmd.Process.Signal(os.Interrupt); err != nil {
-				h.Error(err)
-			}
-			if err := <-ended; err != nil {
-				h.Errorf("the agent ended with %v and said:\n%s", err, said)
-			}
-		})
-	}
-	h.Cleanup(stop)
-	return stop, said
+	stop = sync.OnceFunc(func() {
+		if err := cmd.Process.Signal(os.Interrupt); err != nil {
+			f.Error(err)
+		}
+		if err := cmd.Wait(); err != nil {
+			f.Errorf("agent exited with %v; log:\n%s", err, log)
+		}
+	})
+	f.Cleanup(stop)
+	return stop, log
 }
 
-// awaitJournal waits until the agent has written down who has an address.
-func (h *host) awaitJournal(said *log, address string) {
-	h.Helper()
-	apiserver.Eventually(h.T, "the journal has "+address, func() error {
-		journal, err := scrub.JournalDir(h.state).Load()
-		has := func(p podip.PodRecord) bool { return slices.Contains(p.PrimaryIPs, netip.MustParseAddr(address)) }
+// waitForJournal waits until the agent's journal lists a pod with the given IP.
+func (f *fixture) waitForJournal(log *logBuffer, ip string) {
+	f.Helper()
+	apiserver.Eventually(f.T, "the journal to list "+ip, func() error {
+		journal, err := scrub.JournalDir(f.stateDir).Load()
+		has := func(p podip.PodRecord) bool { return slices.Contains(p.PrimaryIPs, netip.MustParseAddr(ip)) }
 		if err != nil || !slices.ContainsFunc(journal.Pods, has) {
-			return fmt.Errorf("it has %v (%v); the agent said:\n%s", journal, err, said)
+			return fmt.Errorf("got journal %v, error %v; agent log:\n%s", journal, err, log)
 		}
 		return nil
 	})
 }
 
-// awaitPolicies waits until an endpoint has these and no others, in this order, byte for byte.
-func (h *host) awaitPolicies(said *log, n int, policies ...string) {
-	h.Helper()
+// waitForPolicies waits until the nth endpoint has exactly the given policies, in order.
+func (f *fixture) waitForPolicies(log *logBuffer, n int, policies ...string) {
+	f.Helper()
 	want := "[" + strings.Join(policies, ",") + "]"
-	apiserver.Eventually(h.T, "the endpoint has what it should", func() error {
-		if got := h.read(endpointID(n) + ".policies"); got != want {
-			return fmt.Errorf("it has\n%s\nwant\n%s\nthe agent said:\n%s", got, want, said)
+	apiserver.Eventually(f.T, fmt.Sprint("the policies of endpoint ", n), func() error {
+		if got := f.readHNSFile(endpointID(n) + ".policies"); got != want {
+			return fmt.Errorf("got\n%s\nwant\n%s\nagent log:\n%s", got, want, log)
 		}
 		return nil
 	})
 }
 
-// Pods restart without an IP, and their ACLs are left on the endpoints of the pods that reuse those IPs. The second reuse
-// happens while the agent is down.
-func TestAgent(t *testing.T) {
-	h := newHost(t)
-	h.server.Apply(t, h.namespace,
-		"apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: db}\nspec: {podSelector: "+
-			"{matchLabels: {app: db}}}\n")
-	h.endpoint(1, "10.1.0.1", attachedSharing, nat, h.acl("web"))
-	h.endpoint(2, "10.1.0.2", attached, h.acl("web"), nat)
-	h.endpoint(3, "10.1.0.3", attachedSharing, nat, h.acl("web"))
-	h.endpoint(4, "10.1.0.1", detached, nat, h.acl("web"))
-	h.endpointWith(remote, 5, "10.1.0.1", attached, nat, h.acl("web"))
-	h.endpoint(6, "10.1.0.6", attached) // goes while the endpoints are listed
-	h.write(endpointID(6)+".going", "")
-	h.pod("a", "10.1.0.1", nil)
-	h.pod("b", "10.1.0.2", nil)
-	h.pod("stays", "10.1.0.3", nil)
-	stop, said := h.agent("")
-	h.awaitJournal(said, "10.1.0.1")
-	h.pod("stays", "", nil) // its endpoint is still attached
-	h.pod("a", "", nil)
-	h.pod("successor", "10.1.0.1", nil)
-	h.awaitPolicies(said, 1, nat)
+// TestAgentRemovesStaleACLs verifies that a pod's ACLs are removed from an endpoint once another pod reuses its IP, even if
+// that happens while the agent is down. All other endpoints and policies must be left unchanged.
+func TestAgentRemovesStaleACLs(t *testing.T) {
+	f := newFixture(t)
+	f.server.Apply(t, f.namespace, `apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: db}
+spec: {podSelector: {matchLabels: {app: db}}}
+`)
+	f.addEndpoint(1, "10.1.0.1", attachedSharing, nat, f.newACL("web"))
+	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), nat)
+	f.addEndpoint(3, "10.1.0.3", attachedSharing, nat, f.newACL("web"))
+	f.addEndpoint(4, "10.1.0.1", detached, nat, f.newACL("web"))
+	f.addEndpointWithFlags(flagRemote, 5, "10.1.0.1", attached, nat, f.newACL("web"))
+	f.addEndpoint(6, "10.1.0.6", attached)
+	f.writeHNSFile(endpointID(6)+".delete-on-query", "") // simulates a deletion during a list
+	f.setPodIP("a", "10.1.0.1", nil)
+	f.setPodIP("b", "10.1.0.2", nil)
+	f.setPodIP("attached", "10.1.0.3", nil)
+	stop, log := f.startAgent("")
+	f.waitForJournal(log, "10.1.0.1")
+	f.setPodIP("attached", "", nil) // its endpoint is still attached
+	f.setPodIP("a", "", nil)
+	f.setPodIP("successor", "10.1.0.1", nil)
+	f.waitForPolicies(log, 1, nat)
 	stop()
-	if strings.Contains(said.String(), "Unavailable") {
-		t.Errorf("an endpoint that went while they were listed had the list fail:\n%s", said)
+	if strings.Contains(log.String(), "Unavailable") {
+		t.Errorf("listing failed because an endpoint was deleted concurrently; agent log:\n%s", log)
 	}
 
-	h.endpoint(2, "10.1.0.2", attached, h.acl("web"), nat, h.acl("db"))
-	h.pod("c", "10.1.0.2", map[string]string{"app": "db"})
-	h.pod("b", "", nil)
-	stop, said = h.agent("")
-	h.awaitPolicies(said, 2, nat, h.acl("db"))
+	f.addEndpoint(2, "10.1.0.2", attached, f.newACL("web"), nat, f.newACL("db"))
+	f.setPodIP("c", "10.1.0.2", map[string]string{"app": "db"})
+	f.setPodIP("b", "", nil)
+	stop, log = f.startAgent("")
+	f.waitForPolicies(log, 2, nat, f.newACL("db"))
 	stop()
-	h.awaitPolicies(said, 3, nat, h.acl("web"))
-	h.awaitPolicies(said, 4, nat, h.acl("web"))
-	h.awaitPolicies(said, 5, nat, h.acl("web"))
-	if requests := strings.Count(h.read("requests"), "\n"); requests != 2 {
-		t.Errorf("HNS was asked to change something %d times:\n%s", requests, h.read("requests"))
+	f.waitForPolicies(log, 3, nat, f.newACL("web"))
+	f.waitForPolicies(log, 4, nat, f.newACL("web"))
+	f.waitForPolicies(log, 5, nat, f.newACL("web"))
+	if requests := strings.Count(f.readHNSFile("requests"), "\n"); requests != 2 {
+		t.Errorf("got %d HNS updates, want 2:\n%s", requests, f.readHNSFile("requests"))
 	}
 }
 
-// Where HNS refuses, the log says what to do, and it is asked again.
-func TestAgentIsRefused(t *testing.T) {
-	h := newHost(t)
-	h.endpoint(1, "10.2.0.1", attachedSharing, nat, h.acl("web"))
-	h.write("fail", "")
-	h.pod("a", "10.2.0.1", nil)
-	stop, said := h.agent("")
-	h.awaitJournal(said, "10.2.0.1")
-	h.pod("a", "", nil)
-	h.pod("successor", "10.2.0.1", nil)
-	apiserver.Eventually(t, "the agent says what it lacks", func() error {
-		if !strings.Contains(said.String(), "HostProcess") {
-			return fmt.Errorf("it said:\n%s", said)
+// TestAgentRetriesAfterAccessDenied verifies that the agent logs a hint if HNS denies access, and retries.
+func TestAgentRetriesAfterAccessDenied(t *testing.T) {
+	f := newFixture(t)
+	f.addEndpoint(1, "10.2.0.1", attachedSharing, nat, f.newACL("web"))
+	f.writeHNSFile("fail", "")
+	f.setPodIP("a", "10.2.0.1", nil)
+	stop, log := f.startAgent("")
+	f.waitForJournal(log, "10.2.0.1")
+	f.setPodIP("a", "", nil)
+	f.setPodIP("successor", "10.2.0.1", nil)
+	apiserver.Eventually(t, "a hint about HostProcess containers", func() error {
+		if !strings.Contains(log.String(), "HostProcess") {
+			return fmt.Errorf("agent log:\n%s", log)
 		}
 		return nil
 	})
-	if err := os.Remove(filepath.Join(h.hns, "fail")); err != nil {
+	if err := os.Remove(filepath.Join(f.hnsDir, "fail")); err != nil {
 		t.Fatal(err)
 	}
-	h.awaitPolicies(said, 1, nat)
+	f.waitForPolicies(log, 1, nat)
 	stop()
 }
 
-// With deleteOrphanEndpoints the endpoint of a pod that has ended goes, if no container has it; others without a
-// container stay.
+// TestAgentDeletesOrphans verifies that deleteOrphanEndpoints deletes the detached endpoint of a finished pod, but keeps
+// attached endpoints and endpoints whose IP no pod has released.
 func TestAgentDeletesOrphans(t *testing.T) {
-	h := newHost(t)
-	h.endpoint(1, "10.3.0.1", detached, nat)
-	h.endpoint(2, "10.3.0.2", detached, nat) // of no pod that anybody knows
-	h.endpoint(3, "10.3.0.3", attached, nat)
-	h.pod("a", "10.3.0.1", nil)
-	h.pod("b", "10.3.0.3", nil)
-	stop, said := h.agent("deleteOrphanEndpoints: true")
-	h.awaitJournal(said, "10.3.0.1")
-	h.awaitJournal(said, "10.3.0.3")
+	f := newFixture(t)
+	f.addEndpoint(1, "10.3.0.1", detached, nat)
+	f.addEndpoint(2, "10.3.0.2", detached, nat) // no pod has had this IP
+	f.addEndpoint(3, "10.3.0.3", attached, nat)
+	f.setPodIP("a", "10.3.0.1", nil)
+	f.setPodIP("b", "10.3.0.3", nil)
+	stop, log := f.startAgent("deleteOrphanEndpoints: true")
+	f.waitForJournal(log, "10.3.0.1")
+	f.waitForJournal(log, "10.3.0.3")
 	for _, pod := range []string{"a", "b"} {
-		h.server.PatchStatus(t, apiserver.Pods, h.namespace, pod, `{"status": {"phase": "Succeeded"}}`)
+		f.server.PatchStatus(t, apiserver.Pods, f.namespace, pod, `{"status": {"phase": "Succeeded"}}`)
 	}
-	apiserver.Eventually(t, "the endpoint goes", func() error {
-		if h.read(endpointID(1)+".endpoint") != "" {
-			return fmt.Errorf("it is there; the agent said:\n%s", said)
+	apiserver.Eventually(t, "the deletion of endpoint 1", func() error {
+		if f.readHNSFile(endpointID(1)+".endpoint") != "" {
+			return fmt.Errorf("the endpoint still exists; agent log:\n%s", log)
 		}
 		return nil
 	})
 	stop()
 	for _, n := range []int{2, 3} {
-		if h.read(endpointID(n)+".endpoint") == "" {
-			t.Errorf("endpoint %d is gone too; the agent said:\n%s", n, said)
+		if f.readHNSFile(endpointID(n)+".endpoint") == "" {
+			t.Errorf("endpoint %d was deleted, want it kept; agent log:\n%s", n, log)
 		}
 	}
 }

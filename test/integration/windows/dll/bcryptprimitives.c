@@ -1,4 +1,4 @@
-/* The one function that Go's runtime wants of bcryptprimitives.dll, which Wine 8 lacks. */
+/* Provides ProcessPrng, which the Go runtime loads from bcryptprimitives.dll. Wine 8 lacks that DLL. */
 #include <windows.h>
 
 BOOLEAN NTAPI SystemFunction036(PVOID, ULONG);

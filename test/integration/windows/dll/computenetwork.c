@@ -1,14 +1,12 @@
 /*
- * A stand-in for Windows' computenetwork.dll, for tests under Wine: endpoints live as files in the folder $UNSTALE_TEST_HNS.
+ * A fake of the Windows computenetwork.dll, for tests under Wine. It stores its state in the directory $UNSTALE_TEST_HNS:
  *
- * GUID.state      the endpoint's state, a number
- * GUID.endpoint   its properties but for the policies: {"ID":"GUID",...
- * GUID.policies   its policies: [{...},...]
- * requests        each request that changed an endpoint, on a line of its own
- *
- * GUID.going      while it is there, the endpoint goes as soon as somebody asks for its properties
- *
- * While there is a file called fail, nobody may list endpoints.
+ * GUID.state            the endpoint's state, as a number
+ * GUID.endpoint         its properties without the policies and the closing brace: {"ID":"GUID",...
+ * GUID.policies         its policies: [{...},...]
+ * GUID.delete-on-query  if present, the endpoint is deleted when its properties are queried
+ * requests              one line for each call to HcnModifyEndpoint
+ * fail                  if present, listing endpoints fails with E_ACCESSDENIED
  */
 #include <windows.h>
 #include <objbase.h>
@@ -19,15 +17,16 @@
 #define NOT_FOUND HRESULT_FROM_WIN32(ERROR_NOT_FOUND)
 #define ID_LENGTH 36
 
-static char *path(const char *name, const char *ending)
+/* Returns the path of a state file. The result is valid until the next call. */
+static char *state_path(const char *name, const char *suffix)
 {
 	static char text[1024];
-	snprintf(text, sizeof text, "%s\\%s%s", getenv("UNSTALE_TEST_HNS"), name, ending);
+	snprintf(text, sizeof text, "%s\\%s%s", getenv("UNSTALE_TEST_HNS"), name, suffix);
 	return text;
 }
 
-/* The content of a file, to be freed; NULL if there is none. */
-static char *content(const char *file)
+/* Returns the contents of a file, or NULL if it does not exist. The caller must free the result. */
+static char *read_file(const char *file)
 {
 	FILE *f = fopen(file, "rb");
 	if (!f)
@@ -45,10 +44,10 @@ static char *content(const char *file)
 	return text;
 }
 
-static int has(const char *file) { return GetFileAttributesA(file) != INVALID_FILE_ATTRIBUTES; }
+static int file_exists(const char *file) { return GetFileAttributesA(file) != INVALID_FILE_ATTRIBUTES; }
 
-/* Text as the callers want it: UTF-16, to be freed by CoTaskMemFree. */
-static WCHAR *wide(const char *text)
+/* Converts UTF-8 to UTF-16. The caller must free the result with CoTaskMemFree. */
+static WCHAR *to_utf16(const char *text)
 {
 	int n = MultiByteToWideChar(CP_UTF8, 0, text, -1, NULL, 0);
 	WCHAR *w = CoTaskMemAlloc(n * sizeof *w);
@@ -56,7 +55,8 @@ static WCHAR *wide(const char *text)
 	return w;
 }
 
-static char *narrow(const WCHAR *w)
+/* Converts UTF-16 to UTF-8. The caller must free the result. */
+static char *to_utf8(const WCHAR *w)
 {
 	int n = WideCharToMultiByte(CP_UTF8, 0, w, -1, NULL, 0, NULL, NULL);
 	char *text = malloc(n);
@@ -64,29 +64,29 @@ static char *narrow(const WCHAR *w)
 	return text;
 }
 
-/* The queries' filters are JSON within JSON: {\"ID\":\"GUID\"} or {\"State\":3}. */
-static int wanted(const char *query, const char *id)
+/* Reports whether an endpoint matches a query. The query's filter is escaped JSON: {\"ID\":\"GUID\"} or {\"State\":3}. */
+static int matches_query(const char *query, const char *id)
 {
-	const char *by = strstr(query, "ID\\\":\\\"");
-	if (by)
-		return !_strnicmp(by + 7, id, ID_LENGTH);
-	by = strstr(query, "State\\\":");
-	char *state = content(path(id, ".state"));
-	int is = !by || (state && atoi(state) == atoi(by + 8));
+	const char *filter = strstr(query, "ID\\\":\\\"");
+	if (filter)
+		return !_strnicmp(filter + 7, id, ID_LENGTH);
+	filter = strstr(query, "State\\\":");
+	char *state = read_file(state_path(id, ".state"));
+	int match = !filter || (state && atoi(state) == atoi(filter + 8));
 	free(state);
-	return is;
+	return match;
 }
 
 __declspec(dllexport) HRESULT WINAPI HcnEnumerateEndpoints(PCWSTR query, PWSTR *endpoints, PWSTR *error)
 {
-	if (has(path("fail", "")))
+	if (file_exists(state_path("fail", "")))
 		return E_ACCESSDENIED;
-	char *q = narrow(query), *list = strdup("[");
+	char *q = to_utf8(query), *list = strdup("[");
 	WIN32_FIND_DATAA found;
-	HANDLE search = FindFirstFileA(path("*", ".endpoint"), &found);
+	HANDLE search = FindFirstFileA(state_path("*", ".endpoint"), &found);
 	for (int more = search != INVALID_HANDLE_VALUE; more; more = FindNextFileA(search, &found)) {
 		found.cFileName[ID_LENGTH] = 0;
-		if (!wanted(q, found.cFileName))
+		if (!matches_query(q, found.cFileName))
 			continue;
 		list = realloc(list, strlen(list) + ID_LENGTH + 8);
 		sprintf(list + strlen(list), "%s\"%s\"", list[1] ? "," : "", found.cFileName);
@@ -94,19 +94,19 @@ __declspec(dllexport) HRESULT WINAPI HcnEnumerateEndpoints(PCWSTR query, PWSTR *
 	if (search != INVALID_HANDLE_VALUE)
 		FindClose(search);
 	strcat(list, "]");
-	*endpoints = wide(list);
+	*endpoints = to_utf16(list);
 	free(list);
 	free(q);
 	return S_OK;
 }
 
-/* A handle is the endpoint's id. */
+/* The returned handle is a copy of the endpoint's ID. */
 __declspec(dllexport) HRESULT WINAPI HcnOpenEndpoint(REFGUID guid, void **endpoint, PWSTR *error)
 {
 	char id[ID_LENGTH + 1];
 	sprintf(id, "%08lx-%04x-%04x-%02x%02x-%02x%02x%02x%02x%02x%02x", guid->Data1, guid->Data2, guid->Data3, guid->Data4[0], guid->Data4[1],
 		guid->Data4[2], guid->Data4[3], guid->Data4[4], guid->Data4[5], guid->Data4[6], guid->Data4[7]);
-	if (!has(path(id, ".endpoint")))
+	if (!file_exists(state_path(id, ".endpoint")))
 		return NOT_FOUND;
 	*endpoint = strdup(id);
 	return S_OK;
@@ -118,8 +118,8 @@ __declspec(dllexport) HRESULT WINAPI HcnDeleteEndpoint(REFGUID guid, PWSTR *erro
 	HRESULT result = HcnOpenEndpoint(guid, &id, error);
 	if (result != S_OK)
 		return result;
-	DeleteFileA(path(id, ".endpoint"));
-	DeleteFileA(path(id, ".policies"));
+	DeleteFileA(state_path(id, ".endpoint"));
+	DeleteFileA(state_path(id, ".policies"));
 	free(id);
 	return S_OK;
 }
@@ -132,15 +132,15 @@ __declspec(dllexport) HRESULT WINAPI HcnCloseEndpoint(void *endpoint)
 
 __declspec(dllexport) HRESULT WINAPI HcnQueryEndpointProperties(void *endpoint, PCWSTR query, PWSTR *properties, PWSTR *error)
 {
-	if (DeleteFileA(path(endpoint, ".going")))
-		DeleteFileA(path(endpoint, ".endpoint"));
-	char *start = content(path(endpoint, ".endpoint")), *policies = content(path(endpoint, ".policies"));
+	if (DeleteFileA(state_path(endpoint, ".delete-on-query")))
+		DeleteFileA(state_path(endpoint, ".endpoint"));
+	char *start = read_file(state_path(endpoint, ".endpoint")), *policies = read_file(state_path(endpoint, ".policies"));
 	HRESULT result = NOT_FOUND;
 	if (start && policies) {
-		char *whole = malloc(strlen(start) + strlen(policies) + 32);
-		sprintf(whole, "%s,\"Policies\":%s}", start, policies);
-		*properties = wide(whole);
-		free(whole);
+		char *json = malloc(strlen(start) + strlen(policies) + 32);
+		sprintf(json, "%s,\"Policies\":%s}", start, policies);
+		*properties = to_utf16(json);
+		free(json);
 		result = S_OK;
 	}
 	free(start);
@@ -148,11 +148,11 @@ __declspec(dllexport) HRESULT WINAPI HcnQueryEndpointProperties(void *endpoint, 
 	return result;
 }
 
-/* {"ResourceType":"Policy","RequestType":"Update","Settings":{"Policies":[...]}}, or Add. */
+/* Handles {"ResourceType":"Policy","RequestType":"Update","Settings":{"Policies":[...]}}, and RequestType "Add". */
 __declspec(dllexport) HRESULT WINAPI HcnModifyEndpoint(void *endpoint, PCWSTR settings, PWSTR *error)
 {
-	char *request = narrow(settings), *list = strstr(request, "\"Settings\":{\"Policies\":["), *before = content(path(endpoint, ".policies"));
-	FILE *f = fopen(path("requests", ""), "ab");
+	char *request = to_utf8(settings), *list = strstr(request, "\"Settings\":{\"Policies\":["), *before = read_file(state_path(endpoint, ".policies"));
+	FILE *f = fopen(state_path("requests", ""), "ab");
 	fprintf(f, "%s %s\n", (char *)endpoint, request);
 	fclose(f);
 	if (!list || !before)
@@ -161,7 +161,7 @@ __declspec(dllexport) HRESULT WINAPI HcnModifyEndpoint(void *endpoint, PCWSTR se
 	list[strlen(list) - 3] = 0; /* ]}} */
 	before[strlen(before) - 1] = 0;
 	int add = strstr(request, "\"RequestType\":\"Add\"") && before[1] && *list;
-	f = fopen(path(endpoint, ".policies"), "wb");
+	f = fopen(state_path(endpoint, ".policies"), "wb");
 	fprintf(f, "%s%s%s]", strstr(request, "\"RequestType\":\"Add\"") ? before : "[", add ? "," : "", list);
 	fclose(f);
 	free(request);

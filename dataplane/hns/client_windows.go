@@ -83,8 +83,8 @@ func isNotFound(err error) bool {
 func convertEndpoint(e *hcn.HostComputeEndpoint) Endpoint {
 	result := Endpoint{ID: e.Id}
 	for _, c := range e.IpConfigurations {
-		if a, err := netip.ParseAddr(c.IpAddress); err == nil {
-			result.IPs = append(result.IPs, a.Unmap().WithZone(""))
+		if ip, err := netip.ParseAddr(c.IpAddress); err == nil {
+			result.IPs = append(result.IPs, ip.Unmap().WithZone(""))
 		}
 	}
 	for _, p := range e.Policies {
@@ -138,6 +138,7 @@ func checkInstalled() error {
 	return nil
 }
 
+// classifyError converts ERROR_ACCESS_DENIED to a StateForbidden error, and returns any other error unchanged.
 func classifyError(err error) error {
 	if hcn.CheckErrorWithCode(err, hcn.ErrorCode(windows.ERROR_ACCESS_DENIED)) {
 		return &dataplane.TableError{State: dataplane.StateForbidden,

@@ -53,7 +53,7 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		writer  Writer
-		outages bool // the writer and the agent can miss any update, not only the writer a release
+		outages bool // if false, the writer misses only releases; if true, the writer and the agent can miss any update
 	}{
 		{"caching writer misses releases", npmWriter, false},
 		{"caching writer with outages", npmWriter, true},
@@ -62,8 +62,8 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			stats := map[string]int{}
 			for seed := range uint64(*invariantSeeds) {
-				withSets(t, tc.writer, func(s *fixture) {
-					sim := newPolicySim(s, seed)
+				withSets(t, tc.writer, func(f *fixture) {
+					sim := newPolicySim(f, seed)
 					for range 4 {
 						for range 15 {
 							sim.step(tc.outages)
@@ -71,9 +71,9 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 						if !tc.outages {
 							sim.recoverWriter()
 						}
-						s.wait(3 * s.grace)
+						f.wait(3 * f.gracePeriod)
 						if err := sim.checkConnections(tc.outages, stats); err != nil {
-							s.Fatalf("seed %d: %v; policies %v", seed, err, sim.policies)
+							f.Fatalf("seed %d: %v; policies %v", seed, err, sim.policies)
 						}
 					}
 				})
@@ -86,11 +86,12 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 	}
 }
 
+// pick returns a random element of items.
 func pick[T any](r *rand.Rand, items ...T) T { return items[r.IntN(len(items))] }
 
-func newPolicySim(s *fixture, seed uint64) *policySim {
+func newPolicySim(f *fixture, seed uint64) *policySim {
 	sim := &policySim{
-		fixture: s, rand: rand.New(rand.NewPCG(seed, 0)), caching: s.targets[0].Writer.Behavior == Caching,
+		fixture: f, rand: rand.New(rand.NewPCG(seed, 0)), caching: f.targets[0].Writer.Behavior == Caching,
 		control: newFakeSets(), writerState: "dead", holders: map[string][]simPod{},
 	}
 	for range 2 {
@@ -105,100 +106,101 @@ func newPolicySim(s *fixture, seed uint64) *policySim {
 }
 
 // step makes one random change and lets up to two grace periods pass.
-func (s *policySim) step(outages bool) {
-	action := s.rand.IntN(12)
+func (sim *policySim) step(outages bool) {
+	action := sim.rand.IntN(12)
 	switch {
 	case action == 0:
-		s.recoverWriter()
-	case action <= 2 && s.writerState != "dead":
-		s.writerState = pick(s.rand, "lagging", "dead")
+		sim.recoverWriter()
+	case action <= 2 && sim.writerState != "dead":
+		sim.writerState = pick(sim.rand, "lagging", "dead")
 	case action == 3:
-		s.shutDown()
+		sim.shutDown()
 		if outages {
-			s.changePod(outages)
+			sim.changePod(outages)
 		}
-		s.startAndSync(s.rand.IntN(2) == 0)
+		sim.startAndSync(sim.rand.IntN(2) == 0)
 	default:
-		s.changePod(outages)
+		sim.changePod(outages)
 	}
-	s.wait(pick(s.rand, 0, time.Second, 2*s.grace))
+	sim.wait(pick(sim.rand, 0, time.Second, 2*sim.gracePeriod))
 }
 
-// changePod assigns a random IP if it is free. Otherwise it relabels its pod or releases it.
-func (s *policySim) changePod(outages bool) {
-	ip := fmt.Sprint("10.0.0.", 1+s.rand.IntN(4))
+// changePod picks a random IP. If the IP is free, it assigns it to a new or waiting pod. Otherwise the pod that holds it is
+// relabeled or releases it.
+func (sim *policySim) changePod(outages bool) {
+	ip := fmt.Sprint("10.0.0.", 1+sim.rand.IntN(4))
 	fresh := simPod{
-		uid: fmt.Sprint("P", s.nextUID), ip: ip,
-		namespace: pick(s.rand, "a", "b"), app: pick(s.rand, "web", "db"), tier: pick(s.rand, "", "front", "back"),
+		uid: fmt.Sprint("P", sim.nextUID), ip: ip,
+		namespace: pick(sim.rand, "a", "b"), app: pick(sim.rand, "web", "db"), tier: pick(sim.rand, "", "front", "back"),
 	}
-	s.nextUID++
-	i := slices.IndexFunc(s.pods, func(p simPod) bool { return p.ip == ip })
+	sim.nextUID++
+	i := slices.IndexFunc(sim.pods, func(p simPod) bool { return p.ip == ip })
 	phase := "run"
-	switch waiting := slices.IndexFunc(s.pods, func(p simPod) bool { return p.ip == "" }); {
-	case i < 0 && waiting >= 0 && s.rand.IntN(2) == 0:
-		i, s.pods[waiting].ip = waiting, ip
+	switch waiting := slices.IndexFunc(sim.pods, func(p simPod) bool { return p.ip == "" }); {
+	case i < 0 && waiting >= 0 && sim.rand.IntN(2) == 0:
+		i, sim.pods[waiting].ip = waiting, ip
 	case i < 0:
-		if previous := s.holders[ip]; len(previous) > 0 && s.rand.IntN(2) == 0 {
+		if previous := sim.holders[ip]; len(previous) > 0 && sim.rand.IntN(2) == 0 {
 			last := previous[len(previous)-1]
 			fresh.namespace, fresh.app, fresh.tier = last.namespace, last.app, last.tier
 		}
-		i, s.pods = len(s.pods), append(s.pods, fresh)
-	case s.rand.IntN(2) == 0:
-		s.pods[i].app, s.pods[i].tier = fresh.app, fresh.tier
+		i, sim.pods = len(sim.pods), append(sim.pods, fresh)
+	case sim.rand.IntN(2) == 0:
+		sim.pods[i].app, sim.pods[i].tier = fresh.app, fresh.tier
 	default:
-		s.pods[i].ip, phase = "", pick(s.rand, "run", "failed")
+		sim.pods[i].ip, phase = "", pick(sim.rand, "run", "failed")
 	}
-	pod := s.pods[i]
+	pod := sim.pods[i]
 	spec := fmt.Sprintf("%s %s %s namespace=%s label=app:%s", pod.uid, phase, pod.ip, pod.namespace, pod.app)
 	if pod.tier != "" {
 		spec += " label=tier:" + pod.tier
 	}
-	s.updatePods(spec)
+	sim.updatePods(spec)
 	if phase == "failed" {
-		s.pods = slices.Delete(s.pods, i, i+1)
-		s.deletePods(pod.uid)
+		sim.pods = slices.Delete(sim.pods, i, i+1)
+		sim.deletePods(pod.uid)
 	}
-	s.holders[pod.ip] = append(s.holders[pod.ip], pod)
-	if s.rand.IntN(2) == 0 {
-		s.wait(0) // the agent reacts before the writer
+	sim.holders[pod.ip] = append(sim.holders[pod.ip], pod)
+	if sim.rand.IntN(2) == 0 {
+		sim.wait(0) // the agent reacts before the writer
 	}
-	if missed := s.caching && (outages || pod.ip == "") && s.rand.IntN(3) == 0; !missed {
-		s.queue = append(s.queue, pod)
+	if missed := sim.caching && (outages || pod.ip == "") && sim.rand.IntN(3) == 0; !missed {
+		sim.queue = append(sim.queue, pod)
 	}
-	if s.writerState == "healthy" {
-		s.recoverWriter()
+	if sim.writerState == "healthy" {
+		sim.recoverWriter()
 	}
 }
 
 // recoverWriter restarts the writer if it is dead, and makes it process its queue.
-func (s *policySim) recoverWriter() {
-	if s.writerState == "dead" || !s.caching {
-		s.wait(0) // a swap is atomic
-		s.sets.destroyAll()
-		s.control.destroyAll()
+func (sim *policySim) recoverWriter() {
+	if sim.writerState == "dead" || !sim.caching {
+		sim.wait(0) // a swap is atomic
+		sim.sets.destroyAll()
+		sim.control.destroyAll()
 		for _, term := range simTerms {
-			s.writeMember(term, "10.0.0.1", false)
+			sim.writeMember(term, "10.0.0.1", false)
 		}
-		s.known, s.owners, s.queue = map[string]simPod{}, map[[2]string]string{}, slices.Clone(s.pods)
-		clear(s.holders)
-		for _, pod := range s.pods {
-			s.holders[pod.ip] = []simPod{pod}
+		sim.known, sim.owners, sim.queue = map[string]simPod{}, map[[2]string]string{}, slices.Clone(sim.pods)
+		clear(sim.holders)
+		for _, pod := range sim.pods {
+			sim.holders[pod.ip] = []simPod{pod}
 		}
 	}
-	for _, pod := range s.queue {
-		s.syncPod(pod)
+	for _, pod := range sim.queue {
+		sim.syncPod(pod)
 	}
-	s.writerState, s.queue = "healthy", nil
+	sim.writerState, sim.queue = "healthy", nil
 }
 
 // syncPod applies a pod update as NPM does: adding a cached member only changes its owner, and only the owner deletes it.
-func (s *policySim) syncPod(pod simPod) {
-	old := s.known[pod.uid]
-	s.known[pod.uid] = pod
+func (sim *policySim) syncPod(pod simPod) {
+	old := sim.known[pod.uid]
+	sim.known[pod.uid] = pod
 	for _, term := range old.selectors() {
-		if key := [2]string{term, old.ip}; s.owners[key] == pod.uid && (old.ip != pod.ip || !pod.matches(term)) {
-			delete(s.owners, key)
-			s.writeMember(term, old.ip, false)
+		if key := [2]string{term, old.ip}; sim.owners[key] == pod.uid && (old.ip != pod.ip || !pod.matches(term)) {
+			delete(sim.owners, key)
+			sim.writeMember(term, old.ip, false)
 		}
 	}
 	if pod.ip == "" {
@@ -206,20 +208,21 @@ func (s *policySim) syncPod(pod simPod) {
 	}
 	for _, term := range pod.selectors() {
 		key := [2]string{term, pod.ip}
-		if s.owners[key] == "" {
-			s.writeMember(term, pod.ip, true)
+		if sim.owners[key] == "" {
+			sim.writeMember(term, pod.ip, true)
 		}
-		s.owners[key] = pod.uid
+		sim.owners[key] = pod.uid
 	}
 }
 
-func (s *policySim) writeMember(term, ip string, present bool) {
-	s.sets.setMember(npmSet(term), ip, present)
-	s.control.setMember(npmSet(term), ip, present)
+// writeMember applies a write of the simulated writer to both copies of the kernel.
+func (sim *policySim) writeMember(term, ip string, present bool) {
+	sim.sets.setMember(npmSet(term), ip, present)
+	sim.control.setMember(npmSet(term), ip, present)
 }
 
 // allows evaluates the policies for a connection against kernel, or against the pods' labels if kernel is nil.
-func (s *policySim) allows(kernel *fakeSets, src, dst simPod) bool {
+func (sim *policySim) allows(kernel *fakeSets, src, dst simPod) bool {
 	in := func(pod simPod, term string) bool {
 		if kernel == nil {
 			return pod.matches(term)
@@ -227,54 +230,56 @@ func (s *policySim) allows(kernel *fakeSets, src, dst simPod) bool {
 		return kernel.has(npmSet(term), pod.ip)
 	}
 	isolated := false
-	for _, p := range s.policies {
+	for _, p := range sim.policies {
 		if in(dst, p.target) && in(src, p.peer) && !in(src, p.except) {
 			return true
 		}
-		if kernel == nil || s.caching {
+		if kernel == nil || sim.caching {
 			isolated = isolated || in(dst, p.target)
 		} else { // kube-router isolates by IP, as of its last sync
-			isolated = isolated || s.control.has(npmSet(p.target), dst.ip)
+			isolated = isolated || sim.control.has(npmSet(p.target), dst.ip)
 		}
 	}
 	return !isolated
 }
 
-// isMisprogrammed reports whether the writer got a membership of the pod wrong in a way that scrubbing does not fix. A
-// stale entry may then have produced the right verdict by coincidence.
-func (s *policySim) isMisprogrammed(pod simPod) bool {
+// isMisprogrammed reports whether one of the pod's set memberships is wrong both with and without scrubbing. A stale entry
+// may then produce the right verdict by coincidence.
+func (sim *policySim) isMisprogrammed(pod simPod) bool {
 	return slices.ContainsFunc(simTerms, func(term string) bool {
 		want := pod.matches(term)
-		return s.control.has(npmSet(term), pod.ip) != want && s.sets.has(npmSet(term), pod.ip) != want
+		return sim.control.has(npmSet(term), pod.ip) != want && sim.sets.has(npmSet(term), pod.ip) != want
 	})
 }
 
-// hasUnlikePredecessor reports whether the IP had a holder with other labels since the writer's last sync.
-func (s *policySim) hasUnlikePredecessor(pod simPod) bool {
-	return slices.ContainsFunc(s.holders[pod.ip], func(p simPod) bool { return !slices.Equal(p.selectors(), pod.selectors()) })
+// hasDifferentPredecessor reports whether a pod with other labels has held the pod's IP since the writer's last sync.
+func (sim *policySim) hasDifferentPredecessor(pod simPod) bool {
+	return slices.ContainsFunc(sim.holders[pod.ip], func(p simPod) bool { return !slices.Equal(p.selectors(), pod.selectors()) })
 }
 
-func (s *policySim) checkConnections(outages bool, stats map[string]int) error {
-	pods := slices.DeleteFunc(slices.Clone(s.pods), func(p simPod) bool { return p.ip == "" })
+// checkConnections evaluates every pair of pods with and without scrubbing, and counts the results in stats. It returns an
+// error if scrubbing breaks a connection in a way that the guarantees do not allow.
+func (sim *policySim) checkConnections(outages bool, stats map[string]int) error {
+	pods := slices.DeleteFunc(slices.Clone(sim.pods), func(p simPod) bool { return p.ip == "" })
 	for _, src := range pods {
 		for _, term := range simTerms {
 			want := src.matches(term)
-			if s.caching && s.control.has(npmSet(term), src.ip) == want && s.sets.has(npmSet(term), src.ip) != want {
+			if sim.caching && sim.control.has(npmSet(term), src.ip) == want && sim.sets.has(npmSet(term), src.ip) != want {
 				return fmt.Errorf("membership of %v in %s is wrong only in Enforce", src, term)
 			}
 		}
 		for _, dst := range pods {
-			want := s.allows(nil, src, dst)
-			reportOK, enforceOK := s.allows(s.control, src, dst) == want, s.allows(s.sets, src, dst) == want
+			want := sim.allows(nil, src, dst)
+			reportOK, enforceOK := sim.allows(sim.control, src, dst) == want, sim.allows(sim.sets, src, dst) == want
 			switch {
 			case src == dst:
 			case reportOK == enforceOK:
 				stats["unchanged"]++
 			case enforceOK:
 				stats["fixed"]++
-			case s.caching && outages && (s.isMisprogrammed(src) || s.isMisprogrammed(dst)):
+			case sim.caching && outages && (sim.isMisprogrammed(src) || sim.isMisprogrammed(dst)):
 				stats["correct in Report by coincidence"]++
-			case !s.caching && want && (s.hasUnlikePredecessor(src) || s.hasUnlikePredecessor(dst)):
+			case !sim.caching && want && (sim.hasDifferentPredecessor(src) || sim.hasDifferentPredecessor(dst)):
 				stats["failed closed"]++
 			default:
 				return fmt.Errorf("%v -> %v: allowed = %v in Enforce, want %v", src, dst, !want, want)

@@ -31,15 +31,15 @@ func FuzzHNSEntry(f *testing.F) {
 
 // TestNoHNS checks that all operations fail without a Client.
 func TestNoHNS(t *testing.T) {
-	h := &ACLTable{Prefix: "azure-acl-"}
-	err := h.Read(t.Context(), nil, func(dataplane.Entry) {})
+	table := &ACLTable{Prefix: "azure-acl-"}
+	err := table.Read(t.Context(), nil, func(dataplane.Entry) {})
 	var tableErr *dataplane.TableError
 	if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateNotInstalled {
-		t.Error(err)
+		t.Errorf("Read() = %v, want StateNotInstalled", err)
 	}
-	outcomes := h.Remove(t.Context(), []dataplane.Entry{{Table: "E"}})
+	outcomes := table.Remove(t.Context(), []dataplane.Entry{{Table: "E"}})
 	if got := outcomes[0].Result; got != dataplane.Failed ||
-		h.Restore(t.Context(), []dataplane.Entry{{Table: "E"}}) == nil {
+		table.Restore(t.Context(), []dataplane.Entry{{Table: "E"}}) == nil {
 		t.Errorf("expected Remove and Restore to fail, got outcomes %+v", outcomes)
 	}
 }

@@ -1,0 +1,8 @@
+// Package hns implements dataplane.Table for the Windows Host Networking Service (HNS).
+//
+// [ACLTable] covers the network policy ACLs on pod endpoints, and [OrphanTable] covers endpoints that are not attached to
+// a container. HNS calls can block indefinitely, so both go through a [Client], which adds a timeout and allows one call
+// at a time.
+//
+// Only the implementation of [Service] is specific to Windows. The tables are tested on every platform with a fake.
+package hns
