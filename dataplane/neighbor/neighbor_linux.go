@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// Static and unresolved neighbors are never removed. The states are defined in linux/neighbour.h.
+	// Static and unresolved neighbors are never removed. The states are described in rtnetlink(7).
 	staticStates     = unix.NUD_PERMANENT | unix.NUD_NOARP
 	unresolvedStates = unix.NUD_INCOMPLETE | unix.NUD_FAILED
 	// protectedFlags mark router, proxy, externally learned and offloaded entries, which are never removed.

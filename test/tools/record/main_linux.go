@@ -40,8 +40,9 @@ func main() {
 	kubelet := flag.String("kubelet", "", "`path` of the kubelet (default: build it with test/tools/controlplane/program.sh)")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, *outputDir, *kubelet, flag.Args()); err != nil {
+	err := run(ctx, *outputDir, *kubelet, flag.Args())
+	stop()
+	if err != nil {
 		fmt.Fprintln(os.Stderr, "record:", err)
 		os.Exit(1)
 	}
