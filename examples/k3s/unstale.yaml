@@ -6,4 +6,4 @@ objects:
   namespace: kube-system
   nodeName: {name: {}, pattern: '^(.+)\.node-password\.(?:k3s|rke2)$'}
   trusted: true
-  gracePeriod: 10m # a node that joins has its Secret before its Node
+  gracePeriod: 10m # a joining node's Secret is created before its Node

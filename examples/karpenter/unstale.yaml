@@ -4,7 +4,7 @@ mode: Enforce
 nodeRecovery:
   prune:
     after: 15m
-    label: karpenter.sh/registered   # each Node of Karpenter has it, with the value "true"
+    label: karpenter.sh/registered # Karpenter sets this label to "true" on all of its Nodes
     minReadyEtcdMembers: 0
     unhealthyConditions:
     - {type: Ready, status: "False", after: 30m}

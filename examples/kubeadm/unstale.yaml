@@ -3,4 +3,4 @@ kind: AgentConfiguration
 mode: Enforce
 nodeRecovery:
   taint: {after: 5m, confirm: Label}
-  prune: {after: 10m, minReadyEtcdMembers: 0}   # kubeadm's Nodes do not say who is a member of etcd
+  prune: {after: 10m, minReadyEtcdMembers: 0} # kubeadm does not set the etcd role label

@@ -1,7 +1,8 @@
-# Entries of the AWS network policy agent's BPF maps for released pod IPs. Only connections are removed; policy maps are report-only.
+# Entries for released pod IPs in the BPF maps of the AWS network policy agent. Connections are removed; policy maps are
+# report-only.
 #
-# Written by the AWS network policy agent on each node.
-# Cleaned today by the agent, unless it misses a pod deletion (aws/aws-network-policy-agent#620).
+# Written by the AWS network policy agent on each node. Cleaned up by that agent, unless it misses a pod deletion
+# (aws/aws-network-policy-agent#620).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:

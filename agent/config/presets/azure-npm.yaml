@@ -1,7 +1,7 @@
-# Members of Azure Network Policy Manager's ipsets for released pod IPs.
+# Entries for released pod IPs in the ipsets of Azure Network Policy Manager (NPM).
 #
-# Written by Azure NPM on each node.
-# Cleaned today by NPM, unless it misses a pod update or is down; it resets its sets at startup.
+# Written by NPM on each node. Cleaned up by NPM, unless it is down or misses a pod update. It also resets its sets at
+# startup.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:

@@ -1,10 +1,11 @@
-# Blocks of addresses that are still a gone node's: for clusters with Calico's IPAM. Only reported, as half a change of them gives two pods one address.
+# Calico IPAM BlockAffinities of deleted nodes. Report-only, because releasing a block partially can assign one IP to
+# two pods.
 #
-# Written by Calico on each node.
-# Cleaned today by calico-kube-controllers, but for blocks that it takes for used (projectcalico/calico#8643); calicoctl ipam check finds these.
+# Written by Calico on each node. Cleaned up by calico-kube-controllers, except for blocks that it considers in use
+# (projectcalico/calico#8643). `calicoctl ipam check` finds those blocks.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# Not each is a node's: some belong to load balancers.
+# The target is not trusted, because some affinities belong to load balancers instead of nodes.
 objects:
 - name: calico-block-affinities
   resource: {group: crd.projectcalico.org, version: v1, resource: blockaffinities}

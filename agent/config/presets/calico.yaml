@@ -1,7 +1,7 @@
-# Entries of Calico's ipsets and BPF maps for released pod IPs. Only routes are removed; IP sets are report-only.
+# Entries for released pod IPs in Calico's ipsets and BPF maps. Routes are removed; IP sets are report-only.
 #
-# Written by Felix on each node.
-# Cleaned today by Felix, except for connections of a reused IP (projectcalico/calico#4152).
+# Written by Felix on each node. Cleaned up by Felix, except for the connections of a reused IP
+# (projectcalico/calico#4152).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
@@ -21,8 +21,8 @@ kernel:
     ipFields: [{offset: 4, size: 4}]
     prefixLength: {offset: 0, baseBits: 0}
     keepIf:
-    - {in: Value, offset: 0, size: 4, mask: 0x8, equals: 0}    # remote route: holds a next hop instead of an ifindex
-    - {in: Value, offset: 0, size: 4, mask: 0x4, equals: 0}    # not a workload route
+    - {in: Value, offset: 0, size: 4, mask: 0x8, equals: 0}     # remote route: holds a next hop instead of an ifindex
+    - {in: Value, offset: 0, size: 4, mask: 0x4, equals: 0}     # not a workload route
     - {in: Value, offset: 0, size: 4, mask: 0x10, equals: 0x10} # host route
     ownerInterface: {offset: 4}
     scope: Node

@@ -1,8 +1,7 @@
-# Keys of gone nodes in the status of Cilium's network policies: for clusters that run, or once ran, a Cilium release whose
-# agents write the state of each policy under their node's name.
+# Entries for deleted nodes in the status of Cilium network policies. Only older Cilium releases write them, but they
+# remain after an upgrade.
 #
-# Written by Cilium's agent on each node, in old releases.
-# Cleaned today by nobody, once a release runs that no longer writes them.
+# Written by the Cilium agent on each node, in older releases. Not cleaned up by the releases that no longer write them.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -1,7 +1,6 @@
-# CiliumNodes of gone nodes: only reported, as Cilium's operator removes them itself.
+# CiliumNodes of deleted nodes. Report-only, because the Cilium operator deletes them.
 #
-# Written by Cilium's agent on each node.
-# Cleaned today by Cilium's operator.
+# Written by the Cilium agent on each node. Cleaned up by the Cilium operator.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -1,7 +1,7 @@
-# Entries of Cilium's endpoint and ipcache maps for released pod IPs. Only endpoints are removed; ipcache is report-only.
+# Entries for released pod IPs in Cilium's endpoint and ipcache maps. Endpoints are removed; ipcache is report-only.
 #
-# Written by the Cilium agent on each node.
-# Cleaned today by the agent, except for a live pod's previous IP (cilium/cilium#29571).
+# Written by the Cilium agent on each node. Cleaned up by that agent, except for the previous IP of a running pod
+# (cilium/cilium#29571).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:

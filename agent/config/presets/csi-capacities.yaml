@@ -1,10 +1,10 @@
-# CSIStorageCapacities of gone nodes: for clusters with a CSI driver that provisions on each node, such as ScyllaDB's and Azure's local drivers.
+# CSIStorageCapacities of deleted nodes, for the node-local ScyllaDB, Azure and hostpath CSI drivers.
 #
-# Written by external-provisioner on each node (--node-deployment).
-# Cleaned today by nobody where the DaemonSet owns them, as by default (kubernetes-csi/external-provisioner#1337).
+# Written by external-provisioner on each node (--node-deployment). Not cleaned up if the DaemonSet owns them, which is
+# the default (kubernetes-csi/external-provisioner#1337).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# Those of a provisioner for the whole cluster, and those that people make for nodes to come, lack the label.
+# The label selector excludes the capacities of a central provisioner, and those created manually for future nodes.
 objects:
 - name: csi-capacities-scylla
   resource: {group: storage.k8s.io, version: v1, resource: csistoragecapacities}

@@ -1,7 +1,8 @@
-# Placements in PersistentPodStates that name a gone node: for clusters that run OpenKruise. Only reported, as each also holds the pod's annotations and zone.
+# Pod placements on deleted nodes in OpenKruise PersistentPodStates. Report-only, because each entry also stores the
+# pod's annotations and zone.
 #
-# Written by kruise-manager, when a pod is ready.
-# Cleaned today by nobody; a pod that has to return to that node stays Pending (openkruise/kruise#2582). Delete it too when you remove the placement.
+# Written by kruise-manager when a pod becomes ready. Not cleaned up, so a pod that is pinned to the deleted node stays
+# Pending (openkruise/kruise#2582). If you remove the entry, also delete the pod.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

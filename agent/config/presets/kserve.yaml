@@ -1,7 +1,7 @@
-# LocalModelNodes of gone nodes, with their pending download jobs, and their keys in the status of LocalModelCaches: for clusters that run KServe with local models.
+# KServe LocalModelNodes of deleted nodes, with their pending download jobs, and entries for those nodes in the status
+# of LocalModelCaches.
 #
-# Written by kserve-localmodel-controller.
-# Cleaned today by nobody (kserve/kserve#6159).
+# Written by kserve-localmodel-controller. Not cleaned up (kserve/kserve#6159).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -1,7 +1,7 @@
-# Members of kube-router's NetworkPolicy ipsets for released pod IPs.
+# Entries for released pod IPs in kube-router's NetworkPolicy ipsets.
 #
-# Written by kube-router on each node.
-# Cleaned today by kube-router, which rebuilds the sets at each sync; they are stale only while it is down.
+# Written by kube-router on each node. Cleaned up by kube-router, which rebuilds the sets on every sync, so entries are
+# stale only while it is down.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:

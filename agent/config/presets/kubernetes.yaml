@@ -1,15 +1,16 @@
-# What Kubernetes itself keeps for each node: the Leases of gone nodes go; CSINodes and ResourceSlices, which their Node owns, are only reported.
+# Leases, CSINodes and ResourceSlices of deleted nodes. Leases are deleted; the others are report-only, because their
+# Node owns them.
 #
-# Written by kubelets and by drivers on each node.
-# Cleaned today by Kubernetes' garbage collector, as the Node owns them; a Lease that a kubelet writes after its Node went has no owner, and stays.
-# Other components use kube-node-lease too, so a Lease is deleted only if it has expired and is held by its own name.
+# Written by the kubelet and by drivers on each node. Cleaned up by the Kubernetes garbage collector, except for a Lease
+# that the kubelet creates after its Node was deleted, which has no owner. Other components also use kube-node-lease, so
+# unstale deletes a Lease only if it has expired and its holder equals its name.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:
 - name: node-leases
   resource: {group: coordination.k8s.io, version: v1, resource: leases}
   namespace: kube-node-lease
-  labelSelector: "!k0s.k0sproject.io/lease-type" # k0s's controllers have Leases there, and need not be Nodes
+  labelSelector: "!k0s.k0sproject.io/lease-type" # excludes the Leases of k0s controllers, which are not always Nodes
   nodeName: {name: {}}
   trusted: true
 - name: csi-nodes

@@ -1,7 +1,6 @@
-# What Kubescape has read of gone hosts, in ten resources of the group hostdata.kubescape.cloud.
+# Kubescape host data of deleted nodes, in ten resources of the hostdata.kubescape.cloud group.
 #
-# Written by Kubescape's node agent.
-# Cleaned today by nobody (kubescape/node-agent#963).
+# Written by the Kubescape node agent. Not cleaned up (kubescape/node-agent#963).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

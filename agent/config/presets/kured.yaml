@@ -1,10 +1,12 @@
-# The lock that a gone node holds, so that no other node is rebooted any more: for clusters that run kured in kube-system, with a concurrency of 1.
+# A kured reboot lock held by a deleted node, which blocks all further reboots. Requires kured in kube-system with a
+# concurrency of 1.
 #
-# Written by kured on the node that is about to reboot.
-# Cleaned today by nobody, unless kured has a --lock-ttl (kubereboot/kured#822). unstale waits for an hour, as on some clouds a Node is gone while its machine reboots.
+# Written by kured on the node that is about to reboot. Not cleaned up unless kured runs with --lock-ttl
+# (kubereboot/kured#822). unstale waits for an hour, because on some clouds a Node is deleted while its machine reboots.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# The pattern matches what kured wrote, and not a lock that people hold ({"nodeID":"manual"}), nor several locks, as all would go together.
+# The pattern matches only a single lock written by kured. It skips a manual lock ({"nodeID":"manual"}), and a list of
+# locks, because removing the annotation would release all of them.
 entries:
 - name: kured-lock
   resource: {group: apps, version: v1, resource: daemonsets}

@@ -1,7 +1,7 @@
-# Longhorn's own Nodes of gone nodes: for clusters that run Longhorn. Only reported, as their replicas may be the last copy of a volume.
+# Longhorn Node objects of deleted nodes. Report-only, because their replicas may be the last copy of a volume.
 #
-# Written by longhorn-manager on each node.
-# Cleaned today by Longhorn, once allowScheduling is false and no replica or engine is left on it, which you see to (longhorn/longhorn#13494).
+# Written by longhorn-manager on each node. Cleaned up by Longhorn after you set allowScheduling to false and remove the
+# node's replicas and engines (longhorn/longhorn#13494).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

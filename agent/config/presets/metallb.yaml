@@ -1,7 +1,7 @@
-# ConfigurationStates of gone nodes' speakers: for clusters that run MetalLB 0.15.3 or newer. The controller's own names no node, and stays.
+# ConfigurationStates of the MetalLB speakers on deleted nodes, for MetalLB 0.15.3 and later.
 #
-# Written by MetalLB's speaker on each node.
-# Cleaned today by nobody.
+# Written by the MetalLB speaker on each node. Not cleaned up. The controller's ConfigurationState has no node label, so
+# unstale keeps it.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

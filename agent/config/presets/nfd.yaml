@@ -1,7 +1,8 @@
-# NodeFeatures and NodeResourceTopologies of gone nodes, and their names in the status of NodeFeatureGroups: for clusters that run Node Feature Discovery.
+# Node Feature Discovery NodeFeatures and NodeResourceTopologies of deleted nodes, and entries for those nodes in the
+# status of NodeFeatureGroups.
 #
-# Written by nfd-worker, nfd-topology-updater and nfd-master.
-# Cleaned today by nfd-gc, which also deletes the objects of a living node when its Node is registered anew; the names in NodeFeatureGroups by nobody.
+# Written by nfd-worker, nfd-topology-updater and nfd-master. The objects are cleaned up by nfd-gc, which also deletes
+# those of a live node when its Node is re-registered. The NodeFeatureGroup entries are not cleaned up.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -1,7 +1,6 @@
-# NodeNetworkStates of gone nodes: only reported, as their Node owns them.
+# NMState NodeNetworkStates of deleted nodes. Report-only, because their Node owns them.
 #
-# Written by nmstate's handler on each node.
-# Cleaned today by Kubernetes' garbage collector.
+# Written by the NMState handler on each node. Cleaned up by the Kubernetes garbage collector.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -1,7 +1,8 @@
-# Gone nodes in the status of NodeReadinessRules: only reported, as the node readiness controller removes them itself.
+# Entries for deleted nodes in the status of NodeReadinessRules. Report-only, because the node readiness controller
+# removes them.
 #
-# Written by the node readiness controller.
-# Cleaned today by that controller (kubernetes-sigs/node-readiness-controller#203 was about one list of the two).
+# Written by the node readiness controller. Cleaned up by that controller (kubernetes-sigs/node-readiness-controller#203
+# reported stale entries in one of the two lists).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

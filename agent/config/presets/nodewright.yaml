@@ -1,7 +1,6 @@
-# Keys of gone nodes in four maps of the status of Skyhooks: for clusters that run NVIDIA's NodeWright, once called Skyhook.
+# Entries for deleted nodes in the status of Skyhooks, for NVIDIA NodeWright (formerly Skyhook).
 #
-# Written by its operator.
-# Cleaned today by the operator, in releases since July 2025 (NVIDIA/nodewright#59).
+# Written by the NodeWright operator. Cleaned up by the operator in releases since July 2025 (NVIDIA/nodewright#59).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -1,7 +1,9 @@
-# Keys of gone nodes in the status of the NRI plugins' policies, and their NodeResourceTopologies: for clusters that run the topology-aware, balloons or template plugin.
+# Entries for deleted nodes in the status of NRI plugin policies (topology-aware, balloons and template), and the
+# NodeResourceTopologies of those nodes.
 #
-# Written by the plugin's agent on each node. Policies for one node, node.NAME, are written by people, so these are only reported.
-# Cleaned today by that agent, on a clean stop only (containers/nri-plugins#718); the topologies by nfd-gc where it runs.
+# Written by the plugin's agent on each node. The entries are cleaned up by that agent only on a graceful shutdown
+# (containers/nri-plugins#718), and the topologies by nfd-gc if it is installed. Per-node policies (node.NAME) are
+# created by users, so unstale only reports them.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

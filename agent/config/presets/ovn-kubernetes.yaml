@@ -1,10 +1,13 @@
-# Conditions and messages of gone nodes in the status of network policies, QoS rules, egress firewalls and external routes: for clusters that run OVN-Kubernetes.
+# OVN-Kubernetes status entries for deleted nodes. Conditions of network policies and QoS rules are removed; messages of
+# egress firewalls and external routes are report-only.
 #
-# Written by ovnkube-controller on each node.
-# Cleaned today by ovnkube-cluster-manager, if it sees the Node go (ovn-kubernetes/ovn-kubernetes#6478 had 295 conditions for 81 nodes), and in releases since June 2026 when it is restarted (#6479); the messages reliably. A zone need not be a node, so `unstale sweep` requires --trusted.
+# Written by ovnkube-controller on each node. Messages are cleaned up by ovnkube-cluster-manager. It removes conditions
+# only if it observes the Node deletion (ovn-kubernetes/ovn-kubernetes#6478 reports 295 conditions for 81 nodes) or, in
+# releases since June 2026, when it restarts (ovn-kubernetes/ovn-kubernetes#6479). Entries are named after zones, which
+# are not always nodes, so `unstale sweep` requires --trusted.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
-# A zone need not be a node: it can be called global. So only names go that an agent saw as a Node.
+# The targets are not trusted, because a zone can have a name that is not a node name, such as "global".
 entries:
 - name: ovn-admin-network-policies
   resource: {group: policy.networking.k8s.io, version: v1alpha1, resource: adminnetworkpolicies}

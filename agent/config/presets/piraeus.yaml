@@ -1,7 +1,7 @@
-# LinstorSatellites of gone nodes: for clusters that run the Piraeus operator. Only reported, as LINSTOR may still have volumes there.
+# Piraeus LinstorSatellites of deleted nodes. Report-only, because LINSTOR may still have volumes on them.
 #
-# Written by the operator, one for each node.
-# Cleaned today by the operator, once LINSTOR has moved what is there; for a node that is lost, linstor node lost NAME (piraeusdatastore/piraeus-operator#519).
+# Written by the Piraeus operator. Cleaned up by the operator after LINSTOR has evacuated the node. For a failed node,
+# run `linstor node lost NAME` (piraeusdatastore/piraeus-operator#519).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -1,7 +1,6 @@
-# SriovNetworkNodeStates of gone nodes: only reported, as the SR-IOV operator removes them itself.
+# SriovNetworkNodeStates of deleted nodes. Report-only, because the SR-IOV operator deletes them.
 #
-# Written by the SR-IOV operator.
-# Cleaned today by the operator, after a while that an annotation says.
+# Written by the SR-IOV operator. Cleaned up by the operator after the time in the keep-state-until annotation.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -1,7 +1,7 @@
-# TridentNodes of gone nodes: for clusters that run NetApp Trident. Only reported, as who may reach a volume depends on them.
+# NetApp TridentNodes of deleted nodes. Report-only, because volume access control depends on them.
 #
-# Written by Trident on each node.
-# Cleaned today by its controller, unless it misses that the Node went; then by tridentctl (NetApp/trident#391).
+# Written by Trident on each node. Cleaned up by the Trident controller. If it misses the Node deletion, use tridentctl
+# (NetApp/trident#391).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

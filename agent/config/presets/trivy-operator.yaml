@@ -1,7 +1,8 @@
-# Jobs that wait for a gone node, and with it all later scans of nodes: for clusters that run Trivy operator in its namespace trivy-system.
+# Trivy node collector Jobs that wait for a deleted node and block all later node scans. Requires Trivy Operator in
+# trivy-system.
 #
-# Written by the operator, one for each node that it scans.
-# Cleaned today by the operator, from 0.18 on after 5 minutes (aquasecurity/trivy-operator#1660). Its reports of nodes belong to their Nodes, and go with them.
+# Written by Trivy Operator for each node that it scans. Cleaned up by the operator after 5 minutes since version 0.18
+# (aquasecurity/trivy-operator#1660). Its node reports are owned by the Node and deleted with it.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -1,7 +1,7 @@
-# Numatopologies of gone nodes: for clusters that run Volcano with its resource exporter.
+# Volcano Numatopologies of deleted nodes.
 #
-# Written by the exporter on each node.
-# Cleaned today by Volcano's scheduler, which tries once, when it sees the Node go.
+# Written by the Volcano resource exporter on each node. Cleaned up by the Volcano scheduler, which tries only once,
+# when it observes the Node deletion.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:
