@@ -16,7 +16,7 @@ require (
 	github.com/spf13/pflag v1.0.10
 	github.com/vishvananda/netlink v1.3.1 // ipset, conntrack and neighbor tables
 	go.uber.org/zap v1.28.0 // logging
-	go.yaml.in/yaml/v3 v3.0.6 // line numbers in errors about the configuration
+	go.yaml.in/yaml/v3 v3.0.6 // rejects aliases and extra documents in the configuration
 	golang.org/x/net v0.58.0 // tests: parses HTML
 	golang.org/x/sync v0.25.0
 	golang.org/x/sys v0.47.0
@@ -32,6 +32,7 @@ require (
 	k8s.io/klog/v2 v2.140.0
 	k8s.io/utils v0.0.0-20260626114624-be93311217bd
 	pgregory.net/rapid v1.3.0 // tests: property-based testing
+	sigs.k8s.io/json v0.0.0-20250730193827-2d320260d730 // strict, case-sensitive decoding of the configuration
 	sigs.k8s.io/yaml v1.6.0 // YAML with JSON field names
 )
 
@@ -90,7 +91,6 @@ require (
 	google.golang.org/protobuf v1.36.12 // indirect
 	gopkg.in/inf.v0 v0.9.1 // indirect
 	k8s.io/kube-openapi v0.0.0-20260721132016-d427ff9ee9ad // indirect
-	sigs.k8s.io/json v0.0.0-20250730193827-2d320260d730 // indirect
 	sigs.k8s.io/randfill v1.0.0 // indirect
 	sigs.k8s.io/structured-merge-diff/v6 v6.4.2 // indirect
 )

@@ -18,7 +18,7 @@ import (
 func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	c, err := controller.New(a.client, controller.Options{
 		Sweep:          sweep.Options{Undo: a.undoLog(), History: &a.history},
-		ResyncInterval: time.Duration(cfg.SweepInterval),
+		ResyncInterval: cfg.SweepInterval.Duration,
 		Owns: func(target *status.Target, key types.NamespacedName) bool {
 			return a.elector.State().Owner(target, key) == a.opts.Node
 		},

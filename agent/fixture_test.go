@@ -429,7 +429,7 @@ func (f *fixture) waitForMembers(count int) {
 			if !a.hasStarted() {
 				return errors.New("not started")
 			}
-			eligible, grace := 0, time.Duration(a.agent.config.Load().GracePeriod)
+			eligible, grace := 0, a.agent.config.Load().GracePeriod.Duration
 			for _, m := range a.agent.cluster.Members() {
 				if m.Eligible {
 					eligible++

@@ -56,13 +56,13 @@ func (c *appliedConfig) clearOnStopTargets() []status.Target {
 }
 
 func (c *appliedConfig) electionSettings() election.Settings {
-	return election.Settings{ActiveAgents: c.ActiveAgents, MinAge: time.Duration(c.GracePeriod)}
+	return election.Settings{ActiveAgents: c.ActiveAgents, MinAge: c.GracePeriod.Duration}
 }
 
 func (c *appliedConfig) reportSettings() report.Settings {
 	return report.Settings{
 		Name: c.Report.Name, Mode: c.AgentMode(), KernelMode: c.KernelMode(runtime.GOOS),
-		Targets: c.targetNames(), SweepInterval: time.Duration(c.SweepInterval),
+		Targets: c.targetNames(), SweepInterval: c.SweepInterval.Duration,
 	}
 }
 
@@ -123,7 +123,7 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	cfg := &appliedConfig{Config: next, targets: next.StatusTargets(), generation: previous.generation + 1, kernel: cleaner}
 	names := cfg.targetNames()
 	a.config.Store(cfg)
-	a.metrics.SetConfig(cfg.generation, names, time.Duration(cfg.SweepInterval))
+	a.metrics.SetConfig(cfg.generation, names, cfg.SweepInterval.Duration)
 	a.setConfigError(nil)
 	a.setPhase("")
 	a.log.Info("configuration applied", zap.Stringer("configHash", cfg.Hash()), zap.Int64("generation", cfg.generation),

@@ -126,7 +126,7 @@ func (a *Agent) targets() []server.Target {
 				mode = status.Enforce
 			}
 			owners[t.Name] = []string{a.opts.Node}
-			targets = append(targets, server.Target{Target: t.Name, Kind: kernel.Kind, Mode: mode, GracePeriod: cfg.Kernel.GracePeriod})
+			targets = append(targets, server.Target{Target: t.Name, Kind: kernel.Kind, Mode: mode, GracePeriod: config.Duration(cfg.Kernel.GracePeriod.Duration)})
 		}
 	}
 

@@ -4,69 +4,44 @@ import (
 	"fmt"
 	"regexp"
 
+	"k8s.io/utils/ptr"
+
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
+	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// StatusTargets are the shared resources, and the resources with an object per node, that the configuration says to
-// keep clean, in the form that the package status takes. The configuration must come from Load or Parse.
+// StatusTargets converts the entry targets and the object targets, in that order. c must have been validated.
 func (c *Config) StatusTargets() []status.Target {
-	targets := make([]status.Target, len(c.Entries), len(c.Entries)+len(c.Objects))
-	for i, target := range c.Entries {
-		targets[i] = status.Target{
-			Name:           target.Name,
-			Resource:       target.Resource.GroupVersionResource(),
-			Namespace:      target.Namespace,
-			Names:          target.Names,
-			Paths:          entryPaths(target.Paths),
-			Trusted:        target.Trusted,
-			LivenessSource: target.LivenessSource.pods(),
-			Mode:           moreCautious(c.Mode, target.Mode),
-			GracePeriod:    target.GracePeriod.or(c.GracePeriod),
-			MaxStale:       int(c.MaxStale),
-			MaxRemovals:    c.MaxRemovals,
-		}
+	targets := make([]status.Target, 0, len(c.Entries)+len(c.Objects))
+	for i := range c.Entries {
+		targets = append(targets, c.convertEntryTarget(&c.Entries[i]))
 	}
-	for _, target := range c.Objects {
-		targets = append(targets, status.Target{
-			Name:          target.Name,
-			Resource:      target.Resource.GroupVersionResource(),
-			Namespace:     target.Namespace,
-			LabelSelector: target.LabelSelector,
-			Objects: &status.Objects{
-				NodeName: status.NodeNameSource{
-					Name: target.NodeName.Name != nil, Label: target.NodeName.Label,
-					Field:   optionalFieldPath(target.NodeName.Field),
-					Pattern: optionalPattern(target.NodeName.Pattern),
-				},
-				KeepAnnotation: target.KeepIf.Annotation, KeepValue: target.KeepIf.Value,
-				DeletesPerSecond: target.DeletesPerSecond, DeleteManaged: target.DeleteManaged, ReportOnly: target.Mode == status.Report,
-			},
-			Trusted:        target.Trusted,
-			LivenessSource: target.LivenessSource.pods(),
-			Mode:           moreCautious(c.Mode, target.Mode),
-			GracePeriod:    target.GracePeriod.or(c.GracePeriod),
-			MaxStale:       int(c.MaxStale),
-			MaxRemovals:    c.MaxRemovals,
-		})
+	for i := range c.Objects {
+		targets = append(targets, c.convertObjectTarget(&c.Objects[i]))
 	}
 	return targets
 }
 
-// pods are those that a key or object lives with; nil: it lives with its node.
-func (c *LivenessSource) pods() *status.PodSelector {
-	if c.Pods == nil {
-		return nil
+// TargetNames returns the names of all entry, object, ipset and BPF map targets, including those from presets, and of
+// the node recovery target if it is configured.
+func (c *Config) TargetNames() []string {
+	var names []string
+	for _, target := range c.namedTargets() {
+		names = append(names, target.name)
 	}
-	return &status.PodSelector{Namespace: c.Pods.Namespace, LabelSelector: c.Pods.LabelSelector}
+	if c.NodeRecovery != nil {
+		names = append(names, noderecovery.Target)
+	}
+	return names
 }
 
-// AgentMode returns what agents do with targets and Nodes: they report until the configuration says Enforce.
-func (c *Config) AgentMode() status.Mode { return moreCautious(c.Mode) }
+// AgentMode returns the mode in which agents handle entries, objects and Nodes. It is Report unless the top-level mode
+// is Enforce.
+func (c *Config) AgentMode() status.Mode { return combineModes(c.Mode) }
 
-// moreCautious returns Enforce only if every mode is Enforce, otherwise Report: the top level is the emergency stop
-// for all, and a target that was told to report is not made to write by what stands above it.
-func moreCautious(modes ...status.Mode) status.Mode {
+// combineModes returns Enforce if every mode is Enforce, and Report otherwise.
+func combineModes(modes ...status.Mode) status.Mode {
 	for _, mode := range modes {
 		if mode != status.Enforce {
 			return status.Report
@@ -75,39 +50,86 @@ func moreCautious(modes ...status.Mode) status.Mode {
 	return status.Enforce
 }
 
-func entryPaths(paths []EntryPath) []document.EntryPath {
+func (c *Config) convertEntryTarget(target *EntryTarget) status.Target {
+	return status.Target{
+		Name:           target.Name,
+		Resource:       target.Resource.GroupVersionResource(),
+		Namespace:      target.Namespace,
+		Names:          target.Names,
+		Paths:          convertEntryPaths(target.Paths),
+		Trusted:        target.Trusted,
+		LivenessSource: convertPodSelector(target.LivenessSource.Pods),
+		Mode:           combineModes(c.Mode, target.Mode),
+		GracePeriod:    ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
+		MaxStale:       int(c.MaxStale),
+		MaxRemovals:    c.MaxRemovals,
+	}
+}
+
+func (c *Config) convertObjectTarget(target *ObjectTarget) status.Target {
+	return status.Target{
+		Name:          target.Name,
+		Resource:      target.Resource.GroupVersionResource(),
+		Namespace:     target.Namespace,
+		LabelSelector: target.LabelSelector,
+		Objects: &status.Objects{
+			NodeName: status.NodeNameSource{
+				Name:    target.NodeName.Name != nil,
+				Label:   target.NodeName.Label,
+				Field:   mustParseFieldPath(target.NodeName.Field),
+				Pattern: mustCompilePattern(target.NodeName.Pattern),
+			},
+			KeepAnnotation:   target.KeepIf.Annotation,
+			KeepValue:        target.KeepIf.Value,
+			DeletesPerSecond: target.DeletesPerSecond,
+			DeleteManaged:    target.DeleteManaged,
+			ReportOnly:       target.Mode == status.Report,
+		},
+		Trusted:        target.Trusted,
+		LivenessSource: convertPodSelector(target.LivenessSource.Pods),
+		Mode:           combineModes(c.Mode, target.Mode),
+		GracePeriod:    ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
+		MaxStale:       int(c.MaxStale),
+		MaxRemovals:    c.MaxRemovals,
+	}
+}
+
+func convertPodSelector(selector *PodSelector) *status.PodSelector {
+	if selector == nil {
+		return nil
+	}
+	return &status.PodSelector{Namespace: selector.Namespace, LabelSelector: selector.LabelSelector}
+}
+
+func convertEntryPaths(paths []EntryPath) []document.EntryPath {
 	converted := make([]document.EntryPath, len(paths))
 	for i, p := range paths {
-		converted[i] = document.EntryPath{Path: mustParseFieldPath(p.Path), Pattern: optionalPattern(p.Pattern)}
-		if p.NodeField == entryItself {
-			converted[i].NodeField = document.FieldPath{}
+		converted[i] = document.EntryPath{Path: mustParseFieldPath(p.Path), Pattern: mustCompilePattern(p.Pattern)}
+		if p.NodeField == nodeFieldSelf {
+			converted[i].NodeField = document.FieldPath{} // unlike nil, an empty path selects the entry's value
 		} else {
-			converted[i].NodeField = optionalFieldPath(p.NodeField)
+			converted[i].NodeField = mustParseFieldPath(p.NodeField)
 		}
 	}
 	return converted
 }
 
-// optionalPattern compiles a pattern that validation has compiled before; nil: there is none.
-func optionalPattern(text string) *regexp.Regexp {
-	if text == "" {
+// mustCompilePattern compiles a validated regular expression. It returns nil if pattern is empty.
+func mustCompilePattern(pattern string) *regexp.Regexp {
+	if pattern == "" {
 		return nil
 	}
-	return regexp.MustCompile(text)
+	return regexp.MustCompile(pattern)
 }
 
-func optionalFieldPath(text string) document.FieldPath {
-	if text == "" {
-		return nil
-	}
-	return mustParseFieldPath(text)
-}
-
-// mustParseFieldPath parses a path that validation has parsed before.
+// mustParseFieldPath parses a validated field path. It returns nil if text is empty.
 func mustParseFieldPath(text string) document.FieldPath {
+	if text == "" {
+		return nil
+	}
 	path, err := document.ParseFieldPath(text)
 	if err != nil {
-		panic(fmt.Sprintf("config: a configuration that was not validated: the path %v", err))
+		panic(fmt.Sprintf("configuration was not validated: %v", err))
 	}
 	return path
 }

@@ -77,14 +77,16 @@ func (c *Config) EffectiveMode(goos string) status.Mode {
 	return c.AgentMode()
 }
 
+// writer describes the component that owns the sets.
 func (c *IPSet) writer() scrub.Writer {
 	return scrub.Writer{Behavior: c.Writer, Contents: c.Contents, Membership: c.Membership}
 }
 
+// writer describes the component that owns the maps.
 func (c *BPFMap) writer() scrub.Writer {
 	w := scrub.Writer{Behavior: c.Writer, Contents: c.Contents}
 	if w.Behavior == "" && c.OwnerInterface != nil {
-		w.Behavior = scrub.PerSandbox // the value names the sandbox's interface, so each sandbox needs a new one
+		w.Behavior = scrub.PerSandbox // each sandbox has its own interface, so the writer must rewrite the entry
 	}
 	return w
 }
@@ -95,37 +97,39 @@ func (c *IPSet) ReportOnlyReason() string { return c.writer().ReportOnlyReason(t
 // ReportOnlyReason explains why the maps cannot be scrubbed safely. It returns "" if they can.
 func (c *BPFMap) ReportOnlyReason() string { return c.writer().ReportOnlyReason(false) }
 
-// newTable returns the table for the selected ipsets. c must have been validated: an invalid Match panics.
+// newTable returns the table for the selected ipsets. c must have been validated: an invalid NamePattern panics.
 func (c *IPSet) newTable() dataplane.Table {
 	return &ipset.Table{NamePattern: regexp.MustCompile(c.NamePattern), Types: c.Types, ExcludeMaxElem: c.ExcludeMaxElem}
 }
 
 // newTable returns the table for the selected BPF maps. c must have been validated.
 func (c *BPFMap) newTable() dataplane.Table {
-	l := bpfmap.Layout{
-		Expect: bpfmap.Expect{Type: c.Expect.Type, KeySize: c.Expect.KeySize, ValueSize: c.Expect.ValueSize,
-			Name: c.Expect.Name},
+	layout := bpfmap.Layout{
+		Expect: bpfmap.Expect{Type: c.Expect.Type, KeySize: c.Expect.KeySize, ValueSize: c.Expect.ValueSize, Name: c.Expect.Name},
 	}
 	for _, a := range c.IPFields {
 		field := bpfmap.IPField{Offset: a.Offset, Size: a.Size, Role: a.Role}
 		if a.Family != nil {
 			field.Family = &bpfmap.FamilyField{Offset: a.Family.Offset, IPv4: a.Family.IPv4, IPv6: a.Family.IPv6}
 		}
-		l.IPFields = append(l.IPFields, field)
+		layout.IPFields = append(layout.IPFields, field)
 	}
 	if c.PrefixLength != nil {
-		l.PrefixLength = &bpfmap.PrefixLengthField{Offset: c.PrefixLength.Offset, BaseBits: c.PrefixLength.BaseBits}
+		layout.PrefixLength = &bpfmap.PrefixLengthField{Offset: c.PrefixLength.Offset, BaseBits: c.PrefixLength.BaseBits}
 	}
 	for _, k := range c.KeepIf {
-		bits := bpfmap.KeepBits{In: k.In, Offset: k.Offset, Size: k.Size, Mask: ^uint64(0) >> (64 - 8*k.Size),
-			Equals: k.Equals}
-		if k.Mask != nil {
-			bits.Mask = *k.Mask
-		}
-		l.KeepIf = append(l.KeepIf, bits)
+		layout.KeepIf = append(layout.KeepIf, bpfmap.KeepBits{In: k.In, Offset: k.Offset, Size: k.Size, Mask: k.effectiveMask(), Equals: k.Equals})
 	}
 	if c.OwnerInterface != nil {
-		l.OwnerInterface = &bpfmap.InterfaceField{Offset: c.OwnerInterface.Offset}
+		layout.OwnerInterface = &bpfmap.InterfaceField{Offset: c.OwnerInterface.Offset}
 	}
-	return &bpfmap.Table{PinPath: c.PinPath, Layout: l}
+	return &bpfmap.Table{PinPath: c.PinPath, Layout: layout}
+}
+
+// effectiveMask returns the mask, which defaults to all bits of the integer. k.Size must be valid.
+func (k *KeepBits) effectiveMask() uint64 {
+	if k.Mask != nil {
+		return *k.Mask
+	}
+	return maxUint(8 * k.Size)
 }

@@ -14,89 +14,107 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// The tables that a configuration has, each as cautious as the most cautious word about it.
-func TestKernelTargets(t *testing.T) {
-	const tables = "ipsets: [{name: sets, namePattern: x, types: [\"hash:ip\"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}], " +
-		"bpfMaps: [{name: maps, pinPath: /x, ipFields: [{offset: 0, size: 4}], scope: Cluster, writer: PerSandbox, mode: Report}]"
-	for _, test := range []struct{ text, want string }{
-		{"kernel: {}", "conntrack cluster report, neighbors cluster report"},
-		{"kernel: {mode: Enforce, conntrack: {enabled: false}, neighbors: {enabled: false}}", ""},
-		{"kernel: {mode: Enforce, conntrack: {mode: Report}}", "conntrack cluster report, neighbors cluster"},
-		{"kernel: {mode: Enforce, " + tables + "}",
-			"sets node scrub, maps cluster report, conntrack cluster, neighbors cluster"},
-		{"mode: Report\nkernel: {mode: Enforce, " + tables + "}",
-			"sets node scrub report, maps cluster report, conntrack cluster report, neighbors cluster report"},
-		{"kernel: {" + tables + ", neighbors: {mode: Enforce}}",
-			"sets node scrub report, maps cluster report, conntrack cluster report, neighbors cluster report"},
-	} {
-		c := mustParse(t, test.text)
-		var got []string
-		for _, target := range c.Kernel.Targets(c.Mode, "linux") {
-			line := fmt.Sprint(target.Name, " ", target.Scope)
-			if target.ScrubOnSandboxLoss {
-				line += " scrub"
-			}
-			if !target.Enforce {
-				line += " report"
-			}
-			got = append(got, line)
+// describeKernelTargets returns one line per kernel target, with its name, scope, effective mode and options.
+func describeKernelTargets(cfg *Config, goos string) []string {
+	var lines []string
+	for _, target := range cfg.Kernel.Targets(cfg.Mode, goos) {
+		mode := status.Report
+		if target.Enforce {
+			mode = status.Enforce
 		}
-		if strings.Join(got, ", ") != test.want {
-			t.Errorf("%s\ngot  %s\nwant %s", test.text, strings.Join(got, ", "), test.want)
+		line := fmt.Sprintf("%s %s %s", target.Name, target.Scope, mode)
+		if target.ScrubOnSandboxLoss {
+			line += " onSandboxLoss=Scrub"
 		}
+		if acls, ok := target.Table.(*hns.ACLTable); ok {
+			line += " prefix=" + acls.Prefix
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
+func TestKernelTargetsOnLinux(t *testing.T) {
+	const customTables = `
+  ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}]
+  bpfMaps: [{name: maps, pinPath: /x, ipFields: [{size: 4}], scope: Cluster, writer: PerSandbox, mode: Report}]
+`
+	allReport := []string{"sets Node Report onSandboxLoss=Scrub", "maps Cluster Report", "conntrack Cluster Report", "neighbors Cluster Report"}
+	for _, test := range []struct {
+		name, body string
+		want       []string
+	}{{
+		name: "defaults",
+		body: "kernel: {}",
+		want: []string{"conntrack Cluster Report", "neighbors Cluster Report"},
+	}, {
+		name: "built-in tables disabled",
+		body: "kernel: {mode: Enforce, conntrack: {enabled: false}, neighbors: {enabled: false}}",
+	}, {
+		name: "Report on a built-in table",
+		body: "kernel: {mode: Enforce, conntrack: {mode: Report}}",
+		want: []string{"conntrack Cluster Report", "neighbors Cluster Enforce"},
+	}, {
+		name: "Report on a custom table",
+		body: "kernel:\n  mode: Enforce" + customTables,
+		want: []string{"sets Node Enforce onSandboxLoss=Scrub", "maps Cluster Report", "conntrack Cluster Enforce", "neighbors Cluster Enforce"},
+	}, {
+		name: "top-level Report overrides kernel mode",
+		body: "mode: Report\nkernel:\n  mode: Enforce" + customTables,
+		want: allReport,
+	}, {
+		name: "default kernel mode overrides table mode",
+		body: "kernel:\n  neighbors: {mode: Enforce}" + customTables,
+		want: allReport,
+	}} {
+		t.Run(test.name, func(t *testing.T) {
+			framework.Equal(t, describeKernelTargets(mustParse(t, test.body), "linux"), test.want)
+		})
 	}
 }
 
-// On Windows there are pods' endpoints instead of connections and neighbours.
 func TestKernelTargetsOnWindows(t *testing.T) {
-	for text, want := range map[string]string{
-		"kernel: {}":                                    "hns node report [azure-acl-]",
-		"kernel: {mode: Enforce}":                       "hns node enforce [azure-acl-]",
-		"kernel: {hns: {mode: Enforce}}":                "hns node report [azure-acl-]",
-		"kernel: {mode: Enforce, hns: {mode: Enforce}}": "hns node enforce [azure-acl-]",
-		"kernel: {hns: {enabled: false}}":               "",
-		"kernel: {hns: {aclPrefix: x-}}":                "hns node report [x-]",
-		"kernel: {mode: Enforce, hns: {mode: Report}}":  "hns node report [azure-acl-]",
-		"kernel: {mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Enforce}}": "hns node enforce " +
-			"[azure-acl-]hnsOrphans node enforce []",
-		"kernel: {mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Report}}": "hns node report " +
-			"[azure-acl-]hnsOrphans node report []",
-		"kernel: {hns: {enabled: false, deleteOrphanEndpoints: true}}": "",
+	const reportACLs, enforceACLs = "hns Node Report prefix=azure-acl-", "hns Node Enforce prefix=azure-acl-"
+	for _, test := range []struct {
+		kernel string
+		want   []string
+	}{
+		{"{}", []string{reportACLs}},
+		{"{mode: Enforce}", []string{enforceACLs}},
+		{"{hns: {mode: Enforce}}", []string{reportACLs}},
+		{"{mode: Enforce, hns: {mode: Enforce}}", []string{enforceACLs}},
+		{"{mode: Enforce, hns: {mode: Report}}", []string{reportACLs}},
+		{"{hns: {aclPrefix: x-}}", []string{"hns Node Report prefix=x-"}},
+		{"{mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Enforce}}", []string{enforceACLs, "hnsOrphans Node Enforce"}},
+		{"{mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Report}}", []string{reportACLs, "hnsOrphans Node Report"}},
+		{"{hns: {enabled: false}}", nil},
+		{"{hns: {enabled: false, deleteOrphanEndpoints: true}}", nil},
 	} {
-		c, got := mustParse(t, text), ""
-		for _, target := range c.Kernel.Targets(c.Mode, "windows") {
-			prefix := ""
-			if acls, are := target.Table.(*hns.ACLTable); are {
-				prefix = acls.Prefix
-			}
-			got += fmt.Sprint(target.Name, " ", target.Scope, " ",
-				map[bool]string{true: "enforce", false: "report"}[target.Enforce], " [", prefix, "]")
-		}
-		framework.Equal(t, got, want)
+		t.Run(test.kernel, func(t *testing.T) {
+			framework.Equal(t, describeKernelTargets(mustParse(t, "kernel: "+test.kernel), "windows"), test.want)
+		})
 	}
 }
 
-// What the configuration says of a table reaches the table.
-func TestKernelTables(t *testing.T) {
-	c := mustParse(t, `kernel:
+func TestKernelTablesReceiveAllFields(t *testing.T) {
+	cfg := mustParse(t, `kernel:
   ipsets: [{name: sets, namePattern: "^x", types: ["hash:ip", "hash:net"], scope: Node, excludeMaxElem: 7}]
   bpfMaps:
   - name: maps
     pinPath: /x/*
-    expect: {type: LPMTrie, keySize: 24, valueSize: 12, name: n}
+    expect: {type: LPMTrie, keySize: 24, valueSize: 12, name: trie}
     ipFields: [{offset: 8, size: 16, family: {offset: 7, ipv4: 1, ipv6: 2}, role: Owner}]
     prefixLength: {offset: 0, baseBits: 32}
     keepIf: [{in: Value, offset: 8, size: 4, mask: 0x1, equals: 0x1}, {in: Key, offset: 4, size: 2, equals: 0x3}]
     ownerInterface: {offset: 4}
     scope: Node
 `)
-	sets := c.Kernel.IPSets[0].newTable().(*ipset.Table)
+	sets := cfg.Kernel.IPSets[0].newTable().(*ipset.Table)
 	framework.Equal(t, fmt.Sprint(sets.NamePattern, sets.Types, sets.ExcludeMaxElem), "^x [hash:ip hash:net] 7")
-	maps := c.Kernel.BPFMaps[0].newTable().(*bpfmap.Table)
+	maps := cfg.Kernel.BPFMaps[0].newTable().(*bpfmap.Table)
 	framework.Equal(t, maps.Layout, bpfmap.Layout{
-		Expect: bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "n"},
-		IPFields: []bpfmap.IPField{{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1,
-			IPv6: 2}, Role: bpfmap.RoleOwner}},
+		Expect:       bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "trie"},
+		IPFields:     []bpfmap.IPField{{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1, IPv6: 2}, Role: bpfmap.RoleOwner}},
 		PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 32},
 		KeepIf: []bpfmap.KeepBits{
 			{In: bpfmap.InValue, Offset: 8, Size: 4, Mask: 1, Equals: 1},
@@ -136,6 +154,7 @@ func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
 }
 
 func TestReportOnlyTablesRejectEnforce(t *testing.T) {
+	// Each table is left unclosed, so that the cases can append fields.
 	const (
 		sets = `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node`
 		maps = `bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node`
@@ -158,9 +177,9 @@ func TestReportOnlyTablesRejectEnforce(t *testing.T) {
 		if got := inherited.Kernel.Targets("", "linux")[0].Enforce; got != enforceable {
 			t.Errorf("%s: Enforce = %v, want %v", table, got, enforceable)
 		}
-		_, err := Parse([]byte("apiVersion: unstale.dev/v1alpha1\nkind: AgentConfiguration\nkernel: {" + table + ", mode: Enforce}]}"))
-		if (err == nil) != enforceable || err != nil && !strings.Contains(err.Error(), "[0].mode: must not be Enforce") {
-			t.Errorf("%s with explicit Enforce: unexpected result %v", table, err)
+		_, err := Parse([]byte(header + "kernel: {" + table + ", mode: Enforce}]}"))
+		if (err == nil) != enforceable || err != nil && !strings.Contains(err.Error(), `[0].mode: Invalid value: "Enforce": the table is report-only`) {
+			t.Errorf("%s with explicit Enforce: error = %v, want accepted = %v", table, err, enforceable)
 		}
 	}
 }

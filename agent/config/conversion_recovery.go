@@ -5,61 +5,72 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/client-go/tools/clientcmd"
 
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// RecoveryOptions are what the configuration says of Nodes that stay Unknown, in the form that the package status
-// takes; only if NodeRecovery is there. The configuration must come from Load or Parse. userAgent is how the API
-// servers of other clusters are to name this process.
+// RecoveryOptions converts the nodeRecovery section. c must have been validated, and c.NodeRecovery must not be nil.
+// userAgent is used for requests to other clusters.
 func (c *Config) RecoveryOptions(userAgent string) noderecovery.Options {
-	n := c.NodeRecovery
-	options := noderecovery.Options{
+	taint, prune := c.NodeRecovery.Taint, c.NodeRecovery.Prune
+	opts := noderecovery.Options{
 		Policy: noderecovery.Policy{
-			TaintAfter: n.Taint.After.or(0), PruneAfter: n.Prune.After.or(0),
-			ConfirmByLabel: n.Taint.Confirm == ConfirmLabel,
-			TaintSelector:  n.Taint.NodeSelector, Label: n.Prune.Label,
-			MinReadyEtcdMembers: n.Prune.MinReadyEtcdMembers,
-			MaxUnhealthy:        int(n.Prune.MaxUnhealthy), PruneInterval: time.Duration(n.Prune.Interval),
+			TaintAfter:          durationOrZero(taint.After),
+			ConfirmByLabel:      taint.Confirm == ConfirmLabel,
+			TaintSelector:       taint.NodeSelector,
+			PruneAfter:          durationOrZero(prune.After),
+			Label:               prune.Label,
+			MinReadyEtcdMembers: prune.MinReadyEtcdMembers,
+			MaxUnhealthy:        int(prune.MaxUnhealthy),
+			PruneInterval:       prune.Interval.Duration,
 		},
-		Mode: c.AgentMode(), Report: c.Report.Name, Interval: time.Duration(c.SweepInterval),
-		Machines: openCluster(n.ClusterAPI.Kubeconfig, userAgent),
+		Mode:     c.AgentMode(),
+		Report:   c.Report.Name,
+		Interval: c.SweepInterval.Duration,
+		Machines: newClientFactory(c.NodeRecovery.ClusterAPI.Kubeconfig, userAgent),
 	}
-	for _, one := range n.Prune.UnhealthyConditions {
-		options.Policy.UnhealthyConditions = append(options.Policy.UnhealthyConditions, noderecovery.Condition{
-			Type: corev1.NodeConditionType(one.Type), Status: one.Status, After: one.After.or(0),
+	for _, condition := range prune.UnhealthyConditions {
+		opts.Policy.UnhealthyConditions = append(opts.Policy.UnhealthyConditions, noderecovery.Condition{
+			Type:   corev1.NodeConditionType(condition.Type),
+			Status: condition.Status,
+			After:  durationOrZero(condition.After),
 		})
 	}
-	for _, i := range n.Infrastructure {
-		options.Infrastructure = append(options.Infrastructure, noderecovery.InfrastructureSource{
-			Name: i.Name, Resource: i.Resource.GroupVersionResource(), Namespace: i.Namespace,
-			ProviderID: optionalFieldPath(i.Match.ProviderID),
-			Annotation: i.Match.Annotation, DeletedWithNode: i.DeletedWithNode, Open: openCluster(i.Kubeconfig, userAgent),
+	for _, source := range c.NodeRecovery.Infrastructure {
+		opts.Infrastructure = append(opts.Infrastructure, noderecovery.InfrastructureSource{
+			Name:            source.Name,
+			Resource:        source.Resource.GroupVersionResource(),
+			Namespace:       source.Namespace,
+			ProviderID:      mustParseFieldPath(source.Match.ProviderID),
+			Annotation:      source.Match.Annotation,
+			DeletedWithNode: source.DeletedWithNode,
+			Open:            newClientFactory(source.Kubeconfig, userAgent),
 		})
 	}
-	return options
+	return opts
 }
 
-// or is the duration, or the other one where there is none.
-func (d *Duration) or(other Duration) time.Duration {
+func durationOrZero(d *metav1.Duration) time.Duration {
 	if d == nil {
-		return time.Duration(other)
+		return 0
 	}
-	return time.Duration(*d)
+	return d.Duration
 }
 
-// openCluster makes the way to the cluster of a kubeconfig, which is read each time; nil: the agents' own cluster.
-func openCluster(kubeconfig, userAgent string) func() (*kube.Client, error) {
+// newClientFactory returns a function that reads the kubeconfig file on each call and creates a client from it. If
+// kubeconfig is empty it returns nil, which selects the agent's own cluster.
+func newClientFactory(kubeconfig, userAgent string) func() (*kube.Client, error) {
 	if kubeconfig == "" {
 		return nil
 	}
 	return func() (*kube.Client, error) {
-		config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
+		restConfig, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 		if err != nil {
-			return nil, fmt.Errorf("the kubeconfig of another cluster: %w", err)
+			return nil, fmt.Errorf("load kubeconfig: %w", err)
 		}
-		return kube.NewClient(config, userAgent)
+		return kube.NewClient(restConfig, userAgent)
 	}
 }

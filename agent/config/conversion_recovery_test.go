@@ -5,43 +5,77 @@ import (
 	"testing"
 	"time"
 
+	"k8s.io/apimachinery/pkg/runtime/schema"
+
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/test/framework"
 )
 
-// The configuration says what the Recovery does, and a kubeconfig that is not there is reported when it is needed, not
-// before.
 func TestRecoveryOptions(t *testing.T) {
-	c := mustParse(t, `mode: Enforce
+	cfg := mustParse(t, `
+mode: Enforce
 nodeRecovery:
   taint: {after: 2m, confirm: Label, nodeSelector: {a: b}}
-  prune: {after: 10m, label: x/y, minReadyEtcdMembers: 0, maxUnhealthy: 25%, interval: 2m}
+  prune:
+    after: 10m
+    label: example.com/opt-in
+    minReadyEtcdMembers: 0
+    maxUnhealthy: 25%
+    interval: 2m
+    unhealthyConditions: [{type: KernelDeadlock, status: "True", after: 30m}]
+  infrastructure:
+  - name: hosts
+    resource: {group: metal3.io, version: v1, resource: hosts}
+    namespace: metal
+    match: {providerID: spec.id}
+`)
+	framework.Equal(t, cfg.RecoveryOptions("test"), noderecovery.Options{
+		Policy: noderecovery.Policy{
+			TaintAfter:          2 * time.Minute,
+			ConfirmByLabel:      true,
+			TaintSelector:       map[string]string{"a": "b"},
+			PruneAfter:          10 * time.Minute,
+			Label:               "example.com/opt-in",
+			MaxUnhealthy:        25,
+			PruneInterval:       2 * time.Minute,
+			UnhealthyConditions: []noderecovery.Condition{{Type: "KernelDeadlock", Status: "True", After: 30 * time.Minute}},
+		},
+		Mode:     status.Enforce,
+		Report:   "unstale",
+		Interval: 5 * time.Minute,
+		Infrastructure: []noderecovery.InfrastructureSource{{
+			Name:       "hosts",
+			Resource:   schema.GroupVersionResource{Group: "metal3.io", Version: "v1", Resource: "hosts"},
+			Namespace:  "metal",
+			ProviderID: document.FieldPath{"spec", "id"},
+		}},
+	})
+}
+
+func TestRecoveryIsDisabledByDefault(t *testing.T) {
+	policy := mustParse(t, "nodeRecovery: {}").RecoveryOptions("test").Policy
+	if policy.TaintAfter != 0 || policy.PruneAfter != 0 {
+		t.Errorf("TaintAfter = %s, PruneAfter = %s, want 0 for both", policy.TaintAfter, policy.PruneAfter)
+	}
+}
+
+// TestKubeconfigIsLoadedLazily checks that a missing kubeconfig file is an error only when a client is created.
+func TestKubeconfigIsLoadedLazily(t *testing.T) {
+	opts := mustParse(t, `
+nodeRecovery:
   clusterAPI: {kubeconfig: /nonexistent/management}
   infrastructure:
-  - {name: hosts, resource: {group: metal3.io, version: v1, resource: hosts}, namespace: n, match: {providerID: spec.id}}
-  - {name: others, resource: {version: v1, resource: others}, match: {annotation: a/b}, kubeconfig: /nonexistent/other}`)
-	o := c.RecoveryOptions("test")
-	framework.Equal(t, o.Policy, noderecovery.Policy{
-		TaintAfter: 2 * time.Minute, PruneAfter: 10 * time.Minute, ConfirmByLabel: true,
-		TaintSelector: map[string]string{"a": "b"}, Label: "x/y",
-		MaxUnhealthy: 25, PruneInterval: 2 * time.Minute,
-	})
-	if o.Report != "unstale" || o.Interval != 5*time.Minute || o.Mode != status.Enforce || len(o.Infrastructure) != 2 {
-		t.Errorf("%+v", o)
-	}
-	if i := o.Infrastructure[0]; i.Open != nil || i.Name != "hosts" || i.Namespace != "n" ||
-		i.ProviderID.String() != "spec.id" || i.Resource.Resource != "hosts" {
-		t.Errorf("%+v", i)
-	}
-	for _, open := range []func() (*kube.Client, error){o.Machines, o.Infrastructure[1].Open} {
-		if _, err := open(); err == nil || !strings.Contains(err.Error(), "/nonexistent/") {
-			t.Error(err)
+  - {name: hosts, resource: {version: v1, resource: hosts}, match: {annotation: a/b}, kubeconfig: /nonexistent/hosts}
+`).RecoveryOptions("test")
+	for path, newClient := range map[string]func() (*kube.Client, error){
+		"/nonexistent/management": opts.Machines,
+		"/nonexistent/hosts":      opts.Infrastructure[0].Open,
+	} {
+		if _, err := newClient(); err == nil || !strings.Contains(err.Error(), path) {
+			t.Errorf("error = %v, want it to contain %s", err, path)
 		}
-	}
-	if off := mustParse(t, "nodeRecovery: {}").RecoveryOptions(""); off.Policy.TaintAfter != 0 ||
-		off.Policy.PruneAfter != 0 || off.Machines != nil {
-		t.Errorf("%+v", off)
 	}
 }

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"fmt"
 	"regexp"
 	"testing"
 	"time"
@@ -13,7 +14,7 @@ import (
 )
 
 func TestStatusTargets(t *testing.T) {
-	c := mustParse(t, `
+	cfg := mustParse(t, `
 mode: Enforce
 gracePeriod: 90s
 maxRemovals: 7
@@ -32,7 +33,7 @@ entries:
     nodeField: .
   trusted: true
 `)
-	framework.Equal(t, c.StatusTargets(), []status.Target{{
+	framework.Equal(t, cfg.StatusTargets(), []status.Target{{
 		Name:      "policies",
 		Resource:  schema.GroupVersionResource{Group: "config.nri", Version: "v1alpha1", Resource: "balloonspolicies"},
 		Namespace: "kube-system",
@@ -52,7 +53,7 @@ entries:
 	}})
 }
 
-func TestATargetsOwnGrace(t *testing.T) {
+func TestTargetGracePeriodOverridesTopLevel(t *testing.T) {
 	targets := mustParse(t, `
 gracePeriod: 90s
 presets: [metallb]
@@ -68,29 +69,27 @@ objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: 
 	})
 }
 
-func TestTheMoreCautiousModeCounts(t *testing.T) {
-	for _, test := range []struct{ top, target, want status.Mode }{
+func TestTargetIsEnforcedOnlyIfBothModesAreEnforce(t *testing.T) {
+	for _, test := range []struct{ topLevel, target, want status.Mode }{
 		{status.Enforce, status.Enforce, status.Enforce},
 		{status.Enforce, status.Report, status.Report},
 		{status.Report, status.Enforce, status.Report},
 		{status.Report, status.Report, status.Report},
+		{"", status.Enforce, status.Report},
 	} {
-		c := mustParse(t, "mode: "+string(test.top)+
-			"\npresets: [nfd]\nentries: [{name: a, resource: {version: v1, resource: things}, paths: [{path: "+
-			"status.nodes}], mode: "+string(test.target)+"}]")
-		targets := c.StatusTargets()
-		if got := targets[1].Mode; got != test.want {
-			t.Errorf("%s above %s: got %s, want %s", test.top, test.target, got, test.want)
-		}
-		if got := targets[0].Mode; got != test.top {
-			t.Errorf("%s above a preset's target: got %s", test.top, got)
+		body := fmt.Sprintf("mode: %s%s  mode: %s", test.topLevel, minimalEntryTarget, test.target)
+		if got := mustParse(t, body).StatusTargets()[0].Mode; got != test.want {
+			t.Errorf("top-level mode %q, target mode %q: got %s, want %s", test.topLevel, test.target, got, test.want)
 		}
 	}
 }
 
-// TestAnUnknownModeDoesNotWrite: what is neither mode must never write.
-func TestAnUnknownModeDoesNotWrite(t *testing.T) {
-	if got := moreCautious(status.Enforce, ""); got != status.Report {
-		t.Errorf("got %s, want Report", got)
+func TestPresetTargetsFollowTopLevelMode(t *testing.T) {
+	for _, mode := range []status.Mode{status.Enforce, status.Report} {
+		for _, target := range mustParse(t, "presets: [nfd]\nmode: "+string(mode)).StatusTargets() {
+			if target.Mode != mode {
+				t.Errorf("target %s has mode %s, want %s", target.Name, target.Mode, mode)
+			}
+		}
 	}
 }

@@ -2,336 +2,162 @@ package config
 
 import (
 	"bytes"
-	"encoding"
+	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
+	"maps"
 	"reflect"
-	"regexp"
-	"strconv"
+	"slices"
+	"strings"
 
-	"go.yaml.in/yaml/v3"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/validation/field"
+	kjson "sigs.k8s.io/json"
 )
 
-// A decoder fills a Config from a YAML tree. It goes on after an error, so that a file's errors all come at
-// once; a field in error keeps its default. Why not the YAML package's own strict decoding: that stops at a repeated
-// key, knows lines but no paths, and takes a number for a string.
-type decoder struct {
-	errs Errors
-	// lines has the line of every field of the file.
-	lines map[location]int
-	// spoiled are fields whose value is not what the file meant to say; what validation says about them helps nobody.
-	// aroundSpoiled are the sections that they are in.
-	spoiled, aroundSpoiled map[location]bool
-}
+var durationType = reflect.TypeFor[metav1.Duration]()
 
-func newDecoder() *decoder {
-	return &decoder{lines: map[location]int{}, spoiled: map[location]bool{}, aroundSpoiled: map[location]bool{}}
-}
-
-// decode reads the one document of a file into c, which has its defaults already.
-func (d *decoder) decode(data []byte, c *Config) {
-	root, err := readDocument(data)
+// decode converts a YAML or JSON document to a Config with defaults. Unknown fields and values of the wrong type are
+// skipped and returned in the ErrorList. The error is non-nil if the document cannot be decoded at all.
+func decode(data []byte) (*Config, field.ErrorList, error) {
+	data, err := yamlToJSON(data)
 	if err != nil {
-		d.errs = append(d.errs, *err)
-		return
+		return nil, nil, err
 	}
-	d.lines[""] = root.Line
-	if root.Kind != yaml.MappingNode {
-		d.failf("", root, "the file must have fields such as apiVersion and kind at its top, got %s", describe(root))
-		return
+	var doc map[string]any
+	decoder := json.NewDecoder(bytes.NewReader(data))
+	decoder.UseNumber() // a float64 cannot hold a 64-bit mask
+	if err := decoder.Decode(&doc); err != nil || doc == nil {
+		return nil, nil, fmt.Errorf("the file must contain an object with apiVersion: %s and kind: %s", APIVersion, Kind)
 	}
-	d.value("", root, reflect.ValueOf(c).Elem())
-}
+	allErrs := normalizeObject(doc, reflect.TypeFor[Config](), nil)
+	if data, err = json.Marshal(doc); err != nil {
+		return nil, nil, err
+	}
 
-// readDocument is the root of the file's one YAML document.
-func readDocument(data []byte) (*yaml.Node, *FieldError) {
-	parser := yaml.NewDecoder(bytes.NewReader(data))
-	var document, second yaml.Node
-	err := parser.Decode(&document)
-	if errors.Is(err, io.EOF) || err == nil && isNull(document.Content[0]) {
-		return nil, &FieldError{Message: fmt.Sprintf("the file is empty; the least is apiVersion: %s and kind: %s",
-			APIVersion, Kind)}
-	}
+	cfg := &Config{}
+	strictErrs, err := kjson.UnmarshalStrict(data, cfg, kjson.DisallowUnknownFields)
 	if err != nil {
-		return nil, syntaxError(err)
+		return nil, nil, err
 	}
-	switch err := parser.Decode(&second); {
-	case errors.Is(err, io.EOF):
-		return document.Content[0], nil
-	case err != nil:
-		return nil, syntaxError(err)
-	default:
-		return nil, &FieldError{Line: second.Line,
-			Message: "a second YAML document begins here (---); a configuration is one document: put the other in a " +
-				"file of its own"}
-	}
-}
-
-var yamlMessage = regexp.MustCompile(`(?s)^yaml: (?:line (\d+): )?(.*)$`)
-
-// syntaxError is the YAML package's error with its line, where it knows one.
-func syntaxError(err error) *FieldError {
-	line, text := 0, err.Error()
-	if parts := yamlMessage.FindStringSubmatch(text); parts != nil {
-		line, _ = strconv.Atoi(parts[1]) // without a line: 0, which is what "not known" is
-		text = parts[2]
-	}
-	return &FieldError{Line: line, Message: "the file is not YAML: " + text}
-}
-
-// failf reports what is wrong at a location.
-func (d *decoder) failf(at location, node *yaml.Node, format string, args ...any) {
-	line := node.Line
-	if known, ok := d.lines[at]; ok {
-		line = known
-	}
-	d.errs = append(d.errs, FieldError{Path: string(at), Line: line, Message: fmt.Sprintf(format, args...)})
-	d.spoil(at)
-}
-
-// value decodes a node into v. A null leaves v as it is, which is its default.
-func (d *decoder) value(at location, node *yaml.Node, v reflect.Value) {
-	if !d.isPlain(at, node) || isNull(node) {
-		return
-	}
-	if text, ok := v.Addr().Interface().(encoding.TextUnmarshaler); ok {
-		d.text(at, node, text)
-		return
-	}
-	switch v.Kind() {
-	case reflect.Pointer:
-		v.Set(reflect.New(v.Type().Elem()))
-		applyDefaults(v.Elem())
-		d.value(at, node, v.Elem())
-	case reflect.Struct:
-		d.section(at, node, v)
-	case reflect.Slice:
-		d.list(at, node, v)
-	case reflect.Map:
-		d.stringMap(at, node, v)
-	default:
-		d.scalar(at, node, v)
-	}
-}
-
-// isPlain refuses what YAML has and the format does not. An anchor would let a reader overlook what a field says.
-func (d *decoder) isPlain(at location, node *yaml.Node) bool {
-	switch {
-	case node.Kind == yaml.AliasNode:
-		d.failf(at, node, "is the YAML alias *%s; aliases are not supported: write the value out", node.Value)
-	case node.Anchor != "":
-		d.failf(at, node, "has the YAML anchor &%s; anchors are not supported: remove it and write the value out "+
-			"wherever it is used", node.Anchor)
-	case node.Style&yaml.TaggedStyle != 0:
-		d.failf(at, node, "has the YAML tag %s; tags are not supported: remove it", node.Tag)
-	default:
-		return true
-	}
-	return false
-}
-
-// section decodes a mapping into the fields of a struct.
-func (d *decoder) section(at location, node *yaml.Node, v reflect.Value) {
-	if node.Kind != yaml.MappingNode {
-		d.failf(at, node, "must be a section with %s, got %s", fieldsOf(v.Type()), describe(node))
-		return
-	}
-	d.entries(at, node, location.field, func(key string, inner location, keyNode, valueNode *yaml.Node) {
-		index, ok := fieldByName(v.Type(), key)
+	for _, strictErr := range strictErrs {
+		fieldErr, ok := errors.AsType[kjson.FieldError](strictErr)
 		if !ok {
-			d.unknownField(at, inner, keyNode, v.Type())
-			return
+			return nil, nil, strictErr
 		}
-		d.value(inner, valueNode, v.Field(index))
-	})
+		allErrs = append(allErrs, field.Forbidden(field.NewPath(fieldErr.FieldPath()), "unknown field"))
+	}
+	setDependentDefaults(cfg)
+	return cfg, allErrs, nil
 }
 
-// entries calls each for the entries of a mapping whose keys are sound and not repeated.
-func (d *decoder) entries(at location, node *yaml.Node, locate func(location, string) location,
-	each func(key string, inner location, keyNode, valueNode *yaml.Node)) {
-	seen := map[string]int{} // the line of each key
-	for i := 0; i+1 < len(node.Content); i += 2 {
-		keyNode, valueNode := node.Content[i], node.Content[i+1]
-		switch {
-		case keyNode.ShortTag() == "!!merge":
-			d.failf(at, keyNode, "has the YAML merge key <<; merge keys are not supported: write the fields out")
-			continue
-		case keyNode.Kind != yaml.ScalarNode:
-			d.failf(at, keyNode, "has %s as the name of a field; names are plain text", describe(keyNode))
-			continue
+// normalizeObject prepares obj for decoding into the struct type t. It replaces absent and null fields with their
+// defaults, and reports and removes values of the wrong type. Unknown fields are left for UnmarshalStrict to report.
+//
+// Types are checked here because UnmarshalStrict returns only the first type error, without list indexes, and does not
+// name the field of an invalid duration.
+func normalizeObject(obj map[string]any, t reflect.Type, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	for f := range t.Fields() {
+		name := jsonName(f)
+		value := obj[name]
+		if value == nil && isObjectType(f.Type) {
+			value = map[string]any{} // an omitted struct still gets the defaults of its fields
 		}
-		key := keyNode.Value
-		inner := locate(at, key)
-		if !d.isPlain(inner, keyNode) {
-			continue
+		if value != nil {
+			var errs field.ErrorList
+			value, errs = normalizeValue(value, f.Type, fldPath.Child(name))
+			allErrs = append(allErrs, errs...)
 		}
-		if first, repeated := seen[key]; repeated {
-			d.errs = append(d.errs, FieldError{Path: string(inner), Line: keyNode.Line,
-				Message: fmt.Sprintf("is given more than once, first on line %d; keep one", first)})
-			d.spoil(inner)
-			continue
+		if value == nil {
+			value = fieldDefaults[t][name]
 		}
-		seen[key] = keyNode.Line
-		d.lines[inner] = keyNode.Line
-		each(key, inner, keyNode, valueNode)
+		if value == nil {
+			delete(obj, name)
+		} else {
+			obj[name] = value
+		}
 	}
+	return allErrs
 }
 
-// unknownField reports a field that the section does not have, and which one may have been meant.
-func (d *decoder) unknownField(section, at location, node *yaml.Node, t reflect.Type) {
-	if near := Nearest(node.Value, fieldNames(t)); near != "" {
-		d.failf(at, node, "unknown field; did you mean %s?", near)
-		d.spoil(section.field(near))
-		return
+// normalizeValue applies normalizeObject to every object in value. It returns the updated value, or nil and an error if
+// value cannot be decoded into t.
+func normalizeValue(value any, t reflect.Type, fldPath *field.Path) (any, field.ErrorList) {
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
 	}
-	d.failf(at, node, "unknown field; this section has %s", fieldsOf(t))
+	obj, isObject := value.(map[string]any)
+	list, isList := value.([]any)
+	var allErrs, errs field.ErrorList
+	switch {
+	case isObject && isObjectType(t):
+		allErrs = normalizeObject(obj, t, fldPath)
+	case isObject && t.Kind() == reflect.Map:
+		for _, key := range slices.Sorted(maps.Keys(obj)) {
+			obj[key], errs = normalizeValue(obj[key], t.Elem(), fldPath.Key(key))
+			allErrs = append(allErrs, errs...)
+		}
+	case isList && t.Kind() == reflect.Slice:
+		for i, item := range list {
+			if item == nil {
+				allErrs = append(allErrs, newTypeError(fldPath.Index(i), item, t.Elem()))
+				continue
+			}
+			list[i], errs = normalizeValue(item, t.Elem(), fldPath.Index(i))
+			allErrs = append(allErrs, errs...)
+		}
+	case !canDecode(value, t):
+		return nil, field.ErrorList{newTypeError(fldPath, value, t)}
+	}
+	return value, allErrs
 }
 
-// list decodes a sequence. A list in the file replaces a default list. Each item starts with its own defaults. An item
-// with an error stays, so that the positions of the others match the file.
-func (d *decoder) list(at location, node *yaml.Node, v reflect.Value) {
-	if node.Kind != yaml.SequenceNode {
-		d.failf(at, node, "must be a list, got %s", describe(node))
-		return
-	}
-	items := reflect.MakeSlice(v.Type(), len(node.Content), len(node.Content))
-	for i, item := range node.Content {
-		inner := at.item(i)
-		d.lines[inner] = item.Line
-		applyDefaults(items.Index(i))
-		if isNull(item) {
-			d.failf(inner, item, "is empty; fill it in or remove it")
-			continue
-		}
-		d.value(inner, item, items.Index(i))
-	}
-	v.Set(items)
+// isObjectType reports whether t is a struct that is encoded as a JSON object.
+func isObjectType(t reflect.Type) bool {
+	return t.Kind() == reflect.Struct && t != durationType
 }
 
-// stringMap decodes a mapping of text to text, such as labels.
-func (d *decoder) stringMap(at location, node *yaml.Node, v reflect.Value) {
-	if node.Kind != yaml.MappingNode {
-		d.failf(at, node, "must be names and values such as {name: \"value\"}, got %s", describe(node))
-		return
-	}
-	v.Set(reflect.MakeMap(v.Type()))
-	d.entries(at, node, location.entry, func(key string, inner location, _, valueNode *yaml.Node) {
-		var value string
-		d.value(inner, valueNode, reflect.ValueOf(&value).Elem())
-		v.SetMapIndex(reflect.ValueOf(key), reflect.ValueOf(value))
-	})
+func jsonName(f reflect.StructField) string {
+	name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+	return name
 }
 
-// text decodes a value whose type knows its own written form, and says in its error what that is.
-func (d *decoder) text(at location, node *yaml.Node, into encoding.TextUnmarshaler) {
-	value := node.Value
-	if node.Kind != yaml.ScalarNode {
-		value = "" // no such type takes this, and the error says what it does take
-	}
-	if err := into.UnmarshalText([]byte(value)); err != nil {
-		d.failf(at, node, "%v, got %s", err, describe(node))
-	}
+// canDecode reports whether the JSON form of value can be decoded into t.
+func canDecode(value any, t reflect.Type) bool {
+	data, err := json.Marshal(value)
+	return err == nil && kjson.UnmarshalCaseSensitivePreserveInts(data, reflect.New(t).Interface()) == nil
 }
 
-// scalar decodes text, a number, or true and false.
-func (d *decoder) scalar(at location, node *yaml.Node, v reflect.Value) {
-	tag := node.ShortTag()
-	switch v.Kind() {
-	case reflect.String:
-		if tag == "!!str" {
-			v.SetString(node.Value)
-			return
+// newTypeError returns the error for a value that cannot be decoded into t.
+func newTypeError(fldPath *field.Path, value any, t reflect.Type) *field.Error {
+	var want string
+	switch zero := reflect.Zero(t); {
+	case t == durationType:
+		want = "a duration such as 90s or 5m"
+	case t == reflect.TypeFor[Percent]():
+		want = "a whole percentage such as 40%"
+	case t.Kind() == reflect.String:
+		want = "a string"
+		switch value.(type) {
+		case bool, json.Number:
+			want += "; quote numbers and words such as true, yes or off"
 		}
-		if node.Kind == yaml.ScalarNode {
-			d.failf(at, node, "must be text, got %s; put it in quotes", describe(node))
-			return
-		}
-		d.failf(at, node, "must be text, got %s", describe(node))
-	case reflect.Bool:
-		var value bool
-		if tag != "!!bool" || node.Decode(&value) != nil {
-			d.failf(at, node, "must be true or false, got %s", describe(node))
-			return
-		}
-		v.SetBool(value)
-	case reflect.Int:
-		var value int64
-		if tag != "!!int" || node.Decode(&value) != nil || v.OverflowInt(value) {
-			d.failf(at, node, "must be a whole number, got %s", describe(node))
-			return
-		}
-		v.SetInt(value)
-	case reflect.Uint8, reflect.Uint32, reflect.Uint64:
-		var value uint64
-		if tag != "!!int" || node.Decode(&value) != nil || v.OverflowUint(value) {
-			d.failf(at, node, "must be a whole number from 0 to %d, got %s", ^uint64(0)>>(64-v.Type().Bits()),
-				describe(node))
-			return
-		}
-		v.SetUint(value)
+	case t.Kind() == reflect.Bool:
+		want = "true or false"
+	case t.Kind() == reflect.Slice:
+		want = "a list"
+	case zero.CanInt():
+		want = "an integer"
+	case zero.CanUint():
+		want = fmt.Sprintf("an integer between 0 and %d", maxUint(t.Bits()))
 	default:
-		// A mistake in a Go type, which the first test that uses it finds.
-		panic(fmt.Sprintf("config: the configuration format has no %s", v.Kind()))
+		want = "an object"
 	}
+	return field.TypeInvalid(fldPath, value, "must be "+want)
 }
 
-// line is where a location stands in the file; for one that is not in it, where the innermost section around it does.
-func (d *decoder) line(at location) int {
-	for at != "" {
-		if line, ok := d.lines[at]; ok {
-			return line
-		}
-		at = at.parent()
-	}
-	return d.lines[""]
-}
-
-// spoil marks a field whose mistake has been reported.
-func (d *decoder) spoil(at location) {
-	d.spoiled[at] = true
-	for at != "" {
-		at = at.parent()
-		d.aroundSpoiled[at] = true
-	}
-}
-
-// isSpoiled says whether the file's own mistake at a location, or inside or around it, was reported already.
-func (d *decoder) isSpoiled(at location) bool {
-	if d.aroundSpoiled[at] || d.spoiled[""] {
-		return true
-	}
-	for at != "" {
-		if d.spoiled[at] {
-			return true
-		}
-		at = at.parent()
-	}
-	return false
-}
-
-func isNull(node *yaml.Node) bool {
-	return node.Kind == yaml.ScalarNode && node.ShortTag() == "!!null"
-}
-
-// describe is what a message says that the file has.
-func describe(node *yaml.Node) string {
-	switch node.Kind {
-	case yaml.MappingNode:
-		return "a section with fields"
-	case yaml.SequenceNode:
-		return "a list"
-	}
-	switch node.ShortTag() {
-	case "!!null":
-		return "nothing"
-	case "!!bool":
-		return "the truth value " + node.Value
-	case "!!int", "!!float":
-		return "the number " + shorten(node.Value)
-	case "!!timestamp":
-		return "the date " + shorten(node.Value)
-	default:
-		return "the string " + quote(node.Value)
-	}
+// maxUint returns the largest unsigned integer of the given width, which must be between 1 and 64 bits.
+func maxUint(bits int) uint64 {
+	return ^uint64(0) >> (64 - bits)
 }

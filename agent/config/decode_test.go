@@ -1,122 +1,62 @@
 package config
 
 import (
+	"math"
 	"strings"
 	"testing"
+
+	"github.com/unstale/unstale/test/framework"
 )
 
-func TestNearestName(t *testing.T) {
-	known := []string{"mode", "gracePeriod", "sweepInterval", "maxRemovals", "in"}
-	for name, want := range map[string]string{
-		"grcae":                           "gracePeriod",
-		"Mode":                            "mode",
-		"sweepinterval":                   "sweepInterval",
-		"sweep-interval":                  "sweepInterval",
-		"maxRemoval":                      "maxRemovals",
-		"maxDeletions":                    "",
-		"node":                            "mode",
-		"nice":                            "",
-		"IN":                              "in",
-		"on":                              "",
-		"":                                "",
-		strings.Repeat("gracePeriod", 99): "",
+// TestDecodeErrors checks that each decoding error names its field, and that validation does not report the same field
+// again.
+func TestDecodeErrors(t *testing.T) {
+	editTarget := func(from, to string) string { return strings.Replace(minimalEntryTarget, from, to, 1) }
+	for _, test := range []struct{ name, body, wantErr string }{
+		{"unknown field", minimalEntryTarget + "  trustd: true", "entries[0].trustd: Forbidden: unknown field"},
+		{"unknown field with null value", "mod:", "mod: Forbidden: unknown field"},
+		{"wrong case", "Mode: Report", "Mode: Forbidden: unknown field"},
+		{"field of metav1.Duration", "gracePeriod: {Duration: 5}", "gracePeriod: Invalid value"},
+		{"invalid duration", minimalEntryTarget + "  gracePeriod: soon", `entries[0].gracePeriod: Invalid value: "soon": must be a duration`},
+		{"duration without unit", "gracePeriod: 60", "gracePeriod: Invalid value: 60: must be a duration"},
+		{"percentage without sign", "maxStale: 40", "maxStale: Invalid value: 40: must be a whole percentage"},
+		{"fraction for integer", "maxRemovals: 1.5", "maxRemovals: Invalid value: 1.5: must be an integer"},
+		{"list for string", "mode: [Report]", "mode: Invalid value"},
+		{"number for string", editTarget("version: v1", "version: 1"), "entries[0].resource.version: Invalid value: 1: must be a string"},
+		{"YAML 1.1 boolean for string", minimalEntryTarget + "  namespace: no", "entries[0].namespace: Invalid value: false: must be a string"},
+		{"YAML 1.1 boolean in map", "nodeRecovery: {taint: {nodeSelector: {a: yes}}}", "nodeRecovery.taint.nodeSelector[a]: Invalid value: true"},
+		{"string for boolean", minimalEntryTarget + "  trusted: 'true'", "entries[0].trusted: Invalid value"},
+		{"string for object", editTarget("{version: v1, resource: things}", "things"), "entries[0].resource: Invalid value"},
+		{"string for list", minimalEntryTarget + "  names: a", "entries[0].names: Invalid value"},
+		{"string for list item", editTarget("{path: status.nodes}", "status.nodes"), "entries[0].paths[0]: Invalid value"},
+		{"null list item", minimalEntryTarget + "  names: [~]", "entries[0].names[0]: Invalid value: null"},
 	} {
-		if got := Nearest(name, known); got != want {
-			t.Errorf("%q: got %q, want %q", name, got, want)
-		}
+		t.Run(test.name, func(t *testing.T) { assertSingleError(t, test.body, test.wantErr) })
 	}
 }
 
-func TestEditDistance(t *testing.T) {
-	for _, test := range []struct {
-		a, b string
-		want int
-	}{
-		{"", "", 0},
-		{"", "abc", 3},
-		{"abc", "", 3},
-		{"abc", "abc", 0},
-		{"abc", "axc", 1},
-		{"abc", "abxc", 1},
-		{"abc", "ac", 1},
-		{"abc", "acb", 1},
-		{"kitten", "sitting", 3},
-		{"abcd", "badc", 2},
-	} {
-		if got := editDistance(test.a, test.b); got != test.want {
-			t.Errorf("%q and %q: got %d, want %d", test.a, test.b, got, test.want)
-		}
-	}
-}
-
-// TestOneMistakeIsReportedOnce: validation must not add what it thinks of a field that the decoder refused.
-func TestOneMistakeIsReportedOnce(t *testing.T) {
-	const target = "entries:\n- name: a\n  resource: {version: v1, resource: things}\n  paths: [{path: status.nodes}]\n"
-	for _, text := range []string{
-		target + "mode: [Report]\n",
-		target + "  mode: 1\n",
-		strings.Replace(target, "name", "nmae", 1),
-		strings.Replace(target, "{version: v1, resource: things}", "things", 1),
-		strings.Replace(target, "version: v1", "version: 1", 1),
-		strings.Replace(target, "version: v1", "versoin: v1", 1),
-		strings.Replace(target, "paths", "path", 1),
-		strings.Replace(target, "[{path: status.nodes}]", "[status.nodes]", 1),
-		strings.Replace(target, "[{path: status.nodes}]", "[~]", 1),
-		"kind: [x]\n",
-	} {
-		text = "apiVersion: unstale.dev/v1alpha1\n" + text
-		if !strings.Contains(text, "kind:") {
-			text = "kind: AgentConfiguration\n" + text
-		}
-		_, err := Parse([]byte(text))
-		if err == nil || strings.Contains(err.Error(), "\n") {
-			t.Errorf("%s\ngot %v, want one error", text, err)
-		}
-	}
-}
-
-// TestExplicitZeroIsNotTheDefault: the default must not hide what the file says.
-func TestExplicitZeroIsNotTheDefault(t *testing.T) {
-	for text, want := range map[string]string{
-		"maxRemovals: 0":                                "maxRemovals: must be from 1",
-		"gracePeriod: 0":                                "gracePeriod: must be from 1s",
-		"gossip: {port: 0}":                             "gossip.port: must be from 1",
-		"maxStale: 0%":                                  "maxStale: must be from 1",
-		"entries: [{mode: ''}]":                         "entries[0].mode: is required",
-		"kernel: {maxRemovals: 0}":                      "kernel.maxRemovals: must be from 1",
-		"nodeRecovery: {prune: {maxUnhealthy: 0%}}":     "nodeRecovery.prune.maxUnhealthy: must be from 1%",
-		"kernel: {bpfMaps: [{ipFields: [{role: ''}]}]}": "kernel.bpfMaps[0].addresses[0].role: is required",
-	} {
-		_, err := Parse([]byte(header + text))
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: got %v, want %q", text, err, want)
-		}
-	}
-	c := mustParse(t, "report: {name: ''}\nhttp: {debugAddress: ''}\nkernel: {podIPAnnotations: [], conntrack: "+
-		"{enabled: false}}\nnodeRecovery: ~")
-	if c.Report.Name != "" || c.HTTP.DebugAddress != "" || len(c.Kernel.PodIPAnnotations) != 0 ||
-		c.Kernel.Conntrack.Enabled {
-		t.Errorf("a default replaced what the file says: %+v", c)
-	}
-}
-
-// TestMask: all 64 bits can be given, and an absent mask is not a mask of 0.
-func TestMask(t *testing.T) {
-	c := mustParse(t, "kernel: {bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node, keepIf: [{in: "+
-		"key, size: 8, mask: 0xffffffffffffffff, equals: 18446744073709551615}, {in: Key, size: 8}]}]}")
-	keep := c.Kernel.BPFMaps[0].KeepIf
-	if keep[0].Mask == nil || *keep[0].Mask != 1<<64-1 || keep[0].Equals != 1<<64-1 {
-		t.Errorf("got %+v, want all 64 bits", keep[0])
-	}
-	if keep[1].Mask != nil {
-		t.Errorf("an absent mask became %d", *keep[1].Mask)
-	}
-}
-
-// TestListItemsKeepTheirPositions: an error in one item must not shift the paths of the errors of the next.
-func TestListItemsKeepTheirPositions(t *testing.T) {
+func TestInvalidListItemsKeepTheirIndexes(t *testing.T) {
+	const wantErr = "entries[2].paths: Required value"
 	_, err := Parse([]byte(header + "entries: [wrong, ~, {name: a, resource: {version: v1, resource: things}}]"))
-	if err == nil || !strings.Contains(err.Error(), "entries[2].paths: is required") {
-		t.Errorf("got %v, want an error at entries[2].paths", err)
+	if err == nil || !strings.Contains(err.Error(), wantErr) {
+		t.Errorf("error = %v, want it to contain %q", err, wantErr)
 	}
+}
+
+func TestDecode64BitIntegers(t *testing.T) {
+	cfg := mustParse(t, `
+kernel:
+  bpfMaps:
+  - name: a
+    pinPath: /x
+    ipFields: [{size: 4}]
+    scope: Node
+    keepIf:
+    - {in: Key, size: 8, mask: 0xffffffffffffffff, equals: 18446744073709551615}
+    - {in: Key, size: 8}
+`)
+	framework.Equal(t, cfg.Kernel.BPFMaps[0].KeepIf, []KeepBits{
+		{In: "Key", Size: 8, Mask: new(uint64(math.MaxUint64)), Equals: math.MaxUint64},
+		{In: "Key", Size: 8},
+	})
 }

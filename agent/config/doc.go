@@ -1,10 +1,9 @@
-// Package config is the agent's configuration file: its format, its defaults and presets, and what it means for the
-// packages that do the work. In the order in which to read it:
+// Package config defines the configuration file of the agent and the CLI.
 //
-//   - config.go, entries.go, kernel.go, recovery.go: the format, one Go field for each of the file's.
-//   - load.go: from a file to a valid Config. decode.go, fields.go: strict decoding, with the line and path of every
-//     mistake. validate.go and its neighbours: what a file may say. errors.go: how mistakes are told.
-//   - presets.go, presets/: built-in targets.
-//   - status_targets.go, kernel_targets.go, recovery_options.go: what is configured, as packages status and dataplane
-//     take it.
+// Load and Parse decode a file strictly, apply defaults, validate the result, and add the targets of the selected
+// presets. Methods such as Config.StatusTargets and Kernel.Targets convert a valid Config to the options of the status
+// and dataplane packages.
+//
+// The comments on the configuration types are user documentation: "make generate" copies them to
+// docs/reference/configuration.md.
 package config

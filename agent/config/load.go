@@ -1,86 +1,120 @@
 package config
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"os"
-	"reflect"
+	"slices"
+	"strconv"
+	"strings"
+	"unicode"
+
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
-// maxFileSize is the most a configuration file may have, in bytes: 1 MiB, the most a ConfigMap holds. It keeps a wrong
-// path (a disk image, /dev/zero) from being read into memory.
-const maxFileSize = 1 << 20
+const (
+	// maxFileSize is the size limit of a ConfigMap, in bytes. It keeps a wrong path, such as /dev/zero, from exhausting
+	// memory.
+	maxFileSize = 1 << 20
+	// maxErrorLines and maxErrorLineLength limit an error message, which quotes the file and is written to the log.
+	maxErrorLines      = 100
+	maxErrorLineLength = 1000
+)
 
-// Load reads a configuration file. When the file is readable but not valid, the error wraps Errors.
-func Load(file string) (*Config, error) {
-	data, err := readFile(file)
+// Load reads the configuration file at path and parses it with Parse. The file must not exceed 1 MiB.
+func Load(path string) (*Config, error) {
+	data, err := readFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("read the configuration file: %w", err)
+		return nil, fmt.Errorf("read configuration file: %w", err)
 	}
-	c, err := Parse(data)
+	cfg, err := Parse(data)
 	if err != nil {
-		return nil, fmt.Errorf("the configuration file %s is not valid:\n%w", file, err)
+		return nil, fmt.Errorf("invalid configuration file %s:\n%w", path, err)
 	}
-	return c, nil
+	return cfg, nil
 }
 
-func readFile(file string) ([]byte, error) {
-	f, err := os.Open(file)
-	if err != nil {
-		return nil, fmt.Errorf("%w; check the path, and in a pod that the ConfigMap is mounted and readable", err)
-	}
-	defer f.Close()
-	info, err := f.Stat()
+// readFile is like os.ReadFile, but fails if the file exceeds maxFileSize.
+func readFile(path string) ([]byte, error) {
+	file, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
-	if info.IsDir() {
-		return nil, fmt.Errorf("%s is a directory; name the file in it", file)
-	}
-	data, err := io.ReadAll(io.LimitReader(f, maxFileSize+1))
+	defer file.Close()
+	data, err := io.ReadAll(io.LimitReader(file, maxFileSize+1))
 	if err != nil {
 		return nil, err
 	}
 	if len(data) > maxFileSize {
-		return nil, fmt.Errorf("%s has more than %d bytes, which no configuration has; check the path", file,
-			maxFileSize)
+		return nil, fmt.Errorf("%s is larger than %d bytes", path, maxFileSize)
 	}
 	return data, nil
 }
 
-// Parse reads a configuration, checks it and adds the targets of its presets. An error is of type Errors and has all
-// that is wrong.
+// Parse decodes a YAML or JSON configuration, applies defaults, validates it, and adds the targets of its presets. If
+// the document is well-formed but invalid, the error lists every invalid field with its path, one per line.
 func Parse(data []byte) (*Config, error) {
-	var c Config
-	applyDefaults(reflect.ValueOf(&c).Elem())
-	d := newDecoder()
-	d.decode(data, &c)
-	if len(d.lines) == 0 {
-		return nil, d.errs.orNil() // no document: all else would only repeat it
+	cfg, decodeErrs, err := decode(data)
+	if err != nil {
+		return nil, joinErrorLines(strings.Split(err.Error(), "\n"))
 	}
-	if errs := d.located(checkFormat(&c)); len(errs) > 0 {
-		return nil, errs.orNil() // something else altogether: its fields are not ours to judge
+	if errs := validateTypeMeta(cfg); len(errs) > 0 {
+		// The document has another schema, so errors about its fields would be noise.
+		return nil, joinFieldErrors(errs)
 	}
-	c.complete()
-	found := validate(&c)
-	if len(c.Presets) > 0 { // to decode them all takes 5 ms
-		found = append(found, c.addPresets(Presets())...)
+	validationErrs := validateConfig(cfg)
+	validationErrs = append(validationErrs, addPresets(cfg, loadPreset)...)
+	if allErrs := mergeErrors(decodeErrs, validationErrs); len(allErrs) > 0 {
+		return nil, joinFieldErrors(allErrs)
 	}
-	if err := append(d.errs, d.located(found)...).orNil(); err != nil {
-		return nil, err
-	}
-	return &c, nil
+	return cfg, nil
 }
 
-// located gives errors their lines, and drops those that the file's own mistakes caused.
-func (d *decoder) located(found Errors) Errors {
-	var errs Errors
-	for _, e := range found {
-		if d.isSpoiled(location(e.Path)) {
-			continue
-		}
-		e.Line = d.line(location(e.Path))
-		errs = append(errs, e)
+// mergeErrors concatenates the two lists. It omits the validation errors at or under a field that failed to decode,
+// because validation saw a zero value there instead of the value in the file.
+func mergeErrors(decodeErrs, validationErrs field.ErrorList) field.ErrorList {
+	undecoded := sets.New[string]()
+	for _, err := range decodeErrs {
+		undecoded.Insert(err.Field)
 	}
-	return errs
+	isUndecoded := func(err *field.Error) bool {
+		for i, r := range err.Field {
+			if (r == '.' || r == '[') && undecoded.Has(err.Field[:i]) {
+				return true
+			}
+		}
+		return undecoded.Has(err.Field)
+	}
+	return slices.Concat(decodeErrs, slices.DeleteFunc(validationErrs, isUndecoded))
+}
+
+// joinFieldErrors returns an error with one line per field error. Unlike ErrorList.ToAggregate, which returns a single
+// line, it stays readable when there are many.
+func joinFieldErrors(errs field.ErrorList) error {
+	lines := make([]string, len(errs))
+	for i, err := range errs {
+		lines[i] = err.Error()
+	}
+	return joinErrorLines(lines)
+}
+
+// joinErrorLines returns an error with the given lines. It limits their number and length, and escapes control
+// characters.
+func joinErrorLines(lines []string) error {
+	var out []string
+	for _, line := range lines[:min(len(lines), maxErrorLines)] {
+		if strings.ContainsFunc(line, unicode.IsControl) {
+			line = strconv.Quote(line)
+		}
+		if len(line) > maxErrorLineLength {
+			line = strings.ToValidUTF8(line[:maxErrorLineLength], "") + "..."
+		}
+		out = append(out, line)
+	}
+	if omitted := len(lines) - len(out); omitted > 0 {
+		out = append(out, fmt.Sprintf("and %d more", omitted))
+	}
+	return errors.New(strings.Join(out, "\n"))
 }

@@ -1,167 +1,181 @@
 package config
 
 import (
-	"cmp"
 	"embed"
 	"fmt"
-	"path"
 	"reflect"
 	"slices"
 	"strings"
+
+	"k8s.io/apimachinery/pkg/util/sets"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
-// The presets are fragments of configurations, one file each, named after the preset. They begin with comments: what is
-// left behind and for whom that matters; and, after an empty one, who writes it and who cleans it today.
+// presetFiles holds one configuration file per preset. A file sets nothing but targets, and starts with a comment of
+// two paragraphs, which become Preset.Summary and Preset.Origin.
 //
 //go:embed presets/*.yaml
 var presetFiles embed.FS
 
-// A Preset is a built-in set of targets.
+// Preset is a built-in set of targets for one product.
 type Preset struct {
-	// Name by which a configuration asks for it.
+	// Name is the name used in Config.Presets.
 	Name string
-	// Summary says what it cleans and for whom.
+	// Summary describes the stale state that the preset covers.
 	Summary string
-	// Origin says who writes that, and who cleans it today.
+	// Origin describes which component writes that state, and how it is cleaned up without unstale.
 	Origin string
-	// YAML is the preset as a configuration, ready to be copied and changed.
+	// YAML is the preset's source, a valid configuration file.
 	YAML string
-	// Entries and Objects are its targets in the cluster, complete and valid.
+	// Entries holds the preset's entry targets, with defaults applied.
 	Entries []EntryTarget
+	// Objects holds the preset's object targets, with defaults applied.
 	Objects []ObjectTarget
-	// Kernel holds the preset's kernel tables, or is nil.
+	// Kernel holds the preset's kernel tables and the default kernel settings. It is nil if there are no tables.
 	Kernel *Kernel
 }
 
-// Presets are all built-in sets of targets, sorted by name. The caller may change what it gets.
+// Presets returns all presets, sorted by name. The caller may modify the result.
 func Presets() []Preset {
-	files, err := presetFiles.ReadDir("presets")
-	if err != nil {
-		panic(fmt.Sprintf("config: the embedded presets cannot be read: %v", err)) // not built correctly
+	var presets []Preset
+	for _, name := range presetNames() {
+		preset, _ := loadPreset(name)
+		presets = append(presets, preset)
 	}
-	presets := make([]Preset, len(files))
-	for i, file := range files {
-		data, err := presetFiles.ReadFile("presets/" + file.Name())
-		if err != nil {
-			panic(fmt.Sprintf("config: the embedded presets cannot be read: %v", err))
-		}
-		presets[i] = newPreset(strings.TrimSuffix(file.Name(), path.Ext(file.Name())), string(data))
-	}
-	slices.SortFunc(presets, func(a, b Preset) int { return strings.Compare(a.Name, b.Name) })
 	return presets
 }
 
-// newPreset makes a preset from its file, which a test has shown to be valid.
-func newPreset(name, text string) Preset {
-	c, err := Parse([]byte(text))
+// presetNames returns the sorted names of all presets.
+func presetNames() []string {
+	files, err := presetFiles.ReadDir("presets")
 	if err != nil {
-		panic(fmt.Sprintf("config: the built-in preset %s is not valid:\n%v", name, err))
+		panic(fmt.Sprintf("list embedded presets: %v", err))
 	}
-	summary, origin, _ := strings.Cut(leadingComment(text), "\n")
-	return Preset{Name: name, Summary: summary, Origin: origin, YAML: text, Entries: c.Entries, Objects: c.Objects, Kernel: c.Kernel}
-}
-
-// leadingComment is the text of the comment lines that a file begins with, a line for each paragraph.
-func leadingComment(text string) string {
-	var words []string
-	for line := range strings.Lines(text) {
-		comment, ok := strings.CutPrefix(line, "#")
-		if !ok {
-			break
-		}
-		words = append(words, cmp.Or(strings.TrimSpace(comment), "\n"))
+	names := make([]string, len(files))
+	for i, file := range files {
+		names[i] = strings.TrimSuffix(file.Name(), ".yaml")
 	}
-	return strings.ReplaceAll(strings.Join(words, " "), " \n ", "\n")
-}
-
-// addPresets puts the targets of the presets that the configuration names before its own.
-func (c *Config) addPresets(known []Preset) Errors {
-	var found checks
-	isOwn := map[string]bool{} // these override
-	for _, target := range c.namedTargets() {
-		isOwn[target.name] = true
-	}
-	type source struct {
-		preset string
-		target any
-	}
-	from := map[string]source{} // of each target that was added
-	var added Config
-	for i, name := range c.Presets {
-		at := location("presets").item(i)
-		index := slices.IndexFunc(known, func(p Preset) bool { return p.Name == name })
-		switch {
-		case index < 0:
-			found.failf(at, "unknown preset %s; there are %s", quote(name), strings.Join(presetNames(known), ", "))
-			continue
-		case slices.Contains(c.Presets[:i], name):
-			found.failf(at, "repeats the preset %s; keep one", name)
-			continue
-		}
-		take := func(target string, value any) bool {
-			if isOwn[target] {
-				return false
-			}
-			if other, taken := from[target]; taken {
-				if !reflect.DeepEqual(value, other.target) {
-					found.failf(at, "the presets %s and %s both have a target %s; remove one preset, or give a target "+
-						"of that name in this file, which replaces both", other.preset, name, target)
-				}
-				return false
-			}
-			from[target] = source{name, value}
-			return true
-		}
-		known[index].addTo(&added, take)
-	}
-	c.Entries = append(added.Entries, c.Entries...)
-	c.Objects = append(added.Objects, c.Objects...)
-	if added.Kernel == nil {
-		return found.errs
-	}
-	if c.Kernel == nil {
-		c.Kernel = &Kernel{}
-		applyDefaults(reflect.ValueOf(c.Kernel).Elem())
-	}
-	c.Kernel.IPSets = append(added.Kernel.IPSets, c.Kernel.IPSets...)
-	c.Kernel.BPFMaps = append(added.Kernel.BPFMaps, c.Kernel.BPFMaps...)
-	return found.errs
-}
-
-// addTo adds the targets that take agrees to.
-func (p *Preset) addTo(c *Config, take func(name string, target any) bool) {
-	for _, t := range p.Entries {
-		if take(t.Name, t) {
-			c.Entries = append(c.Entries, t)
-		}
-	}
-	for _, t := range p.Objects {
-		if take(t.Name, t) {
-			c.Objects = append(c.Objects, t)
-		}
-	}
-	if p.Kernel == nil {
-		return
-	}
-	if c.Kernel == nil {
-		c.Kernel = &Kernel{}
-	}
-	for _, t := range p.Kernel.IPSets {
-		if take(t.Name, t) {
-			c.Kernel.IPSets = append(c.Kernel.IPSets, t)
-		}
-	}
-	for _, t := range p.Kernel.BPFMaps {
-		if take(t.Name, t) {
-			c.Kernel.BPFMaps = append(c.Kernel.BPFMaps, t)
-		}
-	}
-}
-
-func presetNames(presets []Preset) []string {
-	names := make([]string, len(presets))
-	for i, preset := range presets {
-		names[i] = preset.Name
-	}
+	slices.Sort(names)
 	return names
+}
+
+// loadPreset parses the named preset, and returns false if it does not exist. It panics if the embedded file is
+// invalid.
+func loadPreset(name string) (Preset, bool) {
+	data, err := presetFiles.ReadFile("presets/" + name + ".yaml")
+	if err != nil {
+		return Preset{}, false
+	}
+	cfg, err := Parse(data)
+	if err != nil {
+		panic(fmt.Sprintf("invalid preset %s:\n%v", name, err))
+	}
+	preset := Preset{Name: name, YAML: string(data), Entries: cfg.Entries, Objects: cfg.Objects, Kernel: cfg.Kernel}
+	preset.Summary, preset.Origin = parsePresetHeader(preset.YAML)
+	return preset, true
+}
+
+// parsePresetHeader returns the two paragraphs of the comment at the top of a preset file, each as a single line.
+func parsePresetHeader(text string) (summary, origin string) {
+	header, _, _ := strings.Cut(text, "\napiVersion:")
+	summary, origin, _ = strings.Cut(header, "\n#\n")
+	unwrap := func(comment string) string {
+		return strings.ReplaceAll(strings.TrimPrefix(comment, "# "), "\n# ", " ")
+	}
+	return unwrap(summary), unwrap(origin)
+}
+
+// addPresets inserts the targets of cfg.Presets before the targets of cfg. A preset's target is skipped if cfg defines
+// a target of the same name. Two presets may share a target only if they define it identically.
+func addPresets(cfg *Config, load func(name string) (Preset, bool)) field.ErrorList {
+	merger := presetMerger{overridden: sets.New[string](), added: map[string]presetTarget{}}
+	for _, target := range cfg.namedTargets() {
+		merger.overridden.Insert(target.name)
+	}
+	var (
+		entries []EntryTarget
+		objects []ObjectTarget
+		ipSets  []IPSet
+		bpfMaps []BPFMap
+	)
+	seen := sets.New[string]()
+	for i, name := range cfg.Presets {
+		fldPath := field.NewPath("presets").Index(i)
+		if seen.Has(name) {
+			merger.errs = append(merger.errs, field.Duplicate(fldPath, name))
+			continue
+		}
+		seen.Insert(name)
+		preset, ok := load(name)
+		if !ok {
+			merger.errs = append(merger.errs, field.NotSupported(fldPath, name, presetNames()))
+			continue
+		}
+		for _, t := range preset.Entries {
+			if merger.admitTarget(name, t.Name, t, fldPath) {
+				entries = append(entries, t)
+			}
+		}
+		for _, t := range preset.Objects {
+			if merger.admitTarget(name, t.Name, t, fldPath) {
+				objects = append(objects, t)
+			}
+		}
+		if preset.Kernel == nil {
+			continue
+		}
+		for _, t := range preset.Kernel.IPSets {
+			if merger.admitTarget(name, t.Name, t, fldPath) {
+				ipSets = append(ipSets, t)
+			}
+		}
+		for _, t := range preset.Kernel.BPFMaps {
+			if merger.admitTarget(name, t.Name, t, fldPath) {
+				bpfMaps = append(bpfMaps, t)
+			}
+		}
+		if cfg.Kernel == nil {
+			// Without its tables, a preset's kernel section holds only defaults.
+			cfg.Kernel = new(*preset.Kernel)
+			cfg.Kernel.IPSets, cfg.Kernel.BPFMaps = nil, nil
+		}
+	}
+	cfg.Entries = slices.Concat(entries, cfg.Entries)
+	cfg.Objects = slices.Concat(objects, cfg.Objects)
+	if cfg.Kernel != nil {
+		cfg.Kernel.IPSets = slices.Concat(ipSets, cfg.Kernel.IPSets)
+		cfg.Kernel.BPFMaps = slices.Concat(bpfMaps, cfg.Kernel.BPFMaps)
+	}
+	return merger.errs
+}
+
+// presetMerger resolves name collisions between the targets of presets and of the configuration file.
+type presetMerger struct {
+	overridden sets.Set[string]        // names of the targets in the file
+	added      map[string]presetTarget // admitted targets, by name
+	errs       field.ErrorList
+}
+
+// presetTarget is a target of any kind, and the name of the preset that defines it.
+type presetTarget struct {
+	preset string
+	target any
+}
+
+// admitTarget reports whether a preset's target should be added to the configuration. It records an error at fldPath if
+// an earlier preset defines a different target of the same name.
+func (m *presetMerger) admitTarget(preset, name string, target any, fldPath *field.Path) bool {
+	if m.overridden.Has(name) {
+		return false
+	}
+	earlier, exists := m.added[name]
+	if !exists {
+		m.added[name] = presetTarget{preset: preset, target: target}
+		return true
+	}
+	if !reflect.DeepEqual(target, earlier.target) {
+		detail := fmt.Sprintf("target %s conflicts with preset %s; remove one of the presets, or override the target in this file", name, earlier.preset)
+		m.errs = append(m.errs, field.Invalid(fldPath, preset, detail))
+	}
+	return false
 }

@@ -17,114 +17,139 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// The presets find in maps of the layouts that their writers use what they may remove, and nothing else.
-func TestPresetLayouts(t *testing.T) {
-	pins := framework.NewBPFFS(t)
-	u32 := func(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
-	ip := func(text string, size int) []byte {
-		return append(netip.MustParseAddr(text).AsSlice(), make([]byte, size)...)[:size]
+type mapEntry struct{ key, value []byte }
+
+// pinTestMap creates a BPF map with the given entries, and pins it at path. The key and value sizes are taken from the
+// first entry.
+func pinTestMap(t *testing.T, path string, mapType ebpf.MapType, entries []mapEntry) {
+	t.Helper()
+	spec := ebpf.MapSpec{Type: mapType, KeySize: uint32(len(entries[0].key)), ValueSize: uint32(len(entries[0].value)), MaxEntries: 10}
+	if mapType == ebpf.LPMTrie {
+		spec.Flags = unix.BPF_F_NO_PREALLOC
 	}
-	lpm := func(bits uint32, rest ...[]byte) []byte { return slices.Concat(u32(bits), slices.Concat(rest...)) }
-	type entry struct{ key, value []byte }
-	c := mustParse(t, "presets: [calico, cilium, aws-network-policy]")
+	if name := filepath.Base(path); len(name) <= maxMapNameLength {
+		spec.Name = name
+	}
+	m, err := ebpf.NewMap(&spec)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer m.Close()
+	if err := m.Pin(path); err != nil {
+		t.Fatal(err)
+	}
+	for _, entry := range entries {
+		if err := m.Put(entry.key, entry.value); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// TestPresetBPFMapLayouts fills real maps with the layouts that Cilium, Calico and the AWS network policy agent use. It
+// checks that each preset finds the entries of single IPs, skips CIDRs, and protects entries that are not pods.
+func TestPresetBPFMapLayouts(t *testing.T) {
+	// Flags in the value of a Calico route.
+	const workload, local, host = 0x4, 0x8, 0x10
+
+	u32 := func(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
+	zeros := func(n int) []byte { return make([]byte, n) }
+	ip := func(text string) []byte { return netip.MustParseAddr(text).AsSlice() }
+	paddedIPv4 := func(text string) []byte { return append(ip(text), zeros(12)...) }
+	trieKey := func(prefixLength uint32, data ...[]byte) []byte {
+		return append(u32(prefixLength), slices.Concat(data...)...)
+	}
+	tcpPort80 := []byte{0, 80, unix.IPPROTO_TCP, 0}
+	nextHop := ip("192.168.0.2")
+
+	bpffs := framework.NewBPFFS(t)
+	targets := mustParse(t, "presets: [calico, cilium, aws-network-policy]").Kernel.BPFMaps
 	for _, test := range []struct {
-		target, name string
-		kind         ebpf.MapType
-		values       int
-		entries      []entry
-		want         []string // "address", "address interface N", "address kept"
-	}{
-		{"cilium-lxc", "cilium_lxc", ebpf.Hash, 24, []entry{
-			{slices.Concat(ip("10.0.0.1", 16), []byte{1, 0, 0, 0}), slices.Concat(u32(7), make([]byte, 20))},
-			// the host
-			{slices.Concat(ip("10.0.0.2", 16), []byte{1, 0, 0, 0}), slices.Concat(u32(1), make([]byte, 4), u32(1),
-				make([]byte, 12))},
-			{slices.Concat(ip("fd00::1", 16), []byte{2, 0, 0, 0}), slices.Concat(u32(8), make([]byte, 20))},
-		}, []string{"10.0.0.1 interface 7", "10.0.0.2 interface 1 kept", "fd00::1 interface 8"}},
-		{"cilium-ipcache", "cilium_ipcache", ebpf.LPMTrie, 12, []entry{
-			{lpm(64, []byte{0, 0, 0, 1}, ip("10.0.0.1", 16)), make([]byte, 12)},
-			{lpm(56, []byte{0, 0, 0, 1}, ip("10.0.0.0", 16)), make([]byte, 12)},
-			{lpm(160, []byte{0, 0, 0, 2}, ip("fd00::1", 16)), make([]byte, 12)},
-			{lpm(32, []byte{0, 0, 0, 1}, ip("0.0.0.0", 16)), make([]byte, 12)},
-		}, []string{"10.0.0.1", "fd00::1"}},
-		{"calico-routes", "cali_v4_routes", ebpf.LPMTrie, 8, []entry{
-			{lpm(32, ip("10.0.0.1", 4)), slices.Concat(u32(0x4|0x8), u32(9))}, // a pod of this node
-			// of another: a next hop, no interface
-			{lpm(32, ip("10.0.0.2", 4)), slices.Concat(u32(0x4), ip("192.168.0.2", 4))},
-			{lpm(32, ip("192.168.0.1", 4)), slices.Concat(u32(0x8|0x10), u32(2))},       // this node
-			{lpm(26, ip("10.0.1.0", 4)), slices.Concat(u32(0x4), ip("192.168.0.2", 4))}, // another node's block
-			{lpm(32, ip("10.0.0.3", 4)), slices.Concat(u32(0x4|0x8|0x10), u32(9))},      // a host's
-		}, []string{"10.0.0.1 interface 9", "10.0.0.2 interface kept", "10.0.0.3 interface 9 kept",
-			"192.168.0.1 interface 2 kept"}},
-		{"calico-ip-sets", "cali_v4_ip_sets", ebpf.LPMTrie, 4, []entry{
-			{lpm(96, make([]byte, 8), ip("10.0.0.1", 4), make([]byte, 4)), u32(1)},
-			{lpm(88, make([]byte, 8), ip("10.0.0.0", 4), make([]byte, 4)), u32(1)},
-			{lpm(120, make([]byte, 8), ip("10.0.0.2", 4), []byte{0, 80, 6, 0}), u32(1)}, // a named port
-		}, []string{"10.0.0.1"}},
-		{"calico-named-ports", "cali_v4_ip_sets_2", ebpf.LPMTrie, 4, []entry{
-			{lpm(96, make([]byte, 8), ip("10.0.0.1", 4), make([]byte, 4)), u32(1)},
-			{lpm(120, make([]byte, 8), ip("10.0.0.2", 4), []byte{0, 80, 6, 0}), u32(1)},
-		}, []string{"10.0.0.2"}},
-		{"aws-policy-ingress", "x@default_ingress_map", ebpf.LPMTrie, 32, []entry{
-			{lpm(32, ip("10.0.0.1", 4)), make([]byte, 32)},
-			{lpm(16, ip("10.0.0.0", 4)), make([]byte, 32)},
-		}, []string{"10.0.0.1"}},
-		{"aws-policy-connections", "global_aws_conntrack_map", ebpf.LRUHash, 4, []entry{
-			{slices.Concat(ip("10.0.0.1", 4), []byte{1, 2, 0, 0}, ip("10.0.0.2", 4), []byte{0, 80, 6, 0},
-				ip("10.0.0.1", 4), u32(0)), u32(1)},
-			{slices.Concat(ip("10.0.0.3", 4), []byte{1, 2, 0, 0}, ip("10.0.0.4", 4), []byte{0, 80, 6, 0},
-				ip("10.0.0.4", 4), u32(0)), u32(1)},
-		}, []string{"10.0.0.1", "10.0.0.4"}},
-	} {
+		target, mapName string
+		mapType         ebpf.MapType
+		entries         []mapEntry
+		want            []string
+	}{{
+		target: "cilium-lxc", mapName: "cilium_lxc", mapType: ebpf.Hash,
+		entries: []mapEntry{
+			{slices.Concat(paddedIPv4("10.0.0.1"), []byte{1, 0, 0, 0}), slices.Concat(u32(7), zeros(20))},
+			{slices.Concat(paddedIPv4("10.0.0.2"), []byte{1, 0, 0, 0}), slices.Concat(u32(1), zeros(4), u32(1), zeros(12))}, // host endpoint
+			{slices.Concat(ip("fd00::1"), []byte{2, 0, 0, 0}), slices.Concat(u32(8), zeros(20))},
+		},
+		want: []string{"10.0.0.1 interface=7", "10.0.0.2 protected", "fd00::1 interface=8"},
+	}, {
+		target: "cilium-ipcache", mapName: "cilium_ipcache", mapType: ebpf.LPMTrie,
+		entries: []mapEntry{
+			{trieKey(32+32, []byte{0, 0, 0, 1}, paddedIPv4("10.0.0.1")), zeros(12)},
+			{trieKey(32+24, []byte{0, 0, 0, 1}, paddedIPv4("10.0.0.0")), zeros(12)},
+			{trieKey(32+128, []byte{0, 0, 0, 2}, ip("fd00::1")), zeros(12)},
+			{trieKey(32, []byte{0, 0, 0, 1}, paddedIPv4("0.0.0.0")), zeros(12)},
+		},
+		want: []string{"10.0.0.1", "fd00::1"},
+	}, {
+		target: "calico-routes", mapName: "cali_v4_routes", mapType: ebpf.LPMTrie,
+		entries: []mapEntry{
+			{trieKey(32, ip("10.0.0.1")), slices.Concat(u32(workload|local), u32(9))},
+			{trieKey(32, ip("10.0.0.2")), slices.Concat(u32(workload), nextHop)},
+			{trieKey(32, ip("10.0.0.3")), slices.Concat(u32(workload|local|host), u32(9))},
+			{trieKey(26, ip("10.0.1.0")), slices.Concat(u32(workload), nextHop)},
+			{trieKey(32, ip("192.168.0.1")), slices.Concat(u32(local|host), u32(2))},
+		},
+		want: []string{"10.0.0.1 interface=9", "10.0.0.2 protected", "10.0.0.3 protected", "192.168.0.1 protected"},
+	}, {
+		target: "calico-ip-sets", mapName: "cali_v4_ip_sets", mapType: ebpf.LPMTrie,
+		entries: []mapEntry{
+			{trieKey(64+32, zeros(8), ip("10.0.0.1"), zeros(4)), u32(1)},
+			{trieKey(64+24, zeros(8), ip("10.0.0.0"), zeros(4)), u32(1)},
+			{trieKey(88+32, zeros(8), ip("10.0.0.2"), tcpPort80), u32(1)},
+		},
+		want: []string{"10.0.0.1"},
+	}, {
+		target: "calico-named-ports", mapName: "cali_v4_ip_sets_2", mapType: ebpf.LPMTrie,
+		entries: []mapEntry{
+			{trieKey(64+32, zeros(8), ip("10.0.0.1"), zeros(4)), u32(1)},
+			{trieKey(88+32, zeros(8), ip("10.0.0.2"), tcpPort80), u32(1)},
+		},
+		want: []string{"10.0.0.2"},
+	}, {
+		target: "aws-policy-ingress", mapName: "x@default_ingress_map", mapType: ebpf.LPMTrie,
+		entries: []mapEntry{
+			{trieKey(32, ip("10.0.0.1")), zeros(32)},
+			{trieKey(16, ip("10.0.0.0")), zeros(32)},
+		},
+		want: []string{"10.0.0.1"},
+	}, {
+		target: "aws-policy-connections", mapName: "global_aws_conntrack_map", mapType: ebpf.LRUHash,
+		// A key holds the source IP and port, the destination IP and port, and the IP of the owning pod.
+		entries: []mapEntry{
+			{slices.Concat(ip("10.0.0.1"), []byte{1, 2, 0, 0}, ip("10.0.0.2"), tcpPort80, ip("10.0.0.1"), zeros(4)), u32(1)},
+			{slices.Concat(ip("10.0.0.3"), []byte{1, 2, 0, 0}, ip("10.0.0.4"), tcpPort80, ip("10.0.0.4"), zeros(4)), u32(1)},
+		},
+		want: []string{"10.0.0.1", "10.0.0.4"},
+	}} {
 		t.Run(test.target, func(t *testing.T) {
-			i := slices.IndexFunc(c.Kernel.BPFMaps, func(m BPFMap) bool { return m.Name == test.target })
-			config := c.Kernel.BPFMaps[i]
-			spec := ebpf.MapSpec{Type: test.kind, KeySize: uint32(len(test.entries[0].key)),
-				ValueSize: uint32(test.values), MaxEntries: 10}
-			if test.kind == ebpf.LPMTrie {
-				spec.Flags = unix.BPF_F_NO_PREALLOC
+			target := targets[slices.IndexFunc(targets, func(m BPFMap) bool { return m.Name == test.target })]
+			if ok, err := filepath.Match(filepath.Base(target.PinPath), test.mapName); !ok || err != nil {
+				t.Errorf("pinPath %s does not match the map %s", target.PinPath, test.mapName)
 			}
-			if len(test.name) < unix.BPF_OBJ_NAME_LEN {
-				// longer ones, and those with other characters, the kernel does not take
-				spec.Name = test.name
-			}
-			m, err := ebpf.NewMap(&spec)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer m.Close()
-			if ok, err := filepath.Match(filepath.Base(config.PinPath), test.name); !ok || err != nil {
-				t.Errorf("the preset looks for %s, not for %s", config.PinPath, test.name)
-			}
-			config.PinPath = filepath.Join(pins, fmt.Sprint(test.target))
-			if err := m.Pin(config.PinPath); err != nil {
-				t.Fatal(err)
-			}
-			for _, e := range test.entries {
-				if err := m.Put(e.key, e.value); err != nil {
-					t.Fatal(err)
-				}
-			}
+			target.PinPath = filepath.Join(bpffs, test.mapName)
+			pinTestMap(t, target.PinPath, test.mapType, test.entries)
+
 			var got []string
-			err = config.newTable().Read(t.Context(), nil, func(e dataplane.Entry) {
-				line := e.IP.String()
-				if e.Interface != 0 && e.Interface < 100 {
-					line += fmt.Sprint(" interface ", e.Interface)
-				} else if e.Interface != 0 {
-					line += " interface"
+			err := target.newTable().Read(t.Context(), nil, func(entry dataplane.Entry) {
+				switch {
+				case entry.Protected != "":
+					got = append(got, fmt.Sprintf("%s protected", entry.IP))
+				case entry.Interface != 0:
+					got = append(got, fmt.Sprintf("%s interface=%d", entry.IP, entry.Interface))
+				default:
+					got = append(got, entry.IP.String())
 				}
-				if e.Protected != "" {
-					line += " kept"
-				}
-				got = append(got, line)
 			})
 			if err != nil {
 				t.Fatal(err)
 			}
 			slices.Sort(got)
-			if !slices.Equal(got, test.want) {
-				t.Errorf("got %q, want %q", got, test.want)
-			}
+			framework.Equal(t, got, test.want)
 		})
 	}
 }

@@ -1,225 +1,131 @@
 package config
 
 import (
-	"crypto/sha256"
-	"encoding/hex"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"strconv"
-	"strings"
-	"time"
-
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// What a configuration file says it is.
+// The apiVersion and kind of a configuration file.
 const (
 	APIVersion = "unstale.dev/v1alpha1"
 	Kind       = "AgentConfiguration"
 )
 
-// A Config is the whole of a configuration file. Load and Parse make valid ones.
+// Config is the top level of a configuration file.
 type Config struct {
-	APIVersion string `json:"apiVersion"` // unstale.dev/v1alpha1
-	Kind       string `json:"kind"`       // AgentConfiguration
-	// Mode Report turns all removals off, whatever else the configuration says: it is the emergency stop. Empty:
-	// agents report on targets and Nodes and remove nothing, kernel tables follow their own mode, and `unstale sweep`
-	// removes.
+	// APIVersion must be unstale.dev/v1alpha1.
+	APIVersion string `json:"apiVersion"`
+	// Kind must be AgentConfiguration.
+	Kind string `json:"kind"`
+	// Mode is Enforce or Report. Enforce allows agents to remove stale state. Report disables all removals, regardless
+	// of any other setting. If unset, agents only report on entries, objects and Nodes, kernel tables follow
+	// kernel.mode, and `unstale sweep` can still remove stale state.
 	Mode status.Mode `json:"mode"`
-	// SweepInterval is how often an owner looks at a target, ±10 %. 1s to 24h, default 5m.
-	SweepInterval Duration `json:"sweepInterval"`
-	// GracePeriod is how long an entry must have been stale before it is removed. 1s to 1h, default 60s.
-	GracePeriod Duration `json:"gracePeriod"`
-	// MaxStale is the share of a resource's entries, or of a target's objects, that may be stale at once. Where there
-	// are more, and at least five, agents wait for an hour instead of the grace. 1% to 100%, default 50%.
+	// SweepInterval is the period between sweeps of a target, with ±10% jitter. Must be between 1s and 24h. Defaults
+	// to 5m.
+	SweepInterval metav1.Duration `json:"sweepInterval"`
+	// GracePeriod is how long an entry or object must be stale before it is removed. Must be between 1s and 1h.
+	// Defaults to 1m.
+	GracePeriod metav1.Duration `json:"gracePeriod"`
+	// MaxStale guards against mass removals. If more than this percentage of a resource's entries or of a target's
+	// objects are stale, and there are at least five of them, agents wait for an hour before removing any. Must be
+	// between 1% and 100%. Defaults to 50%.
 	MaxStale Percent `json:"maxStale"`
-	// MaxRemovals is how many removals a batch has at most. 1 to 4500, default 50.
+	// MaxRemovals is the maximum number of entries or objects removed in one batch. Must be between 1 and 4500.
+	// Defaults to 50.
 	MaxRemovals int `json:"maxRemovals"`
-	// ActiveAgents is the size of the active set: the agents that watch Nodes and sweep targets. 1 to 10, default 5.
+	// ActiveAgents is the number of agents that watch Nodes and sweep targets. Must be between 1 and 10. Defaults to 5.
 	ActiveAgents int `json:"activeAgents"`
-	// Presets are names of built-in sets of targets; a target of the same name in the file replaces the built-in one.
+	// Presets lists the built-in sets of targets to enable. A target in this file replaces a preset's target of the
+	// same name.
 	Presets []string `json:"presets,omitempty"`
-	// Report is where the agents say what they do and find.
-	Report Report `json:"report"`
-	// Gossip is how the agents find one another.
+	// Report identifies the SweepReport in which agents publish their status.
+	Report SweepReportReference `json:"report"`
+	// Gossip configures discovery and communication between agents.
 	Gossip Gossip `json:"gossip"`
-	// HTTP is where the agent answers questions about itself.
+	// HTTP configures the debug and metrics endpoints.
 	HTTP HTTP `json:"http"`
-	// Entries are resources that have entries of nodes.
+	// Entries lists the targets that remove per-node entries from shared resources.
 	Entries []EntryTarget `json:"entries,omitempty"`
-	// Objects are resources that have an object per node.
+	// Objects lists the targets that delete per-node objects.
 	Objects []ObjectTarget `json:"objects,omitempty"`
-	// Kernel is about kernel tables that hold pod addresses. Absent: they are left alone.
+	// Kernel configures the cleanup of kernel tables that hold pod IPs. If unset, kernel cleanup is disabled, unless a
+	// preset adds kernel tables.
 	Kernel *Kernel `json:"kernel,omitempty"`
-	// NodeRecovery is about Nodes that stay Unknown. Absent: they are left alone.
+	// NodeRecovery configures tainting and deleting failed Nodes. If unset, Nodes are never modified.
 	NodeRecovery *NodeRecovery `json:"nodeRecovery,omitempty"`
 }
 
-func (c *Config) setDefaults() {
-	c.SweepInterval = Duration(5 * time.Minute)
-	c.GracePeriod = Duration(60 * time.Second)
-	c.MaxStale = 50
-	c.MaxRemovals = 50
-	c.ActiveAgents = 5
-}
-
-// complete fills in the defaults that depend on other fields. It is run once, on what the file said.
-func (c *Config) complete() {
-	for i := range c.Entries {
-		c.Entries[i].complete()
-	}
-	for i := range c.Objects {
-		c.Objects[i].LivenessSource.complete()
-	}
-	if c.NodeRecovery != nil {
-		c.NodeRecovery.complete()
-	}
-}
-
-// A Hash identifies what the agent does: it is the beginning of the SHA-256 of the configuration with its defaults and
-// presets. Two files that mean the same have the same hash, however they are written.
-type Hash [6]byte
-
-// String returns 12 hex digits.
-func (h Hash) String() string { return hex.EncodeToString(h[:]) }
-
-// Hash returns the configuration's hash.
-func (c *Config) Hash() Hash {
-	text, err := json.Marshal(c)
-	if err != nil {
-		// Only a type that JSON has no form for could do this, and the format has none.
-		panic(fmt.Sprintf("config: a configuration has no JSON form: %v", err))
-	}
-	sum := sha256.Sum256(text)
-	return Hash(sum[:6])
-}
-
-// Report says where the agents say what they do and find.
-type Report struct {
-	// Name of the SweepReport, a cluster-scoped object. Empty: none. Default "unstale".
+// SweepReportReference identifies a SweepReport, which is cluster-scoped.
+type SweepReportReference struct {
+	// Name is the name of the SweepReport. An empty string disables the report, which is not allowed together with
+	// nodeRecovery. Defaults to "unstale".
 	Name string `json:"name"`
 }
 
-func (c *Report) setDefaults() { c.Name = v1alpha1.DefaultReportName }
-
-// PodSelector selects pods.
-type PodSelector struct {
-	// Namespace of the pods. Empty: all namespaces.
-	Namespace string `json:"namespace"`
-	// LabelSelector in the form that kubectl takes with -l. Required: no selector would be every pod.
-	LabelSelector string `json:"labelSelector"`
-}
-
-// Gossip says how the agents find one another and talk.
+// Gossip configures discovery and communication between agents. Changes take effect when the agent restarts.
 type Gossip struct {
-	// BindAddress is the IP address to listen on, and AdvertiseAddress the one that others use. Default for both: the
-	// environment variable HOST_IP, else the address of the route to the API server.
-	BindAddress      string `json:"bindAddress"`
+	// BindAddress is the IP to listen on. Defaults to the HOST_IP environment variable or, if that is unset, to the
+	// source IP of the route to the API server.
+	BindAddress string `json:"bindAddress"`
+	// AdvertiseAddress is the IP at which other agents reach this one. Defaults to BindAddress or, if that is a
+	// wildcard address, to the default of BindAddress.
 	AdvertiseAddress string `json:"advertiseAddress"`
-	// Port for UDP and TCP. Default 7947: memberlist's own default, 7946, is taken by Docker Swarm.
+	// Port is the UDP and TCP port. Must be between 1 and 65535. Defaults to 7947.
 	Port int `json:"port"`
-	// KeyFile holds the encryption keys, one a line: the first encrypts, all decrypt. `unstale keygen` makes one.
+	// KeyFile is the path of a file with one encryption key per line, as generated by `unstale keygen`. The first key
+	// encrypts, and all keys decrypt. Agents require it unless insecure is true.
 	KeyFile string `json:"keyFile"`
-	// Insecure allows gossip without encryption. Without it a missing KeyFile keeps the agent from starting.
+	// Insecure disables encryption, so anyone who can reach the port can join. Mutually exclusive with KeyFile.
+	// Defaults to false.
 	Insecure bool `json:"insecure"`
-	// Peers are agents to join, as host:port.
+	// Peers lists the agents to join, as host:port. Mutually exclusive with service.
 	Peers []string `json:"peers,omitempty"`
-	// Service is a headless Service in whose EndpointSlice the agents find one another. Instead of Peers.
+	// Service is a headless Service whose endpoints are the agents to join. Mutually exclusive with peers.
 	Service *ServiceReference `json:"service,omitempty"`
 }
 
-func (c *Gossip) setDefaults() { c.Port = 7947 }
-
-// ServiceReference names a Service.
+// ServiceReference identifies a Service.
 type ServiceReference struct {
-	Namespace string `json:"namespace"` // that it is in
-	Name      string `json:"name"`      // of the Service
+	// Namespace is the namespace of the Service. Required.
+	Namespace string `json:"namespace"`
+	// Name is the name of the Service. Required.
+	Name string `json:"name"`
 }
 
-// HTTP says where the agent answers. Addresses are host:port; empty: not at all; port 0: any free one.
+// HTTP configures the debug and metrics endpoints. Addresses have the form host:port. An empty address disables the
+// endpoint, and port 0 selects a free port. Changes take effect when the agent restarts.
 type HTTP struct {
-	// DebugAddress serves /debug, health and readiness. Default 127.0.0.1:9810. Elsewhere than on loopback it takes
-	// HTTPS only, and bearer tokens that the API server knows.
+	// DebugAddress serves /debug, /healthz and /readyz. A non-loopback address uses HTTPS, and requires a bearer token
+	// for everything but the health checks. Defaults to 127.0.0.1:9810.
 	DebugAddress string `json:"debugAddress"`
-	// MetricsAddress serves /metrics. Default 127.0.0.1:9811.
+	// MetricsAddress serves /metrics. Defaults to 127.0.0.1:9811.
 	MetricsAddress string `json:"metricsAddress"`
-	// Profiling adds Go's pprof handlers to the debug address. Default false.
+	// Profiling enables the pprof handlers on DebugAddress. Defaults to false.
 	Profiling bool `json:"profiling"`
-	// SecureMetrics asks for HTTPS and a bearer token on the metrics address too. Default false: they hold sums only.
+	// SecureMetrics requires HTTPS and a bearer token on MetricsAddress. Defaults to false, because metrics contain no
+	// names or IPs of nodes and pods.
 	SecureMetrics bool `json:"secureMetrics,omitempty"`
-	// CertFile and KeyFile are the certificate for HTTPS with those that signed it, and its key, both as PEM; read
-	// again when renewed. Without them the agent makes a certificate itself.
+	// CertFile is the path of the PEM-encoded certificate chain for HTTPS. It is reloaded when it changes. If unset,
+	// the agent generates a self-signed certificate.
 	CertFile string `json:"certFile,omitempty"`
-	KeyFile  string `json:"keyFile,omitempty"`
+	// KeyFile is the path of the PEM-encoded private key. It must be set together with CertFile.
+	KeyFile string `json:"keyFile,omitempty"`
 }
 
-func (c *HTTP) setDefaults() {
-	c.DebugAddress = "127.0.0.1:9810"
-	c.MetricsAddress = "127.0.0.1:9811"
-}
-
-// Resource names a kind of resource as the API server does: by the plural, lower-case name.
+// Resource identifies an API resource.
 type Resource struct {
-	// Group is empty for the core group.
-	Group    string `json:"group"`
-	Version  string `json:"version"`  // such as v1
-	Resource string `json:"resource"` // the plural name, such as widgets
+	// Group is the API group. Defaults to the core group.
+	Group string `json:"group"`
+	// Version is the API version, such as v1. Required.
+	Version string `json:"version"`
+	// Resource is the lowercase plural name, such as widgets. Required.
+	Resource string `json:"resource"`
 }
 
-// GroupVersionResource is the resource in the form that clients take.
-func (c Resource) GroupVersionResource() schema.GroupVersionResource {
-	return schema.GroupVersionResource{Group: c.Group, Version: c.Version, Resource: c.Resource}
+// GroupVersionResource converts r to the type that API clients use.
+func (r Resource) GroupVersionResource() schema.GroupVersionResource {
+	return schema.GroupVersionResource{Group: r.Group, Version: r.Version, Resource: r.Resource}
 }
-
-// A Duration is a time.Duration that is written as Go writes it: 90s, 5m, 1h30m.
-type Duration time.Duration
-
-// UnmarshalText reads the written form.
-func (d *Duration) UnmarshalText(text []byte) error {
-	parsed, err := time.ParseDuration(string(text))
-	if err != nil {
-		// The reason that the time package gives adds nothing that the example does not show.
-		return errors.New("must be a duration such as 90s or 5m")
-	}
-	*d = Duration(parsed)
-	return nil
-}
-
-// MarshalText is the written form.
-func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
-
-// String is the written form without trailing zeros: 5m, where the time package writes 5m0s.
-func (d Duration) String() string {
-	text := time.Duration(d).String()
-	if strings.HasSuffix(text, "m0s") {
-		text = strings.TrimSuffix(text, "0s")
-	}
-	if strings.HasSuffix(text, "h0m") {
-		text = strings.TrimSuffix(text, "0m")
-	}
-	return text
-}
-
-// A Percent is a whole number of hundredths, written with its sign: 40%.
-type Percent int
-
-// UnmarshalText reads the written form.
-func (p *Percent) UnmarshalText(text []byte) error {
-	number, hasSign := strings.CutSuffix(string(text), "%")
-	parsed, err := strconv.Atoi(number)
-	if err != nil || !hasSign {
-		return errors.New("must be a whole percentage such as 40%")
-	}
-	*p = Percent(parsed)
-	return nil
-}
-
-// MarshalText is the written form.
-func (p Percent) MarshalText() ([]byte, error) { return []byte(p.String()), nil }
-
-// String is the written form.
-func (p Percent) String() string { return strconv.Itoa(int(p)) + "%" }

@@ -1,8 +1,7 @@
 package config
 
 import (
-	"slices"
-	"time"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/scrub"
@@ -11,44 +10,37 @@ import (
 
 // Kernel configures the cleanup of kernel tables that hold pod IPs.
 type Kernel struct {
-	// Mode is Report, which only logs stale entries, or Enforce, which removes them. Defaults to Report, because safe
-	// removal depends on the table's writer.
+	// Mode is Enforce, which removes stale entries unless the top-level mode is Report, or Report, which only logs
+	// them. Defaults to Report.
 	Mode status.Mode `json:"mode"`
-	// GracePeriod is the grace period between the release of an IP and the removal of its entries. Must be between 1s and 1h.
+	// GracePeriod is the time between the release of an IP and the removal of its entries. Must be between 1s and 1h.
 	// Defaults to 10s.
-	GracePeriod Duration `json:"gracePeriod"`
-	// StateDir is the directory that holds the journal. Defaults to /var/lib/unstale.
+	GracePeriod metav1.Duration `json:"gracePeriod"`
+	// StateDir is the absolute path of the directory in which the agent keeps its journal across restarts. Defaults to
+	// /var/lib/unstale.
 	StateDir string `json:"stateDir"`
-	// RuntimeEndpoint is the CRI socket used to verify that no sandbox holds a released IP. If empty, the check is
-	// skipped.
+	// RuntimeEndpoint is the CRI socket used to verify that no sandbox holds a released IP, such as
+	// unix:///run/containerd/containerd.sock. If empty, the check is skipped.
 	RuntimeEndpoint string `json:"runtimeEndpoint"`
-	// PodIPAnnotations lists the pod annotations that hold pod IPs. Defaults to the Calico and Amazon VPC CNI
-	// annotations.
+	// PodIPAnnotations lists the pod annotations that hold pod IPs. Defaults to cni.projectcalico.org/podIP and
+	// vpc.amazonaws.com/pod-ips.
 	PodIPAnnotations []string `json:"podIPAnnotations,omitempty"`
-	// NodeLocalIPs declares that a pod IP is never reused on another node. By default, tables that need tombstones are
-	// scrubbed only for IPs in the Node's spec.podCIDRs.
+	// NodeLocalIPs declares that a pod IP is never reused on another node. If false, tables whose entries must be
+	// restored when an IP is reused are cleaned only for IPs in the Node's spec.podCIDRs. Defaults to false.
 	NodeLocalIPs bool `json:"nodeLocalIPs,omitempty"`
-	// MaxRemovals limits the IPs (not entries) scrubbed per sweep. Must be between 1 and 4096. Defaults to 64.
+	// MaxRemovals is the maximum number of IPs whose entries are removed in one sweep. Must be between 1 and 4096.
+	// Defaults to 64.
 	MaxRemovals int `json:"maxRemovals"`
-	// IPSets and BPFMaps configure tables with a user-defined layout.
-	IPSets  []IPSet  `json:"ipsets,omitempty"`
+	// IPSets lists the targets that select ipsets.
+	IPSets []IPSet `json:"ipsets,omitempty"`
+	// BPFMaps lists the targets that select pinned BPF maps.
 	BPFMaps []BPFMap `json:"bpfMaps,omitempty"`
-	// Conntrack, Neighbors and HNS configure the built-in tables.
+	// Conntrack configures the cleanup of the connection tracking table on Linux.
 	Conntrack Conntrack `json:"conntrack"`
+	// Neighbors configures the cleanup of the ARP and NDP tables on Linux.
 	Neighbors Neighbors `json:"neighbors"`
-	HNS       HNS       `json:"hns"`
-}
-
-// PodIPAnnotations is the default for Kernel.PodIPAnnotations. Calico and the Amazon VPC CNI set these
-// annotations before the IPs appear in the pod's status.
-var PodIPAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"}
-
-func (c *Kernel) setDefaults() {
-	c.Mode = status.Report
-	c.GracePeriod = Duration(10 * time.Second)
-	c.StateDir = "/var/lib/unstale"
-	c.PodIPAnnotations = slices.Clone(PodIPAnnotations)
-	c.MaxRemovals = 64
+	// HNS configures the cleanup of the Host Networking Service on Windows.
+	HNS HNS `json:"hns"`
 }
 
 // OnSandboxLoss specifies how to handle an IP that remains in a pod's status after its sandbox is lost.
@@ -64,152 +56,161 @@ const (
 
 // IPSet selects a group of ipsets.
 type IPSet struct {
-	// Name identifies the target. Must be a DNS label and unique among all targets.
+	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
+	// Required.
 	Name string `json:"name"`
-	// NamePattern is an unanchored RE2 regular expression that selects sets by name.
+	// NamePattern is an unanchored RE2 regular expression that selects sets by name. Required.
 	NamePattern string `json:"namePattern"`
-	// Types lists the set types to scan. Sets of other types are ignored. Required.
+	// Types selects sets by type. The supported types are `hash:ip`, `hash:net`, `hash:ip,port`, `hash:ip,port,ip` and
+	// `hash:net,port`. Required.
 	Types []string `json:"types,omitempty"`
-	// ExcludeMaxElem excludes sets with this maxelem. 0 disables the filter.
+	// ExcludeMaxElem excludes the sets whose maxelem option has this value. Defaults to 0, which excludes none.
 	ExcludeMaxElem uint32 `json:"excludeMaxElem"`
-	// Writer specifies when the table's writer recreates a removed entry: PerSandbox, Resyncing or Caching. If unset,
-	// the table is report-only.
+	// Writer describes when the component that owns the sets recreates a removed entry: for each new pod sandbox
+	// (PerSandbox), periodically (Resyncing), or not while the entry is in its cache (Caching). If unset, the target is
+	// report-only.
 	Writer scrub.Behavior `json:"writer,omitempty"`
-	// Contents specifies what the entries stand for: Pods (the default), AllowedPods or CIDRs. CIDRs is report-only.
+	// Contents describes the entries: IPs of pods (Pods), IPs of pods that are used only to allow traffic
+	// (AllowedPods), or IPs that can also come from user-defined CIDRs (CIDRs). CIDRs makes the target report-only.
+	// Defaults to Pods.
 	Contents scrub.Contents `json:"contents,omitempty"`
-	// Membership names the rule that computes the sets of a pod. The only rule is AzureNPM.
+	// Membership names the rule that computes the sets to which a pod belongs, so that removed entries can be restored
+	// when an IP is reused. The only rule is AzureNPM. Must not be set if writer is PerSandbox.
 	Membership scrub.Membership `json:"membership,omitempty"`
-	// Scope is node if the table holds only the IPs of local pods, and otherwise cluster. Required.
+	// Scope is Node if the sets hold only the IPs of local pods, and Cluster otherwise. Required.
 	Scope scrub.Scope `json:"scope"`
-	// OnSandboxLoss specifies how to handle the entries of a lost sandbox: Report (the default) or Scrub.
+	// OnSandboxLoss applies to an IP that remains in a pod's status after its sandbox is lost. Report keeps the
+	// entries, and Scrub removes them. Defaults to Report.
 	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss"`
-	// Mode defaults to kernel.mode. If either is Report, no entries are removed.
+	// Mode is Enforce or Report. Entries are removed only if kernel.mode is also Enforce. Defaults to kernel.mode.
 	Mode status.Mode `json:"mode,omitempty"`
 }
-
-func (c *IPSet) setDefaults() { c.OnSandboxLoss = SandboxLossReport }
 
 // BPFMap selects one or more pinned BPF maps with the same layout.
 type BPFMap struct {
-	// Name identifies the target. Must be a DNS label and unique among all targets.
+	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
+	// Required.
 	Name string `json:"name"`
-	// PinPath is the absolute path of the pinned map. It may be a glob.
+	// PinPath is the absolute path of the pinned map. It may be a glob pattern. Required.
 	PinPath string `json:"pinPath"`
-	// Expect specifies the properties that a map must have to be scanned.
-	Expect Expect `json:"expect"`
-	// IPFields locates the pod IPs in the key. An entry belongs to a pod if any of them matches.
+	// Expect lists the properties that a map must have to be scanned.
+	Expect MapProperties `json:"expect"`
+	// IPFields locates the pod IPs in the key. Required.
 	IPFields []IPField `json:"ipFields,omitempty"`
-	// PrefixLength is required for LPM tries and forbidden for other map types.
-	PrefixLength *PrefixLength `json:"prefixLength,omitempty"`
+	// PrefixLength locates the prefix length in the key. Required if expect.type is LPMTrie, and forbidden otherwise.
+	PrefixLength *PrefixLengthField `json:"prefixLength,omitempty"`
 	// KeepIf lists conditions that protect an entry. The entry is kept if any of them matches.
 	KeepIf []KeepBits `json:"keepIf,omitempty"`
 	// OwnerInterface locates the index of the pod's host interface in the value.
-	OwnerInterface *OwnerInterface `json:"ownerInterface,omitempty"`
-	// Writer specifies when the table's writer recreates a removed entry: PerSandbox, Resyncing or Caching. Only
-	// PerSandbox maps can be enforced. Defaults to PerSandbox if ownerInterface is set.
+	OwnerInterface *InterfaceField `json:"ownerInterface,omitempty"`
+	// Writer describes when the component that owns the maps recreates a removed entry: for each new pod sandbox
+	// (PerSandbox), periodically (Resyncing), or not while the entry is in its cache (Caching). The target is
+	// report-only unless this is PerSandbox. Defaults to PerSandbox if OwnerInterface is set.
 	Writer scrub.Behavior `json:"writer,omitempty"`
-	// Contents specifies what the entries stand for: Pods (the default), AllowedPods or CIDRs. CIDRs is report-only.
+	// Contents describes the entries: IPs of pods (Pods), IPs of pods that are used only to allow traffic
+	// (AllowedPods), or IPs that can also come from user-defined CIDRs (CIDRs). CIDRs makes the target report-only.
+	// Defaults to Pods.
 	Contents scrub.Contents `json:"contents,omitempty"`
-	// Scope is node if the table holds only the IPs of local pods, and otherwise cluster. Required.
+	// Scope is Node if the maps hold only the IPs of local pods, and Cluster otherwise. Required.
 	Scope scrub.Scope `json:"scope"`
-	// OnSandboxLoss specifies how to handle the entries of a lost sandbox: Report (the default) or Scrub.
+	// OnSandboxLoss applies to an IP that remains in a pod's status after its sandbox is lost. Report keeps the
+	// entries, and Scrub removes them. Defaults to Report.
 	OnSandboxLoss OnSandboxLoss `json:"onSandboxLoss"`
-	// Mode defaults to kernel.mode. If either is Report, no entries are removed.
+	// Mode is Enforce or Report. Entries are removed only if kernel.mode is also Enforce. Defaults to kernel.mode.
 	Mode status.Mode `json:"mode,omitempty"`
 }
 
-func (c *BPFMap) setDefaults() { c.OnSandboxLoss = SandboxLossReport }
-
-// Expect specifies the properties that a map must have to be scanned. Unset fields match any map.
-type Expect struct {
-	Type bpfmap.MapType `json:"type"` // Hash, LRUHash or LPMTrie
-	// KeySize and ValueSize are in bytes.
-	KeySize   int `json:"keySize"`
+// MapProperties lists the properties that a BPF map must have to be scanned. Unset fields match any map.
+type MapProperties struct {
+	// Type is Hash, LRUHash or LPMTrie.
+	Type bpfmap.MapType `json:"type"`
+	// KeySize is the size of a key, in bytes.
+	KeySize int `json:"keySize"`
+	// ValueSize is the size of a value, in bytes.
 	ValueSize int `json:"valueSize"`
-	// Name is the map's name in the kernel, at most 15 characters.
+	// Name is the map's name in the kernel. Must be at most 15 characters long.
 	Name string `json:"name"`
 }
 
-// IPField locates an IP, in network byte order, in a map key. Offsets and sizes are in bytes.
+// IPField locates an IP, in network byte order, in the key of a BPF map.
 type IPField struct {
-	Offset int `json:"offset"` // in bytes
-	// Size is 4 (IPv4) or 16.
+	// Offset is the position in the key, in bytes. Defaults to 0.
+	Offset int `json:"offset"`
+	// Size is the length of the field in bytes: 4 or 16. Required.
 	Size int `json:"size"`
-	// Family locates the key byte that identifies the IP family of a 16-byte address.
-	Family *Family `json:"family,omitempty"`
-	// Role is owner (the default), source or destination.
+	// Family locates the IP family, for a 16-byte field that can hold either an IPv4 or an IPv6 address.
+	Family *IPFamilyField `json:"family,omitempty"`
+	// Role is Owner, Source or Destination. An entry is removed only if the released IP is in an Owner field. Defaults
+	// to Owner.
 	Role bpfmap.Role `json:"role"`
 }
 
-func (c *IPField) setDefaults() { c.Role = bpfmap.RoleOwner }
-
-// Family describes the key byte that identifies the IP family.
-type Family struct {
-	Offset int   `json:"offset"` // offset in the key, in bytes
-	IPv4   uint8 `json:"ipv4"`   // value that indicates IPv4
-	IPv6   uint8 `json:"ipv6"`   // value that indicates IPv6
+// IPFamilyField describes the byte of a key that identifies the IP family.
+type IPFamilyField struct {
+	// Offset is the position in the key, in bytes. Must be outside the IP. Defaults to 0.
+	Offset int `json:"offset"`
+	// IPv4 is the value that marks an IPv4 address. Must be between 0 and 255. Defaults to 0.
+	IPv4 uint8 `json:"ipv4"`
+	// IPv6 is the value that marks an IPv6 address. Must be between 0 and 255, and differ from ipv4. Defaults to 0.
+	IPv6 uint8 `json:"ipv6"`
 }
 
-// PrefixLength locates the prefix length, a host-endian u32, in the key of an LPM trie.
-type PrefixLength struct {
-	Offset int `json:"offset"` // in bytes
-	// BaseBits is the number of prefix bits that are not part of the IP. The prefix length of a host entry is BaseBits
-	// plus the bit length of the IP.
+// PrefixLengthField locates the prefix length, a 32-bit integer in host byte order, in the key of an LPM trie.
+type PrefixLengthField struct {
+	// Offset is the position in the key, in bytes. Must be 0.
+	Offset int `json:"offset"`
+	// BaseBits is the number of prefix bits that are not part of the IP. The prefix length of a single IP is BaseBits
+	// plus 32 for IPv4, or plus 128 for IPv6. Must be a multiple of 8. Defaults to 0.
 	BaseBits int `json:"baseBits"`
 }
 
-// KeepBits protects an entry if a masked integer in its key or value has the given value.
+// KeepBits protects an entry if a masked integer in its key or value, in host byte order, equals a given number.
 type KeepBits struct {
-	// In selects the part of the entry to test: key or value.
+	// In is the part of the entry that holds the integer: Key or Value. Required.
 	In bpfmap.EntryPart `json:"in"`
-	// Offset and Size locate a host-endian integer, in bytes. Size must be 1, 2, 4 or 8.
+	// Offset is the position of the integer, in bytes. Defaults to 0.
 	Offset int `json:"offset"`
-	Size   int `json:"size"`
-	// Mask selects the bits to compare. Defaults to all bits.
-	Mask   *uint64 `json:"mask,omitempty"`
-	Equals uint64  `json:"equals"` // masked value for which the entry is kept
+	// Size is the length of the integer in bytes: 1, 2, 4 or 8. Required.
+	Size int `json:"size"`
+	// Mask selects the bits to compare. Must not be 0. Defaults to all bits.
+	Mask *uint64 `json:"mask,omitempty"`
+	// Equals is the number that the masked integer must equal. Must have no bits outside the mask. Defaults to 0.
+	Equals uint64 `json:"equals"`
 }
 
-// OwnerInterface locates the index of the pod's host interface, a host-endian u32, in a map value.
-type OwnerInterface struct {
-	Offset int `json:"offset"` // offset in the value, in bytes
+// InterfaceField locates an interface index, a 32-bit integer in host byte order, in the value of a BPF map.
+type InterfaceField struct {
+	// Offset is the position in the value, in bytes. Defaults to 0.
+	Offset int `json:"offset"`
 }
 
 // Conntrack configures the cleanup of the connection tracking table.
 type Conntrack struct {
-	// Enabled defaults to true.
+	// Enabled determines whether the table is scanned. Defaults to true.
 	Enabled bool `json:"enabled"`
-	// Mode defaults to kernel.mode. If either is Report, no entries are removed. When enforcing, the agent enables
-	// conntrack timestamps to detect connections that predate the current owner of an IP.
+	// Mode is Enforce or Report. Entries are removed only if kernel.mode is also Enforce. When enforcing, the agent
+	// enables conntrack timestamps to detect connections that predate the current owner of an IP. Defaults to
+	// kernel.mode.
 	Mode status.Mode `json:"mode,omitempty"`
 }
-
-func (c *Conntrack) setDefaults() { c.Enabled = true }
 
 // Neighbors configures the cleanup of the neighbor (ARP and NDP) tables.
 type Neighbors struct {
-	// Enabled defaults to true.
+	// Enabled determines whether the tables are scanned. Defaults to true.
 	Enabled bool `json:"enabled"`
-	// Mode defaults to kernel.mode. If either is Report, no entries are removed.
+	// Mode is Enforce or Report. Entries are removed only if kernel.mode is also Enforce. Defaults to kernel.mode.
 	Mode status.Mode `json:"mode,omitempty"`
 }
-
-func (c *Neighbors) setDefaults() { c.Enabled = true }
 
 // HNS configures the cleanup of the Windows Host Networking Service. It is ignored on other platforms.
 type HNS struct {
-	// Enabled defaults to true.
+	// Enabled determines whether HNS endpoints are scanned. Defaults to true.
 	Enabled bool `json:"enabled"`
-	// ACLPrefix restricts cleanup to ACLs whose names have this prefix. Defaults to azure-acl-.
+	// ACLPrefix limits the cleanup to ACLs whose names have this prefix. Must not be empty. Defaults to "azure-acl-".
 	ACLPrefix string `json:"aclPrefix"`
-	// DeleteOrphanEndpoints enables deleting endpoints that have a released IP and no attached container. Defaults to
+	// DeleteOrphanEndpoints allows deleting endpoints that have a released IP and no attached container. Defaults to
 	// false.
 	DeleteOrphanEndpoints bool `json:"deleteOrphanEndpoints"`
-	// Mode defaults to kernel.mode. If either is Report, no entries are removed.
+	// Mode is Enforce or Report. Entries are removed only if kernel.mode is also Enforce. Defaults to kernel.mode.
 	Mode status.Mode `json:"mode,omitempty"`
-}
-
-func (c *HNS) setDefaults() {
-	c.Enabled = true
-	c.ACLPrefix = "azure-acl-"
 }

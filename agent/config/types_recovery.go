@@ -1,118 +1,108 @@
 package config
 
 import (
-	"time"
-
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// RemovableLabel is the label by which a Node is opted in to being tainted and deleted, with the value "true".
-const RemovableLabel = "unstale.dev/removable"
-
-// NodeRecovery is about Nodes that stay Unknown. Tainting and deleting are two switches, both off by default.
+// NodeRecovery configures tainting and deleting failed Nodes. The two actions are independent, and both are disabled by
+// default.
 type NodeRecovery struct {
-	// Taint adds node.kubernetes.io/out-of-service.
-	Taint Taint `json:"taint"`
-	// Prune deletes the Node.
-	Prune Prune `json:"prune"`
-	// ClusterAPI is where Machines are found.
+	// Taint determines when a Node gets the node.kubernetes.io/out-of-service taint.
+	Taint TaintPolicy `json:"taint"`
+	// Prune determines when a Node is deleted.
+	Prune PrunePolicy `json:"prune"`
+	// ClusterAPI locates the Cluster API management cluster.
 	ClusterAPI ClusterAPI `json:"clusterAPI"`
-	// Infrastructure are other resources that say whether a Node's machine still exists.
-	Infrastructure []Infrastructure `json:"infrastructure,omitempty"`
+	// Infrastructure lists additional resources that show whether a Node's machine still exists.
+	Infrastructure []InfrastructureSource `json:"infrastructure,omitempty"`
 }
 
-func (c *NodeRecovery) complete() {
-	if c.Taint.NodeSelector == nil {
-		c.Taint.NodeSelector = map[string]string{c.Prune.Label: "true"}
-	}
-}
-
-// Taint says when a Node gets the out-of-service taint.
-type Taint struct {
-	// After is how long Ready must have been Unknown, in whole seconds. Absent: no Node is tainted.
-	After *Duration `json:"after,omitempty"`
-	// Confirm says what proves that the machine is gone. Default Infrastructure.
+// TaintPolicy determines when a Node gets the out-of-service taint.
+type TaintPolicy struct {
+	// After is how long the Node's Ready condition must be Unknown. Must be a whole number of seconds, and at least 1s.
+	// If unset, no Node is tainted.
+	After *metav1.Duration `json:"after,omitempty"`
+	// Confirm is the required evidence that the machine is no longer running. Infrastructure requires that its
+	// infrastructure object was deleted. Label also accepts the opt-in label, for Nodes without a known infrastructure
+	// object. Defaults to Infrastructure.
 	Confirm Confirmation `json:"confirm"`
-	// NodeSelector are labels that a Node must have. Absent: the label of Prune. Empty ({}): every Node but the
-	// agent's own.
+	// NodeSelector limits tainting to Nodes with these labels. An empty map (`{}`) selects all Nodes. Control plane
+	// Nodes and the agent's own Node are never tainted. Defaults to prune.label with the value "true".
 	NodeSelector map[string]string `json:"nodeSelector,omitzero"`
 }
 
-func (c *Taint) setDefaults() { c.Confirm = ConfirmInfrastructure }
-
-// Confirmation says what proves that a Node's machine is gone.
+// Confirmation is the evidence that a Node's machine is no longer running.
 type Confirmation string
 
-// The proofs.
+// Valid values of Confirmation.
 const (
-	// ConfirmInfrastructure: its infrastructure object is confirmed gone.
+	// ConfirmInfrastructure requires that the Node's infrastructure object was deleted.
 	ConfirmInfrastructure Confirmation = "Infrastructure"
-	// ConfirmLabel: the operator vouches for it with the label.
+	// ConfirmLabel also accepts the opt-in label, if the Node has no known infrastructure object.
 	ConfirmLabel Confirmation = "Label"
 )
 
-// Prune says when a Node is deleted.
-type Prune struct {
-	// After is how long Ready must have been Unknown, in whole seconds and longer than Taint.After. Absent: no Node
-	// is deleted.
-	After *Duration `json:"after,omitempty"`
-	// Label is the key of the label, with the value "true", that opts a Node in. Default RemovableLabel.
+// PrunePolicy determines when a Node is deleted.
+type PrunePolicy struct {
+	// After is how long the Node's Ready condition must be Unknown. Must be a whole number of seconds, at least 1s, and
+	// longer than taint.after. If unset, no Node is deleted.
+	After *metav1.Duration `json:"after,omitempty"`
+	// Label is the key of the opt-in label. Only Nodes on which it is "true" are deleted. Defaults to
+	// unstale.dev/removable.
 	Label string `json:"label"`
-	// MinReadyEtcdMembers is how many Ready Nodes with the etcd role must remain. Default 3, the smallest etcd cluster
-	// that survives a loss. 0 is for clusters whose Nodes do not carry that role.
+	// MinReadyEtcdMembers is the number of Nodes with the etcd role that must be Ready before any Node is tainted or
+	// deleted. Set it to 0 if no Node has that role. Defaults to 3, the smallest etcd cluster that tolerates a failure.
 	MinReadyEtcdMembers int `json:"minReadyEtcdMembers"`
-	// MaxUnhealthy is the share of unhealthy Nodes beyond which nothing is deleted. 1% to 100%, default 40%.
+	// MaxUnhealthy is the percentage of unhealthy Nodes above which no Node is tainted or deleted. Must be between 1%
+	// and 100%. Defaults to 40%.
 	MaxUnhealthy Percent `json:"maxUnhealthy"`
-	// Interval is the least time between two deletions. 1s to 24h, default 1m.
-	Interval Duration `json:"interval"`
-	// UnhealthyConditions are for what Nodes are deleted too that run, where their machines end with them. Of others it
-	// is only told. Default none.
-	UnhealthyConditions []Condition `json:"unhealthyConditions,omitempty"`
+	// Interval is the minimum time between two deletions. Must be between 1s and 24h. Defaults to 1m.
+	Interval metav1.Duration `json:"interval"`
+	// UnhealthyConditions lists conditions for which a Node is deleted even though it is still running. This applies
+	// only to Nodes whose infrastructure has deletedWithNode set; other Nodes are reported. Requires prune.after.
+	UnhealthyConditions []UnhealthyCondition `json:"unhealthyConditions,omitempty"`
 }
 
-// Condition is a condition of a Node.
-type Condition struct {
-	// Type and Status are what the Node's status has, such as KernelDeadlock and "True".
-	Type   string                 `json:"type"`
+// UnhealthyCondition matches a condition in the status of a Node.
+type UnhealthyCondition struct {
+	// Type is the condition type, such as KernelDeadlock. Required.
+	Type string `json:"type"`
+	// Status is "True", "False" or "Unknown". Ready=Unknown is not allowed, because prune.after covers it. Required.
 	Status corev1.ConditionStatus `json:"status"`
-	// After is for how long the Node must have it, in whole seconds.
-	After *Duration `json:"after,omitempty"`
+	// After is how long the condition must have had this status. Must be a whole number of seconds, and at least 1s.
+	// Required.
+	After *metav1.Duration `json:"after,omitempty"`
 }
 
-func (c *Prune) setDefaults() {
-	c.Label = RemovableLabel
-	c.MinReadyEtcdMembers = 3
-	c.MaxUnhealthy = 40
-	c.Interval = Duration(time.Minute)
-}
-
-// ClusterAPI is where the Machines of Cluster API are found.
+// ClusterAPI locates the management cluster, which holds the Cluster API Machines.
 type ClusterAPI struct {
-	// Kubeconfig of the management cluster, a file. Empty: this cluster.
+	// Kubeconfig is the path of a kubeconfig file for the management cluster. Defaults to the agent's own cluster.
 	Kubeconfig string `json:"kubeconfig"`
 }
 
-// Infrastructure is a resource that stands for the machine of a Node.
-type Infrastructure struct {
-	// Name is what messages call it. Unique in its list.
+// InfrastructureSource is a resource whose objects represent the machines of Nodes.
+type InfrastructureSource struct {
+	// Name identifies the source in messages. Must be a DNS label and unique in the list. Required.
 	Name string `json:"name"`
-	// Resource to look at.
+	// Resource is the API resource of the objects. Required.
 	Resource Resource `json:"resource"`
-	// Namespace to look in. Empty: all.
+	// Namespace limits the source to one namespace. Defaults to all namespaces.
 	Namespace string `json:"namespace"`
-	// Match says which object is a Node's.
-	Match Match `json:"match"`
-	// DeletedWithNode says that the object goes after its Node, whose deletion ends the machine, as Karpenter's NodeClaims
-	// do.
+	// Match associates a Node with its object. Required.
+	Match InfrastructureMatch `json:"match"`
+	// DeletedWithNode declares that deleting the Node terminates the machine and then deletes the object, as with
+	// Karpenter's NodeClaims. Must be true for the group karpenter.sh. Defaults to false.
 	DeletedWithNode bool `json:"deletedWithNode"`
-	// Kubeconfig of the cluster that has it, a file. Empty: this cluster.
+	// Kubeconfig is the path of a kubeconfig file for the cluster that holds the objects. Defaults to the agent's own
+	// cluster.
 	Kubeconfig string `json:"kubeconfig"`
 }
 
-// Match says which object stands for a Node: exactly one of the fields.
-type Match struct {
+// InfrastructureMatch associates a Node with its infrastructure object. Exactly one field must be set.
+type InfrastructureMatch struct {
 	// ProviderID is the path of the object's field that equals the Node's spec.providerID.
 	ProviderID string `json:"providerID"`
-	// Annotation is the key of the Node's annotation that holds namespace/name of the object.
+	// Annotation is the key of the Node annotation that holds the object's namespace/name.
 	Annotation string `json:"annotation"`
 }

@@ -1,118 +1,126 @@
 package config
 
-import "github.com/unstale/unstale/status"
+import (
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-// EntryTarget is a kind of resource that has entries of nodes.
+	"github.com/unstale/unstale/status"
+)
+
+// EntryTarget selects resources that hold per-node entries in maps or lists.
 type EntryTarget struct {
-	// Name is what the target is called in logs, metrics and reports. A DNS label, unique among all targets.
+	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
+	// Required.
 	Name string `json:"name"`
-	// Resource to look at.
+	// Resource is the API resource that holds the entries. Required.
 	Resource Resource `json:"resource"`
-	// Namespace limits the target. Empty: all namespaces; also right for a cluster-scoped resource.
+	// Namespace limits the target to one namespace. Leave it empty for a cluster-scoped resource. Defaults to all
+	// namespaces.
 	Namespace string `json:"namespace"`
-	// Names limits the target to resources of these names. Empty: all.
+	// Names limits the target to the resources with these names. Defaults to all names.
 	Names []string `json:"names,omitempty"`
-	// Paths are the places with entries of nodes. All are cleaned together.
+	// Paths locates the maps and lists that hold the entries. A node's entries are removed from all paths in one
+	// write, so the paths must not overlap, and must be either all in the status or all in the metadata. Required.
 	Paths []EntryPath `json:"paths,omitempty"`
-	// LivenessSource says whose life an entry shares. Default: the Node's.
+	// LivenessSource determines when an entry is stale. Defaults to node.
 	LivenessSource LivenessSource `json:"livenessSource"`
-	// Trusted says that every name at these places is a node's. Default false: only names are removed that the agent
-	// once saw as a Node.
+	// Trusted declares that every name at these paths is a node name. If false, only names that an agent has observed
+	// as Nodes are removed. Defaults to false.
 	Trusted bool `json:"trusted"`
-	// ClearOnStop: an agent that stops clears its own node's entry. For programs that live and die with the agent.
+	// ClearOnStop removes a node's entries whenever the unstale agent on that node stops, including for a restart. Use
+	// it only if their writer refreshes them periodically. Requires paths in the status. Defaults to false.
 	ClearOnStop bool `json:"clearOnStop"`
-	// GracePeriod of this target. 1s to 1h, default the grace of the whole file.
-	GracePeriod *Duration `json:"gracePeriod,omitempty"`
-	// Mode Report decides and does not write. Default Enforce, which counts only where the mode of the whole file is
-	// Enforce.
+	// GracePeriod overrides the top-level GracePeriod for this target. Must be between 1s and 1h.
+	GracePeriod *metav1.Duration `json:"gracePeriod,omitempty"`
+	// Mode is Enforce or Report. Report disables removals for this target. Enforce leaves the decision to the
+	// top-level mode. Defaults to Enforce.
 	Mode status.Mode `json:"mode"`
 }
 
-func (c *EntryTarget) setDefaults() {
-	c.Mode = status.Enforce
-}
-
-func (c *EntryTarget) complete() { c.LivenessSource.complete() }
-
-// EntryPath is one place with entries of nodes: a map or a list.
+// EntryPath locates a map or a list of per-node entries.
 type EntryPath struct {
-	// Path leads to it. It lies below status, or is metadata.annotations or metadata.labels.
+	// Path is a field path under status, such as status.nodes, or else metadata.annotations or metadata.labels.
+	// Required.
 	Path string `json:"path"`
-	// NodeField is the field of each entry that has its node's name, such as nodeRef.name; "." is the entry itself.
-	// Default: the key of a map, the string in a list.
+	// NodeField is the path of the node name within each entry, such as nodeRef.name. Use "." for the value of the
+	// entry itself. Defaults to the key in a map, and to the item in a list of strings.
 	NodeField string `json:"nodeField"`
-	// Pattern is a regular expression with one group, which finds the node's name in that text. Entries that it does
-	// not match stay. Default: all of the text.
+	// Pattern is an RE2 regular expression whose only capture group extracts the node name from the key or field.
+	// Entries that do not match are kept. If unset, the whole string is the node name.
 	Pattern string `json:"pattern"`
 }
 
-// LivenessSource says whose life an entry or an object shares: exactly one of the fields.
+// nodeFieldSelf is the EntryPath.NodeField that refers to the value of the entry itself.
+const nodeFieldSelf = "."
+
+// LivenessSource determines when an entry or object is stale. At most one field may be set.
 type LivenessSource struct {
-	// Node: it is stale when the Node is gone.
+	// Node marks an entry or object as stale when its Node no longer exists.
 	Node *struct{} `json:"node,omitempty"`
-	// Pods: it is stale when none of these pods is bound to the node.
+	// Pods marks an entry or object as stale when none of the selected pods is bound to its node.
 	Pods *PodSelector `json:"pods,omitempty"`
 }
 
-func (c *LivenessSource) complete() {
-	if c.Node == nil && c.Pods == nil {
-		c.Node = &struct{}{}
-	}
+// PodSelector selects pods by namespace and label.
+type PodSelector struct {
+	// Namespace limits the selection to one namespace. Defaults to all namespaces.
+	Namespace string `json:"namespace"`
+	// LabelSelector is a label selector in the syntax of `kubectl --selector`. Required.
+	LabelSelector string `json:"labelSelector"`
 }
 
-// ObjectTarget is a kind of resource with an object per node.
+// ObjectTarget selects objects that each belong to one node.
 type ObjectTarget struct {
-	// Name is what the target is called in logs, metrics and reports. A DNS label, unique among all targets.
+	// Name identifies the target in logs, metrics and reports. Must be a DNS label and unique among all targets.
+	// Required.
 	Name string `json:"name"`
-	// Resource to look at.
+	// Resource is the API resource of the objects. Must not be the core nodes resource. Required.
 	Resource Resource `json:"resource"`
-	// Namespace limits the target. Empty: all namespaces; also right for a cluster-scoped resource.
+	// Namespace limits the target to one namespace. Leave it empty for a cluster-scoped resource. Defaults to all
+	// namespaces.
 	Namespace string `json:"namespace"`
-	// NodeName says where an object has the name of its node.
-	NodeName NodeName `json:"nodeName"`
-	// LabelSelector limits the target, in the form that kubectl takes with -l. Empty: all objects.
+	// NodeName locates the node name in an object. Required.
+	NodeName NodeNameSource `json:"nodeName"`
+	// LabelSelector limits the target to matching objects, in the syntax of `kubectl --selector`. Defaults to all
+	// objects.
 	LabelSelector string `json:"labelSelector"`
-	// LivenessSource says whose life an object shares. Default: the Node's.
+	// LivenessSource determines when an object is stale. Defaults to node.
 	LivenessSource LivenessSource `json:"livenessSource"`
-	// Trusted says that what stands there is always a node's name. Default false: only objects are deleted whose node
-	// the agent once saw as a Node.
+	// Trusted declares that NodeName always yields the name of a node. If false, an object is deleted only if an agent
+	// has observed a Node of that name. Defaults to false.
 	Trusted bool `json:"trusted"`
-	// KeepIf protects objects.
+	// KeepIf protects annotated objects from deletion.
 	KeepIf KeepAnnotation `json:"keepIf"`
-	// DeleteManaged allows the deletion of objects that Argo CD, Flux or Helm manages. Default false: they are reported
-	// and kept.
+	// DeleteManaged allows deleting objects that Argo CD, Flux or Helm manages. If false, they are reported and kept.
+	// Defaults to false.
 	DeleteManaged bool `json:"deleteManaged,omitempty"`
-	// DeletesPerSecond is how many of the target's objects are deleted in a second at most. 1 to 1000, default 20.
+	// DeletesPerSecond limits the rate of deletions for this target. Must be between 1 and 1000. Defaults to 20.
 	DeletesPerSecond int `json:"deletesPerSecond"`
-	// GracePeriod of this target. 1s to 1h, default the grace of the whole file.
-	GracePeriod *Duration `json:"gracePeriod,omitempty"`
-	// Mode Report decides and does not delete. Default Enforce, which counts only where the mode of the whole file is
-	// Enforce.
+	// GracePeriod overrides the top-level GracePeriod for this target. Must be between 1s and 1h.
+	GracePeriod *metav1.Duration `json:"gracePeriod,omitempty"`
+	// Mode is Enforce or Report. Report disables deletions for this target. Enforce leaves the decision to the
+	// top-level mode. Defaults to Enforce.
 	Mode status.Mode `json:"mode"`
 }
 
-func (c *ObjectTarget) setDefaults() {
-	c.DeletesPerSecond = status.DefaultDeletesPerSecond
-	c.Mode = status.Enforce
-}
-
-// NodeName says where an object has the name of its node: exactly one of label, name and field.
-type NodeName struct {
-	// Label is the key of a label whose value is the node's name.
+// NodeNameSource locates the node name in an object. Exactly one of label, name and field must be set.
+type NodeNameSource struct {
+	// Label is the key of the label that holds the node name.
 	Label string `json:"label"`
-	// Name: the object is named after its node.
+	// Name takes the node name from metadata.name.
 	Name *struct{} `json:"name,omitempty"`
-	// Field is the path of a field with the node's name.
+	// Field is the path of the field that holds the node name, such as spec.nodeName. In the metadata, only the name,
+	// the namespace, labels and annotations are supported, and metadata.ownerReferences.Node refers to the name of the
+	// owning Node.
 	Field string `json:"field"`
-	// Pattern is a regular expression with one group, which finds the node's name in that text. Default: all of the
-	// text.
+	// Pattern is an RE2 regular expression whose only capture group extracts the node name from the label, name or
+	// field. Objects that do not match are kept. If unset, the whole string is the node name.
 	Pattern string `json:"pattern"`
 }
 
-// KeepAnnotation protects objects that carry an annotation.
+// KeepAnnotation protects objects that have an annotation.
 type KeepAnnotation struct {
-	// Annotation is its key. Empty: none protects.
+	// Annotation is the key of the annotation. Required if value is set.
 	Annotation string `json:"annotation"`
-	// Value that it must have. Empty: any.
+	// Value is the value that the annotation must have. If empty, any value protects the object.
 	Value string `json:"value"`
 }

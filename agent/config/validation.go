@@ -1,7 +1,6 @@
 package config
 
 import (
-	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -10,227 +9,239 @@ import (
 	"strings"
 	"time"
 
-	"k8s.io/apimachinery/pkg/labels"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 )
 
-// checkFormat says whether the document is something else than a configuration of this version.
-func checkFormat(c *Config) Errors {
-	var found checks
-	if c.APIVersion != "" && c.APIVersion != APIVersion {
-		found.failf("apiVersion", "must be %s, the only one that this version reads, got %s", APIVersion,
-			quote(c.APIVersion))
-	}
-	if c.Kind != "" && c.Kind != Kind {
-		found.failf("kind", "must be %s, got %s", Kind, quote(c.Kind))
-	}
-	return found.errs
+const (
+	// MaxActiveAgents is the upper limit of Config.ActiveAgents. Each active agent adds a Node watch to the API server.
+	MaxActiveAgents = 10
+
+	maxPort = 65535
+)
+
+// validateTypeMeta rejects a document that declares another apiVersion or kind. validateConfig reports missing values.
+func validateTypeMeta(cfg *Config) field.ErrorList {
+	return slices.Concat(
+		validateOptionalEnum(cfg.APIVersion, field.NewPath("apiVersion"), APIVersion),
+		validateOptionalEnum(cfg.Kind, field.NewPath("kind"), Kind),
+	)
 }
 
-// validate checks a completed configuration as a whole, without the targets of its presets. The errors have no lines.
-func validate(c *Config) Errors {
-	var found checks
-	found.required("apiVersion", c.APIVersion, APIVersion)
-	found.required("kind", c.Kind, Kind)
-	found.mode("mode", cmp.Or(c.Mode, status.Report))
-	found.between("sweepInterval", c.SweepInterval, time.Second, 24*time.Hour)
-	found.between("gracePeriod", c.GracePeriod, time.Second, time.Hour)
-	found.inRange("maxStale", int(c.MaxStale), 1, 100)
-	found.inRange("maxRemovals", c.MaxRemovals, 1, status.MaxRemovalsLimit)
-	found.inRange("activeAgents", c.ActiveAgents, 1, 10)
-	found.report("report", c.Report)
-	found.gossip("gossip", c.Gossip)
-	found.http("http", c.HTTP)
-	for i, target := range c.Entries {
-		found.entries(location("entries").item(i), target)
+// validateConfig validates a configuration after defaults are applied, and before presets are added.
+func validateConfig(cfg *Config) field.ErrorList {
+	allErrs := slices.Concat(
+		validateEnum(cfg.APIVersion, field.NewPath("apiVersion"), APIVersion),
+		validateEnum(cfg.Kind, field.NewPath("kind"), Kind),
+		validateOptionalEnum(cfg.Mode, field.NewPath("mode"), status.Enforce, status.Report),
+		validateInterval(cfg.SweepInterval, field.NewPath("sweepInterval")),
+		validateGracePeriod(&cfg.GracePeriod, field.NewPath("gracePeriod")),
+		validateRange(cfg.MaxStale, 1, 100, field.NewPath("maxStale")),
+		validateRange(cfg.MaxRemovals, 1, status.MaxRemovalsLimit, field.NewPath("maxRemovals")),
+		validateRange(cfg.ActiveAgents, 1, MaxActiveAgents, field.NewPath("activeAgents")),
+		validateOptionalName(cfg.Report.Name, validation.IsDNS1123Subdomain, field.NewPath("report", "name")),
+		validateGossip(&cfg.Gossip, field.NewPath("gossip")),
+		validateHTTP(&cfg.HTTP, field.NewPath("http")),
+		validateTargetNames(cfg),
+	)
+	for i := range cfg.Entries {
+		allErrs = append(allErrs, validateEntryTarget(&cfg.Entries[i], field.NewPath("entries").Index(i))...)
 	}
-	for i, target := range c.Objects {
-		found.objects(location("objects").item(i), target)
+	for i := range cfg.Objects {
+		allErrs = append(allErrs, validateObjectTarget(&cfg.Objects[i], field.NewPath("objects").Index(i))...)
 	}
-	if c.Kernel != nil {
-		found.kernel("kernel", *c.Kernel)
+	if cfg.Kernel != nil {
+		allErrs = append(allErrs, validateKernel(cfg.Kernel, field.NewPath("kernel"))...)
 	}
-	if c.NodeRecovery != nil {
-		found.nodeRecovery("nodeRecovery", *c.NodeRecovery)
-		if c.Report.Name == "" {
-			found.failf("report.name",
-				"must not be empty while nodeRecovery is configured, which keeps its counters in the SweepReport; "+
-					"give a name or remove nodeRecovery")
+	if cfg.NodeRecovery != nil {
+		allErrs = append(allErrs, validateNodeRecovery(cfg.NodeRecovery, field.NewPath("nodeRecovery"))...)
+		if cfg.Report.Name == "" {
+			allErrs = append(allErrs, field.Required(field.NewPath("report", "name"), "nodeRecovery stores its state in the SweepReport"))
 		}
 	}
-	found.targetNames(c)
-	return found.errs
+	return allErrs
 }
 
-// checks gathers what is wrong.
-type checks struct{ errs Errors }
-
-func (f *checks) failf(at location, format string, args ...any) {
-	f.errs = append(f.errs, FieldError{Path: string(at), Message: fmt.Sprintf(format, args...)})
-}
-
-func (f *checks) report(at location, c Report) {
-	if c.Name != "" {
-		f.objectName(at.field("name"), c.Name)
+func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateOptionalIP(gossip.BindAddress, fldPath.Child("bindAddress")),
+		validateOptionalIP(gossip.AdvertiseAddress, fldPath.Child("advertiseAddress")),
+		validateRange(gossip.Port, 1, maxPort, fldPath.Child("port")),
+	)
+	if ip, err := netip.ParseAddr(gossip.AdvertiseAddress); err == nil && ip.IsUnspecified() {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("advertiseAddress"), gossip.AdvertiseAddress, "must not be a wildcard address; omit it to use the node's IP"))
 	}
-}
-
-func (f *checks) pods(at location, c PodSelector) {
-	f.namespace(at.field("namespace"), c.Namespace)
-	selector := at.field("labelSelector")
-	if !f.required(selector, c.LabelSelector, "app=x") {
-		return
+	if gossip.Insecure && gossip.KeyFile != "" {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("insecure"), "must not be true when keyFile is set"))
 	}
-	if _, err := labels.Parse(c.LabelSelector); err != nil {
-		f.failf(selector, "must be a label selector such as app=x, got %s: %v", quote(c.LabelSelector), err)
-	}
-}
-
-func (f *checks) gossip(at location, c Gossip) {
-	for name, address := range map[string]string{"bindAddress": c.BindAddress, "advertiseAddress": c.AdvertiseAddress} {
-		parsed, err := netip.ParseAddr(address)
-		switch {
-		case address == "":
-		case err != nil:
-			f.failf(at.field(name), "must be an IP address such as 192.0.2.1, got %s", quote(address))
-		case parsed.IsUnspecified() && name == "advertiseAddress":
-			f.failf(at.field(name), "must be an address that other nodes can reach, got %s; leave it out for this "+
-				"node's own", address)
+	for i, peer := range gossip.Peers {
+		peerPath := fldPath.Child("peers").Index(i)
+		if errs := validateHostPort(peer, 1, peerPath); len(errs) > 0 {
+			allErrs = append(allErrs, errs...)
+		} else if strings.HasPrefix(peer, ":") {
+			allErrs = append(allErrs, field.Invalid(peerPath, peer, "must include a host"))
 		}
 	}
-	f.inRange(at.field("port"), c.Port, 1, 65535)
-	if c.Insecure && c.KeyFile != "" {
-		f.failf(at.field("insecure"), "contradicts keyFile; remove insecure to encrypt, or keyFile to go without")
-	}
-	for i, peer := range c.Peers {
-		inner := at.field("peers").item(i)
-		if f.hostPort(inner, peer, 1) && strings.HasPrefix(peer, ":") {
-			f.failf(inner, "must name a host, such as 192.0.2.1%s, got %s", peer, quote(peer))
+	if service := gossip.Service; service != nil {
+		servicePath := fldPath.Child("service")
+		allErrs = append(allErrs, validateName(service.Namespace, validation.IsDNS1123Label, servicePath.Child("namespace"))...)
+		allErrs = append(allErrs, validateName(service.Name, validation.IsDNS1123Label, servicePath.Child("name"))...)
+		if len(gossip.Peers) > 0 {
+			allErrs = append(allErrs, field.Forbidden(servicePath, "must not be set together with peers"))
 		}
 	}
-	if c.Service != nil {
-		service := at.field("service")
-		if f.required(service.field("namespace"), c.Service.Namespace, "unstale") {
-			f.namespace(service.field("namespace"), c.Service.Namespace)
-		}
-		if f.required(service.field("name"), c.Service.Name, "unstale-gossip") {
-			f.label(service.field("name"), c.Service.Name)
-		}
-		if len(c.Peers) > 0 {
-			f.failf(service, "cannot be combined with peers; keep one of the two")
-		}
-	}
+	return allErrs
 }
 
-func (f *checks) http(at location, c HTTP) {
-	debug := c.DebugAddress == "" || f.hostPort(at.field("debugAddress"), c.DebugAddress, 0)
-	metrics := c.MetricsAddress == "" || f.hostPort(at.field("metricsAddress"), c.MetricsAddress, 0)
-	if debug && metrics && c.MetricsAddress != "" && c.MetricsAddress == c.DebugAddress &&
-		!strings.HasSuffix(c.DebugAddress, ":0") {
-		f.failf(at.field("metricsAddress"), "is the same as debugAddress; give each a port of its own")
+func validateHTTP(http *HTTP, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	if http.DebugAddress != "" {
+		allErrs = append(allErrs, validateHostPort(http.DebugAddress, 0, fldPath.Child("debugAddress"))...)
+	} else if http.Profiling {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("profiling"), "requires debugAddress"))
 	}
-	if c.SecureMetrics && c.MetricsAddress == "" {
-		f.failf(at.field("secureMetrics"), "needs metricsAddress, which it is about; give an address or leave it out")
+	if http.MetricsAddress != "" {
+		allErrs = append(allErrs, validateHostPort(http.MetricsAddress, 0, fldPath.Child("metricsAddress"))...)
+		// With port 0, each listener gets its own free port.
+		if http.MetricsAddress == http.DebugAddress && !strings.HasSuffix(http.MetricsAddress, ":0") {
+			allErrs = append(allErrs, field.Invalid(fldPath.Child("metricsAddress"), http.MetricsAddress, "must differ from debugAddress"))
+		}
+	} else if http.SecureMetrics {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("secureMetrics"), "requires metricsAddress"))
 	}
-	if (c.CertFile == "") != (c.KeyFile == "") {
-		f.failf(at.field("certFile"), "goes with keyFile; give both, or neither for a self-made certificate")
-	}
-	if c.Profiling && c.DebugAddress == "" {
-		f.failf(at.field("profiling"), "needs debugAddress, which serves it; give an address or turn profiling off")
-	}
-}
-
-// hostPort wants host:port with a port from lowest up, where the host is an IP address, a DNS name, or absent.
-func (f *checks) hostPort(at location, address string, lowest uint64) bool {
-	host, portText, err := net.SplitHostPort(address)
-	port, portErr := strconv.ParseUint(portText, 10, 32) // unlike Atoi it takes no sign
 	switch {
-	case err != nil || portErr != nil:
-		f.failf(at, "must be host:port such as 192.0.2.1:9810 or [2001:db8::1]:9810, got %s", quote(address))
-	case port < lowest || port > 65535:
-		f.failf(at, "must have a port from %d to 65535, got %s", lowest, quote(address))
-	case host != "" && !isHost(host):
-		f.failf(at, "must have an IP address or a DNS name before the port, got %s", quote(address))
-	default:
-		return true
+	case http.CertFile == "" && http.KeyFile != "":
+		allErrs = append(allErrs, field.Required(fldPath.Child("certFile"), "must be set together with keyFile"))
+	case http.CertFile != "" && http.KeyFile == "":
+		allErrs = append(allErrs, field.Required(fldPath.Child("keyFile"), "must be set together with certFile"))
 	}
-	return false
+	return allErrs
 }
 
-func isHost(host string) bool {
-	if _, err := netip.ParseAddr(host); err == nil {
-		return true
+// validateHostPort checks that address has the form host:port, with a port of at least minPort. The host may be an IP,
+// a DNS name, or empty.
+func validateHostPort(address string, minPort uint64, fldPath *field.Path) field.ErrorList {
+	host, portText, splitErr := net.SplitHostPort(address)
+	port, portErr := strconv.ParseUint(portText, 10, 32) // unlike Atoi, ParseUint rejects a sign
+	switch {
+	case splitErr != nil || portErr != nil:
+		return field.ErrorList{field.Invalid(fldPath, address, "must be host:port, such as 192.0.2.1:9810 or [2001:db8::1]:9810")}
+	case port < minPort || port > maxPort:
+		return field.ErrorList{field.Invalid(fldPath, address, fmt.Sprintf("port must be between %d and %d", minPort, maxPort))}
+	case host != "" && !isIPOrDNSName(host):
+		return field.ErrorList{field.Invalid(fldPath, address, "host must be an IP address or a DNS name")}
 	}
-	return len(validation.IsDNS1123Subdomain(strings.ToLower(host))) == 0
+	return nil
 }
 
-func (f *checks) mode(at location, mode status.Mode) {
-	oneOf(f, at, mode, status.Enforce, status.Report)
+func isIPOrDNSName(host string) bool {
+	_, err := netip.ParseAddr(host)
+	return err == nil || len(validation.IsDNS1123Subdomain(strings.ToLower(host))) == 0
 }
 
-// oneOf wants one of a few words.
-func oneOf[T ~string](f *checks, at location, value T, allowed ...T) {
-	if slices.Contains(allowed, value) {
-		return
+func validateOptionalIP(ip string, fldPath *field.Path) field.ErrorList {
+	if _, err := netip.ParseAddr(ip); ip != "" && err != nil {
+		return field.ErrorList{field.Invalid(fldPath, ip, "must be an IP address")}
 	}
-	words := make([]string, len(allowed))
-	for i, word := range allowed {
-		words[i] = string(word)
+	return nil
+}
+
+func validateResource(resource Resource, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateOptionalName(resource.Group, validation.IsDNS1123Subdomain, fldPath.Child("group")),
+		validateName(resource.Version, validation.IsDNS1123Label, fldPath.Child("version")),
+	)
+	if resource.Resource == "" {
+		allErrs = append(allErrs, field.Required(fldPath.Child("resource"), ""))
+	} else if len(validation.IsDNS1123Label(resource.Resource)) > 0 {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("resource"), resource.Resource, "must be a lowercase plural name, such as widgets, without a subresource"))
 	}
-	choice := strings.Join(words[:len(words)-1], ", ") + " or " + words[len(words)-1]
+	return allErrs
+}
+
+// validateOptionalFieldPath checks that path is empty or accepted by document.ParseFieldPath.
+func validateOptionalFieldPath(path string, fldPath *field.Path) field.ErrorList {
+	if _, err := document.ParseFieldPath(path); path != "" && err != nil {
+		return field.ErrorList{newFieldPathError(fldPath, err)}
+	}
+	return nil
+}
+
+// newFieldPathError converts an error from document.ParseFieldPath, which already quotes the invalid value.
+func newFieldPathError(fldPath *field.Path, err error) *field.Error {
+	return field.Invalid(fldPath, field.OmitValueType{}, err.Error())
+}
+
+// validateGracePeriod checks the range of a grace period. A nil period is valid.
+func validateGracePeriod(period *metav1.Duration, fldPath *field.Path) field.ErrorList {
+	if period != nil && (period.Duration < time.Second || period.Duration > time.Hour) {
+		return field.ErrorList{field.Invalid(fldPath, period, "must be between 1s and 1h")}
+	}
+	return nil
+}
+
+func validateInterval(interval metav1.Duration, fldPath *field.Path) field.ErrorList {
+	if interval.Duration < time.Second || interval.Duration > 24*time.Hour {
+		return field.ErrorList{field.Invalid(fldPath, interval, "must be between 1s and 24h")}
+	}
+	return nil
+}
+
+// validateRange checks that value is between minValue and maxValue, inclusive.
+func validateRange[T ~int](value, minValue, maxValue T, fldPath *field.Path) field.ErrorList {
+	if value < minValue || value > maxValue {
+		return field.ErrorList{field.Invalid(fldPath, value, fmt.Sprintf("must be between %v and %v", minValue, maxValue))}
+	}
+	return nil
+}
+
+func validateNonNegative(value int, fldPath *field.Path) field.ErrorList {
+	if value < 0 {
+		return field.ErrorList{field.Invalid(fldPath, value, "must not be negative")}
+	}
+	return nil
+}
+
+// validateEnum checks that value is one of the supported values.
+func validateEnum[T ~string](value T, fldPath *field.Path, supported ...T) field.ErrorList {
+	if slices.Contains(supported, value) {
+		return nil
+	}
+	err := field.NotSupported(fldPath, value, supported)
 	if value == "" {
-		f.failf(at, "is required: %s", choice)
-		return
+		err = field.Required(fldPath, err.Detail) // the detail lists the supported values
 	}
-	f.failf(at, "must be %s, got %s", choice, quote(string(value)))
+	return field.ErrorList{err}
 }
 
-func (f *checks) between(at location, value Duration, least, most time.Duration) {
-	if d := time.Duration(value); d < least || d > most {
-		f.failf(at, "must be from %s to %s, got %s", Duration(least), Duration(most), value)
-	}
-}
-
-func (f *checks) inRange(at location, value, least, most int) {
-	if value < least || value > most {
-		f.failf(at, "must be from %d to %d, got %d", least, most, value)
-	}
-}
-
-// required says whether there is a value to look at.
-func (f *checks) required(at location, value, example string) bool {
+// validateOptionalEnum is like validateEnum, but accepts an empty value.
+func validateOptionalEnum[T ~string](value T, fldPath *field.Path, supported ...T) field.ErrorList {
 	if value == "" {
-		f.failf(at, "is required, such as %s", example)
+		return nil
 	}
-	return value != ""
+	return validateEnum(value, fldPath, supported...)
 }
 
-// label wants what Kubernetes takes as the name of a namespace or a Service.
-func (f *checks) label(at location, value string) {
-	if len(validation.IsDNS1123Label(value)) > 0 {
-		f.failf(at, "must be lower-case letters, digits and -, at most 63, with no - at either end, got %s",
-			quote(value))
+// validateName checks that name is set and passes check, which is a function such as validation.IsDNS1123Label.
+func validateName(name string, check func(string) []string, fldPath *field.Path) field.ErrorList {
+	if name == "" {
+		return field.ErrorList{field.Required(fldPath, "")}
 	}
+	return validateOptionalName(name, check, fldPath)
 }
 
-func (f *checks) namespace(at location, value string) {
-	if value != "" {
-		f.label(at, value)
+// validateOptionalName is like validateName, but accepts an empty name.
+func validateOptionalName(name string, check func(string) []string, fldPath *field.Path) field.ErrorList {
+	if name == "" {
+		return nil
 	}
-}
-
-// objectName wants what Kubernetes takes as the name of most objects.
-func (f *checks) objectName(at location, value string) {
-	if len(validation.IsDNS1123Subdomain(value)) > 0 {
-		f.failf(at, "must be lower-case letters, digits, - and ., at most 253, got %s", quote(value))
+	var allErrs field.ErrorList
+	for _, msg := range check(name) {
+		allErrs = append(allErrs, field.Invalid(fldPath, name, msg))
 	}
-}
-
-// qualifiedKey wants the key of a label or an annotation.
-func (f *checks) qualifiedKey(at location, value string) {
-	if len(validation.IsQualifiedName(value)) > 0 {
-		f.failf(at, "must be the key of a label or annotation, such as example.com/name, got %s", quote(value))
-	}
+	return allErrs
 }

@@ -1,11 +1,14 @@
 package config
 
 import (
+	"fmt"
 	"path"
 	"regexp"
 	"slices"
 	"strings"
-	"time"
+
+	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/dataplane/bpfmap"
 	"github.com/unstale/unstale/dataplane/scrub"
@@ -15,232 +18,219 @@ import (
 const (
 	// maxKernelRemovals bounds the duration of a sweep, which may send one API request per IP.
 	maxKernelRemovals = 4096
-	// maxMapName is BPF_OBJ_NAME_LEN (linux/bpf.h) minus the terminating NUL.
-	maxMapName = 15
+	// maxMapNameLength is BPF_OBJ_NAME_LEN (linux/bpf.h) minus the terminating NUL.
+	maxMapNameLength = 15
 	// prefixLengthSize is the size in bytes of bpf_lpm_trie_key.prefixlen (linux/bpf.h).
 	prefixLengthSize = 4
 	// interfaceIndexSize is the size in bytes of an ifindex.
 	interfaceIndexSize = 4
 )
 
-// ipsetTypes lists the set types from which the agent can remove individual pod entries.
-var ipsetTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,port,ip", "hash:net,port"}
+// supportedIPSetTypes lists the set types from which the agent can remove the entries of individual pods.
+var supportedIPSetTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,port,ip", "hash:net,port"}
 
-func (f *checks) kernel(fldPath location, c Kernel) {
-	f.mode(fldPath.field("mode"), c.Mode)
-	f.between(fldPath.field("gracePeriod"), c.GracePeriod, time.Second, time.Hour)
-	if !isAbsolutePath(c.StateDir) || path.Clean(c.StateDir) == "/" {
-		f.failf(fldPath.field("stateDir"), "must be the absolute path of a directory such as /var/lib/unstale, got %s",
-			quote(c.StateDir))
+var windowsAbsolutePath = regexp.MustCompile(`^[A-Za-z]:[\\/]`)
+
+func validateKernel(kernel *Kernel, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateEnum(kernel.Mode, fldPath.Child("mode"), status.Enforce, status.Report),
+		validateGracePeriod(&kernel.GracePeriod, fldPath.Child("gracePeriod")),
+		validateRange(kernel.MaxRemovals, 1, maxKernelRemovals, fldPath.Child("maxRemovals")),
+		validateOptionalEnum(kernel.Conntrack.Mode, fldPath.Child("conntrack", "mode"), status.Enforce, status.Report),
+		validateOptionalEnum(kernel.Neighbors.Mode, fldPath.Child("neighbors", "mode"), status.Enforce, status.Report),
+		validateOptionalEnum(kernel.HNS.Mode, fldPath.Child("hns", "mode"), status.Enforce, status.Report),
+	)
+	if kernel.HNS.Enabled && kernel.HNS.ACLPrefix == "" {
+		allErrs = append(allErrs, field.Required(fldPath.Child("hns", "aclPrefix"), "an empty prefix would match every ACL"))
 	}
-	if e := c.RuntimeEndpoint; e != "" && !strings.HasPrefix(e, "unix:///") && !path.IsAbs(e) {
-		// Windows named pipes are not supported.
-		f.failf(fldPath.field("runtimeEndpoint"), "must be a socket such as unix:///run/containerd/containerd.sock, got %s",
-			quote(e))
+	if !isAbsolutePath(kernel.StateDir) || path.Clean(kernel.StateDir) == "/" {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("stateDir"), kernel.StateDir, "must be an absolute path other than /"))
 	}
-	for i, key := range c.PodIPAnnotations {
-		f.qualifiedKey(fldPath.field("podIPAnnotations").item(i), key)
+	if endpoint := kernel.RuntimeEndpoint; endpoint != "" && !strings.HasPrefix(endpoint, "unix:///") && !path.IsAbs(endpoint) {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("runtimeEndpoint"), endpoint, "must be a Unix socket, such as unix:///run/containerd/containerd.sock"))
 	}
-	f.inRange(fldPath.field("maxRemovals"), c.MaxRemovals, 1, maxKernelRemovals)
-	for i, set := range c.IPSets {
-		itemPath := fldPath.field("ipsets").item(i)
-		f.validateIPSet(itemPath, set)
-		f.validateTableWriter(itemPath, set.writer())
-		f.validateTableMode(itemPath, set.Mode, set.ReportOnlyReason())
+	for i, key := range kernel.PodIPAnnotations {
+		allErrs = append(allErrs, validateName(key, validation.IsQualifiedName, fldPath.Child("podIPAnnotations").Index(i))...)
 	}
-	for i, m := range c.BPFMaps {
-		itemPath := fldPath.field("bpfMaps").item(i)
-		f.validateBPFMap(itemPath, m)
-		f.validateTableWriter(itemPath, m.writer())
-		f.validateTableMode(itemPath, m.Mode, m.ReportOnlyReason())
+	for i := range kernel.IPSets {
+		allErrs = append(allErrs, validateIPSet(&kernel.IPSets[i], fldPath.Child("ipsets").Index(i))...)
 	}
-	f.validateTableMode(fldPath.field("conntrack"), c.Conntrack.Mode, "")
-	f.validateTableMode(fldPath.field("neighbors"), c.Neighbors.Mode, "")
-	f.validateTableMode(fldPath.field("hns"), c.HNS.Mode, "")
-	if c.HNS.Enabled && c.HNS.ACLPrefix == "" {
-		f.failf(fldPath.field("hns").field("aclPrefix"),
-			"must not be empty, which would match every ACL; use a prefix such as azure-acl- or set enabled: false")
+	for i := range kernel.BPFMaps {
+		allErrs = append(allErrs, validateBPFMap(&kernel.BPFMaps[i], fldPath.Child("bpfMaps").Index(i))...)
 	}
+	return allErrs
 }
-
-// validateTableMode validates the optional mode of a table.
-func (f *checks) validateTableMode(fldPath location, mode status.Mode, reportOnlyReason string) {
-	switch {
-	case mode == status.Enforce && reportOnlyReason != "":
-		f.failf(fldPath.field("mode"), "must not be Enforce, because the table is report-only: %s; see docs/concepts/kernel-tables.md", reportOnlyReason)
-	case mode != "":
-		f.mode(fldPath.field("mode"), mode)
-	}
-}
-
-// validateTableWriter validates the fields that describe a table's writer.
-func (f *checks) validateTableWriter(fldPath location, w scrub.Writer) {
-	if w.Behavior != "" {
-		oneOf(f, fldPath.field("writer"), w.Behavior, scrub.PerSandbox, scrub.Resyncing, scrub.Caching)
-	}
-	if w.Contents != "" {
-		oneOf(f, fldPath.field("contents"), w.Contents, scrub.ContentsPods, scrub.ContentsAllowedPods, scrub.ContentsCIDRs)
-	}
-	switch {
-	case w.Membership == "":
-	case w.Membership != scrub.AzureNPM:
-		f.failf(fldPath.field("membership"), "must be %s, got %s", scrub.AzureNPM, quote(string(w.Membership)))
-	case w.Behavior == scrub.PerSandbox:
-		f.failf(fldPath.field("membership"), "must not be set with writer PerSandbox, whose entries are never restored")
-	}
-}
-
-var windowsPath = regexp.MustCompile(`^[A-Za-z]:[\\/]`)
 
 // isAbsolutePath accepts both Linux and Windows paths, because a configuration may be validated on a different OS.
-func isAbsolutePath(file string) bool { return path.IsAbs(file) || windowsPath.MatchString(file) }
-
-func (f *checks) validateIPSet(fldPath location, c IPSet) {
-	match := fldPath.field("namePattern")
-	if f.required(match, c.NamePattern, "^azure-npm-") {
-		if _, err := regexp.Compile(c.NamePattern); err != nil {
-			f.failf(match, "must be a regular expression (RE2): %v", err)
-		}
-	}
-	if len(c.Types) == 0 {
-		f.failf(fldPath.field("types"), "is required: at least one of %s", strings.Join(ipsetTypes, " "))
-	}
-	for i, kind := range c.Types {
-		if !slices.Contains(ipsetTypes, kind) {
-			f.failf(fldPath.field("types").item(i), "must be one of %s, got %s", strings.Join(ipsetTypes, " "), quote(kind))
-		}
-	}
-	oneOf(f, fldPath.field("scope"), c.Scope, scrub.ScopeNode, scrub.ScopeCluster)
-	oneOf(f, fldPath.field("onSandboxLoss"), c.OnSandboxLoss, SandboxLossReport, SandboxLossScrub)
+func isAbsolutePath(file string) bool {
+	return path.IsAbs(file) || windowsAbsolutePath.MatchString(file)
 }
 
-func (f *checks) validateBPFMap(fldPath location, c BPFMap) {
-	pin := fldPath.field("pinPath")
-	if _, err := path.Match(c.PinPath, ""); err != nil {
-		f.failf(pin, "must be a path or a glob: %v in %s", err, quote(c.PinPath))
-	} else if !path.IsAbs(c.PinPath) {
-		f.failf(pin, "must be an absolute path such as /sys/fs/bpf/tc/globals/cilium_lxc, got %s", quote(c.PinPath))
+func validateIPSet(set *IPSet, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	if set.NamePattern == "" {
+		allErrs = append(allErrs, field.Required(fldPath.Child("namePattern"), ""))
+	} else if _, err := regexp.Compile(set.NamePattern); err != nil {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("namePattern"), set.NamePattern, err.Error()))
 	}
-	f.validateExpect(fldPath.field("expect"), c.Expect)
-	if len(c.IPFields) == 0 {
-		f.failf(fldPath.field("ipFields"), "is required: at least one, such as {offset: 0, size: 16}")
+	if len(set.Types) == 0 {
+		allErrs = append(allErrs, field.Required(fldPath.Child("types"), "must have at least one item, such as hash:ip"))
 	}
-	for i, address := range c.IPFields {
-		f.validateAddress(fldPath.field("ipFields").item(i), address, c.Expect.KeySize)
+	for i, setType := range set.Types {
+		allErrs = append(allErrs, validateEnum(setType, fldPath.Child("types").Index(i), supportedIPSetTypes...)...)
 	}
-	f.validatePrefixLength(fldPath.field("prefixLength"), c)
-	for i, condition := range c.KeepIf {
-		f.validateKeepBits(fldPath.field("keepIf").item(i), condition, c.Expect)
-	}
-	if c.OwnerInterface != nil {
-		f.validateOffset(fldPath.field("ownerInterface").field("offset"), c.OwnerInterface.Offset, interfaceIndexSize, "value",
-			c.Expect.ValueSize)
-	}
-	oneOf(f, fldPath.field("scope"), c.Scope, scrub.ScopeNode, scrub.ScopeCluster)
-	oneOf(f, fldPath.field("onSandboxLoss"), c.OnSandboxLoss, SandboxLossReport, SandboxLossScrub)
+	return slices.Concat(
+		allErrs,
+		validateWriter(set.writer(), fldPath),
+		validateEnum(set.Scope, fldPath.Child("scope"), scrub.ScopeNode, scrub.ScopeCluster),
+		validateEnum(set.OnSandboxLoss, fldPath.Child("onSandboxLoss"), SandboxLossReport, SandboxLossScrub),
+		validateTableMode(set.Mode, set.ReportOnlyReason(), fldPath.Child("mode")),
+	)
 }
 
-func (f *checks) validateExpect(fldPath location, c Expect) {
-	if c.Type != "" {
-		oneOf(f, fldPath.field("type"), c.Type, bpfmap.MapHash, bpfmap.MapLRUHash, bpfmap.MapLPMTrie)
+// validateWriter validates the writer, contents and membership fields of the table at fldPath.
+func validateWriter(writer scrub.Writer, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateOptionalEnum(writer.Behavior, fldPath.Child("writer"), scrub.PerSandbox, scrub.Resyncing, scrub.Caching),
+		validateOptionalEnum(writer.Contents, fldPath.Child("contents"), scrub.ContentsPods, scrub.ContentsAllowedPods, scrub.ContentsCIDRs),
+		validateOptionalEnum(writer.Membership, fldPath.Child("membership"), scrub.AzureNPM),
+	)
+	if writer.Membership != "" && writer.Behavior == scrub.PerSandbox {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("membership"), "must not be set with writer PerSandbox, whose entries are never restored"))
 	}
-	if c.KeySize < 0 {
-		f.failf(fldPath.field("keySize"), "must be a number of bytes, or 0 for any, got %d", c.KeySize)
-	}
-	if c.ValueSize < 0 {
-		f.failf(fldPath.field("valueSize"), "must be a number of bytes, or 0 for any, got %d", c.ValueSize)
-	}
-	if len(c.Name) > maxMapName {
-		f.failf(fldPath.field("name"), "must have at most %d characters (the kernel's limit), got %s",
-			maxMapName, quote(c.Name))
-	}
+	return allErrs
 }
 
-// validateOffset checks that size bytes at offset fit in a key or value of partSize bytes. A partSize of 0 is unknown.
-func (f *checks) validateOffset(fldPath location, offset, size int, part string, partSize int) {
-	switch {
-	case offset < 0:
-		f.failf(fldPath, "must not be negative, got %d", offset)
-	case partSize > 0 && offset > partSize-size:
-		f.failf(fldPath, "must keep the %d-byte field within the %d-byte %s, got %d", size, partSize, part, offset)
+// validateTableMode validates the optional mode of a table. It rejects Enforce if reportOnlyReason is set.
+func validateTableMode(mode status.Mode, reportOnlyReason string, fldPath *field.Path) field.ErrorList {
+	if mode == status.Enforce && reportOnlyReason != "" {
+		return field.ErrorList{field.Invalid(fldPath, mode, fmt.Sprintf("the table is report-only: %s; see docs/concepts/kernel-tables.md", reportOnlyReason))}
 	}
+	return validateOptionalEnum(mode, fldPath, status.Enforce, status.Report)
 }
 
-func (f *checks) validateAddress(fldPath location, c IPField, keySize int) {
-	if c.Size != 4 && c.Size != 16 {
-		f.failf(fldPath.field("size"), "must be 4 (IPv4) or 16, got %d", c.Size)
+func validateBPFMap(m *BPFMap, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	if _, err := path.Match(m.PinPath, ""); err != nil {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("pinPath"), m.PinPath, err.Error()))
+	} else if !path.IsAbs(m.PinPath) {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("pinPath"), m.PinPath, "must be an absolute path, such as /sys/fs/bpf/tc/globals/cilium_lxc"))
+	}
+	allErrs = append(allErrs, validateMapProperties(m.Expect, fldPath.Child("expect"))...)
+	if len(m.IPFields) == 0 {
+		allErrs = append(allErrs, field.Required(fldPath.Child("ipFields"), "must have at least one item, such as {offset: 0, size: 16}"))
+	}
+	for i, ipField := range m.IPFields {
+		allErrs = append(allErrs, validateIPField(ipField, m.Expect.KeySize, fldPath.Child("ipFields").Index(i))...)
+	}
+	allErrs = append(allErrs, validatePrefixLength(m, fldPath.Child("prefixLength"))...)
+	for i, keep := range m.KeepIf {
+		allErrs = append(allErrs, validateKeepBits(keep, m.Expect, fldPath.Child("keepIf").Index(i))...)
+	}
+	if m.OwnerInterface != nil {
+		allErrs = append(allErrs, validateOffset(m.OwnerInterface.Offset, interfaceIndexSize, m.Expect.ValueSize, fldPath.Child("ownerInterface", "offset"))...)
+	}
+	return slices.Concat(
+		allErrs,
+		validateWriter(m.writer(), fldPath),
+		validateEnum(m.Scope, fldPath.Child("scope"), scrub.ScopeNode, scrub.ScopeCluster),
+		validateEnum(m.OnSandboxLoss, fldPath.Child("onSandboxLoss"), SandboxLossReport, SandboxLossScrub),
+		validateTableMode(m.Mode, m.ReportOnlyReason(), fldPath.Child("mode")),
+	)
+}
+
+func validateMapProperties(props MapProperties, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateOptionalEnum(props.Type, fldPath.Child("type"), bpfmap.MapHash, bpfmap.MapLRUHash, bpfmap.MapLPMTrie),
+		validateNonNegative(props.KeySize, fldPath.Child("keySize")),
+		validateNonNegative(props.ValueSize, fldPath.Child("valueSize")),
+	)
+	if len(props.Name) > maxMapNameLength {
+		allErrs = append(allErrs, field.TooLong(fldPath.Child("name"), props.Name, maxMapNameLength))
+	}
+	return allErrs
+}
+
+// validateOffset checks that size bytes at offset fit in a map key or value of totalSize bytes. If totalSize is 0, it
+// is unknown, and only a negative offset is rejected.
+func validateOffset(offset, size, totalSize int, fldPath *field.Path) field.ErrorList {
+	if totalSize > 0 && offset > totalSize-size {
+		return field.ErrorList{field.Invalid(fldPath, offset, fmt.Sprintf("the %d-byte field at this offset does not fit in %d bytes", size, totalSize))}
+	}
+	return validateNonNegative(offset, fldPath)
+}
+
+func validateIPField(ip IPField, keySize int, fldPath *field.Path) field.ErrorList {
+	allErrs := validateEnum(ip.Role, fldPath.Child("role"), bpfmap.RoleOwner, bpfmap.RoleSource, bpfmap.RoleDestination)
+	if ip.Size != 4 && ip.Size != 16 {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("size"), ip.Size, "must be 4 or 16"))
 	} else {
-		f.validateOffset(fldPath.field("offset"), c.Offset, c.Size, "key", keySize)
+		allErrs = append(allErrs, validateOffset(ip.Offset, ip.Size, keySize, fldPath.Child("offset"))...)
 	}
-	oneOf(f, fldPath.field("role"), c.Role, bpfmap.RoleOwner, bpfmap.RoleSource, bpfmap.RoleDestination)
-	if c.Family == nil {
-		return
+	family, familyPath := ip.Family, fldPath.Child("family")
+	if family == nil {
+		return allErrs
 	}
-	family := fldPath.field("family")
-	f.validateOffset(family.field("offset"), c.Family.Offset, 1, "key", keySize)
-	if c.Size == 4 {
-		f.failf(family, "must not be set with size 4, which is always IPv4; remove it")
+	if ip.Size == 4 {
+		allErrs = append(allErrs, field.Forbidden(familyPath, "must not be set with size 4, which is always IPv4"))
 	}
-	if c.Family.Offset >= c.Offset && c.Family.Offset-c.Offset < c.Size {
-		f.failf(family.field("offset"), "must not overlap the address, got %d", c.Family.Offset)
+	allErrs = append(allErrs, validateOffset(family.Offset, 1, keySize, familyPath.Child("offset"))...)
+	if family.Offset >= ip.Offset && family.Offset-ip.Offset < ip.Size {
+		allErrs = append(allErrs, field.Invalid(familyPath.Child("offset"), family.Offset, "must not overlap the IP"))
 	}
-	if c.Family.IPv4 == c.Family.IPv6 {
-		f.failf(family, "must have different values for ipv4 and ipv6, got %d for both", c.Family.IPv4)
+	if family.IPv4 == family.IPv6 {
+		allErrs = append(allErrs, field.Invalid(familyPath.Child("ipv6"), family.IPv6, "must differ from ipv4"))
 	}
+	return allErrs
 }
 
-func (f *checks) validatePrefixLength(fldPath location, c BPFMap) {
-	isTrie := c.Expect.Type == bpfmap.MapLPMTrie
+// validatePrefixLength checks that m.PrefixLength is set only for an LPM trie, and is consistent with its key layout.
+func validatePrefixLength(m *BPFMap, fldPath *field.Path) field.ErrorList {
+	prefix, isTrie := m.PrefixLength, m.Expect.Type == bpfmap.MapLPMTrie
 	switch {
-	case isTrie && c.PrefixLength == nil:
-		f.failf(fldPath, "is required for an LPMTrie to distinguish hosts from CIDRs, such as {offset: 0, baseBits: 0}")
-	case !isTrie && c.PrefixLength != nil:
-		f.failf(fldPath, "must not be set unless expect.type is LPMTrie")
+	case prefix == nil && isTrie:
+		return field.ErrorList{field.Required(fldPath, "an LPMTrie needs it to distinguish single IPs from CIDRs")}
+	case prefix == nil:
+		return nil
+	case !isTrie:
+		return field.ErrorList{field.Forbidden(fldPath, "requires expect.type LPMTrie")}
 	}
-	if c.PrefixLength == nil {
-		return
+	var allErrs field.ErrorList
+	if prefix.Offset != 0 {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("offset"), prefix.Offset, "must be 0, because the key of an LPM trie starts with the prefix length"))
 	}
-	if c.PrefixLength.Offset != 0 {
-		f.failf(fldPath.field("offset"), "must be 0, because an LPM trie key starts with the prefix length, got %d", c.PrefixLength.Offset)
+	if prefix.BaseBits < 0 || prefix.BaseBits%8 != 0 {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("baseBits"), prefix.BaseBits, "must be a non-negative multiple of 8"))
 	}
-	base := fldPath.field("baseBits")
-	if c.PrefixLength.BaseBits < 0 || c.PrefixLength.BaseBits%8 != 0 {
-		f.failf(base, "must be a non-negative multiple of 8, such as 0 or 32, got %d", c.PrefixLength.BaseBits)
+	if len(m.IPFields) > 1 {
+		allErrs = append(allErrs, field.Forbidden(fldPath, "must not be set with more than one item in ipFields"))
 	}
-	if len(c.IPFields) > 1 {
-		f.failf(fldPath, "must not be set with multiple addresses, because host entries would be ambiguous")
-	}
-	if len(c.IPFields) == 1 && c.Expect.KeySize > 0 {
-		// A dual-stack field must have room for an IPv6 host entry.
-		bits, host := 8*(c.Expect.KeySize-prefixLengthSize), c.PrefixLength.BaseBits+8*c.IPFields[0].Size
-		if host > bits {
-			f.failf(base, "is too large: a host entry needs %d bits, but the key has only %d", host, bits)
+	if len(m.IPFields) == 1 && m.Expect.KeySize > 0 {
+		keyBits := 8 * (m.Expect.KeySize - prefixLengthSize)
+		if hostBits := prefix.BaseBits + 8*m.IPFields[0].Size; hostBits > keyBits {
+			allErrs = append(allErrs, field.Invalid(fldPath.Child("baseBits"), prefix.BaseBits, fmt.Sprintf("the prefix of a single IP would have %d bits, but the key has only %d", hostBits, keyBits)))
 		}
 	}
+	return allErrs
 }
 
-func (f *checks) validateKeepBits(fldPath location, c KeepBits, expect Expect) {
-	oneOf(f, fldPath.field("in"), c.In, bpfmap.InKey, bpfmap.InValue)
-	if !slices.Contains([]int{1, 2, 4, 8}, c.Size) {
-		f.failf(fldPath.field("size"), "must be 1, 2, 4 or 8 bytes, got %d", c.Size)
-		return
+func validateKeepBits(keep KeepBits, props MapProperties, fldPath *field.Path) field.ErrorList {
+	allErrs := validateEnum(keep.In, fldPath.Child("in"), bpfmap.InKey, bpfmap.InValue)
+	if !slices.Contains([]int{1, 2, 4, 8}, keep.Size) {
+		return append(allErrs, field.Invalid(fldPath.Child("size"), keep.Size, "must be 1, 2, 4 or 8"))
 	}
-	partSize := expect.ValueSize
-	if c.In == bpfmap.InKey {
-		partSize = expect.KeySize
+	totalSize := props.ValueSize
+	if keep.In == bpfmap.InKey {
+		totalSize = props.KeySize
 	}
-	f.validateOffset(fldPath.field("offset"), c.Offset, c.Size, string(c.In), partSize)
-	all := ^uint64(0) >> (64 - 8*c.Size)
-	mask := all
-	if c.Mask != nil {
-		mask = *c.Mask
-	}
-	switch {
+	allErrs = append(allErrs, validateOffset(keep.Offset, keep.Size, totalSize, fldPath.Child("offset"))...)
+	switch mask := keep.effectiveMask(); {
 	case mask == 0:
-		f.failf(fldPath.field("mask"), "must not be 0; omit it to compare all bits")
-	case mask&^all != 0:
-		f.failf(fldPath.field("mask"), "must fit into %d bytes, got %#x", c.Size, mask)
-	case c.Equals&^mask != 0:
-		f.failf(fldPath.field("equals"), "must have no bits outside the mask %#x, got %#x", mask, c.Equals)
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("mask"), mask, "must not be 0; omit it to compare all bits"))
+	case mask > maxUint(8*keep.Size):
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("mask"), fmt.Sprintf("%#x", mask), fmt.Sprintf("must fit in %d bytes", keep.Size)))
+	case keep.Equals&^mask != 0:
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("equals"), fmt.Sprintf("%#x", keep.Equals), fmt.Sprintf("must have no bits outside the mask %#x", mask)))
 	}
+	return allErrs
 }

@@ -1,103 +1,113 @@
 package config
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
-
-	"github.com/unstale/unstale/status/document"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
-func (f *checks) nodeRecovery(at location, c NodeRecovery) {
-	taint, prune := at.field("taint"), at.field("prune")
-	f.after(taint.field("after"), c.Taint.After)
-	oneOf(f, taint.field("confirm"), c.Taint.Confirm, ConfirmInfrastructure, ConfirmLabel)
-	for key, value := range c.Taint.NodeSelector {
-		inner := taint.field("nodeSelector").entry(key)
-		f.qualifiedKey(inner, key)
-		if len(validation.IsValidLabelValue(value)) > 0 {
-			f.failf(inner, "must be the value of a label, got %s", quote(value))
+func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateTaintPolicy(&recovery.Taint, fldPath.Child("taint")),
+		validatePrunePolicy(&recovery.Prune, fldPath.Child("prune")),
+	)
+	if taint, prune := recovery.Taint.After, recovery.Prune.After; taint != nil && prune != nil && prune.Duration <= taint.Duration {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("prune", "after"), prune, "must be longer than taint.after"))
+	}
+	seen := sets.New[string]()
+	for i := range recovery.Infrastructure {
+		source, itemPath := &recovery.Infrastructure[i], fldPath.Child("infrastructure").Index(i)
+		allErrs = append(allErrs, validateInfrastructureSource(source, itemPath)...)
+		if source.Name != "" && seen.Has(source.Name) {
+			allErrs = append(allErrs, field.Duplicate(itemPath.Child("name"), source.Name))
 		}
+		seen.Insert(source.Name)
 	}
-	pruneIsValid := f.after(prune.field("after"), c.Prune.After)
-	if pruneIsValid && c.Prune.After != nil && c.Taint.After != nil && *c.Prune.After <= *c.Taint.After {
-		f.failf(prune.field("after"), "must be longer than taint.after, %s, got %s", *c.Taint.After, *c.Prune.After)
-	}
-	if f.required(prune.field("label"), c.Prune.Label, RemovableLabel) {
-		f.qualifiedKey(prune.field("label"), c.Prune.Label)
-	}
-	if c.Prune.MinReadyEtcdMembers < 0 {
-		f.failf(prune.field("minReadyEtcdMembers"), "must not be negative, got %d", c.Prune.MinReadyEtcdMembers)
-	}
-	if c.Prune.MaxUnhealthy < 1 || c.Prune.MaxUnhealthy > 100 {
-		f.failf(prune.field("maxUnhealthy"), "must be from 1%% to 100%%, got %s", c.Prune.MaxUnhealthy)
-	}
-	f.between(prune.field("interval"), c.Prune.Interval, time.Second, 24*time.Hour)
-	if len(c.Prune.UnhealthyConditions) > 0 && c.Prune.After == nil {
-		f.failf(prune.field("after"), "is required with unhealthyConditions, such as 10m: without it no Node is deleted")
-	}
-	for i, one := range c.Prune.UnhealthyConditions {
-		inner := prune.field("unhealthyConditions").item(i)
-		if f.required(inner.field("type"), one.Type, "KernelDeadlock") {
-			f.qualifiedKey(inner.field("type"), one.Type)
-		}
-		oneOf(f, inner.field("status"), one.Status, corev1.ConditionTrue, corev1.ConditionFalse, corev1.ConditionUnknown)
-		if one.Type == string(corev1.NodeReady) && one.Status == corev1.ConditionUnknown {
-			f.failf(inner.field("status"), "must not be Unknown for Ready: what becomes of such Nodes is prune.after's to say")
-		}
-		if f.after(inner.field("after"), one.After) && one.After == nil {
-			f.failf(inner.field("after"), "is required, such as 30m")
-		}
-	}
-	first := map[string]int{}
-	for i, infrastructure := range c.Infrastructure {
-		inner := at.field("infrastructure").item(i)
-		f.infrastructure(inner, infrastructure)
-		if other, taken := first[infrastructure.Name]; taken && infrastructure.Name != "" {
-			f.failf(inner.field("name"), "must be unique, but %s is also the name of infrastructure[%d]",
-				quote(infrastructure.Name), other)
-			continue
-		}
-		first[infrastructure.Name] = i
-	}
+	return allErrs
 }
 
-// after wants whole seconds, the unit in which a Node's condition has its time.
-func (f *checks) after(at location, after *Duration) bool {
-	if after == nil {
-		return true
+func validateTaintPolicy(taint *TaintPolicy, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateConditionDuration(taint.After, fldPath.Child("after")),
+		validateEnum(taint.Confirm, fldPath.Child("confirm"), ConfirmInfrastructure, ConfirmLabel),
+	)
+	for _, key := range slices.Sorted(maps.Keys(taint.NodeSelector)) {
+		keyPath := fldPath.Child("nodeSelector").Key(key)
+		allErrs = append(allErrs, validateName(key, validation.IsQualifiedName, keyPath)...)
+		allErrs = append(allErrs, validateOptionalName(taint.NodeSelector[key], validation.IsValidLabelValue, keyPath)...)
 	}
-	switch d := time.Duration(*after); {
-	case d < time.Second:
-		f.failf(at, "must be at least 1s, got %s; leave it out to turn this off", *after)
-	case d%time.Second != 0:
-		f.failf(at, "must be whole seconds, such as 120s, got %s", *after)
-	default:
-		return true
-	}
-	return false
+	return allErrs
 }
 
-func (f *checks) infrastructure(at location, c Infrastructure) {
-	if f.required(at.field("name"), c.Name, "metal3") {
-		f.label(at.field("name"), c.Name)
+func validatePrunePolicy(prune *PrunePolicy, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateConditionDuration(prune.After, fldPath.Child("after")),
+		validateName(prune.Label, validation.IsQualifiedName, fldPath.Child("label")),
+		validateNonNegative(prune.MinReadyEtcdMembers, fldPath.Child("minReadyEtcdMembers")),
+		validateRange(prune.MaxUnhealthy, 1, 100, fldPath.Child("maxUnhealthy")),
+		validateInterval(prune.Interval, fldPath.Child("interval")),
+	)
+	if len(prune.UnhealthyConditions) > 0 && prune.After == nil {
+		allErrs = append(allErrs, field.Required(fldPath.Child("after"), "unhealthyConditions has no effect without it"))
 	}
-	f.resource(at.field("resource"), c.Resource)
-	f.namespace(at.field("namespace"), c.Namespace)
-	if c.Resource.Group == "karpenter.sh" && !c.DeletedWithNode {
-		f.failf(at.field("deletedWithNode"), "must be true: Karpenter keeps its objects until the Node goes")
+	for i, condition := range prune.UnhealthyConditions {
+		allErrs = append(allErrs, validateUnhealthyCondition(condition, fldPath.Child("unhealthyConditions").Index(i))...)
 	}
-	match := at.field("match")
-	if (c.Match.ProviderID == "") == (c.Match.Annotation == "") {
-		f.failf(match, "must be exactly one of providerID and annotation, such as {providerID: spec.providerID}")
+	return allErrs
+}
+
+func validateUnhealthyCondition(condition UnhealthyCondition, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateName(condition.Type, validation.IsQualifiedName, fldPath.Child("type")),
+		validateEnum(condition.Status, fldPath.Child("status"), corev1.ConditionTrue, corev1.ConditionFalse, corev1.ConditionUnknown),
+		validateConditionDuration(condition.After, fldPath.Child("after")),
+	)
+	if condition.Type == string(corev1.NodeReady) && condition.Status == corev1.ConditionUnknown {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("status"), "Ready=Unknown is covered by prune.after"))
 	}
-	if c.Match.ProviderID != "" {
-		if _, err := document.ParseFieldPath(c.Match.ProviderID); err != nil {
-			f.failf(match.field("providerID"), "%v", err)
-		}
+	if condition.After == nil {
+		allErrs = append(allErrs, field.Required(fldPath.Child("after"), ""))
 	}
-	if c.Match.Annotation != "" {
-		f.qualifiedKey(match.field("annotation"), c.Match.Annotation)
+	return allErrs
+}
+
+// validateConditionDuration checks that d is nil or a positive number of whole seconds. The timestamps of Node
+// conditions have no finer resolution.
+func validateConditionDuration(d *metav1.Duration, fldPath *field.Path) field.ErrorList {
+	switch {
+	case d == nil:
+		return nil
+	case d.Duration < time.Second:
+		return field.ErrorList{field.Invalid(fldPath, d, "must be at least 1s")}
+	case d.Duration%time.Second != 0:
+		return field.ErrorList{field.Invalid(fldPath, d, "must be a whole number of seconds")}
 	}
+	return nil
+}
+
+func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.Path) field.ErrorList {
+	match, matchPath := source.Match, fldPath.Child("match")
+	allErrs := slices.Concat(
+		validateName(source.Name, validation.IsDNS1123Label, fldPath.Child("name")),
+		validateResource(source.Resource, fldPath.Child("resource")),
+		validateOptionalName(source.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
+		validateOptionalFieldPath(match.ProviderID, matchPath.Child("providerID")),
+		validateOptionalName(match.Annotation, validation.IsQualifiedName, matchPath.Child("annotation")),
+	)
+	switch {
+	case match.ProviderID == "" && match.Annotation == "":
+		allErrs = append(allErrs, field.Required(matchPath, "must set providerID or annotation, such as {providerID: spec.providerID}"))
+	case match.ProviderID != "" && match.Annotation != "":
+		allErrs = append(allErrs, field.Forbidden(matchPath, "must not set both providerID and annotation"))
+	}
+	if source.Resource.Group == "karpenter.sh" && !source.DeletedWithNode {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("deletedWithNode"), false, "must be true, because Karpenter keeps its objects until the Node is deleted"))
+	}
+	return allErrs
 }

@@ -5,254 +5,239 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"k8s.io/apimachinery/pkg/labels"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 
+	"github.com/unstale/unstale/dataplane/conntrack"
+	"github.com/unstale/unstale/dataplane/hns"
+	"github.com/unstale/unstale/dataplane/neighbor"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// reservedNames are the targets that the configuration does not name, because there is one of each.
-var reservedNames = []string{"conntrack", "neighbors", "hns", "hnsOrphans", "nodeRecovery"}
-
-// maxDeletesPerSecond is more than an API server should be asked for.
+// maxDeletesPerSecond limits the load that one target can put on the API server.
 const maxDeletesPerSecond = 1000
 
-// A namedTarget is a target's name and where it is given.
+// reservedTargetNames holds the names of the built-in targets.
+var reservedTargetNames = sets.New(conntrack.TargetName, neighbor.TargetName, hns.ACLTargetName, hns.OrphanTargetName, noderecovery.Target)
+
+// namedTarget is the name of a target and the path of its name field.
 type namedTarget struct {
-	name string
-	at   location
+	name    string
+	fldPath *field.Path
 }
 
-// namedTargets are the targets that have names, of all kinds.
+// namedTargets returns the entry, object, ipset and BPF map targets of c.
 func (c *Config) namedTargets() []namedTarget {
 	var targets []namedTarget
-	add := func(list location, index int, name string) {
-		targets = append(targets, namedTarget{name: name, at: list.item(index)})
+	add := func(name string, listPath *field.Path, index int) {
+		targets = append(targets, namedTarget{name: name, fldPath: listPath.Index(index).Child("name")})
 	}
 	for i := range c.Entries {
-		add("entries", i, c.Entries[i].Name)
+		add(c.Entries[i].Name, field.NewPath("entries"), i)
 	}
 	for i := range c.Objects {
-		add("objects", i, c.Objects[i].Name)
+		add(c.Objects[i].Name, field.NewPath("objects"), i)
 	}
 	if c.Kernel != nil {
 		for i := range c.Kernel.IPSets {
-			add("kernel.ipsets", i, c.Kernel.IPSets[i].Name)
+			add(c.Kernel.IPSets[i].Name, field.NewPath("kernel", "ipsets"), i)
 		}
 		for i := range c.Kernel.BPFMaps {
-			add("kernel.bpfMaps", i, c.Kernel.BPFMaps[i].Name)
+			add(c.Kernel.BPFMaps[i].Name, field.NewPath("kernel", "bpfMaps"), i)
 		}
 	}
 	return targets
 }
 
-// TargetNames are the names of all targets, those of the presets too.
-func (c *Config) TargetNames() []string {
-	var names []string
-	for _, target := range c.namedTargets() {
-		names = append(names, target.name)
+// validateTargetNames checks that the target names are valid, and unique across all kinds of targets.
+func validateTargetNames(cfg *Config) field.ErrorList {
+	var allErrs field.ErrorList
+	seen := sets.New[string]()
+	for _, target := range cfg.namedTargets() {
+		switch {
+		case reservedTargetNames.Has(target.name):
+			allErrs = append(allErrs, field.Invalid(target.fldPath, target.name, "is reserved for a built-in target"))
+		case target.name != "" && seen.Has(target.name):
+			allErrs = append(allErrs, field.Duplicate(target.fldPath, target.name))
+		default:
+			allErrs = append(allErrs, validateName(target.name, validation.IsDNS1123Label, target.fldPath)...)
+		}
+		seen.Insert(target.name)
 	}
-	if c.NodeRecovery != nil {
-		names = append(names, noderecovery.Target)
-	}
-	return names
+	return allErrs
 }
 
-// targetNames checks the names of all targets together: one name, one target, whatever its kind.
-func (f *checks) targetNames(c *Config) {
-	first := map[string]location{}
-	for _, target := range c.namedTargets() {
-		at := target.at.field("name")
-		if !f.required(at, target.name, "my-target") {
-			continue
-		}
-		if slices.Contains(reservedNames, target.name) {
-			f.failf(at, "must not be %s, which is the name of a target that the agent has of its own",
-				quote(target.name))
-			continue
-		}
-		f.label(at, target.name)
-		if other, taken := first[target.name]; taken {
-			f.failf(at, "must be unique, but %s is also the name of %s", quote(target.name), other)
-			continue
-		}
-		first[target.name] = target.at
+func validateEntryTarget(target *EntryTarget, fldPath *field.Path) field.ErrorList {
+	allErrs := slices.Concat(
+		validateResource(target.Resource, fldPath.Child("resource")),
+		validateOptionalName(target.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
+		validateResourceNames(target.Names, fldPath.Child("names")),
+		validateEntryPaths(target.Paths, fldPath.Child("paths")),
+		validateLivenessSource(target.LivenessSource, fldPath.Child("livenessSource")),
+		validateGracePeriod(target.GracePeriod, fldPath.Child("gracePeriod")),
+		validateEnum(target.Mode, fldPath.Child("mode"), status.Enforce, status.Report),
+	)
+	if target.ClearOnStop && len(target.Paths) > 0 && strings.HasPrefix(target.Paths[0].Path, "metadata.") {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("clearOnStop"), "requires paths under status"))
 	}
+	return allErrs
 }
 
-func (f *checks) entries(at location, c EntryTarget) {
-	f.resource(at.field("resource"), c.Resource)
-	f.namespace(at.field("namespace"), c.Namespace)
-	first := map[string]int{}
-	for i, name := range c.Names {
-		inner := at.field("names").item(i)
-		f.objectName(inner, name)
-		if other, taken := first[name]; taken {
-			f.failf(inner, "repeats names[%d]; keep one", other)
-			continue
+func validateResourceNames(names []string, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	seen := sets.New[string]()
+	for i, name := range names {
+		allErrs = append(allErrs, validateName(name, validation.IsDNS1123Subdomain, fldPath.Index(i))...)
+		if seen.Has(name) {
+			allErrs = append(allErrs, field.Duplicate(fldPath.Index(i), name))
 		}
-		first[name] = i
+		seen.Insert(name)
 	}
-	f.entryPaths(at.field("paths"), c.Paths)
-	if len(c.Paths) > 0 && c.ClearOnStop && strings.HasPrefix(c.Paths[0].Path, "metadata.") {
-		f.failf(at.field("clearOnStop"), "takes paths below status only")
-	}
-	f.livenessSource(at.field("livenessSource"), c.LivenessSource)
-	if c.GracePeriod != nil {
-		f.between(at.field("gracePeriod"), *c.GracePeriod, time.Second, time.Hour)
-	}
-	f.mode(at.field("mode"), c.Mode)
+	return allErrs
 }
 
-func (f *checks) resource(at location, c Resource) {
-	if c.Group != "" {
-		f.objectName(at.field("group"), c.Group)
-	}
-	if f.required(at.field("version"), c.Version, "v1alpha1") {
-		f.label(at.field("version"), c.Version)
-	}
-	if f.required(at.field("resource"), c.Resource, "topologyawarepolicies") &&
-		len(validation.IsDNS1123Label(c.Resource)) > 0 {
-		f.failf(at.field("resource"),
-			"must be the plural, lower-case name of the resource, such as topologyawarepolicies, without a "+
-				"subresource; got %s", quote(c.Resource))
-	}
-}
-
-// entryItself is the NodeField of entries that are their node's name themselves, or have it in them.
-const entryItself = "."
-
-// entryPaths wants at least one path, all below status or all in the metadata, none the same as another or inside it:
-// two removals of one entry in one write would fail that write.
-func (f *checks) entryPaths(at location, paths []EntryPath) {
+// validateEntryPaths checks that there is at least one path, that each is valid, and that one patch can update all of
+// them.
+func validateEntryPaths(paths []EntryPath, fldPath *field.Path) field.ErrorList {
 	if len(paths) == 0 {
-		f.failf(at, "is required: at least one, such as {path: status.nodes}")
+		return field.ErrorList{field.Required(fldPath, "must have at least one item, such as {path: status.nodes}")}
 	}
-	parsed := make([]document.FieldPath, len(paths))
-	for i, c := range paths {
-		if c.NodeField != "" && c.NodeField != entryItself {
-			if _, err := document.ParseFieldPath(c.NodeField); err != nil {
-				f.failf(at.item(i).field("nodeField"), "%v", err)
-			}
+	var allErrs field.ErrorList
+	var validPaths []document.FieldPath
+	for i, item := range paths {
+		itemPath := fldPath.Index(i)
+		if path, err := parseEntryPath(item.Path, itemPath.Child("path")); err != nil {
+			allErrs = append(allErrs, err)
+		} else if conflict := findPathConflict(path, validPaths); conflict != "" {
+			allErrs = append(allErrs, field.Invalid(itemPath.Child("path"), item.Path, conflict))
+		} else {
+			validPaths = append(validPaths, path)
 		}
-		f.pattern(at.item(i).field("pattern"), c.Pattern)
-		inner := at.item(i).field("path")
-		path, err := document.ParseFieldPath(c.Path)
-		switch {
-		case err != nil:
-			f.failf(inner, "%v", err)
-			continue
-		case !(path[0] == "status" && len(path) > 1) && c.Path != "metadata.annotations" && c.Path != "metadata.labels":
-			f.failf(inner, "must lie below status, such as status.nodes, or be metadata.annotations or "+
-				"metadata.labels, got %s", quote(c.Path))
-			continue
+		if item.NodeField != nodeFieldSelf {
+			allErrs = append(allErrs, validateOptionalFieldPath(item.NodeField, itemPath.Child("nodeField"))...)
 		}
-		if clash := clashing(path, parsed[:i]); clash != "" {
-			f.failf(inner, "%s; keep one", clash)
-		} else if i > 0 && parsed[0] != nil && parsed[0][0] != path[0] {
-			f.failf(inner, "cannot be combined with %s, because the two are written apart; make a target for each",
-				parsed[0])
-		}
-		parsed[i] = path
+		allErrs = append(allErrs, validateNodeNamePattern(item.Pattern, itemPath.Child("pattern"))...)
 	}
+	return allErrs
 }
 
-// pattern wants a regular expression with one group.
-func (f *checks) pattern(at location, text string) {
+// parseEntryPath parses EntryPath.Path, and checks that entries may be removed from that part of a resource.
+func parseEntryPath(text string, fldPath *field.Path) (document.FieldPath, *field.Error) {
 	if text == "" {
-		return
+		return nil, field.Required(fldPath, "")
 	}
-	if pattern, err := regexp.Compile(text); err != nil {
-		f.failf(at, "must be a regular expression: %v", err)
-	} else if pattern.NumSubexp() != 1 {
-		f.failf(at,
-			`must have exactly one group, which finds the node's name, such as "^ready-on-(.+)$"; for others write (?:...)`)
+	path, err := document.ParseFieldPath(text)
+	if err != nil {
+		return nil, newFieldPathError(fldPath, err)
 	}
+	underStatus := len(path) > 1 && path[0] == "status"
+	if !underStatus && text != "metadata.annotations" && text != "metadata.labels" {
+		return nil, field.Invalid(fldPath, text, "must be metadata.annotations, metadata.labels, or a path under status")
+	}
+	return path, nil
 }
 
-// clashing says which of the other paths (nil is none) is the same as a path, or inside it, or around it.
-func clashing(path document.FieldPath, others []document.FieldPath) string {
-	for i, other := range others {
-		switch {
-		case other == nil:
-		case slices.Equal(path, other):
-			return fmt.Sprintf("repeats paths[%d]", i)
-		case isInside(path, other):
-			return fmt.Sprintf("lies inside paths[%d]", i)
-		case isInside(other, path):
-			return fmt.Sprintf("has paths[%d] inside it", i)
+// findPathConflict explains why path cannot be patched together with the other paths, or returns "" if it can.
+// Overlapping paths would remove an entry twice, which fails the patch.
+func findPathConflict(path document.FieldPath, others []document.FieldPath) string {
+	for _, other := range others {
+		if path[0] != other[0] {
+			return fmt.Sprintf("must be in a separate target from %s, because status and metadata are updated separately", other)
+		}
+		if n := min(len(path), len(other)); slices.Equal(path[:n], other[:n]) {
+			return fmt.Sprintf("must not overlap with %s", other)
 		}
 	}
 	return ""
 }
 
-// isInside says whether inner leads to something inside what outer leads to.
-func isInside(inner, outer document.FieldPath) bool {
-	return len(inner) > len(outer) && slices.Equal(inner[:len(outer)], outer)
+// validateNodeNamePattern checks that pattern is empty or a regular expression with one capture group.
+func validateNodeNamePattern(pattern string, fldPath *field.Path) field.ErrorList {
+	if pattern == "" {
+		return nil
+	}
+	re, err := regexp.Compile(pattern)
+	if err != nil {
+		return field.ErrorList{field.Invalid(fldPath, pattern, err.Error())}
+	}
+	if re.NumSubexp() != 1 {
+		return field.ErrorList{field.Invalid(fldPath, pattern, "must have exactly one capture group, for the node name; use (?:...) for other groups")}
+	}
+	return nil
 }
 
-func (f *checks) livenessSource(at location, c LivenessSource) {
-	if c.Node != nil && c.Pods != nil {
-		f.failf(at, "must be either node or pods, not both")
+func validateLivenessSource(source LivenessSource, fldPath *field.Path) field.ErrorList {
+	if source.Pods == nil {
+		return nil
 	}
-	if c.Pods != nil {
-		f.pods(at.field("pods"), *c.Pods)
+	var allErrs field.ErrorList
+	if source.Node != nil {
+		allErrs = append(allErrs, field.Forbidden(fldPath, "must not set both node and pods"))
 	}
+	podsPath := fldPath.Child("pods")
+	allErrs = append(allErrs, validateOptionalName(source.Pods.Namespace, validation.IsDNS1123Label, podsPath.Child("namespace"))...)
+	if strings.TrimSpace(source.Pods.LabelSelector) == "" {
+		allErrs = append(allErrs, field.Required(podsPath.Child("labelSelector"), "an empty selector would match every pod"))
+	}
+	return append(allErrs, validateLabelSelector(source.Pods.LabelSelector, podsPath.Child("labelSelector"))...)
 }
 
-func (f *checks) objects(at location, c ObjectTarget) {
-	f.resource(at.field("resource"), c.Resource)
-	if c.Resource.Group == "" && c.Resource.Resource == "nodes" {
-		f.failf(at.field("resource"), "must not be the Nodes themselves; only nodeRecovery deletes those")
+func validateLabelSelector(selector string, fldPath *field.Path) field.ErrorList {
+	if _, err := labels.Parse(selector); err != nil {
+		return field.ErrorList{field.Invalid(fldPath, selector, "must be a label selector such as app=web: "+err.Error())}
 	}
-	f.namespace(at.field("namespace"), c.Namespace)
-	f.nodeName(at.field("nodeName"), c.NodeName)
-	if _, err := labels.Parse(c.LabelSelector); err != nil {
-		f.failf(at.field("labelSelector"), "must be a label selector such as app=x, got %s: %v", quote(c.LabelSelector),
-			err)
-	}
-	f.livenessSource(at.field("livenessSource"), c.LivenessSource)
-	if c.GracePeriod != nil {
-		f.between(at.field("gracePeriod"), *c.GracePeriod, time.Second, time.Hour)
-	}
-	f.inRange(at.field("deletesPerSecond"), c.DeletesPerSecond, 1, maxDeletesPerSecond)
-	keepIf := at.field("keepIf")
-	if c.KeepIf.Annotation != "" {
-		f.qualifiedKey(keepIf.field("annotation"), c.KeepIf.Annotation)
-	} else if c.KeepIf.Value != "" {
-		f.failf(keepIf.field("annotation"), "is required with a value, such as example.com/keep")
-	}
-	f.mode(at.field("mode"), c.Mode)
+	return nil
 }
 
-func (f *checks) nodeName(at location, c NodeName) {
-	f.pattern(at.field("pattern"), c.Pattern)
-	given := 0
-	if c.Label != "" {
-		given++
-		f.qualifiedKey(at.field("label"), c.Label)
+func validateObjectTarget(target *ObjectTarget, fldPath *field.Path) field.ErrorList {
+	annotationPath := fldPath.Child("keepIf", "annotation")
+	allErrs := slices.Concat(
+		validateResource(target.Resource, fldPath.Child("resource")),
+		validateOptionalName(target.Namespace, validation.IsDNS1123Label, fldPath.Child("namespace")),
+		validateNodeNameSource(target.NodeName, fldPath.Child("nodeName")),
+		validateLabelSelector(target.LabelSelector, fldPath.Child("labelSelector")),
+		validateLivenessSource(target.LivenessSource, fldPath.Child("livenessSource")),
+		validateOptionalName(target.KeepIf.Annotation, validation.IsQualifiedName, annotationPath),
+		validateRange(target.DeletesPerSecond, 1, maxDeletesPerSecond, fldPath.Child("deletesPerSecond")),
+		validateGracePeriod(target.GracePeriod, fldPath.Child("gracePeriod")),
+		validateEnum(target.Mode, fldPath.Child("mode"), status.Enforce, status.Report),
+	)
+	if target.Resource.Group == "" && target.Resource.Resource == "nodes" {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("resource"), "only nodeRecovery may delete Nodes"))
 	}
-	if c.Name != nil {
-		given++
+	if target.KeepIf.Annotation == "" && target.KeepIf.Value != "" {
+		allErrs = append(allErrs, field.Required(annotationPath, "must be set together with value"))
 	}
-	if c.Field != "" {
-		given++
-		switch path, err := document.ParseFieldPath(c.Field); {
-		case err != nil:
-			f.failf(at.field("field"), "%v", err)
-		case !status.CanNameNode(path):
-			f.failf(at.field("field"),
-				"must be metadata.name, metadata.namespace, a label or annotation such as "+
-					"metadata.annotations[example.com/node], metadata.ownerReferences.Node, or lie outside of "+
-					"metadata; got %s", quote(c.Field))
+	return allErrs
+}
+
+func validateNodeNameSource(source NodeNameSource, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	numSources := 0
+	if source.Label != "" {
+		numSources++
+		allErrs = append(allErrs, validateName(source.Label, validation.IsQualifiedName, fldPath.Child("label"))...)
+	}
+	if source.Name != nil {
+		numSources++
+	}
+	if source.Field != "" {
+		numSources++
+		if path, err := document.ParseFieldPath(source.Field); err != nil {
+			allErrs = append(allErrs, newFieldPathError(fldPath.Child("field"), err))
+		} else if !status.CanNameNode(path) {
+			allErrs = append(allErrs, field.Invalid(fldPath.Child("field"), source.Field, "must be metadata.name, metadata.namespace, metadata.labels[KEY], metadata.annotations[KEY], metadata.ownerReferences.Node, or a path outside metadata"))
 		}
 	}
-	if given != 1 {
-		f.failf(at,
-			"must be exactly one of label, name and field, such as {label: example.com/node-name} or {name: {}}")
+	if numSources == 0 {
+		allErrs = append(allErrs, field.Required(fldPath, "must set one of label, name and field, such as {name: {}}"))
+	} else if numSources > 1 {
+		allErrs = append(allErrs, field.Forbidden(fldPath, "must set only one of label, name and field"))
 	}
+	return append(allErrs, validateNodeNamePattern(source.Pattern, fldPath.Child("pattern"))...)
 }

@@ -224,6 +224,6 @@ func (c *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime
 	if client != nil {
 		scrubRuntime = client
 	}
-	scrubber.Configure(targets, time.Duration(cfg.GracePeriod), cfg.MaxRemovals, scrubRuntime)
+	scrubber.Configure(targets, cfg.GracePeriod.Duration, cfg.MaxRemovals, scrubRuntime)
 	return client, nil
 }

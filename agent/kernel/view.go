@@ -36,7 +36,7 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	if err != nil {
 		return nil, err
 	}
-	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), gracePeriod: time.Duration(cfg.Kernel.GracePeriod)}
+	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), gracePeriod: cfg.Kernel.GracePeriod.Duration}
 	if v.journal, err = scrub.JournalDir(cfg.Kernel.StateDir).Load(); err != nil {
 		return nil, err
 	}

@@ -1,21 +1,22 @@
 package main
 
 import (
-	"encoding"
 	"maps"
 	"reflect"
 	"strings"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 )
 
-// A schema is a JSON schema.
+// schema is a JSON Schema (draft 7).
 type schema map[string]any
 
-// words are the values that types of strings may have.
-var words = map[reflect.Type][]string{
+// enumValues lists the valid values of the string types in the configuration.
+var enumValues = map[reflect.Type][]string{
 	reflect.TypeFor[status.Mode]():          {string(status.Enforce), string(status.Report)},
 	reflect.TypeFor[config.OnSandboxLoss](): {string(config.SandboxLossReport), string(config.SandboxLossScrub)},
 	reflect.TypeFor[config.Confirmation]():  {string(config.ConfirmInfrastructure), string(config.ConfirmLabel)},
@@ -25,8 +26,8 @@ var words = map[reflect.Type][]string{
 	reflect.TypeFor[scrub.Membership]():     {string(scrub.AzureNPM)},
 }
 
-// required are fields without which a value is surely wrong. The agent checks the rest.
-var required = map[reflect.Type][]string{
+// requiredFields lists the fields that Helm requires for each type. The agent performs the full validation.
+var requiredFields = map[reflect.Type][]string{
 	reflect.TypeFor[config.EntryTarget]():  {"name", "resource", "paths"},
 	reflect.TypeFor[config.ObjectTarget](): {"name", "resource", "nodeName"},
 	reflect.TypeFor[config.Resource]():     {"version", "resource"},
@@ -36,109 +37,140 @@ var required = map[reflect.Type][]string{
 	reflect.TypeFor[config.BPFMap]():       {"name", "pinPath", "scope"},
 }
 
-// forms are those of fields that the chart makes rights from: it must not give any for what agents refuse, least of all
-// for everything.
-var forms = map[reflect.Type]schema{
+// fieldOverrides replaces the schemas of fields from which the chart derives privileges. They are stricter than the Go
+// types, so that a value that the agent would reject cannot result in excessive privileges.
+var fieldOverrides = map[reflect.Type]schema{
+	// These fields are copied into RBAC rules, so they must not be wildcards or subresources.
 	reflect.TypeFor[config.Resource](): {
 		"group":    schema{"type": "string", "pattern": "^[a-z0-9.-]*$"},
 		"resource": schema{"type": "string", "pattern": "^[a-z0-9-]+$"},
 	},
-	// The chart gives agents this directory of the node, so it must not be all of it.
-	reflect.TypeFor[config.Kernel](): {"stateDir": schema{"type": "string", "pattern": `^(/+|[A-Za-z]:[/\\]+)[^/\\]`,
-		"not": schema{"pattern": `(^|[/\\])\.\.?([/\\]|$)`}}},
+	// stateDir is mounted from the host, so it must not be the root directory or contain "." or ".." segments.
+	reflect.TypeFor[config.Kernel](): {
+		"stateDir": schema{
+			"type":    "string",
+			"pattern": `^(/+|[A-Za-z]:[/\\]+)[^/\\]`,
+			"not":     schema{"pattern": `(^|[/\\])\.\.?([/\\]|$)`},
+		},
+	},
 }
 
-// valuesSchema is the schema of the chart's values: config is what the agents' configuration file takes.
+// valuesSchema returns the chart's values.schema.json.
 func valuesSchema() schema {
-	text, flag, object := schema{"type": "string"}, schema{"type": "boolean"}, schema{"type": "object"}
-	list := schema{"type": "array"}
-	podLabels := schema{"type": "object", "properties": schema{ // by these the chart finds its own pods
-		"app.kubernetes.io/name": false, "app.kubernetes.io/instance": false, "app.kubernetes.io/component": false}}
-	switched := func(more schema) schema {
-		fields := schema{"enabled": flag}
-		for name, field := range more {
-			fields[name] = field
-		}
-		return closed(fields)
-	}
-	file := schemaOf(reflect.TypeFor[config.Config]())
-	fields := file["properties"].(schema)
-	delete(fields, "apiVersion") // the chart's
-	delete(fields, "kind")
-	var names []string
-	for _, p := range config.Presets() {
-		names = append(names, p.Name)
-	}
-	fields["presets"] = schema{"type": "array", "uniqueItems": true, "items": schema{"enum": names}}
-	fields["activeAgents"] = schema{"type": "integer", "minimum": 1, "maximum": 10}
-	fields["maxRemovals"] = schema{"type": "integer", "minimum": 1, "maximum": status.MaxRemovalsLimit}
-	deleted := fields["objects"].(schema)["items"].(schema)["properties"].(schema)["resource"].(schema)
-	// only nodeRecovery deletes Nodes
-	deleted["not"] = schema{"properties": schema{"group": schema{"const": ""}, "resource": schema{"const": "nodes"}}}
-	all := closed(schema{
-		"nameOverride": text, "fullnameOverride": text,
-		"global": object, // Helm's own
-		"config": file,
-		"image": closed(schema{"repository": schema{"type": "string", "minLength": 1}, "tag": text, "digest": text,
-			"pullPolicy": schema{"enum": []string{"Always", "IfNotPresent", "Never"}}}),
-		"imagePullSecrets":  list,
-		"gossip":            closed(schema{"existingSecret": text}),
-		"admissionPolicies": switched(schema{"protectExistingNodes": schema{"enum": []string{"Auto", "Always", "Never"}}}),
-		"logLevel":          schema{"enum": []string{"debug", "info", "warn", "error"}},
-		"bpfAccess":         schema{"enum": []string{"Auto", "Never"}},
-		"flowControl":       switched(nil),
-		"windows":           switched(schema{"image": text}),
-		"resources":         object, "nodeSelector": object, "tolerations": list, "podAnnotations": object,
-		"podLabels": podLabels, "podSecurityContext": object,
-		"priorityClassName": text, "extraVolumes": list, "extraVolumeMounts": list,
-		"pruner":           closed(schema{"nodeLabels": schema{"type": "array", "minItems": 1, "items": text}}),
-		"podMonitor":       switched(schema{"labels": object, "interval": text}),
-		"prometheusRule":   switched(schema{"labels": object}),
-		"grafanaDashboard": switched(schema{"labels": object}),
+	var (
+		str     = schema{"type": "string"}
+		boolean = schema{"type": "boolean"}
+		object  = schema{"type": "object"}
+		array   = schema{"type": "array"}
+	)
+	values := strictObject(schema{
+		"nameOverride":     str,
+		"fullnameOverride": str,
+		"global":           object, // set by Helm if this is a subchart
+		"config":           configSchema(),
+		"image": strictObject(schema{
+			"repository": schema{"type": "string", "minLength": 1},
+			"tag":        str,
+			"digest":     str,
+			"pullPolicy": enumSchema("Always", "IfNotPresent", "Never"),
+		}),
+		"imagePullSecrets":  array,
+		"gossip":            strictObject(schema{"existingSecret": str}),
+		"admissionPolicies": strictObject(schema{"enabled": boolean, "protectExistingNodes": enumSchema("Auto", "Always", "Never")}),
+		"logLevel":          enumSchema("debug", "info", "warn", "error"),
+		"bpfAccess":         enumSchema("Auto", "Never"),
+		"flowControl":       strictObject(schema{"enabled": boolean}),
+		"windows":           strictObject(schema{"enabled": boolean, "image": str}),
+		"resources":         object,
+		"nodeSelector":      object,
+		"tolerations":       array,
+		"podAnnotations":    object,
+		// The chart's selector labels must not be overridden.
+		"podLabels": schema{"type": "object", "properties": schema{
+			"app.kubernetes.io/name":      false,
+			"app.kubernetes.io/instance":  false,
+			"app.kubernetes.io/component": false,
+		}},
+		"podSecurityContext": object,
+		"priorityClassName":  str,
+		"extraVolumes":       array,
+		"extraVolumeMounts":  array,
+		"pruner":             strictObject(schema{"nodeLabels": schema{"type": "array", "minItems": 1, "items": str}}),
+		"podMonitor":         strictObject(schema{"enabled": boolean, "labels": object, "interval": str}),
+		"prometheusRule":     strictObject(schema{"enabled": boolean, "labels": object}),
+		"grafanaDashboard":   strictObject(schema{"enabled": boolean, "labels": object}),
 	})
-	// A null takes the chart's own value away, and the templates look into these.
-	all["required"] = []string{"config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
-		"podSecurityContext", "podMonitor", "prometheusRule", "grafanaDashboard"}
-	all["$schema"] = "http://json-schema.org/draft-07/schema#"
-	return all
-}
-
-// closed is an object with these fields and no others.
-func closed(fields schema) schema {
-	return schema{"type": "object", "additionalProperties": false, "properties": fields}
-}
-
-// schemaOf is the schema of a type of the configuration.
-func schemaOf(t reflect.Type) schema {
-	if allowed := words[t]; allowed != nil {
-		return schema{"enum": allowed}
+	// The templates dereference these values. Requiring them keeps users from deleting them with null.
+	values["required"] = []string{
+		"config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
+		"podSecurityContext", "podMonitor", "prometheusRule", "grafanaDashboard",
 	}
-	if reflect.PointerTo(t).Implements(reflect.TypeFor[encoding.TextUnmarshaler]()) {
+	values["$schema"] = "http://json-schema.org/draft-07/schema#"
+	return values
+}
+
+// configSchema returns the schema of the chart's config value: a configuration file without apiVersion and kind, which
+// the chart adds.
+func configSchema() schema {
+	cfg := schemaForType(reflect.TypeFor[config.Config]())
+	properties := cfg["properties"].(schema)
+	delete(properties, "apiVersion")
+	delete(properties, "kind")
+
+	var presetNames []string
+	for _, preset := range config.Presets() {
+		presetNames = append(presetNames, preset.Name)
+	}
+	properties["presets"] = schema{"type": "array", "uniqueItems": true, "items": enumSchema(presetNames...)}
+	properties["activeAgents"] = schema{"type": "integer", "minimum": 1, "maximum": config.MaxActiveAgents}
+	properties["maxRemovals"] = schema{"type": "integer", "minimum": 1, "maximum": status.MaxRemovalsLimit}
+
+	// An object target for Nodes would allow every agent to delete them.
+	objectResource := properties["objects"].(schema)["items"].(schema)["properties"].(schema)["resource"].(schema)
+	objectResource["not"] = schema{"properties": schema{"group": schema{"const": ""}, "resource": schema{"const": "nodes"}}}
+	return cfg
+}
+
+// strictObject returns the schema of an object that allows only the given properties.
+func strictObject(properties schema) schema {
+	return schema{"type": "object", "additionalProperties": false, "properties": properties}
+}
+
+func enumSchema(values ...string) schema {
+	return schema{"enum": values}
+}
+
+// schemaForType returns the schema of a Go type that is used in the configuration.
+func schemaForType(t reflect.Type) schema {
+	if values, ok := enumValues[t]; ok {
+		return enumSchema(values...)
+	}
+	if t == reflect.TypeFor[metav1.Duration]() || t == reflect.TypeFor[config.Percent]() {
 		return schema{"type": "string"}
 	}
 	switch t.Kind() {
 	case reflect.Pointer:
-		return schemaOf(t.Elem())
+		return schemaForType(t.Elem())
 	case reflect.Slice:
-		return schema{"type": "array", "items": schemaOf(t.Elem())}
+		return schema{"type": "array", "items": schemaForType(t.Elem())}
 	case reflect.Map:
-		return schema{"type": "object", "additionalProperties": schemaOf(t.Elem())}
+		return schema{"type": "object", "additionalProperties": schemaForType(t.Elem())}
 	case reflect.Bool:
 		return schema{"type": "boolean"}
 	case reflect.String:
 		return schema{"type": "string"}
 	case reflect.Struct:
-		fields := schema{}
-		for i := range t.NumField() {
-			name, _, _ := strings.Cut(t.Field(i).Tag.Get("json"), ",")
-			fields[name] = schemaOf(t.Field(i).Type)
+		properties := schema{}
+		for f := range t.Fields() {
+			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+			properties[name] = schemaForType(f.Type)
 		}
-		maps.Copy(fields, forms[t])
-		s := closed(fields)
-		if names := required[t]; names != nil {
-			s["required"] = names
+		maps.Copy(properties, fieldOverrides[t])
+		object := strictObject(properties)
+		if required, ok := requiredFields[t]; ok {
+			object["required"] = required
 		}
-		return s
+		return object
 	}
 	return schema{"type": "integer"}
 }

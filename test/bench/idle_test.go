@@ -4,7 +4,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/unstale/unstale/agent/config"
 )
@@ -48,7 +47,7 @@ func TestAgentsConfigIsValid(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if time.Duration(c.SweepInterval) != idleInterval || time.Duration(c.GracePeriod) != idleGrace ||
+		if c.SweepInterval.Duration != idleInterval || c.GracePeriod.Duration != idleGrace ||
 			len(c.Entries[0].Names) != len(idlePolicies) {
 			t.Errorf("not what was asked for: %s", text)
 		}

@@ -98,7 +98,7 @@ entries:
   paths: [{path: "status..nodes"}]
 `)
 	for _, command := range [][]string{{"validate"}, {"plan", "--config"}, {"sweep", "--config"}} {
-		runCLI(t, append(command, invalid)...).expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: unknown field", "maxRemovals: ", "entries[1].name: ", "entries[1].paths[0].path: ")
+		runCLI(t, append(command, invalid)...).expect(t, exitUsage, "gracePeriod: ", "sweepIntervall: Forbidden: unknown field", "maxRemovals: ", "entries[1].name: ", "entries[1].paths[0].path: ")
 		runCLI(t, append(command, filepath.Join(t.TempDir(), "absent.yaml"))...).expect(t, exitUsage, "absent.yaml", "no such file")
 	}
 }

@@ -149,7 +149,7 @@ func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
 func (o *sweepOptions) printPlan(c *cluster, named bool) (*sweep.Plan, error) {
 	var included, deferred []status.Target
 	for _, target := range c.targets {
-		if !named && target.Mode == status.Enforce && target.GracePeriod > max(longGracePeriod, time.Duration(c.cfg.GracePeriod)) {
+		if !named && target.Mode == status.Enforce && target.GracePeriod > max(longGracePeriod, c.cfg.GracePeriod.Duration) {
 			deferred = append(deferred, target)
 		} else {
 			included = append(included, target)

@@ -1,7 +1,7 @@
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
-  mode: Off
+  mode: Disabled
   gracePeriod: 2h
   stateDir: var/lib
   runtimeEndpoint: tcp://127.0.0.1:1
@@ -9,7 +9,7 @@ kernel:
   maxRemovals: 0
   ipsets:
   - {}
-  - {name: npm, namePattern: "(", types: ["list:set"], excludeMaxElem: 4294967296, scope: nodes, onSandboxLoss: scrub, mode: Off}
+  - {name: npm, namePattern: "(", types: ["list:set"], excludeMaxElem: 4294967296, scope: nodes, onSandboxLoss: scrub, mode: Disabled}
   bpfMaps:
   - name: npm
     pinPath: sys/fs/bpf/x
@@ -51,6 +51,6 @@ kernel:
     ipFields: [{offset: 4, size: 4}, {offset: 8, size: 4}]
     prefixLength: {offset: 0, baseBits: 4}
     scope: Cluster
-  conntrack: {mode: Off}
-  neighbors: {mode: Off}
-  hns: {mode: Off, aclPrefix: ""}
+  conntrack: {mode: Disabled}
+  neighbors: {mode: Disabled}
+  hns: {mode: Disabled, aclPrefix: ""}

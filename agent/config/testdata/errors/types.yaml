@@ -12,7 +12,7 @@ gossip:
   keyFile: {path: /keys}
   peers: [1, ~, [a]]
 http:
-  debugAddress: 2026-08-01
+  debugAddress: 9810
   profiling: 1
 entries:
 - not a target
@@ -21,7 +21,7 @@ entries:
   paths: status.nodes
   livenessSource: {node: yes}
 - name: "a
-    name over several lines that goes on for longer than anybody needs to see it repeated"
+    multi-line name"
   resource: {group: config.nri, version: 1.5, resource: balloonspolicies}
   paths: {path: status.nodes}
   livenessSource: node

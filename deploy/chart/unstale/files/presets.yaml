@@ -491,7 +491,7 @@ kubescape:
 kured:
   entries:
   - clearOnStop: false
-    gracePeriod: 1h
+    gracePeriod: 1h0m0s
     livenessSource:
       node: {}
     mode: Enforce

@@ -24,7 +24,7 @@ objects:
 - name: fields
   resource: {group: a.example.com, version: v1, resource: things}
   nodeName: {field: spec..nodeName, pattern: "node-.*"}
-- name: misspelt
+- name: misspelled
   resource: {group: a.example.com, version: v1, resource: things}
   nodeName: {lable: example.com/node}
 - name: metadata

@@ -27,7 +27,7 @@ entries:
   livenessSource: {node: {}, pods: {labelSelector: app=x}}
   trusted: keep
   clearOnStop: Sometimes
-  mode: Off
+  mode: Disabled
 - name: conntrack
   resource: {version: v1, resource: pods/status}
   paths: [{path: status.names}]

@@ -1,0 +1,168 @@
+package config
+
+import (
+	"reflect"
+	"testing"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
+
+	"github.com/unstale/unstale/test/framework"
+)
+
+func TestFieldDefaultsNameExistingFields(t *testing.T) {
+	for typ, defaults := range fieldDefaults {
+		unknown := sets.KeySet(defaults)
+		for f := range typ.Fields() {
+			unknown.Delete(jsonName(f))
+		}
+		if len(unknown) > 0 {
+			t.Errorf("%s has defaults for unknown fields %v", typ, sets.List(unknown))
+		}
+	}
+}
+
+func TestTopLevelDefaults(t *testing.T) {
+	framework.Equal(t, mustParse(t, ""), &Config{
+		APIVersion:    "unstale.dev/v1alpha1",
+		Kind:          "AgentConfiguration",
+		SweepInterval: metav1.Duration{Duration: 5 * time.Minute},
+		GracePeriod:   metav1.Duration{Duration: time.Minute},
+		MaxStale:      50,
+		MaxRemovals:   50,
+		ActiveAgents:  5,
+		Report:        SweepReportReference{Name: "unstale"},
+		Gossip:        Gossip{Port: 7947},
+		HTTP:          HTTP{DebugAddress: "127.0.0.1:9810", MetricsAddress: "127.0.0.1:9811"},
+	})
+}
+
+func TestTargetDefaults(t *testing.T) {
+	cfg := mustParse(t, `
+entries:
+- name: with-node
+  resource: {version: v1, resource: things}
+  paths: [{path: status.nodes}]
+- name: with-pods
+  resource: {version: v1, resource: things}
+  paths: [{path: status.nodes}]
+  livenessSource: {pods: {labelSelector: app=x}}
+- name: null-node
+  resource: {version: v1, resource: things}
+  paths: [{path: status.nodes}]
+  livenessSource: {node: null, pods: {labelSelector: app=x}}
+  clearOnStop: true
+objects:
+- name: objects
+  resource: {version: v1, resource: things}
+  nodeName: {name: {}}
+`)
+	things := Resource{Version: "v1", Resource: "things"}
+	paths := []EntryPath{{Path: "status.nodes"}}
+	node := LivenessSource{Node: &struct{}{}}
+	pods := LivenessSource{Pods: &PodSelector{LabelSelector: "app=x"}}
+	framework.Equal(t, cfg.Entries, []EntryTarget{
+		{Name: "with-node", Resource: things, Paths: paths, LivenessSource: node, Mode: "Enforce"},
+		{Name: "with-pods", Resource: things, Paths: paths, LivenessSource: pods, Mode: "Enforce"},
+		{Name: "null-node", Resource: things, Paths: paths, LivenessSource: pods, ClearOnStop: true, Mode: "Enforce"},
+	})
+	framework.Equal(t, cfg.Objects, []ObjectTarget{{
+		Name:             "objects",
+		Resource:         things,
+		NodeName:         NodeNameSource{Name: &struct{}{}},
+		LivenessSource:   node,
+		DeletesPerSecond: 20,
+		Mode:             "Enforce",
+	}})
+}
+
+func TestKernelDefaults(t *testing.T) {
+	cfg := mustParse(t, `
+kernel:
+  ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node}]
+  bpfMaps: [{name: b, pinPath: /x, ipFields: [{size: 4}], scope: Node}]
+`)
+	framework.Equal(t, cfg.Kernel, &Kernel{
+		Mode:             "Report",
+		GracePeriod:      metav1.Duration{Duration: 10 * time.Second},
+		StateDir:         "/var/lib/unstale",
+		PodIPAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
+		MaxRemovals:      64,
+		IPSets:           []IPSet{{Name: "a", NamePattern: "x", Types: []string{"hash:ip"}, Scope: "Node", OnSandboxLoss: "Report"}},
+		BPFMaps:          []BPFMap{{Name: "b", PinPath: "/x", IPFields: []IPField{{Size: 4, Role: "Owner"}}, Scope: "Node", OnSandboxLoss: "Report"}},
+		Conntrack:        Conntrack{Enabled: true},
+		Neighbors:        Neighbors{Enabled: true},
+		HNS:              HNS{Enabled: true, ACLPrefix: "azure-acl-"},
+	})
+}
+
+func TestNodeRecoveryDefaults(t *testing.T) {
+	framework.Equal(t, mustParse(t, "nodeRecovery: {}").NodeRecovery, &NodeRecovery{
+		Taint: TaintPolicy{Confirm: "Infrastructure", NodeSelector: map[string]string{"unstale.dev/removable": "true"}},
+		Prune: PrunePolicy{
+			Label:               "unstale.dev/removable",
+			MinReadyEtcdMembers: 3,
+			MaxUnhealthy:        40,
+			Interval:            metav1.Duration{Duration: time.Minute},
+		},
+	})
+}
+
+// TestNodeSelectorDefault checks that only an explicit {} allows tainting every Node.
+func TestNodeSelectorDefault(t *testing.T) {
+	for body, want := range map[string]map[string]string{
+		"nodeRecovery: {taint: {nodeSelector: {}}}":          {},
+		"nodeRecovery: {taint: {nodeSelector: null}}":        {RemovableLabel: "true"},
+		"nodeRecovery: {taint: {nodeSelector: {a: null}}}":   {"a": ""},
+		"nodeRecovery: {prune: {label: example.com/opt-in}}": {"example.com/opt-in": "true"},
+	} {
+		if got := mustParse(t, body).NodeRecovery.Taint.NodeSelector; !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: nodeSelector = %#v, want %#v", body, got, want)
+		}
+	}
+	if mustParse(t, "nodeRecovery: {taint: {nodeSelector: {}}}").Hash() == mustParse(t, "nodeRecovery: {}").Hash() {
+		t.Error("an empty nodeSelector has the same hash as the default")
+	}
+}
+
+func TestNullEqualsOmittedField(t *testing.T) {
+	for withNulls, omitted := range map[string]string{
+		"mode:\ngracePeriod: ~\nmaxStale: null\npresets: null\nentries:":           "",
+		"report: null\ngossip: {port: null, service: null}":                        "",
+		"kernel: null\nnodeRecovery: null":                                         "",
+		"kernel: {mode: null, podIPAnnotations: null, hns: {aclPrefix: null}}":     "kernel: {}",
+		"nodeRecovery: {taint: {after: null}, prune: {minReadyEtcdMembers: null}}": "nodeRecovery: {}",
+		minimalEntryTarget + "  trusted:\n  gracePeriod:":                          minimalEntryTarget,
+	} {
+		framework.Equal(t, mustParse(t, withNulls), mustParse(t, omitted))
+	}
+}
+
+func TestInvalidZeroValueIsNotDefaulted(t *testing.T) {
+	for _, test := range []struct{ body, path string }{
+		{"maxRemovals: 0", "maxRemovals"},
+		{"gracePeriod: 0s", "gracePeriod"},
+		{"maxStale: 0%", "maxStale"},
+		{"gossip: {port: 0}", "gossip.port"},
+		{minimalEntryTarget + "  mode: ''", "entries[0].mode"},
+		{"kernel: {maxRemovals: 0}", "kernel.maxRemovals"},
+		{"kernel: {bpfMaps: [{name: a, pinPath: /x, scope: Node, ipFields: [{size: 4, role: ''}]}]}", "kernel.bpfMaps[0].ipFields[0].role"},
+		{"nodeRecovery: {prune: {maxUnhealthy: 0%}}", "nodeRecovery.prune.maxUnhealthy"},
+		{"nodeRecovery: {prune: {label: ''}, taint: {nodeSelector: {a: b}}}", "nodeRecovery.prune.label"},
+	} {
+		t.Run(test.path, func(t *testing.T) { assertSingleError(t, test.body, test.path+": ") })
+	}
+}
+
+func TestValidZeroValueIsNotDefaulted(t *testing.T) {
+	cfg := mustParse(t, `
+report: {name: ""}
+http: {debugAddress: ""}
+kernel: {podIPAnnotations: [], conntrack: {enabled: false}}
+`)
+	framework.Equal(t, cfg.Report.Name, "")
+	framework.Equal(t, cfg.HTTP.DebugAddress, "")
+	framework.Equal(t, len(cfg.Kernel.PodIPAnnotations), 0)
+	framework.Equal(t, cfg.Kernel.Conntrack.Enabled, false)
+}

@@ -1,2 +1,0 @@
-# only a comment
----

@@ -1,4 +1,0 @@
-mode: Report
-gracePeriod: 1m
----
-mode: Enforce

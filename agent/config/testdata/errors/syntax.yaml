@@ -1,3 +1,0 @@
-apiVersion: unstale.dev/v1alpha1
-kind: AgentConfiguration
-entries: [

@@ -1,0 +1,67 @@
+package config
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+
+	yamlv3 "go.yaml.in/yaml/v3"
+	"sigs.k8s.io/yaml"
+)
+
+// yaml11Bool matches the words that YAML 1.1, and therefore sigs.k8s.io/yaml, reads as booleans in addition to true and
+// false.
+var yaml11Bool = regexp.MustCompile(`^(?i:y|yes|n|no|on|off)$`)
+
+// yamlToJSON converts a single YAML document to JSON, and rejects duplicate keys.
+//
+// It checks the syntax tree first, because YAMLToJSONStrict ignores everything after the first document, and expands
+// aliases without limiting the size of the result.
+func yamlToJSON(data []byte) ([]byte, error) {
+	decoder := yamlv3.NewDecoder(bytes.NewReader(data))
+	var first, second yamlv3.Node
+	if err := decoder.Decode(&first); err != nil && !errors.Is(err, io.EOF) {
+		return nil, err
+	}
+	switch err := decoder.Decode(&second); {
+	case err == nil:
+		return nil, fmt.Errorf("line %d: the file must contain a single YAML document", second.Line)
+	case !errors.Is(err, io.EOF):
+		return nil, err
+	}
+	if err := checkYAMLNode(&first); err != nil {
+		return nil, err
+	}
+	return yaml.YAMLToJSONStrict(data)
+}
+
+// checkYAMLNode returns an error if node or one of its descendants uses an anchor, a tag, a merge key, or a key that is
+// not a string. Rejecting anchors also rules out aliases.
+func checkYAMLNode(node *yamlv3.Node) error {
+	switch {
+	case node.Anchor != "":
+		return fmt.Errorf("line %d: YAML anchors and aliases are not supported", node.Line)
+	case node.Style&yamlv3.TaggedStyle != 0:
+		return fmt.Errorf("line %d: YAML tags are not supported", node.Line)
+	case node.ShortTag() == "!!merge":
+		return fmt.Errorf("line %d: YAML merge keys are not supported", node.Line)
+	}
+	for i, child := range node.Content {
+		if err := checkYAMLNode(child); err != nil {
+			return err
+		}
+		// The conversion to JSON would silently turn a label key such as "on" into "true".
+		if isKey := node.Kind == yamlv3.MappingNode && i%2 == 0; isKey && !isYAMLString(child) {
+			return fmt.Errorf("line %d: keys must be strings; quote keys that look like numbers or booleans", child.Line)
+		}
+	}
+	return nil
+}
+
+// isYAMLString reports whether node is a string in both YAML 1.1 and YAML 1.2.
+func isYAMLString(node *yamlv3.Node) bool {
+	unquoted := node.Style == 0
+	return node.ShortTag() == "!!str" && (!unquoted || !yaml11Bool.MatchString(node.Value))
+}
