@@ -56,7 +56,7 @@ func TestReload(t *testing.T) {
 		}
 		for range 2 { // the second poll must have no effect
 			if next := r.poll(current); next != nil {
-				current, events = next, append(events, "applied "+next.GracePeriod.String())
+				current, events = next, append(events, "applied "+next.GracePeriod.Duration.String())
 			}
 		}
 		if got := strings.Join(events, ", "); got != step.want {

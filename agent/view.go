@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
@@ -40,7 +41,7 @@ func (a *Agent) status() server.Status {
 		Version:    a.opts.Version,
 		Role:       a.opts.Role.String(),
 		StartTime:  a.started.UTC(),
-		Uptime:     config.Duration(time.Since(a.started).Round(time.Second)),
+		Uptime:     metav1.Duration{Duration: time.Since(a.started).Round(time.Second)},
 		Config:     cfg.Hash().String(),
 		Generation: cfg.generation,
 		Mode:       cfg.EffectiveMode(runtime.GOOS),
@@ -113,7 +114,7 @@ func (a *Agent) targets() []server.Target {
 	}
 	for _, t := range cfg.targets {
 		targets = append(targets, server.Target{
-			Target: t.Name, Kind: t.Kind(), Mode: t.Mode, GracePeriod: config.Duration(t.GracePeriod), Key: election.Key(t.Resource, types.NamespacedName{}),
+			Target: t.Name, Kind: t.Kind(), Mode: t.Mode, GracePeriod: metav1.Duration{Duration: t.GracePeriod}, Key: election.Key(t.Resource, types.NamespacedName{}),
 		})
 	}
 	if cfg.NodeRecovery != nil {
@@ -126,7 +127,7 @@ func (a *Agent) targets() []server.Target {
 				mode = status.Enforce
 			}
 			owners[t.Name] = []string{a.opts.Node}
-			targets = append(targets, server.Target{Target: t.Name, Kind: kernel.Kind, Mode: mode, GracePeriod: config.Duration(cfg.Kernel.GracePeriod.Duration)})
+			targets = append(targets, server.Target{Target: t.Name, Kind: kernel.Kind, Mode: mode, GracePeriod: cfg.Kernel.GracePeriod})
 		}
 	}
 

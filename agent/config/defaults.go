@@ -11,9 +11,9 @@ import (
 // RemovableLabel is the default key of the label that opts a Node in to recovery. Its value must be "true".
 const RemovableLabel = "unstale.dev/removable"
 
-// PodIPAnnotations is the default for Kernel.PodIPAnnotations. Calico and the Amazon VPC CNI set these annotations
-// before the IPs appear in the pod's status.
-var PodIPAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"}
+// DefaultPodIPAnnotations is the default for Kernel.PodIPAnnotations. Calico and the Amazon VPC CNI set these
+// annotations before the IPs appear in the pod's status.
+var DefaultPodIPAnnotations = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"}
 
 // fieldDefaults holds the defaults of each struct type, by JSON field name. As for custom resources, they replace
 // fields that are absent or null before the document is decoded. An explicit zero value is kept, so that an empty mode
@@ -37,7 +37,7 @@ var fieldDefaults = map[reflect.Type]map[string]any{
 		"mode":             status.Report,
 		"gracePeriod":      "10s",
 		"stateDir":         "/var/lib/unstale",
-		"podIPAnnotations": PodIPAnnotations,
+		"podIPAnnotations": DefaultPodIPAnnotations,
 		"maxRemovals":      64,
 	},
 	reflect.TypeFor[IPSet]():     {"onSandboxLoss": SandboxLossReport},

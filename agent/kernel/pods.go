@@ -184,7 +184,7 @@ func (c *podClient) trimPod(object any) (any, error) {
 const mirrorPodGracePeriod = 2 * time.Minute
 
 // convertPod extracts the fields that determine IP ownership. annotations are the keys of the annotations that hold pod
-// IPs. CNI plugins set the default ones (config.PodIPAnnotations) before the kubelet reports the same IP in the status, so
+// IPs. CNI plugins set the default ones (config.DefaultPodIPAnnotations) before the kubelet reports the same IP in the status, so
 // those are ignored once the sandbox is ready and the status has an IP.
 func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
 	pod := podip.Pod{
@@ -216,7 +216,7 @@ func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
 	if ready && len(pod.IPs) > 0 {
 		// Prefer the status, because the pod's creator can put any IP in an annotation.
 		annotations = slices.DeleteFunc(slices.Clone(annotations), func(key string) bool {
-			return slices.Contains(config.PodIPAnnotations, key)
+			return slices.Contains(config.DefaultPodIPAnnotations, key)
 		})
 	}
 	pod.AnnotatedIPs = parseAnnotatedIPs(p.Annotations, annotations)

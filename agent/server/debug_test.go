@@ -46,7 +46,7 @@ func newSampleView(t *testing.T) *View {
 	v.Status = func() Status {
 		return Status{
 			Version: "v1.2.3", Role: "agent", StartTime: now.Add(-90 * time.Minute).UTC(),
-			Uptime: config.Duration(90 * time.Minute), Config: "0123456789ab", Generation: 2,
+			Uptime: metav1.Duration{Duration: 90 * time.Minute}, Config: "0123456789ab", Generation: 2,
 			Mode: status.Enforce, Ready: true, Eligible: true, Members: 3, OwnedResources: 1,
 			Conditions: []Condition{{Name: "started", OK: true}},
 		}
@@ -88,13 +88,13 @@ func newSampleView(t *testing.T) *View {
 	v.Targets = func() []Target {
 		var targets []Target
 		for _, o := range v.Owners() {
-			t := Target{Target: o.Target, Kind: "entries", Mode: status.Enforce, GracePeriod: config.Duration(time.Minute),
+			t := Target{Target: o.Target, Kind: "entries", Mode: status.Enforce, GracePeriod: metav1.Duration{Duration: time.Minute},
 				Key: o.Key, Owners: strings.Fields(o.Owner)}
 			switch o.Target {
 			case "nri":
 				t.SetResults("n1", &controller.TargetStatus{Report: entriesReport, Time: now}, nil)
 			case noderecovery.Target:
-				t.Kind, t.Mode, t.GracePeriod = noderecovery.Kind, status.Report, 0
+				t.Kind, t.Mode, t.GracePeriod = noderecovery.Kind, status.Report, metav1.Duration{}
 				t.SetResults("n1", &controller.TargetStatus{Report: recoveryReport, Time: now}, nil)
 			default:
 				t.SetResults("n1", nil, reported)

@@ -37,10 +37,11 @@ var assetTypes = map[string]string{
 // pageTemplate parses the template on first use, because most agents and all CLI commands never render the page.
 var pageTemplate = sync.OnceValue(func() *template.Template {
 	return template.Must(template.New("page.html").Funcs(template.FuncMap{
-		"reasonsURL":   func() string { return reasonsURL },
-		"anchor":       func(reason any) string { return strings.ToLower(fmt.Sprint(reason)) },
-		"stateClass":   stateClass,
-		"verdictClass": verdictClass,
+		"reasonsURL":     func() string { return reasonsURL },
+		"anchor":         func(reason any) string { return strings.ToLower(fmt.Sprint(reason)) },
+		"formatDuration": formatDuration,
+		"stateClass":     stateClass,
+		"verdictClass":   verdictClass,
 	}).ParseFS(assets, "assets/page.html"))
 })
 

@@ -57,7 +57,7 @@ func newPage(v *View, search string, now time.Time) *page {
 	term := searchTerm(strings.ToLower(p.Search))
 	targets, decisions := v.Targets(), v.Decisions.Find(Query{Limit: maxDecisions})
 
-	p.Uptime = formatDuration(time.Duration(p.Status.Uptime))
+	p.Uptime = formatDuration(p.Status.Uptime.Duration)
 	p.Summary = summarize(&p.Status, targets)
 	p.addTargets(targets, decisions, term, now)
 	p.Members = newMemberSection(v.Members(), term, now)

@@ -127,7 +127,7 @@ func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Ti
 	shown := truncate(selected, term.rowLimit(maxFindingRows))
 	group := findingGroup{Target: t.Target, Reasons: sortByCount(reasons), Rows: truncated[findingRow]{More: shown.More}}
 	for _, m := range shown.Items {
-		row := newFindingRow(m.finding, time.Duration(t.GracePeriod), time.Time{}, now)
+		row := newFindingRow(m.finding, t.GracePeriod.Duration, time.Time{}, now)
 		row.Resource = qualifiedName(m.resource.Namespace, m.resource.Name)
 		row.ReportOnly = t.Mode == status.Report && isAction(row.Verdict)
 		group.Rows.Items = append(group.Rows.Items, row)
@@ -153,7 +153,7 @@ func newRemovedRows(t *Target, decisions []DecisionRecord, term searchTerm, now 
 	var rows []findingRow
 	for i := 0; i < len(decisions) && len(rows) < maxRemovedRows; i++ {
 		if d := &decisions[i]; d.Target == t.Target && d.Removed && term.matches(d.Key, d.Target, string(d.Reason)) {
-			row := newFindingRow(&d.Finding, time.Duration(t.GracePeriod), d.Time, now)
+			row := newFindingRow(&d.Finding, t.GracePeriod.Duration, d.Time, now)
 			row.Resource = qualifiedName(d.Namespace, d.Name)
 			rows = append(rows, row)
 		}

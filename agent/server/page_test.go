@@ -13,9 +13,9 @@ import (
 	"time"
 
 	"golang.org/x/net/html"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status"
@@ -30,7 +30,7 @@ func nodeName(i int) string {
 // newLargeView returns the view of node 0 in a cluster with the given number of members. The agent owns a target with
 // the given number of entries, a failing target and a kernel table. Other agents own 19 more targets.
 func newLargeView(members, entries int) *View {
-	now, self, minute := time.Now(), nodeName(0), config.Duration(time.Minute)
+	now, self, minute := time.Now(), nodeName(0), metav1.Duration{Duration: time.Minute}
 	targets := []Target{{
 		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, GracePeriod: minute,
 		Key: "config.nri/topologyawarepolicies", Owners: []string{self},
@@ -57,7 +57,7 @@ func newLargeView(members, entries int) *View {
 	v.Targets = func() []Target { return targets }
 	v.Status = func() Status {
 		return Status{
-			Version: "v0.9.1", Role: "agent", Uptime: config.Duration(50 * time.Hour), Config: "0123456789ab",
+			Version: "v0.9.1", Role: "agent", Uptime: metav1.Duration{Duration: 50 * time.Hour}, Config: "0123456789ab",
 			Mode: status.Enforce, Ready: true, Eligible: true, Active: true, Members: members, OwnedResources: 2,
 			Conditions: []Condition{
 				{Name: "started", OK: true},

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
@@ -26,7 +26,7 @@ type Status struct {
 	Version        string          `json:"version"`        // version of the binary
 	Role           string          `json:"role"`           // `agent` or `pruner`
 	StartTime      time.Time       `json:"startTime"`      // start time of the process
-	Uptime         config.Duration `json:"uptime"`         // time since the process started
+	Uptime         metav1.Duration `json:"uptime"`         // time since the process started
 	Config         string          `json:"config"`         // hash of the configuration in use
 	Generation     int64           `json:"generation"`     // number of configurations that this process has applied
 	Mode           status.Mode     `json:"mode"`           // `Enforce` if the top-level mode or any kernel table is enforced, otherwise `Report`
@@ -94,19 +94,19 @@ type Owner struct {
 
 // Target describes a configured target and its last sweep. The results of other owners come from the SweepReport.
 type Target struct {
-	Target      string          `json:"target"`                // name of the target
-	Kind        string          `json:"kind"`                  // `entries`, `objects`, `kernel` or `nodeRecovery`
-	Mode        status.Mode     `json:"mode"`                  // `Enforce` if stale entries are removed, otherwise `Report`
-	GracePeriod config.Duration `json:"gracePeriod,omitempty"` // grace period, if the target has one
-	Key         string          `json:"key"`                   // GROUP/RESOURCE; empty for kernel tables, which have no election
-	Owners      []string        `json:"owners"`                // nodes whose agents own the target's resources
-	State       string          `json:"state"`                 // outcome of the last sweep; empty before the first one
-	Message     string          `json:"message"`               // details of the state
-	LastSweep   time.Time       `json:"lastSweep,omitzero"`    // time of the last sweep, if any
-	Entries     int             `json:"entries"`               // number of entries
-	Removed     int64           `json:"removed"`               // total removals by all agents, from the SweepReport
-	Stale       int             `json:"stale"`                 // number of stale entries
-	StaleNames  []string        `json:"staleNames,omitempty"`  // some of the stale names that other owners reported
+	Target      string          `json:"target"`               // name of the target
+	Kind        string          `json:"kind"`                 // `entries`, `objects`, `kernel` or `nodeRecovery`
+	Mode        status.Mode     `json:"mode"`                 // `Enforce` if stale entries are removed, otherwise `Report`
+	GracePeriod metav1.Duration `json:"gracePeriod,omitzero"` // grace period, if the target has one
+	Key         string          `json:"key"`                  // GROUP/RESOURCE; empty for kernel tables, which have no election
+	Owners      []string        `json:"owners"`               // nodes whose agents own the target's resources
+	State       string          `json:"state"`                // outcome of the last sweep; empty before the first one
+	Message     string          `json:"message"`              // details of the state
+	LastSweep   time.Time       `json:"lastSweep,omitzero"`   // time of the last sweep, if any
+	Entries     int             `json:"entries"`              // number of entries
+	Removed     int64           `json:"removed"`              // total removals by all agents, from the SweepReport
+	Stale       int             `json:"stale"`                // number of stale entries
+	StaleNames  []string        `json:"staleNames,omitempty"` // some of the stale names that other owners reported
 	// Resources lists this agent's findings that match the query. Live entries are only counted.
 	Resources []status.ResourceReport `json:"resources"`
 

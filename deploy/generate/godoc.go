@@ -175,7 +175,7 @@ func (types goTypes) describeType(pkg string, expr ast.Expr) (markdown, structNa
 		return "timestamp", ""
 	case "metav1.Condition":
 		return "[Condition](https://pkg.go.dev/k8s.io/apimachinery/pkg/apis/meta/v1#Condition)", ""
-	case "config.Duration", "metav1.Duration":
+	case "metav1.Duration":
 		return "duration", ""
 	case "config.Percent":
 		return "percentage", ""

@@ -5,7 +5,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -37,7 +36,7 @@ Without an argument, list all reasons and states.`,
 			if len(list.Items) > 0 {
 				return printer.Print(cmd.OutOrStdout(), output, list)
 			}
-			if nearest := config.Nearest(args[0], verdict.HelpNames()); nearest != "" {
+			if nearest := suggestName(args[0], verdict.HelpNames()); nearest != "" {
 				return usageErrorf("unknown reason or state %.100q; did you mean %s?", args[0], nearest)
 			}
 			return usageErrorf("unknown reason or state %.100q; omit the argument to list all of them", args[0])

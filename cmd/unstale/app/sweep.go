@@ -166,7 +166,7 @@ func (o *sweepOptions) printPlan(c *cluster, named bool) (*sweep.Plan, error) {
 			if report.State.Failed() {
 				state = string(report.State)
 			}
-			description := fmt.Sprintf("Skipped %s (%s), because its grace period is %s. To sweep it", report.Target, state, config.Duration(deferred[i].GracePeriod))
+			description := fmt.Sprintf("Skipped %s (%s), because its grace period is %s. To sweep it", report.Target, state, deferred[i].GracePeriod)
 			hints = append(hints, c.newHint(description, "sweep", report.Target))
 		}
 	}

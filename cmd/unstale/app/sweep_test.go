@@ -148,7 +148,7 @@ func TestSweepSkipsLongGracePeriod(t *testing.T) {
 	crd := f.installWidgets()
 	f.applyWidget(crd, "shared", "status: {nodes: {gone-d: 1}}")
 	f.configure("entries:\n" + f.policyTarget("trusted: true") + "\n" + widgetTarget(crd, "lock", "paths: [{path: status.nodes}], gracePeriod: 1h"))
-	f.sweep().expect(t, exitOK, "Skipped lock (1 stale item), because its grace period is 1h", "unstale sweep lock --config=", "Removed 3 of 3").expectAbsent(t, "gone-d")
+	f.sweep().expect(t, exitOK, "Skipped lock (1 stale item), because its grace period is 1h0m0s", "unstale sweep lock --config=", "Removed 3 of 3").expectAbsent(t, "gone-d")
 	f.expectKeys(liveKeys)
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), []string{"gone-d"})
 	f.run("sweep", "lock", "--dry-run").expect(t, exitOK, "gone-d").expectAbsent(t, "Skipped")

@@ -95,7 +95,7 @@ func (a *apiResources) resolve(name string, alternatives []string) (kube.APIReso
 		alternatives = append(alternatives, r.Resource)
 	}
 	suggestion := ""
-	if nearest := config.Nearest(name, alternatives); nearest != "" {
+	if nearest := suggestName(name, alternatives); nearest != "" {
 		suggestion = "; did you mean " + nearest + "?"
 	}
 	return kube.APIResource{}, usageErrorf("%s is not a preset, a target or a resource of this cluster%s", printer.Quote(name), suggestion)

@@ -1,15 +1,17 @@
-package config
+package app
 
 import "strings"
 
-// Nearest returns the known name that a misspelt one probably stands for; empty when none is close. A third of the
-// letters may be wrong, which takes two swapped letters in the format's shortest names and does not turn one field into
-// another.
-func Nearest(name string, known []string) string {
-	best, bestDistance := "", len(name)/3+1
-	if len(name) > 60 {
+// maxSuggestionInput limits the length, in bytes, of a name for which edit distances are computed.
+const maxSuggestionInput = 60
+
+// suggestName returns the known name that is closest to name, ignoring case. It returns "" if even the closest one
+// differs in more than a third of the characters.
+func suggestName(name string, known []string) string {
+	if len(name) > maxSuggestionInput {
 		return ""
 	}
+	best, bestDistance := "", len(name)/3+1
 	for _, candidate := range known {
 		distance := editDistance(strings.ToLower(name), strings.ToLower(candidate))
 		if distance < bestDistance {
@@ -19,10 +21,10 @@ func Nearest(name string, known []string) string {
 	return best
 }
 
-// editDistance is how many letters must be inserted, deleted, replaced, or swapped with their neighbour to turn a into
-// b (the "optimal string alignment" distance).
+// editDistance returns the optimal string alignment distance: the number of insertions, deletions, substitutions and
+// swaps of adjacent characters that turn a into b.
 func editDistance(a, b string) int {
-	// Row i, column j: the distance between a[:i] and b[:j]. Three rows are enough.
+	// Column j of row i holds the distance between a[:i] and b[:j]. Each row depends only on the previous two.
 	var beforeLast []int
 	last := make([]int, len(b)+1)
 	for j := range last {
