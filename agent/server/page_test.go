@@ -293,13 +293,13 @@ func TestPageInReportMode(t *testing.T) {
 			},
 		}}
 	}
-	for term, want := range map[string]string{
-		"":              "not applied in Report mode",
-		" speaker-n7\n": "not applied in Report mode", // an object name, pasted with white space
-		"speaker-n8":    "Keep NodeExists",
+	for _, test := range []struct{ term, want string }{
+		{"", "not applied in Report mode"},
+		{" speaker-n7\n", "not applied in Report mode"}, // an object name, pasted with white space
+		{"speaker-n8", "Keep NodeExists"},
 	} {
-		if !strings.Contains(textContent(searchPage(t, v, term)), want) {
-			t.Errorf("search %q: page does not contain %q", term, want)
+		if !strings.Contains(textContent(searchPage(t, v, test.term)), test.want) {
+			t.Errorf("search %q: page does not contain %q", test.term, test.want)
 		}
 	}
 }

@@ -133,11 +133,11 @@ func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
 	}
 	printLine("Each removal is logged with an undo record:")
 	for _, key := range deletedNodes {
-		node, line, err := d.agents.findRemoval(liveNodes, key)
+		_, line, err := d.agents.findRemoval(liveNodes, key)
 		if err != nil {
 			return "", err
 		}
-		printLine("  %s: %.200s…", node, line)
+		printLine("  %.200s…", line)
 	}
 	owner, err := d.cluster.waitForOwner(ctx)
 	if err != nil {

@@ -20,5 +20,5 @@ done
 cat "$tmp/log"
 
 chromium --headless --no-sandbox --hide-scrollbars --disable-gpu --user-data-dir="$tmp/chromium" \
-	--force-device-scale-factor=2 --window-size=1400,1320 --run-all-compositor-stages-before-draw \
+	--force-device-scale-factor=2 --window-size=1400,1225 --run-all-compositor-stages-before-draw \
 	--screenshot="$output/page.png" http://127.0.0.1:9810/ 2>/dev/null
