@@ -12,7 +12,7 @@ DATE    := $(shell TZ=UTC0 git log -1 --date=format-local:%Y-%m-%dT%H:%M:%SZ --f
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT) -X main.date=$(DATE)
 
 # All targets use the same flags, so that they share the build cache. Binaries are stripped, so DWARF generation is off.
-# grpcnotrace drops golang.org/x/net/trace, which defeats the linker's dead code elimination and adds 7 MB.
+# grpcnotrace drops gRPC's request tracing (golang.org/x/net/trace), which unstale does not use.
 export GOFLAGS := $(shell go env GOFLAGS 2>/dev/null) -trimpath -buildvcs=false -tags=grpcnotrace -gcflags=all=-dwarf=false
 export CGO_ENABLED := 0
 export MAKECMDGOALS # used in the hints of test/tools/preflight.sh
