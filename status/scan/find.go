@@ -10,8 +10,8 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// maxBytesPerResource limits how much of one resource is read. The reports of security scanners can add up to gigabytes, and a
-// sample is enough to detect node names.
+// maxBytesPerResource limits how much of one resource is read. The reports of security scanners can add up to
+// gigabytes, and a sample is enough to detect node names.
 const maxBytesPerResource = 64 << 20
 
 // ReadNodes lists the cluster's Nodes. It returns an error if there are none.

@@ -100,8 +100,8 @@ func (o *object) mayBePerNodeRecord() bool {
 // fieldName matches API field names. Other map keys are data, such as node, image or zone names.
 var fieldName = regexp.MustCompile(`^[a-z][A-Za-z]*$`)
 
-// walk records the map keys and list items in a value, recursively. belowData is true below a key that is data, such as a
-// node name. Map keys are ignored there, because such a map describes a single entry.
+// walk records the map keys and list items in a value, recursively. belowData is true below a key that is data, such as
+// a node name. Map keys are ignored there, because such a map describes a single entry.
 func (s *scanner) walk(value any, path string, belowData bool, objectName types.NamespacedName) {
 	switch value := value.(type) {
 	case map[string]any:
@@ -167,8 +167,9 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 	}
 }
 
-// checkSiblingFields inspects the other fields of the same list. ambiguous is true if one of them also holds Node names.
-// placement is true if such a field repeats a Node, which indicates that the items are workloads rather than nodes.
+// checkSiblingFields inspects the other fields of the same list. ambiguous is true if one of them also holds Node
+// names. placement is true if such a field repeats a Node, which indicates that the items are workloads rather than
+// nodes.
 func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, placement bool) {
 	for other, stats := range s.stats {
 		if other.path == key.path && other.field != key.field && len(stats.entries) > stats.unknown {
@@ -178,9 +179,9 @@ func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, placement bool
 	return ambiguous, placement
 }
 
-// locations returns the locations that appear to hold per-node entries, sorted by path. A location qualifies if at least
-// two, and at least half, of its distinct names are existing Nodes. It is excluded if a Node occurs twice in one list,
-// as in workload placements, or if most objects are older than their Nodes, as in machine inventories.
+// locations returns the locations that appear to hold per-node entries, sorted by path. A location qualifies if at
+// least two, and at least half, of its distinct names are existing Nodes. It is excluded if a Node occurs twice in one
+// list, as in workload placements, or if most objects are older than their Nodes, as in machine inventories.
 func (s *scanner) locations() []Location {
 	var locations []Location
 	for key, stats := range s.stats {

@@ -84,8 +84,8 @@ type entriesDiff struct {
 	operations []document.Operation // add the missing entries
 }
 
-// diffEntries compares changes with the current content of their resource. raw and readErr are the result of reading it.
-// All changes must be for the same object and subresource. diffEntries performs no I/O.
+// diffEntries compares changes with the current content of their resource. raw and readErr are the result of reading
+// it. All changes must be for the same object and subresource. diffEntries performs no I/O.
 func diffEntries(raw []byte, readErr error, changes []*Change) *entriesDiff {
 	d := &entriesDiff{errs: map[*Change]error{}, missing: map[*Change][]recordedEntry{}, transfers: map[*Change][]ownershipTransfer{}}
 	var obj metav1.PartialObjectMetadata
@@ -284,8 +284,8 @@ func (d *entriesDiff) updatePlan(c *Change) {
 	}
 }
 
-// updateStates marks changes as Restored or Failed if they need no further write, and returns those that are still pending.
-// A change fails if it would add an entry that the user has not reviewed.
+// updateStates marks changes as Restored or Failed if they need no further write, and returns those that are still
+// pending. A change fails if it would add an entry that the user has not reviewed.
 func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 	for _, c := range changes {
 		unplanned := func(entry recordedEntry) bool { return !c.planned.Has(entry.RemovedEntry) }
@@ -317,7 +317,7 @@ func (d *entriesDiff) nextPatch(changes []*Change) (subresource string, patch []
 // remainingWork returns a number that each effective write reduces. It detects writes that the API server discards.
 func (d *entriesDiff) remainingWork(changes []*Change) (n int) {
 	for _, c := range changes {
-		n += 2*len(d.missing[c]) + len(d.transfers[c]) // an added entry may need one ownershipTransfer
+		n += 2*len(d.missing[c]) + len(d.transfers[c]) // an added entry may need one transfer
 	}
 	return n
 }

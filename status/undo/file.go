@@ -39,7 +39,8 @@ func Create(name string) (*Writer, error) {
 	return &Writer{out: file, file: file}, nil
 }
 
-// Write appends records and syncs them to disk. A failure, such as a full disk, does not affect earlier or later records.
+// Write appends records and syncs them to disk. A failure, such as a full disk, does not affect earlier or later
+// records.
 func (w *Writer) Write(records ...status.UndoRecord) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()

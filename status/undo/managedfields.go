@@ -13,8 +13,7 @@ import (
 // no longer change the entry without a conflict, or remove it. Undo therefore edits managedFields to return the entry
 // to its original manager. Applying under the writer's name instead would delete all other fields that the writer owns.
 //
-// An atomic map or list is never transferred, because
-// that would hand over the entries of other nodes too.
+// An atomic map or list is never transferred, because that would hand over the entries of other nodes too.
 
 // ownershipTransfer moves the ownership of an entry from fieldManager to its original manager.
 type ownershipTransfer struct {
@@ -107,8 +106,8 @@ func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfer
 	}
 }
 
-// pruneEmpty removes the fields along path that have no children left. In a FieldSet, a field without children would claim
-// ownership of the field itself.
+// pruneEmpty removes the fields along path that have no children left. In a FieldSet, a field without children would
+// claim ownership of the field itself.
 func pruneEmpty(set document.FieldSet, path document.FieldPath) {
 	for i := len(path); i > 0; i-- {
 		if subtree := set.At(path[:i]); len(subtree) > 1 || len(subtree) == 1 && subtree["."] == nil {

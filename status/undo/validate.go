@@ -107,7 +107,8 @@ func findPath(t *status.Target, path string) *document.EntryPath {
 	return nil
 }
 
-// allowsManifest reports whether the record's manifest matches its object reference and node, and the target selects it.
+// allowsManifest reports whether the record's manifest matches its object reference and node, and the target selects
+// it.
 func allowsManifest(t *status.Target, record *status.UndoRecord) bool {
 	obj, err := decodeObject(record.Manifest)
 	if err != nil {

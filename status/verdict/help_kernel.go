@@ -8,7 +8,7 @@ var kernelHelp = HelpSection{
 		{
 			Name: "ReleaseNotObserved", Verdict: "Keep",
 			Meaning: "No pod holds the IP, but the agent did not observe its release. The entry usually predates the agent's journal.",
-			Advice:  "Run `unstale kernel plan` on the node to list these entries, and remove the stale ones manually.",
+			Advice:  "Run `unstale kernel plan` on the node to list these entries. Confirm that no sandbox uses an IP before you remove its entries manually.",
 		},
 		{
 			Name: "PeerOnly", Verdict: "Keep",

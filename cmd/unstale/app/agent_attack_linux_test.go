@@ -28,8 +28,8 @@ const (
 	oversizedEntryCount = 20_100
 )
 
-// attackConfig is a format string. Its arguments are the gossip IP, the key file, the peers, the state directory, the API
-// group of Widgets and the namespace of Leases.
+// attackConfig is a format string. Its arguments are the gossip IP, the key file, the peers, the state directory, the
+// API group of Widgets and the namespace of Leases.
 const attackConfig = configHeader + `mode: Enforce
 gracePeriod: 1s
 sweepInterval: 2s
@@ -45,8 +45,8 @@ objects:
 `
 
 // TestAgentsUnderAttack verifies that five agents keep sweeping within the chart's memory limit under simultaneous
-// attacks: a flood of the gossip port, an oversized resource, and malicious pods and Leases. SECURITY.md lists the tests
-// for the individual attacks.
+// attacks: a flood of the gossip port, an oversized resource, and malicious pods and Leases. SECURITY.md lists the
+// tests for the individual attacks.
 func TestAgentsUnderAttack(t *testing.T) {
 	server := apiserver.Shared(t)
 	leases := schema.GroupVersionResource{Group: "coordination.k8s.io", Version: "v1", Resource: "leases"}
@@ -148,8 +148,8 @@ func readPeakRSS(pid int) (int, error) {
 	return kiB << 10, err
 }
 
-// floodGossipPort opens a TCP connection every 10 ms until ctx is done, and keeps the last 1,000 open. On some of them it
-// announces a 4 MiB message and sends only the beginning.
+// floodGossipPort opens a TCP connection every 10 ms until ctx is done, and keeps the last 1,000 open. On some of them
+// it announces a 4 MiB message and sends only the beginning.
 func floodGossipPort(ctx context.Context, address string) {
 	// Use a source IP that no agent has.
 	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(apiserver.LoopbackIP())}}

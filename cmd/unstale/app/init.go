@@ -92,8 +92,8 @@ func unsupportedReason(resource kube.APIResource, l *scan.Location) string {
 	return ""
 }
 
-// formatConfig returns a configuration file with trusted targets for the locations. Its comments list the stale names and
-// the unsupported locations. It fails if no location is supported.
+// formatConfig returns a configuration file with trusted targets for the locations. Its comments list the stale names
+// and the unsupported locations. It fails if no location is supported.
 func formatConfig(resource kube.APIResource, locations []scan.Location) (string, error) {
 	var comments, entries, objects strings.Builder
 	target := func(name string) string {

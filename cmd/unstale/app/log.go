@@ -32,7 +32,8 @@ func newLogger(w io.Writer, format string, level zapcore.Level) *zap.Logger {
 }
 
 // escapingWriter replaces unprintable characters with JSON escapes, so that untrusted names cannot forge log lines or
-// control a terminal. zap itself does not escape C1 controls, bidirectional overrides or the message of a console entry.
+// control a terminal. zap itself does not escape C1 controls, bidirectional overrides or the message of a console
+// entry.
 type escapingWriter struct {
 	out io.Writer
 }

@@ -43,7 +43,8 @@ func TestLogEscapesUntrustedText(t *testing.T) {
 				Key, Error string
 				Undo       [1]string
 			}
-			if err := json.Unmarshal([]byte(line[strings.Index(line, "{"):]), &fields); err != nil {
+			_, object, _ := strings.Cut(line, "{")
+			if err := json.Unmarshal([]byte("{"+object), &fields); err != nil {
 				t.Fatalf("decode the fields of %s: %v", line, err)
 			}
 			framework.Equal(t, []string{fields.Key, fields.Error, fields.Undo[0]}, []string{hostile, hostile, hostile})
@@ -68,13 +69,15 @@ func (d *fakeDisk) Write(p []byte) (int, error) {
 	return n, errDiskFull
 }
 
-// newVerifiedLogger returns a logger that writes to out, and its verifier. It discards zap's own reports of failed writes.
+// newVerifiedLogger returns a logger that writes to out, and its verifier. It discards zap's own reports of failed
+// writes.
 func newVerifiedLogger(out *checkedWriter, format string) (*zap.Logger, status.LogVerifier) {
 	log := newLogger(out, format, zap.InfoLevel).WithOptions(zap.ErrorOutput(zapcore.AddSync(io.Discard)))
 	return log, out.newVerifier(log)
 }
 
-// A removal fails verification if any write failed after it started. Earlier failures and later successes are irrelevant.
+// A removal fails verification if any write failed after it started. Earlier failures and later successes are
+// irrelevant.
 func TestLogVerifier(t *testing.T) {
 	for _, format := range []string{logFormatJSON, logFormatConsole} {
 		t.Run(format, func(t *testing.T) {

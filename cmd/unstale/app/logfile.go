@@ -29,8 +29,8 @@ func openLogFile(path string) (logFile, error) {
 	return logFile{&lumberjack.Logger{Filename: path, MaxSize: maxLogFileMiB, MaxBackups: 1}}, nil
 }
 
-// Write appends p, and rotates the file first if necessary. Rotation fails on Windows while another process has the file
-// open. In that case the file keeps growing, because a failed write would block removals.
+// Write appends p, and rotates the file first if necessary. Rotation fails on Windows while another process has the
+// file open. In that case the file keeps growing, because a failed write would block removals.
 func (l logFile) Write(p []byte) (int, error) {
 	if n, err := l.Logger.Write(p); err == nil || n > 0 {
 		return n, err

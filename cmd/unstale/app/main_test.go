@@ -149,7 +149,8 @@ func expectGolden(t *testing.T, name, got string) {
 	framework.AssertGolden(t, filepath.Join("testdata", name), got)
 }
 
-// fixture is a cluster with two Nodes and an NRI policy. The policy has entries for both Nodes and for three deleted ones.
+// fixture is a cluster with two Nodes and an NRI policy. The policy has entries for both Nodes and for three deleted
+// ones.
 type fixture struct {
 	*testing.T
 	server     *apiserver.Server

@@ -13,7 +13,8 @@ import (
 	"github.com/unstale/unstale/test/integration/presets"
 )
 
-// The scan finds stale state through presets and in three unknown resources, and ignores data that resembles node names.
+// The scan finds stale state through presets and in three unknown resources, and ignores data that resembles node
+// names.
 func TestScan(t *testing.T) {
 	t.Parallel()
 	server := apiserver.Start(t)

@@ -7,7 +7,8 @@ import (
 	"golang.org/x/sys/windows/svc"
 )
 
-// TestService verifies that the service reports its state, turns a stop request into a signal, and returns the exit code.
+// TestService verifies that the service reports its state, turns a stop request into a signal, and returns the exit
+// code.
 func TestService(t *testing.T) {
 	signals := make(chan os.Signal, 2)
 	requests, statuses := make(chan svc.ChangeRequest), make(chan svc.Status, 10)

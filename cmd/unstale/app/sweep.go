@@ -267,7 +267,8 @@ func countDown(ctx context.Context, progress *printer.Progress, deadline time.Ti
 }
 
 // newEventRecorder returns a function that records an Event for each deleted object in a report. It is synchronous,
-// because client-go's broadcaster drops its queue when the process exits. After one failure, it warns and records no more.
+// because client-go's broadcaster drops its queue when the process exits. After one failure, it warns and records no
+// more.
 func (c *cluster) newEventRecorder() func(*status.TargetReport) {
 	var failed atomic.Bool
 	ctx := context.WithoutCancel(c.cmd.Context())

@@ -46,8 +46,8 @@ func (o *targetOptions) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&o.trusted, "trusted", false, "Treat every name as a node name, as if all targets set trusted: true")
 }
 
-// scope returns the scope that the flags select. It ignores the namespace of the kubeconfig context, because the state of
-// a node is spread over all namespaces.
+// scope returns the scope that the flags select. It ignores the namespace of the kubeconfig context, because the state
+// of a node is spread over all namespaces.
 func (o *targetOptions) scope() scan.Scope {
 	if o.allNamespaces {
 		return scan.Scope{LabelSelector: o.labelSelector}
@@ -55,8 +55,8 @@ func (o *targetOptions) scope() scan.Scope {
 	return scan.Scope{Namespace: o.overrides.Context.Namespace, LabelSelector: o.labelSelector}
 }
 
-// loadConfig loads --config, or returns all presets if it is not set. Unlike for an agent, the mode defaults to Enforce,
-// because the user confirms each sweep.
+// loadConfig loads --config, or returns all presets if it is not set. Unlike for an agent, the mode defaults to
+// Enforce, because the user confirms each sweep.
 func (o *targetOptions) loadConfig() (cfg *config.Config, err error) {
 	if o.configFile == "" {
 		cfg, err = presetConfig(presetNames()...)
