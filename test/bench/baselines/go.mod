@@ -1,4 +1,4 @@
-module github.com/unstale/unstale/test/bench/candidate
+module github.com/unstale/unstale/test/bench/baselines
 
 go 1.26.0
 
