@@ -4,12 +4,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
+	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 	"time"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
@@ -18,136 +16,137 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// Defaults of the agent that the benchmarks depend on.
 const (
-	policyTarget = "nri-topology-aware"
+	activeAgents = 5
+	agentWorkers = 4
+	settleTime   = 3 * time.Second
 	gossipPort   = 7947
-	// gossipSeeds is how many of the agents the others look for. Some are enough: the rest is gossip.
+)
+
+const (
+	// policyTarget is the name of the entries target in the agent configuration.
+	policyTarget = "nri-topology-aware"
+	// gossipSeeds is the number of static peers. Agents discover the remaining members through gossip.
 	gossipSeeds = 5
 )
 
-// An agentsConfig is what the agents of a fleet do.
-type agentsConfig struct {
-	resource schema.GroupVersionResource // defaults to TopologyAwarePolicies
-	policies []string                    // names in namespace; empty selects all
-	grace    time.Duration
-	interval time.Duration // defaults to 5 minutes, as in the agent
-	report   string        // name of the SweepReport, if any
+// agentOptions configures a group of agent processes.
+type agentOptions struct {
+	seeds  int            // the first agents serve as static peers
+	fields map[string]any // top-level configuration fields, which replace those of agentOptions.config
 }
 
-// startAgents starts unstale agent for each of the nodes, on loopback addresses of their own.
-func (s *session) startAgents(ctx context.Context, kubeconfig string, nodes []string, config agentsConfig) (f fleet,
-	err error) {
-	dir, err := os.MkdirTemp(s.scratch, "agents-")
+// config returns the configuration of the agent with index i. The SweepReport and the HTTP servers are off by default.
+func (o agentOptions) config(i int, keyFile string) map[string]any {
+	gossipConfig := map[string]any{"bindAddress": gossipIP(i), "port": gossipPort, "keyFile": keyFile}
+	if o.seeds > 0 {
+		var peers []string
+		for seed := range o.seeds {
+			peers = append(peers, fmt.Sprintf("%s:%d", gossipIP(seed), gossipPort))
+		}
+		gossipConfig["peers"] = peers
+	}
+	config := map[string]any{
+		"gossip": gossipConfig,
+		"http":   map[string]any{"debugAddress": "", "metricsAddress": ""},
+		"report": map[string]any{"name": ""},
+	}
+	maps.Copy(config, o.fields)
+	return config
+}
+
+// gossipIP returns the loopback IP of agent i. It includes the PID, so that benchmarks can run concurrently.
+func gossipIP(i int) string {
+	return fmt.Sprintf("127.%d.%d.%d", byte(os.Getpid()>>8), byte(os.Getpid()), i+1)
+}
+
+// writeConfig writes an AgentConfiguration with the given top-level fields, as JSON.
+func writeConfig(path string, fields map[string]any) error {
+	config := map[string]any{"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration"}
+	maps.Copy(config, fields)
+	data, err := json.Marshal(config)
 	if err != nil {
-		return nil, fmt.Errorf("make a folder for the agents: %w", err)
+		return fmt.Errorf("encode the configuration: %w", err)
 	}
-	defer func() {
-		if err != nil {
-			f.kill()
-		}
-	}()
-	key := filepath.Join(dir, "gossip-key")
-	if err := os.WriteFile(key, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
-		return nil, fmt.Errorf("write the gossip key: %w", err)
-	}
-	for i, node := range nodes {
-		text, err := config.file(i, key)
-		if err != nil {
-			return f, fmt.Errorf("encode the configuration: %w", err)
-		}
-		path := filepath.Join(dir, node+".yaml")
-		if err := os.WriteFile(path, text, 0o600); err != nil {
-			return f, fmt.Errorf("write the configuration: %w", err)
-		}
-		agent, err := startDaemon(ctx, dir, node, s.unstale, "agent", "--config", path, "--node", node, "--kubeconfig",
-			kubeconfig)
-		if err != nil {
-			return f, err
-		}
-		f = append(f, agent)
-	}
-	return f, nil
+	return os.WriteFile(path, data, 0o600)
 }
 
-// file is the configuration of the agent with number i.
-func (c agentsConfig) file(i int, key string) ([]byte, error) {
-	var peers []string
-	for seed := range gossipSeeds {
-		peers = append(peers, fmt.Sprintf("%s:%d", gossipAddress(seed), gossipPort))
+// startAgents starts an agent process for each node, without waiting for readiness.
+func (r *runner) startAgents(ctx context.Context, kubeconfig string, nodes []string, opts agentOptions) (daemonGroup, error) {
+	dir, err := os.MkdirTemp(r.tempDir, "agents-")
+	if err != nil {
+		return nil, err
 	}
-	// JSON is YAML.
-	return json.Marshal(map[string]any{
-		"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration", "mode": "Enforce",
-		"gracePeriod": c.grace.String(), "sweepInterval": cmp.Or(c.interval, 5*time.Minute).String(),
-		"gossip":  map[string]any{"bindAddress": gossipAddress(i), "port": gossipPort, "keyFile": key, "peers": peers},
-		"http":    map[string]any{"debugAddress": "", "metricsAddress": ""},
-		"report":  map[string]any{"name": c.report},
-		"entries": []any{policyEntries(cmp.Or(c.resource, apiserver.TopologyAwarePolicies), c.policies, false)},
+	keyFile := filepath.Join(dir, "gossip-key")
+	if err := os.WriteFile(keyFile, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
+		return nil, err
+	}
+	return startForEachNode(nodes, func(i int, node string) (*daemon, error) {
+		configFile := filepath.Join(dir, node+".yaml")
+		if err := writeConfig(configFile, opts.config(i, keyFile)); err != nil {
+			return nil, err
+		}
+		return r.startDaemon(ctx, node, r.unstale, "agent", "--config", configFile, "--node", node, "--kubeconfig", kubeconfig)
 	})
 }
 
-// policyEntries returns the configuration of a target that selects the named policies, or all of them.
-func policyEntries(resource schema.GroupVersionResource, names []string, clearOnStop bool) map[string]any {
+// startCandidates starts a Lease candidate process for each node. The leader cleans up the named policy, if any.
+func (r *runner) startCandidates(ctx context.Context, kubeconfig string, nodes []string, lease, policy string, gracePeriod time.Duration) (daemonGroup, error) {
+	binary, err := r.buildBinary(ctx, candidatePackage)
+	if err != nil {
+		return nil, err
+	}
+	return startForEachNode(nodes, func(_ int, node string) (*daemon, error) {
+		return r.startDaemon(ctx, node, binary, "-kubeconfig", kubeconfig, "-identity", node, "-namespace", namespace,
+			"-lease", lease, "-policy", policy, "-grace-period", gracePeriod.String())
+	})
+}
+
+// startForEachNode calls start for each node. If a call fails, it kills the daemons that have already started.
+func startForEachNode(nodes []string, start func(i int, node string) (*daemon, error)) (daemonGroup, error) {
+	var group daemonGroup
+	for i, node := range nodes {
+		d, err := start(i, node)
+		if err != nil {
+			group.kill()
+			return nil, err
+		}
+		group = append(group, d)
+	}
+	return group, nil
+}
+
+// entriesOptions configures agents that remove keys from status.nodes.
+type entriesOptions struct {
+	resource      schema.GroupVersionResource // defaults to TopologyAwarePolicies
+	names         []string                    // of the objects in the namespace; empty selects all
+	gracePeriod   time.Duration
+	sweepInterval time.Duration // defaults to 5 minutes, as in the agent
+	report        string        // name of the SweepReport, if any
+}
+
+func (o entriesOptions) agentOptions() agentOptions {
+	return agentOptions{seeds: gossipSeeds, fields: map[string]any{
+		"mode":          "Enforce",
+		"gracePeriod":   o.gracePeriod.String(),
+		"sweepInterval": cmp.Or(o.sweepInterval, 5*time.Minute).String(),
+		"report":        map[string]any{"name": o.report},
+		"entries":       []any{newEntriesTarget(cmp.Or(o.resource, apiserver.TopologyAwarePolicies), o.names)},
+	}}
+}
+
+// newEntriesTarget returns the configuration of a target for the named objects in the namespace, or for all of them.
+func newEntriesTarget(resource schema.GroupVersionResource, names []string) map[string]any {
 	target := map[string]any{
-		"name": policyTarget, "namespace": namespace, "trusted": true, "clearOnStop": clearOnStop,
-		"resource": map[string]any{"group": resource.Group, "version": resource.Version, "resource": resource.Resource},
-		"paths":    []any{map[string]any{"path": "status.nodes"}},
+		"name":      policyTarget,
+		"namespace": namespace,
+		"trusted":   true,
+		"resource":  map[string]any{"group": resource.Group, "version": resource.Version, "resource": resource.Resource},
+		"paths":     []any{map[string]any{"path": "status.nodes"}},
 	}
 	if len(names) > 0 {
 		target["names"] = names
 	}
 	return target
-}
-
-// gossipAddress returns the loopback IP of agent i. It includes the PID, so that benchmarks can run concurrently.
-func gossipAddress(i int) string {
-	return fmt.Sprintf("127.%d.%d.%d", byte(os.Getpid()>>8), byte(os.Getpid()), i+1)
-}
-
-// startCandidates starts a program with client-go's leader election for each of the nodes; see candidate. policy is
-// what the leader keeps clean, "" for nothing.
-func (s *session) startCandidates(ctx context.Context, kubeconfig string, nodes []string, lease, policy string,
-	grace time.Duration) (f fleet, err error) {
-	program, err := s.buildCandidate(ctx)
-	if err != nil {
-		return nil, err
-	}
-	dir, err := os.MkdirTemp(s.scratch, "candidates-")
-	if err != nil {
-		return nil, fmt.Errorf("make a folder for the candidates: %w", err)
-	}
-	for _, node := range nodes {
-		candidate, err := startDaemon(ctx, dir, node, program, "-kubeconfig", kubeconfig, "-identity", node,
-			"-namespace", namespace,
-			"-lease", lease, "-policy", policy, "-grace", grace.String())
-		if err != nil {
-			f.kill()
-			return nil, err
-		}
-		f = append(f, candidate)
-	}
-	return f, nil
-}
-
-// buildCandidate builds what stands beside the agents and returns the program.
-func (s *session) buildCandidate(ctx context.Context) (string, error) {
-	return s.buildAsReleased(ctx, "candidate", filepath.Join("test", "bench", "candidate"))
-}
-
-// buildAsReleased builds the program in a folder of the checkout with the flags of `make build`. The result is cached.
-func (s *session) buildAsReleased(ctx context.Context, name, folder string) (string, error) {
-	if program, ok := s.binaries[name]; ok {
-		return program, nil
-	}
-	program := filepath.Join(s.scratch, name+"-as-released"+executableSuffix())
-	cmd := exec.CommandContext(ctx, "go", "build", "-tags", "grpcnotrace", "-trimpath", "-buildvcs=false", "-ldflags",
-		"-s -w", "-o", program, ".")
-	cmd.Dir = filepath.Join(s.root, folder)
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	endGently(cmd)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		return "", fmt.Errorf("build %s: %w", name, errors.Join(err, errors.New(strings.TrimSpace(string(out)))))
-	}
-	s.binaries[name] = program
-	return program, nil
 }

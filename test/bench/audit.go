@@ -13,7 +13,7 @@ import (
 	"time"
 )
 
-// auditPolicy makes the server write down every request, without bodies, when it has been answered.
+// auditPolicy logs the metadata of every request.
 const auditPolicy = `apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
@@ -21,24 +21,24 @@ rules:
 - level: Metadata
 `
 
-// An auditLog is the server's own account of its requests, which counts what programs send past the proxies.
-type auditLog string // file
+// auditLog is the path of an API server's audit log. It is used to count requests without a proxy in their path.
+type auditLog string
 
-// startAudited is startCluster with a server that keeps an audit log.
-func (s *session) startAudited(ctx context.Context) (*cluster, auditLog, error) {
-	dir, err := os.MkdirTemp(s.scratch, "audit-")
+// startAuditedCluster is like startCluster, but enables the audit log.
+func (r *runner) startAuditedCluster(ctx context.Context) (*cluster, auditLog, error) {
+	dir, err := os.MkdirTemp(r.tempDir, "audit-")
 	if err != nil {
-		return nil, "", fmt.Errorf("make a folder for the audit log: %w", err)
+		return nil, "", err
 	}
 	policy, log := filepath.Join(dir, "policy.yaml"), filepath.Join(dir, "audit.log")
 	if err := os.WriteFile(policy, []byte(auditPolicy), 0o600); err != nil {
-		return nil, "", fmt.Errorf("write the audit policy: %w", err)
+		return nil, "", err
 	}
-	c, err := s.startCluster(ctx, "--audit-policy-file="+policy, "--audit-log-path="+log, "--audit-log-mode=blocking")
+	c, err := r.startCluster(ctx, "--audit-policy-file="+policy, "--audit-log-path="+log, "--audit-log-mode=blocking")
 	return c, auditLog(log), err
 }
 
-// An auditEvent is a line of the log, as far as it is used.
+// auditEvent holds the fields of an audit.k8s.io/v1 Event that the benchmarks use.
 type auditEvent struct {
 	AuditID                  string
 	Verb                     string
@@ -50,7 +50,7 @@ type auditEvent struct {
 	ResponseStatus           *struct{ Code int }
 }
 
-// class names what the request does, in the words of apiserver.Class.
+// class returns the class of the request, in the format of apiserver.Class.
 func (e *auditEvent) class() string {
 	verb := strings.ToUpper(e.Verb)
 	if e.ObjectRef == nil {
@@ -67,40 +67,34 @@ func (e *auditEvent) class() string {
 	return class
 }
 
-// counts are the requests of each class that the server received from this time on and before that one, from programs
-// whose user agent begins with program and a slash.
-func (a auditLog) counts(program string, from, before time.Time) (map[string]int, error) {
-	return a.countsOf(program, from, before, func(*auditEvent) bool { return true })
+func (e *auditEvent) failed() bool { return e.ResponseStatus == nil || e.ResponseStatus.Code >= 300 }
+
+// countRequests counts the requests that the server received in the interval [start, end) from one client. The client
+// is identified by the product name in its User-Agent header, such as "unstale".
+func (a auditLog) countRequests(client string, start, end time.Time) (requestCounts, error) {
+	return a.countMatching(client, start, end, func(*auditEvent) bool { return true })
 }
 
-// failures are those of counts that did not end with success.
-func (a auditLog) failures(program string, from, before time.Time) (map[string]int, error) {
-	return a.countsOf(program, from, before, func(e *auditEvent) bool {
-		return e.ResponseStatus == nil || e.ResponseStatus.Code >= 300
-	})
-}
-
-func (a auditLog) countsOf(program string, from, before time.Time, wanted func(*auditEvent) bool) (map[string]int,
-	error) {
+// countMatching is like countRequests, but counts only the events for which match returns true.
+func (a auditLog) countMatching(client string, start, end time.Time, match func(*auditEvent) bool) (requestCounts, error) {
 	file, err := os.Open(string(a))
 	if err != nil {
-		return nil, fmt.Errorf("read the audit log: %w", err)
+		return nil, fmt.Errorf("open the audit log: %w", err)
 	}
 	defer file.Close()
 	return countEvents(file, func(e *auditEvent) bool {
-		return strings.HasPrefix(e.UserAgent, program+"/") && !e.RequestReceivedTimestamp.Before(from) &&
-			e.RequestReceivedTimestamp.Before(before) &&
-			wanted(e)
+		received := e.RequestReceivedTimestamp
+		return strings.HasPrefix(e.UserAgent, client+"/") && !received.Before(start) && received.Before(end) && match(e)
 	})
 }
 
-// countEvents counts requests by class. A watch has an event when it begins and another when it ends, and is one
-// request. The server may be writing the last line.
-func countEvents(r io.Reader, wanted func(*auditEvent) bool) (map[string]int, error) {
-	counts, seen := map[string]int{}, map[string]bool{}
-	lines := bufio.NewReader(r)
+// countEvents counts the matching requests in an audit log. A watch counts once, although both its start and its end
+// are logged. An incomplete last line is ignored, because the server may still be writing it.
+func countEvents(log io.Reader, match func(*auditEvent) bool) (requestCounts, error) {
+	counts, seen := requestCounts{}, map[string]bool{}
+	reader := bufio.NewReader(log)
 	for {
-		line, err := lines.ReadBytes('\n')
+		line, err := reader.ReadBytes('\n')
 		if errors.Is(err, io.EOF) {
 			return counts, nil
 		}
@@ -109,9 +103,9 @@ func countEvents(r io.Reader, wanted func(*auditEvent) bool) (map[string]int, er
 		}
 		var e auditEvent
 		if err := json.Unmarshal(line, &e); err != nil {
-			return nil, fmt.Errorf("read the audit log: %w in %.200s", err, line)
+			return nil, fmt.Errorf("decode audit event %.200s: %w", line, err)
 		}
-		if wanted(&e) && !seen[e.AuditID] {
+		if match(&e) && !seen[e.AuditID] {
 			seen[e.AuditID] = true
 			counts[e.class()]++
 		}

@@ -3,59 +3,84 @@ package main
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"time"
 
 	"github.com/unstale/unstale/status/sweep"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const (
-	backlogLive  = 20
-	backlogStale = 4000
-	// backlogGoal is the time that a sweep may take in addition to the grace period, in seconds.
-	backlogGoal = 15
+	backlogLiveKeys    = 20
+	backlogStaleKeys   = 4000
+	backlogGracePeriod = time.Second      // the minimum that the configuration allows
+	backlogGoal        = 15 * time.Second // in addition to the grace period
 )
 
-var backlog = benchmark{
-	name:  "backlog",
-	about: fmt.Sprintf("unstale sweep of %d stale and %d live keys, compared with one patch that verifies nothing", backlogStale, backlogLive),
-	run:   measureBacklog,
+var backlogBenchmark = benchmark{
+	name:        "backlog",
+	description: fmt.Sprintf("unstale sweep of %d stale and %d live keys; baseline: one patch that verifies nothing", backlogStaleKeys, backlogLiveKeys),
+	run:         measureBacklog,
 }
 
-func measureBacklog(ctx context.Context, s *session) (err error) {
-	c, err := s.startCluster(ctx)
+// measureBacklog alternates between unstale and the baseline. Each starts with a new copy of the same policy.
+func measureBacklog(ctx context.Context, r *runner) (err error) {
+	c, err := r.startCluster(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.closing(&err)
-	names := nodeNames(backlogLive + backlogStale)
-	k := keysRun{session: s, cluster: c, alive: names[:backlogLive], orphans: names[backlogLive:]}
-	if err := c.createNodes(ctx, newNodes(k.alive)); err != nil {
+	defer c.close(&err)
+	keys := nodeNames(backlogLiveKeys + backlogStaleKeys)
+	live, stale := keys[:backlogLiveKeys], keys[backlogLiveKeys:]
+	if err := c.createNodes(ctx, live...); err != nil {
 		return err
 	}
-	var sweeps []measurement
-	var baseline samples
-	for run := range s.runs {
-		s.logf("run %d of %d", run+1, s.runs)
-		m, err := k.sweep(ctx, sweep.DefaultBatchSize)
-		if err != nil {
+	withNewPolicy := func(removeStaleKeys func() error) error {
+		if err := c.createPolicy(ctx, unstalePolicy, keys); err != nil {
 			return err
 		}
-		if err := k.freshPolicy(ctx); err != nil {
+		if err := removeStaleKeys(); err != nil {
 			return err
 		}
-		start := time.Now()
-		if err := k.removeEntries(ctx, policyName, k.orphans); err != nil {
+		return c.verifyAndDeletePolicy(ctx, unstalePolicy, live)
+	}
+
+	sweeps, baseline := make([]measurement, r.runs), make(samples, r.runs)
+	for run := range r.runs {
+		r.logf("run %d of %d", run+1, r.runs)
+		if err := withNewPolicy(func() (err error) {
+			sweeps[run], err = r.measureSweep(ctx, c)
+			return err
+		}); err != nil {
 			return err
 		}
-		sweeps, baseline = append(sweeps, m), append(baseline, time.Since(start).Seconds())
-		if err := k.check(ctx); err != nil {
+		if err := withNewPolicy(func() error {
+			start := time.Now()
+			err := c.removePolicyKeys(ctx, unstalePolicy, stale...)
+			baseline[run] = time.Since(start).Seconds()
+			return err
+		}); err != nil {
 			return err
 		}
 	}
-	s.add("backlog/time", "s", per(1, sweeps, wallSeconds))
-	s.within(backlogGoal)
-	s.add("backlog/barePatchTime", "s", baseline)
-	s.add("backlog/requests", "requests", per(1, sweeps, requestCount))
-	s.add("backlog/batches", "batches", per(1, sweeps, func(m measurement) float64 { return float64(m.batches) }))
+	r.addMetric("backlog/time", "s", collectSamples(sweeps, wallSeconds)...).
+		withBaseline("one patch that verifies nothing", baseline...).wantAtMost(backlogGoal.Seconds())
+	r.addMetric("backlog/requests", "requests", collectSamples(sweeps, totalRequests)...)
+	r.addMetric("backlog/batches", "batches", collectSamples(sweeps, func(m measurement) float64 { return float64(m.patches) })...)
 	return nil
+}
+
+// measureSweep runs unstale sweep on all policies. The wall time excludes the grace period.
+func (r *runner) measureSweep(ctx context.Context, c *cluster) (measurement, error) {
+	target := newEntriesTarget(apiserver.TopologyAwarePolicies, nil)
+	delete(target, "namespace")
+	configFile := filepath.Join(r.tempDir, "config.yaml")
+	if err := writeConfig(configFile, map[string]any{"gracePeriod": backlogGracePeriod.String(), "entries": []any{target}}); err != nil {
+		return measurement{}, err
+	}
+	c.unstaleProxy.Reset()
+	u, _, err := r.runUnstale(ctx, "sweep", "--yes", "--kubeconfig", c.unstaleProxy.kubeconfig, "--config", configFile, "--max-stale=100%",
+		fmt.Sprint("--batch-size=", sweep.DefaultBatchSize), "--undo-file", filepath.Join(r.tempDir, apiserver.Unique("undo")))
+	u.wall -= backlogGracePeriod
+	return measurement{usage: u, traffic: c.unstaleProxy.readTraffic()}, err
 }

@@ -5,81 +5,61 @@ import (
 	"fmt"
 	"io"
 	"slices"
-	"strings"
 	"text/tabwriter"
 )
 
-// A benchmark measures one piece of work.
+// benchmark is a named scenario.
 type benchmark struct {
-	name  string
-	about string // one line
-	slow  bool   // it runs only when it is asked for
-	// run measures and gives the session its figures. It starts the servers that it needs and ends them.
-	run func(context.Context, *session) error
+	name        string
+	description string // one line
+	slow        bool   // runs only when it is selected by name
+	// run records metrics in the runner. It must stop everything that it starts before it returns.
+	run func(context.Context, *runner) error
 }
 
-// benchmarks are all there are. Each has a file of its own.
-var benchmarks = append([]benchmark{
-	keys,
-	keysFull,
-	backlog,
-	plan,
-	survey,
-	idle,
-	failover,
-	deletion,
-	resources,
-	watches,
-	size,
-	objectsDeparture,
-	objectsIdle,
-	objectsMemory,
-	nfdGC,
-	stopAtOnce,
-	stopSlowly,
-	stopHangs,
-	stopOwnerDies,
-	newConfig,
-	configOwnerDies,
-	naive1000,
-	gossip100,
-	gossip300,
-	gossip1000,
-}, kernelBenchmarks...)
+// benchmarks lists all benchmarks in their default order.
+var benchmarks = slices.Concat(
+	[]benchmark{
+		backlogBenchmark,
+		scanBenchmark,
+		idleBenchmark,
+		failoverBenchmark,
+		deletionBenchmark,
+		resourcesBenchmark,
+		watchesBenchmark,
+		sizeBenchmark,
+	},
+	objectsBenchmarks,
+	[]benchmark{nfdGCBenchmark},
+	stopBenchmarks,
+	gossipBenchmarks,
+	kernelBenchmarks,
+)
 
-// choose returns the benchmarks of those names, or all but the slow ones where there are no names.
-func choose(all []benchmark, names []string) ([]benchmark, error) {
-	var chosen []benchmark
+// selectBenchmarks returns the named benchmarks in the given order. Without names, it returns all but the slow ones.
+func selectBenchmarks(all []benchmark, names []string) ([]benchmark, error) {
 	if len(names) == 0 {
-		for _, b := range all {
-			if !b.slow {
-				chosen = append(chosen, b)
-			}
-		}
-		return chosen, nil
+		return slices.DeleteFunc(slices.Clone(all), func(b benchmark) bool { return b.slow }), nil
 	}
+	var selected []benchmark
 	for _, name := range names {
 		i := slices.IndexFunc(all, func(b benchmark) bool { return b.name == name })
 		if i < 0 {
-			var known []string
-			for _, b := range all {
-				known = append(known, b.name)
-			}
-			return nil, fmt.Errorf("there is no benchmark %q; there are %s", name, strings.Join(known, ", "))
+			return nil, fmt.Errorf("unknown benchmark %q; -list shows the available ones", name)
 		}
-		chosen = append(chosen, all[i])
+		selected = append(selected, all[i])
 	}
-	return chosen, nil
+	return selected, nil
 }
 
-func printList(w io.Writer) {
+func printBenchmarks(w io.Writer) {
 	table := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
 	for _, b := range benchmarks {
-		about := b.about
+		description := b.description
 		if b.slow {
-			about += " (slow: only when asked for)"
+			description += " (slow; not run by default)"
 		}
-		fmt.Fprintf(table, "%s\t%s\n", b.name, about)
+		fmt.Fprintf(table, "%s\t%s\n", b.name, description)
 	}
 	table.Flush()
 }

@@ -1,21 +1,16 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"reflect"
-	"regexp"
-	"runtime"
+	"slices"
 	"strings"
-	"time"
 	"unsafe"
 
 	"github.com/cilium/ebpf"
@@ -23,346 +18,190 @@ import (
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/bpfmap"
-	"github.com/unstale/unstale/dataplane/ipset"
-	"github.com/unstale/unstale/test/framework"
 )
-
-// kernelBenchmarks are those of kernel tables. They need root.
-var kernelBenchmarks = []benchmark{ipsets, bpfMaps, conntrackBenchmark, pods, connectionLoss, restoreBenchmark}
 
 const (
-	setEntries  = 100_000
-	setRemovals = 5_000
+	bpfHashEntries = 1_000_000
+	bpfTrieEntries = 500_000
+	bpfStaleIPs    = 100
+	// bpfBatchSize is the number of entries per lookup of the baseline.
+	bpfBatchSize = 4096
 )
 
-var ipsets = benchmark{
-	name: "ipsets",
-	about: fmt.Sprintf("list an ipset of %d entries, beside ipset save, and delete %d of them, beside ipset restore "+
-		"(goal of both: no slower); as root",
-		setEntries, setRemovals),
-	run: func(ctx context.Context, s *session) error {
-		return onOwnNetwork(func() error { return measureIPSets(ctx, s) })
+var bpfBenchmark = benchmark{
+	name:        "bpf",
+	description: fmt.Sprintf("find and delete the entries of %d IPs in a hash map of %d entries and an LPM trie of %d; baselines: batch system calls and bpftool; requires root", bpfStaleIPs, bpfHashEntries, bpfTrieEntries),
+	run:         measureBPF,
+}
+
+// bpfScenario describes a map, which is filled to its MaxEntries.
+type bpfScenario struct {
+	name         string
+	spec         ebpf.MapSpec
+	layout       bpfmap.Layout
+	entriesPerIP int
+	// encodeKey writes the key of entry n of nthIP(ipIndex) to key, which is zeroed.
+	encodeKey func(key []byte, ipIndex, n int)
+}
+
+var bpfScenarios = []bpfScenario{
+	{
+		// The key is that of an eBPF connection table: IP, peer IP, ports, protocol and flags.
+		name: "hash",
+		spec: ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: bpfHashEntries},
+		layout: bpfmap.Layout{
+			Expect:   bpfmap.Expect{Type: bpfmap.MapHash, KeySize: 14},
+			IPFields: []bpfmap.IPField{{Offset: 0, Size: 4, Role: bpfmap.RoleOwner}},
+		},
+		entriesPerIP: 50,
+		encodeKey: func(key []byte, ipIndex, n int) {
+			copy(key, nthIP(ipIndex).AsSlice())
+			copy(key[4:], []byte{192, 0, 2, byte(n), 0, 80, byte(n), byte(ipIndex), 6, 0})
+		},
+	},
+	{
+		// The key is that of Calico's cali_v4_ip_sets: prefix length, set ID, IP, port and protocol.
+		name: "trie",
+		spec: ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 20, ValueSize: 4, MaxEntries: bpfTrieEntries, Flags: unix.BPF_F_NO_PREALLOC},
+		layout: bpfmap.Layout{
+			Expect:       bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 20},
+			IPFields:     []bpfmap.IPField{{Offset: 12, Size: 4, Role: bpfmap.RoleOwner}},
+			PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 64},
+		},
+		entriesPerIP: 10,
+		encodeKey: func(key []byte, ipIndex, n int) {
+			binary.NativeEndian.PutUint32(key, 96)
+			key[4] = byte(n)
+			copy(key[12:], nthIP(ipIndex).AsSlice())
+		},
 	},
 }
 
-// onOwnNetwork calls do in a network namespace that ends with it.
-func onOwnNetwork(do func() error) error {
-	result := make(chan error)
-	go func() {
-		runtime.LockOSThread() // the thread ends with the goroutine
-		err := unix.Unshare(unix.CLONE_NEWNET)
-		if err != nil {
-			err = fmt.Errorf("make a network namespace: %w; this benchmark needs root", err)
-		} else {
-			err = do()
-		}
-		result <- err
-	}()
-	return <-result
-}
-
-func measureIPSets(ctx context.Context, s *session) error {
-	sets := &ipset.Table{NamePattern: regexp.MustCompile("^bench$"), Types: []string{"hash:ip"}}
-	var fill, del strings.Builder
-	fmt.Fprintf(&fill, "create bench hash:ip hashsize 65536 maxelem %d\n", 2*setEntries)
-	var going []netip.Addr
-	for i := range setEntries {
-		a := netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})
-		fmt.Fprintf(&fill, "add bench %s\n", a)
-		if i%(setEntries/setRemovals) == 0 {
-			going = append(going, a)
-			fmt.Fprintf(&del, "del bench %s\n", a)
-		}
-	}
-	wanted := dataplane.NewIPFilter(going...)
-	var add strings.Builder
-	for _, a := range going {
-		fmt.Fprintf(&add, "add bench %s\n", a)
-	}
-	if err := runIPSet(ctx, fill.String(), "restore"); err != nil {
-		return err
-	}
-	var list, save, remove, restore samples
-	for run := range s.runs + 1 { // the first one warms up
-		s.logf("run %d of %d", run, s.runs)
-		start, n := time.Now(), 0
-		if err := sets.Read(ctx, nil, func(dataplane.Entry) { n++ }); err != nil || n != setEntries {
-			return fmt.Errorf("read %d entries: %w", n, err)
-		}
-		listed := time.Since(start)
-		start = time.Now()
-		if err := runIPSet(ctx, "", "save", "bench"); err != nil {
-			return err
-		}
-		saved := time.Since(start)
-
-		var entries []dataplane.Entry
-		if err := sets.Read(ctx, wanted, func(e dataplane.Entry) { entries = append(entries, e) }); err != nil ||
-			len(entries) != setRemovals {
-			return fmt.Errorf("found %d entries: %w", len(entries), err)
-		}
-		start = time.Now()
-		for _, o := range sets.Remove(ctx, entries) {
-			if o.Result != dataplane.Removed {
-				return fmt.Errorf("a removal ended with %v", o)
-			}
-		}
-		removed := time.Since(start)
-		if err := runIPSet(ctx, add.String(), "restore"); err != nil {
-			return err
-		}
-		start = time.Now()
-		if err := runIPSet(ctx, del.String(), "restore"); err != nil {
-			return err
-		}
-		restored := time.Since(start)
-		if err := runIPSet(ctx, add.String(), "restore"); err != nil {
-			return err
-		}
-		if run == 0 {
-			continue
-		}
-		list, save = append(list, millis(listed)), append(save, millis(saved))
-		remove, restore = append(remove, millis(removed)), append(restore, millis(restored))
-	}
-	s.goal("ipsets/list", "ms", list, "ipset save", save, 1)
-	s.goal("ipsets/delete", "ms", remove, "ipset restore", restore, 1)
-	return nil
-}
-
-func runIPSet(ctx context.Context, input string, args ...string) error {
-	cmd := exec.CommandContext(ctx, "ipset", args...)
-	cmd.Stdin, cmd.Stdout = strings.NewReader(input), io.Discard
-	var complaints bytes.Buffer
-	cmd.Stderr = &complaints
-	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("ipset %s: %w %s; Debian has it in the package ipset", strings.Join(args, " "), err,
-			complaints.String())
-	}
-	return nil
-}
-
-func millis(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
-
-const (
-	hashEntries, hashOfAddress = 1_000_000, 50
-	trieEntries, trieOfAddress = 500_000, 10
-	releasedIPs                = 100
-)
-
-var bpfMaps = benchmark{
-	name: "bpf",
-	about: fmt.Sprintf("find and delete the entries of %d addresses in a hash of %d entries with compound keys, and "+
-		"in a trie of %d, beside the bare batch system calls (goal: 1.2x) and bpftool; as root",
-		releasedIPs, hashEntries, trieEntries),
-	run: measureBPF,
-}
-
-// A bpfCase is a map to measure with.
-type bpfCase struct {
-	name      string
-	spec      ebpf.MapSpec
-	layout    bpfmap.Layout
-	entries   int
-	of        int // entries of each address
-	key       func(key []byte, address, n int)
-	addressOf func(address int) netip.Addr
-}
-
-func measureBPF(ctx context.Context, s *session) error {
-	pins := filepath.Join(s.scratch, "bpf")
-	if err := os.Mkdir(pins, 0o700); err != nil {
-		return err
-	}
-	unmount, err := framework.MountBPFFS(pins)
+func measureBPF(ctx context.Context, r *runner) error {
+	dir, unmount, err := r.mountBPFFS()
 	if err != nil {
 		return err
 	}
 	defer unmount()
-	four := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)}) }
-	for _, c := range []bpfCase{
-		{
-			// As eBPF connection tables have it: address, peer, ports, protocol, flags.
-			name: "hash", spec: ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: hashEntries},
-			entries: hashEntries, of: hashOfAddress,
-			layout: bpfmap.Layout{
-				Expect:   bpfmap.Expect{Type: bpfmap.MapHash, KeySize: 14},
-				IPFields: []bpfmap.IPField{{Offset: 0, Size: 4, Role: bpfmap.RoleOwner}},
-			},
-			key: func(key []byte, address, n int) {
-				copy(key, four(address).AsSlice())
-				copy(key[4:], []byte{192, 0, 2, byte(n), 0, 80, byte(n), byte(address), 6, 0})
-			},
-			addressOf: four,
-		},
-		{
-			// As cali_v4_ip_sets: prefix length, set, address, port, protocol.
-			name: "trie", spec: ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 20, ValueSize: 4, MaxEntries: trieEntries,
-				Flags: unix.BPF_F_NO_PREALLOC}, entries: trieEntries, of: trieOfAddress,
-			layout: bpfmap.Layout{
-				Expect:       bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 20},
-				IPFields:     []bpfmap.IPField{{Offset: 12, Size: 4, Role: bpfmap.RoleOwner}},
-				PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 64},
-			},
-			key: func(key []byte, address, n int) {
-				binary.NativeEndian.PutUint32(key, 96)
-				key[4] = byte(n)
-				copy(key[12:], four(address).AsSlice())
-			},
-			addressOf: four,
-		},
-	} {
-		if err := c.measure(ctx, s, filepath.Join(pins, c.name)); err != nil {
-			return fmt.Errorf("%s: %w", c.name, err)
+	for _, s := range bpfScenarios {
+		if err := s.measure(ctx, r, filepath.Join(dir, s.name)); err != nil {
+			return fmt.Errorf("%s: %w", s.name, err)
 		}
 	}
 	return nil
 }
 
-func (c *bpfCase) measure(ctx context.Context, s *session, pin string) error {
-	m, err := ebpf.NewMap(&c.spec)
+// measure creates the map at pinPath. unstale and the baselines then take turns deleting the same entries.
+func (s bpfScenario) measure(ctx context.Context, r *runner, pinPath string) error {
+	m, err := ebpf.NewMap(&s.spec)
 	if err != nil {
 		return err
 	}
 	defer m.Close()
-	if err := m.Pin(pin); err != nil {
+	allKeys, staleKeys, staleIPs := s.generateKeys()
+	if err := errors.Join(m.Pin(pinPath), putKeys(m, allKeys)); err != nil {
 		return err
 	}
-	keySize, valueSize := int(c.spec.KeySize), int(c.spec.ValueSize)
-	all := make([]byte, c.entries*keySize)
-	for i := range c.entries {
-		c.key(all[i*keySize:(i+1)*keySize], i/c.of, i%c.of)
-	}
-	const batch = 4096
-	if err := c.put(m, all); err != nil {
-		return err
-	}
-	// The lost addresses lie apart.
-	var going []byte
-	var lost []netip.Addr
-	for k := range releasedIPs {
-		i := k * (c.entries / c.of / releasedIPs)
-		lost = append(lost, c.addressOf(i))
-		going = append(going, all[i*c.of*keySize:(i+1)*c.of*keySize]...)
-	}
-	wanted := dataplane.NewIPFilter(lost...)
-	table := &bpfmap.Table{PinPath: pin, Layout: c.layout}
+	table, filter := &bpfmap.Table{PinPath: pinPath, Layout: s.layout}, dataplane.NewIPFilter(staleIPs...)
 
-	var ours, bare, tool samples
-	for run := range s.runs + 1 { // the first one warms up
-		s.logf("%s: run %d of %d", c.name, run, s.runs)
-		start := time.Now()
-		var entries []dataplane.Entry
-		if err := table.Read(ctx, wanted, func(e dataplane.Entry) { entries = append(entries, e) }); err != nil {
+	var times, batchTimes samples
+	var bpftoolTime float64
+	for run := range r.runs + 1 { // run 0 is a warm-up
+		r.logf("%s: run %d of %d", s.name, run, r.runs)
+		millis, err := timeMillis(func() error { return findAndRemoveEntries(ctx, table, filter, bpfStaleIPs*s.entriesPerIP) })
+		if err := errors.Join(err, putKeys(m, staleKeys)); err != nil {
 			return err
 		}
-		if len(entries) != releasedIPs*c.of {
-			return fmt.Errorf("found %d entries", len(entries))
-		}
-		for _, o := range table.Remove(ctx, entries) {
-			if o.Result != dataplane.Removed {
-				return fmt.Errorf("a removal ended with %v", o)
-			}
-		}
-		took := time.Since(start)
-		if err := c.put(m, going); err != nil {
+		batchMillis, err := timeBatchCalls(m, staleKeys)
+		if err := errors.Join(err, putKeys(m, staleKeys)); err != nil {
 			return err
 		}
-		bareTook, err := bareCalls(m, going, batch, keySize, valueSize)
-		if err != nil {
-			return err
+		if run > 0 {
+			times, batchTimes = append(times, millis), append(batchTimes, batchMillis)
 		}
-		if err := c.put(m, going); err != nil {
-			return err
-		}
-		if run == 0 {
-			continue
-		}
-		ours, bare = append(ours, millis(took)), append(bare, millis(bareTook))
-		if run == 1 { // it takes minutes where it must
-			toolTook, err := bpftool(ctx, s, pin, going, keySize)
-			if err != nil {
-				return err
-			}
-			tool = append(tool, millis(toolTook))
-			if err := c.put(m, going); err != nil {
+		if run == 1 { // bpftool is too slow to repeat
+			bpftoolTime, err = r.timeBPFTool(ctx, pinPath, staleKeys, int(s.spec.KeySize))
+			if err := errors.Join(err, putKeys(m, staleKeys)); err != nil {
 				return err
 			}
 		}
 	}
-	s.goal("bpf/"+c.name, "ms", ours, "BatchLookup of everything, BatchDelete of what is known to go", bare, 1.2)
-	s.compare("bpf/"+c.name+"/tool", "ms", ours, "bpftool map dump, and a batch file of its deletes (one run)", tool)
+	r.addMetric("bpf/"+s.name, "ms", times...).withBaseline("BatchLookup of all entries and BatchDelete of known keys", batchTimes...).wantRatioAtMost(1.2)
+	r.addMetric("bpf/"+s.name+"/bpftool", "ms", times...).withBaseline("bpftool map dump and a batch file of deletes; one run", bpftoolTime)
 	return nil
 }
 
-// put adds entries of those keys.
-func (c *bpfCase) put(m *ebpf.Map, keys []byte) error {
-	keySize := int(c.spec.KeySize)
-	value := make([]byte, c.spec.ValueSize)
-	for ; len(keys) > 0; keys = keys[keySize:] {
-		if err := m.Put(keys[:keySize], value); err != nil {
+// generateKeys returns the concatenated keys of all entries, and those of bpfStaleIPs evenly spaced IPs.
+func (s bpfScenario) generateKeys() (allKeys, staleKeys []byte, staleIPs []netip.Addr) {
+	entries, keySize := int(s.spec.MaxEntries), int(s.spec.KeySize)
+	allKeys = make([]byte, entries*keySize)
+	for i := range entries {
+		s.encodeKey(allKeys[i*keySize:][:keySize], i/s.entriesPerIP, i%s.entriesPerIP)
+	}
+	bytesPerIP := s.entriesPerIP * keySize
+	for i := range bpfStaleIPs {
+		ipIndex := i * (entries / s.entriesPerIP / bpfStaleIPs)
+		staleIPs = append(staleIPs, nthIP(ipIndex))
+		staleKeys = append(staleKeys, allKeys[ipIndex*bytesPerIP:][:bytesPerIP]...)
+	}
+	return allKeys, staleKeys, staleIPs
+}
+
+// putKeys adds an entry with a zero value for each of the concatenated keys.
+func putKeys(m *ebpf.Map, keys []byte) error {
+	value := make([]byte, m.ValueSize())
+	for key := range slices.Chunk(keys, int(m.KeySize())) {
+		if err := m.Put(key, value); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// bareCalls reads the whole map in batches and deletes the keys in batches, without looking at anything.
-func bareCalls(m *ebpf.Map, going []byte, batch, keySize, valueSize int) (time.Duration, error) {
-	keys, values := arrays(make([]byte, batch*keySize), keySize), arrays(make([]byte, batch*valueSize), valueSize)
-	deleted := arrays(going, keySize)
-	start := time.Now()
-	var cursor ebpf.MapBatchCursor
-	for {
-		_, err := m.BatchLookup(&cursor, keys, values, nil)
-		if errors.Is(err, ebpf.ErrKeyNotExist) {
-			break
+// timeBatchCalls returns the milliseconds that it takes to read the whole map and delete the given keys with batch
+// system calls. This is a lower bound, because it does not examine any entry.
+func timeBatchCalls(m *ebpf.Map, staleKeys []byte) (float64, error) {
+	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
+	keys, values := asArraySlice(make([]byte, bpfBatchSize*keySize), keySize), asArraySlice(make([]byte, bpfBatchSize*valueSize), valueSize)
+	toDelete := asArraySlice(staleKeys, keySize)
+	return timeMillis(func() (err error) {
+		var cursor ebpf.MapBatchCursor
+		for err == nil {
+			_, err = m.BatchLookup(&cursor, keys, values, nil)
 		}
-		if err != nil {
-			return 0, err
+		if !errors.Is(err, ebpf.ErrKeyNotExist) { // marks the end of the map
+			return err
 		}
-	}
-	_, err := m.BatchDelete(deleted, nil)
-	return time.Since(start), err
+		_, err = m.BatchDelete(toDelete, nil)
+		return err
+	})
 }
 
-// bpftool dumps the map and deletes the keys, as a script would.
-func bpftool(ctx context.Context, s *session, pin string, going []byte, keySize int) (time.Duration, error) {
+// asArraySlice reinterprets data as a [][size]byte, which cilium/ebpf passes to the kernel without copying.
+func asArraySlice(data []byte, size int) any {
+	n := len(data) / size
+	array := reflect.ArrayOf(n, reflect.ArrayOf(size, reflect.TypeFor[byte]()))
+	return reflect.NewAt(array, unsafe.Pointer(unsafe.SliceData(data))).Elem().Slice(0, n).Interface()
+}
+
+// timeBPFTool returns the milliseconds that bpftool takes to dump the map and delete the given keys.
+func (r *runner) timeBPFTool(ctx context.Context, pinPath string, staleKeys []byte, keySize int) (float64, error) {
 	var script strings.Builder
-	for ; len(going) > 0; going = going[keySize:] {
-		fmt.Fprintf(&script, "map delete pinned %s key", pin)
-		for _, b := range going[:keySize] {
+	for key := range slices.Chunk(staleKeys, keySize) {
+		fmt.Fprintf(&script, "map delete pinned %s key", pinPath)
+		for _, b := range key {
 			fmt.Fprintf(&script, " %d", b)
 		}
 		script.WriteByte('\n')
 	}
-	file := filepath.Join(s.scratch, "bpftool")
-	if err := os.WriteFile(file, []byte(script.String()), 0o600); err != nil {
+	scriptFile := filepath.Join(r.tempDir, "bpftool-batch")
+	if err := os.WriteFile(scriptFile, []byte(script.String()), 0o600); err != nil {
 		return 0, err
 	}
-	start := time.Now()
-	for _, args := range [][]string{{"map", "dump", "pinned", pin}, {"batch", "file", file}} {
-		cmd := exec.CommandContext(ctx, "bpftool", args...)
-		cmd.Stdout = io.Discard
-		var complaints bytes.Buffer
-		cmd.Stderr = &complaints
-		if err := cmd.Run(); err != nil {
-			return 0, fmt.Errorf("bpftool %s: %w %s; Debian has it in the package bpftool", strings.Join(args[:2], " "),
-				err, complaints.String())
+	return timeMillis(func() error {
+		if err := runTool(ctx, "", "bpftool", "map", "dump", "pinned", pinPath); err != nil {
+			return err
 		}
-	}
-	return time.Since(start), nil
-}
-
-// arrays is memory as a slice of arrays of that size, which the library takes without copying.
-func arrays(memory []byte, size int) any {
-	n := len(memory) / size
-	array := reflect.ArrayOf(n, reflect.ArrayOf(size, reflect.TypeFor[byte]()))
-	return reflect.NewAt(array, unsafe.Pointer(unsafe.SliceData(memory))).Elem().Slice(0, n).Interface()
-}
-
-// goal is compare with a goal for the ratio.
-func (s *session) goal(name, unit string, values samples, what string, beside samples, atMost float64) {
-	s.figures = append(s.figures, figure{name: name, unit: unit, values: values, beside: &contrast{what, beside},
-		atMost: atMost})
+		return runTool(ctx, "", "bpftool", "batch", "file", scriptFile)
+	})
 }

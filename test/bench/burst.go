@@ -7,115 +7,109 @@ import (
 )
 
 const (
-	// burstPatience is how long after the last event entries may still be as they were.
-	burstPatience = 10 * time.Second
-	// auditDelay is how long the server may be at requests that their clients have given up. It notes them when they
-	// end.
+	// burstCheckpoint is the time after the last event at which the pending keys are first counted.
+	burstCheckpoint = 10 * time.Second
+	// auditDelay allows the API server to finish requests that their clients have abandoned. It logs them only then.
 	auditDelay = 5 * time.Second
 )
 
-// A burst is what came of it when many agents had to write their keys in one resource at about the same time.
+// burst is a scenario in which many clients must each update or remove their key in the same objects at about the same
+// time.
 type burst struct {
-	left      int           // keys that were not written burstPatience after the last event
-	lost      int           // keys that never were
-	settled   time.Duration // from the last event until all keys were written, or were given up
-	nearly    time.Duration // likewise, until all but 1 % were
-	patches   int           // sent to one resource, at most
-	refused   int           // of these
-	written   []version     // of all resources
-	keyWrites int           // keys added, changed or removed in one resource, at most
-	memory    int64         // the API server's peak; 0: not known on this platform
+	client    string           // product name in the clients' User-Agent header
+	histories []*objectHistory // of the objects that they write
+	// trigger starts the writes, and returns the time of the last event that causes one.
+	trigger func() (lastEvent time.Time, err error)
+	// countPending returns the keys of one object that remain to be written, given its revisions since the trigger.
+	countPending func([]revision) int
+	// timeout limits the wait for pending keys after the last event. The wait always lasts until burstCheckpoint.
+	timeout time.Duration
 }
 
-// measureBurst measures what play sets off, which returns the time of its last event. left counts the keys that are not
-// written after these versions; they are given up when the limit is over.
-func (c *cluster) measureBurst(ctx context.Context, log auditLog, program string, logs []*versionLog,
-	limit time.Duration, left func([]version) int,
-	play func() (time.Time, error)) (b burst, err error) {
+// burstResult is the outcome of a burst. Times are relative to the last event. If keys remain pending, they cover the
+// whole measurement.
+type burstResult struct {
+	keysLeftAtCheckpoint int           // pending after burstCheckpoint
+	keysLeft             int           // pending at the end
+	timeToAll            time.Duration // until no keys were pending
+	timeTo99Percent      time.Duration // until at most 1% were pending
+	bytesWritten         int           // total size of all new revisions
+	serverMemory         int64         // peak RSS of the API server in bytes; 0 if the platform does not report it
+	// The following fields are the maximum for any one object.
+	patches       int
+	failedPatches int
+	keyWrites     int // keys added, changed or removed
+}
+
+// measureBurst triggers the burst and waits until no keys are pending, or until it times out.
+func (c *cluster) measureBurst(ctx context.Context, audit auditLog, b burst) (result burstResult, err error) {
 	start := time.Now()
-	peak := watchResident(c.server.PID())
-	defer func() { b.memory = peak() }()
-	last, err := play()
-	if err == nil {
-		err = pause(ctx, time.Until(last.Add(burstPatience)))
-	}
-	if err != nil {
-		return b, err
-	}
-	leftAt := func(t time.Time) (sum int) {
-		for _, versions := range logs {
-			sum += left(versions.between(start, t))
+	pid := c.server.PID()
+	stopTracking := trackMax(50*time.Millisecond, func() int64 { // readPeakRSS would include the setup
+		u, _ := readUsage(pid)
+		return u.memory
+	})
+	defer func() { result.serverMemory = stopTracking() }()
+	pendingAt := func(t time.Time) (sum int) {
+		for _, history := range b.histories {
+			sum += b.countPending(history.between(start, t))
 		}
 		return sum
 	}
-	for leftAt(time.Now()) > 0 && time.Since(last) < limit {
-		if err := pause(ctx, 100*time.Millisecond); err != nil {
-			return b, err
+
+	lastEvent, err := b.trigger()
+	if err != nil {
+		return result, err
+	}
+	checkpoint := lastEvent.Add(burstCheckpoint)
+	if err := sleep(ctx, time.Until(checkpoint)); err != nil {
+		return result, err
+	}
+	for pendingAt(time.Now()) > 0 && time.Since(lastEvent) < b.timeout {
+		if err := sleep(ctx, 100*time.Millisecond); err != nil {
+			return result, err
 		}
 	}
 	end := time.Now()
-	b.left, b.lost = leftAt(last.Add(burstPatience)), leftAt(end)
-	for _, versions := range logs {
+
+	result.keysLeftAtCheckpoint, result.keysLeft = pendingAt(checkpoint), pendingAt(end)
+	result.timeToAll, result.timeTo99Percent = end.Sub(lastEvent), end.Sub(lastEvent)
+	onePercent := pendingAt(start) / 100
+	for _, history := range b.histories {
 		keyWrites := 0
-		for _, v := range versions.between(start, end) {
-			b.written, keyWrites = append(b.written, v), keyWrites+v.added+v.changed+v.removed
+		for _, rev := range history.between(start, end) {
+			keyWrites += rev.added + rev.changed + rev.removed
+			result.bytesWritten += rev.size
+			pending, elapsed := pendingAt(rev.observedAt), max(0, rev.observedAt.Sub(lastEvent))
+			if pending == 0 {
+				result.timeToAll = min(result.timeToAll, elapsed)
+			}
+			if pending <= onePercent {
+				result.timeTo99Percent = min(result.timeTo99Percent, elapsed)
+			}
 		}
-		b.keyWrites = max(b.keyWrites, keyWrites)
+		result.keyWrites = max(result.keyWrites, keyWrites)
 	}
-	b.settled, b.nearly = end.Sub(last), end.Sub(last)
-	few := leftAt(start) / 100
-	for _, v := range b.written {
-		n, elapsed := leftAt(v.at), max(0, v.at.Sub(last))
-		if n == 0 {
-			b.settled = min(b.settled, elapsed)
-		}
-		if n <= few {
-			b.nearly = min(b.nearly, elapsed)
-		}
+
+	if err := sleep(ctx, auditDelay); err != nil {
+		return result, err
 	}
-	if err := pause(ctx, auditDelay); err != nil {
-		return b, err
-	}
-	sent, err := log.counts(program, start, end)
+	requests, err := audit.countRequests(b.client, start, end)
 	if err != nil {
-		return b, err
+		return result, err
 	}
-	failed, err := log.failures(program, start, end)
-	b.patches, b.refused = patches(sent), patches(failed)
-	return b, err
+	failures, err := audit.countMatching(b.client, start, end, (*auditEvent).failed)
+	result.patches, result.failedPatches = maxStatusPatches(requests), maxStatusPatches(failures)
+	return result, err
 }
 
-// patches returns the highest number of status patches for one resource type. A burst writes one resource of each type.
-func patches(counts map[string]int) (highest int) {
+// maxStatusPatches returns the highest number of status patches for one resource type. A burst writes one object of
+// each type.
+func maxStatusPatches(counts requestCounts) (highest int) {
 	for class, n := range counts {
 		if strings.HasPrefix(class, "PATCH ") && strings.HasSuffix(class, "/status") {
 			highest = max(highest, n)
 		}
 	}
 	return highest
-}
-
-// watchResident follows a process's resident memory; the function that it returns ends that and gives the most that was
-// seen.
-func watchResident(pid int) (stop func() int64) {
-	end, result := make(chan struct{}), make(chan int64)
-	go func() {
-		interval := time.NewTicker(50 * time.Millisecond)
-		defer interval.Stop()
-		var peak int64
-		for {
-			u, _ := standing(pid)
-			peak = max(peak, u.memory)
-			select {
-			case <-end:
-				result <- peak
-				return
-			case <-interval.C:
-			}
-		}
-	}()
-	return func() int64 {
-		close(end)
-		return <-result
-	}
 }

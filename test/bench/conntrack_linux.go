@@ -2,10 +2,10 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"runtime"
-	"time"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -15,142 +15,103 @@ import (
 )
 
 const (
-	connections     = 100_000
-	connectionsOf   = 5 // of each address
-	lostConnections = 1000
+	conntrackFlows      = 100_000
+	conntrackFlowsPerIP = 5
+	conntrackStaleIPs   = 1000
 )
 
 var conntrackBenchmark = benchmark{
-	name: "conntrack",
-	about: fmt.Sprintf("find and delete the connections of %d addresses among %d, beside the netlink library's "+
-		"delete by filter (goal: no slower, half the memory); as root",
-		lostConnections, connections),
-	run: func(ctx context.Context, s *session) error {
-		return onOwnNetwork(func() error { return measureConntrack(ctx, s) })
-	},
+	name:        "conntrack",
+	description: fmt.Sprintf("find and delete the flows of %d IPs among %d conntrack entries; baseline: netlink.ConntrackDeleteFilters; requires root", conntrackStaleIPs, conntrackFlows),
+	run:         inNewNetNS(measureConntrack),
 }
 
-// A lostFilter is how the library is told which connections to delete.
-type lostFilter map[netip.Addr]bool
+// sourceIPFilter is a netlink.CustomConntrackFilter for a set of IPs.
+type sourceIPFilter map[netip.Addr]bool
 
-// MatchConntrackFlow is what the library calls for each connection.
-func (l lostFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
-	for _, ip := range [][]byte{flow.Forward.SrcIP, flow.Reverse.SrcIP} {
-		if a, ok := netip.AddrFromSlice(ip); ok && l[a.Unmap()] {
+// MatchConntrackFlow reports whether the source of either direction of the flow is in the set.
+func (f sourceIPFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
+	for _, source := range [][]byte{flow.Forward.SrcIP, flow.Reverse.SrcIP} {
+		if ip, ok := netip.AddrFromSlice(source); ok && f[ip.Unmap()] {
 			return true
 		}
 	}
 	return false
 }
 
-func measureConntrack(ctx context.Context, s *session) error {
-	var lost []netip.Addr
-	filter := lostFilter{}
-	for i := range lostConnections {
-		a := connectionAddress(i * (connections / connectionsOf / lostConnections))
-		lost, filter[a] = append(lost, a), true
-	}
-	wanted := dataplane.NewIPFilter(lost...)
-	s.logf("make %d connections", connections)
-	for i := range connections {
-		if err := makeConnection(i); err != nil {
+// measureConntrack has unstale and the baseline take turns deleting the flows of the same evenly spaced IPs.
+func measureConntrack(ctx context.Context, r *runner) error {
+	const ips, staleFlows = conntrackFlows / conntrackFlowsPerIP, conntrackStaleIPs * conntrackFlowsPerIP
+	r.logf("creating %d flows", conntrackFlows)
+	var staleIPs []netip.Addr
+	baselineFilter := sourceIPFilter{}
+	for i := range ips {
+		ip := nthIP(i)
+		if err := createFlows(ip); err != nil {
 			return err
+		}
+		if i%(ips/conntrackStaleIPs) == 0 {
+			staleIPs, baselineFilter[ip] = append(staleIPs, ip), true
 		}
 	}
-	const going = lostConnections * connectionsOf
-	var ours, library, ourBytes, libraryBytes samples
-	for run := range s.runs + 1 { // the first one warms up
-		s.logf("run %d of %d", run, s.runs)
-		took, bytes, err := timed(func() error {
-			var entries []dataplane.Entry
-			if err := (conntrack.Table{}).Read(ctx, wanted, func(e dataplane.Entry) {
-				entries = append(entries, e)
-			}); err != nil {
-				return err
-			}
-			if len(entries) != going {
-				return fmt.Errorf("found %d connections", len(entries))
-			}
-			for _, o := range (conntrack.Table{}).Remove(ctx, entries) {
-				if o.Result != dataplane.Removed {
-					return fmt.Errorf("a removal ended with %v", o)
-				}
-			}
-			return nil
-		})
-		if err != nil {
+	filter := dataplane.NewIPFilter(staleIPs...)
+
+	results := comparison[callCost]{runner: r, prefix: "conntrack", baselineName: "netlink.ConntrackDeleteFilters"}
+	for run := range r.runs + 1 { // run 0 is a warm-up
+		r.logf("run %d of %d", run, r.runs)
+		cost, err := measureCall(func() error { return findAndRemoveEntries(ctx, conntrack.Table{}, filter, staleFlows) })
+		if err := errors.Join(err, createFlows(staleIPs...)); err != nil {
 			return err
 		}
-		if err := makeLost(); err != nil {
-			return err
-		}
-		libraryTook, libraryTookBytes, err := timed(func() error {
-			n, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, filter)
-			if err == nil && n != going {
-				err = fmt.Errorf("the library deleted %d connections", n)
+		baselineCost, err := measureCall(func() error {
+			deleted, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, baselineFilter)
+			if err == nil && deleted != staleFlows {
+				err = fmt.Errorf("the baseline deleted %d flows, want %d", deleted, staleFlows)
 			}
 			return err
 		})
-		if err != nil {
+		if err := errors.Join(err, createFlows(staleIPs...)); err != nil {
 			return err
 		}
-		if err := makeLost(); err != nil {
-			return err
+		if run > 0 {
+			results.runs, results.baseline = append(results.runs, cost), append(results.baseline, baselineCost)
 		}
-		if run == 0 {
-			continue
-		}
-		ours, library = append(ours, millis(took)), append(library, millis(libraryTook))
-		ourBytes, libraryBytes = append(ourBytes, bytes), append(libraryBytes, libraryTookBytes)
 	}
-	const what = "netlink.ConntrackDeleteFilters"
-	s.goal("conntrack/delete", "ms", ours, what, library, 1)
-	s.goal("conntrack/allocated", "bytes", ourBytes, what, libraryBytes, 0.5)
+	results.addMetric("delete", "ms", func(c callCost) float64 { return c.millis }).wantRatioAtMost(1)
+	results.addMetric("allocated", "bytes", func(c callCost) float64 { return c.allocatedBytes }).wantRatioAtMost(0.5)
 	return nil
 }
 
-// timed is how long do takes, and how much memory it asks for.
-func timed(do func() error) (time.Duration, float64, error) {
+// callCost is the cost of a function call in this process.
+type callCost struct {
+	millis         float64
+	allocatedBytes float64
+}
+
+// measureCall runs a garbage collection, and then measures fn.
+func measureCall(fn func() error) (callCost, error) {
 	var before, after runtime.MemStats
 	runtime.GC()
 	runtime.ReadMemStats(&before)
-	start := time.Now()
-	err := do()
-	took := time.Since(start)
+	millis, err := timeMillis(fn)
 	runtime.ReadMemStats(&after)
-	return took, float64(after.TotalAlloc - before.TotalAlloc), err
+	return callCost{millis: millis, allocatedBytes: float64(after.TotalAlloc - before.TotalAlloc)}, err
 }
 
-func connectionAddress(i int) netip.Addr {
-	return netip.AddrFrom4([4]byte{10, byte(i >> 16), byte(i >> 8), byte(i)})
-}
-
-// makeConnection makes the one with number i: of each address there are several.
-func makeConnection(i int) error {
-	return makeConnectionOf(connectionAddress(i/connectionsOf).AsSlice(), uint16(4000+i%connectionsOf))
-}
-
-// makeConnectionOf makes one from an address and port.
-func makeConnectionOf(source []byte, port uint16) error {
-	destination := []byte{192, 0, 2, 1}
-	flow := &netlink.ConntrackFlow{
-		FamilyType: unix.AF_INET, TimeOut: 3600,
-		Forward: netlink.IPTuple{SrcIP: source, SrcPort: port, DstIP: destination, DstPort: 53,
-			Protocol: unix.IPPROTO_UDP},
-		Reverse: netlink.IPTuple{SrcIP: destination, SrcPort: 53, DstIP: source, DstPort: port,
-			Protocol: unix.IPPROTO_UDP},
-	}
-	if err := netlink.ConntrackCreate(netlink.ConntrackTable, unix.AF_INET, flow); err != nil {
-		return fmt.Errorf("make a connection: %w", err)
-	}
-	return nil
-}
-
-func makeLost() error {
-	for k := range lostConnections {
-		for n := range connectionsOf {
-			if err := makeConnection(k*(connections/connectionsOf/lostConnections)*connectionsOf + n); err != nil {
-				return err
+// createFlows creates conntrackFlowsPerIP UDP flows from each of the IPs.
+func createFlows(ips ...netip.Addr) error {
+	server := []byte{192, 0, 2, 1}
+	for _, ip := range ips {
+		for i := range conntrackFlowsPerIP {
+			client, port := ip.AsSlice(), uint16(4000+i)
+			flow := &netlink.ConntrackFlow{
+				FamilyType: unix.AF_INET,
+				TimeOut:    3600,
+				Forward:    netlink.IPTuple{SrcIP: client, SrcPort: port, DstIP: server, DstPort: 53, Protocol: unix.IPPROTO_UDP},
+				Reverse:    netlink.IPTuple{SrcIP: server, SrcPort: 53, DstIP: client, DstPort: port, Protocol: unix.IPPROTO_UDP},
+			}
+			if err := netlink.ConntrackCreate(netlink.ConntrackTable, unix.AF_INET, flow); err != nil {
+				return fmt.Errorf("create a flow from %s: %w", ip, err)
 			}
 		}
 	}

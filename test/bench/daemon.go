@@ -13,89 +13,122 @@ import (
 	"time"
 )
 
-// A daemon is a process that works until it is killed.
+const (
+	electionTimeout = 2 * time.Minute
+	// statusPollInterval is how often the state of agents is checked while no latency is being measured.
+	statusPollInterval = 200 * time.Millisecond
+)
+
+// daemon is a child process that runs until it is killed.
 type daemon struct {
-	name   string // among the others of its kind
-	cmd    *exec.Cmd
-	log    string        // file with its standard error
-	exited chan struct{} // closed when it has ended
+	name    string
+	cmd     *exec.Cmd
+	logFile string        // receives its standard error
+	exited  chan struct{} // closed when the process has exited
 }
 
-// startDaemon starts a program whose log goes to a file of its name in dir. It is killed when ctx ends.
-func startDaemon(ctx context.Context, dir, name, program string, args ...string) (*daemon, error) {
-	d := &daemon{name: name, log: filepath.Join(dir, name+".log"), exited: make(chan struct{})}
-	log, err := os.Create(d.log)
+// startDaemon starts a binary in a new temporary directory. The process is killed when ctx is done.
+func (r *runner) startDaemon(ctx context.Context, name, binary string, args ...string) (*daemon, error) {
+	dir, err := os.MkdirTemp(r.tempDir, name+"-")
 	if err != nil {
-		return nil, fmt.Errorf("make a file for the log: %w", err)
+		return nil, err
+	}
+	log, err := os.Create(filepath.Join(dir, "stderr"))
+	if err != nil {
+		return nil, err
 	}
 	defer log.Close()
-	d.cmd = exec.CommandContext(ctx, program, args...)
-	d.cmd.Dir, d.cmd.Stderr = dir, log
-	d.cmd.Env = append(os.Environ(), "HOME="+dir, "KUBECONFIG=")
+	d := &daemon{name: name, cmd: newIsolatedCommand(ctx, dir, binary, args...), logFile: log.Name(), exited: make(chan struct{})}
+	d.cmd.Stderr = log
 	if err := d.cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start %s: %w", filepath.Base(program), err)
+		return nil, fmt.Errorf("start %s: %w", filepath.Base(binary), err)
 	}
 	go func() {
 		defer close(d.exited)
-		d.cmd.Wait() // how it ended stands in its log
+		d.cmd.Wait() // checkRunning reports the exit status
 	}()
 	return d, nil
 }
 
-// kill ends it without a warning, and returns when it has ended.
+func (d *daemon) pid() int { return d.cmd.Process.Pid }
+
+// kill sends SIGKILL and waits for the process to exit. It may be called more than once.
 func (d *daemon) kill() {
-	d.cmd.Process.Kill() // fails only when it has ended
+	d.cmd.Process.Kill()
 	<-d.exited
 }
 
-// running fails when the process has ended.
-func (d *daemon) running() error {
+// checkRunning returns an error with the end of the log if the process has exited.
+func (d *daemon) checkRunning() error {
 	select {
 	case <-d.exited:
-		return fmt.Errorf("%s has ended (%s); its log ends: %s", d.name, d.cmd.ProcessState, tail(d.log))
+		return fmt.Errorf("%s exited (%s); log: %s", d.name, d.cmd.ProcessState, readTail(d.logFile))
 	default:
 		return nil
 	}
 }
 
-// A fleet is several daemons of one kind.
-type fleet []*daemon
-
-func (f fleet) kill() {
-	for _, d := range f {
-		d.cmd.Process.Kill() // all at once, so that no one takes over meanwhile
+// isOwner reports whether the daemon currently owns any resources, according to its log.
+func (d *daemon) isOwner() (bool, error) {
+	log, err := os.Open(d.logFile)
+	if err != nil {
+		return false, err
 	}
-	for _, d := range f {
-		d.kill()
+	defer log.Close()
+	return parseOwnership(log)
+}
+
+// parseOwnership reports whether the last "ownership changed" message in a JSON log has a nonzero resource count.
+func parseOwnership(log io.Reader) (isOwner bool, err error) {
+	scanner := bufio.NewScanner(log)
+	scanner.Buffer(nil, 1<<20) // a log line can contain a whole removed entry
+	for scanner.Scan() {
+		var line struct {
+			Msg       string
+			Resources int
+		}
+		// Skip invalid lines, because the last one may be incomplete.
+		if json.Unmarshal(scanner.Bytes(), &line) == nil && line.Msg == "ownership changed" {
+			isOwner = line.Resources > 0
+		}
+	}
+	return isOwner, scanner.Err()
+}
+
+// daemonGroup is a set of daemons that are managed together, such as the agents of a cluster.
+type daemonGroup []*daemon
+
+// kill signals all daemons before it waits for any, so that none can take over from another.
+func (g daemonGroup) kill() {
+	for _, d := range g {
+		d.cmd.Process.Kill()
+	}
+	for _, d := range g {
+		<-d.exited
 	}
 }
 
-// running returns an error if any daemon has exited.
-func (f fleet) running() (err error) {
-	for _, d := range f {
-		err = errors.Join(err, d.running())
+// checkRunning returns an error if any daemon has exited.
+func (g daemonGroup) checkRunning() (err error) {
+	for _, d := range g {
+		err = errors.Join(err, d.checkRunning())
 	}
 	return err
 }
 
-// owner returns the one daemon of the fleet that owns what they share, by their logs; nil where none or several do. It
-// fails when a daemon has ended.
-func (f fleet) owner() (*daemon, error) {
-	var owners fleet
-	for _, d := range f {
-		if err := d.running(); err != nil {
-			return nil, err
-		}
-		log, err := os.Open(d.log)
+// findOwner returns the only daemon that owns resources, or nil if there are none or several. It fails if any daemon
+// has exited.
+func (g daemonGroup) findOwner() (*daemon, error) {
+	if err := g.checkRunning(); err != nil {
+		return nil, err
+	}
+	var owners daemonGroup
+	for _, d := range g {
+		isOwner, err := d.isOwner()
 		if err != nil {
 			return nil, fmt.Errorf("read the log of %s: %w", d.name, err)
 		}
-		owns, err := ownsLast(log)
-		log.Close()
-		if err != nil {
-			return nil, fmt.Errorf("read the log of %s: %w", d.name, err)
-		}
-		if owns {
+		if isOwner {
 			owners = append(owners, d)
 		}
 	}
@@ -105,77 +138,43 @@ func (f fleet) owner() (*daemon, error) {
 	return owners[0], nil
 }
 
-const (
-	// ownersLimit is how long a fleet may take until it agrees.
-	ownersLimit = 2 * time.Minute
-	// ownersPause is how often the logs are read.
-	ownersPause = 200 * time.Millisecond
-)
-
-// awaitOwner waits until the fleet has had one and the same owner for the time settled.
-func (f fleet) awaitOwner(ctx context.Context, settled time.Duration) (owner *daemon, _ error) {
+// waitForOwner waits until the same daemon has been the only owner for the duration stableFor, and returns it.
+func (g daemonGroup) waitForOwner(ctx context.Context, stableFor time.Duration) (owner *daemon, err error) {
 	since := time.Now()
-	err := await(ctx, "there is one owner", ownersLimit, ownersPause, func() (bool, error) {
-		now, err := f.owner()
-		if now == nil || now != owner {
-			owner, since = now, time.Now()
+	err = pollUntil(ctx, "there is exactly one owner", electionTimeout, statusPollInterval, func() (bool, error) {
+		current, err := g.findOwner()
+		if current == nil || current != owner {
+			owner, since = current, time.Now()
 		}
-		return time.Since(since) > settled, err
+		return time.Since(since) > stableFor, err
 	})
 	return owner, err
 }
 
-// ownsLast reports whether the last ownership change in a log left its writer with any resources.
-func ownsLast(log io.Reader) (bool, error) {
-	owns := false
-	lines := bufio.NewScanner(log)
-	lines.Buffer(nil, 1<<20) // an entry that is removed is logged whole
-	for lines.Scan() {
-		var line struct {
-			Msg       string
-			Resources int
-		}
-		if json.Unmarshal(lines.Bytes(), &line) != nil {
-			continue // another line, perhaps one that is being written
-		}
-		if line.Msg == "ownership changed" {
-			owns = line.Resources > 0
-		}
+// maxPeakRSS returns the highest peak RSS of any daemon in bytes, or 0 if the platform does not report it.
+func (g daemonGroup) maxPeakRSS() (peak int64) {
+	for _, d := range g {
+		peak = max(peak, readPeakRSS(d.pid()))
 	}
-	return owns, lines.Err()
+	return peak
 }
 
-var errTimeout = errors.New("timed out")
-
-// await calls check again and again until it is done or fails.
-func await(ctx context.Context, what string, limit, every time.Duration, check func() (done bool, err error)) error {
-	tooLate := time.NewTimer(limit)
-	defer tooLate.Stop()
-	again := time.NewTicker(every)
-	defer again.Stop()
-	for {
-		done, err := check()
-		if done || err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tooLate.C:
-			return fmt.Errorf("wait until %s: %w after %s", what, errTimeout, limit)
-		case <-again.C:
-		}
+// readUsages calls readUsage for each daemon. A usage that cannot be read is zero.
+func (g daemonGroup) readUsages() []usage {
+	usages := make([]usage, len(g))
+	for i, d := range g {
+		usages[i], _ = readUsage(d.pid())
 	}
+	return usages
 }
 
-// pause waits.
-func pause(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-timer.C:
-		return nil
+// medianUsage takes two results of readUsages. It returns the median CPU time that a process used between them, and
+// the median RSS at the second.
+func medianUsage(before, after []usage) usage {
+	var cpu, memory samples
+	for i := range after {
+		cpu = append(cpu, float64(after[i].cpu-before[i].cpu))
+		memory = append(memory, float64(after[i].memory))
 	}
+	return usage{cpu: time.Duration(cpu.median()), memory: int64(memory.median())}
 }

@@ -11,46 +11,46 @@ import (
 
 const (
 	// failoverAgents exceeds activeAgents, so the successor can be an agent that must first wait for settleTime.
-	failoverAgents = 8
-	failoverGrace  = 2 * time.Second
+	failoverAgents      = 8
+	failoverGracePeriod = 2 * time.Second
 	// failoverJitter randomizes the kill relative to gossip probes (1s) and Lease renewals (2s).
 	failoverJitter = 2 * time.Second
 )
 
-var failover = benchmark{
-	name:  "failover",
-	about: fmt.Sprintf("%d agents, from SIGKILL of a resource's owner to a removal by its successor, minus the grace period; baseline: a Lease", failoverAgents),
-	run:   measureFailover,
+var failoverBenchmark = benchmark{
+	name:        "failover",
+	description: fmt.Sprintf("%d agents, from SIGKILL of a resource's owner to a removal by its successor, minus the grace period; baseline: a Lease", failoverAgents),
+	run:         measureFailover,
 }
 
-// measureFailover runs both sides concurrently, since they mostly wait.
-func measureFailover(ctx context.Context, s *session) (err error) {
-	if _, err := s.buildCandidate(ctx); err != nil { // must not overlap a measurement
+// measureFailover runs the agents and the baseline concurrently, since they mostly wait.
+func measureFailover(ctx context.Context, r *runner) (err error) {
+	if _, err := r.buildBinary(ctx, candidatePackage); err != nil { // must not overlap a measurement
 		return err
 	}
-	c, err := s.startCluster(ctx)
+	c, err := r.startCluster(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.closing(&err)
+	defer c.close(&err)
 	nodes := nodeNames(failoverAgents)
-	if err := c.populate(ctx, nodes); err != nil {
+	if err := c.createNodes(ctx, nodes...); err != nil {
 		return err
 	}
-	ours, baseline := make(samples, s.runs), make(samples, s.runs)
-	for run := range s.runs {
-		s.logf("run %d of %d", run+1, s.runs)
+	times, baseline := make(samples, r.runs), make(samples, r.runs)
+	for run := range r.runs {
+		r.logf("run %d of %d", run+1, r.runs)
 		group, ctx := errgroup.WithContext(ctx)
 		group.Go(func() (err error) {
 			policy := fmt.Sprint("policy-", run) // the name determines the owner and its successor
-			ours[run], err = c.timeFailover(ctx, policy, nodes, func() (fleet, error) {
-				return s.startAgents(ctx, c.server.Kubeconfig, nodes, agentsConfig{policies: []string{policy}, grace: failoverGrace})
+			times[run], err = c.timeFailover(ctx, policy, nodes, func() (daemonGroup, error) {
+				return r.startAgents(ctx, c.server.Kubeconfig, nodes, entriesOptions{names: []string{policy}, gracePeriod: failoverGracePeriod}.agentOptions())
 			})
 			return err
 		})
 		group.Go(func() (err error) {
-			baseline[run], err = c.timeFailover(ctx, baselinePolicy, nodes, func() (fleet, error) {
-				return s.startCandidates(ctx, c.server.Kubeconfig, nodes, fmt.Sprint("election-", run), baselinePolicy, failoverGrace)
+			baseline[run], err = c.timeFailover(ctx, baselinePolicy, nodes, func() (daemonGroup, error) {
+				return r.startCandidates(ctx, c.server.Kubeconfig, nodes, fmt.Sprint("election-", run), baselinePolicy, failoverGracePeriod)
 			})
 			return err
 		})
@@ -58,34 +58,34 @@ func measureFailover(ctx context.Context, s *session) (err error) {
 			return err
 		}
 	}
-	s.compare("failover/time", "s", ours, "client-go leader election at its defaults", baseline)
-	s.withinRatio(0.5)
+	r.addMetric("failover/time", "s", times...).withBaseline("client-go leader election at its defaults", baseline...).wantRatioAtMost(0.5)
 	return nil
 }
 
-// timeFailover adds a stale key and kills the owner. It returns the seconds until the removal, minus the grace period.
-func (c *cluster) timeFailover(ctx context.Context, policy string, nodes []string, start func() (fleet, error)) (float64, error) {
+// timeFailover starts the daemons, adds a stale key and kills the owner. It returns the seconds until the key is
+// removed, minus the grace period.
+func (c *cluster) timeFailover(ctx context.Context, policy string, nodes []string, start func() (daemonGroup, error)) (float64, error) {
 	if err := c.createPolicy(ctx, policy, nodes); err != nil {
 		return 0, err
 	}
-	f, err := start()
+	daemons, err := start()
 	if err != nil {
 		return 0, err
 	}
-	defer f.kill()
-	owner, err := f.awaitOwner(ctx, settleTime+rand.N(failoverJitter))
+	defer daemons.kill()
+	owner, err := daemons.waitForOwner(ctx, settleTime+rand.N(failoverJitter))
 	if err != nil {
 		return 0, err
 	}
 	stale := nodeName(len(nodes))
-	if err := c.patchPolicy(ctx, policy, "bench", map[string]any{stale: entry()}); err != nil {
+	if err := c.patchPolicyKeys(ctx, policy, "bench", []string{stale}, newPolicyEntry()); err != nil {
 		return 0, err
 	}
-	graceEnd := time.Now().Add(failoverGrace)
+	graceEnd := time.Now().Add(failoverGracePeriod)
 	owner.kill()
-	seconds, err := c.timeRemoval(ctx, policy, stale, graceEnd)
+	seconds, err := c.timeKeyRemoval(ctx, policy, stale, graceEnd)
 	if err != nil {
 		return 0, err
 	}
-	return seconds, c.expectKeys(ctx, policy, nodes)
+	return seconds, c.verifyAndDeletePolicy(ctx, policy, nodes)
 }

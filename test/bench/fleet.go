@@ -17,95 +17,129 @@ import (
 )
 
 const (
-	labAgent      = "unstale-lab" // the user agent's first part
-	labStarts     = 50            // agents a second
-	labStartLimit = 10 * time.Minute
-	labProgress   = 10 * time.Second
-	// labBytesPerAgent sets the soft memory limit. With 1,000 members, an agent's live heap is 2 to 3 MB.
-	labBytesPerAgent = 8 << 20
-	// noFailureSlowdown is the probe slowdown for scenarios that need no failure detection. A cold start saturates the shared
-	// CPUs, so probes time out, and the false suspicions and their refutations prolong the overload.
+	// startsPerSecond is the rate at which in-process agents and gossip members are started.
+	startsPerSecond   = 50
+	fleetStartTimeout = 10 * time.Minute
+	// fleetBytesPerAgent sets the soft memory limit. With 1,000 members, an agent's live heap is 2 to 3 MB.
+	fleetBytesPerAgent = 8 << 20
+	// noFailureSlowdown is the probe slowdown for scenarios that need no failure detection. A cold start saturates the
+	// shared CPUs, so probes time out, and the false suspicions and their refutations prolong the overload.
 	noFailureSlowdown = 120
-	// labMaxInFlight allows 32,000 packets per second at a 1 ms delay, twice the peak gossip rate of 1,000 members.
-	labMaxInFlight = 32
+	// maxPacketsInFlight allows 32,000 packets per second at a 1 ms delay, twice the peak gossip rate of 1,000 members.
+	maxPacketsInFlight = 32
 )
 
-// labSlower is how many times less often than usual n members probe one another, so that they fit on two CPUs.
-func labSlower(n int) int { return 1 + n/300 }
+// defaultProbeSlowdown returns the factor by which probing is slowed down, so that the members fit on two CPUs.
+func defaultProbeSlowdown(members int) int { return 1 + members/300 }
 
-// labOptions configures a labFixture.
-type labOptions struct {
+// fleetOptions configures a fleetFixture.
+type fleetOptions struct {
 	agents        int
 	service       string // see agentfleet.Options
-	grace         time.Duration
+	gracePeriod   time.Duration
 	policies      []string // each has a key for every node
 	clearOnStop   bool
-	probeSlowdown int    // defaults to labSlower(agents)
-	config        string // additional lines of the agents' configuration
+	probeSlowdown int    // defaults to defaultProbeSlowdown(agents)
+	extraConfig   string // additional YAML fields of the agent configuration
 }
 
-// labFixture runs many agents in this process, against a control plane with an audit log.
-type labFixture struct {
-	*session
+// fleetFixture runs many agents in this process, against a control plane with an audit log.
+type fleetFixture struct {
+	*runner
 	*cluster
-	*agentfleet.Fleet
-	log    auditLog
-	report *versionLog
-	nodes  []string
-	config string
-	grace  time.Duration
+	fleet         *agentfleet.Fleet
+	audit         auditLog
+	reportHistory *objectHistory
+	nodes         []string
+	config        string // see agentfleet.Options
+	gracePeriod   time.Duration
 }
 
-// startLab starts a control plane and the agents, and waits until the SweepReport lists all of them.
-func (s *session) startLab(ctx context.Context, opts labOptions) (_ *labFixture, err error) {
-	target, err := json.Marshal(policyEntries(apiserver.TopologyAwarePolicies, opts.policies, opts.clearOnStop))
+// startFleet starts a control plane and the agents, and waits until the SweepReport lists all of them. The caller must
+// close the fixture.
+func (r *runner) startFleet(ctx context.Context, opts fleetOptions) (_ *fleetFixture, err error) {
+	target := newEntriesTarget(apiserver.TopologyAwarePolicies, opts.policies)
+	target["clearOnStop"] = opts.clearOnStop
+	targetJSON, err := json.Marshal(target)
 	if err != nil {
 		return nil, err
 	}
-	c := &labFixture{
-		session: s, nodes: nodeNames(opts.agents), grace: opts.grace,
-		config: fmt.Sprintf("gracePeriod: %s\nentries: [%s]\n%s", opts.grace, target, opts.config),
+	f := &fleetFixture{
+		runner:      r,
+		nodes:       nodeNames(opts.agents),
+		config:      fmt.Sprintf("gracePeriod: %s\nentries: [%s]\n%s", opts.gracePeriod, targetJSON, opts.extraConfig),
+		gracePeriod: opts.gracePeriod,
 	}
 	// At the default GOGC, collecting the heap of 1,000 agents starves them of CPU.
 	debug.SetGCPercent(400)
-	debug.SetMemoryLimit(max(int64(opts.agents), 1000) * labBytesPerAgent)
-	if c.cluster, c.log, err = s.startAudited(ctx); err != nil {
+	debug.SetMemoryLimit(max(int64(opts.agents), 1000) * fleetBytesPerAgent)
+	if f.cluster, f.audit, err = r.startAuditedCluster(ctx); err != nil {
 		return nil, err
 	}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, c.close())
+			f.close(&err)
 		}
 	}()
-	if err := errors.Join(c.installReport(ctx), c.populate(ctx, c.nodes, opts.policies...)); err != nil {
+	if err := errors.Join(f.installReport(ctx), f.createNodesAndPolicies(ctx, f.nodes, opts.policies...)); err != nil {
 		return nil, err
 	}
-	if c.report, err = c.watchVersions(ctx, v1alpha1.SweepReports, "", reportName); err != nil {
+	if f.reportHistory, err = f.watchHistory(ctx, v1alpha1.SweepReports, "", reportName); err != nil {
 		return nil, err
 	}
-	dir, err := os.MkdirTemp(s.scratch, "lab-")
+	dir, err := os.MkdirTemp(r.tempDir, "fleet-")
 	if err != nil {
 		return nil, err
 	}
-	c.Fleet, err = agentfleet.New(agentfleet.Options{
-		API: c.server.Config(), Folder: dir, Config: c.config, Service: opts.service,
-		Network: &memnet.Network{Delay: time.Millisecond, Slower: cmp.Or(opts.probeSlowdown, labSlower(opts.agents)), MaxInFlight: labMaxInFlight},
-	})
+	network := &memnet.Network{
+		Delay:         time.Millisecond,
+		ProbeSlowdown: cmp.Or(opts.probeSlowdown, defaultProbeSlowdown(opts.agents)),
+		MaxInFlight:   maxPacketsInFlight,
+	}
+	f.fleet, err = agentfleet.New(agentfleet.Options{API: f.server.Config(), Network: network, Dir: dir, Config: f.config, Service: opts.service})
 	if err != nil {
 		return nil, err
 	}
-	return c, c.startAgents(ctx, c.nodes)
+	return f, f.startAllAgents(ctx)
 }
 
-// waitForStable waits until the SweepReport is Ready, and only one unchanging active set watches Nodes.
-func (c *labFixture) waitForStable(ctx context.Context) error {
-	c.logf("wait for a stable election")
-	if err := c.waitForReady(ctx, len(c.nodes), c.grace); err != nil {
+// startAllAgents starts the agents and waits until each has published its key in the SweepReport.
+func (f *fleetFixture) startAllAgents(ctx context.Context) error {
+	f.logf("starting %d agents", len(f.nodes))
+	start := time.Now()
+	spread := time.Duration(len(f.nodes)) * time.Second / startsPerSecond
+	if err := f.fleet.Play(ctx, agentfleet.Event{Action: agentfleet.Start, Nodes: f.nodes, Spread: spread}); err != nil {
 		return err
 	}
-	last, since := c.Stats(), time.Now()
-	err := await(ctx, "the active set is stable", readyTimeout, ownersPause, func() (bool, error) {
-		if stats := c.Stats(); stats.OpenWatches != activeAgents || stats.TotalWatches != last.TotalWatches {
+	published, lastLog := 0, time.Now()
+	err := pollUntil(ctx, "all agents have published their keys", fleetStartTimeout, 100*time.Millisecond, func() (bool, error) {
+		report, err := f.reportHistory.latest()
+		published = len(report.entries)
+		if time.Since(lastLog) > progressInterval {
+			lastLog = time.Now()
+			f.logf("%d agents ready, %d keys published", f.fleet.LogCount(agentfleet.AppliedMessage), published)
+		}
+		return published == len(f.nodes), err
+	})
+	if err != nil {
+		return fmt.Errorf("%w: %d of %d keys published\n%s", err, published, len(f.nodes), f.fleet.Summary())
+	}
+	f.logf("all keys published after %s", time.Since(start).Round(time.Second))
+	if u, ok := readUsage(os.Getpid()); ok {
+		f.logf("RSS with all agents: %d MiB", u.memory>>20)
+	}
+	return nil
+}
+
+// waitForStableElection waits until the SweepReport is Ready, and only one unchanging active set watches Nodes.
+func (f *fleetFixture) waitForStableElection(ctx context.Context) error {
+	f.logf("waiting for a stable election")
+	if err := f.waitForReady(ctx, len(f.nodes), f.gracePeriod); err != nil {
+		return err
+	}
+	last, since := f.fleet.Stats(), time.Now()
+	err := pollUntil(ctx, "the active set is stable", readyTimeout, statusPollInterval, func() (bool, error) {
+		if stats := f.fleet.Stats(); stats.OpenWatches != activeAgents || stats.TotalWatches != last.TotalWatches {
 			last, since = stats, time.Now()
 		}
 		return time.Since(since) > settleTime+time.Second, nil
@@ -116,43 +150,11 @@ func (c *labFixture) waitForStable(ctx context.Context) error {
 	return nil
 }
 
-// startAgents starts agents and waits until all nodes' keys are there.
-func (c *labFixture) startAgents(ctx context.Context, nodes []string) error {
-	c.logf("start %d agents", len(nodes))
-	begun := time.Now()
-	err := c.Play(ctx, agentfleet.Event{Do: agentfleet.Start, Nodes: nodes,
-		Over: time.Duration(len(nodes)) * time.Second / labStarts})
-	if err != nil {
-		return err
-	}
-	var last version
-	told := time.Now()
-	err = await(ctx, "all agents have published their keys", labStartLimit, 100*time.Millisecond,
-		func() (done bool, err error) {
-			last, err = c.report.last()
-			if time.Since(told) > labProgress {
-				told = time.Now()
-				c.logf("%d agents have started, %d keys are there", c.Said(agentfleet.AppliedMessage), last.keys)
-			}
-			return last.keys == len(c.nodes), err
-		})
-	if err != nil {
-		return fmt.Errorf("%w: %d of %d\n%s", err, last.keys, len(c.nodes), c.Report())
-	}
-	memory := "unknown"
-	if u, ok := standing(os.Getpid()); ok {
-		memory = fmt.Sprintf("%d MB", u.memory>>20)
-	}
-	c.logf("all keys are there after %s; this process with all agents takes %s", time.Since(begun).Round(time.Second),
-		memory)
-	return nil
-}
-
-// close ends agents and control plane.
-func (c *labFixture) close() error {
-	if c.Fleet != nil {
-		c.Fleet.Close()
+// close stops the agents and the control plane, and joins any error to *errp.
+func (f *fleetFixture) close(errp *error) {
+	if f.fleet != nil {
+		f.fleet.Close()
 	}
 	debug.FreeOSMemory() // the next run must not inherit a heap goal of many GB
-	return c.cluster.close()
+	f.cluster.close(errp)
 }

@@ -3,217 +3,208 @@ package main
 import (
 	"context"
 	"fmt"
-	"math"
+	"maps"
 	"net/netip"
 	"runtime"
 	"slices"
 	"sync"
 	"time"
 
+	"k8s.io/apimachinery/pkg/util/sets"
+
 	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 
 const (
-	membersPeers   = 100              // whose addresses a member gets, as one EndpointSlice holds
-	membersQuiet   = 30 * time.Second // for which the traffic is counted
-	membersLimit   = 10 * time.Minute
-	membersStarts  = 50 // a second
-	membersRefresh = 10 * time.Millisecond
+	// gossipPeers is the number of addresses that a new member receives, which is the capacity of one EndpointSlice.
+	gossipPeers = 100
+	// gossipTrafficWindow is the period over which idle traffic is measured.
+	gossipTrafficWindow = 30 * time.Second
+	gossipTimeout       = 10 * time.Minute
 )
 
-var (
-	gossip100  = membersBenchmark("gossip-100", 100, 1)
-	gossip300  = membersBenchmark("gossip-300", 300, 1)
-	gossip1000 = membersBenchmark("gossip-1000", 1000, 4)
-)
+var gossipBenchmarks = []benchmark{newGossipBenchmark(100, 1), newGossipBenchmark(300, 1), newGossipBenchmark(1000, 4)}
 
-func membersBenchmark(name string, n, slower int) benchmark {
-	about := fmt.Sprintf("%d members of memberlist in this process: traffic, memory, deaths, a leave", n)
-	if slower > 1 {
-		about += fmt.Sprintf("; probed %d times less often than usual, so that they fit", slower)
+// newGossipBenchmark returns a benchmark with the given number of members. A probeSlowdown above 1 skips the partition,
+// because detecting it would take many minutes.
+func newGossipBenchmark(members, probeSlowdown int) benchmark {
+	name := fmt.Sprint("gossip-", members)
+	description := fmt.Sprintf("%d gossip members in one process: traffic, memory, failure detection, graceful leave", members)
+	if probeSlowdown > 1 {
+		description += fmt.Sprintf("; probes are slowed down %dx", probeSlowdown)
 	} else {
-		about += ", a split"
+		description += ", partition"
 	}
-	return benchmark{name: name, about: about, slow: slower > 1, run: func(ctx context.Context, s *session) error {
-		return measureMembers(ctx, s, name, n, slower)
+	return benchmark{name: name, description: description, slow: probeSlowdown > 1, run: func(ctx context.Context, r *runner) error {
+		return measureGossip(ctx, r, name, members, probeSlowdown)
 	}}
 }
 
-// A band is many members that gossip in this process.
-type band struct {
+// gossipFixture runs gossip members, without agents, on an in-memory network.
+type gossipFixture struct {
+	*runner
+	prefix  string // of the metric names
 	network *memnet.Network
-	members map[string]*gossip.Cluster
+	members map[string]*gossip.Cluster // by name
 	running sync.WaitGroup
 }
 
-func measureMembers(ctx context.Context, s *session, name string, n, slower int) (err error) {
-	b := &band{
-		network: &memnet.Network{Delay: time.Millisecond, Slower: slower},
+func measureGossip(ctx context.Context, r *runner, name string, members, probeSlowdown int) error {
+	f := &gossipFixture{
+		runner:  r,
+		prefix:  name,
+		network: &memnet.Network{Delay: time.Millisecond, ProbeSlowdown: probeSlowdown},
 		members: map[string]*gossip.Cluster{},
 	}
-	if slower > 1 {
-		b.network.MaxInFlight = labMaxInFlight // see noFailureSlowdown for the overload that this prevents
+	if probeSlowdown > 1 {
+		f.network.MaxInFlight = maxPacketsInFlight // see noFailureSlowdown for the overload that this prevents
 	}
-	defer b.close()
-	before := memoryInUse()
-	s.logf("start %d members", n)
-	if err := b.start(ctx, n); err != nil {
+	defer f.close()
+	memoryBefore := readLiveMemory()
+	r.logf("starting %d members", members)
+	if err := f.startMembers(ctx, members); err != nil {
 		return err
 	}
-	settled, err := b.agree(ctx, b.names())
+	elapsed, err := f.waitForConvergence(ctx, f.memberNames())
 	if err != nil {
 		return err
 	}
-	s.logf("they agree after %s; watch the traffic for %s", settled.Round(time.Second), membersQuiet)
-	sent := b.network.Sent()
-	if err := pause(ctx, membersQuiet); err != nil {
+	r.logf("converged after %s; measuring traffic for %s", elapsed.Round(time.Second), gossipTrafficWindow)
+	sentBefore := f.network.BytesSent()
+	if err := sleep(ctx, gossipTrafficWindow); err != nil {
 		return err
 	}
-	s.add(name+"/trafficPerMember", "bytes/s",
-		samples{float64(b.network.Sent()-sent) / membersQuiet.Seconds() / float64(n)})
-	s.add(name+"/memoryPerMember", "bytes", samples{float64(memoryInUse()-before) / float64(n)})
+	r.addMetric(name+"/trafficPerMember", "bytes/s", float64(f.network.BytesSent()-sentBefore)/gossipTrafficWindow.Seconds()/float64(members))
+	r.addMetric(name+"/memoryPerMember", "bytes", float64(readLiveMemory()-memoryBefore)/float64(members))
 
-	var half, most, leave samples
-	for run := range s.runs {
-		s.logf("run %d of %d: one dies, one leaves", run+1, s.runs)
-		dead := b.names()[run]
-		took, err := b.missed(ctx, dead, func() { b.network.Kill(dead) })
-		if err != nil {
-			return err
-		}
-		half, most = append(half, quantile(took, 0.5)), append(most, quantile(took, 0.99))
-		b.remove(dead)
-
-		leaver := b.names()[run]
-		if took, err = b.missed(ctx, leaver, func() { go b.members[leaver].Leave(gossip.LeaveTimeout) }); err != nil {
-			return err
-		}
-		leave = append(leave, quantile(took, 0.99))
-		b.remove(leaver)
+	if err := f.measureDepartures(ctx); err != nil || probeSlowdown > 1 {
+		return err
 	}
-	s.add(name+"/deathKnownToHalf", "s", half)
-	s.add(name+"/deathKnownTo99%", "s", most)
-	s.add(name+"/leaveKnownTo99%", "s", leave)
-	if slower > 1 {
-		return nil // to miss a third of the others would take them many minutes
-	}
-	return b.split(ctx, s, name)
+	return f.measurePartition(ctx)
 }
 
-// split measures how long the members take to agree again when a third of them was apart, and knew it.
-func (b *band) split(ctx context.Context, s *session, name string) error {
-	all := b.names()
-	few, many := all[:len(all)/3], all[len(all)/3:]
-	s.logf("split %d of %d members from the others", len(few), len(all))
-	b.network.Partition(few...)
-	for _, side := range [][]string{many, few} {
-		took, err := b.agree(ctx, side)
+// measureDepartures measures how quickly the members detect a crash and a graceful leave. Each run removes two members.
+func (f *gossipFixture) measureDepartures(ctx context.Context) error {
+	var failureP50, failureP99, leaveP99 samples
+	for run := range f.runs {
+		f.logf("run %d of %d", run+1, f.runs)
+		crashing := f.memberNames()[run]
+		times, err := f.timeDetection(ctx, crashing, func() { f.network.Kill(crashing) })
 		if err != nil {
 			return err
 		}
-		s.logf("%d have missed the others after %s more", len(side), took.Round(time.Second))
+		failureP50, failureP99 = append(failureP50, times.quantile(0.5)), append(failureP99, times.quantile(0.99))
+		f.removeMember(crashing)
+
+		leaving := f.memberNames()[run]
+		if times, err = f.timeDetection(ctx, leaving, func() { go f.members[leaving].Leave(gossip.LeaveTimeout) }); err != nil {
+			return err
+		}
+		leaveP99 = append(leaveP99, times.quantile(0.99))
+		f.removeMember(leaving)
 	}
-	b.network.Heal()
-	took, err := b.agree(ctx, all)
-	s.add(name+"/agreeAfterSplit", "s", samples{took.Seconds()})
+	f.addMetric(f.prefix+"/failureDetectionP50", "s", failureP50...)
+	f.addMetric(f.prefix+"/failureDetectionP99", "s", failureP99...)
+	f.addMetric(f.prefix+"/leaveDetectionP99", "s", leaveP99...)
+	return nil
+}
+
+// measurePartition isolates a third of the members until both sides have detected it. It then heals the partition, and
+// measures the time until all members converge.
+func (f *gossipFixture) measurePartition(ctx context.Context) error {
+	all := f.memberNames()
+	minority, majority := all[:len(all)/3], all[len(all)/3:]
+	f.logf("partitioning %d of %d members", len(minority), len(all))
+	f.network.Partition(minority...)
+	for _, side := range [][]string{majority, minority} {
+		elapsed, err := f.waitForConvergence(ctx, side)
+		if err != nil {
+			return err
+		}
+		f.logf("the side with %d members converged after another %s", len(side), elapsed.Round(time.Second))
+	}
+	f.network.Heal()
+	elapsed, err := f.waitForConvergence(ctx, all)
+	f.addMetric(f.prefix+"/convergenceAfterPartition", "s", elapsed.Seconds())
 	return err
 }
 
-// start starts members, and notes nothing of what they log.
-func (b *band) start(ctx context.Context, n int) error {
-	address := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}) }
+// startMembers starts n members at startsPerSecond. They run until they are closed.
+func (f *gossipFixture) startMembers(ctx context.Context, n int) error {
+	memberIP := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}) }
 	var peers []string
-	for i := range min(n, membersPeers) {
-		peers = append(peers, netip.AddrPortFrom(address(i), gossipPort).String())
+	for i := range min(n, gossipPeers) {
+		peers = append(peers, netip.AddrPortFrom(memberIP(i), gossipPort).String())
 	}
 	for i, name := range nodeNames(n) {
-		c, err := gossip.New(gossip.Config{
-			Name: name, Label: "bench", Role: gossip.RoleAgent, BindAddress: address(i).String(), Port: gossipPort,
-			Insecure: true, Transport: b.network.Transport,
+		member, err := gossip.New(gossip.Config{
+			Name: name, Label: "bench", Role: gossip.RoleAgent, BindAddress: memberIP(i).String(), Port: gossipPort,
+			Insecure: true, Transport: f.network.Transport,
 			Peers: func(context.Context) ([]string, error) { return peers, nil },
 		})
 		if err != nil {
 			return err
 		}
-		b.members[name] = c
-		b.running.Go(func() { _ = c.Run(context.WithoutCancel(ctx)) }) // it ends with close
-		if err := pause(ctx, time.Second/membersStarts); err != nil {
+		f.members[name] = member
+		f.running.Go(func() { _ = member.Run(context.WithoutCancel(ctx)) })
+		if err := sleep(ctx, time.Second/startsPerSecond); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (b *band) close() {
-	for _, c := range b.members {
-		b.running.Go(c.Close)
+func (f *gossipFixture) close() {
+	for _, member := range f.members {
+		f.running.Go(member.Close)
 	}
-	b.running.Wait()
+	f.running.Wait()
 }
 
-func (b *band) remove(name string) {
-	b.members[name].Close()
-	delete(b.members, name)
+func (f *gossipFixture) removeMember(name string) {
+	f.members[name].Close()
+	delete(f.members, name)
 }
 
-func (b *band) names() []string {
-	var names []string
-	for name := range b.members {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	return names
-}
+func (f *gossipFixture) memberNames() []string { return slices.Sorted(maps.Keys(f.members)) }
 
-// agree waits until each of the members sees all of them and nobody else.
-func (b *band) agree(ctx context.Context, names []string) (time.Duration, error) {
-	begun := time.Now()
-	err := await(ctx, fmt.Sprintf("%d members agree", len(names)), membersLimit, 100*time.Millisecond,
-		func() (bool, error) {
-			for _, name := range names {
-				if b.members[name].Stats().Members != len(names) {
-					return false, nil
-				}
-			}
-			return true, nil
-		})
-	return time.Since(begun), err
-}
-
-// missed measures how many seconds each member takes to notice that one goes.
-func (b *band) missed(ctx context.Context, name string, end func()) (samples, error) {
-	waiting := map[string]bool{}
-	for other := range b.members {
-		if other != name {
-			waiting[other] = true
-		}
-	}
-	var took samples
-	begun := time.Now()
-	end()
-	err := await(ctx, "all have missed "+name, membersLimit, membersRefresh, func() (bool, error) {
-		for other := range waiting {
-			if _, there := b.members[other].Member(name); !there {
-				took = append(took, time.Since(begun).Seconds())
-				delete(waiting, other)
+// waitForConvergence waits until each named member counts exactly len(names) members, and returns the elapsed time.
+func (f *gossipFixture) waitForConvergence(ctx context.Context, names []string) (time.Duration, error) {
+	start := time.Now()
+	err := pollUntil(ctx, fmt.Sprintf("%d members converge", len(names)), gossipTimeout, 100*time.Millisecond, func() (bool, error) {
+		for _, name := range names {
+			if f.members[name].Stats().Members != len(names) {
+				return false, nil
 			}
 		}
-		return len(waiting) == 0, nil
+		return true, nil
 	})
-	return took, err
+	return time.Since(start), err
 }
 
-// quantile is the value that so great a part of all does not exceed.
-func quantile(s samples, part float64) float64 {
-	sorted := slices.Sorted(slices.Values(s))
-	return sorted[max(0, int(math.Ceil(part*float64(len(sorted))))-1)]
+// timeDetection calls depart, and returns for each other member the seconds until it no longer lists the named one.
+func (f *gossipFixture) timeDetection(ctx context.Context, name string, depart func()) (samples, error) {
+	pending := sets.KeySet(f.members).Delete(name)
+	var times samples
+	start := time.Now()
+	depart()
+	err := pollUntil(ctx, "all members detect the departure of "+name, gossipTimeout, 10*time.Millisecond, func() (bool, error) {
+		for observer := range pending {
+			if _, ok := f.members[observer].Member(name); !ok {
+				times = append(times, time.Since(start).Seconds())
+				pending.Delete(observer)
+			}
+		}
+		return len(pending) == 0, nil
+	})
+	return times, err
 }
 
-// memoryInUse is what this process holds, without what could be freed.
-func memoryInUse() int64 {
+// readLiveMemory returns the bytes of heap and stack that this process uses after a garbage collection.
+func readLiveMemory() int64 {
 	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return int64(m.HeapInuse + m.StackInuse)
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return int64(stats.HeapInuse + stats.StackInuse)
 }

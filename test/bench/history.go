@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"net/url"
 	"sync"
@@ -15,33 +16,55 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// A version of a shared object, as it was written: how many keys it has, and how many came, changed and went since the
-// one before.
-type version struct {
-	at                      time.Time
-	bytes                   int
-	keys                    int
+// revision is one observed version of an object that has a key per node in status.nodes.
+type revision struct {
+	observedAt time.Time
+	size       int                        // of the object as JSON, in bytes
+	entries    map[string]json.RawMessage // status.nodes
+	// added, changed and removed count the keys that differ from the previous revision.
 	added, changed, removed int
-	// keys by the configuration that their agents say they use, where they say so
-	configs map[string]int
+	// keysByConfig counts the entries of a SweepReport by the configuration hash that they report.
+	keysByConfig map[string]int
+}
+
+// objectHistory records every revision of one object. It is safe for concurrent use.
+type objectHistory struct {
+	// Only the watch goroutine uses these fields, which describe the latest revision.
 	entries map[string]json.RawMessage
+	configs map[string]string // configuration hashes by key, to avoid decoding unchanged entries
+
+	mu        sync.Mutex // guards the following fields
+	revisions []revision
+	err       error // set when the watch ends
 }
 
-// A versionLog follows a shared object with a key per node: the API server sends a watcher each version, whole.
-type versionLog struct {
-	mu      sync.Mutex
-	all     []version                  // guarded by mu
-	failure error                      // guarded by mu
-	entries map[string]json.RawMessage // of the last version
-	configs map[string]string          // likewise
-}
-
-// watchVersions follows the object until ctx ends. It returns when the first version is there.
-func (c *cluster) watchVersions(ctx context.Context, resource schema.GroupVersionResource, namespace,
-	name string) (*versionLog, error) {
-	client, err := rest.HTTPClientFor(c.server.Config())
+// watchHistory records the revisions of an object until ctx is done or the API server stops. It returns after the first
+// revision. It reads the watch as raw JSON, because decoding large objects would take CPU from the agents.
+func (c *cluster) watchHistory(ctx context.Context, resource schema.GroupVersionResource, namespace, name string) (*objectHistory, error) {
+	stream, err := c.openWatch(ctx, resource, namespace, name)
 	if err != nil {
-		return nil, fmt.Errorf("make a client to watch %s: %w", name, err)
+		return nil, fmt.Errorf("watch %s: %w", name, err)
+	}
+	h := &objectHistory{configs: map[string]string{}}
+	go func() {
+		defer stream.Close()
+		err := h.readEvents(stream)
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.err = fmt.Errorf("watch %s: %w", name, err)
+	}()
+	return h, pollUntil(ctx, "the first revision of "+name+" is observed", setupTimeout, 10*time.Millisecond, func() (bool, error) {
+		rev, err := h.latest()
+		return rev.size > 0, err
+	})
+}
+
+// openWatch starts a watch of one object and returns the stream of JSON events.
+func (c *cluster) openWatch(ctx context.Context, resource schema.GroupVersionResource, namespace, name string) (io.ReadCloser, error) {
+	config := c.server.Config()
+	client, err := rest.HTTPClientFor(config)
+	if err != nil {
+		return nil, err
 	}
 	path := "/apis/" + resource.GroupVersion().String()
 	if namespace != "" {
@@ -49,104 +72,96 @@ func (c *cluster) watchVersions(ctx context.Context, resource schema.GroupVersio
 	}
 	query := url.Values{"watch": {"1"}, "fieldSelector": {"metadata.name=" + name}, "timeoutSeconds": {"36000"}}
 	query.Set("resourceVersion", "0") // waiting for the latest one times out while the watch cache of a new CRD lags
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, c.server.Config().Host+path+"/"+resource.Resource+
-		"?"+query.Encode(), nil)
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, config.Host+path+"/"+resource.Resource+"?"+query.Encode(), nil)
 	if err != nil {
-		return nil, fmt.Errorf("watch %s: %w", name, err)
+		return nil, err
 	}
-	answer, err := client.Do(request)
+	resp, err := client.Do(req)
 	if err != nil {
-		return nil, fmt.Errorf("watch %s: %w", name, err)
+		return nil, err
 	}
-	if answer.StatusCode != http.StatusOK {
-		answer.Body.Close()
-		return nil, fmt.Errorf("watch %s: %s", name, answer.Status)
+	if resp.StatusCode != http.StatusOK {
+		resp.Body.Close()
+		return nil, errors.New(resp.Status)
 	}
-	l := &versionLog{entries: map[string]json.RawMessage{}, configs: map[string]string{}}
-	go func() {
-		defer answer.Body.Close()
-		for events := json.NewDecoder(answer.Body); ; {
-			var event struct{ Object json.RawMessage }
-			err := events.Decode(&event)
-			if err == nil {
-				err = l.take(event.Object, time.Now())
-			}
-			if err != nil {
-				l.mu.Lock()
-				l.failure = fmt.Errorf("watch %s: %w", name, err)
-				l.mu.Unlock()
-				return
-			}
-		}
-	}()
-	return l, await(ctx, "the first version of "+name+" is seen", installLimit, 10*time.Millisecond,
-		func() (bool, error) {
-			v, err := l.last()
-			return v.bytes > 0, err
-		})
+	return resp.Body, nil
 }
 
-// take compares a version with the one before.
-func (l *versionLog) take(object json.RawMessage, at time.Time) error {
-	var shared struct {
+// readEvents records a revision for each watch event. It always returns an error.
+func (h *objectHistory) readEvents(stream io.Reader) error {
+	decoder := json.NewDecoder(stream)
+	for {
+		var event struct{ Object json.RawMessage }
+		if err := decoder.Decode(&event); err != nil {
+			return err
+		}
+		if err := h.addRevision(event.Object, time.Now()); err != nil {
+			return err
+		}
+	}
+}
+
+// addRevision compares the object with the previous revision and records the result.
+func (h *objectHistory) addRevision(data json.RawMessage, observedAt time.Time) error {
+	var object struct {
 		Kind   string
 		Status struct{ Nodes map[string]json.RawMessage }
 	}
-	if err := json.Unmarshal(object, &shared); err != nil {
+	if err := json.Unmarshal(data, &object); err != nil {
 		return err
 	}
-	if shared.Kind == "Status" {
-		return errors.New(string(object))
+	if object.Kind == "Status" { // an ERROR event
+		return errors.New(string(data))
 	}
-	v := version{at: at, bytes: len(object), keys: len(shared.Status.Nodes), entries: shared.Status.Nodes, configs: map[string]int{}}
-	for key, entry := range shared.Status.Nodes {
-		switch before, known := l.entries[key]; {
-		case !known:
-			v.added++
-		case !bytes.Equal(before, entry):
-			v.changed++
+	rev := revision{observedAt: observedAt, size: len(data), entries: object.Status.Nodes, keysByConfig: map[string]int{}}
+	for key, entry := range rev.entries {
+		switch previous, ok := h.entries[key]; {
+		case !ok:
+			rev.added++
+		case !bytes.Equal(previous, entry):
+			rev.changed++
 		default:
-			v.configs[l.configs[key]]++
+			rev.keysByConfig[h.configs[key]]++
 			continue
 		}
-		var says struct{ Config string }
-		if err := json.Unmarshal(entry, &says); err != nil {
-			return fmt.Errorf("the key %s: %w", key, err)
+		var fields struct{ ConfigHash string }
+		if err := json.Unmarshal(entry, &fields); err != nil {
+			return fmt.Errorf("decode entry %s: %w", key, err)
 		}
-		l.configs[key] = says.Config
-		v.configs[says.Config]++
+		h.configs[key] = fields.ConfigHash
+		rev.keysByConfig[fields.ConfigHash]++
 	}
-	for key := range l.entries {
-		if _, still := shared.Status.Nodes[key]; !still {
-			v.removed++
+	for key := range h.entries {
+		if _, ok := rev.entries[key]; !ok {
+			rev.removed++
 		}
 	}
-	l.entries = shared.Status.Nodes
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.all = append(l.all, v)
+	h.entries = rev.entries
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.revisions = append(h.revisions, rev)
 	return nil
 }
 
-// last is the newest version.
-func (l *versionLog) last() (version, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if len(l.all) == 0 || l.failure != nil {
-		return version{}, l.failure
+// latest returns the most recent revision, which is zero if there is none yet. It fails if the watch has ended.
+func (h *objectHistory) latest() (revision, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.revisions) == 0 || h.err != nil {
+		return revision{}, h.err
 	}
-	return l.all[len(l.all)-1], nil
+	return h.revisions[len(h.revisions)-1], nil
 }
 
-// between are the versions that were written after from, and not after to.
-func (l *versionLog) between(from, to time.Time) []version {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	var some []version
-	for _, v := range l.all {
-		if v.at.After(from) && !v.at.After(to) {
-			some = append(some, v)
+// between returns the revisions that were observed in the interval (start, end].
+func (h *objectHistory) between(start, end time.Time) []revision {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var revisions []revision
+	for _, rev := range h.revisions {
+		if rev.observedAt.After(start) && !rev.observedAt.After(end) {
+			revisions = append(revisions, rev)
 		}
 	}
-	return some
+	return revisions
 }

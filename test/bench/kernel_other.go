@@ -2,5 +2,5 @@
 
 package main
 
-// kernelBenchmarks are those of kernel tables, which only Linux has.
+// kernelBenchmarks is empty, because the kernel table benchmarks require Linux.
 var kernelBenchmarks []benchmark

@@ -1,30 +1,20 @@
-// Command bench measures what unstale costs on a real control plane, beside what does the same work otherwise.
+// Command bench measures unstale against a real control plane, and compares it with baselines that do the same work in
+// the conventional way. The results are in docs/reference/performance.md.
 //
-//	make bench              all benchmarks but the slow ones
-//	make bench B=plan       only that one
-//	go run ./test/bench [flags] [NAME...]
+//	make bench              run all benchmarks except the slow ones
+//	make bench B=idle,size  run the named benchmarks
+//	make bench ARGS=-list   list the benchmarks
+//	make bench ARGS=-help   list the flags
 //
-//	-list            list the benchmarks and end
-//	-run NAME,...    which to run; the same as naming them as arguments. Default: $B, else all but the slow ones
-//	-runs N          how often to measure each side, after a warm-up (3)
-//	-agents N        how many agents run in this process where many are needed (1000)
-//	-scale N         divide the sizes of resources, watches, idle, survey, objects-idle and objects-memory by N (1)
-//	-unstale FILE    the program to measure. Default: $UNSTALE, else it is built from the checkout
-//	-kubectl FILE    the kubectl to compare with. Default: the one that test/tools/controlplane/program.sh builds
-//	-o FILE          where the figures go as JSON. Default: bench.json at the root of the checkout
+// Each metric is the median of its runs. The metrics are printed as a table and written to bench.json. The exit status
+// is 1 if a benchmark fails or misses a correctness goal, and 2 for a usage error.
 //
-// The control plane's program must have been built: `make controlplane`. Exit status: 0 done; 1 something failed,
-// or a run missed a correctness goal; 2 usage.
-//
-// Requests are counted in the API server's audit log, or by an HTTP proxy that also counts body bytes as sent. Agents
-// are separate processes, except in the watches, stop and configure benchmarks, which use test/framework/agentfleet.
-// Server, proxies and fleets share the machine with what is measured, so times depend on the machine and its load more
-// than all else; requests and bytes do not. A figure is the median of its runs; the table shows the least and the
-// greatest too.
+// Requests are counted in the API server's audit log, or by an HTTP proxy that also counts body bytes. Agents are
+// separate processes, except in the watches, stop and configure benchmarks, which use test/framework/agentfleet.
+// Everything shares one machine, so times depend heavily on its CPUs and load.
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -36,74 +26,74 @@ import (
 	"syscall"
 )
 
-// The exit statuses.
+// Exit statuses.
 const (
-	exitDone   = 0
+	exitOK     = 0
 	exitFailed = 1
 	exitUsage  = 2
 )
 
+// options holds the command-line flags.
+type options struct {
+	runs    int
+	scale   int
+	agents  int
+	unstale string
+	output  string
+}
+
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	context.AfterFunc(ctx, stop) // a second signal ends it at once
+	context.AfterFunc(ctx, stop) // a second signal terminates immediately
 	os.Exit(run(ctx, os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// run executes the command line and returns the exit status.
+// run executes the command line and returns the exit status. The arguments after the flags name the benchmarks. Without
+// any, the names come from $B.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	if len(args) > 0 && args[0] == plainPlanMode {
-		return exitStatus(plainPlan(ctx, args[1:], stdout), stderr)
-	}
-
-	if len(args) > 0 && args[0] == connectionLossMode {
-		return exitStatus(connectionLosses(ctx, args[1:], stdout, stderr), stderr)
-	}
-
+	var opts options
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.SetOutput(stderr)
-	list := flags.Bool("list", false, "list the benchmarks and end")
-	names := flags.String("run", "", "which to run, comma-separated; default: $B, else all but the slow ones")
-	runs := flags.Int("runs", 3, "how often to measure each side")
-	scale := flags.Int("scale", 1, "divide the sizes of resources, watches, idle, survey, objects-idle and objects-memory by `N`")
-	agents := flags.Int("agents", 1000, "how many agents run in this process where many are needed")
-	unstale := flags.String("unstale", os.Getenv("UNSTALE"),
-		"the unstale to measure; default: $UNSTALE, else it is built")
-	kubectl := flags.String("kubectl", "",
-		"the kubectl to compare with; default: the one that test/tools/controlplane/program.sh builds")
-	output := flags.String("o", "", "where the figures go as JSON; default: bench.json at the root of the checkout")
+	list := flags.Bool("list", false, "list the benchmarks and exit")
+	flags.IntVar(&opts.runs, "runs", 3, "number of measurements per metric")
+	flags.IntVar(&opts.scale, "scale", 1, "divide the sizes of resources, watches, idle, scan, objects-idle and objects-memory by `N`")
+	flags.IntVar(&opts.agents, "agents", 1000, "number of agents in the stop and configure benchmarks")
+	flags.StringVar(&opts.unstale, "unstale", os.Getenv("UNSTALE"), "`path` of the binary to measure; defaults to $UNSTALE, and is built if empty")
+	flags.StringVar(&opts.output, "o", "", "`path` of the JSON output (default: bench.json in the repository root)")
 	switch err := flags.Parse(args); {
 	case errors.Is(err, flag.ErrHelp):
-		return exitDone
+		return exitOK
 	case err != nil:
 		return exitUsage
 	}
 	if *list {
-		printList(stdout)
-		return exitDone
+		printBenchmarks(stdout)
+		return exitOK
 	}
-	wanted := flags.Args()
-	if len(wanted) == 0 {
-		wanted = strings.FieldsFunc(cmp.Or(*names, os.Getenv("B")), func(r rune) bool { return r == ',' || r == ' ' })
+	names := flags.Args()
+	if len(names) == 0 {
+		names = strings.Fields(strings.ReplaceAll(os.Getenv("B"), ",", " "))
 	}
-	chosen, err := choose(benchmarks, wanted)
-	if err == nil && *runs < 1 {
-		err = fmt.Errorf("-runs is %d; it must be 1 or more", *runs)
-	}
-	if err == nil && *agents < 10 {
-		err = fmt.Errorf("-agents is %d; it must be 10 or more", *agents)
-	}
-	if err != nil {
+	selected, err := selectBenchmarks(benchmarks, names)
+	if err := errors.Join(err, opts.validate()); err != nil {
 		fmt.Fprintln(stderr, "bench:", err)
 		return exitUsage
 	}
-	return exitStatus(measure(ctx, chosen, options{*runs, max(*scale, 1), *agents, *unstale, *kubectl, *output}, stdout, stderr),
-		stderr)
-}
-
-func exitStatus(err error, stderr io.Writer) int {
-	if err != nil {
+	if err := runBenchmarks(ctx, selected, opts, stdout, stderr); err != nil {
 		fmt.Fprintln(stderr, "bench:", err)
 		return exitFailed
 	}
-	return exitDone
+	return exitOK
+}
+
+func (o options) validate() error {
+	switch {
+	case o.runs < 1:
+		return errors.New("-runs must be at least 1")
+	case o.scale < 1:
+		return errors.New("-scale must be at least 1")
+	case o.agents < 10:
+		return errors.New("-agents must be at least 10")
+	}
+	return nil
 }

@@ -1,117 +1,106 @@
 package main
 
 import (
-	"maps"
+	"net/http"
 	"slices"
-	"time"
+	"strings"
 
-	"github.com/unstale/unstale/test/framework/apiserver"
+	"k8s.io/apimachinery/pkg/util/sets"
 )
 
-// A measurement is what one run of one side took.
-type measurement struct {
-	usage
-	requests       map[string]int // by class
-	sent, received int64          // bytes
-	batches        int            // writes that the server took
-}
+// requestCounts counts API requests by class, such as "LIST nodes". See apiserver.Class.
+type requestCounts map[string]int
 
-// traffic notes what went through the proxy since its last Reset.
-func (m *measurement) traffic(p *apiserver.Proxy) {
-	m.requests = p.Counts()
-	m.sent, m.received = p.Bytes()
-	m.batches = 0
-	for _, r := range p.Requests() {
-		if r.Method == "PATCH" && r.Status == 200 {
-			m.batches++
+// sum returns the number of requests for which match returns true.
+func (c requestCounts) sum(match func(verb, resource string) bool) (sum int) {
+	for class, n := range c {
+		if verb, resource, _ := strings.Cut(class, " "); match(verb, resource) {
+			sum += n
 		}
-	}
-}
-
-func (m measurement) allRequests() int {
-	sum := 0
-	for n := range maps.Values(m.requests) {
-		sum += n
 	}
 	return sum
 }
 
-// per makes samples of runs, each divided by n.
-func per(n int, runs []measurement, value func(measurement) float64) samples {
-	var s samples
-	for _, m := range runs {
-		s = append(s, value(m)/float64(n))
-	}
-	return s
+func (c requestCounts) total() int { return c.sum(func(_, _ string) bool { return true }) }
+
+func isWrite(verb, _ string) bool { return verb != "GET" && verb != "LIST" && verb != "WATCH" }
+
+func isNodeRequest(_, resource string) bool {
+	return resource == "nodes" || strings.HasPrefix(resource, "nodes/")
 }
 
-// What can be asked of a measurement.
-func wallSeconds(m measurement) float64  { return m.wall.Seconds() }
-func wallMillis(m measurement) float64   { return float64(m.wall) / float64(time.Millisecond) }
-func cpuSeconds(m measurement) float64   { return m.cpu.Seconds() }
-func cpuMillis(m measurement) float64    { return float64(m.cpu) / float64(time.Millisecond) }
-func peakBytes(m measurement) float64    { return float64(m.memory) }
-func bytesOut(m measurement) float64     { return float64(m.sent) }
-func bytesIn(m measurement) float64      { return float64(m.received) }
-func requestCount(m measurement) float64 { return float64(m.allRequests()) }
-
-// add gives the session a figure without anything beside it.
-func (s *session) add(name, unit string, values samples) {
-	s.figures = append(s.figures, figure{name: name, unit: unit, values: values})
+// traffic describes the API requests of unstale or of a baseline.
+type traffic struct {
+	requests      requestCounts
+	patches       int   // successful PATCH requests
+	responseBytes int64 // of all response bodies
 }
 
-// compare gives the session a figure with something beside it.
-func (s *session) compare(name, unit string, values samples, what string, beside samples) {
-	s.figures = append(s.figures, figure{name: name, unit: unit, values: values, beside: &contrast{what, beside}})
-}
-
-// within gives the figure that was added last a goal for itself.
-func (s *session) within(limit float64) { s.figures[len(s.figures)-1].limit = &limit }
-
-// withinRatio sets a goal for the ratio of the last figure added to its baseline.
-func (s *session) withinRatio(limit float64) { s.figures[len(s.figures)-1].atMost = limit }
-
-// requireZero sets a correctness goal on the last figure added: it must be zero in every run.
-func (s *session) requireZero() { s.requireAtMost(0) }
-
-// requireAtMost sets a correctness goal on the last figure added: no run may exceed limit.
-func (s *session) requireAtMost(limit float64) {
-	s.within(limit)
-	s.figures[len(s.figures)-1].required = true
-}
-
-// addRequests gives the session a figure for each class of requests.
-func (s *session) addRequests(name string, runs []measurement) {
-	for _, class := range classes(runs) {
-		s.add(name+"/"+class, "requests", per(1, runs, inClass(class)))
-	}
-}
-
-// compareRequests is addRequests with what stands beside it.
-func (s *session) compareRequests(name string, runs []measurement, what string, beside []measurement) {
-	for _, class := range classes(runs, beside) {
-		s.compare(name+"/"+class, "requests", per(1, runs, inClass(class)), what, per(1, beside, inClass(class)))
-	}
-}
-
-// classes are those of all requests, sorted.
-func classes(sides ...[]measurement) []string {
-	found := map[string]bool{}
-	for _, side := range sides {
-		for _, m := range side {
-			for class := range m.requests {
-				found[class] = true
-			}
+// readTraffic returns the traffic since the proxy's last Reset, including requests that are still in flight.
+func (p proxy) readTraffic() traffic {
+	t := traffic{requests: requestCounts{}}
+	for _, req := range p.Requests() {
+		t.requests[req.Class]++
+		t.responseBytes += req.ResponseBytes
+		if req.Method == http.MethodPatch && req.Status == http.StatusOK {
+			t.patches++
 		}
 	}
-	return slices.Sorted(maps.Keys(found))
+	return t
 }
 
-func inClass(class string) func(measurement) float64 {
-	return func(m measurement) float64 { return float64(m.requests[class]) }
+// since subtracts an earlier reading. Unlike a Reset of the proxy, this accounts for watches that were already open.
+func (t traffic) since(earlier traffic) traffic {
+	diff := traffic{requests: requestCounts{}, patches: t.patches - earlier.patches, responseBytes: t.responseBytes - earlier.responseBytes}
+	for class, n := range t.requests {
+		if n -= earlier.requests[class]; n > 0 {
+			diff.requests[class] = n
+		}
+	}
+	return diff
 }
 
-// knowsMemory reports whether the peak was seen in all runs.
-func knowsMemory(runs []measurement) bool {
-	return !slices.ContainsFunc(runs, func(m measurement) bool { return m.memory == 0 })
+// measurement is the cost of one run of unstale or of a baseline.
+type measurement struct {
+	usage
+	traffic
+}
+
+// Accessors for collectSamples and comparison.addMetric.
+
+func wallSeconds(m measurement) float64   { return m.wall.Seconds() }
+func cpuSeconds(m measurement) float64    { return m.cpu.Seconds() }
+func cpuMillis(m measurement) float64     { return toMillis(m.cpu) }
+func memoryBytes(m measurement) float64   { return float64(m.memory) }
+func receivedBytes(m measurement) float64 { return float64(m.responseBytes) }
+func totalRequests(m measurement) float64 { return float64(m.requests.total()) }
+
+// hasMemory reports whether memory was measured in all runs, which requires Linux.
+func hasMemory(runs ...[]measurement) bool {
+	return !slices.ContainsFunc(slices.Concat(runs...), func(m measurement) bool { return m.memory == 0 })
+}
+
+// comparison derives metrics from the runs of unstale and of a baseline.
+type comparison[T any] struct {
+	runner         *runner
+	prefix         string // of the metric names
+	baselineName   string
+	runs, baseline []T
+}
+
+// addMetric records the metric that value extracts from each run.
+func (c comparison[T]) addMetric(name, unit string, value func(T) float64) *metric {
+	return c.runner.addMetric(c.prefix+"/"+name, unit, collectSamples(c.runs, value)...).
+		withBaseline(c.baselineName, collectSamples(c.baseline, value)...)
+}
+
+// addRequestsByClass records one metric for each class of request that occurs in any run.
+func addRequestsByClass(c comparison[measurement]) {
+	classes := sets.New[string]()
+	for _, m := range slices.Concat(c.runs, c.baseline) {
+		classes = classes.Union(sets.KeySet(m.requests))
+	}
+	for _, class := range sets.List(classes) {
+		c.addMetric("requests/"+class, "requests", func(m measurement) float64 { return float64(m.requests[class]) })
+	}
 }

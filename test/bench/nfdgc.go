@@ -5,10 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/runtime/schema"
 
@@ -16,180 +16,162 @@ import (
 )
 
 const (
-	gcObjects = 2000
-	gcAgents  = 20
-	gcDead    = 10 // half of them have an agent
-	gcReborn  = 4  // Nodes that are deleted and registered again at once
-	gcGrace   = time.Minute
-	// gcCopies is the group of the objects that are ours to clean: the same ones once more.
-	gcCopies = "copies.example.com"
+	nfdNodes  = 2000
+	nfdAgents = 20
+	// nfdDeletedNodes Nodes with an agent are deleted, and as many without one.
+	nfdDeletedNodes = 5
+	// nfdRecreatedNodes Nodes are deleted and immediately registered again. Their objects should be kept.
+	nfdRecreatedNodes = 4
+	nfdGracePeriod    = time.Minute
 )
 
-var nfdGC = benchmark{
-	name: "nfd-gc",
-	about: fmt.Sprintf("%d objects, %d dead nodes, half of them with an agent, beside Node Feature Discovery's own "+
-		"collector, whose path NFD_GC has", gcObjects, gcDead),
-	slow: true,
-	run:  measureNFDGC,
+// nodeFeatureCopies holds a copy of each NodeFeature. unstale cleans up the copies, and nfd-gc the originals.
+var nodeFeatureCopies = schema.GroupVersionResource{Group: "copies.example.com", Version: "v1alpha1", Resource: "nodefeatures"}
+
+var nfdGCBenchmark = benchmark{
+	name:        "nfd-gc",
+	description: fmt.Sprintf("deletion of %d of %d Nodes, half of them with an agent; baseline: the nfd-gc binary at $NFD_GC; one run", 2*nfdDeletedNodes, nfdNodes),
+	slow:        true,
+	run:         measureNFDGC,
 }
 
-// measureNFDGC lets both sides look after the same Nodes at the same time, each with a copy of the objects.
-func measureNFDGC(ctx context.Context, s *session) (err error) {
-	program := os.Getenv("NFD_GC")
-	if program == "" {
+// measureNFDGC has the agents and nfd-gc react to the same Node deletions.
+func measureNFDGC(ctx context.Context, r *runner) (err error) {
+	binary := os.Getenv("NFD_GC")
+	if binary == "" {
 		return errors.New("set NFD_GC to the path of nfd-gc")
 	}
-	nodes := nodeNames(gcObjects)
-	c, err := s.startObjects(ctx, nodes, nil, 20)
+	nodes := nodeNames(nfdNodes)
+	c, err := r.startNodeFeatureCluster(ctx, nodes, nil, smallObjectFeatures)
 	if err != nil {
 		return err
 	}
-	defer c.closing(&err)
-	for _, crd := range []string{apiserver.NodeResourceTopologyCRD,
-		strings.ReplaceAll(apiserver.NodeFeatureCRD, apiserver.NodeFeatures.Group, gcCopies)} {
-		if err := c.install(ctx, crd); err != nil {
-			return err
-		}
-	}
-	ours := apiserver.NodeFeatures.GroupResource().WithVersion(apiserver.NodeFeatures.Version)
-	ours.Group = gcCopies
-	if err := c.copyFeatures(ctx, s, ours); err != nil {
+	defer c.close(&err)
+	r.logf("copying the objects")
+	if err := errors.Join(c.installCRD(ctx, apiserver.NodeResourceTopologyCRD, apiserver.NodeResourceTopologies), c.copyNodeFeatures(ctx)); err != nil {
 		return err
 	}
-	agents, err := s.startObjectAgents(ctx, c, gcCopies, nodes[:gcAgents], gcGrace, 50)
+	agents, err := r.startObjectAgents(ctx, c, nodeFeatureCopies.Group, nodes[:nfdAgents], nfdGracePeriod, defaultMaxRemovals)
 	if err != nil {
 		return err
 	}
 	defer agents.kill()
-	dir, err := os.MkdirTemp(s.scratch, "nfd-gc-")
+	nfdGC, err := r.startDaemon(ctx, "nfd-gc", binary, "-kubeconfig", c.baselineProxy.kubeconfig, "-port", "18080")
 	if err != nil {
 		return err
 	}
-	collector, err := startDaemon(ctx, dir, "nfd-gc", program, "-kubeconfig", c.beside.kubeconfig, "-port", "18080")
-	if err != nil {
+	defer nfdGC.kill()
+	if err := sleep(ctx, nfdGracePeriod); err != nil { // the owner can change until all agents have reached the minimum age
 		return err
 	}
-	defer collector.kill()
-	if err := pause(ctx, gcGrace); err != nil { // the owner can change until all agents have reached the minimum age
-		return err
-	}
-	owner, err := agents.awaitOwner(ctx, 2*settleTime)
+	owner, err := agents.waitForOwner(ctx, 2*settleTime)
 	if err != nil {
 		return err
 	}
 
-	c.ours.proxy.Reset()
-	c.beside.proxy.Reset()
-	memory, beside := watchMemory(owner.cmd.Process.Pid), watchMemory(collector.cmd.Process.Pid)
-	var dead []string
+	c.unstaleProxy.Reset()
+	c.baselineProxy.Reset()
+	var toDelete []string // first the Nodes with an agent, then those without
 	for _, agent := range agents {
-		if agent != owner && len(dead) < gcDead/2 {
-			dead = append(dead, agent.name)
+		if agent != owner && len(toDelete) < nfdDeletedNodes {
+			toDelete = append(toDelete, agent.name)
 			agent.kill()
 		}
 	}
-	dead = append(dead, nodes[gcObjects-gcDead/2:]...)
-	for _, node := range dead {
-		if err := c.client.Resource(apiserver.Nodes).Delete(ctx, node, metav1.DeleteOptions{}); err != nil {
-			return err
+	toDelete = append(toDelete, nodes[nfdNodes-nfdDeletedNodes:]...)
+	times, baselineTimes, err := c.timeCopyAndOriginalDeletions(ctx, toDelete)
+	if err != nil {
+		return err
+	}
+	unstaleTraffic, baselineTraffic := c.unstaleProxy.readTraffic(), c.baselineProxy.readTraffic()
+
+	recreated := nodes[nfdNodes/2:][:nfdRecreatedNodes]
+	if err := errors.Join(c.deleteNodes(ctx, recreated...), c.createNodes(ctx, recreated...), sleep(ctx, 2*nfdGracePeriod)); err != nil {
+		return err
+	}
+	lost, err := c.countMissingObjects(ctx, nodeFeatureCopies, recreated)
+	if err != nil {
+		return err
+	}
+	baselineLost, err := c.countMissingObjects(ctx, apiserver.NodeFeatures, recreated)
+	if err != nil {
+		return err
+	}
+
+	addMetric := func(name, unit string, value, baseline float64) {
+		r.addMetric("nfd-gc/"+name, unit, value).withBaseline("nfd-gc", baseline)
+	}
+	addMetric("timeWithAgent", "s", slices.Max(times[:nfdDeletedNodes]), slices.Max(baselineTimes[:nfdDeletedNodes]))
+	addMetric("timeWithoutAgent", "s", slices.Max(times[nfdDeletedNodes:]), slices.Max(baselineTimes[nfdDeletedNodes:]))
+	addMetric("requests", "requests", float64(unstaleTraffic.requests.total()), float64(baselineTraffic.requests.total()))
+	addMetric("received", "bytes", float64(unstaleTraffic.responseBytes), float64(baselineTraffic.responseBytes))
+	addMetric("memory", "bytes", float64(readPeakRSS(owner.pid())), float64(readPeakRSS(nfdGC.pid())))
+	addMetric("liveObjectsDeleted", "objects", float64(lost), float64(baselineLost))
+	return errors.Join(owner.checkRunning(), nfdGC.checkRunning())
+}
+
+// copyNodeFeatures installs the CRD of nodeFeatureCopies, and creates a copy of each NodeFeature.
+func (c *cluster) copyNodeFeatures(ctx context.Context) error {
+	crd := strings.ReplaceAll(apiserver.NodeFeatureCRD, apiserver.NodeFeatures.Group, nodeFeatureCopies.Group)
+	if err := c.installCRD(ctx, crd, nodeFeatureCopies); err != nil {
+		return err
+	}
+	list, err := c.nodeFeatures().List(ctx, metav1.ListOptions{})
+	if err != nil {
+		return fmt.Errorf("list NodeFeatures: %w", err)
+	}
+	for _, object := range list.Items {
+		object.SetAPIVersion(nodeFeatureCopies.GroupVersion().String())
+		object.SetResourceVersion("")
+		object.SetUID("")
+		object.SetManagedFields(nil)
+		if _, err := c.client.Resource(nodeFeatureCopies).Namespace(namespace).Create(ctx, &object, metav1.CreateOptions{}); err != nil {
+			return fmt.Errorf("copy NodeFeature %s: %w", object.GetName(), err)
 		}
 	}
-	took := map[schema.GroupVersionResource][]time.Duration{ours: make([]time.Duration, len(dead)),
-		apiserver.NodeFeatures: make([]time.Duration, len(dead))}
-	begun := time.Now()
-	err = await(ctx, "the objects of the dead nodes are gone", 15*time.Minute, 100*time.Millisecond, func() (bool, error) {
-		all := true
-		for resource, times := range took {
-			for i, node := range dead {
+	return nil
+}
+
+// timeCopyAndOriginalDeletions deletes the Nodes one by one. For each, it returns the seconds from the last Node
+// deletion until the copy of its NodeFeature is deleted, and until the original is.
+func (c *cluster) timeCopyAndOriginalDeletions(ctx context.Context, nodes []string) (copies, originals samples, err error) {
+	for _, node := range nodes {
+		if err := c.deleteNodes(ctx, node); err != nil {
+			return nil, nil, err
+		}
+	}
+	copies, originals = make(samples, len(nodes)), make(samples, len(nodes))
+	start := time.Now()
+	err = pollUntil(ctx, "the objects of the deleted Nodes are deleted", 15*time.Minute, 100*time.Millisecond, func() (bool, error) {
+		for resource, times := range map[schema.GroupVersionResource]samples{nodeFeatureCopies: copies, apiserver.NodeFeatures: originals} {
+			for i, node := range nodes {
 				if times[i] > 0 {
 					continue
 				}
-				if there, err := c.has(ctx, resource, node); err != nil {
+				exists, err := c.objectExists(ctx, resource, node)
+				if err != nil {
 					return false, err
-				} else if !there {
-					times[i] = time.Since(begun)
 				}
-				all = all && times[i] > 0
+				if !exists {
+					times[i] = time.Since(start).Seconds()
+				}
 			}
 		}
-		return all, nil
+		return !slices.Contains(copies, 0) && !slices.Contains(originals, 0), nil
 	})
-	if err != nil {
-		return err
-	}
-	a, b := trafficNow(c.ours.proxy), trafficNow(c.beside.proxy)
-
-	reborn := nodes[gcObjects/2:][:gcReborn]
-	for _, node := range reborn {
-		if err := c.client.Resource(apiserver.Nodes).Delete(ctx, node, metav1.DeleteOptions{}); err != nil {
-			return err
-		}
-	}
-	if err := c.createNodes(ctx, newNodes(reborn)); err != nil {
-		return err
-	}
-	if err := pause(ctx, 2*gcGrace); err != nil {
-		return err
-	}
-	wrong := map[schema.GroupVersionResource]float64{}
-	for resource := range took {
-		for _, node := range reborn {
-			if there, err := c.has(ctx, resource, node); err != nil {
-				return err
-			} else if !there {
-				wrong[resource]++
-			}
-		}
-	}
-
-	compare := func(figure, unit string, ours, theirs float64) {
-		s.compare("nfd-gc/"+figure, unit, samples{ours}, "nfd-gc", samples{theirs})
-	}
-	half := len(dead) / 2
-	for i, figure := range []string{"time, with an agent", "time, without one"} {
-		compare(figure, "s", longest(took[ours][i*half:][:half]), longest(took[apiserver.NodeFeatures][i*half:][:half]))
-	}
-	compare("requests", "requests", requestCount(a), requestCount(b))
-	compare("received", "bytes", bytesIn(a), bytesIn(b))
-	compare("memory", "bytes", float64(memory()), float64(beside()))
-	compare("objects of living nodes deleted", "objects", wrong[ours], wrong[apiserver.NodeFeatures])
-	return nil
+	return copies, originals, err
 }
 
-// longest is the longest of the times, in seconds.
-func longest(times []time.Duration) float64 {
-	var most time.Duration
-	for _, t := range times {
-		most = max(most, t)
-	}
-	return most.Seconds()
-}
-
-// has reports whether a node's object is there.
-func (c *cluster) has(ctx context.Context, resource schema.GroupVersionResource, node string) (bool, error) {
-	_, err := c.client.Resource(resource).Namespace(namespace).Get(ctx, node, metav1.GetOptions{})
-	if apierrors.IsNotFound(err) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// copyFeatures makes each of the objects once more in another group.
-func (c *cluster) copyFeatures(ctx context.Context, s *session, to schema.GroupVersionResource) error {
-	list, err := c.features().List(ctx, metav1.ListOptions{})
-	if err != nil {
-		return err
-	}
-	s.logf("copy %d objects", len(list.Items))
-	for i := range list.Items {
-		o := &list.Items[i]
-		o.SetAPIVersion(to.GroupVersion().String())
-		o.SetResourceVersion("")
-		o.SetUID("")
-		o.SetManagedFields(nil)
-		if _, err := c.client.Resource(to).Namespace(namespace).Create(ctx, o, metav1.CreateOptions{}); err != nil {
-			return fmt.Errorf("copy the object of %s: %w", o.GetName(), err)
+// countMissingObjects returns how many of the named objects do not exist.
+func (c *cluster) countMissingObjects(ctx context.Context, resource schema.GroupVersionResource, names []string) (missing int, err error) {
+	for _, name := range names {
+		exists, err := c.objectExists(ctx, resource, name)
+		if err != nil {
+			return 0, err
+		}
+		if !exists {
+			missing++
 		}
 	}
-	return nil
+	return missing, nil
 }

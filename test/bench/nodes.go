@@ -11,11 +11,12 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// nodeName is a name as clouds give them, always 40 bytes long for i below 100,000.
+// nodeName returns an AWS-style node name, which is 40 bytes long for any i below 1,000,000.
 func nodeName(i int) string {
 	return fmt.Sprintf("ip-10-%03d-%03d.eu-west-1.compute.internal", i/1000, i%1000)
 }
 
+// nodeNames returns the first n node names.
 func nodeNames(n int) []string {
 	var names []string
 	for i := range n {
@@ -24,29 +25,19 @@ func nodeNames(n int) []string {
 	return names
 }
 
-// newNodes are Nodes of those names.
-func newNodes(names []string) []*corev1.Node {
-	var nodes []*corev1.Node
-	for i, name := range names {
-		nodes = append(nodes, newNode(i, name))
-	}
-	return nodes
-}
-
-// newNode is a Node of the size that real ones have, 5 to 8 KB: with the labels of a cloud and of a feature discovery,
-// and a kubelet's status.
+// newNode returns a Node of a realistic size, 5 to 8 KB, with the labels of a cloud provider and of Node Feature
+// Discovery, and a full status. i varies its addresses and IDs.
 func newNode(i int, name string) *corev1.Node {
 	address := fmt.Sprintf("10.%d.%d.%d", i>>16&255, i>>8&255, i&255)
-	id := digest(i)
+	id := sha256Hex(i)
 	instance := "i-0" + id[:16]
 	return &corev1.Node{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
 		ObjectMeta: metav1.ObjectMeta{
 			Name: name, Labels: nodeLabels(i, name),
 			Annotations: map[string]string{
-				"alpha.kubernetes.io/provided-node-ip": address,
-				"csi.volume.kubernetes.io/nodeid": fmt.Sprintf(`{"ebs.csi.example.com":%q}`,
-					instance),
+				"alpha.kubernetes.io/provided-node-ip":                   address,
+				"csi.volume.kubernetes.io/nodeid":                        fmt.Sprintf(`{"ebs.csi.example.com":%q}`, instance),
 				"nfd.node.kubernetes.io/feature-labels":                  "cpu-cpuid.AVX2,cpu-cpuid.AVX512F,cpu-model.vendor_id,kernel-version.major,pci-10de.present",
 				"node.alpha.kubernetes.io/ttl":                           "300",
 				"volumes.kubernetes.io/controller-managed-attach-detach": "true",
@@ -72,7 +63,7 @@ func newNode(i int, name string) *corev1.Node {
 				Architecture: "amd64", OperatingSystem: "linux", KernelVersion: "6.12.40-63.114.x86_64",
 				OSImage:                 "Linux 2023.8.20260707",
 				ContainerRuntimeVersion: "containerd://2.1.4", KubeletVersion: "v1.37.2",
-				MachineID: id[:32], SystemUUID: uuid(id), BootID: uuid(id[28:]),
+				MachineID: id[:32], SystemUUID: formatUUID(id), BootID: formatUUID(id[28:]),
 			},
 		},
 	}
@@ -115,10 +106,10 @@ func nodeResources(cpu, memory, pods string) corev1.ResourceList {
 
 func nodeConditions() []corev1.NodeCondition {
 	since := metav1.NewTime(time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC))
-	condition := func(of corev1.NodeConditionType, status corev1.ConditionStatus, reason,
+	condition := func(conditionType corev1.NodeConditionType, status corev1.ConditionStatus, reason,
 		message string) corev1.NodeCondition {
 		return corev1.NodeCondition{
-			Type: of, Status: status, Reason: reason, Message: message, LastHeartbeatTime: since,
+			Type: conditionType, Status: status, Reason: reason, Message: message, LastHeartbeatTime: since,
 			LastTransitionTime: since,
 		}
 	}
@@ -135,8 +126,8 @@ func nodeConditions() []corev1.NodeCondition {
 	}
 }
 
-// nodeImages are 20 of the 60 that the cluster runs. Digests are as random as real ones, or answers would be compressed
-// too well.
+// nodeImages returns 20 of the 60 images in the cluster. The digests are as random as real ones, so that responses
+// compress realistically.
 func nodeImages(node int) []corev1.ContainerImage {
 	var images []corev1.ContainerImage
 	for n := range 20 {
@@ -144,7 +135,7 @@ func nodeImages(node int) []corev1.ContainerImage {
 		repository := fmt.Sprintf("registry.example.com/team-%d/service", i)
 		images = append(images, corev1.ContainerImage{
 			Names: []string{
-				repository + "@sha256:" + digest(i),
+				repository + "@sha256:" + sha256Hex(i),
 				fmt.Sprintf("%s:v1.%d.%d", repository, i, i*7%10),
 			},
 			SizeBytes: int64(40_000_000 + 7_654_321*i),
@@ -153,12 +144,12 @@ func nodeImages(node int) []corev1.ContainerImage {
 	return images
 }
 
-// digest is a number's SHA-256 in hexadecimal digits.
-func digest(i int) string {
+// sha256Hex returns the SHA-256 hash of i in hexadecimal.
+func sha256Hex(i int) string {
 	return fmt.Sprintf("%x", sha256.Sum256(strconv.AppendInt(nil, int64(i), 10)))
 }
 
-// uuid writes hexadecimal digits as a UUID.
-func uuid(hex string) string {
+// formatUUID formats the first 32 hexadecimal digits as a UUID.
+func formatUUID(hex string) string {
 	return hex[:8] + "-" + hex[8:12] + "-" + hex[12:16] + "-" + hex[16:20] + "-" + hex[20:32]
 }

@@ -2,436 +2,328 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"golang.org/x/sync/errgroup"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/dynamic"
-	"sigs.k8s.io/yaml"
 
-	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// The objects benchmarks clean up the NodeFeatures of Node Feature Discovery, of which there is one per node.
 const (
 	nodeFeatureLabel = "nfd.node.kubernetes.io/node-name"
+	// smallObjectFeatures and largeObjectFeatures are the number of features per object. The latter yields 130 KB.
+	smallObjectFeatures = 20
+	largeObjectFeatures = 1300
+	objectsGracePeriod  = 5 * time.Second
+	defaultMaxRemovals  = 50
+	collectorName       = "a collector with a Node informer"
 
-	objectsIdleNodes = 1000
-	objectsIdleTime  = 5 * time.Minute
-	objectsRenewal   = 5 * time.Minute // the kubelet's default nodeStatusReportFrequency
+	objectsIdleNodes  = 1000
+	objectsIdleWindow = 5 * time.Minute
+	// nodeStatusInterval is the kubelet's default nodeStatusReportFrequency.
+	nodeStatusInterval = 5 * time.Minute
 
-	objectsLargeCount = 5000
-	objectsLargeAlive = 100
-	objectsElements   = 1300 // features of an object, which make 130 KB with its managedFields not counted
+	objectsMemoryCount       = 5000
+	objectsMemoryLive        = 100
+	objectsMemoryMaxRemovals = 4500
 
-	departureNodes = 5
-	departureGrace = 5 * time.Second
-
-	collectorWhat = "informer on all Nodes, list of all objects, delete by name"
+	departureAgents = 5
 )
 
-var objectsIdle = benchmark{
-	name: "objects-idle",
-	about: fmt.Sprintf("%d Nodes that renew their status every %s, %d objects, %s with nothing to do, beside a "+
-		"collector with an informer",
-		objectsIdleNodes, objectsRenewal, objectsIdleNodes, objectsIdleTime),
-	slow: true,
-	run:  measureObjectsIdle,
+var objectsBenchmarks = []benchmark{
+	{
+		name:        "objects-departure",
+		description: fmt.Sprintf("%d agents, from the deletion of a killed agent's Node to the deletion of its object, minus the grace period; baseline: %s", departureAgents, collectorName),
+		run:         measureObjectsDeparture,
+	},
+	{
+		name:        "objects-idle",
+		description: fmt.Sprintf("%s of one idle agent with %d objects and Nodes that report their status; baseline: %s", objectsIdleWindow, objectsIdleNodes, collectorName),
+		slow:        true,
+		run:         measureObjectsIdle,
+	},
+	{
+		name:        "objects-memory",
+		description: fmt.Sprintf("one agent deletes %d of %d objects of 130 KB; baseline: %s", objectsMemoryCount-objectsMemoryLive, objectsMemoryCount, collectorName),
+		slow:        true,
+		run:         measureObjectsMemory,
+	},
 }
 
-var objectsMemory = benchmark{
-	name: "objects-memory",
-	about: fmt.Sprintf("%d objects of 130 KB, %d of them orphans: memory, requests and time, beside a collector "+
-		"with an informer",
-		objectsLargeCount, objectsLargeCount-objectsLargeAlive),
-	slow: true,
-	run:  measureObjectsMemory,
-}
-
-var objectsDeparture = benchmark{
-	name: "objects-departure",
-	about: fmt.Sprintf("%d agents; from the deletion of a killed agent's Node to that of its object, less grace, "+
-		"beside a collector with an informer", departureNodes),
-	run: measureObjectsDeparture,
-}
-
-// startObjects starts a control plane with Nodes and an object for each and for each orphan.
-func (s *session) startObjects(ctx context.Context, nodes, orphans []string, elements int) (*cluster, error) {
-	c, err := s.startCluster(ctx)
+// startNodeFeatureCluster starts a control plane with Nodes for the live names, and a NodeFeature for each live and
+// each stale name. The caller must close the cluster.
+func (r *runner) startNodeFeatureCluster(ctx context.Context, live, stale []string, features int) (*cluster, error) {
+	c, err := r.startCluster(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if err := c.createObjects(ctx, s, nodes, orphans, elements); err != nil {
-		return nil, errors.Join(err, c.close())
+	all := slices.Concat(live, stale)
+	r.logf("creating %d Nodes and %d objects", len(live), len(all))
+	err = errors.Join(c.installCRD(ctx, apiserver.NodeFeatureCRD, apiserver.NodeFeatures), c.createNodes(ctx, live...))
+	if err == nil {
+		err = parallelize(ctx, setupWorkers, len(all), func(ctx context.Context, i int) error {
+			return c.createNodeFeature(ctx, all[i], features)
+		})
+	}
+	if err != nil {
+		c.close(&err)
+		return nil, err
 	}
 	return c, nil
 }
 
-func (c *cluster) createObjects(ctx context.Context, s *session, nodes, orphans []string, elements int) error {
-	definition := &unstructured.Unstructured{}
-	if err := yaml.Unmarshal([]byte(apiserver.NodeFeatureCRD), &definition.Object); err != nil {
-		return fmt.Errorf("decode the definition: %w", err)
-	}
-	if _, err := c.client.Resource(apiserver.CRDs).Create(ctx, definition, metav1.CreateOptions{}); err != nil {
-		return fmt.Errorf("create %s: %w", definition.GetName(), err)
-	}
-	s.logf("create %d Nodes", len(nodes))
-	if err := c.createNodes(ctx, newNodes(nodes)); err != nil {
-		return err
-	}
-	err := await(ctx, "the objects' definition is served", installLimit, 50*time.Millisecond, func() (bool, error) {
-		_, err := c.features().List(ctx, metav1.ListOptions{Limit: 1})
-		return err == nil, nil
-	})
-	if err != nil {
-		return err
-	}
-	return c.createAllFeatures(ctx, s, append(append([]string{}, nodes...), orphans...), elements)
+func (c *cluster) nodeFeatures() dynamic.ResourceInterface {
+	return c.client.Resource(apiserver.NodeFeatures).Namespace(namespace)
 }
 
-// createAllFeatures makes an object for each of the nodes, several at a time.
-func (c *cluster) createAllFeatures(ctx context.Context, s *session, all []string, elements int) error {
-	s.logf("create %d objects", len(all))
-	return parallelize(ctx, nodeWriters, len(all), func(ctx context.Context, i int) error { return c.createFeature(ctx, all[i], elements) })
-}
-
-// createFeature makes a node's object as Node Feature Discovery's worker does.
-func (c *cluster) createFeature(ctx context.Context, node string, elements int) error {
-	features := map[string]any{}
-	for i := range elements {
-		features[fmt.Sprintf("feature-%04d.example.com/of-this-node", i)] = strings.Repeat("x", 40)
+// createNodeFeature creates the NodeFeature of a node with the given number of features, as nfd-worker does.
+func (c *cluster) createNodeFeature(ctx context.Context, node string, features int) error {
+	elements := map[string]any{}
+	for i := range features {
+		elements[fmt.Sprintf("feature-%04d.example.com/of-this-node", i)] = strings.Repeat("x", 40)
 	}
-	o := &unstructured.Unstructured{Object: map[string]any{
-		"apiVersion": "nfd.k8s-sigs.io/v1alpha1", "kind": "NodeFeature",
+	object := &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": "nfd.k8s-sigs.io/v1alpha1",
+		"kind":       "NodeFeature",
 		"metadata": map[string]any{
-			"name": node, "labels": map[string]any{nodeFeatureLabel: node},
-			"ownerReferences": []any{map[string]any{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "nfd-worker",
-				"uid": "1"}},
+			"name":            node,
+			"labels":          map[string]any{nodeFeatureLabel: node},
+			"ownerReferences": []any{map[string]any{"apiVersion": "apps/v1", "kind": "DaemonSet", "name": "nfd-worker", "uid": "1"}},
 		},
-		"spec": map[string]any{"features": map[string]any{
-			"attributes": map[string]any{"all": map[string]any{"elements": features}}}},
+		"spec": map[string]any{"features": map[string]any{"attributes": map[string]any{"all": map[string]any{"elements": elements}}}},
 	}}
-	if _, err := c.features().Create(ctx, o, metav1.CreateOptions{FieldManager: "nfd-worker"}); err != nil {
-		return fmt.Errorf("create the object of %s: %w", node, err)
+	if _, err := c.nodeFeatures().Create(ctx, object, metav1.CreateOptions{FieldManager: "nfd-worker"}); err != nil {
+		return fmt.Errorf("create NodeFeature %s: %w", node, err)
 	}
 	return nil
 }
 
-// startObjectAgents starts unstale agent for each of the nodes, through the proxy of our side, for the node features of
-// an API group.
-func (s *session) startObjectAgents(ctx context.Context, c *cluster, group string, nodes []string, grace time.Duration,
-	maxRemovals int) (f fleet, err error) {
-	dir, err := os.MkdirTemp(s.scratch, "object-agents-")
-	if err != nil {
-		return nil, fmt.Errorf("make a folder for the agents: %w", err)
-	}
-	key := filepath.Join(dir, "gossip-key")
-	if err := os.WriteFile(key, []byte(gossip.GenerateKey()+"\n"), 0o600); err != nil {
-		return nil, fmt.Errorf("write the gossip key: %w", err)
-	}
-	for i, node := range nodes {
-		text, err := json.Marshal(map[string]any{
-			"apiVersion": "unstale.dev/v1alpha1", "kind": "AgentConfiguration", "mode": "Enforce",
-			"gracePeriod": grace.String(), "maxRemovals": maxRemovals, "maxStale": "100%",
-			"gossip": map[string]any{"bindAddress": gossipAddress(i), "port": gossipPort, "keyFile": key,
-				"peers": []string{fmt.Sprintf("%s:%d", gossipAddress(0), gossipPort)}},
-			"http": map[string]any{"debugAddress": "", "metricsAddress": ""}, "report": map[string]any{"name": ""},
-			"objects": []any{map[string]any{
-				"name": "nfd-features", "resource": map[string]any{"group": group, "version": "v1alpha1",
-					"resource": "nodefeatures"},
-				"nodeName": map[string]any{"label": nodeFeatureLabel}, "trusted": true,
-				"deletesPerSecond": 100, // the QPS limit of the baseline
-			}},
-		})
-		if err != nil {
-			return f, fmt.Errorf("encode the configuration: %w", err)
+// verifyNodeFeatures waits until only the NodeFeatures of the live nodes remain. It fails if any of them is missing.
+func (c *cluster) verifyNodeFeatures(ctx context.Context, live []string) error {
+	return pollUntil(ctx, "only the objects of live nodes remain", time.Minute, time.Second, func() (bool, error) {
+		remaining := sets.New[string]()
+		for opts := (metav1.ListOptions{Limit: 100}); ; {
+			list, err := c.nodeFeatures().List(ctx, opts)
+			if err != nil {
+				return false, fmt.Errorf("list NodeFeatures: %w", err)
+			}
+			for _, object := range list.Items {
+				remaining.Insert(object.GetName())
+			}
+			if opts.Continue = list.GetContinue(); opts.Continue == "" {
+				break
+			}
 		}
-		path := filepath.Join(dir, node+".yaml")
-		if err := os.WriteFile(path, text, 0o600); err != nil {
-			return f, fmt.Errorf("write the configuration: %w", err)
+		if missing := sets.New(live...).Difference(remaining); len(missing) > 0 {
+			return false, fmt.Errorf("the objects of live nodes were deleted: %v", sets.List(missing))
 		}
-		agent, err := startDaemon(ctx, dir, node, s.unstale, "agent", "--config", path, "--node", node, "--kubeconfig",
-			c.ours.kubeconfig)
-		if err != nil {
-			return f, err
-		}
-		f = append(f, agent)
-	}
-	return f, nil
+		return len(remaining) == len(live), nil
+	})
 }
 
-func (s *session) buildCollector(ctx context.Context) (string, error) {
-	return s.buildAsReleased(ctx, "collector", filepath.Join("test", "bench", "candidate", "collector"))
+// startObjectAgents starts agents that clean up the NodeFeatures of an API group, through the cluster's unstaleProxy.
+func (r *runner) startObjectAgents(ctx context.Context, c *cluster, group string, nodes []string, gracePeriod time.Duration, maxRemovals int) (daemonGroup, error) {
+	return r.startAgents(ctx, c.unstaleProxy.kubeconfig, nodes, agentOptions{seeds: 1, fields: map[string]any{
+		"mode":        "Enforce",
+		"gracePeriod": gracePeriod.String(),
+		"maxRemovals": maxRemovals,
+		"maxStale":    "100%",
+		"objects": []any{map[string]any{
+			"name":             "nfd-features",
+			"resource":         map[string]any{"group": group, "version": "v1alpha1", "resource": "nodefeatures"},
+			"nodeName":         map[string]any{"label": nodeFeatureLabel},
+			"trusted":          true,
+			"deletesPerSecond": 100, // the QPS limit of the baseline
+		}},
+	}})
 }
 
-// startCollector starts what stands beside.
-func (s *session) startCollector(ctx context.Context, c *cluster) (*daemon, error) {
-	program, err := s.buildCollector(ctx)
+// startCollector starts the baseline, which connects through the cluster's baselineProxy.
+func (r *runner) startCollector(ctx context.Context, c *cluster) (*daemon, error) {
+	binary, err := r.buildBinary(ctx, collectorPackage)
 	if err != nil {
 		return nil, err
 	}
-	dir, err := os.MkdirTemp(s.scratch, "collector-")
-	if err != nil {
-		return nil, fmt.Errorf("make a folder for the collector: %w", err)
-	}
-	return startDaemon(ctx, dir, "collector", program, "-kubeconfig", c.beside.kubeconfig)
+	return r.startDaemon(ctx, "collector", binary, "-kubeconfig", c.baselineProxy.kubeconfig)
 }
 
-// renew makes each Node renew its status until ctx ends, past the proxies, as kubelets do.
-func (c *cluster) renew(ctx context.Context, nodes []string, failed chan<- error) {
-	var renewing sync.WaitGroup
+// reportNodeStatuses simulates kubelets until ctx is done. Each Node's status is patched at every nodeStatusInterval,
+// starting at a random offset. It returns the first error.
+func (c *cluster) reportNodeStatuses(ctx context.Context, nodes []string) error {
+	var group errgroup.Group
 	for _, node := range nodes {
-		renewing.Go(func() {
-			for wait := rand.N(objectsRenewal); pause(ctx, wait) == nil; wait = objectsRenewal {
-				patch := fmt.Sprintf(`{"status": {"conditions": [{"type": "Ready", "lastHeartbeatTime": %q}]}}`,
-					time.Now().UTC().Format(time.RFC3339))
-				_, err := c.client.Resource(apiserver.Nodes).Patch(ctx, node, types.StrategicMergePatchType,
-					[]byte(patch), metav1.PatchOptions{FieldManager: "kubelet"}, "status")
+		group.Go(func() error {
+			for delay := rand.N(nodeStatusInterval); sleep(ctx, delay) == nil; delay = nodeStatusInterval {
+				patch := fmt.Appendf(nil, `{"status": {"conditions": [{"type": "Ready", "lastHeartbeatTime": %q}]}}`, time.Now().UTC().Format(time.RFC3339))
+				_, err := c.client.Resource(apiserver.Nodes).Patch(ctx, node, types.StrategicMergePatchType, patch, metav1.PatchOptions{FieldManager: "kubelet"}, "status")
 				if err != nil && ctx.Err() == nil {
-					select {
-					case failed <- fmt.Errorf("renew the status of %s: %w", node, err):
-					default:
-					}
+					return fmt.Errorf("patch the status of Node %s: %w", node, err)
 				}
 			}
+			return nil
 		})
 	}
-	renewing.Wait()
+	return group.Wait()
 }
 
-// measureObjectsIdle counts what both sides ask for and receive at the same time, over the same Nodes.
-func measureObjectsIdle(ctx context.Context, s *session) (err error) {
-	nodes := nodeNames(s.scaled(objectsIdleNodes))
-	window := objectsIdleTime / time.Duration(s.scale)
-	c, err := s.startObjects(ctx, nodes, nil, 20)
+// measureObjectsIdle measures one agent and the collector over the same period, in the same cluster.
+func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
+	nodes := nodeNames(r.scaled(objectsIdleNodes))
+	window := objectsIdleWindow / time.Duration(r.scale)
+	c, err := r.startNodeFeatureCluster(ctx, nodes, nil, smallObjectFeatures)
 	if err != nil {
 		return err
 	}
-	defer c.closing(&err)
-	agents, err := s.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes[:1], 5*time.Second, 50)
+	defer c.close(&err)
+	agents, err := r.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes[:1], objectsGracePeriod, defaultMaxRemovals)
 	if err != nil {
 		return err
 	}
 	defer agents.kill()
-	collector, err := s.startCollector(ctx, c)
+	collector, err := r.startCollector(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer collector.kill()
-	ctx, stop := context.WithCancel(ctx)
-	failed, renewed := make(chan error, 1), make(chan struct{})
-	go func() { defer close(renewed); c.renew(ctx, nodes, failed) }()
-	defer func() { stop(); <-renewed }()
-	s.logf("wait until both have settled")
-	if _, err := agents.awaitOwner(ctx, 2*settleTime); err != nil {
+	kubeletCtx, stopKubelets := context.WithCancel(ctx)
+	kubeletErr := make(chan error)
+	go func() { kubeletErr <- c.reportNodeStatuses(kubeletCtx, nodes) }()
+	defer func() {
+		stopKubelets()
+		err = errors.Join(err, <-kubeletErr)
+	}()
+	r.logf("waiting for the agent to become the owner")
+	if _, err := agents.waitForOwner(ctx, 2*settleTime); err != nil {
 		return err
 	}
-	both := append(append(fleet{}, agents...), collector)
-	var ours, theirs []measurement
-	for run := range s.runs {
-		s.logf("run %d of %d: %s", run+1, s.runs, window)
-		beginOurs, beginTheirs := trafficNow(c.ours.proxy), trafficNow(c.beside.proxy)
-		before, known := both.standing()
-		if err := pause(ctx, window); err != nil {
+
+	results := comparison[measurement]{runner: r, prefix: "objects-idle", baselineName: collectorName}
+	for run := range r.runs {
+		r.logf("run %d of %d: %s", run+1, r.runs, window)
+		finishAgent, finishCollector := startMeasurement(agents, c.unstaleProxy), startMeasurement(daemonGroup{collector}, c.baselineProxy)
+		if err := sleep(ctx, window); err != nil {
 			return err
 		}
-		after, _ := both.standing()
-		a, b := trafficNow(c.ours.proxy).since(beginOurs), trafficNow(c.beside.proxy).since(beginTheirs)
-		if known {
-			a.usage, b.usage = each(before[:1], after[:1]), each(before[1:], after[1:])
-		}
-		ours, theirs = append(ours, a), append(theirs, b)
-		for _, d := range both {
-			if err := d.running(); err != nil {
-				return err
-			}
-		}
-		select {
-		case err := <-failed:
+		results.runs, results.baseline = append(results.runs, finishAgent()), append(results.baseline, finishCollector())
+		if err := errors.Join(agents.checkRunning(), collector.checkRunning()); err != nil {
 			return err
-		default:
 		}
 	}
-	compare := func(figure, unit string, value func(measurement) float64) {
-		s.compare("objects-idle/"+figure, unit, per(1, ours, value), collectorWhat, per(1, theirs, value))
-	}
-	compare("requests", "requests", requestCount)
-	compare("received", "bytes", bytesIn)
-	compare("cpu", "ms", cpuMillis)
-	if knowsMemory(ours) && knowsMemory(theirs) {
-		compare("memory", "bytes", peakBytes)
-		s.within(idleMemoryGoal)
+	results.addMetric("requests", "requests", totalRequests)
+	results.addMetric("received", "bytes", receivedBytes)
+	results.addMetric("cpu", "ms", cpuMillis)
+	if hasMemory(results.runs, results.baseline) {
+		results.addMetric("memory", "bytes", memoryBytes).wantAtMost(idleMemoryGoal)
 	}
 	return nil
 }
 
-// trafficNow is what went through a proxy so far, also of what still goes on.
-func trafficNow(p *apiserver.Proxy) (m measurement) {
-	m.traffic(p)
-	return m
-}
-
-// since is what went through since then.
-func (m measurement) since(before measurement) measurement {
-	m.sent -= before.sent
-	m.received -= before.received
-	counts := map[string]int{}
-	for class, n := range m.requests {
-		if n -= before.requests[class]; n > 0 {
-			counts[class] = n
-		}
+// startMeasurement returns a function that reports the median usage of the daemons and the traffic through the proxy
+// since this call.
+func startMeasurement(daemons daemonGroup, p proxy) (finish func() measurement) {
+	trafficBefore, usageBefore := p.readTraffic(), daemons.readUsages()
+	return func() measurement {
+		return measurement{usage: medianUsage(usageBefore, daemons.readUsages()), traffic: p.readTraffic().since(trafficBefore)}
 	}
-	m.requests = counts
-	return m
 }
 
-// measureObjectsMemory lets each side delete the orphans among large objects, each on a control plane of its own.
-func measureObjectsMemory(ctx context.Context, s *session) error {
-	names, live := nodeNames(s.scaled(objectsLargeCount)), s.scaled(objectsLargeAlive)
-	nodes, orphans := names[:live], names[live:]
-	var ours, theirs []measurement
-	if _, err := s.buildCollector(ctx); err != nil { // must not count toward its time
+// measureObjectsMemory has an agent and the collector delete large stale objects, each on its own control plane.
+func measureObjectsMemory(ctx context.Context, r *runner) error {
+	if _, err := r.buildBinary(ctx, collectorPackage); err != nil { // must not count toward the collector's time
 		return err
 	}
-	for run := range s.runs {
-		s.logf("run %d of %d: unstale agent", run+1, s.runs)
-		m, err := s.collectLarge(ctx, nodes, orphans, func(c *cluster) (*daemon, error) {
-			f, err := s.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes[:1], 5*time.Second, 4500)
-			if err != nil {
-				return nil, err
-			}
-			return f[0], nil
-		}, func(c *cluster) *apiserver.Proxy { return c.ours.proxy })
+	names := nodeNames(r.scaled(objectsMemoryCount))
+	live, stale := names[:r.scaled(objectsMemoryLive)], names[r.scaled(objectsMemoryLive):]
+	results := comparison[measurement]{runner: r, prefix: "objects-memory", baselineName: collectorName}
+	for run := range r.runs {
+		r.logf("run %d of %d: agent", run+1, r.runs)
+		agent, err := r.measureLargeDeletion(ctx, live, stale, func(c *cluster) (daemonGroup, proxy, error) {
+			agents, err := r.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, live[:1], objectsGracePeriod, objectsMemoryMaxRemovals)
+			return agents, c.unstaleProxy, err
+		})
 		if err != nil {
 			return err
 		}
-		ours = append(ours, m)
-		s.logf("run %d of %d: the collector", run+1, s.runs)
-		if m, err = s.collectLarge(ctx, nodes, orphans, func(c *cluster) (*daemon, error) {
-			return s.startCollector(ctx, c)
-		},
-			func(c *cluster) *apiserver.Proxy { return c.beside.proxy }); err != nil {
+		r.logf("run %d of %d: collector", run+1, r.runs)
+		collector, err := r.measureLargeDeletion(ctx, live, stale, func(c *cluster) (daemonGroup, proxy, error) {
+			collector, err := r.startCollector(ctx, c)
+			return daemonGroup{collector}, c.baselineProxy, err
+		})
+		if err != nil {
 			return err
 		}
-		theirs = append(theirs, m)
+		results.runs, results.baseline = append(results.runs, agent), append(results.baseline, collector)
 	}
-	compare := func(figure, unit string, value func(measurement) float64) {
-		s.compare("objects-memory/"+figure, unit, per(1, ours, value), collectorWhat, per(1, theirs, value))
-	}
-	compare("peakMemory", "bytes", peakBytes)
-	s.within(busyMemoryGoal)
-	compare("time", "s", wallSeconds)
-	compare("cpu", "s", cpuSeconds)
-	compare("received", "bytes", bytesIn)
-	compare("requests", "requests", requestCount)
-	s.compareRequests("objects-memory/requests", ours, collectorWhat, theirs)
+	results.addMetric("peakMemory", "bytes", memoryBytes).wantAtMost(busyMemoryGoal)
+	results.addMetric("time", "s", wallSeconds)
+	results.addMetric("cpu", "s", cpuSeconds)
+	results.addMetric("received", "bytes", receivedBytes)
+	results.addMetric("requests", "requests", totalRequests)
+	addRequestsByClass(results)
 	return nil
 }
 
-// collectLarge measures one side from its start until the orphans are gone.
-func (s *session) collectLarge(ctx context.Context, nodes, orphans []string, start func(*cluster) (*daemon, error),
-	proxy func(*cluster) *apiserver.Proxy) (m measurement, err error) {
-	c, err := s.startObjects(ctx, nodes, orphans, objectsElements)
+// measureLargeDeletion creates a cluster with large objects, and measures a process from its start until it has deleted
+// the stale ones. start returns that single process, and the proxy that it uses.
+func (r *runner) measureLargeDeletion(ctx context.Context, live, stale []string, start func(*cluster) (daemonGroup, proxy, error)) (m measurement, err error) {
+	c, err := r.startNodeFeatureCluster(ctx, live, stale, largeObjectFeatures)
 	if err != nil {
 		return m, err
 	}
-	defer c.closing(&err)
-	proxy(c).Reset()
-	begun := time.Now()
-	d, err := start(c)
+	defer c.close(&err)
+	startTime := time.Now()
+	process, p, err := start(c)
 	if err != nil {
 		return m, err
 	}
-	defer d.kill()
-	peak := watchMemory(d.cmd.Process.Pid)
-	err = await(ctx, "the orphans are gone", 20*time.Minute, 2*time.Second, func() (bool, error) {
-		if err := d.running(); err != nil {
-			return false, err
-		}
-		return proxy(c).Counts()[deleteFeatures] >= len(orphans), nil
-	})
-	m.memory = peak()
-	m.wall = time.Since(begun)
-	if u, ok := standing(d.cmd.Process.Pid); ok {
-		m.cpu = u.cpu
-	}
-	if err != nil {
+	defer process.kill()
+	if err := pollUntil(ctx, "the stale objects are deleted", 20*time.Minute, 2*time.Second, func() (bool, error) {
+		return p.Counts()["DELETE nodefeatures.nfd.k8s-sigs.io"] >= len(stale), process.checkRunning()
+	}); err != nil {
 		return m, err
 	}
-	taken := trafficNow(proxy(c))
-	m.requests, m.sent, m.received = taken.requests, taken.sent, taken.received
-	return m, c.onlyLeft(ctx, nodes)
+	m.usage = usage{wall: time.Since(startTime), cpu: process.readUsages()[0].cpu, memory: process.maxPeakRSS()}
+	m.traffic = p.readTraffic()
+	return m, c.verifyNodeFeatures(ctx, live)
 }
 
-// deleteFeatures is the class of the deletions of objects.
-const deleteFeatures = "DELETE nodefeatures.nfd.k8s-sigs.io"
-
-// onlyLeft fails unless there are objects of these nodes and no others.
-func (c *cluster) onlyLeft(ctx context.Context, nodes []string) error {
-	return await(ctx, "exactly the living nodes' objects are left", time.Minute, time.Second, func() (bool, error) {
-		left := map[string]bool{}
-		for next := ""; ; {
-			list, err := c.features().List(ctx, metav1.ListOptions{Limit: 100, Continue: next})
-			if err != nil {
-				return false, fmt.Errorf("list the objects: %w", err)
-			}
-			for _, o := range list.Items {
-				left[o.GetName()] = true
-			}
-			if next = list.GetContinue(); next == "" {
-				break
-			}
-		}
-		for _, node := range nodes {
-			if !left[node] {
-				return false, fmt.Errorf("the object of %s, which exists, is gone", node)
-			}
-		}
-		return len(left) == len(nodes), nil
-	})
-}
-
-func (c *cluster) features() dynamic.ResourceInterface {
-	return c.client.Resource(apiserver.NodeFeatures).Namespace(namespace)
-}
-
-// measureObjectsDeparture kills an agent other than the owner, deletes its Node, and waits until its object is deleted.
-// All runs share a control plane, and each consumes one Node per side.
-func measureObjectsDeparture(ctx context.Context, s *session) (err error) {
-	nodes := nodeNames(departureNodes + 2*s.runs)
-	c, err := s.startObjects(ctx, nodes, nil, 20)
+// measureObjectsDeparture measures the time from the deletion of a Node to the deletion of its object. All runs share a
+// control plane. Each consumes one Node for unstale and one for the baseline.
+func measureObjectsDeparture(ctx context.Context, r *runner) (err error) {
+	nodes := nodeNames(departureAgents + 2*r.runs)
+	c, err := r.startNodeFeatureCluster(ctx, nodes, nil, smallObjectFeatures)
 	if err != nil {
 		return err
 	}
-	defer c.closing(&err)
-	var ours, baseline samples
-	for run := range s.runs {
-		s.logf("run %d of %d", run+1, s.runs)
-		deleted, elapsed, err := s.timeAgentDeparture(ctx, c, nodes[:departureNodes])
+	defer c.close(&err)
+	var times, baseline samples
+	for run := range r.runs {
+		r.logf("run %d of %d", run+1, r.runs)
+		deleted, elapsed, err := r.timeAgentDeparture(ctx, c, nodes[:departureAgents])
 		if err != nil {
 			return err
 		}
 		nodes = slices.DeleteFunc(nodes, func(node string) bool { return node == deleted })
-		ours = append(ours, (elapsed - departureGrace).Seconds())
+		times = append(times, (elapsed - objectsGracePeriod).Seconds())
 	}
-	collector, err := s.startCollector(ctx, c)
+	collector, err := r.startCollector(ctx, c)
 	if err != nil {
 		return err
 	}
 	defer collector.kill()
-	for i, node := range nodes[:s.runs+1] {
-		elapsed, err := c.timeDeparture(ctx, node)
+	for i, node := range nodes[:r.runs+1] {
+		elapsed, err := c.timeObjectDeletion(ctx, node)
 		if err != nil {
 			return err
 		}
@@ -439,42 +331,40 @@ func measureObjectsDeparture(ctx context.Context, s *session) (err error) {
 			baseline = append(baseline, elapsed.Seconds())
 		}
 	}
-	s.compare("objects-departure/time", "s", ours, collectorWhat+", without any grace", baseline)
-	return c.onlyLeft(ctx, nodes[s.runs+1:])
+	r.addMetric("objects-departure/time", "s", times...).withBaseline(collectorName+" and no grace period", baseline...)
+	return c.verifyNodeFeatures(ctx, nodes[r.runs+1:])
 }
 
-func (s *session) timeAgentDeparture(ctx context.Context, c *cluster, nodes []string) (deleted string, elapsed time.Duration, err error) {
-	f, err := s.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes, departureGrace, 50)
+// timeAgentDeparture starts agents on the nodes, kills one that is not the owner, and deletes its Node. It returns the
+// name of that Node and the time until its object was deleted.
+func (r *runner) timeAgentDeparture(ctx context.Context, c *cluster, nodes []string) (deleted string, elapsed time.Duration, err error) {
+	agents, err := r.startObjectAgents(ctx, c, apiserver.NodeFeatures.Group, nodes, objectsGracePeriod, defaultMaxRemovals)
 	if err != nil {
 		return "", 0, err
 	}
-	defer f.kill()
-	owner, err := f.awaitOwner(ctx, departureGrace)
+	defer agents.kill()
+	owner, err := agents.waitForOwner(ctx, objectsGracePeriod)
 	if err != nil {
 		return "", 0, err
 	}
-	victim := f[0]
+	victim := agents[0]
 	if victim == owner {
-		victim = f[1]
+		victim = agents[1]
 	}
 	victim.kill()
-	elapsed, err = c.timeDeparture(ctx, victim.name)
+	elapsed, err = c.timeObjectDeletion(ctx, victim.name)
 	return victim.name, elapsed, err
 }
 
-// timeDeparture deletes a Node, and measures until its object is gone.
-func (c *cluster) timeDeparture(ctx context.Context, node string) (time.Duration, error) {
-	if err := c.client.Resource(apiserver.Nodes).Delete(ctx, node, metav1.DeleteOptions{}); err != nil {
-		return 0, fmt.Errorf("delete Node %s: %w", node, err)
+// timeObjectDeletion deletes a Node, and returns the time until its NodeFeature is deleted.
+func (c *cluster) timeObjectDeletion(ctx context.Context, node string) (time.Duration, error) {
+	if err := c.deleteNodes(ctx, node); err != nil {
+		return 0, err
 	}
-	begun := time.Now()
-	err := await(ctx, "the object of the deleted Node is gone", 3*time.Minute, 20*time.Millisecond,
-		func() (bool, error) {
-			_, err := c.features().Get(ctx, node, metav1.GetOptions{})
-			if apierrors.IsNotFound(err) {
-				return true, nil
-			}
-			return false, err
-		})
-	return time.Since(begun), err
+	start := time.Now()
+	err := pollUntil(ctx, "the object of "+node+" is deleted", removalTimeout, removalPollInterval, func() (bool, error) {
+		exists, err := c.objectExists(ctx, apiserver.NodeFeatures, node)
+		return !exists, err
+	})
+	return time.Since(start), err
 }

@@ -9,54 +9,59 @@ import (
 	"time"
 )
 
-// memoryInterval is how often a process is asked for its peak. What it takes in its last interval may be missed.
-const memoryInterval = 5 * time.Millisecond
+// clockTick is the unit of CPU times in /proc. USER_HZ is 100 on all architectures that Go supports.
+const clockTick = 10 * time.Millisecond
 
-// watchMemory follows the peak resident set of a process; the function that it returns ends that and gives the peak.
-//
-// The kernel's own account of an ended process (ru_maxrss) will not do: a process starts with the peak of the one that
-// made it, so one that was started from here would never seem to take less than this program has taken.
-func watchMemory(pid int) (stop func() int64) {
-	end, result := make(chan struct{}), make(chan int64)
-	go func() {
-		interval := time.NewTicker(memoryInterval)
-		defer interval.Stop()
-		var peak int64
-		for {
-			peak = max(peak, peakMemory(pid)) // 0 when it has ended
-			select {
-			case <-end:
-				result <- peak
-				return
-			case <-interval.C:
-			}
-		}
-	}()
-	return func() int64 {
-		close(end)
-		return <-result
+// readUsage returns the cumulative CPU time and the current RSS of a running process. ok is false if they cannot be
+// read.
+func readUsage(pid int) (u usage, ok bool) {
+	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	if err != nil {
+		return usage{}, false
 	}
+	return parseStat(stat, int64(os.Getpagesize()))
 }
 
-// peakMemory is the peak resident set of a running process so far, in bytes; 0 if it cannot be read.
-func peakMemory(pid int) int64 {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+// parseStat parses the contents of /proc/PID/stat.
+func parseStat(stat []byte, pageSize int64) (u usage, ok bool) {
+	// Skip the first two fields. The second is the command name in parentheses, and may contain spaces and parentheses.
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	if len(fields) < 22 {
+		return usage{}, false
+	}
+	parseField := func(number int) int64 { // numbered as in proc(5); -1 if invalid
+		n, err := strconv.ParseInt(string(fields[number-3]), 10, 64)
+		if err != nil {
+			return -1
+		}
+		return n
+	}
+	user, system, pages := parseField(14), parseField(15), parseField(24)
+	if min(user, system, pages) < 0 {
+		return usage{}, false
+	}
+	return usage{cpu: time.Duration(user+system) * clockTick, memory: pages * pageSize}, true
+}
+
+// readPeakRSS returns the peak RSS of a running process in bytes, or 0 if it cannot be read.
+func readPeakRSS(pid int) int64 {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0
 	}
-	_, after, _ := bytes.Cut(text, []byte("\nVmHWM:"))
-	line, _, _ := bytes.Cut(after, []byte(" kB\n"))
-	kib, err := strconv.ParseInt(string(bytes.TrimSpace(line)), 10, 64)
+	_, rest, _ := bytes.Cut(status, []byte("\nVmHWM:"))
+	value, _, _ := bytes.Cut(rest, []byte(" kB\n"))
+	kib, err := strconv.ParseInt(string(bytes.TrimSpace(value)), 10, 64)
 	if err != nil {
 		return 0
 	}
 	return kib << 10
 }
 
-// loadAverage is the system's, over 1, 5 and 15 minutes.
-func loadAverage() string {
-	text, err := os.ReadFile("/proc/loadavg")
-	fields := strings.Fields(string(text))
+// readLoadAverage returns the system's load average over 1, 5 and 15 minutes.
+func readLoadAverage() string {
+	data, err := os.ReadFile("/proc/loadavg")
+	fields := strings.Fields(string(data))
 	if err != nil || len(fields) < 3 {
 		return "unknown"
 	}

@@ -2,7 +2,8 @@
 
 package main
 
-// watchMemory knows nothing here.
-func watchMemory(int) (stop func() int64) { return func() int64 { return 0 } }
+// Process statistics come from /proc, so they are unavailable on other platforms.
 
-func loadAverage() string { return "unknown" }
+func readUsage(int) (u usage, ok bool) { return usage{}, false }
+func readPeakRSS(int) int64            { return 0 }
+func readLoadAverage() string          { return "unknown" }

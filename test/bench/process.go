@@ -9,74 +9,103 @@ import (
 	"time"
 )
 
-// endLimit is how long a process may go on after it was asked to end.
-const endLimit = 10 * time.Second
+// killDelay is how long an interrupted command may run before it is killed.
+const killDelay = 10 * time.Second
 
-// A usage is what a process, or several one after another, took.
+// usage is the resource usage of a process.
 type usage struct {
 	wall   time.Duration
 	cpu    time.Duration // user and system
-	memory int64         // peak resident set in bytes, the greatest of several; 0: not known on this platform
+	memory int64         // RSS in bytes; 0 if the platform does not report it
 }
 
-func (u usage) plus(v usage) usage {
-	return usage{wall: u.wall + v.wall, cpu: u.cpu + v.cpu, memory: max(u.memory, v.memory)}
-}
-
-// execute runs a program to its end. It returns its standard output too. Both outputs go to files, as an operator's
-// would, so that nobody has to read along.
-func (s *session) execute(ctx context.Context, program string, args ...string) (usage, []byte, error) {
-	outFile, errFile := filepath.Join(s.scratch, "stdout"), filepath.Join(s.scratch, "stderr")
-	stdout, err := os.Create(outFile)
+// runUnstale runs an unstale command to completion, and returns its usage, with its peak RSS, and its standard output.
+// The output goes to files, so that a slow reader cannot delay the command.
+func (r *runner) runUnstale(ctx context.Context, args ...string) (usage, []byte, error) {
+	stdout, err := os.Create(filepath.Join(r.tempDir, "stdout"))
 	if err != nil {
-		return usage{}, nil, fmt.Errorf("make a file for the output: %w", err)
+		return usage{}, nil, err
 	}
 	defer stdout.Close()
-	stderr, err := os.Create(errFile)
+	stderr, err := os.Create(filepath.Join(r.tempDir, "stderr"))
 	if err != nil {
-		return usage{}, nil, fmt.Errorf("make a file for the output: %w", err)
+		return usage{}, nil, err
 	}
 	defer stderr.Close()
 
-	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = s.scratch, stdout, stderr
-	cmd.Env = append(os.Environ(), "HOME="+s.scratch, "KUBECONFIG=")
-	endGently(cmd)
+	cmd := newIsolatedCommand(ctx, r.tempDir, r.unstale, args...)
+	cmd.Stdout, cmd.Stderr = stdout, stderr
+	interruptOnCancel(cmd)
 	start := time.Now()
 	if err := cmd.Start(); err != nil {
-		return usage{}, nil, fmt.Errorf("start %s: %w", filepath.Base(program), err)
+		return usage{}, nil, fmt.Errorf("start unstale: %w", err)
 	}
-	peak := watchMemory(cmd.Process.Pid)
+	stopTracking := trackPeakRSS(cmd.Process.Pid)
 	err = cmd.Wait()
-	u := usage{wall: time.Since(start), memory: peak()}
-	u.cpu = cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()
+	u := usage{wall: time.Since(start), memory: stopTracking(), cpu: cmd.ProcessState.UserTime() + cmd.ProcessState.SystemTime()}
 	if err != nil {
-		return u, nil, fmt.Errorf("run %s %s: %w; its standard error ends: %s", filepath.Base(program), args[0], err,
-			tail(errFile))
+		return u, nil, fmt.Errorf("run unstale %s: %w; stderr: %s", args[0], err, readTail(stderr.Name()))
 	}
-	out, err := os.ReadFile(outFile)
-	if err != nil {
-		return u, nil, fmt.Errorf("read the output: %w", err)
-	}
-	return u, out, nil
+	out, err := os.ReadFile(stdout.Name())
+	return u, out, err
 }
 
-// endGently lets a command whose context ends clean up before it is killed.
-func endGently(cmd *exec.Cmd) {
+// newIsolatedCommand returns a command with dir as its working and home directory, so that it ignores the user's
+// kubeconfig and caches.
+func newIsolatedCommand(ctx context.Context, dir, binary string, args ...string) *exec.Cmd {
+	cmd := exec.CommandContext(ctx, binary, args...)
+	cmd.Dir = dir
+	cmd.Env = append(os.Environ(), "HOME="+dir, "KUBECONFIG=")
+	return cmd
+}
+
+// interruptOnCancel gives cmd time to clean up when its context is canceled, instead of killing it immediately.
+func interruptOnCancel(cmd *exec.Cmd) {
 	cmd.Cancel = func() error {
 		if err := cmd.Process.Signal(os.Interrupt); err != nil {
-			return cmd.Process.Kill() // not every platform can ask
+			return cmd.Process.Kill() // Windows does not support os.Interrupt
 		}
 		return nil
 	}
-	cmd.WaitDelay = endLimit
+	cmd.WaitDelay = killDelay
 }
 
-// tail is the end of a text file, for a message.
-func tail(path string) string {
-	text, err := os.ReadFile(path)
+// trackPeakRSS polls the peak RSS of a process until stop is called, which returns it in bytes. It can miss growth in
+// the last 5 ms before the process exits.
+//
+// ru_maxrss is no alternative: a child inherits the value of its parent, which is large for this command.
+func trackPeakRSS(pid int) (stop func() int64) {
+	return trackMax(5*time.Millisecond, func() int64 { return readPeakRSS(pid) })
+}
+
+// trackMax calls read at every interval until stop is called, which returns the highest value.
+func trackMax(interval time.Duration, read func() int64) (stop func() int64) {
+	done, result := make(chan struct{}), make(chan int64)
+	go func() {
+		ticker := time.NewTicker(interval)
+		defer ticker.Stop()
+		var highest int64
+		for {
+			highest = max(highest, read())
+			select {
+			case <-done:
+				result <- highest
+				return
+			case <-ticker.C:
+			}
+		}
+	}()
+	return func() int64 {
+		close(done)
+		return <-result
+	}
+}
+
+// readTail returns the last 1,000 bytes of a file, or the read error, for use in an error message.
+func readTail(path string) string {
+	data, err := os.ReadFile(path)
 	if err != nil {
 		return err.Error()
 	}
-	return string(text[max(0, len(text)-1000):])
+	return string(data[max(0, len(data)-1000):])
 }

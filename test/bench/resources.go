@@ -25,9 +25,10 @@ const (
 	resourcesCount = 1000
 	resourcesKeys  = 1000 // per resource, including the stale ones
 	resourcesStale = 10
-	// resourcesGrace is the default. It must exceed resources/firstPass, in which the agents start the grace periods.
-	resourcesGrace   = time.Minute
-	resourcesTimeout = 10 * time.Minute
+	// resourcesGrace is the default. It must exceed resources/firstSweep, the time that the agents need to
+	// observe all stale keys.
+	resourcesGracePeriod = time.Minute
+	resourcesTimeout     = 10 * time.Minute
 )
 
 // resourcesCRD has no schema, and its entries are short strings. With the NRI plugins' CRD and entries, the API server
@@ -36,93 +37,93 @@ var resourcesCRD = apiserver.CRD{Group: "example.com"}
 
 const resourcesEntry = "Ready"
 
-var resources = benchmark{
-	name:  "resources",
-	about: "5 agents remove 10 of 1,000 keys from each of 1,000 resources, with 5,000 Nodes; baseline: a GET-and-PATCH loop; one run",
-	slow:  true,
-	run:   measureResources,
+var resourcesBenchmark = benchmark{
+	name:        "resources",
+	description: "5 agents remove 10 of 1,000 keys from each of 1,000 resources, with 5,000 Nodes; baseline: a GET-and-PATCH loop; one run",
+	slow:        true,
+	run:         measureResources,
 }
 
-// resourcesFixture serves both sides, because creating the resources takes as long as cleaning them. Each resource
+// resourcesFixture is shared with the baseline, because creating the resources takes as long as cleaning them. Each resource
 // starts with 10 extra keys, which the baseline removes before the agents start.
 type resourcesFixture struct {
 	*cluster
 	rest               *rest.RESTClient
-	policies           []string
+	objects            []string // names
 	live, stale, extra []string // node names
-	livePerPolicy      int
+	livePerObject      int
 }
 
 // measureResources measures from the deletion of the Nodes plus the grace period until the last patch completes. The
 // result therefore includes any delay in noticing the deletion.
-func measureResources(ctx context.Context, s *session) (err error) {
-	c, audit, err := s.startAudited(ctx)
+func measureResources(ctx context.Context, r *runner) (err error) {
+	c, audit, err := r.startAuditedCluster(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.closing(&err)
-	f, err := s.newResourcesFixture(ctx, c)
+	defer c.close(&err)
+	f, err := r.newResourcesFixture(ctx, c)
 	if err != nil {
 		return err
 	}
 
-	s.logf("run the baseline")
+	r.logf("running the baseline")
 	start := time.Now()
 	if err := f.runBaseline(ctx); err != nil {
 		return fmt.Errorf("run the baseline: %w", err)
 	}
 	baseline := time.Since(start)
 
-	grace := max(resourcesGrace/time.Duration(s.scale), 5*time.Second)
-	s.logf("start the agents, with a grace period of %s", grace)
-	agents, err := s.startAgents(ctx, c.server.Kubeconfig, f.live[:activeAgents], agentsConfig{grace: grace, report: reportName, resource: resourcesCRD.GVR()})
+	gracePeriod := max(resourcesGracePeriod/time.Duration(r.scale), 5*time.Second)
+	r.logf("starting the agents, with a grace period of %s", gracePeriod)
+	agents, err := r.startAgents(ctx, c.server.Kubeconfig, f.live[:activeAgents], entriesOptions{gracePeriod: gracePeriod, report: reportName, resource: resourcesCRD.GVR()}.agentOptions())
 	if err != nil {
 		return err
 	}
 	defer agents.kill()
-	if err := c.waitForReady(ctx, len(agents), grace); err != nil {
-		return errors.Join(err, agents.running())
+	if err := c.waitForReady(ctx, len(agents), gracePeriod); err != nil {
+		return errors.Join(err, agents.checkRunning())
 	}
 
-	s.logf("delete %d Nodes", len(f.stale))
+	r.logf("deleting %d Nodes", len(f.stale))
 	deleted := time.Now()
 	if err := c.deleteNodes(ctx, f.stale...); err != nil {
 		return err
 	}
-	var firstPass, lastLog time.Duration
-	err = await(ctx, "all stale keys are removed", resourcesTimeout, reportPollInterval, func() (bool, error) {
+	var firstSweep, lastLog time.Duration
+	err = pollUntil(ctx, "all stale keys are removed", resourcesTimeout, reportPollInterval, func() (bool, error) {
 		report, err := c.getReport(ctx)
 		if err != nil {
 			return false, err
 		}
 		elapsed := time.Since(deleted)
-		if firstPass == 0 && int(report.Stale+report.Removed) >= len(f.policies)*len(f.stale) {
-			firstPass = elapsed
+		if firstSweep == 0 && int(report.Stale+report.Removed) >= len(f.objects)*len(f.stale) {
+			firstSweep = elapsed
 		}
-		if elapsed-lastLog >= labProgress {
+		if elapsed-lastLog >= progressInterval {
 			lastLog = elapsed
-			s.logf("%d stale, %d removed, %d problems", report.Stale, report.Removed, report.Problems)
+			r.logf("%d stale, %d removed, %d problems", report.Stale, report.Removed, report.Problems)
 		}
 		target := report.Target(policyTarget)
-		return firstPass > 0 && report.Stale == 0 && target != nil && target.State == v1alpha1.OK, agents.running()
+		return firstSweep > 0 && report.Stale == 0 && target != nil && target.State == v1alpha1.OK, agents.checkRunning()
 	})
 	if err != nil && !errors.Is(err, errTimeout) { // after a timeout, staleKeysLeft fails the run
 		return err
 	}
-	peak := agents.peakMemory()
+	peak := agents.maxPeakRSS()
 	agents.kill()
 
-	s.logf("verify the resources")
+	r.logf("verifying the resources")
 	staleLeft, liveLost, err := f.verify(ctx)
 	if err != nil {
 		return err
 	}
 	patches, maxPatches, early, finished := map[string]int{}, 0, 0, deleted
-	requests, err := audit.countsOf("unstale", deleted, time.Now(), func(e *auditEvent) bool {
+	requests, err := audit.countMatching("unstale", deleted, time.Now(), func(e *auditEvent) bool {
 		if e.class() == "PATCH widgets.example.com/status" {
 			patches[e.ObjectRef.Name]++
 			maxPatches, finished = max(maxPatches, patches[e.ObjectRef.Name]), e.StageTimestamp // logged in order of completion
-			if e.RequestReceivedTimestamp.Sub(deleted) < grace {
+			if e.RequestReceivedTimestamp.Sub(deleted) < gracePeriod {
 				early++
 			}
 		}
@@ -132,81 +133,71 @@ func measureResources(ctx context.Context, s *session) (err error) {
 		return err
 	}
 
-	s.add("resources/staleKeysLeft", "keys", samples{float64(staleLeft)})
-	s.requireZero()
-	s.add("resources/liveKeysLost", "keys", samples{float64(liveLost)})
-	s.requireZero()
-	s.add("resources/patchesDuringGrace", "patches", samples{float64(early)})
-	s.requireZero()
-	s.add("resources/maxPatchesPerResource", "patches", samples{float64(maxPatches)})
-	s.requireAtMost(1)
+	r.addMetric("resources/staleKeysLeft", "keys", float64(staleLeft)).requireAtMost(0)
+	r.addMetric("resources/liveKeysLost", "keys", float64(liveLost)).requireAtMost(0)
+	r.addMetric("resources/patchesDuringGrace", "patches", float64(early)).requireAtMost(0)
+	r.addMetric("resources/maxPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
 	if peak > 0 {
-		s.add("resources/maxAgentMemory", "bytes", samples{float64(peak)})
-		s.within(busyMemoryGoal)
+		r.addMetric("resources/maxAgentMemory", "bytes", float64(peak)).wantAtMost(busyMemoryGoal)
 	}
-	s.add("resources/firstPass", "s", samples{cmp.Or(firstPass, finished.Sub(deleted)).Seconds()})
-	s.within(grace.Seconds())
-	s.compare("resources/timeAfterGrace", "s", samples{(finished.Sub(deleted) - grace).Seconds()},
-		fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers), samples{baseline.Seconds()})
-	s.withinRatio(2)
-	s.addRequests("resources/requests", []measurement{{requests: requests}})
+	r.addMetric("resources/firstSweep", "s", cmp.Or(firstSweep, finished.Sub(deleted)).Seconds()).wantAtMost(gracePeriod.Seconds())
+	r.addMetric("resources/timeAfterGrace", "s", (finished.Sub(deleted)-gracePeriod).Seconds()).
+		withBaseline(fmt.Sprintf("GET and merge PATCH, %d workers", activeAgents*agentWorkers), baseline.Seconds()).wantRatioAtMost(2)
+	addRequestsByClass(comparison[measurement]{runner: r, prefix: "resources", runs: []measurement{{traffic: traffic{requests: requests}}}})
 	return nil
 }
 
-func (s *session) newResourcesFixture(ctx context.Context, c *cluster) (*resourcesFixture, error) {
+// newResourcesFixture creates the Nodes and the objects. The extra keys have no Node.
+func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resourcesFixture, error) {
 	client, err := rest.UnversionedRESTClientFor(dynamic.ConfigFor(c.server.Config()))
 	if err != nil {
 		return nil, err
 	}
-	keys := max(s.scaled(resourcesKeys), 3*resourcesStale) // stays below maxStale
-	names := nodeNames(max(s.scaled(resourcesNodes), keys) + resourcesStale)
+	keys := max(r.scaled(resourcesKeys), 3*resourcesStale) // stays below maxStale
+	names := nodeNames(max(r.scaled(resourcesNodes), keys) + resourcesStale)
 	extra, nodes := names[:resourcesStale], names[resourcesStale:]
 	f := &resourcesFixture{
-		cluster: c, rest: client, extra: extra, stale: nodes[:resourcesStale], live: nodes[resourcesStale:], livePerPolicy: keys - resourcesStale,
+		cluster: c, rest: client, extra: extra, stale: nodes[:resourcesStale], live: nodes[resourcesStale:], livePerObject: keys - resourcesStale,
 	}
-	for i := range s.scaled(resourcesCount) {
-		f.policies = append(f.policies, fmt.Sprintf("policy-%04d", i))
+	for i := range r.scaled(resourcesCount) {
+		f.objects = append(f.objects, fmt.Sprintf("policy-%04d", i))
 	}
-	s.logf("create %d Nodes and %d resources", len(nodes), len(f.policies))
-	if err := errors.Join(c.install(ctx, resourcesCRD.YAML()), c.installReport(ctx), c.createNodes(ctx, newNodes(nodes))); err != nil {
+	r.logf("creating %d Nodes and %d resources", len(nodes), len(f.objects))
+	if err := errors.Join(c.installCRD(ctx, resourcesCRD.YAML(), resourcesCRD.GVR()), c.installReport(ctx), c.createNodes(ctx, nodes...)); err != nil {
 		return nil, err
 	}
-	return f, parallelize(ctx, nodeWriters, len(f.policies), func(ctx context.Context, i int) error {
-		widget := fmt.Appendf(nil, `{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": %q}}`, f.policies[i])
-		if err := f.rest.Post().AbsPath(path.Dir(f.policyPath(i))).Body(widget).Do(ctx).Error(); err != nil {
+	return f, parallelize(ctx, setupWorkers, len(f.objects), func(ctx context.Context, i int) error {
+		widget := fmt.Appendf(nil, `{"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": %q}}`, f.objects[i])
+		if err := f.rest.Post().AbsPath(path.Dir(f.objectPath(i))).Body(widget).Do(ctx).Error(); err != nil {
 			return err
 		}
 		return f.setKeys(ctx, i, slices.Concat(f.liveKeys(i), f.stale, f.extra), resourcesEntry)
 	})
 }
 
-// liveKeys returns the live keys of policy i. Together, the policies cover all Nodes.
+// liveKeys returns the live keys of object i. Together, the objects cover all Nodes.
 func (f *resourcesFixture) liveKeys(i int) []string {
-	return f.live[i*(len(f.live)-f.livePerPolicy)/max(len(f.policies)-1, 1):][:f.livePerPolicy]
+	return f.live[i*(len(f.live)-f.livePerObject)/max(len(f.objects)-1, 1):][:f.livePerObject]
 }
 
-func (f *resourcesFixture) policyPath(i int) string {
+func (f *resourcesFixture) objectPath(i int) string {
 	gvr := resourcesCRD.GVR()
-	return path.Join("/apis", gvr.Group, gvr.Version, "namespaces", namespace, gvr.Resource, f.policies[i])
+	return path.Join("/apis", gvr.Group, gvr.Version, "namespaces", namespace, gvr.Resource, f.objects[i])
 }
 
-// setKeys sets keys of policy i with a merge patch. A nil value removes them.
+// setKeys sets keys of object i with a merge patch. A nil value removes them.
 func (f *resourcesFixture) setKeys(ctx context.Context, i int, keys []string, value any) error {
-	nodes := map[string]any{}
-	for _, key := range keys {
-		nodes[key] = value
-	}
-	patch, err := json.Marshal(map[string]any{"status": map[string]any{"nodes": nodes}})
+	patch, err := encodeKeysPatch(keys, value)
 	if err != nil {
 		return err
 	}
-	return f.rest.Patch(types.MergePatchType).AbsPath(f.policyPath(i), "status").Body(patch).Do(ctx).Error()
+	return f.rest.Patch(types.MergePatchType).AbsPath(f.objectPath(i), "status").Body(patch).Do(ctx).Error()
 }
 
 // runBaseline removes the extra keys. It decodes no response, checks no Node, and sets no precondition.
 func (f *resourcesFixture) runBaseline(ctx context.Context) error {
-	return parallelize(ctx, activeAgents*agentWorkers, len(f.policies), func(ctx context.Context, i int) error {
-		if err := f.rest.Get().AbsPath(f.policyPath(i)).Do(ctx).Error(); err != nil {
+	return parallelize(ctx, activeAgents*agentWorkers, len(f.objects), func(ctx context.Context, i int) error {
+		if err := f.rest.Get().AbsPath(f.objectPath(i)).Do(ctx).Error(); err != nil {
 			return err
 		}
 		return f.setKeys(ctx, i, f.extra, nil)
@@ -220,24 +211,24 @@ func (f *resourcesFixture) verify(ctx context.Context) (staleLeft, liveLost int6
 		return 0, 0, err
 	}
 	var left, lost atomic.Int64
-	err = parallelize(ctx, nodeWriters, len(f.policies), func(ctx context.Context, i int) error {
-		body, err := f.rest.Get().AbsPath(f.policyPath(i)).DoRaw(ctx)
+	err = parallelize(ctx, setupWorkers, len(f.objects), func(ctx context.Context, i int) error {
+		body, err := f.rest.Get().AbsPath(f.objectPath(i)).DoRaw(ctx)
 		if err != nil {
 			return err
 		}
-		var policy struct {
+		var object struct {
 			Status struct{ Nodes map[string]json.RawMessage }
 		}
-		if err := json.Unmarshal(body, &policy); err != nil {
+		if err := json.Unmarshal(body, &object); err != nil {
 			return err
 		}
 		for _, key := range f.liveKeys(i) {
-			if !bytes.Equal(policy.Status.Nodes[key], want) {
+			if !bytes.Equal(object.Status.Nodes[key], want) {
 				lost.Add(1)
 			}
-			delete(policy.Status.Nodes, key)
+			delete(object.Status.Nodes, key)
 		}
-		left.Add(int64(len(policy.Status.Nodes)))
+		left.Add(int64(len(object.Status.Nodes)))
 		return nil
 	})
 	return left.Load(), lost.Load(), err

@@ -24,6 +24,7 @@ import (
 )
 
 const (
+	// restoreGoalMillis applies to the 99th percentile.
 	restoreGoalMillis = 200
 	// restoreInterval spreads the samples over many sweeps.
 	restoreInterval = 50 * time.Millisecond
@@ -47,7 +48,7 @@ func restoreSets() []string {
 	return sets
 }
 
-// baselineSets returns as many sets as restoreSets. They are written by the bare watch, and ignored by the agent.
+// baselineSets returns as many sets as restoreSets. They are written by the baseline, and ignored by the agent.
 func baselineSets() (sets []string) {
 	for i := range restoreSets() {
 		sets = append(sets, fmt.Sprint("baseline-", i))
@@ -56,41 +57,37 @@ func baselineSets() (sets []string) {
 }
 
 var restoreBenchmark = benchmark{
-	name: "restore",
-	about: fmt.Sprintf("latency from a pod status patch to the last restored ipset member, for %d pods, compared with a bare watch (goal: p99 under %d ms); as root",
-		nodePods, restoreGoalMillis),
-	run: measureRestore,
+	name:        "restore",
+	description: fmt.Sprintf("latency from a pod status patch to the last restored ipset member, for %d pods; baseline: a watch that only adds the members; requires root", podsPerNode),
+	run:         measureRestore,
 }
 
-func measureRestore(ctx context.Context, s *session) (err error) {
+func measureRestore(ctx context.Context, r *runner) (err error) {
 	ns, err := framework.NewNetNS()
 	if err != nil {
-		return fmt.Errorf("%w; this benchmark needs root", err)
+		return fmt.Errorf("%w; this benchmark requires root", err)
 	}
 	defer ns.Close()
-	c, err := s.startCluster(ctx, "--disable-admission-plugins=ServiceAccount")
+	f, err := r.startPodFixture(ctx, restoreLabels)
 	if err != nil {
 		return err
 	}
-	defer c.closing(&err)
-	k := &podBench{session: s, cluster: c, node: nodeName(0), presets: []string{"azure-npm"}, labels: restoreLabels,
-		pods: c.client.Resource(apiserver.Pods).Namespace(namespace)}
-	if err := errors.Join(c.createNodes(ctx, newNodes([]string{k.node})), k.fillNode(ctx),
-		ns.Forward(c.server.Config().Host), ns.Do(func() error { return createRestoreSets(ctx) })); err != nil {
+	defer f.close(&err)
+	if err := errors.Join(ns.Forward(f.server.Config().Host), ns.Do(func() error { return createRestoreSets(ctx) })); err != nil {
 		return err
 	}
 	var agent *daemon
 	if err := ns.Do(func() (err error) {
-		agent, err = k.startAgent(ctx, "agent", map[string]any{"nodeLocalIPs": true})
+		agent, err = f.startAgent(ctx, map[string]any{"nodeLocalIPs": true}, "azure-npm")
 		return err
 	}); err != nil {
 		return err
 	}
 	defer agent.kill()
-	if err := k.scrubAllPods(ctx, ns, agent); err != nil {
-		return fmt.Errorf("%w; agent log: %s", err, tail(agent.log))
+	if err := f.scrubAllPods(ctx, ns, agent); err != nil {
+		return fmt.Errorf("%w; agent log: %s", err, readTail(agent.logFile))
 	}
-	return k.sampleRestores(ctx, ns)
+	return f.sampleRestores(ctx, ns)
 }
 
 // createRestoreSets creates all sets with remoteMembers each, and adds the local pods to restoreSets.
@@ -103,32 +100,32 @@ func createRestoreSets(ctx context.Context) error {
 		}
 	}
 	for _, set := range restoreSets() {
-		for i := range nodePods {
-			fmt.Fprintf(&commands, "add %s %s\n", set, net.IP(podAddress(i)))
+		for i := range podsPerNode {
+			fmt.Fprintf(&commands, "add %s %s\n", set, podIP(i))
 		}
 	}
-	return runIPSet(ctx, commands.String(), "restore")
+	return runTool(ctx, commands.String(), "ipset", "restore")
 }
 
 // scrubAllPods releases the IPs of all pods, and waits until the agent has removed them from restoreSets.
-func (k *podBench) scrubAllPods(ctx context.Context, ns *framework.NetNS, agent *daemon) error {
-	if err := await(ctx, "the agent has listed the pods", time.Minute, restoreInterval, func() (bool, error) {
-		_, err := os.Stat(filepath.Join(agent.cmd.Dir, "state", "journal"))
-		return err == nil, agent.running()
+func (f *podFixture) scrubAllPods(ctx context.Context, ns *framework.NetNS, agent *daemon) error {
+	if err := pollUntil(ctx, "the agent has listed the pods", time.Minute, restoreInterval, func() (bool, error) {
+		_, err := os.Stat(filepath.Join(f.stateDir, "journal"))
+		return err == nil, agent.checkRunning()
 	}); err != nil {
 		return err
 	}
-	k.logf("release %d IPs", nodePods)
-	for i := range nodePods {
-		if err := k.releaseIP(ctx, i); err != nil {
+	f.logf("releasing %d IPs", podsPerNode)
+	for i := range podsPerNode {
+		if err := f.releaseIP(ctx, i); err != nil {
 			return err
 		}
 	}
 	return ns.Do(func() error {
-		return await(ctx, "the pods have left the ipsets", 3*time.Minute, time.Second, func() (bool, error) {
+		return pollUntil(ctx, "the pods have left the ipsets", 3*time.Minute, time.Second, func() (bool, error) {
 			for _, set := range restoreSets() {
-				for i := range nodePods {
-					if found, err := netlink.IpsetTest(set, &netlink.IPSetEntry{IP: podAddress(i)}); err != nil || found {
+				for i := range podsPerNode {
+					if found, err := netlink.IpsetTest(set, &netlink.IPSetEntry{IP: podIP(i)}); err != nil || found {
 						return false, err
 					}
 				}
@@ -138,15 +135,15 @@ func (k *podBench) scrubAllPods(ctx context.Context, ns *framework.NetNS, agent 
 	})
 }
 
-// sampleRestores returns each pod's IP in turn. The agent and the baseline react to the same patch, and both latencies
+// sampleRestores reassigns each pod's IP in turn. The agent and the baseline react to the same patch, and both latencies
 // include the request. Each IP is then released again, so that restores compete with sweeps.
-func (k *podBench) sampleRestores(ctx context.Context, ns *framework.NetNS) (err error) {
-	client, err := dynamic.NewForConfig(k.cluster.server.Config()) // Unlike k.pods, it has no request timeout.
+func (f *podFixture) sampleRestores(ctx context.Context, ns *framework.NetNS) (err error) {
+	client, err := dynamic.NewForConfig(f.server.Config()) // Unlike f.pods, it has no request timeout.
 	if err != nil {
 		return err
 	}
 	watcher, err := client.Resource(apiserver.Pods).Watch(ctx,
-		metav1.ListOptions{FieldSelector: "spec.nodeName=" + k.node, ResourceVersion: "0"})
+		metav1.ListOptions{FieldSelector: "spec.nodeName=" + f.node, ResourceVersion: "0"})
 	if err != nil {
 		return fmt.Errorf("watch pods: %w", err)
 	}
@@ -157,33 +154,30 @@ func (k *podBench) sampleRestores(ctx context.Context, ns *framework.NetNS) (err
 		err = errors.Join(err, <-baselineErr)
 	}()
 
-	k.logf("restore %d members", nodePods)
-	ours, baseline := make(samples, nodePods), make(samples, nodePods)
-	for i := range nodePods {
+	f.logf("restoring %d members", podsPerNode)
+	times, baseline := make(samples, podsPerNode), make(samples, podsPerNode)
+	for i := range podsPerNode {
 		start := time.Now()
 		var group errgroup.Group
-		group.Go(func() error { return k.run(ctx, i) })
-		for latency, sets := range map[*float64][]string{&ours[i]: restoreSets(), &baseline[i]: baselineSets()} {
+		group.Go(func() error { return f.assignIP(ctx, i) })
+		for latency, sets := range map[*float64][]string{&times[i]: restoreSets(), &baseline[i]: baselineSets()} {
 			group.Go(func() error {
 				for _, set := range sets {
-					if err := waitForMember(ctx, ns, set, podAddress(i)); err != nil {
+					if err := waitForMember(ctx, ns, set, podIP(i)); err != nil {
 						return err
 					}
 				}
-				*latency = millis(time.Since(start))
+				*latency = toMillis(time.Since(start))
 				return nil
 			})
 		}
-		if err := errors.Join(group.Wait(), k.releaseIP(ctx, i), pause(ctx, restoreInterval)); err != nil {
+		if err := errors.Join(group.Wait(), f.releaseIP(ctx, i), sleep(ctx, restoreInterval)); err != nil {
 			return err
 		}
 	}
-	slices.Sort(ours)
-	slices.Sort(baseline)
-	const description, p99 = "a bare watch that adds the members", nodePods * 99 / 100
-	k.compare("restore/latency", "ms", ours, description, baseline)
-	k.compare("restore/latencyP99", "ms", samples{ours[p99]}, description, samples{baseline[p99]})
-	k.within(restoreGoalMillis)
+	const baselineName = "a watch that only adds the members"
+	f.addMetric("restore/latency", "ms", times...).withBaseline(baselineName, baseline...)
+	f.addMetric("restore/latencyP99", "ms", times.quantile(0.99)).withBaseline(baselineName, baseline.quantile(0.99)).wantAtMost(restoreGoalMillis)
 	return nil
 }
 
@@ -211,7 +205,7 @@ func addWatchedIPs(watcher watch.Interface, ns *framework.NetNS) error {
 
 // waitForMember polls an ipset every millisecond until it contains ip.
 func waitForMember(ctx context.Context, ns *framework.NetNS, set string, ip net.IP) error {
-	return await(ctx, fmt.Sprintf("ipset %s contains %s", set, ip), time.Minute, time.Millisecond,
+	return pollUntil(ctx, fmt.Sprintf("ipset %s contains %s", set, ip), time.Minute, time.Millisecond,
 		func() (found bool, err error) {
 			err = ns.Do(func() (err error) {
 				found, err = netlink.IpsetTest(set, &netlink.IPSetEntry{IP: ip})

@@ -1,7 +1,7 @@
 package main
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,134 +10,112 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
-	"strings"
 	"time"
 )
 
-// options are what the command line says.
-type options struct {
-	runs    int
-	scale   int    // divisor of the sizes
-	agents  int    // in this process, where many are needed
-	unstale string // program; empty: build it
-	kubectl string // program; empty: build it
-	output  string // file; empty: bench.json at the root
-}
+// Directories of the main packages that the benchmarks build, relative to the repository root.
+const (
+	unstalePackage   = "cmd/unstale"
+	candidatePackage = "test/bench/baselines/candidate"
+	collectorPackage = "test/bench/baselines/collector"
+)
 
-// A session is one run of this program.
-type session struct {
+// runner holds the state that the benchmarks of one invocation share.
+type runner struct {
 	options
-	root    string    // of the checkout
-	scratch string    // a folder that goes at the end
-	log     io.Writer // for the person who waits
-	figures []figure
-	// baselines and binaries cache results that do not change between runs.
-	baselines map[naiveOptions]burst
-	binaries  map[string]string // paths by name
+	root    string    // of the repository
+	tempDir string    // removed on exit
+	log     io.Writer // receives progress messages
+	metrics []*metric
+
+	binaries      map[string]string                // caches buildBinary by package directory
+	stopBaselines map[selfPatchOptions]burstResult // caches runSelfPatching
 }
 
-// scaled divides a size by the -scale flag.
-func (s *session) scaled(n int) int { return max(n/s.scale, 1) }
-
-// measure runs the benchmarks, prints their figures and writes them as JSON. A failure or a missed correctness goal
-// is an error, but the remaining benchmarks still run and the figures are still written.
-func measure(ctx context.Context, chosen []benchmark, o options, stdout, stderr io.Writer) (err error) {
-	s := &session{options: o, log: stderr, baselines: map[naiveOptions]burst{}, binaries: map[string]string{}}
-	if s.root, err = findRoot(); err != nil {
+// runBenchmarks runs the benchmarks, prints their metrics and writes them as JSON. A failure or a missed correctness
+// goal is an error, but the remaining benchmarks still run and the metrics are still written.
+func runBenchmarks(ctx context.Context, selected []benchmark, opts options, stdout, stderr io.Writer) (err error) {
+	r := &runner{options: opts, log: stderr, binaries: map[string]string{}, stopBaselines: map[selfPatchOptions]burstResult{}}
+	if r.root, err = findRepositoryRoot(); err != nil {
 		return err
 	}
-	if s.output == "" {
-		s.output = filepath.Join(s.root, "bench.json")
-	}
-	if s.scratch, err = os.MkdirTemp("", "unstale-bench-"); err != nil {
-		return fmt.Errorf("make a folder for the benchmarks: %w", err)
-	}
-	defer func() { err = errors.Join(err, os.RemoveAll(s.scratch)) }()
-	if err := s.buildUnstale(ctx); err != nil {
+	if r.tempDir, err = os.MkdirTemp("", "unstale-bench-"); err != nil {
 		return err
 	}
-	var errs []error
-	for _, b := range chosen {
-		if s.scale > 1 {
-			b.about += fmt.Sprintf(" (-scale %d)", s.scale)
+	defer func() { err = errors.Join(err, os.RemoveAll(r.tempDir)) }()
+	if r.unstale == "" {
+		if r.unstale, err = r.buildBinary(ctx, unstalePackage); err != nil {
+			return err
 		}
-		first := len(s.figures)
-		s.logf("%s: %s", b.name, b.about)
-		before := loadAverage()
-		if err := b.run(ctx, s); err != nil {
+	}
+	if _, err := os.Stat(r.unstale); err != nil {
+		return fmt.Errorf("find the unstale binary: %w", err)
+	}
+
+	var errs []error
+	for _, b := range selected {
+		if r.scale > 1 {
+			b.description += fmt.Sprintf(" (-scale %d)", r.scale)
+		}
+		r.logf("%s: %s", b.name, b.description)
+		firstMetric, loadBefore := len(r.metrics), readLoadAverage()
+		if err := b.run(ctx, r); err != nil {
 			if ctx.Err() != nil {
 				return fmt.Errorf("benchmark %s: interrupted", b.name)
 			}
-			s.logf("%s failed: %v", b.name, err)
+			r.logf("%s failed: %v", b.name, err)
 			errs = append(errs, fmt.Errorf("benchmark %s: %w", b.name, err))
 		}
-		fmt.Fprintf(stdout, "\n%s: %s\n%s/%s, %d CPUs, %s; load average before %s, after %s\n\n", b.name, b.about,
-			runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version(), before, loadAverage())
-		if err := printTable(stdout, s.figures[first:]); err != nil {
-			return fmt.Errorf("print the figures: %w", err)
+		fmt.Fprintf(stdout, "\n%s: %s\n%s/%s, %d CPUs, %s; load average before %s, after %s\n\n", b.name, b.description,
+			runtime.GOOS, runtime.GOARCH, runtime.NumCPU(), runtime.Version(), loadBefore, readLoadAverage())
+		if err := printTable(stdout, r.metrics[firstMetric:]); err != nil {
+			return fmt.Errorf("print the metrics: %w", err)
 		}
 	}
-	return errors.Join(errors.Join(errs...), writeJSON(s.output, s.figures), checkCorrectness(s.figures))
+	output := cmp.Or(r.output, filepath.Join(r.root, "bench.json"))
+	return errors.Join(errors.Join(errs...), writeJSON(output, r.metrics), checkCorrectness(r.metrics))
 }
 
-// findRoot finds the checkout in or above the working folder.
-func findRoot() (string, error) {
+// findRepositoryRoot searches the working directory and its parents.
+func findRepositoryRoot() (string, error) {
 	start, err := os.Getwd()
 	if err != nil {
-		return "", fmt.Errorf("find the checkout: %w", err)
+		return "", err
 	}
 	for dir := start; ; dir = filepath.Dir(dir) {
-		if _, err := os.Stat(filepath.Join(dir, "test", "tools", "controlplane", "build.sh")); err == nil {
+		if _, err := os.Stat(filepath.Join(dir, unstalePackage, "main.go")); err == nil {
 			return dir, nil
 		}
 		if dir == filepath.Dir(dir) {
-			return "", fmt.Errorf("find the checkout: no test/tools/controlplane/build.sh in or above %s", start)
+			return "", fmt.Errorf("the working directory %s is not in the unstale repository", start)
 		}
 	}
 }
 
-func (s *session) buildUnstale(ctx context.Context) error {
-	if s.unstale != "" {
-		if _, err := os.Stat(s.unstale); err != nil {
-			return fmt.Errorf("find the unstale to measure: %w", err)
-		}
-		return nil
+// buildBinary builds a main package with the flags of `make build`, and returns the binary's path. The result is
+// cached, so calling it early keeps the build out of a later measurement.
+func (r *runner) buildBinary(ctx context.Context, packageDir string) (string, error) {
+	if binary, ok := r.binaries[packageDir]; ok {
+		return binary, nil
 	}
-	s.unstale = filepath.Join(s.scratch, "unstale"+executableSuffix())
-	_, err := s.tool(ctx, "build unstale", "go", "build", "-tags", "grpcnotrace", "-trimpath", "-ldflags", "-s -w",
-		"-o", s.unstale, "./cmd/unstale")
-	return err
-}
-
-func executableSuffix() string {
+	binary := filepath.Join(r.tempDir, filepath.Base(packageDir))
 	if runtime.GOOS == "windows" {
-		return ".exe"
+		binary += ".exe"
 	}
-	return ""
+	cmd := exec.CommandContext(ctx, "go", "build", "-tags", "grpcnotrace", "-trimpath", "-buildvcs=false", "-ldflags", "-s -w", "-o", binary, ".")
+	cmd.Dir = filepath.Join(r.root, packageDir)
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	interruptOnCancel(cmd)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build %s: %w: %s", packageDir, err, out)
+	}
+	r.binaries[packageDir] = binary
+	return binary, nil
 }
 
-// needKubectl builds kubectl unless that was done before.
-func (s *session) needKubectl(ctx context.Context) error {
-	if s.kubectl != "" {
-		return nil
-	}
-	out, err := s.tool(ctx, "build kubectl", filepath.Join(s.root, "test", "tools", "controlplane", "program.sh"), "kubectl")
-	s.kubectl = strings.TrimSpace(out)
-	return err
-}
+// scaled divides a size by the -scale flag. The result is at least 1.
+func (r *runner) scaled(n int) int { return max(n/r.scale, 1) }
 
-// tool runs a program that helps to measure. It returns the standard output; the standard error is shown as it comes.
-func (s *session) tool(ctx context.Context, what, program string, args ...string) (string, error) {
-	var out bytes.Buffer
-	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = s.root, &out, s.log
-	endGently(cmd)
-	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("%s: %w", what, err)
-	}
-	return out.String(), nil
-}
-
-func (s *session) logf(format string, args ...any) {
-	fmt.Fprintf(s.log, time.Now().Format(time.TimeOnly)+" "+format+"\n", args...)
+func (r *runner) logf(format string, args ...any) {
+	fmt.Fprintf(r.log, time.Now().Format(time.TimeOnly)+" "+format+"\n", args...)
 }

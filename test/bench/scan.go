@@ -2,13 +2,9 @@ package main
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"strings"
-	"time"
 
-	"golang.org/x/sync/errgroup"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
@@ -16,119 +12,101 @@ import (
 )
 
 const (
-	surveyNodes   = 5000
-	surveyTypes   = 30
-	surveyObjects = 20_000 // of all types together
-	surveyGone    = 50     // names without a Node, in the first object of each of the first types
-	surveyPlaces  = 5
+	scanNodes   = 5000
+	scanCRDs    = 30
+	scanObjects = 20_000 // of all CRDs together
+	// The first object of scanStaleCRDs CRDs has an entry for every Node, and for scanDeletedNodes deleted ones.
+	scanStaleCRDs    = 5
+	scanDeletedNodes = 50
+
+	scanTimeGoal   = 10        // seconds
+	scanMemoryGoal = 150 << 20 // bytes
 )
 
-var survey = benchmark{
-	name: "survey",
-	about: fmt.Sprintf("unstale without arguments over %d Nodes, and %d objects of %d types that no preset knows",
-		surveyNodes, surveyObjects, surveyTypes),
-	run: measureSurvey,
+var scanBenchmark = benchmark{
+	name:        "scan",
+	description: fmt.Sprintf("unstale without arguments, with %d Nodes and %d objects of %d CRDs that have no preset", scanNodes, scanObjects, scanCRDs),
+	run:         measureScan,
 }
 
-func measureSurvey(ctx context.Context, s *session) (err error) {
-	c, err := s.startCluster(ctx)
+func measureScan(ctx context.Context, r *runner) (err error) {
+	c, err := r.startCluster(ctx)
 	if err != nil {
 		return err
 	}
-	defer c.closing(&err)
-	names := nodeNames(s.scaled(surveyNodes))
-	s.logf("create %d Nodes and %d objects", len(names), s.scaled(surveyObjects))
-	if err := c.createNodes(ctx, newNodes(names)); err != nil {
+	defer c.close(&err)
+	nodes := nodeNames(r.scaled(scanNodes))
+	r.logf("creating %d Nodes and %d objects", len(nodes), r.scaled(scanObjects))
+	if err := c.createNodes(ctx, nodes...); err != nil {
 		return err
 	}
-	making, ctx := errgroup.WithContext(ctx)
-	making.SetLimit(nodeWriters)
-	for i := range surveyTypes {
-		making.Go(func() error { return c.createSurveyed(ctx, i, s.scaled(surveyObjects/surveyTypes), names) })
-	}
-	if err := making.Wait(); err != nil {
+	if err := parallelize(ctx, setupWorkers, scanCRDs, func(ctx context.Context, i int) error {
+		return c.createScanObjects(ctx, i, r.scaled(scanObjects/scanCRDs), nodes)
+	}); err != nil {
 		return err
 	}
-	ctx = context.WithoutCancel(ctx)
+
+	want := fmt.Sprintf("%d deleted nodes left %d entries behind", scanDeletedNodes, scanDeletedNodes*scanStaleCRDs)
 	var runs []measurement
-	for run := range s.runs + 1 {
-		c.ours.proxy.Reset()
-		u, out, err := s.execute(ctx, s.unstale, "--kubeconfig", c.ours.kubeconfig)
+	for range r.runs + 1 {
+		c.unstaleProxy.Reset()
+		u, out, err := r.runUnstale(ctx, "--kubeconfig", c.unstaleProxy.kubeconfig)
 		if err != nil {
 			return err
 		}
-		want := fmt.Sprintf("%d deleted nodes left %d entries behind", surveyGone, surveyGone*surveyPlaces)
 		if !strings.Contains(string(out), want) {
-			return fmt.Errorf("check the survey: it does not say %q: %s", want, out)
+			return fmt.Errorf("the scan's output does not contain %q: %s", want, out)
 		}
-		if run > 0 { // the first warms the server up
-			m := measurement{usage: u}
-			m.traffic(c.ours.proxy)
-			runs = append(runs, m)
-		}
+		runs = append(runs, measurement{usage: u, traffic: c.unstaleProxy.readTraffic()})
 	}
-	s.add("survey/time", "s", per(1, runs, wallSeconds))
-	s.within(10)
-	s.add("survey/requests", "requests", per(1, runs, requestCount))
-	if knowsMemory(runs) {
-		s.add("survey/peakMemory", "bytes", per(1, runs, peakBytes))
-		s.within(150 << 20)
+	runs = runs[1:] // the first run warms up the API server
+	r.addMetric("scan/time", "s", collectSamples(runs, wallSeconds)...).wantAtMost(scanTimeGoal)
+	r.addMetric("scan/requests", "requests", collectSamples(runs, totalRequests)...)
+	if hasMemory(runs) {
+		r.addMetric("scan/peakMemory", "bytes", collectSamples(runs, memoryBytes)...).wantAtMost(scanMemoryGoal)
 	}
 	return nil
 }
 
-// createSurveyed makes one type and its share of the objects. The first object of some has entries of all nodes, and of
-// some that are gone.
-func (c *cluster) createSurveyed(ctx context.Context, i, objects int, nodes []string) error {
-	crd := apiserver.CRD{Group: fmt.Sprintf("survey-%d.example.com", i), ClusterScoped: true}
-	if err := c.install(ctx, crd.YAML()); err != nil {
+// createScanObjects installs the CRD with the given index and creates count objects, each of which refers to a node.
+func (c *cluster) createScanObjects(ctx context.Context, crdIndex, count int, nodes []string) error {
+	crd := apiserver.CRD{Group: fmt.Sprintf("scan-%d.example.com", crdIndex), ClusterScoped: true}
+	if err := c.installCRD(ctx, crd.YAML(), crd.GVR()); err != nil {
 		return err
 	}
-	for n := range objects {
-		status := map[string]any{"phase": "Ready", "node": nodes[n%len(nodes)],
-			"conditions": []any{map[string]any{"type": "Ready", "status": "True"}}}
-		if entries := map[string]any{}; n == 0 && i < surveyPlaces {
-			for _, node := range nodes {
-				entries[node] = map[string]any{"ready": true}
-			}
-			for gone := range surveyGone {
-				entries[fmt.Sprintf("gone-%d.example.com", gone)] = map[string]any{"ready": true}
-			}
-			status["nodes"] = entries
-		}
-		text, err := json.Marshal(map[string]any{"apiVersion": crd.Group + "/v1", "kind": "Widget",
-			"metadata": map[string]any{"name": fmt.Sprint("object-", n)}})
+	client := c.client.Resource(crd.GVR())
+	for i := range count {
+		name := fmt.Sprint("object-", i)
+		object, err := client.Create(ctx, &unstructured.Unstructured{Object: map[string]any{
+			"apiVersion": crd.Group + "/v1", "kind": "Widget", "metadata": map[string]any{"name": name},
+		}}, metav1.CreateOptions{})
 		if err != nil {
-			return err
+			return fmt.Errorf("create %s: %w", name, err)
 		}
-		object := &unstructured.Unstructured{}
-		if err := object.UnmarshalJSON(text); err != nil {
-			return err
+		status := map[string]any{
+			"phase":      "Ready",
+			"node":       nodes[i%len(nodes)],
+			"conditions": []any{map[string]any{"type": "Ready", "status": "True"}},
 		}
-		if err := c.createWithStatus(ctx, crd, object, status); err != nil {
-			return err
+		if i == 0 && crdIndex < scanStaleCRDs {
+			status["nodes"] = newScanEntries(nodes)
+		}
+		object.Object["status"] = status
+		if _, err := client.UpdateStatus(ctx, object, metav1.UpdateOptions{}); err != nil {
+			return fmt.Errorf("update the status of %s: %w", name, err)
 		}
 	}
 	return nil
 }
 
-// createWithStatus makes an object, once its type is served.
-func (c *cluster) createWithStatus(ctx context.Context, crd apiserver.CRD, object *unstructured.Unstructured,
-	status map[string]any) error {
-	client := c.client.Resource(crd.GVR())
-	for {
-		made, err := client.Create(ctx, object, metav1.CreateOptions{})
-		if apierrors.IsNotFound(err) && ctx.Err() == nil {
-			time.Sleep(50 * time.Millisecond)
-			continue
-		}
-		if err != nil {
-			return fmt.Errorf("create %s: %w", object.GetName(), err)
-		}
-		made.Object["status"] = status
-		if _, err := client.UpdateStatus(ctx, made, metav1.UpdateOptions{}); err != nil {
-			return fmt.Errorf("write the status of %s: %w", object.GetName(), err)
-		}
-		return nil
+// newScanEntries returns an entry for each of the nodes, and scanDeletedNodes stale entries.
+func newScanEntries(nodes []string) map[string]any {
+	entries := map[string]any{}
+	for _, node := range nodes {
+		entries[node] = map[string]any{"ready": true}
 	}
+	for i := range scanDeletedNodes {
+		entries[fmt.Sprintf("gone-%d.example.com", i)] = map[string]any{"ready": true}
+	}
+	return entries
 }

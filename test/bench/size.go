@@ -2,35 +2,29 @@ package main
 
 import (
 	"context"
-	"fmt"
 	"os"
-	"path/filepath"
 )
 
-var size = benchmark{
-	name:  "size",
-	about: "the size of unstale's program, beside a client-go program with leader election, built with the same flags",
-	run:   measureSize,
+var sizeBenchmark = benchmark{
+	name:        "size",
+	description: "size of the unstale binary; baseline: a client-go binary with leader election, built with the same flags",
+	run:         measureSize,
 }
 
-func measureSize(ctx context.Context, s *session) error {
-	unstale, err := s.buildAsReleased(ctx, "unstale", filepath.Join("cmd", "unstale"))
-	if err != nil {
-		return err
+func measureSize(ctx context.Context, r *runner) error {
+	sizes := map[string]float64{}
+	for _, packageDir := range []string{unstalePackage, candidatePackage} {
+		binary, err := r.buildBinary(ctx, packageDir)
+		if err != nil {
+			return err
+		}
+		info, err := os.Stat(binary)
+		if err != nil {
+			return err
+		}
+		sizes[packageDir] = float64(info.Size())
 	}
-	candidate, err := s.buildCandidate(ctx)
-	if err != nil {
-		return err
-	}
-	ours, err := os.Stat(unstale)
-	if err != nil {
-		return fmt.Errorf("measure unstale: %w", err)
-	}
-	theirs, err := os.Stat(candidate)
-	if err != nil {
-		return fmt.Errorf("measure what stands beside it: %w", err)
-	}
-	s.compare("size/program", "bytes", samples{float64(ours.Size())},
-		"client-go program with its clientset and leader election", samples{float64(theirs.Size())})
+	r.addMetric("size/binary", "bytes", sizes[unstalePackage]).
+		withBaseline("client-go with its clientset and leader election", sizes[candidatePackage])
 	return nil
 }

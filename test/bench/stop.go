@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/test/framework/agentfleet"
@@ -16,225 +17,218 @@ import (
 )
 
 const (
-	// gcRate is how many pods of a deleted DaemonSet the garbage collector deletes in a second.
-	gcRate = 20
-	// reloadTime is how long agents take to look at their configuration again.
-	reloadTime = 5 * time.Second
-	burstGrace = 10 * time.Second
-	// serverHang is how long the API server does nothing where it hangs: longer than agents wait for an owner's answer.
-	serverHang = 4 * time.Second
-	// stopLimit and configureLimit are how long after the last event entries may be late: gossip takes minutes to carry
-	// 1,000 configurations.
-	stopLimit, configureLimit = 30 * time.Second, 6 * time.Minute
-	// crowdPatches is the goal for each resource: fewer than 30 patches.
-	crowdPatches = 29
+	stopGracePeriod = 10 * time.Second
+	// gcPodsPerSecond is the rate at which the Kubernetes garbage collector deletes the pods of a deleted DaemonSet.
+	gcPodsPerSecond = 20
+	// serverHangTime is longer than an agent waits for a response from an owner.
+	serverHangTime = 4 * time.Second
+	stopTimeout    = 30 * time.Second
+	// configureTimeout is long because gossip takes minutes to spread the new configuration hashes of 1,000 agents.
+	configureTimeout = 6 * time.Minute
+	// burstPatchesGoal keeps the patches per resource under 30.
+	burstPatchesGoal = 29
 )
 
-// A crowdBenchmark is one thing that happens to all agents at about the same time.
-type crowdBenchmark struct {
-	name, about string
-	slow        bool
-	over        func(agents int) time.Duration // from the first agent's event to the last one's
-	configure   bool                           // a new configuration, else SIGTERM
-	ownerDies   bool                           // in the middle, by SIGKILL, and its Node is deleted
-	serverHangs bool                           // for serverHang, a fifth of the way through
+var stopBenchmarks = []benchmark{
+	stopScenario{name: "stop"}.toBenchmark("all agents get SIGTERM within 1 s", false),
+	stopScenario{name: "stop-collected", atGCRate: true}.toBenchmark("20 agents get SIGTERM per second, as when their DaemonSet is deleted", true),
+	stopScenario{name: "stop-server-hangs", atGCRate: true, serverHangs: true}.toBenchmark("like stop-collected, and the API server hangs for 4 s", true),
+	stopScenario{name: "stop-owner-dies", ownerDies: true}.toBenchmark("like stop, and the owner gets SIGKILL", true),
+	stopScenario{name: "configure", configure: true}.toBenchmark("all agents get a new configuration", false),
 }
 
-func atOnce(int) time.Duration           { return time.Second }
-func collected(agents int) time.Duration { return time.Duration(agents) * time.Second / gcRate }
-func reloaded(int) time.Duration         { return reloadTime }
-
-func (b crowdBenchmark) benchmark() benchmark {
-	return benchmark{name: b.name, about: b.about + " (1,000, or -agents), beside some that each patch for themselves",
-		slow: b.slow, run: b.run}
+// stopScenario is an event that makes all agents write their keys. By default, all get SIGTERM within one second.
+type stopScenario struct {
+	name        string
+	atGCRate    bool // stop gcPodsPerSecond agents per second
+	ownerDies   bool // halfway through, kill the owner of the SweepReport and delete its Node
+	serverHangs bool // a fifth of the way through, suspend the API server for serverHangTime
+	configure   bool // change the configuration instead of stopping the agents
 }
 
-var (
-	stopAtOnce = crowdBenchmark{name: "stop", about: "all agents get SIGTERM within 1 s", over: atOnce}.benchmark()
-	stopSlowly = crowdBenchmark{name: "stop-collected",
-		about: "all agents get SIGTERM at 20 a second, as the garbage collector deletes", over: collected,
-		slow: true}.benchmark()
-	stopHangs = crowdBenchmark{name: "stop-server-hangs", about: "the same, and the API server does nothing for 4 s",
-		over: collected, serverHangs: true, slow: true}.benchmark()
-	newConfig = crowdBenchmark{name: "configure", about: "all agents get a new configuration", over: reloaded,
-		configure: true}.benchmark()
+func (s stopScenario) toBenchmark(description string, slow bool) benchmark {
+	return benchmark{name: s.name, description: description + "; baseline: agents that each patch their own key", slow: slow, run: s.run}
+}
 
-	stopOwnerDies = crowdBenchmark{name: "stop-owner-dies",
-		about: "all agents get SIGTERM within 1 s, and the owner SIGKILL", over: atOnce, ownerDies: true,
-		slow: true}.benchmark()
-	configOwnerDies = crowdBenchmark{name: "configure-owner-dies",
-		about: "all agents get a new configuration, and the owner SIGKILL", over: reloaded, configure: true,
-		ownerDies: true, slow: true}.benchmark()
-)
+// spread returns the time between the first and the last agent's SIGTERM.
+func (s stopScenario) spread(agents int) time.Duration {
+	if s.atGCRate {
+		return time.Duration(agents) * time.Second / gcPodsPerSecond
+	}
+	return time.Second
+}
 
-// run measures the agents on a new control plane for each run, and then the baseline.
-func (b crowdBenchmark) run(ctx context.Context, s *session) error {
-	var ours []burst
-	for run := range s.runs {
-		s.logf("run %d of %d", run+1, s.runs)
-		result, err := b.runOnce(ctx, s)
+// run measures the agents on a new control plane for each run, and then the baseline once.
+func (s stopScenario) run(ctx context.Context, r *runner) error {
+	var runs []burstResult
+	for run := range r.runs {
+		r.logf("run %d of %d", run+1, r.runs)
+		result, err := s.runOnce(ctx, r)
 		if err != nil {
 			return err
 		}
-		ours = append(ours, result)
+		runs = append(runs, result)
 	}
-	opts := naiveOptions{agents: min(naiveAgents, s.agents), over: time.Second, clear: !b.configure}
-	if opts.clear {
-		opts.over = b.over(opts.agents)
-	}
-	baseline, ok := s.baselines[opts]
+	clients := min(maxSelfPatchClients, r.agents)
+	opts := selfPatchOptions{clients: clients, spread: s.spread(clients), remove: !s.configure}
+	baseline, ok := r.stopBaselines[opts]
 	if !ok {
-		s.logf("run the baseline: %s", naiveWhat(opts.agents))
+		r.logf("running the baseline: %s", opts)
 		var err error
-		if baseline, err = s.runNaive(ctx, opts); err != nil {
+		if baseline, err = r.runSelfPatching(ctx, opts); err != nil {
 			return err
 		}
-		s.baselines[opts] = baseline
+		r.stopBaselines[opts] = baseline
 	}
-	s.reportBursts(b.name, ours, naiveWhat(opts.agents), []burst{baseline})
+	r.addBurstMetrics(s.name, runs, opts.String(), baseline)
 	return nil
 }
 
-func (b crowdBenchmark) runOnce(ctx context.Context, s *session) (result burst, err error) {
-	opts := labOptions{agents: s.agents, grace: burstGrace, policies: []string{policyName}, clearOnStop: true}
-	if !b.ownerDies || !b.configure { // shutdown cleanup does not rely on gossip to detect a crash
-		opts.probeSlowdown = noFailureSlowdown
-	}
-	c, err := s.startLab(ctx, opts)
+// runOnce starts a fleet, waits until it is stable, and measures the scenario.
+func (s stopScenario) runOnce(ctx context.Context, r *runner) (result burstResult, err error) {
+	f, err := r.startFleet(ctx, fleetOptions{
+		agents:        r.agents,
+		gracePeriod:   stopGracePeriod,
+		policies:      []string{unstalePolicy},
+		clearOnStop:   true,
+		probeSlowdown: noFailureSlowdown, // shutdown cleanup does not rely on gossip to detect a crash
+	})
 	if err != nil {
 		return result, err
 	}
-	defer func() { err = errors.Join(err, c.close()) }()
-	if err := c.waitForStable(ctx); err != nil {
+	defer f.close(&err)
+	if err := f.waitForStableElection(ctx); err != nil {
 		return result, err
 	}
-	s.logf("%s", b.about)
-	if result, err = b.surge(ctx, c); err != nil {
+	newBurst := s.newStopBurst
+	if s.configure {
+		newBurst = newConfigureBurst
+	}
+	b, err := newBurst(ctx, f)
+	if err != nil {
 		return result, err
 	}
-	if !b.configure {
-		c.Wait()
+	r.logf("triggering %s", s.name)
+	if result, err = f.measureBurst(ctx, f.audit, b); err != nil {
+		return result, err
 	}
-	s.logf("%d keys left, at most %d patches per resource\n%s", result.lost, result.patches, c.Report())
+	if !s.configure {
+		f.fleet.Wait()
+	}
+	r.logf("%d keys left, at most %d patches per resource\n%s", result.keysLeft, result.patches, f.fleet.Summary())
 	return result, nil
 }
 
-// surge has it happen to the agents.
-func (b crowdBenchmark) surge(ctx context.Context, c *labFixture) (burst, error) {
-	living := slices.Clone(c.nodes)
-	over := b.over(len(c.nodes))
+// newStopBurst returns a burst that stops the agents. Each must clear its key from the SweepReport and from the policy.
+// The key of a killed owner does not count as pending.
+func (s stopScenario) newStopBurst(ctx context.Context, f *fleetFixture) (burst, error) {
+	toStop, spread := slices.Clone(f.nodes), s.spread(len(f.nodes))
 	var script []agentfleet.Event
-	if b.ownerDies {
-		report, err := c.getReport(ctx)
+	if s.ownerDies {
+		report, err := f.getReport(ctx)
 		if err != nil {
 			return burst{}, err
 		}
 		owner := report.Reporter
-		living = slices.DeleteFunc(living, func(node string) bool { return node == owner })
+		toStop = slices.DeleteFunc(toStop, func(node string) bool { return node == owner })
 		script = append(script,
-			agentfleet.Event{At: over / 2, Do: agentfleet.Kill, Nodes: []string{owner}},
-			agentfleet.Event{At: over / 2, Do: agentfleet.Delete, Nodes: []string{owner}})
+			agentfleet.Event{Action: agentfleet.Kill, At: spread / 2, Nodes: []string{owner}},
+			agentfleet.Event{Action: agentfleet.Delete, At: spread / 2, Nodes: []string{owner}})
 	}
-	if b.configure {
-		script = append(script, agentfleet.Event{Do: agentfleet.Configure, Config: c.config + "\nsweepInterval: 6m"})
-	} else {
-		script = append(script, agentfleet.Event{Do: agentfleet.Stop, Nodes: living, Over: over})
-	}
-	first, err := c.report.last()
+	script = append(script, agentfleet.Event{Action: agentfleet.Stop, Nodes: toStop, Spread: spread})
+	initial, err := f.reportHistory.latest()
 	if err != nil {
 		return burst{}, err
 	}
-	left := func(written []version) int {
-		last := first
-		if len(written) > 0 {
-			last = written[len(written)-1]
-		}
-		if !b.configure {
-			return len(sets.KeySet(last.entries).Intersection(sets.New(living...)))
-		}
-		gone := len(c.nodes) - len(living) // a killed agent's key is removed later
-		old := 0
-		for config := range first.configs {
-			old += last.configs[config]
-		}
-		return max(0, old-gone) + max(0, len(living)-last.keys)
+	policyHistory, err := f.watchHistory(ctx, apiserver.TopologyAwarePolicies, namespace, unstalePolicy)
+	if err != nil {
+		return burst{}, err
 	}
-	limit, logs := configureLimit, []*versionLog{c.report}
-	if !b.configure {
-		policy, err := c.watchVersions(ctx, apiserver.TopologyAwarePolicies, namespace, policyName)
-		if err != nil {
-			return burst{}, err
-		}
-		limit, logs = stopLimit, append(logs, policy)
-	}
-	return c.measureBurst(ctx, c.log, labAgent, logs, limit, left, func() (time.Time, error) {
-		applied := c.Said(agentfleet.AppliedMessage)
-		hung := make(chan error, 1)
-		go func() {
-			if !b.serverHangs {
-				hung <- nil
-				return
+	return burst{
+		client:    agentfleet.UserAgent,
+		histories: []*objectHistory{f.reportHistory, policyHistory},
+		timeout:   stopTimeout,
+		trigger: func() (time.Time, error) {
+			var group errgroup.Group
+			if s.serverHangs {
+				group.Go(func() error { return f.suspendServer(ctx, spread/5) })
 			}
-			hung <- c.hang(ctx, over/5)
-		}()
-		if err := errors.Join(c.Play(ctx, script...), <-hung); err != nil || !b.configure {
+			err := errors.Join(f.fleet.Play(ctx, script...), group.Wait())
 			return time.Now(), err
-		}
-		err := await(ctx, "all agents have the new configuration", time.Minute, 10*time.Millisecond,
-			func() (bool, error) {
-				return c.Said(agentfleet.AppliedMessage) >= applied+len(living), nil
-			})
-		return time.Now(), err
-	})
+		},
+		countPending: func(revisions []revision) int {
+			return len(sets.KeySet(lastOr(revisions, initial).entries).Intersection(sets.New(toStop...)))
+		},
+	}, nil
 }
 
-// hang has the API server do nothing for a while, from then on.
-func (c *labFixture) hang(ctx context.Context, from time.Duration) error {
-	if err := pause(ctx, from); err != nil {
+// newConfigureBurst returns a burst that changes the configuration of all agents. A key of the SweepReport is pending
+// while it is missing or reports the old configuration. The last event is the reload of the last agent.
+func newConfigureBurst(ctx context.Context, f *fleetFixture) (burst, error) {
+	initial, err := f.reportHistory.latest()
+	if err != nil {
+		return burst{}, err
+	}
+	return burst{
+		client:    agentfleet.UserAgent,
+		histories: []*objectHistory{f.reportHistory},
+		timeout:   configureTimeout,
+		trigger: func() (time.Time, error) {
+			wantApplied := f.fleet.LogCount(agentfleet.AppliedMessage) + len(f.nodes)
+			if err := f.fleet.Play(ctx, agentfleet.Event{Action: agentfleet.Configure, Config: f.config + "\nsweepInterval: 6m"}); err != nil {
+				return time.Time{}, err
+			}
+			err := pollUntil(ctx, "all agents have reloaded the configuration", time.Minute, 10*time.Millisecond, func() (bool, error) {
+				return f.fleet.LogCount(agentfleet.AppliedMessage) >= wantApplied, nil
+			})
+			return time.Now(), err
+		},
+		countPending: func(revisions []revision) int {
+			latest := lastOr(revisions, initial)
+			pending := max(0, len(f.nodes)-len(latest.entries))
+			for oldConfig := range initial.keysByConfig {
+				pending += latest.keysByConfig[oldConfig]
+			}
+			return pending
+		},
+	}, nil
+}
+
+// lastOr returns the last revision, or fallback if there is none.
+func lastOr(revisions []revision, fallback revision) revision {
+	if len(revisions) == 0 {
+		return fallback
+	}
+	return revisions[len(revisions)-1]
+}
+
+// suspendServer waits for delay, and then suspends the API server's process for serverHangTime.
+func (c *cluster) suspendServer(ctx context.Context, delay time.Duration) error {
+	if err := sleep(ctx, delay); err != nil {
 		return err
 	}
 	pid := strconv.Itoa(c.server.PID())
 	if err := exec.Command("kill", "-STOP", pid).Run(); err != nil {
-		return fmt.Errorf("stop the API server's process %s: %w", pid, err)
+		return fmt.Errorf("suspend the API server (PID %s): %w", pid, err)
 	}
-	err := pause(ctx, serverHang)
+	err := sleep(ctx, serverHangTime)
 	return errors.Join(err, exec.Command("kill", "-CONT", pid).Run())
 }
 
-func bursts(all []burst, value func(burst) float64) samples {
-	var s samples
-	for _, b := range all {
-		s = append(s, value(b))
-	}
-	return s
-}
-
-// bytes is how much was written in all.
-func (b burst) bytes() float64 {
-	sum := 0
-	for _, v := range b.written {
-		sum += v.bytes
-	}
-	return float64(sum)
-}
-
-func (s *session) reportBursts(name string, ours []burst, what string, theirs []burst) {
-	compare := func(figure, unit string, value func(burst) float64) {
-		s.compare(name+"/"+figure, unit, bursts(ours, value), what, bursts(theirs, value))
-	}
-	s.add(name+"/agents", "agents", samples{float64(s.agents)})
-	compare("left10s", "entries", func(b burst) float64 { return float64(b.left) })
-	compare("lost", "keys", func(b burst) float64 { return float64(b.lost) })
-	s.requireZero()
-	s.add(name+"/again", "keys", bursts(ours, func(b burst) float64 { return float64(max(0, b.keyWrites-s.agents)) }))
-	s.within(0)
-	compare("settled99%", "s", func(b burst) float64 { return b.nearly.Seconds() })
-	compare("settled", "s", func(b burst) float64 { return b.settled.Seconds() })
-	compare("patchesPerResource", "patches", func(b burst) float64 { return float64(b.patches) })
-	s.within(crowdPatches)
-	compare("refused", "patches", func(b burst) float64 { return float64(b.refused) })
-	compare("written", "bytes", burst.bytes)
-	if !slices.ContainsFunc(append(slices.Clone(ours), theirs...), func(b burst) bool { return b.memory == 0 }) {
-		compare("serverMemory", "bytes", func(b burst) float64 { return float64(b.memory) })
+// addBurstMetrics records the results of a scenario. The only correctness goal is that no keys are left.
+func (r *runner) addBurstMetrics(prefix string, runs []burstResult, baselineName string, baseline burstResult) {
+	results := comparison[burstResult]{runner: r, prefix: prefix, baselineName: baselineName, runs: runs, baseline: []burstResult{baseline}}
+	r.addMetric(prefix+"/agents", "agents", float64(r.agents))
+	results.addMetric("keysLeftAfter10s", "keys", func(b burstResult) float64 { return float64(b.keysLeftAtCheckpoint) })
+	results.addMetric("keysLeft", "keys", func(b burstResult) float64 { return float64(b.keysLeft) }).requireAtMost(0)
+	extraKeyWrites := collectSamples(runs, func(b burstResult) float64 { return float64(max(0, b.keyWrites-r.agents)) })
+	r.addMetric(prefix+"/extraKeyWrites", "keys", extraKeyWrites...).wantAtMost(0)
+	results.addMetric("timeTo99Percent", "s", func(b burstResult) float64 { return b.timeTo99Percent.Seconds() })
+	results.addMetric("timeToAll", "s", func(b burstResult) float64 { return b.timeToAll.Seconds() })
+	results.addMetric("patchesPerResource", "patches", func(b burstResult) float64 { return float64(b.patches) }).wantAtMost(burstPatchesGoal)
+	results.addMetric("failedPatches", "patches", func(b burstResult) float64 { return float64(b.failedPatches) })
+	results.addMetric("bytesWritten", "bytes", func(b burstResult) float64 { return float64(b.bytesWritten) })
+	if baseline.serverMemory > 0 {
+		results.addMetric("serverMemory", "bytes", func(b burstResult) float64 { return float64(b.serverMemory) })
 	}
 }

@@ -2,15 +2,12 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"time"
 
 	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime"
-	"sigs.k8s.io/yaml"
 
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status/api/v1alpha1"
@@ -18,13 +15,6 @@ import (
 
 const (
 	reportName = "unstale"
-	// activeAgents, agentWorkers and settleTime are the agent's defaults.
-	activeAgents = 5
-	agentWorkers = 4
-	settleTime   = 3 * time.Second
-	// idleMemoryGoal and busyMemoryGoal limit the RSS of an agent, in bytes.
-	idleMemoryGoal = 50e6
-	busyMemoryGoal = 100e6
 
 	readyTimeout       = 5 * time.Minute
 	reportPollInterval = 500 * time.Millisecond
@@ -32,14 +22,10 @@ const (
 
 // installReport creates the SweepReport and its CRD.
 func (c *cluster) installReport(ctx context.Context) error {
-	object := &unstructured.Unstructured{}
-	if err := errors.Join(c.install(ctx, deploy.SweepReportCRD), yaml.Unmarshal([]byte(deploy.SweepReport), &object.Object)); err != nil {
+	if err := c.installCRD(ctx, deploy.SweepReportCRD, v1alpha1.SweepReports); err != nil {
 		return err
 	}
-	return await(ctx, "the SweepReport is created", installLimit, 50*time.Millisecond, func() (bool, error) {
-		_, err := c.client.Resource(v1alpha1.SweepReports).Create(ctx, object, metav1.CreateOptions{})
-		return err == nil, nil
-	})
+	return c.createFromYAML(ctx, v1alpha1.SweepReports, deploy.SweepReport)
 }
 
 func (c *cluster) getReport(ctx context.Context) (*v1alpha1.SweepReportStatus, error) {
@@ -51,19 +37,19 @@ func (c *cluster) getReport(ctx context.Context) (*v1alpha1.SweepReportStatus, e
 	return &report.Status, runtime.DefaultUnstructuredConverter.FromUnstructured(object.Object, report)
 }
 
-// waitForReady waits until the SweepReport is Ready and lists that many agents. It first waits until agents that have
-// just started have reached the minimum age, which is the grace period, because owners can change until then.
-func (c *cluster) waitForReady(ctx context.Context, agents int, grace time.Duration) error {
-	if err := pause(ctx, grace+settleTime); err != nil {
+// waitForReady waits until the SweepReport is Ready and lists the given number of agents. It first sleeps for the grace
+// period, because owners can change until newly started agents have reached that age.
+func (c *cluster) waitForReady(ctx context.Context, agents int, gracePeriod time.Duration) error {
+	if err := sleep(ctx, gracePeriod+settleTime); err != nil {
 		return err
 	}
-	var s *v1alpha1.SweepReportStatus
-	err := await(ctx, "the SweepReport is Ready", readyTimeout, reportPollInterval, func() (done bool, err error) {
-		s, err = c.getReport(ctx)
-		return err == nil && len(s.Nodes) == agents && meta.IsStatusConditionTrue(s.Conditions, v1alpha1.ConditionReady), err
+	var status *v1alpha1.SweepReportStatus
+	err := pollUntil(ctx, "the SweepReport is Ready", readyTimeout, reportPollInterval, func() (done bool, err error) {
+		status, err = c.getReport(ctx)
+		return err == nil && len(status.Nodes) == agents && meta.IsStatusConditionTrue(status.Conditions, v1alpha1.ConditionReady), err
 	})
-	if err != nil && s != nil {
-		return fmt.Errorf("%w; it lists %d of %d agents, with conditions %+v", err, len(s.Nodes), agents, s.Conditions)
+	if err != nil && status != nil {
+		return fmt.Errorf("%w; it lists %d of %d agents, with conditions %+v", err, len(status.Nodes), agents, status.Conditions)
 	}
 	return err
 }

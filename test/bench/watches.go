@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -16,7 +15,7 @@ const (
 	watchesAgents = 300
 	watchesGoal   = 15
 	// watchesGrace is a third of the default. As in a cluster, a rolling update takes longer than the grace period.
-	watchesGrace = 20 * time.Second
+	watchesGracePeriod = 20 * time.Second
 	// rolloutWaves corresponds to maxUnavailable: 10%.
 	rolloutWaves = 10
 	// podStartTime is the time from the exit of an agent until its replacement starts.
@@ -25,79 +24,80 @@ const (
 	idleTolerance = 1.1
 )
 
-var watches = benchmark{
-	name:  "watches",
-	about: "300 agents behind a Service: Node watches during a cold start and a rolling update, and idle requests compared with 50 agents and 50 Lease candidates; one run",
-	slow:  true,
-	run:   measureWatches,
+var watchesBenchmark = benchmark{
+	name:        "watches",
+	description: "300 agents behind a Service: Node watches during a cold start and a rolling update, and idle requests compared with 50 agents and 50 Lease candidates; one run",
+	slow:        true,
+	run:         measureWatches,
 }
 
-func measureWatches(ctx context.Context, s *session) (err error) {
-	if _, err := s.buildCandidate(ctx); err != nil { // must not overlap a measurement
+// measureWatches runs a small and a large fleet, each on its own control plane. The small one is only a baseline for
+// the idle requests.
+func measureWatches(ctx context.Context, r *runner) (err error) {
+	if _, err := r.buildBinary(ctx, candidatePackage); err != nil { // must not overlap a measurement
 		return err
 	}
-	opts := labOptions{
-		agents: max(s.scaled(idleAgents), activeAgents), service: "unstale", grace: watchesGrace,
-		policies: idlePolicies, config: "sweepInterval: " + idleInterval.String(),
+	opts := fleetOptions{
+		agents: max(r.scaled(idleAgents), activeAgents), service: "unstale", gracePeriod: watchesGracePeriod,
+		policies: idlePolicies, extraConfig: "sweepInterval: " + idleSweepInterval.String(),
 	}
-	small, err := s.startLab(ctx, opts)
+	small, err := r.startFleet(ctx, opts)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, small.close()) }()
-	opts.agents = max(s.scaled(watchesAgents), rolloutWaves)
-	large, err := s.startLab(ctx, opts)
+	defer small.close(&err)
+	opts.agents = max(r.scaled(watchesAgents), rolloutWaves)
+	large, err := r.startFleet(ctx, opts)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, large.close()) }()
+	defer large.close(&err)
 
-	if err := large.recordWatches(ctx, "watches/coldStart"); err != nil {
+	if err := large.addWatchMetrics(ctx, "watches/coldStart"); err != nil {
 		return err
 	}
-	if err := s.compareIdleRequests(ctx, small, large); err != nil {
+	if err := r.compareIdleRequests(ctx, small, large); err != nil {
 		return err
 	}
-	small.Close()
-	large.ResetStats()
+	small.fleet.Close()
+	large.fleet.ResetStats()
 	if err := large.rollingUpdate(ctx); err != nil {
 		return err
 	}
-	return large.recordWatches(ctx, "watches/rollingUpdate")
+	return large.addWatchMetrics(ctx, "watches/rollingUpdate")
 }
 
-// recordWatches records the Node watches until the election is stable, which includes agents reaching the minimum age.
-func (c *labFixture) recordWatches(ctx context.Context, name string) error {
-	if err := c.waitForStable(ctx); err != nil {
+// addWatchMetrics waits for a stable election, and records the Node watches since the last ResetStats.
+func (f *fleetFixture) addWatchMetrics(ctx context.Context, name string) error {
+	if err := f.waitForStableElection(ctx); err != nil {
 		return err
 	}
-	stats := c.Stats()
-	c.add(name+"/peak", "watches", samples{float64(stats.PeakWatches)})
-	c.within(watchesGoal)
-	c.add(name+"/opened", "watches", samples{float64(stats.TotalWatches)})
+	stats := f.fleet.Stats()
+	f.addMetric(name+"/peak", "watches", float64(stats.PeakWatches)).wantAtMost(watchesGoal)
+	f.addMetric(name+"/opened", "watches", float64(stats.TotalWatches))
 	return nil
 }
 
 // rollingUpdate restarts all agents in random order. Each wave starts once the previous one is ready.
-func (c *labFixture) rollingUpdate(ctx context.Context) error {
-	nodes := slices.Clone(c.nodes)
+func (f *fleetFixture) rollingUpdate(ctx context.Context) error {
+	nodes := slices.Clone(f.nodes)
 	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] })
-	c.logf("restart the agents in %d waves", rolloutWaves)
+	f.logf("restarting the agents in %d waves", rolloutWaves)
 	for wave := range slices.Chunk(nodes, len(nodes)/rolloutWaves) {
-		wantReady := c.Said(agentfleet.AppliedMessage) + len(wave)
-		if err := c.Play(ctx, agentfleet.Event{Do: agentfleet.Stop, Nodes: wave}); err != nil {
+		wantReady := f.fleet.LogCount(agentfleet.AppliedMessage) + len(wave)
+		if err := f.fleet.Play(ctx, agentfleet.Event{Action: agentfleet.Stop, Nodes: wave}); err != nil {
 			return err
 		}
-		if err := await(ctx, "the old agents exit", readyTimeout, ownersPause, func() (bool, error) {
-			return len(c.Running()) <= len(nodes)-len(wave), nil
+		if err := pollUntil(ctx, "the old agents exit", readyTimeout, statusPollInterval, func() (bool, error) {
+			return len(f.fleet.Running()) <= len(nodes)-len(wave), nil
 		}); err != nil {
 			return err
 		}
-		if err := c.Play(ctx, agentfleet.Event{At: podStartTime, Do: agentfleet.Start, Nodes: wave}); err != nil {
+		if err := f.fleet.Play(ctx, agentfleet.Event{At: podStartTime, Action: agentfleet.Start, Nodes: wave}); err != nil {
 			return err
 		}
-		if err := await(ctx, "the new agents are ready", readyTimeout, ownersPause, func() (bool, error) {
-			return c.Said(agentfleet.AppliedMessage) >= wantReady, nil
+		if err := pollUntil(ctx, "the new agents are ready", readyTimeout, statusPollInterval, func() (bool, error) {
+			return f.fleet.LogCount(agentfleet.AppliedMessage) >= wantReady, nil
 		}); err != nil {
 			return err
 		}
@@ -105,52 +105,51 @@ func (c *labFixture) rollingUpdate(ctx context.Context) error {
 	return nil
 }
 
-// compareIdleRequests counts the requests of both labs and of Lease candidates over the same period.
+// compareIdleRequests counts the requests of both fleets and of Lease candidates over the same period.
 //
-// Each of N agents lists the EndpointSlices once within N seconds of its start. To save waiting five minutes for that,
-// recurringRequests excludes these lists. The comparison with the candidates includes them.
-func (s *session) compareIdleRequests(ctx context.Context, small, large *labFixture) error {
-	program, err := s.buildCandidate(ctx)
+// Each of N agents lists the EndpointSlices once within N seconds of its start. recurringRequests excludes these lists,
+// which avoids waiting five minutes for them. The comparison with the candidates includes them.
+func (r *runner) compareIdleRequests(ctx context.Context, small, large *fleetFixture) error {
+	binary, err := r.buildBinary(ctx, candidatePackage)
 	if err != nil {
 		return err
 	}
-	candidates, err := startDaemon(ctx, s.scratch, "candidates", program, "-kubeconfig", small.server.Kubeconfig,
+	candidates, err := r.startDaemon(ctx, "candidates", binary, "-kubeconfig", small.server.Kubeconfig,
 		"-identity", "candidate", "-namespace", namespace, "-lease", "election", "-count", strconv.Itoa(idleAgents))
 	if err != nil {
 		return err
 	}
 	defer candidates.kill()
-	if _, err := (fleet{candidates}).awaitOwner(ctx, settleTime); err != nil {
+	if _, err := (daemonGroup{candidates}).waitForOwner(ctx, settleTime); err != nil {
 		return err
 	}
 
-	s.logf("count idle requests for %s", s.idleWindow())
-	small.ResetStats()
-	large.ResetStats()
+	r.logf("counting idle requests for %s", r.idleWindow())
+	small.fleet.ResetStats()
+	large.fleet.ResetStats()
 	start := time.Now()
-	if err := pause(ctx, s.idleWindow()); err != nil {
+	if err := sleep(ctx, r.idleWindow()); err != nil {
 		return err
 	}
-	end, stats := time.Now(), []agentfleet.Stats{small.Stats(), large.Stats()}
-	baseline, err := small.log.counts("candidate", start, end)
+	end, stats := time.Now(), []agentfleet.Stats{small.fleet.Stats(), large.fleet.Stats()}
+	baseline, err := small.audit.countRequests("candidate", start, end)
 	if err != nil {
 		return err
 	}
 	var runs []measurement
 	var recurring samples
-	for i, c := range []*labFixture{small, large} {
-		var m measurement
-		if m.requests, err = c.log.counts(labAgent, start, end); err != nil {
+	for i, f := range []*fleetFixture{small, large} {
+		requests, err := f.audit.countRequests(agentfleet.UserAgent, start, end)
+		if err != nil {
 			return err
 		}
-		runs, recurring = append(runs, m), append(recurring, float64(m.allRequests()-stats[i].FirstRosterLoads))
-		s.compare(fmt.Sprintf("watches/idle%d/requests", len(c.nodes)), "requests", samples{requestCount(m)},
-			fmt.Sprintf("%d Lease candidates", idleAgents), samples{requestCount(measurement{requests: baseline})})
-		s.withinRatio(idleRequestsGoal)
+		runs = append(runs, measurement{traffic: traffic{requests: requests}})
+		recurring = append(recurring, float64(requests.total()-stats[i].FirstRosterLoads))
+		r.addMetric(fmt.Sprintf("watches/idle%d/requests", len(f.nodes)), "requests", float64(requests.total())).
+			withBaseline(fmt.Sprintf("%d Lease candidates", idleAgents), float64(baseline.total())).wantRatioAtMost(idleRequestsGoal)
 	}
-	name, what := fmt.Sprint("watches/idle", len(large.nodes)), fmt.Sprintf("%d agents", len(small.nodes))
-	s.compare(name+"/recurringRequests", "requests", recurring[1:], what, recurring[:1])
-	s.withinRatio(idleTolerance)
-	s.compareRequests(name+"/requests", runs[1:], what, runs[:1])
-	return candidates.running()
+	prefix, smallName := fmt.Sprint("watches/idle", len(large.nodes)), fmt.Sprintf("%d agents", len(small.nodes))
+	r.addMetric(prefix+"/recurringRequests", "requests", recurring[1]).withBaseline(smallName, recurring[0]).wantRatioAtMost(idleTolerance)
+	addRequestsByClass(comparison[measurement]{runner: r, prefix: prefix, baselineName: smallName, runs: runs[1:], baseline: runs[:1]})
+	return candidates.checkRunning()
 }

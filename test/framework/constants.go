@@ -9,7 +9,8 @@ import (
 	"testing"
 )
 
-// StringConstants are the values of the string constants of that type, sorted.
+// StringConstants returns the sorted values of the string constants that a Go file declares with the given type. It
+// fails the test if there are none.
 func StringConstants(t testing.TB, file, typeName string) []string {
 	t.Helper()
 	parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)

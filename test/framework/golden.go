@@ -10,9 +10,9 @@ import (
 	"testing"
 )
 
-var update = flag.Bool("update", false, "write the golden files instead of comparing with them")
+var update = flag.Bool("update", false, "rewrite golden files instead of comparing against them")
 
-// Equal compares two values, and shows them as JSON where they differ.
+// Equal reports a test error, with both values as JSON, unless they are deeply equal.
 func Equal[T any](t testing.TB, got, want T) {
 	t.Helper()
 	if reflect.DeepEqual(got, want) {
@@ -23,7 +23,8 @@ func Equal[T any](t testing.TB, got, want T) {
 	t.Errorf("got\n%s\nwant\n%s", g, w)
 }
 
-// AssertGolden compares a text with a golden file. With the flag -update it writes the file first.
+// AssertGolden reports a test error unless got equals the contents of a golden file. With the -update flag, it rewrites
+// the file instead.
 func AssertGolden(t testing.TB, file, got string) {
 	t.Helper()
 	if *update {
@@ -32,12 +33,12 @@ func AssertGolden(t testing.TB, file, got string) {
 		}
 	}
 	if want := ReadFile(t, file); got != want {
-		t.Errorf("%s differs (go test -update writes it anew): got\n%s\nwant\n%s", file, got, want)
+		t.Errorf("%s differs (run go test -update to rewrite it): got\n%s\nwant\n%s", file, got, want)
 	}
 }
 
-// ReadMarkdownFiles returns the texts of all Markdown files for readers, by their paths from the module's folder; root leads
-// there.
+// ReadMarkdownFiles returns the contents of the documentation files, keyed by their paths relative to root, which is
+// the root of the repository.
 func ReadMarkdownFiles(t testing.TB, root string) map[string]string {
 	t.Helper()
 	all := map[string]string{}
@@ -51,12 +52,12 @@ func ReadMarkdownFiles(t testing.TB, root string) map[string]string {
 		}
 	}
 	if len(all) < 25 {
-		t.Fatalf("only %d documents were found", len(all))
+		t.Fatalf("found only %d Markdown files; is %s the root of the repository?", len(all), root)
 	}
 	return all
 }
 
-// ReadFile returns what a file says.
+// ReadFile returns the contents of a file, or fails the test.
 func ReadFile(t testing.TB, file string) string {
 	t.Helper()
 	data, err := os.ReadFile(file)

@@ -10,60 +10,60 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// A link is one agent's way to the API server, which can be cut. All its requests share one connection, as HTTP/2 has
-// it.
-type link struct {
-	config *rest.Config
+var errDisconnected = errors.New("the agent was disconnected")
+
+// apiConnection gives one agent its own HTTP transport to the API server, so that it can be disconnected on its own.
+type apiConnection struct {
+	config *rest.Config // for the agent's clients
 
 	mu    sync.Mutex
-	conns map[net.Conn]struct{} // that were opened; guarded by mu; nil once cut
+	conns []net.Conn // every connection that was dialed
+	done  bool       // set by close
 }
 
-var errCut = errors.New("the agent is dead")
-
-func newLink(api *rest.Config, stats *statsRecorder) (*link, error) {
-	l := &link{conns: make(map[net.Conn]struct{})}
-	api = rest.CopyConfig(api)
-	api.Dial = l.dial
-	transport, err := rest.TransportFor(api)
+func newAPIConnection(config *rest.Config, stats *statsRecorder) (*apiConnection, error) {
+	c := &apiConnection{}
+	config = rest.CopyConfig(config)
+	config.Dial = c.dial
+	transport, err := rest.TransportFor(config)
 	if err != nil {
-		return nil, fmt.Errorf("prepare an agent's connections: %w", err)
+		return nil, fmt.Errorf("create an HTTP transport: %w", err)
 	}
-	l.config = &rest.Config{Host: api.Host, Transport: &countingTransport{next: transport, recorder: stats}, QPS: -1}
-	return l, nil
+	c.config = &rest.Config{Host: config.Host, Transport: &countingTransport{next: transport, recorder: stats}, QPS: -1}
+	return c, nil
 }
 
-func (l *link) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	if l.isCut() {
-		return nil, errCut
+func (c *apiConnection) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	if c.isClosed() {
+		return nil, errDisconnected
 	}
 	var dialer net.Dialer
 	conn, err := dialer.DialContext(ctx, network, address)
 	if err != nil {
 		return nil, err
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.conns == nil {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.done {
 		conn.Close()
-		return nil, errCut
+		return nil, errDisconnected
 	}
-	l.conns[conn] = struct{}{}
+	c.conns = append(c.conns, conn)
 	return conn, nil
 }
 
-func (l *link) isCut() bool {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.conns == nil
+func (c *apiConnection) isClosed() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.done
 }
 
-// cut ends all connections, with the requests that are under way, and lets no more be opened.
-func (l *link) cut() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for conn := range l.conns {
+// close aborts the requests in flight, and makes all later requests fail.
+func (c *apiConnection) close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, conn := range c.conns {
 		conn.Close()
 	}
-	l.conns = nil
+	c.conns, c.done = nil, true
 }

@@ -91,6 +91,7 @@ func (s *service) setPhase(number int, node string, phase podPhase) {
 	}
 }
 
+// writeSlice creates or updates the EndpointSlice with the given index from the current pod phases.
 func (s *service) writeSlice(index int) error {
 	slice := &discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4}
 	slice.SetGroupVersionKind(discoveryv1.SchemeGroupVersion.WithKind("EndpointSlice"))

@@ -1,20 +1,20 @@
-// Package agentfleet runs many agents in one process against one real API server, and plays a script to them: starts, stops,
-// kills, Nodes that are deleted, new configurations, splits of the network.
+// Package agentfleet runs many agents in one process against a real API server, and applies a script of events to
+// them, such as starts, graceful stops and crashes.
 //
-// The agents are the real ones, agent.New and Run, each with connections of its own to the API server, and with
-// memberlist between them, over a memnet.Network. What a run was made of stands in its Report.
+// Each agent runs agent.New and Run, with its own connection to the API server. The agents gossip with real memberlist
+// over a memnet.Network. There are no kubelets or pods, and the EndpointSlice controller is simulated.
 package agentfleet
 
 import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
-	"time"
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
@@ -27,241 +27,237 @@ import (
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 
-// UserAgent is how the API server's logs name all agents of a Fleet.
-const UserAgent = "unstale-lab/1"
+const (
+	// UserAgent is the product name in the User-Agent header of all agents of a Fleet.
+	UserAgent = "unstale-fleet"
+	// AppliedMessage is logged when an agent becomes ready, and after each configuration reload.
+	AppliedMessage = "configuration applied"
 
-// AppliedMessage is logged when an agent becomes ready, and after each configuration reload.
-const AppliedMessage = "configuration applied"
+	gossipPort = 7947
+)
 
-// Options are what a Fleet is made of.
+// Options configures a Fleet.
 type Options struct {
-	API     *rest.Config // the API server, with every right
+	// API is the client configuration of the agents and the Fleet. It needs administrator access.
+	API *rest.Config
+	// Network carries the agents' gossip.
 	Network *memnet.Network
-	Folder  string // for the agents' configuration, which they share
-	Config  string // what stands in it besides gossip and http
-	// Service names a Service in the default namespace whose EndpointSlices the Fleet maintains. If it is empty, the agents
-	// behave as with static peers.
+	// Dir is an existing directory for the configuration file, which all agents share.
+	Dir string
+	// Config holds top-level YAML fields of that file. The Fleet sets apiVersion, kind, mode, gossip and http.
+	Config string
+	// Service names a Service in the default namespace whose EndpointSlices the Fleet maintains. If it is empty, the
+	// agents behave as with static peers.
 	Service string
 }
 
-// A Fleet holds the agents.
+// Fleet is a set of agents, at most one per node. Its methods are safe for concurrent use.
 type Fleet struct {
-	options Options
-	file    string
-	nodes   dynamic.ResourceInterface
-	said    said
-	stats   statsRecorder
-	service *service // nil with static peers
-	running sync.WaitGroup
+	options    Options
+	configFile string
+	nodes      dynamic.ResourceInterface
+	logs       logRecorder
+	stats      statsRecorder
+	service    *service // nil with static peers
+	running    sync.WaitGroup
 
-	mu      sync.Mutex
-	agents  map[string]*process // that run, by node; guarded by mu
-	numbers map[string]int      // of each node that ever had one, for its address; guarded by mu
-	played  []Event             // guarded by mu
-	ended   Ended               // guarded by mu
+	mu      sync.Mutex           // guards the following fields
+	agents  map[string]*instance // running agents by node name
+	numbers map[string]int       // agent numbers by node name; a node keeps its number, and so its IP, across restarts
+	events  []Event              // passed to Play so far
+	exits   Exits
 }
 
-// A process is one agent, from its start to its end.
-type process struct {
-	link    *link
+// instance is a running agent.
+type instance struct {
+	conn    *apiConnection
 	address netip.AddrPort
 	cancel  context.CancelFunc
 }
 
-// Ended counts how agents ended that were not killed.
-type Ended struct {
+// Exits counts the agents that have exited, by result. It excludes killed agents.
+type Exits struct {
 	Clean       int
-	EntriesLeft int       // the agent says that it left an entry
-	Failed      int       // in any other way
-	Error       error     // the last one
-	Last        time.Time // when the last one ended
+	EntriesLeft int   // exited with an agent.EntriesLeftError
+	Failed      int   // exited with any other error
+	LastError   error // nil if all exits were clean
 }
 
-// port is where the agents gossip, each at an address of its own.
-const port = 7947
-
-// New makes a Fleet without agents.
+// New returns a Fleet without agents. The caller must call Close.
 func New(options Options) (*Fleet, error) {
 	client, err := dynamic.NewForConfig(options.API)
 	if err != nil {
 		return nil, err
 	}
-	l := &Fleet{
-		options: options, file: filepath.Join(options.Folder, "agents.yaml"), nodes: client.Resource(apiserver.Nodes),
-		agents: make(map[string]*process), numbers: make(map[string]int),
+	f := &Fleet{
+		options:    options,
+		configFile: filepath.Join(options.Dir, "agents.yaml"),
+		nodes:      client.Resource(apiserver.Nodes),
+		agents:     make(map[string]*instance),
+		numbers:    make(map[string]int),
 	}
-	if err = l.configure(options.Config); err == nil && options.Service != "" {
-		l.service, err = startService(client, options.Service)
+	if err = f.writeConfig(options.Config); err == nil && options.Service != "" {
+		f.service, err = startService(client, options.Service)
 	}
-	return l, err
+	return f, err
 }
 
-// configure gives all agents a new configuration: those that run find it within 5 s, as they do in a cluster.
-func (l *Fleet) configure(text string) error {
+// writeConfig atomically replaces the configuration file. Running agents reload it within 5 seconds.
+func (f *Fleet) writeConfig(fields string) error {
 	discovery := ""
-	if l.options.Service != "" {
-		discovery = fmt.Sprintf(", service: {namespace: default, name: %s}", l.options.Service)
+	if f.options.Service != "" {
+		discovery = fmt.Sprintf(", service: {namespace: default, name: %s}", f.options.Service)
 	}
-	text = fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
+	text := fmt.Sprintf(`apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 mode: Enforce
 gossip: {bindAddress: 127.0.0.1, port: %d, insecure: true%s}
 http: {debugAddress: "", metricsAddress: ""}
 %s
-`, port, discovery, text)
-	err := os.WriteFile(l.file+".new", []byte(text), 0o600)
+`, gossipPort, discovery, fields)
+	err := os.WriteFile(f.configFile+".new", []byte(text), 0o600)
 	if err == nil {
-		err = os.Rename(l.file+".new", l.file)
+		err = os.Rename(f.configFile+".new", f.configFile)
 	}
 	if err != nil {
-		return fmt.Errorf("write the agents' configuration: %w", err)
+		return fmt.Errorf("write the agent configuration: %w", err)
 	}
 	return nil
 }
 
-// start starts the agent of a node.
-func (l *Fleet) start(node string) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.agents[node] != nil {
-		return fmt.Errorf("start the agent of %s: it runs already", node)
+// startAgent starts the agent of a node, without waiting for it to become ready.
+func (f *Fleet) startAgent(node string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.agents[node] != nil {
+		return fmt.Errorf("start agent %s: already running", node)
 	}
-	number, known := l.numbers[node]
-	if !known {
-		number = len(l.numbers) + 1
-		l.numbers[node] = number
+	number, ok := f.numbers[node]
+	if !ok {
+		number = len(f.numbers) + 1
+		f.numbers[node] = number
 	}
-	link, err := newLink(l.options.API, &l.stats)
+	conn, err := newAPIConnection(f.options.API, &f.stats)
 	if err != nil {
 		return err
 	}
-	p := &process{link: link, address: netip.AddrPortFrom(agentIP(number), port)}
+	ip := agentIP(number)
+	log := zap.New(&recordingCore{recorder: &f.logs, conn: conn}, zap.Hooks(func(e zapcore.Entry) error {
+		if e.Message == AppliedMessage {
+			f.service.setPhase(number, node, podReady)
+		}
+		return nil
+	}))
 	a, err := agent.New(agent.Options{
-		ConfigFile: l.file, Node: node, Role: gossip.RoleAgent, Version: "lab", API: link.config, UserAgent: UserAgent,
-		Log: zap.New(&listener{said: &l.said, link: link}, zap.Hooks(func(e zapcore.Entry) error {
-			if e.Message == AppliedMessage {
-				l.service.setPhase(number, node, podReady)
-			}
-			return nil
-		})),
+		ConfigFile: f.configFile, Node: node, Role: gossip.RoleAgent, Version: "dev", API: conn.config, UserAgent: UserAgent + "/1",
+		Log: log,
 		Gossip: func(c *gossip.Config) {
-			c.BindAddress, c.AdvertiseAddress = p.address.Addr().String(), p.address.Addr().String()
-			c.Transport = l.options.Network.Transport
-			if l.service == nil {
-				c.Peers = l.peers
+			c.BindAddress, c.AdvertiseAddress = ip.String(), ip.String()
+			c.Transport = f.options.Network.Transport
+			if f.service == nil {
+				c.Peers = f.listPeers
 			}
 		},
 	})
 	if err != nil {
-		return fmt.Errorf("start the agent of %s: %w", node, err)
+		return fmt.Errorf("start agent %s: %w", node, err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	p.cancel = cancel
-	l.agents[node] = p
-	l.service.setPhase(number, node, podStarting)
-	l.running.Go(func() {
+	inst := &instance{conn: conn, address: netip.AddrPortFrom(ip, gossipPort), cancel: cancel}
+	f.agents[node] = inst
+	f.service.setPhase(number, node, podStarting)
+	f.running.Go(func() {
 		defer cancel()
-		l.end(node, p, a.Run(ctx))
+		f.recordExit(node, inst, a.Run(ctx))
 	})
 	return nil
 }
 
-// maxPeers is how many addresses of others a new agent gets, as from an EndpointSlice.
-const maxPeers = 100
-
-func (l *Fleet) peers(context.Context) ([]string, error) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
+// listPeers returns the gossip addresses of running agents, up to the capacity of one EndpointSlice.
+func (f *Fleet) listPeers(context.Context) ([]string, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	var peers []string
-	for _, p := range l.agents {
-		if len(peers) < maxPeers {
-			peers = append(peers, p.address.String())
+	for _, inst := range f.agents {
+		if len(peers) < endpointsPerSlice {
+			peers = append(peers, inst.address.String())
 		}
 	}
 	return peers, nil
 }
 
-// end notes how an agent ended.
-func (l *Fleet) end(node string, p *process, err error) {
-	p.link.cut() // nothing is left to be sent; this frees the connections
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.agents[node] != p {
+// recordExit releases the resources of an agent whose Run returned err, and counts the result.
+func (f *Fleet) recordExit(node string, inst *instance, err error) {
+	inst.conn.close()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.agents[node] != inst {
 		return // killed
 	}
-	delete(l.agents, node)
-	l.service.setPhase(l.numbers[node], node, podDeleted)
-	l.ended.Last = time.Now()
+	delete(f.agents, node)
+	f.service.setPhase(f.numbers[node], node, podDeleted)
 	var left *agent.EntriesLeftError
 	switch {
 	case err == nil:
-		l.ended.Clean++
+		f.exits.Clean++
 		return
 	case errors.As(err, &left):
-		l.ended.EntriesLeft++
+		f.exits.EntriesLeft++
 	default:
-		l.ended.Failed++
+		f.exits.Failed++
 	}
-	l.ended.Error = fmt.Errorf("%s: %w", node, err)
+	f.exits.LastError = fmt.Errorf("%s: %w", node, err)
 }
 
-// stop does what SIGTERM does, and does not wait.
-func (l *Fleet) stop(node string) error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	p := l.agents[node]
-	if p == nil {
-		return fmt.Errorf("stop the agent of %s: none runs", node)
+// stopAgent simulates SIGTERM. It does not wait for the agent to exit.
+func (f *Fleet) stopAgent(node string) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	inst := f.agents[node]
+	if inst == nil {
+		return fmt.Errorf("stop agent %s: not running", node)
 	}
-	l.service.setPhase(l.numbers[node], node, podTerminating)
-	p.cancel()
+	f.service.setPhase(f.numbers[node], node, podTerminating)
+	inst.cancel()
 	return nil
 }
 
-// kill ends an agent as SIGKILL does: from now on nothing that it does reaches anybody. What is left of it ends by
-// itself.
-func (l *Fleet) kill(node string) error {
-	l.mu.Lock()
-	p := l.agents[node]
-	delete(l.agents, node)
-	l.mu.Unlock()
-	if p == nil {
-		return fmt.Errorf("kill the agent of %s: none runs", node)
+// killAgent simulates SIGKILL. Goroutines cannot be killed, so it disconnects the agent from the API server and from
+// gossip, and then lets it shut down without any visible effect.
+func (f *Fleet) killAgent(node string) error {
+	f.mu.Lock()
+	inst := f.agents[node]
+	delete(f.agents, node)
+	f.mu.Unlock()
+	if inst == nil {
+		return fmt.Errorf("kill agent %s: not running", node)
 	}
-	p.link.cut()
-	l.options.Network.Kill(node)
-	p.cancel()
+	inst.conn.close()
+	f.options.Network.Kill(node)
+	inst.cancel()
 	return nil
 }
 
-// Running are the nodes whose agents run, sorted.
-func (l *Fleet) Running() []string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	var nodes []string
-	for node := range l.agents {
-		nodes = append(nodes, node)
-	}
-	slices.Sort(nodes)
-	return nodes
+// Running returns the sorted names of the nodes with a running agent.
+func (f *Fleet) Running() []string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Sorted(maps.Keys(f.agents))
 }
 
-// Said tells how often living agents have logged a message, all together.
-func (l *Fleet) Said(message string) int { return l.said.count(message) }
-
-// Wait waits until all agents have ended that were stopped or killed, if no others run.
-func (l *Fleet) Wait() Ended {
-	l.running.Wait()
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.ended
+// Wait blocks until all agents have exited. Stop or kill them first.
+func (f *Fleet) Wait() Exits {
+	f.running.Wait()
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.exits
 }
 
-// Close kills what runs and waits for its end.
-func (l *Fleet) Close() {
-	for _, node := range l.Running() {
-		_ = l.kill(node) // or it has just ended
+// Close kills the remaining agents and waits for them to exit. It may be called more than once.
+func (f *Fleet) Close() {
+	for _, node := range f.Running() {
+		_ = f.killAgent(node) // fails only if the agent has just exited
 	}
-	l.running.Wait()
-	l.service.close()
+	f.running.Wait()
+	f.service.close()
 }

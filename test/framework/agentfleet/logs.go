@@ -8,62 +8,72 @@ import (
 	"go.uber.org/zap/zapcore"
 )
 
-// said counts what all agents log, and keeps the last warnings.
-type said struct {
-	mu       sync.Mutex
-	counts   map[string]int // by message; guarded by mu
-	warnings []string       // guarded by mu
-}
-
+// maxWarnings is the number of recent warnings that a Fleet keeps.
 const maxWarnings = 100
 
-func (s *said) count(message string) int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.counts[message]
+// LogCount returns how often the agents have logged message, at the info level or above.
+func (f *Fleet) LogCount(message string) int {
+	f.logs.mu.Lock()
+	defer f.logs.mu.Unlock()
+	return f.logs.counts[message]
 }
 
-// A listener takes in one agent's log, while the agent lives.
-type listener struct {
-	said *said
-	link *link
-	with []zapcore.Field
+// Warnings returns the most recent warnings and errors that the agents have logged, oldest first.
+func (f *Fleet) Warnings() []string {
+	f.logs.mu.Lock()
+	defer f.logs.mu.Unlock()
+	return slices.Clone(f.logs.warnings)
 }
 
-func (l *listener) Enabled(level zapcore.Level) bool { return level >= zapcore.InfoLevel }
-func (l *listener) Sync() error                      { return nil }
-
-func (l *listener) With(fields []zapcore.Field) zapcore.Core {
-	return &listener{l.said, l.link, append(l.with[:len(l.with):len(l.with)], fields...)}
+// logRecorder aggregates the logs of all agents.
+type logRecorder struct {
+	mu       sync.Mutex
+	counts   map[string]int // by message
+	warnings []string
 }
 
-func (l *listener) Check(e zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if l.Enabled(e.Level) {
-		return checked.AddCore(e, l)
+// recordingCore is the zapcore.Core of one agent. It discards entries once the agent has been killed.
+type recordingCore struct {
+	recorder *logRecorder
+	conn     *apiConnection
+	fields   []zapcore.Field
+}
+
+func (c *recordingCore) Enabled(level zapcore.Level) bool { return level >= zapcore.InfoLevel }
+func (c *recordingCore) Sync() error                      { return nil }
+
+func (c *recordingCore) With(fields []zapcore.Field) zapcore.Core {
+	return &recordingCore{recorder: c.recorder, conn: c.conn, fields: slices.Concat(c.fields, fields)}
+}
+
+func (c *recordingCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	if c.Enabled(entry.Level) {
+		return checked.AddCore(entry, c)
 	}
 	return checked
 }
 
-func (l *listener) Write(e zapcore.Entry, fields []zapcore.Field) error {
-	if l.link.isCut() {
+func (c *recordingCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
+	if c.conn.isClosed() {
 		return nil
 	}
-	l.said.mu.Lock()
-	defer l.said.mu.Unlock()
-	if l.said.counts == nil {
-		l.said.counts = make(map[string]int)
+	r := c.recorder
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.counts == nil {
+		r.counts = make(map[string]int)
 	}
-	l.said.counts[e.Message]++
-	if e.Level < zapcore.WarnLevel {
+	r.counts[entry.Message]++
+	if entry.Level < zapcore.WarnLevel {
 		return nil
 	}
 	encoder := zapcore.NewMapObjectEncoder()
-	for _, f := range append(l.with[:len(l.with):len(l.with)], fields...) {
-		f.AddTo(encoder)
+	for _, field := range slices.Concat(c.fields, fields) {
+		field.AddTo(encoder)
 	}
-	l.said.warnings = append(l.said.warnings, fmt.Sprint(e.Message, " ", encoder.Fields))
-	if len(l.said.warnings) > maxWarnings {
-		l.said.warnings = slices.Delete(l.said.warnings, 0, 1)
+	r.warnings = append(r.warnings, fmt.Sprint(entry.Message, " ", encoder.Fields))
+	if len(r.warnings) > maxWarnings {
+		r.warnings = slices.Delete(r.warnings, 0, 1)
 	}
 	return nil
 }

@@ -13,34 +13,35 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// An Action is what happens to nodes, their agents or the network between them.
+// Action is the type of an Event.
 type Action string
 
-// The actions. Start, Stop, Kill and Delete happen to each of an event's nodes, evenly spread over its time; the others
-// to all at once.
+// Configure applies to all agents at once. The other actions apply to each node of an Event.
 const (
 	Start     Action = "start agents"
 	Stop      Action = "stop agents with SIGTERM"
 	Kill      Action = "kill agents"
 	Delete    Action = "delete Nodes"
-	Configure Action = "new configuration"
-	Split     Action = "split these from all others"
-	Heal      Action = "heal the split"
+	Configure Action = "change the configuration"
 )
 
-// An Event is a line of a script.
+// Event is an entry of a script.
 type Event struct {
-	At     time.Duration // since the script's begin
-	Over   time.Duration // from the first node's turn to the last one's
-	Do     Action
+	Action Action
+	// At is the start time, relative to the start of the script.
+	At time.Duration
+	// Spread is the time between the first and the last of the Nodes, which are evenly spaced.
+	Spread time.Duration
 	Nodes  []string
-	Config string // for Configure; see Options
+	// Config replaces Options.Config. Only Configure uses it.
+	Config string
 }
 
+// String describes the event, as in "0s to 1s: kill agents (20)".
 func (e Event) String() string {
-	text := fmt.Sprintf("%s: %s", e.At, e.Do)
-	if e.Over > 0 {
-		text = fmt.Sprintf("%s to %s: %s", e.At, e.At+e.Over, e.Do)
+	text := fmt.Sprintf("%s: %s", e.At, e.Action)
+	if e.Spread > 0 {
+		text = fmt.Sprintf("%s to %s: %s", e.At, e.At+e.Spread, e.Action)
 	}
 	if len(e.Nodes) > 0 {
 		text += fmt.Sprintf(" (%d)", len(e.Nodes))
@@ -48,79 +49,77 @@ func (e Event) String() string {
 	return text
 }
 
-// A turn is one thing that happens at one time.
-type turn struct {
-	at time.Duration
-	do func(context.Context) error
+// step is the part of an Event that happens at one time.
+type step struct {
+	event *Event
+	at    time.Duration
+	node  string // empty for Configure
 }
 
-// turns are what the event comes to.
-func (l *Fleet) turns(e Event) []turn {
-	each := func(do func(context.Context, string) error) []turn {
-		var all []turn
-		for i, node := range e.Nodes {
-			at := e.At + e.Over*time.Duration(i)/time.Duration(max(len(e.Nodes)-1, 1))
-			all = append(all, turn{at, func(ctx context.Context) error { return do(ctx, node) }})
-		}
-		return all
+// steps splits the event into one step per node, or a single step for Configure.
+func (e Event) steps() []step {
+	if e.Action == Configure {
+		return []step{{event: &e, at: e.At}}
 	}
-	once := func(do func() error) []turn {
-		return []turn{{e.At, func(context.Context) error { return do() }}}
+	var steps []step
+	for i, node := range e.Nodes {
+		offset := e.Spread * time.Duration(i) / time.Duration(max(len(e.Nodes)-1, 1))
+		steps = append(steps, step{event: &e, at: e.At + offset, node: node})
 	}
-	switch e.Do {
-	case Start:
-		return each(func(_ context.Context, node string) error { return l.start(node) })
-	case Stop:
-		return each(func(_ context.Context, node string) error { return l.stop(node) })
-	case Kill:
-		return each(func(_ context.Context, node string) error { return l.kill(node) })
-	case Delete:
-		return each(l.deleteNode)
-	case Configure:
-		return once(func() error { return l.configure(e.Config) })
-	case Split:
-		return once(func() error { l.options.Network.Partition(e.Nodes...); return nil })
-	case Heal:
-		return once(func() error { l.options.Network.Heal(); return nil })
-	}
-	return once(func() error { return fmt.Errorf("there is no action %q", e.Do) })
+	return steps
 }
 
-// Play plays a script to its last event, and returns what failed. Agents that were told to stop may still be at it.
-func (l *Fleet) Play(ctx context.Context, script ...Event) error {
-	var all []turn
-	for _, e := range script {
-		all = append(all, l.turns(e)...)
-		l.mu.Lock()
-		l.played = append(l.played, e)
-		l.mu.Unlock()
+// Play applies each event at its time, and returns the joined errors after the last one. It does not wait for agents
+// to become ready or to exit.
+func (f *Fleet) Play(ctx context.Context, script ...Event) error {
+	f.mu.Lock()
+	f.events = append(f.events, script...)
+	f.mu.Unlock()
+	var steps []step
+	for _, event := range script {
+		steps = append(steps, event.steps()...)
 	}
-	slices.SortStableFunc(all, func(a, b turn) int { return cmp.Compare(a.at, b.at) })
-	begun := time.Now()
-	var acting sync.WaitGroup
-	failures := make([]error, len(all))
-	defer acting.Wait()
-	for i, t := range all {
+	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.at, b.at) })
+
+	start := time.Now()
+	errs := make([]error, len(steps))
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for i, s := range steps {
 		select {
-		case <-time.After(time.Until(begun.Add(t.at))):
+		case <-time.After(time.Until(start.Add(s.at))):
 		case <-ctx.Done():
 			return ctx.Err()
 		}
-		acting.Go(func() { failures[i] = t.do(ctx) })
+		wg.Go(func() { errs[i] = f.runStep(ctx, s) })
 	}
-	acting.Wait()
-	return errors.Join(failures...)
+	wg.Wait()
+	return errors.Join(errs...)
 }
 
-// deleteNode deletes a Node that may be gone already.
-func (l *Fleet) deleteNode(ctx context.Context, node string) error {
-	atOnce := int64(0)
-	err := l.nodes.Delete(ctx, node, metav1.DeleteOptions{GracePeriodSeconds: &atOnce})
-	if err != nil && !apierrors.IsNotFound(err) {
-		return fmt.Errorf("delete node %s: %w", node, err)
+func (f *Fleet) runStep(ctx context.Context, s step) error {
+	switch s.event.Action {
+	case Start:
+		return f.startAgent(s.node)
+	case Stop:
+		return f.stopAgent(s.node)
+	case Kill:
+		return f.killAgent(s.node)
+	case Delete:
+		return f.deleteNode(ctx, s.node)
+	case Configure:
+		return f.writeConfig(s.event.Config)
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.service.setPhase(l.numbers[node], node, podDeleted)
+	return fmt.Errorf("unknown action %q", s.event.Action)
+}
+
+// deleteNode deletes a Node, if it exists, and removes its agent from the EndpointSlices.
+func (f *Fleet) deleteNode(ctx context.Context, node string) error {
+	if err := f.nodes.Delete(ctx, node, *metav1.NewDeleteOptions(0)); err != nil && !apierrors.IsNotFound(err) {
+		return fmt.Errorf("delete Node %s: %w", node, err)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.service.setPhase(f.numbers[node], node, podDeleted)
 	return nil
 }

@@ -19,16 +19,17 @@ type Stats struct {
 }
 
 // Stats returns the counts since the last ResetStats.
-func (l *Fleet) Stats() (stats Stats) {
-	l.stats.update(func(s *Stats) { stats = *s })
+func (f *Fleet) Stats() (stats Stats) {
+	f.stats.update(func(s *Stats) { stats = *s })
 	return stats
 }
 
 // ResetStats starts a new measurement. Open watches count toward its peak.
-func (l *Fleet) ResetStats() {
-	l.stats.update(func(s *Stats) { *s = Stats{OpenWatches: s.OpenWatches, PeakWatches: s.OpenWatches} })
+func (f *Fleet) ResetStats() {
+	f.stats.update(func(s *Stats) { *s = Stats{OpenWatches: s.OpenWatches, PeakWatches: s.OpenWatches} })
 }
 
+// statsRecorder guards the Stats that all agents update.
 type statsRecorder struct {
 	mu    sync.Mutex
 	stats Stats
@@ -64,6 +65,7 @@ func (t *countingTransport) RoundTrip(req *http.Request) (*http.Response, error)
 	return resp, err
 }
 
+// watchBody is a response body that calls onClose when it is closed.
 type watchBody struct {
 	io.ReadCloser
 	onClose func()

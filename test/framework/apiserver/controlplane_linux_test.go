@@ -25,41 +25,41 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// These tests are about the program in test/tools/controlplane and about what becomes of it.
+// These tests cover the binary from test/tools/controlplane and its lifecycle.
 
-func mustProgram(t *testing.T) string {
+func requireBinary(t *testing.T) string {
 	t.Helper()
 	framework.SkipIfShort(t, "requires an API server")
-	path, err := program()
+	path, err := findBinary()
 	if err != nil {
 		t.Fatal(err)
 	}
 	return path
 }
 
-func TestProgramTellsWhatIsWrong(t *testing.T) {
+func TestControlPlaneReportsStartupErrors(t *testing.T) {
 	t.Parallel()
-	taken, err := net.Listen("tcp4", "127.0.0.1:0")
+	listener, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() { taken.Close() }) // not defer: the subtests run when this function has returned
-	_, port, _ := net.SplitHostPort(taken.Addr().String())
+	t.Cleanup(func() { listener.Close() }) // not deferred, because the parallel subtests run after this function returns
+	_, port, _ := net.SplitHostPort(listener.Addr().String())
 	shared := Shared(t)
 
-	for name, c := range map[string]struct {
+	for name, tc := range map[string]struct {
 		args []string
-		log  string // part of a line before the last
-		want string // part of the last line
+		log  string // substring of the output
+		want string // substring of its last line
 	}{
 		"port in use": {[]string{"--port", port}, "", "127.0.0.1:" + port + ": bind: address already in use"},
 		"unknown flag": {[]string{"--", "--no-such-flag"}, "unknown flag: --no-such-flag",
 			"kube-apiserver exited unexpectedly"},
 		"bad value": {[]string{"--", "--authorization-mode=Nobody"}, `is not a valid mode`,
 			"kube-apiserver exited unexpectedly"},
-		"folder in use": {[]string{"--dir", filepath.Join(shared.dir, "data")}, "",
+		"directory in use": {[]string{"--dir", filepath.Join(shared.dir, "data")}, "",
 			"which another control plane may be using"},
-		"folder missing": {[]string{"--dir", ""}, "", "--dir and --kubeconfig are required"},
+		"directory missing": {[]string{"--dir", ""}, "", "--dir and --kubeconfig are required"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -67,59 +67,60 @@ func TestProgramTellsWhatIsWrong(t *testing.T) {
 			kubeconfig := filepath.Join(dir, "kubeconfig")
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 			defer cancel()
-			args := append([]string{"--dir", filepath.Join(dir, "data"), "--kubeconfig", kubeconfig}, c.args...)
-			out, err := exec.CommandContext(ctx, mustProgram(t), args...).CombinedOutput()
+			args := append([]string{"--dir", filepath.Join(dir, "data"), "--kubeconfig", kubeconfig}, tc.args...)
+			out, err := exec.CommandContext(ctx, requireBinary(t), args...).CombinedOutput()
 			lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 			last := lines[len(lines)-1]
 			if err == nil || err.Error() != "exit status 1" || !strings.HasPrefix(last, "controlplane: ") ||
-				!strings.Contains(last, c.want) {
-				t.Errorf("error %v, last line %q; want status 1 and %q", err, last, c.want)
+				!strings.Contains(last, tc.want) {
+				t.Errorf("got error %v and last line %q; want status 1 and %q", err, last, tc.want)
 			}
-			if !strings.Contains(string(out), c.log) {
-				t.Errorf("got log %q, want %q in it", out, c.log)
+			if !strings.Contains(string(out), tc.log) {
+				t.Errorf("got log %q, want %q in it", out, tc.log)
 			}
 			if _, err := os.Stat(kubeconfig); err == nil {
-				t.Error("it wrote a kubeconfig")
+				t.Error("a kubeconfig was written despite the error")
 			}
 		})
 	}
 }
 
-// An ordinary user runs it as well: this test's own, or nobody where the test is root.
-func TestProgramFromStartToEnd(t *testing.T) {
+// TestControlPlaneRunsUnprivileged covers startup, readiness and shutdown. If the test runs as root, the control plane
+// runs as the user "nobody".
+func TestControlPlaneRunsUnprivileged(t *testing.T) {
 	t.Parallel()
-	dir := folderForNobody(t)
-	for _, name := range []string{"controlplane", "etcd", "kube-apiserver"} { // the cache may be closed to others
-		copyFile(t, filepath.Join(filepath.Dir(mustProgram(t)), name), filepath.Join(dir, name))
+	dir := newUnprivilegedDir(t)
+	for _, name := range []string{"controlplane", "etcd", "kube-apiserver"} { // other users may not be able to read the cache
+		copyFile(t, filepath.Join(filepath.Dir(requireBinary(t)), name), filepath.Join(dir, name))
 	}
-	program := filepath.Join(dir, "controlplane")
+	binary := filepath.Join(dir, "controlplane")
 	kubeconfig := filepath.Join(dir, "kubeconfig")
 	if err := os.WriteFile(kubeconfig, []byte("stale"), 0o666); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(program, "--dir", filepath.Join(dir, "data"), "--kubeconfig", kubeconfig)
+	cmd := exec.Command(binary, "--dir", filepath.Join(dir, "data"), "--kubeconfig", kubeconfig)
 	cmd.Env = []string{"HOME=" + dir, "PATH=" + os.Getenv("PATH")}
-	cmd.SysProcAttr = asNobody(childAttributes())
+	cmd.SysProcAttr = dropPrivileges(childSysProcAttr())
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
 	stdout, err := cmd.StdoutPipe()
 	if err != nil {
 		t.Fatal(err)
 	}
-	p := startTied(t, cmd)
+	exited := startCommand(t, cmd)
 
-	// The file of an earlier run goes first, and the new one is whole and valid as soon as it is there.
+	// The stale kubeconfig must be replaced, and the new one must be complete as soon as it appears.
 	var text []byte
 	Eventually(t, "the kubeconfig", func() error {
 		select {
-		case err := <-p:
-			t.Fatalf("it ended: %v; log:\n%s", err, stderr.String())
+		case err := <-exited:
+			t.Fatalf("the control plane exited: %v; log:\n%s", err, stderr.String())
 		default:
 		}
 		var err error
 		text, err = os.ReadFile(kubeconfig)
 		if string(text) == "stale" {
-			return errors.New("still the one of an earlier run")
+			return errors.New("the file is still stale")
 		}
 		return err
 	})
@@ -131,40 +132,40 @@ func TestProgramFromStartToEnd(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A watch must not hold up the end.
+	// A watch must not delay the shutdown.
 	watch, err := client.Resource(Nodes).Watch(t.Context(), metav1.ListOptions{})
 	if err != nil {
-		t.Fatalf("the server is not ready when the kubeconfig is there: %v", err)
+		t.Fatalf("the kubeconfig was written before the server was ready: %v", err)
 	}
 	defer watch.Stop()
 	line, err := bufio.NewReader(stdout).ReadString('\n')
 	if want := fmt.Sprintf("ready: %s %s\n", config.Host, kubeconfig); err != nil || line != want {
-		t.Errorf("standard output %q, error %v; want %q", line, err, want)
+		t.Errorf("got stdout %q, error %v; want %q", line, err, want)
 	}
 
-	begin := time.Now()
+	start := time.Now()
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	err = <-p
+	err = <-exited
 	if err != nil {
-		t.Errorf("ended with %v; log:\n%s", err, stderr.String())
+		t.Errorf("exited with %v; log:\n%s", err, stderr.String())
 	}
-	// 2 s on an idle machine; a minute is what it takes when it waits for the watch.
-	if took := time.Since(begin); took > 30*time.Second {
-		t.Errorf("the end took %s", took)
+	// Shutdown takes 2 s on an idle machine, and a minute if the server waits for the watch.
+	if elapsed := time.Since(start); elapsed > 30*time.Second {
+		t.Errorf("shutdown took %s", elapsed)
 	}
 }
 
-// startTied starts cmd on a thread that lasts as long as it does, as startProcess does, and gives what Wait returns.
-func startTied(t *testing.T, cmd *exec.Cmd) <-chan error {
+// startCommand starts cmd as startProcess does, and returns a channel with the result of Wait.
+func startCommand(t *testing.T, cmd *exec.Cmd) <-chan error {
 	t.Helper()
-	started, ended := make(chan error), make(chan error, 1)
-	go waitOnOneThread(cmd, started, ended)
+	started, exited := make(chan error), make(chan error, 1)
+	go runOnLockedThread(cmd, started, exited)
 	if err := <-started; err != nil {
 		t.Fatal(err)
 	}
-	return ended
+	return exited
 }
 
 func copyFile(t *testing.T, from, to string) {
@@ -176,25 +177,25 @@ func copyFile(t *testing.T, from, to string) {
 	writeExecutable(t, to, data)
 }
 
-func TestProgramEndsCleanlyWhileItStarts(t *testing.T) {
+func TestControlPlaneStopsCleanlyDuringStartup(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	cmd := exec.Command(mustProgram(t), "--dir", filepath.Join(dir, "data"), "--kubeconfig",
+	cmd := exec.Command(requireBinary(t), "--dir", filepath.Join(dir, "data"), "--kubeconfig",
 		filepath.Join(dir, "kubeconfig"))
-	cmd.SysProcAttr = childAttributes()
+	cmd.SysProcAttr = childSysProcAttr()
 	var stderr bytes.Buffer
 	cmd.Stderr = &stderr
-	ended := startTied(t, cmd)
-	// kube-apiserver makes its certificate when it begins to start.
-	Eventually(t, "the start", func() error {
+	exited := startCommand(t, cmd)
+	// kube-apiserver generates its certificate early during startup.
+	Eventually(t, "startup to begin", func() error {
 		_, err := os.Stat(filepath.Join(dir, "data", "certs", "apiserver.key"))
 		return err
 	})
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
-	if err := <-ended; err != nil {
-		t.Errorf("ended with %v; log:\n%s", err, stderr.String())
+	if err := <-exited; err != nil {
+		t.Errorf("exited with %v; log:\n%s", err, stderr.String())
 	}
 }
 
@@ -208,7 +209,7 @@ func TestStopAndRestart(t *testing.T) {
 	s.Stop(t)
 	if _, err := s.Dynamic().Resource(Nodes).Get(t.Context(), "n", metav1.GetOptions{}); !errors.Is(err,
 		syscall.ECONNREFUSED) {
-		t.Errorf("while stopped: error %v, want connection refused", err)
+		t.Errorf("while stopped: got error %v, want connection refused", err)
 	}
 	s.Restart(t)
 	if after := s.Config(); after.Host != before.Host || after.BearerToken != before.BearerToken ||
@@ -224,41 +225,42 @@ func TestStopAndRestart(t *testing.T) {
 		t.Fatal(err)
 	}
 	if node.GetUID() != uid {
-		t.Errorf("UID %s, want %s", node.GetUID(), uid)
+		t.Errorf("got UID %s, want %s", node.GetUID(), uid)
 	}
-	if flags := commandLine(t, s.PID()); !strings.Contains(flags, "--event-ttl=2h") {
+	if flags := readCommandLine(t, s.PID()); !strings.Contains(flags, "--event-ttl=2h") {
 		t.Errorf("restarted as %q, without its flags", flags)
 	}
 }
 
-// crashEnv makes TestMain's process one that TestServerDiesWithItsTests watches.
+// crashEnv selects how TestCrashHelper ends: "panic", "fail" or "hang".
 const crashEnv = "UNSTALE_TEST_CRASH"
 
-func TestCrash(t *testing.T) {
-	how := os.Getenv(crashEnv)
-	if how == "" {
-		return // only of use to TestServerDiesWithItsTests
+// TestCrashHelper is the child process of TestServerExitsWithTestProcess. Without crashEnv, it does nothing.
+func TestCrashHelper(t *testing.T) {
+	mode := os.Getenv(crashEnv)
+	if mode == "" {
+		return
 	}
 	s := Shared(t)
 	fmt.Printf("control plane %d in %s\n", s.PID(), s.dir)
-	switch how {
+	switch mode {
 	case "panic":
-		panic("on purpose")
+		panic("simulated failure")
 	case "fail":
-		t.Error("on purpose")
+		t.Error("simulated failure")
 	case "hang":
-		<-t.Context().Done() // until somebody kills this process
+		<-t.Context().Done() // until the parent kills this process
 	}
 }
 
-func TestServerDiesWithItsTests(t *testing.T) {
+func TestServerExitsWithTestProcess(t *testing.T) {
 	framework.SkipIfShort(t, "requires an API server")
 	t.Parallel()
-	var left string
-	temp := t.TempDir() // a folder of its own, or other tests that run now would remove what crashes leave
-	for _, how := range []string{"panic", "hang", "fail"} {
-		cmd := exec.Command(os.Args[0], "-test.run=^TestCrash$")
-		cmd.Env = append(os.Environ(), crashEnv+"="+how, "TMPDIR="+temp)
+	var previousDir string
+	temp := t.TempDir() // otherwise concurrent tests would remove the leaked directories
+	for _, mode := range []string{"panic", "hang", "fail"} {
+		cmd := exec.Command(os.Args[0], "-test.run=^TestCrashHelper$")
+		cmd.Env = append(os.Environ(), crashEnv+"="+mode, "TMPDIR="+temp)
 		stdout, err := cmd.StdoutPipe()
 		if err != nil {
 			t.Fatal(err)
@@ -271,40 +273,40 @@ func TestServerDiesWithItsTests(t *testing.T) {
 		lines := bufio.NewReader(stdout)
 		line, err := lines.ReadString('\n')
 		if _, scanErr := fmt.Sscanf(line, "control plane %d in %s\n", &pid, &dir); scanErr != nil {
-			t.Fatalf("%s: line %q, error %v", how, line, err)
+			t.Fatalf("%s: got line %q, error %v", mode, line, err)
 		}
-		if how == "hang" {
+		if mode == "hang" {
 			cmd.Process.Kill()
 		}
 		io.Copy(io.Discard, lines)
 		if err := cmd.Wait(); err == nil {
-			t.Errorf("%s: the tests passed", how)
+			t.Errorf("%s: the child test unexpectedly passed", mode)
 		}
-		Eventually(t, how+": the end of the control plane", func() error {
-			if alive(pid) {
+		Eventually(t, mode+": the control plane to exit", func() error {
+			if isRunning(pid) {
 				return errors.New("still running")
 			}
 			return nil
 		})
-		if left != "" {
-			if _, err := os.Stat(left); err == nil {
-				t.Errorf("%s: %s of the crash before is still there", how, left)
+		if previousDir != "" {
+			if _, err := os.Stat(previousDir); err == nil {
+				t.Errorf("%s: the directory %s of the previous crash was not removed", mode, previousDir)
 			}
 		}
-		left = dir
+		previousDir = dir
 	}
-	if _, err := os.Stat(left); err == nil {
-		t.Errorf("%s of tests that failed is still there", left)
+	if _, err := os.Stat(previousDir); err == nil {
+		t.Errorf("the directory %s of a failed test was not removed", previousDir)
 	}
 }
 
-func alive(pid int) bool {
+func isRunning(pid int) bool {
 	// A zombie has an empty command line.
 	line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
 	return err == nil && len(line) > 0
 }
 
-func commandLine(t *testing.T, pid int) string {
+func readCommandLine(t *testing.T, pid int) string {
 	t.Helper()
 	line, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
 	if err != nil {
@@ -313,7 +315,8 @@ func commandLine(t *testing.T, pid int) string {
 	return string(bytes.ReplaceAll(line, []byte{0}, []byte(" ")))
 }
 
-func folderForNobody(t *testing.T) string {
+// newUnprivilegedDir returns a temporary directory that a process with dropPrivileges can write to.
+func newUnprivilegedDir(t *testing.T) string {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "unstale-test-")
 	if err != nil {
@@ -321,59 +324,60 @@ func folderForNobody(t *testing.T) string {
 	}
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	if os.Getuid() == 0 {
-		if err := os.Chown(dir, nobody, nobody); err != nil {
+		if err := os.Chown(dir, nobodyID, nobodyID); err != nil {
 			t.Fatal(err)
 		}
 	}
 	return dir
 }
 
-const nobody = 65534
+const nobodyID = 65534
 
-func asNobody(attributes *syscall.SysProcAttr) *syscall.SysProcAttr {
+// dropPrivileges makes a child process run as the user "nobody" if the test runs as root.
+func dropPrivileges(attributes *syscall.SysProcAttr) *syscall.SysProcAttr {
 	if os.Getuid() == 0 {
-		attributes.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
+		attributes.Credential = &syscall.Credential{Uid: nobodyID, Gid: nobodyID}
 	}
 	return attributes
 }
 
-// A recorder keeps the message of Fatal and ends the goroutine, as the real one does.
-type recorder struct {
+// fatalRecorder records the message of Fatal instead of failing the test. Like testing.T, it exits the goroutine.
+type fatalRecorder struct {
 	testing.TB
 	message string
 }
 
-func (r *recorder) Fatal(args ...any) {
+func (r *fatalRecorder) Fatal(args ...any) {
 	r.message = fmt.Sprint(args...)
 	runtime.Goexit()
 }
 
-func TestSharedServerMayNotBeStopped(t *testing.T) {
+func TestSharedServerCannotBeStopped(t *testing.T) {
 	t.Parallel()
 	s := Shared(t)
 	for name, f := range map[string]func(testing.TB){"Stop": s.Stop, "Restart": s.Restart} {
-		r := &recorder{TB: t}
-		ended := make(chan struct{})
+		r := &fatalRecorder{TB: t}
+		exited := make(chan struct{})
 		go func() {
-			defer close(ended)
+			defer close(exited)
 			f(r)
 		}()
-		<-ended
-		if !strings.Contains(r.message, "this one is shared") {
-			t.Errorf("%s: %q, want a refusal", name, r.message)
+		<-exited
+		if !strings.Contains(r.message, "the shared server") {
+			t.Errorf("%s: got message %q, want one about the shared server", name, r.message)
 		}
 	}
 }
 
-func TestMissingProgram(t *testing.T) {
+func TestMissingBinary(t *testing.T) {
 	framework.SkipIfShort(t, "runs a shell script")
-	t.Setenv(programEnv, "")
+	t.Setenv(binaryEnv, "")
 	t.Setenv("UNSTALE_CACHE", t.TempDir())
 	if _, err := Launch(); err == nil || !strings.Contains(err.Error(), "build it first with `make controlplane`") {
-		t.Errorf("error %v, want one that tells how to build it", err)
+		t.Errorf("got error %v, want one with build instructions", err)
 	}
-	t.Setenv(programEnv, "/no/such/program")
-	if _, err := Launch(); err == nil || !strings.Contains(err.Error(), programEnv) {
-		t.Errorf("error %v, want one that names %s", err, programEnv)
+	t.Setenv(binaryEnv, "/no/such/binary")
+	if _, err := Launch(); err == nil || !strings.Contains(err.Error(), binaryEnv) {
+		t.Errorf("got error %v, want one that names %s", err, binaryEnv)
 	}
 }

@@ -30,46 +30,41 @@ var NodeResourceTopologyCRD string
 
 // Resources that tests use.
 var (
-	Nodes      = schema.GroupVersionResource{Version: "v1", Resource: "nodes"}
-	Namespaces = schema.GroupVersionResource{Version: "v1", Resource: "namespaces"}
-	Pods       = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
-	CRDs       = schema.GroupVersionResource{Group: "apiextensions.k8s.io", Version: "v1",
-		Resource: "customresourcedefinitions"}
-	TopologyAwarePolicies = schema.GroupVersionResource{Group: "config.nri", Version: "v1alpha1",
-		Resource: "topologyawarepolicies"}
-	NodeFeatures = schema.GroupVersionResource{Group: "nfd.k8s-sigs.io", Version: "v1alpha1",
-		Resource: "nodefeatures"}
-	NodeResourceTopologies = schema.GroupVersionResource{Group: "topology.node.k8s.io", Version: "v1alpha2",
-		Resource: "noderesourcetopologies"}
-	NodeFeatureGroups = schema.GroupVersionResource{Group: "nfd.k8s-sigs.io", Version: "v1alpha1",
-		Resource: "nodefeaturegroups"}
+	Nodes                  = schema.GroupVersionResource{Version: "v1", Resource: "nodes"}
+	Namespaces             = schema.GroupVersionResource{Version: "v1", Resource: "namespaces"}
+	Pods                   = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
+	CRDs                   = schema.GroupVersionResource{Group: "apiextensions.k8s.io", Version: "v1", Resource: "customresourcedefinitions"}
+	TopologyAwarePolicies  = schema.GroupVersionResource{Group: "config.nri", Version: "v1alpha1", Resource: "topologyawarepolicies"}
+	NodeFeatures           = schema.GroupVersionResource{Group: "nfd.k8s-sigs.io", Version: "v1alpha1", Resource: "nodefeatures"}
+	NodeResourceTopologies = schema.GroupVersionResource{Group: "topology.node.k8s.io", Version: "v1alpha2", Resource: "noderesourcetopologies"}
+	NodeFeatureGroups      = schema.GroupVersionResource{Group: "nfd.k8s-sigs.io", Version: "v1alpha1", Resource: "nodefeaturegroups"}
 )
 
-// A CRD describes a resource with a free-form spec and status, for tests that need a group of their own: one that is
-// installed late, deleted, whose version goes away, and so on. The zero values mean what is usual.
+// CRD describes a CustomResourceDefinition without a schema, for tests that need their own API group, for example to
+// delete the CRD or to stop serving a version.
 type CRD struct {
 	Group         string   // required
 	Plural        string   // default: widgets
 	Kind          string   // default: Widget
-	Versions      []string // served; the first is stored; default: v1
+	Versions      []string // served versions, of which the first is the storage version; default: v1
 	Unserved      []string // defined but no longer served
 	ClusterScoped bool
-	NoStatus      bool // without a status subresource
+	NoStatus      bool // omit the status subresource
 }
 
-// GVR is the resource in its first version.
+// GVR returns the resource in its storage version.
 func (c CRD) GVR() schema.GroupVersionResource {
 	c.setDefaults()
 	return schema.GroupVersionResource{Group: c.Group, Version: c.Versions[0], Resource: c.Plural}
 }
 
-// Name is the definition's own name.
+// Name returns the name of the CustomResourceDefinition object.
 func (c CRD) Name() string {
 	c.setDefaults()
 	return c.Plural + "." + c.Group
 }
 
-// YAML is the definition for Install.
+// YAML returns the manifest, for Server.Install.
 func (c CRD) YAML() string {
 	c.setDefaults()
 	scope := "Namespaced"

@@ -4,8 +4,8 @@ package apiserver
 
 import "os"
 
-// newFolder makes a folder for one server's data. The function that it returns removes the folder.
-func newFolder() (string, func() error, error) {
+// newDataDir creates a directory for a server's data, and returns a function that removes it.
+func newDataDir() (string, func() error, error) {
 	dir, err := os.MkdirTemp("", "unstale-apiserver-")
 	return dir, func() error { return os.RemoveAll(dir) }, err
 }

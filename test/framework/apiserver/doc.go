@@ -1,7 +1,8 @@
-// Package apiserver gives tests a real kube-apiserver with a real etcd behind it: the program in test/tools/controlplane,
-// which `make controlplane` builds. Tests that use it are skipped by go test -short. Otherwise they fail if it is missing.
+// Package apiserver runs a real kube-apiserver and etcd for tests. It uses the binary from test/tools/controlplane,
+// which `make controlplane` builds. Tests that need it are skipped by go test -short, and otherwise fail if the binary
+// is missing.
 //
-// A package starts at most one server for all its tests, on first use, and ends it in TestMain:
+// The tests of a package share one server, which starts on first use and is stopped by TestMain:
 //
 //	func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 //
@@ -12,13 +13,13 @@
 //		...
 //	}
 //
-// What tests share they must not fight over: Namespace and Unique give each test names of its own, and Nodes made with
-// CreateNodes are deleted when the test ends. A test that needs a server to itself (because it stops it, lists all
-// Nodes, or needs other flags) calls Start.
+// Use Server.Namespace and Unique to avoid name collisions between tests. A test that stops the server, lists all Nodes
+// or needs other flags gets its own server from Start.
 //
-// No controller manager runs. So nothing collects garbage, finishes the deletion of a namespace, or binds a pod:
-// CreatePod binds it, SetStatus plays the kubelet.
+// There is no controller manager, scheduler or kubelet, so objects are not garbage collected and namespaces never
+// finish terminating. Server.CreatePod binds pods directly, and Server.SetStatus stands in for the kubelet.
 //
-// A Proxy stands between a client and the server, counts and remembers every request, and fails those that a test
-// chooses: see SetFault.
+// A Proxy between a client and the server records every request and can inject faults.
+//
+// Functions that take a testing.TB fail the test on any error that they do not return.
 package apiserver

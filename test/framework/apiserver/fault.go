@@ -10,34 +10,35 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// A Fault is what happens to one request. The steps are taken in the order of the fields; an empty Fault does nothing.
+// Fault describes how a Proxy interferes with one request. The fields take effect in order. The zero value does
+// nothing.
 type Fault struct {
-	// Before runs before the request goes on, for what another client does between a look and a write.
+	// Before is called before the request is forwarded. Use it to simulate a concurrent write by another client.
 	Before func(*http.Request)
-	// Hang gives no answer until the client gives up. The server never sees the request.
+	// Hang blocks until the client cancels the request. The request is not forwarded.
 	Hang bool
-	// Drop cuts the connection. The server never sees the request.
+	// Drop closes the connection. The request is not forwarded.
 	Drop bool
-	// Status, when it is not 0, is answered with Header and Body. The server never sees the request.
+	// Status, if nonzero, is returned with Header and Body. The request is not forwarded.
 	Status int
 	Header http.Header
 	Body   string
-	// After runs when the server has begun to answer and before the client hears of it. One that waits for the
-	// request's context to end makes the client give up on a write that was done.
+	// After is called when the server's response headers arrive, before the client receives them. If it blocks until the
+	// request's context is done, the client times out although the server has processed the request.
 	After func(r *http.Request, status int)
-	// DropResponse cuts the connection when the server has answered: the client cannot know whether its write was done.
+	// DropResponse closes the connection after the server has responded, so the client cannot know the result.
 	DropResponse bool
-	// Truncate cuts the connection in the middle of the answer, TruncateAfter bytes after the start of its body.
+	// Truncate closes the connection after TruncateAfter bytes of the response body.
 	Truncate      bool
 	TruncateAfter int64
 }
 
-// A FaultFunc chooses a request's fault; nil means none. The proxy calls it for one request at a time, so it may count
-// without a lock, and must not wait for another request: a Fault's Before may. It must leave the request's body alone;
-// the body is in the Request that the proxy keeps.
+// FaultFunc returns the fault for a request, or nil for none. A Proxy serializes the calls, so the function needs no
+// lock for its own state, but must not wait for another request; use Fault.Before for that. The request body has
+// already been consumed, and is available from Proxy.Requests.
 type FaultFunc func(*http.Request) *Fault
 
-// On gives the fault to requests of a class, such as "PATCH nodes/status"; see Class.
+// On applies f to all requests of a class, such as "PATCH nodes/status". See Class.
 func On(class string, f *Fault) FaultFunc {
 	return func(r *http.Request) *Fault {
 		if Class(r) == class {
@@ -47,14 +48,14 @@ func On(class string, f *Fault) FaultFunc {
 	}
 }
 
-// OnEach gives the fault to every request.
+// OnEach applies f to every request.
 func OnEach(f *Fault) FaultFunc { return func(*http.Request) *Fault { return f } }
 
-// Times lets no more than n requests have a fault.
-func (choose FaultFunc) Times(n int) FaultFunc {
+// Times limits fn to its first n faults.
+func (fn FaultFunc) Times(n int) FaultFunc {
 	var used atomic.Int64
 	return func(r *http.Request) *Fault {
-		f := choose(r)
+		f := fn(r)
 		if f == nil || used.Add(1) > int64(n) {
 			return nil
 		}
@@ -62,31 +63,32 @@ func (choose FaultFunc) Times(n int) FaultFunc {
 	}
 }
 
-// StatusFault answers as an API server refuses: with a Status object.
+// StatusFault responds with a Status object, as the API server does for an error.
 func StatusFault(code int, reason metav1.StatusReason, message string) *Fault {
-	return refuse(code, reason, message, nil)
+	return newStatusFault(code, reason, message, nil)
 }
 
-func refuse(code int, reason metav1.StatusReason, message string, details *metav1.StatusDetails) *Fault {
+func newStatusFault(code int, reason metav1.StatusReason, message string, details *metav1.StatusDetails) *Fault {
 	body, err := json.Marshal(metav1.Status{
 		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Status"},
 		Status:   metav1.StatusFailure, Code: int32(code), Reason: reason, Message: message, Details: details,
 	})
 	if err != nil {
-		panic(err) // a fixed type of strings and numbers
+		panic(err) // a Status can always be encoded
 	}
 	return &Fault{Status: code, Header: http.Header{"Content-Type": {"application/json"}}, Body: string(body)}
 }
 
-// RetryAfterFault is a refusal that tells the client to come back after so many seconds: in the Status, as an API server
-// does, and in the header.
+// RetryAfterFault is like StatusFault, but asks the client to retry after the given number of seconds, in both the
+// Status and the Retry-After header.
 func RetryAfterFault(code int, reason metav1.StatusReason, message string, seconds int32) *Fault {
-	f := refuse(code, reason, message, &metav1.StatusDetails{RetryAfterSeconds: seconds})
+	f := newStatusFault(code, reason, message, &metav1.StatusDetails{RetryAfterSeconds: seconds})
 	f.Header.Set("Retry-After", strconv.Itoa(int(seconds)))
 	return f
 }
 
-// The 404s of something that is not an API server: what a misdirected proxy or an ingress without a backend answers.
+// PlainNotFound and HTMLNotFound are 404 responses that do not come from an API server, but for example from a
+// misconfigured proxy or an ingress without a backend.
 var (
 	PlainNotFound = &Fault{
 		Status: http.StatusNotFound,
@@ -95,14 +97,13 @@ var (
 	HTMLNotFound = &Fault{
 		Status: http.StatusNotFound,
 		Header: http.Header{"Content-Type": {"text/html"}},
-		Body: "<html><head><title>404 Not Found</title></head><body><center><h1>404 Not " +
-			"Found</h1></center></body></html>\n",
+		Body:   "<html><head><title>404 Not Found</title></head><body><center><h1>404 Not Found</h1></center></body></html>\n",
 	}
 )
 
-// Class names what a request does: the Kubernetes verb in capitals, then the resource with its group and subresource,
-// as in "LIST nodes", "WATCH pods", "PATCH topologyawarepolicies.config.nri/status". Other paths keep their method:
-// "GET /version".
+// Class returns the uppercase Kubernetes verb of a request, followed by its resource, group and subresource, as in
+// "LIST nodes" or "PATCH topologyawarepolicies.config.nri/status". For a non-resource request, it returns the HTTP
+// method and the path, as in "GET /version".
 func Class(r *http.Request) string {
 	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
 	var group string
@@ -114,7 +115,7 @@ func Class(r *http.Request) string {
 	default:
 		return r.Method + " " + r.URL.Path
 	}
-	// namespaces/NS/pods/NAME is about pods, namespaces/NS and namespaces/NS/status are about the namespace.
+	// Strip the prefix of namespaced resources, but not the subresources of the Namespace itself.
 	if parts[0] == "namespaces" && len(parts) > 2 && parts[2] != "status" && parts[2] != "finalize" {
 		parts = parts[2:]
 	}

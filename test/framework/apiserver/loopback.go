@@ -8,30 +8,29 @@ import (
 	"sync/atomic"
 )
 
-// networks are the /16 networks of 127.0.0.0/8 from which addresses are given out, one for each process.
-const networks = 250
+// loopbackSubnets is the number of /16 subnets of 127.0.0.0/8 that test processes can reserve.
+const loopbackSubnets = 250
 
-var addresses atomic.Int32
-
-// A network is one that is this process's as long as it listens there.
-type network struct {
-	number int
-	claim  net.Listener
+// subnetReservation reserves 127.<number>.0.0/16 for this process by listening on a fixed port in it.
+type subnetReservation struct {
+	number   int
+	listener net.Listener // kept reachable, so that the garbage collector does not close it
 }
 
-var ownNetwork = sync.OnceValue(func() network {
-	for n := range networks {
-		number := 1 + (os.Getpid()+n)%networks
-		if claim, err := net.Listen("tcp", fmt.Sprintf("127.%d.0.1:7947", number)); err == nil {
-			return network{number, claim}
+var allocatedIPs atomic.Int32
+
+var reserveSubnet = sync.OnceValue(func() subnetReservation {
+	for i := range loopbackSubnets {
+		number := 1 + (os.Getpid()+i)%loopbackSubnets
+		if listener, err := net.Listen("tcp", fmt.Sprintf("127.%d.0.1:7947", number)); err == nil {
+			return subnetReservation{number: number, listener: listener}
 		}
 	}
-	panic("each network of 127.0.0.0/8 is in use by another test")
+	panic("all loopback subnets are reserved by other test processes")
 })
 
-// LoopbackIP is an address of this machine, in 127.0.0.0/8, that no other call gets, in this process or in another one
-// that runs at the same time.
+// LoopbackIP returns an IP in 127.0.0.0/8 that is unique across all calls in all running test processes.
 func LoopbackIP() string {
-	n := addresses.Add(1)
-	return fmt.Sprintf("127.%d.%d.%d", ownNetwork().number, 1+n/250, 1+n%250)
+	n := allocatedIPs.Add(1)
+	return fmt.Sprintf("127.%d.%d.%d", reserveSubnet().number, 1+n/250, 1+n%250)
 }

@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -21,12 +20,13 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 	utilyaml "k8s.io/apimachinery/pkg/util/yaml"
 	"k8s.io/client-go/dynamic"
+	"k8s.io/client-go/util/workqueue"
 )
 
-var serial atomic.Int64
+var uniqueCounter atomic.Int64
 
-// Unique is base with a number that no other call in this process got. The result is a valid name of an object where
-// base is nearly one.
+// Unique returns an object name that is unique within this process. It converts base to a DNS label and appends a
+// number.
 func Unique(base string) string {
 	clean := strings.Map(func(r rune) rune {
 		if r >= 'a' && r <= 'z' || r >= '0' && r <= '9' {
@@ -35,11 +35,11 @@ func Unique(base string) string {
 		return '-'
 	}, strings.ToLower(base))
 	clean = strings.Trim(clean[:min(len(clean), 50)], "-")
-	return fmt.Sprintf("%s-%d", cmp.Or(clean, "x"), serial.Add(1))
+	return fmt.Sprintf("%s-%d", cmp.Or(clean, "x"), uniqueCounter.Add(1))
 }
 
-// Namespace makes a namespace for this test, with the service account that pods need, and returns its name. It stays
-// until the server ends: nothing here finishes the deletion of a namespace.
+// Namespace creates a unique namespace with a default ServiceAccount, which pods require, and returns its name. The
+// namespace is never deleted.
 func (s *Server) Namespace(t testing.TB) string {
 	t.Helper()
 	name := Unique(t.Name())
@@ -55,12 +55,12 @@ metadata: {name: default, namespace: %s}
 	return name
 }
 
-// Apply creates the objects in a YAML text, or makes them what it says, status included, and returns them as they are
-// then. Namespaced objects that name no namespace go to namespace.
-func (s *Server) Apply(t testing.TB, namespace, text string) []*unstructured.Unstructured {
+// Apply creates or updates the objects in a YAML manifest with server-side apply, replaces their status if they specify
+// one, and returns the results. namespace is the default for namespaced objects.
+func (s *Server) Apply(t testing.TB, namespace, manifest string) []*unstructured.Unstructured {
 	t.Helper()
 	var applied []*unstructured.Unstructured
-	for _, obj := range decodeYAML(t, text) {
+	for _, obj := range decodeYAML(t, manifest) {
 		out, err := s.apply(namespace, obj)
 		if err != nil {
 			t.Fatalf("apply %s %s: %v", obj.GetKind(), obj.GetName(), err)
@@ -70,11 +70,10 @@ func (s *Server) Apply(t testing.TB, namespace, text string) []*unstructured.Uns
 	return applied
 }
 
-// DryRun is what the server says to the objects in a YAML text, were they applied: nil, or why it refuses the first
-// that it would not take. It keeps none.
-func (s *Server) DryRun(t testing.TB, namespace, text string) error {
+// DryRun is like Apply, but persists nothing. It returns the error for the first object that the server rejects.
+func (s *Server) DryRun(t testing.TB, namespace, manifest string) error {
 	t.Helper()
-	for _, obj := range decodeYAML(t, text) {
+	for _, obj := range decodeYAML(t, manifest) {
 		if _, err := s.apply(namespace, obj, metav1.DryRunAll); err != nil {
 			return fmt.Errorf("%s %s: %w", obj.GetKind(), obj.GetName(), err)
 		}
@@ -82,10 +81,10 @@ func (s *Server) DryRun(t testing.TB, namespace, text string) error {
 	return nil
 }
 
-func decodeYAML(t testing.TB, text string) []*unstructured.Unstructured {
+func decodeYAML(t testing.TB, manifest string) []*unstructured.Unstructured {
 	t.Helper()
 	var objs []*unstructured.Unstructured
-	for decoder := utilyaml.NewYAMLOrJSONDecoder(strings.NewReader(text), 4096); ; {
+	for decoder := utilyaml.NewYAMLOrJSONDecoder(strings.NewReader(manifest), 4096); ; {
 		obj := &unstructured.Unstructured{}
 		err := decoder.Decode(&obj.Object)
 		if err == io.EOF {
@@ -100,23 +99,23 @@ func decodeYAML(t testing.TB, text string) []*unstructured.Unstructured {
 	}
 }
 
-func (s *Server) apply(namespace string, obj *unstructured.Unstructured, dryRun ...string) (*unstructured.Unstructured,
-	error) {
+// apply applies one object, and then its status if that is a subresource.
+func (s *Server) apply(namespace string, obj *unstructured.Unstructured, dryRun ...string) (*unstructured.Unstructured, error) {
 	gv, err := schema.ParseGroupVersion(obj.GetAPIVersion())
 	if err != nil {
 		return nil, err
 	}
-	served, err := s.served(gv)
+	resources, err := s.discoverResources(gv)
 	if err != nil {
 		return nil, err
 	}
-	i := slices.IndexFunc(served, func(r metav1.APIResource) bool {
+	i := slices.IndexFunc(resources, func(r metav1.APIResource) bool {
 		return r.Kind == obj.GetKind() && !strings.Contains(r.Name, "/")
 	})
 	if i < 0 {
-		return nil, fmt.Errorf("%s serves no such kind", gv)
+		return nil, fmt.Errorf("%s does not serve kind %s", gv, obj.GetKind())
 	}
-	resource := served[i]
+	resource := resources[i]
 	if resource.Namespaced && obj.GetNamespace() == "" {
 		obj.SetNamespace(namespace)
 	}
@@ -126,7 +125,7 @@ func (s *Server) apply(namespace string, obj *unstructured.Unstructured, dryRun 
 	if err != nil || len(dryRun) > 0 {
 		return out, err
 	}
-	hasStatus := slices.ContainsFunc(served, func(r metav1.APIResource) bool {
+	hasStatus := slices.ContainsFunc(resources, func(r metav1.APIResource) bool {
 		return r.Name == resource.Name+"/status"
 	})
 	if status, ok := obj.Object["status"]; ok && hasStatus {
@@ -135,8 +134,8 @@ func (s *Server) apply(namespace string, obj *unstructured.Unstructured, dryRun 
 	return out, nil
 }
 
-// served lists the resources of a group and version.
-func (s *Server) served(gv schema.GroupVersion) ([]metav1.APIResource, error) {
+// discoverResources returns the resources that the server serves in a group version.
+func (s *Server) discoverResources(gv schema.GroupVersion) ([]metav1.APIResource, error) {
 	path := "/apis/" + gv.String()
 	if gv.Group == "" {
 		path = "/api/" + gv.Version
@@ -155,7 +154,7 @@ func (s *Server) served(gv schema.GroupVersion) ([]metav1.APIResource, error) {
 	return list.APIResources, nil
 }
 
-// get asks for a path as it is.
+// get sends a GET request for a raw path.
 func (s *Server) get(path string) (status int, body []byte, err error) {
 	req, err := http.NewRequest(http.MethodGet, s.config.Host+path, nil)
 	if err != nil {
@@ -170,7 +169,8 @@ func (s *Server) get(path string) (status int, body []byte, err error) {
 	return resp.StatusCode, body, err
 }
 
-// GetJSON is what the server answers at a path such as /apis/config.nri/v1alpha1/topologyawarepolicies.
+// GetJSON returns the response body for a path such as /apis/config.nri/v1alpha1/topologyawarepolicies. Any status
+// other than 200 fails the test.
 func (s *Server) GetJSON(t testing.TB, path string) []byte {
 	t.Helper()
 	status, body, err := s.get(path)
@@ -183,7 +183,7 @@ func (s *Server) GetJSON(t testing.TB, path string) []byte {
 	return body
 }
 
-// resource is a client for a resource; an empty namespace means a cluster-scoped one, or all namespaces.
+// resource returns a client for a resource. An empty namespace means cluster scope, or all namespaces.
 func (s *Server) resource(gvr schema.GroupVersionResource, namespace string) dynamic.ResourceInterface {
 	if namespace == "" {
 		return s.dynamic.Resource(gvr)
@@ -191,7 +191,7 @@ func (s *Server) resource(gvr schema.GroupVersionResource, namespace string) dyn
 	return s.dynamic.Resource(gvr).Namespace(namespace)
 }
 
-// Get reads an object.
+// Get returns an object, which must exist.
 func (s *Server) Get(t testing.TB, gvr schema.GroupVersionResource, namespace, name string) *unstructured.Unstructured {
 	t.Helper()
 	obj, err := s.resource(gvr, namespace).Get(context.Background(), name, metav1.GetOptions{})
@@ -201,7 +201,7 @@ func (s *Server) Get(t testing.TB, gvr schema.GroupVersionResource, namespace, n
 	return obj
 }
 
-// Exists reports whether the object is there.
+// Exists reports whether an object exists.
 func (s *Server) Exists(t testing.TB, gvr schema.GroupVersionResource, namespace, name string) bool {
 	t.Helper()
 	_, err := s.resource(gvr, namespace).Get(context.Background(), name, metav1.GetOptions{})
@@ -211,27 +211,25 @@ func (s *Server) Exists(t testing.TB, gvr schema.GroupVersionResource, namespace
 	return err == nil
 }
 
-// Delete deletes an object, at once and without grace, and waits until it is gone.
+// Delete deletes an object with a grace period of zero, and waits until it no longer exists.
 func (s *Server) Delete(t testing.TB, gvr schema.GroupVersionResource, namespace, name string) {
 	t.Helper()
 	if err := s.delete(gvr, namespace, name); err != nil {
 		t.Fatalf("delete %s %s/%s: %v", gvr.Resource, namespace, name, err)
 	}
-	Eventually(t, "the end of "+name, func() error {
+	Eventually(t, name+" to be deleted", func() error {
 		if s.Exists(t, gvr, namespace, name) {
-			return errors.New("still there")
+			return errors.New("it still exists")
 		}
 		return nil
 	})
 }
 
 func (s *Server) delete(gvr schema.GroupVersionResource, namespace, name string) error {
-	atOnce := int64(0)
-	return s.resource(gvr, namespace).Delete(context.Background(), name,
-		metav1.DeleteOptions{GracePeriodSeconds: &atOnce})
+	return s.resource(gvr, namespace).Delete(context.Background(), name, *metav1.NewDeleteOptions(0))
 }
 
-// SetStatus replaces the whole status of an object with status, which is what encoding/json makes of a JSON object.
+// SetStatus replaces the status of an object and returns the result. status must be encodable as JSON.
 func (s *Server) SetStatus(t testing.TB, gvr schema.GroupVersionResource, namespace, name string,
 	status map[string]any) *unstructured.Unstructured {
 	t.Helper()
@@ -242,9 +240,10 @@ func (s *Server) SetStatus(t testing.TB, gvr schema.GroupVersionResource, namesp
 	return out
 }
 
+// replaceStatus updates the status subresource, and retries on conflicts.
 func replaceStatus(client dynamic.ResourceInterface, name string, status any) (*unstructured.Unstructured, error) {
-	// JSON turns int into the int64 and float64 that the client's deep copies insist on.
-	text, err := json.Marshal(status)
+	// Round-trip through JSON, because unstructured objects allow only int64 and float64 as numbers.
+	statusJSON, err := json.Marshal(status)
 	if err != nil {
 		return nil, err
 	}
@@ -254,8 +253,8 @@ func replaceStatus(client dynamic.ResourceInterface, name string, status any) (*
 			return nil, err
 		}
 		holder := &unstructured.Unstructured{}
-		whole := fmt.Sprintf(`{"apiVersion":%q,"kind":%q,"status":%s}`, obj.GetAPIVersion(), obj.GetKind(), text)
-		if err := holder.UnmarshalJSON([]byte(whole)); err != nil {
+		object := fmt.Sprintf(`{"apiVersion":%q,"kind":%q,"status":%s}`, obj.GetAPIVersion(), obj.GetKind(), statusJSON)
+		if err := holder.UnmarshalJSON([]byte(object)); err != nil {
 			return nil, err
 		}
 		obj.Object["status"] = holder.Object["status"]
@@ -278,22 +277,22 @@ func (s *Server) PatchStatus(t testing.TB, gvr schema.GroupVersionResource, name
 	return out
 }
 
-// CreateNode makes a Node, which is deleted when the test ends.
+// CreateNode creates a Node, and deletes it when the test ends.
 func (s *Server) CreateNode(t testing.TB, name string, labels map[string]string) *unstructured.Unstructured {
 	t.Helper()
 	out, err := s.createNode(name, labels)
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.deleteNodesAtEnd(t, name)
+	s.deleteNodesOnCleanup(t, name)
 	return out
 }
 
-// CreateNodes makes plain Nodes, several at a time, which are deleted when the test ends.
+// CreateNodes creates Nodes without labels in parallel, and deletes them when the test ends.
 func (s *Server) CreateNodes(t testing.TB, names ...string) {
 	t.Helper()
-	s.deleteNodesAtEnd(t, names...)
-	err := inParallel(names, func(name string) error {
+	s.deleteNodesOnCleanup(t, names...)
+	err := forEachParallel(names, func(name string) error {
 		_, err := s.createNode(name, nil)
 		return err
 	})
@@ -313,9 +312,9 @@ func (s *Server) createNode(name string, labels map[string]string) (*unstructure
 	return out, nil
 }
 
-func (s *Server) deleteNodesAtEnd(t testing.TB, names ...string) {
+func (s *Server) deleteNodesOnCleanup(t testing.TB, names ...string) {
 	t.Cleanup(func() {
-		err := inParallel(names, func(name string) error {
+		err := forEachParallel(names, func(name string) error {
 			if err := s.delete(Nodes, "", name); err != nil && !apierrors.IsNotFound(err) {
 				return fmt.Errorf("delete node %s: %w", name, err)
 			}
@@ -327,34 +326,21 @@ func (s *Server) deleteNodesAtEnd(t testing.TB, names ...string) {
 	})
 }
 
-// inParallel calls f for each name and returns what failed when all calls have ended.
-func inParallel(names []string, f func(string) error) error {
-	next := make(chan string)
-	errs := make([]error, min(16, len(names)))
-	var wg sync.WaitGroup
-	for i := range errs {
-		wg.Go(func() {
-			for name := range next {
-				errs[i] = errors.Join(errs[i], f(name))
-			}
-		})
-	}
-	for _, name := range names {
-		next <- name
-	}
-	close(next)
-	wg.Wait()
+// forEachParallel calls f for each name with 16 workers, and returns the joined errors.
+func forEachParallel(names []string, f func(string) error) error {
+	errs := make([]error, len(names))
+	workqueue.ParallelizeUntil(context.Background(), 16, len(names), func(i int) { errs[i] = f(names[i]) })
 	return errors.Join(errs...)
 }
 
-// DeleteNode deletes a Node.
+// DeleteNode deletes a Node and waits until it no longer exists.
 func (s *Server) DeleteNode(t testing.TB, name string) {
 	t.Helper()
 	s.Delete(t, Nodes, "", name)
 }
 
-// CreatePod makes a pod that is bound to a node, which need not exist. Nothing runs it: its phase is what SetStatus
-// says.
+// CreatePod creates a pod that is bound to node, which need not exist. The pod stays Pending until SetStatus changes
+// its phase.
 func (s *Server) CreatePod(t testing.TB, namespace, name, node string,
 	labels map[string]string) *unstructured.Unstructured {
 	t.Helper()
@@ -374,11 +360,11 @@ func (s *Server) CreatePod(t testing.TB, namespace, name, node string,
 	return out
 }
 
-// Install applies a CustomResourceDefinition and waits until it is established, each of its served versions answers a
-// list, and each other one no longer does. Tests may install the same definition again and at the same time.
-func (s *Server) Install(t testing.TB, text string) {
+// Install applies the CRDs in a manifest, and waits until they are established and exactly their served versions can be
+// listed. Tests may install the same CRD repeatedly and concurrently.
+func (s *Server) Install(t testing.TB, manifest string) {
 	t.Helper()
-	for _, crd := range s.Apply(t, "", text) {
+	for _, crd := range s.Apply(t, "", manifest) {
 		name := crd.GetName()
 		group, _, _ := unstructured.NestedString(crd.Object, "spec", "group")
 		plural, _, _ := unstructured.NestedString(crd.Object, "spec", "names", "plural")
@@ -399,24 +385,23 @@ func (s *Server) Install(t testing.TB, text string) {
 			if v["served"] != true {
 				want = http.StatusNotFound
 			}
-			s.waitServed(t, gvr, want)
+			s.waitForListStatus(t, gvr, want)
 		}
 	}
 }
 
-// Uninstall deletes a CustomResourceDefinition with all its objects and waits until the server no longer knows the
-// resource.
+// Uninstall deletes a CRD with all its objects, and waits until the resource is no longer served.
 func (s *Server) Uninstall(t testing.TB, gvr schema.GroupVersionResource) {
 	t.Helper()
 	s.Delete(t, CRDs, "", gvr.GroupResource().String())
-	s.waitServed(t, gvr, http.StatusNotFound)
+	s.waitForListStatus(t, gvr, http.StatusNotFound)
 }
 
-// waitServed waits until a list of the resource is answered with the status, and discovery agrees.
-func (s *Server) waitServed(t testing.TB, gvr schema.GroupVersionResource, want int) {
+// waitForListStatus waits until listing the resource returns the HTTP status want, and discovery is consistent with it.
+func (s *Server) waitForListStatus(t testing.TB, gvr schema.GroupVersionResource, want int) {
 	t.Helper()
 	path := "/apis/" + gvr.GroupVersion().String() + "/" + gvr.Resource + "?limit=1"
-	Eventually(t, fmt.Sprintf("%s to answer %d", path, want), func() error {
+	Eventually(t, fmt.Sprintf("%s to return status %d", path, want), func() error {
 		status, body, err := s.get(path)
 		if err != nil {
 			return err
@@ -424,13 +409,13 @@ func (s *Server) waitServed(t testing.TB, gvr schema.GroupVersionResource, want 
 		if status != want {
 			return fmt.Errorf("status %d: %s", status, body)
 		}
-		resources, err := s.served(gvr.GroupVersion())
+		resources, err := s.discoverResources(gvr.GroupVersion())
 		listed := slices.ContainsFunc(resources, func(r metav1.APIResource) bool { return r.Name == gvr.Resource })
 		if want == http.StatusOK && !listed {
-			return fmt.Errorf("not in the list of resources: %w", err)
+			return fmt.Errorf("not in discovery: %w", err)
 		}
 		if want != http.StatusOK && listed {
-			return errors.New("still in the list of resources")
+			return errors.New("still in discovery")
 		}
 		// The aggregator updates /apis asynchronously when a group version is added or removed.
 		versionServed := err == nil

@@ -3,8 +3,9 @@ package apiserver_test
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"os"
-	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -16,11 +17,11 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-func TestSharedIsTheSameServer(t *testing.T) {
+func TestSharedReturnsSameServer(t *testing.T) {
 	t.Parallel()
 	first := apiserver.Shared(t)
 	if apiserver.Shared(t) != first {
-		t.Error("two calls gave two servers")
+		t.Error("Shared returned different servers")
 	}
 }
 
@@ -32,16 +33,16 @@ func TestServerRunsRequestedVersion(t *testing.T) {
 	}
 }
 
-func TestConfigIsACopyWithoutALimit(t *testing.T) {
+func TestConfigReturnsCopyWithoutRateLimit(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
 	c := s.Config()
 	if c.QPS >= 0 {
-		t.Errorf("QPS %v, want none", c.QPS)
+		t.Errorf("got QPS %v, want a negative value", c.QPS)
 	}
 	c.Host = "elsewhere"
 	if s.Config().Host == "elsewhere" {
-		t.Error("a change of one Config shows in the next")
+		t.Error("modifying a Config affected later ones")
 	}
 }
 
@@ -50,7 +51,7 @@ func TestApply(t *testing.T) {
 	s := apiserver.Shared(t)
 	s.Install(t, apiserver.TopologyAwarePolicyCRD)
 	ns := s.Namespace(t)
-	const text = `
+	const manifest = `
 apiVersion: config.nri/v1alpha1
 kind: TopologyAwarePolicy
 metadata: {name: default}
@@ -64,18 +65,18 @@ kind: ConfigMap
 metadata: {name: c}
 data: {k: v}
 `
-	objs := s.Apply(t, ns, text)
+	objs := s.Apply(t, ns, manifest)
 	if len(objs) != 2 || objs[0].GetNamespace() != ns || objs[1].GetKind() != "ConfigMap" {
-		t.Fatalf("applied %v", objs)
+		t.Fatalf("got applied objects %v, want a policy and a ConfigMap", objs)
 	}
 	got := s.Get(t, apiserver.TopologyAwarePolicies, ns, "default")
-	if nodes := statusNodes(got); !reflect.DeepEqual(nodes, []string{"a"}) {
+	if nodes := statusNodes(got); !slices.Equal(nodes, []string{"a"}) {
 		t.Errorf("status.nodes has %v, want a", nodes)
 	}
-	s.Apply(t, ns, strings.Replace(text, "    a:", "    b:", 1))
+	s.Apply(t, ns, strings.Replace(manifest, "    a:", "    b:", 1))
 	got = s.Get(t, apiserver.TopologyAwarePolicies, ns, "default")
-	if nodes := statusNodes(got); !reflect.DeepEqual(nodes, []string{"b"}) {
-		t.Errorf("applied again, status.nodes has %v, want b alone", nodes)
+	if nodes := statusNodes(got); !slices.Equal(nodes, []string{"b"}) {
+		t.Errorf("after the second Apply, status.nodes has %v, want only b", nodes)
 	}
 }
 
@@ -92,39 +93,22 @@ func TestSetStatusReplacesAndPatchStatusMerges(t *testing.T) {
 			nodes[name] = entry
 		}
 		got := statusNodes(s.SetStatus(t, apiserver.TopologyAwarePolicies, ns, "p", map[string]any{"nodes": nodes}))
-		if !sameNames(got, names) {
+		if !slices.Equal(got, names) {
 			t.Errorf("status.nodes has %v, want %v", got, names)
 		}
 	}
 	got := statusNodes(s.PatchStatus(t, apiserver.TopologyAwarePolicies, ns, "p", `{"status":{"nodes":{"c":null}}}`))
-	if !sameNames(got, []string{"d"}) {
+	if !slices.Equal(got, []string{"d"}) {
 		t.Errorf("after the patch status.nodes has %v, want d", got)
 	}
 }
 
 func statusNodes(obj *unstructured.Unstructured) []string {
 	nodes, _, _ := unstructured.NestedMap(obj.Object, "status", "nodes")
-	var names []string
-	for name := range nodes {
-		names = append(names, name)
-	}
-	return names
+	return slices.Sorted(maps.Keys(nodes))
 }
 
-func sameNames(a, b []string) bool {
-	set := map[string]bool{}
-	for _, name := range a {
-		set[name] = true
-	}
-	for _, name := range b {
-		if !set[name] {
-			return false
-		}
-	}
-	return len(a) == len(b)
-}
-
-func TestCRDsRejectWhatTheirFieldsDoNotAllow(t *testing.T) {
+func TestEmbeddedCRDsValidateStatus(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
 	s.Install(t, apiserver.TopologyAwarePolicyCRD)
@@ -150,12 +134,12 @@ func TestCRDsRejectWhatTheirFieldsDoNotAllow(t *testing.T) {
 		obj.Object["status"] = c.status
 		_, err := s.Dynamic().Resource(c.gvr).Namespace(ns).UpdateStatus(t.Context(), obj, metav1.UpdateOptions{})
 		if !apierrors.IsInvalid(err) {
-			t.Errorf("%s: error %v, want Invalid", c.name, err)
+			t.Errorf("%s: got error %v, want Invalid", c.name, err)
 		}
 	}
 }
 
-func TestCRDOfATestsOwn(t *testing.T) {
+func TestCustomCRDLifecycle(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
 	crd := apiserver.CRD{
@@ -168,8 +152,8 @@ func TestCRDOfATestsOwn(t *testing.T) {
 		crd.Group))
 	s.GetJSON(t, fmt.Sprintf(list, "v1beta1"))
 	names, _, _ := unstructured.NestedStringSlice(s.Get(t, crd.GVR(), "", "g").Object, "status", "names")
-	if !reflect.DeepEqual(names, []string{"a", "b"}) {
-		t.Errorf("status.names %v, want a and b", names)
+	if !slices.Equal(names, []string{"a", "b"}) {
+		t.Errorf("got status.names %v, want a and b", names)
 	}
 
 	crd.Versions, crd.Unserved = []string{"v1"}, []string{"v1beta1"}
@@ -177,12 +161,12 @@ func TestCRDOfATestsOwn(t *testing.T) {
 	beta := crd.GVR()
 	beta.Version = "v1beta1"
 	if _, err := s.Dynamic().Resource(beta).List(t.Context(), metav1.ListOptions{}); !apierrors.IsNotFound(err) {
-		t.Errorf("list in the version that is gone: error %v, want NotFound", err)
+		t.Errorf("list in the unserved version: got error %v, want NotFound", err)
 	}
 
 	s.Uninstall(t, crd.GVR())
 	if _, err := s.Dynamic().Resource(crd.GVR()).List(t.Context(), metav1.ListOptions{}); !apierrors.IsNotFound(err) {
-		t.Errorf("list after Uninstall: error %v, want NotFound", err)
+		t.Errorf("list after Uninstall: got error %v, want NotFound", err)
 	}
 }
 
@@ -195,32 +179,32 @@ func TestCRDWithoutStatusSubresource(t *testing.T) {
 	s.Apply(t, ns, fmt.Sprintf("{apiVersion: %s/v1, kind: Widget, metadata: {name: w}, status: {nodes: {a: {}}}}",
 		crd.Group))
 	obj := s.Get(t, crd.GVR(), ns, "w")
-	if names := statusNodes(obj); !sameNames(names, []string{"a"}) {
+	if names := statusNodes(obj); !slices.Equal(names, []string{"a"}) {
 		t.Errorf("status.nodes has %v, want a", names)
 	}
 	_, err := s.Dynamic().Resource(crd.GVR()).Namespace(ns).UpdateStatus(t.Context(), obj, metav1.UpdateOptions{})
 	if !apierrors.IsNotFound(err) {
-		t.Errorf("update of the status subresource: error %v, want NotFound", err)
+		t.Errorf("update of the status subresource: got error %v, want NotFound", err)
 	}
 }
 
-func TestNodesGoWithTheirTest(t *testing.T) {
+func TestNodesAreDeletedOnCleanup(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
-	labelled, gone := apiserver.Unique("node"), apiserver.Unique("node")
+	labeled, deleted := apiserver.Unique("node"), apiserver.Unique("node")
 	var many []string
 	for range 40 {
 		many = append(many, apiserver.Unique("many"))
 	}
 	t.Run("inner", func(t *testing.T) {
-		s.CreateNode(t, labelled, map[string]string{"a": "b"})
-		s.CreateNodes(t, append(many, gone)...)
-		s.DeleteNode(t, gone)
-		if got := s.Get(t, apiserver.Nodes, "", labelled).GetLabels()["a"]; got != "b" {
-			t.Errorf("label %q, want b", got)
+		s.CreateNode(t, labeled, map[string]string{"a": "b"})
+		s.CreateNodes(t, append(many, deleted)...)
+		s.DeleteNode(t, deleted)
+		if got := s.Get(t, apiserver.Nodes, "", labeled).GetLabels()["a"]; got != "b" {
+			t.Errorf("got label %q, want b", got)
 		}
-		if s.Exists(t, apiserver.Nodes, "", gone) {
-			t.Errorf("%s exists after DeleteNode", gone)
+		if s.Exists(t, apiserver.Nodes, "", deleted) {
+			t.Errorf("%s exists after DeleteNode", deleted)
 		}
 		for _, name := range many {
 			if !s.Exists(t, apiserver.Nodes, "", name) {
@@ -228,14 +212,14 @@ func TestNodesGoWithTheirTest(t *testing.T) {
 			}
 		}
 	})
-	for _, name := range append(many, labelled, gone) {
+	for _, name := range append(many, labeled, deleted) {
 		if s.Exists(t, apiserver.Nodes, "", name) {
-			t.Errorf("%s exists after its test", name)
+			t.Errorf("%s was not deleted by the cleanup", name)
 		}
 	}
 }
 
-func TestPod(t *testing.T) {
+func TestCreatePod(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
 	ns := s.Namespace(t)
@@ -245,19 +229,19 @@ func TestPod(t *testing.T) {
 		LabelSelector: "app=x", FieldSelector: "spec.nodeName=no-such-node,status.podIP=10.0.0.1,status.phase=Running",
 	})
 	if err != nil || len(list.Items) != 1 {
-		t.Errorf("found %d pods, error %v", len(list.Items), err)
+		t.Errorf("got %d pods and error %v, want 1 pod", len(list.Items), err)
 	}
 	s.Delete(t, apiserver.Pods, ns, "p")
 }
 
-func TestUniqueIsAName(t *testing.T) {
+func TestUniqueReturnsValidNames(t *testing.T) {
 	t.Parallel()
 	seen := map[string]bool{}
 	for _, base := range []string{"a", "a", "Test/With spaces,_", strings.Repeat("x", 200), "_"} {
 		name := apiserver.Unique(base)
 		if seen[name] || len(name) > 63 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" ||
 			name[0] == '-' {
-			t.Errorf("Unique(%q) = %q", base, name)
+			t.Errorf("Unique(%q) = %q, want a unique DNS label", base, name)
 		}
 		seen[name] = true
 	}

@@ -12,27 +12,27 @@ import (
 	"time"
 )
 
-// programEnv names the control plane's program, for whoever has built it already.
-const programEnv = "UNSTALE_CONTROLPLANE"
+// binaryEnv is the environment variable with the path of a prebuilt control plane binary.
+const binaryEnv = "UNSTALE_CONTROLPLANE"
 
-// program finds the control plane's program.
-func program() (string, error) {
-	if path := os.Getenv(programEnv); path != "" {
+// findBinary returns the path of the control plane binary, from binaryEnv or from the build cache.
+func findBinary() (string, error) {
+	if path := os.Getenv(binaryEnv); path != "" {
 		if _, err := os.Stat(path); err != nil {
-			return "", fmt.Errorf("find the test control plane named by %s: %w", programEnv, err)
+			return "", fmt.Errorf("find the test control plane named by %s: %w", binaryEnv, err)
 		}
 		return path, nil
 	}
-	script, err := findUp(filepath.Join("test", "tools", "controlplane", "build.sh"))
+	script, err := findInParents(filepath.Join("test", "tools", "controlplane", "build.sh"))
 	if err != nil {
-		return "", fmt.Errorf("find the test control plane: %w; set %s to its path", err, programEnv)
+		return "", fmt.Errorf("find the test control plane: %w; set %s to its path", err, binaryEnv)
 	}
 	var stderr bytes.Buffer
 	cmd := exec.Command(script, "--path")
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return "", fmt.Errorf("ask %s --path for the test control plane: %w: %s", script, err, stderr.Bytes())
+		return "", fmt.Errorf("run %s --path: %w: %s", script, err, stderr.Bytes())
 	}
 	path := strings.TrimSpace(string(out))
 	if _, err := os.Stat(path); err != nil {
@@ -41,9 +41,9 @@ func program() (string, error) {
 	return path, nil
 }
 
-// findUp looks for a file in the working folder and those above it. Tests run in their package's folder, programs at
-// the module's root.
-func findUp(name string) (string, error) {
+// findInParents returns the path of name in the working directory or its closest parent that has it. Tests run in their
+// package's directory.
+func findInParents(name string) (string, error) {
 	start, err := os.Getwd()
 	if err != nil {
 		return "", err
@@ -59,27 +59,28 @@ func findUp(name string) (string, error) {
 	}
 }
 
-// A process is one running control plane.
+// process is a running control plane binary.
 type process struct {
 	os  *os.Process
-	log string // file with its standard error and output
+	log string // path of the file with its output
 
-	exited chan struct{} // closed when it has ended; err is final then
-	err    error
+	exited chan struct{} // closed when the process has exited
+	err    error         // from Wait; valid once exited is closed
 }
 
-// startProcess runs the program with args. On Linux the process dies with this one.
-func startProcess(program string, args []string, logFile string) (*process, error) {
+// startProcess starts the binary and appends its output to logFile. On Linux, the child is killed if this process
+// exits.
+func startProcess(binary string, args []string, logFile string) (*process, error) {
 	log, err := os.OpenFile(logFile, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(program, args...)
+	cmd := exec.Command(binary, args...)
 	cmd.Stdout, cmd.Stderr = log, log
-	cmd.SysProcAttr = childAttributes()
+	cmd.SysProcAttr = childSysProcAttr()
 	p := &process{log: logFile, exited: make(chan struct{})}
-	started, ended := make(chan error), make(chan error, 1)
-	go waitOnOneThread(cmd, started, ended)
+	started, result := make(chan error), make(chan error, 1)
+	go runOnLockedThread(cmd, started, result)
 	err = <-started
 	log.Close()
 	if err != nil {
@@ -87,82 +88,82 @@ func startProcess(program string, args []string, logFile string) (*process, erro
 	}
 	p.os = cmd.Process
 	go func() {
-		p.err = <-ended
+		p.err = <-result
 		close(p.exited)
 	}()
 	return p, nil
 }
 
-// waitOnOneThread starts cmd and waits for its end. Linux sends the parent-death signal when the *thread* that made the
-// child ends, so that thread has to last as long as the child does.
-func waitOnOneThread(cmd *exec.Cmd, started, ended chan<- error) {
+// runOnLockedThread runs cmd, and sends the errors of Start and Wait to the channels. Linux sends the parent-death
+// signal when the thread that created the child exits, so that thread must outlive the child.
+func runOnLockedThread(cmd *exec.Cmd, started, result chan<- error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	err := cmd.Start()
 	started <- err
 	if err == nil {
-		ended <- cmd.Wait()
+		result <- cmd.Wait()
 	}
 }
 
-// waitForFile returns when path exists, or with the end of the log if the process ends before or limit is over.
-func (p *process) waitForFile(path string, limit time.Duration) error {
-	deadline := time.NewTimer(limit)
+// waitForFile waits until path exists. If the process exits first or the timeout expires, the error includes its log.
+func (p *process) waitForFile(path string, timeout time.Duration) error {
+	deadline := time.NewTimer(timeout)
 	defer deadline.Stop()
-	pause := time.NewTicker(minPause)
-	defer pause.Stop()
+	ticker := time.NewTicker(minPollInterval)
+	defer ticker.Stop()
 	for {
 		if _, err := os.Stat(path); err == nil {
 			return nil
 		}
 		select {
-		case <-pause.C:
+		case <-ticker.C:
 		case <-p.exited:
-			return fmt.Errorf("the test control plane ended before it was ready (%v); its log ends:\n%s", p.err,
+			return fmt.Errorf("the test control plane exited before it was ready (%v); log:\n%s", p.err,
 				p.logTail())
 		case <-deadline.C:
-			return fmt.Errorf("the test control plane was not ready after %s; its log ends:\n%s", limit, p.logTail())
+			return fmt.Errorf("the test control plane was not ready after %s; log:\n%s", timeout, p.logTail())
 		}
 	}
 }
 
-// stopLimit is how long an end on request may take. It takes a second or two; rarely kube-apiserver hangs when it is
-// asked within a second of its start.
-const stopLimit = 15 * time.Second
+// stopTimeout limits a graceful shutdown, which usually takes a second or two. kube-apiserver occasionally hangs if it
+// is signaled within a second of its start.
+const stopTimeout = 15 * time.Second
 
-// stop ends the process and waits for it. An end that is neither clean nor forced is an error. No test is about how
-// Kubernetes ends, and etcd's data outlives a kill.
+// stop shuts the process down and waits for it. It returns an error if the process had already exited or exits with an
+// error. After stopTimeout it kills the process, which is not an error, because etcd's data survives that.
 func (p *process) stop() error {
 	select {
 	case <-p.exited:
-		return fmt.Errorf("the test control plane had ended by itself (%v); its log ends:\n%s", p.err, p.logTail())
+		return fmt.Errorf("the test control plane exited unexpectedly (%v); log:\n%s", p.err, p.logTail())
 	default:
 	}
 	signalErr := interrupt(p.os)
-	limit := time.NewTimer(stopLimit)
-	defer limit.Stop()
+	timeout := time.NewTimer(stopTimeout)
+	defer timeout.Stop()
 	select {
 	case <-p.exited:
 		if p.err != nil {
-			return fmt.Errorf("stop the test control plane: %w; its log ends:\n%s", errors.Join(signalErr, p.err),
+			return fmt.Errorf("stop the test control plane: %w; log:\n%s", errors.Join(signalErr, p.err),
 				p.logTail())
 		}
 		return nil
-	case <-limit.C:
+	case <-timeout.C:
 		p.kill()
-		fmt.Fprintf(os.Stderr, "the test control plane was killed, as it still ran %s after it was asked to end\n",
-			stopLimit)
+		fmt.Fprintf(os.Stderr, "killed the test control plane, which did not stop within %s\n",
+			stopTimeout)
 		return nil
 	}
 }
 
-// kill ends the process as a power loss would.
+// kill sends SIGKILL and waits for the process to exit.
 func (p *process) kill() {
 	p.os.Kill()
 	<-p.exited
 }
 
-// logTail is the end of what the process wrote.
+// logTail returns the last 30 lines of the log.
 func (p *process) logTail() string {
 	text, err := os.ReadFile(p.log)
 	if err != nil {

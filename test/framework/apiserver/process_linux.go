@@ -5,11 +5,11 @@ import (
 	"syscall"
 )
 
-// childAttributes makes the child die with this process, however that ends, and keeps the terminal's Ctrl-C from it:
-// the tests decide when it ends.
-func childAttributes() *syscall.SysProcAttr {
+// childSysProcAttr has the kernel kill the child when this process exits. The separate process group keeps Ctrl-C from
+// reaching the child before the tests stop it.
+func childSysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 }
 
-// interrupt asks the process to end cleanly.
+// interrupt requests a graceful shutdown.
 func interrupt(p *os.Process) error { return p.Signal(syscall.SIGTERM) }

@@ -7,10 +7,11 @@ import (
 	"syscall"
 )
 
-// childAttributes has nothing to ask for here: the control plane ends with TestMain, but not with a crash of the tests.
-func childAttributes() *syscall.SysProcAttr { return nil }
+// childSysProcAttr returns nil, because the parent-death signal is specific to Linux. If the tests crash, the control
+// plane keeps running.
+func childSysProcAttr() *syscall.SysProcAttr { return nil }
 
-// interrupt asks the process to end cleanly, where that can be asked.
+// interrupt requests a graceful shutdown, or kills the process if the platform does not support that.
 func interrupt(p *os.Process) error {
 	if err := p.Signal(os.Interrupt); err != nil {
 		return p.Kill()

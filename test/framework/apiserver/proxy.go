@@ -17,40 +17,39 @@ import (
 	"k8s.io/client-go/rest"
 )
 
-// A Proxy passes requests to the API server over plain HTTP and with the server's own credentials, remembers each one,
-// and fails those that SetFault chooses. A client's impersonation headers reach the server, its credentials do not.
+// Proxy is a plain HTTP proxy for an API server that records requests and injects faults. It replaces the client's
+// credentials with its own, but forwards impersonation headers. It is safe for concurrent use.
 type Proxy struct {
 	url     string
 	server  *http.Server
 	forward *httputil.ReverseProxy
 	serving sync.WaitGroup
 
-	choosing sync.Mutex // held while a FaultFunc runs
+	faultMu sync.Mutex // serializes the calls of the FaultFunc
 
-	mu     sync.Mutex
-	closed bool                            // guarded by mu: no request is taken any more
-	fault  FaultFunc                       // guarded by mu
-	seen   []*Request                      // guarded by mu, and so are the fields of its elements
-	active map[*Request]context.CancelFunc // guarded by mu
+	mu       sync.Mutex // guards the following fields, and the Requests that they point to
+	closed   bool
+	fault    FaultFunc
+	requests []*Request                      // since the last Reset
+	active   map[*Request]context.CancelFunc // requests in flight
 }
 
-// A Request is what a Proxy remembers of one. Bytes are those of bodies as they were sent, compressed if they were,
-// without headers.
+// Request is the record of a proxied request. The byte counts cover the bodies as transferred, after any compression.
 type Request struct {
 	Class         string // see Class
 	Method        string
 	Path          string
 	Query         url.Values
 	UserAgent     string
-	User          string // whom the client impersonates
-	Body          string // of a write
-	Status        int    // 0: none was answered (yet)
+	User          string // from the Impersonate-User header
+	Body          string // of the request
+	Status        int    // 0 if no response has been sent
 	RequestBytes  int64
 	ResponseBytes int64
-	Done          bool
+	Done          bool // the request is no longer in flight
 }
 
-// Proxy starts a proxy in front of the server and ends it with the test.
+// Proxy starts a proxy for the server, and closes it when the test ends.
 func (s *Server) Proxy(t testing.TB) *Proxy {
 	t.Helper()
 	p, err := NewProxy(s.Config())
@@ -61,11 +60,11 @@ func (s *Server) Proxy(t testing.TB) *Proxy {
 	return p
 }
 
-// NewProxy starts a proxy in front of an API server, for programs; tests call Server.Proxy. Close ends it.
+// NewProxy starts a proxy outside of a test; tests use Server.Proxy. The caller must call Close.
 func NewProxy(upstream *rest.Config) (*Proxy, error) {
 	transport, err := rest.TransportFor(upstream)
 	if err != nil {
-		return nil, fmt.Errorf("make the proxy's transport: %w", err)
+		return nil, fmt.Errorf("create the proxy's transport: %w", err)
 	}
 	target, err := url.Parse(upstream.Host)
 	if err != nil {
@@ -79,25 +78,25 @@ func NewProxy(upstream *rest.Config) (*Proxy, error) {
 		url:    "http://" + listener.Addr().String(),
 		active: map[*Request]context.CancelFunc{},
 	}
-	silent := log.New(io.Discard, "", 0) // each cut connection would be a line
+	discardLog := log.New(io.Discard, "", 0) // otherwise every aborted connection is logged
 	p.forward = &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) {
 			r.SetURL(target)
-			r.Out.Header.Del("Authorization") // the transport adds its own only where there is none
+			r.Out.Header.Del("Authorization") // the transport does not replace an existing header
 		},
 		Transport:      transport,
-		FlushInterval:  -1, // a watch's event goes on at once
-		ErrorLog:       silent,
-		ModifyResponse: afterAnswer,
-		// No answer from the server is none from the proxy: a status would be one that the server never sent.
+		FlushInterval:  -1, // forward watch events immediately
+		ErrorLog:       discardLog,
+		ModifyResponse: applyResponseFault,
+		// Abort the connection. The default 502 would be a response that the server never sent.
 		ErrorHandler: func(http.ResponseWriter, *http.Request, error) { panic(http.ErrAbortHandler) },
 	}
-	p.server = &http.Server{Handler: p, ErrorLog: silent}
+	p.server = &http.Server{Handler: p, ErrorLog: discardLog}
 	p.serving.Go(func() { p.server.Serve(listener) })
 	return p, nil
 }
 
-// Close ends the proxy with every request that it is serving.
+// Close stops the proxy, aborts the requests in flight, and waits for their handlers.
 func (p *Proxy) Close() {
 	p.mu.Lock()
 	p.closed = true
@@ -107,26 +106,26 @@ func (p *Proxy) Close() {
 	p.serving.Wait()
 }
 
-// Config is a client configuration for the proxy with every right and no limit on the client's side.
+// Config returns a client configuration for the proxy, with administrator access and no rate limit.
 func (p *Proxy) Config() *rest.Config { return &rest.Config{Host: p.url, QPS: -1} }
 
-// As is a configuration for the proxy as a user; see Server.As.
+// As is like Server.As, but connects through the proxy.
 func (p *Proxy) As(user string) *rest.Config { return impersonate(p.Config(), user) }
 
-// Kubeconfig is a file for the proxy with every right.
+// Kubeconfig writes Config to a temporary file and returns its path.
 func (p *Proxy) Kubeconfig(t testing.TB) string {
 	t.Helper()
 	return WriteKubeconfig(t, p.Config())
 }
 
-// SetFault chooses which of the requests from now on fail, and how; nil: none.
-func (p *Proxy) SetFault(choose FaultFunc) {
+// SetFault sets the function that selects faults for subsequent requests. nil disables fault injection.
+func (p *Proxy) SetFault(fn FaultFunc) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.fault = choose
+	p.fault = fn
 }
 
-// CutConnections ends every request that is being served, watches too.
+// CutConnections aborts all requests in flight, including watches.
 func (p *Proxy) CutConnections() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -135,19 +134,19 @@ func (p *Proxy) CutConnections() {
 	}
 }
 
-// Requests are those that arrived since the start or the last Reset, in this order. Those that are being served are not
-// Done.
+// Requests returns a snapshot of the requests since the last Reset, in order of arrival. It includes requests that are
+// still in flight.
 func (p *Proxy) Requests() []Request {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	out := make([]Request, len(p.seen))
-	for i, r := range p.seen {
+	out := make([]Request, len(p.requests))
+	for i, r := range p.requests {
 		out[i] = *r
 	}
 	return out
 }
 
-// Matching are the requests of a class.
+// Matching returns the recorded requests of a class. See Class.
 func (p *Proxy) Matching(class string) []Request {
 	var out []Request
 	for _, r := range p.Requests() {
@@ -158,7 +157,7 @@ func (p *Proxy) Matching(class string) []Request {
 	return out
 }
 
-// Counts tells how many requests of each class arrived.
+// Counts returns the number of recorded requests by class.
 func (p *Proxy) Counts() map[string]int {
 	counts := map[string]int{}
 	for _, r := range p.Requests() {
@@ -167,7 +166,7 @@ func (p *Proxy) Counts() map[string]int {
 	return counts
 }
 
-// Bytes are the sums over all requests: of what clients sent, and of what they received.
+// Bytes returns the total size of the recorded request bodies and response bodies.
 func (p *Proxy) Bytes() (sent, received int64) {
 	for _, r := range p.Requests() {
 		sent += r.RequestBytes
@@ -176,19 +175,19 @@ func (p *Proxy) Bytes() (sent, received int64) {
 	return sent, received
 }
 
-// Reset forgets the requests seen so far.
+// Reset discards the recorded requests.
 func (p *Proxy) Reset() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.seen = nil
+	p.requests = nil
 }
 
-// ServeHTTP passes one request on.
+// ServeHTTP records a request, applies its fault, and forwards it.
 func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
 
-	// A body read to its end lets net/http notice a client that gives up. No body here is large.
+	// net/http only detects a disconnected client after the body has been read. Test bodies are small.
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
 		panic(http.ErrAbortHandler)
@@ -205,9 +204,9 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	p.serving.Add(1)
 	defer p.serving.Done()
-	p.seen = append(p.seen, rec)
+	p.requests = append(p.requests, rec)
 	p.active[rec] = cancel
-	choose := p.fault
+	fn := p.fault
 	p.mu.Unlock()
 	defer func() {
 		p.mu.Lock()
@@ -218,8 +217,8 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 	fault := &Fault{}
 	r = r.WithContext(ctx)
-	if choose != nil {
-		if f := p.chosen(choose, r); f != nil {
+	if fn != nil {
+		if f := p.selectFault(fn, r); f != nil {
 			fault = f
 		}
 	}
@@ -247,48 +246,49 @@ func (p *Proxy) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.forward.ServeHTTP(counted, r.WithContext(context.WithValue(ctx, faultKey{}, fault)))
 }
 
-func (p *Proxy) chosen(choose FaultFunc, r *http.Request) *Fault {
-	p.choosing.Lock()
-	defer p.choosing.Unlock()
-	return choose(r)
+func (p *Proxy) selectFault(fn FaultFunc, r *http.Request) *Fault {
+	p.faultMu.Lock()
+	defer p.faultMu.Unlock()
+	return fn(r)
 }
 
+// faultKey is the context key of a request's Fault.
 type faultKey struct{}
 
-// afterAnswer takes those steps of the request's fault that come when the server has answered.
-func afterAnswer(resp *http.Response) error {
+// applyResponseFault applies the parts of a Fault that follow the response of the server.
+func applyResponseFault(resp *http.Response) error {
 	fault := resp.Request.Context().Value(faultKey{}).(*Fault)
 	if fault.After != nil {
 		fault.After(resp.Request, resp.StatusCode)
 		if err := resp.Request.Context().Err(); err != nil {
-			return err // the client is gone: nobody is answered
+			return err // the client has disconnected
 		}
 	}
 	if fault.DropResponse {
-		return errors.New("answer lost on purpose")
+		return errors.New("injected fault: response dropped")
 	}
 	if fault.Truncate {
-		resp.Body = &cutBody{ReadCloser: resp.Body, left: fault.TruncateAfter}
+		resp.Body = &truncatedBody{ReadCloser: resp.Body, remaining: fault.TruncateAfter}
 	}
 	return nil
 }
 
-// A cutBody fails after some bytes.
-type cutBody struct {
+// truncatedBody is a response body that fails after a number of bytes.
+type truncatedBody struct {
 	io.ReadCloser
-	left int64
+	remaining int64
 }
 
-func (b *cutBody) Read(buf []byte) (int, error) {
-	if b.left <= 0 {
-		return 0, errors.New("cut on purpose")
+func (b *truncatedBody) Read(buf []byte) (int, error) {
+	if b.remaining <= 0 {
+		return 0, errors.New("injected fault: response truncated")
 	}
-	n, err := b.ReadCloser.Read(buf[:min(int64(len(buf)), b.left)])
-	b.left -= int64(n)
+	n, err := b.ReadCloser.Read(buf[:min(int64(len(buf)), b.remaining)])
+	b.remaining -= int64(n)
 	return n, err
 }
 
-// A countingWriter notes the answer's status and size in the request.
+// countingWriter records the status and size of a response in its Request.
 type countingWriter struct {
 	http.ResponseWriter
 	proxy   *Proxy

@@ -19,17 +19,14 @@ import (
 )
 
 var (
-	clusterRoles = schema.GroupVersionResource{Group: "rbac.authorization.k8s.io", Version: "v1",
-		Resource: "clusterroles"}
-	clusterRoleBindings = schema.GroupVersionResource{Group: "rbac.authorization.k8s.io", Version: "v1",
-		Resource: "clusterrolebindings"}
+	clusterRoles         = rbacv1.SchemeGroupVersion.WithResource("clusterroles")
+	clusterRoleBindings  = rbacv1.SchemeGroupVersion.WithResource("clusterrolebindings")
 	serviceAccounts      = schema.GroupVersionResource{Version: "v1", Resource: "serviceaccounts"}
-	subjectAccessReviews = schema.GroupVersionResource{Group: "authorization.k8s.io", Version: "v1",
-		Resource: "subjectaccessreviews"}
+	subjectAccessReviews = schema.GroupVersionResource{Group: "authorization.k8s.io", Version: "v1", Resource: "subjectaccessreviews"}
 )
 
-// As is a configuration for a user that has no right but those of every user, until Grant gives more. A service account
-// is the user system:serviceaccount:NAMESPACE:NAME.
+// As returns a client configuration that impersonates user, who has only the default permissions until Grant adds more.
+// For a ServiceAccount, use system:serviceaccount:NAMESPACE:NAME.
 func (s *Server) As(user string) *rest.Config { return impersonate(s.Config(), user) }
 
 func impersonate(c *rest.Config, user string) *rest.Config {
@@ -37,13 +34,13 @@ func impersonate(c *rest.Config, user string) *rest.Config {
 	return c
 }
 
-// Token is a configuration with a token of a service account: one that belongs to the pod, as those that pods find in
-// their files, or to none.
-func (s *Server) Token(t testing.TB, namespace, account string, pod *unstructured.Unstructured) *rest.Config {
+// Token returns a client configuration with a new ServiceAccount token. If pod is not nil, the token is bound to it,
+// like the one that a kubelet mounts.
+func (s *Server) Token(t testing.TB, namespace, serviceAccount string, pod *unstructured.Unstructured) *rest.Config {
 	t.Helper()
 	request := &unstructured.Unstructured{Object: map[string]any{"apiVersion": "authentication.k8s.io/v1",
 		"kind": "TokenRequest", "spec": map[string]any{}}}
-	request.SetName(account)
+	request.SetName(serviceAccount)
 	if pod != nil {
 		request.Object["spec"] = map[string]any{"boundObjectRef": map[string]any{"kind": "Pod", "apiVersion": "v1",
 			"name": pod.GetName(), "uid": string(pod.GetUID())}}
@@ -51,7 +48,7 @@ func (s *Server) Token(t testing.TB, namespace, account string, pod *unstructure
 	out, err := s.resource(serviceAccounts, namespace).Create(context.Background(), request, metav1.CreateOptions{},
 		"token")
 	if err != nil {
-		t.Fatalf("make a token of %s: %v", account, err)
+		t.Fatalf("create a token for %s: %v", serviceAccount, err)
 	}
 	config := rest.AnonymousClientConfig(s.Config())
 	config.QPS = -1
@@ -59,8 +56,8 @@ func (s *Server) Token(t testing.TB, namespace, account string, pod *unstructure
 	return config
 }
 
-// Grant gives the user the rules in the whole cluster and waits until the server knows it. The function that it returns
-// takes them away again and waits likewise.
+// Grant gives user the rules cluster-wide, and waits until they take effect. The returned function revokes them and
+// also waits.
 func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (revoke func()) {
 	t.Helper()
 	if len(rules) == 0 {
@@ -77,8 +74,7 @@ func (s *Server) Grant(t testing.TB, user string, rules ...rbacv1.PolicyRule) (r
 		RoleRef:    rbacv1.RoleRef{APIGroup: rbacv1.GroupName, Kind: "ClusterRole", Name: name},
 		Subjects:   []rbacv1.Subject{{APIGroup: rbacv1.GroupName, Kind: rbacv1.UserKind, Name: user}},
 	})
-	// The server's authorizer learns of both through watches. It has the whole role or nothing of it, so one rule
-	// tells.
+	// The authorizer observes both objects asynchronously. It sees all rules of a role at once, so checking one suffices.
 	s.waitForAccess(t, user, rules[0], true)
 	return func() {
 		t.Helper()
@@ -99,7 +95,7 @@ func (s *Server) WaitForNodeAccess(t testing.TB, user, verb string) {
 func (s *Server) waitForAccess(t testing.TB, user string, rule rbacv1.PolicyRule, want bool) {
 	t.Helper()
 	Eventually(t, fmt.Sprintf("the authorization of %s to be %t", user, want), func() error {
-		allowed, err := s.allowed(user, rule)
+		allowed, err := s.isAllowed(user, rule)
 		if err == nil && allowed != want {
 			err = fmt.Errorf("allowed: %t", allowed)
 		}
@@ -107,6 +103,7 @@ func (s *Server) waitForAccess(t testing.TB, user string, rule rbacv1.PolicyRule
 	})
 }
 
+// createTyped creates a cluster-scoped object from a typed API struct.
 func (s *Server) createTyped(t testing.TB, gvr schema.GroupVersionResource, obj any) {
 	t.Helper()
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(obj)
@@ -119,8 +116,8 @@ func (s *Server) createTyped(t testing.TB, gvr schema.GroupVersionResource, obj 
 	}
 }
 
-// allowed asks the server for the first thing that the rule allows.
-func (s *Server) allowed(user string, rule rbacv1.PolicyRule) (bool, error) {
+// isAllowed sends a SubjectAccessReview for the first verb and the first resource or URL of the rule.
+func (s *Server) isAllowed(user string, rule rbacv1.PolicyRule) (bool, error) {
 	spec := map[string]any{"user": user}
 	switch {
 	case len(rule.NonResourceURLs) > 0 && len(rule.Verbs) > 0:
@@ -135,7 +132,7 @@ func (s *Server) allowed(user string, rule rbacv1.PolicyRule) (bool, error) {
 		}
 		spec["resourceAttributes"] = attributes
 	default:
-		return false, errors.New("a rule without resources or verbs allows nothing")
+		return false, errors.New("the rule has no resources or no verbs")
 	}
 	review := &unstructured.Unstructured{Object: map[string]any{
 		"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec,
@@ -148,7 +145,8 @@ func (s *Server) allowed(user string, rule rbacv1.PolicyRule) (bool, error) {
 	return allowed, err
 }
 
-// WriteKubeconfig writes a client configuration as a file that any program can use, kubectl too.
+// WriteKubeconfig writes the address, token and impersonation settings of c to a temporary kubeconfig, and returns its
+// path.
 func WriteKubeconfig(t testing.TB, c *rest.Config) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "kubeconfig")

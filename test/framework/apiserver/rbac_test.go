@@ -14,7 +14,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-func client(t *testing.T, c *rest.Config) dynamic.Interface {
+func newClient(t *testing.T, c *rest.Config) dynamic.Interface {
 	t.Helper()
 	d, err := dynamic.NewForConfig(c)
 	if err != nil {
@@ -29,28 +29,28 @@ func TestGrantAndRevoke(t *testing.T) {
 	user := apiserver.Unique("user")
 	for name, c := range map[string]*rest.Config{"direct": s.As(user), "through a proxy": s.Proxy(t).As(user)} {
 		t.Run(name, func(t *testing.T) {
-			nodes := client(t, c).Resource(apiserver.Nodes)
-			mayList := func() error {
+			nodes := newClient(t, c).Resource(apiserver.Nodes)
+			listNodes := func() error {
 				_, err := nodes.List(t.Context(), metav1.ListOptions{Limit: 1})
 				return err
 			}
-			if err := mayList(); !apierrors.IsForbidden(err) {
-				t.Errorf("without a right: error %v, want Forbidden", err)
+			if err := listNodes(); !apierrors.IsForbidden(err) {
+				t.Errorf("before Grant: got error %v, want Forbidden", err)
 			}
 			revoke := s.Grant(t, user, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"nodes"},
 				Verbs: []string{"list"}})
-			if err := mayList(); err != nil {
+			if err := listNodes(); err != nil {
 				t.Errorf("after Grant: %v", err)
 			}
 			revoke()
-			if err := mayList(); !apierrors.IsForbidden(err) {
-				t.Errorf("after revoke: error %v, want Forbidden", err)
+			if err := listNodes(); !apierrors.IsForbidden(err) {
+				t.Errorf("after revoke: got error %v, want Forbidden", err)
 			}
 		})
 	}
 }
 
-func TestGrantKnowsSubresourcesNamesAndPaths(t *testing.T) {
+func TestGrantSupportsSubresourcesNamesAndURLs(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
 	for _, rule := range []rbacv1.PolicyRule{
@@ -63,15 +63,15 @@ func TestGrantKnowsSubresourcesNamesAndPaths(t *testing.T) {
 	}
 }
 
-func TestWriteKubeconfigKeepsTheUser(t *testing.T) {
+func TestWriteKubeconfigPreservesImpersonation(t *testing.T) {
 	t.Parallel()
 	s := apiserver.Shared(t)
-	c, err := clientcmd.BuildConfigFromFlags("", apiserver.WriteKubeconfig(t, s.As("somebody")))
+	c, err := clientcmd.BuildConfigFromFlags("", apiserver.WriteKubeconfig(t, s.As("alice")))
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, err = client(t, c).Resource(apiserver.Nodes).List(t.Context(), metav1.ListOptions{})
-	if !apierrors.IsForbidden(err) || !strings.Contains(err.Error(), `"somebody"`) {
-		t.Errorf("error %v, want one that says somebody may not", err)
+	_, err = newClient(t, c).Resource(apiserver.Nodes).List(t.Context(), metav1.ListOptions{})
+	if !apierrors.IsForbidden(err) || !strings.Contains(err.Error(), `"alice"`) {
+		t.Errorf("got error %v, want Forbidden for alice", err)
 	}
 }

@@ -23,15 +23,15 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// A Server is a running control plane.
+// Server is a control plane that runs in child processes.
 type Server struct {
-	// Kubeconfig is a file with every right on the server.
+	// Kubeconfig is the path of a kubeconfig with administrator access.
 	Kubeconfig string
 
-	program string
-	dir     string
-	flags   []string
-	remove  func() error
+	binary    string
+	dir       string
+	flags     []string
+	removeDir func() error
 
 	config  *rest.Config
 	http    *http.Client
@@ -41,70 +41,71 @@ type Server struct {
 	pid     int      // of kube-apiserver
 }
 
-// startLimit is how long the server may take until it is ready. It takes about 5 s on an idle machine.
-const startLimit = 3 * time.Minute
+// startTimeout limits the wait for readiness, which takes about 5 seconds on an idle machine.
+const startTimeout = 3 * time.Minute
 
-// Launch starts a control plane, for programs; tests call Shared or Start. The flags are kube-apiserver's and
-// override those that the control plane sets. Close ends it.
+// Launch starts a control plane outside of a test; tests use Shared or Start. The flags are passed to kube-apiserver
+// and override the defaults. The caller must call Close.
 func Launch(flags ...string) (*Server, error) {
-	path, err := program()
+	path, err := findBinary()
 	if err != nil {
 		return nil, err
 	}
-	dir, remove, err := newFolder()
+	dir, removeDir, err := newDataDir()
 	if err != nil {
-		return nil, fmt.Errorf("make a folder for the test control plane: %w", err)
+		return nil, fmt.Errorf("create a directory for the test control plane: %w", err)
 	}
 	s := &Server{
 		Kubeconfig: filepath.Join(dir, "kubeconfig"),
-		program:    path, dir: dir, flags: flags, remove: remove,
+		binary:     path, dir: dir, flags: flags, removeDir: removeDir,
 	}
-	if err := s.launch(0); err != nil {
+	if err := s.startAndConnect(0); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
 }
 
-// launch starts the process on the port (0: any) and makes the clients.
-func (s *Server) launch(port int) error {
+// startAndConnect starts the control plane, waits until it is ready, and creates the clients. Port 0 selects a free
+// port.
+func (s *Server) startAndConnect(port int) error {
 	args := []string{
 		"--dir", filepath.Join(s.dir, "data"), "--kubeconfig", s.Kubeconfig, "--port", fmt.Sprint(port), "--",
 	}
-	// The program removes it too, but not before somebody may have looked.
+	// The kubeconfig signals readiness. The binary also removes a stale one, but possibly after waitForFile has seen it.
 	if err := os.Remove(s.Kubeconfig); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	p, err := startProcess(s.program, append(args, s.flags...), filepath.Join(s.dir, "log"))
+	p, err := startProcess(s.binary, append(args, s.flags...), filepath.Join(s.dir, "log"))
 	if err != nil {
 		return err
 	}
 	s.process = p
-	if err := p.waitForFile(s.Kubeconfig, startLimit); err != nil {
+	if err := p.waitForFile(s.Kubeconfig, startTimeout); err != nil {
 		p.kill()
 		s.process = nil
 		return err
 	}
 	pid, err := os.ReadFile(filepath.Join(s.dir, "data", "kube-apiserver.pid"))
 	if err != nil {
-		return fmt.Errorf("find the API server's process: %w", err)
+		return fmt.Errorf("read the API server's PID: %w", err)
 	}
 	if s.pid, err = strconv.Atoi(string(bytes.TrimSpace(pid))); err != nil {
-		return fmt.Errorf("find the API server's process: %w", err)
+		return fmt.Errorf("read the API server's PID: %w", err)
 	}
 	if s.config, err = clientcmd.BuildConfigFromFlags("", s.Kubeconfig); err != nil {
 		return err
 	}
-	s.config.QPS = -1 // the server's own limits are enough
-	bounded := s.Config()
-	bounded.Timeout = time.Minute // a server that hangs fails the test, with the request's name
-	if s.http, err = rest.HTTPClientFor(bounded); err != nil {
+	s.config.QPS = -1 // no client-side rate limit
+	withTimeout := s.Config()
+	withTimeout.Timeout = time.Minute // if the server hangs, fail with an error that names the request
+	if s.http, err = rest.HTTPClientFor(withTimeout); err != nil {
 		return err
 	}
-	s.dynamic, err = dynamic.NewForConfigAndClient(bounded, s.http)
+	s.dynamic, err = dynamic.NewForConfigAndClient(withTimeout, s.http)
 	return err
 }
 
-// Close ends the server and removes its data.
+// Close stops the server and removes its data.
 func (s *Server) Close() error {
 	var err error
 	if s.process != nil {
@@ -112,10 +113,10 @@ func (s *Server) Close() error {
 		s.process = nil
 		s.http.CloseIdleConnections()
 	}
-	return errors.Join(err, s.remove())
+	return errors.Join(err, s.removeDir())
 }
 
-// Start starts a control plane for this test alone and ends it with the test. The flags are kube-apiserver's.
+// Start starts a control plane for one test, and stops it when the test ends. The flags are passed to kube-apiserver.
 func Start(t testing.TB, flags ...string) *Server {
 	t.Helper()
 	framework.SkipIfShort(t, "requires an API server")
@@ -131,11 +132,10 @@ func Start(t testing.TB, flags ...string) *Server {
 	return s
 }
 
-// Stop ends a server that Start gave, as an outage does; Restart starts it again with the same data at the same
-// address.
+// Stop simulates an outage of a server from Start. The data is kept for Restart.
 func (s *Server) Stop(t testing.TB) {
 	t.Helper()
-	s.mustOwn(t)
+	s.requireUnshared(t)
 	if err := s.process.stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -143,30 +143,30 @@ func (s *Server) Stop(t testing.TB) {
 	s.http.CloseIdleConnections()
 }
 
-// Restart starts a stopped server again.
+// Restart starts a stopped server with the same data, address and credentials.
 func (s *Server) Restart(t testing.TB) {
 	t.Helper()
-	s.mustOwn(t)
+	s.requireUnshared(t)
 	u, err := url.Parse(s.config.Host)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var port int
 	if _, err := fmt.Sscan(u.Port(), &port); err != nil {
-		t.Fatalf("read the port of %s: %v", u, err)
+		t.Fatalf("parse the port of %s: %v", u, err)
 	}
-	if err := s.launch(port); err != nil {
+	if err := s.startAndConnect(port); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// mustOwn keeps a test from stopping a server that others use.
-func (s *Server) mustOwn(t testing.TB) {
+// requireUnshared fails the test if s is the shared server.
+func (s *Server) requireUnshared(t testing.TB) {
 	t.Helper()
 	shared.Lock()
 	defer shared.Unlock()
 	if s == shared.server {
-		t.Fatal("only a server made with Start may be stopped: this one is shared")
+		t.Fatal("cannot stop or restart the shared server; use Start")
 	}
 }
 
@@ -192,32 +192,32 @@ func (s *Server) Version(t testing.TB) *version.Version {
 	return v
 }
 
-// Config is a new client configuration with every right and no limit on the client's side.
+// Config returns a new client configuration with administrator access and no rate limit.
 func (s *Server) Config() *rest.Config { return rest.CopyConfig(s.config) }
 
-// Dynamic is a client with every right. It gives up on a request after a minute; for longer watches make one from
-// Config.
+// Dynamic returns a client with administrator access. Its requests time out after a minute, so longer watches need a
+// client built from Config.
 func (s *Server) Dynamic() dynamic.Interface { return s.dynamic }
 
-// shared is the one server of a test binary.
+// shared holds the server that Shared returns.
 var shared struct {
 	sync.Mutex
-	running bool // Run is on the stack, so somebody will end the server
-	server  *Server
-	err     error // of the only attempt to start it
+	inRun  bool // Run is active, and will stop the server
+	server *Server
+	err    error // from Launch, which is not retried
 }
 
-// Run runs a package's tests and then ends the server that Shared started, if any test did. It returns the exit status
-// for os.Exit in TestMain. A panic in a test ends the process at once; then the server dies with it.
+// Run runs the tests of a package, and then stops the shared server if it was started. It returns the status for
+// os.Exit in TestMain. If a test panics, the server is killed on Linux and leaked on other platforms.
 func Run(m *testing.M) int {
 	shared.Lock()
-	shared.running = true
+	shared.inRun = true
 	shared.Unlock()
 	code := m.Run()
 
 	shared.Lock()
 	defer shared.Unlock()
-	shared.running = false
+	shared.inRun = false
 	if shared.server == nil {
 		return code
 	}
@@ -230,14 +230,14 @@ func Run(m *testing.M) int {
 	return code
 }
 
-// Shared is the package's server. The first test that calls it starts it.
+// Shared returns the server that the tests of a package share, and starts it on first use. TestMain must call Run.
 func Shared(t testing.TB) *Server {
 	t.Helper()
 	framework.SkipIfShort(t, "requires an API server")
 	shared.Lock()
 	defer shared.Unlock()
-	if !shared.running {
-		t.Fatal("nobody would end the shared server: write func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }")
+	if !shared.inRun {
+		t.Fatal("Shared requires func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }")
 	}
 	if shared.server == nil && shared.err == nil {
 		shared.server, shared.err = Launch()
@@ -247,7 +247,7 @@ func Shared(t testing.TB) *Server {
 	}
 	select {
 	case <-shared.server.process.exited:
-		t.Fatalf("the shared control plane has died; its log ends:\n%s", shared.server.process.logTail())
+		t.Fatalf("the shared control plane has exited; log:\n%s", shared.server.process.logTail())
 	default:
 	}
 	return shared.server

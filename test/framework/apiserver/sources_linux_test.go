@@ -120,12 +120,12 @@ func TestEnvtestDownloadTimesOut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for name, answer := range map[string]string{"silent": "", "slow": "r"} {
+	for name, chunk := range map[string]string{"silent": "", "slow": "r"} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				for r.Context().Err() == nil {
-					fmt.Fprint(w, answer)
+					fmt.Fprint(w, chunk)
 					http.NewResponseController(w).Flush()
 					select {
 					case <-r.Context().Done():
@@ -137,7 +137,7 @@ func TestEnvtestDownloadTimesOut(t *testing.T) {
 			out, err := exec.CommandContext(t.Context(), strings.TrimSpace(string(tool)), "--dir", t.TempDir(),
 				"--version", "1.37", "--index", server.URL).CombinedOutput()
 			if err == nil || !strings.Contains(string(out), "unable to") {
-				t.Errorf("got error %v and %q, want a failure that says why", err, out)
+				t.Errorf("got error %v and %q, want a failure with an explanation", err, out)
 			}
 		})
 	}
@@ -165,7 +165,7 @@ func envtestIndex(t *testing.T, assets string) http.Handler {
 	}
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/"+name {
-			_, _ = w.Write(packed) // the client notices
+			_, _ = w.Write(packed) // a short write fails the checksum
 			return
 		}
 		fmt.Fprintf(w, "releases:\n  v%s:\n    %s:\n      hash: %x\n      selfLink: http://%s/%s\n", number, name,

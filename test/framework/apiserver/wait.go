@@ -6,28 +6,26 @@ import (
 )
 
 const (
-	// waitLimit is generous because it costs nothing when all is well, and machines that run tests are slow at times.
-	// An agent that missed a message among 50 others hears of it when it next exchanges all it knows with one of them:
-	// each minute.
-	waitLimit = 3 * time.Minute
-	// Between two checks lies a tenth of the time so far, within these bounds: what takes long is not asked for all the
-	// time, as many tests wait at once.
-	minPause, maxPause = 10 * time.Millisecond, 250 * time.Millisecond
+	// waitTimeout is generous because CI machines can be slow. Also, an agent that misses a gossip message among 50
+	// members only recovers at its next full state exchange, which happens once a minute.
+	waitTimeout = 3 * time.Minute
+	// The poll interval is a tenth of the elapsed time, within these bounds. This limits the load of many parallel tests.
+	minPollInterval, maxPollInterval = 10 * time.Millisecond, 250 * time.Millisecond
 )
 
-// Eventually calls check until it returns nil, and fails the test with check's last error if that takes more than
-// three minutes. Tests wait with it and never sleep.
-func Eventually(t testing.TB, what string, check func() error) {
+// Eventually polls check until it returns nil. After three minutes, it fails the test with the last error. description
+// completes the phrase "waiting for". Use Eventually instead of sleeping.
+func Eventually(t testing.TB, description string, check func() error) {
 	t.Helper()
-	for begun := time.Now(); ; {
+	for start := time.Now(); ; {
 		err := check()
-		waited := time.Since(begun)
+		elapsed := time.Since(start)
 		switch {
 		case err == nil:
 			return
-		case waited > waitLimit:
-			t.Fatalf("wait for %s: not after %s: %v", what, waitLimit, err)
+		case elapsed > waitTimeout:
+			t.Fatalf("timed out after %s waiting for %s: %v", waitTimeout, description, err)
 		}
-		time.Sleep(min(max(waited/10, minPause), maxPause))
+		time.Sleep(min(max(elapsed/10, minPollInterval), maxPollInterval))
 	}
 }

@@ -9,43 +9,43 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// DropFunc tells of each packet ("udp") and stream ("tcp") whether it is lost on its way to an address.
+// DropFunc reports whether to drop a packet (network "udp") or fail a dial (network "tcp") to an IP. It is called
+// concurrently.
 type DropFunc func(network string, to netip.Addr) bool
 
-// A lossy transport loses some of what another one carries.
-type lossy struct {
+type lossyTransport struct {
 	memberlist.NodeAwareTransport
-	loses DropFunc
+	drop DropFunc
 }
 
-// NewLossyTransport makes a transport that loses some of what the inner one carries.
-func NewLossyTransport(inner memberlist.NodeAwareTransport, loses DropFunc) memberlist.NodeAwareTransport {
-	return &lossy{inner, loses}
+// NewLossyTransport wraps inner, and drops the outgoing traffic that drop selects.
+func NewLossyTransport(inner memberlist.NodeAwareTransport, drop DropFunc) memberlist.NodeAwareTransport {
+	return &lossyTransport{inner, drop}
 }
 
-func (l *lossy) lost(network, address string) bool {
+func (t *lossyTransport) shouldDrop(network, address string) bool {
 	to, err := netip.ParseAddrPort(address)
-	return err == nil && l.loses(network, to.Addr().Unmap())
+	return err == nil && t.drop(network, to.Addr().Unmap())
 }
 
-func (l *lossy) WriteTo(data []byte, address string) (time.Time, error) {
-	return l.WriteToAddress(data, memberlist.Address{Addr: address})
+func (t *lossyTransport) WriteTo(data []byte, address string) (time.Time, error) {
+	return t.WriteToAddress(data, memberlist.Address{Addr: address})
 }
 
-func (l *lossy) WriteToAddress(data []byte, a memberlist.Address) (time.Time, error) {
-	if l.lost("udp", a.Addr) {
+func (t *lossyTransport) WriteToAddress(data []byte, a memberlist.Address) (time.Time, error) {
+	if t.shouldDrop("udp", a.Addr) {
 		return time.Now(), nil
 	}
-	return l.NodeAwareTransport.WriteToAddress(data, a)
+	return t.NodeAwareTransport.WriteToAddress(data, a)
 }
 
-func (l *lossy) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
-	return l.DialAddressTimeout(memberlist.Address{Addr: address}, timeout)
+func (t *lossyTransport) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
+	return t.DialAddressTimeout(memberlist.Address{Addr: address}, timeout)
 }
 
-func (l *lossy) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if l.lost("tcp", a.Addr) { // at once: nothing is learned from waiting
+func (t *lossyTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	if t.shouldDrop("tcp", a.Addr) { // time out immediately, to keep tests fast
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	}
-	return l.NodeAwareTransport.DialAddressTimeout(a, timeout)
+	return t.NodeAwareTransport.DialAddressTimeout(a, timeout)
 }

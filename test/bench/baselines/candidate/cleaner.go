@@ -15,44 +15,42 @@ import (
 	"k8s.io/client-go/kubernetes"
 )
 
-var topologyAwarePolicies = schema.GroupVersionResource{Group: "config.nri", Version: "v1alpha1",
-	Resource: "topologyawarepolicies"}
+var topologyAwarePolicies = schema.GroupVersionResource{Group: "config.nri", Version: "v1alpha1", Resource: "topologyawarepolicies"}
 
-// A cleaner takes the keys of nodes that are gone out of one policy.
+// cleaner removes the keys of deleted Nodes from one policy.
 type cleaner struct {
 	options
-	client   kubernetes.Interface
-	policies dynamic.Interface
-	log      *slog.Logger
-	since    map[string]time.Time // by key, when its Node was first found missing
+	client       kubernetes.Interface
+	policies     dynamic.Interface
+	log          *slog.Logger
+	missingSince map[string]time.Time // when the Node of a key was first not found
 }
 
-// run looks at once, after every interval, and whenever a key has waited long enough.
+// run reconciles immediately, at every interval, and whenever a grace period ends, until ctx is done.
 func (c *cleaner) run(ctx context.Context) {
 	for {
-		next := c.interval
-		wait, err := c.look(ctx, time.Now())
+		delay := c.interval
+		requeueAfter, err := c.reconcile(ctx, time.Now())
 		switch {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			c.log.Error("the policy was not cleaned", "error", err)
-			next = time.Second
-		case wait > 0:
-			next = min(next, wait)
+			c.log.Error("reconcile failed", "error", err)
+			delay = time.Second
+		case requeueAfter > 0:
+			delay = min(delay, requeueAfter)
 		}
-		timer := time.NewTimer(next)
 		select {
 		case <-ctx.Done():
-			timer.Stop()
 			return
-		case <-timer.C:
+		case <-time.After(delay):
 		}
 	}
 }
 
-// look is one look at the policy. It returns after which time there is a key to look at again, 0 if there is none.
-func (c *cleaner) look(ctx context.Context, now time.Time) (wait time.Duration, err error) {
+// reconcile gets the Node of every key, and removes the keys whose Node has been missing for the grace period. It
+// returns the time until the next grace period ends, or 0 if none is running.
+func (c *cleaner) reconcile(ctx context.Context, now time.Time) (requeueAfter time.Duration, err error) {
 	policies := c.policies.Resource(topologyAwarePolicies).Namespace(c.namespace)
 	policy, err := policies.Get(ctx, c.policy, metav1.GetOptions{})
 	if err != nil {
@@ -65,30 +63,27 @@ func (c *cleaner) look(ctx context.Context, now time.Time) (wait time.Duration, 
 	for key := range entries {
 		_, err := c.client.CoreV1().Nodes().Get(ctx, key, metav1.GetOptions{})
 		if err == nil {
-			delete(c.since, key)
+			delete(c.missingSince, key)
 			continue
 		}
 		if !apierrors.IsNotFound(err) {
-			return 0, fmt.Errorf("get node %s: %w", key, err)
+			return 0, fmt.Errorf("get Node %s: %w", key, err)
 		}
-		first, known := c.since[key]
-		if !known {
-			first = now
-			c.since[key] = now
+		if _, ok := c.missingSince[key]; !ok {
+			c.missingSince[key] = now
 		}
-		if left := c.grace - now.Sub(first); left > 0 {
-			if wait == 0 || left < wait {
-				wait = left
+		if remaining := c.gracePeriod - now.Sub(c.missingSince[key]); remaining > 0 {
+			if requeueAfter == 0 || remaining < requeueAfter {
+				requeueAfter = remaining
 			}
 			continue
 		}
 		patch := fmt.Appendf(nil, `{"status":{"nodes":{%q:null}}}`, key)
-		if _, err := policies.Patch(ctx, c.policy, types.MergePatchType, patch, metav1.PatchOptions{},
-			"status"); err != nil {
+		if _, err := policies.Patch(ctx, c.policy, types.MergePatchType, patch, metav1.PatchOptions{}, "status"); err != nil {
 			return 0, fmt.Errorf("remove %s from policy %s: %w", key, c.policy, err)
 		}
-		c.log.Info("removed", "name", c.policy, "key", key)
-		delete(c.since, key)
+		c.log.Info("key removed", "policy", c.policy, "key", key)
+		delete(c.missingSince, key)
 	}
-	return wait, nil
+	return requeueAfter, nil
 }

@@ -1,9 +1,6 @@
-// Command collector stands beside unstale's agents in the benchmarks of objects: a garbage collector for NodeFeatures,
-// built around an informer as such programs usually are. The metadata of all Nodes is watched. At the start, every
-// hour, and when a Node is deleted all objects are listed as metadata, and those whose Node the informer does not know
-// are deleted by name, at once.
-//
-//	collector -kubeconfig FILE
+// Command collector is the baseline of the objects benchmarks: a conventional garbage collector for NodeFeatures, with
+// a metadata informer for Nodes. At startup, every hour and after each Node deletion, it lists the metadata of all
+// NodeFeatures and immediately deletes those whose Node is not in the informer's cache.
 package main
 
 import (
@@ -25,14 +22,13 @@ import (
 )
 
 const (
-	interval  = time.Hour
-	nodeLabel = "nfd.node.kubernetes.io/node-name"
+	resyncInterval = time.Hour
+	nodeLabel      = "nfd.node.kubernetes.io/node-name"
 )
 
 var (
 	nodesResource    = schema.GroupVersionResource{Version: "v1", Resource: "nodes"}
-	featuresResource = schema.GroupVersionResource{Group: "nfd.k8s-sigs.io", Version: "v1alpha1",
-		Resource: "nodefeatures"}
+	featuresResource = schema.GroupVersionResource{Group: "nfd.k8s-sigs.io", Version: "v1alpha1", Resource: "nodefeatures"}
 )
 
 func main() {
@@ -42,21 +38,21 @@ func main() {
 	defer stop()
 	log := slog.New(slog.NewJSONHandler(os.Stderr, nil))
 	if err := run(ctx, *kubeconfig, log); err != nil {
-		log.Error("the collector cannot go on", "error", err)
+		log.Error("collector failed", "error", err)
 		os.Exit(1)
 	}
 }
 
-// run collects until ctx ends.
+// run collects garbage until ctx is done.
 func run(ctx context.Context, kubeconfig string, log *slog.Logger) error {
 	config, err := clientcmd.BuildConfigFromFlags("", kubeconfig)
 	if err != nil {
 		return fmt.Errorf("read the kubeconfig: %w", err)
 	}
-	config.QPS, config.Burst = 100, 200 // as much as unstale has
+	config.QPS, config.Burst = 100, 200 // unstale's rate limit
 	client, err := metadata.NewForConfig(config)
 	if err != nil {
-		return fmt.Errorf("make a client: %w", err)
+		return fmt.Errorf("create a client: %w", err)
 	}
 	factory := metadatainformer.NewSharedInformerFactory(client, 0)
 	nodes := factory.ForResource(nodesResource)
@@ -71,24 +67,24 @@ func run(ctx context.Context, kubeconfig string, log *slog.Logger) error {
 	}
 	factory.Start(ctx.Done())
 	factory.WaitForCacheSync(ctx.Done())
-	hourly := time.NewTicker(interval)
-	defer hourly.Stop()
+	resync := time.NewTicker(resyncInterval)
+	defer resync.Stop()
 	for ctx.Err() == nil {
-		if err := collect(ctx, client.Resource(featuresResource), nodes.Lister()); err != nil && ctx.Err() == nil {
+		if err := deleteStaleObjects(ctx, client.Resource(featuresResource), nodes.Lister()); err != nil && ctx.Err() == nil {
 			return err
 		}
-		log.Info("looked")
+		log.Info("collection finished")
 		select {
 		case <-ctx.Done():
 		case <-deleted:
-		case <-hourly.C:
+		case <-resync.C:
 		}
 	}
 	return nil
 }
 
-// collect lists all objects and deletes those whose Node is not known.
-func collect(ctx context.Context, objects metadata.Getter, nodes cache.GenericLister) error {
+// deleteStaleObjects deletes the objects whose Node is not in the cache.
+func deleteStaleObjects(ctx context.Context, objects metadata.Getter, nodes cache.GenericLister) error {
 	list, err := objects.List(ctx, metav1.ListOptions{})
 	if err != nil {
 		return fmt.Errorf("list the objects: %w", err)

@@ -1,10 +1,10 @@
-# The published fields of Node Feature Discovery's group resource, as far as tests need them.
+# NodeFeatureGroup of Node Feature Discovery, reduced to the published fields that tests need.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
   name: nodefeaturegroups.nfd.k8s-sigs.io
   annotations:
-    # The server lets nobody define kinds below k8s.io without it. Any value but an address of an approval is "unapproved".
+    # The API server requires this annotation for groups under k8s.io and kubernetes.io.
     api-approved.kubernetes.io: "unapproved, for tests only"
 spec:
   group: nfd.k8s-sigs.io

@@ -1,4 +1,4 @@
-# The published fields of the policy resource of the NRI topology-aware plugin, as far as tests need them.
+# TopologyAwarePolicy of the NRI plugins, reduced to the published fields that tests need.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
