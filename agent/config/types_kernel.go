@@ -149,9 +149,9 @@ type IPField struct {
 type IPFamilyField struct {
 	// Offset is the position in the key, in bytes. Must be outside the IP. Defaults to 0.
 	Offset int `json:"offset"`
-	// IPv4 is the value that marks an IPv4 address. Must be between 0 and 255. Defaults to 0.
+	// IPv4 is the value that marks a 32-bit address. Must be between 0 and 255. Defaults to 0.
 	IPv4 uint8 `json:"ipv4"`
-	// IPv6 is the value that marks an IPv6 address. Must be between 0 and 255, and differ from ipv4. Defaults to 0.
+	// IPv6 is the value that marks a 128-bit address. Must be between 0 and 255, and differ from IPv4. Defaults to 0.
 	IPv6 uint8 `json:"ipv6"`
 }
 
