@@ -18,7 +18,7 @@ import (
 const hostIPEnv = "HOST_IP"
 
 // gossipAddresses returns the IPs to bind and to advertise. An unset advertise address defaults to the bind address,
-// unless that is a wildcard. Whatever is still unset then defaults to the node's IP. apiServer is a rest.Config.Host.
+// unless that is a wildcard. Any address that remains unset defaults to the node's IP. apiServer is a rest.Config.Host.
 func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) string) (bind, advertise string, err error) {
 	bind, advertise = cfg.BindAddress, cfg.AdvertiseAddress
 	if advertise == "" && bind != "" {

@@ -26,8 +26,8 @@ type socketTransport struct {
 // streamTimeout limits an outbound stream once it is connected. Push/pull overrides it with its own deadline.
 const streamTimeout = 5 * time.Second
 
-// NewSocketTransport returns a UDP and TCP transport that listens on cfg.BindAddr and cfg.BindPort. Port 0 selects a free port.
-// The bound port is written back to cfg.
+// NewSocketTransport returns a UDP and TCP transport that listens on cfg.BindAddr and cfg.BindPort. Port 0 selects a
+// free port. The bound port is written back to cfg.
 func NewSocketTransport(cfg *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 	var inner *memberlist.NetTransport
 	var err error

@@ -32,7 +32,8 @@ func Example() {
 		GracePeriod: time.Second,
 	})
 	if err != nil {
-		log.Fatal(err)
+		log.Print(err)
+		return
 	}
 	c.Run(ctx)
 	// Output: removed 1

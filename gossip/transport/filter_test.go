@@ -38,7 +38,7 @@ var (
 func TestCheckMessages(t *testing.T) {
 	pushPull := func(fields map[string]any) []byte { return encodeMessage(pushPullMsg, fields) }
 	nested := encodeMessage(ackMsg, map[string]any{"SeqNo": 1, "More": []int{1}})
-	huge := append(encodeMessage(pingMsg, map[string]any{"SeqNo": 1})[:2], 0xdb, 0xff, 0xff, 0xff, 0xff)
+	huge := []byte{pingMsg, 0x81, 0xdb, 0xff, 0xff, 0xff, 0xff} // a map whose first key claims to be a 4 GB string
 	for _, test := range []struct {
 		name    string
 		data    []byte

@@ -82,7 +82,7 @@ func (o *observations) lastRefused(name string) time.Time {
 	return time.Time{}
 }
 
-// observedFor returns how long the Node's Ready condition has been unchanged since the last observeAlive.
+// observedFor returns how long the Node's Ready condition has been observed unchanged. observeAlive restarts this period.
 func (o *observations) observedFor(name string, now time.Time) time.Duration {
 	if node := o.byNode[name]; node != nil {
 		return now.Sub(node.since)

@@ -20,8 +20,10 @@ var (
 )
 
 const (
-	// Target and Kind identify node recovery in reports, logs and metrics.
-	Target, Kind = "nodeRecovery", "nodeRecovery"
+	// Target is the target name of node recovery in reports, logs and metrics.
+	Target = "nodeRecovery"
+	// Kind is the status.TargetReport.Kind of node recovery.
+	Kind = "nodeRecovery"
 	// leasePollInterval is the interval between reads of watched Leases. Polling also detects API server outages.
 	leasePollInterval = 20 * time.Second
 	// maxWatched limits the Nodes whose Leases are polled. If there are more candidates, they take turns.
