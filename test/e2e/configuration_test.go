@@ -42,9 +42,9 @@ func (c *cluster) editConfig(t testing.TB, oldLine, newLine string) time.Time {
 	return at
 }
 
-// nudge has the kubelets bring the agents their files at once, as docs/tasks/stop-removals.md has it. By themselves they do so
-// every 60 to 90 s.
-func (c *cluster) nudge(t testing.TB) {
+// syncConfigVolumes annotates the agent pods, which makes the kubelets update their ConfigMap volumes immediately
+// instead of within 60 to 90 seconds.
+func (c *cluster) syncConfigVolumes(t testing.TB) {
 	t.Helper()
 	c.kubectl(t, "annotate", "pods", "--namespace", "unstale", "--all", "--overwrite",
 		fmt.Sprintf("changed=%d", time.Now().UnixNano()))
