@@ -31,15 +31,15 @@ func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
 	return nodes, nil
 }
 
-// Find returns the locations of node names in a resource: maps, lists, or the names of its objects. complete is false
-// if it stopped reading after 64 MiB.
+// Find returns the locations of node names in a resource: maps, lists, finalizers, or the names of its objects. complete
+// is false if it stopped reading after 64 MiB, or because the resource has too many distinct names.
 func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource, scope Scope) (locations []Location, complete bool, err error) {
 	s, size := newScanner(nodes), 0
 	complete = true
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: scope.Namespace}
 	err = kube.Each(ctx, client, collection, metav1.ListOptions{LabelSelector: scope.LabelSelector}, func(raw *json.RawMessage) error {
 		size += len(*raw)
-		if size > maxBytesPerResource {
+		if size > maxBytesPerResource || s.tracked > maxTrackedNames {
 			complete = false
 			return kube.ErrStop
 		}

@@ -2,11 +2,13 @@ package scan
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/types"
 
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 )
@@ -20,6 +22,12 @@ type Location struct {
 	NodeField string
 	// Ambiguous is true if another field of the items also holds node names.
 	Ambiguous bool
+	// Prefix and Suffix surround the node name in each entry. They are set only if Path is FinalizersPath.
+	Prefix, Suffix string
+	// Unrelated lists the finalizers that have Prefix and Suffix but do not appear to belong to a deleted node, sorted.
+	Unrelated []string
+	// Uncertain is true if the evidence that all names are node names is weak. Such a location must not be trusted.
+	Uncertain bool
 	// Object is set if all entries are in a single object.
 	Object types.NamespacedName
 	// Entries is the total number of entries. Existing is the number of distinct existing Nodes among them.
@@ -31,8 +39,34 @@ type Location struct {
 	entries map[string]int // number of entries by name
 }
 
-// Contains reports whether there is an entry for the node.
-func (l *Location) Contains(node string) bool { return l.entries[node] > 0 }
+// countEntries derives the counts and the stale names from l.entries.
+func (l *Location) countEntries(nodes Nodes) {
+	for name, count := range l.entries {
+		l.Entries += count
+		if _, exists := nodes[name]; exists {
+			l.Existing++
+		} else {
+			l.Stale, l.StaleEntries = append(l.Stale, name), l.StaleEntries+count
+		}
+	}
+	slices.Sort(l.Stale)
+}
+
+// Pattern returns an anchored regular expression that extracts the node name from a finalizer, or "" if the location
+// has no prefix or suffix.
+func (l *Location) Pattern() string {
+	if l.Prefix+l.Suffix == "" {
+		return ""
+	}
+	return "^" + regexp.QuoteMeta(l.Prefix) + "(.+)" + regexp.QuoteMeta(l.Suffix) + "$"
+}
+
+// isSelectedBy reports whether a target's path selects the location. Finalizers of several controllers share one path,
+// so they must also match its pattern.
+func (l *Location) isSelectedBy(p document.EntryPath) bool {
+	matches := func(name string) bool { return document.FirstGroup(p.Pattern, l.Prefix+name+l.Suffix) != "" }
+	return p.Path.String() == l.Path && (l.Path != FinalizersPath || slices.ContainsFunc(l.Stale, matches))
+}
 
 // ExcludeAliases counts a stale name as existing if it may identify an existing Node. Such aliases include the Node's
 // hostname label, its truncated name and IP addresses.

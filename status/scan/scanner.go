@@ -1,63 +1,72 @@
 package scan
 
 import (
-	"maps"
+	"cmp"
 	"regexp"
 	"slices"
 	"strings"
 	"time"
 
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 )
 
-// Nodes maps Node names to creation times.
-type Nodes map[string]time.Time
-
-// mostHaveDigits reports whether most Node names contain a digit. If so, names without one, such as "default", are
-// likely to match by accident.
-func (n Nodes) mostHaveDigits() bool {
-	count := 0
-	for name := range n {
-		if hasDigit(name) {
-			count++
-		}
-	}
-	return 2*count > len(n)
-}
-
-func hasDigit(name string) bool { return strings.ContainsAny(name, "0123456789") }
-
-// maxLocations limits the fields tracked per resource. Real CRDs have up to 300.
-const maxLocations = 2000
+const (
+	// minExistingNodes is the number of existing Nodes that a location must name. One match could be a coincidence.
+	minExistingNodes = 2
+	// maxLocations limits the fields tracked per resource. Real CRDs have up to 300.
+	maxLocations = 2000
+	// maxTrackedNames limits the names without a Node that are tracked per resource, at about 100 bytes each.
+	maxTrackedNames = 250000
+	// dissimilarMargin is how far the names at a location that resemble no Node may outnumber the cluster's Nodes before
+	// the location is abandoned. It allows for deleted node pools with another naming scheme.
+	dissimilarMargin = 200
+)
 
 // scanner accumulates statistics for the objects of one resource.
 type scanner struct {
-	nodes        Nodes
-	requireDigit bool // ignore Node names without a digit; see Nodes.mostHaveDigits
-	stats        map[locationKey]*nameStats
+	nodeNames
+	stats      map[locationKey]*nameStats
+	finalizers map[string]*occurrences
+	tracked    int // number of finalizers, and of names without a Node in stats
 }
 
 func newScanner(nodes Nodes) *scanner {
-	return &scanner{nodes: nodes, requireDigit: nodes.mostHaveDigits(), stats: map[locationKey]*nameStats{}}
-}
-
-// isNode reports whether text unambiguously names an existing Node.
-func (s *scanner) isNode(text string) bool {
-	_, exists := s.nodes[text]
-	return exists && (!s.requireDigit || hasDigit(text))
+	return &scanner{nodeNames: newNodeNames(nodes), stats: map[locationKey]*nameStats{}, finalizers: map[string]*occurrences{}}
 }
 
 // locationKey holds the Path and NodeField of a Location.
 type locationKey struct{ path, field string }
 
+// occurrences counts entries, and tracks whether all of them are in one object.
+type occurrences struct {
+	count  int
+	object types.NamespacedName // empty if there are several objects
+}
+
+func (o *occurrences) add(count int, object types.NamespacedName) {
+	if o.count > 0 && o.object != object {
+		object = types.NamespacedName{}
+	}
+	o.count, o.object = o.count+count, object
+}
+
 // nameStats summarizes the strings at one location.
 type nameStats struct {
-	entries         map[string]int // count by name
-	unknown         int            // number of distinct names without a Node
-	repeated        bool           // a Node occurs twice in one map or list
-	older           int            // number of objects that predate their Node
-	object          types.NamespacedName
-	multipleObjects bool // more than one object has entries here
+	occurrences
+	entries    map[string]int // count by name
+	unknown    int            // number of distinct names without a Node
+	dissimilar int            // number of unknown names that do not resemble a Node's name
+	spare      int            // number of unknown names whose entry has a spare state
+	spareNodes bool           // the entry of an existing Node has a spare state
+	repeated   bool           // a Node occurs twice in one map or list
+	older      int            // number of objects that predate their Node
+}
+
+// entry is a possible node name, and the map value, list item or object status that it identifies.
+type entry struct {
+	name  string
+	value any
 }
 
 // object holds the scanned fields of a custom resource.
@@ -74,15 +83,16 @@ type object struct {
 	Status any `json:"status"`
 }
 
-// addObject scans the name and status of an object.
+// addObject scans the name, finalizers and status of an object.
 func (s *scanner) addObject(o *object) {
 	name := types.NamespacedName{Namespace: o.Metadata.Namespace, Name: o.Metadata.Name}
 	if o.mayBePerNodeRecord() {
-		s.recordNames(locationKey{}, name, []string{name.Name})
+		s.recordNames(locationKey{}, name, []entry{{name.Name, o.Status}})
 		if stats := s.stats[locationKey{}]; stats != nil && o.Metadata.CreationTimestamp.Before(s.nodes[name.Name]) {
 			stats.older++
 		}
 	}
+	s.recordFinalizers(name, o.Metadata.Finalizers)
 	s.walk(o.Status, "status", false, name)
 }
 
@@ -106,7 +116,11 @@ func (s *scanner) walk(value any, path string, belowData bool, objectName types.
 	switch value := value.(type) {
 	case map[string]any:
 		if !belowData {
-			s.recordNames(locationKey{path, ""}, objectName, slices.Collect(maps.Keys(value)))
+			entries := make([]entry, 0, len(value))
+			for key, v := range value {
+				entries = append(entries, entry{key, v})
+			}
+			s.recordNames(locationKey{path, ""}, objectName, entries)
 		}
 		for key, v := range value {
 			if fieldName.MatchString(key) && !s.isNode(key) {
@@ -116,9 +130,9 @@ func (s *scanner) walk(value any, path string, belowData bool, objectName types.
 			}
 		}
 	case []any:
-		fields := map[string][]string{}
+		fields := map[string][]entry{}
 		for _, item := range value {
-			collectStrings(item, "", fields)
+			collectStrings(item, item, "", fields)
 		}
 		for field, found := range fields {
 			s.recordNames(locationKey{path, field}, objectName, found)
@@ -126,45 +140,75 @@ func (s *scanner) walk(value any, path string, belowData bool, objectName types.
 	}
 }
 
-// collectStrings groups the strings of a list item by field. The field "" is the item itself.
-func collectStrings(value any, field string, into map[string][]string) {
+// collectStrings groups the strings in value, which is part of a list item, by field. The field "" is the item itself.
+func collectStrings(item, value any, field string, into map[string][]entry) {
 	switch value := value.(type) {
 	case string:
-		into[field] = append(into[field], value)
+		into[field] = append(into[field], entry{value, item})
 	case map[string]any:
 		for key, v := range value {
 			if fieldName.MatchString(key) {
-				collectStrings(v, strings.TrimPrefix(field+"."+key, "."), into)
+				collectStrings(item, v, strings.TrimPrefix(field+"."+key, "."), into)
 			}
 		}
 	}
 }
 
-// recordNames adds the strings of one map or list to the statistics of its location.
-func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, found []string) {
+// spareStates holds the words that describe an unused machine in an inventory.
+var spareStates = sets.New("available", "free", "idle", "spare", "standby", "unallocated", "unassigned", "unprovisioned", "unused")
+
+// hasSpareState reports whether a value, or one of its nested fields, is one of spareStates.
+func hasSpareState(value any) bool {
+	switch value := value.(type) {
+	case string:
+		return spareStates.Has(strings.ToLower(value))
+	case map[string]any:
+		for _, v := range value {
+			if hasSpareState(v) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// recordNames adds the entries of one map or list to the statistics of its location.
+func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, found []entry) {
 	stats := s.stats[key]
 	if stats == nil {
 		if len(s.stats) == maxLocations {
 			return
 		}
-		stats = &nameStats{entries: map[string]int{}, object: objectName}
+		stats = &nameStats{entries: map[string]int{}}
 		s.stats[key] = stats
 	}
-	seen := map[string]bool{}
-	for _, name := range found {
-		_, exists := s.nodes[name]
-		switch isNode := s.isNode(name); {
-		case name == "" || exists && !isNode || stats.unknown > len(s.nodes):
-			continue // the name is inconclusive, or the location can no longer qualify
-		case isNode && seen[name]:
-			stats.repeated = true
-		case !isNode && stats.entries[name] == 0:
+	seen := sets.New[string]()
+	for _, e := range found {
+		_, exists := s.nodes[e.name]
+		switch isNode := s.isNode(e.name); {
+		case e.name == "" || exists && !isNode || s.isAbandoned(stats):
+			continue
+		case isNode:
+			stats.repeated = stats.repeated || seen.Has(e.name)
+			stats.spareNodes = stats.spareNodes || hasSpareState(e.value)
+			seen.Insert(e.name)
+		case stats.entries[e.name] == 0:
+			s.tracked++
 			stats.unknown++
+			if !s.resemblesNode(e.name) {
+				stats.dissimilar++
+			} else if hasSpareState(e.value) {
+				stats.spare++
+			}
 		}
-		seen[name] = true
-		stats.entries[name]++
-		stats.multipleObjects = stats.multipleObjects || stats.object != objectName
+		stats.entries[e.name]++
+		stats.add(1, objectName)
 	}
+}
+
+// isAbandoned reports whether a location has too many unrelated names to be worth tracking.
+func (s *scanner) isAbandoned(stats *nameStats) bool {
+	return stats.dissimilar > len(s.nodes)+dissimilarMargin
 }
 
 // checkSiblingFields inspects the other fields of the same list. ambiguous is true if one of them also holds Node
@@ -179,35 +223,41 @@ func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, placement bool
 	return ambiguous, placement
 }
 
-// locations returns the locations that appear to hold per-node entries, sorted by path. A location qualifies if at
-// least two, and at least half, of its distinct names are existing Nodes. It is excluded if a Node occurs twice in one
-// list, as in workload placements, or if most objects are older than their Nodes, as in machine inventories.
+// classify reports whether a location appears to hold per-node entries, and whether that is uncertain.
+func (s *scanner) classify(stats *nameStats) (perNode, uncertain bool) {
+	existing := len(stats.entries) - stats.unknown
+	switch {
+	case existing < minExistingNodes || s.isAbandoned(stats):
+		return false, false
+	case stats.repeated: // a list of workload placements
+		return false, false
+	case 2*stats.older > existing: // an inventory of machines that existed before their Nodes
+		return false, false
+	case existing >= stats.unknown:
+		return true, false
+	case 2*stats.spare > stats.unknown && !stats.spareNodes: // an inventory of mostly unused machines
+		return false, false
+	}
+	// In a large leak, deleted nodes outnumber existing ones, so weaker evidence must do.
+	return 2*stats.dissimilar < stats.unknown && s.coversHalfOfSimilarNodes(stats.entries), true
+}
+
+// locations returns the locations that appear to hold per-node entries, sorted by path.
 func (s *scanner) locations() []Location {
-	var locations []Location
+	locations := s.finalizerLocations()
 	for key, stats := range s.stats {
-		existing := len(stats.entries) - stats.unknown
-		if existing < 2 || existing < stats.unknown || stats.repeated || 2*stats.older > existing {
+		perNode, uncertain := s.classify(stats)
+		if !perNode {
 			continue
 		}
-		ambiguous, placement := s.checkSiblingFields(key)
-		if placement {
-			continue
+		if ambiguous, placement := s.checkSiblingFields(key); !placement {
+			l := Location{Path: key.path, NodeField: key.field, Ambiguous: ambiguous, Uncertain: uncertain, Object: stats.object, entries: stats.entries}
+			l.countEntries(s.nodes)
+			locations = append(locations, l)
 		}
-		l := Location{Ambiguous: ambiguous, Path: key.path, NodeField: key.field, Existing: existing, entries: stats.entries}
-		if !stats.multipleObjects {
-			l.Object = stats.object
-		}
-		for name, entries := range stats.entries {
-			l.Entries += entries
-			if _, exists := s.nodes[name]; !exists {
-				l.Stale, l.StaleEntries = append(l.Stale, name), l.StaleEntries+entries
-			}
-		}
-		slices.Sort(l.Stale)
-		locations = append(locations, l)
 	}
 	slices.SortFunc(locations, func(a, b Location) int {
-		return strings.Compare(a.Path+" "+a.NodeField, b.Path+" "+b.NodeField)
+		return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(a.NodeField, b.NodeField), cmp.Compare(a.Prefix, b.Prefix), cmp.Compare(a.Suffix, b.Suffix))
 	})
 	return locations
 }

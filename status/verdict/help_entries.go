@@ -40,6 +40,7 @@ var entryHelp = HelpSection{
 		{
 			Name: "KeepIfMatched", Verdict: "Keep",
 			Meaning: "The object has the annotation that the target's `keepIf` specifies.",
+			Advice:  "Wait for the object's controller to delete it, or remove the annotation.",
 		},
 		{
 			Name: "ExternallyManaged", Verdict: "Keep",
@@ -53,6 +54,7 @@ var entryHelp = HelpSection{
 		{
 			Name: "OwnerExists", Verdict: "Keep",
 			Meaning: "An owner of the object still exists, or the object has too many owners to check.",
+			Advice:  "Check why the owner's controller keeps the object, and remove the node through that controller.",
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",

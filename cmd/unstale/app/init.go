@@ -1,8 +1,12 @@
 package app
 
 import (
+	"cmp"
 	"context"
 	"fmt"
+	"io"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -21,7 +25,8 @@ func newInitCommand(global *globalOptions) *cobra.Command {
 		Use:   "init RESOURCE",
 		Short: "Generate a configuration for a resource without a preset",
 		Long: `Search a custom resource for node names, and print a configuration for the locations that have them. Its comments
-list the names without a Node. Review them, because some may never have been node names.
+list the names without a Node. Review them, because some may never have been node names. A target is not
+trusted if its location is uncertain, for example because most of its names have no Node.
 
 --namespace and --selector limit the search, but not the generated targets. This command changes nothing.`,
 		Example: `  unstale init gpupools.acme.io >unstale.yaml
@@ -66,7 +71,7 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 		return "", kube.Explain(err)
 	}
 	if len(locations) == 0 {
-		return "", fmt.Errorf("no per-node entries were found in %s; a map or list must name at least two existing Nodes, and those must make up half of its names", resource)
+		return "", fmt.Errorf("no per-node entries were found in %s; discovery needs at least two existing Nodes in one location, among names that resemble theirs; to find a specific node, use the why command", resource)
 	}
 	tracker := liveness.NewTracker(client, nil)
 	tracker.Load(ctx)
@@ -86,47 +91,39 @@ func unsupportedReason(resource kube.APIResource, l *scan.Location) string {
 		return "paths cannot contain wildcards"
 	case l.Ambiguous:
 		return "both " + l.NodeField + " and another field hold node names"
-	case l.Path != "" && !resource.HasStatus:
+	case l.Path == scan.FinalizersPath && l.Pattern() == "":
+		return "the finalizers have no common prefix or suffix"
+	case strings.HasPrefix(l.Path, "status") && !resource.HasStatus:
 		return "the resource has no status subresource"
 	}
 	return ""
 }
 
-// formatConfig returns a configuration file with trusted targets for the locations. Its comments list the stale names
-// and the unsupported locations. It fails if no location is supported.
+// formatConfig returns a configuration file with targets for the locations. Its comments list the stale names and the
+// unsupported locations. It fails if no location is supported.
 func formatConfig(resource kube.APIResource, locations []scan.Location) (string, error) {
-	var comments, entries, objects strings.Builder
-	target := func(name string) string {
-		return fmt.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n", name, resource.Group, resource.Version, resource.Resource)
-	}
+	var comments strings.Builder
+	entries, objects := map[string]string{}, map[string]string{} // YAML by target name
 	for _, l := range locations {
 		if reason := unsupportedReason(resource, &l); reason != "" {
 			fmt.Fprintf(&comments, "# %s also has node names, but was left out because %s.\n#\n", l.Path, reason)
 			continue
 		}
-		path := l.Path
-		if path == "" {
-			path = "metadata.name"
-			fmt.Fprintf(&objects, "objects:\n%s  nodeName: {name: {}}\n  trusted: true\n", target(resource.Resource))
-		} else {
-			if entries.Len() == 0 {
-				fmt.Fprintf(&entries, "entries:\n%s  trusted: true\n  paths:\n", target(resource.Resource+"-status"))
-			}
-			fmt.Fprintf(&entries, "  - path: %s\n", path)
-			if l.NodeField != "" {
-				fmt.Fprintf(&entries, "    nodeField: %s\n", l.NodeField)
-			}
+		writeLocationComment(&comments, &l)
+		name, header := formatTargetHeader(resource, &l)
+		if l.Path == "" {
+			objects[name] = header + "  nodeName: {name: {}}\n"
+			continue
 		}
-		fmt.Fprintf(&comments, "# %s: %d of %d names are existing Nodes.\n", path, l.Existing, l.Existing+len(l.Stale))
-		if len(l.Stale) > 0 {
-			comments.WriteString("# The entries of the following names will be removed. Verify that all of them were nodes.\n")
+		entries[name] = cmp.Or(entries[name], header+"  paths:\n") + "  - path: " + l.Path + "\n"
+		if l.NodeField != "" {
+			entries[name] += "    nodeField: " + l.NodeField + "\n"
 		}
-		for _, name := range l.Stale {
-			fmt.Fprintf(&comments, "#   %s\n", printer.Quote(name))
+		if pattern := l.Pattern(); pattern != "" {
+			entries[name] += "    pattern: '" + pattern + "'\n"
 		}
-		comments.WriteString("#\n")
 	}
-	if entries.Len()+objects.Len() == 0 {
+	if len(entries)+len(objects) == 0 {
 		return "", fmt.Errorf("%s has node names in %s, but no target can be generated because %s", resource, locations[0].Path, unsupportedReason(resource, &locations[0]))
 	}
 	return fmt.Sprintf(`# Generated for %s. Review this file, and then pass it to plan and sweep with --config.
@@ -134,5 +131,54 @@ func formatConfig(resource kube.APIResource, locations []scan.Location) (string,
 %s# For the Helm chart, copy the fields after kind into the config value.
 apiVersion: %s
 kind: %s
-%s%s`, resource, comments.String(), config.APIVersion, config.Kind, entries.String(), objects.String()), nil
+%s%s`, resource, comments.String(), config.APIVersion, config.Kind, formatTargets("entries", entries), formatTargets("objects", objects)), nil
+}
+
+// formatTargetHeader returns the name and the first fields of the target for a location. Locations share a target if they
+// are below the same top-level field and are equally certain.
+func formatTargetHeader(resource kube.APIResource, l *scan.Location) (name, header string) {
+	name = resource.Resource
+	if l.Path == scan.FinalizersPath {
+		name += "-finalizers"
+	} else if l.Path != "" {
+		name += "-status"
+	}
+	trusted := "  trusted: true\n"
+	if l.Uncertain {
+		name, trusted = name+"-uncertain", ""
+	}
+	return name, fmt.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n%s", name, resource.Group, resource.Version, resource.Resource, trusted)
+}
+
+// formatTargets returns a field with the targets sorted by name, or "" if there are none.
+func formatTargets(field string, targets map[string]string) string {
+	if len(targets) == 0 {
+		return ""
+	}
+	text := field + ":\n"
+	for _, name := range slices.Sorted(maps.Keys(targets)) {
+		text += targets[name]
+	}
+	return text
+}
+
+// writeLocationComment describes the evidence for a location, and lists the names to review.
+func writeLocationComment(w io.Writer, l *scan.Location) {
+	writeList := func(heading string, names []string) {
+		if len(names) > 0 {
+			fmt.Fprintf(w, "# %s\n", heading)
+		}
+		for _, name := range names {
+			fmt.Fprintf(w, "#   %s\n", printer.Quote(name))
+		}
+	}
+	fmt.Fprintf(w, "# %s: %d of %d names are existing Nodes.\n", cmp.Or(l.Path, "metadata.name"), l.Existing, l.Existing+len(l.Stale))
+	if l.Uncertain {
+		fmt.Fprintln(w, "# This location is uncertain, so its target is not trusted. It removes only names that were observed as Nodes.")
+		writeList("To also remove the following names, verify that all of them were nodes, and then set trusted: true.", l.Stale)
+	} else {
+		writeList("The entries of the following names will be removed. Verify that all of them were nodes.", l.Stale)
+	}
+	writeList("The pattern also matches these finalizers, which may be in use. Exclude them before you trust the target.", l.Unrelated)
+	fmt.Fprintln(w, "#")
 }

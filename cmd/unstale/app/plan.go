@@ -25,14 +25,14 @@ type planOutputOptions struct {
 func (o *planOutputOptions) addFlags(cmd *cobra.Command) {
 	addOutputFlag(cmd, &o.output, printer.Wide, printer.Name)
 	addShowAllFlag(cmd, &o.showAll)
-	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if anything would be removed")
+	cmd.Flags().BoolVar(&o.exitCode, "exit-code", false, "Exit with code 3 if there is stale state, even if it is blocked or only reported")
 }
 
 func addShowAllFlag(cmd *cobra.Command, showAll *bool) {
 	cmd.Flags().BoolVar(showAll, "all", false, "Also list live entries. JSON and YAML always include them")
 }
 
-// printPlan prints a plan. It returns an error if the plan is incomplete, or if it has actions and --exit-code is set.
+// printPlan prints a plan. It returns an error if the plan is incomplete, or if it needs attention and --exit-code is set.
 func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) error {
 	plan.ShowAll = o.showAll
 	if err := plan.Print(cmd.OutOrStdout(), cmd.ErrOrStderr(), o.output); err != nil {
@@ -41,13 +41,20 @@ func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) er
 	if err := checkReports(plan.Targets); err != nil {
 		return err
 	}
-	hasActions := func(t status.TargetReport) bool {
-		return t.Mode != status.Report && t.Count(verdict.Remove) > 0 || t.Count(noderecovery.Taint)+t.Count(noderecovery.Prune) > 0
-	}
-	if o.exitCode && slices.ContainsFunc(plan.Targets, hasActions) {
+	if o.exitCode && slices.ContainsFunc(plan.Targets, needsAttention) {
 		return &exitError{code: exitAttention}
 	}
 	return nil
+}
+
+// needsAttention reports whether a target has node recovery actions, or stale state that is not kept on purpose.
+func needsAttention(t status.TargetReport) bool {
+	if t.Count(verdict.Remove)+t.Count(noderecovery.Taint)+t.Count(noderecovery.Prune) > 0 {
+		return true
+	}
+	return (t.Kind == status.KindEntries || t.Kind == status.KindObjects) && hasFinding(&t, func(f verdict.Finding) bool {
+		return scan.IsBlocked(&f) && f.Reason != verdict.KeptByAnnotation && f.Reason != verdict.KeepIfMatched
+	})
 }
 
 func newPlanCommand(global *globalOptions) *cobra.Command {

@@ -1,6 +1,8 @@
 package app
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 
 	"github.com/spf13/cobra"
@@ -22,7 +24,7 @@ func newScanCommand(global *globalOptions) *cobra.Command {
 node, it also finds the kernel table entries of pods that lost their IP. It explains why the state is stale, and
 removes it.
 
-Without a command, it scans the cluster and changes nothing.`,
+Without a command, it scans the cluster and changes nothing. The exit code is 1 if no resource could be checked.`,
 		Example: `  unstale
   unstale --context staging --namespace kube-system -o json`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return runScan(cmd, o, output) },
@@ -59,7 +61,16 @@ func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error 
 	for _, target := range c.targets {
 		presets[target.Name] = c.argumentFor(target.Name)
 	}
-	return printer.Print(cmd.OutOrStdout(), output, &printer.Scan{Header: c.newHeader("Scan"), Result: result, Presets: presets, Hints: c.scanHints(result)})
+	summary := &printer.Scan{Header: c.newHeader("Scan"), Result: result, Presets: presets, Hints: c.scanHints(result)}
+	return cmp.Or(printer.Print(cmd.OutOrStdout(), output, summary), checkCoverage(&result.Coverage))
+}
+
+// checkCoverage returns an error if nothing was checked, so that an empty result is not mistaken for a clean cluster.
+func checkCoverage(coverage *scan.Coverage) error {
+	if coverage.ResourceTypes == 0 {
+		return errors.New("no resource could be checked; verify your RBAC permissions, and the --namespace and --config flags")
+	}
+	return nil
 }
 
 // argumentFor returns the command-line argument that selects a target. That is the name of its preset, or the target's
@@ -77,11 +88,14 @@ func (c *cluster) scanHints(result *scan.Result) (hints []printer.Hint) {
 		return nil
 	}
 	var covered, removable bool
-	discovered := sets.New[string]()
+	discovered, reportOnly := sets.New[string](), sets.New[string]()
 	for _, f := range result.Findings {
 		if f.Target != "" {
 			covered = true
-			removable = removable || f.Stale > f.Blocked
+			removable = removable || f.Stale > f.Blocked && !f.ReportOnly
+		}
+		if preset, ok := presetForTarget(f.Target); ok && f.ReportOnly && f.Stale > 0 {
+			reportOnly.Insert(preset.Name)
 		}
 		// With --config, plan accepts only the file's targets.
 		if f.Target == "" && !discovered.Has(f.Resource) && c.opts.configFile == "" {
@@ -89,6 +103,9 @@ func (c *cluster) scanHints(result *scan.Result) (hints []printer.Hint) {
 			description := fmt.Sprintf("Review %s, where %d of %d names are existing Nodes", f.Resource, f.ExistingNames, f.Names)
 			hints = append(hints, c.newHint(description, "plan", f.Resource))
 		}
+	}
+	for _, preset := range sets.List(reportOnly) {
+		hints = append(hints, printer.Hint{Description: "Read why " + preset + " only reports, and what removes its entries", Command: c.cmd.Root().DisplayName() + " presets " + preset})
 	}
 	if covered {
 		hints = append(hints, c.newHint("List the entries of presets and targets, with reasons", "plan"))

@@ -25,10 +25,13 @@ func newWhyCommand(global *globalOptions) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "why (NODE | node/NODE)",
 		Short: "Explain why the state of a node still exists",
-		Long: `Search the targets and all custom resources for a node's name, and explain the verdict for each entry. If agents
-are running, also report whether they are going to remove it. This command changes nothing.
+		Long: `Explain the verdict for each entry of a node in the targets. If agents are running, also report whether they are
+going to remove it. This command changes nothing.
 
-The exit code is 1 if a target could not be evaluated completely.`,
+It also lists every other field that contains the name, in all custom resources, VolumeAttachments, PersistentVolumes,
+PersistentVolumeClaims and Deployments.
+
+The exit code is 1 if a target could not be evaluated completely, or if no resource could be searched.`,
 		Example: `  unstale why worker-7
   unstale why node/worker-7 -o yaml`,
 		Args:              cobra.ExactArgs(1),
@@ -62,18 +65,18 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 	if err != nil {
 		return err
 	}
-	found, err := scan.Node(ctx, c.client, node, opts)
+	plan, err := c.buildPlan(ctx, c.targets)
 	if err != nil {
 		return err
 	}
-	plan, err := c.buildPlan(ctx, c.targets)
+	found, err := scan.Node(ctx, c.client, node, plan.Reports, opts)
 	if err != nil {
 		return err
 	}
 
 	why := &printer.Why{
 		Header: c.newHeader("Why"), Node: node, NodeCreated: found.Nodes[node],
-		Targets: []printer.WhyTarget{}, Discovered: found.References, NotChecked: found.NotChecked,
+		Targets: []printer.WhyTarget{}, References: found.References, Coverage: found.Coverage,
 	}
 	var removable []string
 	api, _ := c.discover() // scanOptions has checked the error
@@ -96,10 +99,10 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 	if len(removable) > 0 {
 		why.Hints = append(why.Hints, c.newHint("To remove the entries of all deleted nodes from these targets", "sweep", removable...))
 	}
-	if len(found.References) > 0 {
-		why.Hints = append(why.Hints, c.newHint("To generate a configuration for a location without a target", "init", found.References[0].Resource))
+	if i := slices.IndexFunc(found.References, func(r scan.Reference) bool { return r.Discoverable }); i >= 0 {
+		why.Hints = append(why.Hints, c.newHint("To generate a configuration for a location without a target", "init", found.References[i].Resource))
 	}
-	return cmp.Or(printer.Print(cmd.OutOrStdout(), output, why), checkReports(plan.Reports))
+	return cmp.Or(printer.Print(cmd.OutOrStdout(), output, why), checkReports(plan.Reports), checkCoverage(&found.Coverage))
 }
 
 // explainTarget reduces a report to the findings for one node, and adds advice.

@@ -55,8 +55,8 @@ func TestStatus(t *testing.T) {
 func TestScanFitsTerminal(t *testing.T) {
 	long := strings.Repeat("n", 63)
 	result := &Scan{Header: Header{Context: "prod"}, Presets: map[string]string{"aws": "aws-network-policy"}, Result: &scan.Result{
-		Nodes: 212, ResourceTypes: 31, DeletedNodes: []string{"a", "b"},
-		NotChecked: []scan.NotChecked{{Name: "SriovNetworkNodeState", Reason: scan.ReasonForbidden}},
+		Nodes: 212, DeletedNodes: []string{"a", "b"},
+		Coverage: scan.Coverage{ResourceTypes: 31, NotChecked: []scan.NotChecked{{Name: "SriovNetworkNodeState", Reason: scan.ReasonForbidden}}},
 		Findings: []scan.Finding{
 			{Target: "aws", Stale: 14, Entries: 226, Location: "TopologyAwarePolicy " + long + "/" + long},
 			{Stale: 9, Entries: 41, Location: "GPUPool " + long + "/main, status.nodes"},
@@ -86,6 +86,8 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 		&Plan{Header: Header{Warnings: []string{hostile}}, Targets: []status.TargetReport{{Message: hostile, Resources: []status.ResourceReport{{
 			Name: hostile, Findings: []verdict.Finding{{Key: hostile, Path: hostile, Message: hostile}},
 		}}}}},
+		&Scan{Result: &scan.Result{Findings: []scan.Finding{{Location: hostile, Stale: 1, ReportOnly: true, Blockers: []scan.Blocker{{Example: hostile, Message: hostile}}}}}},
+		&Why{Node: hostile, References: []scan.Reference{{Location: hostile, Fields: []string{hostile}}}},
 		&Undo{Changes: []*undo.Change{
 			{Object: object, Node: hostile, State: undo.Failed, Message: hostile},
 			{Object: object, State: undo.Pending, Manifest: map[string]any{hostile: hostile, "hostPID": true}},

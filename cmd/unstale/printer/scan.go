@@ -26,48 +26,109 @@ type Scan struct {
 	Hints   []Hint            `json:"-"`
 }
 
-// WriteText writes a table of the stale state, followed by what was left out of it.
+// WriteText writes a table of the stale state, followed by what was and was not checked.
 func (s *Scan) WriteText(out *Buffer) {
 	s.writeContext(out)
 	out.Printf("Checked %s against %s. Nothing was changed.\n", Count(s.ResourceTypes, "resource type"), Count(s.Nodes, "node"))
-	var stale, blocked, unverified int
+	switch {
+	case slices.ContainsFunc(s.Findings, func(f scan.Finding) bool { return f.Stale > 0 }):
+		s.writeTable(out)
+	case s.ResourceTypes > 0:
+		out.Printf("No stale entries were found in the resources that were checked.\n")
+	}
+	s.writeBlockers(out)
+	out.Printf("\n")
+	for _, f := range s.Findings {
+		if f.Unverified > 0 {
+			out.Printf("Not counted, because the name was never observed as a Node: %s in %s.\n", Count(f.Unverified, "entry"), f.Resource)
+		}
+	}
+	writeCoverage(out, &s.Coverage)
+	s.writeWarnings(out)
+	writeHints(out, s.Hints)
+}
+
+// writeTable writes the totals, and a row for each finding with stale entries.
+func (s *Scan) writeTable(out *Buffer) {
+	var stale, uncertain int
 	width := len("LOCATION")
 	for _, f := range s.Findings {
-		stale, blocked, unverified = stale+f.Stale, blocked+f.Blocked, unverified+f.Unverified
-		if f.Stale > 0 {
+		if stale += f.Stale; f.Stale > 0 {
 			width = max(width, utf8.RuneCountInString(f.Location))
+		}
+		if f.Uncertain {
+			uncertain += f.Stale
 		}
 	}
 	if out.Width > 0 {
 		width = min(width, max(out.Width, minScanWidth)-fixedScanColumns)
 	}
+	out.Printf("%s left %s behind", Count(len(s.DeletedNodes), "deleted node"), Count(stale, "entry"))
+	if uncertain > 0 {
+		out.Printf(" (%d uncertain)", uncertain)
+	}
+	out.Printf(":\n\n  %5s  %5s  %-*s  %s\n", "STALE", "TOTAL", width, "LOCATION", "PRESET")
+	for _, f := range s.Findings {
+		preset := cmp.Or(s.Presets[f.Target], "none (discovered)")
+		if f.Uncertain {
+			preset = "none (uncertain)"
+		}
+		if f.Stale > 0 {
+			out.Printf("  %5d  %5d  %-*s  %s\n", f.Stale, f.Entries, width, shorten(document.Printable(f.Location), width), preset)
+		}
+	}
+	if uncertain > 0 {
+		out.Printf("\nUncertain: these names resemble node names, but may never have been Nodes.\n")
+	}
+}
 
-	switch {
-	case stale == 0 && len(s.NotChecked) > 0:
-		out.Printf("No stale entries were found in the resources that could be read.\n")
-	case stale == 0:
-		out.Printf("No stale entries were found.\n")
-	default:
-		out.Printf("%s left %s behind:\n\n", Count(len(s.DeletedNodes), "deleted node"), Count(stale, "entry"))
-		out.Printf("  %5s  %5s  %-*s  %s\n", "STALE", "TOTAL", width, "LOCATION", "PRESET")
-		for _, f := range s.Findings {
-			if f.Stale > 0 {
-				out.Printf("  %5d  %5d  %-*s  %s\n", f.Stale, f.Entries, width, shorten(document.Printable(f.Location), width), cmp.Or(s.Presets[f.Target], "none (discovered)"))
+// writeBlockers explains why a sweep would leave stale entries in place, and what to do about it.
+func (s *Scan) writeBlockers(out *Buffer) {
+	for _, f := range s.Findings {
+		for _, b := range f.Blockers {
+			out.Printf("\nBlocked by %s: %d of the stale entries in %s\n", b.Reason, b.Count, document.Printable(f.Location))
+			out.Printf("  %s: %s\n", document.Printable(b.Example), document.Printable(b.Message))
+			if b.Advice != "" {
+				out.Printf("  Next step: %s\n", b.Advice)
 			}
 		}
 	}
-	if blocked+unverified+len(s.NotChecked)+len(s.Warnings) > 0 {
-		out.Printf("\n")
+	var reportOnly []string
+	for _, f := range s.Findings {
+		if f.ReportOnly && f.Stale > 0 {
+			reportOnly = append(reportOnly, f.Location)
+		}
 	}
-	if blocked > 0 {
-		out.Printf("Kept because of an annotation, an owner, a finalizer or a deployment tool: %s.\n", Count(blocked, "entry"))
+	if len(reportOnly) > 0 {
+		out.Printf("\nReport only, so a sweep does not remove them: %s\n", joinNames(reportOnly))
 	}
-	if unverified > 0 {
-		out.Printf("Not counted, because the name was never observed as a Node: %s.\n", Count(unverified, "entry"))
+}
+
+// methodDescriptions describes each method, in the order of the output.
+var methodDescriptions = []struct {
+	method scan.Method
+	text   string
+}{
+	{scan.MethodTarget, "presets and targets"},
+	{scan.MethodDiscovery, "discovery in names, finalizers and status"},
+	{scan.MethodSearch, "search in metadata, spec and status"},
+}
+
+// writeCoverage writes what was checked, what could not be checked, and what is never searched.
+func writeCoverage(out *Buffer, coverage *scan.Coverage) {
+	counts := map[scan.Method]int{}
+	for _, c := range coverage.Checked {
+		counts[c.Method]++
 	}
-	writeNotChecked(out, s.NotChecked)
-	s.writeWarnings(out)
-	writeHints(out, s.Hints)
+	for _, d := range methodDescriptions {
+		if n := counts[d.method]; n > 0 {
+			out.Printf("Checked (%s): %s\n", d.text, Count(n, "resource type"))
+		}
+	}
+	writeNotChecked(out, coverage.NotChecked)
+	for _, exclusion := range coverage.NeverSearched {
+		out.Printf("Never searched: %s\n", exclusion)
+	}
 }
 
 // writeNotChecked lists the resources that could not be read, with one line per reason.

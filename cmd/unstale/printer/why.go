@@ -17,10 +17,10 @@ type Why struct {
 	NodeCreated time.Time `json:"nodeCreated,omitzero"`
 	// Targets lists the targets that have entries of the node.
 	Targets []WhyTarget `json:"targets"`
-	// Discovered lists other locations that contain the name.
-	Discovered []scan.Reference  `json:"discovered"`
-	NotChecked []scan.NotChecked `json:"notChecked"`
-	Hints      []Hint            `json:"-"`
+	// References lists the objects that contain the name in other fields.
+	References []scan.Reference `json:"references"`
+	scan.Coverage
+	Hints []Hint `json:"-"`
 }
 
 // WhyTarget holds the findings for one node in one target.
@@ -56,11 +56,15 @@ func (w *Why) WriteText(out *Buffer) {
 			out.Printf("  Agents: %s\n\n", document.Printable(target.Agents.Message))
 		}
 	}
-	for _, reference := range w.Discovered {
-		out.Printf("%s\n  No target covers this location.\n\n", document.Printable(reference.Location))
+	if len(w.References) > 0 {
+		out.Printf("Other fields that contain the name, which a sweep does not change:\n")
+		for _, r := range w.References {
+			out.Printf("  %s: %s\n", document.Printable(r.Location), joinNames(r.Fields))
+		}
+		out.Printf("\n")
 	}
-	out.Printf("Found %s with exactly this name.\n", Count(len(w.Targets)+len(w.Discovered), "location"))
-	writeNotChecked(out, w.NotChecked)
+	out.Printf("Found the name in %s and %s.\n", Count(len(w.Targets), "target"), Count(len(w.References), "other object"))
+	writeCoverage(out, &w.Coverage)
 	w.writeWarnings(out)
 	writeHints(out, w.Hints)
 }

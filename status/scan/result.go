@@ -1,0 +1,107 @@
+package scan
+
+import (
+	"cmp"
+
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// Result summarizes the stale state in a cluster. Its JSON format is stable.
+type Result struct {
+	// Nodes is the number of existing Nodes.
+	Nodes int `json:"nodes"`
+	// DeletedNodes lists the names that have entries but no Node, except unverified ones.
+	DeletedNodes []string `json:"deletedNodes"`
+	// Findings lists targets, then discovered locations, then uncertain ones. Each group is sorted by descending number of
+	// stale entries.
+	Findings []Finding `json:"findings"`
+	Coverage
+}
+
+// Finding counts the entries of deleted nodes in one target, or at one discovered location.
+type Finding struct {
+	// Target is empty for a discovered location.
+	Target string `json:"target,omitempty"`
+	// Resource is the plural name and the API group.
+	Resource string `json:"resource"`
+	// Location describes the objects and the path for display.
+	Location string `json:"location"`
+	Entries  int    `json:"entries"`
+	// Stale counts the entries of deleted nodes, including blocked ones.
+	Stale int `json:"stale"`
+	// Blocked counts the stale entries that a sweep would keep. Blockers groups them by reason.
+	Blocked  int       `json:"blocked,omitempty"`
+	Blockers []Blocker `json:"blockers,omitempty"`
+	// ReportOnly is true if the target's mode is Report.
+	ReportOnly bool `json:"reportOnly,omitempty"`
+	// Unverified counts the entries whose names were never observed as Nodes. They are not part of Stale.
+	Unverified int `json:"unverified,omitempty"`
+	// Names and ExistingNames count the distinct names at a discovered location.
+	Names         int `json:"names,omitempty"`
+	ExistingNames int `json:"existingNames,omitempty"`
+	// Uncertain is true if the evidence that a discovered location holds node names is weak.
+	Uncertain bool `json:"uncertain,omitempty"`
+	// HasStatus is true if the resource has a status subresource, without which status entries cannot be removed.
+	HasStatus bool `json:"hasStatus"`
+}
+
+// compareFindings defines the order of Result.Findings.
+func compareFindings(a, b Finding) int {
+	rank := func(f Finding) int {
+		switch {
+		case f.Target != "":
+			return 0
+		case !f.Uncertain:
+			return 1
+		}
+		return 2
+	}
+	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Stale, a.Stale), cmp.Compare(a.Location, b.Location))
+}
+
+// Blocker describes the stale entries of a target that are kept for the same reason.
+type Blocker struct {
+	Reason verdict.Reason `json:"reason"`
+	Count  int            `json:"count"`
+	// Example identifies the first blocked object or entry. Message names what blocks it, such as an owner or a finalizer.
+	Example string `json:"example"`
+	Message string `json:"message"`
+	// Advice is the next step for the user.
+	Advice string `json:"advice,omitempty"`
+}
+
+// Coverage states the scope of a result.
+type Coverage struct {
+	// ResourceTypes is the number of distinct resources in Checked. If it is zero, an empty result proves nothing.
+	ResourceTypes int          `json:"resourceTypes"`
+	Checked       []Checked    `json:"checked"`
+	NotChecked    []NotChecked `json:"notChecked"`
+	// NeverSearched describes, for display, the state that is always out of scope.
+	NeverSearched []string `json:"neverSearched"`
+}
+
+// Method is a way of checking a resource.
+type Method string
+
+// Valid methods.
+const (
+	MethodTarget    Method = "Target"    // a preset or a configured target was evaluated
+	MethodDiscovery Method = "Discovery" // names, finalizers and status were searched heuristically
+	MethodSearch    Method = "Search"    // all fields were searched for one name
+)
+
+// Checked identifies a resource that was read completely. A resource can be checked by several methods.
+type Checked struct {
+	// Resource is the plural name and the API group.
+	Resource string `json:"resource"`
+	Method   Method `json:"method"`
+}
+
+// NotChecked identifies a kind, an API group or a class of resources that was skipped or could not be read completely.
+type NotChecked struct {
+	Name   string `json:"name"`
+	Reason string `json:"reason"`
+}
+
+// ReasonForbidden is the NotChecked reason for a lack of RBAC permissions.
+const ReasonForbidden = "forbidden"
