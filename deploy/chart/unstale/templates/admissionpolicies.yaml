@@ -20,9 +20,14 @@ because agents cannot write to the others. All targets of a resource share its p
 {{- $_ := set $spec "namespaces" (append $spec.namespaces (.namespace | default "")) }}
 {{- $target := . }}
 {{- range .paths }}
-{{- $field := index $spec.paths .path | default (dict "path" (include "unstale.splitPath" .path | fromJsonArray) "nodeField" (.nodeField | default "") "protectExisting" true) }}
+{{- $field := index $spec.paths .path | default (dict "path" (include "unstale.splitPath" .path | fromJsonArray) "nodeField" (.nodeField | default "") "protectExisting" true "selectors" list "lastFinalizerSelectors" list) }}
 {{- /* Entries tied to pods or to the agent may be removed while their Node exists, and the policy does not evaluate patterns. */}}
 {{- if or ($target.livenessSource).pods $target.clearOnStop .pattern }}{{ $_ := set $field "protectExisting" false }}{{ end }}
+{{- if not $inStatus }}
+{{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" .) }}
+{{- $_ := set $field "selectors" (append $field.selectors $selector) }}
+{{- if $target.removeLastFinalizer }}{{ $_ := set $field "lastFinalizerSelectors" (append $field.lastFinalizerSelectors $selector) }}{{ end }}
+{{- end }}
 {{- $_ := set $spec.paths .path $field }}
 {{- end }}
 {{- $_ := set $resources $id $spec }}
@@ -80,6 +85,19 @@ copies of another one would leave the length unchanged.
 {{- $listWithinLimit = $nodesWithinLimit }}
 {{- end }}
 {{- $validations = append $validations (dict "expression" (printf "type(%s) == list ? (%s) : (%s || %s)" $old $listWithinLimit $entriesWithinLimit $nodesWithinLimit) "message" (printf "cannot remove more than %d nodes from %s in one request" $maxRemovals $path)) }}
+{{- /* Other writers share the metadata, so only the entries that a target selects may be removed. */}}
+{{- with $field.selectors }}
+{{- $selected := join " || " . }}
+{{- $onlySelected := printf "%s.all(v, v in %s || %s)" $old $new $selected }}
+{{- if and (eq $path "metadata.finalizers") (semverCompare ">=1.33.0-0" $.Capabilities.KubeVersion.Version) }}
+{{- $onlySelected = printf "%s.all(v, v in %sByNode || %s) || %s" $old $new $selected $onlySelected }}
+{{- end }}
+{{- $validations = append $validations (dict "expression" $onlySelected "message" (printf "only entries that a target selects may be removed from %s" $path)) }}
+{{- end }}
+{{- if eq $path "metadata.finalizers" }}
+{{- $optedIn := join " || " $field.lastFinalizerSelectors | default "false" }}
+{{- $validations = append $validations (dict "expression" (printf "!has(oldObject.metadata.deletionTimestamp) || %s.size() > 0 || %s.all(v, %s)" $new $old $optedIn) "message" "removing the last finalizer of a terminating object requires removeLastFinalizer") }}
+{{- end }}
 {{- if not $field.protectExisting }}
 {{- else if $field.nodeField }}
 {{- /* The check scans all entries for each Node, which takes a second for 1,000 entries. It is skipped above 500. */}}
@@ -113,7 +131,7 @@ copies of another one would leave the length unchanged.
 {{- end }}
 {{- $args := dict "root" $ "group" ($spec.resource.group | default "") "resource" (printf "%s%s" $spec.resource.resource (ternary "/status" "" $spec.inStatus)) "operation" "UPDATE" "variables" $variables }}
 {{- if not $spec.inStatus }}
-{{- $validations = append $validations (dict "expression" "dyn(object).all(k, k == \"metadata\" || k in dyn(oldObject) && dyn(object)[k] == dyn(oldObject)[k])" "message" "only metadata may change") }}
+{{- $validations = append $validations (dict "expression" "dyn(object).all(k, k == \"metadata\" || k in dyn(oldObject) && dyn(object)[k] == dyn(oldObject)[k]) && dyn(oldObject).all(k, k in dyn(object))" "message" "only metadata may change") }}
 {{- end }}
 {{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-entries-%s" $name $id) "validations" $validations) $args) }}
 {{- if and $existingNodeChecks $protectExistingNodes }}
