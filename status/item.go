@@ -17,7 +17,7 @@ type Item struct {
 	ID string
 	// Node is the node name, or empty if the item has none.
 	Node string
-	// Truncated is true if Node may be a longer name that was truncated to fit a label value.
+	// Truncated is true if Node may be a longer name that was shortened to fit a label, a key or a finalizer.
 	Truncated bool
 	// Object is the shared resource, or the per-node object itself.
 	Object *corev1.ObjectReference

@@ -10,6 +10,7 @@ import (
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/document"
@@ -54,6 +55,9 @@ type Target struct {
 	LabelSelector string
 	// Paths locates the maps and lists with per-node entries. Either all or none must be under status.
 	Paths []document.EntryPath
+	// RemoveLastFinalizer allows the removal of the last finalizer of a terminating resource, which deletes the resource
+	// and cannot be undone.
+	RemoveLastFinalizer bool
 	// Objects is set if each object of the resource belongs to one node.
 	Objects *Objects
 	// LivenessSource ties entries to the selected pods on a node instead of to the Node.
@@ -136,6 +140,10 @@ func (t *Target) Complete() error {
 	if t.Mode != Enforce || t.Objects != nil && t.Objects.ReportOnly {
 		t.Mode = Report
 	}
+	var pathErrs field.ErrorList
+	for i := range t.Paths {
+		pathErrs = append(pathErrs, t.Paths[i].Validate(field.NewPath("Paths").Index(i))...)
+	}
 	var problem string
 	switch {
 	case t.Resource.Version == "" || t.Resource.Resource == "":
@@ -144,6 +152,10 @@ func (t *Target) Complete() error {
 		problem = "exactly one of Paths and Objects must be set"
 	case slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool { return len(p.Path) == 0 || p.Path[0] != t.Paths[0].Path[0] }):
 		problem = "all Paths must start with the same field"
+	case len(pathErrs) > 0:
+		problem = pathErrs.ToAggregate().Error()
+	case t.RemoveLastFinalizer && !t.RemovesFinalizers():
+		problem = "RemoveLastFinalizer needs the path metadata.finalizers"
 	case t.Objects != nil && (!CanNameNode(t.Objects.NodeName.Path()) || len(t.Names) > 0):
 		problem = "Objects needs a valid NodeName and does not support Names"
 	case t.LivenessSource != nil && t.LivenessSource.LabelSelector == "":
@@ -173,6 +185,11 @@ func (t *Target) Kind() string {
 		return KindObjects
 	}
 	return KindEntries
+}
+
+// RemovesFinalizers reports whether one of the target's paths is metadata.finalizers.
+func (t *Target) RemovesFinalizers() bool {
+	return slices.ContainsFunc(t.Paths, func(p document.EntryPath) bool { return p.IsFinalizers() })
 }
 
 // Subresource returns "status" if the target's paths are under status, and "" otherwise.

@@ -52,17 +52,18 @@ func combineModes(modes ...status.Mode) status.Mode {
 
 func (c *Config) convertEntryTarget(target *EntryTarget) status.Target {
 	return status.Target{
-		Name:           target.Name,
-		Resource:       target.Resource.GroupVersionResource(),
-		Namespace:      target.Namespace,
-		Names:          target.Names,
-		Paths:          convertEntryPaths(target.Paths),
-		Trusted:        target.Trusted,
-		LivenessSource: convertPodSelector(target.LivenessSource.Pods),
-		Mode:           combineModes(c.Mode, target.Mode),
-		GracePeriod:    ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
-		MaxStale:       int(c.MaxStale),
-		MaxRemovals:    c.MaxRemovals,
+		Name:                target.Name,
+		Resource:            target.Resource.GroupVersionResource(),
+		Namespace:           target.Namespace,
+		Names:               target.Names,
+		Paths:               convertEntryPaths(target.Paths),
+		RemoveLastFinalizer: target.RemoveLastFinalizer,
+		Trusted:             target.Trusted,
+		LivenessSource:      convertPodSelector(target.LivenessSource.Pods),
+		Mode:                combineModes(c.Mode, target.Mode),
+		GracePeriod:         ptr.Deref(target.GracePeriod, c.GracePeriod).Duration,
+		MaxStale:            int(c.MaxStale),
+		MaxRemovals:         c.MaxRemovals,
 	}
 }
 
@@ -104,7 +105,7 @@ func convertPodSelector(selector *PodSelector) *status.PodSelector {
 func convertEntryPaths(paths []EntryPath) []document.EntryPath {
 	converted := make([]document.EntryPath, len(paths))
 	for i, p := range paths {
-		converted[i] = document.EntryPath{Path: mustParseFieldPath(p.Path), Pattern: mustCompilePattern(p.Pattern)}
+		converted[i] = document.EntryPath{Path: mustParseFieldPath(p.Path), Pattern: mustCompilePattern(p.Pattern), Keys: p.Keys}
 		if p.NodeField == nodeFieldSelf {
 			converted[i].NodeField = document.FieldPath{} // unlike nil, an empty path selects the entry's value
 		} else {

@@ -29,6 +29,9 @@ type EntryTarget struct {
 	// ClearOnStop removes a node's entries whenever the unstale agent on that node stops, including for a restart. Use
 	// it only if their writer refreshes them periodically. Requires paths in the status. Defaults to false.
 	ClearOnStop bool `json:"clearOnStop"`
+	// RemoveLastFinalizer allows removing the last finalizer of a terminating resource. The API server then deletes the
+	// resource, which cannot be undone. Requires the path metadata.finalizers. Defaults to false.
+	RemoveLastFinalizer bool `json:"removeLastFinalizer,omitempty"`
 	// GracePeriod overrides the top-level GracePeriod for this target. Must be between 1s and 1h.
 	GracePeriod *metav1.Duration `json:"gracePeriod,omitempty"`
 	// Mode is Enforce or Report. Report disables removals for this target. Enforce leaves the decision to the
@@ -38,15 +41,20 @@ type EntryTarget struct {
 
 // EntryPath locates a map or a list of per-node entries.
 type EntryPath struct {
-	// Path is a field path under status, such as status.nodes, or else metadata.annotations or metadata.labels.
-	// Required.
+	// Path is a field path under status, such as status.nodes, or else metadata.annotations, metadata.labels or
+	// metadata.finalizers. Required.
 	Path string `json:"path"`
 	// NodeField is the path of the node name within each entry, such as nodeRef.name. Use "." for the value of the
 	// entry itself. Defaults to the key in a map, and to the item in a list of strings.
 	NodeField string `json:"nodeField"`
 	// Pattern is an RE2 regular expression whose only capture group extracts the node name from the key or field.
-	// Entries that do not match are kept. If unset, the whole string is the node name.
+	// Entries that do not match are kept. If unset, the whole string is the node name. Required for finalizers, and for
+	// labels and annotations without nodeField. It must then consist of ^, literal text around the capture group, and $,
+	// and must not match names that belong to Kubernetes.
 	Pattern string `json:"pattern"`
+	// Keys lists the labels or annotations whose value holds a node name. Required for labels and annotations with
+	// nodeField, and not allowed otherwise.
+	Keys []string `json:"keys,omitempty"`
 }
 
 // nodeFieldSelf is the EntryPath.NodeField that refers to the value of the entry itself.

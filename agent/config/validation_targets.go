@@ -85,6 +85,9 @@ func validateEntryTarget(target *EntryTarget, fldPath *field.Path) field.ErrorLi
 	if target.ClearOnStop && len(target.Paths) > 0 && strings.HasPrefix(target.Paths[0].Path, "metadata.") {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("clearOnStop"), "requires paths under status"))
 	}
+	if target.RemoveLastFinalizer && !slices.ContainsFunc(target.Paths, func(p EntryPath) bool { return p.Path == document.FinalizersPath }) {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("removeLastFinalizer"), "requires the path metadata.finalizers"))
+	}
 	return allErrs
 }
 
@@ -110,7 +113,7 @@ func validateEntryPaths(paths []EntryPath, fldPath *field.Path) field.ErrorList 
 	var allErrs field.ErrorList
 	var validPaths []document.FieldPath
 	for i, item := range paths {
-		itemPath := fldPath.Index(i)
+		itemPath, numErrs := fldPath.Index(i), len(allErrs)
 		if path, err := parseEntryPath(item.Path, itemPath.Child("path")); err != nil {
 			allErrs = append(allErrs, err)
 		} else if conflict := findPathConflict(path, validPaths); conflict != "" {
@@ -122,6 +125,9 @@ func validateEntryPaths(paths []EntryPath, fldPath *field.Path) field.ErrorList 
 			allErrs = append(allErrs, validateOptionalFieldPath(item.NodeField, itemPath.Child("nodeField"))...)
 		}
 		allErrs = append(allErrs, validateNodeNamePattern(item.Pattern, itemPath.Child("pattern"))...)
+		if len(allErrs) == numErrs { // only a well-formed item can be converted
+			allErrs = append(allErrs, convertEntryPaths(paths[i : i+1])[0].Validate(itemPath)...)
+		}
 	}
 	return allErrs
 }
@@ -136,8 +142,8 @@ func parseEntryPath(text string, fldPath *field.Path) (document.FieldPath, *fiel
 		return nil, newFieldPathError(fldPath, err)
 	}
 	underStatus := len(path) > 1 && path[0] == "status"
-	if !underStatus && text != "metadata.annotations" && text != "metadata.labels" {
-		return nil, field.Invalid(fldPath, text, "must be metadata.annotations, metadata.labels, or a path under status")
+	if !underStatus && text != document.AnnotationsPath && text != document.LabelsPath && text != document.FinalizersPath {
+		return nil, field.Invalid(fldPath, text, "must be metadata.annotations, metadata.labels, metadata.finalizers, or a path under status")
 	}
 	return path, nil
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	utiljson "k8s.io/apimachinery/pkg/util/json"
+	"k8s.io/apimachinery/pkg/util/sets"
 )
 
 // Operation is a JSON Patch operation (RFC 6902).
@@ -31,10 +32,12 @@ func Add(path string, value json.RawMessage) Operation {
 func Remove(path string) Operation { return Operation{Op: "remove", Path: path} }
 
 // RemovalPatch returns a JSON Patch that removes entries from r. The API server rejects it with 422 if the UID, the
-// keep annotation or any of the entries has changed. List items are removed in descending index order.
+// keep annotation or any of the entries has changed, or if testFinalizers fails. List items are removed in descending
+// index order.
 func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
 	ops := append(make([]Operation, 0, 2+2*len(entries)),
 		Test("/metadata/uid", Quote(r.UID)), testKeepAnnotation(r))
+	ops = append(ops, testFinalizers(r, finalizerIndexes(paths, entries))...)
 	ordered := slices.Clone(entries)
 	slices.SortStableFunc(ordered, func(a, b Entry) int {
 		if a.PathIndex != b.PathIndex {
@@ -59,6 +62,24 @@ func testKeepAnnotation(r *Resource) Operation {
 		return Test("/metadata/annotations/"+escapePointer(KeepAnnotation), json.RawMessage("null"))
 	}
 	return Test("/metadata/annotations/"+escapePointer(KeepAnnotation), Quote(*r.keep))
+}
+
+// testFinalizers returns the operations that keep the removal of finalizers from deleting r, unless IsDeletedBy predicts
+// it. They fail if r has become terminating or, if it already was, if the first finalizer that should remain is gone.
+// Unlike a test of the resourceVersion, they tolerate other nodes that append their finalizers.
+func testFinalizers(r *Resource, removed sets.Set[int]) []Operation {
+	if len(removed) == 0 {
+		return nil
+	}
+	if !r.Terminating() {
+		return []Operation{Test("/metadata/deletionTimestamp", json.RawMessage("null"))}
+	}
+	for i, finalizer := range r.finalizers {
+		if !removed.Has(i) {
+			return []Operation{Test("/metadata/finalizers/"+strconv.Itoa(i), Quote(finalizer))}
+		}
+	}
+	return nil
 }
 
 // pointer returns the JSON Pointer of the entry.

@@ -27,6 +27,9 @@ type Resource struct {
 	annotated bool    // metadata.annotations is present
 	keep      *string // value of KeepAnnotation, or nil
 	raw       []byte  // the input of ParseResource
+
+	finalizers        []string
+	deletionTimestamp *string // nil unless the resource is terminating
 }
 
 // EntryPath locates a map or list of per-node entries.
@@ -35,8 +38,11 @@ type EntryPath struct {
 	// NodeField is the field of an entry that holds the node name. If nil, the map key or list item is used. If empty
 	// but not nil, the entry's value is used.
 	NodeField FieldPath
-	// Pattern optionally extracts the node name with its first group.
+	// Pattern optionally extracts the node name with its first group. It is required for finalizers, and for labels
+	// and annotations without NodeField; see Validate.
 	Pattern *regexp.Regexp
+	// Keys limits the entries to these map keys. It is required for labels and annotations with NodeField.
+	Keys []string
 }
 
 // Entry is an element of a map or list.
@@ -45,7 +51,7 @@ type Entry struct {
 	Key       string          // map key
 	Index     int             // list index, or -1 in a map
 	PathIndex int             // index into the target's paths
-	Truncated bool            // the name may have been truncated to fit a label
+	Truncated bool            // the name may have been shortened to fit a label, a key or a finalizer
 	Raw       json.RawMessage // JSON exactly as the API server sent it
 }
 
@@ -66,10 +72,12 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 	var header struct {
 		metav1.TypeMeta
 		Metadata struct {
-			Namespace   string            `json:"namespace"`
-			Name        string            `json:"name"`
-			UID         string            `json:"uid"`
-			Annotations map[string]string `json:"annotations"`
+			Namespace         string            `json:"namespace"`
+			Name              string            `json:"name"`
+			UID               string            `json:"uid"`
+			Annotations       map[string]string `json:"annotations"`
+			Finalizers        []string          `json:"finalizers"`
+			DeletionTimestamp *string           `json:"deletionTimestamp"`
 		} `json:"metadata"`
 	}
 	if err := json.Unmarshal(data, &header); err != nil {
@@ -80,11 +88,13 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 		return nil, errors.New("decode resource: no metadata.name or no metadata.uid")
 	}
 	r := &Resource{
-		NamespacedName: types.NamespacedName{Namespace: m.Namespace, Name: m.Name},
-		Type:           header.TypeMeta,
-		UID:            m.UID,
-		annotated:      m.Annotations != nil,
-		raw:            data,
+		NamespacedName:    types.NamespacedName{Namespace: m.Namespace, Name: m.Name},
+		Type:              header.TypeMeta,
+		UID:               m.UID,
+		annotated:         m.Annotations != nil,
+		raw:               data,
+		finalizers:        m.Finalizers,
+		deletionTimestamp: m.DeletionTimestamp,
 	}
 	if value, ok := m.Annotations[KeepAnnotation]; ok {
 		r.keep = &value
@@ -116,7 +126,7 @@ func (p *EntryPath) parseEntries(data json.RawMessage, pathIndex int) (entries [
 		for _, key := range slices.Sorted(maps.Keys(byKey)) {
 			entries = append(entries, Entry{
 				Node: p.NodeName(&key, byKey[key]), Key: key, PathIndex: pathIndex, Index: -1, Raw: byKey[key],
-				Truncated: slices.Equal(p.Path, FieldPath{"metadata", "labels"}) && len(byKey[key]) >= TruncatedLabelLength,
+				Truncated: p.mayBeTruncated(&key, byKey[key]),
 			})
 		}
 		return entries, true, nil
@@ -130,20 +140,43 @@ func (p *EntryPath) parseEntries(data json.RawMessage, pathIndex int) (entries [
 	}
 	entries = slices.Grow(entries, len(items))
 	for i, raw := range items {
-		entries = append(entries, Entry{Node: p.NodeName(nil, raw), PathIndex: pathIndex, Index: i, Raw: raw})
+		entries = append(entries, Entry{Node: p.NodeName(nil, raw), PathIndex: pathIndex, Index: i, Raw: raw, Truncated: p.mayBeTruncated(nil, raw)})
 	}
 	return entries, true, nil
 }
 
 // NodeName returns the node name of an entry, or "" if it has none. key is nil for a list item.
 func (p *EntryPath) NodeName(key *string, entry json.RawMessage) string {
-	var text string
-	if key != nil && p.NodeField == nil {
-		text = *key
-	} else if value, err := Lookup(entry, p.NodeField); err != nil || json.Unmarshal(value, &text) != nil {
+	if len(p.Keys) > 0 && (key == nil || !slices.Contains(p.Keys, *key)) {
+		return ""
+	}
+	text := p.nodeText(key, entry)
+	if p.inMetadata() && p.NodeField == nil && reservedName.MatchString(text) {
 		return ""
 	}
 	return FirstGroup(p.Pattern, text)
+}
+
+// nodeText returns the key, item or field that holds the node name, or "" if it is not a string.
+func (p *EntryPath) nodeText(key *string, entry json.RawMessage) (text string) {
+	if key != nil && p.NodeField == nil {
+		return *key
+	}
+	if value, err := Lookup(entry, p.NodeField); err != nil || json.Unmarshal(value, &text) != nil {
+		return ""
+	}
+	return text
+}
+
+// mayBeTruncated reports whether the text that holds the node name is close to a length limit of the API server.
+func (p *EntryPath) mayBeTruncated(key *string, entry json.RawMessage) bool {
+	switch {
+	case !p.inMetadata():
+		return false
+	case p.NodeField == nil:
+		return mayBeShortened(p.nodeText(key, entry))
+	}
+	return p.Path.String() == LabelsPath && len(entry) >= TruncatedLabelLength
 }
 
 // TruncatedLabelLength is the length from which a label value may be a truncated name. It is below the limit of 63

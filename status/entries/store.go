@@ -89,6 +89,10 @@ func (s *Store) Read(ctx context.Context, key types.NamespacedName, _ sets.Set[s
 			item.Protection = verdict.Keep.Because(verdict.KeptByAnnotation, "the resource has the annotation "+document.KeepAnnotation)
 		}
 		hash.Reset()
+		if resource.Terminating() && s.target.RemovesFinalizers() {
+			// Finalizers can no longer be restored, so an earlier approval or grace period does not count.
+			fmt.Fprint(hash, "terminating ")
+		}
 		for ; len(rest) > 0 && rest[0].Node == item.Node; rest = rest[1:] {
 			entry := &rest[0]
 			item.Size++
@@ -112,6 +116,9 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 		nodes = append(nodes, item.Node)
 	}
 	entries := resource.EntriesOf(nodes)
+	if !s.target.RemoveLastFinalizer && resource.IsDeletedBy(s.target.Paths, entries) {
+		return nil, fmt.Errorf("nothing was removed from %s: the batch includes the last finalizer of a terminating resource", resource.NamespacedName)
+	}
 	log := s.undo.Logger.With(zap.String("namespace", resource.Namespace), zap.String("name", resource.Name))
 	if err := s.undo.Write(batch.Reason, s.undoRecords(batch.Items, entries)...); err != nil {
 		return nil, fmt.Errorf("nothing was removed from %s: %w", resource.NamespacedName, err)

@@ -33,12 +33,16 @@ type ClearOptions struct {
 }
 
 // ClearNodes immediately removes the items of nodes that are shutting down, whether or not their Nodes exist. Names
-// must match exactly. Protected items are kept, and nothing is removed unless the target's mode is Enforce.
+// must match exactly. Protected items are kept, and nothing is removed unless the target's mode is Enforce. A
+// target that removes finalizers is an error.
 //
 // It needs no access to Nodes, and waits neither for a grace period nor between batches. The report lists the removed items.
 func ClearNodes(ctx context.Context, client *kube.Client, target status.Target, opts ClearOptions, nodes ...string) (status.TargetReport, error) {
 	if err := target.Complete(); err != nil || target.Mode != status.Enforce {
 		return target.NewReport(), err
+	}
+	if target.RemovesFinalizers() {
+		return target.NewReport(), errors.New("finalizers cannot be cleared on shutdown, because the node may still have to finalize the resource")
 	}
 	if slices.Contains(nodes, "") {
 		return target.NewReport(), errors.New("the node name is empty")

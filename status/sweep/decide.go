@@ -2,11 +2,13 @@ package sweep
 
 import (
 	"crypto/sha256"
+	"slices"
 	"time"
 
 	"k8s.io/apimachinery/pkg/util/validation"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -46,13 +48,38 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	case o.Member:
 		return keep(verdict.AgentWithoutNode, "the Node is gone, but its agent is running; restart the kubelet if the Node was deleted by mistake")
 	case !o.Known && item.Truncated:
-		return keep(verdict.UnknownName, "never seen as a Node, and possibly truncated to fit a label")
+		return keep(verdict.UnknownName, "never seen as a Node, and possibly shortened to fit a length limit")
 	case !o.Known && !target.Trusted:
 		return keep(verdict.UnknownName, "never seen as a Node; if all names here are node names, set trusted: true or pass --trusted")
 	case target.LivenessSource != nil:
 		return verdict.Remove.Because(verdict.PodNotFound, "no pod of "+target.LivenessSource.LabelSelector+" is on the node")
 	}
 	return verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
+}
+
+// guardLastFinalizer returns the stale items of one resource that may be removed, and updates their decisions. If removing
+// all of them would delete the resource and the target does not allow that, it keeps one finalizer. The choice depends
+// only on the order of the items, so a plan and every batch agree on it.
+func guardLastFinalizer(target *status.Target, stale []*item) []*item {
+	if len(stale) == 0 || !target.RemovesFinalizers() || !stale[0].Resource.Terminating() {
+		return stale
+	}
+	last, nodes := 0, make([]string, len(stale))
+	for i, it := range stale {
+		if nodes[i] = it.Node; slices.Contains(it.Paths, document.FinalizersPath) {
+			last = i
+			it.decision.Message += "; the resource is terminating, so the finalizer cannot be restored"
+		}
+	}
+	switch resource := stale[0].Resource; {
+	case !resource.IsDeletedBy(target.Paths, resource.EntriesOf(nodes)):
+		return stale
+	case target.RemoveLastFinalizer:
+		stale[last].decision.Message = "removing the last finalizer deletes the resource, which cannot be undone"
+		return stale
+	}
+	stale[last].decision = verdict.Keep.Because(verdict.LastFinalizer, "removing the last finalizer would delete the resource; to allow that, set removeLastFinalizer: true")
+	return slices.Delete(stale, last, last+1)
 }
 
 func isValidNodeName(name string) bool { return len(validation.IsDNS1123Subdomain(name)) == 0 }

@@ -164,7 +164,7 @@ func (r *run) findStale(ctx context.Context) []*item {
 		}
 		stale = append(stale, it)
 	}
-	return stale
+	return guardLastFinalizer(&r.target, stale)
 }
 
 // count updates the counts for maxStale with the item's current decision.

@@ -26,6 +26,7 @@ import (
 var (
 	errResourceDeleted   = errors.New("the resource that held the entries no longer exists")
 	errResourceRecreated = errors.New("the resource was recreated since the entries were removed")
+	errTerminating       = errors.New("the resource is terminating, and the API server does not allow adding finalizers to it")
 	errEntryConflict     = errors.New("the entry exists with a different value")
 	errKeyReused         = errors.New("a later record restores the same key")
 	errWrongLayout       = errors.New("the path holds a map instead of a list, or vice versa")
@@ -127,6 +128,9 @@ func (d *entriesDiff) diffPath(raw []byte, changes []*Change, created map[string
 		d.errs[c] = err
 		if err == nil {
 			d.missing[c], d.errs[c] = current.findMissing(c)
+		}
+		if len(d.missing[c]) > 0 && c.Path == document.FinalizersPath && d.metadata.DeletionTimestamp != nil {
+			d.errs[c] = errTerminating
 		}
 		if d.errs[c] == nil {
 			missing, valid = append(missing, d.missing[c]...), append(valid, c)

@@ -8,7 +8,7 @@ var entryHelp = HelpSection{
 		{
 			Name: "NoNodeName", Verdict: "Keep",
 			Meaning: "The entry or object has no node name.",
-			Advice:  "Check the target's `nodeField`, `pattern` or `nodeName`.",
+			Advice:  "Check the target's `nodeField`, `pattern`, `keys` or `nodeName`.",
 		},
 		{
 			Name: "NodeExists", Verdict: "Keep",
@@ -72,13 +72,18 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "UnknownName", Verdict: "Keep",
-			Meaning: "The name is an IP address that may belong to an existing Node. Or unstale has never observed a Node with this name, and either the target is not trusted or the name may have been truncated to fit a label.",
+			Meaning: "The name is an IP address that may belong to an existing Node. Or unstale has never observed a Node with this name, and either the target is not trusted or the name may have been truncated or hashed to fit a label or a finalizer.",
 			Advice:  "If all names in the target are node names, set `trusted: true`. Remove entries with IP addresses or truncated names manually.",
 		},
 		{
 			Name: "LeaseNotExpired", Verdict: "Keep",
 			Meaning: "The Node was deleted, but its Lease has not expired.",
 			Advice:  "Wait for the Lease to expire. If a kubelet is still renewing it, stop that kubelet.",
+		},
+		{
+			Name: "LastFinalizer", Verdict: "Keep",
+			Meaning: "The finalizer is stale, but it is the last one of a terminating resource. Removing it deletes the resource, which cannot be undone.",
+			Advice:  "To let the deletion complete, set `removeLastFinalizer: true` on the target, or remove the finalizer with `kubectl edit`.",
 		},
 		{
 			Name: "NotApproved", Verdict: "Keep",

@@ -13,6 +13,9 @@ entries:
   namespace: kube-system
   names: [kured]
   paths:
-  - {path: metadata.annotations, nodeField: ., pattern: '^\{"nodeID":"([^"]+)",.*"created":'}
+  - path: metadata.annotations
+    keys: [weave.works/kured-node-lock]
+    nodeField: .
+    pattern: '^\{"nodeID":"([^"]+)",.*"created":'
   trusted: true
   gracePeriod: 1h

@@ -34,9 +34,11 @@ entries:
   - path: status.nodes
     nodeField: ""
     pattern: ""
+    keys: []
   livenessSource: {node: {}}
   trusted: false
   clearOnStop: false
+  removeLastFinalizer: false
   gracePeriod: 2m
   mode: Enforce
 - name: with-pods

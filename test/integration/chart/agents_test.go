@@ -155,7 +155,7 @@ func (c *cluster) createCustomTargetState(t *testing.T, nodes ...string) {
 				apply(&target, node, "}")
 			}
 		case target.Name == "annotations":
-			apply(&target, "shared", ", annotations: {"+perNode("NODE: x", ", ")+"}}")
+			apply(&target, "shared", ", annotations: {"+perNode("on-NODE: x", ", ")+"}}")
 		default:
 			var fields []string
 			for _, entryPath := range target.Paths {
@@ -214,7 +214,7 @@ func testAgentsWork(t *testing.T, extraValues string) {
     trusted: true
   - name: annotations
     resource: {group: chart.test, version: v1, resource: gauges}
-    paths: [{path: metadata.annotations}]
+    paths: [{path: metadata.annotations, pattern: "^on-(.+)$"}]
     trusted: true
   objects:
   - name: objects-with-pods

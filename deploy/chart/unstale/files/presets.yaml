@@ -500,7 +500,9 @@ kured:
     - kured
     namespace: kube-system
     paths:
-    - nodeField: .
+    - keys:
+      - weave.works/kured-node-lock
+      nodeField: .
       path: metadata.annotations
       pattern: '^\{"nodeID":"([^"]+)",.*"created":'
     resource:
