@@ -12,7 +12,7 @@ import (
 )
 
 // presetFiles holds one configuration file per preset. A file sets nothing but targets, and starts with a comment of
-// two paragraphs, which become Preset.Summary and Preset.Origin.
+// up to three paragraphs, which become Preset.Summary, Preset.Origin and Preset.CheckedAgainst.
 //
 //go:embed presets/*.yaml
 var presetFiles embed.FS
@@ -25,6 +25,9 @@ type Preset struct {
 	Summary string
 	// Origin describes which component writes that state, and how it is cleaned up without unstale.
 	Origin string
+	// CheckedAgainst names the upstream repositories and revisions whose source was compared with the targets, such as
+	// "owner/repo@0123abc (2026-07-01)". It is empty if the preset has not been checked.
+	CheckedAgainst string
 	// YAML is the preset's source, a valid configuration file.
 	YAML string
 	// Entries holds the preset's entry targets, with defaults applied.
@@ -71,18 +74,20 @@ func loadPreset(name string) (Preset, bool) {
 		panic(fmt.Sprintf("invalid preset %s:\n%v", name, err))
 	}
 	preset := Preset{Name: name, YAML: string(data), Entries: cfg.Entries, Objects: cfg.Objects, Kernel: cfg.Kernel}
-	preset.Summary, preset.Origin = parsePresetHeader(preset.YAML)
+	preset.Summary, preset.Origin, preset.CheckedAgainst = parsePresetHeader(preset.YAML)
 	return preset, true
 }
 
-// parsePresetHeader returns the two paragraphs of the comment at the top of a preset file, each as a single line.
-func parsePresetHeader(text string) (summary, origin string) {
+// parsePresetHeader returns the paragraphs of the comment at the top of a preset file, each as a single line. The
+// third is optional, and has the form "Checked against REVISIONS."
+func parsePresetHeader(text string) (summary, origin, checkedAgainst string) {
 	header, _, _ := strings.Cut(text, "\napiVersion:")
+	header, checkedAgainst, _ = strings.Cut(header, "\n#\n# Checked against ")
 	summary, origin, _ = strings.Cut(header, "\n#\n")
 	unwrap := func(comment string) string {
 		return strings.ReplaceAll(strings.TrimPrefix(comment, "# "), "\n# ", " ")
 	}
-	return unwrap(summary), unwrap(origin)
+	return unwrap(summary), unwrap(origin), strings.TrimSuffix(unwrap(checkedAgainst), ".")
 }
 
 // addPresets inserts the targets of cfg.Presets before the targets of cfg. A preset's target is skipped if cfg defines

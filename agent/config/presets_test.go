@@ -24,6 +24,9 @@ func TestPresetsAreValid(t *testing.T) {
 			if !strings.HasPrefix(preset.Origin, "Written by ") || !strings.Contains(strings.ToLower(preset.Origin), "cleaned up") {
 				t.Errorf(`Origin = %q, want "Written by ..." followed by how the state is cleaned up`, preset.Origin)
 			}
+			if strings.Contains(preset.Origin, "#\n") || strings.Contains(preset.Origin, "Checked against") {
+				t.Errorf(`Origin = %q, want one paragraph, and "Checked against ..." in a paragraph of its own`, preset.Origin)
+			}
 			hasKernelTables := preset.Kernel != nil && len(preset.Kernel.IPSets)+len(preset.Kernel.BPFMaps) > 0
 			if preset.Kernel != nil && !hasKernelTables {
 				t.Error("preset has a kernel section without tables")

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -12,7 +13,7 @@ import (
 func presetsTable() string {
 	var rows strings.Builder
 	for _, p := range config.Presets() {
-		fmt.Fprintf(&rows, "| %s | %s | %s | %s |\n", p.Name, p.Summary, p.Origin, presetAction(&p))
+		fmt.Fprintf(&rows, "| %s | %s | %s | %s | %s |\n", p.Name, p.Summary, p.Origin, presetAction(&p), cmp.Or(p.CheckedAgainst, "Not checked"))
 	}
 	return rows.String()
 }
