@@ -148,9 +148,8 @@ func (v *View) listReleasedIPs(q Query) ([]kernel.ReleasedIP, int) {
 	})
 }
 
-// listDecisions returns the newest matching decisions. It does not count the older ones.
 func (v *View) listDecisions(q Query) ([]DecisionRecord, int) {
-	return v.Decisions.Find(q), 0
+	return v.Decisions.Find(q)
 }
 
 func (v *View) listConfig(Query) ([]*config.Config, int) {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"slices"
 	"sync"
 	"time"
 
@@ -44,18 +45,14 @@ func (l *DecisionLog) Add(now time.Time, target, namespace, name string, finding
 	}
 }
 
-// Find returns up to q.Limit matching records, newest first. The result is never nil, so that it encodes as a JSON array.
-func (l *DecisionLog) Find(q Query) []DecisionRecord {
+// Find returns up to q.Limit matching records, newest first, and the number of further matches. The slice is never nil, so
+// that it encodes as a JSON array.
+func (l *DecisionLog) Find(q Query) (found []DecisionRecord, more int) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
-	found := []DecisionRecord{}
-	for i := len(l.ring) - 1; i >= 0 && len(found) < q.Limit; i-- {
-		decision := l.ring[(l.next+i)%len(l.ring)]
-		if q.matchesDecision(&decision) {
-			found = append(found, decision)
-		}
-	}
-	return found
+	records := slices.Concat(l.ring[l.next:], l.ring[:l.next])
+	l.mu.Unlock()
+	slices.Reverse(records)
+	return filterItems(records, q.Limit, q.matchesDecision)
 }
 
 func (q *Query) matchesDecision(d *DecisionRecord) bool {

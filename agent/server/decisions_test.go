@@ -20,6 +20,11 @@ func newFindings(from, to int) []verdict.Finding {
 	return findings
 }
 
+func findRecords(d *DecisionLog, q Query) []DecisionRecord {
+	found, _ := d.Find(q)
+	return found
+}
+
 func joinKeys(decisions []DecisionRecord) string {
 	var keys []string
 	for _, d := range decisions {
@@ -31,23 +36,23 @@ func joinKeys(decisions []DecisionRecord) string {
 func TestDecisionLogKeepsNewestRecords(t *testing.T) {
 	all := Query{Limit: maxDecisions}
 	d := NewDecisionLog()
-	if found := d.Find(all); found == nil || len(found) != 0 {
+	if found := findRecords(d, all); found == nil || len(found) != 0 {
 		t.Errorf("empty log: got %v, want an empty, non-nil slice", found)
 	}
 	now := time.Now()
 	d.Add(now, "a", "ns", "one", newFindings(0, 3))
-	if got := joinKeys(d.Find(all)); got != "k2 k1 k0" {
+	if got := joinKeys(findRecords(d, all)); got != "k2 k1 k0" {
 		t.Errorf("got %q, want the newest first", got)
 	}
 	d.Add(now, "a", "ns", "one", newFindings(3, maxDecisions+5))
-	found := d.Find(all)
+	found := findRecords(d, all)
 	if len(found) != maxDecisions || found[0].Key != fmt.Sprintf("k%d", maxDecisions+4) ||
 		found[maxDecisions-1].Key != "k5" {
 		t.Errorf("got %d records from %s to %s, want the last %d", len(found), found[0].Key, found[len(found)-1].Key,
 			maxDecisions)
 	}
 	d.Add(now, "a", "ns", "one", newFindings(maxDecisions+5, 5*maxDecisions))
-	if found := d.Find(Query{Limit: 2}); joinKeys(found) != fmt.Sprintf("k%d k%d", 5*maxDecisions-1, 5*maxDecisions-2) {
+	if found := findRecords(d, Query{Limit: 2}); joinKeys(found) != fmt.Sprintf("k%d k%d", 5*maxDecisions-1, 5*maxDecisions-2) {
 		t.Errorf("got %q, want the last two", joinKeys(found))
 	}
 }
@@ -74,8 +79,19 @@ func TestDecisionLogFilters(t *testing.T) {
 		q, err := parseQuery(query, maxDecisions, allParameters...)
 		if err != nil {
 			t.Errorf("?%s: %v", query, err)
-		} else if got := joinKeys(d.Find(q)); got != want {
+		} else if got := joinKeys(findRecords(d, q)); got != want {
 			t.Errorf("?%s: got %q, want %q", query, got, want)
+		}
+	}
+}
+
+func TestListDecisionsCountsOmittedMatches(t *testing.T) {
+	v := &View{Decisions: NewDecisionLog()}
+	v.Decisions.Add(time.Now(), "a", "ns", "one", newFindings(0, 5))
+	v.Decisions.Add(time.Now(), "b", "ns", "one", newFindings(0, 3))
+	for q, want := range map[Query]int{{Limit: 2}: 6, {Limit: 2, Target: "a"}: 3, {Limit: 8}: 0} {
+		if _, more := v.listDecisions(q); more != want {
+			t.Errorf("%+v: got %d more, want %d", q, more, want)
 		}
 	}
 }
@@ -91,7 +107,7 @@ func TestDecisionLogConcurrentAccess(t *testing.T) {
 		})
 		wg.Go(func() {
 			for range 100 {
-				for _, found := range d.Find(Query{Limit: 10}) {
+				for _, found := range findRecords(d, Query{Limit: 10}) {
 					if found.Target != "a" || found.Key == "" {
 						t.Errorf("incomplete record: %+v", found)
 					}
@@ -100,7 +116,7 @@ func TestDecisionLogConcurrentAccess(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	if n := len(d.Find(Query{Limit: maxDecisions})); n != maxDecisions {
+	if n := len(findRecords(d, Query{Limit: maxDecisions})); n != maxDecisions {
 		t.Errorf("got %d records, want %d", n, maxDecisions)
 	}
 }

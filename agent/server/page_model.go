@@ -55,7 +55,8 @@ type decisionRow struct {
 func newPage(v *View, search string, now time.Time) *page {
 	p := &page{Node: v.Node, Now: timestamp{now, now}, Search: strings.TrimSpace(search), Status: v.Status()}
 	term := searchTerm(strings.ToLower(p.Search))
-	targets, decisions := v.Targets(), v.Decisions.Find(Query{Limit: maxDecisions})
+	targets := v.Targets()
+	decisions, _ := v.Decisions.Find(Query{Limit: maxDecisions})
 
 	p.Uptime = formatDuration(p.Status.Uptime.Duration)
 	p.Summary = summarize(&p.Status, targets)
