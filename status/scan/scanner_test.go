@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -42,8 +44,12 @@ func scanObjects(t *testing.T, nodes Nodes, objects ...string) string {
 	}
 	var lines []string
 	for _, l := range s.locations() {
-		lines = append(lines, strings.TrimSpace(fmt.Sprintf("%s[%s] %d of %d, stale %s %s", l.Path, l.NodeField,
-			l.Existing, l.Entries, strings.Join(l.Stale, ","), strings.Trim(l.Object.String(), "/"))))
+		line := strings.TrimSpace(fmt.Sprintf("%s[%s] %d of %d, stale %s %s", l.Path, l.NodeField+l.Pattern(),
+			l.Existing, l.Entries, strings.Join(l.Stale, ","), strings.Trim(l.Object.String(), "/")))
+		if l.Uncertain {
+			line += " uncertain"
+		}
+		lines = append(lines, strings.Join(append([]string{line}, l.Unrelated...), " unrelated "))
 	}
 	return strings.Join(lines, "\n")
 }
@@ -69,8 +75,8 @@ func TestLocations(t *testing.T) {
 			"status.failures.*[node] 2 of 2, stale  object-0"},
 		"objects named after Nodes": {[]string{`"name": "n1"`, `"name": "n2"`, `"name": "gone1"`}, "[] 2 of 3, stale gone1"},
 
-		"one existing Node only":            {[]string{` | {"nodes": {"n1": {}}}`}, ""},
-		"less than half are existing Nodes": {[]string{` | {"a": ["n1", "n2", "x", "y", "z"]}`}, ""},
+		"one existing Node only": {[]string{` | {"nodes": {"n1": {}}}`}, ""},
+		"mostly unrelated names": {[]string{` | {"a": ["n1", "n2", "x", "y", "z"]}`}, ""},
 		"exactly half are existing Nodes": {[]string{` | {"a": ["n1", "n2", "x", "y"]}`},
 			"status.a[] 2 of 4, stale x,y object-0"},
 		"workload placement": {[]string{` | {"a": [{"node": "n1"}, {"node": "n2"}, {"node": "n1"}]}`},
@@ -103,17 +109,85 @@ func TestNodeNamesWithoutDigits(t *testing.T) {
 	}
 }
 
+// expand returns the template for each number from first to last, with # replaced by the number.
+func expand(template string, first, last int) []string {
+	var texts []string
+	for i := first; i <= last; i++ {
+		texts = append(texts, strings.ReplaceAll(template, "#", strconv.Itoa(i)))
+	}
+	return texts
+}
+
+func join(lists ...[]string) string { return strings.Join(slices.Concat(lists...), ", ") }
+
+func TestMostlyStaleLocations(t *testing.T) {
+	nodes := newNodes(slices.Concat(expand("worker-#", 1, 3), expand("cpu-pool-#", 1, 10))...)
+	const older = `, "creationTimestamp": "2026-06-01T12:00:00Z"`
+	for name, tc := range map[string]struct {
+		objects []string
+		want    string // prefix of the only location, which must be uncertain
+	}{
+		"3 live and 500 deleted": {[]string{` | {"nodes": {` + join(expand(`"worker-#": {}`, 1, 503)) + `}}`}, "status.nodes[] 3 of 503"},
+		"4 of 7 objects":         {slices.Concat(expand(`"name": "lost-#"`, 1, 4), expand(`"name": "worker-#"`, 1, 3)), "[] 3 of 7"},
+		"a deleted pool with other names": {
+			[]string{` | {"nodes": [` + join(expand(`"old.pool.#"`, 1, 100), expand(`"worker-#"`, 1, 503)) + `]}`}, "status.nodes[] 3 of 603"},
+		"live and deleted nodes are available": {
+			[]string{` | {"nodes": {` + join(expand(`"worker-#": "Available"`, 1, 50)) + `}}`}, "status.nodes[] 3 of 50"},
+		"deleted nodes are failed": {
+			[]string{` | {"nodes": {` + join(expand(`"worker-#": "Ready"`, 1, 3), expand(`"worker-#": "Failed"`, 4, 50)) + `}}`}, "status.nodes[] 3 of 50"},
+
+		"few of the similar Nodes":               {[]string{` | {"a": [` + join(expand(`"cpu-pool-#"`, 9, 50)) + `]}`}, ""},
+		"other names differ":                     {[]string{` | {"a": [` + join(expand(`"worker-#"`, 1, 3), expand(`"web-7d9f8-#"`, 1, 9), expand(`"a.b.#"`, 1, 50)) + `]}`}, ""},
+		"inventory that is older than its Nodes": {expand(`"name": "worker-#"`+older, 1, 50), ""},
+		"inventory with finalizers":              {expand(`"name": "worker-#", "finalizers": ["example.com/deprovision"]`, 1, 50), ""},
+		"inventory of objects with states": {slices.Concat(
+			expand(`"name": "worker-#" | {"provisioning": {"state": "provisioned"}}`, 1, 3),
+			expand(`"name": "worker-#" | {"provisioning": {"state": "available"}}`, 4, 50)), ""},
+		"inventory in a list": {[]string{` | {"hosts": [` + join(
+			expand(`{"name": "worker-#", "state": "InUse"}`, 1, 3), expand(`{"name": "worker-#", "state": "Spare"}`, 4, 50)) + `]}`}, ""},
+	} {
+		got := scanObjects(t, nodes, tc.objects...)
+		if tc.want == "" && got != "" || tc.want != "" && (!strings.HasPrefix(got, tc.want+",") || !strings.HasSuffix(got, " uncertain") || strings.Contains(got, "\n")) {
+			t.Errorf("%s: got %.200q, want %q", name, got, tc.want)
+		}
+	}
+}
+
+func TestFinalizerLocations(t *testing.T) {
+	nodes := newNodes("node-1", "node-2", "node-1-gpu")
+	const prefixed = `metadata.finalizers[^a\.io/f-(.+)$] `
+	long := "node-" + strings.Repeat("7", 56)
+	for name, tc := range map[string]struct{ finalizers, want string }{
+		"prefix":                 {"a.io/f-node-1 a.io/f-node-2 a.io/f-node-10 b.io/f-audit-2", prefixed + "2 of 3, stale node-10 a"},
+		"suffix":                 {"node-1-done node-2-done node-3-done in-use", "metadata.finalizers[^(.+)-done$] 2 of 3, stale node-3 a"},
+		"longest Node name":      {"a.io/f-node-1-gpu a.io/f-node-2 a.io/f-node-3", prefixed + "2 of 3, stale node-3 a"},
+		"mostly stale":           {"a.io/f-node-1 a.io/f-node-2 a.io/f-node-3 a.io/f-node-4 a.io/f-node-5", prefixed + "2 of 5, stale node-3,node-4,node-5 a uncertain"},
+		"ordinary finalizer":     {"a.io/f-node-1 a.io/f-node-2 a.io/f-cleanup", prefixed + "2 of 2, stale  a uncertain unrelated a.io/f-cleanup"},
+		"longer prefix, live":    {"a.io/f-node-1 a.io/f-node-2 a.io/f-b-node-2", prefixed + "2 of 2, stale  a uncertain unrelated a.io/f-b-node-2"},
+		"another naming scheme":  {"a.io/f-node-1 a.io/f-node-2 a.io/f-v2", prefixed + "2 of 3, stale v2 a uncertain"},
+		"possibly hashed":        {"a.io/f-node-1 a.io/f-node-2 a.io/f-" + long, prefixed + "2 of 3, stale " + long + " a uncertain"},
+		"one existing Node only": {"a.io/f-node-1 a.io/f-node-3", ""},
+		"different prefixes":     {"a.io/f-node-1 b.io/f-node-2", ""},
+		"inside other words":     {"a.io/xnode-1 a.io/xnode-2 a.io/node-10 a.io/node-20", ""},
+	} {
+		object := `"name": "a", "finalizers": ["` + strings.ReplaceAll(tc.finalizers, " ", `", "`) + `"]`
+		if got := scanObjects(t, nodes, object); got != tc.want {
+			t.Errorf("%s: got %q, want %q", name, got, tc.want)
+		}
+	}
+}
+
 func TestScannerMemoryIsBounded(t *testing.T) {
 	s := newScanner(newNodes("n1", "n2"))
-	for i := range 1000 {
+	for _, text := range expand(`{"status": {"images": ["image:#"], "k-#": {"x": 1}}}`, 1, 10*dissimilarMargin) {
 		var o object
-		if err := json.Unmarshal(fmt.Appendf(nil, `{"status": {"images": ["a%d"], "k%d": {"x": 1}}}`, i, i), &o); err != nil {
+		if err := json.Unmarshal([]byte(text), &o); err != nil {
 			t.Fatal(err)
 		}
 		s.addObject(&o)
 	}
-	if n := len(s.stats[locationKey{"status.images", ""}].entries); n > 4 || len(s.stats) > 4 {
-		t.Errorf("tracking %d strings and %d locations, want at most 4 each", n, len(s.stats))
+	if s.tracked > 3*dissimilarMargin || len(s.stats) > 4 {
+		t.Errorf("tracking %d names at %d locations, want at most %d and 4", s.tracked, len(s.stats), 3*dissimilarMargin)
 	}
 }
 

@@ -7,8 +7,11 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"github.com/unstale/unstale/cmd/unstale/printer"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/api/v1alpha1"
+	"github.com/unstale/unstale/test/framework"
+	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestAgentOutlook(t *testing.T) {
@@ -65,4 +68,55 @@ func TestWhyReadsSweepReport(t *testing.T) {
 		f.setReport(f.nodes[0], tc.age, map[string]any{"name": "nri", "mode": "Enforce", "state": tc.state, "owners": []any{map[string]any{"name": "owner", "staleNames": []any{"gone-a"}}}})
 		f.run("why", "gone-a", "-n", f.namespace, "-o", "json").expect(t, exitOK, tc.want)
 	}
+}
+
+func TestWhyFindsEveryReference(t *testing.T) {
+	f := newFixture(t)
+	node := apiserver.Unique("deleted")
+	f.server.CreateNodes(t, node+"-gpu")
+	crd := f.installWidgets()
+	f.addKeys(node)
+	for _, name := range []string{node, node + "0", "x" + node, node + "-gpu"} {
+		f.server.Apply(t, f.namespace, strings.NewReplacer("NODE", name, "GROUP", crd.Group).Replace(`
+apiVersion: GROUP/v1
+kind: Widget
+metadata: {name: state-NODE, labels: {node: NODE}, annotations: {example.com/NODE: x}, finalizers: [example.com/NODE-done]}
+spec: {url: "https://NODE:10250"}
+status: {nodes: {NODE: {name: NODE}}}
+---
+apiVersion: storage.k8s.io/v1
+kind: VolumeAttachment
+metadata: {name: NODE}
+spec: {attacher: example.com, nodeName: NODE, source: {persistentVolumeName: data}}
+---
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: NODE}
+spec: {capacity: {storage: 1Gi}, accessModes: [ReadWriteOnce], hostPath: {path: /data}}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: NODE}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: {name: NODE}
+spec:
+  selector: {matchLabels: {app: a}}
+  template: {metadata: {labels: {app: a}}, spec: {nodeName: NODE, containers: [{name: a, image: a}]}}
+`))
+	}
+	var why printer.Why
+	f.run("why", node, "-o", "json").expect(t, exitOK).decode(t, &why)
+	var got []string
+	for _, r := range why.References {
+		got = append(got, r.Location+": "+strings.Join(r.Fields, " "))
+	}
+	framework.Equal(t, len(why.Targets), 1)
+	framework.Equal(t, f.normalize(strings.ReplaceAll(strings.Join(got, "\n"), node, "NODE")), `Deployment NAMESPACE/NODE: metadata.name spec.template.spec.nodeName
+PersistentVolume NODE: metadata.name
+PersistentVolumeClaim NAMESPACE/NODE: metadata.name
+VolumeAttachment NODE: metadata.name spec.nodeName
+Widget NAMESPACE/state-NODE: metadata.annotations[example.com/NODE] metadata.finalizers[0] metadata.labels.node metadata.name spec.url status.nodes[NODE]`)
 }
