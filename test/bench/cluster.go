@@ -100,13 +100,13 @@ func (c *cluster) close(errp *error) {
 	*errp = errors.Join(*errp, c.server.Close())
 }
 
-// createFromYAML creates a cluster-scoped object from a manifest.
+// createFromYAML creates an object from a manifest, which must specify the namespace if the object has one.
 func (c *cluster) createFromYAML(ctx context.Context, resource schema.GroupVersionResource, manifest string) error {
 	object := &unstructured.Unstructured{}
 	if err := yaml.Unmarshal([]byte(manifest), &object.Object); err != nil {
 		return fmt.Errorf("decode a manifest of %s: %w", resource.Resource, err)
 	}
-	_, err := c.client.Resource(resource).Create(ctx, object, metav1.CreateOptions{})
+	_, err := c.client.Resource(resource).Namespace(object.GetNamespace()).Create(ctx, object, metav1.CreateOptions{})
 	if err != nil {
 		return fmt.Errorf("create %s %s: %w", object.GetKind(), object.GetName(), err)
 	}

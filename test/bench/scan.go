@@ -2,11 +2,18 @@ package main
 
 import (
 	"context"
+	"encoding/json"
+	"errors"
 	"fmt"
+	"net/http"
+	"net/url"
 	"strings"
+	"time"
 
+	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -18,14 +25,16 @@ const (
 	// The first object of scanStaleCRDs CRDs has an entry for every Node, and for scanDeletedNodes deleted ones.
 	scanStaleCRDs    = 5
 	scanDeletedNodes = 50
+	scanVolumes      = 10_000 // local PersistentVolumes, each with a bound claim
 
 	scanTimeGoal   = 10        // seconds
 	scanMemoryGoal = 150 << 20 // bytes
+	scanRatioGoal  = 1.5       // of the time to the baseline's
 )
 
 var scanBenchmark = benchmark{
 	name:        "scan",
-	description: fmt.Sprintf("unstale without arguments, with %d Nodes and %d objects of %d CRDs that have no preset", scanNodes, scanObjects, scanCRDs),
+	description: fmt.Sprintf("unstale without arguments, with %d Nodes, %d objects of %d CRDs that have no preset, and %d PersistentVolumes with their claims; baseline: list the same resources", scanNodes, scanObjects, scanCRDs, scanVolumes),
 	run:         measureScan,
 }
 
@@ -46,8 +55,16 @@ func measureScan(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 
+	r.logf("creating %d PersistentVolumes and their claims", r.scaled(scanVolumes))
+	if err := parallelize(ctx, setupWorkers, r.scaled(scanVolumes), func(ctx context.Context, i int) error {
+		return c.createBoundVolume(ctx, fmt.Sprint("data-", i), nodes[i%len(nodes)])
+	}); err != nil {
+		return err
+	}
+
 	want := fmt.Sprintf("%d deleted nodes left %d entries behind", scanDeletedNodes, scanDeletedNodes*scanStaleCRDs)
 	var runs []measurement
+	var baseline samples
 	for range r.runs + 1 {
 		c.unstaleProxy.Reset()
 		u, out, err := r.runUnstale(ctx, "--kubeconfig", c.unstaleProxy.kubeconfig)
@@ -58,14 +75,103 @@ func measureScan(ctx context.Context, r *runner) (err error) {
 			return fmt.Errorf("the scan's output does not contain %q: %s", want, out)
 		}
 		runs = append(runs, measurement{usage: u, traffic: c.unstaleProxy.readTraffic()})
+
+		paths := c.unstaleProxy.listedPaths()
+		if !paths.Has("/api/v1/persistentvolumes") {
+			return errors.New("the scan did not list PersistentVolumes")
+		}
+		start := time.Now()
+		for _, path := range sets.List(paths) {
+			if err := c.baselineProxy.listAndDiscard(ctx, path); err != nil {
+				return fmt.Errorf("run the baseline: list %s: %w", path, err)
+			}
+		}
+		baseline = append(baseline, time.Since(start).Seconds())
 	}
-	runs = runs[1:] // the first run warms up the API server
+	runs, baseline = runs[1:], baseline[1:] // the first run warms up the API server
 	r.addMetric("scan/time", "s", collectSamples(runs, wallSeconds)...).wantAtMost(scanTimeGoal)
+	r.addMetric("scan/timeVersusList", "s", collectSamples(runs, wallSeconds)...).
+		withBaseline("list each resource once", baseline...).wantRatioAtMost(scanRatioGoal)
 	r.addMetric("scan/requests", "requests", collectSamples(runs, totalRequests)...)
 	if hasMemory(runs) {
 		r.addMetric("scan/peakMemory", "bytes", collectSamples(runs, memoryBytes)...).wantAtMost(scanMemoryGoal)
 	}
 	return nil
+}
+
+// listedPaths returns the URL paths of the collections that were listed since the proxy's last Reset.
+func (p proxy) listedPaths() sets.Set[string] {
+	paths := sets.New[string]()
+	for _, req := range p.Requests() {
+		if strings.HasPrefix(req.Class, "LIST ") && req.Status == http.StatusOK {
+			paths.Insert(req.Path)
+		}
+	}
+	return paths
+}
+
+// listAndDiscard reads a collection in pages of kubectl's default size, and decodes only the continue tokens. Like a scan,
+// it requests only the metadata of Nodes.
+func (p proxy) listAndDiscard(ctx context.Context, path string) error {
+	for query := (url.Values{"limit": {"500"}}); ; {
+		req, err := http.NewRequestWithContext(ctx, http.MethodGet, p.Config().Host+path+"?"+query.Encode(), nil)
+		if err != nil {
+			return err
+		}
+		if path == "/api/v1/nodes" {
+			req.Header.Set("Accept", "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1")
+		}
+		resp, err := http.DefaultClient.Do(req)
+		if err != nil {
+			return err
+		}
+		var page struct {
+			Metadata metav1.ListMeta `json:"metadata"`
+		}
+		err = errors.Join(json.NewDecoder(resp.Body).Decode(&page), resp.Body.Close())
+		if resp.StatusCode != http.StatusOK {
+			return fmt.Errorf("unexpected status %s", resp.Status)
+		}
+		if err != nil || page.Metadata.Continue == "" {
+			return err
+		}
+		query.Set("continue", page.Metadata.Continue)
+	}
+}
+
+// createBoundVolume creates a local PersistentVolume on a node, and a claim of the same name that refers to it.
+func (c *cluster) createBoundVolume(ctx context.Context, name, node string) error {
+	replacer := strings.NewReplacer("NAMESPACE", namespace, "NAME", name, "NODE", node)
+	if err := c.createFromYAML(ctx, corev1.SchemeGroupVersion.WithResource("persistentvolumes"), replacer.Replace(`
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: NAME}
+spec:
+  capacity: {storage: 10Gi}
+  accessModes: [ReadWriteOnce]
+  storageClassName: local
+  local: {path: /mnt/disks/NAME}
+  claimRef: {namespace: NAMESPACE, name: NAME}
+  nodeAffinity:
+    required:
+      nodeSelectorTerms:
+      - matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [NODE]}]
+`)); err != nil {
+		return err
+	}
+	return c.createFromYAML(ctx, corev1.SchemeGroupVersion.WithResource("persistentvolumeclaims"), replacer.Replace(`
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: NAME
+  namespace: NAMESPACE
+  annotations: {pv.kubernetes.io/bind-completed: "yes", volume.kubernetes.io/selected-node: NODE}
+spec:
+  accessModes: [ReadWriteOnce]
+  storageClassName: local
+  volumeName: NAME
+  resources: {requests: {storage: 10Gi}}
+`))
 }
 
 // createScanObjects installs the CRD with the given index and creates count objects, each of which refers to a node.
