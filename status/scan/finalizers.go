@@ -10,9 +10,6 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
-// FinalizersPath is the Path of a Location of per-node finalizers.
-const FinalizersPath = "metadata.finalizers"
-
 // affixes holds the text before and after the node name in a finalizer.
 type affixes struct{ prefix, suffix string }
 
@@ -65,7 +62,7 @@ func (s *scanner) cutNodeName(finalizer string) (a affixes, ok bool) {
 // newFinalizerLocation summarizes the finalizers with the given affixes. live holds the affixes of all finalizers that
 // contain the name of an existing Node.
 func (s *scanner) newFinalizerLocation(a affixes, live map[string]affixes) Location {
-	l := Location{Path: FinalizersPath, Prefix: a.prefix, Suffix: a.suffix, entries: map[string]int{}}
+	l := Location{Path: document.FinalizersPath, Prefix: a.prefix, Suffix: a.suffix, entries: map[string]int{}}
 	var total occurrences
 	for finalizer, o := range s.finalizers {
 		rest, hasPrefix := strings.CutPrefix(finalizer, a.prefix)

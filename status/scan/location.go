@@ -22,7 +22,7 @@ type Location struct {
 	NodeField string
 	// Ambiguous is true if another field of the items also holds node names.
 	Ambiguous bool
-	// Prefix and Suffix surround the node name in each entry. They are set only if Path is FinalizersPath.
+	// Prefix and Suffix surround the node name in each entry. They are set only if Path is document.FinalizersPath.
 	Prefix, Suffix string
 	// Unrelated lists the finalizers that have Prefix and Suffix but do not appear to belong to a deleted node, sorted.
 	Unrelated []string
@@ -61,11 +61,18 @@ func (l *Location) Pattern() string {
 	return "^" + regexp.QuoteMeta(l.Prefix) + "(.+)" + regexp.QuoteMeta(l.Suffix) + "$"
 }
 
+// HasValidPattern reports whether Pattern is specific enough for a target of finalizers.
+func (l *Location) HasValidPattern() bool {
+	pattern, err := regexp.Compile(l.Pattern())
+	path := document.EntryPath{Path: strings.Split(document.FinalizersPath, "."), Pattern: pattern}
+	return err == nil && len(path.Validate(nil)) == 0
+}
+
 // isSelectedBy reports whether a target's path selects the location. Finalizers of several controllers share one path,
 // so they must also match its pattern.
 func (l *Location) isSelectedBy(p document.EntryPath) bool {
 	matches := func(name string) bool { return document.FirstGroup(p.Pattern, l.Prefix+name+l.Suffix) != "" }
-	return p.Path.String() == l.Path && (l.Path != FinalizersPath || slices.ContainsFunc(l.Stale, matches))
+	return p.Path.String() == l.Path && (l.Path != document.FinalizersPath || slices.ContainsFunc(l.Stale, matches))
 }
 
 // ExcludeAliases counts a stale name as existing if it may identify an existing Node. Such aliases include the Node's

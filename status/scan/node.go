@@ -131,7 +131,7 @@ func (s *search) findReferences(ctx context.Context, resource kube.APIResource, 
 		if r.Fields = matcher.findFields(obj.Object, nil); len(r.Fields) > 0 {
 			r.Location = resource.Kind + " " + name
 			r.Discoverable = resource.IsCustom() && slices.ContainsFunc(r.Fields, func(path string) bool {
-				return r.Name == matcher.name || strings.HasPrefix(path, FinalizersPath) || strings.HasPrefix(path, "status") && strings.Contains(path, "[")
+				return r.Name == matcher.name || strings.HasPrefix(path, document.FinalizersPath) || strings.HasPrefix(path, "status") && strings.Contains(path, "[")
 			})
 			references = append(references, r)
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/scan"
@@ -91,8 +92,8 @@ func unsupportedReason(resource kube.APIResource, l *scan.Location) string {
 		return "paths cannot contain wildcards"
 	case l.Ambiguous:
 		return "both " + l.NodeField + " and another field hold node names"
-	case l.Path == scan.FinalizersPath && l.Pattern() == "":
-		return "the finalizers have no common prefix or suffix"
+	case l.Path == document.FinalizersPath && !l.HasValidPattern():
+		return "the text around the node names does not identify the finalizers of one controller"
 	case strings.HasPrefix(l.Path, "status") && !resource.HasStatus:
 		return "the resource has no status subresource"
 	}
@@ -138,7 +139,7 @@ kind: %s
 // are below the same top-level field and are equally certain.
 func formatTargetHeader(resource kube.APIResource, l *scan.Location) (name, header string) {
 	name = resource.Resource
-	if l.Path == scan.FinalizersPath {
+	if l.Path == document.FinalizersPath {
 		name += "-finalizers"
 	} else if l.Path != "" {
 		name += "-status"

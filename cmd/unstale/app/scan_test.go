@@ -233,11 +233,13 @@ func TestDiscoveryOfFinalizers(t *testing.T) {
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", `paths: [{path: metadata.finalizers, pattern: '^example\.org/(.+)-deleted$'}]`))
 	f.run("-n", f.namespace).expect(t, exitOK, "1 deleted node left 2 entries behind:", "none (discovered)")
 
-	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, `pattern: '^rules\.example\.com/finalizer-(.+)$'`).stdout
+	f.applyWidget(crd, fmt.Sprintf("loose, finalizers: [%s-x, %s-x, gone-1-x]", f.nodes[0], f.nodes[1]), "")
+	config := runCLI(t, "init", "widgets."+crd.Group, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "was left out", `pattern: '^rules\.example\.com/finalizer-(.+)$'`).stdout
 	f.config = writeFile(t, config+"gracePeriod: 1s\n")
 	f.sweep().expect(t, exitOK)
 	want := slices.DeleteFunc(finalizers, func(s string) bool { return strings.Contains(s, "gone-1") })
 	framework.Equal(t, strings.Join(f.getWidget(crd, "shared").GetFinalizers(), " "), strings.Join(want, " "))
+	framework.Equal(t, len(f.getWidget(crd, "loose").GetFinalizers()), 3)
 }
 
 func TestDiscoveryExcludesAliases(t *testing.T) {
