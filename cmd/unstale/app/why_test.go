@@ -77,7 +77,7 @@ func TestWhyFindsEveryReference(t *testing.T) {
 	crd := f.installWidgets()
 	f.addKeys(node)
 	for _, name := range []string{node, node + "0", "x" + node, node + "-gpu"} {
-		f.server.Apply(t, f.namespace, strings.NewReplacer("NODE", name, "GROUP", crd.Group).Replace(`
+		f.server.Apply(t, f.namespace, strings.NewReplacer("NODE", name, "GROUP", crd.Group, "LIVE", f.nodes[0]).Replace(`
 apiVersion: GROUP/v1
 kind: Widget
 metadata: {name: state-NODE, labels: {node: NODE}, annotations: {example.com/NODE: x}, finalizers: [example.com/NODE-done]}
@@ -87,7 +87,7 @@ status: {nodes: {NODE: {name: NODE}}}
 apiVersion: storage.k8s.io/v1
 kind: VolumeAttachment
 metadata: {name: NODE}
-spec: {attacher: example.com, nodeName: NODE, source: {persistentVolumeName: data}}
+spec: {attacher: example.com, nodeName: LIVE, source: {persistentVolumeName: data}}
 ---
 apiVersion: v1
 kind: PersistentVolume
@@ -117,6 +117,6 @@ spec:
 	framework.Equal(t, f.normalize(strings.ReplaceAll(strings.Join(got, "\n"), node, "NODE")), `Deployment NAMESPACE/NODE: metadata.name spec.template.spec.nodeName
 PersistentVolume NODE: metadata.name
 PersistentVolumeClaim NAMESPACE/NODE: metadata.name
-VolumeAttachment NODE: metadata.name spec.nodeName
+VolumeAttachment NODE: metadata.name
 Widget NAMESPACE/state-NODE: metadata.annotations[example.com/NODE] metadata.finalizers[0] metadata.labels.node metadata.name spec.url status.nodes[NODE]`)
 }
