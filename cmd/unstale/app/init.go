@@ -111,7 +111,15 @@ func formatConfig(resource kube.APIResource, locations []scan.Location) (string,
 			continue
 		}
 		writeLocationComment(&comments, &l)
-		name, header := formatTargetHeader(resource, &l)
+		name := targetNameFor(resource, &l)
+		// A target cannot repeat a path, so each finalizer pattern needs its own.
+		for base, i := name, 2; l.Path == document.FinalizersPath && entries[name] != ""; i++ {
+			name = fmt.Sprintf("%s-%d", base, i)
+		}
+		header := fmt.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n", name, resource.Group, resource.Version, resource.Resource)
+		if !l.Uncertain {
+			header += "  trusted: true\n"
+		}
 		if l.Path == "" {
 			objects[name] = header + "  nodeName: {name: {}}\n"
 			continue
@@ -135,20 +143,19 @@ kind: %s
 %s%s`, resource, comments.String(), config.APIVersion, config.Kind, formatTargets("entries", entries), formatTargets("objects", objects)), nil
 }
 
-// formatTargetHeader returns the name and the first fields of the target for a location. Locations share a target if they
-// are below the same top-level field and are equally certain.
-func formatTargetHeader(resource kube.APIResource, l *scan.Location) (name, header string) {
-	name = resource.Resource
+// targetNameFor returns the name of the target for a location. Locations in the status share a target if they are equally
+// certain.
+func targetNameFor(resource kube.APIResource, l *scan.Location) string {
+	name := resource.Resource
 	if l.Path == document.FinalizersPath {
 		name += "-finalizers"
 	} else if l.Path != "" {
 		name += "-status"
 	}
-	trusted := "  trusted: true\n"
 	if l.Uncertain {
-		name, trusted = name+"-uncertain", ""
+		name += "-uncertain"
 	}
-	return name, fmt.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n%s", name, resource.Group, resource.Version, resource.Resource, trusted)
+	return name
 }
 
 // formatTargets returns a field with the targets sorted by name, or "" if there are none.
