@@ -204,7 +204,7 @@ func TestUserLimitedToNamespace(t *testing.T) {
 	})
 	runCLI(t, "-n", f.namespace, "--as", user, "--kubeconfig", f.kubeconfig).
 		expect(t, exitOK, "namespace: "+f.namespace, "3 deleted nodes left 3 entries behind").expectAbsent(t, "Not checked (forbidden)")
-	runCLI(t, "--as", user, "--kubeconfig", f.kubeconfig).expect(t, exitOK, "Not checked (forbidden)")
+	runCLI(t, "--as", user, "--kubeconfig", f.kubeconfig).expect(t, exitFailed, "Not checked (forbidden)")
 }
 
 func TestResourceNames(t *testing.T) {
