@@ -268,13 +268,17 @@ func TestRuntimeSocketMount(t *testing.T) {
 		"unix:///run/cri-dockerd.sock":           "map[path:/run/cri-dockerd.sock type:Socket]",
 		"unix:///var/run/cri-dockerd.sock":       "map[path:/var/run/cri-dockerd.sock type:Socket]",
 	} {
+		got := "no runtime volume"
 		for _, obj := range renderObjects(t, fmt.Sprintf("config: {kernel: {runtimeEndpoint: %q}}", endpoint)) {
 			volumes, _, _ := unstructured.NestedSlice(obj.Object, "spec", "template", "spec", "volumes")
 			for _, v := range volumes {
-				if volume := v.(map[string]any); volume["name"] == "runtime" && fmt.Sprint(volume["hostPath"]) != want {
-					t.Errorf("%s: got hostPath %v, want %s", endpoint, volume["hostPath"], want)
+				if volume := v.(map[string]any); volume["name"] == "runtime" {
+					got = fmt.Sprint(volume["hostPath"])
 				}
 			}
+		}
+		if got != want {
+			t.Errorf("%s: got hostPath %s, want %s", endpoint, got, want)
 		}
 	}
 }
