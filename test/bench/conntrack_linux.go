@@ -41,17 +41,21 @@ func (f sourceIPFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 
 // measureConntrack has unstale and the baseline take turns deleting the flows of the same evenly spaced IPs.
 func measureConntrack(ctx context.Context, r *runner) error {
-	const ips, staleFlows = conntrackFlows / conntrackFlowsPerIP, conntrackStaleIPs * conntrackFlowsPerIP
+	const (
+		ipCount        = conntrackFlows / conntrackFlowsPerIP
+		staleFlowCount = conntrackStaleIPs * conntrackFlowsPerIP
+	)
 	r.logf("creating %d flows", conntrackFlows)
 	var staleIPs []netip.Addr
 	baselineFilter := sourceIPFilter{}
-	for i := range ips {
+	for i := range ipCount {
 		ip := nthIP(i)
 		if err := createFlows(ip); err != nil {
 			return err
 		}
-		if i%(ips/conntrackStaleIPs) == 0 {
-			staleIPs, baselineFilter[ip] = append(staleIPs, ip), true
+		if i%(ipCount/conntrackStaleIPs) == 0 {
+			staleIPs = append(staleIPs, ip)
+			baselineFilter[ip] = true
 		}
 	}
 	filter := dataplane.NewIPFilter(staleIPs...)
@@ -59,14 +63,14 @@ func measureConntrack(ctx context.Context, r *runner) error {
 	results := comparison[callCost]{runner: r, prefix: "conntrack", baselineName: "netlink.ConntrackDeleteFilters"}
 	for run := range r.runs + 1 { // run 0 is a warm-up
 		r.logf("run %d of %d", run, r.runs)
-		cost, err := measureCall(func() error { return findAndRemoveEntries(ctx, conntrack.Table{}, filter, staleFlows) })
+		cost, err := measureCall(func() error { return findAndRemoveEntries(ctx, conntrack.Table{}, filter, staleFlowCount) })
 		if err := errors.Join(err, createFlows(staleIPs...)); err != nil {
 			return err
 		}
 		baselineCost, err := measureCall(func() error {
 			deleted, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, unix.AF_INET, baselineFilter)
-			if err == nil && deleted != staleFlows {
-				err = fmt.Errorf("the baseline deleted %d flows, want %d", deleted, staleFlows)
+			if err == nil && deleted != staleFlowCount {
+				err = fmt.Errorf("the baseline deleted %d flows, want %d", deleted, staleFlowCount)
 			}
 			return err
 		})

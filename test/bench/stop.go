@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"k8s.io/apimachinery/pkg/util/sets"
 
+	"github.com/unstale/unstale/agent"
 	"github.com/unstale/unstale/test/framework/agentfleet"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
@@ -22,7 +23,8 @@ const (
 	gcPodsPerSecond = 20
 	// serverHangTime is longer than an agent waits for a response from an owner.
 	serverHangTime = 4 * time.Second
-	stopTimeout    = 30 * time.Second
+	// stopTimeout is how long keys may remain after SIGTERM. All agents have exited by then.
+	stopTimeout = agent.StopTimeout
 	// configureTimeout is long because gossip takes minutes to spread the new configuration hashes of 1,000 agents.
 	configureTimeout = 6 * time.Minute
 	// burstPatchesGoal keeps the patches per resource under 30.
