@@ -20,7 +20,7 @@ type rbacRule struct {
 	Verbs         []string `json:"verbs"`
 }
 
-// ruleSets holds the RBAC rules for each feature. The chart builds the keys from its values; see templates/_rbac.tpl.
+// ruleSets holds the RBAC rules for each feature. The chart builds the keys from its values; see templates/_rbac_helpers.tpl.
 type ruleSets map[string][]rbacRule
 
 // rbacRules returns the content of files/rbac-rules.yaml. Rules for targets contain the placeholders GROUP, RESOURCE,

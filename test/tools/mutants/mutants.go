@@ -76,7 +76,7 @@ var mutants = []mutant{
 	{"unverified members own nothing", simulation, "TestUnverifiedMembersDoNotInterruptOwners",
 		"agent/election/elector.go", "verified := c.roster.Load().verify(members)", "verified := members"},
 	{"recently started agents own nothing", election, "TestElect",
-		"agent/election/ranking.go", "case startedAfter(m, cutoff):", "case false:"},
+		"agent/election/active_set.go", "case startedAfter(m, cutoff):", "case false:"},
 
 	// The SweepReport and shutdown cleanup.
 	{"a partly swept target is Pending", report, "TestSumTargets",
