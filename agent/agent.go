@@ -209,7 +209,8 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 		Metrics: a.metrics, Events: events, Decisions: a.decisions, ReportName: reportName, Logger: a.log.Named("sweep"),
 	})
 
-	roster, service := election.ReportRoster(a.client, reportName), a.config.Load().Gossip.Service
+	roster := election.ReportRoster(a.client, reportName)
+	service := a.config.Load().Gossip.Service
 	if service != nil {
 		roster = election.ServiceRoster(a.client, serviceName(service))
 	}
@@ -270,7 +271,8 @@ func (a *Agent) waitForClusterUID(ctx context.Context) (uid types.UID, ok bool) 
 	err := backoff.DelayFunc().Until(ctx, true, true, func(ctx context.Context) (_ bool, err error) {
 		attemptCtx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
 		defer cancel()
-		if uid, err = a.client.ClusterUID(attemptCtx); err != nil && err.Error() != lastErr && ctx.Err() == nil {
+		uid, err = a.client.ClusterUID(attemptCtx)
+		if err != nil && err.Error() != lastErr && ctx.Err() == nil {
 			lastErr = err.Error()
 			a.log.Warn("waiting for the API server", zap.Error(err))
 		}

@@ -93,6 +93,6 @@ func (a *Agent) isNodeDeleted(name string) bool {
 	if c == nil {
 		return false
 	}
-	o := c.Tracker().Source(nil).Lookup(name)
-	return o.Err == nil && o.Node != name
+	observation := c.Tracker().Source(nil).Lookup(name)
+	return observation.Err == nil && observation.Node != name
 }

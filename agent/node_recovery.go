@@ -19,7 +19,9 @@ const recoveryDelay = 10 * time.Second
 func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, members *gossip.Subscription) {
 	defer a.setTargetStatus(noderecovery.Target, nil)
 	opts := cfg.RecoveryOptions(a.opts.UserAgent)
-	opts.Self, opts.LogVerifier, opts.Members = a.opts.Node, a.opts.LogVerifier, recoveryMembers{a.cluster, members}
+	opts.Self = a.opts.Node
+	opts.LogVerifier = a.opts.LogVerifier
+	opts.Members = recoveryMembers{a.cluster, members}
 	recovery := noderecovery.New(opts, a.client, a.auditLog.Named("recovery"))
 	recovery.DelayStart(recoveryDelay)
 	for {
@@ -33,7 +35,9 @@ func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, members *go
 		start := time.Now()
 		result, ok := recovery.Reconcile(ctx)
 		acted := slices.ContainsFunc(slices.Collect(result.Findings()), func(f verdict.Finding) bool { return f.Done })
-		if !ok || ctx.Err() != nil && !acted {
+		// A sweep that was canceled is still recorded if it changed a Node.
+		interrupted := ctx.Err() != nil && !acted
+		if !ok || interrupted {
 			continue
 		}
 		result.Mode = cfg.AgentMode()

@@ -70,7 +70,8 @@ func (c *appliedConfig) reportSettings() report.Settings {
 // returns when ctx is done, or with an error if a configuration cannot be applied.
 func (a *Agent) runConfigs(ctx context.Context) error {
 	watcher := &reloader{file: a.opts.ConfigFile, interval: a.opts.reloadInterval, log: a.log.Named("configuration"), onError: a.setConfigError}
-	for next := a.config.Load().Config; ctx.Err() == nil; {
+	next := a.config.Load().Config
+	for ctx.Err() == nil {
 		cfg, err := a.applyConfig(next)
 		if err != nil {
 			return err
@@ -78,13 +79,15 @@ func (a *Agent) runConfigs(ctx context.Context) error {
 		components := newStage(ctx)
 		components.start(cfg.kernel.Run)
 		components.start(func(ctx context.Context) {
-			a.elector.RunWhile(ctx, func(s *election.State) bool { return s.IsActive }, func(ctx context.Context) { a.runController(ctx, cfg) })
+			isActive := func(s *election.State) bool { return s.IsActive }
+			a.elector.RunWhile(ctx, isActive, func(ctx context.Context) { a.runController(ctx, cfg) })
 		})
 		if cfg.NodeRecovery != nil && a.opts.Role == gossip.RolePruner {
 			components.start(func(ctx context.Context) {
 				members := a.cluster.Subscribe() // before the election, to include the previous pruner's departure
 				defer members.Close()
-				a.elector.RunWhile(ctx, func(s *election.State) bool { return s.IsPruner }, func(ctx context.Context) { a.runRecovery(ctx, cfg, members) })
+				isPruner := func(s *election.State) bool { return s.IsPruner }
+				a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg, members) })
 			})
 		}
 		next = watcher.waitForChange(ctx, next)
@@ -99,7 +102,8 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	previous := a.config.Load()
 	kernelCfg := next.Kernel
 	if kernelCfg == nil && previous.kernel != nil {
-		if kernelCfg = previous.kernel.RestoreOnlyConfig(); kernelCfg != nil {
+		kernelCfg = previous.kernel.RestoreOnlyConfig()
+		if kernelCfg != nil {
 			a.log.Warn("kernel section removed; tombstones are restored only until the agent exits, so restart the network policy agent")
 		}
 	}
@@ -171,7 +175,8 @@ func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *c
 func (r *reloader) poll(current *config.Config) *config.Config {
 	loaded, err := config.Load(r.file)
 	if err != nil {
-		if r.lastLoaded = nil; err.Error() != r.lastErr {
+		r.lastLoaded = nil
+		if err.Error() != r.lastErr {
 			r.lastErr = err.Error()
 			r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("configHash", current.Hash()), zap.Error(err))
 			r.onError(err)
@@ -182,7 +187,8 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 		return nil
 	}
 	wasRejected := r.lastErr != ""
-	r.lastLoaded, r.lastErr = loaded, ""
+	r.lastLoaded = loaded
+	r.lastErr = ""
 
 	next := new(*loaded)
 	if !reflect.DeepEqual(next.Gossip, current.Gossip) || !reflect.DeepEqual(next.HTTP, current.HTTP) {

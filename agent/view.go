@@ -36,7 +36,8 @@ func (a *Agent) view() *server.View {
 
 // status describes this agent. The election fields are unset until the first configuration is applied.
 func (a *Agent) status() server.Status {
-	cfg, conditions := a.config.Load(), a.conditions()
+	cfg := a.config.Load()
+	conditions := a.conditions()
 	s := server.Status{
 		Version:    a.opts.Version,
 		Role:       a.opts.Role.String(),
@@ -50,7 +51,9 @@ func (a *Agent) status() server.Status {
 	}
 	if cfg.generation > 0 {
 		state := a.elector.State()
-		s.Eligible, s.Active, s.Members = state.Ineligible == "", state.IsActive, len(a.cluster.Members())
+		s.Eligible = state.Ineligible == ""
+		s.Active = state.IsActive
+		s.Members = len(a.cluster.Members())
 		for _, name := range cfg.targetNames() {
 			if target := a.recorder.Status(name); target != nil {
 				s.OwnedResources += target.Owned
@@ -71,17 +74,20 @@ func (a *Agent) members() []server.Member {
 // owners returns the owner of each resource. Only active agents list resources, so the others return one item with a
 // wildcard key for each possible owner.
 func (a *Agent) owners() []server.Owner {
-	cfg, owners := a.config.Load(), []server.Owner{}
+	cfg := a.config.Load()
+	owners := []server.Owner{}
 	if cfg.generation == 0 {
 		return owners
 	}
-	state, ctrl := a.elector.State(), a.controller.Load()
+	state := a.elector.State()
+	ctrl := a.controller.Load()
 	for _, target := range cfg.targets {
 		keys := target.FixedKeys()
 		if keys == nil && ctrl != nil {
 			keys = ctrl.Keys(target.Name)
 		}
-		if keys == nil && ctrl == nil && target.Objects == nil && len(state.Active) > 0 {
+		keysUnknown := keys == nil && ctrl == nil && target.Objects == nil
+		if keysUnknown && len(state.Active) > 0 {
 			for _, name := range state.Active {
 				owners = append(owners, server.Owner{Key: election.Key(target.Resource, types.NamespacedName{}) + "/*", Target: target.Name, Owner: name})
 			}
@@ -102,7 +108,8 @@ func (a *Agent) owners() []server.Owner {
 
 // targets returns all configured targets, combining this agent's results with the other owners' rows in the SweepReport.
 func (a *Agent) targets() []server.Target {
-	cfg, targets := a.config.Load(), []server.Target{}
+	cfg := a.config.Load()
+	targets := []server.Target{}
 	if cfg.generation == 0 {
 		return targets
 	}

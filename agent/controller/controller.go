@@ -220,11 +220,13 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(wait.Jitter(c.opts.ResyncInterval*9/10, 2.0/9)):
+		case <-time.After(wait.Jitter(c.opts.ResyncInterval*9/10, 2.0/9)): // 90% to 110% of the interval
 			continue
 		case <-c.resync:
 		}
-		_ = kube.Sleep(ctx, max(min(maxTriggerDelay, interval/2), limiter.Reserve().Delay()))
+		// Wait for further deletions, or longer if the rate limit requires it.
+		coalesceDelay := min(maxTriggerDelay, interval/2)
+		_ = kube.Sleep(ctx, max(coalesceDelay, limiter.Reserve().Delay()))
 		select {
 		case <-c.resync: // covered by this resync
 		default:
@@ -283,7 +285,8 @@ func (c *Controller) listKeys(ctx context.Context, t *target) sweep.Result {
 		t.keys = sets.New(keys...)
 	}
 	t.mu.Unlock()
-	if failed || len(keys) == 0 && c.owns(t, types.NamespacedName{}) {
+	// Report a failed list. If the target has no resources, only the owner of the target as a whole reports that.
+	if failed || (len(keys) == 0 && c.owns(t, types.NamespacedName{})) {
 		c.reportResult(ctx, t, nil, &result, start)
 	}
 	return result
@@ -295,7 +298,9 @@ func (c *Controller) enqueueKeys(q queue, t *target, all bool) {
 	defer t.mu.Unlock()
 	t.dirty = true
 	for key := range t.keys.Union(sets.KeySet(t.results)) {
-		if owned := t.keys.Has(key) && c.owns(t, key); owned && all || owned != (t.results[key] != nil) {
+		owned := t.keys.Has(key) && c.owns(t, key)
+		wasOwned := t.results[key] != nil
+		if owned != wasOwned || (owned && all) {
 			q.Add(request{target: t, key: key})
 		}
 	}
@@ -324,7 +329,8 @@ func (c *Controller) reconcile(ctx context.Context, t *target, key types.Namespa
 	stored.Report = result.Report.WithoutRemoved()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.results[key], t.dirty = stored, true
+	t.results[key] = stored
+	t.dirty = true
 	return result
 }
 

@@ -60,9 +60,10 @@ type State struct {
 // Owner returns the owner of a resource, or "" if the active set is empty. Agents that are forbidden to access the
 // target are skipped. If all of them are, one owns the whole target, so that only it decides when access is restored.
 func (s *State) Owner(target *status.Target, name types.NamespacedName) string {
-	candidates := s.permitted(target.Name)
+	candidates := s.permittedAgents(target.Name)
 	if len(candidates) == 0 {
-		candidates, name = s.Active, types.NamespacedName{}
+		candidates = s.Active
+		name = types.NamespacedName{} // the key of the target as a whole
 	}
 	return gossip.Owner(candidates, Key(target.Resource, name))
 }
@@ -72,12 +73,12 @@ func (s *State) ReportOwner() string { return gossip.Owner(s.Active, ReportKey) 
 
 // HandedOver reports whether some, but not all, active agents are skipped because they may not access the target.
 func (s *State) HandedOver(target string) bool {
-	n := len(s.permitted(target))
+	n := len(s.permittedAgents(target))
 	return n > 0 && n < len(s.Active)
 }
 
-// permitted returns the active agents that have not recently been forbidden to access the target.
-func (s *State) permitted(target string) []string {
+// permittedAgents returns the active agents that have not recently been forbidden to access the target.
+func (s *State) permittedAgents(target string) []string {
 	var names []string
 	for i, mask := range s.forbidden {
 		if mask&targetBit(target) == 0 {
@@ -110,9 +111,12 @@ func elect(members []*gossip.Member, size int, cutoff time.Time) (active []strin
 		}
 		return established
 	}
-	return gossip.Rank(candidates(gossip.RoleAgent, gossip.RolePruner), activeSetKey, size), gossip.Owner(candidates(gossip.RolePruner), PrunerKey)
+	active = gossip.Rank(candidates(gossip.RoleAgent, gossip.RolePruner), activeSetKey, size)
+	pruner = gossip.Owner(candidates(gossip.RolePruner), PrunerKey)
+	return active, pruner
 }
 
+// startedAfter reports whether the member's process started after t. An incarnation is a start time in Unix nanoseconds.
 func startedAfter(m *gossip.Member, t time.Time) bool { return m.Incarnation > uint64(t.UnixNano()) }
 
 func namesOf(members []*gossip.Member) []string {

@@ -108,7 +108,7 @@ func TestMinority(t *testing.T) {
 		"verified":          {Roster{Expected: sets.New("a", "b", "c"), Endpoints: sets.New(Endpoint{"a", "10.0.0.1"}, Endpoint{"b", "10.0.0.2"})}, false},
 		"wrong IP":          {Roster{Expected: sets.New("a", "b", "c"), Endpoints: sets.New(Endpoint{"a", "10.0.0.1"}, Endpoint{"b", "10.0.0.9"})}, true},
 	} {
-		if _, got := tc.roster.missing(members); got != tc.want {
+		if _, got := tc.roster.missingAgents(members); got != tc.want {
 			t.Errorf("%s: got minority %t, want %t", name, got, tc.want)
 		}
 	}

@@ -84,7 +84,8 @@ func New(opts Options) *Elector {
 	opts.SettleTime = cmp.Or(opts.SettleTime, defaultSettleTime)
 	opts.Cluster.SetEligible(true)
 	e := &Elector{opts: opts, state: &State{}, changed: make(chan struct{}), forbidden: map[string]forbiddenTarget{}}
-	e.checker.opts, e.checker.jitter = &e.opts, 0.5+rand.Float64()/2
+	e.checker.opts = &e.opts
+	e.checker.jitter = 0.5 + rand.Float64()/2 // between 0.5 and 1
 	e.checker.roster.Store(&Roster{})
 	return e
 }
@@ -106,11 +107,13 @@ func (e *Elector) Watch() (*State, <-chan struct{}) {
 // ctx is done and run has returned.
 func (e *Elector) RunWhile(ctx context.Context, condition func(*State) bool, run func(context.Context)) {
 	waitFor := func(want bool) bool {
-		for state, changed := e.Watch(); ctx.Err() == nil && condition(state) != want; state, changed = e.Watch() {
+		state, changed := e.Watch()
+		for ctx.Err() == nil && condition(state) != want {
 			select {
 			case <-ctx.Done():
 			case <-changed:
 			}
+			state, changed = e.Watch()
 		}
 		return ctx.Err() == nil
 	}
@@ -169,7 +172,7 @@ func (e *Elector) forbiddenMask(now time.Time) (mask uint32) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for name, f := range e.forbidden {
-		if now.After(f.expires) && (f.recovered || len(e.state.permitted(name)) > 0) {
+		if now.After(f.expires) && (f.recovered || len(e.state.permittedAgents(name)) > 0) {
 			delete(e.forbidden, name)
 		} else {
 			mask |= targetBit(name)
@@ -182,10 +185,11 @@ func (e *Elector) forbiddenMask(now time.Time) (mask uint32) {
 func (e *Elector) Run(ctx context.Context) {
 	subscription := e.opts.Cluster.Subscribe()
 	defer subscription.Close()
-	defer e.publish(&State{})
+	defer e.publishState(&State{})
 	for ctx.Err() == nil {
 		subscription.Drain()
-		tick, delay := e.sync(ctx), debounce
+		tick := e.sync(ctx)
+		delay := debounce
 		if e.rankedSince.IsZero() {
 			delay = max(delay, time.Duration(e.opts.Cluster.Stats().Members)*debouncePerMember)
 		}
@@ -200,7 +204,9 @@ func (e *Elector) Run(ctx context.Context) {
 
 // sync runs the election, and any check that is due. It returns the time until the next call.
 func (e *Elector) sync(ctx context.Context) time.Duration {
-	now, settings, c := time.Now(), e.opts.Settings(), &e.checker
+	now := time.Now()
+	settings := e.opts.Settings()
+	c := &e.checker
 	cutoff := now.Add(-settings.MinAge)
 	members := e.opts.Cluster.Members()
 	verified := c.roster.Load().verify(members)
@@ -214,8 +220,8 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	if slices.Contains(state.Active, e.opts.Node) {
 		e.lastActive = now
 	}
-	// An active agent keeps its watch through a brief loss of rank, although it owns nothing meanwhile.
-	active := e.lastActive.Equal(now) || e.State().IsActive && now.Sub(e.lastActive) < e.opts.SettleTime
+	// An active agent keeps its Node watch if it drops out of the active set briefly, although it owns nothing meanwhile.
+	active := e.lastActive.Equal(now) || (e.State().IsActive && now.Sub(e.lastActive) < e.opts.SettleTime)
 	if active || state.Pruner == e.opts.Node {
 		e.rankedSince = cmp.Or(e.rankedSince, now)
 	} else {
@@ -223,7 +229,7 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	}
 	settled := !e.rankedSince.IsZero() && now.Sub(e.rankedSince) >= e.opts.SettleTime
 
-	// The roster may be out of date if it changes the outcome.
+	// The roster may be out of date if it has no endpoints, or if the members that it omits would change the outcome.
 	outdated := e.opts.VerifyMembers && c.roster.Load().Endpoints == nil
 	if len(verified) < len(members) {
 		active, pruner := elect(members, settings.ActiveAgents, cutoff)
@@ -235,25 +241,28 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 
 	c.setEligibility(state, members, settled)
 	if settled && c.passed {
-		state.IsActive, state.IsPruner = active, state.Pruner == e.opts.Node
+		state.IsActive = active
+		state.IsPruner = state.Pruner == e.opts.Node
 	}
-	e.publish(state)
+	e.publishState(state)
 
 	// The outcome can also change when a member reaches the minimum age.
-	if checked || !e.rankedSince.IsZero() || c.err != nil || slices.ContainsFunc(members, func(m *gossip.Member) bool {
+	reachesMinAgeSoon := func(m *gossip.Member) bool {
 		return startedAfter(m, cutoff) && !startedAfter(m, cutoff.Add(idleTick))
-	}) {
+	}
+	if checked || !e.rankedSince.IsZero() || c.err != nil || slices.ContainsFunc(members, reachesMinAgeSoon) {
 		return busyTick
 	}
 	return idleTick
 }
 
-// publish stores state and notifies watchers if it has changed.
-func (e *Elector) publish(state *State) {
+// publishState stores state and notifies watchers if it has changed.
+func (e *Elector) publishState(state *State) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	if !reflect.DeepEqual(state, e.state) {
 		close(e.changed)
-		e.state, e.changed = state, make(chan struct{})
+		e.state = state
+		e.changed = make(chan struct{})
 	}
 }

@@ -64,7 +64,7 @@ func (c *checker) sync(ctx context.Context, members []*gossip.Member, ranked, ro
 	now := time.Now()
 	c.passed = c.passed && ranked
 	if ranked || c.err != nil {
-		due := now.Sub(c.lastCheck) >= c.interval(members, rosterOutdated)
+		due := now.Sub(c.lastCheck) >= c.checkInterval(members, rosterOutdated)
 		if due {
 			c.check(ctx)
 		}
@@ -84,9 +84,9 @@ func (c *checker) sync(ctx context.Context, members []*gossip.Member, ranked, ro
 	return false
 }
 
-// interval returns the time from the last check to the next.
-func (c *checker) interval(members []*gossip.Member, rosterOutdated bool) time.Duration {
-	_, minority := c.roster.Load().missing(members)
+// checkInterval returns the time from the last check to the next.
+func (c *checker) checkInterval(members []*gossip.Member, rosterOutdated bool) time.Duration {
+	_, minority := c.roster.Load().missingAgents(members)
 	switch {
 	case c.passed && minority:
 		return 0
@@ -105,15 +105,16 @@ func (c *checker) check(ctx context.Context) {
 	c.requested.Store(false)
 	err := c.opts.HealthCheck(ctx)
 	// A healthy owner that only rechecks after a failed request reuses a recent roster.
-	_, wasMinority := c.roster.Load().missing(c.opts.Cluster.Members())
+	_, wasMinority := c.roster.Load().missingAgents(c.opts.Cluster.Members())
 	if err == nil && (!c.passed || wasMinority || time.Since(c.rosterTime) >= minCheckInterval) {
 		err = c.loadRoster(ctx)
 	}
 	if ctx.Err() != nil {
 		return
 	}
-	members, roster := c.opts.Cluster.Members(), c.roster.Load()
-	missing, minority := roster.missing(members)
+	members := c.opts.Cluster.Members()
+	roster := c.roster.Load()
+	missing, minority := roster.missingAgents(members)
 	if minority {
 		err = fmt.Errorf("%w: it sees %d of %d expected agents; check that the gossip port is open for TCP and UDP between all nodes",
 			errMinority, len(roster.Expected)-len(missing), len(roster.Expected))
@@ -123,12 +124,16 @@ func (c *checker) check(ctx context.Context) {
 		if c.err != nil {
 			c.opts.Logger.Info("agent is eligible again")
 		}
-		c.passed, c.err, c.failures = true, nil, 0
+		c.passed = true
+		c.err = nil
+		c.failures = 0
 		return
 	}
 
+	c.failures++
 	// A change of owner restarts grace periods and lists all Nodes, so tolerate one failure, and an overloaded server.
-	if c.failures++; !minority && c.err == nil && (c.failures == 1 || apierrors.IsTooManyRequests(err)) {
+	tolerable := c.failures == 1 || apierrors.IsTooManyRequests(err)
+	if tolerable && !minority && c.err == nil {
 		return
 	}
 	if c.err == nil {
@@ -137,16 +142,19 @@ func (c *checker) check(ctx context.Context) {
 			c.backoff = 0
 		}
 	}
-	c.passed, c.err, c.lastFailure = false, err, c.lastCheck
+	c.passed = false
+	c.err = err
+	c.lastFailure = c.lastCheck
 	minBackoff := retryInterval
 	if minority {
 		// Each partition checks on its own, and there may be as many partitions as agents.
 		minBackoff = time.Duration(len(roster.Expected)/max(len(members), 1)) * time.Second
 	}
-	c.backoff = min(max(2*c.backoff, minBackoff), slowInterval(max(len(members), len(roster.Expected))))
+	maxBackoff := slowInterval(max(len(members), len(roster.Expected)))
+	c.backoff = min(max(2*c.backoff, minBackoff), maxBackoff)
 }
 
-// loadRoster reloads the roster, and logs each member that it fails to verify once.
+// loadRoster reloads the roster. It logs a warning, once per member, for gossip members that the roster does not list.
 func (c *checker) loadRoster(ctx context.Context) error {
 	members := c.opts.Cluster.Members()
 	roster, err := c.opts.Roster(ctx, namesOf(members))
@@ -162,8 +170,10 @@ func (c *checker) loadRoster(ctx context.Context) error {
 
 	unverified := sets.New[Endpoint]()
 	for _, m := range members {
-		if endpoint := endpointOf(m); roster.Endpoints != nil && !roster.Endpoints.Has(endpoint) {
-			if unverified.Insert(endpoint); !c.unverified.Has(endpoint) {
+		endpoint := endpointOf(m)
+		if roster.Endpoints != nil && !roster.Endpoints.Has(endpoint) {
+			unverified.Insert(endpoint)
+			if !c.unverified.Has(endpoint) {
 				c.opts.Logger.Warn("member is not an endpoint of the agents' Service and owns no resources; if this persists, rotate the gossip key",
 					zap.String("member", m.Name), zap.Stringer("address", m.Address))
 			}
@@ -175,19 +185,22 @@ func (c *checker) loadRoster(ctx context.Context) error {
 
 // setEligibility sets the fields of state that describe eligibility and reachability.
 func (c *checker) setEligibility(state *State, members []*gossip.Member, ranked bool) {
-	now, roster := time.Now(), c.roster.Load()
+	now := time.Now()
+	roster := c.roster.Load()
 	missingSince := map[string]time.Time{}
 	if c.err != nil {
-		state.Ineligible, state.Minority = c.err.Error(), errors.Is(c.err, errMinority)
+		state.Ineligible = c.err.Error()
+		state.Minority = errors.Is(c.err, errMinority)
 		peers := namesOf(roster.verify(members))
 		if state.Minority {
 			peers = roster.Expected.UnsortedList()
 		}
 		state.IsFallbackReporter = gossip.Owner(peers, activeSetKey) == c.opts.Node
 	} else if ranked {
-		missing, _ := roster.missing(members)
+		missing, _ := roster.missingAgents(members)
 		for _, name := range sets.List(missing) {
-			if missingSince[name] = cmp.Or(c.missingSince[name], now); now.Sub(missingSince[name]) >= unreachableAfter {
+			missingSince[name] = cmp.Or(c.missingSince[name], now)
+			if now.Sub(missingSince[name]) >= unreachableAfter {
 				state.Unreachable = append(state.Unreachable, name)
 			}
 		}

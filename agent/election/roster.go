@@ -49,8 +49,8 @@ func (r *Roster) verify(members []*gossip.Member) []*gossip.Member {
 
 func endpointOf(m *gossip.Member) Endpoint { return Endpoint{m.Name, m.Address.Addr().String()} }
 
-// missing returns the expected agents that are not verified members, and whether they are the majority.
-func (r *Roster) missing(members []*gossip.Member) (missing sets.Set[string], majority bool) {
+// missingAgents returns the expected agents that are not verified members, and whether they are the majority.
+func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[string], majority bool) {
 	missing = r.Expected.Clone().Delete(namesOf(r.verify(members))...)
 	return missing, 2*len(missing) > len(r.Expected)
 }
@@ -116,8 +116,10 @@ func ReportRoster(client *kube.Client, reportName func() string) RosterFunc {
 func ServicePeers(ctx context.Context, client *kube.Client, service types.NamespacedName, family discoveryv1.AddressType, defaultPort int) ([]string, error) {
 	var peers []string
 	families := sets.New[discoveryv1.AddressType]()
-	err := eachSlice(ctx, client, service, 1, func(slice *discoveryv1.EndpointSlice) error {
-		if families.Insert(slice.AddressType); slice.AddressType != family {
+	const pageSize = 1 // the first slice is usually enough
+	err := eachSlice(ctx, client, service, pageSize, func(slice *discoveryv1.EndpointSlice) error {
+		families.Insert(slice.AddressType)
+		if slice.AddressType != family {
 			return nil
 		}
 		port := defaultPort

@@ -59,9 +59,12 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 		}
 		sumTotals(s)
 	}
-	err := r.update(ctx, name, removeKeys)
-	for i := 0; i < clearRetries && isServerBusy(err) && kube.Sleep(ctx, clearRetryDelay) == nil; i++ {
-		err = r.update(ctx, name, removeKeys)
+	err := r.updateReport(ctx, name, removeKeys)
+	for range clearRetries {
+		if !isServerBusy(err) || kube.Sleep(ctx, clearRetryDelay) != nil {
+			break
+		}
+		err = r.updateReport(ctx, name, removeKeys)
 	}
 	if apierrors.IsNotFound(err) {
 		return nil
@@ -71,7 +74,11 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 
 // isServerBusy reports whether err is transient, and would also affect the next agent in the ranking.
 func isServerBusy(err error) bool {
-	return apierrors.IsTooManyRequests(err) || apierrors.IsServiceUnavailable(err) || apierrors.IsInternalError(err) || apierrors.IsServerTimeout(err) || apierrors.IsTimeout(err)
+	return apierrors.IsTooManyRequests(err) ||
+		apierrors.IsServiceUnavailable(err) ||
+		apierrors.IsInternalError(err) ||
+		apierrors.IsServerTimeout(err) ||
+		apierrors.IsTimeout(err)
 }
 
 // confirmNewAgents asks each verified member that has no key in status.nodes whether it is running, and returns those
@@ -112,7 +119,11 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		}
 		delete(r.stopped, m.Name) // the agent has restarted
 		if _, ok := s.Nodes[m.Name]; ok || in.running.Has(m.Name) {
-			agents[m.Name] = v1alpha1.AgentStatus{ConfigHash: hex.EncodeToString(m.ConfigHash[:]), Generation: int64(m.ConfigGeneration), Applied: !m.ConfigRejected}
+			agents[m.Name] = v1alpha1.AgentStatus{
+				ConfigHash: hex.EncodeToString(m.ConfigHash[:]),
+				Generation: int64(m.ConfigGeneration),
+				Applied:    !m.ConfigRejected,
+			}
 		}
 	}
 
@@ -134,5 +145,6 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 			agents[name] = agent
 		}
 	}
-	s.Nodes, r.absentSince = agents, absentSince
+	s.Nodes = agents
+	r.absentSince = absentSince
 }

@@ -50,8 +50,9 @@ func setConditions(s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool
 
 	degraded := true
 	reason, message := electionProblem(s, in.state, isReporter)
-	switch rejecting := rejectingAgents(s); {
-	case reason != "":
+	rejecting := rejectingAgents(s)
+	switch {
+	case reason != "": // a problem with the election takes precedence
 	case len(failed) > 0:
 		reason, message = v1alpha1.ReasonTargetFailed, listNames(failed)+"; see status.targets"
 	case len(overdue) > 0:
@@ -59,11 +60,14 @@ func setConditions(s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool
 	case len(rejecting) > 0:
 		reason, message = v1alpha1.ReasonConfigurationRejected, "the latest configuration was rejected on: "+listNames(rejecting)
 	case len(pending) > 0:
-		degraded, reason, message = false, v1alpha1.ReasonSweepPending, "waiting for a sweep of: "+listNames(pending)
+		degraded = false
+		reason, message = v1alpha1.ReasonSweepPending, "waiting for a sweep of: "+listNames(pending)
 	case !s.IsFresh(in.now):
-		degraded, reason, message = false, v1alpha1.ReasonSweepPending, "waiting for a heartbeat"
+		degraded = false
+		reason, message = v1alpha1.ReasonSweepPending, "waiting for a heartbeat"
 	default:
-		degraded, reason, message = false, v1alpha1.ReasonAsExpected, "all targets are swept"
+		degraded = false
+		reason, message = v1alpha1.ReasonAsExpected, "all targets are swept"
 	}
 	setCondition(s, v1alpha1.ConditionReady, reason == v1alpha1.ReasonAsExpected, reason, message)
 	setCondition(s, v1alpha1.ConditionDegraded, degraded, reason, message)

@@ -132,7 +132,8 @@ func (r *Reporter) Run(ctx context.Context) {
 		subscription.Drain()
 		state, stateChanged := r.opts.Elector.Watch()
 		settings := r.opts.Settings()
-		switch updated, err := r.sync(ctx, state, settings); {
+		updated, err := r.sync(ctx, state, settings)
+		switch {
 		case err != nil:
 			if err.Error() != lastErr && ctx.Err() == nil {
 				r.opts.Logger.Warn("failed to update the SweepReport; cleanup is not affected", zap.Error(err))
@@ -170,7 +171,9 @@ type syncInput struct {
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
 	in := &syncInput{Settings: settings, now: time.Now(), state: state, isOwner: state.IsActive && state.ReportOwner() == r.opts.Node}
 	r.mu.Lock()
-	in.rows, in.removed, in.previous = maps.Clone(r.rows), maps.Clone(r.removed), r.latest
+	in.rows = maps.Clone(r.rows)
+	in.removed = maps.Clone(r.removed)
+	in.previous = r.latest
 	age := in.now.Sub(r.updatedAt)
 	if !in.isOwner {
 		r.absentSince = nil
@@ -191,27 +194,28 @@ func (r *Reporter) sync(ctx context.Context, state *election.State, settings Set
 	}
 	if in.previous != nil && in.previous.Name == in.Name && age < maxAge {
 		desired := in.previous.DeepCopy()
-		r.apply(desired, in)
+		r.applyStatus(desired, in)
 		if equality.Semantic.DeepEqual(desired.Status, in.previous.Status) {
 			return false, nil
 		}
 	}
-	if err := r.update(ctx, in.Name, func(report *v1alpha1.SweepReport) { r.apply(report, in) }); err != nil {
+	if err := r.updateReport(ctx, in.Name, func(report *v1alpha1.SweepReport) { r.applyStatus(report, in) }); err != nil {
 		return false, err
 	}
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for target, n := range in.removed {
-		if r.removed[target] -= n; r.removed[target] == 0 {
+		r.removed[target] -= n // keep the removals that were added during the update
+		if r.removed[target] == 0 {
 			delete(r.removed, target)
 		}
 	}
 	return true, nil
 }
 
-// apply sets the parts of the status that this agent is responsible for.
-func (r *Reporter) apply(report *v1alpha1.SweepReport, in *syncInput) {
+// applyStatus sets the parts of the status that this agent is responsible for.
+func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	s := &report.Status
 	if in.previous != nil && in.previous.UID != report.UID && len(s.Targets) == 0 {
 		s.Targets = in.previous.DeepCopy().Status.Targets // the report was recreated; keep the totals
@@ -219,14 +223,16 @@ func (r *Reporter) apply(report *v1alpha1.SweepReport, in *syncInput) {
 	setRows(s, r.opts.Node, in)
 	if in.state.IsActive {
 		var learned bool
-		if s.PendingNodes, learned = r.opts.History.Merge(s.PendingNodes, in.now); learned {
+		s.PendingNodes, learned = r.opts.History.Merge(s.PendingNodes, in.now)
+		if learned {
 			r.opts.OnHistoryChange()
 		}
 	}
 
 	// The fallback reporter yields to any other agent that sends heartbeats.
 	heartbeatAge := in.now.Sub(s.LastHeartbeatTime.Time).Abs()
-	isReporter := in.isOwner || in.state.IsFallbackReporter && (s.Reporter == r.opts.Node || heartbeatAge > 2*v1alpha1.HeartbeatInterval)
+	noOtherReporter := s.Reporter == r.opts.Node || heartbeatAge > 2*v1alpha1.HeartbeatInterval
+	isReporter := in.isOwner || (in.state.IsFallbackReporter && noOtherReporter)
 	if in.isOwner {
 		r.setAgents(s, in)
 	}
@@ -234,7 +240,8 @@ func (r *Reporter) apply(report *v1alpha1.SweepReport, in *syncInput) {
 		dropFormerOwners(s, in)
 		s.Mode, s.KernelMode = in.Mode, in.KernelMode
 		if heartbeatAge >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {
-			s.LastHeartbeatTime, s.Reporter = metav1.NewTime(in.now), r.opts.Node
+			s.LastHeartbeatTime = metav1.NewTime(in.now)
+			s.Reporter = r.opts.Node
 		}
 	}
 	sumTargets(s, in)
@@ -244,8 +251,8 @@ func (r *Reporter) apply(report *v1alpha1.SweepReport, in *syncInput) {
 	}
 }
 
-// update applies mutate to the report on the API server, and caches the result.
-func (r *Reporter) update(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
+// updateReport applies mutate to the report on the API server, and caches the result.
+func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
 	if err := r.writing.Acquire(ctx, 1); err != nil {
 		return err
 	}
@@ -267,11 +274,13 @@ func (r *Reporter) FlushHistory(ctx context.Context) error {
 	r.mu.Lock()
 	written := cmp.Or(r.latest, &v1alpha1.SweepReport{}).Status.PendingNodes
 	r.mu.Unlock()
-	name, now := r.opts.Settings().Name, time.Now()
-	if records, _ := r.opts.History.Merge(written, now); name == "" || len(records) == 0 || equality.Semantic.DeepEqual(records, written) {
+	name := r.opts.Settings().Name
+	now := time.Now()
+	records, _ := r.opts.History.Merge(written, now)
+	if name == "" || len(records) == 0 || equality.Semantic.DeepEqual(records, written) {
 		return nil
 	}
-	return r.update(ctx, name, func(report *v1alpha1.SweepReport) {
+	return r.updateReport(ctx, name, func(report *v1alpha1.SweepReport) {
 		report.Status.PendingNodes, _ = r.opts.History.Merge(report.Status.PendingNodes, now)
 	})
 }
@@ -280,7 +289,8 @@ func (r *Reporter) FlushHistory(ctx context.Context) error {
 // empty. The caller must not modify it.
 func (r *Reporter) Get(ctx context.Context) *v1alpha1.SweepReportStatus {
 	r.mu.Lock()
-	report, expired := r.cached, time.Since(r.cachedAt) >= cacheTTL
+	report := r.cached
+	expired := time.Since(r.cachedAt) >= cacheTTL
 	r.mu.Unlock()
 	if name := r.opts.Settings().Name; expired && name != "" {
 		ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)

@@ -75,7 +75,8 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 	for i := range s.Targets {
 		t := &s.Targets[i]
 		if n := in.removed[t.Name]; n > 0 {
-			t.Removed, t.LastRemovalTime = t.Removed+n, new(metav1.NewTime(in.now))
+			t.Removed += n
+			t.LastRemovalTime = new(metav1.NewTime(in.now))
 		}
 		row, ok := in.rows[t.Name]
 		if ok && slices.ContainsFunc(t.Owners, func(current v1alpha1.OwnerStatus) bool { return isUpToDate(current, row) }) {
@@ -113,16 +114,19 @@ func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
 // sumTargets derives the summary of each target from its rows. A target is Pending unless recent rows cover all of
 // its resources.
 func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
+	// An owner rewrites its row about once per SweepInterval + rowRefreshInterval. A row is recent for twice that long.
 	cutoff := in.now.Add(-2 * (in.SweepInterval + rowRefreshInterval))
 	for i := range s.Targets {
 		var sum v1alpha1.SweepSummary
-		swept, total := int64(0), int64(math.MaxInt64)
+		swept := int64(0)
+		total := int64(math.MaxInt64) // without a recent row, the target counts as not fully swept
 		for _, row := range s.Targets[i].Owners {
-			sum.Entries, sum.Stale = sum.Entries+row.Entries, sum.Stale+row.Stale
+			sum.Entries += row.Entries
+			sum.Stale += row.Stale
 			if sum.Mode != status.Enforce {
 				sum.Mode = row.Mode
 			}
-			if row.State.WorseThan(sum.State) || row.State == sum.State && sum.Message == "" {
+			if row.State.WorseThan(sum.State) || (row.State == sum.State && sum.Message == "") {
 				sum.State, sum.Message = row.State, row.Message
 			}
 			if sum.LastSweepTime.IsZero() || row.LastSweepTime.Before(&sum.LastSweepTime) {
@@ -130,7 +134,8 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
 			}
 			// Owners list the resources at different times, so their totals can differ.
 			if row.LastSweepTime.After(cutoff) {
-				swept, total = swept+row.Resources, min(total, row.TotalResources)
+				swept += row.Resources
+				total = min(total, row.TotalResources)
 			}
 		}
 		if swept < total && v1alpha1.Pending.WorseThan(sum.State) {
@@ -142,11 +147,14 @@ func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
 
 // sumTotals derives the top-level counts and mode.
 func sumTotals(s *v1alpha1.SweepReportStatus) {
-	s.Stale, s.Removed, s.Problems = 0, 0, int64(len(rejectingAgents(s)))
+	s.Stale = 0
+	s.Removed = 0
+	s.Problems = int64(len(rejectingAgents(s)))
 	modes := sets.New[status.Mode]()
 	for _, t := range s.Targets {
 		modes.Insert(t.Mode)
-		s.Stale, s.Removed = s.Stale+t.Stale, s.Removed+t.Removed
+		s.Stale += t.Stale
+		s.Removed += t.Removed
 		if t.State.NeedsAttention() {
 			s.Problems++
 		}

@@ -76,7 +76,8 @@ func IsRunning(ctx context.Context, cluster *gossip.Cluster, name string) bool {
 func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	s.stopping.Store(true)
 	active, others := s.opts.Elector.Ranking()
-	if len(active) == 0 { // no agent is eligible
+	if len(active) == 0 {
+		// No agent is eligible, so use the highest-ranked member, or this agent if there is none.
 		active = append(others, s.opts.Node)[:1]
 	}
 
@@ -85,15 +86,19 @@ func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 		group.Go(func() error {
 			ctx, cancel := context.WithTimeout(ctx, maxReportOwners*s.opts.OwnerTimeout)
 			defer cancel()
-			return s.send(ctx, clearRequest{}, slices.Concat(gossip.Rank(active, election.ReportKey, len(active)), others))
+			recipients := slices.Concat(gossip.Rank(active, election.ReportKey, len(active)), others)
+			return s.sendRequest(ctx, clearRequest{}, recipients)
 		})
 	}
 	for _, target := range s.opts.Targets() {
 		for i, owner := range active {
 			req := clearRequest{Target: target.Name, Owner: owner, Active: active}
 			keys := target.FixedKeys()
-			if keys == nil || slices.ContainsFunc(keys, func(key types.NamespacedName) bool { return req.covers(&target, key) }) {
-				group.Go(func() error { return s.send(ctx, req, slices.Concat(active[i:], active[:i], others)) })
+			isCovered := func(key types.NamespacedName) bool { return req.covers(&target, key) }
+			if keys == nil || slices.ContainsFunc(keys, isCovered) {
+				// Try the owner first, then the other active agents, then the remaining members.
+				recipients := slices.Concat(active[i:], active[:i], others)
+				group.Go(func() error { return s.sendRequest(ctx, req, recipients) })
 			}
 		}
 	}
@@ -120,8 +125,8 @@ func (s *Service) cancelIfUnreachable(ctx context.Context, member string, cancel
 	}
 }
 
-// send tries the members in order until one succeeds. The last one gets all the remaining time.
-func (s *Service) send(ctx context.Context, req clearRequest, members []string) error {
+// sendRequest tries the members in order until one succeeds. The last one gets all the remaining time.
+func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string) error {
 	payload, err := json.Marshal(req)
 	if err != nil {
 		return err

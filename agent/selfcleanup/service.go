@@ -74,7 +74,8 @@ func (s *Service) handleRunning(_ gossip.Request, respond func(error)) {
 
 func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	req := &pendingRequest{node: call.From, incarnation: call.Incarnation, respond: respond}
-	switch err := json.Unmarshal([]byte(call.Payload), &req.clearRequest); {
+	err := json.Unmarshal([]byte(call.Payload), &req.clearRequest)
+	switch {
 	case err != nil:
 		respond(fmt.Errorf("decode request: %w", err))
 	case !s.isCurrent(req):
@@ -158,6 +159,7 @@ func (s *Service) serveBatch(ctx context.Context, target string) bool {
 	return true
 }
 
+// clearTarget removes the entries of the requesting nodes from the named target.
 func (s *Service) clearTarget(ctx context.Context, name string, batch []*pendingRequest) error {
 	targets := s.opts.Targets()
 	i := slices.IndexFunc(targets, func(t status.Target) bool { return t.Name == name })
@@ -168,9 +170,12 @@ func (s *Service) clearTarget(ctx context.Context, name string, batch []*pending
 	for _, req := range batch {
 		byNode[req.node] = append(byNode[req.node], req)
 	}
-	opts := sweep.ClearOptions{Undo: s.opts.Undo, Filter: func(resource types.NamespacedName, node string) bool {
-		return slices.ContainsFunc(byNode[node], func(req *pendingRequest) bool { return req.covers(&targets[i], resource) && s.isCurrent(req) })
-	}}
+	isRequested := func(resource types.NamespacedName, node string) bool {
+		return slices.ContainsFunc(byNode[node], func(req *pendingRequest) bool {
+			return req.covers(&targets[i], resource) && s.isCurrent(req)
+		})
+	}
+	opts := sweep.ClearOptions{Undo: s.opts.Undo, Filter: isRequested}
 	report, err := sweep.ClearNodes(ctx, s.opts.Client, targets[i], opts, slices.Collect(maps.Keys(byNode))...)
 	s.opts.OnRemoved(&report)
 	return err

@@ -84,7 +84,8 @@ func (a *Authorizer) withAuth(handler http.Handler) http.Handler {
 // authorize returns the cached result for a request, or performs a review.
 func (a *Authorizer) authorize(r *http.Request) authResult {
 	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-	if token = strings.TrimSpace(token); !strings.EqualFold(scheme, "Bearer") || token == "" {
+	token = strings.TrimSpace(token)
+	if !strings.EqualFold(scheme, "Bearer") || token == "" {
 		return authResult{code: http.StatusUnauthorized,
 			message: "a bearer token is required; get one with kubectl create token, and send Authorization: Bearer TOKEN"}
 	}
@@ -159,7 +160,7 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 		TypeMeta: metav1.TypeMeta{APIVersion: "authentication.k8s.io/v1", Kind: "TokenReview"},
 		Spec:     authenticationv1.TokenReviewSpec{Token: token},
 	}
-	if err := a.create(ctx, tokenReviews, &tokenReview); err != nil {
+	if err := a.createReview(ctx, tokenReviews, &tokenReview); err != nil {
 		return authResult{}, fmt.Errorf("create TokenReview: %w", kube.Explain(err))
 	}
 	if !tokenReview.Status.Authenticated {
@@ -177,7 +178,7 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 	for key, value := range user.Extra {
 		accessReview.Spec.Extra[key] = authorizationv1.ExtraValue(value)
 	}
-	if err := a.create(ctx, accessReviews, &accessReview); err != nil {
+	if err := a.createReview(ctx, accessReviews, &accessReview); err != nil {
 		return authResult{}, fmt.Errorf("create SubjectAccessReview: %w", kube.Explain(err))
 	}
 	if !accessReview.Status.Allowed || accessReview.Status.Denied {
@@ -187,8 +188,8 @@ func (a *Authorizer) review(ctx context.Context, token, path string) (authResult
 	return authResult{code: http.StatusOK}, nil
 }
 
-// create sends a review and decodes the response into it.
-func (a *Authorizer) create(ctx context.Context, resource schema.GroupVersionResource, review any) error {
+// createReview sends a review and decodes the response into it.
+func (a *Authorizer) createReview(ctx context.Context, resource schema.GroupVersionResource, review any) error {
 	body, err := json.Marshal(review)
 	if err != nil {
 		return err

@@ -66,9 +66,11 @@ func (p *certificateProvider) getCertificate(*tls.ClientHelloInfo) (*tls.Certifi
 		return p.current, nil
 	}
 	p.loadedAt = time.Now()
-	switch renewed, err := p.load(); {
+	renewed, err := p.load()
+	switch {
 	case err == nil:
-		p.current, p.lastErr = renewed, ""
+		p.current = renewed
+		p.lastErr = ""
 	case err.Error() != p.lastErr:
 		p.lastErr = err.Error()
 		p.log.Error("failed to reload the certificate; keeping the previous one", zap.Error(err))

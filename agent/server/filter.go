@@ -33,7 +33,8 @@ func filterRequests(handler http.Handler) http.Handler {
 func isCanonicalPath(r *http.Request) bool {
 	p := r.URL.Path
 	clean := path.Clean(p)
-	return r.URL.RawPath == "" && strings.HasPrefix(p, "/") && (p == clean || p == clean+"/" && clean != "/")
+	isClean := p == clean || (p == clean+"/" && clean != "/") // path.Clean strips a trailing slash, which is allowed
+	return r.URL.RawPath == "" && strings.HasPrefix(p, "/") && isClean
 }
 
 // isProbePath reports whether path is a health check. These need no token, because the kubelet sends none.

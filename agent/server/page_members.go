@@ -42,7 +42,9 @@ func newMemberSection(members []Member, term searchTerm, now time.Time) memberSe
 			keySets[m.KeySet]++
 		}
 	}
-	s.Departed, s.Versions, s.Expanded = len(members)-s.Alive, sortByCount(versions), s.Alive <= maxExpandedNames
+	s.Departed = len(members) - s.Alive
+	s.Versions = sortByCount(versions)
+	s.Expanded = s.Alive <= maxExpandedNames
 
 	var rows, names []memberRow
 	for _, m := range members {
@@ -52,17 +54,22 @@ func newMemberSection(members []Member, term searchTerm, now time.Time) memberSe
 			row.Warning = "Departed"
 		case !m.Eligible:
 			row.Warning = "Ineligible"
-		case 2*keySets[m.KeySet] < s.Alive:
+		case 2*keySets[m.KeySet] < s.Alive: // fewer than half of the live members have these keys
 			row.Warning = "Gossip keys differ"
 		}
 		if m.State == MemberAlive {
 			names = append(names, row)
 		}
-		if term == "" && row.Warning != "" || term != "" && term.matches(m.Name, m.Address, m.Version) {
+		listed := row.Warning != ""
+		if term != "" {
+			listed = term.matches(m.Name, m.Address, m.Version)
+		}
+		if listed {
 			rows = append(rows, row)
 		}
 	}
-	s.Rows, s.Names = truncate(rows, term.rowLimit(maxMemberRows)), truncate(names, maxMemberNames)
+	s.Rows = truncate(rows, term.rowLimit(maxMemberRows))
+	s.Names = truncate(names, maxMemberNames)
 	return s
 }
 

@@ -115,14 +115,14 @@ func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Ti
 			if f.Removed {
 				continue // newRemovedRows lists it, with the time of the removal
 			}
-			matched := term != "" && (term.matches(f.Key, string(f.Reason)) || t.Kind == status.KindObjects && term.matches(r.Name))
-			if matched || targetMatched && !IsRoutine(f) {
+			matched := term != "" && (term.matches(f.Key, string(f.Reason)) || (t.Kind == status.KindObjects && term.matches(r.Name)))
+			if matched || (targetMatched && !IsRoutine(f)) {
 				selected = append(selected, match{f, r})
 				reasons[string(f.Reason)]++
 			}
 		}
 	}
-	slices.SortStableFunc(selected, func(a, b match) int { return compareSince(a.finding.Since, b.finding.Since) })
+	slices.SortStableFunc(selected, func(a, b match) int { return compareGracePeriodStarts(a.finding.Since, b.finding.Since) })
 
 	shown := truncate(selected, term.rowLimit(maxFindingRows))
 	group := findingGroup{Target: t.Target, Reasons: sortByCount(reasons), Rows: truncated[findingRow]{More: shown.More}}
@@ -135,9 +135,10 @@ func newFindingGroup(t *Target, term searchTerm, targetMatched bool, now time.Ti
 	return group
 }
 
-// compareSince orders the start times of grace periods from oldest to newest, with unset times last.
-func compareSince(a, b time.Time) int {
+// compareGracePeriodStarts orders the start times of grace periods from oldest to newest, with unset times last.
+func compareGracePeriodStarts(a, b time.Time) int {
 	if a.IsZero() || b.IsZero() {
+		// The zero time is earlier than any real start time, so reverse the comparison to sort it last.
 		return b.Compare(a)
 	}
 	return a.Compare(b)
@@ -152,7 +153,8 @@ func isAction(v verdict.Verdict) bool {
 func newRemovedRows(t *Target, decisions []DecisionRecord, term searchTerm, now time.Time) []findingRow {
 	var rows []findingRow
 	for i := 0; i < len(decisions) && len(rows) < maxRemovedRows; i++ {
-		if d := &decisions[i]; d.Target == t.Target && d.Removed && term.matches(d.Key, d.Target, string(d.Reason)) {
+		d := &decisions[i]
+		if d.Target == t.Target && d.Removed && term.matches(d.Key, d.Target, string(d.Reason)) {
 			row := newFindingRow(&d.Finding, t.GracePeriod.Duration, d.Time, now)
 			row.Resource = qualifiedName(d.Namespace, d.Name)
 			rows = append(rows, row)
@@ -173,14 +175,16 @@ func newFindingRow(f *verdict.Finding, gracePeriod time.Duration, removedAt, now
 	}
 	switch {
 	case f.Removed:
-		row.Percent, row.Progress = 100, "removed after "+formatDuration(removedAt.Sub(f.Since))
+		row.Percent = 100
+		row.Progress = "removed after " + formatDuration(removedAt.Sub(f.Since))
 	case now.Before(end):
 		if elapsed := now.Sub(f.Since); elapsed > 0 {
 			row.Percent = int(100 * elapsed / end.Sub(f.Since))
 		}
 		row.Progress = formatDuration(end.Sub(now)) + " left"
 	default:
-		row.Percent, row.Progress = 100, "ended "+formatDuration(now.Sub(end))+" ago"
+		row.Percent = 100
+		row.Progress = "ended " + formatDuration(now.Sub(end)) + " ago"
 	}
 	return row
 }

@@ -120,7 +120,8 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 	t.Resources = []status.ResourceReport{}
 	if local != nil {
 		t.State, t.Message = string(local.Report.State), local.Report.Message
-		t.LastSweep, t.Resources = local.Time.UTC(), local.Report.Resources
+		t.LastSweep = local.Time.UTC()
+		t.Resources = local.Report.Resources
 		t.Entries, t.Stale = local.Report.Remaining()
 		if t.Mode != status.Enforce && t.Message == "" && local.Report.Count(verdict.Remove) > 0 {
 			t.Message = "nothing was removed, because the mode is Report"
@@ -136,7 +137,8 @@ func (t *Target) SetResults(node string, local *controller.TargetStatus, reporte
 				t.State, t.Message = string(row.State), row.Message
 			}
 			t.LastSweep = cmp.Or(t.LastSweep, row.LastSweepTime.UTC())
-			t.Entries, t.Stale = t.Entries+int(row.Entries), t.Stale+int(row.Stale)
+			t.Entries += int(row.Entries)
+			t.Stale += int(row.Stale)
 			t.StaleNames = sets.List(sets.New(t.StaleNames...).Insert(row.StaleNames...))
 		}
 	}

@@ -12,16 +12,21 @@ import (
 )
 
 // findLocalClaim returns a possible owner of e on this node, or nil. In order of precedence, it checks host interfaces, pod
-// statuses, sandboxes, routes and pod annotations. It skips any pod whose sandbox loss is among releases.
+// statuses, sandboxes, routes and pod annotations. It ignores the status and annotations of a pod if releases records that
+// the pod lost its sandbox, because they may still list the old IP.
 func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
 	owner := ""
-	if e.AnyIP(func(ip netip.Addr) (ok bool) { owner, ok = live.network.IPs[ip]; return ok }) {
+	isHostIP := func(ip netip.Addr) (ok bool) {
+		owner, ok = live.network.IPs[ip]
+		return ok
+	}
+	if e.AnyIP(isHostIP) {
 		return &Claim{Reason: verdict.HostIP, Owner: owner}
 	}
 	var holder, annotated *Claim
 	for i := range live.pods {
 		p := &live.pods[i]
-		if isOverridden(releases, p) || !live.mayOwnEntry(p.PodRef, e) {
+		if hasSandboxLossRelease(releases, p) || !live.mayOwnEntry(p.PodRef, e) {
 			continue
 		}
 		if e.AnyIP(p.HasIP) {
@@ -63,7 +68,8 @@ func (live *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
 		}
 	}
 	for i := range live.sandboxes {
-		if s := &live.sandboxes[i]; s.Ready && e.AnyIP(s.HasIP) && !slices.ContainsFunc(holders, s.BelongsTo) {
+		s := &live.sandboxes[i]
+		if s.Ready && e.AnyIP(s.HasIP) && !slices.ContainsFunc(holders, s.BelongsTo) {
 			return nil
 		}
 	}
@@ -136,8 +142,8 @@ func (live *liveState) mayHaveSandbox(r *podip.Release) bool {
 	})
 }
 
-// isOverridden reports whether releases includes the sandbox loss of p.
-func isOverridden(releases []*podip.Release, p *podip.Pod) bool {
+// hasSandboxLossRelease reports whether releases includes the sandbox loss of p.
+func hasSandboxLossRelease(releases []*podip.Release, p *podip.Pod) bool {
 	return slices.ContainsFunc(releases, func(r *podip.Release) bool { return r.Overrides(p) })
 }
 

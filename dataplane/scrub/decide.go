@@ -58,7 +58,7 @@ type Evidence struct {
 // Decide returns the decision for an entry. The first matching rule wins, and Remove requires that the live queries
 // succeeded. docs/reference/reasons.md describes the reasons.
 func Decide(e Evidence) verdict.Decision {
-	d := decideStale(e)
+	d := decideStaleness(e)
 	switch {
 	case d.Verdict != verdict.Remove: // the remaining rules only prevent removals
 	case e.ReportOnlyReason != "":
@@ -73,8 +73,8 @@ func Decide(e Evidence) verdict.Decision {
 	return d
 }
 
-// decideStale returns Remove if the entry is stale, regardless of whether its table can be scrubbed.
-func decideStale(e Evidence) verdict.Decision {
+// decideStaleness returns Remove if the entry is stale, regardless of whether its table can be scrubbed.
+func decideStaleness(e Evidence) verdict.Decision {
 	if d, decided := Precheck(e); decided {
 		return d
 	}

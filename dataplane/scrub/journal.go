@@ -112,7 +112,7 @@ func (d JournalDir) writeAtomic(name string, data []byte) (err error) {
 	return syncDir(string(d))
 }
 
-// formatJournal encodes j as a checksum header followed by JSON with one line per pod.
+// formatJournal encodes checkpoint as a checksum header followed by JSON with one line per pod.
 func formatJournal(checkpoint podip.Checkpoint) []byte {
 	var body bytes.Buffer
 	fmt.Fprintf(&body, "{\"boot\": %s, \"pods\": [", mustJSON(checkpoint.BootID))
@@ -176,7 +176,8 @@ func parseJournal(data []byte) (podip.Checkpoint, error) {
 	seen := map[string]bool{}
 	for i := range checkpoint.Pods {
 		p := &checkpoint.Pods[i]
-		if p.UID == "" || seen[p.UID] || p.GraceSeconds < 0 || len(p.PrimaryIPs)+len(p.SecondaryIPs) == 0 {
+		hasIP := len(p.PrimaryIPs)+len(p.SecondaryIPs) > 0
+		if p.UID == "" || seen[p.UID] || p.GraceSeconds < 0 || !hasIP {
 			return podip.Checkpoint{}, fmt.Errorf("invalid record for pod %s (UID %s)", p.PodRef, p.UID)
 		}
 		seen[p.UID] = true

@@ -14,12 +14,16 @@ func syncDir(string) error { return nil }
 // replaceFile renames a file, overwriting the destination. Windows rejects the rename while a reader has the
 // destination open, so it retries for about 500ms.
 func replaceFile(from, to string) error {
+	const (
+		maxAttempts = 50
+		retryDelay  = 10 * time.Millisecond
+	)
 	for attempt := 1; ; attempt++ {
 		err := os.Rename(from, to)
-		if attempt == 50 || !errors.Is(err, windows.ERROR_ACCESS_DENIED) &&
-			!errors.Is(err, windows.ERROR_SHARING_VIOLATION) {
+		inUse := errors.Is(err, windows.ERROR_ACCESS_DENIED) || errors.Is(err, windows.ERROR_SHARING_VIOLATION)
+		if !inUse || attempt == maxAttempts {
 			return err
 		}
-		time.Sleep(10 * time.Millisecond)
+		time.Sleep(retryDelay)
 	}
 }

@@ -57,8 +57,13 @@ func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods 
 	}
 	tracker.MarkSynced(now)
 	releases := tracker.Releases()
-	sw := sweep{sources: sources{pods, host, pods.Runtime, pods.GetPod}, now: now, gracePeriod: gracePeriod, releases: groupByIP(releases),
-		due: map[netip.Addr]bool{}}
+	sw := sweep{
+		sources:     sources{pods, host, pods.Runtime, pods.GetPod},
+		now:         now,
+		gracePeriod: gracePeriod,
+		releases:    groupByIP(releases),
+		due:         map[netip.Addr]bool{},
+	}
 	sw.readTables(ctx, targets, nil)
 	queries := ipQueries{}
 	for i := range sw.tables {

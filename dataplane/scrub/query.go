@@ -60,9 +60,8 @@ func (q ipQueries) add(t *Target, e dataplane.Entry) {
 	query := q[e.IP]
 	query.clusterWide = query.clusterWide || t.Scope == ScopeCluster
 	query.podCIDRs = query.podCIDRs || t.needsTombstones()
-	if e.Policy != "" && !slices.ContainsFunc(query.policyEntries, func(other dataplane.Entry) bool {
-		return other.Policy == e.Policy && other.Table == e.Table
-	}) {
+	samePolicyAndTable := func(other dataplane.Entry) bool { return other.Policy == e.Policy && other.Table == e.Table }
+	if e.Policy != "" && !slices.ContainsFunc(query.policyEntries, samePolicyAndTable) {
 		query.policyEntries = append(query.policyEntries, e)
 	}
 	if t.Writer.Membership != "" {
@@ -74,8 +73,8 @@ func (q ipQueries) add(t *Target, e dataplane.Entry) {
 // maxClusterQueries limits the IPs looked up cluster-wide per sweep. Each lookup makes the API server scan all pods.
 const maxClusterQueries = 8
 
-// queryOwners runs the live queries for all removal candidates. IPs in excess of maxClusterQueries are deferred to a
-// later sweep.
+// queryOwners looks for a current owner of each IP whose entries might be removed. If more than maxClusterQueries IPs need a
+// cluster-wide lookup, the rest are deferred to a later sweep.
 func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
 	sw.queries = ipQueries{}
 	clusterQueries := 0
@@ -115,7 +114,8 @@ func (sw *sweep) refreshLiveState(ctx context.Context, cachedPods []podip.Pod, n
 // The extra read is skipped if no entry is kept for its interface, or if a pod is waiting for an IP.
 func (sw *sweep) findInterfaceOwners(ctx context.Context) {
 	sw.interfaceOwners = map[uint32]string{}
-	podByIP, filter := map[netip.Addr]string{}, dataplane.NewIPFilter()
+	podByIP := map[netip.Addr]string{}
+	filter := dataplane.NewIPFilter()
 	for i := range sw.pods {
 		if p := &sw.pods[i]; !p.HostNetwork && !p.IsTerminal() && !p.HasLostSandbox() {
 			for _, ip := range p.IPs {
@@ -125,9 +125,8 @@ func (sw *sweep) findInterfaceOwners(ctx context.Context) {
 		}
 	}
 	keptByInterface := func(e dataplane.Entry) bool { return sw.network.Interfaces[e.Interface] && podByIP[e.IP] == "" }
-	if sw.checkPodsWithoutIP() != "" || !slices.ContainsFunc(sw.tables, func(t tableScan) bool {
-		return slices.ContainsFunc(t.entries, keptByInterface)
-	}) {
+	hasKeptEntry := func(t tableScan) bool { return slices.ContainsFunc(t.entries, keptByInterface) }
+	if sw.checkPodsWithoutIP() != "" || !slices.ContainsFunc(sw.tables, hasKeptEntry) {
 		return
 	}
 	for i := range sw.tables {
@@ -143,9 +142,14 @@ func (sw *sweep) findInterfaceOwners(ctx context.Context) {
 // fetchLiveState queries the host network, the container runtime and the API server. Errors are recorded in the result.
 func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPods []podip.Pod) liveState {
 	live := liveState{
-		queried: true, at: sw.now, remoteClaims: map[netip.Addr]*Claim{}, remoteErrors: map[netip.Addr]string{},
-		policies: map[string][]string{}, policyErrors: map[netip.Addr]string{},
-		excluded: map[podEntry]bool{}, identityErrors: map[netip.Addr]string{},
+		queried:        true,
+		at:             sw.now,
+		remoteClaims:   map[netip.Addr]*Claim{},
+		remoteErrors:   map[netip.Addr]string{},
+		policies:       map[string][]string{},
+		policyErrors:   map[netip.Addr]string{},
+		excluded:       map[podEntry]bool{},
+		identityErrors: map[netip.Addr]string{},
 	}
 	var err error
 	if live.network, err = sw.host(); err != nil {
@@ -170,7 +174,8 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 		}
 	}
 	live.pods = slices.Concat(pods, cachedPods) // a claim from either source counts
-	if slices.ContainsFunc(slices.Collect(maps.Values(queries)), func(q ipQuery) bool { return q.podCIDRs }) {
+	needsPodCIDRs := slices.ContainsFunc(slices.Collect(maps.Values(queries)), func(q ipQuery) bool { return q.podCIDRs })
+	if needsPodCIDRs {
 		if live.podCIDRs, err = sw.cluster.PodCIDRs(ctx); err != nil {
 			live.podCIDRsError = err.Error()
 		}
@@ -180,7 +185,7 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 			sw.fetchPolicies(ctx, &live, ip, query.policyEntries)
 		}
 		if len(query.ruleEntries) > 0 && len(sw.releases[ip]) > 0 {
-			sw.resolveTruncated(ctx, &live, ip, query.ruleEntries)
+			sw.fetchTruncatedPods(ctx, &live, ip, query.ruleEntries)
 		}
 		// A cluster-wide lookup is expensive. Skip it if it cannot find the IP, or if the IP has a local owner.
 		if !query.clusterWide || !allPrimary(sw.releases[ip]) ||
@@ -194,7 +199,7 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 		}
 		for i := range pods {
 			// Include host-network pods, which show that the IP belongs to a node.
-			if p := &pods[i]; !p.IsTerminal() && !isOverridden(sw.releases[ip], p) {
+			if p := &pods[i]; !p.IsTerminal() && !hasSandboxLossRelease(sw.releases[ip], p) {
 				claim := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: p.PodRef.String(), Started: p.Started}
 				live.remoteClaims[ip] = olderClaim(live.remoteClaims[ip], claim)
 			}
@@ -208,10 +213,11 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
 	for i := range live.pods {
 		p := &live.pods[i]
-		_, known := live.policies[p.UID]
-		if known || !slices.ContainsFunc(entries, func(e dataplane.Entry) bool {
+		mayOwn := func(e dataplane.Entry) bool {
 			return matchesPolicyNamespace(&e, p.PodRef) && (e.AnyIP(p.HasIP) || live.isAnnotated(p, &e))
-		}) {
+		}
+		_, fetched := live.policies[p.UID]
+		if fetched || !slices.ContainsFunc(entries, mayOwn) {
 			continue
 		}
 		names, err := s.cluster.ListPoliciesForPod(ctx, p.PodRef)
@@ -227,9 +233,10 @@ func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.A
 	}
 }
 
-// resolveTruncated fills in live.excluded for the holders of ip whose cached identity is truncated, by reading each pod in
-// full. Without this, a pod could stay in its predecessor's sets by making its labels too large to cache.
-func (s *sources) resolveTruncated(ctx context.Context, live *liveState, ip netip.Addr, entries []ruleEntry) {
+// fetchTruncatedPods handles the pods that use ip and have too many labels or ports to cache. It gets each one from the API
+// server, and records in live.excluded which of the entries' sets the pod does not belong in. Without this, a pod could stay
+// in the sets of the IP's previous pod by making its labels too large to cache.
+func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip netip.Addr, entries []ruleEntry) {
 	seen := map[string]bool{}
 	for _, holder := range live.findHolders(&entries[0].Entry) {
 		if holder.Identity.IsComplete() || seen[holder.UID] {

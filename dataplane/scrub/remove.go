@@ -95,7 +95,8 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 	}
 	var removed []*Finding // includes failed removals
 	for i, outcome := range outcomes {
-		switch f := toRemove[i]; outcome.Result {
+		f := toRemove[i]
+		switch outcome.Result {
 		case dataplane.Removed:
 			f.Removed = true
 			removed = append(removed, f)
@@ -166,8 +167,14 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
 		queries.add(t, f.Entry)
 	}
 	cachedPods, releases := s.snapshotTracker()
-	after := sweep{sources: sw.sources, now: sw.now, gracePeriod: sw.gracePeriod, releases: releases, due: sw.due,
-		interfaceOwners: sw.interfaceOwners}
+	after := sweep{
+		sources:         sw.sources,
+		now:             sw.now,
+		gracePeriod:     sw.gracePeriod,
+		releases:        releases,
+		due:             sw.due,
+		interfaceOwners: sw.interfaceOwners,
+	}
 	after.liveState = after.fetchLiveState(ctx, queries, cachedPods)
 	var restored, toRestore []*Finding // toRestore also includes failed removals
 	for _, f := range removed {
@@ -177,8 +184,10 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
 		case !f.Removed: // keep the message of the failed removal
 			toRestore = append(toRestore, f)
 		default:
-			f.Decision, f.Removed = d, false
-			restored, toRestore = append(restored, f), append(toRestore, f)
+			f.Decision = d
+			f.Removed = false
+			restored = append(restored, f)
+			toRestore = append(toRestore, f)
 		}
 	}
 	if len(toRestore) == 0 {

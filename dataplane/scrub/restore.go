@@ -89,14 +89,17 @@ func (s *Scrubber) restoreForHolders(ctx context.Context, holders map[netip.Addr
 		if t.Restored {
 			continue
 		}
-		if pod := t.findMatch(holders, cache); pod != nil {
+		if pod := t.findMatchingPod(holders, cache); pod != nil {
 			t.Pod = pod.PodRef
 			byIP[t.IP] = append(byIP[t.IP], t)
 		}
 	}
 	ok = true
-	for i, batch := range slices.SortedFunc(maps.Values(byIP), func(a, b []tombstone) int { return len(a) - len(b) }) {
-		if i > 0 && ok && len(s.restoreNeeded) > 0 {
+	batches := slices.SortedFunc(maps.Values(byIP), func(a, b []tombstone) int { return len(a) - len(b) })
+	for i, batch := range batches {
+		// Always restore the first batch, so that constant pod updates cannot prevent progress.
+		podUpdateWaiting := len(s.restoreNeeded) > 0
+		if i > 0 && ok && podUpdateWaiting {
 			return false
 		}
 		results := s.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(batch))
@@ -138,8 +141,8 @@ func holdersByIP(pods []podip.Pod) map[netip.Addr][]*podip.Pod {
 	return holders
 }
 
-// findMatch returns a holder of the IP that belongs in the set, or nil.
-func (t *tombstone) findMatch(holders map[netip.Addr][]*podip.Pod, cache *membershipCache) *podip.Pod {
+// findMatchingPod returns a pod that uses the tombstone's IP and belongs in its set, or nil.
+func (t *tombstone) findMatchingPod(holders map[netip.Addr][]*podip.Pod, cache *membershipCache) *podip.Pod {
 	for _, pod := range holders[t.IP] {
 		if t.matches(pod, cache) {
 			return pod
@@ -167,20 +170,22 @@ func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 			notify(s.saveNeeded)
 			notify(s.recheckNeeded)
 		}
-		candidates = s.restoreUnreported(ctx, candidates)
+		candidates = s.restoreForUnreportedIPs(ctx, candidates)
 	}
 }
 
-// restoreUnreported restores members for pods that have a sandbox, but whose status does not show its IP yet. It returns
+// restoreForUnreportedIPs restores members for pods that have a sandbox, but whose status does not show its IP yet. It returns
 // the inferred holders, which the caller passes as previous to the next call. Only IPs that appear in two consecutive calls
 // are restored, which gives a lagging pod watch time to catch up.
-func (s *Scrubber) restoreUnreported(ctx context.Context, previous map[netip.Addr][]*podip.Pod) map[netip.Addr][]*podip.Pod {
+func (s *Scrubber) restoreForUnreportedIPs(ctx context.Context, previous map[netip.Addr][]*podip.Pod) map[netip.Addr][]*podip.Pod {
 	tombstones := slices.DeleteFunc(s.tombstones.list(), func(t tombstone) bool { return t.Restored })
 	if len(tombstones) == 0 {
 		return nil
 	}
 	s.mu.Lock()
-	pods, runtime, synced := s.tracker.Pods(), s.runtime, s.synced
+	pods := s.tracker.Pods()
+	runtime := s.runtime
+	synced := s.synced
 	s.mu.Unlock()
 	if !synced || !slices.ContainsFunc(pods, awaitsSandbox) {
 		return nil
@@ -204,7 +209,7 @@ func (s *Scrubber) restoreUnreported(ctx context.Context, previous map[netip.Add
 }
 
 // awaitsSandbox reports whether the pod may get a sandbox that its status does not show yet.
-func awaitsSandbox(p podip.Pod) bool { return p.NeedsIP() || !p.HostNetwork && p.HasLostSandbox() }
+func awaitsSandbox(p podip.Pod) bool { return p.NeedsIP() || (!p.HostNetwork && p.HasLostSandbox()) }
 
 // inferHolders determines which pods hold the IPs that no pod status shows, from sandboxes and host routes.
 //
@@ -212,7 +217,8 @@ func awaitsSandbox(p podip.Pod) bool { return p.NeedsIP() || !p.HostNetwork && p
 // sandboxes, that assumption is safe only if it accounts for every pod that awaits a sandbox; otherwise the result is nil.
 func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostState,
 	sandboxes []podip.Sandbox) map[netip.Addr][]*podip.Pod {
-	reported, inferred := holdersByIP(pods), map[netip.Addr][]*podip.Pod{}
+	reported := holdersByIP(pods)
+	inferred := map[netip.Addr][]*podip.Pod{}
 	for i := range pods {
 		pod := &pods[i]
 		if !awaitsSandbox(*pod) {

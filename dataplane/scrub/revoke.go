@@ -13,16 +13,17 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// recheckHolders reads pods from the API server where the cache is not enough to restore or revoke members. That applies to
-// pods with a truncated identity, and to pods that no longer appear to belong in a set that they were restored to. It
-// returns false if it needs to be retried.
+// recheckHolders gets pods from the API server when the cache is not enough to decide whether their IP belongs in a set, and
+// then restores or removes the set member. This is needed for a pod with too many labels or ports to cache, and for a pod
+// that no longer appears to belong in a set that its IP was restored to. It returns false if it needs to be retried.
 func (s *Scrubber) recheckHolders(ctx context.Context) (ok bool) {
 	if s.tombstones.isEmpty() {
 		s.rechecked = nil
 		return true
 	}
 	s.mu.Lock()
-	holders, targets := holdersByIP(s.tracker.Pods()), s.targets
+	holders := holdersByIP(s.tracker.Pods())
+	targets := s.targets
 	s.mu.Unlock()
 	byIP := map[netip.Addr][]tombstone{}
 	for _, t := range s.tombstones.list() {
@@ -33,7 +34,7 @@ func (s *Scrubber) recheckHolders(ctx context.Context) (ok bool) {
 	s.rechecked = map[netip.Addr]recheckInput{}
 	for ip, tombstones := range byIP {
 		// The cache and the API server must agree on a revocation, or restoreFromCache would undo it.
-		revocable := findRevocable(tombstones, targets, holders)
+		revocable := findRevocableMembers(tombstones, targets, holders)
 		truncated := slices.ContainsFunc(holders[ip], func(p *podip.Pod) bool { return !p.Identity.IsComplete() })
 		if !truncated && len(revocable) == 0 {
 			continue
@@ -62,12 +63,13 @@ func (r recheckInput) equal(other recheckInput) bool {
 	return slices.Equal(r.identities, other.identities) && r.tombstones == other.tombstones && r.revocable == other.revocable
 }
 
-// recheckIP restores and revokes members according to a live read of an IP's holders. It returns false on failure.
+// recheckIP gets the pods that use one IP from the API server. It restores the IP to the sets that they belong in, and removes
+// the members in revocable that they do not belong in. It returns false on failure.
 func (s *Scrubber) recheckIP(ctx context.Context, cached []*podip.Pod, revocable []tombstone, targets []Target) (ok bool) {
 	holders, err := s.refreshHolders(ctx, cached)
 	if err == nil {
 		ok = s.restoreForHolders(ctx, holders)
-		err = s.revokeMembers(ctx, findRevocable(revocable, targets, holders))
+		err = s.revokeMembers(ctx, findRevocableMembers(revocable, targets, holders))
 	}
 	if err != nil && ctx.Err() == nil {
 		s.Log.Warn("failed to recheck set membership", zap.Stringer("pod", cached[0].PodRef), zap.Error(err))
@@ -88,13 +90,13 @@ func (s *Scrubber) refreshHolders(ctx context.Context, cached []*podip.Pod) (map
 	return holdersByIP(pods), nil
 }
 
-// findRevocable returns the tombstones of restored members that should be removed again: the target is enforced, and no
+// findRevocableMembers returns the tombstones of restored members that should be removed again: the target is enforced, and no
 // current holder of the IP belongs in the set. The writer does not know about such a member and would never remove it.
-func findRevocable(tombstones []tombstone, targets []Target, holders map[netip.Addr][]*podip.Pod) (revocable []tombstone) {
+func findRevocableMembers(tombstones []tombstone, targets []Target, holders map[netip.Addr][]*podip.Pod) (revocable []tombstone) {
 	cache := newMembershipCache(tombstones)
 	for _, t := range tombstones {
 		enforced := slices.ContainsFunc(targets, func(target Target) bool { return target.Name == t.Target && target.Enforce })
-		if t.Restored && enforced && len(holders[t.IP]) > 0 && t.findMatch(holders, cache) == nil {
+		if t.Restored && enforced && len(holders[t.IP]) > 0 && t.findMatchingPod(holders, cache) == nil {
 			t.Pod = holders[t.IP][0].PodRef
 			revocable = append(revocable, t)
 		}

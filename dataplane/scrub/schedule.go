@@ -14,12 +14,15 @@ const (
 	initialBackoff = 2 * time.Second
 	// recheckInterval is the delay before a kept entry is re-evaluated. It doubles up to maxRecheckInterval so that
 	// long-lived entries, as in Report mode, cause little API server load.
-	recheckInterval, maxRecheckInterval = 5 * time.Minute, time.Hour
+	recheckInterval    = 5 * time.Minute
+	maxRecheckInterval = time.Hour
 	// pollInterval is the delay after a Wait verdict that has no deadline.
 	pollInterval = time.Second
 	// The cooldown between sweeps is cooldownFactor times the last sweep's duration, clamped to [minCooldown,
 	// maxCooldown]. It prevents continuous table reads under pod churn.
-	cooldownFactor, minCooldown, maxCooldown = 4, 50 * time.Millisecond, time.Minute
+	cooldownFactor = 4
+	minCooldown    = 50 * time.Millisecond
+	maxCooldown    = time.Minute
 )
 
 // schedule tracks when each release is due. It has no clock and is not safe for concurrent use.
@@ -65,7 +68,9 @@ func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) 
 // makeAllDue makes all releases due and resets their backoff. It is called after a configuration change.
 func (s *schedule) makeAllDue(now time.Time) {
 	for _, e := range s.entries {
-		e.at, e.failureBackoff, e.recheckBackoff = now, 0, 0
+		e.at = now
+		e.failureBackoff = 0
+		e.recheckBackoff = 0
 	}
 }
 

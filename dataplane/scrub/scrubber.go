@@ -110,7 +110,10 @@ func (s *Scrubber) loadCheckpoint() (podip.Checkpoint, error) {
 func (s *Scrubber) Configure(targets []Target, gracePeriod time.Duration, maxIPs int, runtime Runtime) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.targets, s.gracePeriod, s.maxIPs, s.runtime = targets, gracePeriod, maxIPs, runtime
+	s.targets = targets
+	s.gracePeriod = gracePeriod
+	s.maxIPs = maxIPs
+	s.runtime = runtime
 	s.schedule.hasRuntime = runtime != nil
 	s.schedule.makeAllDue(s.Now())
 	s.checkAt = s.Now()
@@ -269,9 +272,15 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 			zap.Stringer("ip", r.IP), zap.Stringer("pod", r.Pod))
 	}
 	releases := s.tracker.Releases()
-	sw := sweep{sources: s.sourcesLocked(), now: now, gracePeriod: s.gracePeriod, due: s.schedule.dueIPs(releases, now, s.maxIPs),
-		releases: groupByIP(releases)}
-	targets, cachedPods := s.targets, s.tracker.Pods()
+	sw := sweep{
+		sources:     s.sourcesLocked(),
+		now:         now,
+		gracePeriod: s.gracePeriod,
+		due:         s.schedule.dueIPs(releases, now, s.maxIPs),
+		releases:    groupByIP(releases),
+	}
+	targets := s.targets
+	cachedPods := s.tracker.Pods()
 	s.checkAt = now.Add(recheckInterval)
 	s.mu.Unlock()
 

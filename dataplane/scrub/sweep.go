@@ -100,7 +100,9 @@ func (sw *sweep) buildFinding(t *Target, e dataplane.Entry) Finding {
 	decision, r := sw.decideEntry(t, e)
 	f := Finding{Entry: e, Decision: decision}
 	if r != nil {
-		f.Since, f.Pod, f.ReleaseReason = r.Since, r.Pod, r.Reason
+		f.Since = r.Since
+		f.Pod = r.Pod
+		f.ReleaseReason = r.Reason
 	}
 	return f
 }
@@ -163,9 +165,18 @@ func (sw *sweep) needsQuery(t *Target, e dataplane.Entry) bool {
 // included only if the queries have run and succeeded.
 func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) Evidence {
 	evidence := Evidence{
-		Entry: e, Scope: t.Scope, ScrubOnSandboxLoss: t.ScrubOnSandboxLoss, GracePeriod: sw.gracePeriod, Now: sw.now, Release: r,
-		BatchFull: !sw.due[e.IP], ReportOnlyReason: t.ReportOnlyReason(),
-		HasRuntime: sw.runtime != nil, Queried: sw.queried, QueryError: sw.queryError, Interfaces: sw.network.Interfaces,
+		Entry:              e,
+		Scope:              t.Scope,
+		ScrubOnSandboxLoss: t.ScrubOnSandboxLoss,
+		GracePeriod:        sw.gracePeriod,
+		Now:                sw.now,
+		Release:            r,
+		BatchFull:          !sw.due[e.IP],
+		ReportOnlyReason:   t.ReportOnlyReason(),
+		HasRuntime:         sw.runtime != nil,
+		Queried:            sw.queried,
+		QueryError:         sw.queryError,
+		Interfaces:         sw.network.Interfaces,
 	}
 	if !sw.queried || sw.queryError != "" {
 		return evidence
@@ -181,7 +192,8 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 		evidence.QueryError = sw.checkPodsWithoutIP()
 	}
 	if t.Scope == ScopeCluster && r.Primary && evidence.Claim == nil {
-		evidence.RemoteClaim, evidence.QueryError = sw.remoteClaims[e.IP], sw.remoteErrors[e.IP]
+		evidence.RemoteClaim = sw.remoteClaims[e.IP]
+		evidence.QueryError = sw.remoteErrors[e.IP]
 	}
 	if e.Policy != "" && evidence.Claim == nil {
 		if holders := sw.findHolders(&e); len(holders) > 0 {
@@ -206,13 +218,14 @@ func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	evidence.Unattributed = !slices.ContainsFunc(sw.releases[e.IP], func(r *podip.Release) bool {
 		return sw.memberships.belongs(rule, r.Identity, e)
 	})
-	holders := sw.findHolders(e)
-	if len(holders) > 0 && !slices.ContainsFunc(holders, func(p *podip.Pod) bool {
-		if !p.Identity.IsComplete() {
+	mayBelongInSet := func(p *podip.Pod) bool {
+		if !p.Identity.IsComplete() { // use the result of fetchTruncatedPods
 			return !sw.excluded[podEntry{p.UID, e.Table, e.Text}]
 		}
 		return sw.memberships.belongs(rule, p.Identity, e)
-	}) {
+	}
+	holders := sw.findHolders(e)
+	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelongInSet) {
 		evidence.NonMember = holders[0].PodRef.String()
 	}
 }

@@ -112,8 +112,11 @@ func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) 
 			return err
 		}
 		var file tombstoneFile
-		if err := json.Unmarshal(body, &file); err != nil || file.BootID != bootID {
+		if err := json.Unmarshal(body, &file); err != nil {
 			return err
+		}
+		if file.BootID != bootID {
+			return nil // the sets did not survive the reboot
 		}
 		for _, t := range file.Tombstones {
 			tombstones[t.id()] = t

@@ -65,7 +65,8 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 	previous := s.items
 	s.items = items
 	for i := range tombstones {
-		switch t := items[tombstones[i].id()]; {
+		t := items[tombstones[i].id()]
+		switch {
 		case outcomes[i].Result == dataplane.NotFound, outcomes[i].Result == dataplane.Conflict:
 			delete(items, t.id())
 			if old, ok := previous[t.id()]; ok { // a concurrent sweep or revocation may have removed it
@@ -76,7 +77,8 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 			// The set may have been replaced since it was read, in which case the member was removed from the new set.
 			// Clear the generation so that the tombstone applies to either.
 			t.Generation = 0
-			items[t.id()], s.dirty = t, true
+			items[t.id()] = t
+			s.dirty = true
 		default:
 			s.observeLocked(t, presence[i])
 		}
@@ -117,7 +119,8 @@ func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence)
 		s.dirty = true
 	case presence == dataplane.Present && !t.Restored:
 		t.Restored = true
-		s.items[t.id()], s.dirty = t, true
+		s.items[t.id()] = t
+		s.dirty = true
 	}
 }
 
@@ -135,8 +138,8 @@ func (s *tombstoneStore) prune(ctx context.Context) (lastErr error) {
 	return lastErr
 }
 
-// dropObsolete looks up the members of candidates in the kernel, drops the obsolete tombstones from the store, and returns
-// the remaining candidates.
+// dropObsolete checks the given tombstones against the kernel, and deletes the obsolete ones from the store. It returns the
+// ones that are still in the store.
 func (s *tombstoneStore) dropObsolete(ctx context.Context, candidates []tombstone) ([]tombstone, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
