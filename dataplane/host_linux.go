@@ -37,7 +37,8 @@ func ReadHost() (HostState, error) {
 			return true
 		}
 		ip, ok := netip.AddrFromSlice(r.Dst.IP)
-		if ones, bits := r.Dst.Mask.Size(); ok && ones == bits {
+		ones, bits := r.Dst.Mask.Size()
+		if ok && ones == bits { // a route to a single IP
 			// The interface may be newer than the list of links.
 			host.Routes[ip.Unmap()] = cmp.Or(names[r.LinkIndex], fmt.Sprint("if", r.LinkIndex))
 		}

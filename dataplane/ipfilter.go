@@ -26,7 +26,8 @@ func NewIPFilter(ips ...netip.Addr) *IPFilter {
 
 // Add adds ip to the filter, which must not be nil. An invalid IP is ignored.
 func (f *IPFilter) Add(ip netip.Addr) {
-	if ip = ip.Unmap(); ip.Is4() {
+	ip = ip.Unmap()
+	if ip.Is4() {
 		b := ip.As4()
 		f.v4[b] = struct{}{}
 		word, bit := suffixBit(b[2], b[3])
@@ -53,7 +54,8 @@ func (f *IPFilter) MayEndWith(a, b byte) bool {
 
 // Has reports whether the filter matches ip.
 func (f *IPFilter) Has(ip netip.Addr) bool {
-	if ip = ip.Unmap(); ip.Is4() {
+	ip = ip.Unmap()
+	if ip.Is4() {
 		return f.Has4(ip.As4())
 	}
 	return ip.IsValid() && f.Has6(ip.As16())

@@ -67,7 +67,9 @@ func (h *ReleaseHistory) Add(reports []scrub.TargetReport) {
 			}
 		}
 		for j := range t.Findings {
-			if f := &t.Findings[j]; !f.Since.IsZero() && (complete || f.Removed) {
+			f := &t.Findings[j]
+			released := !f.Since.IsZero()
+			if released && (complete || f.Removed) {
 				h.getOrCreateLocked(f).addFinding(t.Target, f)
 			}
 		}
@@ -89,7 +91,8 @@ func (h *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
 	}
 	release := &ReleasedIP{IP: f.IP.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.ReleaseReason),
 		Tables: []ReleasedIPTable{}}
-	h.releases[id], h.order = release, append(h.order, id)
+	h.releases[id] = release
+	h.order = append(h.order, id)
 	return release
 }
 

@@ -100,10 +100,19 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		return err
 	}
 	scrubber, err := scrub.New(scrub.Options{
-		Cluster: c.pods, Host: dataplane.ReadHost, Journal: scrub.JournalDir(c.Config.StateDir), BootID: bootID,
+		Cluster:   c.pods,
+		Host:      dataplane.ReadHost,
+		Journal:   scrub.JournalDir(c.Config.StateDir),
+		BootID:    bootID,
 		Recorder:  scrub.Recorder(c.Recorder),
-		OnRelease: c.Metrics.ObserveRelease, OnReports: c.OnReports, Log: c.Log, Now: time.Now,
-		GetPod: c.pods.getPod, Sets: &ipset.Table{}, OnRestore: c.recordRestore, OnRevoke: c.Metrics.observeRevocation,
+		Sets:      &ipset.Table{},
+		GetPod:    c.pods.getPod,
+		OnRelease: c.Metrics.ObserveRelease,
+		OnReports: c.OnReports,
+		OnRestore: c.recordRestore,
+		OnRevoke:  c.Metrics.observeRevocation,
+		Log:       c.Log,
+		Now:       time.Now,
 	})
 	if err != nil {
 		return fmt.Errorf("create scrubber: %w", err)
@@ -194,7 +203,9 @@ func (c *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
 			// The watch ended normally.
 			return
 		}
-		if text, version := err.Error(), reflector.LastSyncResourceVersion(); text != lastErr || version != lastVersion {
+		text := err.Error()
+		version := reflector.LastSyncResourceVersion()
+		if text != lastErr || version != lastVersion {
 			lastErr, lastVersion = text, version
 			c.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kube.Explain(err)))
 		}
@@ -210,10 +221,12 @@ func (c *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime
 		return nil, err
 	}
 	targets := cfg.Targets(c.Mode, runtime.GOOS)
-	if slices.ContainsFunc(targets, func(t scrub.Target) bool {
+	enforcesConntrack := slices.ContainsFunc(targets, func(t scrub.Target) bool {
 		return t.Name == conntrack.TargetName && t.Enforce
-	}) {
-		switch changed, err := conntrack.EnableTimestamps(); {
+	})
+	if enforcesConntrack {
+		changed, err := conntrack.EnableTimestamps()
+		switch {
 		case err != nil:
 			c.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
 		case changed:

@@ -188,9 +188,13 @@ const mirrorPodGracePeriod = 2 * time.Minute
 // those are ignored once the sandbox is ready and the status has an IP.
 func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
 	pod := podip.Pod{
-		PodRef:  podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
-		Created: p.CreationTimestamp.Time, HostNetwork: p.Spec.HostNetwork, Phase: podip.Phase(p.Status.Phase),
-		Terminating: p.DeletionTimestamp != nil, Stopped: allContainersTerminated(p), Identity: podIdentity(p).Bounded(),
+		PodRef:      podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
+		Created:     p.CreationTimestamp.Time,
+		HostNetwork: p.Spec.HostNetwork,
+		Phase:       podip.Phase(p.Status.Phase),
+		Terminating: p.DeletionTimestamp != nil,
+		Stopped:     allContainersTerminated(p),
+		Identity:    podIdentity(p).Bounded(),
 	}
 	if p.Status.StartTime != nil {
 		pod.Started = p.Status.StartTime.Time
@@ -207,13 +211,14 @@ func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
 	if len(p.Status.PodIPs) == 0 { // the API server sets both fields, but a client may set only podIP
 		pod.IPs = appendIP(nil, p.Status.PodIP)
 	}
-	ready := false
+	sandboxReady := false
 	for _, c := range p.Status.Conditions {
 		if c.Type == corev1.PodReadyToStartContainers {
-			pod.SandboxLost, ready = c.Status == corev1.ConditionFalse, c.Status == corev1.ConditionTrue
+			pod.SandboxLost = c.Status == corev1.ConditionFalse
+			sandboxReady = c.Status == corev1.ConditionTrue
 		}
 	}
-	if ready && len(pod.IPs) > 0 {
+	if sandboxReady && len(pod.IPs) > 0 {
 		// Prefer the status, because the pod's creator can put any IP in an annotation.
 		annotations = slices.DeleteFunc(slices.Clone(annotations), func(key string) bool {
 			return slices.Contains(config.DefaultPodIPAnnotations, key)
@@ -268,13 +273,13 @@ const maxAnnotatedIPs = 16
 // parseAnnotatedIPs returns up to maxAnnotatedIPs IPs from the annotations with the given keys. Formats vary by CNI
 // plugin, so it accepts common list delimiters and an optional prefix length, and skips invalid IPs.
 func parseAnnotatedIPs(annotations map[string]string, keys []string) []netip.Addr {
+	isDelimiter := func(r rune) bool { return strings.ContainsRune(", \t\n[]{}\"'", r) }
 	var ips []netip.Addr
 	for _, key := range keys {
-		for token := range strings.FieldsFuncSeq(annotations[key], func(r rune) bool {
-			return strings.ContainsRune(", \t\n[]{}\"'", r)
-		}) {
+		for token := range strings.FieldsFuncSeq(annotations[key], isDelimiter) {
 			token, _, _ = strings.Cut(token, "/")
-			if ips = appendIP(ips, token); len(ips) == maxAnnotatedIPs {
+			ips = appendIP(ips, token)
+			if len(ips) == maxAnnotatedIPs {
 				return ips
 			}
 		}

@@ -47,7 +47,9 @@ func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgen
 	if v.journal.BootID != bootID {
 		v.journal = podip.Checkpoint{}
 	}
-	v.pods.Policies, v.pods.CIDRs, v.pods.GetPod = p.ListPoliciesForPod, p.PodCIDRs, p.getPod
+	v.pods.Policies = p.ListPoliciesForPod
+	v.pods.CIDRs = p.PodCIDRs
+	v.pods.GetPod = p.getPod
 	if v.pods.Runtime, err = snapshotRuntime(ctx, cfg.Kernel); err != nil {
 		return nil, err
 	}

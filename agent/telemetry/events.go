@@ -37,27 +37,27 @@ type eventSink struct {
 }
 
 func (s *eventSink) Create(event *corev1.Event) (*corev1.Event, error) {
-	return s.write(event, func(ctx context.Context, events dynamic.ResourceInterface, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
+	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
 		return events.Create(ctx, obj, metav1.CreateOptions{})
 	})
 }
 
 func (s *eventSink) Update(event *corev1.Event) (*corev1.Event, error) {
-	return s.write(event, func(ctx context.Context, events dynamic.ResourceInterface, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
+	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
 		return events.Update(ctx, obj, metav1.UpdateOptions{})
 	})
 }
 
 func (s *eventSink) Patch(event *corev1.Event, patch []byte) (*corev1.Event, error) {
-	return s.write(event, func(ctx context.Context, events dynamic.ResourceInterface, _ *unstructured.Unstructured) (*unstructured.Unstructured, error) {
+	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, _ *unstructured.Unstructured) (*unstructured.Unstructured, error) {
 		return events.Patch(ctx, event.Name, types.StrategicMergePatchType, patch, metav1.PatchOptions{})
 	})
 }
 
 type writeFunc func(context.Context, dynamic.ResourceInterface, *unstructured.Unstructured) (*unstructured.Unstructured, error)
 
-// write sends one request, and logs each kind of failure once.
-func (s *eventSink) write(event *corev1.Event, send writeFunc) (*corev1.Event, error) {
+// writeEvent sends one request, and logs each kind of failure once.
+func (s *eventSink) writeEvent(event *corev1.Event, send writeFunc) (*corev1.Event, error) {
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(event)
 	if err != nil {
 		return nil, err
@@ -68,8 +68,9 @@ func (s *eventSink) write(event *corev1.Event, send writeFunc) (*corev1.Event, e
 	defer cancel()
 	obj, err = send(ctx, s.client.Dynamic.Resource(kube.Events).Namespace(event.Namespace), obj)
 	if err != nil {
-		// The broadcaster recreates an Event that has expired.
-		if reason := apierrors.ReasonForError(err); !s.logged.Has(reason) && !apierrors.IsNotFound(err) && s.ctx.Err() == nil {
+		// NotFound is not logged: it means that the Event has expired, and the broadcaster then recreates it.
+		reason := apierrors.ReasonForError(err)
+		if !s.logged.Has(reason) && !apierrors.IsNotFound(err) && s.ctx.Err() == nil {
 			s.logged.Insert(reason)
 			s.log.Warn("failed to write an Event; similar failures are not logged", zap.String("message", event.Message),
 				zap.Error(kube.Explain(err, kube.Allow(event.Namespace, "", "events", "create", "patch"))))

@@ -58,11 +58,12 @@ func isCollection(path string) bool {
 	segments := strings.Split(strings.Trim(path, "/"), "/")
 	switch {
 	case len(segments) > 2 && segments[0] == "api":
-		segments = segments[2:]
+		segments = segments[2:] // drop api/VERSION
 	case len(segments) > 3 && segments[0] == "apis":
-		segments = segments[3:]
+		segments = segments[3:] // drop apis/GROUP/VERSION
 	default:
 		return false
 	}
-	return len(segments) == 1 || len(segments) == 3 && segments[0] == "namespaces"
+	// A collection is either RESOURCE or namespaces/NAMESPACE/RESOURCE.
+	return len(segments) == 1 || (len(segments) == 3 && segments[0] == "namespaces")
 }

@@ -147,7 +147,8 @@ func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
 	}
 	r.mu.Unlock()
 
-	m, log := r.opts.Metrics, r.opts.Logger.With(zap.String("target", target))
+	m := r.opts.Metrics
+	log := r.opts.Logger.With(zap.String("target", target))
 	if owned := cmp.Or(s, &controller.TargetStatus{}).Owned; owned != previous.Owned {
 		m.owned.Add(float64(owned - previous.Owned))
 		log.Info("ownership changed", zap.Int("resources", owned))
@@ -171,7 +172,8 @@ func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
 		}
 		log.Log(level, "target state changed", zap.String("state", string(state)), zap.String("message", message))
 	}
-	if name := r.opts.ReportName(); name != "" && state == status.TooManyStale && state != previous.Report.State {
+	becameTooManyStale := state == status.TooManyStale && state != previous.Report.State
+	if name := r.opts.ReportName(); name != "" && becameTooManyStale {
 		r.Warn(corev1.ObjectReference{APIVersion: v1alpha1.GroupVersion.String(), Kind: "SweepReport", Name: name}, string(state), "target "+target+": "+message)
 	}
 }
@@ -179,7 +181,8 @@ func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
 // reportChanges logs and emits Events for the findings that are new, have a different reason than in before, or record
 // an action. It returns the findings to compare the next report with.
 func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet) findingSet {
-	now, after := time.Now(), findingSet{}
+	now := time.Now()
+	after := findingSet{}
 	if report.Kind == kernel.Kind && len(before) < maxKernelFindings { // each sweep covers only a few IPs
 		maps.Copy(after, before)
 	}
@@ -191,8 +194,10 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 			}
 			key := keyOf(report.Kind, &resource, &f)
 			last := before[key]
-			if last.reason != f.Reason || f.Removed || f.Done || f.Verdict == noderecovery.Refuse && now.Sub(last.time) >= refusalRepeatInterval {
-				changes, last = append(changes, f), reportedReason{f.Reason, now}
+			repeatRefusal := f.Verdict == noderecovery.Refuse && now.Sub(last.time) >= refusalRepeatInterval
+			if last.reason != f.Reason || f.Removed || f.Done || repeatRefusal {
+				changes = append(changes, f)
+				last = reportedReason{f.Reason, now}
 			}
 			after[key] = last
 			if f.Removed {
@@ -201,14 +206,14 @@ func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet)
 		}
 		if len(changes) > 0 {
 			r.opts.Decisions.Add(now, report.Target, resource.Namespace, resource.Name, changes)
-			r.emit(report, &resource, changes)
+			r.emitChanges(report, &resource, changes)
 		}
 	}
 	return after
 }
 
-// emit writes the log entries and Events for the changed findings of one resource.
-func (r *Recorder) emit(report *status.TargetReport, resource *status.ResourceReport, changes []verdict.Finding) {
+// emitChanges writes the log entries and Events for the changed findings of one resource.
+func (r *Recorder) emitChanges(report *status.TargetReport, resource *status.ResourceReport, changes []verdict.Finding) {
 	object := resource.ObjectReference()
 	log := r.opts.Logger.With(zap.String("target", report.Target))
 	removed := sets.New[string]()
@@ -222,7 +227,8 @@ func (r *Recorder) emit(report *status.TargetReport, resource *status.ResourceRe
 		case f.Removed && report.Kind == status.KindObjects && object.Kind != "":
 			r.opts.Events.Event(&object, corev1.EventTypeNormal, string(f.Reason), status.DeletionMessage(report.Target, f.Key))
 		case f.Removed:
-			removed, reason = removed.Insert(f.Key), f.Reason
+			removed.Insert(f.Key)
+			reason = f.Reason
 		case f.Reason == verdict.AgentWithoutNode:
 			log.Warn("agent is running without a Node", zap.String("key", f.Key), zap.String("reason", string(f.Reason)))
 			if object.Kind != "" {

@@ -22,7 +22,8 @@ import (
 
 const (
 	// batchEntries and batchBytes limit the initial size of a batch lookup.
-	batchEntries, batchBytes = 4096, 1 << 20
+	batchEntries = 4096
+	batchBytes   = 1 << 20
 	// maxBatchEntries caps batch growth when a hash bucket does not fit in a batch (ENOSPC).
 	maxBatchEntries = 1 << 18
 	// maxScanAttempts limits the attempts at a scan that concurrent writes interrupt.
@@ -295,7 +296,8 @@ func (t *Table) scanMap(ctx context.Context, m *ebpf.Map, pin string, filter *da
 	for range maxScanAttempts {
 		entries := map[string]dataplane.Entry{}
 		collect := newVisitor(func(e dataplane.Entry) { entries[string(e.Key)] = e })
-		if err = read(ctx, m, collect); errors.Is(err, ebpf.ErrNotSupported) {
+		err = read(ctx, m, collect)
+		if errors.Is(err, ebpf.ErrNotSupported) {
 			err = scanKeys(ctx, m, collect)
 		}
 		if err == nil {
@@ -317,7 +319,8 @@ func scanBatches(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) e
 	keys, keyBytes := newBatchBuffer(size, keySize)
 	values, valueBytes := newBatchBuffer(size, valueSize)
 	var cursor ebpf.MapBatchCursor
-	for read := 0; ; {
+	entriesRead := 0
+	for {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
@@ -338,10 +341,11 @@ func scanBatches(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) e
 		for i := range n {
 			fn(keyBytes[i*keySize:(i+1)*keySize], valueBytes[i*valueSize:(i+1)*valueSize])
 		}
-		if read += n; last {
+		entriesRead += n
+		if last {
 			return nil
 		}
-		if read > 2*int(m.MaxEntries()) {
+		if entriesRead > 2*int(m.MaxEntries()) {
 			// The kernel restarts a trie iteration when the cursor key is deleted.
 			return dataplane.ErrDumpInterrupted
 		}

@@ -176,10 +176,12 @@ func (l *Layout) findIP(key []byte, filter *dataplane.IPFilter) (ip netip.Addr, 
 // subnet or has an unknown family.
 func (l *Layout) matchField(f *IPField, key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
 	var ip netip.Addr
-	switch is4 := f.Size == ipv4Size; {
-	case !is4 && f.Family != nil && key[f.Family.Offset] != f.Family.IPv4 && key[f.Family.Offset] != f.Family.IPv6:
+	is4 := f.Size == ipv4Size
+	switch {
+	case !is4 && f.Family != nil && key[f.Family.Offset] != f.Family.IPv4 && key[f.Family.Offset] != f.Family.IPv6: // unknown family
 		return ip, false
 	case is4, f.Family != nil && key[f.Family.Offset] == f.Family.IPv4:
+		// An IPv4 address in a 16-byte field must be followed by zeros.
 		ipv4 := [ipv4Size]byte(key[f.Offset:])
 		if !filter.Has4(ipv4) || !isZero(key[f.Offset+ipv4Size:f.Offset+f.Size]) {
 			return ip, false
@@ -245,7 +247,8 @@ func (k *KeepBits) matchEntry(key, value []byte) (number uint64, ok bool) {
 	if k.In == InValue {
 		part = value
 	}
-	switch part = part[k.Offset:]; k.Size {
+	part = part[k.Offset:]
+	switch k.Size {
 	case 1:
 		number = uint64(part[0])
 	case 2:

@@ -30,9 +30,14 @@ const (
 	ctaTupleIP    = 1 // enum ctattr_tuple
 	ctaTupleProto = 2
 
-	ctaV4Source, ctaV4Destination, ctaV6Source, ctaV6Destination = 1, 2, 3, 4 // enum ctattr_ip
+	ctaV4Source      = 1 // enum ctattr_ip
+	ctaV4Destination = 2
+	ctaV6Source      = 3
+	ctaV6Destination = 4
 
-	ctaProtoNumber, ctaSourcePort, ctaDestinationPort = 1, 2, 3 // enum ctattr_l4proto
+	ctaProtoNumber     = 1 // enum ctattr_l4proto
+	ctaSourcePort      = 2
+	ctaDestinationPort = 3
 
 	ctaTimestampStart = 1 // enum ctattr_tstamp
 
@@ -144,7 +149,8 @@ func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 			}
 		}
 		ip, _ := netip.AddrFromSlice(source)
-		if ip = ip.Unmap(); !ip.IsUnspecified() && filter.Has(ip) {
+		ip = ip.Unmap()
+		if !ip.IsUnspecified() && filter.Has(ip) {
 			return ip, true
 		}
 	}

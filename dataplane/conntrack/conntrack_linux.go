@@ -17,7 +17,9 @@ const (
 	// conntrackSubsystem is NFNL_SUBSYS_CTNETLINK from linux/netfilter/nfnetlink.h.
 	conntrackSubsystem = 1
 	// IPCTNL_MSG_CT_{GET,DELETE,GET_STATS} from linux/netfilter/nfnetlink_conntrack.h.
-	conntrackGet, conntrackDelete, conntrackStats = 1, 2, 5
+	conntrackGet    = 1
+	conntrackDelete = 2
+	conntrackStats  = 5
 	// deleteBatchSize limits the deletes in flight, so that their acknowledgments fit in the socket's receive buffer.
 	deleteBatchSize = 100
 )

@@ -144,7 +144,8 @@ func (c *Client) getSandbox(ctx context.Context, item *cri.PodSandbox) (sandbox 
 		}
 		sandbox.IPs = append(sandbox.IPs, ip.Unmap().WithZone(""))
 	}
-	return sandbox, sandbox.Ready == (len(sandbox.IPs) > 0), nil
+	hasIPs := len(sandbox.IPs) > 0
+	return sandbox, sandbox.Ready == hasIPs, nil
 }
 
 // describeError adds the endpoint and a troubleshooting hint to a gRPC error.

@@ -57,14 +57,18 @@ func (t *ACLTable) listEntries(ctx context.Context, filter *dataplane.IPFilter, 
 	for n := range endpoints {
 		e := &endpoints[n]
 		i := slices.IndexFunc(e.IPs, filter.Has)
-		if _, seen := t.lastRead[e.ID]; i < 0 || seen { // an endpoint that changes state can be listed twice
+		_, seen := t.lastRead[e.ID] // an endpoint that changes state can be listed twice
+		if i < 0 || seen {
 			continue
 		}
-		ip, otherIPs := e.IPs[i], slices.Delete(slices.Clone(e.IPs), i, i+1)
+		ip := e.IPs[i]
+		otherIPs := slices.Delete(slices.Clone(e.IPs), i, i+1)
 		t.lastRead[e.ID] = e.Policies
 		for _, p := range e.Policies {
 			if entry, ok := t.parseEntry(p); ok {
-				entry.Table, entry.IP, entry.OtherIPs = e.ID, ip, otherIPs
+				entry.Table = e.ID
+				entry.IP = ip
+				entry.OtherIPs = otherIPs
 				visit(entry)
 			}
 		}
@@ -161,7 +165,9 @@ func (t *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Pol
 	})
 	after, exists, err := t.getPolicies(ctx, id)
 	// A failed update may be partial. If the endpoint cannot be read either, any policy may be missing.
-	if missing := subtractPolicies(toKeep, after); callErr != nil && (exists || err != nil) && len(missing) > 0 {
+	missing := subtractPolicies(toKeep, after)
+	mayExist := exists || err != nil
+	if callErr != nil && mayExist && len(missing) > 0 {
 		callErr = errors.Join(callErr, t.restorePolicies(ctx, id, missing))
 	}
 	for i, p := range toDelete {
@@ -209,7 +215,8 @@ func (t *ACLTable) Restore(ctx context.Context, entries []dataplane.Entry) error
 func (t *ACLTable) restorePolicies(ctx context.Context, id string, policies []Policy) error {
 	policies = append(subtractPolicies(t.pendingRestore[id], policies), policies...)
 	current, exists, err := t.getPolicies(ctx, id)
-	if missing := subtractPolicies(policies, current); err == nil && exists && len(missing) > 0 {
+	missing := subtractPolicies(policies, current)
+	if err == nil && exists && len(missing) > 0 {
 		err = t.Client.mutate(ctx, "restore policies of endpoint "+id, func(s Service) error {
 			return s.Add(id, missing)
 		})

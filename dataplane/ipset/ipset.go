@@ -178,7 +178,9 @@ func parseIP(b []byte) ([]byte, error) {
 func (m *member) matchHostIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 	var ip netip.Addr
 	bits := 8 * len(m.ip)
-	if m.cidr != nil && int(m.cidr[0]) != bits || m.flags&ipsetFlagNoMatch != 0 {
+	isSubnet := m.cidr != nil && int(m.cidr[0]) != bits
+	isNoMatch := m.flags&ipsetFlagNoMatch != 0
+	if isSubnet || isNoMatch {
 		return ip, false
 	}
 	if len(m.ip) == net.IPv4len {

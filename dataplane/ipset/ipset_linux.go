@@ -20,7 +20,10 @@ const (
 	// ipsetSubsystem is NFNL_SUBSYS_IPSET from linux/netfilter/nfnetlink.h.
 	ipsetSubsystem = 6
 	// IPSET_CMD_* from linux/netfilter/ipset/ip_set.h.
-	ipsetCmdList, ipsetCmdAdd, ipsetCmdDel, ipsetCmdTest = 7, 9, 10, 11
+	ipsetCmdList = 7
+	ipsetCmdAdd  = 9
+	ipsetCmdDel  = 10
+	ipsetCmdTest = 11
 	// ipsetErrExist is IPSET_ERR_EXIST: the entry is missing on delete, or already exists on add.
 	ipsetErrExist = 4103
 )
@@ -131,7 +134,8 @@ func (t *Table) removeFromSet(ctx context.Context, c *ipsetConn, set string, ent
 			for _, i := range chunk[:done] {
 				outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
 			}
-			if chunk = chunk[done:]; err == nil {
+			chunk = chunk[done:]
+			if err == nil {
 				break
 			}
 			errno, _ := errors.AsType[unix.Errno](err)
@@ -212,7 +216,8 @@ func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 		return nil, newTableError("look up ipset entries", err)
 	}
 	defer c.Close()
-	filter, bySet := dataplane.NewIPFilter(), map[string][]int{}
+	filter := dataplane.NewIPFilter()
+	bySet := map[string][]int{}
 	for i := range entries {
 		filter.Add(entries[i].IP)
 		bySet[entries[i].Table] = append(bySet[entries[i].Table], i)
@@ -234,8 +239,10 @@ func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 			return nil, newTableError("read ipset "+set, err)
 		}
 		for _, i := range indexes {
-			switch e := &entries[i]; {
-			case err != nil, e.Generation != 0 && e.Generation != generation:
+			e := &entries[i]
+			setReplaced := e.Generation != 0 && e.Generation != generation
+			switch {
+			case err != nil, setReplaced: // err can only be ENOENT here
 				presence[i] = dataplane.TableDeleted
 			case found[e.Text]:
 				presence[i] = dataplane.Present

@@ -44,8 +44,13 @@ func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(data
 // neighborEntry converts n to an Entry. It returns false if n must not be removed.
 func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	ip, ok := netip.AddrFromSlice(n.IP)
-	if ip = ip.Unmap(); !ok || ip.IsUnspecified() || ip.IsMulticast() || n.State&(staticStates|unresolvedStates) != 0 ||
-		n.State == unix.NUD_NONE || n.Flags&protectedFlags != 0 || n.FlagsExt != 0 {
+	ip = ip.Unmap()
+	if !ok || ip.IsUnspecified() || ip.IsMulticast() {
+		return dataplane.Entry{}, false
+	}
+	staticOrUnresolved := n.State&(staticStates|unresolvedStates) != 0 || n.State == unix.NUD_NONE
+	protected := n.Flags&protectedFlags != 0 || n.FlagsExt != 0
+	if staticOrUnresolved || protected {
 		return dataplane.Entry{}, false
 	}
 	index := binary.NativeEndian.AppendUint32(nil, uint32(n.LinkIndex))

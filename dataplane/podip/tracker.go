@@ -82,13 +82,16 @@ func NewTracker(checkpoint Checkpoint) *Tracker {
 	for _, p := range checkpoint.Pods {
 		tracked := &trackedPod{
 			Pod:            Pod{PodRef: p.PodRef, Identity: p.Identity, GracePeriod: GracePeriod(p.GraceSeconds), Stopped: p.Stopped},
-			fromCheckpoint: true, ips: map[netip.Addr]*trackedIP{}, secondary: map[netip.Addr]bool{},
+			fromCheckpoint: true,
+			ips:            map[netip.Addr]*trackedIP{},
+			secondary:      map[netip.Addr]bool{},
 		}
 		for _, ip := range p.PrimaryIPs {
 			tracked.ips[ip] = &trackedIP{primary: true}
 		}
 		for _, ip := range p.SecondaryIPs {
-			tracked.ips[ip], tracked.secondary[ip] = &trackedIP{}, true
+			tracked.ips[ip] = &trackedIP{}
+			tracked.secondary[ip] = true
 		}
 		t.pods[p.UID] = tracked
 	}
@@ -155,7 +158,9 @@ func (t *Tracker) Update(p Pod, now time.Time) {
 // created is the creation time of that newer pod.
 func (t *Tracker) expediteReleases(ip netip.Addr, created, now time.Time) {
 	for _, tracked := range t.pods {
-		if state := tracked.ips[ip]; tracked.deleted && state != nil && state.release.NotBefore.After(now) && tracked.Created.Before(created) {
+		state := tracked.ips[ip]
+		waitingForContainers := tracked.deleted && state != nil && state.release.NotBefore.After(now)
+		if waitingForContainers && tracked.Created.Before(created) {
 			state.renewRelease()
 			state.release.NotBefore = now
 		}
@@ -165,7 +170,8 @@ func (t *Tracker) expediteReleases(ip netip.Addr, created, now time.Time) {
 // observeStatus stores p and releases the IPs that it no longer holds.
 func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 	wasActive := tracked.UID != "" && !tracked.IsTerminal()
-	tracked.Pod, tracked.fromCheckpoint = p, false
+	tracked.Pod = p
+	tracked.fromCheckpoint = false
 	switch {
 	case p.HostNetwork:
 		clear(tracked.ips)
@@ -298,14 +304,14 @@ func (t *Tracker) Releases() []*Release {
 			}
 		}
 	}
-	slices.SortFunc(releases, func(ip, b *Release) int {
-		if c := ip.Since.Compare(b.Since); c != 0 {
+	slices.SortFunc(releases, func(a, b *Release) int {
+		if c := a.Since.Compare(b.Since); c != 0 {
 			return c
 		}
-		if c := ip.IP.Compare(b.IP); c != 0 {
+		if c := a.IP.Compare(b.IP); c != 0 {
 			return c
 		}
-		return strings.Compare(ip.Pod.UID, b.Pod.UID)
+		return strings.Compare(a.Pod.UID, b.Pod.UID)
 	})
 	return releases
 }
@@ -346,10 +352,13 @@ func IsRelevantUpdate(before, after Pod) bool {
 	case after.ipsUnknown() && len(before.IPs) == 0:
 		return !slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 	}
-	return before.Phase != after.Phase || before.Terminating != after.Terminating ||
+	return before.Phase != after.Phase ||
+		before.Terminating != after.Terminating ||
 		before.SandboxLost != after.SandboxLost ||
-		before.Stopped != after.Stopped || before.GracePeriod != after.GracePeriod ||
-		!before.Started.Equal(after.Started) || !slices.Equal(before.IPs, after.IPs) ||
+		before.Stopped != after.Stopped ||
+		before.GracePeriod != after.GracePeriod ||
+		!before.Started.Equal(after.Started) ||
+		!slices.Equal(before.IPs, after.IPs) ||
 		!slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 }
 
