@@ -114,12 +114,15 @@ func TestKernelConnections(t *testing.T) {
 				}
 				return e.Text
 			})
-			if slices.Sort(want); !slices.Equal(got, want) {
+			slices.Sort(want)
+			if !slices.Equal(got, want) {
 				return fmt.Errorf("got connections %q, want %q", got, want)
 			}
 			return nil
 		})
 	}
+
+	// Start four pods, each with connections and a neighbor entry.
 	f.createPod("releases-ip", 1)
 	f.createPod("live", 2)
 	f.createPod("terminating", 3)
@@ -140,6 +143,7 @@ func TestKernelConnections(t *testing.T) {
 	liveFlows := []string{"tcp " + at(2, 4000) + " > " + peer, "udp 172.16.0.1:4000 > " + at(2, 53)}
 	terminatingFlow, oldFlow := "tcp "+at(3, 4000)+" > "+peer, "tcp "+at(4, 4000)+" > "+peer
 
+	// Two pods release their IPs. The TCP connection of the terminating pod is kept, because it may be closing.
 	f.setPodIP("releases-ip", 0)
 	grace := int64(30) // no kubelet completes the deletion
 	err := f.server.Dynamic().Resource(apiserver.Pods).Namespace(f.namespace).Delete(t.Context(), "terminating",
@@ -168,6 +172,7 @@ func TestKernelConnections(t *testing.T) {
 	f.waitForDecision(conntrack.TargetName, 4, verdict.OlderThanPod)
 	f.waitForDecision(conntrack.TargetName, 4, verdict.IPInUse)
 
+	// Once the terminating pod is deleted, its TCP connection is removed too.
 	f.patchStatus("terminating", containerTerminated)
 	f.deletePod("terminating")
 	waitForConnections("removal after termination", append(liveFlows, newFlow)...)

@@ -77,6 +77,7 @@ func TestKernelChecksRuntime(t *testing.T) {
 	f.waitForJournal(forced, cleared, last)
 	f.waitForLog("connected to container runtime")
 
+	// The entries of a released IP are kept until its sandbox has stopped.
 	f.deletePod("forced")
 	f.waitForDecision("node", forced, verdict.SandboxRunning)
 	f.setPodIP("cleared", 0)
@@ -95,6 +96,7 @@ func TestKernelChecksRuntime(t *testing.T) {
 		return nil
 	})
 
+	// While the runtime is unavailable, nothing is removed.
 	if err := f.containerd.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -102,6 +104,8 @@ func TestKernelChecksRuntime(t *testing.T) {
 	f.waitForDecision("node", last, verdict.Unconfirmed)
 	f.waitForLog("container runtime is unavailable; removals are paused")
 	f.expectEntries("node", last)
+
+	// Removals resume with a configuration that has no runtime endpoint.
 	f.options = fastConfig + "\n" + f.kernelConfig("Enforce", kernelTable{"node", "scope: Node"})
 	f.writeConfig()
 	f.waitForEntries("node")

@@ -252,6 +252,8 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	f.createPod("changes-ip", 5)
 	f.start()
 	f.waitForJournal(1, 2, 3, 4, 5)
+
+	// Four pods release their IPs, each in a different way. No pod ever had IP 6, so its entry is kept.
 	f.setPodIP("releases-ip", 0)
 	f.patchStatus("finishes", `"phase": "Succeeded", `+containerTerminated)
 	f.patchStatus("deleted", containerTerminated)
@@ -264,6 +266,8 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 	f.waitForDecision("node", 3, verdict.PodNotFound)
 	f.waitUntilIdle()
 	f.waitForEvent(f.namespace, "releases-ip", "IPReleased")
+
+	// The history shows one removal per pod, with the reason for the release.
 	removed := map[string]string{}
 	for _, r := range f.agent.releasedIPs() {
 		for _, table := range r.Tables {
@@ -276,6 +280,8 @@ func TestKernelRemovesReleasedIPs(t *testing.T) {
 		"changes-ip": "IPReleased"}; !maps.Equal(removed, want) {
 		t.Errorf("removed %v, want %v", removed, want)
 	}
+
+	// After shutdown, the journal lists only the two pods that still have an IP.
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)
 	}

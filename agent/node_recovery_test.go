@@ -61,12 +61,14 @@ nodeRecovery:
 		framework.Equal(t, got, []string{fmt.Sprintf("unstale_node_recovery_actions_total{action=%q} 1", action)})
 	}
 
+	// The elected pruner taints the failed Node, and is then killed.
 	f.waitForEvent("default", "failed", "NodeTainted")
 	framework.Equal(t, f.isTainted("failed"), true)
 	assertAction(first, "Taint")
 	first.kill()
 	f.setNodeReady(first.name, "False") // Unknown would be another failed Node
 
+	// Its successor deletes that Node, but leaves alone the unready Node whose agent is running.
 	f.waitForEvent("default", "failed", "NodeDeleted")
 	framework.Equal(t, f.server.Exists(t, apiserver.Nodes, "", "failed"), false)
 	assertAction(second, "Prune")
@@ -76,6 +78,8 @@ nodeRecovery:
 		return s.Recovery != nil && s.Recovery.HighWaterMark == 5 && !s.Recovery.LastDeletionTime.IsZero()
 	})
 	f.waitForTarget(noderecovery.Target, func(s *v1alpha1.TargetStatus) bool { return len(s.Owners) == 1 && s.Owners[0].Name == second.name })
+
+	// Both pruners wrote to Nodes, and no other agent did.
 	for _, a := range f.agents {
 		counts := a.proxy.Counts()
 		if writes := counts["PATCH nodes"] + counts["DELETE nodes"]; (writes > 0) != slices.Contains(pruners, a) {

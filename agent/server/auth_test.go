@@ -196,6 +196,8 @@ func TestAuthCacheIsBounded(t *testing.T) {
 	}
 }
 
+// TestAuthorizerWithAPIServer verifies the response to a ServiceAccount token as first the agent, and then the
+// ServiceAccount, is granted its RBAC permissions.
 func TestAuthorizerWithAPIServer(t *testing.T) {
 	server := apiserver.Shared(t)
 	agent, namespace := apiserver.Unique("agent"), server.Namespace(t)

@@ -15,6 +15,8 @@ import (
 	"github.com/unstale/unstale/agent/config"
 )
 
+// TestCertificateReload verifies that the files are read again after the reload interval, and that a failed reload keeps
+// the previous certificate.
 func TestCertificateReload(t *testing.T) {
 	dir := t.TempDir()
 	c := config.HTTP{CertFile: filepath.Join(dir, "tls.crt"), KeyFile: filepath.Join(dir, "tls.key")}

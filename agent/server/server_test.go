@@ -282,6 +282,8 @@ func TestRunShutsDownGracefully(t *testing.T) {
 		<-started
 		return result
 	}
+
+	// Shut down with two requests in flight. One finishes during the shutdown, and the other never does.
 	endless, slow := get("/endless"), get("/slow")
 	canceled := time.Now()
 	cancel()

@@ -72,6 +72,7 @@ var testStats = gossip.Stats{
 
 // Metric names, types and labels are an API. Run with -update to rewrite the golden file.
 func TestMetrics(t *testing.T) {
+	// Record a sample for each metric, because a vector without samples is not exported.
 	m := NewMetrics("v1.2.3")
 	kept := []kernel.ReleasedIP{{Pending: true,
 		Tables: []kernel.ReleasedIPTable{{Target: "npm-pods", Kept: 1, Reason: "InterfaceExists"}}}}
@@ -99,6 +100,8 @@ func TestMetrics(t *testing.T) {
 	m.SetConfigError(errors.New("bad"))
 	m.recoveries.WithLabelValues("Taint").Inc()
 	m.Kernel.ObservePodUpdate(true, true)
+
+	// The output must pass promlint, and unstale's own metrics must match the golden file.
 	text := scrape(t, m)
 	problems, err := promlint.New(strings.NewReader(text)).Lint()
 	if err != nil || len(problems) > 0 {

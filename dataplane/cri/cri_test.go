@@ -189,12 +189,16 @@ func TestCRICachesStatus(t *testing.T) {
 	f.setSandbox("3", "C", notReady, podNetwork)
 	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1")
 	f.setSandbox("6", "F", ready, podNetwork)
+
+	// After the first list, only sandboxes 2 (stopped with an IP) and 6 (ready without one) are fetched again.
 	for _, want := range []string{"1 2 3 4 6", "2 6", "2 6"} {
 		listSandboxes(t, c)
 		if got := f.drainRequests(); got != want {
 			t.Errorf("got status requests for %s, want %s", got, want)
 		}
 	}
+
+	// Sandbox 1 stops, 2 releases its IP, 6 gets one, and 4 is removed.
 	f.setSandbox("1", "A", notReady, podNetwork, "10.0.0.1")
 	f.setSandbox("2", "B", notReady, podNetwork)
 	f.setSandbox("6", "F", ready, podNetwork, "10.0.0.6")
@@ -205,6 +209,8 @@ func TestCRICachesStatus(t *testing.T) {
 	if got, want := f.drainRequests(), "1 2 6"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
+
+	// The stopped sandbox 1 releases its IP without a change of state.
 	f.setSandbox("1", "A", notReady, podNetwork)
 	if got, want := listSandboxes(t, c), "F 10.0.0.6"; got != want {
 		t.Errorf("got %q, want %q", got, want)
@@ -259,12 +265,16 @@ func TestCRIErrors(t *testing.T) {
 			}
 		}
 	}
+
+	// The runtime returns gRPC errors.
 	f.withLock(func() { f.err = status.Error(codes.Internal, "injected error") })
 	expectError(c, "injected error")
 	f.withLock(func() { f.err = status.Error(codes.Unimplemented, "unknown service") })
 	expectError(c, "CRI v1 is not supported", "unknown service")
 	f.withLock(func() { f.err = status.Error(codes.DeadlineExceeded, "slow") })
 	expectError(c, "timed out after 5s")
+
+	// The runtime reports an invalid IP, and then a valid one.
 	f.withLock(func() { f.err = nil })
 	f.setSandbox("1", "A", ready, podNetwork, "x", "y")
 	if _, err := c.Sandboxes(t.Context()); err == nil ||
@@ -276,6 +286,7 @@ func TestCRIErrors(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 
+	// The socket does not exist.
 	missingSocket := filepath.Join(t.TempDir(), "missing.sock")
 	expectError(newTestClient(t, missingSocket), "cannot connect to socket", "mounted into the agent's container")
 	if _, err := newTestClient(t, missingSocket).Version(t.Context()); err == nil ||
@@ -283,6 +294,7 @@ func TestCRIErrors(t *testing.T) {
 		t.Errorf("got %v, want a connection error", err)
 	}
 
+	// The runtime hangs, and the context is canceled.
 	f.withLock(func() { f.hang = true })
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

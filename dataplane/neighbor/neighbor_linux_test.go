@@ -15,6 +15,7 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
+// TestNeighbors verifies Read, Remove and Restore against the kernel's neighbor table.
 func TestNeighbors(t *testing.T) {
 	testutil.EnterNetNS(t)
 	if err := netlink.LinkAdd(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "a"}, PeerName: "b"}); err != nil {
@@ -37,6 +38,8 @@ func TestNeighbors(t *testing.T) {
 			t.Fatalf("%s: %v", ip, err)
 		}
 	}
+
+	// Read skips static, externally learned, failed and router entries.
 	add("10.0.0.1", unix.NUD_REACHABLE, 0, 1)
 	add("10.0.0.2", unix.NUD_STALE, 0, 2)
 	add("10.0.0.3", unix.NUD_PERMANENT, 0, 3)
@@ -59,8 +62,12 @@ func TestNeighbors(t *testing.T) {
 	if len(got) != 3 || !strings.Contains(got[0].Text, "02:00:00:00:00:01") {
 		t.Fatalf("unexpected entries %v", testutil.EntryTexts(got))
 	}
+
+	// Remove keeps an entry whose MAC address has changed since it was read.
 	add("10.0.0.2", unix.NUD_STALE, 0, 9) // IP reused by another pod
 	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), got), dataplane.Removed, dataplane.Conflict, dataplane.Removed)
+
+	// An entry that is already removed, or has become permanent, is reported as not found.
 	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), got[:1]), dataplane.NotFound)
 	add("10.0.0.1", unix.NUD_PERMANENT, 0, 1)
 	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), got[:1]), dataplane.NotFound)
@@ -78,9 +85,13 @@ func TestNeighbors(t *testing.T) {
 	if !slices.Equal(remaining, []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::2"}) {
 		t.Errorf("remaining entries: %v", remaining)
 	}
+
+	// Restore leaves it to the kernel to recreate entries.
 	if err := (Table{}).Restore(t.Context(), got); !errors.Is(err, dataplane.ErrRecreated) {
 		t.Errorf("Restore() = %v, want ErrRecreated", err)
 	}
+
+	// Without CAP_NET_ADMIN, Remove fails and names the capability.
 	entries := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.2"))
 	testutil.DropCapabilities(t)
 	if o := (Table{}).Remove(t.Context(), entries); o[0].Result != dataplane.Failed ||

@@ -537,6 +537,8 @@ func TestTrackerChanged(t *testing.T) {
 // TestTrackerPrune verifies that Prune evicts the oldest releases beyond MaxReleases and keeps live pods.
 func TestTrackerPrune(t *testing.T) {
 	tracker := podip.NewTracker(podip.Checkpoint{})
+
+	// Add MaxReleases deleted pods and three live ones. Nothing is evicted at the limit.
 	ip := testutil.IP("10.0.0.0")
 	for i := range podip.MaxReleases + 3 {
 		ip = ip.Next()
@@ -550,6 +552,8 @@ func TestTrackerPrune(t *testing.T) {
 	if evicted := tracker.Prune(); len(evicted) != 0 || len(tracker.Releases()) != podip.MaxReleases {
 		t.Fatalf("got %d evicted and %d remaining, want 0 and MaxReleases", len(evicted), len(tracker.Releases()))
 	}
+
+	// Delete two of the live pods. Each deletion evicts the release with the earliest timestamp.
 	for uid, oldest := range map[string]string{fmt.Sprint("P", podip.MaxReleases): "P0",
 		fmt.Sprint("P", podip.MaxReleases+1): fmt.Sprint("P", podip.MaxReleases+1)} {
 		at := testutil.Epoch.Add(time.Hour)
@@ -564,6 +568,8 @@ func TestTrackerPrune(t *testing.T) {
 			t.Errorf("unexpected eviction of %v with %d remaining", evicted, len(tracker.Releases()))
 		}
 	}
+
+	// The remaining live pod is still tracked.
 	if tracker.Len() != podip.MaxReleases+1 || len(tracker.Checkpoint("").Pods) != podip.MaxReleases+1 ||
 		tracker.Pods()[0].UID != fmt.Sprint("P", podip.MaxReleases+2) {
 		t.Errorf("unexpected state: %d tracked pods, live pods %v", tracker.Len(), tracker.Pods())

@@ -245,6 +245,7 @@ func TestScrubClusterTable(t *testing.T) {
 // TestScrubLimitsClusterQueries verifies that only IPs without a local owner are looked up, at most maxClusterQueries
 // per sweep.
 func TestScrubLimitsClusterQueries(t *testing.T) {
+	// An IP that a pod on this node uses needs no cluster-wide lookup.
 	withFixture(t, "all cluster, here", func(f *fixture) {
 		for i := range maxClusterQueries*2 + 1 {
 			uid, ip := fmt.Sprint("P", i), fmt.Sprintf("10.0.0.%d", i+1)
@@ -268,6 +269,8 @@ func TestScrubLimitsClusterQueries(t *testing.T) {
 			t.Errorf("got API requests %q, want %q", got, want)
 		}
 	})
+
+	// Lookups for 2*maxClusterQueries+1 IPs are spread over three sweeps, and shared between tables.
 	withFixture(t, "here, all cluster, again cluster", func(f *fixture) {
 		for i := range maxClusterQueries*2 + 1 {
 			uid, ip := fmt.Sprint("P", i), fmt.Sprintf("10.0.0.%d", i+1)
@@ -289,7 +292,8 @@ func TestScrubLimitsClusterQueries(t *testing.T) {
 			for request := range strings.FieldsSeq(f.drainRequests()) {
 				queried[request] = true
 			}
-			if delete(queried, "node"); len(queried) > maxClusterQueries {
+			delete(queried, "node") // the list of this node's pods is not a cluster-wide lookup
+			if len(queried) > maxClusterQueries {
 				t.Errorf("got lookups of %v, want at most %d", queried, maxClusterQueries)
 			}
 		}

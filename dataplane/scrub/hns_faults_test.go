@@ -141,10 +141,13 @@ func TestHNSSlowCalls(t *testing.T) {
 				"azure-acl-ns-web"))
 		}
 		withHNS(t, func(f *fixture, service *fakeHNS) {
+			// Each IP moves to a pod in another namespace, which makes the ACL on its endpoint stale.
 			for i := range 20 {
 				f.updatePods(fmt.Sprint("A", i, " run 10.0.0.", i+1))
 				f.updatePods(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other 10.0.0.", i+1))
 			}
+
+			// During the first removal, pod B, which the policy selects, takes that endpoint's IP.
 			f.setPolicies("B", "web")
 			var removedAt time.Time
 			var restoreDelay time.Duration

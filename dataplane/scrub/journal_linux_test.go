@@ -41,6 +41,8 @@ func TestJournalOnSmallDisk(t *testing.T) {
 		t.Fatalf("mount tmpfs: %v", err)
 	}
 	d := JournalDir(dir)
+
+	// Save ever larger journals until the disk is full. The last successful save must remain readable.
 	var last podip.Checkpoint
 	var err error
 	for n := 1; err == nil && n < 10_000; n++ {
@@ -68,10 +70,14 @@ func TestJournalOnSmallDisk(t *testing.T) {
 	if len(last.Pods) < 100 {
 		t.Errorf("saved %d pods, want at least 100", len(last.Pods))
 	}
+
+	// A smaller journal still fits.
 	last = podip.Checkpoint{BootID: "smaller", Pods: []podip.PodRecord{}}
 	if err := d.Save(last); err != nil {
 		t.Errorf("save smaller journal after ENOSPC: %v", err)
 	}
+
+	// On a read-only file system, saves fail and the journal remains readable.
 	if err := syscall.Mount("", dir, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
 		t.Fatalf("remount read-only: %v", err)
 	}

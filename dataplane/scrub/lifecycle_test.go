@@ -23,6 +23,8 @@ func TestScrubShutdown(t *testing.T) {
 			f.tables["u"].put("10.0.0.1")
 			f.updatePods("A run")
 		}
+
+		// Canceled while reading a table: nothing is queried, removed or reported.
 		prepare()
 		f.tables["t"].beforeRead = func(ctx context.Context) error { f.cancel(); return ctx.Err() }
 		f.wait(10 * time.Second)
@@ -37,6 +39,7 @@ func TestScrubShutdown(t *testing.T) {
 		}
 		f.tables["t"].beforeRead = nil
 
+		// Canceled after a removal, as another pod takes the IP: the entry is still restored.
 		f.start()
 		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
 		f.MarkSynced()
@@ -49,6 +52,7 @@ func TestScrubShutdown(t *testing.T) {
 		f.shutDown()
 		f.deleteAPIPods("B")
 
+		// Canceled after a removal from the first table: the second table is left alone.
 		f.start()
 		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
 		f.MarkSynced()
@@ -59,6 +63,7 @@ func TestScrubShutdown(t *testing.T) {
 		f.expectEntries("u", "10.0.0.1")
 		f.shutDown()
 
+		// Canceled at the start of a removal: that removal completes.
 		f.start()
 		f.tables["t"].put("10.0.0.1")
 		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
@@ -200,6 +205,8 @@ func TestScrubSavesJournal(t *testing.T) {
 			}
 			return strings.Join(uids, " ")
 		}
+
+		// The first update is saved immediately, and later ones after saveInterval.
 		f.wait(time.Minute)
 		f.updatePods("A run 10.0.0.1")
 		synctest.Wait()
@@ -216,6 +223,8 @@ func TestScrubSavesJournal(t *testing.T) {
 		if got := written(); got != "A B C" {
 			t.Errorf("got pods %q after saveInterval, want A to C", got)
 		}
+
+		// Repeated failures are logged once, and leave the previous journal intact.
 		f.wait(time.Minute)
 		testutil.NoError(t, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700)) // makes saves fail
 		f.updatePods("D run 10.0.0.4")
@@ -228,17 +237,23 @@ func TestScrubSavesJournal(t *testing.T) {
 		if n := f.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 1 {
 			t.Errorf("failure logged %d times, want 1", n)
 		}
+
+		// The save is retried without another pod update.
 		testutil.NoError(t, os.Remove(filepath.Join(f.dir, "journal.new")))
 		f.wait(recheckInterval)
 		if got := written(); got != "A B C D E" {
 			t.Errorf("got pods %q after the retry, want A to E", got)
 		}
+
+		// A failure that follows a success is logged again.
 		testutil.NoError(t, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700))
 		f.updatePods("F run 10.0.0.6")
 		f.wait(time.Second)
 		if n := f.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 2 {
 			t.Errorf("failure logged %d times, want 2", n)
 		}
+
+		// Shutdown saves the updates that are still waiting for saveInterval.
 		testutil.NoError(t, os.Remove(filepath.Join(f.dir, "journal.new")))
 		f.updatePods("G run 10.0.0.7")
 		synctest.Wait()
@@ -247,6 +262,8 @@ func TestScrubSavesJournal(t *testing.T) {
 		if got := written(); got != "A B C D E F G H" {
 			t.Errorf("got pods %q after shutdown, want A to H", got)
 		}
+
+		// An agent without pods writes no journal.
 		testutil.NoError(t, os.Remove(filepath.Join(f.dir, journalName)))
 		f.start() // no changes to save
 		f.MarkSynced()

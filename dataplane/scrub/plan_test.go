@@ -39,7 +39,9 @@ func newCheckpoint(pods ...string) podip.Checkpoint {
 	return tracker.Checkpoint("boot")
 }
 
+// TestPlan verifies that a dry run reports the verdict for every entry of each kind of target, and modifies no table.
 func TestPlan(t *testing.T) {
+	// All tables start with the same IPs. Reading "bad" returns an error, and "away" is not installed.
 	f := newFixture(t, "", "t, all cluster, scrub scrub, bad report, away")
 	for _, m := range f.tables {
 		m.put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::5", "10.0.0.6", "192.168.0.1")
@@ -54,6 +56,7 @@ func TestPlan(t *testing.T) {
 	}
 	before := fmt.Sprint(f.tables)
 
+	// Since the journal was written, pod A has released its IP, and pods D and E have been deleted.
 	pods := newSnapshot([]string{"A run", "B run 10.0.0.2", "S run sandboxlost 10.0.0.3", "N pending annotated=10.0.0.4",
 		"F failed 10.0.0.6"}, []string{"X run 10.0.0.1", "Y run 10.0.0.6"})
 	journal := newCheckpoint("A run 10.0.0.1", "D run grace=1h 10.0.0.4", "E run 10.0.0.5 fd00::5")
@@ -62,6 +65,8 @@ func TestPlan(t *testing.T) {
 	if after := fmt.Sprint(f.tables); after != before {
 		t.Errorf("Plan modified the tables: %s", after)
 	}
+
+	// Print one line per target and per finding. Removed and Since are printed only if they are wrong.
 	var got strings.Builder
 	for _, r := range reports {
 		fmt.Fprintf(&got, "%s %s %s\n", r.Target, r.State, r.Message)

@@ -27,6 +27,7 @@ func TestScrubAfterGracePeriod(t *testing.T) {
 		f.wait(time.Hour)
 		f.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
 
+		// Pod A releases its IPv4 address. The entries are removed from the enforced tables after exactly 10s.
 		f.updatePods("A run fd00::1")
 		f.drainSweepTimes()
 		f.wait(10*time.Second - 1)
@@ -131,6 +132,8 @@ func TestScrubSandboxLost(t *testing.T) {
 		}
 		f.wait(time.Minute)
 		f.drainSweepTimes()
+
+		// All three pods lose their sandboxes. That is reported immediately, without API requests.
 		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2", "C run sandboxlost 10.0.0.3")
 		synctest.Wait()
 		if got, want := f.drainSweepTimes(), "1m0s"; got != want {
@@ -142,6 +145,8 @@ func TestScrubSandboxLost(t *testing.T) {
 		f.expectFinding("t", "10.0.0.1", "Keep SandboxLost")
 		f.expectFinding("scrub", "10.0.0.1", "Wait SandboxLost")
 		f.expectFinding("both", "10.0.0.1", "Wait SandboxLost")
+
+		// B and C recover within the grace period, so only A's entry is removed, and only from the enforced table that opts in.
 		f.wait(5 * time.Second)
 		f.updatePods("B run 10.0.0.2")
 		f.setAPIPods("C run 10.0.0.3") // recovered, but the watch lags
@@ -154,6 +159,8 @@ func TestScrubSandboxLost(t *testing.T) {
 		f.expectFinding("both", "10.0.0.1", "Remove SandboxLost")
 		f.expectEntries("t", "10.0.0.1 10.0.0.2 10.0.0.3")
 		f.expectEntries("both", "10.0.0.1 10.0.0.2 10.0.0.3")
+
+		// A's release is tracked until its sandbox is back.
 		f.updatePods("C run 10.0.0.3")
 		f.wait(time.Hour)
 		f.expectEntries("scrub", "10.0.0.2 10.0.0.3")
