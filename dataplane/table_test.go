@@ -30,7 +30,8 @@ func TestIPFilter(t *testing.T) {
 	for ip := range filter.All() {
 		all = append(all, ip.String())
 	}
-	if slices.Sort(all); fmt.Sprint(all) != "[10.0.0.1 10.0.0.2 fd00::1 fe80::1]" {
+	slices.Sort(all)
+	if fmt.Sprint(all) != "[10.0.0.1 10.0.0.2 fd00::1 fe80::1]" {
 		t.Errorf("unexpected IPs: %v", all)
 	}
 	for range filter.All() {

@@ -124,7 +124,8 @@ func TestModeFollowsTargets(t *testing.T) {
 		for _, mode := range tc.targets {
 			s.Targets = append(s.Targets, v1alpha1.TargetStatus{SweepSummary: v1alpha1.SweepSummary{Mode: mode}})
 		}
-		if sumTotals(s); s.Mode != tc.want {
+		sumTotals(s)
+		if s.Mode != tc.want {
 			t.Errorf("%s: got %s, want %s", name, s.Mode, tc.want)
 		}
 	}

@@ -351,7 +351,8 @@ func TestScrubMostConservativeVerdict(t *testing.T) {
 		withFixture(t, "t", func(f *fixture) {
 			f.tables["t"].put("10.0.0.1")
 			for _, uid := range []string{"A", "B"} {
-				if f.updatePods(uid + " run 10.0.0.1"); uid == sandboxLostUID {
+				f.updatePods(uid + " run 10.0.0.1")
+				if uid == sandboxLostUID {
 					f.updatePods(uid + " run sandboxlost 10.0.0.1")
 				} else {
 					f.deletePods(uid)

@@ -104,7 +104,8 @@ type fakeRuntime struct {
 func (r *fakeRuntime) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.calls++; r.err != nil {
+	r.calls++
+	if r.err != nil {
 		return nil, r.err
 	}
 	return slices.Clone(r.sandboxes), nil

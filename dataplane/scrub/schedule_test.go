@@ -72,7 +72,8 @@ func TestScheduleFirstSweep(t *testing.T) {
 		t.Errorf("got due IPs %s, want only the scheduled IP", got)
 	}
 	sched.update(nil, gracePeriod)
-	if sched.update([]*podip.Release{deleted}, gracePeriod); len(sched.entries) != 1 {
+	sched.update([]*podip.Release{deleted}, gracePeriod)
+	if len(sched.entries) != 1 {
 		t.Errorf("got %d entries, want 1", len(sched.entries))
 	}
 	checkNext(t, sched, "release added again", time.Minute)

@@ -249,7 +249,8 @@ func (sim *simulator) applyOp(o op) {
 		}
 	case "there": // a pod on another node is created, finishes or is deleted
 		uid := "x" + podName(o.pod)
-		if delete(sim.remotePods, uid); o.n%4 != 0 {
+		delete(sim.remotePods, uid)
+		if o.n%4 != 0 {
 			x := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: uid, UID: uid}, Phase: podip.PodRunning,
 				IPs: []netip.Addr{v4s[o.addr], v6s[o.addr]}, HostNetwork: o.n%16 == 15}
 			if o.n%4 == 3 {
