@@ -230,7 +230,7 @@ func (f *kernelFixture) waitForJournal(hosts ...byte) {
 func (f *kernelFixture) waitForDecision(target string, n byte, reason verdict.Reason) {
 	f.Helper()
 	apiserver.Eventually(f.T, "a decision", func() error {
-		all := f.agent.decisions.Find(server.Query{Target: target, Key: f.podIP(n).String(), Limit: 1000})
+		all, _ := f.agent.decisions.Find(server.Query{Target: target, Key: f.podIP(n).String(), Limit: 1000})
 		for _, d := range all {
 			if string(d.Reason) == string(reason) {
 				return nil
