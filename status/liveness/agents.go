@@ -36,20 +36,26 @@ func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepRepor
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	var reports []*v1alpha1.SweepReport
-	err = retry.OnError(retry.DefaultBackoff, func(err error) bool { return !a.failed && kube.IsAmbiguous(err) }, func() (err error) {
+	// If the last refresh failed too, the cause is probably not transient, so do not retry.
+	shouldRetry := func(err error) bool { return !a.failed && kube.IsAmbiguous(err) }
+	err = retry.OnError(retry.DefaultBackoff, shouldRetry, func() (err error) {
 		reports, err = a.client.FindReports(ctx, a.reportName)
 		return err
 	})
 
-	agents, now := sets.New[string](), a.tracker.clock.Now()
+	agents := sets.New[string]()
+	now := a.tracker.clock.Now()
 	for _, report := range reports {
 		if report.Status.IsFresh(now) {
-			fresh, agents = append(fresh, report), agents.Union(sets.KeySet(report.Status.Nodes))
+			fresh = append(fresh, report)
+			agents = agents.Union(sets.KeySet(report.Status.Nodes))
 		} else {
 			err = errors.Join(err, fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now)))
 		}
 	}
-	if a.failed = err != nil; a.failed || len(reports) == 0 {
+	a.failed = err != nil
+	if a.failed || len(reports) == 0 {
+		// A missing or outdated report does not show that an agent has stopped, so keep the earlier members.
 		agents = agents.Union(a.agents)
 	}
 	for name := range agents.SymmetricDifference(a.agents) {

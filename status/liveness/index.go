@@ -59,7 +59,10 @@ func (x *index) set(key string, update record) {
 	if update.live && update.stable {
 		x.stable++
 	}
-	r.live, r.stable, r.epoch, r.updated = update.live, update.stable, update.epoch, update.updated
+	r.live = update.live
+	r.stable = update.stable
+	r.epoch = update.epoch
+	r.updated = update.updated
 	for _, name := range update.names {
 		if name == "" || slices.Contains(r.names, name) {
 			continue
@@ -92,7 +95,12 @@ func (x *index) find(name string) *record {
 func (x *index) matches(name string) iter.Seq[*record] {
 	return func(yield func(*record) bool) {
 		yieldAll := func(records []*record) bool {
-			return !slices.ContainsFunc(records, func(r *record) bool { return !yield(r) })
+			for _, r := range records {
+				if !yield(r) {
+					return false
+				}
+			}
+			return true
 		}
 		if !yieldAll(x.byName[name]) || !yieldAll(x.byAlias[name]) {
 			return
@@ -103,7 +111,8 @@ func (x *index) matches(name string) iter.Seq[*record] {
 			}
 		}
 		for _, r := range x.byAlias[prefixOf(name)] {
-			if slices.ContainsFunc(r.names, func(full string) bool { return strings.HasPrefix(full, name) }) && !yield(r) {
+			isTruncatedName := slices.ContainsFunc(r.names, func(full string) bool { return strings.HasPrefix(full, name) })
+			if isTruncatedName && !yield(r) {
 				return
 			}
 		}

@@ -64,7 +64,9 @@ func newInformer(tracker *Tracker, api resourceAPI) *informer {
 func (i *informer) run(ctx context.Context) {
 	i.tracker.mu.Lock()
 	i.downSince = time.Now()
-	i.static, i.usableAt = false, time.Time{} // the result of an earlier load is out of date
+	// The result of an earlier load is out of date.
+	i.static = false
+	i.usableAt = time.Time{}
 	i.tracker.mu.Unlock()
 	lw := listThenWatch{&cache.ListWatch{ListWithContextFunc: i.list, WatchFuncWithContext: i.watch}}
 	cache.NewReflectorWithOptions(lw, nil, i, cache.ReflectorOptions{}).RunWithContext(kube.WithoutLogging(ctx))
@@ -87,7 +89,9 @@ func (i *informer) load(ctx context.Context) {
 	}
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
-	i.requestErr, i.usableAt, i.static = err, time.Now(), true
+	i.requestErr = err
+	i.usableAt = time.Now()
+	i.static = true
 }
 
 // list returns one page of a consistent list. By default, a Reflector accepts arbitrarily old data in a single page.
@@ -115,16 +119,19 @@ func (i *informer) watch(ctx context.Context, opts metav1.ListOptions) (watch.In
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
 	if err != nil {
-		i.requestErr, i.relisted = err, false
+		i.requestErr = err
+		i.relisted = false
 		return nil, err
 	}
 	if i.requestErr != nil {
 		i.tracker.notify()
 	}
-	if i.usableAt = time.Now(); !i.relisted {
+	i.usableAt = time.Now()
+	if !i.relisted {
 		i.usableAt = i.usableAt.Add(resumeDelay)
 	}
-	i.requestErr, i.relisted = nil, false
+	i.requestErr = nil
+	i.relisted = false
 	return &trackedWatch{Interface: w, informer: i}, nil
 }
 
@@ -160,9 +167,9 @@ func (i *informer) errLocked() error {
 
 // Add, Update, Delete, Replace and Resync implement cache.ReflectorStore.
 
-func (i *informer) Add(obj any) error    { return i.observe(obj, true) }
-func (i *informer) Update(obj any) error { return i.observe(obj, true) }
-func (i *informer) Delete(obj any) error { return i.observe(obj, false) }
+func (i *informer) Add(obj any) error    { return i.applyEvent(obj, true) }
+func (i *informer) Update(obj any) error { return i.applyEvent(obj, true) }
+func (i *informer) Delete(obj any) error { return i.applyEvent(obj, false) }
 func (i *informer) Resync() error        { return nil }
 
 func (i *informer) Replace(objs []any, _ string) error {
@@ -186,8 +193,8 @@ func (i *informer) Replace(objs []any, _ string) error {
 	return nil
 }
 
-// observe applies a watch event. live is false for a deletion.
-func (i *informer) observe(obj any, live bool) error {
+// applyEvent applies a watch event to the index. live is false for a deletion.
+func (i *informer) applyEvent(obj any, live bool) error {
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
 	if i.index.stable == 0 { // time spent with an empty cache does not count toward a grace period

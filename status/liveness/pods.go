@@ -36,7 +36,9 @@ type podRecord struct {
 }
 
 func (a podAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
-	opts.LabelSelector, opts.FieldSelector, opts.Limit = a.selector.LabelSelector, nonTerminal, podPageSize
+	opts.LabelSelector = a.selector.LabelSelector
+	opts.FieldSelector = nonTerminal
+	opts.Limit = podPageSize
 	pods, err := a.client.Dynamic.Resource(kube.Pods).Namespace(a.selector.Namespace).List(ctx, opts)
 	if err != nil {
 		return nil, fmt.Errorf("list pods: %w", err)
@@ -54,7 +56,8 @@ func (a podAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (r
 }
 
 func (a podAPI) WatchWithContext(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
-	opts.LabelSelector, opts.FieldSelector = a.selector.LabelSelector, nonTerminal
+	opts.LabelSelector = a.selector.LabelSelector
+	opts.FieldSelector = nonTerminal
 	w, err := a.client.Dynamic.Resource(kube.Pods).Namespace(a.selector.Namespace).Watch(ctx, opts)
 	if err != nil {
 		return nil, fmt.Errorf("watch pods: %w", err)

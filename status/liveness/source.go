@@ -63,12 +63,14 @@ func (s *Source) Lookup(name string) Observation {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	o := Observation{Epoch: max(t.nodes.syncEpoch, s.informer.syncEpoch), Err: s.errLocked()}
-	// observe returns the name of r if it is live, and otherwise records its deletion.
-	observe := func(r *record) string {
+	// observeRecord adds the epoch of r to the observation. It returns the name of r if r is live. Otherwise, it
+	// records the time of the deletion and returns "".
+	observeRecord := func(r *record) string {
 		if r == nil {
 			return ""
 		}
-		if o.Epoch = max(o.Epoch, r.epoch); r.live {
+		o.Epoch = max(o.Epoch, r.epoch)
+		if r.live {
 			return r.names[0]
 		}
 		if r.updated.After(o.LastSeen) {
@@ -83,12 +85,13 @@ func (s *Source) Lookup(name string) Observation {
 	if s.informer != t.nodes {
 		// Pods refer to a Node by its exact name, so an alias follows the Node.
 		if node != nil && node.names[0] != name {
-			o.Node = observe(node)
+			o.Node = observeRecord(node)
 		}
-		o.Pod = observe(s.informer.index.find(name))
+		o.Pod = observeRecord(s.informer.index.find(name))
 		return o
 	}
-	if o.Node = observe(node); o.Node == "" {
+	o.Node = observeRecord(node)
+	if o.Node == "" {
 		if member := t.members.find(name); member != nil {
 			o.Member, o.Epoch = member.live, max(o.Epoch, member.epoch)
 		}
@@ -174,11 +177,12 @@ func (s *Source) Confirm(ctx context.Context, names []string, maxAge, budget tim
 			if budget > 0 && time.Since(start) > budget {
 				return
 			}
-			result = s.confirm(ctx, names[i], maxAge)
+			result = s.confirmName(ctx, names[i], maxAge)
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		if results[names[i]] = result; result.Err != nil {
+		results[names[i]] = result
+		if result.Err != nil {
 			failures = append(failures, result.Err)
 		}
 	})
@@ -188,7 +192,8 @@ func (s *Source) Confirm(ctx context.Context, names []string, maxAge, budget tim
 // ConfirmMany is like Confirm, but verifies a large number of Nodes with one consistent list. Names that the list does
 // not show to be absent, including all of them if it fails or exceeds the budget, are passed to Confirm.
 func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
-	results, pending := map[string]Confirmation{}, map[string]Confirmation{}
+	results := map[string]Confirmation{}
+	pending := map[string]Confirmation{}
 	for _, name := range names {
 		if result, cached := s.newConfirmation(name, maxAge); cached {
 			results[name] = result
@@ -230,9 +235,9 @@ func (s *Source) newConfirmation(name string, maxAge time.Duration) (_ Confirmat
 	return result, false
 }
 
-// confirm verifies that one name is absent. It also reads the Node that the name is an alias of or, for a name that was
-// never observed, each of its short forms.
-func (s *Source) confirm(ctx context.Context, name string, maxAge time.Duration) Confirmation {
+// confirmName verifies with live reads that one name is absent. If the name is an alias, it also reads the Node that the
+// alias belongs to. If the cache has no Node for the name, it also reads each short form of the name.
+func (s *Source) confirmName(ctx context.Context, name string, maxAge time.Duration) Confirmation {
 	t, inf := s.tracker, s.informer
 	result, cached := s.newConfirmation(name, maxAge)
 	if cached {

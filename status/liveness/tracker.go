@@ -118,7 +118,9 @@ func (t *Tracker) stampLocked(r record) record {
 func (t *Tracker) WatchErr() error {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	if n := t.nodes; n.requestErr == nil && n.usableAt.IsZero() && !n.downSince.IsZero() && time.Since(n.downSince) > maxWatchDowntime {
+	nodes := t.nodes
+	isDown := nodes.usableAt.IsZero() && !nodes.downSince.IsZero()
+	if nodes.requestErr == nil && isDown && time.Since(nodes.downSince) > maxWatchDowntime {
 		return fmt.Errorf("watch nodes: %w", errNotSynced)
 	}
 	return t.nodes.requestErr

@@ -31,7 +31,7 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 			r.report.AddMessage(status.Unavailable, "evaluating Nodes took too long; the remaining actions are deferred to the next list")
 			return
 		}
-		d, ok := r.revalidate(ctx, a)
+		d, ok := r.revalidateAction(ctx, a)
 		done := false
 		if ok {
 			d, done = r.applyDecision(ctx, &r.nodes[a.index], d)
@@ -40,7 +40,8 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 		name := r.nodes[a.index].Name
 		// Relist soon, because another action may follow. Retry a conflict early only once, since it may be a rejection
 		// by an admission policy.
-		if done || d.Reason == verdict.Modified && r.observations.lastRefused(name).IsZero() {
+		isFirstConflict := d.Reason == verdict.Modified && r.observations.lastRefused(name).IsZero()
+		if done || isFirstConflict {
 			r.listBefore(r.Now())
 		}
 		if !done && d.Reason != RateLimited {
@@ -49,10 +50,11 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 	}
 }
 
-// revalidate repeats a decision with live reads, and updates the Node in r.nodes. It returns the original decision and
-// true if the action may proceed, and otherwise a decision that explains why not.
-func (r *run) revalidate(ctx context.Context, a action) (Decision, bool) {
-	name, e := r.nodes[a.index].Name, a.evidence
+// revalidateAction repeats a decision with live reads, and updates the Node in r.nodes. It returns the original decision
+// and true if the action may proceed, and otherwise a decision that explains why not.
+func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
+	name := r.nodes[a.index].Name
+	e := a.evidence
 	isUnknown := a.decision.Reason == UnknownTimeoutExceeded
 	if isUnknown && r.Members != nil && r.Members.Ping(ctx, name) {
 		r.observations.observeAlive(name, r.Now())
@@ -80,9 +82,15 @@ func (r *run) revalidate(ctx context.Context, a action) (Decision, bool) {
 		e.Lease = r.observations.leaseState(name, r.Now())
 	}
 	current := r.cachedEvidence(a.index) // reflects earlier actions of this run
-	e.Node, e.AgentAlive, e.Observed, e.Counts = node, current.AgentAlive, current.Observed, current.Counts
-	e.UnhealthyObserved, e.Paused = current.UnhealthyObserved, current.Paused
-	e.LastDeletionTime, e.ReportError, e.ServerNow = current.LastDeletionTime, current.ReportError, current.ServerNow
+	e.Node = node
+	e.AgentAlive = current.AgentAlive
+	e.Observed = current.Observed
+	e.UnhealthyObserved = current.UnhealthyObserved
+	e.Counts = current.Counts
+	e.Paused = current.Paused
+	e.LastDeletionTime = current.LastDeletionTime
+	e.ReportError = current.ReportError
+	e.ServerNow = current.ServerNow
 	if latest := Decide(e); latest.Verdict != a.decision.Verdict {
 		return latest, false
 	}
@@ -164,10 +172,19 @@ func notApplied(err error) Decision {
 // wasApplied reads the Node to determine whether an ambiguous write succeeded.
 func (r *run) wasApplied(ctx context.Context, v verdict.Verdict, prev *NodeView) bool {
 	current, err := getNode(ctx, r.client, prev.Name, nil)
-	if v == Prune { // a finalizer may retain the Node
-		return kube.IsNotFound(err) || err == nil && (current.Terminating || current.UID != prev.UID)
+	if v == Prune {
+		if err != nil {
+			return kube.IsNotFound(err)
+		}
+		// A finalizer may retain the Node, or the kubelet may have registered it again.
+		return current.Terminating || current.UID != prev.UID
 	}
-	return err == nil && current.UID == prev.UID && (current.ownTaintIndex() >= 0) == (v == Taint)
+	if err != nil || current.UID != prev.UID {
+		return false
+	}
+	hasTaint := current.ownTaintIndex() >= 0
+	wantTaint := v == Taint
+	return hasTaint == wantTaint
 }
 
 // deleteNode deletes a Node, with UID and resourceVersion preconditions.

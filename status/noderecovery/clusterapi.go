@@ -166,7 +166,8 @@ func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *ku
 		if _, err := client.GetMetadata(ctx, objectRef(resource, key)); err == nil {
 			return true
 		}
-		if tried++; tried == maxClusterProbes {
+		tried++
+		if tried == maxClusterProbes {
 			break
 		}
 	}

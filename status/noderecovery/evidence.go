@@ -75,8 +75,9 @@ func (r *run) cachedEvidence(i int) Evidence {
 	return e
 }
 
-// gatherEvidence returns the evidence for r.nodes[i], reading its Lease, infrastructure and VolumeAttachments if the
-// Node is watched. A dry run ignores watched, and reads them whenever they can affect the verdict.
+// gatherEvidence returns the evidence for r.nodes[i]. watched is true for the Nodes whose Leases are being polled, and
+// only for them does it read the Lease, infrastructure and VolumeAttachments. A dry run ignores watched, and reads
+// these objects whenever they can affect the verdict.
 func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence {
 	e := r.cachedEvidence(i)
 	n := &r.nodes[i]
@@ -89,7 +90,8 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 	}
 	switch err := r.pollLease(ctx, n.Name); {
 	case err != nil:
-		e.Lease, e.LeaseError = LeaseUnknown, err.Error()
+		e.Lease = LeaseUnknown
+		e.LeaseError = err.Error()
 		r.addError(err)
 		if isTransient(err) {
 			r.resetObservations(err.Error())
@@ -99,7 +101,9 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 		e.Lease = r.observations.leaseState(n.Name, r.Now())
 	}
 	result := r.infrastructure.checkNode(ctx, n, r.nodes)
-	e.Infrastructure, e.InfrastructureMessage, e.InfrastructureGroup = result.state, result.message, result.group
+	e.Infrastructure = result.state
+	e.InfrastructureMessage = result.message
+	e.InfrastructureGroup = result.group
 	e.ServerNow = r.serverNow()
 	if d := Decide(e); d.Verdict == Prune || d.Reason == RateLimited {
 		e.Volumes, e.VolumesError = r.attachedVolumes(ctx, n.Name)
@@ -110,7 +114,8 @@ func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence 
 // mayLeadToAction reports whether any result of the infrastructure check would get the Node tainted or deleted.
 func mayLeadToAction(e Evidence) bool {
 	// Assume that the Node has the finalizer that InfrastructureDeletedWithNode requires.
-	e.Node.Finalizers, e.InfrastructureGroup = []string{"example.com/termination"}, "example.com"
+	e.Node.Finalizers = []string{"example.com/termination"}
+	e.InfrastructureGroup = "example.com"
 	for _, state := range []InfrastructureState{InfrastructureDeleted, InfrastructureDeletedWithNode} {
 		e.Infrastructure = state
 		if v := Decide(e).Verdict; v == Taint || v == Prune {

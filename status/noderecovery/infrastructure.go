@@ -120,7 +120,8 @@ func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 		}
 	}
 	for _, s := range i.sources {
-		if s.refresh(ctx); s.listErr != nil {
+		s.refresh(ctx)
+		if s.listErr != nil {
 			problems = append(problems, fmt.Sprintf("infrastructure %s: %v", s.Name, s.listErr))
 		}
 	}

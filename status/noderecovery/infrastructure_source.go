@@ -48,7 +48,8 @@ func (s *source) refresh(ctx context.Context) {
 	if err == nil {
 		s.listed, err = s.listObjects(ctx, client)
 	}
-	if s.listErr = s.recordError(err); client != nil && err != nil && ctx.Err() == nil {
+	s.listErr = s.recordError(err)
+	if client != nil && err != nil && ctx.Err() == nil {
 		s.listErr = s.explainListError(ctx, client, err)
 	}
 }
@@ -65,7 +66,8 @@ func (s *source) listObjects(ctx context.Context, client *kube.Client) (objects 
 		objects = append(objects, o)
 		return err
 	}
-	collection, opts := kube.Ref{Resource: s.Resource, Namespace: s.Namespace}, metav1.ListOptions{Limit: nodePageSize}
+	collection := kube.Ref{Resource: s.Resource, Namespace: s.Namespace}
+	opts := metav1.ListOptions{Limit: nodePageSize}
 	if s.Annotation == "" {
 		err = kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error { return add(s.parseObject(*raw)) })
 	} else {
@@ -97,20 +99,22 @@ func (s *source) matchNodes(nodes []NodeView) {
 	if s.listErr != nil {
 		return
 	}
-	ids, names := map[string]bool{}, map[types.NamespacedName]bool{}
+	providerIDs := map[string]bool{}
+	annotatedNames := map[types.NamespacedName]bool{}
 	for k := range nodes {
 		if name, ok, _ := s.objectFromAnnotation(&nodes[k]); ok {
-			names[name] = true
+			annotatedNames[name] = true
 		}
-		ids[nodes[k].ProviderID] = true
+		providerIDs[nodes[k].ProviderID] = true
 	}
-	delete(ids, "") // empty provider IDs never match
+	delete(providerIDs, "") // empty provider IDs never match
 	belongsToNode := func(name types.NamespacedName, o seenObject) bool {
-		return names[name] || s.Annotation == "" && ids[o.providerID]
+		return annotatedNames[name] || (s.Annotation == "" && providerIDs[o.providerID])
 	}
 	maps.DeleteFunc(s.seen, func(name types.NamespacedName, o seenObject) bool { return !belongsToNode(name, o) })
 	s.generation++
-	s.nonEmpty, s.matched = len(s.listed) > 0, false
+	s.nonEmpty = len(s.listed) > 0
+	s.matched = false
 	for _, o := range s.listed {
 		if belongsToNode(o.NamespacedName, o.seenObject) {
 			s.matched = true
@@ -196,8 +200,10 @@ func (s *source) objectFromAnnotation(n *NodeView) (name types.NamespacedName, o
 		return name, false, result
 	}
 	name.Namespace, name.Name, ok = strings.Cut(text, "/")
-	if !ok || name.Namespace != "" && len(validation.IsDNS1123Label(name.Namespace)) > 0 ||
-		len(validation.IsDNS1123Subdomain(name.Name)) > 0 {
+	// The namespace is empty for a cluster-scoped object.
+	validNamespace := name.Namespace == "" || len(validation.IsDNS1123Label(name.Namespace)) == 0
+	validName := len(validation.IsDNS1123Subdomain(name.Name)) == 0
+	if !ok || !validNamespace || !validName {
 		return name, false, cannotConfirm("%s: the Node's annotation %s is %q, not a valid namespace/name", s.Name, s.Annotation,
 			text)
 	}
@@ -213,10 +219,12 @@ func (s *source) objectForNode(n *NodeView) (key types.NamespacedName, found boo
 	if n.ProviderID == "" {
 		return key, false, result
 	}
-	last := 0
+	latestGeneration := 0
 	for name, o := range s.seen { // prefer the most recently observed object
-		if o.providerID == n.ProviderID && (!found || o.last > last) {
-			key, found, last = name, true, o.last
+		if o.providerID == n.ProviderID && (!found || o.last > latestGeneration) {
+			key = name
+			found = true
+			latestGeneration = o.last
 		}
 	}
 	switch {
@@ -239,13 +247,16 @@ func (s *source) objectForNode(n *NodeView) (key types.NamespacedName, found boo
 func (s *source) verifyCluster(ctx context.Context, client *kube.Client, missing types.NamespacedName) bool {
 	tried := 0
 	for name, other := range s.seen {
-		if name == missing || other.last < s.generation || other.first > s.seen[missing].last {
+		inLatestList := other.last >= s.generation
+		listedWithMissing := other.first <= s.seen[missing].last
+		if name == missing || !inLatestList || !listedWithMissing {
 			continue
 		}
-		if now, err := client.GetMetadata(ctx, objectRef(s.Resource, name)); err == nil && string(now.UID) == other.uid {
+		if current, err := client.GetMetadata(ctx, objectRef(s.Resource, name)); err == nil && string(current.UID) == other.uid {
 			return true
 		}
-		if tried++; tried == maxClusterProbes {
+		tried++
+		if tried == maxClusterProbes {
 			break
 		}
 	}

@@ -112,9 +112,14 @@ func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
 			n.Ready, n.ReadySince = c.Status, c.LastTransitionTime.Time
 		}
 		for _, configured := range unhealthy {
-			if configured.Type == c.Type && configured.Status == c.Status && (n.Unhealthy == Condition{} ||
-				c.LastTransitionTime.Add(configured.After).Before(n.UnhealthySince.Add(n.Unhealthy.After))) {
-				n.Unhealthy, n.UnhealthySince = configured, c.LastTransitionTime.Time
+			if configured.Type != c.Type || configured.Status != c.Status {
+				continue
+			}
+			isFirstMatch := n.Unhealthy == Condition{}
+			deadline := c.LastTransitionTime.Add(configured.After)
+			if isFirstMatch || deadline.Before(n.UnhealthySince.Add(n.Unhealthy.After)) {
+				n.Unhealthy = configured
+				n.UnhealthySince = c.LastTransitionTime.Time
 				n.UnhealthyHeartbeat = c.LastHeartbeatTime.Time
 			}
 		}

@@ -39,7 +39,9 @@ func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 			node = &observation{uid: n.UID, ready: n.Ready, readySince: n.ReadySince, since: now}
 		}
 		if !node.matchesUnhealthy(n) {
-			node.unhealthy, node.unhealthySince, node.unhealthySeen = n.Unhealthy, n.UnhealthySince, now
+			node.unhealthy = n.Unhealthy
+			node.unhealthySince = n.UnhealthySince
+			node.unhealthySeen = now
 		}
 		byNode[n.Name] = node
 	}
@@ -106,7 +108,8 @@ func (o *observations) observeLease(name, lease string, now time.Time) {
 		if node.leaseChanged {
 			o.observeAlive(name, now)
 		}
-		node.lease, node.leaseSince = lease, now
+		node.lease = lease
+		node.leaseSince = now
 	}
 }
 

@@ -58,7 +58,8 @@ func (r *run) observeCluster(ctx context.Context) bool {
 	r.startTime = r.Now()
 	maps.DeleteFunc(r.departed, func(_ string, at time.Time) bool { return r.startTime.Sub(at) >= departureDelay })
 	r.lastList = r.startTime
-	r.listDeadline = r.startTime.Add(wait.Jitter(r.Interval*9/10, 2.0/9)) // Interval ±10%
+	// Jitter adds up to 2/9 of its argument, so 90% of Interval becomes Interval ±10%.
+	r.listDeadline = r.startTime.Add(wait.Jitter(r.Interval*9/10, 2.0/9))
 
 	nodes, err := listNodes(ctx, r.client, r.Policy.UnhealthyConditions)
 	if err != nil {
@@ -70,9 +71,11 @@ func (r *run) observeCluster(ctx context.Context) bool {
 		return false
 	}
 	slices.SortFunc(nodes, func(a, b NodeView) int { return strings.Compare(a.Name, b.Name) })
-	r.nodes, r.summary = nodes, countNodes(nodes)
+	r.nodes = nodes
+	r.summary = countNodes(nodes)
 	r.infrastructure.matchNodes(nodes)
-	r.total, r.ready = len(nodes), r.summary.readyNames
+	r.total = len(nodes)
+	r.ready = r.summary.readyNames
 	r.summary.counts.ReadyMembers = r.countMembers(r.ready)
 	if r.inMinority() {
 		r.resetObservations("too few agents are reachable")
@@ -95,7 +98,7 @@ func (r *run) decideAll(ctx context.Context) {
 		decisions  = make([]Decision, len(r.nodes))
 		candidates []int // indexes of the Nodes that need more evidence
 		actions    []action
-		stable     = true // no Node is a candidate, or would be one without its running agent
+		stable     = true // no Node is eligible for recovery, or would be if its agent were not running
 	)
 	for i := range r.nodes {
 		e := r.cachedEvidence(i)
@@ -103,7 +106,8 @@ func (r *run) decideAll(ctx context.Context) {
 		decisions[i] = d
 		switch {
 		case !ok:
-			candidates, stable = append(candidates, i), false
+			candidates = append(candidates, i)
+			stable = false
 		case d.Verdict == Refuse && d.Reason == verdict.AgentRunning:
 			stable = false
 		case d.Verdict == Untaint:
@@ -136,12 +140,16 @@ func (r *run) decideAll(ctx context.Context) {
 	}
 }
 
-// watchCandidates sorts the candidates in place and watches the first maxWatched. The least recently refused Nodes come
-// first, so that blocked Nodes cannot starve the rest. Ties go to the Node whose Ready condition is oldest.
+// watchCandidates selects the Nodes whose Leases are polled. candidates holds the indexes of the Nodes that may need
+// recovery. It is sorted in place, and the first maxWatched are selected. The least recently refused Nodes come first,
+// so that blocked Nodes cannot starve the rest. Ties go to the Node whose Ready condition is oldest.
 func (r *run) watchCandidates(candidates []int) {
 	slices.SortStableFunc(candidates, func(i, j int) int {
 		a, b := &r.nodes[i], &r.nodes[j]
-		return cmp.Or(r.observations.lastRefused(a.Name).Compare(r.observations.lastRefused(b.Name)), a.ReadySince.Compare(b.ReadySince))
+		return cmp.Or(
+			r.observations.lastRefused(a.Name).Compare(r.observations.lastRefused(b.Name)),
+			a.ReadySince.Compare(b.ReadySince),
+		)
 	})
 	r.watched = nil
 	if !r.dryRun {

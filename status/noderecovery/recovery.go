@@ -26,7 +26,10 @@ const (
 	Kind = "nodeRecovery"
 	// leasePollInterval is the interval between reads of watched Leases. Polling also detects API server outages.
 	leasePollInterval = 20 * time.Second
-	// maxWatched limits the Nodes whose Leases are polled. If there are more candidates, they take turns.
+	// stallTimeout is the longest gap between two reconciles that counts as continuous observation while Leases are
+	// being polled.
+	stallTimeout = 3 * leasePollInterval
+	// maxWatched limits the Nodes whose Leases are polled. If more Nodes may need recovery, they take turns.
 	maxWatched = 20
 	// departureDelay is the time from a member's departure to the next list. It exceeds the node-monitor-grace-period
 	// of 50s (40s before Kubernetes 1.32).
@@ -138,11 +141,11 @@ func (r *Recovery) Next() time.Time {
 // but no sooner than minListInterval allows.
 func (r *Recovery) nextList() time.Time {
 	next := r.listDeadline
-	for name, at := range r.departed {
+	for name, departedAt := range r.departed {
 		if r.Members.Alive(name) {
 			delete(r.departed, name) // the agent only restarted
-		} else if at = at.Add(departureDelay); at.Before(next) {
-			next = at
+		} else if due := departedAt.Add(departureDelay); due.Before(next) {
+			next = due
 		}
 	}
 	if earliest := r.lastList.Add(minListInterval(r.total)); next.Before(earliest) {
@@ -185,7 +188,8 @@ func (r *Recovery) resetObservations(reason string) {
 func (r *Recovery) Reconcile(ctx context.Context) (status.TargetReport, bool) {
 	r.observeDepartures()
 	now := r.Now()
-	if !r.lastReconcile.IsZero() && now.Sub(r.lastReconcile) > 3*leasePollInterval && len(r.watched) > 0 {
+	stalled := !r.lastReconcile.IsZero() && now.Sub(r.lastReconcile) > stallTimeout
+	if stalled && len(r.watched) > 0 {
 		r.resetObservations("the process was stalled")
 	}
 	defer func() { r.lastReconcile = r.Now() }()
@@ -218,7 +222,12 @@ func (r *Recovery) countMembers(names []string) int {
 	return n
 }
 
-// minListInterval returns the minimum time between Node lists, which limits the average to 80 Nodes per second.
-func minListInterval(nodes int) time.Duration {
-	return max(15*time.Second, time.Duration(nodes)*time.Second/80)
+// minListInterval returns the minimum time between two lists of the given number of Nodes. It grows with the cluster,
+// to bound the load on the API server.
+func minListInterval(nodeCount int) time.Duration {
+	const (
+		smallClusterInterval = 15 * time.Second
+		maxNodesPerSecond    = 80
+	)
+	return max(smallClusterInterval, time.Duration(nodeCount)*time.Second/maxNodesPerSecond)
 }

@@ -416,10 +416,14 @@ func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	if !strings.Contains(report.Message, "the mode is Report") {
 		t.Errorf("got message %q, want one that names the mode", report.Message)
 	}
+
+	// Plan reports the same actions without an observation period or gossip.
 	f.options.Members = nil
 	plan := f.newRecovery().Plan(t.Context())
 	f.expectDecision(plan, "long-dead", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(plan, "back", "Untaint/NodeRecovered")
+
+	// With tainting disabled, Plan reports the deletion, or the time at which it is due.
 	f.options.Policy.TaintAfter = 0
 	plan = f.newRecovery().Plan(t.Context())
 	f.expectDecision(plan, "long-dead", "Prune/UnknownTimeoutExceeded")
@@ -449,8 +453,12 @@ func TestPaused(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
+	// Recovery is paused before the decision.
 	pause(`"an upgrade"`)
 	f.expectDecision(f.advance(11*time.Minute), "dead", "Refuse/Paused", "an upgrade")
+
+	// Recovery is paused between the decision and the deletion.
 	pause("null")
 	f.members.onPing = func() { pause(`"a late pause"`) } // right before the deletion
 	maxInterval := f.options.Interval * 11 / 10           // including jitter
@@ -458,9 +466,12 @@ func TestPaused(t *testing.T) {
 	if !f.nodeExists("dead") {
 		t.Fatal("the Node was deleted while paused")
 	}
+
+	// Recovery is resumed.
 	f.members.onPing = nil
 	pause("null")
-	if f.advance(maxInterval); f.nodeExists("dead") {
+	f.advance(maxInterval)
+	if f.nodeExists("dead") {
 		t.Error("the Node was not deleted after resuming")
 	}
 }
@@ -495,7 +506,8 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 // More than maxWatched blocked Nodes neither starve another Node nor cause frequent lists.
 func TestBlockedNodesAreRotated(t *testing.T) {
 	f := newFixture(t)
-	f.options.Policy.MaxUnhealthy, f.options.Policy.PruneAfter = 100, 2*time.Minute
+	f.options.Policy.MaxUnhealthy = 100
+	f.options.Policy.PruneAfter = 2 * time.Minute
 	f.restart()
 	for i := range maxWatched + 2 {
 		name := fmt.Sprint("attached-", i)
@@ -512,9 +524,9 @@ func TestBlockedNodesAreRotated(t *testing.T) {
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
 		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
 	f.advance(time.Minute)
-	lists := len(f.proxy.Matching("LIST nodes"))
+	listsBefore := len(f.proxy.Matching("LIST nodes"))
 	f.advance(time.Hour)
-	if lists = len(f.proxy.Matching("LIST nodes")) - lists; lists > 16 {
+	if lists := len(f.proxy.Matching("LIST nodes")) - listsBefore; lists > 16 {
 		t.Errorf("got %d Node lists in an idle hour, want at most 16", lists)
 	}
 }
@@ -550,6 +562,8 @@ func TestDepartures(t *testing.T) {
 		f.advance(d)
 		return len(f.proxy.Matching("LIST nodes"))
 	}
+
+	// Agents that leave and rejoin cause no list.
 	for _, name := range []string{"worker-0", "worker-1", "worker-2"} {
 		f.members.depart(name)
 		f.recovery.Next()
@@ -558,6 +572,8 @@ func TestDepartures(t *testing.T) {
 	if n := countLists(2 * time.Minute); n != 0 {
 		t.Errorf("got %d lists after agents restarted, want 0", n)
 	}
+
+	// An agent that stays away causes exactly one list, after departureDelay.
 	f.members.depart("worker-0")
 	if n := countLists(59 * time.Second); n != 0 {
 		t.Errorf("got %d lists before departureDelay, want 0", n)
@@ -576,6 +592,9 @@ func TestUnavailableState(t *testing.T) {
 	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
 	f.advance(9 * time.Minute)
 	f.proxy.Reset()
+
+	// The write that records the deletion succeeds, but its response is lost and the report cannot be read back.
+	// The write is not repeated, and the Node is not deleted.
 	lost := false
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		switch {
@@ -592,11 +611,17 @@ func TestUnavailableState(t *testing.T) {
 	if n := len(f.proxy.Matching("PATCH sweepreports.unstale.dev/status")); n != 1 || !f.nodeExists("dead") {
 		t.Errorf("got %d writes (Node exists: %t), want one write and no deletion", n, f.nodeExists("dead"))
 	}
+
+	// The API server recovers. The lost write did record a deletion, so the prune interval applies.
 	f.proxy.SetFault(nil)
-	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited") // the deletion was recorded
+	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited")
+
+	// A high-water mark that is out of range blocks the deletion.
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
 		`{"status": {"recovery": {"highWaterMark": 92233720368547758, "lastDeletionTime": null}}}`)
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnavailable", "out of range")
+
+	// Once the invalid state is cleared, the Node is deleted.
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report, `{"status": {"recovery": null}}`)
 	if len(f.deletedAfter(6*time.Minute, "dead")) == 0 {
 		t.Error("the Node was not deleted")
@@ -616,6 +641,8 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 	for _, name := range names {
 		f.expectDecision(plan, name, "Prune/UnknownTimeoutExceeded")
 	}
+
+	// If a cluster-wide guard blocks every deletion, Plan reads no Leases.
 	f.options.Policy.MaxUnhealthy = 40
 	f.proxy.Reset()
 	plan = f.newRecovery().Plan(t.Context())
@@ -625,7 +652,8 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 	}
 }
 
-// A write whose response is lost counts as applied, and a rejected write is not retried in a tight loop.
+// A write to a Node counts as applied only if it took effect, whether or not its response arrives. A rejected write is
+// not retried in a tight loop.
 func TestAmbiguousNodeWrites(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(time.Hour)
@@ -637,6 +665,8 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 		}
 		return strings.Join(verdicts, " ")
 	}
+
+	// An admission policy rejects the taint. No action is logged as applied, and the Nodes are not listed in a loop.
 	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(422, metav1.StatusReasonInvalid, "denied by policy")))
 	f.advance(3 * time.Minute)
 	f.proxy.Reset()
@@ -644,19 +674,26 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 	if n := len(f.proxy.Matching("LIST nodes")); n > 3 || appliedActions() != "" {
 		t.Errorf("got %d Node lists and actions %q, want at most 3 lists and no action", n, appliedActions())
 	}
+
+	// The taint is written, but the response is lost. It counts as applied, exactly once.
 	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{DropResponse: true}))
 	f.advance(6 * time.Minute)
 	if got := f.taintsOf("dead"); got != ownTaintString || appliedActions() != "Taint" {
 		t.Errorf("got taints %q and actions %q, want the taint applied once", got, appliedActions())
 	}
+
+	// The Node is deleted, but the response is lost. The deletion counts as applied too.
 	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}))
 	f.advance(time.Hour)
 	if f.nodeExists("dead") || appliedActions() != "Taint Prune" {
 		t.Errorf("Node exists: %t; got actions %q, want Taint and Prune", f.nodeExists("dead"), appliedActions())
 	}
+
+	// The request to taint another Node never reaches the API server. It does not count as applied.
 	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{Drop: true}))
 	f.createNode("other", "Unknown", 2*time.Hour, removableLabel+"=true")
-	if f.advance(10 * time.Minute); appliedActions() != "Taint Prune" {
+	f.advance(10 * time.Minute)
+	if appliedActions() != "Taint Prune" {
 		t.Errorf("after a dropped request: got actions %q, want no new one", appliedActions())
 	}
 }

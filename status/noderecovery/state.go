@@ -25,6 +25,7 @@ func (r *Recovery) readState(ctx context.Context) (v1alpha1.RecoveryStatus, erro
 	if s.Status.Recovery == nil {
 		return v1alpha1.RecoveryStatus{}, nil
 	}
+	// checkClusterGuards multiplies the mark by a percentage, which must not overflow an int.
 	if n := s.Status.Recovery.HighWaterMark; n < 0 || n > math.MaxInt32/100 {
 		return v1alpha1.RecoveryStatus{},
 			fmt.Errorf("status.recovery.highWaterMark of SweepReport %s is %d, out of range", r.Report, n)
@@ -75,9 +76,10 @@ func (r *Recovery) writeState(ctx context.Context, expected, next v1alpha1.Recov
 	return err
 }
 
-// syncState reads the persistent state if refresh is set or the last attempt failed, and updates the high-water mark.
-// The mark rises immediately, and is lowered only after stable has been true for stablePeriod. stable means that no
-// Node is a candidate for recovery; Nodes that are not opted in do not count, because they can be unhealthy for months.
+// syncState reads the persistent state if refresh is set or the last attempt failed, and updates the high-water mark,
+// which is the largest number of Nodes seen. The mark rises immediately, and is lowered only after stable has been true
+// for stablePeriod. stable means that no Node may need recovery. Nodes that are not opted in do not count, because they
+// can be unhealthy for months.
 func (r *run) syncState(ctx context.Context, refresh, stable bool) {
 	if r.Policy.TaintAfter == 0 && r.Policy.PruneAfter == 0 {
 		return
@@ -91,7 +93,8 @@ func (r *run) syncState(ctx context.Context, refresh, stable bool) {
 			}
 			return
 		}
-		r.state, r.stateError = state, ""
+		r.state = state
+		r.stateError = ""
 	}
 	total := int64(r.summary.counts.Total)
 	switch {
@@ -101,7 +104,8 @@ func (r *run) syncState(ctx context.Context, refresh, stable bool) {
 		r.stableSince = r.startTime
 	}
 	mayLower := !r.stableSince.IsZero() && r.startTime.Sub(r.stableSince) >= stablePeriod
-	if r.dryRun || total == r.state.HighWaterMark || total < r.state.HighWaterMark && !mayLower {
+	needsUpdate := total > r.state.HighWaterMark || (total < r.state.HighWaterMark && mayLower)
+	if r.dryRun || !needsUpdate {
 		return
 	}
 	next := r.state

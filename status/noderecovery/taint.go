@@ -84,7 +84,8 @@ func untaintWithRetry(ctx context.Context, c *kube.Client, n *NodeView) (hadTain
 		if err != nil && (!retriable || attempt == maxUntaintAttempts) {
 			return hadTaint, err
 		}
-		switch *n, err = getNode(ctx, c, n.Name, nil); {
+		*n, err = getNode(ctx, c, n.Name, nil)
+		switch {
 		case kube.IsNotFound(err):
 			return hadTaint, nil
 		case err != nil:

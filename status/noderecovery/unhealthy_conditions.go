@@ -26,8 +26,10 @@ const maxHeartbeatAge = time.Hour
 // needsReplacement reports whether the Node is opted in, running, and has a configured unhealthy condition, in which
 // case decideUnhealthy overrides d. It is false for Unknown Nodes, whose other conditions are no longer updated.
 func (e *Evidence) needsReplacement(d Decision) bool {
-	return e.Node.Unhealthy != Condition{} && e.mayPrune() && !e.Node.Terminating && d.Verdict != Untaint &&
-		(e.Node.Ready == corev1.ConditionTrue || e.Node.Ready == corev1.ConditionFalse)
+	n := &e.Node
+	isUnhealthy := n.Unhealthy != Condition{}
+	kubeletRunning := n.Ready == corev1.ConditionTrue || n.Ready == corev1.ConditionFalse
+	return isUnhealthy && kubeletRunning && e.mayPrune() && !n.Terminating && d.Verdict != Untaint
 }
 
 // decideUnhealthy returns the decision for a running Node with a configured unhealthy condition. It returns Prune only

@@ -25,9 +25,11 @@ const (
 	maxBacklogAge = 5 * time.Minute
 )
 
-// selectBatch returns as many of the expired items as the batch limits allow, and defers the rest.
+// selectBatch takes the items whose grace period has expired, and returns as many as the batch limits allow. It defers
+// the rest to a later batch.
 func (r *run) selectBatch(expired []*item) []*item {
-	maxItems, maxEntries := r.target.MaxRemovals, status.MaxRemovalsLimit
+	maxItems := r.target.MaxRemovals
+	maxEntries := status.MaxRemovalsLimit
 	if objects := r.target.Objects; objects != nil {
 		maxItems = min(maxItems, deleteSecondsPerBatch*cmp.Or(objects.DeletesPerSecond, status.DefaultDeletesPerSecond))
 	}
@@ -57,23 +59,28 @@ func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
 	confirmed, confirmations := r.confirm(ctx, items, maxFinalConfirmationAge, confirmBudget)
 	batch := status.Batch{TimeLeft: func(it *status.Item) time.Duration {
 		left := writeWindow - r.now().Sub(confirmations[it.Node].Time)
-		if o := r.source.Lookup(it.Node); left < minWriteTime || o.Err != nil || o.Epoch > r.state.candidates[it.ID].epoch {
+		o := r.source.Lookup(it.Node)
+		// The write must not start if it would probably time out, the watch is failing, or the node may have returned.
+		if left < minWriteTime || o.Err != nil || o.Epoch > r.state.candidates[it.ID].epoch {
 			return 0
 		}
 		return left
 	}}
 	for _, it := range confirmed {
-		batch.Items, batch.Reason = append(batch.Items, it.Item), it.decision.Reason
+		batch.Items = append(batch.Items, it.Item)
+		batch.Reason = it.decision.Reason
 	}
 	return batch
 }
 
-// recordOutcomes applies the result of Store.Remove to the items and their candidates.
+// recordOutcomes updates the items with the result of Store.Remove. It stops tracking the removed items, records
+// failures, and sets the earliest time of the next batch.
 func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decision, err error) {
 	r.addError(err)
 	now := r.now()
 	for _, it := range expired {
-		switch outcome, ok := outcomes[it.ID]; {
+		outcome, hasOutcome := outcomes[it.ID]
+		switch {
 		case outcome.Verdict == verdict.Remove:
 			it.removed = true
 			r.removals.Add(itemKey{r.key, it.ID}, removalCount{r.recentRemovals(it) + 1, now})
@@ -82,8 +89,9 @@ func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decisi
 			if r.state.fullList != nil {
 				r.state.fullList.named--
 			}
-		case ok:
-			it.decision, it.candidate.lastFailure = outcome, now
+		case hasOutcome:
+			it.decision = outcome
+			it.candidate.lastFailure = now
 		case it.decision.Verdict != verdict.Remove: // not in the batch
 		case err != nil && len(outcomes) == 0:
 			it.candidate.lastFailure = now
@@ -132,13 +140,16 @@ func countProgress(expired []*item) (p batchProgress) {
 // scheduleBacklog requeues the key if more items can be removed. For an objects target, it saves the remaining items so
 // that the next batch needs no list.
 func (r *run) scheduleBacklog(expired []*item) {
-	s, p := r.snapshot, countProgress(expired)
+	s := r.snapshot
+	p := countProgress(expired)
 	if p.deferred == 0 {
 		r.state.retries = 0 // for example, a second owner won the race and removed the items
 	}
-	failed, untilNextBatch := r.result.Report.State.Failed(), r.state.nextBatch.Sub(r.now())
+	failed := r.result.Report.State.Failed()
+	untilNextBatch := r.state.nextBatch.Sub(r.now())
 	// After a failure, the caller's backoff applies, unless batches are still reaching untried items.
-	hasNextBatch := p.deferred > 0 && !failed || p.untried > 0 && (r.hasOutcomes || untilNextBatch > 0)
+	reachesUntriedItems := p.untried > 0 && (r.hasOutcomes || untilNextBatch > 0)
+	hasNextBatch := (p.deferred > 0 && !failed) || reachesUntriedItems
 	hasOmittedItems := p.removed > 0 && s.omitted[verdict.Wait.Because(verdict.BatchFull, "")] > 0
 	if hasNextBatch || p.changed > 0 {
 		r.result.requeueAfter(max(untilNextBatch, retryDelay))

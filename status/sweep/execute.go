@@ -62,12 +62,14 @@ func (p *Plan) Execute(ctx context.Context, opts ExecuteOptions) ([]status.Targe
 		if target.Mode != status.Enforce || reports[i].State == status.NotInstalled {
 			continue
 		}
-		target.MaxStale, target.MaxRemovals = 100, cmp.Or(opts.BatchSize, DefaultBatchSize)
+		target.MaxStale = 100 // percent; the user has approved the items, so the limit does not apply
+		target.MaxRemovals = cmp.Or(opts.BatchSize, DefaultBatchSize)
 		r, err := NewReconciler(p.client, p.tracker, target.Target, Options{Undo: opts.Undo, AllFindings: true})
 		if err != nil {
 			return nil, err
 		}
-		r.onlyApproved, r.approved = true, maps.Clone(target.items)
+		r.onlyApproved = true
+		r.approved = maps.Clone(target.items)
 		executions = append(executions, &execution{Reconciler: r, opts: &opts, report: &reports[i]})
 	}
 
@@ -106,7 +108,8 @@ func (e *execution) startGracePeriods(ctx context.Context) {
 	retryUnavailable(ctx, func() Result {
 		e.opts.BeforePass(ctx)
 		return e.inspect(ctx, func(run *run, stale []*item) {
-			run.state, stale = e.stateFor(run.key), run.filterApproved(stale)
+			run.state = e.stateFor(run.key)
+			stale = run.filterApproved(stale)
 			run.updateCandidates(stale)
 			run.startGracePeriods(ctx, stale)
 			for _, it := range stale {
@@ -167,11 +170,13 @@ func onlyRemoved(resources []status.ResourceReport) (removed []status.ResourceRe
 
 // mergeResources combines disjoint reports for the same object.
 func mergeResources(resources []status.ResourceReport) []status.ResourceReport {
-	merged, positions := []status.ResourceReport{}, map[string]int{}
+	merged := []status.ResourceReport{}
+	positions := map[string]int{} // index in merged, by UID
 	for _, r := range resources {
 		i, ok := positions[r.UID]
 		if !ok {
-			positions[r.UID], merged = len(merged), append(merged, r)
+			positions[r.UID] = len(merged)
+			merged = append(merged, r)
 			continue
 		}
 		merged[i].Entries += r.Entries

@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -30,52 +29,67 @@ type removalCount struct {
 	last  time.Time
 }
 
-// updateCandidates starts or continues tracking each stale item, and stops tracking the rest. An item that cannot be
-// confirmed because the watch is down keeps its candidate.
+// updateCandidates updates the grace period state (the candidate) that is stored for each item between reconciles. It
+// creates the state for newly stale items, and discards it for items that are no longer stale. If an item cannot be
+// classified, for example because the watch is down, its state is preserved.
 func (r *run) updateCandidates(stale []*item) {
+	// Until the key has been evaluated successfully, a stale item may have become stale under a previous owner.
+	// applyHold uses this to continue a maxStale delay that the previous owner started.
+	isFirstEvaluation := !r.state.observed
 	candidates := make(map[string]*candidate, len(stale))
 	for _, it := range stale {
-		candidates[it.ID] = cmp.Or(r.state.candidates[it.ID], &candidate{inherited: !r.state.observed})
+		c := r.state.candidates[it.ID]
+		if c == nil {
+			c = &candidate{inherited: isFirstEvaluation}
+		}
+		candidates[it.ID] = c
 	}
 	for _, it := range r.snapshot.items {
 		if c := r.state.candidates[it.ID]; c != nil && it.decision.Reason == verdict.Unconfirmed {
 			candidates[it.ID] = c
 		}
-		if it.candidate = candidates[it.ID]; it.candidate != nil {
+		it.candidate = candidates[it.ID]
+		if it.candidate != nil {
 			it.candidate.observe(it.Hash, it.observation.Epoch)
 		}
 	}
 	r.state.candidates = candidates
-	r.state.observed = r.state.observed || !r.result.Report.State.Failed()
+	if !r.result.Report.State.Failed() {
+		r.state.observed = true
+	}
 }
 
 // applyHold delays the removal of the stale items by HoldDuration if they exceed maxStale. Once started, a hold
 // continues even if the share of stale items drops.
 func (r *run) applyHold(stale []*item) {
-	s, now := r.snapshot, r.now()
+	s := r.snapshot
+	now := r.now()
 	exceeded := len(stale) > 0 && exceedsMaxStale(&r.target, s.stale, s.live) && r.target.GracePeriod < HoldDuration
-	held := false
+	anyDelayed := false
 	for _, it := range stale {
 		c := it.candidate
 		// History does not record which resource exceeded maxStale, so a new owner assumes that this one did.
 		inheritsHold := c.inherited && r.target.MaxStale < 100 && r.opts.History.isHeld(&r.target, it.Node, now)
 		if exceeded || now.Before(c.holdEnd) || inheritsHold {
 			holdStart := now
-			if start := c.holdEnd.Add(-HoldDuration); !c.holdEnd.IsZero() && start.After(it.observation.LastSeen) {
-				holdStart = start
+			// Keep the start of an earlier hold, unless the node has been seen since then.
+			previousStart := c.holdEnd.Add(-HoldDuration)
+			if !c.holdEnd.IsZero() && previousStart.After(it.observation.LastSeen) {
+				holdStart = previousStart
 			}
 			c.holdEnd = r.opts.History.recordHold(&r.target, it.Node, holdStart, now).Add(HoldDuration)
-			held = held || now.Before(c.holdEnd)
+			anyDelayed = anyDelayed || now.Before(c.holdEnd)
 		}
 	}
-	if held || exceeded && r.target.Mode != status.Enforce {
+	if anyDelayed || (exceeded && r.target.Mode != status.Enforce) {
 		r.result.Report.AddMessage(status.TooManyStale, fmt.Sprintf(
 			"%d of %d %s are stale and exceeded maxStale: %d%%, so removals are held for %s; if the nodes are gone for good, approve their removal with the sweep command",
 			s.stale, s.stale+s.live, r.target.Kind(), r.target.MaxStale, HoldDuration))
 	}
 }
 
-// startGracePeriods starts the grace period of each new candidate whose absence a live read confirms.
+// startGracePeriods starts the grace period of each stale item that has none running. In Enforce mode, a live read must
+// first confirm that the item's node is absent.
 func (r *run) startGracePeriods(ctx context.Context, stale []*item) {
 	pending := slices.DeleteFunc(slices.Clone(stale), func(it *item) bool { return !it.candidate.start.IsZero() })
 	if r.target.Mode == status.Enforce {
@@ -88,7 +102,8 @@ func (r *run) startGracePeriods(ctx context.Context, stale []*item) {
 	}
 }
 
-// confirm performs live reads and returns the items that are confirmed to be stale. It updates the other decisions.
+// confirm checks with live reads that the nodes of the items are absent. It returns the items for which that is the
+// case, and the results by node name. For each of the other items, it updates the decision to explain why not.
 func (r *run) confirm(ctx context.Context, items []*item, maxAge, budget time.Duration) ([]*item, map[string]liveness.Confirmation) {
 	// Nodes that failed before come last, so that they cannot starve the others.
 	sortByLastFailure(items)
@@ -108,13 +123,15 @@ func (r *run) confirm(ctx context.Context, items []*item, maxAge, budget time.Du
 
 	var confirmed []*item
 	for _, it := range items {
-		switch result, ok := results[it.Node]; {
+		result, ok := results[it.Node]
+		switch {
 		case !ok:
 			it.decision = batchFull
 		case result.Err == nil:
 			confirmed = append(confirmed, it)
 		default:
-			if r.evaluate(it); !it.observation.Exists() {
+			r.evaluate(it) // the live read may have found the node
+			if !it.observation.Exists() {
 				it.decision = unconfirmed(result.Err)
 				r.addError(result.Err)
 			}

@@ -60,12 +60,15 @@ func (h *History) observe(target *status.Target, item *status.Item, o liveness.O
 	current := h.records[keyOf(update)]
 	known = o.Known || current.Known || h.records[historyKey{node: item.Node}].Known
 
+	isAlive := o.Exists() && o.Err == nil
 	lastSeen := o.LastSeen
-	if o.Exists() && o.Err == nil {
+	if isAlive {
 		lastSeen = now
 	}
-	// Owners observe the same deletion at slightly different times, which must not invalidate the hold it caused.
-	if start := current.HoldStartTime; !start.IsZero() && (o.Exists() && o.Err == nil || lastSeen.Sub(start.Time) > writeWindow) {
+	// A hold is invalidated if the node was seen after the hold started. Owners observe the same deletion at slightly
+	// different times, so a difference of up to writeWindow is ignored.
+	start := current.HoldStartTime
+	if !start.IsZero() && (isAlive || lastSeen.Sub(start.Time) > writeWindow) {
 		update.LastSeenTime = timestamp(latest(lastSeen, start.Add(time.Second)))
 	}
 	update.Known = known && !o.Exists() && (!target.Trusted || item.Truncated)
@@ -143,11 +146,17 @@ func (h *History) Merge(persisted []v1alpha1.PendingNode, now time.Time) (record
 
 	records = slices.SortedFunc(maps.Values(h.records), func(a, b v1alpha1.PendingNode) int {
 		// Holds come first, because losing one could remove entries early.
-		return cmp.Or(b.HoldStartTime.Compare(a.HoldStartTime.Time), b.LastUpdateTime.Compare(a.LastUpdateTime.Time), strings.Compare(a.Name, b.Name), strings.Compare(a.Target, b.Target))
+		return cmp.Or(
+			b.HoldStartTime.Compare(a.HoldStartTime.Time),
+			b.LastUpdateTime.Compare(a.LastUpdateTime.Time),
+			strings.Compare(a.Name, b.Name),
+			strings.Compare(a.Target, b.Target),
+		)
 	})
 	size := 0
 	for i, record := range records {
-		if size += recordOverhead + len(record.Name) + len(record.Target); size > maxHistoryBytes {
+		size += recordOverhead + len(record.Name) + len(record.Target)
+		if size > maxHistoryBytes {
 			return records[:i], learned
 		}
 	}

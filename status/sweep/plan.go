@@ -54,7 +54,7 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	var planned plannedTarget
 	attempt := func() Result {
 		planned = plannedTarget{Target: r.target, items: approvedItems{}}
-		return r.inspect(ctx, planned.add)
+		return r.inspect(ctx, planned.addStaleItems)
 	}
 	// If the last target failed despite retries, the cause is probably not transient.
 	var result Result
@@ -74,8 +74,8 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	return nil
 }
 
-// add plans the removal of one resource's stale items, unless the target is in Report mode.
-func (t *plannedTarget) add(run *run, stale []*item) {
+// addStaleItems plans the removal of one resource's stale items, unless the target is in Report mode.
+func (t *plannedTarget) addStaleItems(run *run, stale []*item) {
 	if t.Mode != status.Enforce {
 		return
 	}
@@ -91,8 +91,13 @@ func (t *plannedTarget) add(run *run, stale []*item) {
 
 // retryUnavailable repeats a pass with unavailableBackoff while the target is Unavailable, and returns the last result.
 func retryUnavailable(ctx context.Context, pass func() Result) Result {
-	for backoff := unavailableBackoff; ; {
-		if result := pass(); result.Report.State != status.Unavailable || backoff.Steps == 0 || kube.Sleep(ctx, backoff.Step()) != nil {
+	backoff := unavailableBackoff
+	for {
+		result := pass()
+		if result.Report.State != status.Unavailable || backoff.Steps == 0 {
+			return result
+		}
+		if err := kube.Sleep(ctx, backoff.Step()); err != nil {
 			return result
 		}
 	}

@@ -93,7 +93,7 @@ func TestApprovedBatchesAreNotPaced(t *testing.T) {
 		f.target.MaxRemovals = 1
 		f.start()
 		planned := plannedTarget{Target: f.target, items: approvedItems{}}
-		f.reconciler.inspect(f.Context(), planned.add)
+		f.reconciler.inspect(f.Context(), planned.addStaleItems)
 		f.reconciler.onlyApproved, f.reconciler.approved = true, planned.items
 		if removed, elapsed := f.drain(); removed != 5 || elapsed >= f.target.GracePeriod+BatchInterval {
 			f.Errorf("removed %d items in %s", removed, elapsed)

@@ -84,8 +84,8 @@ type Reconciler struct {
 
 // keyState persists between reconciles of one key. It holds nothing per live item.
 type keyState struct {
-	candidates map[string]*candidate // by item ID
-	observed   bool                  // the key has been evaluated against a synced cache
+	candidates map[string]*candidate // grace period state of each stale item, by item ID
+	observed   bool                  // the key has been evaluated without a failure at least once
 	retained   int                   // number of candidates charged to the target's budget
 	nextBatch  time.Time             // earliest time of the next write
 	retries    int                   // consecutive batches without an outcome
@@ -254,7 +254,7 @@ func (r *run) now() time.Time { return r.opts.Clock.Now() }
 
 func (r *run) addError(err error) { r.result.addError(&r.target, err) }
 
-// abort ends a run whose read failed. Candidates are kept unless the resource is deleted.
+// abort ends a run whose read failed. Running grace periods are preserved, unless the resource was deleted.
 func (r *run) abort(err error) Result {
 	if kube.IsNotFound(err) {
 		r.retained.Add(-int64(r.state.retained))

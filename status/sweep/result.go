@@ -118,7 +118,8 @@ func newResourceReport(obj *corev1.ObjectReference, entries int, items ...*item)
 		if it.removed {
 			report.Removed += it.Size
 		}
-		for _, finding.Path = range slices.Sorted(slices.Values(it.Paths)) {
+		for _, path := range slices.Sorted(slices.Values(it.Paths)) {
+			finding.Path = path
 			report.Findings = append(report.Findings, finding)
 		}
 	}

@@ -39,21 +39,22 @@ The health is Healthy, Pending, Degraded, NoAgents, Stale (no heartbeat for 3 mi
 }
 
 func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
-	report, err := o.readReport(cmd, cmp.Or(args...))
+	summary, err := o.buildStatus(cmd, cmp.Or(args...))
 	if err != nil {
 		return err
 	}
-	if err := printer.Print(cmd.OutOrStdout(), o.output, report); err != nil {
+	if err := printer.Print(cmd.OutOrStdout(), o.output, summary); err != nil {
 		return err
 	}
-	if o.exitCode && report.Health != printer.Healthy {
+	if o.exitCode && summary.Health != printer.Healthy {
 		return &exitError{code: exitAttention}
 	}
 	return nil
 }
 
-// readReport evaluates the SweepReport with the given name, or the cluster's only one if name is empty.
-func (o *statusOptions) readReport(cmd *cobra.Command, name string) (*printer.Status, error) {
+// buildStatus reads the SweepReport with the given name, or the cluster's only one if name is empty, and summarizes it
+// for printing.
+func (o *statusOptions) buildStatus(cmd *cobra.Command, name string) (*printer.Status, error) {
 	client, err := o.newClient(cmd)
 	if err != nil {
 		return nil, err
@@ -73,7 +74,8 @@ func (o *statusOptions) readReport(cmd *cobra.Command, name string) (*printer.St
 		return nil, usageErrorf("context %s has several SweepReports; specify one of: %s", header.Context, strings.Join(names, ", "))
 	}
 	result := printer.NewStatus(header, reports[0], time.Now())
-	if slices.ContainsFunc(result.Report.Targets, func(t v1alpha1.TargetStatus) bool { return t.State == status.TooManyStale }) {
+	exceedsMaxStale := func(t v1alpha1.TargetStatus) bool { return t.State == status.TooManyStale }
+	if slices.ContainsFunc(result.Report.Targets, exceedsMaxStale) {
 		result.Hints = []printer.Hint{{Description: "To review and remove the held entries of presets", Command: o.suggestCommand(cmd, "sweep")}}
 	}
 	return result, nil
