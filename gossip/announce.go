@@ -7,6 +7,9 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
+// publishRetryInterval is the delay between attempts to publish changed metadata.
+const publishRetryInterval = 50 * time.Millisecond
+
 // runAnnouncer broadcasts metadata changes. After a name conflict it also re-announces this member periodically,
 // because peers accept a new address only once the old one has been dead for DeadNodeReclaimTime.
 func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist, reclaimTime time.Duration) {
@@ -19,22 +22,23 @@ func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist,
 		case <-c.dirty:
 			c.publishMetadata(ctx, list)
 		case <-ticker.C:
-			if time.Since(time.Unix(0, c.lastConflict.Load())) < reannouncePeriods*reclaimTime {
+			sinceConflict := time.Since(time.Unix(0, c.lastConflict.Load()))
+			if sinceConflict < reannouncePeriods*reclaimTime {
 				c.broadcastAlive(list)
 			}
 		}
 	}
 }
 
-// publishMetadata retries until memberlist has the current metadata. memberlist drops an update that races with a
-// refutation.
+// publishMetadata retries until memberlist has the current metadata. One attempt is not enough, because memberlist drops
+// an update that races with a refutation, the message by which a member denies that it has failed.
 func (c *Cluster) publishMetadata(ctx context.Context, list *memberlist.Memberlist) {
 	for {
 		if local, ok := c.cache.getMember(c.config.Name); ok && local.Metadata == c.metadata() {
 			return
 		}
 		c.broadcastAlive(list)
-		if sleep(ctx, 50*time.Millisecond) != nil {
+		if sleep(ctx, publishRetryInterval) != nil {
 			return
 		}
 	}

@@ -106,7 +106,8 @@ func New(cfg Config) (*Cluster, error) {
 		if err != nil {
 			return nil, err
 		}
-		c.initialKeys, c.meta.KeySet = keys, keys.Hash()
+		c.initialKeys = keys
+		c.meta.KeySet = keys.Hash()
 	}
 	c.cipher = transport.NewCipher(cfg.Label, c.initialKeys.list)
 	return c, nil
@@ -145,7 +146,8 @@ func (c *Cluster) Run(ctx context.Context) error {
 	<-c.quit // wait for a concurrent Leave
 	cancel()
 	c.mu.Lock()
-	c.state, c.list = stateStopped, nil
+	c.state = stateStopped
+	c.list = nil
 	c.mu.Unlock()
 	err = list.Shutdown() // closes all streams, which unblocks the workers
 	c.workers.Wait()
@@ -181,7 +183,9 @@ func (c *Cluster) start() (*memberlist.Memberlist, time.Duration, error) {
 		close(c.done)
 		return nil, 0, err
 	}
-	c.list, c.address, c.state = list, address, stateRunning
+	c.list = list
+	c.address = address
+	c.state = stateRunning
 	c.log.Info("gossip is running", zap.Stringer("address", c.address), zap.Bool("keyFile", c.config.KeyFile != ""))
 	return list, cfg.DeadNodeReclaimTime, nil
 }
@@ -327,7 +331,11 @@ func (c *Cluster) SetEligible(eligible bool) {
 
 // SetConfig advertises Metadata.ConfigHash, ConfigGeneration and ConfigRejected.
 func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected bool) {
-	c.updateMetadata(func(m *Metadata) { m.ConfigHash, m.ConfigGeneration, m.ConfigRejected = hash, generation, rejected })
+	c.updateMetadata(func(m *Metadata) {
+		m.ConfigHash = hash
+		m.ConfigGeneration = generation
+		m.ConfigRejected = rejected
+	})
 }
 
 // updateMetadata applies mutate to the local metadata, and schedules a broadcast if that changed it.

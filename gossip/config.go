@@ -116,7 +116,10 @@ func (c *Cluster) memberlistConfig() *memberlist.Config {
 	m.BindAddr, m.BindPort = c.config.BindAddress, c.config.Port
 	m.AdvertiseAddr, m.AdvertisePort = c.config.AdvertiseAddress, c.config.Port
 	m.Logger = newLogger(c.log, c.problems, c.enqueueTask)
-	m.Delegate, m.Events, m.Conflict, m.Alive = (*delegate)(c), (*eventDelegate)(c), (*conflictDelegate)(c), (*aliveDelegate)(c)
+	m.Delegate = (*delegate)(c)
+	m.Events = (*eventDelegate)(c)
+	m.Conflict = (*conflictDelegate)(c)
+	m.Alive = (*aliveDelegate)(c)
 	m.UDPBufferSize -= transport.Overhead
 	// Compression is CPU-intensive: 300 members on 2 cores converged in 13 s without it, and not in 8 minutes with it.
 	m.EnableCompression = false

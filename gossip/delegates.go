@@ -112,8 +112,10 @@ type aliveDelegate Cluster
 // NotifyAlive rejects members with an invalid name or protocol version, and new members beyond maxKnownMembers.
 func (d *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
 	// A single incompatible member would make every push/pull fail memberlist's protocol check.
-	if v := uint8(memberlist.ProtocolVersion2Compatible); member.PMin > v || member.PMax < v || member.PCur != v ||
-		member.DMin != 0 || member.DCur != 0 {
+	const version = memberlist.ProtocolVersion2Compatible
+	speaksProtocol := member.PMin <= version && version <= member.PMax && member.PCur == version
+	speaksDelegateProtocol := member.DMin == 0 && member.DCur == 0 // this package does not version its delegate
+	if !speaksProtocol || !speaksDelegateProtocol {
 		return errors.New("incompatible protocol version")
 	}
 	if !isValidName(member.Name) {

@@ -36,9 +36,11 @@ func (c *Cluster) runJoinLoop(ctx context.Context) {
 		c.cache.expireDepartures(time.Now())
 		delay := c.config.RejoinInterval
 		if alone { // back off only until the first member is seen
-			delay, backoff = backoff, min(2*backoff, c.config.RejoinInterval)
+			delay = backoff
+			backoff = min(2*backoff, c.config.RejoinInterval)
 		}
-		if sleep(ctx, delay*9/10+rand.N(delay/5+1)) != nil { // ±10% jitter
+		jitteredDelay := delay*9/10 + rand.N(delay/5+1) // delay ±10%
+		if sleep(ctx, jitteredDelay) != nil {
 			return
 		}
 	}
@@ -53,8 +55,8 @@ func (c *Cluster) rejoinProbability(members int) float64 {
 }
 
 // rejoin joins peers that are not members, and repeats the join after refuteDelay. After a partition, each side lists
-// the other as dead. The first join triggers refutations, which spread only within each side. The second join carries
-// them across.
+// the other as dead. The first join makes members announce that they are alive, but those announcements spread only
+// within each side. The second join carries them across.
 func (c *Cluster) rejoin(ctx context.Context) {
 	joined := c.joinPeers(ctx)
 	if len(joined) == 0 || sleep(ctx, refuteDelay) != nil {
@@ -110,7 +112,7 @@ func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string
 	known map[netip.AddrPort]bool) ([]netip.AddrPort, error) {
 	var found []netip.AddrPort
 	var lastErr error
-	add := func(address netip.AddrPort) {
+	addIfNew := func(address netip.AddrPort) {
 		address = netip.AddrPortFrom(address.Addr().Unmap(), address.Port())
 		if !known[address] && !slices.Contains(found, address) {
 			found = append(found, address)
@@ -118,7 +120,7 @@ func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string
 	}
 	for _, peer := range peers {
 		if address, err := netip.ParseAddrPort(peer); err == nil {
-			add(address)
+			addIfNew(address)
 			continue
 		}
 		host, portText, err := net.SplitHostPort(peer)
@@ -134,7 +136,7 @@ func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string
 			continue
 		}
 		for _, ip := range ips {
-			add(netip.AddrPortFrom(ip, uint16(port)))
+			addIfNew(netip.AddrPortFrom(ip, uint16(port)))
 		}
 	}
 	return found, lastErr

@@ -12,7 +12,10 @@ import (
 // wins, and ties go to the smaller name. All versions must compute the same value; see TestGoldenOwners.
 func Score(member, key string) uint64 {
 	var buffer [512]byte
-	text := append(append(append(append(buffer[:0], "v1\x00"...), member...), 0), key...)
+	text := append(buffer[:0], "v1\x00"...)
+	text = append(text, member...)
+	text = append(text, 0)
+	text = append(text, key...)
 	return xxhash.Sum64(text)
 }
 

@@ -30,6 +30,8 @@ const (
 	messageVersion = 1
 	// maxMessageSize limits an encoded message, in bytes. It fits two node names and a short payload.
 	maxMessageSize = 4 << 10
+	// maxErrorSize truncates a handler's error, in bytes, to leave room for the rest of the response.
+	maxErrorSize = maxMessageSize / 4
 	// maxInflightRequests limits inbound requests whose response has not been sent. Each response needs a connection.
 	// Excess requests are dropped, and their senders time out.
 	maxInflightRequests = 8192
@@ -153,7 +155,8 @@ func (c *Cluster) handleMessage(data []byte) {
 	if size <= maxMessageSize {
 		err = json.Unmarshal(data, &m)
 	}
-	if version := m.Version; err != nil || version != messageVersion || m.From == "" {
+	version := m.Version
+	if err != nil || version != messageVersion || m.From == "" {
 		c.stats.invalid.Add(1)
 		c.enqueueTask(func() {
 			if c.problems.allowLog("invalid message", logInterval) {
@@ -176,7 +179,8 @@ func (c *Cluster) handleMessage(data []byte) {
 	c.handleRequest(m, func(err error) {
 		response := message{Version: messageVersion, ID: m.ID, From: c.config.Name, To: m.From}
 		if err != nil {
-			response.Error = err.Error()[:min(len(err.Error()), maxMessageSize/4)]
+			text := err.Error()
+			response.Error = text[:min(len(text), maxErrorSize)]
 		}
 		address, ok := c.cache.lastAddress(m.From) // an unknown sender gets no response
 		if !ok || !c.sendMessage(response, address, func(error) { <-c.inflight }) {
@@ -207,9 +211,12 @@ func (c *Cluster) handleRequest(m message, respond func(error)) {
 func (c *Cluster) handleResponse(m message) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	// Only the recipient can report success. An error may also come from a member that now has the recipient's IP.
 	request, ok := c.pending[m.ID]
-	if !ok || m.To != c.config.Name || request.to != m.From && m.Error == "" {
+	if !ok || m.To != c.config.Name {
+		return
+	}
+	// Only the recipient can report success. An error may also come from a member that now has the recipient's IP.
+	if m.Error == "" && m.From != request.to {
 		return
 	}
 	var err error
@@ -222,8 +229,12 @@ func (c *Cluster) handleResponse(m message) {
 	}
 }
 
-// pingTimeout limits the TCP fallback of Ping.
-const pingTimeout = 2 * time.Second
+const (
+	// udpPingAttempts is the number of UDP probes that Ping sends before it falls back to TCP.
+	udpPingAttempts = 2
+	// pingTimeout limits the TCP fallback of Ping.
+	pingTimeout = 2 * time.Second
+)
 
 // Ping reports whether the named agent responds. It tries UDP twice and then TCP, which takes up to 3 seconds. An agent
 // that departed in the last 24 hours is probed at its last known address.
@@ -239,7 +250,7 @@ func (c *Cluster) Ping(ctx context.Context, name string) bool {
 	if !ok {
 		return false
 	}
-	for range 2 {
+	for range udpPingAttempts {
 		if ctx.Err() != nil {
 			return false
 		}

@@ -26,12 +26,15 @@ type socketTransport struct {
 // streamTimeout limits an outbound stream once it is connected. Push/pull overrides it with its own deadline.
 const streamTimeout = 5 * time.Second
 
+// maxListenAttempts limits the attempts to find a port that is free for both TCP and UDP.
+const maxListenAttempts = 10
+
 // NewSocketTransport returns a UDP and TCP transport that listens on cfg.BindAddr and cfg.BindPort. Port 0 selects a
 // free port. The bound port is written back to cfg.
 func NewSocketTransport(cfg *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 	var inner *memberlist.NetTransport
 	var err error
-	for range 10 {
+	for range maxListenAttempts {
 		inner, err = memberlist.NewNetTransport(&memberlist.NetTransportConfig{
 			BindAddrs: []string{cfg.BindAddr}, BindPort: cfg.BindPort, Logger: cfg.Logger,
 		})

@@ -40,7 +40,8 @@ func (c *Cluster) Stats() Stats {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s.KeySet, s.KeyError = c.meta.KeySet, c.keyError
+	s.KeySet = c.meta.KeySet
+	s.KeyError = c.keyError
 	if c.list != nil {
 		s.Health = c.list.GetHealthScore() // does not take memberlist's node lock
 	}

@@ -23,8 +23,11 @@ type Cipher struct {
 const (
 	labelSize  = 8
 	headerSize = 1 + labelSize
+	// nonceSize and tagSize are the standard sizes for GCM.
+	nonceSize = 12
+	tagSize   = 16
 	// Overhead is the number of bytes that Seal adds: header, nonce and tag.
-	Overhead = headerSize + 12 + 16
+	Overhead = headerSize + nonceSize + tagSize
 )
 
 // Message kinds. They prevent a packet from being replayed as a stream message.
@@ -72,13 +75,16 @@ func (c *Cipher) SetKeys(keys [][]byte) {
 
 // newHeader returns a message header in a buffer of the given capacity.
 func (c *Cipher) newHeader(kind byte, capacity int) []byte {
-	return append(append(make([]byte, 0, capacity), kind), c.label[:]...)
+	header := make([]byte, 0, capacity)
+	header = append(header, kind)
+	return append(header, c.label[:]...)
 }
 
 // Seal encrypts data with the first key and a random nonce.
 func (c *Cipher) Seal(kind byte, data []byte) []byte {
 	header := c.newHeader(kind, len(data)+Overhead)
-	return (*c.keys.Load())[0].Seal(header, nil, data, header)
+	primaryKey := (*c.keys.Load())[0]
+	return primaryKey.Seal(header, nil, data, header)
 }
 
 // Open authenticates and decrypts a message. For a stream, ErrWrongKey can also mean that the peer rejected the local

@@ -45,16 +45,19 @@ func checkPacket(data []byte) error {
 	r := reader{rest: data}
 	kind := r.readUint(1)
 	if kind == crcMsg {
-		r.readBytes(4)
+		r.readBytes(4) // skip the checksum
 		kind = r.readUint(1)
 	}
 	if kind != compoundMsg {
 		r.readPacketMessage(kind)
 		return r.finish()
 	}
-	lengths := reader{rest: r.readBytes(2 * r.readUint(1))}
+	// A compound message has a count, a 2-byte length for each inner message, and then the inner messages.
+	count := r.readUint(1)
+	lengths := reader{rest: r.readBytes(2 * count)}
 	for len(lengths.rest) > 0 && r.err == nil {
-		inner := reader{rest: r.readBytes(lengths.readUint(2)), err: r.err}
+		body := r.readBytes(lengths.readUint(2))
+		inner := reader{rest: body, err: r.err}
 		inner.readPacketMessage(inner.readUint(1))
 		r.err = inner.finish()
 	}
@@ -92,7 +95,11 @@ type reader struct {
 	err  error
 }
 
-func (r *reader) fail() { r.rest, r.err = nil, errMalformed }
+// fail marks the message as malformed and discards the rest of it.
+func (r *reader) fail() {
+	r.rest = nil
+	r.err = errMalformed
+}
 
 // finish returns an error if a read failed or data remains.
 func (r *reader) finish() error {
@@ -136,12 +143,15 @@ type streamHeader struct{ nodes, userState, userMsg uint64 }
 // readMap reads a MessagePack fixmap (github.com/msgpack/msgpack/blob/master/spec.md) and rejects duplicate keys. It is
 // on the hot path and must not allocate.
 func (r *reader) readMap() (header streamHeader) {
-	size := r.readUint(1)
-	if size&0xf0 != 0x80 {
+	// The first byte of a fixmap is 0x80 plus the number of fields, which is at most 15.
+	const fixmapPrefix, maxFields = 0x80, 0x0f
+	firstByte := r.readUint(1)
+	if firstByte&^maxFields != fixmapPrefix {
 		r.fail()
 	}
-	var names [15][]byte
-	for i := uint64(0); i < size&0x0f && r.err == nil; i++ {
+	fieldCount := firstByte & maxFields
+	var names [maxFields][]byte
+	for i := uint64(0); i < fieldCount && r.err == nil; i++ {
 		name, _ := r.readScalar()
 		data, number := r.readScalar()
 		duplicate := slices.ContainsFunc(names[:i], func(seen []byte) bool { return bytes.Equal(seen, name) })
@@ -164,7 +174,7 @@ func (r *reader) readMap() (header streamHeader) {
 // readScalar reads a MessagePack scalar. It rejects arrays, maps, floats and extensions.
 func (r *reader) readScalar() (data []byte, number uint64) {
 	switch kind := r.readUint(1); {
-	case kind <= 0x7f:
+	case kind <= 0x7f: // positive fixint
 		return nil, kind
 	case kind >= 0xa0 && kind <= 0xbf: // fixstr
 		return r.readBytes(kind & 0x1f), 0
@@ -172,7 +182,7 @@ func (r *reader) readScalar() (data []byte, number uint64) {
 		return nil, 0
 	case kind >= 0xc4 && kind <= 0xc6: // bin 8, 16, 32
 		return r.readBytes(r.readUint(1 << (kind - 0xc4))), 0
-	case kind >= 0xcc && kind <= 0xcf:
+	case kind >= 0xcc && kind <= 0xcf: // uint 8, 16, 32, 64
 		return nil, r.readUint(1 << (kind - 0xcc))
 	case kind >= 0xd0 && kind <= 0xd3: // int 8, 16, 32, 64
 		return nil, r.readUint(1 << (kind - 0xd0))

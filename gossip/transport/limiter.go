@@ -107,7 +107,8 @@ func (l *streamLimiter) selectVictimLocked(except *inboundStream) (victim *inbou
 		}
 	}
 	for _, s := range l.streams {
-		if !s.authenticated && s != except && s.reserved > 0 && (victim == nil || usage[s.host] > usage[victim.host]) {
+		evictable := !s.authenticated && s != except && s.reserved > 0
+		if evictable && (victim == nil || usage[s.host] > usage[victim.host]) {
 			victim = s
 		}
 	}

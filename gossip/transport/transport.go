@@ -37,6 +37,11 @@ const (
 	// stream.
 	maxInboundBytes = 16 << 20
 	streamCost      = 16 << 10
+	// hostShare is the size in bytes of the unauthenticated streams that one host can have before they are evicted
+	// without delay.
+	hostShare = 4 * streamCost
+	// frameHeaderSize is the size in bytes of the length that precedes each stream message.
+	frameHeaderSize = 4
 	// smallMessageSize is the size in bytes up to which streamCost covers the message, so that an admitted request
 	// never waits for capacity again.
 	smallMessageSize = 1 << 10
@@ -50,10 +55,15 @@ const (
 // concurrently, and must not block.
 func New(inner memberlist.NodeAwareTransport, cipher *Cipher, onReject func(net.Addr, error)) *Transport {
 	t := &Transport{
-		NodeAwareTransport: inner, cipher: cipher, onReject: onReject,
-		packets: make(chan *memberlist.Packet), streams: make(chan net.Conn),
-		limiter: newStreamLimiter(maxInboundBytes, 4*streamCost), pushPulls: make(chan struct{}, maxPushPulls), stopping: make(chan struct{}),
-		innerStopped: make(chan struct{}),
+		NodeAwareTransport: inner,
+		cipher:             cipher,
+		onReject:           onReject,
+		packets:            make(chan *memberlist.Packet),
+		streams:            make(chan net.Conn),
+		limiter:            newStreamLimiter(maxInboundBytes, hostShare),
+		pushPulls:          make(chan struct{}, maxPushPulls),
+		stopping:           make(chan struct{}),
+		innerStopped:       make(chan struct{}),
 	}
 	t.workers.Go(t.receivePackets)
 	t.workers.Go(t.acceptStreams)
@@ -169,12 +179,14 @@ func (t *Transport) readRequest(stream *inboundStream) ([]byte, error) {
 
 // encodeFrame prefixes a message with its 4-byte big-endian length.
 func encodeFrame(message []byte) []byte {
-	return append(binary.BigEndian.AppendUint32(make([]byte, 0, 4+len(message)), uint32(len(message))), message...)
+	frame := make([]byte, 0, frameHeaderSize+len(message))
+	frame = binary.BigEndian.AppendUint32(frame, uint32(len(message)))
+	return append(frame, message...)
 }
 
 // readMessage reads and decrypts one frame. It calls reserve before it buffers a large message.
 func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) ([]byte, error) {
-	var length [4]byte
+	var length [frameHeaderSize]byte
 	if _, err := io.ReadFull(stream, length[:]); err != nil {
 		return nil, err
 	}
@@ -238,7 +250,7 @@ func (c *encryptedConn) Close() error {
 
 func (c *encryptedConn) Write(data []byte) (int, error) {
 	message := encodeFrame(c.transport.cipher.Seal(KindStream, data))
-	if len(message)-4 > MaxStreamMessageSize {
+	if len(message)-frameHeaderSize > MaxStreamMessageSize {
 		return 0, fmt.Errorf("message of %d bytes exceeds the limit of %d", len(data), MaxStreamMessageSize-Overhead)
 	}
 	if _, err := c.Conn.Write(message); err != nil {
