@@ -80,7 +80,8 @@ func (t *Target) NewReport() TargetReport {
 func (t *TargetReport) AddMessage(state State, message string) {
 	position := len(t.messages)
 	if state.WorseThan(t.State) {
-		t.State, position = state, 0 // the cause of the state is never elided
+		t.State = state
+		position = 0 // the message that explains the state comes first, so that it is never elided
 	}
 	if message == "" || slices.Contains(t.messages, message) {
 		return
@@ -176,7 +177,9 @@ func (t *TargetReport) WithoutRemoved() TargetReport {
 				findings = append(findings, f)
 			}
 		}
-		r.Entries, r.Removed, r.Findings = r.Entries-r.Removed, 0, findings
+		r.Entries -= r.Removed
+		r.Removed = 0
+		r.Findings = findings
 		report.Resources = append(report.Resources, r)
 	}
 	return report

@@ -100,10 +100,14 @@ func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
 	}
 	now := time.Now().UTC()
 	for i := range records {
-		records[i].TypeMeta, records[i].ClusterUID, records[i].Time = UndoRecordType, u.ClusterUID, now
-		record, message := records[i], "removing"
+		records[i].TypeMeta = UndoRecordType
+		records[i].ClusterUID = u.ClusterUID
+		records[i].Time = now
+		record := records[i]
+		message := "removing"
 		if len(record.Entries) == 0 {
-			record.Manifest, message = nil, "deleting"
+			record.Manifest = nil
+			message = "deleting"
 		}
 		u.Logger.Info(message, zap.String("namespace", record.Object.Namespace), zap.String("name", record.Object.Name),
 			zap.String("key", record.Node), zap.String("reason", string(reason)), zap.Reflect("undo", record))

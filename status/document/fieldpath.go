@@ -65,7 +65,9 @@ func ParseFieldPath(text string) (FieldPath, error) {
 
 // needsBrackets reports whether r is valid only in a bracketed segment.
 func needsBrackets(r rune) bool {
-	return !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_' || r == '$')
+	isLetter := (r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z')
+	isDigit := r >= '0' && r <= '9'
+	return !isLetter && !isDigit && r != '-' && r != '_' && r != '$'
 }
 
 // String returns the form that ParseFieldPath accepts.

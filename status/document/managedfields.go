@@ -105,14 +105,16 @@ func (r *Resource) FieldManagers(paths []EntryPath, entries []Entry) []*FieldMan
 		return managers
 	}
 	for _, managed := range obj.ManagedFields {
-		set, manager := ParseFieldSet(&managed), &FieldManager{Name: managed.Manager, Operation: managed.Operation}
+		set := ParseFieldSet(&managed)
+		manager := &FieldManager{Name: managed.Manager, Operation: managed.Operation}
 		for pathIndex, path := range paths {
 			subtree := set.At(path.Path)
 			if len(subtree) == 0 {
 				continue
 			}
 			for i, element := range subtree.Elements(entries) {
-				if element != "" && entries[i].PathIndex == pathIndex && (managers[i] == nil || manager.Operation == metav1.ManagedFieldsOperationApply) {
+				managesEntry := element != "" && entries[i].PathIndex == pathIndex
+				if managesEntry && (managers[i] == nil || manager.Operation == metav1.ManagedFieldsOperationApply) {
 					managers[i] = manager
 				}
 			}

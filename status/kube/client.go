@@ -170,7 +170,8 @@ func (c *Client) readResponse(ctx context.Context, req *rest.Request) ([]byte, e
 	result := req.Do(ctx)
 	if err := result.Error(); err != nil { // unlike Raw, Error decodes the server's Status
 		var code int // client-go leaves it zero for a response that is not JSON
-		if result.StatusCode(&code); apierrors.IsNotFound(err) && code != 0 && code != http.StatusNotFound {
+		result.StatusCode(&code)
+		if apierrors.IsNotFound(err) && code != 0 && code != http.StatusNotFound {
 			return nil, errUnexpectedResponse
 		}
 		return nil, err

@@ -78,7 +78,8 @@ func (r APIResource) String() string { return r.GroupResource().String() }
 // by its kind, optionally followed by ".GROUP" or ".VERSION.GROUP".
 func (r APIResource) HasName(name string) bool {
 	name, qualifier, qualified := strings.Cut(strings.ToLower(name), ".")
-	if name == "" || qualified && qualifier != r.Group && qualifier != r.Version+"."+r.Group {
+	groupMatches := !qualified || qualifier == r.Group || qualifier == r.Version+"."+r.Group
+	if name == "" || !groupMatches {
 		return false
 	}
 	return name == r.Resource || name == r.SingularName || name == strings.ToLower(r.Kind) || slices.Contains(r.ShortNames, name)

@@ -48,8 +48,13 @@ func serverStatus(err error) metav1.Status {
 
 // IsAmbiguous reports whether a write that failed with err may have been applied anyway.
 func IsAmbiguous(err error) bool {
+	if err == nil {
+		return false
+	}
+	// Only a 4xx response shows that the API server rejected the write.
 	var status apierrors.APIStatus
-	return err != nil && (!errors.As(err, &status) || status.Status().Code/100 != 4)
+	isRejected := errors.As(err, &status) && status.Status().Code/100 == 4
+	return !isRejected
 }
 
 // IsDenied reports whether authorization, admission or validation rejected a request. Webhooks can use any 4xx code, so
@@ -89,7 +94,8 @@ func Explain(err error, rules ...Rule) error {
 	if _, ok := errors.AsType[*explainedError](err); ok || err == nil {
 		return err
 	}
-	message, status := err.Error(), serverStatus(err)
+	message := err.Error()
+	status := serverStatus(err)
 	switch match := forbiddenPattern.FindStringSubmatch(status.Message); {
 	case match != nil:
 		user, verb, resource, group, namespace := match[1], match[2], match[3], match[4], match[5]

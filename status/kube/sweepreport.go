@@ -28,7 +28,8 @@ var reportBackoff = wait.Backoff{Duration: 20 * time.Millisecond, Factor: 1.2, J
 func (c *Client) GetReport(ctx context.Context, name string) (*v1alpha1.SweepReport, error) {
 	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
 	defer cancel()
-	report, ref := &v1alpha1.SweepReport{}, Ref{Resource: v1alpha1.SweepReports, Name: name}
+	report := &v1alpha1.SweepReport{}
+	ref := Ref{Resource: v1alpha1.SweepReports, Name: name}
 	switch err := c.Get(ctx, ref, report); {
 	case apierrors.IsNotFound(err):
 		return nil, &explainedError{fmt.Sprintf("there is no SweepReport %s; apply the output of `unstale crd`", name), err}

@@ -119,5 +119,7 @@ func isNode(ref metav1.OwnerReference) bool { return ref.APIVersion == "v1" && r
 // outlivesNodes reports whether an owner is shared by the objects of all nodes, and so does not protect any of them.
 // For example, Node Feature Discovery makes a Namespace the owner of its topology objects.
 func outlivesNodes(ref metav1.OwnerReference) bool {
-	return ref.Kind == "DaemonSet" && strings.HasPrefix(ref.APIVersion, "apps/") || ref.Kind == "Namespace" && ref.APIVersion == "v1"
+	isDaemonSet := ref.Kind == "DaemonSet" && strings.HasPrefix(ref.APIVersion, "apps/")
+	isNamespace := ref.Kind == "Namespace" && ref.APIVersion == "v1"
+	return isDaemonSet || isNamespace
 }

@@ -111,7 +111,8 @@ func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *
 
 // selectNodes returns selectors for the objects of the given nodes, or false if a full list is required or cheaper.
 func (s *Store) selectNodes(nodes sets.Set[string]) (selectors []metav1.ListOptions, ok bool) {
-	names, base := sets.List(nodes), s.target.LabelSelector
+	names := sets.List(nodes)
+	base := s.target.LabelSelector
 	switch {
 	case nodes == nil || s.target.Objects.NodeName.Pattern != nil:
 		return nil, false
@@ -173,7 +174,8 @@ func (s *Store) setKind(ctx context.Context, items []*status.Item) {
 		}
 	}
 	for _, item := range items {
-		item.Object.APIVersion, item.Object.Kind = s.target.Resource.GroupVersion().String(), s.kind
+		item.Object.APIVersion = s.target.Resource.GroupVersion().String()
+		item.Object.Kind = s.kind
 	}
 }
 

@@ -134,7 +134,8 @@ func Read(in io.Reader) (records []status.UndoRecord, malformed []error, err err
 // parseLine returns the record that a line consists of or has in its undo field, or nil if it has none.
 func parseLine(line []byte) (*status.UndoRecord, error) {
 	start := bytes.IndexByte(line, '{')
-	if start < 0 || !bytes.Contains(line, []byte(`"`+status.UndoRecordType.Kind+`"`)) && !bytes.Contains(line, []byte(`"undo":`)) {
+	mayContainRecord := bytes.Contains(line, []byte(`"`+status.UndoRecordType.Kind+`"`)) || bytes.Contains(line, []byte(`"undo":`))
+	if start < 0 || !mayContainRecord {
 		return nil, nil
 	}
 	data := line[start:]

@@ -47,9 +47,12 @@ func findTransfers(managedFields []metav1.ManagedFieldsEntry, path document.Fiel
 			}
 			entry := document.Entry{Raw: e.Value}
 			if e.Key != nil {
-				entry.Key, entry.Index = *e.Key, -1
+				entry.Key = *e.Key
+				entry.Index = -1 // a map entry has no index
 			}
-			entries, owners, managers = append(entries, entry), append(owners, c), append(managers, e.FieldManager.Name)
+			entries = append(entries, entry)
+			owners = append(owners, c)
+			managers = append(managers, e.FieldManager.Name)
 		}
 	}
 	transfers := map[*Change][]ownershipTransfer{}
@@ -70,7 +73,8 @@ func indexOfManager(managedFields []metav1.ManagedFieldsEntry, name string, oper
 
 // transferOperations returns the operations that perform the transfers. There must be at least one.
 func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfers map[*Change][]ownershipTransfer) []document.Operation {
-	managedFields, subresource := slices.Clone(metadata.ManagedFields), changes[0].sources[0].target.Subresource()
+	managedFields := slices.Clone(metadata.ManagedFields)
+	subresource := changes[0].sources[0].target.Subresource()
 	own := indexOfManager(managedFields, fieldManager, metav1.ManagedFieldsOperationUpdate, subresource)
 	sets := map[int]document.FieldSet{own: document.ParseFieldSet(&managedFields[own])}
 	for _, c := range changes {
@@ -82,8 +86,11 @@ func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfer
 			i := indexOfManager(managedFields, t.manager, metav1.ManagedFieldsOperationApply, subresource)
 			if i < 0 {
 				entry := managedFields[own]
-				entry.Manager, entry.Operation, entry.FieldsV1 = t.manager, metav1.ManagedFieldsOperationApply, nil
-				i, managedFields = len(managedFields), append(managedFields, entry)
+				entry.Manager = t.manager
+				entry.Operation = metav1.ManagedFieldsOperationApply
+				entry.FieldsV1 = nil
+				i = len(managedFields)
+				managedFields = append(managedFields, entry)
 			}
 			if sets[i] == nil {
 				sets[i] = document.ParseFieldSet(&managedFields[i])
@@ -110,7 +117,10 @@ func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfer
 // claim ownership of the field itself.
 func pruneEmpty(set document.FieldSet, path document.FieldPath) {
 	for i := len(path); i > 0; i-- {
-		if subtree := set.At(path[:i]); len(subtree) > 1 || len(subtree) == 1 && subtree["."] == nil {
+		subtree := set.At(path[:i])
+		// The key "." stands for the field itself, so it is not a child.
+		hasChildren := len(subtree) > 1 || (len(subtree) == 1 && subtree["."] == nil)
+		if hasChildren {
 			return
 		}
 		delete(set.At(path[:i-1]), "f:"+path[i-1])

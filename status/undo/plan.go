@@ -74,7 +74,8 @@ func (c *Change) addNote(note string) { c.Message = strings.TrimPrefix(c.Message
 // fail marks the change as Failed. It does nothing if err is nil.
 func (c *Change) fail(err error) {
 	if err != nil {
-		c.State, c.Message = Failed, kube.Explain(err).Error()
+		c.State = Failed
+		c.Message = kube.Explain(err).Error()
 	}
 }
 
@@ -143,7 +144,8 @@ func (p *Plan) pendingGroups() (groups [][]*Change) {
 		}
 		key := groupKey{c.Object, c.sources[0].target.Subresource(), c.Path == ""}
 		if _, ok := positions[key]; !ok {
-			positions[key], groups = len(groups), append(groups, nil)
+			positions[key] = len(groups)
+			groups = append(groups, nil)
 		}
 		groups[positions[key]] = append(groups[positions[key]], c)
 	}

@@ -56,7 +56,9 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 
 	var match *status.Target
 	for i := range opts.Targets {
-		if t := &opts.Targets[i]; allowsRecord(t, record) && (match == nil || t.Name == record.Target) {
+		t := &opts.Targets[i]
+		// If several targets allow the record, prefer the one that it names.
+		if allowsRecord(t, record) && (match == nil || t.Name == record.Target) {
 			match = t
 		}
 	}

@@ -135,7 +135,9 @@ func (c *cluster) scanOptions() (scan.Options, error) {
 // newHeader returns the header for a result of the given kind, with the scope and the warnings so far.
 func (c *cluster) newHeader(kind string) printer.Header {
 	header, scope := c.opts.newHeader(kind, c.client.Config().Host), c.opts.scope()
-	header.Namespace, header.LabelSelector, header.Warnings = scope.Namespace, scope.LabelSelector, c.warnings
+	header.Namespace = scope.Namespace
+	header.LabelSelector = scope.LabelSelector
+	header.Warnings = c.warnings
 	return header
 }
 

@@ -56,7 +56,8 @@ func (o *kernelOptions) newView(cmd *cobra.Command, presets []string) (_ *kernel
 }
 
 func newKernelPlanCommand(global *globalOptions) *cobra.Command {
-	o, out := &kernelOptions{globalOptions: global}, &planOutputOptions{}
+	o := &kernelOptions{globalOptions: global}
+	out := &planOutputOptions{}
 	cmd := &cobra.Command{
 		Use:   "plan [PRESET]...",
 		Short: "Show which kernel table entries would be removed, and why the rest are kept",

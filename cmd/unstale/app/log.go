@@ -22,10 +22,12 @@ const (
 // command can read either.
 func newLogger(w io.Writer, format string, level zapcore.Level) *zap.Logger {
 	cfg := zap.NewProductionEncoderConfig()
-	cfg.TimeKey, cfg.EncodeTime = "time", zapcore.RFC3339TimeEncoder
+	cfg.TimeKey = "time"
+	cfg.EncodeTime = zapcore.RFC3339TimeEncoder
 	encoder := zapcore.NewJSONEncoder(cfg)
 	if format == logFormatConsole {
-		cfg.ConsoleSeparator, cfg.EncodeDuration = " ", zapcore.StringDurationEncoder
+		cfg.ConsoleSeparator = " "
+		cfg.EncodeDuration = zapcore.StringDurationEncoder
 		encoder = zapcore.NewConsoleEncoder(cfg)
 	}
 	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(escapingWriter{w})), level))
@@ -71,7 +73,8 @@ func (c *checkedWriter) Write(p []byte) (n int, err error) {
 	}
 	c.lastErr = err
 	if err != nil {
-		c.failures, c.lastFailure = c.failures+1, err
+		c.failures++
+		c.lastFailure = err
 	}
 	return n, err
 }

@@ -68,9 +68,12 @@ func (o *globalOptions) restConfig(errOut io.Writer) (*rest.Config, error) {
 	}
 	// clientcmd ignores these overrides for a service account.
 	if user := o.overrides.AuthInfo; user.Impersonate != "" {
-		cfg.Impersonate.UserName, cfg.Impersonate.UID, cfg.Impersonate.Groups = user.Impersonate, user.ImpersonateUID, user.ImpersonateGroups
+		cfg.Impersonate.UserName = user.Impersonate
+		cfg.Impersonate.UID = user.ImpersonateUID
+		cfg.Impersonate.Groups = user.ImpersonateGroups
 	}
-	if cfg.Timeout, err = clientcmd.ParseTimeout(o.overrides.Timeout); err != nil || cfg.Timeout < 0 {
+	cfg.Timeout, err = clientcmd.ParseTimeout(o.overrides.Timeout)
+	if err != nil || cfg.Timeout < 0 {
 		return nil, usageErrorf("invalid --request-timeout %q: must be a duration such as 30s", o.overrides.Timeout)
 	}
 	if o.verbosity >= requestVerbosity {

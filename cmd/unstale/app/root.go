@@ -62,7 +62,8 @@ func execute(ctx context.Context, build BuildInfo, args []string) int {
 	} else if interrupted, ok := errors.AsType[*exitError](context.Cause(ctx)); ok {
 		code, err = interrupted.code, interrupted.cause
 	} else if !parsed {
-		code, err = exitUsage, fmt.Errorf("%w\nRun '%s --help' for usage", err, cmd.CommandPath())
+		code = exitUsage
+		err = fmt.Errorf("%w\nRun '%s --help' for usage", err, cmd.CommandPath())
 	}
 	if err != nil {
 		for line := range strings.Lines("unstale: " + err.Error()) {
@@ -112,7 +113,9 @@ func usageErrorf(format string, args ...any) error {
 func newRootCommand(build BuildInfo, program string) *cobra.Command {
 	o := &globalOptions{build: build}
 	root := newScanCommand(o)
-	root.Version, root.SilenceUsage, root.SilenceErrors = build.Version, true, true
+	root.Version = build.Version
+	root.SilenceUsage = true
+	root.SilenceErrors = true
 	if strings.HasPrefix(program, "kubectl") {
 		root.Annotations = map[string]string{cobra.CommandDisplayNameAnnotation: "kubectl unstale"}
 	}

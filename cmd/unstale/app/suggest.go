@@ -11,7 +11,8 @@ func suggestName(name string, known []string) string {
 	if len(name) > maxSuggestionInput {
 		return ""
 	}
-	best, bestDistance := "", len(name)/3+1
+	best := ""
+	bestDistance := len(name)/3 + 1 // the smallest distance that is too large for a suggestion
 	for _, candidate := range known {
 		distance := editDistance(strings.ToLower(name), strings.ToLower(candidate))
 		if distance < bestDistance {

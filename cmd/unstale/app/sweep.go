@@ -237,7 +237,8 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, undoLog status.
 		if plan.Objects > 0 {
 			args = append(args, "--create-objects")
 		}
-		result.UndoFile, result.Hints = name, []printer.Hint{c.newHint("To restore them", "undo", args...)}
+		result.UndoFile = name
+		result.Hints = []printer.Hint{c.newHint("To restore them", "undo", args...)}
 	}
 	return nil
 }

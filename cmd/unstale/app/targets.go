@@ -130,7 +130,8 @@ func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc
 		selected = append(selected, matches...)
 	}
 
-	scope, onlyInstalled := c.opts.scope(), len(args) == 0 && c.opts.configFile == ""
+	scope := c.opts.scope()
+	onlyInstalled := len(args) == 0 && c.opts.configFile == ""
 	if scope.Namespace != "" {
 		// Ignore other errors, because a user who is limited to the namespace may not be allowed to get it.
 		if _, err := c.client.GetRaw(c.cmd.Context(), kube.Ref{Resource: kube.Namespaces, Name: scope.Namespace}); kube.IsNotFound(err) {
@@ -170,9 +171,9 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target, onUnco
 	}
 	preset, isPreset := findPreset(arg)
 	matches := filter(func(t *status.Target) bool {
-		return t.Name == arg || isPreset && slices.Contains(targetNames(preset), t.Name)
+		return t.Name == arg || (isPreset && slices.Contains(targetNames(preset), t.Name))
 	})
-	if len(matches) > 0 || isPreset && c.opts.configFile == "" { // a preset may have only kernel tables
+	if len(matches) > 0 || (isPreset && c.opts.configFile == "") { // a preset may have only kernel tables
 		return matches, nil
 	}
 

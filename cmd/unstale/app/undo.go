@@ -136,10 +136,13 @@ func (o *undoOptions) filterRecords(cmd *cobra.Command, client *kube.Client, rec
 			return nil, err
 		}
 	}
-	node, namespace := trimNodePrefix(o.node), o.scope().Namespace
+	node := trimNodePrefix(o.node)
+	namespace := o.scope().Namespace
 	return slices.DeleteFunc(records, func(r status.UndoRecord) bool {
-		return node != "" && r.Node != node || namespace != "" && r.Object.Namespace != namespace ||
-			o.resource != "" && r.Object.Ref().Resource.GroupResource() != resource.GroupResource()
+		otherNode := node != "" && r.Node != node
+		otherNamespace := namespace != "" && r.Object.Namespace != namespace
+		otherResource := o.resource != "" && r.Object.Ref().Resource.GroupResource() != resource.GroupResource()
+		return otherNode || otherNamespace || otherResource
 	}), nil
 }
 
@@ -148,8 +151,9 @@ func (o *undoOptions) filterRecords(cmd *cobra.Command, client *kube.Client, rec
 func restorableTargets(cfg *config.Config) []status.Target {
 	return slices.DeleteFunc(cfg.StatusTargets(), func(t status.Target) bool {
 		preset, _ := presetForTarget(t.Name)
-		return t.Mode == status.Report &&
-			(slices.ContainsFunc(preset.Entries, func(e config.EntryTarget) bool { return e.Name == t.Name && e.Mode == status.Report }) ||
-				slices.ContainsFunc(preset.Objects, func(o config.ObjectTarget) bool { return o.Name == t.Name && o.Mode == status.Report }))
+		isReportOnlyEntry := func(e config.EntryTarget) bool { return e.Name == t.Name && e.Mode == status.Report }
+		isReportOnlyObject := func(o config.ObjectTarget) bool { return o.Name == t.Name && o.Mode == status.Report }
+		reportOnlyInPreset := slices.ContainsFunc(preset.Entries, isReportOnlyEntry) || slices.ContainsFunc(preset.Objects, isReportOnlyObject)
+		return t.Mode == status.Report && reportOnlyInPreset
 	})
 }

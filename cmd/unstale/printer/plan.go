@@ -57,9 +57,11 @@ func (p *Plan) WriteText(out *Buffer) {
 	deletesObjects := false
 	for _, target := range p.Targets {
 		writeFindings(out, &target, func(_ *status.ResourceReport, f *verdict.Finding) bool {
-			return p.ShowAll || !server.IsRoutine(f) && f.Reason != verdict.NoNodeName
+			return p.ShowAll || (!server.IsRoutine(f) && f.Reason != verdict.NoNodeName)
 		})
-		deletesObjects = deletesObjects || target.Kind == status.KindObjects && target.Mode == status.Enforce && target.Count(verdict.Remove) > 0
+		if target.Kind == status.KindObjects && target.Mode == status.Enforce && target.Count(verdict.Remove) > 0 {
+			deletesObjects = true
+		}
 	}
 	writeSummaries(out, p.Targets)
 	if len(p.Targets) == 0 {
@@ -80,7 +82,8 @@ func writeSummaries(out *Buffer, targets []status.TargetReport) {
 	for _, target := range targets {
 		switch first := firstWithMessage[target.Message]; {
 		case target.State == status.NotInstalled:
-			missing, missingNames = append(missing, target), append(missingNames, target.Target)
+			missing = append(missing, target)
+			missingNames = append(missingNames, target.Target)
 		case target.State == status.OK && target.Message == "" && len(target.Resources) == 0:
 			empty = append(empty, target.Target)
 		case target.State.Failed() && first != "":
@@ -107,7 +110,8 @@ func summarizeTarget(t *status.TargetReport) string {
 	if len(t.Resources) == 0 {
 		return text
 	}
-	entries, counts := 0, map[string]int{}
+	entries := 0
+	counts := map[string]int{} // number of findings, by verdict and reason
 	for _, r := range t.Resources {
 		entries += r.Entries
 	}
@@ -134,7 +138,8 @@ func summarizeTarget(t *status.TargetReport) string {
 func writeFindings(out *Buffer, t *status.TargetReport, selected func(*status.ResourceReport, *verdict.Finding) bool) {
 	type group struct{ location, verdict, explanation string }
 	var locations []string
-	groups, names := map[string][]group{}, map[group][]string{}
+	groups := map[string][]group{} // by location
+	names := map[group][]string{}
 	for _, r := range t.Resources {
 		for _, f := range r.Findings {
 			if !selected(&r, &f) {
@@ -166,12 +171,13 @@ func writeFindings(out *Buffer, t *status.TargetReport, selected func(*status.Re
 
 // locateFinding returns the heading under which a finding is listed, and its name in that list.
 func locateFinding(t *status.TargetReport, r *status.ResourceReport, f *verdict.Finding) (location, name string) {
-	kind, objects := cmp.Or(r.Type.Kind, t.Target), fmt.Sprintf("Objects of %s (target %s)", t.Resource, t.Target)
+	kind := cmp.Or(r.Type.Kind, t.Target)
+	objectsHeading := fmt.Sprintf("Objects of %s (target %s)", t.Resource, t.Target)
 	switch {
 	case t.Kind == status.KindObjects && r.Name == f.Key:
-		return objects, resourceName(r)
+		return objectsHeading, resourceName(r)
 	case t.Kind == status.KindObjects:
-		return objects, resourceName(r) + " (node " + Quote(f.Key) + ")"
+		return objectsHeading, resourceName(r) + " (node " + Quote(f.Key) + ")"
 	case f.Path == "":
 		return kind + " " + resourceName(r), Quote(f.Key)
 	}

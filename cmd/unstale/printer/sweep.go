@@ -46,7 +46,8 @@ func (s *Sweep) WriteText(out *Buffer) {
 		before := out.Len()
 		writeFindings(out, &target, func(r *status.ResourceReport, f *verdict.Finding) bool {
 			// Omit findings that are still Remove. The sweep ended before it reached them, and the totals show that.
-			return f.Reason == verdict.NotApproved || f.Verdict != verdict.Remove && planned.Has(findingKey{r.Namespace, r.Name, f.Path, f.Key})
+			wasPlanned := planned.Has(findingKey{r.Namespace, r.Name, f.Path, f.Key})
+			return f.Reason == verdict.NotApproved || (wasPlanned && f.Verdict != verdict.Remove)
 		})
 		if len(planned) > 0 || out.Len() > before || target.State.Failed() {
 			active = append(active, target)
