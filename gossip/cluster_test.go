@@ -179,10 +179,14 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 	t.Cleanup(func() { close(release) }) // runs before Close, which waits for queued tasks
 	a := f.start(f.newConfig("a"))
 	waitForMembers(t, "a slow", a, slow)
+
+	// Block the slow member's task queue, and fill it.
 	slow.enqueueTask(func() { <-release })
 	for len(slow.tasks) < cap(slow.tasks) {
 		slow.enqueueTask(func() {})
 	}
+
+	// Requests to its handler, which never responds, time out.
 	for range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 		if err := a.Call(ctx, "slow", "test", ""); !errors.Is(err, context.DeadlineExceeded) {
@@ -190,6 +194,8 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 		}
 		cancel()
 	}
+
+	// It still notices another member that joins and leaves repeatedly.
 	for range 3 {
 		b := f.start(f.newConfig("b"))
 		waitForMembers(t, "a b slow", a, slow)
@@ -198,6 +204,8 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 		}
 		waitForMembers(t, "a slow", a, slow)
 	}
+
+	// The subscriptions, which were not drained in the meantime, report each name once.
 	if departed := a.sub.Drain().Departed; !slices.Equal(departed, []string{"b"}) {
 		t.Errorf("unexpected departed members: %v", departed)
 	}

@@ -56,6 +56,8 @@ func TestAllRestartAtOnce(t *testing.T) {
 		members = append(members, f.start(f.newConfig(name)))
 	}
 	waitForMembers(t, "n1 n2 n3 n4 n5", members...)
+
+	// Stop all members without a leave broadcast, and start them again.
 	var wg sync.WaitGroup
 	restarted := make([]*testMember, len(members))
 	for i, a := range members {
@@ -66,6 +68,8 @@ func TestAllRestartAtOnce(t *testing.T) {
 	}
 	wg.Wait()
 	waitForMembers(t, "n1 n2 n3 n4 n5", restarted...)
+
+	// Every member learns the new incarnation of every other member.
 	for _, a := range restarted {
 		for _, b := range restarted {
 			eventually(t, func() (bool, string) {

@@ -54,6 +54,8 @@ func TestGoldenMetadata(t *testing.T) {
 		fmt.Fprintf(&text, "%s: %x\n  role %d %+v\n  %v\n", v[0], data, m.Role, m, err)
 	}
 	framework.AssertGolden(t, "testdata/metadata.golden", text.String())
+
+	// The encoder produces bytes that are in the golden file.
 	first := Metadata{Role: RoleAgent, Eligible: true, KeySet: 0x01020304, Incarnation: 0x1122334455667788, Version: "v1.2.3",
 		ConfigRejected: true, ConfigHash: [6]byte{0xaa, 0xbb, 0xcc, 0xdd, 0xee, 0xff}, ConfigGeneration: 7, ForbiddenTargets: 0x80000001}
 	if got := hex.EncodeToString(first.encode()); !strings.Contains(text.String(), got+"\n") {

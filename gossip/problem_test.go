@@ -163,6 +163,8 @@ func TestNameConflict(t *testing.T) {
 func TestPortInUse(t *testing.T) {
 	f := newFixture(t)
 	a := f.start(f.newConfig("a"))
+
+	// The error suggests another port if either the TCP or the UDP port is taken.
 	for _, network := range []string{"tcp", "udp"} {
 		cfg := f.newConfig("b")
 		if network == "tcp" {
@@ -186,6 +188,8 @@ func TestPortInUse(t *testing.T) {
 		}
 		c.Close()
 	}
+
+	// The error suggests another address if the IP does not belong to this host.
 	cfg := f.newConfig("c")
 	cfg.BindAddress = "192.0.2.1"
 	c, err := New(cfg)

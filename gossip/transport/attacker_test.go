@@ -110,6 +110,8 @@ func TestInvalidMembers(t *testing.T) {
 		return transport.EncodeMessage(transport.AliveMsg, map[string]any{"Incarnation": 1, "Node": name, "Addr": []byte{10, 0, 0, 3}, "Port": 1,
 			"Vsn": versions})
 	}
+
+	// Announce an invalid name, a name with too many dots, a newer protocol version, and finally a valid member.
 	for _, message := range [][]byte{
 		alive("Not_a_node", 1, 5, 2, 0, 0, 0), alive("a"+strings.Repeat(".a", 17), 1, 5, 2, 0, 0, 0),
 		alive("newer", 5, 5, 5, 0, 0, 0), alive("good", 1, 5, 2, 0, 0, 0),
@@ -125,6 +127,8 @@ func TestInvalidMembers(t *testing.T) {
 	if err != nil {
 		t.Fatalf("the valid member was not admitted: %v", err)
 	}
+
+	// Only the local member and the valid one are known.
 	a.waitForAck(t)
 	if got := len(a.member.Members()) + len(a.member.Departures()); got != 2 {
 		t.Errorf("%d members, want 2", got)

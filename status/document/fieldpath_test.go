@@ -7,6 +7,7 @@ import (
 )
 
 func TestParseFieldPath(t *testing.T) {
+	// Valid paths, with their segments.
 	for text, want := range map[string][]string{
 		"status":                        {"status"},
 		"status.nodes":                  {"status", "nodes"},
@@ -18,6 +19,8 @@ func TestParseFieldPath(t *testing.T) {
 			t.Errorf("%s: %q, %v; want %q", text, got, err, want)
 		}
 	}
+
+	// Invalid paths, with a part of the expected error.
 	for text, want := range map[string]string{
 		"":               "is empty",
 		".status":        "a name is missing at character 1",

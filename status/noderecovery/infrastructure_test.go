@@ -256,6 +256,8 @@ func TestManagementClusterFailsFast(t *testing.T) {
 	}
 	f.options.Machines = func() (*kube.Client, error) { return client, nil }
 	f.restart()
+
+	// The first list sends one request to the management cluster, and reports the failure.
 	report := f.advance(time.Second)
 	if n := len(management.Requests()); n != 1 {
 		t.Errorf("got %d requests to the unreachable cluster, want 1", n)
@@ -263,6 +265,8 @@ func TestManagementClusterFailsFast(t *testing.T) {
 	if report.State != status.Unavailable || !strings.Contains(report.Message, "clusterAPI: ") {
 		t.Errorf("got state %s (%s), want Unavailable with a clusterAPI message", report.State, report.Message)
 	}
+
+	// After the threshold, a Node with a Machine is kept, and a Node without one is deleted.
 	report = f.advance(6 * time.Minute)
 	f.expectDecision(report, "dead", "Refuse/MachineUnconfirmed", "connection failed")
 	if f.nodeExists("plain") {
@@ -433,6 +437,8 @@ func TestKarpenterDeletionOrder(t *testing.T) {
 	}
 
 	f.expectDecision(f.advance(9*time.Minute), "dead", "Keep/BelowThreshold")
+
+	// The Node is deleted after the threshold, and its finalizer retains it. The response to the deletion is lost.
 	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}).Times(1))
 	f.advance(2 * time.Minute)
 	if !f.getNode("dead").Terminating || f.logs.FilterMessage("node action applied").Len() != 1 {
@@ -446,14 +452,20 @@ func TestKarpenterDeletionOrder(t *testing.T) {
 		}
 		return n
 	}
+
+	// The deletion is not repeated while the Node is terminating.
 	f.expectDecision(f.advance(10*time.Minute), "dead", "Keep/DeletionInProgress") // Karpenter is terminating the machine
 	if n := deletions(); n != 1 {
 		t.Errorf("got %d deletions, want 1", n)
 	}
+
+	// Karpenter finalizes the Node first.
 	removeFinalizers(apiserver.Nodes, "dead")
 	if f.nodeExists("dead") || !f.server.Exists(t, claims.GVR(), "", claim) {
 		t.Error("want the Node deleted and the claim kept")
 	}
+
+	// Karpenter then finalizes the NodeClaim, which causes no further action.
 	removeFinalizers(claims.GVR(), claim)
 	f.server.Delete(t, claims.GVR(), "", claim)
 	if report := f.advance(10 * time.Minute); report.Removed() > 0 || report.Count(Refuse) > 0 {

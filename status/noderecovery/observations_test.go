@@ -70,7 +70,8 @@ func TestAgentDepartsDuringList(t *testing.T) {
 	})
 	var report status.TargetReport
 	for range 100 {
-		if report, _ = f.recovery.Reconcile(t.Context()); departed {
+		report, _ = f.recovery.Reconcile(t.Context())
+		if departed {
 			break
 		}
 		f.now = f.recovery.Next()
@@ -148,29 +149,43 @@ func TestObservations(t *testing.T) {
 			t.Errorf("at %d s: got Lease state %d, want %d", seconds, got, want)
 		}
 	}
+
+	// Time counts from the first list that contains the Node.
 	expectObserved(0, 0)
 	expectLease(0, LeasePending)
 	observeNode(0, node)
 	observeNode(100, node)
 	expectObserved(100, 100)
+
+	// A Lease is idle once it has been unchanged for a minute.
 	s.observeLease("a", "1", at(100))
 	expectObserved(160, 160)
 	expectLease(159, LeasePending)
 	expectLease(160, LeaseIdle)
+
+	// A renewed Lease counts as changed until it has been unchanged for another minute.
 	s.observeLease("a", "2", at(170))
 	expectObserved(180, 10) // a renewal restarts the threshold
 	expectLease(229, LeaseChanged)
 	s.observeLease("a", "2", at(229))
 	expectLease(230, LeaseIdle)
+
+	// A running agent restarts the threshold.
 	s.observeAlive("a", at(230))
 	expectObserved(239, 9)
+
+	// Observations of a Node that was not listed are ignored.
 	s.observeLease("unlisted", "1", at(230))
 	s.observeAlive("unlisted", at(230))
+
+	// A reset discards all observations.
 	s.reset()
 	expectObserved(240, 0)
 	expectLease(240, LeasePending)
 	observeNode(240, node)
 	expectObserved(250, 10)
+
+	// A new transition time, UID or status restarts the threshold.
 	node.ReadySince = at(245) // the condition flapped between lists
 	observeNode(260, node)
 	expectObserved(270, 10)
@@ -181,6 +196,8 @@ func TestObservations(t *testing.T) {
 	observeNode(300, node)
 	s.observeAlive("a", at(305))
 	expectObserved(310, 10) // observeAlive does not affect a Ready Node
+
+	// A Node that is no longer listed is forgotten.
 	s.observeNodes(nil, at(320))
 	expectObserved(330, 0)
 }

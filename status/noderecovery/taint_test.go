@@ -25,6 +25,8 @@ func TestTaintAndUntaint(t *testing.T) {
 	f.setTaints("dead", `{"key": "a", "effect": "NoSchedule"}`, `{"key": "b", "value": "c", "effect": "NoExecute"}`)
 	f.setTaints("operator-tainted",
 		`{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
+
+	// The taint is added after existing taints, unless an operator has already marked the Node as out of service.
 	report := f.advance(121 * time.Second)
 	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "operator-tainted", "Keep/RecoveryDisabled")
@@ -36,6 +38,7 @@ func TestTaintAndUntaint(t *testing.T) {
 	}
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/RecoveryDisabled", "already")
 
+	// Two Nodes recover while tainting is disabled. Only unstale's own taint is removed.
 	f.options.Policy.TaintAfter = 0
 	f.restart()
 	f.setReady("dead", "True", time.Hour)
@@ -75,10 +78,13 @@ func TestExpiredListDefersActions(t *testing.T) {
 		}
 		return n
 	}
+
+	// The check before the first taint takes longer than maxListAge, so the second taint is deferred.
 	f.members.onPing = func() { f.now = f.now.Add(maxListAge + time.Second) }
 	var report status.TargetReport
 	for range 100 {
-		if report, _ = f.recovery.Reconcile(t.Context()); tainted() > 0 {
+		report, _ = f.recovery.Reconcile(t.Context())
+		if tainted() > 0 {
 			break
 		}
 		f.now = f.recovery.Next()
@@ -86,8 +92,11 @@ func TestExpiredListDefersActions(t *testing.T) {
 	if tainted() != 1 || !strings.Contains(report.Message, "took too long") {
 		t.Errorf("got %d tainted Nodes and message %q, want one and a deferral", tainted(), report.Message)
 	}
+
+	// A later list applies the deferred taint.
 	f.members.onPing = nil
-	if f.advance(10 * time.Minute); tainted() != 2 {
+	f.advance(10 * time.Minute)
+	if tainted() != 2 {
 		t.Error("the deferred Node was not tainted")
 	}
 }
@@ -206,6 +215,8 @@ func TestUntaintAll(t *testing.T) {
 	f.setTaints("worker-1", `{"key": "a", "effect": "NoSchedule"}`, ownTaint, `{"key": "b", "effect": "NoSchedule"}`)
 	f.setTaints("worker-2", `{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
 	f.setReady("worker-0", "Unknown", time.Hour)
+
+	// Another writer modifies each Node just before the first patch, which forces a retry.
 	raced := map[string]bool{}
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		name := strings.TrimPrefix(r.URL.Path, "/api/v1/nodes/")
@@ -231,6 +242,8 @@ func TestUntaintAll(t *testing.T) {
 			t.Errorf("Node %s: got taints %q, want %q", name, got, want)
 		}
 	}
+
+	// A failure on one Node is reported, and does not stop the remaining Nodes from being untainted.
 	f.setTaints("worker-0", ownTaint)
 	f.setTaints("worker-3", ownTaint)
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {

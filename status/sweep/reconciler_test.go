@@ -139,11 +139,14 @@ func TestResourceLifecycle(t *testing.T) {
 		f.expectState(f.sweepTwice(), state, substrings...)
 		f.target = base
 	}
+
+	// The CRD is not installed.
 	f.target.Names = []string{"a", "b"}
 	expect(status.NotInstalled, "is not installed")
 	f.expectRequests("GET widgets."+group, 0)
 	expect(status.NotInstalled, "is not installed")
 
+	// The CRD is installed, but the object is missing or has no matching entries.
 	noStatus := apiserver.CRD{Group: group, Plural: "bares", Kind: "Bare", NoStatus: true}
 	clusterScoped := apiserver.CRD{Group: "cluster." + group, ClusterScoped: true}
 	for _, crd := range []apiserver.CRD{crd, noStatus, clusterScoped} {
@@ -158,21 +161,30 @@ func TestResourceLifecycle(t *testing.T) {
 	f.applyWidget("default", oneStale)
 	f.target.Paths = entryPaths("status.nodes|name")
 	expect(status.OK, "no entry of status.nodes names a node")
+
+	// The target names a resource, group or version that is not served.
 	f.target.Resource.Resource = "gadgets"
 	expect(status.NotInstalled, "gadgets is not among")
 	f.target.Resource.Group = ""
 	expect(status.NotInstalled, "widgets is not among")
 	f.target.Resource.Version = "v2"
 	expect(status.NotInstalled, "is not served, only v1")
+
+	// The target does not fit the definition of the resource.
 	f.target.Resource = noStatus.GVR()
 	expect(status.Invalid, "no status subresource")
 	f.target.Resource = clusterScoped.GVR()
 	expect(status.Invalid, "cluster-scoped")
+
+	// With a correct target, the stale entry is removed.
 	expect(status.OK)
 	f.expectRemaining("live-0")
+
+	// The CRD is uninstalled while the reconciler is running.
 	f.server.Uninstall(t, crd.GVR())
 	f.expectState(f.sweep(), status.NotInstalled)
 
+	// A cluster-scoped resource is swept if the target has no namespace.
 	f.target.Resource, f.target.Namespace = clusterScoped.GVR(), ""
 	f.applyWidget("default", oneStale)
 	f.start()

@@ -30,6 +30,8 @@ func TestAgentExitsWithBlockedLog(t *testing.T) {
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
+
+	// Read the log until the agent has started, and then stop reading.
 	var log []byte
 	for buf := make([]byte, 4096); !bytes.Contains(log, []byte(agentStartedMessage)); {
 		n, err := r.Read(buf)
@@ -46,6 +48,8 @@ func TestAgentExitsWithBlockedLog(t *testing.T) {
 		}
 		return err
 	})
+
+	// The agent exits although it can no longer write its log.
 	start := time.Now()
 	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		t.Fatal(err)

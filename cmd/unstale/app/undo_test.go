@@ -73,6 +73,7 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 		t.Fatalf("the sweep left entries:\n%s", swept)
 	}
 
+	// A file with every record three times, in random order, restores the original resource.
 	lines := slices.Repeat(strings.Split(framework.ReadFile(t, file), "\n"), 3)
 	rand.Shuffle(len(lines), func(i, j int) { lines[i], lines[j] = lines[j], lines[i] })
 	shuffled := writeFile(t, strings.Join(lines, "\n"))
@@ -80,6 +81,7 @@ func TestUndoIgnoresOrderAndDuplicates(t *testing.T) {
 	f.run("undo", shuffled, "--yes").expect(t, exitOK, "6 restored")
 	framework.Equal(t, comparableYAML(t, f.getWidget(crd, "shared")), before)
 
+	// A second undo writes nothing.
 	f.proxy.Reset()
 	f.run("undo", shuffled, "--yes").expect(t, exitOK, "0 to restore, 6 unchanged")
 	f.expectNoWrites()
