@@ -88,7 +88,8 @@ func FuzzParseKeys(f *testing.F) {
 				t.Errorf("got a key of %d bytes, want %d", len(key), keySize)
 			}
 		}
-		if transport.NewCipher("cluster", keys.list); keys.Hash() == 0 {
+		transport.NewCipher("cluster", keys.list)
+		if keys.Hash() == 0 {
 			t.Error("got the reserved hash 0")
 		}
 	})

@@ -391,7 +391,8 @@ func randomEvidence(r *rand.Rand) Evidence {
 	if rarely() {
 		c.ReadyMembers = r.IntN(c.ReadyMembers + 1)
 	}
-	if c.ReadyEtcd = 3; rarely() {
+	c.ReadyEtcd = 3
+	if rarely() {
 		c.ReadyEtcd = r.IntN(5)
 	}
 	c.ZoneTotal = r.IntN(5)

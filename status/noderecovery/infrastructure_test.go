@@ -214,7 +214,8 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	if report.State != status.OK {
 		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
-	if report = f.advance(6 * time.Minute); report.State != status.OK || decisionFor(report, "dead") != "none" {
+	report = f.advance(6 * time.Minute)
+	if report.State != status.OK || decisionFor(report, "dead") != "none" {
 		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
 }

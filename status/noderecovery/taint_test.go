@@ -116,7 +116,8 @@ func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	f.renewLease("dead", "2026-01-01T00:03:00.000000Z")
 	f.setReady("dead", "True", time.Hour)
 	f.members.alive["dead"] = true
-	if f.advance(2 * time.Minute); f.taintsOf("dead") != "" {
+	f.advance(2 * time.Minute)
+	if f.taintsOf("dead") != "" {
 		t.Errorf("got taints %q, want none", f.taintsOf("dead"))
 	}
 }

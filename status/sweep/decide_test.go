@@ -115,7 +115,8 @@ func TestCandidateMatchesModel(t *testing.T) {
 				current.epoch++
 			}
 			steps = append(steps, current)
-			if c.observe([sha256.Size]byte{current.hash}, current.epoch); c.start.IsZero() && current.confirmed {
+			c.observe([sha256.Size]byte{current.hash}, current.epoch)
+			if c.start.IsZero() && current.confirmed {
 				c.start = current.time
 			}
 			_, remaining := c.check(current.time)

@@ -123,7 +123,8 @@ func entryPaths(specs ...string) []document.EntryPath {
 	paths := make([]document.EntryPath, len(specs))
 	for i, spec := range specs {
 		fieldPath, nodeField, ok := strings.Cut(spec, "|")
-		if paths[i].Path = must(document.ParseFieldPath(fieldPath)); ok {
+		paths[i].Path = must(document.ParseFieldPath(fieldPath))
+		if ok {
 			paths[i].NodeField = strings.FieldsFunc(nodeField, func(r rune) bool { return r == '.' })
 		}
 	}
@@ -237,7 +238,8 @@ func (f *fixture) drain() (removed int, elapsed time.Duration) {
 	f.Helper()
 	for range 200 {
 		result := f.sweep()
-		if removed += result.Report.Removed(); result.RequeueAfter == 0 {
+		removed += result.Report.Removed()
+		if result.RequeueAfter == 0 {
 			f.expectState(result, status.OK)
 			return removed, elapsed
 		}

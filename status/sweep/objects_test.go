@@ -105,7 +105,8 @@ func TestObjectProtection(t *testing.T) {
 	}
 	kept := []string{"live-0"}
 	for name, tc := range cases {
-		if f.applyObject(name, tc.metadata, ""); tc.want != verdict.NodeNotFound {
+		f.applyObject(name, tc.metadata, "")
+		if tc.want != verdict.NodeNotFound {
 			kept = append(kept, name)
 		}
 	}

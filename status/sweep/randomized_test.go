@@ -133,7 +133,8 @@ func TestRandomizedPods(t *testing.T) {
 				switch variant := s.rng.IntN(2) == 0; {
 				case alive:
 					pods[node] = fmt.Sprint("pod-", s.serial)
-					if s.createPod(pods[node], daemonSetAffinity(node)); variant {
+					s.createPod(pods[node], daemonSetAffinity(node))
+					if variant {
 						s.bindPod(pods[node], node)
 					}
 				case variant:

@@ -213,7 +213,8 @@ func TestSweepRetries(t *testing.T) {
 			seen := 0
 			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if apiserver.Class(r) == tc.class {
-					if seen++; seen == tc.nth {
+					seen++
+					if seen == tc.nth {
 						return unavailable
 					}
 				}
