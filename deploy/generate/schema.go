@@ -62,12 +62,21 @@ func valuesSchema() schema {
 		boolean = schema{"type": "boolean"}
 		object  = schema{"type": "object"}
 		array   = schema{"type": "array"}
+		count   = schema{"type": "integer", "minimum": 0}
 	)
 	values := strictObject(schema{
 		"nameOverride":     str,
 		"fullnameOverride": str,
 		"global":           object, // set by Helm if this is a subchart
 		"config":           configSchema(),
+		"kind":             enumSchema("DaemonSet", "CronJob"),
+		"cronJob": strictObject(schema{
+			"schedule":                   schema{"type": "string", "minLength": 1},
+			"suspend":                    boolean,
+			"successfulJobsHistoryLimit": count,
+			"failedJobsHistoryLimit":     count,
+			"activeDeadlineSeconds":      count,
+		}),
 		"image": strictObject(schema{
 			"repository": schema{"type": "string", "minLength": 1},
 			"tag":        str,
@@ -83,6 +92,7 @@ func valuesSchema() schema {
 		"windows":           strictObject(schema{"enabled": boolean, "image": str}),
 		"resources":         object,
 		"nodeSelector":      object,
+		"affinity":          object,
 		"tolerations":       array,
 		"podAnnotations":    object,
 		// The chart's selector labels must not be overridden.
@@ -100,9 +110,11 @@ func valuesSchema() schema {
 		"prometheusRule":     strictObject(schema{"enabled": boolean, "labels": object}),
 		"grafanaDashboard":   strictObject(schema{"enabled": boolean, "labels": object}),
 	})
+	// A missing history limit would be rendered as 0, which discards the undo records.
+	values["properties"].(schema)["cronJob"].(schema)["required"] = []string{"schedule", "successfulJobsHistoryLimit", "failedJobsHistoryLimit"}
 	// The templates dereference these values. Requiring them keeps users from deleting them with null.
 	values["required"] = []string{
-		"config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
+		"kind", "cronJob", "config", "image", "gossip", "admissionPolicies", "flowControl", "windows", "nodeSelector",
 		"podSecurityContext", "podMonitor", "prometheusRule", "grafanaDashboard",
 	}
 	values["$schema"] = "http://json-schema.org/draft-07/schema#"

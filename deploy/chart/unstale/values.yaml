@@ -1,3 +1,16 @@
+# DaemonSet runs an agent on every node. CronJob runs the CLI on a schedule instead. It cleans up only API objects, needs
+# no host access, and meets the restricted Pod Security Standard.
+kind: DaemonSet
+
+cronJob:
+  schedule: "0 * * * *"
+  suspend: false
+  # Undo records are in the pod logs, so these limits determine how long removals can be undone.
+  successfulJobsHistoryLimit: 24
+  failedJobsHistoryLimit: 24
+  # Time limit of a Job. 0 means three times the longest grace period, plus 15 minutes.
+  activeDeadlineSeconds: 0
+
 # The agent configuration; see docs/reference/configuration.md. The chart adds apiVersion, kind, gossip.keyFile and
 # gossip.service, and generates RBAC rules and admission policies for the configured targets.
 config:
@@ -6,7 +19,7 @@ config:
   # Number of agents that watch Nodes and sweep targets, from 1 to 10. The others stand by.
   activeAgents: 5
   # Built-in targets, such as [nfd, nri-plugins]. Run "unstale presets" for the list.
-  # If unset, the chart selects presets from the API groups that the cluster serves.
+  # Required in Enforce mode. If unset in Report mode, the chart selects the presets whose API groups the cluster serves.
   # presets: []
 
 # Minimum log level of the agents: debug, info, warn or error. Removals are logged at every level.
@@ -58,9 +71,13 @@ resources:
   requests: {cpu: 20m, memory: 64Mi}
   limits: {memory: 256Mi}
 
-priorityClassName: system-node-critical
+# If unset, agents are system-node-critical, and the CronJob has no priority class.
+# priorityClassName: ""
+# Jobs use only the tolerations that have a key, so that they are not scheduled on failed nodes.
 tolerations: [{operator: Exists}]
 nodeSelector: {}
+# If config.nodeRecovery is set, a required node affinity is combined with pruner.nodeLabels.
+affinity: {}
 podAnnotations: {}
 podLabels: {}
 # Merged into the chart's pod security context, for example to set seLinuxOptions.

@@ -61,27 +61,18 @@ spec:
       # Gossip must work without the pod network, and kernel tables belong to the host's network namespace.
       hostNetwork: true
       dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" $windows }}
-      priorityClassName: {{ $values.priorityClassName }}
+      {{- with ternary $values.priorityClassName "system-node-critical" (hasKey $values "priorityClassName") }}
+      priorityClassName: {{ . }}
+      {{- end }}
       # The agent exits within 56 seconds, even if it cannot clear its entries.
       terminationGracePeriodSeconds: 60
       os: {name: {{ ternary "windows" "linux" $windows }}}
       nodeSelector: {{- merge (dict "kubernetes.io/os" (ternary "windows" "linux" $windows)) $values.nodeSelector | toYaml | nindent 8 }}
       tolerations: {{- toYaml $values.tolerations | nindent 8 }}
-      {{- if $settings.recovery }}
-      affinity:
-        nodeAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms:
-            {{- if eq $role "pruner" }}
-            {{- range $values.pruner.nodeLabels }}
-            - matchExpressions: [{key: {{ . }}, operator: Exists}]
-            {{- end }}
-            {{- else }}
-            - matchExpressions:
-              {{- range $values.pruner.nodeLabels }}
-              - {key: {{ . }}, operator: DoesNotExist}
-              {{- end }}
-            {{- end }}
+      {{- $affinity := $values.affinity }}
+      {{- if $settings.recovery }}{{ $affinity = include "unstale.roleAffinity" (dict "values" $values "role" $role) | fromJson }}{{ end }}
+      {{- with $affinity }}
+      affinity: {{- toYaml . | nindent 8 }}
       {{- end }}
       {{- with $values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}
@@ -189,4 +180,34 @@ spec:
         hostPath: {path: {{ . }}, type: {{ $hostAccess.runtimeType }}}
       {{- end }}
       {{- with $values.extraVolumes }}{{ toYaml . | nindent 6 }}{{ end }}
+{{- end -}}
+
+{{/*
+unstale.roleAffinity returns .values.affinity as JSON, restricted to the nodes of .role: pruners run on nodes with any of
+pruner.nodeLabels, and agents on all other nodes. Node selector terms are ORed, so each of the user's terms is combined
+with each of the role's.
+*/}}
+{{- define "unstale.roleAffinity" -}}
+{{- $roleTerms := list -}}
+{{- $noPrunerLabel := list -}}
+{{- range .values.pruner.nodeLabels -}}
+{{- $roleTerms = append $roleTerms (list (dict "key" . "operator" "Exists")) -}}
+{{- $noPrunerLabel = append $noPrunerLabel (dict "key" . "operator" "DoesNotExist") -}}
+{{- end -}}
+{{- if ne .role "pruner" }}{{ $roleTerms = list $noPrunerLabel }}{{ end -}}
+{{- $affinity := deepCopy (.values.affinity | default dict) -}}
+{{- $nodeAffinity := $affinity.nodeAffinity | default dict -}}
+{{- $terms := list -}}
+{{- range $expressions := $roleTerms -}}
+{{- range ($nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution).nodeSelectorTerms -}}
+{{- /* An empty term matches no node, so it must stay empty. */ -}}
+{{- $term := deepCopy . -}}
+{{- if or .matchExpressions .matchFields }}{{ $_ := set $term "matchExpressions" (concat (.matchExpressions | default list) $expressions) }}{{ end -}}
+{{- $terms = append $terms $term -}}
+{{- else -}}
+{{- $terms = append $terms (dict "matchExpressions" $expressions) -}}
+{{- end -}}
+{{- end -}}
+{{- $_ := set $nodeAffinity "requiredDuringSchedulingIgnoredDuringExecution" (dict "nodeSelectorTerms" $terms) -}}
+{{- set $affinity "nodeAffinity" $nodeAffinity | toJson -}}
 {{- end -}}

@@ -35,6 +35,16 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- .Values.gossip.existingSecret | default (printf "%s-gossip" (include "unstale.fullname" .)) -}}
 {{- end -}}
 
+{{/*
+unstale.jobTolerations returns a JSON list of the tolerations that have a key. A wildcard would let the scheduler pick a
+failed node, which looks the least loaded.
+*/}}
+{{- define "unstale.jobTolerations" -}}
+{{- $tolerations := list -}}
+{{- range .Values.tolerations }}{{ if .key }}{{ $tolerations = append $tolerations . }}{{ end }}{{ end -}}
+{{- $tolerations | toJson -}}
+{{- end -}}
+
 {{/* unstale.config renders the agent configuration: .Values.config merged over the chart's defaults. */}}
 {{- define "unstale.config" -}}
 {{- $gossip := dict "keyFile" "/etc/unstale-gossip/gossip.key" "service" (dict "namespace" .Release.Namespace "name" (include "unstale.fullname" .)) -}}
@@ -42,6 +52,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if $userGossip.peers }}{{ $_ := unset $gossip "service" }}{{ end -}}
 {{- if $userGossip.insecure }}{{ $_ := unset $gossip "keyFile" }}{{ end -}}
 {{- $config := dict "apiVersion" "unstale.dev/v1alpha1" "kind" "AgentConfiguration" "report" dict "gossip" $gossip -}}
+{{- if eq .Values.kind "CronJob" }}{{ $config = set (omit $config "gossip") "report" (dict "name" "") }}{{ end -}}
 {{- if .Values.podMonitor.enabled }}{{ $_ := set $config "http" (dict "metricsAddress" ":9811") }}{{ end -}}
 {{- if not (hasKey .Values.config "presets") }}{{ $_ := set $config "presets" (include "unstale.detectedPresets" . | fromJsonArray) }}{{ end -}}
 {{- mergeOverwrite $config (deepCopy .Values.config) | toYaml -}}
@@ -55,6 +66,11 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- if and $preset.group (contains (printf " %s/" $preset.group) $apiVersions) }}{{ $detected = append $detected $name }}{{ end -}}
 {{- end -}}
 {{- $detected | toJson -}}
+{{- end -}}
+
+{{/* unstale.presetsFlag returns the Helm flag that sets config.presets to the detected presets. */}}
+{{- define "unstale.presetsFlag" -}}
+--set-json 'config.presets={{ include "unstale.detectedPresets" . }}'
 {{- end -}}
 
 {{/*
@@ -109,6 +125,19 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- $_ := set $settings "conntrack" (and $enforced (dig "enabled" true $conntrack)) -}}
 {{- if eq .Values.bpfAccess "Never" }}{{ $_ := set $settings "bpf" false }}{{ end -}}
 {{- $settings | toJson -}}
+{{- end -}}
+
+{{/* unstale.longestGracePeriod takes the result of unstale.settings, and returns the longest grace period in seconds. */}}
+{{- define "unstale.longestGracePeriod" -}}
+{{- /* Helm can parse a duration only by adding it to a date. */ -}}
+{{- $start := mustToDate "2006-01-02" "2000-01-01" -}}
+{{- $default := .config.gracePeriod | default "1m" -}}
+{{- $longest := 0 -}}
+{{- range concat .entries .objects -}}
+{{- $end := mustDateModify (.gracePeriod | default $default) $start -}}
+{{- $longest = max $longest (sub (unixEpoch $end) (unixEpoch $start)) -}}
+{{- end -}}
+{{- $longest -}}
 {{- end -}}
 
 {{/*

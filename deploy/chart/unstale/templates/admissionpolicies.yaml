@@ -167,6 +167,7 @@ copies of another one would leave the length unchanged.
 The SweepReport. One agent reports on behalf of all, so any agent may write any node's entry. Only pruners may write
 status.recovery. Other users may only delete status.recovery, which resets the recorded cluster size after a scale-down.
 */}}
+{{- if eq .Values.kind "DaemonSet" }}
 {{- $isAgent := printf "request.userInfo.username in %s" (include "unstale.agentUsers" .) }}
 {{- $statusVariables := list (dict "name" "oldStatus" "expression" "dyn(oldObject).?status.orValue({})") (dict "name" "newStatus" "expression" "dyn(object).?status.orValue({})") }}
 {{- /* Iterating over the keys also guards fields that are added to the API later. */}}
@@ -177,6 +178,7 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- if $settings.recovery }}{{ $recoveryAllowed = printf "%s || request.userInfo.username == %s" $recoveryAllowed (include "unstale.prunerUser" . | toJson) }}{{ end }}
 {{- $validations = append $validations (dict "expression" $recoveryAllowed "message" "only pruners may write status.recovery") }}
 {{- include "unstale.admissionPolicy" (dict "root" . "name" (printf "%s-reports" $name) "group" "unstale.dev" "resource" "sweepreports/status" "operation" "UPDATE" "allUsers" true "variables" $statusVariables "validations" $validations) }}
+{{- end }}
 
 {{- /* Node recovery. */}}
 {{- if and $settings.recovery (eq $settings.mode "Enforce") }}

@@ -1,3 +1,4 @@
+{{- if eq .Values.kind "DaemonSet" }}
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- include "unstale.daemonset" (dict "root" . "settings" $settings "component" "agent") }}
 {{- if .Values.windows.enabled }}
@@ -5,4 +6,5 @@
 {{- end }}
 {{- if $settings.recovery }}
 {{- include "unstale.daemonset" (dict "root" . "settings" $settings "component" "pruner") }}
+{{- end }}
 {{- end }}

@@ -12,10 +12,16 @@ metadata:
   namespace: {{ $.Release.Namespace }}
   labels: {{- include "unstale.labels" $ | nindent 4 }}
 {{- end }}
-{{- /* Active agents watch Nodes, and confirm each deletion with a get. */}}
+{{- /* Active agents and the CronJob watch Nodes, and confirm each deletion with a get. */}}
 {{- $rules := $ruleSets.nodes }}
-{{- /* The UID of kube-system identifies the cluster in gossip. */}}
+{{- /* The UID of kube-system identifies the cluster in gossip and in undo records. */}}
 {{- $rules = append $rules (dict "apiGroups" (list "") "resources" (list "namespaces") "resourceNames" (list "kube-system") "verbs" (list "get")) }}
+{{- if eq .Values.kind "CronJob" }}
+{{- /* The CLI records an Event for each object that it deletes. */}}
+{{- range $settings.objects }}
+{{- if eq .mode "Enforce" }}{{ $rules = append $rules (dict "apiGroups" (list "") "resources" (list "events") "verbs" (list "create")) }}{{ end }}
+{{- end }}
+{{- else }}
 {{- /* Removals are recorded as Events in the target resource's namespace. */}}
 {{- $rules = append $rules (dict "apiGroups" (list "") "resources" (list "events") "verbs" (list "create" "patch")) }}
 {{- /* Agents publish their results in the SweepReport. */}}
@@ -29,6 +35,7 @@ metadata:
 {{- $http := $settings.config.http | default dict }}
 {{- if or $http.secureMetrics (not (regexMatch "^(127\\.|localhost:|\\[::1\\]|$)" ($http.debugAddress | default ""))) }}
 {{- $rules = concat $rules $ruleSets.delegatedAuth }}
+{{- end }}
 {{- end }}
 {{- include "unstale.roles" (dict "root" . "name" $name "accounts" $accounts "rules" $rules) }}
 {{- /* Permissions for the configured targets. */}}

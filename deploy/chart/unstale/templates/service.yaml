@@ -1,6 +1,6 @@
 {{- $settings := include "unstale.settings" . | fromJson }}
 {{- $name := include "unstale.fullname" . }}
-{{- if $settings.config.gossip.service }}
+{{- if ($settings.config.gossip).service }}
 apiVersion: v1
 kind: Service
 metadata:

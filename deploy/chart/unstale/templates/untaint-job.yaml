@@ -44,15 +44,12 @@ spec:
       serviceAccountName: {{ $name }}
       restartPolicy: Never
       nodeSelector: {kubernetes.io/os: linux}
-      # Omit wildcard tolerations. They would let the scheduler pick a failed node, which looks the least loaded.
       tolerations:
       {{- range .Values.pruner.nodeLabels }}
       - {key: {{ . }}, operator: Exists}
       {{- end }}
-      {{- range .Values.tolerations }}
-      {{- if .key }}
+      {{- range include "unstale.jobTolerations" . | fromJsonArray }}
       - {{ toJson . }}
-      {{- end }}
       {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 6 }}

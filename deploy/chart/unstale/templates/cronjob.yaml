@@ -1,0 +1,80 @@
+{{- if eq .Values.kind "CronJob" }}
+{{- $settings := include "unstale.settings" . | fromJson }}
+{{- $name := include "unstale.fullname" . }}
+{{- /* A sweep waits for one grace period, and for up to two more if it restarts. */}}
+{{- $deadline := .Values.cronJob.activeDeadlineSeconds | default (add 900 (mul 3 (include "unstale.longestGracePeriod" $settings))) }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "unstale.labels" . | nindent 4 }}
+    app.kubernetes.io/component: cronjob
+spec:
+  schedule: {{ .Values.cronJob.schedule | quote }}
+  suspend: {{ .Values.cronJob.suspend | default false }}
+  concurrencyPolicy: Forbid
+  successfulJobsHistoryLimit: {{ .Values.cronJob.successfulJobsHistoryLimit | int }}
+  failedJobsHistoryLimit: {{ .Values.cronJob.failedJobsHistoryLimit | int }}
+  jobTemplate:
+    metadata:
+      labels: {{- include "unstale.labels" . | nindent 8 }}
+        app.kubernetes.io/component: cronjob
+    spec:
+      # The next scheduled Job is the retry.
+      backoffLimit: 0
+      activeDeadlineSeconds: {{ $deadline | int }}
+      template:
+        metadata:
+          labels: {{- include "unstale.labels" . | nindent 12 }}
+            app.kubernetes.io/component: cronjob
+            {{- with .Values.podLabels }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- with .Values.podAnnotations }}
+          annotations: {{- toYaml . | nindent 12 }}
+          {{- end }}
+        spec:
+          serviceAccountName: {{ $name }}
+          restartPolicy: Never
+          {{- with .Values.priorityClassName }}
+          priorityClassName: {{ . }}
+          {{- end }}
+          os: {name: linux}
+          nodeSelector: {{- merge (dict "kubernetes.io/os" "linux") .Values.nodeSelector | toYaml | nindent 12 }}
+          tolerations: {{ include "unstale.jobTolerations" . }}
+          {{- with .Values.affinity }}
+          affinity: {{- toYaml . | nindent 12 }}
+          {{- end }}
+          {{- with .Values.imagePullSecrets }}
+          imagePullSecrets: {{- toYaml . | nindent 10 }}
+          {{- end }}
+          {{- $securityContext := dict "runAsNonRoot" true "runAsUser" 65532 "runAsGroup" 65532 "seccompProfile" (dict "type" "RuntimeDefault") }}
+          securityContext: {{- mergeOverwrite $securityContext (deepCopy .Values.podSecurityContext) | toYaml | nindent 12 }}
+          containers:
+          - name: unstale
+            image: {{ include "unstale.image" . }}
+            imagePullPolicy: {{ .Values.image.pullPolicy }}
+            args:
+            {{- if eq ($settings.config.mode | default "") "Enforce" }}
+            - sweep
+            - --yes
+            - --undo-file=-
+            # The admission policies reject larger batches.
+            - --batch-size={{ $settings.config.maxRemovals | default 50 | int }}
+            # A target with a long grace period is swept only if it is named.
+            {{- range concat $settings.entries $settings.objects }}
+            - {{ .name | quote }}
+            {{- end }}
+            {{- else }}
+            - plan
+            {{- end }}
+            - --config=/etc/unstale/unstale.yaml
+            resources: {{- toYaml .Values.resources | nindent 14 }}
+            securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
+            volumeMounts:
+            - {name: config, mountPath: /etc/unstale, readOnly: true}
+            {{- with .Values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+          volumes:
+          - name: config
+            configMap: {name: {{ $name }}}
+          {{- with .Values.extraVolumes }}{{ toYaml . | nindent 10 }}{{ end }}
+{{- end }}
