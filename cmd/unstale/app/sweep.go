@@ -202,6 +202,12 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, undoLog status.
 		undoLog.Logger = newLogger(c.cmd.ErrOrStderr(), logFormatConsole, zap.InfoLevel)
 	}
 
+	showProgress := c.progress.Update
+	if name == stdioName {
+		// A container log merges both streams, so a progress line could end up inside a long undo record.
+		showProgress = c.progress.Status
+	}
+
 	var removed atomic.Int64
 	var agentsWarning sync.Once
 	recordEvents := c.newEventRecorder()
@@ -216,7 +222,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, undoLog status.
 		},
 		Wait: func(ctx context.Context, deadline time.Time) { countDown(ctx, c.progress, deadline) },
 		OnRemoved: func(report *status.TargetReport) {
-			c.progress.Update("Removed %d of %d", removed.Add(int64(report.Removed())), plan.Size())
+			showProgress("Removed %d of %d", removed.Add(int64(report.Removed())), plan.Size())
 			recordEvents(report)
 		},
 	})

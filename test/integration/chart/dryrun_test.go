@@ -13,12 +13,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// allFeaturesValues enables every optional feature, and configures every kind of target.
-const allFeaturesValues = `
-podMonitor: {enabled: true}
-prometheusRule: {enabled: true}
-grafanaDashboard: {enabled: true}
-windows: {enabled: true, image: "example.com/unstale:windows"}
+// podValues sets the values that customize the pods of both kinds.
+const podValues = `
 image: {digest: "sha256:0123456789012345678901234567890123456789012345678901234567890123"}
 imagePullSecrets: [{name: a}]
 podLabels: {a: b}
@@ -26,6 +22,16 @@ podAnnotations: {a: b}
 podSecurityContext: {seccompProfile: {type: Unconfined}}
 extraVolumes: [{name: a, emptyDir: {}}]
 extraVolumeMounts: [{name: a, mountPath: /a}]
+priorityClassName: system-cluster-critical
+affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{matchExpressions: [{key: a, operator: Exists}]}]}}}
+`
+
+// allFeaturesValues enables every optional feature, and configures every kind of target.
+const allFeaturesValues = podValues + `
+podMonitor: {enabled: true}
+prometheusRule: {enabled: true}
+grafanaDashboard: {enabled: true}
+windows: {enabled: true, image: "example.com/unstale:windows"}
 config:
   presets: [nri-plugins, nfd, node-readiness, kubernetes, calico, cilium]
 ` + allTargetKindsConfig
@@ -54,13 +60,14 @@ func testDryRun(t *testing.T, s *apiserver.Server) {
 		"optional features disabled": {
 			"admissionPolicies: {enabled: false}\nflowControl: {enabled: false}\nbpfAccess: Never\ntolerations: []\nresources: {}\nconfig: {report: {name: \"\"}, http: {debugAddress: \"\", metricsAddress: \"\"}, kernel: {}}",
 			current},
+		"CronJob":      {"kind: CronJob" + podValues, current},
 		"Windows only": {"windows: {enabled: true}", current},
 		"taint only": {
-			"config: {mode: Enforce, nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}\npruner: {nodeLabels: [a/b]}", current},
+			"config: {mode: Enforce, presets: [], nodeRecovery: {taint: {after: 60s, nodeSelector: {}}}}\npruner: {nodeLabels: [a/b]}", current},
 		"deletion only": {
-			"config: {mode: Enforce, nodeRecovery: {prune: {after: 60s, label: a/b}, clusterAPI: {kubeconfig: /a}}}",
+			"config: {mode: Enforce, presets: [], nodeRecovery: {prune: {after: 60s, label: a/b}, clusterAPI: {kubeconfig: /a}}}",
 			current},
-		"recovery without actions": {"config: {mode: Enforce, nodeRecovery: {}}", current},
+		"recovery without actions": {"config: {mode: Enforce, presets: [], nodeRecovery: {}}", current},
 		"static peers and authenticated endpoints": {
 			"gossip: {existingSecret: a}\nconfig: {gossip: {peers: [\"192.0.2.1:7947\"], port: 1234}, http: {debugAddress: \":9810\", secureMetrics: true}}", current},
 		"insecure gossip and a long name": {"fullnameOverride: " + strings.Repeat("unstale-", 10) +

@@ -4,7 +4,16 @@ import (
 	"os"
 	"testing"
 
+	"github.com/unstale/unstale/cmd/unstale/app"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
+// runCLIEnv makes the test binary act as the unstale command.
+const runCLIEnv = "UNSTALE_TEST_RUN_CLI"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(runCLIEnv) != "" {
+		os.Exit(app.Main(app.BuildInfo{Version: "test"}))
+	}
+	os.Exit(apiserver.Run(m))
+}

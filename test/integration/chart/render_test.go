@@ -151,13 +151,13 @@ const allTargetKindsConfig = `
 // TestRBAC verifies that the chart grants exactly the permissions that the Go code requires for each configuration.
 func TestRBAC(t *testing.T) {
 	var names []string
-	configs := map[string]string{"none": ""}
+	configs := map[string]string{"none": "  presets: []\n"}
 	for _, p := range config.Presets() {
 		names = append(names, p.Name)
 	}
 	configs["every preset"] = "  presets: [" + strings.Join(names, ", ") + "]\n"
 	configs["all target kinds"] = "  presets: [nri-plugins, kubernetes]\n" + allTargetKindsConfig
-	configs["taint only"] = "  nodeRecovery: {taint: {after: 60s}, clusterAPI: {kubeconfig: /etc/capi}}\n"
+	configs["taint only"] = "  presets: []\n  nodeRecovery: {taint: {after: 60s}, clusterAPI: {kubeconfig: /etc/capi}}\n"
 	configs["windows"] = "  presets: [azure-npm]\nwindows: {enabled: true}\n"
 	for name, snippet := range configs {
 		for _, mode := range []status.Mode{status.Report, status.Enforce} {
@@ -201,6 +201,8 @@ func TestInvalidValues(t *testing.T) {
 		"config: {objects: [{name: a, resource: {version: v1, resource: nodes}, nodeName: {name: {}}}]}":                          "objects/0/resource",
 		"config: {objects: [{name: a, resource: {group: apps, version: v1, resource: \"*\"}, nodeName: {name: {}}}]}":             "objects/0/resource",
 		"config: {entries: [{name: a, resource: {group: \"*\", version: v1, resource: widgets}, paths: [{path: status.nodes}]}]}": "entries/0/resource",
+		"config: {mode: Enforce}":   `config.presets=["kubernetes"]`,
+		"kind: Deployment":          "kind",
 		"image: {repository: \"\"}": "repository",
 		"prometheusRule:":           "prometheusRule",
 		"config:":                   "config",
@@ -346,6 +348,76 @@ func TestOneAgentPerNode(t *testing.T) {
 	}
 }
 
+// TestAffinity verifies that the user's affinity narrows the nodes of each DaemonSet, and that pruners keep their own.
+func TestAffinity(t *testing.T) {
+	const affinity = `
+pruner: {nodeLabels: [master, etcd]}
+affinity:
+  nodeAffinity:
+    preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1, preference: {}}]
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms:
+      - matchExpressions: [{key: a, operator: Exists}]
+      - matchExpressions: [{key: b, operator: Exists}]
+      - {} # matches no node
+`
+	for values, wantByLabels := range map[string]map[string]string{
+		"":              {"": "", "a": "unstale", "b master": "unstale"},
+		"kind: CronJob": {"": "", "a": "unstale", "b master": "unstale"},
+		"config: {nodeRecovery: {}}": {
+			"": "", "master": "", "a": "unstale", "b": "unstale", "a master": "unstale-pruner", "b master": "unstale-pruner",
+			"a etcd": "unstale-pruner", "b etcd": "unstale-pruner",
+		},
+	} {
+		pods := podSpecs(t, renderObjects(t, affinity+values))
+		for keys, want := range wantByLabels {
+			node := map[string]string{corev1.LabelOSStable: "linux"}
+			for key := range strings.FieldsSeq(keys) {
+				node[key] = ""
+			}
+			var got []string
+			for name, pod := range pods {
+				if matchesNode(pod, node) {
+					got = append(got, name)
+				}
+			}
+			if !slices.Equal(got, strings.Fields(want)) {
+				t.Errorf("%q: a node with the labels %q runs %q, want %q", values, keys, got, want)
+			}
+		}
+		for name, pod := range pods {
+			if len(pod.Affinity.NodeAffinity.PreferredDuringSchedulingIgnoredDuringExecution) != 1 {
+				t.Errorf("%q: %s lost the preferred affinity", values, name)
+			}
+		}
+	}
+}
+
+// podSpecs returns the pod specs of the DaemonSets and the CronJob, by name.
+func podSpecs(t *testing.T, objects []*unstructured.Unstructured) map[string]*corev1.PodSpec {
+	t.Helper()
+	pods := map[string]*corev1.PodSpec{}
+	for _, obj := range objects {
+		switch obj.GetKind() {
+		case "DaemonSet":
+			pods[obj.GetName()] = &convert[appsv1.DaemonSet](t, obj).Spec.Template.Spec
+		case "CronJob":
+			pods[obj.GetName()] = &convert[batchv1.CronJob](t, obj).Spec.JobTemplate.Spec.Template.Spec
+		}
+	}
+	return pods
+}
+
+// convert converts obj to an API type.
+func convert[T any](t *testing.T, obj *unstructured.Unstructured) *T {
+	t.Helper()
+	typed := new(T)
+	if err := runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, typed); err != nil {
+		t.Fatal(err)
+	}
+	return typed
+}
+
 // matchesNode reports whether pod can be scheduled on a node with the given labels. It supports only the scheduling
 // constraints that the chart uses.
 func matchesNode(pod *corev1.PodSpec, node map[string]string) bool {
@@ -358,7 +430,7 @@ func matchesNode(pod *corev1.PodSpec, node map[string]string) bool {
 	return slices.ContainsFunc(
 		pod.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms,
 		func(term corev1.NodeSelectorTerm) bool {
-			return !slices.ContainsFunc(term.MatchExpressions, func(r corev1.NodeSelectorRequirement) bool {
+			return len(term.MatchExpressions) > 0 && !slices.ContainsFunc(term.MatchExpressions, func(r corev1.NodeSelectorRequirement) bool {
 				_, has := node[r.Key]
 				return has != (r.Operator == corev1.NodeSelectorOpExists)
 			})
