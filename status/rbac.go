@@ -27,7 +27,8 @@ func Rules(t *Target) []kube.Rule {
 func objectRules(t *Target) []kube.Rule {
 	rule := kube.Allow(t.Namespace, t.Resource.Group, t.Resource.Resource, "list")
 	if t.Mode == Enforce {
-		rule.Verbs = append(rule.Verbs, "delete")
+		// The CLI gets each object for its undo record. That reveals no more than a list does.
+		rule.Verbs = append(rule.Verbs, "get", "delete")
 	}
 	// An object is kept unless its owners are known to be deleted, and most owners are pods.
 	return []kube.Rule{rule, kube.Allow(t.Namespace, "", "pods", "get")}

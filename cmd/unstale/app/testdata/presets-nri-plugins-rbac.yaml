@@ -71,6 +71,7 @@ rules:
   - noderesourcetopologies
   verbs:
   - list
+  - get
   - delete
 - apiGroups:
   - ""

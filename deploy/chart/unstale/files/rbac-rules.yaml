@@ -449,6 +449,7 @@ objects Enforce:
   - RESOURCE
   verbs:
   - list
+  - get
   - delete
 - apiGroups:
   - ""
