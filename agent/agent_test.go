@@ -26,6 +26,7 @@ func TestRemovesOnlyStaleKeys(t *testing.T) {
 	agents := f.startAgents(nodes[:3]...)
 	f.waitForKeys(nodes...)
 
+	// An agent other than the owner shuts down after its Node is deleted.
 	owner := f.waitForOwner("shared")
 	other := without(agents, owner)[0]
 	f.server.DeleteNode(t, other.name)
@@ -33,6 +34,7 @@ func TestRemovesOnlyStaleKeys(t *testing.T) {
 	nodes = without(nodes, other.name)
 	f.waitForKeys(nodes...)
 
+	// The owner crashes after its Node is deleted, so the remaining agent takes over.
 	f.server.DeleteNode(t, owner.name)
 	owner.kill()
 	f.waitForKeys(without(nodes, owner.name)...)
@@ -52,7 +54,8 @@ func TestNodeDeletionTriggersSweep(t *testing.T) {
 // machine was deleted (kubernetes#71398).
 func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
 	f := newFixture(t, fastConfig)
-	node, nodeless := f.createNode(), apiserver.Unique("nodeless")
+	node := f.createNode()
+	nodeless := apiserver.Unique("nodeless")
 	f.createWidget("shared", node)
 	agents := f.startAgents(node, nodeless)
 	f.addKeys(nodeless, nodeless+".example.net", "stale")
@@ -66,6 +69,8 @@ func TestAgentWithoutNodeKeepsItsKey(t *testing.T) {
 func TestRestartsWriteNothing(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
 	nodes, agents := f.startCluster(3)
+
+	// A rolling restart makes six processes in total, each of which may list Nodes once.
 	for _, a := range agents {
 		f.stopAgents(a)
 		a.start()
@@ -96,7 +101,8 @@ func TestUntrustedTargetSurvivesRollout(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1h\nsweepInterval: 1s")
 	f.target = "names: [shared], trusted: false"
 	f.createReport()
-	nodes, deleted := f.createNodes(2), f.createNode()
+	nodes := f.createNodes(2)
+	deleted := f.createNode()
 	f.createWidget("shared", append(nodes, deleted, "not-a-node")...)
 	agents := f.startAgents(nodes...)
 	owner := f.waitForOwner("shared")
@@ -114,6 +120,7 @@ func TestUntrustedTargetSurvivesRollout(t *testing.T) {
 	f.waitForKeys(append(nodes, "not-a-node")...)
 }
 
+// TestUnrecordedEntryIsKept verifies that an entry is not removed if its undo record cannot be written to the log.
 func TestUnrecordedEntryIsKept(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	a := f.newAgent(f.createNode())
@@ -132,6 +139,8 @@ func TestModeChanges(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	a := f.newAgent(f.createNode())
 	f.createWidget("shared", a.name, "stale-1")
+
+	// The default mode removes nothing.
 	a.writeConfig(`mode: ""`)
 	a.start()
 	f.waitForSweeps()
@@ -146,6 +155,7 @@ func TestModeChanges(t *testing.T) {
 	f.waitForSweeps()
 	f.assertKeys(a.name, "stale-2")
 
+	// An invalid file is rejected, and the agent stays in Report mode.
 	a.writeConfig("mode: Invalid")
 	f.waitFor("the rejection", func() bool {
 		return slices.ContainsFunc(a.agent.conditions(), func(c server.Condition) bool { return c.Name == server.ConfigurationCondition })
@@ -182,7 +192,8 @@ func TestWaitForClusterUID(t *testing.T) {
 		return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {contentType}}, Body: body}
 	}
 	t.Parallel()
-	cluster, user := apiserver.Shared(t), apiserver.Unique("user")
+	cluster := apiserver.Shared(t)
+	user := apiserver.Unique("user")
 	cluster.Grant(t, user, rbacv1.PolicyRule{APIGroups: []string{""}, Resources: []string{"namespaces"}, ResourceNames: []string{"kube-system"}, Verbs: []string{"get"}})
 	for name, fault := range map[string]*apiserver.Fault{
 		"401":          unauthorized,

@@ -151,7 +151,8 @@ func (f *fixture) createWidget(name string, keys ...string) {
 // createWidgetsPerOwner creates count Widgets for each member of an active set, and returns their owners by name.
 func (f *fixture) createWidgetsPerOwner(active []string, count int, keys ...string) map[string]string {
 	f.Helper()
-	owners, owned := map[string]string{}, map[string]int{}
+	owners := map[string]string{}
+	owned := map[string]int{}
 	for i := 0; len(owners) < count*len(active); i++ {
 		name := fmt.Sprint("widget-", i)
 		if owner := gossip.Owner(active, f.electionKey(name)); owned[owner] < count {
@@ -272,7 +273,9 @@ func (a *testAgent) start(overrides ...func(*Options)) {
 		// These tests check the result of a shutdown. The simulations cover the default timeouts on a fake clock.
 		clearTimeout: 45 * time.Second, ownerTimeout: 10 * time.Second,
 		Gossip: func(cfg *gossip.Config) {
-			cfg.RejoinInterval, cfg.RejoinProbability, cfg.Transport = 2*time.Second, 1, a.newTransport
+			cfg.RejoinInterval = 2 * time.Second
+			cfg.RejoinProbability = 1
+			cfg.Transport = a.newTransport
 		},
 	}
 	for _, override := range overrides {
@@ -284,7 +287,10 @@ func (a *testAgent) start(overrides ...func(*Options)) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	result := make(chan error, 1)
-	a.agent, a.logs, a.cancel, a.result = agent, logs, cancel, result
+	a.agent = agent
+	a.logs = logs
+	a.cancel = cancel
+	a.result = result
 	// The label identifies leaked goroutines.
 	go pprof.Do(ctx, pprof.Labels("agent", a.name), func(ctx context.Context) { result <- agent.Run(ctx) })
 	f.Cleanup(func() {
@@ -429,7 +435,8 @@ func (f *fixture) waitForMembers(count int) {
 			if !a.hasStarted() {
 				return errors.New("not started")
 			}
-			eligible, grace := 0, a.agent.config.Load().GracePeriod.Duration
+			eligible := 0
+			grace := a.agent.config.Load().GracePeriod.Duration
 			for _, m := range a.agent.cluster.Members() {
 				if m.Eligible {
 					eligible++

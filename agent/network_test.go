@@ -115,6 +115,8 @@ func TestGossipKeyIsCorrectedWithoutRestart(t *testing.T) {
 	first, second := f.newAgent(nodes[0]), f.newAgent(nodes[1])
 	first.start()
 	key := framework.ReadFile(t, f.keyFile)
+
+	// The second agent starts with a different key.
 	f.keyFile += "-second"
 	writeFile(t, f.keyFile, gossip.GenerateKey())
 	second.start()
@@ -125,6 +127,7 @@ func TestGossipKeyIsCorrectedWithoutRestart(t *testing.T) {
 	f.addKeys("stale-1")
 	f.waitForKeys(nodes...)
 
+	// The second agent gets the correct key, and the two agents form one cluster.
 	writeFile(t, f.keyFile, key)
 	f.waitForMembers(2)
 	f.waitForOwner("shared")

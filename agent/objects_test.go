@@ -54,12 +54,14 @@ func TestDeletesOnlyStaleObjects(t *testing.T) {
 	f.startAgents(nodes...)
 	f.waitForGadgets(nodes...)
 
+	// The owner crashes, and its Node is deleted.
 	owner := f.waitForOwner("gadgets")
 	owner.kill()
 	f.server.DeleteNode(t, owner.name)
 	nodes = without(nodes, owner.name)
 	f.waitForGadgets(nodes...)
 
+	// The next owner shuts down, but its Node remains.
 	f.stopAgents(f.waitForOwner("gadgets"))
 	f.createGadgets("stale-2")
 	f.waitForGadgets(nodes...)
@@ -74,11 +76,13 @@ func TestConcurrentOwnersOfObjects(t *testing.T) {
 	f.createGadgets(nodes[1])
 	f.waitForGadgets(nodes...)
 
+	// One of the owners crashes, and its Node is deleted.
 	a := f.agents[nodes[0]]
 	a.kill()
 	f.server.DeleteNode(t, a.name)
 	f.waitForGadgets(nodes[1:]...)
 
+	// The node rejoins under the same name, and its new object is kept.
 	f.server.CreateNodes(t, a.name)
 	f.createGadgets(a.name, "stale-6")
 	a.start()
@@ -104,6 +108,7 @@ func TestObjectsOfDeletedNodeAreListedByLabel(t *testing.T) {
 	f.waitForGadgets(nodes[:3]...)
 	f.createGadgets(nodes[3])
 	f.waitForGadgets(nodes[:3]...)
+	// The next full list is due only after 12 sweep intervals.
 	for _, r := range a.proxy.Matching("LIST gadgets." + f.crd.Group) {
 		if !strings.Contains(r.Query.Get("labelSelector"), nodes[3]) && time.Since(start) < 12*interval {
 			t.Errorf("unexpected list: %v", r.Query)

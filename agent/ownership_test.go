@@ -33,7 +33,8 @@ func TestResourcesAreSpreadOverOwners(t *testing.T) {
 	f := newFixture(t, "gracePeriod: 1s\nsweepInterval: 1h")
 	f.target = "trusted: true"
 	f.createReport()
-	nodes, deleted := f.createNodes(3), f.createNode()
+	nodes := f.createNodes(3)
+	deleted := f.createNode()
 	owners := f.createWidgetsPerOwner(nodes, perOwner, append(nodes, deleted)...)
 	agents := f.startAgents(nodes...)
 	f.server.DeleteNode(t, deleted)
@@ -47,6 +48,7 @@ func TestResourcesAreSpreadOverOwners(t *testing.T) {
 	})
 	f.waitForCondition(v1alpha1.ConditionReady, v1alpha1.ReasonAsExpected)
 
+	// Each agent patched only its own resources, and all agents agree on the owners.
 	var want []server.Owner
 	for _, name := range slices.Sorted(maps.Keys(owners)) {
 		want = append(want, server.Owner{Key: f.electionKey(name), Target: "shared", Owner: owners[name]})
@@ -78,13 +80,17 @@ func TestOnlyActiveAgentsWatchNodes(t *testing.T) {
 		})
 		return active
 	}
-	f.stopAgents(f.agents[waitForWatches()[0]])
+	active := waitForWatches()
+
+	// When an active agent stops, another agent becomes active and starts a watch.
+	f.stopAgents(f.agents[active[0]])
 	f.waitForMembers(3)
 	waitForWatches()
 	f.assertIdleRequests()
 }
 
-// assertIdleRequests verifies that inactive agents send no requests, and that a sweep costs one GET.
+// assertIdleRequests verifies that inactive agents send no requests. Apart from the owner's GETs of the resource, active
+// agents may send only a few requests for Nodes and the SweepReport.
 func (f *fixture) assertIdleRequests() {
 	f.Helper()
 	f.waitForSweeps()
@@ -94,11 +100,12 @@ func (f *fixture) assertIdleRequests() {
 	owner := f.waitForOwner("shared")
 	for _, a := range f.agents {
 		for class, count := range a.proxy.Counts() {
-			limit, seconds := 0, int(time.Since(start).Seconds())
+			limit := 0
+			seconds := int(time.Since(start).Seconds())
 			switch {
 			case a == owner && class == f.getClass():
 				continue // depends on the Node deletions of other tests
-			case !a.hasStarted() || !a.state().IsActive:
+			case !a.hasStarted() || !a.state().IsActive: // no requests are allowed
 			case class == "GET nodes" || class == patchReportClass: // eligibility checks and heartbeats
 				limit = 1 + seconds/10
 			case strings.HasPrefix(class, "GET sweepreports."):
@@ -145,7 +152,8 @@ func TestFailoverOnLogFailure(t *testing.T) {
 			return nil
 		}
 		a.start(func(o *Options) {
-			o.LogFailed, o.LogVerifier = logErr, func() (func() error, error) { return logErr, logErr() }
+			o.LogFailed = logErr
+			o.LogVerifier = func() (func() error, error) { return logErr, logErr() }
 		})
 	}
 	f.waitForMembers(2)
@@ -201,6 +209,8 @@ func TestNewOwnerRestartsGracePeriod(t *testing.T) {
 	patching := owner.injectFault(f.patchClass(), apiserver.Fault{Hang: true})
 	f.addKeys("stale")
 	f.waitFor("the first grace period", patching)
+
+	// lastUnowned is the latest time at which the resource had no owner. The new grace period cannot start earlier.
 	lastUnowned := time.Now()
 	owner.kill()
 	f.waitFor("the next owner", func() bool {
@@ -280,6 +290,6 @@ endpoints: [{nodeName: %s, addresses: [192.0.2.1]}]
 	f.addKeys("stale")
 	f.waitForKeys(nodes...)
 	framework.Equal(t, verified.state().Active, []string{verified.name})
-	// Slices that lack the agent itself cannot verify any member.
+	// An agent that is missing from the EndpointSlices does not use them to exclude members.
 	framework.Equal(t, len(unverified.state().Active), 2)
 }

@@ -56,7 +56,8 @@ func TestReload(t *testing.T) {
 		}
 		for range 2 { // the second poll must have no effect
 			if next := r.poll(current); next != nil {
-				current, events = next, append(events, "applied "+next.GracePeriod.Duration.String())
+				current = next
+				events = append(events, "applied "+next.GracePeriod.Duration.String())
 			}
 		}
 		if got := strings.Join(events, ", "); got != step.want {
@@ -71,6 +72,7 @@ func TestReloadKeepsImmutableFields(t *testing.T) {
 	r.log = zap.New(core)
 	framework.Equal(t, r.poll(initial), nil)
 
+	// The mode is applied. The changes to gossip and http are ignored with a warning.
 	writeFile(t, r.file, minimalConfig+"mode: Report\ngossip: {port: 7002, insecure: true}")
 	next := r.poll(initial)
 	framework.Equal(t, next.Mode, "Report")
@@ -78,6 +80,7 @@ func TestReloadKeepsImmutableFields(t *testing.T) {
 	framework.Equal(t, next.HTTP, initial.HTTP)
 	framework.Equal(t, warnings.Len(), 1)
 
+	// A change to immutable fields alone yields no new configuration.
 	writeFile(t, r.file, minimalConfig+"mode: Report\ngossip: {port: 7003}")
 	framework.Equal(t, r.poll(next), nil)
 }

@@ -89,6 +89,7 @@ func TestSweepReport(t *testing.T) {
 	want := v1alpha1.AgentStatus{ConfigHash: agents[0].agent.status().Config, Generation: 1, Applied: true}
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)
 
+	// A rejected configuration is reported, and the agent's key keeps the previous hash and generation.
 	agents[0].writeConfig("mode: Invalid")
 	f.waitForCondition(v1alpha1.ConditionDegraded, v1alpha1.ReasonConfigurationRejected)
 	want.Applied = false
@@ -126,9 +127,13 @@ func TestSweepReportIsRepaired(t *testing.T) {
 		f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool { return s.Entries == 2 })
 	}
 	waitForRepair()
+
+	// Another client removes the key of an agent and adds an unknown one.
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.reportName,
 		fmt.Sprintf(`{"status": {"nodes": {%q: null, "unknown": {"configHash": "", "generation": 1, "applied": true}}}}`, nodes[0]))
 	waitForRepair()
+
+	// The SweepReport is deleted and recreated without a status.
 	f.server.Delete(t, v1alpha1.SweepReports, "", f.reportName)
 	f.createReport()
 	waitForRepair()

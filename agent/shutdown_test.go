@@ -25,7 +25,8 @@ import (
 // A component that ignores its context must not block shutdown (nri-plugins#799).
 func TestShutdownAbandonsStuckComponents(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, stages := &Agent{log: zap.NewNop()}, newStages()
+		a := &Agent{log: zap.NewNop()}
+		stages := newStages()
 		a.config.Store(&appliedConfig{})
 		all := []*stage{stages.work, stages.reporting, stages.base}
 		for _, s := range all {
@@ -51,6 +52,8 @@ func TestFirstComponentFailureIsReported(t *testing.T) {
 	framework.Equal(t, (<-stages.failed).Error(), "first: EOF")
 }
 
+// TestShutdownOrder verifies that an agent becomes unready and stops its controller before it clears its entries, and
+// that it is still a gossip member at that time.
 func TestShutdownOrder(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.target += ", clearOnStop: true"
@@ -102,6 +105,8 @@ func TestClearOnStopInReportMode(t *testing.T) {
 	}
 }
 
+// TestClearOnStopFollowsRequestersMode stops two agents while the owner is in Enforce mode. The entry of the agent in
+// Report mode is kept, and the other entry is cleared.
 func TestClearOnStopFollowsRequestersMode(t *testing.T) {
 	f := newFixture(t, fastConfig)
 	f.target += ", clearOnStop: true"
@@ -123,6 +128,7 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 	nodes, agents := f.startCluster(2)
 	f.waitForReportedAgents(nodes...)
 
+	// A duplicate with the same name and IP cannot bind its port, and exits without writing anything.
 	sameIP := f.newAgent(nodes[0])
 	sameIP.ip = agents[0].ip
 	sameIP.start()
@@ -133,6 +139,7 @@ func TestDuplicateAgentClearsNothing(t *testing.T) {
 		framework.Equal(t, r.Method, http.MethodGet)
 	}
 
+	// A duplicate with another IP detects the name conflict, and does not clear the node's entries when it stops.
 	otherIP := f.newAgent(nodes[0])
 	otherIP.start()
 	f.waitFor("the name conflict", func() bool { return otherIP.hasStarted() && otherIP.agent.cluster.HasNameConflict() })

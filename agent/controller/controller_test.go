@@ -113,7 +113,8 @@ func TestNewRejectsInvalidInput(t *testing.T) {
 
 // The owner of a resource can fail together with its Node, and its successor may not have observed that Node.
 func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
-	target, history := newTarget(status.Enforce), &sweep.History{}
+	target := newTarget(status.Enforce)
+	history := &sweep.History{}
 	target.Trusted = false
 	c := startController(t, controller.Options{
 		Sweep: sweep.Options{History: history},
@@ -135,7 +136,9 @@ func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
 // The API server in this test completes a patch in time only if no other patch overlaps it.
 func TestOverloadedServerGetsFewerWrites(t *testing.T) {
 	const widgets = 8
-	cfg, cluster, target := newClient().Config(), apiserver.Shared(t), newTarget(status.Enforce)
+	cfg := newClient().Config()
+	cluster := apiserver.Shared(t)
+	target := newTarget(status.Enforce)
 	target.Namespace = cluster.Namespace(t)
 	for i := range widgets {
 		cluster.Apply(t, target.Namespace, fmt.Sprintf("apiVersion: example.com/v1\nkind: Widget\nmetadata: {name: w%d}\nstatus: {nodes: {deleted: Ready}}", i))

@@ -78,7 +78,8 @@ func TestServicePeers(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			namespace, proxy := server.Namespace(t), server.Proxy(t)
+			namespace := server.Namespace(t)
+			proxy := server.Proxy(t)
 			for _, text := range test.slices {
 				server.Apply(t, namespace, text)
 			}

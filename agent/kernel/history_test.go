@@ -21,7 +21,8 @@ func sweepReports(ipText string, since time.Time, removed, kept int) []scrub.Tar
 			ReleaseReason: verdict.PodNotFound}
 		f.Decision = verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists}
 		if i < removed {
-			f.Removed, f.Decision = true, verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound}
+			f.Removed = true
+			f.Decision = verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound}
 		}
 		report.Findings = append(report.Findings, f)
 	}

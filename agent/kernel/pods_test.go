@@ -122,7 +122,8 @@ status:
 			pod := parsePod(t, test.text)
 			if test.name == "new" {
 				huge := int64(math.MaxInt64)
-				pod.Spec.TerminationGracePeriodSeconds, want.GracePeriod = &huge, podip.GracePeriod(huge)
+				pod.Spec.TerminationGracePeriodSeconds = &huge
+				want.GracePeriod = podip.GracePeriod(huge)
 			}
 			want.Identity = &podip.Identity{Namespace: "ns", Labels: pod.Labels}
 			utc := func(p podip.Pod) podip.Pod {

@@ -227,7 +227,9 @@ func runReplay(t *testing.T, recording []node.Event, useRuntime bool) (transcrip
 			target.Writer.Behavior = scrub.PerSandbox
 			table := &replayTable{replay: r, name: target.Name, entries: map[netip.Addr]string{},
 				lastDecision: map[netip.Addr]string{}}
-			target.Table, target.Scope, target.Enforce = table, scrub.ScopeNode, true
+			target.Table = table
+			target.Scope = scrub.ScopeNode
+			target.Enforce = true
 			r.tables, targets = append(r.tables, table), append(targets, target)
 		}
 		var err error
@@ -270,7 +272,8 @@ func runReplay(t *testing.T, recording []node.Event, useRuntime bool) (transcrip
 				}
 			}
 		}
-		transcript, unsafeRemovals = strings.Join(r.transcript, "\n")+"\n", r.unsafeRemovals
+		transcript = strings.Join(r.transcript, "\n") + "\n"
+		unsafeRemovals = r.unsafeRemovals
 	})
 	return transcript, unsafeRemovals, leaked
 }

@@ -43,7 +43,9 @@ func TestPageInBrowser(t *testing.T) {
 		}
 	}
 
-	v, removed, failing := newLargeView(100, 120), new(atomic.Int64), new(atomic.Bool)
+	v := newLargeView(100, 120)
+	removed := new(atomic.Int64)
+	failing := new(atomic.Bool)
 	targets := v.Targets()
 	v.Targets = func() []Target {
 		counter := Target{Target: "counter", State: "OK", Owners: []string{v.Node}, Removed: removed.Load()}

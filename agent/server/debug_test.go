@@ -94,7 +94,9 @@ func newSampleView(t *testing.T) *View {
 			case "nri":
 				t.SetResults("n1", &controller.TargetStatus{Report: entriesReport, Time: now}, nil)
 			case noderecovery.Target:
-				t.Kind, t.Mode, t.GracePeriod = noderecovery.Kind, status.Report, metav1.Duration{}
+				t.Kind = noderecovery.Kind
+				t.Mode = status.Report
+				t.GracePeriod = metav1.Duration{}
 				t.SetResults("n1", &controller.TargetStatus{Report: recoveryReport, Time: now}, nil)
 			default:
 				t.SetResults("n1", nil, reported)
@@ -150,7 +152,8 @@ func getJSON(t *testing.T, v *View, path string) string {
 // The JSON format is an API. Run with -update to rewrite the golden files.
 func TestDebugResponses(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // the fake clock makes timestamps reproducible
-		full, empty := newSampleView(t), newEmptyView("n1")
+		full := newSampleView(t)
+		empty := newEmptyView("n1")
 		for _, kind := range []string{"status", "members", "owners", "targets", "released-ips", "recovery", "decisions", "config"} {
 			framework.AssertGolden(t, "testdata/debug/"+kind+".json", getJSON(t, full, "/debug/"+kind))
 			if kind != "status" && kind != "config" {
@@ -183,7 +186,8 @@ func TestDebugFilters(t *testing.T) {
 		"released-ips?limit=1":                 {"web-2", `"more": 1`, "-", "web-1"},
 		"decisions?reason=NodeNotFound&key=ab": {`"items": []`},
 	} {
-		response, wantPresent := getJSON(t, v, "/debug/"+path), true
+		response := getJSON(t, v, "/debug/"+path)
+		wantPresent := true
 		for _, word := range want {
 			if word == "-" {
 				wantPresent = false

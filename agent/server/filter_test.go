@@ -44,7 +44,10 @@ func FuzzHTTP(f *testing.F) {
 			handler = filterRequests(NewHandler(newSampleView(t), false))
 		}
 		r := httptest.NewRequest(http.MethodGet, "/", nil)
-		r.Method, r.URL.Path, r.URL.RawQuery, r.Host = method, path, query, host
+		r.Method = method
+		r.URL.Path = path
+		r.URL.RawQuery = query
+		r.Host = host
 		w := httptest.NewRecorder()
 		handler.ServeHTTP(w, r)
 		switch w.Code {

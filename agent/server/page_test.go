@@ -30,7 +30,9 @@ func nodeName(i int) string {
 // newLargeView returns the view of node 0 in a cluster with the given number of members. The agent owns a target with
 // the given number of entries, a failing target and a kernel table. Other agents own 19 more targets.
 func newLargeView(members, entries int) *View {
-	now, self, minute := time.Now(), nodeName(0), metav1.Duration{Duration: time.Minute}
+	now := time.Now()
+	self := nodeName(0)
+	minute := metav1.Duration{Duration: time.Minute}
 	targets := []Target{{
 		Target: "nri-topology-aware", Kind: "entries", Mode: status.Enforce, GracePeriod: minute,
 		Key: "config.nri/topologyawarepolicies", Owners: []string{self},
@@ -52,7 +54,8 @@ func newLargeView(members, entries int) *View {
 		})
 	}
 
-	v, allMembers := newEmptyView(self), newLargeMembers(members, now)
+	v := newEmptyView(self)
+	allMembers := newLargeMembers(members, now)
 	v.Members = func() []Member { return allMembers }
 	v.Targets = func() []Target { return targets }
 	v.Status = func() Status {
@@ -81,7 +84,10 @@ func newLargeView(members, entries int) *View {
 			Verdict: verdict.Wait, Reason: verdict.GracePeriodActive, Message: "stale for 0s of 1m0s",
 		}
 		if i%3 == 0 {
-			f.Verdict, f.Reason, f.Message, f.Removed = verdict.Remove, verdict.NodeNotFound, "the Node was deleted", true
+			f.Verdict = verdict.Remove
+			f.Reason = verdict.NodeNotFound
+			f.Message = "the Node was deleted"
+			f.Removed = true
 		}
 		v.Decisions.Add(now.Add(time.Duration(i-maxDecisions)*time.Second), "nri-topology-aware", "", "policy", []verdict.Finding{f})
 	}
@@ -114,9 +120,14 @@ func newLargeFindings(n int, now time.Time) []verdict.Finding {
 		f := verdict.Finding{Key: nodeName(i), Path: "status.nodes", Verdict: verdict.Keep, Reason: verdict.AgentRunning, Message: "its agent is running"}
 		switch {
 		case i%100 == 50:
-			f.Verdict, f.Reason, f.Message, f.Since = verdict.Wait, verdict.GracePeriodActive, "stale for 20s of 1m0s", now.Add(-20*time.Second)
+			f.Verdict = verdict.Wait
+			f.Reason = verdict.GracePeriodActive
+			f.Message = "stale for 20s of 1m0s"
+			f.Since = now.Add(-20 * time.Second)
 		case i%1000 == 51:
-			f.Reason, f.Message, f.Since = verdict.Unconfirmed, "failed to get the Node: 503 Service Unavailable", now.Add(-3*time.Hour-time.Minute)
+			f.Reason = verdict.Unconfirmed
+			f.Message = "failed to get the Node: 503 Service Unavailable"
+			f.Since = now.Add(-3*time.Hour - time.Minute)
 		}
 		findings[i] = f
 	}
@@ -306,7 +317,9 @@ func TestPageInReportMode(t *testing.T) {
 
 // newTaintedView returns a view in which every string that comes from the cluster or from other agents contains text.
 func newTaintedView(text string) *View {
-	now, a, b := time.Now(), "n"+text+"1", "n"+text+"2"
+	now := time.Now()
+	a := "n" + text + "1"
+	b := "n" + text + "2"
 	v := newEmptyView("n" + text)
 	finding := verdict.Finding{Key: a, Path: a, Verdict: verdict.Verdict(a), Reason: verdict.Reason(a), Message: a, Since: now}
 	removed := finding
@@ -383,7 +396,8 @@ func FuzzPageEscaping(f *testing.F) {
 }
 
 func TestSummaryHealth(t *testing.T) {
-	ready, owners := Status{Ready: true}, []string{"n1"}
+	ready := Status{Ready: true}
+	owners := []string{"n1"}
 	ok := Target{State: "OK", Owners: owners}
 	for _, test := range []struct {
 		name    string

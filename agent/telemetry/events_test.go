@@ -72,7 +72,8 @@ func TestEventsAreWrittenAndCounted(t *testing.T) {
 }
 
 func TestEventFailuresAreLoggedOncePerReason(t *testing.T) {
-	proxy, object := apiserver.Shared(t).Proxy(t), newReference("")
+	proxy := apiserver.Shared(t).Proxy(t)
+	object := newReference("")
 	forbidden := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, `User "u" cannot create resource "events" in API group "" in the namespace "default"`)
 	faults := []*apiserver.Fault{forbidden, forbidden, apiserver.StatusFault(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "invalid")}
 	proxy.SetFault(func(*http.Request) (fault *apiserver.Fault) {

@@ -105,6 +105,8 @@ func TestHashMap(t *testing.T) {
 					table.Layout.Expect.Type = MapLRUHash
 				}
 				before := dumpMap(t, m)
+
+				// Read skips the two malformed keys, and marks the host entry as protected.
 				all := testutil.ReadAll(t, table, nil)
 				if len(all) != 4 {
 					t.Errorf("got entries %v, want 4", testutil.EntryTexts(all))
@@ -115,6 +117,8 @@ func TestHashMap(t *testing.T) {
 					!strings.Contains(got[1].Protected, "keepIf") || got[2].IP != testutil.IP("fd00::1") {
 					t.Fatalf("got %+v, want 10.0.0.1 on interface 7, a protected 10.0.0.2, and fd00::1", got)
 				}
+
+				// Remove is idempotent, and Restore undoes it.
 				toDelete := []dataplane.Entry{got[0], got[2]}
 				testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.Removed, dataplane.Removed)
 				if remaining := dumpMap(t, m); len(remaining) != len(before)-2 {
@@ -127,6 +131,7 @@ func TestHashMap(t *testing.T) {
 				if restored := dumpMap(t, m); !slices.Equal(restored, before) {
 					t.Errorf("entries after Restore: %v, want %v", restored, before)
 				}
+
 				// Neither Remove nor Restore may modify an entry that was updated after Read.
 				putEntry(t, m, toDelete[0].Key, slices.Concat(u32(8), make([]byte, 12)))
 				changed := dumpMap(t, m)
@@ -288,6 +293,8 @@ func TestMapStates(t *testing.T) {
 			}
 		})
 	}
+
+	// Remove fails on a frozen map.
 	table := &Table{PinPath: pin("frozen"), Layout: plain}
 	entry := dataplane.Entry{Table: pin("frozen"), Key: []byte{10, 0, 0, 1}, Value: make([]byte, 8)}
 	if o := table.Remove(t.Context(), []dataplane.Entry{entry}); o[0].Result != dataplane.Failed || o[0].Err == nil ||
@@ -295,6 +302,7 @@ func TestMapStates(t *testing.T) {
 		t.Errorf("Remove() on a frozen map = %v, want Failed", o)
 	}
 
+	// Without privileges, the error names the missing capability.
 	if err := os.Chmod(pin("good-1"), 0); err != nil {
 		t.Fatal(err)
 	}
@@ -382,10 +390,16 @@ func TestMapPermissions(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
+	// The pin is read-only.
 	chmod(one.PinPath, 0o400)
 	testutil.RunUnprivileged(t, func() { check(one, 1, "permission denied") })
+
+	// The directory cannot be listed.
 	chmod(pins, 0o300)
 	testutil.RunUnprivileged(t, func() { check(all, 0, "permission denied for "+pins) })
+
+	// The file system is mounted read-only.
 	chmod(pins, 0o700)
 	if err := unix.Mount("", pins, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
 		t.Fatal(err)
@@ -396,7 +410,8 @@ func TestMapPermissions(t *testing.T) {
 // TestBatchGrowsToFitBucket uses values so large that the initial batch holds one entry, fewer than a hash bucket.
 func TestBatchGrowsToFitBucket(t *testing.T) {
 	pin := filepath.Join(framework.NewBPFFS(t), "large")
-	const valueSize, all = batchBytes/2 + 1, 60
+	const valueSize = batchBytes/2 + 1
+	const all = 60
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: valueSize, MaxEntries: 64,
 		Flags: unix.BPF_F_NO_PREALLOC})
 	for i := range byte(all) {
@@ -461,6 +476,7 @@ func TestUpdateDuringRemoval(t *testing.T) {
 	e := dataplane.Entry{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}
 	for range 500 {
 		putEntry(t, m, e.Key, u32(0))
+		// The writer alternates between the values 0 and 1. Only 1 matches e, so it must be the last value written.
 		stop, last := make(chan struct{}), make(chan uint32)
 		go func() {
 			var wrote uint32
@@ -476,8 +492,9 @@ func TestUpdateDuringRemoval(t *testing.T) {
 				}
 			}
 		}()
-		var o dataplane.Outcome
-		for o = table.removeUnchanged(m, &e); o.Result == dataplane.Conflict; o = table.removeUnchanged(m, &e) {
+		o := table.removeUnchanged(m, &e)
+		for o.Result == dataplane.Conflict {
+			o = table.removeUnchanged(m, &e)
 		}
 		close(stop)
 		if wrote := <-last; o.Result != dataplane.Removed || wrote != 1 {
@@ -505,6 +522,7 @@ func TestLargeMap(t *testing.T) {
 	pin := filepath.Join(framework.NewBPFFS(t), "ct")
 	const all = 100000
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: all})
+	// Each key starts with one of 400 owner IPs, which therefore have 250 entries each, followed by a source IP.
 	keys, bytes := newBatchBuffer(all, 14)
 	for i := range all {
 		copy(bytes[i*14:], []byte{10, 0, byte(i % 200), byte(i / 200 % 2), 10, 1, byte(i >> 8), byte(i), 0, 80,

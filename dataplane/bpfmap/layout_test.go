@@ -184,7 +184,8 @@ func FuzzLayout(f *testing.F) {
 			return
 		}
 		for _, text := range want {
-			ip, filter := testutil.IP(text), testutil.IPFilter(text)
+			ip := testutil.IP(text)
+			filter := testutil.IPFilter(text)
 			if b, _, ok := l.findIP(key, filter); !ok || b != ip || !l.mayMatch(key, filter) {
 				t.Errorf("%s does not match its own filter", ip)
 			}

@@ -92,6 +92,8 @@ func TestConntrack(t *testing.T) {
 	if len(before) != 8 {
 		t.Fatalf("got flows %v, want 8", before)
 	}
+
+	// A filter matches an IP as the source, the destination, or the backend of a Service.
 	got := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.1", "fd00::1"))
 	want := []string{
 		"tcp 10.0.0.1:4000 > 10.0.0.9:80", "tcp 10.0.0.1:4001 > 192.0.2.1:443",
@@ -109,6 +111,8 @@ func TestConntrack(t *testing.T) {
 	if !slices.Equal(texts, want) {
 		t.Errorf("found %s\nwant %s", strings.Join(texts, "\n"), strings.Join(want, "\n"))
 	}
+
+	// Remove deletes the five matching flows and keeps the other three.
 	for i, o := range (Table{}).Remove(t.Context(), got) {
 		if o.Result != dataplane.Removed {
 			t.Errorf("%s: %v", got[i].Text, o)
@@ -118,7 +122,8 @@ func TestConntrack(t *testing.T) {
 	if len(remaining) != 3 || slices.ContainsFunc(remaining, func(f string) bool { return slices.Contains(want, f) }) {
 		t.Errorf("remaining entries: %s", strings.Join(remaining, "\n"))
 	}
-	// A new connection with the same tuple has a different ID.
+
+	// A new connection with the same tuple has a different ID, so it is not removed.
 	testFlow{protocol: tcp, source: "10.0.0.1:4000", destination: "10.0.0.9:80"}.create(t)
 	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), got[:1]), dataplane.NotFound)
 	if current := listFlows(t); len(current) != 4 {

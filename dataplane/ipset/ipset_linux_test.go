@@ -80,6 +80,8 @@ func TestIPSetTypes(t *testing.T) {
 	testutil.EnterNetNS(t)
 	testutil.Run(t, allTypesFixture, "ipset", "restore")
 	table := newTestTable("^a-")
+
+	// Read returns the members of matching sets, except CIDRs and the members of list sets.
 	var want []string
 	for _, m := range listMembers(t) {
 		if strings.HasPrefix(m, "a-") && !strings.Contains(m, "/24") && !strings.Contains(m, "/64") &&
@@ -90,14 +92,18 @@ func TestIPSetTypes(t *testing.T) {
 	if got := testutil.EntryTexts(testutil.ReadAll(t, table, nil)); !slices.Equal(got, want) {
 		t.Errorf("got entries\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
+
+	// A filter matches only the first IP of a member.
 	before := listMembers(t)
 	entries := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "fd00::1"))
 	for _, e := range entries {
-		if strings.HasPrefix(e.Text, "10.0.0.2") || e.IP.String() != "10.0.0.1" &&
-			e.IP.String() != "fd00::1" {
+		inFilter := e.IP.String() == "10.0.0.1" || e.IP.String() == "fd00::1"
+		if strings.HasPrefix(e.Text, "10.0.0.2") || !inFilter {
 			t.Errorf("unexpected entry %s for IP %s", e.Text, e.IP)
 		}
 	}
+
+	// Remove deletes exactly these members, and Restore adds them again.
 	for i, o := range table.Remove(t.Context(), entries) {
 		if o.Result != dataplane.Removed {
 			t.Errorf("%s: %v", entries[i].Text, o)
@@ -137,8 +143,8 @@ add a 10.0.0.0/24
 	}
 	// The timeout counts down while the test runs.
 	seconds := regexp.MustCompile(`timeout (300|29\d)`)
-	got, want := seconds.ReplaceAllString(strings.Join(listMembers(t), "\n"), "timeout N"),
-		seconds.ReplaceAllString(strings.Join(before, "\n"), "timeout N")
+	got := seconds.ReplaceAllString(strings.Join(listMembers(t), "\n"), "timeout N")
+	want := seconds.ReplaceAllString(strings.Join(before, "\n"), "timeout N")
 	if got != want {
 		t.Errorf("entries after Restore:\n%s\nwant\n%s", got, want)
 	}
@@ -210,28 +216,27 @@ add a-pods 10.0.0.1
 
 func TestIPSetStates(t *testing.T) {
 	testutil.EnterNetNS(t)
-	state := func(table *Table) *dataplane.TableError {
+	readError := func(table *Table) *dataplane.TableError {
 		t.Helper()
 		var tableErr *dataplane.TableError
-		if err := table.Read(t.Context(), dataplane.NewIPFilter(),
-			func(dataplane.Entry) { t.Error("unexpected entry") }); err != nil &&
-			!errors.As(err, &tableErr) {
+		err := table.Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) { t.Error("unexpected entry") })
+		if err != nil && !errors.As(err, &tableErr) {
 			t.Errorf("got error %v, want a *TableError", err)
 		}
 		return tableErr
 	}
-	if tableErr := state(newTestTable("^a$")); tableErr == nil || tableErr.State != dataplane.StateNotInstalled ||
+	if tableErr := readError(newTestTable("^a$")); tableErr == nil || tableErr.State != dataplane.StateNotInstalled ||
 		!strings.Contains(tableErr.Message, "no ipset matches") {
 		t.Errorf("missing set: got %v, want StateNotInstalled", tableErr)
 	}
 	testutil.Run(t, "create a hash:ip\nadd a 10.0.0.1\n", "ipset", "restore")
-	if tableErr := state(newTestTable("^a$")); tableErr != nil {
+	if tableErr := readError(newTestTable("^a$")); tableErr != nil {
 		t.Errorf("existing set: unexpected error: %v", tableErr)
 	}
 	entries := testutil.ReadAll(t, newTestTable("^a$"), nil)
 
 	testutil.DropCapabilities(t)
-	if tableErr := state(newTestTable("^a$")); tableErr == nil || tableErr.State != dataplane.StateForbidden ||
+	if tableErr := readError(newTestTable("^a$")); tableErr == nil || tableErr.State != dataplane.StateForbidden ||
 		!strings.Contains(tableErr.Message, "CAP_NET_ADMIN") {
 		t.Errorf("got %v, want a missing capability error", tableErr)
 	}

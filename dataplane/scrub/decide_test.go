@@ -27,8 +27,8 @@ func staleEvidence() Evidence {
 }
 
 func TestDecide(t *testing.T) {
-	other, remote := &Claim{Reason: verdict.IPInUse, Owner: "ns/b"},
-		&Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
+	other := &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
+	remote := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
 	editRelease := func(e *Evidence, change func(*podip.Release)) {
 		r := *e.Release
 		change(&r)
@@ -55,7 +55,8 @@ func TestDecide(t *testing.T) {
 		{"no release, pod holds IP", func(e *Evidence) { e.Release, e.Claim = nil, other }, verdict.Keep,
 			verdict.IPInUse},
 		{"no release, host IP", func(e *Evidence) {
-			e.Release, e.Claim = nil, &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+			e.Release = nil
+			e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
 		}, verdict.Keep, verdict.HostIP},
 		{"protected", func(e *Evidence) { e.Entry.Protected = "host flag is set" }, verdict.Keep, verdict.Protected},
 		{"protected during grace period", func(e *Evidence) { e.Entry.Protected, e.Now = "host flag is set", testutil.Epoch }, verdict.Keep,
@@ -72,7 +73,8 @@ func TestDecide(t *testing.T) {
 			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
 		}, verdict.Remove, verdict.SandboxLost},
 		{"sandbox lost with Scrub, within grace period", func(e *Evidence) {
-			e.ScrubOnSandboxLoss, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
+			e.ScrubOnSandboxLoss = true
+			e.Now = testutil.Epoch.Add(10*time.Second - 1)
 			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
 		}, verdict.Wait, verdict.SandboxLost},
 		{"within grace period", func(e *Evidence) { e.Now = testutil.Epoch.Add(10*time.Second - 1) }, verdict.Wait,
@@ -101,7 +103,8 @@ func TestDecide(t *testing.T) {
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, verdict.Remove, verdict.PodNotFound},
 		{"no sandbox, within grace period", func(e *Evidence) {
-			e.HasRuntime, e.Now = true, testutil.Epoch.Add(10*time.Second-1)
+			e.HasRuntime = true
+			e.Now = testutil.Epoch.Add(10*time.Second - 1)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, verdict.Wait, verdict.GracePeriodActive},
 		{"sandbox exists", func(e *Evidence) {
@@ -109,11 +112,16 @@ func TestDecide(t *testing.T) {
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, verdict.Wait, verdict.SandboxRunning},
 		{"sandbox exists, interface deleted", func(e *Evidence) {
-			e.HasRuntime, e.SandboxMayExist, e.Claim, e.Entry.Interface = true, true, other, 9
+			e.HasRuntime = true
+			e.SandboxMayExist = true
+			e.Claim = other
+			e.Entry.Interface = 9
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, verdict.Wait, verdict.SandboxRunning},
 		{"sandbox without IP at NotBefore", func(e *Evidence) {
-			e.HasRuntime, e.SandboxMayExist, e.Now = true, true, testutil.Epoch.Add(time.Minute)
+			e.HasRuntime = true
+			e.SandboxMayExist = true
+			e.Now = testutil.Epoch.Add(time.Minute)
 			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
 		}, verdict.Remove, verdict.PodNotFound},
 		{"live pod with a sandbox released IP", func(e *Evidence) {
@@ -121,21 +129,27 @@ func TestDecide(t *testing.T) {
 			editRelease(e, func(r *podip.Release) { r.Reason = verdict.IPReleased })
 		}, verdict.Remove, verdict.IPReleased},
 		{"a sandbox holds the IP", func(e *Evidence) {
-			e.HasRuntime, e.Claim = true, &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
+			e.HasRuntime = true
+			e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
 		}, verdict.Keep, verdict.SandboxExists},
 		{"sandbox reported lost still holds IP", func(e *Evidence) {
-			e.HasRuntime, e.ScrubOnSandboxLoss, e.Claim = true, true, &Claim{Reason: verdict.SandboxExists, Owner: "ns/a"}
+			e.HasRuntime = true
+			e.ScrubOnSandboxLoss = true
+			e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/a"}
 			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
 		}, verdict.Keep, verdict.SandboxExists},
 		{"sandbox holds IP, interface deleted", func(e *Evidence) {
-			e.HasRuntime, e.Claim, e.Entry.Interface = true, &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}, 9
+			e.HasRuntime = true
+			e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
+			e.Entry.Interface = 9
 		}, verdict.Remove, verdict.InterfaceDeleted},
 		{"connection, sandbox holds IP", func(e *Evidence) {
 			e.HasRuntime, e.Claim, e.Entry.Connection = true, &Claim{verdict.SandboxExists, "ns/b", testutil.Epoch},
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, verdict.Keep, verdict.SandboxExists},
 		{"connection predates remote pod, IP annotated", func(e *Evidence) {
-			e.Scope, e.Entry.Connection = ScopeCluster, &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+			e.Scope = ScopeCluster
+			e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 			e.Claim, e.RemoteClaim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"},
 				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch}
 		}, verdict.Keep, verdict.IPInAnnotation},
@@ -155,7 +169,8 @@ func TestDecide(t *testing.T) {
 		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} }, verdict.Keep,
 			verdict.HostIP},
 		{"host IP, interface deleted", func(e *Evidence) {
-			e.Claim, e.Entry.Interface = &Claim{Reason: verdict.HostIP, Owner: "eth0"}, 9
+			e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+			e.Entry.Interface = 9
 		}, verdict.Keep, verdict.HostIP},
 		{"IP reused", func(e *Evidence) { e.Claim = other }, verdict.Keep, verdict.IPInUse},
 		{"IP reused, interface exists", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 1 },
@@ -163,12 +178,15 @@ func TestDecide(t *testing.T) {
 		{"IP reused, interface deleted", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 9 },
 			verdict.Remove, verdict.InterfaceDeleted},
 		{"IP reused, interfaces unknown", func(e *Evidence) {
-			e.Claim, e.Entry.Interface, e.Interfaces = other, 9, nil
+			e.Claim = other
+			e.Entry.Interface = 9
+			e.Interfaces = nil
 		}, verdict.Keep, verdict.IPInUse},
 		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"} }, verdict.Keep,
 			verdict.IPInAnnotation},
 		{"IP annotated, interface deleted", func(e *Evidence) {
-			e.Claim, e.Entry.Interface = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}, 9
+			e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}
+			e.Entry.Interface = 9
 		}, verdict.Remove, verdict.InterfaceDeleted},
 		{"no owner, interface exists", func(e *Evidence) { e.Entry.Interface = 2 }, verdict.Keep,
 			verdict.InterfaceExists},
@@ -179,14 +197,17 @@ func TestDecide(t *testing.T) {
 			verdict.Keep, verdict.InterfaceExists},
 		{"no owner, interface deleted", func(e *Evidence) { e.Entry.Interface = 9 }, verdict.Remove, verdict.PodNotFound},
 		{"host has no interfaces", func(e *Evidence) {
-			e.Entry.Interface, e.Interfaces = 9, map[uint32]bool{}
+			e.Entry.Interface = 9
+			e.Interfaces = map[uint32]bool{}
 		}, verdict.Remove, verdict.PodNotFound},
 		{"cluster scope, no owner", func(e *Evidence) { e.Scope = ScopeCluster }, verdict.Remove, verdict.PodNotFound},
 		{"cluster scope, remote owner", func(e *Evidence) {
 			e.Scope, e.RemoteClaim = ScopeCluster, remote
 		}, verdict.Keep, verdict.IPInUseOnOtherNode},
 		{"cluster scope, remote owner, interface deleted", func(e *Evidence) {
-			e.Scope, e.RemoteClaim, e.Entry.Interface = ScopeCluster, remote, 9
+			e.Scope = ScopeCluster
+			e.RemoteClaim = remote
+			e.Entry.Interface = 9
 		}, verdict.Remove, verdict.InterfaceDeleted},
 		{"cluster scope, secondary IP", func(e *Evidence) {
 			e.Scope = ScopeCluster
@@ -201,13 +222,17 @@ func TestDecide(t *testing.T) {
 		{"connection", func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} }, verdict.Remove,
 			verdict.PodNotFound},
 		{"connection without timestamp, local owner", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = other, &dataplane.Connection{}
+			e.Claim = other
+			e.Entry.Connection = &dataplane.Connection{}
 		}, verdict.Keep, verdict.AgeUnknown},
 		{"connection without timestamp, remote owner", func(e *Evidence) {
-			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster, remote, &dataplane.Connection{}
+			e.Scope = ScopeCluster
+			e.RemoteClaim = remote
+			e.Entry.Connection = &dataplane.Connection{}
 		}, verdict.Keep, verdict.AgeUnknown},
 		{"connection, pod start time unknown", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = other, &dataplane.Connection{Started: testutil.Epoch}
+			e.Claim = other
+			e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch}
 		}, verdict.Keep, verdict.IPInUse},
 		{"connection within start margin", func(e *Evidence) {
 			e.Claim, e.Entry.Connection = &Claim{verdict.IPInUse, "ns/b", testutil.Epoch},
@@ -236,14 +261,16 @@ func TestDecide(t *testing.T) {
 				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
 		}, verdict.Keep, verdict.HostIP},
 		{"TCP connection of terminating pod", func(e *Evidence) {
-			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{TCP: true}
+			e.PodTerminating = true
+			e.Entry.Connection = &dataplane.Connection{TCP: true}
 		}, verdict.Keep, verdict.PodTerminating},
 		{"old TCP connection of terminating pod, IP reused", func(e *Evidence) {
 			e.PodTerminating, e.Claim, e.Entry.Connection = true, &Claim{verdict.IPInUse, "ns/b", testutil.Epoch},
 				&dataplane.Connection{TCP: true, Started: testutil.Epoch.Add(-time.Hour)}
 		}, verdict.Keep, verdict.PodTerminating},
 		{"non-TCP connection of terminating pod", func(e *Evidence) {
-			e.PodTerminating, e.Entry.Connection = true, &dataplane.Connection{}
+			e.PodTerminating = true
+			e.Entry.Connection = &dataplane.Connection{}
 		}, verdict.Remove, verdict.PodNotFound},
 		{"non-connection entry of terminating pod", func(e *Evidence) { e.PodTerminating = true }, verdict.Remove,
 			verdict.PodNotFound},
@@ -268,12 +295,19 @@ func TestDecide(t *testing.T) {
 // TestDecideOrder verifies that rules apply in order of precedence. It disables the matching rule at each step.
 func TestDecideOrder(t *testing.T) {
 	e := staleEvidence()
-	e.Entry.Protected, e.Entry.Peer, e.Entry.Interface = "flags", true, 1
-	e.Now, e.BatchFull, e.Queried, e.QueryError = testutil.Epoch.Add(5*time.Second), true, false, "injected error"
+	e.Entry.Protected = "flags"
+	e.Entry.Peer = true
+	e.Entry.Interface = 1
+	e.Now = testutil.Epoch.Add(5 * time.Second)
+	e.BatchFull = true
+	e.Queried = false
+	e.QueryError = "injected error"
 	e.Scope, e.Claim, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.HostIP, Owner: "eth0"},
 		&Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
 	r := *e.Release
-	r.Reason, r.Primary, r.NotBefore = verdict.SandboxLost, false, testutil.Epoch.Add(time.Minute)
+	r.Reason = verdict.SandboxLost
+	r.Primary = false
+	r.NotBefore = testutil.Epoch.Add(time.Minute)
 	released := &r
 	e.NonMember = "ns/b"
 	e.Release = nil
@@ -327,7 +361,8 @@ func TestDecideMessages(t *testing.T) {
 		{func(e *Evidence) { e.Release.Reason = verdict.PodFinished }, "pod ns/a has finished"},
 		{func(e *Evidence) { e.Release.Reason = verdict.PodNotFound }, "pod ns/a was deleted"},
 		{func(e *Evidence) {
-			e.Release.Reason, e.ScrubOnSandboxLoss = verdict.SandboxLost, true
+			e.Release.Reason = verdict.SandboxLost
+			e.ScrubOnSandboxLoss = true
 		}, "the sandbox of pod ns/a no longer exists, but the pod status still lists the IP"},
 		{func(e *Evidence) { e.Release.Reason = verdict.SandboxLost }, "set onSandboxLoss: Scrub to remove the entry"},
 		{func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) },
@@ -342,16 +377,20 @@ func TestDecideMessages(t *testing.T) {
 		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox of pod ns/b"} },
 			"a sandbox of pod ns/b holds the IP"},
 		{func(e *Evidence) {
-			e.HasRuntime, e.SandboxMayExist, e.Release.NotBefore = true, true, testutil.Epoch.Add(time.Hour)
+			e.HasRuntime = true
+			e.SandboxMayExist = true
+			e.Release.NotBefore = testutil.Epoch.Add(time.Hour)
 		},
 			"its sandbox may still exist in the container runtime"},
 		{func(e *Evidence) {
-			e.Scope, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
+			e.Scope = ScopeCluster
+			e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
 		},
 			"pod ns/c now holds the IP"},
 		{func(e *Evidence) { e.Entry.Interface = 2 }, "interface 2 of the entry still exists"},
 		{func(e *Evidence) {
-			e.Entry.Interface, e.Claim = 9, &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
+			e.Entry.Interface = 9
+			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
 		},
 			"the entry refers to deleted interface 9"},
 		{func(e *Evidence) { e.Entry.Protected = "host flag is set" }, "host flag is set"},
@@ -425,7 +464,8 @@ func randomEvidence(r *rand.Rand) Evidence {
 	}
 	e.Entry.Peer, e.Unattributed, e.MayLeaveNode = rarely(), rarely(), rarely()
 	if r.IntN(3) == 0 {
-		e.PodTerminating, e.Entry.Connection = rarely(), &dataplane.Connection{TCP: r.IntN(2) == 0}
+		e.PodTerminating = rarely()
+		e.Entry.Connection = &dataplane.Connection{TCP: r.IntN(2) == 0}
 		if !rarely() {
 			e.Entry.Connection.Started = seconds(5)
 		}
@@ -512,7 +552,8 @@ func TestDecideConnections(t *testing.T) {
 		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0", Started: noon} },
 			verdict.Keep, verdict.HostIP},
 		{"not a connection", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon}, nil
+			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon}
+			e.Entry.Connection = nil
 		}, verdict.Keep, verdict.IPInUse},
 	} {
 		e := Evidence{

@@ -111,18 +111,19 @@ func (p *modelPod) ownershipOf(ip netip.Addr, gracePeriod time.Duration) ownersh
 			state.kind, state.since = "released", at
 		}
 	}
-	terminationGrace, stopped := p.saved.gracePeriod, p.saved.stopped
-	alive, known := len(p.saved.ips) > 0, false // whether the agent may have, and definitely has, seen the pod active
+	terminationGrace := p.saved.gracePeriod
+	stopped := p.saved.stopped
+	maybeSeenActive := len(p.saved.ips) > 0 // the agent may have seen the pod before it terminated
+	seenActive := false                     // the agent has definitely seen it
 	for _, r := range p.saved.ips {
-		known = known || r.certain
+		seenActive = seenActive || r.certain
 	}
 	for _, event := range p.events {
-		inconclusive := len(event.pod.IPs) == 0 && event.pod.Phase != podip.PodRunning &&
-			event.pod.Phase != podip.PodSucceeded &&
-			event.pod.Phase != podip.PodFailed && !event.pod.Terminating
+		terminal := event.pod.Phase == podip.PodSucceeded || event.pod.Phase == podip.PodFailed
+		// A status without IPs proves a release only if the pod is running, terminal or terminating.
+		inconclusive := len(event.pod.IPs) == 0 && event.pod.Phase != podip.PodRunning && !terminal && !event.pod.Terminating
 		state.unconfirmed = state.unconfirmed && !event.deleted && inconclusive
 		position := slices.Index(event.pod.IPs, ip)
-		terminal := event.pod.Phase == podip.PodSucceeded || event.pod.Phase == podip.PodFailed
 		switch {
 		case event.deleted:
 			state.deletedAt = event.at
@@ -134,19 +135,19 @@ func (p *modelPod) ownershipOf(ip netip.Addr, gracePeriod time.Duration) ownersh
 			release(event.at)
 		case event.pod.HostNetwork:
 		case terminal:
-			if state.kind == "" && alive && position >= 0 { // the IP was first reported in a terminal phase
-				state = ownership{kind: "held", primary: position == 0, maybePrimary: position == 0, certain: known}
+			if state.kind == "" && maybeSeenActive && position >= 0 { // the IP was first reported in a terminal phase
+				state = ownership{kind: "held", primary: position == 0, maybePrimary: position == 0, certain: seenActive}
 			}
 			release(event.at)
 		case position >= 0:
-			was := state
+			previous := state
 			state = ownership{kind: "held", certain: true}
-			state.primary = position == 0 && (was.kind == "" || was.primary)
-			state.maybePrimary = position == 0 && (was.kind == "" || was.maybePrimary)
+			state.primary = position == 0 && (previous.kind == "" || previous.primary)
+			state.maybePrimary = position == 0 && (previous.kind == "" || previous.maybePrimary)
 			if event.pod.Phase == podip.PodRunning && event.pod.SandboxLost {
 				state.kind, state.since = "sandboxLost", event.at
-				if was.kind == "sandboxLost" {
-					state.since = was.since
+				if previous.kind == "sandboxLost" {
+					state.since = previous.since
 				}
 			}
 		case inconclusive:
@@ -154,8 +155,10 @@ func (p *modelPod) ownershipOf(ip netip.Addr, gracePeriod time.Duration) ownersh
 			release(event.at)
 		}
 		if !event.deleted {
-			terminationGrace, stopped, alive = event.pod.GracePeriod, event.pod.Stopped || terminal, !terminal
-			known = alive
+			terminationGrace = event.pod.GracePeriod
+			stopped = event.pod.Stopped || terminal
+			maybeSeenActive = !terminal
+			seenActive = maybeSeenActive
 		}
 	}
 	return state
@@ -180,8 +183,10 @@ func (m *model) ownerships(ip netip.Addr, gracePeriod time.Duration) map[string]
 	all := map[string]ownership{}
 	for uid, p := range m.pods {
 		if state := p.ownershipOf(ip, gracePeriod); state.kind != "" {
-			if given := m.reusedAt(ip, p.creationTime(), state.deletedAt); !given.IsZero() && given.Before(state.until) {
-				state.until = given
+			// Once a newer pod has the IP, the containers of the deleted pod can no longer be using it.
+			reused := m.reusedAt(ip, p.creationTime(), state.deletedAt)
+			if !reused.IsZero() && reused.Before(state.until) {
+				state.until = reused
 			}
 			all[uid] = state
 		}
@@ -194,11 +199,13 @@ func (m *model) ownerships(ip netip.Addr, gracePeriod time.Duration) map[string]
 func (m *model) reusedAt(ip netip.Addr, created, after time.Time) (first time.Time) {
 	for _, p := range m.pods {
 		for _, event := range p.events {
-			if !event.deleted && !event.at.Before(after) && created.Before(event.pod.Created) && !event.pod.HostNetwork &&
-				slices.Contains(event.pod.IPs, ip) && event.pod.Phase != podip.PodSucceeded &&
-				event.pod.Phase != podip.PodFailed &&
-				(event.pod.Phase != podip.PodRunning || !event.pod.SandboxLost) &&
-				(first.IsZero() || event.at.Before(first)) {
+			if event.deleted || event.at.Before(after) || !created.Before(event.pod.Created) {
+				continue
+			}
+			terminal := event.pod.Phase == podip.PodSucceeded || event.pod.Phase == podip.PodFailed
+			sandboxLost := event.pod.Phase == podip.PodRunning && event.pod.SandboxLost
+			holdsIP := slices.Contains(event.pod.IPs, ip) && !event.pod.HostNetwork && !terminal && !sandboxLost
+			if holdsIP && (first.IsZero() || event.at.Before(first)) {
 				first = event.at
 			}
 		}
@@ -229,8 +236,8 @@ func (m *model) checkpoint(now time.Time, gracePeriod time.Duration, hasRuntime 
 		}
 		for _, ip := range p.allIPs() {
 			if state := m.ownerships(ip, gracePeriod)[uid]; state.kind != "" {
-				r.ips[ip] = savedIP{state.primary, state.maybePrimary, state.certain &&
-					(state.kind != "released" || now.Before(state.readyAt(gracePeriod, hasRuntime)))}
+				mayBeDropped := state.kind == "released" && !now.Before(state.readyAt(gracePeriod, hasRuntime))
+				r.ips[ip] = savedIP{primary: state.primary, maybePrimary: state.maybePrimary, certain: state.certain && !mayBeDropped}
 			}
 		}
 		if len(r.ips) > 0 {
@@ -278,7 +285,11 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 	case actual.hasRuntime && actual.runtimeDown:
 		return "the container runtime is unavailable"
 	}
-	claim, releases, queryable := "", 0, false
+
+	// Check the pod events that the agent observed.
+	claim := "" // describes a current user of the IP, if any
+	releases := 0
+	queryable := false // the IP may have been a primary IP, which the API server can look up
 	ownerships := m.ownerships(e.IP, gracePeriod)
 	for _, uid := range slices.Sorted(maps.Keys(ownerships)) {
 		state := ownerships[uid]
@@ -298,19 +309,21 @@ func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gra
 		releases++
 		queryable = queryable || state.maybePrimary
 	}
+
+	// Check the actual pods and sandboxes, which the agent may not have observed yet.
 	for where, pods := range map[string]map[string]podip.Pod{"local": actual.localPods, "remote": actual.remotePods} {
 		for uid, p := range pods {
 			sandboxLost := ownerships[uid].kind == "sandboxLost" && p.Phase == podip.PodRunning && p.SandboxLost
 			if p.Phase == podip.PodSucceeded || p.Phase == podip.PodFailed || sandboxLost {
 				continue
 			}
-			has := slices.Contains(p.IPs, e.IP)
-			claims := slices.Contains(p.AnnotatedIPs, e.IP) &&
+			inStatus := slices.Contains(p.IPs, e.IP)
+			inAnnotation := slices.Contains(p.AnnotatedIPs, e.IP) &&
 				(p.Phase != podip.PodPending || actual.now.Sub(p.Created) < 5*time.Minute)
-			if where == "local" && !p.HostNetwork && (has || claims) {
+			if where == "local" && !p.HostNetwork && (inStatus || inAnnotation) {
 				claim = "pod " + uid + " holds the IP"
 			}
-			if t.Scope == ScopeCluster && has && p.IPs[0] == e.IP {
+			if t.Scope == ScopeCluster && inStatus && p.IPs[0] == e.IP {
 				// This includes node IPs reported by hostNetwork pods.
 				claim = "pod " + uid + " of the cluster holds the IP"
 			}

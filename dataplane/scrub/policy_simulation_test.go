@@ -113,7 +113,7 @@ func (sim *policySim) step(outages bool) {
 		sim.recoverWriter()
 	case action <= 2 && sim.writerState != "dead":
 		sim.writerState = pick(sim.rand, "lagging", "dead")
-	case action == 3:
+	case action == 3: // restart the agent
 		sim.shutDown()
 		if outages {
 			sim.changePod(outages)
@@ -136,19 +136,24 @@ func (sim *policySim) changePod(outages bool) {
 	sim.nextUID++
 	i := slices.IndexFunc(sim.pods, func(p simPod) bool { return p.ip == ip })
 	phase := "run"
-	switch waiting := slices.IndexFunc(sim.pods, func(p simPod) bool { return p.ip == "" }); {
-	case i < 0 && waiting >= 0 && sim.rand.IntN(2) == 0:
-		i, sim.pods[waiting].ip = waiting, ip
-	case i < 0:
+	ipIsFree := i < 0
+	waiting := slices.IndexFunc(sim.pods, func(p simPod) bool { return p.ip == "" })
+	switch {
+	case ipIsFree && waiting >= 0 && sim.rand.IntN(2) == 0: // a waiting pod gets the IP
+		i = waiting
+		sim.pods[i].ip = ip
+	case ipIsFree: // a new pod gets the IP, sometimes with the namespace and labels of its predecessor
 		if previous := sim.holders[ip]; len(previous) > 0 && sim.rand.IntN(2) == 0 {
 			last := previous[len(previous)-1]
 			fresh.namespace, fresh.app, fresh.tier = last.namespace, last.app, last.tier
 		}
-		i, sim.pods = len(sim.pods), append(sim.pods, fresh)
-	case sim.rand.IntN(2) == 0:
+		i = len(sim.pods)
+		sim.pods = append(sim.pods, fresh)
+	case sim.rand.IntN(2) == 0: // the pod is relabeled
 		sim.pods[i].app, sim.pods[i].tier = fresh.app, fresh.tier
-	default:
-		sim.pods[i].ip, phase = "", pick(sim.rand, "run", "failed")
+	default: // the pod releases the IP
+		sim.pods[i].ip = ""
+		phase = pick(sim.rand, "run", "failed")
 	}
 	pod := sim.pods[i]
 	spec := fmt.Sprintf("%s %s %s namespace=%s label=app:%s", pod.uid, phase, pod.ip, pod.namespace, pod.app)
@@ -164,7 +169,9 @@ func (sim *policySim) changePod(outages bool) {
 	if sim.rand.IntN(2) == 0 {
 		sim.wait(0) // the agent reacts before the writer
 	}
-	if missed := sim.caching && (outages || pod.ip == "") && sim.rand.IntN(3) == 0; !missed {
+	canMiss := sim.caching && (outages || pod.ip == "")
+	missed := canMiss && sim.rand.IntN(3) == 0
+	if !missed {
 		sim.queue = append(sim.queue, pod)
 	}
 	if sim.writerState == "healthy" {
@@ -181,7 +188,9 @@ func (sim *policySim) recoverWriter() {
 		for _, term := range simTerms {
 			sim.writeMember(term, "10.0.0.1", false)
 		}
-		sim.known, sim.owners, sim.queue = map[string]simPod{}, map[[2]string]string{}, slices.Clone(sim.pods)
+		sim.known = map[string]simPod{}
+		sim.owners = map[[2]string]string{}
+		sim.queue = slices.Clone(sim.pods)
 		clear(sim.holders)
 		for _, pod := range sim.pods {
 			sim.holders[pod.ip] = []simPod{pod}
@@ -198,7 +207,9 @@ func (sim *policySim) syncPod(pod simPod) {
 	old := sim.known[pod.uid]
 	sim.known[pod.uid] = pod
 	for _, term := range old.selectors() {
-		if key := [2]string{term, old.ip}; sim.owners[key] == pod.uid && (old.ip != pod.ip || !pod.matches(term)) {
+		key := [2]string{term, old.ip}
+		leftSet := old.ip != pod.ip || !pod.matches(term)
+		if sim.owners[key] == pod.uid && leftSet {
 			delete(sim.owners, key)
 			sim.writeMember(term, old.ip, false)
 		}
@@ -223,7 +234,7 @@ func (sim *policySim) writeMember(term, ip string, present bool) {
 
 // allows evaluates the policies for a connection against kernel, or against the pods' labels if kernel is nil.
 func (sim *policySim) allows(kernel *fakeSets, src, dst simPod) bool {
-	in := func(pod simPod, term string) bool {
+	inSet := func(pod simPod, term string) bool {
 		if kernel == nil {
 			return pod.matches(term)
 		}
@@ -231,11 +242,11 @@ func (sim *policySim) allows(kernel *fakeSets, src, dst simPod) bool {
 	}
 	isolated := false
 	for _, p := range sim.policies {
-		if in(dst, p.target) && in(src, p.peer) && !in(src, p.except) {
+		if inSet(dst, p.target) && inSet(src, p.peer) && !inSet(src, p.except) {
 			return true
 		}
 		if kernel == nil || sim.caching {
-			isolated = isolated || in(dst, p.target)
+			isolated = isolated || inSet(dst, p.target)
 		} else { // kube-router isolates by IP, as of its last sync
 			isolated = isolated || sim.control.has(npmSet(p.target), dst.ip)
 		}
@@ -270,7 +281,8 @@ func (sim *policySim) checkConnections(outages bool, stats map[string]int) error
 		}
 		for _, dst := range pods {
 			want := sim.allows(nil, src, dst)
-			reportOK, enforceOK := sim.allows(sim.control, src, dst) == want, sim.allows(sim.sets, src, dst) == want
+			reportOK := sim.allows(sim.control, src, dst) == want
+			enforceOK := sim.allows(sim.sets, src, dst) == want
 			switch {
 			case src == dst:
 			case reportOK == enforceOK:

@@ -40,6 +40,7 @@ func TestRandomizedSweeps(t *testing.T) {
 		sim.settle()
 	})
 	t.Logf("%+v", *stats)
+	// The simulations prove little unless each outcome occurs regularly.
 	if stats.removed < runs/2 || stats.restored < runs/100 || stats.planned < runs/50 ||
 		stats.kept < runs || stats.early < runs/50 {
 		t.Errorf("insufficient coverage: %+v", *stats)
@@ -76,11 +77,11 @@ func (sim *simulator) settle() {
 			sim.saveJournal()
 			sim.killAgent()
 		}
-		sim.startAgent(0)
+		sim.startAgent(startNormally)
 		planned = sim.runPlan()
 	}
 	if sim.agent == nil {
-		sim.startAgent(0)
+		sim.startAgent(startNormally)
 	}
 	sim.tracef("waiting for convergence")
 	sim.wait(3 * time.Hour)
@@ -94,9 +95,8 @@ func (sim *simulator) settle() {
 		for _, text := range strings.Fields(table.entryTexts()) {
 			sim.stats.kept++
 			e := table.entries[text]
-			if reason := sim.mustRemoveReason(&sim.targets[i], table, e); reason != "" &&
-				sim.model.keepReason(&sim.targets[i], e, strict,
-					simGracePeriod) == "" {
+			reason := sim.mustRemoveReason(&sim.targets[i], table, e)
+			if reason != "" && sim.model.keepReason(&sim.targets[i], e, strict, simGracePeriod) == "" {
 				sim.failWithTrace("stale entry %s remains in %s: %s", text, table.name, reason)
 			}
 		}
@@ -132,10 +132,10 @@ func (sim *simulator) runPlan() []TargetReport {
 func (sim *simulator) checkPlan(planned []TargetReport) {
 	for i, report := range planned {
 		for _, finding := range report.Findings {
-			if finding.Reason == verdict.IPInAnnotation && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)),
-				func(p podip.Pod) bool {
-					return p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, finding.IP)
-				}) {
+			isPendingWithIP := func(p podip.Pod) bool {
+				return p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, finding.IP)
+			}
+			if finding.Reason == verdict.IPInAnnotation && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)), isPendingWithIP) {
 				continue // the annotation expired after the plan; the model has checked any removal
 			}
 			wantRemoved := finding.Verdict == verdict.Remove && sim.targets[i].Enforce
@@ -169,12 +169,14 @@ func (sim *simulator) mustRemoveReason(target *Target, t *simTable, e dataplane.
 		}
 		ready := state.readyAt(simGracePeriod, sim.hasRuntime)
 		scrubbed := sim.scrubbedAt[e.IP]
-		writtenInTime := t.added[e.Text].Before(ready) ||
-			(!sim.hadErrors && !scrubbed.Before(state.since) && t.added[e.Text].Before(scrubbed.Add(simGracePeriod)))
+		written := t.added[e.Text]
+		// After a removal, the agent watches for re-added entries for another grace period.
+		writtenSoonAfterRemoval := !scrubbed.Before(state.since) && written.Before(scrubbed.Add(simGracePeriod))
+		writtenInTime := written.Before(ready) || (!sim.hadErrors && writtenSoonAfterRemoval)
+		// free is true if the IP has had no other owner since this release.
 		free := target.Scope == ScopeNode || !sim.remoteClaimedAt[e.IP].After(state.since)
 		for other, at := range sim.claimedAt[e.IP] {
-			free = free && (!at.After(state.since) || (other == uid && state.kind == "sandboxLost" && !at.After(state.since)) ||
-				other == "the sandbox of "+uid)
+			free = free && (!at.After(state.since) || other == "the sandbox of "+uid)
 		}
 		for other, at := range sim.sandboxLostAt[e.IP] {
 			free = free && (!at.After(state.since) || (other == uid && state.kind == "sandboxLost"))

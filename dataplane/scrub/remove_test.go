@@ -67,9 +67,9 @@ func TestScrubConcurrentClaim(t *testing.T) {
 					}
 					f.expectFinding("t", "10.0.0.3", "Remove IPReleased, removed")
 					// A claim that is detected in time prevents the removal attempt.
-					known := stage == "during read" || stage == "after query" &&
-						claimant != "API pod" && claimant != "host IP"
-					if attempted := strings.Contains(f.loggedRemovals(), "t 10.0.0.1"); attempted == known {
+					inCache := claimant != "API pod" && claimant != "host IP"
+					detectedInTime := stage == "during read" || (stage == "after query" && inCache)
+					if attempted := strings.Contains(f.loggedRemovals(), "t 10.0.0.1"); attempted == detectedInTime {
 						t.Errorf("unexpected removal attempts: %s", f.loggedRemovals())
 					}
 				})
@@ -89,6 +89,8 @@ func TestScrubRetriesRestoredEntry(t *testing.T) {
 		f.wait(10 * time.Second)
 		f.expectFinding("t", "10.0.0.1", "Wait GracePeriodActive")
 		f.expectEntries("t", "10.0.0.1")
+
+		// Pod B gets the IP back and keeps it during the next removal.
 		f.tables["t"].beforeRemove = nil
 		f.updatePods("B run 10.0.0.1")
 		f.wait(10 * time.Second)
@@ -227,6 +229,8 @@ func TestScrubRestoresAfterFailedRecheck(t *testing.T) {
 		if want := "restored after removal: cannot confirm that the IP is unused: injected error"; !strings.HasPrefix(finding.Message, want) {
 			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
 		}
+
+		// The retry removes the entry again. This time a new pod has the IP, and the restore fails.
 		f.setAPIError(nil)
 		f.tables["t"].afterRemove = func(context.Context) error { f.setAPIPods("B run 10.0.0.1"); return nil }
 		f.tables["t"].beforeRestore = func(context.Context) error { return errors.New("full") }

@@ -133,13 +133,19 @@ func newSimulator(rt *rapid.T, dir string, stats *simStats) *simulator {
 		limit: rapid.IntRange(1, 4).Draw(rt, "limit"),
 	}
 	// A permanent pod, like the agent's own, lets the Scrubber verify the runtime.
-	z := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: "z", UID: "z0"}, Phase: podip.PodRunning, HostNetwork: true}
-	sim.localPods[z.UID], sim.sandboxes[z.UID] = z, podip.Sandbox{Pod: z.PodRef}
+	permanent := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: "z", UID: "z0"}, Phase: podip.PodRunning, HostNetwork: true}
+	sim.localPods[permanent.UID] = permanent
+	sim.sandboxes[permanent.UID] = podip.Sandbox{Pod: permanent.PodRef}
 	for i := range rapid.IntRange(1, 3).Draw(rt, "tables") {
+		// A single draw encodes all options of the table.
 		bits := rapid.IntRange(0, 31).Draw(rt, fmt.Sprint("table ", i))
+		clusterScope := bits&1 != 0
+		scrubOnSandboxLoss := bits&2 != 0
+		hasInterfaces := bits&4 != 0
+		enforce := bits>>3 != 3 // three of the four values of the top two bits
 		target := Target{Name: fmt.Sprint("t", i), Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode,
-			ScrubOnSandboxLoss: bits&2 != 0, Enforce: bits>>3 != 3}
-		if bits&1 != 0 {
+			ScrubOnSandboxLoss: scrubOnSandboxLoss, Enforce: enforce}
+		if clusterScope {
 			target.Scope = ScopeCluster
 		}
 		table := &simTable{memTable: newMemTable(rt, target.Name), sim: sim, index: i, added: map[string]time.Time{},
@@ -149,12 +155,13 @@ func newSimulator(rt *rapid.T, dir string, stats *simStats) *simulator {
 		table.memTable.beforeRemove = func(context.Context) error { sim.runInjected("remove"); return nil }
 		table.afterRemove = func(context.Context) error { sim.runInjected("removed"); sim.removing = true; return nil }
 		target.Table = table
-		sim.tables, sim.targets, sim.hasInterfaces = append(sim.tables, table), append(sim.targets, target),
-			append(sim.hasInterfaces, bits&4 != 0)
+		sim.tables = append(sim.tables, table)
+		sim.targets = append(sim.targets, target)
+		sim.hasInterfaces = append(sim.hasInterfaces, hasInterfaces)
 		sim.tracef("table %s: scope %s, scrub on loss %v, enforce %v, with interfaces %v", target.Name, target.Scope,
-			target.ScrubOnSandboxLoss, target.Enforce, bits&4 != 0)
+			target.ScrubOnSandboxLoss, target.Enforce, hasInterfaces)
 	}
-	sim.startAgent(0)
+	sim.startAgent(startNormally)
 	return sim
 }
 
@@ -248,7 +255,7 @@ func (sim *simulator) Host() (dataplane.HostState, error) {
 
 // recordOwners records the current owners of each IP.
 func (sim *simulator) recordOwners() {
-	put := func(m map[netip.Addr]map[string]time.Time, ip netip.Addr, uid string) {
+	recordOwner := func(m map[netip.Addr]map[string]time.Time, ip netip.Addr, uid string) {
 		if m[ip] == nil {
 			m[ip] = map[string]time.Time{}
 		}
@@ -257,28 +264,29 @@ func (sim *simulator) recordOwners() {
 	for _, ip := range slices.Concat(v4s, v6s) {
 		for uid, p := range sim.localPods {
 			if p.HasIP(ip) && p.HasLostSandbox() {
-				put(sim.sandboxLostAt, ip, uid)
+				recordOwner(sim.sandboxLostAt, ip, uid)
 			} else if p.HasIP(ip) {
-				put(sim.claimedAt, ip, uid)
+				recordOwner(sim.claimedAt, ip, uid)
 			}
 		}
 		for uid, state := range sim.model.ownerships(ip, simGracePeriod) {
 			if state.kind == "held" {
-				put(sim.claimedAt, ip, uid)
+				recordOwner(sim.claimedAt, ip, uid)
 			}
 		}
 		for _, p := range slices.AppendSeq(slices.Collect(maps.Values(sim.remotePods)), maps.Values(sim.localPods)) {
-			if (p.HostNetwork || sim.localPods[p.UID].UID == "") && !p.IsTerminal() && len(p.IPs) > 0 && p.IPs[0] == ip {
+			isRemote := sim.localPods[p.UID].UID == ""
+			if (p.HostNetwork || isRemote) && !p.IsTerminal() && len(p.IPs) > 0 && p.IPs[0] == ip {
 				sim.remoteClaimedAt[ip] = sim.now
 			}
 		}
 		for uid, s := range sim.sandboxes {
 			if sim.hasRuntime && slices.Contains(s.IPs, ip) {
-				put(sim.claimedAt, ip, "the sandbox of "+uid)
+				recordOwner(sim.claimedAt, ip, "the sandbox of "+uid)
 			}
 		}
 		if _, ok := sim.host.IPs[ip]; ok {
-			put(sim.claimedAt, ip, "the node")
+			recordOwner(sim.claimedAt, ip, "the node")
 		}
 	}
 }
@@ -362,20 +370,28 @@ func (sim *simulator) relist() {
 	}
 }
 
-// startAgent starts an agent. Scenario 1 deletes the journal first, 2 corrupts it, and 3 reboots the node.
+// Scenarios for startAgent. Any other value is equivalent to startNormally.
+const (
+	startNormally = iota
+	startWithoutJournal
+	startWithCorruptJournal
+	startAfterReboot
+)
+
+// startAgent applies a scenario to the journal and the node, and then starts an agent.
 func (sim *simulator) startAgent(scenario int) {
 	file := filepath.Join(sim.dir, journalName)
 	switch scenario {
-	case 1:
+	case startWithoutJournal:
 		sim.tracef("journal deleted")
 		sim.journal, sim.saved = nil, nil
-	case 2:
+	case startWithCorruptJournal:
 		if len(sim.journal) > 0 {
 			sim.tracef("journal corrupted")
 			sim.journal[len(sim.journal)/2] ^= 1
 			sim.saved = nil
 		}
-	case 3:
+	case startAfterReboot:
 		sim.tracef("node rebooted")
 		sim.boot++
 		sim.saved = nil
@@ -411,7 +427,9 @@ func (sim *simulator) startAgent(scenario int) {
 		sim.journal = nil // quarantined
 	}
 	sim.tracef("agent started")
-	sim.agent, sim.model, sim.store = agent, restoreModel(sim.saved), map[string]podip.Pod{}
+	sim.agent = agent
+	sim.model = restoreModel(sim.saved)
+	sim.store = map[string]podip.Pod{}
 	sim.configure()
 	if !sim.apiDown {
 		sim.initialSync()
@@ -429,7 +447,9 @@ func (sim *simulator) initialSync() {
 
 func (sim *simulator) killAgent() {
 	sim.tracef("agent killed")
-	sim.agent, sim.pendingEvents, sim.lagging = nil, nil, false
+	sim.agent = nil
+	sim.pendingEvents = nil
+	sim.lagging = false
 }
 
 func (sim *simulator) configure() {
@@ -485,6 +505,7 @@ func (sim *simulator) runSweep() {
 	sim.sweeping = false
 	sim.sweeps++
 	sim.stats.sweeps++
+	// Allow one sweep per simulated second, plus 50 for bursts.
 	if limit := 50 + int(sim.now.Sub(testutil.Epoch)/time.Second); sim.sweeps > limit {
 		sim.failWithTrace("too many sweeps: %d in %s", sim.sweeps, sim.now.Sub(testutil.Epoch))
 	}

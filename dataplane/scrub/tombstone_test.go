@@ -119,6 +119,7 @@ func TestAzureNPMMembership(t *testing.T) {
 	}
 }
 
+// TestRestoreForSuccessor checks which members are restored when a pod gets the IP, with and without a membership rule.
 func TestRestoreForSuccessor(t *testing.T) {
 	for _, tc := range []struct{ name, pod, withRule, withoutRule string }{
 		{"same pod", webPod, webSets, webSets},
@@ -245,6 +246,8 @@ func TestIPReusedWithinGracePeriod(t *testing.T) {
 	}
 }
 
+// TestRestoredMemberIsRevokedAfterRelabel verifies that, even after a restart, an enforcing agent removes a restored
+// member once the API server confirms that the pod's labels no longer match the set.
 func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
 	for enforce, want := range map[bool]string{true: "ns-ns podlabel-app", false: webSets} {
 		withTombstones(t, npmWriter, func(f *fixture) {
@@ -353,6 +356,8 @@ func TestCorruptTombstonesAreReported(t *testing.T) {
 	})
 }
 
+// TestRestoreDoesNotWaitForSweep blocks the API request that a sweep sends after its removal, and verifies that
+// members are restored in the meantime.
 func TestRestoreDoesNotWaitForSweep(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		unblock := make(chan struct{})
@@ -384,6 +389,7 @@ func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
 		f.releaseWebIP()
 		f.expectSets("ns-ns podlabel-app")
 
+		// The oversized pod must not cause API requests when other pods change.
 		f.wait(time.Minute)
 		f.onResponse(func(request string) { t.Errorf("update of an unrelated pod caused request %q", request) })
 		f.updatePods("C run 10.0.0.3")
@@ -403,6 +409,8 @@ func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
 	})
 }
 
+// TestRevocationSurvivesCrashAfterRestore simulates a crash before a restore is saved in the journal. The next agent must
+// still remove the restored member that the relabeled pod no longer belongs in.
 func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
 	withTombstones(t, npmWriter, func(f *fixture) {
 		f.wait(time.Minute)
@@ -430,6 +438,7 @@ func TestLaggingWatchDoesNotFlapMembers(t *testing.T) {
 	})
 }
 
+// TestSetReplacedDuringRemoval recreates only one of the three sets, so only that membership can be restored.
 func TestSetReplacedDuringRemoval(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.sets.onRemove = func() {

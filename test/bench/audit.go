@@ -91,7 +91,8 @@ func (a auditLog) countMatching(client string, start, end time.Time, match func(
 // countEvents counts the matching requests in an audit log. A watch counts once, although both its start and its end
 // are logged. An incomplete last line is ignored, because the server may still be writing it.
 func countEvents(log io.Reader, match func(*auditEvent) bool) (requestCounts, error) {
-	counts, seen := requestCounts{}, map[string]bool{}
+	counts := requestCounts{}
+	seen := map[string]bool{}
 	reader := bufio.NewReader(log)
 	for {
 		line, err := reader.ReadBytes('\n')

@@ -102,7 +102,8 @@ func (s bpfScenario) measure(ctx context.Context, r *runner, pinPath string) err
 	if err := errors.Join(m.Pin(pinPath), putKeys(m, allKeys)); err != nil {
 		return err
 	}
-	table, filter := &bpfmap.Table{PinPath: pinPath, Layout: s.layout}, dataplane.NewIPFilter(staleIPs...)
+	table := &bpfmap.Table{PinPath: pinPath, Layout: s.layout}
+	filter := dataplane.NewIPFilter(staleIPs...)
 
 	var times, batchTimes samples
 	var bpftoolTime float64

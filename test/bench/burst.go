@@ -80,7 +80,8 @@ func (c *cluster) measureBurst(ctx context.Context, audit auditLog, b burst) (re
 		for _, rev := range history.between(start, end) {
 			keyWrites += rev.added + rev.changed + rev.removed
 			result.bytesWritten += rev.size
-			pending, elapsed := pendingAt(rev.observedAt), max(0, rev.observedAt.Sub(lastEvent))
+			pending := pendingAt(rev.observedAt)
+			elapsed := max(0, rev.observedAt.Sub(lastEvent))
 			if pending == 0 {
 				result.timeToAll = min(result.timeToAll, elapsed)
 			}

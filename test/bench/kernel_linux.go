@@ -78,7 +78,9 @@ func findAndRemoveEntries(ctx context.Context, table dataplane.Table, filter *da
 func runTool(ctx context.Context, stdin, name string, args ...string) error {
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, name, args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), io.Discard, &stderr
+	cmd.Stdin = strings.NewReader(stdin)
+	cmd.Stdout = io.Discard
+	cmd.Stderr = &stderr
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("run %s %s: %w: %s", name, strings.Join(args, " "), err, &stderr)
 	}

@@ -53,8 +53,8 @@ func (p proxy) readTraffic() traffic {
 func (t traffic) since(earlier traffic) traffic {
 	diff := traffic{requests: requestCounts{}, patches: t.patches - earlier.patches, responseBytes: t.responseBytes - earlier.responseBytes}
 	for class, n := range t.requests {
-		if n -= earlier.requests[class]; n > 0 {
-			diff.requests[class] = n
+		if added := n - earlier.requests[class]; added > 0 {
+			diff.requests[class] = added
 		}
 	}
 	return diff

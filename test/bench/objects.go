@@ -121,7 +121,8 @@ func (c *cluster) verifyNodeFeatures(ctx context.Context, live []string) error {
 			for _, object := range list.Items {
 				remaining.Insert(object.GetName())
 			}
-			if opts.Continue = list.GetContinue(); opts.Continue == "" {
+			opts.Continue = list.GetContinue()
+			if opts.Continue == "" {
 				break
 			}
 		}
@@ -232,7 +233,8 @@ func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
 // startMeasurement returns a function that reports the median usage of the daemons and the traffic through the proxy
 // since this call.
 func startMeasurement(daemons daemonGroup, p proxy) (finish func() measurement) {
-	trafficBefore, usageBefore := p.readTraffic(), daemons.readUsages()
+	trafficBefore := p.readTraffic()
+	usageBefore := daemons.readUsages()
 	return func() measurement {
 		return measurement{usage: medianUsage(usageBefore, daemons.readUsages()), traffic: p.readTraffic().since(trafficBefore)}
 	}

@@ -118,7 +118,10 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	if err != nil {
 		return err
 	}
-	patches, maxPatches, early, finished := map[string]int{}, 0, 0, deleted
+	patches := map[string]int{}
+	maxPatches := 0
+	early := 0
+	finished := deleted
 	requests, err := audit.countMatching("unstale", deleted, time.Now(), func(e *auditEvent) bool {
 		if e.class() == "PATCH widgets.example.com/status" {
 			patches[e.ObjectRef.Name]++

@@ -58,7 +58,8 @@ func runBenchmarks(ctx context.Context, selected []benchmark, opts options, stdo
 			b.description += fmt.Sprintf(" (-scale %d)", r.scale)
 		}
 		r.logf("%s: %s", b.name, b.description)
-		firstMetric, loadBefore := len(r.metrics), readLoadAverage()
+		firstMetric := len(r.metrics)
+		loadBefore := readLoadAverage()
 		if err := b.run(ctx, r); err != nil {
 			if ctx.Err() != nil {
 				return fmt.Errorf("benchmark %s: interrupted", b.name)

@@ -131,7 +131,8 @@ func (r *runner) compareIdleRequests(ctx context.Context, small, large *fleetFix
 	if err := sleep(ctx, r.idleWindow()); err != nil {
 		return err
 	}
-	end, stats := time.Now(), []agentfleet.Stats{small.fleet.Stats(), large.fleet.Stats()}
+	end := time.Now()
+	stats := []agentfleet.Stats{small.fleet.Stats(), large.fleet.Stats()}
 	baseline, err := small.audit.countRequests("candidate", start, end)
 	if err != nil {
 		return err
@@ -148,7 +149,8 @@ func (r *runner) compareIdleRequests(ctx context.Context, small, large *fleetFix
 		r.addMetric(fmt.Sprintf("watches/idle%d/requests", len(f.nodes)), "requests", float64(requests.total())).
 			withBaseline(fmt.Sprintf("%d Lease candidates", idleAgents), float64(baseline.total())).wantRatioAtMost(idleRequestsGoal)
 	}
-	prefix, smallName := fmt.Sprint("watches/idle", len(large.nodes)), fmt.Sprintf("%d agents", len(small.nodes))
+	prefix := fmt.Sprint("watches/idle", len(large.nodes))
+	smallName := fmt.Sprintf("%d agents", len(small.nodes))
 	r.addMetric(prefix+"/recurringRequests", "requests", recurring[1]).withBaseline(smallName, recurring[0]).wantRatioAtMost(idleTolerance)
 	addRequestsByClass(comparison[measurement]{runner: r, prefix: prefix, baselineName: smallName, runs: runs[1:], baseline: runs[:1]})
 	return candidates.checkRunning()

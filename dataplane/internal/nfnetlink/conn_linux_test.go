@@ -22,7 +22,8 @@ func TestDumpState(t *testing.T) {
 		return Message{syscall.NlMsghdr{Type: kind, Seq: 7},
 			binary.NativeEndian.AppendUint32(nil, uint32(-int32(errno)))}
 	}
-	done, errCallback := finalMsg(unix.NLMSG_DONE, 0), errors.New("bad")
+	done := finalMsg(unix.NLMSG_DONE, 0)
+	errCallback := errors.New("bad")
 	for name, test := range map[string]struct {
 		response []Message
 		received string

@@ -95,7 +95,8 @@ func (s *service) setPhase(number int, node string, phase podPhase) {
 func (s *service) writeSlice(index int) error {
 	slice := &discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4}
 	slice.SetGroupVersionKind(discoveryv1.SchemeGroupVersion.WithKind("EndpointSlice"))
-	slice.Name, slice.Labels = fmt.Sprintf("%s-%d", s.name, index), map[string]string{discoveryv1.LabelServiceName: s.name}
+	slice.Name = fmt.Sprintf("%s-%d", s.name, index)
+	slice.Labels = map[string]string{discoveryv1.LabelServiceName: s.name}
 	s.mu.Lock()
 	for i := range endpointsPerSlice {
 		number := index*endpointsPerSlice + i + 1
@@ -118,7 +119,8 @@ func (s *service) writeSlice(index int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	object := &unstructured.Unstructured{Object: content}
-	if _, err = s.client.Update(ctx, object, metav1.UpdateOptions{}); apierrors.IsNotFound(err) {
+	_, err = s.client.Update(ctx, object, metav1.UpdateOptions{})
+	if apierrors.IsNotFound(err) {
 		_, err = s.client.Create(ctx, object, metav1.CreateOptions{})
 	}
 	return err

@@ -156,7 +156,8 @@ func TestCustomCRDLifecycle(t *testing.T) {
 		t.Errorf("got status.names %v, want a and b", names)
 	}
 
-	crd.Versions, crd.Unserved = []string{"v1"}, []string{"v1beta1"}
+	crd.Versions = []string{"v1"}
+	crd.Unserved = []string{"v1beta1"}
 	s.Install(t, crd.YAML())
 	beta := crd.GVR()
 	beta.Version = "v1beta1"

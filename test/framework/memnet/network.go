@@ -143,7 +143,8 @@ func (h *host) routeTo(address netip.AddrPort) (to *host, refused bool) {
 	if n.hosts[h.address] != h {
 		return nil, false
 	}
-	if to = n.hosts[address]; to != nil && n.partitioned[h.name] == n.partitioned[to.name] {
+	to = n.hosts[address]
+	if to != nil && n.partitioned[h.name] == n.partitioned[to.name] {
 		return to, false
 	}
 	name, closed := n.closedPorts[address]

@@ -39,7 +39,8 @@ func Template(t testing.TB, values string, args ...string) (string, error) {
 	cmd := exec.Command(Helm(t),
 		append([]string{"template", "unstale", filepath.Join(repoRoot(t), "deploy/chart/unstale"), "--namespace", "unstale",
 			"--kube-version", "1.37.0", "--values", "-"}, args...)...)
-	cmd.Stdin, cmd.Stderr = strings.NewReader(values), &stderr
+	cmd.Stdin = strings.NewReader(values)
+	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
 		return "", fmt.Errorf("%w: %s", err, stderr.Bytes())

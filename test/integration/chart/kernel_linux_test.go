@@ -36,7 +36,8 @@ func TestKernelTables(t *testing.T) {
     conntrack: {enabled: false}
     neighbors: {enabled: false}
 `, state, pin)))
-	node, namespace := apiserver.Unique("kernel"), c.Namespace(t)
+	node := apiserver.Unique("kernel")
+	namespace := c.Namespace(t)
 	c.CreateNodes(t, node)
 	pods := []string{"releases-ip", "keeps-ip"}
 	for i, name := range pods {

@@ -85,7 +85,9 @@ func (n *node) runCommand(stdin []string, name string, args ...string) string {
 	n.t.Helper()
 	var out bytes.Buffer
 	cmd := exec.Command(name, args...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(strings.Join(stdin, "\n")+"\n"), &out, &out
+	cmd.Stdin = strings.NewReader(strings.Join(stdin, "\n") + "\n")
+	cmd.Stdout = &out
+	cmd.Stderr = &out
 	if err := n.netns.Do(cmd.Run); err != nil {
 		n.t.Fatalf("%s with input %q: %v\n%s", cmd, stdin, err, &out)
 	}

@@ -49,9 +49,11 @@ func testUndo(t *testing.T, server *apiserver.Server, preset string) {
 	wg.Go(func() { tracker.Run(t.Context()) })
 	t.Cleanup(wg.Wait)
 
-	plan, enforced := sweep.NewPlan(client, tracker), false
+	plan := sweep.NewPlan(client, tracker)
+	enforced := false
 	for _, target := range targets {
-		target.GracePeriod, target.Trusted = time.Millisecond, true
+		target.GracePeriod = time.Millisecond
+		target.Trusted = true
 		if err := plan.Add(t.Context(), target); err != nil {
 			t.Fatal(err)
 		}

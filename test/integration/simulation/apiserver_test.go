@@ -33,6 +33,7 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+// latency is the simulated time that a request takes to reach the API server.
 const latency = 5 * time.Millisecond
 
 var (
@@ -111,7 +112,7 @@ func (s *apiServer) tracef(format string, args ...any) {
 	s.trace = append(s.trace, time.Now().Format("15:04:05.000 ")+fmt.Sprintf(format, args...))
 }
 
-// logTrace logs the latest events if the test has failed.
+// logTrace logs the last 80 events if the test has failed.
 func (s *apiServer) logTrace() {
 	if s.Failed() {
 		s.Log(strings.Join(s.trace[max(0, len(s.trace)-80):], "\n"))
@@ -149,14 +150,16 @@ func (s *apiServer) newMeta(namespace, name string) metav1.ObjectMeta {
 
 func (s *apiServer) createWidget(name string) *widget {
 	w := &widget{ObjectMeta: s.newMeta("default", name)}
-	w.Status.Nodes, s.widgets[name] = map[string]int{}, w
+	w.Status.Nodes = map[string]int{}
+	s.widgets[name] = w
 	return w
 }
 
 // setDown starts or ends an outage.
 func (s *apiServer) setDown(down bool) {
 	s.tracef("API server down: %t", down)
-	if s.down = down; down {
+	s.down = down
+	if down {
 		s.dropWatches()
 	}
 }
@@ -170,6 +173,7 @@ type connection struct {
 
 func (c *connection) config() *rest.Config { return &rest.Config{Host: "http://api", Transport: c} }
 
+// resourcePath captures the resource and the object name, if any, from a request path.
 var resourcePath = regexp.MustCompile(`^/(?:api|apis/[^/]+)/[^/]+(?:/namespaces/default)?/([^/]+)/?([^/]*)`)
 
 func parseRequest(client string, r *http.Request) request {
@@ -211,11 +215,13 @@ func (c *connection) RoundTrip(r *http.Request) (*http.Response, error) {
 
 	resp := &http.Response{StatusCode: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Request: r}
 	if statusErr, ok := errors.AsType[*apierrors.StatusError](err); ok {
-		resp.StatusCode, result = int(statusErr.ErrStatus.Code), statusOf(statusErr)
+		resp.StatusCode = int(statusErr.ErrStatus.Code)
+		result = statusOf(statusErr)
 	} else if err != nil {
 		return nil, err
 	}
-	if resp.Body, _ = result.(io.ReadCloser); resp.Body == nil {
+	resp.Body, _ = result.(io.ReadCloser)
+	if resp.Body == nil {
 		resp.Body = io.NopCloser(bytes.NewReader(mustMarshal(result)))
 	}
 	return resp, nil
@@ -223,7 +229,8 @@ func (c *connection) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // handle serves a request with any injected fault.
 func (c *connection) handle(r *http.Request, body []byte) (any, error) {
-	s, req := c.server, parseRequest(c.client, r)
+	s := c.server
+	req := parseRequest(c.client, r)
 	if s.down || c.killed {
 		return nil, errRefused
 	}
@@ -235,7 +242,8 @@ func (c *connection) handle(r *http.Request, body []byte) (any, error) {
 	if timeout, err := time.ParseDuration(r.URL.Query().Get("timeout")); err == nil && timeout < injected.delay {
 		injected = fault{delay: timeout, err: apierrors.NewTimeoutError("request did not complete within the allotted timeout", 0)}
 	}
-	if s.advance(injected.delay); injected.err != nil {
+	s.advance(injected.delay)
+	if injected.err != nil {
 		return nil, injected.err
 	}
 	if req.action == "watch nodes" {
@@ -297,7 +305,8 @@ func (s *apiServer) patchWidget(req request, body []byte, injected fault) error 
 		s.Errorf("invalid patch %s: %v", body, err)
 		return err
 	}
-	current, patched := s.widgets[req.name], &widget{}
+	current := s.widgets[req.name]
+	patched := &widget{}
 	content, err := patch.Apply(mustMarshal(current))
 	if err != nil { // the real response does not say which operation failed
 		return apierrors.NewGenericServerResponse(http.StatusUnprocessableEntity, "", schema.GroupResource{}, "", "", 0, false)
@@ -307,12 +316,14 @@ func (s *apiServer) patchWidget(req request, body []byte, injected fault) error 
 	}
 	for _, node := range sortedKeys(current.Status.Nodes) {
 		if _, ok := patched.Status.Nodes[node]; !ok {
-			if s.tracef("%s removed %s from %s", req.client, node, req.name); s.onRemove != nil {
+			s.tracef("%s removed %s from %s", req.client, node, req.name)
+			if s.onRemove != nil {
 				s.onRemove(req, node, injected)
 			}
 		}
 	}
-	current.Status, current.ResourceVersion = patched.Status, s.nextRevision()
+	current.Status = patched.Status
+	current.ResourceVersion = s.nextRevision()
 	return nil
 }
 
@@ -327,7 +338,8 @@ func (s *apiServer) patchReport(body []byte) error {
 	if patched.ResourceVersion != s.report.ResourceVersion {
 		return apierrors.NewConflict(v1alpha1.SweepReports.GroupResource(), patched.Name, errors.New("the object has been modified"))
 	}
-	s.report.Status, s.report.ResourceVersion = patched.Status, s.nextRevision()
+	s.report.Status = patched.Status
+	s.report.ResourceVersion = s.nextRevision()
 	return nil
 }
 

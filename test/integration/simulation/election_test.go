@@ -190,7 +190,8 @@ func TestCrashLoopingAgentOwnsNothing(t *testing.T) {
 // also record that the names were once Nodes.
 func TestHoldSurvivesOwnerChanges(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		nodes, deleted := f.startCluster(2), numbered("deleted", 6)
+		nodes := f.startCluster(2)
+		deleted := numbered("deleted", 6)
 		f.addStaleEntries(deleted...)
 		end := time.Now().Add(time.Hour)
 		for i, d := range []time.Duration{10 * time.Minute, 20 * time.Minute, 20 * time.Minute} {

@@ -147,7 +147,8 @@ entries:
 func (f *fixture) start(age time.Duration, nodes ...string) {
 	for _, node := range nodes {
 		f.tracef("starting %s with age %s", node, age)
-		if f.addNodes(node); f.endpoints[node] == nil {
+		f.addNodes(node)
+		if f.endpoints[node] == nil {
 			f.addEndpoint(node)
 		}
 		p := &process{conn: &connection{server: f.apiServer, client: node}, done: make(chan error, 1)}
@@ -157,7 +158,9 @@ func (f *fixture) start(age time.Duration, nodes ...string) {
 			ConfigFile: filepath.Join(f.dir, node), Node: node, API: p.conn.config(),
 			Log: zap.New(zapcore.NewCore(zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "msg"}), zapcore.AddSync(p), zap.InfoLevel)),
 			Gossip: func(cfg *gossip.Config) {
-				if cfg.Transport, cfg.StartTime = transport, time.Now().Add(-age); f.staticPeers {
+				cfg.Transport = transport
+				cfg.StartTime = time.Now().Add(-age)
+				if f.staticPeers {
 					cfg.Peers = f.peers
 				}
 			},

@@ -41,13 +41,16 @@ func TestRandomizedRemovals(t *testing.T) {
 		s.startOwner()
 		for end := time.Now().Add(3 * time.Hour); time.Now().Before(end); {
 			s.step()
-			if s.advance(randomDuration(rng, 20*time.Second)); t.Failed() {
+			s.advance(randomDuration(rng, 20*time.Second))
+			if t.Failed() {
 				return
 			}
 		}
 
+		// Give every running machine its Node and its agent back, and let the owners converge.
 		for _, m := range s.machines {
-			if m.flapping = false; m.alive {
+			m.flapping = false
+			if m.alive {
 				s.setNodeExists(m, true)
 				s.setAgent(m, true)
 			}
@@ -147,7 +150,8 @@ type simulator struct {
 
 func newSimulator(t *testing.T, rng *rand.Rand, trusted bool) *simulator {
 	s := &simulator{apiServer: newAPIServer(t), rng: rng, trusted: trusted, machines: map[string]*machine{}, owners: map[string]*owner{}}
-	s.widget, s.onRemove = s.createWidget("shared"), s.checkRemoval
+	s.widget = s.createWidget("shared")
+	s.onRemove = s.checkRemoval
 	s.onNodeNotFound = func(req request) {
 		o := s.owners[req.client]
 		o.notFound[req.name] = append(o.notFound[req.name], time.Now())
@@ -286,7 +290,8 @@ func (s *simulator) writeEntry(m *machine) {
 		s.nextRevision()
 		m.value, m.modified = s.revision, time.Now()
 	}
-	s.widget.Status.Nodes[m.name], m.written = m.value, time.Now()
+	s.widget.Status.Nodes[m.name] = m.value
+	m.written = time.Now()
 	s.tracef("entry of %s set to %d", m.name, m.value)
 }
 
@@ -315,7 +320,9 @@ func (s *simulator) saveOrRestore() {
 		s.after(randomDuration(s.rng, 10*time.Minute), func() { s.setNodeExists(m, m.alive) })
 		if value, ok := s.backup.entries[name]; ok {
 			// An owner may not have seen any of the values in between.
-			m.value, m.written, m.modified = value, time.Time{}, time.Time{}
+			m.value = value
+			m.written = time.Time{}
+			m.modified = time.Time{}
 			if _, ok := s.widget.Status.Nodes[name]; !ok {
 				m.written = time.Now()
 			}
@@ -355,13 +362,17 @@ func (s *simulator) startOwner() {
 	}
 	s.tracef("%s started", conn.client)
 	ctx, cancel := context.WithCancel(s.Context())
-	o.stop, s.owners[conn.client], s.running = cancel, o, append(s.running, o)
+	o.stop = cancel
+	s.owners[conn.client] = o
+	s.running = append(s.running, o)
 	go o.Run(ctx)
 }
 
 // checkRemoval fails the test unless the removal rule permits removing the node's entry now.
 func (s *simulator) checkRemoval(req request, name string, injected fault) {
-	m, o, now := s.machines[name], s.owners[req.client], time.Now()
+	m := s.machines[name]
+	o := s.owners[req.client]
+	now := time.Now()
 	expect := func(ok bool, violation string) {
 		if !ok {
 			s.Errorf("%s removed the entry of %s at %s, but %s", req.client, name, now.Format(time.TimeOnly), violation)

@@ -24,7 +24,8 @@ func TestRandomizedReport(t *testing.T) {
 	forEachSeed(t, 12, func(t *testing.T, seed int, rng *rand.Rand) {
 		f := newFixture(t)
 		defer f.close()
-		f.staticPeers, f.extraConfig = seed%2 == 1, "sweepInterval: 1m"
+		f.staticPeers = seed%2 == 1
+		f.extraConfig = "sweepInterval: 1m"
 		nodes := numbered("node", 7)
 		f.start(0, nodes[:5]...)
 		f.inject = func(request) fault {
@@ -94,8 +95,10 @@ func (f *fixture) disruptAgents(rng *rand.Rand, nodes []string, step int) {
 	case n == 6:
 		want := &f.agents[running].want
 		hash := f.writeConfig(running, pick(rng, []string{"invalid: true", fmt.Sprint("maxRemovals: ", 100+step)}))
-		if want.Applied = hash != ""; want.Applied {
-			want.ConfigHash, want.Generation = hash, want.Generation+1
+		want.Applied = hash != ""
+		if want.Applied {
+			want.ConfigHash = hash
+			want.Generation++
 		}
 		f.advance(30 * time.Second) // the agent must load this file before the next one is written
 	}
@@ -113,7 +116,8 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 			return fault{}
 		}
 		clear(f.requests)
-		last, heartbeats := f.report.Status.LastHeartbeatTime.Time, 0
+		last := f.report.Status.LastHeartbeatTime.Time
+		heartbeats := 0
 		// The test ends before the owners refresh lastSweepTime, which they do every 15 minutes.
 		f.consistently(12*time.Minute, f.isReady, f.hasRequests("list nodes", 0), func() error {
 			if current := f.report.Status.LastHeartbeatTime.Time; current.Sub(last) >= time.Minute {

@@ -43,9 +43,12 @@ func (s *apiServer) setNode(name string, exists bool) bool {
 		return false
 	case exists:
 		node = &metav1.PartialObjectMetadata{ObjectMeta: s.newMeta("", name)}
-		node.Kind, node.APIVersion, s.nodes[name] = "PartialObjectMetadata", "meta.k8s.io/v1", node
+		node.Kind = "PartialObjectMetadata"
+		node.APIVersion = "meta.k8s.io/v1"
+		s.nodes[name] = node
 	default:
-		node.ResourceVersion, eventType = s.nextRevision(), watch.Deleted
+		node.ResourceVersion = s.nextRevision()
+		eventType = watch.Deleted
 		delete(s.nodes, name)
 	}
 	s.tracef("Node %s %s", name, eventType)
