@@ -1,82 +1,80 @@
 package telemetry
 
 import (
-	"context"
+	"fmt"
+	"strings"
 
-	"github.com/go-logr/logr"
 	"go.uber.org/zap"
 	corev1 "k8s.io/api/core/v1"
-	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
-	"k8s.io/apimachinery/pkg/runtime"
-	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
-	"k8s.io/client-go/dynamic"
-	"k8s.io/client-go/tools/record"
 
-	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/agent/kernel"
+	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/noderecovery"
+	"github.com/unstale/unstale/status/verdict"
 )
 
-// StartEvents starts a client-go event broadcaster that runs until ctx is done. Events are best effort: those still
-// queued then are dropped.
-func StartEvents(ctx context.Context, client *kube.Client, node string, log *zap.Logger) record.EventRecorder {
-	ctx = kube.WithoutLogging(ctx)
-	broadcaster := record.NewBroadcaster(record.WithContext(ctx))
-	broadcaster.StartRecordingToSink(&eventSink{ctx: ctx, client: client, log: log, logged: sets.New[metav1.StatusReason]()})
-	// The scheme can be empty because all Events are recorded for ObjectReferences.
-	return broadcaster.NewRecorder(runtime.NewScheme(), corev1.EventSource{Component: kube.EventSource, Host: node}).WithLogger(logr.Discard())
-}
-
-// eventSink implements record.EventSink with the dynamic client. The broadcaster calls it from one goroutine.
-type eventSink struct {
-	ctx    context.Context
-	client *kube.Client
-	log    *zap.Logger
-	logged sets.Set[metav1.StatusReason]
-}
-
-func (s *eventSink) Create(event *corev1.Event) (*corev1.Event, error) {
-	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
-		return events.Create(ctx, obj, metav1.CreateOptions{})
-	})
-}
-
-func (s *eventSink) Update(event *corev1.Event) (*corev1.Event, error) {
-	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
-		return events.Update(ctx, obj, metav1.UpdateOptions{})
-	})
-}
-
-func (s *eventSink) Patch(event *corev1.Event, patch []byte) (*corev1.Event, error) {
-	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, _ *unstructured.Unstructured) (*unstructured.Unstructured, error) {
-		return events.Patch(ctx, event.Name, types.StrategicMergePatchType, patch, metav1.PatchOptions{})
-	})
-}
-
-type writeFunc func(context.Context, dynamic.ResourceInterface, *unstructured.Unstructured) (*unstructured.Unstructured, error)
-
-// writeEvent sends one request, and logs each kind of failure once.
-func (s *eventSink) writeEvent(event *corev1.Event, send writeFunc) (*corev1.Event, error) {
-	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(event)
-	if err != nil {
-		return nil, err
-	}
-	obj := &unstructured.Unstructured{Object: content}
-	obj.SetGroupVersionKind(corev1.SchemeGroupVersion.WithKind("Event"))
-	ctx, cancel := context.WithTimeout(s.ctx, kube.RequestTimeout)
-	defer cancel()
-	obj, err = send(ctx, s.client.Dynamic.Resource(kube.Events).Namespace(event.Namespace), obj)
-	if err != nil {
-		// NotFound is not logged: it means that the Event has expired, and the broadcaster then recreates it.
-		reason := apierrors.ReasonForError(err)
-		if !s.logged.Has(reason) && !apierrors.IsNotFound(err) && s.ctx.Err() == nil {
-			s.logged.Insert(reason)
-			s.log.Warn("failed to write an Event; similar failures are not logged", zap.String("message", event.Message),
-				zap.Error(kube.Explain(err, kube.Allow(event.Namespace, "", "events", "create", "patch"))))
+// emitChanges writes the log entries and Events for the changed findings of one resource.
+func (r *Recorder) emitChanges(report *status.TargetReport, resource *status.ResourceReport, changes []verdict.Finding) {
+	object := resource.ObjectReference()
+	log := r.opts.Logger.With(zap.String("target", report.Target))
+	removed := sets.New[string]()
+	var reason verdict.Reason
+	for _, f := range changes {
+		switch {
+		case report.Kind == kernel.Kind:
+			kernel.LogFinding(log, resource.Name, f)
+		case report.Kind == noderecovery.Kind:
+			r.emitRecovery(log, object, f)
+		case f.Removed && report.Kind == status.KindObjects && object.Kind != "":
+			r.opts.Events.Event(&object, corev1.EventTypeNormal, string(f.Reason), status.DeletionMessage(report.Target, f.Key))
+		case f.Removed:
+			removed.Insert(f.Key)
+			reason = f.Reason
+		case f.Reason == verdict.AgentWithoutNode:
+			log.Warn("agent is running without a Node", zap.String("key", f.Key), zap.String("reason", string(f.Reason)))
+			if object.Kind != "" {
+				r.Warn(object, string(f.Reason), f.Key+": "+f.Message)
+			}
 		}
-		return nil, err
 	}
-	written := &corev1.Event{}
-	return written, runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, written)
+	if len(removed) > 0 && object.Kind != "" {
+		r.opts.Events.Event(&object, corev1.EventTypeNormal, string(reason), removalMessage(report.Target, sets.List(removed)))
+	}
+}
+
+var recoveryEvents = map[verdict.Verdict]struct{ reason, message string }{
+	noderecovery.Taint:   {"NodeTainted", "added the taint node.kubernetes.io/out-of-service=unstale"},
+	noderecovery.Untaint: {"NodeUntainted", "removed the taint node.kubernetes.io/out-of-service=unstale"},
+	noderecovery.Prune:   {"NodeDeleted", "deleted the Node"},
+}
+
+// emitRecovery records the metric and Event for a node recovery action, or for a refusal.
+func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, f verdict.Finding) {
+	if f.Done {
+		event := recoveryEvents[f.Verdict]
+		r.opts.Metrics.recoveries.WithLabelValues(string(f.Verdict)).Inc()
+		r.opts.Events.Event(&node, corev1.EventTypeNormal, event.reason, event.message+": "+f.Message)
+	} else if f.Verdict == noderecovery.Refuse {
+		r.opts.Metrics.refusals.WithLabelValues(string(f.Reason)).Inc()
+		log.Warn("node recovery refused", zap.String("key", f.Key), zap.String("reason", string(f.Reason)), zap.String("message", f.Message))
+		r.Warn(node, string(f.Reason), "neither tainted nor deleted: "+f.Message)
+	}
+}
+
+// removalMessage returns the message of the Event for removed entries, listing as many keys as fit.
+func removalMessage(target string, keys []string) string {
+	listed := keys[:min(len(keys), maxEventKeys)]
+	for len(listed) > 1 && len(strings.Join(listed, "")) > maxEventKeysLength {
+		listed = listed[:len(listed)-1]
+	}
+	noun := "keys"
+	if len(keys) == 1 {
+		noun = "key"
+	}
+	message := fmt.Sprintf("removed %d %s (target %s): %s", len(keys), noun, target, strings.Join(listed, ", "))
+	if more := len(keys) - len(listed); more > 0 {
+		message += fmt.Sprintf(" and %d more", more)
+	}
+	return message
 }
