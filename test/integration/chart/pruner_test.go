@@ -90,3 +90,28 @@ func TestPruner(t *testing.T) {
 		return nil
 	})
 }
+
+// TestTaintSelectorWithEmptyValue verifies that a selector for a label without a value, such as a node role, does not
+// admit Nodes that lack the label.
+func TestTaintSelectorWithEmptyValue(t *testing.T) {
+	t.Parallel()
+	const label = "node-role.kubernetes.io/worker"
+	c := installChart(t, apiserver.Start(t), `
+config:
+  mode: Enforce
+  presets: []
+  nodeRecovery:
+    taint: {after: 60s, nodeSelector: {`+label+`: ""}}
+`)
+	c.CreateNodes(t, "self")
+	c.CreateNode(t, "selected", map[string]string{label: ""})
+	c.CreateNode(t, "other", map[string]string{"example.com/pool": "storage"})
+	for _, name := range []string{"selected", "other"} {
+		c.PatchStatus(t, apiserver.Nodes, "", name, `{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}}`)
+	}
+
+	pruner := c.serviceAccountConfig(t, "unstale-pruner", "self")
+	const taint = `[{"op":"add","path":"/spec/taints/-","value":{"key":"node.kubernetes.io/out-of-service","value":"unstale","effect":"NoExecute"}}]`
+	dryRunRequest{http.MethodPatch, "/api/v1/nodes/other", taint}.waitForResponse(t, pruner, http.StatusForbidden, "not opted in")
+	dryRunRequest{http.MethodPatch, "/api/v1/nodes/selected", taint}.waitForResponse(t, pruner, http.StatusOK, "")
+}

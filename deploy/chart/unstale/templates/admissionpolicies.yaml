@@ -205,7 +205,7 @@ status.recovery. Other users may only delete status.recovery, which resets the r
 {{- $selected := list }}
 {{- $selector := ($recovery.taint).nodeSelector }}
 {{- if kindIs "map" $selector }}
-{{- range $key, $value := $selector }}{{ $selected = append $selected (printf "variables.labels[?%s].orValue(\"\") == %s" (toJson $key) (toJson $value)) }}{{ end }}
+{{- range $key, $value := $selector }}{{ $selected = append $selected (printf "%[1]s in variables.labels && variables.labels[%[1]s] == %[2]s" (toJson $key) (toJson ($value | default ""))) }}{{ end }}
 {{- else }}
 {{- $selected = list $optedIn }}
 {{- end }}
