@@ -68,11 +68,11 @@ func (l *Location) HasValidPattern() bool {
 	return err == nil && len(path.Validate(nil)) == 0
 }
 
-// isSelectedBy reports whether a target's path selects the location. Finalizers of several controllers share one path,
-// so they must also match its pattern.
+// isSelectedBy reports whether a target's path selects all stale entries of the location. A target does not report the
+// entries that its pattern skips.
 func (l *Location) isSelectedBy(p document.EntryPath) bool {
-	matches := func(name string) bool { return document.FirstGroup(p.Pattern, l.Prefix+name+l.Suffix) != "" }
-	return p.Path.String() == l.Path && (l.Path != document.FinalizersPath || slices.ContainsFunc(l.Stale, matches))
+	isSkipped := func(name string) bool { return document.FirstGroup(p.Pattern, l.Prefix+name+l.Suffix) == "" }
+	return p.Path.String() == l.Path && !slices.ContainsFunc(l.Stale, isSkipped)
 }
 
 // ExcludeAliases counts a stale name as existing if it may identify an existing Node. Such aliases include the Node's

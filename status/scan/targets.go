@@ -42,7 +42,16 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, resou
 			case f.Reason == verdict.UnknownName:
 				finding.Unverified++
 				continue
-			case IsBlocked(&f) && source.Lookup(f.Key).Err == nil: // after an error, the entry may be live
+			case IsBlocked(&f):
+				o := source.Lookup(f.Key)
+				if o.Err != nil { // the entry may be live
+					continue
+				}
+				// A finalizer or annotation takes precedence over UnknownName, but does not make the name a node's.
+				if !target.Trusted && !o.Known && !o.Member {
+					finding.Unverified++
+					continue
+				}
 				finding.addBlocked(object, &f)
 			case f.Verdict == verdict.Keep:
 				continue

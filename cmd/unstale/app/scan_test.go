@@ -165,6 +165,14 @@ func TestScanCountsObjectWithUnresolvableOwner(t *testing.T) {
 	f.run("-n", f.namespace).expect(t, exitOK, "2      3  Widget", "Blocked by KeptByAnnotation: 1", "Blocked by Unconfirmed: 1")
 }
 
+func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
+	f := newFixture(t)
+	crd := f.installWidgets()
+	f.configure("objects:\n" + strings.Replace(widgetTarget(crd, "widgets", "nodeName: {name: {}}"), "trusted: true", "trusted: false", 1))
+	f.applyWidget(crd, "default-settings, finalizers: [example.com/in-use]", "")
+	f.run("-n", f.namespace).expect(t, exitOK, "No stale entries", "Not counted").expectAbsent(t, "deleted node", "Blocked by")
+}
+
 // createPool creates Nodes whose names resemble no other test's. It returns their names, and those of deleted ones.
 func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []string) {
 	prefix := apiserver.Unique("pool") + strings.Repeat(".x", int(poolCount.Add(1)))
@@ -258,6 +266,9 @@ func TestScanReportsWhatTargetsMiss(t *testing.T) {
 	crd := f.installWidgets()
 	f.applyWidget(crd, "other", fmt.Sprintf("status: {nodes: {%s: 1, %s: 1, gone-1: 1}}", f.nodes[0], f.nodes[1]))
 	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes}], names: [shared]"))
+	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
+
+	f.configure("entries:\n" + widgetTarget(crd, "widgets", "paths: [{path: status.nodes, pattern: '^(.*[^1])$'}]"))
 	f.run("-n", f.namespace).expect(t, exitOK, "Widget "+f.namespace+"/other, status.nodes")
 
 	f.configure("entries:\n" + strings.Replace(widgetTarget(crd, "widgets", "paths: [{path: status.nodes}]"), "version: v1", "version: v2", 1))
