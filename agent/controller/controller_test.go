@@ -126,7 +126,8 @@ func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
 	apiserver.Shared(t).CreateNodes(t, "short-lived")
 	apiserver.Shared(t).DeleteNode(t, "short-lived")
 	apiserver.Eventually(t, "the record", func() error {
-		if records, _ := history.Merge(nil, time.Now()); len(records) != 1 || records[0].Name != "short-lived" || !records[0].Known {
+		records, _ := history.Merge(nil, time.Now())
+		if len(records) != 1 || records[0].Name != "short-lived" || !records[0].Known {
 			return fmt.Errorf("got records %v", records)
 		}
 		return nil
@@ -163,6 +164,7 @@ func TestOverloadedServerGetsFewerWrites(t *testing.T) {
 	framework.Equal(t, removed.Load(), int64(widgets))
 }
 
+// overloadedTransport makes a patch hang until it is canceled if another patch is in flight.
 type overloadedTransport struct {
 	next    http.RoundTripper
 	patches atomic.Int64

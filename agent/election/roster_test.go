@@ -128,10 +128,14 @@ func TestServicePeersDualStack(t *testing.T) {
 		"has IPv6 endpoints, but this agent gossips over IPv4") {
 		t.Errorf("unexpected peers and error: %s", got)
 	}
+
+	// An empty slice of the right family is not an error.
 	server.Apply(t, namespace, sliceYAML("gossip", "IPv4", "endpoints: []"))
 	if got := peersOf(discoveryv1.AddressTypeIPv4); got != "[] <nil>" {
 		t.Errorf("unexpected peers and error: %s", got)
 	}
+
+	// With endpoints of both families, each family gets its own peers.
 	server.Apply(t, namespace, sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1]}]"))
 	if got := peersOf(discoveryv1.AddressTypeIPv4); got != "[192.0.2.1:7947] <nil>" {
 		t.Errorf("unexpected peers and error: %s", got)
@@ -172,6 +176,7 @@ func TestServiceRoster(t *testing.T) {
 	roster, err := ServiceRoster(newClient(t, server.Config()), service)(t.Context(), nil)
 	framework.Equal(t, err, nil)
 	framework.Equal(t, sets.List(roster.Expected), []string{"serving"})
+	// All members claim the same address, which belongs only to the endpoint of the node "unready".
 	address := netip.MustParseAddrPort("192.0.2.2:7947")
 	members := []*gossip.Member{{Name: "serving", Address: address}, {Name: "unready", Address: address}, {Name: "unknown", Address: address}}
 	framework.Equal(t, namesOf(roster.verify(members)), []string{"unready"})

@@ -34,6 +34,8 @@ func TestConnectionFlood(t *testing.T) {
 			}
 		}
 	}
+
+	// The server must have closed all but maxConnections of the connections.
 	closed := make(chan struct{}, total)
 	for _, conn := range conns {
 		go func() {
@@ -83,6 +85,7 @@ func TestActiveConnectionIsNotEvicted(t *testing.T) {
 	first := newConn()
 	c.onStateChange(first, http.StateNew)
 	handler := c.limitRequests(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {
+		// While the first connection serves this request, new connections exceed the limit by one.
 		var second net.Conn
 		for i := range maxConnections {
 			conn := newConn()
@@ -106,7 +109,7 @@ func TestActiveConnectionIsNotEvicted(t *testing.T) {
 	}
 }
 
-// Requests that wait for a review must not block the liveness probe.
+// Requests that wait for the API server to authenticate them must not block the liveness probe.
 func TestRequestFlood(t *testing.T) {
 	hangingAPI := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body) // net/http detects a disconnect only after the body is read

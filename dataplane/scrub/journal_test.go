@@ -239,7 +239,7 @@ func TestJournalSaveAndLoad(t *testing.T) {
 		t.Errorf("unexpected files: %v", names)
 	}
 	info, err := os.Stat(filepath.Join(dir, "journal"))
-	if err != nil || runtime.GOOS != "windows" && info.Mode().Perm()&0o077 != 0 {
+	if err != nil || (runtime.GOOS != "windows" && info.Mode().Perm()&0o077 != 0) {
 		t.Errorf("got mode %v and error %v, want owner-only permissions", info.Mode(), err)
 	}
 	// A temporary file left by a killed process is ignored.
@@ -289,6 +289,8 @@ func TestJournalQuarantine(t *testing.T) {
 				!strings.Contains(corrupt.Reason, test.wantErr) {
 				t.Fatalf("got error %v, want a CorruptError containing %q", err, test.wantErr)
 			}
+
+			// New moves the file aside, and starts without any releases.
 			opts, logs := idleOptions(dir)
 			s, err := New(opts)
 			if err != nil {
@@ -305,8 +307,9 @@ func TestJournalQuarantine(t *testing.T) {
 			if !bytes.Equal(before, after) {
 				t.Error("quarantined file differs from the original")
 			}
-			if all := logs.All(); len(all) != 1 || !strings.Contains(fmt.Sprint(all[0].ContextMap()["error"]),
-				corrupt.Error()) || !strings.Contains(corrupt.Error(), "is corrupt: "+corrupt.Reason) {
+			all := logs.All()
+			if len(all) != 1 || !strings.Contains(fmt.Sprint(all[0].ContextMap()["error"]), corrupt.Error()) ||
+				!strings.Contains(corrupt.Error(), "is corrupt: "+corrupt.Reason) {
 				t.Errorf("unexpected logs: %v", all)
 			}
 		})
@@ -341,13 +344,14 @@ func TestJournalQuarantineOverwrites(t *testing.T) {
 // TestJournalMaxSize verifies that a journal with MaxReleases releases and 1,000 live pods can be loaded.
 func TestJournalMaxSize(t *testing.T) {
 	checkpoint := podip.Checkpoint{BootID: "b"}
-	a, b := testutil.IP("10.0.0.0"), testutil.IP("fd00:1111:2222:3333:4444:5555:6666:0")
+	ipv4 := testutil.IP("10.0.0.0")
+	ipv6 := testutil.IP("fd00:1111:2222:3333:4444:5555:6666:0")
 	for i := range podip.MaxReleases + 1000 {
-		a, b = a.Next(), b.Next()
+		ipv4, ipv6 = ipv4.Next(), ipv6.Next()
 		checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{
 			PodRef: podip.PodRef{Namespace: strings.Repeat("n", 63), Name: strings.Repeat("p", 253),
-				UID: fmt.Sprint("01234567-0123-0123-0123-0123456789ab", i)}, PrimaryIPs: []netip.Addr{a},
-			SecondaryIPs: []netip.Addr{b},
+				UID: fmt.Sprint("01234567-0123-0123-0123-0123456789ab", i)}, PrimaryIPs: []netip.Addr{ipv4},
+			SecondaryIPs: []netip.Addr{ipv6},
 		})
 	}
 	if text := formatJournal(checkpoint); len(text) > maxJournalBytes/2 {
@@ -393,6 +397,8 @@ func TestJournalDirErrors(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
+	// The parent of the directory is a regular file.
 	d := JournalDir(filepath.Join(file, "unstale"))
 	_, loadErr := d.Load()
 	var corrupt *CorruptError
@@ -408,6 +414,7 @@ func TestJournalDirErrors(t *testing.T) {
 	if s, err := New(opts); err == nil || s != nil || err.Error() != loadErr.Error() {
 		t.Errorf("New() = %v, want the Load error", err)
 	}
+
 	// The temporary file cannot be created.
 	d = JournalDir(dir)
 	if err := errors.Join(d.Save(sampleCheckpoint()), os.Mkdir(filepath.Join(dir, "journal.new"), 0o700)); err != nil {
@@ -419,6 +426,7 @@ func TestJournalDirErrors(t *testing.T) {
 	if checkpoint, err := d.Load(); err != nil || !reflect.DeepEqual(checkpoint, sampleCheckpoint()) {
 		t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 	}
+
 	// A corrupt journal cannot be quarantined.
 	if err := errors.Join(os.WriteFile(filepath.Join(dir, "journal"), nil, 0o600),
 		os.MkdirAll(filepath.Join(dir, "journal.damaged", "x"), 0o700)); err != nil {
@@ -471,7 +479,8 @@ func TestJournalSurvivesKill(t *testing.T) {
 		}
 		acked := 0
 		lines := bufio.NewScanner(out)
-		for acked < 1+i%17 && lines.Scan() {
+		killAfter := 1 + i%17 // varies the number of saves before the kill
+		for acked < killAfter && lines.Scan() {
 			if _, err := fmt.Sscanf(lines.Text(), "saved %d", &acked); err != nil {
 				t.Fatalf("%q: %v", lines.Text(), err)
 			}

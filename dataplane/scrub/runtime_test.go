@@ -66,6 +66,8 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 		r.setSandboxes("A 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
 		f.deletePods("A")
+
+		// At first the agent waits for the sandbox, and doubles the interval between its checks.
 		f.wait(9 * time.Second)
 		f.drainSweepTimes()
 		f.wait(time.Minute)
@@ -73,18 +75,24 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 			t.Errorf("got sweeps at %q, want %q", got, want)
 		}
 		f.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
+
+		// The sandbox outlives the termination grace period.
 		f.wait(5 * time.Minute)
 		finding := f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
 		if want := "a sandbox of pod ns/a holds the IP"; finding.Message != want {
 			t.Errorf("got %q, want %q", finding.Message, want)
 		}
 		f.expectEntries("t", "10.0.0.1")
+
+		// A stopped sandbox protects the entry until its network is torn down.
 		r.setSandboxes("A stopped 10.0.0.1")
 		f.wait(5 * time.Minute)
 		finding = f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
 		if want := "a sandbox of pod ns/a (stopped, network not torn down) holds the IP"; finding.Message != want {
 			t.Errorf("got %q, want %q", finding.Message, want)
 		}
+
+		// The sandbox is removed.
 		r.setSandboxes()
 		f.wait(5 * time.Minute)
 		f.expectEntries("t", "")
@@ -93,7 +101,7 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 
 // TestRuntimeClaims verifies that a sandbox's claim on an IP overrides the API server's view.
 func TestRuntimeClaims(t *testing.T) {
-	for name, test := range map[string]struct{ then, sandbox string }{
+	for name, test := range map[string]struct{ podUpdate, sandbox string }{
 		"status has no IP":                {"A run", "A 10.0.0.1"},
 		"sandbox reported lost":           {"A run 10.0.0.1 sandboxlost", "A 10.0.0.1"},
 		"sandbox outlives finished pod":   {"A succeeded 10.0.0.1", "A 10.0.0.1"},
@@ -106,10 +114,10 @@ func TestRuntimeClaims(t *testing.T) {
 				f.updatePods("A run 10.0.0.1")
 				f.tables["t"].put("10.0.0.1")
 				r.setSandboxes(test.sandbox)
-				if test.then == "" {
+				if test.podUpdate == "" {
 					f.deletePods("A")
 				} else {
-					f.updatePods(test.then)
+					f.updatePods(test.podUpdate)
 				}
 				f.wait(time.Hour)
 				f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
@@ -138,12 +146,14 @@ func TestRuntimeUnavailable(t *testing.T) {
 		if got := f.drainRequests(); got != "" {
 			t.Errorf("got API requests %q, want none", got)
 		}
+
+		// The runtime recovers, and is no longer queried once the entry is removed.
 		r.setError(nil)
 		f.wait(10 * time.Minute)
 		f.expectEntries("t", "10.0.0.2")
-		requests := r.calls
+		callsBefore := r.calls
 		f.wait(time.Hour)
-		if r.calls != requests {
+		if r.calls != callsBefore {
 			t.Error("runtime was queried with no pending releases")
 		}
 	})

@@ -72,8 +72,11 @@ func (c *cluster) measureBurst(ctx context.Context, audit auditLog, b burst) (re
 	}
 	end := time.Now()
 
-	result.keysLeftAtCheckpoint, result.keysLeft = pendingAt(checkpoint), pendingAt(end)
-	result.timeToAll, result.timeTo99Percent = end.Sub(lastEvent), end.Sub(lastEvent)
+	result.keysLeftAtCheckpoint = pendingAt(checkpoint)
+	result.keysLeft = pendingAt(end)
+	// Both times start at the full duration, and drop to the time of the first revision that meets their threshold.
+	result.timeToAll = end.Sub(lastEvent)
+	result.timeTo99Percent = end.Sub(lastEvent)
 	onePercent := pendingAt(start) / 100
 	for _, history := range b.histories {
 		keyWrites := 0
@@ -100,7 +103,8 @@ func (c *cluster) measureBurst(ctx context.Context, audit auditLog, b burst) (re
 		return result, err
 	}
 	failures, err := audit.countMatching(b.client, start, end, (*auditEvent).failed)
-	result.patches, result.failedPatches = maxStatusPatches(requests), maxStatusPatches(failures)
+	result.patches = maxStatusPatches(requests)
+	result.failedPatches = maxStatusPatches(failures)
 	return result, err
 }
 

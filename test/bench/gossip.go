@@ -78,8 +78,11 @@ func measureGossip(ctx context.Context, r *runner, name string, members, probeSl
 	r.addMetric(name+"/trafficPerMember", "bytes/s", float64(f.network.BytesSent()-sentBefore)/gossipTrafficWindow.Seconds()/float64(members))
 	r.addMetric(name+"/memoryPerMember", "bytes", float64(readLiveMemory()-memoryBefore)/float64(members))
 
-	if err := f.measureDepartures(ctx); err != nil || probeSlowdown > 1 {
+	if err := f.measureDepartures(ctx); err != nil {
 		return err
+	}
+	if probeSlowdown > 1 {
+		return nil // detecting a partition would take many minutes
 	}
 	return f.measurePartition(ctx)
 }
@@ -94,11 +97,13 @@ func (f *gossipFixture) measureDepartures(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		failureP50, failureP99 = append(failureP50, times.quantile(0.5)), append(failureP99, times.quantile(0.99))
+		failureP50 = append(failureP50, times.quantile(0.5))
+		failureP99 = append(failureP99, times.quantile(0.99))
 		f.removeMember(crashing)
 
 		leaving := f.memberNames()[run]
-		if times, err = f.timeDetection(ctx, leaving, func() { go f.members[leaving].Leave(gossip.LeaveTimeout) }); err != nil {
+		times, err = f.timeDetection(ctx, leaving, func() { go f.members[leaving].Leave(gossip.LeaveTimeout) })
+		if err != nil {
 			return err
 		}
 		leaveP99 = append(leaveP99, times.quantile(0.99))

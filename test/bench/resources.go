@@ -25,7 +25,7 @@ const (
 	resourcesCount = 1000
 	resourcesKeys  = 1000 // per resource, including the stale ones
 	resourcesStale = 10
-	// resourcesGrace is the default. It must exceed resources/firstSweep, the time that the agents need to
+	// resourcesGracePeriod is the default. It must exceed resources/firstSweep, the time that the agents need to
 	// observe all stale keys.
 	resourcesGracePeriod = time.Minute
 	resourcesTimeout     = 10 * time.Minute
@@ -120,14 +120,15 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 	}
 	patches := map[string]int{}
 	maxPatches := 0
-	early := 0
+	patchesDuringGrace := 0
 	finished := deleted
 	requests, err := audit.countMatching("unstale", deleted, time.Now(), func(e *auditEvent) bool {
 		if e.class() == "PATCH widgets.example.com/status" {
 			patches[e.ObjectRef.Name]++
-			maxPatches, finished = max(maxPatches, patches[e.ObjectRef.Name]), e.StageTimestamp // logged in order of completion
+			maxPatches = max(maxPatches, patches[e.ObjectRef.Name])
+			finished = e.StageTimestamp // events are logged in order of completion
 			if e.RequestReceivedTimestamp.Sub(deleted) < gracePeriod {
-				early++
+				patchesDuringGrace++
 			}
 		}
 		return true
@@ -138,7 +139,7 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 
 	r.addMetric("resources/staleKeysLeft", "keys", float64(staleLeft)).requireAtMost(0)
 	r.addMetric("resources/liveKeysLost", "keys", float64(liveLost)).requireAtMost(0)
-	r.addMetric("resources/patchesDuringGrace", "patches", float64(early)).requireAtMost(0)
+	r.addMetric("resources/patchesDuringGrace", "patches", float64(patchesDuringGrace)).requireAtMost(0)
 	r.addMetric("resources/maxPatchesPerResource", "patches", float64(maxPatches)).requireAtMost(1)
 	if peak > 0 {
 		r.addMetric("resources/maxAgentMemory", "bytes", float64(peak)).wantAtMost(busyMemoryGoal)
@@ -180,7 +181,10 @@ func (r *runner) newResourcesFixture(ctx context.Context, c *cluster) (*resource
 
 // liveKeys returns the live keys of object i. Together, the objects cover all Nodes.
 func (f *resourcesFixture) liveKeys(i int) []string {
-	return f.live[i*(len(f.live)-f.livePerObject)/max(len(f.objects)-1, 1):][:f.livePerObject]
+	// Each object gets a window of the live Nodes. The windows are evenly spaced from the first Node to the last.
+	lastStart := len(f.live) - f.livePerObject
+	start := i * lastStart / max(len(f.objects)-1, 1)
+	return f.live[start : start+f.livePerObject]
 }
 
 func (f *resourcesFixture) objectPath(i int) string {

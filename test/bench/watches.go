@@ -14,7 +14,7 @@ import (
 const (
 	watchesAgents = 300
 	watchesGoal   = 15
-	// watchesGrace is a third of the default. As in a cluster, a rolling update takes longer than the grace period.
+	// watchesGracePeriod is a third of the default. As in a cluster, a rolling update takes longer than the grace period.
 	watchesGracePeriod = 20 * time.Second
 	// rolloutWaves corresponds to maxUnavailable: 10%.
 	rolloutWaves = 10

@@ -65,5 +65,6 @@ func (c *apiConnection) close() {
 	for _, conn := range c.conns {
 		conn.Close()
 	}
-	c.conns, c.done = nil, true
+	c.conns = nil
+	c.done = true
 }

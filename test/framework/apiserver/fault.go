@@ -108,10 +108,11 @@ func Class(r *http.Request) string {
 	parts := strings.Split(strings.Trim(r.URL.Path, "/"), "/")
 	var group string
 	switch {
-	case len(parts) > 2 && parts[0] == "api":
+	case len(parts) > 2 && parts[0] == "api": // /api/VERSION/...
 		parts = parts[2:]
-	case len(parts) > 3 && parts[0] == "apis":
-		group, parts = "."+parts[1], parts[3:]
+	case len(parts) > 3 && parts[0] == "apis": // /apis/GROUP/VERSION/...
+		group = "." + parts[1]
+		parts = parts[3:]
 	default:
 		return r.Method + " " + r.URL.Path
 	}
@@ -119,15 +120,16 @@ func Class(r *http.Request) string {
 	if parts[0] == "namespaces" && len(parts) > 2 && parts[2] != "status" && parts[2] != "finalize" {
 		parts = parts[2:]
 	}
+	// The remaining parts are RESOURCE[/NAME[/SUBRESOURCE]].
 	class := parts[0] + group
 	if len(parts) > 2 {
 		class += "/" + parts[2]
 	}
 	named := len(parts) > 1
+	watch := r.URL.Query().Get("watch")
 	verb := r.Method
 	switch {
-	case r.Method == http.MethodGet && !named &&
-		(r.URL.Query().Get("watch") == "true" || r.URL.Query().Get("watch") == "1"):
+	case r.Method == http.MethodGet && !named && (watch == "true" || watch == "1"):
 		verb = "WATCH"
 	case r.Method == http.MethodGet && !named:
 		verb = "LIST"

@@ -65,7 +65,7 @@ func TestUnverifiedMembersDoNotInterruptOwners(t *testing.T) {
 func TestBlockedGossipPort(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		for _, node := range rankedNodes(7) {
-			f.network = &memnet.Network{}
+			f.network = &memnet.Network{} // each agent is alone on its network
 			f.start(0, node)
 		}
 		degraded := f.isDegraded(v1alpha1.ReasonAgentsUnreachable)
@@ -142,7 +142,8 @@ func TestAllAgentsForbiddenToReadNodes(t *testing.T) {
 
 func TestForbiddenAgentYieldsTarget(t *testing.T) {
 	runScenario(t, func(f *fixture) {
-		f.injectOn("patch widgets", fault{err: errForbidden}, widgetOwner(f.startCluster(3), "widget-0"))
+		nodes := f.startCluster(3)
+		f.injectOn("patch widgets", fault{err: errForbidden}, widgetOwner(nodes, "widget-0"))
 		f.addStaleEntries("deleted")
 		f.eventually(2*gracePeriod+30*time.Second, f.hasEntries(false, "deleted"), f.isDegraded(v1alpha1.ReasonTargetFailed))
 		f.eventually(15*time.Minute, f.isReady) // the 403 expires

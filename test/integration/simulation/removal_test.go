@@ -173,13 +173,14 @@ func (s *simulator) close() {
 	s.apiServer.close()
 }
 
-// step injects one random event.
+// step injects one random event. The width of each range of n is the weight of its event. If the chosen machine is in
+// the wrong state for an event, the next applicable case runs instead.
 func (s *simulator) step() {
 	names := sortedKeys(s.machines)
 	m := s.machines[pick(s.rng, names)]
 	upTo := func(limit time.Duration) time.Duration { return randomDuration(s.rng, limit) }
 	switch n := s.rng.IntN(112); {
-	case n < 14 && m.alive:
+	case n < 14 && m.alive: // the Node is deleted and registered again at once
 		s.deleteNodeFor(m, upTo(3*time.Second))
 	case n < 18 && m.alive && !m.flapping:
 		m.flapping = true
@@ -189,9 +190,9 @@ func (s *simulator) step() {
 		m.alive, m.flapping = false, false
 		s.after(upTo(10*time.Second), func() { s.setAgent(m, false) })
 		s.after(upTo(5*time.Minute), func() { s.setNodeExists(m, m.alive) })
-	case n < 45 && !m.alive:
+	case n < 45 && !m.alive: // the machine comes back
 		s.bootMachine(m.name)
-	case n < 60 && m.alive:
+	case n < 60 && m.alive: // the agent starts or stops
 		s.setAgent(m, !m.hasAgent)
 	case n < 68 && m.alive: // deleted by mistake, until the kubelet restarts
 		s.deleteNodeFor(m, upTo(20*time.Minute))
@@ -202,10 +203,10 @@ func (s *simulator) step() {
 		for _, name := range names {
 			s.setMember(o, name, s.machines[name].hasAgent && (name < "node-5" || s.rng.IntN(2) == 0))
 		}
-	case n < 84:
+	case n < 84: // an API server outage
 		s.setDown(true)
 		s.after(upTo(90*time.Second), func() { s.setDown(false) })
-	case n < 90:
+	case n < 90: // a later write is slow, and occasionally loses its response
 		s.writeFaults = append(s.writeFaults, fault{delay: upTo(9 * time.Second), loseResponse: n == 89})
 	case n < 92:
 		s.tracef("resource recreated")
@@ -215,11 +216,11 @@ func (s *simulator) step() {
 		}
 	case n < 94:
 		s.saveOrRestore()
-	case n < 95:
+	case n < 95: // all Nodes are deleted
 		for _, name := range names {
 			s.deleteNodeFor(s.machines[name], 4*time.Minute)
 		}
-	case n < 100:
+	case n < 100: // a new owner replaces a running one
 		i := s.rng.IntN(len(s.running))
 		s.running[i].stop()
 		s.running = slices.Delete(s.running, i, i+1)
@@ -239,7 +240,8 @@ func (s *simulator) step() {
 // bootMachine starts a machine, registers its Node and writes its entry. node-0 never has an agent.
 func (s *simulator) bootMachine(name string) {
 	m := cmp.Or(s.machines[name], &machine{name: name})
-	m.alive, s.machines[name] = true, m
+	m.alive = true
+	s.machines[name] = m
 	s.setNodeExists(m, true)
 	s.writeEntry(m)
 	s.setAgent(m, name != "node-0")
@@ -288,7 +290,8 @@ func (s *simulator) setMember(o *owner, name string, alive bool) {
 func (s *simulator) writeEntry(m *machine) {
 	if _, ok := s.widget.Status.Nodes[m.name]; ok || m.value == 0 {
 		s.nextRevision()
-		m.value, m.modified = s.revision, time.Now()
+		m.value = s.revision
+		m.modified = time.Now()
 	}
 	s.widget.Status.Nodes[m.name] = m.value
 	m.written = time.Now()
@@ -378,22 +381,24 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 			s.Errorf("%s removed the entry of %s at %s, but %s", req.client, name, now.Format(time.TimeOnly), violation)
 		}
 	}
-	if expect(m != nil, "it is not a node"); m == nil {
+	expect(m != nil, "it is not a node")
+	if m == nil {
 		return
 	}
-	graceStart, finalRead := now.Add(-gracePeriod), now.Add(-writeWindow)
+	graceStart := now.Add(-gracePeriod)
+	finalRead := now.Add(-writeWindow) // the earliest possible time of the final live read
 	// A client cannot detect a stalled watch. Only live reads cover the time since the stall started.
-	observed := finalRead
+	watchedUntil := finalRead
 	for _, stall := range o.stalls {
-		if stall.overlaps(finalRead, observed) {
-			observed = stall.start
+		if stall.overlaps(finalRead, watchedUntil) {
+			watchedUntil = stall.start
 		}
 	}
 	reads := o.notFound[name]
-	expect(!m.node.overlaps(graceStart, observed), "its Node existed during the grace period")
+	expect(!m.node.overlaps(graceStart, watchedUntil), "its Node existed during the grace period")
 	expect(len(reads) > 0 && !reads[0].After(graceStart), "no live read started the grace period")
 	expect(len(reads) > 0 && reads[len(reads)-1].After(finalRead), "no recent live read returned NotFound")
-	expect(slices.ContainsFunc(sortedKeys(s.machines), func(other string) bool { return s.machines[other].node.overlaps(observed, now) }), "no Node exists")
+	expect(slices.ContainsFunc(sortedKeys(s.machines), func(other string) bool { return s.machines[other].node.overlaps(watchedUntil, now) }), "no Node exists")
 	expect(!o.members[name].overlaps(graceStart, finalRead), "its agent was a member during the grace period")
 	expect(!m.modified.After(graceStart), "it was modified during the grace period")
 	expect(o.undo[name].After(finalRead), "no undo record was written")
@@ -403,7 +408,8 @@ func (s *simulator) checkRemoval(req request, name string, injected fault) {
 	s.removed++
 	m.lastRemover = o
 	o.removals[name]++
-	if injected.loseResponse || m.node.overlaps(observed, now) { // the owner may not count this removal
-		m.lastRemover, o.removals[name] = nil, 0
+	if injected.loseResponse || m.node.overlaps(watchedUntil, now) { // the owner may not count this removal
+		m.lastRemover = nil
+		o.removals[name] = 0
 	}
 }

@@ -64,7 +64,8 @@ func TestRandomizedReport(t *testing.T) {
 
 // disruptAgents injects one random event.
 func (f *fixture) disruptAgents(rng *rand.Rand, nodes []string, step int) {
-	running, other := pick(rng, sortedKeys(f.agents)), pick(rng, nodes)
+	running := pick(rng, sortedKeys(f.agents))
+	other := pick(rng, nodes)
 	terminate := func() {
 		if rng.IntN(2) == 0 {
 			_ = f.stop(running)
@@ -74,13 +75,13 @@ func (f *fixture) disruptAgents(rng *rand.Rand, nodes []string, step int) {
 		delete(f.endpoints, running)
 	}
 	switch n := rng.IntN(7); {
-	case n == 0:
+	case n == 0: // a stopped agent starts
 		if i := slices.IndexFunc(nodes, func(node string) bool { return f.agents[node] == nil }); i >= 0 {
 			f.start(time.Duration(rng.IntN(3)-1)*time.Hour, nodes[i]) // with clock skew
 		}
 	case n <= 2 && len(f.agents) > 2:
 		terminate()
-	case n == 3:
+	case n == 3: // a crash loop
 		for range 5 {
 			terminate()
 			f.start(0, running)
@@ -92,7 +93,7 @@ func (f *fixture) disruptAgents(rng *rand.Rand, nodes []string, step int) {
 	case n == 5:
 		f.tracef("healing the partition")
 		f.network.Heal()
-	case n == 6:
+	case n == 6: // a configuration change, which may be invalid
 		want := &f.agents[running].want
 		hash := f.writeConfig(running, pick(rng, []string{"invalid: true", fmt.Sprint("maxRemovals: ", 100+step)}))
 		want.Applied = hash != ""
@@ -110,7 +111,8 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 		f.inject = func(req request) fault {
 			verb, _, _ := strings.Cut(req.action, " ")
 			isWrite := !slices.Contains([]string{"get", "list", "watch"}, verb)
-			if isWrite && req.action != "patch sweepreports" || slices.Contains(nodes[5:], req.client) && req.action != "list endpointslices" {
+			isInactive := slices.Contains(nodes[5:], req.client) // the first five agents are the active set
+			if (isWrite && req.action != "patch sweepreports") || (isInactive && req.action != "list endpointslices") {
 				f.Errorf("unexpected request %+v", req)
 			}
 			return fault{}
@@ -121,13 +123,16 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 		// The test ends before the owners refresh lastSweepTime, which they do every 15 minutes.
 		f.consistently(12*time.Minute, f.isReady, f.hasRequests("list nodes", 0), func() error {
 			if current := f.report.Status.LastHeartbeatTime.Time; current.Sub(last) >= time.Minute {
-				last, heartbeats = current, heartbeats+1
+				last = current
+				heartbeats++
 			}
 			return cmp.Or(compare("heartbeat overdue", time.Since(last) > 75*time.Second, false), f.hasRequests("patch sweepreports", heartbeats)())
 		})
 	})
 }
 
+// TestKeysOfKilledAgents verifies that a killed agent's key leaves the SweepReport within minutes if its Node is deleted,
+// and otherwise after an hour.
 func TestKeysOfKilledAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		nodes := f.startCluster(3)
@@ -172,6 +177,7 @@ func TestRecreatedReportKeepsTotals(t *testing.T) {
 	})
 }
 
+// TestLostResponseCountsOnce verifies that each removal is counted once, although the response to every patch is lost.
 func TestLostResponseCountsOnce(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.startCluster(1)

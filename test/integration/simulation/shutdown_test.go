@@ -82,6 +82,7 @@ func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 	})
 }
 
+// TestNonOwnerClearsKey verifies that a stopping agent's key is cleared although the owner of the SweepReport is too slow.
 func TestNonOwnerClearsKey(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		ranked := gossip.Rank(f.startCluster(3), election.ReportKey, 3)
