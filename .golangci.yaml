@@ -90,6 +90,7 @@ linters:
             - "${config-path}/status/liveness/**"
             - "${config-path}/status/noderecovery/**"
             - "${config-path}/status/objects/**"
+            - "${config-path}/status/storage/**"
             - "!$test"
           allow:
             - github.com/unstale/unstale/status$

@@ -131,6 +131,16 @@ func CanNameNode(p document.FieldPath) bool {
 	return false
 }
 
+// IsStorage reports whether a resource holds PersistentVolumes, claims or VolumeAttachments. No target may delete them,
+// because a deleted Node does not prove that its machine is off or that its disks are lost.
+func IsStorage(resource schema.GroupResource) bool {
+	switch resource.String() {
+	case "persistentvolumes", "persistentvolumeclaims", "volumeattachments.storage.k8s.io":
+		return true
+	}
+	return false
+}
+
 // Complete sets the defaults of unset fields, and returns an error if the target is invalid.
 func (t *Target) Complete() error {
 	t.Name = cmp.Or(t.Name, t.Resource.GroupResource().String())
@@ -156,6 +166,8 @@ func (t *Target) Complete() error {
 		problem = pathErrs.ToAggregate().Error()
 	case t.RemoveLastFinalizer && !t.RemovesFinalizers():
 		problem = "RemoveLastFinalizer needs the path metadata.finalizers"
+	case t.Mode == Enforce && (t.Objects != nil || t.RemoveLastFinalizer) && IsStorage(t.Resource.GroupResource()):
+		problem = "storage objects are never deleted, so Mode must be Report"
 	case t.Objects != nil && (!CanNameNode(t.Objects.NodeName.Path()) || len(t.Names) > 0):
 		problem = "Objects needs a valid NodeName and does not support Names"
 	case t.LivenessSource != nil && t.LivenessSource.LabelSelector == "":

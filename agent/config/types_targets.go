@@ -106,7 +106,8 @@ type ObjectTarget struct {
 	// GracePeriod overrides the top-level GracePeriod for this target. Must be between 1s and 1h.
 	GracePeriod *metav1.Duration `json:"gracePeriod,omitempty"`
 	// Mode is Enforce or Report. Report disables deletions for this target. Enforce leaves the decision to the
-	// top-level mode. Defaults to Enforce.
+	// top-level mode. Must be Report for PersistentVolumes, PersistentVolumeClaims and VolumeAttachments. Defaults to
+	// Enforce.
 	Mode status.Mode `json:"mode"`
 }
 

@@ -88,6 +88,9 @@ func validateEntryTarget(target *EntryTarget, fldPath *field.Path) field.ErrorLi
 	if target.RemoveLastFinalizer && !slices.ContainsFunc(target.Paths, func(p EntryPath) bool { return p.Path == document.FinalizersPath }) {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("removeLastFinalizer"), "requires the path metadata.finalizers"))
 	}
+	if target.RemoveLastFinalizer && status.IsStorage(target.Resource.GroupVersionResource().GroupResource()) {
+		allErrs = append(allErrs, field.Forbidden(fldPath.Child("removeLastFinalizer"), "deleting "+target.Resource.Resource+" can corrupt or destroy data"))
+	}
 	return allErrs
 }
 
@@ -215,6 +218,9 @@ func validateObjectTarget(target *ObjectTarget, fldPath *field.Path) field.Error
 	)
 	if target.Resource.Group == "" && target.Resource.Resource == "nodes" {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("resource"), "only nodeRecovery may delete Nodes"))
+	}
+	if target.Mode != status.Report && status.IsStorage(target.Resource.GroupVersionResource().GroupResource()) {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), target.Mode, "must be Report, because deleting "+target.Resource.Resource+" can corrupt or destroy data"))
 	}
 	if target.KeepIf.Annotation == "" && target.KeepIf.Value != "" {
 		allErrs = append(allErrs, field.Required(annotationPath, "must be set together with value"))

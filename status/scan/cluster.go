@@ -14,6 +14,7 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/storage"
 )
 
 // Scope limits a scan. The zero value covers the whole cluster.
@@ -42,7 +43,7 @@ type Options struct {
 	OnResource func(index int)
 }
 
-// Cluster evaluates the targets and searches all other custom resources. A resource that cannot be read is
+// Cluster evaluates the targets and storage, and searches all other custom resources. A resource that cannot be read is
 // reported in Result.NotChecked. Cluster fails if the Nodes cannot be listed, a target is invalid or ctx is done.
 func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, error) {
 	s, err := newSearch(ctx, client, opts)
@@ -50,8 +51,13 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 		return nil, err
 	}
 	s.recordSkipped()
-	result := &Result{Nodes: len(s.nodes), Findings: []Finding{}}
+	result := &Result{Nodes: len(s.nodes), Findings: []Finding{}, Storage: s.checkStorage(ctx, "")}
 	deleted := sets.New[string]()
+	for _, f := range result.Storage {
+		if f.NodesDeleted() {
+			deleted.Insert(f.Nodes...)
+		}
+	}
 	for i, resource := range opts.Resources {
 		if opts.OnResource != nil {
 			opts.OnResource(i)
@@ -92,17 +98,19 @@ type search struct {
 	Options
 	client     *kube.Client
 	nodes      Nodes
+	storage    *storage.Inventory
 	checked    []Checked
 	notChecked []NotChecked
 }
 
-// newSearch lists the Nodes, and records the API groups whose discovery failed.
+// newSearch lists the storage objects and then the Nodes, and records the API groups whose discovery failed.
 func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search, error) {
-	nodes, err := ReadNodes(ctx, client)
+	inventory := storage.Read(ctx, client, opts.Namespace, opts.LabelSelector)
+	nodes, err := visitNodes(ctx, client, inventory.AddNode)
 	if err != nil {
 		return nil, err
 	}
-	s := &search{Options: opts, client: client, nodes: nodes, checked: []Checked{}, notChecked: []NotChecked{}}
+	s := &search{Options: opts, client: client, nodes: nodes, storage: inventory, checked: []Checked{}, notChecked: []NotChecked{}}
 	for _, group := range slices.Sorted(maps.Keys(opts.FailedGroups)) {
 		s.addNotChecked(group, opts.FailedGroups[group])
 	}

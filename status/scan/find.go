@@ -16,10 +16,16 @@ const maxBytesPerResource = 64 << 20
 
 // ReadNodes lists the cluster's Nodes. It returns an error if there are none.
 func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
+	return visitNodes(ctx, client, func(*metav1.PartialObjectMetadata) {})
+}
+
+// visitNodes is like ReadNodes, but also calls visit for each Node.
+func visitNodes(ctx context.Context, client *kube.Client, visit func(*metav1.PartialObjectMetadata)) (Nodes, error) {
 	nodes := Nodes{}
 	err := kube.EachMetadata(ctx, client, kube.Ref{Resource: kube.Nodes}, metav1.ListOptions{},
 		func(node *metav1.PartialObjectMetadata) error {
 			nodes[node.Name] = node.CreationTimestamp.Time
+			visit(node)
 			return nil
 		})
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/storage"
 )
 
 // searchedBuiltIns holds the built-in resources that Node searches. Their objects can outlive a node that they name.
@@ -57,18 +58,19 @@ type Reference struct {
 type NodeResult struct {
 	// Nodes holds all existing Nodes.
 	Nodes      Nodes
+	Storage    []storage.Finding
 	References []Reference
 	Coverage
 }
 
 // Node searches custom resources and searchedBuiltIns for a node's name. Unlike discovery, it reports every occurrence,
-// except in the objects and paths for which reports have a finding for the node.
+// except in the objects and paths for which reports have a finding for the node, and in NodeResult.Storage.
 func Node(ctx context.Context, client *kube.Client, name string, reports []status.TargetReport, opts Options) (*NodeResult, error) {
 	s, err := newSearch(ctx, client, opts)
 	if err != nil {
 		return nil, err
 	}
-	result, matcher := &NodeResult{Nodes: s.nodes, References: []Reference{}}, newNameMatcher(name, s.nodes)
+	result, matcher := &NodeResult{Nodes: s.nodes, Storage: s.checkStorage(ctx, name), References: []Reference{}}, newNameMatcher(name, s.nodes)
 	for _, resource := range opts.Resources {
 		if slices.ContainsFunc(reports, func(r status.TargetReport) bool {
 			return r.Resource == resource.GroupResource() && r.State == status.OK
@@ -81,6 +83,9 @@ func Node(ctx context.Context, client *kube.Client, name string, reports []statu
 			result.References = append(result.References, references...)
 		}
 	}
+	result.References = slices.DeleteFunc(result.References, func(r Reference) bool {
+		return slices.ContainsFunc(result.Storage, func(f storage.Finding) bool { return r.Location == f.Kind+" "+qualifiedName(f.Namespace, f.Name) })
+	})
 	slices.SortStableFunc(result.References, func(a, b Reference) int { return cmp.Compare(a.Location, b.Location) })
 	result.Coverage = s.coverage(nodeExclusions)
 	return result, ctx.Err()

@@ -3,6 +3,7 @@ package scan
 import (
 	"cmp"
 
+	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -10,11 +11,13 @@ import (
 type Result struct {
 	// Nodes is the number of existing Nodes.
 	Nodes int `json:"nodes"`
-	// DeletedNodes lists the names that have entries but no Node, except unverified ones.
+	// DeletedNodes lists the names that have entries or storage objects but no Node, except unverified ones.
 	DeletedNodes []string `json:"deletedNodes"`
 	// Findings lists targets, then discovered locations, then uncertain ones. Each group is sorted by descending number of
 	// stale entries.
 	Findings []Finding `json:"findings"`
+	// Storage lists the storage objects that depend on deleted nodes. They are not part of Findings, and are never removed.
+	Storage []storage.Finding `json:"storage"`
 	Coverage
 }
 
@@ -87,6 +90,7 @@ type Method string
 const (
 	MethodTarget    Method = "Target"    // a preset or a configured target was evaluated
 	MethodDiscovery Method = "Discovery" // names, finalizers and status were searched heuristically
+	MethodStorage   Method = "Storage"   // the nodes that storage objects depend on were looked up
 	MethodSearch    Method = "Search"    // all fields were searched for one name
 )
 

@@ -29,7 +29,7 @@ type HelpSection struct {
 // HelpSections returns the help for all reasons and target states. It is the source of "unstale explain" and of
 // docs/reference/reasons.md. The caller must not modify the result.
 func HelpSections() []HelpSection {
-	return []HelpSection{entryHelp, nodeHelp, kernelHelp, stateHelp}
+	return []HelpSection{entryHelp, storageHelp, nodeHelp, kernelHelp, stateHelp}
 }
 
 // HelpNames returns the names of all reasons and target states, sorted and without duplicates.

@@ -84,7 +84,7 @@ func (c *cluster) argumentFor(target string) string {
 
 // scanHints suggests the commands to run next, given the result of a scan.
 func (c *cluster) scanHints(result *scan.Result) (hints []printer.Hint) {
-	if len(result.Findings) == 0 {
+	if len(result.Findings) == 0 && len(result.Storage) == 0 {
 		return nil
 	}
 	var covered, removable bool

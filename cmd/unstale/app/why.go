@@ -28,8 +28,8 @@ func newWhyCommand(global *globalOptions) *cobra.Command {
 		Long: `Explain the verdict for each entry of a node in the targets. If agents are running, also report whether they are
 going to remove it. This command changes nothing.
 
-It also lists every other field that contains the name, in all custom resources, VolumeAttachments, PersistentVolumes,
-PersistentVolumeClaims and Deployments.
+It also reports the storage that is stuck on the node, and lists every other field that contains the name, in all
+custom resources, VolumeAttachments, PersistentVolumes, PersistentVolumeClaims and Deployments.
 
 The exit code is 1 if a target could not be evaluated completely, or if no resource could be searched.`,
 		Example: `  unstale why worker-7
@@ -76,7 +76,7 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 
 	why := &printer.Why{
 		Header: c.newHeader("Why"), Node: node, NodeCreated: found.Nodes[node],
-		Targets: []printer.WhyTarget{}, References: found.References, Coverage: found.Coverage,
+		Targets: []printer.WhyTarget{}, Storage: found.Storage, References: found.References, Coverage: found.Coverage,
 	}
 	var removable []string
 	api, _ := c.discover() // scanOptions has checked the error

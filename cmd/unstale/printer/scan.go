@@ -8,6 +8,7 @@ import (
 
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
+	"github.com/unstale/unstale/status/storage"
 )
 
 const (
@@ -33,10 +34,14 @@ func (s *Scan) WriteText(out *Buffer) {
 	switch {
 	case slices.ContainsFunc(s.Findings, func(f scan.Finding) bool { return f.Stale > 0 }):
 		s.writeTable(out)
-	case s.ResourceTypes > 0:
+	case s.ResourceTypes > 0 && len(s.Storage) == 0:
 		out.Printf("No stale entries were found in the resources that were checked.\n")
 	}
 	s.writeBlockers(out)
+	if len(s.Storage) > 0 {
+		out.Printf("\n")
+		writeStorage(out, s.Storage, maxStorageFindings)
+	}
 	out.Printf("\n")
 	for _, f := range s.Findings {
 		if f.Unverified > 0 {
@@ -66,6 +71,9 @@ func (s *Scan) writeTable(out *Buffer) {
 	out.Printf("%s left %s behind", Count(len(s.DeletedNodes), "deleted node"), Count(stale, "entry"))
 	if uncertain > 0 {
 		out.Printf(" (%d uncertain)", uncertain)
+	}
+	if slices.ContainsFunc(s.Storage, func(f storage.Finding) bool { return f.NodesDeleted() }) {
+		out.Printf(", in addition to the storage objects below")
 	}
 	out.Printf(":\n\n  %5s  %5s  %-*s  %s\n", "STALE", "TOTAL", width, "LOCATION", "PRESET")
 	for _, f := range s.Findings {
@@ -111,6 +119,7 @@ var methodDescriptions = []struct {
 }{
 	{scan.MethodTarget, "presets and targets"},
 	{scan.MethodDiscovery, "discovery in names, finalizers and status"},
+	{scan.MethodStorage, "storage"},
 	{scan.MethodSearch, "search in metadata, spec and status"},
 }
 

@@ -6,6 +6,7 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/scan"
+	"github.com/unstale/unstale/status/storage"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -17,6 +18,8 @@ type Why struct {
 	NodeCreated time.Time `json:"nodeCreated,omitzero"`
 	// Targets lists the targets that have entries of the node.
 	Targets []WhyTarget `json:"targets"`
+	// Storage lists the storage objects that depend on the node and need attention.
+	Storage []storage.Finding `json:"storage"`
 	// References lists the objects that contain the name in other fields.
 	References []scan.Reference `json:"references"`
 	scan.Coverage
@@ -56,6 +59,10 @@ func (w *Why) WriteText(out *Buffer) {
 			out.Printf("  Agents: %s\n\n", document.Printable(target.Agents.Message))
 		}
 	}
+	if len(w.Storage) > 0 {
+		writeStorage(out, w.Storage, len(w.Storage))
+		out.Printf("\n")
+	}
 	if len(w.References) > 0 {
 		out.Printf("Other fields that contain the name, which a sweep does not change:\n")
 		for _, r := range w.References {
@@ -63,7 +70,7 @@ func (w *Why) WriteText(out *Buffer) {
 		}
 		out.Printf("\n")
 	}
-	out.Printf("Found the name in %s and %s.\n", Count(len(w.Targets), "target"), Count(len(w.References), "other object"))
+	out.Printf("Found the name in %s and %s.\n", Count(len(w.Targets), "target"), Count(len(w.Storage)+len(w.References), "other object"))
 	writeCoverage(out, &w.Coverage)
 	w.writeWarnings(out)
 	writeHints(out, w.Hints)

@@ -1,0 +1,73 @@
+package storage
+
+import (
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/util/sets"
+)
+
+// knownNodeKeys holds label keys that identify a node, even if no existing Node has the label.
+var knownNodeKeys = sets.New(corev1.LabelHostname, "topology.topolvm.io/node", "openebs.io/nodename")
+
+// label is a Node label. The empty key stands for the Node's name.
+type label struct{ key, value string }
+
+// node holds a Node's name, and the labels that some volume's affinity refers to.
+type node struct {
+	name   string
+	labels map[string]string
+}
+
+// nodeIndex finds Nodes by name or label, so that a volume is matched against only the Nodes that it names.
+type nodeIndex struct {
+	keys    sets.Set[string] // label keys to index; must be complete before the first call to add
+	byLabel map[label][]*node
+	// holdsName is true for a key whose value is the Node's name on every Node that has the label.
+	holdsName map[string]bool
+}
+
+func newNodeIndex() *nodeIndex {
+	return &nodeIndex{keys: sets.New(corev1.LabelHostname), byLabel: map[label][]*node{}, holdsName: map[string]bool{}}
+}
+
+// trackKeys adds the label keys of a selector to the keys to index.
+func (x *nodeIndex) trackKeys(selector *corev1.NodeSelector) {
+	for _, term := range selector.NodeSelectorTerms {
+		for _, requirement := range term.MatchExpressions {
+			x.keys.Insert(requirement.Key)
+		}
+	}
+}
+
+func (x *nodeIndex) add(name string, labels map[string]string) {
+	n := &node{name: name, labels: map[string]string{}}
+	x.byLabel[label{value: name}] = []*node{n}
+	for key, value := range labels {
+		if !x.keys.Has(key) {
+			continue
+		}
+		n.labels[key] = value
+		x.byLabel[label{key, value}] = append(x.byLabel[label{key, value}], n)
+		holdsName, seen := x.holdsName[key]
+		x.holdsName[key] = value == name && (holdsName || !seen)
+	}
+}
+
+func (x *nodeIndex) exists(name string) bool { return len(x.byLabel[label{value: name}]) > 0 }
+
+// identifiesNode reports whether each value of a label key stands for one node. A zone or region never does, even if it
+// is named after its only node.
+func (x *nodeIndex) identifiesNode(key string) bool {
+	return knownNodeKeys.Has(key) || x.holdsName[key] && !strings.HasSuffix(key, "zone") && !strings.HasSuffix(key, "region")
+}
+
+// lookup returns the Nodes that have a label, or else those that have its value as their name or hostname.
+func (x *nodeIndex) lookup(l label) []*node {
+	for _, key := range []string{l.key, "", corev1.LabelHostname} {
+		if nodes := x.byLabel[label{key, l.value}]; len(nodes) > 0 {
+			return nodes
+		}
+	}
+	return nil
+}

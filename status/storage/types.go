@@ -1,0 +1,111 @@
+package storage
+
+import (
+	"slices"
+	"strings"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status/verdict"
+)
+
+// troubleshootingURL is the page with the manual steps. It has a heading for each reason.
+const troubleshootingURL = "https://github.com/unstale/unstale/blob/main/docs/troubleshooting/storage.md"
+
+// Finding is a storage object that needs an operator's attention. Its JSON format is stable.
+type Finding struct {
+	Kind      string         `json:"kind"`
+	Namespace string         `json:"namespace,omitempty"`
+	Name      string         `json:"name"`
+	Reason    verdict.Reason `json:"reason"`
+	// Message describes the state of the object.
+	Message string `json:"message"`
+	// Nodes lists the nodes that the object depends on. A volume may identify a deleted node by its hostname label.
+	Nodes []string `json:"nodes"`
+	// Claim is the affected PersistentVolumeClaim, as NAMESPACE/NAME.
+	Claim string `json:"claim,omitempty"`
+	// PendingPods lists the Pending pods that use Claim, as NAMESPACE/NAME.
+	PendingPods []string `json:"pendingPods,omitempty"`
+	// HelpURL links to the manual steps and their risks.
+	HelpURL string `json:"helpURL"`
+}
+
+// NodesDeleted reports whether f.Nodes lists deleted nodes, rather than existing ones.
+func (f *Finding) NodesDeleted() bool { return f.Reason != verdict.NodeAffinityMismatch }
+
+// DependsOn reports whether the object depends on the named node. The hostname label of a deleted Node is unknown, so for
+// a volume, the first segment of a fully qualified name also counts.
+func (f *Finding) DependsOn(name string) bool {
+	short, _, _ := strings.Cut(name, ".")
+	return slices.Contains(f.Nodes, name) || f.Reason == verdict.PinnedToDeletedNode && slices.Contains(f.Nodes, short)
+}
+
+// The following types hold only the fields that decisions need, so that thousands of them fit in memory.
+
+// attachment is a VolumeAttachment.
+type attachment struct {
+	Metadata struct {
+		Name              string       `json:"name"`
+		DeletionTimestamp *metav1.Time `json:"deletionTimestamp"`
+	} `json:"metadata"`
+	Spec struct {
+		Attacher string `json:"attacher"`
+		NodeName string `json:"nodeName"`
+		Source   struct {
+			PersistentVolumeName string `json:"persistentVolumeName"`
+		} `json:"source"`
+	} `json:"spec"`
+	Status struct {
+		DetachError struct {
+			Message string `json:"message"`
+		} `json:"detachError"`
+	} `json:"status"`
+}
+
+// volume is a PersistentVolume.
+type volume struct {
+	Metadata struct {
+		Name string `json:"name"`
+	} `json:"metadata"`
+	Spec struct {
+		ClaimRef struct {
+			Namespace string `json:"namespace"`
+			Name      string `json:"name"`
+		} `json:"claimRef"`
+		NodeAffinity  corev1.VolumeNodeAffinity            `json:"nodeAffinity"`
+		ReclaimPolicy corev1.PersistentVolumeReclaimPolicy `json:"persistentVolumeReclaimPolicy"`
+	} `json:"spec"`
+	Status struct {
+		Phase corev1.PersistentVolumePhase `json:"phase"`
+	} `json:"status"`
+}
+
+// boundClaim returns the volume's claim as NAMESPACE/NAME, or "". A Released volume still refers to its deleted claim,
+// whose name a new claim may have reused.
+func (v *volume) boundClaim() string {
+	if v.Status.Phase != corev1.VolumeBound || v.Spec.ClaimRef.Name == "" {
+		return ""
+	}
+	return v.Spec.ClaimRef.Namespace + "/" + v.Spec.ClaimRef.Name
+}
+
+// claim is a PersistentVolumeClaim.
+type claim struct {
+	Metadata struct {
+		Namespace   string `json:"namespace"`
+		Name        string `json:"name"`
+		Annotations struct {
+			SelectedNode string `json:"volume.kubernetes.io/selected-node"`
+		} `json:"annotations"`
+	} `json:"metadata"`
+	Spec struct {
+		VolumeName string `json:"volumeName"`
+	} `json:"spec"`
+}
+
+func (c *claim) selectedNode() string { return c.Metadata.Annotations.SelectedNode }
+
+// awaitsProvisioning reports whether the claim waits for a volume on its selected node. A bound claim keeps the
+// annotation, but the scheduler ignores it.
+func (c *claim) awaitsProvisioning() bool { return c.Spec.VolumeName == "" && c.selectedNode() != "" }
