@@ -90,6 +90,9 @@ type Objects struct {
 	DeletesPerSecond int
 	// DeleteManaged allows the deletion of objects that Argo CD, Flux or Helm manages.
 	DeleteManaged bool
+	// IgnoreOwnerKinds lists kinds of owners that outlive nodes, and so do not protect an object. Such an owner usually
+	// has other dependents too, so the target must have a LabelSelector.
+	IgnoreOwnerKinds []schema.GroupKind
 	// ReportOnly marks a target that is never enforced. Objects with finalizers and managed objects then count as stale.
 	ReportOnly bool
 }
@@ -113,6 +116,9 @@ func (s *NodeNameSource) Path() document.FieldPath {
 	}
 	return s.Field
 }
+
+// NodeKind is the group and kind of a Node.
+var NodeKind = schema.GroupKind{Kind: "Node"}
 
 // OwnerNode is a pseudo-field that holds the name of the Node in an object's owner references.
 var OwnerNode = document.FieldPath{"metadata", "ownerReferences", "Node"}
@@ -170,6 +176,10 @@ func (t *Target) Complete() error {
 		problem = "storage objects are never deleted, so Mode must be Report"
 	case t.Objects != nil && (!CanNameNode(t.Objects.NodeName.Path()) || len(t.Names) > 0):
 		problem = "Objects needs a valid NodeName and does not support Names"
+	case t.Objects != nil && len(t.Objects.IgnoreOwnerKinds) > 0 && strings.TrimSpace(t.LabelSelector) == "":
+		problem = "IgnoreOwnerKinds needs a LabelSelector"
+	case t.Objects != nil && slices.ContainsFunc(t.Objects.IgnoreOwnerKinds, func(gk schema.GroupKind) bool { return gk.Kind == "" || gk == NodeKind }):
+		problem = "each of IgnoreOwnerKinds needs a kind other than Node"
 	case t.LivenessSource != nil && t.LivenessSource.LabelSelector == "":
 		problem = "LivenessSource needs a label selector"
 	case t.GracePeriod < 0 || t.MaxStale < 0 || t.MaxRemovals < 0 || t.Objects != nil && t.Objects.DeletesPerSecond < 0:

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"regexp"
 
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/utils/ptr"
 
 	"github.com/unstale/unstale/status"
@@ -84,6 +85,7 @@ func (c *Config) convertObjectTarget(target *ObjectTarget) status.Target {
 			KeepValue:        target.KeepIf.Value,
 			DeletesPerSecond: target.DeletesPerSecond,
 			DeleteManaged:    target.DeleteManaged,
+			IgnoreOwnerKinds: convertOwnerKinds(target.IgnoreOwnerKinds),
 			ReportOnly:       target.Mode == status.Report,
 		},
 		Trusted:        target.Trusted,
@@ -93,6 +95,14 @@ func (c *Config) convertObjectTarget(target *ObjectTarget) status.Target {
 		MaxStale:       int(c.MaxStale),
 		MaxRemovals:    c.MaxRemovals,
 	}
+}
+
+func convertOwnerKinds(kinds []OwnerKind) []schema.GroupKind {
+	var converted []schema.GroupKind
+	for _, kind := range kinds {
+		converted = append(converted, schema.GroupKind(kind))
+	}
+	return converted
 }
 
 func convertPodSelector(selector *PodSelector) *status.PodSelector {

@@ -98,6 +98,9 @@ type ObjectTarget struct {
 	Trusted bool `json:"trusted"`
 	// KeepIf protects annotated objects from deletion.
 	KeepIf KeepAnnotation `json:"keepIf"`
+	// IgnoreOwnerKinds lists kinds of owners that outlive nodes, such as the cluster resource of an operator. An owner
+	// of these kinds does not protect an object from deletion, but any other owner still does. Requires labelSelector.
+	IgnoreOwnerKinds []OwnerKind `json:"ignoreOwnerKinds,omitempty"`
 	// DeleteManaged allows deleting objects that Argo CD, Flux or Helm manages. If false, they are reported and kept.
 	// Defaults to false.
 	DeleteManaged bool `json:"deleteManaged,omitempty"`
@@ -109,6 +112,15 @@ type ObjectTarget struct {
 	// top-level mode. Must be Report for PersistentVolumes, PersistentVolumeClaims and VolumeAttachments. Defaults to
 	// Enforce.
 	Mode status.Mode `json:"mode"`
+}
+
+// OwnerKind matches owner references by group and kind, in any version.
+type OwnerKind struct {
+	// Group is the API group of the owner, without a version. Leave it empty for the core group.
+	Group string `json:"group"`
+	// Kind is the kind of the owner, such as CephCluster. It is case-sensitive, and must not be Node in the core group.
+	// Required.
+	Kind string `json:"kind"`
 }
 
 // NodeNameSource locates the node name in an object. Exactly one of label, name and field must be set.

@@ -211,6 +211,7 @@ func validateObjectTarget(target *ObjectTarget, fldPath *field.Path) field.Error
 		validateNodeNameSource(target.NodeName, fldPath.Child("nodeName")),
 		validateLabelSelector(target.LabelSelector, fldPath.Child("labelSelector")),
 		validateLivenessSource(target.LivenessSource, fldPath.Child("livenessSource")),
+		validateOwnerKinds(target.IgnoreOwnerKinds, fldPath.Child("ignoreOwnerKinds")),
 		validateOptionalName(target.KeepIf.Annotation, validation.IsQualifiedName, annotationPath),
 		validateRange(target.DeletesPerSecond, 1, maxDeletesPerSecond, fldPath.Child("deletesPerSecond")),
 		validateGracePeriod(target.GracePeriod, fldPath.Child("gracePeriod")),
@@ -222,8 +223,30 @@ func validateObjectTarget(target *ObjectTarget, fldPath *field.Path) field.Error
 	if target.Mode != status.Report && status.IsStorage(target.Resource.GroupVersionResource().GroupResource()) {
 		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), target.Mode, "must be Report, because deleting "+target.Resource.Resource+" can corrupt or destroy data"))
 	}
+	if len(target.IgnoreOwnerKinds) > 0 && strings.TrimSpace(target.LabelSelector) == "" {
+		allErrs = append(allErrs, field.Required(fldPath.Child("labelSelector"), "must be set together with ignoreOwnerKinds, to exclude the other objects of those owners"))
+	}
 	if target.KeepIf.Annotation == "" && target.KeepIf.Value != "" {
 		allErrs = append(allErrs, field.Required(annotationPath, "must be set together with value"))
+	}
+	return allErrs
+}
+
+// kindPattern matches a kind, and rejects common mistakes such as a resource name or a wildcard.
+var kindPattern = regexp.MustCompile(`^[A-Z][A-Za-z0-9-]*$`)
+
+func validateOwnerKinds(kinds []OwnerKind, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	for i, kind := range kinds {
+		allErrs = append(allErrs, validateOptionalName(kind.Group, validation.IsDNS1123Subdomain, fldPath.Index(i).Child("group"))...)
+		switch kindPath := fldPath.Index(i).Child("kind"); {
+		case kind.Kind == "":
+			allErrs = append(allErrs, field.Required(kindPath, ""))
+		case !kindPattern.MatchString(kind.Kind):
+			allErrs = append(allErrs, field.Invalid(kindPath, kind.Kind, "must be a kind as it appears in ownerReferences, such as CephCluster"))
+		case kind == OwnerKind(status.NodeKind):
+			allErrs = append(allErrs, field.Forbidden(kindPath, "an object that an existing Node owns is never stale"))
+		}
 	}
 	return allErrs
 }

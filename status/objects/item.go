@@ -12,6 +12,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/document"
@@ -45,7 +46,7 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 	}
 	var owners []ownerRef
 	for _, ref := range obj.OwnerReferences {
-		if !(isNode(ref) && ref.Name == node) && !outlivesNodes(ref) {
+		if !(isNode(ref) && ref.Name == node) && !outlivesNodes(ref) && !hasKind(ref, s.target.Objects.IgnoreOwnerKinds) {
 			owners = append(owners, ownerRef{
 				ownerKind: ownerKind{truncateName(ref.APIVersion), truncateName(ref.Kind)},
 				namespace: obj.Namespace, name: truncateName(ref.Name), uid: truncateName(string(ref.UID)),
@@ -122,4 +123,10 @@ func outlivesNodes(ref metav1.OwnerReference) bool {
 	isDaemonSet := ref.Kind == "DaemonSet" && strings.HasPrefix(ref.APIVersion, "apps/")
 	isNamespace := ref.Kind == "Namespace" && ref.APIVersion == "v1"
 	return isDaemonSet || isNamespace
+}
+
+// hasKind reports whether an owner has one of the kinds, in any version.
+func hasKind(ref metav1.OwnerReference, kinds []schema.GroupKind) bool {
+	gv, err := schema.ParseGroupVersion(ref.APIVersion)
+	return err == nil && slices.Contains(kinds, gv.WithKind(ref.Kind).GroupKind())
 }

@@ -50,6 +50,8 @@ type ownerChecker struct {
 	client *kube.Client
 	clock  clock.PassiveClock
 	cache  map[ownerRef]ownerState
+	// reportOnly is set if the target never deletes, and so does not need permission to read owners.
+	reportOnly bool
 
 	// The remaining fields are reset for each read.
 	now       time.Time
@@ -85,6 +87,9 @@ func (c *ownerChecker) check(ctx context.Context, owners []ownerRef) (verdict.De
 		state, ok := c.cache[owner]
 		if !ok || c.now.After(state.expires) {
 			exists, err := c.exists(ctx, owner)
+			if c.reportOnly && apierrors.IsForbidden(err) {
+				return verdict.Keep.Because(verdict.OwnerExists, "the object is owned by "+owner.String()+", which unstale has no permission to read"), nil
+			}
 			if err != nil {
 				return verdict.Keep.Because(verdict.Unconfirmed, fmt.Sprintf("cannot confirm that the owner %s is deleted: %v", owner, err)), err
 			}

@@ -57,7 +57,7 @@ func NewStore(client *kube.Client, target status.Target, undo status.UndoLog, cl
 		clock:   clk,
 		field:   target.Objects.NodeName.Path(),
 		limiter: rate.NewLimiter(rate.Limit(cmp.Or(target.Objects.DeletesPerSecond, status.DefaultDeletesPerSecond)), 1),
-		owners:  &ownerChecker{client: client, clock: clk, cache: map[ownerRef]ownerState{}},
+		owners:  &ownerChecker{client: client, clock: clk, cache: map[ownerRef]ownerState{}, reportOnly: target.Objects.ReportOnly},
 	}
 }
 

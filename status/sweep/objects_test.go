@@ -9,6 +9,7 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
@@ -121,6 +122,38 @@ func TestObjectProtection(t *testing.T) {
 	}
 	f.expectRemaining(kept...)
 	f.expectRequests("GET secrets", 0)
+}
+
+func TestIgnoreOwnerKinds(t *testing.T) {
+	f := newObjectFixture(t, 1)
+	f.applyObject("cluster", "", "")
+	uid := f.server.Get(t, f.target.Resource, f.target.Namespace, "cluster").GetUID()
+	cluster, pod := ownerRef(f.target.Resource.GroupVersion().String(), "Widget", "cluster", uid), f.createOwnerPod()
+	f.target.LabelSelector = "app=exporter"
+	f.target.Objects.IgnoreOwnerKinds = []schema.GroupKind{{Group: f.target.Resource.Group, Kind: "Widget"}, {Group: "example.com", Kind: "Pod"}, {Kind: "Secret"}}
+	for name, metadata := range map[string]string{
+		"gone":          ownedBy(cluster),
+		"other-version": ownedBy(ownerRef(f.target.Resource.Group+"/v1alpha1", "Widget", "cluster", uid)),
+		"live-0":        ownedBy(cluster),
+		"second-owner":  ownedBy(cluster, pod), // the pod shares only its group or only its kind with an ignored kind
+		"finalizer":     ownedBy(cluster) + ", finalizers: [example.com/f]",
+	} {
+		f.applyObject(name, "labels: {app: exporter}, "+metadata, "")
+	}
+	f.applyObject("unselected", "labels: {app: storage}, "+ownedBy(cluster), "")
+	f.expectFindings(f.sweepTwice(), "finalizer=Keep/HasFinalizers", "gone=Remove/NodeNotFound", "other-version=Remove/NodeNotFound", "second-owner=Keep/OwnerExists")
+	f.expectRemaining("cluster", "finalizer", "live-0", "second-owner", "unselected")
+}
+
+// The RBAC rules of a target cover only owners that are pods.
+func TestReportOnlyTargetToleratesForbiddenOwner(t *testing.T) {
+	f := newObjectFixture(t, 1)
+	f.target.Objects.ReportOnly = true
+	f.applyObject("gone", ownedBy(ownerRef("v1", "Secret", "owner", "u")), "")
+	f.proxy.SetFault(apiserver.On("GET secrets", deniedError))
+	result := f.sweep()
+	f.expectState(result, status.OK)
+	f.expectFindings(result, "gone=Keep/OwnerExists")
 }
 
 // The pod garbage collector deletes pods about a minute after their Node.

@@ -34,6 +34,14 @@ func withoutGeneratedFields(obj *unstructured.Unstructured) *unstructured.Unstru
 	for _, field := range []string{"uid", "resourceVersion", "creationTimestamp", "generation", "managedFields", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"} {
 		unstructured.RemoveNestedField(obj.Object, "metadata", field)
 	}
+	if obj.GroupVersionKind().GroupKind() == (schema.GroupKind{Group: "apps", Kind: "Deployment"}) {
+		// The status and revision of a Deployment refer to ReplicaSets that were deleted with it.
+		unstructured.RemoveNestedField(obj.Object, "status")
+		unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "deployment.kubernetes.io/revision")
+		if len(obj.GetAnnotations()) == 0 {
+			obj.SetAnnotations(nil)
+		}
+	}
 	if obj.GroupVersionKind().GroupKind() != (schema.GroupKind{Group: "batch", Kind: "Job"}) {
 		return obj
 	}

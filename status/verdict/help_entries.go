@@ -53,8 +53,8 @@ var entryHelp = HelpSection{
 		},
 		{
 			Name: "OwnerExists", Verdict: "Keep",
-			Meaning: "An owner of the object still exists, or the object has too many owners to check.",
-			Advice:  "Check why the owner's controller keeps the object, and remove the node through that controller.",
+			Meaning: "An owner of the object still exists, or the object has too many owners to check. A report-only target also uses this reason for an owner that it has no permission to read.",
+			Advice:  "Check why the owner's controller keeps the object, and remove the node through that controller. If the owner outlives nodes and never cleans up after them, list its kind in ignoreOwnerKinds.",
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",

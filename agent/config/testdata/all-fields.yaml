@@ -55,6 +55,7 @@ objects:
   trusted: true
   keepIf: {annotation: "", value: ""}
   deletesPerSecond: 20
+  ignoreOwnerKinds: [{group: example.com, kind: Cluster}]
   deleteManaged: false
   gracePeriod: 30s
   mode: Enforce

@@ -185,7 +185,7 @@ func (c *cluster) objectsMentioning(t *testing.T, node string) (objects []string
 	all := presets.Dump(t, c.Server, slices.DeleteFunc(c.config.StatusTargets(),
 		func(t status.Target) bool { return reported[t.Resource] || t.GracePeriod > time.Minute }))
 	for object := range strings.Lines(all) {
-		if presets.Count(object, node) > 0 {
+		if presets.Count(object, node) > 0 && !strings.Contains(object, presets.KeptAnnotation) {
 			objects = append(objects, object)
 		}
 	}

@@ -75,7 +75,7 @@ func installChart(t testing.TB, server *apiserver.Server, values string) *cluste
 			Versions: []string{r.Version}}.YAML())
 	}
 	c.Install(t, strings.Join(crds, "\n---\n"))
-	for _, name := range []string{"unstale", "kube-node-lease", "trivy-system"} {
+	for _, name := range []string{"unstale", "kube-node-lease", "trivy-system", "rook-ceph"} {
 		c.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+name+"}\n")
 	}
 	for _, obj := range c.objects {

@@ -8,6 +8,7 @@ const (
 	cli        = "./cmd/unstale/app"
 	election   = "./agent/election"
 	report     = "./agent/report"
+	presets    = "./test/integration/presets"
 	simulation = "./test/integration/simulation"
 )
 
@@ -57,6 +58,12 @@ var mutants = []mutant{
 		"status/sweep/decide.go", "stale >= minHeldItems", "false"},
 	{"a recreated entry waits twice as long", sweep, "TestGracePeriodAfter",
 		"status/sweep/decide.go", "2*period", "period"},
+	{"only the listed owner kinds are ignored", sweep, "TestIgnoreOwnerKinds",
+		"status/objects/item.go", "slices.Contains(kinds, gv.WithKind(ref.Kind).GroupKind())", "len(kinds) > 0 && !gv.Empty()"},
+	{"ignoring owners requires a label selector", "./status", "TestCompleteValidatesOwnerKinds",
+		"status/target.go", "len(t.Objects.IgnoreOwnerKinds) > 0", "false"},
+	{"dependents are not orphaned", presets, "TestPresets/rook",
+		"status/kube/client.go", "metav1.DeletePropagationBackground", "metav1.DeletePropagationOrphan"},
 
 	// The CLI.
 	{"sweep removes only approved items", sweep, "TestExecuteSkipsUnapprovedItems",

@@ -34,3 +34,8 @@ objects:
 - name: owner
   resource: {group: example.com, version: v1, resource: things}
   nodeName: {field: metadata.ownerReferences.Node}
+- name: owners
+  resource: {group: a.example.com, version: v1, resource: things}
+  nodeName: {name: {}}
+  labelSelector: " "
+  ignoreOwnerKinds: [{group: ceph.rook.io/v1, kind: cephclusters}, {group: apps}, {kind: Node}]

@@ -145,9 +145,10 @@ copies of another one would leave the length unchanged.
 {{- range $settings.objects }}
 {{- if eq .mode "Enforce" }}
 {{- $id := printf "%s.%s" .resource.resource (.resource.group | default "") | trimSuffix "." }}
-{{- $spec := index $resources $id | default (dict "resource" .resource "namespaces" list "nodeMatchers" list "protectExisting" true) }}
+{{- $spec := index $resources $id | default (dict "resource" .resource "namespaces" list "nodeMatchers" list "selectors" list "protectExisting" true) }}
 {{- $_ := set $spec "namespaces" (append $spec.namespaces (.namespace | default "")) }}
 {{- if or (.livenessSource).pods .nodeName.pattern }}{{ $_ := set $spec "protectExisting" false }}{{ end }}
+{{- $_ := set $spec "selectors" (append $spec.selectors (include "unstale.cel.selectsObject" .) | uniq) }}
 {{- $_ := set $spec "nodeMatchers" (append $spec.nodeMatchers (include "unstale.cel.belongsToNode" .nodeName) | uniq) }}
 {{- $_ := set $resources $id $spec }}
 {{- end }}
@@ -157,6 +158,9 @@ copies of another one would leave the length unchanged.
 {{- $validations := append $requireBoundToken $requireNotKept }}
 {{- $validations = append $validations (dict "expression" `request.?options.?preconditions.?uid.orValue("") == oldObject.metadata.uid` "message" "a deletion requires a UID precondition") }}
 {{- $validations = append $validations (dict "expression" `oldObject.metadata.?finalizers.orValue([]).size() == 0` "message" "cannot delete an object that has finalizers") }}
+{{- if not (has "true" $spec.selectors) }}
+{{- $validations = append $validations (dict "expression" (join " || " $spec.selectors) "message" "the object does not match the namespace and label selector of any target") }}
+{{- end }}
 {{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-objects-%s" $name $id) "validations" $validations) $args) }}
 {{- if and $spec.protectExisting $protectExistingNodes }}
 {{- include "unstale.admissionPolicy" (merge (dict "name" (printf "%s-live-objects-%s" $name $id) "perNode" true "namespaces" (include "unstale.policyNamespaces" $spec.namespaces | fromJsonArray) "matchCondition" (join " || " $spec.nodeMatchers) "validations" (list (dict "expression" "false" "message" "cannot delete an object that belongs to an existing Node"))) $args) }}

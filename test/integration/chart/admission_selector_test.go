@@ -1,0 +1,69 @@
+package chart
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+	"testing"
+
+	"k8s.io/apimachinery/pkg/labels"
+
+	"github.com/unstale/unstale/test/framework/apiserver"
+)
+
+// TestDeletePolicyMatchesLabelSelector verifies that an agent's token can delete exactly the objects that a target
+// selects. RBAC alone would let the Rook preset delete the Deployments of OSDs.
+func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
+	selectors := []string{
+		"app in (rook-ceph-exporter,rook-ceph-crashcollector)",
+		"app=rook-ceph-exporter, ! example.com/in",
+		"example.com/in,app != rook-ceph-osd",
+		"app notin (rook-ceph-osd, ), example.com/in == 7",
+		"example.com/in>3,example.com/in < 10",
+	}
+	labelSets := []labels.Set{
+		{},
+		{"app": "rook-ceph-osd", "example.com/in": "7"},
+		{"app": "rook-ceph-exporter"},
+		{"app": "rook-ceph-crashcollector", "example.com/in": "10"},
+		{"app": "", "example.com/in": "7"},
+		{"example.com/in": "7"},
+		{"app": "rook-ceph-exporter", "example.com/in": "x"},
+	}
+	// Each selector has a target in its own namespace, and all targets share one policy.
+	server := apiserver.Start(t)
+	var targets strings.Builder
+	targets.WriteString("config:\n  mode: Enforce\n  presets: [kubernetes]\n  objects:\n")
+	namespaces := make([]string, len(selectors))
+	for i, selector := range selectors {
+		namespaces[i] = server.Namespace(t)
+		fmt.Fprintf(&targets, "  - {name: gears-%d, resource: {group: chart.test, version: v1, resource: gears}, namespace: %s, labelSelector: %q, nodeName: {name: {}}}\n",
+			i, namespaces[i], selector)
+	}
+	c := installChart(t, server, targets.String())
+	c.CreateNodes(t, "self")
+	agent := c.serviceAccountConfig(t, "unstale", "self")
+	for i, text := range selectors {
+		selector, err := labels.Parse(text)
+		if err != nil {
+			t.Fatal(err)
+		}
+		// The first set never matches, so its denial shows that the policy is in effect for the others.
+		for j, set := range labelSets {
+			t.Run(text+"/"+set.String(), func(t *testing.T) {
+				var pairs []string
+				for key, value := range set {
+					pairs = append(pairs, fmt.Sprintf("%q: %q", key, value))
+				}
+				gear := c.Apply(t, namespaces[i], fmt.Sprintf("{apiVersion: chart.test/v1, kind: Gear, metadata: {name: gear-%d, labels: {%s}}}", j, strings.Join(pairs, ", ")))[0]
+				path := "/apis/chart.test/v1/namespaces/" + namespaces[i] + "/gears/" + gear.GetName()
+				request := dryRunRequest{http.MethodDelete, path, deleteOptions(`"uid":%q`, gear.GetUID())}
+				if selector.Matches(set) {
+					request.waitForResponse(t, agent, http.StatusOK, "")
+				} else {
+					request.waitForResponse(t, agent, http.StatusForbidden, "label selector")
+				}
+			})
+		}
+	}
+}
