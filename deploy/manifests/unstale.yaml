@@ -61,6 +61,7 @@ data:
     presets:
     - calico-ipam
     - cilium-nodes
+    - frr-k8s
     - kruise
     - kserve
     - kubernetes
@@ -107,9 +108,11 @@ metadata:
 rules:
 - {"apiGroups":["apps.kruise.io"],"resources":["persistentpodstates"],"verbs":["get","list"]}
 - {"apiGroups":["serving.kserve.io"],"resources":["localmodelcaches"],"verbs":["get","list"]}
+- {"apiGroups":["serving.kserve.io"],"resources":["localmodelnamespacecaches"],"verbs":["get","list"]}
 - {"apiGroups":["nfd.k8s-sigs.io"],"resources":["nodefeaturegroups"],"verbs":["get","list"]}
 - {"apiGroups":["readiness.node.x-k8s.io"],"resources":["nodereadinessrules"],"verbs":["get","list"]}
 - {"apiGroups":["skyhook.nvidia.com"],"resources":["skyhooks"],"verbs":["get","list"]}
+- {"apiGroups":["nodewright.nvidia.com"],"resources":["nodewrights"],"verbs":["get","list"]}
 - {"apiGroups":["config.nri"],"resources":["topologyawarepolicies"],"verbs":["get","list"]}
 - {"apiGroups":["config.nri"],"resources":["balloonspolicies"],"verbs":["get","list"]}
 - {"apiGroups":["config.nri"],"resources":["templatepolicies"],"verbs":["get","list"]}
@@ -122,6 +125,7 @@ rules:
 - {"apiGroups":["crd.projectcalico.org"],"resources":["blockaffinities"],"verbs":["list"]}
 - {"apiGroups":[""],"resources":["pods"],"verbs":["get"]}
 - {"apiGroups":["cilium.io"],"resources":["ciliumnodes"],"verbs":["list"]}
+- {"apiGroups":["frrk8s.metallb.io"],"resources":["frrnodestates"],"verbs":["list"]}
 - {"apiGroups":["serving.kserve.io"],"resources":["localmodelnodes"],"verbs":["list"]}
 - {"apiGroups":["storage.k8s.io"],"resources":["csinodes"],"verbs":["list"]}
 - {"apiGroups":["resource.k8s.io"],"resources":["resourceslices"],"verbs":["list"]}

@@ -3,6 +3,8 @@
 #
 # Written by the AWS network policy agent on each node. Cleaned up by that agent, unless it misses a pod deletion
 # (aws/aws-network-policy-agent#620).
+#
+# Checked against aws/aws-network-policy-agent@c8619c0 (2026-08-21).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:

@@ -2,6 +2,8 @@
 #
 # Written by NPM on each node. Cleaned up by NPM, unless it is down or misses a pod update. It also resets its sets at
 # startup.
+#
+# Checked against Azure/azure-container-networking@cbd7560 (2026-08-20).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:

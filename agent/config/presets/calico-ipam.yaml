@@ -3,6 +3,8 @@
 #
 # Written by Calico on each node. Cleaned up by calico-kube-controllers, except for blocks that it considers in use
 # (projectcalico/calico#8643). `calicoctl ipam check` finds those blocks.
+#
+# Checked against projectcalico/calico@87c1590 (2026-08-22).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 # The target is not trusted, because some affinities belong to load balancers instead of nodes.

@@ -2,6 +2,8 @@
 #
 # Written by Felix on each node. Cleaned up by Felix, except for the connections of a reused IP
 # (projectcalico/calico#4152).
+#
+# Checked against projectcalico/calico@87c1590 (2026-08-22).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:

@@ -1,7 +1,9 @@
-# Entries for deleted nodes in the status of Cilium network policies. Only older Cilium releases write them, but they
-# remain after an upgrade.
+# Entries for deleted nodes in the status of Cilium network policies. Only older Cilium releases write them.
 #
-# Written by the Cilium agent on each node, in older releases. Not cleaned up by the releases that no longer write them.
+# Written by the Cilium agent on each node, in older releases. Cleaned up by the API server after an upgrade, because
+# the current CRDs no longer define status.nodes. Use this preset only while the older CRDs are installed.
+#
+# Checked against only the CiliumNetworkPolicy API type at cilium/cilium@00b34c0.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -1,6 +1,7 @@
-# CiliumNodes of deleted nodes. Report-only, because the Cilium operator deletes them.
+# CiliumNodes of deleted nodes. Report-only, because their Node owns them.
 #
-# Written by the Cilium agent on each node. Cleaned up by the Cilium operator.
+# Written by the Cilium agent on each node. Cleaned up by the Kubernetes garbage collector, or by the Cilium operator if
+# they have no owner.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

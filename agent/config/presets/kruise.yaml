@@ -3,6 +3,8 @@
 #
 # Written by kruise-manager when a pod becomes ready. Not cleaned up, so a pod that is pinned to the deleted node stays
 # Pending (openkruise/kruise#2582). If you remove the entry, also delete the pod.
+#
+# Checked against openkruise/kruise@07169cf (2026-07-02).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

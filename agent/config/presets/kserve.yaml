@@ -1,12 +1,19 @@
 # KServe LocalModelNodes of deleted nodes, with their pending download jobs, and entries for those nodes in the status
-# of LocalModelCaches.
+# of LocalModelCaches and LocalModelNamespaceCaches.
 #
 # Written by kserve-localmodel-controller. Not cleaned up (kserve/kserve#6159).
+#
+# Checked against kserve/kserve@aaac4e2 (2026-08-21).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:
 - name: kserve-model-caches
   resource: {group: serving.kserve.io, version: v1alpha1, resource: localmodelcaches}
+  paths:
+  - path: status.nodeStatus
+  trusted: true
+- name: kserve-model-namespace-caches
+  resource: {group: serving.kserve.io, version: v1alpha1, resource: localmodelnamespacecaches}
   paths:
   - path: status.nodeStatus
   trusted: true

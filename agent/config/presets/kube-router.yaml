@@ -2,6 +2,8 @@
 #
 # Written by kube-router on each node. Cleaned up by kube-router, which rebuilds the sets on every sync, so entries are
 # stale only while it is down.
+#
+# Checked against cloudnativelabs/kube-router@7c2c277 (2026-08-16).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:

@@ -2,8 +2,10 @@
 # Node owns them.
 #
 # Written by the kubelet and by drivers on each node. Cleaned up by the Kubernetes garbage collector, except for a Lease
-# that the kubelet creates after its Node was deleted, which has no owner. Other components also use kube-node-lease, so
+# that has no owner. A current kubelet does not create such a Lease. Other components also use kube-node-lease, so
 # unstale deletes a Lease only if it has expired and its holder equals its name.
+#
+# Checked against kubernetes/kubernetes@v1.37.2.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -1,6 +1,8 @@
 # Kubescape host data of deleted nodes, in ten resources of the hostdata.kubescape.cloud group.
 #
-# Written by the Kubescape node agent. Not cleaned up (kubescape/node-agent#963).
+# Written by the Kubescape node agent. Not cleaned up as of August 2026 (kubescape/node-agent#963).
+#
+# Checked against kubescape/node-agent@de4676b (2026-08-22).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -2,6 +2,8 @@
 #
 # Written by longhorn-manager on each node. Cleaned up by Longhorn after you set allowScheduling to false and remove the
 # node's replicas and engines (longhorn/longhorn#13494).
+#
+# Checked against longhorn/longhorn-manager@5ddaa36 (2026-08-21).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -2,7 +2,10 @@
 # status of NodeFeatureGroups.
 #
 # Written by nfd-worker, nfd-topology-updater and nfd-master. The objects are cleaned up by nfd-gc, which also deletes
-# those of a live node when its Node is re-registered. The NodeFeatureGroup entries are not cleaned up.
+# those of a live node when its Node is re-registered. The NodeFeatureGroup entries remain until nfd-master evaluates
+# the group again.
+#
+# Checked against kubernetes-sigs/node-feature-discovery@76e6cc8 (2026-07-30).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -3,6 +3,8 @@
 #
 # Written by the node readiness controller. Cleaned up by that controller (kubernetes-sigs/node-readiness-controller#203
 # reported stale entries in one of the two lists).
+#
+# Checked against kubernetes-sigs/node-readiness-controller@e5ff8d1 (2026-08-22).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -4,6 +4,8 @@
 # Written by the plugin's agent on each node. The entries are cleaned up by that agent only on a graceful shutdown
 # (containers/nri-plugins#718), and the topologies by nfd-gc if it is installed. Per-node policies (node.NAME) are
 # created by users, so unstale only reports them.
+#
+# Checked against containers/nri-plugins@0705acc (2026-08-21).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -5,6 +5,8 @@
 # only if it observes the Node deletion (ovn-kubernetes/ovn-kubernetes#6478 reports 295 conditions for 81 nodes) or, in
 # releases since June 2026, when it restarts (ovn-kubernetes/ovn-kubernetes#6479). Entries are named after zones, which
 # are not always nodes, so `unstale sweep` requires --trusted.
+#
+# Checked against ovn-kubernetes/ovn-kubernetes@8871cd9 (2026-08-21).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 # The targets are not trusted, because a zone can have a name that is not a node name, such as "global".

@@ -2,6 +2,8 @@
 #
 # Written by the Piraeus operator. Cleaned up by the operator after LINSTOR has evacuated the node. For a failed node,
 # run `linstor node lost NAME` (piraeusdatastore/piraeus-operator#519).
+#
+# Checked against piraeusdatastore/piraeus-operator@0ef3228 (2024-10-23).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

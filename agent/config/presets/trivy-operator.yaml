@@ -3,6 +3,8 @@
 #
 # Written by Trivy Operator for each node that it scans. Cleaned up by the operator after 5 minutes since version 0.18
 # (aquasecurity/trivy-operator#1660). Its node reports are owned by the Node and deleted with it.
+#
+# Checked against aquasecurity/trivy-operator@1006872 (2026-07-08).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

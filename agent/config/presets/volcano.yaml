@@ -2,6 +2,8 @@
 #
 # Written by the Volcano resource exporter on each node. Cleaned up by the Volcano scheduler, which tries only once,
 # when it observes the Node deletion.
+#
+# Checked against volcano-sh/resource-exporter@a4bd424 (2026-08-04).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

@@ -50,7 +50,7 @@ objects:
   resource: {group: nfd.k8s-sigs.io, version: v1alpha1, resource: nodefeatures}
   namespace: ""
   nodeName: {label: nfd.node.kubernetes.io/node-name, pattern: ""}
-  labelSelector: ""
+  labelSelector: app=x
   livenessSource: {node: {}}
   trusted: true
   keepIf: {annotation: "", value: ""}

@@ -22,6 +22,10 @@ var files embed.FS
 // DeletedNode is the node whose state the presets must remove.
 const DeletedNode = "worker-10"
 
+// KeptAnnotation marks an object of DeletedNode that must stay unchanged. Its value is the reason with which the object
+// must be reported, or Unselected if it must not be reported.
+const KeptAnnotation = "test.unstale.dev/kept"
+
 // LiveNodes are the nodes whose state the presets must keep.
 var LiveNodes = []string{"worker-1", "worker-2"}
 
@@ -65,11 +69,13 @@ func Install(t testing.TB, server *apiserver.Server, preset string) {
 	}
 }
 
-// Apply creates the CRDs and objects of a preset, and the namespaces that the objects refer to.
+// Apply creates the CRDs and objects of a preset, and the namespaces that the objects refer to. In an owner reference,
+// UID_OF_Kind stands for the UID of the preceding object of that kind.
 func Apply(t testing.TB, server *apiserver.Server, preset string) {
 	t.Helper()
 	Install(t, server, preset)
 	_, objects := loadManifests(t, preset)
+	uids := map[string]string{}
 	for _, manifest := range objects {
 		var meta metav1.TypeMeta
 		if err := yaml.Unmarshal([]byte(manifest), &meta); err != nil {
@@ -81,7 +87,8 @@ func Apply(t testing.TB, server *apiserver.Server, preset string) {
 		for _, namespace := range regexp.MustCompile(`namespace: ([\w-]+)`).FindAllStringSubmatch(manifest, -1) {
 			server.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+namespace[1]+"}\n")
 		}
-		server.Apply(t, "", manifest)
+		manifest = regexp.MustCompile(`UID_OF_\w+`).ReplaceAllStringFunc(manifest, func(name string) string { return uids[name] })
+		uids["UID_OF_"+meta.Kind] = string(server.Apply(t, "", manifest)[0].GetUID())
 	}
 }
 

@@ -1,12 +1,16 @@
 package presets
 
 import (
+	"cmp"
+	"encoding/json"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"testing"
 	"time"
 
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	clocktesting "k8s.io/utils/clock/testing"
 
 	"github.com/unstale/unstale/agent/config"
@@ -99,6 +103,7 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 	server.DeleteNode(t, DeletedNode)
 	f.waitForNode(t, false)
 	removed, stale := map[string]int{}, map[string]int{}
+	reasons := map[string]verdict.Reason{} // by the namespace and name of an object
 	for range 5 {
 		f.clock.Step(20 * time.Second)
 		for _, reconciler := range f.reconcilers {
@@ -106,27 +111,34 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 			name := report.Target
 			removed[name] += report.Removed()
 			stale[name] = 0
-			for finding := range report.Findings() {
-				if finding.Key == DeletedNode && finding.Verdict == verdict.Remove {
-					stale[name]++
+			for _, resource := range report.Resources {
+				for _, finding := range resource.Findings {
+					if finding.Key != DeletedNode {
+						continue
+					}
+					reasons[resource.Namespace+"/"+resource.Name] = finding.Reason
+					if finding.Verdict == verdict.Remove || finding.Reason == verdict.OwnerExists {
+						stale[name]++
+					}
 				}
 			}
 		}
 	}
 
 	after := Dump(t, server, f.targets)
+	unmarked := checkKeptObjects(t, before, after, reasons)
 	reportOnly := 0
 	for _, target := range f.targets {
 		switch {
 		case target.Mode == status.Report && (removed[target.Name] > 0 || stale[target.Name] == 0):
 			t.Errorf("%s removed %d and reports %d", target.Name, removed[target.Name], stale[target.Name])
-		case target.Mode == status.Enforce && removed[target.Name] == 0:
-			t.Errorf("%s removed nothing", target.Name)
+		case target.Mode == status.Enforce && (removed[target.Name] == 0 || stale[target.Name] > 0):
+			t.Errorf("%s removed %d and left %d", target.Name, removed[target.Name], stale[target.Name])
 		case target.Mode == status.Report:
 			reportOnly++
 		}
 	}
-	if names := Count(after, DeletedNode); (names > 0) != (reportOnly > 0) {
+	if names := Count(after, DeletedNode); reportOnly > 0 && names == 0 || reportOnly == 0 && Count(unmarked, DeletedNode) > 0 {
 		t.Errorf("%d targets are report-only, but %s occurs %d times:\n%s", reportOnly, DeletedNode, names, after)
 	}
 	for _, name := range KeptNames {
@@ -134,6 +146,29 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 			t.Errorf("%s occurred %d times before and %d times after:\n%s", name, want, got, after)
 		}
 	}
+}
+
+// checkKeptObjects verifies that each object with KeptAnnotation is unchanged, and was reported with the expected
+// reason. before and after are results of Dump. It returns after without those objects.
+func checkKeptObjects(t *testing.T, before, after string, reasons map[string]verdict.Reason) string {
+	t.Helper()
+	for line := range strings.Lines(before) {
+		if !strings.Contains(line, KeptAnnotation) {
+			continue
+		}
+		var obj metav1.PartialObjectMetadata
+		if err := json.Unmarshal([]byte(line), &obj); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := cmp.Or(string(reasons[obj.Namespace+"/"+obj.Name]), "Unselected"), obj.Annotations[KeptAnnotation]; got != want {
+			t.Errorf("%s is reported as %s, want %s", obj.Name, got, want)
+		}
+		if !strings.Contains(after, line) {
+			t.Errorf("%s was modified or deleted", obj.Name)
+		}
+		after = strings.Replace(after, line, "", 1)
+	}
+	return after
 }
 
 // Kubelets re-register their Node after some upgrades. Unlike nfd-gc, the preset keeps the objects of such a Node.

@@ -163,6 +163,29 @@ csi-capacities:
       resource: csistoragecapacities
       version: v1
     trusted: true
+frr-k8s:
+  group: frrk8s.metallb.io
+  objects:
+  - deletesPerSecond: 20
+    keepIf:
+      annotation: ""
+      value: ""
+    labelSelector: ""
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: frr-node-states
+    namespace: ""
+    nodeName:
+      field: ""
+      label: ""
+      name: {}
+      pattern: ""
+    resource:
+      group: frrk8s.metallb.io
+      resource: frrnodestates
+      version: v1beta1
+    trusted: true
 kruise:
   entries:
   - clearOnStop: false
@@ -196,6 +219,21 @@ kserve:
     resource:
       group: serving.kserve.io
       resource: localmodelcaches
+      version: v1alpha1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: kserve-model-namespace-caches
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: status.nodeStatus
+      pattern: ""
+    resource:
+      group: serving.kserve.io
+      resource: localmodelnamespacecaches
       version: v1alpha1
     trusted: true
   group: serving.kserve.io
@@ -675,12 +713,60 @@ nodewright:
     - nodeField: ""
       path: status.nodeBootIds
       pattern: ""
+    resource:
+      group: skyhook.nvidia.com
+      resource: skyhooks
+      version: v1alpha1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Report
+    name: nodewright-skyhooks-priority
+    namespace: ""
+    paths:
     - nodeField: ""
       path: status.nodePriority
       pattern: ""
     resource:
       group: skyhook.nvidia.com
       resource: skyhooks
+      version: v1alpha1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: nodewright-nodewrights
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: status.nodeState
+      pattern: ""
+    - nodeField: ""
+      path: status.nodeStatus
+      pattern: ""
+    - nodeField: ""
+      path: status.nodeBootIds
+      pattern: ""
+    resource:
+      group: nodewright.nvidia.com
+      resource: nodewrights
+      version: v1alpha1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Report
+    name: nodewright-nodewrights-priority
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: status.nodePriority
+      pattern: ""
+    resource:
+      group: nodewright.nvidia.com
+      resource: nodewrights
       version: v1alpha1
     trusted: true
   group: skyhook.nvidia.com
@@ -927,6 +1013,30 @@ piraeus:
     resource:
       group: piraeus.io
       resource: linstorsatellites
+      version: v1
+    trusted: true
+rook:
+  objects:
+  - deletesPerSecond: 20
+    ignoreOwnerKinds:
+    - group: ceph.rook.io
+      kind: CephCluster
+    keepIf:
+      annotation: ""
+      value: ""
+    labelSelector: app in (rook-ceph-exporter,rook-ceph-crashcollector)
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: rook-node-daemons
+    namespace: rook-ceph
+    nodeName:
+      field: ""
+      label: node_name
+      pattern: ""
+    resource:
+      group: apps
+      resource: deployments
       version: v1
     trusted: true
 sriov:

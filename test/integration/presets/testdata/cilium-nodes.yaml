@@ -15,15 +15,15 @@ spec:
 ---
 apiVersion: cilium.io/v2
 kind: CiliumNode
-metadata: {name: worker-1}
+metadata: {name: worker-1, ownerReferences: [{apiVersion: v1, kind: Node, name: worker-1, uid: node-uid}]}
 spec: {ipam: {podCIDRs: [10.1.0.0/24]}}
 ---
 apiVersion: cilium.io/v2
 kind: CiliumNode
-metadata: {name: worker-2}
+metadata: {name: worker-2, ownerReferences: [{apiVersion: v1, kind: Node, name: worker-2, uid: node-uid}]}
 spec: {ipam: {podCIDRs: [10.1.0.0/24]}}
 ---
 apiVersion: cilium.io/v2
 kind: CiliumNode
-metadata: {name: worker-10}
+metadata: {name: worker-10, ownerReferences: [{apiVersion: v1, kind: Node, name: worker-10, uid: node-uid}]}
 spec: {ipam: {podCIDRs: [10.1.0.0/24]}}

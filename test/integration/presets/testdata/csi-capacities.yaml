@@ -1,20 +1,21 @@
+# The hostpath objects have the default owner of external-provisioner, and the others that of --capacity-ownerref-level=0.
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: scylla-1, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-1}}
+metadata: {name: scylla-1, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-1}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-a, uid: pod-uid}]}
 nodeTopology: {matchLabels: {local.csi.scylladb.com/node: worker-1}}
 storageClassName: local
 capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: scylla-2, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-2}}
+metadata: {name: scylla-2, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-2}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-b, uid: pod-uid}]}
 nodeTopology: {matchLabels: {local.csi.scylladb.com/node: worker-2}}
 storageClassName: local
 capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: scylla-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}}
+metadata: {name: scylla-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-c, uid: pod-uid}]}
 nodeTopology: {matchLabels: {local.csi.scylladb.com/node: worker-10}}
 storageClassName: local
 capacity: 20Gi
@@ -28,21 +29,21 @@ capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: azure-1, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-1}}
+metadata: {name: azure-1, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-1}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-a, uid: pod-uid}]}
 nodeTopology: {matchLabels: {topology.localdisk.csi.acstor.io/node: worker-1}}
 storageClassName: local
 capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: azure-2, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-2}}
+metadata: {name: azure-2, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-2}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-b, uid: pod-uid}]}
 nodeTopology: {matchLabels: {topology.localdisk.csi.acstor.io/node: worker-2}}
 storageClassName: local
 capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: azure-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}}
+metadata: {name: azure-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}, ownerReferences: [{apiVersion: v1, kind: Pod, name: csi-node-c, uid: pod-uid}]}
 nodeTopology: {matchLabels: {topology.localdisk.csi.acstor.io/node: worker-10}}
 storageClassName: local
 capacity: 20Gi
@@ -56,21 +57,21 @@ capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: hostpath-1, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-1}}
+metadata: {name: hostpath-1, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-1}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: csi-hostpathplugin, uid: daemonset-uid}]}
 nodeTopology: {matchLabels: {topology.hostpath.csi/node: worker-1}}
 storageClassName: local
 capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: hostpath-2, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-2}}
+metadata: {name: hostpath-2, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-2}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: csi-hostpathplugin, uid: daemonset-uid}]}
 nodeTopology: {matchLabels: {topology.hostpath.csi/node: worker-2}}
 storageClassName: local
 capacity: 20Gi
 ---
 apiVersion: storage.k8s.io/v1
 kind: CSIStorageCapacity
-metadata: {name: hostpath-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}}
+metadata: {name: hostpath-10, namespace: kube-system, labels: {csi.storage.k8s.io/managed-by: external-provisioner-worker-10}, ownerReferences: [{apiVersion: apps/v1, kind: DaemonSet, name: csi-hostpathplugin, uid: daemonset-uid}]}
 nodeTopology: {matchLabels: {topology.hostpath.csi/node: worker-10}}
 storageClassName: local
 capacity: 20Gi

@@ -28,6 +28,21 @@ spec:
     schema:
       openAPIV3Schema: {type: object, properties: {spec: {type: object, x-kubernetes-preserve-unknown-fields: true}, status: {type: object, properties: {copies: {type: object, properties: {available: {type: integer}, total: {type: integer}}}, nodeStatus: {type: object, additionalProperties: {type: string}}}}}}
 ---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: localmodelnamespacecaches.serving.kserve.io}
+spec:
+  group: serving.kserve.io
+  scope: Namespaced
+  names: {plural: localmodelnamespacecaches, kind: LocalModelNamespaceCache}
+  versions:
+  - name: v1alpha1
+    served: true
+    storage: true
+    subresources: {status: {}}
+    schema:
+      openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}
+---
 apiVersion: serving.kserve.io/v1alpha1
 kind: LocalModelNode
 metadata: {name: worker-1}
@@ -48,6 +63,12 @@ status: {modelStatus: {llama: ModelDownloaded}}
 ---
 apiVersion: serving.kserve.io/v1alpha1
 kind: LocalModelCache
-metadata: {name: llama}
+metadata: {name: llama, finalizers: [localmodel.kserve.io/finalizer]}
+spec: {sourceModelUri: "hf://org/llama"}
+status: {copies: {available: 3, total: 3}, nodeStatus: {worker-1: NodeDownloaded, worker-2: NodeDownloaded, worker-10: NodeDownloaded}}
+---
+apiVersion: serving.kserve.io/v1alpha1
+kind: LocalModelNamespaceCache
+metadata: {name: llama, namespace: default, finalizers: [localmodelnamespacecache.kserve.io/finalizer]}
 spec: {sourceModelUri: "hf://org/llama"}
 status: {copies: {available: 3, total: 3}, nodeStatus: {worker-1: NodeDownloaded, worker-2: NodeDownloaded, worker-10: NodeDownloaded}}

@@ -15,17 +15,17 @@ spec:
 ---
 apiVersion: metallb.io/v1beta1
 kind: ConfigurationState
-metadata: {name: speaker-worker-1, namespace: metallb-system, labels: {metallb.io/node-name: worker-1, metallb.io/component-type: speaker}}
+metadata: {name: speaker-worker-1, namespace: metallb-system, labels: {metallb.io/node-name: worker-1, metallb.io/component-type: speaker}, ownerReferences: [{apiVersion: v1, kind: Pod, name: speaker-a, uid: pod-uid}]}
 status: {result: Valid}
 ---
 apiVersion: metallb.io/v1beta1
 kind: ConfigurationState
-metadata: {name: speaker-worker-2, namespace: metallb-system, labels: {metallb.io/node-name: worker-2, metallb.io/component-type: speaker}}
+metadata: {name: speaker-worker-2, namespace: metallb-system, labels: {metallb.io/node-name: worker-2, metallb.io/component-type: speaker}, ownerReferences: [{apiVersion: v1, kind: Pod, name: speaker-b, uid: pod-uid}]}
 status: {result: Valid}
 ---
 apiVersion: metallb.io/v1beta1
 kind: ConfigurationState
-metadata: {name: speaker-worker-10, namespace: metallb-system, labels: {metallb.io/node-name: worker-10, metallb.io/component-type: speaker}}
+metadata: {name: speaker-worker-10, namespace: metallb-system, labels: {metallb.io/node-name: worker-10, metallb.io/component-type: speaker}, ownerReferences: [{apiVersion: v1, kind: Pod, name: speaker-c, uid: pod-uid}]}
 status: {result: Valid}
 ---
 apiVersion: metallb.io/v1beta1

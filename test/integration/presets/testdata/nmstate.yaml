@@ -15,15 +15,15 @@ spec:
 ---
 apiVersion: nmstate.io/v1beta1
 kind: NodeNetworkState
-metadata: {name: worker-1}
+metadata: {name: worker-1, ownerReferences: [{apiVersion: v1, kind: Node, name: worker-1, uid: node-uid}]}
 status: {currentState: {interfaces: []}}
 ---
 apiVersion: nmstate.io/v1beta1
 kind: NodeNetworkState
-metadata: {name: worker-2}
+metadata: {name: worker-2, ownerReferences: [{apiVersion: v1, kind: Node, name: worker-2, uid: node-uid}]}
 status: {currentState: {interfaces: []}}
 ---
 apiVersion: nmstate.io/v1beta1
 kind: NodeNetworkState
-metadata: {name: worker-10}
+metadata: {name: worker-10, ownerReferences: [{apiVersion: v1, kind: Node, name: worker-10, uid: node-uid}]}
 status: {currentState: {interfaces: []}}

@@ -15,7 +15,7 @@ spec:
 ---
 apiVersion: readiness.node.x-k8s.io/v1alpha1
 kind: NodeReadinessRule
-metadata: {name: network}
+metadata: {name: network, finalizers: [readiness.node.x-k8s.io/cleanup-taints]}
 spec: {enforcementMode: continuous}
 status:
   nodeEvaluations: [{nodeName: worker-1, taintStatus: Absent}, {nodeName: worker-2, taintStatus: Absent}, {nodeName: worker-10, taintStatus: Absent}]

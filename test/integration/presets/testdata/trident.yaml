@@ -15,18 +15,18 @@ spec:
 ---
 apiVersion: trident.netapp.io/v1
 kind: TridentNode
-metadata: {name: worker-1, namespace: trident}
+metadata: {name: worker-1, namespace: trident, finalizers: [trident.netapp.io]}
 name: worker-1
 ips: [10.0.0.9]
 ---
 apiVersion: trident.netapp.io/v1
 kind: TridentNode
-metadata: {name: worker-2, namespace: trident}
+metadata: {name: worker-2, namespace: trident, finalizers: [trident.netapp.io]}
 name: worker-2
 ips: [10.0.0.9]
 ---
 apiVersion: trident.netapp.io/v1
 kind: TridentNode
-metadata: {name: worker-10, namespace: trident}
+metadata: {name: worker-10, namespace: trident, finalizers: [trident.netapp.io], annotations: {test.unstale.dev/kept: NodeNotFound}}
 name: worker-10
 ips: [10.0.0.9]

@@ -1,0 +1,13 @@
+# FRR-K8s FRRNodeStates of deleted nodes.
+#
+# Written by the FRR-K8s daemon on each node. Cleaned up by the status cleaner, which was added in July 2025.
+# BGPSessionStates are owned by the daemon's pod and deleted with it.
+#
+# Checked against metallb/frr-k8s@43dd6d6 (2026-06-24).
+apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+objects:
+- name: frr-node-states
+  resource: {group: frrk8s.metallb.io, version: v1beta1, resource: frrnodestates}
+  nodeName: {name: {}}
+  trusted: true
