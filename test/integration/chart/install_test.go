@@ -34,7 +34,7 @@ func installPrerequisites(t *testing.T, s *apiserver.Server) {
 	t.Helper()
 	s.Install(t, apiserver.CRD{Group: "monitoring.coreos.com", Plural: "podmonitors", Kind: "PodMonitor"}.YAML()+
 		"---\n"+apiserver.CRD{Group: "monitoring.coreos.com", Plural: "prometheusrules", Kind: "PrometheusRule"}.YAML())
-	for _, name := range []string{"kube-node-lease", "here", "x", "metal", "trivy-system"} {
+	for _, name := range []string{"kube-node-lease", "here", "x", "metal", "trivy-system", "rook-ceph"} {
 		s.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+name+"}\n")
 	}
 }
