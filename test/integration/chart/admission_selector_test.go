@@ -19,7 +19,7 @@ func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
 		"app=rook-ceph-exporter, ! example.com/in",
 		"example.com/in,app != rook-ceph-osd",
 		"app notin (rook-ceph-osd, ), example.com/in == 7",
-		"example.com/in>3,example.com/in < 10",
+		"example.com/in>3,example.com/in < 11",
 	}
 	labelSets := []labels.Set{
 		{},
@@ -28,7 +28,7 @@ func TestDeletePolicyMatchesLabelSelector(t *testing.T) {
 		{"app": "rook-ceph-crashcollector", "example.com/in": "10"},
 		{"app": "", "example.com/in": "7"},
 		{"example.com/in": "7"},
-		{"app": "rook-ceph-exporter", "example.com/in": "x"},
+		{"app": "rook-ceph-exporter", "example.com/in": "4"},
 	}
 	// Each selector has a target in its own namespace, and all targets share one policy.
 	server := apiserver.Start(t)

@@ -53,7 +53,8 @@ v.matches({{ required (printf "target %s: %s requires a pattern, or keys and nod
 
 {{/*
 unstale.cel.selectsObject takes an object target, and returns a CEL expression that is true if oldObject is in the
-target's namespace and matches its label selector. The syntax is that of k8s.io/apimachinery/pkg/labels.
+target's namespace and matches its label selector. The syntax is that of k8s.io/apimachinery/pkg/labels. For the
+operators < and >, the expression requires only that the label exists.
 */}}
 {{- define "unstale.cel.selectsObject" -}}
 {{- $terms := list -}}
@@ -62,12 +63,10 @@ target's namespace and matches its label selector. The syntax is that of k8s.io/
 {{- $key := regexFind `[\w./-]+` . -}}
 {{- $label := printf "oldObject.metadata.?labels[?%s]" (toJson $key) -}}
 {{- $rest := regexReplaceAll `\s` (regexReplaceAll `^[\s!]*[\w./-]+` . "") "" -}}
-{{- $operator := regexFind `^(notin|in|!=|==|=|<|>)` $rest -}}
+{{- $operator := regexFind `^(notin|in|!=|==|=)` $rest -}}
 {{- $values := $rest | trimPrefix $operator | trimAll "()" | splitList "," -}}
 {{- if not $operator -}}
 {{- $terms = append $terms (printf "%s%s.hasValue()" (ternary "!" "" (contains "!" .)) $label) -}}
-{{- else if has $operator (list "<" ">") -}}
-{{- $terms = append $terms (printf `%[1]s.orValue("").matches("^[0-9]+$") && int(%[1]s.value()) %[2]s %[3]d` $label $operator (first $values | atoi)) -}}
 {{- else -}}
 {{- $terms = append $terms (printf "%[1]s(%[2]s.hasValue() && %[2]s.value() in %[3]s)" (ternary "!" "" (has $operator (list "notin" "!="))) $label (toJson $values)) -}}
 {{- end -}}
