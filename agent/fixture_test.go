@@ -528,13 +528,15 @@ func (f *fixture) waitForSweeps() {
 // interruptedRequest matches the errors of requests that were canceled or timed out, which depends on scheduling.
 var interruptedRequest = regexp.MustCompile(`context canceled|context deadline exceeded|request did not complete within`)
 
-// assertNoSweepWarnings verifies that write conflicts between agents caused no warnings.
+// assertNoSweepWarnings fails the test if a sweep logged a warning or an error, for example because of a write conflict.
+// Interrupted requests and agents without a Node are expected when a test stops agents or deletes Nodes.
 func (f *fixture) assertNoSweepWarnings() {
 	f.Helper()
 	for _, a := range f.agents {
 		for _, e := range a.logs.All() {
 			fields := e.ContextMap()
-			if e.LoggerName == "sweep" && e.Level >= zap.WarnLevel && !interruptedRequest.MatchString(fmt.Sprint(fields)) && fields["reason"] != string(verdict.AgentWithoutNode) {
+			expected := interruptedRequest.MatchString(fmt.Sprint(fields)) || fields["reason"] == string(verdict.AgentWithoutNode)
+			if e.LoggerName == "sweep" && e.Level >= zap.WarnLevel && !expected {
 				f.Errorf("%s logged %q: %v", a.name, e.Message, fields)
 			}
 		}

@@ -227,7 +227,7 @@ func TestScrubRestoresAfterFailedRecheck(t *testing.T) {
 		f.expectEntries("t", "10.0.0.1")
 		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
 		if want := "restored after removal: cannot confirm that the IP is unused: injected error"; !strings.HasPrefix(finding.Message, want) {
-			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
+			t.Errorf("got message %q, want prefix %q", finding.Message, want)
 		}
 
 		// The retry removes the entry again. This time a new pod has the IP, and the restore fails.
@@ -237,12 +237,16 @@ func TestScrubRestoresAfterFailedRecheck(t *testing.T) {
 		f.wait(2 * time.Second)
 		f.expectEntries("t", "")
 		finding = f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if want := "; the restore failed: full"; !strings.HasSuffix(finding.Message, want) ||
-			f.logs.FilterMessage("failed to restore entry").Len() != 1 {
-			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
+		if want := "; the restore failed: full"; !strings.HasSuffix(finding.Message, want) {
+			t.Errorf("got message %q, want suffix %q", finding.Message, want)
+		}
+		if got := f.logs.FilterMessage("failed to restore entry").Len(); got != 1 {
+			t.Errorf("got %d logs of a failed restore, want 1", got)
 		}
 	})
-	// A restore does not overwrite an entry that the writer re-added.
+}
+
+func TestRestoreDoesNotOverwriteReaddedEntry(t *testing.T) {
 	withFixture(t, "", func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")

@@ -61,7 +61,7 @@ func (o *observation) matchesUnhealthy(n *NodeView) bool {
 // reset discards all observations.
 func (o *observations) reset() { o.byNode = nil }
 
-// observeAlive records that the Node's agent or kubelet is running, which restarts the threshold unless the Node is
+// observeAlive records that the Node's agent or kubelet is running, which restarts the timer unless the Node is
 // Ready. A machine can keep running for hours after its kubelet fails, and that time must not count.
 func (o *observations) observeAlive(name string, now time.Time) {
 	if node := o.byNode[name]; node != nil && node.ready != corev1.ConditionTrue {

@@ -51,7 +51,7 @@ func TestAgentOrKubeletActivityRestartsThreshold(t *testing.T) {
 	}
 }
 
-// An agent that departs while the Nodes are being listed restarts the threshold of its Node.
+// An agent that departs while the Nodes are being listed restarts the timer of its Node.
 func TestAgentDepartsDuringList(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.PruneAfter = 2 * time.Minute
@@ -165,12 +165,12 @@ func TestObservations(t *testing.T) {
 
 	// A renewed Lease counts as changed until it has been unchanged for another minute.
 	s.observeLease("a", "2", at(170))
-	expectObserved(180, 10) // a renewal restarts the threshold
+	expectObserved(180, 10) // a renewal restarts the timer
 	expectLease(229, LeaseChanged)
 	s.observeLease("a", "2", at(229))
 	expectLease(230, LeaseIdle)
 
-	// A running agent restarts the threshold.
+	// A running agent restarts the timer.
 	s.observeAlive("a", at(230))
 	expectObserved(239, 9)
 
@@ -185,7 +185,7 @@ func TestObservations(t *testing.T) {
 	observeNode(240, node)
 	expectObserved(250, 10)
 
-	// A new transition time, UID or status restarts the threshold.
+	// A new transition time, UID or status restarts the timer.
 	node.ReadySince = at(245) // the condition flapped between lists
 	observeNode(260, node)
 	expectObserved(270, 10)

@@ -74,17 +74,18 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	return nil
 }
 
-// addStaleItems plans the removal of one resource's stale items, unless the target is in Report mode.
-func (t *plannedTarget) addStaleItems(run *run, stale []*item) {
+// addStaleItems plans the removal of one resource's stale items, unless the target is in Report mode. If they
+// exceed maxStale, it also records the resource in overLimit.
+func (t *plannedTarget) addStaleItems(r *run, stale []*item) {
 	if t.Mode != status.Enforce {
 		return
 	}
 	for _, it := range stale {
-		t.items[itemKey{run.key, it.ID}] = it.Hash
+		t.items[itemKey{r.key, it.ID}] = it.Hash
 		t.size += it.Size
 	}
-	if s := run.snapshot; exceedsMaxStale(&t.Target, s.stale, s.live) {
-		ref := kube.Ref{Resource: t.Resource, Namespace: run.key.Namespace, Name: run.key.Name}
+	if s := r.snapshot; exceedsMaxStale(&t.Target, s.stale, s.live) {
+		ref := kube.Ref{Resource: t.Resource, Namespace: r.key.Namespace, Name: r.key.Name}
 		t.overLimit = append(t.overLimit, fmt.Sprintf("%s: %d of %d %s are stale, which exceeds maxStale: %d%%", ref, s.stale, s.stale+s.live, t.Kind(), t.MaxStale))
 	}
 }

@@ -35,7 +35,8 @@ var nfdGCBenchmark = benchmark{
 	run:         measureNFDGC,
 }
 
-// measureNFDGC has the agents and nfd-gc react to the same Node deletions.
+// measureNFDGC compares unstale with nfd-gc on cleanup time, API traffic, memory and wrongly deleted objects. unstale
+// works on copies of the objects, so that both can handle the same Node deletions.
 func measureNFDGC(ctx context.Context, r *runner) (err error) {
 	binary := os.Getenv("NFD_GC")
 	if binary == "" {

@@ -205,7 +205,7 @@ func (c *cluster) createScanObjects(ctx context.Context, crdIndex, count int, no
 	return nil
 }
 
-// newScanEntries returns an entry for each of the nodes, and scanDeletedNodes stale entries.
+// newScanEntries returns one entry per node, plus stale entries for deleted nodes.
 func newScanEntries(nodes []string) map[string]any {
 	entries := map[string]any{}
 	for _, node := range nodes {
