@@ -53,6 +53,13 @@ entries:
 	}})
 }
 
+func TestMetadataTarget(t *testing.T) {
+	target := mustParse(t, entryTargetConfig(`name: a, removeLastFinalizer: true,
+  paths: [{path: metadata.finalizers, pattern: '^node-(.+)$'}, {path: metadata.labels, nodeField: ., keys: [holder]}]`)).StatusTargets()[0]
+	framework.Equal(t, target.RemoveLastFinalizer, true)
+	framework.Equal(t, target.Paths[1].Keys, []string{"holder"})
+}
+
 func TestTargetGracePeriodOverridesTopLevel(t *testing.T) {
 	targets := mustParse(t, `
 gracePeriod: 90s
