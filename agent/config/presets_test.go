@@ -76,6 +76,22 @@ func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 	}
 }
 
+// A shortened name could belong to a live node, but identifies none.
+func TestSecurityProfilesPresetSkipsShortenedNames(t *testing.T) {
+	const longName = "worker-1.general-purpose.europe-west4-a.c.example-project.internal"
+	for _, target := range mustParse(t, "presets: [security-profiles-operator]").StatusTargets() {
+		for _, test := range []struct{ name, finalizer, wantNode string }{
+			{"longest complete name", longName[:54] + "-deleted", longName[:54]},
+			{"truncated", longName[:55] + "-deleted", ""},
+			{"hashed", "worker-1.general-7f61bed0abcde8536de44207c204d3aad405b7-deleted", ""},
+		} {
+			t.Run(target.Name+"/"+test.name, func(t *testing.T) {
+				framework.Equal(t, document.FirstGroup(target.Paths[0].Pattern, test.finalizer), test.wantNode)
+			})
+		}
+	}
+}
+
 func entryTargetNames(cfg *Config) []string {
 	var names []string
 	for _, target := range cfg.Entries {

@@ -1,0 +1,32 @@
+# Finalizers of deleted nodes on the seccomp, SELinux and AppArmor profiles of the Security Profiles Operator. They block
+# the deletion of a profile. Requires the operator's v1 API, and skips node names of 55 or more characters.
+#
+# Written by the operator's daemon on each node. Cleaned up by the operator only while the node's
+# SecurityProfileNodeStatus still exists and the daemon is ready on all nodes.
+#
+# Checked against kubernetes-sigs/security-profiles-operator@a2e4c4b (2026-08-21).
+apiVersion: unstale.dev/v1alpha1
+kind: AgentConfiguration
+# The operator shortens longer node names to exactly 55 characters, by truncation or, in later revisions, with a hash.
+# Such a finalizer cannot be attributed to a node, so the pattern excludes it.
+entries:
+- name: spo-seccomp-profiles
+  resource: {group: security-profiles-operator.x-k8s.io, version: v1, resource: seccompprofiles}
+  paths:
+  - {path: metadata.finalizers, pattern: '^([^/]{1,54})-deleted$'}
+  trusted: true
+- name: spo-selinux-profiles
+  resource: {group: security-profiles-operator.x-k8s.io, version: v1, resource: selinuxprofiles}
+  paths:
+  - {path: metadata.finalizers, pattern: '^([^/]{1,54})-deleted$'}
+  trusted: true
+- name: spo-raw-selinux-profiles
+  resource: {group: security-profiles-operator.x-k8s.io, version: v1, resource: rawselinuxprofiles}
+  paths:
+  - {path: metadata.finalizers, pattern: '^([^/]{1,54})-deleted$'}
+  trusted: true
+- name: spo-apparmor-profiles
+  resource: {group: security-profiles-operator.x-k8s.io, version: v1, resource: apparmorprofiles}
+  paths:
+  - {path: metadata.finalizers, pattern: '^([^/]{1,54})-deleted$'}
+  trusted: true
