@@ -23,7 +23,7 @@ import (
 //	go test ./test/integration/chart -run '^$' -bench Policies
 func BenchmarkPolicies(b *testing.B) {
 	const nodes, keys = 5000, 6000
-	c := installChart(b, apiserver.Shared(b), testValues(basePresets, strictPolicies))
+	c := installChart(b, apiserver.Shared(b), testValues(basePresets, metadataTargets+strictPolicies))
 	names := make([]string, keys)
 	entries := make([]string, keys)
 	for i := range names {

@@ -37,7 +37,7 @@ func removeOps(paths ...string) string {
 // TestStolenToken verifies that RBAC and the admission policies limit an agent's or pruner's token to the requests that
 // unstale itself makes.
 func TestStolenToken(t *testing.T) {
-	c := installChart(t, apiserver.Shared(t), testValues(basePresets, strictPolicies))
+	c := installChart(t, apiserver.Shared(t), testValues(basePresets, metadataTargets+strictPolicies))
 	self, live, deleted := apiserver.Unique("self"), apiserver.Unique("live"), apiserver.Unique("deleted")
 	unknown, healthy, controlPlane := apiserver.Unique("unknown"), apiserver.Unique("healthy"), apiserver.Unique("control")
 	optIn := map[string]string{"unstale.dev/removable": "true"}
@@ -234,6 +234,7 @@ status: {names: [x1, x1, x1, x2, x2, x2, x3, x3, x3, x4, x4, x4]}
 			a.request.waitForResponse(t, unboundPruner, http.StatusForbidden, strings.Replace(a.pruner, tooManyNodes, policy, 1))
 		})
 	}
+	t.Run("metadata", func(t *testing.T) { testMetadataPolicies(t, c, self) })
 	t.Run("other users cannot write the SweepReport", func(t *testing.T) {
 		client, err := dynamic.NewForConfig(agent)
 		if err != nil {

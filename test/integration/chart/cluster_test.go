@@ -70,11 +70,12 @@ func installChart(t testing.TB, server *apiserver.Server, values string) *cluste
 	}
 	crds := []string{deploy.SweepReportCRD}
 	for _, target := range c.customTargets() {
-		r := target.Resource
-		crds = append(crds, apiserver.CRD{Group: r.Group, Plural: r.Resource, Kind: kindOf(r.Resource),
-			Versions: []string{r.Version}}.YAML())
+		if r := target.Resource; r.Group != "" {
+			crds = append(crds, apiserver.CRD{Group: r.Group, Plural: r.Resource, Kind: kindOf(r.Resource),
+				Versions: []string{r.Version}}.YAML())
+		}
 	}
-	c.Install(t, strings.Join(crds, "\n---\n"))
+	c.Install(t, strings.Join(slices.Compact(crds), "\n---\n"))
 	for _, name := range []string{"unstale", "kube-node-lease", "trivy-system", "rook-ceph"} {
 		c.Apply(t, "", "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+name+"}\n")
 	}
