@@ -61,6 +61,7 @@ data:
     presets:
     - calico-ipam
     - cilium-nodes
+    - falco-operator
     - frr-k8s
     - kruise
     - kserve
@@ -75,6 +76,7 @@ data:
     - nri-plugins
     - ovn-kubernetes
     - piraeus
+    - security-profiles-operator
     - sriov
     - trident
     - volcano
@@ -106,6 +108,9 @@ metadata:
     app.kubernetes.io/instance: unstale
     app.kubernetes.io/version: "dev"
 rules:
+- {"apiGroups":["artifact.falcosecurity.dev"],"resources":["rulesfiles"],"verbs":["get","list"]}
+- {"apiGroups":["artifact.falcosecurity.dev"],"resources":["plugins"],"verbs":["get","list"]}
+- {"apiGroups":["artifact.falcosecurity.dev"],"resources":["configs"],"verbs":["get","list"]}
 - {"apiGroups":["apps.kruise.io"],"resources":["persistentpodstates"],"verbs":["get","list"]}
 - {"apiGroups":["serving.kserve.io"],"resources":["localmodelcaches"],"verbs":["get","list"]}
 - {"apiGroups":["serving.kserve.io"],"resources":["localmodelnamespacecaches"],"verbs":["get","list"]}
@@ -122,6 +127,10 @@ rules:
 - {"apiGroups":["k8s.ovn.org"],"resources":["networkqoses"],"verbs":["get","list"]}
 - {"apiGroups":["k8s.ovn.org"],"resources":["egressfirewalls"],"verbs":["get","list"]}
 - {"apiGroups":["k8s.ovn.org"],"resources":["adminpolicybasedexternalroutes"],"verbs":["get","list"]}
+- {"apiGroups":["security-profiles-operator.x-k8s.io"],"resources":["seccompprofiles"],"verbs":["get","list"]}
+- {"apiGroups":["security-profiles-operator.x-k8s.io"],"resources":["selinuxprofiles"],"verbs":["get","list"]}
+- {"apiGroups":["security-profiles-operator.x-k8s.io"],"resources":["rawselinuxprofiles"],"verbs":["get","list"]}
+- {"apiGroups":["security-profiles-operator.x-k8s.io"],"resources":["apparmorprofiles"],"verbs":["get","list"]}
 - {"apiGroups":["crd.projectcalico.org"],"resources":["blockaffinities"],"verbs":["list"]}
 - {"apiGroups":[""],"resources":["pods"],"verbs":["get"]}
 - {"apiGroups":["cilium.io"],"resources":["ciliumnodes"],"verbs":["list"]}

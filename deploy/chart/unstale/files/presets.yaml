@@ -163,6 +163,54 @@ csi-capacities:
       resource: csistoragecapacities
       version: v1
     trusted: true
+falco-operator:
+  entries:
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: falco-rulesfiles
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: metadata.finalizers
+      pattern: ^rulesfile\.artifact\.falcosecurity\.dev/finalizer-(.+)$
+    resource:
+      group: artifact.falcosecurity.dev
+      resource: rulesfiles
+      version: v1alpha1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: falco-plugins
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: metadata.finalizers
+      pattern: ^plugin\.artifact\.falcosecurity\.dev/finalizer-(.+)$
+    resource:
+      group: artifact.falcosecurity.dev
+      resource: plugins
+      version: v1alpha1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: falco-configs
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: metadata.finalizers
+      pattern: ^config\.artifact\.falcosecurity\.dev/finalizer-(.+)$
+    resource:
+      group: artifact.falcosecurity.dev
+      resource: configs
+      version: v1alpha1
+    trusted: true
+  group: artifact.falcosecurity.dev
 frr-k8s:
   group: frrk8s.metallb.io
   objects:
@@ -1039,6 +1087,69 @@ rook:
       resource: deployments
       version: v1
     trusted: true
+security-profiles-operator:
+  entries:
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: spo-seccomp-profiles
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: metadata.finalizers
+      pattern: ^([^/]{1,54})-deleted$
+    resource:
+      group: security-profiles-operator.x-k8s.io
+      resource: seccompprofiles
+      version: v1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: spo-selinux-profiles
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: metadata.finalizers
+      pattern: ^([^/]{1,54})-deleted$
+    resource:
+      group: security-profiles-operator.x-k8s.io
+      resource: selinuxprofiles
+      version: v1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: spo-raw-selinux-profiles
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: metadata.finalizers
+      pattern: ^([^/]{1,54})-deleted$
+    resource:
+      group: security-profiles-operator.x-k8s.io
+      resource: rawselinuxprofiles
+      version: v1
+    trusted: true
+  - clearOnStop: false
+    livenessSource:
+      node: {}
+    mode: Enforce
+    name: spo-apparmor-profiles
+    namespace: ""
+    paths:
+    - nodeField: ""
+      path: metadata.finalizers
+      pattern: ^([^/]{1,54})-deleted$
+    resource:
+      group: security-profiles-operator.x-k8s.io
+      resource: apparmorprofiles
+      version: v1
+    trusted: true
+  group: security-profiles-operator.x-k8s.io
 sriov:
   group: sriovnetwork.openshift.io
   objects:
