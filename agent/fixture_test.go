@@ -322,7 +322,14 @@ func (a *testAgent) newTransport(cfg *memberlist.Config) (memberlist.NodeAwareTr
 	}
 	return memnet.NewLossyTransport(sockets, func(protocol string, to netip.Addr) bool {
 		drop := a.f.packetLoss.Load()
-		return drop != nil && ((*drop)(protocol, a.ip, to.String()) || protocol == "tcp" && (*drop)(protocol, to.String(), a.ip))
+		if drop == nil {
+			return false
+		}
+		if (*drop)(protocol, a.ip, to.String()) {
+			return true
+		}
+		// A TCP connection also fails if the reverse direction is blocked.
+		return protocol == "tcp" && (*drop)(protocol, to.String(), a.ip)
 	}), nil
 }
 

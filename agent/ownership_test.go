@@ -41,10 +41,11 @@ func TestResourcesAreSpreadOverOwners(t *testing.T) {
 	f.waitForKeys(nodes...)
 
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
-		return s.Removed == total && s.Entries == 3*total && s.Stale == 0 && len(s.Owners) == 3 &&
-			!slices.ContainsFunc(s.Owners, func(row v1alpha1.OwnerStatus) bool {
-				return row.Resources != perOwner || row.TotalResources != total || row.Entries != 3*perOwner
-			})
+		cleanedUp := s.Removed == total && s.Entries == 3*total && s.Stale == 0
+		hasWrongShare := func(row v1alpha1.OwnerStatus) bool {
+			return row.Resources != perOwner || row.TotalResources != total || row.Entries != 3*perOwner
+		}
+		return cleanedUp && len(s.Owners) == 3 && !slices.ContainsFunc(s.Owners, hasWrongShare)
 	})
 	f.waitForCondition(v1alpha1.ConditionReady, v1alpha1.ReasonAsExpected)
 

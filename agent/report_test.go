@@ -83,8 +83,10 @@ func TestSweepReport(t *testing.T) {
 	owner := f.waitForOwner("shared")
 	f.addKeys("stale")
 	f.waitForTarget("shared", func(s *v1alpha1.TargetStatus) bool {
-		return s.Removed == 1 && s.Entries == 2 && s.Stale == 0 && s.State == status.OK && s.Mode == status.Enforce &&
-			len(s.Owners) == 1 && s.Owners[0].Name == owner.name
+		cleanedUp := s.Removed == 1 && s.Entries == 2 && s.Stale == 0
+		enforcing := s.State == status.OK && s.Mode == status.Enforce
+		listsOwner := len(s.Owners) == 1 && s.Owners[0].Name == owner.name
+		return cleanedUp && enforcing && listsOwner
 	})
 	want := v1alpha1.AgentStatus{ConfigHash: agents[0].agent.status().Config, Generation: 1, Applied: true}
 	framework.Equal(t, f.getReport().Nodes[nodes[0]], want)

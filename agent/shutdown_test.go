@@ -64,8 +64,11 @@ func TestShutdownOrder(t *testing.T) {
 	f.waitForReportedAgents(a.name)
 	agent := a.agent
 	a.proxy.SetFault(apiserver.On(f.patchClass(), &apiserver.Fault{Before: func(*http.Request) {
-		if s := agent.status(); s.Ready || s.Active || s.Members != 1 || agent.controller.Load() != nil {
-			t.Errorf("got status %+v during cleanup, want an unready member without a controller", s)
+		if s := agent.status(); s.Ready || s.Active || s.Members != 1 {
+			t.Errorf("got status %+v during cleanup, want an unready, inactive agent that is still a member", s)
+		}
+		if agent.controller.Load() != nil {
+			t.Error("the agent still has a controller during cleanup")
 		}
 	}}))
 	f.stopAgents(a)

@@ -65,8 +65,12 @@ func TestDebugEndpoint(t *testing.T) {
 	})
 	f.waitFor("the summary on the other agent", func() bool { return slices.Equal(other.agent.targets()[0].StaleNames, []string{"deleted"}) })
 	for _, a := range agents {
-		if got := a.agent.targets()[0]; got.State != "OK" || got.Entries != 3 || got.Stale != 1 || !slices.Equal(got.Owners, []string{owner.name}) {
-			t.Errorf("unexpected target on %s: %+v", a.name, got)
+		target := a.agent.targets()[0]
+		if target.State != "OK" || target.Entries != 3 || target.Stale != 1 {
+			t.Errorf("got target %+v on %s, want state OK with 3 entries, 1 of them stale", target, a.name)
+		}
+		if !slices.Equal(target.Owners, []string{owner.name}) {
+			t.Errorf("got owners %v on %s, want only %s", target.Owners, a.name, owner.name)
 		}
 		if got := a.agent.status(); !got.Ready || !got.Eligible || got.Members != 2 {
 			t.Errorf("unexpected status on %s: %+v", a.name, got)

@@ -22,9 +22,17 @@ func TestIPFilter(t *testing.T) {
 			t.Errorf("Has(%s) = %v, want %v", text, got, want)
 		}
 	}
-	if filter.Has(netip.Addr{}) || filter.Empty() || !dataplane.NewIPFilter().Empty() || !dataplane.NewIPFilter(netip.Addr{}).Empty() ||
-		dataplane.NewIPFilter().Has(testutil.IP("10.0.0.1")) {
-		t.Error("Has or Empty mishandles the zero IP or an empty filter")
+	if filter.Has(netip.Addr{}) {
+		t.Error("Has(zero IP) = true, want false")
+	}
+	if filter.Empty() {
+		t.Error("Empty() = true for a filter with IPs, want false")
+	}
+	if !dataplane.NewIPFilter().Empty() || !dataplane.NewIPFilter(netip.Addr{}).Empty() {
+		t.Error("Empty() = false for a filter without valid IPs, want true")
+	}
+	if dataplane.NewIPFilter().Has(testutil.IP("10.0.0.1")) {
+		t.Error("Has(10.0.0.1) = true for an empty filter, want false")
 	}
 	var all []string
 	for ip := range filter.All() {

@@ -61,7 +61,8 @@ func FuzzHTTP(f *testing.F) {
 		default:
 			t.Errorf("%s %q?%q, Host %q: unexpected status %d", method, path, query, host, w.Code)
 		}
-		if w.Code == http.StatusOK && (method != "GET" && method != "HEAD" || !isIPOrLocalhost(host)) {
+		isRead := method == "GET" || method == "HEAD"
+		if w.Code == http.StatusOK && (!isRead || !isIPOrLocalhost(host)) {
 			t.Errorf("%s with Host %q was served", method, host)
 		}
 		if w.Code != http.StatusOK && w.Body.Len() > 1000 {

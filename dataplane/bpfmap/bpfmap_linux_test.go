@@ -112,10 +112,17 @@ func TestHashMap(t *testing.T) {
 					t.Errorf("got entries %v, want 4", testutil.EntryTexts(all))
 				}
 				got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.2", "fd00::1", "10.0.0.9"))
-				if len(got) != 3 || got[0].IP != testutil.IP("10.0.0.1") || got[0].Interface != 7 ||
-					got[0].Protected != "" ||
-					!strings.Contains(got[1].Protected, "keepIf") || got[2].IP != testutil.IP("fd00::1") {
-					t.Fatalf("got %+v, want 10.0.0.1 on interface 7, a protected 10.0.0.2, and fd00::1", got)
+				if len(got) != 3 {
+					t.Fatalf("got entries %+v, want 3", got)
+				}
+				if got[0].IP != testutil.IP("10.0.0.1") || got[0].Interface != 7 || got[0].Protected != "" {
+					t.Fatalf("got first entry %+v, want an unprotected 10.0.0.1 on interface 7", got[0])
+				}
+				if !strings.Contains(got[1].Protected, "keepIf") {
+					t.Fatalf("got second entry %+v, want it to be protected by keepIf", got[1])
+				}
+				if got[2].IP != testutil.IP("fd00::1") {
+					t.Fatalf("got third entry %+v, want fd00::1", got[2])
 				}
 
 				// Remove is idempotent, and Restore undoes it.

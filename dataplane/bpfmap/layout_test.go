@@ -90,8 +90,10 @@ func TestLayoutNewEntry(t *testing.T) {
 	}
 	value := slices.Concat(binary.NativeEndian.AppendUint32(nil, 0x31), binary.NativeEndian.AppendUint32(nil, 42))
 	e := l.newEntry("map", testutil.IP("10.0.0.1"), RoleOwner, unhex(t, "0a000001 06"), value)
-	if e.Interface != 42 || e.Peer || !strings.Contains(e.Protected, "the value has 0x31 at offset 0") ||
-		e.Text != "10.0.0.1 key hex 0a 00 00 01 06" {
+	if want := "10.0.0.1 key hex 0a 00 00 01 06"; e.Text != want {
+		t.Errorf("got text %q, want %q", e.Text, want)
+	}
+	if e.Interface != 42 || e.Peer || !strings.Contains(e.Protected, "the value has 0x31 at offset 0") {
 		t.Errorf("got %+v, want an owner entry on interface 42 that is protected by its value", e)
 	}
 	value[0], value[1], value[2], value[3] = 0, 0, 0, 0
@@ -176,7 +178,11 @@ func FuzzLayout(f *testing.F) {
 		owners, peers := referenceFindIPs(&l, key)
 		ip, role, found := l.findIP(key, nil)
 		want := append(slices.Clone(owners), peers...)
-		if found != (len(want) > 0) || found && (ip.String() != want[0] || (role == RoleOwner) != (len(owners) > 0)) {
+		if found != (len(want) > 0) {
+			t.Fatalf("%+v %x: findIP() found an IP: %v, but the key contains %v", l, key, found, want)
+		}
+		wantOwner := len(owners) > 0
+		if found && (ip.String() != want[0] || (role == RoleOwner) != wantOwner) {
 			t.Fatalf("%+v %x: findIP() = %v, %v, %v, want the first of owners %v or peers %v", l, key, ip, role, found,
 				owners, peers)
 		}

@@ -22,9 +22,14 @@ func FuzzHNSEntry(f *testing.F) {
 			return
 		}
 		namespace, name, _ := strings.Cut(entry.Policy, "-")
-		if kind != "ACL" || string(entry.Key) != "azure-acl-"+entry.Policy || namespace == "" || name == "" ||
-			string(entry.Value) != settings {
-			t.Errorf("parseEntry(%q) returned unexpected entry %+v", settings, entry)
+		if kind != "ACL" {
+			t.Errorf("parseEntry(%q) accepted a policy of type %q, want only ACL", settings, kind)
+		}
+		if namespace == "" || name == "" {
+			t.Errorf("parseEntry(%q) returned policy %q, want NAMESPACE-NAME", settings, entry.Policy)
+		}
+		if string(entry.Key) != "azure-acl-"+entry.Policy || string(entry.Value) != settings {
+			t.Errorf("parseEntry(%q) = %+v, want the prefixed policy as the key and the settings as the value", settings, entry)
 		}
 	})
 }

@@ -84,8 +84,9 @@ func TestIPSetTypes(t *testing.T) {
 	// Read returns the members of matching sets, except CIDRs and the members of list sets.
 	var want []string
 	for _, m := range listMembers(t) {
-		if strings.HasPrefix(m, "a-") && !strings.Contains(m, "/24") && !strings.Contains(m, "/64") &&
-			!strings.HasPrefix(m, "a-list") {
+		isCIDR := strings.Contains(m, "/24") || strings.Contains(m, "/64")
+		inListSet := strings.HasPrefix(m, "a-list")
+		if strings.HasPrefix(m, "a-") && !isCIDR && !inListSet {
 			want = append(want, m)
 		}
 	}

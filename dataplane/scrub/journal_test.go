@@ -402,9 +402,11 @@ func TestJournalDirErrors(t *testing.T) {
 	d := JournalDir(filepath.Join(file, "unstale"))
 	_, loadErr := d.Load()
 	var corrupt *CorruptError
-	if loadErr == nil || errors.As(loadErr, &corrupt) || !strings.HasPrefix(loadErr.Error(), "read the journal: ") ||
-		!strings.Contains(loadErr.Error(), "check kernel.stateDir") {
-		t.Errorf("unexpected Load error: %v", loadErr)
+	if loadErr == nil || errors.As(loadErr, &corrupt) {
+		t.Fatalf("got Load error %v, want an error other than CorruptError", loadErr)
+	}
+	if text := loadErr.Error(); !strings.HasPrefix(text, "read the journal: ") || !strings.Contains(text, "check kernel.stateDir") {
+		t.Errorf("got Load error %q, want it to name the operation and kernel.stateDir", text)
 	}
 	if err := d.Save(sampleCheckpoint()); err == nil || !strings.HasPrefix(err.Error(), "write the journal: ") ||
 		!strings.Contains(err.Error(), "check kernel.stateDir and its disk") {
@@ -497,8 +499,11 @@ func TestJournalSurvivesKill(t *testing.T) {
 			t.Fatalf("kill %d: %v", i, err)
 		}
 		n, err := strconv.Atoi(checkpoint.BootID)
-		if err != nil || n < acked || n > acked+1 || !reflect.DeepEqual(checkpoint, nthCheckpoint(n)) {
-			t.Fatalf("kill %d: last acknowledged save is %d, got save %s with %d pods", i, acked, checkpoint.BootID, len(checkpoint.Pods))
+		if err != nil || n < acked || n > acked+1 {
+			t.Fatalf("kill %d: got save %s, want the last acknowledged save (%d) or the next", i, checkpoint.BootID, acked)
+		}
+		if !reflect.DeepEqual(checkpoint, nthCheckpoint(n)) {
+			t.Fatalf("kill %d: save %d, loaded with %d pods, differs from the checkpoint that was written", i, n, len(checkpoint.Pods))
 		}
 		found[n-acked]++
 		for _, name := range journalFiles(t, dir) {

@@ -183,7 +183,8 @@ func (sim *simulator) mustRemoveReason(target *Target, t *simTable, e dataplane.
 		}
 		deletedAt, interfaceDeleted := sim.linkDeletedAt[e.Interface]
 		_, heldByNode := sim.claimedAt[e.IP]["the node"]
-		if writtenInTime && (free || (interfaceDeleted && deletedAt.Before(ready) && !heldByNode)) {
+		orphanedByInterface := interfaceDeleted && deletedAt.Before(ready) && !heldByNode
+		if writtenInTime && (free || orphanedByInterface) {
 			return fmt.Sprintf("ownership by pod %s is %q since %s", uid, state.kind, state.since.Sub(testutil.Epoch))
 		}
 	}

@@ -308,7 +308,9 @@ func (sim *simulator) applyOp(o op) {
 			sim.catchUp()
 		}
 	case "lag": // the pod watch falls behind or catches up
-		if sim.lagging = !sim.lagging && sim.agent != nil; !sim.lagging && sim.agent != nil && !sim.apiDown {
+		agentRunning := sim.agent != nil
+		sim.lagging = agentRunning && !sim.lagging
+		if agentRunning && !sim.lagging && !sim.apiDown {
 			sim.catchUp()
 		}
 		sim.tracef("watch lagging: %v", sim.lagging)

@@ -276,7 +276,8 @@ func (sim *simulator) recordOwners() {
 		}
 		for _, p := range slices.AppendSeq(slices.Collect(maps.Values(sim.remotePods)), maps.Values(sim.localPods)) {
 			isRemote := sim.localPods[p.UID].UID == ""
-			if (p.HostNetwork || isRemote) && !p.IsTerminal() && len(p.IPs) > 0 && p.IPs[0] == ip {
+			isPrimaryIP := len(p.IPs) > 0 && p.IPs[0] == ip
+			if (p.HostNetwork || isRemote) && !p.IsTerminal() && isPrimaryIP {
 				sim.remoteClaimedAt[ip] = sim.now
 			}
 		}

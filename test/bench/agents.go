@@ -117,7 +117,7 @@ func startForEachNode(nodes []string, start func(i int, node string) (*daemon, e
 	return group, nil
 }
 
-// entriesOptions configures agents that remove keys from status.nodes.
+// entriesOptions configures agents in Enforce mode that remove stale keys from status.nodes.
 type entriesOptions struct {
 	resource      schema.GroupVersionResource // defaults to TopologyAwarePolicies
 	names         []string                    // of the objects in the namespace; empty selects all

@@ -84,7 +84,9 @@ func (a auditLog) countMatching(client string, start, end time.Time, match func(
 	defer file.Close()
 	return countEvents(file, func(e *auditEvent) bool {
 		received := e.RequestReceivedTimestamp
-		return strings.HasPrefix(e.UserAgent, client+"/") && !received.Before(start) && received.Before(end) && match(e)
+		fromClient := strings.HasPrefix(e.UserAgent, client+"/")
+		inInterval := !received.Before(start) && received.Before(end)
+		return fromClient && inInterval && match(e)
 	})
 }
 

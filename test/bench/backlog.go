@@ -23,7 +23,8 @@ var backlogBenchmark = benchmark{
 	run:         measureBacklog,
 }
 
-// measureBacklog alternates between unstale and the baseline. Each starts with a new copy of the same policy.
+// measureBacklog measures the time and the requests that "unstale sweep" needs to remove thousands of stale keys from
+// one policy. The baseline removes them with a single patch. Each measurement starts with a new copy of the policy.
 func measureBacklog(ctx context.Context, r *runner) (err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {

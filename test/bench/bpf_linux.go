@@ -91,7 +91,8 @@ func measureBPF(ctx context.Context, r *runner) error {
 	return nil
 }
 
-// measure creates the map at pinPath. unstale and the baselines then take turns deleting the same entries.
+// measure creates the map at pinPath, and records how long unstale and each baseline take to delete the same entries.
+// The entries are added again after every measurement.
 func (s bpfScenario) measure(ctx context.Context, r *runner, pinPath string) error {
 	m, err := ebpf.NewMap(&s.spec)
 	if err != nil {
@@ -118,7 +119,8 @@ func (s bpfScenario) measure(ctx context.Context, r *runner, pinPath string) err
 			return err
 		}
 		if run > 0 {
-			times, batchTimes = append(times, millis), append(batchTimes, batchMillis)
+			times = append(times, millis)
+			batchTimes = append(batchTimes, batchMillis)
 		}
 		if run == 1 { // bpftool is too slow to repeat
 			bpftoolTime, err = r.timeBPFTool(ctx, pinPath, staleKeys, int(s.spec.KeySize))
@@ -132,7 +134,8 @@ func (s bpfScenario) measure(ctx context.Context, r *runner, pinPath string) err
 	return nil
 }
 
-// generateKeys returns the concatenated keys of all entries, and those of bpfStaleIPs evenly spaced IPs.
+// generateKeys selects evenly spaced IPs as stale. It returns the concatenated keys of all entries, the concatenated
+// keys of the stale IPs' entries, and the stale IPs.
 func (s bpfScenario) generateKeys() (allKeys, staleKeys []byte, staleIPs []netip.Addr) {
 	entries, keySize := int(s.spec.MaxEntries), int(s.spec.KeySize)
 	allKeys = make([]byte, entries*keySize)

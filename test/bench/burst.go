@@ -41,7 +41,8 @@ type burstResult struct {
 	keyWrites     int // keys added, changed or removed
 }
 
-// measureBurst triggers the burst and waits until no keys are pending, or until it times out.
+// measureBurst triggers the burst and waits until no keys are pending, or until it times out. It then computes the
+// result from the recorded revisions and the audit log. A timeout is not an error; it shows up in keysLeft.
 func (c *cluster) measureBurst(ctx context.Context, audit auditLog, b burst) (result burstResult, err error) {
 	start := time.Now()
 	pid := c.server.PID()

@@ -39,7 +39,8 @@ func (f sourceIPFilter) MatchConntrackFlow(flow *netlink.ConntrackFlow) bool {
 	return false
 }
 
-// measureConntrack has unstale and the baseline take turns deleting the flows of the same evenly spaced IPs.
+// measureConntrack fills the conntrack table, and compares the time and the allocations that unstale and the baseline
+// need to delete the flows of the same IPs. The flows are created again after every measurement.
 func measureConntrack(ctx context.Context, r *runner) error {
 	const (
 		ipCount        = conntrackFlows / conntrackFlowsPerIP
@@ -78,7 +79,8 @@ func measureConntrack(ctx context.Context, r *runner) error {
 			return err
 		}
 		if run > 0 {
-			results.runs, results.baseline = append(results.runs, cost), append(results.baseline, baselineCost)
+			results.runs = append(results.runs, cost)
+			results.baseline = append(results.baseline, baselineCost)
 		}
 	}
 	results.addMetric("delete", "ms", func(c callCost) float64 { return c.millis }).wantRatioAtMost(1)
@@ -102,7 +104,7 @@ func measureCall(fn func() error) (callCost, error) {
 	return callCost{millis: millis, allocatedBytes: float64(after.TotalAlloc - before.TotalAlloc)}, err
 }
 
-// createFlows creates conntrackFlowsPerIP UDP flows from each of the IPs.
+// createFlows creates UDP flows from each of the IPs to a DNS server. conntrackFlowsPerIP sets their number.
 func createFlows(ips ...netip.Addr) error {
 	server := []byte{192, 0, 2, 1}
 	for _, ip := range ips {

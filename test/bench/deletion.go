@@ -25,7 +25,8 @@ var deletionBenchmark = benchmark{
 	run:         measureDeletion,
 }
 
-// measureDeletion has the agents and the baseline react to the same Node deletions, each in its own policy.
+// measureDeletion deletes one Node per run, and measures the time from the end of the grace period until the Node's key
+// is removed. The agents and the baseline handle the same deletions, but clean up separate policies.
 func measureDeletion(ctx context.Context, r *runner) (err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {

@@ -23,7 +23,8 @@ var failoverBenchmark = benchmark{
 	run:         measureFailover,
 }
 
-// measureFailover runs the agents and the baseline concurrently, since they mostly wait.
+// measureFailover measures how long a stale key remains after the owner of its policy is killed. The baseline uses
+// Lease-based leader election. Both run concurrently, since they mostly wait.
 func measureFailover(ctx context.Context, r *runner) (err error) {
 	if _, err := r.buildBinary(ctx, candidatePackage); err != nil { // must not overlap a measurement
 		return err

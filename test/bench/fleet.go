@@ -131,7 +131,8 @@ func (f *fleetFixture) startAllAgents(ctx context.Context) error {
 	return nil
 }
 
-// waitForStableElection waits until the SweepReport is Ready, and only one unchanging active set watches Nodes.
+// waitForStableElection waits until the SweepReport is Ready and the active set has stopped changing: the number of
+// open Node watches equals activeAgents, and no new watch has been opened for longer than settleTime.
 func (f *fleetFixture) waitForStableElection(ctx context.Context) error {
 	f.logf("waiting for a stable election")
 	if err := f.waitForReady(ctx, len(f.nodes), f.gracePeriod); err != nil {

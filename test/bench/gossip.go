@@ -50,6 +50,8 @@ type gossipFixture struct {
 	running sync.WaitGroup
 }
 
+// measureGossip starts the members and waits for them to converge. It then measures their idle traffic and memory, how
+// quickly they detect departures and, unless probes are slowed down, how quickly they recover from a partition.
 func measureGossip(ctx context.Context, r *runner, name string, members, probeSlowdown int) error {
 	f := &gossipFixture{
 		runner:  r,
@@ -135,7 +137,7 @@ func (f *gossipFixture) measurePartition(ctx context.Context) error {
 	return err
 }
 
-// startMembers starts n members at startsPerSecond. They run until they are closed.
+// startMembers starts n members at a limited rate; see startsPerSecond. They run until they are closed.
 func (f *gossipFixture) startMembers(ctx context.Context, n int) error {
 	memberIP := func(i int) netip.Addr { return netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)}) }
 	var peers []string
@@ -174,7 +176,8 @@ func (f *gossipFixture) removeMember(name string) {
 
 func (f *gossipFixture) memberNames() []string { return slices.Sorted(maps.Keys(f.members)) }
 
-// waitForConvergence waits until each named member counts exactly len(names) members, and returns the elapsed time.
+// waitForConvergence waits until the member list of each named member is as long as names, and returns the elapsed
+// time.
 func (f *gossipFixture) waitForConvergence(ctx context.Context, names []string) (time.Duration, error) {
 	start := time.Now()
 	err := pollUntil(ctx, fmt.Sprintf("%d members converge", len(names)), gossipTimeout, 100*time.Millisecond, func() (bool, error) {

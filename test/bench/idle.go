@@ -16,7 +16,7 @@ const (
 	// real cluster.
 	idleSweepInterval = 5 * time.Second
 	idleGracePeriod   = 10 * time.Second
-	// idleRequestsGoal is relative to the requests of idleAgents Lease candidates.
+	// idleRequestsGoal is the maximum ratio of the agents' requests to those of the Lease candidates.
 	idleRequestsGoal = 0.33
 )
 
@@ -36,7 +36,8 @@ func (r *runner) idleWindow() time.Duration {
 	return max(v1alpha1.HeartbeatInterval/time.Duration(r.scale), idleSweepInterval)
 }
 
-// measureIdle measures the agents and the baseline over the same period.
+// measureIdle compares the API requests, CPU time and memory of idle agents with those of the same number of Lease
+// candidates, over the same period.
 func measureIdle(ctx context.Context, r *runner) (err error) {
 	c, audit, err := r.startAuditedCluster(ctx)
 	if err != nil {

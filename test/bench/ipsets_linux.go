@@ -22,6 +22,8 @@ var ipsetsBenchmark = benchmark{
 	run:         inNewNetNS(measureIPSets),
 }
 
+// measureIPSets fills an ipset, and compares how long unstale and the ipset command take to list it and to delete the
+// same members.
 func measureIPSets(ctx context.Context, r *runner) error {
 	var createSet, addStale, deleteStale strings.Builder // scripts for ipset restore
 	var staleIPs []netip.Addr

@@ -18,9 +18,10 @@ import (
 const (
 	nfdNodes  = 2000
 	nfdAgents = 20
-	// nfdDeletedNodes Nodes with an agent are deleted, and as many without one.
+	// nfdDeletedNodes is the number of deleted Nodes in each of two groups: with an agent, and without one.
 	nfdDeletedNodes = 5
-	// nfdRecreatedNodes Nodes are deleted and immediately registered again. Their objects should be kept.
+	// nfdRecreatedNodes is the number of Nodes that are deleted and immediately registered again. Their objects should
+	// be kept.
 	nfdRecreatedNodes = 4
 	nfdGracePeriod    = time.Minute
 )

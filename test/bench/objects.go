@@ -178,7 +178,8 @@ func (c *cluster) reportNodeStatuses(ctx context.Context, nodes []string) error 
 	return group.Wait()
 }
 
-// measureObjectsIdle measures one agent and the collector over the same period, in the same cluster.
+// measureObjectsIdle compares the API traffic, CPU time and memory of one agent and of the collector while no object is
+// stale and the Nodes report their status. Both are measured over the same period, in the same cluster.
 func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
 	nodes := nodeNames(r.scaled(objectsIdleNodes))
 	window := objectsIdleWindow / time.Duration(r.scale)
@@ -212,11 +213,13 @@ func measureObjectsIdle(ctx context.Context, r *runner) (err error) {
 	results := comparison[measurement]{runner: r, prefix: "objects-idle", baselineName: collectorName}
 	for run := range r.runs {
 		r.logf("run %d of %d: %s", run+1, r.runs, window)
-		finishAgent, finishCollector := startMeasurement(agents, c.unstaleProxy), startMeasurement(daemonGroup{collector}, c.baselineProxy)
+		finishAgent := startMeasurement(agents, c.unstaleProxy)
+		finishCollector := startMeasurement(daemonGroup{collector}, c.baselineProxy)
 		if err := sleep(ctx, window); err != nil {
 			return err
 		}
-		results.runs, results.baseline = append(results.runs, finishAgent()), append(results.baseline, finishCollector())
+		results.runs = append(results.runs, finishAgent())
+		results.baseline = append(results.baseline, finishCollector())
 		if err := errors.Join(agents.checkRunning(), collector.checkRunning()); err != nil {
 			return err
 		}
@@ -240,7 +243,8 @@ func startMeasurement(daemons daemonGroup, p proxy) (finish func() measurement) 
 	}
 }
 
-// measureObjectsMemory has an agent and the collector delete large stale objects, each on its own control plane.
+// measureObjectsMemory compares the peak memory, time and API traffic that an agent and the collector need to delete
+// large stale objects. Each measurement uses a new control plane.
 func measureObjectsMemory(ctx context.Context, r *runner) error {
 	if _, err := r.buildBinary(ctx, collectorPackage); err != nil { // must not count toward the collector's time
 		return err
@@ -265,7 +269,8 @@ func measureObjectsMemory(ctx context.Context, r *runner) error {
 		if err != nil {
 			return err
 		}
-		results.runs, results.baseline = append(results.runs, agent), append(results.baseline, collector)
+		results.runs = append(results.runs, agent)
+		results.baseline = append(results.baseline, collector)
 	}
 	results.addMetric("peakMemory", "bytes", memoryBytes).wantAtMost(busyMemoryGoal)
 	results.addMetric("time", "s", wallSeconds)

@@ -36,7 +36,8 @@ type podFixture struct {
 	stateDir string            // of the most recently started agent with kernel tables
 }
 
-// startPodFixture starts a control plane with podsPerNode running pods. The caller must close it.
+// startPodFixture starts a control plane with one Node, and fills the Node with running pods that have the given labels.
+// The caller must close the fixture.
 func (r *runner) startPodFixture(ctx context.Context, labels map[string]string) (*podFixture, error) {
 	c, err := r.startCluster(ctx, "--disable-admission-plugins=ServiceAccount") // no controller creates ServiceAccounts
 	if err != nil {

@@ -22,9 +22,9 @@ import (
 
 const (
 	mapEntriesPerPod = 40
-	// latencySamples is the number of pods that release their IP. The remaining pods receive podUpdatesPerSecond
-	// unrelated status updates in total.
-	latencySamples      = 100
+	// latencySamples is the number of pods that release their IP.
+	latencySamples = 100
+	// podUpdatesPerSecond is the total rate of unrelated status updates to the remaining pods.
 	podUpdatesPerSecond = 20
 	largeMapEntries     = 1_000_000
 	churnPods           = 2000
@@ -64,7 +64,7 @@ func measurePods(ctx context.Context, r *runner) (err error) {
 	return nil
 }
 
-// podMap is a pinned BPF hash map with mapEntriesPerPod entries per pod IP.
+// podMap is a pinned BPF hash map with a fixed number of entries per pod IP; see mapEntriesPerPod.
 type podMap struct {
 	*ebpf.Map
 	pinPath string

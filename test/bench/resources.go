@@ -54,8 +54,11 @@ type resourcesFixture struct {
 	livePerObject      int
 }
 
-// measureResources measures from the deletion of the Nodes plus the grace period until the last patch completes. The
-// result therefore includes any delay in noticing the deletion.
+// measureResources deletes Nodes that have a key in many resources, and measures how the agents clean up: time, memory
+// and requests. It also checks that only stale keys are removed, after the grace period, with one patch per resource.
+//
+// The time runs from the deletion of the Nodes until the last patch completes, minus the grace period. It therefore
+// includes any delay in noticing the deletion.
 func measureResources(ctx context.Context, r *runner) (err error) {
 	c, audit, err := r.startAuditedCluster(ctx)
 	if err != nil {
@@ -105,7 +108,9 @@ func measureResources(ctx context.Context, r *runner) (err error) {
 			r.logf("%d stale, %d removed, %d problems", report.Stale, report.Removed, report.Problems)
 		}
 		target := report.Target(policyTarget)
-		return firstSweep > 0 && report.Stale == 0 && target != nil && target.State == v1alpha1.OK, agents.checkRunning()
+		allRemoved := firstSweep > 0 && report.Stale == 0
+		targetOK := target != nil && target.State == v1alpha1.OK
+		return allRemoved && targetOK, agents.checkRunning()
 	})
 	if err != nil && !errors.Is(err, errTimeout) { // after a timeout, staleKeysLeft fails the run
 		return err

@@ -62,6 +62,8 @@ var restoreBenchmark = benchmark{
 	run:         measureRestore,
 }
 
+// measureRestore runs an agent in a new network namespace, waits until it has removed the pods' IPs from the ipsets, and
+// then measures how quickly it restores them.
 func measureRestore(ctx context.Context, r *runner) (err error) {
 	ns, err := framework.NewNetNS()
 	if err != nil {
@@ -90,7 +92,8 @@ func measureRestore(ctx context.Context, r *runner) (err error) {
 	return f.sampleRestores(ctx, ns)
 }
 
-// createRestoreSets creates all sets with remoteMembers each, and adds the local pods to restoreSets.
+// createRestoreSets creates the agent's and the baseline's ipsets, and fills them with the IPs of other nodes' pods. It
+// adds the IPs of the local pods only to the agent's sets.
 func createRestoreSets(ctx context.Context) error {
 	var commands strings.Builder
 	for _, set := range slices.Concat(restoreSets(), baselineSets()) {
@@ -135,8 +138,9 @@ func (f *podFixture) scrubAllPods(ctx context.Context, ns *framework.NetNS, agen
 	})
 }
 
-// sampleRestores reassigns each pod's IP in turn. The agent and the baseline react to the same patch, and both latencies
-// include the request. Each IP is then released again, so that restores compete with sweeps.
+// sampleRestores reassigns each pod's IP in turn, and records the time until the agent and the baseline have added it
+// to all of their sets. Both latencies include the same status patch. Each IP is then released again, so that restores
+// compete with sweeps.
 func (f *podFixture) sampleRestores(ctx context.Context, ns *framework.NetNS) (err error) {
 	client, err := dynamic.NewForConfig(f.server.Config()) // Unlike f.pods, it has no request timeout.
 	if err != nil {

@@ -22,7 +22,8 @@ const (
 	scanNodes   = 5000
 	scanCRDs    = 30
 	scanObjects = 20_000 // of all CRDs together
-	// The first object of scanStaleCRDs CRDs has an entry for every Node, and for scanDeletedNodes deleted ones.
+	// scanStaleCRDs is the number of CRDs with stale entries. The first object of each has an entry for every live and
+	// every deleted Node.
 	scanStaleCRDs    = 5
 	scanDeletedNodes = 50
 	scanVolumes      = 10_000 // local PersistentVolumes, each with a bound claim
@@ -38,6 +39,8 @@ var scanBenchmark = benchmark{
 	run:         measureScan,
 }
 
+// measureScan fills a cluster with Nodes, custom resources and volumes, and measures the time, requests and memory of
+// unstale without a subcommand. The baseline lists the same resources and discards the items.
 func measureScan(ctx context.Context, r *runner) (err error) {
 	c, err := r.startCluster(ctx)
 	if err != nil {
@@ -174,7 +177,8 @@ spec:
 `))
 }
 
-// createScanObjects installs the CRD with the given index and creates count objects, each of which refers to a node.
+// createScanObjects installs the CRD with the given index and creates the given number of objects, each of which refers
+// to a node. If crdIndex is below scanStaleCRDs, the first object also gets a map of live and stale entries.
 func (c *cluster) createScanObjects(ctx context.Context, crdIndex, count int, nodes []string) error {
 	crd := apiserver.CRD{Group: fmt.Sprintf("scan-%d.example.com", crdIndex), ClusterScoped: true}
 	if err := c.installCRD(ctx, crd.YAML(), crd.GVR()); err != nil {

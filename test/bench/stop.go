@@ -42,7 +42,7 @@ var stopBenchmarks = []benchmark{
 // stopScenario is an event that makes all agents write their keys. By default, all get SIGTERM within one second.
 type stopScenario struct {
 	name        string
-	atGCRate    bool // stop gcPodsPerSecond agents per second
+	atGCRate    bool // stop the agents at the garbage collector's rate; see gcPodsPerSecond
 	ownerDies   bool // halfway through, kill the owner of the SweepReport and delete its Node
 	serverHangs bool // a fifth of the way through, suspend the API server for serverHangTime
 	configure   bool // change the configuration instead of stopping the agents
@@ -60,7 +60,8 @@ func (s stopScenario) spread(agents int) time.Duration {
 	return time.Second
 }
 
-// run measures the agents on a new control plane for each run, and then the baseline once.
+// run measures the agents on a new control plane for each run, and records the metrics. The baseline is measured once,
+// and is reused by later scenarios with the same options.
 func (s stopScenario) run(ctx context.Context, r *runner) error {
 	var runs []burstResult
 	for run := range r.runs {

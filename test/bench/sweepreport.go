@@ -46,7 +46,10 @@ func (c *cluster) waitForReady(ctx context.Context, agents int, gracePeriod time
 	var status *v1alpha1.SweepReportStatus
 	err := pollUntil(ctx, "the SweepReport is Ready", readyTimeout, reportPollInterval, func() (done bool, err error) {
 		status, err = c.getReport(ctx)
-		return err == nil && len(status.Nodes) == agents && meta.IsStatusConditionTrue(status.Conditions, v1alpha1.ConditionReady), err
+		if err != nil {
+			return false, err
+		}
+		return len(status.Nodes) == agents && meta.IsStatusConditionTrue(status.Conditions, v1alpha1.ConditionReady), nil
 	})
 	if err != nil && status != nil {
 		return fmt.Errorf("%w; it lists %d of %d agents, with conditions %+v", err, len(status.Nodes), agents, status.Conditions)

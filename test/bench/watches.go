@@ -31,8 +31,8 @@ var watchesBenchmark = benchmark{
 	run:         measureWatches,
 }
 
-// measureWatches runs a small and a large fleet, each on its own control plane. The small one is only a baseline for
-// the idle requests.
+// measureWatches counts the Node watches of a large fleet during a cold start and a rolling update. In between, it
+// compares the fleet's idle requests with those of a small fleet, which runs on a separate control plane.
 func measureWatches(ctx context.Context, r *runner) (err error) {
 	if _, err := r.buildBinary(ctx, candidatePackage); err != nil { // must not overlap a measurement
 		return err

@@ -140,7 +140,8 @@ func (c *cluster) waitForRemoval(ctx context.Context, nodes ...string) error {
 	return nil
 }
 
-// waitForOwner returns the node whose agent owns the policy, according to the SweepReport.
+// waitForOwner waits until the SweepReport shows a removal from the policy and exactly one owner. It returns the name of
+// the owner's node.
 func (c *cluster) waitForOwner(ctx context.Context) (string, error) {
 	var owners []string
 	err := c.waitForReport(ctx, func(report *v1alpha1.SweepReportStatus) error {

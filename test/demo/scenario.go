@@ -100,7 +100,8 @@ func (d *demo) showCleanup(ctx context.Context) error {
 	return d.showResult(ctx, monitor, others[2:])
 }
 
-// startAgents creates the SweepReport and a gossip key, and starts an agent for each live node.
+// startAgents creates the SweepReport and a gossip key, starts an agent for each live node, and waits until the
+// SweepReport lists all of them.
 func (d *demo) startAgents(ctx context.Context) error {
 	printStep("Start an agent on each node")
 	printLine("The agents listen on 127.0.0.11 to 127.0.0.15, discover each other through gossip, and elect an owner for the policy.")
@@ -126,7 +127,8 @@ func (d *demo) startAgents(ctx context.Context) error {
 	return nil
 }
 
-// showFirstSweep waits until the initial stale entries are removed, and returns the node whose agent owns the policy.
+// showFirstSweep waits until the initial stale entries are removed, and prints the log line of each removal. It returns
+// the node whose agent owns the policy.
 func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
 	if err := d.cluster.waitForRemoval(ctx, deletedNodes...); err != nil {
 		return "", err
@@ -147,7 +149,8 @@ func (d *demo) showFirstSweep(ctx context.Context) (string, error) {
 	return owner, nil
 }
 
-// showGracefulShutdown deletes a Node and stops its agent with SIGTERM.
+// showGracefulShutdown deletes a Node and stops its agent with SIGTERM. It verifies that the agent leaves the
+// SweepReport and exits with code 0, and waits until the node's entry is removed.
 func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor, node string) error {
 	printStep("Shut down %s gracefully", node)
 	printLine("Its Node is deleted and its agent receives SIGTERM. The owner removes its entry after the grace period (%s).", gracePeriod)
@@ -173,7 +176,8 @@ func (d *demo) showGracefulShutdown(ctx context.Context, monitor *safetyMonitor,
 	return d.cluster.waitForRemoval(ctx, node)
 }
 
-// showNodeFailure kills the agents of a node and of the policy's owner, and deletes both Nodes.
+// showNodeFailure kills the agents of a node and of the policy's owner, and deletes both Nodes. It waits until both
+// entries are removed, and verifies that another agent has taken over as the owner.
 func (d *demo) showNodeFailure(ctx context.Context, monitor *safetyMonitor, node, owner string) error {
 	printStep("Simulate a power failure on %s and on the owner, %s", node, owner)
 	printLine("Both agents receive SIGKILL and both Nodes are deleted. Gossip detects the failures in about 10s.")

@@ -78,7 +78,8 @@ func (s *service) close() {
 	}
 }
 
-// setPhase records the phase of a pod. Only a starting pod can become ready.
+// setPhase records the phase of a pod, and schedules an update of its EndpointSlice. A change to podReady is ignored
+// unless the pod is starting.
 func (s *service) setPhase(number int, node string, phase podPhase) {
 	if s == nil {
 		return

@@ -96,7 +96,8 @@ func New(options Options) (*Fleet, error) {
 		agents:     make(map[string]*instance),
 		numbers:    make(map[string]int),
 	}
-	if err = f.writeConfig(options.Config); err == nil && options.Service != "" {
+	err = f.writeConfig(options.Config)
+	if err == nil && options.Service != "" {
 		f.service, err = startService(client, options.Service)
 	}
 	return f, err

@@ -71,9 +71,11 @@ func TestControlPlaneReportsStartupErrors(t *testing.T) {
 			out, err := exec.CommandContext(ctx, requireBinary(t), args...).CombinedOutput()
 			lines := strings.Split(strings.TrimSpace(string(out)), "\n")
 			last := lines[len(lines)-1]
-			if err == nil || err.Error() != "exit status 1" || !strings.HasPrefix(last, "controlplane: ") ||
-				!strings.Contains(last, tc.want) {
-				t.Errorf("got error %v and last line %q; want status 1 and %q", err, last, tc.want)
+			if err == nil || err.Error() != "exit status 1" {
+				t.Errorf("got error %v, want exit status 1", err)
+			}
+			if !strings.HasPrefix(last, "controlplane: ") || !strings.Contains(last, tc.want) {
+				t.Errorf("got last line %q, want a controlplane error that contains %q", last, tc.want)
 			}
 			if !strings.Contains(string(out), tc.log) {
 				t.Errorf("got log %q, want %q in it", out, tc.log)

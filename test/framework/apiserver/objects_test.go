@@ -240,9 +240,12 @@ func TestUniqueReturnsValidNames(t *testing.T) {
 	seen := map[string]bool{}
 	for _, base := range []string{"a", "a", "Test/With spaces,_", strings.Repeat("x", 200), "_"} {
 		name := apiserver.Unique(base)
-		if seen[name] || len(name) > 63 || strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") != "" ||
-			name[0] == '-' {
-			t.Errorf("Unique(%q) = %q, want a unique DNS label", base, name)
+		if seen[name] {
+			t.Errorf("Unique(%q) returned %q twice", base, name)
+		}
+		hasInvalidChars := strings.Trim(name, "abcdefghijklmnopqrstuvwxyz0123456789-") != ""
+		if len(name) > 63 || hasInvalidChars || name[0] == '-' {
+			t.Errorf("Unique(%q) = %q, want a DNS label", base, name)
 		}
 		seen[name] = true
 	}

@@ -53,10 +53,14 @@ func TestProxyRecordsRequests(t *testing.T) {
 		t.Errorf("got counts %v, want 2 GETs, 1 LIST and 1 PATCH", counts)
 	}
 	patched := p.Matching("PATCH nodes")[0]
-	if patched.Method != "PATCH" || patched.Path != "/api/v1/nodes/"+node || patched.UserAgent != "the-test" ||
-		patched.Status != 200 || patched.Body != string(patch) || patched.RequestBytes != int64(len(patch)) ||
-		patched.ResponseBytes == 0 {
-		t.Errorf("unexpected record: %+v", patched)
+	if patched.Method != "PATCH" || patched.Path != "/api/v1/nodes/"+node || patched.UserAgent != "the-test" {
+		t.Errorf("got record %+v, want a PATCH of Node %s by the-test", patched, node)
+	}
+	if patched.Body != string(patch) || patched.RequestBytes != int64(len(patch)) {
+		t.Errorf("got request body %q of %d bytes, want %q", patched.Body, patched.RequestBytes, patch)
+	}
+	if patched.Status != 200 || patched.ResponseBytes == 0 {
+		t.Errorf("got status %d and %d response bytes, want 200 and a body", patched.Status, patched.ResponseBytes)
 	}
 	requests := p.Requests()
 	if len(requests) != 4 || requests[1].Query.Get("limit") != "1" || requests[3].Status != 404 {

@@ -138,8 +138,11 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 			reportOnly++
 		}
 	}
-	if names := Count(after, DeletedNode); reportOnly > 0 && names == 0 || reportOnly == 0 && Count(unmarked, DeletedNode) > 0 {
-		t.Errorf("%d targets are report-only, but %s occurs %d times:\n%s", reportOnly, DeletedNode, names, after)
+	if reportOnly > 0 && Count(after, DeletedNode) == 0 {
+		t.Errorf("%d targets are report-only, but %s no longer occurs:\n%s", reportOnly, DeletedNode, after)
+	}
+	if remaining := Count(unmarked, DeletedNode); reportOnly == 0 && remaining > 0 {
+		t.Errorf("no target is report-only, but %s still occurs %d times:\n%s", DeletedNode, remaining, after)
 	}
 	for _, name := range KeptNames {
 		if want, got := Count(before, name), Count(after, name); got != want {

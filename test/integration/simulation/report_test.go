@@ -112,8 +112,11 @@ func TestIdleAgentsWriteOnlyHeartbeats(t *testing.T) {
 			verb, _, _ := strings.Cut(req.action, " ")
 			isWrite := !slices.Contains([]string{"get", "list", "watch"}, verb)
 			isInactive := slices.Contains(nodes[5:], req.client) // the first five agents are the active set
-			if (isWrite && req.action != "patch sweepreports") || (isInactive && req.action != "list endpointslices") {
-				f.Errorf("unexpected request %+v", req)
+			if isWrite && req.action != "patch sweepreports" {
+				f.Errorf("got write %+v, want only patches of the SweepReport", req)
+			}
+			if isInactive && req.action != "list endpointslices" {
+				f.Errorf("got request %+v from an inactive agent, want only lists of EndpointSlices", req)
 			}
 			return fault{}
 		}
