@@ -77,7 +77,7 @@ func TestRestartsWriteNothing(t *testing.T) {
 		f.waitForMembers(3)
 	}
 	if lists := f.requestCounts()["LIST nodes"]; lists > 6 {
-		t.Errorf("6 processes listed Nodes %d times", lists)
+		t.Errorf("got %d lists of Nodes, want at most 6 (one per process)", lists)
 	}
 
 	// All agents crash and return before any failure is detected (memberlist#311).

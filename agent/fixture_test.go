@@ -148,7 +148,8 @@ func (f *fixture) createWidget(name string, keys ...string) {
 	f.server.Apply(f, f.namespace, fmt.Sprintf("apiVersion: %s/v1\nkind: Widget\nmetadata: {name: %s}\nstatus: %s\n", f.resource.Group, name, statusWithKeys(keys)))
 }
 
-// createWidgetsPerOwner creates count Widgets for each member of an active set, and returns their owners by name.
+// createWidgetsPerOwner creates Widgets with the given keys, and chooses their names so that each member of the active
+// set owns the given number of them. It returns the owner of each Widget by the Widget's name.
 func (f *fixture) createWidgetsPerOwner(active []string, count int, keys ...string) map[string]string {
 	f.Helper()
 	owners := map[string]string{}
@@ -231,7 +232,8 @@ func (f *fixture) newAgent(name string) *testAgent {
 	return a
 }
 
-// writeConfig writes the fixture's configuration, followed by the given lines.
+// writeConfig writes the fixture's configuration, followed by the given lines, to the agent's file. mode defaults to
+// Enforce, and maxStale to 100%.
 func (a *testAgent) writeConfig(lines ...string) {
 	f := a.f
 	f.Helper()
@@ -259,7 +261,8 @@ func (a *testAgent) waitForMode(mode status.Mode) {
 	a.f.waitFor("mode "+string(mode), func() bool { return a.agent.config.Load().AgentMode() == mode })
 }
 
-// start runs the agent until it is stopped or the test ends.
+// start runs the agent in the background until it is stopped or the test ends. It writes a configuration file if there
+// is none. At the end of the test, it prints the agent's log after a failure, and checks the log for duplicate fields.
 func (a *testAgent) start(overrides ...func(*Options)) {
 	f := a.f
 	f.Helper()
@@ -428,7 +431,8 @@ func (f *fixture) stopAgents(agents ...*testAgent) {
 	}
 }
 
-// waitForMembers waits until each running agent sees count eligible members, and has applied the resulting election.
+// waitForMembers waits until each running agent sees the given number of eligible members, and has applied the resulting
+// election. With several members and a short grace period, it also waits until all have reached the minimum age.
 func (f *fixture) waitForMembers(count int) {
 	f.Helper()
 	for _, a := range f.agents {
@@ -449,13 +453,18 @@ func (f *fixture) waitForMembers(count int) {
 					eligible++
 				}
 				// The active set changes as members reach the minimum age, and the elector notices within a second.
-				if age := time.Since(time.Unix(0, int64(m.Incarnation))); count > 1 && grace < 10*time.Second && age < grace+time.Second {
+				age := time.Since(time.Unix(0, int64(m.Incarnation)))
+				waitForMinimumAge := count > 1 && grace < 10*time.Second
+				if waitForMinimumAge && age < grace+time.Second {
 					return fmt.Errorf("%s joined recently", m.Name)
 				}
 			}
 			active, _ := a.agent.elector.Ranking()
-			if state := a.state(); eligible != count || !slices.Equal(state.Active, active) || state.IsActive != slices.Contains(active, a.name) {
-				return fmt.Errorf("%d of %d members are eligible; state: %+v", eligible, count, state)
+			if eligible != count {
+				return fmt.Errorf("got %d eligible members, want %d", eligible, count)
+			}
+			if state := a.state(); !slices.Equal(state.Active, active) || state.IsActive != slices.Contains(active, a.name) {
+				return fmt.Errorf("got election state %+v, want the active set %v", state, active)
 			}
 			return nil
 		})

@@ -181,7 +181,7 @@ func TestKernelConnections(t *testing.T) {
 		t.Errorf("got neighbors %v, want %v", neighbors, want)
 	}
 	if all, err := netlink.NeighList(index, netlink.FAMILY_V4); err != nil || len(all) != 3 {
-		t.Errorf("the permanent neighbor was removed: %v, %v", all, err)
+		t.Errorf("got neighbors %v, error %v; want 3, including the permanent one", all, err)
 	}
 	if err := f.stop(); err != nil {
 		t.Errorf("stop: %v", err)

@@ -69,7 +69,8 @@ func (f *runtimeFixture) waitForLog(message string) {
 	})
 }
 
-// Entries are kept while the runtime has the sandbox, or is unavailable.
+// Entries are kept while the container runtime has the pod's sandbox, or is unavailable. They are removed once the sandbox
+// has stopped, or the runtime endpoint is no longer configured.
 func TestKernelChecksRuntime(t *testing.T) {
 	f := newRuntimeFixture(t)
 	forced, cleared, last := f.runPod("forced"), f.runPod("cleared"), f.runPod("last")

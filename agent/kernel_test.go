@@ -319,7 +319,7 @@ func TestKernelSandboxLost(t *testing.T) {
 	f.expectEntries("node", 1, 2)
 }
 
-// The entries of a reused IP are kept, regardless of the order of pod updates.
+// The entries of a reused IP are kept, regardless of the order of pod updates, unless the new pod uses the host network.
 func TestKernelIPReuse(t *testing.T) {
 	f := newKernelFixture(t)
 	f.addEntries(1, 2, 3, 4)
@@ -408,7 +408,9 @@ func TestKernelForceDelete(t *testing.T) {
 	f.expectEntries("node", 1)
 	var delayed bool
 	for _, r := range f.pendingReleases() {
-		delayed = delayed || r.IP == f.podIP(1) && r.NotBefore.Sub(r.Since) >= 30*time.Second
+		if r.IP == f.podIP(1) && r.NotBefore.Sub(r.Since) >= 30*time.Second {
+			delayed = true
+		}
 	}
 	if !delayed {
 		t.Errorf("got pending releases %+v, want one that is delayed by at least 30s", f.pendingReleases())

@@ -88,7 +88,8 @@ func startAgent(n *node, m mode, preset string) *agent {
 func (a *agent) writeConfig(m mode, preset string) {
 	a.t.Helper()
 	kernel := ""
-	if a.sweeps = m != ""; a.sweeps {
+	a.sweeps = m != ""
+	if a.sweeps {
 		kernel = fmt.Sprintf("kernel: {mode: %s, gracePeriod: 1s, stateDir: %q}", m, a.stateDir)
 	}
 	must(a.t, os.WriteFile(a.configFile+".new", fmt.Appendf(nil, configTemplate, preset, kernel), 0o600))
@@ -152,7 +153,8 @@ func (a *agent) waitForPodSync() *pod {
 // markerApp labels the pods that only serve to synchronize with the agent. Writers ignore them.
 const markerApp = "marker"
 
-// waitForSweep waits until the agent has swept all previously released IPs, even if it removed nothing.
+// waitForSweep waits until the agent has swept all previously released IPs, even if it removed nothing. If the
+// configuration has no kernel section, it only waits until the agent has observed the pod changes.
 //
 // It releases a marker pod's IP and waits for the verdict on a conntrack entry of that IP. The agent sweeps IPs in the
 // order of their release, and publishes verdicts at the end of a sweep.

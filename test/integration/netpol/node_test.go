@@ -201,7 +201,7 @@ func (p *pod) setAppLabel(app string) {
 	n.onPodChange(p)
 }
 
-// deletePod simulates a graceful deletion.
+// deletePod simulates a graceful deletion: it stops the sandbox, marks the pod as Succeeded, and deletes it.
 func (n *node) deletePod(p *pod) {
 	n.t.Helper()
 	p.stopSandbox()

@@ -26,7 +26,7 @@ func newFixture(t *testing.T, m mode, p product) *fixture {
 	return f
 }
 
-// runWithBothWriters runs a test for each combination of product and mode.
+// runWithBothWriters runs a test with the simulated Azure NPM and kube-router, each in Report and in Enforce mode.
 func runWithBothWriters(t *testing.T, test func(*testing.T, *fixture)) {
 	t.Parallel()
 	for _, p := range []product{azureNPM, kubeRouter} {

@@ -76,7 +76,7 @@ func newFixture(t *testing.T, server *apiserver.Server, preset string) *fixture 
 	return f
 }
 
-// waitForNode waits until the informer has observed the creation or deletion of DeletedNode.
+// waitForNode waits until the informer has observed the creation of DeletedNode or, if exists is false, its deletion.
 func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	t.Helper()
 	apiserver.Eventually(t, "the Node informer is current", func() error {
@@ -87,7 +87,9 @@ func (f *fixture) waitForNode(t *testing.T, exists bool) {
 	})
 }
 
-// testPreset sweeps a preset's test data before and after the deletion of a Node.
+// testPreset sweeps a preset's test data before and after the deletion of a Node. Before, no entry may be stale. After,
+// targets in Enforce mode must remove the Node's state, those in Report mode must only report it, and the state of live
+// nodes must remain.
 func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 	server.CreateNodes(t, DeletedNode)
 	Apply(t, server, preset)
@@ -131,9 +133,9 @@ func testPreset(t *testing.T, server *apiserver.Server, preset string) {
 	for _, target := range f.targets {
 		switch {
 		case target.Mode == status.Report && (removed[target.Name] > 0 || stale[target.Name] == 0):
-			t.Errorf("%s removed %d and reports %d", target.Name, removed[target.Name], stale[target.Name])
+			t.Errorf("%s in Report mode removed %d entries and reports %d as stale, want 0 and at least 1", target.Name, removed[target.Name], stale[target.Name])
 		case target.Mode == status.Enforce && (removed[target.Name] == 0 || stale[target.Name] > 0):
-			t.Errorf("%s removed %d and left %d", target.Name, removed[target.Name], stale[target.Name])
+			t.Errorf("%s in Enforce mode removed %d entries and left %d stale ones, want at least 1 and 0", target.Name, removed[target.Name], stale[target.Name])
 		case target.Mode == status.Report:
 			reportOnly++
 		}
@@ -163,7 +165,8 @@ func checkKeptObjects(t *testing.T, before, after string, reasons map[string]ver
 		if err := json.Unmarshal([]byte(line), &obj); err != nil {
 			t.Fatal(err)
 		}
-		if got, want := cmp.Or(string(reasons[obj.Namespace+"/"+obj.Name]), "Unselected"), obj.Annotations[KeptAnnotation]; got != want {
+		got := cmp.Or(string(reasons[obj.Namespace+"/"+obj.Name]), "Unselected")
+		if want := obj.Annotations[KeptAnnotation]; got != want {
 			t.Errorf("%s is reported as %s, want %s", obj.Name, got, want)
 		}
 		if !strings.Contains(after, line) {
@@ -196,7 +199,10 @@ func TestReregisteredNodeKeepsObjects(t *testing.T) {
 			f.clock.Step(20 * time.Second)
 		}
 	}
-	if after := Count(Dump(t, server, f.targets), DeletedNode); after != before || before == 0 {
+	if before == 0 {
+		t.Errorf("the test data does not refer to %s", DeletedNode)
+	}
+	if after := Count(Dump(t, server, f.targets), DeletedNode); after != before {
 		t.Errorf("the node name occurred %d times before and %d times after", before, after)
 	}
 }

@@ -64,7 +64,7 @@ func testUndo(t *testing.T, server *apiserver.Server, preset string) {
 		t.Fatal(err)
 	}
 	if changed := snapshot() != before; changed != enforced {
-		t.Fatalf("got changed = %t, want %t", changed, enforced)
+		t.Fatalf("the sweep changed the objects: %t, want %t", changed, enforced)
 	}
 
 	records, malformed, err := undo.Read(&file)

@@ -155,7 +155,7 @@ func (s *apiServer) createWidget(name string) *widget {
 	return w
 }
 
-// setDown starts or ends an outage.
+// setDown starts or ends an outage. Starting one also closes all watches.
 func (s *apiServer) setDown(down bool) {
 	s.tracef("API server down: %t", down)
 	s.down = down

@@ -74,7 +74,7 @@ func TestBlockedGossipPort(t *testing.T) {
 		f.consistently(5*time.Minute, degraded, f.hasOwners(nil), f.hasEntries(true, "deleted"),
 			f.hasRequests("list nodes", 0), f.hasRequests("watch nodes", 0), f.hasRequests("list widgets", 0))
 		if n := f.requests["patch sweepreports"]; n > 6 {
-			f.Errorf("got %d writes of the SweepReport, want one per minute", n)
+			f.Errorf("got %d writes of the SweepReport, want at most 6 (one per minute)", n)
 		}
 	})
 }

@@ -105,7 +105,7 @@ func (f *fixture) addNodes(names ...string) {
 	}
 }
 
-// addEndpoint assigns a new IP to the node's agent pod.
+// addEndpoint adds a ready endpoint with a new IP for the node's agent pod to the EndpointSlice, and returns it.
 func (f *fixture) addEndpoint(node string) *discoveryv1.Endpoint {
 	f.lastIP = f.lastIP.Next()
 	f.endpoints[node] = &discoveryv1.Endpoint{
@@ -219,14 +219,18 @@ func (f *fixture) stop(nodes ...string) (err error) {
 	return err
 }
 
-// stopCleanly stops agents, and expects their keys in the SweepReport to be cleared when they exit.
+// stopCleanly stops agents that have a key in the SweepReport. It expects them to exit without an error, and their keys
+// to be cleared by then.
 func (f *fixture) stopCleanly(nodes ...string) {
 	f.Helper()
 	if !sets.KeySet(f.report.Status.Nodes).HasAll(nodes...) {
 		f.Fatalf("not all of %v have a key to clear", nodes)
 	}
-	if err := f.stop(nodes...); err != nil || sets.KeySet(f.report.Status.Nodes).HasAny(nodes...) {
-		f.Fatalf("after stopping %v: got keys %v and error %v", nodes, sortedKeys(f.report.Status.Nodes), err)
+	if err := f.stop(nodes...); err != nil {
+		f.Fatalf("stop %v: %v", nodes, err)
+	}
+	if sets.KeySet(f.report.Status.Nodes).HasAny(nodes...) {
+		f.Fatalf("got keys %v in the SweepReport, want none for the stopped agents %v", sortedKeys(f.report.Status.Nodes), nodes)
 	}
 }
 
@@ -412,7 +416,8 @@ func (f *fixture) addStaleEntries(nodes ...string) {
 	}
 }
 
-// expectCleanup deletes a Node, and expects one patch for each widget after the grace period.
+// expectCleanup creates and deletes a Node. It expects the Node's entries to remain for the grace period, and then to be
+// removed with one patch per widget. The entries of existing Nodes must remain.
 func (f *fixture) expectCleanup() {
 	f.Helper()
 	patches := f.requests["patch widgets"]

@@ -247,7 +247,8 @@ func (s *simulator) bootMachine(name string) {
 	s.setAgent(m, name != "node-0")
 }
 
-// setNodeExists creates or deletes a machine's Node.
+// setNodeExists creates or deletes a machine's Node. If that is a change, it records it in the machine's timeline, and
+// resets each running owner's count of removals for the node.
 func (s *simulator) setNodeExists(m *machine, exists bool) {
 	if s.setNode(m.name, exists) {
 		m.node = m.node.toggled()
@@ -263,7 +264,8 @@ func (s *simulator) deleteNodeFor(m *machine, d time.Duration) {
 	s.after(d, func() { s.setNodeExists(m, m.alive) })
 }
 
-// flapNode deletes a Node briefly once per grace period, so that both live reads can miss it.
+// flapNode deletes a Node briefly once per grace period, for as long as m.flapping is set. The live reads at the start
+// and at the end of a grace period can then both return NotFound.
 func (s *simulator) flapNode(m *machine) {
 	if m.flapping {
 		s.deleteNodeFor(m, 500*time.Millisecond)
@@ -371,7 +373,8 @@ func (s *simulator) startOwner() {
 	go o.Run(ctx)
 }
 
-// checkRemoval fails the test unless the removal rule permits removing the node's entry now.
+// checkRemoval fails the test unless the removal rule permits removing the node's entry now. It also records the
+// removal, which lengthens the backoff that the next removal of the same entry must respect.
 func (s *simulator) checkRemoval(req request, name string, injected fault) {
 	m := s.machines[name]
 	o := s.owners[req.client]

@@ -44,7 +44,7 @@ func TestRandomizedReport(t *testing.T) {
 		// An agent that was killed or could not reach an owner leaves its key behind.
 		f.eventually(5*time.Minute, f.listsAgents(nodes...))
 		if seed%12 == 0 {
-			f.eventually(130*time.Minute, f.listsAgents()) // a new owner restarts the timeout of one hour
+			f.eventually(130*time.Minute, f.listsAgents()) // a key expires after an hour, and a new owner starts that hour again
 		}
 		for _, node := range nodes {
 			if f.agents[node] == nil {

@@ -55,7 +55,7 @@ func TestShutdownAfterOwnerCrash(t *testing.T) {
 		start := time.Now()
 		f.stopCleanly(stopping)
 		if took := time.Since(start); took > 20*time.Second {
-			f.Errorf("shutdown took %s, so the agent waited for the crashed owner", took)
+			f.Errorf("shutdown took %s, want at most 20s: the agent must not wait for the crashed owner", took)
 		}
 		f.expect(f.hasEntries(false, stopping))
 	})
