@@ -27,7 +27,7 @@ func TestMembershipChanges(t *testing.T) {
 	waitForMembers(t, "n1 n2 n3 n4 n5 n6 n7", members...)
 	first := members[0]
 	if got := first.sub.Drain(); len(got.Joined) != 7 {
-		t.Errorf("unexpected joined members: %v", got.Joined)
+		t.Errorf("got joined members %v, want all 7", got.Joined)
 	}
 
 	t.Run("metadata", func(t *testing.T) {
@@ -40,9 +40,14 @@ func TestMembershipChanges(t *testing.T) {
 			})
 		}
 		m, _ := first.Member("n2")
-		if m.Role != RoleAgent || m.Version != "v1.2.3" || m.Incarnation != members[1].metadata().Incarnation ||
-			m.Address != members[1].Address() {
-			t.Errorf("unexpected member: %+v", m)
+		if m.Role != RoleAgent || m.Version != "v1.2.3" {
+			t.Errorf("got member %+v, want an agent with version v1.2.3", m)
+		}
+		if want := members[1].metadata().Incarnation; m.Incarnation != want {
+			t.Errorf("got incarnation %d, want %d", m.Incarnation, want)
+		}
+		if want := members[1].Address(); m.Address != want {
+			t.Errorf("got address %s, want %s", m.Address, want)
 		}
 	})
 	t.Run("graceful leave", func(t *testing.T) {
@@ -55,7 +60,7 @@ func TestMembershipChanges(t *testing.T) {
 		members = slices.Delete(members, 2, 3)
 		waitForMembers(t, "n1 n2 n4 n5 n6 n7", members...)
 		if got := first.sub.Drain(); !slices.Contains(got.Departed, "n3") {
-			t.Errorf("unexpected departed members: %v", got.Departed)
+			t.Errorf("got departed members %v, want n3 among them", got.Departed)
 		}
 	})
 	t.Run("crash", func(t *testing.T) {
@@ -63,14 +68,14 @@ func TestMembershipChanges(t *testing.T) {
 		members = slices.Delete(members, 2, 3)
 		waitForMembers(t, "n1 n2 n5 n6 n7", members...)
 		if got := first.sub.Drain(); !slices.Contains(got.Departed, "n4") {
-			t.Errorf("unexpected departed members: %v", got.Departed)
+			t.Errorf("got departed members %v, want n4 among them", got.Departed)
 		}
 	})
 	t.Run("rejoin", func(t *testing.T) {
 		members = append(members, f.start(f.newConfig("n4")))
 		waitForMembers(t, "n1 n2 n4 n5 n6 n7", members...)
 		if got := first.sub.Drain(); !slices.Contains(got.Joined, "n4") {
-			t.Errorf("unexpected joined members: %v", got.Joined)
+			t.Errorf("got joined members %v, want n4 among them", got.Joined)
 		}
 	})
 	t.Run("context canceled", func(t *testing.T) {
@@ -190,7 +195,7 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 	for range 3 {
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Millisecond)
 		if err := a.Call(ctx, "slow", "test", ""); !errors.Is(err, context.DeadlineExceeded) {
-			t.Error(err)
+			t.Errorf("got %v, want DeadlineExceeded", err)
 		}
 		cancel()
 	}
@@ -207,11 +212,11 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 
 	// The subscriptions, which were not drained in the meantime, report each name once.
 	if departed := a.sub.Drain().Departed; !slices.Equal(departed, []string{"b"}) {
-		t.Errorf("unexpected departed members: %v", departed)
+		t.Errorf("got departed members %v, want only b", departed)
 	}
 	if got := slow.sub.Drain(); !slices.Equal(got.Departed, []string{"b"}) ||
 		!slices.Equal(got.Joined, []string{"a", "b", "slow"}) {
-		t.Errorf("unexpected changes: %+v", got)
+		t.Errorf("got changes %+v, want a, b and slow joined, and b departed", got)
 	}
 	select {
 	case <-slow.sub.C:
@@ -237,7 +242,8 @@ func (c blockingCore) Check(e zapcore.Entry, ce *zapcore.CheckedEntry) *zapcore.
 	return ce.AddCore(e, c)
 }
 
-// Close and Leave can be called in any order, repeatedly and concurrently.
+// Close and Leave can be called in any order, repeatedly and concurrently. Afterwards, Run, Call and Ping fail, and the
+// other methods do not panic.
 func TestShutdown(t *testing.T) {
 	f := newFixture(t)
 	for _, test := range []struct {
@@ -278,7 +284,7 @@ func TestShutdown(t *testing.T) {
 				t.Errorf("second Run: got %v, want ErrNotRunning", err)
 			}
 			if err := b.Call(t.Context(), "a", "test", ""); !errors.Is(err, ErrNotRunning) {
-				t.Errorf("request after shutdown: %v", err)
+				t.Errorf("Call after shutdown: got %v, want ErrNotRunning", err)
 			}
 			if b.Ping(t.Context(), "a") {
 				t.Error("Ping succeeded after shutdown")
@@ -295,11 +301,11 @@ func TestShutdown(t *testing.T) {
 			t.Fatal(err)
 		}
 		if err := c.Call(t.Context(), "c", "test", ""); !errors.Is(err, ErrNotRunning) {
-			t.Error(err)
+			t.Errorf("Call before Run: got %v, want ErrNotRunning", err)
 		}
 		c.Close()
 		if err := c.Run(t.Context()); !errors.Is(err, ErrNotRunning) {
-			t.Error(err)
+			t.Errorf("Run after Close: got %v, want ErrNotRunning", err)
 		}
 	})
 }

@@ -31,9 +31,14 @@ func TestConfig(t *testing.T) {
 			cfg := good
 			test.change(&cfg)
 			_, err := New(cfg)
-			if test.want == "" && err != nil || test.want != "" &&
-				(err == nil || !strings.Contains(err.Error(), test.want)) {
-				t.Errorf("got %v, want %q", err, test.want)
+			if test.want == "" {
+				if err != nil {
+					t.Errorf("got %v, want no error", err)
+				}
+				return
+			}
+			if err == nil || !strings.Contains(err.Error(), test.want) {
+				t.Errorf("got %v, want an error containing %q", err, test.want)
 			}
 		})
 	}

@@ -125,6 +125,7 @@ func (f *fixture) start(cfg Config, before ...func(*Cluster)) *testMember {
 	return a
 }
 
+// startUnlisted is like start, but does not add the member to the peers. The before functions are called before Run.
 func (f *fixture) startUnlisted(cfg Config, before ...func(*Cluster)) *testMember {
 	f.t.Helper()
 	core, logs := observer.New(zapcore.DebugLevel)
@@ -135,8 +136,8 @@ func (f *fixture) startUnlisted(cfg Config, before ...func(*Cluster)) *testMembe
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	for _, f := range before {
-		f(c)
+	for _, setup := range before {
+		setup(c)
 	}
 	a := &testMember{Cluster: c, t: f.t, sub: c.Subscribe(), logs: logs, runErr: make(chan error, 1)}
 	go func() { a.runErr <- c.Run(f.t.Context()) }()
@@ -199,7 +200,8 @@ func eventually(t *testing.T, check func() (bool, string)) {
 	}
 }
 
-// waitForProblem waits until the member has counted and logged p, and returns the first log entry.
+// waitForProblem waits until the member has counted and logged p. It verifies that the first log entry is a warning
+// with the problem's message, and returns that entry.
 func (a *testMember) waitForProblem(p Problem) observer.LoggedEntry {
 	a.t.Helper()
 	var entries []observer.LoggedEntry
@@ -208,7 +210,7 @@ func (a *testMember) waitForProblem(p Problem) observer.LoggedEntry {
 		return len(entries) > 0 && a.Stats().Problems[p] > 0, a.config.Name + " has not reported " + string(p)
 	})
 	if entries[0].Level != zapcore.WarnLevel || entries[0].Message != problemMessages[p] {
-		a.t.Errorf("%s: %v", p, entries[0])
+		a.t.Errorf("%s: got log entry %v, want a warning with the message %q", p, entries[0], problemMessages[p])
 	}
 	return entries[0]
 }

@@ -167,7 +167,7 @@ func TestTwoClustersNeverMerge(t *testing.T) {
 func TestRejoinProbability(t *testing.T) {
 	for members, want := range map[int]float64{0: 1, 1: 1, 3: 1, 6: 0.5, 3000: 0.001} {
 		if got := (&Cluster{}).rejoinProbability(members); got != want {
-			t.Errorf("%d members: %v, want %v", members, got, want)
+			t.Errorf("%d members: got probability %v, want %v", members, got, want)
 		}
 	}
 }
@@ -206,8 +206,11 @@ func TestResolveNewPeers(t *testing.T) {
 			if got := strings.Join(texts, " "); got != test.want {
 				t.Errorf("got %s, want %s", got, test.want)
 			}
-			if (err == nil) != (test.err == "") || err != nil && !strings.Contains(err.Error(), test.err) {
-				t.Errorf("error %v, want %q", err, test.err)
+			if test.err == "" && err != nil {
+				t.Errorf("got %v, want no error", err)
+			}
+			if test.err != "" && !strings.Contains(fmt.Sprint(err), test.err) {
+				t.Errorf("got %v, want an error containing %q", err, test.err)
 			}
 		})
 	}

@@ -48,9 +48,12 @@ func TestParseKeys(t *testing.T) {
 		})
 	}
 	keys, _ := ParseKeys([]byte(one))
-	if text := fmt.Sprintf("%v %+v %#v %s %d", keys, keys, keys, keys, keys.Hash()); strings.Contains(text, one[:12]) ||
-		strings.Contains(text, strings.Trim(fmt.Sprint(keys.list[0][:4]), "[]")) || strings.Contains(text, "uint8") {
-		t.Errorf("a key is printed: %s", text)
+	text := fmt.Sprintf("%v %+v %#v %s %d", keys, keys, keys, keys, keys.Hash())
+	decimalBytes := strings.Trim(fmt.Sprint(keys.list[0][:4]), "[]")
+	for _, leak := range []string{one[:12], decimalBytes, "uint8"} {
+		if strings.Contains(text, leak) {
+			t.Errorf("a key is printed: %s", text)
+		}
 	}
 }
 
@@ -95,7 +98,8 @@ func FuzzParseKeys(f *testing.F) {
 	})
 }
 
-// Requests keep succeeding during a three-step key rotation, after which the old key is rejected.
+// Requests keep succeeding during a three-step key rotation, after which the old key is rejected. An invalid or missing
+// key file is reported, and the previous keys stay in use.
 func TestKeyRotation(t *testing.T) {
 	f := newFixture(t)
 	old, next := GenerateKey(), GenerateKey()
@@ -146,7 +150,7 @@ func TestKeyRotation(t *testing.T) {
 	retired := transport.NewCipher(f.label, keys.list)
 	for _, a := range members {
 		if _, err := a.cipher.Open(transport.KindPacket, retired.Seal(transport.KindPacket, []byte("text"))); !errors.Is(err, transport.ErrWrongKey) {
-			t.Errorf("%s: %v", a.config.Name, err)
+			t.Errorf("%s: got %v for the retired key, want ErrWrongKey", a.config.Name, err)
 		}
 	}
 	t.Run("invalid key file", func(t *testing.T) {

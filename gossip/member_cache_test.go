@@ -8,7 +8,8 @@ import (
 	"time"
 )
 
-// Subscribers see every name that joined or departed, and the addresses of departed members expire.
+// Subscribers are signaled about joins, departures and metadata updates until they are closed. The cache lists only
+// live members, and the addresses of departed members expire.
 func TestMemberCache(t *testing.T) {
 	mc := newMemberCache()
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
@@ -53,7 +54,7 @@ func TestMemberCache(t *testing.T) {
 	if !mc.liveAddresses()[netip.MustParseAddrPort("10.0.0.1:3")] || len(mc.liveAddresses()) != 1 {
 		t.Errorf("got live addresses %v, want only 10.0.0.1:3", mc.liveAddresses())
 	}
-	// The address of a departed member is kept for departureTTL.
+	// The address of a departed member is kept until departureTTL has elapsed.
 	for _, test := range []struct {
 		later time.Duration
 		found bool

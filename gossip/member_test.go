@@ -28,7 +28,7 @@ func TestMetadata(t *testing.T) {
 	}
 	long := Metadata{Role: RoleAgent, Version: strings.Repeat("v", 1000)}
 	if n := len(long.encode()); n != MaxMetadataSize {
-		t.Errorf("a long version encodes to %d bytes", n)
+		t.Errorf("got %d bytes with a long version, want it truncated to %d", n, MaxMetadataSize)
 	}
 }
 

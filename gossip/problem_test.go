@@ -59,7 +59,8 @@ func TestParseLine(t *testing.T) {
 	}
 }
 
-// Warnings are rate-limited per problem and host, regardless of the port.
+// Warnings are rate-limited per problem and host, regardless of the port, but every occurrence is counted. The state of
+// the rate limiter is bounded.
 func TestWarningsAreRateLimited(t *testing.T) {
 	core, logs := observer.New(zapcore.DebugLevel)
 	p := newProblemRecorder(zap.New(core))
@@ -93,7 +94,7 @@ func TestWarningsAreRateLimited(t *testing.T) {
 		p.record(KeyMismatch, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
 	}
 	if len(p.lastLogged) > maxWarnings {
-		t.Errorf("tracking %d keys, want at most maxWarnings", len(p.lastLogged))
+		t.Errorf("tracking %d keys, want at most %d", len(p.lastLogged), maxWarnings)
 	}
 }
 
@@ -109,7 +110,7 @@ func TestWrapListenError(t *testing.T) {
 		cause := errors.New(text)
 		if err := wrapListenError("10.0.0.1:7947", cause); !strings.Contains(err.Error(), want) ||
 			!errors.Is(err, cause) {
-			t.Errorf("%s: %v", text, err)
+			t.Errorf("got %v, want an error that wraps %q and contains %q", err, text, want)
 		}
 	}
 }
@@ -184,7 +185,7 @@ func TestPortInUse(t *testing.T) {
 		err = c.Run(t.Context())
 		want := fmt.Sprintf("gossip cannot listen on %s:%d: the port is in use", cfg.BindAddress, cfg.Port)
 		if err == nil || !strings.HasPrefix(err.Error(), want) || !strings.Contains(err.Error(), "set gossip.port") {
-			t.Errorf("%s: %v", network, err)
+			t.Errorf("%s: got %v, want an error that starts with %q and suggests gossip.port", network, err, want)
 		}
 		c.Close()
 	}
@@ -197,7 +198,7 @@ func TestPortInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := c.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "set gossip.bindAddress") {
-		t.Error(err)
+		t.Errorf("got %v, want an error that suggests gossip.bindAddress", err)
 	}
 }
 

@@ -50,15 +50,24 @@ func TestRankProperties(t *testing.T) {
 		owned[before[0]]++
 		r.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
 		left := slices.DeleteFunc(slices.Clone(members), func(name string) bool { return name == before[0] })
-		if Owner(members, key) != before[0] ||
-			!slices.Equal(Rank(members, key, 5), before[:5]) ||
-			!slices.Equal(Rank(members, key, len(members)), before) || !slices.Equal(Rank(left, key, len(members)), before[1:]) {
-			t.Fatalf("%s: ranking is not stable after shuffling members or removing the owner", key)
+		if got := Owner(members, key); got != before[0] {
+			t.Fatalf("%s: got owner %s after shuffling the members, want %s", key, got, before[0])
+		}
+		for _, n := range []int{5, len(members)} {
+			if !slices.Equal(Rank(members, key, n), before[:n]) {
+				t.Fatalf("%s: the first %d ranks changed after shuffling the members", key, n)
+			}
+		}
+		if !slices.Equal(Rank(left, key, len(members)), before[1:]) {
+			t.Fatalf("%s: the order of the other members changed after removing the owner", key)
 		}
 	}
+	if len(owned) != len(members) {
+		t.Errorf("%d members own keys, want all %d", len(owned), len(members))
+	}
 	for name, n := range owned {
-		if n < 10 || n > 60 || len(owned) != 100 {
-			t.Errorf("%s owns %d of 3000 keys, and %d members own any", name, n, len(owned))
+		if n < 10 || n > 60 {
+			t.Errorf("%s owns %d of 3000 keys, want 10 to 60", name, n)
 		}
 	}
 	if len(Rank(nil, "key", len(members))) != 0 || Owner(nil, "key") != "" {

@@ -51,8 +51,11 @@ func TestCall(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			err := test.from.Call(t.Context(), test.to, test.method, test.payload)
-			if test.want == "" && err != nil || test.want != "" && !strings.Contains(fmt.Sprint(err), test.want) {
-				t.Errorf("got %.200v, want %q", err, test.want)
+			if test.want == "" && err != nil {
+				t.Errorf("got %.200v, want no error", err)
+			}
+			if test.want != "" && !strings.Contains(fmt.Sprint(err), test.want) {
+				t.Errorf("got %.200v, want an error containing %q", err, test.want)
 			}
 		})
 	}
@@ -68,11 +71,12 @@ func TestCall(t *testing.T) {
 	// The IP was reassigned to another member.
 	if err := a.sendRequest(t.Context(), "c", b.Address(), "test", ""); !strings.Contains(fmt.Sprint(err),
 		"address belongs to another member") {
-		t.Error(err)
+		t.Errorf("got %v, want an error about the reassigned address", err)
 	}
 }
 
-// A request that is delivered but gets no response fails.
+// A request that an overloaded recipient drops fails when its context is canceled. A request to a recipient that
+// accepts no connections fails with a dial error.
 func TestNoResponse(t *testing.T) {
 	f := newFixtureWithoutProbes(t)
 	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"), func(c *Cluster) { c.Handle("test", respondOK) })
@@ -90,12 +94,12 @@ func TestNoResponse(t *testing.T) {
 	})
 	cancel()
 	if err := <-result; !errors.Is(err, context.Canceled) {
-		t.Error(err)
+		t.Errorf("got %v, want Canceled", err)
 	}
 	// The recipient does not accept connections.
 	f.net.blockProtocols(false, true)
 	if err := a.Call(t.Context(), "b", "test", ""); !strings.Contains(fmt.Sprint(err), "dial tcp") {
-		t.Error(err)
+		t.Errorf("got %v, want a dial error", err)
 	}
 	for range maxInflightRequests {
 		<-b.inflight

@@ -131,6 +131,6 @@ func TestInvalidMembers(t *testing.T) {
 	// Only the local member and the valid one are known.
 	a.waitForAck(t)
 	if got := len(a.member.Members()) + len(a.member.Departures()); got != 2 {
-		t.Errorf("%d members, want 2", got)
+		t.Errorf("got %d live or departed members, want 2", got)
 	}
 }

@@ -33,7 +33,8 @@ type addressedConn struct {
 
 func (c addressedConn) RemoteAddr() net.Addr { return c.remote }
 
-// During a mass shutdown, all agents connect to one owner at once, and their requests arrive after the connections.
+// No stream is evicted if thousands of hosts connect at once and send their requests shortly afterwards. This happens
+// during a mass shutdown, when all agents call the same owner.
 func TestBurstFromManyHostsIsNotEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const hosts = 3000

@@ -134,7 +134,7 @@ func TestKept(t *testing.T) {
 	}
 }
 
-// Any resource that parses yields a valid removal patch.
+// Any resource that parses yields a removal patch that is valid JSON, and one field manager result per entry.
 func FuzzParseResource(f *testing.F) {
 	f.Add([]byte(resourcePrefix + `"status":{"nodes":{"a":{"x":[1,2]}},"l":[{"name":"a"}],"s":["a"]}}`))
 	f.Add([]byte(`{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"true"}},"status":{"l":[null]}}`))

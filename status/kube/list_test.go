@@ -20,7 +20,7 @@ const (
 	testPage  = `{"kind":"PartialObjectMetadataList","apiVersion":"meta.k8s.io/v1","metadata":{"continue":"next"},` + testItems + `}`
 )
 
-// listNodeNames lists in pages of two, and stops at an item named "stop".
+// listNodeNames returns the names of the Nodes, which it lists in pages of two. It stops at a Node named "stop".
 func listNodeNames(t *testing.T, client *Client) (names []string, err error) {
 	err = EachMetadata(t.Context(), client, Ref{Resource: Nodes}, metav1.ListOptions{Limit: 2}, func(item *metav1.PartialObjectMetadata) error {
 		if item.Name == "stop" {

@@ -11,7 +11,7 @@ func TestIndexBoundsFormerNames(t *testing.T) {
 		x.set("n1", record{names: []string{"n1", fmt.Sprint("host-", i)}, live: true, stable: true})
 	}
 	if len(x.byName) > 2*maxFormerNames || x.stable != 1 {
-		t.Errorf("got %d names and %d stable records for one Node", len(x.byName), x.stable)
+		t.Errorf("got %d names and %d stable records, want at most %d and exactly 1", len(x.byName), x.stable, 2*maxFormerNames)
 	}
 	for _, name := range []string{"n1", "host-999"} {
 		if r := x.find(name); r == nil || !r.live {

@@ -7,7 +7,8 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// Terminating and unready Nodes are not etcd members, and zones are scoped to their region.
+// Terminating and unready Nodes do not count as Ready etcd members, and zones are scoped to their region. removeNode
+// subtracts a Node from the counts of the cluster and of its zone.
 func TestCountNodes(t *testing.T) {
 	node := func(ready corev1.ConditionStatus, labels ...string) NodeView {
 		n := NodeView{Ready: ready, Labels: map[string]string{}}

@@ -236,7 +236,7 @@ func violatedInvariant(e Evidence, d Decision) string {
 		{(taintOrPrune || untaint) && e.Node.Terminating, "the Node is terminating"},
 		{untaint && e.Node.Ready != corev1.ConditionTrue, "the Node is not Ready"},
 		{untaint && !hasOwnTaint, "the Node does not have unstale's taint"},
-		{untaint && !hasLasted(untaintDelay), "the Node has not been Ready for untaintDelay"},
+		{untaint && !hasLasted(untaintDelay), "the Node has not been Ready long enough"},
 		{taintOrPrune && !replaced && e.Node.Ready != corev1.ConditionUnknown, "the Node is not Unknown"},
 		{taintOrPrune && e.Node.Annotations["unstale.dev/keep"] == "true", "the Node has the keep annotation"},
 		{taintOrPrune && e.IsLocalNode, "the pruner runs on the Node"},
@@ -400,7 +400,8 @@ func randomEvidence(r *rand.Rand) Evidence {
 	return e
 }
 
-// TestNodeModel compares Decide with the reference model and the safety invariants, on random inputs.
+// TestNodeModel compares Decide with the reference model and the safety invariants, on random inputs. It also verifies
+// that the inputs reach each verdict and reason.
 func TestNodeModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	verdicts, reasons := map[verdict.Verdict]int{}, map[verdict.Reason]int{}

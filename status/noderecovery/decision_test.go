@@ -32,7 +32,8 @@ func prunableEvidence() Evidence {
 	}
 }
 
-// enableOnlyTaint disables deletion and enables the taint.
+// enableOnlyTaint disables deletion, enables the taint after two minutes, and marks the machine as deleted, which the
+// taint requires.
 func enableOnlyTaint(e *Evidence) {
 	e.Policy.PruneAfter, e.Policy.TaintAfter, e.Infrastructure = 0, 2*time.Minute, InfrastructureDeleted
 }
@@ -43,7 +44,8 @@ func setDeletedWithNode(e *Evidence) {
 	e.Node.Finalizers = []string{"wrangler.cattle.io/node", "karpenter.sh/termination"}
 }
 
-// setUnhealthy makes the Node Ready but due for replacement.
+// setUnhealthy makes the Node Ready, with an unhealthy condition that has exceeded its threshold and a machine that is
+// terminated when the Node is deleted.
 func setUnhealthy(e *Evidence) {
 	setDeletedWithNode(e)
 	e.Node.Ready, e.Node.Unhealthy = corev1.ConditionTrue, Condition{"KernelDeadlock", "True", 10 * time.Minute}
@@ -255,10 +257,11 @@ func TestDecideNode(t *testing.T) {
 			e := prunableEvidence()
 			test.change(&e)
 			got := Decide(e)
-			if got.Verdict != test.verdict || got.Reason != test.reason || !strings.Contains(got.Message, test.wantMessage) ||
-				got.Message == "" {
-				t.Errorf("got %s/%s with message %q, want %s/%s with a message containing %q", got.Verdict, got.Reason, got.Message, test.verdict, test.reason,
-					test.wantMessage)
+			if got.Verdict != test.verdict || got.Reason != test.reason {
+				t.Errorf("got %s/%s (%s), want %s/%s", got.Verdict, got.Reason, got.Message, test.verdict, test.reason)
+			}
+			if got.Message == "" || !strings.Contains(got.Message, test.wantMessage) {
+				t.Errorf("got message %q, want a non-empty one containing %q", got.Message, test.wantMessage)
 			}
 		})
 	}

@@ -291,7 +291,8 @@ func (f *fixture) deletedAfter(d time.Duration, names ...string) (deleted []stri
 	return deleted
 }
 
-// enableTaint restarts the pruner with a TaintAfter of two minutes, ConfirmByLabel, and the given PruneAfter.
+// enableTaint restarts the pruner with a policy that taints opted-in Nodes after two minutes, and accepts the opt-in
+// label as confirmation. Nodes are deleted after pruneAfter, or never if it is zero.
 func (f *fixture) enableTaint(pruneAfter time.Duration) {
 	f.options.Policy.TaintAfter, f.options.Policy.PruneAfter, f.options.Policy.ConfirmByLabel = 2*time.Minute, pruneAfter,
 		true

@@ -191,7 +191,7 @@ func TestClusterAPIConfirmation(t *testing.T) {
 				f.expectDecision(report, "dead", test.want, test.wantMessage)
 			}
 			if exists := f.nodeExists("dead"); exists != (test.want != "") {
-				t.Errorf("unexpected result: Node exists: %t; decision: %s (%s); report: %s", exists, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
+				t.Errorf("got Node exists = %t, want %t; decision: %s (%s); report: %s", exists, !exists, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 			}
 		})
 	}
@@ -215,7 +215,8 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
 	report = f.advance(6 * time.Minute)
-	if report.State != status.OK || decisionFor(report, "dead") != "none" {
+	f.expectDecision(report, "dead", "none")
+	if report.State != status.OK {
 		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
 }
@@ -237,7 +238,8 @@ func TestManagementClusterUnreachable(t *testing.T) {
 	}
 }
 
-// An unreachable management cluster gets one request per list and does not delay unrelated Nodes.
+// An unreachable management cluster receives only one request per Node list, and does not delay the deletion of Nodes
+// that have no Machine.
 func TestManagementClusterFailsFast(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1")
 	f.options.Policy.MaxUnhealthy = 100
@@ -410,13 +412,14 @@ func TestInfrastructureSources(t *testing.T) {
 				h.expectDecision(report, "dead", test.want, test.wantMessage)
 			}
 			if done != (test.want == "") {
-				t.Errorf("unexpected result: action applied: %t; decision: %s (%s); report: %s", done, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
+				t.Errorf("got action applied = %t, want %t; decision: %s (%s); report: %s", done, !done, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
 			}
 		})
 	}
 }
 
-// Karpenter terminates the machine, then finalizes the Node, then the NodeClaim (karpenter-provider-aws#8629).
+// A Node is deleted exactly once although its NodeClaim still exists. Karpenter then terminates the machine, finalizes
+// the Node, and finalizes the NodeClaim last (karpenter-provider-aws#8629).
 func TestKarpenterDeletionOrder(t *testing.T) {
 	f := newFixture(t)
 	claims := apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}

@@ -17,7 +17,8 @@ func parseNodeView(text string) (NodeView, error) {
 	return newNodeView(&node, nil)
 }
 
-// No Node that parses can lead to a decision that violates a safety invariant.
+// Every Node that parses has a name, UID and resourceVersion, can be counted, and leads to a decision that satisfies
+// the safety invariants.
 func FuzzNodeView(f *testing.F) {
 	const removableNode = `{"kind": "Node", "metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "labels": {"unstale.dev/removable": "true"}},
 		"spec": {"providerID": "x://a", "taints": [{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}]},

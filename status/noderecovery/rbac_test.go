@@ -15,7 +15,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// The RBAC rules are sufficient and minimal.
+// The RBAC rules allow a pruner to taint and delete Nodes, and contain only what its options require. A pruner without
+// them reports the missing rule.
 func TestRecoveryRules(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta2").fixture
 	f.enableTaint(5 * time.Minute)

@@ -20,7 +20,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// Only eligible Nodes are deleted, with a UID precondition that protects a re-registered Node (rancher#43686).
+// Only Nodes that have opted in and have been Unknown long enough are deleted, and never control plane Nodes or the
+// pruner's own Node. The deletion has preconditions that protect a re-registered Node (rancher#43686).
 func TestPruneEligibleNodes(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
@@ -65,12 +66,14 @@ func TestPruneEligibleNodes(t *testing.T) {
 		t.Error("Node dead was not deleted: ", messageFor(report, "dead"))
 	}
 	if state := f.readState(); state.HighWaterMark != 16 || !state.LastDeletionTime.Time.Equal(f.serverNow) {
-		t.Errorf("unexpected recovery state: %+v", state)
+		t.Errorf("got recovery state %+v, want a high-water mark of 16 and a deletion at %v", state, f.serverNow)
 	}
 	deletes := f.proxy.Matching("DELETE nodes")
-	if len(deletes) != 1 || !strings.Contains(deletes[0].Body, `"resourceVersion"`) ||
-		!strings.Contains(deletes[0].Body, `"uid"`) {
-		t.Errorf("got %d deletions, want 1", len(deletes))
+	if len(deletes) != 1 {
+		t.Fatalf("got %d deletions, want 1", len(deletes))
+	}
+	if body := deletes[0].Body; !strings.Contains(body, `"resourceVersion"`) || !strings.Contains(body, `"uid"`) {
+		t.Errorf("got delete options %s, want resourceVersion and UID preconditions", body)
 	}
 	// A re-registered Node starts over.
 	f.createNode("dead", "True", time.Minute, removableLabel+"=true")
@@ -83,7 +86,8 @@ func TestPruneEligibleNodes(t *testing.T) {
 	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/LocalNode")
 }
 
-// Each case starts with an Unknown Node that has opted in.
+// TestPruneGuards verifies which conditions block the deletion of a Node, and the reported reason. Each case starts
+// with an Unknown Node that has opted in.
 func TestPruneGuards(t *testing.T) {
 	applyLease := func(f *fixture, value string) {
 		f.server.Apply(f, corev1.NamespaceNodeLease,
@@ -269,7 +273,8 @@ func TestPruneGuards(t *testing.T) {
 	}
 }
 
-// PruneInterval and MaxUnhealthy hold across restarts.
+// The prune interval and the limit on unhealthy Nodes apply across restarts. Deleted Nodes count as unhealthy until the
+// cluster has been stable for an hour.
 func TestDeletionLimits(t *testing.T) {
 	f := newFixture(t)
 	for i := range 3 {
@@ -341,7 +346,7 @@ func TestDeletionLimits(t *testing.T) {
 	}
 }
 
-// Two independent pruners share one deletion per interval.
+// Two independent pruners together delete at most one Node per prune interval, even if they race.
 func TestTwoPruners(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(5 * time.Minute)
@@ -442,7 +447,7 @@ func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	}
 }
 
-// The annotation blocks a deletion even if it is added after the decision.
+// The paused annotation blocks a deletion until it is removed, even if it is added after the decision.
 func TestPaused(t *testing.T) {
 	f := newFixture(t)
 	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
@@ -503,7 +508,8 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 	}
 }
 
-// More than maxWatched blocked Nodes neither starve another Node nor cause frequent lists.
+// If more Nodes are blocked than the pruner can watch at once, it still deletes an eligible Node, and does not list
+// Nodes more often.
 func TestBlockedNodesAreRotated(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
@@ -553,7 +559,8 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 	}
 }
 
-// A departure triggers a list a minute later, unless the member has rejoined, as in a rolling update.
+// When an agent leaves the gossip cluster, the Nodes are listed a minute later, unless the agent has rejoined by then,
+// as in a rolling update.
 func TestDepartures(t *testing.T) {
 	f := newFixture(t)
 	f.advance(10 * time.Second)

@@ -62,7 +62,7 @@ func TestTaintAndUntaint(t *testing.T) {
 	}
 }
 
-// Once the Node list is older than maxListAge, the remaining actions wait for the next list.
+// Once the Node list is too old to act on (see maxListAge), the remaining actions wait for the next list.
 func TestExpiredListDefersActions(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(0)
@@ -101,7 +101,8 @@ func TestExpiredListDefersActions(t *testing.T) {
 	}
 }
 
-// A Lease renewal triggers a list regardless of the interval.
+// When a tainted Node renews its Lease, the Nodes are listed and the taint is removed without waiting for the next
+// periodic list.
 func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	f := newFixture(t)
 	f.options.Interval = 24 * time.Hour
@@ -155,8 +156,8 @@ func TestTaintThenPrune(t *testing.T) {
 	}
 	order := ""
 	for _, r := range f.proxy.Requests() {
-		if r.Method == http.MethodDelete || strings.HasPrefix(r.Path, "/api/v1/nodes/") &&
-			r.Method == http.MethodPatch {
+		isNodePatch := r.Method == http.MethodPatch && strings.HasPrefix(r.Path, "/api/v1/nodes/")
+		if isNodePatch || r.Method == http.MethodDelete {
 			order += r.Method + " "
 		} else if r.Path == "/api/v1/nodes" {
 			order += "LIST "
@@ -168,7 +169,8 @@ func TestTaintThenPrune(t *testing.T) {
 	}
 }
 
-// A write to the Node between the last read and the patch makes the patch fail.
+// A write to the Node between the last read and the patch makes the patch fail. A retry preserves the other writer's
+// taint.
 func TestTaintConflict(t *testing.T) {
 	for name, race := range map[string]func(*fixture){
 		"Node recovers":   func(f *fixture) { f.setReady("dead", "True", 0) },
@@ -208,7 +210,7 @@ func TestTaintConflict(t *testing.T) {
 	}
 }
 
-// UntaintAll removes only unstale's taint, even with concurrent writers.
+// UntaintAll removes only unstale's taint, even with concurrent writers, and continues after a Node fails.
 func TestUntaintAll(t *testing.T) {
 	f := newFixture(t)
 	ownTaint := `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`
@@ -254,8 +256,10 @@ func TestUntaintAll(t *testing.T) {
 		return nil
 	})
 	untainted, err = UntaintAll(t.Context(), f.recovery.client)
-	if err == nil || !strings.Contains(err.Error(), "Node worker-0: ") ||
-		!strings.Contains(err.Error(), "denied by policy") || fmt.Sprint(untainted) != "[worker-3]" {
-		t.Errorf("got %v, %v; want [worker-3] and an error for worker-0", untainted, err)
+	if err == nil || !strings.Contains(err.Error(), "Node worker-0: ") || !strings.Contains(err.Error(), "denied by policy") {
+		t.Errorf("got %v, want the denial for worker-0", err)
+	}
+	if fmt.Sprint(untainted) != "[worker-3]" {
+		t.Errorf("got untainted Nodes %v, want [worker-3]", untainted)
 	}
 }

@@ -147,8 +147,15 @@ func TestMostlyStaleLocations(t *testing.T) {
 			expand(`{"name": "worker-#", "state": "InUse"}`, 1, 3), expand(`{"name": "worker-#", "state": "Spare"}`, 4, 50)) + `]}`}, ""},
 	} {
 		got := scanObjects(t, nodes, tc.objects...)
-		if tc.want == "" && got != "" || tc.want != "" && (!strings.HasPrefix(got, tc.want+",") || !strings.HasSuffix(got, " uncertain") || strings.Contains(got, "\n")) {
-			t.Errorf("%s: got %.200q, want %q", name, got, tc.want)
+		switch {
+		case tc.want == "":
+			if got != "" {
+				t.Errorf("%s: got %.200q, want no locations", name, got)
+			}
+		case strings.Contains(got, "\n"):
+			t.Errorf("%s: got %.200q, want only one location", name, got)
+		case !strings.HasPrefix(got, tc.want+",") || !strings.HasSuffix(got, " uncertain"):
+			t.Errorf("%s: got %.200q, want an uncertain location that starts with %q", name, got, tc.want)
 		}
 	}
 }

@@ -91,8 +91,9 @@ func TestClassifyMatchesModel(t *testing.T) {
 	}
 }
 
-// In the model, an item expires if its hold has ended and a live read at least a minute ago saw the current hash and
-// epoch, as did every reconcile since.
+// TestCandidateMatchesModel compares the expiry of a stale item with a reference model, on random sequences of
+// reconciles. In the model, an item expires if its hold has ended, a live read confirmed it at least a minute ago, and
+// its hash and epoch have not changed since that read.
 func TestCandidateMatchesModel(t *testing.T) {
 	type step struct {
 		time      time.Time

@@ -233,7 +233,8 @@ func (f *fixture) sweepTwice() Result {
 	return f.sweep()
 }
 
-// drain sweeps until no requeue is requested. It returns the number of removed entries and the elapsed fake time.
+// drain sweeps and advances the clock until no requeue is requested, and verifies that the final state is OK. It
+// returns the number of removed items and the elapsed fake time.
 func (f *fixture) drain() (removed int, elapsed time.Duration) {
 	f.Helper()
 	for range 200 {

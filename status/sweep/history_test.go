@@ -137,7 +137,8 @@ func TestHistoryMergeIsCommutativeAndIdempotent(t *testing.T) {
 	}
 }
 
-// After a mass deletion, replacement nodes can bring the stale share below maxStale before the owner changes.
+// A new owner waits for the rest of a hold even if the share of stale items no longer exceeds the limit. This happens
+// when replacement nodes join after a mass deletion.
 func TestNewOwnerContinuesHoldBelowMaxStale(t *testing.T) {
 	forEachKind(t, 1, append(numbered("gone-%d", 5), "live-0"), func(f *fixture) {
 		f.target.MaxStale = 50

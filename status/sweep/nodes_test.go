@@ -15,7 +15,8 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// The Node is absent at every reconcile, but exists in between.
+// The items of a Node that is absent at every reconcile, but exists in between, are kept until it has been absent for a
+// full grace period.
 func TestFlappingNode(t *testing.T) {
 	forEachKind(t, 1, []string{"live-0", "flapping"}, func(f *fixture) {
 		for range 6 {
@@ -70,7 +71,8 @@ func TestNodesNamedByIP(t *testing.T) {
 	f.expectRemaining("10.0.0.1")
 }
 
-// Unknown names cause no requests and take no capacity in a batch.
+// An untrusted target keeps names that were never observed as Nodes. They cause no requests and do not count toward the
+// size of a batch.
 func TestUntrustedTarget(t *testing.T) {
 	kept := append(numbered("a-%d", 600), "default", "Team_C", "live-0")
 	f := newFixture(t, 2, statusWithKeys(kept, []string{"live-1"}))
@@ -227,7 +229,8 @@ func TestWriteDeadline(t *testing.T) {
 	})
 }
 
-// An API server without Nodes may have been restored from an empty backup (kubescape/node-agent#963).
+// Nothing is removed while the API server has no Nodes, because it may have been restored from an empty backup
+// (kubescape/node-agent#963).
 func TestNoNodes(t *testing.T) {
 	f := newFixture(t, 1, oneStale)
 	f.expireGracePeriod()

@@ -145,7 +145,8 @@ func TestIgnoreOwnerKinds(t *testing.T) {
 	f.expectRemaining("cluster", "finalizer", "live-0", "second-owner", "unselected")
 }
 
-// The RBAC rules of a target cover only owners that are pods.
+// A report-only target assumes that an owner exists if reading it is forbidden, because the RBAC rules of a target
+// cover only owners that are pods.
 func TestReportOnlyTargetToleratesForbiddenOwner(t *testing.T) {
 	f := newObjectFixture(t, 1)
 	f.target.Objects.ReportOnly = true
@@ -156,7 +157,8 @@ func TestReportOnlyTargetToleratesForbiddenOwner(t *testing.T) {
 	f.expectFindings(result, "gone=Keep/OwnerExists")
 }
 
-// The pod garbage collector deletes pods about a minute after their Node.
+// An object's grace period starts only after its owner is deleted. The pod garbage collector deletes an owning pod
+// about a minute after its Node.
 func TestGracePeriodStartsAfterOwnerDeletion(t *testing.T) {
 	f := newObjectFixture(t, 1)
 	f.applyObject("gone", ownedBy(f.createOwnerPod()), "")

@@ -119,8 +119,12 @@ func TestCRDPrinterColumns(t *testing.T) {
 	for _, column := range table.ColumnDefinitions {
 		names = append(names, column.Name)
 	}
-	if !slices.Equal(names, []string{"Name", "Ready", "Mode", "Stale", "Removed", "Problems", "Heartbeat", "Age"}) || len(table.Rows) != 1 {
-		t.Fatalf("got unexpected table with columns %v and %d rows", names, len(table.Rows))
+	wantNames := []string{"Name", "Ready", "Mode", "Stale", "Removed", "Problems", "Heartbeat", "Age"}
+	if !slices.Equal(names, wantNames) {
+		t.Fatalf("got columns %v, want %v", names, wantNames)
+	}
+	if len(table.Rows) != 1 {
+		t.Fatalf("got %d rows, want 1", len(table.Rows))
 	}
 	if got, want := fmt.Sprint(table.Rows[0].Cells[2:6]), "[Report 3 4 0]"; got != want {
 		t.Errorf("got %s, want %s", got, want)

@@ -15,7 +15,8 @@ import (
 
 const examplesDir = "../../../examples"
 
-// TestExamples verifies that every example configuration is valid, and that its plan finds the state it is meant for.
+// TestExamples verifies that every example configuration is valid, that its plan finds the state it is meant for, and
+// that the README links to it. It also fails if an example has no test case.
 func TestExamples(t *testing.T) {
 	t.Parallel()
 	server := apiserver.Start(t)

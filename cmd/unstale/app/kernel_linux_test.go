@@ -63,9 +63,14 @@ func TestKernelPlan(t *testing.T) {
 	plan("", "--all").expect(t, exitOK, "10.254.0.1", namespace+"/local holds the IP", namespace+"/remote holds the IP", "lo holds the IP")
 
 	targets := plan("", "-o", "json", "--exit-code").expect(t, exitOK).decodePlan(t)
-	if len(targets) != 2 || targets[0].Kind != "kernel" || len(targets[0].Resources) != 1 ||
-		targets[0].Resources[0].Name != pinPath || len(targets[0].Resources[0].Findings) != 4 {
-		t.Errorf("got %+v, want two kernel targets, the first with four findings in %s", targets, pinPath)
+	if len(targets) != 2 {
+		t.Fatalf("got targets %+v, want two", targets)
+	}
+	if targets[0].Kind != "kernel" || len(targets[0].Resources) != 1 {
+		t.Fatalf("got %+v, want a kernel target with one resource", targets[0])
+	}
+	if resource := targets[0].Resources[0]; resource.Name != pinPath || len(resource.Findings) != 4 {
+		t.Errorf("got %+v, want four findings in %s", resource, pinPath)
 	}
 
 	// An unreachable container runtime does not hide the entry.

@@ -195,7 +195,8 @@ status:
 	return f
 }
 
-// configure writes a configuration with a grace period of one second.
+// configure writes the fixture's configuration file. It sets a grace period of one second and the name of the fixture's
+// SweepReport, followed by text.
 func (f *fixture) configure(text string) {
 	f.config = writeFile(f.T, fmt.Sprintf("%sgracePeriod: 1s\nreport: {name: %s}\n%s\n", configHeader, f.namespace, text))
 }

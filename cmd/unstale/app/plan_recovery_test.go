@@ -17,7 +17,8 @@ type recoveryFixture struct {
 	unknownNode string // Unknown for one hour
 }
 
-// newRecoveryFixture uses the shared API server. The test must not be parallel, because node recovery lists all Nodes.
+// newRecoveryFixture installs the SweepReport and creates both Nodes on the shared API server. The test must not be
+// parallel, because node recovery lists all Nodes.
 func newRecoveryFixture(t *testing.T) *recoveryFixture {
 	t.Helper()
 	f := &recoveryFixture{fixture: &fixture{T: t, server: installCRD(t)}, readyNode: apiserver.Unique("ready"), unknownNode: apiserver.Unique("unknown")}
@@ -31,7 +32,8 @@ func newRecoveryFixture(t *testing.T) *recoveryFixture {
 	return f
 }
 
-// configurePrune writes a configuration that deletes Nodes after the given time. fields is appended to nodeRecovery.
+// configurePrune writes a configuration that deletes Nodes after the given time, with the limits on etcd members and
+// unhealthy Nodes disabled. fields is appended to nodeRecovery.
 func (f *recoveryFixture) configurePrune(after, fields string) {
 	f.Helper()
 	f.config = writeFile(f.T, fmt.Sprintf("%snodeRecovery: {prune: {after: %s, minReadyEtcdMembers: 0, maxUnhealthy: 100%%}, %s}\n", configHeader, after, fields))
@@ -61,8 +63,11 @@ func TestPlanShowsEarliestNodeDeletion(t *testing.T) {
 		}
 	}
 	got := findings[f.unknownNode]
-	if got.Verdict != verdict.Keep || got.Reason != noderecovery.BelowThreshold || (time.Until(got.NotBefore)-time.Hour).Abs() > 2*time.Minute {
-		t.Errorf("got %+v, want Keep BelowThreshold for about one more hour", got)
+	if got.Verdict != verdict.Keep || got.Reason != noderecovery.BelowThreshold {
+		t.Errorf("got %+v, want Keep BelowThreshold", got)
+	}
+	if remaining := time.Until(got.NotBefore); (remaining - time.Hour).Abs() > 2*time.Minute {
+		t.Errorf("got NotBefore in %s, want about one hour", remaining)
 	}
 	f.run("plan").expect(t, exitOK, "not before "+got.NotBefore.UTC().Format("2006"))
 	f.expectNoWrites()

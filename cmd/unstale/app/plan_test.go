@@ -27,7 +27,7 @@ func TestPlan(t *testing.T) {
 	f.expectNoWrites()
 	for _, request := range f.proxy.Requests() {
 		if !strings.HasPrefix(request.UserAgent, "unstale/") {
-			t.Errorf("got user agent %q", request.UserAgent)
+			t.Errorf("got user agent %q, want the prefix unstale/", request.UserAgent)
 		}
 	}
 }

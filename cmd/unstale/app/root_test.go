@@ -151,7 +151,7 @@ func TestHintsPreserveValuesButNotCredentials(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := o.suggestCommand(root, "plan"); !strings.HasPrefix(got, "KUBECONFIG=/nonexistent/a:/nonexistent/b unstale plan --all-namespaces --namespace= --password=REDACTED --selector=env= --token=REDACTED") {
-		t.Errorf("got %s", got)
+		t.Errorf("got hint %q, want KUBECONFIG and all flags, with the credentials redacted", got)
 	}
 }
 
@@ -250,8 +250,14 @@ func TestStructuredOutput(t *testing.T) {
 		for _, format := range []string{"json", "yaml"} {
 			r := runCLI(t, append(tc.args, "-o", format)...).expect(t, exitOK)
 			var fields map[string]any
-			if err := yaml.Unmarshal([]byte(r.stdout), &fields); err != nil || json.Valid([]byte(r.stdout)) != (format == "json") || fmt.Sprint(fields[tc.field]) != tc.want {
-				t.Errorf("%v as %s: got %v and\n%.1000s", tc.args, format, err, r.stdout)
+			if err := yaml.Unmarshal([]byte(r.stdout), &fields); err != nil {
+				t.Errorf("%v as %s: decode the output: %v\n%.1000s", tc.args, format, err, r.stdout)
+			}
+			if isJSON := json.Valid([]byte(r.stdout)); isJSON != (format == "json") {
+				t.Errorf("%v as %s: the output has another format:\n%.1000s", tc.args, format, r.stdout)
+			}
+			if got := fmt.Sprint(fields[tc.field]); got != tc.want {
+				t.Errorf("%v as %s: got %s %q, want %q", tc.args, format, tc.field, got, tc.want)
 			}
 		}
 	}

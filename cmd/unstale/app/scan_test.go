@@ -19,7 +19,8 @@ import (
 	"github.com/unstale/unstale/test/integration/presets"
 )
 
-// The scan finds stale state through presets and in three unknown resources, and ignores data that resembles node
+// TestScan runs the scan, plan, why and init commands against one cluster, as an administrator and as restricted users.
+// The scan must find stale state through presets and in three unknown resources, and ignore data that resembles node
 // names.
 func TestScan(t *testing.T) {
 	t.Parallel()
@@ -144,8 +145,15 @@ func testBlockedObjects(t *testing.T, server *apiserver.Server, live, deleted st
 		if i < 0 {
 			t.Fatalf("%s is missing from %+v", target, summary.Findings)
 		}
-		if f := summary.Findings[i]; f.Entries != 2 || f.Stale != 1 || len(f.Blockers) != 1 || f.Blockers[0].Reason != reason || f.Blockers[0].Advice == "" {
-			t.Errorf("got %+v, want 1 of 2 objects blocked by %s, with advice", f, reason)
+		finding := summary.Findings[i]
+		if finding.Entries != 2 || finding.Stale != 1 {
+			t.Errorf("%s: got %d of %d objects stale, want 1 of 2", target, finding.Stale, finding.Entries)
+		}
+		if len(finding.Blockers) != 1 {
+			t.Fatalf("%s: got blockers %+v, want one", target, finding.Blockers)
+		}
+		if blocker := finding.Blockers[0]; blocker.Reason != reason || blocker.Advice == "" {
+			t.Errorf("%s: got blocker %+v, want %s with advice", target, blocker, reason)
 		}
 		runCLI(t, "plan", target, "--exit-code", "--kubeconfig", kubeconfig).expect(t, exitAttention)
 	}
@@ -173,7 +181,8 @@ func TestScanDoesNotCountBlockedObjectWithUnknownName(t *testing.T) {
 	f.run("-n", f.namespace).expect(t, exitOK, "No stale entries", "Not counted").expectAbsent(t, "deleted node", "Blocked by")
 }
 
-// createPool creates Nodes whose names resemble no other test's. It returns their names, and those of deleted ones.
+// createPool generates the given numbers of live and deleted node names, and creates Nodes for the live ones. The names
+// do not resemble those of any other test.
 func (f *fixture) createPool(live, deleted int) (liveNames, deletedNames []string) {
 	prefix := apiserver.Unique("pool") + strings.Repeat(".x", int(poolCount.Add(1)))
 	var names []string

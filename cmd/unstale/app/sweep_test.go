@@ -111,7 +111,7 @@ func TestSweepOfLargeBacklog(t *testing.T) {
 	r := f.sweep("--max-stale=100%", "--undo-file", file).expect(t, exitOK, "Removed 4000 of 4000")
 	framework.Equal(t, statusKeys(f.getWidget(crd, "shared")), f.nodes)
 	if lines := strings.Count(r.stdout+r.stderr, "\n"); lines > 500 {
-		t.Errorf("got %d lines of output", lines)
+		t.Errorf("got %d lines of output, want at most 500", lines)
 	}
 	f.run("undo", file, "--yes").expect(t, exitOK, "4000 restored")
 	framework.Equal(t, len(statusKeys(f.getWidget(crd, "shared"))), 4002)
@@ -138,8 +138,11 @@ func TestSweepUsesOneDeadline(t *testing.T) {
 	f.sweep().expect(t, exitOK, "Removed 4 of 4")
 	mu.Lock()
 	defer mu.Unlock()
-	if waited := firstWrite.Sub(slowStart); slowStart.IsZero() || waited < 3*time.Second {
-		t.Errorf("the first write came %s after the start of the longest grace period", waited)
+	if slowStart.IsZero() {
+		t.Fatal("the sweep never read Node gone-d")
+	}
+	if waited := firstWrite.Sub(slowStart); waited < 3*time.Second {
+		t.Errorf("the first write came %s after the start of the longest grace period, want at least 3s", waited)
 	}
 }
 

@@ -219,7 +219,8 @@ func TestUndoRestoresStatusOfObject(t *testing.T) {
 	framework.Equal(t, fmt.Sprint(f.getWidget(crd, "recreated").Object["status"]), "map[]")
 }
 
-// After undo, each writer can change and remove its own entry as before, without forcing conflicts.
+// Undo restores the field managers of the entries, even if it takes two runs. Each writer can then change and remove
+// its own entry without forcing conflicts.
 func TestUndoRestoresFieldManagers(t *testing.T) {
 	const item = "{type: object, required: [type], properties: {type: {type: string}, value: {type: integer}}}"
 	for name, tc := range map[string]struct{ schema, path, entry string }{
@@ -253,7 +254,7 @@ func TestUndoRestoresFieldManagers(t *testing.T) {
 			write("gone-a", "2")
 			f.applyStatus(crd, "gone-b", "{}")
 			if got := comparableYAML(t, f.getWidget(crd, "shared")); strings.Contains(got, "gone-b") || !strings.Contains(got, "gone-a") || !strings.Contains(got, f.nodes[0]) {
-				t.Errorf("after gone-b removed its entry:\n%s", got)
+				t.Errorf("got the following Widget, want only the entry of gone-b removed:\n%s", got)
 			}
 		})
 	}

@@ -49,7 +49,7 @@ func TestAgentOutlook(t *testing.T) {
 		tc.modify(&report.Status)
 		got := agentOutlook([]*v1alpha1.SweepReport{report}, &status.TargetReport{Target: "nri"}, "gone", now)
 		if got.WillRemove != tc.willRemove || !strings.Contains(got.Message, tc.want) {
-			t.Errorf("%s: got %+v, want %t and %q", name, got, tc.willRemove, tc.want)
+			t.Errorf("%s: got %+v, want WillRemove = %t and a message containing %q", name, got, tc.willRemove, tc.want)
 		}
 	}
 }

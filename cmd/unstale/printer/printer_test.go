@@ -101,7 +101,7 @@ func TestUntrustedTextIsEscaped(t *testing.T) {
 			t.Errorf("the manifest is missing from %q", text)
 		}
 		if strings.Contains(text, "\nINJECTED") || strings.ContainsFunc(text, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) {
-			t.Errorf("got %q", text)
+			t.Errorf("%T: got %q, want control characters to be escaped", result, text)
 		}
 	}
 }
