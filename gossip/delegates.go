@@ -129,7 +129,7 @@ func (d *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
 	return nil
 }
 
-// isValidName reports whether name is a DNS-1123 subdomain with at most maxNameDots dots. It avoids apimachinery's
+// isValidName reports whether name is a DNS-1123 subdomain without too many dots. It avoids apimachinery's
 // regexp, which took 7% of the CPU time of a cold start: memberlist calls NotifyAlive even for duplicate messages.
 func isValidName(name string) bool {
 	if len(name) > maxNameLength || strings.Count(name, ".") > maxNameDots {

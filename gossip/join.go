@@ -69,7 +69,7 @@ func (c *Cluster) rejoin(ctx context.Context) {
 	}
 }
 
-// joinPeers contacts up to maxJoinPeers peers that are not members, and returns the addresses it joined.
+// joinPeers contacts a limited number of peers that are not members, and returns the addresses it joined.
 func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 	list, err := c.getMemberlist()
 	if c.config.Peers == nil || err != nil {

@@ -189,7 +189,8 @@ func (c *Cluster) handleMessage(data []byte) {
 	})
 }
 
-// handleRequest passes a request to its handler.
+// handleRequest passes a request to its handler. It answers pings itself, and rejects requests for another member or an
+// unknown method.
 func (c *Cluster) handleRequest(m message, respond func(error)) {
 	handler := c.handlers[m.Method]
 	switch {

@@ -67,7 +67,8 @@ func (s *inboundStream) grow(bytes int) bool {
 	return s.limiter.reserveLocked(s, bytes)
 }
 
-// reserveLocked evicts streams or waits until the bytes fit. The caller must hold l.mu.
+// reserveLocked reserves bytes for s, evicting other streams or waiting until they fit. It returns false if s or the
+// limiter was closed. The caller must hold l.mu.
 func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	for !s.closed && !l.closed && l.used+bytes > l.capacity {
 		victim, delay := l.selectVictimLocked(s)

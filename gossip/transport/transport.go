@@ -155,12 +155,14 @@ func (t *Transport) handleStream(stream *inboundStream) {
 // reportRejected calls onReject unless err is nil, an EOF or a network error.
 func (t *Transport) reportRejected(from net.Addr, err error) {
 	var netErr net.Error
-	if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) && !errors.As(err, &netErr) {
+	isEOF := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+	if err != nil && !isEOF && !errors.As(err, &netErr) {
 		t.onReject(from, err)
 	}
 }
 
-// readRequest reads, authenticates and validates the message of an inbound stream.
+// readRequest reads, authenticates and validates the message of an inbound stream. If the key or label does not match,
+// it sends a rejection to the peer.
 func (t *Transport) readRequest(stream *inboundStream) ([]byte, error) {
 	if err := stream.SetDeadline(time.Now().Add(readTimeout)); err != nil {
 		return nil, err

@@ -30,8 +30,13 @@ func wrapError(verb string, ref Ref, err error) error {
 		return nil
 	}
 	err = fmt.Errorf("%s %s: %w", verb, ref, err)
-	if s := serverStatus(err); s.Reason == metav1.StatusReasonNotFound && s.Details != nil && ref.Name != "" &&
-		s.Details.Name == ref.Name && s.Details.Kind == ref.Resource.Resource && s.Details.Group == ref.Resource.Group {
+	s := serverStatus(err)
+	if s.Reason != metav1.StatusReasonNotFound || s.Details == nil {
+		return err
+	}
+	sameName := ref.Name != "" && s.Details.Name == ref.Name
+	sameResource := s.Details.Kind == ref.Resource.Resource && s.Details.Group == ref.Resource.Group
+	if sameName && sameResource {
 		return notFoundError{err}
 	}
 	return err

@@ -130,7 +130,7 @@ func (x *index) prune(cutoff time.Time) {
 	}
 }
 
-// prefixOf returns the first minPrefixLength characters of name, or "" if it is shorter.
+// prefixOf returns the fixed-length prefix by which truncated names are indexed, or "" if name is too short for one.
 func prefixOf(name string) string {
 	if len(name) < minPrefixLength {
 		return ""

@@ -218,7 +218,8 @@ func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget
 	return results
 }
 
-// isWatching returns false if the Tracker was only loaded, in which case nothing can be confirmed.
+// isWatching reports whether the cache is kept current by Run. If it was only populated by Load, nothing can be
+// confirmed.
 func (s *Source) isWatching() bool {
 	s.tracker.mu.RLock()
 	defer s.tracker.mu.RUnlock()

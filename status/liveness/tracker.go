@@ -56,7 +56,7 @@ func NewTracker(client *kube.Client, clk clock.PassiveClock, targets ...status.T
 	return t
 }
 
-// Run watches Nodes and pods until ctx is done.
+// Run watches Nodes and pods until ctx is done, and periodically forgets old deletions.
 func (t *Tracker) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

@@ -21,7 +21,8 @@ type action struct {
 	evidence Evidence
 }
 
-// applyActions applies the actions in order. It stops once the Node list is older than maxListAge.
+// applyActions revalidates and applies the actions in order, and records each outcome in the report. It stops once the
+// Node list is too old to act on (see maxListAge).
 func (r *run) applyActions(ctx context.Context, actions []action) {
 	for _, a := range actions {
 		if ctx.Err() != nil {

@@ -55,7 +55,8 @@ type machine struct {
 	} `json:"status"`
 }
 
-// checkMachine follows the Node's annotations to its Machine and the Machine's infrastructure.
+// checkMachine determines whether the Node's machine exists according to Cluster API. It follows the Node's annotations
+// to its Machine, and from there to the infrastructure object, which it remembers in case the Machine is deleted first.
 func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, others []NodeView) machineStatus {
 	key, err := machineKey(n)
 	if err != nil {

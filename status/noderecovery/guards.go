@@ -59,8 +59,8 @@ func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (De
 	return Decision{}, false
 }
 
-// checkClusterGuards blocks recovery if the SweepReport is unavailable, etcd quorum is at risk, too many Nodes are
-// unhealthy, or recovery is paused.
+// checkClusterGuards blocks recovery if the SweepReport is unavailable, etcd quorum is at risk, no Node is Ready, too
+// many Nodes are unhealthy, or recovery is paused.
 func (e *Evidence) checkClusterGuards() (Decision, bool) {
 	c := &e.Counts
 	ready := c.Total - c.Unhealthy

@@ -148,7 +148,8 @@ func (s *source) parseObject(raw json.RawMessage) (sourceObject, error) {
 	return o, err
 }
 
-// checkNode reads the Node's object. The state is InfrastructureNone if the source has none for the Node.
+// checkNode determines whether the Node's machine exists by reading the object that represents it. The state is
+// InfrastructureNone if the source has no object for the Node.
 func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
 	name, ok, result := s.objectForNode(n)
 	if !ok {

@@ -20,8 +20,8 @@ const (
 	LeaseUnknown                   // the read failed
 )
 
-// pollLeases reads the Leases of the watched Nodes between two Node lists. It restarts all thresholds if the API server
-// or most agents are unreachable.
+// pollLeases reads the Leases of the watched Nodes between two Node lists, and schedules an early list if one was
+// renewed. It discards all observations if the API server or most agents are unreachable.
 func (r *Recovery) pollLeases(ctx context.Context) {
 	if r.inMinority() {
 		r.resetObservations("too few agents are reachable")

@@ -61,8 +61,9 @@ func (o *observation) matchesUnhealthy(n *NodeView) bool {
 // reset discards all observations.
 func (o *observations) reset() { o.byNode = nil }
 
-// observeAlive records that the Node's agent or kubelet is running, which restarts the timer unless the Node is
-// Ready. A machine can keep running for hours after its kubelet fails, and that time must not count.
+// observeAlive records that the Node's agent or kubelet is running. Unless the Node is Ready, the wait before it is
+// tainted or deleted starts over. A machine can keep running for hours after its kubelet fails, and that time must not
+// count.
 func (o *observations) observeAlive(name string, now time.Time) {
 	if node := o.byNode[name]; node != nil && node.ready != corev1.ConditionTrue {
 		node.since = now
@@ -101,7 +102,7 @@ func (o *observations) unhealthyFor(name string, now time.Time) time.Duration {
 }
 
 // observeLease records the version of a Node's Lease, which must be non-empty and change with each renewal. A renewal
-// restarts the Node's threshold.
+// shows that the kubelet is running, so it is also passed to observeAlive.
 func (o *observations) observeLease(name, lease string, now time.Time) {
 	if node := o.byNode[name]; node != nil && node.lease != lease {
 		node.leaseChanged = node.lease != ""

@@ -92,7 +92,8 @@ func (r *run) addError(err error) {
 	r.report.AddMessage(status.StateOf(err), kube.Explain(err, append(Rules(&r.Options), NodeRules()...)...).Error())
 }
 
-// decideAll evaluates every Node and, in Enforce mode, applies the decisions.
+// decideAll evaluates every Node, records the decisions in the report and, in Enforce mode, applies them. It also
+// selects the Leases to poll, updates the persistent state and schedules the next list.
 func (r *run) decideAll(ctx context.Context) {
 	var (
 		decisions  = make([]Decision, len(r.nodes))
@@ -140,8 +141,8 @@ func (r *run) decideAll(ctx context.Context) {
 	}
 }
 
-// watchCandidates selects the Nodes whose Leases are polled. candidates holds the indexes of the Nodes that may need
-// recovery. It is sorted in place, and the first maxWatched are selected. The least recently refused Nodes come first,
+// watchCandidates selects the Nodes whose Leases are polled, up to a limit (maxWatched). candidates holds the indexes
+// of the Nodes that may need recovery, and is sorted in place by priority. The least recently refused Nodes come first,
 // so that blocked Nodes cannot starve the rest. Ties go to the Node whose Ready condition is oldest.
 func (r *run) watchCandidates(candidates []int) {
 	slices.SortStableFunc(candidates, func(i, j int) int {

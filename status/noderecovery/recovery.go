@@ -71,8 +71,8 @@ type Options struct {
 	LogVerifier status.LogVerifier
 }
 
-// Recovery taints and deletes failed Nodes. It is not safe for concurrent use. Observations are kept in memory, so all
-// thresholds restart with a new Recovery.
+// Recovery taints and deletes failed Nodes. It is not safe for concurrent use. Observations are kept in memory, so
+// every Node's waiting period starts over with a new Recovery.
 type Recovery struct {
 	Options
 	// Now returns the current time. It may be replaced before first use.
@@ -137,8 +137,9 @@ func (r *Recovery) Next() time.Time {
 	return next
 }
 
-// nextList returns when the Nodes should be listed next: at listDeadline, or departureDelay after an agent departed,
-// but no sooner than minListInterval allows.
+// nextList returns when the Nodes should be listed next: at the scheduled time, or earlier if an agent has departed
+// (see departureDelay), subject to a minimum interval between lists. It forgets the departures of agents that have
+// rejoined.
 func (r *Recovery) nextList() time.Time {
 	next := r.listDeadline
 	for name, departedAt := range r.departed {
@@ -175,7 +176,8 @@ func (r *Recovery) listBefore(at time.Time) {
 	}
 }
 
-// resetObservations restarts all thresholds, because unobserved time must not count toward them.
+// resetObservations discards all observations and logs the reason. Every Node's waiting period starts over, because
+// time during which the Node was not observed must not count.
 func (r *Recovery) resetObservations(reason string) {
 	if len(r.observations.byNode) > 0 {
 		r.log.Info("observation was interrupted; restarting all thresholds", zap.String("reason", reason))

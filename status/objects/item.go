@@ -27,7 +27,8 @@ const (
 	maxOwners = 16
 )
 
-// newItem converts an object. raw is required only for Leases, and if the node name is outside the metadata.
+// newItem returns the Item for an object, with its node name and the checks that can keep it, such as its finalizers,
+// owners and Lease expiry. raw is required only for Leases, and if the node name is outside the metadata.
 func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.Item, error) {
 	if obj.Name == "" || obj.UID == "" || obj.ResourceVersion == "" {
 		return nil, errors.New("an item has no name, uid or resourceVersion")
@@ -46,7 +47,9 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 	}
 	var owners []ownerRef
 	for _, ref := range obj.OwnerReferences {
-		if !(isNode(ref) && ref.Name == node) && !outlivesNodes(ref) && !hasKind(ref, s.target.Objects.IgnoreOwnerKinds) {
+		isOwnNode := isNode(ref) && ref.Name == node
+		isSharedOwner := outlivesNodes(ref) || hasKind(ref, s.target.Objects.IgnoreOwnerKinds)
+		if !isOwnNode && !isSharedOwner {
 			owners = append(owners, ownerRef{
 				ownerKind: ownerKind{truncateName(ref.APIVersion), truncateName(ref.Kind)},
 				namespace: obj.Namespace, name: truncateName(ref.Name), uid: truncateName(string(ref.UID)),

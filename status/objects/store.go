@@ -92,7 +92,8 @@ func (s *Store) Read(ctx context.Context, _ types.NamespacedName, nodes sets.Set
 	return status.ReadInfo{Partial: partial, PathUsage: []status.PathUsage{usage}}, nil
 }
 
-// list requests full objects only if newItem needs them. Otherwise, raw is nil.
+// list calls fn for each of the target's objects that match opts. It requests only metadata, and passes a nil raw,
+// unless newItem needs the full object.
 func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *metav1.ObjectMeta, raw json.RawMessage) error) error {
 	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
 	if s.field[0] == "metadata" && !mayHoldNodeLeases(&s.target) {
@@ -211,7 +212,8 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 	return true, nil
 }
 
-// writeUndoRecord reads the full object only if the record is saved, because logs omit it.
+// writeUndoRecord logs the undo record for an object, and saves it if saving is enabled. Only a saved record includes
+// the manifest, so the full object is read only in that case.
 func (s *Store) writeUndoRecord(ctx context.Context, item *status.Item, reason verdict.Reason) (err error) {
 	record := s.target.NewUndoRecord(item)
 	if s.undo.Save != nil {

@@ -169,8 +169,14 @@ func isThirdParty(resource kube.APIResource) bool {
 
 // discoverLocations returns the locations in a custom resource that have stale names, and that no target covers.
 func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource) []Location {
-	// Also skip a resource whose objects a target covers, because per-node objects can be numerous and large.
-	if !isThirdParty(resource) || !s.Includes(resource) || s.isCovered(resource, &Location{}) || !s.nodes.supportDiscovery() {
+	if !s.nodes.supportDiscovery() {
+		return nil
+	}
+	if !isThirdParty(resource) || !s.Includes(resource) {
+		return nil
+	}
+	// Skip a resource whose objects a target covers, because per-node objects can be numerous and large.
+	if s.isCovered(resource, &Location{}) {
 		return nil
 	}
 	locations, complete, err := Find(ctx, s.client, s.nodes, resource, s.Scope)
@@ -189,8 +195,9 @@ func (s *search) discoverLocations(ctx context.Context, resource kube.APIResourc
 func (s *search) isCovered(resource kube.APIResource, l *Location) bool {
 	return slices.ContainsFunc(s.Targets, func(t status.Target) bool {
 		// l.Object is empty if the location occurs in several objects.
-		coversObjects := (t.Namespace == s.Namespace || t.Namespace == l.Object.Namespace && t.Namespace != "") &&
-			(len(t.Names) == 0 || slices.Contains(t.Names, l.Object.Name)) && t.LabelSelector == s.LabelSelector
+		coversNamespace := t.Namespace == s.Namespace || (t.Namespace != "" && t.Namespace == l.Object.Namespace)
+		coversName := len(t.Names) == 0 || slices.Contains(t.Names, l.Object.Name)
+		coversObjects := coversNamespace && coversName && t.LabelSelector == s.LabelSelector
 		coversPath := t.Objects != nil || slices.ContainsFunc(t.Paths, l.isSelectedBy)
 		return t.Resource.GroupResource() == resource.GroupResource() && coversObjects && coversPath
 	})

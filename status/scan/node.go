@@ -136,7 +136,8 @@ func (s *search) findReferences(ctx context.Context, resource kube.APIResource, 
 		if r.Fields = matcher.findFields(obj.Object, nil); len(r.Fields) > 0 {
 			r.Location = resource.Kind + " " + name
 			r.Discoverable = resource.IsCustom() && slices.ContainsFunc(r.Fields, func(path string) bool {
-				return r.Name == matcher.name || strings.HasPrefix(path, document.FinalizersPath) || strings.HasPrefix(path, "status") && strings.Contains(path, "[")
+				inStatusMapOrList := strings.HasPrefix(path, "status") && strings.Contains(path, "[")
+				return r.Name == matcher.name || strings.HasPrefix(path, document.FinalizersPath) || inStatusMapOrList
 			})
 			references = append(references, r)
 		}

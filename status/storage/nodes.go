@@ -59,7 +59,8 @@ func (x *nodeIndex) exists(name string) bool { return len(x.byLabel[label{value:
 // identifiesNode reports whether each value of a label key stands for one node. A zone or region never does, even if it
 // is named after its only node.
 func (x *nodeIndex) identifiesNode(key string) bool {
-	return knownNodeKeys.Has(key) || x.holdsName[key] && !strings.HasSuffix(key, "zone") && !strings.HasSuffix(key, "region")
+	isZoneOrRegion := strings.HasSuffix(key, "zone") || strings.HasSuffix(key, "region")
+	return knownNodeKeys.Has(key) || (x.holdsName[key] && !isZoneOrRegion)
 }
 
 // lookup returns the Nodes that have a label, or else those that have its value as their name or hostname.

@@ -83,13 +83,15 @@ func ClearNodes(ctx context.Context, client *kube.Client, target status.Target, 
 	return result.Report, nil
 }
 
-// clearOnce removes one batch, and adds the removed items to cleared.
+// clearOnce reads a resource, removes one batch of the nodes' unprotected items, and adds the removed items to cleared.
+// It returns errClearIncomplete if such items remain.
 func clearOnce(ctx context.Context, store Store, key types.NamespacedName, nodes sets.Set[string], filter func(string) bool, maxItems int, cleared *snapshot) error {
 	var items []*status.Item
 	entries := 0
 	info, err := store.Read(ctx, key, nodes, func(it *status.Item) {
 		entries += it.Size
-		if nodes.Has(it.Node) && it.Protection.Verdict == "" && it.CheckBlockers == nil && filter(it.Node) {
+		isProtected := it.Protection.Verdict != "" || it.CheckBlockers != nil
+		if nodes.Has(it.Node) && !isProtected && filter(it.Node) {
 			items = append(items, it)
 		}
 	})

@@ -100,18 +100,19 @@ type execution struct {
 	graceEnd time.Time // when the last grace period ends
 }
 
-// startGracePeriods performs the first live reads. Unlike Reconcile, it never writes, however long it takes.
+// startGracePeriods confirms with live reads that the nodes of the approved items are absent, starts their grace
+// periods, and records in e.graceEnd when the last one ends. Unlike Reconcile, it never writes, however long it takes.
 func (e *execution) startGracePeriods(ctx context.Context) {
 	if len(e.approved) == 0 {
 		return
 	}
 	retryUnavailable(ctx, func() Result {
 		e.opts.BeforePass(ctx)
-		return e.inspect(ctx, func(run *run, stale []*item) {
-			run.state = e.stateFor(run.key)
-			stale = run.filterApproved(stale)
-			run.updateCandidates(stale)
-			run.startGracePeriods(ctx, stale)
+		return e.inspect(ctx, func(r *run, stale []*item) {
+			r.state = e.stateFor(r.key)
+			stale = r.filterApproved(stale)
+			r.updateCandidates(stale)
+			r.startGracePeriods(ctx, stale)
 			for _, it := range stale {
 				if c := it.candidate; !c.start.IsZero() {
 					e.graceEnd = latest(e.graceEnd, c.start.Add(c.gracePeriod))

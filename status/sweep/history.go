@@ -125,8 +125,8 @@ func (h *History) storeLocked(record v1alpha1.PendingNode) {
 	}
 }
 
-// Merge adds persisted records and drops expired ones. It returns the records to persist, and whether it learned
-// anything that can change a decision.
+// Merge adds persisted records, except those with times too far in the future, and drops expired ones. It returns as
+// many records as fit in a SweepReport, and whether it learned anything that can change a decision.
 func (h *History) Merge(persisted []v1alpha1.PendingNode, now time.Time) (records []v1alpha1.PendingNode, learned bool) {
 	expired := func(_ historyKey, r v1alpha1.PendingNode) bool {
 		return now.Sub(r.LastUpdateTime.Time).Abs() >= historyTTL

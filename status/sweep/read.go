@@ -134,7 +134,8 @@ func (r *run) evaluate(it *item) {
 	it.decision = classify(&r.target, it.Item, it.observation, now)
 }
 
-// findStale returns the items that are stale and not blocked.
+// findStale classifies the items again, and returns those that are stale and not blocked. It records failed checks, and
+// requeues the key for items that a running agent or a blocker protects.
 func (r *run) findStale(ctx context.Context) []*item {
 	var stale []*item
 	for _, it := range r.snapshot.items {
@@ -167,7 +168,8 @@ func (r *run) findStale(ctx context.Context) []*item {
 	return guardLastFinalizer(&r.target, stale)
 }
 
-// count updates the counts for maxStale with the item's current decision.
+// count updates the snapshot's numbers of live and stale items from the item's current decision. They determine whether
+// the target's MaxStale limit is exceeded.
 func (s *snapshot) count(it *item) {
 	switch {
 	case it.decision.Verdict == verdict.Remove:

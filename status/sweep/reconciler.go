@@ -212,8 +212,8 @@ func (r *Reconciler) inspect(ctx context.Context, visit func(*run, []*item)) Res
 	})
 }
 
-// forEachKey lists the keys, calls fn for each, and merges the results. It stops early if the resource is not
-// installed, or after maxFailedResources unreadable resources.
+// forEachKey lists the keys, calls fn for each, and merges the results. It stops early if ctx is done, the resource is
+// not installed, or too many resources are unreadable (see maxFailedResources).
 func (r *Reconciler) forEachKey(ctx context.Context, fn func(context.Context, types.NamespacedName) Result) Result {
 	keys, listResult := r.Keys(ctx)
 	results := []*Result{&listResult}
@@ -265,7 +265,8 @@ func (r *run) abort(err error) Result {
 	return r.result
 }
 
-// finish updates the memory budget and returns the result.
+// finish updates the target's count of items held in memory, and returns the result. In Report mode, it adds a message
+// that explains why stale items were not removed.
 func (r *run) finish() Result {
 	retained := len(r.state.candidates)
 	r.retained.Add(int64(retained - r.state.retained))

@@ -199,7 +199,9 @@ func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
 func (c *container) findMissing(change *Change) (missing []recordedEntry, _ error) {
 	entries, _ := change.recordedEntries()
 	isMap := entries[0].Key != nil
-	if isMap && c.isList || !isMap && c.isMap || slices.ContainsFunc(entries, func(e recordedEntry) bool { return (e.Key != nil) != isMap }) {
+	containerDiffers := (isMap && c.isList) || (!isMap && c.isMap)
+	entriesAreMixed := slices.ContainsFunc(entries, func(e recordedEntry) bool { return (e.Key != nil) != isMap })
+	if containerDiffers || entriesAreMixed {
 		return nil, errWrongLayout
 	}
 	c.isMap, c.isList = isMap, !isMap
@@ -330,7 +332,9 @@ func (d *entriesDiff) remainingWork(changes []*Change) (n int) {
 // a result that violates the schema as Invalid.
 func isTestFailure(err error) bool { return apierrors.IsInvalid(err) || apierrors.IsConflict(err) }
 
-// restoreEntries writes changes to one resource until a read shows that they are complete.
+// restoreEntries patches one resource until a read shows that the changes are complete, and marks each as Restored or
+// Failed. It retries after a conflict. If the API server rejects a patch, it splits the changes to isolate the invalid
+// one.
 func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change) {
 	ref, backoff := changes[0].Object.Ref(), conflictBackoff
 	var (

@@ -28,7 +28,8 @@ var (
 	errStatusConflict = errors.New("a controller has already written a new status")
 )
 
-// withoutGeneratedFields returns a copy of obj without the fields that the API server generates.
+// withoutGeneratedFields returns a copy of obj without the metadata that the API server generates. For a Deployment or
+// Job, it also removes the status and the other fields that are specific to the deleted object.
 func withoutGeneratedFields(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj = obj.DeepCopy()
 	for _, field := range []string{"uid", "resourceVersion", "creationTimestamp", "generation", "managedFields", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"} {

@@ -190,7 +190,8 @@ func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
 	})
 }
 
-// newestFirst sorts records by time, and then by content so that the order of the input is irrelevant.
+// newestFirst returns pointers to the records, newest first. Ties are broken by content, so that the order of the input
+// is irrelevant.
 func newestFirst(records []status.UndoRecord) []*status.UndoRecord {
 	content := make(map[*status.UndoRecord]string, len(records))
 	for i := range records {

@@ -68,7 +68,7 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 	return match, nil
 }
 
-// isTooDeep reports whether a JSON value is nested more than maxDepth levels deep.
+// isTooDeep reports whether the nesting of a JSON value exceeds the limit (maxDepth).
 func isTooDeep(value json.RawMessage) bool {
 	decoder := json.NewDecoder(bytes.NewReader(value))
 	decoder.UseNumber()
@@ -88,16 +88,19 @@ func isTooDeep(value json.RawMessage) bool {
 // allowsRecord reports whether the target could have produced the record.
 func allowsRecord(t *status.Target, record *status.UndoRecord) bool {
 	ref := record.Object.Ref()
+	namespaceMatches := t.Namespace == "" || ref.Namespace == t.Namespace
+	nameMatches := len(t.Names) == 0 || slices.Contains(t.Names, ref.Name)
 	switch {
-	case ref.Resource != t.Resource, t.Namespace != "" && ref.Namespace != t.Namespace, len(t.Names) > 0 && !slices.Contains(t.Names, ref.Name):
+	case ref.Resource != t.Resource || !namespaceMatches || !nameMatches:
 		return false
 	case t.Objects != nil:
 		return len(record.Entries) == 0 && allowsManifest(t, record)
 	}
 	return len(record.Entries) > 0 && !slices.ContainsFunc(record.Entries, func(entry status.RemovedEntry) bool {
 		path := findPath(t, entry.Path)
-		return path == nil || (entry.Key == nil) == (entry.Index == nil) || document.Canonical(entry.Value) == "" ||
-			path.NodeName(entry.Key, entry.Value) != record.Node
+		hasKeyOrIndex := (entry.Key == nil) != (entry.Index == nil) // exactly one of them
+		isWellFormed := hasKeyOrIndex && document.Canonical(entry.Value) != ""
+		return path == nil || !isWellFormed || path.NodeName(entry.Key, entry.Value) != record.Node
 	})
 }
 
@@ -123,10 +126,13 @@ func allowsManifest(t *status.Target, record *status.UndoRecord) bool {
 		return false
 	}
 	selector, err := labels.Parse(t.LabelSelector)
+	if err != nil || !selector.Matches(labels.Set(typed.Labels)) {
+		return false
+	}
 	ref := record.Object
-	return err == nil && selector.Matches(labels.Set(typed.Labels)) && typed.APIVersion == t.Resource.GroupVersion().String() &&
-		typed.Namespace == ref.Namespace && typed.Name == ref.Name && typed.UID == ref.UID &&
-		objects.NodeName(&t.Objects.NodeName, &typed.ObjectMeta, raw) == record.Node
+	sameVersion := typed.APIVersion == t.Resource.GroupVersion().String()
+	sameObject := typed.Namespace == ref.Namespace && typed.Name == ref.Name && typed.UID == ref.UID
+	return sameVersion && sameObject && objects.NodeName(&t.Objects.NodeName, &typed.ObjectMeta, raw) == record.Node
 }
 
 func decodeObject(raw []byte) (*unstructured.Unstructured, error) {

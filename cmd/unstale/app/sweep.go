@@ -249,7 +249,7 @@ func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, undoLog status.
 	return nil
 }
 
-// createUndoFile returns a writer for --undo-file, and the name of the file. The default name has the current time.
+// createUndoFile returns a writer for --undo-file, and the name of the file. The default name includes a timestamp.
 func (o *sweepOptions) createUndoFile(cmd *cobra.Command) (_ *undo.Writer, name string, err error) {
 	name = o.undoFile
 	if name == stdioName {
@@ -281,7 +281,8 @@ func (c *cluster) newEventRecorder() func(*status.TargetReport) {
 	ctx := context.WithoutCancel(c.cmd.Context())
 	return func(report *status.TargetReport) {
 		for _, r := range report.Resources {
-			if report.Kind != status.KindObjects || r.Removed == 0 || r.Type.Kind == "" || failed.Load() {
+			isDeletedObject := report.Kind == status.KindObjects && r.Removed > 0
+			if !isDeletedObject || r.Type.Kind == "" || failed.Load() {
 				continue
 			}
 			f := r.Findings[0]

@@ -139,7 +139,8 @@ func agentOutlook(reports []*v1alpha1.SweepReport, planned *status.TargetReport,
 			continue
 		}
 		hold := slices.IndexFunc(s.PendingNodes, func(p v1alpha1.PendingNode) bool {
-			return p.Name == node && (p.Target == "" || p.Target == target.Name) && now.Sub(p.HoldStartTime.Time) < sweep.HoldDuration
+			appliesToTarget := p.Target == "" || p.Target == target.Name
+			return p.Name == node && appliesToTarget && now.Sub(p.HoldStartTime.Time) < sweep.HoldDuration
 		})
 		degraded := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionDegraded)
 		// Owners list entries by node, and objects by their own name.

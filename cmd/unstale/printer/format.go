@@ -161,7 +161,8 @@ func Count(n int, noun string) string {
 // maxListedNames limits the names in a one-line list.
 const maxListedNames = 8
 
-// joinNames returns a comma-separated list of the first maxListedNames names, followed by the number of remaining ones.
+// joinNames returns the names as a comma-separated list. A long list is cut off, and ends with the number of omitted
+// names.
 func joinNames(names []string) string {
 	list := strings.Join(names[:min(len(names), maxListedNames)], ", ")
 	if more := len(names) - maxListedNames; more > 0 {
