@@ -16,6 +16,9 @@ func TestCompleteValidatesOwnerKinds(t *testing.T) {
 		{"valid", "app=exporter", cluster, false},
 		{"no selector", "", cluster, true},
 		{"blank selector", " ", cluster, true},
+		{"set-based selector", "app in (exporter, collector), !canary", cluster, false},
+		{"negative selector", "app!=osd, !canary", cluster, true},
+		{"label without a value", "app", cluster, true},
 		{"no kind", "app=exporter", schema.GroupKind{Group: "example.com"}, true},
 		{"Node", "app=exporter", NodeKind, true},
 	} {

@@ -223,8 +223,8 @@ func validateObjectTarget(target *ObjectTarget, fldPath *field.Path) field.Error
 	if target.Mode != status.Report && status.IsStorage(target.Resource.GroupVersionResource().GroupResource()) {
 		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), target.Mode, "must be Report, because deleting "+target.Resource.Resource+" can corrupt or destroy data"))
 	}
-	if len(target.IgnoreOwnerKinds) > 0 && strings.TrimSpace(target.LabelSelector) == "" {
-		allErrs = append(allErrs, field.Required(fldPath.Child("labelSelector"), "must be set together with ignoreOwnerKinds, to exclude the other objects of those owners"))
+	if len(target.IgnoreOwnerKinds) > 0 && !status.RequiresLabelValue(target.LabelSelector) {
+		allErrs = append(allErrs, field.Required(fldPath.Child("labelSelector"), "must have an = or in requirement if ignoreOwnerKinds is set, to exclude the other objects of those owners"))
 	}
 	if target.KeepIf.Annotation == "" && target.KeepIf.Value != "" {
 		allErrs = append(allErrs, field.Required(annotationPath, "must be set together with value"))
