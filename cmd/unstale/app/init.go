@@ -67,7 +67,7 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 	if err != nil {
 		return "", err
 	}
-	locations, _, err := scan.Find(ctx, client, nodes, resource, scope)
+	locations, complete, err := scan.Find(ctx, client, nodes, resource, scope)
 	if err != nil {
 		return "", kube.Explain(err)
 	}
@@ -81,6 +81,9 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 	}
 	for i := range locations {
 		locations[i].ExcludeAliases(tracker.Source(nil))
+		if !complete { // the unread objects may hold names that are not node names
+			locations[i].Uncertain = true
+		}
 	}
 	return formatConfig(resource, locations)
 }
