@@ -532,3 +532,23 @@ func TestPresetDetection(t *testing.T) {
 		}
 	}
 }
+
+// Agents only report if the mode is unset, so they must not get more permissions than in Report mode.
+func TestUnsetModeGrantsNoWritePermissions(t *testing.T) {
+	renderRules := func(mode string) string {
+		var rules []any
+		for _, obj := range renderObjects(t, "config: {presets: [nfd], mode: "+mode+"}") {
+			if obj.GetKind() == "ClusterRole" || obj.GetKind() == "Role" {
+				rules = append(rules, obj.Object["rules"])
+			}
+		}
+		return fmt.Sprint(rules)
+	}
+	want := renderRules("Report")
+	if want == renderRules("Enforce") {
+		t.Fatal("Report and Enforce have the same rules")
+	}
+	if got := renderRules("null"); got != want {
+		t.Errorf("got rules %s, want %s", got, want)
+	}
+}

@@ -77,7 +77,7 @@ failed node, which looks the least loaded.
 unstale.settings returns a JSON object that summarizes the configuration for the other templates:
 
   config            the agent configuration
-  mode              the global mode
+  mode              the global mode, or Report if it is unset
   entries, objects  all targets, including those of presets, each with its effective mode
   kernel            whether any kernel table is configured
   reportOnlyTables  the names of the presets' kernel tables that cannot be enforced
@@ -88,7 +88,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- define "unstale.settings" -}}
 {{- $config := include "unstale.config" . | fromYaml -}}
 {{- $presets := .Files.Get "files/presets.yaml" | fromYaml -}}
-{{- $mode := $config.mode | default "Enforce" -}}
+{{- $mode := $config.mode | default "Report" -}}
 {{- $kernel := $config.kernel | default dict -}}
 {{- $settings := dict "config" $config "mode" $mode "kernel" (kindIs "map" $config.kernel) "bpf" (not (empty $kernel.bpfMaps)) "recovery" (kindIs "map" $config.nodeRecovery) -}}
 {{- /* A custom target replaces a preset target of the same name. */ -}}
@@ -121,7 +121,7 @@ unstale.settings returns a JSON object that summarizes the configuration for the
 {{- end -}}
 {{- /* To remove conntrack entries, the agent must enable the nf_conntrack_timestamp sysctl. */ -}}
 {{- $conntrack := $kernel.conntrack | default dict -}}
-{{- $enforced := and (ne $mode "Report") (eq ($kernel.mode | default "Report") "Enforce") (ne ($conntrack.mode | default "Enforce") "Report") -}}
+{{- $enforced := and (ne ($config.mode | default "") "Report") (eq ($kernel.mode | default "Report") "Enforce") (ne ($conntrack.mode | default "Enforce") "Report") -}}
 {{- $_ := set $settings "conntrack" (and $enforced (dig "enabled" true $conntrack)) -}}
 {{- if eq .Values.bpfAccess "Never" }}{{ $_ := set $settings "bpf" false }}{{ end -}}
 {{- $settings | toJson -}}
