@@ -150,13 +150,17 @@ func presetRoles(name string) (string, error) {
 	return formatRoles("unstale-"+name, rules)
 }
 
-// readOnlyRole returns a ClusterRole for planning all presets.
+// readOnlyRole returns a ClusterRole for planning all presets and checking storage.
 func readOnlyRole() (string, error) {
 	cfg, err := presetConfig(presetNames()...)
 	if err != nil {
 		return "", err
 	}
-	byGroup := map[string][]string{"": {"nodes", "pods"}, v1alpha1.SweepReports.Group: {v1alpha1.SweepReports.Resource}}
+	byGroup := map[string][]string{
+		"":                          {"nodes", "pods", "persistentvolumes", "persistentvolumeclaims"},
+		"storage.k8s.io":            {"volumeattachments"},
+		v1alpha1.SweepReports.Group: {v1alpha1.SweepReports.Resource},
+	}
 	for _, t := range cfg.StatusTargets() {
 		byGroup[t.Resource.Group] = append(byGroup[t.Resource.Group], t.Resource.Resource)
 	}
