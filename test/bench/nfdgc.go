@@ -58,12 +58,15 @@ func measureNFDGC(ctx context.Context, r *runner) (err error) {
 		return err
 	}
 	defer agents.kill()
-	nfdGC, err := r.startDaemon(ctx, "nfd-gc", binary, "-kubeconfig", c.baselineProxy.kubeconfig, "-port", "18080")
+	nfdGC, err := r.startDaemon(ctx, "nfd-gc", binary, "-kubeconfig", c.baselineProxy.kubeconfig)
 	if err != nil {
 		return err
 	}
 	defer nfdGC.kill()
 	if err := sleep(ctx, nfdGracePeriod); err != nil { // the owner can change until all agents have reached the minimum age
+		return err
+	}
+	if err := nfdGC.checkRunning(); err != nil {
 		return err
 	}
 	owner, err := agents.waitForOwner(ctx, 2*settleTime)
