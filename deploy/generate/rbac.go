@@ -43,7 +43,8 @@ func (s ruleSets) add(key string, rules []kube.Rule) {
 	}
 }
 
-// addTargetRules adds the rules for each kind of target in each mode, with keys such as "entries Enforce named".
+// addTargetRules adds the rules for each kind of target in each mode. Keys have the form "KIND MODE", followed by
+// " named" if the target lists the names of its resources.
 func (s ruleSets) addTargetRules() {
 	target := status.Target{Namespace: "NAMESPACE"}
 	target.Resource.Group, target.Resource.Resource = "GROUP", "RESOURCE"

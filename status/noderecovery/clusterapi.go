@@ -154,8 +154,8 @@ func machineKey(n *NodeView) (types.NamespacedName, error) {
 	return key, nil
 }
 
-// verifyManagementCluster rules out that a NotFound came from the wrong cluster. It reports whether the Machine of
-// another Node exists. Only Ready Nodes are tried, because the Machines of the rest may have been deleted.
+// verifyManagementCluster reports whether the cluster holds the Machine of another Ready Node. If it does not, a
+// NotFound may mean that the client points at the wrong cluster. The Machines of unready Nodes may have been deleted.
 func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *kube.Client,
 	resource schema.GroupVersionResource, exclude types.NamespacedName, others []NodeView) bool {
 	tried := 0

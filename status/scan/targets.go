@@ -30,7 +30,7 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, resou
 		return Finding{}, err
 	}
 	report := reconciler.Plan(ctx)
-	s.recordRead(resource, MethodTarget, reportError(&report))
+	s.recordRead(resource, MethodTarget, errorFromReport(&report))
 
 	finding := Finding{Target: target.Name, Resource: resource.String(), ReportOnly: report.Mode == status.Report, HasStatus: resource.HasStatus}
 	source, affected := s.Tracker.Source(target.LivenessSource), sets.New[string]()
@@ -76,8 +76,8 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, resou
 	return finding, nil
 }
 
-// reportError returns why a target was not evaluated completely, or nil.
-func reportError(report *status.TargetReport) error {
+// errorFromReport returns why a target was not evaluated completely, or nil.
+func errorFromReport(report *status.TargetReport) error {
 	switch report.State {
 	case status.OK:
 		return nil

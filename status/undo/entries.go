@@ -309,15 +309,19 @@ func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 	return pending
 }
 
-// nextPatch returns a JSON Patch that adds the missing entries. If none are missing, it restores their field managers.
+// nextPatch returns a JSON Patch that adds the next batch of missing entries. If none are missing, it restores their
+// field managers.
 func (d *entriesDiff) nextPatch(changes []*Change) (subresource string, patch []byte) {
 	subresource, operations := changes[0].sources[0].target.Subresource(), d.operations
 	if len(operations) == 0 {
 		// A subresource ignores changes to managedFields.
 		subresource, operations = "", transferOperations(&d.metadata, changes, d.transfers)
 	}
-	operations = operations[:min(len(operations), 2*status.MaxRemovalsLimit)]
-	return subresource, document.Encode(append([]document.Operation{document.Test("/metadata/uid", document.Quote(string(d.metadata.UID)))}, operations...))
+	// This is the size of the largest removal patch, which has two operations per entry.
+	const maxOperations = 2 * status.MaxRemovalsLimit
+	operations = operations[:min(len(operations), maxOperations)]
+	uidTest := document.Test("/metadata/uid", document.Quote(string(d.metadata.UID)))
+	return subresource, document.Encode(append([]document.Operation{uidTest}, operations...))
 }
 
 // remainingWork returns a number that each effective write reduces. It detects writes that the API server discards.

@@ -70,7 +70,7 @@ func TestShutdownInMinority(t *testing.T) {
 	})
 }
 
-// The only agent that is old enough to be active has just failed.
+// A recently started agent has its key cleared on shutdown, even if the only active agent has just failed.
 func TestShutdownAmongRecentlyStartedAgents(t *testing.T) {
 	runScenario(t, func(f *fixture) {
 		f.start(time.Hour, "old")
