@@ -139,16 +139,6 @@ func CanNameNode(p document.FieldPath) bool {
 	return false
 }
 
-// IsStorage reports whether a resource holds PersistentVolumes, claims or VolumeAttachments. No target may delete them,
-// because a deleted Node does not prove that its machine is off or that its disks are lost.
-func IsStorage(resource schema.GroupResource) bool {
-	switch resource.String() {
-	case "persistentvolumes", "persistentvolumeclaims", "volumeattachments.storage.k8s.io":
-		return true
-	}
-	return false
-}
-
 // Complete sets the defaults of unset fields, and returns an error if the target is invalid.
 func (t *Target) Complete() error {
 	t.Name = cmp.Or(t.Name, t.Resource.GroupResource().String())

@@ -12,7 +12,6 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
 	"github.com/unstale/unstale/status"
@@ -21,13 +20,11 @@ import (
 	"github.com/unstale/unstale/status/storage"
 )
 
-// searchedBuiltIns holds the built-in resources that Node searches. Their objects can outlive a node that they name.
-var searchedBuiltIns = sets.New(
-	schema.GroupResource{Resource: "persistentvolumes"},
-	schema.GroupResource{Resource: "persistentvolumeclaims"},
-	schema.GroupResource{Group: "storage.k8s.io", Resource: "volumeattachments"},
-	schema.GroupResource{Group: "apps", Resource: "deployments"},
-)
+// isSearchedBuiltIn reports whether Node searches a built-in resource. It searches storage and Deployments, because
+// their objects can outlive a node that they name.
+func isSearchedBuiltIn(resource schema.GroupResource) bool {
+	return status.IsStorage(resource) || resource == schema.GroupResource{Group: "apps", Resource: "deployments"}
+}
 
 // nodeExclusions is Coverage.NeverSearched for Node.
 var nodeExclusions = []string{
@@ -63,7 +60,7 @@ type NodeResult struct {
 	Coverage
 }
 
-// Node searches custom resources and searchedBuiltIns for a node's name. Unlike discovery, it reports every occurrence,
+// Node searches custom resources, storage and Deployments for a node's name. Unlike discovery, it reports every occurrence,
 // except in the objects and paths for which reports have a finding for the node, and in NodeResult.Storage.
 func Node(ctx context.Context, client *kube.Client, name string, reports []status.TargetReport, opts Options) (*NodeResult, error) {
 	s, err := newSearch(ctx, client, opts)
@@ -77,7 +74,7 @@ func Node(ctx context.Context, client *kube.Client, name string, reports []statu
 		}) {
 			s.recordRead(resource, MethodTarget, nil)
 		}
-		if s.Includes(resource) && (isThirdParty(resource) || searchedBuiltIns.Has(resource.GroupResource())) {
+		if s.Includes(resource) && (isThirdParty(resource) || isSearchedBuiltIn(resource.GroupResource())) {
 			references, err := s.findReferences(ctx, resource, matcher, explainedPaths(reports, resource, name))
 			s.recordRead(resource, MethodSearch, err)
 			result.References = append(result.References, references...)

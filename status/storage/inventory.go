@@ -8,21 +8,15 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/component-helpers/storage/ephemeral"
 
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/verdict"
 )
 
 // pageSize is the page size of lists. Storage objects are small.
 const pageSize = 1000
-
-var (
-	attachments = kube.APIResource{GroupVersionResource: schema.GroupVersionResource{Group: "storage.k8s.io", Version: "v1", Resource: "volumeattachments"}, Kind: "VolumeAttachment"}
-	volumes     = kube.APIResource{GroupVersionResource: corev1.SchemeGroupVersion.WithResource("persistentvolumes"), Kind: "PersistentVolume"}
-	claims      = kube.APIResource{GroupVersionResource: corev1.SchemeGroupVersion.WithResource("persistentvolumeclaims"), Kind: "PersistentVolumeClaim", Namespaced: true}
-)
 
 // ListResult is the outcome of listing one resource.
 type ListResult struct {
@@ -48,13 +42,13 @@ func Read(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	inv := &Inventory{nodes: newNodeIndex()}
 	opts := metav1.ListOptions{LabelSelector: labelSelector, Limit: pageSize}
 	if namespace == "" {
-		err := kube.Each(ctx, client, kube.Ref{Resource: attachments.GroupVersionResource}, opts, inv.addAttachment)
-		inv.Lists = append(inv.Lists, ListResult{attachments, err})
-		err = kube.Each(ctx, client, kube.Ref{Resource: volumes.GroupVersionResource}, opts, inv.addVolume)
-		inv.Lists = append(inv.Lists, ListResult{volumes, err})
+		err := kube.Each(ctx, client, kube.Ref{Resource: status.VolumeAttachments.GroupVersionResource}, opts, inv.addAttachment)
+		inv.Lists = append(inv.Lists, ListResult{status.VolumeAttachments, err})
+		err = kube.Each(ctx, client, kube.Ref{Resource: status.PersistentVolumes.GroupVersionResource}, opts, inv.addVolume)
+		inv.Lists = append(inv.Lists, ListResult{status.PersistentVolumes, err})
 	}
-	err := kube.Each(ctx, client, kube.Ref{Resource: claims.GroupVersionResource, Namespace: namespace}, opts, inv.addClaim)
-	inv.Lists = append(inv.Lists, ListResult{claims, err})
+	err := kube.Each(ctx, client, kube.Ref{Resource: status.PersistentVolumeClaims.GroupVersionResource, Namespace: namespace}, opts, inv.addClaim)
+	inv.Lists = append(inv.Lists, ListResult{status.PersistentVolumeClaims, err})
 	return inv
 }
 
@@ -96,17 +90,17 @@ func (inv *Inventory) Evaluate() []Finding {
 	for _, v := range inv.volumes {
 		claimByVolume[v.Metadata.Name] = v.boundClaim()
 		decision, nodes := decideVolume(v, inv.nodes)
-		report(decision, Finding{Kind: volumes.Kind, Name: v.Metadata.Name, Nodes: nodes, Claim: claimByVolume[v.Metadata.Name]})
+		report(decision, Finding{Kind: status.PersistentVolumes.Kind, Name: v.Metadata.Name, Nodes: nodes, Claim: claimByVolume[v.Metadata.Name]})
 	}
 	for _, a := range inv.attachments {
 		report(decideAttachment(a, inv.nodes), Finding{
-			Kind: attachments.Kind, Name: a.Metadata.Name, Nodes: []string{a.Spec.NodeName}, Claim: claimByVolume[a.Spec.Source.PersistentVolumeName],
+			Kind: status.VolumeAttachments.Kind, Name: a.Metadata.Name, Nodes: []string{a.Spec.NodeName}, Claim: claimByVolume[a.Spec.Source.PersistentVolumeName],
 		})
 	}
 	for _, c := range inv.claims {
 		namespace, name := c.Metadata.Namespace, c.Metadata.Name
 		report(decideClaim(c, inv.nodes), Finding{
-			Kind: claims.Kind, Namespace: namespace, Name: name, Nodes: []string{c.selectedNode()}, Claim: namespace + "/" + name,
+			Kind: status.PersistentVolumeClaims.Kind, Namespace: namespace, Name: name, Nodes: []string{c.selectedNode()}, Claim: namespace + "/" + name,
 		})
 	}
 	slices.SortFunc(findings, func(a, b Finding) int {

@@ -157,9 +157,11 @@ func readOnlyRole() (string, error) {
 		return "", err
 	}
 	byGroup := map[string][]string{
-		"":                          {"nodes", "pods", "persistentvolumes", "persistentvolumeclaims"},
-		"storage.k8s.io":            {"volumeattachments"},
+		"":                          {"nodes", "pods"},
 		v1alpha1.SweepReports.Group: {v1alpha1.SweepReports.Resource},
+	}
+	for _, resource := range status.StorageResources() {
+		byGroup[resource.Group] = append(byGroup[resource.Group], resource.Resource)
 	}
 	for _, t := range cfg.StatusTargets() {
 		byGroup[t.Resource.Group] = append(byGroup[t.Resource.Group], t.Resource.Resource)
