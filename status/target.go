@@ -8,9 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"k8s.io/apimachinery/pkg/labels"
 	"k8s.io/apimachinery/pkg/runtime/schema"
-	"k8s.io/apimachinery/pkg/selection"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/validation/field"
 
@@ -93,7 +91,7 @@ type Objects struct {
 	// DeleteManaged allows the deletion of objects that Argo CD, Flux or Helm manages.
 	DeleteManaged bool
 	// IgnoreOwnerKinds lists kinds of owners that outlive nodes, and so do not protect an object. Such an owner usually
-	// has other dependents too, so the target's LabelSelector must satisfy RequiresLabelValue.
+	// has other dependents too, so the target's LabelSelector must have an = or in requirement.
 	IgnoreOwnerKinds []schema.GroupKind
 	// ReportOnly marks a target that is never enforced. Objects with finalizers and managed objects then count as stale.
 	ReportOnly bool
@@ -152,6 +150,7 @@ func (t *Target) Complete() error {
 	for i := range t.Paths {
 		pathErrs = append(pathErrs, t.Paths[i].Validate(field.NewPath("Paths").Index(i))...)
 	}
+	deletionErrs := t.ValidateDeletion(nil)
 	var problem string
 	switch {
 	case t.Resource.Version == "" || t.Resource.Resource == "":
@@ -162,16 +161,10 @@ func (t *Target) Complete() error {
 		problem = "all Paths must start with the same field"
 	case len(pathErrs) > 0:
 		problem = pathErrs.ToAggregate().Error()
-	case t.RemoveLastFinalizer && !t.RemovesFinalizers():
-		problem = "RemoveLastFinalizer needs the path metadata.finalizers"
-	case t.Mode == Enforce && (t.Objects != nil || t.RemoveLastFinalizer) && IsStorage(t.Resource.GroupResource()):
-		problem = "storage objects are never deleted, so Mode must be Report"
+	case len(deletionErrs) > 0:
+		problem = deletionErrs.ToAggregate().Error()
 	case t.Objects != nil && (!CanNameNode(t.Objects.NodeName.Path()) || len(t.Names) > 0):
 		problem = "Objects needs a valid NodeName and does not support Names"
-	case t.Objects != nil && len(t.Objects.IgnoreOwnerKinds) > 0 && !RequiresLabelValue(t.LabelSelector):
-		problem = "IgnoreOwnerKinds needs a LabelSelector with an = or in requirement"
-	case t.Objects != nil && slices.ContainsFunc(t.Objects.IgnoreOwnerKinds, func(gk schema.GroupKind) bool { return gk.Kind == "" || gk == NodeKind }):
-		problem = "each of IgnoreOwnerKinds needs a kind other than Node"
 	case t.LivenessSource != nil && t.LivenessSource.LabelSelector == "":
 		problem = "LivenessSource needs a label selector"
 	case t.GracePeriod < 0 || t.MaxStale < 0 || t.MaxRemovals < 0 || t.Objects != nil && t.Objects.DeletesPerSecond < 0:
@@ -224,13 +217,4 @@ func (t *Target) FixedKeys() []types.NamespacedName {
 		keys = append(keys, types.NamespacedName{Namespace: t.Namespace, Name: name})
 	}
 	return keys
-}
-
-// RequiresLabelValue reports whether a label selector is valid and has an = or in requirement. Unlike one that only
-// excludes labels, such a selector cannot match objects that its author did not know about.
-func RequiresLabelValue(selector string) bool {
-	requirements, err := labels.ParseToRequirements(selector)
-	return err == nil && slices.ContainsFunc(requirements, func(r labels.Requirement) bool {
-		return slices.Contains([]selection.Operator{selection.Equals, selection.DoubleEquals, selection.In}, r.Operator())
-	})
 }

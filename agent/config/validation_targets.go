@@ -85,13 +85,24 @@ func validateEntryTarget(target *EntryTarget, fldPath *field.Path) field.ErrorLi
 	if target.ClearOnStop && len(target.Paths) > 0 && strings.HasPrefix(target.Paths[0].Path, "metadata.") {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("clearOnStop"), "requires paths under status"))
 	}
-	if target.RemoveLastFinalizer && !slices.ContainsFunc(target.Paths, func(p EntryPath) bool { return p.Path == document.FinalizersPath }) {
-		allErrs = append(allErrs, field.Forbidden(fldPath.Child("removeLastFinalizer"), "requires the path metadata.finalizers"))
+	return append(allErrs, validateEntryDeletion(target, fldPath)...)
+}
+
+// validateEntryDeletion applies status.Target.ValidateDeletion to an entry target. It converts only the fields that the
+// check reads, because convertEntryTarget panics if other fields are invalid.
+func validateEntryDeletion(target *EntryTarget, fldPath *field.Path) field.ErrorList {
+	converted := status.Target{
+		Resource:            target.Resource.GroupVersionResource(),
+		RemoveLastFinalizer: target.RemoveLastFinalizer,
+		Mode:                status.Enforce, // removeLastFinalizer is rejected for storage even in Report mode
 	}
-	if target.RemoveLastFinalizer && status.IsStorage(target.Resource.GroupVersionResource().GroupResource()) {
-		allErrs = append(allErrs, field.Forbidden(fldPath.Child("removeLastFinalizer"), "deleting "+target.Resource.Resource+" can corrupt or destroy data"))
+	for _, item := range target.Paths {
+		// validateEntryPaths reports the paths that cannot be parsed.
+		if path, err := document.ParseFieldPath(item.Path); err == nil {
+			converted.Paths = append(converted.Paths, document.EntryPath{Path: path})
+		}
 	}
-	return allErrs
+	return converted.ValidateDeletion(fldPath)
 }
 
 func validateResourceNames(names []string, fldPath *field.Path) field.ErrorList {
@@ -220,32 +231,37 @@ func validateObjectTarget(target *ObjectTarget, fldPath *field.Path) field.Error
 	if target.Resource.Group == "" && target.Resource.Resource == "nodes" {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("resource"), "only nodeRecovery may delete Nodes"))
 	}
-	if target.Mode != status.Report && status.IsStorage(target.Resource.GroupVersionResource().GroupResource()) {
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("mode"), target.Mode, "must be Report, because deleting "+target.Resource.Resource+" can corrupt or destroy data"))
-	}
-	if len(target.IgnoreOwnerKinds) > 0 && !status.RequiresLabelValue(target.LabelSelector) {
-		allErrs = append(allErrs, field.Required(fldPath.Child("labelSelector"), "must have an = or in requirement if ignoreOwnerKinds is set, to exclude the other objects of those owners"))
-	}
+	allErrs = append(allErrs, validateObjectDeletion(target, fldPath)...)
 	if target.KeepIf.Annotation == "" && target.KeepIf.Value != "" {
 		allErrs = append(allErrs, field.Required(annotationPath, "must be set together with value"))
 	}
 	return allErrs
 }
 
+// validateObjectDeletion applies status.Target.ValidateDeletion to an object target. It converts only the fields that
+// the check reads, because convertObjectTarget panics if other fields are invalid.
+func validateObjectDeletion(target *ObjectTarget, fldPath *field.Path) field.ErrorList {
+	converted := status.Target{
+		Resource:      target.Resource.GroupVersionResource(),
+		LabelSelector: target.LabelSelector,
+		Objects:       &status.Objects{IgnoreOwnerKinds: convertOwnerKinds(target.IgnoreOwnerKinds)},
+		Mode:          target.Mode,
+	}
+	return converted.ValidateDeletion(fldPath)
+}
+
 // kindPattern matches a kind, and rejects common mistakes such as a resource name or a wildcard.
 var kindPattern = regexp.MustCompile(`^[A-Z][A-Za-z0-9-]*$`)
 
-func validateOwnerKinds(kinds []OwnerKind, fldPath *field.Path) field.ErrorList {
+// validateOwnerKinds checks the syntax of each group and kind. validateObjectDeletion rejects an empty kind and Node.
+func validateOwnerKinds(owners []OwnerKind, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
-	for i, kind := range kinds {
-		allErrs = append(allErrs, validateOptionalName(kind.Group, validation.IsDNS1123Subdomain, fldPath.Index(i).Child("group"))...)
-		switch kindPath := fldPath.Index(i).Child("kind"); {
-		case kind.Kind == "":
-			allErrs = append(allErrs, field.Required(kindPath, ""))
-		case !kindPattern.MatchString(kind.Kind):
-			allErrs = append(allErrs, field.Invalid(kindPath, kind.Kind, "must be a kind as it appears in ownerReferences, such as CephCluster"))
-		case kind == OwnerKind(status.NodeKind):
-			allErrs = append(allErrs, field.Forbidden(kindPath, "an object that an existing Node owns is never stale"))
+	for i, owner := range owners {
+		itemPath := fldPath.Index(i)
+		allErrs = append(allErrs, validateOptionalName(owner.Group, validation.IsDNS1123Subdomain, itemPath.Child("group"))...)
+		if owner.Kind != "" && !kindPattern.MatchString(owner.Kind) {
+			const detail = "must be a kind as it appears in ownerReferences, such as CephCluster"
+			allErrs = append(allErrs, field.Invalid(itemPath.Child("kind"), owner.Kind, detail))
 		}
 	}
 	return allErrs

@@ -61,7 +61,7 @@ var mutants = []mutant{
 	{"only the listed owner kinds are ignored", sweep, "TestIgnoreOwnerKinds",
 		"status/objects/item.go", "slices.Contains(kinds, gv.WithKind(ref.Kind).GroupKind())", "len(kinds) > 0 && !gv.Empty()"},
 	{"ignoring owners requires a label selector", "./status", "TestCompleteValidatesOwnerKinds",
-		"status/target.go", "len(t.Objects.IgnoreOwnerKinds) > 0", "false"},
+		"status/target_deletion.go", "len(t.Objects.IgnoreOwnerKinds) > 0", "false"},
 	{"dependents are not orphaned", presets, "TestPresets/rook",
 		"status/kube/client.go", "metav1.DeletePropagationBackground", "metav1.DeletePropagationOrphan"},
 
