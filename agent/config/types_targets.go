@@ -16,7 +16,7 @@ type EntryTarget struct {
 	// Namespace limits the target to one namespace. Leave it empty for a cluster-scoped resource. Defaults to all
 	// namespaces.
 	Namespace string `json:"namespace"`
-	// Names limits the target to the resources with these names. Defaults to all names.
+	// Names limits the target to the resources with these names. Must not be an empty list. Defaults to all names.
 	Names []string `json:"names,omitempty"`
 	// Paths locates the maps and lists that hold the entries. A node's entries are removed from all paths in one
 	// write, so the paths must not overlap, and must be either all in the status or all in the metadata. Required.

@@ -101,3 +101,9 @@ func TestValidationRejectsBoundaryValues(t *testing.T) {
 		t.Run(test.path, func(t *testing.T) { assertSingleError(t, test.body, test.path+": ") })
 	}
 }
+
+// TestEmptyNamesAreRejected verifies that an empty list of names is an error, instead of selecting every resource.
+func TestEmptyNamesAreRejected(t *testing.T) {
+	const want = "entries[0].names: Invalid value: []: must not be empty; omit the field to select all resources"
+	assertSingleError(t, minimalEntryTarget+"  names: []", want)
+}

@@ -45,6 +45,10 @@ var fieldOverrides = map[reflect.Type]schema{
 		"group":    schema{"type": "string", "pattern": "^[a-z0-9.-]*$"},
 		"resource": schema{"type": "string", "pattern": "^[a-z0-9-]+$"},
 	},
+	// An empty list of names would result in RBAC rules without resourceNames, which apply to every resource.
+	reflect.TypeFor[config.EntryTarget](): {
+		"names": schema{"type": "array", "minItems": 1, "items": schema{"type": "string"}},
+	},
 	// stateDir is mounted from the host, so it must not be the root directory or contain "." or ".." segments.
 	reflect.TypeFor[config.Kernel](): {
 		"stateDir": schema{

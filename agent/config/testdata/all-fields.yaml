@@ -29,7 +29,7 @@ entries:
 - name: nri-topology-aware
   resource: {group: config.nri, version: v1alpha1, resource: topologyawarepolicies}
   namespace: ""
-  names: []
+  names: [default]
   paths:
   - path: status.nodes
     nodeField: ""

@@ -220,6 +220,18 @@ func TestInvalidValues(t *testing.T) {
 	}
 }
 
+// TestEmptyNamesAreRejected verifies that the chart does not treat an empty list of names as all resources.
+func TestEmptyNamesAreRejected(t *testing.T) {
+	const values = `
+config:
+  entries:
+  - {name: a, resource: {group: a.test, version: v1, resource: widgets}, paths: [{path: status.nodes}], names: []}
+`
+	if _, err := Template(t, values); err == nil || !strings.Contains(err.Error(), "entries/0/names") {
+		t.Errorf("got error %v, want one that mentions entries/0/names", err)
+	}
+}
+
 func TestLint(t *testing.T) {
 	out, err := exec.Command(Helm(t), "lint", "--strict",
 		filepath.Join(repoRoot(t), "deploy/chart/unstale")).CombinedOutput()
