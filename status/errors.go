@@ -29,7 +29,8 @@ func Errorf(state State, format string, args ...any) error {
 	return &StateError{State: state, Err: fmt.Errorf(format, args...)}
 }
 
-// StateOf returns the state of a target whose sweep failed with err.
+// StateOf returns the state of a target whose sweep failed with err: the state in a StateError, Invalid if a resource
+// does not have the configured structure, Forbidden if a request was denied, and Unavailable for any other error.
 func StateOf(err error) State {
 	if stateErr, ok := errors.AsType[*StateError](err); ok {
 		return stateErr.State
@@ -43,13 +44,19 @@ func StateOf(err error) State {
 	return Unavailable
 }
 
-// DiagnoseNotServed replaces a 404 for the target's resource type with its cause, according to discovery. It returns
-// other errors unchanged.
+// DiagnoseNotServed explains a 404 that does not name a missing object, which suggests that the target's resource type
+// is not served. It consults discovery and returns the error of CheckServed. If CheckServed finds no problem, or err
+// is any other error or nil, it returns err.
 func DiagnoseNotServed(ctx context.Context, client *kube.Client, t *Target, err error) error {
-	if !apierrors.IsNotFound(err) || kube.IsNotFound(err) {
+	is404 := apierrors.IsNotFound(err)
+	isObjectMissing := kube.IsNotFound(err)
+	if !is404 || isObjectMissing {
 		return err
 	}
-	return cmp.Or(CheckServed(ctx, client, t), err)
+	if cause := CheckServed(ctx, client, t); cause != nil {
+		return cause
+	}
+	return err
 }
 
 // CheckServed returns a StateError if the target's resource is not installed or does not match the target, and another
@@ -58,12 +65,17 @@ func CheckServed(ctx context.Context, client *kube.Client, t *Target) error {
 	gvr := t.Resource
 	resources, err := client.Resources(ctx, gvr.GroupVersion())
 	if apierrors.IsNotFound(err) {
-		return cmp.Or(checkVersionServed(ctx, client, gvr.GroupVersion()), err)
+		// The 404 could come from a proxy, so it does not prove that the API version is missing.
+		if cause := checkVersionServed(ctx, client, gvr.GroupVersion()); cause != nil {
+			return cause
+		}
 	}
 	if err != nil {
 		return err
 	}
-	switch i := slices.IndexFunc(resources, func(r kube.APIResource) bool { return r.Resource == gvr.Resource }); {
+
+	i := slices.IndexFunc(resources, func(r kube.APIResource) bool { return r.Resource == gvr.Resource })
+	switch {
 	case i < 0:
 		return Errorf(NotInstalled, "%s is not among the resources of %s", gvr.Resource, gvr.GroupVersion())
 	case !resources[i].Namespaced && t.Namespace != "":
@@ -74,12 +86,17 @@ func CheckServed(ctx context.Context, client *kube.Client, t *Target) error {
 	return nil
 }
 
-// checkVersionServed consults the list of API groups, because a 404 alone could come from a proxy.
+// checkVersionServed returns nil if gv is in the API server's list of API versions. Otherwise, it returns a NotInstalled
+// error that names the served versions of the group, if there are any. It returns another error if discovery fails.
 func checkVersionServed(ctx context.Context, client *kube.Client, gv schema.GroupVersion) error {
 	served, err := client.GroupVersions(ctx)
-	if err != nil || slices.Contains(served, gv) {
+	if err != nil {
 		return err
 	}
+	if slices.Contains(served, gv) {
+		return nil
+	}
+
 	var versions []string
 	for _, other := range served {
 		if other.Group == gv.Group {

@@ -57,11 +57,14 @@ const (
 	PathWithNodeNames
 )
 
-// Observe records an entry with the given node name, which may be empty.
+// Observe records that the path holds an entry. node is the entry's node name, or empty if it has none. The usage
+// never decreases.
 func (u *PathUsage) Observe(node string) {
-	if *u = max(*u, PathWithoutNodeNames); node != "" {
+	if node != "" {
 		*u = PathWithNodeNames
+		return
 	}
+	*u = max(*u, PathWithoutNodeNames)
 }
 
 // Batch is a non-empty set of items from one read that are to be removed.

@@ -7,7 +7,8 @@ import "fmt"
 // error if any write failed in between. Implementations must be safe for concurrent use.
 type LogVerifier func() (verify func() error, err error)
 
-// Begin calls v and wraps its errors. A nil LogVerifier assumes that all writes succeed.
+// Begin must be called before logging undo records. It returns an error if the log is known to be unwritable.
+// Otherwise, call verify after logging to learn whether the writes succeeded. A nil LogVerifier assumes that they do.
 func (v LogVerifier) Begin() (verify func() error, err error) {
 	if v == nil {
 		return func() error { return nil }, nil

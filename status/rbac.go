@@ -13,9 +13,11 @@ func NodeRules() []kube.Rule {
 
 // Rules returns the minimal RBAC rules that t needs in addition to NodeRules.
 func Rules(t *Target) []kube.Rule {
-	rules := entryRules(t)
+	var rules []kube.Rule
 	if t.Objects != nil {
 		rules = objectRules(t)
+	} else {
+		rules = entryRules(t)
 	}
 	if t.LivenessSource != nil {
 		rules = append(rules, kube.Allow(t.LivenessSource.Namespace, "", "pods", "list", "watch"))
@@ -37,11 +39,17 @@ func objectRules(t *Target) []kube.Rule {
 // entryRules returns the rules for a target of entries, limited to its resource names where possible.
 func entryRules(t *Target) []kube.Rule {
 	group, resource := t.Resource.Group, t.Resource.Resource
-	rules := []kube.Rule{kube.Allow(t.Namespace, group, resource, "get")}
-	rules[0].ResourceNames = t.Names
-	if len(t.Names) == 0 {
-		rules[0].Verbs = append(rules[0].Verbs, "list")
-	} else if t.FixedKeys() == nil { // resourceNames cannot restrict a list
+	hasNames := len(t.Names) > 0
+
+	read := kube.Allow(t.Namespace, group, resource, "get")
+	read.ResourceNames = t.Names
+	if !hasNames {
+		read.Verbs = append(read.Verbs, "list")
+	}
+	rules := []kube.Rule{read}
+
+	if hasNames && t.FixedKeys() == nil {
+		// The named resources must be found with a list. That needs its own rule, because resourceNames cannot restrict it.
 		rules = append(rules, kube.Allow(t.Namespace, group, resource, "list"))
 	}
 	if t.Mode == Enforce {

@@ -1,6 +1,7 @@
 package status
 
 import (
+	"slices"
 	"strings"
 	"testing"
 
@@ -9,40 +10,70 @@ import (
 	"github.com/unstale/unstale/status/document"
 )
 
+// TestRules verifies that a target of entries gets only the RBAC rules that its scope and mode require.
 func TestRules(t *testing.T) {
 	things := schema.GroupVersionResource{Group: "g.io", Version: "v1", Resource: "things"}
-	for _, test := range []struct {
+	tests := []struct {
 		name   string
 		target Target
-		want   string
+		want   []string
 	}{
-		{"all namespaces", Target{Resource: things, Mode: Enforce}, `
-{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole
-{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"]} in a ClusterRole`},
-		{"one namespace", Target{Resource: things, Mode: Enforce, Namespace: "ns"}, `
-{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a Role in namespace ns
-{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"]} in a Role in namespace ns`},
-		{"names in a namespace need no list", Target{Resource: things, Mode: Enforce, Namespace: "ns", Names: []string{"a"}}, `
-{apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a Role in namespace ns
-{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a Role in namespace ns`},
-		{"names in all namespaces", Target{Resource: things, Mode: Enforce, Names: []string{"a"}}, `
-{apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a ClusterRole
-{apiGroups: ["g.io"], resources: ["things"], verbs: ["list"]} in a ClusterRole
-{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a ClusterRole`},
-		{"Report mode", Target{Resource: things, Mode: Report}, `
-{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`},
-		{"unset mode with pods", Target{Resource: things, LivenessSource: &PodSelector{Namespace: "ns"}}, `
-{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole
-{apiGroups: [""], resources: ["pods"], verbs: ["list", "watch"]} in a Role in namespace ns`},
-	} {
+		{
+			name:   "all namespaces",
+			target: Target{Resource: things, Mode: Enforce},
+			want: []string{
+				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`,
+				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"]} in a ClusterRole`,
+			},
+		},
+		{
+			name:   "one namespace",
+			target: Target{Resource: things, Mode: Enforce, Namespace: "ns"},
+			want: []string{
+				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a Role in namespace ns`,
+				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"]} in a Role in namespace ns`,
+			},
+		},
+		{
+			name:   "names in a namespace need no list",
+			target: Target{Resource: things, Mode: Enforce, Namespace: "ns", Names: []string{"a"}},
+			want: []string{
+				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a Role in namespace ns`,
+				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a Role in namespace ns`,
+			},
+		},
+		{
+			name:   "names in all namespaces",
+			target: Target{Resource: things, Mode: Enforce, Names: []string{"a"}},
+			want: []string{
+				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get"], resourceNames: ["a"]} in a ClusterRole`,
+				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["list"]} in a ClusterRole`,
+				`{apiGroups: ["g.io"], resources: ["things/status"], verbs: ["patch"], resourceNames: ["a"]} in a ClusterRole`,
+			},
+		},
+		{
+			name:   "Report mode",
+			target: Target{Resource: things, Mode: Report},
+			want:   []string{`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`},
+		},
+		{
+			name:   "unset mode with pods",
+			target: Target{Resource: things, LivenessSource: &PodSelector{Namespace: "ns"}},
+			want: []string{
+				`{apiGroups: ["g.io"], resources: ["things"], verbs: ["get", "list"]} in a ClusterRole`,
+				`{apiGroups: [""], resources: ["pods"], verbs: ["list", "watch"]} in a Role in namespace ns`,
+			},
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			test.target.Paths = []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}}
-			var got strings.Builder
+			var got []string
 			for _, rule := range Rules(&test.target) {
-				got.WriteString("\n" + rule.String())
+				got = append(got, rule.String())
 			}
-			if got.String() != test.want {
-				t.Errorf("got %s\nwant %s", got.String(), test.want)
+			if !slices.Equal(got, test.want) {
+				t.Errorf("got:\n%s\nwant:\n%s", strings.Join(got, "\n"), strings.Join(test.want, "\n"))
 			}
 		})
 	}

@@ -63,7 +63,13 @@ type ResourceReport struct {
 
 // ObjectReference returns the object for Events. Its Kind is empty if it is unknown.
 func (r *ResourceReport) ObjectReference() corev1.ObjectReference {
-	return corev1.ObjectReference{APIVersion: r.Type.APIVersion, Kind: r.Type.Kind, Namespace: r.Namespace, Name: r.Name, UID: types.UID(r.UID)}
+	return corev1.ObjectReference{
+		APIVersion: r.Type.APIVersion,
+		Kind:       r.Type.Kind,
+		Namespace:  r.Namespace,
+		Name:       r.Name,
+		UID:        types.UID(r.UID),
+	}
 }
 
 // DeletionMessage returns the message of the Event for a deleted object.
@@ -73,10 +79,18 @@ func DeletionMessage(target, node string) string {
 
 // NewReport returns an empty report for the target.
 func (t *Target) NewReport() TargetReport {
-	return TargetReport{Target: t.Name, Kind: t.Kind(), Resource: t.Resource.GroupResource(), Mode: t.Mode, State: OK, Resources: []ResourceReport{}}
+	return TargetReport{
+		Target:    t.Name,
+		Kind:      t.Kind(),
+		Resource:  t.Resource.GroupResource(),
+		Mode:      t.Mode,
+		State:     OK,
+		Resources: []ResourceReport{}, // encoded as [] instead of null
+	}
 }
 
-// AddMessage appends a message unless it is a duplicate, and sets the state if it is worse than the current one.
+// AddMessage sets the report's state if state is worse than the current one, and adds message unless it is empty or a
+// duplicate. The Message field then joins the first maxMessages messages and counts the rest.
 func (t *TargetReport) AddMessage(state State, message string) {
 	position := len(t.messages)
 	if state.WorseThan(t.State) {
@@ -87,13 +101,15 @@ func (t *TargetReport) AddMessage(state State, message string) {
 		return
 	}
 	t.messages = slices.Insert(t.messages, position, message)
-	t.Message = strings.Join(t.messages[:min(len(t.messages), maxMessages)], "; ")
-	if more := len(t.messages) - maxMessages; more > 0 {
+
+	shown := t.messages[:min(len(t.messages), maxMessages)]
+	t.Message = strings.Join(shown, "; ")
+	if more := len(t.messages) - len(shown); more > 0 {
 		t.Message += fmt.Sprintf("; and %d more", more)
 	}
 }
 
-// Omit counts n findings without listing them.
+// Omit adds n findings with the given verdict and reason to the report's counts, without listing them in Resources.
 func (t *TargetReport) Omit(v verdict.Verdict, reason verdict.Reason, n int) {
 	if t.Omitted == nil {
 		t.Omitted = map[verdict.Decision]int{}
@@ -141,7 +157,8 @@ func (t *TargetReport) Count(v verdict.Verdict) int {
 	return count
 }
 
-// Remaining returns the number of findings that were not removed, and how many of them are stale.
+// Remaining returns the number of findings that were not removed, including omitted ones, and how many of them are
+// stale. A finding is stale unless its verdict is Keep.
 func (t *TargetReport) Remaining() (total, stale int) {
 	for f := range t.Findings() {
 		if !f.Removed {
@@ -163,13 +180,14 @@ func (t *TargetReport) Removed() int {
 	return n
 }
 
-// WithoutRemoved returns a copy of the report without the findings of removed entries.
+// WithoutRemoved returns a copy of the report that describes the state after the sweep. It drops deleted objects and
+// the findings of removed entries, and subtracts the removed entries from the counts.
 func (t *TargetReport) WithoutRemoved() TargetReport {
 	report := *t
 	report.Resources = []ResourceReport{}
 	for _, r := range t.Resources {
 		if r.Removed > 0 && t.Kind == KindObjects {
-			continue
+			continue // the object itself was deleted
 		}
 		findings := []verdict.Finding{}
 		for _, f := range r.Findings {

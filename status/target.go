@@ -129,9 +129,9 @@ func CanNameNode(p document.FieldPath) bool {
 	switch {
 	case len(p) > 0 && p[0] != "metadata":
 		return true
-	case len(p) == 2:
+	case len(p) == 2: // metadata.FIELD
 		return p[1] == "name" || p[1] == "namespace"
-	case len(p) == 3:
+	case len(p) == 3: // metadata.FIELD.KEY
 		return p[1] == "labels" || p[1] == "annotations" || slices.Equal(p, OwnerNode)
 	}
 	return false
@@ -207,7 +207,8 @@ func (t *Target) Subresource() string {
 	return ""
 }
 
-// FixedKeys returns the target's resources if they are known without a list request, and nil otherwise.
+// FixedKeys returns the namespace and name of each of the target's resources if the configuration alone determines
+// them: the target has a namespace and names, but no label selector. Otherwise, it returns nil, and a list is needed.
 func (t *Target) FixedKeys() []types.NamespacedName {
 	if t.Namespace == "" || t.LabelSelector != "" {
 		return nil

@@ -6,6 +6,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/schema"
 )
 
+// TestCompleteValidatesOwnerKinds verifies that IgnoreOwnerKinds is accepted only with a selector that requires a label
+// value, and only for kinds other than Node.
 func TestCompleteValidatesOwnerKinds(t *testing.T) {
 	cluster := schema.GroupKind{Group: "example.com", Kind: "Cluster"}
 	for _, test := range []struct {
@@ -13,14 +15,14 @@ func TestCompleteValidatesOwnerKinds(t *testing.T) {
 		kind           schema.GroupKind
 		wantErr        bool
 	}{
-		{"valid", "app=exporter", cluster, false},
-		{"no selector", "", cluster, true},
-		{"blank selector", " ", cluster, true},
-		{"set-based selector", "app in (exporter, collector), !canary", cluster, false},
-		{"negative selector", "app!=osd, !canary", cluster, true},
-		{"label without a value", "app", cluster, true},
-		{"no kind", "app=exporter", schema.GroupKind{Group: "example.com"}, true},
-		{"Node", "app=exporter", NodeKind, true},
+		{name: "valid", selector: "app=exporter", kind: cluster},
+		{name: "no selector", selector: "", kind: cluster, wantErr: true},
+		{name: "blank selector", selector: " ", kind: cluster, wantErr: true},
+		{name: "set-based selector", selector: "app in (exporter, collector), !canary", kind: cluster},
+		{name: "negative selector", selector: "app!=osd, !canary", kind: cluster, wantErr: true},
+		{name: "label without a value", selector: "app", kind: cluster, wantErr: true},
+		{name: "no kind", selector: "app=exporter", kind: schema.GroupKind{Group: "example.com"}, wantErr: true},
+		{name: "Node", selector: "app=exporter", kind: NodeKind, wantErr: true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			target := Target{

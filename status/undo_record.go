@@ -49,9 +49,10 @@ type ObjectRef struct {
 	UID       types.UID `json:"uid"`
 }
 
-// Ref returns the reference without the UID.
+// Ref returns the reference for a request to the API server. It omits the UID.
 func (o ObjectRef) Ref() kube.Ref {
-	return kube.Ref{Resource: schema.GroupVersionResource{Group: o.Group, Version: o.Version, Resource: o.Resource}, Namespace: o.Namespace, Name: o.Name}
+	resource := schema.GroupVersionResource{Group: o.Group, Version: o.Version, Resource: o.Resource}
+	return kube.Ref{Resource: resource, Namespace: o.Namespace, Name: o.Name}
 }
 
 // RemovedEntry is an element of a map or list. Exactly one of Key and Index is set.
@@ -66,12 +67,21 @@ type RemovedEntry struct {
 	FieldManager *document.FieldManager `json:"fieldManager,omitempty"`
 }
 
-// NewUndoRecord returns a record for an item of the target, without its content. UndoLog.Write sets the other fields.
+// NewUndoRecord returns a record that identifies an item of the target. The caller adds the Entries or the Manifest,
+// and UndoLog.Write sets the type, cluster UID and time.
 func (t *Target) NewUndoRecord(item *Item) UndoRecord {
-	gvr, obj := t.Resource, item.Object
-	return UndoRecord{Target: t.Name, Node: item.Node, Object: ObjectRef{
-		Group: gvr.Group, Version: gvr.Version, Resource: gvr.Resource, Namespace: obj.Namespace, Name: obj.Name, UID: obj.UID,
-	}}
+	return UndoRecord{
+		Target: t.Name,
+		Node:   item.Node,
+		Object: ObjectRef{
+			Group:     t.Resource.Group,
+			Version:   t.Resource.Version,
+			Resource:  t.Resource.Resource,
+			Namespace: item.Object.Namespace,
+			Name:      item.Object.Name,
+			UID:       item.Object.UID,
+		},
+	}
 }
 
 // UndoLog receives an undo record before each removal. If a record cannot be written, the item is kept.
@@ -92,7 +102,8 @@ func (u UndoLog) ForTarget(name string) UndoLog {
 	return u
 }
 
-// Write completes, logs and saves the records of one request. u must be the result of ForTarget.
+// Write sets the type, cluster UID and time of the records for one request, logs them, and passes them to Save if it is
+// set. If it returns an error, the caller must not send the request. u must be the result of ForTarget.
 func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
 	verify, err := u.Verifier.Begin()
 	if err != nil {
@@ -103,20 +114,33 @@ func (u UndoLog) Write(reason verdict.Reason, records ...UndoRecord) error {
 		records[i].TypeMeta = UndoRecordType
 		records[i].ClusterUID = u.ClusterUID
 		records[i].Time = now
-		record := records[i]
-		message := "removing"
-		if len(record.Entries) == 0 {
-			record.Manifest = nil
-			message = "deleting"
-		}
-		u.Logger.Info(message, zap.String("namespace", record.Object.Namespace), zap.String("name", record.Object.Name),
-			zap.String("key", record.Node), zap.String("reason", string(reason)), zap.Reflect("undo", record))
+		u.logRecord(reason, records[i])
 	}
-	if err := verify(); err != nil || u.Save == nil {
+	if err := verify(); err != nil {
 		return err
+	}
+
+	if u.Save == nil {
+		return nil
 	}
 	if err := u.Save(records...); err != nil {
 		return fmt.Errorf("save undo records: %w", err)
 	}
 	return nil
+}
+
+// logRecord logs one undo record. It omits the manifest of a deleted object, which may be confidential.
+func (u UndoLog) logRecord(reason verdict.Reason, record UndoRecord) {
+	message := "removing"
+	if len(record.Entries) == 0 { // the record is for a whole object
+		record.Manifest = nil
+		message = "deleting"
+	}
+	u.Logger.Info(message,
+		zap.String("namespace", record.Object.Namespace),
+		zap.String("name", record.Object.Name),
+		zap.String("key", record.Node),
+		zap.String("reason", string(reason)),
+		zap.Reflect("undo", record),
+	)
 }

@@ -10,57 +10,73 @@ import (
 // characters use brackets, as in metadata.annotations[example.com/node]. List indexes are not supported.
 type FieldPath []string
 
-// ParseFieldPath parses the text form of a FieldPath. Positions in errors start at 1.
+// ParseFieldPath parses the text form of a FieldPath: a plain name, followed by any number of ".name" and "[name]"
+// segments. Character positions in errors start at 1.
 func ParseFieldPath(text string) (FieldPath, error) {
 	if text == "" {
 		return nil, errors.New("is empty; write a path such as status.nodes")
 	}
 	var path FieldPath
-	rest := text
-	for first := true; rest != ""; first = false {
+	for rest := text; rest != ""; {
 		position := len(text) - len(rest) + 1
+		isFirst := len(path) == 0
+		var segment string
+		var err error
 		switch {
 		case rest[0] == '[':
-			end := strings.IndexByte(rest, ']')
-			if end < 0 {
-				return nil, fmt.Errorf("%q: the bracket at character %d is not closed", text, position)
+			segment, rest, err = cutBracketedSegment(rest, position)
+			if err == nil && isFirst {
+				err = errors.New("starts with a bracket; the first segment must be a plain name")
 			}
-			if end == 1 {
-				return nil, fmt.Errorf("%q: nothing between the brackets at character %d", text, position)
-			}
-			if strings.ContainsAny(rest[1:end], `"'`) {
-				return nil, fmt.Errorf("%q: the segment in brackets at character %d needs no quotes", text, position)
-			}
-			if first {
-				return nil, fmt.Errorf("%q: starts with a bracket; the first segment must be a plain name", text)
-			}
-			path = append(path, rest[1:end])
-			rest = rest[end+1:]
-			continue
-		case rest[0] == '.' && !first:
-			rest = rest[1:]
-			position++
-		case !first:
-			return nil, fmt.Errorf("%q: a dot or a bracket is missing before character %d", text, position)
+		case isFirst:
+			segment, rest, err = cutPlainSegment(rest, position)
+		case rest[0] == '.':
+			segment, rest, err = cutPlainSegment(rest[1:], position+1)
+		default:
+			err = fmt.Errorf("a dot or a bracket is missing before character %d", position)
 		}
-		end := strings.IndexAny(rest, ".[]")
-		if end < 0 {
-			end = len(rest)
+		if err != nil {
+			return nil, fmt.Errorf("%q: %w", text, err)
 		}
-		if end == 0 {
-			return nil, fmt.Errorf("%q: a name is missing at character %d", text, position)
-		}
-		if wildcard := strings.IndexByte(rest[:end], '*'); wildcard >= 0 {
-			return nil, fmt.Errorf("%q: character %d is a wildcard, which is not supported; list each path separately", text, position+wildcard)
-		}
-		if invalid := strings.IndexFunc(rest[:end], needsBrackets); invalid >= 0 {
-			return nil, fmt.Errorf("%q: character %d is not allowed in a plain name; put the segment in brackets", text,
-				position+invalid)
-		}
-		path = append(path, rest[:end])
-		rest = rest[end:]
+		path = append(path, segment)
 	}
 	return path, nil
+}
+
+// cutBracketedSegment splits text, which starts with "[", into the segment between the brackets and the text after
+// them. position is where text starts in the whole path, for error messages.
+func cutBracketedSegment(text string, position int) (segment, rest string, err error) {
+	segment, rest, closed := strings.Cut(text[1:], "]")
+	switch {
+	case !closed:
+		return "", "", fmt.Errorf("the bracket at character %d is not closed", position)
+	case segment == "":
+		return "", "", fmt.Errorf("nothing between the brackets at character %d", position)
+	case strings.ContainsAny(segment, `"'`):
+		return "", "", fmt.Errorf("the segment in brackets at character %d needs no quotes", position)
+	}
+	return segment, rest, nil
+}
+
+// cutPlainSegment splits text before its first dot or bracket, and validates the first part as a plain name. position
+// is where text starts in the whole path, for error messages.
+func cutPlainSegment(text string, position int) (segment, rest string, err error) {
+	end := strings.IndexAny(text, ".[]")
+	if end < 0 {
+		end = len(text)
+	}
+	segment, rest = text[:end], text[end:]
+
+	if segment == "" {
+		return "", "", fmt.Errorf("a name is missing at character %d", position)
+	}
+	if i := strings.IndexByte(segment, '*'); i >= 0 {
+		return "", "", fmt.Errorf("character %d is a wildcard, which is not supported; list each path separately", position+i)
+	}
+	if i := strings.IndexFunc(segment, needsBrackets); i >= 0 {
+		return "", "", fmt.Errorf("character %d is not allowed in a plain name; put the segment in brackets", position+i)
+	}
+	return segment, rest, nil
 }
 
 // needsBrackets reports whether r is valid only in a bracketed segment.

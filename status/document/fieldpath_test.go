@@ -6,6 +6,7 @@ import (
 	"testing"
 )
 
+// TestParseFieldPath verifies the segments of valid paths, and that errors name the problem and its position.
 func TestParseFieldPath(t *testing.T) {
 	// Valid paths, with their segments.
 	for text, want := range map[string][]string{
@@ -42,6 +43,7 @@ func TestParseFieldPath(t *testing.T) {
 	}
 }
 
+// FuzzParseFieldPath verifies that formatting a parsed path and parsing it again yields the same path.
 func FuzzParseFieldPath(f *testing.F) {
 	for _, seed := range []string{"status.nodes", "a[b/c].d", "a..b", "[", "a]b", "a[b", "\x80."} {
 		f.Add(seed)

@@ -19,10 +19,14 @@ type FieldManager struct {
 // "k:JSON" for the key fields of a list item, and "." for the parent itself.
 type FieldSet map[string]FieldSet
 
-// ParseFieldSet decodes the fields of a manager. It returns an empty set if they are missing or malformed.
+// ParseFieldSet decodes the fields of a manager. It returns an empty, non-nil set if they are missing or malformed.
 func ParseFieldSet(entry *metav1.ManagedFieldsEntry) FieldSet {
-	set := FieldSet{}
-	if entry.FieldsV1 == nil || json.Unmarshal(entry.FieldsV1.GetRawBytes(), &set) != nil || set == nil {
+	if entry.FieldsV1 == nil {
+		return FieldSet{}
+	}
+	var set FieldSet
+	err := json.Unmarshal(entry.FieldsV1.GetRawBytes(), &set)
+	if err != nil || set == nil {
 		return FieldSet{}
 	}
 	return set
@@ -48,35 +52,24 @@ func (s FieldSet) Insert(path FieldPath) FieldSet {
 }
 
 // Elements returns, for each entry, the key of s that refers to it, or "" if there is none. s must be the subtree of
-// the entries' map or list.
+// the entries' map or list. A map entry is matched by its key. A list item is matched by its key fields if the list has
+// any (listType=map), and otherwise by its whole value (listType=set).
 func (s FieldSet) Elements(entries []Entry) []string {
-	byValue := map[string]string{} // from the canonical form of a key to the key
-	var keyFields [][]string       // the distinct combinations of key fields, usually one
-	for element := range s {
-		if prefix, value, _ := strings.Cut(element, ":"); prefix == "k" || prefix == "v" {
-			byValue[prefix+":"+Canonical(json.RawMessage(value))] = element
-			var key map[string]json.RawMessage
-			if prefix == "k" && json.Unmarshal([]byte(value), &key) == nil {
-				fields := slices.Sorted(maps.Keys(key))
-				if !slices.ContainsFunc(keyFields, func(other []string) bool { return slices.Equal(other, fields) }) {
-					keyFields = append(keyFields, fields)
-				}
-			}
-		}
-	}
+	byCanonicalForm := s.listElementsByCanonicalForm()
+	keyFieldSets := s.listKeyFields()
 
 	elements := make([]string, len(entries))
 	for i, entry := range entries {
 		switch {
-		case entry.Index < 0:
+		case entry.InMap():
 			if s["f:"+entry.Key] != nil {
 				elements[i] = "f:" + entry.Key
 			}
-		case len(keyFields) == 0:
-			elements[i] = byValue["v:"+Canonical(entry.Raw)]
+		case len(keyFieldSets) == 0:
+			elements[i] = byCanonicalForm["v:"+Canonical(entry.Raw)]
 		default:
-			for _, fields := range keyFields {
-				if element := byValue["k:"+selectFields(entry.Raw, fields)]; element != "" {
+			for _, fields := range keyFieldSets {
+				if element := byCanonicalForm["k:"+selectFields(entry.Raw, fields)]; element != "" {
 					elements[i] = element
 				}
 			}
@@ -85,7 +78,43 @@ func (s FieldSet) Elements(entries []Entry) []string {
 	return elements
 }
 
-// selectFields returns the canonical JSON of an object that is reduced to the given fields.
+// listElementsByCanonicalForm returns the "k:JSON" and "v:JSON" keys of s, indexed by the same key with canonical JSON.
+// That allows a list item to be looked up regardless of how its JSON is formatted.
+func (s FieldSet) listElementsByCanonicalForm() map[string]string {
+	elements := map[string]string{}
+	for element := range s {
+		prefix, value, _ := strings.Cut(element, ":")
+		if prefix == "k" || prefix == "v" {
+			elements[prefix+":"+Canonical(json.RawMessage(value))] = element
+		}
+	}
+	return elements
+}
+
+// listKeyFields returns the distinct combinations of field names in the "k:JSON" keys of s. A list with key fields
+// usually has one combination, such as {"port", "protocol"}.
+func (s FieldSet) listKeyFields() [][]string {
+	var combinations [][]string
+	for element := range s {
+		keyJSON, ok := strings.CutPrefix(element, "k:")
+		if !ok {
+			continue
+		}
+		var key map[string]json.RawMessage
+		if err := json.Unmarshal([]byte(keyJSON), &key); err != nil {
+			continue
+		}
+		fields := slices.Sorted(maps.Keys(key))
+		seen := slices.ContainsFunc(combinations, func(other []string) bool { return slices.Equal(other, fields) })
+		if !seen {
+			combinations = append(combinations, fields)
+		}
+	}
+	return combinations
+}
+
+// selectFields returns the canonical JSON of an object that is reduced to the given fields, or "" if the input cannot
+// be decoded as an object.
 func selectFields(object json.RawMessage, fields []string) string {
 	var values map[string]json.RawMessage
 	if json.Unmarshal(object, &values) != nil {
@@ -107,6 +136,7 @@ func (r *Resource) FieldManagers(paths []EntryPath, entries []Entry) []*FieldMan
 	for _, managed := range obj.ManagedFields {
 		set := ParseFieldSet(&managed)
 		manager := &FieldManager{Name: managed.Manager, Operation: managed.Operation}
+		isApply := managed.Operation == metav1.ManagedFieldsOperationApply
 		for pathIndex, path := range paths {
 			subtree := set.At(path.Path)
 			if len(subtree) == 0 {
@@ -114,7 +144,7 @@ func (r *Resource) FieldManagers(paths []EntryPath, entries []Entry) []*FieldMan
 			}
 			for i, element := range subtree.Elements(entries) {
 				managesEntry := element != "" && entries[i].PathIndex == pathIndex
-				if managesEntry && (managers[i] == nil || manager.Operation == metav1.ManagedFieldsOperationApply) {
+				if managesEntry && (managers[i] == nil || isApply) {
 					managers[i] = manager
 				}
 			}

@@ -57,31 +57,40 @@ func (p *EntryPath) IsFinalizers() bool { return p.inMetadata() && p.Path.String
 
 func (p *EntryPath) inMetadata() bool { return len(p.Path) > 0 && p.Path[0] == "metadata" }
 
-// Validate checks that a path in the metadata selects the entries of one writer. The errors refer to children of
-// fldPath, which may be nil.
+// Validate checks that a path in the metadata selects only the entries of one writer, because many controllers share
+// an object's labels, annotations and finalizers. If node names are in the values of labels or annotations, the path
+// must list their Keys. If they are in keys or finalizers, it needs a strict Pattern. Any path outside the metadata is
+// valid unless it has Keys. The errors refer to children of fldPath, which may be nil.
 func (p *EntryPath) Validate(fldPath *field.Path) field.ErrorList {
-	path, keysPath := p.Path.String(), fldPath.Child("keys")
-	inValues := (path == AnnotationsPath || path == LabelsPath) && p.NodeField != nil
+	path := p.Path.String()
+	isMetadataMap := path == AnnotationsPath || path == LabelsPath
+	if isMetadataMap && p.NodeField != nil {
+		return validateKeys(p.Keys, fldPath.Child("keys"))
+	}
+
+	var err *field.Error
 	switch {
-	case inValues:
-		return validateKeys(p.Keys, keysPath)
 	case len(p.Keys) > 0:
-		return field.ErrorList{field.Forbidden(keysPath, "requires nodeField, and the path metadata.annotations or metadata.labels")}
+		err = field.Forbidden(fldPath.Child("keys"), "requires nodeField, and the path metadata.annotations or metadata.labels")
 	case !p.inMetadata():
 		return nil
-	case path != AnnotationsPath && path != LabelsPath && path != FinalizersPath:
-		return field.ErrorList{field.Invalid(fldPath.Child("path"), path, "only annotations, finalizers and labels are supported in the metadata")}
+	case !isMetadataMap && path != FinalizersPath:
+		err = field.Invalid(fldPath.Child("path"), path, "only annotations, finalizers and labels are supported in the metadata")
 	case p.NodeField != nil:
-		return field.ErrorList{field.Forbidden(fldPath.Child("nodeField"), "must not be set for metadata.finalizers")}
+		err = field.Forbidden(fldPath.Child("nodeField"), "must not be set for metadata.finalizers")
 	case p.Pattern == nil:
-		return field.ErrorList{field.Required(fldPath.Child("pattern"), "must select the per-node entries of "+path+`, such as ^example\.com/node-(.+)$`)}
+		err = field.Required(fldPath.Child("pattern"), "must select the per-node entries of "+path+`, such as ^example\.com/node-(.+)$`)
+	default:
+		problem := checkMetadataPattern(p.Pattern)
+		if problem == "" {
+			return nil
+		}
+		err = field.Invalid(fldPath.Child("pattern"), p.Pattern.String(), problem)
 	}
-	if problem := checkMetadataPattern(p.Pattern); problem != "" {
-		return field.ErrorList{field.Invalid(fldPath.Child("pattern"), p.Pattern.String(), problem)}
-	}
-	return nil
+	return field.ErrorList{err}
 }
 
+// validateKeys checks that there is at least one key, and that each is a valid label or annotation key.
 func validateKeys(keys []string, fldPath *field.Path) field.ErrorList {
 	if len(keys) == 0 {
 		return field.ErrorList{field.Required(fldPath, "must list the labels or annotations whose value holds a node name")}
@@ -98,14 +107,15 @@ func validateKeys(keys []string, fldPath *field.Path) field.ErrorList {
 // checkMetadataPattern explains why a pattern could select the finalizers or keys of other writers, or returns "".
 func checkMetadataPattern(pattern *regexp.Regexp) string {
 	prefix, suffix, ok := splitPattern(pattern)
-	switch i := slices.IndexFunc(wellKnownNames, pattern.MatchString); {
+	wellKnownIndex := slices.IndexFunc(wellKnownNames, pattern.MatchString)
+	switch {
 	case !ok:
 		return `must consist of ^, literal text, one capture group, literal text and $, such as ^example\.com/node-(.+)$; escape dots, and do not use flags`
 	case len(prefix)+len(suffix) < minLiteralLength:
 		return "must have at least three characters of literal text outside the capture group"
-	case i >= 0:
-		return "must not match " + wellKnownNames[i] + ", which belongs to Kubernetes"
-	case reservedName.MatchString(prefix + "node" + suffix):
+	case wellKnownIndex >= 0:
+		return "must not match " + wellKnownNames[wellKnownIndex] + ", which belongs to Kubernetes"
+	case reservedName.MatchString(prefix + "node" + suffix): // "node" stands for any node name
 		return "must not match names in the kubernetes.io and k8s.io domains"
 	}
 	return ""
@@ -123,13 +133,17 @@ func splitPattern(pattern *regexp.Regexp) (prefix, suffix string, ok bool) {
 	if re.Sub[0].Op != syntax.OpBeginText || re.Sub[last].Op != syntax.OpEndText {
 		return "", "", false
 	}
-	literal := &prefix
+
+	afterGroup := false
 	for _, part := range re.Sub[1:last] {
+		isCaseSensitiveText := part.Op == syntax.OpLiteral && part.Flags&syntax.FoldCase == 0
 		switch {
 		case part.Op == syntax.OpCapture:
-			literal = &suffix
-		case part.Op == syntax.OpLiteral && part.Flags&syntax.FoldCase == 0:
-			*literal += string(part.Rune)
+			afterGroup = true
+		case isCaseSensitiveText && afterGroup:
+			suffix += string(part.Rune)
+		case isCaseSensitiveText:
+			prefix += string(part.Rune)
 		default:
 			return "", "", false
 		}
@@ -137,17 +151,22 @@ func splitPattern(pattern *regexp.Regexp) (prefix, suffix string, ok bool) {
 	return prefix, suffix, true
 }
 
-// mayBeShortened reports whether a finalizer or key is so long that its writer may have truncated or hashed the node
-// name to make it fit.
-func mayBeShortened(qualifiedName string) bool {
-	return len(qualifiedName[strings.IndexByte(qualifiedName, '/')+1:]) >= truncatedNameLength
+// isNearQualifiedNameLimit reports whether the name part of a finalizer or key, which follows the optional "prefix/",
+// is at or just below its limit of 63 characters.
+func isNearQualifiedNameLimit(qualifiedName string) bool {
+	_, name, hasPrefix := strings.Cut(qualifiedName, "/")
+	if !hasPrefix {
+		name = qualifiedName
+	}
+	return len(name) >= truncatedNameLength
 }
 
 // Terminating reports whether the resource has a deletion timestamp. The API server then rejects new finalizers, and
 // deletes the resource once the last one is removed.
 func (r *Resource) Terminating() bool { return r.deletionTimestamp != nil }
 
-// IsDeletedBy reports whether removing the entries would complete the deletion of a terminating resource.
+// IsDeletedBy reports whether removing the entries would make the API server delete the resource: it is terminating,
+// and the entries include all of its finalizers.
 func (r *Resource) IsDeletedBy(paths []EntryPath, entries []Entry) bool {
 	removed := finalizerIndexes(paths, entries)
 	return r.Terminating() && len(removed) > 0 && len(removed) == len(r.finalizers)

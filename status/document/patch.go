@@ -31,13 +31,15 @@ func Add(path string, value json.RawMessage) Operation {
 // Remove returns an operation that removes the value at path.
 func Remove(path string) Operation { return Operation{Op: "remove", Path: path} }
 
-// RemovalPatch returns a JSON Patch that removes entries from r. The API server rejects it with 422 if the UID, the
-// keep annotation or any of the entries has changed, or if testFinalizers fails. List items are removed in descending
-// index order.
+// RemovalPatch returns a JSON Patch that removes entries from r. Its test operations make the API server reject it with
+// 422 if the UID, the keep annotation or any of the entries has changed since r was read, or if removing finalizers
+// could now delete the resource unexpectedly.
 func RemovalPatch(r *Resource, paths []EntryPath, entries []Entry) []Operation {
-	ops := append(make([]Operation, 0, 2+2*len(entries)),
-		Test("/metadata/uid", Quote(r.UID)), testKeepAnnotation(r))
+	ops := make([]Operation, 0, 2+2*len(entries))
+	ops = append(ops, Test("/metadata/uid", Quote(r.UID)), testKeepAnnotation(r))
 	ops = append(ops, testFinalizers(r, finalizerIndexes(paths, entries))...)
+
+	// Remove the items of each list from last to first, so that a removal does not shift the indexes of later operations.
 	ordered := slices.Clone(entries)
 	slices.SortStableFunc(ordered, func(a, b Entry) int {
 		if a.PathIndex != b.PathIndex {
@@ -64,31 +66,36 @@ func testKeepAnnotation(r *Resource) Operation {
 	return Test("/metadata/annotations/"+escapePointer(KeepAnnotation), Quote(*r.keep))
 }
 
-// testFinalizers returns the operations that keep the removal of finalizers from deleting r, unless IsDeletedBy predicts
-// it. They fail if r has become terminating or, if it already was, if the first finalizer that should remain is gone.
-// Unlike a test of the resourceVersion, they tolerate other nodes that append their finalizers.
+// testFinalizers returns the test operations that keep a patch from deleting r by accident. The API server deletes a
+// terminating resource when its last finalizer is removed, and r may have changed since it was read. removed holds the
+// indexes of the finalizers that the patch removes.
+//
+// A test of the resourceVersion would also be safe, but would fail whenever another node appends its finalizer.
 func testFinalizers(r *Resource, removed sets.Set[int]) []Operation {
 	if len(removed) == 0 {
 		return nil
 	}
 	if !r.Terminating() {
+		// The removal is safe as long as the resource is still not terminating.
 		return []Operation{Test("/metadata/deletionTimestamp", json.RawMessage("null"))}
 	}
+	// The resource is terminating, so require that the first finalizer that the patch keeps is still there.
 	for i, finalizer := range r.finalizers {
 		if !removed.Has(i) {
 			return []Operation{Test("/metadata/finalizers/"+strconv.Itoa(i), Quote(finalizer))}
 		}
 	}
+	// The patch removes every finalizer. That deletion is no accident: IsDeletedBy reports it to the caller.
 	return nil
 }
 
-// pointer returns the JSON Pointer of the entry.
+// pointer returns the JSON Pointer of the entry: the path of its map or list, followed by its key or index.
 func (e Entry) pointer(paths []EntryPath) string {
-	last := e.Key
-	if e.Index >= 0 {
-		last = strconv.Itoa(e.Index)
+	keyOrIndex := e.Key
+	if !e.InMap() {
+		keyOrIndex = strconv.Itoa(e.Index)
 	}
-	return Pointer(append(slices.Clone(paths[e.PathIndex].Path), last))
+	return Pointer(paths[e.PathIndex].Path) + "/" + escapePointer(keyOrIndex)
 }
 
 // Canonical returns a form of a JSON value that is equal for equivalent values, or "" if the value is invalid.

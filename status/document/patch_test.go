@@ -14,20 +14,33 @@ func mustParse(t *testing.T, json string, paths []EntryPath) *Resource {
 	return r
 }
 
+// TestRemovalPatch verifies the exact bytes of the patch that removes all entries of a resource. It must test the UID
+// and the keep annotation first, and test each entry before removing it.
 func TestRemovalPatch(t *testing.T) {
-	paths := entryPaths("status.nodes", "status.list|name", "status[a/b~c]|.")
-	for _, test := range []struct {
-		name, json string
-		want       []string
+	paths := []EntryPath{
+		{Path: mustParsePath("status.nodes")},
+		{Path: mustParsePath("status.list"), NodeField: FieldPath{"name"}},
+		{Path: mustParsePath("status[a/b~c]"), NodeField: entryValue}, // must be escaped in a JSON Pointer
+	}
+	tests := []struct {
+		name    string
+		json    string
+		wantOps []string
 	}{
-		{"map without annotations", resourcePrefix + `"status":{"nodes":{"a":{"x":"<é>"}}}}`, []string{
-			`{"op":"test","path":"/metadata/uid","value":"u"}`,
-			`{"op":"test","path":"/metadata/annotations","value":null}`,
-			`{"op":"test","path":"/status/nodes/a","value":{"x":"<é>"}}`,
-			`{"op":"remove","path":"/status/nodes/a"}`,
-		}},
-		{"multiple paths, list items in descending order",
-			resourcePrefix + `"status":{"list":[{"name":"a"},{"name":"b"}],"a/b~c":["a","b","a"],"nodes":{"b":null}}}`, []string{
+		{
+			name: "map without annotations",
+			json: resourcePrefix + `"status":{"nodes":{"a":{"x":"<é>"}}}}`,
+			wantOps: []string{
+				`{"op":"test","path":"/metadata/uid","value":"u"}`,
+				`{"op":"test","path":"/metadata/annotations","value":null}`,
+				`{"op":"test","path":"/status/nodes/a","value":{"x":"<é>"}}`,
+				`{"op":"remove","path":"/status/nodes/a"}`,
+			},
+		},
+		{
+			name: "multiple paths, list items in descending order",
+			json: resourcePrefix + `"status":{"list":[{"name":"a"},{"name":"b"}],"a/b~c":["a","b","a"],"nodes":{"b":null}}}`,
+			wantOps: []string{
 				`{"op":"test","path":"/metadata/uid","value":"u"}`,
 				`{"op":"test","path":"/metadata/annotations","value":null}`,
 				`{"op":"test","path":"/status/nodes/b","value":null}`,
@@ -42,20 +55,32 @@ func TestRemovalPatch(t *testing.T) {
 				`{"op":"remove","path":"/status/a~1b~0c/1"}`,
 				`{"op":"test","path":"/status/a~1b~0c/0","value":"a"}`,
 				`{"op":"remove","path":"/status/a~1b~0c/0"}`,
-			}},
-		{"unrelated annotations", `{"metadata":{"name":"r","uid":"u","annotations":{"x":"y"}}}`, []string{
-			`{"op":"test","path":"/metadata/uid","value":"u"}`,
-			`{"op":"test","path":"/metadata/annotations/unstale.dev~1keep","value":null}`,
-		}},
-		{"keep annotation is not true", `{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"no"}}}`, []string{
-			`{"op":"test","path":"/metadata/uid","value":"u"}`,
-			`{"op":"test","path":"/metadata/annotations/unstale.dev~1keep","value":"no"}`,
-		}},
-	} {
+			},
+		},
+		{
+			name: "unrelated annotations",
+			json: `{"metadata":{"name":"r","uid":"u","annotations":{"x":"y"}}}`,
+			wantOps: []string{
+				`{"op":"test","path":"/metadata/uid","value":"u"}`,
+				`{"op":"test","path":"/metadata/annotations/unstale.dev~1keep","value":null}`,
+			},
+		},
+		{
+			name: "keep annotation is not true",
+			json: `{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"no"}}}`,
+			wantOps: []string{
+				`{"op":"test","path":"/metadata/uid","value":"u"}`,
+				`{"op":"test","path":"/metadata/annotations/unstale.dev~1keep","value":"no"}`,
+			},
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			r := mustParse(t, test.json, paths)
-			got := string(Encode(RemovalPatch(r, paths, r.Entries)))
-			if want := "[" + strings.Join(test.want, ",") + "]\n"; got != want {
+			ops := RemovalPatch(r, paths, r.Entries)
+			got := string(Encode(ops))
+			want := "[" + strings.Join(test.wantOps, ",") + "]\n"
+			if got != want {
 				t.Errorf("got  %s\nwant %s", got, want)
 			}
 		})

@@ -19,6 +19,7 @@ func Printable(text string) string {
 			b.WriteRune(r)
 			continue
 		}
+		// As in JSON, a rune above U+FFFF is written as a surrogate pair.
 		for _, unit := range utf16.AppendRune(nil, r) {
 			fmt.Fprintf(&b, `\u%04x`, unit)
 		}

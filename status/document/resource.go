@@ -10,6 +10,7 @@ import (
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/apimachinery/pkg/util/validation"
 )
 
@@ -55,6 +56,12 @@ type Entry struct {
 	Raw       json.RawMessage // JSON exactly as the API server sent it
 }
 
+// noIndex is the Index of an entry in a map.
+const noIndex = -1
+
+// InMap reports whether the entry is identified by its Key in a map, rather than by its Index in a list.
+func (e Entry) InMap() bool { return e.Index < 0 }
+
 // Kept reports whether the resource carries the keep annotation.
 func (r *Resource) Kept() bool { return r.keep != nil && *r.keep == "true" }
 
@@ -83,22 +90,24 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 	if err := json.Unmarshal(data, &header); err != nil {
 		return nil, fmt.Errorf("decode resource: %w", err)
 	}
-	m := header.Metadata
-	if m.Name == "" || m.UID == "" {
+	metadata := header.Metadata
+	if metadata.Name == "" || metadata.UID == "" {
 		return nil, errors.New("decode resource: no metadata.name or no metadata.uid")
 	}
+
 	r := &Resource{
-		NamespacedName:    types.NamespacedName{Namespace: m.Namespace, Name: m.Name},
+		NamespacedName:    types.NamespacedName{Namespace: metadata.Namespace, Name: metadata.Name},
 		Type:              header.TypeMeta,
-		UID:               m.UID,
-		annotated:         m.Annotations != nil,
+		UID:               metadata.UID,
+		annotated:         metadata.Annotations != nil,
 		raw:               data,
-		finalizers:        m.Finalizers,
-		deletionTimestamp: m.DeletionTimestamp,
+		finalizers:        metadata.Finalizers,
+		deletionTimestamp: metadata.DeletionTimestamp,
 	}
-	if value, ok := m.Annotations[KeepAnnotation]; ok {
+	if value, ok := metadata.Annotations[KeepAnnotation]; ok {
 		r.keep = &value
 	}
+
 	for pathIndex, path := range paths {
 		entries, found, err := path.parseEntries(data, pathIndex)
 		if err != nil {
@@ -114,69 +123,88 @@ func ParseResource(data []byte, paths []EntryPath) (*Resource, error) {
 // A map cannot hold much more, because its keys are unique.
 const maxListItems = 150000
 
-// parseEntries returns the entries at the path, and whether the path exists.
+// parseEntries returns the entries of the map or list at the path, and whether the path exists in data. Map entries
+// are sorted by key. pathIndex is the position of p among the target's paths, and is stored in each entry.
 func (p *EntryPath) parseEntries(data json.RawMessage, pathIndex int) (entries []Entry, found bool, err error) {
 	value, err := Lookup(data, p.Path)
 	if err != nil || value == nil {
 		return nil, false, err
 	}
+
 	var byKey map[string]json.RawMessage
-	if json.Unmarshal(value, &byKey) == nil {
+	if json.Unmarshal(value, &byKey) == nil { // a map, or null
 		entries = slices.Grow(entries, len(byKey))
 		for _, key := range slices.Sorted(maps.Keys(byKey)) {
+			raw := byKey[key]
 			entries = append(entries, Entry{
-				Node: p.NodeName(&key, byKey[key]), Key: key, PathIndex: pathIndex, Index: -1, Raw: byKey[key],
-				Truncated: p.mayBeTruncated(&key, byKey[key]),
+				Node:      p.NodeName(&key, raw),
+				Key:       key,
+				Index:     noIndex,
+				PathIndex: pathIndex,
+				Truncated: p.mayBeTruncated(&key, raw),
+				Raw:       raw,
 			})
 		}
 		return entries, true, nil
 	}
+
 	var items []json.RawMessage
 	if json.Unmarshal(value, &items) != nil {
-		return nil, true, &LayoutError{p.Path, "is neither a map nor a list"}
+		return nil, true, &LayoutError{Path: p.Path, Text: "is neither a map nor a list"}
 	}
 	if len(items) > maxListItems {
-		return nil, true, &LayoutError{p.Path, fmt.Sprintf("has %d items, more than the limit of %d", len(items), maxListItems)}
+		text := fmt.Sprintf("has %d items, more than the limit of %d", len(items), maxListItems)
+		return nil, true, &LayoutError{Path: p.Path, Text: text}
 	}
 	entries = slices.Grow(entries, len(items))
 	for i, raw := range items {
-		entries = append(entries, Entry{Node: p.NodeName(nil, raw), PathIndex: pathIndex, Index: i, Raw: raw, Truncated: p.mayBeTruncated(nil, raw)})
+		entries = append(entries, Entry{
+			Node:      p.NodeName(nil, raw),
+			Index:     i,
+			PathIndex: pathIndex,
+			Truncated: p.mayBeTruncated(nil, raw),
+			Raw:       raw,
+		})
 	}
 	return entries, true, nil
 }
 
-// NodeName returns the node name of an entry, or "" if it has none. key is nil for a list item.
+// NodeName returns the node name of an entry, given its map key and JSON value. key is nil for a list item. It returns
+// "" if the entry is not among p.Keys, is a finalizer or key that belongs to Kubernetes, or does not match p.Pattern.
 func (p *EntryPath) NodeName(key *string, entry json.RawMessage) string {
 	if len(p.Keys) > 0 && (key == nil || !slices.Contains(p.Keys, *key)) {
 		return ""
 	}
 	text := p.nodeText(key, entry)
-	if p.inMetadata() && p.NodeField == nil && reservedName.MatchString(text) {
+	isFinalizerOrKey := p.inMetadata() && p.NodeField == nil
+	if isFinalizerOrKey && reservedName.MatchString(text) {
 		return ""
 	}
 	return FirstGroup(p.Pattern, text)
 }
 
-// nodeText returns the key, item or field that holds the node name, or "" if it is not a string.
-func (p *EntryPath) nodeText(key *string, entry json.RawMessage) (text string) {
+// nodeText returns the text that holds an entry's node name, before p.Pattern is applied. That is the value at
+// p.NodeField if it is set, and otherwise the map key or the list item. It returns "" if that is missing or not a string.
+func (p *EntryPath) nodeText(key *string, entry json.RawMessage) string {
 	if key != nil && p.NodeField == nil {
 		return *key
 	}
-	if value, err := Lookup(entry, p.NodeField); err != nil || json.Unmarshal(value, &text) != nil {
-		return ""
-	}
-	return text
+	return LookupString(entry, p.NodeField)
 }
 
-// mayBeTruncated reports whether the text that holds the node name is close to a length limit of the API server.
+// mayBeTruncated reports whether the writer of an entry may have truncated or hashed the node name to fit a length
+// limit of the API server. Such limits apply to finalizers, label and annotation keys, and label values.
 func (p *EntryPath) mayBeTruncated(key *string, entry json.RawMessage) bool {
 	switch {
 	case !p.inMetadata():
 		return false
-	case p.NodeField == nil:
-		return mayBeShortened(p.nodeText(key, entry))
+	case p.NodeField == nil: // the name is in a finalizer or a key
+		return isNearQualifiedNameLimit(p.nodeText(key, entry))
+	case p.Path.String() == LabelsPath: // the name is in a label value
+		return len(entry) >= TruncatedLabelLength // counting the JSON quotes errs toward keeping the entry
+	default:
+		return false
 	}
-	return p.Path.String() == LabelsPath && len(entry) >= TruncatedLabelLength
 }
 
 // TruncatedLabelLength is the length from which a label value may be a truncated name. It is below the limit of 63
@@ -195,26 +223,37 @@ func FirstGroup(pattern *regexp.Regexp, text string) string {
 	return match[1]
 }
 
-// Lookup returns the value at path, or nil if it is missing. It returns a *LayoutError if a parent is neither an object
-// nor null.
+// Lookup returns the value at path, or nil if it is missing. An empty path selects data itself. It returns a
+// *LayoutError if a parent is neither an object nor null.
 func Lookup(data json.RawMessage, path FieldPath) (json.RawMessage, error) {
 	for i, segment := range path {
 		var fields map[string]json.RawMessage
 		if err := json.Unmarshal(data, &fields); err != nil {
-			return nil, &LayoutError{path, fmt.Sprintf("does not exist: %s has no fields", path[:i])}
+			return nil, &LayoutError{Path: path, Text: fmt.Sprintf("does not exist: %s has no fields", path[:i])}
 		}
-		if data = fields[segment]; data == nil {
+		data = fields[segment]
+		if data == nil {
 			return nil, nil
 		}
 	}
 	return data, nil
 }
 
+// LookupString returns the string at path, or "" if the value is missing or not a string.
+func LookupString(data json.RawMessage, path FieldPath) string {
+	value, err := Lookup(data, path)
+	if err != nil {
+		return ""
+	}
+	var text string
+	if err := json.Unmarshal(value, &text); err != nil {
+		return ""
+	}
+	return text
+}
+
 // EntriesOf returns the entries of the given nodes.
 func (r *Resource) EntriesOf(nodes []string) []Entry {
-	wanted := map[string]bool{}
-	for _, node := range nodes {
-		wanted[node] = true
-	}
-	return slices.DeleteFunc(slices.Clone(r.Entries), func(e Entry) bool { return !wanted[e.Node] })
+	wanted := sets.New(nodes...)
+	return slices.DeleteFunc(slices.Clone(r.Entries), func(e Entry) bool { return !wanted.Has(e.Node) })
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -12,134 +13,263 @@ import (
 // resourcePrefix is the start of a resource's JSON, up to its status.
 const resourcePrefix = `{"metadata":{"namespace":"ns","name":"r","uid":"u"},`
 
-// entryPaths parses specs of the form path, path|nodeField or path|nodeField|pattern.
-func entryPaths(specs ...string) []EntryPath {
-	var all []EntryPath
-	for _, spec := range specs {
-		parts := append(strings.SplitN(spec, "|", 3), "", "")
-		path, err := ParseFieldPath(parts[0])
-		if err != nil {
-			panic(err)
-		}
-		entryPath := EntryPath{Path: path}
-		if parts[1] == "." {
-			entryPath.NodeField = FieldPath{}
-		} else if parts[1] != "" {
-			entryPath.NodeField, _ = ParseFieldPath(parts[1])
-		}
-		if parts[2] != "" {
-			entryPath.Pattern = regexp.MustCompile(parts[2])
-		}
-		all = append(all, entryPath)
+// entryValue is the NodeField that selects the value of the entry itself.
+var entryValue = FieldPath{}
+
+// mustParsePath parses the text form of a FieldPath, and panics if it is invalid.
+func mustParsePath(text string) FieldPath {
+	path, err := ParseFieldPath(text)
+	if err != nil {
+		panic(err)
 	}
-	return all
+	return path
 }
 
+// TestParseResource verifies that entries are found in each supported layout, with their node name, their position
+// and their unmodified JSON. An entry without a node name is still returned.
 func TestParseResource(t *testing.T) {
-	for _, test := range []struct {
+	type entry struct {
+		pathIndex int
+		node      string
+		index     int
+		raw       string
+	}
+	statusNodes := mustParsePath("status.nodes")
+	tests := []struct {
 		name  string
 		json  string
 		paths []EntryPath
-		want  string // entries as pathIndex:node:index:raw
+		want  []entry
 	}{
-		{"map", resourcePrefix + `"status":{"nodes":{"b":{"x":1.0},"a":{}}}}`, entryPaths("status.nodes"),
-			`0:a:-1:{} 0:b:-1:{"x":1.0}`},
-		{"list of objects", resourcePrefix + `"status":{"nodes":[{"name":"b"},{"name":"a","y":null}]}}`, entryPaths("status.nodes|name"),
-			`0:b:0:{"name":"b"} 0:a:1:{"name":"a","y":null}`},
-		{"list of strings", resourcePrefix + `"status":{"nodes":["b","a","b"]}}`, entryPaths("status.nodes"),
-			`0:b:0:"b" 0:a:1:"a" 0:b:2:"b"`},
-		{"two paths", resourcePrefix + `"status":{"ok":["a"],"bad":{"a":2}}}`, entryPaths("status.ok|.", "status.bad"),
-			`0:a:0:"a" 1:a:-1:2`},
-		{"items without a name", resourcePrefix + `"status":{"nodes":[{"name":7},{},null,"x",{"name":"a"}]}}`,
-			entryPaths("status.nodes|name"), `0::0:{"name":7} 0::1:{} 0::2:null 0::3:"x" 0:a:4:{"name":"a"}`},
-		{"non-string items", resourcePrefix + `"status":{"nodes":[1,null,{"name":"a"},"a"]}}`, entryPaths("status.nodes|."),
-			`0::0:1 0::1:null 0::2:{"name":"a"} 0:a:3:"a"`},
-		{"segment with dots", resourcePrefix + `"status":{"example.com/x":{"a":1}}}`, entryPaths("status[example.com/x]"),
-			`0:a:-1:1`},
-		{"no status", resourcePrefix + `"spec":{}}`, entryPaths("status.nodes"), ``},
-		{"null path", resourcePrefix + `"status":{"nodes":null}}`, entryPaths("status.nodes"), ``},
-		// Per-pod placements (kruise#2582).
-		{"node name in a map value",
-			resourcePrefix + `"status":{"pods":{"web-0":{"on":{"node":"a"}},"web-1":{"on":{}}}}}`,
-			entryPaths("status.pods|on.node"), `0:a:-1:{"on":{"node":"a"}} 0::-1:{"on":{}}`},
-		// Per-zone conditions (ovn-kubernetes#6478).
-		{"pattern on a field", resourcePrefix + `"status":{"c":[{"type":"Ready-In-Zone-a"},{"type":"Ready"}]}}`,
-			entryPaths("status.c|type|^Ready-In-Zone-(.+)$"), `0:a:0:{"type":"Ready-In-Zone-a"} 0::1:{"type":"Ready"}`},
-		{"pattern on a key", resourcePrefix + `"status":{"m":{"on-a":1,"b":2}}}`, entryPaths("status.m||^on-(.+)$"),
-			`0::-1:2 0:a:-1:1`},
-		// Per-zone messages (ovn-kubernetes#5679).
-		{"pattern on a string", resourcePrefix + `"status":{"m":["a: broken","all is well"]}}`, entryPaths("status.m||^([^:]+):"),
-			`0:a:0:"a: broken" 0::1:"all is well"`},
-		{"pattern on an annotation value", `{"metadata":{"name":"r","uid":"u","annotations":{"x":"{\"node\":\"a\"}","y":"z"}}}`,
-			entryPaths(`metadata.annotations|.|"node":"([^"]+)"`),
-			`0:a:-1:"{\"node\":\"a\"}" 0::-1:"z"`},
-		{"empty key", resourcePrefix + `"status":{"nodes":{"":1}}}`, entryPaths("status.nodes"), `0::-1:1`},
-		{"escapes are preserved", resourcePrefix + `"status":{"nodes":{"a":"\u003c\u00e9"}}}`, entryPaths("status.nodes"),
-			`0:a:-1:"\u003c\u00e9"`},
-	} {
+		{
+			name:  "map",
+			json:  resourcePrefix + `"status":{"nodes":{"b":{"x":1.0},"a":{}}}}`,
+			paths: []EntryPath{{Path: statusNodes}},
+			want: []entry{
+				{node: "a", index: noIndex, raw: `{}`},
+				{node: "b", index: noIndex, raw: `{"x":1.0}`},
+			},
+		},
+		{
+			name:  "list of objects",
+			json:  resourcePrefix + `"status":{"nodes":[{"name":"b"},{"name":"a","y":null}]}}`,
+			paths: []EntryPath{{Path: statusNodes, NodeField: FieldPath{"name"}}},
+			want: []entry{
+				{node: "b", index: 0, raw: `{"name":"b"}`},
+				{node: "a", index: 1, raw: `{"name":"a","y":null}`},
+			},
+		},
+		{
+			name:  "list of strings",
+			json:  resourcePrefix + `"status":{"nodes":["b","a","b"]}}`,
+			paths: []EntryPath{{Path: statusNodes}},
+			want: []entry{
+				{node: "b", index: 0, raw: `"b"`},
+				{node: "a", index: 1, raw: `"a"`},
+				{node: "b", index: 2, raw: `"b"`},
+			},
+		},
+		{
+			name: "two paths",
+			json: resourcePrefix + `"status":{"ok":["a"],"bad":{"a":2}}}`,
+			paths: []EntryPath{
+				{Path: mustParsePath("status.ok"), NodeField: entryValue},
+				{Path: mustParsePath("status.bad")},
+			},
+			want: []entry{
+				{pathIndex: 0, node: "a", index: 0, raw: `"a"`},
+				{pathIndex: 1, node: "a", index: noIndex, raw: `2`},
+			},
+		},
+		{
+			name:  "items without a name",
+			json:  resourcePrefix + `"status":{"nodes":[{"name":7},{},null,"x",{"name":"a"}]}}`,
+			paths: []EntryPath{{Path: statusNodes, NodeField: FieldPath{"name"}}},
+			want: []entry{
+				{node: "", index: 0, raw: `{"name":7}`},
+				{node: "", index: 1, raw: `{}`},
+				{node: "", index: 2, raw: `null`},
+				{node: "", index: 3, raw: `"x"`},
+				{node: "a", index: 4, raw: `{"name":"a"}`},
+			},
+		},
+		{
+			name:  "non-string items",
+			json:  resourcePrefix + `"status":{"nodes":[1,null,{"name":"a"},"a"]}}`,
+			paths: []EntryPath{{Path: statusNodes, NodeField: entryValue}},
+			want: []entry{
+				{node: "", index: 0, raw: `1`},
+				{node: "", index: 1, raw: `null`},
+				{node: "", index: 2, raw: `{"name":"a"}`},
+				{node: "a", index: 3, raw: `"a"`},
+			},
+		},
+		{
+			name:  "segment with dots",
+			json:  resourcePrefix + `"status":{"example.com/x":{"a":1}}}`,
+			paths: []EntryPath{{Path: mustParsePath("status[example.com/x]")}},
+			want:  []entry{{node: "a", index: noIndex, raw: `1`}},
+		},
+		{
+			name:  "no status",
+			json:  resourcePrefix + `"spec":{}}`,
+			paths: []EntryPath{{Path: statusNodes}},
+		},
+		{
+			name:  "null path",
+			json:  resourcePrefix + `"status":{"nodes":null}}`,
+			paths: []EntryPath{{Path: statusNodes}},
+		},
+		{
+			// Per-pod placements (kruise#2582).
+			name:  "node name in a map value",
+			json:  resourcePrefix + `"status":{"pods":{"web-0":{"on":{"node":"a"}},"web-1":{"on":{}}}}}`,
+			paths: []EntryPath{{Path: mustParsePath("status.pods"), NodeField: FieldPath{"on", "node"}}},
+			want: []entry{
+				{node: "a", index: noIndex, raw: `{"on":{"node":"a"}}`},
+				{node: "", index: noIndex, raw: `{"on":{}}`},
+			},
+		},
+		{
+			// Per-zone conditions (ovn-kubernetes#6478).
+			name: "pattern on a field",
+			json: resourcePrefix + `"status":{"c":[{"type":"Ready-In-Zone-a"},{"type":"Ready"}]}}`,
+			paths: []EntryPath{{
+				Path:      mustParsePath("status.c"),
+				NodeField: FieldPath{"type"},
+				Pattern:   regexp.MustCompile(`^Ready-In-Zone-(.+)$`),
+			}},
+			want: []entry{
+				{node: "a", index: 0, raw: `{"type":"Ready-In-Zone-a"}`},
+				{node: "", index: 1, raw: `{"type":"Ready"}`},
+			},
+		},
+		{
+			name:  "pattern on a key",
+			json:  resourcePrefix + `"status":{"m":{"on-a":1,"b":2}}}`,
+			paths: []EntryPath{{Path: mustParsePath("status.m"), Pattern: regexp.MustCompile(`^on-(.+)$`)}},
+			want: []entry{
+				{node: "", index: noIndex, raw: `2`},
+				{node: "a", index: noIndex, raw: `1`},
+			},
+		},
+		{
+			// Per-zone messages (ovn-kubernetes#5679).
+			name:  "pattern on a string",
+			json:  resourcePrefix + `"status":{"m":["a: broken","all is well"]}}`,
+			paths: []EntryPath{{Path: mustParsePath("status.m"), Pattern: regexp.MustCompile(`^([^:]+):`)}},
+			want: []entry{
+				{node: "a", index: 0, raw: `"a: broken"`},
+				{node: "", index: 1, raw: `"all is well"`},
+			},
+		},
+		{
+			name: "pattern on an annotation value",
+			json: `{"metadata":{"name":"r","uid":"u","annotations":{"x":"{\"node\":\"a\"}","y":"z"}}}`,
+			paths: []EntryPath{{
+				Path:      mustParsePath(AnnotationsPath),
+				NodeField: entryValue,
+				Pattern:   regexp.MustCompile(`"node":"([^"]+)"`),
+			}},
+			want: []entry{
+				{node: "a", index: noIndex, raw: `"{\"node\":\"a\"}"`},
+				{node: "", index: noIndex, raw: `"z"`},
+			},
+		},
+		{
+			name:  "empty key",
+			json:  resourcePrefix + `"status":{"nodes":{"":1}}}`,
+			paths: []EntryPath{{Path: statusNodes}},
+			want:  []entry{{node: "", index: noIndex, raw: `1`}},
+		},
+		{
+			name:  "escapes are preserved",
+			json:  resourcePrefix + `"status":{"nodes":{"a":"\u003c\u00e9"}}}`,
+			paths: []EntryPath{{Path: statusNodes}},
+			want:  []entry{{node: "a", index: noIndex, raw: `"\u003c\u00e9"`}},
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			r, err := ParseResource([]byte(test.json), test.paths)
-			if err != nil {
-				t.Fatal(err)
+			var got []entry
+			for _, e := range mustParse(t, test.json, test.paths).Entries {
+				got = append(got, entry{pathIndex: e.PathIndex, node: e.Node, index: e.Index, raw: string(e.Raw)})
 			}
-			var got []string
-			for _, e := range r.Entries {
-				got = append(got, fmt.Sprintf("%d:%s:%d:%s", e.PathIndex, e.Node, e.Index, e.Raw))
-			}
-			if strings.Join(got, " ") != test.want {
-				t.Errorf("got  %s\nwant %s", strings.Join(got, " "), test.want)
+			if !slices.Equal(got, test.want) {
+				t.Errorf("got  %+v\nwant %+v", got, test.want)
 			}
 		})
 	}
 }
 
+// TestParseResourceErrors verifies that invalid input is rejected, and that the error is a LayoutError only if a valid
+// resource does not match the configured path.
 func TestParseResourceErrors(t *testing.T) {
-	for _, test := range []struct {
-		name, json, want string
-		paths            []EntryPath
-		layout           bool
+	tests := []struct {
+		name            string
+		json            string
+		paths           []EntryPath
+		wantErr         string
+		wantLayoutError bool
 	}{
-		{"neither a map nor a list", resourcePrefix + `"status":{"nodes":"a"}}`, "is neither a map nor a list",
-			entryPaths("status.nodes"), true},
-		{"scalar parent", resourcePrefix + `"status":{"nodes":7}}`, "status.nodes has no fields",
-			entryPaths("status.nodes.deep"), true},
-		{"no uid", `{"metadata":{"name":"r"}}`, "no metadata.uid", nil, false},
-		{"not JSON", `<html>`, "invalid character", nil, false},
-		{"truncated", resourcePrefix + `"status":{"nodes":{"a":`, "unexpected end", entryPaths("status.nodes"), false},
-		{"top-level array", `[]`, "cannot unmarshal", nil, false},
-	} {
+		{
+			name:            "neither a map nor a list",
+			json:            resourcePrefix + `"status":{"nodes":"a"}}`,
+			paths:           []EntryPath{{Path: mustParsePath("status.nodes")}},
+			wantErr:         "is neither a map nor a list",
+			wantLayoutError: true,
+		},
+		{
+			name:            "scalar parent",
+			json:            resourcePrefix + `"status":{"nodes":7}}`,
+			paths:           []EntryPath{{Path: mustParsePath("status.nodes.deep")}},
+			wantErr:         "status.nodes has no fields",
+			wantLayoutError: true,
+		},
+		{
+			name:    "truncated",
+			json:    resourcePrefix + `"status":{"nodes":{"a":`,
+			paths:   []EntryPath{{Path: mustParsePath("status.nodes")}},
+			wantErr: "unexpected end",
+		},
+		{name: "no uid", json: `{"metadata":{"name":"r"}}`, wantErr: "no metadata.uid"},
+		{name: "not JSON", json: `<html>`, wantErr: "invalid character"},
+		{name: "top-level array", json: `[]`, wantErr: "cannot unmarshal"},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			_, err := ParseResource([]byte(test.json), test.paths)
-			if err == nil || !strings.Contains(err.Error(), test.want) {
-				t.Fatalf("got %v, want an error with %q", err, test.want)
+			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+				t.Fatalf("got %v, want an error with %q", err, test.wantErr)
 			}
-			var layout *LayoutError
-			if errors.As(err, &layout) != test.layout {
-				t.Errorf("got LayoutError = %t, want %t", !test.layout, test.layout)
+			if _, isLayoutError := errors.AsType[*LayoutError](err); isLayoutError != test.wantLayoutError {
+				t.Errorf("got LayoutError = %t, want %t", isLayoutError, test.wantLayoutError)
 			}
 		})
 	}
 }
 
+// TestKept verifies that the keep annotation protects a resource only if its value is exactly "true".
 func TestKept(t *testing.T) {
-	for value, want := range map[string]bool{`"true"`: true, `"false"`: false, `""`: false, `"True"`: false} {
-		r, err := ParseResource([]byte(`{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":`+value+
-			`}}}`), nil)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if r.Kept() != want {
-			t.Errorf("%s: kept %v, want %v", value, r.Kept(), want)
+	for value, want := range map[string]bool{"true": true, "false": false, "": false, "True": false} {
+		data := fmt.Sprintf(`{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":%q}}}`, value)
+		if got := mustParse(t, data, nil).Kept(); got != want {
+			t.Errorf("%q: Kept() = %t, want %t", value, got, want)
 		}
 	}
 }
 
-// Any resource that parses yields a removal patch that is valid JSON, and one field manager result per entry.
+// FuzzParseResource verifies that any resource that parses yields a removal patch that is valid JSON, and one field
+// manager result per entry.
 func FuzzParseResource(f *testing.F) {
 	f.Add([]byte(resourcePrefix + `"status":{"nodes":{"a":{"x":[1,2]}},"l":[{"name":"a"}],"s":["a"]}}`))
 	f.Add([]byte(`{"metadata":{"name":"r","uid":"u","annotations":{"unstale.dev/keep":"true"}},"status":{"l":[null]}}`))
 	f.Add([]byte(`{"metadata":{"name":"\ud800","uid":"\\"},"status":{"nodes":{"~/":0}}}`))
-	paths := entryPaths("status.nodes", "status.l|name", "status.s|.")
+	paths := []EntryPath{
+		{Path: mustParsePath("status.nodes")},
+		{Path: mustParsePath("status.l"), NodeField: FieldPath{"name"}},
+		{Path: mustParsePath("status.s"), NodeField: entryValue},
+	}
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r, err := ParseResource(data, paths)
 		if err != nil {

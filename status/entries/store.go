@@ -6,6 +6,8 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"io"
+	"iter"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -36,7 +38,8 @@ func NewStore(client *kube.Client, target status.Target, undo status.UndoLog) *S
 	return &Store{client: client, target: target, undo: undo.ForTarget(target.Name)}
 }
 
-// Keys returns the target's resources. Resources that the target names need not exist.
+// Keys returns the namespace and name of each of the target's resources. If the configuration determines them, they are
+// returned without a list request, and need not exist. It fails if the API server does not serve the resource type.
 func (s *Store) Keys(ctx context.Context) ([]types.NamespacedName, error) {
 	if !s.served.Load() {
 		if err := status.CheckServed(ctx, s.client, &s.target); err != nil {
@@ -44,12 +47,14 @@ func (s *Store) Keys(ctx context.Context) ([]types.NamespacedName, error) {
 		}
 		s.served.Store(true)
 	}
-	keys := s.target.FixedKeys()
-	if keys != nil {
+	if keys := s.target.FixedKeys(); keys != nil {
 		return keys, nil
 	}
+
+	var keys []types.NamespacedName
 	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
-	err := kube.EachMetadata(ctx, s.client, collection, metav1.ListOptions{LabelSelector: s.target.LabelSelector}, func(obj *metav1.PartialObjectMetadata) error {
+	opts := metav1.ListOptions{LabelSelector: s.target.LabelSelector}
+	err := kube.EachMetadata(ctx, s.client, collection, opts, func(obj *metav1.PartialObjectMetadata) error {
 		if len(s.target.Names) == 0 || slices.Contains(s.target.Names, obj.Name) {
 			keys = append(keys, types.NamespacedName{Namespace: obj.Namespace, Name: obj.Name})
 		}
@@ -61,54 +66,106 @@ func (s *Store) Keys(ctx context.Context) ([]types.NamespacedName, error) {
 	return keys, nil
 }
 
-// Read calls visit for each node with entries in a resource, in order of name. It always reads all entries.
-func (s *Store) Read(ctx context.Context, key types.NamespacedName, _ sets.Set[string], visit func(*status.Item)) (status.ReadInfo, error) {
+// Read gets a resource, groups its entries into one item per node, and calls visit for each item in order of node name.
+// It ignores the set of requested nodes, because a single request returns the entries of all nodes.
+func (s *Store) Read(
+	ctx context.Context, key types.NamespacedName, _ sets.Set[string], visit func(*status.Item),
+) (status.ReadInfo, error) {
 	resource, err := s.getResource(ctx, key)
 	if err != nil {
 		return status.ReadInfo{}, err
 	}
-	info := status.ReadInfo{
-		Object: &corev1.ObjectReference{
-			APIVersion: resource.Type.APIVersion, Kind: resource.Type.Kind,
-			Namespace: key.Namespace, Name: key.Name, UID: types.UID(resource.UID),
-		},
-		PathUsage: make([]status.PathUsage, len(s.target.Paths)),
+	object := &corev1.ObjectReference{
+		APIVersion: resource.Type.APIVersion,
+		Kind:       resource.Type.Kind,
+		Namespace:  key.Namespace,
+		Name:       key.Name,
+		UID:        types.UID(resource.UID),
 	}
-	paths := make([]string, len(s.target.Paths))
+	pathNames := make([]string, len(s.target.Paths))
 	for i, path := range s.target.Paths {
-		if paths[i] = path.Path.String(); resource.Found[i] {
-			info.PathUsage[i] = status.PathEmpty
-		}
+		pathNames[i] = path.Path.String()
 	}
 
 	slices.SortStableFunc(resource.Entries, func(a, b document.Entry) int { return strings.Compare(a.Node, b.Node) })
-	hash := sha256.New()
-	for rest := resource.Entries; len(rest) > 0; {
-		item := &status.Item{ID: rest[0].Node, Node: rest[0].Node, Object: info.Object, Resource: resource}
-		if resource.Kept() {
-			item.Protection = verdict.Keep.Because(verdict.KeptByAnnotation, "the resource has the annotation "+document.KeepAnnotation)
-		}
-		hash.Reset()
-		if resource.Terminating() && s.target.RemovesFinalizers() {
-			// Finalizers can no longer be restored, so an earlier approval or grace period does not count.
-			fmt.Fprint(hash, "terminating ")
-		}
-		for ; len(rest) > 0 && rest[0].Node == item.Node; rest = rest[1:] {
-			entry := &rest[0]
-			item.Size++
-			item.Truncated = item.Truncated || entry.Truncated
-			item.Paths = slices.Compact(append(item.Paths, paths[entry.PathIndex]))
-			info.PathUsage[entry.PathIndex].Observe(entry.Node)
-			// The list index is not hashed, because it changes when other entries are added or removed.
-			fmt.Fprintf(hash, "%s %d %q %d %s", resource.UID, entry.PathIndex, entry.Key, len(entry.Raw), entry.Raw)
-		}
-		hash.Sum(item.Hash[:0])
+	hasher := sha256.New()
+	for entries := range groupByNode(resource.Entries) {
+		item := newItem(resource, object, entries, pathNames)
+		hasher.Reset()
+		s.writeHashInput(hasher, resource, entries)
+		hasher.Sum(item.Hash[:0]) // fills item.Hash
 		visit(item)
 	}
-	return info, nil
+	return status.ReadInfo{Object: object, PathUsage: pathUsage(resource)}, nil
 }
 
-// Remove removes all items with one JSON Patch, which tests the resource's UID, the keep annotation and each entry.
+// groupByNode iterates over the entries of one node at a time. The entries must be sorted by node.
+func groupByNode(entries []document.Entry) iter.Seq[[]document.Entry] {
+	return func(yield func([]document.Entry) bool) {
+		for start := 0; start < len(entries); {
+			end := start + 1
+			for end < len(entries) && entries[end].Node == entries[start].Node {
+				end++
+			}
+			if !yield(entries[start:end]) {
+				return
+			}
+			start = end
+		}
+	}
+}
+
+// newItem returns the item for the entries of one node, without its hash. entries must not be empty. pathNames holds
+// the text form of each of the target's paths.
+func newItem(resource *document.Resource, object *corev1.ObjectReference, entries []document.Entry, pathNames []string) *status.Item {
+	node := entries[0].Node
+	item := &status.Item{ID: node, Node: node, Object: object, Resource: resource, Size: len(entries)}
+	if resource.Kept() {
+		item.Protection = verdict.Keep.Because(verdict.KeptByAnnotation, "the resource has the annotation "+document.KeepAnnotation)
+	}
+	for _, entry := range entries {
+		if entry.Truncated {
+			item.Truncated = true
+		}
+		// The entries of a path are adjacent, so Compact leaves each path listed once.
+		item.Paths = slices.Compact(append(item.Paths, pathNames[entry.PathIndex]))
+	}
+	return item
+}
+
+// writeHashInput writes the data that an item's hash covers. The hash changes if one of the entries is modified or the
+// resource is recreated, which restarts the item's grace period and voids a user's approval to remove it.
+func (s *Store) writeHashInput(w io.Writer, resource *document.Resource, entries []document.Entry) {
+	if resource.Terminating() && s.target.RemovesFinalizers() {
+		// Finalizers can no longer be restored, so an earlier approval or grace period does not count.
+		fmt.Fprint(w, "terminating ")
+	}
+	for _, entry := range entries {
+		// The list index is not hashed, because it changes when other entries are added or removed.
+		fmt.Fprintf(w, "%s %d %q %d %s", resource.UID, entry.PathIndex, entry.Key, len(entry.Raw), entry.Raw)
+	}
+}
+
+// pathUsage returns, for each of the target's paths, whether it exists in the resource and holds any node names.
+func pathUsage(resource *document.Resource) []status.PathUsage {
+	usage := make([]status.PathUsage, len(resource.Found))
+	for i, found := range resource.Found {
+		usage[i] = status.PathMissing
+		if found {
+			usage[i] = status.PathEmpty
+		}
+	}
+	for _, entry := range resource.Entries {
+		usage[entry.PathIndex].Observe(entry.Node)
+	}
+	return usage
+}
+
+// Remove logs the undo records of a batch, and then removes all of its items with one JSON Patch, which tests the
+// resource's UID, the keep annotation and each entry. On success, it returns a Remove decision for each node.
+//
+// It returns no decisions and no error if the batch ran out of time or the resource was modified concurrently. Nothing
+// was removed in that case.
 func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verdict.Decision, error) {
 	resource := batch.Items[0].Resource
 	var nodes []string
@@ -117,8 +174,10 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	}
 	entries := resource.EntriesOf(nodes)
 	if !s.target.RemoveLastFinalizer && resource.IsDeletedBy(s.target.Paths, entries) {
-		return nil, fmt.Errorf("nothing was removed from %s: the batch includes the last finalizer of a terminating resource", resource.NamespacedName)
+		return nil, fmt.Errorf("nothing was removed from %s: the batch includes the last finalizer of a terminating resource",
+			resource.NamespacedName)
 	}
+
 	log := s.undo.Logger.With(zap.String("namespace", resource.Namespace), zap.String("name", resource.Name))
 	if err := s.undo.Write(batch.Reason, s.undoRecords(batch.Items, entries)...); err != nil {
 		return nil, fmt.Errorf("nothing was removed from %s: %w", resource.NamespacedName, err)
@@ -135,12 +194,15 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	}
 	patchCtx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := s.client.Patch(patchCtx, s.ref(resource.NamespacedName), s.target.Subresource(), types.JSONPatchType, patch); err != nil {
-		log.Info("patch failed", zap.Error(err))
-		if applied, err := s.resolveFailure(ctx, resource, nodes, err); !applied {
+	patchErr := s.client.Patch(patchCtx, s.ref(resource.NamespacedName), s.target.Subresource(), types.JSONPatchType, patch)
+	if patchErr != nil {
+		log.Info("patch failed", zap.Error(patchErr))
+		applied, err := s.resolveFailure(ctx, resource, nodes, patchErr)
+		if !applied {
 			return nil, err
 		}
 	}
+
 	log.Info("removed", zap.Int("entries", len(entries)))
 	outcomes := make(map[string]verdict.Decision, len(nodes))
 	for _, node := range nodes {
@@ -149,29 +211,42 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 	return outcomes, nil
 }
 
-// resolveFailure reads the resource again to determine why a patch failed. It returns true if the patch was applied
-// anyway, and a nil error if a concurrent write failed its preconditions.
+// resolveFailure determines the outcome of a patch that failed with patchErr, reading the resource again if necessary.
+// before is the resource that the patch was built from. It returns:
+//   - true if the nodes' entries are gone, so the patch is assumed to have been applied;
+//   - false and no error if a concurrent write made the patch fail;
+//   - false and an error otherwise.
 func (s *Store) resolveFailure(ctx context.Context, before *document.Resource, nodes []string, patchErr error) (applied bool, err error) {
-	ambiguous := kube.IsAmbiguous(patchErr)
 	switch {
 	case apierrors.IsConflict(patchErr):
 		return false, nil
-	case !ambiguous && !apierrors.IsInvalid(patchErr):
+
+	case kube.IsAmbiguous(patchErr):
+		// The API server may have applied the patch, for example if only its response was lost.
+		after, err := s.getResource(ctx, before.NamespacedName)
+		if err != nil {
+			return false, fmt.Errorf("the entries may have been removed: %w", patchErr)
+		}
+		if after.UID == before.UID && len(after.EntriesOf(nodes)) == 0 {
+			return true, nil
+		}
+		return false, patchErr
+
+	case apierrors.IsInvalid(patchErr):
+		// The API server responds with 422 both to a failed test operation and to a rejected result. If the current
+		// resource yields the same patch, none of the tested values has changed, so it was the result.
+		after, err := s.getResource(ctx, before.NamespacedName)
+		if err != nil {
+			return false, err
+		}
+		if bytes.Equal(s.removalPatch(before, nodes), s.removalPatch(after, nodes)) {
+			return false, fmt.Errorf("rejected by the resource's schema, a policy or a webhook: %w", patchErr)
+		}
+		return false, nil
+
+	default:
 		return false, s.diagnoseNotFound(ctx, patchErr)
 	}
-	after, err := s.getResource(ctx, before.NamespacedName)
-	switch {
-	case ambiguous && err != nil:
-		return false, fmt.Errorf("the entries may have been removed: %w", patchErr)
-	case err != nil:
-		return false, err
-	case ambiguous:
-		return after.UID == before.UID && len(after.EntriesOf(nodes)) == 0, patchErr
-	case bytes.Equal(s.removalPatch(before, nodes), s.removalPatch(after, nodes)):
-		// The API server responds with 422 both to a failed test and to a rejected result.
-		return false, fmt.Errorf("rejected by the resource's schema, a policy or a webhook: %w", patchErr)
-	}
-	return false, nil
 }
 
 // removalPatch returns the encoded patch that removes the nodes' entries. It is deterministic, so that resolveFailure
@@ -182,19 +257,26 @@ func (s *Store) removalPatch(resource *document.Resource, nodes []string) []byte
 	return document.Encode(document.RemovalPatch(resource, s.target.Paths, entries))
 }
 
-// undoRecords returns one record for each item.
+// undoRecords returns one undo record for each item, which holds the position, value and field manager of the item's
+// entries. The items must belong to one resource, and entries must hold the entries of all of them.
 func (s *Store) undoRecords(items []*status.Item, entries []document.Entry) []status.UndoRecord {
+	managers := items[0].Resource.FieldManagers(s.target.Paths, entries)
 	byNode := map[string][]status.RemovedEntry{}
-	for i, manager := range items[0].Resource.FieldManagers(s.target.Paths, entries) {
+	for i := range entries {
 		entry := &entries[i]
-		removed := status.RemovedEntry{Path: s.target.Paths[entry.PathIndex].Path.String(), Value: entry.Raw, FieldManager: manager}
-		if entry.Index < 0 {
+		removed := status.RemovedEntry{
+			Path:         s.target.Paths[entry.PathIndex].Path.String(),
+			Value:        entry.Raw,
+			FieldManager: managers[i],
+		}
+		if entry.InMap() {
 			removed.Key = &entry.Key
 		} else {
 			removed.Index = &entry.Index
 		}
 		byNode[entry.Node] = append(byNode[entry.Node], removed)
 	}
+
 	records := make([]status.UndoRecord, len(items))
 	for i, item := range items {
 		records[i] = s.target.NewUndoRecord(item)
@@ -219,7 +301,8 @@ func (s *Store) getResource(ctx context.Context, key types.NamespacedName) (*doc
 	return resource, nil
 }
 
-// diagnoseNotFound replaces a 404 for the resource type with its cause, and returns other errors unchanged.
+// diagnoseNotFound replaces a 404 for the resource type with its cause, and returns other errors unchanged. After any
+// 404, the next call to Keys checks discovery again.
 func (s *Store) diagnoseNotFound(ctx context.Context, err error) error {
 	if !apierrors.IsNotFound(err) {
 		return err

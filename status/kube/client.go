@@ -81,6 +81,7 @@ func NewClient(config *rest.Config, userAgent string) (*Client, error) {
 	return client, nil
 }
 
+// newClient creates the REST, dynamic and metadata clients on top of one shared HTTP client.
 func newClient(config *rest.Config) (*Client, error) {
 	httpClient, err := rest.HTTPClientFor(config)
 	if err != nil {
@@ -124,8 +125,8 @@ func (r Ref) String() string {
 	return s
 }
 
-// newRequest returns a request for ref. References can come from untrusted owner references, so every path segment is
-// validated, either here or by client-go.
+// newRequest returns a request for the collection that ref belongs to; it does not set the name. References can come
+// from untrusted owner references, so every path segment is validated, either here or by client-go.
 func (c *Client) newRequest(method string, ref Ref) (*rest.Request, error) {
 	if ref.Resource.Resource == "" { // the name would take its place and address a collection
 		return nil, errors.New("resource must not be empty")
@@ -134,7 +135,11 @@ func (c *Client) newRequest(method string, ref Ref) (*rest.Request, error) {
 	if err != nil {
 		return nil, err
 	}
-	req := c.rest.Verb(method).AbsPath(prefix).NamespaceIfScoped(ref.Namespace, ref.Namespace != "").Resource(ref.Resource.Resource)
+
+	req := c.rest.Verb(method).
+		AbsPath(prefix).
+		NamespaceIfScoped(ref.Namespace, ref.Namespace != "").
+		Resource(ref.Resource.Resource)
 	if c.fieldManager != "" && (method == http.MethodPost || method == http.MethodPatch) {
 		req.Param("fieldManager", c.fieldManager)
 	}
@@ -143,7 +148,9 @@ func (c *Client) newRequest(method string, ref Ref) (*rest.Request, error) {
 
 // groupVersionPath returns the URL prefix of an API version, or an error if gv is not a valid path.
 func groupVersionPath(gv schema.GroupVersion) (string, error) {
-	if gv.Version == "" || len(rest.IsValidPathSegmentName(gv.Group))+len(rest.IsValidPathSegmentName(gv.Version)) > 0 {
+	isValidGroup := len(rest.IsValidPathSegmentName(gv.Group)) == 0
+	isValidVersion := gv.Version != "" && len(rest.IsValidPathSegmentName(gv.Version)) == 0
+	if !isValidGroup || !isValidVersion {
 		return "", fmt.Errorf("invalid API version %.100q", gv)
 	}
 	if gv.Group == "" {
@@ -152,13 +159,15 @@ func groupVersionPath(gv schema.GroupVersion) (string, error) {
 	return "/apis/" + gv.String(), nil
 }
 
-// do sends a request for a single object and returns the response body.
+// do sends a request for a single object and returns the response body. configure can modify the request before it is
+// sent. The error of a failed request names the object, and works with IsNotFound.
 func (c *Client) do(ctx context.Context, method string, ref Ref, configure func(*rest.Request)) ([]byte, error) {
 	req, err := c.newRequest(method, ref)
 	if err != nil {
 		return nil, err
 	}
-	configure(req.Name(ref.Name))
+	req.Name(ref.Name)
+	configure(req)
 	body, err := c.readResponse(ctx, req)
 	return body, wrapError(strings.ToLower(method), ref, err)
 }
@@ -168,15 +177,18 @@ func (c *Client) readResponse(ctx context.Context, req *rest.Request) ([]byte, e
 	ctx, cancel := context.WithTimeout(WithoutLogging(ctx), c.timeout)
 	defer cancel()
 	result := req.Do(ctx)
-	if err := result.Error(); err != nil { // unlike Raw, Error decodes the server's Status
-		var code int // client-go leaves it zero for a response that is not JSON
-		result.StatusCode(&code)
-		if apierrors.IsNotFound(err) && code != 0 && code != http.StatusNotFound {
-			return nil, errUnexpectedResponse
-		}
-		return nil, err
+	err := result.Error() // unlike Raw, Error decodes the server's Status
+	if err == nil {
+		return result.Raw()
 	}
-	return result.Raw()
+
+	// A NotFound in the body must not be taken as proof of a deletion if the HTTP status code contradicts it.
+	var code int // client-go leaves it zero for a response that is not JSON
+	result.StatusCode(&code)
+	if apierrors.IsNotFound(err) && code != 0 && code != http.StatusNotFound {
+		return nil, errUnexpectedResponse
+	}
+	return nil, err
 }
 
 // WithoutLogging returns a context that discards client-go's log output, for calls whose errors the caller reports.
@@ -210,7 +222,8 @@ func (c *Client) getMetadata(ctx context.Context, ref Ref) (*metav1.PartialObjec
 		return nil, err
 	}
 	obj := &metav1.PartialObjectMetadata{}
-	if json.Unmarshal(body, obj) != nil || obj.Name != ref.Name || obj.UID == "" {
+	err = json.Unmarshal(body, obj)
+	if err != nil || obj.Name != ref.Name || obj.UID == "" {
 		return nil, wrapError("get", ref, errUnexpectedResponse)
 	}
 	return obj, nil
@@ -238,7 +251,8 @@ func (c *Client) CreateRaw(ctx context.Context, collection Ref, obj []byte) ([]b
 	if err != nil {
 		return nil, err
 	}
-	body, err := c.readResponse(ctx, req.MaxRetries(0).SetHeader("Content-Type", runtime.ContentTypeJSON).Body(obj))
+	req.MaxRetries(0).SetHeader("Content-Type", runtime.ContentTypeJSON).Body(obj)
+	body, err := c.readResponse(ctx, req)
 	return body, wrapError("create", collection, err)
 }
 
@@ -268,10 +282,11 @@ func (c *Client) Delete(ctx context.Context, ref Ref, uid types.UID, resourceVer
 }
 
 // singleAttempt disables retries and client-side throttling for a write, and passes the deadline of ctx to the API
-// server.
+// server as the request's timeout. It asks for only the metadata in the response, and returns req for chaining.
 func singleAttempt(ctx context.Context, req *rest.Request) *rest.Request {
 	if deadline, ok := ctx.Deadline(); ok {
-		req.Timeout(max(time.Until(deadline).Truncate(time.Millisecond), time.Millisecond))
+		timeLeft := time.Until(deadline).Truncate(time.Millisecond)
+		req.Timeout(max(timeLeft, time.Millisecond)) // zero would mean no timeout
 	}
 	// Time spent in the rate limiter would not count toward the server-side timeout. Callers pace their own writes.
 	return req.MaxRetries(0).Throttle(nil).SetHeader("Accept", acceptMetadata)

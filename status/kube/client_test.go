@@ -2,7 +2,6 @@ package kube
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -29,6 +28,7 @@ var (
 	widget  = Ref{Resource: widgets, Namespace: "ns", Name: "w1"}
 )
 
+// newTestClient returns a client for config without client-side rate limiting.
 func newTestClient(t *testing.T, config *rest.Config) *Client {
 	t.Helper()
 	config.RateLimiter = flowcontrol.NewFakeAlwaysRateLimiter()
@@ -47,6 +47,8 @@ func newFakeClient(t *testing.T, handler http.HandlerFunc) *Client {
 	return newTestClient(t, &rest.Config{Host: server.URL})
 }
 
+// respond returns a handler that answers every request with the given status code and body. It declares a body that
+// starts with a brace as JSON.
 func respond(code int, body string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		if strings.HasPrefix(body, "{") {
@@ -69,6 +71,8 @@ var writes = map[string]func(context.Context, *Client, Ref) error{
 	"delete": func(ctx context.Context, c *Client, ref Ref) error { return c.Delete(ctx, ref, "uid", "1") },
 }
 
+// TestWritesIgnoreRetryAfter verifies that each kind of write is sent only once, even if the server asks for a retry,
+// and that only a 5xx response leaves its outcome ambiguous.
 func TestWritesIgnoreRetryAfter(t *testing.T) {
 	for verb, write := range writes {
 		for _, code := range []int{429, 500, 503, 504} {
@@ -89,28 +93,47 @@ func TestWritesIgnoreRetryAfter(t *testing.T) {
 	}
 }
 
+// TestWritesSendDeadline verifies that patches and deletes pass the context's deadline to the API server as a timeout.
 func TestWritesSendDeadline(t *testing.T) {
 	client := newFakeClient(t, func(_ http.ResponseWriter, r *http.Request) {
-		if timeout, err := time.ParseDuration(r.URL.Query().Get("timeout")); err != nil || timeout > time.Minute {
+		timeout, err := time.ParseDuration(r.URL.Query().Get("timeout"))
+		if err != nil || timeout > time.Minute {
 			t.Errorf("%s %s: want a timeout of at most 1m", r.Method, r.URL)
 		}
 	})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := errors.Join(writes["patch"](ctx, client, widget), writes["delete"](ctx, client, widget)); err != nil {
-		t.Fatal(err)
+	for _, verb := range []string{"patch", "delete"} {
+		if err := writes[verb](ctx, client, widget); err != nil {
+			t.Errorf("%s: %v", verb, err)
+		}
 	}
 }
 
+// TestDeletePreconditions verifies that Delete succeeds only if both the UID and the resourceVersion match.
 func TestDeletePreconditions(t *testing.T) {
 	server := apiserver.Shared(t)
 	server.CreateNodes(t, "n1")
-	client, ref, node := newTestClient(t, server.Config()), Ref{Resource: Nodes, Name: "n1"}, server.Get(t, Nodes, "", "n1")
-	for uid, version := range map[types.UID]string{"other": node.GetResourceVersion(), node.GetUID(): "1", "": ""} {
-		if err := client.Delete(t.Context(), ref, uid, version); !apierrors.IsConflict(err) {
-			t.Errorf("Delete(%q, %q) = %v, want Conflict", uid, version, err)
+	node := server.Get(t, Nodes, "", "n1")
+	client := newTestClient(t, server.Config())
+	ref := Ref{Resource: Nodes, Name: "n1"}
+
+	mismatches := []struct {
+		name            string
+		uid             types.UID
+		resourceVersion string
+	}{
+		{name: "other UID", uid: "other", resourceVersion: node.GetResourceVersion()},
+		{name: "old resourceVersion", uid: node.GetUID(), resourceVersion: "1"},
+		{name: "empty preconditions"},
+	}
+	for _, test := range mismatches {
+		if err := client.Delete(t.Context(), ref, test.uid, test.resourceVersion); !apierrors.IsConflict(err) {
+			t.Errorf("%s: got %v, want Conflict", test.name, err)
 		}
 	}
+
+	// With matching preconditions, the Node is deleted.
 	if err := client.Delete(t.Context(), ref, node.GetUID(), node.GetResourceVersion()); err != nil {
 		t.Fatal(err)
 	}
@@ -119,51 +142,72 @@ func TestDeletePreconditions(t *testing.T) {
 	}
 }
 
+// TestGetMetadataVerifiesResponse verifies that a 200 response that does not describe the requested object is an error,
+// and so proves neither that the object exists nor that it is deleted.
 func TestGetMetadataVerifiesResponse(t *testing.T) {
-	for _, body := range []string{``, `<html>`, `{}`, `{"metadata":{"name":"w1"}}`, `{"metadata":{"name":"w2","uid":"1"}}`} {
-		if _, err := newFakeClient(t, respond(200, body)).GetMetadata(t.Context(), widget); err == nil || IsNotFound(err) {
-			t.Errorf("%q: got %v, want an error other than NotFound", body, err)
+	for name, body := range map[string]string{
+		"empty":        ``,
+		"HTML":         `<html>`,
+		"no metadata":  `{}`,
+		"no UID":       `{"metadata":{"name":"w1"}}`,
+		"another name": `{"metadata":{"name":"w2","uid":"1"}}`,
+	} {
+		client := newFakeClient(t, respond(http.StatusOK, body))
+		if _, err := client.GetMetadata(t.Context(), widget); err == nil || IsNotFound(err) {
+			t.Errorf("%s: got %v, want an error other than NotFound", name, err)
 		}
 	}
 }
 
+// TestInvalidPathSegmentsAreNotSent verifies that the client fails without sending a request if any part of a reference
+// could redirect the request to another URL. References can come from untrusted owner references.
 func TestInvalidPathSegmentsAreNotSent(t *testing.T) {
 	client := newFakeClient(t, func(_ http.ResponseWriter, r *http.Request) {
 		t.Errorf("unexpected request: %s %s", r.Method, r.URL)
 	})
 	ctx := t.Context()
+	setters := map[string]func(*Ref, string){
+		"group":     func(r *Ref, value string) { r.Resource.Group = value },
+		"version":   func(r *Ref, value string) { r.Resource.Version = value },
+		"resource":  func(r *Ref, value string) { r.Resource.Resource = value },
+		"namespace": func(r *Ref, value string) { r.Namespace = value },
+		"name":      func(r *Ref, value string) { r.Name = value },
+	}
+
 	for _, segment := range []string{"", ".", "..", "../secrets", "a/b", "/", "%2e%2e"} {
-		for field, set := range map[string]func(*Ref){
-			"group":     func(r *Ref) { r.Resource.Group = segment },
-			"version":   func(r *Ref) { r.Resource.Version = segment },
-			"resource":  func(r *Ref) { r.Resource.Resource = segment },
-			"namespace": func(r *Ref) { r.Namespace = segment },
-			"name":      func(r *Ref) { r.Name = segment },
-		} {
+		for field, set := range setters {
 			if segment == "" && (field == "group" || field == "namespace") {
-				continue
+				continue // valid for the core group and for cluster-scoped objects
 			}
 			ref := widget
-			set(&ref)
-			errs := map[string]error{"patch": writes["patch"](ctx, client, ref), "delete": writes["delete"](ctx, client, ref)}
-			_, errs["get"] = client.GetMetadata(ctx, ref)
-			if field != "name" {
-				errs["create"] = writes["create"](ctx, client, ref)
-				errs["list"] = Each(ctx, client, ref, metav1.ListOptions{}, func(*any) error { return nil })
+			set(&ref, segment)
+
+			errByVerb := map[string]error{}
+			errByVerb["patch"] = writes["patch"](ctx, client, ref)
+			errByVerb["delete"] = writes["delete"](ctx, client, ref)
+			_, errByVerb["get"] = client.GetMetadata(ctx, ref)
+			if field != "name" { // requests for a collection do not use the name
+				errByVerb["create"] = writes["create"](ctx, client, ref)
+				errByVerb["list"] = Each(ctx, client, ref, metav1.ListOptions{}, func(*any) error { return nil })
 			}
-			for verb, err := range errs {
+			for verb, err := range errByVerb {
 				if err == nil || apierrors.IsNotFound(err) {
 					t.Errorf("%s with %s %q: got %v, want an error other than NotFound", verb, field, segment, err)
 				}
 			}
 		}
+
+		// Discovery requests and subresources take path segments that are not part of a Ref.
 		if _, err := client.PreferredVersion(ctx, segment); err == nil {
 			t.Errorf("group %q was accepted", segment)
 		}
 		if _, err := client.ResourceForKind(ctx, "example.com/"+segment, "Widget"); err == nil {
 			t.Errorf("version %q was accepted", segment)
 		}
-		if segment != "" && client.Patch(ctx, widget, segment, types.MergePatchType, nil) == nil {
+		if segment == "" {
+			continue // valid for a patch of the main resource
+		}
+		if err := client.Patch(ctx, widget, segment, types.MergePatchType, nil); err == nil {
 			t.Errorf("subresource %q was accepted", segment)
 		}
 	}

@@ -23,11 +23,12 @@ import (
 // getDiscovery reads the discovery document at path into obj and verifies its kind.
 func (c *Client) getDiscovery(ctx context.Context, path, kind string, obj runtime.Object) error {
 	body, err := c.readResponse(ctx, c.rest.Get().AbsPath(path))
-	if err == nil && (json.Unmarshal(body, obj) != nil || obj.GetObjectKind().GroupVersionKind().Kind != kind) {
-		err = errUnexpectedResponse
-	}
 	if err != nil {
 		return fmt.Errorf("get %s: %w", path, err)
+	}
+	err = json.Unmarshal(body, obj)
+	if err != nil || obj.GetObjectKind().GroupVersionKind().Kind != kind {
+		return fmt.Errorf("get %s: %w", path, errUnexpectedResponse)
 	}
 	return nil
 }
@@ -82,7 +83,10 @@ func (r APIResource) HasName(name string) bool {
 	if name == "" || !groupMatches {
 		return false
 	}
-	return name == r.Resource || name == r.SingularName || name == strings.ToLower(r.Kind) || slices.Contains(r.ShortNames, name)
+	return name == r.Resource ||
+		name == r.SingularName ||
+		name == strings.ToLower(r.Kind) ||
+		slices.Contains(r.ShortNames, name)
 }
 
 // builtInGroups lists the Kubernetes API groups whose names contain a dot.
@@ -93,7 +97,7 @@ var builtInGroups = []string{
 	"rbac.authorization.k8s.io", "resource.k8s.io", "scheduling.k8s.io", "storage.k8s.io", "storagemigration.k8s.io",
 }
 
-// IsCustom reports whether the resource is not built into Kubernetes.
+// IsCustom reports whether the resource is not built into Kubernetes. The group of a CRD always contains a dot.
 func (r APIResource) IsCustom() bool {
 	return strings.Contains(r.Group, ".") && !slices.Contains(builtInGroups, r.Group)
 }
@@ -111,15 +115,18 @@ func (c *Client) Resources(ctx context.Context, gv schema.GroupVersion) ([]APIRe
 	var resources []APIResource
 	for _, r := range list.APIResources {
 		if strings.Contains(r.Name, "/") {
-			continue
+			continue // a subresource
 		}
+		hasStatus := slices.ContainsFunc(list.APIResources, func(other metav1.APIResource) bool {
+			return other.Name == r.Name+"/status"
+		})
 		resources = append(resources, APIResource{
 			GroupVersionResource: gv.WithResource(r.Name),
 			Kind:                 r.Kind,
 			SingularName:         r.SingularName,
 			ShortNames:           r.ShortNames,
 			Namespaced:           r.Namespaced,
-			HasStatus:            slices.ContainsFunc(list.APIResources, func(sub metav1.APIResource) bool { return sub.Name == r.Name+"/status" }),
+			HasStatus:            hasStatus,
 			Listable:             slices.Contains(r.Verbs, "list"),
 		})
 	}
@@ -135,13 +142,16 @@ func (c *Client) ResourceForKind(ctx context.Context, apiVersion, kind string) (
 	}
 	resources, err := c.Resources(ctx, gv)
 	if apierrors.IsNotFound(err) && gv.Group != "" {
-		if gv, err = c.PreferredVersion(ctx, gv.Group); err == nil {
-			resources, err = c.Resources(ctx, gv)
+		gv, err = c.PreferredVersion(ctx, gv.Group)
+		if err != nil {
+			return APIResource{}, err
 		}
+		resources, err = c.Resources(ctx, gv)
 	}
 	if err != nil {
 		return APIResource{}, err
 	}
+
 	for _, r := range resources {
 		if r.Kind == kind {
 			return r, nil

@@ -30,12 +30,15 @@ func wrapError(verb string, ref Ref, err error) error {
 		return nil
 	}
 	err = fmt.Errorf("%s %s: %w", verb, ref, err)
-	s := serverStatus(err)
-	if s.Reason != metav1.StatusReasonNotFound || s.Details == nil {
+
+	status := serverStatus(err)
+	details := status.Details
+	if status.Reason != metav1.StatusReasonNotFound || details == nil {
 		return err
 	}
-	sameName := ref.Name != "" && s.Details.Name == ref.Name
-	sameResource := s.Details.Kind == ref.Resource.Resource && s.Details.Group == ref.Resource.Group
+	sameName := ref.Name != "" && details.Name == ref.Name
+	// In a NotFound response, the Kind field holds the name of the resource.
+	sameResource := details.Kind == ref.Resource.Resource && details.Group == ref.Resource.Group
 	if sameName && sameResource {
 		return notFoundError{err}
 	}
@@ -58,22 +61,28 @@ func IsAmbiguous(err error) bool {
 	}
 	// Only a 4xx response shows that the API server rejected the write.
 	var status apierrors.APIStatus
-	isRejected := errors.As(err, &status) && status.Status().Code/100 == 4
+	isRejected := errors.As(err, &status) && is4xx(status.Status().Code)
 	return !isRejected
 }
 
+func is4xx(code int32) bool {
+	return code >= http.StatusBadRequest && code < http.StatusInternalServerError
+}
+
 // IsDenied reports whether authorization, admission or validation rejected a request. Webhooks can use any 4xx code, so
-// callers must rule out failed preconditions first.
+// it accepts all except those for bad credentials, missing or expired data, and throttling. A failed precondition is
+// also a 4xx, so callers must rule that out first.
 func IsDenied(err error) bool {
 	switch code := serverStatus(err).Code; code {
 	case http.StatusUnauthorized, http.StatusNotFound, http.StatusGone, http.StatusTooManyRequests:
 		return false
 	default:
-		return code/100 == 4
+		return is4xx(code)
 	}
 }
 
-// IsNotAuthorized reports whether err is a 403 that concerns the caller. Admission denials concern the object instead.
+// IsNotAuthorized reports whether err is a 403 because the client lacks a permission. It is false for a 403 from an
+// admission webhook or policy, which rejects a particular object.
 func IsNotAuthorized(err error) bool {
 	return apierrors.IsForbidden(err) && !admissionPattern.MatchString(err.Error())
 }
@@ -93,28 +102,44 @@ type explainedError struct {
 func (e *explainedError) Error() string { return e.message }
 func (e *explainedError) Unwrap() error { return e.cause }
 
-// Explain adds a remedy to a client-go error if one is known, and otherwise returns err. For an authorization failure it
-// names the missing rule: the first of rules that allows the request, or else the narrowest one.
+// Explain adds a remedy to the message of a client-go error if one is known. Otherwise, or if err is nil or already
+// has a remedy, it returns err. For an authorization failure it names the missing RBAC rule: the first of rules that
+// allows the request, or else a rule for exactly that request.
 func Explain(err error, rules ...Rule) error {
-	if _, ok := errors.AsType[*explainedError](err); ok || err == nil {
+	if err == nil {
+		return nil
+	}
+	if _, explained := errors.AsType[*explainedError](err); explained {
 		return err
 	}
+
 	message := err.Error()
 	status := serverStatus(err)
-	switch match := forbiddenPattern.FindStringSubmatch(status.Message); {
-	case match != nil:
-		user, verb, resource, group, namespace := match[1], match[2], match[3], match[4], match[5]
-		rule := Allow(namespace, group, resource, verb)
-		if i := slices.IndexFunc(rules, func(r Rule) bool { return r.allows(group, resource, verb) }); i >= 0 {
-			rule = rules[i]
-		}
-		message = strings.Replace(message, status.Message, fmt.Sprintf("forbidden; %s lacks this rule: %s", user, rule), 1)
+	missingRule := describeMissingRule(status.Message, rules)
+	switch {
+	case missingRule != "":
+		message = strings.Replace(message, status.Message, missingRule, 1)
 	case apierrors.IsUnauthorized(err):
 		message += "; the API server rejected the credentials (401), so renew the token or the kubeconfig"
-	case apierrors.IsNotFound(err) && status.Code == 0:
+	case apierrors.IsNotFound(err) && status.Code == 0: // a 404 without a Status in its body
 		message += "; is this the address of a Kubernetes API server?"
 	default:
 		return err
 	}
-	return &explainedError{message, err}
+	return &explainedError{message: message, cause: err}
+}
+
+// describeMissingRule rewrites the API server's message for an authorization failure so that it names the RBAC rule to
+// add, preferring one of rules. It returns "" for any other message.
+func describeMissingRule(serverMessage string, rules []Rule) string {
+	match := forbiddenPattern.FindStringSubmatch(serverMessage)
+	if match == nil {
+		return ""
+	}
+	user, verb, resource, group, namespace := match[1], match[2], match[3], match[4], match[5]
+	rule := Allow(namespace, group, resource, verb)
+	if i := slices.IndexFunc(rules, func(r Rule) bool { return r.allows(group, resource, verb) }); i >= 0 {
+		rule = rules[i]
+	}
+	return fmt.Sprintf("forbidden; %s lacks this rule: %s", user, rule)
 }

@@ -31,8 +31,10 @@ func (c *Client) CreateEvent(ctx context.Context, object corev1.ObjectReference,
 		LastTimestamp:  now,
 		Count:          1,
 	})
-	if err == nil {
-		_, err = c.CreateRaw(ctx, Ref{Resource: Events, Namespace: cmp.Or(object.Namespace, metav1.NamespaceDefault)}, body)
+	if err != nil {
+		return err
 	}
+	namespace := cmp.Or(object.Namespace, metav1.NamespaceDefault)
+	_, err = c.CreateRaw(ctx, Ref{Resource: Events, Namespace: namespace}, body)
 	return err
 }

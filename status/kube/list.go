@@ -26,7 +26,9 @@ func Each[T any](ctx context.Context, c *Client, collection Ref, opts metav1.Lis
 }
 
 // EachMetadata is like Each, but requests only the metadata of each item. An item without a name or UID is an error.
-func EachMetadata(ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*metav1.PartialObjectMetadata) error) error {
+func EachMetadata(
+	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, fn func(*metav1.PartialObjectMetadata) error,
+) error {
 	return streamList(ctx, c, collection, opts, acceptMetadataList, func(item *metav1.PartialObjectMetadata) error {
 		if item.Name == "" || item.UID == "" {
 			return errors.New("an item has no name or UID")
@@ -35,33 +37,50 @@ func EachMetadata(ctx context.Context, c *Client, collection Ref, opts metav1.Li
 	})
 }
 
-// streamList implements Each for the given Accept header.
+// streamList implements Each for the given Accept header. client-go's pager only follows the continue tokens: the items
+// go to fn as they are decoded, and the pages that the pager receives are empty.
 func streamList[T any](ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error) error {
 	listPager := pager.New(func(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
-		req, err := c.newRequest(http.MethodGet, collection)
-		if err != nil {
-			return nil, err
-		}
-		ctx, cancel := context.WithTimeout(ctx, c.timeout)
-		defer cancel()
-		body, err := req.SetHeader("Accept", accept).SpecificallyVersionedParams(&opts, metav1.ParameterCodec, metav1.SchemeGroupVersion).Stream(ctx)
-		if err != nil {
-			return nil, err
-		}
-		defer body.Close()
-		page, err := decodePage(json.NewDecoder(body), fn)
-		if err == nil && page.Continue != "" && page.Continue == opts.Continue {
-			err = errors.New("the server repeated a continue token")
-		}
-		return page, err
+		return streamPage(ctx, c, collection, opts, accept, fn)
 	})
 	listPager.PageSize = defaultPageSize
 	listPager.FullListIfExpired = false // fn would see items twice
+
 	_, _, err := listPager.List(WithoutLogging(ctx), opts)
 	if errors.Is(err, ErrStop) {
 		return nil
 	}
 	return wrapError("list", collection, err)
+}
+
+// streamPage requests one page of a list within the client's timeout, and passes each item to fn. It returns the page
+// without its items.
+func streamPage[T any](
+	ctx context.Context, c *Client, collection Ref, opts metav1.ListOptions, accept string, fn func(*T) error,
+) (runtime.Object, error) {
+	req, err := c.newRequest(http.MethodGet, collection)
+	if err != nil {
+		return nil, err
+	}
+	req.SetHeader("Accept", accept)
+	req.SpecificallyVersionedParams(&opts, metav1.ParameterCodec, metav1.SchemeGroupVersion)
+
+	ctx, cancel := context.WithTimeout(ctx, c.timeout)
+	defer cancel()
+	body, err := req.Stream(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer body.Close()
+
+	page, err := decodePage(json.NewDecoder(body), fn)
+	if err != nil {
+		return nil, err
+	}
+	if page.Continue != "" && page.Continue == opts.Continue { // the list would never end
+		return nil, errors.New("the server repeated a continue token")
+	}
+	return page, nil
 }
 
 // decodePage passes each item to fn and returns the page without its items. It fails unless the input is a complete list.
@@ -72,22 +91,26 @@ func decodePage[T any](decoder *json.Decoder, fn func(*T) error) (*metav1.List, 
 	}
 	for decoder.More() {
 		field, err := decoder.Token()
-		switch {
-		case err != nil:
-		case field == "kind":
+		if err != nil {
+			return nil, err
+		}
+		switch field {
+		case "kind":
 			err = decoder.Decode(&page.Kind)
-		case field == "metadata":
+		case "metadata":
 			err = decoder.Decode(&page.ListMeta)
-		case field == "items":
+		case "items":
 			err = decodeItems(decoder, fn)
 		default:
-			err = decoder.Decode(new(json.RawMessage))
+			var ignored json.RawMessage
+			err = decoder.Decode(&ignored)
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
-	if _, err := decoder.Token(); err != nil {
+
+	if _, err := decoder.Token(); err != nil { // the closing brace
 		return nil, fmt.Errorf("truncated response: %w", err)
 	}
 	if !strings.HasSuffix(page.Kind, "List") {
@@ -114,6 +137,6 @@ func decodeItems[T any](decoder *json.Decoder, fn func(*T) error) error {
 			return err
 		}
 	}
-	_, err = decoder.Token()
+	_, err = decoder.Token() // the closing bracket
 	return err
 }

@@ -22,7 +22,8 @@ const (
 
 // listNodeNames returns the names of the Nodes, which it lists in pages of two. It stops at a Node named "stop".
 func listNodeNames(t *testing.T, client *Client) (names []string, err error) {
-	err = EachMetadata(t.Context(), client, Ref{Resource: Nodes}, metav1.ListOptions{Limit: 2}, func(item *metav1.PartialObjectMetadata) error {
+	opts := metav1.ListOptions{Limit: 2}
+	err = EachMetadata(t.Context(), client, Ref{Resource: Nodes}, opts, func(item *metav1.PartialObjectMetadata) error {
 		if item.Name == "stop" {
 			return ErrStop
 		}
@@ -32,19 +33,31 @@ func listNodeNames(t *testing.T, client *Client) (names []string, err error) {
 	return names, err
 }
 
+// TestEachAcceptsLists verifies that the streaming decoder handles each valid form of a list, and that ErrStop ends a
+// list without an error.
 func TestEachAcceptsLists(t *testing.T) {
-	for body, want := range map[string][]string{
-		`{"kind":"NodeList",` + testItems + `}`:                                {"a", "b"},
-		`{` + testItems + `,"metadata":{},"kind":"PartialObjectMetadataList"}`: {"a", "b"},
-		`{"kind":"PartialObjectMetadataList","items":null}`:                    nil,
-		strings.Replace(testPage, `"b"`, `"stop"`, 1):                          {"a"},
-	} {
-		if got, err := listNodeNames(t, newFakeClient(t, respond(200, body))); err != nil || !slices.Equal(got, want) {
-			t.Errorf("%s: got %v, %v, want %v", body, got, err, want)
-		}
+	tests := []struct {
+		name string
+		body string
+		want []string
+	}{
+		{name: "no list metadata", body: `{"kind":"NodeList",` + testItems + `}`, want: []string{"a", "b"}},
+		{name: "kind after items", body: `{` + testItems + `,"metadata":{},"kind":"PartialObjectMetadataList"}`, want: []string{"a", "b"}},
+		{name: "null items", body: `{"kind":"PartialObjectMetadataList","items":null}`},
+		{name: "callback stops at the second item", body: strings.Replace(testPage, `"b"`, `"stop"`, 1), want: []string{"a"}},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			client := newFakeClient(t, respond(http.StatusOK, test.body))
+			got, err := listNodeNames(t, client)
+			if err != nil || !slices.Equal(got, test.want) {
+				t.Errorf("got %v, %v, want %v", got, err, test.want)
+			}
+		})
 	}
 }
 
+// TestEachRejectsInvalidLists verifies that a 200 response that is not a valid list is an error, not an empty list.
 func TestEachRejectsInvalidLists(t *testing.T) {
 	for name, body := range map[string]string{
 		"empty":                   ``,
@@ -56,17 +69,22 @@ func TestEachRejectsInvalidLists(t *testing.T) {
 		"item without UID":        `{"kind":"NodeList","items":[{"metadata":{"name":"a"}}]}`,
 		"repeated continue token": testPage,
 	} {
-		if got, err := listNodeNames(t, newFakeClient(t, respond(200, body))); err == nil {
+		client := newFakeClient(t, respond(http.StatusOK, body))
+		if got, err := listNodeNames(t, client); err == nil {
 			t.Errorf("%s: got %v, want an error", name, got)
 		}
 	}
 }
 
+// TestEachPaginates verifies that a list follows continue tokens, and fails instead of starting over if one expires.
 func TestEachPaginates(t *testing.T) {
-	server, want := apiserver.Shared(t), []string{"n1", "n2", "n3", "n4", "n5"}
+	server := apiserver.Shared(t)
+	want := []string{"n1", "n2", "n3", "n4", "n5"}
 	server.CreateNodes(t, want...)
 	proxy := server.Proxy(t)
 	client := newTestClient(t, proxy.Config())
+
+	// Five Nodes in pages of two take three requests.
 	got, err := listNodeNames(t, client)
 	if err != nil {
 		t.Fatal(err)
@@ -74,18 +92,21 @@ func TestEachPaginates(t *testing.T) {
 	framework.Equal(t, got, want)
 	framework.Equal(t, len(proxy.Requests()), 3)
 
+	// If the continue token has expired, only the first page is delivered, and only once.
 	proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if r.URL.Query().Has("continue") {
-			return apiserver.StatusFault(410, metav1.StatusReasonExpired, "expired")
+			return apiserver.StatusFault(http.StatusGone, metav1.StatusReasonExpired, "expired")
 		}
 		return nil
 	})
-	if got, err = listNodeNames(t, client); !apierrors.IsResourceExpired(err) || !slices.Equal(got, want[:2]) {
+	got, err = listNodeNames(t, client)
+	if !apierrors.IsResourceExpired(err) || !slices.Equal(got, want[:2]) {
 		t.Errorf("got %v, %v, want the first page and Expired", got, err)
 	}
 }
 
-// Even metadata can be large because of managedFields (gpu-operator#1049), so a page must not be buffered.
+// TestEachStreamsItems verifies that an item is delivered before the rest of its page arrives: the server sends one item
+// and then hangs. A page must not be buffered, because managedFields can make even metadata large (gpu-operator#1049).
 func TestEachStreamsItems(t *testing.T) {
 	client := newFakeClient(t, func(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprint(w, `{"kind":"NodeList","items":[{"metadata":{"name":"stop","uid":"1"}},`)
@@ -97,7 +118,7 @@ func TestEachStreamsItems(t *testing.T) {
 	}
 }
 
-// An accepted page is a complete JSON object, and no truncation of it is accepted.
+// FuzzDecodePage verifies that any page that decodePage accepts is valid JSON, and is rejected if it is cut short.
 func FuzzDecodePage(f *testing.F) {
 	for _, seed := range []string{testPage, `{"kind":"List","items":null}`, `{"kind":"List","items":[}}`, `{"kind":"List"]`} {
 		f.Add(seed)
@@ -112,8 +133,11 @@ func FuzzDecodePage(f *testing.F) {
 		if !json.Valid([]byte(data)) {
 			t.Fatalf("accepted invalid JSON %q", data)
 		}
-		for n := range min(len(data), 500) {
-			if _, err := decodePage(json.NewDecoder(strings.NewReader(data[:n])), ignore); err == nil {
+
+		const maxPrefixes = 500 // checking every prefix takes quadratic time
+		for n := range min(len(data), maxPrefixes) {
+			truncated := json.NewDecoder(strings.NewReader(data[:n]))
+			if _, err := decodePage(truncated, ignore); err == nil {
 				t.Fatalf("accepted truncated page %q", data[:n])
 			}
 		}

@@ -17,7 +17,10 @@ type Rule struct {
 
 // Allow returns the rule that grants verbs on a resource. An empty namespace means all namespaces.
 func Allow(namespace, group, resource string, verbs ...string) Rule {
-	return Rule{namespace, rbacv1.PolicyRule{APIGroups: []string{group}, Resources: []string{resource}, Verbs: verbs}}
+	return Rule{
+		Namespace:  namespace,
+		PolicyRule: rbacv1.PolicyRule{APIGroups: []string{group}, Resources: []string{resource}, Verbs: verbs},
+	}
 }
 
 // ClusterUIDRule returns the rule that Client.ClusterUID needs.
@@ -33,19 +36,22 @@ func (r Rule) allows(group, resource, verb string) bool {
 
 // String returns the rule as one line of YAML, followed by the kind of role that it belongs in.
 func (r Rule) String() string {
-	list := func(items []string) string {
-		quoted := make([]string, len(items))
-		for i, item := range items {
-			quoted[i] = fmt.Sprintf("%q", item)
-		}
-		return "[" + strings.Join(quoted, ", ") + "]"
-	}
-	line := fmt.Sprintf("{apiGroups: %s, resources: %s, verbs: %s", list(r.APIGroups), list(r.Resources), list(r.Verbs))
+	fields := fmt.Sprintf("apiGroups: %s, resources: %s, verbs: %s", formatList(r.APIGroups), formatList(r.Resources), formatList(r.Verbs))
 	if len(r.ResourceNames) > 0 {
-		line += ", resourceNames: " + list(r.ResourceNames)
+		fields += ", resourceNames: " + formatList(r.ResourceNames)
 	}
-	if r.Namespace == "" {
-		return line + "} in a ClusterRole"
+	role := "ClusterRole"
+	if r.Namespace != "" {
+		role = "Role in namespace " + r.Namespace
 	}
-	return line + "} in a Role in namespace " + r.Namespace
+	return fmt.Sprintf("{%s} in a %s", fields, role)
+}
+
+// formatList returns items as a YAML list on one line, such as ["get", "list"].
+func formatList(items []string) string {
+	quoted := make([]string, len(items))
+	for i, item := range items {
+		quoted[i] = fmt.Sprintf("%q", item)
+	}
+	return "[" + strings.Join(quoted, ", ") + "]"
 }

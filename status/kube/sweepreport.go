@@ -2,7 +2,6 @@ package kube
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -30,9 +29,11 @@ func (c *Client) GetReport(ctx context.Context, name string) (*v1alpha1.SweepRep
 	defer cancel()
 	report := &v1alpha1.SweepReport{}
 	ref := Ref{Resource: v1alpha1.SweepReports, Name: name}
-	switch err := c.Get(ctx, ref, report); {
+	err := c.Get(ctx, ref, report)
+	switch {
 	case apierrors.IsNotFound(err):
-		return nil, &explainedError{fmt.Sprintf("there is no SweepReport %s; apply the output of `unstale crd`", name), err}
+		message := fmt.Sprintf("there is no SweepReport %s; apply the output of `unstale crd`", name)
+		return nil, &explainedError{message: message, cause: err}
 	case err != nil:
 		return nil, Explain(err)
 	case report.ResourceVersion == "":
@@ -41,25 +42,41 @@ func (c *Client) GetReport(ctx context.Context, name string) (*v1alpha1.SweepRep
 	return report, nil
 }
 
-// FindReports returns the SweepReport with the given name, or all of them if name is empty. A user who cannot list
-// them gets the one with the default name. The result is empty if there is no such report or its CRD is missing.
-func (c *Client) FindReports(ctx context.Context, name string) (reports []*v1alpha1.SweepReport, err error) {
-	var listErr error
-	if name == "" {
-		listErr = Each(ctx, c, Ref{Resource: v1alpha1.SweepReports}, metav1.ListOptions{}, func(report *v1alpha1.SweepReport) error {
-			reports = append(reports, report)
-			return nil
-		})
-		if listErr == nil || apierrors.IsNotFound(listErr) {
-			return reports, nil
-		}
-		if !apierrors.IsForbidden(listErr) {
-			return nil, Explain(listErr)
-		}
+// FindReports returns the SweepReport with the given name, or all of them if name is empty. The result is empty if
+// there is no such report or its CRD is missing. A user who may not list reports gets the one with the default name, or
+// an error if that does not exist.
+func (c *Client) FindReports(ctx context.Context, name string) ([]*v1alpha1.SweepReport, error) {
+	if name != "" {
+		return c.findReportByName(ctx, name)
 	}
-	report, err := c.GetReport(ctx, cmp.Or(name, v1alpha1.DefaultReportName))
-	if apierrors.IsNotFound(err) {
+
+	var reports []*v1alpha1.SweepReport
+	listErr := Each(ctx, c, Ref{Resource: v1alpha1.SweepReports}, metav1.ListOptions{}, func(report *v1alpha1.SweepReport) error {
+		reports = append(reports, report)
+		return nil
+	})
+	if listErr == nil || apierrors.IsNotFound(listErr) {
+		return reports, nil
+	}
+	if !apierrors.IsForbidden(listErr) {
+		return nil, Explain(listErr)
+	}
+
+	reports, err := c.findReportByName(ctx, v1alpha1.DefaultReportName)
+	if err != nil {
+		return nil, err
+	}
+	if len(reports) == 0 {
 		return nil, Explain(listErr) // without a list, a report with another name cannot be ruled out
+	}
+	return reports, nil
+}
+
+// findReportByName returns a slice that holds the named SweepReport, or nil if the report or its CRD is missing.
+func (c *Client) findReportByName(ctx context.Context, name string) ([]*v1alpha1.SweepReport, error) {
+	report, err := c.GetReport(ctx, name)
+	if apierrors.IsNotFound(err) {
+		return nil, nil
 	}
 	if err != nil {
 		return nil, err
@@ -69,34 +86,46 @@ func (c *Client) FindReports(ctx context.Context, name string) (reports []*v1alp
 
 // UpdateReportStatus reads a SweepReport, applies mutate, and patches the status if it changed. It retries on conflict,
 // so mutate may be called more than once. It returns the updated report.
-func (c *Client) UpdateReportStatus(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) (*v1alpha1.SweepReport, error) {
-	var report *v1alpha1.SweepReport
+func (c *Client) UpdateReportStatus(
+	ctx context.Context, name string, mutate func(*v1alpha1.SweepReport),
+) (*v1alpha1.SweepReport, error) {
+	var updated *v1alpha1.SweepReport
 	err := retry.RetryOnConflict(reportBackoff, func() error {
 		before, err := c.GetReport(ctx, name)
 		if err != nil {
 			return err
 		}
-		report = before.DeepCopy()
-		mutate(report)
-		patch, err := statusPatch(before, report)
-		if patch == nil {
-			return err
-		}
-		patchCtx, cancel := context.WithTimeout(ctx, reportTimeout)
-		defer cancel()
-		err = c.Patch(patchCtx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "status", types.MergePatchType, patch)
-		if IsAmbiguous(err) && c.hasStatus(ctx, report) {
-			return nil // only the response was lost, and a retry would increment counters twice
-		}
-		return err
+		updated = before.DeepCopy()
+		mutate(updated)
+		return c.patchReportStatus(ctx, name, before, updated)
 	})
 	if err != nil {
 		return nil, Explain(err)
 	}
-	return report, nil
+	return updated, nil
 }
 
-// hasStatus reports whether the status on the server is known to equal that of want.
+// patchReportStatus changes the status of a SweepReport from that of before to that of after, unless they are equal. It
+// returns a Conflict error if the report has been modified since before was read.
+func (c *Client) patchReportStatus(ctx context.Context, name string, before, after *v1alpha1.SweepReport) error {
+	patch, err := statusPatch(before, after)
+	if err != nil {
+		return err
+	}
+	if patch == nil {
+		return nil
+	}
+
+	patchCtx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	err = c.Patch(patchCtx, Ref{Resource: v1alpha1.SweepReports, Name: name}, "status", types.MergePatchType, patch)
+	if IsAmbiguous(err) && c.hasStatus(ctx, after) {
+		return nil // only the response was lost, and a retry would increment counters twice
+	}
+	return err
+}
+
+// hasStatus reads a SweepReport and reports whether its status equals that of want. It returns false if the read fails.
 func (c *Client) hasStatus(ctx context.Context, want *v1alpha1.SweepReport) bool {
 	current, err := c.GetReport(ctx, want.Name)
 	if err != nil {
@@ -113,9 +142,13 @@ func statusPatch(before, after *v1alpha1.SweepReport) ([]byte, error) {
 		return nil, err
 	}
 	afterJSON, err := json.Marshal(after.Status)
-	if err != nil || bytes.Equal(beforeJSON, afterJSON) {
+	if err != nil {
 		return nil, err
 	}
+	if bytes.Equal(beforeJSON, afterJSON) {
+		return nil, nil
+	}
+
 	diff, err := jsonpatch.CreateMergePatch(beforeJSON, afterJSON)
 	if err != nil {
 		return nil, err

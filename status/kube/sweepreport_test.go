@@ -16,6 +16,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// Requests for a SweepReport, in the form that the proxy matches.
 const (
 	getReport   = "GET sweepreports.unstale.dev"
 	patchReport = "PATCH sweepreports.unstale.dev/status"
@@ -30,6 +31,7 @@ type reportFixture struct {
 	name   string
 }
 
+// newReportFixture installs the SweepReport CRD, and creates a report with a unique name and no status.
 func newReportFixture(t *testing.T) *reportFixture {
 	t.Helper()
 	f := &reportFixture{T: t, server: apiserver.Shared(t), name: apiserver.Unique("report")}
@@ -95,7 +97,8 @@ func fillValue(v reflect.Value) {
 	}
 }
 
-// The API server prunes fields that the CRD lacks, so this test fails if the CRD was not regenerated.
+// TestCRDRoundTrip verifies that a full, a minimal and an empty status are each read back unchanged. The API server
+// prunes fields that the CRD lacks, so this test fails if the CRD was not regenerated.
 func TestCRDRoundTrip(t *testing.T) {
 	f := newReportFixture(t)
 	var full v1alpha1.SweepReportStatus
@@ -112,14 +115,20 @@ func TestCRDRoundTrip(t *testing.T) {
 	}
 }
 
+// TestUpdateReportStatusPatchesOnlyChanges verifies that a patch holds only the changed fields, so that it preserves
+// those of other writers, and that an update without changes sends no patch.
 func TestUpdateReportStatusPatchesOnlyChanges(t *testing.T) {
 	f := newReportFixture(t)
 	f.updateStatus(func(r *v1alpha1.SweepReport) { r.Status.Nodes = map[string]v1alpha1.AgentStatus{"n1": {}, "n2": {}} })
 	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.name, `{"status":{"recovery":{"highWaterMark":7}}}`)
 	f.proxy.Reset()
+
+	// Both updates read the report, but only the first one changes it.
 	f.updateStatus(func(r *v1alpha1.SweepReport) { delete(r.Status.Nodes, "n2") })
 	f.updateStatus(func(*v1alpha1.SweepReport) {})
-	if patches := f.proxy.Matching(patchReport); len(patches) != 1 || !strings.HasSuffix(patches[0].Body, `"status":{"nodes":{"n2":null}}}`) {
+
+	patches := f.proxy.Matching(patchReport)
+	if len(patches) != 1 || !strings.HasSuffix(patches[0].Body, `"status":{"nodes":{"n2":null}}}`) {
 		t.Errorf("got patches %+v, want one that removes n2", patches)
 	}
 	framework.Equal(t, len(f.proxy.Matching(getReport)), 2)
@@ -129,27 +138,35 @@ func TestUpdateReportStatusPatchesOnlyChanges(t *testing.T) {
 	})
 }
 
+// TestUpdateReportStatusConcurrently verifies that no increment is lost when concurrent writers conflict.
 func TestUpdateReportStatusConcurrently(t *testing.T) {
+	const writers = 20
 	f := newReportFixture(t)
 	var wg sync.WaitGroup
-	for range 20 {
+	for range writers {
 		wg.Go(func() { f.updateStatus(incrementRemoved) })
 	}
 	wg.Wait()
-	f.expectStatus(v1alpha1.SweepReportStatus{Removed: 20})
+	f.expectStatus(v1alpha1.SweepReportStatus{Removed: writers})
 }
 
+// TestUpdateReportStatusRereadsRecreatedReport verifies that if a report is recreated between the read and the patch,
+// the update starts over from the new report instead of writing a value that is based on the old one.
 func TestUpdateReportStatusRereadsRecreatedReport(t *testing.T) {
 	f := newReportFixture(t)
 	f.updateStatus(incrementRemoved)
-	f.proxy.SetFault(apiserver.On(patchReport, &apiserver.Fault{Before: func(*http.Request) {
+
+	recreateReport := &apiserver.Fault{Before: func(*http.Request) {
 		f.server.Delete(t, v1alpha1.SweepReports, "", f.name)
 		f.createReport()
-	}}).Times(1))
+	}}
+	f.proxy.SetFault(apiserver.On(patchReport, recreateReport).Times(1))
 	f.updateStatus(incrementRemoved)
-	f.expectStatus(v1alpha1.SweepReportStatus{Removed: 1})
+	f.expectStatus(v1alpha1.SweepReportStatus{Removed: 1}) // the first increment was deleted with the old report
 }
 
+// TestUpdateReportStatusWithLostResponse verifies that a patch that is applied but whose response is lost counts as a
+// success, and is not repeated.
 func TestUpdateReportStatusWithLostResponse(t *testing.T) {
 	f := newReportFixture(t)
 	f.proxy.SetFault(apiserver.On(patchReport, &apiserver.Fault{DropResponse: true}))
@@ -157,21 +174,46 @@ func TestUpdateReportStatusWithLostResponse(t *testing.T) {
 	f.expectStatus(v1alpha1.SweepReportStatus{Removed: 1})
 }
 
+// TestUpdateReportStatusErrors verifies that each kind of failure results in an error that names its cause or remedy.
 func TestUpdateReportStatusErrors(t *testing.T) {
 	f := newReportFixture(t)
-	if _, err := f.client.UpdateReportStatus(t.Context(), "missing", incrementRemoved); !apierrors.IsNotFound(err) || !strings.Contains(err.Error(), "unstale crd") {
-		t.Errorf("got %v, want NotFound with a remedy", err)
+	_, err := f.client.UpdateReportStatus(t.Context(), "missing", incrementRemoved)
+	if !apierrors.IsNotFound(err) || !strings.Contains(err.Error(), "unstale crd") {
+		t.Errorf("missing report: got %v, want NotFound with a remedy", err)
 	}
+
 	const forbidden = `User "u" cannot patch resource "sweepreports/status" in API group "unstale.dev"`
-	for want, fault := range map[string]apiserver.FaultFunc{
-		"lacks this rule":     apiserver.On(patchReport, apiserver.StatusFault(403, metav1.StatusReasonForbidden, forbidden)),
-		"patch sweepreports":  apiserver.On(patchReport, &apiserver.Fault{Drop: true}),
-		"decode sweepreports": apiserver.On(getReport, &apiserver.Fault{Status: 200, Body: `{"status":{"nodes":[]}}`}),
-		"unexpected response": apiserver.On(getReport, &apiserver.Fault{Status: 200, Body: `{}`}),
-	} {
-		f.proxy.SetFault(fault)
-		if _, err := f.client.UpdateReportStatus(t.Context(), f.name, incrementRemoved); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v, want an error containing %q", err, want)
+	tests := []struct {
+		name    string
+		fault   apiserver.FaultFunc
+		wantErr string
+	}{
+		{
+			name:    "patch is forbidden",
+			fault:   apiserver.On(patchReport, apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, forbidden)),
+			wantErr: "lacks this rule",
+		},
+		{
+			name:    "patch is dropped",
+			fault:   apiserver.On(patchReport, &apiserver.Fault{Drop: true}),
+			wantErr: "patch sweepreports",
+		},
+		{
+			name:    "report has a field of the wrong type",
+			fault:   apiserver.On(getReport, &apiserver.Fault{Status: http.StatusOK, Body: `{"status":{"nodes":[]}}`}),
+			wantErr: "decode sweepreports",
+		},
+		{
+			name:    "response is not a report",
+			fault:   apiserver.On(getReport, &apiserver.Fault{Status: http.StatusOK, Body: `{}`}),
+			wantErr: "unexpected response",
+		},
+	}
+	for _, test := range tests {
+		f.proxy.SetFault(test.fault)
+		_, err := f.client.UpdateReportStatus(t.Context(), f.name, incrementRemoved)
+		if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+			t.Errorf("%s: got %v, want an error containing %q", test.name, err, test.wantErr)
 		}
 	}
 }

@@ -30,40 +30,51 @@ func NewAgentSource(client *kube.Client, tracker *Tracker, reportName string) *A
 	return &AgentSource{client: client, tracker: tracker, reportName: reportName}
 }
 
-// Refresh updates the Tracker's members and returns the fresh reports. A cluster without a report has no agents. If a
-// report is stale or unreadable, it returns an error, and the agents from earlier calls remain members.
+// Refresh makes the agents that are listed in SweepReports the Tracker's members, and returns the reports that have a
+// recent heartbeat. If a report is outdated or unreadable, it also returns an error, and the agents from earlier calls
+// remain members. They also remain if there is no report, which is not an error.
 func (a *AgentSource) Refresh(ctx context.Context) (fresh []*v1alpha1.SweepReport, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	var reports []*v1alpha1.SweepReport
-	// If the last refresh failed too, the cause is probably not transient, so do not retry.
-	shouldRetry := func(err error) bool { return !a.failed && kube.IsAmbiguous(err) }
-	err = retry.OnError(retry.DefaultBackoff, shouldRetry, func() (err error) {
-		reports, err = a.client.FindReports(ctx, a.reportName)
-		return err
-	})
+	reports, err := a.readReportsLocked(ctx)
 
 	agents := sets.New[string]()
 	now := a.tracker.clock.Now()
 	for _, report := range reports {
-		if report.Status.IsFresh(now) {
-			fresh = append(fresh, report)
-			agents = agents.Union(sets.KeySet(report.Status.Nodes))
-		} else {
-			err = errors.Join(err, fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now)))
+		if !report.Status.IsFresh(now) {
+			staleErr := fmt.Errorf("the SweepReport %s is stale (%s)", report.Name, report.Status.DescribeHeartbeat(now))
+			err = errors.Join(err, staleErr)
+			continue
 		}
+		fresh = append(fresh, report)
+		agents = agents.Union(sets.KeySet(report.Status.Nodes))
 	}
+
 	a.failed = err != nil
 	if a.failed || len(reports) == 0 {
 		// A missing or outdated report does not show that an agent has stopped, so keep the earlier members.
 		agents = agents.Union(a.agents)
 	}
-	for name := range agents.SymmetricDifference(a.agents) {
+	joinedOrLeft := agents.SymmetricDifference(a.agents)
+	for name := range joinedOrLeft {
 		a.tracker.SetMember(name, agents.Has(name))
 	}
 	a.agents = agents
+
 	if err != nil {
 		return fresh, fmt.Errorf("agents could not be consulted, so a running agent may not protect the entries of its deleted Node: %w", err)
 	}
 	return fresh, nil
+}
+
+// readReportsLocked reads the SweepReports, and retries after errors other than a 4xx response. If the last refresh
+// failed too, the cause is probably not transient, so it makes only one attempt. The caller must hold a.mu.
+func (a *AgentSource) readReportsLocked(ctx context.Context) ([]*v1alpha1.SweepReport, error) {
+	shouldRetry := func(err error) bool { return !a.failed && kube.IsAmbiguous(err) }
+	var reports []*v1alpha1.SweepReport
+	err := retry.OnError(retry.DefaultBackoff, shouldRetry, func() (err error) {
+		reports, err = a.client.FindReports(ctx, a.reportName)
+		return err
+	})
+	return reports, err
 }

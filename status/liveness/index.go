@@ -29,6 +29,9 @@ type record struct {
 	updated time.Time
 }
 
+// ownName returns the name of the Node, pod or member itself.
+func (r *record) ownName() string { return r.names[0] }
+
 // index finds records by any of their names or aliases. It is not safe for concurrent use.
 type index struct {
 	records map[string]*record   // by name and UID
@@ -41,18 +44,20 @@ func newIndex() *index {
 	return &index{records: map[string]*record{}, byName: map[string][]*record{}, byAlias: map[string][]*record{}}
 }
 
-// set creates or updates a record. It keeps earlier names, which entries may still use.
+// set creates or updates the record with the given key. The names in update are added to the record's earlier names,
+// which entries may still use. If the record has accumulated too many names, the earlier ones are dropped first.
 func (x *index) set(key string, update record) {
 	r := x.records[key]
 	if r == nil {
 		r = &record{}
 		x.records[key] = r
 	}
-	if len(r.names) > maxFormerNames+len(update.names) && len(update.names) > 0 {
-		r.names = []string{r.names[0]}
-		x.prune(time.Time{}) // rebuilds the lookup maps
-		r = x.records[key]
+	if len(update.names) > 0 && len(r.names) > maxFormerNames+len(update.names) {
+		r.names = []string{r.ownName()}
+		x.rebuild()
+		r = x.records[key] // rebuild replaced the record
 	}
+
 	if r.live && r.stable {
 		x.stable--
 	}
@@ -64,18 +69,28 @@ func (x *index) set(key string, update record) {
 	r.epoch = update.epoch
 	r.updated = update.updated
 	for _, name := range update.names {
-		if name == "" || slices.Contains(r.names, name) {
-			continue
-		}
-		r.names = append(r.names, name)
-		x.byName[name] = append(x.byName[name], r)
-		for _, alias := range append(ShortNames(name), prefixOf(name)) {
-			if alias != "" {
-				x.byAlias[alias] = append(x.byAlias[alias], r)
-			}
-		}
+		x.addName(r, name)
 	}
 }
+
+// addName makes r findable by name, by its short forms and by its truncated forms. It ignores an empty name, and one
+// that r already has.
+func (x *index) addName(r *record, name string) {
+	if name == "" || slices.Contains(r.names, name) {
+		return
+	}
+	r.names = append(r.names, name)
+	x.byName[name] = append(x.byName[name], r)
+	for _, short := range ShortNames(name) {
+		x.byAlias[short] = append(x.byAlias[short], r)
+	}
+	if prefix := prefixOf(name); prefix != "" {
+		x.byAlias[prefix] = append(x.byAlias[prefix], r)
+	}
+}
+
+// rebuild recreates all records and the lookup maps. No deletion precedes the zero time, so no record is dropped.
+func (x *index) rebuild() { x.prune(time.Time{}) }
 
 // find returns a live record that name identifies, or else the most recently deleted one, or else nil.
 func (x *index) find(name string) *record {
@@ -91,7 +106,7 @@ func (x *index) find(name string) *record {
 	return latest
 }
 
-// matches iterates over the records for which name is the exact, short, fully qualified or truncated name.
+// matches iterates over the records that name could refer to, exact matches first. A record may occur more than once.
 func (x *index) matches(name string) iter.Seq[*record] {
 	return func(yield func(*record) bool) {
 		yieldAll := func(records []*record) bool {
@@ -102,14 +117,21 @@ func (x *index) matches(name string) iter.Seq[*record] {
 			}
 			return true
 		}
-		if !yieldAll(x.byName[name]) || !yieldAll(x.byAlias[name]) {
+
+		if !yieldAll(x.byName[name]) {
 			return
 		}
+		// name is a short form of the record's name: "n1" matches "n1.example.com".
+		if !yieldAll(x.byAlias[name]) {
+			return
+		}
+		// The record's name is a short form of name: "n1.example.com" matches "n1".
 		for _, short := range ShortNames(name) {
 			if !yieldAll(x.byName[short]) {
 				return
 			}
 		}
+		// name is the record's name, truncated to at least minPrefixLength characters.
 		for _, r := range x.byAlias[prefixOf(name)] {
 			isTruncatedName := slices.ContainsFunc(r.names, func(full string) bool { return strings.HasPrefix(full, name) })
 			if isTruncatedName && !yield(r) {
@@ -119,7 +141,7 @@ func (x *index) matches(name string) iter.Seq[*record] {
 	}
 }
 
-// prune drops the records that were deleted before cutoff.
+// prune drops the records that were deleted before cutoff, by rebuilding the index from copies of the others.
 func (x *index) prune(cutoff time.Time) {
 	records := x.records
 	*x = *newIndex()
@@ -138,16 +160,21 @@ func prefixOf(name string) string {
 	return name[:minPrefixLength]
 }
 
-// ShortNames returns the shorter forms of a domain name, for example "n1.eu" and "n1" for "n1.eu.example".
+// ShortNames returns the shorter forms of a domain name, for example "n1.eu" and "n1" for "n1.eu.example". It returns
+// nil if name has no dots or is too long for a domain name.
 func ShortNames(name string) []string {
 	if len(name) > validation.DNS1123SubdomainMaxLength {
 		return nil
 	}
 	var names []string
-	for end := strings.LastIndexByte(name, '.'); end > 0; end = strings.LastIndexByte(name[:end], '.') {
-		names = append(names, name[:end])
+	for {
+		lastDot := strings.LastIndexByte(name, '.')
+		if lastDot <= 0 {
+			return names
+		}
+		name = name[:lastDot]
+		names = append(names, name)
 	}
-	return names
 }
 
 func isIP(name string) bool {

@@ -5,6 +5,8 @@ import (
 	"testing"
 )
 
+// TestIndexBoundsFormerNames verifies that a Node whose hostname label keeps changing does not grow the index without
+// bound, and can still be found by its name and its latest hostname.
 func TestIndexBoundsFormerNames(t *testing.T) {
 	x := newIndex()
 	for i := range 1000 {

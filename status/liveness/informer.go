@@ -60,7 +60,7 @@ func newInformer(tracker *Tracker, api resourceAPI) *informer {
 	return &informer{tracker: tracker, api: api, index: newIndex(), confirmations: lru.New(confirmationCacheSize)}
 }
 
-// run lists and watches until ctx is done.
+// run keeps the index up to date by listing and watching, until ctx is done.
 func (i *informer) run(ctx context.Context) {
 	i.tracker.mu.Lock()
 	i.downSince = time.Now()
@@ -68,8 +68,10 @@ func (i *informer) run(ctx context.Context) {
 	i.static = false
 	i.usableAt = time.Time{}
 	i.tracker.mu.Unlock()
-	lw := listThenWatch{&cache.ListWatch{ListWithContextFunc: i.list, WatchFuncWithContext: i.watch}}
-	cache.NewReflectorWithOptions(lw, nil, i, cache.ReflectorOptions{}).RunWithContext(kube.WithoutLogging(ctx))
+
+	listWatch := listThenWatch{&cache.ListWatch{ListWithContextFunc: i.list, WatchFuncWithContext: i.watch}}
+	reflector := cache.NewReflectorWithOptions(listWatch, nil, i, cache.ReflectorOptions{})
+	reflector.RunWithContext(kube.WithoutLogging(ctx))
 }
 
 // listThenWatch opts out of streaming lists, so that an open watch always implies a populated cache.
@@ -77,7 +79,7 @@ type listThenWatch struct{ *cache.ListWatch }
 
 func (listThenWatch) IsWatchListSemanticsUnSupported() bool { return true }
 
-// load populates the index with a single list, without starting a watch.
+// load populates the index with a single list, without starting a watch. If that fails, errLocked reports the error.
 func (i *informer) load(ctx context.Context) {
 	var objs []any
 	err := pager.New(i.list).EachListItem(kube.WithoutLogging(ctx), metav1.ListOptions{}, func(obj runtime.Object) error {
@@ -94,15 +96,20 @@ func (i *informer) load(ctx context.Context) {
 	i.static = true
 }
 
-// list returns one page of a consistent list. By default, a Reflector accepts arbitrarily old data in a single page.
+// list returns one page of a consistent list, and records a failure for errLocked. It uses only the continue token of
+// opts, because the resourceVersion that a Reflector sets would allow the API server to return arbitrarily old data.
 func (i *informer) list(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
 	ctx, cancel := context.WithTimeout(ctx, i.tracker.client.Timeout())
 	defer cancel()
 	list, err := i.api.ListWithContext(ctx, metav1.ListOptions{Continue: opts.Continue})
-	if apierrors.IsResourceExpired(err) {
+
+	page, isPage := list.(metav1.ListInterface)
+	switch {
+	case apierrors.IsResourceExpired(err):
 		// On this error, the pager would request an unpaginated list and mistake the first page for all of it.
 		err = errListExpired
-	} else if page, ok := list.(metav1.ListInterface); ok && opts.Continue != "" && page.GetContinue() == opts.Continue {
+	case isPage && opts.Continue != "" && page.GetContinue() == opts.Continue:
+		// The pager would request the same page forever.
 		err = errRepeatedToken
 	}
 	if err != nil {
@@ -113,7 +120,8 @@ func (i *informer) list(ctx context.Context, opts metav1.ListOptions) (runtime.O
 	return list, err
 }
 
-// watch opens a watch, and records from when the cache can be trusted.
+// watch opens a watch, and records either its error or the time from which the cache can be trusted. That is at once
+// for a watch that follows a list, and after resumeDelay for a resumed watch, which must first replay missed events.
 func (i *informer) watch(ctx context.Context, opts metav1.ListOptions) (watch.Interface, error) {
 	w, err := i.api.WatchWithContext(ctx, opts)
 	i.tracker.mu.Lock()
@@ -123,8 +131,9 @@ func (i *informer) watch(ctx context.Context, opts metav1.ListOptions) (watch.In
 		i.relisted = false
 		return nil, err
 	}
+
 	if i.requestErr != nil {
-		i.tracker.notify()
+		i.tracker.notify() // the error prevented removals, which can now proceed
 	}
 	i.usableAt = time.Now()
 	if !i.relisted {
@@ -141,18 +150,28 @@ type trackedWatch struct {
 	informer *informer
 }
 
+// Stop marks the cache as unusable and stops the watch.
 func (w *trackedWatch) Stop() {
-	w.informer.tracker.mu.Lock()
-	// client-go turns some connection errors into a watch that ends immediately, which does not count as a recovery.
-	if time.Since(w.informer.usableAt) > resumeDelay && !w.informer.usableAt.IsZero() {
-		w.informer.downSince = time.Now()
-	}
-	w.informer.usableAt = time.Time{}
-	w.informer.tracker.mu.Unlock()
+	w.informer.recordWatchEnd()
 	w.Interface.Stop()
 }
 
-// errLocked returns why absence from the cache is inconclusive, or nil. The caller must hold tracker.mu.
+// recordWatchEnd marks the cache as unusable until the next watch opens, and starts measuring the downtime.
+func (i *informer) recordWatchEnd() {
+	i.tracker.mu.Lock()
+	defer i.tracker.mu.Unlock()
+	// client-go turns some connection errors into a watch that ends immediately. Such a watch is not a recovery, so the
+	// earlier downtime continues.
+	wasHealthy := !i.usableAt.IsZero() && time.Since(i.usableAt) > resumeDelay
+	if wasHealthy {
+		i.downSince = time.Now()
+	}
+	i.usableAt = time.Time{}
+}
+
+// errLocked returns nil if a name that is missing from the cache can be considered absent. It returns an error if a
+// request failed, the watch is not current, or the cache has no Node or scheduled, non-terminating pod at all. The
+// caller must hold tracker.mu.
 func (i *informer) errLocked() error {
 	switch {
 	case i.requestErr != nil:
@@ -172,17 +191,22 @@ func (i *informer) Update(obj any) error { return i.applyEvent(obj, true) }
 func (i *informer) Delete(obj any) error { return i.applyEvent(obj, false) }
 func (i *informer) Resync() error        { return nil }
 
+// Replace applies a full list to the index. Objects that are missing from the list are recorded as deleted.
 func (i *informer) Replace(objs []any, _ string) error {
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
-	if i.syncEpoch > 0 {
+	isRelist := i.syncEpoch > 0
+	if isRelist {
 		i.tracker.notify()
 	}
-	// Events may have been missed, so all grace periods restart.
-	i.syncEpoch, i.relisted = i.tracker.stampLocked(record{}).epoch, true
+	// Events may have been missed. Advancing syncEpoch restarts all grace periods.
+	i.syncEpoch = i.tracker.nextEpochLocked()
+	i.relisted = true
+
+	// Mark every object as deleted, and then revive the listed ones.
 	for key, r := range i.index.records {
 		if r.live {
-			i.index.set(key, i.tracker.stampLocked(record{}))
+			i.index.set(key, i.tracker.stampLocked(record{live: false}))
 		}
 	}
 	for _, obj := range objs {
@@ -193,20 +217,24 @@ func (i *informer) Replace(objs []any, _ string) error {
 	return nil
 }
 
-// applyEvent applies a watch event to the index. live is false for a deletion.
+// applyEvent applies a watch event to the index, and notifies the Tracker's receiver if entries may have become stale.
+// live is false for a deletion.
 func (i *informer) applyEvent(obj any, live bool) error {
 	i.tracker.mu.Lock()
 	defer i.tracker.mu.Unlock()
-	if i.index.stable == 0 { // time spent with an empty cache does not count toward a grace period
-		i.syncEpoch = i.tracker.stampLocked(record{}).epoch
+	// A cache without stable records is not trusted (see errLocked). Grace periods restart when that ends, and entries
+	// that were kept because of it must be checked again.
+	wasEmpty := i.index.stable == 0
+	if wasEmpty {
+		i.syncEpoch = i.tracker.nextEpochLocked()
 	}
-	if !live || i.index.stable == 0 {
+	if !live || wasEmpty {
 		i.tracker.notify()
 	}
 	return i.setLocked(obj, live)
 }
 
-// setLocked stores an object in the index. The caller must hold tracker.mu.
+// setLocked records in the index that an object exists or, if live is false, was deleted. The caller must hold tracker.mu.
 func (i *informer) setLocked(obj any, live bool) error {
 	accessor, err := meta.Accessor(obj)
 	if err != nil {
@@ -217,6 +245,7 @@ func (i *informer) setLocked(obj any, live bool) error {
 		return err
 	}
 	r.live = live
-	i.index.set(accessor.GetName()+"/"+string(accessor.GetUID()), i.tracker.stampLocked(r))
+	key := accessor.GetName() + "/" + string(accessor.GetUID())
+	i.index.set(key, i.tracker.stampLocked(r))
 	return nil
 }

@@ -28,25 +28,29 @@ func ProbeNodeWatch(ctx context.Context, client *kube.Client) error {
 		return fmt.Errorf("list nodes: %w", err)
 	}
 	w, err := nodeAPI{client}.WatchWithContext(ctx, metav1.ListOptions{ResourceVersion: list.ResourceVersion})
-	if err == nil {
-		w.Stop()
+	if err != nil {
+		return err
 	}
-	return err
+	w.Stop()
+	return nil
 }
 
 // nodeAPI reads the metadata of Nodes.
 type nodeAPI struct{ client *kube.Client }
 
+// ListWithContext returns one page of Nodes, reduced to their names, UIDs and hostname labels.
 func (a nodeAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
 	opts.Limit = nodePageSize
 	list, err := a.client.Metadata.Resource(kube.Nodes).List(ctx, opts)
 	if err != nil {
 		return nil, fmt.Errorf("list nodes: %w", err)
 	}
-	// The Reflector holds all pages until the list is complete.
+	// Drop the other metadata now, because the Reflector keeps all pages in memory until the list is complete.
 	for i, node := range list.Items {
 		list.Items[i].ObjectMeta = metav1.ObjectMeta{
-			Name: node.Name, UID: node.UID, Labels: map[string]string{corev1.LabelHostname: node.Labels[corev1.LabelHostname]},
+			Name:   node.Name,
+			UID:    node.UID,
+			Labels: map[string]string{corev1.LabelHostname: node.Labels[corev1.LabelHostname]},
 		}
 	}
 	return list, nil
@@ -60,6 +64,7 @@ func (a nodeAPI) WatchWithContext(ctx context.Context, opts metav1.ListOptions) 
 	return w, nil
 }
 
+// toRecord returns the record for a Node, which keeps both its name and the value of its hostname label alive.
 func (nodeAPI) toRecord(obj any) (record, error) {
 	node, err := meta.Accessor(obj)
 	if err != nil {
@@ -68,6 +73,7 @@ func (nodeAPI) toRecord(obj any) (record, error) {
 	return record{names: []string{node.GetName(), node.GetLabels()[corev1.LabelHostname]}, stable: true}, nil
 }
 
+// exists gets a Node. Only the API server's own NotFound counts as absence; a 404 from a proxy is returned as an error.
 func (a nodeAPI) exists(ctx context.Context, name string) (bool, error) {
 	_, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: name})
 	if kube.IsNotFound(err) {

@@ -35,6 +35,8 @@ type podRecord struct {
 	record record
 }
 
+// ListWithContext returns one page of the selected pods that have not finished. To save memory, each pod is replaced
+// with a podRecord.
 func (a podAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (runtime.Object, error) {
 	opts.LabelSelector = a.selector.LabelSelector
 	opts.FieldSelector = nonTerminal
@@ -43,13 +45,16 @@ func (a podAPI) ListWithContext(ctx context.Context, opts metav1.ListOptions) (r
 	if err != nil {
 		return nil, fmt.Errorf("list pods: %w", err)
 	}
+
 	list := &metav1.List{ListMeta: metav1.ListMeta{ResourceVersion: pods.GetResourceVersion(), Continue: pods.GetContinue()}}
 	for _, pod := range pods.Items {
-		item := &podRecord{}
-		item.Name, item.UID = pod.GetName(), pod.GetUID()
-		if item.record, err = a.toRecord(&pod); err != nil {
+		r, err := a.toRecord(&pod)
+		if err != nil {
 			return nil, err
 		}
+		item := &podRecord{record: r}
+		item.Name = pod.GetName()
+		item.UID = pod.GetUID()
 		list.Items = append(list.Items, runtime.RawExtension{Object: item})
 	}
 	return list, nil
@@ -65,6 +70,8 @@ func (a podAPI) WatchWithContext(ctx context.Context, opts metav1.ListOptions) (
 	return w, nil
 }
 
+// toRecord returns the record for a pod, which keeps the names of the pod and of its node alive. obj is a *podRecord
+// from a list, or an unstructured pod.
 func (podAPI) toRecord(obj any) (record, error) {
 	switch obj := obj.(type) {
 	case *podRecord:
@@ -81,19 +88,25 @@ func (podAPI) toRecord(obj any) (record, error) {
 	return record{}, fmt.Errorf("unexpected object of type %T", obj)
 }
 
-// nodeNames returns the node of a scheduled pod, or the nodes that an unscheduled pod requires by name or hostname.
+// nodeNames returns the node of a scheduled pod. For an unscheduled pod, it returns the nodes that its node selector or
+// required node affinity names, by name or hostname label. The result may include an empty string.
 func nodeNames(spec *corev1.PodSpec) []string {
 	if spec.NodeName != "" {
 		return []string{spec.NodeName}
 	}
 	names := []string{spec.NodeSelector[corev1.LabelHostname]}
-	if spec.Affinity == nil || spec.Affinity.NodeAffinity == nil || spec.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution == nil {
+	if spec.Affinity == nil || spec.Affinity.NodeAffinity == nil {
 		return names
 	}
-	for _, term := range spec.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution.NodeSelectorTerms {
-		for _, r := range slices.Concat(term.MatchFields, term.MatchExpressions) {
-			if r.Operator == corev1.NodeSelectorOpIn && (r.Key == metav1.ObjectNameField || r.Key == corev1.LabelHostname) {
-				names = append(names, r.Values...)
+	required := spec.Affinity.NodeAffinity.RequiredDuringSchedulingIgnoredDuringExecution
+	if required == nil {
+		return names
+	}
+	for _, term := range required.NodeSelectorTerms {
+		for _, requirement := range slices.Concat(term.MatchFields, term.MatchExpressions) {
+			identifiesNode := requirement.Key == metav1.ObjectNameField || requirement.Key == corev1.LabelHostname
+			if identifiesNode && requirement.Operator == corev1.NodeSelectorOpIn {
+				names = append(names, requirement.Values...)
 			}
 		}
 	}
@@ -101,35 +114,53 @@ func nodeNames(spec *corev1.PodSpec) []string {
 }
 
 // exists reports whether a selected pod has the given name, runs on the node of that name, or is waiting for that node.
-func (a podAPI) exists(ctx context.Context, name string) (found bool, err error) {
+func (a podAPI) exists(ctx context.Context, name string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
 	defer cancel()
-	pods := kube.Ref{Resource: kube.Pods, Namespace: a.selector.Namespace}
-	// Unscheduled pods come first, so that a pod that is scheduled in between is found on its node.
-	unscheduled := metav1.ListOptions{LabelSelector: a.selector.LabelSelector, FieldSelector: nonTerminal + ",spec.nodeName="}
-	err = kube.Each(ctx, a.client, pods, unscheduled, func(pod *corev1.Pod) error {
-		found = found || slices.Contains(nodeNames(&pod.Spec), name)
-		return nil
-	})
+
+	// Unscheduled pods come first, so that a pod that is scheduled between the requests is found on its node.
+	found, err := a.hasPodWaitingFor(ctx, name)
 	if found || err != nil {
 		return found, err
 	}
-	for _, field := range []string{"spec.nodeName", metav1.ObjectNameField} {
-		opts := metav1.ListOptions{
-			LabelSelector: a.selector.LabelSelector,
-			FieldSelector: nonTerminal + "," + fields.OneTermEqualSelector(field, name).String(),
-		}
-		err = kube.EachMetadata(ctx, a.client, pods, opts, func(*metav1.PartialObjectMetadata) error {
-			found = true
-			return kube.ErrStop
-		})
-		if found || err != nil {
-			return found, err
-		}
+	found, err = a.hasPodWithField(ctx, "spec.nodeName", name)
+	if found || err != nil {
+		return found, err
 	}
-	return false, nil
+	return a.hasPodWithField(ctx, metav1.ObjectNameField, name)
+}
+
+// hasPodWaitingFor reports whether a selected pod is not scheduled yet, and requires the given node.
+func (a podAPI) hasPodWaitingFor(ctx context.Context, node string) (bool, error) {
+	pods := kube.Ref{Resource: kube.Pods, Namespace: a.selector.Namespace}
+	unscheduled := metav1.ListOptions{LabelSelector: a.selector.LabelSelector, FieldSelector: nonTerminal + ",spec.nodeName="}
+	found := false
+	err := kube.Each(ctx, a.client, pods, unscheduled, func(pod *corev1.Pod) error {
+		if slices.Contains(nodeNames(&pod.Spec), node) {
+			found = true
+		}
+		return nil
+	})
+	return found, err
+}
+
+// hasPodWithField reports whether a selected pod that has not finished matches the field selector field=value.
+func (a podAPI) hasPodWithField(ctx context.Context, field, value string) (bool, error) {
+	pods := kube.Ref{Resource: kube.Pods, Namespace: a.selector.Namespace}
+	opts := metav1.ListOptions{
+		LabelSelector: a.selector.LabelSelector,
+		FieldSelector: nonTerminal + "," + fields.OneTermEqualSelector(field, value).String(),
+	}
+	found := false
+	err := kube.EachMetadata(ctx, a.client, pods, opts, func(*metav1.PartialObjectMetadata) error {
+		found = true
+		return kube.ErrStop
+	})
+	return found, err
 }
 
 func (a podAPI) emptyError() error {
-	return status.Errorf(status.Invalid, "the selector %s matches no pod that is scheduled and not terminating; were the pods' labels renamed?", a.selector.LabelSelector)
+	return status.Errorf(status.Invalid,
+		"the selector %s matches no pod that is scheduled and not terminating; were the pods' labels renamed?",
+		a.selector.LabelSelector)
 }

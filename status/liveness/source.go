@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"slices"
 	"sync"
 	"time"
 
@@ -57,81 +56,98 @@ type Observation struct {
 // Exists reports whether a Node or pod keeps the name alive.
 func (o *Observation) Exists() bool { return o.Node != "" || o.Pod != "" }
 
-// Lookup returns the cached state of name. It sends no requests.
+// Lookup returns what the cache knows about name: whether a Node, a selected pod or a running agent keeps it alive, and
+// when it was last seen. It sends no requests.
 func (s *Source) Lookup(name string) Observation {
 	t := s.tracker
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	o := Observation{Epoch: max(t.nodes.syncEpoch, s.informer.syncEpoch), Err: s.errLocked()}
-	// observeRecord adds the epoch of r to the observation. It returns the name of r if r is live. Otherwise, it
-	// records the time of the deletion and returns "".
-	observeRecord := func(r *record) string {
-		if r == nil {
-			return ""
-		}
-		o.Epoch = max(o.Epoch, r.epoch)
-		if r.live {
-			return r.names[0]
-		}
-		if r.updated.After(o.LastSeen) {
-			o.LastSeen = r.updated
-		}
-		return ""
-	}
 
 	node := t.nodes.index.find(name)
-	o.Known = node != nil
-	o.AmbiguousIP = (node == nil || !node.live) && isIP(name) && !t.nodesNamedByIPLocked()
-	if s.informer != t.nodes {
-		// Pods refer to a Node by its exact name, so an alias follows the Node.
-		if node != nil && node.names[0] != name {
-			o.Node = observeRecord(node)
+	hasLiveNode := node != nil && node.live
+	o := Observation{
+		Known:       node != nil,
+		AmbiguousIP: !hasLiveNode && isIP(name) && !t.nodesNamedByIPLocked(),
+		Epoch:       max(t.nodes.syncEpoch, s.informer.syncEpoch),
+		Err:         s.errLocked(),
+	}
+
+	if s.followsPods() {
+		// Pods refer to a Node by its exact name. No pod matches an alias, so an alias stays alive as long as its Node.
+		if node != nil && node.ownName() != name {
+			o.Node = o.addRecord(node)
 		}
-		o.Pod = observeRecord(s.informer.index.find(name))
+		o.Pod = o.addRecord(s.informer.index.find(name))
 		return o
 	}
-	o.Node = observeRecord(node)
-	if o.Node == "" {
-		if member := t.members.find(name); member != nil {
-			o.Member, o.Epoch = member.live, max(o.Epoch, member.epoch)
-		}
+
+	o.Node = o.addRecord(node)
+	if o.Node != "" {
+		return o
+	}
+	// Without a Node, an agent that still runs under the name keeps it alive.
+	if member := t.members.find(name); member != nil {
+		o.Member = member.live
+		o.Epoch = max(o.Epoch, member.epoch)
 	}
 	return o
 }
 
+// addRecord advances o.Epoch to the last change of a Node or pod, and o.LastSeen to its deletion if it was deleted. It
+// returns the name of the Node or pod if it exists, and "" if it was deleted or r is nil.
+func (o *Observation) addRecord(r *record) (liveName string) {
+	if r == nil {
+		return ""
+	}
+	o.Epoch = max(o.Epoch, r.epoch)
+	if r.live {
+		return r.ownName()
+	}
+	if r.updated.After(o.LastSeen) {
+		o.LastSeen = r.updated
+	}
+	return ""
+}
+
+// followsPods reports whether the target's entries are kept alive by selected pods, rather than by Nodes.
+func (s *Source) followsPods() bool { return s.informer != s.tracker.nodes }
+
 // nodesNamedByIPLocked reports whether the name of every live Node is an IP address. The caller must hold t.mu.
 func (t *Tracker) nodesNamedByIPLocked() bool {
 	for _, r := range t.nodes.index.records {
-		if r.live && !isIP(r.names[0]) {
+		if r.live && !isIP(r.ownName()) {
 			return false
 		}
 	}
 	return true
 }
 
-// errLocked returns why absence from the cache is inconclusive, or nil. The caller must hold tracker.mu.
+// errLocked returns an error if the cache of Nodes, or that of the target's pods, cannot be trusted to show that a name
+// is absent. The caller must hold tracker.mu.
 func (s *Source) errLocked() error {
 	return cmp.Or(s.tracker.nodes.errLocked(), s.informer.errLocked())
 }
 
 // WaitForSync blocks while the cache is being populated or a watch is resuming, for at most the client's timeout. It
 // returns the error that Lookup would report.
-func (s *Source) WaitForSync(ctx context.Context) (err error) {
-	_ = wait.PollUntilContextTimeout(ctx, syncPollInterval, s.tracker.client.Timeout(), true, func(context.Context) (bool, error) {
+func (s *Source) WaitForSync(ctx context.Context) error {
+	var cacheErr error
+	isSettled := func(context.Context) (bool, error) {
 		s.tracker.mu.RLock()
 		defer s.tracker.mu.RUnlock()
-		err = s.errLocked()
-		return !errors.Is(err, errNotSynced), nil
-	})
-	return err
+		cacheErr = s.errLocked()
+		return !errors.Is(cacheErr, errNotSynced), nil
+	}
+	// After a timeout, cacheErr is errNotSynced, which is more useful than the error of the poll.
+	_ = wait.PollUntilContextTimeout(ctx, syncPollInterval, s.tracker.client.Timeout(), true, isSettled)
+	return cacheErr
 }
 
-// DeletedSince returns the names of the Nodes or pods that were deleted after epoch, and of those pods' nodes. It
-// returns false if deletions may have been missed.
-func (s *Source) DeletedSince(epoch uint64) ([]string, bool) {
+// DeletedSince returns the names of the Nodes or pods that were deleted after epoch, an earlier result of Epoch. For a
+// pod, it includes the name of its node. complete is false if deletions may have been missed, for example in a relist.
+func (s *Source) DeletedSince(epoch uint64) (names []string, complete bool) {
 	s.tracker.mu.RLock()
 	defer s.tracker.mu.RUnlock()
-	var names []string
 	for _, r := range s.informer.index.records {
 		if !r.live && r.epoch > epoch {
 			names = append(names, r.names...)
@@ -140,7 +156,7 @@ func (s *Source) DeletedSince(epoch uint64) ([]string, bool) {
 	return names, s.informer.syncEpoch <= epoch
 }
 
-// Epoch returns the current epoch, for use with DeletedSince.
+// Epoch returns the current value of the counter that every event increments, for use with DeletedSince.
 func (s *Source) Epoch() uint64 {
 	s.tracker.mu.RLock()
 	defer s.tracker.mu.RUnlock()
@@ -154,68 +170,101 @@ type Confirmation struct {
 	// Err is nil only if the API server confirmed that the name is absent.
 	Err error
 
+	// epoch is the name's Observation.Epoch before the read. The result is reused only while that is unchanged.
 	epoch uint64
 }
 
-// Confirm verifies with live reads that the names are absent, reusing results up to maxAge old. If budget is positive,
-// it starts no request after that much time, and the remaining names are missing from the result.
+// Confirm asks the API server, in parallel, whether each name is absent, and returns the results by name. It reuses
+// confirmations up to maxAge old. After maxConfirmFailures names have failed, the remaining ones get the first error
+// without a request. If budget is positive, it starts no request after that much time, and the remaining names are
+// missing from the result.
 func (s *Source) Confirm(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
-	var (
-		mu       sync.Mutex // guards results and failures
-		results  = make(map[string]Confirmation, len(names))
-		failures []error
-		start    = time.Now()
-	)
+	results := &confirmResults{byName: make(map[string]Confirmation, len(names))}
+	start := time.Now()
 	workqueue.ParallelizeUntil(ctx, confirmParallelism, len(names), func(i int) {
-		var result Confirmation
-		mu.Lock()
-		if len(failures) >= maxConfirmFailures {
-			result.Err = failures[0]
+		name := names[i]
+		if err := results.giveUpErr(); err != nil {
+			results.add(name, Confirmation{Err: err})
+			return
 		}
-		mu.Unlock()
-		if result.Err == nil {
-			if budget > 0 && time.Since(start) > budget {
-				return
-			}
-			result = s.confirmName(ctx, names[i], maxAge)
+		if budget > 0 && time.Since(start) > budget {
+			return
 		}
-		mu.Lock()
-		defer mu.Unlock()
-		results[names[i]] = result
-		if result.Err != nil {
-			failures = append(failures, result.Err)
-		}
+		results.add(name, s.confirmName(ctx, name, maxAge))
 	})
-	return results
+	return results.byName
+}
+
+// confirmResults collects the results of the workers of one Confirm call.
+type confirmResults struct {
+	mu       sync.Mutex // guards the following fields
+	byName   map[string]Confirmation
+	failures []error
+}
+
+func (r *confirmResults) add(name string, result Confirmation) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.byName[name] = result
+	if result.Err != nil {
+		r.failures = append(r.failures, result.Err)
+	}
+}
+
+// giveUpErr returns the first error once maxConfirmFailures names have failed, and nil until then.
+func (r *confirmResults) giveUpErr() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if len(r.failures) < maxConfirmFailures {
+		return nil
+	}
+	return r.failures[0]
 }
 
 // ConfirmMany is like Confirm, but verifies a large number of Nodes with one consistent list. Names that the list does
 // not show to be absent, including all of them if it fails or exceeds the budget, are passed to Confirm.
 func (s *Source) ConfirmMany(ctx context.Context, names []string, maxAge, budget time.Duration) map[string]Confirmation {
 	results := map[string]Confirmation{}
-	pending := map[string]Confirmation{}
+	pending := map[string]Confirmation{} // the result for each name if the list shows that it is absent
 	for _, name := range names {
-		if result, cached := s.newConfirmation(name, maxAge); cached {
+		result, cached := s.prepareConfirmation(name, maxAge)
+		if cached {
 			results[name] = result
 		} else {
 			pending[name] = result
 		}
 	}
-	if s.informer == s.tracker.nodes && len(pending) > maxSingleReads && s.isWatching() {
-		listCtx, cancel := context.WithTimeout(ctx, cmp.Or(budget, s.tracker.client.Timeout()))
-		defer cancel()
-		live := NewTracker(s.tracker.client, s.tracker.clock)
-		live.Load(listCtx)
+
+	if !s.followsPods() && len(pending) > maxSingleReads && s.isWatching() {
+		timeout := cmp.Or(budget, s.tracker.client.Timeout())
+		listed := s.listNodes(ctx, timeout)
 		for name, result := range pending {
-			if o := live.Source(nil).Lookup(name); o.Err == nil && !o.Exists() {
+			o := listed.Lookup(name)
+			if o.Err == nil && !o.Exists() {
 				results[name] = result
 				s.informer.confirmations.Add(name, result)
 			}
 		}
 	}
-	rest := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return !results[name].Time.IsZero() })
-	maps.Copy(results, s.Confirm(ctx, rest, maxAge, budget))
+
+	var unconfirmed []string
+	for _, name := range names {
+		if results[name].Time.IsZero() {
+			unconfirmed = append(unconfirmed, name)
+		}
+	}
+	maps.Copy(results, s.Confirm(ctx, unconfirmed, maxAge, budget))
 	return results
+}
+
+// listNodes returns a Source for a new, consistent list of Nodes, independent of the cache. If the list fails, the
+// Source reports the error in every Observation.
+func (s *Source) listNodes(ctx context.Context, timeout time.Duration) *Source {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	tracker := NewTracker(s.tracker.client, s.tracker.clock)
+	tracker.Load(ctx)
+	return tracker.Source(nil)
 }
 
 // isWatching reports whether the cache is kept current by Run. If it was only populated by Load, nothing can be
@@ -226,49 +275,66 @@ func (s *Source) isWatching() bool {
 	return !s.informer.static
 }
 
-// newConfirmation returns a cached result up to maxAge old, or else the result for a successful read that starts now.
-func (s *Source) newConfirmation(name string, maxAge time.Duration) (_ Confirmation, cached bool) {
-	result := Confirmation{Time: s.tracker.clock.Now(), epoch: s.Lookup(name).Epoch}
+// prepareConfirmation must be called before asking the API server whether name is absent. It returns an earlier
+// confirmation and true if that is less than maxAge old and the name has shown no sign of life since. Otherwise, it
+// returns false, and the Confirmation to use if a request that starts now finds the name absent.
+func (s *Source) prepareConfirmation(name string, maxAge time.Duration) (result Confirmation, isCached bool) {
+	result = Confirmation{Time: s.tracker.clock.Now(), epoch: s.Lookup(name).Epoch}
 	value, _ := s.informer.confirmations.Get(name)
-	if cached, ok := value.(Confirmation); ok && cached.epoch == result.epoch && result.Time.Sub(cached.Time) < maxAge {
+	cached, ok := value.(Confirmation)
+	if ok && cached.epoch == result.epoch && result.Time.Sub(cached.Time) < maxAge {
 		return cached, true
 	}
 	return result, false
 }
 
-// confirmName verifies with live reads that one name is absent. If the name is an alias, it also reads the Node that the
-// alias belongs to. If the cache has no Node for the name, it also reads each short form of the name.
+// confirmName asks the API server whether name is absent in all of its forms, unless a confirmation up to maxAge old
+// can be reused. The result has an error if a request fails or one of the forms exists.
 func (s *Source) confirmName(ctx context.Context, name string, maxAge time.Duration) Confirmation {
-	t, inf := s.tracker, s.informer
-	result, cached := s.newConfirmation(name, maxAge)
+	result, cached := s.prepareConfirmation(name, maxAge)
 	if cached {
 		return result
 	}
-
-	names := []string{name}
-	t.mu.RLock()
-	if node := t.nodes.index.find(name); node != nil && node.names[0] != name {
-		names = append(names, node.names[0])
-	} else if node == nil && !isIP(name) {
-		names = append(names, ShortNames(name)...) // it is unknown which form the Node would register with
-	}
-	t.mu.RUnlock()
+	objectNames := s.namesToRead(name)
 	if !s.isWatching() {
 		return Confirmation{Err: errNotSynced}
 	}
-	for _, objectName := range names {
-		exists, err := inf.api.exists(ctx, objectName)
+
+	for _, objectName := range objectNames {
+		exists, err := s.informer.api.exists(ctx, objectName)
 		if exists {
-			// The watch lags. Recording the observation restarts the name's grace periods.
-			t.mu.Lock()
-			inf.index.set(objectName, t.stampLocked(record{names: []string{objectName, name}}))
-			t.mu.Unlock()
+			s.recordMissedObject(objectName, name)
 			err = fmt.Errorf("%s is alive, but the watch has not reported it yet", objectName)
 		}
 		if err != nil {
 			return Confirmation{Time: result.Time, Err: err}
 		}
 	}
-	inf.confirmations.Add(name, result)
+	s.informer.confirmations.Add(name, result)
 	return result
+}
+
+// namesToRead returns name and the other names under which its node could exist. For an alias of a cached Node, that is
+// the Node's own name. If the cache has no such Node, it could register under any short form of a domain name.
+func (s *Source) namesToRead(name string) []string {
+	s.tracker.mu.RLock()
+	defer s.tracker.mu.RUnlock()
+	names := []string{name}
+	node := s.tracker.nodes.index.find(name)
+	switch {
+	case node != nil && node.ownName() != name:
+		names = append(names, node.ownName())
+	case node == nil && !isIP(name):
+		names = append(names, ShortNames(name)...)
+	}
+	return names
+}
+
+// recordMissedObject records that a request found objectName, which keeps name alive, before the watch reported it.
+// That restarts the grace periods of both names. The record is not marked as live, because the watch keys its records
+// by name and UID, and so would never mark this one as deleted.
+func (s *Source) recordMissedObject(objectName, name string) {
+	s.tracker.mu.Lock()
+	defer s.tracker.mu.Unlock()
+	s.informer.index.set(objectName, s.tracker.stampLocked(record{names: []string{objectName, name}}))
 }

@@ -46,7 +46,13 @@ func NewTracker(client *kube.Client, clk clock.PassiveClock, targets ...status.T
 	if clk == nil {
 		clk = clock.RealClock{}
 	}
-	t := &Tracker{clock: clk, client: client, changed: make(chan struct{}, 1), members: newIndex(), pods: map[status.PodSelector]*informer{}}
+	t := &Tracker{
+		clock:   clk,
+		client:  client,
+		changed: make(chan struct{}, 1),
+		members: newIndex(),
+		pods:    map[status.PodSelector]*informer{},
+	}
 	t.nodes = newInformer(t, nodeAPI{client})
 	for _, target := range targets {
 		if selector := target.LivenessSource; selector != nil {
@@ -63,14 +69,22 @@ func (t *Tracker) Run(ctx context.Context) {
 	for _, inf := range t.informers() {
 		wg.Go(func() { inf.run(ctx) })
 	}
-	for kube.Sleep(ctx, pruneInterval) == nil {
-		t.mu.Lock()
-		cutoff := t.clock.Now().Add(-retention)
-		t.members.prune(cutoff)
-		for _, inf := range t.informers() {
-			inf.index.prune(cutoff)
+	for {
+		if err := kube.Sleep(ctx, pruneInterval); err != nil {
+			return
 		}
-		t.mu.Unlock()
+		t.pruneDeletions()
+	}
+}
+
+// pruneDeletions forgets the Nodes, pods and members that have been gone for longer than the retention period.
+func (t *Tracker) pruneDeletions() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	cutoff := t.clock.Now().Add(-retention)
+	t.members.prune(cutoff)
+	for _, inf := range t.informers() {
+		inf.index.prune(cutoff)
 	}
 }
 
@@ -90,6 +104,7 @@ func (t *Tracker) informers() []*informer {
 // there must be only one receiver.
 func (t *Tracker) Changed() <-chan struct{} { return t.changed }
 
+// notify signals the channel that Changed returns, unless a signal is already pending. It never blocks.
 func (t *Tracker) notify() {
 	select {
 	case t.changed <- struct{}{}:
@@ -102,38 +117,53 @@ func (t *Tracker) SetMember(name string, alive bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.members.set(name, t.stampLocked(record{names: []string{name}, live: alive}))
-	if node := t.nodes.index.find(name); !alive && (node == nil || !node.live) {
-		t.notify()
+
+	node := t.nodes.index.find(name)
+	hasLiveNode := node != nil && node.live
+	if !alive && !hasLiveNode {
+		t.notify() // the agent may have been all that kept the node's entries
 	}
 }
 
-// stampLocked assigns the next epoch and the current time to r. The caller must hold t.mu.
-func (t *Tracker) stampLocked(r record) record {
+// nextEpochLocked increments the counter that orders all events, and returns its new value. The caller must hold t.mu.
+func (t *Tracker) nextEpochLocked() uint64 {
 	t.epoch++
-	r.epoch, r.updated = t.epoch, t.clock.Now()
+	return t.epoch
+}
+
+// stampLocked returns r marked as the latest event, with the next epoch and the current time. The caller must hold t.mu.
+func (t *Tracker) stampLocked(r record) record {
+	r.epoch = t.nextEpochLocked()
+	r.updated = t.clock.Now()
 	return r
 }
 
-// WatchErr returns the error that keeps the Tracker from listing or watching Nodes, if any.
+// WatchErr returns the error that keeps the Tracker from listing or watching Nodes, if any. It also returns an error if
+// no request has failed, but no watch has been established for longer than maxWatchDowntime.
 func (t *Tracker) WatchErr() error {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	nodes := t.nodes
-	isDown := nodes.usableAt.IsZero() && !nodes.downSince.IsZero()
-	if nodes.requestErr == nil && isDown && time.Since(nodes.downSince) > maxWatchDowntime {
+	if nodes.requestErr != nil {
+		return nodes.requestErr
+	}
+	hasStarted := !nodes.downSince.IsZero()
+	isWatchOpen := !nodes.usableAt.IsZero()
+	if hasStarted && !isWatchOpen && time.Since(nodes.downSince) > maxWatchDowntime {
 		return fmt.Errorf("watch nodes: %w", errNotSynced)
 	}
-	return t.nodes.requestErr
+	return nil
 }
 
 // Source returns the Source for entries that follow the selected pods, or Nodes if selector is nil. It returns nil
 // if no target passed to NewTracker has that selector.
 func (t *Tracker) Source(selector *status.PodSelector) *Source {
-	inf := t.nodes
-	if selector != nil {
-		if inf = t.pods[*selector]; inf == nil {
-			return nil
-		}
+	if selector == nil {
+		return &Source{tracker: t, informer: t.nodes}
+	}
+	inf, ok := t.pods[*selector]
+	if !ok {
+		return nil
 	}
 	return &Source{tracker: t, informer: inf}
 }

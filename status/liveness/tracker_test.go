@@ -28,6 +28,8 @@ func (hangingWatch) RoundTrip(req *http.Request) (*http.Response, error) {
 	return w.Result(), nil
 }
 
+// TestWatchErrReportsHangingWatch verifies that a watch request that neither succeeds nor fails is reported as an error,
+// but only after maxWatchDowntime. The sleeps advance synctest's fake clock.
 func TestWatchErrReportsHangingWatch(t *testing.T) {
 	utilruntime.ErrorHandlers = nil // the default ones sleep relative to the real clock
 	synctest.Test(t, func(t *testing.T) {
@@ -37,10 +39,12 @@ func TestWatchErrReportsHangingWatch(t *testing.T) {
 		}
 		tracker := NewTracker(client, nil)
 		go tracker.Run(t.Context())
+
 		time.Sleep(maxWatchDowntime / 2)
 		if err := tracker.WatchErr(); err != nil {
 			t.Errorf("got %v before the timeout", err)
 		}
+
 		time.Sleep(maxWatchDowntime)
 		if err := tracker.WatchErr(); !errors.Is(err, errNotSynced) {
 			t.Errorf("got %v, want %v", err, errNotSynced)

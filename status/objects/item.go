@@ -28,7 +28,8 @@ const (
 )
 
 // newItem returns the Item for an object, with its node name and the checks that can keep it, such as its finalizers,
-// owners and Lease expiry. raw is required only for Leases, and if the node name is outside the metadata.
+// owners and Lease expiry. raw is the object's JSON, which is required only for Leases, and if the node name is outside
+// the metadata. It returns an error if the object lacks a field that is needed to delete it safely.
 func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.Item, error) {
 	if obj.Name == "" || obj.UID == "" || obj.ResourceVersion == "" {
 		return nil, errors.New("an item has no name, uid or resourceVersion")
@@ -36,45 +37,72 @@ func (s *Store) newItem(obj *metav1.ObjectMeta, raw json.RawMessage) (*status.It
 	value := nodeField(s.field, obj, raw)
 	node := truncateName(document.FirstGroup(s.target.Objects.NodeName.Pattern, value))
 	item := &status.Item{
-		ID:         obj.Namespace + "/" + obj.Name,
-		Node:       node,
-		Truncated:  s.nodeLabel() != "" && len(value) >= document.TruncatedLabelLength,
-		Object:     &corev1.ObjectReference{Namespace: obj.Namespace, Name: obj.Name, UID: obj.UID, ResourceVersion: obj.ResourceVersion},
+		ID:        obj.Namespace + "/" + obj.Name,
+		Node:      node,
+		Truncated: s.nodeLabel() != "" && len(value) >= document.TruncatedLabelLength,
+		Object: &corev1.ObjectReference{
+			Namespace:       obj.Namespace,
+			Name:            obj.Name,
+			UID:             obj.UID,
+			ResourceVersion: obj.ResourceVersion,
+		},
 		Paths:      []string{""},
 		Size:       1,
 		Hash:       sha256.Sum256([]byte(string(obj.UID) + " " + obj.ResourceVersion + " " + node)),
 		Protection: checkProtection(obj, s.target.Objects),
 	}
-	var owners []ownerRef
-	for _, ref := range obj.OwnerReferences {
-		isOwnNode := isNode(ref) && ref.Name == node
-		isSharedOwner := outlivesNodes(ref) || hasKind(ref, s.target.Objects.IgnoreOwnerKinds)
-		if !isOwnNode && !isSharedOwner {
-			owners = append(owners, ownerRef{
-				ownerKind: ownerKind{truncateName(ref.APIVersion), truncateName(ref.Kind)},
-				namespace: obj.Namespace, name: truncateName(ref.Name), uid: truncateName(string(ref.UID)),
-			})
-		}
-	}
-	var leaseExpiry time.Time
+
+	// The checks below use cmp.Or, so that the first reason to keep the object is the one that is reported.
+	var leaseExpiry time.Time // zero unless the object is a Lease that a kubelet has renewed
 	if obj.Namespace == corev1.NamespaceNodeLease && mayHoldNodeLeases(&s.target) {
 		var decision verdict.Decision
 		leaseExpiry, decision = checkNodeLease(raw)
 		item.Protection = cmp.Or(item.Protection, decision)
 	}
-	if len(owners) > maxOwners {
-		item.Protection = cmp.Or(item.Protection, verdict.Keep.Because(verdict.OwnerExists, "the object has too many owners to check"))
-	} else if len(owners) > 0 || !leaseExpiry.IsZero() {
+
+	owners := s.protectingOwners(obj, node)
+	switch {
+	case len(owners) > maxOwners:
+		tooMany := verdict.Keep.Because(verdict.OwnerExists, "the object has too many owners to check")
+		item.Protection = cmp.Or(item.Protection, tooMany)
+	case len(owners) > 0 || !leaseExpiry.IsZero():
 		item.Protection = cmp.Or(item.Protection, s.owners.checkCached(owners))
 		// An unexpired Lease is not a Protection, because the Leases of live nodes must count toward maxStale.
 		item.CheckBlockers = func(ctx context.Context) (verdict.Decision, error) {
-			if s.clock.Now().Before(leaseExpiry) {
-				return verdict.Keep.Because(verdict.LeaseNotExpired, "the Lease expires at "+leaseExpiry.UTC().Format(time.RFC3339)), nil
-			}
-			return s.owners.check(ctx, owners)
+			return s.checkBlockers(ctx, leaseExpiry, owners)
 		}
 	}
 	return item, nil
+}
+
+// protectingOwners returns the owners whose existence keeps an object from being deleted. It excludes the object's own
+// Node, whose liveness is checked anyway, and owners that all nodes share, which exist long after a node is deleted.
+func (s *Store) protectingOwners(obj *metav1.ObjectMeta, node string) []ownerRef {
+	var owners []ownerRef
+	for _, ref := range obj.OwnerReferences {
+		isOwnNode := isNode(ref) && ref.Name == node
+		isSharedOwner := outlivesNodes(ref) || hasKind(ref, s.target.Objects.IgnoreOwnerKinds)
+		if isOwnNode || isSharedOwner {
+			continue
+		}
+		owners = append(owners, ownerRef{
+			ownerKind: ownerKind{apiVersion: truncateName(ref.APIVersion), kind: truncateName(ref.Kind)},
+			namespace: obj.Namespace,
+			name:      truncateName(ref.Name),
+			uid:       truncateName(string(ref.UID)),
+		})
+	}
+	return owners
+}
+
+// checkBlockers returns a decision to keep a stale object if it is a Lease that has not expired, or if one of its
+// owners may still exist. Otherwise, it returns the zero Decision.
+func (s *Store) checkBlockers(ctx context.Context, leaseExpiry time.Time, owners []ownerRef) (verdict.Decision, error) {
+	if s.clock.Now().Before(leaseExpiry) {
+		message := "the Lease expires at " + leaseExpiry.UTC().Format(time.RFC3339)
+		return verdict.Keep.Because(verdict.LeaseNotExpired, message), nil
+	}
+	return s.owners.check(ctx, owners)
 }
 
 // NodeName returns the name of the node that an object belongs to, or "". raw is the JSON of the object.
@@ -82,6 +110,7 @@ func NodeName(source *status.NodeNameSource, obj *metav1.ObjectMeta, raw json.Ra
 	return document.FirstGroup(source.Pattern, nodeField(source.Path(), obj, raw))
 }
 
+// truncateName returns the first maxNameLength bytes of s. It copies them, so that s can be garbage collected.
 func truncateName(s string) string { return strings.Clone(s[:min(len(s), maxNameLength)]) }
 
 // nodeLabel returns the key of the label that holds the node name, or "" if another field holds it.
@@ -92,14 +121,11 @@ func (s *Store) nodeLabel() string {
 	return ""
 }
 
-// nodeField returns the value of the field that holds the node name, or "" if it is missing or not a string.
+// nodeField returns the value of the field that holds the node name, or "" if it is missing or not a string. field must
+// satisfy status.CanNameNode. Metadata fields are read from obj, and all others from raw, the JSON of the object.
 func nodeField(field document.FieldPath, obj *metav1.ObjectMeta, raw json.RawMessage) string {
 	if field[0] != "metadata" {
-		var name string
-		if value, err := document.Lookup(raw, field); err != nil || json.Unmarshal(value, &name) != nil {
-			return ""
-		}
-		return name
+		return document.LookupString(raw, field)
 	}
 	switch field[1] {
 	case "name":

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sync"
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
@@ -55,15 +54,28 @@ type ownerChecker struct {
 
 	// The remaining fields are reset for each read.
 	now       time.Time
-	resources map[ownerKind]func() (kube.APIResource, error)
-	failures  map[ownerRef][]error // by kind and namespace
+	resources map[ownerKind]discoveryResult
+	failures  map[ownerScope][]error // consecutive failed requests
 }
 
-// reset prepares for a new read. It forgets discovery results and failures, and drops long-expired cache entries.
+// discoveryResult is the outcome of looking up the resource for a kind of owner.
+type discoveryResult struct {
+	resource kube.APIResource
+	err      error
+}
+
+// ownerScope groups the owners of one kind in one namespace. Requests for them tend to fail for the same reason.
+type ownerScope struct {
+	ownerKind
+	namespace string
+}
+
+// reset must be called before each read of the target's objects. It forgets discovery results and failed requests, and
+// drops the cached owners that expired more than maxOwnerTTL ago.
 func (c *ownerChecker) reset() {
 	c.now = c.clock.Now()
-	c.resources = map[ownerKind]func() (kube.APIResource, error){}
-	c.failures = map[ownerRef][]error{}
+	c.resources = map[ownerKind]discoveryResult{}
+	c.failures = map[ownerScope][]error{}
 	maps.DeleteFunc(c.cache, func(_ ownerRef, s ownerState) bool { return c.now.Sub(s.expires) > maxOwnerTTL })
 }
 
@@ -71,7 +83,8 @@ func keepForOwner(owner ownerRef) verdict.Decision {
 	return verdict.Keep.Because(verdict.OwnerExists, "the object is owned by "+owner.String()+", which exists")
 }
 
-// checkCached returns a decision to keep the object if an owner is already known to exist.
+// checkCached returns a decision to keep the object if the cache shows that one of its owners exists, and otherwise the
+// zero Decision. It sends no requests.
 func (c *ownerChecker) checkCached(owners []ownerRef) verdict.Decision {
 	for _, owner := range owners {
 		if state := c.cache[owner]; state.exists && !c.now.After(state.expires) {
@@ -81,70 +94,111 @@ func (c *ownerChecker) checkCached(owners []ownerRef) verdict.Decision {
 	return verdict.Decision{}
 }
 
-// check returns a decision to keep the object unless all owners are deleted.
+// check returns the zero Decision if all owners are confirmed to be deleted, and otherwise a decision to keep the
+// object. If an owner cannot be read, it also returns the error, unless a report-only target merely lacks permission.
 func (c *ownerChecker) check(ctx context.Context, owners []ownerRef) (verdict.Decision, error) {
 	for _, owner := range owners {
-		state, ok := c.cache[owner]
-		if !ok || c.now.After(state.expires) {
-			exists, err := c.exists(ctx, owner)
-			if c.reportOnly && apierrors.IsForbidden(err) {
-				return verdict.Keep.Because(verdict.OwnerExists, "the object is owned by "+owner.String()+", which unstale has no permission to read"), nil
-			}
-			if err != nil {
-				return verdict.Keep.Because(verdict.Unconfirmed, fmt.Sprintf("cannot confirm that the owner %s is deleted: %v", owner, err)), err
-			}
-			state = ownerState{exists: exists, firstRead: cmp.Or(state.firstRead, c.now)}
-			ttl := maxOwnerTTL // a deleted UID never returns
-			if exists {
-				// Back off exponentially. The pods of a deleted Node follow it within about a minute.
-				ttl = min(ttl, c.now.Sub(state.firstRead))
-			}
-			state.expires = c.now.Add(ttl)
-			c.cache[owner] = state
-		}
-		if state.exists {
+		exists, err := c.existsCached(ctx, owner)
+		switch {
+		case c.reportOnly && apierrors.IsForbidden(err):
+			message := "the object is owned by " + owner.String() + ", which unstale has no permission to read"
+			return verdict.Keep.Because(verdict.OwnerExists, message), nil
+		case err != nil:
+			message := fmt.Sprintf("cannot confirm that the owner %s is deleted: %v", owner, err)
+			return verdict.Keep.Because(verdict.Unconfirmed, message), err
+		case exists:
 			return keepForOwner(owner), nil
 		}
 	}
 	return verdict.Decision{}, nil
 }
 
-// exists reads an owner. A reference that cannot be resolved is not a failure of the target, so its error has state OK.
-func (c *ownerChecker) exists(ctx context.Context, owner ownerRef) (bool, error) {
-	gv, err := schema.ParseGroupVersion(owner.apiVersion)
-	if err != nil || slices.ContainsFunc([]string{gv.Group, gv.Version, owner.name}, isInvalidSegment) {
-		return false, status.Errorf(status.OK, "invalid owner reference to %.100q", owner)
+// existsCached is like exists, but reuses an earlier result until it expires. Errors are not cached.
+func (c *ownerChecker) existsCached(ctx context.Context, owner ownerRef) (bool, error) {
+	previous, ok := c.cache[owner]
+	if ok && !c.now.After(previous.expires) {
+		return previous.exists, nil
 	}
-	if c.resources[owner.ownerKind] == nil {
-		c.resources[owner.ownerKind] = sync.OnceValues(func() (kube.APIResource, error) {
-			return c.client.ResourceForKind(ctx, owner.apiVersion, owner.kind)
-		})
-	}
-	resource, err := c.resources[owner.ownerKind]()
-	switch {
-	case apierrors.IsNotFound(err) || meta.IsNoMatchError(err):
-		return false, status.Errorf(status.OK, "the owner kind %s of %s is not installed", owner.kind, owner.apiVersion)
-	case err != nil:
+	exists, err := c.exists(ctx, owner)
+	if err != nil {
 		return false, err
-	case !resource.Namespaced:
-		owner.namespace = ""
-	case owner.namespace == "":
-		return false, status.Errorf(status.OK, "a cluster-scoped object cannot be owned by a %s, which is namespaced", owner.kind)
 	}
 
-	scope := ownerRef{ownerKind: owner.ownerKind, namespace: owner.namespace}
-	if errs := c.failures[scope]; len(errs) >= maxOwnerFailures || slices.ContainsFunc(errs, apierrors.IsForbidden) {
+	firstRead := cmp.Or(previous.firstRead, c.now)
+	ttl := maxOwnerTTL // a deleted UID never returns
+	if exists {
+		// Cache the result for as long as the owner has been known to exist, which backs off exponentially. The first
+		// checks are frequent because the pods of a deleted Node follow it within about a minute.
+		ttl = min(ttl, c.now.Sub(firstRead))
+	}
+	c.cache[owner] = ownerState{exists: exists, firstRead: firstRead, expires: c.now.Add(ttl)}
+	return exists, nil
+}
+
+// exists asks the API server whether an object with the owner's name and UID exists. After a 403, or maxOwnerFailures
+// consecutive failures, for owners of the same kind and namespace, it returns the last error until reset is called.
+func (c *ownerChecker) exists(ctx context.Context, owner ownerRef) (bool, error) {
+	ref, err := c.resolveOwner(ctx, owner)
+	if err != nil {
+		return false, err
+	}
+
+	scope := ownerScope{ownerKind: owner.ownerKind, namespace: ref.Namespace}
+	errs := c.failures[scope]
+	if len(errs) >= maxOwnerFailures || slices.ContainsFunc(errs, apierrors.IsForbidden) {
 		return false, errs[len(errs)-1]
 	}
-	obj, err := c.client.GetMetadata(ctx, kube.Ref{Resource: resource.GroupVersionResource, Namespace: owner.namespace, Name: owner.name})
-	if err != nil && !kube.IsNotFound(err) {
+
+	obj, err := c.client.GetMetadata(ctx, ref)
+	notFound := kube.IsNotFound(err)
+	if err != nil && !notFound {
 		c.failures[scope] = append(c.failures[scope], err)
 		return false, err
 	}
 	delete(c.failures, scope)
-	return err == nil && string(obj.UID) == owner.uid, nil
+	if notFound {
+		return false, nil
+	}
+	return string(obj.UID) == owner.uid, nil
 }
 
+// resolveOwner uses discovery to turn an owner reference into a reference for a request. An owner reference that is
+// invalid or names an uninstalled kind affects only its own object, so that error leaves the target in the state OK.
+func (c *ownerChecker) resolveOwner(ctx context.Context, owner ownerRef) (kube.Ref, error) {
+	gv, err := schema.ParseGroupVersion(owner.apiVersion)
+	if err != nil || slices.ContainsFunc([]string{gv.Group, gv.Version, owner.name}, isInvalidSegment) {
+		return kube.Ref{}, status.Errorf(status.OK, "invalid owner reference to %.100q", owner)
+	}
+	resource, err := c.discoverResource(ctx, owner.ownerKind)
+	if apierrors.IsNotFound(err) || meta.IsNoMatchError(err) {
+		return kube.Ref{}, status.Errorf(status.OK, "the owner kind %s of %s is not installed", owner.kind, owner.apiVersion)
+	}
+	if err != nil {
+		return kube.Ref{}, err
+	}
+
+	ref := kube.Ref{Resource: resource.GroupVersionResource, Name: owner.name}
+	if !resource.Namespaced {
+		return ref, nil
+	}
+	if owner.namespace == "" {
+		return kube.Ref{}, status.Errorf(status.OK, "a cluster-scoped object cannot be owned by a %s, which is namespaced", owner.kind)
+	}
+	ref.Namespace = owner.namespace
+	return ref, nil
+}
+
+// discoverResource returns the resource for a kind of owner. It remembers the result, even an error, until reset.
+func (c *ownerChecker) discoverResource(ctx context.Context, kind ownerKind) (kube.APIResource, error) {
+	result, ok := c.resources[kind]
+	if !ok {
+		result.resource, result.err = c.client.ResourceForKind(ctx, kind.apiVersion, kind.kind)
+		c.resources[kind] = result
+	}
+	return result.resource, result.err
+}
+
+// isInvalidSegment reports whether s is too long for a name, or is unsafe as a segment of a URL path.
 func isInvalidSegment(s string) bool {
 	return len(s) > validation.DNS1123SubdomainMaxLength || len(rest.IsValidPathSegmentName(s)) > 0
 }

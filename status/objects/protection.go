@@ -20,22 +20,35 @@ import (
 // maxListedFinalizers limits the finalizers named in a message.
 const maxListedFinalizers = 5
 
-// checkProtection returns a decision to keep the object regardless of its node, or the zero value.
+// checkProtection returns a decision to keep the object regardless of its node, or the zero Decision if there is no
+// reason to. An object is kept if an annotation protects it, it is already terminating, it has finalizers, or a
+// deployment tool manages it. The last two do not apply to a report-only target, which never deletes.
 func checkProtection(obj *metav1.ObjectMeta, settings *status.Objects) verdict.Decision {
-	finalizers := strings.Join(obj.Finalizers[:min(len(obj.Finalizers), maxListedFinalizers)], ", ")
-	value, annotated := obj.Annotations[settings.KeepAnnotation]
-	switch tool := deploymentTool(obj); {
-	case obj.Annotations[document.KeepAnnotation] == "true":
+	if obj.Annotations[document.KeepAnnotation] == "true" {
 		return verdict.Keep.Because(verdict.KeptByAnnotation, "the object has the annotation "+document.KeepAnnotation)
-	case obj.DeletionTimestamp != nil:
-		return verdict.Keep.Because(verdict.DeletionInProgress, fmt.Sprintf("the object has been terminating since %s; finalizers: %s",
-			obj.DeletionTimestamp.UTC().Format(time.RFC3339), cmp.Or(finalizers, "none")))
-	case finalizers != "" && !settings.ReportOnly:
+	}
+
+	listed := obj.Finalizers[:min(len(obj.Finalizers), maxListedFinalizers)]
+	finalizers := strings.Join(listed, ", ")
+	if obj.DeletionTimestamp != nil {
+		since := obj.DeletionTimestamp.UTC().Format(time.RFC3339)
+		message := fmt.Sprintf("the object has been terminating since %s; finalizers: %s", since, cmp.Or(finalizers, "none"))
+		return verdict.Keep.Because(verdict.DeletionInProgress, message)
+	}
+	if finalizers != "" && !settings.ReportOnly {
 		return verdict.Keep.Because(verdict.HasFinalizers, "the object has finalizers: "+finalizers)
-	case annotated && (settings.KeepValue == "" || value == settings.KeepValue):
-		return verdict.Keep.Because(verdict.KeepIfMatched, fmt.Sprintf("the annotation %s: %.100q matches keepIf", settings.KeepAnnotation, value))
-	case tool != "" && !settings.DeleteManaged && !settings.ReportOnly:
-		return verdict.Keep.Because(verdict.ExternallyManaged, "the object is managed by "+tool+"; remove it there, or set deleteManaged: true")
+	}
+
+	value, annotated := obj.Annotations[settings.KeepAnnotation]
+	if annotated && (settings.KeepValue == "" || value == settings.KeepValue) {
+		message := fmt.Sprintf("the annotation %s: %.100q matches keepIf", settings.KeepAnnotation, value)
+		return verdict.Keep.Because(verdict.KeepIfMatched, message)
+	}
+
+	tool := deploymentTool(obj)
+	if tool != "" && !settings.DeleteManaged && !settings.ReportOnly {
+		message := "the object is managed by " + tool + "; remove it there, or set deleteManaged: true"
+		return verdict.Keep.Because(verdict.ExternallyManaged, message)
 	}
 	return verdict.Decision{}
 }
@@ -48,7 +61,9 @@ func deploymentTool(obj *metav1.ObjectMeta) string {
 		return entry.Manager == "argocd-controller" || entry.Manager == "argocd-application-controller"
 	}
 	switch {
-	case obj.Annotations["argocd.argoproj.io/tracking-id"] != "", obj.Labels["argocd.argoproj.io/instance"] != "", slices.ContainsFunc(obj.ManagedFields, isArgoCD):
+	case obj.Annotations["argocd.argoproj.io/tracking-id"] != "",
+		obj.Labels["argocd.argoproj.io/instance"] != "",
+		slices.ContainsFunc(obj.ManagedFields, isArgoCD):
 		return "Argo CD"
 	case obj.Labels["kustomize.toolkit.fluxcd.io/name"] != "", obj.Labels["helm.toolkit.fluxcd.io/name"] != "":
 		return "Flux"
@@ -58,22 +73,33 @@ func deploymentTool(obj *metav1.ObjectMeta) string {
 	return ""
 }
 
-// mayHoldNodeLeases reports whether the target covers the kube-node-lease namespace, which other components use too.
+// mayHoldNodeLeases reports whether the target's objects are Leases, and can include those in the kube-node-lease
+// namespace, where kubelets write their heartbeats.
 func mayHoldNodeLeases(t *status.Target) bool {
-	return t.Resource.GroupResource() == coordinationv1.Resource("leases") && (t.Namespace == "" || t.Namespace == corev1.NamespaceNodeLease)
+	isLeases := t.Resource.GroupResource() == coordinationv1.Resource("leases")
+	coversNamespace := t.Namespace == metav1.NamespaceAll || t.Namespace == corev1.NamespaceNodeLease
+	return isLeases && coversNamespace
 }
 
-// checkNodeLease returns when a Lease expires, or a decision to keep it if no kubelet wrote it. A kubelet uses its node
-// name both as the name and as the holder. A Lease that was never renewed has already expired.
-func checkNodeLease(raw json.RawMessage) (expiry time.Time, _ verdict.Decision) {
+// checkNodeLease inspects the JSON of a Lease in kube-node-lease, a namespace that components other than kubelets use
+// too. If no kubelet wrote the Lease, it returns a decision to keep it. Otherwise, it returns when the Lease expires,
+// which is the zero time if it was never renewed.
+func checkNodeLease(raw json.RawMessage) (expiry time.Time, keep verdict.Decision) {
 	var lease coordinationv1.Lease
-	if err := json.Unmarshal(raw, &lease); err != nil || lease.Spec.HolderIdentity == nil || *lease.Spec.HolderIdentity != lease.Name {
-		return time.Time{}, verdict.Keep.Because(verdict.NotNodeLease, "the holder of the Lease differs from its name, so it is not a kubelet's")
-	}
-	if spec := lease.Spec; spec.RenewTime != nil && spec.LeaseDurationSeconds == nil {
+	err := json.Unmarshal(raw, &lease)
+	spec := lease.Spec
+	// A kubelet uses its node name both as the name of the Lease and as the holder.
+	holderMatchesName := spec.HolderIdentity != nil && *spec.HolderIdentity == lease.Name
+
+	switch {
+	case err != nil || !holderMatchesName:
+		const message = "the holder of the Lease differs from its name, so it is not a kubelet's"
+		return time.Time{}, verdict.Keep.Because(verdict.NotNodeLease, message)
+	case spec.RenewTime == nil:
+		return time.Time{}, verdict.Decision{}
+	case spec.LeaseDurationSeconds == nil:
 		return time.Time{}, verdict.Keep.Because(verdict.NotNodeLease, "the Lease has no duration, so it is not a kubelet's")
-	} else if spec.RenewTime != nil {
-		expiry = spec.RenewTime.Add(time.Duration(*spec.LeaseDurationSeconds) * time.Second)
 	}
-	return expiry, verdict.Decision{}
+	duration := time.Duration(*spec.LeaseDurationSeconds) * time.Second
+	return spec.RenewTime.Add(duration), verdict.Decision{}
 }

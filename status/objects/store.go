@@ -50,14 +50,20 @@ type Store struct {
 
 // NewStore returns a Store for a completed target.
 func NewStore(client *kube.Client, target status.Target, undo status.UndoLog, clk clock.PassiveClock) *Store {
+	deletesPerSecond := cmp.Or(target.Objects.DeletesPerSecond, status.DefaultDeletesPerSecond)
 	return &Store{
 		client:  client,
 		target:  target,
 		undo:    undo.ForTarget(target.Name),
 		clock:   clk,
 		field:   target.Objects.NodeName.Path(),
-		limiter: rate.NewLimiter(rate.Limit(cmp.Or(target.Objects.DeletesPerSecond, status.DefaultDeletesPerSecond)), 1),
-		owners:  &ownerChecker{client: client, clock: clk, cache: map[ownerRef]ownerState{}, reportOnly: target.Objects.ReportOnly},
+		limiter: rate.NewLimiter(rate.Limit(deletesPerSecond), 1),
+		owners: &ownerChecker{
+			client:     client,
+			clock:      clk,
+			cache:      map[ownerRef]ownerState{},
+			reportOnly: target.Objects.ReportOnly,
+		},
 	}
 }
 
@@ -69,21 +75,25 @@ func (s *Store) Keys(context.Context) ([]types.NamespacedName, error) {
 
 // Read calls visit for each object. If nodes is not nil, it may read only the objects of those nodes: even the metadata
 // of 5,000 objects can take hundreds of megabytes because of managedFields.
-func (s *Store) Read(ctx context.Context, _ types.NamespacedName, nodes sets.Set[string], visit func(*status.Item)) (status.ReadInfo, error) {
+func (s *Store) Read(
+	ctx context.Context, _ types.NamespacedName, nodes sets.Set[string], visit func(*status.Item),
+) (status.ReadInfo, error) {
 	s.owners.reset()
 	selectors, partial := s.selectNodes(nodes)
 	if !partial {
 		selectors = []metav1.ListOptions{{LabelSelector: s.target.LabelSelector}}
 	}
+
 	usage := status.PathEmpty
 	for _, opts := range selectors {
 		err := s.list(ctx, opts, func(obj *metav1.ObjectMeta, raw json.RawMessage) error {
 			item, err := s.newItem(obj, raw)
-			if err == nil {
-				usage.Observe(item.Node)
-				visit(item)
+			if err != nil {
+				return err
 			}
-			return err
+			usage.Observe(item.Node)
+			visit(item)
+			return nil
 		})
 		if err != nil {
 			return status.ReadInfo{}, status.DiagnoseNotServed(ctx, s.client, &s.target, err)
@@ -92,8 +102,8 @@ func (s *Store) Read(ctx context.Context, _ types.NamespacedName, nodes sets.Set
 	return status.ReadInfo{Partial: partial, PathUsage: []status.PathUsage{usage}}, nil
 }
 
-// list calls fn for each of the target's objects that match opts. It requests only metadata, and passes a nil raw,
-// unless newItem needs the full object.
+// list calls fn with the metadata and JSON of each of the target's objects that match opts. The JSON is needed only to
+// find a node name outside the metadata, or the expiry of a Lease. Otherwise, list requests only metadata, and raw is nil.
 func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *metav1.ObjectMeta, raw json.RawMessage) error) error {
 	collection := kube.Ref{Resource: s.target.Resource, Namespace: s.target.Namespace}
 	if s.field[0] == "metadata" && !mayHoldNodeLeases(&s.target) {
@@ -110,25 +120,34 @@ func (s *Store) list(ctx context.Context, opts metav1.ListOptions, fn func(obj *
 	})
 }
 
-// selectNodes returns selectors for the objects of the given nodes, or false if a full list is required or cheaper.
+// selectNodes returns the options for a series of list requests that together return the objects of the given nodes.
+// It returns false if one full list must be used instead: nodes is nil, the API server cannot filter by the field that
+// holds the node name, or more than maxSelectors requests would be needed.
 func (s *Store) selectNodes(nodes sets.Set[string]) (selectors []metav1.ListOptions, ok bool) {
-	names := sets.List(nodes)
-	base := s.target.LabelSelector
-	switch {
-	case nodes == nil || s.target.Objects.NodeName.Pattern != nil:
+	// With a pattern, the node name is only a part of the field's value, which a selector cannot match.
+	if nodes == nil || s.target.Objects.NodeName.Pattern != nil {
 		return nil, false
+	}
+	names := sets.List(nodes)
+	switch {
 	case s.nodeLabel() != "":
+		// No object can have an invalid label value, and one such value would invalidate the whole selector.
 		names = slices.DeleteFunc(names, func(name string) bool { return len(validation.IsValidLabelValue(name)) > 0 })
 		for chunk := range slices.Chunk(names, nodesPerSelector) {
 			requirement, err := labels.NewRequirement(s.nodeLabel(), selection.In, chunk)
 			if err != nil {
 				return nil, false
 			}
-			selectors = append(selectors, metav1.ListOptions{LabelSelector: strings.TrimPrefix(base+","+requirement.String(), ",")})
+			selector := strings.TrimPrefix(s.target.LabelSelector+","+requirement.String(), ",")
+			selectors = append(selectors, metav1.ListOptions{LabelSelector: selector})
 		}
 	case s.field.String() == metav1.ObjectNameField:
+		// A field selector has no "in" operator, so each name takes a request.
 		for _, name := range names {
-			selectors = append(selectors, metav1.ListOptions{LabelSelector: base, FieldSelector: fields.OneTermEqualSelector(metav1.ObjectNameField, name).String()})
+			selectors = append(selectors, metav1.ListOptions{
+				LabelSelector: s.target.LabelSelector,
+				FieldSelector: fields.OneTermEqualSelector(metav1.ObjectNameField, name).String(),
+			})
 		}
 	default:
 		return nil, false
@@ -136,17 +155,24 @@ func (s *Store) selectNodes(nodes sets.Set[string]) (selectors []metav1.ListOpti
 	return selectors, len(selectors) <= maxSelectors
 }
 
-// Remove deletes the objects one at a time, with UID and resourceVersion preconditions. It returns the first error.
+// Remove deletes the objects of a batch one at a time, at the target's delete rate and with UID and resourceVersion
+// preconditions. It returns the outcome for each item ID, and the first error. An item has no outcome if it was skipped,
+// because it ran out of time or earlier deletions failed.
 func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verdict.Decision, error) {
 	s.setKind(ctx, batch.Items)
 	outcomes := map[string]verdict.Decision{}
 	var errs []error
-	stop := false
+deleteLoop:
 	for _, item := range batch.Items {
-		if stop || batch.TimeLeft(item) == 0 || s.limiter.Wait(ctx) != nil {
+		if batch.TimeLeft(item) == 0 {
 			continue
 		}
-		switch deleted, err := s.delete(ctx, batch, item); {
+		if err := s.limiter.Wait(ctx); err != nil {
+			continue
+		}
+
+		deleted, err := s.delete(ctx, batch, item)
+		switch {
 		case deleted:
 			outcomes[item.ID] = verdict.Decision{Verdict: verdict.Remove}
 		case kube.IsNotFound(err):
@@ -157,22 +183,21 @@ func (s *Store) Remove(ctx context.Context, batch status.Batch) (map[string]verd
 			outcomes[item.ID] = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			errs = append(errs, err)
 			// Throttling and an uninstalled resource affect the remaining objects too.
-			stop = len(errs) == maxDeleteFailures || apierrors.IsTooManyRequests(err) || apierrors.IsNotFound(err)
+			affectsAll := apierrors.IsTooManyRequests(err) || apierrors.IsNotFound(err)
+			if affectsAll || len(errs) == maxDeleteFailures {
+				break deleteLoop
+			}
 		}
 	}
-	return outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, cmp.Or(errs...))
+	firstErr := cmp.Or(errs...)
+	return outcomes, status.DiagnoseNotServed(ctx, s.client, &s.target, firstErr)
 }
 
 // setKind completes the references of items so that Events can refer to them. A metadata-only list omits the kind. If
 // discovery fails, the kind stays empty and no Events are recorded for this batch.
 func (s *Store) setKind(ctx context.Context, items []*status.Item) {
 	if s.kind == "" {
-		ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout) // the batch expires meanwhile
-		defer cancel()
-		resources, _ := s.client.Resources(ctx, s.target.Resource.GroupVersion())
-		if i := slices.IndexFunc(resources, func(r kube.APIResource) bool { return r.GroupVersionResource == s.target.Resource }); i >= 0 {
-			s.kind = resources[i].Kind
-		}
+		s.kind = s.discoverKind(ctx)
 	}
 	for _, item := range items {
 		item.Object.APIVersion = s.target.Resource.GroupVersion().String()
@@ -180,12 +205,30 @@ func (s *Store) setKind(ctx context.Context, items []*status.Item) {
 	}
 }
 
+// discoverKind returns the kind of the target's resource, or "" if discovery fails or does not list the resource.
+func (s *Store) discoverKind(ctx context.Context) string {
+	// The timeout is short because the request uses up the time that is left to delete the batch.
+	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	defer cancel()
+	resources, err := s.client.Resources(ctx, s.target.Resource.GroupVersion())
+	if err != nil {
+		return ""
+	}
+	for _, resource := range resources {
+		if resource.GroupVersionResource == s.target.Resource {
+			return resource.Kind
+		}
+	}
+	return ""
+}
+
 // isPreconditionFailure distinguishes a failed precondition from a webhook that denies a request with 409.
 func isPreconditionFailure(err error) bool {
 	return apierrors.IsConflict(err) && strings.Contains(err.Error(), "precondition")
 }
 
-// delete records and deletes one object. It returns false and no error if the liveness check expired first.
+// delete writes the undo record for one object, deletes the object, and reports whether it did. It returns false and no
+// error if the confirmation that the object's node is gone became too old before the request could be sent.
 func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Item) (bool, error) {
 	obj := item.Object
 	ref := kube.Ref{Resource: s.target.Resource, Namespace: obj.Namespace, Name: obj.Name}
@@ -214,12 +257,14 @@ func (s *Store) delete(ctx context.Context, batch status.Batch, item *status.Ite
 
 // writeUndoRecord logs the undo record for an object, and saves it if saving is enabled. Only a saved record includes
 // the manifest, so the full object is read only in that case.
-func (s *Store) writeUndoRecord(ctx context.Context, item *status.Item, reason verdict.Reason) (err error) {
+func (s *Store) writeUndoRecord(ctx context.Context, item *status.Item, reason verdict.Reason) error {
 	record := s.target.NewUndoRecord(item)
 	if s.undo.Save != nil {
-		if record.Manifest, err = s.client.GetRaw(ctx, record.Object.Ref()); err != nil {
+		manifest, err := s.client.GetRaw(ctx, record.Object.Ref())
+		if err != nil {
 			return err
 		}
+		record.Manifest = manifest
 	}
 	return s.undo.Write(reason, record)
 }

@@ -16,11 +16,14 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
+// newTestStore returns a Store without a client, for objects that hold their node name in field. The annotation "keep"
+// protects an object.
 func newTestStore(field document.FieldPath) *Store {
 	target := status.Target{Objects: &status.Objects{NodeName: status.NodeNameSource{Field: field}, KeepAnnotation: "keep"}}
 	return NewStore(nil, target, status.UndoLog{}, clock.RealClock{})
 }
 
+// parseItem returns the Item for the JSON of an object that holds its node name in field.
 func parseItem(field document.FieldPath, raw string) (*status.Item, error) {
 	var obj metav1.PartialObjectMetadata
 	if err := json.Unmarshal([]byte(raw), &obj); err != nil {
@@ -29,34 +32,75 @@ func parseItem(field document.FieldPath, raw string) (*status.Item, error) {
 	return newTestStore(field).newItem(&obj.ObjectMeta, []byte(raw))
 }
 
+// objectPrefix is the start of an object's JSON. It ends inside the metadata, so that tests can add fields to it.
 const objectPrefix = `{"metadata": {"namespace": "ns", "name": "o", "uid": "u", "resourceVersion": "7"`
 
+// TestNewItem verifies that the node name is read from each supported field, and that finalizers, a deletion timestamp
+// and the target's keep annotation protect an object.
 func TestNewItem(t *testing.T) {
-	for _, tc := range []struct {
-		field, suffix, node string
-		protection          verdict.Reason
+	tests := []struct {
+		name           string
+		field          string // holds the node name
+		json           string
+		wantNode       string
+		wantProtection verdict.Reason
 	}{
-		{"metadata.name", `}}`, "o", ""},
-		{"metadata.namespace", `}}`, "ns", ""},
-		{"metadata.labels.l", `, "labels": {"l": "n"}}}`, "n", ""},
-		{"metadata.labels.l", `, "labels": null}}`, "", ""},
-		{"metadata.annotations.a/b", `, "annotations": {"a/b": "n"}}}`, "n", ""},
-		{"spec.nodeName", `}, "spec": {"nodeName": "n"}}`, "n", ""},
-		{"spec.nodeName", `}, "spec": {"nodeName": 1}}`, "", ""},
-		{"spec.nodeName", `}, "spec": []}`, "", ""},
-		{"metadata.ownerReferences.Node", `, "ownerReferences": [{"apiVersion": "apps/v1", "kind": "Node", "name": "x"}, {"apiVersion": "v1", "kind": "Node", "name": "n"}]}}`, "n", ""},
-		{"metadata.name", `, "finalizers": ["f"]}}`, "o", verdict.HasFinalizers},
-		{"metadata.name", `, "finalizers": ["f"], "deletionTimestamp": "2026-01-01T00:00:00Z"}}`, "o", verdict.DeletionInProgress},
-		{"metadata.name", `, "annotations": {"keep": "x"}}}`, "o", verdict.KeepIfMatched},
-	} {
-		item, err := parseItem(strings.Split(tc.field, "."), objectPrefix+tc.suffix)
-		if err != nil || item.Node != tc.node || item.Protection.Reason != tc.protection {
-			t.Errorf("%+v: got %+v, %v", tc, item, err)
-		}
+		{name: "name", field: "metadata.name", json: objectPrefix + `}}`, wantNode: "o"},
+		{name: "namespace", field: "metadata.namespace", json: objectPrefix + `}}`, wantNode: "ns"},
+		{name: "label", field: "metadata.labels.l", json: objectPrefix + `, "labels": {"l": "n"}}}`, wantNode: "n"},
+		{name: "null labels", field: "metadata.labels.l", json: objectPrefix + `, "labels": null}}`, wantNode: ""},
+		{name: "annotation", field: "metadata.annotations.a/b", json: objectPrefix + `, "annotations": {"a/b": "n"}}}`, wantNode: "n"},
+		{name: "spec field", field: "spec.nodeName", json: objectPrefix + `}, "spec": {"nodeName": "n"}}`, wantNode: "n"},
+		{name: "field is not a string", field: "spec.nodeName", json: objectPrefix + `}, "spec": {"nodeName": 1}}`, wantNode: ""},
+		{name: "parent is not an object", field: "spec.nodeName", json: objectPrefix + `}, "spec": []}`, wantNode: ""},
+		{
+			name:  "only a core Node counts as the owner",
+			field: "metadata.ownerReferences.Node",
+			json: objectPrefix + `, "ownerReferences": [
+				{"apiVersion": "apps/v1", "kind": "Node", "name": "x"},
+				{"apiVersion": "v1", "kind": "Node", "name": "n"}]}}`,
+			wantNode: "n",
+		},
+		{
+			name:           "finalizer",
+			field:          "metadata.name",
+			json:           objectPrefix + `, "finalizers": ["f"]}}`,
+			wantNode:       "o",
+			wantProtection: verdict.HasFinalizers,
+		},
+		{
+			name:           "terminating",
+			field:          "metadata.name",
+			json:           objectPrefix + `, "finalizers": ["f"], "deletionTimestamp": "2026-01-01T00:00:00Z"}}`,
+			wantNode:       "o",
+			wantProtection: verdict.DeletionInProgress,
+		},
+		{
+			name:           "keep annotation",
+			field:          "metadata.name",
+			json:           objectPrefix + `, "annotations": {"keep": "x"}}}`,
+			wantNode:       "o",
+			wantProtection: verdict.KeepIfMatched,
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			item, err := parseItem(strings.Split(test.field, "."), test.json)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if item.Node != test.wantNode {
+				t.Errorf("got node %q, want %q", item.Node, test.wantNode)
+			}
+			if item.Protection.Reason != test.wantProtection {
+				t.Errorf("got protection %q, want %q", item.Protection.Reason, test.wantProtection)
+			}
+		})
 	}
 }
 
-// FuzzObject verifies that every accepted object has the preconditions for its deletion.
+// FuzzObject verifies that every object that newItem accepts has a name, and the UID and resourceVersion that its
+// deletion uses as preconditions.
 func FuzzObject(f *testing.F) {
 	f.Add(objectPrefix+`, "ownerReferences": [{"kind": "Node"}]}, "spec": {"nodeName": "n"}}`, "spec.nodeName")
 	f.Add(objectPrefix+`, "annotations": {"a": "b"}}}`, "metadata.annotations.a")
@@ -68,43 +112,74 @@ func FuzzObject(f *testing.F) {
 		if err != nil || !status.CanNameNode(field) {
 			return
 		}
-		if item, err := parseItem(field, raw); err == nil && (item.Object.Name == "" || item.Object.UID == "" || item.Object.ResourceVersion == "") {
+		item, err := parseItem(field, raw)
+		if err != nil {
+			return
+		}
+		if item.Object.Name == "" || item.Object.UID == "" || item.Object.ResourceVersion == "" {
 			t.Errorf("accepted %+v", item.Object)
 		}
 	})
 }
 
+// TestSelectNodes verifies that the objects of given nodes are listed with selectors if the node name is in a label or
+// in the object's name, and with a full list otherwise.
 func TestSelectNodes(t *testing.T) {
-	long := strings.Repeat("n", 64)
-	for field, want := range map[string][]string{
-		"metadata.labels.e/l":    {"e/l in (a,b)"},
-		"metadata.name":          {"metadata.name=a", "metadata.name=b", "metadata.name=" + long},
-		"metadata.labels.-":      nil,
-		"metadata.annotations.a": nil,
-		"spec.nodeName":          nil,
-	} {
-		selectors, ok := newTestStore(strings.Split(field, ".")).selectNodes(sets.New("a", "b", long))
-		var got []string
-		for _, opts := range selectors {
-			got = append(got, opts.LabelSelector+opts.FieldSelector)
-		}
-		if ok != (want != nil) || !slices.Equal(got, want) {
-			t.Errorf("%s: got %q, %t, want %q", field, got, ok, want)
-		}
+	tooLongForLabel := strings.Repeat("n", 64)
+	tests := []struct {
+		name          string
+		field         string // holds the node name
+		wantSelectors []string
+		wantFullList  bool
+	}{
+		{name: "label", field: "metadata.labels.e/l", wantSelectors: []string{"e/l in (a,b)"}},
+		{
+			name:          "name",
+			field:         "metadata.name",
+			wantSelectors: []string{"metadata.name=a", "metadata.name=b", "metadata.name=" + tooLongForLabel},
+		},
+		{name: "invalid label key", field: "metadata.labels.-", wantFullList: true},
+		{name: "annotation", field: "metadata.annotations.a", wantFullList: true},
+		{name: "spec field", field: "spec.nodeName", wantFullList: true},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			store := newTestStore(strings.Split(test.field, "."))
+			selectors, ok := store.selectNodes(sets.New("a", "b", tooLongForLabel))
+			if fullList := !ok; fullList != test.wantFullList {
+				t.Errorf("got full list = %t, want %t", fullList, test.wantFullList)
+			}
+			var got []string
+			for _, opts := range selectors {
+				got = append(got, opts.LabelSelector+opts.FieldSelector)
+			}
+			if !slices.Equal(got, test.wantSelectors) {
+				t.Errorf("got selectors %q, want %q", got, test.wantSelectors)
+			}
+		})
 	}
 }
 
+// TestSelectNodesLimit verifies that selectors are used for as many nodes as fit into maxSelectors requests, and that
+// one more node results in a full list.
 func TestSelectNodesLimit(t *testing.T) {
-	for field, limit := range map[string]int{"metadata.name": maxSelectors, "metadata.labels.l": maxSelectors * nodesPerSelector} {
-		store, nodes := newTestStore(strings.Split(field, ".")), sets.New[string]()
-		for i := range limit {
+	maxNodesByField := map[string]int{
+		"metadata.name":     maxSelectors,
+		"metadata.labels.l": maxSelectors * nodesPerSelector,
+	}
+	for field, maxNodes := range maxNodesByField {
+		store := newTestStore(strings.Split(field, "."))
+		nodes := sets.New[string]()
+		for i := range maxNodes {
 			nodes.Insert(fmt.Sprint("n", i))
 		}
 		if selectors, ok := store.selectNodes(nodes); !ok || len(selectors) != maxSelectors {
 			t.Errorf("%s: got %d selectors, %t, want %d", field, len(selectors), ok, maxSelectors)
 		}
-		if _, ok := store.selectNodes(nodes.Insert("extra")); ok {
-			t.Errorf("%s: got selectors for %d nodes, want a full list", field, limit+1)
+
+		nodes.Insert("extra")
+		if _, ok := store.selectNodes(nodes); ok {
+			t.Errorf("%s: got selectors for %d nodes, want a full list", field, len(nodes))
 		}
 	}
 }

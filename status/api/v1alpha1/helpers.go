@@ -26,7 +26,8 @@ func (s *SweepReportStatus) DescribeHeartbeat(now time.Time) string {
 	if s.LastHeartbeatTime.IsZero() {
 		return "no agent has written a heartbeat"
 	}
-	return "last heartbeat " + now.Sub(s.LastHeartbeatTime.Time).Round(time.Second).String() + " ago"
+	age := now.Sub(s.LastHeartbeatTime.Time).Round(time.Second)
+	return "last heartbeat " + age.String() + " ago"
 }
 
 // Target returns the status of the named target, or nil if there is none.
@@ -39,7 +40,7 @@ func (s *SweepReportStatus) Target(name string) *TargetStatus {
 	return nil
 }
 
-// StaleNames returns the sorted union of the owners' stale names.
+// StaleNames returns the stale names that any of the agents that sweep the target reports, sorted and without duplicates.
 func (t *TargetStatus) StaleNames() []string {
 	names := sets.New[string]()
 	for _, owner := range t.Owners {
@@ -48,6 +49,7 @@ func (t *TargetStatus) StaleNames() []string {
 	return sets.List(names)
 }
 
+// statesBySeverity lists the valid states, from least to most severe.
 var statesBySeverity = []State{OK, NotInstalled, Pending, TooManyStale, Invalid, Unavailable, Forbidden}
 
 // WorseThan reports whether s is more severe than other. Every valid state is more severe than the empty one.
@@ -55,8 +57,8 @@ func (s State) WorseThan(other State) bool {
 	return slices.Index(statesBySeverity, s) > slices.Index(statesBySeverity, other)
 }
 
-// Failed reports whether the target could not be read or written.
+// Failed reports whether the target could not be read or written: the state is Invalid, Unavailable or Forbidden.
 func (s State) Failed() bool { return s.WorseThan(TooManyStale) }
 
-// NeedsAttention reports whether the target failed or is on hold.
+// NeedsAttention reports whether the target failed, or its removals are on hold because it exceeds maxStale.
 func (s State) NeedsAttention() bool { return s.WorseThan(Pending) }
