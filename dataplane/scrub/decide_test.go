@@ -2,7 +2,6 @@ package scrub
 
 import (
 	"math/rand/v2"
-	"net/netip"
 	"strings"
 	"testing"
 	"time"
@@ -13,286 +12,677 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// staleEvidence returns evidence that yields Remove. Test cases modify the fields they cover.
+// staleEvidence returns evidence that yields Remove: pod A was deleted at testutil.Epoch, the grace period has just ended, and
+// the live queries found no owner of its IP. Test cases modify the fields they cover.
 func staleEvidence() Evidence {
 	return Evidence{
-		Entry: newEntry("t", "10.0.0.1"), Scope: ScopeNode, GracePeriod: 10 * time.Second,
-		Now:     testutil.Epoch.Add(10 * time.Second),
-		Queried: true,
-		Release: &podip.Release{Pod: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}, IP: testutil.IP("10.0.0.1"),
-			Primary: true, Reason: verdict.PodNotFound,
-			Since: testutil.Epoch, NotBefore: testutil.Epoch},
-		Interfaces: map[uint32]bool{1: true, 2: true},
+		Entry:       newEntry("t", "10.0.0.1"),
+		Scope:       ScopeNode,
+		GracePeriod: gracePeriod,
+		Now:         testutil.Epoch.Add(gracePeriod),
+		Release: &podip.Release{
+			Pod:       podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
+			IP:        testutil.IP("10.0.0.1"),
+			Primary:   true,
+			Reason:    verdict.PodNotFound,
+			Since:     testutil.Epoch,
+			NotBefore: testutil.Epoch,
+		},
+		Queried:    true,
+		Interfaces: map[uint32]bool{1: true, existingInterface: true},
 	}
 }
 
+// TestDecide verifies the verdict and the reason for each rule of Decide. Each case starts from evidence that yields Remove,
+// and changes only the fields that it covers.
 func TestDecide(t *testing.T) {
-	other := &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
-	remote := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
-	editRelease := func(e *Evidence, change func(*podip.Release)) {
-		r := *e.Release
-		change(&r)
-		e.Release = &r
-	}
+	localOwner := &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
+	remoteOwner := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
+
 	for _, test := range []struct {
-		name    string
-		change  func(*Evidence)
-		verdict verdict.Verdict
-		reason  verdict.Reason
+		name        string
+		change      func(*Evidence)
+		wantVerdict verdict.Verdict
+		wantReason  verdict.Reason
 	}{
-		{"pod deleted", func(*Evidence) {}, verdict.Remove, verdict.PodNotFound},
-		{"IP released", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.IPReleased }) }, verdict.Remove,
-			verdict.IPReleased},
-		{"pod finished", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.PodFinished }) }, verdict.Remove,
-			verdict.PodFinished},
-		{"report-only table", func(e *Evidence) { e.ReportOnlyReason = "no writer" }, verdict.Keep, verdict.ReportOnly},
-		{"set not attributed", func(e *Evidence) { e.Unattributed = true }, verdict.Keep, verdict.Unattributed},
-		{"IP outside pod CIDRs", func(e *Evidence) { e.MayLeaveNode = true }, verdict.Keep, verdict.NotNodeLocal},
-		{"IP reused by non-member", func(e *Evidence) { e.Claim, e.NonMember = other, "ns/b" }, verdict.Remove,
-			verdict.NotMember},
-		{"policy entry without holder", func(e *Evidence) { e.Entry.Policy = "ns-p" }, verdict.Keep, verdict.SandboxExists},
-		{"no release", func(e *Evidence) { e.Release = nil }, verdict.Keep, verdict.ReleaseNotObserved},
-		{"no release, pod holds IP", func(e *Evidence) { e.Release, e.Claim = nil, other }, verdict.Keep,
-			verdict.IPInUse},
-		{"no release, host IP", func(e *Evidence) {
-			e.Release = nil
-			e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
-		}, verdict.Keep, verdict.HostIP},
-		{"protected", func(e *Evidence) { e.Entry.Protected = "host flag is set" }, verdict.Keep, verdict.Protected},
-		{"protected during grace period", func(e *Evidence) { e.Entry.Protected, e.Now = "host flag is set", testutil.Epoch }, verdict.Keep,
-			verdict.Protected},
-		{"remote peer", func(e *Evidence) { e.Entry.Peer = true }, verdict.Keep, verdict.PeerOnly},
-		{"sandbox lost", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost }) }, verdict.Keep,
-			verdict.SandboxLost},
-		{"sandbox loss is reported immediately", func(e *Evidence) {
-			e.Now = testutil.Epoch
-			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
-		}, verdict.Keep, verdict.SandboxLost},
-		{"sandbox lost with Scrub", func(e *Evidence) {
-			e.ScrubOnSandboxLoss = true
-			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
-		}, verdict.Remove, verdict.SandboxLost},
-		{"sandbox lost with Scrub, within grace period", func(e *Evidence) {
-			e.ScrubOnSandboxLoss = true
-			e.Now = testutil.Epoch.Add(10*time.Second - 1)
-			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
-		}, verdict.Wait, verdict.SandboxLost},
-		{"within grace period", func(e *Evidence) { e.Now = testutil.Epoch.Add(10*time.Second - 1) }, verdict.Wait,
-			verdict.GracePeriodActive},
-		{"clock stepped back", func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) }, verdict.Wait,
-			verdict.TerminationPending},
-		{"before NotBefore",
-			func(e *Evidence) {
-				editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-			}, verdict.Wait,
-			verdict.TerminationPending},
-		{"just before NotBefore", func(e *Evidence) {
-			e.Now = testutil.Epoch.Add(time.Minute - 1)
-			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Wait, verdict.TerminationPending},
-		{"at NotBefore", func(e *Evidence) {
-			e.Now = testutil.Epoch.Add(time.Minute)
-			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Remove, verdict.PodNotFound},
-		{"before NotBefore, runtime not queried", func(e *Evidence) {
-			e.HasRuntime, e.Queried = true, false
-			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Keep, verdict.Unconfirmed},
-		{"before NotBefore, no sandbox", func(e *Evidence) {
-			e.HasRuntime = true
-			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Remove, verdict.PodNotFound},
-		{"no sandbox, within grace period", func(e *Evidence) {
-			e.HasRuntime = true
-			e.Now = testutil.Epoch.Add(10*time.Second - 1)
-			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Wait, verdict.GracePeriodActive},
-		{"sandbox exists", func(e *Evidence) {
-			e.HasRuntime, e.SandboxMayExist = true, true
-			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Wait, verdict.SandboxRunning},
-		{"sandbox exists, interface deleted", func(e *Evidence) {
-			e.HasRuntime = true
-			e.SandboxMayExist = true
-			e.Claim = other
-			e.Entry.Interface = 9
-			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Wait, verdict.SandboxRunning},
-		{"sandbox without IP at NotBefore", func(e *Evidence) {
-			e.HasRuntime = true
-			e.SandboxMayExist = true
-			e.Now = testutil.Epoch.Add(time.Minute)
-			editRelease(e, func(r *podip.Release) { r.NotBefore = testutil.Epoch.Add(time.Minute) })
-		}, verdict.Remove, verdict.PodNotFound},
-		{"live pod with a sandbox released IP", func(e *Evidence) {
-			e.HasRuntime, e.SandboxMayExist = true, true
-			editRelease(e, func(r *podip.Release) { r.Reason = verdict.IPReleased })
-		}, verdict.Remove, verdict.IPReleased},
-		{"a sandbox holds the IP", func(e *Evidence) {
-			e.HasRuntime = true
-			e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
-		}, verdict.Keep, verdict.SandboxExists},
-		{"sandbox reported lost still holds IP", func(e *Evidence) {
-			e.HasRuntime = true
-			e.ScrubOnSandboxLoss = true
-			e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/a"}
-			editRelease(e, func(r *podip.Release) { r.Reason = verdict.SandboxLost })
-		}, verdict.Keep, verdict.SandboxExists},
-		{"sandbox holds IP, interface deleted", func(e *Evidence) {
-			e.HasRuntime = true
-			e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
-			e.Entry.Interface = 9
-		}, verdict.Remove, verdict.InterfaceDeleted},
-		{"connection, sandbox holds IP", func(e *Evidence) {
-			e.HasRuntime, e.Claim, e.Entry.Connection = true, &Claim{verdict.SandboxExists, "ns/b", testutil.Epoch},
-				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, verdict.Keep, verdict.SandboxExists},
-		{"connection predates remote pod, IP annotated", func(e *Evidence) {
-			e.Scope = ScopeCluster
-			e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.RemoteClaim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"},
-				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch}
-		}, verdict.Keep, verdict.IPInAnnotation},
-		{"connection predates remote pod, sandbox holds IP", func(e *Evidence) {
-			e.HasRuntime, e.Scope, e.Entry.Connection = true, ScopeCluster,
-				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-			e.Claim, e.RemoteClaim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"},
-				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch}
-		}, verdict.Keep, verdict.SandboxExists},
-		{"batch full", func(e *Evidence) { e.BatchFull = true }, verdict.Wait, verdict.BatchFull},
-		{"batch full, not queried", func(e *Evidence) { e.BatchFull, e.Queried = true, false }, verdict.Wait,
-			verdict.BatchFull},
-		{"not queried", func(e *Evidence) { e.Queried = false }, verdict.Keep, verdict.Unconfirmed},
-		{"query failed", func(e *Evidence) { e.QueryError = "injected error" }, verdict.Keep, verdict.Unconfirmed},
-		{"query failed, interface deleted", func(e *Evidence) { e.QueryError, e.Entry.Interface = "injected error", 9 }, verdict.Keep,
-			verdict.Unconfirmed},
-		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} }, verdict.Keep,
-			verdict.HostIP},
-		{"host IP, interface deleted", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
-			e.Entry.Interface = 9
-		}, verdict.Keep, verdict.HostIP},
-		{"IP reused", func(e *Evidence) { e.Claim = other }, verdict.Keep, verdict.IPInUse},
-		{"IP reused, interface exists", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 1 },
-			verdict.Keep, verdict.IPInUse},
-		{"IP reused, interface deleted", func(e *Evidence) { e.Claim, e.Entry.Interface = other, 9 },
-			verdict.Remove, verdict.InterfaceDeleted},
-		{"IP reused, interfaces unknown", func(e *Evidence) {
-			e.Claim = other
-			e.Entry.Interface = 9
-			e.Interfaces = nil
-		}, verdict.Keep, verdict.IPInUse},
-		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"} }, verdict.Keep,
-			verdict.IPInAnnotation},
-		{"IP annotated, interface deleted", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}
-			e.Entry.Interface = 9
-		}, verdict.Remove, verdict.InterfaceDeleted},
-		{"no owner, interface exists", func(e *Evidence) { e.Entry.Interface = 2 }, verdict.Keep,
-			verdict.InterfaceExists},
-		{"no owner, interface used with another IP", func(e *Evidence) {
-			e.Entry.Interface, e.InterfaceOwner = 2, "ns/b"
-		}, verdict.Remove, verdict.PodNotFound},
-		{"no owner, interfaces unknown", func(e *Evidence) { e.Entry.Interface, e.Interfaces = 9, nil },
-			verdict.Keep, verdict.InterfaceExists},
-		{"no owner, interface deleted", func(e *Evidence) { e.Entry.Interface = 9 }, verdict.Remove, verdict.PodNotFound},
-		{"host has no interfaces", func(e *Evidence) {
-			e.Entry.Interface = 9
-			e.Interfaces = map[uint32]bool{}
-		}, verdict.Remove, verdict.PodNotFound},
-		{"cluster scope, no owner", func(e *Evidence) { e.Scope = ScopeCluster }, verdict.Remove, verdict.PodNotFound},
-		{"cluster scope, remote owner", func(e *Evidence) {
-			e.Scope, e.RemoteClaim = ScopeCluster, remote
-		}, verdict.Keep, verdict.IPInUseOnOtherNode},
-		{"cluster scope, remote owner, interface deleted", func(e *Evidence) {
-			e.Scope = ScopeCluster
-			e.RemoteClaim = remote
-			e.Entry.Interface = 9
-		}, verdict.Remove, verdict.InterfaceDeleted},
-		{"cluster scope, secondary IP", func(e *Evidence) {
-			e.Scope = ScopeCluster
-			editRelease(e, func(r *podip.Release) { r.Primary = false })
-		}, verdict.Keep, verdict.SecondaryIP},
-		{"node scope, secondary IP", func(e *Evidence) { editRelease(e, func(r *podip.Release) { r.Primary = false }) },
-			verdict.Remove, verdict.PodNotFound},
-		{"cluster scope, secondary IP with local owner", func(e *Evidence) {
-			e.Scope, e.Claim = ScopeCluster, other
-			editRelease(e, func(r *podip.Release) { r.Primary = false })
-		}, verdict.Keep, verdict.IPInUse},
-		{"connection", func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} }, verdict.Remove,
-			verdict.PodNotFound},
-		{"connection without timestamp, local owner", func(e *Evidence) {
-			e.Claim = other
-			e.Entry.Connection = &dataplane.Connection{}
-		}, verdict.Keep, verdict.AgeUnknown},
-		{"connection without timestamp, remote owner", func(e *Evidence) {
-			e.Scope = ScopeCluster
-			e.RemoteClaim = remote
-			e.Entry.Connection = &dataplane.Connection{}
-		}, verdict.Keep, verdict.AgeUnknown},
-		{"connection, pod start time unknown", func(e *Evidence) {
-			e.Claim = other
-			e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch}
-		}, verdict.Keep, verdict.IPInUse},
-		{"connection within start margin", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{verdict.IPInUse, "ns/b", testutil.Epoch},
-				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second)}
-		}, verdict.Keep, verdict.IPInUse},
-		{"connection predates pod", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{verdict.IPInUse, "ns/b", testutil.Epoch},
-				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Second - 1)}
-		}, verdict.Remove, verdict.OlderThanPod},
-		{"connection predates remote pod", func(e *Evidence) {
-			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster,
-				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch},
-				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, verdict.Remove, verdict.OlderThanPod},
-		{"connection within start margin of remote pod", func(e *Evidence) {
-			e.Scope, e.RemoteClaim, e.Entry.Connection = ScopeCluster,
-				&Claim{verdict.IPInUseOnOtherNode, "ns/c", testutil.Epoch},
-				&dataplane.Connection{Started: testutil.Epoch}
-		}, verdict.Keep, verdict.IPInUseOnOtherNode},
-		{"connection, IP annotated", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{verdict.IPInAnnotation, "ns/b", testutil.Epoch},
-				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, verdict.Keep, verdict.IPInAnnotation},
-		{"connection, host IP", func(e *Evidence) {
-			e.Claim, e.Entry.Connection = &Claim{verdict.HostIP, "eth0", testutil.Epoch},
-				&dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
-		}, verdict.Keep, verdict.HostIP},
-		{"TCP connection of terminating pod", func(e *Evidence) {
-			e.PodTerminating = true
-			e.Entry.Connection = &dataplane.Connection{TCP: true}
-		}, verdict.Keep, verdict.PodTerminating},
-		{"old TCP connection of terminating pod, IP reused", func(e *Evidence) {
-			e.PodTerminating, e.Claim, e.Entry.Connection = true, &Claim{verdict.IPInUse, "ns/b", testutil.Epoch},
-				&dataplane.Connection{TCP: true, Started: testutil.Epoch.Add(-time.Hour)}
-		}, verdict.Keep, verdict.PodTerminating},
-		{"non-TCP connection of terminating pod", func(e *Evidence) {
-			e.PodTerminating = true
-			e.Entry.Connection = &dataplane.Connection{}
-		}, verdict.Remove, verdict.PodNotFound},
-		{"non-connection entry of terminating pod", func(e *Evidence) { e.PodTerminating = true }, verdict.Remove,
-			verdict.PodNotFound},
+		{
+			name:        "pod deleted",
+			change:      func(*Evidence) {},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name:        "IP released",
+			change:      func(e *Evidence) { e.Release.Reason = verdict.IPReleased },
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.IPReleased,
+		},
+		{
+			name:        "pod finished",
+			change:      func(e *Evidence) { e.Release.Reason = verdict.PodFinished },
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodFinished,
+		},
+		{
+			name:        "report-only table",
+			change:      func(e *Evidence) { e.ReportOnlyReason = "no writer" },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.ReportOnly,
+		},
+		{
+			name:        "set not attributed",
+			change:      func(e *Evidence) { e.Unattributed = true },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Unattributed,
+		},
+		{
+			name:        "IP outside pod CIDRs",
+			change:      func(e *Evidence) { e.MayLeaveNode = true },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.NotNodeLocal,
+		},
+		{
+			name: "IP reused by non-member",
+			change: func(e *Evidence) {
+				e.Claim = localOwner
+				e.NonMember = "ns/b"
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.NotMember,
+		},
+		{
+			name:        "policy entry without holder",
+			change:      func(e *Evidence) { e.Entry.Policy = "ns-p" },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxExists,
+		},
+		{
+			name:        "no release",
+			change:      func(e *Evidence) { e.Release = nil },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.ReleaseNotObserved,
+		},
+		{
+			name: "no release, pod holds IP",
+			change: func(e *Evidence) {
+				e.Release = nil
+				e.Claim = localOwner
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name: "no release, host IP",
+			change: func(e *Evidence) {
+				e.Release = nil
+				e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.HostIP,
+		},
+		{
+			name:        "protected",
+			change:      func(e *Evidence) { e.Entry.Protected = "host flag is set" },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Protected,
+		},
+		{
+			name: "protected during grace period",
+			change: func(e *Evidence) {
+				e.Entry.Protected = "host flag is set"
+				e.Now = testutil.Epoch
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Protected,
+		},
+		{
+			name:        "remote peer",
+			change:      func(e *Evidence) { e.Entry.Peer = true },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.PeerOnly,
+		},
+		{
+			name:        "sandbox lost",
+			change:      func(e *Evidence) { e.Release.Reason = verdict.SandboxLost },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxLost,
+		},
+		{
+			name: "sandbox loss is reported immediately",
+			change: func(e *Evidence) {
+				e.Now = testutil.Epoch
+				e.Release.Reason = verdict.SandboxLost
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxLost,
+		},
+		{
+			name: "sandbox lost with Scrub",
+			change: func(e *Evidence) {
+				e.ScrubOnSandboxLoss = true
+				e.Release.Reason = verdict.SandboxLost
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.SandboxLost,
+		},
+		{
+			name: "sandbox lost with Scrub, within grace period",
+			change: func(e *Evidence) {
+				e.ScrubOnSandboxLoss = true
+				e.Now = testutil.Epoch.Add(gracePeriod - time.Nanosecond)
+				e.Release.Reason = verdict.SandboxLost
+			},
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.SandboxLost,
+		},
+		{
+			name:        "within grace period",
+			change:      func(e *Evidence) { e.Now = testutil.Epoch.Add(gracePeriod - time.Nanosecond) },
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.GracePeriodActive,
+		},
+		{
+			name:        "clock stepped back",
+			change:      func(e *Evidence) { e.Now = testutil.Epoch.Add(-time.Hour) },
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.TerminationPending,
+		},
+		{
+			name: "before NotBefore",
+			change: func(e *Evidence) {
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.TerminationPending,
+		},
+		{
+			name: "just before NotBefore",
+			change: func(e *Evidence) {
+				e.Now = testutil.Epoch.Add(time.Minute - time.Nanosecond)
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.TerminationPending,
+		},
+		{
+			name: "at NotBefore",
+			change: func(e *Evidence) {
+				e.Now = testutil.Epoch.Add(time.Minute)
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name: "before NotBefore, runtime not queried",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.Queried = false
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Unconfirmed,
+		},
+		{
+			name: "before NotBefore, no sandbox",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name: "no sandbox, within grace period",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.Now = testutil.Epoch.Add(gracePeriod - time.Nanosecond)
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.GracePeriodActive,
+		},
+		{
+			name: "sandbox exists",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.SandboxMayExist = true
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.SandboxRunning,
+		},
+		{
+			name: "sandbox exists, interface deleted",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.SandboxMayExist = true
+				e.Claim = localOwner
+				e.Entry.Interface = deletedInterface
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.SandboxRunning,
+		},
+		{
+			name: "sandbox without IP at NotBefore",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.SandboxMayExist = true
+				e.Now = testutil.Epoch.Add(time.Minute)
+				e.Release.NotBefore = testutil.Epoch.Add(time.Minute)
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name: "live pod with a sandbox released IP",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.SandboxMayExist = true
+				e.Release.Reason = verdict.IPReleased
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.IPReleased,
+		},
+		{
+			name: "a sandbox holds the IP",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxExists,
+		},
+		{
+			name: "sandbox reported lost still holds IP",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.ScrubOnSandboxLoss = true
+				e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/a"}
+				e.Release.Reason = verdict.SandboxLost
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxExists,
+		},
+		{
+			name: "sandbox holds IP, interface deleted",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
+				e.Entry.Interface = deletedInterface
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.InterfaceDeleted,
+		},
+		{
+			name: "connection, sandbox holds IP",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b", Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxExists,
+		},
+		{
+			name: "connection predates remote pod, IP annotated",
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+				e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c", Started: testutil.Epoch}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInAnnotation,
+		},
+		{
+			name: "connection predates remote pod, sandbox holds IP",
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.Scope = ScopeCluster
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+				e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"}
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c", Started: testutil.Epoch}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SandboxExists,
+		},
+		{
+			name:        "batch full",
+			change:      func(e *Evidence) { e.BatchFull = true },
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.BatchFull,
+		},
+		{
+			name: "batch full, not queried",
+			change: func(e *Evidence) {
+				e.BatchFull = true
+				e.Queried = false
+			},
+			wantVerdict: verdict.Wait,
+			wantReason:  verdict.BatchFull,
+		},
+		{
+			name:        "not queried",
+			change:      func(e *Evidence) { e.Queried = false },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Unconfirmed,
+		},
+		{
+			name:        "query failed",
+			change:      func(e *Evidence) { e.QueryError = "injected error" },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Unconfirmed,
+		},
+		{
+			name: "query failed, interface deleted",
+			change: func(e *Evidence) {
+				e.QueryError = "injected error"
+				e.Entry.Interface = deletedInterface
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Unconfirmed,
+		},
+		{
+			name:        "host IP",
+			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.HostIP,
+		},
+		{
+			name: "host IP, interface deleted",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+				e.Entry.Interface = deletedInterface
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.HostIP,
+		},
+		{
+			name:        "IP reused",
+			change:      func(e *Evidence) { e.Claim = localOwner },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name: "IP reused, interface exists",
+			change: func(e *Evidence) {
+				e.Claim = localOwner
+				e.Entry.Interface = 1
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name: "IP reused, interface deleted",
+			change: func(e *Evidence) {
+				e.Claim = localOwner
+				e.Entry.Interface = deletedInterface
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.InterfaceDeleted,
+		},
+		{
+			name: "IP reused, interfaces unknown",
+			change: func(e *Evidence) {
+				e.Claim = localOwner
+				e.Entry.Interface = deletedInterface
+				e.Interfaces = nil
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name:        "IP annotated",
+			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"} },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInAnnotation,
+		},
+		{
+			name: "IP annotated, interface deleted",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}
+				e.Entry.Interface = deletedInterface
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.InterfaceDeleted,
+		},
+		{
+			name:        "no owner, interface exists",
+			change:      func(e *Evidence) { e.Entry.Interface = existingInterface },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.InterfaceExists,
+		},
+		{
+			name: "no owner, interface used with another IP",
+			change: func(e *Evidence) {
+				e.Entry.Interface = existingInterface
+				e.InterfaceOwner = "ns/b"
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name: "no owner, interfaces unknown",
+			change: func(e *Evidence) {
+				e.Entry.Interface = deletedInterface
+				e.Interfaces = nil
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.InterfaceExists,
+		},
+		{
+			name:        "no owner, interface deleted",
+			change:      func(e *Evidence) { e.Entry.Interface = deletedInterface },
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name: "host has no interfaces",
+			change: func(e *Evidence) {
+				e.Entry.Interface = deletedInterface
+				e.Interfaces = map[uint32]bool{}
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name:        "cluster scope, no owner",
+			change:      func(e *Evidence) { e.Scope = ScopeCluster },
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name: "cluster scope, remote owner",
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.RemoteClaim = remoteOwner
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUseOnOtherNode,
+		},
+		{
+			name: "cluster scope, remote owner, interface deleted",
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.RemoteClaim = remoteOwner
+				e.Entry.Interface = deletedInterface
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.InterfaceDeleted,
+		},
+		{
+			name: "cluster scope, secondary IP",
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.Release.Primary = false
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.SecondaryIP,
+		},
+		{
+			name:        "node scope, secondary IP",
+			change:      func(e *Evidence) { e.Release.Primary = false },
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name: "cluster scope, secondary IP with local owner",
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.Claim = localOwner
+				e.Release.Primary = false
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name:        "connection",
+			change:      func(e *Evidence) { e.Entry.Connection = &dataplane.Connection{TCP: true} },
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name: "connection without timestamp, local owner",
+			change: func(e *Evidence) {
+				e.Claim = localOwner
+				e.Entry.Connection = &dataplane.Connection{}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.AgeUnknown,
+		},
+		{
+			name: "connection without timestamp, remote owner",
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.RemoteClaim = remoteOwner
+				e.Entry.Connection = &dataplane.Connection{}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.AgeUnknown,
+		},
+		{
+			name: "connection, pod start time unknown",
+			change: func(e *Evidence) {
+				e.Claim = localOwner
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name: "connection within start margin",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Second)}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name: "connection predates pod",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Second - time.Nanosecond)}
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.OlderThanPod,
+		},
+		{
+			name: "connection predates remote pod",
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c", Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.OlderThanPod,
+		},
+		{
+			name: "connection within start margin of remote pod",
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c", Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUseOnOtherNode,
+		},
+		{
+			name: "connection, IP annotated",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b", Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInAnnotation,
+		},
+		{
+			name: "connection, host IP",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0", Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{Started: testutil.Epoch.Add(-time.Hour)}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.HostIP,
+		},
+		{
+			name: "TCP connection of terminating pod",
+			change: func(e *Evidence) {
+				e.PodTerminating = true
+				e.Entry.Connection = &dataplane.Connection{TCP: true}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.PodTerminating,
+		},
+		{
+			name: "old TCP connection of terminating pod, IP reused",
+			change: func(e *Evidence) {
+				e.PodTerminating = true
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: testutil.Epoch}
+				e.Entry.Connection = &dataplane.Connection{TCP: true, Started: testutil.Epoch.Add(-time.Hour)}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.PodTerminating,
+		},
+		{
+			name: "non-TCP connection of terminating pod",
+			change: func(e *Evidence) {
+				e.PodTerminating = true
+				e.Entry.Connection = &dataplane.Connection{}
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		{
+			name:        "non-connection entry of terminating pod",
+			change:      func(e *Evidence) { e.PodTerminating = true },
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			e := staleEvidence()
 			test.change(&e)
+
 			got := Decide(e)
-			if got.Verdict != test.verdict || got.Reason != test.reason {
-				t.Errorf("got %s %s, want %s %s", got.Verdict, got.Reason, test.verdict, test.reason)
+			if got.Verdict != test.wantVerdict || got.Reason != test.wantReason {
+				t.Errorf("got %s %s, want %s %s", got.Verdict, got.Reason, test.wantVerdict, test.wantReason)
 			}
 			if got.Message == "" {
 				t.Error("decision has no message")
 			}
-			if _, decided := Precheck(e); !decided && e.Queried && got.Reason == verdict.BatchFull {
+			_, decided := Precheck(e)
+			if !decided && e.Queried && got.Reason == verdict.BatchFull {
 				t.Error("expected Precheck to decide BatchFull")
 			}
 		})
 	}
 }
 
-// TestDecideOrder verifies that rules apply in order of precedence. It disables the matching rule at each step.
+// TestDecideOrder verifies the precedence of the rules of Decide. It starts with evidence that many rules match. Each step
+// checks which rule wins, and then changes the evidence so that the next one does.
 func TestDecideOrder(t *testing.T) {
 	e := staleEvidence()
 	e.Entry.Protected = "flags"
@@ -302,105 +692,245 @@ func TestDecideOrder(t *testing.T) {
 	e.BatchFull = true
 	e.Queried = false
 	e.QueryError = "injected error"
-	e.Scope, e.Claim, e.RemoteClaim = ScopeCluster, &Claim{Reason: verdict.HostIP, Owner: "eth0"},
-		&Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
-	r := *e.Release
-	r.Reason = verdict.SandboxLost
-	r.Primary = false
-	r.NotBefore = testutil.Epoch.Add(time.Minute)
-	released := &r
+	e.Scope = ScopeCluster
+	e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+	e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
 	e.NonMember = "ns/b"
+
+	// The release is withheld until the rules for an IP without a release have been checked.
+	release := e.Release
+	release.Reason = verdict.SandboxLost
+	release.Primary = false
+	release.NotBefore = testutil.Epoch.Add(time.Minute)
 	e.Release = nil
-	for _, row := range []struct {
-		reason verdict.Reason // expected at this step
-		next   func()         // disables the matching rule
+
+	for _, step := range []struct {
+		wantReason verdict.Reason
+		advance    func() // changes the evidence for the next step
 	}{
-		{verdict.HostIP, func() { e.Claim = nil }},
-		{verdict.ReleaseNotObserved, func() { e.Release, e.Claim = released, &Claim{Reason: verdict.HostIP, Owner: "eth0"} }},
-		{verdict.PeerOnly, func() { e.Entry.Peer = false }},
-		{verdict.Protected, func() { e.Entry.Protected = "" }},
-		{verdict.SandboxLost, func() { e.ScrubOnSandboxLoss = true }},
-		{verdict.SandboxLost, func() { r.Reason = verdict.PodNotFound }},
-		{verdict.TerminationPending, func() { e.HasRuntime, e.SandboxMayExist = true, true }},
-		{verdict.GracePeriodActive, func() { e.Now = testutil.Epoch.Add(10 * time.Second) }},
-		{verdict.BatchFull, func() { e.BatchFull = false }},
-		{verdict.Unconfirmed, func() { e.Queried = true }},
-		{verdict.Unconfirmed, func() { e.QueryError = "" }},
-		{verdict.SandboxRunning, func() { r.NotBefore = testutil.Epoch }},
-		{verdict.HostIP, func() { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}; e.Entry.Interface = 9 }},
-		{verdict.NotMember, func() { e.NonMember = "" }},
-		{verdict.InterfaceDeleted, func() {
-			e.Entry.Interface = 1
-			e.ReportOnlyReason, e.Unattributed, e.MayLeaveNode = "no writer", true, true // these override only Remove
-		}},
-		{verdict.IPInAnnotation, func() { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"} }},
-		{verdict.SandboxExists, func() { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} }},
-		{verdict.IPInUse, func() { e.Claim = nil }},
-		{verdict.InterfaceExists, func() { e.Entry.Interface = 0 }},
-		{verdict.SecondaryIP, func() { r.Primary = true }},
-		{verdict.IPInUseOnOtherNode, func() { e.RemoteClaim = nil }},
-		{verdict.ReportOnly, func() { e.ReportOnlyReason = "" }},
-		{verdict.Unattributed, func() { e.Unattributed = false }},
-		{verdict.NotNodeLocal, func() { e.MayLeaveNode = false }},
-		{verdict.PodNotFound, func() {}},
+		{
+			wantReason: verdict.HostIP,
+			advance:    func() { e.Claim = nil },
+		},
+		{
+			wantReason: verdict.ReleaseNotObserved,
+			advance: func() {
+				e.Release = release
+				e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"}
+			},
+		},
+		{
+			wantReason: verdict.PeerOnly,
+			advance:    func() { e.Entry.Peer = false },
+		},
+		{
+			wantReason: verdict.Protected,
+			advance:    func() { e.Entry.Protected = "" },
+		},
+		{
+			wantReason: verdict.SandboxLost,
+			advance:    func() { e.ScrubOnSandboxLoss = true },
+		},
+		{
+			wantReason: verdict.SandboxLost,
+			advance:    func() { release.Reason = verdict.PodNotFound },
+		},
+		{
+			wantReason: verdict.TerminationPending,
+			advance: func() {
+				e.HasRuntime = true
+				e.SandboxMayExist = true
+			},
+		},
+		{
+			wantReason: verdict.GracePeriodActive,
+			advance:    func() { e.Now = testutil.Epoch.Add(gracePeriod) },
+		},
+		{
+			wantReason: verdict.BatchFull,
+			advance:    func() { e.BatchFull = false },
+		},
+		{
+			wantReason: verdict.Unconfirmed,
+			advance:    func() { e.Queried = true },
+		},
+		{
+			wantReason: verdict.Unconfirmed,
+			advance:    func() { e.QueryError = "" },
+		},
+		{
+			wantReason: verdict.SandboxRunning,
+			advance:    func() { release.NotBefore = testutil.Epoch },
+		},
+		{
+			wantReason: verdict.HostIP,
+			advance: func() {
+				e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"}
+				e.Entry.Interface = deletedInterface
+			},
+		},
+		{
+			wantReason: verdict.NotMember,
+			advance:    func() { e.NonMember = "" },
+		},
+		{
+			wantReason: verdict.InterfaceDeleted,
+			advance: func() {
+				e.Entry.Interface = 1
+
+				// The next three fields override only Remove, so they have no effect until the last steps.
+				e.ReportOnlyReason = "no writer"
+				e.Unattributed = true
+				e.MayLeaveNode = true
+			},
+		},
+		{
+			wantReason: verdict.IPInAnnotation,
+			advance:    func() { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "ns/b"} },
+		},
+		{
+			wantReason: verdict.SandboxExists,
+			advance:    func() { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
+		},
+		{
+			wantReason: verdict.IPInUse,
+			advance:    func() { e.Claim = nil },
+		},
+		{
+			wantReason: verdict.InterfaceExists,
+			advance:    func() { e.Entry.Interface = 0 },
+		},
+		{
+			wantReason: verdict.SecondaryIP,
+			advance:    func() { release.Primary = true },
+		},
+		{
+			wantReason: verdict.IPInUseOnOtherNode,
+			advance:    func() { e.RemoteClaim = nil },
+		},
+		{
+			wantReason: verdict.ReportOnly,
+			advance:    func() { e.ReportOnlyReason = "" },
+		},
+		{
+			wantReason: verdict.Unattributed,
+			advance:    func() { e.Unattributed = false },
+		},
+		{
+			wantReason: verdict.NotNodeLocal,
+			advance:    func() { e.MayLeaveNode = false },
+		},
+		{
+			wantReason: verdict.PodNotFound,
+			advance:    func() {},
+		},
 	} {
-		if got := Decide(e); got.Reason != row.reason {
-			t.Fatalf("got %s %s (%s), want %s", got.Verdict, got.Reason, got.Message, row.reason)
+		if got := Decide(e); got.Reason != step.wantReason {
+			t.Fatalf("got %s %s (%s), want %s", got.Verdict, got.Reason, got.Message, step.wantReason)
 		}
-		row.next()
+		step.advance()
 	}
 }
 
 // TestDecideMessages verifies that messages name the releasing pod, the current owner or the error.
 func TestDecideMessages(t *testing.T) {
 	for _, test := range []struct {
-		change func(*Evidence)
-		want   string
+		change        func(*Evidence)
+		wantSubstring string
 	}{
-		{func(e *Evidence) { e.Release.Reason = verdict.IPReleased }, "pod ns/a no longer holds the IP"},
-		{func(e *Evidence) { e.Release.Reason = verdict.PodFinished }, "pod ns/a has finished"},
-		{func(e *Evidence) { e.Release.Reason = verdict.PodNotFound }, "pod ns/a was deleted"},
-		{func(e *Evidence) {
-			e.Release.Reason = verdict.SandboxLost
-			e.ScrubOnSandboxLoss = true
-		}, "the sandbox of pod ns/a no longer exists, but the pod status still lists the IP"},
-		{func(e *Evidence) { e.Release.Reason = verdict.SandboxLost }, "set onSandboxLoss: Scrub to remove the entry"},
-		{func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) },
-			"pod ns/a was deleted; 4s of 10s grace period elapsed"},
-		{func(e *Evidence) { e.Release.NotBefore = testutil.Epoch.Add(time.Minute) },
-			"its containers may run until 2026-07-01T12:01:00Z"},
-		{func(e *Evidence) { e.QueryError = "injected error" }, "injected error"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} },
-			"assigned to host interface eth0"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} }, "pod ns/b now holds the IP"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"} }, "an annotation of pod ns/b"},
-		{func(e *Evidence) { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox of pod ns/b"} },
-			"a sandbox of pod ns/b holds the IP"},
-		{func(e *Evidence) {
-			e.HasRuntime = true
-			e.SandboxMayExist = true
-			e.Release.NotBefore = testutil.Epoch.Add(time.Hour)
+		{
+			change:        func(e *Evidence) { e.Release.Reason = verdict.IPReleased },
+			wantSubstring: "pod ns/a no longer holds the IP",
 		},
-			"its sandbox may still exist in the container runtime"},
-		{func(e *Evidence) {
-			e.Scope = ScopeCluster
-			e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
+		{
+			change:        func(e *Evidence) { e.Release.Reason = verdict.PodFinished },
+			wantSubstring: "pod ns/a has finished",
 		},
-			"pod ns/c now holds the IP"},
-		{func(e *Evidence) { e.Entry.Interface = 2 }, "interface 2 of the entry still exists"},
-		{func(e *Evidence) {
-			e.Entry.Interface = 9
-			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
+		{
+			change:        func(e *Evidence) { e.Release.Reason = verdict.PodNotFound },
+			wantSubstring: "pod ns/a was deleted",
 		},
-			"the entry refers to deleted interface 9"},
-		{func(e *Evidence) { e.Entry.Protected = "host flag is set" }, "host flag is set"},
-		{func(e *Evidence) { e.Release, e.Claim = nil, &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
-			"ns/b holds the IP"},
+		{
+			change: func(e *Evidence) {
+				e.Release.Reason = verdict.SandboxLost
+				e.ScrubOnSandboxLoss = true
+			},
+			wantSubstring: "the sandbox of pod ns/a no longer exists, but the pod status still lists the IP",
+		},
+		{
+			change:        func(e *Evidence) { e.Release.Reason = verdict.SandboxLost },
+			wantSubstring: "set onSandboxLoss: Scrub to remove the entry",
+		},
+		{
+			change:        func(e *Evidence) { e.Now = testutil.Epoch.Add(4 * time.Second) },
+			wantSubstring: "pod ns/a was deleted; 4s of 10s grace period elapsed",
+		},
+		{
+			change:        func(e *Evidence) { e.Release.NotBefore = testutil.Epoch.Add(time.Minute) },
+			wantSubstring: "its containers may run until 2026-07-01T12:01:00Z",
+		},
+		{
+			change:        func(e *Evidence) { e.QueryError = "injected error" },
+			wantSubstring: "injected error",
+		},
+		{
+			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0"} },
+			wantSubstring: "assigned to host interface eth0",
+		},
+		{
+			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
+			wantSubstring: "pod ns/b now holds the IP",
+		},
+		{
+			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b"} },
+			wantSubstring: "an annotation of pod ns/b",
+		},
+		{
+			change:        func(e *Evidence) { e.Claim = &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox of pod ns/b"} },
+			wantSubstring: "a sandbox of pod ns/b holds the IP",
+		},
+		{
+			change: func(e *Evidence) {
+				e.HasRuntime = true
+				e.SandboxMayExist = true
+				e.Release.NotBefore = testutil.Epoch.Add(time.Hour)
+			},
+			wantSubstring: "its sandbox may still exist in the container runtime",
+		},
+		{
+			change: func(e *Evidence) {
+				e.Scope = ScopeCluster
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/c"}
+			},
+			wantSubstring: "pod ns/c now holds the IP",
+		},
+		{
+			change:        func(e *Evidence) { e.Entry.Interface = existingInterface },
+			wantSubstring: "interface 2 of the entry still exists",
+		},
+		{
+			change: func(e *Evidence) {
+				e.Entry.Interface = deletedInterface
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
+			},
+			wantSubstring: "the entry refers to deleted interface 9",
+		},
+		{
+			change:        func(e *Evidence) { e.Entry.Protected = "host flag is set" },
+			wantSubstring: "host flag is set",
+		},
+		{
+			change: func(e *Evidence) {
+				e.Release = nil
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"}
+			},
+			wantSubstring: "ns/b holds the IP",
+		},
 	} {
 		e := staleEvidence()
 		test.change(&e)
-		if got := Decide(e).Message; !strings.Contains(got, test.want) {
-			t.Errorf("message %q does not contain %q", got, test.want)
+		if got := Decide(e).Message; !strings.Contains(got, test.wantSubstring) {
+			t.Errorf("message %q does not contain %q", got, test.wantSubstring)
 		}
 	}
 }
@@ -408,164 +938,298 @@ func TestDecideMessages(t *testing.T) {
 // referenceShouldRemove is an independent implementation of Decide's Remove verdict for the fields that randomEvidence
 // sets.
 func referenceShouldRemove(e Evidence) bool {
-	if e.Release == nil || e.ReportOnlyReason != "" || e.Unattributed || e.MayLeaveNode {
+	if e.Release == nil {
 		return false
 	}
+	tableAllowsRemoval := e.ReportOnlyReason == "" && !e.Unattributed && !e.MayLeaveNode
 	unprotected := e.Entry.Protected == "" && !e.Entry.Peer
 	released := e.Release.Reason != verdict.SandboxLost || e.ScrubOnSandboxLoss
-	containersStopped := !e.Now.Before(e.Release.NotBefore) || (e.HasRuntime && !e.SandboxMayExist)
-	waited := !e.Now.Before(e.Release.Since.Add(e.GracePeriod)) && containersStopped && !e.BatchFull
-	confirmed := e.Queried && e.QueryError == ""
-	notHostIP := e.Claim == nil || e.Claim.Reason != verdict.HostIP
-	noInterface := e.Entry.Interface == 0
-	interfaceDeleted := !noInterface && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
-	claimed := e.Claim != nil || e.RemoteClaim != nil
-	lookupComplete := e.Scope == ScopeNode || e.Release.Primary
-	predatesOwner := claimed && interfaceDeleted || e.NonMember != ""
-	unowned := !claimed && lookupComplete && e.Entry.Policy == "" && (noInterface || interfaceDeleted || e.InterfaceOwner != "")
-	if c := e.Entry.Connection; c != nil && !predatesOwner {
-		if c.TCP && e.PodTerminating {
-			return false
-		}
-		pod := e.Claim // the owner, if it can have a start time
-		if pod == nil {
-			pod = e.RemoteClaim
-		}
-		if e.Claim != nil && e.Claim.Reason != verdict.IPInUse {
-			pod = nil
-		}
-		timesAreKnown := pod != nil && !c.Started.IsZero() && !pod.Started.IsZero()
-		predatesOwner = timesAreKnown && pod.Started.Sub(c.Started) > time.Second
+	if !tableAllowsRemoval || !unprotected || !released {
+		return false
 	}
-	return unprotected && released && waited && confirmed && notHostIP && (predatesOwner || unowned)
+
+	gracePeriodEnded := !e.Now.Before(e.Release.Since.Add(e.GracePeriod))
+	containersStopped := !e.Now.Before(e.Release.NotBefore) || (e.HasRuntime && !e.SandboxMayExist)
+	if !gracePeriodEnded || !containersStopped || e.BatchFull {
+		return false
+	}
+
+	queriesSucceeded := e.Queried && e.QueryError == ""
+	isHostIP := e.Claim != nil && e.Claim.Reason == verdict.HostIP
+	return queriesSucceeded && !isHostIP && referenceHasNoOwner(e)
+}
+
+// referenceHasNoOwner reports whether the live queries show that the entry belongs to no current user of its IP. Either the
+// IP is unused, or the entry cannot be that of its new owner.
+func referenceHasNoOwner(e Evidence) bool {
+	ipInUse := e.Claim != nil || e.RemoteClaim != nil
+	hasInterface := e.Entry.Interface != 0
+	interfaceDeleted := hasInterface && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
+	if e.NonMember != "" || (ipInUse && interfaceDeleted) {
+		return true
+	}
+
+	connection := e.Entry.Connection
+	if connection != nil && connection.TCP && e.PodTerminating {
+		return false // the connection may still be closing
+	}
+	if ipInUse {
+		return connection != nil && referencePredatesOwner(e)
+	}
+
+	lookupComplete := e.Scope == ScopeNode || e.Release.Primary
+	keptByInterface := hasInterface && !interfaceDeleted && e.InterfaceOwner == ""
+	return lookupComplete && !keptByInterface && e.Entry.Policy == ""
+}
+
+// referencePredatesOwner reports whether the entry's connection is known to have started more than a second before the pod
+// that now has its IP. The entry must be a connection, and its IP must have a local or remote owner.
+func referencePredatesOwner(e Evidence) bool {
+	owner := e.RemoteClaim
+	if e.Claim != nil {
+		if e.Claim.Reason != verdict.IPInUse {
+			return false // only a pod's status has a start time
+		}
+		owner = e.Claim
+	}
+	started := e.Entry.Connection.Started
+	timesAreKnown := !started.IsZero() && !owner.Started.IsZero()
+	return timesAreKnown && owner.Started.Sub(started) > time.Second
 }
 
 // randomEvidence returns evidence in which conditions that prevent removal are rare, so that every rule is reached.
 func randomEvidence(r *rand.Rand) Evidence {
-	rarely := func() bool { return r.IntN(8) == 0 }
-	seconds := func(n int) time.Time { return testutil.Epoch.Add(time.Duration(r.IntN(n)) * time.Second) }
-	e := Evidence{
-		Entry: dataplane.Entry{Table: "t", Text: "10.0.0.1", IP: netip.MustParseAddr("10.0.0.1"),
-			Interface: []uint32{0, 1, 9}[r.IntN(3)]},
-		Scope: []Scope{ScopeNode, ScopeCluster}[r.IntN(2)], ScrubOnSandboxLoss: r.IntN(2) == 0, GracePeriod: 10 * time.Second,
-		Now: seconds(60), BatchFull: rarely(), Queried: !rarely(),
-		Claim: []*Claim{nil, nil, nil, {Reason: verdict.HostIP, Owner: "h"},
-			{Reason: verdict.IPInUse, Owner: "b"},
-			{Reason: verdict.IPInAnnotation, Owner: "b"}, {Reason: verdict.SandboxExists, Owner: "b"}}[r.IntN(7)],
-		Interfaces: []map[uint32]bool{nil, {}, {1: true}, {1: true}}[r.IntN(4)],
-	}
-	e.HasRuntime = r.IntN(2) == 0
-	e.SandboxMayExist = e.HasRuntime && r.IntN(2) == 0
-	for _, field := range []*string{&e.Entry.Protected, &e.Entry.Policy, &e.QueryError, &e.ReportOnlyReason, &e.NonMember,
-		&e.InterfaceOwner} {
+	oneIn := func(n int) bool { return r.IntN(n) == 0 }
+	rarely := func() bool { return oneIn(8) }
+	rarelySet := func() string {
 		if rarely() {
-			*field = "set"
+			return "set"
 		}
+		return ""
 	}
-	e.Entry.Peer, e.Unattributed, e.MayLeaveNode = rarely(), rarely(), rarely()
-	if r.IntN(3) == 0 {
+	timeWithin := func(seconds int) time.Time { return testutil.Epoch.Add(time.Duration(r.IntN(seconds)) * time.Second) }
+
+	e := Evidence{
+		Entry:       dataplane.Entry{Table: "t", Text: "10.0.0.1", IP: testutil.IP("10.0.0.1")},
+		GracePeriod: gracePeriod,
+	}
+	e.Entry.Interface = pick[uint32](r, 0, 1, deletedInterface) // 0 means that the entry has no interface
+	e.Scope = pick(r, ScopeNode, ScopeCluster)
+	e.ScrubOnSandboxLoss = oneIn(2)
+	e.Now = timeWithin(60)
+	e.BatchFull = rarely()
+	e.Queried = !rarely()
+	e.Claim = pick(r,
+		nil, nil, nil, // no local owner
+		&Claim{Reason: verdict.HostIP, Owner: "h"},
+		&Claim{Reason: verdict.IPInUse, Owner: "b"},
+		&Claim{Reason: verdict.IPInAnnotation, Owner: "b"},
+		&Claim{Reason: verdict.SandboxExists, Owner: "b"},
+	)
+	oneInterface := map[uint32]bool{1: true}
+	e.Interfaces = pick(r, nil, map[uint32]bool{}, oneInterface, oneInterface) // nil means unknown
+	e.HasRuntime = oneIn(2)
+	e.SandboxMayExist = e.HasRuntime && oneIn(2)
+
+	e.Entry.Protected = rarelySet()
+	e.Entry.Policy = rarelySet()
+	e.QueryError = rarelySet()
+	e.ReportOnlyReason = rarelySet()
+	e.NonMember = rarelySet()
+	e.InterfaceOwner = rarelySet()
+	e.Entry.Peer = rarely()
+	e.Unattributed = rarely()
+	e.MayLeaveNode = rarely()
+
+	// Connections and pods start within a few seconds of each other, so that either can be the older one.
+	if oneIn(3) {
 		e.PodTerminating = rarely()
-		e.Entry.Connection = &dataplane.Connection{TCP: r.IntN(2) == 0}
+		e.Entry.Connection = &dataplane.Connection{TCP: oneIn(2)}
 		if !rarely() {
-			e.Entry.Connection.Started = seconds(5)
+			e.Entry.Connection.Started = timeWithin(5)
 		}
 	}
-	if e.Scope == ScopeCluster && r.IntN(3) == 0 {
+	if e.Scope == ScopeCluster && oneIn(3) {
 		e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "c"}
 	}
-	for _, c := range []*Claim{e.Claim, e.RemoteClaim} {
-		if c != nil && c.Reason != verdict.HostIP && c.Reason != verdict.IPInAnnotation && !rarely() {
-			c.Started = seconds(5)
+	for _, claim := range []*Claim{e.Claim, e.RemoteClaim} {
+		if claim == nil || claim.Reason == verdict.HostIP || claim.Reason == verdict.IPInAnnotation {
+			continue
+		}
+		if !rarely() {
+			claim.Started = timeWithin(5)
 		}
 	}
+
 	if !rarely() {
-		e.Release = &podip.Release{Since: seconds(50), NotBefore: seconds(60), Primary: !rarely(),
-			Reason: []verdict.Reason{verdict.IPReleased, verdict.PodFinished, verdict.PodNotFound,
-				verdict.SandboxLost}[r.IntN(4)]}
+		e.Release = &podip.Release{
+			Since:     timeWithin(50),
+			NotBefore: timeWithin(60),
+			Primary:   !rarely(),
+			Reason:    pick(r, verdict.IPReleased, verdict.PodFinished, verdict.PodNotFound, verdict.SandboxLost),
+		}
 	}
 	return e
 }
 
+// TestDecideMatchesReference verifies on random evidence that Decide returns Remove exactly when an independent
+// implementation does, that Precheck agrees with Decide, and that no entry is removable without live queries.
 func TestDecideMatchesReference(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
 	removed := 0
 	for range 200_000 {
 		e := randomEvidence(r)
-		got, want := Decide(e), referenceShouldRemove(e)
-		if (got.Verdict == verdict.Remove) != want {
-			t.Fatalf("Decide() = %s %s, want remove = %v; evidence %+v, release %+v", got.Verdict, got.Reason, want,
-				e, e.Release)
+		got := Decide(e)
+		wantRemove := referenceShouldRemove(e)
+		if (got.Verdict == verdict.Remove) != wantRemove {
+			t.Fatalf("Decide() = %s %s, want remove = %v; evidence %+v, release %+v", got.Verdict, got.Reason, wantRemove, e, e.Release)
 		}
-		if want {
+		if wantRemove {
 			removed++
 		}
+
 		// Precheck never returns Remove, and agrees with Decide whenever it decides.
-		d, decided := Precheck(e)
-		if decided && (d.Verdict == verdict.Remove || d != got) {
-			t.Fatalf("Precheck() = %+v, Decide() = %+v; evidence %+v", d, got, e)
+		precheck, decided := Precheck(e)
+		if decided && (precheck.Verdict == verdict.Remove || precheck != got) {
+			t.Fatalf("Precheck() = %+v, Decide() = %+v; evidence %+v", precheck, got, e)
 		}
+
 		// Removal always requires live queries.
 		e.Queried = false
-		if d := Decide(e); d.Verdict == verdict.Remove {
+		if Decide(e).Verdict == verdict.Remove {
 			t.Fatalf("got Remove without live queries; evidence %+v, release %+v", e, e.Release)
 		}
 	}
+
+	// The comparison proves little unless Remove occurs regularly.
 	if removed < 5000 {
 		t.Errorf("insufficient coverage: got %d removals, want at least 5000", removed)
 	}
 }
 
-// TestDecideConnections verifies that connections of a reused IP are attributed by their start time.
+// TestDecideConnections verifies that a connection of a reused IP is removed only if it started before the IP's new pod did.
+// In each case, a TCP connection started 20s before noon, and pod A has released the IP.
 func TestDecideConnections(t *testing.T) {
 	noon := time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC)
 	pod := podip.PodRef{Namespace: "ns", Name: "a", UID: "A"}
 	for _, test := range []struct {
-		name   string
-		change func(*Evidence)
-		want   verdict.Verdict
-		reason verdict.Reason
+		name        string
+		change      func(*Evidence)
+		wantVerdict verdict.Verdict
+		wantReason  verdict.Reason
 	}{
-		{"no owner", func(*Evidence) {}, verdict.Remove, verdict.IPReleased},
-		{"TCP, pod terminating", func(e *Evidence) { e.PodTerminating = true }, verdict.Keep, verdict.PodTerminating},
-		{"UDP, pod terminating", func(e *Evidence) { e.PodTerminating, e.Entry.Connection.TCP = true, false },
-			verdict.Remove, verdict.IPReleased},
-		{"predates local owner", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
-		}, verdict.Remove, verdict.OlderThanPod},
-		{"predates remote owner", func(e *Evidence) {
-			e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
-		}, verdict.Remove, verdict.OlderThanPod},
-		{"within start margin", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
-		}, verdict.Keep, verdict.IPInUse},
-		{"newer than owner", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-time.Minute)}
-		}, verdict.Keep, verdict.IPInUse},
-		{"pod start time unknown", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
-			verdict.Keep, verdict.IPInUse},
-		{"connection start time unknown", func(e *Evidence) {
-			e.Claim, e.Entry.Connection.Started = &Claim{Reason: verdict.IPInUse, Owner: "ns/b",
-				Started: noon}, time.Time{}
-		}, verdict.Keep, verdict.AgeUnknown},
-		{"IP annotated", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b", Started: noon} },
-			verdict.Keep, verdict.IPInAnnotation},
-		{"host IP", func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0", Started: noon} },
-			verdict.Keep, verdict.HostIP},
-		{"not a connection", func(e *Evidence) {
-			e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon}
-			e.Entry.Connection = nil
-		}, verdict.Keep, verdict.IPInUse},
+		{
+			name:        "no owner",
+			change:      func(*Evidence) {},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.IPReleased,
+		},
+		{
+			name:        "TCP, pod terminating",
+			change:      func(e *Evidence) { e.PodTerminating = true },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.PodTerminating,
+		},
+		{
+			name: "UDP, pod terminating",
+			change: func(e *Evidence) {
+				e.PodTerminating = true
+				e.Entry.Connection.TCP = false
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.IPReleased,
+		},
+		{
+			name: "predates local owner",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.OlderThanPod,
+		},
+		{
+			name: "predates remote owner",
+			change: func(e *Evidence) {
+				e.RemoteClaim = &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: "ns/b", Started: noon.Add(-5 * time.Second)}
+			},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.OlderThanPod,
+		},
+		{
+			name: "within start margin",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-19 * time.Second)}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name: "newer than owner",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon.Add(-time.Minute)}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name:        "pod start time unknown",
+			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b"} },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
+		{
+			name: "connection start time unknown",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon}
+				e.Entry.Connection.Started = time.Time{}
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.AgeUnknown,
+		},
+		{
+			name:        "IP annotated",
+			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.IPInAnnotation, Owner: "ns/b", Started: noon} },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInAnnotation,
+		},
+		{
+			name:        "host IP",
+			change:      func(e *Evidence) { e.Claim = &Claim{Reason: verdict.HostIP, Owner: "eth0", Started: noon} },
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.HostIP,
+		},
+		{
+			name: "not a connection",
+			change: func(e *Evidence) {
+				e.Claim = &Claim{Reason: verdict.IPInUse, Owner: "ns/b", Started: noon}
+				e.Entry.Connection = nil
+			},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.IPInUse,
+		},
 	} {
 		e := Evidence{
-			Entry: dataplane.Entry{IP: testutil.IP("10.0.0.1"),
-				Connection: &dataplane.Connection{TCP: true, Started: noon.Add(-20 * time.Second)}}, Scope: ScopeCluster,
-			GracePeriod: 10 * time.Second, Now: noon, Queried: true, Interfaces: map[uint32]bool{},
-			Release: &podip.Release{Pod: pod, IP: testutil.IP("10.0.0.1"), Primary: true, Reason: verdict.IPReleased,
-				Since: noon.Add(-time.Minute), NotBefore: noon.Add(-time.Minute)},
+			Entry: dataplane.Entry{
+				IP:         testutil.IP("10.0.0.1"),
+				Connection: &dataplane.Connection{TCP: true, Started: noon.Add(-20 * time.Second)},
+			},
+			Scope:       ScopeCluster,
+			GracePeriod: gracePeriod,
+			Now:         noon,
+			Release: &podip.Release{
+				Pod:       pod,
+				IP:        testutil.IP("10.0.0.1"),
+				Primary:   true,
+				Reason:    verdict.IPReleased,
+				Since:     noon.Add(-time.Minute),
+				NotBefore: noon.Add(-time.Minute),
+			},
+			Queried:    true,
+			Interfaces: map[uint32]bool{},
 		}
 		test.change(&e)
-		if d := Decide(e); d.Verdict != test.want || d.Reason != test.reason {
-			t.Errorf("%s: got %s %s (%s), want %s %s", test.name, d.Verdict, d.Reason, d.Message, test.want, test.reason)
+		if d := Decide(e); d.Verdict != test.wantVerdict || d.Reason != test.wantReason {
+			t.Errorf("%s: got %s %s (%s), want %s %s", test.name, d.Verdict, d.Reason, d.Message, test.wantVerdict, test.wantReason)
 		}
 	}
 }

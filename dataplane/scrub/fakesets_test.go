@@ -13,12 +13,13 @@ import (
 type fakeSets struct {
 	mu          sync.Mutex
 	sets        map[string]*fakeSet
-	generations uint32
-	restoreErr  error
-	restoredIPs []netip.Addr
-	onRemove    func() // called without mu, before the removal
+	generations uint32       // number of sets created so far
+	restoreErr  error        // fails Restore
+	restoredIPs []netip.Addr // in the order of their restores
+	onRemove    func()       // called without mu, before the removal
 }
 
+// fakeSet is one set. Its generation distinguishes it from earlier sets with the same name.
 type fakeSet struct {
 	generation uint32
 	members    map[string]bool
@@ -26,37 +27,58 @@ type fakeSet struct {
 
 func newFakeSets() *fakeSets { return &fakeSets{sets: map[string]*fakeSet{}} }
 
-// update calls mutate with f.mu held.
-func (f *fakeSets) update(mutate func()) {
+// setRestoreErr makes Restore fail with err. nil clears the error.
+func (f *fakeSets) setRestoreErr(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	mutate()
+	f.restoreErr = err
 }
 
-// setMember adds or deletes a member, creating the set if needed.
-func (f *fakeSets) setMember(set, member string, present bool) {
-	f.update(func() {
-		if f.sets[set] == nil {
-			f.generations++
-			f.sets[set] = &fakeSet{f.generations, map[string]bool{}}
-		}
-		f.sets[set].members[member] = present
-	})
+// ensureSetLocked returns the named set, and creates it if it does not exist. The caller must hold f.mu.
+func (f *fakeSets) ensureSetLocked(name string) *fakeSet {
+	if f.sets[name] == nil {
+		f.generations++
+		f.sets[name] = &fakeSet{generation: f.generations, members: map[string]bool{}}
+	}
+	return f.sets[name]
 }
 
-func (f *fakeSets) destroyAll() { f.update(func() { clear(f.sets) }) }
-
-func (f *fakeSets) has(set, member string) (ok bool) {
-	f.update(func() { ok = f.sets[set] != nil && f.sets[set].members[member] })
-	return ok
+// addMember adds a member to a set, and creates the set if needed.
+func (f *fakeSets) addMember(set, member string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.ensureSetLocked(set).members[member] = true
 }
 
+// deleteMember deletes a member from a set. If the set does not exist, it is created empty.
+func (f *fakeSets) deleteMember(set, member string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	delete(f.ensureSetLocked(set).members, member)
+}
+
+// destroyAll deletes every set, as a writer does before it rebuilds them.
+func (f *fakeSets) destroyAll() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	clear(f.sets)
+}
+
+// has reports whether the set exists and contains member.
+func (f *fakeSets) has(set, member string) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.sets[set] != nil && f.sets[set].members[member]
+}
+
+// Read calls visit for each member of any set whose IP matches filter.
 func (f *fakeSets) Read(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for name, set := range f.sets {
-		for member, present := range set.members {
-			if e := newEntry(name, member); present && filter.Has(e.IP) {
+		for member := range set.members {
+			e := newEntry(name, member)
+			if filter.Has(e.IP) {
 				e.Generation = set.generation
 				visit(e)
 			}
@@ -65,11 +87,15 @@ func (f *fakeSets) Read(_ context.Context, filter *dataplane.IPFilter, visit fun
 	return nil
 }
 
-func (f *fakeSets) Lookup(_ context.Context, entries []dataplane.Entry) (presence []dataplane.Presence, _ error) {
+// Lookup returns the presence of each entry. It reports TableDeleted if the set no longer exists, or was recreated since the
+// entry was read. An entry with generation 0 matches any set with its name.
+func (f *fakeSets) Lookup(_ context.Context, entries []dataplane.Entry) ([]dataplane.Presence, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	var presence []dataplane.Presence
 	for _, e := range entries {
-		switch set := f.sets[e.Table]; {
+		set := f.sets[e.Table]
+		switch {
 		case set == nil, e.Generation != 0 && e.Generation != set.generation:
 			presence = append(presence, dataplane.TableDeleted)
 		case set.members[e.Text]:
@@ -81,22 +107,28 @@ func (f *fakeSets) Lookup(_ context.Context, entries []dataplane.Entry) (presenc
 	return presence, nil
 }
 
+// Remove runs the onRemove hook, and then deletes the members from their sets, regardless of generation.
 func (f *fakeSets) Remove(_ context.Context, entries []dataplane.Entry) (outcomes []dataplane.Outcome) {
 	if f.onRemove != nil {
 		f.onRemove()
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, e := range entries {
 		result := dataplane.NotFound
-		if set := f.sets[e.Table]; set != nil && set.members[string(e.Key)] {
-			result, set.members[string(e.Key)] = dataplane.Removed, false
+		set := f.sets[e.Table]
+		member := string(e.Key)
+		if set != nil && set.members[member] {
+			delete(set.members, member)
+			result = dataplane.Removed
 		}
 		outcomes = append(outcomes, dataplane.Outcome{Result: result})
 	}
 	return outcomes
 }
 
+// Restore adds the members back to their sets. It fails if an error is injected, or if a set no longer exists.
 func (f *fakeSets) Restore(_ context.Context, entries []dataplane.Entry) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

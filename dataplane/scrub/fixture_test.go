@@ -23,23 +23,51 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// fakeCluster is a fake API server. Its pods may differ from the Scrubber's cache. It is safe for concurrent use.
-type fakeCluster struct {
-	mu                    sync.Mutex
-	localPods, remotePods map[string]podip.Pod // by UID
-	err                   error
-	errByIP               map[netip.Addr]error
-	policies              map[string][]string // names of the selecting policies, by pod UID
-	requests              []string
-	cidrErr               error
-	afterResponse         func(request string) // called without mu once the response is computed
+// gracePeriod is the time between the release of an IP and the removal of its entries, unless a test changes it.
+const gracePeriod = 10 * time.Second
+
+// nodePodsRequest is the name under which fakeCluster records a list of this node's pods.
+const nodePodsRequest = "node"
+
+// parsePodSpec builds a pod from its UID followed by the tokens of testutil.ParsePod. For example, "A run 10.0.0.1" is a
+// running pod with UID A, the name ns/a and one IP, and "A run" is the same pod with no IP in its status.
+func parsePodSpec(spec string) podip.Pod {
+	fields := strings.Fields(spec)
+	return testutil.ParsePod(fields[0], fields[1:])
 }
 
-// listPods records a request, and returns the pods that satisfy match or the injected error.
+// workingRecorder is a Recorder that confirms every log write.
+func workingRecorder() (checkWritten func() error, err error) {
+	return func() error { return nil }, nil
+}
+
+// emptyHost returns the state of a host without IPs, interfaces or routes.
+func emptyHost() (dataplane.HostState, error) {
+	return dataplane.HostState{}, nil
+}
+
+// fakeCluster is a fake API server. Its pods may differ from the Scrubber's cache. It is safe for concurrent use.
+type fakeCluster struct {
+	mu         sync.Mutex
+	localPods  map[string]podip.Pod // pods on this node, by UID
+	remotePods map[string]podip.Pod // pods on other nodes, by UID
+	policies   map[string][]string  // names of the NetworkPolicies that select a pod, by its UID
+
+	err     error                // fails all pod and policy requests
+	errByIP map[netip.Addr]error // fails ListPodsByIP for individual IPs
+	cidrErr error                // fails PodCIDRs
+
+	requests      []string             // names of the pod and policy requests so far
+	afterResponse func(request string) // called without mu once the response is computed
+}
+
+// listPods records a request, and returns the pods that satisfy match in UID order, or the injected error. It runs the
+// afterResponse hook before it returns, so a change that the hook makes is not part of the response.
 func (c *fakeCluster) listPods(request string, pods map[string]podip.Pod, match func(*podip.Pod) bool) ([]podip.Pod, error) {
 	c.mu.Lock()
 	c.requests = append(c.requests, request)
-	err, afterResponse := c.err, c.afterResponse
+	err := c.err
+	afterResponse := c.afterResponse
 	var found []podip.Pod
 	for _, uid := range slices.Sorted(maps.Keys(pods)) {
 		if p := pods[uid]; match(&p) {
@@ -47,6 +75,7 @@ func (c *fakeCluster) listPods(request string, pods map[string]podip.Pod, match 
 		}
 	}
 	c.mu.Unlock()
+
 	if afterResponse != nil {
 		afterResponse(request)
 	}
@@ -57,28 +86,35 @@ func (c *fakeCluster) listPods(request string, pods map[string]podip.Pod, match 
 }
 
 func (c *fakeCluster) ListNodePods(context.Context) ([]podip.Pod, error) {
-	return c.listPods("node", c.localPods, func(*podip.Pod) bool { return true })
+	return c.listPods(nodePodsRequest, c.localPods, func(*podip.Pod) bool { return true })
 }
 
+// ListPodsByIP returns the local and remote pods whose primary IP is ip. The request is recorded as the IP.
 func (c *fakeCluster) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
 	c.mu.Lock()
-	err, all := c.errByIP[ip], maps.Clone(c.localPods)
-	maps.Copy(all, c.remotePods)
+	injectedErr := c.errByIP[ip]
+	allPods := maps.Clone(c.localPods)
+	maps.Copy(allPods, c.remotePods)
 	c.mu.Unlock()
-	pods, listErr := c.listPods(ip.String(), all, func(p *podip.Pod) bool { return len(p.IPs) > 0 && p.IPs[0] == ip })
-	return pods, errors.Join(err, listErr)
+
+	hasPrimaryIP := func(p *podip.Pod) bool { return len(p.IPs) > 0 && p.IPs[0] == ip }
+	pods, listErr := c.listPods(ip.String(), allPods, hasPrimaryIP)
+	return pods, errors.Join(injectedErr, listErr)
 }
 
+// ListPoliciesForPod returns the NetworkPolicies that select a local pod. It fails if the pod does not exist.
 func (c *fakeCluster) ListPoliciesForPod(_ context.Context, pod podip.PodRef) ([]string, error) {
-	visit, err := c.listPods("policies of "+pod.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == pod.UID })
+	found, err := c.listPods("policies of "+pod.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == pod.UID })
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err == nil && len(visit) == 0 {
+	if err == nil && len(found) == 0 {
 		err = errors.New("no such pod")
 	}
 	return c.policies[pod.UID], err
 }
 
+// getPod returns a local pod. It fails if an error is injected or the pod does not exist.
 func (c *fakeCluster) getPod(_ context.Context, ref podip.PodRef) (podip.Pod, error) {
 	pods, err := c.listPods("get "+ref.Name, c.localPods, func(p *podip.Pod) bool { return p.UID == ref.UID })
 	if len(pods) == 0 {
@@ -111,24 +147,35 @@ func (r *fakeRuntime) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	return slices.Clone(r.sandboxes), nil
 }
 
-// setSandboxes replaces all sandboxes except that of pod Z. A spec is "A 10.0.0.1", or "A stopped 10.0.0.1" for a
-// stopped sandbox whose network has not been torn down.
-func (r *fakeRuntime) setSandboxes(sandboxes ...string) {
+// setSandboxes replaces all sandboxes. Each spec is a pod UID followed by the sandbox's IPs, such as "A 10.0.0.1". The word
+// "stopped" marks a sandbox that has stopped, but whose network has not been torn down.
+//
+// The sandbox of pod Z is always included, because the Scrubber trusts only a runtime that has one of the node's pods.
+func (r *fakeRuntime) setSandboxes(specs ...string) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.sandboxes = []podip.Sandbox{{Pod: podip.PodRef{Namespace: "ns", Name: "z", UID: "Z"}, Ready: true}}
-	for _, text := range sandboxes {
-		fields := strings.Fields(text)
-		s := podip.Sandbox{Pod: podip.PodRef{Namespace: "ns", Name: strings.ToLower(fields[0]), UID: fields[0]}, Ready: true}
-		for _, token := range fields[1:] {
-			if token == "stopped" {
-				s.Ready = false
-				continue
-			}
-			s.IPs = append(s.IPs, testutil.IP(token))
-		}
-		r.sandboxes = append(r.sandboxes, s)
+	r.sandboxes = []podip.Sandbox{parseSandboxSpec("Z")}
+	for _, spec := range specs {
+		r.sandboxes = append(r.sandboxes, parseSandboxSpec(spec))
 	}
+}
+
+// parseSandboxSpec builds a sandbox from a spec such as "A 10.0.0.1" or "A stopped 10.0.0.1". A is the UID of its pod.
+func parseSandboxSpec(spec string) podip.Sandbox {
+	fields := strings.Fields(spec)
+	uid := fields[0]
+	sandbox := podip.Sandbox{
+		Pod:   podip.PodRef{Namespace: "ns", Name: strings.ToLower(uid), UID: uid},
+		Ready: true,
+	}
+	for _, token := range fields[1:] {
+		if token == "stopped" {
+			sandbox.Ready = false
+		} else {
+			sandbox.IPs = append(sandbox.IPs, testutil.IP(token))
+		}
+	}
+	return sandbox
 }
 
 func (r *fakeRuntime) setError(err error) {
@@ -137,131 +184,216 @@ func (r *fakeRuntime) setError(err error) {
 	r.err = err
 }
 
-// fixture runs a Scrubber against in-memory tables, a fake API server and a fake host.
+// fixture runs a Scrubber against in-memory tables, a fake API server and a fake host. Its methods describe pods in the
+// format of parsePodSpec.
 type fixture struct {
 	*testing.T
-	*Scrubber
-	dir            string
-	api            *fakeCluster
-	tables         map[string]*memTable
-	sets           *fakeSets
-	failedRestores atomic.Int32
-	targets        []Target
-	gracePeriod    time.Duration
-	maxIPs         int
-	runtime        *fakeRuntime // nil if no runtime is configured
-	logs           *observer.ObservedLogs
-	cancel         context.CancelFunc
-	done           chan struct{}
+	*Scrubber // replaced by each call of start
 
-	mu         sync.Mutex
+	dir       string // holds the journal
+	api       *fakeCluster
+	tables    map[string]*memTable // by target name
+	sets      *fakeSets
+	startTime time.Time
+
+	// Changes to these settings take effect when configure is called.
+	targets     []Target
+	gracePeriod time.Duration
+	maxIPs      int
+	runtime     *fakeRuntime // nil if no runtime is configured
+
+	logs           *observer.ObservedLogs // of the current Scrubber
+	cancel         context.CancelFunc     // stops the current Scrubber
+	done           chan struct{}          // closed when its Run method returns
+	failedRestores atomic.Int32
+
+	mu         sync.Mutex // guards the remaining fields
 	host       dataplane.HostState
 	hostErr    error
-	reports    [][]TargetReport // one element per sweep
-	sweepTimes []time.Duration  // relative to startTime
 	recorder   Recorder
-	startTime  time.Time
+	reports    [][]TargetReport // one element per sweep
+	sweepTimes []time.Duration  // when each sweep finished, relative to startTime
 }
 
-// withFixture runs fn with a started, synced Scrubber in a synctest bubble.
-//
-// targets is a comma-separated list of target names, and defaults to "t". Each name can be followed by options: "cluster"
-// sets ScopeCluster, "scrub" sets ScrubOnSandboxLoss, and "report" selects Report mode.
-func withFixture(t *testing.T, targets string, fn func(*fixture)) {
+// targetSpec describes a target that is backed by a memTable. By default, it is node-scoped and in Enforce mode.
+type targetSpec struct {
+	name               string
+	clusterScope       bool
+	scrubOnSandboxLoss bool
+	reportMode         bool
+}
+
+// withFixture runs test with a Scrubber that enforces a single node-scoped table, named "t". See withTargets.
+func withFixture(t *testing.T, test func(*fixture)) {
+	t.Helper()
+	withTargets(t, []targetSpec{{name: "t"}}, test)
+}
+
+// withTargets runs test with a started, synced Scrubber that has the given targets. It runs in a synctest bubble, so
+// sleeping advances a fake clock and takes no real time.
+func withTargets(t *testing.T, targets []targetSpec, test func(*fixture)) {
 	t.Helper()
 	dir := t.TempDir()
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, dir, targets)
+		f := newFixture(t, dir, targets...)
 		f.start()
 		f.MarkSynced()
 		f.configure()
-		synctest.Wait() // finish the initial sweep so that it does not race with fn
-		fn(f)
+		synctest.Wait() // finish the initial sweep so that it does not race with the test
+
+		test(f)
 		f.shutDown()
 	})
 }
 
-// newFixture returns a fixture whose Scrubber is not started yet. See withFixture for the format of targets.
-func newFixture(t *testing.T, dir, targets string) *fixture {
+// newFixture returns a fixture with an empty table for each target, and its journal in dir. It does not start a Scrubber.
+// The host has the IP 192.168.0.1, and interfaces with the indexes 1 and 2.
+func newFixture(t *testing.T, dir string, targets ...targetSpec) *fixture {
 	f := &fixture{
-		T: t, sets: newFakeSets(), dir: dir, gracePeriod: 10 * time.Second, maxIPs: 64, tables: map[string]*memTable{},
-		startTime: time.Now(),
-		api: &fakeCluster{localPods: map[string]podip.Pod{}, remotePods: map[string]podip.Pod{},
-			errByIP: map[netip.Addr]error{}},
-		host: dataplane.HostState{IPs: map[netip.Addr]string{testutil.IP("192.168.0.1"): "eth0"},
-			Interfaces: map[uint32]bool{1: true, 2: true}},
-		recorder: func() (func() error, error) { return func() error { return nil }, nil },
+		T:   t,
+		dir: dir,
+		api: &fakeCluster{
+			localPods:  map[string]podip.Pod{},
+			remotePods: map[string]podip.Pod{},
+			errByIP:    map[netip.Addr]error{},
+		},
+		tables:      map[string]*memTable{},
+		sets:        newFakeSets(),
+		startTime:   time.Now(),
+		gracePeriod: gracePeriod,
+		maxIPs:      64,
+		host: dataplane.HostState{
+			IPs:        map[netip.Addr]string{testutil.IP("192.168.0.1"): "eth0"},
+			Interfaces: map[uint32]bool{1: true, existingInterface: true},
+		},
+		recorder: workingRecorder,
 	}
-	if targets == "" {
-		targets = "t"
-	}
-	for _, line := range strings.Split(targets, ",") {
-		fields := strings.Fields(line)
-		table := newMemTable(t, fields[0])
-		target := Target{Name: fields[0], Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}
-		for _, token := range fields[1:] {
-			switch token {
-			case "cluster":
-				target.Scope = ScopeCluster
-			case "scrub":
-				target.ScrubOnSandboxLoss = true
-			case "report":
-				target.Enforce = false
-			default:
-				t.Fatalf("unknown target option %q", token)
-			}
+	for _, spec := range targets {
+		table := newMemTable(t, spec.name)
+		target := newNodeTarget(spec.name, table)
+		target.ScrubOnSandboxLoss = spec.scrubOnSandboxLoss
+		target.Enforce = !spec.reportMode
+		if spec.clusterScope {
+			target.Scope = ScopeCluster
 		}
-		f.tables[fields[0]], f.targets = table, append(f.targets, target)
+		f.tables[spec.name] = table
+		f.targets = append(f.targets, target)
 	}
 	return f
 }
 
-// start runs a new Scrubber on the existing journal and tables.
+// Indexes of an interface that the test host has, and of one that it does not have.
+const (
+	existingInterface = 2
+	deletedInterface  = 9
+)
+
+// newNodeTarget returns a node-scoped target in Enforce mode. Its writer recreates the entries for each new sandbox, so
+// removals need no tombstones.
+func newNodeTarget(name string, table dataplane.Table) Target {
+	return Target{Name: name, Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}
+}
+
+// start runs a new Scrubber on the existing journal and tables, as after an agent restart. The Scrubber does not sweep until
+// MarkSynced and configure are called.
 func (f *fixture) start() {
 	f.Helper()
 	core, logs := observer.New(zap.InfoLevel)
 	f.logs = logs
 	scrubber, err := New(Options{
-		Cluster: f.api, Journal: JournalDir(f.dir), BootID: "boot", Log: zap.New(core), Now: time.Now,
-		Sets: f.sets, GetPod: f.api.getPod,
-		OnRestore: func(r Restoration) {
-			if r.Err != nil {
-				f.failedRestores.Add(1)
-			}
-		},
-		Host: func() (dataplane.HostState, error) {
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			return dataplane.HostState{IPs: maps.Clone(f.host.IPs), Interfaces: maps.Clone(f.host.Interfaces),
-				Routes: f.host.Routes}, f.hostErr
-		},
-		Recorder: func() (func() error, error) {
-			f.mu.Lock()
-			recorder := f.recorder
-			f.mu.Unlock()
-			return recorder()
-		},
-		OnReports: func(reports []TargetReport, _ time.Duration) {
-			f.mu.Lock()
-			defer f.mu.Unlock()
-			f.reports, f.sweepTimes = append(f.reports, reports), append(f.sweepTimes, time.Since(f.startTime))
-		},
+		Cluster:   f.api,
+		GetPod:    f.api.getPod,
+		Host:      f.readHost,
+		Sets:      f.sets,
+		Journal:   JournalDir(f.dir),
+		BootID:    "boot",
+		Recorder:  f.callRecorder,
+		OnReports: f.recordSweep,
+		OnRestore: f.countFailedRestore,
+		Log:       zap.New(core),
+		Now:       time.Now,
 	})
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Scrubber = scrubber
-	ctx, stop := context.WithCancel(context.Background())
-	f.cancel, f.done = stop, make(chan struct{})
+
+	ctx, cancel := context.WithCancel(context.Background())
+	f.cancel = cancel
+	f.done = make(chan struct{})
 	go func() {
 		defer close(f.done)
 		scrubber.Run(ctx)
 	}()
 }
 
+// startAndSync starts a Scrubber, delivers the API server's pods in UID order as its initial list, and configures it.
+func (f *fixture) startAndSync() {
+	f.startWithPods(f.listAPIPods())
+}
+
+// startAndSyncReversed is like startAndSync, but delivers the pods in reverse order.
+func (f *fixture) startAndSyncReversed() {
+	pods := f.listAPIPods()
+	slices.Reverse(pods)
+	f.startWithPods(pods)
+}
+
+// listAPIPods returns the API server's pods on this node, or none if an API error is injected.
+func (f *fixture) listAPIPods() []podip.Pod {
+	pods, _ := f.api.ListNodePods(context.Background())
+	return pods
+}
+
+// startWithPods starts a Scrubber, delivers pods as its initial list, and configures it.
+func (f *fixture) startWithPods(pods []podip.Pod) {
+	f.start()
+	for _, p := range pods {
+		f.UpdatePod(p)
+	}
+	f.MarkSynced()
+	f.configure()
+}
+
+// readHost implements Options.Host. It returns a copy of the host state, and the injected error if there is one.
+func (f *fixture) readHost() (dataplane.HostState, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	host := dataplane.HostState{
+		IPs:        maps.Clone(f.host.IPs),
+		Interfaces: maps.Clone(f.host.Interfaces),
+		Routes:     f.host.Routes,
+	}
+	return host, f.hostErr
+}
+
+// callRecorder implements Options.Recorder by calling f.recorder, which a test can replace while the Scrubber runs.
+func (f *fixture) callRecorder() (checkWritten func() error, err error) {
+	f.mu.Lock()
+	recorder := f.recorder
+	f.mu.Unlock()
+	return recorder()
+}
+
+// recordSweep implements Options.OnReports. It saves the reports of a sweep, and the time at which it finished.
+func (f *fixture) recordSweep(reports []TargetReport, _ time.Duration) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.reports = append(f.reports, reports)
+	f.sweepTimes = append(f.sweepTimes, time.Since(f.startTime))
+}
+
+// countFailedRestore implements Options.OnRestore.
+func (f *fixture) countFailedRestore(r Restoration) {
+	if r.Err != nil {
+		f.failedRestores.Add(1)
+	}
+}
+
 // configure applies the fixture's targets and settings to the Scrubber.
 func (f *fixture) configure() {
 	if f.runtime == nil {
+		// A nil *fakeRuntime would not be a nil Runtime.
 		f.Configure(f.targets, f.gracePeriod, f.maxIPs, nil)
 		return
 	}
@@ -280,34 +412,50 @@ func (f *fixture) shutDown() {
 	}
 }
 
-// wait advances the fake clock by d. The test's earlier writes happen before any sweep that starts during the wait.
+// wait advances the fake clock by d, and returns once the Scrubber has done all the work that became due.
 func (f *fixture) wait(d time.Duration) {
 	if f.Scrubber != nil {
-		f.Releases() // synchronizes with sweeps through the Scrubber's lock
+		// Releases takes the Scrubber's lock, as does every sweep. This orders the test's earlier writes, such as setting a
+		// table hook, before the sweeps that start during the wait. Otherwise the race detector would report them.
+		f.Releases()
 	}
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// setAPIPods stores pods in the API server without notifying the Scrubber. See testutil.ParsePod for the format.
-func (f *fixture) setAPIPods(pods ...string) {
+// setAPIPods stores pods in the API server without notifying the Scrubber, as if its pod watch were lagging.
+func (f *fixture) setAPIPods(specs ...string) {
 	f.api.mu.Lock()
 	defer f.api.mu.Unlock()
-	for _, p := range pods {
-		fields := strings.Fields(p)
-		f.api.localPods[fields[0]] = testutil.ParsePod(fields[0], fields[1:])
+	for _, spec := range specs {
+		pod := parsePodSpec(spec)
+		f.api.localPods[pod.UID] = pod
 	}
 }
 
+// setCachedPod delivers a pod update to the Scrubber without storing the pod in the API server.
+func (f *fixture) setCachedPod(spec string) {
+	f.UpdatePod(parsePodSpec(spec))
+}
+
 // updatePods stores pods in the API server and notifies the Scrubber.
-func (f *fixture) updatePods(pods ...string) {
-	f.setAPIPods(pods...)
-	for _, p := range pods {
-		fields := strings.Fields(p)
-		pod := testutil.ParsePod(fields[0], fields[1:])
-		pod.Identity = pod.Identity.Bounded()
+func (f *fixture) updatePods(specs ...string) {
+	f.setAPIPods(specs...)
+	for _, spec := range specs {
+		pod := parsePodSpec(spec)
+		pod.Identity = pod.Identity.Bounded() // the cache does not hold oversized labels
 		f.UpdatePod(pod)
 	}
+}
+
+// releaseIPsOf makes the pods with the given UIDs release their IPs. Each is replaced by a running pod without IPs or labels,
+// in both the API server and the Scrubber's cache.
+func (f *fixture) releaseIPsOf(uids ...string) {
+	var specs []string
+	for _, uid := range uids {
+		specs = append(specs, uid+" run")
+	}
+	f.updatePods(specs...)
 }
 
 // deleteAPIPods deletes pods from the API server without notifying the Scrubber.
@@ -328,11 +476,11 @@ func (f *fixture) deletePods(uids ...string) {
 }
 
 // setRemotePod stores a pod of another node in the API server.
-func (f *fixture) setRemotePod(pod string) {
+func (f *fixture) setRemotePod(spec string) {
 	f.api.mu.Lock()
 	defer f.api.mu.Unlock()
-	fields := strings.Fields(pod)
-	f.api.remotePods[fields[0]] = testutil.ParsePod(fields[0], fields[1:])
+	pod := parsePodSpec(spec)
+	f.api.remotePods[pod.UID] = pod
 }
 
 // setAPIError makes pod and policy requests fail with err. nil clears the error.
@@ -349,20 +497,45 @@ func (f *fixture) onResponse(fn func(request string)) {
 	f.api.afterResponse = fn
 }
 
-// drainRequests returns the API requests since the last call.
-func (f *fixture) drainRequests() string {
+// drainRequests returns and clears the recorded API requests.
+func (f *fixture) drainRequests() []string {
 	f.api.mu.Lock()
 	defer f.api.mu.Unlock()
-	all := strings.Join(f.api.requests, " ")
+	requests := f.api.requests
 	f.api.requests = nil
-	return all
+	return requests
 }
 
-// setHost modifies the host state, and makes reading it fail with err unless that is nil.
-func (f *fixture) setHost(change func(*dataplane.HostState), err error) {
+// expectRequests checks and clears the recorded API requests.
+func (f *fixture) expectRequests(want ...string) {
+	f.Helper()
+	if got := f.drainRequests(); !slices.Equal(got, want) {
+		f.Errorf("got API requests %q, want %q", got, want)
+	}
+}
+
+// expectNoRequests checks that there were no API requests since they were last cleared.
+func (f *fixture) expectNoRequests() {
+	f.Helper()
+	f.expectRequests()
+}
+
+// updateHost calls change on the host state while holding f.mu.
+func (f *fixture) updateHost(change func(*dataplane.HostState)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	change(&f.host)
+}
+
+// addHostIP assigns an IP to the host interface with the given name.
+func (f *fixture) addHostIP(ip, link string) {
+	f.updateHost(func(host *dataplane.HostState) { host.IPs[testutil.IP(ip)] = link })
+}
+
+// setHostError makes reading the host state fail with err. nil clears the error.
+func (f *fixture) setHostError(err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.hostErr = err
 }
 
@@ -372,44 +545,70 @@ func (f *fixture) setRecorder(r Recorder) {
 	f.recorder = r
 }
 
-// drainSweepTimes returns the completion times of the sweeps since the last call.
-func (f *fixture) drainSweepTimes() string {
+// drainSweepTimes returns and clears the times at which sweeps finished. They are relative to the start of the test, and
+// formatted like "1m10s".
+func (f *fixture) drainSweepTimes() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var at []string
-	for _, p := range f.sweepTimes {
-		at = append(at, p.String())
+	var times []string
+	for _, elapsed := range f.sweepTimes {
+		times = append(times, elapsed.String())
 	}
 	f.sweepTimes = nil
-	return strings.Join(at, " ")
+	return times
 }
 
-// expectEntries checks a table's entries, given as a sorted, space-separated list.
-func (f *fixture) expectEntries(table, texts string) {
+// expectSweepTimes checks and clears the times at which sweeps finished, such as "1m10s" after the start of the test.
+func (f *fixture) expectSweepTimes(want ...string) {
 	f.Helper()
-	if got := f.tables[table].entryTexts(); got != texts {
-		f.Errorf("after %s table %s has [%s], want [%s]", time.Since(f.startTime), table, got, texts)
+	if got := f.drainSweepTimes(); !slices.Equal(got, want) {
+		f.Errorf("got sweeps at %v, want %v", got, want)
 	}
 }
 
-// lastFinding returns the latest sweep's finding for an entry.
+// expectAtMostSweeps checks the number of sweeps since their times were last cleared, and clears them again.
+func (f *fixture) expectAtMostSweeps(limit int) {
+	f.Helper()
+	if got := f.drainSweepTimes(); len(got) > limit {
+		f.Errorf("got sweeps at %v, want at most %d sweeps", got, limit)
+	}
+}
+
+// expectEntries checks that a table holds exactly the given entries, which must be sorted.
+func (f *fixture) expectEntries(table string, want ...string) {
+	f.Helper()
+	if got := f.tables[table].entryTexts(); !slices.Equal(got, want) {
+		f.Errorf("after %s table %s has %v, want %v", time.Since(f.startTime), table, got, want)
+	}
+}
+
+// expectNoEntries checks that a table is empty.
+func (f *fixture) expectNoEntries(table string) {
+	f.Helper()
+	f.expectEntries(table)
+}
+
+// lastFinding returns the latest sweep's finding for the entry with the given text, or false if there is none.
 func (f *fixture) lastFinding(target, text string) (Finding, bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.reports) > 0 {
-		for _, report := range f.reports[len(f.reports)-1] {
-			for _, finding := range report.Findings {
-				if report.Target == target && finding.Text == text {
-					return finding, true
-				}
+	if len(f.reports) == 0 {
+		return Finding{}, false
+	}
+	lastSweep := f.reports[len(f.reports)-1]
+	for _, report := range lastSweep {
+		for _, finding := range report.Findings {
+			if report.Target == target && finding.Text == text {
+				return finding, true
 			}
 		}
 	}
 	return Finding{}, false
 }
 
-// expectFinding checks and returns the latest sweep's finding for an entry. want is "<verdict> <reason>[, removed]", or
-// empty for no finding.
+// expectFinding checks and returns the latest sweep's finding for an entry. want is the verdict and the reason, such as
+// "Keep IPInUse". It ends in ", removed" if that sweep must have removed the entry, and is empty if there must be no
+// finding.
 func (f *fixture) expectFinding(target, text, want string) Finding {
 	f.Helper()
 	finding, found := f.lastFinding(target, text)
@@ -421,41 +620,54 @@ func (f *fixture) expectFinding(target, text, want string) Finding {
 		}
 	}
 	if got != want {
-		f.Errorf("after %s: finding for %s in %s is %q (%s), want %q", time.Since(f.startTime), text, target, got, finding.Message,
-			want)
+		f.Errorf("after %s: finding for %s in %s is %q (%s), want %q",
+			time.Since(f.startTime), text, target, got, finding.Message, want)
 	}
 	return finding
 }
 
-// expectState checks a target's state and message in the latest sweep.
+// expectState checks that the latest sweep reported the given state for a target, with a message that contains wantMessage.
 func (f *fixture) expectState(target string, want dataplane.TableState, wantMessage string) {
 	f.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for _, report := range f.reports[len(f.reports)-1] {
-		if report.Target == target && (report.State != want || !strings.Contains(report.Message, wantMessage)) {
+	lastSweep := f.reports[len(f.reports)-1]
+	for _, report := range lastSweep {
+		if report.Target != target {
+			continue
+		}
+		if report.State != want || !strings.Contains(report.Message, wantMessage) {
 			f.Errorf("%s is %s: %q, want %s: %q", target, report.State, report.Message, want, wantMessage)
 		}
 	}
 }
 
-// expectReleases checks the pending releases, given as "A 10.0.0.1, B 10.0.0.2".
-func (f *fixture) expectReleases(want string) {
+// expectReleases checks the released IPs that the Scrubber still tracks, oldest first. Each is given as the UID of the
+// releasing pod and the IP, such as "A 10.0.0.1".
+func (f *fixture) expectReleases(want ...string) {
 	f.Helper()
 	var got []string
 	for _, r := range f.Releases() {
 		got = append(got, fmt.Sprint(r.Pod.UID, " ", r.IP))
 	}
-	if strings.Join(got, ", ") != want {
-		f.Errorf("after %s: got releases [%s], want [%s]", time.Since(f.startTime), strings.Join(got, ", "), want)
+	if !slices.Equal(got, want) {
+		f.Errorf("after %s: got releases %q, want %q", time.Since(f.startTime), got, want)
 	}
 }
 
-// loggedRemovals returns the target and entry of each "removing" log record.
-func (f *fixture) loggedRemovals() string {
-	var texts []string
-	for _, e := range f.logs.FilterMessage("removing").All() {
-		texts = append(texts, fmt.Sprint(e.ContextMap()["target"], " ", e.ContextMap()["entry"]))
+// expectNoReleases checks that the Scrubber no longer tracks any released IP.
+func (f *fixture) expectNoReleases() {
+	f.Helper()
+	f.expectReleases()
+}
+
+// loggedRemovals returns the removals that the Scrubber has logged, which it does before it attempts them. Each consists of
+// the target and the entry, such as "t 10.0.0.1".
+func (f *fixture) loggedRemovals() []string {
+	var removals []string
+	for _, record := range f.logs.FilterMessage("removing").All() {
+		fields := record.ContextMap()
+		removals = append(removals, fmt.Sprint(fields["target"], " ", fields["entry"]))
 	}
-	return strings.Join(texts, ", ")
+	return removals
 }

@@ -3,7 +3,7 @@ package scrub
 import (
 	"errors"
 	"fmt"
-	"strings"
+	"slices"
 	"testing"
 	"time"
 
@@ -13,146 +13,209 @@ import (
 
 // TestHNSErrors verifies that HNS errors are reported and leave the ACLs intact, and that scrubbing resumes afterward.
 func TestHNSErrors(t *testing.T) {
-	const web = "azure-acl-ns-web"
 	for _, test := range []struct {
 		name        string
-		inject      func(recovered chan struct{}) error // runs before every call
-		state       dataplane.TableState
+		inject      func(recovered chan struct{}) error // runs before every call; recovered is closed when the outage ends
+		wantState   dataplane.TableState
 		wantMessage string
 	}{
-		{"error", func(chan struct{}) error { return errors.New("injected error") }, dataplane.StateUnavailable,
-			"list endpoints: injected error"},
-		{"access denied", func(chan struct{}) error {
-			return &dataplane.TableError{State: dataplane.StateForbidden, Message: "not an administrator"}
+		{
+			name:        "error",
+			inject:      func(chan struct{}) error { return errors.New("injected error") },
+			wantState:   dataplane.StateUnavailable,
+			wantMessage: "list endpoints: injected error",
 		},
-			dataplane.StateForbidden, "not an administrator"},
-		{"timeout", func(recovered chan struct{}) error { <-recovered; return nil }, dataplane.StateUnavailable,
-			"timed out waiting"},
+		{
+			name: "access denied",
+			inject: func(chan struct{}) error {
+				return &dataplane.TableError{State: dataplane.StateForbidden, Message: "not an administrator"}
+			},
+			wantState:   dataplane.StateForbidden,
+			wantMessage: "not an administrator",
+		},
+		{
+			name: "timeout",
+			inject: func(recovered chan struct{}) error {
+				<-recovered
+				return nil
+			},
+			wantState:   dataplane.StateUnavailable,
+			wantMessage: "timed out waiting",
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			withHNS(t, func(f *fixture, service *fakeHNS) {
+			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
+			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 				recovered := make(chan struct{})
-				service.withLock(func() { service.before = func(string) error { return test.inject(recovered) } })
+				service.beforeEachCall(func(string) error { return test.inject(recovered) })
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
-				f.wait(131 * time.Second)
-				service.expectACLs(t, "E", web)
-				f.expectState(hns.ACLTargetName, test.state, test.wantMessage)
+				f.wait(gracePeriod + hns.ListTimeout + time.Second)
+				service.expectACLs(t, "E", webACL)
+				f.expectState(hns.ACLTargetName, test.wantState, test.wantMessage)
+
+				// HNS recovers a minute later, and a retry removes the ACL.
 				f.wait(time.Minute)
-				service.withLock(func() { service.before = nil })
+				service.beforeEachCall(nil)
 				close(recovered)
 				f.wait(5 * time.Minute)
 				service.expectACLs(t, "E")
-			}, newEndpoint("E", "10.0.0.1", web))
+			})
 		})
 	}
 }
 
-// TestHNSRemovalRaces verifies that ACL removal tolerates concurrent endpoint changes and failed updates.
+// TestHNSRemovalRaces verifies the ACLs and the HNS calls when something interferes with the removal of an ACL. An
+// undisturbed removal lists all endpoints, rereads the affected one, replaces its policies, and reads it once more.
 func TestHNSRemovalRaces(t *testing.T) {
-	const web, added = "azure-acl-ns-web", "azure-acl-ns-new"
+	const addedACL = "azure-acl-ns-new"
 	for _, test := range []struct {
-		name      string
-		at        string // inject runs before the first such call
-		inject    func(service *fakeHNS) error
-		wantFirst []string // ACLs after the first sweep
-		wantFinal []string // ACLs after retries
-		calls     string
+		name         string
+		injectBefore string // the HNS call before which inject runs, once
+		inject       func(service *fakeHNS) error
+		wantFirst    []string // ACLs after the first sweep
+		wantFinal    []string // ACLs after retries
+		wantCalls    []string // of the first sweep
 	}{
-		{"no interference", "", nil, nil, nil, "list, list E, replace E, list E"},
-		{"writer adds an ACL", "list E", func(service *fakeHNS) error {
-			service.withLock(func() { service.endpoints[0].Policies = append(service.endpoints[0].Policies, newACL(added)) })
-			return nil
-		}, []string{web, added}, nil, "list, list E"},
-		{"writer removes the ACL", "list E", func(service *fakeHNS) error {
-			service.withLock(func() { service.endpoints[0] = newEndpoint("E", "10.0.0.1") })
-			return nil
-		}, nil, nil, "list, list E"},
-		{"endpoint deleted before reread", "list E", func(service *fakeHNS) error {
-			service.withLock(func() { service.endpoints = nil })
-			return nil
-		}, nil, nil, "list, list E"},
-		{"endpoint deleted before update", "replace E", func(service *fakeHNS) error {
-			service.withLock(func() { service.endpoints = nil })
-			return nil
-		}, nil, nil, "list, list E, replace E, list E"},
-		{"update fails", "replace E", func(*fakeHNS) error { return errors.New("busy") }, []string{web}, nil,
-			"list, list E, replace E, list E"},
-		{"update fails partway", "replace E", func(service *fakeHNS) error {
-			service.withLock(func() { service.failPartway = true })
-			return nil
-		}, nil, nil, "list, list E, replace E, list E, list E, add E"},
+		{
+			name:      "no interference",
+			wantFirst: nil,
+			wantFinal: nil,
+			wantCalls: []string{"list", "list E", "replace E", "list E"},
+		},
+		{
+			name:         "writer adds an ACL",
+			injectBefore: "list E",
+			inject: func(service *fakeHNS) error {
+				service.addACL(addedACL)
+				return nil
+			},
+			wantFirst: []string{webACL, addedACL},
+			wantFinal: nil,
+			wantCalls: []string{"list", "list E"},
+		},
+		{
+			name:         "writer removes the ACL",
+			injectBefore: "list E",
+			inject: func(service *fakeHNS) error {
+				service.withLock(func() { service.endpoints[0] = newEndpoint("E", "10.0.0.1") })
+				return nil
+			},
+			wantFirst: nil,
+			wantFinal: nil,
+			wantCalls: []string{"list", "list E"},
+		},
+		{
+			name:         "endpoint deleted before reread",
+			injectBefore: "list E",
+			inject: func(service *fakeHNS) error {
+				service.withLock(func() { service.endpoints = nil })
+				return nil
+			},
+			wantFirst: nil,
+			wantFinal: nil,
+			wantCalls: []string{"list", "list E"},
+		},
+		{
+			name:         "endpoint deleted before update",
+			injectBefore: "replace E",
+			inject: func(service *fakeHNS) error {
+				service.withLock(func() { service.endpoints = nil })
+				return nil
+			},
+			wantFirst: nil,
+			wantFinal: nil,
+			wantCalls: []string{"list", "list E", "replace E", "list E"},
+		},
+		{
+			name:         "update fails",
+			injectBefore: "replace E",
+			inject:       func(*fakeHNS) error { return errors.New("busy") },
+			wantFirst:    []string{webACL},
+			wantFinal:    nil,
+			wantCalls:    []string{"list", "list E", "replace E", "list E"},
+		},
+		{
+			name:         "update fails partway",
+			injectBefore: "replace E",
+			inject: func(service *fakeHNS) error {
+				service.withLock(func() { service.failPartway = true })
+				return nil
+			},
+			wantFirst: nil,
+			wantFinal: nil,
+			wantCalls: []string{"list", "list E", "replace E", "list E", "list E", "add E"},
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			withHNS(t, func(f *fixture, service *fakeHNS) {
-				happened := false
-				service.withLock(func() {
-					service.before = func(call string) error {
-						if call != test.at || happened {
-							return nil
-						}
-						happened = true
-						return test.inject(service)
+			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
+			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
+				injected := false
+				service.beforeEachCall(func(call string) error {
+					if call != test.injectBefore || injected {
+						return nil
 					}
+					injected = true
+					return test.inject(service)
 				})
+
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
-				f.wait(11 * time.Second)
+				f.wait(gracePeriod + time.Second)
 				service.expectACLs(t, "E", test.wantFirst...)
-				if got := service.drainCalls(); got != test.calls {
-					t.Errorf("got calls %s, want %s", got, test.calls)
-				}
+				service.expectCalls(t, test.wantCalls...)
+
 				f.wait(10 * time.Minute)
 				service.expectACLs(t, "E", test.wantFinal...)
-			}, newEndpoint("E", "10.0.0.1", web))
+			})
 		})
 	}
 }
 
 // TestHNSRestore verifies that if another pod takes the IP during a removal, only the ACLs that select it are restored.
 func TestHNSRestore(t *testing.T) {
-	withHNS(t, func(f *fixture, service *fakeHNS) {
+	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL, "azure-acl-ns-both")}
+	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run", otherNamespacePod)
-		service.withLock(func() {
-			service.before = func(call string) error {
-				if call == "replace E" {
-					f.setAPIPods("B run 10.0.0.1")
-				}
-				return nil
+
+		// Pod B, which only the policy "both" selects, gets the IP during the removal.
+		service.beforeEachCall(func(call string) error {
+			if call == "replace E" {
+				f.setAPIPods("B run 10.0.0.1")
 			}
+			return nil
 		})
 		f.setPolicies("B", "both")
-		f.wait(11 * time.Second)
+		f.wait(gracePeriod + time.Second)
+
 		service.expectACLs(t, "E", "azure-acl-ns-both")
-		if got, want := service.drainCalls(), "list, list E, replace E, list E, list E, add E"; got != want {
-			t.Errorf("got calls %s, want %s", got, want)
-		}
-	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web", "azure-acl-ns-both"))
+		service.expectCalls(t, "list", "list E", "replace E", "list E", "list E", "add E")
+	})
 }
 
 // TestHNSSlowCalls verifies that ownership is rechecked between slow removals, so that a restore does not wait for the
 // whole batch. Endpoints are still listed only once.
 func TestHNSSlowCalls(t *testing.T) {
+	const endpointCount = 20
 	for _, latency := range []time.Duration{2 * time.Second, 5 * time.Second} {
-		var endpoints []hns.Endpoint
-		for i := range 20 {
-			endpoints = append(endpoints, newEndpoint(fmt.Sprint("E", i), fmt.Sprint("10.0.0.", i+1),
-				"azure-acl-ns-web"))
-		}
-		withHNS(t, func(f *fixture, service *fakeHNS) {
-			// Each IP moves to a pod in another namespace, which makes the ACL on its endpoint stale.
-			for i := range 20 {
-				f.updatePods(fmt.Sprint("A", i, " run 10.0.0.", i+1))
-				f.updatePods(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other 10.0.0.", i+1))
+		t.Run(latency.String(), func(t *testing.T) {
+			var endpoints []hns.Endpoint
+			for i := range endpointCount {
+				endpoints = append(endpoints, newEndpoint(fmt.Sprint("E", i), fmt.Sprint("10.0.0.", i+1), webACL))
 			}
+			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
+				// Each IP moves to a pod in another namespace, which makes the ACL on its endpoint stale.
+				for i, e := range endpoints {
+					f.updatePods(fmt.Sprintf("A%d run %s", i, e.IPs[0]))
+					f.updatePods(fmt.Sprintf("A%d run", i), fmt.Sprintf("N%d run namespace=other %s", i, e.IPs[0]))
+				}
 
-			// During the first removal, pod B, which the policy selects, takes that endpoint's IP.
-			f.setPolicies("B", "web")
-			var removedAt time.Time
-			var restoreDelay time.Duration
-			service.withLock(func() {
-				service.before = func(call string) error {
+				// During the first removal, pod B, which the policy selects, takes that endpoint's IP.
+				f.setPolicies("B", "web")
+				var removedAt time.Time
+				var restoreDelay time.Duration
+				service.beforeEachCall(func(call string) error {
 					time.Sleep(latency)
 					switch call {
 					case "replace E0":
@@ -162,116 +225,132 @@ func TestHNSSlowCalls(t *testing.T) {
 						restoreDelay = time.Since(removedAt)
 					}
 					return nil
+				})
+				f.wait(gracePeriod + time.Second + 4*endpointCount*latency) // allow four calls per endpoint
+
+				calls := service.drainCalls()
+				lastRemoval := slices.Index(calls, fmt.Sprint("replace E", endpointCount-1))
+				if lastRemoval < 0 || countCalls(calls[:lastRemoval], "list") != 1 {
+					t.Errorf("got HNS calls %q, want one list before the last removal", calls)
+				}
+				if restoreDelay == 0 || restoreDelay > 4*latency {
+					t.Errorf("ACL restored after %s (0s means never), want within 4 calls of %s", restoreDelay, latency)
+				}
+				service.expectACLs(t, "E0", webACL)
+				for _, e := range endpoints[1:] {
+					service.expectACLs(t, e.ID)
 				}
 			})
-			f.wait(11*time.Second + 80*latency)
-			if calls, _, last := strings.Cut(service.drainCalls(), "replace E19"); !last ||
-				strings.Count(calls, "list,") != 1 {
-				t.Errorf("unexpected HNS calls: %s", calls)
-			}
-			if restoreDelay == 0 || restoreDelay > 4*latency {
-				t.Errorf("ACL restored after %s (0s means never), want within 4 calls of %s", restoreDelay, latency)
-			}
-			service.expectACLs(t, "E0", "azure-acl-ns-web")
-			for i := range 19 {
-				service.expectACLs(t, fmt.Sprint("E", i+1))
-			}
-		}, endpoints...)
+		})
 	}
 }
 
 // TestHNSSlowList verifies that a slow endpoint list completes instead of timing out repeatedly.
 func TestHNSSlowList(t *testing.T) {
-	withHNS(t, func(f *fixture, service *fakeHNS) {
-		service.withLock(func() {
-			service.before = func(call string) error {
-				if call == "list" {
-					time.Sleep(100 * time.Second)
-				}
-				return nil
+	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
+	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
+		service.beforeEachCall(func(call string) error {
+			if call == "list" {
+				time.Sleep(100 * time.Second) // longer than hns.CallTimeout, but within hns.ListTimeout
 			}
+			return nil
 		})
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run", otherNamespacePod)
 		f.wait(2 * time.Minute)
 		service.expectACLs(t, "E")
 		f.wait(10 * time.Minute) // let the follow-up sweep finish
-	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web"))
+	})
 }
 
 // TestHNSDuplicateEndpoint verifies that an endpoint that is listed twice, as after a state change, is read only once.
 func TestHNSDuplicateEndpoint(t *testing.T) {
-	e := newEndpoint("E", "10.0.0.1", "azure-acl-ns-web")
+	e := newEndpoint("E", "10.0.0.1", webACL)
 	service := &fakeHNS{endpoints: []hns.Endpoint{e, e}}
 	found := 0
-	if err := (&hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)}).Read(t.Context(), nil,
-		func(dataplane.Entry) { found++ }); err != nil || found != 1 {
+	err := newACLTable(service).Read(t.Context(), nil, func(dataplane.Entry) { found++ })
+	if err != nil || found != 1 {
 		t.Errorf("got %d entries and error %v, want 1 entry", found, err)
 	}
 }
 
-// TestHNSRestoreRetry verifies that a failed restore is retried, both for a new owner's ACLs and for policies dropped
-// by a partial update.
+// TestHNSRestoreRetry verifies that the Scrubber retries adding policies back to an endpoint until it succeeds.
 func TestHNSRestoreRetry(t *testing.T) {
-	for name, failPartway := range map[string]bool{"IP reused": false, "partial update": true} {
-		t.Run(name, func(t *testing.T) {
-			withHNS(t, func(f *fixture, service *fakeHNS) {
+	for _, test := range []struct {
+		name        string
+		ipReused    bool     // a pod that needs the ACL gets the IP during the removal
+		failPartway bool     // the removal drops all policies of the endpoint
+		wantACLs    []string // in addition to the baseline policies
+	}{
+		{name: "IP reused", ipReused: true, wantACLs: []string{webACL}},
+		{name: "partial update", failPartway: true, wantACLs: nil},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
+			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 				f.setPolicies("B", "web")
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A run", otherNamespacePod)
-				service.withLock(func() {
-					service.failPartway = failPartway
-					service.before = func(call string) error {
-						switch {
-						case call == "replace E" && !failPartway:
-							f.setAPIPods("B run 10.0.0.1")
-						case call == "add E":
-							return errors.New("injected error")
-						}
-						return nil
+
+				// Adding policies back fails at first.
+				service.withLock(func() { service.failPartway = test.failPartway })
+				service.beforeEachCall(func(call string) error {
+					switch {
+					case call == "replace E" && test.ipReused:
+						f.setAPIPods("B run 10.0.0.1")
+					case call == "add E":
+						return errors.New("injected error")
 					}
+					return nil
 				})
-				f.wait(15 * time.Second)
-				service.withLock(func() { service.before = nil })
+				f.wait(gracePeriod + 5*time.Second)
+
+				// HNS recovers.
+				service.beforeEachCall(nil)
 				f.wait(10 * time.Second)
-				if failPartway {
-					service.expectACLs(t, "E")
-				} else {
-					service.expectACLs(t, "E", "azure-acl-ns-web")
-				}
-			}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web"))
+				service.expectACLs(t, "E", test.wantACLs...)
+			})
 		})
 	}
 }
 
+// TestHNSPartialUpdateOfUnreadableEndpoint verifies that if a failed update drops all policies of an endpoint, and the
+// endpoint cannot even be read afterward, every policy except the stale ACL is restored once HNS recovers.
 func TestHNSPartialUpdateOfUnreadableEndpoint(t *testing.T) {
-	withHNS(t, func(f *fixture, service *fakeHNS) {
+	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL, "azure-acl-other-db")}
+	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 		f.updatePods("A run 10.0.0.1", "A run", otherNamespacePod)
+
+		// The update fails partway, and every call after it fails outright.
+		service.withLock(func() { service.failPartway = true })
 		replaced := false
-		service.withLock(func() {
-			service.failPartway = true
-			service.before = func(call string) error {
-				if replaced {
-					return errors.New("unavailable")
-				}
-				replaced = call == "replace E"
-				return nil
+		service.beforeEachCall(func(call string) error {
+			if replaced {
+				return errors.New("unavailable")
 			}
+			replaced = call == "replace E"
+			return nil
 		})
-		f.wait(15 * time.Second)
-		service.withLock(func() { service.before = nil })
+		f.wait(gracePeriod + 5*time.Second)
+
+		// HNS recovers.
+		service.beforeEachCall(nil)
 		f.wait(time.Minute)
 		service.expectACLs(t, "E", "azure-acl-other-db")
-	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web", "azure-acl-other-db"))
+	})
 }
 
+// TestHNSSuccessorSkipsBackoff verifies that an ACL is reevaluated as soon as a new pod reports its IP, even if the Scrubber
+// has been backing off for a long time because no pod had the IP.
 func TestHNSSuccessorSkipsBackoff(t *testing.T) {
-	withHNS(t, func(f *fixture, service *fakeHNS) {
+	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
+	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 		f.updatePods("A run 10.0.0.1", "A run")
 		f.wait(time.Hour)
-		service.expectACLs(t, "E", "azure-acl-ns-web")
+		service.expectACLs(t, "E", webACL)
+
 		f.updatePods(otherNamespacePod)
 		f.wait(time.Second)
 		service.expectACLs(t, "E")
-	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web"))
+	})
 }

@@ -2,122 +2,173 @@ package scrub
 
 import (
 	"errors"
-	"strings"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/unstale/unstale/dataplane/hns"
 )
 
-// withOrphans runs fn with a Scrubber that deletes orphaned (unattached) HNS endpoints.
-func withOrphans(t *testing.T, fn func(*fixture, *fakeHNS), orphans ...hns.Endpoint) {
+// withOrphans runs test with a Scrubber that deletes orphaned HNS endpoints, which are not attached to a sandbox.
+func withOrphans(t *testing.T, orphans []hns.Endpoint, test func(*fixture, *fakeHNS)) {
 	t.Helper()
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		service := &fakeHNS{orphans: orphans}
-		f.targets = []Target{{Name: hns.OrphanTargetName, Table: hns.OrphanTable{Client: hns.NewClient(service)},
-			Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode,
-			Enforce: true}}
+		table := hns.OrphanTable{Client: hns.NewClient(service)}
+		f.targets = []Target{newNodeTarget(hns.OrphanTargetName, table)}
 		f.configure()
 		f.wait(time.Second)
-		fn(f, service)
+		test(f, service)
 	})
 }
 
-func (f *fakeHNS) orphanIDs() string {
+// expectOrphans checks the IDs of the remaining orphaned endpoints.
+func (f *fakeHNS) expectOrphans(t *testing.T, want ...string) {
+	t.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	var ids []string
+	var got []string
 	for _, e := range f.orphans {
-		ids = append(ids, e.ID)
+		got = append(got, e.ID)
 	}
-	return strings.Join(ids, " ")
+	if !slices.Equal(got, want) {
+		t.Errorf("got orphaned endpoints %q, want %q", got, want)
+	}
 }
 
 // TestHNSOrphanDeletion verifies that an orphaned endpoint is deleted after the grace period, unless a pod holds one of
 // its IPs or is waiting for an IP.
 func TestHNSOrphanDeletion(t *testing.T) {
 	for _, test := range []struct {
-		name, pods  string // pods holds the updates in which A releases the IP
-		want        string // remaining endpoints
-		wantFinding string // for endpoint E, if it is kept
+		name          string
+		podUpdates    []string // in which pod A releases the IP of endpoint E
+		wantEndpoints []string
+		wantFinding   string // for endpoint E, if it is kept
 	}{
-		{"pod finished", "A failed", "other", ""},
-		{"unrelated pod", "A failed, B run 10.0.0.3", "other", ""},
-		{"hostNetwork pod without an IP", "A failed, B run host", "other", ""},
-		{"pod running without an IP", "A run", "E other", "Keep Unconfirmed"},
-		{"IP reused", "A failed, B run 10.0.0.1", "E other", "Keep IPInUse"},
-		{"secondary IP reused", "A failed, B run fd00::1", "E other", "Keep IPInUse"},
-		{"pending pod", "A failed, B pending", "E other", "Keep Unconfirmed"},
+		{
+			name:          "pod finished",
+			podUpdates:    []string{"A failed"},
+			wantEndpoints: []string{"other"},
+			wantFinding:   "",
+		},
+		{
+			name:          "unrelated pod",
+			podUpdates:    []string{"A failed", "B run 10.0.0.3"},
+			wantEndpoints: []string{"other"},
+			wantFinding:   "",
+		},
+		{
+			name:          "hostNetwork pod without an IP",
+			podUpdates:    []string{"A failed", "B run host"},
+			wantEndpoints: []string{"other"},
+			wantFinding:   "",
+		},
+		{
+			name:          "pod running without an IP",
+			podUpdates:    []string{"A run"},
+			wantEndpoints: []string{"E", "other"},
+			wantFinding:   "Keep Unconfirmed",
+		},
+		{
+			name:          "IP reused",
+			podUpdates:    []string{"A failed", "B run 10.0.0.1"},
+			wantEndpoints: []string{"E", "other"},
+			wantFinding:   "Keep IPInUse",
+		},
+		{
+			name:          "secondary IP reused",
+			podUpdates:    []string{"A failed", "B run fd00::1"},
+			wantEndpoints: []string{"E", "other"},
+			wantFinding:   "Keep IPInUse",
+		},
+		{
+			name:          "pending pod",
+			podUpdates:    []string{"A failed", "B pending"},
+			wantEndpoints: []string{"E", "other"},
+			wantFinding:   "Keep Unconfirmed",
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			withOrphans(t, func(f *fixture, service *fakeHNS) {
+			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1 fd00::1"), newEndpoint("other", "10.0.0.9")}
+			withOrphans(t, endpoints, func(f *fixture, service *fakeHNS) {
 				f.updatePods("A run 10.0.0.1")
 				f.wait(time.Second)
-				f.updatePods(strings.Split(test.pods, ", ")...)
-				f.wait(9 * time.Second)
-				if got := service.orphanIDs(); got != "E other" {
-					t.Errorf("got endpoints %q during the grace period, want both", got)
-				}
+				f.updatePods(test.podUpdates...)
+				f.wait(gracePeriod - time.Second)
+				service.expectOrphans(t, "E", "other")
+
+				// The grace period ends.
 				f.wait(2 * time.Second)
-				if got := service.orphanIDs(); got != test.want {
-					t.Errorf("got endpoints %q, want %q", got, test.want)
-				}
+				service.expectOrphans(t, test.wantEndpoints...)
 				if test.wantFinding != "" {
 					f.expectFinding(hns.OrphanTargetName, "unattached endpoint", test.wantFinding)
 				}
-			}, newEndpoint("E", "10.0.0.1 fd00::1"), newEndpoint("other", "10.0.0.9"))
+			})
 		})
 	}
 }
 
-// TestHNSOrphanDeletionRaces verifies that orphan deletion handles concurrent changes and errors.
+// TestHNSOrphanDeletionRaces verifies the finding for an orphaned endpoint if its deletion fails, or if the endpoint or its IP
+// comes into use during the sweep. In every case, no orphan may remain after the retries.
 func TestHNSOrphanDeletionRaces(t *testing.T) {
 	for _, test := range []struct {
 		name        string
-		inject      func(f *fixture, service *fakeHNS, call string) error
-		wantFirst   string // orphans after the first sweep
+		inject      func(f *fixture, service *fakeHNS, call string) error // runs before every call, with service.mu held
+		wantOrphans []string                                              // after the first sweep
 		wantFinding string
 	}{
-		{"endpoint attached", func(_ *fixture, service *fakeHNS, call string) error {
-			if strings.Count(strings.Join(service.calls, " "), call) == 2 { // the list that precedes the deletion
-				service.orphans = nil
-			}
-			return nil
-		}, "", "Wait Modified"},
-		{"deletion fails", func(_ *fixture, _ *fakeHNS, call string) error {
-			if call == "delete E" {
-				return errors.New("busy")
-			}
-			return nil
-		}, "E", "Keep Unconfirmed"},
-		{"IP reused", func(f *fixture, _ *fakeHNS, call string) error {
-			if call == "delete E" {
-				f.setAPIPods("B run 10.0.0.1")
-			}
-			return nil
-		}, "", "Keep IPInUse, removed"},
+		{
+			name: "endpoint attached",
+			inject: func(_ *fixture, service *fakeHNS, call string) error {
+				if countCalls(service.calls, call) == 2 { // the second list, which precedes the deletion
+					service.orphans = nil
+				}
+				return nil
+			},
+			wantOrphans: nil,
+			wantFinding: "Wait Modified",
+		},
+		{
+			name: "deletion fails",
+			inject: func(_ *fixture, _ *fakeHNS, call string) error {
+				if call == "delete E" {
+					return errors.New("busy")
+				}
+				return nil
+			},
+			wantOrphans: []string{"E"},
+			wantFinding: "Keep Unconfirmed",
+		},
+		{
+			name: "IP reused",
+			inject: func(f *fixture, _ *fakeHNS, call string) error {
+				if call == "delete E" {
+					f.setAPIPods("B run 10.0.0.1")
+				}
+				return nil
+			},
+			wantOrphans: nil,
+			wantFinding: "Keep IPInUse, removed",
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			withOrphans(t, func(f *fixture, service *fakeHNS) {
+			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1")}
+			withOrphans(t, endpoints, func(f *fixture, service *fakeHNS) {
 				f.updatePods("A run 10.0.0.1")
 				f.updatePods("A failed")
-				service.withLock(func() {
-					service.before = func(call string) (err error) {
-						service.withLock(func() { err = test.inject(f, service, call) })
-						return err
-					}
+				service.beforeEachCall(func(call string) error {
+					service.mu.Lock()
+					defer service.mu.Unlock()
+					return test.inject(f, service, call)
 				})
-				f.wait(10 * time.Second)
-				if got := service.orphanIDs(); got != test.wantFirst {
-					t.Errorf("got endpoints %q, want %q", got, test.wantFirst)
-				}
+				f.wait(gracePeriod)
+				service.expectOrphans(t, test.wantOrphans...)
 				f.expectFinding(hns.OrphanTargetName, "unattached endpoint", test.wantFinding)
-				service.withLock(func() { service.before = nil })
+
+				service.beforeEachCall(nil)
 				f.wait(5 * time.Minute)
-				if got := service.orphanIDs(); got != "" {
-					t.Errorf("got endpoints %q after retries, want none", got)
-				}
-			}, newEndpoint("E", "10.0.0.1"))
+				service.expectOrphans(t) // none
+			})
 		})
 	}
 }

@@ -10,21 +10,27 @@ import (
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// otherNamespacePod reuses the IP of pod A. No policy of A's namespace can select it.
+// otherNamespacePod reuses the IP of pod A. No policy of A's namespace can select it, so the ACLs of those policies become
+// stale on the endpoint with that IP.
 const otherNamespacePod = "N run 10.0.0.1 namespace=other"
+
+// webACL is the ID of an ACL that belongs to the NetworkPolicy "web" in namespace "ns", the namespace of pod A.
+const webACL = "azure-acl-ns-web"
+
+// probeEndpointID is the nil GUID, which the ACL table requests in order to check that HNS responds.
+const probeEndpointID = "00000000-0000-0000-0000-000000000000"
 
 // fakeHNS is an in-memory Host Networking Service. It is safe for concurrent use.
 type fakeHNS struct {
 	mu        sync.Mutex
-	endpoints []hns.Endpoint
-	orphans   []hns.Endpoint
-	calls     []string
+	endpoints []hns.Endpoint // attached to a sandbox
+	orphans   []hns.Endpoint // not attached
+	calls     []string       // such as "list", "list E" and "replace E", where E is an endpoint ID
 	// before runs at the start of each call, without mu. It may block, modify the endpoints or fail the call.
 	before func(call string) error
 	// failPartway makes Replace drop all policies and then fail.
@@ -33,16 +39,19 @@ type fakeHNS struct {
 
 // newACL returns an ACL with an unknown field, which updates must preserve.
 func newACL(id string) hns.Policy {
-	return hns.Policy{Type: hns.PolicyTypeACL, Settings: fmt.Sprintf(`{"Future": [1, 2.50, "<>"],"Id":"%s","Action":"Block","Direction":"In"}`,
-		id)}
+	settings := fmt.Sprintf(`{"Future": [1, 2.50, "<>"],"Id":"%s","Action":"Block","Direction":"In"}`, id)
+	return hns.Policy{Type: hns.PolicyTypeACL, Settings: settings}
 }
 
-// newEndpoint returns an endpoint with space-separated ips, baseline policies, and ACLs with the given IDs.
+// newEndpoint returns an endpoint with the space-separated ips, and an ACL for each ID in acls. It also has a fixed set of
+// baseline policies, which belong to no NetworkPolicy and must never be removed.
 func newEndpoint(id, ips string, acls ...string) hns.Endpoint {
 	e := hns.Endpoint{ID: id, Policies: []hns.Policy{
-		{Type: "OutBoundNAT", Settings: `{"Exceptions":["10.0.0.0/8"]}`}, {Type: "L2Driver", Settings: ""},
+		{Type: "OutBoundNAT", Settings: `{"Exceptions":["10.0.0.0/8"]}`},
+		{Type: "L2Driver", Settings: ""},
 		{Type: "SomethingNew", Settings: `{"Id":"azure-acl-ns-web"}`},
-		{Type: hns.PolicyTypeACL, Settings: `{"Action":"Allow","Direction":"Out","Priority":65500}`}, newACL("azure-acl-baseallowinswitch"),
+		{Type: hns.PolicyTypeACL, Settings: `{"Action":"Allow","Direction":"Out","Priority":65500}`},
+		newACL("azure-acl-baseallowinswitch"),
 	}}
 	for _, ip := range strings.Fields(ips) {
 		e.IPs = append(e.IPs, testutil.IP(ip))
@@ -65,11 +74,20 @@ func (f *fakeHNS) recordCall(call string) error {
 	return before(call)
 }
 
+// Endpoints returns a copy of the endpoint with the given ID, or of all attached endpoints if id is empty. These calls are
+// recorded as "list ID" and "list", and a check that HNS responds as "list none".
 func (f *fakeHNS) Endpoints(id string) ([]hns.Endpoint, error) {
-	if err := f.recordCall(strings.TrimSpace("list " + strings.Replace(id, "00000000-0000-0000-0000-000000000000",
-		"none", 1))); err != nil {
+	call := "list " + id
+	switch id {
+	case "":
+		call = "list"
+	case probeEndpointID:
+		call = "list none"
+	}
+	if err := f.recordCall(call); err != nil {
 		return nil, err
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var found []hns.Endpoint
@@ -89,6 +107,7 @@ func (f *fakeHNS) Orphans() ([]hns.Endpoint, error) {
 	return slices.Clone(f.orphans), err
 }
 
+// Delete deletes an orphaned endpoint, unless the before hook fails the call.
 func (f *fakeHNS) Delete(id string) error {
 	err := f.recordCall("delete " + id)
 	f.mu.Lock()
@@ -99,15 +118,18 @@ func (f *fakeHNS) Delete(id string) error {
 	return err
 }
 
-// updatePolicies records a call and applies change to the policies of an endpoint.
+// updatePolicies records a call, and replaces the policies of an endpoint with the result of change, even if change also
+// returns an error. change runs with f.mu held. It is an error if the endpoint does not exist.
 func (f *fakeHNS) updatePolicies(call, id string, change func([]hns.Policy) ([]hns.Policy, error)) error {
 	if err := f.recordCall(call + " " + id); err != nil {
 		return err
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i := range f.endpoints {
-		if e := &f.endpoints[i]; e.ID == id {
+		e := &f.endpoints[i]
+		if e.ID == id {
 			var err error
 			e.Policies, err = change(e.Policies)
 			return err
@@ -116,6 +138,7 @@ func (f *fakeHNS) updatePolicies(call, id string, change func([]hns.Policy) ([]h
 	return errors.New("element not found")
 }
 
+// Replace sets all policies of an endpoint. If failPartway is set, it leaves the endpoint without any and returns an error.
 func (f *fakeHNS) Replace(id string, policies []hns.Policy) error {
 	return f.updatePolicies("replace", id, func([]hns.Policy) ([]hns.Policy, error) {
 		if f.failPartway {
@@ -126,16 +149,52 @@ func (f *fakeHNS) Replace(id string, policies []hns.Policy) error {
 }
 
 func (f *fakeHNS) Add(id string, policies []hns.Policy) error {
-	return f.updatePolicies("add", id, func(current []hns.Policy) ([]hns.Policy, error) { return append(current, policies...), nil })
+	return f.updatePolicies("add", id, func(current []hns.Policy) ([]hns.Policy, error) {
+		return append(current, policies...), nil
+	})
 }
 
 // drainCalls returns and clears the recorded calls.
-func (f *fakeHNS) drainCalls() string {
+func (f *fakeHNS) drainCalls() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	calls := strings.Join(f.calls, ", ")
+	calls := f.calls
 	f.calls = nil
 	return calls
+}
+
+// expectCalls checks and clears the recorded calls.
+func (f *fakeHNS) expectCalls(t *testing.T, want ...string) {
+	t.Helper()
+	if got := f.drainCalls(); !slices.Equal(got, want) {
+		t.Errorf("got HNS calls %q, want %q", got, want)
+	}
+}
+
+// countCalls returns the number of calls that equal call.
+func countCalls(calls []string, call string) int {
+	count := 0
+	for _, c := range calls {
+		if c == call {
+			count++
+		}
+	}
+	return count
+}
+
+// beforeEachCall sets the hook that runs at the start of each call. An error from it fails the call. nil clears the hook.
+func (f *fakeHNS) beforeEachCall(hook func(call string) error) {
+	f.withLock(func() { f.before = hook })
+}
+
+// addACL adds an ACL to the first endpoint, as the network policy agent would.
+func (f *fakeHNS) addACL(id string) {
+	f.withLock(func() { f.endpoints[0].Policies = append(f.endpoints[0].Policies, newACL(id)) })
+}
+
+// newACLTable returns a table of the NetworkPolicy ACLs in service.
+func newACLTable(service *fakeHNS) *hns.ACLTable {
+	return &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)}
 }
 
 // withLock runs change while holding f.mu.
@@ -145,18 +204,16 @@ func (f *fakeHNS) withLock(change func()) {
 	change()
 }
 
-// withHNS runs fn with a Scrubber that scrubs the ACLs of attached endpoints.
-func withHNS(t *testing.T, fn func(*fixture, *fakeHNS), endpoints ...hns.Endpoint) {
+// withHNS runs test with a Scrubber that scrubs the ACLs of the given attached endpoints.
+func withHNS(t *testing.T, endpoints []hns.Endpoint, test func(*fixture, *fakeHNS)) {
 	t.Helper()
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		service := &fakeHNS{endpoints: endpoints}
-		f.targets = []Target{{Name: hns.ACLTargetName,
-			Table:  &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)},
-			Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode, Enforce: true}}
+		f.targets = []Target{newNodeTarget(hns.ACLTargetName, newACLTable(service))}
 		f.configure()
 		f.wait(time.Second)
-		service.drainCalls()
-		fn(f, service)
+		service.drainCalls() // discard the calls of the initial sweep
+		test(f, service)
 	})
 }
 
@@ -172,62 +229,134 @@ func (f *fakeHNS) expectACLs(t *testing.T, id string, acls ...string) {
 	t.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	want := newEndpoint(id, "", acls...)
 	for _, e := range f.endpoints {
-		if want := newEndpoint(id, "", acls...); e.ID == id && !slices.Equal(e.Policies, want.Policies) {
+		if e.ID == id && !slices.Equal(e.Policies, want.Policies) {
 			t.Errorf("endpoint %s has\n%v\nwant\n%v", id, e.Policies, want.Policies)
 		}
 	}
 }
 
-// TestHNSACLRemoval verifies that an attached endpoint keeps an ACL until its IP is held by a successor that the ACL's
-// policy does not select.
+// aclIDs returns the IDs of the ACLs that belong to the given NetworkPolicies, which are named NAMESPACE-POLICY.
+func aclIDs(policies []string) []string {
+	var ids []string
+	for _, policy := range policies {
+		ids = append(ids, "azure-acl-"+policy)
+	}
+	return ids
+}
+
+// TestHNSACLRemoval verifies that after pod A releases its IP, the attached endpoint with that IP keeps an ACL until the IP
+// belongs to a new pod, the successor, that the ACL's NetworkPolicy does not select.
 func TestHNSACLRemoval(t *testing.T) {
 	for _, test := range []struct {
-		name           string
-		acls           string // on the endpoint
-		pods           string // updates in which A releases the IP
-		policies       string // policies that select B
-		want, requests string
+		name         string
+		acls         []string // on the endpoint, as NAMESPACE-POLICY
+		podUpdates   []string // follow "A run 10.0.0.1"
+		policiesOfB  []string // names of the NetworkPolicies that select pod B
+		wantACLs     []string
+		wantRequests []string
 	}{
-		{"endpoint is attached while the status shows no IP", "ns-web ns-deny", "A run", "", "ns-web ns-deny", "node"},
-		{"ACLs of other namespaces are kept", "ns-web third-web nsx-web", "A run, " + otherNamespacePod, "",
-			"third-web nsx-web",
-			"node node"},
-		{"successor in another namespace", "ns-web other-web", "A run, B run 10.0.0.1 namespace=other", "", "other-web",
-			"node node"},
-		{"successor selected by some policies", "ns-web ns-deny ns-all",
-			"A run, B run 10.0.0.1", "all deny", "ns-deny ns-all", "node policies of b node policies of b"},
-		{"successor selected by no policy", "ns-web", "A run, B run 10.0.0.1", "", "",
-			"node policies of b node policies of b"},
-		{"successor selected by the same policy", "ns-web", "A run, B run 10.0.0.1", "web", "ns-web", "node policies of b"},
-		{"ambiguous namespace, same policy", "ns-a-web", "A run, B run 10.0.0.1 namespace=ns-a", "web", "ns-a-web",
-			"node policies of b"},
-		{"ambiguous namespace, different policy", "ns-a-web", "A run, B run 10.0.0.1 namespace=ns-a", "b", "",
-			"node policies of b node policies of b"},
-		{"pod still holds the IP", "ns-web", "A run 10.0.0.1", "", "ns-web", ""},
-		{"IP annotated", "ns-web", "A run, B run annotated=10.0.0.1", "web", "ns-web", "node policies of b"},
-		{"pod finished without a successor", "ns-web", "A failed 10.0.0.1", "", "ns-web", "node"},
+		{
+			name:         "endpoint is attached while the status shows no IP",
+			acls:         []string{"ns-web", "ns-deny"},
+			podUpdates:   []string{"A run"},
+			wantACLs:     []string{"ns-web", "ns-deny"},
+			wantRequests: []string{nodePodsRequest},
+		},
+		{
+			name:         "ACLs of other namespaces are kept",
+			acls:         []string{"ns-web", "third-web", "nsx-web"},
+			podUpdates:   []string{"A run", otherNamespacePod},
+			wantACLs:     []string{"third-web", "nsx-web"},
+			wantRequests: []string{nodePodsRequest, nodePodsRequest},
+		},
+		{
+			name:         "successor in another namespace",
+			acls:         []string{"ns-web", "other-web"},
+			podUpdates:   []string{"A run", "B run 10.0.0.1 namespace=other"},
+			wantACLs:     []string{"other-web"},
+			wantRequests: []string{nodePodsRequest, nodePodsRequest},
+		},
+		{
+			name:         "successor selected by some policies",
+			acls:         []string{"ns-web", "ns-deny", "ns-all"},
+			podUpdates:   []string{"A run", "B run 10.0.0.1"},
+			policiesOfB:  []string{"all", "deny"},
+			wantACLs:     []string{"ns-deny", "ns-all"},
+			wantRequests: []string{nodePodsRequest, "policies of b", nodePodsRequest, "policies of b"},
+		},
+		{
+			name:         "successor selected by no policy",
+			acls:         []string{"ns-web"},
+			podUpdates:   []string{"A run", "B run 10.0.0.1"},
+			wantACLs:     nil,
+			wantRequests: []string{nodePodsRequest, "policies of b", nodePodsRequest, "policies of b"},
+		},
+		{
+			name:         "successor selected by the same policy",
+			acls:         []string{"ns-web"},
+			podUpdates:   []string{"A run", "B run 10.0.0.1"},
+			policiesOfB:  []string{"web"},
+			wantACLs:     []string{"ns-web"},
+			wantRequests: []string{nodePodsRequest, "policies of b"},
+		},
+		{
+			name:         "ambiguous namespace, same policy",
+			acls:         []string{"ns-a-web"},
+			podUpdates:   []string{"A run", "B run 10.0.0.1 namespace=ns-a"},
+			policiesOfB:  []string{"web"},
+			wantACLs:     []string{"ns-a-web"},
+			wantRequests: []string{nodePodsRequest, "policies of b"},
+		},
+		{
+			name:         "ambiguous namespace, different policy",
+			acls:         []string{"ns-a-web"},
+			podUpdates:   []string{"A run", "B run 10.0.0.1 namespace=ns-a"},
+			policiesOfB:  []string{"b"},
+			wantACLs:     nil,
+			wantRequests: []string{nodePodsRequest, "policies of b", nodePodsRequest, "policies of b"},
+		},
+		{
+			name:         "pod still holds the IP",
+			acls:         []string{"ns-web"},
+			podUpdates:   []string{"A run 10.0.0.1"},
+			wantACLs:     []string{"ns-web"},
+			wantRequests: nil,
+		},
+		{
+			name:         "IP annotated",
+			acls:         []string{"ns-web"},
+			podUpdates:   []string{"A run", "B run annotated=10.0.0.1"},
+			policiesOfB:  []string{"web"},
+			wantACLs:     []string{"ns-web"},
+			wantRequests: []string{nodePodsRequest, "policies of b"},
+		},
+		{
+			name:         "pod finished without a successor",
+			acls:         []string{"ns-web"},
+			podUpdates:   []string{"A failed 10.0.0.1"},
+			wantACLs:     []string{"ns-web"},
+			wantRequests: []string{nodePodsRequest},
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			prefixed := func(texts string) (ids []string) {
-				for _, text := range strings.Fields(texts) {
-					ids = append(ids, "azure-acl-"+text)
-				}
-				return ids
-			}
-			withHNS(t, func(f *fixture, service *fakeHNS) {
+			endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", aclIDs(test.acls)...)}
+			withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 				f.updatePods("A run 10.0.0.1")
 				f.wait(time.Second)
-				f.setPolicies("B", strings.Fields(test.policies)...)
-				f.updatePods(strings.Split(test.pods, ", ")...)
-				f.wait(9 * time.Second)
-				service.expectACLs(t, "E", prefixed(test.acls)...)
+				f.setPolicies("B", test.policiesOfB...)
+				f.updatePods(test.podUpdates...)
+
+				// Nothing is removed before the grace period ends.
+				f.wait(gracePeriod - time.Second)
+				service.expectACLs(t, "E", aclIDs(test.acls)...)
+
+				// The first sweep after the grace period removes the stale ACLs.
 				f.wait(1500 * time.Millisecond)
-				service.expectACLs(t, "E", prefixed(test.want)...)
-				if got := f.drainRequests(); got != test.requests {
-					t.Errorf("got requests %q, want %q", got, test.requests)
-				}
-			}, newEndpoint("E", "10.0.0.1", prefixed(test.acls)...))
+				service.expectACLs(t, "E", aclIDs(test.wantACLs)...)
+				f.expectRequests(test.wantRequests...)
+			})
 		})
 	}
 }
@@ -235,182 +364,251 @@ func TestHNSACLRemoval(t *testing.T) {
 // TestHNSAgentRestarts verifies that agent restarts do not affect the outcome: the endpoint keeps its ACLs if there is
 // no successor, and otherwise keeps only the ACLs that select the successor (azure-container-networking#1729).
 func TestHNSAgentRestarts(t *testing.T) {
-	for name, steps := range map[string][]string{
-		"no successor":                      {"A run", ""},
-		"successor observed after release":  {"A run", "B run 10.0.0.1", ""},
-		"successor observed before release": {"B run 10.0.0.1", "A run", ""},
-		"predecessor deleted":               {"B run 10.0.0.1", "A terminating stopped", "-A", ""},
+	releaseIP := hnsStep{updatePod: "A run"}
+	startSuccessor := hnsStep{updatePod: "B run 10.0.0.1", addACL: "azure-acl-ns-b"}
+	idle := hnsStep{}
+
+	// The endpoint starts with the ACLs of policy "a", which does not select pod B, and of policy "both", which does.
+	initialACLs := []string{"azure-acl-ns-a", "azure-acl-ns-both"}
+	successorACLs := []string{"azure-acl-ns-both", "azure-acl-ns-b"}
+	for name, test := range map[string]struct {
+		steps    []hnsStep
+		wantACLs []string
+	}{
+		"no successor": {
+			steps:    []hnsStep{releaseIP, idle},
+			wantACLs: initialACLs,
+		},
+		"successor observed after release": {
+			steps:    []hnsStep{releaseIP, startSuccessor, idle},
+			wantACLs: successorACLs,
+		},
+		"successor observed before release": {
+			steps:    []hnsStep{startSuccessor, releaseIP, idle},
+			wantACLs: successorACLs,
+		},
+		"predecessor deleted": {
+			steps:    []hnsStep{startSuccessor, {updatePod: "A terminating stopped"}, {deletePod: "A"}, idle},
+			wantACLs: successorACLs,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			// Try every combination of agent behaviors; see runHNSRestartScenario.
-			variants := 1
-			for range steps {
-				variants *= 3
-			}
-			for variant := range variants {
-				runHNSRestartScenario(t, steps, variant)
+			for i, behaviors := range allBehaviorSequences(len(test.steps)) {
+				reversePods := i%2 == 0 // vary the order of the initial pod list too
+				endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", initialACLs...)}
+				withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
+					f.setPolicies("B", "b", "both")
+					f.updatePods("A run 10.0.0.1")
+					f.wait(time.Second)
+					for n, step := range test.steps {
+						step.run(f, service, behaviors[n], reversePods)
+					}
+					f.wait(2 * time.Minute)
+					service.expectACLs(t, "E", test.wantACLs...)
+					if t.Failed() {
+						f.Errorf("failed with agent behaviors %q, reversed pod list: %v", behaviors, reversePods)
+					}
+				})
 			}
 		})
 	}
 }
 
-// runHNSRestartScenario applies steps and checks the resulting ACLs. A step is a pod spec, "-UID" to delete a pod, or ""
-// to do nothing. variant has one base-3 digit per step: the agent keeps running (0), restarts after the step (1), or is
-// down during the step (2).
-func runHNSRestartScenario(t *testing.T, steps []string, variant int) {
-	t.Helper()
-	withHNS(t, func(f *fixture, service *fakeHNS) {
-		f.setPolicies("B", "b", "both")
-		want := []string{"azure-acl-ns-a", "azure-acl-ns-both"}
-		f.updatePods("A run 10.0.0.1")
-		f.wait(time.Second)
-		digits := variant
-		for _, step := range steps {
-			action := digits % 3
-			digits /= 3
-			if action == 2 {
-				f.shutDown()
-			}
-			switch {
-			case step == "":
-			case strings.HasPrefix(step, "-") && action == 2:
-				f.deleteAPIPods(step[1:])
-			case strings.HasPrefix(step, "-"):
-				f.deletePods(step[1:])
-			case action == 2:
-				f.setAPIPods(step)
-			default:
-				f.updatePods(step)
-			}
-			if strings.HasPrefix(step, "B") {
-				want = []string{"azure-acl-ns-both", "azure-acl-ns-b"}
-				service.withLock(func() {
-					service.endpoints[0].Policies = append(service.endpoints[0].Policies, newACL("azure-acl-ns-b"))
-				})
-			}
-			f.wait(time.Second)
-			if action == 1 {
-				f.shutDown()
-			}
-			if action > 0 {
-				f.startAndSync(variant%2 == 0)
-			}
-			f.wait(time.Second)
+// agentBehavior specifies whether the agent restarts around a step of TestHNSAgentRestarts.
+type agentBehavior string
+
+const (
+	keepsRunning      agentBehavior = "keeps running"
+	restartsAfterStep agentBehavior = "restarts after the step"
+	downDuringStep    agentBehavior = "is down during the step"
+)
+
+// allBehaviorSequences returns every sequence of agent behaviors that has the given length.
+func allBehaviorSequences(length int) [][]agentBehavior {
+	if length == 0 {
+		return [][]agentBehavior{nil}
+	}
+	var sequences [][]agentBehavior
+	for _, rest := range allBehaviorSequences(length - 1) {
+		for _, first := range []agentBehavior{keepsRunning, restartsAfterStep, downDuringStep} {
+			sequences = append(sequences, append([]agentBehavior{first}, rest...))
 		}
-		f.wait(2 * time.Minute)
-		service.expectACLs(t, "E", want...)
-		if t.Failed() {
-			t.Fatalf("failed with steps %q, variant %d", steps, variant)
-		}
-	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-a", "azure-acl-ns-both"))
+	}
+	return sequences
 }
 
-// startAndSync starts a Scrubber and delivers the API server's pods, optionally in reverse order.
-func (f *fixture) startAndSync(reverse bool) {
-	f.start()
-	pods, _ := f.api.ListNodePods(context.Background())
-	if reverse {
-		slices.Reverse(pods)
+// hnsStep is a change in the cluster during TestHNSAgentRestarts. All fields are optional.
+type hnsStep struct {
+	updatePod string // a pod spec
+	deletePod string // a pod UID
+	addACL    string // the ID of an ACL that the network policy agent adds to the endpoint
+}
+
+// run applies the step, and stops and restarts the agent as behavior specifies. If reversePods is true, a restarted agent
+// receives its initial pod list in reverse order.
+func (step hnsStep) run(f *fixture, service *fakeHNS, behavior agentBehavior, reversePods bool) {
+	updatePods := f.updatePods
+	deletePods := f.deletePods
+	if behavior == downDuringStep {
+		f.shutDown()
+		// Only the API server sees the changes.
+		updatePods = f.setAPIPods
+		deletePods = f.deleteAPIPods
 	}
-	for _, p := range pods {
-		f.UpdatePod(p)
+	if step.updatePod != "" {
+		updatePods(step.updatePod)
 	}
-	f.MarkSynced()
-	f.configure()
+	if step.deletePod != "" {
+		deletePods(step.deletePod)
+	}
+	if step.addACL != "" {
+		service.addACL(step.addACL)
+	}
+	f.wait(time.Second)
+
+	if behavior == restartsAfterStep {
+		f.shutDown()
+	}
+	if behavior != keepsRunning {
+		if reversePods {
+			f.startAndSyncReversed()
+		} else {
+			f.startAndSync()
+		}
+	}
+	f.wait(time.Second)
 }
 
 // TestHNSManyEndpoints verifies that a batch of reused IPs needs one endpoint list, and that unaffected endpoints are
 // neither fetched nor updated.
 func TestHNSManyEndpoints(t *testing.T) {
+	const (
+		totalEndpoints = 500
+		reusedIPs      = 40
+	)
 	var endpoints []hns.Endpoint
-	for i := range 500 {
-		endpoints = append(endpoints, newEndpoint(fmt.Sprint("E", i), fmt.Sprintf("10.0.%d.%d", i/250, i%250+1),
-			"azure-acl-ns-web"))
+	for i := range totalEndpoints {
+		ip := fmt.Sprintf("10.0.%d.%d", i/250, i%250+1)
+		endpoints = append(endpoints, newEndpoint(fmt.Sprint("E", i), ip, webACL))
 	}
-	withHNS(t, func(f *fixture, service *fakeHNS) {
-		for i, e := range endpoints[:40] {
-			f.updatePods(fmt.Sprint("A", i, " run ", e.IPs[0]))
+	affected := endpoints[:reusedIPs]
+	unaffected := endpoints[reusedIPs:]
+	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
+		// The IPs of the affected endpoints move to pods in another namespace, which makes their ACLs stale.
+		for i, e := range affected {
+			f.updatePods(fmt.Sprintf("A%d run %s", i, e.IPs[0]))
 		}
-		for i := range 40 {
-			f.updatePods(fmt.Sprint("A", i, " run"), fmt.Sprint("N", i, " run namespace=other ", endpoints[i].IPs[0]))
+		for i, e := range affected {
+			f.updatePods(fmt.Sprintf("A%d run", i), fmt.Sprintf("N%d run namespace=other %s", i, e.IPs[0]))
 		}
-		f.wait(11 * time.Second)
+		f.wait(gracePeriod + time.Second)
+
 		calls := service.drainCalls()
-		if lists := strings.Count(", "+calls+",", ", list,"); lists != 1 || strings.Count(calls, "replace") != 40 ||
-			strings.Contains(calls, "E40") {
-			t.Errorf("want 1 list and 40 updates, got %d lists in calls %s", lists, calls)
+		allCalls := strings.Join(calls, ", ")
+		if countCalls(calls, "list") != 1 || strings.Count(allCalls, "replace") != reusedIPs {
+			t.Errorf("got calls %s, want 1 list and %d updates", allCalls, reusedIPs)
 		}
-		for i := range endpoints {
-			if i < 40 {
-				service.expectACLs(t, fmt.Sprint("E", i))
-			} else {
-				service.expectACLs(t, fmt.Sprint("E", i), "azure-acl-ns-web")
-			}
+		if id := unaffected[0].ID; strings.Contains(allCalls, id) {
+			t.Errorf("got calls %s, want none for the unaffected endpoint %s", allCalls, id)
 		}
+		for _, e := range affected {
+			service.expectACLs(t, e.ID)
+		}
+		for _, e := range unaffected {
+			service.expectACLs(t, e.ID, webACL)
+		}
+
+		// An idle Scrubber only checks that HNS responds.
 		f.wait(time.Hour)
 		service.drainCalls()
-		f.wait(time.Hour) // an idle Scrubber fetches no endpoints
-		if calls := strings.ReplaceAll(service.drainCalls(), "list none", ""); strings.Trim(calls, ", ") != "" {
-			t.Errorf("unexpected HNS calls: %s", calls)
+		f.wait(time.Hour)
+		calls = service.drainCalls()
+		if countCalls(calls, "list none") != len(calls) {
+			t.Errorf("unexpected HNS calls: %q", calls)
 		}
-	}, endpoints...)
+	})
 }
 
 // TestHNSDualStack verifies that a pod keeps its ACLs while it holds either IP. They are removed once it has released
 // both and an unselected successor holds one.
 func TestHNSDualStack(t *testing.T) {
-	withHNS(t, func(f *fixture, service *fakeHNS) {
+	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1 fd00::1", webACL)}
+	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 		f.updatePods("A run 10.0.0.1 fd00::1")
 		f.setPolicies("A", "web")
+
+		// Pod A releases only its IPv4 address.
 		f.updatePods("A run fd00::1")
-		f.wait(11 * time.Second)
-		service.expectACLs(t, "E", "azure-acl-ns-web")
+		f.wait(gracePeriod + time.Second)
+		service.expectACLs(t, "E", webACL)
 		f.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep IPInUse")
+
+		// It releases the other IP too, and a pod in another namespace gets the IPv4 address.
 		f.updatePods("A run", otherNamespacePod)
 		f.wait(time.Minute)
 		service.expectACLs(t, "E")
-	}, newEndpoint("E", "10.0.0.1 fd00::1", "azure-acl-ns-web"))
+	})
 }
 
 // TestHNSPolicyLookupError verifies that ACLs are kept until the successor's policies can be listed.
 func TestHNSPolicyLookupError(t *testing.T) {
-	withHNS(t, func(f *fixture, service *fakeHNS) {
+	endpoints := []hns.Endpoint{newEndpoint("E", "10.0.0.1", webACL)}
+	withHNS(t, endpoints, func(f *fixture, service *fakeHNS) {
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run", "B run 10.0.0.1")
-		f.deleteAPIPods("B") // B remains in the Scrubber's cache
-		f.wait(11 * time.Second)
+
+		// Pod B remains in the Scrubber's cache, but the API server no longer has it, so listing its policies fails.
+		f.deleteAPIPods("B")
+		f.wait(gracePeriod + time.Second)
 		finding := f.expectFinding(hns.ACLTargetName, "azure-acl-ns-web In Block", "Keep Unconfirmed")
 		if want := "no such pod"; !strings.Contains(finding.Message, want) {
 			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
 		}
+
+		// A retry finds that no policy selects B, and removes the ACL.
 		f.setAPIPods("B run 10.0.0.1")
 		f.wait(5 * time.Second)
 		service.expectACLs(t, "E")
-	}, newEndpoint("E", "10.0.0.1", "azure-acl-ns-web"))
+	})
 }
 
-// TestHNSPlan verifies that Plan applies the same ACL rules, and looks up policies only for successors.
+// TestHNSPlan verifies that Plan applies the same rules to ACLs as a sweep does, and lists NetworkPolicies only for a pod
+// that has taken over a released IP.
 func TestHNSPlan(t *testing.T) {
 	service := &fakeHNS{endpoints: []hns.Endpoint{
-		newEndpoint("E", "10.0.0.1", "azure-acl-ns-web", "azure-acl-ns-both"),
-		newEndpoint("F", "10.0.0.2", "azure-acl-ns-web"),
+		newEndpoint("E", "10.0.0.1", webACL, "azure-acl-ns-both"),
+		newEndpoint("F", "10.0.0.2", webACL),
 	}}
-	targets := []Target{{Name: hns.ACLTargetName, Table: &hns.ACLTable{Prefix: "azure-acl-", Client: hns.NewClient(service)},
-		Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode}}
+	targets := []Target{{
+		Name:   hns.ACLTargetName,
+		Table:  newACLTable(service),
+		Writer: Writer{Behavior: PerSandbox},
+		Scope:  ScopeNode,
+	}}
+
+	// Pod B has taken over the IP of pod A, and only the policy "both" selects it. The IP of pod C was never released.
+	journal := newCheckpoint("A run 10.0.0.1")
 	pods := newSnapshot([]string{"A run", "B run 10.0.0.1", "C run 10.0.0.2"}, nil)
 	var requests []string
 	pods.Policies = func(_ context.Context, pod podip.PodRef) ([]string, error) {
 		requests = append(requests, pod.Name)
 		return []string{"both"}, nil
 	}
+
+	reports := Plan(t.Context(), targets, journal, pods, emptyHost, time.Second, testutil.Epoch)
 	var got []string
-	for _, f := range Plan(t.Context(), targets, newCheckpoint("A run 10.0.0.1"), pods, func() (dataplane.HostState, error) {
-		return dataplane.HostState{}, nil
-	}, time.Second, testutil.Epoch)[0].Findings {
-		got = append(got, fmt.Sprint(f.Table, " ", f.Text, ": ", f.Verdict, " ", f.Reason))
+	for _, f := range reports[0].Findings {
+		got = append(got, fmt.Sprintf("%s %s: %s %s", f.Table, f.Text, f.Verdict, f.Reason))
 	}
-	want := "E azure-acl-ns-web In Block: Remove NotMember, E azure-acl-ns-both In Block: Keep IPInUse, F azure-acl-ns-web In Block: Keep IPInUse"
-	if strings.Join(got, ", ") != want || fmt.Sprint(requests) != "[b]" {
-		t.Errorf("got\n%s\nwant\n%s\npolicy lookups: %v, want [b]", strings.Join(got, ", "), want, requests)
+	want := []string{
+		"E azure-acl-ns-web In Block: Remove NotMember",
+		"E azure-acl-ns-both In Block: Keep IPInUse",
+		"F azure-acl-ns-web In Block: Keep IPInUse",
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got findings %q, want %q", got, want)
+	}
+	if !slices.Equal(requests, []string{"b"}) {
+		t.Errorf("got policy lookups for pods %v, want [b]", requests)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"syscall"
 	"testing"
@@ -16,22 +15,24 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
+// journalDiskDir is the environment variable that passes the mount point to TestJournalOnSmallDisk.
 const journalDiskDir = "UNSTALE_TEST_JOURNAL_DISK"
 
 // TestJournalDiskErrors verifies that a full or read-only disk yields an actionable error and preserves the journal. It
 // runs TestJournalOnSmallDisk, which mounts a tmpfs, in a separate mount namespace.
 func TestJournalDiskErrors(t *testing.T) {
 	t.Parallel()
-	c := exec.Command(os.Args[0], "-test.run=^TestJournalOnSmallDisk$", "-test.v")
-	c.Env = append(os.Environ(), journalDiskDir+"="+t.TempDir())
-	c.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
-	if out, err := c.CombinedOutput(); err != nil ||
-		!strings.Contains(string(out), "--- PASS: TestJournalOnSmallDisk") {
-		t.Errorf("%v\n%s", err, out)
+	cmd := exec.Command(os.Args[0], "-test.run=^TestJournalOnSmallDisk$", "-test.v")
+	cmd.Env = append(os.Environ(), journalDiskDir+"="+t.TempDir())
+	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: syscall.CLONE_NEWNS}
+	out, err := cmd.CombinedOutput()
+	if err != nil || !strings.Contains(string(out), "--- PASS: TestJournalOnSmallDisk") {
+		t.Errorf("the helper process did not pass: %v\n%s", err, out)
 	}
 }
 
-// TestJournalOnSmallDisk is the helper process of TestJournalDiskErrors. It is a no-op when run directly.
+// TestJournalOnSmallDisk is the helper process of TestJournalDiskErrors. It saves journals to a 64 KiB tmpfs, first until
+// that is full, and then after it is remounted read-only. It is a no-op when run directly.
 func TestJournalOnSmallDisk(t *testing.T) {
 	dir, ok := os.LookupEnv(journalDiskDir)
 	if !ok {
@@ -43,30 +44,9 @@ func TestJournalOnSmallDisk(t *testing.T) {
 	d := JournalDir(dir)
 
 	// Save ever larger journals until the disk is full. The last successful save must remain readable.
-	var last podip.Checkpoint
-	var err error
-	for n := 1; err == nil && n < 10_000; n++ {
-		checkpoint := podip.Checkpoint{BootID: fmt.Sprint(n)}
-		for i := range n {
-			checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{PodRef: podip.PodRef{Namespace: "ns", Name: "pod", UID: fmt.Sprint(i)},
-				PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})}})
-		}
-		if err = d.Save(checkpoint); err == nil {
-			last = checkpoint
-		}
-	}
-	check := func(err error, wantErr string) {
-		t.Helper()
-		if err == nil || !strings.HasPrefix(err.Error(), "write the journal: ") ||
-			!strings.Contains(err.Error(), wantErr) ||
-			!strings.HasSuffix(err.Error(), "check kernel.stateDir and its disk") {
-			t.Errorf("got error %v, want a write error containing %q", err, wantErr)
-		}
-		if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, last) {
-			t.Errorf("Load() returned error %v and %d pods, want %d pods", err, len(got.Pods), len(last.Pods))
-		}
-	}
-	check(err, "no space left on device")
+	last, err := saveUntilFull(d)
+	expectWriteError(t, err, "no space left on device")
+	expectCheckpoint(t, d, last)
 	if len(last.Pods) < 100 {
 		t.Errorf("saved %d pods, want at least 100", len(last.Pods))
 	}
@@ -81,12 +61,31 @@ func TestJournalOnSmallDisk(t *testing.T) {
 	if err := syscall.Mount("", dir, "", syscall.MS_REMOUNT|syscall.MS_RDONLY, ""); err != nil {
 		t.Fatalf("remount read-only: %v", err)
 	}
-	check(d.Save(podip.Checkpoint{}), "read-only file system")
-	if err := JournalDir(filepath.Join(dir, "new", "one")).Save(podip.Checkpoint{}); err == nil ||
-		!strings.Contains(err.Error(), "read-only file system") {
-		t.Errorf("Save() in a new directory = %v, want EROFS", err)
-	}
+	expectWriteError(t, d.Save(podip.Checkpoint{}), "read-only file system")
+	expectCheckpoint(t, d, last)
+	newDir := JournalDir(filepath.Join(dir, "new", "one"))
+	expectWriteError(t, newDir.Save(podip.Checkpoint{}), "read-only file system")
+
 	if err := syscall.Unmount(dir, 0); err != nil {
 		t.Errorf("unmount: %v", err)
 	}
+}
+
+// saveUntilFull saves checkpoints with one more pod each time, until a save fails. It returns the last checkpoint that was
+// saved, and the error. The error is nil if it gives up, at 10,000 pods.
+func saveUntilFull(d JournalDir) (lastSaved podip.Checkpoint, err error) {
+	for podCount := 1; podCount < 10_000; podCount++ {
+		checkpoint := podip.Checkpoint{BootID: fmt.Sprint(podCount)}
+		for i := range podCount {
+			checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{
+				PodRef:     podip.PodRef{Namespace: "ns", Name: "pod", UID: fmt.Sprint(i)},
+				PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(i >> 8), byte(i)})},
+			})
+		}
+		if err := d.Save(checkpoint); err != nil {
+			return lastSaved, err
+		}
+		lastSaved = checkpoint
+	}
+	return lastSaved, nil
 }

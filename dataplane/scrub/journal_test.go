@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"maps"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -22,22 +21,34 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 	"pgregory.net/rapid"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// sampleCheckpoint returns a checkpoint with a dual-stack pod and a stopped pod.
+// sampleBootID is the boot ID of sampleCheckpoint, and of a Scrubber with idleOptions.
+const sampleBootID = "8c0b1f6e"
+
+// sampleCheckpoint returns a checkpoint with a dual-stack pod and a stopped pod, which have three IPs in total.
 func sampleCheckpoint() podip.Checkpoint {
-	return podip.Checkpoint{BootID: "8c0b1f6e", Pods: []podip.PodRecord{
-		{PodRef: podip.PodRef{Namespace: "default", Name: "web-0", UID: "u1"},
-			PrimaryIPs:   []netip.Addr{testutil.IP("10.0.0.1")},
-			SecondaryIPs: []netip.Addr{testutil.IP("fd00::1")}, GraceSeconds: 30},
-		{PodRef: podip.PodRef{Namespace: "kube-system", Name: "dns", UID: "u2"},
-			SecondaryIPs: []netip.Addr{testutil.IP("fd00::2")}, Stopped: true},
-	}}
+	return podip.Checkpoint{
+		BootID: sampleBootID,
+		Pods: []podip.PodRecord{
+			{
+				PodRef:       podip.PodRef{Namespace: "default", Name: "web-0", UID: "u1"},
+				PrimaryIPs:   []netip.Addr{testutil.IP("10.0.0.1")},
+				SecondaryIPs: []netip.Addr{testutil.IP("fd00::1")},
+				GraceSeconds: 30,
+			},
+			{
+				PodRef:       podip.PodRef{Namespace: "kube-system", Name: "dns", UID: "u2"},
+				SecondaryIPs: []netip.Addr{testutil.IP("fd00::2")},
+				Stopped:      true,
+			},
+		},
+	}
 }
 
+// journalFiles returns the sorted names of the files in dir.
 func journalFiles(t *testing.T, dir string) []string {
 	t.Helper()
 	files, err := os.ReadDir(dir)
@@ -54,48 +65,91 @@ func journalFiles(t *testing.T, dir string) []string {
 // idleOptions returns options for a Scrubber in an empty cluster, and its logs.
 func idleOptions(dir string) (Options, *observer.ObservedLogs) {
 	core, logs := observer.New(zap.InfoLevel)
-	return Options{
-		Cluster: &Snapshot{}, Host: func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
+	options := Options{
+		Cluster:   &Snapshot{},
+		Host:      emptyHost,
 		Journal:   JournalDir(dir),
-		BootID:    "8c0b1f6e",
-		Recorder:  func() (func() error, error) { return func() error { return nil }, nil },
-		OnReports: func([]TargetReport, time.Duration) {}, Log: zap.New(core), Now: time.Now,
-	}, logs
+		BootID:    sampleBootID,
+		Recorder:  workingRecorder,
+		OnReports: func([]TargetReport, time.Duration) {},
+		Log:       zap.New(core),
+		Now:       time.Now,
+	}
+	return options, logs
 }
 
+// expectCheckpoint checks that the journal in dir loads without an error, and equals want.
+func expectCheckpoint(t *testing.T, dir JournalDir, want podip.Checkpoint) {
+	t.Helper()
+	got, err := dir.Load()
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("Load() = %+v, %v; want %+v", got, err, want)
+	}
+}
+
+// expectFiles checks the sorted names of the files in dir.
+func expectFiles(t *testing.T, dir string, want ...string) {
+	t.Helper()
+	if got := journalFiles(t, dir); !slices.Equal(got, want) {
+		t.Errorf("got files %v, want %v", got, want)
+	}
+}
+
+// expectWriteError checks that err reports a failure to write the journal, with the given cause and a hint on what to check.
+func expectWriteError(t *testing.T, err error, cause string) {
+	t.Helper()
+	const prefix = "write the journal: "
+	const hint = "check kernel.stateDir and its disk"
+	text := fmt.Sprint(err)
+	if !strings.HasPrefix(text, prefix) || !strings.Contains(text, cause) || !strings.HasSuffix(text, hint) {
+		t.Errorf("got error %v, want one that starts with %q, contains %q and ends with %q", err, prefix, cause, hint)
+	}
+}
+
+// TestFormatJournal verifies the file format: a header with the checksum, followed by JSON with one line per pod.
 func TestFormatJournal(t *testing.T) {
 	const body = `{"boot": "8c0b1f6e", "pods": [
 {"namespace":"default","name":"web-0","uid":"u1","addresses":["10.0.0.1"],"others":["fd00::1"],"graceSeconds":30,"stopped":false},
 {"namespace":"kube-system","name":"dns","uid":"u2","others":["fd00::2"],"graceSeconds":0,"stopped":true}
 ]}
 `
-	first, got, _ := strings.Cut(string(formatJournal(sampleCheckpoint())), "\n")
-	if got != body || first != journalHeader+checksum([]byte(body)) {
-		t.Errorf("got\n%s\n%s", first, got)
+	want := journalHeader + checksum([]byte(body)) + "\n" + body
+	if got := string(formatJournal(sampleCheckpoint())); got != want {
+		t.Errorf("got\n%swant\n%s", got, want)
 	}
-	if got := string(formatJournal(podip.Checkpoint{})); !strings.HasSuffix(got, "\n{\"boot\": \"\", \"pods\": [\n]}\n") {
+
+	const emptyBody = `{"boot": "", "pods": [
+]}
+`
+	if got := string(formatJournal(podip.Checkpoint{})); !strings.HasSuffix(got, "\n"+emptyBody) {
 		t.Errorf("unexpected encoding of an empty journal: %q", got)
 	}
 }
 
-// drawJournal generates a valid checkpoint.
+// drawJournal generates a valid checkpoint with up to five pods. Names may be empty, and are not limited to ASCII.
 func drawJournal(t *rapid.T) podip.Checkpoint {
 	name := rapid.StringMatching(`[a-z0-9.-]{0,20}|\PC{0,8}`)
-	ip := rapid.Map(rapid.SliceOfN(rapid.Byte(), 4, 4), func(b []byte) netip.Addr {
+	ipv4 := rapid.Map(rapid.SliceOfN(rapid.Byte(), 4, 4), func(b []byte) netip.Addr {
 		return netip.AddrFrom4([4]byte(b))
 	})
 	ipv6 := rapid.Map(rapid.SliceOfN(rapid.Byte(), 15, 15), func(b []byte) netip.Addr {
 		return netip.AddrFrom16([16]byte(append([]byte{0xfd}, b...)))
 	})
+
 	checkpoint := podip.Checkpoint{BootID: name.Draw(t, "boot")}
 	for i := range rapid.IntRange(0, 5).Draw(t, "pods") {
 		p := podip.PodRecord{
-			PodRef: podip.PodRef{Namespace: name.Draw(t, "namespace"), Name: name.Draw(t, "name"),
-				UID: fmt.Sprint("uid", i)},
-			PrimaryIPs:   rapid.SliceOfN(ip, 1, 3).Draw(t, "addresses"),
-			GraceSeconds: rapid.Int64Min(0).Draw(t, "grace"), Stopped: rapid.Bool().Draw(t, "stopped"),
+			PodRef: podip.PodRef{
+				Namespace: name.Draw(t, "namespace"),
+				Name:      name.Draw(t, "name"),
+				UID:       fmt.Sprint("uid", i),
+			},
+			PrimaryIPs:   rapid.SliceOfN(ipv4, 1, 3).Draw(t, "addresses"),
+			GraceSeconds: rapid.Int64Min(0).Draw(t, "grace"),
+			Stopped:      rapid.Bool().Draw(t, "stopped"),
 		}
-		if others := rapid.SliceOfN(ipv6, 0, 3).Draw(t, "others"); len(others) > 0 {
+		others := rapid.SliceOfN(ipv6, 0, 3).Draw(t, "others")
+		if len(others) > 0 { // an empty list is not written, and is therefore parsed as nil
 			p.SecondaryIPs = others
 		}
 		checkpoint.Pods = append(checkpoint.Pods, p)
@@ -103,6 +157,7 @@ func drawJournal(t *rapid.T) podip.Checkpoint {
 	return checkpoint
 }
 
+// TestJournalRoundTrip verifies that formatting and then parsing a random checkpoint does not change it.
 func TestJournalRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := drawJournal(t)
@@ -121,73 +176,138 @@ func TestJournalRoundTrip(t *testing.T) {
 
 // TestJournalDetectsCorruption verifies that corruption at any offset is rejected.
 func TestJournalDetectsCorruption(t *testing.T) {
-	text := formatJournal(sampleCheckpoint())
-	for i := range text {
-		if checkpoint, err := parseJournal(text[:i]); err == nil {
-			t.Errorf("accepted truncation at byte %d of %d: %+v", i, len(text), checkpoint)
-		}
-		for _, flip := range []byte{0x01, 0x20, 0x80, 0xff, text[i]} { // the last mask zeroes the byte
-			damaged := bytes.Clone(text)
-			damaged[i] ^= flip
-			if checkpoint, err := parseJournal(damaged); err == nil {
-				t.Errorf("accepted byte %d as %q instead of %q: %+v", i, damaged[i], text[i], checkpoint)
-			}
-		}
-		if checkpoint, err := parseJournal(slices.Concat(text[:i], text[i+1:])); err == nil {
-			t.Errorf("accepted missing byte %d: %+v", i, checkpoint)
-		}
-		if checkpoint, err := parseJournal(slices.Concat(text[:i], make([]byte, len(text)-i))); err == nil {
-			// A power loss can leave unwritten blocks.
-			t.Errorf("accepted zeros from byte %d: %+v", i, checkpoint)
+	valid := formatJournal(sampleCheckpoint())
+	expectRejected := func(damaged []byte, format string, args ...any) {
+		t.Helper()
+		if checkpoint, err := parseJournal(damaged); err == nil {
+			t.Errorf("accepted %s: %+v", fmt.Sprintf(format, args...), checkpoint)
 		}
 	}
-	for _, more := range []string{"\n", " ", "{}", string(text)} {
-		if checkpoint, err := parseJournal(append(bytes.Clone(text), more...)); err == nil {
-			t.Errorf("accepted trailing %q: %+v", more, checkpoint)
+
+	for i, original := range valid {
+		expectRejected(valid[:i], "truncation at byte %d of %d", i, len(valid))
+		expectRejected(slices.Concat(valid[:i], valid[i+1:]), "missing byte %d", i)
+
+		// A power loss can leave unwritten blocks.
+		zeros := make([]byte, len(valid)-i)
+		expectRejected(slices.Concat(valid[:i], zeros), "zeros from byte %d", i)
+
+		for _, replacement := range []byte{original ^ 0x01, original ^ 0x20, original ^ 0x80, original ^ 0xff, 0} {
+			damaged := bytes.Clone(valid)
+			damaged[i] = replacement
+			expectRejected(damaged, "byte %d as %q instead of %q", i, replacement, original)
 		}
+	}
+	for _, suffix := range []string{"\n", " ", "{}", string(valid)} {
+		expectRejected(append(bytes.Clone(valid), suffix...), "trailing %q", suffix)
 	}
 }
 
 // TestJournalValidation verifies that invalid content is rejected despite a correct checksum, and that IPs are
 // normalized.
 func TestJournalValidation(t *testing.T) {
-	for body, wantErr := range map[string]string{
-		``:                                  "JSON",
-		`{"boot": "b", "pods": [}`:          "invalid",
-		`{"boot": "b", "pods": []} {}`:      "after top-level",
-		`{"boot": 7, "pods": []}`:           "boot",
-		`{"boot": "b", "pods": [{"uid":""}`: "JSON",
-		`{"pods": [{"namespace":"n","name":"p","uid":"","addresses":["10.0.0.1"]}]}`:                                     "invalid record for pod n/p (UID )",
-		`{"pods": [{"name":"p","uid":"u","addresses":["10.0.0.1"]},{"name":"q","uid":"u","addresses":["10.0.0.2"]}]}`:    "invalid record for pod /q (UID u)",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":-1}]}`:                  "invalid record for pod n/p (UID u)",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u"}]}`:                                                             "invalid record for pod n/p (UID u)",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1",""]}]}`:                                 "pod n/p has an empty IP",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u","others":[""]}]}`:                                               "pod n/p has an empty IP",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.256"]}]}`:                                  "10.0.0.256",
-		`{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":9223372036854775808}]}`: "graceSeconds",
+	for _, test := range []struct {
+		name    string
+		body    string
+		wantErr string
+	}{
+		{
+			name:    "empty body",
+			body:    ``,
+			wantErr: "JSON",
+		},
+		{
+			name:    "syntax error",
+			body:    `{"boot": "b", "pods": [}`,
+			wantErr: "invalid",
+		},
+		{
+			name:    "trailing data",
+			body:    `{"boot": "b", "pods": []} {}`,
+			wantErr: "after top-level",
+		},
+		{
+			name:    "wrong type",
+			body:    `{"boot": 7, "pods": []}`,
+			wantErr: "boot",
+		},
+		{
+			name:    "truncated",
+			body:    `{"boot": "b", "pods": [{"uid":""}`,
+			wantErr: "JSON",
+		},
+		{
+			name:    "empty UID",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"","addresses":["10.0.0.1"]}]}`,
+			wantErr: "invalid record for pod n/p (UID )",
+		},
+		{
+			name:    "duplicate UID",
+			body:    `{"pods": [{"name":"p","uid":"u","addresses":["10.0.0.1"]},{"name":"q","uid":"u","addresses":["10.0.0.2"]}]}`,
+			wantErr: "invalid record for pod /q (UID u)",
+		},
+		{
+			name:    "negative grace period",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":-1}]}`,
+			wantErr: "invalid record for pod n/p (UID u)",
+		},
+		{
+			name:    "no IPs",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u"}]}`,
+			wantErr: "invalid record for pod n/p (UID u)",
+		},
+		{
+			name:    "empty primary IP",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1",""]}]}`,
+			wantErr: "pod n/p has an empty IP",
+		},
+		{
+			name:    "empty secondary IP",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","others":[""]}]}`,
+			wantErr: "pod n/p has an empty IP",
+		},
+		{
+			name:    "invalid IP",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.256"]}]}`,
+			wantErr: "10.0.0.256",
+		},
+		{
+			name:    "grace period overflows",
+			body:    `{"pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1"],"graceSeconds":9223372036854775808}]}`,
+			wantErr: "graceSeconds",
+		},
 	} {
+		t.Run(test.name, func(t *testing.T) {
+			checkpoint, err := parseJournal(prependChecksum([]byte(test.body)))
+			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
+				t.Errorf("got %+v and error %v, want an error that contains %q", checkpoint, err, test.wantErr)
+			}
+		})
+	}
+
+	t.Run("IPv4-mapped and zoned IPs are normalized", func(t *testing.T) {
+		const body = `{"pods": [{"uid":"u","addresses":["::ffff:10.0.0.1","fe80::1%eth0"],"others":["::ffff:10.0.0.2"]}]}`
 		checkpoint, err := parseJournal(prependChecksum([]byte(body)))
-		if err == nil || !strings.Contains(err.Error(), wantErr) {
-			t.Errorf("%s: %v, %+v; want an error with %q", body, err, checkpoint, wantErr)
+		testutil.NoError(t, err)
+		pod := checkpoint.Pods[0]
+		wantPrimary := []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("fe80::1")}
+		wantSecondary := []netip.Addr{testutil.IP("10.0.0.2")}
+		if !slices.Equal(pod.PrimaryIPs, wantPrimary) || !slices.Equal(pod.SecondaryIPs, wantSecondary) {
+			t.Errorf("got IPs %v and %v, want %v and %v", pod.PrimaryIPs, pod.SecondaryIPs, wantPrimary, wantSecondary)
 		}
-	}
-	checkpoint, err := parseJournal(prependChecksum([]byte(
-		`{"pods": [{"uid":"u","addresses":["::ffff:10.0.0.1","fe80::1%eth0"],"others":["::ffff:10.0.0.2"]}]}`)))
-	if err != nil || fmt.Sprint(checkpoint.Pods[0].PrimaryIPs, checkpoint.Pods[0].SecondaryIPs) != "[10.0.0.1 fe80::1] [10.0.0.2]" {
-		t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
-	}
+	})
 }
 
 // FuzzParseJournal verifies that parsing never panics and that accepted input round-trips.
 func FuzzParseJournal(f *testing.F) {
-	f.Add(
-		[]byte(
-			`{"boot": "b", "pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1","fe80::1%1"],"others":["::ffff:10.0.0.2"],"graceSeconds":1,"stopped":true}]}`))
+	f.Add([]byte(`{"boot": "b", "pods": [{"namespace":"n","name":"p","uid":"u","addresses":["10.0.0.1","fe80::1%1"],"others":["::ffff:10.0.0.2"],"graceSeconds":1,"stopped":true}]}`))
 	f.Add([]byte(`{"boot": "b", "pods": null}`))
 	f.Add(formatJournal(sampleCheckpoint()))
 	_, body, _ := bytes.Cut(formatJournal(sampleCheckpoint()), []byte("\n"))
 	f.Add(body)
+
 	f.Fuzz(func(t *testing.T, data []byte) {
+		// Random data almost never has a valid checksum, so also try it with one.
 		for _, text := range [][]byte{data, prependChecksum(data)} {
 			checkpoint, err := parseJournal(text)
 			if err != nil {
@@ -196,65 +316,65 @@ func FuzzParseJournal(f *testing.F) {
 				}
 				continue
 			}
+
 			again, err := parseJournal(formatJournal(checkpoint))
 			if err != nil {
 				t.Fatalf("reparse failed: %v: %+v", err, checkpoint)
 			}
-			if len(checkpoint.Pods) == 0 {
-				checkpoint.Pods, again.Pods = nil, nil
-			}
-			for _, pods := range [][]podip.PodRecord{checkpoint.Pods, again.Pods} {
-				for i := range pods { // empty lists are not written
-					if len(pods[i].PrimaryIPs) == 0 {
-						pods[i].PrimaryIPs = nil
-					}
-					if len(pods[i].SecondaryIPs) == 0 {
-						pods[i].SecondaryIPs = nil
-					}
-				}
-			}
+			setEmptySlicesToNil(&checkpoint)
+			setEmptySlicesToNil(&again)
 			if !reflect.DeepEqual(again, checkpoint) {
 				t.Errorf("round trip changed %+v to %+v", checkpoint, again)
 			}
+
+			// A Tracker must also accept the checkpoint without panicking.
 			podip.NewTracker(checkpoint).MarkSynced(testutil.Epoch)
 		}
 	})
 }
 
+// setEmptySlicesToNil prepares a checkpoint for reflect.DeepEqual. The journal does not preserve the difference between nil
+// and empty slices.
+func setEmptySlicesToNil(checkpoint *podip.Checkpoint) {
+	if len(checkpoint.Pods) == 0 {
+		checkpoint.Pods = nil
+	}
+	for i := range checkpoint.Pods {
+		pod := &checkpoint.Pods[i]
+		if len(pod.PrimaryIPs) == 0 {
+			pod.PrimaryIPs = nil
+		}
+		if len(pod.SecondaryIPs) == 0 {
+			pod.SecondaryIPs = nil
+		}
+	}
+}
+
+// TestJournalSaveAndLoad verifies that Load returns the last saved checkpoint, and that Save leaves a single private file.
 func TestJournalSaveAndLoad(t *testing.T) {
-	dir := filepath.Join(t.TempDir(), "lib", "unstale")
+	dir := filepath.Join(t.TempDir(), "lib", "unstale") // does not exist yet
 	d := JournalDir(dir)
-	if checkpoint, err := d.Load(); err != nil || !reflect.DeepEqual(checkpoint, podip.Checkpoint{}) {
-		t.Errorf("Load() without a file = %+v, %v; want an empty checkpoint", checkpoint, err)
+	expectCheckpoint(t, d, podip.Checkpoint{})
+
+	// Each save replaces the previous one, whether it is larger or smaller.
+	withoutPods := podip.Checkpoint{BootID: "b", Pods: []podip.PodRecord{}}
+	for _, checkpoint := range []podip.Checkpoint{sampleCheckpoint(), withoutPods, sampleCheckpoint()} {
+		testutil.NoError(t, d.Save(checkpoint))
+		expectCheckpoint(t, d, checkpoint)
 	}
-	for _, checkpoint := range []podip.Checkpoint{sampleCheckpoint(), {BootID: "b", Pods: []podip.PodRecord{}}, sampleCheckpoint()} {
-		if err := d.Save(checkpoint); err != nil {
-			t.Fatal(err)
-		}
-		if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, checkpoint) {
-			t.Errorf("%v\ngot  %+v\nwant %+v", err, got, checkpoint)
-		}
-	}
-	if names := journalFiles(t, dir); !slices.Equal(names, []string{"journal"}) {
-		t.Errorf("unexpected files: %v", names)
-	}
+	expectFiles(t, dir, "journal")
 	info, err := os.Stat(filepath.Join(dir, "journal"))
-	if err != nil || (runtime.GOOS != "windows" && info.Mode().Perm()&0o077 != 0) {
-		t.Errorf("got mode %v and error %v, want owner-only permissions", info.Mode(), err)
+	testutil.NoError(t, err)
+	if runtime.GOOS != "windows" && info.Mode().Perm()&0o077 != 0 {
+		t.Errorf("got mode %v, want owner-only permissions", info.Mode())
 	}
-	// A temporary file left by a killed process is ignored.
-	if err := os.WriteFile(filepath.Join(dir, "journal.new"), []byte("unstale journal v1 sha2"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, sampleCheckpoint()) {
-		t.Errorf("unexpected journal %+v, error %v", got, err)
-	}
-	if err := d.Save(podip.Checkpoint{BootID: "c"}); err != nil {
-		t.Error(err)
-	}
-	if got, err := d.Load(); err != nil || got.BootID != "c" || !slices.Equal(journalFiles(t, dir), []string{"journal"}) {
-		t.Errorf("unexpected journal %+v, error %v, files %v", got, err, journalFiles(t, dir))
-	}
+
+	// A temporary file left by a killed process is ignored, and is gone after the next save.
+	testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal.new"), []byte("unstale journal v1 sha2"), 0o600))
+	expectCheckpoint(t, d, sampleCheckpoint())
+	testutil.NoError(t, d.Save(podip.Checkpoint{BootID: "c"}))
+	expectCheckpoint(t, d, podip.Checkpoint{BootID: "c", Pods: []podip.PodRecord{}})
+	expectFiles(t, dir, "journal")
 }
 
 // TestJournalQuarantine verifies that a corrupt journal is quarantined and logged, and that the Scrubber starts empty.
@@ -264,30 +384,49 @@ func TestJournalQuarantine(t *testing.T) {
 		create  func(file string) error
 		wantErr string
 	}{
-		"empty": {func(f string) error { return os.WriteFile(f, nil, 0o600) }, "file is empty"},
-		"truncated": {func(f string) error { return os.WriteFile(f, valid[:len(valid)/2], 0o600) },
-			"checksum mismatch"},
-		"unknown version": {func(f string) error {
-			return os.WriteFile(f, []byte("unstale journal v2 crc:1\n{}\n"), 0o600)
-		}, "another version of unstale may have written it"},
-		"wrong JSON type": {func(f string) error { return os.WriteFile(f, prependChecksum([]byte("[]")), 0o600) },
-			"cannot unmarshal array"},
-		"too large": {func(f string) error {
-			return errors.Join(os.WriteFile(f, valid, 0o600), os.Truncate(f, maxJournalBytes+1))
-		}, "size of 16777217 bytes exceeds the limit of 16777216"},
-		"directory": {func(f string) error { return os.Mkdir(f, 0o700) }, "not a regular file"},
+		"empty": {
+			create:  func(file string) error { return os.WriteFile(file, nil, 0o600) },
+			wantErr: "file is empty",
+		},
+		"truncated": {
+			create:  func(file string) error { return os.WriteFile(file, valid[:len(valid)/2], 0o600) },
+			wantErr: "checksum mismatch",
+		},
+		"unknown version": {
+			create: func(file string) error {
+				return os.WriteFile(file, []byte("unstale journal v2 crc:1\n{}\n"), 0o600)
+			},
+			wantErr: "another version of unstale may have written it",
+		},
+		"wrong JSON type": {
+			create:  func(file string) error { return os.WriteFile(file, prependChecksum([]byte("[]")), 0o600) },
+			wantErr: "cannot unmarshal array",
+		},
+		"too large": {
+			create: func(file string) error {
+				return errors.Join(os.WriteFile(file, valid, 0o600), os.Truncate(file, maxJournalBytes+1))
+			},
+			wantErr: "size of 16777217 bytes exceeds the limit of 16777216",
+		},
+		"directory": {
+			create:  func(file string) error { return os.Mkdir(file, 0o700) },
+			wantErr: "not a regular file",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
 			file := filepath.Join(dir, "journal")
-			if err := test.create(file); err != nil {
-				t.Fatal(err)
-			}
-			before, _ := os.ReadFile(file)
+			testutil.NoError(t, test.create(file))
+			before, _ := os.ReadFile(file) // fails for a directory
+
+			// Load reports the corruption.
+			_, err := JournalDir(dir).Load()
 			var corrupt *CorruptError
-			if _, err := JournalDir(dir).Load(); !errors.As(err, &corrupt) || corrupt.File != file ||
-				!strings.Contains(corrupt.Reason, test.wantErr) {
+			if !errors.As(err, &corrupt) || corrupt.File != file || !strings.Contains(corrupt.Reason, test.wantErr) {
 				t.Fatalf("got error %v, want a CorruptError containing %q", err, test.wantErr)
+			}
+			if !strings.Contains(corrupt.Error(), "is corrupt: "+corrupt.Reason) {
+				t.Errorf("error %q does not include the reason %q", corrupt, corrupt.Reason)
 			}
 
 			// New moves the file aside, and starts without any releases.
@@ -300,17 +439,19 @@ func TestJournalQuarantine(t *testing.T) {
 			if r := s.Releases(); len(r) != 0 {
 				t.Errorf("got releases from a corrupt journal: %v", r)
 			}
-			if names := journalFiles(t, dir); !slices.Equal(names, []string{"journal.damaged"}) {
-				t.Errorf("got files %v, want only journal.damaged", names)
-			}
+			expectFiles(t, dir, "journal.damaged")
 			after, _ := os.ReadFile(filepath.Join(dir, "journal.damaged"))
 			if !bytes.Equal(before, after) {
 				t.Error("quarantined file differs from the original")
 			}
-			all := logs.All()
-			if len(all) != 1 || !strings.Contains(fmt.Sprint(all[0].ContextMap()["error"]), corrupt.Error()) ||
-				!strings.Contains(corrupt.Error(), "is corrupt: "+corrupt.Reason) {
-				t.Errorf("unexpected logs: %v", all)
+
+			// The error is logged once.
+			records := logs.All()
+			if len(records) != 1 {
+				t.Fatalf("got logs %v, want one record", records)
+			}
+			if logged := fmt.Sprint(records[0].ContextMap()["error"]); !strings.Contains(logged, corrupt.Error()) {
+				t.Errorf("got logged error %q, want %q", logged, corrupt)
 			}
 		})
 	}
@@ -321,142 +462,165 @@ func TestJournalQuarantine(t *testing.T) {
 func TestJournalQuarantineOverwrites(t *testing.T) {
 	dir := t.TempDir()
 	for _, text := range []string{"one", "two"} {
-		if err := os.WriteFile(filepath.Join(dir, "journal"), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal"), []byte(text), 0o600))
 		opts, _ := idleOptions(dir)
 		if _, err := New(opts); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if got, err := os.ReadFile(filepath.Join(dir, "journal.damaged")); err != nil || string(got) != "two" ||
-		len(journalFiles(t, dir)) != 1 {
-		t.Errorf("unexpected quarantine: content %q, error %v, files %v", got, err, journalFiles(t, dir))
+	expectFiles(t, dir, "journal.damaged")
+	got, err := os.ReadFile(filepath.Join(dir, "journal.damaged"))
+	if err != nil || string(got) != "two" {
+		t.Errorf("got quarantined content %q and error %v, want the second file", got, err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "journal"), make([]byte, maxJournalBytes), 0o600); err != nil {
-		t.Fatal(err)
-	}
+
+	// A file of the maximum size is read, and is rejected only for its content.
+	testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal"), make([]byte, maxJournalBytes), 0o600))
 	if _, err := JournalDir(dir).Load(); err == nil || strings.Contains(err.Error(), "exceeds the limit") {
 		t.Errorf("Load() = %v, want an error other than the size limit", err)
 	}
 }
 
-// TestJournalMaxSize verifies that a journal with MaxReleases releases and 1,000 live pods can be loaded.
+// TestJournalMaxSize verifies that a journal with podip.MaxReleases released IPs and 1,000 live pods, all with the longest
+// names that Kubernetes allows, uses at most half of the size limit and can be loaded.
 func TestJournalMaxSize(t *testing.T) {
 	checkpoint := podip.Checkpoint{BootID: "b"}
 	ipv4 := testutil.IP("10.0.0.0")
 	ipv6 := testutil.IP("fd00:1111:2222:3333:4444:5555:6666:0")
 	for i := range podip.MaxReleases + 1000 {
-		ipv4, ipv6 = ipv4.Next(), ipv6.Next()
+		ipv4 = ipv4.Next()
+		ipv6 = ipv6.Next()
 		checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{
-			PodRef: podip.PodRef{Namespace: strings.Repeat("n", 63), Name: strings.Repeat("p", 253),
-				UID: fmt.Sprint("01234567-0123-0123-0123-0123456789ab", i)}, PrimaryIPs: []netip.Addr{ipv4},
+			PodRef: podip.PodRef{
+				Namespace: strings.Repeat("n", 63),
+				Name:      strings.Repeat("p", 253),
+				UID:       fmt.Sprint("01234567-0123-0123-0123-0123456789ab", i),
+			},
+			PrimaryIPs:   []netip.Addr{ipv4},
 			SecondaryIPs: []netip.Addr{ipv6},
 		})
 	}
 	if text := formatJournal(checkpoint); len(text) > maxJournalBytes/2 {
 		t.Errorf("journal has %d bytes, want at most half of maxJournalBytes", len(text))
 	}
+
 	d := JournalDir(t.TempDir())
-	if err := d.Save(checkpoint); err != nil {
-		t.Fatal(err)
-	}
+	testutil.NoError(t, d.Save(checkpoint))
 	if got, err := d.Load(); err != nil || !reflect.DeepEqual(got, checkpoint) {
 		t.Errorf("Load() returned %d pods and error %v, want the %d saved pods", len(got.Pods), err, len(checkpoint.Pods))
 	}
 }
 
-// TestJournalFromPreviousBoot verifies that the journal is discarded after a reboot, which resets the kernel tables.
+// TestJournalFromPreviousBoot verifies that the journal is discarded after a reboot, which resets the kernel tables, and
+// that this is logged.
 func TestJournalFromPreviousBoot(t *testing.T) {
-	for boot, releases := range map[string]int{"8c0b1f6e": 3, "another": 0, "": 3} {
-		dir := t.TempDir()
-		checkpoint := sampleCheckpoint()
-		checkpoint.BootID = boot
-		if err := JournalDir(dir).Save(checkpoint); err != nil {
-			t.Fatal(err)
-		}
-		opts, logs := idleOptions(dir)
-		s, err := New(opts)
-		if err != nil {
-			t.Fatal(err)
-		}
-		s.MarkSynced()
-		if got := len(s.Releases()); got != releases {
-			t.Errorf("boot ID %q: got %d releases, want %d", boot, got, releases)
-		}
-		if reported := logs.FilterMessageSnippet("from a previous boot").Len(); (reported == 1) != (releases == 0) {
-			t.Errorf("boot ID %q: unexpected log count %d", boot, reported)
-		}
+	for _, test := range []struct {
+		name         string
+		bootID       string // of the journal
+		wantReleases int    // its three IPs count as released if it is used, because their pods no longer exist
+		wantLogs     int
+	}{
+		{name: "same boot", bootID: sampleBootID, wantReleases: 3, wantLogs: 0},
+		{name: "previous boot", bootID: "another", wantReleases: 0, wantLogs: 1},
+		{name: "unknown boot", wantReleases: 3, wantLogs: 0},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			dir := t.TempDir()
+			checkpoint := sampleCheckpoint()
+			checkpoint.BootID = test.bootID
+			testutil.NoError(t, JournalDir(dir).Save(checkpoint))
+
+			opts, logs := idleOptions(dir)
+			s, err := New(opts)
+			testutil.NoError(t, err)
+			s.MarkSynced()
+			if got := len(s.Releases()); got != test.wantReleases {
+				t.Errorf("got %d releases, want %d", got, test.wantReleases)
+			}
+			if got := logs.FilterMessageSnippet("from a previous boot").Len(); got != test.wantLogs {
+				t.Errorf("got %d logs about a previous boot, want %d", got, test.wantLogs)
+			}
+		})
 	}
 }
 
 // TestJournalDirErrors verifies that directory errors are actionable and preserve the existing journal.
 func TestJournalDirErrors(t *testing.T) {
-	dir := t.TempDir()
-	file := filepath.Join(dir, "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	t.Run("parent is a regular file", func(t *testing.T) {
+		file := filepath.Join(t.TempDir(), "file")
+		testutil.NoError(t, os.WriteFile(file, nil, 0o600))
+		dir := filepath.Join(file, "unstale")
 
-	// The parent of the directory is a regular file.
-	d := JournalDir(filepath.Join(file, "unstale"))
-	_, loadErr := d.Load()
-	var corrupt *CorruptError
-	if loadErr == nil || errors.As(loadErr, &corrupt) {
-		t.Fatalf("got Load error %v, want an error other than CorruptError", loadErr)
-	}
-	if text := loadErr.Error(); !strings.HasPrefix(text, "read the journal: ") || !strings.Contains(text, "check kernel.stateDir") {
-		t.Errorf("got Load error %q, want it to name the operation and kernel.stateDir", text)
-	}
-	if err := d.Save(sampleCheckpoint()); err == nil || !strings.HasPrefix(err.Error(), "write the journal: ") ||
-		!strings.Contains(err.Error(), "check kernel.stateDir and its disk") {
-		t.Errorf("unexpected Save error: %v", err)
-	}
-	opts, _ := idleOptions(string(d))
-	if s, err := New(opts); err == nil || s != nil || err.Error() != loadErr.Error() {
-		t.Errorf("New() = %v, want the Load error", err)
-	}
+		_, loadErr := JournalDir(dir).Load()
+		var corrupt *CorruptError
+		if loadErr == nil || errors.As(loadErr, &corrupt) {
+			t.Fatalf("got Load error %v, want an error other than CorruptError", loadErr)
+		}
+		text := loadErr.Error()
+		if !strings.HasPrefix(text, "read the journal: ") || !strings.Contains(text, "check kernel.stateDir") {
+			t.Errorf("got Load error %q, want it to name the operation and kernel.stateDir", text)
+		}
 
-	// The temporary file cannot be created.
-	d = JournalDir(dir)
-	if err := errors.Join(d.Save(sampleCheckpoint()), os.Mkdir(filepath.Join(dir, "journal.new"), 0o700)); err != nil {
-		t.Fatal(err)
-	}
-	if err := d.Save(podip.Checkpoint{}); err == nil || !strings.Contains(err.Error(), "journal.new") {
-		t.Errorf("Save() = %v, want an error about journal.new", err)
-	}
-	if checkpoint, err := d.Load(); err != nil || !reflect.DeepEqual(checkpoint, sampleCheckpoint()) {
-		t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
-	}
+		expectWriteError(t, JournalDir(dir).Save(sampleCheckpoint()), file)
 
-	// A corrupt journal cannot be quarantined.
-	if err := errors.Join(os.WriteFile(filepath.Join(dir, "journal"), nil, 0o600),
-		os.MkdirAll(filepath.Join(dir, "journal.damaged", "x"), 0o700)); err != nil {
-		t.Fatal(err)
-	}
-	opts, _ = idleOptions(dir)
-	if _, err := New(opts); err == nil || !strings.HasPrefix(err.Error(), "quarantine corrupt journal: ") {
-		t.Errorf("New() = %v, want a quarantine error", err)
-	}
+		opts, _ := idleOptions(dir)
+		s, err := New(opts)
+		if err == nil || s != nil || err.Error() != text {
+			t.Errorf("New() = %v, want the Load error", err)
+		}
+	})
+
+	t.Run("temporary file cannot be created", func(t *testing.T) {
+		dir := t.TempDir()
+		d := JournalDir(dir)
+		testutil.NoError(t, d.Save(sampleCheckpoint()))
+		testutil.NoError(t, os.Mkdir(filepath.Join(dir, "journal.new"), 0o700))
+
+		expectWriteError(t, d.Save(podip.Checkpoint{}), "journal.new")
+		expectCheckpoint(t, d, sampleCheckpoint())
+	})
+
+	t.Run("corrupt journal cannot be quarantined", func(t *testing.T) {
+		dir := t.TempDir()
+		testutil.NoError(t, os.WriteFile(filepath.Join(dir, "journal"), nil, 0o600))
+		// A file cannot be renamed over a directory.
+		testutil.NoError(t, os.MkdirAll(filepath.Join(dir, "journal.damaged", "x"), 0o700))
+
+		opts, _ := idleOptions(dir)
+		_, err := New(opts)
+		if err == nil || !strings.HasPrefix(err.Error(), "quarantine corrupt journal: ") {
+			t.Errorf("New() = %v, want a quarantine error", err)
+		}
+	})
 }
 
-// nthCheckpoint returns the nth checkpoint that TestJournalWriter saves. Consecutive checkpoints differ in size.
+// nthCheckpoint returns the nth checkpoint that TestJournalWriter saves. Its boot ID is n.
 func nthCheckpoint(n int) podip.Checkpoint {
-	checkpoint := podip.Checkpoint{BootID: strconv.Itoa(n), Pods: []podip.PodRecord{}} // Load returns a non-nil slice for an empty journal
-	for i := range n * 7 % 120 {
-		checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{PodRef: podip.PodRef{Namespace: "ns", Name: fmt.Sprint("pod-", n),
-			UID: fmt.Sprint(i)},
-			PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(n), byte(i)})}})
+	checkpoint := podip.Checkpoint{
+		BootID: strconv.Itoa(n),
+		Pods:   []podip.PodRecord{}, // not nil, to equal the result of Load if there are no pods
+	}
+	podCount := n * 7 % 120 // makes consecutive checkpoints differ in size
+	for i := range podCount {
+		checkpoint.Pods = append(checkpoint.Pods, podip.PodRecord{
+			PodRef:     podip.PodRef{Namespace: "ns", Name: fmt.Sprint("pod-", n), UID: fmt.Sprint(i)},
+			PrimaryIPs: []netip.Addr{netip.AddrFrom4([4]byte{10, 0, byte(n), byte(i)})},
+		})
 	}
 	return checkpoint
 }
 
+// journalWriterDir is the environment variable that passes the journal directory to TestJournalWriter.
 const journalWriterDir = "UNSTALE_TEST_JOURNAL_WRITER"
 
-// TestJournalWriter is the helper process of TestJournalSurvivesKill. It is a no-op when run directly.
+// TestJournalWriter is the helper process of TestJournalSurvivesKill. It saves one checkpoint after another until it is
+// killed, and acknowledges each on stdout. It is a no-op when run directly.
 func TestJournalWriter(t *testing.T) {
 	dir, ok := os.LookupEnv(journalWriterDir)
-	for n := 1; ok; n++ {
+	if !ok {
+		return
+	}
+	for n := 1; ; n++ {
 		if err := JournalDir(dir).Save(nthCheckpoint(n)); err != nil {
 			t.Fatal(err)
 		}
@@ -464,67 +628,79 @@ func TestJournalWriter(t *testing.T) {
 	}
 }
 
-// TestJournalSurvivesKill verifies that a killed process leaves either the last acknowledged journal or the next one.
+// runAndKillJournalWriter runs TestJournalWriter on dir in a child process, and kills it once it has acknowledged killAfter
+// saves. It returns the number of the last save that was acknowledged before the process died.
+func runAndKillJournalWriter(t *testing.T, dir string, killAfter int) (lastAcked int) {
+	t.Helper()
+	cmd := exec.Command(os.Args[0], "-test.run=^TestJournalWriter$")
+	cmd.Env = append(os.Environ(), journalWriterDir+"="+dir)
+	stdout, err := cmd.StdoutPipe()
+	testutil.NoError(t, err)
+	testutil.NoError(t, cmd.Start())
+
+	lines := bufio.NewScanner(stdout)
+	for lastAcked < killAfter && lines.Scan() {
+		if _, err := fmt.Sscanf(lines.Text(), "saved %d", &lastAcked); err != nil {
+			t.Fatalf("%q: %v", lines.Text(), err)
+		}
+	}
+	testutil.NoError(t, cmd.Process.Kill())
+
+	// The process may have acknowledged more saves before it died.
+	for lines.Scan() {
+		_, _ = fmt.Sscanf(lines.Text(), "saved %d", &lastAcked)
+	}
+	_ = cmd.Wait() // always fails after Kill
+	return lastAcked
+}
+
+// TestJournalSurvivesKill verifies that a killed process leaves either the last acknowledged journal or the next one, intact.
 func TestJournalSurvivesKill(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	found := map[int]int{} // counts by number of unacknowledged saves
+	unackedSaves := 0
 	for i := range 50 {
-		c := exec.Command(os.Args[0], "-test.run=^TestJournalWriter$")
-		c.Env = append(os.Environ(), journalWriterDir+"="+dir)
-		out, err := c.StdoutPipe()
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := c.Start(); err != nil {
-			t.Fatal(err)
-		}
-		acked := 0
-		lines := bufio.NewScanner(out)
 		killAfter := 1 + i%17 // varies the number of saves before the kill
-		for acked < killAfter && lines.Scan() {
-			if _, err := fmt.Sscanf(lines.Text(), "saved %d", &acked); err != nil {
-				t.Fatalf("%q: %v", lines.Text(), err)
-			}
-		}
-		if err := c.Process.Kill(); err != nil {
-			t.Fatal(err)
-		}
-		for lines.Scan() { // drain the remaining output
-			_, _ = fmt.Sscanf(lines.Text(), "saved %d", &acked)
-		}
-		_ = c.Wait() // always fails after Kill
+		lastAcked := runAndKillJournalWriter(t, dir, killAfter)
+
 		checkpoint, err := JournalDir(dir).Load()
 		if err != nil {
 			t.Fatalf("kill %d: %v", i, err)
 		}
-		n, err := strconv.Atoi(checkpoint.BootID)
-		if err != nil || n < acked || n > acked+1 {
-			t.Fatalf("kill %d: got save %s, want the last acknowledged save (%d) or the next", i, checkpoint.BootID, acked)
+		loaded, err := strconv.Atoi(checkpoint.BootID)
+		if err != nil || loaded < lastAcked || loaded > lastAcked+1 {
+			t.Fatalf("kill %d: got save %s, want the last acknowledged save (%d) or the next", i, checkpoint.BootID, lastAcked)
 		}
-		if !reflect.DeepEqual(checkpoint, nthCheckpoint(n)) {
-			t.Fatalf("kill %d: save %d, loaded with %d pods, differs from the checkpoint that was written", i, n, len(checkpoint.Pods))
+		if !reflect.DeepEqual(checkpoint, nthCheckpoint(loaded)) {
+			t.Fatalf("kill %d: save %d, loaded with %d pods, differs from the checkpoint that was written",
+				i, loaded, len(checkpoint.Pods))
 		}
-		found[n-acked]++
+		unackedSaves += loaded - lastAcked
+
 		for _, name := range journalFiles(t, dir) {
 			if name != "journal" && name != "journal.new" {
 				t.Errorf("unexpected file %s", name)
 			}
 		}
 	}
-	t.Logf("unacknowledged saves: %v", slices.Sorted(maps.Keys(found)))
+	t.Logf("%d kills left a save that was not acknowledged yet", unackedSaves)
 }
 
 // TestFormatTrackerCheckpoint verifies that the journal lists only pods that hold or released an IP, in a stable order.
 func TestFormatTrackerCheckpoint(t *testing.T) {
 	tracker := podip.NewTracker(podip.Checkpoint{})
-	for _, line := range []string{"C run 10.0.0.3 fd00::3", "A run stopped grace=5s 10.0.0.2 10.0.0.1", "B run",
-		"H host run 10.0.0.9"} {
-		fields := strings.Fields(line)
-		tracker.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
+	for _, spec := range []string{
+		"C run 10.0.0.3 fd00::3",
+		"A run stopped grace=5s 10.0.0.2 10.0.0.1",
+		"B run",                           // never has an IP
+		"H host run 10.0.0.9",             // has only the node's IP
+		"A run stopped grace=5s 10.0.0.2", // releases 10.0.0.1
+	} {
+		tracker.Update(parsePodSpec(spec), testutil.Epoch)
 	}
-	tracker.Update(testutil.ParsePod("A", strings.Fields("run stopped grace=5s 10.0.0.2")), testutil.Epoch)
 	tracker.Delete("C", testutil.Epoch)
+
+	// Compare the body, which follows the header line.
 	_, got, _ := strings.Cut(string(formatJournal(tracker.Checkpoint("b"))), "\n")
 	want := `{"boot": "b", "pods": [
 {"namespace":"ns","name":"a","uid":"A","addresses":["10.0.0.2"],"others":["10.0.0.1"],"graceSeconds":5,"stopped":true,"identity":{"namespace":"ns"}},

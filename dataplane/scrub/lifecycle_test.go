@@ -3,9 +3,10 @@ package scrub
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
-	"strings"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -14,132 +15,165 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// TestScrubShutdown verifies that cancellation finishes the removal in progress and starts no new ones.
+// expectJournalPods checks the UIDs of the pods in the saved journal, in order.
+func (f *fixture) expectJournalPods(want ...string) {
+	f.Helper()
+	checkpoint, err := JournalDir(f.dir).Load()
+	testutil.NoError(f.T, err)
+	var got []string
+	for _, p := range checkpoint.Pods {
+		got = append(got, p.UID)
+	}
+	if !slices.Equal(got, want) {
+		f.Errorf("got pods %v in the journal, want %v", got, want)
+	}
+}
+
+// blockJournalSaves makes saving the journal fail, by creating a directory in place of its temporary file.
+func (f *fixture) blockJournalSaves() {
+	f.Helper()
+	testutil.NoError(f.T, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700))
+}
+
+// unblockJournalSaves undoes blockJournalSaves.
+func (f *fixture) unblockJournalSaves() {
+	f.Helper()
+	testutil.NoError(f.T, os.Remove(filepath.Join(f.dir, "journal.new")))
+}
+
+// TestScrubShutdown verifies that cancellation finishes the removal in progress and starts no new ones. It stops successive
+// agents at different stages of the same sweep, which covers table "t" and then table "u".
 func TestScrubShutdown(t *testing.T) {
-	withFixture(t, "t, u", func(f *fixture) {
-		prepare := func() {
-			f.updatePods("A run 10.0.0.1")
-			f.tables["t"].put("10.0.0.1")
-			f.tables["u"].put("10.0.0.1")
-			f.updatePods("A run")
-		}
+	withTargets(t, []targetSpec{{name: "t"}, {name: "u"}}, func(f *fixture) {
+		f.updatePods("A run 10.0.0.1")
+		f.tables["t"].put("10.0.0.1")
+		f.tables["u"].put("10.0.0.1")
+		f.releaseIPsOf("A")
 
 		// Canceled while reading a table: nothing is queried, removed or reported.
-		prepare()
-		f.tables["t"].beforeRead = func(ctx context.Context) error { f.cancel(); return ctx.Err() }
-		f.wait(10 * time.Second)
+		f.tables["t"].beforeRead = func(ctx context.Context) error {
+			f.cancel()
+			return ctx.Err()
+		}
+		f.wait(gracePeriod)
 		f.expectEntries("t", "10.0.0.1")
 		f.expectEntries("u", "10.0.0.1")
 		f.shutDown()
-		if got := f.drainRequests(); got != "" {
-			t.Errorf("got API requests %q, want none", got)
-		}
+		f.expectNoRequests()
 		if _, reported := f.lastFinding("u", "10.0.0.1"); reported {
 			t.Error("an interrupted sweep was reported")
 		}
 		f.tables["t"].beforeRead = nil
 
 		// Canceled after a removal, as another pod takes the IP: the entry is still restored.
-		f.start()
-		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		f.MarkSynced()
-		f.configure()
+		f.startWithPods([]podip.Pod{parsePodSpec("A run")})
 		f.expectReleases("A 10.0.0.1") // loaded from the journal
-		f.tables["t"].afterRemove = func(context.Context) error { f.cancel(); f.setAPIPods("B run 10.0.0.1"); return nil }
-		f.wait(10 * time.Second)
+		f.tables["t"].afterRemove = func() {
+			f.cancel()
+			f.setAPIPods("B run 10.0.0.1")
+		}
+		f.wait(gracePeriod)
 		f.expectEntries("t", "10.0.0.1") // restored
 		f.expectEntries("u", "10.0.0.1") // not attempted
 		f.shutDown()
 		f.deleteAPIPods("B")
 
 		// Canceled after a removal from the first table: the second table is left alone.
-		f.start()
-		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		f.MarkSynced()
-		f.configure()
-		f.tables["t"].afterRemove = func(context.Context) error { f.cancel(); return nil }
-		f.wait(10 * time.Second)
-		f.expectEntries("t", "")
+		f.startWithPods([]podip.Pod{parsePodSpec("A run")})
+		f.tables["t"].afterRemove = func() { f.cancel() }
+		f.wait(gracePeriod)
+		f.expectNoEntries("t")
 		f.expectEntries("u", "10.0.0.1")
 		f.shutDown()
 
 		// Canceled at the start of a removal: that removal completes.
-		f.start()
 		f.tables["t"].put("10.0.0.1")
-		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		f.MarkSynced()
-		f.configure()
-		f.tables["t"].beforeRemove = func(ctx context.Context) error { f.cancel(); return ctx.Err() }
+		f.startWithPods([]podip.Pod{parsePodSpec("A run")})
+		f.tables["t"].beforeRemove = func(ctx context.Context) error {
+			f.cancel()
+			return ctx.Err()
+		}
 		f.tables["t"].afterRemove = nil
-		f.wait(10 * time.Second)
-		f.expectEntries("t", "") // a removal in progress is not canceled
+		f.wait(gracePeriod)
+		f.expectNoEntries("t") // a removal in progress is not canceled
 		f.expectEntries("u", "10.0.0.1")
 		f.shutDown()
 
-		f.start() // the next agent removes the remaining entry
-		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		f.MarkSynced()
-		f.configure()
-		f.wait(10 * time.Second)
-		f.expectEntries("u", "")
+		// The next agent removes the remaining entry.
+		f.startWithPods([]podip.Pod{parsePodSpec("A run")})
+		f.wait(gracePeriod)
+		f.expectNoEntries("u")
 	})
 }
 
 // TestScrubTableBlocks verifies that a blocked table does not block pod updates or journal writes.
 func TestScrubTableBlocks(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
-		f.tables["t"].beforeRead = func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
-		f.updatePods("A run")
+
+		// The sweep of A's IP blocks until the agent stops.
+		f.tables["t"].beforeRead = func(ctx context.Context) error {
+			<-ctx.Done()
+			return ctx.Err()
+		}
+		f.releaseIPsOf("A")
 		f.wait(15 * time.Second)
+
+		// Pod updates, reconfiguration and journal writes still work.
 		f.updatePods("B run 10.0.0.2")
 		f.deletePods("B")
 		f.configure()
-		f.expectReleases("A 10.0.0.1, B 10.0.0.2")
+		f.expectReleases("A 10.0.0.1", "B 10.0.0.2")
 		f.wait(time.Second)
-		if checkpoint, err := JournalDir(f.dir).Load(); err != nil || len(checkpoint.Pods) != 2 {
-			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
-		}
+		f.expectJournalPods("A", "B")
+
+		// The next agent removes the entries of both IPs.
 		f.shutDown()
 		f.tables["t"].beforeRead = nil
-		f.start()
-		f.UpdatePod(testutil.ParsePod("A", []string{"run"}))
-		f.MarkSynced()
-		f.configure()
+		f.startWithPods([]podip.Pod{parsePodSpec("A run")})
 		f.wait(time.Minute)
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 	})
 }
 
 // TestScrubWaitsForSync verifies that nothing is removed or saved before the initial sync (cilium#19367, cilium#29667).
 func TestScrubWaitsForSync(t *testing.T) {
 	dir := t.TempDir()
-	before := podip.Checkpoint{BootID: "boot",
-		Pods: []podip.PodRecord{{PodRef: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
-			PrimaryIPs: testutil.ParsePod("A", []string{"10.0.0.1"}).IPs}}}
+	before := podip.Checkpoint{
+		BootID: "boot",
+		Pods: []podip.PodRecord{{
+			PodRef:     podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
+			PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1")},
+		}},
+	}
 	if err := JournalDir(dir).Save(before); err != nil {
 		t.Fatal(err)
 	}
+
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, dir, "")
+		f := newFixture(t, dir, targetSpec{name: "t"})
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+
+		// The first agent never syncs. It acts neither on the absence of pod A nor on B's release of its IP.
 		f.start()
 		f.configure()
 		f.updatePods("B run 10.0.0.2")
-		f.updatePods("B run")
+		f.releaseIPsOf("B")
 		f.wait(time.Hour)
 		f.shutDown()
-		f.expectEntries("t", "10.0.0.1 10.0.0.2")
-		if got := f.drainSweepTimes() + f.drainRequests(); got != "" {
-			t.Errorf("got sweeps or API requests before the initial sync: %s", got)
-		}
-		if checkpoint, err := JournalDir(dir).Load(); err != nil || fmt.Sprint(checkpoint) != fmt.Sprint(before) {
+		f.expectEntries("t", "10.0.0.1", "10.0.0.2")
+		f.expectAtMostSweeps(0)
+		f.expectNoRequests()
+		checkpoint, err := JournalDir(dir).Load()
+		if err != nil || fmt.Sprint(checkpoint) != fmt.Sprint(before) {
 			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
 		}
+
+		// The second agent syncs, finds that pod A was deleted, and removes its entry.
 		f.start()
 		f.configure()
-		f.UpdatePod(testutil.ParsePod("B", []string{"run"}))
+		f.setCachedPod("B run")
 		f.MarkSynced()
 		f.wait(30 * time.Second)
 		f.expectEntries("t", "10.0.0.2") // B's IP was never journaled
@@ -150,35 +184,49 @@ func TestScrubWaitsForSync(t *testing.T) {
 // TestScrubAfterCrash verifies that an IP released while the agent is down is scrubbed (aws-network-policy-agent#620),
 // but only with a valid journal.
 func TestScrubAfterCrash(t *testing.T) {
+	allEntries := []string{"10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"}
 	for name, test := range map[string]struct {
-		journal func(t *testing.T, file string)
-		want    string
+		changeJournal func(t *testing.T, file string)
+		wantEntries   []string
 	}{
-		"valid journal": {func(*testing.T, string) {}, "10.0.0.2 10.0.0.3"},
-		"missing journal": {func(t *testing.T, file string) { testutil.NoError(t, os.Remove(file)) },
-			"10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4"},
-		"corrupt journal": {func(t *testing.T, file string) { testutil.NoError(t, os.Truncate(file, 200)) },
-			"10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4"},
-		"node rebooted": {func(t *testing.T, file string) { changeBootID(t, file) },
-			"10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4"},
+		"valid journal": {
+			changeJournal: func(*testing.T, string) {},
+			wantEntries:   []string{"10.0.0.2", "10.0.0.3"},
+		},
+		"missing journal": {
+			changeJournal: func(t *testing.T, file string) { testutil.NoError(t, os.Remove(file)) },
+			wantEntries:   allEntries,
+		},
+		"corrupt journal": {
+			changeJournal: func(t *testing.T, file string) { testutil.NoError(t, os.Truncate(file, 200)) },
+			wantEntries:   allEntries,
+		},
+		"node rebooted": {
+			changeJournal: changeBootID,
+			wantEntries:   allEntries,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFixture(t, "", func(f *fixture) {
-				f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "D run 10.0.0.4")
-				f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4")
+			withFixture(t, func(f *fixture) {
+				f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "D run 10.0.0.4") // no pod ever has 10.0.0.3
+				f.tables["t"].put(allEntries...)
 				f.wait(time.Second)
-				kept := testutil.Must(os.ReadFile(filepath.Join(f.dir, journalName)))
-				f.shutDown()
+
 				// Simulate a crash by undoing the save on shutdown.
-				testutil.NoError(t, os.WriteFile(filepath.Join(f.dir, journalName), kept, 0o600))
-				test.journal(t, filepath.Join(f.dir, journalName))
+				file := filepath.Join(f.dir, journalName)
+				beforeShutdown := testutil.Must(os.ReadFile(file))
+				f.shutDown()
+				testutil.NoError(t, os.WriteFile(file, beforeShutdown, 0o600))
+				test.changeJournal(t, file)
+
+				// The next agent finds that pod A has released its IP, and that pod D was deleted.
 				f.deleteAPIPods("D")
 				f.start()
 				f.updatePods("A run", "B run 10.0.0.2")
 				f.MarkSynced()
 				f.configure()
 				f.wait(time.Hour)
-				f.expectEntries("t", test.want)
+				f.expectEntries("t", test.wantEntries...)
 			})
 		})
 	}
@@ -195,73 +243,55 @@ func changeBootID(t *testing.T, file string) {
 
 // TestScrubSavesJournal verifies that saves are rate-limited, and that a failure is retried and logged once.
 func TestScrubSavesJournal(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
-		written := func() string {
-			checkpoint, err := JournalDir(f.dir).Load()
-			testutil.NoError(t, err)
-			var uids []string
-			for _, p := range checkpoint.Pods {
-				uids = append(uids, p.UID)
+	withFixture(t, func(f *fixture) {
+		expectLoggedFailures := func(want int) {
+			f.Helper()
+			const message = "failed to save journal; IPs released while the agent is down will be missed"
+			if got := f.logs.FilterMessage(message).Len(); got != want {
+				f.Errorf("failure logged %d times, want %d", got, want)
 			}
-			return strings.Join(uids, " ")
 		}
 
 		// The first update is saved immediately, and later ones after saveInterval.
 		f.wait(time.Minute)
 		f.updatePods("A run 10.0.0.1")
 		synctest.Wait()
-		if got := written(); got != "A" {
-			t.Errorf("got pods %q after the first update, want A", got)
-		}
+		f.expectJournalPods("A")
 		f.updatePods("B run 10.0.0.2")
-		f.wait(saveInterval - 1)
+		f.wait(saveInterval - time.Nanosecond)
 		f.updatePods("C run 10.0.0.3")
-		if got := written(); got != "A" {
-			t.Errorf("got pods %q before saveInterval, want A", got)
-		}
-		f.wait(1)
-		if got := written(); got != "A B C" {
-			t.Errorf("got pods %q after saveInterval, want A to C", got)
-		}
+		f.expectJournalPods("A")
+		f.wait(time.Nanosecond)
+		f.expectJournalPods("A", "B", "C")
 
 		// Repeated failures are logged once, and leave the previous journal intact.
 		f.wait(time.Minute)
-		testutil.NoError(t, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700)) // makes saves fail
+		f.blockJournalSaves()
 		f.updatePods("D run 10.0.0.4")
 		f.wait(time.Minute)
 		f.updatePods("E run 10.0.0.5")
 		f.wait(time.Minute)
-		if got := written(); got != "A B C" {
-			t.Errorf("got pods %q while saves fail, want A to C", got)
-		}
-		if n := f.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 1 {
-			t.Errorf("failure logged %d times, want 1", n)
-		}
+		f.expectJournalPods("A", "B", "C")
+		expectLoggedFailures(1)
 
 		// The save is retried without another pod update.
-		testutil.NoError(t, os.Remove(filepath.Join(f.dir, "journal.new")))
+		f.unblockJournalSaves()
 		f.wait(recheckInterval)
-		if got := written(); got != "A B C D E" {
-			t.Errorf("got pods %q after the retry, want A to E", got)
-		}
+		f.expectJournalPods("A", "B", "C", "D", "E")
 
 		// A failure that follows a success is logged again.
-		testutil.NoError(t, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700))
+		f.blockJournalSaves()
 		f.updatePods("F run 10.0.0.6")
 		f.wait(time.Second)
-		if n := f.logs.FilterMessage("failed to save journal; IPs released while the agent is down will be missed").Len(); n != 2 {
-			t.Errorf("failure logged %d times, want 2", n)
-		}
+		expectLoggedFailures(2)
 
 		// Shutdown saves the updates that are still waiting for saveInterval.
-		testutil.NoError(t, os.Remove(filepath.Join(f.dir, "journal.new")))
+		f.unblockJournalSaves()
 		f.updatePods("G run 10.0.0.7")
 		synctest.Wait()
 		f.updatePods("H run 10.0.0.8")
 		f.shutDown() // saves the journal
-		if got := written(); got != "A B C D E F G H" {
-			t.Errorf("got pods %q after shutdown, want A to H", got)
-		}
+		f.expectJournalPods("A", "B", "C", "D", "E", "F", "G", "H")
 
 		// An agent without pods writes no journal.
 		testutil.NoError(t, os.Remove(filepath.Join(f.dir, journalName)))
@@ -278,30 +308,29 @@ func TestScrubSavesJournal(t *testing.T) {
 
 // TestScrubSavesJournalOnShutdown verifies that a failed save is retried on shutdown.
 func TestScrubSavesJournalOnShutdown(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.wait(time.Minute)
-		testutil.NoError(t, os.Mkdir(filepath.Join(f.dir, "journal.new"), 0o700))
+		f.blockJournalSaves()
 		f.updatePods("A run 10.0.0.1")
 		f.wait(time.Second)
-		testutil.NoError(t, os.Remove(filepath.Join(f.dir, "journal.new")))
+
+		f.unblockJournalSaves()
 		f.shutDown()
-		if checkpoint, err := JournalDir(f.dir).Load(); err != nil || len(checkpoint.Pods) != 1 {
-			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
-		}
+		f.expectJournalPods("A")
 	})
 }
 
-// TestScrubSavesCompletedReleases verifies that completed releases are dropped from the journal.
+// TestScrubSavesCompletedReleases verifies that a deleted pod is dropped from the journal once the Scrubber has finished
+// with its IP.
 func TestScrubSavesCompletedReleases(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.updatePods("A run terminating stopped 10.0.0.1")
 		f.deletePods("A")
+
 		f.wait(20 * time.Second)
-		f.expectReleases("")
+		f.expectNoReleases()
 		f.wait(time.Second)
-		if checkpoint, err := JournalDir(f.dir).Load(); err != nil || len(checkpoint.Pods) != 0 {
-			t.Errorf("unexpected journal %+v, error %v", checkpoint, err)
-		}
+		f.expectJournalPods() // none
 	})
 }

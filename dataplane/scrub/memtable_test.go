@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"github.com/unstale/unstale/dataplane"
+	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
 // memTable is an in-memory dataplane.Table. It fails the test if Table methods are called concurrently.
@@ -27,25 +28,32 @@ type memTable struct {
 	cidrs      map[string]bool            // CIDR entries, which Read skips
 	readErr    error                      // returned by Read after reporting entries
 	removeErrs map[string]error           // entries whose removal fails
-	// Hooks run without mu, so they may modify the table.
-	beforeRead, beforeRemove, afterRemove, beforeRestore func(context.Context) error
+
+	// The hooks are optional. They run without mu, so they may modify the table. An error from a hook fails the call.
+	beforeRead    func(context.Context) error
+	beforeRemove  func(context.Context) error
+	afterRemove   func()
+	beforeRestore func(context.Context) error
 }
 
 // errorReporter is implemented by testing.T and rapid.T.
 type errorReporter interface{ Errorf(string, ...any) }
 
-func newMemTable(t errorReporter, name string, entries ...dataplane.Entry) *memTable {
-	m := &memTable{t: t, name: name, entries: map[string]dataplane.Entry{}, cidrs: map[string]bool{},
-		removeErrs: map[string]error{}}
-	m.add(entries...)
-	return m
+func newMemTable(t errorReporter, name string) *memTable {
+	return &memTable{
+		t:          t,
+		name:       name,
+		entries:    map[string]dataplane.Entry{},
+		cidrs:      map[string]bool{},
+		removeErrs: map[string]error{},
+	}
 }
 
-// newEntry returns an ipset-style entry. text is "<ip>" or "<ip>,<suffix>".
+// newEntry returns an ipset-style entry with the value "v1". text is an IP with an optional suffix, such as "10.0.0.1" or
+// "10.0.0.1,tcp:80".
 func newEntry(table, text string) dataplane.Entry {
 	ip, _, _ := strings.Cut(text, ",")
-	return dataplane.Entry{Table: table, IP: netip.MustParseAddr(ip), Text: text, Key: []byte(text),
-		Value: []byte("v1")}
+	return dataplane.Entry{Table: table, IP: netip.MustParseAddr(ip), Text: text, Key: []byte(text), Value: []byte("v1")}
 }
 
 func (m *memTable) add(entries ...dataplane.Entry) {
@@ -69,7 +77,8 @@ func (m *memTable) remove(text string) {
 	delete(m.entries, text)
 }
 
-// modifyValue simulates an update of an entry by its writer.
+// modifyValue simulates an update of an entry by its writer, by appending an apostrophe to its value. It does nothing if the
+// entry does not exist.
 func (m *memTable) modifyValue(text string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -92,13 +101,14 @@ func (m *memTable) has(text string) bool {
 	return ok
 }
 
-// entryTexts returns the entries, sorted and space-separated.
-func (m *memTable) entryTexts() string {
+// entryTexts returns the texts of all entries, sorted.
+func (m *memTable) entryTexts() []string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return strings.Join(slices.Sorted(maps.Keys(m.entries)), " ")
+	return slices.Sorted(maps.Keys(m.entries))
 }
 
+// String formats the table with one line per entry, such as "t 10.0.0.1 = v1", followed by one line per CIDR.
 func (m *memTable) String() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -114,13 +124,14 @@ func (m *memTable) String() string {
 		}
 		b.WriteByte('\n')
 	}
-	for _, n := range slices.Sorted(maps.Keys(m.cidrs)) {
-		fmt.Fprintf(&b, "%s %s (CIDR)\n", m.name, n)
+	for _, cidr := range slices.Sorted(maps.Keys(m.cidrs)) {
+		fmt.Fprintf(&b, "%s %s (CIDR)\n", m.name, cidr)
 	}
 	return b.String()
 }
 
-// beginCall checks for concurrent calls and runs the hook. The caller must call the returned function when done.
+// beginCall marks the start of a Table method, and fails the test if another one is in progress. It then runs hook, unless
+// that is nil, and returns its error. The caller must call the returned function when the method ends, even after an error.
 func (m *memTable) beginCall(ctx context.Context, hook func(context.Context) error) (func(), error) {
 	if m.busy.Add(1) > 1 {
 		m.t.Errorf("%s: concurrent Table method calls", m.name)
@@ -132,12 +143,15 @@ func (m *memTable) beginCall(ctx context.Context, hook func(context.Context) err
 	return done, hook(ctx)
 }
 
+// Read calls visit for each entry that matches filter, in sorted order. An error from beforeRead prevents the visits,
+// whereas readErr is returned after them.
 func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	done, err := m.beginCall(ctx, m.beforeRead)
 	defer done()
 	if err != nil {
 		return err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, text := range slices.Sorted(maps.Keys(m.entries)) {
@@ -148,41 +162,53 @@ func (m *memTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit f
 	return m.readErr
 }
 
+// Remove removes the entries between the beforeRemove and afterRemove hooks. If beforeRemove fails, so does every removal.
 func (m *memTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
-	done, err := m.beginCall(ctx, m.beforeRemove)
+	done, hookErr := m.beginCall(ctx, m.beforeRemove)
 	defer done()
+
 	m.mu.Lock()
 	var outcomes []dataplane.Outcome
 	for _, e := range entries {
-		current, ok := m.entries[e.Text]
-		failure := m.removeErrs[e.Text]
-		switch {
-		case err != nil:
-			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Failed, Err: err})
-		case failure != nil:
-			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Failed, Err: failure})
-		case !ok:
-			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.NotFound})
-		case !bytes.Equal(current.Value, e.Value):
-			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Conflict})
-		default:
-			delete(m.entries, e.Text)
-			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Removed})
+		if hookErr != nil {
+			outcomes = append(outcomes, dataplane.Outcome{Result: dataplane.Failed, Err: hookErr})
+		} else {
+			outcomes = append(outcomes, m.removeEntryLocked(e))
 		}
 	}
 	m.mu.Unlock()
+
 	if m.afterRemove != nil {
-		_ = m.afterRemove(ctx)
+		m.afterRemove()
 	}
 	return outcomes
 }
 
+// removeEntryLocked deletes an entry, unless an error is injected for it or its value has changed since it was read. The
+// caller must hold m.mu.
+func (m *memTable) removeEntryLocked(e dataplane.Entry) dataplane.Outcome {
+	if err := m.removeErrs[e.Text]; err != nil {
+		return dataplane.Outcome{Result: dataplane.Failed, Err: err}
+	}
+	current, exists := m.entries[e.Text]
+	if !exists {
+		return dataplane.Outcome{Result: dataplane.NotFound}
+	}
+	if !bytes.Equal(current.Value, e.Value) {
+		return dataplane.Outcome{Result: dataplane.Conflict}
+	}
+	delete(m.entries, e.Text)
+	return dataplane.Outcome{Result: dataplane.Removed}
+}
+
+// Restore adds the entries back. It does not overwrite an entry that exists.
 func (m *memTable) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	done, err := m.beginCall(ctx, m.beforeRestore)
 	defer done()
 	if err != nil {
 		return err
 	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	for _, e := range entries {
@@ -198,28 +224,51 @@ func TestMemTable(t *testing.T) {
 	m := newMemTable(t, "t")
 	m.put("10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "fd00::1")
 	m.cidrs["10.0.0.0/24"] = true
-	read := func(filter *dataplane.IPFilter) (texts []string) {
-		if err := m.Read(t.Context(), filter, func(e dataplane.Entry) { texts = append(texts, e.Text) }); err != nil {
-			t.Error(err)
+
+	// Read applies the filter, and skips CIDRs. A nil filter matches all entries, and an empty one matches none.
+	expectRead := func(filter *dataplane.IPFilter, want ...string) {
+		t.Helper()
+		var got []string
+		err := m.Read(t.Context(), filter, func(e dataplane.Entry) { got = append(got, e.Text) })
+		if err != nil || !slices.Equal(got, want) {
+			t.Errorf("got entries %v and error %v, want %v", got, err, want)
 		}
-		return texts
 	}
-	got := fmt.Sprint(read(nil), read(dataplane.NewIPFilter()), read(dataplane.NewIPFilter(netip.MustParseAddr("10.0.0.1"))))
-	if want := "[10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 fd00::1] [] [10.0.0.1 10.0.0.1,tcp:80]"; got != want {
-		t.Errorf("got entries %s, want %s", got, want)
+	expectRead(nil, "10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "fd00::1")
+	expectRead(dataplane.NewIPFilter())
+	expectRead(dataplane.NewIPFilter(testutil.IP("10.0.0.1")), "10.0.0.1", "10.0.0.1,tcp:80")
+
+	// Remove reports an outcome for each entry.
+	entries := []dataplane.Entry{
+		newEntry("t", "10.0.0.1"),
+		newEntry("t", "10.0.0.1,tcp:80"), // modified below
+		newEntry("t", "10.0.0.2"),        // fails
+		newEntry("t", "10.0.0.9"),        // does not exist
 	}
-	entries := []dataplane.Entry{newEntry("t", "10.0.0.1"), newEntry("t", "10.0.0.1,tcp:80"), newEntry("t", "10.0.0.2"),
-		newEntry("t", "10.0.0.9")}
 	m.modifyValue("10.0.0.1,tcp:80")
-	m.removeErrs["10.0.0.2"] = errors.New("busy")
-	got = fmt.Sprint(m.Remove(t.Context(), entries))
-	if want := "[{Removed <nil>} {Conflict <nil>} {Failed busy} {NotFound <nil>}]"; got != want {
-		t.Errorf("Remove() = %s, want %s", got, want)
+	errBusy := errors.New("busy")
+	m.removeErrs["10.0.0.2"] = errBusy
+	wantOutcomes := []dataplane.Outcome{
+		{Result: dataplane.Removed},
+		{Result: dataplane.Conflict},
+		{Result: dataplane.Failed, Err: errBusy},
+		{Result: dataplane.NotFound},
 	}
+	if got := m.Remove(t.Context(), entries); !slices.Equal(got, wantOutcomes) {
+		t.Errorf("Remove() = %v, want %v", got, wantOutcomes)
+	}
+
+	// Restore adds the missing entries, and keeps the modified value.
 	if err := m.Restore(t.Context(), entries); err != nil {
 		t.Error(err)
 	}
-	want := "t 10.0.0.1 = v1\nt 10.0.0.1,tcp:80 = v1'\nt 10.0.0.2 = v1\nt 10.0.0.9 = v1\nt fd00::1 = v1\nt 10.0.0.0/24 (CIDR)\n"
+	want := `t 10.0.0.1 = v1
+t 10.0.0.1,tcp:80 = v1'
+t 10.0.0.2 = v1
+t 10.0.0.9 = v1
+t fd00::1 = v1
+t 10.0.0.0/24 (CIDR)
+`
 	if got := m.String(); got != want {
 		t.Errorf("got\n%swant\n%s", got, want)
 	}

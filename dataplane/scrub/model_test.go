@@ -1,6 +1,7 @@
 package scrub
 
 import (
+	"cmp"
 	"maps"
 	"net/netip"
 	"slices"
@@ -10,8 +11,8 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// model is a reference implementation of the removal rules. It stores every pod event that the agent observed and
-// replays them for each query, without scheduling or sweeps.
+// model is a reference implementation of the removal rules. It stores every pod event that the agent observed, and replays
+// them for each query. Unlike the Scrubber, it has no schedule and keeps no derived state.
 type model struct {
 	pods map[string]*modelPod // by UID
 }
@@ -32,9 +33,9 @@ type podEvent struct {
 
 // savedPod is the pod state that survives an agent restart.
 type savedPod struct {
-	gracePeriod time.Duration
-	stopped     bool
-	ips         map[netip.Addr]savedIP
+	terminationGrace time.Duration
+	stopped          bool // all containers have terminated
+	ips              map[netip.Addr]savedIP
 }
 
 // savedIP is an IP in the journal.
@@ -44,9 +45,19 @@ type savedIP struct {
 	certain      bool // false if the journal may have dropped the IP
 }
 
-// ownership is the relationship between a pod and an IP.
+// ownershipKind is the relationship between a pod and an IP, according to the observed events.
+type ownershipKind string
+
+const (
+	neverHeld     ownershipKind = ""
+	ipHeld        ownershipKind = "held"        // the pod's status lists the IP
+	ipSandboxLost ownershipKind = "sandboxLost" // the status still lists the IP, but the pod has lost its sandbox
+	ipReleased    ownershipKind = "released"    // the pod no longer has the IP, has finished, or was deleted
+)
+
+// ownership describes whether one pod holds or has released one IP.
 type ownership struct {
-	kind         string    // "held", "sandboxLost", "released", or empty if never held
+	kind         ownershipKind
 	since        time.Time // when the release or sandbox loss was observed
 	until        time.Time // containers may hold the IP until this time
 	deletedAt    time.Time // when the pod's deletion was observed
@@ -56,7 +67,19 @@ type ownership struct {
 	unconfirmed  bool      // released before the last restart, and not confirmed since
 }
 
-// readyAt returns the earliest removal time. With a container runtime, only the grace period applies.
+// isListed reports whether the pod has the IP in its status and has not released it, with or without a sandbox.
+func (state *ownership) isListed() bool { return state.kind == ipHeld || state.kind == ipSandboxLost }
+
+// release marks the IP as released at the given time, unless the pod never held it or has already released it.
+func (state *ownership) release(at time.Time) {
+	if state.isListed() {
+		state.kind = ipReleased
+		state.since = at
+	}
+}
+
+// readyAt returns the earliest time at which the IP's entries may be removed, which is the end of the grace period. Without
+// a container runtime to query, the agent must also wait for as long as the pod's containers may run.
 func (state *ownership) readyAt(gracePeriod time.Duration, hasRuntime bool) time.Time {
 	at := state.since.Add(gracePeriod)
 	if state.until.After(at) && !hasRuntime {
@@ -65,8 +88,9 @@ func (state *ownership) readyAt(gracePeriod time.Duration, hasRuntime bool) time
 	return at
 }
 
-func newModel() *model { return &model{map[string]*modelPod{}} }
+func newModel() *model { return &model{pods: map[string]*modelPod{}} }
 
+// ensurePod returns the history of a pod, and creates an empty one if there is none.
 func (m *model) ensurePod(uid string) *modelPod {
 	if m.pods[uid] == nil {
 		m.pods[uid] = &modelPod{uid: uid}
@@ -74,7 +98,10 @@ func (m *model) ensurePod(uid string) *modelPod {
 	return m.pods[uid]
 }
 
-func (m *model) observeUpdate(p podip.Pod, at time.Time) { m.addEvent(p.UID, podEvent{at: at, pod: p}) }
+func (m *model) observeUpdate(p podip.Pod, at time.Time) {
+	m.addEvent(p.UID, podEvent{at: at, pod: p})
+}
+
 func (m *model) observeDelete(uid string, at time.Time) {
 	m.addEvent(uid, podEvent{at: at, deleted: true})
 }
@@ -97,72 +124,131 @@ func (m *model) markSynced(at time.Time) {
 	}
 }
 
-// ownershipOf replays the pod's events to determine whether it holds or has released ip, and since when.
+// ownershipOf replays the pod's events, starting from its state in the journal, to determine whether it holds or has released
+// ip, and since when.
 func (p *modelPod) ownershipOf(ip netip.Addr, gracePeriod time.Duration) ownership {
-	var state ownership
-	if r, ok := p.saved.ips[ip]; ok {
-		state = ownership{kind: "held", primary: r.primary, maybePrimary: r.maybePrimary, certain: true}
-		if !r.certain { // already released, whether or not the journal still lists it
-			state = ownership{kind: "released", primary: r.primary, maybePrimary: true, unconfirmed: true}
-		}
-	}
-	release := func(at time.Time) {
-		if state.kind == "held" || state.kind == "sandboxLost" {
-			state.kind, state.since = "released", at
-		}
-	}
-	terminationGrace := p.saved.gracePeriod
-	stopped := p.saved.stopped
-	maybeSeenActive := len(p.saved.ips) > 0 // the agent may have seen the pod before it terminated
-	seenActive := false                     // the agent has definitely seen it
-	for _, r := range p.saved.ips {
-		seenActive = seenActive || r.certain
-	}
+	replay := newOwnershipReplay(p.saved, ip)
 	for _, event := range p.events {
-		terminal := event.pod.Phase == podip.PodSucceeded || event.pod.Phase == podip.PodFailed
-		// A status without IPs proves a release only if the pod is running, terminal or terminating.
-		inconclusive := len(event.pod.IPs) == 0 && event.pod.Phase != podip.PodRunning && !terminal && !event.pod.Terminating
-		state.unconfirmed = state.unconfirmed && !event.deleted && inconclusive
-		position := slices.Index(event.pod.IPs, ip)
-		switch {
-		case event.deleted:
-			state.deletedAt = event.at
-			// An IP missing for less than the grace period may be a transient status error.
-			transient := state.kind == "released" && event.at.Before(state.since.Add(gracePeriod))
-			if (state.kind == "held" || state.kind == "sandboxLost" || transient) && !stopped {
-				state.until = event.at.Add(terminationGrace + 30*time.Second)
-			}
-			release(event.at)
-		case event.pod.HostNetwork:
-		case terminal:
-			if state.kind == "" && maybeSeenActive && position >= 0 { // the IP was first reported in a terminal phase
-				state = ownership{kind: "held", primary: position == 0, maybePrimary: position == 0, certain: seenActive}
-			}
-			release(event.at)
-		case position >= 0:
-			previous := state
-			state = ownership{kind: "held", certain: true}
-			state.primary = position == 0 && (previous.kind == "" || previous.primary)
-			state.maybePrimary = position == 0 && (previous.kind == "" || previous.maybePrimary)
-			if event.pod.Phase == podip.PodRunning && event.pod.SandboxLost {
-				state.kind, state.since = "sandboxLost", event.at
-				if previous.kind == "sandboxLost" {
-					state.since = previous.since
-				}
-			}
-		case inconclusive:
-		default:
-			release(event.at)
-		}
-		if !event.deleted {
-			terminationGrace = event.pod.GracePeriod
-			stopped = event.pod.Stopped || terminal
-			maybeSeenActive = !terminal
-			seenActive = maybeSeenActive
+		if event.deleted {
+			replay.applyDeletion(event.at, gracePeriod)
+		} else {
+			replay.applyUpdate(&event.pod, event.at)
 		}
 	}
-	return state
+	return replay.state
 }
+
+// ownershipReplay computes a pod's ownership of one IP, event by event.
+type ownershipReplay struct {
+	ip    netip.Addr
+	state ownership
+
+	// These fields describe the pod as of its latest update, or as in the journal before the first update.
+	terminationGrace time.Duration
+	stopped          bool // all containers have terminated
+	maybeSeenActive  bool // the agent may have seen the pod before it finished
+	seenActive       bool // the agent has definitely seen the pod before it finished
+}
+
+// newOwnershipReplay returns a replay that starts from what the journal holds about a pod, which may be nothing.
+func newOwnershipReplay(saved savedPod, ip netip.Addr) *ownershipReplay {
+	replay := &ownershipReplay{
+		ip:               ip,
+		terminationGrace: saved.terminationGrace,
+		stopped:          saved.stopped,
+		maybeSeenActive:  len(saved.ips) > 0,
+	}
+	for _, record := range saved.ips {
+		if record.certain {
+			replay.seenActive = true
+		}
+	}
+
+	record, inJournal := saved.ips[ip]
+	switch {
+	case inJournal && record.certain: // the agent treats the IP as held until it observes otherwise
+		replay.state = ownership{kind: ipHeld, primary: record.primary, maybePrimary: record.maybePrimary, certain: true}
+	case inJournal: // already released, whether or not the journal still lists it
+		replay.state = ownership{kind: ipReleased, primary: record.primary, maybePrimary: true, unconfirmed: true}
+	}
+	return replay
+}
+
+// applyDeletion releases the IP. Unless the pod's containers were seen to stop, they may still be using it, up to the pod's
+// termination grace period plus 30s.
+func (r *ownershipReplay) applyDeletion(at time.Time, gracePeriod time.Duration) {
+	state := &r.state
+	state.unconfirmed = false
+	state.deletedAt = at
+
+	// An IP missing for less than the grace period may be a transient status error, so the pod may still have it.
+	justReleased := state.kind == ipReleased && at.Before(state.since.Add(gracePeriod))
+	if (state.isListed() || justReleased) && !r.stopped {
+		state.until = at.Add(r.terminationGrace + 30*time.Second)
+	}
+	state.release(at)
+}
+
+// applyUpdate applies a new status of the pod.
+func (r *ownershipReplay) applyUpdate(pod *podip.Pod, at time.Time) {
+	finished := hasFinished(pod)
+	listed := slices.Contains(pod.IPs, r.ip)
+	primary := isPrimaryIP(pod, r.ip)
+
+	// A status without IPs proves a release only if the pod is running, finished or terminating.
+	conclusive := len(pod.IPs) > 0 || pod.Phase == podip.PodRunning || finished || pod.Terminating
+	if conclusive {
+		r.state.unconfirmed = false
+	}
+
+	switch {
+	case pod.HostNetwork: // its IPs belong to the node
+	case finished:
+		if listed && r.state.kind == neverHeld && r.maybeSeenActive { // the IP was first reported in a terminal phase
+			r.state = ownership{kind: ipHeld, primary: primary, maybePrimary: primary, certain: r.seenActive}
+		}
+		r.state.release(at)
+	case listed:
+		r.observeListedIP(pod, at)
+	case conclusive:
+		r.state.release(at)
+	}
+
+	r.terminationGrace = pod.GracePeriod
+	r.stopped = pod.Stopped || finished
+	r.maybeSeenActive = !finished
+	r.seenActive = !finished
+}
+
+// observeListedIP applies an update in which a pod that has not finished lists the IP. That cancels any earlier release.
+func (r *ownershipReplay) observeListedIP(pod *podip.Pod, at time.Time) {
+	previous := r.state
+	firstTime := previous.kind == neverHeld
+	primary := isPrimaryIP(pod, r.ip)
+	r.state = ownership{
+		kind:         ipHeld,
+		primary:      primary && (firstTime || previous.primary),
+		maybePrimary: primary && (firstTime || previous.maybePrimary),
+		certain:      true,
+	}
+	if runsWithoutSandbox(pod) {
+		r.state.kind = ipSandboxLost
+		r.state.since = at
+		if previous.kind == ipSandboxLost { // the same loss continues
+			r.state.since = previous.since
+		}
+	}
+}
+
+// The model uses its own predicates instead of the methods of podip.Pod, so that it does not share their bugs.
+
+func hasFinished(p *podip.Pod) bool {
+	return p.Phase == podip.PodSucceeded || p.Phase == podip.PodFailed
+}
+
+func runsWithoutSandbox(p *podip.Pod) bool { return p.Phase == podip.PodRunning && p.SandboxLost }
+
+func isPrimaryIP(p *podip.Pod, ip netip.Addr) bool { return len(p.IPs) > 0 && p.IPs[0] == ip }
 
 // allIPs returns every IP observed for the pod, sorted.
 func (p *modelPod) allIPs() []netip.Addr {
@@ -180,31 +266,32 @@ func (p *modelPod) allIPs() []netip.Addr {
 
 // ownerships returns the state of each pod that ever held the IP, by UID.
 func (m *model) ownerships(ip netip.Addr, gracePeriod time.Duration) map[string]ownership {
-	all := map[string]ownership{}
+	byUID := map[string]ownership{}
 	for uid, p := range m.pods {
-		if state := p.ownershipOf(ip, gracePeriod); state.kind != "" {
-			// Once a newer pod has the IP, the containers of the deleted pod can no longer be using it.
-			reused := m.reusedAt(ip, p.creationTime(), state.deletedAt)
-			if !reused.IsZero() && reused.Before(state.until) {
-				state.until = reused
-			}
-			all[uid] = state
+		state := p.ownershipOf(ip, gracePeriod)
+		if state.kind == neverHeld {
+			continue
 		}
+		// Once a newer pod has the IP, the containers of the deleted pod can no longer be using it.
+		reused := m.reusedAt(ip, p.creationTime(), state.deletedAt)
+		if !reused.IsZero() && reused.Before(state.until) {
+			state.until = reused
+		}
+		byUID[uid] = state
 	}
-	return all
+	return byUID
 }
 
-// reusedAt returns the first time, no earlier than after, at which a pod newer than created was observed holding ip. It
-// returns the zero time if there is none.
-func (m *model) reusedAt(ip netip.Addr, created, after time.Time) (first time.Time) {
+// reusedAt returns when ip was first observed in use by a pod that was created after createdAfter. It ignores events before
+// notBefore, and returns the zero time if there is no such pod.
+func (m *model) reusedAt(ip netip.Addr, createdAfter, notBefore time.Time) (first time.Time) {
 	for _, p := range m.pods {
 		for _, event := range p.events {
-			if event.deleted || event.at.Before(after) || !created.Before(event.pod.Created) {
+			if event.deleted || event.at.Before(notBefore) || !createdAfter.Before(event.pod.Created) {
 				continue
 			}
-			terminal := event.pod.Phase == podip.PodSucceeded || event.pod.Phase == podip.PodFailed
-			sandboxLost := event.pod.Phase == podip.PodRunning && event.pod.SandboxLost
-			holdsIP := slices.Contains(event.pod.IPs, ip) && !event.pod.HostNetwork && !terminal && !sandboxLost
+			pod := &event.pod
+			holdsIP := slices.Contains(pod.IPs, ip) && !pod.HostNetwork && !hasFinished(pod) && !runsWithoutSandbox(pod)
 			if holdsIP && (first.IsZero() || event.at.Before(first)) {
 				first = event.at
 			}
@@ -223,35 +310,43 @@ func (p *modelPod) creationTime() (at time.Time) {
 	return at
 }
 
-// checkpoint returns the state that survives a restart. A release past its grace period may already have been dropped
-// from the journal.
+// checkpoint returns the state that survives a restart, by pod UID. An IP whose entries could already have been removed is
+// marked as uncertain, because the agent may have finished with it and dropped it from the journal.
 func (m *model) checkpoint(now time.Time, gracePeriod time.Duration, hasRuntime bool) map[string]savedPod {
-	all := map[string]savedPod{}
+	byUID := map[string]savedPod{}
 	for uid, p := range m.pods {
-		r := savedPod{gracePeriod: p.saved.gracePeriod, stopped: p.saved.stopped, ips: map[netip.Addr]savedIP{}}
-		for _, event := range p.events {
+		saved := savedPod{terminationGrace: p.saved.terminationGrace, stopped: p.saved.stopped, ips: map[netip.Addr]savedIP{}}
+		for _, event := range p.events { // the last update wins
 			if !event.deleted {
-				r.gracePeriod, r.stopped = event.pod.GracePeriod, event.pod.Stopped
+				saved.terminationGrace = event.pod.GracePeriod
+				saved.stopped = event.pod.Stopped
 			}
 		}
+
 		for _, ip := range p.allIPs() {
-			if state := m.ownerships(ip, gracePeriod)[uid]; state.kind != "" {
-				mayBeDropped := state.kind == "released" && !now.Before(state.readyAt(gracePeriod, hasRuntime))
-				r.ips[ip] = savedIP{primary: state.primary, maybePrimary: state.maybePrimary, certain: state.certain && !mayBeDropped}
+			state, everHeld := m.ownerships(ip, gracePeriod)[uid]
+			if !everHeld {
+				continue
+			}
+			mayBeDropped := state.kind == ipReleased && !now.Before(state.readyAt(gracePeriod, hasRuntime))
+			saved.ips[ip] = savedIP{
+				primary:      state.primary,
+				maybePrimary: state.maybePrimary,
+				certain:      state.certain && !mayBeDropped,
 			}
 		}
-		if len(r.ips) > 0 {
-			all[uid] = r
+		if len(saved.ips) > 0 {
+			byUID[uid] = saved
 		}
 	}
-	return all
+	return byUID
 }
 
 // restoreModel returns the model of an agent that starts from a checkpoint.
-func restoreModel(all map[string]savedPod) *model {
+func restoreModel(checkpoint map[string]savedPod) *model {
 	m := newModel()
-	for uid, r := range all {
-		m.ensurePod(uid).saved = r
+	for uid, saved := range checkpoint {
+		m.ensurePod(uid).saved = saved
 	}
 	return m
 }
@@ -269,78 +364,116 @@ type actualState struct {
 	sandboxes    map[string]podip.Sandbox // by the pod's UID
 }
 
-// keepReason returns why the entry must be kept now, or "" if it may be removed.
+// hasSandbox reports whether the container runtime has a sandbox for the pod with the given UID.
+func (actual *actualState) hasSandbox(uid string) bool {
+	_, ok := actual.sandboxes[uid]
+	return ok
+}
+
+// keepReason returns why the entry must be kept now, or "" if it may be removed. An entry may be removed if a pod has released
+// its IP, all waiting periods have ended, and the entry cannot belong to a current user of the IP.
 func (m *model) keepReason(t *Target, e dataplane.Entry, actual actualState, gracePeriod time.Duration) string {
-	_, isHost := actual.host.IPs[e.IP]
+	_, isHostIP := actual.host.IPs[e.IP]
 	interfaceDeleted := e.Interface != 0 && !actual.host.Interfaces[e.Interface]
+	interfaceExists := e.Interface != 0 && !interfaceDeleted
+	interfaceHadOtherIP := len(actual.interfaceIPs[e.Interface]) > 1
 	switch {
 	case !t.Enforce:
 		return "the target is in Report mode"
 	case e.Protected != "" || e.Peer:
 		return "the entry is protected"
-	case isHost:
+	case isHostIP:
 		return "the host holds the IP"
-	case e.Interface != 0 && !interfaceDeleted && len(actual.interfaceIPs[e.Interface]) < 2:
+	case interfaceExists && !interfaceHadOtherIP:
 		return "the entry's interface exists"
 	case actual.hasRuntime && actual.runtimeDown:
 		return "the container runtime is unavailable"
 	}
 
 	// Check the pod events that the agent observed.
-	claim := "" // describes a current user of the IP, if any
-	releases := 0
-	queryable := false // the IP may have been a primary IP, which the API server can look up
+	observedUser := "" // describes a pod that the agent knows to hold the IP, if any
+	released := false
+	maybePrimary := false // the API server can look up only primary IPs
 	ownerships := m.ownerships(e.IP, gracePeriod)
 	for _, uid := range slices.Sorted(maps.Keys(ownerships)) {
 		state := ownerships[uid]
-		switch {
-		case state.kind == "held":
-			claim = "pod " + uid + " was observed with the IP"
+		if state.kind == ipHeld {
+			observedUser = "pod " + uid + " was observed with the IP"
 			continue
-		case state.kind == "sandboxLost" && !t.ScrubOnSandboxLoss:
-			return "the sandbox of pod " + uid + " is lost, but ScrubOnSandboxLoss is false"
-		case actual.now.Before(state.since.Add(gracePeriod)):
-			return "the grace period of pod " + uid + " has not expired"
-		case actual.now.Before(state.until) && !actual.hasRuntime:
-			return "containers of pod " + uid + " may still run"
-		case actual.now.Before(state.until) && actual.sandboxes[uid].Pod.UID != "":
-			return "pod " + uid + " still has a sandbox"
 		}
-		releases++
-		queryable = queryable || state.maybePrimary
+		if reason := actual.waitReason(t, uid, state, gracePeriod); reason != "" {
+			return reason
+		}
+		released = true
+		maybePrimary = maybePrimary || state.maybePrimary
 	}
 
-	// Check the actual pods and sandboxes, which the agent may not have observed yet.
-	for where, pods := range map[string]map[string]podip.Pod{"local": actual.localPods, "remote": actual.remotePods} {
-		for uid, p := range pods {
-			sandboxLost := ownerships[uid].kind == "sandboxLost" && p.Phase == podip.PodRunning && p.SandboxLost
-			if p.Phase == podip.PodSucceeded || p.Phase == podip.PodFailed || sandboxLost {
-				continue
-			}
-			inStatus := slices.Contains(p.IPs, e.IP)
-			inAnnotation := slices.Contains(p.AnnotatedIPs, e.IP) &&
-				(p.Phase != podip.PodPending || actual.now.Sub(p.Created) < 5*time.Minute)
-			if where == "local" && !p.HostNetwork && (inStatus || inAnnotation) {
-				claim = "pod " + uid + " holds the IP"
-			}
-			if t.Scope == ScopeCluster && inStatus && p.IPs[0] == e.IP {
-				// This includes node IPs reported by hostNetwork pods.
-				claim = "pod " + uid + " of the cluster holds the IP"
-			}
-		}
-	}
-	for uid, s := range actual.sandboxes {
-		if actual.hasRuntime && slices.Contains(s.IPs, e.IP) {
-			claim = "the sandbox of pod " + uid + " holds the IP"
-		}
-	}
+	user := cmp.Or(actual.describeUser(e.IP, t.Scope, ownerships), observedUser)
 	switch {
-	case releases == 0:
+	case !released:
 		return "no release was observed"
-	case claim != "" && !interfaceDeleted:
-		return claim
-	case claim == "" && t.Scope == ScopeCluster && !queryable:
+	case user != "" && !interfaceDeleted: // an entry for a deleted interface cannot belong to the IP's new user
+		return user
+	case user == "" && t.Scope == ScopeCluster && !maybePrimary:
 		return "a secondary IP cannot be looked up"
 	}
 	return ""
+}
+
+// waitReason returns why a pod's release of an IP, or the loss of its sandbox, does not allow removals from t now. It returns
+// "" if it does.
+func (actual *actualState) waitReason(t *Target, uid string, state ownership, gracePeriod time.Duration) string {
+	containersMayRun := actual.now.Before(state.until)
+	switch {
+	case state.kind == ipSandboxLost && !t.ScrubOnSandboxLoss:
+		return "the sandbox of pod " + uid + " is lost, but ScrubOnSandboxLoss is false"
+	case actual.now.Before(state.since.Add(gracePeriod)):
+		return "the grace period of pod " + uid + " has not expired"
+	case containersMayRun && !actual.hasRuntime:
+		return "containers of pod " + uid + " may still run"
+	case containersMayRun && actual.hasSandbox(uid):
+		return "pod " + uid + " still has a sandbox"
+	}
+	return ""
+}
+
+// describeUser describes a pod or sandbox that uses ip and that the agent's live queries would find, even if it has not
+// observed it yet. It returns "" if there is none. observed holds the ownerships of ip by pod UID.
+func (actual *actualState) describeUser(ip netip.Addr, scope Scope, observed map[string]ownership) string {
+	// A pod that has lost its sandbox counts as a user until the agent has observed the loss.
+	isActive := func(p *podip.Pod) bool {
+		lossObserved := runsWithoutSandbox(p) && observed[p.UID].kind == ipSandboxLost
+		return !hasFinished(p) && !lossObserved
+	}
+
+	for uid, p := range actual.localPods {
+		annotationExpired := p.Phase == podip.PodPending && actual.now.Sub(p.Created) >= 5*time.Minute
+		inAnnotation := slices.Contains(p.AnnotatedIPs, ip) && !annotationExpired
+		inStatus := slices.Contains(p.IPs, ip)
+		if isActive(&p) && !p.HostNetwork && (inStatus || inAnnotation) {
+			return "pod " + uid + " holds the IP"
+		}
+	}
+	if scope == ScopeCluster {
+		for _, p := range actual.allPods() {
+			// This includes node IPs reported by hostNetwork pods.
+			if isActive(&p) && isPrimaryIP(&p, ip) {
+				return "pod " + p.UID + " of the cluster holds the IP"
+			}
+		}
+	}
+	if actual.hasRuntime {
+		for uid, sandbox := range actual.sandboxes {
+			if slices.Contains(sandbox.IPs, ip) {
+				return "the sandbox of pod " + uid + " holds the IP"
+			}
+		}
+	}
+	return ""
+}
+
+// allPods returns the local pods followed by the remote ones, each in no particular order.
+func (actual *actualState) allPods() []podip.Pod {
+	pods := slices.Collect(maps.Values(actual.localPods))
+	return slices.AppendSeq(pods, maps.Values(actual.remotePods))
 }

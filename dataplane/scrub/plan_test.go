@@ -14,38 +14,65 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// newSnapshot returns a Snapshot of local and remote pods. See testutil.ParsePod for the format.
+// newSnapshot returns a Snapshot of local and remote pods. See parsePodSpec for the format.
 func newSnapshot(local, remote []string) *Snapshot {
 	snapshot := &Snapshot{}
-	for _, line := range local {
-		fields := strings.Fields(line)
-		snapshot.Node = append(snapshot.Node, testutil.ParsePod(fields[0], fields[1:]))
+	for _, spec := range local {
+		snapshot.Node = append(snapshot.Node, parsePodSpec(spec))
 	}
 	snapshot.All = slices.Clone(snapshot.Node)
-	for _, line := range remote {
-		fields := strings.Fields(line)
-		snapshot.All = append(snapshot.All, testutil.ParsePod(fields[0], fields[1:]))
+	for _, spec := range remote {
+		snapshot.All = append(snapshot.All, parsePodSpec(spec))
 	}
 	return snapshot
 }
 
-// newCheckpoint returns the checkpoint of a Tracker that has observed the given pods. See testutil.ParsePod for the format.
+// newCheckpoint returns the checkpoint of a Tracker that has observed the given pods. See parsePodSpec for the format.
 func newCheckpoint(pods ...string) podip.Checkpoint {
 	tracker := podip.NewTracker(podip.Checkpoint{})
-	for _, line := range pods {
-		fields := strings.Fields(line)
-		tracker.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
+	for _, spec := range pods {
+		tracker.Update(parsePodSpec(spec), testutil.Epoch)
 	}
 	return tracker.Checkpoint("boot")
+}
+
+// formatPlan prints a line for each target, followed by a line for each of its findings. A finding ends with the UID of the
+// pod that released the IP, if there is one.
+//
+// Removed and Since are printed only if they are wrong, which makes the comparison fail: a plan removes nothing, and it dates
+// every release at testutil.Epoch, the time at which it runs.
+func formatPlan(reports []TargetReport) string {
+	var b strings.Builder
+	for _, report := range reports {
+		fmt.Fprintf(&b, "%s %s %s\n", report.Target, report.State, report.Message)
+		for _, finding := range report.Findings {
+			fmt.Fprintf(&b, "  %s %s %s", finding.Text, finding.Verdict, finding.Reason)
+			released := finding.Pod.UID != ""
+			if released {
+				fmt.Fprintf(&b, " of %s", finding.Pod.UID)
+			}
+			if finding.Removed || finding.Since.Equal(testutil.Epoch) != released {
+				fmt.Fprintf(&b, " removed %v, since %s", finding.Removed, finding.Since)
+			}
+			b.WriteByte('\n')
+		}
+	}
+	return b.String()
 }
 
 // TestPlan verifies that a dry run reports the verdict for every entry of each kind of target, and modifies no table.
 func TestPlan(t *testing.T) {
 	// All tables start with the same IPs. Reading "bad" returns an error, and "away" is not installed.
-	f := newFixture(t, "", "t, all cluster, scrub scrub, bad report, away")
-	for _, m := range f.tables {
-		m.put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::5", "10.0.0.6", "192.168.0.1")
-		m.cidrs["10.0.0.0/24"] = true
+	f := newFixture(t, "",
+		targetSpec{name: "t"},
+		targetSpec{name: "all", clusterScope: true},
+		targetSpec{name: "scrub", scrubOnSandboxLoss: true},
+		targetSpec{name: "bad", reportMode: true},
+		targetSpec{name: "away"},
+	)
+	for _, table := range f.tables {
+		table.put("10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "fd00::5", "10.0.0.6", "192.168.0.1")
+		table.cidrs["10.0.0.0/24"] = true
 	}
 	protected := newEntry("t", "10.0.0.1,tcp:53")
 	protected.Protected = "host flag is set"
@@ -57,8 +84,15 @@ func TestPlan(t *testing.T) {
 	before := fmt.Sprint(f.tables)
 
 	// Since the journal was written, pod A has released its IP, and pods D and E have been deleted.
-	pods := newSnapshot([]string{"A run", "B run 10.0.0.2", "S run sandboxlost 10.0.0.3", "N pending annotated=10.0.0.4",
-		"F failed 10.0.0.6"}, []string{"X run 10.0.0.1", "Y run 10.0.0.6"})
+	localPods := []string{
+		"A run",
+		"B run 10.0.0.2",
+		"S run sandboxlost 10.0.0.3",
+		"N pending annotated=10.0.0.4",
+		"F failed 10.0.0.6",
+	}
+	remotePods := []string{"X run 10.0.0.1", "Y run 10.0.0.6"}
+	pods := newSnapshot(localPods, remotePods)
 	journal := newCheckpoint("A run 10.0.0.1", "D run grace=1h 10.0.0.4", "E run 10.0.0.5 fd00::5")
 	host := func() (dataplane.HostState, error) { return f.host, nil }
 	reports := Plan(t.Context(), f.targets, journal, pods, host, 10*time.Second, testutil.Epoch)
@@ -66,21 +100,6 @@ func TestPlan(t *testing.T) {
 		t.Errorf("Plan modified the tables: %s", after)
 	}
 
-	// Print one line per target and per finding. Removed and Since are printed only if they are wrong.
-	var got strings.Builder
-	for _, r := range reports {
-		fmt.Fprintf(&got, "%s %s %s\n", r.Target, r.State, r.Message)
-		for _, finding := range r.Findings {
-			fmt.Fprintf(&got, "  %s %s %s", finding.Text, finding.Verdict, finding.Reason)
-			if finding.Pod.UID != "" {
-				fmt.Fprintf(&got, " of %s", finding.Pod.UID)
-			}
-			if finding.Removed || (finding.Pod.UID != "") != finding.Since.Equal(testutil.Epoch) {
-				fmt.Fprintf(&got, " removed %v, since %s", finding.Removed, finding.Since)
-			}
-			got.WriteByte('\n')
-		}
-	}
 	want := `t OK 
   10.0.0.1 Remove IPReleased of A
   10.0.0.1,tcp:53 Keep Protected of A
@@ -120,43 +139,58 @@ bad Forbidden needs CAP_BPF
   fd00::5 Remove PodNotFound of E
 away NotInstalled no such set
 `
-	if got.String() != want {
-		t.Errorf("got\n%s\nwant\n%s", got.String(), want)
+	if got := formatPlan(reports); got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
 
 // TestPlanWithMissingInputs verifies that Plan keeps entries if the journal or the host state is unavailable.
 func TestPlanWithMissingInputs(t *testing.T) {
-	f := newFixture(t, "", "t")
+	f := newFixture(t, "", targetSpec{name: "t"})
 	f.tables["t"].put("10.0.0.1", "10.0.0.2")
-	host := func() (dataplane.HostState, error) { return f.host, nil }
+	failingHost := func() (dataplane.HostState, error) { return dataplane.HostState{}, errors.New("injected error") }
 	for name, test := range map[string]struct {
-		journal podip.Checkpoint
-		host    func() (dataplane.HostState, error)
-		want    string
+		journal      podip.Checkpoint
+		host         func() (dataplane.HostState, error)
+		wantFindings []string // for 10.0.0.1 and 10.0.0.2
 	}{
-		"no journal": {podip.Checkpoint{}, host, "[Keep ReleaseNotObserved Keep IPInUse]"},
-		"no host state": {newCheckpoint("A run 10.0.0.1"), func() (dataplane.HostState, error) {
-			return dataplane.HostState{}, errors.New("injected error")
-		}, "[Keep Unconfirmed Keep ReleaseNotObserved]"},
+		"no journal": {
+			journal:      podip.Checkpoint{},
+			host:         f.readHost,
+			wantFindings: []string{"Keep ReleaseNotObserved", "Keep IPInUse"},
+		},
+		"no host state": {
+			journal:      newCheckpoint("A run 10.0.0.1"),
+			host:         failingHost,
+			wantFindings: []string{"Keep Unconfirmed", "Keep ReleaseNotObserved"},
+		},
 	} {
-		var got []string
-		for _, finding := range Plan(t.Context(), f.targets, test.journal, newSnapshot([]string{"B run 10.0.0.2"}, nil),
-			test.host, time.Second, testutil.Epoch)[0].Findings {
-			got = append(got, fmt.Sprint(finding.Verdict, " ", finding.Reason))
-		}
-		if fmt.Sprint(got) != test.want {
-			t.Errorf("%s: got %s, want %s", name, got, test.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			pods := newSnapshot([]string{"B run 10.0.0.2"}, nil)
+			reports := Plan(t.Context(), f.targets, test.journal, pods, test.host, time.Second, testutil.Epoch)
+			var got []string
+			for _, finding := range reports[0].Findings {
+				got = append(got, fmt.Sprint(finding.Verdict, " ", finding.Reason))
+			}
+			if !slices.Equal(got, test.wantFindings) {
+				t.Errorf("got findings %q, want %q", got, test.wantFindings)
+			}
+		})
 	}
 }
 
+// TestSnapshot verifies that ListNodePods returns only local pods, and that ListPodsByIP finds local and remote pods, but
+// only by their primary IP.
 func TestSnapshot(t *testing.T) {
-	snapshot := newSnapshot([]string{"A run 10.0.0.1 fd00::1", "N run"}, []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"})
-	node, err := snapshot.ListNodePods(t.Context())
-	if err != nil || len(node) != 2 {
-		t.Errorf("ListNodePods() = %v, %v; want 2 pods", node, err)
+	local := []string{"A run 10.0.0.1 fd00::1", "N run"}
+	remote := []string{"X run 10.0.0.1", "Y run fd00::1 10.0.0.1"}
+	snapshot := newSnapshot(local, remote)
+
+	nodePods, err := snapshot.ListNodePods(t.Context())
+	if err != nil || len(nodePods) != 2 {
+		t.Errorf("ListNodePods() = %v, %v; want 2 pods", nodePods, err)
 	}
+
 	pods, err := snapshot.ListPodsByIP(t.Context(), testutil.IP("10.0.0.1"))
 	if err != nil || len(pods) != 2 || pods[0].UID != "A" || pods[1].UID != "X" {
 		t.Errorf("ListPodsByIP() = %v, %v; want A and X", pods, err)

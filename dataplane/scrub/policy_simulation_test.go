@@ -12,7 +12,13 @@ import (
 var invariantSeeds = flag.Int("invariant-seeds", 100, "number of seeds per writer in TestEnforceIsNoWorseThanReport")
 
 // simPod is a pod in the policy simulation. ip is empty while it has no sandbox.
-type simPod struct{ uid, ip, namespace, app, tier string }
+type simPod struct {
+	uid       string
+	ip        string
+	namespace string
+	app       string // value of the label "app"
+	tier      string // value of the label "tier"; empty if the pod does not have it
+}
 
 // selectors returns the selector terms that match the pod, named as NPM names its sets.
 func (p simPod) selectors() []string {
@@ -23,28 +29,70 @@ func (p simPod) selectors() []string {
 	return terms
 }
 
+// spec formats the pod for parsePodSpec, with the given phase.
+func (p simPod) spec(phase string) string {
+	spec := fmt.Sprintf("%s %s %s namespace=%s label=app:%s", p.uid, phase, p.ip, p.namespace, p.app)
+	if p.tier != "" {
+		spec += " label=tier:" + p.tier
+	}
+	return spec
+}
+
 func (p simPod) matches(term string) bool { return slices.Contains(p.selectors(), term) }
 
+// simTerms are the selector terms that policies use. The writer keeps a set of the matching pods' IPs for each.
 var simTerms = []string{"ns-a", "ns-b", "podlabel-app:web", "podlabel-app:db", "podlabel-tier", "podlabel-tier:front"}
 
 // simPolicy isolates the pods that match target, and allows ingress from those that match peer but not except.
-type simPolicy struct{ target, peer, except string }
+type simPolicy struct {
+	target string
+	peer   string
+	except string // empty for no exception
+}
 
-// policySim runs one writer against two copies of the kernel. The Scrubber enforces one, and the other is the control.
+// writerState is the condition of the simulated writer, which is the network policy agent that fills the sets.
+type writerState string
+
+const (
+	writerHealthy writerState = "healthy" // processes each pod update immediately
+	writerLagging writerState = "lagging" // queues pod updates
+	writerDead    writerState = "dead"    // rebuilds all sets when it recovers
+)
+
+// ipsetMember is an IP in the set of a selector term.
+type ipsetMember struct{ term, ip string }
+
+// policySim runs one writer against two copies of the kernel's sets. The Scrubber enforces fixture.sets, and never touches
+// control, which therefore shows what Report mode would leave.
 type policySim struct {
 	*fixture
 	rand     *rand.Rand
-	caching  bool // NPM if true, otherwise kube-router
 	control  *fakeSets
 	policies []simPolicy
 	pods     []simPod // live pods
 	nextUID  int
 
-	writerState string               // "healthy", "lagging" or "dead"
-	queue       []simPod             // updates that the writer has yet to process
-	known       map[string]simPod    // the writer's view, by UID
-	owners      map[[2]string]string // the caching writer's members and their pod UIDs
-	holders     map[string][]simPod  // by IP, since the resyncing writer's last sync
+	// caching is true if the writer behaves like Azure NPM, which updates its sets from its own cache. Otherwise it behaves
+	// like kube-router, which rebuilds its sets on every sync.
+	caching bool
+	// outages is true if the agent can be down while a pod changes, a caching writer can miss any update, and the writer can
+	// still be down when connections are checked. Otherwise the writer misses only updates that release an IP.
+	outages bool
+
+	writerState   writerState
+	queue         []simPod               // updates that the writer has yet to process
+	writerPods    map[string]simPod      // the writer's view, by UID
+	writerMembers map[ipsetMember]string // the members in the writer's cache, and the UID of the pod that owns each
+	ipHistory     map[string][]simPod    // by IP, the pod versions that have had it since the writer last rebuilt its sets
+}
+
+// connectionStats counts connections by the effect that scrubbing had on them.
+type connectionStats struct {
+	unchanged int
+	fixed     int // handled correctly only with scrubbing
+	// The guarantees allow two kinds of connections to be handled correctly only without scrubbing.
+	correctByCoincidence int // a stale entry happened to make up for an error of the writer
+	failedClosed         int // blocked until the writer's next sync
 }
 
 // TestEnforceIsNoWorseThanReport checks on random workloads that a connection handled correctly without scrubbing is also
@@ -53,33 +101,24 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 	for _, tc := range []struct {
 		name    string
 		writer  Writer
-		outages bool // if false, the writer misses only releases; if true, the writer and the agent can miss any update
+		outages bool // see policySim
 	}{
-		{"caching writer misses releases", npmWriter, false},
-		{"caching writer with outages", npmWriter, true},
-		{"resyncing writer with outages", resyncingWriter, true},
+		{name: "caching writer misses releases", writer: npmWriter},
+		{name: "caching writer with outages", writer: npmWriter, outages: true},
+		{name: "resyncing writer with outages", writer: resyncingWriter, outages: true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			stats := map[string]int{}
+			var stats connectionStats
 			for seed := range uint64(*invariantSeeds) {
 				withSets(t, tc.writer, func(f *fixture) {
-					sim := newPolicySim(f, seed)
-					for range 4 {
-						for range 15 {
-							sim.step(tc.outages)
-						}
-						if !tc.outages {
-							sim.recoverWriter()
-						}
-						f.wait(3 * f.gracePeriod)
-						if err := sim.checkConnections(tc.outages, stats); err != nil {
-							f.Fatalf("seed %d: %v; policies %v", seed, err, sim.policies)
-						}
+					sim := newPolicySim(f, seed, tc.outages)
+					if err := sim.run(&stats); err != nil {
+						f.Fatalf("seed %d: %v; policies %v", seed, err, sim.policies)
 					}
 				})
 			}
-			t.Logf("connections: %v", stats)
-			if stats["fixed"] == 0 {
+			t.Logf("connections: %+v", stats)
+			if stats.fixed == 0 {
 				t.Error("scrubbing fixed no connection")
 			}
 		})
@@ -89,15 +128,22 @@ func TestEnforceIsNoWorseThanReport(t *testing.T) {
 // pick returns a random element of items.
 func pick[T any](r *rand.Rand, items ...T) T { return items[r.IntN(len(items))] }
 
-func newPolicySim(f *fixture, seed uint64) *policySim {
+// newPolicySim returns a simulation with two random policies, no pods, and a healthy writer of the kind that f's target has.
+func newPolicySim(f *fixture, seed uint64, outages bool) *policySim {
 	sim := &policySim{
-		fixture: f, rand: rand.New(rand.NewPCG(seed, 0)), caching: f.targets[0].Writer.Behavior == Caching,
-		control: newFakeSets(), writerState: "dead", holders: map[string][]simPod{},
+		fixture:     f,
+		rand:        rand.New(rand.NewPCG(seed, 0)),
+		control:     newFakeSets(),
+		caching:     f.targets[0].Writer.Behavior == Caching,
+		outages:     outages,
+		writerState: writerDead, // makes recoverWriter create the sets
+		ipHistory:   map[string][]simPod{},
 	}
 	for range 2 {
 		policy := simPolicy{target: pick(sim.rand, simTerms...), peer: pick(sim.rand, simTerms...)}
 		if sim.caching { // NPM compiles NotIn to a negated match, whereas kube-router's sets only allow
-			policy.except = pick(sim.rand, "", pick(sim.rand, simTerms...))
+			term := pick(sim.rand, simTerms...)
+			policy.except = pick(sim.rand, "", term)
 		}
 		sim.policies = append(sim.policies, policy)
 	}
@@ -105,153 +151,244 @@ func newPolicySim(f *fixture, seed uint64) *policySim {
 	return sim
 }
 
-// step makes one random change and lets up to two grace periods pass.
-func (sim *policySim) step(outages bool) {
+// oneIn returns true with a probability of 1/n.
+func (sim *policySim) oneIn(n int) bool { return sim.rand.IntN(n) == 0 }
+
+// run makes several rounds of random changes. After each round, it lets the Scrubber finish its work, and checks all
+// connections. It adds the results to stats, and returns the first violation of the guarantees.
+func (sim *policySim) run(stats *connectionStats) error {
+	const (
+		rounds        = 4
+		stepsPerRound = 15
+	)
+	for range rounds {
+		for range stepsPerRound {
+			sim.step()
+		}
+		if !sim.outages {
+			sim.recoverWriter()
+		}
+		sim.wait(3 * sim.gracePeriod)
+		if err := sim.checkConnections(stats); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// step makes one random change and lets up to two grace periods pass. Out of 12 steps, on average one recovers the writer, two
+// make it fail if it is not dead already, one restarts the agent, and the others change a pod.
+func (sim *policySim) step() {
 	action := sim.rand.IntN(12)
 	switch {
 	case action == 0:
 		sim.recoverWriter()
-	case action <= 2 && sim.writerState != "dead":
-		sim.writerState = pick(sim.rand, "lagging", "dead")
-	case action == 3: // restart the agent
-		sim.shutDown()
-		if outages {
-			sim.changePod(outages)
-		}
-		sim.startAndSync(sim.rand.IntN(2) == 0)
+	case action <= 2 && sim.writerState != writerDead:
+		sim.writerState = pick(sim.rand, writerLagging, writerDead)
+	case action == 3:
+		sim.restartAgent()
 	default:
-		sim.changePod(outages)
+		sim.changePod()
 	}
 	sim.wait(pick(sim.rand, 0, time.Second, 2*sim.gracePeriod))
 }
 
+// restartAgent restarts the Scrubber, and delivers the initial pod list in either order. With outages, a pod changes while the
+// Scrubber is down.
+func (sim *policySim) restartAgent() {
+	sim.shutDown()
+	if sim.outages {
+		sim.changePod()
+	}
+	if sim.oneIn(2) {
+		sim.startAndSyncReversed()
+	} else {
+		sim.startAndSync()
+	}
+}
+
 // changePod picks a random IP. If the IP is free, it assigns it to a new or waiting pod. Otherwise the pod that holds it is
-// relabeled or releases it.
-func (sim *policySim) changePod(outages bool) {
+// relabeled or releases it. The change is then delivered to the Scrubber and the writer.
+func (sim *policySim) changePod() {
 	ip := fmt.Sprint("10.0.0.", 1+sim.rand.IntN(4))
-	fresh := simPod{
-		uid: fmt.Sprint("P", sim.nextUID), ip: ip,
-		namespace: pick(sim.rand, "a", "b"), app: pick(sim.rand, "web", "db"), tier: pick(sim.rand, "", "front", "back"),
+	randomPod := simPod{
+		uid:       fmt.Sprint("P", sim.nextUID),
+		ip:        ip,
+		namespace: pick(sim.rand, "a", "b"),
+		app:       pick(sim.rand, "web", "db"),
+		tier:      pick(sim.rand, "", "front", "back"),
 	}
 	sim.nextUID++
-	i := slices.IndexFunc(sim.pods, func(p simPod) bool { return p.ip == ip })
+
+	i := sim.indexOfPodWithIP(ip)
 	phase := "run"
-	ipIsFree := i < 0
-	waiting := slices.IndexFunc(sim.pods, func(p simPod) bool { return p.ip == "" })
 	switch {
-	case ipIsFree && waiting >= 0 && sim.rand.IntN(2) == 0: // a waiting pod gets the IP
-		i = waiting
-		sim.pods[i].ip = ip
-	case ipIsFree: // a new pod gets the IP, sometimes with the namespace and labels of its predecessor
-		if previous := sim.holders[ip]; len(previous) > 0 && sim.rand.IntN(2) == 0 {
-			last := previous[len(previous)-1]
-			fresh.namespace, fresh.app, fresh.tier = last.namespace, last.app, last.tier
-		}
-		i = len(sim.pods)
-		sim.pods = append(sim.pods, fresh)
-	case sim.rand.IntN(2) == 0: // the pod is relabeled
-		sim.pods[i].app, sim.pods[i].tier = fresh.app, fresh.tier
-	default: // the pod releases the IP
+	case i < 0:
+		i = sim.assignFreeIP(randomPod)
+	case sim.oneIn(2): // the pod is relabeled
+		sim.pods[i].app = randomPod.app
+		sim.pods[i].tier = randomPod.tier
+	default: // the pod releases the IP, and either waits for another or fails
 		sim.pods[i].ip = ""
 		phase = pick(sim.rand, "run", "failed")
 	}
+
 	pod := sim.pods[i]
-	spec := fmt.Sprintf("%s %s %s namespace=%s label=app:%s", pod.uid, phase, pod.ip, pod.namespace, pod.app)
-	if pod.tier != "" {
-		spec += " label=tier:" + pod.tier
-	}
-	sim.updatePods(spec)
+	sim.updatePods(pod.spec(phase))
 	if phase == "failed" {
 		sim.pods = slices.Delete(sim.pods, i, i+1)
 		sim.deletePods(pod.uid)
 	}
-	sim.holders[pod.ip] = append(sim.holders[pod.ip], pod)
-	if sim.rand.IntN(2) == 0 {
+	sim.ipHistory[pod.ip] = append(sim.ipHistory[pod.ip], pod)
+	sim.notifyWriter(pod)
+}
+
+// indexOfPodWithIP returns the index in sim.pods of the first pod with the given IP, or -1. An empty ip finds a pod that is
+// waiting for one.
+func (sim *policySim) indexOfPodWithIP(ip string) int {
+	return slices.IndexFunc(sim.pods, func(p simPod) bool { return p.ip == ip })
+}
+
+// assignFreeIP either gives the IP of newPod to a pod that is waiting for one, or adds newPod. A new pod sometimes takes the
+// namespace and labels of the IP's previous pod, as a replica would. It returns the index of the pod that got the IP.
+func (sim *policySim) assignFreeIP(newPod simPod) int {
+	waiting := sim.indexOfPodWithIP("")
+	if waiting >= 0 && sim.oneIn(2) {
+		sim.pods[waiting].ip = newPod.ip
+		return waiting
+	}
+
+	history := sim.ipHistory[newPod.ip]
+	if len(history) > 0 && sim.oneIn(2) {
+		previous := history[len(history)-1]
+		newPod.namespace = previous.namespace
+		newPod.app = previous.app
+		newPod.tier = previous.tier
+	}
+	sim.pods = append(sim.pods, newPod)
+	return len(sim.pods) - 1
+}
+
+// notifyWriter queues a pod update for the writer, which processes it immediately if it is healthy. A caching writer misses
+// some updates altogether.
+func (sim *policySim) notifyWriter(pod simPod) {
+	if sim.oneIn(2) {
 		sim.wait(0) // the agent reacts before the writer
 	}
-	canMiss := sim.caching && (outages || pod.ip == "")
-	missed := canMiss && sim.rand.IntN(3) == 0
+	canMiss := sim.caching && (sim.outages || pod.ip == "")
+	missed := canMiss && sim.oneIn(3)
 	if !missed {
 		sim.queue = append(sim.queue, pod)
 	}
-	if sim.writerState == "healthy" {
+	if sim.writerState == writerHealthy {
 		sim.recoverWriter()
 	}
 }
 
-// recoverWriter restarts the writer if it is dead, and makes it process its queue.
+// recoverWriter makes the writer healthy, and lets it process its queue. A dead writer first rebuilds its sets, and a resyncing
+// writer does so every time.
 func (sim *policySim) recoverWriter() {
-	if sim.writerState == "dead" || !sim.caching {
-		sim.wait(0) // a swap is atomic
-		sim.sets.destroyAll()
-		sim.control.destroyAll()
-		for _, term := range simTerms {
-			sim.writeMember(term, "10.0.0.1", false)
-		}
-		sim.known = map[string]simPod{}
-		sim.owners = map[[2]string]string{}
-		sim.queue = slices.Clone(sim.pods)
-		clear(sim.holders)
-		for _, pod := range sim.pods {
-			sim.holders[pod.ip] = []simPod{pod}
-		}
+	if sim.writerState == writerDead || !sim.caching {
+		sim.resetWriter()
 	}
 	for _, pod := range sim.queue {
 		sim.syncPod(pod)
 	}
-	sim.writerState, sim.queue = "healthy", nil
+	sim.queue = nil
+	sim.writerState = writerHealthy
 }
 
-// syncPod applies a pod update as NPM does: adding a cached member only changes its owner, and only the owner deletes it.
+// resetWriter replaces all sets with empty ones, clears the writer's cache, and queues every live pod.
+func (sim *policySim) resetWriter() {
+	sim.wait(0) // a real writer swaps its sets atomically, so let the Scrubber finish its current work first
+	sim.sets.destroyAll()
+	sim.control.destroyAll()
+	for _, term := range simTerms {
+		sim.deleteMember(ipsetMember{term: term, ip: "10.0.0.1"}) // creates the empty set
+	}
+
+	sim.writerPods = map[string]simPod{}
+	sim.writerMembers = map[ipsetMember]string{}
+	sim.queue = slices.Clone(sim.pods)
+	clear(sim.ipHistory)
+	for _, pod := range sim.pods {
+		sim.ipHistory[pod.ip] = []simPod{pod}
+	}
+}
+
+// syncPod applies a pod update to the sets as NPM does. Its cache records one owning pod for each member. If a pod needs a
+// member that is already cached, it only becomes the owner, and the kernel is not updated. A member is deleted only when its
+// owner leaves the set.
 func (sim *policySim) syncPod(pod simPod) {
-	old := sim.known[pod.uid]
-	sim.known[pod.uid] = pod
+	old := sim.writerPods[pod.uid]
+	sim.writerPods[pod.uid] = pod
 	for _, term := range old.selectors() {
-		key := [2]string{term, old.ip}
+		member := ipsetMember{term: term, ip: old.ip}
 		leftSet := old.ip != pod.ip || !pod.matches(term)
-		if sim.owners[key] == pod.uid && leftSet {
-			delete(sim.owners, key)
-			sim.writeMember(term, old.ip, false)
+		if leftSet && sim.writerMembers[member] == pod.uid {
+			delete(sim.writerMembers, member)
+			sim.deleteMember(member)
 		}
 	}
+
 	if pod.ip == "" {
 		return
 	}
 	for _, term := range pod.selectors() {
-		key := [2]string{term, pod.ip}
-		if sim.owners[key] == "" {
-			sim.writeMember(term, pod.ip, true)
+		member := ipsetMember{term: term, ip: pod.ip}
+		if _, cached := sim.writerMembers[member]; !cached {
+			sim.addMember(member)
 		}
-		sim.owners[key] = pod.uid
+		sim.writerMembers[member] = pod.uid
 	}
 }
 
-// writeMember applies a write of the simulated writer to both copies of the kernel.
-func (sim *policySim) writeMember(term, ip string, present bool) {
-	sim.sets.setMember(npmSet(term), ip, present)
-	sim.control.setMember(npmSet(term), ip, present)
+// addMember adds a member to both copies of the sets.
+func (sim *policySim) addMember(member ipsetMember) {
+	sim.sets.addMember(npmSet(member.term), member.ip)
+	sim.control.addMember(npmSet(member.term), member.ip)
 }
 
-// allows evaluates the policies for a connection against kernel, or against the pods' labels if kernel is nil.
-func (sim *policySim) allows(kernel *fakeSets, src, dst simPod) bool {
-	inSet := func(pod simPod, term string) bool {
-		if kernel == nil {
-			return pod.matches(term)
-		}
-		return kernel.has(npmSet(term), pod.ip)
-	}
+// deleteMember deletes a member from both copies of the sets.
+func (sim *policySim) deleteMember(member ipsetMember) {
+	sim.sets.deleteMember(npmSet(member.term), member.ip)
+	sim.control.deleteMember(npmSet(member.term), member.ip)
+}
+
+// termMatcher reports whether a pod counts as matching a selector term.
+type termMatcher func(pod simPod, term string) bool
+
+// matchesTerm is a termMatcher that looks up the pod's IP in the term's set, as the kernel does.
+func (f *fakeSets) matchesTerm(pod simPod, term string) bool { return f.has(npmSet(term), pod.ip) }
+
+// evaluatePolicies reports whether the policies allow a connection. They do if one of them explicitly allows it according to
+// matches, or if none of them selects the destination according to isolates.
+func (sim *policySim) evaluatePolicies(src, dst simPod, matches, isolates termMatcher) bool {
 	isolated := false
 	for _, p := range sim.policies {
-		if inSet(dst, p.target) && inSet(src, p.peer) && !inSet(src, p.except) {
+		if matches(dst, p.target) && matches(src, p.peer) && !matches(src, p.except) {
 			return true
 		}
-		if kernel == nil || sim.caching {
-			isolated = isolated || inSet(dst, p.target)
-		} else { // kube-router isolates by IP, as of its last sync
-			isolated = isolated || sim.control.has(npmSet(p.target), dst.ip)
+		if isolates(dst, p.target) {
+			isolated = true
 		}
 	}
 	return !isolated
+}
+
+// shouldAllow reports whether the policies allow a connection according to the pods' actual namespaces and labels.
+func (sim *policySim) shouldAllow(src, dst simPod) bool {
+	return sim.evaluatePolicies(src, dst, simPod.matches, simPod.matches)
+}
+
+// kernelAllows reports whether a kernel with the given sets would allow a connection.
+func (sim *policySim) kernelAllows(sets *fakeSets, src, dst simPod) bool {
+	isolates := sets.matchesTerm
+	if !sim.caching {
+		// kube-router isolates pods by IP as of its last sync, and not through sets, so scrubbing has no effect on that.
+		isolates = sim.control.matchesTerm
+	}
+	return sim.evaluatePolicies(src, dst, sets.matchesTerm, isolates)
 }
 
 // isMisprogrammed reports whether one of the pod's set memberships is wrong both with and without scrubbing. A stale entry
@@ -259,44 +396,75 @@ func (sim *policySim) allows(kernel *fakeSets, src, dst simPod) bool {
 func (sim *policySim) isMisprogrammed(pod simPod) bool {
 	return slices.ContainsFunc(simTerms, func(term string) bool {
 		want := pod.matches(term)
-		return sim.control.has(npmSet(term), pod.ip) != want && sim.sets.has(npmSet(term), pod.ip) != want
+		return sim.control.matchesTerm(pod, term) != want && sim.sets.matchesTerm(pod, term) != want
 	})
 }
 
-// hasDifferentPredecessor reports whether a pod with other labels has held the pod's IP since the writer's last sync.
+// hasDifferentPredecessor reports whether the pod's IP has been used with another namespace or other labels since the writer
+// last rebuilt its sets.
 func (sim *policySim) hasDifferentPredecessor(pod simPod) bool {
-	return slices.ContainsFunc(sim.holders[pod.ip], func(p simPod) bool { return !slices.Equal(p.selectors(), pod.selectors()) })
+	return slices.ContainsFunc(sim.ipHistory[pod.ip], func(p simPod) bool {
+		return !slices.Equal(p.selectors(), pod.selectors())
+	})
 }
 
 // checkConnections evaluates every pair of pods with and without scrubbing, and counts the results in stats. It returns an
 // error if scrubbing breaks a connection in a way that the guarantees do not allow.
-func (sim *policySim) checkConnections(outages bool, stats map[string]int) error {
+func (sim *policySim) checkConnections(stats *connectionStats) error {
 	pods := slices.DeleteFunc(slices.Clone(sim.pods), func(p simPod) bool { return p.ip == "" })
 	for _, src := range pods {
-		for _, term := range simTerms {
-			want := src.matches(term)
-			if sim.caching && sim.control.has(npmSet(term), src.ip) == want && sim.sets.has(npmSet(term), src.ip) != want {
-				return fmt.Errorf("membership of %v in %s is wrong only in Enforce", src, term)
+		if sim.caching {
+			if err := sim.checkMemberships(src); err != nil {
+				return err
 			}
 		}
 		for _, dst := range pods {
-			want := sim.allows(nil, src, dst)
-			reportOK := sim.allows(sim.control, src, dst) == want
-			enforceOK := sim.allows(sim.sets, src, dst) == want
-			switch {
-			case src == dst:
-			case reportOK == enforceOK:
-				stats["unchanged"]++
-			case enforceOK:
-				stats["fixed"]++
-			case sim.caching && outages && (sim.isMisprogrammed(src) || sim.isMisprogrammed(dst)):
-				stats["correct in Report by coincidence"]++
-			case !sim.caching && want && (sim.hasDifferentPredecessor(src) || sim.hasDifferentPredecessor(dst)):
-				stats["failed closed"]++
-			default:
-				return fmt.Errorf("%v -> %v: allowed = %v in Enforce, want %v", src, dst, !want, want)
+			if src == dst {
+				continue
+			}
+			if err := sim.checkConnection(src, dst, stats); err != nil {
+				return err
 			}
 		}
+	}
+	return nil
+}
+
+// checkMemberships returns an error if the pod's membership in a set is correct without scrubbing, but wrong with it.
+func (sim *policySim) checkMemberships(pod simPod) error {
+	for _, term := range simTerms {
+		want := pod.matches(term)
+		if sim.control.matchesTerm(pod, term) == want && sim.sets.matchesTerm(pod, term) != want {
+			return fmt.Errorf("membership of %v in %s is wrong only in Enforce", pod, term)
+		}
+	}
+	return nil
+}
+
+// checkConnection evaluates one connection with and without scrubbing, and counts the result in stats. It returns an error if
+// the connection is handled correctly only without scrubbing, and neither exception in the guarantees applies.
+func (sim *policySim) checkConnection(src, dst simPod, stats *connectionStats) error {
+	wantAllowed := sim.shouldAllow(src, dst)
+	reportCorrect := sim.kernelAllows(sim.control, src, dst) == wantAllowed
+	enforceCorrect := sim.kernelAllows(sim.sets, src, dst) == wantAllowed
+	if reportCorrect == enforceCorrect {
+		stats.unchanged++
+		return nil
+	}
+	if enforceCorrect {
+		stats.fixed++
+		return nil
+	}
+
+	misprogrammed := sim.isMisprogrammed(src) || sim.isMisprogrammed(dst)
+	ipReused := sim.hasDifferentPredecessor(src) || sim.hasDifferentPredecessor(dst)
+	switch {
+	case sim.caching && sim.outages && misprogrammed:
+		stats.correctByCoincidence++
+	case !sim.caching && wantAllowed && ipReused:
+		stats.failedClosed++
+	default:
+		return fmt.Errorf("%v -> %v: allowed = %v in Enforce, want %v", src, dst, !wantAllowed, wantAllowed)
 	}
 	return nil
 }

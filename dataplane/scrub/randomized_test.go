@@ -5,8 +5,8 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -28,23 +28,33 @@ func TestRandomizedSweeps(t *testing.T) {
 	if flag.Lookup("rapid.seed").Value.String() == "0" { // deterministic unless a seed is given
 		setFlag(t, "rapid.seed", "1")
 	}
+
 	stats := &simStats{}
 	dir := t.TempDir()
 	runs := 0 // fewer than *simulations with -short
 	rapid.Check(t, func(rt *rapid.T) {
 		runs++
 		sim := newSimulator(rt, dir, stats)
-		for _, o := range rapid.SliceOfN(drawOp(kinds), 60, 100).Draw(rt, "ops") {
+		ops := rapid.SliceOfN(drawOp(topLevelKinds), 60, 100).Draw(rt, "ops")
+		for _, o := range ops {
 			sim.applyOp(o)
 		}
-		sim.settle()
+		sim.settleAndCheck()
 	})
 	t.Logf("%+v", *stats)
+
 	// The simulations prove little unless each outcome occurs regularly.
-	if stats.removed < runs/2 || stats.restored < runs/100 || stats.planned < runs/50 ||
-		stats.kept < runs || stats.early < runs/50 {
-		t.Errorf("insufficient coverage: %+v", *stats)
+	expectAtLeast := func(outcome string, got, want int) {
+		t.Helper()
+		if got < want {
+			t.Errorf("insufficient coverage: got %d %s in %d simulations, want at least %d", got, outcome, runs, want)
+		}
 	}
+	expectAtLeast("removals", stats.removed, runs/2)
+	expectAtLeast("restores", stats.restored, runs/100)
+	expectAtLeast("planned removals", stats.planned, runs/50)
+	expectAtLeast("kept entries", stats.kept, runs)
+	expectAtLeast("early removals", stats.early, runs/50)
 }
 
 // setFlag overrides a flag for the duration of the test.
@@ -54,25 +64,13 @@ func setFlag(t *testing.T, name, value string) {
 	t.Cleanup(func() { testutil.NoError(t, flag.Set(name, before)) })
 }
 
-// settle clears injected errors, waits for convergence, and checks the remaining entries against the model.
-func (sim *simulator) settle() {
-	clear(sim.injected)
-	sim.recorderDown, sim.runtimeDown = false, false
-	for range len(sim.sandboxes) { // the loop deletes from the map
-		sim.applyOp(op{kind: "stop"})
-	}
-	for _, table := range sim.tables {
-		table.setReadErr(nil)
-		table.beforeRead = nil
-	}
-	if sim.apiDown {
-		sim.applyOp(op{kind: "api"})
-	}
-	if sim.lagging {
-		sim.applyOp(op{kind: "lag"})
-	}
+// settleAndCheck ends a simulation. It clears all faults, gives the agent time to converge, and checks the result.
+func (sim *simulator) settleAndCheck() {
+	sim.clearFaults()
+
+	// In a random subset of the simulations, Plan must predict the removals of a newly started agent.
 	var planned []TargetReport
-	if rapid.Bool().Draw(sim.T, "planned") { // Plan must predict the removals of a newly started agent
+	if rapid.Bool().Draw(sim.T, "planned") {
 		if sim.agent != nil {
 			sim.saveJournal()
 			sim.killAgent()
@@ -83,43 +81,76 @@ func (sim *simulator) settle() {
 	if sim.agent == nil {
 		sim.startAgent(startNormally)
 	}
+
 	sim.tracef("waiting for convergence")
 	sim.wait(3 * time.Hour)
 	sim.checkPlan(planned)
-	strict := sim.actualState
-	strict.interfaceIPs = nil // an interface that exists may protect an entry
+	sim.checkRemainingEntries()
+	sim.checkAgent()
+}
+
+// clearFaults ends all injected failures, drops the ops that are queued for sweeps, and removes leftover sandboxes.
+func (sim *simulator) clearFaults() {
+	clear(sim.midSweepOps)
+	sim.recorderDown = false
+	sim.runtimeDown = false
+	for range len(sim.sandboxes) { // each op removes at most one
+		sim.applyOp(op{kind: opRemoveSandbox})
+	}
+	for _, table := range sim.tables {
+		table.setReadErr(nil)
+		table.beforeRead = nil
+	}
+	if sim.apiDown {
+		sim.applyOp(op{kind: opToggleAPI})
+	}
+	if sim.watchLagging {
+		sim.applyOp(op{kind: opToggleLag})
+	}
+}
+
+// checkRemainingEntries checks that the CIDR entries are intact, and that no entry remains that the model allows the agent to
+// remove and that the agent cannot have missed.
+func (sim *simulator) checkRemainingEntries() {
+	// The agent may remove the entry of an existing interface that has had another IP, but it is not required to. Without the
+	// history of their IPs, the model keeps the entries of all existing interfaces.
+	actual := sim.actualState
+	actual.interfaceIPs = nil
+
 	for i, table := range sim.tables {
-		if !strings.HasSuffix(table.String(), table.name+" 10.0.0.0/24 (CIDR)\n") {
+		if !table.cidrs[simCIDR] {
 			sim.failWithTrace("CIDR entry was removed")
 		}
-		for _, text := range strings.Fields(table.entryTexts()) {
+		target := &sim.targets[i]
+		for _, text := range table.entryTexts() {
 			sim.stats.kept++
 			e := table.entries[text]
-			reason := sim.mustRemoveReason(&sim.targets[i], table, e)
-			if reason != "" && sim.model.keepReason(&sim.targets[i], e, strict, simGracePeriod) == "" {
+			reason := sim.mustRemoveReason(target, table, e)
+			if reason != "" && sim.model.keepReason(target, e, actual, simGracePeriod) == "" {
 				sim.failWithTrace("stale entry %s remains in %s: %s", text, table.name, reason)
 			}
 		}
 	}
-	sim.checkAgent()
 }
 
-// runPlan calls Plan on the current state and checks that it is read-only.
+// runPlan returns the result of Plan for the current pods and the saved journal, and checks that it modified no table.
 func (sim *simulator) runPlan() []TargetReport {
 	var journal podip.Checkpoint
 	if sim.journal != nil {
 		journal = testutil.Must(parseJournal(sim.journal))
 	}
 	if journal.BootID != sim.agent.BootID {
-		journal = podip.Checkpoint{}
+		journal = podip.Checkpoint{} // the agent ignores a journal from a previous boot
 	}
 	local := slices.Collect(maps.Values(sim.localPods))
-	pods := &Snapshot{Node: local, All: slices.AppendSeq(local, maps.Values(sim.remotePods)), Runtime: sim.runtime()}
+	pods := &Snapshot{Node: local, All: sim.allPods(), Runtime: sim.runtime()}
+
 	before := sim.tablesText()
 	planned := Plan(context.Background(), sim.targets, journal, pods, sim.Host, simGracePeriod, sim.now)
 	if after := sim.tablesText(); after != before {
 		sim.failWithTrace("Plan modified the tables")
 	}
+
 	for _, report := range planned {
 		for _, finding := range report.Findings {
 			sim.tracef("plan: %s in %s: %s %s", finding.Text, report.Target, finding.Verdict, finding.Reason)
@@ -128,31 +159,41 @@ func (sim *simulator) runPlan() []TargetReport {
 	return planned
 }
 
-// checkPlan checks that the agent removed exactly the planned entries.
+// checkPlan checks that the agent removed exactly the entries that Plan marked for removal from enforced tables. planned holds
+// one report per table, or is nil if Plan was not run.
 func (sim *simulator) checkPlan(planned []TargetReport) {
 	for i, report := range planned {
 		for _, finding := range report.Findings {
-			isPendingWithIP := func(p podip.Pod) bool {
-				return p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, finding.IP)
-			}
-			if finding.Reason == verdict.IPInAnnotation && slices.ContainsFunc(slices.Collect(maps.Values(sim.localPods)), isPendingWithIP) {
+			if finding.Reason == verdict.IPInAnnotation && sim.isAnnotatedByPendingPod(finding.IP) {
 				continue // the annotation expired after the plan; the model has checked any removal
 			}
 			wantRemoved := finding.Verdict == verdict.Remove && sim.targets[i].Enforce
 			if wantRemoved {
 				sim.stats.planned++
 			}
-			if wantRemoved == sim.tables[i].has(finding.Text) {
-				sim.failWithTrace("outcome for %s in %s differs from plan %s %s (%s)", finding.Text, report.Target,
-					finding.Verdict, finding.Reason, finding.Message)
+			removed := !sim.tables[i].has(finding.Text)
+			if removed != wantRemoved {
+				sim.failWithTrace("outcome for %s in %s differs from plan %s %s (%s)",
+					finding.Text, report.Target, finding.Verdict, finding.Reason, finding.Message)
 			}
 		}
 	}
 }
 
+// isAnnotatedByPendingPod reports whether a local pod in phase Pending lists ip in an annotation.
+func (sim *simulator) isAnnotatedByPendingPod(ip netip.Addr) bool {
+	for _, p := range sim.localPods {
+		if p.Phase == podip.PodPending && slices.Contains(p.AnnotatedIPs, ip) {
+			return true
+		}
+	}
+	return false
+}
+
 // mustRemoveReason explains why the agent must have removed e by now, assuming that the model allows its removal. It returns
-// "" if the agent may have missed e: the entry was written after the release completed, or the IP had another owner then.
-func (sim *simulator) mustRemoveReason(target *Target, t *simTable, e dataplane.Entry) string {
+// "" if the agent may have missed e, because the entry was written after the agent had finished with the IP, or because the IP
+// had another owner when the agent checked.
+func (sim *simulator) mustRemoveReason(target *Target, table *simTable, e dataplane.Entry) string {
 	ownerships := sim.model.ownerships(e.IP, simGracePeriod)
 	for _, state := range ownerships {
 		if target.Scope == ScopeCluster && !state.primary {
@@ -162,57 +203,94 @@ func (sim *simulator) mustRemoveReason(target *Target, t *simTable, e dataplane.
 			return "" // the agent may consider the IP held
 		}
 	}
+
+	// One release that the agent must have acted on is enough.
 	for _, uid := range slices.Sorted(maps.Keys(ownerships)) {
 		state := ownerships[uid]
-		if !state.certain || state.kind == "held" {
+		if !state.certain || state.kind == ipHeld || !sim.wasWrittenInTime(table, e, state) {
 			continue
 		}
-		ready := state.readyAt(simGracePeriod, sim.hasRuntime)
-		scrubbed := sim.scrubbedAt[e.IP]
-		written := t.added[e.Text]
-		// After a removal, the agent watches for re-added entries for another grace period.
-		writtenSoonAfterRemoval := !scrubbed.Before(state.since) && written.Before(scrubbed.Add(simGracePeriod))
-		writtenInTime := written.Before(ready) || (!sim.hadErrors && writtenSoonAfterRemoval)
-		// free is true if the IP has had no other owner since this release.
-		free := target.Scope == ScopeNode || !sim.remoteClaimedAt[e.IP].After(state.since)
-		for other, at := range sim.claimedAt[e.IP] {
-			free = free && (!at.After(state.since) || other == "the sandbox of "+uid)
-		}
-		for other, at := range sim.sandboxLostAt[e.IP] {
-			free = free && (!at.After(state.since) || (other == uid && state.kind == "sandboxLost"))
-		}
-		deletedAt, interfaceDeleted := sim.linkDeletedAt[e.Interface]
-		_, heldByNode := sim.claimedAt[e.IP]["the node"]
-		orphanedByInterface := interfaceDeleted && deletedAt.Before(ready) && !heldByNode
-		if writtenInTime && (free || orphanedByInterface) {
+		if !sim.hadOtherOwner(e.IP, target.Scope, uid, state) || sim.lostInterfaceInTime(e, state) {
 			return fmt.Sprintf("ownership by pod %s is %q since %s", uid, state.kind, state.since.Sub(testutil.Epoch))
 		}
 	}
 	return ""
 }
 
-// checkAgent checks that the agent's cache is current and leaks no pods or releases.
-func (sim *simulator) checkAgent() {
-	var cachedPods, local []string
-	for _, p := range sim.agent.tracker.Pods() {
-		cachedPods = append(cachedPods, p.UID)
+// wasWrittenInTime reports whether e was last written early enough for a sweep that follows the given release to see it.
+func (sim *simulator) wasWrittenInTime(table *simTable, e dataplane.Entry, release ownership) bool {
+	writtenAt := table.writtenAt[e.Text]
+	if writtenAt.Before(release.readyAt(simGracePeriod, sim.hasRuntime)) {
+		return true
 	}
-	local = slices.Sorted(maps.Keys(sim.localPods))
-	if !slices.Equal(cachedPods, local) {
-		sim.failWithTrace("got cached pods %v, want %v", cachedPods, local)
+
+	// After a removal, the agent watches for re-added entries for another grace period. Errors change the time of that sweep.
+	scrubbedAt := sim.scrubbedAt[e.IP]
+	scrubbedSinceRelease := !scrubbedAt.Before(release.since)
+	return !sim.hadErrors && scrubbedSinceRelease && writtenAt.Before(scrubbedAt.Add(simGracePeriod))
+}
+
+// hadOtherOwner reports whether ip has had an owner since the pod with the given UID released it or lost its sandbox. Neither
+// the pod's leftover sandbox nor the continued loss of its sandbox counts. Remote owners count only with ScopeCluster.
+func (sim *simulator) hadOtherOwner(ip netip.Addr, scope Scope, uid string, release ownership) bool {
+	if scope == ScopeCluster && sim.lastHeldRemotely[ip].After(release.since) {
+		return true
 	}
-	for _, r := range sim.agent.Releases() {
-		justified := r.Reason == verdict.SandboxLost
-		for _, table := range sim.tables {
-			justified = justified || slices.ContainsFunc(strings.Fields(table.entryTexts()), func(text string) bool {
-				return newEntry("", text).IP == r.IP
-			})
+	for owner, heldAt := range sim.lastHeld[ip] {
+		if heldAt.After(release.since) && owner != sandboxOwner(uid) {
+			return true
 		}
-		if !justified {
+	}
+	for owner, heldAt := range sim.lastHeldWithoutSandbox[ip] {
+		sameLoss := owner == uid && release.kind == ipSandboxLost
+		if heldAt.After(release.since) && !sameLoss {
+			return true
+		}
+	}
+	return false
+}
+
+// lostInterfaceInTime reports whether the interface of e was deleted before the given release allowed removals. The entry is
+// then stale even if another pod has its IP. It returns false if the node ever had the IP, because that protects any entry.
+func (sim *simulator) lostInterfaceInTime(e dataplane.Entry, release ownership) bool {
+	deletedAt, deleted := sim.interfaceDeletedAt[e.Interface]
+	_, heldByNode := sim.lastHeld[e.IP][nodeOwner]
+	return deleted && !heldByNode && deletedAt.Before(release.readyAt(simGracePeriod, sim.hasRuntime))
+}
+
+// checkAgent checks that the agent's pod cache matches the API server, and that it retains no state that it no longer needs.
+func (sim *simulator) checkAgent() {
+	var cachedUIDs []string
+	for _, p := range sim.agent.tracker.Pods() {
+		cachedUIDs = append(cachedUIDs, p.UID)
+	}
+	wantUIDs := slices.Sorted(maps.Keys(sim.localPods))
+	if !slices.Equal(cachedUIDs, wantUIDs) {
+		sim.failWithTrace("got cached pods %v, want %v", cachedUIDs, wantUIDs)
+	}
+
+	// The loss of a sandbox is tracked for as long as it lasts. Any other release must be dropped once its IP has no entries.
+	releases := sim.agent.Releases()
+	for _, r := range releases {
+		if r.Reason != verdict.SandboxLost && !sim.hasEntryFor(r.IP) {
 			sim.failWithTrace("release of %s by %s is pending but has no entries", r.IP, r.Pod.UID)
 		}
 	}
-	if n := sim.agent.tracker.Len(); n > len(sim.localPods)+len(sim.agent.Releases()) {
+
+	// A deleted pod may be tracked only for one of its releases.
+	if n := sim.agent.tracker.Len(); n > len(sim.localPods)+len(releases) {
 		sim.failWithTrace("tracker leaks pods: Len() = %d", n)
 	}
+}
+
+// hasEntryFor reports whether any table has an entry for ip.
+func (sim *simulator) hasEntryFor(ip netip.Addr) bool {
+	for _, table := range sim.tables {
+		for _, e := range table.entries {
+			if e.IP == ip {
+				return true
+			}
+		}
+	}
+	return false
 }

@@ -4,6 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"reflect"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -11,66 +14,113 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// TestScrubConcurrentClaim verifies that an entry is kept or restored if its IP is claimed at any stage of a sweep.
+// TestScrubConcurrentClaim verifies that an entry is kept or restored if its IP gets a new owner at any stage of a sweep, and
+// that the entry of another IP is still removed. If the sweep can detect the owner in time, it must not attempt the removal.
 func TestScrubConcurrentClaim(t *testing.T) {
-	claims := map[string]func(*fixture){
-		"API pod":            func(f *fixture) { f.setAPIPods("B run 10.0.0.1") },
-		"cached pod":         func(f *fixture) { f.UpdatePod(testutil.ParsePod("B", strings.Fields("run 10.0.0.1"))) },
-		"cached and API pod": func(f *fixture) { f.updatePods("B run 10.0.0.1") },
-		"force-deleted cached pod": func(f *fixture) {
-			f.UpdatePod(testutil.ParsePod("B", strings.Fields("run 10.0.0.1")))
-			f.DeletePod("B")
+	owners := []struct {
+		name    string
+		takeIP  func(*fixture)
+		inCache bool // the Scrubber learns about the owner without a live query
+	}{
+		{
+			name:   "API pod",
+			takeIP: func(f *fixture) { f.setAPIPods("B run 10.0.0.1") },
 		},
-		"host IP": func(f *fixture) {
-			f.setHost(func(host *dataplane.HostState) { host.IPs[testutil.IP("10.0.0.1")] = "eth1" },
-				nil)
+		{
+			name:    "cached pod",
+			takeIP:  func(f *fixture) { f.setCachedPod("B run 10.0.0.1") },
+			inCache: true,
+		},
+		{
+			name:    "cached and API pod",
+			takeIP:  func(f *fixture) { f.updatePods("B run 10.0.0.1") },
+			inCache: true,
+		},
+		{
+			name: "force-deleted cached pod",
+			takeIP: func(f *fixture) {
+				f.setCachedPod("B run 10.0.0.1")
+				f.DeletePod("B")
+			},
+			inCache: true,
+		},
+		{
+			name:   "host IP",
+			takeIP: func(f *fixture) { f.addHostIP("10.0.0.1", "eth1") },
 		},
 	}
-	stages := map[string]func(*fixture, func()){
-		"during read": func(f *fixture, fn func()) {
-			f.tables["t"].beforeRead = func(context.Context) error { fn(); return nil }
+	stages := []struct {
+		name             string
+		setHook          func(f *fixture, hook func())
+		beforeQueries    bool // the live queries that precede the removal are still to come
+		beforeCacheCheck bool // the last check of the pod cache before the removal is still to come
+	}{
+		{
+			name: "during read",
+			setHook: func(f *fixture, hook func()) {
+				f.tables["t"].beforeRead = func(context.Context) error {
+					hook()
+					return nil
+				}
+			},
+			beforeQueries:    true,
+			beforeCacheCheck: true,
 		},
-		"after query": func(f *fixture, fn func()) { f.onResponse(func(string) { fn() }) },
-		"before removal": func(f *fixture, fn func()) {
-			f.tables["t"].beforeRemove = func(context.Context) error { fn(); return nil }
+		{
+			name:             "after query",
+			setHook:          func(f *fixture, hook func()) { f.onResponse(func(string) { hook() }) },
+			beforeCacheCheck: true,
 		},
-		"after removal": func(f *fixture, fn func()) {
-			f.tables["t"].afterRemove = func(context.Context) error { fn(); return nil }
+		{
+			name: "before removal",
+			setHook: func(f *fixture, hook func()) {
+				f.tables["t"].beforeRemove = func(context.Context) error {
+					hook()
+					return nil
+				}
+			},
+		},
+		{
+			name:    "after removal",
+			setHook: func(f *fixture, hook func()) { f.tables["t"].afterRemove = hook },
 		},
 	}
-	for claimant, claimIP := range claims {
-		for stage, runAtStage := range stages {
-			t.Run(claimant+" "+stage, func(t *testing.T) {
-				withFixture(t, "", func(f *fixture) {
+	for _, owner := range owners {
+		for _, stage := range stages {
+			t.Run(owner.name+" "+stage.name, func(t *testing.T) {
+				withFixture(t, func(f *fixture) {
 					f.updatePods("A run 10.0.0.1", "C run 10.0.0.3")
 					f.tables["t"].put("10.0.0.1", "10.0.0.3")
 					before := f.tables["t"].entries["10.0.0.1"]
-					f.updatePods("A run", "C run")
-					done := false
-					runAtStage(f, func() {
-						if !done && time.Since(f.startTime) >= f.gracePeriod {
-							done = true
-							claimIP(f)
+					f.releaseIPsOf("A", "C")
+
+					// The new owner appears once, during the sweep at the end of the grace period.
+					taken := false
+					stage.setHook(f, func() {
+						if !taken && time.Since(f.startTime) >= gracePeriod {
+							taken = true
+							owner.takeIP(f)
 						}
 					})
-					f.wait(10 * time.Second)
+					f.wait(gracePeriod)
+
 					f.expectEntries("t", "10.0.0.1")
-					if after := f.tables["t"].entries["10.0.0.1"]; fmt.Sprint(after) != fmt.Sprint(before) {
+					if after := f.tables["t"].entries["10.0.0.1"]; !reflect.DeepEqual(after, before) {
 						t.Errorf("entry changed from %+v to %+v", before, after)
 					}
-					if finding, found := f.lastFinding("t", "10.0.0.1"); !found || finding.Removed || finding.Verdict == verdict.Remove {
+					finding, found := f.lastFinding("t", "10.0.0.1")
+					if !found || finding.Removed || finding.Verdict == verdict.Remove {
 						t.Errorf("unexpected finding: %+v", finding)
 					}
 					f.expectFinding("t", "10.0.0.3", "Remove IPReleased, removed")
-					// A claim that is detected in time prevents the removal attempt.
-					inCache := claimant != "API pod" && claimant != "host IP"
-					detectedInTime := stage == "during read" || (stage == "after query" && inCache)
-					if attempted := strings.Contains(f.loggedRemovals(), "t 10.0.0.1"); attempted == detectedInTime {
-						t.Errorf("unexpected removal attempts: %s", f.loggedRemovals())
+
+					detectedInTime := stage.beforeQueries || (stage.beforeCacheCheck && owner.inCache)
+					wantAttempt := !detectedInTime
+					if attempted := slices.Contains(f.loggedRemovals(), "t 10.0.0.1"); attempted != wantAttempt {
+						t.Errorf("removal attempted = %v, want %v", attempted, wantAttempt)
 					}
 				})
 			})
@@ -78,45 +128,54 @@ func TestScrubConcurrentClaim(t *testing.T) {
 	}
 }
 
-// TestScrubRetriesRestoredEntry verifies that an entry restored because of a newer release is reevaluated later.
+// TestScrubRetriesRestoredEntry verifies that if another pod releases the IP during a removal, the entry is restored, and is
+// removed by a later sweep.
 func TestScrubRetriesRestoredEntry(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
-		f.tables["t"].add(newInterfaceEntry(9))
-		f.updatePods("A run")
+		f.tables["t"].add(newInterfaceEntry(deletedInterface))
+		f.releaseIPsOf("A")
+
+		// Pod B reuses the IP, but the entry is stale because its interface was deleted. B releases the IP during the removal,
+		// which starts a new grace period.
 		f.updatePods("B run 10.0.0.1")
-		f.tables["t"].beforeRemove = func(context.Context) error { f.updatePods("B run"); return nil }
-		f.wait(10 * time.Second)
+		f.tables["t"].beforeRemove = func(context.Context) error {
+			f.releaseIPsOf("B")
+			return nil
+		}
+		f.wait(gracePeriod)
 		f.expectFinding("t", "10.0.0.1", "Wait GracePeriodActive")
 		f.expectEntries("t", "10.0.0.1")
 
 		// Pod B gets the IP back and keeps it during the next removal.
 		f.tables["t"].beforeRemove = nil
 		f.updatePods("B run 10.0.0.1")
-		f.wait(10 * time.Second)
-		f.expectEntries("t", "")
+		f.wait(gracePeriod)
+		f.expectNoEntries("t")
 		f.expectFinding("t", "10.0.0.1", "Remove InterfaceDeleted, removed")
 	})
 }
 
-// TestScrubRemovalFails verifies that ownership is rechecked after a failed removal, which may have taken effect.
+// TestScrubRemovalFails verifies that ownership is rechecked after a failed removal, which may have taken effect, and that
+// the entry is restored if its IP has a new owner.
 func TestScrubRemovalFails(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
-		f.updatePods("A run")
+		f.releaseIPsOf("A")
+
 		f.tables["t"].removeErrs["10.0.0.1"] = errors.New("timeout")
-		f.tables["t"].afterRemove = func(context.Context) error { // the removal took effect despite the error
+		f.tables["t"].afterRemove = func() { // the removal took effect despite the error
 			f.tables["t"].remove("10.0.0.1")
 			f.setAPIPods("B run 10.0.0.1")
-			return nil
 		}
-		f.wait(10 * time.Second)
+		f.wait(gracePeriod)
+
 		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
 		if want := "not removed: timeout"; finding.Message != want {
 			t.Errorf("got message %q, want %q", finding.Message, want)
 		}
-		f.expectEntries("t", "10.0.0.1 10.0.0.2")
+		f.expectEntries("t", "10.0.0.1", "10.0.0.2")
 	})
 }
 
@@ -126,47 +185,60 @@ type lossyTable struct{ *memTable }
 func (t lossyTable) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
 	for i := range outcomes {
-		outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict,
-			Err: errors.New("a newer entry was removed, and the map is full")}
+		outcomes[i] = dataplane.Outcome{
+			Result: dataplane.Conflict,
+			Err:    errors.New("a newer entry was removed, and the map is full"),
+		}
 	}
 	return outcomes
 }
 
 // TestScrubNewerEntryLost verifies that losing a concurrently updated entry is logged, and that the removal is retried.
 func TestScrubNewerEntryLost(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.targets[0].Table = lossyTable{f.tables["t"]}
 		f.configure()
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
-		f.updatePods("A run")
-		f.wait(10 * time.Second)
+		f.releaseIPsOf("A")
+		f.wait(gracePeriod)
+
 		finding := f.expectFinding("t", "10.0.0.1", "Wait Modified")
 		if want := "a newer entry was removed, and the map is full"; finding.Message != want {
 			t.Errorf("got message %q, want %q", finding.Message, want)
 		}
-		if f.logs.FilterMessageSnippet("updated during its removal").FilterField(zap.String("target", "t")).Len() != 1 {
+		logs := f.logs.FilterMessageSnippet("updated during its removal").FilterField(zap.String("target", "t"))
+		if logs.Len() != 1 {
 			t.Errorf("unexpected logs: %v", f.logs.All())
 		}
+
+		// The retry succeeds once the table works again.
 		f.targets[0].Table = f.tables["t"]
 		f.configure()
 		f.wait(2 * time.Second)
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 	})
 }
 
-// TestScrubRecreatedEntry verifies that ErrRecreated is not treated as a restore failure.
+// TestScrubRecreatedEntry verifies that it is not a restore failure if a table does not restore an entry because it is
+// recreated on demand, as a connection is.
 func TestScrubRecreatedEntry(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
-		f.updatePods("A run")
-		f.tables["t"].afterRemove = func(context.Context) error { f.setAPIPods("B run 10.0.0.1"); return nil }
-		f.tables["t"].beforeRestore = func(context.Context) error { return fmt.Errorf("connection: %w", dataplane.ErrRecreated) }
-		f.wait(10 * time.Second)
-		f.expectEntries("t", "")
+		f.releaseIPsOf("A")
+
+		// Pod B takes the IP during the removal, which calls for a restore.
+		f.tables["t"].afterRemove = func() { f.setAPIPods("B run 10.0.0.1") }
+		f.tables["t"].beforeRestore = func(context.Context) error {
+			return fmt.Errorf("connection: %w", dataplane.ErrRecreated)
+		}
+		f.wait(gracePeriod)
+
+		f.expectNoEntries("t")
 		finding := f.expectFinding("t", "10.0.0.1", "Keep IPInUse, removed")
-		if want := "no longer confirmed stale after removal: pod ns/b now holds the IP and may own the entry; connection: the entry is recreated on demand"; finding.Message != want {
+		want := "no longer confirmed stale after removal: pod ns/b now holds the IP and may own the entry; connection: the entry is recreated on demand"
+		if finding.Message != want {
 			t.Errorf("got message %q, want %q", finding.Message, want)
 		}
 		if f.logs.FilterMessage("failed to restore entry").Len() != 0 {
@@ -175,67 +247,71 @@ func TestScrubRecreatedEntry(t *testing.T) {
 	})
 }
 
-// TestScrubRefreshesLiveState verifies that ownership is queried again after a slow table.
+// TestScrubRefreshesLiveState verifies that ownership is queried again before the removal from a second table, if the first
+// table took longer than maxLiveStateAge.
 func TestScrubRefreshesLiveState(t *testing.T) {
-	for name, test := range map[string]struct {
-		latency  time.Duration
-		requests string
-	}{
-		"quick": {time.Second, "node node node"},
-		"slow":  {time.Second + 1, "node node node node"},
-	} {
-		t.Run(name, func(t *testing.T) {
-			withFixture(t, "t, u", func(f *fixture) {
-				f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
-				f.tables["t"].put("10.0.0.1", "10.0.0.2")
-				f.tables["u"].put("10.0.0.1", "10.0.0.2")
-				f.updatePods("A run", "B run")
-				f.tables["t"].afterRemove = func(context.Context) error {
-					time.Sleep(test.latency)
-					if test.latency > time.Second {
-						f.setAPIPods("C run 10.0.0.1")
-					}
-					return nil
-				}
-				f.drainRequests()
-				f.wait(15 * time.Second)
-				if got := f.drainRequests(); got != test.requests {
-					t.Errorf("got requests %s, want %s", got, test.requests)
-				}
-				if test.latency > time.Second { // C took the IP during the removal from the first table
-					f.expectEntries("t", "10.0.0.1")
-					f.expectEntries("u", "10.0.0.1")
-					f.expectFinding("u", "10.0.0.1", "Keep IPInUse")
-				} else {
-					f.expectEntries("t", "")
-					f.expectEntries("u", "")
-				}
-			})
-		})
+	// sweepBothTables releases two IPs that have entries in tables "t" and "u", and waits for their sweep.
+	sweepBothTables := func(f *fixture, afterFirstTable func()) {
+		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
+		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+		f.tables["u"].put("10.0.0.1", "10.0.0.2")
+		f.releaseIPsOf("A", "B")
+		f.tables["t"].afterRemove = afterFirstTable
+		f.drainRequests()
+		f.wait(gracePeriod + 5*time.Second)
 	}
+
+	t.Run("quick", func(t *testing.T) {
+		withTargets(t, []targetSpec{{name: "t"}, {name: "u"}}, func(f *fixture) {
+			sweepBothTables(f, func() { time.Sleep(time.Second) })
+
+			// The pods are listed once before the removals, and once after each table.
+			f.expectRequests(nodePodsRequest, nodePodsRequest, nodePodsRequest)
+			f.expectNoEntries("t")
+			f.expectNoEntries("u")
+		})
+	})
+
+	t.Run("slow", func(t *testing.T) {
+		withTargets(t, []targetSpec{{name: "t"}, {name: "u"}}, func(f *fixture) {
+			sweepBothTables(f, func() {
+				time.Sleep(time.Second + time.Nanosecond)
+				f.setAPIPods("C run 10.0.0.1")
+			})
+
+			// An additional list before the second table finds pod C, whose entry is then kept there.
+			f.expectRequests(nodePodsRequest, nodePodsRequest, nodePodsRequest, nodePodsRequest)
+			f.expectEntries("t", "10.0.0.1")
+			f.expectEntries("u", "10.0.0.1")
+			f.expectFinding("u", "10.0.0.1", "Keep IPInUse")
+		})
+	})
 }
 
 // TestScrubRestoresAfterFailedRecheck verifies that an entry is restored if the ownership recheck fails, and
 // that restore errors are reported.
 func TestScrubRestoresAfterFailedRecheck(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
-		f.updatePods("A run")
-		f.tables["t"].afterRemove = func(context.Context) error { f.setAPIError(errors.New("injected error")); return nil }
-		f.wait(10 * time.Second)
+		f.releaseIPsOf("A")
+
+		// The API server fails right after the removal.
+		f.tables["t"].afterRemove = func() { f.setAPIError(errors.New("injected error")) }
+		f.wait(gracePeriod)
 		f.expectEntries("t", "10.0.0.1")
 		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if want := "restored after removal: cannot confirm that the IP is unused: injected error"; !strings.HasPrefix(finding.Message, want) {
+		want := "restored after removal: cannot confirm that the IP is unused: injected error"
+		if !strings.HasPrefix(finding.Message, want) {
 			t.Errorf("got message %q, want prefix %q", finding.Message, want)
 		}
 
 		// The retry removes the entry again. This time a new pod has the IP, and the restore fails.
 		f.setAPIError(nil)
-		f.tables["t"].afterRemove = func(context.Context) error { f.setAPIPods("B run 10.0.0.1"); return nil }
+		f.tables["t"].afterRemove = func() { f.setAPIPods("B run 10.0.0.1") }
 		f.tables["t"].beforeRestore = func(context.Context) error { return errors.New("full") }
-		f.wait(2 * time.Second)
-		f.expectEntries("t", "")
+		f.wait(initialBackoff)
+		f.expectNoEntries("t")
 		finding = f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
 		if want := "; the restore failed: full"; !strings.HasSuffix(finding.Message, want) {
 			t.Errorf("got message %q, want suffix %q", finding.Message, want)
@@ -246,18 +322,20 @@ func TestScrubRestoresAfterFailedRecheck(t *testing.T) {
 	})
 }
 
+// TestRestoreDoesNotOverwriteReaddedEntry verifies that if the writer adds an entry for the IP's new pod right after the
+// removal, the restore keeps the writer's value.
 func TestRestoreDoesNotOverwriteReaddedEntry(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
-		f.updatePods("A run")
-		f.tables["t"].afterRemove = func(context.Context) error {
+		f.releaseIPsOf("A")
+		f.tables["t"].afterRemove = func() {
 			f.setAPIPods("B run 10.0.0.1")
 			f.tables["t"].put("10.0.0.1")
 			f.tables["t"].modifyValue("10.0.0.1")
-			return nil
 		}
-		f.wait(10 * time.Second)
+		f.wait(gracePeriod)
+
 		if got, want := f.tables["t"].String(), "t 10.0.0.1 = v1'\n"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
@@ -266,23 +344,27 @@ func TestRestoreDoesNotOverwriteReaddedEntry(t *testing.T) {
 
 // TestScrubRemovesReaddedEntry verifies that an entry re-added by a lagging writer is removed again.
 func TestScrubRemovesReaddedEntry(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
-		f.updatePods("A run")
-		f.wait(10 * time.Second)
-		f.expectEntries("t", "")
+		f.releaseIPsOf("A")
+		f.wait(gracePeriod)
+		f.expectNoEntries("t")
+
+		// Each removal is followed by another sweep one grace period later, which removes the entries again.
 		for range 5 {
 			f.wait(time.Second)
 			f.tables["t"].put("10.0.0.1", "10.0.0.1,tcp:80")
-			f.wait(9*time.Second - 1)
-			f.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80")
-			f.wait(1)
-			f.expectEntries("t", "")
+			f.wait(gracePeriod - time.Second - time.Nanosecond)
+			f.expectEntries("t", "10.0.0.1", "10.0.0.1,tcp:80")
+			f.wait(time.Nanosecond)
+			f.expectNoEntries("t")
 		}
-		f.wait(10 * time.Second)
-		f.expectReleases("")
-		f.tables["t"].put("10.0.0.1") // the release is complete, so the entry cannot be attributed
+
+		// After a sweep that finds nothing, the Scrubber stops tracking the IP, and keeps any entry that is added later.
+		f.wait(gracePeriod)
+		f.expectNoReleases()
+		f.tables["t"].put("10.0.0.1")
 		f.wait(time.Hour)
 		f.expectEntries("t", "10.0.0.1")
 	})
@@ -290,45 +372,72 @@ func TestScrubRemovesReaddedEntry(t *testing.T) {
 
 // TestScrubAlreadyRemoved verifies that an entry that its writer removes first is not reported as removed.
 func TestScrubAlreadyRemoved(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
-		f.updatePods("A run")
-		f.tables["t"].beforeRemove = func(context.Context) error { f.tables["t"].remove("10.0.0.1"); return nil }
-		f.drainRequests()
-		f.wait(10 * time.Second)
-		finding := f.expectFinding("t", "10.0.0.1", "Remove IPReleased")
-		if want := "; already removed by another process"; !strings.HasSuffix(finding.Message, want) || f.drainRequests() != "node" {
-			t.Errorf("got message %q, want it to contain %q", finding.Message, want)
+		f.releaseIPsOf("A")
+		f.tables["t"].beforeRemove = func(context.Context) error {
+			f.tables["t"].remove("10.0.0.1")
+			return nil
 		}
+		f.drainRequests()
+		f.wait(gracePeriod)
+
+		finding := f.expectFinding("t", "10.0.0.1", "Remove IPReleased")
+		if want := "; already removed by another process"; !strings.HasSuffix(finding.Message, want) {
+			t.Errorf("got message %q, want suffix %q", finding.Message, want)
+		}
+		f.expectRequests(nodePodsRequest) // without a removal, ownership is not checked again
 		f.wait(recheckInterval)
-		f.expectReleases("")
+		f.expectNoReleases()
 	})
 }
 
 // TestScrubLogsBeforeRemoval verifies that an entry's raw bytes are logged, and the write confirmed, before its
 // removal.
 func TestScrubLogsBeforeRemoval(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
-		f.updatePods("A run")
-		var order []string
+		f.releaseIPsOf("A")
+
+		// Record each step, along with the number of removals that were logged by then.
+		var steps []string
+		recordStep := func(step string) {
+			steps = append(steps, fmt.Sprintf("%s, logged %d", step, len(f.loggedRemovals())))
+		}
 		f.setRecorder(func() (func() error, error) {
-			order = append(order, fmt.Sprint("opened, logged ", f.logs.FilterMessage("removing").Len()))
-			return func() error {
-				order = append(order, fmt.Sprint("written, logged ", f.logs.FilterMessage("removing").Len()))
+			recordStep("opened")
+			checkWritten := func() error {
+				recordStep("written")
 				return nil
-			}, nil
+			}
+			return checkWritten, nil
 		})
-		f.tables["t"].beforeRemove = func(context.Context) error { order = append(order, "removed"); return nil }
-		f.wait(10 * time.Second)
-		if got, want := strings.Join(order, ", "), "opened, logged 0, written, logged 1, removed"; got != want {
-			t.Errorf("got %q, want %q", got, want)
+		f.tables["t"].beforeRemove = func(context.Context) error {
+			recordStep("removed")
+			return nil
+		}
+		f.wait(gracePeriod)
+
+		wantSteps := []string{"opened, logged 0", "written, logged 1", "removed, logged 1"}
+		if !slices.Equal(steps, wantSteps) {
+			t.Errorf("got steps %q, want %q", steps, wantSteps)
+		}
+		wantFields := map[string]any{
+			"target": "t",
+			"table":  "t",
+			"entry":  "10.0.0.1",
+			"ip":     "10.0.0.1",
+			"pod":    "ns/a",
+			"uid":    "A",
+			"reason": "IPReleased",
+			"key":    "31302e302e302e31", // "10.0.0.1" in hex
+			"value":  "7631",             // "v1" in hex
 		}
 		fields := f.logs.FilterMessage("removing").All()[0].ContextMap()
-		if got, want := fmt.Sprint(fields), "map[entry:10.0.0.1 ip:10.0.0.1 key:31302e302e302e31 pod:ns/a reason:IPReleased table:t target:t uid:A value:7631]"; got != want {
-			t.Errorf("got %q, want %q", got, want)
+		if !maps.Equal(fields, wantFields) {
+			t.Errorf("got log fields %v, want %v", fields, wantFields)
 		}
 	})
 }

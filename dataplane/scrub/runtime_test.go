@@ -1,79 +1,91 @@
 package scrub
 
 import (
-	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
 
-	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// withRuntime runs fn with a Scrubber that queries a container runtime.
-func withRuntime(t *testing.T, targets string, fn func(f *fixture, r *fakeRuntime)) {
+// withRuntime runs test with a Scrubber that enforces table "t" and queries a container runtime.
+func withRuntime(t *testing.T, test func(*fixture, *fakeRuntime)) {
 	t.Helper()
-	withFixture(t, targets, func(f *fixture) {
-		f.runtime = &fakeRuntime{}
-		f.runtime.setSandboxes()
-		f.updatePods("Z host run 192.168.0.1") // lets the Scrubber verify the runtime
-		f.configure()
-		f.wait(time.Second)
-		fn(f, f.runtime)
-	})
+	withFixture(t, func(f *fixture) { test(f, f.enableRuntime()) })
+}
+
+// enableRuntime configures and returns a container runtime. It also creates pod Z, whose sandbox is always in the runtime. The
+// Scrubber trusts only a runtime that has one of the node's pods.
+func (f *fixture) enableRuntime() *fakeRuntime {
+	f.runtime = &fakeRuntime{}
+	f.runtime.setSandboxes()
+	f.updatePods("Z host run 192.168.0.1")
+	f.configure()
+	f.wait(time.Second)
+	return f.runtime
 }
 
 // TestRuntimeConfirmsSandboxRemoval verifies that a force-deleted pod is scrubbed as soon as its sandbox is removed.
 func TestRuntimeConfirmsSandboxRemoval(t *testing.T) {
-	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+	withRuntime(t, func(f *fixture, r *fakeRuntime) {
 		f.updatePods("A run 10.0.0.1")
 		r.setSandboxes("A 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
+
 		f.deletePods("A")
-		f.wait(10 * time.Second)
+		f.wait(gracePeriod)
 		f.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
-		r.setSandboxes("B 10.0.0.2") // A's sandbox is removed 10s after the pod
-		f.wait(2 * time.Second)
+
+		// A's sandbox is removed. The next retry removes the entry, without waiting for the termination grace period.
+		r.setSandboxes("B 10.0.0.2")
+		f.wait(initialBackoff)
 		f.expectFinding("t", "10.0.0.1", "Remove PodNotFound, removed")
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 	})
 }
 
-// TestRuntimeLateEntry verifies that a release remains pending while the deleted pod's containers may still run.
+// TestRuntimeLateEntry verifies that the Scrubber tracks the IP of a force-deleted pod for as long as its containers may
+// run, so that it also removes an entry that is added after the first sweep.
 func TestRuntimeLateEntry(t *testing.T) {
-	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+	withRuntime(t, func(f *fixture, r *fakeRuntime) {
 		f.updatePods("A run 10.0.0.1")
 		r.setSandboxes("A 10.0.0.1")
+
+		// The first sweep finds no entry.
 		f.deletePods("A")
 		f.wait(15 * time.Second)
+
+		// An entry appears later. It is removed a minute after the deletion: the pod's termination grace period of 30s plus
+		// 30s.
 		f.tables["t"].put("10.0.0.1")
 		r.setSandboxes()
 		f.wait(45 * time.Second)
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 		f.expectReleases("A 10.0.0.1")
-		f.wait(10 * time.Second)
-		f.expectReleases("")
+
+		// One more sweep checks that the entry was not added again.
+		f.wait(gracePeriod)
+		f.expectNoReleases()
 	})
 }
 
 // TestRuntimeSandboxHoldsIP verifies that entries are kept, and rechecked with backoff, while a sandbox holds the IP.
 func TestRuntimeSandboxHoldsIP(t *testing.T) {
-	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+	withRuntime(t, func(f *fixture, r *fakeRuntime) {
 		f.updatePods("A run 10.0.0.1")
 		r.setSandboxes("A 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
 		f.deletePods("A")
 
 		// At first the agent waits for the sandbox, and doubles the interval between its checks.
-		f.wait(9 * time.Second)
+		f.wait(gracePeriod - time.Second)
 		f.drainSweepTimes()
 		f.wait(time.Minute)
-		if got, want := f.drainSweepTimes(), "11s 13s 17s 25s 41s"; got != want {
-			t.Errorf("got sweeps at %q, want %q", got, want)
-		}
+		f.expectSweepTimes("11s", "13s", "17s", "25s", "41s")
 		f.expectFinding("t", "10.0.0.1", "Wait SandboxRunning")
 
 		// The sandbox outlives the termination grace period.
@@ -88,31 +100,38 @@ func TestRuntimeSandboxHoldsIP(t *testing.T) {
 		r.setSandboxes("A stopped 10.0.0.1")
 		f.wait(5 * time.Minute)
 		finding = f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
-		if want := "a sandbox of pod ns/a (stopped, network not torn down) holds the IP"; finding.Message != want {
+		want := "a sandbox of pod ns/a (stopped, network not torn down) holds the IP"
+		if finding.Message != want {
 			t.Errorf("got %q, want %q", finding.Message, want)
 		}
 
 		// The sandbox is removed.
 		r.setSandboxes()
 		f.wait(5 * time.Minute)
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 	})
 }
 
-// TestRuntimeClaims verifies that a sandbox's claim on an IP overrides the API server's view.
+// TestRuntimeClaims verifies that an entry is kept while a sandbox has its IP, even though the API server shows that pod A
+// has released it.
 func TestRuntimeClaims(t *testing.T) {
-	for name, test := range map[string]struct{ podUpdate, sandbox string }{
-		"status has no IP":                {"A run", "A 10.0.0.1"},
-		"sandbox reported lost":           {"A run 10.0.0.1 sandboxlost", "A 10.0.0.1"},
-		"sandbox outlives finished pod":   {"A succeeded 10.0.0.1", "A 10.0.0.1"},
-		"IP reused":                       {"A run", "B 10.0.0.1"},
-		"IP reused as secondary":          {"A run", "B fd00::9 10.0.0.1"},
-		"static pod with a different UID": {"", "0123 10.0.0.1"},
+	for name, test := range map[string]struct {
+		podUpdate string // new state of pod A; empty to delete it
+		sandbox   string
+	}{
+		"status has no IP":                {podUpdate: "A run", sandbox: "A 10.0.0.1"},
+		"sandbox reported lost":           {podUpdate: "A run 10.0.0.1 sandboxlost", sandbox: "A 10.0.0.1"},
+		"sandbox outlives finished pod":   {podUpdate: "A succeeded 10.0.0.1", sandbox: "A 10.0.0.1"},
+		"IP reused":                       {podUpdate: "A run", sandbox: "B 10.0.0.1"},
+		"IP reused as secondary":          {podUpdate: "A run", sandbox: "B fd00::9 10.0.0.1"},
+		"static pod with a different UID": {sandbox: "0123 10.0.0.1"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withRuntime(t, "t scrub", func(f *fixture, r *fakeRuntime) {
+			withTargets(t, []targetSpec{{name: "t", scrubOnSandboxLoss: true}}, func(f *fixture) {
+				r := f.enableRuntime()
 				f.updatePods("A run 10.0.0.1")
 				f.tables["t"].put("10.0.0.1")
+
 				r.setSandboxes(test.sandbox)
 				if test.podUpdate == "" {
 					f.deletePods("A")
@@ -121,9 +140,11 @@ func TestRuntimeClaims(t *testing.T) {
 				}
 				f.wait(time.Hour)
 				f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
+
+				// The entry is removed once no sandbox has the IP.
 				r.setSandboxes("C 10.0.0.3")
 				f.wait(time.Hour)
-				f.expectEntries("t", "")
+				f.expectNoEntries("t")
 			})
 		})
 	}
@@ -132,20 +153,20 @@ func TestRuntimeClaims(t *testing.T) {
 // TestRuntimeUnavailable verifies that a runtime error prevents removals and API requests, and that an idle Scrubber
 // does not query the runtime.
 func TestRuntimeUnavailable(t *testing.T) {
-	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+	withRuntime(t, func(f *fixture, r *fakeRuntime) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+
 		r.setError(errors.New("runtime unavailable"))
 		f.drainRequests()
-		f.updatePods("A run")
+		f.releaseIPsOf("A")
 		f.wait(time.Hour)
 		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if want := "cannot confirm that the IP is unused: runtime unavailable"; finding.Message != want {
+		want := "cannot confirm that the IP is unused: runtime unavailable"
+		if finding.Message != want {
 			t.Errorf("got message %q, want %q", finding.Message, want)
 		}
-		if got := f.drainRequests(); got != "" {
-			t.Errorf("got API requests %q, want none", got)
-		}
+		f.expectNoRequests()
 
 		// The runtime recovers, and is no longer queried once the entry is removed.
 		r.setError(nil)
@@ -162,34 +183,40 @@ func TestRuntimeUnavailable(t *testing.T) {
 // TestRuntimeWrongEndpoint verifies that a runtime with none of the node's pods, such as a separate Docker daemon, is
 // not trusted.
 func TestRuntimeWrongEndpoint(t *testing.T) {
-	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+	withRuntime(t, func(f *fixture, r *fakeRuntime) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+
+		// Pods B and Z are running, but the runtime has no sandboxes.
 		r.mu.Lock()
 		r.sandboxes = nil
 		r.mu.Unlock()
 		f.deletePods("A")
-		f.wait(10 * time.Second)
+		f.wait(gracePeriod)
 		finding := f.expectFinding("t", "10.0.0.1", "Keep Unconfirmed")
-		if want := "cannot confirm that the IP is unused: the container runtime has none of the 2 pods that run on this node; set kernel.runtimeEndpoint to the kubelet's endpoint"; finding.Message != want {
+		want := "cannot confirm that the IP is unused: the container runtime has none of the 2 pods that run on this node; set kernel.runtimeEndpoint to the kubelet's endpoint"
+		if finding.Message != want {
 			t.Errorf("got %q, want %q", finding.Message, want)
 		}
-		f.deletePods("B", "Z") // without running pods, the runtime cannot be verified
+
+		// Without running pods, the runtime can be neither verified nor ruled out. The Scrubber then waits for the pods'
+		// termination grace periods before it removes the entries.
+		f.deletePods("B", "Z")
 		f.wait(40 * time.Second)
-		f.expectEntries("t", "10.0.0.1 10.0.0.2")
+		f.expectEntries("t", "10.0.0.1", "10.0.0.2")
 		f.wait(2 * time.Minute)
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 	})
 }
 
 // TestRuntimeRecheck verifies that an entry is restored if a sandbox holds its IP right after the removal.
 func TestRuntimeRecheck(t *testing.T) {
-	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+	withRuntime(t, func(f *fixture, r *fakeRuntime) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
-		f.tables["t"].afterRemove = func(context.Context) error { r.setSandboxes("B 10.0.0.1"); return nil }
-		f.updatePods("A run")
-		f.wait(10 * time.Second)
+		f.tables["t"].afterRemove = func() { r.setSandboxes("B 10.0.0.1") }
+		f.releaseIPsOf("A")
+		f.wait(gracePeriod)
 		f.expectFinding("t", "10.0.0.1", "Keep SandboxExists")
 		f.expectEntries("t", "10.0.0.1")
 	})
@@ -197,46 +224,55 @@ func TestRuntimeRecheck(t *testing.T) {
 
 // TestRuntimeDisabled verifies that the termination grace period applies while no runtime is configured.
 func TestRuntimeDisabled(t *testing.T) {
-	withRuntime(t, "", func(f *fixture, r *fakeRuntime) {
+	withRuntime(t, func(f *fixture, r *fakeRuntime) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
 		f.deletePods("A")
 		f.wait(5 * time.Second)
+
+		// Without a runtime, the Scrubber must assume that A's containers are still running.
 		f.runtime = nil
 		f.configure()
 		f.wait(24 * time.Second)
 		f.expectFinding("t", "10.0.0.1", "Wait TerminationPending")
+
+		// With the runtime back, it finds that A has no sandbox.
 		f.runtime = r
 		f.configure()
 		f.wait(time.Second)
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 	})
 }
 
-// TestPlanQueriesRuntime verifies that Plan honors sandbox claims and runtime errors.
+// TestPlanQueriesRuntime verifies that Plan keeps the entry of an IP that a sandbox has, and all entries if the runtime fails.
 func TestPlanQueriesRuntime(t *testing.T) {
-	r := &fakeRuntime{}
 	table := newMemTable(t, "t")
 	table.put("10.0.0.1", "10.0.0.2")
-	journal := podip.Checkpoint{Pods: []podip.PodRecord{{PodRef: podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
-		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2")}}}}
-	host := func() (dataplane.HostState, error) { return dataplane.HostState{}, nil }
-	plan := func() (reasons []verdict.Reason) {
-		reports := Plan(t.Context(), []Target{{Name: "t", Table: table, Writer: Writer{Behavior: PerSandbox},
-			Scope: ScopeNode}}, journal,
-			&Snapshot{Node: []podip.Pod{testutil.ParsePod("Z", []string{"host", "run"})}, Runtime: r}, host,
-			time.Second, testutil.Epoch)
+	targets := []Target{{Name: "t", Table: table, Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode}}
+
+	// Pod A had both IPs, and no longer exists.
+	journal := podip.Checkpoint{Pods: []podip.PodRecord{{
+		PodRef:     podip.PodRef{Namespace: "ns", Name: "a", UID: "A"},
+		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2")},
+	}}}
+	r := &fakeRuntime{}
+	snapshot := &Snapshot{Node: []podip.Pod{parsePodSpec("Z host run")}, Runtime: r}
+
+	expectReasons := func(want ...verdict.Reason) {
+		t.Helper()
+		reports := Plan(t.Context(), targets, journal, snapshot, emptyHost, time.Second, testutil.Epoch)
+		var got []verdict.Reason
 		for _, finding := range reports[0].Findings {
-			reasons = append(reasons, finding.Reason)
+			got = append(got, finding.Reason)
 		}
-		return reasons
+		if !slices.Equal(got, want) {
+			t.Errorf("got reasons %v, want %v", got, want)
+		}
 	}
+
 	r.setSandboxes("B 10.0.0.1")
-	if got := plan(); len(got) != 2 || got[0] != verdict.SandboxExists || got[1] != verdict.PodNotFound {
-		t.Errorf("got reasons %v, want [SandboxExists PodNotFound]", got)
-	}
+	expectReasons(verdict.SandboxExists, verdict.PodNotFound)
+
 	r.setError(errors.New("runtime unavailable"))
-	if got := plan(); len(got) != 2 || got[0] != verdict.Unconfirmed || got[1] != verdict.Unconfirmed {
-		t.Errorf("got reasons %v, want [Unconfirmed Unconfirmed]", got)
-	}
+	expectReasons(verdict.Unconfirmed, verdict.Unconfirmed)
 }

@@ -2,7 +2,6 @@ package scrub
 
 import (
 	"fmt"
-	"net/netip"
 	"slices"
 	"testing"
 	"time"
@@ -12,119 +11,201 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-const gracePeriod = 10 * time.Second
+// The tests of the schedule give all times as offsets from testutil.Epoch.
 
-// newRelease returns a release of 10.0.0.n.
-func newRelease(n int, reason verdict.Reason, since time.Duration) *podip.Release {
+// noBatchLimit is a limit on the IPs per sweep that no test reaches.
+const noBatchLimit = 99
+
+// newRelease returns the release of a pod's primary IP at the given offset from testutil.Epoch.
+func newRelease(ip string, reason verdict.Reason, since time.Duration) *podip.Release {
 	return &podip.Release{
-		Pod:     podip.PodRef{Namespace: "ns", Name: fmt.Sprint("p", n), UID: fmt.Sprint("P", n)},
-		IP:      netip.AddrFrom4([4]byte{10, 0, 0, byte(n)}),
-		Primary: true,
-		Reason:  reason, Since: testutil.Epoch.Add(since), NotBefore: testutil.Epoch.Add(since),
+		Pod:       podip.PodRef{Namespace: "ns", Name: "pod-" + ip, UID: "uid-" + ip},
+		IP:        testutil.IP(ip),
+		Primary:   true,
+		Reason:    reason,
+		Since:     testutil.Epoch.Add(since),
+		NotBefore: testutil.Epoch.Add(since),
 	}
 }
 
-// checkNext checks the next sweep time, relative to testutil.Epoch. -1 means that none is scheduled.
-func checkNext(t *testing.T, sched *schedule, desc string, want time.Duration) {
+// expectNextSweep checks when the next sweep is due. desc describes the situation in the failure message.
+func expectNextSweep(t *testing.T, sched *schedule, desc string, want time.Duration) {
 	t.Helper()
 	at, ok := sched.next()
 	if !ok {
-		at = testutil.Epoch.Add(-1)
-	}
-	if at.Sub(testutil.Epoch) != want {
-		t.Errorf("%s: next sweep is at %s, want %s", desc, at.Sub(testutil.Epoch), want)
+		t.Errorf("%s: no sweep is scheduled, want one at %s", desc, want)
+	} else if got := at.Sub(testutil.Epoch); got != want {
+		t.Errorf("%s: next sweep is at %s, want %s", desc, got, want)
 	}
 }
 
-// dueAt formats the sorted IPs that are due at the given offset from testutil.Epoch.
-func dueAt(sched *schedule, releases []*podip.Release, after time.Duration, limit int) string {
-	var due []string
-	for ip := range sched.dueIPs(releases, testutil.Epoch.Add(after), limit) {
-		due = append(due, ip.String())
+// expectNoSweep checks that no sweep is scheduled.
+func expectNoSweep(t *testing.T, sched *schedule) {
+	t.Helper()
+	if at, ok := sched.next(); ok {
+		t.Errorf("next sweep is at %s, want none", at.Sub(testutil.Epoch))
 	}
-	slices.Sort(due)
-	return fmt.Sprint(due)
 }
 
+// expectDueIPs checks which IPs a sweep at the given time would cover, if it can take at most limit. want must be sorted.
+func expectDueIPs(t *testing.T, sched *schedule, releases []*podip.Release, now time.Duration, limit int, want ...string) {
+	t.Helper()
+	var got []string
+	for ip := range sched.dueIPs(releases, testutil.Epoch.Add(now), limit) {
+		got = append(got, ip.String())
+	}
+	slices.Sort(got)
+	if !slices.Equal(got, want) {
+		t.Errorf("got due IPs %v at %s with limit %d, want %v", got, now, limit, want)
+	}
+}
+
+// finishSweep reschedules r after a sweep that had the given result. It returns true if r needs no further sweeps.
+func finishSweep(sched *schedule, r *podip.Release, result sweepResult, now time.Duration) (done bool) {
+	return sched.reschedule(r, result, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod)
+}
+
+// TestScheduleFirstSweep verifies when a released IP is first swept: after the grace period, not before the pod's containers
+// must have stopped, and immediately for a lost sandbox. It also verifies that update drops releases that are no longer
+// listed.
 func TestScheduleFirstSweep(t *testing.T) {
 	sched := newSchedule()
-	checkNext(t, sched, "nothing released", -1)
-	deleted := newRelease(1, verdict.PodNotFound, 0)
+	expectNoSweep(t, sched)
+
+	deleted := newRelease("10.0.0.1", verdict.PodNotFound, 0)
 	deleted.NotBefore = testutil.Epoch.Add(time.Minute)
-	released, sandbox := newRelease(2, verdict.IPReleased, 5*time.Second), newRelease(3, verdict.SandboxLost, 7*time.Second)
+	released := newRelease("10.0.0.2", verdict.IPReleased, 5*time.Second)
+	sandboxLost := newRelease("10.0.0.3", verdict.SandboxLost, 7*time.Second)
 
 	sched.update([]*podip.Release{deleted}, gracePeriod)
-	checkNext(t, sched, "NotBefore", time.Minute)
+	expectNextSweep(t, sched, "NotBefore", time.Minute)
 	sched.update([]*podip.Release{deleted, released}, gracePeriod)
-	checkNext(t, sched, "grace period", 15*time.Second)
-	sched.update([]*podip.Release{deleted, released, sandbox}, gracePeriod)
-	checkNext(t, sched, "sandbox loss is due immediately", 7*time.Second)
-	all := []*podip.Release{deleted, released, sandbox}
-	if got, want := dueAt(sched, all, 15*time.Second-1, 9), "[10.0.0.3]"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-	if got, want := dueAt(sched, all, 15*time.Second, 9), "[10.0.0.2 10.0.0.3]"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	expectNextSweep(t, sched, "grace period", 15*time.Second)
+	sched.update([]*podip.Release{deleted, released, sandboxLost}, gracePeriod)
+	expectNextSweep(t, sched, "sandbox loss is due immediately", 7*time.Second)
+
+	all := []*podip.Release{deleted, released, sandboxLost}
+	expectDueIPs(t, sched, all, 15*time.Second-time.Nanosecond, noBatchLimit, "10.0.0.3")
+	expectDueIPs(t, sched, all, 15*time.Second, noBatchLimit, "10.0.0.2", "10.0.0.3")
+
+	// Releases that are no longer listed are no longer due.
 	sched.update([]*podip.Release{deleted}, gracePeriod)
-	checkNext(t, sched, "other releases completed", time.Minute)
-	if got := dueAt(sched, all, time.Hour, 9); got != "[10.0.0.1]" {
-		t.Errorf("got due IPs %s, want only the scheduled IP", got)
-	}
+	expectNextSweep(t, sched, "other releases completed", time.Minute)
+	expectDueIPs(t, sched, all, time.Hour, noBatchLimit, "10.0.0.1")
+
+	// A release can be dropped and added again.
 	sched.update(nil, gracePeriod)
 	sched.update([]*podip.Release{deleted}, gracePeriod)
 	if len(sched.entries) != 1 {
 		t.Errorf("got %d entries, want 1", len(sched.entries))
 	}
-	checkNext(t, sched, "release added again", time.Minute)
+	expectNextSweep(t, sched, "release added again", time.Minute)
 }
 
-// TestScheduleCooldown verifies that the cooldown scales with sweep duration, within bounds, and is longer after a full
-// batch.
+// TestScheduleCooldown verifies the minimum delay between two sweeps. It is proportional to the duration of the last sweep,
+// within bounds, and is longer if that sweep could not cover all IPs that were due.
 func TestScheduleCooldown(t *testing.T) {
-	for limit, want := range map[int]time.Duration{2: pollInterval, 3: minCooldown} {
-		sched := newSchedule()
-		all := []*podip.Release{newRelease(1, verdict.IPReleased, 0), newRelease(2, verdict.IPReleased, 0),
-			newRelease(2, verdict.PodNotFound, 0),
-			newRelease(3, verdict.IPReleased, 0)}
-		sched.update(append(all, newRelease(4, verdict.IPReleased, time.Hour)), gracePeriod)
-		sched.dueIPs(all, testutil.Epoch.Add(gracePeriod), limit)
-		sched.startCooldown(testutil.Epoch.Add(time.Hour), 0)
-		checkNext(t, sched, fmt.Sprint("batch limit ", limit), time.Hour+want)
-		sched.dueIPs(all, testutil.Epoch.Add(gracePeriod), 3)
-		sched.startCooldown(testutil.Epoch.Add(time.Hour), 0)
-		checkNext(t, sched, "backlog drained", time.Hour+minCooldown)
-	}
-	for took, want := range map[time.Duration]time.Duration{
-		-time.Second: minCooldown, 0: minCooldown, 12 * time.Millisecond: minCooldown,
-		13 * time.Millisecond: 52 * time.Millisecond,
-		15*time.Second - 1:    time.Minute - 4, time.Hour: maxCooldown,
+	const sweepEnd = time.Hour // long after the grace period of a release at testutil.Epoch
+
+	for _, test := range []struct {
+		name         string
+		limit        int
+		wantCooldown time.Duration
+	}{
+		{name: "batch is full", limit: 2, wantCooldown: pollInterval},
+		{name: "all due IPs fit", limit: 3, wantCooldown: minCooldown},
 	} {
-		sched := newSchedule()
-		sched.startCooldown(testutil.Epoch.Add(time.Hour), took)
-		checkNext(t, sched, "idle", -1)
-		r := newRelease(1, verdict.IPReleased, 0)
-		sched.update([]*podip.Release{r}, gracePeriod)
-		checkNext(t, sched, fmt.Sprint("overdue, sweep took ", took), time.Hour+want)
-		later := newRelease(2, verdict.IPReleased, 2*time.Hour)
-		sched.update([]*podip.Release{later}, gracePeriod)
-		checkNext(t, sched, "due after the cooldown", 2*time.Hour+gracePeriod)
+		t.Run(test.name, func(t *testing.T) {
+			// Three IPs are due, one of which was released twice. The fourth is not due yet.
+			due := []*podip.Release{
+				newRelease("10.0.0.1", verdict.IPReleased, 0),
+				newRelease("10.0.0.2", verdict.IPReleased, 0),
+				newRelease("10.0.0.2", verdict.PodNotFound, 0),
+				newRelease("10.0.0.3", verdict.IPReleased, 0),
+			}
+			sched := newSchedule()
+			sched.update(append(due, newRelease("10.0.0.4", verdict.IPReleased, sweepEnd)), gracePeriod)
+			runInstantSweep := func(limit int) {
+				sched.dueIPs(due, testutil.Epoch.Add(gracePeriod), limit)
+				sched.startCooldown(testutil.Epoch.Add(sweepEnd), 0)
+			}
+
+			runInstantSweep(test.limit)
+			expectNextSweep(t, sched, "first sweep", sweepEnd+test.wantCooldown)
+			runInstantSweep(3)
+			expectNextSweep(t, sched, "backlog drained", sweepEnd+minCooldown)
+		})
+	}
+
+	for _, test := range []struct {
+		name          string
+		sweepDuration time.Duration
+		wantCooldown  time.Duration
+	}{
+		{
+			name:          "clock stepped back",
+			sweepDuration: -time.Second,
+			wantCooldown:  minCooldown,
+		},
+		{
+			name:          "instant sweep",
+			sweepDuration: 0,
+			wantCooldown:  minCooldown,
+		},
+		{
+			name:          "just below the minimum",
+			sweepDuration: 12 * time.Millisecond,
+			wantCooldown:  minCooldown,
+		},
+		{
+			name:          "just above the minimum",
+			sweepDuration: 13 * time.Millisecond,
+			wantCooldown:  52 * time.Millisecond,
+		},
+		{
+			name:          "just below the maximum",
+			sweepDuration: 15*time.Second - time.Nanosecond,
+			wantCooldown:  time.Minute - 4*time.Nanosecond,
+		},
+		{
+			name:          "above the maximum",
+			sweepDuration: time.Hour,
+			wantCooldown:  maxCooldown,
+		},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			sched := newSchedule()
+			sched.startCooldown(testutil.Epoch.Add(sweepEnd), test.sweepDuration)
+			expectNoSweep(t, sched)
+
+			overdue := newRelease("10.0.0.1", verdict.IPReleased, 0)
+			sched.update([]*podip.Release{overdue}, gracePeriod)
+			expectNextSweep(t, sched, "overdue", sweepEnd+test.wantCooldown)
+
+			later := newRelease("10.0.0.2", verdict.IPReleased, 2*time.Hour)
+			sched.update([]*podip.Release{later}, gracePeriod)
+			expectNextSweep(t, sched, "due after the cooldown", 2*time.Hour+gracePeriod)
+		})
 	}
 }
 
 // TestScheduleMakeAllDue verifies that makeAllDue overrides the grace period and resets the backoff.
 func TestScheduleMakeAllDue(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, verdict.IPReleased, 0)
+	r := newRelease("10.0.0.1", verdict.IPReleased, 0)
 	sched.update([]*podip.Release{r}, gracePeriod)
+
+	// The backoff after three failures is 2s, doubled twice.
 	for range 3 {
-		sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(gracePeriod), testutil.Epoch, gracePeriod)
+		finishSweep(sched, r, sweepResult{failed: true}, 0)
 	}
-	checkNext(t, sched, "after three failures", 8*time.Second)
+	expectNextSweep(t, sched, "after three failures", 8*time.Second)
+
 	sched.makeAllDue(testutil.Epoch.Add(3 * time.Second))
-	checkNext(t, sched, "after makeAllDue", 3*time.Second)
-	sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(gracePeriod), testutil.Epoch, gracePeriod)
-	checkNext(t, sched, "backoff reset", initialBackoff)
+	expectNextSweep(t, sched, "after makeAllDue", 3*time.Second)
+
+	finishSweep(sched, r, sweepResult{failed: true}, 0)
+	expectNextSweep(t, sched, "backoff reset", initialBackoff)
 }
 
 // TestScheduleOldestFirst verifies that a batch takes the most overdue IPs, and counts each IP once.
@@ -132,112 +213,168 @@ func TestScheduleOldestFirst(t *testing.T) {
 	sched := newSchedule()
 	var releases []*podip.Release
 	for i := range 5 {
-		releases = append(releases, newRelease(i+1, verdict.IPReleased, time.Duration(i)*time.Second))
+		releases = append(releases, newRelease(fmt.Sprint("10.0.0.", i+1), verdict.IPReleased, time.Duration(i)*time.Second))
 	}
-	twin := newRelease(2, verdict.PodNotFound, 9*time.Second)
-	releases = append(releases, twin)
+	secondRelease := newRelease("10.0.0.2", verdict.PodNotFound, 9*time.Second) // of an IP that is already listed
+	releases = append(releases, secondRelease)
 	sched.update(releases, gracePeriod)
-	if got, want := dueAt(sched, releases, 30*time.Second, 2), "[10.0.0.1 10.0.0.2]"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	expectDueIPs(t, sched, releases, 30*time.Second, 2, "10.0.0.1", "10.0.0.2")
+
 	// Rescheduled releases move to the back of the queue.
-	sched.reschedule(releases[0], sweepResult{failed: true}, releases[0].ReadyAt(gracePeriod),
-		testutil.Epoch.Add(30*time.Second), gracePeriod)
-	sched.reschedule(releases[1], sweepResult{waiting: true}, releases[1].ReadyAt(gracePeriod),
-		testutil.Epoch.Add(30*time.Second), gracePeriod)
-	sched.reschedule(twin, sweepResult{waiting: true}, twin.ReadyAt(gracePeriod), testutil.Epoch.Add(30*time.Second), gracePeriod)
-	if got := dueAt(sched, releases, 40*time.Second, 3); got != "[10.0.0.3 10.0.0.4 10.0.0.5]" {
-		t.Errorf("got due IPs %s, want only IPs that were not rescheduled", got)
-	}
-	if got, want := dueAt(sched, releases, 40*time.Second, 99), "[10.0.0.1 10.0.0.2 10.0.0.3 10.0.0.4 10.0.0.5]"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-	if got, want := dueAt(sched, releases, 40*time.Second, 0), "[]"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	finishSweep(sched, releases[0], sweepResult{failed: true}, 30*time.Second)
+	finishSweep(sched, releases[1], sweepResult{waiting: true}, 30*time.Second)
+	finishSweep(sched, secondRelease, sweepResult{waiting: true}, 30*time.Second)
+	expectDueIPs(t, sched, releases, 40*time.Second, 3, "10.0.0.3", "10.0.0.4", "10.0.0.5")
+	expectDueIPs(t, sched, releases, 40*time.Second, noBatchLimit, "10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5")
+	expectDueIPs(t, sched, releases, 40*time.Second, 0) // none
 }
 
+// TestScheduleReschedule verifies how the result of a sweep determines when an IP is swept next, or that it is finished.
 func TestScheduleReschedule(t *testing.T) {
-	at := 20 * time.Second // sweep time, after the grace period
+	const sweepTime = 20 * time.Second // after the grace period
 	for _, test := range []struct {
-		name   string
-		reason verdict.Reason
-		result sweepResult
-		want   time.Duration // delay until the next sweep; negative if done
+		name      string
+		reason    verdict.Reason
+		result    sweepResult
+		wantDone  bool
+		wantDelay time.Duration // until the next sweep, unless wantDone is true
 	}{
-		{"nothing found", verdict.IPReleased, sweepResult{}, -1},
-		{"nothing found, sandbox lost", verdict.SandboxLost, sweepResult{}, recheckInterval},
-		{"failed", verdict.IPReleased, sweepResult{failed: true}, initialBackoff},
-		{"partly failed", verdict.IPReleased, sweepResult{failed: true, removed: true, kept: true, waiting: true},
-			initialBackoff},
-		{"removed", verdict.IPReleased, sweepResult{removed: true}, gracePeriod},
-		{"partly removed", verdict.PodNotFound, sweepResult{removed: true, kept: true, waiting: true}, gracePeriod},
-		{"removed, sandbox lost", verdict.SandboxLost, sweepResult{removed: true}, gracePeriod},
-		{"waiting", verdict.IPReleased, sweepResult{waiting: true}, pollInterval},
-		{"partly waiting", verdict.IPReleased, sweepResult{waiting: true, kept: true}, pollInterval},
-		{"kept", verdict.IPReleased, sweepResult{kept: true}, recheckInterval},
+		{
+			name:     "nothing found",
+			reason:   verdict.IPReleased,
+			result:   sweepResult{},
+			wantDone: true,
+		},
+		{
+			name:      "nothing found, sandbox lost",
+			reason:    verdict.SandboxLost,
+			result:    sweepResult{},
+			wantDelay: recheckInterval,
+		},
+		{
+			name:      "failed",
+			reason:    verdict.IPReleased,
+			result:    sweepResult{failed: true},
+			wantDelay: initialBackoff,
+		},
+		{
+			name:      "partly failed",
+			reason:    verdict.IPReleased,
+			result:    sweepResult{failed: true, removed: true, kept: true, waiting: true},
+			wantDelay: initialBackoff,
+		},
+		{
+			name:      "removed",
+			reason:    verdict.IPReleased,
+			result:    sweepResult{removed: true},
+			wantDelay: gracePeriod,
+		},
+		{
+			name:      "partly removed",
+			reason:    verdict.PodNotFound,
+			result:    sweepResult{removed: true, kept: true, waiting: true},
+			wantDelay: gracePeriod,
+		},
+		{
+			name:      "removed, sandbox lost",
+			reason:    verdict.SandboxLost,
+			result:    sweepResult{removed: true},
+			wantDelay: gracePeriod,
+		},
+		{
+			name:      "waiting",
+			reason:    verdict.IPReleased,
+			result:    sweepResult{waiting: true},
+			wantDelay: pollInterval,
+		},
+		{
+			name:      "partly waiting",
+			reason:    verdict.IPReleased,
+			result:    sweepResult{waiting: true, kept: true},
+			wantDelay: pollInterval,
+		},
+		{
+			name:      "kept",
+			reason:    verdict.IPReleased,
+			result:    sweepResult{kept: true},
+			wantDelay: recheckInterval,
+		},
 	} {
-		sched := newSchedule()
-		r := newRelease(1, test.reason, 0)
-		if sched.reschedule(r, test.result, r.ReadyAt(gracePeriod), testutil.Epoch.Add(at), gracePeriod) {
-			t.Errorf("%s: completed an unscheduled release", test.name)
-		}
-		sched.update([]*podip.Release{r}, gracePeriod)
-		done := sched.reschedule(r, test.result, r.ReadyAt(gracePeriod), testutil.Epoch.Add(at), gracePeriod)
-		if done != (test.want < 0) {
-			t.Errorf("%s: reschedule() = %v, want %v", test.name, done, test.want < 0)
-		}
-		if !done {
-			checkNext(t, sched, test.name, at+test.want)
-		}
-	}
-	// A release that is not ready yet is rescheduled for its ready time.
-	for _, result := range []sweepResult{{}, {waiting: true}, {kept: true}} {
-		for _, reason := range []verdict.Reason{verdict.IPReleased, verdict.SandboxLost} {
+		t.Run(test.name, func(t *testing.T) {
 			sched := newSchedule()
-			r := newRelease(1, reason, 0)
-			r.NotBefore = testutil.Epoch.Add(time.Minute)
-			sched.update([]*podip.Release{r}, gracePeriod)
-			if sched.reschedule(r, result, r.ReadyAt(gracePeriod), testutil.Epoch.Add(time.Minute-1), gracePeriod) {
-				t.Error("release completed before it was ready")
+			r := newRelease("10.0.0.1", test.reason, 0)
+			if finishSweep(sched, r, test.result, sweepTime) {
+				t.Error("completed an unscheduled release")
 			}
-			checkNext(t, sched, fmt.Sprintf("%s %+v before ready time", reason, result), time.Minute)
-		}
+
+			sched.update([]*podip.Release{r}, gracePeriod)
+			done := finishSweep(sched, r, test.result, sweepTime)
+			if done != test.wantDone {
+				t.Errorf("reschedule() = %v, want %v", done, test.wantDone)
+			}
+			if !done {
+				expectNextSweep(t, sched, "after the sweep", sweepTime+test.wantDelay)
+			}
+		})
 	}
+
+	// After a sweep that comes too early to remove entries, the next one is scheduled for the earliest time that can.
+	t.Run("containers may still run", func(t *testing.T) {
+		for _, result := range []sweepResult{{}, {waiting: true}, {kept: true}} {
+			for _, reason := range []verdict.Reason{verdict.IPReleased, verdict.SandboxLost} {
+				sched := newSchedule()
+				r := newRelease("10.0.0.1", reason, 0)
+				r.NotBefore = testutil.Epoch.Add(time.Minute)
+				sched.update([]*podip.Release{r}, gracePeriod)
+				if finishSweep(sched, r, result, time.Minute-time.Nanosecond) {
+					t.Error("release completed before it was ready")
+				}
+				expectNextSweep(t, sched, fmt.Sprintf("%s %+v before ready time", reason, result), time.Minute)
+			}
+		}
+	})
 }
 
 // TestScheduleKeptBackoff verifies that kept entries are rechecked with exponential backoff until reconfiguration.
 func TestScheduleKeptBackoff(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, verdict.IPReleased, 0)
+	r := newRelease("10.0.0.1", verdict.IPReleased, 0)
 	sched.update([]*podip.Release{r}, gracePeriod)
+
 	now := time.Hour
-	for _, want := range []time.Duration{5, 10, 20, 40, 60, 60} {
-		if sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod) {
+	for _, minutes := range []int{5, 10, 20, 40, 60, 60} {
+		wantDelay := time.Duration(minutes) * time.Minute
+		if finishSweep(sched, r, sweepResult{kept: true}, now) {
 			t.Error("release completed unexpectedly")
 		}
-		checkNext(t, sched, "kept", now+want*time.Minute)
-		now += want * time.Minute
+		expectNextSweep(t, sched, "kept", now+wantDelay)
+		now += wantDelay
 	}
+
+	// A configuration change resets the backoff.
 	sched.makeAllDue(testutil.Epoch.Add(now))
-	sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod)
-	checkNext(t, sched, "kept after reconfiguration", now+5*time.Minute)
+	finishSweep(sched, r, sweepResult{kept: true}, now)
+	expectNextSweep(t, sched, "kept after reconfiguration", now+5*time.Minute)
 }
 
 // TestScheduleFailureBackoff verifies that the backoff doubles up to five minutes and resets on success.
 func TestScheduleFailureBackoff(t *testing.T) {
 	sched := newSchedule()
-	r := newRelease(1, verdict.IPReleased, 0)
+	r := newRelease("10.0.0.1", verdict.IPReleased, 0)
 	sched.update([]*podip.Release{r}, gracePeriod)
+
 	now := time.Minute
-	for _, want := range []time.Duration{2, 4, 8, 16, 32, 64, 128, 256, 300, 300} {
-		if sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod) {
+	for _, seconds := range []int{2, 4, 8, 16, 32, 64, 128, 256, 300, 300} {
+		wantDelay := time.Duration(seconds) * time.Second
+		if finishSweep(sched, r, sweepResult{failed: true}, now) {
 			t.Error("release completed unexpectedly")
 		}
-		checkNext(t, sched, "failed", now+want*time.Second)
-		now += want * time.Second
+		expectNextSweep(t, sched, "failed", now+wantDelay)
+		now += wantDelay
 	}
-	sched.reschedule(r, sweepResult{kept: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod)
-	sched.reschedule(r, sweepResult{failed: true}, r.ReadyAt(gracePeriod), testutil.Epoch.Add(now), gracePeriod)
-	checkNext(t, sched, "failed after a success", now+initialBackoff)
+
+	// A sweep that does not fail resets the backoff.
+	finishSweep(sched, r, sweepResult{kept: true}, now)
+	finishSweep(sched, r, sweepResult{failed: true}, now)
+	expectNextSweep(t, sched, "failed after a success", now+initialBackoff)
 }

@@ -4,7 +4,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -17,68 +19,85 @@ import (
 // TestScrubAfterGracePeriod verifies that only the entries of a released IP are removed, exactly one grace period later
 // (azure-container-networking#1503).
 func TestScrubAfterGracePeriod(t *testing.T) {
-	withFixture(t, "t, other, report report", func(f *fixture) {
+	targets := []targetSpec{
+		{name: "t"},
+		{name: "other"},
+		{name: "report", reportMode: true},
+	}
+	withTargets(t, targets, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1 fd00::1", "B run 10.0.0.2")
-		for _, m := range f.tables {
-			m.put("10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "10.0.0.3", "192.168.0.1", "fd00::1")
-			m.cidrs["10.0.0.0/24"] = true
+		for _, table := range f.tables {
+			table.put("10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "10.0.0.3", "192.168.0.1", "fd00::1")
+			table.cidrs["10.0.0.0/24"] = true
 		}
 		before := f.tables["report"].String()
+
+		// Nothing is removed while no IP is released.
 		f.wait(time.Hour)
-		f.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
+		f.expectEntries("t", "10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "10.0.0.3", "192.168.0.1", "fd00::1")
 
 		// Pod A releases its IPv4 address. The entries are removed from the enforced tables after exactly 10s.
 		f.updatePods("A run fd00::1")
 		f.drainSweepTimes()
-		f.wait(10*time.Second - 1)
-		f.expectEntries("t", "10.0.0.1 10.0.0.1,tcp:80 10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
-		f.wait(1)
-		f.expectEntries("t", "10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
-		want := "t 10.0.0.2 = v1\nt 10.0.0.3 = v1\nt 192.168.0.1 = v1\nt fd00::1 = v1\nt 10.0.0.0/24 (CIDR)\n"
+		f.wait(gracePeriod - time.Nanosecond)
+		f.expectEntries("t", "10.0.0.1", "10.0.0.1,tcp:80", "10.0.0.2", "10.0.0.3", "192.168.0.1", "fd00::1")
+		f.wait(time.Nanosecond)
+		f.expectEntries("t", "10.0.0.2", "10.0.0.3", "192.168.0.1", "fd00::1")
+		want := `t 10.0.0.2 = v1
+t 10.0.0.3 = v1
+t 192.168.0.1 = v1
+t fd00::1 = v1
+t 10.0.0.0/24 (CIDR)
+`
 		if got := f.tables["t"].String(); got != want {
 			t.Errorf("got\n%swant\n%s", got, want)
 		}
-		f.expectEntries("other", "10.0.0.2 10.0.0.3 192.168.0.1 fd00::1")
+		f.expectEntries("other", "10.0.0.2", "10.0.0.3", "192.168.0.1", "fd00::1")
+
+		// The table in Report mode is unchanged.
 		if got := f.tables["report"].String(); got != before {
 			t.Errorf("got\n%swant\n%s", got, before)
 		}
+
+		// A single sweep reported the entries of all tables, and logged the removals.
 		finding := f.expectFinding("t", "10.0.0.1", "Remove IPReleased, removed")
-		if finding.Pod.UID != "A" || !finding.Since.Equal(time.Now().Add(-10*time.Second)) {
+		if finding.Pod.UID != "A" || !finding.Since.Equal(time.Now().Add(-gracePeriod)) {
 			t.Errorf("unexpected finding: %+v", finding)
 		}
 		f.expectFinding("report", "10.0.0.1,tcp:80", "Remove IPReleased")
-		if got, want := f.loggedRemovals(), "t 10.0.0.1, t 10.0.0.1,tcp:80, other 10.0.0.1, other 10.0.0.1,tcp:80"; got != want {
-			t.Errorf("got %q, want %q", got, want)
+		wantLogged := []string{"t 10.0.0.1", "t 10.0.0.1,tcp:80", "other 10.0.0.1", "other 10.0.0.1,tcp:80"}
+		if got := f.loggedRemovals(); !slices.Equal(got, wantLogged) {
+			t.Errorf("got logged removals %q, want %q", got, wantLogged)
 		}
-		if got, want := f.drainSweepTimes(), "1h0m10s"; got != want {
-			t.Errorf("got sweeps at %q, want %q", got, want)
-		}
+		f.expectSweepTimes("1h0m10s")
 	})
 }
 
-// TestScrubBecomesIdle verifies that only periodic table checks run once all releases are complete.
+// TestScrubBecomesIdle verifies that once all released IPs are scrubbed, the Scrubber only checks the tables periodically,
+// makes no API requests, and retains no state.
 func TestScrubBecomesIdle(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
 		f.wait(time.Minute)
+
+		// Pod A is force-deleted, so its entry is removed after its termination grace period of 30s plus another 30s.
 		f.deletePods("A")
 		f.expectReleases("A 10.0.0.1")
 		f.drainSweepTimes()
 		f.wait(time.Minute)
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 		f.expectReleases("A 10.0.0.1") // pending in case the writer re-adds the entry
-		f.wait(10 * time.Second)
-		f.expectReleases("")
+		f.wait(gracePeriod)
+		f.expectNoReleases()
+
+		// After the removal and one follow-up sweep, the tables are checked every five minutes.
 		f.wait(30 * time.Minute)
-		if got, want := f.drainSweepTimes(), "2m0s 2m10s 7m10s 12m10s 17m10s 22m10s 27m10s 32m10s"; got != want {
-			t.Errorf("got sweeps at %q, want %q", got, want)
-		}
+		f.expectSweepTimes("2m0s", "2m10s", "7m10s", "12m10s", "17m10s", "22m10s", "27m10s", "32m10s")
+
 		f.drainRequests()
 		f.wait(time.Hour)
-		if got := f.drainRequests(); got != "" {
-			t.Errorf("got API requests %q, want none", got)
-		}
+		f.expectNoRequests()
 		if f.tracker.Len() != 0 || len(f.schedule.entries) != 0 {
 			t.Errorf("leaked %v pods and schedule entries %v", f.tracker.Len(), f.schedule.entries)
 		}
@@ -88,18 +107,20 @@ func TestScrubBecomesIdle(t *testing.T) {
 // TestScrubIgnoresTransientRelease verifies that an IP that returns within the grace period is kept
 // (kubernetes#125370).
 func TestScrubIgnoresTransientRelease(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.tables["t"].put("10.0.0.1")
+
 		for range 20 {
-			f.updatePods("A run")
-			f.wait(9 * time.Second)
+			f.releaseIPsOf("A")
+			f.wait(gracePeriod - time.Second)
 			f.updatePods("A run 10.0.0.1")
-			f.wait(9 * time.Second)
+			f.wait(gracePeriod - time.Second)
 		}
+
 		f.expectEntries("t", "10.0.0.1")
-		f.expectReleases("")
-		if got := f.loggedRemovals(); got != "" {
+		f.expectNoReleases()
+		if got := f.loggedRemovals(); len(got) != 0 {
 			t.Errorf("got %q, want none", got)
 		}
 	})
@@ -108,27 +129,36 @@ func TestScrubIgnoresTransientRelease(t *testing.T) {
 // TestScrubForceDeletedPod verifies that entries are kept for the termination grace period plus 30s, unless the
 // containers were observed to stop.
 func TestScrubForceDeletedPod(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run grace=45s 10.0.0.1", "B run grace=45s 10.0.0.2")
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+
+		// Both pods are deleted, but only B's containers are known to have stopped.
 		f.updatePods("B run stopped terminating grace=45s 10.0.0.2")
 		f.deletePods("A", "B")
-		f.wait(10 * time.Second)
+		f.wait(gracePeriod)
 		f.expectEntries("t", "10.0.0.1")
-		f.wait(65*time.Second - 1)
+
+		// A's entry is removed 45s + 30s after the deletion, of which 10s have passed.
+		f.wait(65*time.Second - time.Nanosecond)
 		f.expectEntries("t", "10.0.0.1")
-		f.wait(1)
-		f.expectEntries("t", "")
+		f.wait(time.Nanosecond)
+		f.expectNoEntries("t")
 	})
 }
 
 // TestScrubSandboxLost verifies that sandbox loss is reported immediately, but scrubbed only if it persists and the
 // target opts in.
 func TestScrubSandboxLost(t *testing.T) {
-	withFixture(t, "t, scrub scrub, both scrub report", func(f *fixture) {
+	targets := []targetSpec{
+		{name: "t"},
+		{name: "scrub", scrubOnSandboxLoss: true},
+		{name: "both", scrubOnSandboxLoss: true, reportMode: true},
+	}
+	withTargets(t, targets, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
-		for _, m := range f.tables {
-			m.put("10.0.0.1", "10.0.0.2", "10.0.0.3")
+		for _, table := range f.tables {
+			table.put("10.0.0.1", "10.0.0.2", "10.0.0.3")
 		}
 		f.wait(time.Minute)
 		f.drainSweepTimes()
@@ -136,12 +166,8 @@ func TestScrubSandboxLost(t *testing.T) {
 		// All three pods lose their sandboxes. That is reported immediately, without API requests.
 		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2", "C run sandboxlost 10.0.0.3")
 		synctest.Wait()
-		if got, want := f.drainSweepTimes(), "1m0s"; got != want {
-			t.Errorf("got sweeps at %q, want %q", got, want)
-		}
-		if got := f.drainRequests(); got != "" {
-			t.Errorf("got API requests %q, want none", got)
-		}
+		f.expectSweepTimes("1m0s")
+		f.expectNoRequests()
 		f.expectFinding("t", "10.0.0.1", "Keep SandboxLost")
 		f.expectFinding("scrub", "10.0.0.1", "Wait SandboxLost")
 		f.expectFinding("both", "10.0.0.1", "Wait SandboxLost")
@@ -150,34 +176,34 @@ func TestScrubSandboxLost(t *testing.T) {
 		f.wait(5 * time.Second)
 		f.updatePods("B run 10.0.0.2")
 		f.setAPIPods("C run 10.0.0.3") // recovered, but the watch lags
-		f.wait(5*time.Second - 1)
-		f.expectEntries("scrub", "10.0.0.1 10.0.0.2 10.0.0.3")
-		f.wait(1)
-		f.expectEntries("scrub", "10.0.0.2 10.0.0.3")
+		f.wait(5*time.Second - time.Nanosecond)
+		f.expectEntries("scrub", "10.0.0.1", "10.0.0.2", "10.0.0.3")
+		f.wait(time.Nanosecond)
+		f.expectEntries("scrub", "10.0.0.2", "10.0.0.3")
 		f.expectFinding("scrub", "10.0.0.1", "Remove SandboxLost, removed")
 		f.expectFinding("scrub", "10.0.0.3", "Keep IPInUse")
 		f.expectFinding("both", "10.0.0.1", "Remove SandboxLost")
-		f.expectEntries("t", "10.0.0.1 10.0.0.2 10.0.0.3")
-		f.expectEntries("both", "10.0.0.1 10.0.0.2 10.0.0.3")
+		f.expectEntries("t", "10.0.0.1", "10.0.0.2", "10.0.0.3")
+		f.expectEntries("both", "10.0.0.1", "10.0.0.2", "10.0.0.3")
 
 		// A's release is tracked until its sandbox is back.
 		f.updatePods("C run 10.0.0.3")
 		f.wait(time.Hour)
-		f.expectEntries("scrub", "10.0.0.2 10.0.0.3")
+		f.expectEntries("scrub", "10.0.0.2", "10.0.0.3")
 		f.expectReleases("A 10.0.0.1") // the sandbox is still lost
 		f.updatePods("A run 10.0.0.1")
-		f.expectReleases("")
+		f.expectNoReleases()
 	})
 }
 
 // TestScrubSandboxLostSharedIP verifies that an IP is scrubbed only after the sandbox loss of every holder was
 // observed.
 func TestScrubSandboxLostSharedIP(t *testing.T) {
-	withFixture(t, "t scrub", func(f *fixture) {
+	withTargets(t, []targetSpec{{name: "t", scrubOnSandboxLoss: true}}, func(f *fixture) {
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 		f.updatePods("A run sandboxlost 10.0.0.1", "C run sandboxlost 10.0.0.2", "D run sandboxlost 10.0.0.2")
 		f.setAPIPods("B run sandboxlost 10.0.0.1") // not observed yet
-		f.wait(10 * time.Second)
+		f.wait(gracePeriod)
 		f.expectFinding("t", "10.0.0.1", "Keep IPInUse")
 		f.expectFinding("t", "10.0.0.2", "Remove SandboxLost, removed") // both grace periods have expired
 		f.expectEntries("t", "10.0.0.1")
@@ -187,11 +213,11 @@ func TestScrubSandboxLostSharedIP(t *testing.T) {
 // TestScrubSandboxLostInCluster verifies that the cluster lookup ignores the local pod that lost its sandbox, but not
 // remote pods.
 func TestScrubSandboxLostInCluster(t *testing.T) {
-	withFixture(t, "t cluster scrub", func(f *fixture) {
+	withTargets(t, []targetSpec{{name: "t", clusterScope: true, scrubOnSandboxLoss: true}}, func(f *fixture) {
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
 		f.updatePods("A run sandboxlost 10.0.0.1", "B run sandboxlost 10.0.0.2")
 		f.setRemotePod("X run sandboxlost 10.0.0.2")
-		f.wait(10 * time.Second)
+		f.wait(gracePeriod)
 		f.expectFinding("t", "10.0.0.1", "Remove SandboxLost, removed")
 		f.expectFinding("t", "10.0.0.2", "Keep IPInUseOnOtherNode")
 		f.expectEntries("t", "10.0.0.2")
@@ -201,59 +227,73 @@ func TestScrubSandboxLostInCluster(t *testing.T) {
 // TestScrubInBatches verifies that the batch limit counts IPs, oldest first, and that full batches are one second
 // apart.
 func TestScrubInBatches(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.maxIPs = 3
 		f.configure()
-		for i := range 8 {
-			p := fmt.Sprintf("P%d run 10.0.0.%d", i, i+1)
-			f.updatePods(p)
-			f.tables["t"].put(fmt.Sprintf("10.0.0.%d", i+1), fmt.Sprintf("10.0.0.%d,tcp:80", i+1))
+		const pods = 8
+		var entries []string // two per IP, sorted
+		for i := range pods {
+			ip := fmt.Sprintf("10.0.0.%d", i+1)
+			f.updatePods(fmt.Sprintf("P%d run %s", i, ip))
+			entries = append(entries, ip, ip+",tcp:80")
 		}
+		f.tables["t"].put(entries...)
+		entriesPerBatch := 2 * f.maxIPs
 		f.wait(time.Minute)
 		f.drainSweepTimes()
-		for i := range 8 {
-			f.updatePods(fmt.Sprintf("P%d run", i))
+
+		// All pods release their IPs at once. Each sweep removes the entries of the next three IPs.
+		for i := range pods {
+			f.releaseIPsOf(fmt.Sprint("P", i))
 		}
-		f.wait(10 * time.Second)
-		f.expectEntries("t", "10.0.0.4 10.0.0.4,tcp:80 10.0.0.5 10.0.0.5,tcp:80 10.0.0.6 10.0.0.6,tcp:80 10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
-		f.wait(time.Second - 1)
-		f.expectEntries("t", "10.0.0.4 10.0.0.4,tcp:80 10.0.0.5 10.0.0.5,tcp:80 10.0.0.6 10.0.0.6,tcp:80 10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
-		f.wait(1)
-		f.expectEntries("t", "10.0.0.7 10.0.0.7,tcp:80 10.0.0.8 10.0.0.8,tcp:80")
+		f.wait(gracePeriod)
+		f.expectEntries("t", entries[entriesPerBatch:]...)
+		f.wait(time.Second - time.Nanosecond)
+		f.expectEntries("t", entries[entriesPerBatch:]...)
+		f.wait(time.Nanosecond)
+		f.expectEntries("t", entries[2*entriesPerBatch:]...)
 		f.wait(time.Second)
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
+
+		// One grace period after each removal, a second sweep checks that the entries were not added again.
 		f.wait(time.Minute)
-		if got, want := f.drainSweepTimes(), "1m10s 1m11s 1m12s 1m20s 1m21s 1m22s"; got != want {
-			t.Errorf("got sweeps at %q, want %q", got, want)
-		}
-		f.expectReleases("")
+		f.expectSweepTimes("1m10s", "1m11s", "1m12s", "1m20s", "1m21s", "1m22s")
+		f.expectNoReleases()
 	})
 }
 
 // TestScrubModes verifies that Report mode removes nothing and that mode changes apply to pending releases.
 func TestScrubModes(t *testing.T) {
-	withFixture(t, "t report", func(f *fixture) {
+	withTargets(t, []targetSpec{{name: "t", reportMode: true}}, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
 		f.tables["t"].put("10.0.0.1", "10.0.0.2")
+
+		// In Report mode, the stale entry is reported but kept.
 		f.deletePods("A")
 		f.wait(2 * time.Minute)
-		f.expectEntries("t", "10.0.0.1 10.0.0.2")
+		f.expectEntries("t", "10.0.0.1", "10.0.0.2")
 		f.expectFinding("t", "10.0.0.1", "Remove PodNotFound")
-		if got := f.loggedRemovals(); got != "" {
+		if got := f.loggedRemovals(); len(got) != 0 {
 			t.Errorf("unexpected removals in Report mode: %s", got)
 		}
+
+		// From then on, there is one sweep every five minutes.
 		f.drainSweepTimes()
 		f.wait(15 * time.Minute)
-		if got := strings.Count(f.drainSweepTimes(), " "); got != 2 {
-			t.Errorf("got %d sweeps, want 3", got+1)
+		if got := f.drainSweepTimes(); len(got) != 3 {
+			t.Errorf("got sweeps at %v, want 3 sweeps", got)
 		}
+
+		// Switching to Enforce mode removes the entry immediately.
 		f.targets[0].Enforce = true
 		f.configure()
 		synctest.Wait()
 		f.expectEntries("t", "10.0.0.2")
+
+		// Switching back to Report mode one second before B's entry would be removed keeps it.
 		f.deletePods("B")
 		f.wait(59 * time.Second)
-		f.targets = []Target{f.targets[0]}
+		f.targets = slices.Clone(f.targets) // the Scrubber still uses the old slice
 		f.targets[0].Enforce = false
 		f.configure()
 		f.wait(time.Hour)
@@ -263,132 +303,173 @@ func TestScrubModes(t *testing.T) {
 
 // TestScrubChecksTables verifies that table state is checked periodically and on reconfiguration.
 func TestScrubChecksTables(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
+		// The tables are checked at startup, and when the configuration changes.
 		f.wait(time.Minute)
 		f.configure()
 		f.wait(time.Second)
-		if got, want := f.drainSweepTimes(), "0s 1m0s"; got != want {
-			t.Errorf("got sweeps at %q, want %q", got, want)
-		}
+		f.expectSweepTimes("0s", "1m0s")
+
+		// They are also checked every five minutes, even while a released IP is waiting for a later sweep.
 		f.updatePods("A run grace=1h 10.0.0.1")
 		f.deletePods("A") // its containers may keep running
 		f.wait(11 * time.Minute)
-		if got, want := f.drainSweepTimes(), "6m0s 11m0s"; got != want {
-			t.Errorf("got sweeps at %q, want %q", got, want)
-		}
+		f.expectSweepTimes("6m0s", "11m0s")
 	})
 }
 
 // TestScrubReconfigure verifies that a new grace period applies to pending releases, and that no sweeps run without
 // targets.
 func TestScrubReconfigure(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1", "B run 10.0.0.2", "C run 10.0.0.3")
 		f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
-		f.updatePods("A run")
+
+		// A longer grace period delays a pending removal.
+		f.releaseIPsOf("A")
 		f.wait(5 * time.Second)
 		f.gracePeriod = 20 * time.Second
 		f.configure()
-		f.wait(15*time.Second - 1)
-		f.expectEntries("t", "10.0.0.1 10.0.0.2 10.0.0.3")
-		f.wait(1)
-		f.expectEntries("t", "10.0.0.2 10.0.0.3")
-		f.updatePods("B run")
+		f.wait(15*time.Second - time.Nanosecond)
+		f.expectEntries("t", "10.0.0.1", "10.0.0.2", "10.0.0.3")
+		f.wait(time.Nanosecond)
+		f.expectEntries("t", "10.0.0.2", "10.0.0.3")
+
+		// A shorter grace period that has already passed takes effect immediately.
+		f.releaseIPsOf("B")
 		f.wait(5 * time.Second)
 		f.gracePeriod = 2 * time.Second
 		f.configure()
 		synctest.Wait()
 		f.expectEntries("t", "10.0.0.3")
-		f.updatePods("C run")
+
+		// Without targets, no sweeps run.
+		f.releaseIPsOf("C")
 		f.Configure(nil, f.gracePeriod, f.maxIPs, nil)
 		f.drainSweepTimes()
 		f.wait(time.Hour)
 		f.expectEntries("t", "10.0.0.3")
-		if got := f.drainSweepTimes(); got != "" {
-			t.Errorf("got sweeps at %q, want none", got)
-		}
+		f.expectAtMostSweeps(0)
+
+		// The released IP is still tracked, and is scrubbed as soon as the target is back.
 		f.configure()
 		synctest.Wait()
-		f.expectEntries("t", "")
+		f.expectNoEntries("t")
 	})
 }
 
 // TestScrubCooldown verifies that a slow table is not read continuously.
 func TestScrubCooldown(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
-		f.tables["t"].beforeRead = func(context.Context) error { time.Sleep(3 * time.Second); return nil }
+	withFixture(t, func(f *fixture) {
+		f.tables["t"].beforeRead = func(context.Context) error {
+			time.Sleep(3 * time.Second)
+			return nil
+		}
+
+		// A pod releases an IP every second for a minute.
 		for i := range 60 {
 			f.updatePods(fmt.Sprintf("P%d run 10.0.0.%d", i, i+1))
 			f.tables["t"].put(fmt.Sprintf("10.0.0.%d", i+1))
-			f.updatePods(fmt.Sprintf("P%d run", i))
+			f.releaseIPsOf(fmt.Sprint("P", i))
 			f.wait(time.Second)
 		}
 		f.wait(time.Minute)
-		f.expectEntries("t", "")
-		if n := len(strings.Fields(f.drainSweepTimes())); n > 9 { // each sweep takes 15s including its cooldown
-			t.Errorf("got %d sweeps, want at most 9", n)
-		}
+		f.expectNoEntries("t")
+
+		// Each sweep takes 15s including its cooldown, so at most nine fit in the two minutes.
+		f.expectAtMostSweeps(9)
 	})
 }
 
 // TestScrubTableStates verifies that an unreadable table is reported and retried without blocking other tables.
 func TestScrubTableStates(t *testing.T) {
 	for name, test := range map[string]struct {
-		err         error
-		state       dataplane.TableState
-		wantMessage string
-		completes   bool // the release completes despite the error
+		err             error
+		wantState       dataplane.TableState
+		wantMessage     string
+		wantReleaseDone bool // the Scrubber stops tracking the IP despite the error
 	}{
-		"not installed": {&dataplane.TableError{State: dataplane.StateNotInstalled, Message: "no set matches"},
-			dataplane.StateNotInstalled, "no set matches", true},
-		"forbidden": {&dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_NET_ADMIN"},
-			dataplane.StateForbidden, "needs CAP_NET_ADMIN",
-			false},
-		"unavailable": {fmt.Errorf("read: %w", &dataplane.TableError{State: dataplane.StateUnavailable,
-			Message: "interrupted"}), dataplane.StateUnavailable,
-			"interrupted", false},
-		"invalid": {&dataplane.TableError{State: dataplane.StateInvalid, Message: "key size 8"},
-			dataplane.StateInvalid, "key size 8", false},
-		"untyped error": {errors.New("injected error"), dataplane.StateUnavailable, "injected error", false},
+		"not installed": {
+			err:             &dataplane.TableError{State: dataplane.StateNotInstalled, Message: "no set matches"},
+			wantState:       dataplane.StateNotInstalled,
+			wantMessage:     "no set matches",
+			wantReleaseDone: true,
+		},
+		"forbidden": {
+			err:             &dataplane.TableError{State: dataplane.StateForbidden, Message: "needs CAP_NET_ADMIN"},
+			wantState:       dataplane.StateForbidden,
+			wantMessage:     "needs CAP_NET_ADMIN",
+			wantReleaseDone: false,
+		},
+		"unavailable": {
+			err:             fmt.Errorf("read: %w", &dataplane.TableError{State: dataplane.StateUnavailable, Message: "interrupted"}),
+			wantState:       dataplane.StateUnavailable,
+			wantMessage:     "interrupted",
+			wantReleaseDone: false,
+		},
+		"invalid": {
+			err:             &dataplane.TableError{State: dataplane.StateInvalid, Message: "key size 8"},
+			wantState:       dataplane.StateInvalid,
+			wantMessage:     "key size 8",
+			wantReleaseDone: false,
+		},
+		"untyped error": {
+			err:             errors.New("injected error"),
+			wantState:       dataplane.StateUnavailable,
+			wantMessage:     "injected error",
+			wantReleaseDone: false,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			withFixture(t, "bad, t", func(f *fixture) {
+			targets := []targetSpec{
+				{name: "bad"},
+				{name: "t"},
+			}
+			withTargets(t, targets, func(f *fixture) {
 				f.updatePods("A run 10.0.0.1", "B run 10.0.0.2")
 				f.tables["t"].put("10.0.0.1", "10.0.0.2")
 				f.tables["bad"].put("10.0.0.1", "10.0.0.2")
+
+				// Reading table "bad" returns its entries and then fails. The periodic check reports that.
 				f.tables["bad"].setReadErr(test.err)
 				synctest.Wait()
 				f.wait(recheckInterval)
-				f.expectState("bad", test.state, test.wantMessage)
+				f.expectState("bad", test.wantState, test.wantMessage)
 				f.expectState("t", dataplane.StateOK, "")
-				f.updatePods("A run")
-				f.wait(10 * time.Second)
+
+				// Both tables are still scrubbed.
+				f.releaseIPsOf("A")
+				f.wait(gracePeriod)
 				f.expectEntries("t", "10.0.0.2")
 				f.expectEntries("bad", "10.0.0.2") // partial results are valid
 				f.tables["bad"].put("10.0.0.1")
 				f.wait(14 * time.Second)
 				f.expectEntries("bad", "10.0.0.2") // removed by the next sweep
 				f.wait(time.Hour)
-				if test.completes {
-					f.expectReleases("")
+
+				if test.wantReleaseDone {
+					f.expectNoReleases()
 					return
 				}
+
+				// The failed read may have missed entries, so the IP is still tracked. From now on, reads return no entries at
+				// all, and are retried only every five minutes.
 				f.expectReleases("A 10.0.0.1")
 				f.tables["bad"].beforeRead = func(context.Context) error { return test.err }
 				f.tables["bad"].put("10.0.0.1")
 				f.drainSweepTimes()
 				f.wait(time.Hour)
-				f.expectEntries("bad", "10.0.0.1 10.0.0.2")
-				if n := len(strings.Fields(f.drainSweepTimes())); n > 13 {
-					t.Errorf("got %d sweeps in an hour, want at most 13", n)
-				}
+				f.expectEntries("bad", "10.0.0.1", "10.0.0.2")
+				f.expectAtMostSweeps(13) // twelve intervals, counting both ends
+
+				// Once the table recovers, its entry is removed and the Scrubber stops tracking the IP.
 				f.tables["bad"].beforeRead = nil
 				f.tables["bad"].setReadErr(nil)
 				f.wait(recheckInterval)
 				f.expectState("bad", dataplane.StateOK, "")
 				f.expectEntries("bad", "10.0.0.2")
 				f.wait(time.Minute)
-				f.expectReleases("")
+				f.expectNoReleases()
 			})
 		})
 	}
@@ -396,9 +477,10 @@ func TestScrubTableStates(t *testing.T) {
 
 // TestScrubTooManyReleases verifies that the oldest releases beyond MaxReleases are dropped and logged.
 func TestScrubTooManyReleases(t *testing.T) {
-	withFixture(t, "t report", func(f *fixture) {
-		ip := testutil.IP("10.0.0.0")
-		f.updateTracker(func(now time.Time) { // in one update, because each one reschedules all releases
+	withTargets(t, []targetSpec{{name: "t", reportMode: true}}, func(f *fixture) {
+		// Release two IPs more than the limit. A single update is faster, because each one reschedules all releases.
+		f.updateTracker(func(now time.Time) {
+			ip := testutil.IP("10.0.0.0")
 			for i := range podip.MaxReleases + 2 {
 				ip = ip.Next()
 				uid := fmt.Sprint("P", i)
@@ -408,9 +490,13 @@ func TestScrubTooManyReleases(t *testing.T) {
 		})
 		f.tables["t"].put("10.0.0.1", "10.0.0.2", "10.0.0.3")
 		f.wait(recheckInterval)
-		if all := f.logs.FilterMessageSnippet("dropping the oldest").All(); len(all) != 2 ||
-			all[0].ContextMap()["ip"] != "10.0.0.1" || all[1].ContextMap()["pod"] != "ns/p1" {
-			t.Errorf("unexpected logs: %v", all)
+
+		dropped := f.logs.FilterMessageSnippet("dropping the oldest").All()
+		if len(dropped) != 2 {
+			t.Fatalf("got logs %v, want two dropped releases", dropped)
+		}
+		if dropped[0].ContextMap()["ip"] != "10.0.0.1" || dropped[1].ContextMap()["pod"] != "ns/p1" {
+			t.Errorf("got logs %v, want the releases of the first two pods", dropped)
 		}
 		if n := len(f.Releases()); n > podip.MaxReleases {
 			t.Errorf("got %d releases, want at most MaxReleases", n)
@@ -418,67 +504,84 @@ func TestScrubTooManyReleases(t *testing.T) {
 	})
 }
 
-// TestScrubUnderLoad verifies that tables converge without deadlock under pod churn and concurrent writes.
+// TestScrubUnderLoad verifies that under pod churn and concurrent table writes, the Scrubber does not deadlock, removes all
+// stale entries, and keeps those of a live pod.
 func TestScrubUnderLoad(t *testing.T) {
-	withFixture(t, "t, u cluster, v scrub", func(f *fixture) {
-		ctx, stop := context.WithCancel(context.Background())
-		done := make(chan struct{})
-		go func() { // continuously rewrites a live pod's entries
-			defer close(done)
-			for i := 0; ctx.Err() == nil; i++ {
-				for _, m := range f.tables {
-					m.put("10.0.9.9", fmt.Sprintf("10.0.9.9,tcp:%d", i%5))
-					if !m.has("10.0.9.9") {
-						f.Error("a live pod's entry is missing")
-					}
-					m.remove(fmt.Sprintf("10.0.9.9,tcp:%d", (i+2)%5))
-				}
-				time.Sleep(7 * time.Millisecond)
-			}
-		}()
-		f.updatePods("Z run 10.0.9.9")
-		workers := make(chan struct{})
-		for w := range 4 {
-			go func() {
-				for i := range 50 {
-					uid, ip := fmt.Sprintf("P%d-%d", w, i), fmt.Sprintf("10.0.%d.%d", w, i%10+1)
-					f.updatePods(uid + " run grace=1s " + ip)
-					for _, m := range f.tables {
-						m.put(ip, ip+",tcp:80")
-					}
-					time.Sleep(time.Duration(w+1) * 90 * time.Millisecond)
-					if i%3 == 0 {
-						f.updatePods(uid + " run grace=1s")
-					}
-					f.Releases()
-					f.deletePods(uid)
-				}
-				workers <- struct{}{}
-			}()
+	const liveIP = "10.0.9.9"
+	targets := []targetSpec{
+		{name: "t"},
+		{name: "u", clusterScope: true},
+		{name: "v", scrubOnSandboxLoss: true},
+	}
+	withTargets(t, targets, func(f *fixture) {
+		ctx, stopWriter := context.WithCancel(context.Background())
+		var writer sync.WaitGroup
+		writer.Go(func() { f.rewriteEntries(ctx, liveIP) })
+		f.updatePods("Z run " + liveIP)
+
+		var workers sync.WaitGroup
+		for worker := range 4 {
+			workers.Go(func() { f.churnPods(worker) })
 		}
-		for range 4 {
-			<-workers
-		}
+		workers.Wait()
 		f.wait(2 * time.Minute)
-		stop()
-		<-done
-		for name, m := range f.tables {
-			for text := range strings.FieldsSeq(m.entryTexts()) {
-				if !strings.HasPrefix(text, "10.0.9.9") {
+		stopWriter()
+		writer.Wait()
+
+		for name, table := range f.tables {
+			for _, text := range table.entryTexts() {
+				if !strings.HasPrefix(text, liveIP) {
 					t.Errorf("stale entry in %s: %s", name, text)
 				}
 			}
-			if !m.has("10.0.9.9") {
+			if !table.has(liveIP) {
 				t.Errorf("%s has lost a live pod's entry", name)
 			}
 		}
-		f.expectReleases("")
+		f.expectNoReleases()
 	})
+}
+
+// rewriteEntries simulates a busy writer until ctx is canceled. In every table, it keeps rewriting the entry of ip, checks that
+// it is present, and adds and removes entries for five of its ports in rotation.
+func (f *fixture) rewriteEntries(ctx context.Context, ip string) {
+	const ports = 5
+	for i := 0; ctx.Err() == nil; i++ {
+		for _, table := range f.tables {
+			table.put(ip, fmt.Sprintf("%s,tcp:%d", ip, i%ports))
+			if !table.has(ip) {
+				f.Error("a live pod's entry is missing")
+			}
+			table.remove(fmt.Sprintf("%s,tcp:%d", ip, (i+2)%ports))
+		}
+		time.Sleep(7 * time.Millisecond)
+	}
+}
+
+// churnPods creates and force-deletes 50 pods in turn, and adds entries for them to every table. Each worker has its own pod
+// lifetime, and its own ten IPs, which its pods reuse.
+func (f *fixture) churnPods(worker int) {
+	lifetime := time.Duration(worker+1) * 90 * time.Millisecond
+	for i := range 50 {
+		uid := fmt.Sprintf("P%d-%d", worker, i)
+		ip := fmt.Sprintf("10.0.%d.%d", worker, i%10+1)
+		f.updatePods(uid + " run grace=1s " + ip)
+		for _, table := range f.tables {
+			table.put(ip, ip+",tcp:80")
+		}
+		time.Sleep(lifetime)
+
+		if i%3 == 0 { // every third pod releases its IP before it is deleted
+			f.updatePods(uid + " run grace=1s")
+		}
+		f.Releases() // must be safe for concurrent use too
+		f.deletePods(uid)
+	}
 }
 
 // TestIdleScrubberLogsNothing verifies that an idle Scrubber logs nothing.
 func TestIdleScrubberLogsNothing(t *testing.T) {
-	withFixture(t, "", func(f *fixture) {
+	withFixture(t, func(f *fixture) {
 		f.updatePods("A run 10.0.0.1")
 		f.wait(time.Hour)
 		if all := f.logs.All(); len(all) != 0 {

@@ -1,7 +1,6 @@
 package scrub
 
 import (
-	"context"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -15,62 +14,220 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// op is one simulation step. pod, addr and table select the objects that it applies to. n is a random number whose bits
-// select among the variants of the kind; see applyOp.
+// op is one simulation step. Each kind uses only the fields that it needs.
 type op struct {
-	kind                string
-	pod, addr, table, n int
+	kind    opKind
+	pod     int // selects a pod name; see podName
+	addr    int // index into simIPv4s and simIPv6s
+	table   int // selects a table; see tableIndex
+	variant int // a random number from 0 to 63 that selects among the variants of the kind
 }
+
+// hasBit reports whether the given bit of the variant is set. Ops use the bits as independent coin flips.
+func (o op) hasBit(bit int) bool { return o.variant>>bit&1 != 0 }
+
+// usesHostNetwork reports whether a pod that the op creates uses the host network, which one in 16 does.
+func (o op) usesHostNetwork() bool { return o.variant%16 == 15 }
 
 // GoString formats the op for rapid's failure output.
 func (o op) GoString() string {
-	if o.kind == noOp {
-		return noOp
+	if o.kind == opNone {
+		return string(opNone)
 	}
-	return fmt.Sprintf("\n\t%s pod=%d addr=%d table=%d n=%d", o.kind, o.pod, o.addr, o.table, o.n)
+	return fmt.Sprintf("\n\t%s pod=%d addr=%d table=%d variant=%d", o.kind, o.pod, o.addr, o.table, o.variant)
 }
 
+// opKind is the type of a simulation step. applyOp maps each kind to the method that implements it.
+type opKind string
+
+// Kinds are drawn from a list that is sorted by these values, so changing a value changes the run that a seed produces.
+const (
+	opNone            opKind = "-" // sorts first, so rapid shrinks irrelevant steps to it
+	opWait            opKind = "wait"
+	opSlowTable       opKind = "slow"
+	opRunPod          opKind = "run"
+	opMakePending     opKind = "pend"
+	opDropIPs         opKind = "empty"
+	opRestoreIPs      opKind = "back"
+	opToggleSandbox   opKind = "sandbox"
+	opFinishPod       opKind = "finish"
+	opDeletePod       opKind = "delete"
+	opRecreatePod     opKind = "recreate"
+	opShortLivedPod   opKind = "flash"
+	opAnnotatePod     opKind = "annotate"
+	opChangeRemotePod opKind = "there"
+	opToggleHostIP    opKind = "host"
+	opDeleteInterface opKind = "interface"
+	opWriteEntry      opKind = "write"
+	opToggleRuntime   opKind = "cri"
+	opRemoveSandbox   opKind = "stop"
+	opKillAgent       opKind = "kill"
+	opRestartAgent    opKind = "start"
+	opToggleAPI       opKind = "api"
+	opToggleLag       opKind = "lag"
+	opSetTableError   opKind = "table"
+	opReconfigure     opKind = "mode"
+	opToggleRecorder  opKind = "recorder"
+	opDuringSweep     opKind = "during"
+)
+
 // weightedKinds returns the sorted kinds, each repeated according to its weight.
-func weightedKinds(weights map[string]int) (kinds []string) {
+func weightedKinds(weights map[opKind]int) []opKind {
+	var kinds []opKind
 	for _, kind := range slices.Sorted(maps.Keys(weights)) {
-		kinds = append(kinds, slices.Repeat([]string{kind}, weights[kind])...)
+		kinds = append(kinds, slices.Repeat([]opKind{kind}, weights[kind])...)
 	}
 	return kinds
 }
 
-// noOp sorts first, so rapid shrinks irrelevant steps to it.
-const noOp = "-"
+// topLevelKinds are the kinds of the steps of a simulation.
+var topLevelKinds = weightedKinds(map[opKind]int{
+	opNone:            1,
+	opWait:            30,
+	opRunPod:          16,
+	opMakePending:     2,
+	opDropIPs:         6,
+	opRestoreIPs:      3,
+	opToggleSandbox:   5,
+	opFinishPod:       3,
+	opDeletePod:       10,
+	opRecreatePod:     3,
+	opAnnotatePod:     1,
+	opChangeRemotePod: 3,
+	opToggleHostIP:    1,
+	opDeleteInterface: 2,
+	opWriteEntry:      6,
+	opKillAgent:       1,
+	opRestartAgent:    3,
+	opToggleAPI:       2,
+	opToggleLag:       2,
+	opSetTableError:   1,
+	opReconfigure:     1,
+	opToggleRecorder:  1,
+	opDuringSweep:     8,
+	opToggleRuntime:   1,
+	opRemoveSandbox:   3,
+})
 
-var (
-	kinds = weightedKinds(map[string]int{
-		noOp: 1, "wait": 30, "run": 16, "pend": 2, "empty": 6, "back": 3, "sandbox": 5, "finish": 3, "delete": 10,
-		"recreate": 3, "annotate": 1, "there": 3,
-		"host": 1, "interface": 2, "write": 6, "kill": 1, "start": 3, "api": 2, "lag": 2, "table": 1, "mode": 1,
-		"recorder": 1, "during": 8, "cri": 1, "stop": 3,
-	})
-	// midSweepKinds are the operations that can be injected during a sweep.
-	midSweepKinds = weightedKinds(map[string]int{
-		"run": 6, "empty": 2, "back": 2, "sandbox": 2, "finish": 1, "delete": 3, "recreate": 2, "flash": 3,
-		"annotate": 1, "there": 3, "host": 1, "write": 3, "api": 1, "slow": 2, "stop": 2,
-	})
-	sweepStages = []string{"read", "query", "remove", "removed"}
-	waits       = []time.Duration{0, 1, 5, 9, 10, 11, 20, 30, 45, 61, 100, 310}
-	v4s         = []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2"), testutil.IP("10.0.0.3")}
-	v6s         = []netip.Addr{testutil.IP("fd00::1"), testutil.IP("fd00::2"), testutil.IP("fd00::3")}
+// midSweepKinds are the kinds that can be applied in the middle of a sweep.
+var midSweepKinds = weightedKinds(map[opKind]int{
+	opRunPod:          6,
+	opDropIPs:         2,
+	opRestoreIPs:      2,
+	opToggleSandbox:   2,
+	opFinishPod:       1,
+	opDeletePod:       3,
+	opRecreatePod:     2,
+	opShortLivedPod:   3,
+	opAnnotatePod:     1,
+	opChangeRemotePod: 3,
+	opToggleHostIP:    1,
+	opWriteEntry:      3,
+	opToggleAPI:       1,
+	opSlowTable:       2,
+	opRemoveSandbox:   2,
+})
+
+// sweepStage is a point in a sweep at which the simulator can apply ops.
+type sweepStage string
+
+const (
+	stageRead         sweepStage = "read"  // before a table is read
+	stageQuery        sweepStage = "query" // after the list of the node's pods is computed
+	stageBeforeRemove sweepStage = "remove"
+	stageAfterRemove  sweepStage = "removed"
 )
 
+var (
+	sweepStages = []sweepStage{stageRead, stageQuery, stageBeforeRemove, stageAfterRemove}
+	// waitSeconds are the lengths of a wait, in seconds. Several are close to the grace period and to other deadlines.
+	waitSeconds = []time.Duration{0, 1, 5, 9, 10, 11, 20, 30, 45, 61, 100, 310}
+	// There are fewer IPs than pods, so that IPs are often reused. A dual-stack pod has the same index in both lists.
+	simIPv4s = []netip.Addr{testutil.IP("10.0.0.1"), testutil.IP("10.0.0.2"), testutil.IP("10.0.0.3")}
+	simIPv6s = []netip.Addr{testutil.IP("fd00::1"), testutil.IP("fd00::2"), testutil.IP("fd00::3")}
+)
+
+// simPodNames is the number of distinct pod names in a simulation.
+const simPodNames = 4
+
 // drawOp returns a generator of ops with one of the given kinds.
-func drawOp(kinds []string) *rapid.Generator[op] {
+func drawOp(kinds []opKind) *rapid.Generator[op] {
 	return rapid.Custom(func(t *rapid.T) op {
 		return op{
-			kind: rapid.SampledFrom(kinds).Draw(t, "kind"), pod: rapid.IntRange(0, 3).Draw(t, "pod"),
-			addr:  rapid.IntRange(0, len(v4s)-1).Draw(t, "addr"),
-			table: rapid.IntRange(0, 2).Draw(t, "table"), n: rapid.IntRange(0, 63).Draw(t, "n"),
+			kind:    rapid.SampledFrom(kinds).Draw(t, "kind"),
+			pod:     rapid.IntRange(0, simPodNames-1).Draw(t, "pod"),
+			addr:    rapid.IntRange(0, len(simIPv4s)-1).Draw(t, "addr"),
+			table:   rapid.IntRange(0, 2).Draw(t, "table"),
+			variant: rapid.IntRange(0, 63).Draw(t, "variant"),
 		}
 	})
 }
 
-// findPod returns the nth local pod, if it exists.
+// applyOp performs one simulation step. An op that does not apply to the current state is ignored.
+func (sim *simulator) applyOp(o op) {
+	switch o.kind {
+	case opWait:
+		sim.wait(waitSeconds[o.variant%len(waitSeconds)] * time.Second)
+	case opSlowTable:
+		sim.simulateSlowTable()
+	case opRunPod:
+		sim.runPod(o)
+	case opMakePending:
+		sim.makePodPending(o)
+	case opDropIPs:
+		sim.dropPodIPs(o)
+	case opRestoreIPs:
+		sim.restorePodIPs(o)
+	case opToggleSandbox:
+		sim.toggleSandboxLoss(o)
+	case opFinishPod:
+		sim.finishPod(o)
+	case opDeletePod:
+		sim.terminatePod(o)
+	case opRecreatePod:
+		sim.recreatePod(o)
+	case opShortLivedPod:
+		sim.runShortLivedPod(o)
+	case opAnnotatePod:
+		sim.annotatePod(o)
+	case opChangeRemotePod:
+		sim.changeRemotePod(o)
+	case opToggleHostIP:
+		sim.toggleHostIP(o)
+	case opDeleteInterface:
+		sim.deleteSandboxSilently(o)
+	case opWriteEntry:
+		sim.runWriter(o)
+	case opToggleRuntime:
+		sim.toggleRuntime()
+	case opRemoveSandbox:
+		sim.removeLeftoverSandbox()
+	case opKillAgent:
+		if sim.agent != nil && !sim.sweeping {
+			sim.killAgent()
+		}
+	case opRestartAgent:
+		sim.restartAgent(o)
+	case opToggleAPI:
+		sim.toggleAPIServer()
+	case opToggleLag:
+		sim.toggleWatchLag()
+	case opSetTableError:
+		sim.setTableError(o)
+	case opReconfigure:
+		sim.reconfigureTarget(o)
+	case opToggleRecorder:
+		sim.toggleRecorder()
+	case opDuringSweep:
+		sim.queueMidSweepOp(o)
+	}
+	sim.recordOwners()
+}
+
+// podName returns the nth pod name: "a", "b" and so on.
+func podName(n int) string { return string(rune('a' + n)) }
+
+// findPod returns the local pod that has the nth name, if there is one.
 func (sim *simulator) findPod(n int) (podip.Pod, bool) {
 	for _, p := range sim.localPods {
 		if p.Name == podName(n) {
@@ -80,283 +237,378 @@ func (sim *simulator) findPod(n int) (podip.Pod, bool) {
 	return podip.Pod{}, false
 }
 
-func podName(n int) string { return string(rune('a' + n)) }
+// canChangeIP reports whether the pod's IPs can still change: it has not finished, and does not use the host network.
+func canChangeIP(p podip.Pod) bool { return !p.IsTerminal() && !p.HostNetwork }
 
-// newPod returns a Pending pod with a new UID. o.n selects its grace period and whether it uses the host network.
+// tableIndex returns the index of the table, and of its target, that o applies to.
+func (sim *simulator) tableIndex(o op) int { return o.table % len(sim.tables) }
+
+// newPod returns a Pending pod with a new UID, and a termination grace period of 0, 30 or 60 seconds. It does not store the pod.
 func (sim *simulator) newPod(o op) podip.Pod {
-	sim.uids++
+	sim.podsCreated++
+	name := podName(o.pod)
 	return podip.Pod{
-		PodRef:  podip.PodRef{Namespace: "ns", Name: podName(o.pod), UID: fmt.Sprint(podName(o.pod), sim.uids)},
-		Created: sim.now.Truncate(time.Second), HostNetwork: o.n%16 == 15, Phase: podip.PodPending,
-		GracePeriod: time.Duration(o.n%3) * 30 * time.Second,
+		PodRef:      podip.PodRef{Namespace: "ns", Name: name, UID: fmt.Sprint(name, sim.podsCreated)},
+		Created:     sim.now.Truncate(time.Second),
+		HostNetwork: o.usesHostNetwork(),
+		Phase:       podip.PodPending,
+		GracePeriod: time.Duration(o.variant%3) * 30 * time.Second,
 	}
 }
 
-// writePodEntries adds the pod's IPs to the tables selected by the bits of o.n.
+// writePodEntries adds the pod's IPs to a random subset of the tables: to the ith table if bit i of o's variant is set.
 func (sim *simulator) writePodEntries(p podip.Pod, o op) {
 	for i, table := range sim.tables {
-		if o.n>>i&1 != 0 {
-			for _, ip := range p.IPs {
-				e := newEntry(table.name, ip.String())
-				if sim.hasInterfaces[i] {
-					e.Interface = sim.link[p.UID]
-				}
-				table.put(e)
+		if !o.hasBit(i) {
+			continue
+		}
+		for _, ip := range p.IPs {
+			e := newEntry(table.name, ip.String())
+			if table.hasInterfaces {
+				e.Interface = sim.podInterfaces[p.UID]
 			}
+			table.put(e)
 		}
 	}
 }
 
-// createSandbox creates or replaces the pod's sandbox.
+// createSandbox creates or replaces the pod's sandbox. The sandbox has the pod's IPs, unless the pod uses the host network.
 func (sim *simulator) createSandbox(p podip.Pod) {
-	s := podip.Sandbox{Pod: p.PodRef}
+	sandbox := podip.Sandbox{Pod: p.PodRef}
 	if !p.HostNetwork {
-		s.IPs = slices.Clone(p.IPs)
+		sandbox.IPs = slices.Clone(p.IPs)
 	}
-	sim.sandboxes[p.UID] = s
-	sim.tracef("the sandbox of %s has %s", p.UID, s.IPs)
+	sim.sandboxes[p.UID] = sandbox
+	sim.tracef("the sandbox of %s has %s", p.UID, sandbox.IPs)
 }
 
-// deleteSandbox deletes a pod's sandbox and interface.
+// deleteSandbox deletes a pod's sandbox and interface, if they exist.
 func (sim *simulator) deleteSandbox(uid string) {
-	if sim.sandboxes[uid].Pod.UID != "" {
+	if sim.hasSandbox(uid) {
 		delete(sim.sandboxes, uid)
 		sim.tracef("sandbox of %s deleted", uid)
 	}
-	if link := sim.link[uid]; link != 0 && sim.host.Interfaces[link] {
-		delete(sim.host.Interfaces, link)
-		sim.linkDeletedAt[link] = sim.now
-		sim.tracef("interface %d of %s deleted", link, uid)
+	index, hasInterface := sim.podInterfaces[uid]
+	if hasInterface && sim.host.Interfaces[index] {
+		delete(sim.host.Interfaces, index)
+		sim.interfaceDeletedAt[index] = sim.now
+		sim.tracef("interface %d of %s deleted", index, uid)
 	}
 }
 
-// applyOp performs one simulation step. An op that does not apply to the current state is ignored.
-func (sim *simulator) applyOp(o op) {
-	p, ok := sim.findPod(o.pod)
-	alive := ok && !p.IsTerminal() && !p.HostNetwork
-	switch o.kind {
-	case "wait":
-		sim.wait(waits[o.n%len(waits)] * time.Second)
-	case "slow": // a slow table operation
-		sim.recordOwners()
-		sim.now = sim.now.Add(2 * time.Second)
-		sim.recordOwners()
-	case "run": // a pod starts running or changes its IP
-		if !ok {
-			p = sim.newPod(o)
-		} else if !alive {
-			return
-		}
-		p.Phase, p.SandboxLost = podip.PodRunning, false
-		p.IPs = v4s[o.addr : o.addr+1 : o.addr+1]
-		if o.n&8 != 0 { // dual-stack
-			p.IPs = append(p.IPs, v6s[o.addr])
-		}
-		if sim.link[p.UID] == 0 || o.n&16 != 0 { // new interface
-			sim.deleteSandbox(p.UID)
-			sim.links++
-			sim.link[p.UID], sim.host.Interfaces[sim.links] = sim.links, true
-		}
-		sim.createSandbox(p)
-		if o.n&32 != 0 {
-			sim.writePodEntries(p, o) // before the status update
-			sim.updatePod(p)
-		} else {
-			sim.updatePod(p)
-			sim.writePodEntries(p, o)
-		}
-	case "pend": // a pod is created in phase Pending, or returns to it
-		if !ok {
-			sim.updatePod(sim.newPod(o))
-		} else if alive {
-			sim.lastIPs[p.UID] = p.IPs
-			p.Phase, p.IPs = podip.PodPending, nil
-			sim.updatePod(p)
-		}
-	case "empty": // some or all IPs disappear from a pod's status
-		if alive && len(p.IPs) > 0 {
-			sim.lastIPs[p.UID] = p.IPs
-			switch {
-			case o.n%3 == 0 && len(p.IPs) > 1:
-				p.IPs = p.IPs[:1]
-			case o.n%3 == 1 && len(p.IPs) > 1:
-				p.IPs = p.IPs[1:]
-			default:
-				p.IPs = nil
-			}
-			sim.updatePod(p)
-		}
-	case "back": // the previous IPs reappear in a pod's status
-		if alive && len(sim.lastIPs[p.UID]) > 0 {
-			p.Phase, p.IPs = podip.PodRunning, sim.lastIPs[p.UID]
-			sim.updatePod(p)
-		}
-	case "sandbox": // a pod loses or regains its sandbox
-		if !alive || p.Phase != podip.PodRunning {
-			return
-		}
-		if p.SandboxLost = !p.SandboxLost; p.SandboxLost && o.n&1 != 0 {
-			sim.deleteSandbox(p.UID)
-		}
-		if !p.SandboxLost && o.n&2 != 0 {
-			p.IPs = v4s[o.addr : o.addr+1]
-		}
-		if !p.SandboxLost {
-			sim.createSandbox(p)
-		}
-		sim.updatePod(p)
-	case "finish": // a pod succeeds or fails
-		if ok {
-			p.Phase = []podip.Phase{podip.PodSucceeded, podip.PodFailed}[o.n&1]
-			if o.n&2 != 0 {
-				p.IPs = nil
-			}
-			if p.Stopped = o.n&4 != 0; p.Stopped {
-				sim.deleteSandbox(p.UID)
-			}
-			sim.updatePod(p)
-		}
-	case "delete": // o.n%4 selects: terminating (0), containers stopped (1), graceful deletion (2), force deletion (3)
-		if !ok {
-			return
-		}
-		if o.n%4 < 3 {
-			p.Terminating = true
-			if p.Stopped = o.n%4 > 0; p.Stopped {
-				sim.deleteSandbox(p.UID)
-			}
-			sim.updatePod(p)
-		}
-		if o.n%4 >= 2 {
-			sim.deletePod(p)
-		}
-	case "recreate": // a pod is replaced by one with the same name
-		if ok {
-			sim.deletePod(p)
-		}
-		sim.applyOp(op{"run", o.pod, o.addr, o.table, o.n})
-	case "flash": // a pod is created and immediately force-deleted
-		if !ok {
-			sim.applyOp(op{"run", o.pod, o.addr, o.table, o.n})
-			sim.applyOp(op{"delete", o.pod, 0, 0, 3})
-		}
-	case "annotate": // a pod's IP annotation is set or cleared
-		if ok {
-			if p.AnnotatedIPs = nil; o.n&1 != 0 {
-				p.AnnotatedIPs = v4s[o.addr : o.addr+1]
-			}
-			sim.updatePod(p)
-		}
-	case "there": // a pod on another node is created, finishes or is deleted
-		uid := "x" + podName(o.pod)
-		delete(sim.remotePods, uid)
-		if o.n%4 != 0 {
-			x := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: uid, UID: uid}, Phase: podip.PodRunning,
-				IPs: []netip.Addr{v4s[o.addr], v6s[o.addr]}, HostNetwork: o.n%16 == 15}
-			if o.n%4 == 3 {
-				x.Phase = podip.PodSucceeded
-			}
-			sim.remotePods[uid] = x
-			sim.tracef("pod %s of another node is %s", uid, formatPod(x))
-		} else {
-			sim.tracef("remote pod %s deleted", uid)
-		}
-	case "host": // a pod IP is assigned to a host interface, or removed from it
-		if _, ok := sim.host.IPs[v4s[o.addr]]; ok {
-			delete(sim.host.IPs, v4s[o.addr])
-			sim.tracef("the node no longer has %s", v4s[o.addr])
-		} else if o.n&1 != 0 {
-			sim.host.IPs[v4s[o.addr]] = "eth1"
-			sim.tracef("the node has %s", v4s[o.addr])
-		}
-	case "interface": // a pod's sandbox and interface are deleted without a status update
-		if ok {
-			sim.deleteSandbox(p.UID)
-		}
-	case "write":
-		sim.runWriter(o)
-	case "cri": // the container runtime fails or recovers
-		sim.runtimeDown, sim.hadErrors = !sim.runtimeDown, true
-		sim.tracef("the container runtime is down: %v", sim.runtimeDown)
-	case "stop": // the runtime removes a leftover sandbox
-		for _, uid := range slices.Sorted(maps.Keys(sim.sandboxes)) {
-			if p, ok := sim.localPods[uid]; !ok || p.IsTerminal() {
-				sim.deleteSandbox(uid)
-				break
-			}
-		}
-	case "kill": // the agent crashes
-		if sim.agent != nil && !sim.sweeping {
-			sim.killAgent()
-		}
-	case "start": // the agent starts or restarts
-		if sim.sweeping {
-			return
-		}
-		if sim.agent != nil && o.n&32 != 0 {
-			sim.saveJournal() // graceful shutdown
-		}
-		if sim.agent != nil {
-			sim.killAgent()
-		}
-		sim.startAgent(o.n % 8)
-	case "api": // the API server fails or recovers
-		sim.apiDown = !sim.apiDown
-		sim.hadErrors = true
-		sim.tracef("the API server is down: %v", sim.apiDown)
-		if !sim.apiDown && sim.agent != nil {
-			sim.catchUp()
-		}
-	case "lag": // the pod watch falls behind or catches up
-		agentRunning := sim.agent != nil
-		sim.lagging = agentRunning && !sim.lagging
-		if agentRunning && !sim.lagging && !sim.apiDown {
-			sim.catchUp()
-		}
-		sim.tracef("watch lagging: %v", sim.lagging)
-	case "table": // reading a table fails or recovers
-		table := sim.tables[o.table%len(sim.tables)]
-		sim.hadErrors = true
-		err := &dataplane.TableError{State: []dataplane.TableState{dataplane.StateForbidden,
-			dataplane.StateUnavailable, dataplane.StateInvalid}[o.n%3], Message: "injected error"}
-		table.setReadErr(nil)
-		table.beforeRead = func(context.Context) error { sim.runInjected("read"); return nil }
-		switch o.n >> 2 % 3 {
-		case 0:
-			sim.tracef("table %s recovered", table.name)
-		case 1:
-			table.setReadErr(err)
-			sim.tracef("table %s is %s after reporting entries", table.name, err.State)
-		case 2:
-			table.beforeRead = func(context.Context) error { sim.runInjected("read"); return err }
-			sim.tracef("table %s is %s", table.name, err.State)
-		}
-	case "mode": // a target is reconfigured
-		target := &sim.targets[o.table%len(sim.targets)]
-		if o.n&1 != 0 {
-			target.Enforce = !target.Enforce
-		} else {
-			target.ScrubOnSandboxLoss = !target.ScrubOnSandboxLoss
-		}
-		sim.targets = slices.Clone(sim.targets)
-		sim.tracef("table %s: enforce %v, scrub on loss %v", target.Name, target.Enforce, target.ScrubOnSandboxLoss)
-		sim.configure()
-	case "recorder": // the log fails or recovers
-		sim.recorderDown, sim.hadErrors = !sim.recorderDown, true
-		sim.tracef("recorder down: %v", sim.recorderDown)
-	case "during": // another op is queued for a stage of the next sweep
-		inner := op{midSweepKinds[(o.n*4+o.pod)%len(midSweepKinds)], o.pod, o.addr, o.table, o.n}
-		stage := sweepStages[(o.n+o.table)%len(sweepStages)]
-		sim.injected[stage] = append(sim.injected[stage], inner)
-		sim.tracef("queued for sweep stage %q: %s pod=%d addr=%d n=%d", stage, inner.kind, o.pod, o.addr, o.n)
-	}
+// simulateSlowTable advances the clock in the middle of a sweep, by more than maxLiveStateAge.
+func (sim *simulator) simulateSlowTable() {
+	sim.recordOwners()
+	sim.now = sim.now.Add(2 * time.Second)
 	sim.recordOwners()
 }
 
-// catchUp delivers the queued events and relists.
+// runPod makes a pod run with the op's IP. It creates the pod if needed, gives it a sandbox, and writes its table entries.
+func (sim *simulator) runPod(o op) {
+	dualStack := o.hasBit(3)
+	replaceInterface := o.hasBit(4)
+	entriesPrecedeStatus := o.hasBit(5)
+
+	p, exists := sim.findPod(o.pod)
+	if !exists {
+		p = sim.newPod(o)
+	} else if !canChangeIP(p) {
+		return
+	}
+	p.Phase = podip.PodRunning
+	p.SandboxLost = false
+	p.IPs = []netip.Addr{simIPv4s[o.addr]}
+	if dualStack {
+		p.IPs = append(p.IPs, simIPv6s[o.addr])
+	}
+
+	_, hasInterface := sim.podInterfaces[p.UID]
+	if !hasInterface || replaceInterface {
+		sim.deleteSandbox(p.UID)
+		sim.lastInterface++
+		sim.podInterfaces[p.UID] = sim.lastInterface
+		sim.host.Interfaces[sim.lastInterface] = true
+	}
+	sim.createSandbox(p)
+
+	if entriesPrecedeStatus {
+		sim.writePodEntries(p, o)
+		sim.updatePod(p)
+	} else {
+		sim.updatePod(p)
+		sim.writePodEntries(p, o)
+	}
+}
+
+// makePodPending creates a pod in phase Pending, or returns an existing one to that phase and clears its IPs.
+func (sim *simulator) makePodPending(o op) {
+	p, exists := sim.findPod(o.pod)
+	switch {
+	case !exists:
+		sim.updatePod(sim.newPod(o))
+	case canChangeIP(p):
+		sim.previousIPs[p.UID] = p.IPs
+		p.Phase = podip.PodPending
+		p.IPs = nil
+		sim.updatePod(p)
+	}
+}
+
+// dropPodIPs removes the IPs from a pod's status. A dual-stack pod may instead lose only one of the two.
+func (sim *simulator) dropPodIPs(o op) {
+	p, exists := sim.findPod(o.pod)
+	if !exists || !canChangeIP(p) || len(p.IPs) == 0 {
+		return
+	}
+	sim.previousIPs[p.UID] = p.IPs
+	dualStack := len(p.IPs) > 1
+	switch {
+	case dualStack && o.variant%3 == 0:
+		p.IPs = p.IPs[:1]
+	case dualStack && o.variant%3 == 1:
+		p.IPs = p.IPs[1:]
+	default:
+		p.IPs = nil
+	}
+	sim.updatePod(p)
+}
+
+// restorePodIPs makes the IPs that last disappeared from a pod's status reappear, as after a transient status error.
+func (sim *simulator) restorePodIPs(o op) {
+	p, exists := sim.findPod(o.pod)
+	if !exists || !canChangeIP(p) || len(sim.previousIPs[p.UID]) == 0 {
+		return
+	}
+	p.Phase = podip.PodRunning
+	p.IPs = sim.previousIPs[p.UID]
+	sim.updatePod(p)
+}
+
+// toggleSandboxLoss makes a running pod report that it has lost its sandbox, or that it has one again. The report of a loss
+// may be false, and a new sandbox may have a different IP.
+func (sim *simulator) toggleSandboxLoss(o op) {
+	lossIsReal := o.hasBit(0)
+	changeIP := o.hasBit(1)
+
+	p, exists := sim.findPod(o.pod)
+	if !exists || !canChangeIP(p) || p.Phase != podip.PodRunning {
+		return
+	}
+	p.SandboxLost = !p.SandboxLost
+	if p.SandboxLost {
+		if lossIsReal {
+			sim.deleteSandbox(p.UID)
+		}
+	} else {
+		if changeIP {
+			p.IPs = []netip.Addr{simIPv4s[o.addr]}
+		}
+		sim.createSandbox(p)
+	}
+	sim.updatePod(p)
+}
+
+// finishPod makes a pod succeed or fail. Its status may still list its IPs, and its sandbox may outlive it.
+func (sim *simulator) finishPod(o op) {
+	fail := o.hasBit(0)
+	clearIPs := o.hasBit(1)
+	stopContainers := o.hasBit(2)
+
+	p, exists := sim.findPod(o.pod)
+	if !exists {
+		return
+	}
+	p.Phase = podip.PodSucceeded
+	if fail {
+		p.Phase = podip.PodFailed
+	}
+	if clearIPs {
+		p.IPs = nil
+	}
+	p.Stopped = stopContainers
+	if stopContainers {
+		sim.deleteSandbox(p.UID)
+	}
+	sim.updatePod(p)
+}
+
+// Variants of opDeletePod. The first three are successive stages of a graceful deletion.
+const (
+	startTerminating = iota
+	stopTerminatingPod
+	deleteGracefully
+	forceDelete
+	deletionVariants // the number of variants
+)
+
+// terminatePod takes a pod through some or all of the stages of a graceful deletion, or force-deletes it. A force deletion
+// leaves the sandbox behind.
+func (sim *simulator) terminatePod(o op) {
+	p, exists := sim.findPod(o.pod)
+	if !exists {
+		return
+	}
+	variant := o.variant % deletionVariants
+	if variant == forceDelete {
+		sim.deletePod(p)
+		return
+	}
+
+	p.Terminating = true
+	p.Stopped = variant != startTerminating
+	if p.Stopped {
+		sim.deleteSandbox(p.UID)
+	}
+	sim.updatePod(p)
+	if variant == deleteGracefully {
+		sim.deletePod(p)
+	}
+}
+
+// recreatePod force-deletes a pod if it exists, and runs a new one with the same name.
+func (sim *simulator) recreatePod(o op) {
+	if p, exists := sim.findPod(o.pod); exists {
+		sim.deletePod(p)
+	}
+	sim.runPod(o)
+}
+
+// runShortLivedPod runs a new pod and immediately force-deletes it. It does nothing if the pod's name is taken.
+func (sim *simulator) runShortLivedPod(o op) {
+	if _, exists := sim.findPod(o.pod); exists {
+		return
+	}
+	sim.runPod(o)
+	sim.terminatePod(op{pod: o.pod, variant: forceDelete})
+}
+
+// annotatePod sets or clears the annotation that lists a pod's IP.
+func (sim *simulator) annotatePod(o op) {
+	p, exists := sim.findPod(o.pod)
+	if !exists {
+		return
+	}
+	p.AnnotatedIPs = nil
+	if o.hasBit(0) {
+		p.AnnotatedIPs = []netip.Addr{simIPv4s[o.addr]}
+	}
+	sim.updatePod(p)
+}
+
+// changeRemotePod deletes a pod on another node, or replaces it with a running or finished dual-stack pod. The agent does not
+// watch such pods.
+func (sim *simulator) changeRemotePod(o op) {
+	deleted := o.variant%4 == 0
+	finished := o.variant%4 == 3
+
+	uid := "x" + podName(o.pod)
+	if deleted {
+		delete(sim.remotePods, uid)
+		sim.tracef("remote pod %s deleted", uid)
+		return
+	}
+	p := podip.Pod{
+		PodRef:      podip.PodRef{Namespace: "ns", Name: uid, UID: uid},
+		Phase:       podip.PodRunning,
+		IPs:         []netip.Addr{simIPv4s[o.addr], simIPv6s[o.addr]},
+		HostNetwork: o.usesHostNetwork(),
+	}
+	if finished {
+		p.Phase = podip.PodSucceeded
+	}
+	sim.remotePods[uid] = p
+	sim.tracef("pod %s of another node is %s", uid, formatPod(p))
+}
+
+// toggleHostIP removes a pod IP from the host if the host has it. Otherwise, half of the time, it assigns the IP to the host.
+func (sim *simulator) toggleHostIP(o op) {
+	ip := simIPv4s[o.addr]
+	_, isHostIP := sim.host.IPs[ip]
+	switch {
+	case isHostIP:
+		delete(sim.host.IPs, ip)
+		sim.tracef("the node no longer has %s", ip)
+	case o.hasBit(0):
+		sim.host.IPs[ip] = "eth1"
+		sim.tracef("the node has %s", ip)
+	}
+}
+
+// deleteSandboxSilently deletes a pod's sandbox and interface without updating its status.
+func (sim *simulator) deleteSandboxSilently(o op) {
+	if p, exists := sim.findPod(o.pod); exists {
+		sim.deleteSandbox(p.UID)
+	}
+}
+
+// removeLeftoverSandbox deletes one sandbox whose pod has finished or was deleted, if there is one.
+func (sim *simulator) removeLeftoverSandbox() {
+	for _, uid := range slices.Sorted(maps.Keys(sim.sandboxes)) {
+		p, exists := sim.localPods[uid]
+		if !exists || p.IsTerminal() {
+			sim.deleteSandbox(uid)
+			return
+		}
+	}
+}
+
+// restartAgent starts a new agent. If one is running, it first shuts down gracefully or crashes.
+func (sim *simulator) restartAgent(o op) {
+	graceful := o.hasBit(5)
+	scenario := o.variant % 8 // five of the eight values are a normal start
+
+	if sim.sweeping {
+		return
+	}
+	if sim.agent != nil {
+		if graceful {
+			sim.saveJournal()
+		}
+		sim.killAgent()
+	}
+	sim.startAgent(scenario)
+}
+
+// toggleRuntime makes the container runtime fail or recover.
+func (sim *simulator) toggleRuntime() {
+	sim.runtimeDown = !sim.runtimeDown
+	sim.hadErrors = true
+	sim.tracef("the container runtime is down: %v", sim.runtimeDown)
+}
+
+// toggleRecorder makes the log of removals fail or recover.
+func (sim *simulator) toggleRecorder() {
+	sim.recorderDown = !sim.recorderDown
+	sim.hadErrors = true
+	sim.tracef("recorder down: %v", sim.recorderDown)
+}
+
+// toggleAPIServer makes the API server fail or recover. After a recovery, the agent's informer catches up.
+func (sim *simulator) toggleAPIServer() {
+	sim.apiDown = !sim.apiDown
+	sim.hadErrors = true
+	sim.tracef("the API server is down: %v", sim.apiDown)
+	if !sim.apiDown && sim.agent != nil {
+		sim.catchUp()
+	}
+}
+
+// toggleWatchLag makes the pod watch of a running agent fall behind, or stop lagging. It then catches up, unless the API server
+// is down.
+func (sim *simulator) toggleWatchLag() {
+	agentRunning := sim.agent != nil
+	sim.watchLagging = agentRunning && !sim.watchLagging
+	if agentRunning && !sim.watchLagging && !sim.apiDown {
+		sim.catchUp()
+	}
+	sim.tracef("watch lagging: %v", sim.watchLagging)
+}
+
+// catchUp delivers the queued watch events, and then lists the pods. If the informer has not synced yet, that is its initial
+// list.
 func (sim *simulator) catchUp() {
-	for _, fn := range sim.pendingEvents {
-		fn()
+	for _, handle := range sim.pendingEvents {
+		handle()
 	}
 	sim.pendingEvents = nil
 	if sim.agent.synced {
@@ -366,29 +618,77 @@ func (sim *simulator) catchUp() {
 	}
 }
 
-// runWriter adds, modifies or removes an entry independently of pod events.
+// setTableError makes reads of a table succeed, fail after they have returned the entries, or fail immediately.
+func (sim *simulator) setTableError(o op) {
+	states := []dataplane.TableState{dataplane.StateForbidden, dataplane.StateUnavailable, dataplane.StateInvalid}
+	err := &dataplane.TableError{State: states[o.variant%len(states)], Message: "injected error"}
+
+	sim.hadErrors = true
+	table := sim.tables[sim.tableIndex(o)]
+	table.setReadErr(nil)
+	table.setReadFailure(nil)
+	switch (o.variant / 4) % 3 {
+	case 0:
+		sim.tracef("table %s recovered", table.name)
+	case 1:
+		table.setReadErr(err)
+		sim.tracef("table %s is %s after reporting entries", table.name, err.State)
+	case 2:
+		table.setReadFailure(err)
+		sim.tracef("table %s is %s", table.name, err.State)
+	}
+}
+
+// reconfigureTarget toggles either the mode of a target or its ScrubOnSandboxLoss setting.
+func (sim *simulator) reconfigureTarget(o op) {
+	sim.targets = slices.Clone(sim.targets) // the agent still uses the old slice
+	target := &sim.targets[sim.tableIndex(o)]
+	if o.hasBit(0) {
+		target.Enforce = !target.Enforce
+	} else {
+		target.ScrubOnSandboxLoss = !target.ScrubOnSandboxLoss
+	}
+	sim.tracef("table %s: enforce %v, scrub on loss %v", target.Name, target.Enforce, target.ScrubOnSandboxLoss)
+	sim.configure()
+}
+
+// queueMidSweepOp queues a copy of o, with one of midSweepKinds, for a stage of a later sweep. The kind and the stage are
+// derived from the fields of o, so that the step needs no further random draws.
+func (sim *simulator) queueMidSweepOp(o op) {
+	queued := o
+	queued.kind = midSweepKinds[(o.variant*simPodNames+o.pod)%len(midSweepKinds)]
+	stage := sweepStages[(o.variant+o.table)%len(sweepStages)]
+	sim.midSweepOps[stage] = append(sim.midSweepOps[stage], queued)
+	sim.tracef("queued for sweep stage %q: %s pod=%d addr=%d variant=%d", stage, queued.kind, o.pod, o.addr, o.variant)
+}
+
+// runWriter adds, modifies or removes an entry independently of pod events, as a table's writer might. If the table's entries
+// refer to interfaces, a new entry refers to that of any current or former pod.
 func (sim *simulator) runWriter(o op) {
-	table := sim.tables[o.table%len(sim.tables)]
-	ip := v4s[o.addr]
-	if o.n&8 != 0 {
-		ip = v6s[o.addr]
+	table := sim.tables[sim.tableIndex(o)]
+	ip := simIPv4s[o.addr]
+	if o.hasBit(3) {
+		ip = simIPv6s[o.addr]
 	}
 	e := newEntry(table.name, ip.String())
-	if sim.hasInterfaces[table.index] && sim.links > 10 {
-		e.Interface = 11 + uint32(o.n)%(sim.links-10)
+	interfacesCreated := sim.lastInterface + 1 - firstPodInterface
+	if table.hasInterfaces && interfacesCreated > 0 {
+		e.Interface = firstPodInterface + uint32(o.variant)%interfacesCreated
 	}
-	switch o.n % 8 {
-	case 0, 1, 2:
+
+	switch o.variant % 8 {
+	case 0, 1, 2: // a plain entry
 		table.put(e)
-	case 3, 4:
+	case 3, 4: // an entry with a port
 		e.Text += ",tcp:80"
 		table.put(e)
-	case 5:
-		e.Text, e.Protected = e.Text+",tcp:53", "host entry"
+	case 5: // an entry that must never be removed
+		e.Text += ",tcp:53"
+		e.Protected = "host entry"
 		table.put(e)
 	case 6:
 		table.modifyValue(e.Text)
-		table.added[e.Text] = sim.now
+		table.writtenAt[e.Text] = sim.now
 		sim.tracef("table %s: writer modified %s", table.name, e.Text)
 	case 7:
 		table.remove(e.Text)

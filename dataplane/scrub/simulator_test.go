@@ -20,55 +20,100 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
-// simulator applies ops to a node's pods, tables and agent, and checks the agent against the model. It runs on a single
-// goroutine.
+// simulator applies ops to a node's pods, tables and agent, and checks the agent against the model. It plays the roles of the
+// API server, the pod informer, the container runtime and the clock. It runs on a single goroutine.
 type simulator struct {
 	*rapid.T
 	actualState
-	dir           string
-	trace         []string // printed on failure
-	targets       []Target
-	tables        []*simTable
-	hasInterfaces []bool // by table: whether entries refer to interfaces
-	limit         int
-	injected      map[string][]op
-	uids          int
-	links         uint32
-	lastIPs       map[string][]netip.Addr // previous IPs, by pod UID
-	link          map[string]uint32       // interface index, by pod UID
+	trace []string // printed on failure
+	stats *simStats
 
-	apiDown, lagging, recorderDown bool
-	agent                          *Scrubber // nil while the agent is down
-	sweeping                       bool
-	removing                       bool                 // between a removal and its ownership recheck
-	store                          map[string]podip.Pod // informer cache, by pod name
-	pendingEvents                  []func()             // undelivered watch events
-	model                          *model
-	boot                           int
-	journal                        []byte // last saved content
-	saved                          map[string]savedPod
+	// The node.
+	dir           string                  // holds the journal
+	tables        []*simTable             // in the order of targets
+	boots         int                     // number of reboots so far
+	podsCreated   int                     // makes UIDs unique
+	lastInterface uint32                  // highest interface index so far
+	podInterfaces map[string]uint32       // interface index, by pod UID
+	previousIPs   map[string][]netip.Addr // IPs that last disappeared from a pod's status, by pod UID
 
-	claimedAt       map[netip.Addr]map[string]time.Time // when each owner last held the IP, actually or as observed
-	sandboxLostAt   map[netip.Addr]map[string]time.Time // likewise, for pods with a lost sandbox
-	remoteClaimedAt map[netip.Addr]time.Time            // when a remote or hostNetwork pod last held the IP
-	linkDeletedAt   map[uint32]time.Time                // by interface index
-	scrubbedAt      map[netip.Addr]time.Time            // time of the last removal
-	hadErrors       bool                                // an error was injected at some point
+	// The agent.
+	agent           *Scrubber // nil while the agent is down
+	targets         []Target
+	maxIPs          int
+	informerCache   map[string]podip.Pod // by pod name
+	pendingEvents   []func()             // undelivered watch events
+	journal         []byte               // last saved content; nil if there is no journal
 	sweeps          int
-	stats           *simStats
+	sweeping        bool
+	awaitingRecheck bool // entries were removed, and the agent has not listed the pods again yet
+
+	// Injected faults.
+	apiDown      bool
+	watchLagging bool
+	recorderDown bool
+	hadErrors    bool                // an error was injected at some point
+	midSweepOps  map[sweepStage][]op // applied when a sweep next reaches the stage
+
+	// The model, and the history that determines which entries the agent must have removed.
+	model                  *model
+	modelCheckpoint        map[string]savedPod      // the model's counterpart of journal
+	lastHeld               ownerTimes               // by a pod, a sandbox or the node, actually or as observed
+	lastHeldWithoutSandbox ownerTimes               // by a pod that had lost its sandbox
+	lastHeldRemotely       map[netip.Addr]time.Time // by a remote or hostNetwork pod
+	interfaceDeletedAt     map[uint32]time.Time
+	scrubbedAt             map[netip.Addr]time.Time // time of the last removal that the model allowed
 }
 
-// simStats counts events across simulations, to verify that they cover all code paths. early counts removals while the
-// containers of a force-deleted pod could still have been running, which only the container runtime can allow.
-type simStats struct{ removed, restored, planned, kept, sweeps, early int }
+// ownerTimes records when each owner of an IP last held it. An owner is a pod UID, the result of sandboxOwner, or nodeOwner.
+type ownerTimes map[netip.Addr]map[string]time.Time
+
+const nodeOwner = "the node"
+
+func sandboxOwner(podUID string) string { return "the sandbox of " + podUID }
+
+func (times ownerTimes) record(ip netip.Addr, owner string, now time.Time) {
+	if times[ip] == nil {
+		times[ip] = map[string]time.Time{}
+	}
+	times[ip][owner] = now
+}
+
+// firstPodInterface is the index of the first interface that is created for a pod.
+const firstPodInterface = 11
+
+// simCIDR is in every table as a CIDR entry, which must never be removed.
+const simCIDR = "10.0.0.0/24"
+
+// simStats counts events across simulations, to verify that they cover all code paths.
+type simStats struct {
+	removed  int // entries that were removed
+	restored int // entries that were restored
+	planned  int // removals that Plan predicted
+	kept     int // entries that remained at the end
+	sweeps   int
+	// early counts removals while the containers of a force-deleted pod could still have been running, which only the
+	// container runtime can allow.
+	early int
+}
 
 // simTable checks each removal against the model.
 type simTable struct {
 	*memTable
-	sim         *simulator
-	index       int
-	added       map[string]time.Time // time of the last write, by entry
-	mustRestore map[string]string    // entries that the sweep must restore, with the reason
+	sim           *simulator
+	index         int                  // in sim.tables and sim.targets
+	hasInterfaces bool                 // its entries refer to interfaces
+	writtenAt     map[string]time.Time // time of the last write, by entry
+	mustRestore   map[string]string    // entries that the sweep must restore, with the reason
+}
+
+// setReadFailure makes reads fail with err before they return any entry. nil clears the error. Either way, a read first applies
+// the ops that are queued for it.
+func (t *simTable) setReadFailure(err error) {
+	t.beforeRead = func(context.Context) error {
+		t.sim.runMidSweepOps(stageRead)
+		return err
+	}
 }
 
 const simGracePeriod = 10 * time.Second
@@ -76,7 +121,7 @@ const simGracePeriod = 10 * time.Second
 // put adds an entry as the table's writer would, and records the write for the model.
 func (t *simTable) put(e dataplane.Entry) {
 	t.add(e)
-	t.added[e.Text] = t.sim.now
+	t.writtenAt[e.Text] = t.sim.now
 	t.sim.tracef("table %s: added %s, interface %d", t.name, e.Text, e.Interface)
 	if t.sim.interfaceIPs[e.Interface] == nil {
 		t.sim.interfaceIPs[e.Interface] = map[netip.Addr]bool{}
@@ -84,29 +129,35 @@ func (t *simTable) put(e dataplane.Entry) {
 	t.sim.interfaceIPs[e.Interface][e.IP] = true
 }
 
-// Remove removes entries and notes those that the model keeps, which the sweep must then restore.
+// Remove removes entries and checks each removal against the model. An entry that the model keeps is not an error yet,
+// because its IP may have come into use after the agent's last check. It is recorded in mustRestore, and the sweep must
+// restore it.
 func (t *simTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+	sim := t.sim
 	outcomes := t.memTable.Remove(ctx, entries)
 	for i, e := range entries {
 		if outcomes[i].Result != dataplane.Removed {
 			continue
 		}
-		t.sim.tracef("table %s: removed %s", t.name, e.Text)
-		t.sim.stats.removed++
-		for _, state := range t.sim.model.ownerships(e.IP, simGracePeriod) {
-			if t.sim.now.Before(state.until) {
-				t.sim.stats.early++
+		sim.tracef("table %s: removed %s", t.name, e.Text)
+		sim.stats.removed++
+		for _, state := range sim.model.ownerships(e.IP, simGracePeriod) {
+			if sim.now.Before(state.until) {
+				sim.stats.early++
 			}
 		}
-		if reason := t.sim.model.keepReason(&t.sim.targets[t.index], e, t.sim.actualState, simGracePeriod); reason != "" {
+
+		reason := sim.model.keepReason(&sim.targets[t.index], e, sim.actualState, simGracePeriod)
+		if reason != "" {
 			t.mustRestore[e.Text] = reason
 		} else {
-			t.sim.scrubbedAt[e.IP] = t.sim.now
+			sim.scrubbedAt[e.IP] = sim.now
 		}
 	}
 	return outcomes
 }
 
+// Restore restores entries, and records that in the trace and the statistics.
 func (t *simTable) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	for _, e := range entries {
 		t.sim.tracef("table %s: restored %s", t.name, e.Text)
@@ -117,68 +168,114 @@ func (t *simTable) Restore(ctx context.Context, entries []dataplane.Entry) error
 
 // newSimulator starts an agent on a node with one to three randomly configured tables.
 func newSimulator(rt *rapid.T, dir string, stats *simStats) *simulator {
+	hasRuntime := rapid.Bool().Draw(rt, "cri")
+	maxIPs := rapid.IntRange(1, 4).Draw(rt, "limit")
+	tableCount := rapid.IntRange(1, 3).Draw(rt, "tables")
+
 	sim := &simulator{
-		T: rt, dir: dir, stats: stats, injected: map[string][]op{}, lastIPs: map[string][]netip.Addr{},
-		link: map[string]uint32{}, store: map[string]podip.Pod{}, model: newModel(),
-		claimedAt: map[netip.Addr]map[string]time.Time{}, sandboxLostAt: map[netip.Addr]map[string]time.Time{},
-		remoteClaimedAt: map[netip.Addr]time.Time{},
-		linkDeletedAt:   map[uint32]time.Time{}, scrubbedAt: map[netip.Addr]time.Time{}, links: 10,
+		T: rt,
 		actualState: actualState{
-			now: testutil.Epoch, localPods: map[string]podip.Pod{}, remotePods: map[string]podip.Pod{},
-			interfaceIPs: map[uint32]map[netip.Addr]bool{}, hasRuntime: rapid.Bool().Draw(rt, "cri"),
-			sandboxes: map[string]podip.Sandbox{},
-			host: dataplane.HostState{IPs: map[netip.Addr]string{testutil.IP("192.168.0.1"): "eth0"},
-				Interfaces: map[uint32]bool{1: true}},
+			now:        testutil.Epoch,
+			localPods:  map[string]podip.Pod{},
+			remotePods: map[string]podip.Pod{},
+			host: dataplane.HostState{
+				IPs:        map[netip.Addr]string{testutil.IP("192.168.0.1"): "eth0"},
+				Interfaces: map[uint32]bool{1: true},
+			},
+			interfaceIPs: map[uint32]map[netip.Addr]bool{},
+			hasRuntime:   hasRuntime,
+			sandboxes:    map[string]podip.Sandbox{},
 		},
-		limit: rapid.IntRange(1, 4).Draw(rt, "limit"),
+		stats:                  stats,
+		dir:                    dir,
+		lastInterface:          firstPodInterface - 1,
+		podInterfaces:          map[string]uint32{},
+		previousIPs:            map[string][]netip.Addr{},
+		maxIPs:                 maxIPs,
+		midSweepOps:            map[sweepStage][]op{},
+		lastHeld:               ownerTimes{},
+		lastHeldWithoutSandbox: ownerTimes{},
+		lastHeldRemotely:       map[netip.Addr]time.Time{},
+		interfaceDeletedAt:     map[uint32]time.Time{},
+		scrubbedAt:             map[netip.Addr]time.Time{},
 	}
+
 	// A permanent pod, like the agent's own, lets the Scrubber verify the runtime.
-	permanent := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: "z", UID: "z0"}, Phase: podip.PodRunning, HostNetwork: true}
+	permanent := podip.Pod{
+		PodRef:      podip.PodRef{Namespace: "ns", Name: "z", UID: "z0"},
+		Phase:       podip.PodRunning,
+		HostNetwork: true,
+	}
 	sim.localPods[permanent.UID] = permanent
 	sim.sandboxes[permanent.UID] = podip.Sandbox{Pod: permanent.PodRef}
-	for i := range rapid.IntRange(1, 3).Draw(rt, "tables") {
-		// A single draw encodes all options of the table.
-		bits := rapid.IntRange(0, 31).Draw(rt, fmt.Sprint("table ", i))
-		clusterScope := bits&1 != 0
-		scrubOnSandboxLoss := bits&2 != 0
-		hasInterfaces := bits&4 != 0
-		enforce := bits>>3 != 3 // three of the four values of the top two bits
-		target := Target{Name: fmt.Sprint("t", i), Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode,
-			ScrubOnSandboxLoss: scrubOnSandboxLoss, Enforce: enforce}
-		if clusterScope {
-			target.Scope = ScopeCluster
-		}
-		table := &simTable{memTable: newMemTable(rt, target.Name), sim: sim, index: i, added: map[string]time.Time{},
-			mustRestore: map[string]string{}}
-		table.cidrs["10.0.0.0/24"] = true
-		table.beforeRead = func(context.Context) error { sim.runInjected("read"); return nil }
-		table.memTable.beforeRemove = func(context.Context) error { sim.runInjected("remove"); return nil }
-		table.afterRemove = func(context.Context) error { sim.runInjected("removed"); sim.removing = true; return nil }
-		target.Table = table
-		sim.tables = append(sim.tables, table)
-		sim.targets = append(sim.targets, target)
-		sim.hasInterfaces = append(sim.hasInterfaces, hasInterfaces)
-		sim.tracef("table %s: scope %s, scrub on loss %v, enforce %v, with interfaces %v", target.Name, target.Scope,
-			target.ScrubOnSandboxLoss, target.Enforce, hasInterfaces)
+
+	for range tableCount {
+		sim.addRandomTable()
 	}
 	sim.startAgent(startNormally)
 	return sim
 }
 
-// tracef appends a timestamped line to the trace that failWithTrace prints.
-func (sim *simulator) tracef(format string, args ...any) {
-	at := fmt.Sprintf("%6.0fs ", sim.now.Sub(testutil.Epoch).Seconds())
-	if sim.sweeping {
-		at += "  (in sweep) "
+// addRandomTable adds a table and its target, with randomly drawn options. The table's hooks apply the ops that are queued for
+// each stage of a sweep.
+func (sim *simulator) addRandomTable() {
+	index := len(sim.tables)
+	name := fmt.Sprint("t", index)
+
+	// A single draw encodes all options of the table.
+	bits := rapid.IntRange(0, 31).Draw(sim.T, fmt.Sprint("table ", index))
+	clusterScope := bits&1 != 0
+	scrubOnSandboxLoss := bits&2 != 0
+	hasInterfaces := bits&4 != 0
+	enforce := bits>>3 != 3 // three of the four values of the top two bits
+
+	table := &simTable{
+		memTable:      newMemTable(sim.T, name),
+		sim:           sim,
+		index:         index,
+		hasInterfaces: hasInterfaces,
+		writtenAt:     map[string]time.Time{},
+		mustRestore:   map[string]string{},
 	}
-	sim.trace = append(sim.trace, at+fmt.Sprintf(format, args...))
+	table.cidrs[simCIDR] = true
+	table.setReadFailure(nil)
+	table.beforeRemove = func(context.Context) error {
+		sim.runMidSweepOps(stageBeforeRemove)
+		return nil
+	}
+	table.afterRemove = func() {
+		sim.runMidSweepOps(stageAfterRemove)
+		sim.awaitingRecheck = true
+	}
+	sim.tables = append(sim.tables, table)
+
+	target := newNodeTarget(name, table)
+	target.ScrubOnSandboxLoss = scrubOnSandboxLoss
+	target.Enforce = enforce
+	if clusterScope {
+		target.Scope = ScopeCluster
+	}
+	sim.targets = append(sim.targets, target)
+	sim.tracef("table %s: scope %s, scrub on loss %v, enforce %v, with interfaces %v",
+		name, target.Scope, scrubOnSandboxLoss, enforce, hasInterfaces)
 }
 
+// tracef appends a timestamped line to the trace that failWithTrace prints.
+func (sim *simulator) tracef(format string, args ...any) {
+	prefix := fmt.Sprintf("%6.0fs ", sim.now.Sub(testutil.Epoch).Seconds())
+	if sim.sweeping {
+		prefix += "  (in sweep) "
+	}
+	sim.trace = append(sim.trace, prefix+fmt.Sprintf(format, args...))
+}
+
+// failWithTrace stops the simulation with a message, followed by the trace of all steps and the contents of the tables.
 func (sim *simulator) failWithTrace(format string, args ...any) {
 	sim.Helper()
 	sim.Fatalf("%s\n\n%s\n\n%s", fmt.Sprintf(format, args...), strings.Join(sim.trace, "\n"), sim.tablesText())
 }
 
+// tablesText formats the contents of all tables.
 func (sim *simulator) tablesText() string {
 	var b strings.Builder
 	for _, table := range sim.tables {
@@ -187,39 +284,42 @@ func (sim *simulator) tablesText() string {
 	return b.String()
 }
 
-// runInjected applies the ops queued for the given stage of a sweep.
-func (sim *simulator) runInjected(stage string) {
-	ops := sim.injected[stage]
-	sim.injected[stage] = nil
+// runMidSweepOps applies the ops queued for the given stage of a sweep, and clears that queue.
+func (sim *simulator) runMidSweepOps(stage sweepStage) {
+	ops := sim.midSweepOps[stage]
+	sim.midSweepOps[stage] = nil
 	for _, o := range ops {
 		sim.applyOp(o)
 	}
 }
 
-// ListNodePods implements Cluster.
+// ListNodePods implements Cluster. It computes its response first, and then applies the ops that are queued for stageQuery, so
+// that the agent acts on an outdated list. It does not apply them after the list that follows a removal, because that is the
+// agent's last chance to notice a change.
 func (sim *simulator) ListNodePods(context.Context) ([]podip.Pod, error) {
 	pods := slices.Collect(maps.Values(sim.localPods))
-	down := sim.apiDown
-	if !sim.removing { // the agent cannot detect changes after its final recheck
-		sim.runInjected("query")
+	wasDown := sim.apiDown
+
+	if !sim.awaitingRecheck {
+		sim.runMidSweepOps(stageQuery)
 	}
-	sim.removing = false
-	if down {
+	sim.awaitingRecheck = false
+
+	if wasDown {
 		return nil, errors.New("API server unavailable")
 	}
 	return pods, nil
 }
 
+// ListPodsByIP implements Cluster. It returns the local and remote pods whose primary IP is ip.
 func (sim *simulator) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
 	if sim.apiDown {
 		return nil, errors.New("API server unavailable")
 	}
 	var found []podip.Pod
-	for _, pods := range []map[string]podip.Pod{sim.localPods, sim.remotePods} {
-		for _, p := range pods {
-			if len(p.IPs) > 0 && p.IPs[0] == ip {
-				found = append(found, p)
-			}
+	for _, p := range sim.allPods() {
+		if isPrimaryIP(&p, ip) {
+			found = append(found, p)
 		}
 	}
 	return found, nil
@@ -249,75 +349,96 @@ func (sim *simulator) runtime() Runtime {
 	return nil
 }
 
+// Host implements Options.Host. It returns a copy of the node's IPs and interfaces.
 func (sim *simulator) Host() (dataplane.HostState, error) {
 	return dataplane.HostState{IPs: maps.Clone(sim.host.IPs), Interfaces: maps.Clone(sim.host.Interfaces)}, nil
 }
 
-// recordOwners records the current owners of each IP.
+// recordOwners records that the current owners of each IP hold it at sim.now. It must be called whenever the owners or the time
+// change, so that mustRemoveReason can tell whether an IP has been unused since its release.
 func (sim *simulator) recordOwners() {
-	recordOwner := func(m map[netip.Addr]map[string]time.Time, ip netip.Addr, uid string) {
-		if m[ip] == nil {
-			m[ip] = map[string]time.Time{}
-		}
-		m[ip][uid] = sim.now
+	for _, ip := range slices.Concat(simIPv4s, simIPv6s) {
+		sim.recordLocalOwners(ip)
+		sim.recordRemoteOwners(ip)
 	}
-	for _, ip := range slices.Concat(v4s, v6s) {
-		for uid, p := range sim.localPods {
-			if p.HasIP(ip) && p.HasLostSandbox() {
-				recordOwner(sim.sandboxLostAt, ip, uid)
-			} else if p.HasIP(ip) {
-				recordOwner(sim.claimedAt, ip, uid)
-			}
+}
+
+// recordLocalOwners records the owners of ip on this node: pods that hold it, actually or in the agent's view, sandboxes that
+// the agent can see, and the node itself.
+func (sim *simulator) recordLocalOwners(ip netip.Addr) {
+	for uid, p := range sim.localPods {
+		if !p.HasIP(ip) {
+			continue
 		}
-		for uid, state := range sim.model.ownerships(ip, simGracePeriod) {
-			if state.kind == "held" {
-				recordOwner(sim.claimedAt, ip, uid)
-			}
+		if p.HasLostSandbox() {
+			sim.lastHeldWithoutSandbox.record(ip, uid, sim.now)
+		} else {
+			sim.lastHeld.record(ip, uid, sim.now)
 		}
-		for _, p := range slices.AppendSeq(slices.Collect(maps.Values(sim.remotePods)), maps.Values(sim.localPods)) {
-			isRemote := sim.localPods[p.UID].UID == ""
-			isPrimaryIP := len(p.IPs) > 0 && p.IPs[0] == ip
-			if (p.HostNetwork || isRemote) && !p.IsTerminal() && isPrimaryIP {
-				sim.remoteClaimedAt[ip] = sim.now
-			}
+	}
+	for uid, state := range sim.model.ownerships(ip, simGracePeriod) {
+		if state.kind == ipHeld {
+			sim.lastHeld.record(ip, uid, sim.now)
 		}
-		for uid, s := range sim.sandboxes {
-			if sim.hasRuntime && slices.Contains(s.IPs, ip) {
-				recordOwner(sim.claimedAt, ip, "the sandbox of "+uid)
-			}
+	}
+	for uid, sandbox := range sim.sandboxes {
+		if sim.hasRuntime && slices.Contains(sandbox.IPs, ip) {
+			sim.lastHeld.record(ip, sandboxOwner(uid), sim.now)
 		}
-		if _, ok := sim.host.IPs[ip]; ok {
-			recordOwner(sim.claimedAt, ip, "the node")
+	}
+	if _, isHostIP := sim.host.IPs[ip]; isHostIP {
+		sim.lastHeld.record(ip, nodeOwner, sim.now)
+	}
+}
+
+// recordRemoteOwners records whether ip has an owner that only a cluster-wide lookup finds: a pod on another node, or a
+// hostNetwork pod on any node.
+func (sim *simulator) recordRemoteOwners(ip netip.Addr) {
+	for _, p := range sim.allPods() {
+		_, isLocal := sim.localPods[p.UID]
+		needsLookup := p.HostNetwork || !isLocal
+		if needsLookup && !p.IsTerminal() && isPrimaryIP(&p, ip) {
+			sim.lastHeldRemotely[ip] = sim.now
 		}
 	}
 }
 
-// deliverEvent delivers a watch event. It is queued if the watch lags, and dropped during an outage.
-func (sim *simulator) deliverEvent(fn func()) {
+// deliverEvent delivers a watch event by calling handle. The event is queued if the watch lags, and dropped if the agent or
+// the API server is down.
+func (sim *simulator) deliverEvent(handle func()) {
 	switch {
-	case sim.agent == nil || sim.apiDown:
-	case sim.lagging:
-		sim.pendingEvents = append(sim.pendingEvents, fn)
+	case sim.agent == nil || sim.apiDown: // a later list makes up for the event
+	case sim.watchLagging:
+		sim.pendingEvents = append(sim.pendingEvents, handle)
 	default:
-		fn()
+		handle()
 	}
 }
 
-// updatePod stores a pod in the API server.
+// updatePod stores a pod in the API server, and sends the watch event.
 func (sim *simulator) updatePod(p podip.Pod) {
-	p.IPs, p.AnnotatedIPs = slices.Clone(p.IPs), slices.Clone(p.AnnotatedIPs)
+	p.IPs = slices.Clone(p.IPs)
+	p.AnnotatedIPs = slices.Clone(p.AnnotatedIPs)
 	sim.localPods[p.UID] = p
 	sim.tracef("pod %s (%s) is %s", p.Name, p.UID, formatPod(p))
 	sim.deliverEvent(func() { sim.onPodUpdate(p) })
 	sim.recordOwners()
 }
 
+// formatPod describes a pod's status for the trace.
 func formatPod(p podip.Pod) string {
 	text := fmt.Sprint(p.Phase, " ", p.IPs)
-	for i, ok := range []bool{p.HostNetwork, p.Terminating, p.SandboxLost, p.Stopped} {
-		if ok {
-			text += []string{" hostNetwork", " terminating", " sandbox lost", " stopped"}[i]
-		}
+	if p.HostNetwork {
+		text += " hostNetwork"
+	}
+	if p.Terminating {
+		text += " terminating"
+	}
+	if p.SandboxLost {
+		text += " sandbox lost"
+	}
+	if p.Stopped {
+		text += " stopped"
 	}
 	if len(p.AnnotatedIPs) > 0 {
 		text += fmt.Sprint(" annotated ", p.AnnotatedIPs)
@@ -325,7 +446,7 @@ func formatPod(p podip.Pod) string {
 	return text
 }
 
-// deletePod deletes a pod from the API server.
+// deletePod deletes a pod from the API server, and sends the watch event.
 func (sim *simulator) deletePod(p podip.Pod) {
 	delete(sim.localPods, p.UID)
 	sim.tracef("pod %s (%s) deleted", p.Name, p.UID)
@@ -333,15 +454,16 @@ func (sim *simulator) deletePod(p podip.Pod) {
 	sim.recordOwners()
 }
 
-// onPodUpdate mirrors the agent's informer event handler.
+// onPodUpdate mirrors the agent's informer event handler. The model observes every update, including those that the handler
+// filters out, which verifies that they really are irrelevant.
 func (sim *simulator) onPodUpdate(p podip.Pod) {
-	before, known := sim.store[p.Name]
-	sim.store[p.Name] = p
+	before, known := sim.informerCache[p.Name]
+	sim.informerCache[p.Name] = p
 	if known && !podip.IsRelevantUpdate(before, p) {
 		sim.model.observeUpdate(p, sim.now)
 		return
 	}
-	if known && before.UID != p.UID {
+	if known && before.UID != p.UID { // the pod was replaced by one with the same name
 		sim.agent.DeletePod(before.UID)
 		sim.model.observeDelete(before.UID, sim.now)
 	}
@@ -349,22 +471,24 @@ func (sim *simulator) onPodUpdate(p podip.Pod) {
 	sim.model.observeUpdate(p, sim.now)
 }
 
+// onPodDelete mirrors the agent's informer event handler. It ignores a pod that is not in the cache.
 func (sim *simulator) onPodDelete(name string) {
-	if p, known := sim.store[name]; known {
-		delete(sim.store, name)
+	if p, known := sim.informerCache[name]; known {
+		delete(sim.informerCache, name)
 		sim.agent.DeletePod(p.UID)
 		sim.model.observeDelete(p.UID, sim.now)
 	}
 }
 
-// relist simulates an informer relist.
+// relist simulates an informer relist. It delivers an update for every pod in the API server, and a deletion for every other
+// pod in the cache.
 func (sim *simulator) relist() {
 	listed := map[string]bool{}
 	for _, uid := range slices.Sorted(maps.Keys(sim.localPods)) {
 		listed[sim.localPods[uid].Name] = true
 		sim.onPodUpdate(sim.localPods[uid])
 	}
-	for _, name := range slices.Sorted(maps.Keys(sim.store)) {
+	for _, name := range slices.Sorted(maps.Keys(sim.informerCache)) {
 		if !listed[name] {
 			sim.onPodDelete(name)
 		}
@@ -379,61 +503,81 @@ const (
 	startAfterReboot
 )
 
-// startAgent applies a scenario to the journal and the node, and then starts an agent.
+// startAgent applies a scenario to the journal and the node, and then starts a new agent and a new model from their saved state.
+// The agent's informer syncs immediately, unless the API server is down.
 func (sim *simulator) startAgent(scenario int) {
+	sim.applyStartScenario(scenario)
 	file := filepath.Join(sim.dir, journalName)
-	switch scenario {
-	case startWithoutJournal:
-		sim.tracef("journal deleted")
-		sim.journal, sim.saved = nil, nil
-	case startWithCorruptJournal:
-		if len(sim.journal) > 0 {
-			sim.tracef("journal corrupted")
-			sim.journal[len(sim.journal)/2] ^= 1
-			sim.saved = nil
-		}
-	case startAfterReboot:
-		sim.tracef("node rebooted")
-		sim.boot++
-		sim.saved = nil
-		for _, table := range sim.tables {
-			for text := range table.added {
-				table.remove(text)
-			}
-		}
-	}
-	if err := os.Remove(file); err != nil && !errors.Is(err, os.ErrNotExist) {
-		sim.Fatal(err)
-	}
-	if sim.journal != nil {
-		if err := os.WriteFile(file, sim.journal, 0o600); err != nil {
-			sim.Fatal(err)
-		}
-	}
+	sim.writeJournalFile(file)
+
 	agent, err := New(Options{
-		Cluster: sim, Host: sim.Host, Journal: JournalDir(sim.dir), BootID: fmt.Sprint("boot", sim.boot), Log: zap.NewNop(),
-		Now: func() time.Time { return sim.now },
+		Cluster: sim,
+		Host:    sim.Host,
+		Journal: JournalDir(sim.dir),
+		BootID:  fmt.Sprint("boot", sim.boots),
 		Recorder: func() (func() error, error) {
 			if sim.recorderDown {
 				return nil, errors.New("log unavailable")
 			}
-			return func() error { return nil }, nil
+			return workingRecorder()
 		},
 		OnReports: func([]TargetReport, time.Duration) {},
+		Log:       zap.NewNop(),
+		Now:       func() time.Time { return sim.now },
 	})
 	if err != nil {
 		sim.failWithTrace("start the agent: %v", err)
 	}
 	if _, err := os.Stat(file); err != nil {
-		sim.journal = nil // quarantined
+		sim.journal = nil // the agent has quarantined it
 	}
+
 	sim.tracef("agent started")
 	sim.agent = agent
-	sim.model = restoreModel(sim.saved)
-	sim.store = map[string]podip.Pod{}
+	sim.model = restoreModel(sim.modelCheckpoint)
+	sim.informerCache = map[string]podip.Pod{}
 	sim.configure()
 	if !sim.apiDown {
 		sim.initialSync()
+	}
+}
+
+// applyStartScenario deletes or corrupts the journal, or reboots the node. In each of these cases the agent cannot use the
+// journal, so the model loses its saved state too.
+func (sim *simulator) applyStartScenario(scenario int) {
+	switch scenario {
+	case startWithoutJournal:
+		sim.tracef("journal deleted")
+		sim.journal = nil
+		sim.modelCheckpoint = nil
+	case startWithCorruptJournal:
+		if len(sim.journal) > 0 {
+			sim.tracef("journal corrupted")
+			sim.journal[len(sim.journal)/2] ^= 1
+			sim.modelCheckpoint = nil
+		}
+	case startAfterReboot:
+		sim.tracef("node rebooted")
+		sim.boots++
+		sim.modelCheckpoint = nil
+		for _, table := range sim.tables { // kernel tables do not survive a reboot
+			for text := range table.writtenAt {
+				table.remove(text)
+			}
+		}
+	}
+}
+
+// writeJournalFile replaces file with the contents of sim.journal, or deletes it if there is no journal.
+func (sim *simulator) writeJournalFile(file string) {
+	if err := os.Remove(file); err != nil && !errors.Is(err, os.ErrNotExist) {
+		sim.Fatal(err)
+	}
+	if sim.journal == nil {
+		return
+	}
+	if err := os.WriteFile(file, sim.journal, 0o600); err != nil {
+		sim.Fatal(err)
 	}
 }
 
@@ -446,45 +590,54 @@ func (sim *simulator) initialSync() {
 	sim.recordOwners()
 }
 
+// killAgent discards the agent and its pod watch, without saving the journal.
 func (sim *simulator) killAgent() {
 	sim.tracef("agent killed")
 	sim.agent = nil
 	sim.pendingEvents = nil
-	sim.lagging = false
+	sim.watchLagging = false
 }
 
+// configure applies the simulator's targets and settings to the agent, if it is running.
 func (sim *simulator) configure() {
 	if sim.agent != nil {
-		sim.agent.Configure(sim.targets, simGracePeriod, sim.limit, sim.runtime())
+		sim.agent.Configure(sim.targets, simGracePeriod, sim.maxIPs, sim.runtime())
 	}
 }
 
-// saveJournal checkpoints the agent and the model.
+// saveJournal saves the state of the agent and the model in memory, for the next startAgent. Like the real agent, it saves
+// nothing before the initial sync.
 func (sim *simulator) saveJournal() {
-	if sim.agent != nil && sim.agent.synced {
-		if sim.agent.tracker.Changed() {
-			sim.journal = formatJournal(sim.agent.tracker.Checkpoint(sim.agent.BootID))
-		}
-		sim.saved = sim.model.checkpoint(sim.now, simGracePeriod, sim.hasRuntime)
+	if sim.agent == nil || !sim.agent.synced {
+		return
 	}
+	if sim.agent.tracker.Changed() {
+		checkpoint := sim.agent.tracker.Checkpoint(sim.agent.BootID)
+		sim.journal = formatJournal(checkpoint)
+	}
+	sim.modelCheckpoint = sim.model.checkpoint(sim.now, simGracePeriod, sim.hasRuntime)
 }
 
-// wait advances the clock by d and runs the sweeps that become due.
+// wait advances the clock by d and runs the sweeps that become due. It saves the journal before and after, as the agent's
+// journal writer would.
 func (sim *simulator) wait(d time.Duration) {
 	end := sim.now.Add(d)
 	sim.saveJournal()
+
 	for sim.agent != nil {
-		at, ok := sim.agent.nextSweepTime()
-		if !ok || at.After(end) {
+		nextSweep, ok := sim.agent.nextSweepTime()
+		if !ok || nextSweep.After(end) {
 			break
 		}
-		if at.After(sim.now) {
-			sim.now = at
+		if nextSweep.After(sim.now) {
+			sim.now = nextSweep
 			sim.recordOwners()
 		}
 		sim.runSweep()
 		end = maxTime(end, sim.now) // a slow sweep advances the clock
 	}
+
+	// The owners do not change for the rest of the wait. Record them at both of its ends.
 	sim.recordOwners()
 	sim.now = end
 	sim.recordOwners()
@@ -500,19 +653,24 @@ func maxTime(a, b time.Time) time.Time {
 
 // runSweep runs one sweep. It checks that the agent does not busy-loop, and has restored every entry that the model keeps.
 func (sim *simulator) runSweep() {
-	before := sim.now
-	sim.sweeping, sim.removing = true, false
+	start := sim.now
+	sim.sweeping = true
+	sim.awaitingRecheck = false
 	sim.agent.runSweep(context.Background())
 	sim.sweeping = false
 	sim.sweeps++
 	sim.stats.sweeps++
+
 	// Allow one sweep per simulated second, plus 50 for bursts.
-	if limit := 50 + int(sim.now.Sub(testutil.Epoch)/time.Second); sim.sweeps > limit {
-		sim.failWithTrace("too many sweeps: %d in %s", sim.sweeps, sim.now.Sub(testutil.Epoch))
+	elapsed := sim.now.Sub(testutil.Epoch)
+	limit := 50 + int(elapsed/time.Second)
+	if sim.sweeps > limit {
+		sim.failWithTrace("too many sweeps: %d in %s", sim.sweeps, elapsed)
 	}
-	if at, ok := sim.agent.nextSweepTime(); ok && !at.After(before) {
+	if nextSweep, ok := sim.agent.nextSweepTime(); ok && !nextSweep.After(start) {
 		sim.failWithTrace("next sweep is due without a cooldown")
 	}
+
 	for _, table := range sim.tables {
 		for text, reason := range table.mustRestore {
 			if !table.has(text) {

@@ -10,19 +10,28 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// TestSweepBatchFull verifies that an entry whose IP is not in the batch is deferred.
+// TestSweepBatchFull verifies that a stale entry is deferred if its IP is not among those that the sweep covers.
 func TestSweepBatchFull(t *testing.T) {
-	r := newRelease(1, verdict.IPReleased, 0)
-	sw := sweep{now: testutil.Epoch.Add(time.Hour), gracePeriod: gracePeriod, releases: groupByIP([]*podip.Release{r}),
-		due:       map[netip.Addr]bool{},
-		liveState: liveState{queried: true}}
+	release := newRelease("10.0.0.1", verdict.IPReleased, 0)
+	entry := newEntry("t", "10.0.0.1")
 	target := Target{Writer: Writer{Behavior: PerSandbox}, Scope: ScopeNode}
-	if d, release := sw.decideEntry(&target, newEntry("t", "10.0.0.1")); d.Verdict != verdict.Wait ||
-		d.Reason != verdict.BatchFull || release != r {
-		t.Errorf("got %+v for release %v, want Wait BatchFull", d, release)
+	sw := sweep{
+		now:         testutil.Epoch.Add(time.Hour), // long after the grace period
+		gracePeriod: gracePeriod,
+		releases:    groupByIP([]*podip.Release{release}),
+		due:         map[netip.Addr]bool{},
+		liveState:   liveState{queried: true},
 	}
-	sw.due[r.IP] = true
-	if d, _ := sw.decideEntry(&target, newEntry("t", "10.0.0.1")); d.Verdict != verdict.Remove {
-		t.Errorf("got %+v, want Remove", d)
+
+	got, gotRelease := sw.decideEntry(&target, entry)
+	if got.Verdict != verdict.Wait || got.Reason != verdict.BatchFull || gotRelease != release {
+		t.Errorf("got %+v for release %v, want Wait BatchFull", got, gotRelease)
+	}
+
+	// Once the sweep covers the IP, the same entry is removable.
+	sw.due[release.IP] = true
+	got, _ = sw.decideEntry(&target, entry)
+	if got.Verdict != verdict.Remove {
+		t.Errorf("got %+v, want Remove", got)
 	}
 }

@@ -18,17 +18,25 @@ import (
 	"github.com/unstale/unstale/dataplane/podip"
 )
 
+// The entries of these writers are removed only with a tombstone, which is a saved record from which the Scrubber restores
+// the entry when a pod that needs it gets the IP.
 var (
-	npmWriter       = Writer{Behavior: Caching, Membership: AzureNPM}
+	// npmWriter behaves like Azure NPM. It never adds a removed member again, but its membership rule tells the Scrubber
+	// which sets any pod belongs in.
+	npmWriter = Writer{Behavior: Caching, Membership: AzureNPM}
+	// resyncingWriter periodically rebuilds its sets, and has no membership rule. The Scrubber restores a member only for the
+	// same pod, or for one with the same namespace and labels.
 	resyncingWriter = Writer{Behavior: Resyncing, Contents: ContentsAllowedPods}
 )
 
+// oversizedLabel is a token of a pod spec. It makes the pod's labels too large for the Scrubber to cache.
 var oversizedLabel = "label=x:" + strings.Repeat("x", 5000)
 
 // npmSet returns the kernel name of an Azure NPM set.
 func npmSet(name string) string { return azureNPMSetNames(name)[0] }
 
-// withSets runs test with a Scrubber that enforces an initially empty fakeSets with the given writer.
+// withSets runs test in a synctest bubble, with a Scrubber that enforces f.sets as the cluster-scoped target "sets". The
+// sets are initially empty, and have the given writer.
 func withSets(t *testing.T, writer Writer, test func(*fixture)) {
 	// Prefer tmpfs, because fsync would dominate the run time of the randomized test.
 	dir, err := os.MkdirTemp("/dev/shm", "unstale")
@@ -36,61 +44,86 @@ func withSets(t *testing.T, writer Writer, test func(*fixture)) {
 		dir = t.TempDir()
 	}
 	defer os.RemoveAll(dir)
+
 	synctest.Test(t, func(t *testing.T) {
-		f := newFixture(t, dir, "")
+		f := newFixture(t, dir)
 		f.targets = []Target{{Name: "sets", Table: f.sets, Writer: writer, Scope: ScopeCluster, Enforce: true}}
-		f.startAndSync(false)
+		f.startAndSync()
 		defer f.shutDown()
 		synctest.Wait()
 		test(f)
 	})
 }
 
+// Most tests use pod A, which has the label app=web.
 const (
-	webIP   = "10.0.0.1"
-	webPod  = "A run 10.0.0.1 label=app:web"
-	webSets = "ns-ns podlabel-app podlabel-app:web"
+	webIP  = "10.0.0.1"
+	webPod = "A run 10.0.0.1 label=app:web"
 )
+
+// webSets are the sets that Azure NPM adds pod A to: one for its namespace "ns", one for its label key, and one for its label.
+var webSets = []string{"ns-ns", "podlabel-app", "podlabel-app:web"}
 
 // addWebPod starts pod A and adds it to its sets.
 func (f *fixture) addWebPod() {
 	f.updatePods(webPod)
-	for set := range strings.FieldsSeq(webSets) {
-		f.sets.setMember(npmSet(set), webIP, true)
+	for _, set := range webSets {
+		f.sets.addMember(npmSet(set), webIP)
 	}
 }
 
-// releaseWebIP clears the IP of pod A and waits for the grace period.
+// releaseWebIP makes pod A release its IP but keep its labels, and waits until the grace period has passed.
 func (f *fixture) releaseWebIP() {
 	f.updatePods("A run label=app:web")
 	f.wait(f.gracePeriod + time.Second)
 }
 
-// withTombstones runs test after the IP of pod A has been removed from all of its sets.
+// withTombstones runs test after pod A has released its IP, and the Scrubber has removed the IP from all of the pod's sets
+// and saved tombstones for them.
 func withTombstones(t *testing.T, writer Writer, test func(*fixture)) {
 	withSets(t, writer, func(f *fixture) {
 		f.addWebPod()
 		f.releaseWebIP()
-		f.expectSets("")
+		f.expectNoSets()
 		test(f)
 	})
 }
 
-// expectSets checks which of webSets contain webIP, without advancing the clock.
-func (f *fixture) expectSets(want string) {
+// expectSets checks which of webSets contain webIP. It lets the Scrubber finish its current work first, but does not advance
+// the clock.
+func (f *fixture) expectSets(want ...string) {
 	f.Helper()
 	synctest.Wait()
-	got := slices.DeleteFunc(strings.Fields(webSets), func(set string) bool { return !f.sets.has(npmSet(set), webIP) })
-	if strings.Join(got, " ") != want {
-		f.Errorf("%s is in %v, want [%s]", webIP, got, want)
+	var got []string
+	for _, set := range webSets {
+		if f.sets.has(npmSet(set), webIP) {
+			got = append(got, set)
+		}
 	}
+	if !slices.Equal(got, want) {
+		f.Errorf("%s is in %v, want %v", webIP, got, want)
+	}
+}
+
+// expectNoSets checks that none of webSets contains webIP.
+func (f *fixture) expectNoSets() {
+	f.Helper()
+	f.expectSets()
+}
+
+// useSandbox configures a container runtime that has the given sandbox. See parseSandboxSpec for the format.
+func (f *fixture) useSandbox(spec string) {
+	f.runtime = &fakeRuntime{}
+	f.runtime.setSandboxes(spec)
+	f.configure()
 }
 
 // routeWebIP adds a host route to webIP, as a CNI plugin does for a sandbox.
 func (f *fixture) routeWebIP(link string) {
-	f.setHost(func(host *dataplane.HostState) { host.Routes = map[netip.Addr]string{testutil.IP(webIP): link} }, nil)
+	f.updateHost(func(host *dataplane.HostState) { host.Routes = map[netip.Addr]string{testutil.IP(webIP): link} })
 }
 
+// TestAzureNPMMembership verifies that the membership rule recognizes a pod's sets under both of Azure NPM's naming schemes.
 // The set names were read from the kernel under Azure NPM at cbd7560c (SHA-256) and c8d43f767 (FNV-1a).
 func TestAzureNPMMembership(t *testing.T) {
 	pod := &podip.Identity{
@@ -99,56 +132,110 @@ func TestAzureNPMMembership(t *testing.T) {
 		NamedPorts: []podip.NamedPort{{Name: "http", Protocol: "TCP", Port: 80}},
 	}
 	for _, tc := range []struct {
-		name, sha, fnv, port string
-		want                 bool
+		name       string
+		shaName    string // the set name after "azure-npm-"
+		fnvName    string // likewise, in the legacy scheme
+		port       string // follows the IP in the entry
+		wantMember bool
 	}{
-		{"namespace", "3ekbnvvm268bhprx4t6f", "743643445", "", true},
-		{"label key", "26imkjirbx3x5k9h8jli", "3717707100", "", true},
-		{"label", "59kyrqgp6q7laa0ahopm", "504389988", "", true},
-		{"other label", "y4j5fg7eq64r848vd9dw", "1675891296", "", false},
-		{"named port", "64r7b76fx87ma3vwp98v", "1534852129", ",tcp:80", true},
-		{"other port number", "64r7b76fx87ma3vwp98v", "1534852129", ",tcp:81", false},
-		{"other protocol", "64r7b76fx87ma3vwp98v", "1534852129", ",udp:80", false},
+		{name: "namespace", shaName: "3ekbnvvm268bhprx4t6f", fnvName: "743643445", wantMember: true},
+		{name: "label key", shaName: "26imkjirbx3x5k9h8jli", fnvName: "3717707100", wantMember: true},
+		{name: "label", shaName: "59kyrqgp6q7laa0ahopm", fnvName: "504389988", wantMember: true},
+		{name: "other label", shaName: "y4j5fg7eq64r848vd9dw", fnvName: "1675891296", wantMember: false},
+		{name: "named port", shaName: "64r7b76fx87ma3vwp98v", fnvName: "1534852129", port: ",tcp:80", wantMember: true},
+		{name: "other port number", shaName: "64r7b76fx87ma3vwp98v", fnvName: "1534852129", port: ",tcp:81", wantMember: false},
+		{name: "other protocol", shaName: "64r7b76fx87ma3vwp98v", fnvName: "1534852129", port: ",udp:80", wantMember: false},
 	} {
-		for _, hash := range []string{tc.sha, tc.fnv} {
+		for _, hash := range []string{tc.shaName, tc.fnvName} {
 			e := newEntry("azure-npm-"+hash, webIP+tc.port)
-			if got := new(membershipCache).belongs(AzureNPM, pod, &e); got != tc.want {
-				t.Errorf("%s: belongs in %s = %v, want %v", tc.name, e.Table, got, tc.want)
+			var cache membershipCache
+			got := cache.belongs(AzureNPM, pod, &e)
+			if got != tc.wantMember {
+				t.Errorf("%s: belongs in %s = %v, want %v", tc.name, e.Table, got, tc.wantMember)
 			}
 		}
 	}
 }
 
-// TestRestoreForSuccessor checks which members are restored when a pod gets the IP, with and without a membership rule.
+// TestRestoreForSuccessor verifies which sets the IP is restored to when a pod gets it. With a membership rule, those are
+// all sets that the pod belongs in. Without one, the pod must be pod A or have the same namespace and labels.
 func TestRestoreForSuccessor(t *testing.T) {
-	for _, tc := range []struct{ name, pod, withRule, withoutRule string }{
-		{"same pod", webPod, webSets, webSets},
-		{"same labels", "B pending 10.0.0.1 label=app:web", webSets, webSets},
-		{"additional label", "B run 10.0.0.1 label=app:web label=v:2", webSets, ""},
-		{"oversized labels", "B run 10.0.0.1 label=app:db " + oversizedLabel, "ns-ns podlabel-app", ""},
-		{"same label key", "B run 10.0.0.1 label=app:db", "ns-ns podlabel-app", ""},
-		{"other namespace", "B run 10.0.0.1 label=app:web namespace=x", "podlabel-app podlabel-app:web", ""},
-		{"annotation only", "B pending annotated=10.0.0.1 label=app:web", "", ""},
-		{"terminal pod", "B failed 10.0.0.1 label=app:web", "", ""},
+	for _, tc := range []struct {
+		name            string
+		pod             string
+		wantWithRule    []string
+		wantWithoutRule []string
+	}{
+		{
+			name:            "same pod",
+			pod:             webPod,
+			wantWithRule:    webSets,
+			wantWithoutRule: webSets,
+		},
+		{
+			name:            "same labels",
+			pod:             "B pending 10.0.0.1 label=app:web",
+			wantWithRule:    webSets,
+			wantWithoutRule: webSets,
+		},
+		{
+			name:            "additional label",
+			pod:             "B run 10.0.0.1 label=app:web label=v:2",
+			wantWithRule:    webSets,
+			wantWithoutRule: nil,
+		},
+		{
+			name:            "oversized labels",
+			pod:             "B run 10.0.0.1 label=app:db " + oversizedLabel,
+			wantWithRule:    []string{"ns-ns", "podlabel-app"},
+			wantWithoutRule: nil,
+		},
+		{
+			name:            "same label key",
+			pod:             "B run 10.0.0.1 label=app:db",
+			wantWithRule:    []string{"ns-ns", "podlabel-app"},
+			wantWithoutRule: nil,
+		},
+		{
+			name:            "other namespace",
+			pod:             "B run 10.0.0.1 label=app:web namespace=x",
+			wantWithRule:    []string{"podlabel-app", "podlabel-app:web"},
+			wantWithoutRule: nil,
+		},
+		{
+			name:            "annotation only",
+			pod:             "B pending annotated=10.0.0.1 label=app:web",
+			wantWithRule:    nil,
+			wantWithoutRule: nil,
+		},
+		{
+			name:            "terminal pod",
+			pod:             "B failed 10.0.0.1 label=app:web",
+			wantWithRule:    nil,
+			wantWithoutRule: nil,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			for writer, want := range map[Writer]string{npmWriter: tc.withRule, resyncingWriter: tc.withoutRule} {
+			wantByWriter := map[Writer][]string{npmWriter: tc.wantWithRule, resyncingWriter: tc.wantWithoutRule}
+			for writer, want := range wantByWriter {
 				withTombstones(t, writer, func(f *fixture) {
 					f.updatePods(tc.pod)
-					f.expectSets(want)
+					f.expectSets(want...)
 					f.wait(2 * pruneInterval)
-					f.expectSets(want)
+					f.expectSets(want...)
 
-					// Tombstones outlive unrelated successors.
+					// Whichever pod had the IP in between, a later pod with A's labels is in all of the sets.
 					f.deletePods("A", "B")
 					f.updatePods("C run 10.0.0.1 label=app:web")
-					f.expectSets(webSets)
+					f.expectSets(webSets...)
 				})
 			}
 		})
 	}
 }
 
+// TestRestoreAfterRestart verifies that a restarted agent restores members from the saved tombstones, even if their target
+// is no longer enforced or configured, or the journal of pod IPs was lost.
 func TestRestoreAfterRestart(t *testing.T) {
 	for name, reconfigure := range map[string]func(*fixture){
 		"unchanged":       func(*fixture) {},
@@ -161,21 +248,24 @@ func TestRestoreAfterRestart(t *testing.T) {
 				f.shutDown()
 				reconfigure(f)
 				f.setAPIPods(webPod)
-				f.startAndSync(false)
-				f.expectSets(webSets)
+				f.startAndSync()
+				f.expectSets(webSets...)
 			})
 		})
 	}
 }
 
+// TestTombstonesAreSavedBeforeRemoval verifies that the tombstones are on disk by the time their members are removed, and
+// that they are ignored after a reboot.
 func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		var saved map[string]tombstone
 		f.sets.onRemove = func() { saved = testutil.Must(f.Journal.loadTombstones(f.BootID)) }
 		f.addWebPod()
 		f.releaseWebIP()
-		if len(saved) != 3 {
-			t.Errorf("journal had %d tombstones at the time of the removal, want 3", len(saved))
+
+		if len(saved) != len(webSets) {
+			t.Errorf("journal had %d tombstones at the time of the removal, want %d", len(saved), len(webSets))
 		}
 		if got := testutil.Must(f.Journal.loadTombstones("next boot")); len(got) != 0 {
 			t.Errorf("tombstones survived a reboot: %v", got)
@@ -183,65 +273,111 @@ func TestTombstonesAreSavedBeforeRemoval(t *testing.T) {
 	})
 }
 
+// TestSetMembersAreKept verifies that a released IP stays in its sets if it may still be in use, or if the Scrubber could
+// not restore it later.
 func TestSetMembersAreKept(t *testing.T) {
 	for _, tc := range []struct {
-		name, want string
-		state      dataplane.TableState
-		setup      func(*fixture)
+		name        string
+		wantFinding string
+		wantState   dataplane.TableState
+		setup       func(*fixture)
 	}{
-		{"route to the IP", "Keep SandboxExists", dataplane.StateOK, func(f *fixture) { f.routeWebIP("veth0") }},
-		{"Node unreadable", "Keep Unconfirmed", dataplane.StateOK, func(f *fixture) { f.api.cidrErr = errors.New("forbidden") }},
-		{"report-only", "Keep ReportOnly", dataplane.StateOK, func(f *fixture) { f.targets[0].Writer.Membership = "" }},
-		{"oversized labels", "Keep Unattributed", dataplane.StateOK, func(f *fixture) {
-			f.targets[0].Writer = resyncingWriter
-			f.updatePods("A run label=app:web " + oversizedLabel)
-		}},
-		{"journal unwritable", "Keep Unconfirmed", dataplane.StateUnavailable, func(f *fixture) {
-			testutil.NoError(f.T, os.MkdirAll(filepath.Join(f.dir, tombstonesName+".new"), 0o700))
-		}},
-		{"journal full", "Keep JournalFull", dataplane.StateUnavailable, func(f *fixture) {
-			f.tombstones.mu.Lock()
-			defer f.tombstones.mu.Unlock()
-			for i := range maxTombstones {
-				filler := tombstone{Set: npmSet("ns-ns"), Text: fmt.Sprint(i)}
-				f.tombstones.items[filler.id()] = filler
-			}
-		}},
+		{
+			name:        "route to the IP",
+			wantFinding: "Keep SandboxExists",
+			wantState:   dataplane.StateOK,
+			setup:       func(f *fixture) { f.routeWebIP("veth0") },
+		},
+		{
+			name:        "Node unreadable",
+			wantFinding: "Keep Unconfirmed",
+			wantState:   dataplane.StateOK,
+			setup:       func(f *fixture) { f.api.cidrErr = errors.New("forbidden") },
+		},
+		{
+			name:        "report-only",
+			wantFinding: "Keep ReportOnly",
+			wantState:   dataplane.StateOK,
+			setup:       func(f *fixture) { f.targets[0].Writer.Membership = "" },
+		},
+		{
+			name:        "oversized labels",
+			wantFinding: "Keep Unattributed",
+			wantState:   dataplane.StateOK,
+			setup: func(f *fixture) {
+				f.targets[0].Writer = resyncingWriter
+				f.updatePods("A run label=app:web " + oversizedLabel)
+			},
+		},
+		{
+			name:        "journal unwritable",
+			wantFinding: "Keep Unconfirmed",
+			wantState:   dataplane.StateUnavailable,
+			setup: func(f *fixture) {
+				// A directory in place of the temporary file makes saves fail.
+				testutil.NoError(f.T, os.MkdirAll(filepath.Join(f.dir, tombstonesName+".new"), 0o700))
+			},
+		},
+		{
+			name:        "journal full",
+			wantFinding: "Keep JournalFull",
+			wantState:   dataplane.StateUnavailable,
+			setup: func(f *fixture) {
+				f.tombstones.mu.Lock()
+				defer f.tombstones.mu.Unlock()
+				for i := range maxTombstones {
+					filler := tombstone{Set: npmSet("ns-ns"), Text: fmt.Sprint(i)}
+					f.tombstones.items[filler.id()] = filler
+				}
+			},
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			withSets(t, npmWriter, func(f *fixture) {
 				f.addWebPod()
 				tc.setup(f)
 				f.releaseWebIP()
-				f.expectSets(webSets)
-				f.expectFinding("sets", webIP, tc.want)
-				f.expectState("sets", tc.state, "")
+				f.expectSets(webSets...)
+				f.expectFinding("sets", webIP, tc.wantFinding)
+				f.expectState("sets", tc.wantState, "")
 			})
 		})
 	}
 }
 
+// TestForeignSetsAndIPsAreKept verifies that a released IP is kept in a set that its pod did not belong in, and in any set
+// if the IP is outside the node's pod CIDR.
 func TestForeignSetsAndIPsAreKept(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
-		f.sets.setMember(npmSet("podlabel-other"), "10.0.0.1", true)
-		f.sets.setMember(npmSet("ns-ns"), "10.9.0.1", true)
-		f.updatePods("A run 10.0.0.1", "B run 10.9.0.1", "A run", "B run")
+		f.sets.addMember(npmSet("podlabel-other"), "10.0.0.1")
+		f.sets.addMember(npmSet("ns-ns"), "10.9.0.1") // the pod CIDR is 10.0.0.0/24
+		f.updatePods("A run 10.0.0.1", "B run 10.9.0.1")
+		f.releaseIPsOf("A", "B")
 		f.wait(f.gracePeriod + time.Second)
 		f.expectFinding("sets", "10.0.0.1", "Keep Unattributed")
 		f.expectFinding("sets", "10.9.0.1", "Keep NotNodeLocal")
 	})
 }
 
+// TestIPReusedWithinGracePeriod verifies the sets of an IP that a pod with another label value gets before the grace period
+// ends. With a membership rule, the IP is removed from the one set that the new pod does not belong in. Without a rule, it
+// stays in all of them.
 func TestIPReusedWithinGracePeriod(t *testing.T) {
-	for writer, want := range map[Writer]string{npmWriter: "ns-ns podlabel-app", resyncingWriter: webSets} {
+	wantByWriter := map[Writer][]string{
+		npmWriter:       {"ns-ns", "podlabel-app"},
+		resyncingWriter: webSets,
+	}
+	for writer, want := range wantByWriter {
 		withSets(t, writer, func(f *fixture) {
 			f.addWebPod()
 			f.routeWebIP("veth0")
 			f.updatePods("B run 10.0.0.1 label=app:other")
 			f.releaseWebIP()
-			f.expectSets(want)
+			f.expectSets(want...)
+
+			// Once it is relabeled, pod B belongs in all sets.
 			f.updatePods("B run 10.0.0.1 label=app:web")
-			f.expectSets(webSets)
+			f.expectSets(webSets...)
 		})
 	}
 }
@@ -249,109 +385,198 @@ func TestIPReusedWithinGracePeriod(t *testing.T) {
 // TestRestoredMemberIsRevokedAfterRelabel verifies that, even after a restart, an enforcing agent removes a restored
 // member once the API server confirms that the pod's labels no longer match the set.
 func TestRestoredMemberIsRevokedAfterRelabel(t *testing.T) {
-	for enforce, want := range map[bool]string{true: "ns-ns podlabel-app", false: webSets} {
-		withTombstones(t, npmWriter, func(f *fixture) {
-			f.wait(time.Minute)
-			f.updatePods(webPod)
-			f.expectSets(webSets)
-			f.shutDown()
-			f.targets[0].Enforce = enforce
-			f.startAndSync(false)
-
-			f.UpdatePod(testutil.ParsePod("A", strings.Fields("run 10.0.0.1 label=app:db"))) // only in the cache
-			f.wait(time.Minute)
-			f.expectSets(webSets)
-			f.updatePods("A run 10.0.0.1 label=app:db")
-			f.expectSets(want)
-		})
-	}
-}
-
-func TestRestoreBeforeStatusShowsIP(t *testing.T) {
-	useRuntime := func(f *fixture, sandbox string) {
-		f.runtime = &fakeRuntime{}
-		f.runtime.setSandboxes(sandbox)
-		f.configure()
-	}
 	for _, tc := range []struct {
-		name, want string
-		setup      func(*fixture)
+		name     string
+		enforce  bool // after the restart
+		wantSets []string
 	}{
-		{"route", webSets, func(f *fixture) { f.routeWebIP("veth0") }},
-		{"route may be another pod's", "", func(f *fixture) { f.updatePods("B pending"); f.routeWebIP("veth0") }},
-		{"route is another pod's", "ns-ns", func(f *fixture) { f.updatePods("B run 10.0.0.1"); f.routeWebIP("veth0") }},
-		{"sandbox", webSets, func(f *fixture) { f.updatePods("B pending"); useRuntime(f, "A 10.0.0.1") }},
-		{"status shows the previous IP", webSets, func(f *fixture) {
-			f.updatePods("A run sandboxlost 10.0.0.9 label=app:web")
-			useRuntime(f, "A 10.0.0.1")
-		}},
-		{"runtime is down", webSets, func(f *fixture) {
-			f.runtime = &fakeRuntime{err: errors.New("unavailable")}
-			f.configure()
-			f.routeWebIP("veth0")
-		}},
-		{"sandbox of another pod", "ns-ns", func(f *fixture) { f.updatePods("B pending"); useRuntime(f, "B 10.0.0.1") }},
+		{name: "Enforce mode", enforce: true, wantSets: []string{"ns-ns", "podlabel-app"}},
+		{name: "Report mode", enforce: false, wantSets: webSets},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			withTombstones(t, npmWriter, func(f *fixture) {
-				tc.setup(f)
-				f.wait(2 * maintenanceInterval)
-				f.expectSets(tc.want)
+				// Pod A gets its IP back, which restores its members. Then the agent restarts.
+				f.wait(time.Minute)
+				f.updatePods(webPod)
+				f.expectSets(webSets...)
+				f.shutDown()
+				f.targets[0].Enforce = tc.enforce
+				f.startAndSync()
+
+				// A new label in the cache alone removes nothing.
+				f.setCachedPod("A run 10.0.0.1 label=app:db")
+				f.wait(time.Minute)
+				f.expectSets(webSets...)
+
+				// The API server confirms the new label.
+				f.updatePods("A run 10.0.0.1 label=app:db")
+				f.expectSets(tc.wantSets...)
 			})
 		})
 	}
 }
 
-func TestObsoleteTombstonesAreDropped(t *testing.T) {
-	swap := func(f *fixture) { f.sets.destroyAll(); f.sets.setMember(npmSet("ns-ns"), "10.0.0.2", true) }
+// TestRestoreBeforeStatusShowsIP verifies that members are restored for a pod whose status does not show the IP yet, if a
+// sandbox or a host route reveals which pod has it. In each case, pod A has released the IP and is still running.
+func TestRestoreBeforeStatusShowsIP(t *testing.T) {
 	for _, tc := range []struct {
-		name   string
-		writer Writer
-		change func(*fixture)
-		want   int
+		name     string
+		wantSets []string
+		setup    func(*fixture)
 	}{
-		{"member added again", npmWriter, func(f *fixture) { f.sets.setMember(npmSet("ns-ns"), webIP, true) }, 2},
-		{"sets destroyed", npmWriter, func(f *fixture) { f.sets.destroyAll() }, 0},
-		{"set swapped without a rule", resyncingWriter, swap, 0},
-		{"set swapped with a rule", npmWriter, swap, 0},
+		{
+			name:     "route",
+			wantSets: webSets,
+			setup:    func(f *fixture) { f.routeWebIP("veth0") },
+		},
+		{
+			name:     "route may be another pod's",
+			wantSets: nil,
+			setup: func(f *fixture) {
+				f.updatePods("B pending")
+				f.routeWebIP("veth0")
+			},
+		},
+		{
+			name:     "route is another pod's",
+			wantSets: []string{"ns-ns"},
+			setup: func(f *fixture) {
+				f.updatePods("B run 10.0.0.1")
+				f.routeWebIP("veth0")
+			},
+		},
+		{
+			name:     "sandbox",
+			wantSets: webSets,
+			setup: func(f *fixture) {
+				f.updatePods("B pending")
+				f.useSandbox("A 10.0.0.1")
+			},
+		},
+		{
+			name:     "status shows the previous IP",
+			wantSets: webSets,
+			setup: func(f *fixture) {
+				f.updatePods("A run sandboxlost 10.0.0.9 label=app:web")
+				f.useSandbox("A 10.0.0.1")
+			},
+		},
+		{
+			name:     "runtime is down",
+			wantSets: webSets,
+			setup: func(f *fixture) {
+				f.runtime = &fakeRuntime{err: errors.New("unavailable")}
+				f.configure()
+				f.routeWebIP("veth0")
+			},
+		},
+		{
+			name:     "sandbox of another pod",
+			wantSets: []string{"ns-ns"},
+			setup: func(f *fixture) {
+				f.updatePods("B pending")
+				f.useSandbox("B 10.0.0.1")
+			},
+		},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			withTombstones(t, npmWriter, func(f *fixture) {
+				tc.setup(f)
+				f.wait(2 * maintenanceInterval)
+				f.expectSets(tc.wantSets...)
+			})
+		})
+	}
+}
+
+// TestObsoleteTombstonesAreDropped verifies that a tombstone no longer awaits a restore, in memory or in the journal, once
+// the writer has added its member again or has replaced its set. Each case starts with three tombstones.
+func TestObsoleteTombstonesAreDropped(t *testing.T) {
+	swapSets := func(f *fixture) {
+		f.sets.destroyAll()
+		f.sets.addMember(npmSet("ns-ns"), "10.0.0.2")
+	}
+	for _, tc := range []struct {
+		name           string
+		writer         Writer
+		change         func(*fixture)
+		wantTombstones int
+	}{
+		{
+			name:           "member added again",
+			writer:         npmWriter,
+			change:         func(f *fixture) { f.sets.addMember(npmSet("ns-ns"), webIP) },
+			wantTombstones: 2,
+		},
+		{
+			name:           "sets destroyed",
+			writer:         npmWriter,
+			change:         func(f *fixture) { f.sets.destroyAll() },
+			wantTombstones: 0,
+		},
+		{
+			name:           "set swapped without a rule",
+			writer:         resyncingWriter,
+			change:         swapSets,
+			wantTombstones: 0,
+		},
+		{
+			name:           "set swapped with a rule",
+			writer:         npmWriter,
+			change:         swapSets,
+			wantTombstones: 0,
+		},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			withTombstones(t, tc.writer, func(f *fixture) {
 				f.wait(time.Minute)
 				tc.change(f)
 				f.wait(pruneInterval)
+
+				// A tombstone whose member is back in its set may stay in the journal, but it is marked as restored.
 				saved := testutil.Must(f.Journal.loadTombstones(f.BootID))
 				maps.DeleteFunc(saved, func(_ string, t tombstone) bool { return t.Restored })
-				if got := f.Tombstones()["sets"]; got != tc.want || len(saved) != tc.want {
-					t.Errorf("got %d tombstones and %v in the journal, want %d", got, slices.Sorted(maps.Keys(saved)), tc.want)
+				got := f.Tombstones()["sets"]
+				if got != tc.wantTombstones || len(saved) != tc.wantTombstones {
+					t.Errorf("got %d tombstones and %v in the journal, want %d",
+						got, slices.Sorted(maps.Keys(saved)), tc.wantTombstones)
 				}
 			})
 		})
 	}
 }
 
+// TestFailedRestoreIsReportedAndRetried verifies that each failed restore is passed to OnRestore, and is retried after
+// restoreRetryInterval.
 func TestFailedRestoreIsReportedAndRetried(t *testing.T) {
 	withTombstones(t, npmWriter, func(f *fixture) {
-		f.sets.update(func() { f.sets.restoreErr = errors.New("set is full") })
+		f.sets.setRestoreErr(errors.New("set is full"))
 		f.updatePods(webPod)
-		f.expectSets("")
+		f.expectNoSets()
 		if got := f.failedRestores.Load(); got != 3 {
-			t.Errorf("got %d failed restores, want 3", got)
+			t.Errorf("got %d failed restores, want one for each of the 3 sets", got)
 		}
-		f.sets.update(func() { f.sets.restoreErr = nil })
+
+		f.sets.setRestoreErr(nil)
 		f.wait(restoreRetryInterval)
-		f.expectSets(webSets)
+		f.expectSets(webSets...)
 	})
 }
 
+// TestCorruptTombstonesAreReported verifies that an agent that starts with a corrupt tombstones file quarantines it, and
+// reports that as a failed restore.
 func TestCorruptTombstonesAreReported(t *testing.T) {
 	withTombstones(t, npmWriter, func(f *fixture) {
 		f.shutDown()
 		file := filepath.Join(f.dir, tombstonesName)
 		testutil.NoError(t, os.Truncate(file, 200))
-		f.startAndSync(false)
-		if _, err := os.Stat(file + quarantineSuffix); err != nil || f.failedRestores.Load() != 1 {
-			t.Errorf("got %d failed restores, want 1; quarantined file: %v", f.failedRestores.Load(), err)
+		f.startAndSync()
+
+		if _, err := os.Stat(file + quarantineSuffix); err != nil {
+			t.Errorf("the file was not quarantined: %v", err)
+		}
+		if got := f.failedRestores.Load(); got != 1 {
+			t.Errorf("got %d failed restores, want 1", got)
 		}
 	})
 }
@@ -365,29 +590,38 @@ func TestRestoreDoesNotWaitForSweep(t *testing.T) {
 		f.sets.onRemove = func() { f.onResponse(func(string) { <-unblock }) }
 		f.addWebPod()
 		f.releaseWebIP()
-		f.expectSets("")
+		f.expectNoSets()
+
+		// The sweep is still blocked when pod A gets its IP back.
 		f.updatePods(webPod)
-		f.expectSets(webSets)
+		f.expectSets(webSets...)
 	})
 }
 
+// TestPendingPodAnnotationExpires verifies that a pending pod that lists an IP in an annotation protects the IP's members
+// only for a limited time after its creation.
 func TestPendingPodAnnotationExpires(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.addWebPod()
-		f.updatePods(fmt.Sprint("B pending annotated=10.0.0.1 created=", time.Since(testutil.Epoch)))
+		createdNow := fmt.Sprint("created=", time.Since(testutil.Epoch))
+		f.updatePods("B pending annotated=10.0.0.1 " + createdNow)
 		f.releaseWebIP()
 		f.expectFinding("sets", webIP, "Keep IPInAnnotation")
+
+		// The annotation has expired by the time of the next check.
 		f.wait(recheckInterval)
-		f.expectSets("")
+		f.expectNoSets()
 	})
 }
 
+// TestPaddedLabelsDoNotKeepPredecessorsSets verifies that a pod cannot stay in the sets of its IP's previous pod by making
+// its labels too large to cache.
 func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.addWebPod()
 		f.updatePods("B run 10.0.0.1 label=app:other " + oversizedLabel)
 		f.releaseWebIP()
-		f.expectSets("ns-ns podlabel-app")
+		f.expectSets("ns-ns", "podlabel-app")
 
 		// The oversized pod must not cause API requests when other pods change.
 		f.wait(time.Minute)
@@ -397,15 +631,15 @@ func TestPaddedLabelsDoNotKeepPredecessorsSets(t *testing.T) {
 	})
 }
 
+// TestSandboxOverridesStaleStatusOfAnotherPod verifies that an IP stays in pod A's sets while A's sandbox has it, even
+// though the API server shows the IP in the status of a pod in another namespace.
 func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
-		f.runtime = &fakeRuntime{}
-		f.runtime.setSandboxes("A 10.0.0.1")
-		f.configure()
+		f.useSandbox("A 10.0.0.1")
 		f.addWebPod()
 		f.updatePods("B run 10.0.0.1 namespace=other")
 		f.releaseWebIP()
-		f.expectSets(webSets)
+		f.expectSets(webSets...)
 	})
 }
 
@@ -414,70 +648,87 @@ func TestSandboxOverridesStaleStatusOfAnotherPod(t *testing.T) {
 func TestRevocationSurvivesCrashAfterRestore(t *testing.T) {
 	withTombstones(t, npmWriter, func(f *fixture) {
 		f.wait(time.Minute)
-		unflushed := testutil.Must(f.Journal.loadTombstones(f.BootID))
+		beforeRestore := testutil.Must(f.Journal.loadTombstones(f.BootID))
 		f.updatePods(webPod)
-		f.expectSets(webSets)
+		f.expectSets(webSets...)
+
+		// Replace the saved tombstones with those from before the restore, and relabel the pod while the agent is down.
 		f.shutDown()
-		testutil.NoError(t, f.Journal.saveTombstones(f.BootID, unflushed))
+		testutil.NoError(t, f.Journal.saveTombstones(f.BootID, beforeRestore))
 		f.updatePods("A run 10.0.0.1 label=app:db")
-		f.startAndSync(false)
+		f.startAndSync()
 		f.wait(maintenanceInterval)
-		f.expectSets("ns-ns podlabel-app")
+		f.expectSets("ns-ns", "podlabel-app")
 	})
 }
 
+// TestLaggingWatchDoesNotFlapMembers verifies that a restored member is removed again only if the cache and the API server
+// agree that the pod does not belong in that set. Otherwise the Scrubber would remove and restore it in a loop.
 func TestLaggingWatchDoesNotFlapMembers(t *testing.T) {
 	withTombstones(t, npmWriter, func(f *fixture) {
 		f.wait(time.Minute)
 		f.sets.onRemove = func() { t.Error("removed a member on which the cache and the API server disagree") }
 		f.updatePods(webPod)
-		f.expectSets(webSets)
+		f.expectSets(webSets...)
+
+		// According to the API server, the pod does not belong in its namespace's set. According to the cache, it does not
+		// belong in its label's set.
 		f.setAPIPods("A run 10.0.0.1 label=app:web namespace=other")
-		f.UpdatePod(testutil.ParsePod("A", strings.Fields("run 10.0.0.1 label=app:db")))
+		f.setCachedPod("A run 10.0.0.1 label=app:db")
 		f.wait(time.Minute)
 	})
 }
 
-// TestSetReplacedDuringRemoval recreates only one of the three sets, so only that membership can be restored.
+// TestSetReplacedDuringRemoval verifies that if a set is replaced between the read and the removal, the member that was
+// removed from the new set is still restored. The writer recreates only one of the three sets, so only that member can be.
 func TestSetReplacedDuringRemoval(t *testing.T) {
 	withSets(t, npmWriter, func(f *fixture) {
 		f.sets.onRemove = func() {
 			f.sets.destroyAll()
-			f.sets.setMember(npmSet("ns-ns"), webIP, true)
+			f.sets.addMember(npmSet("ns-ns"), webIP)
 		}
 		f.addWebPod()
 		f.releaseWebIP()
 		f.wait(pruneInterval)
-		f.expectSets("")
+		f.expectNoSets()
+
 		f.updatePods(webPod)
 		f.expectSets("ns-ns")
 	})
 }
 
+// TestPodsWithFewMembersAreRestoredFirst verifies that a pod with many labels does not delay the restore for another pod.
 func TestPodsWithFewMembersAreRestoredFirst(t *testing.T) {
 	withTombstones(t, npmWriter, func(f *fixture) {
-		labels := ""
+		// webIP has three tombstones. Give 10.0.0.2 a hundred.
+		manyLabels := ""
 		for i := range 100 {
-			labels += fmt.Sprint(" label=k", i)
-			f.sets.setMember(npmSet(fmt.Sprint("podlabel-k", i)), "10.0.0.2", true)
+			manyLabels += fmt.Sprint(" label=k", i)
+			f.sets.addMember(npmSet(fmt.Sprint("podlabel-k", i)), "10.0.0.2")
 		}
-		f.updatePods("B run 10.0.0.2"+labels, "B run"+labels)
+		f.updatePods("B run 10.0.0.2"+manyLabels, "B run"+manyLabels)
 		f.wait(time.Minute)
-		var pods []podip.Pod
-		for _, spec := range []string{"run 10.0.0.2" + labels, "run 10.0.0.1 label=app:web"} {
-			pods = append(pods, testutil.ParsePod("C", strings.Fields(spec)))
+
+		// Both IPs need their members at once.
+		pods := []podip.Pod{
+			parsePodSpec("C run 10.0.0.2" + manyLabels),
+			parsePodSpec("C run 10.0.0.1 label=app:web"),
 		}
 		f.restoreForHolders(t.Context(), holdersByIP(pods))
-		if got := fmt.Sprint(slices.Compact(f.sets.restoredIPs)); got != "[10.0.0.1 10.0.0.2]" {
-			t.Errorf("got restore order %s, want [10.0.0.1 10.0.0.2]", got)
+
+		want := []netip.Addr{testutil.IP(webIP), testutil.IP("10.0.0.2")}
+		if got := slices.Compact(f.sets.restoredIPs); !slices.Equal(got, want) {
+			t.Errorf("got restore order %v, want %v", got, want)
 		}
 	})
 }
 
+// TestRepeatedRemovalKeepsTombstones verifies that a second attempt to remove members, which finds them already missing,
+// does not discard the tombstones of the first.
 func TestRepeatedRemovalKeepsTombstones(t *testing.T) {
 	withTombstones(t, npmWriter, func(f *fixture) {
 		testutil.Must(f.removeWithTombstones(t.Context(), f.tombstones.list()))
 		f.updatePods(webPod)
-		f.expectSets(webSets)
+		f.expectSets(webSets...)
 	})
 }
