@@ -21,6 +21,12 @@ type action struct {
 	evidence Evidence
 }
 
+// outcome is the decision that is reported for a Node.
+type outcome struct {
+	Decision
+	applied bool // the Node was tainted, untainted or deleted accordingly
+}
+
 // applyActions revalidates and applies the actions in order, and records each outcome in the report. It stops once the
 // Node list is too old to act on (see maxListAge).
 func (r *run) applyActions(ctx context.Context, actions []action) {
@@ -29,37 +35,44 @@ func (r *run) applyActions(ctx context.Context, actions []action) {
 			return
 		}
 		if r.Now().Sub(r.startTime) > maxListAge {
-			r.report.AddMessage(status.Unavailable, "evaluating Nodes took too long; the remaining actions are deferred to the next list")
+			r.report.AddMessage(status.Unavailable,
+				"evaluating Nodes took too long; the remaining actions are deferred to the next list")
 			return
 		}
-		d, ok := r.revalidateAction(ctx, a)
-		done := false
-		if ok {
-			d, done = r.applyDecision(ctx, &r.nodes[a.index], d)
+
+		d, valid := r.revalidateAction(ctx, a)
+		applied := false
+		if valid {
+			d, applied = r.applyDecision(ctx, &r.nodes[a.index], d)
 		}
-		r.recordFinding(a.index, d, done)
+		r.recordFinding(a.index, outcome{Decision: d, applied: applied})
+
+		// List again soon after a write, because another action may follow. Do the same after a conflict, but only the
+		// first time, since it may be a permanent rejection by an admission policy.
 		name := r.nodes[a.index].Name
-		// Relist soon, because another action may follow. Retry a conflict early only once, since it may be a rejection
-		// by an admission policy.
 		isFirstConflict := d.Reason == verdict.Modified && r.observations.lastRefused(name).IsZero()
-		if done || isFirstConflict {
+		if applied || isFirstConflict {
 			r.listBefore(r.Now())
 		}
-		if !done && d.Reason != RateLimited {
+		// Let other Nodes go first next time, unless this one only has to wait for the prune interval.
+		if !applied && d.Reason != RateLimited {
 			r.observations.recordRefusal(name, r.Now())
 		}
 	}
 }
 
-// revalidateAction repeats a decision with live reads, and updates the Node in r.nodes. It returns the original decision
-// and true if the action may proceed, and otherwise a decision that explains why not.
+// revalidateAction repeats a decision with live reads, and updates the Node in r.nodes. Before an Unknown Node is tainted
+// or deleted, it also pings the Node's agent and reads its Lease again. It returns the original decision and true if the
+// action may proceed, and otherwise a decision that explains why not.
 func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
 	name := r.nodes[a.index].Name
-	e := a.evidence
 	isUnknown := a.decision.Reason == UnknownTimeoutExceeded
-	if isUnknown && r.Members != nil && r.Members.Ping(ctx, name) {
-		r.observations.observeAlive(name, r.Now())
-		return newDecision(Refuse, verdict.AgentRunning, "its agent responds, so the machine is running"), false
+	if isUnknown && r.Members != nil {
+		responded := r.Members.Ping(ctx, name)
+		if responded {
+			r.observations.observeAlive(name, r.Now())
+			return newDecision(Refuse, verdict.AgentRunning, "its agent responds, so the machine is running"), false
+		}
 	}
 
 	node, err := getNode(ctx, r.client, name, r.Policy.UnhealthyConditions)
@@ -70,11 +83,13 @@ func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
 		r.addError(err)
 		return notApplied(err), false
 	}
-	if observed := r.observations.byNode[name]; observed == nil || !observed.matchesReady(&node) || !observed.matchesUnhealthy(&node) {
-		return newDecision(verdict.Keep, verdict.Modified, "its condition changed before the write, or the observation was interrupted"), false
+	if !r.observations.isUnchanged(&node) {
+		return newDecision(verdict.Keep, verdict.Modified,
+			"its condition changed before the write, or the observation was interrupted"), false
 	}
 	r.nodes[a.index] = node
 
+	e := a.evidence
 	if isUnknown {
 		if err := r.pollLease(ctx, name); err != nil {
 			r.addError(err)
@@ -82,8 +97,18 @@ func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
 		}
 		e.Lease = r.observations.leaseState(name, r.Now())
 	}
-	current := r.cachedEvidence(a.index) // reflects earlier actions of this run
-	e.Node = node
+	r.refreshEvidence(&e, a.index)
+	if latest := Decide(e); latest.Verdict != a.decision.Verdict {
+		return latest, false
+	}
+	return a.decision, true
+}
+
+// refreshEvidence updates the parts of e, the evidence for r.nodes[i], that are available without requests. They reflect
+// the earlier actions of this run, such as a deletion that started a new prune interval.
+func (r *run) refreshEvidence(e *Evidence, i int) {
+	current := r.cachedEvidence(i)
+	e.Node = current.Node
 	e.AgentAlive = current.AgentAlive
 	e.Observed = current.Observed
 	e.UnhealthyObserved = current.UnhealthyObserved
@@ -92,23 +117,25 @@ func (r *run) revalidateAction(ctx context.Context, a action) (Decision, bool) {
 	e.LastDeletionTime = current.LastDeletionTime
 	e.ReportError = current.ReportError
 	e.ServerNow = current.ServerNow
-	if latest := Decide(e); latest.Verdict != a.decision.Verdict {
-		return latest, false
-	}
-	return a.decision, true
 }
 
 // applyDecision logs a revalidated decision and taints, untaints or deletes the Node. It returns d and true if the write
 // succeeded, and otherwise a decision that explains why not.
 func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (Decision, bool) {
 	if d.Verdict == Prune {
-		if refusal, ok := r.recordDeletion(ctx); !ok {
+		refusal, recorded := r.recordDeletion(ctx)
+		if !recorded {
 			return refusal, false
 		}
 	}
 
-	log := r.log.With(zap.String("key", node.Name), zap.String("uid", node.UID),
-		zap.String("resourceVersion", node.ResourceVersion), zap.String("reason", string(d.Reason)))
+	// The log is the record of the Node's labels and taints, so do not write if the log entry is found to be lost.
+	log := r.log.With(
+		zap.String("key", node.Name),
+		zap.String("uid", node.UID),
+		zap.String("resourceVersion", node.ResourceVersion),
+		zap.String("reason", string(d.Reason)),
+	)
 	verifyLog, err := r.LogVerifier.Begin()
 	if err != nil {
 		return notApplied(err), false
@@ -119,17 +146,7 @@ func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (De
 		return notApplied(err), false
 	}
 
-	switch d.Verdict {
-	case Taint:
-		err = taintNode(ctx, r.client, node, r.serverNow())
-	case Untaint:
-		err = untaintNode(ctx, r.client, node)
-	default:
-		err = deleteNode(ctx, r.client, node)
-	}
-	if kube.IsAmbiguous(err) && r.wasApplied(ctx, d.Verdict, node) {
-		err = nil // only the response was lost
-	}
+	err = r.writeNode(ctx, node, d.Verdict)
 	switch {
 	case err == nil:
 		log.Info("node action applied", zap.String("verdict", string(d.Verdict)))
@@ -149,20 +166,42 @@ func (r *run) applyDecision(ctx context.Context, node *NodeView, d Decision) (De
 	return notApplied(err), false
 }
 
-// recordDeletion writes the time of an upcoming deletion to the SweepReport, so that concurrent pruners delete at most
-// one Node per interval. If that fails, it returns a refusal and false.
+// writeNode taints, untaints or deletes the Node, depending on v. If the request fails in a way that leaves its effect
+// unknown, such as a timeout, writeNode reads the Node and returns nil if the write did take effect.
+func (r *run) writeNode(ctx context.Context, node *NodeView, v verdict.Verdict) error {
+	var err error
+	switch v {
+	case Taint:
+		err = taintNode(ctx, r.client, node, r.serverNow())
+	case Untaint:
+		err = untaintNode(ctx, r.client, node)
+	default:
+		err = deleteNode(ctx, r.client, node)
+	}
+	if kube.IsAmbiguous(err) && r.wasApplied(ctx, v, node) {
+		return nil // only the response was lost
+	}
+	return err
+}
+
+// recordDeletion writes the time of an upcoming deletion to the SweepReport, so that agents that run node recovery
+// concurrently delete at most one Node per prune interval. It returns true on success. If recovery is paused or the write
+// fails, it returns a refusal and false.
 func (r *run) recordDeletion(ctx context.Context) (Decision, bool) {
 	next := r.state
 	next.LastDeletionTime = metav1.NewMicroTime(r.serverNow().Truncate(time.Microsecond))
-	if r.updateState(ctx, next) {
+	updated := r.updateState(ctx, next)
+	if updated {
 		return Decision{}, true
 	}
 	if r.paused != "" {
 		return newDecision(Refuse, Paused, "paused: %s", r.paused), false
 	}
-	return newDecision(Refuse, ReportUnavailable, "the deletion could not be recorded in the SweepReport, so it was skipped: %s", r.stateError), false
+	return newDecision(Refuse, ReportUnavailable,
+		"the deletion could not be recorded in the SweepReport, so it was skipped: %s", r.stateError), false
 }
 
+// alreadyDeleted is the decision for a Node that another client deleted before the action was applied.
 var alreadyDeleted = newDecision(verdict.Keep, verdict.DeletionInProgress, "the Node was deleted by another client")
 
 // notApplied returns the decision for an action that an error prevented.
@@ -170,7 +209,8 @@ func notApplied(err error) Decision {
 	return newDecision(verdict.Keep, verdict.Unconfirmed, "not applied: %v", err)
 }
 
-// wasApplied reads the Node to determine whether an ambiguous write succeeded.
+// wasApplied reads the Node to determine whether a write took effect although no response confirmed it. v is the
+// attempted action, and prev is the Node before the write. It returns false if it cannot tell.
 func (r *run) wasApplied(ctx context.Context, v verdict.Verdict, prev *NodeView) bool {
 	current, err := getNode(ctx, r.client, prev.Name, nil)
 	if v == Prune {
@@ -183,9 +223,8 @@ func (r *run) wasApplied(ctx context.Context, v verdict.Verdict, prev *NodeView)
 	if err != nil || current.UID != prev.UID {
 		return false
 	}
-	hasTaint := current.ownTaintIndex() >= 0
 	wantTaint := v == Taint
-	return hasTaint == wantTaint
+	return current.hasOwnTaint() == wantTaint
 }
 
 // deleteNode deletes a Node, with UID and resourceVersion preconditions.

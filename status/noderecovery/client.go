@@ -23,18 +23,20 @@ func isTransient(err error) bool {
 	return kube.IsAmbiguous(err) || apierrors.IsTooManyRequests(err)
 }
 
-// isUnreachable is like isTransient, but excludes client-side errors, such as a malformed reference in one object.
+// isUnreachable reports whether err is a transient error that came from the network or the API server. Unlike isTransient,
+// it excludes client-side errors, such as a malformed reference in one object, which say nothing about the cluster.
 func isUnreachable(err error) bool {
 	var netErr net.Error
-	var status apierrors.APIStatus
-	return isTransient(err) && (errors.As(err, &netErr) || errors.As(err, &status))
+	var apiStatus apierrors.APIStatus
+	return isTransient(err) && (errors.As(err, &netErr) || errors.As(err, &apiStatus))
 }
 
-// retryRead calls read, and calls it again after a transient error or an expired continue token.
+// retryRead calls read, and calls it once more after a transient error or an expired continue token.
 func retryRead(ctx context.Context, read func() error) error {
-	return retry.OnError(readBackoff, func(err error) bool {
+	retriable := func(err error) bool {
 		return ctx.Err() == nil && (isTransient(err) || apierrors.IsResourceExpired(err))
-	}, read)
+	}
+	return retry.OnError(readBackoff, retriable, read)
 }
 
 // getObject reads an object into obj within kube.CheckTimeout.

@@ -36,6 +36,12 @@ type infrastructureRef struct {
 	seen       bool // the object has been observed
 }
 
+// sameObject reports whether r and other are equal in all fields except seen.
+func (r infrastructureRef) sameObject(other infrastructureRef) bool {
+	r.seen = other.seen
+	return r == other
+}
+
 // machine holds the relevant fields of a Cluster API Machine, which avoids a dependency on sigs.k8s.io/cluster-api.
 type machine struct {
 	Metadata metav1.ObjectMeta `json:"metadata"`
@@ -57,7 +63,8 @@ type machine struct {
 
 // checkMachine determines whether the Node's machine exists according to Cluster API. It follows the Node's annotations
 // to its Machine, and from there to the infrastructure object, which it remembers in case the Machine is deleted first.
-func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, others []NodeView) machineStatus {
+// Any failure makes the result inconclusive. allNodes is used to verify the management cluster if the Machine is missing.
+func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
 	key, err := machineKey(n)
 	if err != nil {
 		return cannotConfirm("%v", err)
@@ -68,55 +75,84 @@ func (i *infrastructure) checkMachine(ctx context.Context, n *NodeView, others [
 	if err != nil {
 		return cannotConfirm("Machine %s: %v", key, err)
 	}
+
 	var m machine
 	err = getObject(ctx, client, objectRef(resource, key), &m)
-	switch {
-	case kube.IsNotFound(err):
-		if !i.verifyManagementCluster(ctx, client, resource, key, others) {
-			return cannotConfirm("Machine %s not found, and no Machine of another Node was found to verify the management cluster", key)
+	if kube.IsNotFound(err) {
+		if !i.verifyManagementCluster(ctx, client, resource, key, allNodes) {
+			return cannotConfirm(
+				"Machine %s not found, and no Machine of another Node was found to verify the management cluster", key)
 		}
-		ref, seen := i.refs[key]
-		if !seen { // Cluster API finalizes a Machine only after its infrastructure
-			return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("Machine %s was deleted", key)}
-		}
-		return i.checkInfrastructureRef(ctx, client, key, ref, true)
-	case err != nil:
+		return i.checkDeletedMachine(ctx, client, key)
+	}
+	if err != nil {
 		return cannotConfirm("Machine %s: %v", key, i.machines.recordError(err))
 	}
+
 	if m.Metadata.Name != key.Name || m.Metadata.UID == "" {
 		return cannotConfirm("Machine %s: unexpected response", key)
 	}
 	if name := m.Status.NodeRef.Name; name != "" && name != n.Name {
 		return cannotConfirm("Machine %s belongs to Node %s", key, name)
 	}
-	r := m.Spec.InfrastructureRef
-	if r.Kind == "" || len(validation.IsDNS1123Subdomain(r.Name)) > 0 {
+	return i.checkExistingMachine(ctx, client, key, &m)
+}
+
+// checkDeletedMachine returns the result for a Machine that no longer exists. If the Machine's infrastructure object is
+// known from an earlier check, that object decides. Otherwise the machine counts as deleted, because Cluster API finalizes
+// a Machine only after its infrastructure.
+func (i *infrastructure) checkDeletedMachine(ctx context.Context, client *kube.Client, key types.NamespacedName) machineStatus {
+	ref, known := i.refs[key]
+	if !known {
+		return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("Machine %s was deleted", key)}
+	}
+	const machineDeleting = true
+	return i.checkInfrastructureRef(ctx, client, key, ref, machineDeleting)
+}
+
+// checkExistingMachine resolves the infrastructureRef of Machine m, remembers it in i.refs, and checks whether the object
+// that it refers to exists.
+func (i *infrastructure) checkExistingMachine(ctx context.Context, client *kube.Client, key types.NamespacedName,
+	m *machine) machineStatus {
+	specRef := m.Spec.InfrastructureRef
+	if specRef.Kind == "" || len(validation.IsDNS1123Subdomain(specRef.Name)) > 0 {
 		return cannotConfirm("Machine %s has no valid infrastructureRef", key)
 	}
-	ref := infrastructureRef{machineUID: m.Metadata.UID, apiVersion: r.APIVersion, kind: r.Kind, namespace: r.Namespace,
-		name: r.Name}
+	ref := infrastructureRef{
+		machineUID: m.Metadata.UID,
+		apiVersion: specRef.APIVersion,
+		kind:       specRef.Kind,
+		namespace:  specRef.Namespace,
+		name:       specRef.Name,
+	}
+
+	// Since v1beta2, the reference has neither a version nor a namespace.
 	if ref.apiVersion == "" {
-		gv, err := client.PreferredVersion(ctx, r.APIGroup)
+		gv, err := client.PreferredVersion(ctx, specRef.APIGroup)
 		if err != nil {
-			return cannotConfirm("infrastructure %s %s of Machine %s: %v", r.Kind, r.Name, key, i.machines.recordError(err))
+			return cannotConfirm("infrastructure %s %s of Machine %s: %v", ref.kind, ref.name, key, i.machines.recordError(err))
 		}
 		ref.apiVersion = gv.String()
 	}
 	if ref.namespace == "" {
 		ref.namespace = key.Namespace
 	}
+
 	// An earlier observation counts only if it was of the same Machine and the same infrastructure object.
-	observed := ref
-	observed.seen = true
-	ref.seen = i.refs[key] == observed
+	if prev := i.refs[key]; prev.sameObject(ref) {
+		ref.seen = prev.seen
+	}
 	i.refs[key] = ref
-	return i.checkInfrastructureRef(ctx, client, key, ref, m.Metadata.DeletionTimestamp != nil)
+
+	machineDeleting := m.Metadata.DeletionTimestamp != nil
+	return i.checkInfrastructureRef(ctx, client, key, ref, machineDeleting)
 }
 
-// checkInfrastructureRef reads the infrastructure object of a Machine. NotFound is conclusive only if the object was
-// observed before or the Machine is terminating or deleted. Otherwise it may not have been created yet.
+// checkInfrastructureRef reads ref, the infrastructure object of the Machine named key, to determine whether the machine
+// exists. machineDeleting is true if the Machine is terminating or deleted. NotFound confirms a deletion only in that case,
+// or if the object was observed before. Otherwise the object may not have been created yet.
 func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kube.Client, key types.NamespacedName,
-	ref infrastructureRef, deleting bool) machineStatus {
+	ref infrastructureRef, machineDeleting bool) machineStatus {
 	description := fmt.Sprintf("infrastructure %s %s of Machine %s", ref.kind, ref.name, key)
 	resource, err := client.ResourceForKind(ctx, ref.apiVersion, ref.kind)
 	if err != nil {
@@ -126,25 +162,28 @@ func (i *infrastructure) checkInfrastructureRef(ctx context.Context, client *kub
 	if !resource.Namespaced {
 		name.Namespace = ""
 	}
+
 	_, err = client.GetMetadata(ctx, objectRef(resource.GroupVersionResource, name))
 	switch {
 	case kube.IsNotFound(err):
-		if !ref.seen && !deleting {
+		if !ref.seen && !machineDeleting {
 			return cannotConfirm("%s not found, but it was never observed and its Machine is not being deleted", description)
 		}
 		return machineStatus{state: InfrastructureDeleted, message: description + " was deleted"}
 	case err != nil:
 		return cannotConfirm("%s: %v", description, i.machines.recordError(err))
 	}
+
 	ref.seen = true
 	i.refs[key] = ref
-	if deleting {
+	if machineDeleting {
 		return machineStatus{state: InfrastructureExists, message: description + ", which is being deleted, still exists"}
 	}
 	return machineStatus{state: InfrastructureExists, message: description + " exists"}
 }
 
-// machineKey returns the name of the Machine in the Node's annotations.
+// machineKey returns the namespace and name of the Machine in the Node's annotations. It fails if either annotation is
+// missing or invalid.
 func machineKey(n *NodeView) (types.NamespacedName, error) {
 	key := types.NamespacedName{Namespace: n.Annotations[namespaceAnnotation], Name: n.Annotations[machineAnnotation]}
 	if len(validation.IsDNS1123Label(key.Namespace)) > 0 || len(validation.IsDNS1123Subdomain(key.Name)) > 0 {
@@ -154,14 +193,15 @@ func machineKey(n *NodeView) (types.NamespacedName, error) {
 	return key, nil
 }
 
-// verifyManagementCluster reports whether the cluster holds the Machine of another Ready Node. If it does not, a
-// NotFound may mean that the client points at the wrong cluster. The Machines of unready Nodes may have been deleted.
+// verifyManagementCluster reports whether the cluster holds the Machine of another Ready Node. If it does not, a NotFound
+// for the Machine named missing may mean that the client points at the wrong cluster. It skips Nodes that are not Ready,
+// whose Machines may have been deleted too, and reads at most maxClusterProbes Machines.
 func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *kube.Client,
-	resource schema.GroupVersionResource, exclude types.NamespacedName, others []NodeView) bool {
+	resource schema.GroupVersionResource, missing types.NamespacedName, allNodes []NodeView) bool {
 	tried := 0
-	for k := range others {
-		key, err := machineKey(&others[k])
-		if err != nil || key == exclude || others[k].Ready != corev1.ConditionTrue {
+	for k := range allNodes {
+		key, err := machineKey(&allNodes[k])
+		if err != nil || key == missing || allNodes[k].Ready != corev1.ConditionTrue {
 			continue
 		}
 		if _, err := client.GetMetadata(ctx, objectRef(resource, key)); err == nil {
@@ -175,7 +215,8 @@ func (i *infrastructure) verifyManagementCluster(ctx context.Context, client *ku
 	return false
 }
 
-// machinesResource returns a client for the management cluster and its preferred version of Machines.
+// machinesResource returns a client for the management cluster, and the Machine resource in the cluster's preferred version.
+// If the cluster is unreachable, later calls fail immediately until the connection is reset.
 func (i *infrastructure) machinesResource(ctx context.Context) (*kube.Client, schema.GroupVersionResource, error) {
 	client, err := i.machines.getClient()
 	if err != nil {
@@ -183,7 +224,9 @@ func (i *infrastructure) machinesResource(ctx context.Context) (*kube.Client, sc
 	}
 	gv, err := client.PreferredVersion(ctx, machineGroup)
 	if apierrors.IsNotFound(err) {
-		err = fmt.Errorf("API group %s is not installed; set nodeRecovery.clusterAPI.kubeconfig to the management cluster's kubeconfig", machineGroup)
+		err = fmt.Errorf(
+			"API group %s is not installed; set nodeRecovery.clusterAPI.kubeconfig to the management cluster's kubeconfig",
+			machineGroup)
 	}
 	return client, gv.WithResource("machines"), i.machines.recordError(err)
 }

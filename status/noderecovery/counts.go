@@ -24,7 +24,8 @@ type clusterSummary struct {
 
 type zoneCounts struct{ total, unhealthy int }
 
-// countNodes counts the Nodes in the cluster and in each zone. It does not set HighWaterMark or ReadyMembers.
+// countNodes counts all Nodes and the unhealthy ones, in the cluster and in each zone. A Node is unhealthy if it is not Ready
+// or has one of the policy's unhealthy conditions. countNodes does not set HighWaterMark or ReadyMembers.
 func countNodes(nodes []NodeView) clusterSummary {
 	c := clusterSummary{zones: map[string]zoneCounts{}}
 	c.counts.Total = len(nodes)
@@ -32,11 +33,11 @@ func countNodes(nodes []NodeView) clusterSummary {
 		n := &nodes[i]
 		zone := c.zones[n.zone()]
 		zone.total++
-		switch {
-		case n.Ready != corev1.ConditionTrue || n.Unhealthy != Condition{}:
+		hasUnhealthyCondition := n.Unhealthy != Condition{}
+		if n.Ready != corev1.ConditionTrue || hasUnhealthyCondition {
 			c.counts.Unhealthy++
 			zone.unhealthy++
-		default:
+		} else {
 			c.readyNames = append(c.readyNames, n.Name)
 			if n.isEtcdMember() && !n.Terminating {
 				c.counts.ReadyEtcd++

@@ -1,7 +1,6 @@
 package noderecovery
 
 import (
-	"strings"
 	"testing"
 
 	corev1 "k8s.io/api/core/v1"
@@ -10,30 +9,34 @@ import (
 // Terminating and unready Nodes do not count as Ready etcd members, and zones are scoped to their region. removeNode
 // subtracts a Node from the counts of the cluster and of its zone.
 func TestCountNodes(t *testing.T) {
-	node := func(ready corev1.ConditionStatus, labels ...string) NodeView {
-		n := NodeView{Ready: ready, Labels: map[string]string{}}
-		for _, l := range labels {
-			key, value, _ := strings.Cut(l, "=")
-			n.Labels[key] = value
-		}
-		return n
+	newNode := func(ready corev1.ConditionStatus, labels ...string) NodeView {
+		return NodeView{Ready: ready, Labels: parseLabels(labels)}
 	}
-	terminating := node(corev1.ConditionTrue, etcdRole+"=true")
+	terminating := newNode(corev1.ConditionTrue, etcdRole+"=true")
 	terminating.Terminating = true
-	dead := node(corev1.ConditionUnknown, corev1.LabelTopologyZone+"=a", corev1.LabelTopologyRegion+"=r")
-	c := countNodes([]NodeView{
-		node(corev1.ConditionTrue, etcdRole+"=true"), node(corev1.ConditionTrue, etcdRole),
-		node(corev1.ConditionTrue, etcdRole+"=false"),
-		node(corev1.ConditionFalse, etcdRole+"=true"), node("", etcdRole+"=true"), node(corev1.ConditionTrue), terminating,
+	dead := newNode(corev1.ConditionUnknown, corev1.LabelTopologyZone+"=a", corev1.LabelTopologyRegion+"=r")
+	summary := countNodes([]NodeView{
+		// Ready etcd members.
+		newNode(corev1.ConditionTrue, etcdRole+"=true"),
+		newNode(corev1.ConditionTrue, etcdRole),
+		// Other healthy Nodes.
+		newNode(corev1.ConditionTrue, etcdRole+"=false"),
+		newNode(corev1.ConditionTrue),
+		newNode(corev1.ConditionTrue, corev1.LabelTopologyZone+"=a"), // not in the region of dead
+		terminating,
+		// Unhealthy Nodes.
+		newNode(corev1.ConditionFalse, etcdRole+"=true"),
+		newNode("", etcdRole+"=true"),
 		dead,
-		node(corev1.ConditionTrue, corev1.LabelTopologyZone+"=a"),
 	})
-	if got, want := c.forNode(&dead),
-		(ClusterCounts{Total: 9, Unhealthy: 3, ReadyEtcd: 2, ZoneTotal: 1, ZoneUnhealthy: 1}); got != want {
+	want := ClusterCounts{Total: 9, Unhealthy: 3, ReadyEtcd: 2, ZoneTotal: 1, ZoneUnhealthy: 1}
+	if got := summary.forNode(&dead); got != want {
 		t.Errorf("got  %+v\nwant %+v", got, want)
 	}
-	c.removeNode(&dead)
-	if got, want := c.forNode(&dead), (ClusterCounts{Total: 8, Unhealthy: 2, ReadyEtcd: 2}); got != want {
-		t.Errorf("got  %+v\nwant %+v", got, want)
+
+	summary.removeNode(&dead)
+	want = ClusterCounts{Total: 8, Unhealthy: 2, ReadyEtcd: 2}
+	if got := summary.forNode(&dead); got != want {
+		t.Errorf("after removeNode:\ngot  %+v\nwant %+v", got, want)
 	}
 }

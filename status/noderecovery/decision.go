@@ -89,6 +89,9 @@ type Policy struct {
 	UnhealthyConditions []Condition       // conditions that cause a running Node to be deleted
 }
 
+// enablesRecovery reports whether the policy allows Nodes to be tainted or deleted.
+func (p *Policy) enablesRecovery() bool { return p.TaintAfter != 0 || p.PruneAfter != 0 }
+
 // Decision is the decision for a Node.
 type Decision struct {
 	verdict.Decision
@@ -100,16 +103,22 @@ func newDecision(v verdict.Verdict, r verdict.Reason, format string, args ...any
 	return Decision{Decision: v.Because(r, fmt.Sprintf(format, args...))}
 }
 
+// withNotBefore returns a copy of d with NotBefore set.
 func (d Decision) withNotBefore(at time.Time) Decision {
 	d.NotBefore = at
 	return d
 }
 
-// Decide returns the next action for a Node. The taint precedes deletion, but a refused taint does not block it. Decide
-// has no side effects.
+// notApplicable is the result of decideTaint or decidePrune if the action does not apply to the Node.
+var notApplicable = Decision{}
+
+// Decide returns the next action for a Node, or the reason why there is none. It has no side effects.
+//
+// A Node whose Ready condition is Unknown is tainted first and deleted later, but a refused taint does not block the
+// deletion. A Node whose kubelet is running is deleted only if it has one of the policy's unhealthy conditions.
 func Decide(e Evidence) Decision {
-	d, ok := e.checkNodeState()
-	if !ok {
+	d, decided := e.checkNodeState()
+	if !decided {
 		d = e.decideTaintOrPrune()
 	}
 	if e.needsReplacement(d) {
@@ -118,66 +127,75 @@ func Decide(e Evidence) Decision {
 	return d
 }
 
-// decideTaintOrPrune chooses between tainting and deleting an Unknown Node. If neither action is due, it returns the
-// decision for the action that comes next.
+// decideTaintOrPrune chooses between tainting and deleting an Unknown Node. A taint that can be applied now always wins.
+// Otherwise it returns the decision for the deletion, unless deletion does not apply or the Node is still waiting for
+// both the taint and the deletion threshold.
 func (e *Evidence) decideTaintOrPrune() Decision {
-	taint, prune := e.decideTaint(), e.decidePrune()
+	taint := e.decideTaint()
+	prune := e.decidePrune()
 	switch {
 	case taint.Verdict == Taint:
 		if e.mayPrune() {
-			taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless a guard blocks it",
-				e.Policy.PruneAfter)
+			taint.Message += fmt.Sprintf("; the Node itself is deleted after %s, unless a guard blocks it", e.Policy.PruneAfter)
 		}
 		return taint
-	case prune.Verdict == "": // deletion is disabled
+	case prune == notApplicable:
 		return taint
-	case taint.Verdict == "" || prune.Reason != BelowThreshold: // deletion is the next step
+	case taint == notApplicable:
+		return prune
+	case prune.Reason == BelowThreshold: // the taint is the next step, so report why it has not been applied
+		return taint
+	default:
 		return prune
 	}
-	return taint
 }
 
 // Precheck returns the result of Decide and true if that result depends only on the Node and its agent. Otherwise it
 // returns false, and the caller must gather the remaining evidence and call Decide.
 func Precheck(e Evidence) (Decision, bool) {
-	d, ok := e.checkNodeState()
-	return d, ok && !e.needsReplacement(d)
+	d, decided := e.checkNodeState()
+	return d, decided && !e.needsReplacement(d)
 }
 
-// checkNodeState returns a decision and true unless the Node is a candidate for recovery: Unknown, opted in, not
-// exempt, and without a running agent.
+// checkNodeState handles the cases that can be decided from the Node and its agent alone, and returns the decision and
+// true. It returns false if the Node may have to be tainted or deleted: it is Unknown, opted in and not exempt, and its
+// agent is not running.
 func (e *Evidence) checkNodeState() (Decision, bool) {
-	n := &e.Node
+	node := &e.Node
 	exemption, exempt := e.checkExemptions()
-	decided := func(v verdict.Verdict, r verdict.Reason, message string) (Decision, bool) {
-		return Decision{Decision: v.Because(r, message)}, true
-	}
 	switch {
-	case n.Terminating:
-		return decided(verdict.Keep, verdict.DeletionInProgress, "the Node is being deleted")
-	case n.Ready == corev1.ConditionTrue && n.ownTaintIndex() >= 0:
-		if remaining := untaintDelay - e.age(); remaining > 0 {
-			return newDecision(verdict.Keep, BelowThreshold, "Ready again; the taint is removed after %s",
-				untaintDelay).withNotBefore(e.serverTimeAfter(remaining)), true
-		}
-		return decided(Untaint, NodeRecovered, "Ready for a minute, so the taint is removed")
-	case n.Ready == corev1.ConditionTrue:
-		return decided(verdict.Keep, NodeReady, "Ready")
-	case n.Ready == corev1.ConditionFalse:
-		return decided(verdict.Keep, NodeNotReady, "Ready is False, so the kubelet is running")
-	case e.Policy.TaintAfter == 0 && e.Policy.PruneAfter == 0:
-		return decided(verdict.Keep, RecoveryDisabled, "neither taint.after nor prune.after is set")
-	case n.Ready != corev1.ConditionUnknown:
-		return decided(Refuse, NoReadyCondition, "the Node has no Ready condition")
+	case node.Terminating:
+		return newDecision(verdict.Keep, verdict.DeletionInProgress, "the Node is being deleted"), true
+	case node.Ready == corev1.ConditionTrue && node.hasOwnTaint():
+		return e.decideUntaint(), true
+	case node.Ready == corev1.ConditionTrue:
+		// This is the case for almost every Node, so it avoids formatting a message.
+		return Decision{Decision: verdict.Keep.Because(NodeReady, "Ready")}, true
+	case node.Ready == corev1.ConditionFalse:
+		return newDecision(verdict.Keep, NodeNotReady, "Ready is False, so the kubelet is running"), true
+	case !e.Policy.enablesRecovery():
+		return newDecision(verdict.Keep, RecoveryDisabled, "neither taint.after nor prune.after is set"), true
+	case node.Ready != corev1.ConditionUnknown:
+		return newDecision(Refuse, NoReadyCondition, "the Node has no Ready condition"), true
 	case exempt:
 		return exemption, true
 	case !e.mayTaint() && !e.mayPrune():
-		return decided(Refuse, NotOptedIn, e.notOptedInMessage())
+		return newDecision(Refuse, NotOptedIn, "%s", e.notOptedInMessage()), true
 	case e.AgentAlive:
-		return decided(Refuse, verdict.AgentRunning,
-			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine")
+		return newDecision(Refuse, verdict.AgentRunning,
+			"its agent is alive in gossip, but its kubelet is down or cannot reach the API server; repair, restart or replace the machine"), true
 	}
 	return Decision{}, false
+}
+
+// decideUntaint returns the decision for a Ready Node that has unstale's taint. The taint is removed once the Node has
+// been Ready for untaintDelay.
+func (e *Evidence) decideUntaint() Decision {
+	if remaining := untaintDelay - e.readyAge(); remaining > 0 {
+		d := newDecision(verdict.Keep, BelowThreshold, "Ready again; the taint is removed after %s", untaintDelay)
+		return d.withNotBefore(e.serverTimeAfter(remaining))
+	}
+	return newDecision(Untaint, NodeRecovered, "Ready for a minute, so the taint is removed")
 }
 
 // mayTaint reports whether tainting is enabled and selects the Node.
@@ -196,7 +214,8 @@ func (e *Evidence) mayPrune() bool { return e.Policy.PruneAfter > 0 && e.isOpted
 // isOptedIn reports whether the Node has the opt-in label.
 func (e *Evidence) isOptedIn() bool { return e.Node.Labels[e.Policy.Label] == "true" }
 
-// notOptedInMessage names the labels that the Node lacks for the enabled action.
+// notOptedInMessage explains why a Node has opted in to neither action. It names the opt-in label if deletion is enabled,
+// and otherwise the labels that select a Node for the taint.
 func (e *Evidence) notOptedInMessage() string {
 	if e.Policy.PruneAfter > 0 {
 		return fmt.Sprintf("the Node lacks the label %s=true", e.Policy.Label)
@@ -208,17 +227,23 @@ func (e *Evidence) notOptedInMessage() string {
 	return "the Node lacks the labels of taint.nodeSelector, " + strings.Join(wanted, ",")
 }
 
-// decideTaint returns the decision for the taint, or the zero value if tainting does not apply.
+// decideTaint decides whether to add the out-of-service taint to an Unknown Node. The taint detaches the Node's volumes,
+// so its machine must be confirmed deleted. If the Node has no infrastructure object, the policy can accept the opt-in
+// label as that confirmation.
+//
+// It returns notApplicable if the policy does not taint this Node, or if the Node is already tainted and its deletion
+// comes next.
 func (e *Evidence) decideTaint() Decision {
-	switch {
-	case !e.mayTaint():
-		return Decision{}
-	case slices.ContainsFunc(e.Node.Taints, func(t corev1.Taint) bool { return t.Key == corev1.TaintNodeOutOfService }):
+	if !e.mayTaint() {
+		return notApplicable
+	}
+	if e.Node.hasOutOfServiceTaint() {
 		if e.mayPrune() {
-			return Decision{}
+			return notApplicable
 		}
 		return newDecision(verdict.Keep, RecoveryDisabled, "the Node already has the taint %s", corev1.TaintNodeOutOfService)
 	}
+
 	if d, refused := e.checkCommonGuards("tainted", e.Policy.TaintAfter); refused {
 		return d
 	}
@@ -226,21 +251,25 @@ func (e *Evidence) decideTaint() Decision {
 		return newDecision(Refuse, MachineExists, "its machine may be running until the Node is deleted: %s",
 			e.InfrastructureMessage)
 	}
-	if !e.Policy.ConfirmByLabel && e.Infrastructure == InfrastructureNone {
-		return newDecision(Refuse, NoInfrastructure,
-			"the Node has no infrastructure object, and taint.confirm requires its machine to be confirmed deleted")
+	if e.Infrastructure == InfrastructureNone {
+		if !e.Policy.ConfirmByLabel {
+			return newDecision(Refuse, NoInfrastructure,
+				"the Node has no infrastructure object, and taint.confirm requires its machine to be confirmed deleted")
+		}
+		if !e.isOptedIn() {
+			return newDecision(Refuse, NotOptedIn,
+				"the Node lacks the label %s=true, required by taint.confirm: Label", e.Policy.Label)
+		}
 	}
-	if e.Policy.ConfirmByLabel && e.Infrastructure == InfrastructureNone && !e.isOptedIn() {
-		return newDecision(Refuse, NotOptedIn,
-			"the Node lacks the label %s=true, required by taint.confirm: Label", e.Policy.Label)
-	}
-	return newDecision(Taint, UnknownTimeoutExceeded, "Unknown for %s", e.age().Round(time.Second))
+	return newDecision(Taint, UnknownTimeoutExceeded, "Unknown for %s", e.readyAge().Round(time.Second))
 }
 
-// decidePrune returns the decision for deletion, or the zero value if deletion does not apply.
+// decidePrune decides whether to delete an Unknown Node. In addition to the guards that it shares with the taint, deletion
+// requires that PruneInterval has passed since the last one, and that either no volume is attached or a finalizer
+// terminates the machine. It returns notApplicable if deletion is disabled or the Node has not opted in.
 func (e *Evidence) decidePrune() Decision {
 	if !e.mayPrune() {
-		return Decision{}
+		return notApplicable
 	}
 	if d, refused := e.checkCommonGuards("deleted", e.Policy.PruneAfter); refused {
 		return d
@@ -258,5 +287,5 @@ func (e *Evidence) decidePrune() Decision {
 	if d, refused := e.checkPruneInterval(); refused {
 		return d
 	}
-	return newDecision(Prune, UnknownTimeoutExceeded, "Unknown for %s", e.age().Round(time.Second))
+	return newDecision(Prune, UnknownTimeoutExceeded, "Unknown for %s", e.readyAge().Round(time.Second))
 }

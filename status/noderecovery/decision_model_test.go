@@ -11,7 +11,7 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// modelRow is a row of a decision table. The first matching row wins.
+// modelRow is a row of a decision table. The first row whose condition matches determines the decision.
 type modelRow struct {
 	matches   bool
 	verdict   verdict.Verdict
@@ -19,9 +19,17 @@ type modelRow struct {
 	notBefore time.Time
 }
 
-// firstMatch returns the first row whose condition holds.
-func firstMatch(rows []modelRow) modelRow {
-	for _, row := range rows {
+func refuseIf(matches bool, reason verdict.Reason) modelRow {
+	return modelRow{matches: matches, verdict: Refuse, reason: reason}
+}
+
+func keepIf(matches bool, reason verdict.Reason) modelRow {
+	return modelRow{matches: matches, verdict: verdict.Keep, reason: reason}
+}
+
+// firstMatch joins the tables and returns the first row whose condition holds.
+func firstMatch(tables ...[]modelRow) modelRow {
+	for _, row := range slices.Concat(tables...) {
 		if row.matches {
 			return row
 		}
@@ -29,385 +37,591 @@ func firstMatch(rows []modelRow) modelRow {
 	panic("no row matches")
 }
 
-// modelDecide is a table-driven reference implementation of Decide. It shares no helpers or label lists with it.
-func modelDecide(e Evidence) modelRow {
-	p, n, c := e.Policy, e.Node, e.Counts
-	age := e.ServerNow.Sub(n.ReadySince)
-	if e.Observed < age {
-		age = e.Observed
+// model is a table-driven reference implementation of Decide. It has its own type instead of embedding Evidence, and spells
+// out all labels and limits, so that it shares no helpers or constants with the code under test.
+type model Evidence
+
+// decide returns the row that Decide must agree with.
+func (m *model) decide() modelRow {
+	row := m.decideByReadiness()
+	kubeletRunning := m.Node.Ready == "True" || m.Node.Ready == "False"
+	replaceable := m.Node.Unhealthy.Type != "" && kubeletRunning && m.prunable()
+	if replaceable && !m.Node.Terminating && row.verdict != Untaint {
+		return m.decideUnhealthy()
+	}
+	return row
+}
+
+// decideByReadiness returns the decision that follows from the Ready condition, ignoring any unhealthy condition.
+func (m *model) decideByReadiness() modelRow {
+	ready := m.Node.Ready
+	_, taintedByUnstale := m.outOfServiceTaints()
+	recovered := ready == "True" && taintedByUnstale
+	untaintWait := m.waitFor(m.readyAge(), time.Minute)
+	return firstMatch(
+		[]modelRow{
+			keepIf(m.Node.Terminating, verdict.DeletionInProgress),
+			{matches: recovered && !untaintWait.matches, verdict: Untaint, reason: NodeRecovered},
+			{matches: recovered, verdict: verdict.Keep, reason: BelowThreshold, notBefore: untaintWait.notBefore},
+			keepIf(ready == "True", NodeReady),
+			keepIf(ready == "False", NodeNotReady),
+			keepIf(m.Policy.TaintAfter == 0 && m.Policy.PruneAfter == 0, RecoveryDisabled),
+			refuseIf(ready != "Unknown", NoReadyCondition),
+		},
+		m.exemptions(),
+		[]modelRow{
+			refuseIf(!m.taintable() && !m.prunable(), NotOptedIn),
+			refuseIf(m.AgentAlive, verdict.AgentRunning),
+			m.decideTaintOrPrune(),
+		},
+	)
+}
+
+// decideTaintOrPrune returns the decision for an Unknown Node that has opted in to at least one of the two actions.
+func (m *model) decideTaintOrPrune() modelRow {
+	tainted, _ := m.outOfServiceTaints()
+	switch {
+	case !m.prunable() && tainted:
+		return modelRow{matches: true, verdict: verdict.Keep, reason: RecoveryDisabled}
+	case !m.prunable():
+		return m.decideTaint()
+	case !m.taintable() || tainted:
+		return m.decidePrune()
+	}
+
+	// Both actions are enabled. The taint goes first, but its refusal is reported only while deletion is below its threshold.
+	taint := m.decideTaint()
+	prune := m.decidePrune()
+	if taint.verdict == Taint || prune.reason == BelowThreshold {
+		return taint
+	}
+	return prune
+}
+
+// decideTaint returns Taint for an Unknown Node, or the first guard that blocks it.
+func (m *model) decideTaint() modelRow {
+	noObject := m.Infrastructure == InfrastructureNone
+	return firstMatch(m.commonGuards(m.Policy.TaintAfter), []modelRow{
+		refuseIf(m.Infrastructure == InfrastructureDeletedWithNode, MachineExists),
+		refuseIf(noObject && !m.Policy.ConfirmByLabel, NoInfrastructure),
+		refuseIf(noObject && m.Policy.ConfirmByLabel && !m.hasOptInLabel(), NotOptedIn),
+		{matches: true, verdict: Taint, reason: UnknownTimeoutExceeded},
+	})
+}
+
+// decidePrune returns Prune for an Unknown Node, or the first guard that blocks it.
+func (m *model) decidePrune() modelRow {
+	deletedWithNode := m.Infrastructure == InfrastructureDeletedWithNode
+	return firstMatch(m.commonGuards(m.Policy.PruneAfter), []modelRow{
+		refuseIf(deletedWithNode && !m.hasTerminationFinalizer(), MachineExists),
+		refuseIf(!deletedWithNode && m.VolumesError != "", VolumeAttachmentsUnavailable),
+		refuseIf(!deletedWithNode && len(m.Volumes) > 0, VolumeAttached),
+		m.pruneIntervalGuard(),
+		{matches: true, verdict: Prune, reason: UnknownTimeoutExceeded},
+	})
+}
+
+// decideUnhealthy returns Prune for a running Node with a configured unhealthy condition, or the first guard that blocks it.
+func (m *model) decideUnhealthy() modelRow {
+	heartbeat := m.Node.UnhealthyHeartbeat
+	age := m.cappedAge(m.Node.UnhealthySince, m.UnhealthyObserved)
+	return firstMatch(
+		m.exemptions(),
+		[]modelRow{
+			refuseIf(!heartbeat.IsZero() && m.ServerNow.Sub(heartbeat) > time.Hour, ConditionOutdated),
+			m.majorityGuard(),
+			m.waitFor(age, m.Node.Unhealthy.After),
+		},
+		m.clusterGuards(),
+		[]modelRow{
+			refuseIf(m.zoneUnhealthy(), ZoneUnhealthy),
+			keepIf(m.Lease == LeasePending, LeaseObservationPending),
+			refuseIf(m.Infrastructure == InfrastructureUnknown || m.Infrastructure == InfrastructureDeleted, MachineUnconfirmed),
+			refuseIf(m.Infrastructure == InfrastructureNone, NoInfrastructure),
+			refuseIf(m.Infrastructure != InfrastructureDeletedWithNode || !m.hasTerminationFinalizer(), MachineExists),
+			m.pruneIntervalGuard(),
+			{matches: true, verdict: Prune, reason: UnhealthyTimeoutExceeded},
+		},
+	)
+}
+
+// exemptions returns the rows for the Nodes that are never tainted or deleted.
+func (m *model) exemptions() []modelRow {
+	hasMarker := func(key, value string) bool { return m.Node.Labels[key] == value || m.Node.Annotations[key] == value }
+	optedOut := m.Node.Annotations["unstale.dev/keep"] == "true" ||
+		hasMarker("remediation.medik8s.io/exclude-from-remediation", "true") ||
+		hasMarker("karpenter.sh/do-not-repair", "true") ||
+		hasMarker("k8saas.nvidia.com/ManagedByNVSentinel", "false") ||
+		hasMarker("nvsentinel.dgxc.nvidia.com/managed", "false")
+	return []modelRow{
+		refuseIf(optedOut, verdict.KeptByAnnotation),
+		refuseIf(m.IsLocalNode, LocalNode),
+		refuseIf(m.isControlPlane(), ControlPlane),
+	}
+}
+
+// commonGuards returns the rows that block both the taint and the deletion of an Unknown Node. threshold is how long the
+// Node must have been Unknown.
+func (m *model) commonGuards(threshold time.Duration) []modelRow {
+	return slices.Concat(
+		[]modelRow{
+			m.majorityGuard(),
+			refuseIf(m.Lease == LeaseChanged, LeaseRenewed),
+			m.waitFor(m.readyAge(), threshold),
+		},
+		m.clusterGuards(),
+		[]modelRow{
+			refuseIf(m.Lease == LeaseUnknown, LeaseUnavailable),
+			keepIf(m.Lease == LeasePending, LeaseObservationPending),
+			refuseIf(m.Infrastructure == InfrastructureExists, MachineExists),
+			refuseIf(m.Infrastructure == InfrastructureUnknown, MachineUnconfirmed),
+			refuseIf(m.Infrastructure != InfrastructureDeleted && m.zoneUnhealthy(), ZoneUnhealthy),
+		},
+	)
+}
+
+// clusterGuards returns the rows that block the taint and deletion of every Node in the cluster.
+func (m *model) clusterGuards() []modelRow {
+	counts := m.Counts
+	deleted := max(counts.HighWaterMark-counts.Total, 0)
+	peak := counts.Total + deleted
+	return []modelRow{
+		refuseIf(m.ReportError != "", ReportUnavailable),
+		refuseIf(counts.ReadyEtcd < m.Policy.MinReadyEtcdMembers, TooFewEtcdMembers),
+		refuseIf(counts.Unhealthy >= counts.Total, NoReadyNodes),
+		refuseIf(100*(counts.Unhealthy+deleted) > m.Policy.MaxUnhealthy*peak, TooManyUnhealthy),
+		refuseIf(m.Paused != "", Paused),
+	}
+}
+
+// majorityGuard returns a row that matches if there are Ready Nodes, and at most half of them have a live agent.
+func (m *model) majorityGuard() modelRow {
+	ready := m.Counts.Total - m.Counts.Unhealthy
+	return refuseIf(ready > 0 && 2*m.Counts.ReadyMembers <= ready, InsufficientMembers)
+}
+
+// pruneIntervalGuard returns a row that matches until PruneInterval after the last deletion.
+func (m *model) pruneIntervalGuard() modelRow {
+	nextDeletion := m.LastDeletionTime.Add(m.Policy.PruneInterval)
+	row := refuseIf(!m.LastDeletionTime.IsZero() && m.ServerNow.Before(nextDeletion), RateLimited)
+	row.notBefore = nextDeletion
+	return row
+}
+
+// waitFor returns a row that matches while the age of a condition is below the threshold. Its notBefore is the end of the
+// wait, or zero if the API server's time is unknown.
+func (m *model) waitFor(age, threshold time.Duration) modelRow {
+	row := keepIf(age < threshold, BelowThreshold)
+	if !m.ServerNow.IsZero() {
+		row.notBefore = m.ServerNow.Add(threshold - age)
+	}
+	return row
+}
+
+func (m *model) readyAge() time.Duration { return m.cappedAge(m.Node.ReadySince, m.Observed) }
+
+// cappedAge returns the time since a condition's last transition, but at most observed and at least zero.
+func (m *model) cappedAge(transition time.Time, observed time.Duration) time.Duration {
+	age := m.ServerNow.Sub(transition)
+	if observed < age {
+		age = observed
 	}
 	if age < 0 {
 		age = 0
 	}
-	belowThreshold := func(after time.Duration) modelRow {
-		notBefore := time.Time{}
-		if !e.ServerNow.IsZero() {
-			notBefore = e.ServerNow.Add(after - age)
-		}
-		return modelRow{age < after, verdict.Keep, BelowThreshold, notBefore}
-	}
-	refuse := func(matches bool, reason verdict.Reason) modelRow {
-		return modelRow{matches: matches, verdict: Refuse, reason: reason}
-	}
-	keep := func(matches bool, reason verdict.Reason) modelRow {
-		return modelRow{matches: matches, verdict: verdict.Keep, reason: reason}
-	}
+	return age
+}
 
-	tainted, taintedByUs := false, false
-	for _, t := range n.Taints {
-		if t.Key == "node.kubernetes.io/out-of-service" {
+// outOfServiceTaints reports whether the Node has any out-of-service taint, and whether it has the one that unstale adds.
+func (m *model) outOfServiceTaints() (tainted, taintedByUnstale bool) {
+	for _, taint := range m.Node.Taints {
+		if taint.Key == "node.kubernetes.io/out-of-service" {
 			tainted = true
-			if t.Value == "unstale" {
-				taintedByUs = true
+			if taint.Value == "unstale" {
+				taintedByUnstale = true
 			}
 		}
 	}
-	controlPlane := false
-	for key := range n.Labels {
-		switch key {
-		case "node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "node-role.kubernetes.io/etcd",
-			"node-role.kubernetes.io/controlplane":
-			controlPlane = true
-		}
-	}
-	selected := true
-	for key, want := range p.TaintSelector {
-		if value, ok := n.Labels[key]; !ok || value != want {
-			selected = false
-		}
-	}
-	labeled := n.Labels[p.Label] == "true"
-	taintable := p.TaintAfter > 0 && selected
-	prunable := p.PruneAfter > 0 && labeled
-
-	ready := c.Total - c.Unhealthy
-	peak, missing := c.Total, 0
-	if c.HighWaterMark > c.Total {
-		peak, missing = c.HighWaterMark, c.HighWaterMark-c.Total
-	}
-	clusterGuards := []modelRow{
-		refuse(e.ReportError != "", ReportUnavailable),
-		refuse(c.ReadyEtcd < p.MinReadyEtcdMembers, TooFewEtcdMembers),
-		refuse(ready <= 0, NoReadyNodes),
-		refuse(100*(c.Unhealthy+missing) > p.MaxUnhealthy*peak, TooManyUnhealthy),
-		refuse(e.Paused != "", Paused),
-	}
-	zoneUnhealthy := c.ZoneTotal >= 2 && c.ZoneUnhealthy == c.ZoneTotal
-	deletedWithNode := e.Infrastructure == InfrastructureDeletedWithNode
-	hasFinalizer := slices.Contains(n.Finalizers, "karpenter.sh/termination")
-	minority := refuse(ready > 0 && 2*c.ReadyMembers <= ready, InsufficientMembers)
-	nextDeletion := e.LastDeletionTime.Add(p.PruneInterval)
-	rateLimited := modelRow{!e.LastDeletionTime.IsZero() && e.ServerNow.Before(nextDeletion), Refuse, RateLimited, nextDeletion}
-	optedOut := n.Annotations["unstale.dev/keep"] == "true"
-	for _, metadata := range []map[string]string{n.Labels, n.Annotations} {
-		optedOut = optedOut || metadata["remediation.medik8s.io/exclude-from-remediation"] == "true" ||
-			metadata["karpenter.sh/do-not-repair"] == "true" || metadata["k8saas.nvidia.com/ManagedByNVSentinel"] == "false" ||
-			metadata["nvsentinel.dgxc.nvidia.com/managed"] == "false"
-	}
-	// Guards for both actions.
-	commonGuards := func(after time.Duration) []modelRow {
-		return slices.Concat([]modelRow{
-			minority,
-			refuse(e.Lease == LeaseChanged, LeaseRenewed),
-			belowThreshold(after),
-		}, clusterGuards, []modelRow{
-			refuse(e.Lease == LeaseUnknown, LeaseUnavailable),
-			keep(e.Lease == LeasePending, LeaseObservationPending),
-			refuse(e.Infrastructure == InfrastructureExists, MachineExists),
-			refuse(e.Infrastructure == InfrastructureUnknown, MachineUnconfirmed),
-			refuse(e.Infrastructure != InfrastructureDeleted && zoneUnhealthy, ZoneUnhealthy),
-		})
-	}
-	taint := func() modelRow {
-		none := e.Infrastructure == InfrastructureNone
-		return firstMatch(append(commonGuards(p.TaintAfter),
-			refuse(deletedWithNode, MachineExists),
-			refuse(none && !p.ConfirmByLabel, NoInfrastructure),
-			refuse(none && p.ConfirmByLabel && !labeled, NotOptedIn),
-			modelRow{matches: true, verdict: Taint, reason: UnknownTimeoutExceeded},
-		))
-	}
-	prune := func() modelRow {
-		return firstMatch(append(commonGuards(p.PruneAfter),
-			refuse(deletedWithNode && !hasFinalizer, MachineExists),
-			refuse(!deletedWithNode && e.VolumesError != "", VolumeAttachmentsUnavailable),
-			refuse(!deletedWithNode && len(e.Volumes) > 0, VolumeAttached),
-			rateLimited,
-			modelRow{matches: true, verdict: Prune, reason: UnknownTimeoutExceeded},
-		))
-	}
-	decideTaintOrPrune := func() modelRow {
-		switch {
-		case !prunable && tainted:
-			return keep(true, RecoveryDisabled)
-		case !prunable:
-			return taint()
-		case !taintable || tainted:
-			return prune()
-		}
-		// Both actions are enabled. The taint goes first, but its refusal is reported only while deletion is below its
-		// threshold.
-		t, d := taint(), prune()
-		if t.verdict == Taint || d.reason == BelowThreshold {
-			return t
-		}
-		return d
-	}
-
-	recovered := n.Ready == "True" && taintedByUs
-	byReadiness := firstMatch([]modelRow{
-		keep(n.Terminating, verdict.DeletionInProgress),
-		{matches: recovered && age >= time.Minute, verdict: Untaint, reason: NodeRecovered},
-		{recovered, verdict.Keep, BelowThreshold, belowThreshold(time.Minute).notBefore},
-		keep(n.Ready == "True", NodeReady),
-		keep(n.Ready == "False", NodeNotReady),
-		keep(p.TaintAfter == 0 && p.PruneAfter == 0, RecoveryDisabled),
-		refuse(n.Ready != "Unknown", NoReadyCondition),
-		refuse(optedOut, verdict.KeptByAnnotation),
-		refuse(e.IsLocalNode, LocalNode),
-		refuse(controlPlane, ControlPlane),
-		refuse(!taintable && !prunable, NotOptedIn),
-		refuse(e.AgentAlive, verdict.AgentRunning),
-		decideTaintOrPrune(),
-	})
-	if n.Unhealthy.Type == "" || !prunable || n.Terminating || byReadiness.verdict == Untaint ||
-		n.Ready != "True" && n.Ready != "False" {
-		return byReadiness
-	}
-
-	// The Node is running and has a configured unhealthy condition.
-	unhealthyAge := e.ServerNow.Sub(n.UnhealthySince)
-	if e.UnhealthyObserved < unhealthyAge {
-		unhealthyAge = e.UnhealthyObserved
-	}
-	notBefore := time.Time{}
-	if !e.ServerNow.IsZero() {
-		notBefore = e.ServerNow.Add(n.Unhealthy.After - max(unhealthyAge, 0))
-	}
-	return firstMatch(slices.Concat([]modelRow{
-		refuse(optedOut, verdict.KeptByAnnotation),
-		refuse(e.IsLocalNode, LocalNode),
-		refuse(controlPlane, ControlPlane),
-		refuse(!n.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(n.UnhealthyHeartbeat) > time.Hour, ConditionOutdated),
-		minority,
-		{max(unhealthyAge, 0) < n.Unhealthy.After, verdict.Keep, BelowThreshold, notBefore},
-	}, clusterGuards, []modelRow{
-		refuse(zoneUnhealthy, ZoneUnhealthy),
-		keep(e.Lease == LeasePending, LeaseObservationPending),
-		refuse(e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureDeleted, MachineUnconfirmed),
-		refuse(e.Infrastructure == InfrastructureNone, NoInfrastructure),
-		refuse(!deletedWithNode || !hasFinalizer, MachineExists),
-		rateLimited,
-		{matches: true, verdict: Prune, reason: UnhealthyTimeoutExceeded},
-	}))
+	return tainted, taintedByUnstale
 }
 
-// violatedInvariant describes the first safety invariant that the decision violates, or returns "" if there is none.
+func (m *model) isControlPlane() bool {
+	for _, role := range []string{"control-plane", "controlplane", "master", "etcd"} {
+		if _, ok := m.Node.Labels["node-role.kubernetes.io/"+role]; ok {
+			return true
+		}
+	}
+	return false
+}
+
+func (m *model) matchesTaintSelector() bool {
+	for key, want := range m.Policy.TaintSelector {
+		if value, ok := m.Node.Labels[key]; !ok || value != want {
+			return false
+		}
+	}
+	return true
+}
+
+func (m *model) hasOptInLabel() bool { return m.Node.Labels[m.Policy.Label] == "true" }
+
+func (m *model) taintable() bool { return m.Policy.TaintAfter > 0 && m.matchesTaintSelector() }
+
+func (m *model) prunable() bool { return m.Policy.PruneAfter > 0 && m.hasOptInLabel() }
+
+// zoneUnhealthy reports whether the Node's zone has at least two Nodes, and all of them are unhealthy.
+func (m *model) zoneUnhealthy() bool {
+	return m.Counts.ZoneTotal >= 2 && m.Counts.ZoneUnhealthy == m.Counts.ZoneTotal
+}
+
+// hasTerminationFinalizer reports whether the Node has the finalizer of karpenter.sh, the only infrastructure group that the
+// inputs use.
+func (m *model) hasTerminationFinalizer() bool {
+	return slices.Contains(m.Node.Finalizers, "karpenter.sh/termination")
+}
+
+// violatedInvariant describes the first safety invariant that the decision violates, or returns "" if there is none. Unlike
+// the decision tables, the invariants only state what must be true for a write, regardless of the order of the checks.
 func violatedInvariant(e Evidence, d Decision) string {
-	v := d.Verdict
-	hasLasted := func(after time.Duration) bool {
-		return e.Observed >= after && !e.ServerNow.Before(e.Node.ReadySince.Add(after))
+	m := (*model)(&e)
+	var invariants []invariant
+	switch d.Verdict {
+	case Untaint:
+		invariants = m.untaintInvariants()
+	case Taint:
+		invariants = append(m.commonInvariants(d), m.taintInvariants()...)
+	case Prune:
+		invariants = append(m.commonInvariants(d), m.pruneInvariants(d)...)
 	}
-	hasOwnTaint, hasTaint, controlPlane, notSelected := false, false, false, false
-	for _, t := range e.Node.Taints {
-		hasTaint = hasTaint || t.Key == corev1.TaintNodeOutOfService
-		hasOwnTaint = hasOwnTaint || t.Key == corev1.TaintNodeOutOfService && t.Value == taintValue
-	}
-	for _, key := range []string{"control-plane", "controlplane", "master", "etcd"} {
-		_, ok := e.Node.Labels["node-role.kubernetes.io/"+key]
-		controlPlane = controlPlane || ok
-	}
-	for key, value := range e.Policy.TaintSelector {
-		got, ok := e.Node.Labels[key]
-		notSelected = notSelected || !ok || got != value
-	}
-	isOptedIn := e.Node.Labels[e.Policy.Label] == "true"
-	ready, peak := e.Counts.Total-e.Counts.Unhealthy, max(e.Counts.Total, e.Counts.HighWaterMark)
-	machineDeleted := e.Infrastructure == InfrastructureDeleted
-	// The finalizer terminates the machine before the Node is removed.
-	terminatesMachine := v == Prune && e.Infrastructure == InfrastructureDeletedWithNode &&
-		slices.Contains(e.Node.Finalizers, "karpenter.sh/termination")
-	replaced := terminatesMachine && d.Reason == UnhealthyTimeoutExceeded
-	taintOrPrune, taint, prune, untaint := v == Taint || v == Prune, v == Taint, v == Prune, v == Untaint
-	for _, invariant := range []struct {
-		violated    bool
-		description string
-	}{
-		{(taintOrPrune || untaint) && e.Node.Terminating, "the Node is terminating"},
-		{untaint && e.Node.Ready != corev1.ConditionTrue, "the Node is not Ready"},
-		{untaint && !hasOwnTaint, "the Node does not have unstale's taint"},
-		{untaint && !hasLasted(untaintDelay), "the Node has not been Ready long enough"},
-		{taintOrPrune && !replaced && e.Node.Ready != corev1.ConditionUnknown, "the Node is not Unknown"},
-		{taintOrPrune && e.Node.Annotations["unstale.dev/keep"] == "true", "the Node has the keep annotation"},
-		{taintOrPrune && e.IsLocalNode, "the pruner runs on the Node"},
-		{taintOrPrune && !replaced && e.AgentAlive, "the Node's agent is alive"},
-		{taintOrPrune && controlPlane, "the Node has a control plane role"},
-		{taintOrPrune && !replaced && e.Lease != LeaseIdle, "the Lease is not idle"},
-		{taintOrPrune && !machineDeleted && !terminatesMachine && e.Infrastructure != InfrastructureNone, "the machine may exist"},
-		{taintOrPrune && e.ReportError != "", "the SweepReport is unavailable"},
-		{taintOrPrune && e.Paused != "", "recovery is paused"},
-		{taintOrPrune && e.Counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers, "too few etcd members are Ready"},
-		{taintOrPrune && ready < 1, "no Node is Ready"},
-		{taintOrPrune && e.Counts.ReadyMembers <= ready/2, "the pruner is in a gossip minority"},
-		{taintOrPrune && (peak-ready)*100 > peak*e.Policy.MaxUnhealthy, "maxUnhealthy is exceeded"},
-		{taintOrPrune && !machineDeleted && e.Counts.ZoneTotal > 1 && e.Counts.ZoneUnhealthy >= e.Counts.ZoneTotal, "the whole zone is unhealthy"},
-		{taint && (e.Policy.TaintAfter <= 0 || !hasLasted(e.Policy.TaintAfter)), "TaintAfter has not elapsed"},
-		{taint && notSelected, "TaintSelector does not match"},
-		{taint && hasTaint, "the Node is already tainted"},
-		{taint && !machineDeleted && !(e.Policy.ConfirmByLabel && isOptedIn), "the machine is not confirmed deleted"},
-		{prune && !replaced && (e.Policy.PruneAfter <= 0 || !hasLasted(e.Policy.PruneAfter)), "PruneAfter has not elapsed"},
-		{replaced && e.Node.Ready == corev1.ConditionUnknown, "the conditions of an Unknown Node are outdated"},
-		{replaced && !e.Node.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(e.Node.UnhealthyHeartbeat) > time.Hour,
-			"the condition has no recent heartbeat"},
-		{replaced && (e.UnhealthyObserved < e.Node.Unhealthy.After ||
-			e.ServerNow.Before(e.Node.UnhealthySince.Add(e.Node.Unhealthy.After))), "the condition's threshold has not elapsed"},
-		{prune && !isOptedIn, "the Node is not opted in"},
-		{prune && !terminatesMachine && (len(e.Volumes) > 0 || e.VolumesError != ""), "volumes may be attached"},
-		{prune && !e.LastDeletionTime.IsZero() && e.ServerNow.Sub(e.LastDeletionTime) < e.Policy.PruneInterval,
-			"PruneInterval has not elapsed"},
-	} {
-		if invariant.violated {
-			return invariant.description
+	for _, inv := range invariants {
+		if inv.violated {
+			return inv.description
 		}
 	}
 	return ""
 }
 
+// invariant is a condition under which a Node must not be written to.
+type invariant struct {
+	violated    bool
+	description string
+}
+
+func unsafeIf(violated bool, description string) invariant {
+	return invariant{violated: violated, description: description}
+}
+
+// untaintInvariants returns the invariants for removing the taint.
+func (m *model) untaintInvariants() []invariant {
+	_, taintedByUnstale := m.outOfServiceTaints()
+	return []invariant{
+		unsafeIf(m.Node.Terminating, "the Node is terminating"),
+		unsafeIf(m.Node.Ready != corev1.ConditionTrue, "the Node is not Ready"),
+		unsafeIf(!taintedByUnstale, "the Node does not have unstale's taint"),
+		unsafeIf(!m.readyHasLasted(time.Minute), "the Node has not been Ready long enough"),
+	}
+}
+
+// commonInvariants returns the invariants for both tainting and deleting a Node.
+func (m *model) commonInvariants(d Decision) []invariant {
+	counts := m.Counts
+	ready := counts.Total - counts.Unhealthy
+	peak := max(counts.Total, counts.HighWaterMark)
+	machineDeleted := m.Infrastructure == InfrastructureDeleted
+	machineMayExist := !machineDeleted && m.Infrastructure != InfrastructureNone
+	mustBeDown := !m.replacesRunningMachine(d)
+	return []invariant{
+		unsafeIf(m.Node.Terminating, "the Node is terminating"),
+		unsafeIf(mustBeDown && m.Node.Ready != corev1.ConditionUnknown, "the Node is not Unknown"),
+		unsafeIf(mustBeDown && m.AgentAlive, "the Node's agent is alive"),
+		unsafeIf(mustBeDown && m.Lease != LeaseIdle, "the Lease is not idle"),
+		unsafeIf(m.Node.Annotations["unstale.dev/keep"] == "true", "the Node has the keep annotation"),
+		unsafeIf(m.IsLocalNode, "the pruner runs on the Node"),
+		unsafeIf(m.isControlPlane(), "the Node has a control plane role"),
+		unsafeIf(machineMayExist && !m.terminatesMachine(d), "the machine may exist"),
+		unsafeIf(m.ReportError != "", "the SweepReport is unavailable"),
+		unsafeIf(m.Paused != "", "recovery is paused"),
+		unsafeIf(counts.ReadyEtcd < m.Policy.MinReadyEtcdMembers, "too few etcd members are Ready"),
+		unsafeIf(ready < 1, "no Node is Ready"),
+		unsafeIf(counts.ReadyMembers <= ready/2, "the pruner is in a gossip minority"),
+		unsafeIf((peak-ready)*100 > peak*m.Policy.MaxUnhealthy, "maxUnhealthy is exceeded"),
+		unsafeIf(!machineDeleted && counts.ZoneTotal > 1 && counts.ZoneUnhealthy >= counts.ZoneTotal, "the whole zone is unhealthy"),
+	}
+}
+
+// taintInvariants returns the invariants for tainting a Node, in addition to commonInvariants.
+func (m *model) taintInvariants() []invariant {
+	tainted, _ := m.outOfServiceTaints()
+	confirmedByLabel := m.Policy.ConfirmByLabel && m.hasOptInLabel()
+	return []invariant{
+		unsafeIf(m.Policy.TaintAfter <= 0 || !m.readyHasLasted(m.Policy.TaintAfter), "TaintAfter has not elapsed"),
+		unsafeIf(!m.matchesTaintSelector(), "TaintSelector does not match"),
+		unsafeIf(tainted, "the Node is already tainted"),
+		unsafeIf(m.Infrastructure != InfrastructureDeleted && !confirmedByLabel, "the machine is not confirmed deleted"),
+	}
+}
+
+// pruneInvariants returns the invariants for deleting a Node, in addition to commonInvariants. The threshold that must have
+// elapsed is that of the unhealthy condition if a running machine is replaced, and otherwise PruneAfter.
+func (m *model) pruneInvariants(d Decision) []invariant {
+	volumesMayBeAttached := len(m.Volumes) > 0 || m.VolumesError != ""
+	recentDeletion := !m.LastDeletionTime.IsZero() && m.ServerNow.Sub(m.LastDeletionTime) < m.Policy.PruneInterval
+	invariants := []invariant{
+		unsafeIf(!m.hasOptInLabel(), "the Node is not opted in"),
+		unsafeIf(volumesMayBeAttached && !m.terminatesMachine(d), "volumes may be attached"),
+		unsafeIf(recentDeletion, "PruneInterval has not elapsed"),
+	}
+	if !m.replacesRunningMachine(d) {
+		elapsed := m.Policy.PruneAfter > 0 && m.readyHasLasted(m.Policy.PruneAfter)
+		return append(invariants, unsafeIf(!elapsed, "PruneAfter has not elapsed"))
+	}
+
+	heartbeat := m.Node.UnhealthyHeartbeat
+	threshold := m.Node.Unhealthy.After
+	elapsed := m.UnhealthyObserved >= threshold && !m.ServerNow.Before(m.Node.UnhealthySince.Add(threshold))
+	return append(invariants,
+		unsafeIf(m.Node.Ready == corev1.ConditionUnknown, "the conditions of an Unknown Node are outdated"),
+		unsafeIf(!heartbeat.IsZero() && m.ServerNow.Sub(heartbeat) > time.Hour, "the condition has no recent heartbeat"),
+		unsafeIf(!elapsed, "the condition's threshold has not elapsed"),
+	)
+}
+
+// readyHasLasted reports whether the Ready condition has been unchanged for the threshold, both as observed and according to
+// its lastTransitionTime.
+func (m *model) readyHasLasted(threshold time.Duration) bool {
+	return m.Observed >= threshold && !m.ServerNow.Before(m.Node.ReadySince.Add(threshold))
+}
+
+// terminatesMachine reports whether d deletes a Node whose finalizer terminates the machine before the Node is removed.
+func (m *model) terminatesMachine(d Decision) bool {
+	return d.Verdict == Prune && m.Infrastructure == InfrastructureDeletedWithNode && m.hasTerminationFinalizer()
+}
+
+// replacesRunningMachine reports whether d terminates a machine because of an unhealthy condition. This is the only case in
+// which a Node may be deleted while its kubelet or agent is running.
+func (m *model) replacesRunningMachine(d Decision) bool {
+	return m.terminatesMachine(d) && d.Reason == UnhealthyTimeoutExceeded
+}
+
+// generator produces the random values for one Evidence.
+type generator struct {
+	*rand.Rand
+	rarity int // rarely returns true once in this many calls, on average
+}
+
+// oneOf returns one of the values at random. Repeating a value makes it more likely.
+func oneOf[T any](g generator, values ...T) T { return values[g.IntN(len(values))] }
+
+func (g generator) rarely() bool { return g.IntN(g.rarity) == 0 }
+
+func (g generator) flipCoin() bool { return g.IntN(2) == 0 }
+
+// maybeError returns an error message rarely, and otherwise "".
+func (g generator) maybeError() string {
+	if g.rarely() {
+		return "injected error"
+	}
+	return ""
+}
+
+// near returns d, or a duration that is between a nanosecond and an hour away from it.
+func (g generator) near(d time.Duration) time.Duration {
+	return d + oneOf(g, -time.Minute, -time.Second, -time.Nanosecond, 0, time.Nanosecond, time.Second, time.Hour)
+}
+
+// extremeTime returns a time so far from testTime that the difference overflows a Duration.
+func (g generator) extremeTime() time.Time {
+	return oneOf(g, time.Time{}, testTime.AddDate(-400, 0, 0), testTime.AddDate(400, 0, 0))
+}
+
 // randomEvidence returns a random input for Decide. It favors boundary values, and values that pass the guards so that
 // the last rows of the model are reached.
 func randomEvidence(r *rand.Rand) Evidence {
-	rarity := []int{4, 12, 60}[r.IntN(3)]
-	rarely := func() bool { return r.IntN(rarity) == 0 }
-	flipCoin := func() bool { return r.IntN(2) == 0 }
-	pick := func(of ...string) string { return of[r.IntN(len(of))] }
-	maybeError := func() string {
-		if rarely() {
-			return "injected error"
-		}
-		return ""
-	}
-	near := func(d time.Duration) time.Duration {
-		return d + []time.Duration{-time.Minute, -time.Second, -1, 0, 1, time.Second, time.Hour}[r.IntN(7)]
-	}
-	threshold := func() time.Duration {
-		return []time.Duration{0, time.Second, 5 * time.Minute, 10 * time.Minute}[r.IntN(4)]
-	}
+	// Vary the rarity, so that some inputs trip several guards and others none.
+	g := generator{Rand: r}
+	g.rarity = oneOf(g, 4, 12, 60)
 
-	e := Evidence{Paused: maybeError(), ServerNow: testTime.Add(time.Duration(r.IntN(3600)) * time.Second), IsLocalNode: rarely(),
-		AgentAlive: rarely()}
-	if rarely() && flipCoin() {
+	e := Evidence{
+		Paused:      g.maybeError(),
+		ServerNow:   testTime.Add(time.Duration(g.IntN(3600)) * time.Second),
+		IsLocalNode: g.rarely(),
+		AgentAlive:  g.rarely(),
+	}
+	if g.rarely() && g.flipCoin() {
 		e.ServerNow = time.Time{}
 	}
-	p, n, c := &e.Policy, &e.Node, &e.Counts
-	p.TaintAfter, p.PruneAfter, p.ConfirmByLabel, p.Label = threshold(), threshold(), flipCoin(),
-		pick("unstale.dev/removable", "unstale.dev/removable", "example.com/spot")
-	p.TaintSelector = []map[string]string{nil, {}, {"pool": "a"}, {"pool": "a", "empty": ""},
-		{p.Label: "true"}}[r.IntN(5)]
-	p.MinReadyEtcdMembers, p.MaxUnhealthy = []int{0, 3}[r.IntN(2)], []int{0, 20, 25, 50, 50, 100}[r.IntN(6)]
-	p.PruneInterval = []time.Duration{0, time.Minute, time.Minute}[r.IntN(3)]
+	e.Policy = g.randomPolicy()
+	e.Node = g.randomNode(e.Policy.Label)
+	g.setConditionTimes(&e)
+	g.setRequestResults(&e)
+	e.Counts = g.randomCounts()
+	return e
+}
 
-	n.Name, n.UID, n.ResourceVersion, n.ProviderID = "node-1", "u", "7", pick("", "aws:///a/i-1")
-	n.Labels, n.Annotations = map[string]string{"node-role.kubernetes.io/worker": ""}, map[string]string{}
-	if !rarely() {
-		n.Labels["pool"] = pick("a", "a", "a", "b")
+// randomPolicy returns a policy in which each action may be disabled.
+func (g generator) randomPolicy() Policy {
+	thresholds := []time.Duration{0, time.Second, 5 * time.Minute, 10 * time.Minute}
+	policy := Policy{
+		TaintAfter:     oneOf(g, thresholds...),
+		PruneAfter:     oneOf(g, thresholds...),
+		ConfirmByLabel: g.flipCoin(),
+		Label:          oneOf(g, "unstale.dev/removable", "unstale.dev/removable", "example.com/spot"),
 	}
-	if flipCoin() {
-		n.Labels["empty"] = pick("", "", "x")
+	selectors := []map[string]string{nil, {}, {"pool": "a"}, {"pool": "a", "empty": ""}, {policy.Label: "true"}}
+	policy.TaintSelector = oneOf(g, selectors...)
+	policy.MinReadyEtcdMembers = oneOf(g, 0, 3)
+	policy.MaxUnhealthy = oneOf(g, 0, 20, 25, 50, 50, 100)
+	policy.PruneInterval = oneOf(g, 0, time.Minute, time.Minute)
+	return policy
+}
+
+// randomNode returns a Node that is usually Unknown, without the times of its conditions. policyLabel is the policy's opt-in
+// label.
+func (g generator) randomNode(policyLabel string) NodeView {
+	node := NodeView{
+		Name:            "node-1",
+		UID:             "u",
+		ResourceVersion: "7",
+		ProviderID:      oneOf(g, "", "aws:///a/i-1"),
+		Labels:          map[string]string{"node-role.kubernetes.io/worker": ""},
+		Annotations:     map[string]string{},
+		Ready:           corev1.ConditionUnknown,
 	}
-	if flipCoin() {
-		n.Labels[pick(p.Label, p.Label, "unstale.dev/removable")] = pick("true", "true", "true", "true", "True", "false",
-			"")
+
+	// Labels that may match the taint selector or opt the Node in.
+	if !g.rarely() {
+		node.Labels["pool"] = oneOf(g, "a", "a", "a", "b")
 	}
-	if rarely() {
-		n.Labels["node-role.kubernetes.io/"+pick("control-plane", "master", "etcd", "controlplane")] = pick("", "true",
-			"false")
+	if g.flipCoin() {
+		node.Labels["empty"] = oneOf(g, "", "", "x")
 	}
-	if rarely() {
-		n.Annotations["unstale.dev/keep"] = pick("true", "false", "")
+	if g.flipCoin() {
+		key := oneOf(g, policyLabel, policyLabel, "unstale.dev/removable")
+		node.Labels[key] = oneOf(g, "true", "true", "true", "true", "True", "false", "")
 	}
-	if rarely() {
-		markers := []map[string]string{n.Labels, n.Annotations}[r.IntN(2)]
-		markers[pick("remediation.medik8s.io/exclude-from-remediation", "karpenter.sh/do-not-repair",
-			"k8saas.nvidia.com/ManagedByNVSentinel", "nvsentinel.dgxc.nvidia.com/managed")] = pick("true", "false")
+
+	// Labels and annotations that may exempt the Node.
+	if g.rarely() {
+		role := oneOf(g, "control-plane", "master", "etcd", "controlplane")
+		node.Labels["node-role.kubernetes.io/"+role] = oneOf(g, "", "true", "false")
 	}
-	if flipCoin() {
-		n.Finalizers = []string{pick("karpenter.sh/termination", "karpenter.sh/termination", "wrangler.cattle.io/node")}
+	if g.rarely() {
+		node.Annotations["unstale.dev/keep"] = oneOf(g, "true", "false", "")
 	}
-	e.InfrastructureGroup = "karpenter.sh"
-	n.Ready, n.Terminating = corev1.ConditionUnknown, rarely() && flipCoin()
-	if rarely() {
-		n.Ready = corev1.ConditionStatus(pick("True", "True", "False", "", "unknown"))
+	if g.rarely() {
+		metadata := oneOf(g, node.Labels, node.Annotations)
+		key := oneOf(g, "remediation.medik8s.io/exclude-from-remediation", "karpenter.sh/do-not-repair",
+			"k8saas.nvidia.com/ManagedByNVSentinel", "nvsentinel.dgxc.nvidia.com/managed")
+		metadata[key] = oneOf(g, "true", "false")
 	}
-	for r.IntN(3) == 0 {
-		n.Taints = append(n.Taints, corev1.Taint{
-			Key:    pick(corev1.TaintNodeOutOfService, corev1.TaintNodeOutOfService, "node.kubernetes.io/unreachable"),
-			Value:  pick("unstale", "unstale", "nodeshutdown", ""),
-			Effect: corev1.TaintEffect(pick("NoExecute", "NoSchedule")),
+
+	if g.flipCoin() {
+		node.Finalizers = []string{oneOf(g, "karpenter.sh/termination", "karpenter.sh/termination", "wrangler.cattle.io/node")}
+	}
+	node.Terminating = g.rarely() && g.flipCoin()
+	if g.rarely() {
+		node.Ready = oneOf[corev1.ConditionStatus](g, "True", "True", "False", "", "unknown")
+	}
+	for g.IntN(3) == 0 {
+		node.Taints = append(node.Taints, corev1.Taint{
+			Key:    oneOf(g, corev1.TaintNodeOutOfService, corev1.TaintNodeOutOfService, "node.kubernetes.io/unreachable"),
+			Value:  oneOf(g, "unstale", "unstale", "nodeshutdown", ""),
+			Effect: oneOf(g, corev1.TaintEffectNoExecute, corev1.TaintEffectNoSchedule),
 		})
 	}
-	limits := []time.Duration{p.TaintAfter, p.PruneAfter, time.Minute, time.Hour, time.Hour}
-	n.ReadySince, e.Observed = e.ServerNow.Add(-near(limits[r.IntN(5)])), near(limits[r.IntN(5)])
-	extremeTimes := []time.Time{{}, testTime.AddDate(-400, 0, 0), testTime.AddDate(400, 0, 0)} // overflows a Duration
-	if rarely() {
-		n.ReadySince = extremeTimes[r.IntN(3)]
+	return node
+}
+
+// setConditionTimes sets the age of the Ready condition and its observed time, each near a threshold. One in three Nodes
+// also gets an unhealthy condition, and a new Ready status so that it is usually running.
+func (g generator) setConditionTimes(e *Evidence) {
+	node := &e.Node
+	thresholds := []time.Duration{e.Policy.TaintAfter, e.Policy.PruneAfter, time.Minute, time.Hour, time.Hour}
+	readyAge := g.near(oneOf(g, thresholds...))
+	node.ReadySince = e.ServerNow.Add(-readyAge)
+	e.Observed = g.near(oneOf(g, thresholds...))
+	if g.rarely() {
+		node.ReadySince = g.extremeTime()
 	}
 
-	if r.IntN(3) == 0 {
-		n.Unhealthy = Condition{"KernelDeadlock", "True", 10 * time.Minute}
-		n.UnhealthySince, e.UnhealthyObserved = e.ServerNow.Add(-near(10*time.Minute)), near(10*time.Minute)
-		n.Ready = corev1.ConditionStatus(pick("True", "False", "Unknown"))
-		n.UnhealthyHeartbeat = []time.Time{{}, e.ServerNow, e.ServerNow.Add(-near(time.Hour))}[r.IntN(3)]
+	if g.IntN(3) == 0 {
+		node.Unhealthy = Condition{Type: "KernelDeadlock", Status: "True", After: 10 * time.Minute}
+		node.UnhealthySince = e.ServerNow.Add(-g.near(node.Unhealthy.After))
+		e.UnhealthyObserved = g.near(node.Unhealthy.After)
+		node.Ready = oneOf(g, corev1.ConditionTrue, corev1.ConditionFalse, corev1.ConditionUnknown)
+		aboutAnHourAgo := e.ServerNow.Add(-g.near(time.Hour))
+		node.UnhealthyHeartbeat = oneOf(g, time.Time{}, e.ServerNow, aboutAnHourAgo)
+	}
+}
+
+// setRequestResults sets the evidence that comes from the Lease, the infrastructure, the VolumeAttachments and the
+// SweepReport.
+func (g generator) setRequestResults(e *Evidence) {
+	e.Lease = LeaseIdle
+	e.Infrastructure = oneOf(g, InfrastructureNone, InfrastructureDeleted, InfrastructureDeletedWithNode)
+	if g.rarely() {
+		e.Lease = oneOf(g, LeasePending, LeaseIdle, LeaseChanged, LeaseUnknown)
+	}
+	if g.rarely() {
+		e.Infrastructure = oneOf(g, InfrastructureNone, InfrastructureExists, InfrastructureDeleted, InfrastructureUnknown,
+			InfrastructureDeletedWithNode)
+	}
+	e.InfrastructureGroup = "karpenter.sh"
+	e.InfrastructureMessage = oneOf(g, "", "i-1")
+	e.LeaseError = oneOf(g, "", "down")
+	e.VolumesError = g.maybeError()
+	e.ReportError = g.maybeError()
+
+	if g.rarely() {
+		e.Volumes = oneOf(g, []string{"csi-1"}, []string{"csi-1", "csi-2"})
+	}
+	if g.flipCoin() {
+		e.LastDeletionTime = e.ServerNow.Add(-g.near(e.Policy.PruneInterval))
+	}
+	if g.rarely() {
+		e.LastDeletionTime = g.extremeTime()
+	}
+}
+
+// randomCounts returns the counts for a cluster of 1 to 12 Nodes. Usually, at most two Nodes are unhealthy, every Ready Node
+// has a live agent, and three etcd members are Ready.
+func (g generator) randomCounts() ClusterCounts {
+	var counts ClusterCounts
+	counts.Total = 1 + g.IntN(12)
+	counts.Unhealthy = min(counts.Total, g.IntN(3))
+	if g.rarely() {
+		counts.Unhealthy = g.IntN(counts.Total + 1)
+	}
+	if g.rarely() {
+		counts.Unhealthy = counts.Total
+	}
+	counts.HighWaterMark = max(0, counts.Total+oneOf(g, -2, 0, 0, 0, 1, 3))
+
+	counts.ReadyMembers = counts.Total - counts.Unhealthy
+	if g.rarely() {
+		counts.ReadyMembers = g.IntN(counts.ReadyMembers + 1)
+	}
+	counts.ReadyEtcd = 3
+	if g.rarely() {
+		counts.ReadyEtcd = g.IntN(5)
 	}
 
-	e.Lease, e.Infrastructure = LeaseIdle, []InfrastructureState{InfrastructureNone, InfrastructureDeleted,
-		InfrastructureDeletedWithNode}[r.IntN(3)]
-	if rarely() {
-		e.Lease = LeaseState(r.IntN(4))
-	}
-	if rarely() {
-		e.Infrastructure = InfrastructureState(r.IntN(5))
-	}
-	e.InfrastructureMessage, e.LeaseError, e.VolumesError, e.ReportError = pick("", "i-1"), pick("", "down"), maybeError(), maybeError()
-	if rarely() {
-		e.Volumes = []string{"csi-1", "csi-2"}[:1+r.IntN(2)]
-	}
-	if flipCoin() {
-		e.LastDeletionTime = e.ServerNow.Add(-near(p.PruneInterval))
-	}
-	if rarely() {
-		e.LastDeletionTime = extremeTimes[r.IntN(3)]
-	}
-
-	c.Total = 1 + r.IntN(12)
-	c.Unhealthy = min(c.Total, r.IntN(3))
-	if rarely() {
-		c.Unhealthy = r.IntN(c.Total + 1)
-	}
-	if rarely() {
-		c.Unhealthy = c.Total
-	}
-	c.HighWaterMark = max(0, c.Total+[]int{-2, 0, 0, 0, 1, 3}[r.IntN(6)])
-	c.ReadyMembers = c.Total - c.Unhealthy
-	if rarely() {
-		c.ReadyMembers = r.IntN(c.ReadyMembers + 1)
-	}
-	c.ReadyEtcd = 3
-	if rarely() {
-		c.ReadyEtcd = r.IntN(5)
-	}
-	c.ZoneTotal = r.IntN(5)
-	c.ZoneUnhealthy = r.IntN(c.ZoneTotal + 1)
-	return e
+	counts.ZoneTotal = g.IntN(5)
+	counts.ZoneUnhealthy = g.IntN(counts.ZoneTotal + 1)
+	return counts
 }
 
 // TestNodeModel compares Decide with the reference model and the safety invariants, on random inputs. It also verifies
 // that the inputs reach each verdict and reason.
 func TestNodeModel(t *testing.T) {
 	r := rand.New(rand.NewPCG(1, 2))
-	verdicts, reasons := map[verdict.Verdict]int{}, map[verdict.Reason]int{}
+	verdicts := map[verdict.Verdict]int{}
+	reasons := map[verdict.Reason]int{}
 	for range 100_000 {
 		e := randomEvidence(r)
-		got, want := Decide(e), modelDecide(e)
+		got := Decide(e)
+		reference := model(e)
+		want := reference.decide()
 		if got.Verdict != want.verdict || got.Reason != want.reason || !got.NotBefore.Equal(want.notBefore) {
 			t.Fatalf("got %s %s, not before %v (%s)\nwant %s %s, not before %v\n%+v",
 				got.Verdict, got.Reason, got.NotBefore, got.Message, want.verdict, want.reason, want.notBefore, e)
@@ -421,6 +635,8 @@ func TestNodeModel(t *testing.T) {
 		verdicts[got.Verdict]++
 		reasons[got.Reason]++
 	}
+
+	// The comparison is only meaningful if the inputs reach every outcome repeatedly.
 	for _, v := range []verdict.Verdict{verdict.Keep, Taint, Untaint, Prune, Refuse} {
 		if verdicts[v] < 10 {
 			t.Errorf("got the verdict %s only %d times, want at least 10", v, verdicts[v])
@@ -430,9 +646,9 @@ func TestNodeModel(t *testing.T) {
 		verdict.DeletionInProgress, verdict.KeptByAnnotation, verdict.AgentRunning, NodeReady, NodeNotReady, RecoveryDisabled,
 		BelowThreshold, LeaseObservationPending, UnknownTimeoutExceeded, NodeRecovered,
 		NoReadyCondition, LocalNode, ControlPlane, NotOptedIn, InsufficientMembers, LeaseRenewed, LeaseUnavailable,
-		MachineExists, MachineUnconfirmed,
-		NoInfrastructure, VolumeAttached, VolumeAttachmentsUnavailable, TooFewEtcdMembers, TooManyUnhealthy, NoReadyNodes, ZoneUnhealthy,
-		ReportUnavailable, RateLimited, Paused, UnhealthyTimeoutExceeded, ConditionOutdated,
+		MachineExists, MachineUnconfirmed, NoInfrastructure, VolumeAttached, VolumeAttachmentsUnavailable,
+		TooFewEtcdMembers, TooManyUnhealthy, NoReadyNodes, ZoneUnhealthy, ReportUnavailable, RateLimited, Paused,
+		UnhealthyTimeoutExceeded, ConditionOutdated,
 	} {
 		if reasons[reason] < 10 {
 			t.Errorf("got the reason %s only %d times, want at least 10", reason, reasons[reason])

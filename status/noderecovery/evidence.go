@@ -40,10 +40,17 @@ type Evidence struct {
 	Counts                ClusterCounts
 }
 
-// age returns the age of the Ready condition, capped at the observed time so that neither clock skew nor an outage can
-// inflate it.
-func (e *Evidence) age() time.Duration {
-	return max(min(e.ServerNow.Sub(e.Node.ReadySince), e.Observed), 0)
+// readyAge returns how long the Ready condition has had its current status. The result is capped at the time for which
+// this agent has observed that status, so that neither clock skew nor an outage can inflate it. It is never negative.
+func (e *Evidence) readyAge() time.Duration {
+	sinceTransition := e.ServerNow.Sub(e.Node.ReadySince)
+	return max(min(sinceTransition, e.Observed), 0)
+}
+
+// unhealthyAge returns how long the Node has had its unhealthy condition, with the same limits as readyAge.
+func (e *Evidence) unhealthyAge() time.Duration {
+	sinceTransition := e.ServerNow.Sub(e.Node.UnhealthySince)
+	return max(min(sinceTransition, e.UnhealthyObserved), 0)
 }
 
 // serverTimeAfter returns the API server's time after d, or zero if its clock is unknown.
@@ -54,64 +61,94 @@ func (e *Evidence) serverTimeAfter(d time.Duration) time.Time {
 	return e.ServerNow.Add(d)
 }
 
-// cachedEvidence returns the evidence for r.nodes[i] that is available without further requests.
+// cachedEvidence returns the evidence for r.nodes[i] that is available without further requests. It leaves out the
+// Lease, the infrastructure and the volumes.
 func (r *run) cachedEvidence(i int) Evidence {
-	n := &r.nodes[i]
-	counts := r.summary.forNode(n)
+	node := &r.nodes[i]
+	counts := r.summary.forNode(node)
 	counts.HighWaterMark = int(r.state.HighWaterMark)
 	e := Evidence{
-		Policy: r.Policy, Node: *n, IsLocalNode: n.Name == r.Self, ServerNow: r.serverNow(),
-		Counts: counts, ReportError: r.stateError, Paused: r.paused, LastDeletionTime: r.state.LastDeletionTime.Time,
+		Policy:           r.Policy,
+		Node:             *node,
+		IsLocalNode:      node.Name == r.Self,
+		ServerNow:        r.serverNow(),
+		Counts:           counts,
+		ReportError:      r.stateError,
+		Paused:           r.paused,
+		LastDeletionTime: r.state.LastDeletionTime.Time,
 	}
-	if r.Members != nil && n.Ready != corev1.ConditionTrue {
-		e.AgentAlive = r.Members.Alive(n.Name)
-		r.observeDepartures() // after Alive, so that a concurrent departure is not missed
+
+	if r.Members != nil && node.Ready != corev1.ConditionTrue {
+		e.AgentAlive = r.Members.Alive(node.Name)
+		// An agent that has only just left restarts its Node's wait. Checking after Alive ensures that it is not missed.
+		r.observeDepartures()
 	}
-	e.Observed = r.observations.observedFor(n.Name, r.Now())
-	e.UnhealthyObserved = r.observations.unhealthyFor(n.Name, r.Now())
-	if r.dryRun {
-		e.Observed, e.UnhealthyObserved = math.MaxInt64, math.MaxInt64
+
+	e.Observed = r.observations.observedFor(node.Name, r.Now())
+	e.UnhealthyObserved = r.observations.unhealthyFor(node.Name, r.Now())
+	if r.dryRun { // a dry run does not wait, so it relies on the timestamps of the conditions alone
+		e.Observed = math.MaxInt64
+		e.UnhealthyObserved = math.MaxInt64
 	}
 	return e
 }
 
-// gatherEvidence returns the evidence for r.nodes[i]. watched is true for the Nodes whose Leases are being polled, and
-// only for them does it read the Lease, infrastructure and VolumeAttachments. A dry run ignores watched, and reads
-// these objects whenever they can affect the verdict.
+// gatherEvidence returns the evidence for r.nodes[i], including the parts that require requests: the Lease, the
+// infrastructure and the VolumeAttachments. To limit the load, it sends these requests only if watched is true, which
+// means that the Node's Lease is being polled. A dry run ignores watched, and sends them if they can lead to an action.
 func (r *run) gatherEvidence(ctx context.Context, i int, watched bool) Evidence {
 	e := r.cachedEvidence(i)
-	n := &r.nodes[i]
+	node := &r.nodes[i]
+	sendRequests := watched
 	if r.dryRun {
-		e.Lease = LeaseIdle
-		watched = mayLeadToAction(e)
+		e.Lease = LeaseIdle // a dry run does not wait for renewals
+		sendRequests = mayLeadToAction(e)
 	}
-	if !watched {
+	if !sendRequests {
 		return e
 	}
-	switch err := r.pollLease(ctx, n.Name); {
-	case err != nil:
+
+	r.addLeaseEvidence(ctx, &e)
+
+	result := r.infrastructure.checkNode(ctx, node, r.nodes)
+	e.Infrastructure = result.state
+	e.InfrastructureMessage = result.message
+	e.InfrastructureGroup = result.group
+	e.ServerNow = r.serverNow() // the requests took time
+
+	// Listing VolumeAttachments is expensive, so do it only if nothing but the prune interval blocks the deletion.
+	if d := Decide(e); d.Verdict == Prune || d.Reason == RateLimited {
+		volumes, err := r.attachedVolumes(ctx, node.Name)
+		if err != nil {
+			r.addError(err)
+			e.VolumesError = err.Error()
+		}
+		e.Volumes = volumes
+	}
+	return e
+}
+
+// addLeaseEvidence reads the Lease of e.Node and stores its state in e. A dry run only verifies that the Lease can be
+// read. If the API server is unreachable or overloaded, the waiting period of every Node starts over.
+func (r *run) addLeaseEvidence(ctx context.Context, e *Evidence) {
+	if err := r.pollLease(ctx, e.Node.Name); err != nil {
 		e.Lease = LeaseUnknown
 		e.LeaseError = err.Error()
 		r.addError(err)
 		if isTransient(err) {
 			r.resetObservations(err.Error())
-			e.Observed, e.UnhealthyObserved = 0, 0
+			e.Observed = 0
+			e.UnhealthyObserved = 0
 		}
-	case !r.dryRun:
-		e.Lease = r.observations.leaseState(n.Name, r.Now())
+		return
 	}
-	result := r.infrastructure.checkNode(ctx, n, r.nodes)
-	e.Infrastructure = result.state
-	e.InfrastructureMessage = result.message
-	e.InfrastructureGroup = result.group
-	e.ServerNow = r.serverNow()
-	if d := Decide(e); d.Verdict == Prune || d.Reason == RateLimited {
-		e.Volumes, e.VolumesError = r.attachedVolumes(ctx, n.Name)
+	if !r.dryRun {
+		e.Lease = r.observations.leaseState(e.Node.Name, r.Now())
 	}
-	return e
 }
 
-// mayLeadToAction reports whether any result of the infrastructure check would get the Node tainted or deleted.
+// mayLeadToAction reports whether any result of the infrastructure check would get the Node tainted or deleted. It calls
+// Decide with the two most permissive results. If neither leads to an action, the check is not worth its requests.
 func mayLeadToAction(e Evidence) bool {
 	// Assume that the Node has the finalizer that InfrastructureDeletedWithNode requires.
 	e.Node.Finalizers = []string{"example.com/termination"}
@@ -125,21 +162,22 @@ func mayLeadToAction(e Evidence) bool {
 	return false
 }
 
-// attachedVolumes returns the names of the Node's VolumeAttachments, or an error message if they cannot be listed. It
-// lists them at most once per run, unless that fails.
-func (r *run) attachedVolumes(ctx context.Context, node string) (names []string, errMessage string) {
-	if r.volumes == nil {
-		volumes := map[string][]string{}
-		opts := metav1.ListOptions{Limit: volumePageSize}
-		err := kube.Each(ctx, r.client, kube.Ref{Resource: volumeAttachments}, opts, func(v *storagev1.VolumeAttachment) error {
-			volumes[v.Spec.NodeName] = append(volumes[v.Spec.NodeName], v.Name)
-			return nil
-		})
-		if err != nil {
-			r.addError(err)
-			return nil, err.Error()
-		}
-		r.volumes = volumes
+// attachedVolumes returns the names of the Node's VolumeAttachments. The first successful call lists those of all Nodes,
+// and caches them for the rest of the run.
+func (r *run) attachedVolumes(ctx context.Context, node string) ([]string, error) {
+	if r.volumes != nil {
+		return r.volumes[node], nil
 	}
-	return r.volumes[node], ""
+
+	volumes := map[string][]string{}
+	opts := metav1.ListOptions{Limit: volumePageSize}
+	err := kube.Each(ctx, r.client, kube.Ref{Resource: volumeAttachments}, opts, func(v *storagev1.VolumeAttachment) error {
+		volumes[v.Spec.NodeName] = append(volumes[v.Spec.NodeName], v.Name)
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	r.volumes = volumes
+	return volumes[node], nil
 }

@@ -15,6 +15,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime/schema"
+	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/util/flowcontrol"
 
 	"github.com/unstale/unstale/status"
@@ -41,10 +43,11 @@ type fixture struct {
 
 // fakeMembers implements Members.
 type fakeMembers struct {
-	alive, reachable map[string]bool
-	departed         []string
-	onPing           func() // called by Ping
-	partitioned      bool   // hides all members
+	alive       map[string]bool // agents that are live members
+	reachable   map[string]bool // agents that respond to Ping
+	departed    []string        // agents that have left since the last call of Departed
+	onPing      func()          // called by Ping
+	partitioned bool            // hides all members
 }
 
 func (m *fakeMembers) Alive(name string) bool { return m.alive[name] && !m.partitioned }
@@ -62,52 +65,88 @@ func (m *fakeMembers) Departed() []string {
 	return departed
 }
 
+// depart simulates an agent that leaves the gossip cluster.
 func (m *fakeMembers) depart(name string) {
 	m.alive[name] = false
 	m.departed = append(m.departed, name)
 }
 
-const removableLabel = "unstale.dev/removable"
+const (
+	removableLabel = "unstale.dev/removable"
+	// optInLabel opts a Node in to recovery, in the key=value form that createNode takes.
+	optInLabel = removableLabel + "=true"
 
-// newFixture creates the Ready etcd members cp-0 to cp-2, the Ready workers worker-0 to worker-3, and a pruner on cp-0.
+	// ownTaintJSON and ownTaintString are unstale's taint, as setTaints takes it and as taintsOf returns it.
+	ownTaintJSON   = `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`
+	ownTaintString = "node.kubernetes.io/out-of-service=unstale:NoExecute"
+
+	// actionApplied takes the place of an expected Verdict/Reason in test cases where the Node must be tainted or deleted.
+	actionApplied = "applied"
+)
+
+// newFixture creates a cluster of seven Ready Nodes, the etcd members cp-0 to cp-2 and the workers worker-0 to worker-3,
+// and a Recovery (the "pruner") on cp-0. The pruner deletes opted-in Nodes that have been Unknown for ten minutes, and
+// does not taint them.
 func newFixture(t *testing.T) *fixture {
 	t.Helper()
-	f := &fixture{T: t, server: apiserver.Shared(t), members: &fakeMembers{alive: map[string]bool{},
-		reachable: map[string]bool{}}, now: testTime, serverNow: time.Now().Truncate(time.Second)}
+	f := &fixture{
+		T:         t,
+		server:    apiserver.Shared(t),
+		members:   &fakeMembers{alive: map[string]bool{}, reachable: map[string]bool{}},
+		now:       testTime,
+		serverNow: time.Now().Truncate(time.Second),
+	}
+	f.options = Options{
+		Policy: Policy{
+			PruneAfter:          10 * time.Minute,
+			Label:               removableLabel,
+			TaintSelector:       map[string]string{removableLabel: "true"},
+			MinReadyEtcdMembers: 3,
+			MaxUnhealthy:        40,
+			PruneInterval:       time.Minute,
+		},
+		Mode:     status.Enforce,
+		Report:   apiserver.Unique("report"),
+		Self:     "cp-0",
+		Interval: 5 * time.Minute,
+		Members:  f.members,
+	}
+
 	crd, err := os.ReadFile("../../deploy/crds/unstale.dev_sweepreports.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}
 	f.server.Install(t, string(crd))
-	f.server.Apply(t, corev1.NamespaceNodeLease, "apiVersion: v1\nkind: Namespace\nmetadata: {name: "+corev1.NamespaceNodeLease+"}\n")
-	f.options = Options{
-		Policy: Policy{
-			PruneAfter: 10 * time.Minute, Label: removableLabel, TaintSelector: map[string]string{removableLabel: "true"},
-			MinReadyEtcdMembers: 3, MaxUnhealthy: 40,
-			PruneInterval: time.Minute,
-		},
-		Mode: status.Enforce, Report: apiserver.Unique("report"), Self: "cp-0", Interval: 5 * time.Minute,
-		Members: f.members,
-	}
-	f.server.Apply(t, "", fmt.Sprintf("apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n",
-		f.options.Report))
+	f.applyf(corev1.NamespaceNodeLease, "apiVersion: v1\nkind: Namespace\nmetadata: {name: %s}\n", corev1.NamespaceNodeLease)
+	f.applyf("", "apiVersion: unstale.dev/v1alpha1\nkind: SweepReport\nmetadata: {name: %s}\n", f.options.Report)
+
 	for i := range 3 {
 		f.createNode(fmt.Sprint("cp-", i), "True", time.Hour, etcdRole+"=true", "node-role.kubernetes.io/control-plane=")
 	}
 	for i := range 4 {
 		f.createNode(fmt.Sprint("worker-", i), "True", time.Hour)
 	}
+
 	f.proxy = f.server.Proxy(t)
 	f.restart()
 	return f
 }
 
-// restart simulates a process restart.
+// applyf formats a YAML manifest and applies it. namespace is the default for namespaced objects.
+func (f *fixture) applyf(namespace, format string, args ...any) {
+	f.Helper()
+	f.server.Apply(f, namespace, fmt.Sprintf(format, args...))
+}
+
+// restart simulates a process restart: it replaces the pruner with one that has no observations and uses the current
+// f.options.
 func (f *fixture) restart() {
 	f.Helper()
 	f.recovery = f.newRecovery()
 }
 
+// newRecovery returns a Recovery that uses the fake clock and sends its requests through the proxy, as f.user if that is
+// set. Its log replaces f.logs.
 func (f *fixture) newRecovery() *Recovery {
 	f.Helper()
 	config := f.proxy.Config()
@@ -121,6 +160,7 @@ func (f *fixture) newRecovery() *Recovery {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	core, logs := observer.New(zapcore.InfoLevel)
 	f.logs = logs
 	r := New(f.options, client, zap.New(core))
@@ -151,16 +191,11 @@ func (f *fixture) freezeServerClock(next http.RoundTripper) http.RoundTripper {
 	})
 }
 
-// createNode creates a Node whose Ready condition has the given age, or is missing if ready is empty. Ready Nodes have
-// a live agent.
+// createNode creates a Node whose Ready condition has the given status and age, or is missing if ready is empty. Labels
+// have the form key=value. Only a Ready Node gets a live agent.
 func (f *fixture) createNode(name string, ready corev1.ConditionStatus, age time.Duration, labels ...string) {
 	f.Helper()
-	set := map[string]string{}
-	for _, l := range labels {
-		key, value, _ := strings.Cut(l, "=")
-		set[key] = value
-	}
-	f.server.CreateNode(f, name, set)
+	f.server.CreateNode(f, name, parseLabels(labels))
 	f.setTaints(name) // clear the taint added by admission
 	if ready != "" {
 		f.setReady(name, ready, age)
@@ -168,24 +203,52 @@ func (f *fixture) createNode(name string, ready corev1.ConditionStatus, age time
 	f.members.alive[name] = ready == corev1.ConditionTrue
 }
 
-func (f *fixture) setReady(name string, ready corev1.ConditionStatus, age time.Duration) {
+// createFailedNode creates a Node that has opted in to recovery, has been Unknown for an hour, and has no live agent.
+func (f *fixture) createFailedNode(name string) {
 	f.Helper()
-	f.server.PatchStatus(f, apiserver.Nodes, "", name,
-		fmt.Sprintf(`{"status": {"conditions": [{"type": "Ready", "status": %q, "lastTransitionTime": %q}]}}`,
-			ready, f.serverNow.Add(-age).UTC().Format(time.RFC3339)))
+	f.createNode(name, corev1.ConditionUnknown, time.Hour, optInLabel)
 }
 
-// setTaints replaces a Node's taints.
+// optIn adds the opt-in label to an existing Node.
+func (f *fixture) optIn(name string) {
+	f.Helper()
+	f.applyf("", "apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: 'true'}}\n", name, removableLabel)
+}
+
+// parseLabels converts labels of the form key=value to a map. A label without "=" has an empty value.
+func parseLabels(labels []string) map[string]string {
+	parsed := map[string]string{}
+	for _, label := range labels {
+		key, value, _ := strings.Cut(label, "=")
+		parsed[key] = value
+	}
+	return parsed
+}
+
+// setReady sets the status of a Node's Ready condition, and backdates its lastTransitionTime by age.
+func (f *fixture) setReady(name string, ready corev1.ConditionStatus, age time.Duration) {
+	f.Helper()
+	since := f.serverNow.Add(-age).UTC().Format(time.RFC3339)
+	patch := fmt.Sprintf(`{"status": {"conditions": [{"type": "Ready", "status": %q, "lastTransitionTime": %q}]}}`, ready, since)
+	f.server.PatchStatus(f, apiserver.Nodes, "", name, patch)
+}
+
+// setTaints replaces a Node's taints. Each taint is a JSON object.
 func (f *fixture) setTaints(name string, taints ...string) {
 	f.Helper()
-	patch := fmt.Appendf(nil, `{"spec": {"taints": [%s]}}`, strings.Join(taints, ","))
-	if _, err := f.server.Dynamic().Resource(apiserver.Nodes).Patch(f.Context(), name, "application/merge-patch+json",
-		patch, metav1.PatchOptions{}); err != nil {
+	f.mergePatch(apiserver.Nodes, name, fmt.Sprintf(`{"spec": {"taints": [%s]}}`, strings.Join(taints, ",")))
+}
+
+// mergePatch sends a JSON merge patch for a cluster-scoped object.
+func (f *fixture) mergePatch(resource schema.GroupVersionResource, name, patch string) {
+	f.Helper()
+	client := f.server.Dynamic().Resource(resource)
+	if _, err := client.Patch(f.Context(), name, types.MergePatchType, []byte(patch), metav1.PatchOptions{}); err != nil {
 		f.Fatal(err)
 	}
 }
 
-// taintsOf formats a Node's taints as key=value:effect.
+// taintsOf returns a Node's taints in the form key=value:effect, separated by spaces.
 func (f *fixture) taintsOf(name string) string {
 	f.Helper()
 	n := f.getNode(name)
@@ -207,17 +270,32 @@ func (f *fixture) getNode(name string) NodeView {
 
 func (f *fixture) nodeExists(name string) bool { return f.server.Exists(f, apiserver.Nodes, "", name) }
 
-// advance steps the clock by d, runs every reconcile that is due, and returns the last report.
+// countExisting returns how many of the named Nodes exist.
+func (f *fixture) countExisting(names []string) int {
+	count := 0
+	for _, name := range names {
+		if f.nodeExists(name) {
+			count++
+		}
+	}
+	return count
+}
+
+// advance moves the fake clock forward by d. It calls Reconcile once at the start, and then at every time that the pruner
+// asks for. It appends each report to f.reports and returns the last one, which is empty if the Nodes were not listed.
 func (f *fixture) advance(d time.Duration) status.TargetReport {
 	f.Helper()
 	var last status.TargetReport
-	r, end := f.recovery, f.now.Add(d)
+	recovery := f.recovery
+	end := f.now.Add(d)
 	for {
-		if report, listed := r.Reconcile(f.Context()); listed {
+		report, listed := recovery.Reconcile(f.Context())
+		if listed {
 			last = report
 			f.reports = append(f.reports, report)
 		}
-		next := r.Next()
+
+		next := recovery.Next()
 		if !next.After(f.now) {
 			f.Fatalf("the next reconcile is at %v, not after %v", next, f.now)
 		}
@@ -229,7 +307,41 @@ func (f *fixture) advance(d time.Duration) status.TargetReport {
 	}
 }
 
-// decisionFor formats a Node's finding as Verdict/Reason.
+// reconcileUntil calls Reconcile at every time that the pruner asks for, until done returns true, and returns the report of
+// the last call. It gives up after 100 calls.
+func (f *fixture) reconcileUntil(done func() bool) status.TargetReport {
+	var report status.TargetReport
+	for range 100 {
+		report, _ = f.recovery.Reconcile(f.Context())
+		if done() {
+			break
+		}
+		f.now = f.recovery.Next()
+	}
+	return report
+}
+
+// isNodeRequest reports whether r is a request of the given class, such as "GET nodes", for the named Node.
+func isNodeRequest(r *http.Request, class, name string) bool {
+	return apiserver.Class(r) == class && strings.HasSuffix(r.URL.Path, "/"+name)
+}
+
+// beforeNodeRequest makes the proxy call fn before it forwards each request of the given class for the named Node.
+func (f *fixture) beforeNodeRequest(class, name string, fn func()) {
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		if isNodeRequest(r, class, name) {
+			fn()
+		}
+		return nil
+	})
+}
+
+// forbidden returns a fault that responds with 403 and the given message.
+func forbidden(message string) *apiserver.Fault {
+	return apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, message)
+}
+
+// decisionFor formats a Node's finding as Verdict/Reason. It returns "none" if the report does not contain the Node.
 func decisionFor(report status.TargetReport, name string) string {
 	for finding := range report.Findings() {
 		if finding.Key == name {
@@ -249,56 +361,80 @@ func messageFor(report status.TargetReport, name string) string {
 	return ""
 }
 
-// expectDecision verifies a Node's Verdict/Reason, and that its message contains the substrings.
+// describeDecision formats a Node's finding and the state of the report, for failure messages.
+func describeDecision(report status.TargetReport, name string) string {
+	return fmt.Sprintf("%s (%s); report: %s %s", decisionFor(report, name), messageFor(report, name), report.State, report.Message)
+}
+
+// expectDecision verifies that a Node's finding has the wanted Verdict/Reason, and that its message contains the substrings.
 func (f *fixture) expectDecision(report status.TargetReport, name, want string, substrings ...string) {
 	f.Helper()
-	if got := decisionFor(report, name); got != want {
-		f.Errorf("Node %s: got %s (%s), want %s; report: %s %s", name, got, messageFor(report, name), want, report.State, report.Message)
+	if decisionFor(report, name) != want {
+		f.Errorf("Node %s: want %s, got %s", name, want, describeDecision(report, name))
 	}
-	for _, w := range substrings {
-		if got := messageFor(report, name); !strings.Contains(got, w) {
-			f.Errorf("%s: the message %q does not contain %q", name, got, w)
+	message := messageFor(report, name)
+	for _, substring := range substrings {
+		if !strings.Contains(message, substring) {
+			f.Errorf("%s: the message %q does not contain %q", name, message, substring)
 		}
 	}
 }
 
+// readState returns status.recovery of the SweepReport.
 func (f *fixture) readState() v1alpha1.RecoveryStatus {
 	f.Helper()
-	m, err := f.recovery.readState(f.Context())
+	state, err := f.recovery.readState(f.Context())
 	if err != nil {
 		f.Fatal(err)
 	}
-	return m
+	return state
+}
+
+// patchState merges a JSON value into status.recovery of the SweepReport.
+func (f *fixture) patchState(value string) {
+	f.Helper()
+	f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report, `{"status": {"recovery": `+value+`}}`)
+}
+
+// expirePruneInterval backdates the last deletion by the fixture's prune interval of one minute. The interval never expires
+// by itself, because it is measured on the API server's clock, which is frozen.
+func (f *fixture) expirePruneInterval() {
+	f.Helper()
+	lastDeletion := f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)
+	f.patchState(fmt.Sprintf(`{"lastDeletionTime": %q}`, lastDeletion))
+}
+
+// attachVolume creates a VolumeAttachment for a Node, with a name that starts with "csi", until the test ends.
+func (f *fixture) attachVolume(node string) {
+	f.Helper()
+	name := apiserver.Unique("csi")
+	f.applyf("", `
+apiVersion: storage.k8s.io/v1
+kind: VolumeAttachment
+metadata: {name: %s}
+spec: {attacher: a, nodeName: %s, source: {persistentVolumeName: pv}}
+`, name, node)
+	f.Cleanup(func() { f.server.Delete(f, volumeAttachments, "", name) })
 }
 
 // renewLease applies a Node's Lease with the given renewTime.
-func (f *fixture) renewLease(node, renewed string) {
+func (f *fixture) renewLease(node, renewTime string) {
 	f.Helper()
-	f.server.Apply(f, corev1.NamespaceNodeLease,
-		fmt.Sprintf("apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s, namespace: %s}\nspec: {holderIdentity: %s, renewTime: %q}\n",
-			node, corev1.NamespaceNodeLease, node, renewed))
-}
-
-// deletedAfter advances the clock by d and returns the named Nodes that no longer exist.
-func (f *fixture) deletedAfter(d time.Duration, names ...string) (deleted []string) {
-	f.Helper()
-	f.advance(d)
-	for _, name := range names {
-		if !f.nodeExists(name) {
-			deleted = append(deleted, name)
-		}
-	}
-	return deleted
+	f.applyf(corev1.NamespaceNodeLease, `
+apiVersion: coordination.k8s.io/v1
+kind: Lease
+metadata: {name: %s, namespace: %s}
+spec: {holderIdentity: %s, renewTime: %q}
+`, node, corev1.NamespaceNodeLease, node, renewTime)
 }
 
 // enableTaint restarts the pruner with a policy that taints opted-in Nodes after two minutes, and accepts the opt-in
 // label as confirmation. Nodes are deleted after pruneAfter, or never if it is zero.
 func (f *fixture) enableTaint(pruneAfter time.Duration) {
-	f.options.Policy.TaintAfter, f.options.Policy.PruneAfter, f.options.Policy.ConfirmByLabel = 2*time.Minute, pruneAfter,
-		true
+	f.options.Policy.TaintAfter = 2 * time.Minute
+	f.options.Policy.PruneAfter = pruneAfter
+	f.options.Policy.ConfirmByLabel = true
 	f.restart()
 }
-
-const ownTaintString = "node.kubernetes.io/out-of-service=unstale:NoExecute"
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }

@@ -9,72 +9,81 @@ import (
 // Each method in this file evaluates one or more safety checks. If the action must not proceed, it returns a decision
 // that explains why, and true.
 
-// checkExemptions blocks recovery of opted-out Nodes, this agent's own Node and control plane Nodes.
+// checkExemptions returns a refusal and true for the Nodes that are never tainted or deleted: opted-out Nodes, this
+// agent's own Node and control plane Nodes.
 func (e *Evidence) checkExemptions() (Decision, bool) {
-	n := &e.Node
-	switch {
-	case n.optOutMarker() != "":
-		return newDecision(Refuse, verdict.KeptByAnnotation, "the Node is opted out by %s", n.optOutMarker()), true
-	case e.IsLocalNode:
+	if marker := e.Node.optOutMarker(); marker != "" {
+		return newDecision(Refuse, verdict.KeptByAnnotation, "the Node is opted out by %s", marker), true
+	}
+	if e.IsLocalNode {
 		return newDecision(Refuse, LocalNode, "this agent runs on the Node"), true
-	case n.controlPlaneRole() != "":
-		return newDecision(Refuse, ControlPlane, "the Node has the label %s", n.controlPlaneRole()), true
+	}
+	if role := e.Node.controlPlaneRole(); role != "" {
+		return newDecision(Refuse, ControlPlane, "the Node has the label %s", role), true
 	}
 	return Decision{}, false
 }
 
-// checkCommonGuards evaluates the checks that apply to both tainting and deleting an Unknown Node. threshold is how
-// long the Node must have been Unknown, and action is "tainted" or "deleted", for use in messages.
+// checkCommonGuards evaluates the checks that apply to both tainting and deleting an Unknown Node. It returns the decision
+// of the first check that blocks the action and true, or false if all pass. threshold is how long the Node must have
+// been Unknown, and action is "tainted" or "deleted", for use in messages.
 func (e *Evidence) checkCommonGuards(action string, threshold time.Duration) (Decision, bool) {
-	block := func(v verdict.Verdict, r verdict.Reason, format string, args ...any) (Decision, bool) {
-		return newDecision(v, r, format, args...), true
-	}
-	d, minority := e.checkGossipMajority()
-	switch remaining := threshold - e.age(); {
-	case minority:
+	if d, refused := e.checkGossipMajority(); refused {
 		return d, true
-	case e.Lease == LeaseChanged:
-		return block(Refuse, LeaseRenewed,
-			"the Node is Unknown, but its kubelet is renewing its Lease")
-	case remaining > 0:
-		return newDecision(verdict.Keep, BelowThreshold,
-			"Unknown and silent for %s as observed by this agent; it is %s after %s",
-			e.age().Round(time.Second), action, threshold).withNotBefore(e.serverTimeAfter(remaining)), true
 	}
+	if e.Lease == LeaseChanged {
+		return newDecision(Refuse, LeaseRenewed, "the Node is Unknown, but its kubelet is renewing its Lease"), true
+	}
+
+	age := e.readyAge()
+	if remaining := threshold - age; remaining > 0 {
+		d := newDecision(verdict.Keep, BelowThreshold, "Unknown and silent for %s as observed by this agent; it is %s after %s",
+			age.Round(time.Second), action, threshold)
+		return d.withNotBefore(e.serverTimeAfter(remaining)), true
+	}
+
 	if d, refused := e.checkClusterGuards(); refused {
 		return d, true
 	}
 	switch {
 	case e.Lease == LeaseUnknown:
-		return block(Refuse, LeaseUnavailable, "cannot read its Lease: %s", e.LeaseError)
+		return newDecision(Refuse, LeaseUnavailable, "cannot read its Lease: %s", e.LeaseError), true
 	case e.Lease == LeasePending:
-		return block(verdict.Keep, LeaseObservationPending, "waiting for its Lease to be unchanged for %s", leaseQuietPeriod)
+		return newDecision(verdict.Keep, LeaseObservationPending,
+			"waiting for its Lease to be unchanged for %s", leaseQuietPeriod), true
 	case e.Infrastructure == InfrastructureExists:
-		return block(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage)
+		return newDecision(Refuse, MachineExists, "its machine exists: %s", e.InfrastructureMessage), true
 	case e.Infrastructure == InfrastructureUnknown:
-		return block(Refuse, MachineUnconfirmed, "cannot confirm that its machine was deleted: %s", e.InfrastructureMessage)
-	case e.Infrastructure != InfrastructureDeleted:
-		return e.checkZone()
+		return newDecision(Refuse, MachineUnconfirmed,
+			"cannot confirm that its machine was deleted: %s", e.InfrastructureMessage), true
+	case e.Infrastructure == InfrastructureDeleted:
+		// The machine is confirmed deleted, so a network failure in its zone cannot be the cause.
+		return Decision{}, false
 	}
-	return Decision{}, false
+	return e.checkZone()
 }
 
-// checkClusterGuards blocks recovery if the SweepReport is unavailable, etcd quorum is at risk, no Node is Ready, too
-// many Nodes are unhealthy, or recovery is paused.
+// checkClusterGuards returns a refusal and true if the SweepReport is unavailable, etcd quorum is at risk, no Node is
+// Ready, too many Nodes are unhealthy, or recovery is paused.
 func (e *Evidence) checkClusterGuards() (Decision, bool) {
-	c := &e.Counts
-	ready := c.Total - c.Unhealthy
-	peak := max(c.HighWaterMark, c.Total)
-	unhealthy := c.Unhealthy + peak - c.Total // deleted Nodes count as unhealthy
+	counts := &e.Counts
+	ready := counts.Total - counts.Unhealthy
+
+	// Nodes that were deleted since the cluster was at its largest count as unhealthy. Otherwise each deletion would make
+	// room for another one under maxUnhealthy.
+	peak := max(counts.HighWaterMark, counts.Total)
+	deleted := peak - counts.Total
+	unhealthy := counts.Unhealthy + deleted
+
 	switch {
 	case e.ReportError != "":
 		return newDecision(Refuse, ReportUnavailable,
 			"the recovery state in the SweepReport is unavailable: %s",
 			e.ReportError), true
-	case c.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
+	case counts.ReadyEtcd < e.Policy.MinReadyEtcdMembers:
 		return newDecision(Refuse, TooFewEtcdMembers,
 			"%d Ready Nodes have the label %s, fewer than %d; if the cluster does not use this label, as with kubeadm or a managed control plane, set prune.minReadyEtcdMembers: 0",
-			c.ReadyEtcd, etcdRole, e.Policy.MinReadyEtcdMembers), true
+			counts.ReadyEtcd, etcdRole, e.Policy.MinReadyEtcdMembers), true
 	case ready == 0:
 		return newDecision(Refuse, NoReadyNodes, "no Node is Ready, which suggests a control plane or network failure"), true
 	case 100*unhealthy > e.Policy.MaxUnhealthy*peak:
@@ -87,25 +96,32 @@ func (e *Evidence) checkClusterGuards() (Decision, bool) {
 	return Decision{}, false
 }
 
-// checkGossipMajority blocks recovery unless the agents of more than half of the Ready Nodes are live members.
+// checkGossipMajority returns a refusal and true unless the agents of more than half of the Ready Nodes are live gossip
+// members. It passes if no Node is Ready, which checkClusterGuards refuses with a more precise reason.
 func (e *Evidence) checkGossipMajority() (Decision, bool) {
-	if ready := e.Counts.Total - e.Counts.Unhealthy; ready > 0 && 2*e.Counts.ReadyMembers <= ready {
-		return newDecision(Refuse, InsufficientMembers, "only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned",
+	ready := e.Counts.Total - e.Counts.Unhealthy
+	if ready > 0 && 2*e.Counts.ReadyMembers <= ready {
+		return newDecision(Refuse, InsufficientMembers,
+			"only %d of %d Ready Nodes have a reachable agent, so this agent may be partitioned",
 			e.Counts.ReadyMembers, ready), true
 	}
 	return Decision{}, false
 }
 
-// checkZone blocks recovery if the zone has at least two Nodes and all are unhealthy, which suggests a network failure.
+// checkZone returns a refusal and true if the Node's zone has at least two Nodes and all are unhealthy, which suggests a
+// network failure.
 func (e *Evidence) checkZone() (Decision, bool) {
-	if c := &e.Counts; c.ZoneTotal > 1 && c.ZoneUnhealthy == c.ZoneTotal {
-		return newDecision(Refuse, ZoneUnhealthy, "all %d Nodes in its zone are unhealthy, which suggests a network failure", c.ZoneTotal), true
+	total := e.Counts.ZoneTotal
+	if total > 1 && e.Counts.ZoneUnhealthy == total {
+		return newDecision(Refuse, ZoneUnhealthy,
+			"all %d Nodes in its zone are unhealthy, which suggests a network failure", total), true
 	}
 	return Decision{}, false
 }
 
-// checkFinalizer blocks deletion unless a finalizer retains the Node until its machine has terminated. It applies only
-// to InfrastructureDeletedWithNode.
+// checkFinalizer returns a refusal and true unless the Node has a finalizer of the controller that manages its machine.
+// It is called for a machine that should be terminated when its Node is deleted (InfrastructureDeletedWithNode). Without
+// the finalizer, the Node could disappear while the machine keeps running.
 func (e *Evidence) checkFinalizer() (Decision, bool) {
 	if e.Node.hasFinalizerOf(e.InfrastructureGroup) {
 		return Decision{}, false
@@ -114,13 +130,14 @@ func (e *Evidence) checkFinalizer() (Decision, bool) {
 		e.InfrastructureMessage, e.InfrastructureGroup), true
 }
 
-// checkPruneInterval blocks deletion within PruneInterval of the previous one.
+// checkPruneInterval returns a refusal and true if any Node was deleted less than PruneInterval ago.
 func (e *Evidence) checkPruneInterval() (Decision, bool) {
 	// A LastDeletionTime in the future indicates clock skew, and also blocks deletion.
 	notBefore := e.LastDeletionTime.Add(e.Policy.PruneInterval)
 	if e.LastDeletionTime.IsZero() || !e.ServerNow.Before(notBefore) {
 		return Decision{}, false
 	}
-	return newDecision(Refuse, RateLimited, "another Node was deleted at %s, and prune.interval requires %s between two deletions",
-		e.LastDeletionTime.UTC().Format(time.RFC3339), e.Policy.PruneInterval).withNotBefore(notBefore), true
+	d := newDecision(Refuse, RateLimited, "another Node was deleted at %s, and prune.interval requires %s between two deletions",
+		e.LastDeletionTime.UTC().Format(time.RFC3339), e.Policy.PruneInterval)
+	return d.withNotBefore(notBefore), true
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"slices"
 
 	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
@@ -52,6 +51,9 @@ type machineStatus struct {
 	group   string // API group of the object, for InfrastructureDeletedWithNode
 }
 
+// noMachineObject is the result of a check that found no object for the Node's machine, and no sign that one is missing.
+var noMachineObject = machineStatus{state: InfrastructureNone}
+
 // cannotConfirm returns an inconclusive result with the given message.
 func cannotConfirm(format string, args ...any) machineStatus {
 	return machineStatus{state: InfrastructureUnknown, message: fmt.Sprintf(format, args...)}
@@ -65,7 +67,11 @@ type connection struct {
 	err    error
 }
 
-func (c *connection) reset() { c.client, c.err = nil, nil }
+// reset discards the client and any recorded error, so that the next getClient creates a new client.
+func (c *connection) reset() {
+	c.client = nil
+	c.err = nil
+}
 
 // getClient returns the client, creating it on first use, and any error recorded since the last reset.
 func (c *connection) getClient() (*kube.Client, error) {
@@ -91,27 +97,34 @@ type infrastructure struct {
 	sources  []*source
 }
 
-// newInfrastructure returns an empty tracker. The local client is used unless machines or a source's Open is set.
-func newInfrastructure(local *kube.Client, machines func() (*kube.Client, error),
+// newInfrastructure returns a tracker that has observed no objects yet. openManagement returns a client for the Cluster API
+// management cluster. The local client is used if openManagement is nil, and for each source whose Open is nil.
+func newInfrastructure(local *kube.Client, openManagement func() (*kube.Client, error),
 	sources []InfrastructureSource) *infrastructure {
-	localClient := func() (*kube.Client, error) { return local, nil }
-	i := &infrastructure{machines: connection{open: machines}, remote: machines != nil,
-		refs: map[types.NamespacedName]infrastructureRef{}}
-	if machines == nil {
-		i.machines.open = localClient
+	newConnection := func(open func() (*kube.Client, error)) connection {
+		if open == nil {
+			open = func() (*kube.Client, error) { return local, nil }
+		}
+		return connection{open: open}
+	}
+
+	i := &infrastructure{
+		machines: newConnection(openManagement),
+		remote:   openManagement != nil,
+		refs:     map[types.NamespacedName]infrastructureRef{},
 	}
 	for _, s := range sources {
-		next := &source{InfrastructureSource: s, connection: connection{open: s.Open}, seen: map[types.NamespacedName]seenObject{}}
-		if s.Open == nil {
-			next.open = localClient
-		}
-		i.sources = append(i.sources, next)
+		i.sources = append(i.sources, &source{
+			InfrastructureSource: s,
+			connection:           newConnection(s.Open),
+			seen:                 map[types.NamespacedName]seenObject{},
+		})
 	}
 	return i
 }
 
-// refresh resets the connections and lists all sources, so that later deletions can be detected. It returns a message
-// for each failure.
+// refresh prepares for a Node list. It resets the connections, verifies that a remote management cluster serves Machines,
+// and lists the objects of all sources, so that their later deletion can be detected. It returns a message for each failure.
 func (i *infrastructure) refresh(ctx context.Context) (problems []string) {
 	i.machines.reset()
 	if i.remote {
@@ -142,21 +155,32 @@ func (i *infrastructure) matchNodes(nodes []NodeView) {
 	}
 }
 
+// statesByCaution lists the results of an infrastructure check, starting with the one that allows the least.
+var statesByCaution = []InfrastructureState{
+	InfrastructureExists,
+	InfrastructureUnknown,
+	InfrastructureDeletedWithNode,
+	InfrastructureDeleted,
+}
+
 // checkNode determines whether the Node's machine exists, according to Cluster API and all sources. If they disagree,
-// the most conservative result wins. others lists all Nodes; their Machines are used to verify the management cluster.
-func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, others []NodeView) machineStatus {
+// the most conservative result wins. The state is InfrastructureNone if none of them has an object for the Node. allNodes
+// is used to verify the management cluster, which must hold the Machine of another Node.
+func (i *infrastructure) checkNode(ctx context.Context, n *NodeView, allNodes []NodeView) machineStatus {
 	var results []machineStatus
 	if n.Annotations[machineAnnotation] != "" {
-		results = append(results, i.checkMachine(ctx, n, others))
+		results = append(results, i.checkMachine(ctx, n, allNodes))
 	}
 	for _, s := range i.sources {
 		results = append(results, s.checkNode(ctx, n))
 	}
-	for _, state := range []InfrastructureState{InfrastructureExists, InfrastructureUnknown, InfrastructureDeletedWithNode,
-		InfrastructureDeleted} {
-		if index := slices.IndexFunc(results, func(s machineStatus) bool { return s.state == state }); index >= 0 {
-			return results[index]
+
+	for _, state := range statesByCaution {
+		for _, result := range results {
+			if result.state == state {
+				return result
+			}
 		}
 	}
-	return machineStatus{}
+	return noMachineObject
 }

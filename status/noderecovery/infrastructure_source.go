@@ -24,15 +24,17 @@ type source struct {
 	listed     []sourceObject // result of the last list, until matchNodes
 	listErr    error          // error of the last list
 	generation int            // number of successful lists
-	seen       map[types.NamespacedName]seenObject
-	nonEmpty   bool // the last list had objects
-	matched    bool // at least one of them matched a Node
+	// seen holds the objects that have matched a Node. A deleted object stays until its Node is deleted too.
+	seen            map[types.NamespacedName]seenObject
+	listHadObjects  bool // the last successful list was not empty
+	listMatchedNode bool // at least one object of that list matched a Node
 }
 
 // seenObject records an object that matched a Node.
 type seenObject struct {
 	uid, providerID string
-	first, last     int // generations in which it was first and last observed
+	// firstGeneration and lastGeneration are the values of source.generation when the object was first and last observed.
+	firstGeneration, lastGeneration int
 }
 
 // sourceObject is a seenObject with its name.
@@ -41,7 +43,10 @@ type sourceObject struct {
 	seenObject
 }
 
-// refresh lists the source's objects into s.listed, or sets s.listErr.
+// matchesByProviderID reports whether objects are matched with Nodes by provider ID rather than by a Node annotation.
+func (s *source) matchesByProviderID() bool { return s.Annotation == "" }
+
+// refresh creates a new client and lists the source's objects into s.listed. If either step fails, it sets s.listErr.
 func (s *source) refresh(ctx context.Context) {
 	s.reset()
 	client, err := s.getClient()
@@ -49,30 +54,38 @@ func (s *source) refresh(ctx context.Context) {
 		s.listed, err = s.listObjects(ctx, client)
 	}
 	s.listErr = s.recordError(err)
-	if client != nil && err != nil && ctx.Err() == nil {
+
+	// Finding the cause can take further requests, which need a client and a live context.
+	if err != nil && client != nil && ctx.Err() == nil {
 		s.listErr = s.explainListError(ctx, client, err)
 	}
 }
 
-// explainListError adds the cause and remedy to a list error.
+// explainListError adds the cause and remedy to a list error, such as a resource that is not served or a missing RBAC rule.
 func (s *source) explainListError(ctx context.Context, client *kube.Client, err error) error {
 	target := &status.Target{Resource: s.Resource, Namespace: s.Namespace}
-	return kube.Explain(status.DiagnoseNotServed(ctx, client, target, err), s.rule())
+	diagnosed := status.DiagnoseNotServed(ctx, client, target, err)
+	return kube.Explain(diagnosed, s.rule())
 }
 
-// listObjects returns all objects of the source. It never returns a partial list.
-func (s *source) listObjects(ctx context.Context, client *kube.Client) (objects []sourceObject, err error) {
-	add := func(o sourceObject, err error) error {
-		objects = append(objects, o)
-		return err
-	}
+// listObjects returns all objects of the source. It requests only their metadata, unless it needs their provider IDs. It
+// never returns a partial list.
+func (s *source) listObjects(ctx context.Context, client *kube.Client) ([]sourceObject, error) {
 	collection := kube.Ref{Resource: s.Resource, Namespace: s.Namespace}
 	opts := metav1.ListOptions{Limit: nodePageSize}
-	if s.Annotation == "" {
-		err = kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error { return add(s.parseObject(*raw)) })
+	var objects []sourceObject
+	var err error
+	if s.matchesByProviderID() {
+		err = kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error {
+			object, err := s.parseObject(*raw)
+			objects = append(objects, object)
+			return err
+		})
 	} else {
-		err = kube.EachMetadata(ctx, client, collection, opts, func(m *metav1.PartialObjectMetadata) error {
-			return add(newSourceObject(m))
+		err = kube.EachMetadata(ctx, client, collection, opts, func(metadata *metav1.PartialObjectMetadata) error {
+			object, err := newSourceObject(metadata)
+			objects = append(objects, object)
+			return err
 		})
 	}
 	if err != nil {
@@ -81,11 +94,15 @@ func (s *source) listObjects(ctx context.Context, client *kube.Client) (objects 
 	return objects, nil
 }
 
+// newSourceObject returns an object's name and UID, without its provider ID. It fails if either is missing.
 func newSourceObject(m *metav1.PartialObjectMetadata) (sourceObject, error) {
 	if m.Name == "" || m.UID == "" {
 		return sourceObject{}, errors.New("an object has no name or UID")
 	}
-	return sourceObject{types.NamespacedName{Namespace: m.Namespace, Name: m.Name}, seenObject{uid: string(m.UID)}}, nil
+	return sourceObject{
+		NamespacedName: types.NamespacedName{Namespace: m.Namespace, Name: m.Name},
+		seenObject:     seenObject{uid: string(m.UID)},
+	}, nil
 }
 
 // rule returns the RBAC rule for reading the source.
@@ -93,167 +110,222 @@ func (s *InfrastructureSource) rule() kube.Rule {
 	return kube.Allow(s.Namespace, s.Resource.Group, s.Resource.Resource, "get", "list")
 }
 
-// matchNodes records the listed objects that belong to a Node, and forgets earlier ones whose Node no longer exists.
-// It does nothing if the last list failed.
+// matchNodes consumes the last list of objects. It adds the ones that belong to a Node to s.seen, so that their later
+// deletion can be recognized, and forgets earlier ones whose Node no longer exists. It does nothing if the list failed.
 func (s *source) matchNodes(nodes []NodeView) {
 	if s.listErr != nil {
 		return
 	}
+
+	// Collect the provider IDs or object names that the Nodes refer to. Only one of the two maps is filled.
 	providerIDs := map[string]bool{}
 	annotatedNames := map[types.NamespacedName]bool{}
-	for k := range nodes {
-		if name, ok, _ := s.objectFromAnnotation(&nodes[k]); ok {
+	for i := range nodes {
+		node := &nodes[i]
+		if s.matchesByProviderID() {
+			if node.ProviderID != "" {
+				providerIDs[node.ProviderID] = true
+			}
+		} else if name, found, _ := s.objectFromAnnotation(node); found {
 			annotatedNames[name] = true
 		}
-		providerIDs[nodes[k].ProviderID] = true
 	}
-	delete(providerIDs, "") // empty provider IDs never match
 	belongsToNode := func(name types.NamespacedName, o seenObject) bool {
-		return annotatedNames[name] || (s.Annotation == "" && providerIDs[o.providerID])
+		return annotatedNames[name] || providerIDs[o.providerID]
 	}
 	maps.DeleteFunc(s.seen, func(name types.NamespacedName, o seenObject) bool { return !belongsToNode(name, o) })
+
 	s.generation++
-	s.nonEmpty = len(s.listed) > 0
-	s.matched = false
+	s.listHadObjects = len(s.listed) > 0
+	s.listMatchedNode = false
 	for _, o := range s.listed {
 		if belongsToNode(o.NamespacedName, o.seenObject) {
-			s.matched = true
+			s.listMatchedNode = true
 			s.observeObject(o)
 		}
 	}
 	s.listed = nil
 }
 
-// observeObject records that an object exists in the current generation.
+// observeObject records in s.seen that an object exists as of the latest list. An object that was recreated with another
+// UID counts as new.
 func (s *source) observeObject(o sourceObject) {
-	o.first, o.last = s.generation, s.generation
+	o.firstGeneration = s.generation
+	o.lastGeneration = s.generation
 	if prev, seen := s.seen[o.NamespacedName]; seen && prev.uid == o.uid {
-		o.first = prev.first
+		o.firstGeneration = prev.firstGeneration
 	}
 	s.seen[o.NamespacedName] = o.seenObject
 }
 
-// parseObject extracts the identity and provider ID from an object's JSON.
+// parseObject extracts the name and UID from an object's JSON, and the provider ID if the source matches by it. The
+// provider ID stays empty if its field is missing or not a string.
 func (s *source) parseObject(raw json.RawMessage) (sourceObject, error) {
-	var m metav1.PartialObjectMetadata
-	if err := json.Unmarshal(raw, &m); err != nil {
+	var metadata metav1.PartialObjectMetadata
+	if err := json.Unmarshal(raw, &metadata); err != nil {
 		return sourceObject{}, err
 	}
-	o, err := newSourceObject(&m)
-	if s.Annotation == "" {
-		if value, err := document.Lookup(raw, s.ProviderID); err == nil && value != nil {
-			_ = json.Unmarshal(value, &o.providerID) // non-string values are ignored
+	object, err := newSourceObject(&metadata)
+	if err != nil {
+		return sourceObject{}, err
+	}
+
+	if s.matchesByProviderID() {
+		value, err := document.Lookup(raw, s.ProviderID)
+		if err == nil && value != nil {
+			_ = json.Unmarshal(value, &object.providerID)
 		}
 	}
-	return o, err
+	return object, nil
 }
 
 // checkNode determines whether the Node's machine exists by reading the object that represents it. The state is
-// InfrastructureNone if the source has no object for the Node.
+// InfrastructureNone if the source has no object for the Node, and InfrastructureUnknown if the check is inconclusive.
 func (s *source) checkNode(ctx context.Context, n *NodeView) machineStatus {
-	name, ok, result := s.objectForNode(n)
-	if !ok {
-		return result
+	name, found, err := s.objectForNode(n)
+	if err != nil {
+		return cannotConfirm("%s: %v", s.Name, err)
 	}
+	if !found {
+		return noMachineObject
+	}
+
 	client, err := s.getClient()
 	if err != nil {
 		return cannotConfirm("%s: %v", s.Name, err)
 	}
 	var body json.RawMessage
 	err = getObject(ctx, client, objectRef(s.Resource, name), &body)
-	prev, seen := s.seen[name]
-	switch {
-	case kube.IsNotFound(err):
-		switch {
-		case s.DeletedWithNode: // its finalizer may have been removed while the machine is running
-			return cannotConfirm("%s %s not found, although it should outlive the Node", s.Name, name)
-		case !seen:
-			return cannotConfirm("%s %s not found, and it was never observed", s.Name, name)
-		case !s.verifyCluster(ctx, client, name):
-			return cannotConfirm("%s %s not found, and no previously listed object remains to verify the cluster", s.Name, name)
-		}
-		return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("%s %s was deleted", s.Name, name)}
-	case err != nil:
+	if kube.IsNotFound(err) {
+		return s.checkMissingObject(ctx, client, name)
+	}
+	if err != nil {
 		return cannotConfirm("%s: %v", s.Name, s.recordError(err))
 	}
-	o, err := s.parseObject(body)
-	switch {
-	case err != nil:
+	return s.checkExistingObject(n, name, body)
+}
+
+// checkMissingObject interprets a NotFound for a Node's object. It confirms that the machine was deleted only if the object
+// was observed before and the client still points at the same cluster. Otherwise the result is inconclusive.
+func (s *source) checkMissingObject(ctx context.Context, client *kube.Client, name types.NamespacedName) machineStatus {
+	if s.DeletedWithNode { // its finalizer may have been removed while the machine is running
+		return cannotConfirm("%s %s not found, although it should outlive the Node", s.Name, name)
+	}
+	if _, seen := s.seen[name]; !seen {
+		return cannotConfirm("%s %s not found, and it was never observed", s.Name, name)
+	}
+	if !s.verifyCluster(ctx, client, name) {
+		return cannotConfirm("%s %s not found, and no previously listed object remains to verify the cluster", s.Name, name)
+	}
+	return machineStatus{state: InfrastructureDeleted, message: fmt.Sprintf("%s %s was deleted", s.Name, name)}
+}
+
+// checkExistingObject interprets body, the JSON of a Node's object. If the object still represents the Node's machine, it
+// is recorded in s.seen and the machine exists. Otherwise the result is inconclusive.
+func (s *source) checkExistingObject(n *NodeView, name types.NamespacedName, body json.RawMessage) machineStatus {
+	object, err := s.parseObject(body)
+	if err != nil {
 		return cannotConfirm("%s %s: %v", s.Name, name, err)
-	case s.Annotation == "" && o.providerID != n.ProviderID:
-		return cannotConfirm("%s %s now refers to another machine, %q", s.Name, name, o.providerID)
-	case seen && prev.uid != o.uid && s.Annotation != "":
+	}
+	if s.matchesByProviderID() {
+		if object.providerID != n.ProviderID {
+			return cannotConfirm("%s %s now refers to another machine, %q", s.Name, name, object.providerID)
+		}
+	} else if prev, seen := s.seen[name]; seen && prev.uid != object.uid {
 		return cannotConfirm("%s %s was recreated with a different UID", s.Name, name)
 	}
-	s.observeObject(o)
+	s.observeObject(object)
+
 	state := InfrastructureExists
 	if s.DeletedWithNode {
 		state = InfrastructureDeletedWithNode
 	}
-	return machineStatus{state, fmt.Sprintf("%s %s exists", s.Name, name), s.Resource.Group}
+	return machineStatus{state: state, message: fmt.Sprintf("%s %s exists", s.Name, name), group: s.Resource.Group}
 }
 
-// objectFromAnnotation returns the name of the object that the Node's annotation refers to. If the annotation is missing
-// or invalid, ok is false and result holds the outcome of the check.
-func (s *source) objectFromAnnotation(n *NodeView) (name types.NamespacedName, ok bool, result machineStatus) {
-	text, ok := n.Annotations[s.Annotation]
-	if s.Annotation == "" || !ok {
-		return name, false, result
+// objectForNode returns the name of the object that represents the Node's machine. found is false if the source has no
+// object for the Node. It returns an error if it cannot tell.
+func (s *source) objectForNode(n *NodeView) (name types.NamespacedName, found bool, err error) {
+	if s.matchesByProviderID() {
+		return s.objectFromProviderID(n)
 	}
-	name.Namespace, name.Name, ok = strings.Cut(text, "/")
+	return s.objectFromAnnotation(n)
+}
+
+// objectFromAnnotation returns the name of the object that the Node's annotation refers to. found is false if the Node
+// lacks the annotation. It returns an error if the annotation is not a valid namespace/name.
+func (s *source) objectFromAnnotation(n *NodeView) (key types.NamespacedName, found bool, err error) {
+	value, annotated := n.Annotations[s.Annotation]
+	if !annotated {
+		return types.NamespacedName{}, false, nil
+	}
+
+	namespace, name, hasSlash := strings.Cut(value, "/")
 	// The namespace is empty for a cluster-scoped object.
-	validNamespace := name.Namespace == "" || len(validation.IsDNS1123Label(name.Namespace)) == 0
-	validName := len(validation.IsDNS1123Subdomain(name.Name)) == 0
-	if !ok || !validNamespace || !validName {
-		return name, false, cannotConfirm("%s: the Node's annotation %s is %q, not a valid namespace/name", s.Name, s.Annotation,
-			text)
+	validNamespace := namespace == "" || len(validation.IsDNS1123Label(namespace)) == 0
+	validName := len(validation.IsDNS1123Subdomain(name)) == 0
+	if !hasSlash || !validNamespace || !validName {
+		return types.NamespacedName{}, false,
+			fmt.Errorf("the Node's annotation %s is %q, not a valid namespace/name", s.Annotation, value)
 	}
-	return name, true, result
+	return types.NamespacedName{Namespace: namespace, Name: name}, true, nil
 }
 
-// objectForNode returns the name of the object that represents the Node's machine. If there is none, found is false and
-// result holds the outcome of the check: InfrastructureNone, or InfrastructureUnknown if the absence is inconclusive.
-func (s *source) objectForNode(n *NodeView) (key types.NamespacedName, found bool, result machineStatus) {
-	if s.Annotation != "" {
-		return s.objectFromAnnotation(n)
-	}
+// objectFromProviderID returns the name of the most recently observed object that has the Node's provider ID. If there is
+// none, found is false, and the error is non-nil if the Node may have an object nevertheless.
+func (s *source) objectFromProviderID(n *NodeView) (name types.NamespacedName, found bool, err error) {
 	if n.ProviderID == "" {
-		return key, false, result
+		return types.NamespacedName{}, false, nil
 	}
+
 	latestGeneration := 0
-	for name, o := range s.seen { // prefer the most recently observed object
-		if o.providerID == n.ProviderID && (!found || o.last > latestGeneration) {
-			key = name
+	for seenName, o := range s.seen {
+		if o.providerID != n.ProviderID {
+			continue
+		}
+		if !found || o.lastGeneration > latestGeneration {
+			name = seenName
 			found = true
-			latestGeneration = o.last
+			latestGeneration = o.lastGeneration
 		}
 	}
-	switch {
-	case found:
-	case s.listErr != nil:
-		result = cannotConfirm("%s: %v", s.Name, s.listErr)
-	case s.nonEmpty && !s.matched:
-		result = cannotConfirm("%s: no object's %s matches a Node's providerID; check match.providerID", s.Name,
-			s.ProviderID)
-	case s.DeletedWithNode && n.hasFinalizerOf(s.Resource.Group): // the object may have been force-deleted
-		result = cannotConfirm("%s: the Node has a finalizer but no matching object", s.Name)
-	case !s.nonEmpty:
-		result = cannotConfirm("%s: no objects found, so the cluster cannot be verified", s.Name)
+	if !found {
+		return types.NamespacedName{}, false, s.verifyNoObject(n)
 	}
-	return key, found, result
+	return name, true, nil
+}
+
+// verifyNoObject is called for a Node whose provider ID matches no observed object. It returns nil if the source really has
+// no object for the Node, and otherwise an error that explains why the last list does not prove that.
+func (s *source) verifyNoObject(n *NodeView) error {
+	switch {
+	case s.listErr != nil:
+		return s.listErr
+	case s.listHadObjects && !s.listMatchedNode:
+		return fmt.Errorf("no object's %s matches a Node's providerID; check match.providerID", s.ProviderID)
+	case s.DeletedWithNode && n.hasFinalizerOf(s.Resource.Group): // the object may have been force-deleted
+		return errors.New("the Node has a finalizer but no matching object")
+	case !s.listHadObjects:
+		return errors.New("no objects found, so the cluster cannot be verified")
+	}
+	return nil
 }
 
 // verifyCluster rules out that a NotFound came from the wrong cluster, for example after a kubeconfig change. It
-// reports whether another object that was listed together with the missing one still exists with the same UID.
+// reports whether another object that was listed together with the missing one still exists with the same UID. It reads at
+// most maxClusterProbes objects.
 func (s *source) verifyCluster(ctx context.Context, client *kube.Client, missing types.NamespacedName) bool {
 	tried := 0
 	for name, other := range s.seen {
-		inLatestList := other.last >= s.generation
-		listedWithMissing := other.first <= s.seen[missing].last
+		inLatestList := other.lastGeneration >= s.generation
+		// An object that first appeared after the missing one was last seen could be from the wrong cluster itself.
+		listedWithMissing := other.firstGeneration <= s.seen[missing].lastGeneration
 		if name == missing || !inLatestList || !listedWithMissing {
 			continue
 		}
-		if current, err := client.GetMetadata(ctx, objectRef(s.Resource, name)); err == nil && string(current.UID) == other.uid {
+
+		current, err := client.GetMetadata(ctx, objectRef(s.Resource, name))
+		if err == nil && string(current.UID) == other.uid {
 			return true
 		}
 		tried++

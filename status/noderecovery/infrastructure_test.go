@@ -10,7 +10,6 @@ import (
 	"time"
 
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/runtime/schema"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
@@ -27,41 +26,48 @@ type capiFixture struct {
 	contract        string // Cluster API version that determines the format of infrastructureRef
 }
 
+// newCAPIFixture returns a fixture in which the failed Node dead has the Machine m-dead with the infrastructure object
+// i-dead, and the Ready Node worker-0 has m-live with i-live. Nodes are deleted after five minutes. contract is the Cluster
+// API version whose format the Machines use for infrastructureRef.
 func newCAPIFixture(t *testing.T, contract string) *capiFixture {
 	t.Helper()
 	versions := []string{"v1beta1", "v1beta2"}
-	f := &capiFixture{fixture: newFixture(t), machines: apiserver.CRD{Group: machineGroup, Plural: "machines",
-		Kind: "Machine", Versions: versions}, contract: contract}
-	f.infra = apiserver.CRD{Group: "infrastructure.cluster.x-k8s.io", Plural: "testmachines", Kind: "TestMachine",
-		Versions: versions}
+	f := &capiFixture{
+		fixture:  newFixture(t),
+		machines: apiserver.CRD{Group: machineGroup, Plural: "machines", Kind: "Machine", Versions: versions},
+		infra:    apiserver.CRD{Group: "infrastructure." + machineGroup, Plural: "testmachines", Kind: "TestMachine", Versions: versions},
+		contract: contract,
+	}
 	f.server.Install(t, f.machines.YAML())
 	f.server.Install(t, f.infra.YAML())
 	f.namespace = f.server.Namespace(t)
-	f.options.Policy.PruneAfter, f.options.Policy.TaintAfter = 5*time.Minute, 0
+	f.options.Policy.PruneAfter = 5 * time.Minute
 	f.restart()
-	f.applyObject("TestMachine", "i-dead", "")
-	f.applyObject("TestMachine", "i-live", "")
+
+	f.applyObject(f.infra, "i-dead", "")
+	f.applyObject(f.infra, "i-live", "")
 	f.applyMachine("m-dead", "i-dead", "dead")
 	f.applyMachine("m-live", "i-live", "worker-0")
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
+	f.createFailedNode("dead")
 	f.linkNode("dead", "m-dead")
 	f.linkNode("worker-0", "m-live")
 	return f
 }
 
-// applyObject applies a Machine or TestMachine with a finalizer.
-func (f *capiFixture) applyObject(kind, name, fields string) {
+// applyObject applies an object of the given CRD, with a finalizer, and deletes it when the test ends. fields is YAML with
+// additional top-level fields.
+func (f *capiFixture) applyObject(crd apiserver.CRD, name, fields string) {
 	f.Helper()
-	crd := f.infra
-	if kind == "Machine" {
-		crd = f.machines
-	}
-	f.server.Apply(f, f.namespace,
-		fmt.Sprintf("apiVersion: %s/%s\nkind: %s\nmetadata: {name: %s, finalizers: [example.com/f]}\n%s\n", crd.Group,
-			crd.Versions[0], kind, name, fields))
+	f.applyf(f.namespace, `
+apiVersion: %s/%s
+kind: %s
+metadata: {name: %s, finalizers: [example.com/f]}
+%s
+`, crd.Group, crd.Versions[0], crd.Kind, name, fields)
 	f.Cleanup(func() { f.forceDelete(crd, name) })
 }
 
+// applyMachine applies a Machine that refers to the named TestMachine and Node.
 func (f *capiFixture) applyMachine(name, infrastructure, node string) {
 	f.Helper()
 	ref := fmt.Sprintf("{apiVersion: %s/%s, kind: TestMachine, name: %s, namespace: %s}", f.infra.Group,
@@ -69,30 +75,40 @@ func (f *capiFixture) applyMachine(name, infrastructure, node string) {
 	if f.contract == "v1beta2" {
 		ref = fmt.Sprintf("{apiGroup: %s, kind: TestMachine, name: %s}", f.infra.Group, infrastructure)
 	}
-	f.applyObject("Machine", name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}}", ref, node))
+	f.applyObject(f.machines, name, fmt.Sprintf("spec: {infrastructureRef: %s}\nstatus: {nodeRef: {name: %s}}", ref, node))
 }
 
-func (f *capiFixture) linkNode(node, machine string) {
+// linkNode annotates a Node with the name of its Machine, and opts the Node in to recovery.
+func (f *capiFixture) linkNode(node, machineName string) {
 	f.Helper()
-	f.server.Apply(f, "", fmt.Sprintf(
-		"apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}, annotations: {%s: %s, %s: %s}}\n",
-		node, removableLabel, machineAnnotation, machine, namespaceAnnotation, f.namespace))
+	f.applyf("", `
+apiVersion: v1
+kind: Node
+metadata:
+  name: %s
+  labels: {%s: "true"}
+  annotations: {%s: %s, %s: %s}
+`, node, removableLabel, machineAnnotation, machineName, namespaceAnnotation, f.namespace)
 }
 
-// startDeletion leaves an object terminating until forceDelete.
+// startDeletion deletes an object, whose finalizer leaves it terminating until forceDelete.
 func (f *capiFixture) startDeletion(crd apiserver.CRD, name string) {
 	f.Helper()
-	if err := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace).Delete(f.Context(), name,
-		metav1.DeleteOptions{}); err != nil {
+	client := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
+	if err := client.Delete(f.Context(), name, metav1.DeleteOptions{}); err != nil {
 		f.Fatal(err)
 	}
 }
 
+// removeFinalizersPatch is a merge patch that removes all finalizers.
+const removeFinalizersPatch = `{"metadata": {"finalizers": null}}`
+
+// forceDelete removes an object's finalizers and deletes it. It also runs as a cleanup, so it does not use the test's
+// context, and it ignores errors because the object or its CRD may be gone already.
 func (f *capiFixture) forceDelete(crd apiserver.CRD, name string) {
-	resource := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
-	_, _ = resource.Patch(context.Background(), name, "application/merge-patch+json",
-		[]byte(`{"metadata": {"finalizers": null}}`), metav1.PatchOptions{})
-	_ = resource.Delete(context.Background(), name, metav1.DeleteOptions{})
+	client := f.server.Dynamic().Resource(crd.GVR()).Namespace(f.namespace)
+	_, _ = client.Patch(context.Background(), name, types.MergePatchType, []byte(removeFinalizersPatch), metav1.PatchOptions{})
+	_ = client.Delete(context.Background(), name, metav1.DeleteOptions{})
 }
 
 // The Node is kept until its Machine's infrastructure is deleted (cluster-api#2565).
@@ -100,12 +116,18 @@ func TestClusterAPIDeletionOrder(t *testing.T) {
 	for _, contract := range []string{"v1beta1", "v1beta2"} {
 		t.Run(contract, func(t *testing.T) {
 			f := newCAPIFixture(t, contract)
+
+			// The Node is past its threshold, but its infrastructure object exists.
 			report := f.advance(6 * time.Minute)
 			f.expectDecision(report, "dead", "Refuse/MachineExists", "infrastructure TestMachine i-dead of Machine", "m-dead exists")
+
+			// The Machine and then the infrastructure object start terminating, which is not enough.
 			f.startDeletion(f.machines, "m-dead")
 			f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists", "still exists")
 			f.startDeletion(f.infra, "i-dead")
 			f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineExists", "still exists")
+
+			// The infrastructure object is finalized, so the Node is deleted.
 			f.forceDelete(f.infra, "i-dead")
 			f.advance(6 * time.Minute)
 			if f.nodeExists("dead") {
@@ -115,67 +137,113 @@ func TestClusterAPIDeletionOrder(t *testing.T) {
 	}
 }
 
+// TestClusterAPIConfirmation verifies which states of a Node's Machine and infrastructure object confirm that its machine
+// was deleted. A change that is made after the first reconcile affects objects that the pruner has already observed.
 func TestClusterAPIConfirmation(t *testing.T) {
 	for name, test := range map[string]struct {
 		before      func(*capiFixture) // runs before the first reconcile
 		after       func(*capiFixture) // runs after the first reconcile
-		want        string             // empty if the Node must be deleted
+		want        string             // Verdict/Reason, or actionApplied if the Node must be deleted
 		wantMessage string
 	}{
-		"terminating Machine, infrastructure never observed": {func(f *capiFixture) {
-			f.startDeletion(f.machines, "m-dead")
-			f.forceDelete(f.infra, "i-dead")
-		}, nil, "", ""},
+		"terminating Machine, infrastructure never observed": {
+			before: func(f *capiFixture) {
+				f.startDeletion(f.machines, "m-dead")
+				f.forceDelete(f.infra, "i-dead")
+			},
+			want: actionApplied,
+		},
 		"live Machine whose infrastructure was never seen": {
-			func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") }, nil, "Refuse/MachineUnconfirmed",
-			"not being deleted"},
-		"live Machine whose infrastructure was seen": {nil,
-			func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") }, "", ""},
-		"both deleted before the first reconcile": {func(f *capiFixture) {
-			f.forceDelete(f.infra, "i-dead")
-			f.forceDelete(f.machines, "m-dead")
-		}, nil, "", ""},
-		"Machine deleted, infrastructure exists": {nil,
-			func(f *capiFixture) { f.forceDelete(f.machines, "m-dead") }, "Refuse/MachineExists", "still exists"},
-		"Machines of other Unknown Nodes deleted": {func(f *capiFixture) {
-			for i := range maxClusterProbes {
-				name := fmt.Sprint("another-", i)
-				f.createNode(name, "Unknown", time.Minute, removableLabel+"=true")
-				f.linkNode(name, "m-"+name)
-			}
-			f.forceDelete(f.infra, "i-dead")
-			f.forceDelete(f.machines, "m-dead")
-		}, nil, "", ""},
-		"no Machines": {func(f *capiFixture) {
-			f.forceDelete(f.machines, "m-dead")
-			f.forceDelete(f.machines, "m-live")
-		}, nil, "Refuse/MachineUnconfirmed", "verify the management cluster"},
-		"Machine belongs to another Node": {func(f *capiFixture) {
-			f.forceDelete(f.machines, "m-dead")
-			f.applyMachine("m-dead", "i-dead", "worker-3")
-		}, nil, "Refuse/MachineUnconfirmed", "belongs to Node worker-3"},
-		"not a valid Machine name": {func(f *capiFixture) { f.linkNode("dead", `"../x"`) }, nil,
-			"Refuse/MachineUnconfirmed", "not a valid Machine name"},
-		"no infrastructureRef": {func(f *capiFixture) {
-			f.applyObject("Machine", "m-dead",
-				"spec: {infrastructureRef: null}")
-		}, nil, "Refuse/MachineUnconfirmed", "has no valid infrastructureRef"},
-		"infrastructure CRD uninstalled": {nil, func(f *capiFixture) {
-			f.forceDelete(f.infra, "i-live")
-			f.forceDelete(f.infra, "i-dead")
-			f.server.Uninstall(f, f.infra.GVR())
-		}, "Refuse/MachineUnconfirmed", ""},
-		"Machine CRD uninstalled": {nil, func(f *capiFixture) {
-			f.forceDelete(f.machines, "m-live")
-			f.forceDelete(f.machines, "m-dead")
-			f.server.Uninstall(f, f.machines.GVR())
-		}, "Refuse/MachineUnconfirmed", "set nodeRecovery.clusterAPI.kubeconfig"},
-		"failed request for the Machine": {nil, func(f *capiFixture) {
-			f.proxy.SetFault(apiserver.On("GET machines.cluster.x-k8s.io", &apiserver.Fault{Drop: true}))
-		}, "Refuse/MachineUnconfirmed", "connection failed"},
-		"failed request for its infrastructure": {nil, func(f *capiFixture) {
-			f.proxy.SetFault(apiserver.On("GET testmachines.infrastructure.cluster.x-k8s.io", apiserver.HTMLNotFound))
-		}, "Refuse/MachineUnconfirmed", ""},
+			before:      func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") },
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "not being deleted",
+		},
+		"live Machine whose infrastructure was seen": {
+			after: func(f *capiFixture) { f.forceDelete(f.infra, "i-dead") },
+			want:  actionApplied,
+		},
+		"both deleted before the first reconcile": {
+			before: func(f *capiFixture) {
+				f.forceDelete(f.infra, "i-dead")
+				f.forceDelete(f.machines, "m-dead")
+			},
+			want: actionApplied,
+		},
+		"Machine deleted, infrastructure exists": {
+			after:       func(f *capiFixture) { f.forceDelete(f.machines, "m-dead") },
+			want:        "Refuse/MachineExists",
+			wantMessage: "still exists",
+		},
+		"Machines of other Unknown Nodes deleted": {
+			before: func(f *capiFixture) {
+				for i := range maxClusterProbes {
+					name := fmt.Sprint("another-", i)
+					f.createNode(name, "Unknown", time.Minute, optInLabel)
+					f.linkNode(name, "m-"+name)
+				}
+				f.forceDelete(f.infra, "i-dead")
+				f.forceDelete(f.machines, "m-dead")
+			},
+			want: actionApplied,
+		},
+		"no Machines": {
+			before: func(f *capiFixture) {
+				f.forceDelete(f.machines, "m-dead")
+				f.forceDelete(f.machines, "m-live")
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "verify the management cluster",
+		},
+		"Machine belongs to another Node": {
+			before: func(f *capiFixture) {
+				f.forceDelete(f.machines, "m-dead")
+				f.applyMachine("m-dead", "i-dead", "worker-3")
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "belongs to Node worker-3",
+		},
+		"not a valid Machine name": {
+			before:      func(f *capiFixture) { f.linkNode("dead", `"../x"`) },
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "not a valid Machine name",
+		},
+		"no infrastructureRef": {
+			before: func(f *capiFixture) {
+				f.applyObject(f.machines, "m-dead", "spec: {infrastructureRef: null}")
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "has no valid infrastructureRef",
+		},
+		"infrastructure CRD uninstalled": {
+			after: func(f *capiFixture) {
+				f.forceDelete(f.infra, "i-live")
+				f.forceDelete(f.infra, "i-dead")
+				f.server.Uninstall(f, f.infra.GVR())
+			},
+			want: "Refuse/MachineUnconfirmed",
+		},
+		"Machine CRD uninstalled": {
+			after: func(f *capiFixture) {
+				f.forceDelete(f.machines, "m-live")
+				f.forceDelete(f.machines, "m-dead")
+				f.server.Uninstall(f, f.machines.GVR())
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "set nodeRecovery.clusterAPI.kubeconfig",
+		},
+		"failed request for the Machine": {
+			after: func(f *capiFixture) {
+				f.proxy.SetFault(apiserver.On("GET machines.cluster.x-k8s.io", &apiserver.Fault{Drop: true}))
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "connection failed",
+		},
+		"failed request for its infrastructure": {
+			after: func(f *capiFixture) {
+				f.proxy.SetFault(apiserver.On("GET testmachines.infrastructure.cluster.x-k8s.io", apiserver.HTMLNotFound))
+			},
+			want: "Refuse/MachineUnconfirmed",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newCAPIFixture(t, "v1beta1")
@@ -187,11 +255,13 @@ func TestClusterAPIConfirmation(t *testing.T) {
 				test.after(f)
 			}
 			report := f.advance(6 * time.Minute)
-			if test.want != "" {
+
+			wantDeleted := test.want == actionApplied
+			if !wantDeleted {
 				f.expectDecision(report, "dead", test.want, test.wantMessage)
 			}
-			if exists := f.nodeExists("dead"); exists != (test.want != "") {
-				t.Errorf("got Node exists = %t, want %t; decision: %s (%s); report: %s", exists, !exists, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
+			if deleted := !f.nodeExists("dead"); deleted != wantDeleted {
+				t.Errorf("got Node deleted = %t, want %t; decision: %s", deleted, wantDeleted, describeDecision(report, "dead"))
 			}
 		})
 	}
@@ -202,18 +272,19 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1")
 	f.startDeletion(f.machines, "m-dead")
 	f.forceDelete(f.infra, "i-dead")
-	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		if apiserver.Class(r) == "DELETE nodes" {
-			f.server.DeleteNode(t, "dead")
-			f.forceDelete(f.machines, "m-dead")
-		}
-		return nil
+
+	// The Machine controller deletes the Node and finalizes the Machine just before the pruner's request arrives.
+	f.beforeNodeRequest("DELETE nodes", "dead", func() {
+		f.server.DeleteNode(t, "dead")
+		f.forceDelete(f.machines, "m-dead")
 	})
 	report := f.advance(6 * time.Minute)
 	f.expectDecision(report, "dead", "Keep/DeletionInProgress")
 	if report.State != status.OK {
 		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
+
+	// The next report no longer contains the Node.
 	report = f.advance(6 * time.Minute)
 	f.expectDecision(report, "dead", "none")
 	if report.State != status.OK {
@@ -224,9 +295,13 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 // An unreachable management cluster is not evidence that a machine was deleted (cloud-provider-vsphere#479).
 func TestManagementClusterUnreachable(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1")
+
+	// The client for the management cluster cannot be created.
 	f.options.Machines = func() (*kube.Client, error) { return nil, errors.New("kubeconfig /etc/m: no such file") }
 	f.restart()
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/MachineUnconfirmed", "kubeconfig /etc/m: no such file")
+
+	// The client can be created, but cannot connect.
 	config := f.proxy.Config()
 	config.Wrap(failFast)
 	config.Host = "http://127.0.0.1:1" // unlike a closed ephemeral port, this cannot be reassigned to another test
@@ -245,10 +320,12 @@ func TestManagementClusterFailsFast(t *testing.T) {
 	f.options.Policy.MaxUnhealthy = 100
 	for i := range 3 {
 		name := fmt.Sprint("another-", i)
-		f.createNode(name, "Unknown", 2*time.Hour, removableLabel+"=true")
+		f.createNode(name, "Unknown", 2*time.Hour, optInLabel)
 		f.linkNode(name, "m-"+name)
 	}
-	f.createNode("plain", "Unknown", time.Hour, removableLabel+"=true")
+	f.createFailedNode("plain")
+
+	// The management cluster drops every request.
 	management := f.server.Proxy(t)
 	management.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
 	config := management.Config()
@@ -277,127 +354,268 @@ func TestManagementClusterFailsFast(t *testing.T) {
 	}
 }
 
-func TestInfrastructureSources(t *testing.T) {
-	type host struct {
-		*fixture
-		crd       apiserver.CRD
-		namespace string
+// hostFixture adds a custom resource, Host, to a fixture. Each Host represents a machine, and has its provider ID in spec.id.
+type hostFixture struct {
+	*fixture
+	crd       apiserver.CRD
+	namespace string
+}
+
+// Names of the Hosts that TestInfrastructureSources starts with.
+const (
+	deadHost = "a" // of the failed Node dead
+	liveHost = "b" // of the Ready Node worker-0
+)
+
+// newHostFixture returns a fixture with the Host CRD installed in a unique API group, and no Hosts.
+func newHostFixture(t *testing.T) *hostFixture {
+	t.Helper()
+	h := &hostFixture{
+		fixture: newFixture(t),
+		crd:     apiserver.CRD{Group: apiserver.Unique("hosts") + ".example.com", Plural: "hosts", Kind: "Host"},
 	}
-	applyHost := func(h *host, name, id string) {
-		h.server.Apply(h, h.namespace,
-			fmt.Sprintf("apiVersion: %s/v1\nkind: Host\nmetadata: {name: %s}\nspec: {id: %q}\n", h.crd.Group, name, id))
-	}
-	addFinalizer := func(h *host) { // adds the termination finalizer to the Node
-		setFinalizers := func(finalizers string) {
-			if _, err := h.server.Dynamic().Resource(kube.Nodes).Patch(context.Background(), "dead",
-				types.MergePatchType, []byte(`{"metadata": {"finalizers": `+finalizers+`}}`),
-				metav1.PatchOptions{}); err != nil {
-				h.Error(err)
-			}
+	h.server.Install(t, h.crd.YAML())
+	h.namespace = h.server.Namespace(t)
+	return h
+}
+
+func (h *hostFixture) applyHost(name, providerID string) {
+	h.Helper()
+	h.applyf(h.namespace, "apiVersion: %s/v1\nkind: Host\nmetadata: {name: %s}\nspec: {id: %q}\n", h.crd.Group, name, providerID)
+}
+
+func (h *hostFixture) deleteHost(name string) { h.server.Delete(h, h.crd.GVR(), h.namespace, name) }
+
+// linkNode opts a Node in to recovery, and gives it the provider ID x://NODE and an annotation that refers to a Host as
+// hostRef.
+func (h *hostFixture) linkNode(node, hostRef string) {
+	h.Helper()
+	h.applyf("", `
+apiVersion: v1
+kind: Node
+metadata: {name: %s, labels: {%s: "true"}, annotations: {example.com/host: %q}}
+spec: {providerID: "x://%s"}
+`, node, removableLabel, hostRef, node)
+}
+
+// addNodeFinalizer gives the Node dead a finalizer of the Host's controller, until the test ends.
+func (h *hostFixture) addNodeFinalizer() {
+	h.mergePatch(kube.Nodes, "dead", `{"metadata": {"finalizers": ["example.com/termination"]}}`)
+	h.Cleanup(func() {
+		// The test's context is canceled before cleanups run.
+		nodes := h.server.Dynamic().Resource(kube.Nodes)
+		_, err := nodes.Patch(context.Background(), "dead", types.MergePatchType, []byte(removeFinalizersPatch), metav1.PatchOptions{})
+		if err != nil {
+			h.Error(err)
 		}
-		setFinalizers(`["example.com/termination"]`)
-		h.Cleanup(func() { setFinalizers("null") })
+	})
+}
+
+// sourceByProviderID returns a source that matches Hosts with Nodes by their provider ID.
+func (h *hostFixture) sourceByProviderID() InfrastructureSource {
+	return InfrastructureSource{
+		Name:       "hosts",
+		Resource:   h.crd.GVR(),
+		Namespace:  h.namespace,
+		ProviderID: document.FieldPath{"spec", "id"},
 	}
-	deleteHost := func(h *host, name string) { h.server.Delete(h, h.crd.GVR(), h.namespace, name) }
-	byID := func(h *host) InfrastructureSource {
-		return InfrastructureSource{Name: "hosts", Resource: h.crd.GVR(), Namespace: h.namespace,
-			ProviderID: document.FieldPath{"spec", "id"}}
-	}
-	byAnnotation := func(h *host) InfrastructureSource {
+}
+
+// TestInfrastructureSources verifies when the objects of an infrastructure source allow a Node to be tainted or deleted.
+// Each case starts with a Host for the failed Node dead, and another for the Ready Node worker-0. Deleting both Hosts
+// simulates a client that now points at another cluster.
+func TestInfrastructureSources(t *testing.T) {
+	byProviderID := (*hostFixture).sourceByProviderID
+	byAnnotation := func(h *hostFixture) InfrastructureSource {
 		return InfrastructureSource{Name: "hosts", Resource: h.crd.GVR(), Annotation: "example.com/host"}
 	}
-	claims := func(h *host) InfrastructureSource {
-		source := byID(h)
-		source.DeletedWithNode = true
-		return source
+	deletedWithNode := func(h *hostFixture) InfrastructureSource {
+		s := h.sourceByProviderID()
+		s.DeletedWithNode = true
+		return s
 	}
-	for name, test := range map[string]struct {
-		source      func(*host) InfrastructureSource
-		before      func(*host)
-		after       func(*host)
-		testTaint   bool // test the taint instead of deletion
-		want        string
-		wantMessage string
+	tests := map[string]struct {
+		source      func(*hostFixture) InfrastructureSource
+		before      func(*hostFixture) // runs before the first reconcile
+		after       func(*hostFixture) // runs after the first reconcile, which lists the Hosts
+		testTaint   bool               // enable the taint instead of deletion
+		want        string             // Verdict/Reason, or actionApplied if the Node must be tainted or deleted
+		wantMessage string             // substring
 	}{
-		"by providerID, exists": {byID, nil, nil, false, "Refuse/MachineExists", "hosts "},
-		// The claim outlives its Node (karpenter-provider-aws#8629).
-		"DeletedWithNode allows deletion":  {claims, addFinalizer, nil, false, "", ""},
-		"DeletedWithNode blocks the taint": {claims, addFinalizer, nil, true, "Refuse/MachineExists", "may be running"},
-		"DeletedWithNode without finalizer": {claims, nil, nil, false, "Refuse/MachineExists",
-			"no finalizer"},
-		"DeletedWithNode with deleted object": {claims, addFinalizer, func(h *host) { deleteHost(h, "a") }, true, "Refuse/MachineUnconfirmed",
-			"should outlive the Node"},
-		"by providerID, deleted": {byID, nil, func(h *host) { deleteHost(h, "a") }, true, "", ""},
-		"by providerID, object refers to another machine": {byID, nil, func(h *host) { applyHost(h, "a", "x://other") }, false,
-			"Refuse/MachineUnconfirmed", "another machine"},
-		"by providerID, moved to another object": {byID, nil, func(h *host) {
-			deleteHost(h, "a")
-			applyHost(h, "c", "x://dead")
-		}, false, "Refuse/MachineExists", ""},
-		"by providerID, no matching object": {byID, func(h *host) { deleteHost(h, "a") }, nil, false, "", ""},
-		"by providerID, taint without a matching object": {byID, func(h *host) { deleteHost(h, "a") }, nil, true,
-			"Refuse/NoInfrastructure", ""},
-		"by providerID, no Node matches": {byID, func(h *host) { deleteHost(h, "a"); applyHost(h, "b", "y://b") }, nil,
-			false, "Refuse/MachineUnconfirmed", "check match.providerID"},
-		"by providerID, no objects": {byID, func(h *host) { deleteHost(h, "a"); deleteHost(h, "b") }, nil, false,
-			"Refuse/MachineUnconfirmed", "no objects found"},
-		"by providerID, another cluster": {byID, nil, func(h *host) { deleteHost(h, "a"); deleteHost(h, "b") }, false,
-			"Refuse/MachineUnconfirmed", "remains to verify the cluster"},
-		"by providerID, the list fails": {byID, func(h *host) {
-			h.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				if strings.HasPrefix(apiserver.Class(r), "LIST hosts") {
-					return &apiserver.Fault{Drop: true}
-				}
-				return nil
-			})
-		}, nil, false, "Refuse/MachineUnconfirmed", "connection failed"},
-		"by providerID, CRD uninstalled": {byID, nil, func(h *host) { h.server.Uninstall(h, h.crd.GVR()) }, false,
-			"Refuse/MachineUnconfirmed", ""},
-		"by providerID, empty IDs": {byID, func(h *host) {
-			applyHost(h, "a", "")
-			applyHost(h, "b", "")
-		}, nil, false, "Refuse/MachineUnconfirmed", "check match.providerID"},
-		"by annotation, another cluster": {byAnnotation, nil, func(h *host) {
-			deleteHost(h, "a")
-			deleteHost(h, "b")
-			applyHost(h, "c", "")
-		}, false, "Refuse/MachineUnconfirmed", "remains to verify the cluster"},
-		"by annotation, another cluster with the same names": {byAnnotation, nil, func(h *host) {
-			deleteHost(h, "a")
-			deleteHost(h, "b")
-			applyHost(h, "b", "")
-		}, false,
-			"Refuse/MachineUnconfirmed", "remains to verify the cluster"},
-		"by annotation, exists":  {byAnnotation, nil, nil, false, "Refuse/MachineExists", ""},
-		"by annotation, deleted": {byAnnotation, nil, func(h *host) { deleteHost(h, "a") }, true, "", ""},
-		"by annotation, recreated": {byAnnotation, nil, func(h *host) { deleteHost(h, "a"); applyHost(h, "a", "") }, false,
-			"Refuse/MachineExists", ""},
-		"by annotation, never observed": {byAnnotation, func(h *host) { deleteHost(h, "a") }, nil, false,
-			"Refuse/MachineUnconfirmed", "never observed"},
-		"by annotation, invalid name": {byAnnotation, func(h *host) {
-			h.server.Apply(h, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removableLabel+
-				": \"true\"}, annotations: {example.com/host: \"../../x\"}}\nspec: {providerID: \"x://dead\"}\n")
-		}, nil, false, "Refuse/MachineUnconfirmed", "not a valid namespace/name"},
-	} {
+		"by providerID, exists": {source: byProviderID, want: "Refuse/MachineExists", wantMessage: "hosts "},
+		// The object outlives its Node (karpenter-provider-aws#8629).
+		"DeletedWithNode allows deletion": {
+			source: deletedWithNode,
+			before: (*hostFixture).addNodeFinalizer,
+			want:   actionApplied,
+		},
+		"DeletedWithNode blocks the taint": {
+			source:      deletedWithNode,
+			before:      (*hostFixture).addNodeFinalizer,
+			testTaint:   true,
+			want:        "Refuse/MachineExists",
+			wantMessage: "may be running",
+		},
+		"DeletedWithNode without finalizer": {source: deletedWithNode, want: "Refuse/MachineExists", wantMessage: "no finalizer"},
+		"DeletedWithNode with deleted object": {
+			source:      deletedWithNode,
+			before:      (*hostFixture).addNodeFinalizer,
+			after:       func(h *hostFixture) { h.deleteHost(deadHost) },
+			testTaint:   true,
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "should outlive the Node",
+		},
+		"by providerID, deleted": {
+			source:    byProviderID,
+			after:     func(h *hostFixture) { h.deleteHost(deadHost) },
+			testTaint: true,
+			want:      actionApplied,
+		},
+		"by providerID, object refers to another machine": {
+			source:      byProviderID,
+			after:       func(h *hostFixture) { h.applyHost(deadHost, "x://other") },
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "another machine",
+		},
+		"by providerID, moved to another object": {
+			source: byProviderID,
+			after: func(h *hostFixture) {
+				h.deleteHost(deadHost)
+				h.applyHost("other", "x://dead")
+			},
+			want: "Refuse/MachineExists",
+		},
+		"by providerID, no matching object": {
+			source: byProviderID,
+			before: func(h *hostFixture) { h.deleteHost(deadHost) },
+			want:   actionApplied,
+		},
+		"by providerID, taint without a matching object": {
+			source:    byProviderID,
+			before:    func(h *hostFixture) { h.deleteHost(deadHost) },
+			testTaint: true,
+			want:      "Refuse/NoInfrastructure",
+		},
+		"by providerID, no Node matches": {
+			source: byProviderID,
+			before: func(h *hostFixture) {
+				h.deleteHost(deadHost)
+				h.applyHost(liveHost, "y://b")
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "check match.providerID",
+		},
+		"by providerID, no objects": {
+			source: byProviderID,
+			before: func(h *hostFixture) {
+				h.deleteHost(deadHost)
+				h.deleteHost(liveHost)
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "no objects found",
+		},
+		"by providerID, another cluster": {
+			source: byProviderID,
+			after: func(h *hostFixture) {
+				h.deleteHost(deadHost)
+				h.deleteHost(liveHost)
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "remains to verify the cluster",
+		},
+		"by providerID, the list fails": {
+			source: byProviderID,
+			before: func(h *hostFixture) {
+				h.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+					if strings.HasPrefix(apiserver.Class(r), "LIST hosts") {
+						return &apiserver.Fault{Drop: true}
+					}
+					return nil
+				})
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "connection failed",
+		},
+		"by providerID, CRD uninstalled": {
+			source: byProviderID,
+			after:  func(h *hostFixture) { h.server.Uninstall(h, h.crd.GVR()) },
+			want:   "Refuse/MachineUnconfirmed",
+		},
+		"by providerID, empty IDs": {
+			source: byProviderID,
+			before: func(h *hostFixture) {
+				h.applyHost(deadHost, "")
+				h.applyHost(liveHost, "")
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "check match.providerID",
+		},
+		"by annotation, another cluster": {
+			source: byAnnotation,
+			after: func(h *hostFixture) {
+				h.deleteHost(deadHost)
+				h.deleteHost(liveHost)
+				h.applyHost("other", "")
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "remains to verify the cluster",
+		},
+		"by annotation, another cluster with the same names": {
+			source: byAnnotation,
+			after: func(h *hostFixture) {
+				h.deleteHost(deadHost)
+				h.deleteHost(liveHost)
+				h.applyHost(liveHost, "")
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "remains to verify the cluster",
+		},
+		"by annotation, exists": {source: byAnnotation, want: "Refuse/MachineExists"},
+		"by annotation, deleted": {
+			source:    byAnnotation,
+			after:     func(h *hostFixture) { h.deleteHost(deadHost) },
+			testTaint: true,
+			want:      actionApplied,
+		},
+		"by annotation, recreated": {
+			source: byAnnotation,
+			after: func(h *hostFixture) {
+				h.deleteHost(deadHost)
+				h.applyHost(deadHost, "")
+			},
+			want: "Refuse/MachineExists",
+		},
+		"by annotation, never observed": {
+			source:      byAnnotation,
+			before:      func(h *hostFixture) { h.deleteHost(deadHost) },
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "never observed",
+		},
+		"by annotation, invalid name": {
+			source: byAnnotation,
+			before: func(h *hostFixture) {
+				h.linkNode("dead", "../../x")
+			},
+			want:        "Refuse/MachineUnconfirmed",
+			wantMessage: "not a valid namespace/name",
+		},
+	}
+	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
-			h := &host{fixture: newFixture(t),
-				crd: apiserver.CRD{Group: apiserver.Unique("hosts") + ".example.com", Plural: "hosts", Kind: "Host"}}
-			h.server.Install(t, h.crd.YAML())
-			h.namespace = h.server.Namespace(t)
-			applyHost(h, "a", "x://dead")
-			applyHost(h, "b", "x://worker-0")
-			h.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
-			for node, object := range map[string]string{"dead": "a", "worker-0": "b"} {
-				h.server.Apply(h, "", fmt.Sprintf(
-					"apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}, annotations: {example.com/host: %s/%s}}\nspec: {providerID: \"x://%s\"}\n",
-					node, removableLabel, h.namespace, object, node))
-			}
+			h := newHostFixture(t)
+			h.applyHost(deadHost, "x://dead")
+			h.applyHost(liveHost, "x://worker-0")
+			h.createFailedNode("dead")
+			h.linkNode("dead", h.namespace+"/"+deadHost)
+			h.linkNode("worker-0", h.namespace+"/"+liveHost)
 			h.options.Infrastructure = []InfrastructureSource{test.source(h)}
 			if test.testTaint {
-				h.options.Policy.TaintAfter, h.options.Policy.PruneAfter = 5*time.Minute, 0
+				h.options.Policy.TaintAfter = 5 * time.Minute
+				h.options.Policy.PruneAfter = 0
 			} else {
 				h.options.Policy.PruneAfter = 5 * time.Minute
 			}
+
 			if test.before != nil {
 				test.before(h)
 			}
@@ -407,12 +625,14 @@ func TestInfrastructureSources(t *testing.T) {
 				test.after(h)
 			}
 			report := h.advance(6 * time.Minute)
-			done := !h.nodeExists("dead") || h.taintsOf("dead") == ownTaintString || h.getNode("dead").Terminating
-			if test.want != "" {
+
+			wantApplied := test.want == actionApplied
+			if !wantApplied {
 				h.expectDecision(report, "dead", test.want, test.wantMessage)
 			}
-			if done != (test.want == "") {
-				t.Errorf("got action applied = %t, want %t; decision: %s (%s); report: %s", done, !done, decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
+			applied := !h.nodeExists("dead") || h.getNode("dead").Terminating || h.taintsOf("dead") == ownTaintString
+			if applied != wantApplied {
+				t.Errorf("got action applied = %t, want %t; decision: %s", applied, wantApplied, describeDecision(report, "dead"))
 			}
 		})
 	}
@@ -425,54 +645,63 @@ func TestKarpenterDeletionOrder(t *testing.T) {
 	claims := apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}
 	f.server.Install(t, claims.YAML())
 	f.options.Policy.Label = "karpenter.sh/registered"
-	f.options.Infrastructure = []InfrastructureSource{{Name: "nodeclaims", Resource: claims.GVR(),
-		ProviderID: document.FieldPath{"status", "providerID"}, DeletedWithNode: true}}
+	f.options.Infrastructure = []InfrastructureSource{{
+		Name:            "nodeclaims",
+		Resource:        claims.GVR(),
+		ProviderID:      document.FieldPath{"status", "providerID"},
+		DeletedWithNode: true,
+	}}
 	f.restart()
+
 	const claim = "default-sfpsl"
-	f.server.Apply(t, "", "apiVersion: karpenter.sh/v1\nkind: NodeClaim\nmetadata: {name: "+claim+
-		", finalizers: [karpenter.sh/termination]}\nstatus: {providerID: \"aws:///a/i-1\"}\n")
+	f.applyf("", `
+apiVersion: karpenter.sh/v1
+kind: NodeClaim
+metadata: {name: %s, finalizers: [karpenter.sh/termination]}
+status: {providerID: "aws:///a/i-1"}
+`, claim)
 	f.createNode("dead", "Unknown", time.Hour)
-	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {karpenter.sh/registered: \"true\"}, finalizers: [karpenter.sh/termination]}\nspec: {providerID: \"aws:///a/i-1\"}\n")
-	removeFinalizers := func(gvr schema.GroupVersionResource, name string) {
-		if _, err := f.server.Dynamic().Resource(gvr).Patch(t.Context(), name, "application/merge-patch+json",
-			[]byte(`{"metadata": {"finalizers": null}}`), metav1.PatchOptions{}); err != nil {
-			t.Fatal(err)
-		}
-	}
+	f.server.Apply(t, "", `
+apiVersion: v1
+kind: Node
+metadata: {name: dead, labels: {karpenter.sh/registered: "true"}, finalizers: [karpenter.sh/termination]}
+spec: {providerID: "aws:///a/i-1"}
+`)
 
 	f.expectDecision(f.advance(9*time.Minute), "dead", "Keep/BelowThreshold")
 
 	// The Node is deleted after the threshold, and its finalizer retains it. The response to the deletion is lost.
 	f.proxy.SetFault(apiserver.On("DELETE nodes", &apiserver.Fault{DropResponse: true}).Times(1))
 	f.advance(2 * time.Minute)
-	if !f.getNode("dead").Terminating || f.logs.FilterMessage("node action applied").Len() != 1 {
-		t.Fatalf("got terminating = %t and log entries %v, want a terminating Node and one entry", f.getNode("dead").Terminating, f.logs.FilterMessage("node action applied").All())
-	}
-	deletions := func() (n int) {
-		for _, r := range f.proxy.Requests() {
-			if r.Method == "DELETE" {
-				n++
-			}
-		}
-		return n
+	terminating := f.getNode("dead").Terminating
+	logEntries := f.logs.FilterMessage("node action applied").All()
+	if !terminating || len(logEntries) != 1 {
+		t.Fatalf("got terminating = %t and log entries %v, want a terminating Node and one entry", terminating, logEntries)
 	}
 
 	// The deletion is not repeated while the Node is terminating.
 	f.expectDecision(f.advance(10*time.Minute), "dead", "Keep/DeletionInProgress") // Karpenter is terminating the machine
-	if n := deletions(); n != 1 {
-		t.Errorf("got %d deletions, want 1", n)
+	deletions := 0
+	for _, r := range f.proxy.Requests() {
+		if r.Method == http.MethodDelete {
+			deletions++
+		}
+	}
+	if deletions != 1 {
+		t.Errorf("got %d deletions, want 1", deletions)
 	}
 
 	// Karpenter finalizes the Node first.
-	removeFinalizers(apiserver.Nodes, "dead")
+	f.mergePatch(apiserver.Nodes, "dead", removeFinalizersPatch)
 	if f.nodeExists("dead") || !f.server.Exists(t, claims.GVR(), "", claim) {
 		t.Error("want the Node deleted and the claim kept")
 	}
 
 	// Karpenter then finalizes the NodeClaim, which causes no further action.
-	removeFinalizers(claims.GVR(), claim)
+	f.mergePatch(claims.GVR(), claim, removeFinalizersPatch)
 	f.server.Delete(t, claims.GVR(), "", claim)
-	if report := f.advance(10 * time.Minute); report.Removed() > 0 || report.Count(Refuse) > 0 {
+	report := f.advance(10 * time.Minute)
+	if report.Removed() > 0 || report.Count(Refuse) > 0 {
 		t.Errorf("got report %+v, want no removals or refusals", report)
 	}
 }

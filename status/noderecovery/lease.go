@@ -27,35 +27,45 @@ func (r *Recovery) pollLeases(ctx context.Context) {
 		r.resetObservations("too few agents are reachable")
 	}
 	for _, name := range r.watched {
-		renewed := r.observations.leaseState(name, r.Now()) == LeaseChanged
+		before := r.observations.leaseState(name, r.Now())
 		err := r.pollLease(ctx, name)
-		switch {
-		case ctx.Err() != nil:
+		if ctx.Err() != nil {
 			return
-		case isTransient(err):
+		}
+		if isTransient(err) { // other errors are reported by the next list, which reads the Lease again
 			r.resetObservations(err.Error())
 			return
-		case !renewed && r.observations.leaseState(name, r.Now()) == LeaseChanged:
+		}
+
+		after := r.observations.leaseState(name, r.Now())
+		if before != LeaseChanged && after == LeaseChanged {
 			// The kubelet has recovered, so the taint may need to be removed soon.
 			r.listBefore(r.Now().Add(leasePollInterval))
 		}
 	}
 }
 
-// pollLease records the current version of a Node's Lease.
+// missingLeaseVersion is the version that is recorded for a Lease that does not exist.
+const missingLeaseVersion = "none"
+
+// pollLease reads a Node's Lease and records its UID and resourceVersion, so that a renewal can be detected. A missing Lease
+// is not an error: it counts as unchanged for as long as it is missing.
 func (r *Recovery) pollLease(ctx context.Context, name string) error {
+	ref := kube.Ref{Resource: leases, Namespace: corev1.NamespaceNodeLease, Name: name}
 	var lease *metav1.PartialObjectMetadata
 	err := retryRead(ctx, func() (err error) {
-		lease, err = r.client.GetMetadata(ctx, kube.Ref{Resource: leases, Namespace: corev1.NamespaceNodeLease, Name: name})
+		lease, err = r.client.GetMetadata(ctx, ref)
 		return err
 	})
 	if kube.IsNotFound(err) {
-		r.observations.observeLease(name, "none", r.Now())
+		r.observations.observeLease(name, missingLeaseVersion, r.Now())
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	r.observations.observeLease(name, string(lease.UID)+" "+lease.ResourceVersion, r.Now())
+
+	version := string(lease.UID) + " " + lease.ResourceVersion
+	r.observations.observeLease(name, version, r.Now())
 	return nil
 }

@@ -35,13 +35,21 @@ type NodeView struct {
 	UnhealthyHeartbeat         time.Time // lastHeartbeatTime of Unhealthy; may be zero
 }
 
-// hasFinalizerOf reports whether the Node has a finalizer in the API group, a parent domain or a subdomain. For
-// example, karpenter.sh matches karpenter.sh/termination.
+// hasFinalizerOf reports whether the Node has a finalizer whose domain is the API group, a parent domain of it or a
+// subdomain of it. For example, karpenter.sh matches karpenter.sh/termination. An empty group matches nothing.
 func (n *NodeView) hasFinalizerOf(group string) bool {
-	return group != "" && slices.ContainsFunc(n.Finalizers, func(finalizer string) bool {
+	if group == "" {
+		return false
+	}
+	for _, finalizer := range n.Finalizers {
 		domain, _, _ := strings.Cut(finalizer, "/")
-		return domain == group || strings.HasSuffix(group, "."+domain) || strings.HasSuffix(domain, "."+group)
-	})
+		isParent := strings.HasSuffix(group, "."+domain)
+		isSubdomain := strings.HasSuffix(domain, "."+group)
+		if domain == group || isParent || isSubdomain {
+			return true
+		}
+	}
+	return false
 }
 
 // optOutMarkers holds the labels and annotations that exclude a Node from remediation by medik8s, Karpenter and
@@ -67,7 +75,15 @@ func (n *NodeView) optOutMarker() string {
 	return ""
 }
 
-// ownTaintIndex returns the index of unstale's taint, or -1.
+// hasOutOfServiceTaint reports whether the Node has the out-of-service taint, whether or not unstale added it.
+func (n *NodeView) hasOutOfServiceTaint() bool {
+	return slices.ContainsFunc(n.Taints, func(t corev1.Taint) bool { return t.Key == corev1.TaintNodeOutOfService })
+}
+
+// hasOwnTaint reports whether the Node has the out-of-service taint that unstale adds.
+func (n *NodeView) hasOwnTaint() bool { return n.ownTaintIndex() >= 0 }
+
+// ownTaintIndex returns the index in n.Taints of the out-of-service taint that unstale adds, or -1.
 func (n *NodeView) ownTaintIndex() int {
 	return slices.IndexFunc(n.Taints, func(t corev1.Taint) bool {
 		return t.Key == corev1.TaintNodeOutOfService && t.Value == taintValue
@@ -96,38 +112,47 @@ func (n *NodeView) isEtcdMember() bool {
 	return ok && value != "false"
 }
 
-// newNodeView converts a Node. If the Node matches several of the unhealthy conditions, the view holds the one that
-// reaches its threshold first.
+// newNodeView converts a Node. unhealthy lists the policy's unhealthy conditions. If the Node has several of them, the view
+// holds the one that reaches its threshold first. It fails if the Node lacks a field that the preconditions of a write need.
 func newNodeView(node *corev1.Node, unhealthy []Condition) (NodeView, error) {
 	if node.Name == "" || node.UID == "" || node.ResourceVersion == "" {
 		return NodeView{}, errors.New("a Node has no name, UID or resourceVersion")
 	}
-	n := NodeView{
-		Name: node.Name, UID: string(node.UID), ResourceVersion: node.ResourceVersion,
-		Labels: node.Labels, Annotations: node.Annotations, Finalizers: node.Finalizers,
-		ProviderID: node.Spec.ProviderID, Taints: node.Spec.Taints, Terminating: node.DeletionTimestamp != nil,
+	view := NodeView{
+		Name:            node.Name,
+		UID:             string(node.UID),
+		ResourceVersion: node.ResourceVersion,
+		Labels:          node.Labels,
+		Annotations:     node.Annotations,
+		Finalizers:      node.Finalizers,
+		ProviderID:      node.Spec.ProviderID,
+		Taints:          node.Spec.Taints,
+		Terminating:     node.DeletionTimestamp != nil,
 	}
-	for _, c := range node.Status.Conditions {
-		if c.Type == corev1.NodeReady {
-			n.Ready, n.ReadySince = c.Status, c.LastTransitionTime.Time
+
+	for _, actual := range node.Status.Conditions {
+		if actual.Type == corev1.NodeReady {
+			view.Ready = actual.Status
+			view.ReadySince = actual.LastTransitionTime.Time
 		}
 		for _, configured := range unhealthy {
-			if configured.Type != c.Type || configured.Status != c.Status {
+			if configured.Type != actual.Type || configured.Status != actual.Status {
 				continue
 			}
-			isFirstMatch := n.Unhealthy == Condition{}
-			deadline := c.LastTransitionTime.Add(configured.After)
-			if isFirstMatch || deadline.Before(n.UnhealthySince.Add(n.Unhealthy.After)) {
-				n.Unhealthy = configured
-				n.UnhealthySince = c.LastTransitionTime.Time
-				n.UnhealthyHeartbeat = c.LastHeartbeatTime.Time
+			isFirstMatch := view.Unhealthy == Condition{}
+			deadline := actual.LastTransitionTime.Add(configured.After)
+			earliestDeadline := view.UnhealthySince.Add(view.Unhealthy.After)
+			if isFirstMatch || deadline.Before(earliestDeadline) {
+				view.Unhealthy = configured
+				view.UnhealthySince = actual.LastTransitionTime.Time
+				view.UnhealthyHeartbeat = actual.LastHeartbeatTime.Time
 			}
 		}
 	}
-	return n, nil
+	return view, nil
 }
 
-// getNode reads a Node from the API server.
+// getNode reads a Node from the API server. unhealthy lists the conditions that NodeView.Unhealthy is chosen from.
 func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condition) (NodeView, error) {
 	var node corev1.Node
 	if err := getObject(ctx, c, nodeRef(name), &node); err != nil {
@@ -136,16 +161,21 @@ func getNode(ctx context.Context, c *kube.Client, name string, unhealthy []Condi
 	return newNodeView(&node, unhealthy)
 }
 
-// listNodes returns all Nodes. It never returns a partial list.
+// listNodes returns all Nodes, retrying once after a transient error. It never returns a partial list. unhealthy lists the
+// conditions that NodeView.Unhealthy is chosen from.
 func listNodes(ctx context.Context, c *kube.Client, unhealthy []Condition) ([]NodeView, error) {
 	var nodes []NodeView
-	err := retryRead(ctx, func() error {
-		nodes = nil
-		return kube.Each(ctx, c, nodeRef(""), metav1.ListOptions{Limit: nodePageSize}, func(node *corev1.Node) error {
-			n, err := newNodeView(node, unhealthy)
-			nodes = append(nodes, n)
+	appendNode := func(node *corev1.Node) error {
+		view, err := newNodeView(node, unhealthy)
+		if err != nil {
 			return err
-		})
+		}
+		nodes = append(nodes, view)
+		return nil
+	}
+	err := retryRead(ctx, func() error {
+		nodes = nil // discard the pages of a failed attempt
+		return kube.Each(ctx, c, kube.Ref{Resource: kube.Nodes}, metav1.ListOptions{Limit: nodePageSize}, appendNode)
 	})
 	if err != nil {
 		return nil, err

@@ -9,6 +9,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
+// parseNodeView converts the JSON of a Node, without any configured unhealthy conditions.
 func parseNodeView(text string) (NodeView, error) {
 	var node corev1.Node
 	if err := json.Unmarshal([]byte(text), &node); err != nil {
@@ -20,13 +21,17 @@ func parseNodeView(text string) (NodeView, error) {
 // Every Node that parses has a name, UID and resourceVersion, can be counted, and leads to a decision that satisfies
 // the safety invariants.
 func FuzzNodeView(f *testing.F) {
-	const removableNode = `{"kind": "Node", "metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "labels": {"unstale.dev/removable": "true"}},
-		"spec": {"providerID": "x://a", "taints": [{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}]},
+	const removableNode = `{"kind": "Node",
+		"metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "labels": {"unstale.dev/removable": "true"}},
+		"spec": {"providerID": "x://a",
+			"taints": [{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}]},
 		"status": {"conditions": [{"type": "Ready", "status": "Unknown", "lastTransitionTime": "2026-07-01T11:00:00Z"}]}}`
 	f.Add(removableNode)
 	f.Add(strings.ReplaceAll(removableNode, "Unknown", "True"))
-	f.Add(`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1", "deletionTimestamp": "2026-07-01T11:00:00Z", "labels": {"node-role.kubernetes.io/etcd": ""}}}`)
-	f.Add(`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1"}, "status": {"conditions": [{"type": "Ready", "status": 1}]}}`)
+	f.Add(`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1",
+		"deletionTimestamp": "2026-07-01T11:00:00Z", "labels": {"node-role.kubernetes.io/etcd": ""}}}`)
+	f.Add(`{"metadata": {"name": "a", "uid": "u", "resourceVersion": "1"},
+		"status": {"conditions": [{"type": "Ready", "status": 1}]}}`)
 	f.Add(`{"metadata": null, "spec": [], "status": ""}`)
 	f.Fuzz(func(t *testing.T, text string) {
 		n, err := parseNodeView(text)
@@ -36,11 +41,18 @@ func FuzzNodeView(f *testing.F) {
 		if n.Name == "" || n.UID == "" || n.ResourceVersion == "" {
 			t.Fatalf("accepted a Node without a name, UID or resourceVersion: %+v", n)
 		}
+
+		// Let everything except the Node allow both the taint and the deletion.
 		e := prunableEvidence()
-		e.Node, e.Policy.TaintAfter, e.Infrastructure = n, time.Minute, InfrastructureDeleted
-		if d := Decide(e); violatedInvariant(e, d) != "" {
-			t.Errorf("%s %s, but %s", d.Verdict, d.Reason, violatedInvariant(e, d))
+		e.Node = n
+		e.Policy.TaintAfter = time.Minute
+		e.Infrastructure = InfrastructureDeleted
+		d := Decide(e)
+		if violation := violatedInvariant(e, d); violation != "" {
+			t.Errorf("%s %s, but %s", d.Verdict, d.Reason, violation)
 		}
+
+		// Counting the Node must not panic.
 		counts := countNodes([]NodeView{n})
 		counts.forNode(&n)
 	})

@@ -24,12 +24,14 @@ type observation struct {
 	// refused is when an action was last refused. The least recently refused Nodes are watched first.
 	refused time.Time
 
-	lease        string    // UID and resourceVersion; empty before the first read
+	leaseVersion string    // UID and resourceVersion; empty before the first read
 	leaseSince   time.Time // first observation of this version
 	leaseChanged bool      // the Lease has been renewed since the first read
 }
 
-// observeNodes records a complete list. It drops missing Nodes and resets those whose UID or condition changed.
+// observeNodes records a complete list of Nodes, and forgets the Nodes that are not in it. The observation of a Node starts
+// over at now if the Node is new, or if its UID or Ready condition has changed. A change of only its unhealthy condition
+// restarts only the time for that condition.
 func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 	byNode := make(map[string]*observation, len(nodes))
 	for i := range nodes {
@@ -48,14 +50,24 @@ func (o *observations) observeNodes(nodes []NodeView, now time.Time) {
 	o.byNode = byNode
 }
 
-// matchesReady reports whether the Node's UID and Ready condition are unchanged.
+// isUnchanged reports whether the Node's UID, Ready condition and unhealthy condition are as recorded by observeNodes. It
+// returns false if the observations have been reset since then.
+func (o *observations) isUnchanged(n *NodeView) bool {
+	node := o.byNode[n.Name]
+	return node != nil && node.matchesReady(n) && node.matchesUnhealthy(n)
+}
+
+// matchesReady reports whether the Node's UID and Ready condition are the same as in this observation.
 func (o *observation) matchesReady(n *NodeView) bool {
 	return o.uid == n.UID && o.ready == n.Ready && o.readySince.Equal(n.ReadySince)
 }
 
-// matchesUnhealthy reports whether the Node's unhealthy condition, or its absence, is unchanged.
+// matchesUnhealthy reports whether the Node's unhealthy condition, or its absence, is the same as in this observation.
 func (o *observation) matchesUnhealthy(n *NodeView) bool {
-	return !o.unhealthySeen.IsZero() && o.unhealthy == n.Unhealthy && o.unhealthySince.Equal(n.UnhealthySince)
+	if o.unhealthySeen.IsZero() { // nothing has been recorded yet
+		return false
+	}
+	return o.unhealthy == n.Unhealthy && o.unhealthySince.Equal(n.UnhealthySince)
 }
 
 // reset discards all observations.
@@ -70,7 +82,7 @@ func (o *observations) observeAlive(name string, now time.Time) {
 	}
 }
 
-// recordRefusal records that an action on the Node was refused.
+// recordRefusal records that an action on the Node was refused or failed, which gives other Nodes priority in the next run.
 func (o *observations) recordRefusal(name string, now time.Time) {
 	if node := o.byNode[name]; node != nil {
 		node.refused = now
@@ -102,23 +114,28 @@ func (o *observations) unhealthyFor(name string, now time.Time) time.Duration {
 }
 
 // observeLease records the version of a Node's Lease, which must be non-empty and change with each renewal. A renewal
-// shows that the kubelet is running, so it is also passed to observeAlive.
-func (o *observations) observeLease(name, lease string, now time.Time) {
-	if node := o.byNode[name]; node != nil && node.lease != lease {
-		node.leaseChanged = node.lease != ""
-		if node.leaseChanged {
-			o.observeAlive(name, now)
-		}
-		node.lease = lease
-		node.leaseSince = now
+// shows that the kubelet is running, so it is also passed to observeAlive. Nodes that were not in the last list are ignored.
+func (o *observations) observeLease(name, version string, now time.Time) {
+	node := o.byNode[name]
+	if node == nil || node.leaseVersion == version {
+		return
 	}
+
+	isFirstRead := node.leaseVersion == ""
+	if !isFirstRead {
+		node.leaseChanged = true
+		o.observeAlive(name, now)
+	}
+	node.leaseVersion = version
+	node.leaseSince = now
 }
 
-// leaseState returns the state of the Node's Lease.
+// leaseState returns LeaseIdle if the Node's Lease has been unchanged for leaseQuietPeriod, and LeaseChanged if a renewal
+// was seen within that period. It returns LeasePending if the Lease has not been read yet, or was first read too recently.
 func (o *observations) leaseState(name string, now time.Time) LeaseState {
 	node := o.byNode[name]
 	switch {
-	case node == nil || node.lease == "":
+	case node == nil || node.leaseVersion == "":
 		return LeasePending
 	case now.Sub(node.leaseSince) >= leaseQuietPeriod:
 		return LeaseIdle

@@ -8,10 +8,11 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// Any sign that a Node's agent or kubelet is running restarts the ten minutes before the Node is deleted. In each case, the
+// Node has been Unknown for half an hour while its agent was alive, and the function ends with the last sign of activity.
 func TestAgentOrKubeletActivityRestartsThreshold(t *testing.T) {
 	for name, lastActivity := range map[string]func(*fixture){
 		"agent stops": func(f *fixture) { f.members.depart("dead") },
@@ -37,14 +38,17 @@ func TestAgentOrKubeletActivityRestartsThreshold(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
+			f.createFailedNode("dead")
 			f.members.alive["dead"] = true
 			f.advance(30 * time.Minute)
 			lastActivity(f)
-			if len(f.deletedAfter(8*time.Minute, "dead")) != 0 {
+
+			f.advance(8 * time.Minute)
+			if !f.nodeExists("dead") {
 				t.Error("the Node was deleted despite recent activity")
 			}
-			if len(f.deletedAfter(8*time.Minute, "dead")) == 0 {
+			f.advance(8 * time.Minute)
+			if f.nodeExists("dead") {
 				t.Error("the Node was not deleted")
 			}
 		})
@@ -56,10 +60,14 @@ func TestAgentDepartsDuringList(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.PruneAfter = 2 * time.Minute
 	f.restart()
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
-	f.advance(100 * time.Second) // the Lease becomes idle
+	f.createFailedNode("dead")
+
+	// The Lease becomes idle. Then the agent rejoins, and is all that blocks the deletion when the threshold passes.
+	f.advance(100 * time.Second)
 	f.members.alive["dead"] = true
 	f.advance(10 * time.Minute)
+
+	// The agent departs during the next list, whose report must show that the wait has started over.
 	departed := false
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 		if apiserver.Class(r) == "LIST nodes" && !departed {
@@ -68,84 +76,101 @@ func TestAgentDepartsDuringList(t *testing.T) {
 		}
 		return nil
 	})
-	var report status.TargetReport
-	for range 100 {
-		report, _ = f.recovery.Reconcile(t.Context())
-		if departed {
-			break
-		}
-		f.now = f.recovery.Next()
-	}
+	report := f.reconcileUntil(func() bool { return departed })
 	f.expectDecision(report, "dead", "Keep/BelowThreshold", "silent for 0s")
 	if !f.nodeExists("dead") {
 		t.Error("the Node was deleted")
 	}
 }
 
+// An API server outage or a gossip partition restarts the ten minutes before a Node is deleted, whether the pruner notices
+// it while polling Leases or while listing Nodes.
 func TestOutageRestartsThreshold(t *testing.T) {
-	const lists = "LIST nodes"
-	for name, test := range map[string]struct {
-		start, end func(*fixture)
-		atList     bool // the outage covers a Node list
+	const nodeList = "LIST nodes"
+	clearFault := func(f *fixture) { f.proxy.SetFault(nil) }
+	tests := map[string]struct {
+		startOutage, endOutage func(*fixture)
+		coversList             bool // the outage lasts until after the next Node list
 	}{
 		"API server outage between lists": {
-			func(f *fixture) { f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true})) },
-			func(f *fixture) { f.proxy.SetFault(nil) }, false,
+			startOutage: func(f *fixture) { f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true})) },
+			endOutage:   clearFault,
 		},
-		"gossip partition between lists": {func(f *fixture) {
-			f.members.partitioned = true
-		}, func(f *fixture) { f.members.partitioned = false }, false},
-		"API server outage during a list": {func(f *fixture) {
-			f.proxy.SetFault(apiserver.On(lists, apiserver.StatusFault(503, metav1.StatusReasonServiceUnavailable,
-				"starting")))
-		}, func(f *fixture) { f.proxy.SetFault(nil) }, true},
-		"gossip partition during a list": {func(f *fixture) {
-			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				f.members.partitioned = apiserver.Class(r) == lists
-				return nil
-			})
-		}, func(f *fixture) { f.proxy.SetFault(nil) }, true},
-	} {
+		"gossip partition between lists": {
+			startOutage: func(f *fixture) { f.members.partitioned = true },
+			endOutage:   func(f *fixture) { f.members.partitioned = false },
+		},
+		"API server outage during a list": {
+			startOutage: func(f *fixture) {
+				fault := apiserver.StatusFault(http.StatusServiceUnavailable, metav1.StatusReasonServiceUnavailable, "starting")
+				f.proxy.SetFault(apiserver.On(nodeList, fault))
+			},
+			endOutage:  clearFault,
+			coversList: true,
+		},
+		"gossip partition during a list": {
+			startOutage: func(f *fixture) {
+				// The partition lasts from a Node list until the next request.
+				f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+					f.members.partitioned = apiserver.Class(r) == nodeList
+					return nil
+				})
+			},
+			endOutage:  clearFault,
+			coversList: true,
+		},
+	}
+	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
+			f.createFailedNode("dead")
+			start := f.now
 			f.advance(2 * time.Minute) // includes the list that finds the Lease idle
-			before := len(f.proxy.Matching(lists))
-			test.start(f)
-			if test.atList {
+
+			listsBefore := len(f.proxy.Matching(nodeList))
+			test.startOutage(f)
+			if test.coversList {
 				f.advance(4 * time.Minute)
 			} else {
 				f.advance(leasePollInterval)
 			}
-			test.end(f)
-			if n := len(f.proxy.Matching(lists)) - before; (n > 0) != test.atList {
-				t.Fatalf("got %d lists during the outage", n)
+			test.endOutage(f)
+			lists := len(f.proxy.Matching(nodeList)) - listsBefore
+			if listed := lists > 0; listed != test.coversList {
+				t.Fatalf("got %d lists during the outage", lists)
 			}
-			f.advance(11*time.Minute - f.now.Sub(testTime))
+
+			// Without the outage, the Node would be deleted within 11 minutes of the start.
+			elapsed := f.now.Sub(start)
+			f.advance(11*time.Minute - elapsed)
 			if !f.nodeExists("dead") {
 				t.Error("the Node was deleted despite an interrupted observation")
 			}
-			if len(f.deletedAfter(12*time.Minute, "dead")) == 0 {
+
+			f.advance(12 * time.Minute)
+			if f.nodeExists("dead") {
 				t.Error("the Node was not deleted")
 			}
 		})
 	}
 }
 
+// TestObservations verifies which events restart the time for which a Node counts as observed, and when its Lease counts as
+// pending, changed or idle. The first argument of each helper is the current time, in seconds since the start.
 func TestObservations(t *testing.T) {
-	var s observations
+	var tracker observations
 	at := func(seconds int) time.Time { return testTime.Add(time.Duration(seconds) * time.Second) }
 	node := NodeView{Name: "a", UID: "u", Ready: corev1.ConditionUnknown, ReadySince: testTime}
-	observeNode := func(seconds int, n NodeView) { s.observeNodes([]NodeView{n}, at(seconds)) }
+	observeNode := func(seconds int, n NodeView) { tracker.observeNodes([]NodeView{n}, at(seconds)) }
 	expectObserved := func(seconds, want int) {
 		t.Helper()
-		if got := s.observedFor("a", at(seconds)); got != time.Duration(want)*time.Second {
+		if got := tracker.observedFor("a", at(seconds)); got != time.Duration(want)*time.Second {
 			t.Errorf("at %d s: observed for %s, want %d s", seconds, got, want)
 		}
 	}
 	expectLease := func(seconds int, want LeaseState) {
 		t.Helper()
-		if got := s.leaseState("a", at(seconds)); got != want {
+		if got := tracker.leaseState("a", at(seconds)); got != want {
 			t.Errorf("at %d s: got Lease state %d, want %d", seconds, got, want)
 		}
 	}
@@ -158,28 +183,28 @@ func TestObservations(t *testing.T) {
 	expectObserved(100, 100)
 
 	// A Lease is idle once it has been unchanged for a minute.
-	s.observeLease("a", "1", at(100))
+	tracker.observeLease("a", "1", at(100))
 	expectObserved(160, 160)
 	expectLease(159, LeasePending)
 	expectLease(160, LeaseIdle)
 
 	// A renewed Lease counts as changed until it has been unchanged for another minute.
-	s.observeLease("a", "2", at(170))
+	tracker.observeLease("a", "2", at(170))
 	expectObserved(180, 10) // a renewal restarts the timer
 	expectLease(229, LeaseChanged)
-	s.observeLease("a", "2", at(229))
+	tracker.observeLease("a", "2", at(229))
 	expectLease(230, LeaseIdle)
 
 	// A running agent restarts the timer.
-	s.observeAlive("a", at(230))
+	tracker.observeAlive("a", at(230))
 	expectObserved(239, 9)
 
 	// Observations of a Node that was not listed are ignored.
-	s.observeLease("unlisted", "1", at(230))
-	s.observeAlive("unlisted", at(230))
+	tracker.observeLease("unlisted", "1", at(230))
+	tracker.observeAlive("unlisted", at(230))
 
 	// A reset discards all observations.
-	s.reset()
+	tracker.reset()
 	expectObserved(240, 0)
 	expectLease(240, LeasePending)
 	observeNode(240, node)
@@ -194,10 +219,10 @@ func TestObservations(t *testing.T) {
 	expectObserved(290, 10)
 	node.Ready = corev1.ConditionTrue
 	observeNode(300, node)
-	s.observeAlive("a", at(305))
+	tracker.observeAlive("a", at(305))
 	expectObserved(310, 10) // observeAlive does not affect a Ready Node
 
 	// A Node that is no longer listed is forgotten.
-	s.observeNodes(nil, at(320))
+	tracker.observeNodes(nil, at(320))
 	expectObserved(330, 0)
 }

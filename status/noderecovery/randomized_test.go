@@ -11,7 +11,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -20,125 +19,181 @@ type simulatedMachine struct {
 	name                        string
 	exists                      bool // the infrastructure object exists
 	kubeletRunning, partitioned bool
-	renewed                     int // number of Lease renewals
+	renewals                    int // number of Lease renewals
+}
+
+// simulation is a cluster of simulated machines that two pruners observe.
+type simulation struct {
+	*hostFixture
+	pruners     []*Recovery
+	machines    []*simulatedMachine
+	transitions int // number of changes to a Ready condition
 }
 
 // Two independent pruners observe random failures on a real API server. They never delete a Node whose machine exists,
 // and eventually delete all other Nodes.
 func TestRandomMachineFailures(t *testing.T) {
 	for seed := range uint64(3) {
-		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) { simulateMachines(t, rand.New(rand.NewPCG(seed, 7))) })
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			random := rand.New(rand.NewPCG(seed, 7))
+			simulateMachines(t, random)
+		})
 	}
 }
 
-// simulateMachines injects 25 random events into a cluster with five machines, and runs two pruners after each.
+// simulateMachines injects up to 25 random events into a cluster, and runs the pruners for up to four minutes after each.
+// It then verifies that the Nodes of all deleted machines are deleted within half an hour.
 func simulateMachines(t *testing.T, random *rand.Rand) {
-	f := newFixture(t)
-	hosts := apiserver.CRD{Group: apiserver.Unique("hosts") + ".example.com", Plural: "hosts", Kind: "Host"}
-	f.server.Install(t, hosts.YAML())
-	namespace := f.server.Namespace(t)
-	f.options.Policy.PruneAfter, f.options.Policy.MaxUnhealthy = 5*time.Minute, 100
-	f.options.Policy.PruneInterval = 0 // measured on the API server's clock, which is frozen
-	f.options.Infrastructure = []InfrastructureSource{{Name: "hosts", Resource: hosts.GVR(), Namespace: namespace,
-		ProviderID: document.FieldPath{"spec", "id"}}}
-	f.restart()
-	pruners := []*Recovery{f.recovery, f.newRecovery()}
+	s := newSimulation(t)
+	s.runPruners(time.Minute)
 
-	transitions := 0
-	setReady := func(m *simulatedMachine, ready corev1.ConditionStatus) {
-		transitions++ // makes each lastTransitionTime unique
-		f.setReady(m.name, ready, 2*time.Hour-time.Duration(transitions)*time.Second)
-	}
-	renewLease := func(m *simulatedMachine) {
-		m.renewed++
-		f.server.Apply(t, corev1.NamespaceNodeLease, fmt.Sprintf("apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: %s}\nspec: {holderIdentity: \"%d\"}\n", m.name, m.renewed))
-	}
-	registerNode := func(m *simulatedMachine) {
-		f.server.Apply(t, "", fmt.Sprintf("apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: \"true\"}}\nspec: {providerID: \"x://%s\"}\n", m.name, removableLabel, m.name))
-		f.setTaints(m.name)
-		setReady(m, corev1.ConditionTrue)
-	}
-	var machines []*simulatedMachine
-	createMachine := func(name string) {
-		m := &simulatedMachine{name: name, exists: true, kubeletRunning: true}
-		f.server.Apply(t, namespace, fmt.Sprintf("apiVersion: %s/v1\nkind: Host\nmetadata: {name: %s}\nspec: {id: \"x://%s\"}\n", hosts.Group, name, name))
-		registerNode(m)
-		renewLease(m)
-		f.members.alive[name] = true
-		machines = append(machines, m)
-	}
-	t.Cleanup(func() {
-		for _, m := range machines {
-			_ = f.server.Dynamic().Resource(apiserver.Nodes).Delete(context.Background(), m.name,
-				metav1.DeleteOptions{})
-		}
-	})
-	for i := range 5 {
-		createMachine(fmt.Sprint("machine-", i))
-	}
-
-	// advance advances the clock and runs each pruner on its own schedule.
-	advance := func(d time.Duration) {
-		for end := f.now.Add(d); ; {
-			first := slices.MinFunc(pruners, func(a, b *Recovery) int { return a.Next().Compare(b.Next()) })
-			next := first.Next()
-			if next.After(end) {
-				f.now = end
-				return
-			}
-			if next.After(f.now) {
-				f.now = next
-			}
-			first.Reconcile(t.Context())
-			for _, m := range machines {
-				if m.exists && !f.nodeExists(m.name) {
-					t.Fatalf("Node %s was deleted although its machine exists: %+v", m.name, *m)
-				}
-			}
-		}
-	}
-	advance(time.Minute)
+	events := []string{"delete", "fail", "recover", "partition", "renew late", "re-register", "list failure"}
 	eventCounts := map[string]int{}
 	for range 25 {
-		m := machines[random.IntN(len(machines))]
-		event := []string{"delete", "fail", "recover", "partition", "renew late", "re-register", "list failure"}[random.IntN(7)]
-		switch {
-		case event == "delete" && m.exists:
-			m.exists = false
-			f.server.Delete(t, hosts.GVR(), namespace, m.name)
-			f.members.depart(m.name)
-			setReady(m, corev1.ConditionUnknown)
-			createMachine(fmt.Sprint("machine-", len(machines)))
-		case event == "fail" && m.exists: // the agent keeps running
-			m.kubeletRunning = false
-			setReady(m, corev1.ConditionUnknown)
-		case event == "partition" && m.exists:
-			m.partitioned = true
-			f.members.depart(m.name)
-			setReady(m, corev1.ConditionUnknown)
-		case event == "recover" && m.exists:
-			m.kubeletRunning, m.partitioned, f.members.alive[m.name] = true, false, true
-			renewLease(m)
-			setReady(m, corev1.ConditionTrue)
-		case event == "renew late" && m.exists:
-			renewLease(m)
-		case event == "re-register" && m.exists && m.kubeletRunning && !m.partitioned:
-			f.server.Delete(t, apiserver.Nodes, "", m.name)
-			registerNode(m)
-		case event == "list failure":
-			f.proxy.SetFault(apiserver.On("LIST hosts."+hosts.Group, &apiserver.Fault{Drop: true}).Times(3))
-		default:
-			continue
+		m := s.machines[random.IntN(len(s.machines))]
+		event := events[random.IntN(len(events))]
+		injected := s.injectEvent(event, m)
+		if injected {
+			eventCounts[event]++
+			s.runPruners(time.Duration(random.IntN(240)) * time.Second)
 		}
-		eventCounts[event]++
-		advance(time.Duration(random.IntN(240)) * time.Second)
 	}
-	advance(30 * time.Minute)
-	for _, m := range machines {
-		if !m.exists && f.nodeExists(m.name) {
-			report := f.recovery.Plan(t.Context())
+
+	s.runPruners(30 * time.Minute)
+	for _, m := range s.machines {
+		if !m.exists && s.nodeExists(m.name) {
+			report := s.recovery.Plan(t.Context())
 			t.Errorf("%s was kept although its machine was deleted: %s", m.name, messageFor(report, m.name))
 		}
 	}
 	t.Log(eventCounts)
+}
+
+// newSimulation returns a simulation with five running machines. Its pruners delete a Node after five minutes, with no limit
+// on the rate or on the number of unhealthy Nodes.
+func newSimulation(t *testing.T) *simulation {
+	s := &simulation{hostFixture: newHostFixture(t)}
+	s.options.Policy.PruneAfter = 5 * time.Minute
+	s.options.Policy.MaxUnhealthy = 100
+	s.options.Policy.PruneInterval = 0 // measured on the API server's clock, which is frozen
+	s.options.Infrastructure = []InfrastructureSource{s.sourceByProviderID()}
+	s.restart()
+	s.pruners = []*Recovery{s.recovery, s.newRecovery()}
+
+	t.Cleanup(func() {
+		for _, m := range s.machines {
+			_ = s.server.Dynamic().Resource(apiserver.Nodes).Delete(context.Background(), m.name, metav1.DeleteOptions{})
+		}
+	})
+	for range 5 {
+		s.addMachine()
+	}
+	return s
+}
+
+// addMachine starts a machine with a Host, a Ready Node, a Lease and a live agent.
+func (s *simulation) addMachine() {
+	m := &simulatedMachine{name: fmt.Sprint("machine-", len(s.machines)), exists: true, kubeletRunning: true}
+	s.applyHost(m.name, "x://"+m.name)
+	s.registerNode(m)
+	s.renewMachineLease(m)
+	s.members.alive[m.name] = true
+	s.machines = append(s.machines, m)
+}
+
+// registerNode creates the machine's Node, which is Ready and has opted in to recovery.
+func (s *simulation) registerNode(m *simulatedMachine) {
+	s.applyf("", `
+apiVersion: v1
+kind: Node
+metadata: {name: %s, labels: {%s: "true"}}
+spec: {providerID: "x://%s"}
+`, m.name, removableLabel, m.name)
+	s.setTaints(m.name) // clear the taint added by admission
+	s.transitionNode(m, corev1.ConditionTrue)
+}
+
+// transitionNode sets the Ready condition of the machine's Node, with a unique lastTransitionTime about two hours ago.
+func (s *simulation) transitionNode(m *simulatedMachine, ready corev1.ConditionStatus) {
+	s.transitions++
+	age := 2*time.Hour - time.Duration(s.transitions)*time.Second
+	s.setReady(m.name, ready, age)
+}
+
+// renewMachineLease creates or modifies the machine's Lease. The pruners treat any modification as a renewal.
+func (s *simulation) renewMachineLease(m *simulatedMachine) {
+	m.renewals++
+	s.applyf(corev1.NamespaceNodeLease, `
+apiVersion: coordination.k8s.io/v1
+kind: Lease
+metadata: {name: %s}
+spec: {holderIdentity: "%d"}
+`, m.name, m.renewals)
+}
+
+// injectEvent simulates the named event on a machine. It returns false if the event cannot happen in the machine's current
+// state.
+func (s *simulation) injectEvent(event string, m *simulatedMachine) bool {
+	if event == "list failure" { // does not involve the machine
+		s.proxy.SetFault(apiserver.On("LIST hosts."+s.crd.Group, &apiserver.Fault{Drop: true}).Times(3))
+		return true
+	}
+	if !m.exists {
+		return false
+	}
+
+	switch event {
+	case "delete": // and replace it with a new machine
+		m.exists = false
+		s.deleteHost(m.name)
+		s.members.depart(m.name)
+		s.transitionNode(m, corev1.ConditionUnknown)
+		s.addMachine()
+	case "fail": // the agent keeps running
+		m.kubeletRunning = false
+		s.transitionNode(m, corev1.ConditionUnknown)
+	case "partition":
+		m.partitioned = true
+		s.members.depart(m.name)
+		s.transitionNode(m, corev1.ConditionUnknown)
+	case "recover":
+		m.kubeletRunning = true
+		m.partitioned = false
+		s.members.alive[m.name] = true
+		s.renewMachineLease(m)
+		s.transitionNode(m, corev1.ConditionTrue)
+	case "renew late":
+		s.renewMachineLease(m)
+	case "re-register":
+		if !m.kubeletRunning || m.partitioned {
+			return false
+		}
+		s.server.Delete(s, apiserver.Nodes, "", m.name)
+		s.registerNode(m)
+	}
+	return true
+}
+
+// runPruners advances the clock by d and runs each pruner on its own schedule. After every reconcile, it verifies that each
+// existing machine still has its Node.
+func (s *simulation) runPruners(d time.Duration) {
+	end := s.now.Add(d)
+	for {
+		pruner := slices.MinFunc(s.pruners, func(a, b *Recovery) int { return a.Next().Compare(b.Next()) })
+		next := pruner.Next()
+		if next.After(end) {
+			s.now = end
+			return
+		}
+		if next.After(s.now) {
+			s.now = next
+		}
+		pruner.Reconcile(s.Context())
+
+		for _, m := range s.machines {
+			if m.exists && !s.nodeExists(m.name) {
+				s.Fatalf("Node %s was deleted although its machine exists: %+v", m.name, *m)
+			}
+		}
+	}
 }

@@ -16,21 +16,24 @@ func NodeRules() []kube.Rule {
 // to the SweepReport. They allow writes only in Enforce mode. Cluster API infrastructure resources depend on the
 // provider, so their rule uses a wildcard.
 func Rules(o *Options) []kube.Rule {
-	verbs := []string{"patch"} // needed to remove the taint even if tainting is disabled
-	if o.Policy.PruneAfter > 0 {
-		verbs = append(verbs, "delete")
-	}
 	var rules []kube.Rule
 	if o.Mode == status.Enforce {
+		verbs := []string{"patch"} // needed to remove the taint even if tainting is disabled
+		if o.Policy.PruneAfter > 0 {
+			verbs = append(verbs, "delete")
+		}
 		rules = append(rules, kube.Allow("", "", "nodes", verbs...))
 	}
-	if o.Policy.TaintAfter == 0 && o.Policy.PruneAfter == 0 {
+	if !o.Policy.enablesRecovery() {
 		return rules
 	}
+
 	rules = append(rules, kube.Allow(corev1.NamespaceNodeLease, leases.Group, leases.Resource, "get"))
 	if o.Policy.PruneAfter > 0 {
 		rules = append(rules, kube.Allow("", volumeAttachments.Group, volumeAttachments.Resource, "list"))
 	}
+
+	// Objects in another cluster are read with that cluster's credentials, so they need no rule here.
 	if o.Machines == nil {
 		rules = append(rules, kube.Allow("", machineGroup, "machines", "get"),
 			kube.Allow("", "infrastructure."+machineGroup, "*", "get"))

@@ -1,7 +1,7 @@
 package noderecovery
 
 import (
-	"fmt"
+	"reflect"
 	"strings"
 	"testing"
 	"time"
@@ -15,74 +15,99 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// The RBAC rules allow a pruner to taint and delete Nodes, and contain only what its options require. A pruner without
-// them reports the missing rule.
+// The RBAC rules allow a pruner to taint and delete Nodes. A pruner without them reports the missing rule.
 func TestRecoveryRules(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta2").fixture
 	f.enableTaint(5 * time.Minute)
-	f.createNode("plain", "Unknown", 2*time.Hour, removableLabel+"=true")
-	user := apiserver.Unique("pruner")
+	f.createNode("plain", "Unknown", 2*time.Hour, optInLabel) // unlike Node dead, it has no Machine
+
+	// Run as a user who has only the pruner's rules and access to the SweepReport.
 	var rules []rbacv1.PolicyRule
-	for _, r := range append(append(Rules(&f.options), NodeRules()...),
-		kube.Rule{PolicyRule: rbacv1.PolicyRule{
-			APIGroups: []string{v1alpha1.SweepReports.Group}, Resources: []string{"sweepreports", "sweepreports/status"},
-			Verbs: []string{"get", "patch"},
-		}}) {
-		rules = append(rules, r.PolicyRule)
+	for _, rule := range append(Rules(&f.options), NodeRules()...) {
+		rules = append(rules, rule.PolicyRule)
 	}
-	f.server.Grant(t, user, rules...)
-	f.user = user
+	rules = append(rules, rbacv1.PolicyRule{
+		APIGroups: []string{v1alpha1.SweepReports.Group},
+		Resources: []string{"sweepreports", "sweepreports/status"},
+		Verbs:     []string{"get", "patch"},
+	})
+	f.user = apiserver.Unique("pruner")
+	f.server.Grant(t, f.user, rules...)
 	f.restart()
+
+	// The user can taint a Node, read a Machine and its infrastructure, and delete a Node.
 	report := f.advance(130 * time.Second)
 	f.expectDecision(report, "plain", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "dead", "Refuse/MachineExists")
-	f.advance(6 * time.Minute)
-	if f.nodeExists("plain") {
-		t.Errorf("the Node was not deleted: %s: %s", decisionFor(report, "plain"), report.Message)
-	}
 	if report.State != status.OK {
 		t.Errorf("got state %s (%s), want OK", report.State, report.Message)
 	}
+	report = f.advance(6 * time.Minute)
+	if f.nodeExists("plain") {
+		t.Errorf("the Node was not deleted: %s", describeDecision(report, "plain"))
+	}
 
-	formatRules := func(o Options) string {
-		var all []string
-		for _, r := range Rules(&o) {
-			all = append(all, fmt.Sprint(r.Namespace, r.APIGroups, r.Resources, r.Verbs))
-		}
-		return strings.Join(all, " ")
+	// For a user without any rules, the report names the rule for listing Nodes.
+	f.user = apiserver.Unique("unprivileged")
+	f.restart()
+	report = f.advance(time.Second)
+	const missingRule = `resources: ["nodes"], verbs: ["get", "list"]`
+	if report.State != status.Forbidden || !strings.Contains(report.Message, missingRule) {
+		t.Errorf("got state %s (%s), want Forbidden with the missing rule", report.State, report.Message)
+	}
+}
+
+// Rules returns only the rules that the options require.
+func TestRulesAreMinimal(t *testing.T) {
+	newRule := func(namespace, group, resource string, verbs ...string) kube.Rule {
+		policyRule := rbacv1.PolicyRule{APIGroups: []string{group}, Resources: []string{resource}, Verbs: verbs}
+		return kube.Rule{Namespace: namespace, PolicyRule: policyRule}
 	}
 	hosts := schema.GroupVersionResource{Group: "metal3.io", Version: "v1", Resource: "hosts"}
 	openRemote := func() (*kube.Client, error) { return nil, nil }
-	for name, test := range map[string]struct {
+	tests := map[string]struct {
 		options Options
-		want    string
+		want    []kube.Rule
 	}{
-		"recovery disabled": {Options{Mode: status.Enforce}, "[] [nodes] [patch]"},
-		"empty mode":        {Options{}, ""},
-		"invalid mode":      {Options{Mode: "enforce"}, ""},
-		"Report mode":       {Options{Mode: status.Report}, ""},
+		"recovery disabled": {
+			options: Options{Mode: status.Enforce},
+			want:    []kube.Rule{newRule("", "", "nodes", "patch")},
+		},
+		"empty mode":   {options: Options{}},
+		"invalid mode": {options: Options{Mode: "enforce"}},
+		"Report mode":  {options: Options{Mode: status.Report}},
 		"taint": {
-			Options{Mode: status.Enforce, Policy: Policy{TaintAfter: 1}},
-			"[] [nodes] [patch] kube-node-lease[coordination.k8s.io] [leases] [get] [cluster.x-k8s.io] [machines] [get] [infrastructure.cluster.x-k8s.io] [*] [get]",
-		},
-		"prune": {
-			Options{
-				Mode: status.Enforce, Policy: Policy{PruneAfter: 1}, Machines: openRemote,
-				Infrastructure: []InfrastructureSource{{Resource: hosts, Namespace: "a"},
-					{Resource: hosts, Open: openRemote}},
+			options: Options{Mode: status.Enforce, Policy: Policy{TaintAfter: 1}},
+			want: []kube.Rule{
+				newRule("", "", "nodes", "patch"),
+				newRule("kube-node-lease", "coordination.k8s.io", "leases", "get"),
+				newRule("", "cluster.x-k8s.io", "machines", "get"),
+				newRule("", "infrastructure.cluster.x-k8s.io", "*", "get"),
 			},
-			"[] [nodes] [patch delete] kube-node-lease[coordination.k8s.io] [leases] [get] [storage.k8s.io] [volumeattachments] [list] a[metal3.io] [hosts] [get list]",
 		},
-	} {
-		got := formatRules(test.options)
-		if got != test.want {
-			t.Errorf("%s:\n got %s\nwant %s", name, got, test.want)
-		}
+		"prune, with Machines and one source in another cluster": {
+			options: Options{
+				Mode:     status.Enforce,
+				Policy:   Policy{PruneAfter: 1},
+				Machines: openRemote,
+				Infrastructure: []InfrastructureSource{
+					{Resource: hosts, Namespace: "a"},
+					{Resource: hosts, Open: openRemote},
+				},
+			},
+			want: []kube.Rule{
+				newRule("", "", "nodes", "patch", "delete"),
+				newRule("kube-node-lease", "coordination.k8s.io", "leases", "get"),
+				newRule("", "storage.k8s.io", "volumeattachments", "list"),
+				newRule("a", "metal3.io", "hosts", "get", "list"),
+			},
+		},
 	}
-	f.user = apiserver.Unique("unprivileged")
-	f.restart()
-	if report := f.advance(time.Second); report.State != status.Forbidden ||
-		!strings.Contains(report.Message, `resources: ["nodes"], verbs: ["get", "list"]`) {
-		t.Errorf("got state %s (%s), want Forbidden with the missing rule", report.State, report.Message)
+	for name, test := range tests {
+		t.Run(name, func(t *testing.T) {
+			if got := Rules(&test.options); !reflect.DeepEqual(got, test.want) {
+				t.Errorf("got  %#v\nwant %#v", got, test.want)
+			}
+		})
 	}
 }

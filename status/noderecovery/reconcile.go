@@ -30,24 +30,31 @@ type run struct {
 // enforces reports whether the run may write.
 func (r *run) enforces() bool { return !r.dryRun && r.Mode == status.Enforce }
 
-// reconcileNodes lists and evaluates all Nodes, applies the decisions unless dryRun is set, and returns the report.
-func (r *Recovery) reconcileNodes(ctx context.Context, dryRun bool) status.TargetReport {
-	run := &run{Recovery: r, dryRun: dryRun, report: status.TargetReport{
-		Target: Target, Kind: Kind, State: status.OK, Resources: []status.ResourceReport{},
-	}}
-	if !run.observeCluster(ctx) {
-		return run.report
+// newRun returns a run with an empty report.
+func (r *Recovery) newRun() *run {
+	return &run{
+		Recovery: r,
+		report:   status.TargetReport{Target: Target, Kind: Kind, State: status.OK, Resources: []status.ResourceReport{}},
 	}
-	run.decideAll(ctx)
-	actions := run.report.Count(Taint) + run.report.Count(Untaint) + run.report.Count(Prune)
-	if !dryRun && r.Mode != status.Enforce && actions > 0 {
-		run.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
+}
+
+// reconcileNodes lists and evaluates all Nodes, applies the decisions if the run may write, and returns the report.
+func (r *run) reconcileNodes(ctx context.Context) status.TargetReport {
+	listed := r.observeCluster(ctx)
+	if !listed {
+		return r.report
 	}
-	return run.report
+	r.decideAll(ctx)
+
+	actions := r.report.Count(Taint) + r.report.Count(Untaint) + r.report.Count(Prune)
+	if !r.dryRun && r.Mode != status.Enforce && actions > 0 {
+		r.report.AddMessage(status.OK, "nothing was done, because the mode is Report")
+	}
+	return r.report
 }
 
 // observeCluster lists the infrastructure objects and the Nodes, updates the observations, and schedules the next list.
-// It returns false if the Nodes could not be listed.
+// If the Nodes cannot be listed, it stops polling Leases, restarts the waiting period of every Node, and returns false.
 func (r *run) observeCluster(ctx context.Context) bool {
 	if r.Policy.TaintAfter > 0 || r.Policy.PruneAfter > 0 {
 		// A remote cluster can be slow, so query it first to keep the Node list recent.
@@ -55,58 +62,77 @@ func (r *run) observeCluster(ctx context.Context) bool {
 			r.report.AddMessage(status.Unavailable, problem)
 		}
 	}
-	r.startTime = r.Now()
-	maps.DeleteFunc(r.departed, func(_ string, at time.Time) bool { return r.startTime.Sub(at) >= departureDelay })
-	r.lastList = r.startTime
-	// Jitter adds up to 2/9 of its argument, so 90% of Interval becomes Interval ±10%.
-	r.listDeadline = r.startTime.Add(wait.Jitter(r.Interval*9/10, 2.0/9))
 
+	r.startTime = r.Now()
+	r.scheduleNextList()
 	nodes, err := listNodes(ctx, r.client, r.Policy.UnhealthyConditions)
 	if err != nil {
-		if ctx.Err() == nil {
+		if ctx.Err() == nil { // cancellation is not an outage
 			r.resetObservations(err.Error())
 			r.addError(err)
 		}
 		r.watched = nil
 		return false
 	}
-	slices.SortFunc(nodes, func(a, b NodeView) int { return strings.Compare(a.Name, b.Name) })
-	r.nodes = nodes
-	r.summary = countNodes(nodes)
-	r.infrastructure.matchNodes(nodes)
-	r.total = len(nodes)
-	r.ready = r.summary.readyNames
-	r.summary.counts.ReadyMembers = r.countMembers(r.ready)
+	r.setNodes(nodes)
+
 	if r.inMinority() {
 		r.resetObservations("too few agents are reachable")
 	}
 	if !r.clock.known {
-		r.report.AddMessage(status.Unavailable, "nothing is tainted or deleted, because the API server's responses have no Date header")
+		r.report.AddMessage(status.Unavailable,
+			"nothing is tainted or deleted, because the API server's responses have no Date header")
 	}
 	r.observations.observeNodes(nodes, r.startTime)
 	return true
 }
 
+// scheduleNextList records that a Node list starts at r.startTime, and schedules the next periodic one.
+func (r *run) scheduleNextList() {
+	// This list shows the effect of departures that are old enough, so they need no list of their own.
+	maps.DeleteFunc(r.departed, func(_ string, departedAt time.Time) bool {
+		return r.startTime.Sub(departedAt) >= departureDelay
+	})
+	r.lastList = r.startTime
+
+	// Jitter adds up to 2/9 of its argument, so 90% of Interval becomes Interval ±10%.
+	interval := wait.Jitter(r.Interval*9/10, 2.0/9)
+	r.listDeadline = r.startTime.Add(interval)
+}
+
+// setNodes sorts the listed Nodes by name, stores and counts them, and matches them with the infrastructure objects.
+func (r *run) setNodes(nodes []NodeView) {
+	slices.SortFunc(nodes, func(a, b NodeView) int { return strings.Compare(a.Name, b.Name) })
+	r.nodes = nodes
+	r.summary = countNodes(nodes)
+	r.infrastructure.matchNodes(nodes)
+	r.nodeCount = len(nodes)
+	r.healthyNodes = r.summary.readyNames
+	r.summary.counts.ReadyMembers = r.countMembers(r.healthyNodes)
+}
+
 // addError records a failed request in the report, naming the missing RBAC rule if there is one.
 func (r *run) addError(err error) {
-	r.report.AddMessage(status.StateOf(err), kube.Explain(err, append(Rules(&r.Options), NodeRules()...)...).Error())
+	rules := append(Rules(&r.Options), NodeRules()...)
+	explained := kube.Explain(err, rules...)
+	r.report.AddMessage(status.StateOf(err), explained.Error())
 }
 
 // decideAll evaluates every Node, records the decisions in the report and, in Enforce mode, applies them. It also
 // selects the Leases to poll, updates the persistent state and schedules the next list.
 func (r *run) decideAll(ctx context.Context) {
-	var (
-		decisions  = make([]Decision, len(r.nodes))
-		candidates []int // indexes of the Nodes that need more evidence
-		actions    []action
-		stable     = true // no Node is eligible for recovery, or would be if its agent were not running
-	)
+	decisions := make([]Decision, len(r.nodes))
+	var actions []action
+
+	// Most Nodes can be decided without further requests. The rest are candidates for a taint or deletion.
+	var candidates []int // indexes into r.nodes
+	stable := true       // no Node is a candidate, or would be one if its agent were not running
 	for i := range r.nodes {
 		e := r.cachedEvidence(i)
-		d, ok := Precheck(e)
+		d, decided := Precheck(e)
 		decisions[i] = d
 		switch {
-		case !ok:
+		case !decided:
 			candidates = append(candidates, i)
 			stable = false
 		case d.Verdict == Refuse && d.Reason == verdict.AgentRunning:
@@ -115,9 +141,13 @@ func (r *run) decideAll(ctx context.Context) {
 			actions = append(actions, action{index: i, decision: d, evidence: e})
 		}
 	}
-	r.watchCandidates(candidates)
-	r.syncState(ctx, len(candidates) > 0, stable)
 
+	r.sortCandidates(candidates)
+	r.watchCandidates(candidates)
+	needsCurrentState := len(candidates) > 0
+	r.syncState(ctx, needsCurrentState, stable)
+
+	// Decide the candidates with the full evidence.
 	for position, i := range candidates {
 		watched := position < maxWatched
 		e := r.gatherEvidence(ctx, i, watched)
@@ -126,14 +156,15 @@ func (r *run) decideAll(ctx context.Context) {
 		switch {
 		case d.Verdict == Taint || d.Verdict == Prune:
 			actions = append(actions, action{index: i, decision: d, evidence: e})
-		case d.Verdict == Refuse && d.Reason != RateLimited && watched:
+		case watched && d.Verdict == Refuse && d.Reason != RateLimited:
+			// Let other candidates be watched first. A rate-limited Node keeps its place, because it only has to wait.
 			r.observations.recordRefusal(r.nodes[i].Name, r.Now())
 		}
 	}
 
 	r.report.Resources = make([]status.ResourceReport, len(r.nodes))
 	for i, d := range decisions {
-		r.recordFinding(i, d, false)
+		r.recordFinding(i, outcome{Decision: d})
 		r.scheduleRecheck(i, d)
 	}
 	if r.enforces() {
@@ -141,49 +172,79 @@ func (r *run) decideAll(ctx context.Context) {
 	}
 }
 
-// watchCandidates selects the Nodes whose Leases are polled, up to a limit (maxWatched). candidates holds the indexes
-// of the Nodes that may need recovery, and is sorted in place by priority. The least recently refused Nodes come first,
-// so that blocked Nodes cannot starve the rest. Ties go to the Node whose Ready condition is oldest.
-func (r *run) watchCandidates(candidates []int) {
+// sortCandidates sorts the Nodes that may need recovery by priority. candidates holds their indexes in r.nodes. The least
+// recently refused Nodes come first, so that blocked Nodes cannot starve the rest. Ties go to the Node whose Ready
+// condition is oldest.
+func (r *run) sortCandidates(candidates []int) {
 	slices.SortStableFunc(candidates, func(i, j int) int {
 		a, b := &r.nodes[i], &r.nodes[j]
-		return cmp.Or(
-			r.observations.lastRefused(a.Name).Compare(r.observations.lastRefused(b.Name)),
-			a.ReadySince.Compare(b.ReadySince),
-		)
+		aRefused := r.observations.lastRefused(a.Name)
+		bRefused := r.observations.lastRefused(b.Name)
+		return cmp.Or(aRefused.Compare(bRefused), a.ReadySince.Compare(b.ReadySince))
 	})
+}
+
+// watchCandidates selects the Nodes whose Leases are polled until the next list: the first maxWatched of candidates, which
+// holds indexes into r.nodes. A dry run selects none.
+func (r *run) watchCandidates(candidates []int) {
 	r.watched = nil
-	if !r.dryRun {
-		for _, i := range candidates[:min(len(candidates), maxWatched)] {
-			r.watched = append(r.watched, r.nodes[i].Name)
-		}
+	if r.dryRun {
+		return
+	}
+	for _, i := range candidates[:min(len(candidates), maxWatched)] {
+		r.watched = append(r.watched, r.nodes[i].Name)
 	}
 }
 
-// recordFinding stores the decision for r.nodes[i] in the report. done is true if the decision has been applied.
-func (r *run) recordFinding(i int, d Decision, done bool) {
-	n := &r.nodes[i]
-	f := verdict.Finding{Key: n.Name, Verdict: d.Verdict, Reason: d.Reason, Message: d.Message,
-		NotBefore: d.NotBefore.UTC(), Done: done, Removed: done && d.Verdict == Prune}
-	if d.Reason != NodeReady {
-		f.Since = n.ReadySince.UTC()
+// recordFinding stores the outcome for r.nodes[i] in the report, replacing any earlier one.
+func (r *run) recordFinding(i int, result outcome) {
+	node := &r.nodes[i]
+	finding := verdict.Finding{
+		Key:       node.Name,
+		Verdict:   result.Verdict,
+		Reason:    result.Reason,
+		Message:   result.Message,
+		NotBefore: result.NotBefore.UTC(),
+		Done:      result.applied,
+		Removed:   result.applied && result.Verdict == Prune,
 	}
-	report := status.ResourceReport{Name: n.Name, Entries: 1, Findings: []verdict.Finding{f},
-		Type: metav1.TypeMeta{APIVersion: "v1", Kind: "Node"}, UID: n.UID}
-	if f.Removed {
+	if result.Reason != NodeReady {
+		finding.Since = node.ReadySince.UTC()
+	}
+
+	report := status.ResourceReport{
+		Type:     metav1.TypeMeta{APIVersion: "v1", Kind: "Node"},
+		Name:     node.Name,
+		UID:      node.UID,
+		Entries:  1,
+		Findings: []verdict.Finding{finding},
+	}
+	if finding.Removed {
 		report.Removed = 1
 	}
 	r.report.Resources[i] = report
 }
 
-// scheduleRecheck schedules a Node list for the time at which the decision for r.nodes[i] can change.
+// scheduleRecheck schedules a Node list for the end of the wait, if the decision for r.nodes[i] is to wait for a threshold,
+// the prune interval or an idle Lease.
 func (r *run) scheduleRecheck(i int, d Decision) {
-	switch {
-	case d.Reason == LeaseObservationPending:
-		if prev := r.observations.byNode[r.nodes[i].Name]; prev != nil && r.Now().Before(prev.leaseSince.Add(leaseQuietPeriod)) {
-			r.listBefore(prev.leaseSince.Add(leaseQuietPeriod))
+	if d.Reason == LeaseObservationPending {
+		observed := r.observations.byNode[r.nodes[i].Name]
+		if observed == nil {
+			return
 		}
-	case !d.NotBefore.IsZero():
-		r.listBefore(r.Now().Add(d.NotBefore.Sub(r.serverNow())))
+		// If the Lease has never been read, this time is in the past and the Node waits for the next periodic list.
+		idleAt := observed.leaseSince.Add(leaseQuietPeriod)
+		if r.Now().Before(idleAt) {
+			r.listBefore(idleAt)
+		}
+		return
+	}
+
+	if !d.NotBefore.IsZero() {
+		// NotBefore is on the API server's clock, and lists are scheduled on the local one.
+		now := r.Now()
+		remaining := d.NotBefore.Sub(r.serverNow())
+		r.listBefore(now.Add(remaining))
 	}
 }

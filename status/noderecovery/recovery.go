@@ -89,9 +89,9 @@ type Recovery struct {
 	paused         string    // reason for pausing; empty if not paused
 	stableSince    time.Time // zero while a Node eligible for recovery is Unknown
 
-	total   int      // number of Nodes in the last list
-	ready   []string // names of healthy Nodes
-	watched []string // names of Nodes whose Leases are polled
+	nodeCount    int      // number of Nodes in the last list
+	healthyNodes []string // names of the Nodes that are Ready and have no configured unhealthy condition
+	watched      []string // names of Nodes whose Leases are polled
 	// departed holds the departure time of each member until a list reflects it.
 	departed      map[string]time.Time
 	lastList      time.Time // start of the last list
@@ -99,19 +99,26 @@ type Recovery struct {
 	listDeadline  time.Time // time by which the next list is due
 }
 
-// New returns a Recovery. It sends no requests.
+// New returns a Recovery. It sends no requests. The Recovery uses a copy of client that derives the API server's time
+// from the Date header of each response.
 func New(options Options, client *kube.Client, log *zap.Logger) *Recovery {
 	r := &Recovery{
-		Options: options, log: log.With(zap.String("target", Target)), Now: time.Now, stateError: "not read yet",
+		Options:        options,
+		Now:            time.Now,
+		log:            log.With(zap.String("target", Target)),
 		infrastructure: newInfrastructure(client, options.Machines, options.Infrastructure),
+		stateError:     "not read yet",
 		departed:       map[string]time.Time{},
 	}
+
+	now := func() time.Time { return r.Now() } // the caller may still replace r.Now
 	config := client.Config()
 	config.Wrap(func(next http.RoundTripper) http.RoundTripper {
-		return r.clock.wrapTransport(next, func() time.Time { return r.Now() })
+		return r.clock.wrapTransport(next, now)
 	})
 	var err error
-	if r.client, err = kube.NewClient(config, config.UserAgent); err != nil {
+	r.client, err = kube.NewClient(config, config.UserAgent)
+	if err != nil {
 		// Without the server's time no threshold expires, and every report is Unavailable.
 		r.log.Error("cannot track the API server's clock; no Node will be tainted or deleted", zap.Error(err))
 		r.client = client
@@ -127,35 +134,43 @@ func (r *Recovery) serverNow() time.Time {
 	return r.Now().Add(-r.clock.offset)
 }
 
-// Next returns the time at which Reconcile should be called next. Call it again after a membership change.
+// Next returns the time at which Reconcile should be called next: when the Nodes must be listed or the watched Leases
+// must be polled, whichever comes first. Call it again after a membership change.
 func (r *Recovery) Next() time.Time {
 	r.observeDepartures()
-	next := r.nextList()
-	if tick := r.lastReconcile.Add(leasePollInterval); len(r.watched) > 0 && tick.Before(next) {
-		return tick
+	nextList := r.nextList()
+	nextPoll := r.lastReconcile.Add(leasePollInterval)
+	if len(r.watched) > 0 && nextPoll.Before(nextList) {
+		return nextPoll
 	}
-	return next
+	return nextList
 }
 
-// nextList returns when the Nodes should be listed next: at the scheduled time, or earlier if an agent has departed
-// (see departureDelay), subject to a minimum interval between lists. It forgets the departures of agents that have
-// rejoined.
+// nextList returns when the Nodes should be listed next. That is the scheduled time or, if it is earlier, departureDelay
+// after an agent left the gossip cluster, when its Node may have become Unknown. The result is at least minListInterval
+// after the previous list. As a side effect, nextList forgets the departures of agents that have rejoined.
 func (r *Recovery) nextList() time.Time {
 	next := r.listDeadline
 	for name, departedAt := range r.departed {
 		if r.Members.Alive(name) {
 			delete(r.departed, name) // the agent only restarted
-		} else if due := departedAt.Add(departureDelay); due.Before(next) {
-			next = due
+			continue
+		}
+		if listTime := departedAt.Add(departureDelay); listTime.Before(next) {
+			next = listTime
 		}
 	}
-	if earliest := r.lastList.Add(minListInterval(r.total)); next.Before(earliest) {
+
+	earliest := r.lastList.Add(minListInterval(r.nodeCount))
+	if next.Before(earliest) {
 		return earliest
 	}
 	return next
 }
 
-// observeDepartures schedules a list for departed members, and records that their machines were running until now.
+// observeDepartures records the agents that have left the gossip cluster since the last call, so that nextList can
+// schedule an early list. Their machines were running until now, so the wait before their Nodes are tainted or deleted
+// starts over.
 func (r *Recovery) observeDepartures() {
 	if r.Members == nil {
 		return
@@ -185,29 +200,39 @@ func (r *Recovery) resetObservations(reason string) {
 	r.observations.reset()
 }
 
-// Reconcile lists and evaluates all Nodes if a list is due, applies the decisions, and returns a report and true. Otherwise
-// it only polls the watched Leases and returns false.
+// Reconcile does the work that is scheduled for the current time. If it is time to list the Nodes, it evaluates all of
+// them, applies the decisions, and returns a report and true. Otherwise it only polls the watched Leases and returns
+// false.
 func (r *Recovery) Reconcile(ctx context.Context) (status.TargetReport, bool) {
 	r.observeDepartures()
 	now := r.Now()
-	stalled := !r.lastReconcile.IsZero() && now.Sub(r.lastReconcile) > stallTimeout
-	if stalled && len(r.watched) > 0 {
+
+	// While Leases are watched, Reconcile runs every leasePollInterval. A much longer gap may have hidden an outage.
+	longGap := !r.lastReconcile.IsZero() && now.Sub(r.lastReconcile) > stallTimeout
+	if longGap && len(r.watched) > 0 {
 		r.resetObservations("the process was stalled")
 	}
 	defer func() { r.lastReconcile = r.Now() }()
+
 	if now.Before(r.nextList()) {
 		r.pollLeases(ctx)
 		return status.TargetReport{}, false
 	}
-	return r.reconcileNodes(ctx, false), true
+	run := r.newRun()
+	return run.reconcileNodes(ctx), true
 }
 
 // Plan reports the actions that would be taken if nothing changed. It writes nothing.
-func (r *Recovery) Plan(ctx context.Context) status.TargetReport { return r.reconcileNodes(ctx, true) }
+func (r *Recovery) Plan(ctx context.Context) status.TargetReport {
+	run := r.newRun()
+	run.dryRun = true
+	return run.reconcileNodes(ctx)
+}
 
-// inMinority reports whether this agent may be in a minority partition, where a missing member is inconclusive.
+// inMinority reports whether at most half of the healthy Nodes have an agent that is a live gossip member. This agent may
+// then be cut off from the rest of the cluster, so the absence of another agent says nothing about its machine.
 func (r *Recovery) inMinority() bool {
-	return len(r.ready) > 0 && 2*r.countMembers(r.ready) <= len(r.ready)
+	return len(r.healthyNodes) > 0 && 2*r.countMembers(r.healthyNodes) <= len(r.healthyNodes)
 }
 
 // countMembers returns how many of the named Nodes have a live agent. Without Members, it assumes that all do.

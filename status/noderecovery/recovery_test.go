@@ -11,7 +11,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
-	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
@@ -26,36 +25,65 @@ func TestPruneEligibleNodes(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
 	f.restart()
-	for _, n := range []struct {
+	nodes := []struct {
 		name   string
 		ready  corev1.ConditionStatus
 		age    time.Duration
 		labels []string
 	}{
-		{"dead", "Unknown", time.Hour, []string{removableLabel + "=true"}},
-		{"not-labeled", "Unknown", time.Hour, nil},
-		{"labeled-no", "Unknown", time.Hour, []string{removableLabel + "=no"}},
-		{"not-yet", "Unknown", 9 * time.Minute, []string{removableLabel + "=true"}},
-		{"ready", "True", time.Hour, []string{removableLabel + "=true"}},
-		{"not-ready", "False", time.Hour, []string{removableLabel + "=true"}},
-		{"no-condition", "", 0, []string{removableLabel + "=true"}},
-		{"control-plane", "Unknown", 2 * time.Hour,
-			[]string{removableLabel + "=true", "node-role.kubernetes.io/control-plane="}},
-		{"etcd", "Unknown", 2 * time.Hour, []string{removableLabel + "=true", etcdRole + "=true"}},
-	} {
+		{name: "dead", ready: "Unknown", age: time.Hour, labels: []string{optInLabel}},
+		{name: "not-labeled", ready: "Unknown", age: time.Hour},
+		{
+			name:   "labeled-no",
+			ready:  "Unknown",
+			age:    time.Hour,
+			labels: []string{removableLabel + "=no"},
+		},
+		{
+			name:   "not-yet",
+			ready:  "Unknown",
+			age:    9 * time.Minute,
+			labels: []string{optInLabel},
+		},
+		{name: "ready", ready: "True", age: time.Hour, labels: []string{optInLabel}},
+		{name: "not-ready", ready: "False", age: time.Hour, labels: []string{optInLabel}},
+		{name: "no-condition", age: 0, labels: []string{optInLabel}},
+		{
+			name:   "control-plane",
+			ready:  "Unknown",
+			age:    2 * time.Hour,
+			labels: []string{optInLabel, "node-role.kubernetes.io/control-plane="},
+		},
+		{
+			name:   "etcd",
+			ready:  "Unknown",
+			age:    2 * time.Hour,
+			labels: []string{optInLabel, etcdRole + "=true"},
+		},
+	}
+	for _, n := range nodes {
 		f.createNode(n.name, n.ready, n.age, n.labels...)
 	}
+
+	// Although the Node has been Unknown for an hour, the pruner must observe it for ten minutes itself.
 	report := f.advance(9 * time.Minute)
 	f.expectDecision(report, "dead", "Keep/BelowThreshold")
 	if !f.nodeExists("dead") {
 		t.Error("the Node was deleted before the observation period ended")
 	}
+
+	// After the ten minutes, only Node dead is deleted.
 	report = f.advance(90 * time.Second)
 	for name, want := range map[string]string{
-		"not-labeled": "Refuse/NotOptedIn", "labeled-no": "Refuse/NotOptedIn", "not-yet": "Keep/BelowThreshold",
-		"ready":     "Keep/NodeReady",
-		"not-ready": "Keep/NodeNotReady", "no-condition": "Refuse/NoReadyCondition",
-		"control-plane": "Refuse/ControlPlane", "etcd": "Refuse/ControlPlane", "cp-0": "Keep/NodeReady",
+		"not-labeled":   "Refuse/NotOptedIn",
+		"labeled-no":    "Refuse/NotOptedIn",
+		"not-yet":       "Keep/BelowThreshold",
+		"ready":         "Keep/NodeReady",
+		"not-ready":     "Keep/NodeNotReady",
+		"no-condition":  "Refuse/NoReadyCondition",
+		"control-plane": "Refuse/ControlPlane",
+		"etcd":          "Refuse/ControlPlane",
+		"cp-0":          "Keep/NodeReady",
 	} {
 		f.expectDecision(report, name, want)
 		if !f.nodeExists(name) {
@@ -65,6 +93,8 @@ func TestPruneEligibleNodes(t *testing.T) {
 	if f.nodeExists("dead") {
 		t.Error("Node dead was not deleted: ", messageFor(report, "dead"))
 	}
+
+	// The SweepReport records the deletion, and all 16 Nodes: the fixture's seven and the nine above.
 	if state := f.readState(); state.HighWaterMark != 16 || !state.LastDeletionTime.Time.Equal(f.serverNow) {
 		t.Errorf("got recovery state %+v, want a high-water mark of 16 and a deletion at %v", state, f.serverNow)
 	}
@@ -75,198 +105,250 @@ func TestPruneEligibleNodes(t *testing.T) {
 	if body := deletes[0].Body; !strings.Contains(body, `"resourceVersion"`) || !strings.Contains(body, `"uid"`) {
 		t.Errorf("got delete options %s, want resourceVersion and UID preconditions", body)
 	}
+
 	// A re-registered Node starts over.
-	f.createNode("dead", "True", time.Minute, removableLabel+"=true")
+	f.createNode("dead", "True", time.Minute, optInLabel)
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/NodeReady")
+
 	// The pruner's own Node is exempt.
 	f.setReady("worker-0", "Unknown", time.Hour)
-	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-0, labels: {"+removableLabel+": \"true\"}}\n")
+	f.optIn("worker-0")
 	f.options.Self = "worker-0"
 	f.restart()
 	f.expectDecision(f.advance(11*time.Minute), "worker-0", "Refuse/LocalNode")
 }
 
-// TestPruneGuards verifies which conditions block the deletion of a Node, and the reported reason. Each case starts
-// with an Unknown Node that has opted in.
+// TestPruneGuards verifies which conditions block the deletion of a Node, and the reported reason. Each case starts with
+// the fixture's seven Ready Nodes and the Node dead, which is Unknown and has opted in.
 func TestPruneGuards(t *testing.T) {
-	applyLease := func(f *fixture, value string) {
-		f.server.Apply(f, corev1.NamespaceNodeLease,
-			"apiVersion: coordination.k8s.io/v1\nkind: Lease\nmetadata: {name: dead, namespace: "+corev1.NamespaceNodeLease+
-				"}\nspec: {holderIdentity: dead, renewTime: "+value+"}\n")
-	}
-	setUnknown := func(f *fixture, names ...string) {
-		for _, name := range names {
-			f.setReady(name, "Unknown", time.Hour)
-		}
-	}
-	for name, test := range map[string]struct {
-		change          func(*fixture) // runs after the Node is created
-		beforeThreshold func(*fixture) // runs just before the threshold
-		want            string
-		wantMessage     string
+	createLease := func(f *fixture) { f.renewLease("dead", "2026-01-01T00:00:00.000000Z") }
+	renewLease := func(f *fixture) { f.renewLease("dead", "2026-01-01T00:10:00.000000Z") }
+	tests := map[string]struct {
+		setup           func(*fixture) // runs before the first reconcile
+		beforeThreshold func(*fixture) // runs ten seconds before the Node reaches PruneAfter
+		want            string         // Verdict/Reason, or actionApplied if the pruner must delete the Node
+		wantMessage     string         // substring
+		deletedByTest   bool           // the case deletes the Node itself
 	}{
-		"no guard applies": {nil, nil, "", ""},
-		"agent alive": {func(f *fixture) { f.members.alive["dead"] = true }, nil, "Refuse/AgentRunning",
-			"its kubelet is down or cannot reach the API server"},
-		"agent responds to ping": {func(f *fixture) { f.members.reachable["dead"] = true }, nil, "Refuse/AgentRunning",
-			"responds"},
-		"Lease renewed": {func(f *fixture) { applyLease(f, `"2026-01-01T00:00:00.000000Z"`) },
-			func(f *fixture) {
-				applyLease(f, `"2026-01-01T00:10:00.000000Z"`)
-			}, "Refuse/LeaseRenewed", ""},
-		"Lease idle": {func(f *fixture) { applyLease(f, `"2026-01-01T00:00:00.000000Z"`) }, nil, "", ""},
-		"Leases forbidden": {func(f *fixture) {
-			f.proxy.SetFault(apiserver.On("GET leases.coordination.k8s.io",
-				apiserver.StatusFault(403, metav1.StatusReasonForbidden, `User "u" cannot get resource "leases"`)))
-		}, nil, "Refuse/LeaseUnavailable", "cannot get resource"},
-		"volume attached": {func(f *fixture) {
-			name := apiserver.Unique("csi")
-			f.server.Apply(f, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+name+
-				"}\nspec: {attacher: a, nodeName: dead, source: {persistentVolumeName: pv}}\n")
-			f.Cleanup(func() { f.server.Delete(f, volumeAttachments, "", name) })
-		}, nil, "Refuse/VolumeAttached", "csi"},
-		"volume on another Node": {func(f *fixture) {
-			name := apiserver.Unique("csi")
-			f.server.Apply(f, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+name+
-				"}\nspec: {attacher: a, nodeName: worker-0, source: {persistentVolumeName: pv}}\n")
-			f.Cleanup(func() { f.server.Delete(f, volumeAttachments, "", name) })
-		}, nil, "", ""},
-		"VolumeAttachments forbidden": {func(f *fixture) {
-			f.proxy.SetFault(apiserver.On("LIST volumeattachments.storage.k8s.io",
-				apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
-		}, nil, "Refuse/VolumeAttachmentsUnavailable", ""},
-		"two etcd members": {func(f *fixture) { f.server.DeleteNode(f, "cp-2") }, nil,
-			"Refuse/TooFewEtcdMembers", "2 Ready"},
-		"etcd member not Ready": {func(f *fixture) { f.setReady("cp-2", "False", time.Hour) }, nil,
-			"Refuse/TooFewEtcdMembers", ""},
-		"no etcd members": {func(f *fixture) {
-			for i := range 3 {
-				f.server.DeleteNode(f, fmt.Sprint("cp-", i))
-			}
-			f.createNode("cp-3", "True", time.Hour, "node-role.kubernetes.io/control-plane=")
-		}, nil, "Refuse/TooFewEtcdMembers", "minReadyEtcdMembers: 0"},
-		"etcd label is false": {func(f *fixture) {
-			f.server.DeleteNode(f, "cp-2")
-			f.createNode("not-etcd", "True", time.Hour, etcdRole+"=false")
-		}, nil, "Refuse/TooFewEtcdMembers", "2 Ready"},
-		"clock skew": {func(f *fixture) { f.setReady("dead", "Unknown", -5*time.Minute) }, nil,
-			"Keep/BelowThreshold", ""},
-		"60% are Unknown at once": {func(f *fixture) {
-			setUnknown(f, "worker-0", "worker-1", "worker-2",
-				"worker-3")
-		}, nil, "Refuse/TooManyUnhealthy", "5 of 8"},
-		"unhealthy zone": {func(f *fixture) {
-			for _, n := range []string{"dead", "worker-0"} {
-				f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: "+n+", labels: {"+removableLabel+
-					": \"true\", topology.kubernetes.io/zone: a}}\n")
-			}
-			setUnknown(f, "worker-0")
-		}, nil, "Refuse/ZoneUnhealthy", ""},
-		"gossip minority": {func(f *fixture) { f.members.alive = map[string]bool{"cp-0": true, "cp-1": true} },
-			nil, "Refuse/InsufficientMembers", ""},
-		"keep annotation": {func(f *fixture) {
-			f.server.Apply(f, "", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {"+removableLabel+
-				": \"true\"}, annotations: {"+document.KeepAnnotation+": \"true\"}}\n")
-		}, nil, "Refuse/KeptByAnnotation", ""},
-		"no SweepReport": {func(f *fixture) { f.server.Delete(f, v1alpha1.SweepReports, "", f.options.Report) }, nil,
-			"Refuse/ReportUnavailable", "unstale crd"},
-		"SweepReport forbidden": {func(f *fixture) {
-			f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status",
-				apiserver.StatusFault(403, metav1.StatusReasonForbidden, "no")))
-		}, nil, "Refuse/ReportUnavailable", ""},
-		"earlier deletions exceed maxUnhealthy": {func(f *fixture) {
-			f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report,
-				`{"status": {"recovery": {"highWaterMark": 14}}}`)
-		}, nil, "Refuse/TooManyUnhealthy", "7 of 14"},
-		"within the prune interval": {func(f *fixture) {
-			f.server.PatchStatus(f, v1alpha1.SweepReports, "", f.options.Report,
-				fmt.Sprintf(`{"status": {"recovery": {"highWaterMark": 8, "lastDeletionTime": %q}}}`,
-					f.serverNow.UTC().Format(metav1.RFC3339Micro)))
-		}, nil, "Refuse/RateLimited", ""},
-		"Node recovers between the list and the deletion": {nil, func(f *fixture) {
-			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				if apiserver.Class(r) == "GET nodes" && strings.HasSuffix(r.URL.Path, "/dead") {
-					f.setReady("dead", "True", 0)
+		"no guard applies": {want: actionApplied},
+		"agent alive": {
+			setup:       func(f *fixture) { f.members.alive["dead"] = true },
+			want:        "Refuse/AgentRunning",
+			wantMessage: "its kubelet is down or cannot reach the API server",
+		},
+		"agent responds to ping": {
+			setup:       func(f *fixture) { f.members.reachable["dead"] = true },
+			want:        "Refuse/AgentRunning",
+			wantMessage: "responds",
+		},
+		"Lease renewed": {setup: createLease, beforeThreshold: renewLease, want: "Refuse/LeaseRenewed"},
+		"Lease idle":    {setup: createLease, want: actionApplied},
+		"Leases forbidden": {
+			setup: func(f *fixture) {
+				fault := forbidden(`User "u" cannot get resource "leases"`)
+				f.proxy.SetFault(apiserver.On("GET leases.coordination.k8s.io", fault))
+			},
+			want:        "Refuse/LeaseUnavailable",
+			wantMessage: "cannot get resource",
+		},
+		"volume attached": {
+			setup:       func(f *fixture) { f.attachVolume("dead") },
+			want:        "Refuse/VolumeAttached",
+			wantMessage: "csi",
+		},
+		"volume on another Node": {
+			setup: func(f *fixture) { f.attachVolume("worker-0") },
+			want:  actionApplied,
+		},
+		"VolumeAttachments forbidden": {
+			setup: func(f *fixture) {
+				f.proxy.SetFault(apiserver.On("LIST volumeattachments.storage.k8s.io", forbidden("no")))
+			},
+			want: "Refuse/VolumeAttachmentsUnavailable",
+		},
+		"two etcd members": {
+			setup:       func(f *fixture) { f.server.DeleteNode(f, "cp-2") },
+			want:        "Refuse/TooFewEtcdMembers",
+			wantMessage: "2 Ready",
+		},
+		"etcd member not Ready": {
+			setup: func(f *fixture) { f.setReady("cp-2", "False", time.Hour) },
+			want:  "Refuse/TooFewEtcdMembers",
+		},
+		"no etcd members": {
+			setup: func(f *fixture) {
+				for i := range 3 {
+					f.server.DeleteNode(f, fmt.Sprint("cp-", i))
 				}
-				return nil
-			})
-		}, "Keep/Modified", ""},
-		"Node recovers between the get and the deletion": {nil, func(f *fixture) {
-			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				if apiserver.Class(r) == "DELETE nodes" {
-					f.setReady("dead", "True", 0)
+				f.createNode("cp-3", "True", time.Hour, "node-role.kubernetes.io/control-plane=")
+			},
+			want:        "Refuse/TooFewEtcdMembers",
+			wantMessage: "minReadyEtcdMembers: 0",
+		},
+		"etcd label is false": {
+			setup: func(f *fixture) {
+				f.server.DeleteNode(f, "cp-2")
+				f.createNode("not-etcd", "True", time.Hour, etcdRole+"=false")
+			},
+			want:        "Refuse/TooFewEtcdMembers",
+			wantMessage: "2 Ready",
+		},
+		"clock skew": {
+			setup: func(f *fixture) { f.setReady("dead", "Unknown", -5*time.Minute) }, // in the future
+			want:  "Keep/BelowThreshold",
+		},
+		"60% are Unknown at once": {
+			setup: func(f *fixture) {
+				for i := range 4 {
+					f.setReady(fmt.Sprint("worker-", i), "Unknown", time.Hour)
 				}
-				return nil
-			})
-		}, "Keep/Modified", "was modified"},
+			},
+			want:        "Refuse/TooManyUnhealthy",
+			wantMessage: "5 of 8",
+		},
+		"unhealthy zone": {
+			setup: func(f *fixture) {
+				for _, name := range []string{"dead", "worker-0"} {
+					f.applyf("", "apiVersion: v1\nkind: Node\nmetadata: {name: %s, labels: {%s: 'true', %s: a}}\n",
+						name, removableLabel, corev1.LabelTopologyZone)
+				}
+				f.setReady("worker-0", "Unknown", time.Hour)
+			},
+			want: "Refuse/ZoneUnhealthy",
+		},
+		"gossip minority": {
+			setup: func(f *fixture) { f.members.alive = map[string]bool{"cp-0": true, "cp-1": true} },
+			want:  "Refuse/InsufficientMembers",
+		},
+		"keep annotation": {
+			setup: func(f *fixture) {
+				f.applyf("", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {%s: 'true'}, annotations: {%s: 'true'}}\n",
+					removableLabel, document.KeepAnnotation)
+			},
+			want: "Refuse/KeptByAnnotation",
+		},
+		"no SweepReport": {
+			setup:       func(f *fixture) { f.server.Delete(f, v1alpha1.SweepReports, "", f.options.Report) },
+			want:        "Refuse/ReportUnavailable",
+			wantMessage: "unstale crd",
+		},
+		"SweepReport forbidden": {
+			setup: func(f *fixture) {
+				f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status", forbidden("no")))
+			},
+			want: "Refuse/ReportUnavailable",
+		},
+		"earlier deletions exceed maxUnhealthy": {
+			// With eight Nodes left, six count as deleted.
+			setup:       func(f *fixture) { f.patchState(`{"highWaterMark": 14}`) },
+			want:        "Refuse/TooManyUnhealthy",
+			wantMessage: "7 of 14",
+		},
+		"within the prune interval": {
+			setup: func(f *fixture) {
+				now := f.serverNow.UTC().Format(metav1.RFC3339Micro)
+				f.patchState(fmt.Sprintf(`{"highWaterMark": 8, "lastDeletionTime": %q}`, now))
+			},
+			want: "Refuse/RateLimited",
+		},
+		"Node recovers between the list and the deletion": {
+			beforeThreshold: func(f *fixture) {
+				f.beforeNodeRequest("GET nodes", "dead", func() { f.setReady("dead", "True", 0) })
+			},
+			want: "Keep/Modified",
+		},
+		"Node recovers between the get and the deletion": {
+			beforeThreshold: func(f *fixture) {
+				f.beforeNodeRequest("DELETE nodes", "dead", func() { f.setReady("dead", "True", 0) })
+			},
+			want:        "Keep/Modified",
+			wantMessage: "was modified",
+		},
 		"Lease renewed between the get and the deletion": {
-			func(f *fixture) { applyLease(f, `"2026-01-01T00:00:00.000000Z"`) }, func(f *fixture) {
-				f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-					if apiserver.Class(r) == "GET nodes" && strings.HasSuffix(r.URL.Path, "/dead") {
-						applyLease(f, `"2026-01-01T00:10:00.000000Z"`)
-					}
-					return nil
-				})
-			}, "Refuse/LeaseRenewed", ""},
-		"concurrent deletion": {nil, func(f *fixture) {
-			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				if apiserver.Class(r) == "DELETE nodes" {
-					f.server.DeleteNode(f, "dead")
-				}
-				return nil
-			})
-		}, "Keep/DeletionInProgress", ""},
-		"denied by admission": {func(f *fixture) {
-			f.proxy.SetFault(apiserver.On("DELETE nodes", apiserver.StatusFault(403, metav1.StatusReasonForbidden,
-				"denied by policy")))
-		}, nil, "Keep/Unconfirmed", "denied by policy"},
-		"API server outage": {nil, func(f *fixture) {
-			f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
-			f.advance(leasePollInterval)
-			f.proxy.SetFault(nil)
-		}, "Keep/BelowThreshold", ""},
-		"gossip outage": {nil, func(f *fixture) {
-			alive := f.members.alive
-			f.members.alive = map[string]bool{}
-			f.advance(leasePollInterval)
-			f.members.alive = alive
-		}, "Keep/BelowThreshold", ""},
-		"process stalled": {nil, func(f *fixture) { f.now = f.now.Add(2 * time.Minute) },
-			"Keep/BelowThreshold", ""},
-		"pruner restarted": {nil, func(f *fixture) { f.restart() }, "Keep/BelowThreshold", ""},
-	} {
+			setup: createLease,
+			beforeThreshold: func(f *fixture) {
+				f.beforeNodeRequest("GET nodes", "dead", func() { renewLease(f) })
+			},
+			want: "Refuse/LeaseRenewed",
+		},
+		"concurrent deletion": {
+			beforeThreshold: func(f *fixture) {
+				f.beforeNodeRequest("DELETE nodes", "dead", func() { f.server.DeleteNode(f, "dead") })
+			},
+			want:          "Keep/DeletionInProgress",
+			deletedByTest: true,
+		},
+		"denied by admission": {
+			setup:       func(f *fixture) { f.proxy.SetFault(apiserver.On("DELETE nodes", forbidden("denied by policy"))) },
+			want:        "Keep/Unconfirmed",
+			wantMessage: "denied by policy",
+		},
+
+		// Each of the following interrupts the observation, so the wait starts over.
+		"API server outage": {
+			beforeThreshold: func(f *fixture) {
+				f.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Drop: true}))
+				f.advance(leasePollInterval)
+				f.proxy.SetFault(nil)
+			},
+			want: "Keep/BelowThreshold",
+		},
+		"gossip outage": {
+			beforeThreshold: func(f *fixture) {
+				alive := f.members.alive
+				f.members.alive = map[string]bool{}
+				f.advance(leasePollInterval)
+				f.members.alive = alive
+			},
+			want: "Keep/BelowThreshold",
+		},
+		"process stalled": {
+			beforeThreshold: func(f *fixture) { f.now = f.now.Add(2 * time.Minute) },
+			want:            "Keep/BelowThreshold",
+		},
+		"pruner restarted": {
+			beforeThreshold: func(f *fixture) { f.restart() },
+			want:            "Keep/BelowThreshold",
+		},
+	}
+	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
-			t.Cleanup(func() {
-				_ = f.server.Dynamic().Resource(leases).Namespace(corev1.NamespaceNodeLease).Delete(context.Background(), "dead",
-					metav1.DeleteOptions{})
+			t.Cleanup(func() { // only some cases create the Lease
+				client := f.server.Dynamic().Resource(leases).Namespace(corev1.NamespaceNodeLease)
+				_ = client.Delete(context.Background(), "dead", metav1.DeleteOptions{})
 			})
-			f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
-			if test.change != nil {
-				test.change(f)
+			f.createFailedNode("dead")
+			if test.setup != nil {
+				test.setup(f)
 			}
-			f.advance(590 * time.Second)
+			f.advance(f.options.Policy.PruneAfter - 10*time.Second)
 			if test.beforeThreshold != nil {
 				test.beforeThreshold(f)
 			}
+
+			// Pass the threshold. If the Nodes are not listed then, wait for the next periodic list.
 			f.reports = nil
 			report := f.advance(time.Minute)
-			if len(report.Resources) == 0 { // no list was due
+			if len(report.Resources) == 0 {
 				report = f.advance(6 * time.Minute)
 			}
-			if test.want == "" {
+
+			if test.want == actionApplied {
 				if f.nodeExists("dead") {
-					t.Errorf("the Node was not deleted: %s: %s; %s", decisionFor(report, "dead"), messageFor(report, "dead"), report.Message)
+					t.Errorf("the Node was not deleted: %s", describeDecision(report, "dead"))
 				}
 				return
 			}
-			if test.want == "Keep/Modified" { // superseded by an early relist
-				report = f.reports[slices.IndexFunc(f.reports, func(r status.TargetReport) bool {
+			if test.want == "Keep/Modified" {
+				// A conflict causes another list right away, so check the first report after the threshold instead of the last.
+				first := slices.IndexFunc(f.reports, func(r status.TargetReport) bool {
 					return decisionFor(r, "dead") != "Keep/BelowThreshold"
-				})]
+				})
+				report = f.reports[first]
 			}
 			f.expectDecision(report, "dead", test.want, test.wantMessage)
-			if name != "concurrent deletion" && !f.nodeExists("dead") {
+			if !test.deletedByTest && !f.nodeExists("dead") {
 				t.Error("the Node was deleted")
 			}
 		})
@@ -277,56 +359,50 @@ func TestPruneGuards(t *testing.T) {
 // cluster has been stable for an hour.
 func TestDeletionLimits(t *testing.T) {
 	f := newFixture(t)
-	for i := range 3 {
-		f.createNode(fmt.Sprint("dead-", i), "Unknown", time.Hour, removableLabel+"=true") // 3 of 10
+	failed := []string{"dead-0", "dead-1", "dead-2"}
+	for _, name := range failed {
+		f.createFailedNode(name)
 	}
-	remaining := func() (n int) {
-		for i := range 3 {
-			if f.nodeExists(fmt.Sprint("dead-", i)) {
-				n++
-			}
-		}
-		return n
-	}
+
+	// Three of ten Nodes have failed. One is deleted, and the other two wait for the prune interval.
 	report := f.advance(11 * time.Minute)
-	if remaining() != 2 {
-		t.Fatalf("got %d Nodes after the first deletion, want 2", remaining())
+	if n := f.countExisting(failed); n != 2 {
+		t.Fatalf("got %d Nodes after the first deletion, want 2", n)
 	}
-	refused := 0
+	rateLimited := 0
 	for finding := range report.Findings() {
 		if finding.Reason == RateLimited && !finding.NotBefore.IsZero() {
-			refused++
+			rateLimited++
 		}
 	}
-	if refused != 2 {
-		t.Errorf("got %d rate-limited Nodes, want 2: %+v", refused, report)
+	if rateLimited != 2 {
+		t.Errorf("got %d rate-limited Nodes, want 2: %+v", rateLimited, report)
 	}
-	backdateLastDeletion := func() {
-		f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-			fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
-				f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)))
-	}
-	backdateLastDeletion()
+
+	// After the interval, a restarted pruner deletes exactly one more.
+	f.expirePruneInterval()
 	f.restart()
 	f.advance(11 * time.Minute)
-	if remaining() != 1 {
-		t.Errorf("got %d Nodes after the second deletion, want 1", remaining())
+	if n := f.countExisting(failed); n != 1 {
+		t.Errorf("got %d Nodes after the second deletion, want 1", n)
 	}
-	// Two more Nodes fail. Including the two deleted Nodes, 5 of 10 are unhealthy.
-	f.server.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: worker-1, labels: {"+removableLabel+": \"true\"}}\n")
+
+	// Two more Nodes fail. Including the two deleted Nodes, 5 of 10 are unhealthy, so no further Node is deleted.
+	f.optIn("worker-1")
 	for _, name := range []string{"worker-0", "worker-1"} {
 		f.setReady(name, "Unknown", time.Hour)
 		f.members.alive[name] = false
 	}
-	backdateLastDeletion()
+	f.expirePruneInterval()
 	f.restart()
 	report = f.advance(11 * time.Minute)
-	if remaining() != 1 || !f.nodeExists("worker-1") {
+	if f.countExisting(failed) != 1 || !f.nodeExists("worker-1") {
 		t.Error("deletions exceeded maxUnhealthy")
 	}
 	f.expectDecision(report, "worker-1", "Refuse/TooManyUnhealthy", "5 of 10")
-	// The high-water mark is lowered after an hour of stability.
-	for _, name := range []string{"dead-0", "dead-1", "dead-2"} {
+
+	// The cluster becomes stable with eight Nodes. The high-water mark is lowered to that number after an hour.
+	for _, name := range failed {
 		if f.nodeExists(name) {
 			f.server.DeleteNode(t, name)
 		}
@@ -335,7 +411,7 @@ func TestDeletionLimits(t *testing.T) {
 		f.setReady(name, "True", time.Hour)
 		f.members.alive[name] = true
 	}
-	f.createNode("not-ours", "Unknown", time.Hour) // not opted in, so it is ignored
+	f.createNode("not-ours", "Unknown", time.Hour) // not opted in, so it does not affect stability
 	f.advance(59 * time.Minute)
 	if state := f.readState(); state.HighWaterMark != 10 {
 		t.Errorf("within an hour: got high-water mark %d, want 10", state.HighWaterMark)
@@ -350,71 +426,76 @@ func TestDeletionLimits(t *testing.T) {
 func TestTwoPruners(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(5 * time.Minute)
-	for i := range 3 {
-		f.createNode(fmt.Sprint("dead-", i), "Unknown", time.Hour, removableLabel+"=true")
+	failed := []string{"dead-0", "dead-1", "dead-2"}
+	for _, name := range failed {
+		f.createFailedNode(name)
 	}
+	countDeleted := func() int { return len(failed) - f.countExisting(failed) }
 	other := f.newRecovery()
+
+	// The pruners take turns until well past the threshold. One Node is deleted, and the other two are tainted once.
 	start := f.now
-	for step := time.Duration(0); step <= 8*time.Minute; step += leasePollInterval {
-		for _, r := range []*Recovery{f.recovery, other} {
-			f.now = start.Add(step)
-			r.Reconcile(t.Context())
-		}
+	for elapsed := time.Duration(0); elapsed <= 8*time.Minute; elapsed += leasePollInterval {
+		f.now = start.Add(elapsed)
+		f.recovery.Reconcile(t.Context())
+		other.Reconcile(t.Context())
 	}
-	deleted := 0
-	for i := range 3 {
-		name := fmt.Sprint("dead-", i)
+	for _, name := range failed {
 		if !f.nodeExists(name) {
-			deleted++
-		} else if got := f.taintsOf(name); got != ownTaintString {
+			continue
+		}
+		if got := f.taintsOf(name); got != ownTaintString {
 			t.Errorf("Node %s: got taints %q, want %q", name, got, ownTaintString)
 		}
 	}
-	if deleted != 1 {
+	if deleted := countDeleted(); deleted != 1 {
 		t.Errorf("got %d deletions within the prune interval, want 1", deleted)
 	}
-	// This also holds if both read before either writes.
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
+
+	// Allow another deletion. The other pruner runs just before the first one records its deletion in the SweepReport, so
+	// both have read the state before either writes it.
+	f.patchState(`{"lastDeletionTime": null}`)
 	f.recovery.listBefore(f.now)
 	other.listBefore(f.now)
 	f.now = f.now.Add(leasePollInterval)
 	raced := false
-	f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status",
-		&apiserver.Fault{Before: func(*http.Request) {
-			raced = true
-			other.Reconcile(t.Context())
-		}}).Times(1))
+	race := &apiserver.Fault{Before: func(*http.Request) {
+		raced = true
+		other.Reconcile(t.Context())
+	}}
+	f.proxy.SetFault(apiserver.On("PATCH sweepreports.unstale.dev/status", race).Times(1))
 	report, _ := f.recovery.Reconcile(t.Context())
 	if !raced {
 		t.Fatal("the pruners did not race")
 	}
 	f.proxy.SetFault(nil)
-	deleted = 0
-	for i := range 3 {
-		if !f.nodeExists(fmt.Sprint("dead-", i)) {
-			deleted++
-		}
-	}
-	if deleted != 2 || report.Removed() != 0 {
+
+	// Only the other pruner deletes a Node, and the first one reports the conflict.
+	if deleted := countDeleted(); deleted != 2 || report.Removed() != 0 {
 		t.Errorf("got %d deletions, %d by the losing pruner; want 2 and 0", deleted, report.Removed())
 	}
+	reportsConflict := false
 	for finding := range report.Findings() {
 		if finding.Reason == ReportUnavailable && strings.Contains(finding.Message, "another pruner") {
-			return
+			reportsConflict = true
 		}
 	}
-	t.Errorf("no finding reports the conflict: %s %s", report.State, report.Message)
+	if !reportsConflict {
+		t.Errorf("no finding reports the conflict: %s %s", report.State, report.Message)
+	}
 }
 
+// Report mode and Plan both report the actions that would be taken, and send only GET requests.
 func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	f := newFixture(t)
 	f.options.Mode = status.Report
 	f.enableTaint(10 * time.Minute)
-	f.createNode("dead", "Unknown", 5*time.Minute, removableLabel+"=true")
-	f.createNode("long-dead", "Unknown", time.Hour, removableLabel+"=true")
+	f.createNode("dead", "Unknown", 5*time.Minute, optInLabel)
+	f.createFailedNode("long-dead")
 	f.createNode("back", "True", time.Hour)
-	f.setTaints("back", `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`)
+	f.setTaints("back", ownTaintJSON)
+
+	// Report mode observes the Nodes as usual, and explains why it does not act.
 	report := f.advance(11 * time.Minute)
 	f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
 	f.expectDecision(report, "back", "Untaint/NodeRecovered")
@@ -435,11 +516,13 @@ func TestReportModeAndPlanWriteNothing(t *testing.T) {
 	f.expectDecision(plan, "dead", "Keep/BelowThreshold")
 	for finding := range plan.Findings() {
 		if finding.Key == "dead" {
-			if in := finding.NotBefore.Sub(f.serverNow); in < 4*time.Minute || in > 6*time.Minute {
+			remaining := finding.NotBefore.Sub(f.serverNow)
+			if remaining < 4*time.Minute || remaining > 6*time.Minute {
 				t.Errorf("got NotBefore %v, want about 5m from now", finding.NotBefore)
 			}
 		}
 	}
+
 	for _, r := range f.proxy.Requests() {
 		if r.Method != http.MethodGet {
 			t.Errorf("unexpected write: %s %s", r.Method, r.Path)
@@ -450,23 +533,24 @@ func TestReportModeAndPlanWriteNothing(t *testing.T) {
 // The paused annotation blocks a deletion until it is removed, even if it is added after the decision.
 func TestPaused(t *testing.T) {
 	f := newFixture(t)
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
-	pause := func(value string) {
-		if _, err := f.server.Dynamic().Resource(v1alpha1.SweepReports).Patch(t.Context(), f.options.Report,
-			types.MergePatchType, fmt.Appendf(nil, `{"metadata": {"annotations": {%q: %s}}}`, PausedAnnotation, value),
-			metav1.PatchOptions{}); err != nil {
-			t.Fatal(err)
-		}
+	f.createFailedNode("dead")
+	pause := func(reason string) {
+		patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: %q}}}`, PausedAnnotation, reason)
+		f.mergePatch(v1alpha1.SweepReports, f.options.Report, patch)
+	}
+	resume := func() {
+		patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: null}}}`, PausedAnnotation)
+		f.mergePatch(v1alpha1.SweepReports, f.options.Report, patch)
 	}
 
 	// Recovery is paused before the decision.
-	pause(`"an upgrade"`)
+	pause("an upgrade")
 	f.expectDecision(f.advance(11*time.Minute), "dead", "Refuse/Paused", "an upgrade")
 
 	// Recovery is paused between the decision and the deletion.
-	pause("null")
-	f.members.onPing = func() { pause(`"a late pause"`) } // right before the deletion
-	maxInterval := f.options.Interval * 11 / 10           // including jitter
+	resume()
+	f.members.onPing = func() { pause("a late pause") } // right before the deletion
+	maxInterval := f.options.Interval * 11 / 10         // including jitter
 	f.expectDecision(f.advance(maxInterval), "dead", "Refuse/Paused", "a late pause")
 	if !f.nodeExists("dead") {
 		t.Fatal("the Node was deleted while paused")
@@ -474,20 +558,23 @@ func TestPaused(t *testing.T) {
 
 	// Recovery is resumed.
 	f.members.onPing = nil
-	pause("null")
+	resume()
 	f.advance(maxInterval)
 	if f.nodeExists("dead") {
 		t.Error("the Node was not deleted after resuming")
 	}
 }
 
+// In any mode other than Enforce, including an empty or misspelled one, the pruner reports a taint, a deletion and an
+// untaint without applying them, and its RBAC rules are read-only.
 func TestOnlyEnforceModeWrites(t *testing.T) {
 	f := newFixture(t)
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
-	f.createNode("tainted", "Unknown", time.Hour, removableLabel+"=true")
+	f.createFailedNode("dead")
+	f.createFailedNode("tainted")
 	for _, name := range []string{"tainted", "worker-0"} {
-		f.setTaints(name, `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`)
+		f.setTaints(name, ownTaintJSON)
 	}
+
 	for _, mode := range []status.Mode{"", "enforce", status.Report} {
 		f.options.Mode = mode
 		f.enableTaint(3 * time.Minute)
@@ -495,6 +582,7 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 		f.expectDecision(report, "dead", "Taint/UnknownTimeoutExceeded")
 		f.expectDecision(report, "tainted", "Prune/UnknownTimeoutExceeded")
 		f.expectDecision(report, "worker-0", "Untaint/NodeRecovered")
+
 		for _, r := range f.proxy.Requests() {
 			if r.Method != http.MethodGet {
 				t.Fatalf("mode %q: unexpected %s %s", mode, r.Method, r.Path)
@@ -508,54 +596,64 @@ func TestOnlyEnforceModeWrites(t *testing.T) {
 	}
 }
 
-// If more Nodes are blocked than the pruner can watch at once, it still deletes an eligible Node, and does not list
-// Nodes more often.
+// If more Nodes are blocked than the pruner can poll Leases for (maxWatched), it still deletes an eligible Node, and does
+// not list Nodes more often.
 func TestBlockedNodesAreRotated(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
 	f.options.Policy.PruneAfter = 2 * time.Minute
 	f.restart()
+
+	// The Nodes that are blocked by a volume have been Unknown for longer than Node dead, so they are watched first.
 	for i := range maxWatched + 2 {
 		name := fmt.Sprint("attached-", i)
-		f.createNode(name, "Unknown", 2*time.Hour, removableLabel+"=true")
-		attachment := apiserver.Unique("csi")
-		f.server.Apply(t, "", "apiVersion: storage.k8s.io/v1\nkind: VolumeAttachment\nmetadata: {name: "+attachment+
-			"}\nspec: {attacher: a, nodeName: "+name+", source: {persistentVolumeName: pv}}\n")
-		t.Cleanup(func() { f.server.Delete(t, volumeAttachments, "", attachment) })
+		f.createNode(name, "Unknown", 2*time.Hour, optInLabel)
+		f.attachVolume(name)
 	}
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
-	if len(f.deletedAfter(10*time.Minute, "dead")) == 0 {
+	f.createFailedNode("dead")
+	f.advance(10 * time.Minute)
+	if f.nodeExists("dead") {
 		t.Error("the Node was starved by blocked Nodes")
 	}
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
+
+	// Only blocked Nodes remain. The interval of five minutes accounts for 12 lists per hour, and the limit leaves room for
+	// jitter.
+	const maxLists = 16
+	f.patchState(`{"lastDeletionTime": null}`)
 	f.advance(time.Minute)
 	listsBefore := len(f.proxy.Matching("LIST nodes"))
 	f.advance(time.Hour)
-	if lists := len(f.proxy.Matching("LIST nodes")) - listsBefore; lists > 16 {
-		t.Errorf("got %d Node lists in an idle hour, want at most 16", lists)
+	if lists := len(f.proxy.Matching("LIST nodes")) - listsBefore; lists > maxLists {
+		t.Errorf("got %d Node lists in an idle hour, want at most %d", lists, maxLists)
 	}
 }
 
+// A Node whose deletion is denied loses its priority, so that the next prune interval is used for another Node.
 func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 	f := newFixture(t)
-	f.createNode("refused", "Unknown", 2*time.Hour, removableLabel+"=true")
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
+	f.createNode("refused", "Unknown", 2*time.Hour, optInLabel)
+	f.createFailedNode("dead")
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		if apiserver.Class(r) == "DELETE nodes" && strings.HasSuffix(r.URL.Path, "/refused") {
-			return apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
+		if isNodeRequest(r, "DELETE nodes", "refused") {
+			return forbidden("denied by policy")
 		}
 		return nil
 	})
+
+	// Node refused has been Unknown for longer, so it goes first. The denied attempt uses up the prune interval.
 	f.advance(11 * time.Minute)
 	if n := len(f.proxy.Matching("DELETE nodes")); n != 1 || !f.nodeExists("dead") {
 		t.Errorf("got %d deletions (Node dead exists: %t), want only the denied one", n, f.nodeExists("dead"))
 	}
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		fmt.Sprintf(`{"status": {"recovery": {"lastDeletionTime": %q}}}`,
-			f.serverNow.Add(-time.Minute).UTC().Format(metav1.RFC3339Micro)))
-	if got := f.deletedAfter(6*time.Minute, "dead", "refused"); !slices.Equal(got, []string{"dead"}) {
-		t.Errorf("deleted %v, want [dead]", got)
+
+	// In the next interval, Node dead goes first.
+	f.expirePruneInterval()
+	f.advance(6 * time.Minute)
+	if f.nodeExists("dead") {
+		t.Error("Node dead was not deleted")
+	}
+	if !f.nodeExists("refused") {
+		t.Error("Node refused was deleted")
 	}
 }
 
@@ -564,39 +662,35 @@ func TestDeniedDeletionDoesNotStarveNodes(t *testing.T) {
 func TestDepartures(t *testing.T) {
 	f := newFixture(t)
 	f.advance(10 * time.Second)
-	countLists := func(d time.Duration) int {
+	advanceAndExpectLists := func(d time.Duration, want int) {
+		t.Helper()
 		f.proxy.Reset()
 		f.advance(d)
-		return len(f.proxy.Matching("LIST nodes"))
+		if got := len(f.proxy.Matching("LIST nodes")); got != want {
+			t.Errorf("got %d Node lists within %s, want %d", got, d, want)
+		}
 	}
 
 	// Agents that leave and rejoin cause no list.
 	for _, name := range []string{"worker-0", "worker-1", "worker-2"} {
 		f.members.depart(name)
-		f.recovery.Next()
+		f.recovery.Next() // observes the departure
 		f.members.alive[name] = true
 	}
-	if n := countLists(2 * time.Minute); n != 0 {
-		t.Errorf("got %d lists after agents restarted, want 0", n)
-	}
+	advanceAndExpectLists(2*time.Minute, 0)
 
 	// An agent that stays away causes exactly one list, after departureDelay.
 	f.members.depart("worker-0")
-	if n := countLists(59 * time.Second); n != 0 {
-		t.Errorf("got %d lists before departureDelay, want 0", n)
-	}
-	if n := countLists(time.Second); n != 1 {
-		t.Errorf("got %d lists after departureDelay, want 1", n)
-	}
-	if n := countLists(time.Minute); n != 0 {
-		t.Errorf("got %d more lists, want 0", n)
-	}
+	advanceAndExpectLists(59*time.Second, 0)
+	advanceAndExpectLists(time.Second, 1)
+	advanceAndExpectLists(time.Minute, 0)
 }
 
-// An ambiguous write of the state is not repeated, and invalid state blocks recovery.
+// No Node is deleted while the recovery state in the SweepReport is uncertain or invalid, and a write of that state whose
+// outcome is unknown is not repeated.
 func TestUnavailableState(t *testing.T) {
 	f := newFixture(t)
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
+	f.createFailedNode("dead")
 	f.advance(9 * time.Minute)
 	f.proxy.Reset()
 
@@ -609,7 +703,7 @@ func TestUnavailableState(t *testing.T) {
 			lost = true
 			return &apiserver.Fault{DropResponse: true}
 		case lost && strings.HasSuffix(apiserver.Class(r), "sweepreports.unstale.dev"): // verification fails too
-			return apiserver.StatusFault(500, metav1.StatusReasonInternalError, "down")
+			return apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")
 		}
 		return nil
 	})
@@ -624,17 +718,18 @@ func TestUnavailableState(t *testing.T) {
 	f.expectDecision(f.advance(5*time.Minute), "dead", "Refuse/RateLimited")
 
 	// A high-water mark that is out of range blocks the deletion.
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"highWaterMark": 92233720368547758, "lastDeletionTime": null}}}`)
+	f.patchState(`{"highWaterMark": 92233720368547758, "lastDeletionTime": null}`)
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Refuse/ReportUnavailable", "out of range")
 
 	// Once the invalid state is cleared, the Node is deleted.
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report, `{"status": {"recovery": null}}`)
-	if len(f.deletedAfter(6*time.Minute, "dead")) == 0 {
+	f.patchState(`null`)
+	f.advance(6 * time.Minute)
+	if f.nodeExists("dead") {
 		t.Error("the Node was not deleted")
 	}
 }
 
+// Plan evaluates every failed Node, even if there are more than a running pruner polls Leases for (maxWatched).
 func TestPlanIgnoresWatchLimit(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
@@ -642,7 +737,7 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 	var names []string
 	for i := range maxWatched + 2 {
 		names = append(names, fmt.Sprint("dead-", i))
-		f.createNode(names[i], "Unknown", time.Hour, removableLabel+"=true")
+		f.createFailedNode(names[i])
 	}
 	plan := f.newRecovery().Plan(t.Context())
 	for _, name := range names {
@@ -664,7 +759,8 @@ func TestPlanIgnoresWatchLimit(t *testing.T) {
 func TestAmbiguousNodeWrites(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(time.Hour)
-	f.createNode("dead", "Unknown", 2*time.Hour, removableLabel+"=true")
+	f.createNode("dead", "Unknown", 2*time.Hour, optInLabel)
+	// appliedActions returns the verdicts that were logged as applied, separated by spaces.
 	appliedActions := func() string {
 		var verdicts []string
 		for _, e := range f.logs.FilterMessage("node action applied").All() {
@@ -674,7 +770,8 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 	}
 
 	// An admission policy rejects the taint. No action is logged as applied, and the Nodes are not listed in a loop.
-	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(422, metav1.StatusReasonInvalid, "denied by policy")))
+	rejection := apiserver.StatusFault(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "denied by policy")
+	f.proxy.SetFault(apiserver.On("PATCH nodes", rejection))
 	f.advance(3 * time.Minute)
 	f.proxy.Reset()
 	f.expectDecision(f.advance(6*time.Minute), "dead", "Keep/Modified", "denied by policy")
@@ -698,7 +795,7 @@ func TestAmbiguousNodeWrites(t *testing.T) {
 
 	// The request to taint another Node never reaches the API server. It does not count as applied.
 	f.proxy.SetFault(apiserver.On("PATCH nodes", &apiserver.Fault{Drop: true}))
-	f.createNode("other", "Unknown", 2*time.Hour, removableLabel+"=true")
+	f.createNode("other", "Unknown", 2*time.Hour, optInLabel)
 	f.advance(10 * time.Minute)
 	if appliedActions() != "Taint Prune" {
 		t.Errorf("after a dropped request: got actions %q, want no new one", appliedActions())

@@ -11,7 +11,8 @@ type serverClock struct {
 	known  bool
 }
 
-// wrapTransport observes the Date header of each response. Requests must not be concurrent.
+// wrapTransport returns a transport that updates the clock from the Date header of each response. now returns the local
+// time. The clock has no lock, so requests must not be concurrent.
 func (c *serverClock) wrapTransport(next http.RoundTripper, now func() time.Time) http.RoundTripper {
 	return roundTripper(func(r *http.Request) (*http.Response, error) {
 		sent := now()
@@ -23,15 +24,20 @@ func (c *serverClock) wrapTransport(next http.RoundTripper, now func() time.Time
 	})
 }
 
-// observeDate updates the offset, assuming that the server generated the Date header halfway through the request.
+// observeDate updates the offset from a response's Date header, assuming that the server generated it halfway between the
+// local times sent and received. A missing or invalid header makes the server's time unknown.
 func (c *serverClock) observeDate(date string, sent, received time.Time) {
-	at, err := http.ParseTime(date)
-	c.known = err == nil
-	if c.known {
-		c.offset = sent.Add(received.Sub(sent) / 2).Sub(at)
+	serverTime, err := http.ParseTime(date)
+	if err != nil {
+		c.known = false
+		return
 	}
+	midpoint := sent.Add(received.Sub(sent) / 2)
+	c.offset = midpoint.Sub(serverTime)
+	c.known = true
 }
 
+// roundTripper adapts a function to http.RoundTripper.
 type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }

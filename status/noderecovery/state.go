@@ -15,22 +15,33 @@ import (
 // free-form reason.
 const PausedAnnotation = "unstale.dev/node-recovery-paused"
 
-// readState returns status.recovery of the SweepReport and updates r.paused.
+// maxHighWaterMark is the largest valid high-water mark. checkClusterGuards multiplies the mark by a percentage, which
+// must not overflow an int.
+const maxHighWaterMark = math.MaxInt32 / 100
+
+// readState reads the SweepReport and returns its status.recovery, or the zero value if that is unset. It fails if the
+// high-water mark is out of range. It also updates r.paused from the report's annotations.
 func (r *Recovery) readState(ctx context.Context) (v1alpha1.RecoveryStatus, error) {
-	s, err := r.client.GetReport(ctx, r.Report)
+	report, err := r.client.GetReport(ctx, r.Report)
 	if err != nil {
 		return v1alpha1.RecoveryStatus{}, err
 	}
-	r.observePause(s)
-	if s.Status.Recovery == nil {
-		return v1alpha1.RecoveryStatus{}, nil
-	}
-	// checkClusterGuards multiplies the mark by a percentage, which must not overflow an int.
-	if n := s.Status.Recovery.HighWaterMark; n < 0 || n > math.MaxInt32/100 {
+	r.observePause(report)
+
+	state := recoveryStatusOf(report)
+	if state.HighWaterMark < 0 || state.HighWaterMark > maxHighWaterMark {
 		return v1alpha1.RecoveryStatus{},
-			fmt.Errorf("status.recovery.highWaterMark of SweepReport %s is %d, out of range", r.Report, n)
+			fmt.Errorf("status.recovery.highWaterMark of SweepReport %s is %d, out of range", r.Report, state.HighWaterMark)
 	}
-	return *s.Status.Recovery, nil
+	return state, nil
+}
+
+// recoveryStatusOf returns the report's status.recovery, or the zero value if it is unset.
+func recoveryStatusOf(report *v1alpha1.SweepReport) v1alpha1.RecoveryStatus {
+	if report.Status.Recovery == nil {
+		return v1alpha1.RecoveryStatus{}
+	}
+	return *report.Status.Recovery
 }
 
 // observePause updates r.paused from the report's annotations.
@@ -45,43 +56,48 @@ var errStateChanged = errors.New("another pruner modified status.recovery of the
 
 var errPaused = errors.New("node recovery is paused")
 
-// writeState replaces status.recovery with next. It returns errStateChanged if the current value differs from expected, and
-// errPaused if next records a deletion while recovery is paused.
+// writeState replaces status.recovery of the SweepReport with next, as a compare-and-swap. It returns errStateChanged if
+// the current value differs from expected, and errPaused if next records a deletion while recovery is paused. It also
+// updates r.paused from the report's annotations.
 func (r *Recovery) writeState(ctx context.Context, expected, next v1alpha1.RecoveryStatus) error {
 	// Keep this short: a deletion that follows is based on evidence gathered before the call.
 	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
 	defer cancel()
+
 	recordsDeletion := !next.LastDeletionTime.Equal(&expected.LastDeletionTime)
+	// The callback cannot return an error. It skips the write by leaving the report unmodified, and the reason is
+	// determined afterward.
 	changed := false
-	_, err := r.client.UpdateReportStatus(ctx, r.Report, func(s *v1alpha1.SweepReport) {
-		var current v1alpha1.RecoveryStatus
-		if s.Status.Recovery != nil {
-			current = *s.Status.Recovery
-		}
-		r.observePause(s)
+	_, err := r.client.UpdateReportStatus(ctx, r.Report, func(report *v1alpha1.SweepReport) {
+		r.observePause(report)
 		if r.paused != "" && recordsDeletion {
 			return
 		}
-		changed = current.HighWaterMark != expected.HighWaterMark || !current.LastDeletionTime.Equal(&expected.LastDeletionTime)
+		changed = !equalStates(recoveryStatusOf(report), expected)
 		if !changed {
-			s.Status.Recovery = &next
+			report.Status.Recovery = &next
 		}
 	})
 	switch {
-	case err == nil && changed:
+	case err != nil:
+		return err
+	case changed:
 		return errStateChanged
-	case err == nil && r.paused != "" && recordsDeletion:
+	case r.paused != "" && recordsDeletion:
 		return errPaused
 	}
-	return err
+	return nil
 }
 
-// syncState reads the persistent state if refresh is set or the last attempt failed, and updates the high-water mark,
-// which is the largest number of Nodes seen. The mark rises immediately, and is lowered only after stable has been true
-// for stablePeriod. stable means that no Node may need recovery. Nodes that are not opted in do not count, because they
-// can be unhealthy for months.
+func equalStates(a, b v1alpha1.RecoveryStatus) bool {
+	return a.HighWaterMark == b.HighWaterMark && a.LastDeletionTime.Equal(&b.LastDeletionTime)
+}
+
+// syncState brings the recovery state, which is stored in the SweepReport, up to date. It reads the state if refresh is
+// set or the last read or write failed, and then updates the high-water mark (see updateHighWaterMark for stable). It does
+// nothing if the policy neither taints nor deletes Nodes.
 func (r *run) syncState(ctx context.Context, refresh, stable bool) {
-	if r.Policy.TaintAfter == 0 && r.Policy.PruneAfter == 0 {
+	if !r.Policy.enablesRecovery() {
 		return
 	}
 	if refresh || r.stateError != "" {
@@ -96,18 +112,30 @@ func (r *run) syncState(ctx context.Context, refresh, stable bool) {
 		r.state = state
 		r.stateError = ""
 	}
-	total := int64(r.summary.counts.Total)
+	r.updateHighWaterMark(ctx, stable)
+}
+
+// updateHighWaterMark maintains the largest number of Nodes seen, from which checkClusterGuards derives how many Nodes
+// were deleted. The mark rises immediately. It is lowered to the current number only after stable has been true for
+// stablePeriod.
+//
+// stable means that no Node may need recovery. Nodes that are not opted in do not count, because they can be unhealthy for
+// months.
+func (r *run) updateHighWaterMark(ctx context.Context, stable bool) {
 	switch {
 	case !stable:
 		r.stableSince = time.Time{}
 	case r.stableSince.IsZero():
 		r.stableSince = r.startTime
 	}
+
+	total := int64(r.summary.counts.Total)
 	mayLower := !r.stableSince.IsZero() && r.startTime.Sub(r.stableSince) >= stablePeriod
 	needsUpdate := total > r.state.HighWaterMark || (total < r.state.HighWaterMark && mayLower)
 	if r.dryRun || !needsUpdate {
 		return
 	}
+
 	next := r.state
 	next.HighWaterMark = total
 	if !r.enforces() { // track it in memory only
@@ -117,18 +145,23 @@ func (r *run) syncState(ctx context.Context, refresh, stable bool) {
 	r.updateState(ctx, next)
 }
 
-// updateState persists next and reports whether it succeeded. After a failure, the next run reads the state again.
+// updateState writes next to the SweepReport and reports whether it succeeded. A failure sets r.stateError, which blocks
+// all taints and deletions until the next run has read the state again. A write that is skipped because recovery is paused
+// returns false without setting r.stateError.
 func (r *run) updateState(ctx context.Context, next v1alpha1.RecoveryStatus) bool {
-	if err := r.writeState(ctx, r.state, next); err != nil {
-		if errors.Is(err, errPaused) {
-			return false
-		}
-		r.stateError = err.Error()
-		if ctx.Err() == nil && !errors.Is(err, errStateChanged) {
-			r.report.AddMessage(status.Unavailable, err.Error())
-		}
+	err := r.writeState(ctx, r.state, next)
+	if err == nil {
+		r.state = next
+		return true
+	}
+	if errors.Is(err, errPaused) {
 		return false
 	}
-	r.state = next
-	return true
+
+	r.stateError = err.Error()
+	// Neither cancellation nor losing a race against another agent makes the report Unavailable.
+	if ctx.Err() == nil && !errors.Is(err, errStateChanged) {
+		r.report.AddMessage(status.Unavailable, err.Error())
+	}
+	return false
 }

@@ -22,16 +22,22 @@ const nodeWriteTimeout = 5 * time.Second
 // maxUntaintAttempts limits the attempts of UntaintAll per Node.
 const maxUntaintAttempts = 3
 
-// taintNode appends unstale's taint, with a resourceVersion precondition.
+// taintNode appends unstale's out-of-service taint, with now as its timeAdded. It fails if the Node has changed since n was
+// read.
 func taintNode(ctx context.Context, c *kube.Client, n *NodeView, now time.Time) error {
-	at := metav1.NewTime(now.Truncate(time.Second))
-	taint, err := json.Marshal(corev1.Taint{Key: corev1.TaintNodeOutOfService, Value: taintValue, Effect: corev1.TaintEffectNoExecute,
-		TimeAdded: &at})
+	timeAdded := metav1.NewTime(now.Truncate(time.Second))
+	taint, err := json.Marshal(corev1.Taint{
+		Key:       corev1.TaintNodeOutOfService,
+		Value:     taintValue,
+		Effect:    corev1.TaintEffectNoExecute,
+		TimeAdded: &timeAdded,
+	})
 	if err != nil {
 		return err
 	}
+
 	ops := []document.Operation{testResourceVersion(n)}
-	if len(n.Taints) == 0 {
+	if len(n.Taints) == 0 { // a JSON Patch cannot append to a missing array
 		ops = append(ops, document.Add("/spec/taints", json.RawMessage("["+string(taint)+"]")))
 	} else {
 		ops = append(ops, document.Add("/spec/taints/-", taint))
@@ -39,10 +45,12 @@ func taintNode(ctx context.Context, c *kube.Client, n *NodeView, now time.Time) 
 	return patchNode(ctx, c, n.Name, ops)
 }
 
-// untaintNode removes unstale's taint, with a resourceVersion precondition.
+// untaintNode removes unstale's taint, which n must have. It fails if the Node has changed since n was read, so the index in
+// the patch cannot refer to another taint.
 func untaintNode(ctx context.Context, c *kube.Client, n *NodeView) error {
-	return patchNode(ctx, c, n.Name,
-		[]document.Operation{testResourceVersion(n), document.Remove(fmt.Sprintf("/spec/taints/%d", n.ownTaintIndex()))})
+	path := fmt.Sprintf("/spec/taints/%d", n.ownTaintIndex())
+	ops := []document.Operation{testResourceVersion(n), document.Remove(path)}
+	return patchNode(ctx, c, n.Name, ops)
 }
 
 // testResourceVersion returns a patch operation that fails if the Node has changed since it was read.
@@ -50,6 +58,7 @@ func testResourceVersion(n *NodeView) document.Operation {
 	return document.Test("/metadata/resourceVersion", document.Quote(n.ResourceVersion))
 }
 
+// patchNode sends a JSON Patch for the named Node, within nodeWriteTimeout.
 func patchNode(ctx context.Context, c *kube.Client, name string, ops []document.Operation) error {
 	ctx, cancel := context.WithTimeout(ctx, nodeWriteTimeout)
 	defer cancel()
@@ -65,7 +74,8 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 	}
 	var failures []error
 	for i := range nodes {
-		switch hadTaint, err := untaintWithRetry(ctx, client, &nodes[i]); {
+		hadTaint, err := untaintWithRetry(ctx, client, &nodes[i])
+		switch {
 		case err != nil:
 			failures = append(failures, fmt.Errorf("untaint Node %s: %w", nodes[i].Name, err))
 		case hadTaint:
@@ -75,15 +85,19 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 	return untainted, errors.Join(failures...)
 }
 
-// untaintWithRetry removes unstale's taint, reading the Node again after each attempt.
+// untaintWithRetry removes unstale's taint from a Node, and reports whether the Node had it. After each attempt, it reads
+// the Node again to find out whether the taint is gone. It gives up after a permanent error, or if attempt number
+// maxUntaintAttempts fails. A Node that turns out to be deleted when it is read again counts as untainted.
 func untaintWithRetry(ctx context.Context, c *kube.Client, n *NodeView) (hadTaint bool, err error) {
-	for attempt := 1; n.ownTaintIndex() >= 0; attempt++ {
+	for attempt := 1; n.hasOwnTaint(); attempt++ {
 		hadTaint = true
 		err := untaintNode(ctx, c, n)
+		// The API server reports a failed resourceVersion test in a JSON Patch as Invalid.
 		retriable := apierrors.IsInvalid(err) || apierrors.IsConflict(err) || isTransient(err)
 		if err != nil && (!retriable || attempt == maxUntaintAttempts) {
 			return hadTaint, err
 		}
+
 		*n, err = getNode(ctx, c, n.Name, nil)
 		switch {
 		case kube.IsNotFound(err):

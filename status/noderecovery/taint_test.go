@@ -3,6 +3,7 @@ package noderecovery
 import (
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -10,8 +11,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
-	"github.com/unstale/unstale/status"
-	"github.com/unstale/unstale/status/api/v1alpha1"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
@@ -20,7 +19,7 @@ func TestTaintAndUntaint(t *testing.T) {
 	f := newFixture(t)
 	f.enableTaint(0)
 	for _, name := range []string{"dead", "operator-tainted", "no-taints"} {
-		f.createNode(name, "Unknown", time.Hour, removableLabel+"=true")
+		f.createFailedNode(name)
 	}
 	f.setTaints("dead", `{"key": "a", "effect": "NoSchedule"}`, `{"key": "b", "value": "c", "effect": "NoExecute"}`)
 	f.setTaints("operator-tainted",
@@ -43,7 +42,8 @@ func TestTaintAndUntaint(t *testing.T) {
 	f.restart()
 	f.setReady("dead", "True", time.Hour)
 	f.setReady("operator-tainted", "True", time.Hour)
-	f.members.alive["dead"], f.members.alive["operator-tainted"] = true, true
+	f.members.alive["dead"] = true
+	f.members.alive["operator-tainted"] = true
 	report = f.advance(time.Second)
 	f.expectDecision(report, "dead", "Keep/BelowThreshold", "Ready again")
 	report = f.advance(2 * time.Minute)
@@ -57,6 +57,8 @@ func TestTaintAndUntaint(t *testing.T) {
 	if got := f.taintsOf("no-taints"); got != ownTaintString {
 		t.Errorf("Node no-taints is still Unknown: got taints %q, want %q", got, ownTaintString)
 	}
+
+	// Two taints were added, and one was removed.
 	if n := len(f.proxy.Matching("PATCH nodes")); n != 3 {
 		t.Errorf("got %d Node patches, want 3", n)
 	}
@@ -68,9 +70,9 @@ func TestExpiredListDefersActions(t *testing.T) {
 	f.enableTaint(0)
 	names := []string{"dead-0", "dead-1"}
 	for _, name := range names {
-		f.createNode(name, "Unknown", time.Hour, removableLabel+"=true")
+		f.createFailedNode(name)
 	}
-	tainted := func() (n int) {
+	countTainted := func() (n int) {
 		for _, name := range names {
 			if f.taintsOf(name) == ownTaintString {
 				n++
@@ -81,22 +83,15 @@ func TestExpiredListDefersActions(t *testing.T) {
 
 	// The check before the first taint takes longer than maxListAge, so the second taint is deferred.
 	f.members.onPing = func() { f.now = f.now.Add(maxListAge + time.Second) }
-	var report status.TargetReport
-	for range 100 {
-		report, _ = f.recovery.Reconcile(t.Context())
-		if tainted() > 0 {
-			break
-		}
-		f.now = f.recovery.Next()
-	}
-	if tainted() != 1 || !strings.Contains(report.Message, "took too long") {
-		t.Errorf("got %d tainted Nodes and message %q, want one and a deferral", tainted(), report.Message)
+	report := f.reconcileUntil(func() bool { return countTainted() > 0 })
+	if countTainted() != 1 || !strings.Contains(report.Message, "took too long") {
+		t.Errorf("got %d tainted Nodes and message %q, want one and a deferral", countTainted(), report.Message)
 	}
 
 	// A later list applies the deferred taint.
 	f.members.onPing = nil
 	f.advance(10 * time.Minute)
-	if tainted() != 2 {
+	if countTainted() != 2 {
 		t.Error("the deferred Node was not tainted")
 	}
 }
@@ -107,13 +102,17 @@ func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	f := newFixture(t)
 	f.options.Interval = 24 * time.Hour
 	f.enableTaint(0)
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
+	f.createFailedNode("dead")
 	f.renewLease("dead", "2026-01-01T00:00:00.000000Z")
 	t.Cleanup(func() { f.server.Delete(t, leases, corev1.NamespaceNodeLease, "dead") })
+
+	// The Lease is not renewed, so the Node is tainted.
 	f.advance(3 * time.Minute)
 	if got := f.taintsOf("dead"); got != ownTaintString {
 		t.Fatalf("got taints %q, want %q", got, ownTaintString)
 	}
+
+	// The Node recovers. The next periodic list is about a day away, so only the Lease can reveal that.
 	f.renewLease("dead", "2026-01-01T00:03:00.000000Z")
 	f.setReady("dead", "True", time.Hour)
 	f.members.alive["dead"] = true
@@ -123,17 +122,22 @@ func TestLeaseRenewalTriggersUntaint(t *testing.T) {
 	}
 }
 
-// The taint and deletion happen in separate runs, possibly by different pruners.
+// The taint and the deletion happen after separate Node lists, possibly by different pruners.
 func TestTaintThenPrune(t *testing.T) {
+	const pruneAfter = 3 * time.Minute
 	f := newFixture(t)
-	f.enableTaint(3 * time.Minute)
-	f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
+	f.enableTaint(pruneAfter)
+	f.createFailedNode("dead")
+
+	// The Node is tainted after two minutes.
 	f.expectDecision(f.advance(2*time.Minute), "dead", "Taint/UnknownTimeoutExceeded")
 	if !f.nodeExists("dead") || f.taintsOf("dead") != ownTaintString {
 		t.Fatal("want the Node tainted but not deleted")
 	}
+
+	// A new pruner deletes the tainted Node, but only after observing it for the full threshold.
 	f.restart()
-	f.advance(179 * time.Second)
+	f.advance(pruneAfter - time.Second)
 	if !f.nodeExists("dead") {
 		t.Error("the new pruner skipped its observation period")
 	}
@@ -141,59 +145,77 @@ func TestTaintThenPrune(t *testing.T) {
 	if f.nodeExists("dead") {
 		t.Error("the Node was not deleted")
 	}
-	// This also holds if both thresholds have expired.
-	f.server.PatchStatus(t, v1alpha1.SweepReports, "", f.options.Report,
-		`{"status": {"recovery": {"lastDeletionTime": null}}}`)
-	f.createNode("both", "Unknown", time.Hour, removableLabel+"=true")
+
+	// Another Node passes both thresholds without being tainted, because every patch fails.
+	f.patchState(`{"lastDeletionTime": null}`)
+	f.createFailedNode("both")
 	f.restart()
-	f.proxy.SetFault(apiserver.On("PATCH nodes", apiserver.StatusFault(500, metav1.StatusReasonInternalError, "down")))
+	serverError := apiserver.StatusFault(http.StatusInternalServerError, metav1.StatusReasonInternalError, "down")
+	f.proxy.SetFault(apiserver.On("PATCH nodes", serverError))
 	f.advance(4 * time.Minute)
+
+	// Once patches succeed, the pruner still taints the Node first, and lists the Nodes again before it deletes it.
 	f.proxy.SetFault(nil)
 	f.proxy.Reset()
 	start := f.now
 	for f.nodeExists("both") && f.now.Sub(start) < 10*time.Minute {
 		f.advance(time.Second)
 	}
-	order := ""
+	var verbs []string
 	for _, r := range f.proxy.Requests() {
 		isNodePatch := r.Method == http.MethodPatch && strings.HasPrefix(r.Path, "/api/v1/nodes/")
 		if isNodePatch || r.Method == http.MethodDelete {
-			order += r.Method + " "
+			verbs = append(verbs, r.Method)
 		} else if r.Path == "/api/v1/nodes" {
-			order += "LIST "
+			verbs = append(verbs, "LIST")
 		}
 	}
-	if patch, deletion := strings.Index(order, "PATCH"), strings.Index(order, "DELETE"); patch < 0 || deletion < patch ||
-		!strings.Contains(order[patch:deletion], "LIST") {
-		t.Errorf("got requests %q, want PATCH, LIST and DELETE in that order", order)
+	patchIndex := slices.Index(verbs, "PATCH")
+	deleteIndex := slices.Index(verbs, "DELETE")
+	if patchIndex < 0 || deleteIndex < patchIndex || !slices.Contains(verbs[patchIndex:deleteIndex], "LIST") {
+		t.Errorf("got requests %q, want PATCH, LIST and DELETE in that order", verbs)
 	}
 }
 
 // A write to the Node between the last read and the patch makes the patch fail. A retry preserves the other writer's
 // taint.
 func TestTaintConflict(t *testing.T) {
-	for name, race := range map[string]func(*fixture){
-		"Node recovers":   func(f *fixture) { f.setReady("dead", "True", 0) },
-		"another taint":   func(f *fixture) { f.setTaints("dead", `{"key": "x", "effect": "NoSchedule"}`) },
-		"Node is deleted": func(f *fixture) { f.server.DeleteNode(f, "dead") },
-		"same taint key": func(f *fixture) {
-			f.setTaints("dead", `{"key": "node.kubernetes.io/out-of-service", "value": "x", "effect": "NoExecute"}`)
+	tests := map[string]struct {
+		concurrentWrite      func(*fixture) // runs just before the first patch
+		wantTaintsAfterRetry string         // not checked if empty
+	}{
+		"Node recovers": {
+			concurrentWrite: func(f *fixture) { f.setReady("dead", "True", 0) },
 		},
-	} {
+		"another taint": {
+			concurrentWrite:      func(f *fixture) { f.setTaints("dead", `{"key": "x", "effect": "NoSchedule"}`) },
+			wantTaintsAfterRetry: "x:NoSchedule " + ownTaintString,
+		},
+		"Node is deleted": {
+			concurrentWrite: func(f *fixture) { f.server.DeleteNode(f, "dead") },
+		},
+		"same taint key": {
+			concurrentWrite: func(f *fixture) {
+				f.setTaints("dead", `{"key": "node.kubernetes.io/out-of-service", "value": "x", "effect": "NoExecute"}`)
+			},
+		},
+	}
+	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t)
 			f.enableTaint(0)
-			f.createNode("dead", "Unknown", time.Hour, removableLabel+"=true")
-			first := true
-			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				if apiserver.Class(r) == "PATCH nodes" && first {
-					first = false
-					race(f)
+			f.createFailedNode("dead")
+			raced := false
+			f.beforeNodeRequest("PATCH nodes", "dead", func() {
+				if !raced {
+					raced = true
+					test.concurrentWrite(f)
 				}
-				return nil
 			})
+
+			// Stop just after the threshold of two minutes, before the pruner can retry.
 			report := f.advance(125 * time.Second)
-			if first {
+			if !raced {
 				t.Fatal("no patch was sent")
 			}
 			if got := decisionFor(report, "dead"); got != "Keep/Modified" && got != "Keep/DeletionInProgress" {
@@ -202,9 +224,10 @@ func TestTaintConflict(t *testing.T) {
 			if f.nodeExists("dead") && strings.Contains(f.taintsOf("dead"), "unstale") {
 				t.Errorf("the Node was tainted despite the conflict: %s", f.taintsOf("dead"))
 			}
+
 			f.advance(5 * time.Minute)
-			if name == "another taint" && f.taintsOf("dead") != "x:NoSchedule "+ownTaintString {
-				t.Errorf("after the retry: got taints %q, want both", f.taintsOf("dead"))
+			if want := test.wantTaintsAfterRetry; want != "" && f.taintsOf("dead") != want {
+				t.Errorf("after the retry: got taints %q, want %q", f.taintsOf("dead"), want)
 			}
 		})
 	}
@@ -213,9 +236,8 @@ func TestTaintConflict(t *testing.T) {
 // UntaintAll removes only unstale's taint, even with concurrent writers, and continues after a Node fails.
 func TestUntaintAll(t *testing.T) {
 	f := newFixture(t)
-	ownTaint := `{"key": "node.kubernetes.io/out-of-service", "value": "unstale", "effect": "NoExecute"}`
-	f.setTaints("worker-0", ownTaint)
-	f.setTaints("worker-1", `{"key": "a", "effect": "NoSchedule"}`, ownTaint, `{"key": "b", "effect": "NoSchedule"}`)
+	f.setTaints("worker-0", ownTaintJSON)
+	f.setTaints("worker-1", `{"key": "a", "effect": "NoSchedule"}`, ownTaintJSON, `{"key": "b", "effect": "NoSchedule"}`)
 	f.setTaints("worker-2", `{"key": "node.kubernetes.io/out-of-service", "value": "nodeshutdown", "effect": "NoExecute"}`)
 	f.setReady("worker-0", "Unknown", time.Hour)
 
@@ -231,7 +253,7 @@ func TestUntaintAll(t *testing.T) {
 		case "worker-0":
 			f.setReady(name, "Unknown", time.Minute)
 		case "worker-1": // changes the index of the taint
-			f.setTaints(name, ownTaint, `{"key": "b", "effect": "NoSchedule"}`)
+			f.setTaints(name, ownTaintJSON, `{"key": "b", "effect": "NoSchedule"}`)
 		}
 		return nil
 	})
@@ -239,19 +261,22 @@ func TestUntaintAll(t *testing.T) {
 	if err != nil || fmt.Sprint(untainted) != "[worker-0 worker-1]" {
 		t.Errorf("got %v, %v; want [worker-0 worker-1]", untainted, err)
 	}
-	for name, want := range map[string]string{"worker-0": "", "worker-1": "b:NoSchedule",
-		"worker-2": "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"} {
+	for name, want := range map[string]string{
+		"worker-0": "",
+		"worker-1": "b:NoSchedule",
+		"worker-2": "node.kubernetes.io/out-of-service=nodeshutdown:NoExecute",
+	} {
 		if got := f.taintsOf(name); got != want {
 			t.Errorf("Node %s: got taints %q, want %q", name, got, want)
 		}
 	}
 
 	// A failure on one Node is reported, and does not stop the remaining Nodes from being untainted.
-	f.setTaints("worker-0", ownTaint)
-	f.setTaints("worker-3", ownTaint)
+	f.setTaints("worker-0", ownTaintJSON)
+	f.setTaints("worker-3", ownTaintJSON)
 	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		if apiserver.Class(r) == "PATCH nodes" && strings.HasSuffix(r.URL.Path, "/worker-0") {
-			return apiserver.StatusFault(403, metav1.StatusReasonForbidden, "denied by policy")
+		if isNodeRequest(r, "PATCH nodes", "worker-0") {
+			return forbidden("denied by policy")
 		}
 		return nil
 	})

@@ -23,58 +23,78 @@ func (c Condition) String() string { return fmt.Sprintf("%s=%s", c.Type, c.Statu
 // every 5 minutes.
 const maxHeartbeatAge = time.Hour
 
-// needsReplacement reports whether the Node is opted in, running, and has a configured unhealthy condition, in which
-// case decideUnhealthy overrides d. It is false for Unknown Nodes, whose other conditions are no longer updated.
+// needsReplacement reports whether the Node may have to be deleted because it has one of the policy's unhealthy
+// conditions. If so, the result of decideUnhealthy replaces d, the decision that is based on the Ready condition.
+//
+// The Node must be opted in, and its kubelet must be running, because the conditions of an Unknown Node are no longer
+// updated. A deletion in progress and the removal of the taint take precedence.
 func (e *Evidence) needsReplacement(d Decision) bool {
 	n := &e.Node
 	isUnhealthy := n.Unhealthy != Condition{}
 	kubeletRunning := n.Ready == corev1.ConditionTrue || n.Ready == corev1.ConditionFalse
-	return isUnhealthy && kubeletRunning && e.mayPrune() && !n.Terminating && d.Verdict != Untaint
+	otherActionPending := n.Terminating || d.Verdict == Untaint
+	return isUnhealthy && kubeletRunning && e.mayPrune() && !otherActionPending
 }
 
-// decideUnhealthy returns the decision for a running Node with a configured unhealthy condition. It returns Prune only
-// if deleting the Node also terminates its machine.
+// decideUnhealthy returns the decision for a running Node that has one of the policy's unhealthy conditions. It returns
+// Prune only if the condition is still being reported and has lasted long enough, all guards pass, and deleting the Node
+// also terminates its machine.
 func (e *Evidence) decideUnhealthy() Decision {
-	n := &e.Node
-	age := max(min(e.ServerNow.Sub(n.UnhealthySince), e.UnhealthyObserved), 0)
 	if d, exempt := e.checkExemptions(); exempt {
 		return d
 	}
-	d, minority := e.checkGossipMajority()
-	switch remaining := n.Unhealthy.After - age; {
-	case !n.UnhealthyHeartbeat.IsZero() && e.ServerNow.Sub(n.UnhealthyHeartbeat) > maxHeartbeatAge:
-		return newDecision(Refuse, ConditionOutdated, "%s, but the condition has had no heartbeat since %s", n.Unhealthy,
-			n.UnhealthyHeartbeat.UTC().Format(time.RFC3339))
-	case minority:
-		return d
-	case remaining > 0:
-		return newDecision(verdict.Keep, BelowThreshold, "%s for %s as observed by this agent; it is deleted after %s",
-			n.Unhealthy, age.Round(time.Second), n.Unhealthy.After).withNotBefore(e.serverTimeAfter(remaining))
+	condition := e.Node.Unhealthy
+	heartbeat := e.Node.UnhealthyHeartbeat
+	if !heartbeat.IsZero() && e.ServerNow.Sub(heartbeat) > maxHeartbeatAge {
+		return newDecision(Refuse, ConditionOutdated, "%s, but the condition has had no heartbeat since %s",
+			condition, heartbeat.UTC().Format(time.RFC3339))
 	}
+	if d, refused := e.checkGossipMajority(); refused {
+		return d
+	}
+
+	age := e.unhealthyAge()
+	summary := fmt.Sprintf("%s for %s", condition, age.Round(time.Second))
+	if remaining := condition.After - age; remaining > 0 {
+		d := newDecision(verdict.Keep, BelowThreshold, "%s as observed by this agent; it is deleted after %s",
+			summary, condition.After)
+		return d.withNotBefore(e.serverTimeAfter(remaining))
+	}
+
 	if d, refused := e.checkClusterGuards(); refused {
 		return d
 	}
 	if d, refused := e.checkZone(); refused {
 		return d
 	}
-	switch {
-	case e.Lease == LeasePending: // the infrastructure may not have been checked either
-		return newDecision(verdict.Keep, LeaseObservationPending, "%s for %s; waiting for a second observation", n.Unhealthy,
-			age.Round(time.Second))
-	case e.Infrastructure == InfrastructureDeletedWithNode:
-	case e.Infrastructure == InfrastructureUnknown || e.Infrastructure == InfrastructureDeleted:
-		return newDecision(Refuse, MachineUnconfirmed, "%s for %s; cannot confirm that deleting the Node terminates its machine: %s",
-			n.Unhealthy, age.Round(time.Second), e.InfrastructureMessage)
-	case e.Infrastructure == InfrastructureNone:
-		return newDecision(Refuse, NoInfrastructure, "%s for %s; no known controller terminates its machine, so repair or replace it yourself", n.Unhealthy, age.Round(time.Second))
-	default:
-		return newDecision(Refuse, MachineExists, "%s for %s; deleting the Node would not terminate its machine, so repair or replace it yourself: %s", n.Unhealthy, age.Round(time.Second), e.InfrastructureMessage)
+	if e.Lease == LeasePending {
+		// If the Lease has not been read yet, the infrastructure has not been checked either.
+		return newDecision(verdict.Keep, LeaseObservationPending, "%s; waiting for a second observation", summary)
 	}
-	if d, refused := e.checkFinalizer(); refused {
+	if d, refused := e.checkMachineTermination(summary); refused {
 		return d
 	}
 	if d, refused := e.checkPruneInterval(); refused {
 		return d
 	}
-	return newDecision(Prune, UnhealthyTimeoutExceeded, "%s for %s", n.Unhealthy, age.Round(time.Second))
+	return newDecision(Prune, UnhealthyTimeoutExceeded, "%s", summary)
+}
+
+// checkMachineTermination returns a refusal and true unless deleting the Node is known to terminate its machine. summary
+// describes the Node's unhealthy condition, for use in messages.
+func (e *Evidence) checkMachineTermination(summary string) (Decision, bool) {
+	switch e.Infrastructure {
+	case InfrastructureDeletedWithNode:
+		return e.checkFinalizer()
+	case InfrastructureUnknown, InfrastructureDeleted: // a deleted machine contradicts the running kubelet
+		return newDecision(Refuse, MachineUnconfirmed, "%s; cannot confirm that deleting the Node terminates its machine: %s",
+			summary, e.InfrastructureMessage), true
+	case InfrastructureNone:
+		return newDecision(Refuse, NoInfrastructure,
+			"%s; no known controller terminates its machine, so repair or replace it yourself", summary), true
+	default:
+		return newDecision(Refuse, MachineExists,
+			"%s; deleting the Node would not terminate its machine, so repair or replace it yourself: %s",
+			summary, e.InfrastructureMessage), true
+	}
 }
