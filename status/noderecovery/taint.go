@@ -74,7 +74,7 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 	}
 	var failures []error
 	for i := range nodes {
-		hadTaint, err := untaintWithRetry(ctx, client, &nodes[i])
+		hadTaint, err := untaintWithRetry(ctx, client, nodes[i])
 		switch {
 		case err != nil:
 			failures = append(failures, fmt.Errorf("untaint Node %s: %w", nodes[i].Name, err))
@@ -88,17 +88,17 @@ func UntaintAll(ctx context.Context, client *kube.Client) (untainted []string, e
 // untaintWithRetry removes unstale's taint from a Node, and reports whether the Node had it. After each attempt, it reads
 // the Node again to find out whether the taint is gone. It gives up after a permanent error, or if attempt number
 // maxUntaintAttempts fails. A Node that turns out to be deleted when it is read again counts as untainted.
-func untaintWithRetry(ctx context.Context, c *kube.Client, n *NodeView) (hadTaint bool, err error) {
+func untaintWithRetry(ctx context.Context, c *kube.Client, n NodeView) (hadTaint bool, err error) {
 	for attempt := 1; n.hasOwnTaint(); attempt++ {
 		hadTaint = true
-		err := untaintNode(ctx, c, n)
+		err := untaintNode(ctx, c, &n)
 		// The API server reports a failed resourceVersion test in a JSON Patch as Invalid.
 		retriable := apierrors.IsInvalid(err) || apierrors.IsConflict(err) || isTransient(err)
 		if err != nil && (!retriable || attempt == maxUntaintAttempts) {
 			return hadTaint, err
 		}
 
-		*n, err = getNode(ctx, c, n.Name, nil)
+		n, err = getNode(ctx, c, n.Name, nil)
 		switch {
 		case kube.IsNotFound(err):
 			return hadTaint, nil

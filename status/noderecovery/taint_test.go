@@ -288,3 +288,27 @@ func TestUntaintAll(t *testing.T) {
 		t.Errorf("got untainted Nodes %v, want [worker-3]", untainted)
 	}
 }
+
+// UntaintAll names the Node in its result or its error, even if the Node cannot be read again after the patch.
+func TestUntaintAllNamesUnreadableNodes(t *testing.T) {
+	f := newFixture(t)
+	f.setTaints("worker-0", ownTaintJSON)
+	f.setTaints("worker-1", ownTaintJSON)
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
+		switch {
+		case isNodeRequest(r, "GET nodes", "worker-0"):
+			f.server.DeleteNode(t, "worker-0")
+		case isNodeRequest(r, "GET nodes", "worker-1"):
+			return forbidden("denied")
+		}
+		return nil
+	})
+
+	untainted, err := UntaintAll(t.Context(), f.recovery.client)
+	if !slices.Equal(untainted, []string{"worker-0"}) {
+		t.Errorf("got untainted Nodes %q, want [worker-0]", untainted)
+	}
+	if err == nil || !strings.Contains(err.Error(), "untaint Node worker-1: ") {
+		t.Errorf("got error %v, want one that names worker-1", err)
+	}
+}
