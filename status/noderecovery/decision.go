@@ -127,9 +127,9 @@ func Decide(e Evidence) Decision {
 	return d
 }
 
-// decideTaintOrPrune chooses between tainting and deleting an Unknown Node. A taint that can be applied now always wins.
-// Otherwise it returns the decision for the deletion, unless deletion does not apply or the Node is still waiting for
-// both the taint and the deletion threshold.
+// decideTaintOrPrune chooses between tainting and deleting an Unknown Node. A taint that can be applied now always wins. If
+// only one of the actions applies to the Node, its decision is returned. If both apply, the decision for the taint is
+// returned while the Node is below the threshold for deletion, and otherwise the decision for the deletion.
 func (e *Evidence) decideTaintOrPrune() Decision {
 	taint := e.decideTaint()
 	prune := e.decidePrune()

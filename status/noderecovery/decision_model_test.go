@@ -345,7 +345,7 @@ func (m *model) commonInvariants(d Decision) []invariant {
 		unsafeIf(ready < 1, "no Node is Ready"),
 		unsafeIf(counts.ReadyMembers <= ready/2, "the pruner is in a gossip minority"),
 		unsafeIf((peak-ready)*100 > peak*m.Policy.MaxUnhealthy, "maxUnhealthy is exceeded"),
-		unsafeIf(!machineDeleted && counts.ZoneTotal > 1 && counts.ZoneUnhealthy >= counts.ZoneTotal, "the whole zone is unhealthy"),
+		unsafeIf(!machineDeleted && m.zoneUnhealthy(), "the whole zone is unhealthy"),
 	}
 }
 

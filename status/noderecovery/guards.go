@@ -126,7 +126,8 @@ func (e *Evidence) checkFinalizer() (Decision, bool) {
 	if e.Node.hasFinalizerOf(e.InfrastructureGroup) {
 		return Decision{}, false
 	}
-	return newDecision(Refuse, MachineExists, "its machine may be running (%s), and the Node has no finalizer of %s to terminate it",
+	return newDecision(Refuse, MachineExists,
+		"its machine may be running (%s), and the Node has no finalizer of %s to terminate it",
 		e.InfrastructureMessage, e.InfrastructureGroup), true
 }
 

@@ -32,10 +32,11 @@ type capiFixture struct {
 func newCAPIFixture(t *testing.T, contract string) *capiFixture {
 	t.Helper()
 	versions := []string{"v1beta1", "v1beta2"}
+	const infraGroup = "infrastructure.cluster.x-k8s.io"
 	f := &capiFixture{
 		fixture:  newFixture(t),
 		machines: apiserver.CRD{Group: machineGroup, Plural: "machines", Kind: "Machine", Versions: versions},
-		infra:    apiserver.CRD{Group: "infrastructure." + machineGroup, Plural: "testmachines", Kind: "TestMachine", Versions: versions},
+		infra:    apiserver.CRD{Group: infraGroup, Plural: "testmachines", Kind: "TestMachine", Versions: versions},
 		contract: contract,
 	}
 	f.server.Install(t, f.machines.YAML())
@@ -111,7 +112,7 @@ func (f *capiFixture) forceDelete(crd apiserver.CRD, name string) {
 	_ = client.Delete(context.Background(), name, metav1.DeleteOptions{})
 }
 
-// The Node is kept until its Machine's infrastructure is deleted (cluster-api#2565).
+// The Node is kept until its Machine's infrastructure is deleted.
 func TestClusterAPIDeletionOrder(t *testing.T) {
 	for _, contract := range []string{"v1beta1", "v1beta2"} {
 		t.Run(contract, func(t *testing.T) {
@@ -119,7 +120,8 @@ func TestClusterAPIDeletionOrder(t *testing.T) {
 
 			// The Node is past its threshold, but its infrastructure object exists.
 			report := f.advance(6 * time.Minute)
-			f.expectDecision(report, "dead", "Refuse/MachineExists", "infrastructure TestMachine i-dead of Machine", "m-dead exists")
+			f.expectDecision(report, "dead", "Refuse/MachineExists",
+				"infrastructure TestMachine i-dead of Machine", "m-dead exists")
 
 			// The Machine and then the infrastructure object start terminating, which is not enough.
 			f.startDeletion(f.machines, "m-dead")
@@ -292,7 +294,7 @@ func TestClusterAPIDeletesNodeFirst(t *testing.T) {
 	}
 }
 
-// An unreachable management cluster is not evidence that a machine was deleted (cloud-provider-vsphere#479).
+// An unreachable management cluster is not evidence that a machine was deleted.
 func TestManagementClusterUnreachable(t *testing.T) {
 	f := newCAPIFixture(t, "v1beta1")
 
@@ -404,8 +406,8 @@ func (h *hostFixture) addNodeFinalizer() {
 	h.Cleanup(func() {
 		// The test's context is canceled before cleanups run.
 		nodes := h.server.Dynamic().Resource(kube.Nodes)
-		_, err := nodes.Patch(context.Background(), "dead", types.MergePatchType, []byte(removeFinalizersPatch), metav1.PatchOptions{})
-		if err != nil {
+		patch := []byte(removeFinalizersPatch)
+		if _, err := nodes.Patch(context.Background(), "dead", types.MergePatchType, patch, metav1.PatchOptions{}); err != nil {
 			h.Error(err)
 		}
 	})
@@ -443,7 +445,7 @@ func TestInfrastructureSources(t *testing.T) {
 		wantMessage string             // substring
 	}{
 		"by providerID, exists": {source: byProviderID, want: "Refuse/MachineExists", wantMessage: "hosts "},
-		// The object outlives its Node (karpenter-provider-aws#8629).
+		// The object outlives its Node, as a Karpenter NodeClaim does.
 		"DeletedWithNode allows deletion": {
 			source: deletedWithNode,
 			before: (*hostFixture).addNodeFinalizer,
@@ -639,7 +641,7 @@ func TestInfrastructureSources(t *testing.T) {
 }
 
 // A Node is deleted exactly once although its NodeClaim still exists. Karpenter then terminates the machine, finalizes
-// the Node, and finalizes the NodeClaim last (karpenter-provider-aws#8629).
+// the Node, and finalizes the NodeClaim last.
 func TestKarpenterDeletionOrder(t *testing.T) {
 	f := newFixture(t)
 	claims := apiserver.CRD{Group: "karpenter.sh", Plural: "nodeclaims", Kind: "NodeClaim", ClusterScoped: true}

@@ -20,7 +20,7 @@ import (
 )
 
 // Only Nodes that have opted in and have been Unknown long enough are deleted, and never control plane Nodes or the
-// pruner's own Node. The deletion has preconditions that protect a re-registered Node (rancher#43686).
+// pruner's own Node. The deletion has preconditions that protect a re-registered Node.
 func TestPruneEligibleNodes(t *testing.T) {
 	f := newFixture(t)
 	f.options.Policy.MaxUnhealthy = 100
@@ -47,7 +47,7 @@ func TestPruneEligibleNodes(t *testing.T) {
 		},
 		{name: "ready", ready: "True", age: time.Hour, labels: []string{optInLabel}},
 		{name: "not-ready", ready: "False", age: time.Hour, labels: []string{optInLabel}},
-		{name: "no-condition", age: 0, labels: []string{optInLabel}},
+		{name: "no-condition", labels: []string{optInLabel}},
 		{
 			name:   "control-plane",
 			ready:  "Unknown",
@@ -222,8 +222,8 @@ func TestPruneGuards(t *testing.T) {
 		},
 		"keep annotation": {
 			setup: func(f *fixture) {
-				f.applyf("", "apiVersion: v1\nkind: Node\nmetadata: {name: dead, labels: {%s: 'true'}, annotations: {%s: 'true'}}\n",
-					removableLabel, document.KeepAnnotation)
+				patch := fmt.Sprintf(`{"metadata": {"annotations": {%q: "true"}}}`, document.KeepAnnotation)
+				f.mergePatch(apiserver.Nodes, "dead", patch)
 			},
 			want: "Refuse/KeptByAnnotation",
 		},
