@@ -69,8 +69,8 @@ type Agent struct {
 	access    *server.Authorizer
 	metrics   *telemetry.Metrics
 	decisions *server.DecisionLog
-	history   sweep.History
-	lost      kernel.ReleaseHistory
+	history   sweep.History         // records of deleted nodes, which outlive each controller
+	releases  kernel.ReleaseHistory // IPs that this node's pods recently released
 	started   time.Time
 
 	// These fields are set by start. HTTP handlers may read them once a configuration has been applied.
@@ -107,9 +107,11 @@ func New(opts Options) (*Agent, error) {
 	if err := gossip.CheckKeys(cfg.Gossip.KeyFile, cfg.Gossip.Insecure); err != nil {
 		return nil, err
 	}
+
 	opts.Role = cmp.Or(opts.Role, gossip.RoleAgent)
 	opts.reloadInterval = cmp.Or(opts.reloadInterval, defaultReloadInterval)
 	opts.clearTimeout = cmp.Or(opts.clearTimeout, defaultClearTimeout)
+	opts.ownerTimeout = cmp.Or(opts.ownerTimeout, defaultOwnerTimeout)
 
 	metrics := telemetry.NewMetrics(opts.Version)
 	opts.API = rest.CopyConfig(opts.API)
@@ -123,11 +125,8 @@ func New(opts Options) (*Agent, error) {
 	if err != nil {
 		return nil, err
 	}
-	auditLog := cmp.Or(opts.Log, zap.NewNop()).With(zap.String("node", opts.Node))
-	log := auditLog
-	if opts.LogLevel > auditLog.Level() {
-		log = auditLog.WithOptions(zap.IncreaseLevel(opts.LogLevel))
-	}
+
+	log, auditLog := newLoggers(opts)
 	a := &Agent{
 		opts:      opts,
 		log:       log,
@@ -141,6 +140,18 @@ func New(opts Options) (*Agent, error) {
 	}
 	a.config.Store(&appliedConfig{Config: cfg, targets: cfg.StatusTargets()})
 	return a, nil
+}
+
+// newLoggers returns the agent's two loggers. log drops entries below opts.LogLevel. auditLog ignores that level, so
+// that the records of removals are not filtered out.
+func newLoggers(opts Options) (log, auditLog *zap.Logger) {
+	baseLog := cmp.Or(opts.Log, zap.NewNop())
+	auditLog = baseLog.With(zap.String("node", opts.Node))
+	log = auditLog
+	if opts.LogLevel > auditLog.Level() {
+		log = auditLog.WithOptions(zap.IncreaseLevel(opts.LogLevel))
+	}
+	return log, auditLog
 }
 
 // Run runs the agent until ctx is done or a component fails, and then shuts it down within StopTimeout. The error is
@@ -160,11 +171,18 @@ func (a *Agent) Run(ctx context.Context) error {
 	return errors.Join(err, a.shutdown(stages))
 }
 
-// start starts all components. It returns nil early if ctx is done.
+// start starts the components in dependency order: the HTTP servers, gossip, and then everything that needs the member
+// list. It blocks until the API server has responded and gossip is ready, and returns nil early if ctx is done. In every
+// case, the caller must call shutdown to stop the components that were started.
 func (a *Agent) start(ctx context.Context, stages *stages) error {
+	// Serve HTTP first, so that the health checks can report which phase the agent is in.
 	cfg := a.config.Load()
 	servers, err := server.Listen(server.Options{
-		HTTP: cfg.HTTP, View: a.view(), Metrics: a.metrics.Handler(), Authorizer: a.access, Log: a.log.Named("http"),
+		HTTP:       cfg.HTTP,
+		View:       a.view(),
+		Metrics:    a.metrics.Handler(),
+		Authorizer: a.access,
+		Log:        a.log.Named("http"),
 	})
 	if err != nil {
 		return err
@@ -177,11 +195,16 @@ func (a *Agent) start(ctx context.Context, stages *stages) error {
 		return nil
 	}
 	a.clusterUID = clusterUID
-	if a.cluster, err = a.newCluster(string(clusterUID), cfg.Gossip); err != nil {
+
+	a.cluster, err = a.newCluster(string(clusterUID), cfg.Gossip)
+	if err != nil {
 		return err
 	}
-	a.cluster.SetConfig(cfg.Hash(), 1, false) // before joining, to avoid a metadata update
-	a.buildComponents(telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events")))
+	// Advertise the first configuration before joining, which saves a metadata update when it is applied.
+	const firstGeneration, rejected = 1, false
+	a.cluster.SetConfig(cfg.Hash(), firstGeneration, rejected)
+	events := telemetry.StartEvents(stages.base.ctx, a.client, a.opts.Node, a.log.Named("events"))
+	a.buildComponents(events)
 
 	a.setPhase("joining the other agents")
 	stages.base.start(stages.fatal("gossip", a.cluster.Run))
@@ -193,7 +216,8 @@ func (a *Agent) start(ctx context.Context, stages *stages) error {
 	case <-ctx.Done():
 		return nil
 	}
-	if _, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node}); kube.IsNotFound(err) {
+
+	if err := a.getOwnNode(ctx); kube.IsNotFound(err) {
 		a.log.Warn("the agent's Node does not exist; check --node")
 	}
 	stages.reporting.start(a.reporter.Run)
@@ -202,19 +226,47 @@ func (a *Agent) start(ctx context.Context, stages *stages) error {
 	return nil
 }
 
-// buildComponents creates the components that outlive a configuration reload.
-func (a *Agent) buildComponents(events record.EventRecorder) {
-	reportName := func() string { return a.config.Load().Report.Name }
-	a.recorder = telemetry.NewRecorder(telemetry.Options{
-		Metrics: a.metrics, Events: events, Decisions: a.decisions, ReportName: reportName, Logger: a.log.Named("sweep"),
-	})
+// getOwnNode requests the metadata of this agent's Node from the API server, and returns only the error.
+func (a *Agent) getOwnNode(ctx context.Context) error {
+	_, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node})
+	return err
+}
 
-	roster := election.ReportRoster(a.client, reportName)
+// buildComponents creates the components that outlive a configuration reload, without starting them. They read the
+// current configuration through callbacks. a.cluster must be set.
+func (a *Agent) buildComponents(events record.EventRecorder) {
+	a.recorder = telemetry.NewRecorder(telemetry.Options{
+		Metrics:    a.metrics,
+		Events:     events,
+		Decisions:  a.decisions,
+		ReportName: a.reportName,
+		Logger:     a.log.Named("sweep"),
+	})
+	a.elector = a.newElector()
+	a.reporter = a.newReporter()
+	a.cleanup = a.newCleanupService()
+
+	a.metrics.RegisterSources(telemetry.Sources{
+		Eligible:    func() bool { return a.elector.State().Ineligible == "" },
+		Active:      func() bool { return a.elector.State().IsActive },
+		Gossip:      a.cluster.Stats,
+		ReleasedIPs: a.releasedIPs,
+		Tombstones:  a.countTombstones,
+	})
+}
+
+// reportName returns the name of the SweepReport in the current configuration, or "" if there is none.
+func (a *Agent) reportName() string { return a.config.Load().Report.Name }
+
+// newElector creates the Elector. Its roster, which is the list of agents that should exist, comes from the agents'
+// Service if one is configured, and from the SweepReport otherwise. Only a Service can verify that members are agent pods.
+func (a *Agent) newElector() *election.Elector {
+	roster := election.ReportRoster(a.client, a.reportName)
 	service := a.config.Load().Gossip.Service
 	if service != nil {
 		roster = election.ServiceRoster(a.client, serviceName(service))
 	}
-	a.elector = election.New(election.Options{
+	return election.New(election.Options{
 		Node:          a.opts.Node,
 		Cluster:       a.cluster,
 		Settings:      func() election.Settings { return a.config.Load().electionSettings() },
@@ -224,7 +276,11 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 		SettleTime:    a.opts.settleTime,
 		Logger:        a.log.Named("election"),
 	})
-	a.reporter = report.New(report.Options{
+}
+
+// newReporter creates the writer of the SweepReport. a.elector must be set.
+func (a *Agent) newReporter() *report.Reporter {
+	return report.New(report.Options{
 		Node:            a.opts.Node,
 		Client:          a.client,
 		Cluster:         a.cluster,
@@ -233,10 +289,17 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 		History:         &a.history,
 		OnHistoryChange: a.resyncController,
 		NodeDeleted:     a.isNodeDeleted,
-		IsRunning:       func(ctx context.Context, name string) bool { return selfcleanup.IsRunning(ctx, a.cluster, name) },
-		Logger:          a.log.Named("report"),
+		IsRunning: func(ctx context.Context, name string) bool {
+			return selfcleanup.IsRunning(ctx, a.cluster, name)
+		},
+		Logger: a.log.Named("report"),
 	})
-	a.cleanup = selfcleanup.New(selfcleanup.Options{
+}
+
+// newCleanupService creates the service that clears the entries of agents that shut down. a.elector and a.reporter must
+// be set.
+func (a *Agent) newCleanupService() *selfcleanup.Service {
+	return selfcleanup.New(selfcleanup.Options{
 		Node:        a.opts.Node,
 		Client:      a.client,
 		Cluster:     a.cluster,
@@ -247,51 +310,64 @@ func (a *Agent) buildComponents(events record.EventRecorder) {
 			a.recorder.RecordCleared(cleared)
 			a.reporter.AddRemoved(cleared.Target, cleared.Removed())
 		},
-		Undo:         a.undoLog(),
-		OwnerTimeout: a.opts.ownerTimeout,
-	})
-	a.metrics.RegisterSources(telemetry.Sources{
-		Eligible:    func() bool { return a.elector.State().Ineligible == "" },
-		Active:      func() bool { return a.elector.State().IsActive },
-		Gossip:      a.cluster.Stats,
-		ReleasedIPs: a.releasedIPs,
-		Tombstones:  a.countTombstones,
+		Undo:     a.undoLog(),
+		Timeouts: cleanupTimeouts(a.opts.ownerTimeout),
 	})
 }
 
+// undoLog returns the log in which entries are recorded before they are removed, so that they can be restored.
 func (a *Agent) undoLog() status.UndoLog {
-	return status.UndoLog{ClusterUID: a.clusterUID, Logger: a.auditLog.Named("sweep"), Verifier: a.opts.LogVerifier}
+	return status.UndoLog{
+		ClusterUID: a.clusterUID,
+		Logger:     a.auditLog.Named("sweep"),
+		Verifier:   a.opts.LogVerifier,
+	}
 }
 
 // waitForClusterUID returns the UID of the kube-system namespace, which keeps the gossip of different clusters apart.
-// It returns false if ctx is done first.
-func (a *Agent) waitForClusterUID(ctx context.Context) (uid types.UID, ok bool) {
-	lastErr := ""
+// It retries with backoff until the API server responds, and logs an error only if it differs from the previous one. It
+// returns false if ctx is done first.
+func (a *Agent) waitForClusterUID(ctx context.Context) (types.UID, bool) {
 	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Jitter: 0.2, Steps: 10, Cap: 30 * time.Second}
-	err := backoff.DelayFunc().Until(ctx, true, true, func(ctx context.Context) (_ bool, err error) {
+	lastErr := ""
+	for {
 		attemptCtx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
-		defer cancel()
-		uid, err = a.client.ClusterUID(attemptCtx)
-		if err != nil && err.Error() != lastErr && ctx.Err() == nil {
+		uid, err := a.client.ClusterUID(attemptCtx)
+		cancel()
+		if err == nil {
+			return uid, true
+		}
+
+		if err.Error() != lastErr && ctx.Err() == nil {
 			lastErr = err.Error()
 			a.log.Warn("waiting for the API server", zap.Error(err))
 		}
-		return err == nil, nil
-	})
-	return uid, err == nil
+		if kube.Sleep(ctx, backoff.Step()) != nil {
+			return "", false
+		}
+	}
 }
 
-// newCluster creates the gossip member. label identifies the Kubernetes cluster.
+// newCluster creates this agent's gossip member, without starting it. The member finds its peers through the agents'
+// Service, or else from the static list in cfg. label identifies the Kubernetes cluster.
 func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, error) {
 	bind, advertise, err := gossipAddresses(cfg, a.opts.API.Host, os.Getenv)
 	if err != nil {
 		return nil, err
 	}
 	gossipCfg := gossip.Config{
-		Name: a.opts.Node, Label: label, Role: a.opts.Role, Version: a.opts.Version,
-		BindAddress: bind, AdvertiseAddress: advertise, Port: cfg.Port, KeyFile: cfg.KeyFile, Insecure: cfg.Insecure,
-		Logger: a.log.Named("gossip"),
+		Name:             a.opts.Node,
+		Label:            label,
+		Role:             a.opts.Role,
+		Version:          a.opts.Version,
+		BindAddress:      bind,
+		AdvertiseAddress: advertise,
+		Port:             cfg.Port,
+		KeyFile:          cfg.KeyFile,
+		Insecure:         cfg.Insecure,
+		Logger:           a.log.Named("gossip"),
 	}
+
 	switch {
 	case cfg.Service != nil:
 		gossipCfg.Peers = func(ctx context.Context) ([]string, error) {
@@ -302,6 +378,7 @@ func (a *Agent) newCluster(label string, cfg config.Gossip) (*gossip.Cluster, er
 	default:
 		a.log.Warn("neither gossip.peers nor gossip.service is set; waiting for other agents to join")
 	}
+
 	if a.opts.Gossip != nil {
 		a.opts.Gossip(&gossipCfg)
 	}

@@ -10,49 +10,46 @@ import (
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/agent/election"
+	"github.com/unstale/unstale/gossip"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/sweep"
 )
 
-// runController runs a new controller until ctx is done. It is called each time this agent becomes active.
+// runControllerWhileActive runs a controller whenever this agent is in the active set, which consists of the few agents
+// that are elected to watch Nodes and sweep targets. It returns when ctx is done.
+func (a *Agent) runControllerWhileActive(ctx context.Context, cfg *appliedConfig) {
+	isActive := func(state *election.State) bool { return state.IsActive }
+	a.elector.RunWhile(ctx, isActive, func(ctx context.Context) { a.runController(ctx, cfg) })
+}
+
+// runController runs a new controller until ctx is done, and notifies it of changes to the gossip members and to the
+// election. It is called each time this agent becomes active. Before it returns, it withdraws this agent's results.
 func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
-	c, err := controller.New(a.client, controller.Options{
-		Sweep:          sweep.Options{Undo: a.undoLog(), History: &a.history},
-		ResyncInterval: cfg.SweepInterval.Duration,
-		Owns: func(target *status.Target, key types.NamespacedName) bool {
-			return a.elector.State().Owner(target, key) == a.opts.Node
-		},
-		OnResult: a.recordResult,
-		OnStatus: a.setTargetStatus,
-	}, cfg.targets...)
+	ctrl, err := a.newController(cfg)
 	if err != nil {
 		a.log.Error("failed to create the controller", zap.Error(err))
 		return
 	}
 	a.log.Info("joined the active set")
-	a.controller.Store(c)
+	a.controller.Store(ctrl)
 
-	members := a.cluster.Subscribe()
-	defer members.Close()
-	syncMembers := func() {
-		changes := members.Drain()
-		for _, name := range slices.Concat(changes.Joined, changes.Departed) {
-			_, alive := a.cluster.Member(name)
-			c.Tracker().SetMember(name, alive)
-		}
-	}
-	syncMembers()
+	// A new subscription reports all current members as joined, so the controller knows them before its first sweep.
+	memberChanges := a.cluster.Subscribe()
+	defer memberChanges.Close()
+	a.syncMembers(ctrl, memberChanges)
 	_, electionChanged := a.elector.Watch()
+
 	var wg sync.WaitGroup
-	wg.Go(func() { c.Run(ctx) })
+	wg.Go(func() { ctrl.Run(ctx) })
 	for ctx.Err() == nil {
 		select {
 		case <-ctx.Done():
-		case <-members.C:
-			syncMembers()
+		case <-memberChanges.C:
+			a.syncMembers(ctrl, memberChanges)
 		case <-electionChanged:
 			_, electionChanged = a.elector.Watch()
-			c.Rebalance()
+			ctrl.Rebalance()
 		}
 	}
 
@@ -64,7 +61,32 @@ func (a *Agent) runController(ctx context.Context, cfg *appliedConfig) {
 	a.log.Info("left the active set")
 }
 
-// recordResult passes the result of a reconcile to telemetry, the SweepReport and the election.
+// newController returns a controller that reconciles the resources for which this agent is the elected owner.
+func (a *Agent) newController(cfg *appliedConfig) (*controller.Controller, error) {
+	opts := controller.Options{
+		Sweep:          sweep.Options{Undo: a.undoLog(), History: &a.history},
+		ResyncInterval: cfg.SweepInterval.Duration,
+		Owns: func(target *status.Target, key types.NamespacedName) bool {
+			return a.elector.State().Owner(target, key) == a.opts.Node
+		},
+		OnResult: a.recordResult,
+		OnStatus: a.setTargetStatus,
+	}
+	return controller.New(a.client, opts, cfg.targets...)
+}
+
+// syncMembers passes the pending membership changes to the controller, which keeps the entries of nodes whose agent is
+// running. It looks up the current state of each member, because the changes are not ordered.
+func (a *Agent) syncMembers(ctrl *controller.Controller, memberChanges *gossip.Subscription) {
+	changes := memberChanges.Drain()
+	for _, name := range slices.Concat(changes.Joined, changes.Departed) {
+		_, alive := a.cluster.Member(name)
+		ctrl.Tracker().SetMember(name, alive)
+	}
+}
+
+// recordResult passes the result of a reconcile to telemetry, the SweepReport and the Elector. After a failure, the
+// Elector checks whether this agent is still healthy, so that another one can take over.
 func (a *Agent) recordResult(target *status.Target, previous, current *sweep.Result, elapsed time.Duration) {
 	a.recorder.RecordReconcile(previous, current, elapsed)
 	a.reporter.AddRemoved(target.Name, current.Report.Removed())
@@ -74,25 +96,29 @@ func (a *Agent) recordResult(target *status.Target, previous, current *sweep.Res
 	}
 }
 
-// setTargetStatus publishes the status of a target. s is nil if this agent owns no part of it.
-func (a *Agent) setTargetStatus(target string, s *controller.TargetStatus) {
-	a.recorder.SetStatus(target, s)
-	a.reporter.SetStatus(target, s)
+// setTargetStatus publishes the status of a target in telemetry and the SweepReport. targetStatus is nil if this agent
+// owns no part of the target.
+func (a *Agent) setTargetStatus(target string, targetStatus *controller.TargetStatus) {
+	a.recorder.SetStatus(target, targetStatus)
+	a.reporter.SetStatus(target, targetStatus)
 }
 
+// resyncController schedules all owned resources for reconciliation. It does nothing unless this agent is active.
 func (a *Agent) resyncController() {
-	if c := a.controller.Load(); c != nil {
-		c.Resync()
+	if ctrl := a.controller.Load(); ctrl != nil {
+		ctrl.Resync()
 	}
 }
 
 // isNodeDeleted reports whether the Node is known not to exist. It returns false unless this agent has a synced Node
 // cache.
 func (a *Agent) isNodeDeleted(name string) bool {
-	c := a.controller.Load()
-	if c == nil {
+	ctrl := a.controller.Load()
+	if ctrl == nil {
 		return false
 	}
-	observation := c.Tracker().Source(nil).Lookup(name)
+	nodes := ctrl.Tracker().Source(nil) // without a pod selector, the source tracks Nodes
+	observation := nodes.Lookup(name)
+	// observation.Node is empty if no Node matches, and names a different Node if name is only one of its aliases.
 	return observation.Err == nil && observation.Node != name
 }

@@ -21,14 +21,13 @@ const hostIPEnv = "HOST_IP"
 // unless that is a wildcard. Any address that remains unset defaults to the node's IP. apiServer is a rest.Config.Host.
 func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) string) (bind, advertise string, err error) {
 	bind, advertise = cfg.BindAddress, cfg.AdvertiseAddress
-	if advertise == "" && bind != "" {
-		if ip, err := netip.ParseAddr(bind); err == nil && !ip.IsUnspecified() {
-			advertise = bind
-		}
+	if advertise == "" && isSpecificIP(bind) {
+		advertise = bind
 	}
 	if bind != "" && advertise != "" {
 		return bind, advertise, nil
 	}
+
 	nodeIP, err := nodeAddress(apiServer, getenv)
 	if err != nil {
 		return "", "", err
@@ -36,40 +35,55 @@ func gossipAddresses(cfg config.Gossip, apiServer string, getenv func(string) st
 	return cmp.Or(bind, nodeIP), cmp.Or(advertise, nodeIP), nil
 }
 
-// nodeAddress returns HOST_IP if it is set, or else the source IP of the route to the API server.
+// isSpecificIP reports whether address is a valid IP other than the wildcards 0.0.0.0 and ::.
+func isSpecificIP(address string) bool {
+	ip, err := netip.ParseAddr(address)
+	return err == nil && !ip.IsUnspecified()
+}
+
+// nodeAddress returns this node's IP: HOST_IP if it is set, or else the source IP of the route to the API server. It
+// fails if HOST_IP is invalid or a wildcard, or if the route is missing or uses the loopback interface.
 func nodeAddress(apiServer string, getenv func(string) string) (string, error) {
 	if value := getenv(hostIPEnv); value != "" {
 		ip, err := netip.ParseAddr(value)
 		if err != nil || ip.IsUnspecified() {
-			return "", fmt.Errorf("the environment variable %s must hold this node's IP address, got %q; correct it, or set gossip.bindAddress", hostIPEnv, value)
+			return "", fmt.Errorf(
+				"the environment variable %s must hold this node's IP address, got %q; correct it, or set gossip.bindAddress",
+				hostIPEnv, value)
 		}
 		return ip.String(), nil
 	}
+
 	ip, err := routeAddress(apiServer)
 	if err != nil {
-		return "", fmt.Errorf("no address for gossip: neither gossip.bindAddress nor the environment variable %s is set, and %w", hostIPEnv, err)
+		return "", fmt.Errorf(
+			"no address for gossip: neither gossip.bindAddress nor the environment variable %s is set, and %w",
+			hostIPEnv, err)
 	}
 	if ip.IsLoopback() {
-		return "", fmt.Errorf("no address for gossip: the API server is reached over loopback (%s), where other nodes cannot reach this one; set gossip.bindAddress or the environment variable %s", apiServer, hostIPEnv)
+		return "", fmt.Errorf(
+			"no address for gossip: the API server is reached over loopback (%s), where other nodes cannot reach this one; set gossip.bindAddress or the environment variable %s",
+			apiServer, hostIPEnv)
 	}
 	return ip.String(), nil
 }
 
 // routeAddress returns the source IP of the route to the API server, without contacting it.
 func routeAddress(apiServer string) (netip.Addr, error) {
-	server, _, err := rest.DefaultServerURL(apiServer, "", schema.GroupVersion{}, true)
+	const defaultTLS = true
+	serverURL, _, err := rest.DefaultServerURL(apiServer, "", schema.GroupVersion{}, defaultTLS)
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("parse API server address %q: %w", apiServer, err)
 	}
-	port := server.Port()
-	if port == "" {
-		port = "443" // the port does not affect the route
-	}
-	conn, err := net.Dial("udp", net.JoinHostPort(server.Hostname(), port))
+	port := cmp.Or(serverURL.Port(), "443") // the port does not affect the route
+
+	// Connecting a UDP socket selects a route and a source IP, but sends no packet.
+	conn, err := net.Dial("udp", net.JoinHostPort(serverURL.Hostname(), port))
 	if err != nil {
 		return netip.Addr{}, fmt.Errorf("no route to the API server %s: %w", apiServer, err)
 	}
 	defer conn.Close()
+
 	local, ok := conn.LocalAddr().(*net.UDPAddr)
 	if !ok {
 		return netip.Addr{}, errors.New("the route to the API server has no local IP address")

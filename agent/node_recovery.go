@@ -2,51 +2,80 @@ package agent
 
 import (
 	"context"
-	"slices"
 	"time"
 
 	"github.com/unstale/unstale/agent/controller"
+	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/gossip"
+	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/noderecovery"
-	"github.com/unstale/unstale/status/verdict"
 )
 
 // recoveryDelay postpones a new pruner's first sweep, in case it has just started and does not see all members yet.
 const recoveryDelay = 10 * time.Second
 
+// runRecoveryWhilePruner runs node recovery whenever this agent is the pruner, which is the one agent that is elected to
+// taint and delete failed Nodes. It returns when ctx is done.
+func (a *Agent) runRecoveryWhilePruner(ctx context.Context, cfg *appliedConfig) {
+	// Subscribe before being elected, so that the changes include the departure of the previous pruner.
+	memberChanges := a.cluster.Subscribe()
+	defer memberChanges.Close()
+
+	isPruner := func(state *election.State) bool { return state.IsPruner }
+	a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg, memberChanges) })
+}
+
 // runRecovery taints and deletes failed Nodes until ctx is done. It is called each time this agent is elected as the
-// pruner, and relies only on its own observations.
-func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, members *gossip.Subscription) {
+// pruner, and takes over no state from the previous one.
+func (a *Agent) runRecovery(ctx context.Context, cfg *appliedConfig, memberChanges *gossip.Subscription) {
 	defer a.setTargetStatus(noderecovery.Target, nil)
+
 	opts := cfg.RecoveryOptions(a.opts.UserAgent)
 	opts.Self = a.opts.Node
 	opts.LogVerifier = a.opts.LogVerifier
-	opts.Members = recoveryMembers{a.cluster, members}
+	opts.Members = recoveryMembers{Cluster: a.cluster, changes: memberChanges}
 	recovery := noderecovery.New(opts, a.client, a.auditLog.Named("recovery"))
 	recovery.DelayStart(recoveryDelay)
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-members.C: // a departure can advance the next sweep
-			continue
+		case <-memberChanges.C:
+			continue // a departure can advance the next sweep, so compute its time again
 		case <-time.After(time.Until(recovery.Next())):
 		}
+
 		start := time.Now()
-		result, ok := recovery.Reconcile(ctx)
-		acted := slices.ContainsFunc(slices.Collect(result.Findings()), func(f verdict.Finding) bool { return f.Done })
+		result, swept := recovery.Reconcile(ctx) // between sweeps, it only polls Leases
 		// A sweep that was canceled is still recorded if it changed a Node.
-		interrupted := ctx.Err() != nil && !acted
-		if !ok || interrupted {
-			continue
+		interrupted := ctx.Err() != nil && !hasChangedNode(&result)
+		if swept && !interrupted {
+			result.Mode = cfg.AgentMode()
+			a.recordRecovery(&result, start)
 		}
-		result.Mode = cfg.AgentMode()
-		a.recorder.RecordSweep(&result, time.Since(start))
-		a.reporter.AddRemoved(noderecovery.Target, result.Removed())
-		a.setTargetStatus(noderecovery.Target, &controller.TargetStatus{Report: result, Time: start, Owned: 1, Total: 1})
-		if result.State.Failed() {
-			a.elector.Recheck()
+	}
+}
+
+// hasChangedNode reports whether a node recovery sweep has tainted, untainted or deleted a Node.
+func hasChangedNode(result *status.TargetReport) bool {
+	for finding := range result.Findings() {
+		if finding.Done {
+			return true
 		}
+	}
+	return false
+}
+
+// recordRecovery passes the result of a node recovery sweep to telemetry and the SweepReport. If the sweep failed, it
+// asks the Elector to check whether this agent is still healthy.
+func (a *Agent) recordRecovery(result *status.TargetReport, start time.Time) {
+	a.recorder.RecordSweep(result, time.Since(start))
+	a.reporter.AddRemoved(noderecovery.Target, result.Removed())
+	// All Nodes together count as one resource.
+	a.setTargetStatus(noderecovery.Target, &controller.TargetStatus{Report: *result, Time: start, Owned: 1, Total: 1})
+	if result.State.Failed() {
+		a.elector.Recheck()
 	}
 }
 
@@ -56,8 +85,10 @@ type recoveryMembers struct {
 	changes *gossip.Subscription
 }
 
+// Departed returns the members that have left or failed since the last call.
 func (m recoveryMembers) Departed() []string { return m.changes.Drain().Departed }
 
+// Alive reports whether the named agent is a gossip member.
 func (m recoveryMembers) Alive(name string) bool {
 	_, alive := m.Member(name)
 	return alive

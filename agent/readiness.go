@@ -9,9 +9,14 @@ import (
 	"github.com/unstale/unstale/status/liveness"
 )
 
-const phaseStopping = "stopping"
+// A phase is the reason why the agent is not ready. Any other phase than these two describes a step of the startup.
+const (
+	phaseRunning  = ""
+	phaseStopping = "stopping"
+)
 
-// setPhase sets the reason why the agent is not ready, or clears it. phaseStopping is final.
+// setPhase sets the reason why the agent is not ready, or clears it with phaseRunning. Once the phase is phaseStopping,
+// it no longer changes, so that a concurrent reload cannot make the agent ready again.
 func (a *Agent) setPhase(phase string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -20,45 +25,72 @@ func (a *Agent) setPhase(phase string) {
 	}
 }
 
-// conditions returns the readiness conditions. An ineligible agent stays ready, because the majority check expects only
-// ready agents. If the agents in a minority became unready, a partition could change which side is the majority.
+// conditions returns the readiness conditions. The agent is unready while it starts or stops, and while its log cannot
+// be written. The other conditions are informational.
+//
+// In particular, an agent that is ineligible for election stays ready, because the majority check expects only ready
+// agents. If the agents in a minority became unready, a partition could change which side is the majority.
 func (a *Agent) conditions() []server.Condition {
 	a.mu.Lock()
-	phase, configErr := a.phase, a.configErr
+	phase := a.phase
+	configErr := a.configErr
 	a.mu.Unlock()
-	conditions := []server.Condition{{Name: "started", OK: phase == "", Message: phase}}
-	if phase == "" {
+
+	running := phase == phaseRunning
+	conditions := []server.Condition{{Name: "started", OK: running, Message: phase}}
+	if running {
 		if reason := a.elector.State().Ineligible; reason != "" {
-			conditions = append(conditions, server.Condition{Name: "election", OK: true, Message: "this agent is ineligible: " + reason})
+			conditions = append(conditions, server.Condition{
+				Name:    "election",
+				OK:      true,
+				Message: "this agent is ineligible: " + reason,
+			})
 		}
 	}
 	if a.opts.LogFailed != nil {
 		if err := a.opts.LogFailed(); err != nil {
-			conditions = append(conditions, server.Condition{Name: "log", Message: "cannot be written, so nothing is removed: " + err.Error()})
+			conditions = append(conditions, server.Condition{
+				Name:    "log",
+				OK:      false,
+				Message: "cannot be written, so nothing is removed: " + err.Error(),
+			})
 		}
 	}
 	if configErr != nil {
-		conditions = append(conditions, server.Condition{Name: server.ConfigurationCondition, OK: true, Message: "the previous configuration is in use: " + configErr.Error()})
+		conditions = append(conditions, server.Condition{
+			Name:    server.ConfigurationCondition,
+			OK:      true,
+			Message: "the previous configuration is in use: " + configErr.Error(),
+		})
 	}
 	return conditions
 }
 
-// checkHealth returns an error if the agent cannot write undo records, or cannot get or watch Nodes.
+// checkHealth returns an error if the agent cannot write undo records, or cannot get or watch Nodes. The Elector calls it
+// to decide whether this agent may own resources.
 func (a *Agent) checkHealth(ctx context.Context) error {
 	if _, err := a.opts.LogVerifier.Begin(); err != nil {
 		return err
 	}
-	_, err := a.client.GetMetadata(ctx, kube.Ref{Resource: kube.Nodes, Name: a.opts.Node})
-	if kube.IsNotFound(err) {
-		err = nil
-	}
-	if c := a.controller.Load(); c != nil && err == nil {
-		err = c.Tracker().WatchErr()
-		a.watchFailed.Store(err != nil)
-	} else if err == nil && a.watchFailed.Load() {
-		// Otherwise, the agent would become eligible as soon as its controller has stopped.
-		err = liveness.ProbeNodeWatch(ctx, a.client)
-		a.watchFailed.Store(err != nil)
+
+	// NotFound also shows that the agent can get Nodes.
+	err := a.getOwnNode(ctx)
+	if err == nil || kube.IsNotFound(err) {
+		err = a.checkNodeWatch(ctx)
 	}
 	return kube.Explain(err, status.NodeRules()...)
+}
+
+// checkNodeWatch returns the error of the controller's Node watch. A failed watch makes the agent ineligible, which
+// stops the controller. From then on, this function probes the API server until a watch succeeds. Otherwise, the agent
+// would become eligible again as soon as its controller had stopped.
+func (a *Agent) checkNodeWatch(ctx context.Context) error {
+	var err error
+	if ctrl := a.controller.Load(); ctrl != nil {
+		err = ctrl.Tracker().WatchErr()
+	} else if a.watchFailed.Load() {
+		err = liveness.ProbeNodeWatch(ctx, a.client)
+	}
+	a.watchFailed.Store(err != nil)
+	return err
 }

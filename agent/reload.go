@@ -32,7 +32,12 @@ type appliedConfig struct {
 	kernel     *kernel.Cleaner
 }
 
-// targetNames lists the targets that have an elected owner.
+// isApplied reports whether the agent has finished starting and has applied this configuration. Until then, the
+// components that start creates, such as the gossip member and the Elector, may not exist.
+func (c *appliedConfig) isApplied() bool { return c.generation > 0 }
+
+// targetNames lists the targets that have an elected owner. That includes node recovery, but not the kernel tables,
+// which every agent handles for its own node.
 func (c *appliedConfig) targetNames() []string {
 	var names []string
 	for _, target := range c.targets {
@@ -44,12 +49,14 @@ func (c *appliedConfig) targetNames() []string {
 	return names
 }
 
-// clearOnStopTargets returns the targets from which this agent's entries are removed when it shuts down.
+// clearOnStopTargets returns the targets from which this agent's entries are removed when it shuts down: those that
+// set clearOnStop and are in Enforce mode.
 func (c *appliedConfig) clearOnStopTargets() []status.Target {
 	var targets []status.Target
-	for i, entries := range c.Entries { // StatusTargets lists these first
-		if entries.ClearOnStop && c.targets[i].Mode == status.Enforce {
-			targets = append(targets, c.targets[i])
+	for i, entries := range c.Entries {
+		target := c.targets[i] // c.targets starts with one target for each item of c.Entries, in the same order
+		if entries.ClearOnStop && target.Mode == status.Enforce {
+			targets = append(targets, target)
 		}
 	}
 	return targets
@@ -61,45 +68,85 @@ func (c *appliedConfig) electionSettings() election.Settings {
 
 func (c *appliedConfig) reportSettings() report.Settings {
 	return report.Settings{
-		Name: c.Report.Name, Mode: c.AgentMode(), KernelMode: c.KernelMode(runtime.GOOS),
-		Targets: c.targetNames(), SweepInterval: c.SweepInterval.Duration,
+		Name:          c.Report.Name,
+		Mode:          c.AgentMode(),
+		KernelMode:    c.KernelMode(runtime.GOOS),
+		Targets:       c.targetNames(),
+		SweepInterval: c.SweepInterval.Duration,
 	}
 }
 
 // runConfigs runs the components that depend on the configuration, and restarts them whenever the file changes. It
 // returns when ctx is done, or with an error if a configuration cannot be applied.
 func (a *Agent) runConfigs(ctx context.Context) error {
-	watcher := &reloader{file: a.opts.ConfigFile, interval: a.opts.reloadInterval, log: a.log.Named("configuration"), onError: a.setConfigError}
+	watcher := &reloader{
+		file:     a.opts.ConfigFile,
+		interval: a.opts.reloadInterval,
+		log:      a.log.Named("configuration"),
+		onError:  a.setConfigError,
+	}
 	next := a.config.Load().Config
 	for ctx.Err() == nil {
 		cfg, err := a.applyConfig(next)
 		if err != nil {
 			return err
 		}
+
 		components := newStage(ctx)
 		components.start(cfg.kernel.Run)
-		components.start(func(ctx context.Context) {
-			isActive := func(s *election.State) bool { return s.IsActive }
-			a.elector.RunWhile(ctx, isActive, func(ctx context.Context) { a.runController(ctx, cfg) })
-		})
+		components.start(func(ctx context.Context) { a.runControllerWhileActive(ctx, cfg) })
 		if cfg.NodeRecovery != nil && a.opts.Role == gossip.RolePruner {
-			components.start(func(ctx context.Context) {
-				members := a.cluster.Subscribe() // before the election, to include the previous pruner's departure
-				defer members.Close()
-				isPruner := func(s *election.State) bool { return s.IsPruner }
-				a.elector.RunWhile(ctx, isPruner, func(ctx context.Context) { a.runRecovery(ctx, cfg, members) })
-			})
+			components.start(func(ctx context.Context) { a.runRecoveryWhilePruner(ctx, cfg) })
 		}
+
 		next = watcher.waitForChange(ctx, next)
-		_ = components.stop(context.Background()) // fails only on a timeout
+		_ = components.stop(context.Background()) // cannot fail, because this context never expires
 	}
 	return nil
 }
 
-// applyConfig makes next the current configuration, and publishes it in metrics and gossip. The caller starts the
-// components that depend on it.
+// applyConfig makes next the current configuration, publishes it in metrics and gossip, and marks the agent as started.
+// The caller stops the components of the previous configuration first, and starts those of the new one afterward.
 func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 	previous := a.config.Load()
+	cleaner, err := a.newKernelCleaner(previous, next)
+	if err != nil {
+		return nil, err
+	}
+	// Forget the results of the previous kernel targets, which the new configuration may not have.
+	if previous.Kernel != nil {
+		for _, target := range previous.Kernel.Targets(previous.Mode, runtime.GOOS) {
+			a.recorder.SetStatus(target.Name, nil)
+		}
+	}
+
+	cfg := &appliedConfig{
+		Config:     next,
+		targets:    next.StatusTargets(),
+		generation: previous.generation + 1,
+		kernel:     cleaner,
+	}
+	targetNames := cfg.targetNames()
+	a.config.Store(cfg)
+	a.metrics.SetConfig(cfg.generation, targetNames, cfg.SweepInterval.Duration)
+	a.setConfigError(nil)
+	a.setPhase(phaseRunning)
+
+	a.log.Info("configuration applied",
+		zap.Stringer("configHash", cfg.Hash()),
+		zap.Int64("generation", cfg.generation),
+		zap.String("mode", string(cfg.EffectiveMode(runtime.GOOS))),
+		zap.Strings("targets", targetNames))
+	if len(targetNames) == 0 && cfg.Kernel == nil {
+		a.log.Warn("the configuration has no targets; set presets, entries or objects")
+	}
+	return cfg, nil
+}
+
+// newKernelCleaner creates the Cleaner for the kernel section of next. If a reload removes that section while there are
+// tombstones (records of removed entries that a later pod may need), the new Cleaner keeps restoring those entries, but
+// removes nothing.
+func (a *Agent) newKernelCleaner(previous *appliedConfig, next *config.Config) (*kernel.Cleaner, error) {
 	kernelCfg := next.Kernel
 	if kernelCfg == nil && previous.kernel != nil {
 		kernelCfg = previous.kernel.RestoreOnlyConfig()
@@ -107,45 +154,35 @@ func (a *Agent) applyConfig(next *config.Config) (*appliedConfig, error) {
 			a.log.Warn("kernel section removed; tombstones are restored only until the agent exits, so restart the network policy agent")
 		}
 	}
-	cleaner, err := kernel.New(kernel.Options{
-		API: a.opts.API, Client: a.client, UserAgent: a.opts.UserAgent, Node: a.opts.Node, Config: kernelCfg, Mode: next.Mode,
-		Recorder: a.opts.LogVerifier, Metrics: a.metrics.Kernel, Warn: a.recorder.Warn, Log: a.auditLog.Named("kernel"),
+	return kernel.New(kernel.Options{
+		API:       a.opts.API,
+		Client:    a.client,
+		UserAgent: a.opts.UserAgent,
+		Node:      a.opts.Node,
+		Config:    kernelCfg,
+		Mode:      next.Mode,
+		Recorder:  a.opts.LogVerifier,
+		Metrics:   a.metrics.Kernel,
+		Warn:      a.recorder.Warn,
+		Log:       a.auditLog.Named("kernel"),
 		OnReports: func(reports []scrub.TargetReport, elapsed time.Duration) {
-			a.lost.Add(reports)
+			a.releases.Add(reports)
 			a.recorder.RecordKernel(reports, elapsed)
 		},
 	})
-	if err != nil {
-		return nil, err
-	}
-	if previous.Kernel != nil {
-		for _, target := range previous.Kernel.Targets(previous.Mode, runtime.GOOS) {
-			a.recorder.SetStatus(target.Name, nil)
-		}
-	}
-
-	cfg := &appliedConfig{Config: next, targets: next.StatusTargets(), generation: previous.generation + 1, kernel: cleaner}
-	names := cfg.targetNames()
-	a.config.Store(cfg)
-	a.metrics.SetConfig(cfg.generation, names, cfg.SweepInterval.Duration)
-	a.setConfigError(nil)
-	a.setPhase("")
-	a.log.Info("configuration applied", zap.Stringer("configHash", cfg.Hash()), zap.Int64("generation", cfg.generation),
-		zap.String("mode", string(cfg.EffectiveMode(runtime.GOOS))), zap.Strings("targets", names))
-	if len(names) == 0 && cfg.Kernel == nil {
-		a.log.Warn("the configuration has no targets; set presets, entries or objects")
-	}
-	return cfg, nil
 }
 
-// setConfigError publishes why the configuration file was rejected, or nil if it is in use.
+// setConfigError publishes why the configuration file was rejected in the readiness conditions, the metrics and gossip.
+// err is nil if the file is in use.
 func (a *Agent) setConfigError(err error) {
 	a.mu.Lock()
 	a.configErr = err
 	a.mu.Unlock()
+
 	cfg := a.config.Load()
+	rejected := err != nil
 	a.metrics.SetConfigError(err)
-	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), err != nil)
+	a.cluster.SetConfig(cfg.Hash(), uint32(cfg.generation), rejected)
 }
 
 // reloader polls the configuration file. An invalid file is reported and otherwise ignored.
@@ -157,30 +194,29 @@ type reloader struct {
 	onError func(error)
 
 	lastLoaded *config.Config // nil if the file was invalid
-	lastErr    string
+	lastErr    string         // empty if the file was valid
 }
 
 // waitForChange returns the next configuration that differs from current, or current if ctx is done first.
 func (r *reloader) waitForChange(ctx context.Context, current *config.Config) *config.Config {
 	for kube.Sleep(ctx, r.interval) == nil {
-		if next := r.poll(current); next != nil {
-			r.log.Info("configuration changed", zap.Stringer("previousConfigHash", current.Hash()), zap.Stringer("configHash", next.Hash()))
-			return next
+		next := r.poll(current)
+		if next == nil {
+			continue
 		}
+		r.log.Info("configuration changed",
+			zap.Stringer("previousConfigHash", current.Hash()), zap.Stringer("configHash", next.Hash()))
+		return next
 	}
 	return current
 }
 
-// poll reads the file, and returns nil unless there is a new configuration to apply.
+// poll reads the file once, and returns the configuration to apply. It returns nil if the file is invalid, has not
+// changed since the last poll, or differs from current only in fields that require a restart.
 func (r *reloader) poll(current *config.Config) *config.Config {
 	loaded, err := config.Load(r.file)
 	if err != nil {
-		r.lastLoaded = nil
-		if err.Error() != r.lastErr {
-			r.lastErr = err.Error()
-			r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("configHash", current.Hash()), zap.Error(err))
-			r.onError(err)
-		}
+		r.rejectFile(current, err)
 		return nil
 	}
 	if reflect.DeepEqual(loaded, r.lastLoaded) {
@@ -190,16 +226,7 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 	r.lastLoaded = loaded
 	r.lastErr = ""
 
-	next := new(*loaded)
-	if !reflect.DeepEqual(next.Gossip, current.Gossip) || !reflect.DeepEqual(next.HTTP, current.HTTP) {
-		r.log.Warn("changes to gossip and http take effect when the agent is restarted")
-		next.Gossip, next.HTTP = current.Gossip, current.HTTP
-	}
-	if next.Kernel != nil && current.Kernel != nil && next.Kernel.StateDir != current.Kernel.StateDir {
-		r.log.Warn("a change of kernel.stateDir takes effect when the agent is restarted")
-		next.Kernel = new(*next.Kernel)
-		next.Kernel.StateDir = current.Kernel.StateDir
-	}
+	next := r.keepImmutableFields(loaded, current)
 	if !reflect.DeepEqual(next, current) {
 		return next
 	}
@@ -208,4 +235,34 @@ func (r *reloader) poll(current *config.Config) *config.Config {
 		r.onError(nil)
 	}
 	return nil
+}
+
+// rejectFile records that the file could not be loaded. It logs and reports the error unless the previous poll failed
+// with the same one.
+func (r *reloader) rejectFile(current *config.Config, err error) {
+	r.lastLoaded = nil
+	if err.Error() == r.lastErr {
+		return
+	}
+	r.lastErr = err.Error()
+	r.log.Error("configuration rejected; keeping the previous one", zap.Stringer("configHash", current.Hash()), zap.Error(err))
+	r.onError(err)
+}
+
+// keepImmutableFields returns a copy of loaded in which the fields that require a restart have their values from
+// current. It logs a warning if the file changes them.
+func (r *reloader) keepImmutableFields(loaded, current *config.Config) *config.Config {
+	next := *loaded
+	if !reflect.DeepEqual(next.Gossip, current.Gossip) || !reflect.DeepEqual(next.HTTP, current.HTTP) {
+		r.log.Warn("changes to gossip and http take effect when the agent is restarted")
+		next.Gossip = current.Gossip
+		next.HTTP = current.HTTP
+	}
+	if next.Kernel != nil && current.Kernel != nil && next.Kernel.StateDir != current.Kernel.StateDir {
+		r.log.Warn("a change of kernel.stateDir takes effect when the agent is restarted")
+		kernelCfg := *next.Kernel // a copy, because loaded shares the section
+		kernelCfg.StateDir = current.Kernel.StateDir
+		next.Kernel = &kernelCfg
+	}
+	return &next
 }

@@ -8,18 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/unstale/unstale/agent/selfcleanup"
 	"github.com/unstale/unstale/gossip"
-)
-
-const (
-	// StopTimeout exceeds the sum of all shutdown steps, and is below the DaemonSet's terminationGracePeriodSeconds.
-	StopTimeout = 56 * time.Second
-	// defaultClearTimeout limits the wait for this node's entries to be cleared. It allows 32 seconds for the
-	// owner of a clearOnStop target, and 12 seconds for its successor.
-	defaultClearTimeout = 11 * selfcleanup.DefaultOwnerTimeout
-	// serveMargin is how long after the clear timeout the agent may keep serving others that are shutting down.
-	serveMargin = 3 * time.Second
 )
 
 // EntriesLeftError indicates that the agent shut down without clearing all of its node's entries.
@@ -43,7 +32,10 @@ func newStage(parent context.Context) *stage {
 	return &stage{ctx: ctx, cancel: cancel}
 }
 
-func (s *stage) start(run func(context.Context)) { s.wg.Go(func() { run(s.ctx) }) }
+// start calls run in a new goroutine. run must return when its context is canceled.
+func (s *stage) start(run func(context.Context)) {
+	s.wg.Go(func() { run(s.ctx) })
+}
 
 // stop cancels the goroutines, and waits until they have returned or ctx is done.
 func (s *stage) stop(ctx context.Context) error {
@@ -54,7 +46,8 @@ func (s *stage) stop(ctx context.Context) error {
 	})
 }
 
-// runUntilDone returns the result of fn, or abandons it when ctx is done.
+// runUntilDone calls fn in a new goroutine and returns its result. If ctx is done first, it returns ctx.Err() and
+// leaves fn running.
 func runUntilDone(ctx context.Context, fn func() error) error {
 	result := make(chan error, 1)
 	go func() { result <- fn() }()
@@ -71,66 +64,99 @@ type stages struct {
 	work      *stage // the election, the controller, node recovery and kernel scrubbing
 	reporting *stage // shutdown cleanup and the SweepReport
 	base      *stage // gossip, Events and HTTP
-	failed    chan error
+
+	// failed receives the first error of a component that was wrapped with fatal.
+	failed chan error
 }
 
+// newStages returns empty stages. Their contexts are independent of the one passed to Run, so that shutdown can stop
+// them one at a time.
 func newStages() *stages {
 	ctx := context.Background()
-	return &stages{work: newStage(ctx), reporting: newStage(ctx), base: newStage(ctx), failed: make(chan error, 1)}
+	return &stages{
+		work:      newStage(ctx),
+		reporting: newStage(ctx),
+		base:      newStage(ctx),
+		failed:    make(chan error, 1),
+	}
 }
 
-// fatal wraps a component whose failure shuts the agent down.
+// fatal wraps a component whose failure must shut the agent down. The returned function calls run and sends its error
+// to s.failed, unless the component was being stopped.
 func (s *stages) fatal(name string, run func(context.Context) error) func(context.Context) {
 	return func(ctx context.Context) {
-		if err := run(ctx); err != nil && ctx.Err() == nil {
-			select {
-			case s.failed <- fmt.Errorf("%s: %w", name, err):
-			default: // another failure is already pending
-			}
+		err := run(ctx)
+		if err == nil || ctx.Err() != nil {
+			return
+		}
+		select {
+		case s.failed <- fmt.Errorf("%s: %w", name, err):
+		default: // another failure is already pending
 		}
 	}
 }
 
-// shutdown runs every step, even if an earlier one fails. It returns an *EntriesLeftError or nil.
+// shutdown makes the agent unready, has this node's entries cleared, and stops all components. It runs every step, even
+// if an earlier one fails. It returns an *EntriesLeftError if the entries were not cleared, and only logs other errors.
 func (a *Agent) shutdown(stages *stages) error {
 	a.setPhase(phaseStopping)
 	a.log.Info("shutting down; a second signal exits immediately", zap.Duration("timeout", StopTimeout))
-	a.runStep("stop sweeping", 2*time.Second, stages.work.stop)
+	_ = a.runStep("stop sweeping", stopSweepingTimeout, stages.work.stop)
 
 	// An agent that never started must clear nothing. The entries may belong to another agent on the same node.
-	var result error
-	if cfg := a.config.Load(); cfg.generation > 0 {
-		serveDeadline := time.Now().Add(a.opts.clearTimeout + serveMargin)
-		a.runStep("clear own entries", a.opts.clearTimeout, func(ctx context.Context) error {
-			err := a.cleanup.ClearSelf(ctx, cfg.Report.Name != "")
-			if err != nil {
-				result = &EntriesLeftError{err}
-			}
-			return err
-		})
-		a.runStep("save pending nodes", serveMargin, a.reporter.FlushHistory)
-		a.runStep("serve other agents", time.Until(serveDeadline), a.cleanup.WaitUntilQuiet)
+	var cleanupErr error
+	if cfg := a.config.Load(); cfg.isApplied() {
+		cleanupErr = a.runCleanupSteps(cfg)
 	}
-	a.runStep("stop reporting", time.Second, stages.reporting.stop)
+
+	_ = a.runStep("stop reporting", stopReportingTimeout, stages.reporting.stop)
 	if a.cluster != nil {
-		a.runStep("leave gossip", gossip.LeaveTimeout+time.Second, func(ctx context.Context) error {
-			return runUntilDone(ctx, func() error { return a.cluster.Leave(gossip.LeaveTimeout) })
-		})
+		_ = a.runStep("leave gossip", leaveGossipTimeout, a.leaveGossip)
 	}
-	a.runStep("finish kernel removals", time.Second, stages.work.stop)
-	a.runStep("close HTTP", 2*time.Second, stages.base.stop)
-	return result
+	// The first step may have timed out while a kernel removal was in progress, so wait for the same stage again.
+	_ = a.runStep("finish kernel removals", finishRemovalsTimeout, stages.work.stop)
+	_ = a.runStep("close HTTP", closeHTTPTimeout, stages.base.stop)
+	return cleanupErr
 }
 
-func (a *Agent) runStep(name string, timeout time.Duration, step func(context.Context) error) {
+// runCleanupSteps has this node's entries cleared, saves the history of deleted nodes in the SweepReport, and then keeps
+// serving other agents that are shutting down. It returns an *EntriesLeftError if the first of these steps fails.
+func (a *Agent) runCleanupSteps(cfg *appliedConfig) error {
+	serveDeadline := time.Now().Add(a.opts.clearTimeout + serveMargin)
+	hasReport := cfg.Report.Name != ""
+
+	clearErr := a.runStep("clear own entries", a.opts.clearTimeout, func(ctx context.Context) error {
+		return a.cleanup.ClearSelf(ctx, hasReport)
+	})
+	_ = a.runStep("save pending nodes", serveMargin, a.reporter.FlushHistory)
+	_ = a.runStep("serve other agents", time.Until(serveDeadline), a.cleanup.WaitUntilQuiet)
+
+	if clearErr != nil {
+		return &EntriesLeftError{cause: clearErr}
+	}
+	return nil
+}
+
+// leaveGossip announces to the other members that this agent is leaving. It stops waiting when ctx is done.
+func (a *Agent) leaveGossip(ctx context.Context) error {
+	return runUntilDone(ctx, func() error { return a.cluster.Leave(gossip.LeaveTimeout) })
+}
+
+// runStep runs one shutdown step with a context that expires after timeout, and logs its outcome and duration. It
+// returns the step's error, which has already been logged.
+func (a *Agent) runStep(name string, timeout time.Duration, step func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	start := time.Now()
 	err := step(ctx)
-	log := a.log.With(zap.String("step", name), zap.Duration("duration", time.Since(start).Round(time.Millisecond)))
+	elapsed := time.Since(start).Round(time.Millisecond)
+
+	log := a.log.With(zap.String("step", name), zap.Duration("duration", elapsed))
 	if err != nil {
 		log.Warn("shutdown step failed", zap.Error(err))
-		return
+		return err
 	}
 	log.Info("shutdown step completed")
+	return nil
 }

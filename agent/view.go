@@ -11,6 +11,7 @@ import (
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/agent/config"
+	"github.com/unstale/unstale/agent/controller"
 	"github.com/unstale/unstale/agent/election"
 	"github.com/unstale/unstale/agent/kernel"
 	"github.com/unstale/unstale/agent/server"
@@ -18,8 +19,8 @@ import (
 	"github.com/unstale/unstale/status/noderecovery"
 )
 
-// view returns the data sources of the debug endpoint, which is served before the other components exist. The
-// sources use those components only once the configuration generation is nonzero.
+// view returns the data sources of the debug endpoint. The endpoint is served before the other components exist, so the
+// sources use those components only once a configuration has been applied.
 func (a *Agent) view() *server.View {
 	return &server.View{
 		Node:        a.opts.Node,
@@ -38,67 +39,56 @@ func (a *Agent) view() *server.View {
 func (a *Agent) status() server.Status {
 	cfg := a.config.Load()
 	conditions := a.conditions()
-	s := server.Status{
+	isFailing := func(c server.Condition) bool { return !c.OK }
+	uptime := time.Since(a.started).Round(time.Second)
+	agentStatus := server.Status{
 		Version:    a.opts.Version,
 		Role:       a.opts.Role.String(),
 		StartTime:  a.started.UTC(),
-		Uptime:     metav1.Duration{Duration: time.Since(a.started).Round(time.Second)},
+		Uptime:     metav1.Duration{Duration: uptime},
 		Config:     cfg.Hash().String(),
 		Generation: cfg.generation,
 		Mode:       cfg.EffectiveMode(runtime.GOOS),
 		Conditions: conditions,
-		Ready:      !slices.ContainsFunc(conditions, func(c server.Condition) bool { return !c.OK }),
+		Ready:      !slices.ContainsFunc(conditions, isFailing),
 	}
-	if cfg.generation > 0 {
-		state := a.elector.State()
-		s.Eligible = state.Ineligible == ""
-		s.Active = state.IsActive
-		s.Members = len(a.cluster.Members())
-		for _, name := range cfg.targetNames() {
-			if target := a.recorder.Status(name); target != nil {
-				s.OwnedResources += target.Owned
-			}
+	if !cfg.isApplied() {
+		return agentStatus
+	}
+
+	state := a.elector.State()
+	agentStatus.Eligible = state.Ineligible == ""
+	agentStatus.Active = state.IsActive
+	agentStatus.Members = len(a.cluster.Members())
+	for _, name := range cfg.targetNames() {
+		if target := a.recorder.Status(name); target != nil {
+			agentStatus.OwnedResources += target.Owned
 		}
 	}
-	return s
+	return agentStatus
 }
 
 // members returns the live and the recently departed gossip members.
 func (a *Agent) members() []server.Member {
-	if a.config.Load().generation == 0 {
+	if !a.config.Load().isApplied() {
 		return nil
 	}
 	return server.ConvertMembers(a.cluster.Members(), a.cluster.Departures())
 }
 
-// owners returns the owner of each resource. Only active agents list resources, so the others return one item with a
-// wildcard key for each possible owner.
+// owners returns the agent that is elected for each resource of each target, and for node recovery. The list is empty
+// until the first configuration is applied.
 func (a *Agent) owners() []server.Owner {
 	cfg := a.config.Load()
 	owners := []server.Owner{}
-	if cfg.generation == 0 {
+	if !cfg.isApplied() {
 		return owners
 	}
+
 	state := a.elector.State()
 	ctrl := a.controller.Load()
 	for _, target := range cfg.targets {
-		keys := target.FixedKeys()
-		if keys == nil && ctrl != nil {
-			keys = ctrl.Keys(target.Name)
-		}
-		keysUnknown := keys == nil && ctrl == nil && target.Objects == nil
-		if keysUnknown && len(state.Active) > 0 {
-			for _, name := range state.Active {
-				owners = append(owners, server.Owner{Key: election.Key(target.Resource, types.NamespacedName{}) + "/*", Target: target.Name, Owner: name})
-			}
-			continue
-		}
-		if len(keys) == 0 {
-			keys = []types.NamespacedName{{}} // the target as a whole
-		}
-		for _, key := range keys {
-			owners = append(owners, server.Owner{Key: election.Key(target.Resource, key), Target: target.Name, Owner: state.Owner(&target, key)})
-		}
+		owners = append(owners, listTargetOwners(&target, state, ctrl)...)
 	}
 	if cfg.NodeRecovery != nil {
 		owners = append(owners, server.Owner{Key: election.PrunerKey, Target: noderecovery.Target, Owner: state.Pruner})
@@ -106,48 +96,117 @@ func (a *Agent) owners() []server.Owner {
 	return owners
 }
 
-// targets returns all configured targets, combining this agent's results with the other owners' rows in the SweepReport.
-func (a *Agent) targets() []server.Target {
-	cfg := a.config.Load()
-	targets := []server.Target{}
-	if cfg.generation == 0 {
-		return targets
+// listTargetOwners returns the owner of each resource of a target. ctrl is nil unless this agent is active. Only active
+// agents list resources, so if the configuration does not name them either, the result has one item with a wildcard key
+// for each possible owner.
+func listTargetOwners(target *status.Target, state *election.State, ctrl *controller.Controller) []server.Owner {
+	keys := target.FixedKeys()
+	if keys == nil && ctrl != nil {
+		keys = ctrl.Keys(target.Name)
 	}
-	owners := map[string][]string{}
-	for _, o := range a.owners() {
-		if o.Owner != "" && !slices.Contains(owners[o.Target], o.Owner) {
-			owners[o.Target] = append(owners[o.Target], o.Owner)
+
+	// An objects target is owned as a whole, so its owner is known without a list.
+	var wholeTarget types.NamespacedName
+	keysUnknown := keys == nil && ctrl == nil && target.Objects == nil
+
+	var owners []server.Owner
+	if keysUnknown && len(state.Active) > 0 {
+		wildcard := election.Key(target.Resource, wholeTarget) + "/*"
+		for _, name := range state.Active {
+			owners = append(owners, server.Owner{Key: wildcard, Target: target.Name, Owner: name})
 		}
+		return owners
 	}
-	for _, t := range cfg.targets {
-		targets = append(targets, server.Target{
-			Target: t.Name, Kind: t.Kind(), Mode: t.Mode, GracePeriod: metav1.Duration{Duration: t.GracePeriod}, Key: election.Key(t.Resource, types.NamespacedName{}),
+
+	if len(keys) == 0 {
+		keys = []types.NamespacedName{wholeTarget}
+	}
+	for _, key := range keys {
+		owners = append(owners, server.Owner{
+			Key:    election.Key(target.Resource, key),
+			Target: target.Name,
+			Owner:  state.Owner(target, key),
 		})
 	}
-	if cfg.NodeRecovery != nil {
-		targets = append(targets, server.Target{Target: noderecovery.Target, Kind: noderecovery.Kind, Mode: cfg.AgentMode(), Key: election.PrunerKey})
+	return owners
+}
+
+// targets returns all configured targets with their owners and results. It combines this agent's own results with those
+// that the other owners have written to the SweepReport. The list is empty until the first configuration is applied.
+func (a *Agent) targets() []server.Target {
+	cfg := a.config.Load()
+	if !cfg.isApplied() {
+		return []server.Target{}
 	}
-	if cfg.Kernel != nil {
-		for _, t := range cfg.Kernel.Targets(cfg.Mode, runtime.GOOS) {
-			mode := status.Report
-			if t.Enforce {
-				mode = status.Enforce
-			}
-			owners[t.Name] = []string{a.opts.Node}
-			targets = append(targets, server.Target{Target: t.Name, Kind: kernel.Kind, Mode: mode, GracePeriod: cfg.Kernel.GracePeriod})
+
+	ownersByTarget := map[string][]string{}
+	for _, owner := range a.owners() {
+		if owner.Owner != "" {
+			ownersByTarget[owner.Target] = append(ownersByTarget[owner.Target], owner.Owner)
 		}
+	}
+	targets := describeElectedTargets(cfg)
+	for _, target := range describeKernelTargets(cfg) {
+		ownersByTarget[target.Target] = []string{a.opts.Node} // every agent owns the tables of its node
+		targets = append(targets, target)
 	}
 
 	reported := a.reporter.Get(context.Background())
 	for i := range targets {
-		t := &targets[i]
-		t.Owners = sets.List(sets.New(owners[t.Target]...))
-		t.SetResults(a.opts.Node, a.recorder.Status(t.Target), reported.Target(t.Target))
+		name := targets[i].Target
+		uniqueOwners := sets.New(ownersByTarget[name]...)
+		targets[i].Owners = sets.List(uniqueOwners)
+		targets[i].SetResults(a.opts.Node, a.recorder.Status(name), reported.Target(name))
 	}
 	return targets
 }
 
-// countTombstones returns the number of tombstones by target, or nil if kernel cleanup is off.
+// describeElectedTargets returns the targets that have an elected owner, without their owners and results.
+func describeElectedTargets(cfg *appliedConfig) []server.Target {
+	targets := []server.Target{}
+	for _, target := range cfg.targets {
+		targets = append(targets, server.Target{
+			Target:      target.Name,
+			Kind:        target.Kind(),
+			Mode:        target.Mode,
+			GracePeriod: metav1.Duration{Duration: target.GracePeriod},
+			Key:         election.Key(target.Resource, types.NamespacedName{}),
+		})
+	}
+	if cfg.NodeRecovery != nil {
+		targets = append(targets, server.Target{
+			Target: noderecovery.Target,
+			Kind:   noderecovery.Kind,
+			Mode:   cfg.AgentMode(),
+			Key:    election.PrunerKey,
+		})
+	}
+	return targets
+}
+
+// describeKernelTargets returns the kernel tables that are configured for this OS, without their owners and results.
+func describeKernelTargets(cfg *appliedConfig) []server.Target {
+	if cfg.Kernel == nil {
+		return nil
+	}
+	var targets []server.Target
+	for _, target := range cfg.Kernel.Targets(cfg.Mode, runtime.GOOS) {
+		mode := status.Report
+		if target.Enforce {
+			mode = status.Enforce
+		}
+		targets = append(targets, server.Target{
+			Target:      target.Name,
+			Kind:        kernel.Kind,
+			Mode:        mode,
+			GracePeriod: cfg.Kernel.GracePeriod,
+		})
+	}
+	return targets
+}
+
+// countTombstones returns the number of tombstones (removed kernel entries that can still be restored) by target, or nil
+// if kernel cleanup is off.
 func (a *Agent) countTombstones() map[string]int {
 	if cleaner := a.config.Load().kernel; cleaner != nil {
 		return cleaner.Tombstones()
@@ -158,7 +217,7 @@ func (a *Agent) countTombstones() map[string]int {
 // releasedIPs returns the IPs that this node's pods recently released, or nil if kernel cleanup is off.
 func (a *Agent) releasedIPs() []kernel.ReleasedIP {
 	if cleaner := a.config.Load().kernel; cleaner != nil {
-		return a.lost.All(cleaner.Pending())
+		return a.releases.All(cleaner.Pending())
 	}
 	return nil
 }

@@ -7,7 +7,6 @@
 package selfcleanup
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -29,15 +28,12 @@ const (
 	methodRunning = "running"
 )
 
-// DefaultOwnerTimeout allows for batchInterval and one slow write.
-const DefaultOwnerTimeout = 4 * time.Second
+// reportTarget takes the place of a target's name in requests that clear the sender's key in the SweepReport.
+const reportTarget = ""
 
-// maxReportOwners is the number of unresponsive owners of the SweepReport after which an agent gives up.
-const maxReportOwners = 4
-
-// clearRequest asks a member to clear the sender's entries. The zero value selects its key in the SweepReport.
+// clearRequest asks a member to clear the sender's entries.
 type clearRequest struct {
-	// Target names a target with clearOnStop.
+	// Target names a target with clearOnStop, or is reportTarget.
 	Target string `json:"target,omitempty"`
 	// The request covers the resources that Owner owns among Active. Sending the requester's view of the election
 	// ensures that its requests cover every resource, even if the recipients have different views.
@@ -45,11 +41,34 @@ type clearRequest struct {
 	Active []string `json:"active,omitempty"`
 }
 
+// covers reports whether the request applies to a resource, which is the case if r.Owner owns it among r.Active.
 func (r *clearRequest) covers(target *status.Target, resource types.NamespacedName) bool {
-	return gossip.Owner(r.Active, election.Key(target.Resource, resource)) == r.Owner
+	key := election.Key(target.Resource, resource)
+	return gossip.Owner(r.Active, key) == r.Owner
 }
 
-// Options configures a Service. All fields but OwnerTimeout and Undo are required.
+// mayCoverAny reports whether the request may apply to a resource of the target. It returns false only if the target
+// names all of its resources, and r.Owner owns none of them.
+func (r *clearRequest) mayCoverAny(target *status.Target) bool {
+	keys := target.FixedKeys()
+	if keys == nil {
+		return true
+	}
+	return slices.ContainsFunc(keys, func(key types.NamespacedName) bool { return r.covers(target, key) })
+}
+
+// Timeouts limits how long an agent waits for other members to clear its entries. All fields are required. Package agent
+// derives them from its shutdown budget.
+type Timeouts struct {
+	// ReportOwner limits the request to one owner of the SweepReport, and ReportTotal the requests to all of them.
+	ReportOwner, ReportTotal time.Duration
+	// TargetOwner limits the request to one owner of a target.
+	TargetOwner time.Duration
+	// FirstPingDelay and PingInterval schedule the pings that detect the crash of a target's owner.
+	FirstPingDelay, PingInterval time.Duration
+}
+
+// Options configures a Service. All fields but Undo are required.
 type Options struct {
 	Node    string
 	Client  *kube.Client
@@ -62,8 +81,7 @@ type Options struct {
 	// OnRemoved receives the entries that this agent has cleared from a target.
 	OnRemoved func(*status.TargetReport)
 	Undo      status.UndoLog
-	// OwnerTimeout limits the request to one owner of the SweepReport. Defaults to DefaultOwnerTimeout.
-	OwnerTimeout time.Duration
+	Timeouts  Timeouts
 }
 
 // IsRunning reports whether a member responds and has not started to clear its entries.
@@ -71,76 +89,85 @@ func IsRunning(ctx context.Context, cluster *gossip.Cluster, name string) bool {
 	return cluster.Call(ctx, name, methodRunning, "") == nil
 }
 
-// ClearSelf has this node's entries cleared from all targets with clearOnStop and, if hasReport is set, from the
-// SweepReport. It returns an error if any may remain when ctx is done.
+// ClearSelf asks the owners to clear this node's entries from all targets with clearOnStop and, if hasReport is set, from
+// the SweepReport. The requests run concurrently. It waits for all of them, and returns an error if any entries may
+// remain. From this call on, IsRunning is false for this agent.
 func (s *Service) ClearSelf(ctx context.Context, hasReport bool) error {
 	s.stopping.Store(true)
 	active, others := s.opts.Elector.Ranking()
 	if len(active) == 0 {
 		// No agent is eligible, so use the highest-ranked member, or this agent if there is none.
-		active = append(others, s.opts.Node)[:1]
+		substitute := s.opts.Node
+		if len(others) > 0 {
+			substitute = others[0]
+		}
+		active = []string{substitute}
 	}
 
 	var group errgroup.Group
 	if hasReport {
-		group.Go(func() error {
-			ctx, cancel := context.WithTimeout(ctx, maxReportOwners*s.opts.OwnerTimeout)
-			defer cancel()
-			recipients := slices.Concat(gossip.Rank(active, election.ReportKey, len(active)), others)
-			return s.sendRequest(ctx, clearRequest{}, recipients)
-		})
+		group.Go(func() error { return s.clearOwnReportKey(ctx, active, others) })
 	}
+	// The resources of a target are spread over the active agents, so each of them gets a request for its share.
 	for _, target := range s.opts.Targets() {
 		for i, owner := range active {
 			req := clearRequest{Target: target.Name, Owner: owner, Active: active}
-			keys := target.FixedKeys()
-			isCovered := func(key types.NamespacedName) bool { return req.covers(&target, key) }
-			if keys == nil || slices.ContainsFunc(keys, isCovered) {
-				// Try the owner first, then the other active agents, then the remaining members.
-				recipients := slices.Concat(active[i:], active[:i], others)
-				group.Go(func() error { return s.sendRequest(ctx, req, recipients) })
+			if !req.mayCoverAny(&target) {
+				continue
 			}
+			// Try the owner first, then the other active agents, then the remaining members.
+			recipients := slices.Concat(active[i:], active[:i], others)
+			group.Go(func() error { return s.sendRequest(ctx, req, recipients) })
 		}
 	}
 	return group.Wait()
 }
 
-// timeoutFor returns how long to wait for one owner that responds to pings. The SweepReport takes one write, but a
-// target takes one per resource and maxRemovals nodes: 20 writes of up to a second each for 1,000 nodes. Giving up on a
-// busy owner would only add a competing writer.
+// clearOwnReportKey has this node's key removed from the SweepReport. It tries the report's owner first, then the other
+// active agents in the order in which they would succeed it, and then the remaining members.
+func (s *Service) clearOwnReportKey(ctx context.Context, active, others []string) error {
+	ctx, cancel := context.WithTimeout(ctx, s.opts.Timeouts.ReportTotal)
+	defer cancel()
+	reportOwners := gossip.Rank(active, election.ReportKey, len(active))
+	return s.sendRequest(ctx, clearRequest{Target: reportTarget}, slices.Concat(reportOwners, others))
+}
+
+// timeoutFor returns how long to wait for one owner to clear the target, which may be reportTarget.
 func (s *Service) timeoutFor(target string) time.Duration {
-	if target == "" {
-		return s.opts.OwnerTimeout
+	if target == reportTarget {
+		return s.opts.Timeouts.ReportOwner
 	}
-	return 8 * s.opts.OwnerTimeout
+	return s.opts.Timeouts.TargetOwner
 }
 
 // cancelIfUnreachable pings a member until ctx is done, and calls cancel if it does not respond. This distinguishes a
 // crashed owner from a busy one much sooner than gossip does, which leaves its successor time for the writes.
 func (s *Service) cancelIfUnreachable(ctx context.Context, member string, cancel context.CancelFunc) {
-	for delay := s.opts.OwnerTimeout / 4; kube.Sleep(ctx, delay) == nil; delay = s.opts.OwnerTimeout {
+	delay := s.opts.Timeouts.FirstPingDelay
+	for kube.Sleep(ctx, delay) == nil {
 		if !s.opts.Cluster.Ping(ctx, member) {
 			cancel()
 		}
+		delay = s.opts.Timeouts.PingInterval
 	}
 }
 
-// sendRequest tries the members in order until one succeeds. The last one gets all the remaining time.
+// sendRequest sends req to one member after another, until one succeeds or ctx is done. If none succeeds, it returns the
+// last error.
 func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []string) error {
 	payload, err := json.Marshal(req)
 	if err != nil {
 		return err
 	}
-	members = slices.Compact(members)
+
+	members = slices.Compact(members) // a substitute for an empty active set is listed twice
 	for i, member := range members {
-		callCtx, cancel := context.WithTimeout(ctx, s.timeoutFor(req.Target))
-		if i == len(members)-1 {
-			callCtx = ctx
-		} else if req.Target != "" {
-			go s.cancelIfUnreachable(callCtx, member, cancel)
+		if i < len(members)-1 {
+			err = s.callWithTimeout(ctx, member, req.Target, string(payload))
+		} else {
+			// There is no member left to fall back to, so there is no reason to give up early.
+			err = s.opts.Cluster.Call(ctx, member, methodClear, string(payload))
 		}
-		err = s.opts.Cluster.Call(callCtx, member, methodClear, string(payload))
-		cancel()
 		if err == nil {
 			return nil
 		}
@@ -148,5 +175,21 @@ func (s *Service) sendRequest(ctx context.Context, req clearRequest, members []s
 			break
 		}
 	}
-	return fmt.Errorf("clear this node's entries in %s: %w", cmp.Or(req.Target, "the SweepReport"), err)
+
+	description := req.Target
+	if req.Target == reportTarget {
+		description = "the SweepReport"
+	}
+	return fmt.Errorf("clear this node's entries in %s: %w", description, err)
+}
+
+// callWithTimeout sends an encoded clearRequest to one member, and gives up in time to try another one. The timeout for
+// a target is long, so such a request is also canceled if the member stops responding to pings.
+func (s *Service) callWithTimeout(ctx context.Context, member, target, payload string) error {
+	ctx, cancel := context.WithTimeout(ctx, s.timeoutFor(target))
+	defer cancel()
+	if target != reportTarget {
+		go s.cancelIfUnreachable(ctx, member, cancel)
+	}
+	return s.opts.Cluster.Call(ctx, member, methodClear, payload)
 }

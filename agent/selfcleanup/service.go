@@ -1,7 +1,6 @@
 package selfcleanup
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -38,7 +37,7 @@ var errNotMember = errors.New("the requester is not a member, or has restarted")
 type Service struct {
 	opts     Options
 	stopping atomic.Bool
-	// queue holds the targets with pending requests. The empty name stands for the SweepReport.
+	// queue holds the names of the targets with pending requests, including reportTarget.
 	queue workqueue.TypedInterface[string]
 
 	mu          sync.Mutex
@@ -47,23 +46,28 @@ type Service struct {
 	lastRequest time.Time                    // when the last request from another agent arrived
 }
 
+// pendingRequest is a clearRequest that has been received and is waiting for its batch.
 type pendingRequest struct {
 	clearRequest
-	node        string
-	incarnation uint64
+	node        string // the sender, whose entries are to be cleared
+	incarnation uint64 // identifies the sender's process, and changes when the agent restarts
 	respond     func(error)
 	expired     atomic.Bool // set by isCurrent
 }
 
 // New returns a Service and registers its handlers. It must be called before the cluster runs.
 func New(opts Options) *Service {
-	opts.OwnerTimeout = cmp.Or(opts.OwnerTimeout, DefaultOwnerTimeout)
-	s := &Service{opts: opts, queue: workqueue.NewTyped[string](), pending: map[string][]*pendingRequest{}}
+	s := &Service{
+		opts:    opts,
+		queue:   workqueue.NewTyped[string](),
+		pending: map[string][]*pendingRequest{},
+	}
 	opts.Cluster.Handle(methodClear, s.handleClear)
 	opts.Cluster.Handle(methodRunning, s.handleRunning)
 	return s
 }
 
+// handleRunning serves the request that IsRunning sends. It responds with an error once ClearSelf has been called.
 func (s *Service) handleRunning(_ gossip.Request, respond func(error)) {
 	if s.stopping.Load() {
 		respond(errors.New("the agent is shutting down"))
@@ -72,6 +76,8 @@ func (s *Service) handleRunning(_ gossip.Request, respond func(error)) {
 	respond(nil)
 }
 
+// handleClear serves a request to clear the sender's entries. It rejects the request if the entries may belong to another
+// process than the sender. Otherwise, it queues the request, and serveBatch responds later.
 func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	req := &pendingRequest{node: call.From, incarnation: call.Incarnation, respond: respond}
 	err := json.Unmarshal([]byte(call.Payload), &req.clearRequest)
@@ -83,21 +89,29 @@ func (s *Service) handleClear(call gossip.Request, respond func(error)) {
 	case req.node == s.opts.Node && s.opts.Cluster.HasNameConflict():
 		respond(errors.New("another agent claims this node's name, and the entries may be its own"))
 	default:
-		s.mu.Lock()
-		defer s.mu.Unlock()
-		if req.node != s.opts.Node {
-			s.lastRequest = time.Now()
-		}
-		s.inFlight++
-		s.pending[req.Target] = append(s.pending[req.Target], req)
-		s.queue.Add(req.Target)
+		s.enqueueRequest(req)
 	}
 }
 
-// isCurrent reports whether the process that sent req is still a member. Entries may belong to its successor otherwise.
-// A false result is final, so that a request whose entries were skipped fails even if its sender rejoins.
+// enqueueRequest adds req to the next batch for its target.
+func (s *Service) enqueueRequest(req *pendingRequest) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// This agent's own requests do not suggest that others are shutting down, so they do not extend the quiet period.
+	if req.node != s.opts.Node {
+		s.lastRequest = time.Now()
+	}
+	s.inFlight++
+	s.pending[req.Target] = append(s.pending[req.Target], req)
+	s.queue.Add(req.Target)
+}
+
+// isCurrent reports whether the process that sent req is still a member. If it is not, the entries may belong to a new
+// agent on the same node. A false result is recorded in req and is final, so that a request whose entries were skipped
+// fails even if its sender rejoins.
 func (s *Service) isCurrent(req *pendingRequest) bool {
-	if member, ok := s.opts.Cluster.Member(req.node); !ok || member.Incarnation != req.incarnation {
+	member, ok := s.opts.Cluster.Member(req.node)
+	if !ok || member.Incarnation != req.incarnation {
 		req.expired.Store(true)
 	}
 	return !req.expired.Load()
@@ -113,40 +127,51 @@ func (s *Service) Run(ctx context.Context) {
 		if shutdown {
 			return
 		}
-		wg.Go(func() {
-			defer s.queue.Done(target)
-			next := time.Now().Add(batchInterval)
-			if kube.Sleep(ctx, batchDelay) == nil && s.serveBatch(ctx, target) {
-				_ = kube.Sleep(ctx, time.Until(next))
-			}
-		})
+		wg.Go(func() { s.processTarget(ctx, target) })
 	}
 }
 
-// serveBatch serves the pending requests for a target, and reports whether there were any.
-func (s *Service) serveBatch(ctx context.Context, target string) bool {
-	s.mu.Lock()
-	batch := s.pending[target]
-	delete(s.pending, target)
-	s.mu.Unlock()
-	if len(batch) == 0 {
-		return false
+// processTarget waits briefly for more requests, and serves them as one batch. It then delays marking the target as done,
+// which keeps the queue from starting the target's next batch before batchInterval has passed.
+func (s *Service) processTarget(ctx context.Context, target string) {
+	defer s.queue.Done(target)
+	nextBatchTime := time.Now().Add(batchInterval)
+	if kube.Sleep(ctx, batchDelay) != nil {
+		return
 	}
 
+	batch := s.takeBatch(target)
+	if len(batch) == 0 {
+		return // the previous batch included the requests that queued the target again
+	}
+	s.serveBatch(ctx, target, batch)
+	_ = kube.Sleep(ctx, time.Until(nextBatchTime))
+}
+
+// takeBatch removes and returns the pending requests for a target.
+func (s *Service) takeBatch(target string) []*pendingRequest {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	batch := s.pending[target]
+	delete(s.pending, target)
+	return batch
+}
+
+// serveBatch clears the entries of all senders in batch from the target, and responds to each request.
+func (s *Service) serveBatch(ctx context.Context, target string, batch []*pendingRequest) {
 	ctx, cancel := context.WithTimeout(ctx, 2*s.timeoutFor(target)) // requesters have given up by then
 	defer cancel()
+
 	var err error
-	if target == "" {
-		incarnations := map[string]uint64{}
-		for _, req := range batch {
-			incarnations[req.node] = req.incarnation
-		}
-		err = s.opts.ClearReport(ctx, incarnations)
+	if target == reportTarget {
+		err = s.clearReportKeys(ctx, batch)
 	} else {
 		err = s.clearTarget(ctx, target, batch)
 	}
+
 	for _, req := range batch {
-		if target != "" && !s.isCurrent(req) {
+		// clearTarget skips senders that have left or restarted, so their requests must not succeed.
+		if target != reportTarget && !s.isCurrent(req) {
 			req.respond(errNotMember)
 		} else {
 			req.respond(err)
@@ -156,34 +181,49 @@ func (s *Service) serveBatch(ctx context.Context, target string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.inFlight -= len(batch)
-	return true
 }
 
-// clearTarget removes the entries of the requesting nodes from the named target.
+// clearReportKeys removes the keys of the requesting nodes from the SweepReport.
+func (s *Service) clearReportKeys(ctx context.Context, batch []*pendingRequest) error {
+	incarnations := map[string]uint64{}
+	for _, req := range batch {
+		incarnations[req.node] = req.incarnation
+	}
+	return s.opts.ClearReport(ctx, incarnations)
+}
+
+// clearTarget removes the entries of the requesting nodes from the named target. It removes an entry only if a request
+// from its node covers the resource, and the sender of that request is still a member at that moment.
 func (s *Service) clearTarget(ctx context.Context, name string, batch []*pendingRequest) error {
 	targets := s.opts.Targets()
 	i := slices.IndexFunc(targets, func(t status.Target) bool { return t.Name == name })
 	if i < 0 {
 		return errors.New("the recipient does not enforce clearOnStop for this target")
 	}
-	byNode := map[string][]*pendingRequest{}
+	target := targets[i]
+
+	requestsByNode := map[string][]*pendingRequest{}
 	for _, req := range batch {
-		byNode[req.node] = append(byNode[req.node], req)
+		requestsByNode[req.node] = append(requestsByNode[req.node], req)
 	}
 	isRequested := func(resource types.NamespacedName, node string) bool {
-		return slices.ContainsFunc(byNode[node], func(req *pendingRequest) bool {
-			return req.covers(&targets[i], resource) && s.isCurrent(req)
+		return slices.ContainsFunc(requestsByNode[node], func(req *pendingRequest) bool {
+			return req.covers(&target, resource) && s.isCurrent(req)
 		})
 	}
+
+	nodes := slices.Collect(maps.Keys(requestsByNode))
 	opts := sweep.ClearOptions{Undo: s.opts.Undo, Filter: isRequested}
-	report, err := sweep.ClearNodes(ctx, s.opts.Client, targets[i], opts, slices.Collect(maps.Keys(byNode))...)
-	s.opts.OnRemoved(&report)
+	report, err := sweep.ClearNodes(ctx, s.opts.Client, target, opts, nodes...)
+	s.opts.OnRemoved(&report) // some entries may have been removed despite an error
 	return err
 }
 
-// WaitUntilQuiet blocks until all requests have been served and none has arrived for a second, or until ctx is done.
+// WaitUntilQuiet blocks until all requests have been served and none has arrived from another agent for a second. It
+// returns an error if ctx is done first.
 func (s *Service) WaitUntilQuiet(ctx context.Context) error {
-	return wait.PollUntilContextCancel(ctx, quietPollInterval, true, func(context.Context) (bool, error) {
+	const immediate = true
+	return wait.PollUntilContextCancel(ctx, quietPollInterval, immediate, func(context.Context) (bool, error) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		return s.inFlight == 0 && time.Since(s.lastRequest) >= quietPeriod, nil
