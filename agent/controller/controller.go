@@ -89,12 +89,16 @@ type target struct {
 	*sweep.Reconciler
 
 	mu      sync.Mutex
-	keys    sets.Set[types.NamespacedName] // all resources, including those of other owners
-	list    *timedResult                   // nil until the first list
-	results map[types.NamespacedName]*timedResult
-	dirty   bool // OnStatus has not seen the latest results
+	keys    sets.Set[types.NamespacedName]        // all resources, including those of other owners
+	list    *timedResult                          // the result of the last list; nil until the first one
+	results map[types.NamespacedName]*timedResult // the last result of each owned resource
+	dirty   bool                                  // OnStatus has not seen the latest results
 }
 
+// wholeTarget is the key that stands for a target as a whole, rather than for one of its resources.
+var wholeTarget types.NamespacedName
+
+// timedResult is the result of a list or reconcile, and the time at which that started.
 type timedResult struct {
 	sweep.Result
 	time time.Time
@@ -119,6 +123,7 @@ func New(client *kube.Client, opts Options, targets ...status.Target) (*Controll
 	opts.Workers = cmp.Or(opts.Workers, defaultWorkers)
 	opts.Sweep.FullListInterval = cmp.Or(opts.Sweep.FullListInterval, resyncsPerFullList*opts.ResyncInterval)
 	opts.Sweep.History = cmp.Or(opts.Sweep.History, &sweep.History{})
+
 	c := &Controller{
 		opts:          opts,
 		tracker:       liveness.NewTracker(client, opts.Sweep.Clock, targets...),
@@ -131,7 +136,10 @@ func New(client *kube.Client, opts Options, targets ...status.Target) (*Controll
 		if err != nil {
 			return nil, err
 		}
-		c.targets = append(c.targets, &target{Reconciler: reconciler, results: map[types.NamespacedName]*timedResult{}})
+		c.targets = append(c.targets, &target{
+			Reconciler: reconciler,
+			results:    map[types.NamespacedName]*timedResult{},
+		})
 	}
 	return c, nil
 }
@@ -142,23 +150,28 @@ func (c *Controller) Tracker() *liveness.Tracker { return c.tracker }
 // Resync schedules all owned resources for reconciliation. It never blocks.
 func (c *Controller) Resync() { notify(c.resync) }
 
-// Rebalance reevaluates Options.Owns, reconciles newly owned resources and releases the rest. It never blocks.
+// Rebalance makes the Controller call Options.Owns again. It then reconciles the resources that it has gained, and
+// discards the state of those that it has lost. Rebalance never blocks.
 func (c *Controller) Rebalance() { notify(c.rebalance) }
 
-// Keys returns the sorted resources of the named target, as last listed.
+// Keys returns the sorted resources of the named target as last listed, including those of other owners. It returns nil
+// if the target is unknown or has not been listed yet.
 func (c *Controller) Keys(name string) []types.NamespacedName {
 	i := slices.IndexFunc(c.targets, func(t *target) bool { return t.Target().Name == name })
 	if i < 0 {
 		return nil
 	}
-	c.targets[i].mu.Lock()
-	defer c.targets[i].mu.Unlock()
-	return slices.SortedFunc(maps.Keys(c.targets[i].keys), compareKeys)
+	t := c.targets[i]
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.SortedFunc(maps.Keys(t.keys), compareKeys)
 }
 
-// Run processes the queue until ctx is done and all workers have stopped. It can be called only once.
+// Run watches Nodes and reconciles the owned resources until ctx is done. It returns once all of its goroutines have
+// stopped. It can be called only once.
 func (c *Controller) Run(ctx context.Context) {
-	q := workqueue.NewTypedRateLimitingQueue(workqueue.NewTypedItemExponentialFailureRateLimiter[request](minRetryDelay, c.opts.ResyncInterval))
+	backoff := workqueue.NewTypedItemExponentialFailureRateLimiter[request](minRetryDelay, c.opts.ResyncInterval)
+	q := workqueue.NewTypedRateLimitingQueue(backoff)
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer q.ShutDown()
@@ -167,8 +180,15 @@ func (c *Controller) Run(ctx context.Context) {
 	wg.Go(func() { c.runResyncs(ctx, q) })
 	wg.Go(func() { c.handleDeletions(ctx) })
 	for worker := range c.opts.Workers {
-		wg.Go(func() { c.runWorker(ctx, q, worker == 0) })
+		isPrimary := worker == 0
+		wg.Go(func() { c.runWorker(ctx, q, isPrimary) })
 	}
+	c.handleNotifications(ctx, q)
+}
+
+// handleNotifications publishes changed statuses and serves calls to Rebalance, at most once per debounce interval, until
+// ctx is done.
+func (c *Controller) handleNotifications(ctx context.Context, q queue) {
 	for kube.Sleep(ctx, debounce) == nil {
 		for _, t := range c.targets {
 			c.publishStatus(t)
@@ -178,41 +198,47 @@ func (c *Controller) Run(ctx context.Context) {
 		case <-c.statusChanged:
 		case <-c.rebalance:
 			for _, t := range c.targets {
-				c.enqueueKeys(q, t, false)
+				c.enqueueKeys(q, t, changedKeys)
 			}
 		}
 	}
 }
 
-// handleDeletions requests a resync after each deletion. If a target is not trusted, it also records the names of
-// deleted Nodes right away: the resource's next owner may not have observed them.
+// handleDeletions requests a resync whenever entries may have become stale, for example after a Node deletion, until ctx
+// is done.
+//
+// In a target that is not trusted, a key is removed only if it is known to have named a Node. If there is such a target,
+// the names of deleted Nodes are recorded in the history right away, because the resource's next owner may not have
+// observed those Nodes.
 func (c *Controller) handleDeletions(ctx context.Context) {
-	untrusted := slices.ContainsFunc(c.targets, func(t *target) bool { return !t.Target().Trusted })
-	nodes := c.tracker.Source(nil)
-	var recorded uint64
+	hasUntrustedTarget := slices.ContainsFunc(c.targets, func(t *target) bool { return !t.Target().Trusted })
+	nodes := c.tracker.Source(nil) // without a pod selector, the source tracks Nodes
+	var recordedEpoch uint64       // the position in the tracker's sequence of changes up to which names are recorded
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-c.tracker.Changed():
 		}
-		if untrusted {
+
+		if hasUntrustedTarget {
+			// Read the epoch first, so that a concurrent deletion is recorded twice rather than missed.
 			epoch := nodes.Epoch()
-			names, _ := nodes.DeletedSince(recorded)
+			names, _ := nodes.DeletedSince(recordedEpoch)
 			c.opts.Sweep.History.AddKnown(names, time.Now())
-			recorded = epoch
+			recordedEpoch = epoch
 		}
 		c.Resync()
 	}
 }
 
-// runResyncs lists all targets at startup, periodically, and when entries may have become stale.
+// runResyncs enqueues a list of every target at startup, once per resync interval, and after calls to Resync, until ctx is
+// done. The latter are coalesced and rate-limited.
 func (c *Controller) runResyncs(ctx context.Context, q queue) {
-	interval := min(maxTriggerInterval, c.opts.ResyncInterval)
-	for _, t := range c.targets {
-		interval = min(interval, t.Target().GracePeriod/2)
-	}
-	limiter := rate.NewLimiter(rate.Every(interval), triggerBurst)
+	triggerInterval := c.triggerInterval()
+	limiter := rate.NewLimiter(rate.Every(triggerInterval), triggerBurst)
+	coalesceDelay := min(maxTriggerDelay, triggerInterval/2)
+
 	for ctx.Err() == nil {
 		for _, t := range c.targets {
 			q.Add(request{target: t, list: true})
@@ -220,49 +246,75 @@ func (c *Controller) runResyncs(ctx context.Context, q queue) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(wait.Jitter(c.opts.ResyncInterval*9/10, 2.0/9)): // 90% to 110% of the interval
+		case <-time.After(jitterInterval(c.opts.ResyncInterval)):
 			continue
 		case <-c.resync:
 		}
+
 		// Wait for further deletions, or longer if the rate limit requires it.
-		coalesceDelay := min(maxTriggerDelay, interval/2)
-		_ = kube.Sleep(ctx, max(coalesceDelay, limiter.Reserve().Delay()))
+		rateLimitDelay := limiter.Reserve().Delay()
+		_ = kube.Sleep(ctx, max(coalesceDelay, rateLimitDelay))
+		// The upcoming resync also covers any call to Resync during that wait.
 		select {
-		case <-c.resync: // covered by this resync
+		case <-c.resync:
 		default:
 		}
 	}
 }
 
-// runWorker processes requests until the queue shuts down. Writes have a fixed deadline, so if concurrent writes slow
-// the API server down, all of them can time out indefinitely. Therefore, only the primary worker continues after a timeout.
-func (c *Controller) runWorker(ctx context.Context, q queue, primary bool) {
+// triggerInterval returns the time between two requested resyncs once the burst is used up. It is at most
+// maxTriggerInterval, the resync interval, and half of the shortest grace period.
+func (c *Controller) triggerInterval() time.Duration {
+	interval := min(maxTriggerInterval, c.opts.ResyncInterval)
+	for _, t := range c.targets {
+		interval = min(interval, t.Target().GracePeriod/2)
+	}
+	return interval
+}
+
+// jitterInterval returns a random duration between 90% and 110% of interval.
+func jitterInterval(interval time.Duration) time.Duration {
+	shortest := interval * 9 / 10
+	return wait.Jitter(shortest, 2.0/9) // adds up to 2/9 of 90%, which is 20%
+}
+
+// runWorker processes requests until ctx is done or the queue shuts down.
+//
+// Writes have a fixed deadline, so if concurrent writes slow the API server down, all of them can time out indefinitely.
+// Therefore, a worker pauses after a timeout, unless it is the primary one.
+func (c *Controller) runWorker(ctx context.Context, q queue, isPrimary bool) {
 	for ctx.Err() == nil {
 		req, shutdown := q.Get()
 		if shutdown {
 			return
 		}
 		start := time.Now()
-		state := c.process(ctx, q, req)
-		if !primary && state == status.Unavailable && time.Since(start) >= kube.CheckTimeout {
+		state := c.processRequest(ctx, q, req)
+		timedOut := state == status.Unavailable && time.Since(start) >= kube.CheckTimeout
+		if timedOut && !isPrimary {
 			_ = kube.Sleep(ctx, overloadPause)
 		}
 	}
 }
 
-// process handles one request, requeues it if necessary, and returns the resulting state.
-func (c *Controller) process(ctx context.Context, q queue, req request) status.State {
+// processRequest lists a target or reconciles one of its resources, and returns the resulting state. It requeues the
+// request with backoff if the state is Unavailable, and after a delay if the result asks for one.
+func (c *Controller) processRequest(ctx context.Context, q queue, req request) status.State {
 	defer q.Done(req)
 	var result sweep.Result
 	if req.list {
 		result = c.listKeys(ctx, req.target)
-		c.enqueueKeys(q, req.target, !result.Report.State.Failed())
+		selection := changedAndOwnedKeys
+		if result.Report.State.Failed() {
+			selection = changedKeys
+		}
+		c.enqueueKeys(q, req.target, selection)
 	} else {
-		result = c.reconcile(ctx, req.target, req.key)
+		result = c.reconcileKey(ctx, req.target, req.key)
 	}
 	notify(c.statusChanged)
 
-	// Other failures need an operator, and are retried at the next resync.
+	// Only Unavailable is transient. Other failures need an operator, and are retried at the next resync.
 	if result.Report.State == status.Unavailable {
 		q.AddRateLimited(req)
 	} else {
@@ -274,47 +326,65 @@ func (c *Controller) process(ctx context.Context, q queue, req request) status.S
 	return result.Report.State
 }
 
-// listKeys updates the keys of a target. It keeps the previous keys if the list fails.
+// listKeys lists the resources of a target, stores their keys, and returns the result of the list. It keeps the previous
+// keys if the list fails.
 func (c *Controller) listKeys(ctx context.Context, t *target) sweep.Result {
 	start := time.Now()
 	keys, result := t.Keys(ctx)
 	failed := result.Report.State.Failed()
+
 	t.mu.Lock()
-	t.list = &timedResult{result, start}
+	t.list = &timedResult{Result: result, time: start}
 	if !failed {
 		t.keys = sets.New(keys...)
 	}
 	t.mu.Unlock()
-	// Report a failed list. If the target has no resources, only the owner of the target as a whole reports that.
-	if failed || (len(keys) == 0 && c.owns(t, types.NamespacedName{})) {
+
+	// OnResult normally receives the results of reconciles, but none follow a failed or empty list. Every Controller
+	// reports its own failure. Only the owner of the target as a whole reports that there are no resources.
+	if failed || (len(keys) == 0 && c.owns(t, wholeTarget)) {
 		c.reportResult(ctx, t, nil, &result, start)
 	}
 	return result
 }
 
-// enqueueKeys enqueues the keys whose ownership has changed and, if all is set, every owned key.
-func (c *Controller) enqueueKeys(q queue, t *target, all bool) {
+// keySelection selects the keys that enqueueKeys adds to the queue.
+type keySelection int
+
+const (
+	// changedKeys selects the keys that the Controller has gained or lost, including those of deleted resources.
+	changedKeys keySelection = iota
+	// changedAndOwnedKeys also selects all other keys that it owns.
+	changedAndOwnedKeys
+)
+
+// enqueueKeys enqueues the selected keys of a target. A key that is no longer owned is enqueued so that a worker discards
+// its state.
+func (c *Controller) enqueueKeys(q queue, t *target, selection keySelection) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.dirty = true
-	for key := range t.keys.Union(sets.KeySet(t.results)) {
+
+	keysWithResults := sets.KeySet(t.results)
+	for key := range t.keys.Union(keysWithResults) {
 		owned := t.keys.Has(key) && c.owns(t, key)
-		wasOwned := t.results[key] != nil
-		if owned != wasOwned || (owned && all) {
+		wasOwned := keysWithResults.Has(key)
+		if owned != wasOwned || (owned && selection == changedAndOwnedKeys) {
 			q.Add(request{target: t, key: key})
 		}
 	}
 }
 
-// reconcile reconciles a key and stores the result, or discards the key's state if it is no longer owned.
-func (c *Controller) reconcile(ctx context.Context, t *target, key types.NamespacedName) sweep.Result {
+// reconcileKey reconciles one resource, and reports, stores and returns the result. If the resource no longer exists or
+// has another owner, it discards the resource's state instead, and returns an empty result.
+func (c *Controller) reconcileKey(ctx context.Context, t *target, key types.NamespacedName) sweep.Result {
 	var previous *sweep.Result
 	t.mu.Lock()
 	owned := t.keys.Has(key) && c.owns(t, key)
 	if !owned {
 		delete(t.results, key)
-	} else if t.results[key] != nil {
-		previous = &t.results[key].Result
+	} else if last := t.results[key]; last != nil {
+		previous = &last.Result
 	}
 	t.mu.Unlock()
 	if !owned {
@@ -325,7 +395,9 @@ func (c *Controller) reconcile(ctx context.Context, t *target, key types.Namespa
 	start := time.Now()
 	result := t.Reconcile(ctx, key)
 	c.reportResult(ctx, t, previous, &result, start)
-	stored := &timedResult{result, start}
+
+	// The stored result describes the current state of the resource, so it omits the entries that were just removed.
+	stored := &timedResult{Result: result, time: start}
 	stored.Report = result.Report.WithoutRemoved()
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -334,33 +406,42 @@ func (c *Controller) reconcile(ctx context.Context, t *target, key types.Namespa
 	return result
 }
 
-// reportResult calls OnResult, unless the result only reflects the cancellation of ctx.
+// reportResult calls OnResult, if it is set. Once ctx is done, a result is likely to reflect only the cancellation, so it
+// is dropped unless it includes removals.
 func (c *Controller) reportResult(ctx context.Context, t *target, previous, current *sweep.Result, start time.Time) {
-	if c.opts.OnResult != nil && (ctx.Err() == nil || current.Report.Removed() > 0) {
-		c.opts.OnResult(t.Target(), previous, current, time.Since(start))
+	if c.opts.OnResult == nil {
+		return
 	}
+	if ctx.Err() != nil && current.Report.Removed() == 0 {
+		return
+	}
+	c.opts.OnResult(t.Target(), previous, current, time.Since(start))
 }
 
-// publishStatus calls OnStatus if the target's status has changed.
+// publishStatus calls OnStatus, if it is set and the target has a new status.
 func (c *Controller) publishStatus(t *target) {
 	if c.opts.OnStatus == nil {
 		return
 	}
-	if s, ok := c.takeStatus(t); ok {
-		c.opts.OnStatus(t.Target().Name, s)
+	targetStatus, publish := c.takeStatus(t)
+	if publish {
+		c.opts.OnStatus(t.Target().Name, targetStatus)
 	}
 }
 
-// takeStatus merges the target's results and marks them as published. It returns false if nothing has changed, or if an
-// owned resource has not been reconciled yet. The status is nil if the Controller owns no part of the target.
-func (c *Controller) takeStatus(t *target) (*TargetStatus, bool) {
+// takeStatus merges the results of a target's owned resources, and clears its dirty flag. It returns:
+//   - nil and false if nothing has changed, or if the target or an owned resource has no result yet
+//   - nil and true if the Controller owns no part of the target
+//   - the merged status and true otherwise
+func (c *Controller) takeStatus(t *target) (merged *TargetStatus, publish bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if !t.dirty || t.list == nil {
 		return nil, false
 	}
 	t.dirty = false
-	s := &TargetStatus{Time: t.list.time, Total: len(t.keys)}
+
+	merged = &TargetStatus{Time: t.list.time, Total: len(t.keys)}
 	results := []*sweep.Result{&t.list.Result}
 	for _, key := range slices.SortedFunc(maps.Keys(t.keys), compareKeys) {
 		if !c.owns(t, key) {
@@ -368,22 +449,25 @@ func (c *Controller) takeStatus(t *target) (*TargetStatus, bool) {
 		}
 		result := t.results[key]
 		if result == nil {
-			return nil, false
+			return nil, false // the pending reconcile sets the dirty flag again
 		}
-		if result.time.Before(s.Time) {
-			s.Time = result.time
+		if result.time.Before(merged.Time) {
+			merged.Time = result.time
 		}
 		results = append(results, &result.Result)
-		s.Owned++
+		merged.Owned++
 	}
-	// One owner reports on a target that has no resources, or whose resources cannot be listed.
-	if s.Owned == 0 && (s.Total > 0 || !c.owns(t, types.NamespacedName{})) {
+
+	// If the target has no resources, or they have never been listed, the owner of the target as a whole reports on it.
+	ownsEmptyTarget := merged.Total == 0 && c.owns(t, wholeTarget)
+	if merged.Owned == 0 && !ownsEmptyTarget {
 		return nil, true
 	}
-	s.Report = sweep.Merge(t.Target(), results).Report
-	return s, true
+	merged.Report = sweep.Merge(t.Target(), results).Report
+	return merged, true
 }
 
+// owns reports whether the Controller is responsible for a resource. Without Options.Owns, it owns all of them.
 func (c *Controller) owns(t *target, key types.NamespacedName) bool {
 	return c.opts.Owns == nil || c.opts.Owns(t.Target(), key)
 }
@@ -392,6 +476,7 @@ func compareKeys(a, b types.NamespacedName) int {
 	return cmp.Or(strings.Compare(a.Namespace, b.Namespace), strings.Compare(a.Name, b.Name))
 }
 
+// notify signals ch without blocking. If a signal is already pending, the two are coalesced.
 func notify(ch chan<- struct{}) {
 	select {
 	case ch <- struct{}{}:

@@ -36,13 +36,25 @@ func (exampleTB) Helper()                           {}
 func (exampleTB) Fatal(args ...any)                 { panic(fmt.Sprint(args...)) }
 func (exampleTB) Fatalf(format string, args ...any) { panic(fmt.Sprintf(format, args...)) }
 
-// newClient returns a client for a cluster in which a Widget has keys for one live and one deleted Node.
+var widgetResource = schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"}
+
+// widgetYAML returns a Widget whose status.nodes is the given YAML map.
+func widgetYAML(name, nodes string) string {
+	return fmt.Sprintf(`apiVersion: example.com/v1
+kind: Widget
+metadata: {name: %s}
+status: {nodes: %s}`, name, nodes)
+}
+
+// newClient prepares the shared API server and returns a client for it. The Widget default/shared has the keys "live" and
+// "deleted", and only the former has a Node.
 func newClient() *kube.Client {
 	var t exampleTB
 	cluster := apiserver.Shared(t)
 	cluster.Install(t, apiserver.CRD{Group: "example.com"}.YAML())
 	cluster.Apply(t, "", "apiVersion: v1\nkind: Node\nmetadata: {name: live}")
-	cluster.Apply(t, "default", "apiVersion: example.com/v1\nkind: Widget\nmetadata: {name: shared}\nstatus: {nodes: {live: Ready, deleted: Ready}}")
+	cluster.Apply(t, "default", widgetYAML("shared", "{live: Ready, deleted: Ready}"))
+
 	client, err := kube.NewClient(cluster.Config(), "my-agent")
 	if err != nil {
 		t.Fatal(err)
@@ -50,14 +62,18 @@ func newClient() *kube.Client {
 	return client
 }
 
+// newTarget returns a target for status.nodes of all Widgets.
 func newTarget(mode status.Mode) status.Target {
 	return status.Target{
-		Resource: schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"},
-		Paths:    []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
-		Mode:     mode, Trusted: true, GracePeriod: time.Second,
+		Resource:    widgetResource,
+		Paths:       []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
+		Mode:        mode,
+		Trusted:     true,
+		GracePeriod: time.Second,
 	}
 }
 
+// startController runs a Controller in the cluster that newClient prepares, until the test ends.
 func startController(t *testing.T, opts controller.Options, target status.Target) *controller.Controller {
 	t.Helper()
 	c, err := controller.New(newClient(), opts, target)
@@ -70,12 +86,15 @@ func startController(t *testing.T, opts controller.Options, target status.Target
 	return c
 }
 
+// getKeys returns the sorted keys of status.nodes in the Widget default/shared.
 func getKeys(t *testing.T) []string {
 	t.Helper()
-	nodes, _, _ := unstructured.NestedMap(apiserver.Shared(t).Get(t, newTarget("").Resource, "default", "shared").Object, "status", "nodes")
+	widget := apiserver.Shared(t).Get(t, widgetResource, "default", "shared")
+	nodes, _, _ := unstructured.NestedMap(widget.Object, "status", "nodes")
 	return slices.Sorted(maps.Keys(nodes))
 }
 
+// TestZeroOptions verifies that a Controller with default options removes the key of a deleted Node, and keeps the other.
 func TestZeroOptions(t *testing.T) {
 	startController(t, controller.Options{}, newTarget(status.Enforce))
 	apiserver.Eventually(t, "the removal", func() error {
@@ -86,11 +105,18 @@ func TestZeroOptions(t *testing.T) {
 	})
 }
 
+// TestUnsetModeNeverWrites verifies that a target without a mode keeps a stale entry, even after its grace period.
 func TestUnsetModeNeverWrites(t *testing.T) {
+	const unsetMode status.Mode = ""
 	var expired atomic.Int64
-	startController(t, controller.Options{OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
-		expired.Add(int64(result.Report.Count(verdict.Remove)))
-	}}, newTarget(""))
+	opts := controller.Options{
+		OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
+			removable := result.Report.Count(verdict.Remove)
+			expired.Add(int64(removable))
+		},
+	}
+	startController(t, opts, newTarget(unsetMode))
+
 	apiserver.Eventually(t, "the grace period", func() error {
 		if expired.Load() == 0 {
 			return errors.New("no entry has expired")
@@ -100,6 +126,7 @@ func TestUnsetModeNeverWrites(t *testing.T) {
 	framework.Equal(t, getKeys(t), []string{"deleted", "live"})
 }
 
+// TestNewRejectsInvalidInput verifies that New fails for negative options and for an empty target.
 func TestNewRejectsInvalidInput(t *testing.T) {
 	for _, opts := range []controller.Options{{Workers: -1}, {ResyncInterval: -1}} {
 		if _, err := controller.New(nil, opts); err == nil {
@@ -111,22 +138,29 @@ func TestNewRejectsInvalidInput(t *testing.T) {
 	}
 }
 
-// The owner of a resource can fail together with its Node, and its successor may not have observed that Node.
+// TestNonOwnerRecordsDeletedNodes verifies that a Controller with an untrusted target records the name of a deleted Node,
+// even if it owns nothing. The owner of a resource can fail together with its Node, and its successor may not have
+// observed that Node.
 func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
 	target := newTarget(status.Enforce)
-	history := &sweep.History{}
 	target.Trusted = false
-	c := startController(t, controller.Options{
+	history := &sweep.History{}
+	opts := controller.Options{
 		Sweep: sweep.Options{History: history},
 		Owns:  func(*status.Target, types.NamespacedName) bool { return false },
-	}, target)
-	if err := c.Tracker().Source(nil).WaitForSync(t.Context()); err != nil {
+	}
+	c := startController(t, opts, target)
+	nodes := c.Tracker().Source(nil)
+	if err := nodes.WaitForSync(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	apiserver.Shared(t).CreateNodes(t, "short-lived")
-	apiserver.Shared(t).DeleteNode(t, "short-lived")
+
+	cluster := apiserver.Shared(t)
+	cluster.CreateNodes(t, "short-lived")
+	cluster.DeleteNode(t, "short-lived")
+
 	apiserver.Eventually(t, "the record", func() error {
-		records, _ := history.Merge(nil, time.Now())
+		records, _ := history.Merge(nil, time.Now()) // merging nothing returns the current records
 		if len(records) != 1 || records[0].Name != "short-lived" || !records[0].Known {
 			return fmt.Errorf("got records %v", records)
 		}
@@ -134,29 +168,39 @@ func TestNonOwnerRecordsDeletedNodes(t *testing.T) {
 	})
 }
 
-// The API server in this test completes a patch in time only if no other patch overlaps it.
+// TestOverloadedServerGetsFewerWrites verifies that the Controller removes all stale entries even if the API server
+// completes a patch only when no other patch overlaps it. That requires workers to pause after a timeout.
 func TestOverloadedServerGetsFewerWrites(t *testing.T) {
-	const widgets = 8
+	const widgets = 8 // two for each worker, with one stale entry each
 	cfg := newClient().Config()
 	cluster := apiserver.Shared(t)
 	target := newTarget(status.Enforce)
 	target.Namespace = cluster.Namespace(t)
 	for i := range widgets {
-		cluster.Apply(t, target.Namespace, fmt.Sprintf("apiVersion: example.com/v1\nkind: Widget\nmetadata: {name: w%d}\nstatus: {nodes: {deleted: Ready}}", i))
+		name := fmt.Sprintf("w%d", i)
+		cluster.Apply(t, target.Namespace, widgetYAML(name, "{deleted: Ready}"))
 	}
+
 	cfg.Wrap(func(next http.RoundTripper) http.RoundTripper { return &overloadedTransport{next: next} })
 	client, err := kube.NewClient(cfg, "test")
 	if err != nil {
 		t.Fatal(err)
 	}
+
+	// Run the Controller until it has removed every entry, or for a minute.
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var removed atomic.Int64
-	c, err := controller.New(client, controller.Options{ResyncInterval: time.Second, OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
-		if removed.Add(int64(result.Report.Removed())) == widgets {
-			cancel()
-		}
-	}}, target)
+	opts := controller.Options{
+		ResyncInterval: time.Second,
+		OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
+			total := removed.Add(int64(result.Report.Removed()))
+			if total == widgets {
+				cancel()
+			}
+		},
+	}
+	c, err := controller.New(client, opts, target)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -167,7 +211,7 @@ func TestOverloadedServerGetsFewerWrites(t *testing.T) {
 // overloadedTransport makes a patch hang until it is canceled if another patch is in flight.
 type overloadedTransport struct {
 	next    http.RoundTripper
-	patches atomic.Int64
+	patches atomic.Int64 // the number of patches in flight
 }
 
 func (o *overloadedTransport) RoundTrip(req *http.Request) (*http.Response, error) {

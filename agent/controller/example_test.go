@@ -18,19 +18,25 @@ import (
 func Example() {
 	ctx, stop := context.WithTimeout(context.Background(), 3*time.Minute)
 	defer stop()
-	opts := controller.Options{OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
-		if removed := result.Report.Removed(); removed > 0 {
-			fmt.Println("removed", removed)
-			stop() // a real program keeps running
-		}
-	}}
-	c, err := controller.New(newClient(), opts, status.Target{ // see kube.NewClient
+
+	target := status.Target{
 		Resource:    schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"},
 		Paths:       []document.EntryPath{{Path: document.FieldPath{"status", "nodes"}}},
 		Mode:        status.Enforce,
 		Trusted:     true, // every key is a node name
 		GracePeriod: time.Second,
-	})
+	}
+	opts := controller.Options{
+		OnResult: func(_ *status.Target, _, result *sweep.Result, _ time.Duration) {
+			if removed := result.Report.Removed(); removed > 0 {
+				fmt.Println("removed", removed)
+				stop() // a real program keeps running
+			}
+		},
+	}
+
+	client := newClient() // see kube.NewClient
+	c, err := controller.New(client, opts, target)
 	if err != nil {
 		log.Print(err)
 		return
