@@ -57,15 +57,15 @@ type State struct {
 	forbidden []uint32 // gossip.Metadata.ForbiddenTargets for each element of Active
 }
 
-// Owner returns the owner of a resource, or "" if the active set is empty. Agents that are forbidden to access the
-// target are skipped. If all of them are, one owns the whole target, so that only it decides when access is restored.
+// Owner returns the agent that owns a resource, or "" if the active set is empty. It skips agents that recently got a 403
+// for the target. If all of them did, one agent owns the whole target, so that only it decides when access is restored.
 func (s *State) Owner(target *status.Target, name types.NamespacedName) string {
-	candidates := s.permittedAgents(target.Name)
-	if len(candidates) == 0 {
-		candidates = s.Active
-		name = types.NamespacedName{} // the key of the target as a whole
+	permitted := s.permittedAgents(target.Name)
+	if len(permitted) == 0 {
+		wholeTargetKey := Key(target.Resource, types.NamespacedName{})
+		return gossip.Owner(s.Active, wholeTargetKey)
 	}
-	return gossip.Owner(candidates, Key(target.Resource, name))
+	return gossip.Owner(permitted, Key(target.Resource, name))
 }
 
 // ReportOwner returns the owner of the SweepReport, or "" if the active set is empty.
@@ -73,8 +73,8 @@ func (s *State) ReportOwner() string { return gossip.Owner(s.Active, ReportKey) 
 
 // HandedOver reports whether some, but not all, active agents are skipped because they may not access the target.
 func (s *State) HandedOver(target string) bool {
-	n := len(s.permittedAgents(target))
-	return n > 0 && n < len(s.Active)
+	permitted := len(s.permittedAgents(target))
+	return permitted > 0 && permitted < len(s.Active)
 }
 
 // permittedAgents returns the active agents that have not recently been forbidden to access the target.
@@ -88,32 +88,40 @@ func (s *State) permittedAgents(target string) []string {
 	return names
 }
 
-// targetBit maps a target to its bit in gossip.Metadata.ForbiddenTargets. A collision is harmless: it only changes the
-// owner of a second target.
-func targetBit(target string) uint32 { return 1 << (gossip.Score("", target) % 32) }
+// targetBit hashes the name of a target to one of the 32 bits of gossip.Metadata.ForbiddenTargets. A collision is
+// harmless: it only changes the owner of a second target.
+func targetBit(target string) uint32 {
+	hash := gossip.Score("", target)
+	return 1 << (hash % 32)
+}
 
-// elect returns the active set and the pruner. Agents that started after cutoff are elected only if there are no older
-// ones, because an agent in a crash loop would never complete a grace period.
+// elect returns the active set, which has up to size agents in rank order, and the pruner, which is "" if no member can
+// take that role. A member with the pruner role can also be in the active set.
 func elect(members []*gossip.Member, size int, cutoff time.Time) (active []string, pruner string) {
-	candidates := func(roles ...gossip.Role) []string {
-		var established, recent []string
-		for _, m := range members {
-			switch {
-			case !m.Eligible || !slices.Contains(roles, m.Role):
-			case startedAfter(m, cutoff):
-				recent = append(recent, m.Name)
-			default:
-				established = append(established, m.Name)
-			}
+	activeCandidates := selectCandidates(members, cutoff, gossip.RoleAgent, gossip.RolePruner)
+	prunerCandidates := selectCandidates(members, cutoff, gossip.RolePruner)
+	return gossip.Rank(activeCandidates, activeSetKey, size), gossip.Owner(prunerCandidates, PrunerKey)
+}
+
+// selectCandidates returns the names of the eligible members that have one of the roles. Members that started after
+// cutoff are returned only if there are no older ones, because an agent in a crash loop would never complete a grace
+// period.
+func selectCandidates(members []*gossip.Member, cutoff time.Time, roles ...gossip.Role) []string {
+	var established, recent []string
+	for _, m := range members {
+		switch {
+		case !m.Eligible || !slices.Contains(roles, m.Role):
+			continue
+		case startedAfter(m, cutoff):
+			recent = append(recent, m.Name)
+		default:
+			established = append(established, m.Name)
 		}
-		if len(established) == 0 {
-			return recent
-		}
-		return established
 	}
-	active = gossip.Rank(candidates(gossip.RoleAgent, gossip.RolePruner), activeSetKey, size)
-	pruner = gossip.Owner(candidates(gossip.RolePruner), PrunerKey)
-	return active, pruner
+	if len(established) == 0 {
+		return recent
+	}
+	return established
 }
 
 // startedAfter reports whether the member's process started after t. An incarnation is a start time in Unix nanoseconds.

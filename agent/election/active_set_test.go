@@ -18,98 +18,168 @@ import (
 
 var widgets = schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"}
 
-// Agents of different versions must agree on these values during a rollout.
+// TestGoldenKeys pins the election keys and a target's bit. Agents of different versions must agree on these values during
+// a rollout.
 func TestGoldenKeys(t *testing.T) {
-	for _, tc := range []struct{ got, want string }{
-		{activeSetKey, "unstale.dev/active"},
-		{PrunerKey, "/nodes"},
-		{ReportKey, "unstale.dev/sweepreports"},
-		{Key(widgets, types.NamespacedName{}), "example.com/widgets"},
-		{Key(widgets, types.NamespacedName{Name: "a"}), "example.com/widgets//a"},
-		{Key(widgets, types.NamespacedName{Namespace: "ns", Name: "a"}), "example.com/widgets/ns/a"},
-	} {
-		framework.Equal(t, tc.got, tc.want)
-	}
+	framework.Equal(t, activeSetKey, "unstale.dev/active")
+	framework.Equal(t, PrunerKey, "/nodes")
+	framework.Equal(t, ReportKey, "unstale.dev/sweepreports")
+	framework.Equal(t, Key(widgets, types.NamespacedName{}), "example.com/widgets")
+	framework.Equal(t, Key(widgets, types.NamespacedName{Name: "a"}), "example.com/widgets//a")
+	framework.Equal(t, Key(widgets, types.NamespacedName{Namespace: "ns", Name: "a"}), "example.com/widgets/ns/a")
 	framework.Equal(t, targetBit("widgets"), 1)
 }
 
+// TestElect verifies how rank, role, eligibility and age determine an active set of two agents, and the pruner.
 func TestElect(t *testing.T) {
-	cutoff := time.Unix(0, 100)
-	names := gossip.Rank([]string{"a", "b", "c"}, activeSetKey, 3)
+	const activeSetSize = 2
+	// An incarnation is a start time in Unix nanoseconds.
+	const atCutoff, afterCutoff = 100, 101
+	cutoff := time.Unix(0, atCutoff)
+
+	ranked := gossip.Rank([]string{"a", "b", "c"}, activeSetKey, 3)
+	first, second, third := ranked[0], ranked[1], ranked[2]
 	var (
-		agent        = gossip.Metadata{Role: gossip.RoleAgent, Eligible: true, Incarnation: 100}
-		recent       = gossip.Metadata{Role: gossip.RoleAgent, Eligible: true, Incarnation: 101}
+		agent        = gossip.Metadata{Role: gossip.RoleAgent, Eligible: true, Incarnation: atCutoff}
+		recent       = gossip.Metadata{Role: gossip.RoleAgent, Eligible: true, Incarnation: afterCutoff}
 		pruner       = gossip.Metadata{Role: gossip.RolePruner, Eligible: true}
-		recentPruner = gossip.Metadata{Role: gossip.RolePruner, Eligible: true, Incarnation: 101}
+		recentPruner = gossip.Metadata{Role: gossip.RolePruner, Eligible: true, Incarnation: afterCutoff}
 		ineligible   = gossip.Metadata{Role: gossip.RolePruner}
+		unknownRole  = gossip.Metadata{Eligible: true}
 	)
 	for name, tc := range map[string]struct {
-		members []gossip.Metadata // in rank order
-		active  []string
-		pruner  string
+		members    []gossip.Metadata // of first, second and third
+		wantActive []string
+		wantPruner string
 	}{
-		"highest ranks":        {[]gossip.Metadata{agent, agent, agent}, names[:2], ""},
-		"ineligible":           {[]gossip.Metadata{ineligible, agent, agent}, names[1:], ""},
-		"none eligible":        {[]gossip.Metadata{ineligible}, names[:0], ""},
-		"unknown role":         {[]gossip.Metadata{{Eligible: true}, agent, agent}, names[1:], ""},
-		"recently started":     {[]gossip.Metadata{recent, recent, agent}, names[2:], ""},
-		"all recently started": {[]gossip.Metadata{recent, recent, ineligible}, names[:2], ""},
-		"inactive pruner":      {[]gossip.Metadata{agent, agent, pruner}, names[:2], names[2]},
-		"only a recent pruner": {[]gossip.Metadata{recentPruner, agent, agent}, names[1:], names[0]},
-		"established pruner":   {[]gossip.Metadata{recentPruner, pruner, recentPruner}, names[1:2], names[1]},
+		"highest ranks": {
+			members:    []gossip.Metadata{agent, agent, agent},
+			wantActive: []string{first, second},
+		},
+		"ineligible": {
+			members:    []gossip.Metadata{ineligible, agent, agent},
+			wantActive: []string{second, third},
+		},
+		"none eligible": {
+			members:    []gossip.Metadata{ineligible},
+			wantActive: []string{},
+		},
+		"unknown role": {
+			members:    []gossip.Metadata{unknownRole, agent, agent},
+			wantActive: []string{second, third},
+		},
+		"recently started": {
+			members:    []gossip.Metadata{recent, recent, agent},
+			wantActive: []string{third},
+		},
+		"all recently started": {
+			members:    []gossip.Metadata{recent, recent, ineligible},
+			wantActive: []string{first, second},
+		},
+		"inactive pruner": {
+			members:    []gossip.Metadata{agent, agent, pruner},
+			wantActive: []string{first, second},
+			wantPruner: third,
+		},
+		"only a recent pruner": {
+			members:    []gossip.Metadata{recentPruner, agent, agent},
+			wantActive: []string{second, third},
+			wantPruner: first,
+		},
+		"established pruner": {
+			members:    []gossip.Metadata{recentPruner, pruner, recentPruner},
+			wantActive: []string{second},
+			wantPruner: second,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
+			// Pass the members in reverse, to show that the outcome follows their rank and not their order.
 			var members []*gossip.Member
-			for i, m := range slices.Backward(tc.members) {
-				members = append(members, &gossip.Member{Name: names[i], Metadata: m})
+			for i, metadata := range slices.Backward(tc.members) {
+				members = append(members, &gossip.Member{Name: ranked[i], Metadata: metadata})
 			}
-			active, pruner := elect(members, 2, cutoff)
-			framework.Equal(t, active, tc.active)
-			framework.Equal(t, pruner, tc.pruner)
+			gotActive, gotPruner := elect(members, activeSetSize, cutoff)
+			framework.Equal(t, gotActive, tc.wantActive)
+			framework.Equal(t, gotPruner, tc.wantPruner)
 		})
 	}
 }
 
+// TestOwner verifies that a target's resources are spread over the active agents that may access it, and that a single
+// agent owns all of them if none may.
 func TestOwner(t *testing.T) {
-	target, bit, active := &status.Target{Name: "widgets", Resource: widgets}, targetBit("widgets"), []string{"a", "b", "c"}
+	const resources = 50 // enough for every possible owner to get one
+	target := &status.Target{Name: "widgets", Resource: widgets}
+	widgetsBit := targetBit("widgets")
+	active := []string{"a", "b", "c"}
+
 	for name, tc := range map[string]struct {
-		state State
-		want  []string
+		state      State
+		wantOwners []string
 	}{
-		"no active agents":         {State{}, []string{""}},
-		"all permitted":            {State{Active: active, forbidden: []uint32{0, 0, 0}}, active},
-		"one forbidden":            {State{Active: active, forbidden: []uint32{bit, 0, 0}}, active[1:]},
-		"another target forbidden": {State{Active: active, forbidden: []uint32{^bit, 0, 0}}, active},
-		"all forbidden":            {State{Active: active, forbidden: []uint32{bit, bit, bit}}, gossip.Rank(active, "example.com/widgets", 1)},
+		"no active agents": {
+			state:      State{},
+			wantOwners: []string{""},
+		},
+		"all permitted": {
+			state:      State{Active: active, forbidden: []uint32{0, 0, 0}},
+			wantOwners: active,
+		},
+		"one forbidden": {
+			state:      State{Active: active, forbidden: []uint32{widgetsBit, 0, 0}},
+			wantOwners: []string{"b", "c"},
+		},
+		"another target forbidden": {
+			state:      State{Active: active, forbidden: []uint32{^widgetsBit, 0, 0}},
+			wantOwners: active,
+		},
+		"all forbidden": {
+			state:      State{Active: active, forbidden: []uint32{widgetsBit, widgetsBit, widgetsBit}},
+			wantOwners: []string{gossip.Owner(active, "example.com/widgets")},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			owners := sets.New[string]()
-			for i := range 50 {
-				owners.Insert(tc.state.Owner(target, types.NamespacedName{Name: strconv.Itoa(i)}))
+			for i := range resources {
+				resource := types.NamespacedName{Name: strconv.Itoa(i)}
+				owners.Insert(tc.state.Owner(target, resource))
 			}
-			framework.Equal(t, sets.List(owners), tc.want)
+			framework.Equal(t, sets.List(owners), tc.wantOwners)
 		})
 	}
 }
 
+// TestMinority verifies that the members a and b are a minority only if they are fewer than half of the expected agents.
+// A member does not count if it is not expected, or if its IP differs from that of its endpoint.
 func TestMinority(t *testing.T) {
 	members := []*gossip.Member{
 		{Name: "a", Address: netip.MustParseAddrPort("10.0.0.1:7947")},
 		{Name: "b", Address: netip.MustParseAddrPort("10.0.0.2:7947")},
 	}
 	for name, tc := range map[string]struct {
-		roster Roster
-		want   bool
+		expected     sets.Set[string]
+		endpoints    sets.Set[Endpoint]
+		wantMinority bool
 	}{
-		"none expected":     {Roster{}, false},
-		"exactly half":      {Roster{Expected: sets.New("a", "b", "c", "d")}, false},
-		"fewer than half":   {Roster{Expected: sets.New("a", "b", "c", "d", "e")}, true},
-		"unexpected member": {Roster{Expected: sets.New("a", "c", "d")}, true},
-		"verified":          {Roster{Expected: sets.New("a", "b", "c"), Endpoints: sets.New(Endpoint{"a", "10.0.0.1"}, Endpoint{"b", "10.0.0.2"})}, false},
-		"wrong IP":          {Roster{Expected: sets.New("a", "b", "c"), Endpoints: sets.New(Endpoint{"a", "10.0.0.1"}, Endpoint{"b", "10.0.0.9"})}, true},
+		"none expected":     {wantMinority: false},
+		"exactly half":      {expected: sets.New("a", "b", "c", "d"), wantMinority: false},
+		"fewer than half":   {expected: sets.New("a", "b", "c", "d", "e"), wantMinority: true},
+		"unexpected member": {expected: sets.New("a", "c", "d"), wantMinority: true},
+		"verified": {
+			expected:     sets.New("a", "b", "c"),
+			endpoints:    sets.New(Endpoint{Node: "a", IP: "10.0.0.1"}, Endpoint{Node: "b", IP: "10.0.0.2"}),
+			wantMinority: false,
+		},
+		"wrong IP": {
+			expected:     sets.New("a", "b", "c"),
+			endpoints:    sets.New(Endpoint{Node: "a", IP: "10.0.0.1"}, Endpoint{Node: "b", IP: "10.0.0.9"}),
+			wantMinority: true,
+		},
 	} {
-		if _, got := tc.roster.missingAgents(members); got != tc.want {
-			t.Errorf("%s: got minority %t, want %t", name, got, tc.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			roster := Roster{Expected: tc.expected, Endpoints: tc.endpoints}
+			_, inMinority := roster.missingAgents(members)
+			framework.Equal(t, inMinority, tc.wantMinority)
+		})
 	}
 }

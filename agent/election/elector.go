@@ -83,7 +83,13 @@ type forbiddenTarget struct {
 func New(opts Options) *Elector {
 	opts.SettleTime = cmp.Or(opts.SettleTime, defaultSettleTime)
 	opts.Cluster.SetEligible(true)
-	e := &Elector{opts: opts, state: &State{}, changed: make(chan struct{}), forbidden: map[string]forbiddenTarget{}}
+
+	e := &Elector{
+		opts:      opts,
+		state:     &State{},
+		changed:   make(chan struct{}),
+		forbidden: map[string]forbiddenTarget{},
+	}
 	e.checker.opts = &e.opts
 	e.checker.jitter = 0.5 + rand.Float64()/2 // between 0.5 and 1
 	e.checker.roster.Store(&Roster{})
@@ -103,42 +109,60 @@ func (e *Elector) Watch() (*State, <-chan struct{}) {
 	return e.state, e.changed
 }
 
-// RunWhile calls run whenever condition becomes true, and cancels its context when it becomes false. It returns once
-// ctx is done and run has returned.
+// RunWhile calls run whenever condition becomes true, and cancels its context when it becomes false. Calls to run never
+// overlap. RunWhile returns once ctx is done and run has returned.
 func (e *Elector) RunWhile(ctx context.Context, condition func(*State) bool, run func(context.Context)) {
-	waitFor := func(want bool) bool {
-		state, changed := e.Watch()
-		for ctx.Err() == nil && condition(state) != want {
-			select {
-			case <-ctx.Done():
-			case <-changed:
-			}
-			state, changed = e.Watch()
+	conditionLost := func(state *State) bool { return !condition(state) }
+	for {
+		e.waitForState(ctx, condition)
+		if ctx.Err() != nil {
+			return
 		}
-		return ctx.Err() == nil
-	}
-	for waitFor(true) {
+
 		runCtx, cancel := context.WithCancel(ctx)
 		var wg sync.WaitGroup
 		wg.Go(func() { run(runCtx) })
-		waitFor(false)
+		e.waitForState(ctx, conditionLost)
 		cancel()
 		wg.Wait()
 	}
 }
 
-// Ranking returns the current active set, and the remaining verified members in rank order, eligible ones first. It
-// does not require Run to be running.
+// waitForState blocks until the current state satisfies condition, or ctx is done.
+func (e *Elector) waitForState(ctx context.Context, condition func(*State) bool) {
+	state, changed := e.Watch()
+	for ctx.Err() == nil && !condition(state) {
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		}
+		state, changed = e.Watch()
+	}
+}
+
+// Ranking elects the active set from the current members, and returns it together with the remaining verified members.
+// Those are in rank order, eligible ones first. It does not require Run to be running, so it can be used during shutdown.
 func (e *Elector) Ranking() (active, others []string) {
 	settings := e.opts.Settings()
 	members := e.VerifiedMembers()
-	active, _ = elect(members, settings.ActiveAgents, time.Now().Add(-settings.MinAge))
-	for _, eligible := range []bool{true, false} {
-		names := namesOf(slices.DeleteFunc(slices.Clone(members), func(m *gossip.Member) bool {
-			return m.Eligible != eligible || slices.Contains(active, m.Name)
-		}))
-		others = append(others, gossip.Rank(names, activeSetKey, len(names))...)
+	cutoff := time.Now().Add(-settings.MinAge)
+	active, _ = elect(members, settings.ActiveAgents, cutoff)
+
+	var eligible, ineligible []string
+	for _, m := range members {
+		switch {
+		case slices.Contains(active, m.Name):
+			continue
+		case m.Eligible:
+			eligible = append(eligible, m.Name)
+		default:
+			ineligible = append(ineligible, m.Name)
+		}
 	}
+	others = slices.Concat(
+		gossip.Rank(eligible, activeSetKey, len(eligible)),
+		gossip.Rank(ineligible, activeSetKey, len(ineligible)),
+	)
 	return active, others
 }
 
@@ -150,59 +174,82 @@ func (e *Elector) VerifiedMembers() []*gossip.Member {
 // Recheck requests an early eligibility check, for example after a request has failed. It never blocks.
 func (e *Elector) Recheck() { e.checker.requested.Store(true) }
 
-// ObserveAccess records whether a reconcile of the target was forbidden. The other active agents take a
-// forbidden target over, while this agent keeps its other targets.
+// ObserveAccess records whether a reconcile of the target got a 403. If it did, this agent advertises the target as
+// forbidden for a while, so that the other active agents take it over. This agent keeps its other targets.
+//
+// A reconcile without a 403 matters only once that time has passed. It then schedules the end of the restriction.
 func (e *Elector) ObserveAccess(target *status.Target, forbidden bool) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
+	now := time.Now()
 	if forbidden {
 		// Each of the other agents may need a grace period to find out that it is forbidden too.
 		ttl := forbiddenTTL + time.Duration(len(e.state.Active))*target.GracePeriod
-		e.forbidden[target.Name] = forbiddenTarget{expires: time.Now().Add(ttl)}
-	} else if f, ok := e.forbidden[target.Name]; ok && !f.recovered && time.Now().After(f.expires) {
+		e.forbidden[target.Name] = forbiddenTarget{expires: now.Add(ttl)}
+		return
+	}
+
+	record, ok := e.forbidden[target.Name]
+	if ok && !record.recovered && now.After(record.expires) {
 		// Resources that need no write always succeed, so wait for the results of the others.
-		e.forbidden[target.Name] = forbiddenTarget{expires: time.Now().Add(recoveryDelay), recovered: true}
+		e.forbidden[target.Name] = forbiddenTarget{expires: now.Add(recoveryDelay), recovered: true}
 	}
 }
 
-// forbiddenMask returns the value of gossip.Metadata.ForbiddenTargets, after dropping expired 403s. If a target is
-// forbidden to all active agents, its 403 expires only after a successful reconcile, so that ownership does not keep
-// moving between them.
-func (e *Elector) forbiddenMask(now time.Time) (mask uint32) {
+// forbiddenMask drops expired 403s, and returns the remaining targets as the bit mask for
+// gossip.Metadata.ForbiddenTargets. If a target is forbidden to all active agents, its 403 expires only after a
+// successful reconcile, so that ownership does not keep moving between them.
+func (e *Elector) forbiddenMask(now time.Time) uint32 {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	for name, f := range e.forbidden {
-		if now.After(f.expires) && (f.recovered || len(e.state.permittedAgents(name)) > 0) {
-			delete(e.forbidden, name)
+	var mask uint32
+	for target, record := range e.forbidden {
+		mayExpire := record.recovered || len(e.state.permittedAgents(target)) > 0
+		if mayExpire && now.After(record.expires) {
+			delete(e.forbidden, target)
 		} else {
-			mask |= targetBit(name)
+			mask |= targetBit(target)
 		}
 	}
 	return mask
 }
 
-// Run updates the state until ctx is done, and then gives up all roles.
+// Run repeats the election periodically and after membership changes. When ctx is done, it publishes an empty State,
+// in which this agent has no role, and returns.
 func (e *Elector) Run(ctx context.Context) {
-	subscription := e.opts.Cluster.Subscribe()
-	defer subscription.Close()
+	memberChanges := e.opts.Cluster.Subscribe()
+	defer memberChanges.Close()
 	defer e.publishState(&State{})
+
 	for ctx.Err() == nil {
-		subscription.Drain()
+		memberChanges.Drain() // sync reads the full member list
 		tick := e.sync(ctx)
-		delay := debounce
-		if e.rankedSince.IsZero() {
-			delay = max(delay, time.Duration(e.opts.Cluster.Stats().Members)*debouncePerMember)
-		}
+		minDelay := e.debounceDelay()
 		select {
 		case <-ctx.Done():
-		case <-time.After(max(tick, delay)):
-		case <-subscription.C:
-			_ = kube.Sleep(ctx, delay)
+		case <-time.After(max(tick, minDelay)):
+		case <-memberChanges.C:
+			_ = kube.Sleep(ctx, minDelay)
 		}
 	}
 }
 
-// sync runs the election, and any check that is due. It returns the time until the next call.
+// debounceDelay returns the minimum time between two elections. If this agent is neither in the active set nor the
+// pruner, the delay grows with the number of members.
+func (e *Elector) debounceDelay() time.Duration {
+	if e.isRanked() {
+		return debounce
+	}
+	members := e.opts.Cluster.Stats().Members
+	return max(debounce, time.Duration(members)*debouncePerMember)
+}
+
+// isRanked reports whether the last election placed this agent in the active set or made it the pruner.
+func (e *Elector) isRanked() bool { return !e.rankedSince.IsZero() }
+
+// sync runs the election once, checks this agent's eligibility if it is time to, and publishes the resulting State. This
+// agent takes up a role only after it has been elected for the settle time and has passed a check. sync returns the time
+// until it should be called again.
 func (e *Elector) sync(ctx context.Context) time.Duration {
 	now := time.Now()
 	settings := e.opts.Settings()
@@ -217,26 +264,17 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 		member, _ := e.opts.Cluster.Member(name)
 		state.forbidden = append(state.forbidden, member.ForbiddenTargets)
 	}
-	if slices.Contains(state.Active, e.opts.Node) {
-		e.lastActive = now
-	}
-	// An active agent keeps its Node watch if it drops out of the active set briefly, although it owns nothing meanwhile.
-	active := e.lastActive.Equal(now) || (e.State().IsActive && now.Sub(e.lastActive) < e.opts.SettleTime)
-	if active || state.Pruner == e.opts.Node {
-		e.rankedSince = cmp.Or(e.rankedSince, now)
-	} else {
-		e.rankedSince = time.Time{}
-	}
-	settled := !e.rankedSince.IsZero() && now.Sub(e.rankedSince) >= e.opts.SettleTime
+	active, settled := e.updateRank(state, now)
 
 	// The roster may be out of date if it has no endpoints, or if the members that it omits would change the outcome.
-	outdated := e.opts.VerifyMembers && c.roster.Load().Endpoints == nil
+	rosterOutdated := e.opts.VerifyMembers && c.roster.Load().Endpoints == nil
 	if len(verified) < len(members) {
-		active, pruner := elect(members, settings.ActiveAgents, cutoff)
-		outdated = !slices.Equal(active, state.Active) || pruner != state.Pruner
+		unverifiedActive, unverifiedPruner := elect(members, settings.ActiveAgents, cutoff)
+		rosterOutdated = !slices.Equal(unverifiedActive, state.Active) || unverifiedPruner != state.Pruner
 	}
-	checked := c.sync(ctx, members, settled, outdated)
-	e.opts.Cluster.SetEligible(c.err == nil)
+	checked := c.sync(ctx, members, settled, rosterOutdated)
+	eligible := c.err == nil
+	e.opts.Cluster.SetEligible(eligible)
 	e.opts.Cluster.SetForbiddenTargets(e.forbiddenMask(now))
 
 	c.setEligibility(state, members, settled)
@@ -246,14 +284,42 @@ func (e *Elector) sync(ctx context.Context) time.Duration {
 	}
 	e.publishState(state)
 
-	// The outcome can also change when a member reaches the minimum age.
-	reachesMinAgeSoon := func(m *gossip.Member) bool {
-		return startedAfter(m, cutoff) && !startedAfter(m, cutoff.Add(idleTick))
-	}
-	if checked || !e.rankedSince.IsZero() || c.err != nil || slices.ContainsFunc(members, reachesMinAgeSoon) {
+	// In these cases, the next outcome can differ even without a membership change.
+	if checked || e.isRanked() || !eligible || anyReachesMinAgeSoon(members, cutoff) {
 		return busyTick
 	}
 	return idleTick
+}
+
+// updateRank records this agent's position in the outcome of an election. active is true if the agent is in the active
+// set, or was working and has dropped out less than the settle time ago. settled is true if it has been active or the
+// pruner for at least the settle time.
+func (e *Elector) updateRank(state *State, now time.Time) (active, settled bool) {
+	if slices.Contains(state.Active, e.opts.Node) {
+		e.lastActive = now
+		active = true
+	} else {
+		// An active agent keeps its Node watch if it drops out briefly, although it owns nothing meanwhile.
+		active = e.State().IsActive && now.Sub(e.lastActive) < e.opts.SettleTime
+	}
+
+	if !active && state.Pruner != e.opts.Node {
+		e.rankedSince = time.Time{}
+		return false, false
+	}
+	if e.rankedSince.IsZero() {
+		e.rankedSince = now
+	}
+	return active, now.Sub(e.rankedSince) >= e.opts.SettleTime
+}
+
+// anyReachesMinAgeSoon reports whether a member that started after cutoff, and is therefore too recent to be elected, will
+// be old enough within idleTick.
+func anyReachesMinAgeSoon(members []*gossip.Member, cutoff time.Time) bool {
+	nextCutoff := cutoff.Add(idleTick)
+	return slices.ContainsFunc(members, func(m *gossip.Member) bool {
+		return startedAfter(m, cutoff) && !startedAfter(m, nextCutoff)
+	})
 }
 
 // publishState stores state and notifies watchers if it has changed.

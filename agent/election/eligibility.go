@@ -39,103 +39,146 @@ func slowInterval(agents int) time.Duration {
 	return max(minSlowInterval, time.Duration(agents)*time.Second)
 }
 
-// checker decides whether this agent is eligible. It is in one of three states: unchecked, passed (c.passed) or
-// ineligible (c.err). Only its atomic fields are safe for concurrent use.
+// checker decides whether this agent is eligible to own resources. A check has two parts: the agent's health check, and
+// the majority check, which compares the gossip members with the roster (the agents that the API server knows about).
+//
+// The checker is in one of three states: unchecked, passed (c.passed) or ineligible (c.err). An unchecked agent can be
+// elected, but must pass a check before it starts working. Only the atomic fields are safe for concurrent use.
 type checker struct {
 	opts      *Options
-	jitter    float64 // scales slow intervals; between 0.5 and 1
+	jitter    float64 // scales the backoff; between 0.5 and 1
 	roster    atomic.Pointer[Roster]
-	requested atomic.Bool
+	requested atomic.Bool // Recheck has been called since the last check started
 
-	passed       bool  // the agent has passed a check since it gained its rank, and is still eligible
-	err          error // why the agent is ineligible
-	failures     int   // consecutive failed checks
-	rosterTime   time.Time
-	lastCheck    time.Time
-	lastFailure  time.Time
-	backoff      time.Duration
-	nextRefresh  time.Time // when an agent without a rank reloads an outdated roster
-	missingSince map[string]time.Time
-	unverified   sets.Set[Endpoint] // members that have been logged as unverified
+	passed       bool                 // the agent has passed a check since it was elected, and is still eligible
+	err          error                // why the agent is ineligible
+	failures     int                  // consecutive failed checks
+	rosterTime   time.Time            // when the roster was last loaded
+	lastCheck    time.Time            // when the last check ended
+	lastFailure  time.Time            // when a check last left the agent ineligible
+	backoff      time.Duration        // the time between the checks of an ineligible agent
+	nextRefresh  time.Time            // when an agent that is not elected reloads an outdated roster; zero if not scheduled
+	missingSince map[string]time.Time // since when each expected agent has not been a member
+	unverified   sets.Set[Endpoint]   // members that have been logged as unverified
 }
 
-// sync performs any check that is due, and reports whether it did. ranked is true if the agent is to own resources.
-func (c *checker) sync(ctx context.Context, members []*gossip.Member, ranked, rosterOutdated bool) bool {
+// sync runs a check if the check interval has passed, and the agent is either elected (to the active set, or as the
+// pruner) or ineligible. Any other agent only keeps its roster up to date. sync reports whether it ran a check or
+// reloaded the roster.
+func (c *checker) sync(ctx context.Context, members []*gossip.Member, elected, rosterOutdated bool) bool {
 	now := time.Now()
-	c.passed = c.passed && ranked
-	if ranked || c.err != nil {
-		due := now.Sub(c.lastCheck) >= c.checkInterval(members, rosterOutdated)
-		if due {
-			c.check(ctx)
-		}
-		return due
+	if !elected {
+		c.passed = false // the agent must pass a new check when it is next elected
+	}
+	if !elected && c.err == nil {
+		return c.refreshRoster(ctx, now, len(members), rosterOutdated)
 	}
 
-	// Other agents need the roster too. Otherwise, unverified members could fill the active set unnoticed.
+	if now.Sub(c.lastCheck) < c.checkInterval(members, rosterOutdated) {
+		return false
+	}
+	c.checkEligibility(ctx)
+	return true
+}
+
+// refreshRoster reloads an outdated roster on an agent that is not elected, and reports whether it did. Such agents need
+// the roster too, because otherwise unverified members could fill the active set unnoticed. The first reload is delayed by
+// a random time, so that the agents do not all send their requests at once.
+func (c *checker) refreshRoster(ctx context.Context, now time.Time, memberCount int, rosterOutdated bool) bool {
+	interval := slowInterval(memberCount)
 	switch {
 	case !rosterOutdated:
 		c.nextRefresh = time.Time{}
 	case c.nextRefresh.IsZero():
-		c.nextRefresh = now.Add(rand.N(slowInterval(len(members))))
+		c.nextRefresh = now.Add(rand.N(interval))
 	case now.After(c.nextRefresh):
-		c.nextRefresh = now.Add(slowInterval(len(members)))
-		return c.loadRoster(ctx) == nil // a failure is reported by the active agents
+		c.nextRefresh = now.Add(interval)
+		err := c.loadRoster(ctx) // a failure is reported by the active agents
+		return err == nil
 	}
 	return false
 }
 
 // checkInterval returns the time from the last check to the next.
 func (c *checker) checkInterval(members []*gossip.Member, rosterOutdated bool) time.Duration {
-	_, minority := c.roster.Load().missingAgents(members)
+	_, inMinority := c.roster.Load().missingAgents(members)
+	regainedMajority := errors.Is(c.err, errMinority) && !inMinority
 	switch {
-	case c.passed && minority:
+	case c.passed && inMinority:
+		// A working agent may have been cut off by a partition, and must find out immediately.
 		return 0
-	case c.err != nil && (minority || !errors.Is(c.err, errMinority)):
+	case c.err != nil && !regainedMajority:
+		// An ineligible agent backs off, unless the member list shows that the cause has gone.
 		return time.Duration(c.jitter * float64(c.backoff))
 	case !c.passed, c.failures > 0, c.requested.Load():
+		// The agent is waiting to start working, or there is a sign of a problem.
 		return retryInterval
 	case rosterOutdated:
 		return minCheckInterval
 	}
-	return min(max(c.opts.Settings().MinAge/2, minCheckInterval), maxCheckInterval)
+	halfGracePeriod := c.opts.Settings().MinAge / 2
+	return min(max(halfGracePeriod, minCheckInterval), maxCheckInterval)
 }
 
-// check runs the health check and the majority check, and updates the agent's eligibility and backoff.
-func (c *checker) check(ctx context.Context) {
+// checkEligibility runs the health check and the majority check, and updates the agent's eligibility. It discards the
+// outcome if ctx is done.
+func (c *checker) checkEligibility(ctx context.Context) {
 	c.requested.Store(false)
 	err := c.opts.HealthCheck(ctx)
-	// A healthy owner that only rechecks after a failed request reuses a recent roster.
-	_, wasMinority := c.roster.Load().missingAgents(c.opts.Cluster.Members())
-	if err == nil && (!c.passed || wasMinority || time.Since(c.rosterTime) >= minCheckInterval) {
+	if err == nil && !c.canReuseRoster() {
 		err = c.loadRoster(ctx)
 	}
 	if ctx.Err() != nil {
 		return
 	}
+
+	// Being in a minority takes precedence over any other error.
 	members := c.opts.Cluster.Members()
 	roster := c.roster.Load()
-	missing, minority := roster.missingAgents(members)
-	if minority {
-		err = fmt.Errorf("%w: it sees %d of %d expected agents; check that the gossip port is open for TCP and UDP between all nodes",
-			errMinority, len(roster.Expected)-len(missing), len(roster.Expected))
+	expected := len(roster.Expected)
+	missing, inMinority := roster.missingAgents(members)
+	if inMinority {
+		err = fmt.Errorf(
+			"%w: it sees %d of %d expected agents; check that the gossip port is open for TCP and UDP between all nodes",
+			errMinority, expected-len(missing), expected)
 	}
 	c.lastCheck = time.Now()
 	if err == nil {
-		if c.err != nil {
-			c.opts.Logger.Info("agent is eligible again")
-		}
-		c.passed = true
-		c.err = nil
-		c.failures = 0
+		c.markPassed()
 		return
 	}
 
 	c.failures++
-	// A change of owner restarts grace periods and lists all Nodes, so tolerate one failure, and an overloaded server.
+	// A change of owner restarts grace periods and lists all Nodes. An eligible agent therefore stays eligible after a
+	// single failure, and while the API server is overloaded, unless it is in a minority.
 	tolerable := c.failures == 1 || apierrors.IsTooManyRequests(err)
-	if tolerable && !minority && c.err == nil {
+	if tolerable && !inMinority && c.err == nil {
 		return
 	}
+	c.markIneligible(err)
+	c.increaseBackoff(len(members), expected)
+}
+
+// canReuseRoster reports whether a check can skip loading the roster. That is the case for a working agent that sees a
+// majority of a recent roster, which typically checks early only because one of its requests has failed.
+func (c *checker) canReuseRoster() bool {
+	_, inMinority := c.roster.Load().missingAgents(c.opts.Cluster.Members())
+	return c.passed && !inMinority && time.Since(c.rosterTime) < minCheckInterval
+}
+
+// markPassed records a successful check, which makes the agent eligible.
+func (c *checker) markPassed() {
+	if c.err != nil {
+		c.opts.Logger.Info("agent is eligible again")
+	}
+	c.passed = true
+	c.err = nil
+	c.failures = 0
+}
+
+// markIneligible records that the last check failed with err. If the agent was eligible until now, it logs the change, and
+// resets the backoff unless the previous failure was recent.
+func (c *checker) markIneligible(err error) {
 	if c.err == nil {
 		c.opts.Logger.Warn("agent is ineligible and owns no resources", zap.Error(err))
 		if c.lastCheck.Sub(c.lastFailure) >= c.backoff+backoffReset {
@@ -145,65 +188,104 @@ func (c *checker) check(ctx context.Context) {
 	c.passed = false
 	c.err = err
 	c.lastFailure = c.lastCheck
+}
+
+// increaseBackoff doubles the time between the checks of an ineligible agent, within bounds that depend on the number of
+// gossip members and of expected agents.
+func (c *checker) increaseBackoff(members, expected int) {
 	minBackoff := retryInterval
-	if minority {
-		// Each partition checks on its own, and there may be as many partitions as agents.
-		minBackoff = time.Duration(len(roster.Expected)/max(len(members), 1)) * time.Second
+	if errors.Is(c.err, errMinority) {
+		// Each partition checks on its own, and there may be as many partitions as agents. Wait a second per partition,
+		// assuming that all have the size of this one.
+		partitions := expected / max(members, 1)
+		minBackoff = time.Duration(partitions) * time.Second
 	}
-	maxBackoff := slowInterval(max(len(members), len(roster.Expected)))
+	maxBackoff := slowInterval(max(members, expected))
 	c.backoff = min(max(2*c.backoff, minBackoff), maxBackoff)
 }
 
-// loadRoster reloads the roster. It logs a warning, once per member, for gossip members that the roster does not list.
+// loadRoster reloads the roster, and logs the gossip members that it does not list. It keeps the previous roster on error.
 func (c *checker) loadRoster(ctx context.Context) error {
 	members := c.opts.Cluster.Members()
 	roster, err := c.opts.Roster(ctx, namesOf(members))
 	if err != nil {
 		return err
 	}
-	// If this agent is not listed, the slices lag or agents advertise other IPs, so they cannot verify members.
-	if self, _ := c.opts.Cluster.Member(c.opts.Node); !roster.Endpoints.Has(endpointOf(&self)) {
+
+	// If this agent is not listed, either the EndpointSlices lag or agents advertise other IPs than those of their pods.
+	// In both cases, the endpoints cannot be used to verify members.
+	self, _ := c.opts.Cluster.Member(c.opts.Node)
+	if !roster.Endpoints.Has(endpointOf(&self)) {
 		roster.Endpoints = nil
 	}
 	c.roster.Store(&roster)
 	c.rosterTime = time.Now()
-
-	unverified := sets.New[Endpoint]()
-	for _, m := range members {
-		endpoint := endpointOf(m)
-		if roster.Endpoints != nil && !roster.Endpoints.Has(endpoint) {
-			unverified.Insert(endpoint)
-			if !c.unverified.Has(endpoint) {
-				c.opts.Logger.Warn("member is not an endpoint of the agents' Service and owns no resources; if this persists, rotate the gossip key",
-					zap.String("member", m.Name), zap.Stringer("address", m.Address))
-			}
-		}
-	}
-	c.unverified = unverified
+	c.logUnverifiedMembers(&roster, members)
 	return nil
 }
 
-// setEligibility sets the fields of state that describe eligibility and reachability.
-func (c *checker) setEligibility(state *State, members []*gossip.Member, ranked bool) {
-	now := time.Now()
-	roster := c.roster.Load()
-	missingSince := map[string]time.Time{}
-	if c.err != nil {
+// logUnverifiedMembers logs a warning for each member that is not one of the roster's endpoints, unless the previous
+// roster did not list it either. It logs nothing if the roster cannot verify members.
+func (c *checker) logUnverifiedMembers(roster *Roster, members []*gossip.Member) {
+	unverified := sets.New[Endpoint]()
+	for _, m := range members {
+		endpoint := endpointOf(m)
+		if roster.Endpoints == nil || roster.Endpoints.Has(endpoint) {
+			continue
+		}
+		unverified.Insert(endpoint)
+		if !c.unverified.Has(endpoint) {
+			c.opts.Logger.Warn(
+				"member is not an endpoint of the agents' Service and owns no resources; if this persists, rotate the gossip key",
+				zap.String("member", m.Name), zap.Stringer("address", m.Address))
+		}
+	}
+	c.unverified = unverified
+}
+
+// setEligibility fills in the fields of state that the SweepReport's conditions are derived from. For an ineligible
+// agent, these are the reason and whether it is the fallback reporter. For an eligible agent that is elected, it is the
+// list of unreachable agents.
+func (c *checker) setEligibility(state *State, members []*gossip.Member, elected bool) {
+	switch {
+	case c.err != nil:
 		state.Ineligible = c.err.Error()
 		state.Minority = errors.Is(c.err, errMinority)
-		peers := namesOf(roster.verify(members))
-		if state.Minority {
-			peers = roster.Expected.UnsortedList()
-		}
-		state.IsFallbackReporter = gossip.Owner(peers, activeSetKey) == c.opts.Node
-	} else if ranked {
-		missing, _ := roster.missingAgents(members)
-		for _, name := range sets.List(missing) {
-			missingSince[name] = cmp.Or(c.missingSince[name], now)
-			if now.Sub(missingSince[name]) >= unreachableAfter {
-				state.Unreachable = append(state.Unreachable, name)
-			}
+		state.IsFallbackReporter = c.isFallbackReporter(members)
+		c.missingSince = nil
+	case elected:
+		state.Unreachable = c.trackMissingAgents(members)
+	default:
+		c.missingSince = nil
+	}
+}
+
+// isFallbackReporter reports whether this ineligible agent is the one to update the SweepReport if no eligible agent does.
+// That is the highest-ranked verified member. In a minority, it is the highest-ranked of all expected agents, so that
+// not every partition has a reporter.
+func (c *checker) isFallbackReporter(members []*gossip.Member) bool {
+	roster := c.roster.Load()
+	var agents []string
+	if errors.Is(c.err, errMinority) {
+		agents = roster.Expected.UnsortedList()
+	} else {
+		agents = namesOf(roster.verify(members))
+	}
+	return gossip.Owner(agents, activeSetKey) == c.opts.Node
+}
+
+// trackMissingAgents records since when each expected agent has been missing from members. It returns the sorted names of
+// the agents that have been missing for at least unreachableAfter.
+func (c *checker) trackMissingAgents(members []*gossip.Member) (unreachable []string) {
+	now := time.Now()
+	missing, _ := c.roster.Load().missingAgents(members)
+	missingSince := map[string]time.Time{}
+	for _, name := range sets.List(missing) {
+		missingSince[name] = cmp.Or(c.missingSince[name], now)
+		if now.Sub(missingSince[name]) >= unreachableAfter {
+			unreachable = append(unreachable, name)
 		}
 	}
 	c.missingSince = missingSince
+	return unreachable
 }

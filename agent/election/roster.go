@@ -22,6 +22,9 @@ import (
 // gossipPortName is the name of the gossip port in the agents' Service.
 const gossipPortName = "gossip"
 
+// defaultPageSize makes eachSlice use the client's default page size.
+const defaultPageSize = 0
+
 var endpointSlices = discoveryv1.SchemeGroupVersion.WithResource("endpointslices")
 
 // Endpoint is the node name and IP of an agent.
@@ -39,47 +42,66 @@ type Roster struct {
 // RosterFunc loads the Roster. members lists the names of the current gossip members.
 type RosterFunc func(ctx context.Context, members []string) (Roster, error)
 
-// verify returns the members that are agent pods.
+// verify returns the members whose name and IP match an agent pod. It returns all members if the roster has no endpoints
+// to compare them with. It does not modify members.
 func (r *Roster) verify(members []*gossip.Member) []*gossip.Member {
 	if r.Endpoints == nil {
 		return members
 	}
-	return slices.DeleteFunc(slices.Clone(members), func(m *gossip.Member) bool { return !r.Endpoints.Has(endpointOf(m)) })
+	isUnlisted := func(m *gossip.Member) bool { return !r.Endpoints.Has(endpointOf(m)) }
+	return slices.DeleteFunc(slices.Clone(members), isUnlisted)
 }
 
-func endpointOf(m *gossip.Member) Endpoint { return Endpoint{m.Name, m.Address.Addr().String()} }
+func endpointOf(m *gossip.Member) Endpoint {
+	return Endpoint{Node: m.Name, IP: m.Address.Addr().String()}
+}
 
-// missingAgents returns the expected agents that are not verified members, and whether they are the majority.
-func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[string], majority bool) {
-	missing = r.Expected.Clone().Delete(namesOf(r.verify(members))...)
+// missingAgents returns the expected agents that are not among the verified members. inMinority is true if more than half
+// of the expected agents are missing.
+func (r *Roster) missingAgents(members []*gossip.Member) (missing sets.Set[string], inMinority bool) {
+	present := namesOf(r.verify(members))
+	missing = r.Expected.Clone().Delete(present...)
 	return missing, 2*len(missing) > len(r.Expected)
 }
 
-// ServiceRoster reads the Roster from the EndpointSlices of the agents' Service.
+// ServiceRoster returns a RosterFunc that reads the EndpointSlices of the agents' Service.
 func ServiceRoster(client *kube.Client, service types.NamespacedName) RosterFunc {
 	return func(ctx context.Context, _ []string) (Roster, error) {
 		roster := Roster{Endpoints: sets.New[Endpoint](), Expected: sets.New[string]()}
-		err := eachSlice(ctx, client, service, 0, func(slice *discoveryv1.EndpointSlice) error {
-			for _, e := range slice.Endpoints {
-				if e.NodeName == nil {
-					continue
-				}
-				for _, ip := range e.Addresses {
-					roster.Endpoints.Insert(Endpoint{*e.NodeName, ip})
-				}
-				// Ready is always true, because the Service publishes unready addresses.
-				if ptr.Deref(e.Conditions.Serving, true) && !ptr.Deref(e.Conditions.Terminating, false) {
-					roster.Expected.Insert(*e.NodeName)
-				}
-			}
+		err := eachSlice(ctx, client, service, defaultPageSize, func(slice *discoveryv1.EndpointSlice) error {
+			roster.addEndpoints(slice)
 			return nil
 		})
 		return roster, err
 	}
 }
 
-// ReportRoster returns a RosterFunc for installations with static peers. The expected agents are the current members,
-// plus the agents in a fresh SweepReport whose Node exists. reportName may return "" if there is no report.
+// addEndpoints adds the agent pods in slice to the roster, ignoring endpoints without a node. An agent is expected to be
+// reachable if its pod is serving and is not terminating.
+func (r *Roster) addEndpoints(slice *discoveryv1.EndpointSlice) {
+	for _, endpoint := range slice.Endpoints {
+		if endpoint.NodeName == nil {
+			continue
+		}
+		node := *endpoint.NodeName
+		for _, ip := range endpoint.Addresses {
+			r.Endpoints.Insert(Endpoint{Node: node, IP: ip})
+		}
+
+		// The Ready condition is always true, because the Service publishes unready addresses.
+		serving := ptr.Deref(endpoint.Conditions.Serving, true)
+		terminating := ptr.Deref(endpoint.Conditions.Terminating, false)
+		if serving && !terminating {
+			r.Expected.Insert(node)
+		}
+	}
+}
+
+// ReportRoster returns a RosterFunc for installations with static peers, which derives the expected agents from the
+// SweepReport. reportName may return "" if there is no report.
+//
+// If the report does not exist, may not be read or has no recent heartbeat, the roster is empty, which skips the majority
+// check.
 func ReportRoster(client *kube.Client, reportName func() string) RosterFunc {
 	return func(ctx context.Context, members []string) (Roster, error) {
 		name := reportName()
@@ -90,68 +112,104 @@ func ReportRoster(client *kube.Client, reportName func() string) RosterFunc {
 		if apierrors.IsNotFound(err) || apierrors.IsForbidden(err) {
 			return Roster{}, nil
 		}
-		if err != nil || !report.Status.IsFresh(time.Now()) {
+		if err != nil {
 			return Roster{}, err
 		}
-		expected := sets.New(members...)
-		if others := sets.KeySet(report.Status.Nodes).Difference(expected); len(others) > 0 {
-			err = kube.EachMetadata(ctx, client, kube.Ref{Resource: kube.Nodes}, metav1.ListOptions{}, func(node *metav1.PartialObjectMetadata) error {
-				if others.Has(node.Name) {
-					expected.Insert(node.Name)
-				}
-				return nil
-			})
-			// If exactly half of the agents are members, also expect those whose Node is deleted. They may be running on
-			// the other side of a partition, where their membership protects their entries.
-			if len(expected) == 2*len(members) {
-				expected = expected.Union(others)
-			}
+		if !report.Status.IsFresh(time.Now()) {
+			return Roster{}, nil
 		}
+
+		reported := sets.KeySet(report.Status.Nodes)
+		expected, err := listExpectedAgents(ctx, client, members, reported)
 		return Roster{Expected: expected}, kube.Explain(err)
 	}
 }
 
+// listExpectedAgents returns the current members, plus the agents in the SweepReport whose Node exists. It lists Nodes
+// only if a reported agent is not a member.
+func listExpectedAgents(ctx context.Context, client *kube.Client, members []string, reported sets.Set[string]) (sets.Set[string], error) {
+	expected := sets.New(members...)
+	nonMembers := reported.Difference(expected)
+	if len(nonMembers) == 0 {
+		return expected, nil
+	}
+
+	nodes := kube.Ref{Resource: kube.Nodes}
+	err := kube.EachMetadata(ctx, client, nodes, metav1.ListOptions{}, func(node *metav1.PartialObjectMetadata) error {
+		if nonMembers.Has(node.Name) {
+			expected.Insert(node.Name)
+		}
+		return nil
+	})
+
+	// If exactly half of the agents are members, also expect those whose Node is deleted. They may be running on the other
+	// side of a partition, where their membership protects their entries.
+	if len(expected) == 2*len(members) {
+		expected = expected.Union(nonMembers)
+	}
+	return expected, err
+}
+
 // ServicePeers returns host:port addresses to join, from the first non-empty EndpointSlice of the address family. It
-// uses the port named "gossip", or else defaultPort. It fails if the Service has no slice of that family.
-func ServicePeers(ctx context.Context, client *kube.Client, service types.NamespacedName, family discoveryv1.AddressType, defaultPort int) ([]string, error) {
+// uses the port named "gossip", or else defaultPort. It fails if the Service has no slice of that family, but not if all
+// such slices are empty.
+func ServicePeers(
+	ctx context.Context, client *kube.Client, service types.NamespacedName, family discoveryv1.AddressType, defaultPort int,
+) ([]string, error) {
 	var peers []string
-	families := sets.New[discoveryv1.AddressType]()
+	seenFamilies := sets.New[discoveryv1.AddressType]()
 	const pageSize = 1 // the first slice is usually enough
 	err := eachSlice(ctx, client, service, pageSize, func(slice *discoveryv1.EndpointSlice) error {
-		families.Insert(slice.AddressType)
+		seenFamilies.Insert(slice.AddressType)
 		if slice.AddressType != family {
 			return nil
 		}
-		port := defaultPort
-		for _, p := range slice.Ports {
-			if ptr.Deref(p.Name, "") == gossipPortName && p.Port != nil {
-				port = int(*p.Port)
-			}
-		}
-		for _, e := range slice.Endpoints {
-			if len(e.Addresses) > 0 { // the API defines no meaning for further addresses
-				peers = append(peers, net.JoinHostPort(e.Addresses[0], strconv.Itoa(port)))
-			}
-		}
+		peers = peerAddresses(slice, defaultPort)
 		if len(peers) > 0 {
 			return kube.ErrStop
 		}
 		return nil
 	})
-	switch {
-	case err != nil || families.Has(family):
+	if err != nil || seenFamilies.Has(family) {
 		return peers, err
-	case len(families) > 0:
-		return nil, fmt.Errorf("the Service %s has %s endpoints, but this agent gossips over %s; set gossip.advertiseAddress or the Service's ipFamilies",
-			service, sets.List(families)[0], family)
 	}
-	return nil, fmt.Errorf("the Service %s has no EndpointSlices; check that it exists and selects the agents' pods", service)
+
+	if len(seenFamilies) == 0 {
+		return nil, fmt.Errorf("the Service %s has no EndpointSlices; check that it exists and selects the agents' pods", service)
+	}
+	otherFamily := sets.List(seenFamilies)[0]
+	return nil, fmt.Errorf(
+		"the Service %s has %s endpoints, but this agent gossips over %s; set gossip.advertiseAddress or the Service's ipFamilies",
+		service, otherFamily, family)
 }
 
-// eachSlice calls fn for each EndpointSlice of the Service. A pageSize of 0 selects the default.
-func eachSlice(ctx context.Context, client *kube.Client, service types.NamespacedName, pageSize int64, fn func(*discoveryv1.EndpointSlice) error) error {
+// peerAddresses returns a host:port address for each endpoint in slice, ready or not. It uses the port named "gossip", or
+// else defaultPort.
+func peerAddresses(slice *discoveryv1.EndpointSlice, defaultPort int) []string {
+	port := defaultPort
+	for _, p := range slice.Ports {
+		if ptr.Deref(p.Name, "") == gossipPortName && p.Port != nil {
+			port = int(*p.Port)
+		}
+	}
+
+	var peers []string
+	for _, endpoint := range slice.Endpoints {
+		if len(endpoint.Addresses) > 0 {
+			ip := endpoint.Addresses[0] // the API defines no meaning for further addresses
+			peers = append(peers, net.JoinHostPort(ip, strconv.Itoa(port)))
+		}
+	}
+	return peers
+}
+
+// eachSlice lists the EndpointSlices of the Service, and calls fn for each. fn can return kube.ErrStop to end the list early.
+func eachSlice(
+	ctx context.Context, client *kube.Client, service types.NamespacedName, pageSize int64, fn func(*discoveryv1.EndpointSlice) error,
+) error {
+	ref := kube.Ref{Resource: endpointSlices, Namespace: service.Namespace}
 	opts := metav1.ListOptions{LabelSelector: discoveryv1.LabelServiceName + "=" + service.Name, Limit: pageSize}
-	if err := kube.Each(ctx, client, kube.Ref{Resource: endpointSlices, Namespace: service.Namespace}, opts, fn); err != nil {
+	if err := kube.Each(ctx, client, ref, opts, fn); err != nil {
 		return fmt.Errorf("read the EndpointSlices of Service %s: %w", service, kube.Explain(err))
 	}
 	return nil

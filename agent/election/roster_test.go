@@ -1,6 +1,7 @@
 package election
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"os"
@@ -30,138 +31,170 @@ func newClient(t *testing.T, config *rest.Config) *kube.Client {
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// sliceYAML returns an EndpointSlice. lines holds its ports and endpoints.
+// defaultGossipPort is the port that the tests pass to ServicePeers.
+const defaultGossipPort = 7947
+
+// sliceYAML returns an EndpointSlice of the Service, with a unique name. lines holds its ports and endpoints.
 func sliceYAML(service, family string, lines ...string) string {
-	return fmt.Sprintf("apiVersion: discovery.k8s.io/v1\nkind: EndpointSlice\nmetadata: {name: %s, labels: {kubernetes.io/service-name: %s}}\naddressType: %s\n%s\n",
-		apiserver.Unique(service), service, family, strings.Join(lines, "\n"))
+	const template = `apiVersion: discovery.k8s.io/v1
+kind: EndpointSlice
+metadata: {name: %s, labels: {kubernetes.io/service-name: %s}}
+addressType: %s
+%s
+`
+	return fmt.Sprintf(template, apiserver.Unique(service), service, family, strings.Join(lines, "\n"))
 }
 
+// listPeers calls ServicePeers for the Service "gossip" in the namespace.
+func listPeers(t *testing.T, config *rest.Config, namespace string, family discoveryv1.AddressType) ([]string, error) {
+	t.Helper()
+	service := types.NamespacedName{Namespace: namespace, Name: "gossip"}
+	return ServicePeers(t.Context(), newClient(t, config), service, family, defaultGossipPort)
+}
+
+func assertErrorContains(t *testing.T, err error, want string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got the error %v, want one that contains %q", err, want)
+	}
+}
+
+// TestServicePeers verifies which addresses and ports ServicePeers takes from an EndpointSlice, and that it needs only one
+// request for one slice.
 func TestServicePeers(t *testing.T) {
 	server := apiserver.Shared(t)
-	for name, test := range map[string]struct {
+	for name, tc := range map[string]struct {
+		family discoveryv1.AddressType // defaults to IPv4
 		slices []string
 		want   []string
 	}{
 		"IPv4 without ports": {
-			[]string{sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1]}, {addresses: [192.0.2.2]}]")},
-			[]string{"192.0.2.1:7947", "192.0.2.2:7947"},
+			slices: []string{sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1]}, {addresses: [192.0.2.2]}]")},
+			want:   []string{"192.0.2.1:7947", "192.0.2.2:7947"},
 		},
 		"IPv6": {
-			[]string{sliceYAML("gossip", "IPv6", `endpoints: [{addresses: ["2001:db8::1"]}]`)},
-			[]string{"[2001:db8::1]:7947"},
+			family: discoveryv1.AddressTypeIPv6,
+			slices: []string{sliceYAML("gossip", "IPv6", `endpoints: [{addresses: ["2001:db8::1"]}]`)},
+			want:   []string{"[2001:db8::1]:7947"},
 		},
 		"gossip port among other ports": {
-			[]string{sliceYAML("gossip", "IPv4",
+			slices: []string{sliceYAML("gossip", "IPv4",
 				"ports: [{name: http, port: 80}, {name: gossip, port: 9000, protocol: UDP}]",
 				"endpoints: [{addresses: [192.0.2.1]}]")},
-			[]string{"192.0.2.1:9000"},
+			want: []string{"192.0.2.1:9000"},
 		},
 		"no gossip port": {
-			[]string{sliceYAML("gossip", "IPv4", "ports: [{name: http, port: 80}]",
+			slices: []string{sliceYAML("gossip", "IPv4",
+				"ports: [{name: http, port: 80}]",
 				"endpoints: [{addresses: [192.0.2.1]}]")},
-			[]string{"192.0.2.1:7947"},
+			want: []string{"192.0.2.1:7947"},
 		},
 		"unready endpoint": {
-			[]string{sliceYAML("gossip", "IPv4",
+			slices: []string{sliceYAML("gossip", "IPv4",
 				"endpoints: [{addresses: [192.0.2.1], conditions: {ready: false, serving: false}}]")},
-			[]string{"192.0.2.1:7947"},
+			want: []string{"192.0.2.1:7947"},
 		},
 		"additional addresses": {
-			[]string{sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1, 192.0.2.2]}]")},
-			[]string{"192.0.2.1:7947"},
+			slices: []string{sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1, 192.0.2.2]}]")},
+			want:   []string{"192.0.2.1:7947"},
 		},
-		"no endpoints": {[]string{sliceYAML("gossip", "IPv4", "endpoints: []")}, nil},
+		"no endpoints": {
+			slices: []string{sliceYAML("gossip", "IPv4", "endpoints: []")},
+			want:   nil,
+		},
 		"other Service": {
-			[]string{sliceYAML("a-first-one", "IPv4", "endpoints: [{addresses: [192.0.2.9]}]"),
-				sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1]}]")},
-			[]string{"192.0.2.1:7947"},
+			slices: []string{
+				sliceYAML("a-first-one", "IPv4", "endpoints: [{addresses: [192.0.2.9]}]"),
+				sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1]}]"),
+			},
+			want: []string{"192.0.2.1:7947"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			namespace := server.Namespace(t)
 			proxy := server.Proxy(t)
-			for _, text := range test.slices {
-				server.Apply(t, namespace, text)
+			for _, slice := range tc.slices {
+				server.Apply(t, namespace, slice)
 			}
-			family := discoveryv1.AddressTypeIPv4
-			if name == "IPv6" {
-				family = discoveryv1.AddressTypeIPv6
+
+			family := cmp.Or(tc.family, discoveryv1.AddressTypeIPv4)
+			got, err := listPeers(t, proxy.Config(), namespace, family)
+			if err != nil || !slices.Equal(got, tc.want) {
+				t.Errorf("got %q and the error %v, want %q", got, err, tc.want)
 			}
-			got, err := ServicePeers(t.Context(), newClient(t, proxy.Config()),
-				types.NamespacedName{Namespace: namespace, Name: "gossip"}, family, 7947)
-			if err != nil || !slices.Equal(got, test.want) {
-				t.Errorf("got %q and the error %v, want %q", got, err, test.want)
-			}
+
 			requests := proxy.Requests()
-			if len(requests) != 1 || requests[0].Class != "LIST endpointslices.discovery.k8s.io" ||
-				requests[0].Query.Get("limit") != "1" {
-				t.Errorf("requests: %+v, want one LIST with limit 1", requests)
+			if len(requests) != 1 {
+				t.Fatalf("got the requests %+v, want one", requests)
 			}
+			framework.Equal(t, requests[0].Class, "LIST endpointslices.discovery.k8s.io")
+			framework.Equal(t, requests[0].Query.Get("limit"), "1")
 		})
 	}
 }
 
+// TestServicePeersReadsOneSlice creates three slices with one endpoint each, and verifies that ServicePeers stops after
+// the first.
 func TestServicePeersReadsOneSlice(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
-	for i := range 3 {
-		server.Apply(t, namespace, sliceYAML("gossip", "IPv4", fmt.Sprintf("endpoints: [{addresses: [192.0.2.%d]}]", i+1)))
+	for _, ip := range []string{"192.0.2.1", "192.0.2.2", "192.0.2.3"} {
+		server.Apply(t, namespace, sliceYAML("gossip", "IPv4", "endpoints: [{addresses: ["+ip+"]}]"))
 	}
-	got, err := ServicePeers(t.Context(), newClient(t, server.Config()), types.NamespacedName{Namespace: namespace, Name: "gossip"},
-		discoveryv1.AddressTypeIPv4, 7947)
+
+	got, err := listPeers(t, server.Config(), namespace, discoveryv1.AddressTypeIPv4)
 	if err != nil || len(got) != 1 {
 		t.Errorf("got %q and the error %v, want the peers of one slice", got, err)
 	}
 }
 
-// Slices of the other address family are unreachable, and may be listed first.
+// TestServicePeersDualStack verifies that ServicePeers skips the slices of the other address family, whose endpoints are
+// unreachable and may be listed first.
 func TestServicePeersDualStack(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
-	peersOf := func(family discoveryv1.AddressType) string {
-		got, err := ServicePeers(t.Context(), newClient(t, server.Config()),
-			types.NamespacedName{Namespace: namespace, Name: "gossip"}, family, 7947)
-		return fmt.Sprint(got, err)
+	assertPeers := func(family discoveryv1.AddressType, want []string) {
+		t.Helper()
+		got, err := listPeers(t, server.Config(), namespace, family)
+		if err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: got %q and the error %v, want %q", family, got, err, want)
+		}
 	}
+
+	// A Service that has only the other family is an error.
 	server.Apply(t, namespace, sliceYAML("gossip", "IPv6", `endpoints: [{addresses: ["2001:db8::1"]}]`))
-	if got := peersOf(discoveryv1.AddressTypeIPv4); !strings.Contains(got,
-		"has IPv6 endpoints, but this agent gossips over IPv4") {
-		t.Errorf("unexpected peers and error: %s", got)
-	}
+	_, err := listPeers(t, server.Config(), namespace, discoveryv1.AddressTypeIPv4)
+	assertErrorContains(t, err, "has IPv6 endpoints, but this agent gossips over IPv4")
 
 	// An empty slice of the right family is not an error.
 	server.Apply(t, namespace, sliceYAML("gossip", "IPv4", "endpoints: []"))
-	if got := peersOf(discoveryv1.AddressTypeIPv4); got != "[] <nil>" {
-		t.Errorf("unexpected peers and error: %s", got)
-	}
+	assertPeers(discoveryv1.AddressTypeIPv4, nil)
 
 	// With endpoints of both families, each family gets its own peers.
 	server.Apply(t, namespace, sliceYAML("gossip", "IPv4", "endpoints: [{addresses: [192.0.2.1]}]"))
-	if got := peersOf(discoveryv1.AddressTypeIPv4); got != "[192.0.2.1:7947] <nil>" {
-		t.Errorf("unexpected peers and error: %s", got)
-	}
-	if got := peersOf(discoveryv1.AddressTypeIPv6); got != "[[2001:db8::1]:7947] <nil>" {
-		t.Errorf("unexpected peers and error: %s", got)
-	}
+	assertPeers(discoveryv1.AddressTypeIPv4, []string{"192.0.2.1:7947"})
+	assertPeers(discoveryv1.AddressTypeIPv6, []string{"[2001:db8::1]:7947"})
 }
 
+// TestServicePeersErrors verifies that errors name the Service that has no slices, or the RBAC rule that is missing.
 func TestServicePeersErrors(t *testing.T) {
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
-	service := types.NamespacedName{Namespace: namespace, Name: "gossip"}
-	_, err := ServicePeers(t.Context(), newClient(t, server.Config()), service, discoveryv1.AddressTypeIPv4, 7947)
-	if err == nil || !strings.Contains(err.Error(), "Service "+namespace+"/gossip") ||
-		!strings.Contains(err.Error(), "has no EndpointSlices") {
-		t.Errorf("without a slice: %v", err)
-	}
-	user := apiserver.Unique("peers-reader")
-	_, err = ServicePeers(t.Context(), newClient(t, server.As(user)), service, discoveryv1.AddressTypeIPv4, 7947)
-	if err == nil || !strings.Contains(err.Error(),
-		`resources: ["endpointslices"], verbs: ["list"]} in a Role in namespace `+namespace) {
-		t.Errorf("without permission: %v", err)
-	}
+
+	t.Run("no EndpointSlices", func(t *testing.T) {
+		_, err := listPeers(t, server.Config(), namespace, discoveryv1.AddressTypeIPv4)
+		assertErrorContains(t, err, "Service "+namespace+"/gossip")
+		assertErrorContains(t, err, "has no EndpointSlices")
+	})
+	t.Run("no permission", func(t *testing.T) {
+		user := apiserver.Unique("peers-reader")
+		_, err := listPeers(t, server.As(user), namespace, discoveryv1.AddressTypeIPv4)
+		assertErrorContains(t, err, `resources: ["endpointslices"], verbs: ["list"]} in a Role in namespace `+namespace)
+	})
 }
 
+// TestServiceRoster verifies that only serving endpoints that are not terminating are expected, and that a member is
+// verified by the node name and IP of its endpoint, even if that is unready.
 func TestServiceRoster(t *testing.T) {
 	server := apiserver.Shared(t)
 	service := types.NamespacedName{Namespace: server.Namespace(t), Name: "gossip"}
@@ -173,11 +206,18 @@ func TestServiceRoster(t *testing.T) {
 	} {
 		server.Apply(t, service.Namespace, sliceYAML(service.Name, "IPv4", "endpoints: ["+endpoint+"]"))
 	}
-	roster, err := ServiceRoster(newClient(t, server.Config()), service)(t.Context(), nil)
+
+	loadRoster := ServiceRoster(newClient(t, server.Config()), service)
+	roster, err := loadRoster(t.Context(), nil)
 	framework.Equal(t, err, nil)
 	framework.Equal(t, sets.List(roster.Expected), []string{"serving"})
+
 	// All members claim the same address, which belongs only to the endpoint of the node "unready".
 	address := netip.MustParseAddrPort("192.0.2.2:7947")
-	members := []*gossip.Member{{Name: "serving", Address: address}, {Name: "unready", Address: address}, {Name: "unknown", Address: address}}
-	framework.Equal(t, namesOf(roster.verify(members)), []string{"unready"})
+	verified := roster.verify([]*gossip.Member{
+		{Name: "serving", Address: address},
+		{Name: "unready", Address: address},
+		{Name: "unknown", Address: address},
+	})
+	framework.Equal(t, namesOf(verified), []string{"unready"})
 }
