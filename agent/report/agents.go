@@ -11,6 +11,7 @@ import (
 	"time"
 
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/util/sets"
 	"k8s.io/client-go/util/workqueue"
 
@@ -33,20 +34,15 @@ const (
 	clearRetryDelay = time.Second
 )
 
-// ClearAgents removes the keys of agents that are shutting down, given their incarnations by node name. Any agent can
-// call it, regardless of the election.
+// ClearAgents removes the keys of agents that are shutting down from status.nodes. incarnations maps their node names to
+// the values that identify their processes. Any agent can call it, regardless of the election. It retries if the API
+// server is busy, and succeeds if the report does not exist.
 func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint64) error {
 	name := r.opts.Settings().Name
 	if name == "" {
 		return errors.New("no SweepReport is configured")
 	}
-	r.mu.Lock()
-	maps.DeleteFunc(r.stopped, func(node string, incarnation uint64) bool {
-		member, _ := r.opts.Cluster.Member(node)
-		return member.Incarnation != incarnation
-	})
-	maps.Copy(r.stopped, incarnations)
-	r.mu.Unlock()
+	r.markStopped(incarnations)
 
 	removeKeys := func(report *v1alpha1.SweepReport) {
 		s := &report.Status
@@ -55,13 +51,14 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 			delete(s.Nodes, node)
 		}
 		if hadAgents && len(s.Nodes) == 0 {
-			setCondition(s, v1alpha1.ConditionReady, false, v1alpha1.ReasonNoAgents, "all agents have shut down")
+			setCondition(s, v1alpha1.ConditionReady, metav1.ConditionFalse, v1alpha1.ReasonNoAgents, "all agents have shut down")
 		}
 		sumTotals(s)
 	}
+
 	err := r.updateReport(ctx, name, removeKeys)
-	for range clearRetries {
-		if !isServerBusy(err) || kube.Sleep(ctx, clearRetryDelay) != nil {
+	for retries := 0; retries < clearRetries && isServerBusy(err); retries++ {
+		if kube.Sleep(ctx, clearRetryDelay) != nil {
 			break
 		}
 		err = r.updateReport(ctx, name, removeKeys)
@@ -70,6 +67,18 @@ func (r *Reporter) ClearAgents(ctx context.Context, incarnations map[string]uint
 		return nil
 	}
 	return err
+}
+
+// markStopped remembers the agents that are shutting down, so that their keys are not added back while they are still
+// gossip members. It also forgets earlier ones that have since left or restarted.
+func (r *Reporter) markStopped(incarnations map[string]uint64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	maps.DeleteFunc(r.stopped, func(node string, incarnation uint64) bool {
+		member, _ := r.opts.Cluster.Member(node) // the zero value if the agent has left
+		return member.Incarnation != incarnation
+	})
+	maps.Copy(r.stopped, incarnations)
 }
 
 // isServerBusy reports whether err is transient, and would also affect the next agent in the ranking.
@@ -84,41 +93,59 @@ func isServerBusy(err error) bool {
 // confirmNewAgents asks each verified member that has no key in status.nodes whether it is running, and returns those
 // that are. Membership alone is not enough: another agent may have just cleared the key of a member that is stopping.
 func (r *Reporter) confirmNewAgents(ctx context.Context, in *syncInput) sets.Set[string] {
-	known := cmp.Or(in.previous, &v1alpha1.SweepReport{}).Status.Nodes
-	if in.previous == nil {
-		known = r.Get(ctx).Nodes
+	var keys map[string]v1alpha1.AgentStatus
+	if in.previous != nil {
+		keys = in.previous.Status.Nodes
+	} else {
+		keys = r.Get(ctx).Nodes
 	}
+
 	r.mu.Lock()
-	members := slices.DeleteFunc(r.opts.Elector.VerifiedMembers(), func(m *gossip.Member) bool {
-		_, ok := known[m.Name]
-		return ok || r.stopped[m.Name] == m.Incarnation
+	newMembers := slices.DeleteFunc(r.opts.Elector.VerifiedMembers(), func(m *gossip.Member) bool {
+		_, hasKey := keys[m.Name]
+		isStopping := r.stopped[m.Name] == m.Incarnation
+		return hasKey || isStopping
 	})
 	r.mu.Unlock()
-	// Unresponsive members must not always use up the timeout first.
+	return r.filterRunning(ctx, newMembers)
+}
+
+// filterRunning asks the members in parallel whether they are running, and returns the names of those that confirm it
+// within confirmTimeout. It reorders members.
+func (r *Reporter) filterRunning(ctx context.Context, members []*gossip.Member) sets.Set[string] {
+	// Shuffle, so that the same unresponsive members do not use up the timeout in every sync.
 	rand.Shuffle(len(members), func(i, j int) { members[i], members[j] = members[j], members[i] })
 
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
-	running := make([]string, len(members))
+	confirmed := make([]bool, len(members))
 	workqueue.ParallelizeUntil(ctx, confirmParallelism, len(members), func(i int) {
-		if r.opts.IsRunning(ctx, members[i].Name) {
-			running[i] = members[i].Name
-		}
+		confirmed[i] = r.opts.IsRunning(ctx, members[i].Name)
 	})
-	return sets.New(running...)
+
+	running := sets.New[string]()
+	for i, m := range members {
+		if confirmed[i] {
+			running.Insert(m.Name)
+		}
+	}
+	return running
 }
 
-// setAgents reconciles status.nodes with the gossip members.
+// setAgents reconciles status.nodes with the gossip members. It updates the keys of members, adds those of new members
+// that have confirmed that they are running, and removes those of agents that have stopped or have been absent for too long.
 func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	agents := map[string]v1alpha1.AgentStatus{}
 	for _, m := range r.opts.Cluster.Members() {
 		if r.stopped[m.Name] == m.Incarnation {
-			continue
+			continue // the member is shutting down
 		}
-		delete(r.stopped, m.Name) // the agent has restarted
-		if _, ok := s.Nodes[m.Name]; ok || in.running.Has(m.Name) {
+		delete(r.stopped, m.Name) // if it is listed with another incarnation, the agent has restarted
+
+		_, hasKey := s.Nodes[m.Name]
+		if hasKey || in.running.Has(m.Name) {
 			agents[m.Name] = v1alpha1.AgentStatus{
 				ConfigHash: hex.EncodeToString(m.ConfigHash[:]),
 				Generation: int64(m.ConfigGeneration),
@@ -127,15 +154,28 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 		}
 	}
 
+	r.keepAbsentAgentsLocked(agents, s, in)
+	s.Nodes = agents
+}
+
+// keepAbsentAgentsLocked copies the keys of agents that are no longer members from s.Nodes to agents, until their absence
+// times out. It skips agents that are known to have shut down. The caller must hold r.mu.
+func (r *Reporter) keepAbsentAgentsLocked(agents map[string]v1alpha1.AgentStatus, s *v1alpha1.SweepReportStatus, in *syncInput) {
+	// Keep no absent agents from a report without a recent heartbeat. Otherwise, the next heartbeat would make the majority
+	// check expect them, which could put this agent in a minority.
+	if !s.IsFresh(in.now) {
+		r.absentSince = nil
+		return
+	}
+
 	absentSince := map[string]time.Time{}
 	for name, agent := range s.Nodes {
 		_, isMember := agents[name]
 		_, stopped := r.stopped[name]
-		// Drop the absent agents of an outdated report. Otherwise, the next heartbeat would make them expected members,
-		// which could put this agent in a minority.
-		if isMember || stopped || !s.IsFresh(in.now) {
+		if isMember || stopped {
 			continue
 		}
+
 		timeout := absentTimeout
 		if r.opts.NodeDeleted(name) {
 			timeout = min(deletedTimeout, in.SweepInterval)
@@ -145,6 +185,5 @@ func (r *Reporter) setAgents(s *v1alpha1.SweepReportStatus, in *syncInput) {
 			agents[name] = agent
 		}
 	}
-	s.Nodes = agents
 	r.absentSince = absentSince
 }

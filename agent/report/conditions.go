@@ -19,16 +19,42 @@ const (
 	maxListedNames = 5
 )
 
-// setConditions sets Ready and Degraded. Agents see gossip differently, so only the reporter decides whether the
-// election is healthy.
+// setConditions sets Ready and Degraded, which share a reason and message. The report is Ready if there is no problem. It
+// is Degraded if there is a problem other than waiting for a sweep or a heartbeat. isReporter is true if this agent sends
+// the report's heartbeat.
 func setConditions(s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool) {
+	// The time during which no agent was running does not count toward pendingTimeout.
 	var notReadyFor time.Duration
-	if ready := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionReady); ready != nil && ready.Status == metav1.ConditionFalse {
-		if ready.Reason == v1alpha1.ReasonNoAgents {
-			ready.LastTransitionTime = metav1.NewTime(in.now)
+	current := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionReady)
+	if current != nil && current.Status == metav1.ConditionFalse {
+		if current.Reason == v1alpha1.ReasonNoAgents {
+			current.LastTransitionTime = metav1.NewTime(in.now)
 		}
-		notReadyFor = in.now.Sub(ready.LastTransitionTime.Time)
+		notReadyFor = in.now.Sub(current.LastTransitionTime.Time)
 	}
+
+	// A problem with the election takes precedence.
+	reason, message := electionProblem(s, in.state, isReporter)
+	if reason == "" {
+		reason, message = describeSweeps(s, in, notReadyFor)
+	}
+
+	ready := metav1.ConditionFalse
+	degraded := metav1.ConditionTrue
+	switch reason {
+	case v1alpha1.ReasonAsExpected:
+		ready = metav1.ConditionTrue
+		degraded = metav1.ConditionFalse
+	case v1alpha1.ReasonSweepPending:
+		degraded = metav1.ConditionFalse
+	}
+	setCondition(s, v1alpha1.ConditionReady, ready, reason, message)
+	setCondition(s, v1alpha1.ConditionDegraded, degraded, reason, message)
+}
+
+// describeSweeps returns the reason and message for the most severe problem with the targets, the configuration or the
+// heartbeat. The reason is AsExpected if there is none. notReadyFor is how long the report has not been Ready.
+func describeSweeps(s *v1alpha1.SweepReportStatus, in *syncInput, notReadyFor time.Duration) (reason, message string) {
 	var failed, pending, overdue []string
 	for _, t := range s.Targets {
 		switch {
@@ -48,39 +74,35 @@ func setConditions(s *v1alpha1.SweepReportStatus, in *syncInput, isReporter bool
 		}
 	}
 
-	degraded := true
-	reason, message := electionProblem(s, in.state, isReporter)
 	rejecting := rejectingAgents(s)
 	switch {
-	case reason != "": // a problem with the election takes precedence
 	case len(failed) > 0:
-		reason, message = v1alpha1.ReasonTargetFailed, listNames(failed)+"; see status.targets"
+		return v1alpha1.ReasonTargetFailed, listNames(failed) + "; see status.targets"
 	case len(overdue) > 0:
-		reason, message = v1alpha1.ReasonTargetNotSwept, "no owner sweeps all of: "+listNames(overdue)
+		return v1alpha1.ReasonTargetNotSwept, "no owner sweeps all of: " + listNames(overdue)
 	case len(rejecting) > 0:
-		reason, message = v1alpha1.ReasonConfigurationRejected, "the latest configuration was rejected on: "+listNames(rejecting)
+		return v1alpha1.ReasonConfigurationRejected, "the latest configuration was rejected on: " + listNames(rejecting)
 	case len(pending) > 0:
-		degraded = false
-		reason, message = v1alpha1.ReasonSweepPending, "waiting for a sweep of: "+listNames(pending)
+		return v1alpha1.ReasonSweepPending, "waiting for a sweep of: " + listNames(pending)
 	case !s.IsFresh(in.now):
-		degraded = false
-		reason, message = v1alpha1.ReasonSweepPending, "waiting for a heartbeat"
-	default:
-		degraded = false
-		reason, message = v1alpha1.ReasonAsExpected, "all targets are swept"
+		return v1alpha1.ReasonSweepPending, "waiting for a heartbeat"
 	}
-	setCondition(s, v1alpha1.ConditionReady, reason == v1alpha1.ReasonAsExpected, reason, message)
-	setCondition(s, v1alpha1.ConditionDegraded, degraded, reason, message)
+	return v1alpha1.ReasonAsExpected, "all targets are swept"
 }
 
-// electionProblem returns the reason and message for an unhealthy election, or empty strings.
+// electionProblem returns the reason and message for an unhealthy election, or empty strings if it is healthy. Agents see
+// gossip differently, so only the reporter, which sends the heartbeat, uses its own state. Any other agent repeats what the
+// reporter last wrote to the Degraded condition.
 func electionProblem(s *v1alpha1.SweepReportStatus, state *election.State, isReporter bool) (reason, message string) {
-	switch {
-	case !isReporter:
+	if !isReporter {
 		current := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionDegraded)
-		if current != nil && (current.Reason == v1alpha1.ReasonAgentsUnreachable || current.Reason == v1alpha1.ReasonNoEligibleAgents) {
+		if current != nil && isElectionReason(current.Reason) {
 			return current.Reason, current.Message
 		}
+		return "", ""
+	}
+
+	switch {
 	case state.Minority:
 		return v1alpha1.ReasonAgentsUnreachable, s.Reporter + ": " + state.Ineligible
 	case state.Ineligible != "":
@@ -91,19 +113,25 @@ func electionProblem(s *v1alpha1.SweepReportStatus, state *election.State, isRep
 	return "", ""
 }
 
-func setCondition(s *v1alpha1.SweepReportStatus, conditionType string, value bool, reason, message string) {
-	condition := metav1.Condition{Type: conditionType, Status: metav1.ConditionFalse, Reason: reason, Message: truncateMessage(message)}
-	if value {
-		condition.Status = metav1.ConditionTrue
-	}
-	meta.SetStatusCondition(&s.Conditions, condition)
+func isElectionReason(reason string) bool {
+	return reason == v1alpha1.ReasonAgentsUnreachable || reason == v1alpha1.ReasonNoEligibleAgents
 }
 
-// listNames joins up to maxListedNames names, and counts the rest.
+// setCondition adds or updates a condition, and truncates its message to maxMessageLength.
+func setCondition(s *v1alpha1.SweepReportStatus, conditionType string, value metav1.ConditionStatus, reason, message string) {
+	meta.SetStatusCondition(&s.Conditions, metav1.Condition{
+		Type:    conditionType,
+		Status:  value,
+		Reason:  reason,
+		Message: truncateMessage(message),
+	})
+}
+
+// listNames joins up to maxListedNames names, and counts the rest, as in "a, b, c, d, e and 2 more".
 func listNames(names []string) string {
-	list := strings.Join(names[:min(len(names), maxListedNames)], ", ")
-	if more := len(names) - maxListedNames; more > 0 {
-		list += fmt.Sprintf(" and %d more", more)
+	if len(names) <= maxListedNames {
+		return strings.Join(names, ", ")
 	}
-	return list
+	listed := strings.Join(names[:maxListedNames], ", ")
+	return fmt.Sprintf("%s and %d more", listed, len(names)-maxListedNames)
 }

@@ -1,10 +1,10 @@
 package report
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
+	"k8s.io/apimachinery/pkg/api/meta"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"github.com/unstale/unstale/agent/election"
@@ -13,48 +13,110 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// TestSetConditions verifies the Ready and Degraded conditions, and their shared reason, for a report with one target and
+// one agent.
 func TestSetConditions(t *testing.T) {
+	type conditions struct {
+		Ready, Degraded metav1.ConditionStatus
+		Reason          string
+	}
+	healthy := conditions{Ready: metav1.ConditionTrue, Degraded: metav1.ConditionFalse, Reason: "AsExpected"}
+	waiting := conditions{Ready: metav1.ConditionFalse, Degraded: metav1.ConditionFalse, Reason: "SweepPending"}
+	degradedBy := func(reason string) conditions {
+		return conditions{Ready: metav1.ConditionFalse, Degraded: metav1.ConditionTrue, Reason: reason}
+	}
+
 	for name, tc := range map[string]struct {
-		state                 status.State
-		owners                rows
-		election              election.State
-		previous              string // the reason why the report has not been Ready for pendingTimeout
-		rejected, notReporter bool
-		heartbeatAge          time.Duration
-		want                  string // Ready, Degraded and their reason
+		targetState    status.State
+		owners         rows
+		election       election.State
+		previousReason string // if set, the report has not been Ready for pendingTimeout, for this reason
+		configRejected bool
+		notReporter    bool
+		heartbeatAge   time.Duration
+		want           conditions
 	}{
-		"healthy":                {state: status.OK, want: "True False AsExpected"},
-		"not installed":          {state: status.NotInstalled, want: "True False AsExpected"},
-		"held":                   {state: status.TooManyStale, want: "False True TargetFailed"},
-		"forbidden":              {state: status.Forbidden, want: "False True TargetFailed"},
-		"pending":                {state: v1alpha1.Pending, want: "False False SweepPending"},
-		"overdue":                {state: v1alpha1.Pending, previous: "SweepPending", want: "False True TargetNotSwept"},
-		"awaiting a resync":      {state: v1alpha1.Pending, owners: rows{{}}, previous: "SweepPending", want: "False False SweepPending"},
-		"reinstalled":            {state: v1alpha1.Pending, previous: "NoAgents", want: "False False SweepPending"},
-		"rejected configuration": {rejected: true, want: "False True ConfigurationRejected"},
-		"no heartbeat":           {notReporter: true, heartbeatAge: 3 * time.Minute, want: "False False SweepPending"},
-		"minority":               {election: election.State{Ineligible: "x", Minority: true}, want: "False True AgentsUnreachable"},
-		"ineligible":             {election: election.State{Ineligible: "x"}, want: "False True NoEligibleAgents"},
-		"unreachable":            {election: election.State{Unreachable: []string{"a"}}, want: "False True AgentsUnreachable"},
-		"reporter clears":        {previous: "AgentsUnreachable", want: "True False AsExpected"},
-		"other agent preserves":  {previous: "AgentsUnreachable", notReporter: true, want: "False True AgentsUnreachable"},
+		"healthy":                {targetState: status.OK, want: healthy},
+		"not installed":          {targetState: status.NotInstalled, want: healthy},
+		"too many stale entries": {targetState: status.TooManyStale, want: degradedBy("TargetFailed")},
+		"forbidden":              {targetState: status.Forbidden, want: degradedBy("TargetFailed")},
+		"pending":                {targetState: v1alpha1.Pending, want: waiting},
+		"pending for too long": {
+			targetState:    v1alpha1.Pending,
+			previousReason: "SweepPending",
+			want:           degradedBy("TargetNotSwept"),
+		},
+		"a target with an owner gets time for a resync": {
+			targetState:    v1alpha1.Pending,
+			owners:         rows{{}},
+			previousReason: "SweepPending",
+			want:           waiting,
+		},
+		"time without agents does not count": {
+			targetState:    v1alpha1.Pending,
+			previousReason: "NoAgents",
+			want:           waiting,
+		},
+		"rejected configuration": {
+			configRejected: true,
+			want:           degradedBy("ConfigurationRejected"),
+		},
+		"no heartbeat": {
+			notReporter:  true,
+			heartbeatAge: 3 * time.Minute,
+			want:         waiting,
+		},
+		"minority": {
+			election: election.State{Ineligible: "some reason", Minority: true},
+			want:     degradedBy("AgentsUnreachable"),
+		},
+		"ineligible": {
+			election: election.State{Ineligible: "some reason"},
+			want:     degradedBy("NoEligibleAgents"),
+		},
+		"unreachable": {
+			election: election.State{Unreachable: []string{"a"}},
+			want:     degradedBy("AgentsUnreachable"),
+		},
+		"the reporter clears an election problem": {
+			previousReason: "AgentsUnreachable",
+			want:           healthy,
+		},
+		"another agent preserves an election problem": {
+			previousReason: "AgentsUnreachable",
+			notReporter:    true,
+			want:           degradedBy("AgentsUnreachable"),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := &v1alpha1.SweepReportStatus{
 				LastHeartbeatTime: metav1.NewTime(testTime.Add(-tc.heartbeatAge)),
-				Nodes:             map[string]v1alpha1.AgentStatus{"a": {Applied: !tc.rejected}},
-				Targets:           []v1alpha1.TargetStatus{{Owners: tc.owners, SweepSummary: v1alpha1.SweepSummary{State: tc.state}}},
+				Nodes:             map[string]v1alpha1.AgentStatus{"a": {Applied: !tc.configRejected}},
+				Targets: []v1alpha1.TargetStatus{
+					{Owners: tc.owners, SweepSummary: v1alpha1.SweepSummary{State: tc.targetState}},
+				},
 			}
-			if tc.previous != "" {
+			if tc.previousReason != "" {
 				s.Conditions = []metav1.Condition{
-					{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, Reason: tc.previous, LastTransitionTime: metav1.NewTime(testTime.Add(-pendingTimeout))},
-					{Type: v1alpha1.ConditionDegraded, Reason: tc.previous},
+					{
+						Type:               v1alpha1.ConditionReady,
+						Status:             metav1.ConditionFalse,
+						Reason:             tc.previousReason,
+						LastTransitionTime: metav1.NewTime(testTime.Add(-pendingTimeout)),
+					},
+					{Type: v1alpha1.ConditionDegraded, Reason: tc.previousReason},
 				}
 			}
-			setConditions(s, &syncInput{Settings: Settings{SweepInterval: time.Minute}, now: testTime, state: &tc.election}, !tc.notReporter)
-			ready, degraded := s.Conditions[0], s.Conditions[1]
-			framework.Equal(t, fmt.Sprintf("%s %s %s", ready.Status, degraded.Status, degraded.Reason), tc.want)
+
+			in := &syncInput{Settings: Settings{SweepInterval: time.Minute}, now: testTime, state: &tc.election}
+			setConditions(s, in, !tc.notReporter)
+
+			ready := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionReady)
+			degraded := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionDegraded)
+			got := conditions{Ready: ready.Status, Degraded: degraded.Status, Reason: degraded.Reason}
+			framework.Equal(t, got, tc.want)
 			framework.Equal(t, ready.Reason, degraded.Reason)
+			framework.Equal(t, s.Conditions[:2], []metav1.Condition{*ready, *degraded}) // Ready is listed first
 		})
 	}
 }

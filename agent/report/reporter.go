@@ -7,7 +7,6 @@
 package report
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"sync"
@@ -95,12 +94,14 @@ func New(opts Options) *Reporter {
 	}
 }
 
-// SetStatus sets this agent's row for a target, or deletes it if s is nil. It never blocks.
+// SetStatus sets this agent's row for a target, which is its item in status.targets[].owners, or deletes the row if s is
+// nil. It never blocks: Run writes the change later.
 func (r *Reporter) SetStatus(target string, s *controller.TargetStatus) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	delete(r.rows, target)
-	if s != nil {
+	if s == nil {
+		delete(r.rows, target)
+	} else {
 		r.rows[target] = newRow(r.opts.Node, s)
 	}
 	r.notify()
@@ -116,6 +117,7 @@ func (r *Reporter) AddRemoved(target string, entries int) {
 	}
 }
 
+// notify wakes Run without blocking. If a wakeup is already pending, the two are coalesced.
 func (r *Reporter) notify() {
 	select {
 	case r.wake <- struct{}{}:
@@ -123,15 +125,18 @@ func (r *Reporter) notify() {
 	}
 }
 
-// Run keeps the report up to date until ctx is done. It logs and retries failures.
+// Run keeps the report up to date until ctx is done. It syncs periodically, and whenever this agent's results, the
+// election or the members change. It retries failures, and logs an error only if it differs from the previous one.
 func (r *Reporter) Run(ctx context.Context) {
-	subscription := r.opts.Cluster.Subscribe()
-	defer subscription.Close()
+	memberChanges := r.opts.Cluster.Subscribe()
+	defer memberChanges.Close()
+
 	lastErr := ""
 	for kube.Sleep(ctx, debounce) == nil {
-		subscription.Drain()
+		memberChanges.Drain() // sync reads the full member list
 		state, stateChanged := r.opts.Elector.Watch()
 		settings := r.opts.Settings()
+
 		updated, err := r.sync(ctx, state, settings)
 		switch {
 		case err != nil:
@@ -140,7 +145,8 @@ func (r *Reporter) Run(ctx context.Context) {
 			}
 			lastErr = err.Error()
 			_ = kube.Sleep(ctx, syncInterval)
-		case updated: // sync again, because the report may have differed from the last read
+		case updated:
+			// Sync again soon, because the update may have found that the report differs from the previous read.
 			lastErr = ""
 			_ = kube.Sleep(ctx, minWriteInterval)
 		default:
@@ -148,7 +154,7 @@ func (r *Reporter) Run(ctx context.Context) {
 			case <-ctx.Done():
 			case <-r.wake:
 			case <-stateChanged:
-			case <-subscription.C:
+			case <-memberChanges.C:
 			case <-time.After(min(syncInterval, settings.SweepInterval)):
 			}
 		}
@@ -158,92 +164,134 @@ func (r *Reporter) Run(ctx context.Context) {
 // syncInput holds the inputs of one update, which stay the same across retries.
 type syncInput struct {
 	Settings
-	now      time.Time
-	state    *election.State
-	isOwner  bool
-	rows     map[string]v1alpha1.OwnerStatus
-	removed  map[string]int64
-	previous *v1alpha1.SweepReport // nil before the first update
-	running  sets.Set[string]      // members that have confirmed that their key may be added
+	now         time.Time
+	state       *election.State
+	isOwner     bool                            // this agent is the elected owner of the report
+	rows        map[string]v1alpha1.OwnerStatus // this agent's rows, by target
+	removed     map[string]int64                // removals that have not been written yet, by target
+	previous    *v1alpha1.SweepReport           // the result of the last update; nil before the first one
+	previousAge time.Duration                   // the time since that update
+	running     sets.Set[string]                // members that have confirmed that their key may be added
 }
 
-// sync updates the report if it differs from the desired status, or has not been read for a while.
+// sync updates the report if it differs from the desired status, or has not been read for a while. updated is true if it
+// did so successfully, even if the report turned out to need no patch. An agent without a role in the election updates
+// the report only to add its removals.
 func (r *Reporter) sync(ctx context.Context, state *election.State, settings Settings) (updated bool, err error) {
-	in := &syncInput{Settings: settings, now: time.Now(), state: state, isOwner: state.IsActive && state.ReportOwner() == r.opts.Node}
-	r.mu.Lock()
-	in.rows = maps.Clone(r.rows)
-	in.removed = maps.Clone(r.removed)
-	in.previous = r.latest
-	age := in.now.Sub(r.updatedAt)
-	if !in.isOwner {
-		r.absentSince = nil
-	}
-	r.mu.Unlock()
+	in := r.newSyncInput(state, settings)
 	if in.Name == "" {
-		r.opts.History.Merge(nil, in.now) // drops expired records
+		r.opts.History.Merge(nil, in.now) // there is no report, but expired records must still be dropped
 		return false, nil
 	}
-	if !state.IsActive && !state.IsPruner && !state.IsFallbackReporter && len(in.removed) == 0 {
+	hasRole := state.IsActive || state.IsPruner || state.IsFallbackReporter
+	if !hasRole && len(in.removed) == 0 {
 		return false, nil
 	}
 
-	maxAge := v1alpha1.HeartbeatInterval
 	if in.isOwner {
-		maxAge = min(maxAge, in.SweepInterval)
 		in.running = r.confirmNewAgents(ctx, in)
 	}
-	if in.previous != nil && in.previous.Name == in.Name && age < maxAge {
+	if in.hasRecentReport() {
 		desired := in.previous.DeepCopy()
 		r.applyStatus(desired, in)
 		if equality.Semantic.DeepEqual(desired.Status, in.previous.Status) {
 			return false, nil
 		}
 	}
-	if err := r.updateReport(ctx, in.Name, func(report *v1alpha1.SweepReport) { r.applyStatus(report, in) }); err != nil {
+
+	err = r.updateReport(ctx, in.Name, func(report *v1alpha1.SweepReport) { r.applyStatus(report, in) })
+	if err != nil {
 		return false, err
 	}
+	r.subtractWrittenRemovals(in.removed)
+	return true, nil
+}
+
+// newSyncInput takes a snapshot of the Reporter's state. If this agent does not own the report, it also resets the timers
+// of absent agents, so that they start over if it becomes the owner again.
+func (r *Reporter) newSyncInput(state *election.State, settings Settings) *syncInput {
+	now := time.Now()
+	isOwner := state.IsActive && state.ReportOwner() == r.opts.Node
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for target, n := range in.removed {
-		r.removed[target] -= n // keep the removals that were added during the update
+	if !isOwner {
+		r.absentSince = nil
+	}
+	return &syncInput{
+		Settings:    settings,
+		now:         now,
+		state:       state,
+		isOwner:     isOwner,
+		rows:        maps.Clone(r.rows),
+		removed:     maps.Clone(r.removed),
+		previous:    r.latest,
+		previousAge: now.Sub(r.updatedAt),
+	}
+}
+
+// hasRecentReport reports whether in.previous is recent enough to stand in for the report on the API server. The report is
+// not watched, so reading it again periodically is the only way to notice, and repair, changes by others.
+func (in *syncInput) hasRecentReport() bool {
+	if in.previous == nil || in.previous.Name != in.Name {
+		return false
+	}
+	maxAge := v1alpha1.HeartbeatInterval
+	if in.isOwner {
+		maxAge = min(maxAge, in.SweepInterval)
+	}
+	return in.previousAge < maxAge
+}
+
+// subtractWrittenRemovals subtracts the counts that an update has written from the pending ones. Removals that were added
+// during the update remain pending.
+func (r *Reporter) subtractWrittenRemovals(written map[string]int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for target, count := range written {
+		r.removed[target] -= count
 		if r.removed[target] == 0 {
 			delete(r.removed, target)
 		}
 	}
-	return true, nil
 }
 
-// applyStatus sets the parts of the status that this agent is responsible for.
+// applyStatus sets the parts of the status that this agent is responsible for:
+//   - Every agent sets its own rows and removal counts, and recomputes the totals.
+//   - An active agent merges status.pendingNodes with its history of deleted nodes, in both directions.
+//   - The owner of the report sets status.nodes.
+//   - The reporter, which is normally the owner, sends the heartbeat and drops the rows of former owners.
+//   - The reporter, the active agents and the pruner set the conditions.
 func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	s := &report.Status
-	if in.previous != nil && in.previous.UID != report.UID && len(s.Targets) == 0 {
-		s.Targets = in.previous.DeepCopy().Status.Targets // the report was recreated; keep the totals
+	wasRecreated := in.previous != nil && in.previous.UID != report.UID
+	if wasRecreated && len(s.Targets) == 0 {
+		s.Targets = in.previous.DeepCopy().Status.Targets // keep the removal counts
 	}
 	setRows(s, r.opts.Node, in)
+
 	if in.state.IsActive {
-		var learned bool
-		s.PendingNodes, learned = r.opts.History.Merge(s.PendingNodes, in.now)
+		records, learned := r.opts.History.Merge(s.PendingNodes, in.now)
+		s.PendingNodes = records
 		if learned {
 			r.opts.OnHistoryChange()
 		}
 	}
 
-	// The fallback reporter yields to any other agent that sends heartbeats.
-	heartbeatAge := in.now.Sub(s.LastHeartbeatTime.Time).Abs()
-	noOtherReporter := s.Reporter == r.opts.Node || heartbeatAge > 2*v1alpha1.HeartbeatInterval
-	isReporter := in.isOwner || (in.state.IsFallbackReporter && noOtherReporter)
+	isReporter := r.isReporter(s, in)
 	if in.isOwner {
 		r.setAgents(s, in)
 	}
 	if isReporter {
 		dropFormerOwners(s, in)
-		s.Mode, s.KernelMode = in.Mode, in.KernelMode
-		if heartbeatAge >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {
+		s.Mode = in.Mode
+		s.KernelMode = in.KernelMode
+		if heartbeatAge(s, in.now) >= v1alpha1.HeartbeatInterval || s.Reporter != r.opts.Node {
 			s.LastHeartbeatTime = metav1.NewTime(in.now)
 			s.Reporter = r.opts.Node
 		}
 	}
+
 	sumTargets(s, in)
 	sumTotals(s)
 	if isReporter || in.state.IsActive || in.state.IsPruner {
@@ -251,29 +299,52 @@ func (r *Reporter) applyStatus(report *v1alpha1.SweepReport, in *syncInput) {
 	}
 }
 
-// updateReport applies mutate to the report on the API server, and caches the result.
+// isReporter reports whether this agent sends the report's heartbeat. The owner of the report always does. The fallback
+// reporter, an ineligible agent that explains why there is no owner, does so only while no other agent sends heartbeats.
+func (r *Reporter) isReporter(s *v1alpha1.SweepReportStatus, in *syncInput) bool {
+	if in.isOwner {
+		return true
+	}
+	hasOtherReporter := s.Reporter != r.opts.Node && heartbeatAge(s, in.now) <= 2*v1alpha1.HeartbeatInterval
+	return in.state.IsFallbackReporter && !hasOtherReporter
+}
+
+// heartbeatAge returns the time between the last heartbeat and now. It is an absolute value, so that a heartbeat from a
+// clock that is far ahead does not count as recent.
+func heartbeatAge(s *v1alpha1.SweepReportStatus, now time.Time) time.Duration {
+	return now.Sub(s.LastHeartbeatTime.Time).Abs()
+}
+
+// updateReport reads the report from the API server, applies mutate, patches any difference, and caches the result. mutate
+// is called again after a conflict. Calls are serialized.
 func (r *Reporter) updateReport(ctx context.Context, name string, mutate func(*v1alpha1.SweepReport)) error {
 	if err := r.writing.Acquire(ctx, 1); err != nil {
 		return err
 	}
 	defer r.writing.Release(1)
+
 	report, err := r.opts.Client.UpdateReportStatus(ctx, name, mutate)
 	if err != nil {
 		return err
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.latest, r.updatedAt = report, time.Now()
-	r.cached, r.cachedAt = report, r.updatedAt
+	now := time.Now()
+	r.latest = report
+	r.updatedAt = now
+	r.cached = report
+	r.cachedAt = now
 	return nil
 }
 
-// FlushHistory writes any History that the last update did not include. It is called on shutdown, because this may be
-// the last agent that has it.
+// FlushHistory writes this agent's history of deleted nodes to status.pendingNodes, unless the last update already
+// included all of it. It is called on shutdown, because this may be the last agent that has the history.
 func (r *Reporter) FlushHistory(ctx context.Context) error {
 	r.mu.Lock()
-	written := cmp.Or(r.latest, &v1alpha1.SweepReport{}).Status.PendingNodes
+	written := statusOf(r.latest).PendingNodes
 	r.mu.Unlock()
+
 	name := r.opts.Settings().Name
 	now := time.Now()
 	records, _ := r.opts.History.Merge(written, now)
@@ -285,22 +356,37 @@ func (r *Reporter) FlushHistory(ctx context.Context) error {
 	})
 }
 
-// Get returns a recent status for display. If the report cannot be read, it returns the last known one, which may be
-// empty. The caller must not modify it.
+// Get returns the status of the report, and reads it from the API server if the cached one is older than cacheTTL. If the
+// report cannot be read, it returns the last known status, which may be empty. The caller must not modify it.
 func (r *Reporter) Get(ctx context.Context) *v1alpha1.SweepReportStatus {
 	r.mu.Lock()
 	report := r.cached
 	expired := time.Since(r.cachedAt) >= cacheTTL
 	r.mu.Unlock()
-	if name := r.opts.Settings().Name; expired && name != "" {
-		ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
-		defer cancel()
-		if current, err := r.opts.Client.GetReport(ctx, name); err == nil {
-			report = current
-		}
-		r.mu.Lock()
-		r.cached, r.cachedAt = report, time.Now()
-		r.mu.Unlock()
+
+	name := r.opts.Settings().Name
+	if !expired || name == "" {
+		return statusOf(report)
 	}
-	return &cmp.Or(report, &v1alpha1.SweepReport{}).Status
+
+	ctx, cancel := context.WithTimeout(ctx, kube.CheckTimeout)
+	defer cancel()
+	if current, err := r.opts.Client.GetReport(ctx, name); err == nil {
+		report = current
+	}
+
+	// Restart the TTL even after a failure, so that the next callers do not each wait for another request.
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.cached = report
+	r.cachedAt = time.Now()
+	return statusOf(report)
+}
+
+// statusOf returns the status of a report, or an empty status if report is nil.
+func statusOf(report *v1alpha1.SweepReport) *v1alpha1.SweepReportStatus {
+	if report == nil {
+		return &v1alpha1.SweepReportStatus{}
+	}
+	return &report.Status
 }

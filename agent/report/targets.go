@@ -27,34 +27,53 @@ const (
 	rowRefreshInterval = 15 * time.Minute
 )
 
-// newRow summarizes the results of one owner.
+// newRow converts one owner's results for a target to its row, which is an item of status.targets[].owners.
 func newRow(node string, s *controller.TargetStatus) v1alpha1.OwnerStatus {
-	names := sets.New[string]()
-	for _, resource := range s.Report.Resources {
-		for _, f := range resource.Findings {
-			switch {
-			case f.Removed || f.Verdict == verdict.Keep:
-			case s.Report.Kind == status.KindObjects:
-				names.Insert(path.Join(resource.Namespace, resource.Name))
-			default:
-				names.Insert(f.Key)
-			}
-		}
+	// Each owner lists a share of maxStaleNames that is proportional to its share of the resources.
+	share := maxStaleNames * s.Owned / max(s.Total, 1)
+	limit := max(minStaleNames, share)
+	staleNames := listStaleNames(&s.Report)
+	if len(staleNames) > limit {
+		staleNames = slices.Clone(staleNames[:limit]) // a copy, so that the row does not retain the full list
 	}
-	limit := max(minStaleNames, maxStaleNames*s.Owned/max(s.Total, 1))
+
 	entries, stale := s.Report.Remaining()
 	return v1alpha1.OwnerStatus{
 		Name: node,
 		SweepSummary: v1alpha1.SweepSummary{
-			Mode: s.Report.Mode, State: s.Report.State, Message: truncateMessage(s.Report.Message),
-			Entries: int64(entries), Stale: int64(stale), LastSweepTime: metav1.NewTime(s.Time),
+			Mode:          s.Report.Mode,
+			State:         s.Report.State,
+			Message:       truncateMessage(s.Report.Message),
+			Entries:       int64(entries),
+			Stale:         int64(stale),
+			LastSweepTime: metav1.NewTime(s.Time),
 		},
 		Resources:      int64(s.Owned),
 		TotalResources: int64(s.Total),
-		StaleNames:     slices.Clone(sets.List(names)[:min(len(names), limit)]),
+		StaleNames:     staleNames,
 	}
 }
 
+// listStaleNames returns the sorted, unique names of the stale items that have not been removed yet. Entries are named by
+// their key, and objects by their namespace and name.
+func listStaleNames(report *status.TargetReport) []string {
+	names := sets.New[string]()
+	for _, resource := range report.Resources {
+		for _, finding := range resource.Findings {
+			if finding.Removed || finding.Verdict == verdict.Keep {
+				continue
+			}
+			if report.Kind == status.KindObjects {
+				names.Insert(path.Join(resource.Namespace, resource.Name))
+			} else {
+				names.Insert(finding.Key)
+			}
+		}
+	}
+	return sets.List(names)
+}
+
+// truncateMessage limits message to maxMessageLength runes, the last of which is an ellipsis if it was too long.
 func truncateMessage(message string) string {
 	runes := []rune(message) // also replaces invalid UTF-8
 	if len(runes) > maxMessageLength {
@@ -63,9 +82,12 @@ func truncateMessage(message string) string {
 	return string(runes)
 }
 
-// setRows writes the rows and removal counts of one agent.
+// setRows writes one agent's results to status.targets. It adds the targets that are missing, adds the agent's new removals
+// to their counts, and sets or deletes the agent's row in each target's list of owners.
 func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
-	for name := range sets.KeySet(in.removed).Insert(in.Targets...) {
+	// A target that is no longer configured can still have removals to report.
+	targetNames := sets.KeySet(in.removed).Insert(in.Targets...)
+	for name := range targetNames {
 		if s.Target(name) == nil {
 			s.Targets = append(s.Targets, v1alpha1.TargetStatus{Name: name})
 		}
@@ -73,79 +95,113 @@ func setRows(s *v1alpha1.SweepReportStatus, node string, in *syncInput) {
 	slices.SortFunc(s.Targets, func(a, b v1alpha1.TargetStatus) int { return strings.Compare(a.Name, b.Name) })
 
 	for i := range s.Targets {
-		t := &s.Targets[i]
-		if n := in.removed[t.Name]; n > 0 {
-			t.Removed += n
-			t.LastRemovalTime = new(metav1.NewTime(in.now))
+		target := &s.Targets[i]
+		if removed := in.removed[target.Name]; removed > 0 {
+			target.Removed += removed
+			target.LastRemovalTime = new(metav1.NewTime(in.now))
 		}
-		row, ok := in.rows[t.Name]
-		if ok && slices.ContainsFunc(t.Owners, func(current v1alpha1.OwnerStatus) bool { return isUpToDate(current, row) }) {
-			continue
-		}
-		t.Owners = slices.DeleteFunc(t.Owners, func(o v1alpha1.OwnerStatus) bool { return o.Name == node })
-		if ok {
-			t.Owners = append(t.Owners, row)
-			slices.SortFunc(t.Owners, func(a, b v1alpha1.OwnerStatus) int { return strings.Compare(a.Name, b.Name) })
+		if row, isOwner := in.rows[target.Name]; isOwner {
+			setRow(target, node, row)
+		} else {
+			deleteRow(target, node)
 		}
 	}
+}
+
+// setRow adds or replaces the row of a node, unless the existing one is up to date. It keeps the rows sorted by name.
+func setRow(target *v1alpha1.TargetStatus, node string, row v1alpha1.OwnerStatus) {
+	for _, current := range target.Owners {
+		if isUpToDate(current, row) {
+			return
+		}
+	}
+	deleteRow(target, node)
+	target.Owners = append(target.Owners, row)
+	slices.SortFunc(target.Owners, func(a, b v1alpha1.OwnerStatus) int { return strings.Compare(a.Name, b.Name) })
+}
+
+func deleteRow(target *v1alpha1.TargetStatus, node string) {
+	target.Owners = slices.DeleteFunc(target.Owners, func(row v1alpha1.OwnerStatus) bool { return row.Name == node })
 }
 
 // isUpToDate reports whether a row needs no write. It ignores small differences in lastSweepTime, so that an idle cluster
 // causes no writes.
 func isUpToDate(current, desired v1alpha1.OwnerStatus) bool {
 	age := desired.LastSweepTime.Sub(current.LastSweepTime.Time).Abs()
-	current.LastSweepTime = desired.LastSweepTime
+	current.LastSweepTime = desired.LastSweepTime // exclude the time from the comparison; current is a copy
 	return age < rowRefreshInterval && equality.Semantic.DeepEqual(current, desired)
 }
 
-// dropFormerOwners removes the rows of agents that no longer own anything, and then the targets that are neither
-// configured nor swept. During a rollout, other agents may have a different configuration.
+// dropFormerOwners removes the rows of agents that are neither in the active set nor the pruner. It then removes the targets
+// that this agent's configuration does not have, unless they still have a row: during a rollout, other agents may have a
+// different configuration.
 func dropFormerOwners(s *v1alpha1.SweepReportStatus, in *syncInput) {
-	for i := range s.Targets {
-		s.Targets[i].Owners = slices.DeleteFunc(s.Targets[i].Owners, func(o v1alpha1.OwnerStatus) bool {
-			return !slices.Contains(in.state.Active, o.Name) && o.Name != in.state.Pruner
-		})
+	isFormerOwner := func(row v1alpha1.OwnerStatus) bool {
+		return !slices.Contains(in.state.Active, row.Name) && row.Name != in.state.Pruner
 	}
+	for i := range s.Targets {
+		s.Targets[i].Owners = slices.DeleteFunc(s.Targets[i].Owners, isFormerOwner)
+	}
+
 	s.Targets = slices.DeleteFunc(s.Targets, func(t v1alpha1.TargetStatus) bool {
 		return len(t.Owners) == 0 && !slices.Contains(in.Targets, t.Name)
 	})
 }
 
-// sumTargets derives the summary of each target from its rows. A target is Pending unless recent rows cover all of
-// its resources.
+// sumTargets derives the summary of each target from the rows of its owners. A target is Pending unless recent rows cover
+// all of its resources, or a row has a worse state.
 func sumTargets(s *v1alpha1.SweepReportStatus, in *syncInput) {
 	// An owner rewrites its row about once per SweepInterval + rowRefreshInterval. A row is recent for twice that long.
 	cutoff := in.now.Add(-2 * (in.SweepInterval + rowRefreshInterval))
 	for i := range s.Targets {
-		var sum v1alpha1.SweepSummary
-		swept := int64(0)
-		total := int64(math.MaxInt64) // without a recent row, the target counts as not fully swept
-		for _, row := range s.Targets[i].Owners {
-			sum.Entries += row.Entries
-			sum.Stale += row.Stale
-			if sum.Mode != status.Enforce {
-				sum.Mode = row.Mode
-			}
-			if row.State.WorseThan(sum.State) || (row.State == sum.State && sum.Message == "") {
-				sum.State, sum.Message = row.State, row.Message
-			}
-			if sum.LastSweepTime.IsZero() || row.LastSweepTime.Before(&sum.LastSweepTime) {
-				sum.LastSweepTime = row.LastSweepTime
-			}
-			// Owners list the resources at different times, so their totals can differ.
-			if row.LastSweepTime.After(cutoff) {
-				swept += row.Resources
-				total = min(total, row.TotalResources)
-			}
+		target := &s.Targets[i]
+		sum := sumRows(target.Owners)
+		if isPartlySwept(target.Owners, cutoff) && v1alpha1.Pending.WorseThan(sum.State) {
+			sum.State = v1alpha1.Pending
+			sum.Message = "no owner has recently swept some or all of this target"
 		}
-		if swept < total && v1alpha1.Pending.WorseThan(sum.State) {
-			sum.State, sum.Message = v1alpha1.Pending, "no owner has recently swept some or all of this target"
-		}
-		s.Targets[i].SweepSummary = sum
+		target.SweepSummary = sum
 	}
 }
 
-// sumTotals derives the top-level counts and mode.
+// sumRows combines the rows of a target's owners. It adds up their counts, and takes the oldest sweep time, the worst
+// state, and the first message that comes with that state. The mode is Enforce if any owner enforces.
+func sumRows(rows []v1alpha1.OwnerStatus) v1alpha1.SweepSummary {
+	var sum v1alpha1.SweepSummary
+	for _, row := range rows {
+		sum.Entries += row.Entries
+		sum.Stale += row.Stale
+		if sum.Mode != status.Enforce {
+			sum.Mode = row.Mode
+		}
+		if row.State.WorseThan(sum.State) || (row.State == sum.State && sum.Message == "") {
+			sum.State = row.State
+			sum.Message = row.Message
+		}
+		if sum.LastSweepTime.IsZero() || row.LastSweepTime.Before(&sum.LastSweepTime) {
+			sum.LastSweepTime = row.LastSweepTime
+		}
+	}
+	return sum
+}
+
+// isPartlySwept reports whether the rows that were swept after cutoff cover fewer resources than the target has, or there
+// are no such rows. Owners list the resources at different times, so their totals can differ. The smallest one counts.
+func isPartlySwept(rows []v1alpha1.OwnerStatus, cutoff time.Time) bool {
+	var swept int64
+	total := int64(math.MaxInt64)
+	for _, row := range rows {
+		if row.LastSweepTime.After(cutoff) {
+			swept += row.Resources
+			total = min(total, row.TotalResources)
+		}
+	}
+	return swept < total
+}
+
+// sumTotals derives the top-level counts and mode from the targets and agents. A problem is a target that needs attention,
+// or an agent that rejected its configuration. The mode is Enforce if any target or kernel table is enforced, and Report if
+// all targets are in that mode. Otherwise, such as before a target's first sweep, the mode is left as it is.
 func sumTotals(s *v1alpha1.SweepReportStatus) {
 	s.Stale = 0
 	s.Removed = 0
@@ -159,6 +215,7 @@ func sumTotals(s *v1alpha1.SweepReportStatus) {
 			s.Problems++
 		}
 	}
+
 	if modes.Has(status.Enforce) || s.KernelMode == status.Enforce {
 		s.Mode = status.Enforce
 	} else if modes.Equal(sets.New(status.Report)) {

@@ -125,7 +125,7 @@ var mutants = []mutant{
 	{"the key of an absent agent expires", simulation, "TestKeysOfKilledAgents",
 		"agent/report/agents.go", "in.now.Sub(absentSince[name]) < timeout", "timeout > 0"},
 	{"owners read the report periodically", simulation, "TestEditedReportIsRepaired",
-		"agent/report/reporter.go", "age < maxAge", "age < in.SweepInterval"},
+		"agent/report/reporter.go", "in.previousAge < maxAge", "in.previousAge < in.SweepInterval"},
 	{"a lost response counts once", simulation, "TestLostResponseCountsOnce",
 		"status/kube/sweepreport.go", "patch == nil && err == nil", "patch == nil && err != nil"},
 	{"shutdown falls back to recently started agents", simulation, "TestShutdownAmongRecentlyStartedAgents",
