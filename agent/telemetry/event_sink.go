@@ -18,14 +18,19 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
-// StartEvents starts a client-go event broadcaster that runs until ctx is done. Events are best effort: those still
-// queued then are dropped.
+// StartEvents starts a client-go event broadcaster that runs until ctx is done, and returns its recorder. Events are best
+// effort: those still queued then are dropped.
 func StartEvents(ctx context.Context, client *kube.Client, node string, log *zap.Logger) record.EventRecorder {
+	// Silence client-go's own logging. The sink logs failures instead, without repeating them.
 	ctx = kube.WithoutLogging(ctx)
+	sink := &eventSink{ctx: ctx, client: client, log: log, logged: sets.New[metav1.StatusReason]()}
 	broadcaster := record.NewBroadcaster(record.WithContext(ctx))
-	broadcaster.StartRecordingToSink(&eventSink{ctx: ctx, client: client, log: log, logged: sets.New[metav1.StatusReason]()})
+	broadcaster.StartRecordingToSink(sink)
+
 	// The scheme can be empty because all Events are recorded for ObjectReferences.
-	return broadcaster.NewRecorder(runtime.NewScheme(), corev1.EventSource{Component: kube.EventSource, Host: node}).WithLogger(logr.Discard())
+	source := corev1.EventSource{Component: kube.EventSource, Host: node}
+	recorder := broadcaster.NewRecorder(runtime.NewScheme(), source)
+	return recorder.WithLogger(logr.Discard())
 }
 
 // eventSink implements record.EventSink with the dynamic client. The broadcaster calls it from one goroutine.
@@ -33,30 +38,38 @@ type eventSink struct {
 	ctx    context.Context
 	client *kube.Client
 	log    *zap.Logger
-	logged sets.Set[metav1.StatusReason]
+	logged sets.Set[metav1.StatusReason] // the reasons of the failures that have been logged
 }
 
+// Create implements record.EventSink.
 func (s *eventSink) Create(event *corev1.Event) (*corev1.Event, error) {
-	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
-		return events.Create(ctx, obj, metav1.CreateOptions{})
+	return s.writeEvent(event, func(ctx context.Context, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
+		return s.eventsIn(event.Namespace).Create(ctx, obj, metav1.CreateOptions{})
 	})
 }
 
+// Update implements record.EventSink.
 func (s *eventSink) Update(event *corev1.Event) (*corev1.Event, error) {
-	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
-		return events.Update(ctx, obj, metav1.UpdateOptions{})
+	return s.writeEvent(event, func(ctx context.Context, obj *unstructured.Unstructured) (*unstructured.Unstructured, error) {
+		return s.eventsIn(event.Namespace).Update(ctx, obj, metav1.UpdateOptions{})
 	})
 }
 
+// Patch implements record.EventSink.
 func (s *eventSink) Patch(event *corev1.Event, patch []byte) (*corev1.Event, error) {
-	return s.writeEvent(event, func(ctx context.Context, events dynamic.ResourceInterface, _ *unstructured.Unstructured) (*unstructured.Unstructured, error) {
-		return events.Patch(ctx, event.Name, types.StrategicMergePatchType, patch, metav1.PatchOptions{})
+	return s.writeEvent(event, func(ctx context.Context, _ *unstructured.Unstructured) (*unstructured.Unstructured, error) {
+		return s.eventsIn(event.Namespace).Patch(ctx, event.Name, types.StrategicMergePatchType, patch, metav1.PatchOptions{})
 	})
 }
 
-type writeFunc func(context.Context, dynamic.ResourceInterface, *unstructured.Unstructured) (*unstructured.Unstructured, error)
+func (s *eventSink) eventsIn(namespace string) dynamic.ResourceInterface {
+	return s.client.Dynamic.Resource(kube.Events).Namespace(namespace)
+}
 
-// writeEvent sends one request, and logs each kind of failure once.
+// writeFunc sends one request for an Event, and returns the Event from the response.
+type writeFunc func(context.Context, *unstructured.Unstructured) (*unstructured.Unstructured, error)
+
+// writeEvent converts event for the dynamic client, calls send with a timeout, and converts the response back.
 func (s *eventSink) writeEvent(event *corev1.Event, send writeFunc) (*corev1.Event, error) {
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(event)
 	if err != nil {
@@ -64,19 +77,30 @@ func (s *eventSink) writeEvent(event *corev1.Event, send writeFunc) (*corev1.Eve
 	}
 	obj := &unstructured.Unstructured{Object: content}
 	obj.SetGroupVersionKind(corev1.SchemeGroupVersion.WithKind("Event"))
+
 	ctx, cancel := context.WithTimeout(s.ctx, kube.RequestTimeout)
 	defer cancel()
-	obj, err = send(ctx, s.client.Dynamic.Resource(kube.Events).Namespace(event.Namespace), obj)
+	response, err := send(ctx, obj)
 	if err != nil {
-		// NotFound is not logged: it means that the Event has expired, and the broadcaster then recreates it.
-		reason := apierrors.ReasonForError(err)
-		if !s.logged.Has(reason) && !apierrors.IsNotFound(err) && s.ctx.Err() == nil {
-			s.logged.Insert(reason)
-			s.log.Warn("failed to write an Event; similar failures are not logged", zap.String("message", event.Message),
-				zap.Error(kube.Explain(err, kube.Allow(event.Namespace, "", "events", "create", "patch"))))
-		}
+		s.logFailure(event, err)
 		return nil, err
 	}
+
 	written := &corev1.Event{}
-	return written, runtime.DefaultUnstructuredConverter.FromUnstructured(obj.Object, written)
+	err = runtime.DefaultUnstructuredConverter.FromUnstructured(response.Object, written)
+	return written, err
+}
+
+// logFailure logs the first failure with each status reason. It ignores failures during shutdown, and NotFound, which means
+// that the Event has expired. The broadcaster then recreates it.
+func (s *eventSink) logFailure(event *corev1.Event, err error) {
+	reason := apierrors.ReasonForError(err)
+	if s.logged.Has(reason) || apierrors.IsNotFound(err) || s.ctx.Err() != nil {
+		return
+	}
+	s.logged.Insert(reason)
+
+	requiredRule := kube.Allow(event.Namespace, corev1.GroupName, "events", "create", "patch")
+	s.log.Warn("failed to write an Event; similar failures are not logged",
+		zap.String("message", event.Message), zap.Error(kube.Explain(err, requiredRule)))
 }

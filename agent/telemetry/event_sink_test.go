@@ -21,8 +21,11 @@ import (
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// startTestEvents returns a function that emits an Event through the proxy.
-func startTestEvents(t *testing.T, proxy *apiserver.Proxy, object corev1.ObjectReference) (func(message string), *observer.ObservedLogs) {
+// startTestEvents starts an event broadcaster for the node n1 that writes through the proxy. It returns a function that emits
+// a Warning Event for object, and the entries that the sink logs.
+func startTestEvents(
+	t *testing.T, proxy *apiserver.Proxy, object corev1.ObjectReference,
+) (emit func(message string), logs *observer.ObservedLogs) {
 	t.Helper()
 	client, err := kube.NewClient(proxy.Config(), "test")
 	if err != nil {
@@ -30,18 +33,28 @@ func startTestEvents(t *testing.T, proxy *apiserver.Proxy, object corev1.ObjectR
 	}
 	core, logs := observer.New(zap.InfoLevel)
 	recorder := StartEvents(t.Context(), client, "n1", zap.New(core))
-	return func(message string) { recorder.Event(&object, corev1.EventTypeWarning, "Test", message) }, logs
+	emit = func(message string) { recorder.Event(&object, corev1.EventTypeWarning, "Test", message) }
+	return emit, logs
 }
 
+// newReference returns a reference to a Widget with a unique name. The Widget need not exist.
 func newReference(namespace string) corev1.ObjectReference {
-	return corev1.ObjectReference{APIVersion: "example.com/v1", Kind: "Widget", Namespace: namespace, Name: apiserver.Unique("widget"), UID: "uid"}
+	return corev1.ObjectReference{
+		APIVersion: "example.com/v1",
+		Kind:       "Widget",
+		Namespace:  namespace,
+		Name:       apiserver.Unique("widget"),
+		UID:        "uid",
+	}
 }
 
+// waitForEvent waits until object has exactly one Event, which has occurred count times, and returns that Event.
 func waitForEvent(t *testing.T, object corev1.ObjectReference, count int32) corev1.Event {
 	t.Helper()
 	var list corev1.EventList
 	apiserver.Eventually(t, "the Event", func() error {
-		if err := json.Unmarshal(apiserver.Shared(t).GetJSON(t, "/api/v1/events?fieldSelector=involvedObject.name="+object.Name), &list); err != nil {
+		body := apiserver.Shared(t).GetJSON(t, "/api/v1/events?fieldSelector=involvedObject.name="+object.Name)
+		if err := json.Unmarshal(body, &list); err != nil {
 			return err
 		}
 		if len(list.Items) != 1 || list.Items[0].Count != count {
@@ -52,51 +65,76 @@ func waitForEvent(t *testing.T, object corev1.ObjectReference, count int32) core
 	return list.Items[0]
 }
 
+// TestEventsAreWrittenAndCounted verifies that repeating an Event increases its count, even after it has expired.
 func TestEventsAreWrittenAndCounted(t *testing.T) {
 	cluster := apiserver.Shared(t)
-	for _, namespace := range []string{cluster.Namespace(t), ""} {
-		object := newReference(namespace)
-		emit, logs := startTestEvents(t, cluster.Proxy(t), object)
-		emit("message")
-		emit("message")
-		event := waitForEvent(t, object, 2)
-		framework.Equal(t, event.InvolvedObject, object)
-		framework.Equal(t, event.Source, corev1.EventSource{Component: "unstale", Host: "n1"})
+	for name, namespace := range map[string]string{
+		"namespaced object":     cluster.Namespace(t),
+		"cluster-scoped object": metav1.NamespaceNone,
+	} {
+		t.Run(name, func(t *testing.T) {
+			object := newReference(namespace)
+			emit, logs := startTestEvents(t, cluster.Proxy(t), object)
 
-		// An expired Event is recreated.
-		cluster.Delete(t, corev1.SchemeGroupVersion.WithResource("events"), event.Namespace, event.Name)
-		emit("message")
-		framework.Equal(t, waitForEvent(t, object, 3).Message, "message")
-		framework.Equal(t, logs.Len(), 0)
+			// Two identical Events are merged into one.
+			emit("message")
+			emit("message")
+			event := waitForEvent(t, object, 2)
+			framework.Equal(t, event.InvolvedObject, object)
+			framework.Equal(t, event.Source, corev1.EventSource{Component: "unstale", Host: "n1"})
+
+			// An expired Event is recreated with the next count, and the failed patch is not logged.
+			cluster.Delete(t, corev1.SchemeGroupVersion.WithResource("events"), event.Namespace, event.Name)
+			emit("message")
+			recreated := waitForEvent(t, object, 3)
+			framework.Equal(t, recreated.Message, "message")
+			framework.Equal(t, logs.Len(), 0)
+		})
 	}
 }
 
+// TestEventFailuresAreLoggedOncePerReason fails three Events for two different reasons. It verifies that two failures are
+// logged, that the entry for Forbidden names the missing RBAC rule, and that a fourth Event is still written.
 func TestEventFailuresAreLoggedOncePerReason(t *testing.T) {
+	forbidden := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden,
+		`User "u" cannot create resource "events" in API group "" in the namespace "default"`)
+	invalid := apiserver.StatusFault(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "invalid")
+	remainingFaults := []*apiserver.Fault{forbidden, forbidden, invalid}
 	proxy := apiserver.Shared(t).Proxy(t)
-	object := newReference("")
-	forbidden := apiserver.StatusFault(http.StatusForbidden, metav1.StatusReasonForbidden, `User "u" cannot create resource "events" in API group "" in the namespace "default"`)
-	faults := []*apiserver.Fault{forbidden, forbidden, apiserver.StatusFault(http.StatusUnprocessableEntity, metav1.StatusReasonInvalid, "invalid")}
-	proxy.SetFault(func(*http.Request) (fault *apiserver.Fault) {
-		if len(faults) > 0 {
-			fault, faults = faults[0], faults[1:]
+	proxy.SetFault(func(*http.Request) *apiserver.Fault {
+		if len(remainingFaults) == 0 {
+			return nil
 		}
+		fault := remainingFaults[0]
+		remainingFaults = remainingFaults[1:]
 		return fault
 	})
+
+	object := newReference(metav1.NamespaceNone)
 	emit, logs := startTestEvents(t, proxy, object)
-	for i := range 4 {
-		emit(strconv.Itoa(i))
+	for _, message := range []string{"forbidden", "forbidden again", "invalid", "written"} {
+		emit(message)
 	}
-	framework.Equal(t, waitForEvent(t, object, 1).Message, "3")
-	if got := logs.All(); len(got) != 2 || !strings.Contains(fmt.Sprint(got[0].ContextMap()), `resources: ["events"], verbs: ["create", "patch"]`) {
-		t.Errorf("got %+v, want two entries, the first with the missing RBAC rule", got)
+	event := waitForEvent(t, object, 1)
+	framework.Equal(t, event.Message, "written")
+
+	entries := logs.All()
+	if len(entries) != 2 {
+		t.Fatalf("got the log entries %+v, want two", entries)
+	}
+	const wantRule = `resources: ["events"], verbs: ["create", "patch"]`
+	if fields := fmt.Sprint(entries[0].ContextMap()); !strings.Contains(fields, wantRule) {
+		t.Errorf("got the fields %s in the first entry, want the RBAC rule %s", fields, wantRule)
 	}
 }
 
+// TestEventsNeverBlock emits more Events than client-go can queue while the API server hangs. It fails by timing out if
+// emitting an Event blocks.
 func TestEventsNeverBlock(t *testing.T) {
 	proxy := apiserver.Shared(t).Proxy(t)
 	proxy.SetFault(apiserver.OnEach(&apiserver.Fault{Hang: true}))
-	emit, _ := startTestEvents(t, proxy, newReference(""))
-	for i := range 5000 { // more than client-go queues
+	emit, _ := startTestEvents(t, proxy, newReference(metav1.NamespaceNone))
+	for i := range 5000 { // client-go has two queues of 1,000 Events each
 		emit(strconv.Itoa(i))
 	}
 }

@@ -14,60 +14,90 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// emitChanges writes the log entries and Events for the changed findings of one resource.
+// emitChanges writes the log entries and Events for the changed findings of one resource, depending on the kind of target.
 func (r *Recorder) emitChanges(report *status.TargetReport, resource *status.ResourceReport, changes []verdict.Finding) {
 	object := resource.ObjectReference()
 	log := r.opts.Logger.With(zap.String("target", report.Target))
-	removed := sets.New[string]()
-	var reason verdict.Reason
-	for _, f := range changes {
+	switch report.Kind {
+	case kernel.Kind:
+		for _, finding := range changes {
+			kernel.LogFinding(log, resource.Name, finding)
+		}
+	case noderecovery.Kind:
+		for _, finding := range changes {
+			r.emitRecovery(log, object, finding)
+		}
+	default:
+		r.emitSweepChanges(log, report, object, changes)
+	}
+}
+
+// emitSweepChanges reports the changed findings of one resource of an entries or objects target. It emits an Event for a
+// deleted object, one Event for all removed entries together, and a warning for each agent that runs without a Node. It does
+// not log removals, because their undo records are already in the log.
+func (r *Recorder) emitSweepChanges(
+	log *zap.Logger, report *status.TargetReport, object corev1.ObjectReference, changes []verdict.Finding,
+) {
+	removedKeys := sets.New[string]()
+	var removalReason verdict.Reason
+	canEmitEvents := object.Kind != "" // an Event needs the kind of its object, which may be unknown
+
+	for _, finding := range changes {
+		reason := string(finding.Reason)
 		switch {
-		case report.Kind == kernel.Kind:
-			kernel.LogFinding(log, resource.Name, f)
-		case report.Kind == noderecovery.Kind:
-			r.emitRecovery(log, object, f)
-		case f.Removed && report.Kind == status.KindObjects && object.Kind != "":
-			r.opts.Events.Event(&object, corev1.EventTypeNormal, string(f.Reason), status.DeletionMessage(report.Target, f.Key))
-		case f.Removed:
-			removed.Insert(f.Key)
-			reason = f.Reason
-		case f.Reason == verdict.AgentWithoutNode:
-			log.Warn("agent is running without a Node", zap.String("key", f.Key), zap.String("reason", string(f.Reason)))
-			if object.Kind != "" {
-				r.Warn(object, string(f.Reason), f.Key+": "+f.Message)
+		case finding.Removed && report.Kind == status.KindObjects:
+			if canEmitEvents {
+				r.opts.Events.Event(&object, corev1.EventTypeNormal, reason, status.DeletionMessage(report.Target, finding.Key))
+			}
+		case finding.Removed:
+			removedKeys.Insert(finding.Key)
+			removalReason = finding.Reason
+		case finding.Reason == verdict.AgentWithoutNode:
+			log.Warn("agent is running without a Node", zap.String("key", finding.Key), zap.String("reason", reason))
+			if canEmitEvents {
+				r.Warn(object, reason, finding.Key+": "+finding.Message)
 			}
 		}
 	}
-	if len(removed) > 0 && object.Kind != "" {
-		r.opts.Events.Event(&object, corev1.EventTypeNormal, string(reason), removalMessage(report.Target, sets.List(removed)))
+
+	if len(removedKeys) > 0 && canEmitEvents {
+		message := removalMessage(report.Target, sets.List(removedKeys))
+		r.opts.Events.Event(&object, corev1.EventTypeNormal, string(removalReason), message)
 	}
 }
 
+// recoveryEvents holds the Event for each node recovery action.
 var recoveryEvents = map[verdict.Verdict]struct{ reason, message string }{
-	noderecovery.Taint:   {"NodeTainted", "added the taint node.kubernetes.io/out-of-service=unstale"},
-	noderecovery.Untaint: {"NodeUntainted", "removed the taint node.kubernetes.io/out-of-service=unstale"},
-	noderecovery.Prune:   {"NodeDeleted", "deleted the Node"},
+	noderecovery.Taint:   {reason: "NodeTainted", message: "added the taint node.kubernetes.io/out-of-service=unstale"},
+	noderecovery.Untaint: {reason: "NodeUntainted", message: "removed the taint node.kubernetes.io/out-of-service=unstale"},
+	noderecovery.Prune:   {reason: "NodeDeleted", message: "deleted the Node"},
 }
 
-// emitRecovery records the metric and Event for a node recovery action, or for a refusal.
-func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, f verdict.Finding) {
-	if f.Done {
-		event := recoveryEvents[f.Verdict]
-		r.opts.Metrics.recoveries.WithLabelValues(string(f.Verdict)).Inc()
-		r.opts.Events.Event(&node, corev1.EventTypeNormal, event.reason, event.message+": "+f.Message)
-	} else if f.Verdict == noderecovery.Refuse {
-		r.opts.Metrics.refusals.WithLabelValues(string(f.Reason)).Inc()
-		log.Warn("node recovery refused", zap.String("key", f.Key), zap.String("reason", string(f.Reason)), zap.String("message", f.Message))
-		r.Warn(node, string(f.Reason), "neither tainted nor deleted: "+f.Message)
+// emitRecovery records the metric and Event for a node recovery action that was carried out, or for one that a safety check
+// refused. It also logs a refusal. It ignores all other findings.
+func (r *Recorder) emitRecovery(log *zap.Logger, node corev1.ObjectReference, finding verdict.Finding) {
+	switch {
+	case finding.Done:
+		event := recoveryEvents[finding.Verdict]
+		r.opts.Metrics.recoveries.WithLabelValues(string(finding.Verdict)).Inc()
+		r.opts.Events.Event(&node, corev1.EventTypeNormal, event.reason, event.message+": "+finding.Message)
+	case finding.Verdict == noderecovery.Refuse:
+		reason := string(finding.Reason)
+		r.opts.Metrics.refusals.WithLabelValues(reason).Inc()
+		log.Warn("node recovery refused",
+			zap.String("key", finding.Key), zap.String("reason", reason), zap.String("message", finding.Message))
+		r.Warn(node, reason, "neither tainted nor deleted: "+finding.Message)
 	}
 }
 
-// removalMessage returns the message of the Event for removed entries, listing as many keys as fit.
+// removalMessage returns the message of the Event for removed entries. It lists as many keys as fit in maxEventKeys and
+// maxEventKeysLength, but at least one, and counts the rest.
 func removalMessage(target string, keys []string) string {
 	listed := keys[:min(len(keys), maxEventKeys)]
 	for len(listed) > 1 && len(strings.Join(listed, "")) > maxEventKeysLength {
 		listed = listed[:len(listed)-1]
 	}
+
 	noun := "keys"
 	if len(keys) == 1 {
 		noun = "key"

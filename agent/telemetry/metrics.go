@@ -27,7 +27,7 @@ type Metrics struct {
 	Kernel *kernel.Metrics
 
 	registry *prometheus.Registry
-	targets  []string
+	targets  []string // the targets in the last call to SetConfig
 
 	sweeps, decisions, removed, reloads, recoveries, refusals, requests *prometheus.CounterVec
 	intervals, entries, staleEntries                                    *prometheus.GaugeVec
@@ -35,41 +35,77 @@ type Metrics struct {
 	durations                                                           *prometheus.HistogramVec
 }
 
-// NewMetrics registers the metrics of an agent with the given version.
+// NewMetrics creates a registry with the Go runtime and process metrics, and those of an agent with the given version.
 func NewMetrics(version string) *Metrics {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+
 	factory := promauto.With(registry)
-	counter := func(name, help string, labels ...string) *prometheus.CounterVec {
+	counterVec := func(name, help string, labels ...string) *prometheus.CounterVec {
 		return factory.NewCounterVec(prometheus.CounterOpts{Name: name, Help: help}, labels)
 	}
-	gauge := func(name, help string, labels ...string) *prometheus.GaugeVec {
+	gaugeVec := func(name, help string, labels ...string) *prometheus.GaugeVec {
 		return factory.NewGaugeVec(prometheus.GaugeOpts{Name: name, Help: help}, labels)
 	}
+	gauge := func(name, help string) prometheus.Gauge {
+		return factory.NewGauge(prometheus.GaugeOpts{Name: name, Help: help})
+	}
+
 	m := &Metrics{
 		Kernel:   kernel.NewMetrics(registry),
 		registry: registry,
 
-		sweeps:       counter("unstale_sweeps_total", "Number of resources reconciled by this agent, by resulting state.", "target", "state"),
-		decisions:    counter("unstale_decisions_total", "Number of decisions, by verdict and reason. Each sweep makes one decision for each node or IP at each path.", "target", "verdict", "reason"),
-		removed:      counter("unstale_removed_entries_total", "Number of entries and objects removed by this agent.", "target"),
-		reloads:      counter("unstale_config_reloads_total", "Number of attempts to apply a new configuration, by result: success or failure.", "result"),
-		recoveries:   counter("unstale_node_recovery_actions_total", "Number of Nodes tainted, untainted or deleted by this agent.", "action"),
-		refusals:     counter("unstale_node_recovery_refusals_total", "Number of times a safety check blocked the recovery of a Node. A blocked Node is counted when the reason changes, and then once an hour.", "reason"),
-		requests:     counter("unstale_api_requests_total", "Number of API requests, by verb and status code. The code is none if there was no response.", "verb", "code"),
-		intervals:    gauge("unstale_sweep_interval_seconds", "Configured sweepInterval. Every agent exports it for every target.", "target"),
-		entries:      gauge("unstale_entries", "Number of entries in the resources that this agent owns.", "target"),
-		staleEntries: gauge("unstale_stale_entries", "Number of stale entries in the resources that this agent owns.", "target"),
+		sweeps: counterVec("unstale_sweeps_total",
+			"Number of resources reconciled by this agent, by resulting state.",
+			"target", "state"),
+		decisions: counterVec("unstale_decisions_total",
+			"Number of decisions, by verdict and reason. Each sweep makes one decision for each node or IP at each path.",
+			"target", "verdict", "reason"),
+		removed: counterVec("unstale_removed_entries_total",
+			"Number of entries and objects removed by this agent.",
+			"target"),
+		reloads: counterVec("unstale_config_reloads_total",
+			"Number of attempts to apply a new configuration, by result: success or failure.",
+			"result"),
+		recoveries: counterVec("unstale_node_recovery_actions_total",
+			"Number of Nodes tainted, untainted or deleted by this agent.",
+			"action"),
+		refusals: counterVec("unstale_node_recovery_refusals_total",
+			"Number of times a safety check blocked the recovery of a Node. A blocked Node is counted when the reason changes, and then once an hour.",
+			"reason"),
+		requests: counterVec("unstale_api_requests_total",
+			"Number of API requests, by verb and status code. The code is none if there was no response.",
+			"verb", "code"),
 
-		generation:       gauge("unstale_config_generation", "Number of configurations that this process has applied.").WithLabelValues(),
-		reloadSuccessful: gauge("unstale_config_last_reload_successful", "Whether the current configuration file is in use (1) or was rejected (0).").WithLabelValues(),
-		owned:            gauge("unstale_owned_resources", "Number of resources that this agent owns. Each objects target counts as one resource.").WithLabelValues(),
+		intervals: gaugeVec("unstale_sweep_interval_seconds",
+			"Configured sweepInterval. Every agent exports it for every target.",
+			"target"),
+		entries: gaugeVec("unstale_entries",
+			"Number of entries in the resources that this agent owns.",
+			"target"),
+		staleEntries: gaugeVec("unstale_stale_entries",
+			"Number of stale entries in the resources that this agent owns.",
+			"target"),
+
+		generation: gauge("unstale_config_generation",
+			"Number of configurations that this process has applied."),
+		reloadSuccessful: gauge("unstale_config_last_reload_successful",
+			"Whether the current configuration file is in use (1) or was rejected (0)."),
+		owned: gauge("unstale_owned_resources",
+			"Number of resources that this agent owns. Each objects target counts as one resource."),
 
 		durations: factory.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "unstale_sweep_duration_seconds", Help: "Time taken to reconcile one resource, in seconds.", Buckets: sweepBuckets,
+			Name:    "unstale_sweep_duration_seconds",
+			Help:    "Time taken to reconcile one resource, in seconds.",
+			Buckets: sweepBuckets,
 		}, []string{"target"}),
 	}
-	gauge("unstale_build_info", "A metric with a constant value of 1, labeled by the version of the agent.", "version").WithLabelValues(version).Set(1)
+
+	buildInfo := gaugeVec("unstale_build_info",
+		"A metric with a constant value of 1, labeled by the version of the agent.",
+		"version")
+	buildInfo.WithLabelValues(version).Set(1)
+
 	// Initialize both series, so that the first failure is an increase.
 	m.reloads.WithLabelValues("success")
 	m.reloads.WithLabelValues("failure")
@@ -87,12 +123,15 @@ type Sources struct {
 // RegisterSources registers the metrics that are read at scrape time. It can be called only once.
 func (m *Metrics) RegisterSources(s Sources) {
 	boolGauge := func(name, help string, value func() bool) prometheus.Collector {
-		return prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: name, Help: help}, func() float64 { return boolToFloat(value()) })
+		opts := prometheus.GaugeOpts{Name: name, Help: help}
+		return prometheus.NewGaugeFunc(opts, func() float64 { return boolToFloat(value()) })
 	}
 	m.registry.MustRegister(
 		boolGauge("unstale_eligible", "Whether this agent can be elected as an owner (1) or not (0).", s.Eligible),
 		boolGauge("unstale_active", "Whether this agent is in the active set and watches Nodes (1) or not (0).", s.Active),
-		newGossipCollector(s.Gossip), kernel.NewKeptCollector(s.ReleasedIPs), kernel.NewTombstoneCollector(s.Tombstones),
+		newGossipCollector(s.Gossip),
+		kernel.NewKeptCollector(s.ReleasedIPs),
+		kernel.NewTombstoneCollector(s.Tombstones),
 	)
 }
 
@@ -101,25 +140,33 @@ func (m *Metrics) Handler() http.Handler {
 	return promhttp.HandlerFor(m.registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxConcurrentScrapes})
 }
 
-// SetConfig records an applied configuration. Every agent exports series for every target, so that an alert can detect
-// a target that no agent sweeps.
+// SetConfig records a successful reload, deletes the series of targets that are no longer configured, and initializes those
+// of the configured ones. Every agent exports series for every target, so that an alert can detect a target that no agent
+// sweeps.
 func (m *Metrics) SetConfig(generation int64, targets []string, interval time.Duration) {
 	m.reloads.WithLabelValues("success").Inc()
 	m.SetConfigError(nil)
 	m.generation.Set(float64(generation))
-	for former := range sets.New(m.targets...).Delete(targets...) {
-		for _, vec := range []*prometheus.MetricVec{m.sweeps.MetricVec, m.intervals.MetricVec, m.durations.MetricVec, m.decisions.MetricVec, m.removed.MetricVec} {
-			vec.DeletePartialMatch(prometheus.Labels{"target": former})
-		}
+
+	formerTargets := sets.New(m.targets...).Delete(targets...)
+	for target := range formerTargets {
+		labels := prometheus.Labels{"target": target}
+		m.sweeps.DeletePartialMatch(labels)
+		m.intervals.DeletePartialMatch(labels)
+		m.durations.DeletePartialMatch(labels)
+		m.decisions.DeletePartialMatch(labels)
+		m.removed.DeletePartialMatch(labels)
 	}
+
 	for _, target := range targets {
-		m.sweeps.WithLabelValues(target, string(status.OK))
+		m.sweeps.WithLabelValues(target, string(status.OK)) // creates the series with a value of 0
 		m.intervals.WithLabelValues(target).Set(interval.Seconds())
 	}
 	m.targets = targets
 }
 
-// SetConfigError records why the configuration file was rejected, or nil if it is in use.
+// SetConfigError records whether the configuration file is in use. A non-nil err means that it was rejected, and counts as
+// a failed reload.
 func (m *Metrics) SetConfigError(err error) {
 	if err != nil {
 		m.reloads.WithLabelValues("failure").Inc()
@@ -127,16 +174,19 @@ func (m *Metrics) SetConfigError(err error) {
 	m.reloadSuccessful.Set(boolToFloat(err == nil))
 }
 
+// observeSweep counts one sweep of a target, with its duration, removals and decisions.
 func (m *Metrics) observeSweep(report *status.TargetReport, elapsed time.Duration) {
 	target := report.Target
 	m.sweeps.WithLabelValues(target, string(report.State)).Inc()
 	m.durations.WithLabelValues(target).Observe(elapsed.Seconds())
 	m.removed.WithLabelValues(target).Add(float64(report.Removed()))
-	for f := range report.Findings() {
-		m.decisions.WithLabelValues(target, string(f.Verdict), string(f.Reason)).Inc()
+
+	// A report lists some decisions as findings, and only counts the others.
+	for finding := range report.Findings() {
+		m.decisions.WithLabelValues(target, string(finding.Verdict), string(finding.Reason)).Inc()
 	}
-	for d, n := range report.Omitted {
-		m.decisions.WithLabelValues(target, string(d.Verdict), string(d.Reason)).Add(float64(n))
+	for decision, count := range report.Omitted {
+		m.decisions.WithLabelValues(target, string(decision.Verdict), string(decision.Reason)).Add(float64(count))
 	}
 }
 

@@ -10,14 +10,16 @@ import (
 
 // InstrumentTransport wraps a transport to count its API requests.
 func (m *Metrics) InstrumentTransport(next http.RoundTripper) http.RoundTripper {
-	return countingTransport{next, m.requests}
+	return countingTransport{RoundTripper: next, requests: m.requests}
 }
 
+// countingTransport counts the requests that pass through another transport.
 type countingTransport struct {
 	http.RoundTripper
 	requests *prometheus.CounterVec
 }
 
+// RoundTrip sends the request, and counts it by verb and status code. The code is "none" if there is no response.
 func (t countingTransport) RoundTrip(request *http.Request) (*http.Response, error) {
 	response, err := t.RoundTripper.RoundTrip(request)
 	code := "none"
@@ -43,6 +45,8 @@ func verbOf(r *http.Request) string {
 	case http.MethodDelete:
 		return "delete"
 	}
+
+	// The three verbs for reading all use GET.
 	switch {
 	case r.URL.Query().Has("watch"):
 		return "watch"

@@ -21,6 +21,7 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// scrape returns the metrics in the Prometheus text format.
 func scrape(t *testing.T, m *Metrics) string {
 	t.Helper()
 	response := httptest.NewRecorder()
@@ -31,6 +32,7 @@ func scrape(t *testing.T, m *Metrics) string {
 	return response.Body.String()
 }
 
+// filterSamples returns the lines of a scrape that start with prefix.
 func filterSamples(text, prefix string) []string {
 	var lines []string
 	for line := range strings.Lines(text) {
@@ -41,6 +43,7 @@ func filterSamples(text, prefix string) []string {
 	return lines
 }
 
+// assertSamples scrapes m, and verifies that the lines that start with prefix are exactly want, in order.
 func assertSamples(t *testing.T, m *Metrics, prefix string, want ...string) {
 	t.Helper()
 	if got := filterSamples(scrape(t, m), prefix); !slices.Equal(got, want) {
@@ -48,7 +51,7 @@ func assertSamples(t *testing.T, m *Metrics, prefix string, want ...string) {
 	}
 }
 
-// newReport returns a report with every verdict.
+// newReport returns a report with every verdict. Of its seven entries, two were removed. Three of the remaining five are stale.
 func newReport(target string) *status.TargetReport {
 	return &status.TargetReport{Target: target, State: status.OK, Resources: []status.ResourceReport{
 		{Name: "one", Entries: 5, Removed: 2, Findings: []verdict.Finding{
@@ -65,70 +68,104 @@ func newReport(target string) *status.TargetReport {
 	}}
 }
 
+// testStats has a different value for each counter, so that the golden file shows which field a sample comes from.
 var testStats = gossip.Stats{
 	Members: 5, Sent: 1, Failed: 2, Received: 3, Invalid: 5, Rejected: 6, DroppedLogs: 7, Rejoins: 8, Health: 9,
 	Problems: map[gossip.Problem]int64{gossip.KeyMismatch: 10, gossip.UDPBlocked: 0},
 }
 
-// Metric names, types and labels are an API. Run with -update to rewrite the golden file.
-func TestMetrics(t *testing.T) {
-	// Record a sample for each metric, because a vector without samples is not exported.
+// newPopulatedMetrics returns Metrics with a sample for each metric, because a vector without samples is not exported.
+func newPopulatedMetrics() *Metrics {
 	m := NewMetrics("v1.2.3")
-	kept := []kernel.ReleasedIP{{Pending: true,
-		Tables: []kernel.ReleasedIPTable{{Target: "npm-pods", Kept: 1, Reason: "InterfaceExists"}}}}
+
+	// Metrics that are read at scrape time.
+	releasedIPs := []kernel.ReleasedIP{{
+		Pending: true,
+		Tables:  []kernel.ReleasedIPTable{{Target: "npm-pods", Kept: 1, Reason: "InterfaceExists"}},
+	}}
 	m.RegisterSources(Sources{
 		Eligible:    func() bool { return true },
 		Active:      func() bool { return false },
 		Gossip:      func() gossip.Stats { return testStats },
-		ReleasedIPs: func() []kernel.ReleasedIP { return kept },
+		ReleasedIPs: func() []kernel.ReleasedIP { return releasedIPs },
 		Tombstones:  func() map[string]int { return map[string]int{"npm-pods": 3} },
 	})
-	m.Kernel.ObserveRestore(scrub.Restoration{Target: "npm-pods"})
-	m.refusals.WithLabelValues("LocalNode").Inc()
-	m.requests.WithLabelValues("get", "200").Inc()
+
+	// Kernel tables. One of two entries is removed 11 seconds after its IP was released.
+	const relevant, hasIP = true, true
+	m.Kernel.ObservePodUpdate(relevant, hasIP)
 	m.Kernel.ObserveRelease(verdict.PodNotFound)
-	since := time.Now()
-	m.Kernel.ObserveRemovals([]scrub.TargetReport{{Target: "pods", Findings: []scrub.Finding{
-		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: since, Removed: true},
-		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: since},
-	}}}, since.Add(11*time.Second))
+	m.Kernel.ObserveRestore(scrub.Restoration{Target: "npm-pods"})
+	releaseTime := time.Now()
+	findings := []scrub.Finding{
+		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: releaseTime, Removed: true},
+		{Decision: verdict.Decision{Reason: verdict.PodNotFound}, Since: releaseTime},
+	}
+	m.Kernel.ObserveRemovals([]scrub.TargetReport{{Target: "pods", Findings: findings}}, releaseTime.Add(11*time.Second))
+
+	// A fast, successful sweep, and a failed one that exceeds the largest bucket.
 	report := newReport("nri")
 	m.observeSweep(report, 30*time.Millisecond)
 	newTestRecorder(m, nil).SetStatus("nri", &controller.TargetStatus{Report: *report, Owned: 2})
 	m.observeSweep(&status.TargetReport{Target: "nri", State: status.Unavailable}, time.Hour)
+
+	// Reloads, node recovery and API requests.
 	m.SetConfig(3, []string{"nri"}, 5*time.Minute)
 	m.SetConfigError(errors.New("bad"))
 	m.recoveries.WithLabelValues("Taint").Inc()
-	m.Kernel.ObservePodUpdate(true, true)
-
-	// The output must pass promlint, and unstale's own metrics must match the golden file.
-	text := scrape(t, m)
-	problems, err := promlint.New(strings.NewReader(text)).Lint()
-	if err != nil || len(problems) > 0 {
-		t.Errorf("promlint: %+v, %v", problems, err)
-	}
-	var own strings.Builder
-	for line := range strings.Lines(text) {
-		if strings.HasPrefix(strings.TrimPrefix(strings.TrimPrefix(line, "# HELP "), "# TYPE "), "unstale_") {
-			own.WriteString(line)
-		}
-	}
-	framework.AssertGolden(t, "testdata/metrics.txt", own.String())
-	// The reference is generated from the golden file, so it must include every metric.
-	for _, name := range regexp.MustCompile(`"(unstale_\w+)"`).FindAllStringSubmatch(framework.ReadFile(t, "metrics.go")+framework.ReadFile(t, "metrics_gossip.go"), -1) {
-		if len(filterSamples(text, name[1])) == 0 {
-			t.Errorf("%s has no sample", name[1])
-		}
-	}
-	for _, other := range []string{"go_goroutines ", "process_start_time_seconds "} {
-		if len(filterSamples(text, other)) != 1 {
-			t.Errorf("the runtime metric %s is missing", other)
-		}
-	}
+	m.refusals.WithLabelValues("LocalNode").Inc()
+	m.requests.WithLabelValues("get", "200").Inc()
+	return m
 }
 
+// TestMetrics verifies the exported metrics, whose names, types and labels are an API. Run it with -update to rewrite the
+// golden file.
+func TestMetrics(t *testing.T) {
+	text := scrape(t, newPopulatedMetrics())
+
+	t.Run("promlint finds no problems", func(t *testing.T) {
+		problems, err := promlint.New(strings.NewReader(text)).Lint()
+		if err != nil || len(problems) > 0 {
+			t.Errorf("promlint: %+v, %v", problems, err)
+		}
+	})
+
+	t.Run("own metrics match the golden file", func(t *testing.T) {
+		isOwnLine := regexp.MustCompile(`^(# HELP |# TYPE )?unstale_`).MatchString
+		var own strings.Builder
+		for line := range strings.Lines(text) {
+			if isOwnLine(line) {
+				own.WriteString(line)
+			}
+		}
+		framework.AssertGolden(t, "testdata/metrics.txt", own.String())
+	})
+
+	// The metrics reference is generated from the golden file, so that must include every metric in the source code.
+	t.Run("every metric has a sample", func(t *testing.T) {
+		source := framework.ReadFile(t, "metrics.go") + framework.ReadFile(t, "metrics_gossip.go")
+		for _, literal := range regexp.MustCompile(`"unstale_\w+"`).FindAllString(source, -1) {
+			name := strings.Trim(literal, `"`)
+			if len(filterSamples(text, name)) == 0 {
+				t.Errorf("%s has no sample", name)
+			}
+		}
+	})
+
+	t.Run("runtime metrics are exported", func(t *testing.T) {
+		for _, name := range []string{"go_goroutines", "process_start_time_seconds"} {
+			if len(filterSamples(text, name+" ")) != 1 {
+				t.Errorf("the runtime metric %s is missing", name)
+			}
+		}
+	})
+}
+
+// TestCountersAccumulate verifies that the sweep counters add up, and that the reload metrics follow each reload.
 func TestCountersAccumulate(t *testing.T) {
 	m := NewMetrics("v1.2.3")
+
+	// Two identical sweeps count each removal and decision twice.
 	m.observeSweep(newReport("nri"), time.Second)
 	m.observeSweep(newReport("nri"), time.Second)
 	assertSamples(t, m, "unstale_removed_entries_total", `unstale_removed_entries_total{target="nri"} 4`)
@@ -137,42 +174,59 @@ func TestCountersAccumulate(t *testing.T) {
 		`unstale_decisions_total{reason="BatchFull",target="nri",verdict="Wait"} 2`,
 		`unstale_decisions_total{reason="GracePeriodActive",target="nri",verdict="Wait"} 2`,
 		`unstale_decisions_total{reason="NodeNotFound",target="nri",verdict="Remove"} 6`)
+
+	// Both reload counters start at zero, and applying a configuration counts as a success.
 	assertSamples(t, m, "unstale_config_reloads_total",
 		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 0`)
 	m.SetConfig(1, nil, time.Minute)
 	assertSamples(t, m, "unstale_config_reloads_total",
 		`unstale_config_reloads_total{result="failure"} 0`, `unstale_config_reloads_total{result="success"} 1`)
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
+
+	// The gauge is 0 only while the file is rejected.
 	m.SetConfigError(errors.New("invalid configuration"))
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 0")
 	m.SetConfigError(nil)
 	assertSamples(t, m, "unstale_config_last_reload_successful", "unstale_config_last_reload_successful 1")
 }
 
-// Gauges cover the owned resources. Counters exist for exactly the configured targets.
+// TestTargetSeries verifies that a target's gauges exist while this agent owns part of it, and that its counters exist while
+// it is configured.
 func TestTargetSeries(t *testing.T) {
 	m := NewMetrics("v1.2.3")
 	r := newTestRecorder(m, nil)
+
+	// Configuring a target creates its sweep counter before any sweep.
 	m.SetConfig(1, []string{"nri", "nfd"}, time.Minute)
-	assertSamples(t, m, "unstale_sweeps_total", `unstale_sweeps_total{state="OK",target="nfd"} 0`,
+	assertSamples(t, m, "unstale_sweeps_total",
+		`unstale_sweeps_total{state="OK",target="nfd"} 0`,
 		`unstale_sweeps_total{state="OK",target="nri"} 0`)
+
+	// Owning a target creates its gauges.
 	for _, target := range []string{"nri", "nfd"} {
 		r.SetStatus(target, &controller.TargetStatus{Report: *newReport(target), Owned: 2})
 		m.observeSweep(newReport(target), time.Second)
 	}
-	assertSamples(t, m, "unstale_stale_entries", `unstale_stale_entries{target="nfd"} 3`,
+	assertSamples(t, m, "unstale_stale_entries",
+		`unstale_stale_entries{target="nfd"} 3`,
 		`unstale_stale_entries{target="nri"} 3`)
+
+	// Losing ownership of nri deletes its gauges.
 	r.SetStatus("nri", nil)
 	assertSamples(t, m, "unstale_owned_resources", "unstale_owned_resources 2")
 	assertSamples(t, m, "unstale_entries", `unstale_entries{target="nfd"} 5`)
 	assertSamples(t, m, "unstale_stale_entries", `unstale_stale_entries{target="nfd"} 3`)
+
+	// Removing nri from the configuration deletes its remaining series, and none of those of nfd.
 	m.SetConfig(2, []string{"nfd"}, time.Minute)
 	text := scrape(t, m)
 	if strings.Contains(text, `target="nri"`) {
 		t.Errorf("series of the removed target remain:\n%s", text)
 	}
-	for _, name := range []string{"unstale_sweeps_total", "unstale_sweep_duration_seconds", "unstale_decisions_total",
-		"unstale_removed_entries_total", "unstale_entries", "unstale_stale_entries"} {
+	for _, name := range []string{
+		"unstale_sweeps_total", "unstale_sweep_duration_seconds", "unstale_decisions_total",
+		"unstale_removed_entries_total", "unstale_entries", "unstale_stale_entries",
+	} {
 		if len(filterSamples(text, name)) == 0 {
 			t.Errorf("%s of the remaining target was deleted", name)
 		}
@@ -183,30 +237,48 @@ type roundTripper func(*http.Request) (*http.Response, error)
 
 func (f roundTripper) RoundTrip(r *http.Request) (*http.Response, error) { return f(r) }
 
+// TestAPIRequestsAreCounted verifies that requests are counted by RBAC verb and status code, and that the error of a request
+// without a response is passed on.
 func TestAPIRequestsAreCounted(t *testing.T) {
+	// DELETE requests fail without a response. All others get the status code 418.
 	m := NewMetrics("v1.2.3")
 	failure := errors.New("timeout")
-	send := m.InstrumentTransport(roundTripper(func(r *http.Request) (*http.Response, error) {
+	transport := m.InstrumentTransport(roundTripper(func(r *http.Request) (*http.Response, error) {
 		if r.Method == http.MethodDelete {
 			return nil, failure
 		}
 		return &http.Response{StatusCode: http.StatusTeapot}, nil
 	}))
-	for _, line := range []string{
-		"GET /api/v1/nodes", "GET /api/v1/nodes?watch=1", "GET /api/v1/nodes/n1", "GET /api/v1/namespaces",
-		"GET /api/v1/namespaces/ns", "GET /api/v1/namespaces/ns/pods",
-		"GET /apis/example.com/v1/namespaces/ns/things", "GET /apis/example.com/v1/things",
-		"GET /apis/example.com/v1/things/one/status", "GET /version", "GET /apis/example.com/v1",
-		"POST /a", "PUT /a", "PATCH /a", "DELETE /a",
+
+	for _, request := range []struct{ method, url string }{
+		// These count as get.
+		{method: http.MethodGet, url: "/api/v1/nodes/n1"},
+		{method: http.MethodGet, url: "/api/v1/namespaces/ns"},
+		{method: http.MethodGet, url: "/apis/example.com/v1/things/one/status"},
+		{method: http.MethodGet, url: "/apis/example.com/v1"},
+		{method: http.MethodGet, url: "/version"},
+		// These count as list.
+		{method: http.MethodGet, url: "/api/v1/nodes"},
+		{method: http.MethodGet, url: "/api/v1/namespaces"},
+		{method: http.MethodGet, url: "/api/v1/namespaces/ns/pods"},
+		{method: http.MethodGet, url: "/apis/example.com/v1/things"},
+		{method: http.MethodGet, url: "/apis/example.com/v1/namespaces/ns/things"},
+		// Each of the other verbs has one request.
+		{method: http.MethodGet, url: "/api/v1/nodes?watch=1"},
+		{method: http.MethodPost, url: "/a"},
+		{method: http.MethodPut, url: "/a"},
+		{method: http.MethodPatch, url: "/a"},
+		{method: http.MethodDelete, url: "/a"},
 	} {
-		method, url, _ := strings.Cut(line, " ")
-		_, err := send.RoundTrip(httptest.NewRequest(method, url, nil))
-		if method == http.MethodDelete && !errors.Is(err, failure) {
+		_, err := transport.RoundTrip(httptest.NewRequest(request.method, request.url, nil))
+		if request.method == http.MethodDelete && !errors.Is(err, failure) {
 			t.Errorf("got error %v, want %v", err, failure)
 		}
 	}
+
 	assertSamples(t, m, "unstale_api_requests_total",
-		`unstale_api_requests_total{code="418",verb="create"} 1`, `unstale_api_requests_total{code="418",verb="get"} 5`,
+		`unstale_api_requests_total{code="418",verb="create"} 1`,
+		`unstale_api_requests_total{code="418",verb="get"} 5`,
 		`unstale_api_requests_total{code="418",verb="list"} 5`,
 		`unstale_api_requests_total{code="418",verb="patch"} 1`,
 		`unstale_api_requests_total{code="418",verb="update"} 1`,

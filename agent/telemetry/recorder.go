@@ -2,7 +2,6 @@
 package telemetry
 
 import (
-	"cmp"
 	"maps"
 	"sync"
 	"time"
@@ -54,16 +53,20 @@ type Recorder struct {
 // findingSet holds the last reported reason of each finding.
 type findingSet map[findingKey]reportedReason
 
+// findingKey identifies a finding across the sweeps of one target.
 type findingKey struct {
 	namespace, name, key, path string
 	since                      time.Time // distinguishes successive releases of an IP
 }
 
+// reportedReason is the reason of a finding, and the time at which that was last reported.
 type reportedReason struct {
 	reason verdict.Reason
 	time   time.Time
 }
 
+// keyOf returns the key of a finding in a target of the given kind. For a kernel target, it includes the time at which a
+// pod released the IP, so that a later release of the same IP is reported again.
 func keyOf(kind string, resource *status.ResourceReport, f *verdict.Finding) findingKey {
 	key := findingKey{namespace: resource.Namespace, name: resource.Name, key: f.Key, path: f.Path}
 	if kind == kernel.Kind {
@@ -74,17 +77,26 @@ func keyOf(kind string, resource *status.ResourceReport, f *verdict.Finding) fin
 
 // NewRecorder returns an empty Recorder.
 func NewRecorder(opts Options) *Recorder {
-	return &Recorder{opts: opts, statuses: map[string]*controller.TargetStatus{}, reported: map[string]findingSet{}}
+	return &Recorder{
+		opts:     opts,
+		statuses: map[string]*controller.TargetStatus{},
+		reported: map[string]findingSet{},
+	}
 }
 
-// RecordReconcile records the reconcile of one resource. previous is the last result for it, or nil.
+// RecordReconcile updates the metrics for the reconcile of one resource, and reports the findings that have changed since
+// previous. previous is the last result for the same resource, or nil.
 func (r *Recorder) RecordReconcile(previous, current *sweep.Result, elapsed time.Duration) {
 	before := findingSet{}
-	for _, resource := range cmp.Or(previous, &sweep.Result{}).Report.Resources {
-		for _, f := range resource.Findings {
-			before[keyOf(current.Report.Kind, &resource, &f)] = reportedReason{reason: f.Reason}
+	if previous != nil {
+		for _, resource := range previous.Report.Resources {
+			for _, finding := range resource.Findings {
+				key := keyOf(current.Report.Kind, &resource, &finding)
+				before[key] = reportedReason{reason: finding.Reason}
+			}
 		}
 	}
+
 	r.opts.Metrics.observeSweep(&current.Report, elapsed)
 	r.reportChanges(&current.Report, before)
 }
@@ -95,29 +107,35 @@ func (r *Recorder) RecordCleared(report *status.TargetReport) {
 	r.reportChanges(report, nil)
 }
 
-// RecordSweep records a sweep of a kernel target or of the Nodes. Calls for one target must not be concurrent.
+// RecordSweep updates the metrics for a sweep of a kernel target or of the Nodes, and reports the findings that have changed
+// since the previous call for that target. Calls for one target must not be concurrent.
 func (r *Recorder) RecordSweep(report *status.TargetReport, elapsed time.Duration) {
 	r.opts.Metrics.observeSweep(report, elapsed)
+
 	r.mu.Lock()
 	before := r.reported[report.Target]
 	r.mu.Unlock()
+
 	after := r.reportChanges(report, before)
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.reported[report.Target] = after
 }
 
-// RecordKernel records a sweep of this node's kernel tables.
+// RecordKernel records a sweep of this node's kernel tables. It updates the removal metrics, emits Events for the affected
+// pods, and records the findings and status of each target.
 func (r *Recorder) RecordKernel(reports []scrub.TargetReport, elapsed time.Duration) {
 	now := time.Now()
 	r.opts.Metrics.Kernel.ObserveRemovals(reports, now)
 	for _, event := range kernel.PodEvents(reports) {
 		r.opts.Events.Event(&event.Pod, corev1.EventTypeNormal, event.Reason, event.Message)
 	}
+
 	for i := range reports {
-		s := &controller.TargetStatus{Report: kernel.Report(&reports[i]), Time: now}
-		r.RecordSweep(&s.Report, elapsed)
-		r.SetStatus(s.Report.Target, s)
+		report := kernel.Report(&reports[i])
+		r.RecordSweep(&report, elapsed)
+		r.SetStatus(report.Target, &controller.TargetStatus{Report: report, Time: now})
 	}
 }
 
@@ -133,78 +151,116 @@ func (r *Recorder) Status(target string) *controller.TargetStatus {
 	return r.statuses[target]
 }
 
-// SetStatus records the status of a target. s is nil if this agent owns no part of it.
-func (r *Recorder) SetStatus(target string, s *controller.TargetStatus) {
-	r.mu.Lock()
-	previous := cmp.Or(r.statuses[target], &controller.TargetStatus{Report: status.TargetReport{State: status.OK}})
-	r.statuses[target] = s
-	if s == nil {
-		delete(r.statuses, target)
-		delete(r.reported, target)
+// SetStatus stores the status of a target, updates its gauges, and reports changes of ownership and state. current is nil if
+// this agent owns no part of the target, which deletes the target's gauges.
+func (r *Recorder) SetStatus(target string, current *controller.TargetStatus) {
+	previous := r.swapStatus(target, current)
+	if previous == nil {
+		// Compare with a healthy target without resources, so that a first status of OK is not logged as a change of state.
+		previous = &controller.TargetStatus{Report: status.TargetReport{State: status.OK}}
 	}
-	r.mu.Unlock()
-
-	m := r.opts.Metrics
+	metrics := r.opts.Metrics
 	log := r.opts.Logger.With(zap.String("target", target))
-	if owned := cmp.Or(s, &controller.TargetStatus{}).Owned; owned != previous.Owned {
-		m.owned.Add(float64(owned - previous.Owned))
+
+	owned := 0
+	if current != nil {
+		owned = current.Owned
+	}
+	if owned != previous.Owned {
+		metrics.owned.Add(float64(owned - previous.Owned))
 		log.Info("ownership changed", zap.Int("resources", owned))
 	}
-	if s == nil {
-		m.entries.DeleteLabelValues(target)
-		m.staleEntries.DeleteLabelValues(target)
+
+	if current == nil {
+		metrics.entries.DeleteLabelValues(target)
+		metrics.staleEntries.DeleteLabelValues(target)
 		return
 	}
-	if s.Report.Kind != kernel.Kind {
-		entries, stale := s.Report.Remaining()
-		m.entries.WithLabelValues(target).Set(float64(entries))
-		m.staleEntries.WithLabelValues(target).Set(float64(stale))
+	// A kernel sweep covers only a few IPs, so its report does not show the size of the table.
+	if current.Report.Kind != kernel.Kind {
+		entries, stale := current.Report.Remaining()
+		metrics.entries.WithLabelValues(target).Set(float64(entries))
+		metrics.staleEntries.WithLabelValues(target).Set(float64(stale))
 	}
+	r.reportStateChange(log, target, &previous.Report, &current.Report)
+}
 
-	state, message := s.Report.State, s.Report.Message
-	if state != previous.Report.State || message != previous.Report.Message {
+// swapStatus stores the status of a target, and returns the previous one or nil. If current is nil, it forgets the target,
+// including the findings that have been reported for it.
+func (r *Recorder) swapStatus(target string, current *controller.TargetStatus) *controller.TargetStatus {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	previous := r.statuses[target]
+	if current == nil {
+		delete(r.statuses, target)
+		delete(r.reported, target)
+	} else {
+		r.statuses[target] = current
+	}
+	return previous
+}
+
+// reportStateChange logs a change of a target's state or message. If the state has become TooManyStale, it also emits a
+// Warning Event for the SweepReport, if there is one.
+func (r *Recorder) reportStateChange(log *zap.Logger, target string, previous, current *status.TargetReport) {
+	stateChanged := current.State != previous.State
+	if stateChanged || current.Message != previous.Message {
 		level := zap.InfoLevel
-		if state.NeedsAttention() {
+		if current.State.NeedsAttention() {
 			level = zap.WarnLevel
 		}
-		log.Log(level, "target state changed", zap.String("state", string(state)), zap.String("message", message))
+		log.Log(level, "target state changed", zap.String("state", string(current.State)), zap.String("message", current.Message))
 	}
-	becameTooManyStale := state == status.TooManyStale && state != previous.Report.State
-	if name := r.opts.ReportName(); name != "" && becameTooManyStale {
-		r.Warn(corev1.ObjectReference{APIVersion: v1alpha1.GroupVersion.String(), Kind: "SweepReport", Name: name}, string(state), "target "+target+": "+message)
+
+	reportName := r.opts.ReportName()
+	if stateChanged && current.State == status.TooManyStale && reportName != "" {
+		sweepReport := corev1.ObjectReference{APIVersion: v1alpha1.GroupVersion.String(), Kind: "SweepReport", Name: reportName}
+		r.Warn(sweepReport, string(current.State), "target "+target+": "+current.Message)
 	}
 }
 
-// reportChanges logs and emits Events for the findings that are new, have a different reason than in before, or record
-// an action. It returns the findings to compare the next report with.
+// reportChanges passes the findings that have changed since before to the decision log, the log and Events. It ignores
+// routine findings, such as the entry of an existing Node. It returns the findings to compare the next report with.
 func (r *Recorder) reportChanges(report *status.TargetReport, before findingSet) findingSet {
 	now := time.Now()
 	after := findingSet{}
-	if report.Kind == kernel.Kind && len(before) < maxKernelFindings { // each sweep covers only a few IPs
+	// A kernel sweep covers only a few IPs, so also remember the findings of earlier sweeps, until there are too many.
+	if report.Kind == kernel.Kind && len(before) < maxKernelFindings {
 		maps.Copy(after, before)
 	}
+
 	for _, resource := range report.Resources {
 		var changes []verdict.Finding
-		for _, f := range resource.Findings {
-			if server.IsRoutine(&f) {
+		for _, finding := range resource.Findings {
+			if server.IsRoutine(&finding) {
 				continue
 			}
-			key := keyOf(report.Kind, &resource, &f)
-			last := before[key]
-			repeatRefusal := f.Verdict == noderecovery.Refuse && now.Sub(last.time) >= refusalRepeatInterval
-			if last.reason != f.Reason || f.Removed || f.Done || repeatRefusal {
-				changes = append(changes, f)
-				last = reportedReason{f.Reason, now}
+			key := keyOf(report.Kind, &resource, &finding)
+			reported := before[key]
+			if shouldReport(&finding, reported, now) {
+				changes = append(changes, finding)
+				reported = reportedReason{reason: finding.Reason, time: now}
 			}
-			after[key] = last
-			if f.Removed {
+			if finding.Removed {
 				delete(after, key)
+			} else {
+				after[key] = reported
 			}
 		}
+
 		if len(changes) > 0 {
 			r.opts.Decisions.Add(now, report.Target, resource.Namespace, resource.Name, changes)
 			r.emitChanges(report, &resource, changes)
 		}
 	}
 	return after
+}
+
+// shouldReport returns true if a finding has a different reason than when it was last reported, records a removal or an
+// action on a Node, or is a refused node recovery that has not been reported for a while. last is zero for a new finding.
+func shouldReport(finding *verdict.Finding, last reportedReason, now time.Time) bool {
+	if finding.Reason != last.reason || finding.Removed || finding.Done {
+		return true
+	}
+	return finding.Verdict == noderecovery.Refuse && now.Sub(last.time) >= refusalRepeatInterval
 }

@@ -18,64 +18,107 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// newTestRecorder returns a Recorder that sends its Events to events as "TYPE REASON MESSAGE", or drops them if that is nil.
 func newTestRecorder(m *Metrics, events chan string) *Recorder {
 	return NewRecorder(Options{
-		Metrics: m, Events: &record.FakeRecorder{Events: events}, Decisions: server.NewDecisionLog(),
-		ReportName: func() string { return "" }, Logger: zap.NewNop(),
+		Metrics:    m,
+		Events:     &record.FakeRecorder{Events: events},
+		Decisions:  server.NewDecisionLog(),
+		ReportName: func() string { return "" },
+		Logger:     zap.NewNop(),
 	})
 }
 
+// TestReconcileEmitsEventsOnce verifies that a warning and a removal each cause one Event, and that a second reconcile with
+// the same warning causes no more.
 func TestReconcileEmitsEventsOnce(t *testing.T) {
 	events := make(chan string, 10)
 	r := newTestRecorder(NewMetrics("test"), events)
-	first := &sweep.Result{Report: status.TargetReport{Target: "nri", Resources: []status.ResourceReport{{
-		Type: metav1.TypeMeta{Kind: "Widget"}, Entries: 2, Removed: 1, Findings: []verdict.Finding{
+	widget := status.ResourceReport{
+		Type:    metav1.TypeMeta{Kind: "Widget"},
+		Entries: 2,
+		Removed: 1,
+		Findings: []verdict.Finding{
 			{Key: "a", Verdict: verdict.Keep, Reason: verdict.AgentWithoutNode, Message: "message"},
 			{Key: "b", Verdict: verdict.Remove, Reason: verdict.NodeNotFound, Removed: true},
 		},
-	}}}}
-	r.RecordReconcile(nil, first, 0)
-	r.RecordReconcile(first, &sweep.Result{Report: first.Report.WithoutRemoved()}, 0)
-	close(events)
-	for _, want := range []string{"Warning AgentWithoutNode a: message", "Normal NodeNotFound removed 1 key (target nri): b", ""} {
-		framework.Equal(t, <-events, want)
 	}
+	first := &sweep.Result{Report: status.TargetReport{Target: "nri", Resources: []status.ResourceReport{widget}}}
+	second := &sweep.Result{Report: first.Report.WithoutRemoved()}
+
+	r.RecordReconcile(nil, first, 0)
+	r.RecordReconcile(first, second, 0)
+
+	close(events)
+	var got []string
+	for event := range events {
+		got = append(got, event)
+	}
+	framework.Equal(t, got, []string{
+		"Warning AgentWithoutNode a: message",
+		"Normal NodeNotFound removed 1 key (target nri): b",
+	})
 }
 
+// TestRefusalIsRepeatedHourly verifies that a refused node recovery causes an Event when it is new, when its reason changes,
+// and an hour after the previous Event.
 func TestRefusalIsRepeatedHourly(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		events := make(chan string, 10)
 		r := newTestRecorder(NewMetrics("test"), events)
 		for _, step := range []struct {
-			delay  time.Duration
-			reason verdict.Reason
-			total  int
+			name       string
+			delay      time.Duration // since the previous step
+			reason     verdict.Reason
+			wantEvents int // in total
 		}{
-			{0, verdict.AgentRunning, 1},
-			{59 * time.Minute, verdict.AgentRunning, 1},
-			{time.Minute, verdict.AgentRunning, 2},
-			{30 * time.Minute, verdict.AgentRunning, 2},
-			{time.Minute, noderecovery.LeaseRenewed, 3},
-			{30 * time.Minute, noderecovery.LeaseRenewed, 3},
+			{name: "first refusal", reason: verdict.AgentRunning, wantEvents: 1},
+			{name: "just under an hour", delay: 59 * time.Minute, reason: verdict.AgentRunning, wantEvents: 1},
+			{name: "one hour", delay: time.Minute, reason: verdict.AgentRunning, wantEvents: 2},
+			{name: "within the second hour", delay: 30 * time.Minute, reason: verdict.AgentRunning, wantEvents: 2},
+			{name: "new reason", delay: time.Minute, reason: noderecovery.LeaseRenewed, wantEvents: 3},
+			{name: "new reason restarts the hour", delay: 30 * time.Minute, reason: noderecovery.LeaseRenewed, wantEvents: 3},
 		} {
-			time.Sleep(step.delay)
-			findings := []verdict.Finding{{Key: "n2", Verdict: noderecovery.Refuse, Reason: step.reason}}
-			r.RecordSweep(&status.TargetReport{Kind: noderecovery.Kind, Resources: []status.ResourceReport{{Findings: findings}}}, 0)
-			if len(events) != step.total {
-				t.Errorf("%+v: got %d Events", step, len(events))
+			time.Sleep(step.delay) // advances the fake clock
+			refusal := verdict.Finding{Key: "n2", Verdict: noderecovery.Refuse, Reason: step.reason}
+			report := &status.TargetReport{
+				Kind:      noderecovery.Kind,
+				Resources: []status.ResourceReport{{Findings: []verdict.Finding{refusal}}},
+			}
+			r.RecordSweep(report, 0)
+			if len(events) != step.wantEvents {
+				t.Errorf("%s: got %d Events, want %d", step.name, len(events), step.wantEvents)
 			}
 		}
 	})
 }
 
+// TestRemovalMessage verifies that the message of an Event limits the number and the total length of the listed keys.
 func TestRemovalMessage(t *testing.T) {
-	long := strings.Repeat("x", 900)
-	for keys, want := range map[string]string{
-		"a b c d e f g h i j":     "removed 10 keys (target nri): a, b, c, d, e, f, g, h, i, j",
-		"a b c d e f g h i j k l": "removed 12 keys (target nri): a, b, c, d, e, f, g, h, i, j and 2 more",
-		"a b " + long:             "removed 3 keys (target nri): a, b and 1 more",
-		long + " a":               "removed 2 keys (target nri): " + long + " and 1 more",
+	longKey := strings.Repeat("x", maxEventKeysLength+100)
+	for name, tc := range map[string]struct {
+		keys []string
+		want string
+	}{
+		"all keys fit": {
+			keys: []string{"a", "b", "c", "d", "e", "f", "g", "h", "i", "j"},
+			want: "removed 10 keys (target nri): a, b, c, d, e, f, g, h, i, j",
+		},
+		"too many keys": {
+			keys: []string{"a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"},
+			want: "removed 12 keys (target nri): a, b, c, d, e, f, g, h, i, j and 2 more",
+		},
+		"a long key is omitted": {
+			keys: []string{"a", "b", longKey},
+			want: "removed 3 keys (target nri): a, b and 1 more",
+		},
+		"the first key is always listed": {
+			keys: []string{longKey, "a"},
+			want: "removed 2 keys (target nri): " + longKey + " and 1 more",
+		},
 	} {
-		framework.Equal(t, removalMessage("nri", strings.Fields(keys)), want)
+		t.Run(name, func(t *testing.T) {
+			framework.Equal(t, removalMessage("nri", tc.keys), tc.want)
+		})
 	}
 }
