@@ -34,184 +34,303 @@ var (
 	errNotStored         = errors.New("the API server accepted the write but did not store it; the schema may have changed")
 )
 
+// maxPatchOperations limits the operations in one patch to those of the largest removal patch, which has two per entry.
+const maxPatchOperations = 2 * status.MaxRemovalsLimit
+
 // conflictBackoff spreads six retries over about 3s.
 var conflictBackoff = wait.Backoff{Duration: 50 * time.Millisecond, Factor: 2, Jitter: 0.5, Steps: 6}
 
 // recordedEntry is an entry that a change restores.
 type recordedEntry struct {
 	*status.RemovedEntry
-	time time.Time
+	removedAt time.Time
 }
 
-// recordedEntries merges the entries of the change's records. For a map, it uses the latest record of each key. List
-// items have no identity, so it uses the latest record of each target, and includes an item only once if two targets
-// recorded it. superseded is true if it ignored an older record with different content.
+// isMapEntry reports whether the entry was removed from a map. Otherwise, it was removed from a list, and has an index.
+func (e recordedEntry) isMapEntry() bool { return e.Key != nil }
+
+// recordedEntries returns the entries that the change restores, merged from all of its records. Records overlap if a
+// node's entries were removed more than once, or by more than one target:
+//
+//   - For a map, the newest record of each key wins.
+//   - List items have no identity, so the newest record of each target wins as a whole. An item that two targets
+//     recorded is included only once.
+//
+// superseded is true if an older record with different content was ignored.
 func (c *Change) recordedEntries() (entries []recordedEntry, superseded bool) {
-	keys := map[string]string{}   // value of each included map key
-	items := map[string]int{}     // number of included copies of each list item
-	targets := sets.New[string]() // targets of the newer records
-	for _, s := range c.sources {
-		copies := map[string]int{} // a list can hold equal items
-		for i := range s.Entries {
-			entry := &s.Entries[i]
+	includedValues := map[string]string{} // value of each included map key
+	includedCopies := map[string]int{}    // number of included copies of each list item, by value
+	newerTargets := sets.New[string]()    // targets of the records that were already merged
+
+	for _, record := range c.sources {
+		recordedCopies := map[string]int{} // a list, and so a record, can hold equal items
+		for i := range record.Entries {
+			entry := recordedEntry{RemovedEntry: &record.Entries[i], removedAt: record.Time}
 			if entry.Path != c.Path {
 				continue
 			}
 			value := document.Canonical(entry.Value)
-			copies[value]++
+			recordedCopies[value]++
+
+			if entry.isMapEntry() {
+				newerValue, included := includedValues[*entry.Key]
+				if !included {
+					includedValues[*entry.Key] = value
+					entries = append(entries, entry)
+				} else if newerValue != value {
+					superseded = true
+				}
+				continue
+			}
+
 			switch {
-			case entry.Key != nil && keys[*entry.Key] != "":
-				superseded = superseded || keys[*entry.Key] != value
-			case entry.Key != nil:
-				keys[*entry.Key], entries = value, append(entries, recordedEntry{entry, s.Time})
-			case copies[value] <= items[value]: // already included
-			case targets.Has(s.Target):
+			case recordedCopies[value] <= includedCopies[value]:
+				// A newer record has the same item.
+			case newerTargets.Has(record.Target):
 				superseded = true
 			default:
-				items[value], entries = copies[value], append(entries, recordedEntry{entry, s.Time})
+				includedCopies[value] = recordedCopies[value]
+				entries = append(entries, entry)
 			}
 		}
-		targets.Insert(s.Target)
+		newerTargets.Insert(record.Target)
 	}
 	return entries, superseded
 }
 
 // entriesDiff is the difference between a resource and the changes for it.
 type entriesDiff struct {
-	metadata   metav1.ObjectMeta
-	errs       map[*Change]error
-	missing    map[*Change][]recordedEntry
-	transfers  map[*Change][]ownershipTransfer
-	operations []document.Operation // add the missing entries
+	metadata  metav1.ObjectMeta               // of the resource
+	errs      map[*Change]error               // why a change cannot be restored
+	missing   map[*Change][]recordedEntry     // entries that the resource lacks
+	transfers map[*Change][]ownershipTransfer // entries that exist, but are not yet owned by their original field manager
+
+	operations     []document.Operation // add the missing entries
+	createdParents sets.Set[string]     // JSON pointers of the empty maps and lists that the operations add
 }
 
 // diffEntries compares changes with the current content of their resource. raw and readErr are the result of reading
 // it. All changes must be for the same object and subresource. diffEntries performs no I/O.
 func diffEntries(raw []byte, readErr error, changes []*Change) *entriesDiff {
-	d := &entriesDiff{errs: map[*Change]error{}, missing: map[*Change][]recordedEntry{}, transfers: map[*Change][]ownershipTransfer{}}
-	var obj metav1.PartialObjectMetadata
-	err := readErr
-	if err == nil {
-		err = json.Unmarshal(raw, &obj)
+	d := &entriesDiff{
+		errs:           map[*Change]error{},
+		missing:        map[*Change][]recordedEntry{},
+		transfers:      map[*Change][]ownershipTransfer{},
+		createdParents: sets.New[string](),
 	}
-	if kube.IsNotFound(err) {
-		err = errResourceDeleted
-	} else if err == nil && obj.UID != changes[0].Object.UID {
-		err = errResourceRecreated
+	metadata, err := decodeResourceMetadata(raw, readErr, changes[0].Object.UID)
+	if err != nil {
+		d.setError(changes, err)
+		return d
 	}
-	d.metadata = obj.ObjectMeta
+	d.metadata = metadata
 
-	byPath := map[string][]*Change{}
+	changesByPath := map[string][]*Change{}
 	for _, c := range changes {
-		d.errs[c] = err
-		if err == nil {
-			byPath[c.Path] = append(byPath[c.Path], c)
-		}
+		changesByPath[c.Path] = append(changesByPath[c.Path], c)
 	}
-	created := map[string]bool{}
-	for _, path := range slices.Sorted(maps.Keys(byPath)) {
-		d.diffPath(raw, byPath[path], created)
+	for _, path := range slices.Sorted(maps.Keys(changesByPath)) {
+		d.diffPath(raw, changesByPath[path])
 	}
 	return d
 }
 
-// diffPath adds the differences for one map or list to d. created holds the JSON pointers of the parent fields that
-// earlier operations add.
-func (d *entriesDiff) diffPath(raw []byte, changes []*Change, created map[string]bool) {
-	path := findPath(changes[0].sources[0].target, changes[0].Path).Path
-	// If two nodes held the same key at different times, the later one gets it.
-	slices.SortStableFunc(changes, func(a, b *Change) int { return b.sources[0].Time.Compare(a.sources[0].Time) })
-	current, err := parseContainer(raw, path)
-	var missing []recordedEntry
-	var valid []*Change
+// decodeResourceMetadata returns the metadata of a resource, given the result of reading it. It fails if the read failed,
+// or if the resource is no longer the one with wantUID, from which the entries were removed.
+func decodeResourceMetadata(raw []byte, readErr error, wantUID types.UID) (metav1.ObjectMeta, error) {
+	if kube.IsNotFound(readErr) {
+		return metav1.ObjectMeta{}, errResourceDeleted
+	}
+	if readErr != nil {
+		return metav1.ObjectMeta{}, readErr
+	}
+
+	var obj metav1.PartialObjectMetadata
+	if err := json.Unmarshal(raw, &obj); err != nil {
+		return metav1.ObjectMeta{}, err
+	}
+	if obj.UID != wantUID {
+		return metav1.ObjectMeta{}, errResourceRecreated
+	}
+	return obj.ObjectMeta, nil
+}
+
+// setError records that none of the changes can be restored.
+func (d *entriesDiff) setError(changes []*Change, err error) {
 	for _, c := range changes {
 		d.errs[c] = err
-		if err == nil {
-			d.missing[c], d.errs[c] = current.findMissing(c)
+	}
+}
+
+// diffPath compares one map or list in the resource with the changes for it, which must all have the same path. It
+// records the result for each change in d, and appends the operations that add the missing entries.
+func (d *entriesDiff) diffPath(raw []byte, changes []*Change) {
+	path := findPath(changes[0].newestSource().target, changes[0].Path).Path
+	current, err := parseContainer(raw, path)
+	if err != nil {
+		d.setError(changes, err)
+		return
+	}
+
+	// Handle the newest change first. If two nodes had the same key at different times, the later one gets it.
+	slices.SortStableFunc(changes, func(a, b *Change) int { return b.newestSource().Time.Compare(a.newestSource().Time) })
+	var restorable []*Change
+	var allMissing []recordedEntry
+	for _, c := range changes {
+		missing, err := current.findMissing(c)
+		if err != nil {
+			d.errs[c] = err
+			continue
 		}
-		if len(d.missing[c]) > 0 && c.Path == document.FinalizersPath && d.metadata.DeletionTimestamp != nil {
+		d.missing[c] = missing
+		addsFinalizer := len(missing) > 0 && c.Path == document.FinalizersPath
+		if addsFinalizer && d.metadata.DeletionTimestamp != nil {
 			d.errs[c] = errTerminating
+			continue
 		}
-		if d.errs[c] == nil {
-			missing, valid = append(missing, d.missing[c]...), append(valid, c)
-		}
+		restorable = append(restorable, c)
+		allMissing = append(allMissing, missing...)
 	}
-	maps.Copy(d.transfers, findTransfers(d.metadata.ManagedFields, path, valid))
-	if len(missing) == 0 {
+	maps.Copy(d.transfers, findTransfers(d.metadata.ManagedFields, path, restorable))
+	if len(allMissing) == 0 {
 		return
 	}
 
-	null, sameVersion := json.RawMessage("null"), document.Test("/metadata/resourceVersion", document.Quote(d.metadata.ResourceVersion))
-	// Create any missing parents. A writer may have omitted them once they were empty.
-	for i := range path {
-		pointer, empty := document.Pointer(path[:i+1]), "{}"
-		if i == len(path)-1 && !current.isMap {
-			empty = "[]"
-		}
-		if value, _ := document.Lookup(raw, path[:i+1]); (value == nil || string(value) == "null") && !created[pointer] {
-			created[pointer] = true
-			d.operations = append(d.operations, sameVersion, document.Add(pointer, json.RawMessage(empty)))
-		}
-	}
+	d.createParents(raw, path, current)
 	if current.isMap {
-		// Testing only the keys avoids conflicts with the writers of other keys.
-		for _, entry := range missing {
-			pointer := document.Pointer(append(slices.Clone(path), *entry.Key))
-			d.operations = append(d.operations, document.Test(pointer, null), document.Add(pointer, entry.Value))
+		d.addMapEntries(path, allMissing)
+	} else {
+		d.addListItems(path, allMissing, len(current.items))
+	}
+}
+
+// createParents appends operations that create the map or list at path, and the maps above it, where they are missing or
+// null. A writer may have omitted them once they were empty. The operations test the resourceVersion, because they would
+// overwrite a field that was added in the meantime.
+func (d *entriesDiff) createParents(raw []byte, path document.FieldPath, current *container) {
+	for length := 1; length <= len(path); length++ {
+		parent := path[:length]
+		pointer := document.Pointer(parent)
+		value, _ := document.Lookup(raw, parent) // parseContainer has already looked up the whole path
+		if !isMissingOrNull(value) || d.createdParents.Has(pointer) {
+			continue
 		}
-		return
-	}
-	// Reversing the removals restores the original order, unless the list has changed in other ways.
-	slices.SortStableFunc(missing, func(a, b recordedEntry) int { return cmp.Or(b.time.Compare(a.time), cmp.Compare(*a.Index, *b.Index)) })
-	d.operations = append(d.operations, sameVersion)
-	for i, entry := range missing {
-		index := min(max(*entry.Index, 0), len(current.items)+i)
-		d.operations = append(d.operations, document.Add(document.Pointer(path)+"/"+strconv.Itoa(index), entry.Value))
+
+		empty := json.RawMessage("{}")
+		if length == len(path) && current.isList {
+			empty = json.RawMessage("[]")
+		}
+		d.operations = append(d.operations, resourceVersionPrecondition(d.metadata.ResourceVersion), document.Add(pointer, empty))
+		d.createdParents.Insert(pointer)
 	}
 }
 
-// container is the content of a map or list.
+// addMapEntries appends operations that add entries to the map at path, provided that their keys are still absent.
+// Testing only those keys, and not the resourceVersion, avoids conflicts with the writers of other keys.
+func (d *entriesDiff) addMapEntries(path document.FieldPath, entries []recordedEntry) {
+	for _, entry := range entries {
+		pointer := document.Pointer(append(slices.Clone(path), *entry.Key))
+		keyIsAbsent := document.Test(pointer, json.RawMessage("null")) // a missing key compares equal to null
+		d.operations = append(d.operations, keyIsAbsent, document.Add(pointer, entry.Value))
+	}
+}
+
+// addListItems appends operations that insert entries at their recorded indexes into the list at path, which currently
+// has the given length. The operations test the resourceVersion, because JSON Patch cannot test that an item is absent.
+func (d *entriesDiff) addListItems(path document.FieldPath, entries []recordedEntry, length int) {
+	// Reverse the removals: the newest first, and within one removal the lowest index first. That restores the original
+	// order, unless the list has changed in other ways.
+	slices.SortStableFunc(entries, func(a, b recordedEntry) int {
+		return cmp.Or(b.removedAt.Compare(a.removedAt), cmp.Compare(*a.Index, *b.Index))
+	})
+
+	d.operations = append(d.operations, resourceVersionPrecondition(d.metadata.ResourceVersion))
+	for _, entry := range entries {
+		index := min(max(*entry.Index, 0), length) // the index is untrusted, and the list may have shrunk
+		pointer := document.Pointer(path) + "/" + strconv.Itoa(index)
+		d.operations = append(d.operations, document.Add(pointer, entry.Value))
+		length++
+	}
+}
+
+// resourceVersionPrecondition returns an operation that fails a patch unless the object still has this resourceVersion.
+func resourceVersionPrecondition(resourceVersion string) document.Operation {
+	return document.Test("/metadata/resourceVersion", document.Quote(resourceVersion))
+}
+
+// isMissingOrNull reports whether a result of document.Lookup has no content.
+func isMissingOrNull(value json.RawMessage) bool { return value == nil || string(value) == "null" }
+
+// container holds the current content of a map or list, and tracks the entries that changes are going to add to it.
 type container struct {
-	isMap, isList bool // both are false while the path is missing
-	keys          map[string]json.RawMessage
-	claimed       map[string]bool // keys that a change adds
-	items         []json.RawMessage
-	addedItems    map[string]int // copies of each value that changes add
-	itemsByNode   map[*document.EntryPath]map[string][]int
+	// If the field is missing, both are false until the first change determines its type.
+	isMap, isList bool
+
+	// For a map.
+	keys      map[string]json.RawMessage
+	addedKeys sets.Set[string]
+
+	// For a list.
+	items       []json.RawMessage
+	addedItems  map[string]int                           // number of added copies, by canonical value
+	itemsByNode map[*document.EntryPath]map[string][]int // cached results of indexItemsByNode
 }
 
-// parseContainer parses the map or list at path in a resource. A missing or null field yields an empty container.
+// parseContainer parses the map or list at path in a resource. A missing or null field yields an empty container. It
+// fails if the field has any other type, or if one of its parents is not a map.
 func parseContainer(raw []byte, path document.FieldPath) (*container, error) {
-	c := &container{claimed: map[string]bool{}, addedItems: map[string]int{}, itemsByNode: map[*document.EntryPath]map[string][]int{}}
 	value, err := document.Lookup(raw, path)
-	if err != nil || value == nil || string(value) == "null" {
-		return c, err
+	if err != nil {
+		return nil, err
 	}
-	c.isMap, c.isList = json.Unmarshal(value, &c.keys) == nil, json.Unmarshal(value, &c.items) == nil
-	if !c.isMap && !c.isList {
-		return nil, &document.LayoutError{Path: path, Text: "is neither a map nor a list"}
+	c := &container{
+		addedKeys:   sets.New[string](),
+		addedItems:  map[string]int{},
+		itemsByNode: map[*document.EntryPath]map[string][]int{},
 	}
-	return c, nil
+	if isMissingOrNull(value) {
+		return c, nil
+	}
+
+	if err := json.Unmarshal(value, &c.keys); err == nil {
+		c.isMap = true
+		return c, nil
+	}
+	if err := json.Unmarshal(value, &c.items); err == nil {
+		c.isList = true
+		return c, nil
+	}
+	return nil, &document.LayoutError{Path: path, Text: "is neither a map nor a list"}
 }
 
-// findMissing returns the recorded entries that the container lacks, and reserves them for the change. It fails if
-// the container holds different entries for the same keys or node.
-func (c *container) findMissing(change *Change) (missing []recordedEntry, _ error) {
+// findMissing returns the entries of a change that the container lacks. It remembers them as added, so that a later
+// change does not add them again. It fails if the entries do not fit the type of the container, or if the container has
+// different entries for the same keys or node.
+func (c *container) findMissing(change *Change) ([]recordedEntry, error) {
 	entries, _ := change.recordedEntries()
-	isMap := entries[0].Key != nil
-	containerDiffers := (isMap && c.isList) || (!isMap && c.isMap)
-	entriesAreMixed := slices.ContainsFunc(entries, func(e recordedEntry) bool { return (e.Key != nil) != isMap })
+	wantMap := entries[0].isMapEntry()
+	containerDiffers := (wantMap && c.isList) || (!wantMap && c.isMap)
+	entriesAreMixed := slices.ContainsFunc(entries, func(e recordedEntry) bool { return e.isMapEntry() != wantMap })
 	if containerDiffers || entriesAreMixed {
 		return nil, errWrongLayout
 	}
-	c.isMap, c.isList = isMap, !isMap
-	if !isMap {
-		return c.findMissingItems(change, entries)
-	}
 
+	if wantMap {
+		c.isMap = true
+		return c.findMissingKeys(entries)
+	}
+	c.isList = true
+	return c.findMissingItems(change, entries)
+}
+
+// findMissingKeys implements findMissing for a map. It fails if a key exists with another value, or if another change
+// already adds it.
+func (c *container) findMissingKeys(entries []recordedEntry) ([]recordedEntry, error) {
+	var missing []recordedEntry
 	for _, entry := range entries {
-		switch value, exists := c.keys[*entry.Key]; {
-		case c.claimed[*entry.Key]:
+		value, exists := c.keys[*entry.Key]
+		switch {
+		case c.addedKeys.Has(*entry.Key):
 			return nil, errKeyReused
 		case !exists:
 			missing = append(missing, entry)
@@ -219,55 +338,73 @@ func (c *container) findMissing(change *Change) (missing []recordedEntry, _ erro
 			return nil, errEntryConflict
 		}
 	}
+
 	for _, entry := range missing {
-		c.claimed[*entry.Key] = true
+		c.addedKeys.Insert(*entry.Key)
 	}
 	return missing, nil
 }
 
-// findMissingItems implements findMissing for a list. Items are compared by value, and equal items are counted.
-func (c *container) findMissingItems(change *Change, entries []recordedEntry) (missing []recordedEntry, _ error) {
-	present, wanted := map[string]int{}, map[string]int{}
+// findMissingItems implements findMissing for a list. Items are compared by value, and an item that was recorded twice
+// must be present twice. It fails if the list has an item for the node that was not recorded, because the node's items
+// have then been rewritten since the removal.
+func (c *container) findMissingItems(change *Change, entries []recordedEntry) ([]recordedEntry, error) {
+	presentCopies := map[string]int{}
 	for _, index := range c.itemsOf(change) {
-		present[document.Canonical(c.items[index])]++
+		presentCopies[document.Canonical(c.items[index])]++
 	}
+
+	var missing []recordedEntry
+	wantedCopies := map[string]int{}
 	for _, entry := range entries {
-		// Another target may attribute the same item to another name.
 		value := document.Canonical(entry.Value)
-		wanted[value]++
-		if wanted[value] > present[value]+c.addedItems[value] {
+		wantedCopies[value]++
+		// Count the copies that other changes add too. Another target may attribute the same item to another node name.
+		if wantedCopies[value] > presentCopies[value]+c.addedItems[value] {
 			missing = append(missing, entry)
 		}
 	}
-	for value, n := range present {
-		if n > wanted[value] {
+	for value, present := range presentCopies {
+		if present > wantedCopies[value] {
 			return nil, errEntryConflict
 		}
 	}
+
 	for _, entry := range missing {
 		c.addedItems[document.Canonical(entry.Value)]++
 	}
 	return missing, nil
 }
 
-// itemsOf returns the indexes of the list items that any target of the change attributes to its node.
-func (c *container) itemsOf(change *Change) (indexes []int) {
-	for _, s := range change.sources {
-		path := findPath(s.target, change.Path)
-		if c.itemsByNode[path] == nil {
-			c.itemsByNode[path] = map[string][]int{}
-			for i, item := range c.items {
-				node := path.NodeName(nil, item)
-				c.itemsByNode[path][node] = append(c.itemsByNode[path][node], i)
-			}
-		}
-		indexes = append(indexes, c.itemsByNode[path][change.Node]...)
+// itemsOf returns the sorted indexes of the list items that belong to the node of a change. Each target has its own way
+// to extract the node name from an item, so an item counts if any target of the change attributes it to the node.
+func (c *container) itemsOf(change *Change) []int {
+	indexes := sets.New[int]()
+	for _, record := range change.sources {
+		path := findPath(record.target, change.Path)
+		indexes.Insert(c.indexItemsByNode(path)[change.Node]...)
 	}
-	slices.Sort(indexes)
-	return slices.Compact(indexes)
+	return sets.List(indexes)
 }
 
-// updatePlan records in a change what Apply would write, or marks the change as Unchanged or Failed.
+// indexItemsByNode returns the indexes of the list items, grouped by the node name that path extracts from each. The
+// result is cached, because the changes of many nodes need it.
+func (c *container) indexItemsByNode(path *document.EntryPath) map[string][]int {
+	if cached, ok := c.itemsByNode[path]; ok {
+		return cached
+	}
+	byNode := map[string][]int{}
+	for i, item := range c.items {
+		node := path.NodeName(nil, item)
+		byNode[node] = append(byNode[node], i)
+	}
+	c.itemsByNode[path] = byNode
+	return byNode
+}
+
+// updatePlan records the result of the diff in a change, for the user to review. The change fails if it cannot be
+// restored, and becomes Unchanged if it needs no write. Otherwise it stays Pending, and lists the entries that Apply
+// would add, or the field managers that it would restore.
 func (d *entriesDiff) updatePlan(c *Change) {
 	switch {
 	case d.errs[c] != nil:
@@ -279,12 +416,14 @@ func (d *entriesDiff) updatePlan(c *Change) {
 			c.Entries = append(c.Entries, *entry.RemovedEntry)
 		}
 	case len(d.transfers[c]) > 0:
-		for _, t := range d.transfers[c] {
-			c.addNote(fmt.Sprintf("only the field manager %q is restored", t.manager))
+		// An earlier run added the entries, but did not get to return them to their field managers.
+		for _, transfer := range d.transfers[c] {
+			c.addNote(fmt.Sprintf("only the field manager %q is restored", transfer.manager))
 		}
 	default:
 		c.State = Unchanged
 	}
+
 	if _, superseded := c.recordedEntries(); superseded {
 		c.addNote(noteSuperseded)
 	}
@@ -300,7 +439,7 @@ func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 			c.fail(d.errs[c])
 		case slices.ContainsFunc(d.missing[c], unplanned):
 			c.fail(errPlanOutdated)
-		case len(d.missing[c])+len(d.transfers[c]) == 0:
+		case len(d.missing[c]) == 0 && len(d.transfers[c]) == 0:
 			c.State = Restored
 		default:
 			pending = append(pending, c)
@@ -309,42 +448,47 @@ func (d *entriesDiff) updateStates(changes []*Change) (pending []*Change) {
 	return pending
 }
 
-// nextPatch returns a JSON Patch that adds the next batch of missing entries. If none are missing, it restores their
-// field managers.
+// nextPatch returns the next JSON Patch for the changes, and the subresource to send it to. The patch adds a batch of
+// missing entries or, once none are missing, restores their field managers. It applies only to the object with the
+// recorded UID.
 func (d *entriesDiff) nextPatch(changes []*Change) (subresource string, patch []byte) {
-	subresource, operations := changes[0].sources[0].target.Subresource(), d.operations
-	if len(operations) == 0 {
-		// A subresource ignores changes to managedFields.
-		subresource, operations = "", transferOperations(&d.metadata, changes, d.transfers)
+	var operations []document.Operation
+	if len(d.operations) > 0 {
+		subresource = changes[0].subresource()
+		operations = d.operations[:min(len(d.operations), maxPatchOperations)]
+	} else {
+		// This patch goes to the main resource, because a subresource ignores changes to managedFields.
+		operations = transferOperations(&d.metadata, changes, d.transfers)
 	}
-	// This is the size of the largest removal patch, which has two operations per entry.
-	const maxOperations = 2 * status.MaxRemovalsLimit
-	operations = operations[:min(len(operations), maxOperations)]
-	uidTest := document.Test("/metadata/uid", document.Quote(string(d.metadata.UID)))
-	return subresource, document.Encode(append([]document.Operation{uidTest}, operations...))
+
+	sameUID := document.Test("/metadata/uid", document.Quote(string(d.metadata.UID)))
+	return subresource, document.Encode(append([]document.Operation{sameUID}, operations...))
 }
 
-// remainingWork returns a number that each effective write reduces. It detects writes that the API server discards.
-func (d *entriesDiff) remainingWork(changes []*Change) (n int) {
+// remainingWork returns the number of steps that the changes may still need. A missing entry counts as two steps, because
+// it must be added and may then need an ownership transfer. Every write that takes effect therefore reduces the number.
+func (d *entriesDiff) remainingWork(changes []*Change) int {
+	steps := 0
 	for _, c := range changes {
-		n += 2*len(d.missing[c]) + len(d.transfers[c]) // an added entry may need one transfer
+		steps += 2*len(d.missing[c]) + len(d.transfers[c])
 	}
-	return n
+	return steps
 }
 
 // isTestFailure reports whether a patch may have lost a race. The API server reports both a failed test operation and
 // a result that violates the schema as Invalid.
 func isTestFailure(err error) bool { return apierrors.IsInvalid(err) || apierrors.IsConflict(err) }
 
-// restoreEntries patches one resource until a read shows that the changes are complete, and marks each as Restored or
-// Failed. It retries after a conflict. If the API server rejects a patch, it splits the changes to isolate the invalid
-// one.
+// restoreEntries reads and patches one resource until a read shows that the changes are complete, and marks each change as
+// Restored or Failed. It retries with backoff after a conflict. If the API server rejects the content of a patch, it
+// bisects the changes, so that one invalid entry does not block the others.
 func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change) {
-	ref, backoff := changes[0].Object.Ref(), conflictBackoff
+	ref := changes[0].Object.Ref()
+	backoff := conflictBackoff
 	var (
-		lastPatch     []byte
-		lastErr       error
-		lastRemaining int // before the last successful write
+		lastPatch       []byte
+		lastPatchErr    error
+		workBeforeWrite int // remainingWork before the last successful write, or 0 if there was none
 	)
 	for {
 		raw, err := client.GetRaw(ctx, ref)
@@ -353,33 +497,54 @@ func restoreEntries(ctx context.Context, client *kube.Client, changes []*Change)
 		if len(pending) == 0 {
 			return
 		}
-		if len(pending) < len(changes) { // the operations must not include those of finished changes
-			changes, diff = pending, diffEntries(raw, nil, pending)
+		if len(pending) < len(changes) {
+			// Compare again, because the patch must not include the operations of a change that has just failed.
+			changes = pending
+			diff = diffEntries(raw, nil, changes)
 		}
 
-		subresource, patch := diff.nextPatch(changes)
-		rejected := apierrors.IsInvalid(lastErr) && bytes.Equal(patch, lastPatch) // the patch is unchanged, so it did not lose a race
-		switch {
-		case diff.remainingWork(changes) == lastRemaining:
+		// The API server can accept a write and then prune its content. Repeating that write would never end.
+		work := diff.remainingWork(changes)
+		if work == workBeforeWrite {
 			failAll(changes, errNotStored)
 			return
-		case rejected && len(changes) > 1: // bisect, so that one invalid entry does not block the others
-			restoreEntries(ctx, client, changes[:len(changes)/2])
-			restoreEntries(ctx, client, changes[len(changes)/2:])
-			return
-		case rejected:
-			failAll(changes, lastErr)
+		}
+
+		// Invalid can mean that a test operation lost a race. But if a new read leads to the same patch, its tests still
+		// hold, so the API server has rejected the content.
+		subresource, patch := diff.nextPatch(changes)
+		if apierrors.IsInvalid(lastPatchErr) && bytes.Equal(patch, lastPatch) {
+			bisectRejectedChanges(ctx, client, changes, lastPatchErr)
 			return
 		}
 
-		lastPatch, lastErr = patch, client.Patch(ctx, ref, subresource, types.JSONPatchType, patch)
-		if lastErr == nil {
-			lastRemaining = diff.remainingWork(changes)
-		} else if !isTestFailure(lastErr) || backoff.Steps == 0 || kube.Sleep(ctx, backoff.Step()) != nil {
-			failAll(changes, lastErr)
+		lastPatch = patch
+		lastPatchErr = client.Patch(ctx, ref, subresource, types.JSONPatchType, patch)
+		if lastPatchErr == nil {
+			workBeforeWrite = work
+			continue
+		}
+		if !isTestFailure(lastPatchErr) || backoff.Steps == 0 {
+			failAll(changes, lastPatchErr)
+			return
+		}
+		if err := kube.Sleep(ctx, backoff.Step()); err != nil {
+			failAll(changes, lastPatchErr)
 			return
 		}
 	}
+}
+
+// bisectRejectedChanges handles changes whose combined patch the API server has rejected with err. It restores each half
+// separately. A single change must be the invalid one, so it fails with err.
+func bisectRejectedChanges(ctx context.Context, client *kube.Client, changes []*Change, err error) {
+	if len(changes) == 1 {
+		changes[0].fail(err)
+		return
+	}
+	middle := len(changes) / 2
+	restoreEntries(ctx, client, changes[:middle])
+	restoreEntries(ctx, client, changes[middle:])
 }
 
 func failAll(changes []*Change, err error) {

@@ -32,18 +32,26 @@ func Create(name string) (*Writer, error) {
 	if err != nil {
 		return nil, err
 	}
-	if dir, err := os.Open(filepath.Dir(name)); err == nil {
-		_ = dir.Sync() // persists the directory entry; not all platforms support it
-		dir.Close()
-	}
+	syncDirectory(filepath.Dir(name))
 	return &Writer{out: file, file: file}, nil
 }
 
+// syncDirectory makes a new file in the directory survive a crash. It ignores errors, because not all platforms support it.
+func syncDirectory(path string) {
+	dir, err := os.Open(path)
+	if err != nil {
+		return
+	}
+	defer dir.Close()
+	_ = dir.Sync()
+}
+
 // Write appends records and syncs them to disk. A failure, such as a full disk, does not affect earlier or later
-// records.
+// records: the failed write is discarded if possible, and otherwise the next write starts on a new line.
 func (w *Writer) Write(records ...status.UndoRecord) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+
 	var lines bytes.Buffer
 	if w.partial {
 		lines.WriteByte('\n')
@@ -60,9 +68,13 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	if err == nil {
 		err = syncRegularFile(w.out)
 	}
-	if err != nil && w.truncate() {
-		return err
+	if err != nil {
+		if discarded := w.truncateLocked(); discarded {
+			return err
+		}
 	}
+
+	// The n bytes stay in the output, even if the write failed.
 	w.size += int64(n)
 	if n > 0 {
 		w.partial = lines.Bytes()[n-1] != '\n'
@@ -70,15 +82,19 @@ func (w *Writer) Write(records ...status.UndoRecord) error {
 	return err
 }
 
-// truncate discards a failed write, and reports whether that was possible.
-func (w *Writer) truncate() bool {
-	if w.file == nil || w.file.Truncate(w.size) != nil {
+// truncateLocked discards a failed write, and reports whether that was possible. The caller must hold w.mu.
+func (w *Writer) truncateLocked() bool {
+	if w.file == nil {
+		return false
+	}
+	if err := w.file.Truncate(w.size); err != nil {
 		return false
 	}
 	_, err := w.file.Seek(w.size, io.SeekStart)
 	return err == nil
 }
 
+// syncRegularFile flushes out to disk if it is a regular file. It does nothing for a pipe, a terminal or any other writer.
 func syncRegularFile(out io.Writer) error {
 	file, ok := out.(interface {
 		Stat() (os.FileInfo, error)
@@ -87,8 +103,13 @@ func syncRegularFile(out io.Writer) error {
 	if !ok {
 		return nil
 	}
-	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
+
+	info, err := file.Stat()
+	if err != nil {
 		return err
+	}
+	if !info.Mode().IsRegular() {
+		return nil
 	}
 	return file.Sync()
 }
@@ -100,28 +121,35 @@ func (w *Writer) Empty() bool {
 	return w.size == 0
 }
 
-// Close closes a file that Create returned, and removes it if it is empty.
+// Close closes the file of a Writer that Create returned, and removes the file if nothing was written. It does not close
+// a stream that was passed to NewWriter.
 func (w *Writer) Close() error {
 	if w.file == nil {
 		return nil
 	}
-	if err := w.file.Close(); err != nil || !w.Empty() {
+	if err := w.file.Close(); err != nil {
 		return err
 	}
-	return os.Remove(w.file.Name())
+	if w.Empty() {
+		return os.Remove(w.file.Name())
+	}
+	return nil
 }
 
 // Read parses an undo file or a log. It ignores unrelated lines and prefixes such as timestamps. malformed has an error
 // for each line that appears to hold a record but cannot be decoded. err is set only if reading fails.
 func Read(in io.Reader) (records []status.UndoRecord, malformed []error, err error) {
 	reader := bufio.NewReader(in)
-	for number := 1; ; number++ {
+	for lineNumber := 1; ; lineNumber++ {
+		// Parse the line before checking readErr, because a last line without a line break comes with io.EOF.
 		line, readErr := reader.ReadBytes('\n')
-		if record, err := parseLine(line); err != nil {
-			malformed = append(malformed, fmt.Errorf("line %d: %w", number, err))
+		record, parseErr := parseLine(line)
+		if parseErr != nil {
+			malformed = append(malformed, fmt.Errorf("line %d: %w", lineNumber, parseErr))
 		} else if record != nil {
 			records = append(records, *record)
 		}
+
 		if errors.Is(readErr, io.EOF) {
 			return records, malformed, nil
 		}
@@ -131,26 +159,32 @@ func Read(in io.Reader) (records []status.UndoRecord, malformed []error, err err
 	}
 }
 
-// parseLine returns the record that a line consists of or has in its undo field, or nil if it has none.
+// parseLine returns the undo record in a line, ignoring any text before the first brace. A line of an undo file is the
+// record itself, and a log entry has it in its "undo" field. parseLine returns nil for an unrelated line, and an error
+// for a line that appears to hold a record but cannot be decoded.
 func parseLine(line []byte) (*status.UndoRecord, error) {
 	start := bytes.IndexByte(line, '{')
-	mayContainRecord := bytes.Contains(line, []byte(`"`+status.UndoRecordType.Kind+`"`)) || bytes.Contains(line, []byte(`"undo":`))
-	if start < 0 || !mayContainRecord {
+	hasRecordKind := bytes.Contains(line, []byte(`"`+status.UndoRecordType.Kind+`"`))
+	hasUndoField := bytes.Contains(line, []byte(`"undo":`))
+	if start < 0 || (!hasRecordKind && !hasUndoField) {
 		return nil, nil
 	}
+
 	data := line[start:]
 	var logEntry struct {
 		Undo json.RawMessage `json:"undo"`
 	}
-	if json.Unmarshal(data, &logEntry) == nil && logEntry.Undo != nil {
+	if err := json.Unmarshal(data, &logEntry); err == nil && logEntry.Undo != nil {
 		data = logEntry.Undo
 	}
+
 	record := &status.UndoRecord{}
 	if err := json.Unmarshal(data, record); err != nil {
 		return nil, fmt.Errorf("malformed undo record: %w", err)
 	}
 	if want := status.UndoRecordType; record.TypeMeta != want {
-		return nil, fmt.Errorf("unsupported undo record: got kind %.50q of %.50q, want %s of %s", record.Kind, record.APIVersion, want.Kind, want.APIVersion)
+		return nil, fmt.Errorf("unsupported undo record: got kind %.50q of %.50q, want %s of %s",
+			record.Kind, record.APIVersion, want.Kind, want.APIVersion)
 	}
 	return record, nil
 }

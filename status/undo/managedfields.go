@@ -17,104 +17,155 @@ import (
 
 // ownershipTransfer moves the ownership of an entry from fieldManager to its original manager.
 type ownershipTransfer struct {
-	path    document.FieldPath
-	element string // key in the FieldSet at path
-	manager string
+	path    document.FieldPath // of the entry's map or list
+	element string             // the entry's key in the FieldSet at path
+	manager string             // name of the original manager
 }
 
-// findTransfers returns the transfers for the recorded entries at path that fieldManager currently owns.
+// findTransfers returns, for each change, the entries at path that must be returned to their original field manager:
+// those that undo's field manager currently owns, and that were written with server-side apply before their removal. The
+// changes must be for the same object, subresource and path.
 func findTransfers(managedFields []metav1.ManagedFieldsEntry, path document.FieldPath, changes []*Change) map[*Change][]ownershipTransfer {
 	if len(changes) == 0 {
 		return nil
 	}
-	i := indexOfManager(managedFields, fieldManager, metav1.ManagedFieldsOperationUpdate, changes[0].sources[0].target.Subresource())
-	if i < 0 {
+	undoIndex := indexOfManager(managedFields, fieldManager, metav1.ManagedFieldsOperationUpdate, changes[0].subresource())
+	if undoIndex < 0 {
 		return nil
 	}
-	owned := document.ParseFieldSet(&managedFields[i]).At(path)
-	if owned == nil {
+	ownedByUndo := document.ParseFieldSet(&managedFields[undoIndex]).At(path)
+	if ownedByUndo == nil {
 		return nil
 	}
 
+	// Collect the entries of all changes, so that one call to Elements can look them up. origins[i] describes entries[i].
+	type origin struct {
+		change  *Change
+		manager string
+	}
 	var entries []document.Entry
-	var owners []*Change
-	var managers []string
+	var origins []origin
 	for _, c := range changes {
 		recorded, _ := c.recordedEntries()
-		for _, e := range recorded {
-			if e.FieldManager == nil || e.FieldManager.Operation != metav1.ManagedFieldsOperationApply {
-				continue
+		for _, entry := range recorded {
+			if entry.FieldManager != nil && entry.FieldManager.Operation == metav1.ManagedFieldsOperationApply {
+				entries = append(entries, entry.documentEntry())
+				origins = append(origins, origin{change: c, manager: entry.FieldManager.Name})
 			}
-			entry := document.Entry{Raw: e.Value}
-			if e.Key != nil {
-				entry.Key = *e.Key
-				entry.Index = -1 // a map entry has no index
-			}
-			entries = append(entries, entry)
-			owners = append(owners, c)
-			managers = append(managers, e.FieldManager.Name)
 		}
 	}
+
 	transfers := map[*Change][]ownershipTransfer{}
-	for i, element := range owned.Elements(entries) {
-		if element != "" {
-			transfers[owners[i]] = append(transfers[owners[i]], ownershipTransfer{path, element, managers[i]})
+	for i, element := range ownedByUndo.Elements(entries) {
+		if element == "" {
+			continue // undo does not own this entry
 		}
+		c := origins[i].change
+		transfers[c] = append(transfers[c], ownershipTransfer{path: path, element: element, manager: origins[i].manager})
 	}
 	return transfers
 }
 
-// indexOfManager returns the index of the matching entry in managedFields, or -1.
-func indexOfManager(managedFields []metav1.ManagedFieldsEntry, name string, operation metav1.ManagedFieldsOperationType, subresource string) int {
+// documentEntry converts the entry to the form that document.FieldSet.Elements looks up.
+func (e recordedEntry) documentEntry() document.Entry {
+	if e.isMapEntry() {
+		return document.Entry{Key: *e.Key, Index: -1, Raw: e.Value} // -1 marks an entry of a map
+	}
+	return document.Entry{Raw: e.Value}
+}
+
+// indexOfManager returns the index of the entry in managedFields that has this manager name, operation and subresource,
+// or -1 if there is none.
+func indexOfManager(
+	managedFields []metav1.ManagedFieldsEntry, name string, operation metav1.ManagedFieldsOperationType, subresource string,
+) int {
 	return slices.IndexFunc(managedFields, func(e metav1.ManagedFieldsEntry) bool {
 		return e.Manager == name && e.Operation == operation && e.Subresource == subresource
 	})
 }
 
-// transferOperations returns the operations that perform the transfers. There must be at least one.
+// transferOperations returns JSON Patch operations that replace the object's managedFields with a version in which the
+// transfers of the changes have been made, provided that the object is unchanged. There must be at least one transfer.
 func transferOperations(metadata *metav1.ObjectMeta, changes []*Change, transfers map[*Change][]ownershipTransfer) []document.Operation {
-	managedFields := slices.Clone(metadata.ManagedFields)
-	subresource := changes[0].sources[0].target.Subresource()
-	own := indexOfManager(managedFields, fieldManager, metav1.ManagedFieldsOperationUpdate, subresource)
-	sets := map[int]document.FieldSet{own: document.ParseFieldSet(&managedFields[own])}
+	editor := newManagedFieldsEditor(metadata.ManagedFields, changes[0].subresource())
 	for _, c := range changes {
-		for _, t := range transfers[c] {
-			from := sets[own].At(t.path)
-			if from[t.element] == nil {
-				continue // two targets recorded the same entry
-			}
-			i := indexOfManager(managedFields, t.manager, metav1.ManagedFieldsOperationApply, subresource)
-			if i < 0 {
-				entry := managedFields[own]
-				entry.Manager = t.manager
-				entry.Operation = metav1.ManagedFieldsOperationApply
-				entry.FieldsV1 = nil
-				i = len(managedFields)
-				managedFields = append(managedFields, entry)
-			}
-			if sets[i] == nil {
-				sets[i] = document.ParseFieldSet(&managedFields[i])
-			}
-			sets[i].Insert(t.path)[t.element] = from[t.element]
-			delete(from, t.element)
-			pruneEmpty(sets[own], t.path)
+		for _, transfer := range transfers[c] {
+			editor.transfer(transfer)
 		}
 	}
-	for i, set := range sets {
-		managedFields[i].FieldsV1 = &metav1.FieldsV1{}
-		managedFields[i].FieldsV1.SetRawBytes(mustMarshal(set))
-	}
-	if len(sets[own]) == 0 {
-		managedFields = slices.Delete(managedFields, own, own+1)
-	}
 	return []document.Operation{
-		document.Test("/metadata/resourceVersion", document.Quote(metadata.ResourceVersion)),
-		document.Add("/metadata/managedFields", mustMarshal(managedFields)),
+		resourceVersionPrecondition(metadata.ResourceVersion),
+		document.Add("/metadata/managedFields", mustMarshal(editor.finish())),
 	}
 }
 
-// pruneEmpty removes the fields along path that have no children left. In a FieldSet, a field without children would
-// claim ownership of the field itself.
+// managedFieldsEditor moves fields from undo's field manager to other managers of the same subresource.
+type managedFieldsEditor struct {
+	managers  []metav1.ManagedFieldsEntry
+	undoIndex int                       // index of undo's entry in managers
+	fieldSets map[int]document.FieldSet // the parsed fields of the managers that are being edited, by index
+}
+
+// newManagedFieldsEditor returns an editor for a copy of managedFields, which must have an entry for undo's field manager
+// and the subresource.
+func newManagedFieldsEditor(managedFields []metav1.ManagedFieldsEntry, subresource string) *managedFieldsEditor {
+	undoIndex := indexOfManager(managedFields, fieldManager, metav1.ManagedFieldsOperationUpdate, subresource)
+	return &managedFieldsEditor{
+		managers:  slices.Clone(managedFields),
+		undoIndex: undoIndex,
+		fieldSets: map[int]document.FieldSet{undoIndex: document.ParseFieldSet(&managedFields[undoIndex])},
+	}
+}
+
+// transfer moves the fields of one entry from undo's field manager to the original one.
+func (e *managedFieldsEditor) transfer(t ownershipTransfer) {
+	undoFields := e.fieldSets[e.undoIndex]
+	from := undoFields.At(t.path)
+	if from[t.element] == nil {
+		return // already moved, because two targets recorded the same entry
+	}
+
+	to := e.appliedFields(t.manager).Insert(t.path)
+	to[t.element] = from[t.element]
+	delete(from, t.element)
+	pruneEmpty(undoFields, t.path)
+}
+
+// appliedFields returns the editable set of fields that a manager owns through server-side apply. It adds an entry for
+// the manager if there is none, as after the manager's last field was removed.
+func (e *managedFieldsEditor) appliedFields(manager string) document.FieldSet {
+	undoEntry := e.managers[e.undoIndex]
+	index := indexOfManager(e.managers, manager, metav1.ManagedFieldsOperationApply, undoEntry.Subresource)
+	if index < 0 {
+		entry := undoEntry // keeps the API version, the time and the subresource
+		entry.Manager = manager
+		entry.Operation = metav1.ManagedFieldsOperationApply
+		entry.FieldsV1 = nil
+		index = len(e.managers)
+		e.managers = append(e.managers, entry)
+	}
+
+	if e.fieldSets[index] == nil {
+		e.fieldSets[index] = document.ParseFieldSet(&e.managers[index])
+	}
+	return e.fieldSets[index]
+}
+
+// finish returns the edited managedFields, without undo's entry if it owns nothing anymore. The editor must not be used
+// afterward.
+func (e *managedFieldsEditor) finish() []metav1.ManagedFieldsEntry {
+	for index, fields := range e.fieldSets {
+		e.managers[index].FieldsV1 = &metav1.FieldsV1{}
+		e.managers[index].FieldsV1.SetRawBytes(mustMarshal(fields))
+	}
+	if len(e.fieldSets[e.undoIndex]) == 0 {
+		return slices.Delete(e.managers, e.undoIndex, e.undoIndex+1)
+	}
+	return e.managers
+}
+
+// pruneEmpty removes the field at path from the set if it has no children left, and then does the same for each of its
+// parents. In a FieldSet, a field without children would mean ownership of the field itself.
 func pruneEmpty(set document.FieldSet, path document.FieldPath) {
 	for i := len(path); i > 0; i-- {
 		subtree := set.At(path[:i])
@@ -123,11 +174,12 @@ func pruneEmpty(set document.FieldSet, path document.FieldPath) {
 		if hasChildren {
 			return
 		}
-		delete(set.At(path[:i-1]), "f:"+path[i-1])
+		parent := set.At(path[:i-1])
+		delete(parent, "f:"+path[i-1]) // the key of a field in managedFields is its name with this prefix
 	}
 }
 
-// mustMarshal encodes a value that was decoded from JSON.
+// mustMarshal encodes a value that was decoded from JSON, and that therefore cannot fail to encode.
 func mustMarshal(value any) json.RawMessage {
 	text, err := json.Marshal(value)
 	if err != nil {

@@ -1,7 +1,6 @@
 package undo
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,35 +27,53 @@ var (
 	errStatusConflict = errors.New("a controller has already written a new status")
 )
 
+// generatedMetadata lists the fields of an object's metadata that the API server sets.
+var generatedMetadata = []string{
+	"uid", "resourceVersion", "creationTimestamp", "generation", "managedFields", "selfLink",
+	"deletionTimestamp", "deletionGracePeriodSeconds",
+}
+
 // withoutGeneratedFields returns a copy of obj without the metadata that the API server generates. For a Deployment or
 // Job, it also removes the status and the other fields that are specific to the deleted object.
 func withoutGeneratedFields(obj *unstructured.Unstructured) *unstructured.Unstructured {
 	obj = obj.DeepCopy()
-	for _, field := range []string{"uid", "resourceVersion", "creationTimestamp", "generation", "managedFields", "selfLink", "deletionTimestamp", "deletionGracePeriodSeconds"} {
+	for _, field := range generatedMetadata {
 		unstructured.RemoveNestedField(obj.Object, "metadata", field)
 	}
-	if obj.GroupVersionKind().GroupKind() == (schema.GroupKind{Group: "apps", Kind: "Deployment"}) {
-		// The status and revision of a Deployment refer to ReplicaSets that were deleted with it.
-		unstructured.RemoveNestedField(obj.Object, "status")
-		unstructured.RemoveNestedField(obj.Object, "metadata", "annotations", "deployment.kubernetes.io/revision")
-		if len(obj.GetAnnotations()) == 0 {
-			obj.SetAnnotations(nil)
-		}
-	}
-	if obj.GroupVersionKind().GroupKind() != (schema.GroupKind{Group: "batch", Kind: "Job"}) {
-		return obj
-	}
-	// The status of a Job refers to pods that were deleted with it, and its selector contains its UID. See
-	// generateSelector in k8s.io/kubernetes/pkg/registry/batch/job.
-	unstructured.RemoveNestedField(obj.Object, "status")
-	if manual, _, _ := unstructured.NestedBool(obj.Object, "spec", "manualSelector"); !manual {
-		unstructured.RemoveNestedField(obj.Object, "spec", "selector")
-		for _, label := range []string{"controller-uid", "batch.kubernetes.io/controller-uid"} {
-			unstructured.RemoveNestedField(obj.Object, "metadata", "labels", label)
-			unstructured.RemoveNestedField(obj.Object, "spec", "template", "metadata", "labels", label)
-		}
+
+	switch obj.GroupVersionKind().GroupKind() {
+	case schema.GroupKind{Group: "apps", Kind: "Deployment"}:
+		removeDeploymentState(obj)
+	case schema.GroupKind{Group: "batch", Kind: "Job"}:
+		removeJobState(obj)
 	}
 	return obj
+}
+
+// removeDeploymentState removes the status and the revision of a Deployment, which refer to ReplicaSets that were deleted
+// with it.
+func removeDeploymentState(deployment *unstructured.Unstructured) {
+	unstructured.RemoveNestedField(deployment.Object, "status")
+	unstructured.RemoveNestedField(deployment.Object, "metadata", "annotations", "deployment.kubernetes.io/revision")
+	if len(deployment.GetAnnotations()) == 0 {
+		deployment.SetAnnotations(nil) // an empty map would not compare equal to a missing one
+	}
+}
+
+// removeJobState removes the status of a Job, which refers to pods that were deleted with it. Unless the Job has a manual
+// selector, it also removes the selector and labels that the API server generated from the old UID. See generateSelector
+// in k8s.io/kubernetes/pkg/registry/batch/job.
+func removeJobState(job *unstructured.Unstructured) {
+	unstructured.RemoveNestedField(job.Object, "status")
+	if manualSelector, _, _ := unstructured.NestedBool(job.Object, "spec", "manualSelector"); manualSelector {
+		return
+	}
+
+	unstructured.RemoveNestedField(job.Object, "spec", "selector")
+	for _, label := range []string{"controller-uid", "batch.kubernetes.io/controller-uid"} {
+		unstructured.RemoveNestedField(job.Object, "metadata", "labels", label)
+		unstructured.RemoveNestedField(job.Object, "spec", "template", "metadata", "labels", label)
+	}
 }
 
 // isIncomplete reports whether obj was created for the change, and its restoration has not finished.
@@ -66,79 +83,133 @@ func isIncomplete(c *Change, obj *unstructured.Unstructured) bool {
 
 // savedObject decodes the manifest of the latest record. That cannot fail, because the record was validated.
 func (c *Change) savedObject() *unstructured.Unstructured {
-	obj, _ := decodeObject(c.sources[0].Manifest)
+	obj, _ := decodeObject(c.newestSource().Manifest)
 	return obj
 }
 
-// evaluateObject records in a change what Apply would write, given the result of reading the object.
+// evaluateObject compares a deleted object with the cluster, and records the result in its change for the user to review.
+// raw and readErr are the result of reading the object by name. If the change stays Pending, it gets the manifest that
+// Apply would create.
 func evaluateObject(c *Change, raw []byte, readErr error) {
 	saved := c.savedObject()
 	want := withoutGeneratedFields(saved)
-	switch current, err := decodeObject(raw); {
-	case kube.IsNotFound(readErr): // the change stays pending
-	case readErr != nil || err != nil:
-		c.fail(cmp.Or(readErr, err))
-	case isIncomplete(c, current):
-		c.addNote("an interrupted restoration is completed")
-	case current.GetUID() == c.Object.UID || equality.Semantic.DeepEqual(withoutGeneratedFields(current).Object, want.Object):
-		c.State = Unchanged
+	switch {
+	case kube.IsNotFound(readErr):
+		// The object must be created, so the change stays Pending.
+	case readErr != nil:
+		c.fail(readErr)
 	default:
-		c.fail(errObjectConflict)
+		evaluateExistingObject(c, raw, want)
 	}
+
 	if c.State == Pending {
 		c.Manifest = want.Object
 		for _, entry := range saved.GetManagedFields() {
 			c.addNote(fmt.Sprintf("the field manager %q is restored", entry.Manager))
 		}
 	}
-	if slices.ContainsFunc(c.sources, func(s source) bool { return s.Object.UID != c.Object.UID }) {
+	isOlderIncarnation := func(s source) bool { return s.Object.UID != c.Object.UID }
+	if slices.ContainsFunc(c.sources, isOlderIncarnation) {
 		c.addNote(noteSuperseded)
 	}
 }
 
-// restoreObject creates the object with a new UID, and then restores its status and field managers.
+// evaluateExistingObject sets the state of a change whose object name is in use. The change stays Pending if an earlier
+// run did not finish restoring that object. It is Unchanged if the object was never deleted, or already has the wanted
+// content. Any other object is a conflict.
+func evaluateExistingObject(c *Change, raw []byte, want *unstructured.Unstructured) {
+	current, err := decodeObject(raw)
+	switch {
+	case err != nil:
+		c.fail(err)
+	case isIncomplete(c, current):
+		c.addNote("an interrupted restoration is completed")
+	case current.GetUID() == c.Object.UID:
+		c.State = Unchanged
+	case equality.Semantic.DeepEqual(withoutGeneratedFields(current).Object, want.Object):
+		c.State = Unchanged
+	default:
+		c.fail(errObjectConflict)
+	}
+}
+
+// restoreObject creates the object with a new UID, and then restores its status and field managers. The object carries
+// restoringAnnotation until the last step, so that another run can resume after a failure.
 func restoreObject(ctx context.Context, client *kube.Client, c *Change) error {
-	ref := c.Object.Ref()
-	obj := (&unstructured.Unstructured{Object: c.Manifest}).DeepCopy()
-	metadata := metav1.ObjectMeta{Annotations: obj.GetAnnotations()}
-	metav1.SetMetaDataAnnotation(&metadata, restoringAnnotation, string(c.Object.UID))
-	obj.SetAnnotations(metadata.Annotations)
-	_, err := client.CreateRaw(ctx, kube.Ref{Resource: ref.Resource, Namespace: ref.Namespace}, mustMarshal(obj.Object))
-	if err != nil && !apierrors.IsAlreadyExists(err) {
+	if err := createIncomplete(ctx, client, c); err != nil {
 		return err
 	}
 
-	// Create ignores the status if it is a subresource, and may set a default instead.
-	statusErr := patchIncomplete(ctx, client, c, "status", func(current *unstructured.Unstructured) ([]document.Operation, error) {
-		switch status := c.Manifest["status"]; {
-		case status == nil || equality.Semantic.DeepEqual(status, current.Object["status"]):
-			return nil, nil
-		case slices.ContainsFunc(otherManagers(current), func(e metav1.ManagedFieldsEntry) bool { return e.Subresource == "status" }):
-			return nil, errStatusConflict
-		default:
-			return []document.Operation{document.Add("/status", mustMarshal(status))}, nil
-		}
-	})
+	statusErr := patchIncomplete(ctx, client, c, "status", statusOperations)
 	if errors.Is(statusErr, errObjectConflict) {
-		return statusErr
+		return statusErr // the existing object was not created by undo
 	}
 	if statusErr != nil {
 		statusErr = fmt.Errorf("the object was created, but its status was not restored: %w", statusErr)
+		// Leave the annotation, so that another run can retry. That is pointless if a controller has written a new
+		// status, so in that case finish the restoration, and report the error afterward.
 		if !errors.Is(statusErr, errStatusConflict) {
-			return statusErr // the annotation remains, so that another run can retry
+			return statusErr
 		}
 	}
-	err = patchIncomplete(ctx, client, c, "", func(current *unstructured.Unstructured) ([]document.Operation, error) {
-		operations := []document.Operation{document.Remove(document.Pointer(document.FieldPath{"metadata", "annotations", restoringAnnotation}))}
-		if saved := c.savedObject().GetManagedFields(); len(saved) > 0 && len(otherManagers(current)) == 0 {
-			operations = append(operations, document.Add("/metadata/managedFields", mustMarshal(saved)))
-		}
-		return operations, nil
-	})
-	if err != nil {
+
+	if err := patchIncomplete(ctx, client, c, "", metadataOperations); err != nil {
 		return fmt.Errorf("the object was created, but its metadata was not restored: %w", err)
 	}
 	return statusErr
+}
+
+// createIncomplete creates the object of a change, with restoringAnnotation. An existing object is not an error, because
+// an interrupted run may have created it. patchIncomplete checks that.
+func createIncomplete(ctx context.Context, client *kube.Client, c *Change) error {
+	obj := (&unstructured.Unstructured{Object: c.Manifest}).DeepCopy()
+	annotations := obj.GetAnnotations()
+	if annotations == nil {
+		annotations = map[string]string{}
+	}
+	annotations[restoringAnnotation] = string(c.Object.UID)
+	obj.SetAnnotations(annotations)
+
+	ref := c.Object.Ref()
+	collection := kube.Ref{Resource: ref.Resource, Namespace: ref.Namespace}
+	_, err := client.CreateRaw(ctx, collection, mustMarshal(obj.Object))
+	if apierrors.IsAlreadyExists(err) {
+		return nil
+	}
+	return err
+}
+
+// operationsFunc returns the JSON Patch operations for one step of restoring an object, given its current content.
+type operationsFunc func(c *Change, current *unstructured.Unstructured) ([]document.Operation, error)
+
+// statusOperations returns the operations that restore the saved status, or none if the object already has it. They are
+// needed because a create request ignores the status if that is a subresource. It fails if a controller has written a
+// status since.
+func statusOperations(c *Change, current *unstructured.Unstructured) ([]document.Operation, error) {
+	savedStatus := c.Manifest["status"]
+	if savedStatus == nil || equality.Semantic.DeepEqual(savedStatus, current.Object["status"]) {
+		return nil, nil
+	}
+
+	// The current status may be only a default, so check managedFields for a real writer.
+	wroteStatus := func(e metav1.ManagedFieldsEntry) bool { return e.Subresource == "status" }
+	if slices.ContainsFunc(otherManagers(current), wroteStatus) {
+		return nil, errStatusConflict
+	}
+	return []document.Operation{document.Add("/status", mustMarshal(savedStatus))}, nil
+}
+
+// metadataOperations returns the operations that finish a restoration. They remove restoringAnnotation, and restore the
+// saved managedFields unless another manager has written to the object since it was created.
+func metadataOperations(c *Change, current *unstructured.Unstructured) ([]document.Operation, error) {
+	annotation := document.Pointer(document.FieldPath{"metadata", "annotations", restoringAnnotation})
+	operations := []document.Operation{document.Remove(annotation)}
+
+	savedManagers := c.savedObject().GetManagedFields()
+	if len(savedManagers) > 0 && len(otherManagers(current)) == 0 {
+		operations = append(operations, document.Add("/metadata/managedFields", mustMarshal(savedManagers)))
+	}
+	return operations, nil
 }
 
 // otherManagers returns the managedFields entries of all managers except undo.
@@ -146,9 +217,10 @@ func otherManagers(obj *unstructured.Unstructured) []metav1.ManagedFieldsEntry {
 	return slices.DeleteFunc(obj.GetManagedFields(), func(e metav1.ManagedFieldsEntry) bool { return e.Manager == fieldManager })
 }
 
-// patchIncomplete reads the object that is being restored, and applies the result of build with a resourceVersion
-// precondition. It retries on conflict.
-func patchIncomplete(ctx context.Context, client *kube.Client, c *Change, subresource string, build func(*unstructured.Unstructured) ([]document.Operation, error)) error {
+// patchIncomplete reads the object that is being restored, and applies the operations that build returns for it, if any,
+// with a resourceVersion precondition. It retries on conflict. It returns errObjectConflict if the object was not created
+// for this change.
+func patchIncomplete(ctx context.Context, client *kube.Client, c *Change, subresource string, build operationsFunc) error {
 	return retry.OnError(retry.DefaultBackoff, isTestFailure, func() error {
 		current := &unstructured.Unstructured{}
 		if err := client.Get(ctx, c.Object.Ref(), current); err != nil {
@@ -157,11 +229,13 @@ func patchIncomplete(ctx context.Context, client *kube.Client, c *Change, subres
 		if !isIncomplete(c, current) {
 			return errObjectConflict
 		}
-		operations, err := build(current)
-		if len(operations) == 0 {
+
+		operations, err := build(c, current)
+		if err != nil || len(operations) == 0 {
 			return err
 		}
-		sameVersion := document.Test("/metadata/resourceVersion", document.Quote(current.GetResourceVersion()))
-		return client.Patch(ctx, c.Object.Ref(), subresource, types.JSONPatchType, document.Encode(append([]document.Operation{sameVersion}, operations...)))
+		precondition := resourceVersionPrecondition(current.GetResourceVersion())
+		patch := document.Encode(append([]document.Operation{precondition}, operations...))
+		return client.Patch(ctx, c.Object.Ref(), subresource, types.JSONPatchType, patch)
 	})
 }

@@ -6,14 +6,26 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// The Deployment controller writes a new status as soon as a Deployment is restored, which must not be a conflict.
+// TestDeploymentIsRestoredWithoutControllerState verifies that a Deployment's status and revision are not restored. Its
+// controller writes new ones as soon as the Deployment is created, which must not count as a conflict.
 func TestDeploymentIsRestoredWithoutControllerState(t *testing.T) {
-	saved, err := decodeObject([]byte(`{"apiVersion":"apps/v1","kind":"Deployment",
-		"metadata":{"name":"a","generation":7,"annotations":{"deployment.kubernetes.io/revision":"3"},"ownerReferences":[{"name":"b"}]},
-		"spec":{"replicas":1},"status":{"observedGeneration":7}}`))
+	saved, err := decodeObject([]byte(`{
+		"apiVersion": "apps/v1",
+		"kind": "Deployment",
+		"metadata": {
+			"name": "a",
+			"generation": 7,
+			"annotations": {"deployment.kubernetes.io/revision": "3"},
+			"ownerReferences": [{"name": "b"}]
+		},
+		"spec": {"replicas": 1},
+		"status": {"observedGeneration": 7}
+	}`))
 	if err != nil {
 		t.Fatal(err)
 	}
-	framework.Equal(t, string(mustMarshal(withoutGeneratedFields(saved).Object)),
-		`{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a","ownerReferences":[{"name":"b"}]},"spec":{"replicas":1}}`)
+
+	got := mustMarshal(withoutGeneratedFields(saved).Object)
+	want := `{"apiVersion":"apps/v1","kind":"Deployment","metadata":{"name":"a","ownerReferences":[{"name":"b"}]},"spec":{"replicas":1}}`
+	framework.Equal(t, string(got), want)
 }

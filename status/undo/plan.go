@@ -68,15 +68,36 @@ type source struct {
 // noteSuperseded is the note for a change whose records disagree.
 const noteSuperseded = "an older record with different content is ignored"
 
-// addNote appends a note to the message.
-func (c *Change) addNote(note string) { c.Message = strings.TrimPrefix(c.Message+"; "+note, "; ") }
+// restoresObject reports whether the change creates an object, rather than adding entries. The change must be valid.
+func (c *Change) restoresObject() bool { return c.Path == "" }
 
-// fail marks the change as Failed. It does nothing if err is nil.
-func (c *Change) fail(err error) {
-	if err != nil {
-		c.State = Failed
-		c.Message = kube.Explain(err).Error()
+// newestSource returns the most recent record of the change. The change must be valid.
+func (c *Change) newestSource() source { return c.sources[0] }
+
+// subresource returns the subresource to which the change's entries are written, or "" for the main resource.
+func (c *Change) subresource() string { return c.newestSource().target.Subresource() }
+
+// addSource appends a record, which must not be newer than the existing sources. It does nothing if that record was the
+// last one added, as happens when a record has several entries at one path.
+func (c *Change) addSource(s source) {
+	alreadyAdded := len(c.sources) > 0 && c.sources[len(c.sources)-1].UndoRecord == s.UndoRecord
+	if !alreadyAdded {
+		c.sources = append(c.sources, s)
 	}
+}
+
+// addNote appends a note to the message.
+func (c *Change) addNote(note string) {
+	if c.Message != "" {
+		c.Message += "; "
+	}
+	c.Message += note
+}
+
+// fail marks the change as Failed, and replaces its message with an explanation of err, which must not be nil.
+func (c *Change) fail(err error) {
+	c.State = Failed
+	c.Message = kube.Explain(err).Error()
 }
 
 // Plan is a set of changes for a user to review.
@@ -92,15 +113,18 @@ type Plan struct {
 func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoRecord, opts Options) *Plan {
 	p := &Plan{Changes: collectChanges(records, &opts), client: client.WithFieldManager(fieldManager)}
 	for _, group := range p.pendingGroups() {
-		raw, err := p.client.GetRaw(ctx, group[0].Object.Ref())
-		if group[0].Path == "" {
-			evaluateObject(group[0], raw, err)
-			if group[0].State == Pending && !opts.CreateObjects {
-				group[0].fail(errNoCreate)
+		first := group[0]
+		raw, readErr := p.client.GetRaw(ctx, first.Object.Ref())
+
+		if first.restoresObject() { // the group has no other changes
+			evaluateObject(first, raw, readErr)
+			if first.State == Pending && !opts.CreateObjects {
+				first.fail(errNoCreate)
 			}
 			continue
 		}
-		diff := diffEntries(raw, err, group)
+
+		diff := diffEntries(raw, readErr, group)
 		for _, c := range group {
 			diff.updatePlan(c)
 		}
@@ -111,12 +135,17 @@ func NewPlan(ctx context.Context, client *kube.Client, records []status.UndoReco
 // Apply writes the pending changes, and sets their state to Restored or Failed. It can be repeated after any failure.
 func (p *Plan) Apply(ctx context.Context) {
 	for _, group := range p.pendingGroups() {
-		if group[0].Path != "" {
+		first := group[0]
+		if !first.restoresObject() {
 			restoreEntries(ctx, p.client, group)
 			continue
 		}
-		group[0].State = Restored
-		group[0].fail(restoreObject(ctx, p.client, group[0]))
+
+		if err := restoreObject(ctx, p.client, first); err != nil {
+			first.fail(err)
+		} else {
+			first.State = Restored
+		}
 	}
 }
 
@@ -130,64 +159,91 @@ func (p *Plan) Count(state State) (n int) {
 	return n
 }
 
-// pendingGroups returns the pending changes, grouped so that one request can write each group.
-func (p *Plan) pendingGroups() (groups [][]*Change) {
+// pendingGroups returns the pending changes, grouped so that one request can write each group. A group is either a single
+// change that creates an object, or all changes that add entries to the same object and subresource.
+func (p *Plan) pendingGroups() [][]*Change {
 	type groupKey struct {
-		object      status.ObjectRef
-		subresource string
-		isObject    bool
+		object         status.ObjectRef
+		subresource    string
+		restoresObject bool
 	}
-	positions := map[groupKey]int{}
+	var groups [][]*Change
+	indexByKey := map[groupKey]int{}
 	for _, c := range p.Changes {
 		if c.State != Pending {
 			continue
 		}
-		key := groupKey{c.Object, c.sources[0].target.Subresource(), c.Path == ""}
-		if _, ok := positions[key]; !ok {
-			positions[key] = len(groups)
+		key := groupKey{object: c.Object, subresource: c.subresource(), restoresObject: c.restoresObject()}
+		index, exists := indexByKey[key]
+		if !exists {
+			index = len(groups)
+			indexByKey[key] = index
 			groups = append(groups, nil)
 		}
-		groups[positions[key]] = append(groups[positions[key]], c)
+		groups[index] = append(groups[index], c)
 	}
 	return groups
 }
 
-// collectChanges returns a Pending change for each item that has a valid record, and Failed ones for invalid records.
+// changeKey identifies a change. Records with the same key are merged into one change.
+type changeKey struct {
+	object  status.ObjectRef
+	path    string
+	node    string
+	refusal string // why the record is invalid; empty for a valid one
+}
+
+// collectChanges validates the records and merges them into a sorted list of changes, without reading the cluster. Valid
+// records yield a Pending change for each object, and for each node's entries at one path. Invalid records yield a Failed
+// change for each combination of object, node and error.
 func collectChanges(records []status.UndoRecord, opts *Options) []*Change {
-	type changeKey struct {
-		object            status.ObjectRef
-		path, node, cause string
-	}
 	changes := map[changeKey]*Change{}
 	for _, record := range newestFirst(records) {
 		target, err := validateRecord(record, opts)
 		if err != nil {
-			c := &Change{Object: record.Object, Node: record.Node}
-			c.fail(err)
-			changes[changeKey{object: c.Object, node: c.Node, cause: c.Message}] = c
+			refused := &Change{Object: record.Object, Node: record.Node}
+			refused.fail(err)
+			changes[changeKey{object: record.Object, node: record.Node, refusal: refused.Message}] = refused
 			continue
 		}
-		keys := []changeKey{{object: record.Object}}
-		keys[0].object.UID = "" // only the last incarnation of an object can be restored
-		if target.Objects == nil {
-			keys = nil
-			for _, entry := range record.Entries {
-				keys = append(keys, changeKey{object: record.Object, path: entry.Path, node: record.Node})
-			}
-		}
-		for _, key := range keys {
+
+		for _, key := range changeKeys(record, target) {
 			if changes[key] == nil {
 				changes[key] = &Change{Object: record.Object, Node: record.Node, Path: key.path, State: Pending}
 			}
-			if c := changes[key]; len(c.sources) == 0 || c.sources[len(c.sources)-1].UndoRecord != record {
-				c.sources = append(c.sources, source{record, target})
-			}
+			changes[key].addSource(source{UndoRecord: record, target: target})
 		}
 	}
-	return slices.SortedFunc(maps.Values(changes), func(a, b *Change) int {
-		return cmp.Or(strings.Compare(a.Object.Ref().String(), b.Object.Ref().String()), strings.Compare(a.Path, b.Path), strings.Compare(a.Node, b.Node),
-			strings.Compare(a.Object.Version, b.Object.Version), cmp.Compare(a.Object.UID, b.Object.UID), strings.Compare(a.Message, b.Message))
-	})
+	return slices.SortedFunc(maps.Values(changes), compareChanges)
+}
+
+// changeKeys returns the keys of the changes that a valid record belongs to: one for a deleted object, or one for each
+// removed entry. Entries at the same path have the same key.
+func changeKeys(record *status.UndoRecord, target *status.Target) []changeKey {
+	if target.Objects != nil {
+		// Only one object with this name can be restored, so all of its incarnations share a change.
+		object := record.Object
+		object.UID = ""
+		return []changeKey{{object: object}}
+	}
+
+	var keys []changeKey
+	for _, entry := range record.Entries {
+		keys = append(keys, changeKey{object: record.Object, path: entry.Path, node: record.Node})
+	}
+	return keys
+}
+
+// compareChanges orders changes by object, path and node. The other fields break ties, so that the order is deterministic.
+func compareChanges(a, b *Change) int {
+	return cmp.Or(
+		strings.Compare(a.Object.Ref().String(), b.Object.Ref().String()),
+		strings.Compare(a.Path, b.Path),
+		strings.Compare(a.Node, b.Node),
+		strings.Compare(a.Object.Version, b.Object.Version),
+		cmp.Compare(a.Object.UID, b.Object.UID),
+		strings.Compare(a.Message, b.Message),
+	)
 }
 
 // newestFirst returns pointers to the records, newest first. Ties are broken by content, so that the order of the input

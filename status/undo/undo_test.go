@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -26,39 +27,67 @@ var (
 	widgets = schema.GroupVersionResource{Group: "example.com", Version: "v1", Resource: "widgets"}
 	gadgets = widgets.GroupVersion().WithResource("gadgets")
 
-	testOptions = Options{ClusterUID: "cluster", CreateObjects: true, Targets: []status.Target{
-		{Name: "entries", Resource: widgets, Namespace: "ns", Names: []string{"shared"}, Paths: []document.EntryPath{
-			{Path: document.FieldPath{"status", "map"}, NodeField: document.FieldPath{"node"}},
-			{Path: document.FieldPath{"status", "list"}, Pattern: regexp.MustCompile(`^(\w+)-`)},
-		}},
-		{Name: "overlapping", Resource: widgets, Namespace: "ns", Names: []string{"shared"}, Paths: []document.EntryPath{
-			{Path: document.FieldPath{"status", "list"}, Pattern: regexp.MustCompile(`^(\w+)-x$`)},
-		}},
-		{Name: "plain", Resource: widgets, Namespace: "ns", Names: []string{"shared"}, Paths: []document.EntryPath{{Path: document.FieldPath{"status", "list"}, Pattern: regexp.MustCompile(`^(\w+-x)$`)}}},
-		{Name: "objects", Resource: gadgets, Namespace: "ns", LabelSelector: "app=a", Objects: &status.Objects{NodeName: status.NodeNameSource{Name: true}}},
-	}}
-)
+	mapPath  = document.FieldPath{"status", "map"}
+	listPath = document.FieldPath{"status", "list"}
 
-const (
-	recordHeader = `{"apiVersion": "unstale.dev/v1alpha1", "kind": "UndoRecord", "clusterUID": "cluster", "time": "2026-07-01T12:00:00Z", "target": "entries", "node": "a", `
-	widgetRecord = recordHeader + `"object": {"group": "example.com", "version": "v1", "resource": "widgets", "namespace": "ns", "name": "shared", "uid": "u"}, `
-	mapRecord    = widgetRecord + `"entries": [{"path": "status.map", "key": "k/~", "value": {"node": "a"}}]}`
-	listRecord   = widgetRecord + `"entries": [{"path": "status.list", "index": 1, "value": "a-x"}]}`
-	gadgetRecord = recordHeader + `"object": {"group": "example.com", "version": "v1", "resource": "gadgets", "namespace": "ns", "name": "a", "uid": "u"}, `
-	objectRecord = gadgetRecord + `"manifest": {"apiVersion": "example.com/v1", "kind": "Gadget", "metadata": {"name": "a", "namespace": "ns", "uid": "u", "labels": {"app": "a"}}}}`
-)
+	// listItemPattern attributes a list item such as "a-x" to node "a".
+	listItemPattern = regexp.MustCompile(`^(\w+)-`)
 
-// mustReplace replaces pairs of substrings, each of which must occur.
-func mustReplace(text string, pairs ...string) string {
-	for i := 0; i < len(pairs); i += 2 {
-		if !strings.Contains(text, pairs[i]) {
-			panic("substring not found: " + pairs[i])
-		}
-		text = strings.ReplaceAll(text, pairs[i], pairs[i+1])
+	testOptions = Options{
+		ClusterUID:    "cluster",
+		CreateObjects: true,
+		Targets: []status.Target{
+			sharedWidgetTarget("entries",
+				document.EntryPath{Path: mapPath, NodeField: document.FieldPath{"node"}},
+				document.EntryPath{Path: listPath, Pattern: listItemPattern},
+			),
+			// Two more targets cover the item "a-x". The first attributes it to node "a" too, and the second to node "a-x".
+			sharedWidgetTarget("overlapping", document.EntryPath{Path: listPath, Pattern: regexp.MustCompile(`^(\w+)-x$`)}),
+			sharedWidgetTarget("plain", document.EntryPath{Path: listPath, Pattern: regexp.MustCompile(`^(\w+-x)$`)}),
+			{
+				Name:          "objects",
+				Resource:      gadgets,
+				Namespace:     "ns",
+				LabelSelector: "app=a",
+				Objects:       &status.Objects{NodeName: status.NodeNameSource{Name: true}},
+			},
+		},
 	}
-	return text
+)
+
+// sharedWidgetTarget returns a target for entries in the widget ns/shared.
+func sharedWidgetTarget(name string, paths ...document.EntryPath) status.Target {
+	return status.Target{Name: name, Resource: widgets, Namespace: "ns", Names: []string{"shared"}, Paths: paths}
 }
 
+// Fragments of records. A record must fit on one line.
+const (
+	recordHeader = `{"apiVersion": "unstale.dev/v1alpha1", "kind": "UndoRecord", "clusterUID": "cluster", ` +
+		`"time": "2026-07-01T12:00:00Z", "target": "entries", "node": "a", `
+	widgetRef = `"object": {"group": "example.com", "version": "v1", "resource": "widgets", ` +
+		`"namespace": "ns", "name": "shared", "uid": "u"}, `
+	gadgetRef = `"object": {"group": "example.com", "version": "v1", "resource": "gadgets", ` +
+		`"namespace": "ns", "name": "a", "uid": "u"}, `
+)
+
+// Valid records for node "a", from which the tests derive others with mustReplace.
+const (
+	// The key of mapRecord has the two characters that a JSON Pointer must escape.
+	mapRecord    = recordHeader + widgetRef + `"entries": [{"path": "status.map", "key": "k/~", "value": {"node": "a"}}]}`
+	listRecord   = recordHeader + widgetRef + `"entries": [{"path": "status.list", "index": 1, "value": "a-x"}]}`
+	objectRecord = recordHeader + gadgetRef + `"manifest": {"apiVersion": "example.com/v1", "kind": "Gadget", ` +
+		`"metadata": {"name": "a", "namespace": "ns", "uid": "u", "labels": {"app": "a"}}}}`
+)
+
+// mustReplace replaces all occurrences of a substring. It panics if there is none, because the test case would be void.
+func mustReplace(text, old, replacement string) string {
+	if !strings.Contains(text, old) {
+		panic("substring not found: " + old)
+	}
+	return strings.ReplaceAll(text, old, replacement)
+}
+
+// mustRead parses the lines of an undo file, and fails the test if any is malformed.
 func mustRead(t *testing.T, lines ...string) []status.UndoRecord {
 	t.Helper()
 	records, malformed, err := Read(strings.NewReader(strings.Join(lines, "\n")))
@@ -68,18 +97,39 @@ func mustRead(t *testing.T, lines ...string) []status.UndoRecord {
 	return records
 }
 
+// TestRead verifies that Read finds the records in undo files and in logs, skips unrelated lines, and reports malformed
+// records with their line numbers.
 func TestRead(t *testing.T) {
-	records, malformed, err := Read(strings.NewReader(strings.Join([]string{
-		mapRecord,
-		`2026-07-01T12:00:00Z {"msg": "removing", "undo": ` + listRecord + "}",
-		`2026-07-01T12:00:00Z info sweep deleting {"key": "a", "undo": ` + objectRecord + "}",
-		"", "not JSON", `{"msg": "removing", "key": "0a", "value": "00ff"}`,
-		mapRecord[:100],
-		mustReplace(mapRecord, "v1alpha1", "v2"),
-		mustReplace(mapRecord, `"k/~"`, "7"),
-	}, "\n")))
-	if err != nil || len(records) != 3 || len(malformed) != 3 || !strings.HasPrefix(malformed[0].Error(), "line 7: ") {
-		t.Errorf("got %d records, malformed lines %v and error %v", len(records), malformed, err)
+	valid := []string{
+		mapRecord, // a line of an undo file
+		`2026-07-01T12:00:00Z {"msg": "removing", "undo": ` + listRecord + "}",                // a JSON log with timestamps
+		`2026-07-01T12:00:00Z info sweep deleting {"key": "a", "undo": ` + objectRecord + "}", // a console log
+	}
+	unrelated := []string{
+		"",
+		"not JSON",
+		`{"msg": "removing", "key": "0a", "value": "00ff"}`,
+	}
+	invalid := []string{
+		mapRecord[:100],                          // truncated
+		mustReplace(mapRecord, "v1alpha1", "v2"), // an unsupported version
+		mustReplace(mapRecord, `"k/~"`, "7"),     // a key that is not a string
+	}
+	input := strings.Join(slices.Concat(valid, unrelated, invalid), "\n")
+
+	records, malformed, err := Read(strings.NewReader(input))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(records) != len(valid) {
+		t.Errorf("got %d records, want %d", len(records), len(valid))
+	}
+	if len(malformed) != len(invalid) {
+		t.Fatalf("got malformed lines %v, want %d", malformed, len(invalid))
+	}
+	wantPrefix := fmt.Sprintf("line %d: ", len(valid)+len(unrelated)+1)
+	if !strings.HasPrefix(malformed[0].Error(), wantPrefix) {
+		t.Errorf("got error %q, want prefix %q", malformed[0], wantPrefix)
 	}
 }
 
@@ -98,19 +148,28 @@ func (w *limitedWriter) Write(p []byte) (int, error) {
 	return n, nil
 }
 
+// TestWriterRecoversFromPartialWrite verifies that an incomplete line in a stream, which cannot be truncated, does not
+// corrupt the next record.
 func TestWriterRecoversFromPartialWrite(t *testing.T) {
-	out := &limitedWriter{limit: 100}
-	writer, records := NewWriter(out), mustRead(t, mapRecord, listRecord)
+	records := mustRead(t, mapRecord, listRecord)
+	lost, saved := records[0], records[1]
+	out := &limitedWriter{limit: 100} // less than one record
+	writer := NewWriter(out)
+
+	// The first attempt writes a part of the record, and the second writes nothing.
 	for range 2 {
-		if writer.Write(records[0]) == nil {
+		if err := writer.Write(lost); err == nil {
 			t.Fatal("got no error from a full disk")
 		}
 	}
+
+	// Once there is space again, the next record must be readable.
 	out.limit = 10000
-	if err := writer.Write(records[1]); err != nil {
+	if err := writer.Write(saved); err != nil {
 		t.Fatal(err)
 	}
-	if got, _, _ := Read(out); len(got) != 1 || got[0].Entries[0].Path != "status.list" {
+	got, _, _ := Read(out)
+	if len(got) != 1 || got[0].Entries[0].Path != "status.list" {
 		t.Errorf("got %+v, want the second record", got)
 	}
 }
@@ -120,111 +179,247 @@ type unsyncableFile struct{ *os.File }
 
 func (unsyncableFile) Sync() error { return syscall.ENOSPC }
 
+// TestWriterSyncs verifies that Write fails if a record cannot be synced to disk, even if the Writer did not create the
+// file.
 func TestWriterSyncs(t *testing.T) {
 	file, err := os.Create(filepath.Join(t.TempDir(), "undo"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer file.Close()
-	if err := NewWriter(unsyncableFile{file}).Write(mustRead(t, mapRecord)...); !errors.Is(err, syscall.ENOSPC) {
+
+	writer := NewWriter(unsyncableFile{file})
+	err = writer.Write(mustRead(t, mapRecord)...)
+	if !errors.Is(err, syscall.ENOSPC) {
 		t.Errorf("got %v, want the error of Sync", err)
 	}
 }
 
+// TestValidate verifies that a record is accepted only if it is well-formed and a target could have produced it.
 func TestValidate(t *testing.T) {
 	const noTarget = "no target allows"
-	for name, tc := range map[string]struct{ record, wantErr string }{
-		"map entry":                {mapRecord, ""},
-		"list item":                {listRecord, ""},
-		"object":                   {objectRecord, ""},
-		"renamed target":           {mustReplace(mapRecord, `"target": "entries"`, `"target": "x"`), ""},
-		"another cluster":          {mustReplace(mapRecord, `"cluster",`, `"x",`), "another cluster"},
-		"no UID":                   {mustReplace(mapRecord, `"u"`, `""`), "does not identify"},
-		"deep nesting":             {mustReplace(mapRecord, `{"node": "a"}`, `{"node": "a", "x": `+strings.Repeat("[", 5000)+strings.Repeat("]", 5000)+"}"), "nesting"},
-		"invalid field manager":    {mustReplace(mapRecord, `"key"`, `"fieldManager": {"name": "a\u0007"}, "key"`), "invalid field manager"},
-		"no node":                  {mustReplace(mapRecord, `"a"`, `""`), "no valid node"},
-		"deleted by an agent":      {mustReplace(objectRecord, `"manifest"`, `"ignored"`), "no manifest"},
-		"another resource":         {mustReplace(mapRecord, "widgets", "secrets"), noTarget},
-		"another version":          {mustReplace(mapRecord, `"v1"`, `"v2"`), noTarget},
-		"another namespace":        {mustReplace(mapRecord, `"ns"`, `"x"`), noTarget},
-		"another name":             {mustReplace(mapRecord, "shared", "x"), noTarget},
-		"another path":             {mustReplace(mapRecord, "status.map", "spec.map"), noTarget},
-		"parent path":              {mustReplace(mapRecord, "status.map", "status"), noTarget},
-		"entry of another node":    {mustReplace(mapRecord, `{"node": "a"}`, `{"node": "b"}`), noTarget},
-		"item outside the pattern": {mustReplace(listRecord, "a-x", "a"), noTarget},
-		"key and index":            {mustReplace(listRecord, `"index"`, `"key": "a-x", "index"`), noTarget},
-		"no value":                 {mustReplace(mapRecord, `"value"`, `"ignored"`), noTarget},
-		"object of entry target":   {mustReplace(objectRecord, "gadgets", "widgets"), noTarget},
-		"unselected object":        {mustReplace(objectRecord, `"app": "a"`, `"app": "b"`), noTarget},
-		"manifest with other name": {mustReplace(objectRecord, `{"name": "a"`, `{"name": "b"`), noTarget},
-		"duplicate metadata":       {mustReplace(objectRecord, `{"app": "a"}}`, `{"app": "a"}}, "metadata": {"name": "a", "namespace": "ns", "uid": "u"}`), noTarget},
-		"manifest in other group":  {mustReplace(objectRecord, "example.com/v1", "v1"), noTarget},
-	} {
-		_, err := validateRecord(&mustRead(t, tc.record)[0], &testOptions)
-		if (err == nil) != (tc.wantErr == "") || !strings.Contains(fmt.Sprint(err), tc.wantErr) {
-			t.Errorf("%s: got %v, want %q", name, err, tc.wantErr)
-		}
+	deeplyNested := strings.Repeat("[", 5000) + strings.Repeat("]", 5000)
+	tests := []struct {
+		name    string
+		record  string
+		wantErr string // a substring of the error, or empty if the record is valid
+	}{
+		{name: "map entry", record: mapRecord},
+		{name: "list item", record: listRecord},
+		{name: "object", record: objectRecord},
+		{name: "renamed target", record: mustReplace(mapRecord, `"target": "entries"`, `"target": "x"`)},
+		{name: "another cluster", record: mustReplace(mapRecord, `"cluster",`, `"x",`), wantErr: "another cluster"},
+		{name: "no UID", record: mustReplace(mapRecord, `"u"`, `""`), wantErr: "does not identify"},
+		{
+			name:    "deep nesting",
+			record:  mustReplace(mapRecord, `{"node": "a"}`, `{"node": "a", "x": `+deeplyNested+"}"),
+			wantErr: "nesting",
+		},
+		{
+			name:    "invalid field manager",
+			record:  mustReplace(mapRecord, `"key"`, `"fieldManager": {"name": "a\u0007"}, "key"`),
+			wantErr: "invalid field manager",
+		},
+		{name: "no node", record: mustReplace(mapRecord, `"a"`, `""`), wantErr: "no valid node"},
+		{name: "deleted by an agent", record: mustReplace(objectRecord, `"manifest"`, `"ignored"`), wantErr: "no manifest"},
+		{name: "another resource", record: mustReplace(mapRecord, "widgets", "secrets"), wantErr: noTarget},
+		{name: "another version", record: mustReplace(mapRecord, `"v1"`, `"v2"`), wantErr: noTarget},
+		{name: "another namespace", record: mustReplace(mapRecord, `"ns"`, `"x"`), wantErr: noTarget},
+		{name: "another name", record: mustReplace(mapRecord, "shared", "x"), wantErr: noTarget},
+		{name: "another path", record: mustReplace(mapRecord, "status.map", "spec.map"), wantErr: noTarget},
+		{name: "parent path", record: mustReplace(mapRecord, "status.map", "status"), wantErr: noTarget},
+		{name: "entry of another node", record: mustReplace(mapRecord, `{"node": "a"}`, `{"node": "b"}`), wantErr: noTarget},
+		{name: "item outside the pattern", record: mustReplace(listRecord, "a-x", "a"), wantErr: noTarget},
+		{name: "key and index", record: mustReplace(listRecord, `"index"`, `"key": "a-x", "index"`), wantErr: noTarget},
+		{name: "no value", record: mustReplace(mapRecord, `"value"`, `"ignored"`), wantErr: noTarget},
+		{name: "object of entry target", record: mustReplace(objectRecord, "gadgets", "widgets"), wantErr: noTarget},
+		{name: "unselected object", record: mustReplace(objectRecord, `"app": "a"`, `"app": "b"`), wantErr: noTarget},
+		{
+			name:    "manifest with other name",
+			record:  mustReplace(objectRecord, `{"name": "a"`, `{"name": "b"`),
+			wantErr: noTarget,
+		},
+		{
+			name:    "duplicate metadata",
+			record:  mustReplace(objectRecord, `{"app": "a"}}`, `{"app": "a"}}, "metadata": {"name": "a", "namespace": "ns", "uid": "u"}`),
+			wantErr: noTarget,
+		},
+		{name: "manifest in other group", record: mustReplace(objectRecord, "example.com/v1", "v1"), wantErr: noTarget},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			record := mustRead(t, tc.record)[0]
+			_, err := validateRecord(&record, &testOptions)
+			switch {
+			case tc.wantErr == "" && err != nil:
+				t.Errorf("got error %v, want none", err)
+			case tc.wantErr != "" && (err == nil || !strings.Contains(err.Error(), tc.wantErr)):
+				t.Errorf("got error %v, want %q", err, tc.wantErr)
+			}
+		})
 	}
 }
 
+// widgetWithStatus returns the JSON of the widget that mapRecord and listRecord refer to.
 func widgetWithStatus(statusJSON string) []byte {
-	return fmt.Appendf(nil, `{"metadata": {"name": "shared", "uid": "u", "resourceVersion": "7"}, "spec": {"x": 1}, "status": %s}`, statusJSON)
+	const metadata = `{"name": "shared", "uid": "u", "resourceVersion": "7"}`
+	return fmt.Appendf(nil, `{"metadata": %s, "spec": {"x": 1}, "status": %s}`, metadata, statusJSON)
 }
 
-// applyChanges applies the patch for the changes with the API server's JSON Patch library.
+// applyChanges adds the missing entries of the changes to a resource, using the API server's JSON Patch library. It
+// returns the patched resource, and the diff from which the patch was built.
 func applyChanges(t *testing.T, resource []byte, changes []*Change) ([]byte, *entriesDiff) {
 	t.Helper()
 	diff := diffEntries(resource, nil, changes)
 	if len(diff.operations) == 0 {
 		return resource, diff
 	}
+
 	_, text := diff.nextPatch(changes)
 	patch, err := jsonpatch.DecodePatch(text)
-	if err == nil {
-		resource, err = patch.Apply(resource)
+	if err != nil {
+		t.Fatalf("decode %s: %v", text, err)
 	}
+	patched, err := patch.Apply(resource)
 	if err != nil {
 		t.Fatalf("apply %s: %v", text, err)
 	}
-	return resource, diff
+	return patched, diff
 }
 
+// TestDiffEntries verifies the status that results from restoring records to a widget, and that a second run would write
+// nothing.
 func TestDiffEntries(t *testing.T) {
-	later := func(record string, pairs ...string) string {
-		return mustReplace(record, append(pairs, "12:00", "13:00")...)
-	}
-	for name, tc := range map[string]struct {
-		records      []string
-		before, want string
-		wantErr      error
+	anHourLater := func(record string) string { return mustReplace(record, "12:00", "13:00") }
+	laterOverlappingRecord := anHourLater(mustReplace(listRecord, `"target": "entries"`, `"target": "overlapping"`))
+	tests := []struct {
+		name       string
+		records    []string
+		status     string
+		wantStatus string
+		wantErr    error // of the first change, in the order of paths and nodes
 	}{
-		"missing key":          {[]string{mapRecord}, `{"map": {}}`, `{"map":{"k/~":{"node":"a"}}}`, nil},
-		"missing parents":      {[]string{mapRecord, listRecord}, `null`, `{"list":["a-x"],"map":{"k/~":{"node":"a"}}}`, nil},
-		"existing key":         {[]string{mapRecord}, `{"map": {"k/~": {"node": "a"}}}`, "", nil},
-		"modified entry":       {[]string{mapRecord}, `{"map": {"k/~": {"node": "a", "x": 1}}}`, "", errEntryConflict},
-		"key of other node":    {[]string{mapRecord}, `{"map": {"k/~": {"node": "b"}}}`, "", errEntryConflict},
-		"key removed twice":    {[]string{mapRecord, later(mapRecord, `{"node": "a"}`, `{"node": "a", "x": 2}`)}, `{}`, `{"map":{"k/~":{"node":"a","x":2}}}`, nil},
-		"keys of two records":  {[]string{mapRecord, later(mapRecord, "k/~", "l")}, `{}`, `{"map":{"k/~":{"node":"a"},"l":{"node":"a"}}}`, nil},
-		"item removed twice":   {[]string{listRecord, later(listRecord, "a-x", "a-y")}, `{}`, `{"list":["a-y"]}`, nil},
-		"item of two names":    {[]string{listRecord, mustReplace(listRecord, `"node": "a"`, `"node": "a-x"`)}, `{}`, `{"list":["a-x"]}`, nil},
-		"key of two nodes":     {[]string{mapRecord, later(mapRecord, `"a"`, `"b"`)}, `{}`, `{"map":{"k/~":{"node":"b"}}}`, errKeyReused},
-		"key in a list":        {[]string{mapRecord}, `{"map": []}`, "", errWrongLayout},
-		"position":             {[]string{listRecord}, `{"list": ["b-1", "c-1"]}`, `{"list":["b-1","a-x","c-1"]}`, nil},
-		"negative index":       {[]string{mustReplace(listRecord, `: 1`, `: -5`)}, `{"list": ["b-1"]}`, `{"list":["a-x","b-1"]}`, nil},
-		"rewritten item":       {[]string{listRecord}, `{"list": ["a-y"]}`, "", errEntryConflict},
-		"duplicate record":     {[]string{listRecord, listRecord}, `{}`, `{"list":["a-x"]}`, nil},
-		"equal items":          {[]string{mustReplace(listRecord, `}]`, `}, {"path": "status.list", "index": 2, "value": "a-x"}]`)}, `{"list": ["a-x"]}`, `{"list":["a-x","a-x"]}`, nil},
-		"item of two targets":  {[]string{listRecord, later(listRecord, `"target": "entries"`, `"target": "overlapping"`)}, `{}`, `{"list":["a-x"]}`, nil},
-		"items of two targets": {[]string{mustReplace(listRecord, "a-x", "a-y"), later(listRecord, `"target": "entries"`, `"target": "overlapping"`)}, `{}`, `{"list":["a-x","a-y"]}`, nil},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{
+			name:       "missing key is added",
+			records:    []string{mapRecord},
+			status:     `{"map": {}}`,
+			wantStatus: `{"map":{"k/~":{"node":"a"}}}`,
+		},
+		{
+			name:       "missing parents are created",
+			records:    []string{mapRecord, listRecord},
+			status:     `null`,
+			wantStatus: `{"list":["a-x"],"map":{"k/~":{"node":"a"}}}`,
+		},
+		{
+			name:       "existing entry needs no write",
+			records:    []string{mapRecord},
+			status:     `{"map": {"k/~": {"node": "a"}}}`,
+			wantStatus: `{"map": {"k/~": {"node": "a"}}}`,
+		},
+		{
+			name:       "modified entry is not overwritten",
+			records:    []string{mapRecord},
+			status:     `{"map": {"k/~": {"node": "a", "x": 1}}}`,
+			wantStatus: `{"map": {"k/~": {"node": "a", "x": 1}}}`,
+			wantErr:    errEntryConflict,
+		},
+		{
+			name:       "key of another node is not overwritten",
+			records:    []string{mapRecord},
+			status:     `{"map": {"k/~": {"node": "b"}}}`,
+			wantStatus: `{"map": {"k/~": {"node": "b"}}}`,
+			wantErr:    errEntryConflict,
+		},
+		{
+			name:       "later removal of a key wins",
+			records:    []string{mapRecord, anHourLater(mustReplace(mapRecord, `{"node": "a"}`, `{"node": "a", "x": 2}`))},
+			status:     `{}`,
+			wantStatus: `{"map":{"k/~":{"node":"a","x":2}}}`,
+		},
+		{
+			name:       "keys of two records are merged",
+			records:    []string{mapRecord, anHourLater(mustReplace(mapRecord, "k/~", "l"))},
+			status:     `{}`,
+			wantStatus: `{"map":{"k/~":{"node":"a"},"l":{"node":"a"}}}`,
+		},
+		{
+			name:       "later removal from a list wins",
+			records:    []string{listRecord, anHourLater(mustReplace(listRecord, "a-x", "a-y"))},
+			status:     `{}`,
+			wantStatus: `{"list":["a-y"]}`,
+		},
+		{
+			name:       "item recorded for two nodes is added once",
+			records:    []string{listRecord, mustReplace(listRecord, `"node": "a"`, `"node": "a-x"`)},
+			status:     `{}`,
+			wantStatus: `{"list":["a-x"]}`,
+		},
+		{
+			name:       "key of two nodes goes to the later one",
+			records:    []string{mapRecord, anHourLater(mustReplace(mapRecord, `"a"`, `"b"`))},
+			status:     `{}`,
+			wantStatus: `{"map":{"k/~":{"node":"b"}}}`,
+			wantErr:    errKeyReused,
+		},
+		{
+			name:       "key cannot be added to a list",
+			records:    []string{mapRecord},
+			status:     `{"map": []}`,
+			wantStatus: `{"map": []}`,
+			wantErr:    errWrongLayout,
+		},
+		{
+			name:       "item is inserted at its recorded index",
+			records:    []string{listRecord},
+			status:     `{"list": ["b-1", "c-1"]}`,
+			wantStatus: `{"list":["b-1","a-x","c-1"]}`,
+		},
+		{
+			name:       "negative index inserts at the front",
+			records:    []string{mustReplace(listRecord, `"index": 1`, `"index": -5`)},
+			status:     `{"list": ["b-1"]}`,
+			wantStatus: `{"list":["a-x","b-1"]}`,
+		},
+		{
+			name:       "rewritten item is a conflict",
+			records:    []string{listRecord},
+			status:     `{"list": ["a-y"]}`,
+			wantStatus: `{"list": ["a-y"]}`,
+			wantErr:    errEntryConflict,
+		},
+		{
+			name:       "duplicate record is restored once",
+			records:    []string{listRecord, listRecord},
+			status:     `{}`,
+			wantStatus: `{"list":["a-x"]}`,
+		},
+		{
+			name:       "equal items are counted",
+			records:    []string{mustReplace(listRecord, `}]`, `}, {"path": "status.list", "index": 2, "value": "a-x"}]`)},
+			status:     `{"list": ["a-x"]}`,
+			wantStatus: `{"list":["a-x","a-x"]}`,
+		},
+		{
+			name:       "item recorded by two targets is added once",
+			records:    []string{listRecord, laterOverlappingRecord},
+			status:     `{}`,
+			wantStatus: `{"list":["a-x"]}`,
+		},
+		{
+			name:       "items of two targets are merged",
+			records:    []string{mustReplace(listRecord, "a-x", "a-y"), laterOverlappingRecord},
+			status:     `{}`,
+			wantStatus: `{"list":["a-x","a-y"]}`,
+		},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
 			changes := collectChanges(mustRead(t, tc.records...), &testOptions)
-			after, diff := applyChanges(t, widgetWithStatus(tc.before), changes)
-			if tc.want == "" {
-				tc.want = document.Canonical([]byte(tc.before))
-			}
-			got, _ := document.Lookup(after, document.FieldPath{"status"})
-			framework.Equal(t, document.Canonical(got), tc.want)
+			after, diff := applyChanges(t, widgetWithStatus(tc.status), changes)
+
+			gotStatus, _ := document.Lookup(after, document.FieldPath{"status"})
+			framework.Equal(t, document.Canonical(gotStatus), document.Canonical([]byte(tc.wantStatus)))
 			if err := diff.errs[changes[0]]; !errors.Is(err, tc.wantErr) {
 				t.Errorf("got error %v, want %v", err, tc.wantErr)
 			}
@@ -237,15 +432,31 @@ func TestDiffEntries(t *testing.T) {
 
 // FuzzUndo verifies that no input can write outside of the targets, or alter existing data.
 func FuzzUndo(f *testing.F) {
-	for _, seed := range []string{
-		mapRecord, listRecord, objectRecord, mapRecord + "\n" + listRecord, `{"undo": ` + mapRecord + "}",
-		mustReplace(mapRecord, "status.map", "spec"), mustReplace(mapRecord, "k/~", "../../spec"), mustReplace(mapRecord, "k/~", "live"), mustReplace(mapRecord, "k/~", ""),
+	seeds := []string{
+		// Valid input.
+		mapRecord,
+		listRecord,
+		objectRecord,
+		mapRecord + "\n" + listRecord,
+		`{"undo": ` + mapRecord + "}",
+		// Attempts to write other fields, or to overwrite a live entry.
+		mustReplace(mapRecord, "status.map", "spec"),
+		mustReplace(mapRecord, "k/~", "../../spec"),
+		mustReplace(mapRecord, "k/~", "live"),
+		mustReplace(mapRecord, "k/~", ""),
+		// Transfers to an existing and to a new field manager.
 		mustReplace(mapRecord, `"key"`, `"fieldManager": {"name": "live", "operation": "Apply"}, "key"`),
 		mustReplace(listRecord, `"index"`, `"fieldManager": {"name": "new", "operation": "Apply"}, "index"`),
-		mustReplace(listRecord, `"index": 1`, `"key": "a-0"`), mustReplace(objectRecord, "gadgets", "clusterrolebindings"), mustReplace(objectRecord, `"ns"`, `"kube-system"`),
-	} {
+		// A map key for a list.
+		mustReplace(listRecord, `"index": 1`, `"key": "a-0"`),
+		// Attempts to create objects outside of the target.
+		mustReplace(objectRecord, "gadgets", "clusterrolebindings"),
+		mustReplace(objectRecord, `"ns"`, `"kube-system"`),
+	}
+	for _, seed := range seeds {
 		f.Add(seed)
 	}
+
 	resource := widgetWithStatus(`{"map": {"live": {"node": "live"}}, "list": ["live-1", "other"], "phase": "Ready"}`)
 	f.Fuzz(func(t *testing.T, input string) {
 		records, _, err := Read(strings.NewReader(input))
@@ -254,17 +465,14 @@ func FuzzUndo(f *testing.F) {
 		}
 		plan := &Plan{Changes: collectChanges(records, &testOptions)}
 		for _, group := range plan.pendingGroups() {
-			c := group[0]
-			if c.Path == "" {
-				saved, _ := decodeObject(c.sources[0].Manifest)
-				if obj := withoutGeneratedFields(saved); c.Object.Ref().Resource != gadgets || c.Object.Namespace != "ns" || obj.GetNamespace() != "ns" ||
-					obj.GetAPIVersion() != "example.com/v1" || obj.GetName() != c.Node || obj.GetLabels()["app"] != "a" {
-					t.Fatalf("accepted the object %+v: %v", c.Object, obj)
-				}
+			first := group[0]
+			if first.restoresObject() {
+				checkObjectIsInTarget(t, first)
 				continue
 			}
-			if c.Object.Ref().String() != "widgets.example.com shared in namespace ns" {
-				t.Fatalf("accepted entries for %+v", c.Object)
+
+			if first.Object.Ref().String() != "widgets.example.com shared in namespace ns" {
+				t.Fatalf("accepted entries for %+v", first.Object)
 			}
 			after, _ := applyChanges(t, resource, group)
 			if got := withoutAdditions(t, after); got != document.Canonical(resource) {
@@ -275,56 +483,99 @@ func FuzzUndo(f *testing.F) {
 	})
 }
 
-// checkTransfers verifies that restoring field managers moves only the fields that undo owns within the targets' paths.
-func checkTransfers(t *testing.T, resource []byte, changes []*Change) {
+// checkObjectIsInTarget verifies that the object that a change would create belongs to the target "objects".
+func checkObjectIsInTarget(t *testing.T, c *Change) {
+	t.Helper()
+	obj := withoutGeneratedFields(c.savedObject())
+	isGadget := c.Object.Ref().Resource == gadgets && obj.GetAPIVersion() == "example.com/v1"
+	inNamespace := c.Object.Namespace == "ns" && obj.GetNamespace() == "ns"
+	isSelected := obj.GetLabels()["app"] == "a"
+	if !isGadget || !inNamespace || !isSelected || obj.GetName() != c.Node {
+		t.Fatalf("accepted the object %+v: %v", c.Object, obj)
+	}
+}
+
+// withManagedFields returns the resource with two field managers. The manager "live" owns the live map entry. Undo's
+// manager owns the key of mapRecord, the list, and status.phase, which is outside of all targets.
+func withManagedFields(resource []byte) []byte {
+	newEntry := func(manager, operation, fields string) any {
+		return map[string]any{
+			"manager":     manager,
+			"operation":   operation,
+			"subresource": "status",
+			"fieldsType":  "FieldsV1",
+			"fieldsV1":    json.RawMessage(fields),
+		}
+	}
 	obj, _ := decodeObject(resource)
-	entry := func(manager, operation, fields string) any {
-		return map[string]any{"manager": manager, "operation": operation, "subresource": "status", "fieldsType": "FieldsV1", "fieldsV1": json.RawMessage(fields)}
+	metadata := obj.Object["metadata"].(map[string]any)
+	metadata["managedFields"] = []any{
+		newEntry("live", "Apply", `{"f:status": {"f:map": {"f:live": {}}}}`),
+		newEntry(fieldManager, "Update", `{"f:status": {"f:phase": {}, "f:list": {}, "f:map": {"f:k/~": {}}}}`),
 	}
-	obj.Object["metadata"].(map[string]any)["managedFields"] = []any{
-		entry("live", "Apply", `{"f:status": {"f:map": {"f:live": {}}}}`),
-		entry(fieldManager, "Update", `{"f:status": {"f:phase": {}, "f:list": {}, "f:map": {"f:k/~": {}}}}`),
-	}
-	diff := diffEntries(mustMarshal(obj.Object), nil, changes)
+	return mustMarshal(obj.Object)
+}
+
+// checkTransfers verifies that restoring the field managers of the changes writes only managedFields, and moves neither
+// a field of another manager, nor a field that undo owns outside of the targets' paths.
+func checkTransfers(t *testing.T, resource []byte, changes []*Change) {
+	t.Helper()
+	diff := diffEntries(withManagedFields(resource), nil, changes)
 	if len(diff.transfers) == 0 {
 		return
 	}
+
 	operations := transferOperations(&diff.metadata, changes, diff.transfers)
-	var managedFields []metav1.ManagedFieldsEntry
-	if err := json.Unmarshal(operations[1].Value, &managedFields); err != nil || len(operations) != 2 || operations[1].Path != "/metadata/managedFields" {
-		t.Fatalf("got %s and error %v", document.Encode(operations), err)
+	if len(operations) != 2 || operations[1].Path != "/metadata/managedFields" {
+		t.Fatalf("got %s, want a precondition and a write of managedFields", document.Encode(operations))
 	}
+	written := operations[1].Value
+	var managedFields []metav1.ManagedFieldsEntry
+	if err := json.Unmarshal(written, &managedFields); err != nil {
+		t.Fatalf("decode %s: %v", written, err)
+	}
+
+	const liveIndex, undoIndex = 0, 1 // the order in withManagedFields
 	for i := range managedFields {
-		set := document.ParseFieldSet(&managedFields[i])
-		ownsLive, ownsPhase := set.At(document.FieldPath{"status", "map", "live"}) != nil, set.At(document.FieldPath{"status", "phase"}) != nil
-		if len(set) != 1 || ownsLive != (i == 0) || ownsPhase != (i == 1) {
-			t.Fatalf("got managedFields %s", operations[1].Value)
+		fields := document.ParseFieldSet(&managedFields[i])
+		hasOneTopLevelField := len(fields) == 1 // status
+		ownsLiveEntry := fields.At(document.FieldPath{"status", "map", "live"}) != nil
+		ownsPhase := fields.At(document.FieldPath{"status", "phase"}) != nil
+		if !hasOneTopLevelField || ownsLiveEntry != (i == liveIndex) || ownsPhase != (i == undoIndex) {
+			t.Fatalf("got managedFields %s", written)
 		}
 	}
 }
 
-// withoutAdditions removes the entries that the targets attribute to nodes other than "live".
+// withoutAdditions returns the canonical JSON of FuzzUndo's resource, without the entries that undo may have added. Those
+// are all entries that belong to a node, except for the original map key "live" and the original list item "live-1".
 func withoutAdditions(t *testing.T, raw []byte) string {
+	t.Helper()
 	obj, err := decodeObject(raw)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	entries, _, _ := unstructured.NestedMap(obj.Object, "status", "map")
 	for key, value := range entries {
-		if fields, _ := value.(map[string]any); key != "live" && fields["node"] != nil {
+		fields, _ := value.(map[string]any)
+		if key != "live" && fields["node"] != nil {
 			delete(entries, key)
 		}
 	}
+
 	items, _, _ := unstructured.NestedSlice(obj.Object, "status", "list")
-	var kept []any
+	var keptItems []any
 	for _, item := range items {
 		text, _ := item.(string)
-		if match := testOptions.Targets[0].Paths[1].Pattern.FindStringSubmatch(text); match == nil || text == "live-1" && len(kept) == 0 {
-			kept = append(kept, item)
+		isOriginalLiveItem := text == "live-1" && len(keptItems) == 0 // any further copy is an addition
+		if isOriginalLiveItem || !listItemPattern.MatchString(text) {
+			keptItems = append(keptItems, item)
 		}
 	}
-	fields := obj.Object["status"].(map[string]any)
-	fields["map"], fields["list"] = entries, kept
-	text, _ := json.Marshal(obj.Object)
-	return document.Canonical(text)
+
+	statusFields := obj.Object["status"].(map[string]any)
+	statusFields["map"] = entries
+	statusFields["list"] = keptItems
+	return document.Canonical(mustMarshal(obj.Object))
 }

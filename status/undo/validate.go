@@ -33,33 +33,18 @@ var (
 // validateRecord returns the target that allows all writes of a record, or an error if the record must be refused. The
 // target name in the record is untrusted, so it only breaks ties between targets that allow the writes.
 func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, error) {
-	switch {
-	case record.ClusterUID != opts.ClusterUID:
+	if record.ClusterUID != opts.ClusterUID {
 		return nil, fmt.Errorf("the record is from another cluster: its cluster UID is %.40q, not %q", record.ClusterUID, opts.ClusterUID)
-	case record.Object.Name == "" || record.Object.UID == "":
-		return nil, errors.New("the record does not identify an object")
-	case len(validation.IsDNS1123Subdomain(record.Node)) > 0:
-		return nil, errors.New("the record has no valid node name")
-	case len(record.Entries) == 0 && record.Manifest == nil:
-		return nil, errNoManifest
-	case isTooDeep(record.Manifest):
-		return nil, errTooDeep
 	}
-	for _, entry := range record.Entries {
-		if isTooDeep(entry.Value) {
-			return nil, errTooDeep
-		}
-		if m := entry.FieldManager; m != nil && (m.Name == "" || len(metav1validation.ValidateFieldManager(m.Name, nil)) > 0) {
-			return nil, errors.New("the record has an invalid field manager")
-		}
+	if err := validateContent(record); err != nil {
+		return nil, err
 	}
 
 	var match *status.Target
 	for i := range opts.Targets {
-		t := &opts.Targets[i]
-		// If several targets allow the record, prefer the one that it names.
-		if allowsRecord(t, record) && (match == nil || t.Name == record.Target) {
-			match = t
+		target := &opts.Targets[i]
+		if allowsRecord(target, record) && (match == nil || target.Name == record.Target) {
+			match = target
 		}
 	}
 	if match == nil {
@@ -68,74 +53,132 @@ func validateRecord(record *status.UndoRecord, opts *Options) (*status.Target, e
 	return match, nil
 }
 
-// isTooDeep reports whether the nesting of a JSON value exceeds the limit (maxDepth).
+// validateContent performs the checks that do not depend on a target. The record must identify an object and a node, have
+// something to restore, and contain neither excessive nesting nor an invalid field manager.
+func validateContent(record *status.UndoRecord) error {
+	switch {
+	case record.Object.Name == "" || record.Object.UID == "":
+		return errors.New("the record does not identify an object")
+	case len(validation.IsDNS1123Subdomain(record.Node)) > 0:
+		return errors.New("the record has no valid node name")
+	case len(record.Entries) == 0 && record.Manifest == nil:
+		return errNoManifest
+	case isTooDeep(record.Manifest):
+		return errTooDeep
+	}
+
+	for _, entry := range record.Entries {
+		if isTooDeep(entry.Value) {
+			return errTooDeep
+		}
+		if entry.FieldManager != nil && !isValidManagerName(entry.FieldManager.Name) {
+			return errors.New("the record has an invalid field manager")
+		}
+	}
+	return nil
+}
+
+func isValidManagerName(name string) bool {
+	return name != "" && len(metav1validation.ValidateFieldManager(name, nil)) == 0
+}
+
+// isTooDeep reports whether the objects and arrays in a JSON value are nested more than maxDepth levels deep.
 func isTooDeep(value json.RawMessage) bool {
 	decoder := json.NewDecoder(bytes.NewReader(value))
-	decoder.UseNumber()
-	for depth := 0; depth <= maxDepth; {
-		switch token, err := decoder.Token(); {
-		case err != nil:
-			return false
-		case token == json.Delim('{') || token == json.Delim('['):
+	decoder.UseNumber() // otherwise, a number that overflows a float64 would end the check early
+
+	depth := 0
+	for depth <= maxDepth {
+		token, err := decoder.Token()
+		if err != nil {
+			return false // the end of the value, or invalid JSON, which other checks refuse
+		}
+		switch token {
+		case json.Delim('{'), json.Delim('['):
 			depth++
-		case token == json.Delim('}') || token == json.Delim(']'):
+		case json.Delim('}'), json.Delim(']'):
 			depth--
 		}
 	}
 	return true
 }
 
-// allowsRecord reports whether the target could have produced the record.
-func allowsRecord(t *status.Target, record *status.UndoRecord) bool {
+// allowsRecord reports whether a sweep of the target could have produced the record. The target must cover the record's
+// object, and must allow its manifest or all of its entries, depending on the kind of the target.
+func allowsRecord(target *status.Target, record *status.UndoRecord) bool {
 	ref := record.Object.Ref()
-	namespaceMatches := t.Namespace == "" || ref.Namespace == t.Namespace
-	nameMatches := len(t.Names) == 0 || slices.Contains(t.Names, ref.Name)
-	switch {
-	case ref.Resource != t.Resource || !namespaceMatches || !nameMatches:
+	namespaceMatches := target.Namespace == "" || ref.Namespace == target.Namespace
+	nameMatches := len(target.Names) == 0 || slices.Contains(target.Names, ref.Name)
+	if ref.Resource != target.Resource || !namespaceMatches || !nameMatches {
 		return false
-	case t.Objects != nil:
-		return len(record.Entries) == 0 && allowsManifest(t, record)
 	}
-	return len(record.Entries) > 0 && !slices.ContainsFunc(record.Entries, func(entry status.RemovedEntry) bool {
-		path := findPath(t, entry.Path)
-		hasKeyOrIndex := (entry.Key == nil) != (entry.Index == nil) // exactly one of them
-		isWellFormed := hasKeyOrIndex && document.Canonical(entry.Value) != ""
-		return path == nil || !isWellFormed || path.NodeName(entry.Key, entry.Value) != record.Node
-	})
+
+	if target.Objects != nil {
+		return len(record.Entries) == 0 && allowsManifest(target, record)
+	}
+	for _, entry := range record.Entries {
+		if !allowsEntry(target, &entry, record.Node) {
+			return false
+		}
+	}
+	return len(record.Entries) > 0
 }
 
-// findPath returns the entry path of the target that has the given string form, or nil.
-func findPath(t *status.Target, path string) *document.EntryPath {
-	if i := slices.IndexFunc(t.Paths, func(p document.EntryPath) bool { return p.Path.String() == path }); i >= 0 {
-		return &t.Paths[i]
+// allowsEntry reports whether an entry is well-formed, is at one of the target's paths, and belongs to the node.
+func allowsEntry(target *status.Target, entry *status.RemovedEntry, node string) bool {
+	path := findPath(target, entry.Path)
+	if path == nil {
+		return false
+	}
+	isMapEntry := entry.Key != nil && entry.Index == nil
+	isListItem := entry.Key == nil && entry.Index != nil
+	hasValidValue := document.Canonical(entry.Value) != ""
+	return (isMapEntry || isListItem) && hasValidValue && path.NodeName(entry.Key, entry.Value) == node
+}
+
+// findPath returns the target's path with the given string form, such as "status.nodes", or nil if it has none.
+func findPath(target *status.Target, path string) *document.EntryPath {
+	for i := range target.Paths {
+		if target.Paths[i].Path.String() == path {
+			return &target.Paths[i]
+		}
 	}
 	return nil
 }
 
-// allowsManifest reports whether the record's manifest matches its object reference and node, and the target selects
-// it.
-func allowsManifest(t *status.Target, record *status.UndoRecord) bool {
+// allowsManifest reports whether the record's manifest is an object that the target selects, and whether it really is the
+// object, and belongs to the node, that the record names.
+func allowsManifest(target *status.Target, record *status.UndoRecord) bool {
+	// Check the manifest after decoding and encoding it, because that is the form that is sent. The input may have
+	// duplicate keys, which a map and a struct would decode differently.
 	obj, err := decodeObject(record.Manifest)
 	if err != nil {
 		return false
 	}
-	// Check the decoded form, because that is what is sent. The input may have duplicate keys.
 	raw, err := json.Marshal(obj.Object)
-	var typed metav1.PartialObjectMetadata
-	if err != nil || utiljson.Unmarshal(raw, &typed) != nil {
+	if err != nil {
 		return false
 	}
-	selector, err := labels.Parse(t.LabelSelector)
-	if err != nil || !selector.Matches(labels.Set(typed.Labels)) {
+	var manifest metav1.PartialObjectMetadata
+	if err := utiljson.Unmarshal(raw, &manifest); err != nil {
 		return false
 	}
+
+	selector, err := labels.Parse(target.LabelSelector)
+	if err != nil || !selector.Matches(labels.Set(manifest.Labels)) {
+		return false
+	}
+
 	ref := record.Object
-	sameVersion := typed.APIVersion == t.Resource.GroupVersion().String()
-	sameObject := typed.Namespace == ref.Namespace && typed.Name == ref.Name && typed.UID == ref.UID
-	return sameVersion && sameObject && objects.NodeName(&t.Objects.NodeName, &typed.ObjectMeta, raw) == record.Node
+	sameVersion := manifest.APIVersion == target.Resource.GroupVersion().String()
+	sameObject := manifest.Namespace == ref.Namespace && manifest.Name == ref.Name && manifest.UID == ref.UID
+	sameNode := objects.NodeName(&target.Objects.NodeName, &manifest.ObjectMeta, raw) == record.Node
+	return sameVersion && sameObject && sameNode
 }
 
+// decodeObject decodes a JSON object. Unlike Unstructured.UnmarshalJSON, it does not require a kind.
 func decodeObject(raw []byte) (*unstructured.Unstructured, error) {
 	obj := &unstructured.Unstructured{}
-	return obj, utiljson.Unmarshal(raw, &obj.Object)
+	err := utiljson.Unmarshal(raw, &obj.Object)
+	return obj, err
 }
