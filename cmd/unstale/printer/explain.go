@@ -30,6 +30,7 @@ func (l *ReasonList) WriteText(out *Buffer) {
 		l.writeDetails(out)
 		return
 	}
+
 	table := newTable(out)
 	defer table.Flush()
 	for i, item := range l.Items {
@@ -42,6 +43,7 @@ func (l *ReasonList) WriteText(out *Buffer) {
 	}
 }
 
+// writeDetails writes the name that all items share, and its meaning and advice in each category.
 func (l *ReasonList) writeDetails(out *Buffer) {
 	out.Printf("%s\n", l.Items[0].Name)
 	for _, item := range l.Items {

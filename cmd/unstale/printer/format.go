@@ -69,7 +69,8 @@ func Structured(w io.Writer, format Format, value any) error {
 	}
 	text = append(text, '\n')
 	if format == YAML {
-		if text, err = yaml.JSONToYAML(text); err != nil {
+		text, err = yaml.JSONToYAML(text)
+		if err != nil {
 			return err
 		}
 	}
@@ -83,17 +84,22 @@ func Manifests(w io.Writer, format Format, manifests string) error {
 		_, err := io.WriteString(w, manifests)
 		return err
 	}
-	for decoder := utilyaml.NewYAMLToJSONDecoder(strings.NewReader(manifests)); ; {
+
+	decoder := utilyaml.NewYAMLToJSONDecoder(strings.NewReader(manifests))
+	for {
 		var manifest json.RawMessage
-		if err := decoder.Decode(&manifest); errors.Is(err, io.EOF) {
+		err := decoder.Decode(&manifest)
+		if errors.Is(err, io.EOF) {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
-		if len(manifest) > 0 {
-			if err := Structured(w, JSON, manifest); err != nil {
-				return err
-			}
+		if len(manifest) == 0 {
+			continue // an empty document
+		}
+		if err := Structured(w, JSON, manifest); err != nil {
+			return err
 		}
 	}
 }
@@ -114,6 +120,7 @@ func TypeOf(kind string) metav1.TypeMeta {
 	return metav1.TypeMeta{APIVersion: v1alpha1.GroupVersion.String(), Kind: kind}
 }
 
+// writeContext writes the first line of the text output, which names the cluster and the scope, and a blank line.
 func (h *Header) writeContext(out *Buffer) {
 	out.Printf("Context: %s", document.Printable(h.Context))
 	if h.Namespace != "" {
@@ -132,7 +139,10 @@ func (h *Header) writeWarnings(out *Buffer) {
 }
 
 // Hint is a suggested command.
-type Hint struct{ Description, Command string }
+type Hint struct {
+	Description string
+	Command     string
+}
 
 func writeHints(out *Buffer, hints []Hint) {
 	for _, hint := range hints {
@@ -140,22 +150,27 @@ func writeHints(out *Buffer, hints []Hint) {
 	}
 }
 
-// Quote returns s, in quotes if it is empty or has spaces or special characters.
+// Quote returns s as a quoted Go string if it is empty, contains a space, or has characters that need escaping.
+// Otherwise, it returns s unchanged.
 func Quote(s string) string {
-	if quoted := strconv.Quote(s); s == "" || quoted != `"`+s+`"` || strings.Contains(s, " ") {
+	quoted := strconv.Quote(s)
+	needsEscaping := quoted != `"`+s+`"`
+	if s == "" || needsEscaping || strings.Contains(s, " ") {
 		return quoted
 	}
 	return s
 }
 
-// Count returns a number followed by a noun, which is pluralized by the regular English rules.
+// Count returns a number followed by a noun, such as "1 entry", "2 entries" or "0 objects". The plural replaces a final
+// "y" with "ies", and otherwise appends "s".
 func Count(n int, noun string) string {
-	if stem, ok := strings.CutSuffix(noun, "y"); n != 1 && ok {
-		noun = stem + "ies"
-	} else if n != 1 {
-		noun += "s"
+	if n == 1 {
+		return "1 " + noun
 	}
-	return strconv.Itoa(n) + " " + noun
+	if stem, ok := strings.CutSuffix(noun, "y"); ok {
+		return fmt.Sprintf("%d %sies", n, stem)
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
 }
 
 // maxListedNames limits the names in a one-line list.
@@ -164,9 +179,15 @@ const maxListedNames = 8
 // joinNames returns the names as a comma-separated list. A long list is cut off, and ends with the number of omitted
 // names.
 func joinNames(names []string) string {
-	list := strings.Join(names[:min(len(names), maxListedNames)], ", ")
-	if more := len(names) - maxListedNames; more > 0 {
-		list += fmt.Sprintf(" and %d more", more)
+	listed := names[:min(len(names), maxListedNames)]
+	list := strings.Join(listed, ", ")
+	if omitted := len(names) - len(listed); omitted > 0 {
+		list += fmt.Sprintf(" and %d more", omitted)
 	}
 	return document.Printable(list)
+}
+
+// qualifiedName returns NAMESPACE/NAME, or NAME for a cluster-scoped object. It does not escape them.
+func qualifiedName(namespace, name string) string {
+	return strings.TrimPrefix(namespace+"/"+name, "/")
 }

@@ -36,161 +36,222 @@ type Plan struct {
 
 // Print writes the plan in the given format. For Wide and Name, which scripts may parse, warnings go to errOut.
 func (p *Plan) Print(out, errOut io.Writer, format Format) error {
-	var table, warnings Buffer
+	var rows Buffer
 	switch format {
 	case Wide:
-		p.writeTable(&table)
+		p.writeTable(&rows)
 	case Name:
-		p.writeNames(&table)
+		p.writeNames(&rows)
 	default:
 		return Print(out, format, p)
 	}
+
+	var warnings Buffer
 	p.writeWarnings(&warnings)
 	fmt.Fprint(errOut, warnings.String())
-	_, err := io.WriteString(out, table.String())
+
+	_, err := io.WriteString(out, rows.String())
 	return err
 }
 
-// WriteText lists the findings that need attention, followed by a summary of each target.
+// WriteText lists the findings, followed by a summary of each target. Unless ShowAll is set, ordinary live entries and
+// entries without a node name are only counted in the summary.
 func (p *Plan) WriteText(out *Buffer) {
 	p.writeContext(out)
-	deletesObjects := false
-	for _, target := range p.Targets {
-		writeFindings(out, &target, func(_ *status.ResourceReport, f *verdict.Finding) bool {
-			return p.ShowAll || (!server.IsRoutine(f) && f.Reason != verdict.NoNodeName)
-		})
-		if target.Kind == status.KindObjects && target.Mode == status.Enforce && target.Count(verdict.Remove) > 0 {
-			deletesObjects = true
-		}
+	isListed := func(_ *status.ResourceReport, f *verdict.Finding) bool {
+		return p.ShowAll || (!server.IsRoutine(f) && f.Reason != verdict.NoNodeName)
 	}
+	for _, target := range p.Targets {
+		writeFindings(out, &target, isListed)
+	}
+
 	writeSummaries(out, p.Targets)
 	if len(p.Targets) == 0 {
 		out.Printf("No targets apply to this cluster. For kernel tables, run the kernel plan command on a node.\n")
 	}
-	if deletesObjects {
+	if slices.ContainsFunc(p.Targets, deletesObjects) {
 		out.Printf("Deleting an object also deletes its dependents. Dependents are not saved, and cannot be restored.\n")
 	}
 	p.writeWarnings(out)
 	writeHints(out, p.Hints)
 }
 
-// writeSummaries writes a line for each target. Targets that are not installed, or are empty, share a line.
+// deletesObjects reports whether a sweep of the target would delete at least one object.
+func deletesObjects(target status.TargetReport) bool {
+	return target.Kind == status.KindObjects && target.Mode == status.Enforce && target.Count(verdict.Remove) > 0
+}
+
+// writeSummaries writes a line for each target. To keep the output short, the targets that are not installed share a
+// line, as do those without objects, and an error that several targets have is printed only once.
 func writeSummaries(out *Buffer, targets []status.TargetReport) {
-	var missing []status.TargetReport
-	var missingNames, empty []string
-	firstWithMessage := map[string]string{}
+	var notInstalled []status.TargetReport
+	var withoutObjects []string
+	firstTargetByMessage := map[string]string{}
 	for _, target := range targets {
-		switch first := firstWithMessage[target.Message]; {
+		switch earlierTarget := firstTargetByMessage[target.Message]; {
 		case target.State == status.NotInstalled:
-			missing = append(missing, target)
-			missingNames = append(missingNames, target.Target)
+			notInstalled = append(notInstalled, target)
 		case target.State == status.OK && target.Message == "" && len(target.Resources) == 0:
-			empty = append(empty, target.Target)
-		case target.State.Failed() && first != "":
-			target.Message = "same error as " + first
+			withoutObjects = append(withoutObjects, target.Target)
+		case target.State.Failed() && earlierTarget != "":
+			target.Message = "same error as " + earlierTarget
 			out.Printf("%s\n", summarizeTarget(&target))
 		default:
-			firstWithMessage[target.Message] = target.Target
+			firstTargetByMessage[target.Message] = target.Target
 			out.Printf("%s\n", summarizeTarget(&target))
 		}
 	}
-	if len(missing) == 1 { // the message may point out that another version is served
-		out.Printf("%s\n", summarizeTarget(&missing[0]))
-	} else if len(missing) > 1 {
-		out.Printf("Not installed: %s\n", strings.Join(missingNames, ", "))
-	}
-	if len(empty) > 0 {
-		out.Printf("No objects: %s\n", strings.Join(empty, ", "))
+
+	writeNotInstalled(out, notInstalled)
+	if len(withoutObjects) > 0 {
+		out.Printf("No objects: %s\n", strings.Join(withoutObjects, ", "))
 	}
 }
 
+// writeNotInstalled writes one line for the targets whose resources are not installed, if there are any. A single target
+// gets its full summary, because the message may point out that the cluster serves another version.
+func writeNotInstalled(out *Buffer, targets []status.TargetReport) {
+	if len(targets) == 0 {
+		return
+	}
+	if len(targets) == 1 {
+		out.Printf("%s\n", summarizeTarget(&targets[0]))
+		return
+	}
+
+	var names []string
+	for _, target := range targets {
+		names = append(names, target.Target)
+	}
+	out.Printf("Not installed: %s\n", strings.Join(names, ", "))
+}
+
 // summarizeTarget returns a line such as "nri: OK: 8 entries in 1 resource; Keep NodeExists 5, Remove NodeNotFound 3".
-func summarizeTarget(t *status.TargetReport) string {
-	text := strings.TrimSuffix(fmt.Sprintf("%s: %s: %s", t.Target, t.State, document.Printable(t.Message)), ": ")
-	if len(t.Resources) == 0 {
+func summarizeTarget(target *status.TargetReport) string {
+	text := fmt.Sprintf("%s: %s: %s", target.Target, target.State, document.Printable(target.Message))
+	text = strings.TrimSuffix(text, ": ") // the message may be empty
+	if len(target.Resources) == 0 {
 		return text
 	}
-	entries := 0
-	counts := map[string]int{} // number of findings, by verdict and reason
-	for _, r := range t.Resources {
-		entries += r.Entries
+
+	items := 0
+	for _, resource := range target.Resources {
+		items += resource.Entries
 	}
-	for f := range t.Findings() {
-		counts[verdictOf(&f)+" "+string(f.Reason)]++
-	}
-	if t.Kind == status.KindObjects {
-		text += ": " + Count(entries, "object")
+	if target.Kind == status.KindObjects {
+		text += ": " + Count(items, "object")
 	} else {
-		text += ": " + Count(entries, "entry") + " in " + Count(len(t.Resources), "resource")
+		text += ": " + Count(items, "entry") + " in " + Count(len(target.Resources), "resource")
 	}
-	separator := "; "
-	for _, decision := range slices.Sorted(maps.Keys(counts)) {
-		text += fmt.Sprintf("%s%s %d", separator, decision, counts[decision])
-		separator = ", "
+
+	if decisions := countDecisions(target); len(decisions) > 0 {
+		text += "; " + strings.Join(decisions, ", ")
 	}
-	if t.Mode == status.Report {
+	if target.Mode == status.Report {
 		text += "; report only"
 	}
 	return text
 }
 
-// writeFindings lists the selected findings of a target by location and decision, in order of first appearance.
-func writeFindings(out *Buffer, t *status.TargetReport, selected func(*status.ResourceReport, *verdict.Finding) bool) {
-	type group struct{ location, verdict, explanation string }
+// countDecisions counts the findings of a target by verdict and reason. It returns a sorted list of strings such as
+// "Keep NodeExists 5".
+func countDecisions(target *status.TargetReport) []string {
+	counts := map[string]int{}
+	for f := range target.Findings() {
+		counts[verdictOf(&f)+" "+string(f.Reason)]++
+	}
+
+	var decisions []string
+	for _, decision := range slices.Sorted(maps.Keys(counts)) {
+		decisions = append(decisions, fmt.Sprintf("%s %d", decision, counts[decision]))
+	}
+	return decisions
+}
+
+// findingFilter reports whether a finding in a resource should be listed.
+type findingFilter func(*status.ResourceReport, *verdict.Finding) bool
+
+// findingGroup identifies the findings that are listed together, because only their names differ.
+type findingGroup struct {
+	location    string
+	verdict     string
+	explanation string
+}
+
+// writeFindings lists the findings of a target that isListed accepts. It writes a heading for each location, below it
+// each combination of verdict and explanation, and below that the names. Each level is in order of first appearance.
+func writeFindings(out *Buffer, target *status.TargetReport, isListed findingFilter) {
 	var locations []string
-	groups := map[string][]group{} // by location
-	names := map[group][]string{}
-	for _, r := range t.Resources {
-		for _, f := range r.Findings {
-			if !selected(&r, &f) {
+	groupsByLocation := map[string][]findingGroup{}
+	namesByGroup := map[findingGroup][]string{}
+	for _, resource := range target.Resources {
+		for _, f := range resource.Findings {
+			if !isListed(&resource, &f) {
 				continue
 			}
-			location, name := locateFinding(t, &r, &f)
-			g := group{location, verdictOf(&f), string(f.Reason) + ": " + messageOf(&f)}
-			if f.Verdict == verdict.Remove && t.Mode == status.Report {
-				g.explanation += " (report only)"
-			}
-			if groups[location] == nil {
+			location, name := locateFinding(target, &resource, &f)
+			group := findingGroup{location: location, verdict: verdictOf(&f), explanation: explainFinding(target, &f)}
+			if _, seen := groupsByLocation[location]; !seen {
 				locations = append(locations, location)
 			}
-			if names[g] == nil {
-				groups[location] = append(groups[location], g)
+			if _, seen := namesByGroup[group]; !seen {
+				groupsByLocation[location] = append(groupsByLocation[location], group)
 			}
-			names[g] = append(names[g], name)
+			namesByGroup[group] = append(namesByGroup[group], name)
 		}
 	}
+
 	for _, location := range locations {
 		out.Printf("%s\n", location)
-		for _, g := range groups[location] {
-			out.Printf("  %s %s\n", out.colorize(g.verdict), g.explanation)
-			writeNameList(out, names[g])
+		for _, group := range groupsByLocation[location] {
+			out.Printf("  %s %s\n", out.colorize(group.verdict), group.explanation)
+			writeNameList(out, namesByGroup[group])
 		}
 		out.Printf("\n")
 	}
 }
 
-// locateFinding returns the heading under which a finding is listed, and its name in that list.
-func locateFinding(t *status.TargetReport, r *status.ResourceReport, f *verdict.Finding) (location, name string) {
-	kind := cmp.Or(r.Type.Kind, t.Target)
-	objectsHeading := fmt.Sprintf("Objects of %s (target %s)", t.Resource, t.Target)
-	switch {
-	case t.Kind == status.KindObjects && r.Name == f.Key:
-		return objectsHeading, resourceName(r)
-	case t.Kind == status.KindObjects:
-		return objectsHeading, resourceName(r) + " (node " + Quote(f.Key) + ")"
-	case f.Path == "":
-		return kind + " " + resourceName(r), Quote(f.Key)
+// explainFinding returns the reason and message of a finding. It marks a removal that the target only reports.
+func explainFinding(target *status.TargetReport, f *verdict.Finding) string {
+	explanation := string(f.Reason) + ": " + messageOf(f)
+	if f.Verdict == verdict.Remove && target.Mode == status.Report {
+		explanation += " (report only)"
 	}
-	return kind + " " + resourceName(r) + ", " + document.Printable(f.Path), Quote(f.Key)
+	return explanation
 }
 
-// writeNameList writes an indented list of at least one name.
+// locateFinding returns the heading under which a finding is listed, and its name in that list. All objects of a target
+// share a heading, and are listed by their own names. Entries are listed by their keys, such as node names, under the
+// resource and path that hold them.
+func locateFinding(target *status.TargetReport, resource *status.ResourceReport, f *verdict.Finding) (location, name string) {
+	if target.Kind == status.KindObjects {
+		location = fmt.Sprintf("Objects of %s (target %s)", target.Resource, target.Target)
+		name = resourceName(resource)
+		if resource.Name != f.Key { // the object is not named after its node
+			name += " (node " + Quote(f.Key) + ")"
+		}
+		return location, name
+	}
+
+	kind := cmp.Or(resource.Type.Kind, target.Target)
+	location = kind + " " + resourceName(resource)
+	if f.Path != "" {
+		location += ", " + document.Printable(f.Path)
+	}
+	return location, Quote(f.Key)
+}
+
+// writeNameList writes an indented list of names, which must not be empty. A short list has one name per line. A list of
+// more than maxSingleNames has as many names on each line as fit the output.
 func writeNameList(out *Buffer, names []string) {
-	const indent = "    "
+	const indent, separator = "    ", "  "
+	shareLines := len(names) > maxSingleNames
+	width := cmp.Or(out.Width, defaultWidth)
+
 	line := indent + names[0]
 	for _, name := range names[1:] {
-		if len(names) > maxSingleNames && len(line)+len(name)+2 <= cmp.Or(out.Width, defaultWidth) {
-			line += "  " + name
+		if shareLines && len(line)+len(separator)+len(name) <= width {
+			line += separator + name
 			continue
 		}
 		out.Printf("%s\n", line)
@@ -199,25 +260,33 @@ func writeNameList(out *Buffer, names []string) {
 	out.Printf("%s\n", line)
 }
 
-func newTable(out io.Writer) *tabwriter.Writer { return tabwriter.NewWriter(out, 0, 0, 2, ' ', 0) }
+// newTable returns a writer that aligns tab-separated columns with spaces. The caller must flush it.
+func newTable(out io.Writer) *tabwriter.Writer {
+	const padding = 2
+	return tabwriter.NewWriter(out, 0, 0, padding, ' ', 0)
+}
 
-// writeTable writes the Wide format, which has one row per finding.
+// writeTable writes the Wide format, which has one row per finding. It omits ordinary live entries unless ShowAll is set.
 func (p *Plan) writeTable(out *Buffer) {
 	table := newTable(out)
 	defer table.Flush()
+
 	fmt.Fprintln(table, "TARGET\tRESOURCE\tPATH\tKEY\tVERDICT\tREASON\tMESSAGE")
-	for _, t := range p.Targets {
-		for _, r := range t.Resources {
-			for _, f := range r.Findings {
-				if p.ShowAll || !server.IsRoutine(&f) {
-					fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n", t.Target, resourceName(&r), document.Printable(f.Path), Quote(f.Key), verdictOf(&f), f.Reason, messageOf(&f))
+	for _, target := range p.Targets {
+		for _, resource := range target.Resources {
+			for _, f := range resource.Findings {
+				if !p.ShowAll && server.IsRoutine(&f) {
+					continue
 				}
+				fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\n",
+					target.Target, resourceName(&resource), document.Printable(f.Path), Quote(f.Key),
+					verdictOf(&f), f.Reason, messageOf(&f))
 			}
 		}
 	}
 }
 
-// writeNames lists the nodes or IPs with stale entries, once each.
+// writeNames writes the Name format: the sorted node names or IPs that have a Remove verdict, once each.
 func (p *Plan) writeNames(out *Buffer) {
 	names := sets.New[string]()
 	for _, t := range p.Targets {

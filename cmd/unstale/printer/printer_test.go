@@ -19,49 +19,108 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// unlimitedWidth is the width of an output that is not a terminal.
+const unlimitedWidth = 0
+
+// render returns the text of a result for a terminal of the given width, without colors.
 func render(result TextWriter, width int) string {
 	out := &Buffer{Width: width}
 	result.WriteText(out)
 	return out.String()
 }
 
-func TestStatus(t *testing.T) {
-	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
-	swept := metav1.NewTime(now.Add(-time.Minute))
-	report := &v1alpha1.SweepReport{ObjectMeta: metav1.ObjectMeta{Name: "unstale"}, Status: v1alpha1.SweepReportStatus{
-		Mode: status.Enforce, Stale: 3, Removed: 12, Problems: 2, LastHeartbeatTime: swept,
-		Nodes: map[string]v1alpha1.AgentStatus{"n1": {ConfigHash: "a", Applied: true}, "n2": {ConfigHash: "b"}, "n3": {ConfigHash: "a", Applied: true}},
-		Conditions: []metav1.Condition{
-			{Type: v1alpha1.ConditionReady, Status: metav1.ConditionFalse, Reason: v1alpha1.ReasonTargetFailed, Message: "wrong is Forbidden"},
-			{Type: v1alpha1.ConditionDegraded, Status: metav1.ConditionTrue, Reason: v1alpha1.ReasonTargetFailed, Message: "wrong is Forbidden"},
+// newDegradedReport returns a SweepReport with a failed target, targets in several other states, and an agent that has
+// rejected its configuration. Its last heartbeat and sweeps happened at the given time.
+func newDegradedReport(updated time.Time) *v1alpha1.SweepReport {
+	swept := metav1.NewTime(updated)
+	targetFailed := func(conditionType string, value metav1.ConditionStatus) metav1.Condition {
+		return metav1.Condition{Type: conditionType, Status: value, Reason: v1alpha1.ReasonTargetFailed, Message: "wrong is Forbidden"}
+	}
+	return &v1alpha1.SweepReport{
+		ObjectMeta: metav1.ObjectMeta{Name: "unstale"},
+		Status: v1alpha1.SweepReportStatus{
+			Mode:              status.Enforce,
+			Stale:             3,
+			Removed:           12,
+			Problems:          2,
+			LastHeartbeatTime: swept,
+			Nodes: map[string]v1alpha1.AgentStatus{
+				"n1": {ConfigHash: "a", Applied: true},
+				"n2": {ConfigHash: "b", Applied: false},
+				"n3": {ConfigHash: "a", Applied: true},
+			},
+			Conditions: []metav1.Condition{
+				targetFailed(v1alpha1.ConditionReady, metav1.ConditionFalse),
+				targetFailed(v1alpha1.ConditionDegraded, metav1.ConditionTrue),
+			},
+			Targets: []v1alpha1.TargetStatus{
+				{Name: "clean", SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 5, LastSweepTime: swept}},
+				{
+					Name:         "full",
+					Removed:      12,
+					SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 9, Stale: 3, LastSweepTime: swept},
+				},
+				{Name: "gone", SweepSummary: v1alpha1.SweepSummary{State: status.NotInstalled, LastSweepTime: swept}},
+				{Name: "new", SweepSummary: v1alpha1.SweepSummary{State: v1alpha1.Pending}},
+				{
+					Name: "wrong",
+					SweepSummary: v1alpha1.SweepSummary{
+						State:         status.Forbidden,
+						Message:       "not allowed to list widgets",
+						LastSweepTime: swept,
+					},
+				},
+			},
 		},
-		Targets: []v1alpha1.TargetStatus{
-			{Name: "clean", SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 5, LastSweepTime: swept}},
-			{Name: "full", Removed: 12, SweepSummary: v1alpha1.SweepSummary{State: status.OK, Entries: 9, Stale: 3, LastSweepTime: swept}},
-			{Name: "gone", SweepSummary: v1alpha1.SweepSummary{State: status.NotInstalled, LastSweepTime: swept}},
-			{Name: "new", SweepSummary: v1alpha1.SweepSummary{State: v1alpha1.Pending}},
-			{Name: "wrong", SweepSummary: v1alpha1.SweepSummary{State: status.Forbidden, Message: "not allowed to list widgets", LastSweepTime: swept}},
-		},
-	}}
-	header := Header{Context: "prod"}
-	framework.AssertGolden(t, "testdata/status-degraded.txt", render(NewStatus(header, report, now), 0))
-	framework.AssertGolden(t, "testdata/status-stale.txt", render(NewStatus(header, report, now.Add(7*time.Minute)), 0))
-	report.Status.Nodes = nil
-	framework.Equal(t, NewStatus(header, report, now).Health, NoAgents)
-	report.Status = v1alpha1.SweepReportStatus{}
-	framework.AssertGolden(t, "testdata/status-no-data.txt", render(NewStatus(header, report, now), 0))
+	}
 }
 
+// TestStatus verifies the health and the text of the status command for SweepReports that are not healthy.
+func TestStatus(t *testing.T) {
+	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
+	header := Header{Context: "prod"}
+	assertText := func(t *testing.T, report *v1alpha1.SweepReport, goldenFile string) {
+		t.Helper()
+		framework.AssertGolden(t, goldenFile, render(NewStatus(header, report, now), unlimitedWidth))
+	}
+
+	t.Run("recent heartbeat", func(t *testing.T) {
+		assertText(t, newDegradedReport(now.Add(-time.Minute)), "testdata/status-degraded.txt")
+	})
+	t.Run("outdated heartbeat", func(t *testing.T) {
+		assertText(t, newDegradedReport(now.Add(-8*time.Minute)), "testdata/status-stale.txt")
+	})
+	t.Run("all agents stopped", func(t *testing.T) {
+		report := newDegradedReport(now.Add(-time.Minute))
+		report.Status.Nodes = nil
+		framework.Equal(t, NewStatus(header, report, now).Health, NoAgents)
+	})
+	t.Run("no heartbeat", func(t *testing.T) {
+		report := &v1alpha1.SweepReport{ObjectMeta: metav1.ObjectMeta{Name: "unstale"}}
+		assertText(t, report, "testdata/status-no-data.txt")
+	})
+}
+
+// TestScanFitsTerminal verifies that long locations are shortened, so that no line of a scan exceeds the terminal's width.
 func TestScanFitsTerminal(t *testing.T) {
-	long := strings.Repeat("n", 63)
-	result := &Scan{Header: Header{Context: "prod"}, Presets: map[string]string{"aws": "aws-network-policy"}, Result: &scan.Result{
-		Nodes: 212, DeletedNodes: []string{"a", "b"},
-		Coverage: scan.Coverage{ResourceTypes: 31, NotChecked: []scan.NotChecked{{Name: "SriovNetworkNodeState", Reason: scan.ReasonForbidden}}},
-		Findings: []scan.Finding{
-			{Target: "aws", Stale: 14, Entries: 226, Location: "TopologyAwarePolicy " + long + "/" + long},
-			{Stale: 9, Entries: 41, Location: "GPUPool " + long + "/main, status.nodes"},
+	longName := strings.Repeat("n", 63) // the longest name that a namespace can have
+	result := &Scan{
+		Header:  Header{Context: "prod"},
+		Presets: map[string]string{"aws": "aws-network-policy"},
+		Result: &scan.Result{
+			Nodes:        212,
+			DeletedNodes: []string{"a", "b"},
+			Coverage: scan.Coverage{
+				ResourceTypes: 31,
+				NotChecked:    []scan.NotChecked{{Name: "SriovNetworkNodeState", Reason: scan.ReasonForbidden}},
+			},
+			Findings: []scan.Finding{
+				{Target: "aws", Stale: 14, Entries: 226, Location: "TopologyAwarePolicy " + longName + "/" + longName},
+				{Stale: 9, Entries: 41, Location: "GPUPool " + longName + "/main, status.nodes"},
+			},
 		},
-	}}
+	}
+
 	for _, width := range []int{80, 140} {
 		text := render(result, width)
 		framework.AssertGolden(t, fmt.Sprintf("testdata/scan-%d.txt", width), text)
@@ -74,34 +133,79 @@ func TestScanFitsTerminal(t *testing.T) {
 }
 
 func TestShorten(t *testing.T) {
-	for text, want := range map[string]string{"": "", "1234567": "1234567", "12345678": "123…678", "ääääääää": "äää…äää"} {
-		framework.Equal(t, shorten(text, 7), want)
+	const limit = 7
+	tests := []struct{ name, text, want string }{
+		{name: "empty", text: "", want: ""},
+		{name: "at the limit", text: "1234567", want: "1234567"},
+		{name: "over the limit", text: "12345678", want: "123…678"},
+		{name: "multibyte characters", text: "ääääääää", want: "äää…äää"},
+	}
+	for _, tc := range tests {
+		t.Run(tc.name, func(t *testing.T) {
+			framework.Equal(t, shorten(tc.text, limit), tc.want)
+		})
 	}
 }
 
+// TestUntrustedTextIsEscaped verifies that text from the cluster or from an undo file can neither control the terminal
+// nor forge a line of output.
 func TestUntrustedTextIsEscaped(t *testing.T) {
+	// DEL, a sequence that clears the screen, a right-to-left override, and a line break.
 	hostile := "a\x7f\x1b[2J\u202e\r\nINJECTED"
-	object := status.ObjectRef{Group: hostile, Resource: hostile, Namespace: hostile, Name: hostile}
-	for _, result := range []TextWriter{
-		&Plan{Header: Header{Warnings: []string{hostile}}, Targets: []status.TargetReport{{Message: hostile, Resources: []status.ResourceReport{{
-			Name: hostile, Findings: []verdict.Finding{{Key: hostile, Path: hostile, Message: hostile}},
-		}}}}},
-		&Scan{Result: &scan.Result{Findings: []scan.Finding{{Location: hostile, Stale: 1, ReportOnly: true, Blockers: []scan.Blocker{{Example: hostile, Message: hostile}}}}}},
-		&Why{Node: hostile, References: []scan.Reference{{Location: hostile, Fields: []string{hostile}}}},
-		&Undo{Changes: []*undo.Change{
-			{Object: object, Node: hostile, State: undo.Failed, Message: hostile},
-			{Object: object, State: undo.Pending, Manifest: map[string]any{hostile: hostile, "hostPID": true}},
-			{Object: object, State: undo.Pending, Path: "status.nodes", Entries: []status.RemovedEntry{{
-				Key: &hostile, Value: document.Quote(hostile), FieldManager: &document.FieldManager{Name: hostile, Operation: "Apply"},
-			}}},
-		}},
-	} {
-		text := render(result, 0)
-		if _, isUndo := result.(*Undo); isUndo && !strings.Contains(text, "hostPID") {
-			t.Errorf("the manifest is missing from %q", text)
-		}
-		if strings.Contains(text, "\nINJECTED") || strings.ContainsFunc(text, func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }) {
-			t.Errorf("%T: got %q, want control characters to be escaped", result, text)
+	assertEscaped := func(t *testing.T, text string) {
+		t.Helper()
+		isUnprintable := func(r rune) bool { return r != '\n' && !unicode.IsPrint(r) }
+		if strings.Contains(text, "\nINJECTED") || strings.ContainsFunc(text, isUnprintable) {
+			t.Errorf("got %q, want control characters to be escaped", text)
 		}
 	}
+
+	t.Run("plan", func(t *testing.T) {
+		resource := status.ResourceReport{
+			Name:     hostile,
+			Findings: []verdict.Finding{{Key: hostile, Path: hostile, Message: hostile}},
+		}
+		plan := &Plan{
+			Header:  Header{Warnings: []string{hostile}},
+			Targets: []status.TargetReport{{Message: hostile, Resources: []status.ResourceReport{resource}}},
+		}
+		assertEscaped(t, render(plan, unlimitedWidth))
+	})
+
+	t.Run("scan", func(t *testing.T) {
+		finding := scan.Finding{
+			Location:   hostile,
+			Stale:      1,
+			ReportOnly: true,
+			Blockers:   []scan.Blocker{{Example: hostile, Message: hostile}},
+		}
+		result := &Scan{Result: &scan.Result{Findings: []scan.Finding{finding}}}
+		assertEscaped(t, render(result, unlimitedWidth))
+	})
+
+	t.Run("why", func(t *testing.T) {
+		why := &Why{Node: hostile, References: []scan.Reference{{Location: hostile, Fields: []string{hostile}}}}
+		assertEscaped(t, render(why, unlimitedWidth))
+	})
+
+	t.Run("undo", func(t *testing.T) {
+		object := status.ObjectRef{Group: hostile, Resource: hostile, Namespace: hostile, Name: hostile}
+		entry := status.RemovedEntry{
+			Key:          &hostile,
+			Value:        document.Quote(hostile),
+			FieldManager: &document.FieldManager{Name: hostile, Operation: "Apply"},
+		}
+		result := &Undo{Changes: []*undo.Change{
+			{Object: object, State: undo.Failed, Node: hostile, Message: hostile},
+			{Object: object, State: undo.Pending, Manifest: map[string]any{hostile: hostile, "hostPID": true}},
+			{Object: object, State: undo.Pending, Path: "status.nodes", Entries: []status.RemovedEntry{entry}},
+		}}
+
+		text := render(result, unlimitedWidth)
+		assertEscaped(t, text)
+		// A hostile field must not hide the rest of the manifest from the user who reviews it.
+		if !strings.Contains(text, "hostPID") {
+			t.Errorf("the manifest is missing from %q", text)
+		}
+	})
 }

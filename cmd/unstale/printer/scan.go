@@ -31,9 +31,11 @@ type Scan struct {
 func (s *Scan) WriteText(out *Buffer) {
 	s.writeContext(out)
 	out.Printf("Checked %s against %s. Nothing was changed.\n", Count(s.ResourceTypes, "resource type"), Count(s.Nodes, "node"))
+
+	withStaleEntries := slices.DeleteFunc(slices.Clone(s.Findings), func(f scan.Finding) bool { return f.Stale == 0 })
 	switch {
-	case slices.ContainsFunc(s.Findings, func(f scan.Finding) bool { return f.Stale > 0 }):
-		s.writeTable(out)
+	case len(withStaleEntries) > 0:
+		s.writeStaleEntries(out, withStaleEntries)
 	case s.ResourceTypes > 0 && len(s.Storage) == 0:
 		out.Printf("No stale entries were found in the resources that were checked.\n")
 	}
@@ -42,10 +44,12 @@ func (s *Scan) WriteText(out *Buffer) {
 		out.Printf("\n")
 		writeStorage(out, s.Storage, maxStorageFindings)
 	}
+
 	out.Printf("\n")
 	for _, f := range s.Findings {
 		if f.Unverified > 0 {
-			out.Printf("Not counted, because the name was never observed as a Node: %s in %s.\n", Count(f.Unverified, "entry"), f.Resource)
+			entries := Count(f.Unverified, "entry")
+			out.Printf("Not counted, because the name was never observed as a Node: %s in %s.\n", entries, f.Resource)
 		}
 	}
 	writeCoverage(out, &s.Coverage)
@@ -53,21 +57,16 @@ func (s *Scan) WriteText(out *Buffer) {
 	writeHints(out, s.Hints)
 }
 
-// writeTable writes the totals, and a row for each finding with stale entries.
-func (s *Scan) writeTable(out *Buffer) {
+// writeStaleEntries writes the total number of stale entries in the findings, followed by a table of the findings.
+func (s *Scan) writeStaleEntries(out *Buffer, findings []scan.Finding) {
 	var stale, uncertain int
-	width := len("LOCATION")
-	for _, f := range s.Findings {
-		if stale += f.Stale; f.Stale > 0 {
-			width = max(width, utf8.RuneCountInString(f.Location))
-		}
+	for _, f := range findings {
+		stale += f.Stale
 		if f.Uncertain {
 			uncertain += f.Stale
 		}
 	}
-	if out.Width > 0 {
-		width = min(width, max(out.Width, minScanWidth)-fixedScanColumns)
-	}
+
 	out.Printf("%s left %s behind", Count(len(s.DeletedNodes), "deleted node"), Count(stale, "entry"))
 	if uncertain > 0 {
 		out.Printf(" (%d uncertain)", uncertain)
@@ -75,18 +74,33 @@ func (s *Scan) writeTable(out *Buffer) {
 	if slices.ContainsFunc(s.Storage, func(f storage.Finding) bool { return f.NodesDeleted() }) {
 		out.Printf(", in addition to the storage objects below")
 	}
-	out.Printf(":\n\n  %5s  %5s  %-*s  %s\n", "STALE", "TOTAL", width, "LOCATION", "PRESET")
-	for _, f := range s.Findings {
+	out.Printf(":\n\n")
+
+	s.writeTable(out, findings)
+	if uncertain > 0 {
+		out.Printf("\nUncertain: these names resemble node names, but may never have been Nodes.\n")
+	}
+}
+
+// writeTable writes a row for each finding. It shortens the locations if the table would not fit the terminal.
+func (s *Scan) writeTable(out *Buffer, findings []scan.Finding) {
+	locationWidth := len("LOCATION")
+	for _, f := range findings {
+		locationWidth = max(locationWidth, utf8.RuneCountInString(f.Location))
+	}
+	if out.Width > 0 {
+		available := max(out.Width, minScanWidth) - fixedScanColumns
+		locationWidth = min(locationWidth, available)
+	}
+
+	out.Printf("  %5s  %5s  %-*s  %s\n", "STALE", "TOTAL", locationWidth, "LOCATION", "PRESET")
+	for _, f := range findings {
+		location := shorten(document.Printable(f.Location), locationWidth)
 		preset := cmp.Or(s.Presets[f.Target], "none (discovered)")
 		if f.Uncertain {
 			preset = "none (uncertain)"
 		}
-		if f.Stale > 0 {
-			out.Printf("  %5d  %5d  %-*s  %s\n", f.Stale, f.Entries, width, shorten(document.Printable(f.Location), width), preset)
-		}
-	}
-	if uncertain > 0 {
-		out.Printf("\nUncertain: these names resemble node names, but may never have been Nodes.\n")
+		out.Printf("  %5d  %5d  %-*s  %s\n", f.Stale, f.Entries, locationWidth, location, preset)
 	}
 }
 
@@ -101,6 +115,7 @@ func (s *Scan) writeBlockers(out *Buffer) {
 			}
 		}
 	}
+
 	var reportOnly []string
 	for _, f := range s.Findings {
 		if f.ReportOnly && f.Stale > 0 {
@@ -125,15 +140,16 @@ var methodDescriptions = []struct {
 
 // writeCoverage writes what was checked, what could not be checked, and what is never searched.
 func writeCoverage(out *Buffer, coverage *scan.Coverage) {
-	counts := map[scan.Method]int{}
-	for _, c := range coverage.Checked {
-		counts[c.Method]++
+	resourcesByMethod := map[scan.Method]int{}
+	for _, checked := range coverage.Checked {
+		resourcesByMethod[checked.Method]++
 	}
-	for _, d := range methodDescriptions {
-		if n := counts[d.method]; n > 0 {
-			out.Printf("Checked (%s): %s\n", d.text, Count(n, "resource type"))
+	for _, description := range methodDescriptions {
+		if count := resourcesByMethod[description.method]; count > 0 {
+			out.Printf("Checked (%s): %s\n", description.text, Count(count, "resource type"))
 		}
 	}
+
 	writeNotChecked(out, coverage.NotChecked)
 	for _, exclusion := range coverage.NeverSearched {
 		out.Printf("Never searched: %s\n", exclusion)
@@ -147,6 +163,8 @@ func writeNotChecked(out *Buffer, notChecked []scan.NotChecked) {
 		byReason[n.Reason] = append(byReason[n.Reason], n.Name)
 	}
 	for _, reason := range slices.Sorted(maps.Keys(byReason)) {
-		out.Printf("Not checked (%s): %s\n", document.Printable(reason), joinNames(slices.Sorted(slices.Values(byReason[reason]))))
+		names := byReason[reason]
+		slices.Sort(names)
+		out.Printf("Not checked (%s): %s\n", document.Printable(reason), joinNames(names))
 	}
 }

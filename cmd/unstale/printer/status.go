@@ -42,37 +42,44 @@ type Status struct {
 	now time.Time
 }
 
-// NewStatus evaluates a SweepReport at the given time.
+// NewStatus summarizes a SweepReport as of the given time. It does not modify the report.
 func NewStatus(header Header, report *v1alpha1.SweepReport, now time.Time) *Status {
-	r := report.Status.DeepCopy()
-	s := &Status{Header: header, Name: report.Name, Report: r, now: now}
-	switch {
-	case r.LastHeartbeatTime.IsZero():
-		s.Health = NoData
-	case !r.IsFresh(now):
-		s.Health = Stale
-	case len(r.Nodes) == 0:
-		s.Health = NoAgents
-	case meta.IsStatusConditionTrue(r.Conditions, v1alpha1.ConditionDegraded):
-		s.Health = Degraded
-	case meta.IsStatusConditionTrue(r.Conditions, v1alpha1.ConditionReady):
-		s.Health = Healthy
-	default:
-		s.Health = Pending
-	}
-	for i := range r.Conditions {
-		if !r.IsFresh(now) {
-			r.Conditions[i].Status = metav1.ConditionUnknown
+	reportStatus := report.Status.DeepCopy()
+	health := evaluateHealth(reportStatus, now)
+	if !reportStatus.IsFresh(now) {
+		// No agent keeps the conditions up to date, so a script must not rely on them.
+		for i := range reportStatus.Conditions {
+			reportStatus.Conditions[i].Status = metav1.ConditionUnknown
 		}
 	}
-	return s
+	return &Status{Header: header, Name: report.Name, Health: health, Report: reportStatus, now: now}
 }
 
-// WriteText writes the health, the totals and the targets, problems first.
+// evaluateHealth returns the health of a report. Its conditions count only if it has a recent heartbeat and agents.
+func evaluateHealth(report *v1alpha1.SweepReportStatus, now time.Time) Health {
+	switch {
+	case report.LastHeartbeatTime.IsZero():
+		return NoData
+	case !report.IsFresh(now):
+		return Stale
+	case len(report.Nodes) == 0:
+		return NoAgents
+	case meta.IsStatusConditionTrue(report.Conditions, v1alpha1.ConditionDegraded):
+		return Degraded
+	case meta.IsStatusConditionTrue(report.Conditions, v1alpha1.ConditionReady):
+		return Healthy
+	default:
+		return Pending
+	}
+}
+
+// WriteText writes the health, the totals and a table of the targets. If no agent is reporting, it omits the totals, and
+// labels the table as the last known state.
 func (s *Status) WriteText(out *Buffer) {
-	r := s.Report
+	report := s.Report
 	s.writeContext(out)
-	out.Printf("SweepReport %s: %s (%s)\n", s.Name, s.Health, r.DescribeHeartbeat(s.now))
+	out.Printf("SweepReport %s: %s (%s)\n", s.Name, s.Health, report.DescribeHeartbeat(s.now))
+
 	switch s.Health {
 	case NoData:
 		out.Printf("The mode, the agents and the targets are unknown. Check that the agents are running.\n")
@@ -81,42 +88,50 @@ func (s *Status) WriteText(out *Buffer) {
 		out.Printf("No agent is reporting, so the mode and the current state are unknown. Check that the agents are running.\n")
 		out.Printf("\nLast known state of the targets:\n")
 	default:
-		if ready := meta.FindStatusCondition(r.Conditions, v1alpha1.ConditionReady); ready != nil && s.Health != Healthy {
+		ready := meta.FindStatusCondition(report.Conditions, v1alpha1.ConditionReady)
+		if ready != nil && s.Health != Healthy {
 			out.Printf("%s: %s\n", ready.Reason, document.Printable(ready.Message))
 		}
-		out.Printf("Mode: %s\nAgents: %s\n", cmp.Or(r.Mode, "unknown"), describeAgents(r.Nodes))
-		out.Printf("Stale: %d, removed so far: %d, problems: %d\n\n", r.Stale, r.Removed, r.Problems)
+		out.Printf("Mode: %s\n", cmp.Or(report.Mode, "unknown"))
+		out.Printf("Agents: %s\n", describeAgents(report.Nodes))
+		out.Printf("Stale: %d, removed so far: %d, problems: %d\n\n", report.Stale, report.Removed, report.Problems)
 	}
+
 	s.writeTargets(out)
 	writeHints(out, s.Hints)
 }
 
 // writeTargets writes a table of the targets, sorted by urgency. Targets that are not installed share one line.
 func (s *Status) writeTargets(out *Buffer) {
-	rank := func(t v1alpha1.TargetStatus) int {
-		if t.State.NeedsAttention() {
-			return 0
+	table := newTable(out)
+	fmt.Fprintln(table, "TARGET\tSTATE\tSTALE\tTOTAL\tREMOVED\tLAST SWEEP\tMESSAGE")
+	var notInstalled []string
+	for _, target := range slices.SortedFunc(slices.Values(s.Report.Targets), compareUrgency) {
+		if target.State == v1alpha1.NotInstalled {
+			notInstalled = append(notInstalled, target.Name)
+			continue
+		}
+		lastSweep := formatAge(target.LastSweepTime.Time, s.now)
+		message := cmp.Or(document.Printable(target.Message), "-")
+		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n",
+			Quote(target.Name), Quote(string(target.State)), target.Stale, target.Entries, target.Removed, lastSweep, message)
+	}
+	table.Flush()
+
+	if len(notInstalled) > 0 {
+		out.Printf("\nNot installed: %s\n", document.Printable(strings.Join(notInstalled, ", ")))
+	}
+}
+
+// compareUrgency sorts the targets that need attention first, then by descending number of stale items, and then by name.
+func compareUrgency(a, b v1alpha1.TargetStatus) int {
+	if a.State.NeedsAttention() != b.State.NeedsAttention() {
+		if a.State.NeedsAttention() {
+			return -1
 		}
 		return 1
 	}
-	targets := slices.SortedFunc(slices.Values(s.Report.Targets), func(a, b v1alpha1.TargetStatus) int {
-		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Stale, a.Stale), strings.Compare(a.Name, b.Name))
-	})
-	table := newTable(out)
-	fmt.Fprintln(table, "TARGET\tSTATE\tSTALE\tTOTAL\tREMOVED\tLAST SWEEP\tMESSAGE")
-	var missing []string
-	for _, t := range targets {
-		if t.State == v1alpha1.NotInstalled {
-			missing = append(missing, t.Name)
-			continue
-		}
-		fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%s\t%s\n", Quote(t.Name), Quote(string(t.State)), t.Stale, t.Entries, t.Removed,
-			formatAge(t.LastSweepTime.Time, s.now), cmp.Or(document.Printable(t.Message), "-"))
-	}
-	table.Flush()
-	if len(missing) > 0 {
-		out.Printf("\nNot installed: %s\n", document.Printable(strings.Join(missing, ", ")))
-	}
+	return cmp.Or(cmp.Compare(b.Stale, a.Stale), strings.Compare(a.Name, b.Name))
 }
 
 // describeAgents returns the number of agents, and notes whether their configurations differ or were rejected.
@@ -129,6 +144,7 @@ func describeAgents(agents map[string]v1alpha1.AgentStatus) string {
 			rejecting = append(rejecting, node)
 		}
 	}
+
 	text := fmt.Sprint(len(agents))
 	if len(configurations) > 1 {
 		text += fmt.Sprintf(", with %d different configurations", len(configurations))

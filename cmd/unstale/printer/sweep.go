@@ -22,38 +22,60 @@ type Sweep struct {
 	Hints   []Hint                `json:"-"`
 }
 
-// WriteText lists only the deviations from the plan, followed by the totals.
+// WriteText lists only the deviations from the plan, which the user has already seen. It then summarizes the targets
+// that had planned removals, deviations or errors, and writes the totals.
 func (s *Sweep) WriteText(out *Buffer) {
 	if s.Approved == 0 {
 		out.Printf("Nothing to remove.\n")
 		return
 	}
-	type findingKey struct{ namespace, name, path, key string }
-	var active []status.TargetReport
+
 	out.Printf("\n")
+	var summarized []status.TargetReport
 	for i, target := range s.Targets {
 		if target.Mode != status.Enforce {
 			continue
 		}
-		planned := sets.New[findingKey]()
-		for _, r := range s.Planned[i].Resources {
-			for _, f := range r.Findings {
-				if f.Verdict == verdict.Remove {
-					planned.Insert(findingKey{r.Namespace, r.Name, f.Path, f.Key})
-				}
-			}
-		}
-		before := out.Len()
-		writeFindings(out, &target, func(r *status.ResourceReport, f *verdict.Finding) bool {
-			// Omit findings that are still Remove. The sweep ended before it reached them, and the totals show that.
-			wasPlanned := planned.Has(findingKey{r.Namespace, r.Name, f.Path, f.Key})
-			return f.Reason == verdict.NotApproved || (wasPlanned && f.Verdict != verdict.Remove)
-		})
-		if len(planned) > 0 || out.Len() > before || target.State.Failed() {
-			active = append(active, target)
+		planned := plannedRemovals(&s.Planned[i])
+		hasDeviations := writeDeviations(out, &target, planned)
+		if len(planned) > 0 || hasDeviations || target.State.Failed() {
+			summarized = append(summarized, target)
 		}
 	}
-	writeSummaries(out, active)
+
+	writeSummaries(out, summarized)
 	out.Printf("Removed %d of %s in context %s.\n", s.Removed, Count(s.Approved, "approved item"), document.Printable(s.Context))
 	writeHints(out, s.Hints)
+}
+
+// findingID identifies a finding within a target, so that the plan and the result can be compared.
+type findingID struct{ namespace, name, path, key string }
+
+func newFindingID(resource *status.ResourceReport, f *verdict.Finding) findingID {
+	return findingID{namespace: resource.Namespace, name: resource.Name, path: f.Path, key: f.Key}
+}
+
+// plannedRemovals returns the findings that have a Remove verdict in the plan for a target.
+func plannedRemovals(plan *status.TargetReport) sets.Set[findingID] {
+	removals := sets.New[findingID]()
+	for _, resource := range plan.Resources {
+		for _, f := range resource.Findings {
+			if f.Verdict == verdict.Remove {
+				removals.Insert(newFindingID(&resource, &f))
+			}
+		}
+	}
+	return removals
+}
+
+// writeDeviations lists the stale items that were skipped because they were not approved, and the planned removals whose
+// verdict has changed. It reports whether there were any.
+func writeDeviations(out *Buffer, result *status.TargetReport, planned sets.Set[findingID]) bool {
+	lengthBefore := out.Len()
+	writeFindings(out, result, func(resource *status.ResourceReport, f *verdict.Finding) bool {
+		// A verdict of Remove is no deviation, even if the sweep ended before it reached the item. The totals show that.
+		verdictChanged := planned.Has(newFindingID(resource, f)) && f.Verdict != verdict.Remove
+		return f.Reason == verdict.NotApproved || verdictChanged
+	})
+	return out.Len() > lengthBefore
 }

@@ -23,33 +23,55 @@ func IsTerminal(stream any) bool {
 
 // terminalWidth returns the number of columns, or 0 if w is not a terminal.
 func terminalWidth(w io.Writer) int {
-	if file, ok := w.(*os.File); ok {
-		if width, _, err := term.GetSize(int(file.Fd())); err == nil {
-			return width
-		}
+	file, ok := w.(*os.File)
+	if !ok {
+		return 0
 	}
-	return 0
+	width, _, err := term.GetSize(int(file.Fd()))
+	if err != nil {
+		return 0
+	}
+	return width
 }
 
 // useColor reports whether w is a terminal and NO_COLOR is not set. See https://no-color.org.
 func useColor(w io.Writer) bool { return IsTerminal(w) && os.Getenv("NO_COLOR") == "" }
 
-// verdictColors holds the ANSI codes for red, yellow and green.
-var verdictColors = map[string]int{"Remove": 31, "Removed": 31, "Wait": 33, "Skipped": 33, "Keep": 32}
+// ANSI escape sequences.
+const (
+	ansiRed       = "\x1b[31m"
+	ansiGreen     = "\x1b[32m"
+	ansiYellow    = "\x1b[33m"
+	ansiReset     = "\x1b[0m"
+	ansiEraseLine = "\r\x1b[K" // also moves the cursor to the start of the line
+)
 
-func (b *Buffer) colorize(verdict string) string {
-	if color := verdictColors[verdict]; b.Color && color != 0 {
-		return fmt.Sprintf("\x1b[%dm%s\x1b[0m", color, verdict)
-	}
-	return verdict
+// verdictColors maps the results of verdictOf to their colors.
+var verdictColors = map[string]string{
+	"Remove":  ansiRed,
+	"Removed": ansiRed,
+	"Wait":    ansiYellow,
+	"Skipped": ansiYellow,
+	"Keep":    ansiGreen,
 }
 
-// Progress reports on a running operation. It is safe for concurrent use.
+// colorize returns the verdict in its color. It returns it unchanged if it has no color, or if colors are disabled.
+func (b *Buffer) colorize(verdict string) string {
+	color, hasColor := verdictColors[verdict]
+	if !b.Color || !hasColor {
+		return verdict
+	}
+	return color + verdict + ansiReset
+}
+
+// Progress reports on a running operation. On a terminal, it shows a temporary status line, which each update
+// overwrites. It is safe for concurrent use.
 type Progress struct {
-	mu       sync.Mutex
-	out      io.Writer
-	visible  bool // the cursor is at the end of a status line
-	lastLine time.Time
+	out io.Writer
+
+	mu       sync.Mutex // serializes writes, and guards the following fields
+	visible  bool       // the cursor is at the end of a status line
+	lastLine time.Time  // when the last permanent line was printed, or the Progress was created
 }
 
 // NewProgress returns a Progress that writes to out.
@@ -64,19 +86,25 @@ func (p *Progress) Status(format string, args ...any) {
 	if width := terminalWidth(p.out); width > 1 {
 		text = shorten(text, width-1) // a wrapped line cannot be erased
 	}
+
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	fmt.Fprint(p.out, "\r\x1b[K", text)
+	fmt.Fprint(p.out, ansiEraseLine, text)
 	p.visible = true
 }
 
-// Update is like Status, but also prints a line at most every 10 seconds if the output is not a terminal.
+// Update replaces the status line on a terminal. For any other output, such as a log, it prints a permanent line
+// instead, unless the last one was printed less than logInterval ago.
 func (p *Progress) Update(format string, args ...any) {
+	if IsTerminal(p.out) {
+		p.Status(format, args...)
+		return
+	}
+
 	p.mu.Lock()
-	due := !IsTerminal(p.out) && time.Since(p.lastLine) >= logInterval
+	sinceLastLine := time.Since(p.lastLine)
 	p.mu.Unlock()
-	p.Status(format, args...)
-	if due {
+	if sinceLastLine >= logInterval {
 		p.Println(format, args...)
 	}
 }
@@ -95,17 +123,18 @@ func (p *Progress) Clear() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.visible {
-		fmt.Fprint(p.out, "\r\x1b[K")
+		fmt.Fprint(p.out, ansiEraseLine)
 		p.visible = false
 	}
 }
 
-// shorten elides the middle of a text that has more than limit characters.
+// shorten returns text with at most limit characters, by replacing its middle with an ellipsis if necessary.
 func shorten(text string, limit int) string {
 	runes := []rune(text)
 	if len(runes) <= limit {
 		return text
 	}
-	head := limit / 2
-	return string(runes[:head]) + "…" + string(runes[len(runes)-(limit-head-1):])
+	headLength := limit / 2
+	tailLength := limit - headLength - 1 // the ellipsis takes one character
+	return string(runes[:headLength]) + "…" + string(runes[len(runes)-tailLength:])
 }

@@ -16,46 +16,64 @@ type Undo struct {
 	Changes []*undo.Change `json:"changes"`
 }
 
-// WriteText shows the content of every pending write.
+// WriteText shows the content of every pending write, followed by the changes that cannot be restored and the totals.
 func (u *Undo) WriteText(out *Buffer) {
 	u.writeContext(out)
-	heading := ""
-	for _, c := range u.Changes {
-		if c.State == undo.Unchanged && c.Message != "" {
-			heading = "-" // matches no heading, so the next pending change repeats its own
-			out.Printf("Unchanged: %s, node %s: %s\n", describeObject(c.Object), Quote(c.Node), document.Printable(c.Message))
-		}
-		if c.State != undo.Pending {
-			continue
-		}
-		next := "Create " + describeObject(c.Object) + ":"
-		if c.Path != "" {
-			next = fmt.Sprintf("Add to %s, %s:", describeObject(c.Object), c.Path)
-		}
-		if next != heading {
-			heading = next
-			out.Printf("%s\n", heading)
-		}
-		if c.Message != "" {
-			out.Printf("  # %s: %s\n", Quote(c.Node), document.Printable(c.Message))
-		}
-		for _, entry := range c.Entries {
-			writeEntry(out, &entry)
-		}
-		if c.Manifest != nil {
-			manifest, _ := json.MarshalIndent(c.Manifest, "", "  ") // cannot fail, because the manifest was decoded from JSON
-			for line := range strings.Lines(string(manifest)) {
-				out.Printf("  + %s\n", document.Printable(strings.TrimSuffix(line, "\n")))
-			}
-		}
-	}
-	if heading != "" {
+
+	lengthBefore := out.Len()
+	writeChanges(out, u.Changes)
+	if out.Len() > lengthBefore {
 		out.Printf("\n")
 	}
+
 	writeFailures(out, u.Changes)
 	u.writeWarnings(out)
 	counts := countStates(u.Changes)
 	out.Printf("%d to restore, %d unchanged, %d cannot be restored.\n", counts[undo.Pending], counts[undo.Unchanged], counts[undo.Failed])
+}
+
+// writeChanges writes the pending changes as a diff, in which consecutive changes to the same location share a heading.
+// It mentions a change that needs no write only if it has a message for the user.
+func writeChanges(out *Buffer, changes []*undo.Change) {
+	currentHeading := ""
+	for _, change := range changes {
+		switch {
+		case change.State == undo.Unchanged && change.Message != "":
+			out.Printf("Unchanged: %s, node %s: %s\n",
+				describeObject(change.Object), Quote(change.Node), document.Printable(change.Message))
+			currentHeading = "" // this line interrupts the diff, so the next pending change needs its heading again
+		case change.State == undo.Pending:
+			if heading := changeHeading(change); heading != currentHeading {
+				out.Printf("%s\n", heading)
+				currentHeading = heading
+			}
+			writeChangeContent(out, change)
+		}
+	}
+}
+
+// changeHeading names the object that a change creates, or the object and path to which it adds entries.
+func changeHeading(change *undo.Change) string {
+	if change.Path == "" {
+		return fmt.Sprintf("Create %s:", describeObject(change.Object))
+	}
+	return fmt.Sprintf("Add to %s, %s:", describeObject(change.Object), change.Path)
+}
+
+// writeChangeContent writes the message of a change as a comment, and its entries or manifest as added lines of a diff.
+func writeChangeContent(out *Buffer, change *undo.Change) {
+	if change.Message != "" {
+		out.Printf("  # %s: %s\n", Quote(change.Node), document.Printable(change.Message))
+	}
+	for _, entry := range change.Entries {
+		writeEntry(out, &entry)
+	}
+	if change.Manifest != nil {
+		manifest, _ := json.MarshalIndent(change.Manifest, "", "  ") // cannot fail, because the manifest was decoded from JSON
+		for line := range strings.SplitSeq(string(manifest), "\n") {
+			out.Printf("  + %s\n", document.Printable(line))
+		}
+	}
 }
 
 // writeEntry writes an entry as an added line of a diff, with its field manager if undo restores that too.
@@ -87,12 +105,17 @@ func (u *UndoSummary) WriteText(out *Buffer) {
 	}
 }
 
+// writeFailures writes a line with the cause for each change that has failed.
 func writeFailures(out *Buffer, changes []*undo.Change) {
-	for _, c := range changes {
-		if c.State == undo.Failed {
-			location := strings.TrimSuffix(describeObject(c.Object)+", "+c.Path, ", ")
-			out.Printf("Cannot restore %s, node %s: %s\n", location, Quote(c.Node), document.Printable(c.Message))
+	for _, change := range changes {
+		if change.State != undo.Failed {
+			continue
 		}
+		location := describeObject(change.Object)
+		if change.Path != "" {
+			location += ", " + change.Path
+		}
+		out.Printf("Cannot restore %s, node %s: %s\n", location, Quote(change.Node), document.Printable(change.Message))
 	}
 }
 
@@ -104,6 +127,8 @@ func countStates(changes []*undo.Change) map[undo.State]int {
 	return counts
 }
 
-func describeObject(o status.ObjectRef) string {
-	return document.Printable(o.Ref().Resource.GroupResource().String() + " " + strings.TrimPrefix(o.Namespace+"/"+o.Name, "/"))
+// describeObject returns the escaped resource and name of an object, such as "gpupools.acme.io default/main".
+func describeObject(object status.ObjectRef) string {
+	resource := object.Ref().Resource.GroupResource().String()
+	return document.Printable(resource + " " + qualifiedName(object.Namespace, object.Name))
 }

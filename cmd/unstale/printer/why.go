@@ -42,7 +42,8 @@ type AgentOutlook struct {
 	Message    string `json:"message"`
 }
 
-// WriteText explains each finding.
+// WriteText writes whether the Node exists, its findings in each target, the storage and other objects that refer to it,
+// and what was and was not searched.
 func (w *Why) WriteText(out *Buffer) {
 	w.writeContext(out)
 	if w.NodeCreated.IsZero() {
@@ -50,14 +51,9 @@ func (w *Why) WriteText(out *Buffer) {
 	} else {
 		out.Printf("Node %s exists. It was created at %s.\n\n", Quote(w.Node), w.NodeCreated.UTC().Format(time.RFC3339))
 	}
+
 	for _, target := range w.Targets {
-		writeFindings(out, &target.TargetReport, func(*status.ResourceReport, *verdict.Finding) bool { return true })
-		for _, advice := range target.Advice {
-			out.Printf("  %s\n\n", advice)
-		}
-		if target.Agents != nil {
-			out.Printf("  Agents: %s\n\n", document.Printable(target.Agents.Message))
-		}
+		writeWhyTarget(out, &target)
 	}
 	if len(w.Storage) > 0 {
 		writeStorage(out, w.Storage, len(w.Storage))
@@ -65,13 +61,27 @@ func (w *Why) WriteText(out *Buffer) {
 	}
 	if len(w.References) > 0 {
 		out.Printf("Other fields that contain the name, which a sweep does not change:\n")
-		for _, r := range w.References {
-			out.Printf("  %s: %s\n", document.Printable(r.Location), joinNames(r.Fields))
+		for _, reference := range w.References {
+			out.Printf("  %s: %s\n", document.Printable(reference.Location), joinNames(reference.Fields))
 		}
 		out.Printf("\n")
 	}
-	out.Printf("Found the name in %s and %s.\n", Count(len(w.Targets), "target"), Count(len(w.Storage)+len(w.References), "other object"))
+
+	otherObjects := len(w.Storage) + len(w.References)
+	out.Printf("Found the name in %s and %s.\n", Count(len(w.Targets), "target"), Count(otherObjects, "other object"))
 	writeCoverage(out, &w.Coverage)
 	w.writeWarnings(out)
 	writeHints(out, w.Hints)
+}
+
+// writeWhyTarget writes all findings of a target, the advice for them, and what the agents are going to do.
+func writeWhyTarget(out *Buffer, target *WhyTarget) {
+	listAll := func(*status.ResourceReport, *verdict.Finding) bool { return true }
+	writeFindings(out, &target.TargetReport, listAll)
+	for _, advice := range target.Advice {
+		out.Printf("  %s\n\n", advice)
+	}
+	if target.Agents != nil {
+		out.Printf("  Agents: %s\n\n", document.Printable(target.Agents.Message))
+	}
 }
