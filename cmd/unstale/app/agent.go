@@ -15,12 +15,18 @@ import (
 	"github.com/unstale/unstale/gossip"
 )
 
+// agentOptions holds the flags of the agent command.
 type agentOptions struct {
 	*globalOptions
-	configFile, node, role       string
-	logFormat, logLevel, logFile string
+	configFile string
+	node       string
+	role       string
+	logFormat  string
+	logLevel   string
+	logFile    string
 }
 
+// agentRoles maps the values of --role to the roles that agents advertise through gossip.
 var agentRoles = map[string]gossip.Role{"agent": gossip.RoleAgent, "pruner": gossip.RolePruner}
 
 func newAgentCommand(global *globalOptions) *cobra.Command {
@@ -44,10 +50,12 @@ The exit code is 1 if the agent failed, 2 for invalid flags or configuration, an
 	addEnumFlag(cmd, &o.role, "role", "", "Role of the agent. Only pruners perform node recovery", "agent", "pruner")
 	addEnumFlag(cmd, &o.logFormat, "log-format", "", "Log format", logFormatJSON, logFormatConsole)
 	addEnumFlag(cmd, &o.logLevel, "log-level", "", "Minimum log level. Removals are always logged", "info", "debug", "warn", "error")
-	cmd.Flags().StringVar(&o.logFile, "log-file", "", "Log to this `file`, for example as a Windows service. It is rotated at 50 MiB, and one backup is kept")
+	cmd.Flags().StringVar(&o.logFile, "log-file", "",
+		"Log to this `file`, for example as a Windows service. It is rotated at 50 MiB, and one backup is kept")
 	return cmd
 }
 
+// run sets up logging, creates the agent, and runs it until it fails or the process receives a signal.
 func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 	if o.configFile == "" {
 		return usageErrorf("--config is required")
@@ -56,44 +64,68 @@ func (o *agentOptions) run(cmd *cobra.Command, _ []string) error {
 	if err != nil {
 		return err
 	}
-	level, err := zapcore.ParseLevel(o.logLevel)
+
+	level, err := o.effectiveLogLevel(cmd)
 	if err != nil {
 		return err
-	}
-	if o.verbosity > 0 && !cmd.Flags().Changed("log-level") {
-		level = zap.DebugLevel
 	}
 	if o.logFile != "" {
 		file, err := openLogFile(o.logFile)
 		if err != nil {
 			return err
 		}
-		cmd.Root().SetErr(file) // so that the error with which the command exits is logged too
+		// Replace standard error, so that the error with which the command exits goes to the file too.
+		cmd.Root().SetErr(file)
 	}
-	writer := &checkedWriter{out: cmd.ErrOrStderr()}
-	// Undo records are logged at info level, so the agent applies a higher level itself, to its other entries only.
-	log := newLogger(writer, o.logFormat, min(level, zap.InfoLevel))
-	restConfig, err := o.restConfig(writer)
+	logOutput := &checkedWriter{out: cmd.ErrOrStderr()}
+	// Undo records are logged at info level and must never be dropped, so this logger always accepts that level. If the
+	// user has chosen a higher one, the agent applies it to its other log entries.
+	log := newLogger(logOutput, o.logFormat, min(level, zap.InfoLevel))
+
+	restConfig, err := o.restConfig(logOutput)
 	if err != nil {
 		return err
 	}
-	// Make the garbage collector respect the container's memory limit, if there is one.
+	// Make Go's garbage collector respect the container's memory limit, if there is one.
 	if _, err := memlimit.Set(); err != nil {
 		log.Debug("failed to read the container's memory limit", zap.Error(err))
 	}
-	a, err := agent.New(agent.Options{
-		ConfigFile: o.configFile, Node: node, Role: agentRoles[o.role], Version: o.build.Version, API: restConfig, UserAgent: o.userAgent(),
-		Log: log, LogLevel: level, LogVerifier: writer.newVerifier(log), LogFailed: writer.lastWriteErr,
+
+	nodeAgent, err := agent.New(agent.Options{
+		ConfigFile:  o.configFile,
+		Node:        node,
+		Role:        agentRoles[o.role],
+		Version:     o.build.Version,
+		API:         restConfig,
+		UserAgent:   o.userAgent(),
+		Log:         log,
+		LogLevel:    level,
+		LogVerifier: logOutput.newVerifier(log),
+		LogFailed:   logOutput.lastWriteErr,
 	})
 	if err != nil {
 		return usageErrorf("%w", err)
 	}
-	context.AfterFunc(cmd.Context(), func() {
+	return runAgent(cmd.Context(), nodeAgent, log)
+}
+
+// effectiveLogLevel returns the value of --log-level. If that flag is not set, -v selects the debug level.
+func (o *agentOptions) effectiveLogLevel(cmd *cobra.Command) (zapcore.Level, error) {
+	if o.verbosity > 0 && !cmd.Flags().Changed("log-level") {
+		return zap.DebugLevel, nil
+	}
+	return zapcore.ParseLevel(o.logLevel)
+}
+
+// runAgent runs the agent until it fails or ctx is canceled, and translates the result into an exit code. If the agent
+// is still running agent.StopTimeout after the cancellation, runAgent exits the process.
+func runAgent(ctx context.Context, nodeAgent *agent.Agent, log *zap.Logger) error {
+	context.AfterFunc(ctx, func() {
 		// A shutdown only exceeds StopTimeout if it is stuck, for example writing its log to a full pipe.
 		time.AfterFunc(agent.StopTimeout, func() { os.Exit(exitEntriesLeft) })
 	})
 
-	err = a.Run(cmd.Context())
+	err := nodeAgent.Run(ctx)
 	if _, ok := errors.AsType[*agent.EntriesLeftError](err); ok {
 		log.Error("stopped", zap.Error(err))
 		return &exitError{code: exitEntriesLeft}

@@ -26,20 +26,22 @@ type cluster struct {
 	opts     *targetOptions
 	cfg      *config.Config
 	client   *kube.Client
-	discover func() (*apiResources, error)
+	discover func() (*apiResources, error) // performs API discovery once, and caches the result
 	progress *printer.Progress
 
-	targets  []status.Target
-	tracker  *liveness.Tracker     // empty until it is loaded or started
-	agents   *liveness.AgentSource // nil if the configuration disables the SweepReport
-	warnings []string              // printed with the result
+	targets   []status.Target       // selected by the arguments and flags
+	tracker   *liveness.Tracker     // knows which Nodes, pods and agents exist; empty until it is loaded or started
+	agents    *liveness.AgentSource // nil if the configuration disables the SweepReport
+	uncovered []kube.APIResource    // resources that the arguments name, and that no preset covers
+	warnings  []string              // printed with the result
 }
 
 // uncoveredResourceFunc returns the targets for an argument that names a resource without a preset, or an error.
 type uncoveredResourceFunc func(*cluster, kube.APIResource) ([]status.Target, error)
 
 // connect loads the configuration, creates a client, and selects the targets that args name, or all targets if args is
-// empty. onUncovered may be nil in that case.
+// empty. It calls onUncovered for each argument that names a resource without a preset, so onUncovered may be nil if
+// there are no arguments. Call loadTracker or startTracker before evaluating the targets.
 func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered uncoveredResourceFunc) (*cluster, error) {
 	cfg, err := o.loadConfig()
 	if err != nil {
@@ -49,22 +51,40 @@ func (o *targetOptions) connect(cmd *cobra.Command, args []string, onUncovered u
 	if err != nil {
 		return nil, err
 	}
-	c := &cluster{cmd: cmd, opts: o, cfg: cfg, client: client, discover: lazyDiscovery(cmd.Context(), client), progress: printer.NewProgress(cmd.ErrOrStderr())}
+
+	c := &cluster{
+		cmd:      cmd,
+		opts:     o,
+		cfg:      cfg,
+		client:   client,
+		discover: lazyDiscovery(cmd.Context(), client),
+		progress: printer.NewProgress(cmd.ErrOrStderr()),
+	}
 	if err := c.selectTargets(args, onUncovered); err != nil {
 		return nil, err
 	}
 	c.tracker = liveness.NewTracker(client, nil, c.targets...)
-	switch cfg.Report.Name {
-	case "": // the SweepReport is disabled
-	case v1alpha1.DefaultReportName: // the agents may have another configuration, so consult all reports
-		c.agents = liveness.NewAgentSource(client, c.tracker, "")
-	default:
-		c.agents = liveness.NewAgentSource(client, c.tracker, cfg.Report.Name)
-	}
+	c.agents = newAgentSource(client, c.tracker, cfg.Report.Name)
 	return c, nil
 }
 
-// refreshAgents updates the tracker with the running agents, and returns the SweepReports that have a recent heartbeat.
+// newAgentSource returns a source that finds the running agents in the configured SweepReport. It returns nil if
+// reportName is empty, which means that the configuration disables the SweepReport.
+func newAgentSource(client *kube.Client, tracker *liveness.Tracker, reportName string) *liveness.AgentSource {
+	const allReports = ""
+	switch reportName {
+	case "":
+		return nil
+	case v1alpha1.DefaultReportName:
+		// The agents may run with another configuration than the CLI, and so use a report with another name.
+		return liveness.NewAgentSource(client, tracker, allReports)
+	default:
+		return liveness.NewAgentSource(client, tracker, reportName)
+	}
+}
+
+// refreshAgents tells the tracker which agents are running, so that their nodes count as live. It returns the
+// SweepReports that have a recent heartbeat. It does nothing if the SweepReport is disabled.
 func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, error) {
 	if c.agents == nil {
 		return nil, nil
@@ -72,7 +92,8 @@ func (c *cluster) refreshAgents(ctx context.Context) ([]*v1alpha1.SweepReport, e
 	return c.agents.Refresh(ctx)
 }
 
-// loadTracker populates the tracker without a watch, and returns the SweepReports that have a recent heartbeat.
+// loadTracker populates the tracker once, without a watch, which is enough for a command that removes nothing. It
+// returns the SweepReports that have a recent heartbeat. A failure to read them becomes a warning.
 func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
 	c.tracker.Load(ctx)
 	reports, err := c.refreshAgents(ctx)
@@ -80,8 +101,9 @@ func (c *cluster) loadTracker(ctx context.Context) []*v1alpha1.SweepReport {
 	return reports
 }
 
-// startTracker runs the tracker until stop is called, and waits for its caches. It fails if a watch is forbidden. Other
-// errors may be transient, so they are left to the reports of the affected targets.
+// startTracker runs the tracker's watches until stop is called, and waits up to one request timeout for their caches to
+// sync. It fails only if a watch is forbidden. Other errors may be transient, so they are left to the reports of the
+// affected targets.
 func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -90,14 +112,18 @@ func (c *cluster) startTracker(ctx context.Context) (stop func(), err error) {
 		cancel()
 		wg.Wait()
 	}
+
 	syncCtx, cancelSync := context.WithTimeout(ctx, c.client.Timeout())
 	defer cancelSync()
 	for _, target := range c.targets {
-		if err := c.tracker.Source(target.LivenessSource).WaitForSync(syncCtx); apierrors.IsForbidden(err) {
+		err := c.tracker.Source(target.LivenessSource).WaitForSync(syncCtx)
+		if apierrors.IsForbidden(err) {
 			stop()
-			return nil, fmt.Errorf("cannot sweep %s: %w", target.Name, kube.Explain(err, append(status.Rules(&target), status.NodeRules()...)...))
+			requiredRules := append(status.Rules(&target), status.NodeRules()...)
+			return nil, fmt.Errorf("cannot sweep %s: %w", target.Name, kube.Explain(err, requiredRules...))
 		}
 	}
+
 	_, err = c.refreshAgents(ctx)
 	c.addWarning(err)
 	return stop, nil
@@ -110,7 +136,8 @@ func (c *cluster) addWarning(err error) {
 	}
 }
 
-// buildPlan evaluates targets. The tracker must be loaded or running.
+// buildPlan reads each target and determines what a sweep would remove from it, while showing progress. It writes
+// nothing. The tracker must be loaded or running.
 func (c *cluster) buildPlan(ctx context.Context, targets []status.Target) (*sweep.Plan, error) {
 	defer c.progress.Clear()
 	plan := sweep.NewPlan(c.client, c.tracker)
@@ -129,12 +156,19 @@ func (c *cluster) scanOptions() (scan.Options, error) {
 	if err != nil {
 		return scan.Options{}, err
 	}
-	return scan.Options{Scope: c.opts.scope(), Resources: api.served, FailedGroups: api.failed, Targets: c.targets, Tracker: c.tracker}, nil
+	return scan.Options{
+		Scope:        c.opts.scope(),
+		Resources:    api.served,
+		FailedGroups: api.failed,
+		Targets:      c.targets,
+		Tracker:      c.tracker,
+	}, nil
 }
 
 // newHeader returns the header for a result of the given kind, with the scope and the warnings so far.
 func (c *cluster) newHeader(kind string) printer.Header {
-	header, scope := c.opts.newHeader(kind, c.client.Config().Host), c.opts.scope()
+	scope := c.opts.scope()
+	header := c.opts.newHeader(kind, c.client.Config().Host)
 	header.Namespace = scope.Namespace
 	header.LabelSelector = scope.LabelSelector
 	header.Warnings = c.warnings
@@ -146,14 +180,17 @@ func (c *cluster) newHint(description, subcommand string, args ...string) printe
 	return printer.Hint{Description: description, Command: c.opts.suggestCommand(c.cmd, subcommand, args...)}
 }
 
-// checkReports returns an error that names the targets that could not be evaluated or swept completely.
+// checkReports returns an error that names each target whose result is incomplete, either because the target could not
+// be read or written, or because the absence of a node could not be confirmed. It returns nil if there is none.
 func checkReports(reports []status.TargetReport) error {
+	isUnconfirmed := func(f verdict.Finding) bool { return f.Reason == verdict.Unconfirmed }
+
 	var problems []string
 	for _, report := range reports {
 		switch {
 		case report.State.Failed():
 			problems = append(problems, fmt.Sprintf("%s is %s", report.Target, report.State))
-		case hasFinding(&report, func(f verdict.Finding) bool { return f.Reason == verdict.Unconfirmed }):
+		case hasFinding(&report, isUnconfirmed):
 			problems = append(problems, report.Target+" has unconfirmed entries")
 		}
 	}
@@ -163,6 +200,7 @@ func checkReports(reports []status.TargetReport) error {
 	return fmt.Errorf("the result is incomplete: %s", strings.Join(problems, ", "))
 }
 
+// hasFinding reports whether any finding in the report satisfies match.
 func hasFinding(report *status.TargetReport, match func(verdict.Finding) bool) bool {
 	for f := range report.Findings() {
 		if match(f) {

@@ -19,64 +19,70 @@ import (
 // completionTimeout keeps the shell responsive if the API server is unreachable.
 const completionTimeout = 5 * time.Second
 
+// registerCompletion sets the shell completion of a flag. It panics on failure, which is a programming error.
 func registerCompletion(cmd *cobra.Command, flag string, complete cobra.CompletionFunc) {
 	if err := cmd.RegisterFlagCompletionFunc(flag, complete); err != nil {
 		panic(err) // the flag is undefined or already registered
 	}
 }
 
-// filterCompletions returns the candidates that start with prefix. It modifies the slice.
+// filterCompletions returns the candidates that start with prefix, and a directive that keeps the shell from offering
+// file names. It modifies the slice.
 func filterCompletions(candidates []string, prefix string) ([]string, cobra.ShellCompDirective) {
-	return slices.DeleteFunc(candidates, func(c string) bool { return !strings.HasPrefix(c, prefix) }), cobra.ShellCompDirectiveNoFileComp
+	matches := slices.DeleteFunc(candidates, func(candidate string) bool { return !strings.HasPrefix(candidate, prefix) })
+	return matches, cobra.ShellCompDirectiveNoFileComp
 }
 
-// queryCompletions calls query if a cluster is configured. Completion is best effort, so errors are ignored.
-func (o *globalOptions) queryCompletions(cmd *cobra.Command, query func(context.Context, *kube.Client)) {
+// queryCompletions returns the completion candidates that query finds in the cluster within completionTimeout.
+// Completion is best effort, so it returns none if no cluster is configured.
+func (o *globalOptions) queryCompletions(cmd *cobra.Command, query func(context.Context, *kube.Client) []string) []string {
 	ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 	defer cancel()
-	if client, err := o.newClient(cmd); err == nil {
-		query(ctx, client)
+
+	client, err := o.newClient(cmd)
+	if err != nil {
+		return nil
 	}
+	return query(ctx, client)
 }
 
-// listNames returns the names of all objects of a resource. It ignores errors.
-func listNames(ctx context.Context, client *kube.Client, resource schema.GroupVersionResource) (names []string) {
-	_ = kube.EachMetadata(ctx, client, kube.Ref{Resource: resource}, metav1.ListOptions{}, func(obj *metav1.PartialObjectMetadata) error {
+// listNames returns the names of all objects of a resource. If the list fails, it returns the names read so far.
+func listNames(ctx context.Context, client *kube.Client, resource schema.GroupVersionResource) []string {
+	var names []string
+	addName := func(obj *metav1.PartialObjectMetadata) error {
 		names = append(names, obj.Name)
 		return nil
-	})
+	}
+	_ = kube.EachMetadata(ctx, client, kube.Ref{Resource: resource}, metav1.ListOptions{}, addName)
 	return names
 }
 
+// completeContexts offers the contexts of the kubeconfig.
 func (o *globalOptions) completeContexts(_ *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
-	raw, _ := o.clientConfig().RawConfig()
-	return filterCompletions(slices.Sorted(maps.Keys(raw.Contexts)), prefix)
+	kubeconfig, _ := o.clientConfig().RawConfig() // completion is best effort
+	contexts := slices.Sorted(maps.Keys(kubeconfig.Contexts))
+	return filterCompletions(contexts, prefix)
 }
 
+// completeNamespaces offers the namespaces of the cluster.
 func (o *globalOptions) completeNamespaces(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
-	var names []string
-	o.queryCompletions(cmd, func(ctx context.Context, client *kube.Client) {
-		names = listNames(ctx, client, kube.Namespaces)
+	names := o.queryCompletions(cmd, func(ctx context.Context, client *kube.Client) []string {
+		return listNames(ctx, client, kube.Namespaces)
 	})
 	return filterCompletions(names, prefix)
 }
 
-// completeNodes offers existing Nodes, and the deleted ones that agents report as stale.
+// completeNodes offers existing Nodes, and the deleted ones that agents report as stale. If the user has typed a
+// resource type, as in "node/wor", each candidate starts with it too.
 func (o *globalOptions) completeNodes(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
-	names := sets.New[string]()
-	o.queryCompletions(cmd, func(ctx context.Context, client *kube.Client) {
-		names.Insert(listNames(ctx, client, kube.Nodes)...)
-		reports, _ := client.FindReports(ctx, "")
-		for _, report := range reports {
-			for _, target := range report.Status.Targets {
-				names.Insert(target.StaleNames()...)
-			}
-		}
-	})
-	typePrefix := prefix[:strings.IndexByte(prefix, '/')+1] // such as "node/", or empty
+	typePrefix := ""
+	if resource, _, ok := strings.Cut(prefix, "/"); ok {
+		typePrefix = resource + "/"
+	}
+
 	var candidates []string
-	for _, name := range sets.List(names) {
-		// Any agent can write the report, so do not pass arbitrary text to the shell.
+	for _, name := range o.queryCompletions(cmd, listExistingAndStaleNodes) {
+		// Any agent can write a SweepReport, so do not pass arbitrary text from it to the shell.
 		if len(validation.IsDNS1123Subdomain(name)) == 0 {
 			candidates = append(candidates, typePrefix+name)
 		}
@@ -84,19 +90,37 @@ func (o *globalOptions) completeNodes(cmd *cobra.Command, _ []string, prefix str
 	return filterCompletions(candidates, prefix)
 }
 
-// completeTargets offers presets and custom resources.
+// listExistingAndStaleNodes returns the sorted union of the names of all Nodes and the names that any SweepReport lists
+// as stale. It ignores errors.
+func listExistingAndStaleNodes(ctx context.Context, client *kube.Client) []string {
+	names := sets.New(listNames(ctx, client, kube.Nodes)...)
+	reports, _ := client.FindReports(ctx, "")
+	for _, report := range reports {
+		for _, target := range report.Status.Targets {
+			names.Insert(target.StaleNames()...)
+		}
+	}
+	return sets.List(names)
+}
+
+// completeTargets offers the presets, and the custom resources of the cluster.
 func (o *globalOptions) completeTargets(cmd *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
 	var candidates []string
 	for _, preset := range builtinPresets() {
 		candidates = append(candidates, cobra.CompletionWithDesc(preset.Name, preset.Summary))
 	}
-	o.queryCompletions(cmd, func(ctx context.Context, client *kube.Client) {
-		resources, _, _ := client.PreferredResources(ctx)
-		for _, resource := range resources {
-			if resource.IsCustom() {
-				candidates = append(candidates, resource.String())
-			}
-		}
-	})
+	candidates = append(candidates, o.queryCompletions(cmd, listCustomResources)...)
 	return filterCompletions(candidates, prefix)
+}
+
+// listCustomResources returns the names of the custom resources that the cluster serves. It ignores errors.
+func listCustomResources(ctx context.Context, client *kube.Client) []string {
+	var names []string
+	resources, _, _ := client.PreferredResources(ctx)
+	for _, resource := range resources {
+		if resource.IsCustom() {
+			names = append(names, resource.String())
+		}
+	}
+	return names
 }

@@ -17,6 +17,8 @@ type writeOptions struct {
 	output printer.Format
 	yes    bool
 	dryRun string
+	// stdoutReserved is true if standard output receives undo records, so that all other output must go elsewhere.
+	stdoutReserved bool
 	// terminal, if set, is read for the confirmation, because standard input has the undo records.
 	terminal *os.File
 }
@@ -24,7 +26,8 @@ type writeOptions struct {
 func (w *writeOptions) addFlags(cmd *cobra.Command) {
 	addOutputFlag(cmd, &w.output)
 	cmd.Flags().BoolVarP(&w.yes, "yes", "y", false, "Print the plan, but do not ask for confirmation")
-	addEnumFlag(cmd, &w.dryRun, "dry-run", "", "If client, only print the plan", "none", "client").NoOptDefVal = "client"
+	dryRunFlag := addEnumFlag(cmd, &w.dryRun, "dry-run", "", "If client, only print the plan", "none", "client")
+	dryRunFlag.NoOptDefVal = "client" // the meaning of --dry-run without a value
 }
 
 func (w *writeOptions) isDryRun() bool { return w.dryRun != "none" }
@@ -37,34 +40,42 @@ func (w *writeOptions) promptInput(cmd *cobra.Command) io.Reader {
 	return cmd.InOrStdin()
 }
 
-// planOutput returns the stream and the format for the plan. The plan goes to standard error if standard output is
-// reserved for other data, or if it is redirected and the user would not see the plan that they are asked to approve.
-func (w *writeOptions) planOutput(cmd *cobra.Command, stdoutReserved bool) (io.Writer, printer.Format) {
-	redirected := !w.yes && printer.IsTerminal(w.promptInput(cmd)) && !printer.IsTerminal(cmd.OutOrStdout())
-	switch {
-	case w.isDryRun():
+// planOutput returns the stream and the format in which to print the plan. In a dry run, the plan is the command's
+// result, so it goes to standard output in the requested format. Otherwise, it is text for the user to review. That text
+// goes to standard error if standard output is needed for other data, or if the user would not see it there.
+func (w *writeOptions) planOutput(cmd *cobra.Command) (io.Writer, printer.Format) {
+	if w.isDryRun() {
 		return cmd.OutOrStdout(), w.output
-	case stdoutReserved || redirected || w.output.IsStructured():
+	}
+
+	stdoutHasOtherData := w.stdoutReserved || w.output.IsStructured()
+	willPrompt := !w.yes && printer.IsTerminal(w.promptInput(cmd))
+	stdoutRedirected := !printer.IsTerminal(cmd.OutOrStdout())
+	if stdoutHasOtherData || (willPrompt && stdoutRedirected) {
 		return cmd.ErrOrStderr(), printer.Text
 	}
 	return cmd.OutOrStdout(), printer.Text
 }
 
-// confirm returns true if the user answers yes, or has passed --yes. It fails without a terminal, and on a signal.
+// confirm asks the user a question, and returns true if the answer is yes. With --yes, it returns true without asking.
+// It returns an error if there is no terminal to read the answer from, or if a signal interrupts the prompt.
 func (w *writeOptions) confirm(cmd *cobra.Command, question string) (bool, error) {
 	if w.yes {
 		return true, nil
 	}
-	if !printer.IsTerminal(w.promptInput(cmd)) {
+	input := w.promptInput(cmd)
+	if !printer.IsTerminal(input) {
 		return false, usageErrorf("cannot ask for confirmation, because standard input is not a terminal; review the plan and pass --yes")
 	}
+
 	fmt.Fprintf(cmd.ErrOrStderr(), "\n%s [y/N] ", question)
 	answers := make(chan string, 1)
 	// The read cannot be canceled. After a signal, the goroutine blocks until the process exits.
 	go func() {
-		line, _ := bufio.NewReader(w.promptInput(cmd)).ReadString('\n')
+		line, _ := bufio.NewReader(input).ReadString('\n')
 		answers <- strings.ToLower(strings.TrimSpace(line))
 	}()
+
 	select {
 	case answer := <-answers:
 		approved := answer == "y" || answer == "yes"
@@ -73,7 +84,7 @@ func (w *writeOptions) confirm(cmd *cobra.Command, question string) (bool, error
 		}
 		return approved, nil
 	case <-cmd.Context().Done():
-		fmt.Fprintln(cmd.ErrOrStderr())
+		fmt.Fprintln(cmd.ErrOrStderr()) // end the line of the prompt
 		return false, cmd.Context().Err()
 	}
 }

@@ -23,7 +23,8 @@ SweepReport, and log that it is missing.`,
   unstale crd | kubectl apply -f -`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return printer.Manifests(cmd.OutOrStdout(), output, fmt.Sprintf("%s---\n%s", deploy.SweepReportCRD, deploy.SweepReport))
+			manifests := fmt.Sprintf("%s---\n%s", deploy.SweepReportCRD, deploy.SweepReport)
+			return printer.Manifests(cmd.OutOrStdout(), output, manifests)
 		},
 	}
 	addManifestOutputFlag(cmd, &output)

@@ -30,21 +30,25 @@ func (e enumFlag[T]) Set(value string) error {
 	return nil
 }
 
-// addEnumFlag adds a flag with completion. The first allowed value is the default.
+// addEnumFlag adds a flag that accepts only the allowed values, and lists them in its usage text and shell completion.
+// The first allowed value is the default.
 func addEnumFlag[T ~string](cmd *cobra.Command, value *T, name, shorthand, usage string, allowed ...T) *pflag.Flag {
+	*value = allowed[0]
 	enum := enumFlag[T]{value: value}
 	for _, v := range allowed {
 		enum.allowed = append(enum.allowed, string(v))
 	}
-	*value = allowed[0]
-	flag := cmd.Flags().VarPF(enum, name, shorthand, usage+". One of: "+strings.Join(enum.allowed, ", "))
+
+	usage += ". One of: " + strings.Join(enum.allowed, ", ")
+	flag := cmd.Flags().VarPF(enum, name, shorthand, usage)
 	registerCompletion(cmd, name, cobra.FixedCompletions(enum.allowed, cobra.ShellCompDirectiveNoFileComp))
 	return flag
 }
 
-// addOutputFlag adds --output with text, JSON, YAML and any further formats.
+// addOutputFlag adds --output, which accepts text (the default), JSON, YAML and the extra formats.
 func addOutputFlag(cmd *cobra.Command, format *printer.Format, extra ...printer.Format) {
-	addEnumFlag(cmd, format, "output", "o", "Output format", append([]printer.Format{printer.Text, printer.JSON, printer.YAML}, extra...)...)
+	formats := append([]printer.Format{printer.Text, printer.JSON, printer.YAML}, extra...)
+	addEnumFlag(cmd, format, "output", "o", "Output format", formats...)
 }
 
 // addManifestOutputFlag adds --output for a command that prints YAML by default.
@@ -56,10 +60,11 @@ func addNodeFlag(cmd *cobra.Command, node *string) {
 	cmd.Flags().StringVar(node, "node", "", "The `name` of the local Node. Defaults to $NODE_NAME")
 }
 
-// localNodeName returns the value of --node, or its default.
-func localNodeName(flag string) (string, error) {
-	if name := cmp.Or(flag, os.Getenv("NODE_NAME")); name != "" {
-		return name, nil
+// localNodeName returns the value of --node, or else $NODE_NAME. It returns a usage error if both are empty.
+func localNodeName(flagValue string) (string, error) {
+	name := cmp.Or(flagValue, os.Getenv("NODE_NAME"))
+	if name == "" {
+		return "", usageErrorf("the name of the local Node is required; pass --node or set NODE_NAME")
 	}
-	return "", usageErrorf("the name of the local Node is required; pass --node or set NODE_NAME")
+	return name, nil
 }

@@ -18,45 +18,69 @@ var selectionFlags = []string{"config", "all-namespaces", "selector", "trusted"}
 // suggestCommand returns a shell command that runs a subcommand against the same cluster and targets as cmd. It
 // names the context and the kubeconfig even if the user did not, because the defaults may differ when it is pasted.
 func (o *globalOptions) suggestCommand(cmd *cobra.Command, subcommand string, args ...string) string {
-	sub, _, _ := cmd.Root().Find([]string{subcommand})
-	words := append([]string{subcommand}, args...)
-	cmd.Flags().Visit(func(flag *pflag.Flag) {
-		isConnectionFlag := o.connectionFlags.Lookup(flag.Name) != nil
-		isSupportedSelectionFlag := slices.Contains(selectionFlags, flag.Name) && sub.Flags().Lookup(flag.Name) != nil
-		if !isConnectionFlag && !isSupportedSelectionFlag {
-			return
-		}
-		values := []string{flag.Value.String()}
-		if slice, ok := flag.Value.(pflag.SliceValue); ok {
-			values = slice.GetSlice()
-		} else if flag.Name == clientcmd.FlagBearerToken || flag.Name == clientcmd.FlagPassword {
-			values = []string{"REDACTED"}
-		}
-		for _, value := range values {
-			if flag.NoOptDefVal != "" && value == flag.NoOptDefVal {
-				words = append(words, "--"+flag.Name)
-			} else {
-				words = append(words, "--"+flag.Name+"="+value)
-			}
-		}
-	})
 	program := cmd.Root().DisplayName()
-	switch env := os.Getenv(clientcmd.RecommendedConfigPathEnvVar); {
-	case o.kubeconfig != "" || env == "":
-	case len(filepath.SplitList(env)) == 1:
-		words = append(words, "--kubeconfig="+env)
-	default: // the flag accepts only one path
-		program = clientcmd.RecommendedConfigPathEnvVar + "=" + shellQuote(env) + " " + program
+	words := append([]string{subcommand}, args...)
+	words = append(words, o.inheritedFlags(cmd, subcommand)...)
+
+	kubeconfigEnv := os.Getenv(clientcmd.RecommendedConfigPathEnvVar)
+	if o.kubeconfig == "" && kubeconfigEnv != "" {
+		if len(filepath.SplitList(kubeconfigEnv)) == 1 {
+			words = append(words, "--kubeconfig="+kubeconfigEnv)
+		} else {
+			// The flag accepts only one path, so set the variable instead.
+			program = clientcmd.RecommendedConfigPathEnvVar + "=" + shellQuote(kubeconfigEnv) + " " + program
+		}
 	}
-	if name := o.contextName(); o.overrides.CurrentContext == "" && name != "" {
-		words = append(words, "--context="+name)
+	contextName := o.contextName()
+	if o.overrides.CurrentContext == "" && contextName != "" {
+		words = append(words, "--context="+contextName)
 	}
+
 	for i := range words {
 		words[i] = shellQuote(words[i])
 	}
 	return program + " " + strings.Join(words, " ")
 }
 
+// inheritedFlags returns, as command-line arguments, the flags that the user passed to cmd and that a suggested
+// subcommand must repeat: all connection flags, and the selectionFlags that the subcommand supports.
+func (o *globalOptions) inheritedFlags(cmd *cobra.Command, subcommand string) []string {
+	suggested, _, _ := cmd.Root().Find([]string{subcommand})
+	var args []string
+	cmd.Flags().Visit(func(flag *pflag.Flag) {
+		isConnectionFlag := o.connectionFlags.Lookup(flag.Name) != nil
+		isSupportedSelectionFlag := slices.Contains(selectionFlags, flag.Name) && suggested.Flags().Lookup(flag.Name) != nil
+		if isConnectionFlag || isSupportedSelectionFlag {
+			args = append(args, formatFlag(flag)...)
+		}
+	})
+	return args
+}
+
+// formatFlag returns the command-line arguments that set a flag to its current value. A repeatable flag has one
+// argument per value. Tokens and passwords are redacted.
+func formatFlag(flag *pflag.Flag) []string {
+	values := []string{flag.Value.String()}
+	if slice, ok := flag.Value.(pflag.SliceValue); ok {
+		values = slice.GetSlice()
+	} else if flag.Name == clientcmd.FlagBearerToken || flag.Name == clientcmd.FlagPassword {
+		values = []string{"REDACTED"}
+	}
+
+	var args []string
+	for _, value := range values {
+		// For example, write --trusted instead of --trusted=true.
+		valueIsImplied := flag.NoOptDefVal != "" && value == flag.NoOptDefVal
+		if valueIsImplied {
+			args = append(args, "--"+flag.Name)
+		} else {
+			args = append(args, "--"+flag.Name+"="+value)
+		}
+	}
+	return args
+}
+
+// shellSafe matches the words that a POSIX shell takes literally.
 var shellSafe = regexp.MustCompile(`^[\w@%+=:,./-]+$`)
 
 // shellQuote quotes a word for a POSIX shell, if necessary.

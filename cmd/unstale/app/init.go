@@ -33,32 +33,33 @@ trusted if its location is uncertain, for example because most of its names have
 		Example: `  unstale init gpupools.acme.io >unstale.yaml
   unstale plan --config unstale.yaml`,
 		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			client, err := o.newClient(cmd)
-			if err != nil {
-				return err
-			}
-			api, err := lazyDiscovery(cmd.Context(), client)()
-			if err != nil {
-				return err
-			}
-			resource, err := api.resolve(args[0], nil)
-			if err != nil {
-				return err
-			}
-			text, err := generateConfig(cmd.Context(), client, resource, o.scope())
-			if err != nil {
-				return err
-			}
-			return printer.Manifests(cmd.OutOrStdout(), output, text)
-		},
+		RunE: func(cmd *cobra.Command, args []string) error { return runInit(cmd, args[0], o, output) },
 	}
 	o.addScopeFlags(cmd)
 	addManifestOutputFlag(cmd, &output)
 	return cmd
 }
 
-// generateConfig searches a resource, and returns a configuration file for the locations that have node names.
+// runInit prints a generated configuration for the named resource.
+func runInit(cmd *cobra.Command, resourceName string, o *targetOptions, output printer.Format) error {
+	client, err := o.newClient(cmd)
+	if err != nil {
+		return err
+	}
+	resource, err := discoverResource(cmd.Context(), client, resourceName)
+	if err != nil {
+		return err
+	}
+	text, err := generateConfig(cmd.Context(), client, resource, o.scope())
+	if err != nil {
+		return err
+	}
+	return printer.Manifests(cmd.OutOrStdout(), output, text)
+}
+
+// generateConfig searches the objects of a resource for node names, and returns a configuration file with targets for
+// the locations that have them. A location is a map, a list, or the names of the objects themselves. It fails if it
+// finds no location that a target can cover.
 func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIResource, scope scan.Scope) (string, error) {
 	if !scope.Includes(resource) {
 		return "", usageErrorf("%s is cluster-scoped; omit --namespace", resource)
@@ -79,7 +80,9 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 	if err := tracker.WatchErr(); err != nil {
 		return "", kube.Explain(err)
 	}
+
 	for i := range locations {
+		// A name without a Node is not stale if it is another name for an existing one, such as its hostname.
 		locations[i].ExcludeAliases(tracker.Source(nil))
 		if !complete { // the unread objects may hold names that are not node names
 			locations[i].Uncertain = true
@@ -88,80 +91,118 @@ func generateConfig(ctx context.Context, client *kube.Client, resource kube.APIR
 	return formatConfig(resource, locations)
 }
 
-// unsupportedReason returns why no target can be generated for a location, or "".
-func unsupportedReason(resource kube.APIResource, l *scan.Location) string {
+// unsupportedReason returns why no target can be generated for a location, or "" if one can.
+func unsupportedReason(resource kube.APIResource, location *scan.Location) string {
 	switch {
-	case strings.Contains(l.Path, "*"):
+	case strings.Contains(location.Path, "*"):
 		return "paths cannot contain wildcards"
-	case l.Ambiguous:
-		return "both " + l.NodeField + " and another field hold node names"
-	case l.Path == document.FinalizersPath && !l.HasValidPattern():
+	case location.Ambiguous:
+		return "both " + location.NodeField + " and another field hold node names"
+	case location.Path == document.FinalizersPath && !location.HasValidPattern():
 		return "the text around the node names does not identify the finalizers of one controller"
-	case strings.HasPrefix(l.Path, "status") && !resource.HasStatus:
+	case strings.HasPrefix(location.Path, "status") && !resource.HasStatus:
 		return "the resource has no status subresource"
 	}
 	return ""
 }
 
 // formatConfig returns a configuration file with targets for the locations. Its comments list the stale names and the
-// unsupported locations. It fails if no location is supported.
+// unsupported locations. It fails if no location is supported. locations must not be empty.
 func formatConfig(resource kube.APIResource, locations []scan.Location) (string, error) {
 	var comments strings.Builder
-	entries, objects := map[string]string{}, map[string]string{} // YAML by target name
-	for _, l := range locations {
-		if reason := unsupportedReason(resource, &l); reason != "" {
-			fmt.Fprintf(&comments, "# %s also has node names, but was left out because %s.\n#\n", l.Path, reason)
+	targets := generatedTargets{entries: map[string]string{}, objects: map[string]string{}}
+	for _, location := range locations {
+		if reason := unsupportedReason(resource, &location); reason != "" {
+			fmt.Fprintf(&comments, "# %s also has node names, but was left out because %s.\n#\n", location.Path, reason)
 			continue
 		}
-		writeLocationComment(&comments, &l)
-		name := targetNameFor(resource, &l)
-		// A target cannot repeat a path, so each finalizer pattern needs its own.
-		for base, i := name, 2; l.Path == document.FinalizersPath && entries[name] != ""; i++ {
-			name = fmt.Sprintf("%s-%d", base, i)
-		}
-		header := fmt.Sprintf("- name: %s\n  resource: {group: %s, version: %s, resource: %s}\n", name, resource.Group, resource.Version, resource.Resource)
-		if !l.Uncertain {
-			header += "  trusted: true\n"
-		}
-		if l.Path == "" {
-			objects[name] = header + "  nodeName: {name: {}}\n"
-			continue
-		}
-		entries[name] = cmp.Or(entries[name], header+"  paths:\n") + "  - path: " + l.Path + "\n"
-		if l.NodeField != "" {
-			entries[name] += "    nodeField: " + l.NodeField + "\n"
-		}
-		if pattern := l.Pattern(); pattern != "" {
-			entries[name] += "    pattern: '" + pattern + "'\n"
-		}
+		writeLocationComment(&comments, &location)
+		targets.addLocation(resource, &location)
 	}
-	if len(entries)+len(objects) == 0 {
-		return "", fmt.Errorf("%s has node names in %s, but no target can be generated because %s", resource, locations[0].Path, unsupportedReason(resource, &locations[0]))
+	if len(targets.entries) == 0 && len(targets.objects) == 0 {
+		example := &locations[0]
+		return "", fmt.Errorf("%s has node names in %s, but no target can be generated because %s",
+			resource, example.Path, unsupportedReason(resource, example))
 	}
-	return fmt.Sprintf(`# Generated for %s. Review this file, and then pass it to plan and sweep with --config.
-#
-%s# For the Helm chart, copy the fields after kind into the config value.
-apiVersion: %s
-kind: %s
-%s%s`, resource, comments.String(), config.APIVersion, config.Kind, formatTargets("entries", entries), formatTargets("objects", objects)), nil
+
+	var file strings.Builder
+	fmt.Fprintf(&file, "# Generated for %s. Review this file, and then pass it to plan and sweep with --config.\n#\n", resource)
+	file.WriteString(comments.String())
+	file.WriteString("# For the Helm chart, copy the fields after kind into the config value.\n")
+	fmt.Fprintf(&file, "apiVersion: %s\nkind: %s\n", config.APIVersion, config.Kind)
+	file.WriteString(formatTargets("entries", targets.entries))
+	file.WriteString(formatTargets("objects", targets.objects))
+	return file.String(), nil
 }
 
-// targetNameFor returns the name of the target for a location. Locations in the status share a target if they are equally
-// certain.
-func targetNameFor(resource kube.APIResource, l *scan.Location) string {
+// generatedTargets holds the YAML of the targets in a generated configuration, by target name.
+type generatedTargets struct {
+	entries map[string]string // targets that remove entries from maps and lists
+	objects map[string]string // targets that delete whole objects
+}
+
+// addLocation adds a target for a location. If the location shares its target with an earlier one, it adds a path to
+// that target instead.
+func (g *generatedTargets) addLocation(resource kube.APIResource, location *scan.Location) {
+	name := targetNameFor(resource, location)
+	if location.Path == "" { // the objects themselves are named after nodes
+		g.objects[name] = formatTargetHeader(name, resource, location) + "  nodeName: {name: {}}\n"
+		return
+	}
+
+	if location.Path == document.FinalizersPath {
+		// A target cannot repeat a path, so each finalizer pattern needs its own target. Find an unused name for it.
+		baseName := name
+		for suffix := 2; g.entries[name] != ""; suffix++ {
+			name = fmt.Sprintf("%s-%d", baseName, suffix)
+		}
+	}
+	if _, exists := g.entries[name]; !exists {
+		g.entries[name] = formatTargetHeader(name, resource, location) + "  paths:\n"
+	}
+	g.entries[name] += formatEntryPath(location)
+}
+
+// formatTargetHeader returns the YAML of the fields that all targets have. The target is trusted unless it is uncertain
+// whether all names at the location are node names.
+func formatTargetHeader(name string, resource kube.APIResource, location *scan.Location) string {
+	text := "- name: " + name + "\n"
+	text += fmt.Sprintf("  resource: {group: %s, version: %s, resource: %s}\n", resource.Group, resource.Version, resource.Resource)
+	if !location.Uncertain {
+		text += "  trusted: true\n"
+	}
+	return text
+}
+
+// formatEntryPath returns the YAML of the item in a target's paths that covers the location.
+func formatEntryPath(location *scan.Location) string {
+	text := "  - path: " + location.Path + "\n"
+	if location.NodeField != "" {
+		text += "    nodeField: " + location.NodeField + "\n"
+	}
+	if pattern := location.Pattern(); pattern != "" {
+		text += "    pattern: '" + pattern + "'\n"
+	}
+	return text
+}
+
+// targetNameFor returns the name of the target for a location, such as "gpupools-status". Locations in the status get
+// the same name, and so share a target. Uncertain locations get a separate name, because their target is not trusted.
+func targetNameFor(resource kube.APIResource, location *scan.Location) string {
 	name := resource.Resource
-	if l.Path == document.FinalizersPath {
+	if location.Path == document.FinalizersPath {
 		name += "-finalizers"
-	} else if l.Path != "" {
+	} else if location.Path != "" {
 		name += "-status"
 	}
-	if l.Uncertain {
+	if location.Uncertain {
 		name += "-uncertain"
 	}
 	return name
 }
 
-// formatTargets returns a field with the targets sorted by name, or "" if there are none.
+// formatTargets returns a top-level YAML field that lists the targets in the order of their names, or "" if there are
+// none. targets maps each name to the YAML of its list item.
 func formatTargets(field string, targets map[string]string) string {
 	if len(targets) == 0 {
 		return ""
@@ -173,23 +214,32 @@ func formatTargets(field string, targets map[string]string) string {
 	return text
 }
 
-// writeLocationComment describes the evidence for a location, and lists the names to review.
-func writeLocationComment(w io.Writer, l *scan.Location) {
-	writeList := func(heading string, names []string) {
-		if len(names) > 0 {
-			fmt.Fprintf(w, "# %s\n", heading)
-		}
-		for _, name := range names {
-			fmt.Fprintf(w, "#   %s\n", printer.Quote(name))
-		}
-	}
-	fmt.Fprintf(w, "# %s: %d of %d names are existing Nodes.\n", cmp.Or(l.Path, "metadata.name"), l.Existing, l.Existing+len(l.Stale))
-	if l.Uncertain {
+// writeLocationComment writes a YAML comment that says how many names at a location are existing Nodes, and lists the
+// names that the user must review before sweeping it.
+func writeLocationComment(w io.Writer, location *scan.Location) {
+	path := cmp.Or(location.Path, "metadata.name")
+	totalNames := location.Existing + len(location.Stale)
+	fmt.Fprintf(w, "# %s: %d of %d names are existing Nodes.\n", path, location.Existing, totalNames)
+
+	staleHeading := "The entries of the following names will be removed. Verify that all of them were nodes."
+	if location.Uncertain {
 		fmt.Fprintln(w, "# This location is uncertain, so its target is not trusted. It removes only names that were observed as Nodes.")
-		writeList("To also remove the following names, verify that all of them were nodes, and then set trusted: true.", l.Stale)
-	} else {
-		writeList("The entries of the following names will be removed. Verify that all of them were nodes.", l.Stale)
+		staleHeading = "To also remove the following names, verify that all of them were nodes, and then set trusted: true."
 	}
-	writeList("The pattern also matches these finalizers, which may be in use. Exclude them before you trust the target.", l.Unrelated)
+	writeCommentList(w, staleHeading, location.Stale)
+
+	const unrelatedHeading = "The pattern also matches these finalizers, which may be in use. Exclude them before you trust the target."
+	writeCommentList(w, unrelatedHeading, location.Unrelated)
 	fmt.Fprintln(w, "#")
+}
+
+// writeCommentList writes a heading and one name per line as a YAML comment. It writes nothing if there are no names.
+func writeCommentList(w io.Writer, heading string, names []string) {
+	if len(names) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "# %s\n", heading)
+	for _, name := range names {
+		fmt.Fprintf(w, "#   %s\n", printer.Quote(name))
+	}
 }

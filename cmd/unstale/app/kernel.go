@@ -10,9 +10,12 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
+// kernelOptions holds the flags of the kernel plan command.
 type kernelOptions struct {
 	*globalOptions
-	configFile, node string
+	planOutputOptions
+	configFile string
+	node       string
 }
 
 func newKernelCommand(global *globalOptions) *cobra.Command {
@@ -26,38 +29,8 @@ func newKernelCommand(global *globalOptions) *cobra.Command {
 	return cmd
 }
 
-// newView returns a view of the kernel tables that --config or the presets define, and the address of the API server.
-func (o *kernelOptions) newView(cmd *cobra.Command, presets []string) (_ *kernel.View, host string, _ error) {
-	node, err := localNodeName(o.node)
-	if err != nil {
-		return nil, "", err
-	}
-	var cfg *config.Config
-	switch {
-	case (o.configFile != "") == (len(presets) > 0):
-		err = errors.New("specify either --config or presets, such as calico")
-	case o.configFile != "":
-		cfg, err = config.Load(o.configFile)
-	default:
-		cfg, err = presetConfig(presets...)
-	}
-	if err == nil && cfg.Kernel == nil {
-		err = errors.New("the configuration has no kernel tables; see docs/tasks/enable-kernel-scrubbing.md")
-	}
-	if err != nil {
-		return nil, "", usageErrorf("%w", err)
-	}
-	restConfig, err := o.restConfig(cmd.ErrOrStderr())
-	if err != nil {
-		return nil, "", err
-	}
-	view, err := kernel.NewView(cmd.Context(), cfg, restConfig, o.userAgent(), node)
-	return view, restConfig.Host, err
-}
-
 func newKernelPlanCommand(global *globalOptions) *cobra.Command {
 	o := &kernelOptions{globalOptions: global}
-	out := &planOutputOptions{}
 	cmd := &cobra.Command{
 		Use:   "plan [PRESET]...",
 		Short: "Show which kernel table entries would be removed, and why the rest are kept",
@@ -68,16 +41,48 @@ nothing.
 The exit code is 1 if a table could not be read completely.`,
 		Example: `  unstale kernel plan calico --node worker-1
   unstale kernel plan --config unstale.yaml --node worker-1 --all -o wide`,
-		RunE: func(cmd *cobra.Command, presets []string) error {
-			view, host, err := o.newView(cmd, presets)
-			if err != nil {
-				return err
-			}
-			return out.printPlan(cmd, &printer.Plan{Header: o.newHeader("Plan", host), Targets: view.Plan(cmd.Context())})
-		},
+		RunE: o.runPlan,
 	}
 	cmd.Flags().StringVar(&o.configFile, "config", "", "Path to a configuration `file`")
 	addNodeFlag(cmd, &o.node)
-	out.addFlags(cmd)
+	o.planOutputOptions.addFlags(cmd)
 	return cmd
+}
+
+// runPlan reads the kernel tables that --config or the presets define, and prints the verdicts for their entries.
+func (o *kernelOptions) runPlan(cmd *cobra.Command, presets []string) error {
+	node, err := localNodeName(o.node)
+	if err != nil {
+		return err
+	}
+	cfg, err := o.loadConfig(presets)
+	if err != nil {
+		return usageErrorf("%w", err)
+	}
+	if cfg.Kernel == nil {
+		return usageErrorf("the configuration has no kernel tables; see docs/tasks/enable-kernel-scrubbing.md")
+	}
+	restConfig, err := o.restConfig(cmd.ErrOrStderr())
+	if err != nil {
+		return err
+	}
+
+	view, err := kernel.NewView(cmd.Context(), cfg, restConfig, o.userAgent(), node)
+	if err != nil {
+		return err
+	}
+	plan := &printer.Plan{Header: o.newHeader("Plan", restConfig.Host), Targets: view.Plan(cmd.Context())}
+	return o.printPlan(cmd, plan)
+}
+
+// loadConfig returns the configuration in --config, or one that consists of the presets. Exactly one must be given.
+func (o *kernelOptions) loadConfig(presets []string) (*config.Config, error) {
+	switch {
+	case o.configFile != "" && len(presets) == 0:
+		return config.Load(o.configFile)
+	case o.configFile == "" && len(presets) > 0:
+		return presetConfig(presets...)
+	default:
+		return nil, errors.New("specify either --config or presets, such as calico")
+	}
 }

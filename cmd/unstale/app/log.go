@@ -30,7 +30,9 @@ func newLogger(w io.Writer, format string, level zapcore.Level) *zap.Logger {
 		cfg.EncodeDuration = zapcore.StringDurationEncoder
 		encoder = zapcore.NewConsoleEncoder(cfg)
 	}
-	return zap.New(zapcore.NewCore(encoder, zapcore.Lock(zapcore.AddSync(escapingWriter{w})), level))
+
+	sink := zapcore.Lock(zapcore.AddSync(escapingWriter{out: w}))
+	return zap.New(zapcore.NewCore(encoder, sink, level))
 }
 
 // escapingWriter replaces unprintable characters with JSON escapes, so that untrusted names cannot forge log lines or
@@ -60,7 +62,8 @@ type checkedWriter struct {
 	partial     bool       // the output ends with an incomplete line
 }
 
-// Write writes complete lines. It first terminates any line that an earlier failure left incomplete.
+// Write writes p, which must consist of complete lines, and records the result. If an earlier failure left a line
+// incomplete, it first ends that line, so that p is not appended to the fragment.
 func (c *checkedWriter) Write(p []byte) (n int, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,6 +74,7 @@ func (c *checkedWriter) Write(p []byte) (n int, err error) {
 		n, err = c.out.Write(p)
 		c.partial = err != nil && n > 0
 	}
+
 	c.lastErr = err
 	if err != nil {
 		c.failures++
@@ -93,23 +97,34 @@ func (c *checkedWriter) failureCount() (failures int, lastFailure error) {
 	return c.failures, c.lastFailure
 }
 
-// newVerifier returns a status.LogVerifier for a logger that writes to c. A failed write cannot be attributed to one
-// removal, so it fails all removals that are in progress.
+// newVerifier returns a status.LogVerifier for log, which must write to c. The agent uses it to make sure that the undo
+// record of a removal was logged before it removes anything. A failed write cannot be attributed to one removal, so it
+// fails all removals that are in progress.
 func (c *checkedWriter) newVerifier(log *zap.Logger) status.LogVerifier {
 	return func() (func() error, error) {
-		if err := c.lastWriteErr(); err != nil {
-			// This entry also probes whether the log is writable again.
-			log.Warn("log entries were lost", zap.Error(err))
-			if err := c.lastWriteErr(); err != nil {
-				return nil, err
-			}
+		if err := c.checkWritable(log); err != nil {
+			return nil, err
 		}
-		before, _ := c.failureCount()
-		return func() error {
-			if failures, err := c.failureCount(); failures != before {
-				return err
+
+		failuresBefore, _ := c.failureCount()
+		verify := func() error {
+			failures, lastFailure := c.failureCount()
+			if failures != failuresBefore {
+				return lastFailure
 			}
 			return nil
-		}, nil
+		}
+		return verify, nil
 	}
+}
+
+// checkWritable returns nil if the last write succeeded. Otherwise, it logs a warning to find out whether the output
+// has recovered, and returns the result of that write. log must write to c.
+func (c *checkedWriter) checkWritable(log *zap.Logger) error {
+	err := c.lastWriteErr()
+	if err == nil {
+		return nil
+	}
+	log.Warn("log entries were lost", zap.Error(err))
+	return c.lastWriteErr()
 }

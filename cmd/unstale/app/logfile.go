@@ -32,10 +32,14 @@ func openLogFile(path string) (logFile, error) {
 // Write appends p, and rotates the file first if necessary. Rotation fails on Windows while another process has the
 // file open. In that case the file keeps growing, because a failed write would block removals.
 func (l logFile) Write(p []byte) (int, error) {
-	if n, err := l.Logger.Write(p); err == nil || n > 0 {
+	n, err := l.Logger.Write(p)
+	if err == nil || n > 0 {
 		return n, err
 	}
-	_ = l.Close() // makes lumberjack reopen the file, instead of overwriting p from its old offset
+
+	// Nothing was written, as after a failed rotation, so bypass lumberjack. Closing it makes its next write reopen the
+	// file. Otherwise, it could continue from its old offset and overwrite p.
+	_ = l.Close()
 	return appendToFile(l.Filename, p)
 }
 

@@ -37,36 +37,43 @@ type globalOptions struct {
 	connectionFlags *pflag.FlagSet
 }
 
+// addFlags adds kubectl's connection flags and -v to the root command, from which all subcommands inherit them.
 func (o *globalOptions) addFlags(root *cobra.Command) {
+	flagInfo := clientcmd.RecommendedConfigOverrideFlags("")
+	flagInfo.ClusterOverrideFlags.APIServer.ShortName = "s"
+	flagInfo.ContextOverrideFlags.Namespace.Description = "Limit the command to this namespace, and skip cluster-scoped resources"
+	flagInfo.Timeout.Description = "Time limit for a single request, such as 30s. 0 means " + kube.RequestTimeout.String()
+
 	o.connectionFlags = pflag.NewFlagSet("connection", pflag.ContinueOnError)
 	o.connectionFlags.StringVar(&o.kubeconfig, clientcmd.RecommendedConfigPathFlag, "", "Path to the kubeconfig file")
-	names := clientcmd.RecommendedConfigOverrideFlags("")
-	names.ClusterOverrideFlags.APIServer.ShortName = "s"
-	names.ContextOverrideFlags.Namespace.Description = "Limit the command to this namespace, and skip cluster-scoped resources"
-	names.Timeout.Description = "Time limit for a single request, such as 30s. 0 means " + kube.RequestTimeout.String()
-	clientcmd.BindOverrideFlags(&o.overrides, o.connectionFlags, names)
+	clientcmd.BindOverrideFlags(&o.overrides, o.connectionFlags, flagInfo)
+
 	root.PersistentFlags().AddFlagSet(o.connectionFlags)
 	root.PersistentFlags().IntVarP(&o.verbosity, "v", "v", 0, "Log level: 1 logs each removal, and 6 each request")
 	registerCompletion(root, clientcmd.FlagContext, o.completeContexts)
 	registerCompletion(root, clientcmd.FlagNamespace, o.completeNamespaces)
 }
 
+// clientConfig returns a loader that finds the kubeconfig as kubectl does, and applies the connection flags.
 func (o *globalOptions) clientConfig() clientcmd.ClientConfig {
 	rules := clientcmd.NewDefaultClientConfigLoadingRules()
 	rules.ExplicitPath = o.kubeconfig
 	return clientcmd.NewNonInteractiveDeferredLoadingClientConfig(rules, &o.overrides)
 }
 
-// restConfig loads the kubeconfig, or the service account in a pod. errOut receives the request log.
+// restConfig returns the client configuration from the kubeconfig, or from the service account in a pod, with the
+// connection flags applied. With -v=6 or higher, each request is logged to errOut.
 func (o *globalOptions) restConfig(errOut io.Writer) (*rest.Config, error) {
 	cfg, err := o.clientConfig().ClientConfig()
-	if clientcmd.IsEmptyConfig(err) { // client-go suggests an obsolete variable
+	if clientcmd.IsEmptyConfig(err) {
+		// Replace client-go's message, which suggests an obsolete environment variable.
 		return nil, usageErrorf("no kubeconfig was found; set KUBECONFIG or pass --kubeconfig")
 	}
 	if err != nil {
 		return nil, usageErrorf("load the kubeconfig: %w", err)
 	}
-	// clientcmd ignores these overrides for a service account.
+
+	// Apply --as and --request-timeout here, because clientcmd ignores them when it uses a pod's service account.
 	if user := o.overrides.AuthInfo; user.Impersonate != "" {
 		cfg.Impersonate.UserName = user.Impersonate
 		cfg.Impersonate.UID = user.ImpersonateUID
@@ -76,13 +83,14 @@ func (o *globalOptions) restConfig(errOut io.Writer) (*rest.Config, error) {
 	if err != nil || cfg.Timeout < 0 {
 		return nil, usageErrorf("invalid --request-timeout %q: must be a duration such as 30s", o.overrides.Timeout)
 	}
+
 	if o.verbosity >= requestVerbosity {
-		cfg.Wrap(func(next http.RoundTripper) http.RoundTripper { return requestLogger{next, errOut} })
+		cfg.Wrap(func(next http.RoundTripper) http.RoundTripper { return requestLogger{next: next, out: errOut} })
 	}
 	return cfg, nil
 }
 
-// newClient returns a client. It sends no requests.
+// newClient returns a client for the cluster that the flags select, limited to cliQPS. It sends no requests.
 func (o *globalOptions) newClient(cmd *cobra.Command) (*kube.Client, error) {
 	cfg, err := o.restConfig(cmd.ErrOrStderr())
 	if err != nil {
@@ -106,10 +114,12 @@ func (o *globalOptions) contextName() string {
 	return cmp.Or(o.overrides.CurrentContext, raw.CurrentContext)
 }
 
-// newHeader returns the header for output about the cluster at host.
+// newHeader returns the header for output about the cluster at host. It identifies the cluster by the name of the
+// context, and adds host if that name alone is missing or would be misleading.
 func (o *globalOptions) newHeader(kind, host string) printer.Header {
 	name := o.contextName()
-	if name == "" || o.overrides.ClusterInfo.Server != "" || o.overrides.Context.Cluster != "" {
+	clusterOverridden := o.overrides.ClusterInfo.Server != "" || o.overrides.Context.Cluster != ""
+	if name == "" || clusterOverridden {
 		name = fmt.Sprintf("%s (%s)", cmp.Or(name, "none"), host)
 	}
 	return printer.Header{TypeMeta: printer.TypeOf(kind), Context: name}
@@ -121,13 +131,18 @@ type requestLogger struct {
 	out  io.Writer
 }
 
+// RoundTrip sends the request, and logs a line with its status or error and its latency.
 func (l requestLogger) RoundTrip(req *http.Request) (*http.Response, error) {
 	start := time.Now()
 	resp, err := l.next.RoundTrip(req)
-	outcome := fmt.Sprint(err)
-	if err == nil {
+	latency := time.Since(start).Round(time.Millisecond)
+
+	var outcome string
+	if err != nil {
+		outcome = err.Error()
+	} else {
 		outcome = resp.Status
 	}
-	fmt.Fprintf(l.out, "%s %s %s in %s\n", req.Method, req.URL.Redacted(), outcome, time.Since(start).Round(time.Millisecond))
+	fmt.Fprintf(l.out, "%s %s %s in %s\n", req.Method, req.URL.Redacted(), outcome, latency)
 	return resp, err
 }

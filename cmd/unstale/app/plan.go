@@ -12,6 +12,7 @@ import (
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/noderecovery"
 	"github.com/unstale/unstale/status/scan"
+	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
 )
 
@@ -47,18 +48,27 @@ func (o *planOutputOptions) printPlan(cmd *cobra.Command, plan *printer.Plan) er
 	return nil
 }
 
-// needsAttention reports whether a target has node recovery actions, or stale state that is not kept on purpose.
-func needsAttention(t status.TargetReport) bool {
-	if t.Count(verdict.Remove)+t.Count(noderecovery.Taint)+t.Count(noderecovery.Prune) > 0 {
+// needsAttention reports whether a target makes --exit-code fail. That is the case if something would be removed, if
+// node recovery would taint or delete a Node, or if the state of a deleted node is kept without the user asking for it.
+func needsAttention(report status.TargetReport) bool {
+	actions := report.Count(verdict.Remove) + report.Count(noderecovery.Taint) + report.Count(noderecovery.Prune)
+	if actions > 0 {
 		return true
 	}
-	return (t.Kind == status.KindEntries || t.Kind == status.KindObjects) && hasFinding(&t, func(f verdict.Finding) bool {
-		return scan.IsBlocked(&f) && f.Reason != verdict.KeptByAnnotation && f.Reason != verdict.KeepIfMatched
+
+	// scan.IsBlocked does not apply to the findings of kernel tables and node recovery.
+	if report.Kind != status.KindEntries && report.Kind != status.KindObjects {
+		return false
+	}
+	return hasFinding(&report, func(f verdict.Finding) bool {
+		keptOnPurpose := f.Reason == verdict.KeptByAnnotation || f.Reason == verdict.KeepIfMatched
+		return scan.IsBlocked(&f) && !keptOnPurpose
 	})
 }
 
 func newPlanCommand(global *globalOptions) *cobra.Command {
-	o, out := &targetOptions{globalOptions: global}, &planOutputOptions{}
+	o := &targetOptions{globalOptions: global}
+	out := &planOutputOptions{}
 	cmd := &cobra.Command{
 		Use:   "plan [PRESET|TARGET|RESOURCE]...",
 		Short: "Show what would be removed, and why the rest is kept",
@@ -83,12 +93,9 @@ The exit code is 1 if a target could not be evaluated completely.`,
 	return cmd
 }
 
+// runPlan evaluates the targets that args select, and prints the plan with suggestions for the next command.
 func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutputOptions) error {
-	var hints []printer.Hint
-	c, err := o.connect(cmd, args, func(c *cluster, resource kube.APIResource) ([]status.Target, error) {
-		hints = append(hints, c.newHint("No preset covers "+resource.String()+". To sweep it, generate a configuration for --config", "init", resource.String()))
-		return c.discoverTargets(resource)
-	})
+	c, err := o.connect(cmd, args, (*cluster).discoverTargets)
 	if err != nil {
 		return err
 	}
@@ -99,20 +106,43 @@ func runPlan(cmd *cobra.Command, args []string, o *targetOptions, out *planOutpu
 		return err
 	}
 	c.warnings = append(c.warnings, plan.OverLimit...)
-	if plan.Size() > 0 && len(hints) == 0 {
-		hints = append(hints, c.newHint("To remove the stale entries", "sweep", args...))
-	}
+
 	reports := plan.Reports
-	if c.cfg.NodeRecovery != nil && len(args) == 0 && o.scope() == (scan.Scope{}) {
-		reports = append(reports, noderecovery.New(c.cfg.RecoveryOptions(o.userAgent()), c.client, zap.NewNop()).Plan(ctx))
+	coversWholeCluster := len(args) == 0 && o.scope() == scan.Scope{}
+	if c.cfg.NodeRecovery != nil && coversWholeCluster {
+		recovery := noderecovery.New(c.cfg.RecoveryOptions(o.userAgent()), c.client, zap.NewNop())
+		reports = append(reports, recovery.Plan(ctx))
 	}
-	if slices.ContainsFunc(reports, func(t status.TargetReport) bool { return t.State == status.Forbidden }) {
-		hints = append(hints, printer.Hint{Description: "To print a role that can read all presets", Command: cmd.Root().DisplayName() + " presets --rbac --read-only"})
-	}
+
+	hints := c.planHints(plan, reports, args)
 	return out.printPlan(cmd, &printer.Plan{Header: c.newHeader("Plan"), Targets: reports, Hints: hints})
 }
 
-// discoverTargets returns untrusted targets for the locations of node names in a resource.
+// planHints suggests the commands to run after plan was called with args. reports holds the reports of the plan, and
+// that of node recovery if there is one.
+func (c *cluster) planHints(plan *sweep.Plan, reports []status.TargetReport, args []string) []printer.Hint {
+	var hints []printer.Hint
+	for _, resource := range c.uncovered {
+		description := "No preset covers " + resource.String() + ". To sweep it, generate a configuration for --config"
+		hints = append(hints, c.newHint(description, "init", resource.String()))
+	}
+	// The sweep command would reject an argument that names a resource without a preset.
+	if plan.Size() > 0 && len(c.uncovered) == 0 {
+		hints = append(hints, c.newHint("To remove the stale entries", "sweep", args...))
+	}
+
+	isForbidden := func(report status.TargetReport) bool { return report.State == status.Forbidden }
+	if slices.ContainsFunc(reports, isForbidden) {
+		hints = append(hints, printer.Hint{
+			Description: "To print a role that can read all presets",
+			Command:     c.cmd.Root().DisplayName() + " presets --rbac --read-only",
+		})
+	}
+	return hints
+}
+
+// discoverTargets searches a resource without a preset for node names, and returns the targets that the init command
+// would generate for it. The user has not reviewed them, so none is trusted.
 func (c *cluster) discoverTargets(resource kube.APIResource) ([]status.Target, error) {
 	text, err := generateConfig(c.cmd.Context(), c.client, resource, c.opts.scope())
 	if err != nil {
@@ -122,6 +152,7 @@ func (c *cluster) discoverTargets(resource kube.APIResource) ([]status.Target, e
 	if err != nil {
 		return nil, err
 	}
+
 	cfg.Mode = status.Enforce
 	targets := cfg.StatusTargets()
 	for i := range targets {

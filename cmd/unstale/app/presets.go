@@ -22,9 +22,15 @@ import (
 	"github.com/unstale/unstale/status/kube"
 )
 
+// presetsOptions holds the flags of the presets command.
+type presetsOptions struct {
+	rbac     bool
+	readOnly bool
+	output   printer.Format
+}
+
 func newPresetsCommand() *cobra.Command {
-	var rbac, readOnly bool
-	var output printer.Format
+	o := &presetsOptions{}
 	cmd := &cobra.Command{
 		Use:   "presets [NAME]",
 		Short: "List the built-in presets, or print one",
@@ -37,36 +43,48 @@ sweeping it requires. With --rbac and --read-only, print one ClusterRole that ca
 		ValidArgsFunction: func(_ *cobra.Command, _ []string, prefix string) ([]string, cobra.ShellCompDirective) {
 			return filterCompletions(presetNames(), prefix)
 		},
-		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			var manifests string
-			switch {
-			case readOnly && (!rbac || len(args) > 0):
-				err = usageErrorf("--read-only requires --rbac, and does not accept a preset")
-			case readOnly:
-				manifests, err = readOnlyRole()
-			case len(args) == 0 && rbac:
-				err = usageErrorf("--rbac requires the name of a preset, or --read-only")
-			case len(args) == 0:
-				return printer.Print(cmd.OutOrStdout(), output, newPresetList())
-			case rbac:
-				manifests, err = presetRoles(args[0])
-			default:
-				preset, ok := findPreset(args[0])
-				if !ok {
-					return unknownPresetError(args[0])
-				}
-				manifests = preset.YAML
-			}
-			if err != nil {
-				return err
-			}
-			return printer.Manifests(cmd.OutOrStdout(), output, manifests)
-		},
+		RunE: o.run,
 	}
-	cmd.Flags().BoolVar(&rbac, "rbac", false, "Print the RBAC roles for the preset")
-	cmd.Flags().BoolVar(&readOnly, "read-only", false, "With --rbac, print a read-only role for all presets")
-	addOutputFlag(cmd, &output)
+	cmd.Flags().BoolVar(&o.rbac, "rbac", false, "Print the RBAC roles for the preset")
+	cmd.Flags().BoolVar(&o.readOnly, "read-only", false, "With --rbac, print a read-only role for all presets")
+	addOutputFlag(cmd, &o.output)
 	return cmd
+}
+
+// run lists the presets, or prints the manifests that the argument and the flags ask for.
+func (o *presetsOptions) run(cmd *cobra.Command, args []string) error {
+	if len(args) == 0 && !o.rbac && !o.readOnly {
+		return printer.Print(cmd.OutOrStdout(), o.output, newPresetList())
+	}
+	manifests, err := o.buildManifests(args)
+	if err != nil {
+		return err
+	}
+	return printer.Manifests(cmd.OutOrStdout(), o.output, manifests)
+}
+
+// buildManifests returns the YAML of the read-only role, of the named preset's roles, or of the named preset itself,
+// depending on the flags. It returns a usage error if the flags and the argument do not fit together.
+func (o *presetsOptions) buildManifests(args []string) (string, error) {
+	if o.readOnly {
+		if !o.rbac || len(args) > 0 {
+			return "", usageErrorf("--read-only requires --rbac, and does not accept a preset")
+		}
+		return readOnlyRole()
+	}
+	if len(args) == 0 {
+		return "", usageErrorf("--rbac requires the name of a preset, or --read-only")
+	}
+
+	name := args[0]
+	if o.rbac {
+		return presetRoles(name)
+	}
+	preset, ok := findPreset(name)
+	if !ok {
+		return "", unknownPresetError(name)
+	}
+	return preset.YAML, nil
 }
 
 // builtinPresets returns the presets, which are parsed once. Callers must not modify them.
@@ -81,9 +99,11 @@ func presetNames() (names []string) {
 
 // targetNames returns the names of a preset's targets, without its kernel tables.
 func targetNames(preset config.Preset) []string {
-	return (&config.Config{Entries: preset.Entries, Objects: preset.Objects}).TargetNames()
+	cfg := &config.Config{Entries: preset.Entries, Objects: preset.Objects}
+	return cfg.TargetNames()
 }
 
+// findPreset returns the built-in preset with this name, and whether there is one.
 func findPreset(name string) (config.Preset, bool) {
 	return firstPreset(func(p config.Preset) bool { return p.Name == name })
 }
@@ -93,9 +113,12 @@ func presetForTarget(target string) (config.Preset, bool) {
 	return firstPreset(func(p config.Preset) bool { return slices.Contains(targetNames(p), target) })
 }
 
+// firstPreset returns the first built-in preset that satisfies match, and whether there is one.
 func firstPreset(match func(config.Preset) bool) (config.Preset, bool) {
-	if i := slices.IndexFunc(builtinPresets(), match); i >= 0 {
-		return builtinPresets()[i], true
+	for _, preset := range builtinPresets() {
+		if match(preset) {
+			return preset, true
+		}
 	}
 	return config.Preset{}, false
 }
@@ -104,14 +127,21 @@ func unknownPresetError(name string) error {
 	return usageErrorf("unknown preset %q; the presets are: %s", name, strings.Join(presetNames(), ", "))
 }
 
-// presetConfig returns a configuration that consists of presets.
+// presetConfig returns the configuration of a file that lists only the named presets. Repeated names are ignored, and
+// an unknown name is a usage error.
 func presetConfig(names ...string) (*config.Config, error) {
 	for _, name := range names {
 		if _, ok := findPreset(name); !ok {
 			return nil, unknownPresetError(name)
 		}
 	}
-	text, err := json.Marshal(map[string]any{"apiVersion": config.APIVersion, "kind": config.Kind, "presets": slices.Compact(slices.Sorted(slices.Values(names)))})
+
+	// Parse a real document, so that the presets are expanded, defaulted and validated like those in a file.
+	text, err := json.Marshal(map[string]any{
+		"apiVersion": config.APIVersion,
+		"kind":       config.Kind,
+		"presets":    sets.List(sets.New(names...)),
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -126,28 +156,40 @@ func newPresetList() *printer.PresetList {
 	return list
 }
 
-// presetRoles returns a ClusterRole for sweeping a preset, and a Role for each namespace that a target is limited to.
+// presetRoles returns the manifests of the roles that sweeping a preset requires: a ClusterRole, and a Role for each
+// namespace that a target is limited to.
 func presetRoles(name string) (string, error) {
 	cfg, err := presetConfig(name)
 	if err != nil {
 		return "", err
 	}
 	cfg.Mode = status.Enforce
+
 	var rules []kube.Rule
 	if targets := cfg.StatusTargets(); len(targets) > 0 {
-		rules = append(status.NodeRules(), kube.ClusterUIDRule(), kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get", "list"))
-		for _, t := range targets {
-			rules = append(rules, status.Rules(&t)...)
-			if t.Objects != nil && t.Mode == status.Enforce {
-				// A sweep reads each object for the undo file, and records an Event for its deletion.
-				rules = append(rules, kube.Allow(t.Namespace, t.Resource.Group, t.Resource.Resource, "get"), kube.Allow(t.Namespace, "", "events", "create"))
-			}
-		}
+		rules = sweepRules(targets)
 	}
 	if cfg.Kernel != nil {
 		rules = append(rules, kernel.Rules()...)
 	}
 	return formatRoles("unstale-"+name, rules)
+}
+
+// sweepRules returns the RBAC rules that the sweep command needs for the targets.
+func sweepRules(targets []status.Target) []kube.Rule {
+	readReports := kube.Allow("", v1alpha1.SweepReports.Group, v1alpha1.SweepReports.Resource, "get", "list")
+	rules := append(status.NodeRules(), kube.ClusterUIDRule(), readReports)
+	for _, target := range targets {
+		rules = append(rules, status.Rules(&target)...)
+		if target.Objects != nil && target.Mode == status.Enforce {
+			// A sweep reads each object for the undo file, and records an Event for its deletion.
+			rules = append(rules,
+				kube.Allow(target.Namespace, target.Resource.Group, target.Resource.Resource, "get"),
+				kube.Allow(target.Namespace, "", "events", "create"),
+			)
+		}
+	}
+	return rules
 }
 
 // readOnlyRole returns a ClusterRole for planning all presets and checking storage.
@@ -166,21 +208,30 @@ func readOnlyRole() (string, error) {
 	for _, t := range cfg.StatusTargets() {
 		byGroup[t.Resource.Group] = append(byGroup[t.Resource.Group], t.Resource.Resource)
 	}
+
 	var rules []kube.Rule
 	for _, group := range slices.Sorted(maps.Keys(byGroup)) {
-		rules = append(rules, kube.Rule{PolicyRule: rbacv1.PolicyRule{APIGroups: []string{group}, Resources: sets.List(sets.New(byGroup[group]...)), Verbs: []string{"get", "list"}}})
+		resources := sets.New(byGroup[group]...) // several targets can have the same resource
+		rules = append(rules, kube.Rule{PolicyRule: rbacv1.PolicyRule{
+			APIGroups: []string{group},
+			Resources: sets.List(resources),
+			Verbs:     []string{"get", "list"},
+		}})
 	}
 	return formatRoles("unstale-read-only", rules)
 }
 
-// formatRoles returns the manifests of one role for each namespace in rules.
+// formatRoles returns YAML manifests that grant the rules: a ClusterRole for the rules without a namespace, and a Role
+// for each namespace. All roles get the same name. Duplicate rules are dropped.
 func formatRoles(name string, rules []kube.Rule) (string, error) {
 	byNamespace := map[string][]rbacv1.PolicyRule{}
 	for _, rule := range rules {
-		if !slices.ContainsFunc(byNamespace[rule.Namespace], func(r rbacv1.PolicyRule) bool { return reflect.DeepEqual(r, rule.PolicyRule) }) {
+		isSameRule := func(other rbacv1.PolicyRule) bool { return reflect.DeepEqual(other, rule.PolicyRule) }
+		if !slices.ContainsFunc(byNamespace[rule.Namespace], isSameRule) {
 			byNamespace[rule.Namespace] = append(byNamespace[rule.Namespace], rule.PolicyRule)
 		}
 	}
+
 	var manifests []string
 	for _, namespace := range slices.Sorted(maps.Keys(byNamespace)) {
 		role := rbacv1.Role{

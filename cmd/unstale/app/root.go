@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -36,58 +37,78 @@ type BuildInfo struct {
 
 // Main runs the command line in os.Args and returns the exit code.
 func Main(build BuildInfo) int {
-	signals := make(chan os.Signal, 2)
+	signals := make(chan os.Signal, 2) // the first signal cancels the command, and the second exits the process
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
-	return runAsService(signals, func() int { return execute(contextWithSignals(signals), build, os.Args) })
+	return runAsService(signals, func() int {
+		return execute(contextWithSignals(signals), build, os.Args)
+	})
 }
 
-// execute runs a command line, prints its error if there is one, and returns the exit code. args[0] is the binary.
-func execute(ctx context.Context, build BuildInfo, args []string) int {
-	program, args := strings.TrimSuffix(filepath.Base(args[0]), ".exe"), args[1:]
+// execute runs a command line, prints its error if there is one, and returns the exit code. As in os.Args, the first
+// element of argv is the path of the binary.
+func execute(ctx context.Context, build BuildInfo, argv []string) int {
+	program := strings.TrimSuffix(filepath.Base(argv[0]), ".exe")
+	args := argv[1:]
 	if program == "kubectl_complete-unstale" { // kubectl runs this to complete the arguments of a plugin
 		args = append([]string{cobra.ShellCompRequestCmd}, args...)
 	}
+
 	root := newRootCommand(build, program)
 	root.SetArgs(args)
-	parsed := false // an error before parsing completes is a usage error
-	root.PersistentPreRun = func(*cobra.Command, []string) { parsed = true }
+	// cobra's errors have no type that marks a usage error, but it runs this hook only if the command line is valid.
+	commandLineValid := false
+	root.PersistentPreRun = func(*cobra.Command, []string) { commandLineValid = true }
 
 	cmd, err := root.ExecuteContextC(ctx)
 	if err == nil {
 		return exitOK
 	}
-	code := exitFailed
-	if exitErr, ok := errors.AsType[*exitError](err); ok {
-		code, err = exitErr.code, exitErr.cause
-	} else if interrupted, ok := errors.AsType[*exitError](context.Cause(ctx)); ok {
-		code, err = interrupted.code, interrupted.cause
-	} else if !parsed {
-		code = exitUsage
-		err = fmt.Errorf("%w\nRun '%s --help' for usage", err, cmd.CommandPath())
+
+	exit := &exitError{code: exitFailed, cause: err}
+	if fromCommand, ok := errors.AsType[*exitError](err); ok {
+		exit = fromCommand
+	} else if fromSignal, ok := errors.AsType[*exitError](context.Cause(ctx)); ok {
+		exit = fromSignal
+	} else if !commandLineValid {
+		exit = &exitError{code: exitUsage, cause: fmt.Errorf("%w\nRun '%s --help' for usage", err, cmd.CommandPath())}
 	}
-	if err != nil {
-		for line := range strings.Lines("unstale: " + err.Error()) {
-			fmt.Fprintln(root.ErrOrStderr(), document.Printable(strings.ReplaceAll(strings.TrimSuffix(line, "\n"), "\t", "  ")))
-		}
+	if exit.cause != nil {
+		printError(root.ErrOrStderr(), exit.cause)
 	}
-	return code
+	return exit.code
 }
 
-// contextWithSignals returns a context that the first signal cancels. A second signal exits the process explicitly,
-// because the default action of a signal has no effect on PID 1 in a container.
+// printError prints an error, which may contain untrusted text. It keeps line breaks, replaces tabs with spaces, and
+// escapes all other control characters.
+func printError(w io.Writer, err error) {
+	for line := range strings.Lines("unstale: " + err.Error()) {
+		line = strings.TrimSuffix(line, "\n")
+		line = strings.ReplaceAll(line, "\t", "  ")
+		fmt.Fprintln(w, document.Printable(line))
+	}
+}
+
+// contextWithSignals returns a context that the first signal cancels. Its cause is an *exitError with the exit code for
+// that signal. A second signal exits the process explicitly, because the default action of a signal has no effect on
+// PID 1 in a container.
 //
 // On Windows, Ctrl-C and Ctrl-Break are os.Interrupt. Closing the console or shutting down is SIGTERM.
 func contextWithSignals(signals <-chan os.Signal) context.Context {
 	ctx, cancel := context.WithCancelCause(context.Background())
-	nextExitCode := func() int {
-		number, _ := (<-signals).(syscall.Signal)
-		return exitSignal + int(number)
-	}
 	go func() {
-		cancel(&exitError{nextExitCode(), errors.New("interrupted")})
-		os.Exit(nextExitCode())
+		first := <-signals
+		cancel(&exitError{code: signalExitCode(first), cause: errors.New("interrupted")})
+
+		second := <-signals
+		os.Exit(signalExitCode(second))
 	}()
 	return ctx
+}
+
+// signalExitCode returns the exit code that a shell reports for a process that the signal killed.
+func signalExitCode(sig os.Signal) int {
+	number, _ := sig.(syscall.Signal)
+	return exitSignal + int(number)
 }
 
 // exitError sets the exit code. Other errors result in exitFailed.
@@ -105,7 +126,7 @@ func (e *exitError) Error() string {
 
 // usageErrorf formats an error that results in exitUsage.
 func usageErrorf(format string, args ...any) error {
-	return &exitError{exitUsage, fmt.Errorf(format, args...)}
+	return &exitError{code: exitUsage, cause: fmt.Errorf(format, args...)}
 }
 
 // newRootCommand returns the command tree. program is the name of the binary, which determines whether it runs as a
@@ -120,10 +141,23 @@ func newRootCommand(build BuildInfo, program string) *cobra.Command {
 		root.Annotations = map[string]string{cobra.CommandDisplayNameAnnotation: "kubectl unstale"}
 	}
 	o.addFlags(root)
+
 	root.AddCommand(
-		newPlanCommand(o), newWhyCommand(o), newSweepCommand(o), newUndoCommand(o), newInitCommand(o), newStatusCommand(o),
-		newKernelCommand(o), newUntaintCommand(o), newAgentCommand(o), newVersionCommand(o),
-		newExplainCommand(), newValidateCommand(), newPresetsCommand(), newCRDCommand(), newKeygenCommand(),
+		newPlanCommand(o),
+		newWhyCommand(o),
+		newSweepCommand(o),
+		newUndoCommand(o),
+		newInitCommand(o),
+		newStatusCommand(o),
+		newKernelCommand(o),
+		newUntaintCommand(o),
+		newAgentCommand(o),
+		newVersionCommand(o),
+		newExplainCommand(),
+		newValidateCommand(),
+		newPresetsCommand(),
+		newCRDCommand(),
+		newKeygenCommand(),
 	)
 	return root
 }

@@ -1,9 +1,9 @@
 package app
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/spf13/cobra"
 	"k8s.io/apimachinery/pkg/util/sets"
@@ -35,6 +35,8 @@ Without a command, it scans the cluster and changes nothing. The exit code is 1 
 	return cmd
 }
 
+// runScan checks all targets, searches the other custom resources for node names, and prints a summary of the stale
+// state. It fails if Nodes cannot be listed, or if no resource could be checked.
 func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error {
 	c, err := o.connect(cmd, nil, nil)
 	if err != nil {
@@ -57,12 +59,15 @@ func runScan(cmd *cobra.Command, o *targetOptions, output printer.Format) error 
 		return err
 	}
 
-	presets := map[string]string{}
+	presetByTarget := map[string]string{}
 	for _, target := range c.targets {
-		presets[target.Name] = c.argumentFor(target.Name)
+		presetByTarget[target.Name] = c.argumentFor(target.Name)
 	}
-	summary := &printer.Scan{Header: c.newHeader("Scan"), Result: result, Presets: presets, Hints: c.scanHints(result)}
-	return cmp.Or(printer.Print(cmd.OutOrStdout(), output, summary), checkCoverage(&result.Coverage))
+	summary := &printer.Scan{Header: c.newHeader("Scan"), Result: result, Presets: presetByTarget, Hints: c.scanHints(result)}
+	if err := printer.Print(cmd.OutOrStdout(), output, summary); err != nil {
+		return err
+	}
+	return checkCoverage(&result.Coverage)
 }
 
 // checkCoverage returns an error if nothing was checked, so that an empty result is not mistaken for a clean cluster.
@@ -82,36 +87,61 @@ func (c *cluster) argumentFor(target string) string {
 	return target
 }
 
-// scanHints suggests the commands to run next, given the result of a scan.
-func (c *cluster) scanHints(result *scan.Result) (hints []printer.Hint) {
+// scanHints suggests the commands to run next, given the result of a scan. It suggests none if the scan found nothing.
+func (c *cluster) scanHints(result *scan.Result) []printer.Hint {
 	if len(result.Findings) == 0 && len(result.Storage) == 0 {
 		return nil
 	}
-	var covered, removable bool
-	discovered, reportOnly := sets.New[string](), sets.New[string]()
-	for _, f := range result.Findings {
-		if f.Target != "" {
-			covered = true
-			removable = removable || f.Stale > f.Blocked && !f.ReportOnly
-		}
-		if preset, ok := presetForTarget(f.Target); ok && f.ReportOnly && f.Stale > 0 {
-			reportOnly.Insert(preset.Name)
-		}
-		// With --config, plan accepts only the file's targets.
-		if f.Target == "" && !discovered.Has(f.Resource) && c.opts.configFile == "" {
-			discovered.Insert(f.Resource)
-			description := fmt.Sprintf("Review %s, where %d of %d names are existing Nodes", f.Resource, f.ExistingNames, f.Names)
-			hints = append(hints, c.newHint(description, "plan", f.Resource))
-		}
+
+	var hints []printer.Hint
+	// With --config, plan accepts only the file's targets, so it cannot review a discovered resource.
+	if c.opts.configFile == "" {
+		hints = append(hints, c.discoveredResourceHints(result.Findings)...)
 	}
-	for _, preset := range sets.List(reportOnly) {
-		hints = append(hints, printer.Hint{Description: "Read why " + preset + " only reports, and what removes its entries", Command: c.cmd.Root().DisplayName() + " presets " + preset})
-	}
-	if covered {
+	hints = append(hints, c.reportOnlyHints(result.Findings)...)
+
+	hasTarget := func(f scan.Finding) bool { return f.Target != "" }
+	if slices.ContainsFunc(result.Findings, hasTarget) {
 		hints = append(hints, c.newHint("List the entries of presets and targets, with reasons", "plan"))
 	}
-	if removable {
+	isRemovable := func(f scan.Finding) bool { return hasTarget(f) && !f.ReportOnly && f.Stale > f.Blocked }
+	if slices.ContainsFunc(result.Findings, isRemovable) {
 		hints = append(hints, c.newHint("Remove the entries of presets and targets, after confirmation", "sweep"))
 	}
 	return append(hints, c.newHint("Explain the entries of one node", "why", "NODE"))
+}
+
+// discoveredResourceHints suggests running plan once for each resource that has node names but no target.
+func (c *cluster) discoveredResourceHints(findings []scan.Finding) []printer.Hint {
+	var hints []printer.Hint
+	seen := sets.New[string]()
+	for _, f := range findings {
+		if f.Target != "" || seen.Has(f.Resource) {
+			continue
+		}
+		seen.Insert(f.Resource)
+		description := fmt.Sprintf("Review %s, where %d of %d names are existing Nodes", f.Resource, f.ExistingNames, f.Names)
+		hints = append(hints, c.newHint(description, "plan", f.Resource))
+	}
+	return hints
+}
+
+// reportOnlyHints suggests reading each preset that has stale entries, but only reports them instead of removing them.
+func (c *cluster) reportOnlyHints(findings []scan.Finding) []printer.Hint {
+	presets := sets.New[string]()
+	for _, f := range findings {
+		preset, ok := presetForTarget(f.Target)
+		if ok && f.ReportOnly && f.Stale > 0 {
+			presets.Insert(preset.Name)
+		}
+	}
+
+	var hints []printer.Hint
+	for _, preset := range sets.List(presets) {
+		hints = append(hints, printer.Hint{
+			Description: "Read why " + preset + " only reports, and what removes its entries",
+			Command:     c.cmd.Root().DisplayName() + " presets " + preset,
+		})
+	}
+	return hints
 }

@@ -31,7 +31,8 @@ type service struct {
 	exitCode int
 }
 
-// Execute blocks until run returns.
+// Execute calls run, and answers the service manager's requests until run returns. A request to stop or shut down is
+// delivered as SIGTERM. The exit code of run is reported as a service-specific one, because it is not a Win32 error code.
 func (s *service) Execute(_ []string, requests <-chan svc.ChangeRequest, statuses chan<- svc.Status) (serviceSpecific bool, exitCode uint32) {
 	done := make(chan struct{})
 	go func() {
@@ -48,7 +49,7 @@ func (s *service) Execute(_ []string, requests <-chan svc.ChangeRequest, statuse
 				statuses <- request.CurrentStatus
 				continue
 			}
-			// This status accepts no further requests.
+			// The request is Stop or Shutdown. This status accepts neither, so that no second signal is sent.
 			statuses <- svc.Status{State: svc.StopPending, WaitHint: uint32(agent.StopTimeout.Milliseconds())}
 			s.signals <- syscall.SIGTERM
 		}

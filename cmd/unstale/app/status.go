@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
+// statusOptions holds the flags of the status command.
 type statusOptions struct {
 	*globalOptions
 	output   printer.Format
@@ -38,8 +38,13 @@ The health is Healthy, Pending, Degraded, NoAgents, Stale (no heartbeat for 3 mi
 	return cmd
 }
 
+// run prints a summary of the SweepReport. With --exit-code, it fails unless the report is Healthy.
 func (o *statusOptions) run(cmd *cobra.Command, args []string) error {
-	summary, err := o.buildStatus(cmd, cmp.Or(args...))
+	reportName := ""
+	if len(args) > 0 {
+		reportName = args[0]
+	}
+	summary, err := o.buildStatus(cmd, reportName)
 	if err != nil {
 		return err
 	}
@@ -60,23 +65,31 @@ func (o *statusOptions) buildStatus(cmd *cobra.Command, name string) (*printer.S
 		return nil, err
 	}
 	header := o.newHeader("Status", client.Config().Host)
+
 	reports, err := client.FindReports(cmd.Context(), name)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case len(reports) == 0:
-		return nil, fmt.Errorf("context %s has no %s; check that the agents are installed", header.Context, strings.TrimSpace("SweepReport "+name))
-	case len(reports) > 1:
+	}
+	if len(reports) == 0 {
+		wanted := strings.TrimSpace("SweepReport " + name)
+		return nil, fmt.Errorf("context %s has no %s; check that the agents are installed", header.Context, wanted)
+	}
+	if len(reports) > 1 {
 		var names []string
 		for _, report := range reports {
 			names = append(names, report.Name)
 		}
 		return nil, usageErrorf("context %s has several SweepReports; specify one of: %s", header.Context, strings.Join(names, ", "))
 	}
-	result := printer.NewStatus(header, reports[0], time.Now())
+
+	summary := printer.NewStatus(header, reports[0], time.Now())
+	// Agents delay the removals from a target that exceeds maxStale. A user can review and remove them right away.
 	exceedsMaxStale := func(t v1alpha1.TargetStatus) bool { return t.State == status.TooManyStale }
-	if slices.ContainsFunc(result.Report.Targets, exceedsMaxStale) {
-		result.Hints = []printer.Hint{{Description: "To review and remove the held entries of presets", Command: o.suggestCommand(cmd, "sweep")}}
+	if slices.ContainsFunc(summary.Report.Targets, exceedsMaxStale) {
+		summary.Hints = []printer.Hint{{
+			Description: "To review and remove the stale entries of presets that exceed maxStale",
+			Command:     o.suggestCommand(cmd, "sweep"),
+		}}
 	}
-	return result, nil
+	return summary, nil
 }

@@ -26,25 +26,30 @@ func suggestName(name string, known []string) string {
 // swaps of adjacent characters that turn a into b.
 func editDistance(a, b string) int {
 	// Column j of row i holds the distance between a[:i] and b[:j]. Each row depends only on the previous two.
-	var beforeLast []int
-	last := make([]int, len(b)+1)
-	for j := range last {
-		last[j] = j
+	var twoRowsAgo []int
+	previousRow := make([]int, len(b)+1)
+	for j := range previousRow {
+		previousRow[j] = j
 	}
+
 	for i := 1; i <= len(a); i++ {
 		row := make([]int, len(b)+1)
 		row[0] = i
 		for j := 1; j <= len(b); j++ {
-			replace := last[j-1]
+			deletion := previousRow[j] + 1
+			insertion := row[j-1] + 1
+			substitution := previousRow[j-1]
 			if a[i-1] != b[j-1] {
-				replace++
+				substitution++
 			}
-			row[j] = min(last[j]+1, row[j-1]+1, replace)
-			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
-				row[j] = min(row[j], beforeLast[j-2]+1)
+			row[j] = min(deletion, insertion, substitution)
+
+			lastTwoSwapped := i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1]
+			if lastTwoSwapped {
+				row[j] = min(row[j], twoRowsAgo[j-2]+1)
 			}
 		}
-		beforeLast, last = last, row
+		twoRowsAgo, previousRow = previousRow, row
 	}
-	return last[len(b)]
+	return previousRow[len(b)]
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
+	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/cmd/unstale/printer"
@@ -31,6 +32,7 @@ const (
 	stdioName = "-"
 )
 
+// sweepOptions holds the flags of the sweep command.
 type sweepOptions struct {
 	targetOptions
 	writeOptions
@@ -38,6 +40,9 @@ type sweepOptions struct {
 	maxStale  string
 	batchSize int
 	undoFile  string
+
+	// maxStalePercent is the parsed value of maxStale, or 0 if the flag is not set. complete sets it.
+	maxStalePercent int
 }
 
 func newSweepCommand(global *globalOptions) *cobra.Command {
@@ -66,120 +71,170 @@ The exit code is 1 if a target could not be evaluated or swept completely.`,
 	o.writeOptions.addFlags(cmd)
 	addShowAllFlag(cmd, &o.showAll)
 	flags := cmd.Flags()
-	flags.StringVar(&o.maxStale, "max-stale", "", "Override maxStale, the `percentage` of a resource's entries that may be stale, such as 100%")
+	flags.StringVar(&o.maxStale, "max-stale", "",
+		"Override maxStale, the `percentage` of a resource's entries that may be stale, such as 100%")
 	flags.IntVar(&o.batchSize, "batch-size", sweep.DefaultBatchSize, "Maximum number of nodes whose entries are removed in one request")
-	flags.StringVar(&o.undoFile, "undo-file", "", "Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
+	flags.StringVar(&o.undoFile, "undo-file", "",
+		"Path of the undo `file` to create, or - for standard output. Defaults to unstale-undo-TIME.jsonl")
 	return cmd
 }
 
-// validate checks the flags, and returns the value of --max-stale, or 0 if it is not set.
-func (o *sweepOptions) validate() (maxStale config.Percent, _ error) {
+// complete validates the flags, and sets the fields that are derived from them.
+func (o *sweepOptions) complete() error {
 	if o.maxStale != "" {
-		err := maxStale.UnmarshalText([]byte(strings.TrimSuffix(o.maxStale, "%") + "%"))
-		if err != nil || maxStale < 1 || maxStale > 100 {
-			return 0, usageErrorf("invalid --max-stale %q: must be between 1%% and 100%%", o.maxStale)
+		withPercentSign := strings.TrimSuffix(o.maxStale, "%") + "%" // the sign is optional in the flag
+		var percent config.Percent
+		err := percent.UnmarshalText([]byte(withPercentSign))
+		if err != nil || percent < 1 || percent > 100 {
+			return usageErrorf("invalid --max-stale %q: must be between 1%% and 100%%", o.maxStale)
 		}
+		o.maxStalePercent = int(percent)
 	}
-	switch {
-	case o.batchSize < 1 || o.batchSize > status.MaxRemovalsLimit:
-		return 0, usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, status.MaxRemovalsLimit)
-	case o.undoFile == stdioName && o.output.IsStructured():
-		return 0, usageErrorf("--undo-file - and --output %s cannot both use standard output", o.output)
+	if o.batchSize < 1 || o.batchSize > status.MaxRemovalsLimit {
+		return usageErrorf("invalid --batch-size %d: must be between 1 and %d", o.batchSize, status.MaxRemovalsLimit)
 	}
-	return maxStale, nil
+
+	o.stdoutReserved = o.undoFile == stdioName
+	if o.stdoutReserved && o.output.IsStructured() {
+		return usageErrorf("--undo-file - and --output %s cannot both use standard output", o.output)
+	}
+	return nil
 }
 
+// run prints the plan for the targets that args select. Unless this is a dry run, it then asks for confirmation and
+// removes the planned items.
 func (o *sweepOptions) run(cmd *cobra.Command, args []string) error {
-	maxStale, err := o.validate()
+	if err := o.complete(); err != nil {
+		return err
+	}
+	c, err := o.connect(cmd, args, (*cluster).rejectUncoveredResource)
 	if err != nil {
 		return err
 	}
-	c, err := o.connect(cmd, args, func(c *cluster, resource kube.APIResource) ([]status.Target, error) {
-		return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s", resource, o.suggestCommand(cmd, "init", resource.String()))
-	})
-	if err != nil {
-		return err
-	}
-	for i := range c.targets {
-		if maxStale != 0 {
-			c.targets[i].MaxStale = int(maxStale)
+	if o.maxStalePercent != 0 {
+		for i := range c.targets {
+			c.targets[i].MaxStale = o.maxStalePercent
 		}
 	}
-	ctx := cmd.Context()
+
+	// A real sweep needs watches, to notice a node that comes back during the grace period.
 	if o.isDryRun() {
-		c.loadTracker(ctx)
+		c.loadTracker(cmd.Context())
 	} else {
-		stop, err := c.startTracker(ctx)
+		stop, err := c.startTracker(cmd.Context())
 		if err != nil {
 			return err
 		}
 		defer stop()
 	}
 
-	plan, err := o.printPlan(c, len(args) > 0)
+	plan, err := o.buildAndPrintPlan(c, args)
 	if err != nil {
 		return err
 	}
-	// With --yes, the plan is not reviewed, so maxStale applies.
+	// A user who reviews the plan may approve more removals than maxStale allows. With --yes, there is no review.
 	if o.yes && len(plan.OverLimit) > 0 {
 		return errors.New("nothing was removed, because the plan exceeds maxStale; if the nodes were deleted on purpose, pass --max-stale=100%")
 	}
 	if o.isDryRun() {
 		return checkReports(plan.Reports)
 	}
-	result := &printer.Sweep{Header: c.newHeader("Sweep"), Approved: plan.Size(), Targets: plan.Reports, Planned: plan.Reports}
+	return o.confirmAndExecute(c, plan)
+}
+
+// rejectUncoveredResource is the uncoveredResourceFunc of the sweep command. A sweep never removes anything from a
+// discovered location that the user has not reviewed, so it returns an error that suggests the init command.
+func (c *cluster) rejectUncoveredResource(resource kube.APIResource) ([]status.Target, error) {
+	initCommand := c.opts.suggestCommand(c.cmd, "init", resource.String())
+	return nil, usageErrorf("no preset covers %s; generate a configuration, review it, and pass it with --config:\n  %s",
+		resource, initCommand)
+}
+
+// confirmAndExecute asks the user to approve the plan, executes it, and prints the result. An empty plan needs no
+// approval. If the user declines, it returns nil and changes nothing.
+func (o *sweepOptions) confirmAndExecute(c *cluster, plan *sweep.Plan) error {
+	result := &printer.Sweep{
+		Header:   c.newHeader("Sweep"),
+		Approved: plan.Size(),
+		Targets:  plan.Reports,
+		Planned:  plan.Reports,
+	}
 	if plan.Size() == 0 {
-		return o.printResult(cmd, result)
+		return o.printResult(c.cmd, result)
 	}
 
-	clusterUID, err := c.client.ClusterUID(ctx)
+	clusterUID, err := c.client.ClusterUID(c.cmd.Context())
 	if err != nil {
 		return fmt.Errorf("identify the cluster for the undo file: %w", err)
 	}
-	if approved, err := o.confirm(cmd, confirmationQuestion(plan, result.Context)); !approved {
+	approved, err := o.confirm(c.cmd, confirmationQuestion(plan, result.Context))
+	if err != nil || !approved {
 		return err
 	}
-	if err := o.executePlan(c, plan, status.UndoLog{ClusterUID: clusterUID}, result); err != nil {
+
+	if err := o.executePlan(c, plan, clusterUID, result); err != nil {
 		return err
 	}
-	return o.printResult(cmd, result)
+	return o.printResult(c.cmd, result)
 }
 
-// printPlan creates and prints the plan. Unless the targets were named, it leaves out those with a long grace period.
-func (o *sweepOptions) printPlan(c *cluster, named bool) (*sweep.Plan, error) {
-	var included, deferred []status.Target
+// buildAndPrintPlan evaluates the selected targets, prints the plan and returns it. If args names no targets, the plan
+// leaves out those with a long grace period, and the output suggests how to sweep them separately.
+func (o *sweepOptions) buildAndPrintPlan(c *cluster, args []string) (*sweep.Plan, error) {
+	// A target that only uses the configuration's default grace period is never skipped, however long that is.
+	maxGracePeriod := max(longGracePeriod, c.cfg.GracePeriod.Duration)
+	var included, skipped []status.Target
 	for _, target := range c.targets {
-		if !named && target.Mode == status.Enforce && target.GracePeriod > max(longGracePeriod, c.cfg.GracePeriod.Duration) {
-			deferred = append(deferred, target)
+		delaysSweep := target.Mode == status.Enforce && target.GracePeriod > maxGracePeriod
+		if delaysSweep && len(args) == 0 {
+			skipped = append(skipped, target)
 		} else {
 			included = append(included, target)
 		}
 	}
-	deferredPlan, err := c.buildPlan(c.cmd.Context(), deferred)
+
+	hints, err := c.skippedTargetHints(skipped)
 	if err != nil {
 		return nil, err
 	}
-	var hints []printer.Hint
-	for i, report := range deferredPlan.Reports {
-		if stale := report.Count(verdict.Remove); stale > 0 || report.State.Failed() {
-			state := printer.Count(stale, "stale item")
-			if report.State.Failed() {
-				state = string(report.State)
-			}
-			description := fmt.Sprintf("Skipped %s (%s), because its grace period is %s. To sweep it", report.Target, state, deferred[i].GracePeriod)
-			hints = append(hints, c.newHint(description, "sweep", report.Target))
-		}
-	}
-
 	plan, err := c.buildPlan(c.cmd.Context(), included)
 	if err != nil {
 		return nil, err
 	}
 	c.warnings = append(c.warnings, plan.OverLimit...)
-	out, format := o.planOutput(c.cmd, o.undoFile == stdioName)
-	return plan, printer.Print(out, format, &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, ShowAll: o.showAll, Hints: hints})
+
+	out, format := o.planOutput(c.cmd)
+	printed := &printer.Plan{Header: c.newHeader("Plan"), Targets: plan.Reports, ShowAll: o.showAll, Hints: hints}
+	return plan, printer.Print(out, format, printed)
 }
 
+// skippedTargetHints evaluates the targets that a sweep leaves out because of their long grace period. It suggests a
+// separate sweep for each one that has stale items or could not be read.
+func (c *cluster) skippedTargetHints(skipped []status.Target) ([]printer.Hint, error) {
+	plan, err := c.buildPlan(c.cmd.Context(), skipped)
+	if err != nil {
+		return nil, err
+	}
+
+	var hints []printer.Hint
+	for i, report := range plan.Reports {
+		var summary string
+		switch stale := report.Count(verdict.Remove); {
+		case report.State.Failed():
+			summary = string(report.State)
+		case stale > 0:
+			summary = printer.Count(stale, "stale item")
+		default:
+			continue
+		}
+		description := fmt.Sprintf("Skipped %s (%s), because its grace period is %s. To sweep it",
+			report.Target, summary, skipped[i].GracePeriod)
+		hints = append(hints, c.newHint(description, "sweep", report.Target))
+	}
+	return hints, nil
+}
+
+// confirmationQuestion returns a question such as "Remove 3 entries and 1 object from context prod?".
 func confirmationQuestion(plan *sweep.Plan, contextName string) string {
 	var items []string
 	if plan.Entries > 0 {
@@ -191,62 +246,53 @@ func confirmationQuestion(plan *sweep.Plan, contextName string) string {
 	return fmt.Sprintf("Remove %s from context %s?", strings.Join(items, " and "), document.Printable(contextName))
 }
 
-// executePlan removes the approved items, and records the outcome in result.
-func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, undoLog status.UndoLog, result *printer.Sweep) error {
-	writer, name, err := o.createUndoFile(c.cmd)
+// executePlan waits for the grace period and removes the approved items, saving each to the undo file first. It records
+// the outcome in result, including the failures of single targets. An error means that nothing was removed.
+func (o *sweepOptions) executePlan(c *cluster, plan *sweep.Plan, clusterUID types.UID, result *printer.Sweep) error {
+	undoWriter, undoFile, err := o.createUndoFile(c.cmd)
 	if err != nil {
 		return fmt.Errorf("create the undo file: %w; choose another with --undo-file", err)
 	}
-	undoLog.Save = writer.Write
+	undoLog := status.UndoLog{ClusterUID: clusterUID, Save: undoWriter.Write}
 	if o.verbosity > 0 {
 		undoLog.Logger = newLogger(c.cmd.ErrOrStderr(), logFormatConsole, zap.InfoLevel)
 	}
 
-	showProgress := c.progress.Update
-	if name == stdioName {
-		// A container log merges both streams, so a progress line could end up inside a long undo record.
-		showProgress = c.progress.Status
-	}
-
-	var removed atomic.Int64
-	var agentsWarning sync.Once
-	recordEvents := c.newEventRecorder()
+	run := &sweepRun{cluster: c, planned: plan.Size(), undoOnStdout: o.stdoutReserved}
 	c.progress.Status("Verifying %s", printer.Count(plan.Size(), "item"))
 	result.Targets, err = plan.Execute(c.cmd.Context(), sweep.ExecuteOptions{
-		Undo:      undoLog,
-		BatchSize: o.batchSize,
-		BeforePass: func(ctx context.Context) {
-			if _, err := c.refreshAgents(ctx); err != nil && ctx.Err() == nil {
-				agentsWarning.Do(func() { c.progress.Println("Warning: %v", err) })
-			}
-		},
-		Wait: func(ctx context.Context, deadline time.Time) { countDown(ctx, c.progress, deadline) },
-		OnRemoved: func(report *status.TargetReport) {
-			showProgress("Removed %d of %d", removed.Add(int64(report.Removed())), plan.Size())
-			recordEvents(report)
-		},
+		Undo:       undoLog,
+		BatchSize:  o.batchSize,
+		BeforePass: run.refreshAgents,
+		Wait:       run.countDown,
+		OnRemoved:  run.reportRemovals,
 	})
 	c.progress.Clear()
-	if closeErr := writer.Close(); closeErr != nil {
-		c.progress.Println("Warning: %v", closeErr) // each record has already been synced
+	if closeErr := undoWriter.Close(); closeErr != nil {
+		c.progress.Println("Warning: %v", closeErr) // not fatal, because each record has already been synced
 	}
 	if err != nil {
 		return err
 	}
 
-	result.Removed = int(removed.Load())
-	if !writer.Empty() {
-		args := []string{name}
-		if name == stdioName {
-			args = []string{"FILE"}
-		}
-		if plan.Objects > 0 {
-			args = append(args, "--create-objects")
-		}
-		result.UndoFile = name
-		result.Hints = []printer.Hint{c.newHint("To restore them", "undo", args...)}
+	result.Removed = int(run.removed.Load())
+	if !undoWriter.Empty() {
+		result.UndoFile = undoFile
+		result.Hints = []printer.Hint{c.undoHint(plan, undoFile)}
 	}
 	return nil
+}
+
+// undoHint suggests the command that restores what the plan removed.
+func (c *cluster) undoHint(plan *sweep.Plan, undoFile string) printer.Hint {
+	if undoFile == stdioName {
+		undoFile = "FILE" // only the user knows where standard output was saved
+	}
+	args := []string{undoFile}
+	if plan.Objects > 0 {
+		args = append(args, "--create-objects")
+	}
+	return c.newHint("To restore them", "undo", args...)
 }
 
 // createUndoFile returns a writer for --undo-file, and the name of the file. The default name includes a timestamp.
@@ -262,47 +308,99 @@ func (o *sweepOptions) createUndoFile(cmd *cobra.Command) (_ *undo.Writer, name 
 	return writer, name, err
 }
 
-// countDown shows the remaining seconds until the deadline. It returns at the deadline, or when ctx is done.
-func countDown(ctx context.Context, progress *printer.Progress, deadline time.Time) {
-	progress.Println("Waiting for the grace period. Nothing is removed before %s. Press Ctrl-C to cancel.", deadline.Format("15:04:05 MST"))
-	defer progress.Clear()
-	for left := time.Until(deadline); left > 0 && ctx.Err() == nil; left = time.Until(deadline) {
-		seconds := (left + time.Second - 1).Truncate(time.Second)
-		progress.Status("Removal starts in %s", seconds)
-		_ = kube.Sleep(ctx, left-seconds+time.Second)
+// sweepRun implements the callbacks of sweep.Plan.Execute. It is safe for concurrent use.
+type sweepRun struct {
+	cluster      *cluster
+	planned      int  // number of items in the plan
+	undoOnStdout bool // the undo records are written to standard output
+
+	removed       atomic.Int64 // number of items removed so far
+	agentsWarning sync.Once    // limits the warning about a failed refresh of the agents
+	eventsFailed  atomic.Bool  // an Event could not be created
+}
+
+// refreshAgents tells the tracker which agents are running now. It prints a warning for the first failure only.
+func (r *sweepRun) refreshAgents(ctx context.Context) {
+	_, err := r.cluster.refreshAgents(ctx)
+	if err != nil && ctx.Err() == nil {
+		r.agentsWarning.Do(func() { r.cluster.progress.Println("Warning: %v", err) })
 	}
 }
 
-// newEventRecorder returns a function that records an Event for each deleted object in a report. It is synchronous,
-// because client-go's broadcaster drops its queue when the process exits. After one failure, it warns and records no
-// more.
-func (c *cluster) newEventRecorder() func(*status.TargetReport) {
-	var failed atomic.Bool
-	ctx := context.WithoutCancel(c.cmd.Context())
-	return func(report *status.TargetReport) {
-		for _, r := range report.Resources {
-			isDeletedObject := report.Kind == status.KindObjects && r.Removed > 0
-			if !isDeletedObject || r.Type.Kind == "" || failed.Load() {
-				continue
-			}
-			f := r.Findings[0]
-			if err := c.client.CreateEvent(ctx, r.ObjectReference(), string(f.Reason), status.DeletionMessage(report.Target, f.Key)); err != nil && !failed.Swap(true) {
-				c.progress.Println("Warning: deletions are not recorded as Events: %v", kube.Explain(err))
-			}
+// countDown shows the remaining seconds until the deadline. It returns at the deadline, or when ctx is done.
+func (r *sweepRun) countDown(ctx context.Context, deadline time.Time) {
+	progress := r.cluster.progress
+	progress.Println("Waiting for the grace period. Nothing is removed before %s. Press Ctrl-C to cancel.",
+		deadline.Format("15:04:05 MST"))
+	defer progress.Clear()
+
+	for ctx.Err() == nil {
+		remaining := time.Until(deadline)
+		if remaining <= 0 {
+			return
+		}
+		roundedUp := (remaining + time.Second - 1).Truncate(time.Second)
+		progress.Status("Removal starts in %s", roundedUp)
+
+		// Sleep until the displayed number changes.
+		nextDisplayed := roundedUp - time.Second
+		_ = kube.Sleep(ctx, remaining-nextDisplayed)
+	}
+}
+
+// reportRemovals adds the removals in a report to the total, shows the progress, and records Events for deleted objects.
+func (r *sweepRun) reportRemovals(report *status.TargetReport) {
+	removed := r.removed.Add(int64(report.Removed()))
+	if r.undoOnStdout {
+		// Show progress only on a terminal. A container log merges both streams, so a progress line could end up inside
+		// a long undo record.
+		r.cluster.progress.Status("Removed %d of %d", removed, r.planned)
+	} else {
+		r.cluster.progress.Update("Removed %d of %d", removed, r.planned)
+	}
+
+	if report.Kind == status.KindObjects {
+		r.recordDeletionEvents(report)
+	}
+}
+
+// recordDeletionEvents creates an Event for each deleted object in a report. It is synchronous, because client-go's
+// broadcaster drops its queue when the process exits. After the first failure, it warns and creates no more Events.
+func (r *sweepRun) recordDeletionEvents(report *status.TargetReport) {
+	// The objects are already deleted, so record that even if the user has interrupted the sweep.
+	ctx := context.WithoutCancel(r.cluster.cmd.Context())
+	for _, object := range report.Resources {
+		// An Event cannot refer to an object of unknown kind.
+		if object.Removed == 0 || object.Type.Kind == "" || r.eventsFailed.Load() {
+			continue
+		}
+		finding := object.Findings[0] // an object has a single finding
+		message := status.DeletionMessage(report.Target, finding.Key)
+		err := r.cluster.client.CreateEvent(ctx, object.ObjectReference(), string(finding.Reason), message)
+		if err == nil {
+			continue
+		}
+		alreadyWarned := r.eventsFailed.Swap(true)
+		if !alreadyWarned {
+			r.cluster.progress.Println("Warning: deletions are not recorded as Events: %v", kube.Explain(err))
 		}
 	}
 }
 
-// printResult prints the result, and returns an error if the sweep failed or timed out. Skipped items are not errors.
+// printResult prints the result. It returns an error if the sweep was interrupted, if a target is incomplete, or if some
+// items are still waiting for their grace period. Items that were skipped for lack of approval are not errors.
 func (o *sweepOptions) printResult(cmd *cobra.Command, result *printer.Sweep) error {
 	out := cmd.OutOrStdout()
-	if o.undoFile == stdioName {
+	if o.stdoutReserved {
 		out = cmd.ErrOrStderr()
 	}
-	if err := errors.Join(printer.Print(out, o.output, result), cmd.Context().Err(), checkReports(result.Targets)); err != nil {
+	printErr := printer.Print(out, o.output, result)
+	if err := errors.Join(printErr, cmd.Context().Err(), checkReports(result.Targets)); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(result.Targets, func(t status.TargetReport) bool { return t.Count(verdict.Wait) > 0 }) {
+
+	hasWaitingItems := func(report status.TargetReport) bool { return report.Count(verdict.Wait) > 0 }
+	if slices.ContainsFunc(result.Targets, hasWaitingItems) {
 		return errors.New("the result is incomplete: the grace period of some items kept restarting; run the sweep again")
 	}
 	return nil

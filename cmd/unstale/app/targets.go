@@ -35,11 +35,13 @@ func (o *targetOptions) addNamespaceFlag(cmd *cobra.Command) {
 	cmd.Flags().BoolVarP(&o.allNamespaces, "all-namespaces", "A", false, "Include all namespaces, which is the default. Overrides --namespace")
 }
 
+// addScopeFlags adds --all-namespaces and --selector. --namespace is a global flag.
 func (o *targetOptions) addScopeFlags(cmd *cobra.Command) {
 	o.addNamespaceFlag(cmd)
 	cmd.Flags().StringVarP(&o.labelSelector, "selector", "l", "", "Limit the command to objects that match this label `selector`")
 }
 
+// addFlags adds all flags that select targets.
 func (o *targetOptions) addFlags(cmd *cobra.Command) {
 	o.addConfigFlag(cmd)
 	o.addScopeFlags(cmd)
@@ -73,16 +75,17 @@ func (o *targetOptions) loadConfig() (cfg *config.Config, err error) {
 // apiResources is the result of API discovery.
 type apiResources struct {
 	served []kube.APIResource
-	failed map[string]error // by API group
+	failed map[string]error // the API groups whose discovery failed
 }
 
-// find returns the served resource of a target.
-func (a *apiResources) find(t *status.Target) (kube.APIResource, bool) {
-	i := slices.IndexFunc(a.served, func(r kube.APIResource) bool { return r.GroupResource() == t.Resource.GroupResource() })
-	if i < 0 {
-		return kube.APIResource{}, false
+// find returns the resource of a target, and whether the cluster serves it in any version.
+func (a *apiResources) find(target *status.Target) (kube.APIResource, bool) {
+	for _, resource := range a.served {
+		if resource.GroupResource() == target.Resource.GroupResource() {
+			return resource, true
+		}
 	}
-	return a.served[i], true
+	return kube.APIResource{}, false
 }
 
 // resolve returns the resource that a command-line argument names. If there is none, the error suggests the most
@@ -94,98 +97,154 @@ func (a *apiResources) resolve(name string, alternatives []string) (kube.APIReso
 		}
 		alternatives = append(alternatives, r.Resource)
 	}
+
 	suggestion := ""
 	if nearest := suggestName(name, alternatives); nearest != "" {
 		suggestion = "; did you mean " + nearest + "?"
 	}
-	return kube.APIResource{}, usageErrorf("%s is not a preset, a target or a resource of this cluster%s", printer.Quote(name), suggestion)
+	err := usageErrorf("%s is not a preset, a target or a resource of this cluster%s", printer.Quote(name), suggestion)
+	return kube.APIResource{}, err
+}
+
+// discoverAPI lists the resources that the cluster serves, in their preferred versions.
+func discoverAPI(ctx context.Context, client *kube.Client) (*apiResources, error) {
+	served, failed, err := client.PreferredResources(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("discover API resources: %w", kube.Explain(err))
+	}
+	return &apiResources{served: served, failed: failed}, nil
 }
 
 // lazyDiscovery returns a function that performs API discovery on its first call, and caches the result.
 func lazyDiscovery(ctx context.Context, client *kube.Client) func() (*apiResources, error) {
-	return sync.OnceValues(func() (*apiResources, error) {
-		served, failed, err := client.PreferredResources(ctx)
-		if err != nil {
-			return nil, fmt.Errorf("discover API resources: %w", kube.Explain(err))
-		}
-		return &apiResources{served, failed}, nil
-	})
+	return sync.OnceValues(func() (*apiResources, error) { return discoverAPI(ctx, client) })
 }
 
-// selectTargets sets c.targets to the targets that the arguments name, within the scope.
+// discoverResource performs API discovery, and returns the resource that a command-line argument names.
+func discoverResource(ctx context.Context, client *kube.Client, name string) (kube.APIResource, error) {
+	api, err := discoverAPI(ctx, client)
+	if err != nil {
+		return kube.APIResource{}, err
+	}
+	return api.resolve(name, nil)
+}
+
+// selectTargets sets c.targets to the targets that the arguments name, restricted to --namespace and --selector. Without
+// arguments, it selects all targets of --config, or else the presets whose resources are installed. A target outside
+// the namespace is left out, with a warning if the user named it.
 func (c *cluster) selectTargets(args []string, onUncovered uncoveredResourceFunc) error {
 	if _, err := labels.Parse(c.opts.labelSelector); err != nil {
 		return usageErrorf("invalid --selector: %w", err)
 	}
-	configured := c.cfg.StatusTargets()
-	var selected []status.Target
-	if len(args) == 0 {
-		selected = configured
+	targets, err := c.resolveArguments(args, onUncovered)
+	if err != nil {
+		return err
 	}
-	for _, arg := range args {
-		matches, err := c.resolveArgument(arg, configured, onUncovered)
+	scope := c.opts.scope()
+	if err := c.checkNamespaceExists(scope.Namespace); err != nil {
+		return err
+	}
+
+	// Discovery is needed only to tell which resources are installed, or which are cluster-scoped.
+	onlyInstalled := len(args) == 0 && c.opts.configFile == ""
+	api := &apiResources{}
+	if onlyInstalled || scope.Namespace != "" {
+		api, err = c.discover()
 		if err != nil {
 			return err
 		}
-		selected = append(selected, matches...)
 	}
 
-	scope := c.opts.scope()
-	onlyInstalled := len(args) == 0 && c.opts.configFile == ""
-	if scope.Namespace != "" {
-		// Ignore other errors, because a user who is limited to the namespace may not be allowed to get it.
-		if _, err := c.client.GetRaw(c.cmd.Context(), kube.Ref{Resource: kube.Namespaces, Name: scope.Namespace}); kube.IsNotFound(err) {
-			return usageErrorf("namespace %s does not exist", scope.Namespace)
+	for _, target := range targets {
+		resource, served := api.find(&target)
+		// If the discovery of its group failed, the resource may exist.
+		notInstalled := !served && api.failed[target.Resource.Group] == nil
+		if onlyInstalled && notInstalled {
+			continue
 		}
-	}
-	api := &apiResources{}
-	if onlyInstalled || scope.Namespace != "" {
-		var err error
-		if api, err = c.discover(); err != nil {
-			return err
+
+		inScope := !served || scope.Includes(resource)
+		if inScope {
+			inScope = target.Restrict(scope.Namespace, scope.LabelSelector)
 		}
-	}
-	seen := sets.New[string]()
-	for _, target := range selected {
-		switch resource, served := api.find(&target); {
-		case seen.Has(target.Name): // selected by several arguments
-		case onlyInstalled && !served && api.failed[target.Resource.Group] == nil: // not installed
-		case served && !scope.Includes(resource), !target.Restrict(scope.Namespace, scope.LabelSelector):
+		if !inScope {
 			if len(args) > 0 {
-				c.warnings = append(c.warnings, fmt.Sprintf("target %s was skipped, because it is outside namespace %s", target.Name, scope.Namespace))
+				c.addWarning(fmt.Errorf("target %s was skipped, because it is outside namespace %s", target.Name, scope.Namespace))
 			}
-		default:
-			target.Trusted = target.Trusted || c.opts.trusted
-			c.targets = append(c.targets, target)
+			continue
 		}
-		seen.Insert(target.Name)
+
+		target.Trusted = target.Trusted || c.opts.trusted
+		c.targets = append(c.targets, target)
 	}
 	return nil
 }
 
-// resolveArgument returns the targets of a preset, a target name or a resource. For a resource without a preset, it
-// returns the result of onUncovered.
-func (c *cluster) resolveArgument(arg string, configured []status.Target, onUncovered uncoveredResourceFunc) ([]status.Target, error) {
-	filter := func(match func(*status.Target) bool) []status.Target {
-		return slices.DeleteFunc(slices.Clone(configured), func(t status.Target) bool { return !match(&t) })
+// checkNamespaceExists returns a usage error if a namespace is given and the API server reports that it does not exist.
+// It ignores other errors, because a user who is limited to the namespace may not be allowed to get it.
+func (c *cluster) checkNamespaceExists(namespace string) error {
+	if namespace == "" {
+		return nil
 	}
+	_, err := c.client.GetRaw(c.cmd.Context(), kube.Ref{Resource: kube.Namespaces, Name: namespace})
+	if kube.IsNotFound(err) {
+		return usageErrorf("namespace %s does not exist", namespace)
+	}
+	return nil
+}
+
+// resolveArguments returns the targets that the arguments name, or all configured targets if there are no arguments. A
+// target that several arguments select is returned once.
+func (c *cluster) resolveArguments(args []string, onUncovered uncoveredResourceFunc) ([]status.Target, error) {
+	configured := c.cfg.StatusTargets()
+	if len(args) == 0 {
+		return configured, nil
+	}
+
+	var targets []status.Target
+	seen := sets.New[string]()
+	for _, arg := range args {
+		matches, err := c.resolveArgument(arg, configured, onUncovered)
+		if err != nil {
+			return nil, err
+		}
+		for _, target := range matches {
+			if !seen.Has(target.Name) {
+				seen.Insert(target.Name)
+				targets = append(targets, target)
+			}
+		}
+	}
+	return targets, nil
+}
+
+// resolveArgument returns the configured targets that an argument names. It tries the argument as the name of a target
+// or a preset, and then as the name of an API resource. A resource without a target is an error if --config is set.
+// Otherwise, it is added to c.uncovered, and onUncovered determines the result.
+func (c *cluster) resolveArgument(arg string, configured []status.Target, onUncovered uncoveredResourceFunc) ([]status.Target, error) {
 	preset, isPreset := findPreset(arg)
-	matches := filter(func(t *status.Target) bool {
+	matches := filterTargets(configured, func(t *status.Target) bool {
 		return t.Name == arg || (isPreset && slices.Contains(targetNames(preset), t.Name))
 	})
-	if len(matches) > 0 || (isPreset && c.opts.configFile == "") { // a preset may have only kernel tables
+	if len(matches) > 0 {
 		return matches, nil
+	}
+	if isPreset && c.opts.configFile == "" {
+		return nil, nil // the preset has only kernel tables
 	}
 
 	api, err := c.discover()
 	if err != nil {
 		return nil, err
 	}
-	resource, err := api.resolve(arg, append(presetNames(), c.cfg.TargetNames()...))
+	knownNames := append(presetNames(), c.cfg.TargetNames()...)
+	resource, err := api.resolve(arg, knownNames)
 	if err != nil {
 		return nil, err
 	}
-	matches = filter(func(t *status.Target) bool { return t.Resource.GroupResource() == resource.GroupResource() })
+	matches = filterTargets(configured, func(t *status.Target) bool {
+		return t.Resource.GroupResource() == resource.GroupResource()
+	})
 	switch {
 	case len(matches) > 0:
 		return matches, nil
@@ -194,5 +253,18 @@ func (c *cluster) resolveArgument(arg string, configured []status.Target, onUnco
 	case c.opts.configFile != "":
 		return nil, usageErrorf("%s has no target for %s", c.opts.configFile, resource)
 	}
+
+	c.uncovered = append(c.uncovered, resource)
 	return onUncovered(c, resource)
+}
+
+// filterTargets returns a new slice with the targets that satisfy match.
+func filterTargets(targets []status.Target, match func(*status.Target) bool) []status.Target {
+	var matches []status.Target
+	for _, target := range targets {
+		if match(&target) {
+			matches = append(matches, target)
+		}
+	}
+	return matches
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/unstale/unstale/status/undo"
 )
 
+// undoOptions holds the flags of the undo command.
 type undoOptions struct {
 	targetOptions
 	writeOptions
@@ -55,52 +56,83 @@ The exit code is 1 if anything could not be restored.`,
 	return cmd
 }
 
+// run reads the undo records in the file that the argument names, compares those that the flags select with the
+// cluster, and restores what is missing.
 func (o *undoOptions) run(cmd *cobra.Command, args []string) error {
+	file := args[0]
 	cfg, err := o.loadConfig()
 	if err != nil {
 		return err
 	}
-	records, malformed, err := readRecords(cmd, args[0])
+	records, malformed, err := readRecords(cmd, file)
 	if err != nil {
 		return usageErrorf("read the undo records: %w", err)
 	}
-	if args[0] == stdioName {
-		o.terminal, _ = os.Open("/dev/tty") // if this fails, confirm tells the user to pass --yes
+	if file == stdioName {
+		// Standard input is used up, so read the confirmation from the terminal. If there is none, confirm tells the
+		// user to pass --yes.
+		o.terminal, _ = os.Open("/dev/tty")
 	}
+
 	client, err := o.newClient(cmd)
 	if err != nil {
 		return err
 	}
-	if records, err = o.filterRecords(cmd, client, records); err != nil {
+	records, err = o.filterRecords(cmd, client, records)
+	if err != nil {
 		return err
 	}
 	if len(records) == 0 {
-		return usageErrorf("%w", errors.Join(append([]error{fmt.Errorf("%s has no matching undo records", args[0])}, malformed...)...))
+		// Include the malformed lines, which may be the records that the user is looking for.
+		noRecords := fmt.Errorf("%s has no matching undo records", file)
+		return usageErrorf("%w", errors.Join(noRecords, errors.Join(malformed...)))
 	}
-	ctx := cmd.Context()
-	clusterUID, err := client.ClusterUID(ctx)
+
+	clusterUID, err := client.ClusterUID(cmd.Context())
 	if err != nil {
 		return fmt.Errorf("identify the cluster: %w", err)
 	}
+	plan := undo.NewPlan(cmd.Context(), client, records, undo.Options{
+		ClusterUID:    clusterUID,
+		Targets:       restorableTargets(cfg),
+		CreateObjects: o.createObjects,
+	})
+	return o.confirmAndApply(cmd, plan, o.newHeader("Undo", client.Config().Host), malformed)
+}
 
-	plan := undo.NewPlan(ctx, client, records, undo.Options{ClusterUID: clusterUID, Targets: restorableTargets(cfg), CreateObjects: o.createObjects})
-	result := &printer.UndoSummary{Undo: printer.Undo{Header: o.newHeader("Undo", client.Config().Host), Changes: plan.Changes}}
+// confirmAndApply prints the plan, with a warning for each malformed input line. Unless this is a dry run, it then asks
+// for confirmation, applies the plan and prints the outcome. If the user declines, it returns nil. Otherwise, it fails
+// if any change or malformed line cannot be restored.
+func (o *undoOptions) confirmAndApply(cmd *cobra.Command, plan *undo.Plan, header printer.Header, malformed []error) error {
 	for _, err := range malformed {
-		result.Warnings = append(result.Warnings, err.Error())
+		header.Warnings = append(header.Warnings, err.Error())
 	}
-	out, format := o.planOutput(cmd, false)
-	if err := errors.Join(ctx.Err(), printer.Print(out, format, &result.Undo)); err != nil {
+	// The changes are shared with the plan, so the result reflects their states after Apply.
+	result := &printer.UndoSummary{Undo: printer.Undo{Header: header, Changes: plan.Changes}}
+	for _, change := range plan.Changes {
+		if change.State == undo.Pending {
+			result.Attempted = append(result.Attempted, change)
+		}
+	}
+
+	out, format := o.planOutput(cmd)
+	if err := errors.Join(cmd.Context().Err(), printer.Print(out, format, &result.Undo)); err != nil {
 		return err
 	}
-	result.Attempted = slices.DeleteFunc(slices.Clone(plan.Changes), func(c *undo.Change) bool { return c.State != undo.Pending })
-	if len(result.Attempted) > 0 && !o.isDryRun() {
-		question := fmt.Sprintf("Restore %s in context %s?", printer.Count(len(result.Attempted), "item"), document.Printable(result.Context))
-		if approved, err := o.confirm(cmd, question); !approved {
+
+	shouldApply := !o.isDryRun() && len(result.Attempted) > 0
+	if shouldApply {
+		items := printer.Count(len(result.Attempted), "item")
+		question := fmt.Sprintf("Restore %s in context %s?", items, document.Printable(header.Context))
+		approved, err := o.confirm(cmd, question)
+		if err != nil || !approved {
 			return err
 		}
-		plan.Apply(ctx)
+		plan.Apply(cmd.Context())
 	}
-	if !o.isDryRun() && (len(result.Attempted) > 0 || o.output.IsStructured()) {
+
+	// Outside a dry run, the plan was printed as text, so JSON or YAML is still due even if there was nothing to apply.
+	if shouldApply || (!o.isDryRun() && o.output.IsStructured()) {
 		if err := printer.Print(cmd.OutOrStdout(), o.output, result); err != nil {
 			return err
 		}
@@ -124,18 +156,17 @@ func readRecords(cmd *cobra.Command, name string) (records []status.UndoRecord, 
 	return undo.Read(file)
 }
 
-// filterRecords applies --node, --resource and --namespace.
+// filterRecords returns the records that match --node, --resource and --namespace. It modifies the slice.
 func (o *undoOptions) filterRecords(cmd *cobra.Command, client *kube.Client, records []status.UndoRecord) ([]status.UndoRecord, error) {
 	var resource kube.APIResource
 	if o.resource != "" {
-		api, err := lazyDiscovery(cmd.Context(), client)()
+		var err error
+		resource, err = discoverResource(cmd.Context(), client, o.resource)
 		if err != nil {
 			return nil, err
 		}
-		if resource, err = api.resolve(o.resource, nil); err != nil {
-			return nil, err
-		}
 	}
+
 	node := trimNodePrefix(o.node)
 	namespace := o.scope().Namespace
 	return slices.DeleteFunc(records, func(r status.UndoRecord) bool {
@@ -146,14 +177,22 @@ func (o *undoOptions) filterRecords(cmd *cobra.Command, client *kube.Client, rec
 	}), nil
 }
 
-// restorableTargets returns the targets that may have removed something. It excludes targets that a preset defines as
-// report-only. It includes targets that the user has set to Report, because that is the first step after an incident.
+// restorableTargets returns the targets that may have removed something, and that undo may therefore write to. It
+// excludes a target that is in Report mode because its preset defines it so. It includes a target that the user has set
+// to Report, because that is the first step after an incident.
 func restorableTargets(cfg *config.Config) []status.Target {
 	return slices.DeleteFunc(cfg.StatusTargets(), func(t status.Target) bool {
-		preset, _ := presetForTarget(t.Name)
-		isReportOnlyEntry := func(e config.EntryTarget) bool { return e.Name == t.Name && e.Mode == status.Report }
-		isReportOnlyObject := func(o config.ObjectTarget) bool { return o.Name == t.Name && o.Mode == status.Report }
-		reportOnlyInPreset := slices.ContainsFunc(preset.Entries, isReportOnlyEntry) || slices.ContainsFunc(preset.Objects, isReportOnlyObject)
-		return t.Mode == status.Report && reportOnlyInPreset
+		return t.Mode == status.Report && isReportOnlyInPreset(t.Name)
 	})
+}
+
+// isReportOnlyInPreset reports whether a built-in preset defines the named target with mode Report.
+func isReportOnlyInPreset(targetName string) bool {
+	preset, ok := presetForTarget(targetName)
+	if !ok {
+		return false
+	}
+	isReportOnlyEntry := func(t config.EntryTarget) bool { return t.Name == targetName && t.Mode == status.Report }
+	isReportOnlyObject := func(t config.ObjectTarget) bool { return t.Name == targetName && t.Mode == status.Report }
+	return slices.ContainsFunc(preset.Entries, isReportOnlyEntry) || slices.ContainsFunc(preset.Objects, isReportOnlyObject)
 }

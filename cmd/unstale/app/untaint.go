@@ -23,6 +23,8 @@ It requires permission to get, list and patch Nodes. The exit code is 1 if a Nod
 			if err != nil {
 				return err
 			}
+
+			// Some Nodes may have been updated even if there is an error, so list them first.
 			untainted, err := noderecovery.UntaintAll(cmd.Context(), client)
 			for _, name := range untainted {
 				fmt.Fprintf(cmd.OutOrStdout(), "node/%s untainted\n", name)

@@ -29,7 +29,8 @@ The exit code is 2 if the file is invalid.`,
 			if output.IsStructured() {
 				return printer.Structured(cmd.OutOrStdout(), output, cfg)
 			}
-			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s is valid: %s, configuration %s\n", file, printer.Count(len(cfg.TargetNames()), "target"), cfg.Hash())
+			targetCount := printer.Count(len(cfg.TargetNames()), "target")
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s is valid: %s, configuration %s\n", file, targetCount, cfg.Hash())
 			return err
 		},
 	}

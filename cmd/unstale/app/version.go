@@ -8,6 +8,7 @@ import (
 	"github.com/unstale/unstale/cmd/unstale/printer"
 )
 
+// versionInfo is the output of the version command.
 type versionInfo struct {
 	BuildInfo
 	GoVersion string `json:"goVersion"`
@@ -25,7 +26,12 @@ func newVersionCommand(o *globalOptions) *cobra.Command {
 		Short: "Print the version",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return printer.Print(cmd.OutOrStdout(), output, &versionInfo{o.build, runtime.Version(), runtime.GOOS + "/" + runtime.GOARCH})
+			info := &versionInfo{
+				BuildInfo: o.build,
+				GoVersion: runtime.Version(),
+				Platform:  runtime.GOOS + "/" + runtime.GOARCH,
+			}
+			return printer.Print(cmd.OutOrStdout(), output, info)
 		},
 	}
 	addOutputFlag(cmd, &output)

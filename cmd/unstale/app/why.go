@@ -1,7 +1,6 @@
 package app
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -36,21 +35,27 @@ The exit code is 1 if a target could not be evaluated completely, or if no resou
   unstale why node/worker-7 -o yaml`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.completeNodes,
-		RunE:              func(cmd *cobra.Command, args []string) error { return runWhy(cmd, trimNodePrefix(args[0]), o, output) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return runWhy(cmd, trimNodePrefix(args[0]), o, output)
+		},
 	}
 	o.addFlags(cmd)
 	addOutputFlag(cmd, &output)
 	return cmd
 }
 
-// trimNodePrefix returns the name in an argument of the form node/NAME, as in kubectl. It returns others unchanged.
+// trimNodePrefix returns the name in an argument of the form node/NAME, nodes/NAME or no/NAME, as in kubectl. It returns
+// any other argument unchanged.
 func trimNodePrefix(arg string) string {
-	if resource, name, ok := strings.Cut(arg, "/"); ok && slices.Contains([]string{"node", "nodes", "no"}, strings.ToLower(resource)) {
+	resource, name, hasSlash := strings.Cut(arg, "/")
+	if hasSlash && slices.Contains([]string{"node", "nodes", "no"}, strings.ToLower(resource)) {
 		return name
 	}
 	return arg
 }
 
+// runWhy evaluates all targets, searches the cluster for other references to the node, and prints what it found for that
+// node. After printing, it fails if a target is incomplete or if no resource could be searched.
 func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Format) error {
 	if node == "" || strings.Contains(node, "/") {
 		return usageErrorf("invalid node %q: must be NAME or node/NAME", node)
@@ -59,6 +64,7 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 	if err != nil {
 		return err
 	}
+
 	ctx := cmd.Context()
 	sweepReports := c.loadTracker(ctx)
 	opts, err := c.scanOptions()
@@ -75,49 +81,104 @@ func runWhy(cmd *cobra.Command, node string, o *targetOptions, output printer.Fo
 	}
 
 	why := &printer.Why{
-		Header: c.newHeader("Why"), Node: node, NodeCreated: found.Nodes[node],
-		Targets: []printer.WhyTarget{}, Storage: found.Storage, References: found.References, Coverage: found.Coverage,
+		Header:      c.newHeader("Why"),
+		Node:        node,
+		NodeCreated: found.Nodes[node],
+		Targets:     explainTargets(plan.Reports, node, sweepReports),
+		Storage:     found.Storage,
+		References:  found.References,
+		Coverage:    found.Coverage,
 	}
-	var removable []string
-	api, _ := c.discover() // scanOptions has checked the error
-	for i, report := range plan.Reports {
+	why.NotChecked = append(why.NotChecked, c.uncheckedTargets(plan.Reports)...)
+	why.Hints = c.whyHints(why)
+	if err := printer.Print(cmd.OutOrStdout(), output, why); err != nil {
+		return err
+	}
+
+	if err := checkReports(plan.Reports); err != nil {
+		return err
+	}
+	return checkCoverage(&found.Coverage)
+}
+
+// uncheckedTargets returns the targets that may have entries, but could not be read: those that failed, and those whose
+// resource is served only in another version. reports must be in the order of c.targets, and API discovery must have
+// succeeded.
+func (c *cluster) uncheckedTargets(reports []status.TargetReport) []scan.NotChecked {
+	api, _ := c.discover() // returns the cached result
+	var unchecked []scan.NotChecked
+	for i, report := range reports {
 		_, served := api.find(&c.targets[i])
 		otherVersionServed := report.State == status.NotInstalled && served
 		if report.State.Failed() || otherVersionServed {
-			why.NotChecked = append(why.NotChecked, scan.NotChecked{Name: report.Target, Reason: report.Message})
+			unchecked = append(unchecked, scan.NotChecked{Name: report.Target, Reason: report.Message})
 		}
+	}
+	return unchecked
+}
+
+// whyHints suggests a sweep of the targets from which the node's entries can be removed, and the init command for the
+// first resource that has the name in a location that init can discover.
+func (c *cluster) whyHints(why *printer.Why) []printer.Hint {
+	var removable []string
+	for _, target := range why.Targets {
+		if hasRemovableItems(&target.TargetReport) {
+			removable = append(removable, target.Target)
+		}
+	}
+
+	var hints []printer.Hint
+	if len(removable) > 0 {
+		hints = append(hints, c.newHint("To remove the entries of all deleted nodes from these targets", "sweep", removable...))
+	}
+	for _, reference := range why.References {
+		if reference.Discoverable {
+			hints = append(hints, c.newHint("To generate a configuration for a location without a target", "init", reference.Resource))
+			break
+		}
+	}
+	return hints
+}
+
+// hasRemovableItems reports whether a sweep would remove anything that the report lists.
+func hasRemovableItems(report *status.TargetReport) bool {
+	return report.Mode == status.Enforce && report.Count(verdict.Remove) > 0
+}
+
+// explainTargets returns the findings for a node in each target that has any. For a target with removable items, it adds
+// whether the agents are going to remove them.
+func explainTargets(reports []status.TargetReport, node string, sweepReports []*v1alpha1.SweepReport) []printer.WhyTarget {
+	targets := []printer.WhyTarget{} // not nil, so that JSON has an empty list
+	for _, report := range reports {
 		target := explainTarget(report, node)
 		if len(target.Resources) == 0 {
 			continue
 		}
-		if target.Mode == status.Enforce && target.Count(verdict.Remove) > 0 {
+		if hasRemovableItems(&target.TargetReport) {
 			target.Agents = agentOutlook(sweepReports, &target.TargetReport, node, time.Now())
-			removable = append(removable, target.Target)
 		}
-		why.Targets = append(why.Targets, target)
+		targets = append(targets, target)
 	}
-	if len(removable) > 0 {
-		why.Hints = append(why.Hints, c.newHint("To remove the entries of all deleted nodes from these targets", "sweep", removable...))
-	}
-	if i := slices.IndexFunc(found.References, func(r scan.Reference) bool { return r.Discoverable }); i >= 0 {
-		why.Hints = append(why.Hints, c.newHint("To generate a configuration for a location without a target", "init", found.References[i].Resource))
-	}
-	return cmp.Or(printer.Print(cmd.OutOrStdout(), output, why), checkReports(plan.Reports), checkCoverage(&found.Coverage))
+	return targets
 }
 
-// explainTarget reduces a report to the findings for one node, and adds advice.
+// explainTarget reduces a copy of a report to the findings for one node. It adds advice for each reason to keep an entry
+// that the user can act on.
 func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
+	isOtherNode := func(f verdict.Finding) bool { return f.Key != node }
 	target := printer.WhyTarget{TargetReport: report}
 	target.Resources = nil
-	for _, r := range report.Resources {
-		r.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f verdict.Finding) bool { return f.Key != node })
-		if len(r.Findings) > 0 {
-			target.Resources = append(target.Resources, r)
+	for _, resource := range report.Resources {
+		resource.Findings = slices.DeleteFunc(slices.Clone(resource.Findings), isOtherNode)
+		if len(resource.Findings) > 0 {
+			target.Resources = append(target.Resources, resource)
 		}
 	}
+
 	advice := sets.New[string]()
 	for f := range target.Findings() {
-		if help := verdict.LookupHelp(string(f.Reason)); f.Verdict == verdict.Keep && help.Advice != "" {
+		help := verdict.LookupHelp(string(f.Reason))
+		if f.Verdict == verdict.Keep && help.Advice != "" {
 			advice.Insert(fmt.Sprintf("To resolve %s: %s", f.Reason, help.Advice))
 		}
 	}
@@ -125,48 +186,82 @@ func explainTarget(report status.TargetReport, node string) printer.WhyTarget {
 	return target
 }
 
-// agentOutlook determines from up-to-date SweepReports whether agents are going to remove a node's stale entries.
+// agentOutlook predicts whether the agents are going to remove a node's stale items from the planned target, and if not,
+// why. The first SweepReport that has running agents and includes the target decides. The reports must have a recent
+// heartbeat.
 func agentOutlook(reports []*v1alpha1.SweepReport, planned *status.TargetReport, node string, now time.Time) *printer.AgentOutlook {
-	outlook := &printer.AgentOutlook{Message: "no running agent was found"}
+	message := "no running agent was found"
 	for _, report := range reports {
-		s := &report.Status
-		if len(s.Nodes) == 0 {
+		if len(report.Status.Nodes) == 0 {
 			continue
 		}
-		target := s.Target(planned.Target)
-		if target == nil {
-			outlook.Message = "this target is not part of their configuration"
+		if report.Status.Target(planned.Target) == nil {
+			message = "this target is not part of their configuration"
 			continue
 		}
-		hold := slices.IndexFunc(s.PendingNodes, func(p v1alpha1.PendingNode) bool {
-			appliesToTarget := p.Target == "" || p.Target == target.Name
-			return p.Name == node && appliesToTarget && now.Sub(p.HoldStartTime.Time) < sweep.HoldDuration
-		})
-		degraded := meta.FindStatusCondition(s.Conditions, v1alpha1.ConditionDegraded)
-		// Owners list entries by node, and objects by their own name.
-		isListed := func(name string) bool {
-			return name == node || slices.ContainsFunc(planned.Resources, func(r status.ResourceReport) bool {
-				return planned.Kind == status.KindObjects && name == strings.TrimPrefix(r.Namespace+"/"+r.Name, "/")
-			})
+
+		if obstacle := removalObstacle(&report.Status, planned, node, now); obstacle != "" {
+			return &printer.AgentOutlook{Message: obstacle}
 		}
-		switch {
-		case target.Mode != status.Enforce && target.State != v1alpha1.Pending:
-			outlook.Message = "they only report this target, because its mode is not Enforce"
-			if target.State == status.TooManyStale {
-				outlook.Message += "; it also exceeds maxStale"
-			}
-		case hold >= 0:
-			outlook.Message = "the removal is held by maxStale until " + s.PendingNodes[hold].HoldStartTime.Add(sweep.HoldDuration).UTC().Format(time.RFC3339)
-		case target.State != status.OK:
-			outlook.Message = strings.TrimSuffix(fmt.Sprintf("the target is %s: %s", target.State, target.Message), ": ")
-		case degraded != nil && (degraded.Reason == v1alpha1.ReasonAgentsUnreachable || degraded.Reason == v1alpha1.ReasonNoEligibleAgents):
-			outlook.Message = "they are degraded: " + degraded.Message
-		case !slices.ContainsFunc(target.StaleNames(), isListed):
-			outlook.Message = "they have not listed this node as stale"
-		default:
-			return &printer.AgentOutlook{WillRemove: true, Message: "they are going to remove this after the grace period"}
-		}
-		return outlook
+		return &printer.AgentOutlook{WillRemove: true, Message: "they are going to remove this after the grace period"}
 	}
-	return outlook
+	return &printer.AgentOutlook{Message: message}
+}
+
+// removalObstacle returns why the agents of a SweepReport are not going to remove a node's stale items, or "" if nothing
+// is known to prevent that. The SweepReport must include the planned target.
+func removalObstacle(report *v1alpha1.SweepReportStatus, planned *status.TargetReport, node string, now time.Time) string {
+	target := report.Target(planned.Target)
+	// A Pending target has not been swept yet, so its state is the more useful explanation.
+	if target.Mode != status.Enforce && target.State != v1alpha1.Pending {
+		message := "they only report this target, because its mode is not Enforce"
+		if target.State == status.TooManyStale {
+			message += "; it also exceeds maxStale"
+		}
+		return message
+	}
+	if end, held := maxStaleHoldEnd(report, target.Name, node, now); held {
+		return "the removal is held by maxStale until " + end.UTC().Format(time.RFC3339)
+	}
+	if target.State != status.OK {
+		return strings.TrimSuffix(fmt.Sprintf("the target is %s: %s", target.State, target.Message), ": ")
+	}
+
+	if degraded := meta.FindStatusCondition(report.Conditions, v1alpha1.ConditionDegraded); degraded != nil {
+		if degraded.Reason == v1alpha1.ReasonAgentsUnreachable || degraded.Reason == v1alpha1.ReasonNoEligibleAgents {
+			return "they are degraded: " + degraded.Message
+		}
+	}
+	if !isListedAsStale(target, planned, node) {
+		return "they have not listed this node as stale"
+	}
+	return ""
+}
+
+// maxStaleHoldEnd reports whether the agents are delaying the removal of a node's items from a target because maxStale
+// was exceeded, and if so, until when.
+func maxStaleHoldEnd(report *v1alpha1.SweepReportStatus, target, node string, now time.Time) (end time.Time, held bool) {
+	for _, pending := range report.PendingNodes {
+		appliesToTarget := pending.Target == "" || pending.Target == target // a record without a target is shared
+		holdEnd := pending.HoldStartTime.Add(sweep.HoldDuration)
+		if pending.Name == node && appliesToTarget && now.Before(holdEnd) {
+			return holdEnd, true
+		}
+	}
+	return time.Time{}, false
+}
+
+// isListedAsStale reports whether the agents list any of a node's planned items among the stale names of the target.
+// They list entries by the name of their node, and objects by their own NAME or NAMESPACE/NAME.
+func isListedAsStale(target *v1alpha1.TargetStatus, planned *status.TargetReport, node string) bool {
+	staleNames := sets.New(target.StaleNames()...)
+	if staleNames.Has(node) {
+		return true
+	}
+	if planned.Kind != status.KindObjects {
+		return false
+	}
+	return slices.ContainsFunc(planned.Resources, func(object status.ResourceReport) bool {
+		return staleNames.Has(strings.TrimPrefix(object.Namespace+"/"+object.Name, "/"))
+	})
 }
