@@ -37,8 +37,8 @@ func (c *Config) TargetNames() []string {
 	return names
 }
 
-// AgentMode returns the mode in which agents handle entries, objects and Nodes. It is Report unless the top-level mode
-// is Enforce.
+// AgentMode returns the mode in which agents handle entries, objects and Nodes: Enforce if the top-level mode is
+// Enforce, and Report if it is Report or unset.
 func (c *Config) AgentMode() status.Mode { return combineModes(c.Mode) }
 
 // combineModes returns Enforce if every mode is Enforce, and Report otherwise.
@@ -51,6 +51,7 @@ func combineModes(modes ...status.Mode) status.Mode {
 	return status.Enforce
 }
 
+// convertEntryTarget converts a validated entry target, and fills in the settings that it inherits from c.
 func (c *Config) convertEntryTarget(target *EntryTarget) status.Target {
 	return status.Target{
 		Name:                target.Name,
@@ -68,6 +69,7 @@ func (c *Config) convertEntryTarget(target *EntryTarget) status.Target {
 	}
 }
 
+// convertObjectTarget converts a validated object target, and fills in the settings that it inherits from c.
 func (c *Config) convertObjectTarget(target *ObjectTarget) status.Target {
 	return status.Target{
 		Name:          target.Name,
@@ -114,13 +116,24 @@ func convertPodSelector(selector *PodSelector) *status.PodSelector {
 
 func convertEntryPaths(paths []EntryPath) []document.EntryPath {
 	converted := make([]document.EntryPath, len(paths))
-	for i, p := range paths {
-		converted[i] = document.EntryPath{Path: mustParseFieldPath(p.Path), Pattern: mustCompilePattern(p.Pattern), Keys: p.Keys}
-		if p.NodeField == nodeFieldSelf {
-			converted[i].NodeField = document.FieldPath{} // unlike nil, an empty path selects the entry's value
-		} else {
-			converted[i].NodeField = mustParseFieldPath(p.NodeField)
-		}
+	for i, path := range paths {
+		converted[i] = convertEntryPath(path)
+	}
+	return converted
+}
+
+// convertEntryPath parses the field paths and the pattern of path. It panics if one of them is malformed.
+func convertEntryPath(path EntryPath) document.EntryPath {
+	converted := document.EntryPath{
+		Path:    mustParseFieldPath(path.Path),
+		Pattern: mustCompilePattern(path.Pattern),
+		Keys:    path.Keys,
+	}
+	if path.NodeField == nodeFieldSelf {
+		// An empty NodeField selects the entry's value, whereas nil selects the default, such as the key in a map.
+		converted.NodeField = document.FieldPath{}
+	} else {
+		converted.NodeField = mustParseFieldPath(path.NodeField)
 	}
 	return converted
 }

@@ -14,62 +14,102 @@ import (
 	"github.com/unstale/unstale/status"
 )
 
-// Targets returns the targets of a validated configuration for the given GOOS. A target is enforced if kernel.mode is
-// Enforce, it can be scrubbed safely, and neither its own mode nor globalMode is Report.
+// Targets returns the targets of a validated configuration for the given GOOS: the ipsets, the BPF maps, and the
+// enabled built-in tables of that OS. globalMode is the top-level mode of the configuration.
+//
+// A target is enforced if kernel.mode is Enforce, it can be scrubbed safely, and neither its own mode nor globalMode is
+// Report. An unset mode does not prevent enforcement.
 func (c *Kernel) Targets(globalMode status.Mode, goos string) []scrub.Target {
+	kernelEnforced := c.Mode == status.Enforce && globalMode != status.Report
+
 	var targets []scrub.Target
-	add := func(t scrub.Target, mode status.Mode) {
-		t.Enforce = c.Mode == status.Enforce && globalMode != status.Report && mode != status.Report &&
-			t.ReportOnlyReason() == ""
-		targets = append(targets, t)
-	}
-	addBuiltin := func(name string, table dataplane.Table, scope scrub.Scope, mode status.Mode) {
-		add(scrub.Target{Name: name, Table: table, Scope: scope, Writer: scrub.Writer{Behavior: scrub.PerSandbox}}, mode)
-	}
-	for _, s := range c.IPSets {
-		add(scrub.Target{
-			Name: s.Name, Table: s.newTable(), Writer: s.writer(), Scope: s.Scope,
-			ScrubOnSandboxLoss: s.OnSandboxLoss == SandboxLossScrub,
-		}, s.Mode)
-	}
-	for _, m := range c.BPFMaps {
-		add(scrub.Target{
-			Name: m.Name, Table: m.newTable(), Writer: m.writer(), Scope: m.Scope,
-			ScrubOnSandboxLoss: m.OnSandboxLoss == SandboxLossScrub,
-		}, m.Mode)
-	}
-	if goos == "windows" {
-		if c.HNS.Enabled {
-			addBuiltin(hns.ACLTargetName, hns.NewACLTable(c.HNS.ACLPrefix), scrub.ScopeNode, c.HNS.Mode)
-		}
-		if c.HNS.Enabled && c.HNS.DeleteOrphanEndpoints {
-			addBuiltin(hns.OrphanTargetName, hns.NewOrphanTable(), scrub.ScopeNode, c.HNS.Mode)
-		}
-		return targets
-	}
-	// These tables are cluster-scoped because they also hold the IPs of pods on other nodes.
-	if c.Conntrack.Enabled {
-		addBuiltin(conntrack.TargetName, conntrack.Table{}, scrub.ScopeCluster, c.Conntrack.Mode)
-	}
-	if c.Neighbors.Enabled {
-		addBuiltin(neighbor.TargetName, neighbor.Table{}, scrub.ScopeCluster, c.Neighbors.Mode)
+	for _, table := range slices.Concat(c.customTables(), c.builtinTables(goos)) {
+		target := table.target
+		target.Enforce = kernelEnforced && table.mode != status.Report && target.ReportOnlyReason() == ""
+		targets = append(targets, target)
 	}
 	return targets
+}
+
+// configuredTable is a kernel target whose Enforce field is not set yet, and the mode that the file gives for it.
+type configuredTable struct {
+	target scrub.Target
+	mode   status.Mode
+}
+
+// customTables returns the ipsets and BPF maps that the file or its presets define.
+func (c *Kernel) customTables() []configuredTable {
+	var tables []configuredTable
+	for _, set := range c.IPSets {
+		target := scrub.Target{
+			Name:               set.Name,
+			Table:              set.newTable(),
+			Writer:             set.writer(),
+			Scope:              set.Scope,
+			ScrubOnSandboxLoss: set.OnSandboxLoss == SandboxLossScrub,
+		}
+		tables = append(tables, configuredTable{target: target, mode: set.Mode})
+	}
+	for _, bpfMap := range c.BPFMaps {
+		target := scrub.Target{
+			Name:               bpfMap.Name,
+			Table:              bpfMap.newTable(),
+			Writer:             bpfMap.writer(),
+			Scope:              bpfMap.Scope,
+			ScrubOnSandboxLoss: bpfMap.OnSandboxLoss == SandboxLossScrub,
+		}
+		tables = append(tables, configuredTable{target: target, mode: bpfMap.Mode})
+	}
+	return tables
+}
+
+// builtinTables returns the enabled built-in tables: HNS on Windows, and the conntrack and neighbor tables elsewhere.
+func (c *Kernel) builtinTables(goos string) []configuredTable {
+	var tables []configuredTable
+	if goos == "windows" {
+		if !c.HNS.Enabled {
+			return nil
+		}
+		tables = append(tables, newBuiltinTable(hns.ACLTargetName, hns.NewACLTable(c.HNS.ACLPrefix), scrub.ScopeNode, c.HNS.Mode))
+		if c.HNS.DeleteOrphanEndpoints {
+			tables = append(tables, newBuiltinTable(hns.OrphanTargetName, hns.NewOrphanTable(), scrub.ScopeNode, c.HNS.Mode))
+		}
+		return tables
+	}
+
+	// These tables are cluster-scoped because they also hold the IPs of pods on other nodes.
+	if c.Conntrack.Enabled {
+		tables = append(tables, newBuiltinTable(conntrack.TargetName, conntrack.Table{}, scrub.ScopeCluster, c.Conntrack.Mode))
+	}
+	if c.Neighbors.Enabled {
+		tables = append(tables, newBuiltinTable(neighbor.TargetName, neighbor.Table{}, scrub.ScopeCluster, c.Neighbors.Mode))
+	}
+	return tables
+}
+
+// newBuiltinTable returns a built-in table. Its writer is PerSandbox, which means that a new pod gets new entries, so
+// removed entries never have to be restored.
+func newBuiltinTable(name string, table dataplane.Table, scope scrub.Scope, mode status.Mode) configuredTable {
+	target := scrub.Target{Name: name, Table: table, Scope: scope, Writer: scrub.Writer{Behavior: scrub.PerSandbox}}
+	return configuredTable{target: target, mode: mode}
 }
 
 // KernelMode returns Enforce if agents on the given GOOS enforce any kernel table, and otherwise Report. It returns ""
 // if there is no kernel section.
 func (c *Config) KernelMode(goos string) status.Mode {
-	switch {
-	case c.Kernel == nil:
+	if c.Kernel == nil {
 		return ""
-	case slices.ContainsFunc(c.Kernel.Targets(c.Mode, goos), func(t scrub.Target) bool { return t.Enforce }):
-		return status.Enforce
+	}
+	for _, target := range c.Kernel.Targets(c.Mode, goos) {
+		if target.Enforce {
+			return status.Enforce
+		}
 	}
 	return status.Report
 }
 
-// EffectiveMode returns the mode to display for an agent on the given GOOS: Enforce if AgentMode or KernelMode is.
+// EffectiveMode returns the mode to display for an agent on the given GOOS. It is Enforce if either AgentMode or
+// KernelMode is Enforce, and Report otherwise.
 func (c *Config) EffectiveMode(goos string) status.Mode {
 	if c.KernelMode(goos) == status.Enforce {
 		return status.Enforce
@@ -77,12 +117,13 @@ func (c *Config) EffectiveMode(goos string) status.Mode {
 	return c.AgentMode()
 }
 
-// writer describes the component that owns the sets.
+// writer describes the component, such as a network policy agent, that writes the entries of the sets.
 func (c *IPSet) writer() scrub.Writer {
 	return scrub.Writer{Behavior: c.Writer, Contents: c.Contents, Membership: c.Membership}
 }
 
-// writer describes the component that owns the maps.
+// writer describes the component, such as a CNI plugin, that writes the entries of the maps. If the file declares no
+// writer but the entries name their pod's interface, it assumes PerSandbox.
 func (c *BPFMap) writer() scrub.Writer {
 	w := scrub.Writer{Behavior: c.Writer, Contents: c.Contents}
 	if w.Behavior == "" && c.OwnerInterface != nil {
@@ -92,33 +133,46 @@ func (c *BPFMap) writer() scrub.Writer {
 }
 
 // ReportOnlyReason explains why the sets cannot be scrubbed safely. It returns "" if they can.
-func (c *IPSet) ReportOnlyReason() string { return c.writer().ReportOnlyReason(true) }
+func (c *IPSet) ReportOnlyReason() string {
+	const restorable = true // a removed member can be added to its set again
+	return c.writer().ReportOnlyReason(restorable)
+}
 
 // ReportOnlyReason explains why the maps cannot be scrubbed safely. It returns "" if they can.
-func (c *BPFMap) ReportOnlyReason() string { return c.writer().ReportOnlyReason(false) }
+func (c *BPFMap) ReportOnlyReason() string {
+	const restorable = false // the value of a removed entry may be outdated by the time it is needed
+	return c.writer().ReportOnlyReason(restorable)
+}
 
 // newTable returns the table for the selected ipsets. c must have been validated: an invalid NamePattern panics.
 func (c *IPSet) newTable() dataplane.Table {
 	return &ipset.Table{NamePattern: regexp.MustCompile(c.NamePattern), Types: c.Types, ExcludeMaxElem: c.ExcludeMaxElem}
 }
 
-// newTable returns the table for the selected BPF maps. c must have been validated.
+// newTable returns the table for the selected BPF maps, with the layout of their keys and values. c must have been
+// validated.
 func (c *BPFMap) newTable() dataplane.Table {
 	layout := bpfmap.Layout{
 		Expect: bpfmap.Expect{Type: c.Expect.Type, KeySize: c.Expect.KeySize, ValueSize: c.Expect.ValueSize, Name: c.Expect.Name},
 	}
-	for _, a := range c.IPFields {
-		field := bpfmap.IPField{Offset: a.Offset, Size: a.Size, Role: a.Role}
-		if a.Family != nil {
-			field.Family = &bpfmap.FamilyField{Offset: a.Family.Offset, IPv4: a.Family.IPv4, IPv6: a.Family.IPv6}
+	for _, ip := range c.IPFields {
+		converted := bpfmap.IPField{Offset: ip.Offset, Size: ip.Size, Role: ip.Role}
+		if ip.Family != nil {
+			converted.Family = &bpfmap.FamilyField{Offset: ip.Family.Offset, IPv4: ip.Family.IPv4, IPv6: ip.Family.IPv6}
 		}
-		layout.IPFields = append(layout.IPFields, field)
+		layout.IPFields = append(layout.IPFields, converted)
 	}
 	if c.PrefixLength != nil {
 		layout.PrefixLength = &bpfmap.PrefixLengthField{Offset: c.PrefixLength.Offset, BaseBits: c.PrefixLength.BaseBits}
 	}
-	for _, k := range c.KeepIf {
-		layout.KeepIf = append(layout.KeepIf, bpfmap.KeepBits{In: k.In, Offset: k.Offset, Size: k.Size, Mask: k.effectiveMask(), Equals: k.Equals})
+	for _, keep := range c.KeepIf {
+		layout.KeepIf = append(layout.KeepIf, bpfmap.KeepBits{
+			In:     keep.In,
+			Offset: keep.Offset,
+			Size:   keep.Size,
+			Mask:   keep.effectiveMask(),
+			Equals: keep.Equals,
+		})
 	}
 	if c.OwnerInterface != nil {
 		layout.OwnerInterface = &bpfmap.InterfaceField{Offset: c.OwnerInterface.Offset}
@@ -126,7 +180,7 @@ func (c *BPFMap) newTable() dataplane.Table {
 	return &bpfmap.Table{PinPath: c.PinPath, Layout: layout}
 }
 
-// effectiveMask returns the mask, which defaults to all bits of the integer. k.Size must be valid.
+// effectiveMask returns k.Mask or, if that is unset, a mask that covers all k.Size bytes. k.Size must be valid.
 func (k *KeepBits) effectiveMask() uint64 {
 	if k.Mask != nil {
 		return *k.Mask

@@ -10,54 +10,78 @@ import (
 	"github.com/unstale/unstale/dataplane/hns"
 	"github.com/unstale/unstale/dataplane/ipset"
 	"github.com/unstale/unstale/dataplane/neighbor"
+	"github.com/unstale/unstale/dataplane/scrub"
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/test/framework"
 )
 
-// describeKernelTargets returns one line per kernel target, with its name, scope, effective mode and options.
-func describeKernelTargets(cfg *Config, goos string) []string {
-	var lines []string
-	for _, target := range cfg.Kernel.Targets(cfg.Mode, goos) {
-		mode := status.Report
-		if target.Enforce {
-			mode = status.Enforce
-		}
-		line := fmt.Sprintf("%s %s %s", target.Name, target.Scope, mode)
-		if target.ScrubOnSandboxLoss {
-			line += " onSandboxLoss=Scrub"
-		}
-		if acls, ok := target.Table.(*hns.ACLTable); ok {
-			line += " prefix=" + acls.Prefix
-		}
-		lines = append(lines, line)
-	}
-	return lines
+// kernelTargetSummary holds the parts of a scrub.Target that the tests compare.
+type kernelTargetSummary struct {
+	Name               string
+	Scope              scrub.Scope
+	Enforce            bool
+	ScrubOnSandboxLoss bool
+	ACLPrefix          string // set only for the table of HNS ACLs
 }
 
+// summarizeKernelTargets returns a summary of each kernel target that cfg yields on the given GOOS.
+func summarizeKernelTargets(cfg *Config, goos string) []kernelTargetSummary {
+	var summaries []kernelTargetSummary
+	for _, target := range cfg.Kernel.Targets(cfg.Mode, goos) {
+		summary := kernelTargetSummary{
+			Name:               target.Name,
+			Scope:              target.Scope,
+			Enforce:            target.Enforce,
+			ScrubOnSandboxLoss: target.ScrubOnSandboxLoss,
+		}
+		if acls, ok := target.Table.(*hns.ACLTable); ok {
+			summary.ACLPrefix = acls.Prefix
+		}
+		summaries = append(summaries, summary)
+	}
+	return summaries
+}
+
+// enforced returns a copy of s with Enforce set.
+func (s kernelTargetSummary) enforced() kernelTargetSummary {
+	s.Enforce = true
+	return s
+}
+
+// TestKernelTargetsOnLinux verifies which tables become targets on Linux, and how the top-level mode, the kernel mode
+// and a table's mode combine.
 func TestKernelTargetsOnLinux(t *testing.T) {
 	const customTables = `
   ipsets: [{name: sets, namePattern: x, types: ["hash:ip"], scope: Node, writer: PerSandbox, onSandboxLoss: Scrub}]
   bpfMaps: [{name: maps, pinPath: /x, ipFields: [{size: 4}], scope: Cluster, writer: PerSandbox, mode: Report}]
 `
-	allReport := []string{"sets Node Report onSandboxLoss=Scrub", "maps Cluster Report", "conntrack Cluster Report", "neighbors Cluster Report"}
+	// The expected targets in Report mode.
+	var (
+		sets        = kernelTargetSummary{Name: "sets", Scope: scrub.ScopeNode, ScrubOnSandboxLoss: true}
+		maps        = kernelTargetSummary{Name: "maps", Scope: scrub.ScopeCluster}
+		connections = kernelTargetSummary{Name: "conntrack", Scope: scrub.ScopeCluster}
+		neighbors   = kernelTargetSummary{Name: "neighbors", Scope: scrub.ScopeCluster}
+	)
+	allReport := []kernelTargetSummary{sets, maps, connections, neighbors}
+
 	for _, test := range []struct {
 		name, body string
-		want       []string
+		want       []kernelTargetSummary
 	}{{
 		name: "defaults",
 		body: "kernel: {}",
-		want: []string{"conntrack Cluster Report", "neighbors Cluster Report"},
+		want: []kernelTargetSummary{connections, neighbors},
 	}, {
 		name: "built-in tables disabled",
 		body: "kernel: {mode: Enforce, conntrack: {enabled: false}, neighbors: {enabled: false}}",
 	}, {
 		name: "Report on a built-in table",
 		body: "kernel: {mode: Enforce, conntrack: {mode: Report}}",
-		want: []string{"conntrack Cluster Report", "neighbors Cluster Enforce"},
+		want: []kernelTargetSummary{connections, neighbors.enforced()},
 	}, {
 		name: "Report on a custom table",
 		body: "kernel:\n  mode: Enforce" + customTables,
-		want: []string{"sets Node Enforce onSandboxLoss=Scrub", "maps Cluster Report", "conntrack Cluster Enforce", "neighbors Cluster Enforce"},
+		want: []kernelTargetSummary{sets.enforced(), maps, connections.enforced(), neighbors.enforced()},
 	}, {
 		name: "top-level Report overrides kernel mode",
 		body: "mode: Report\nkernel:\n  mode: Enforce" + customTables,
@@ -68,34 +92,51 @@ func TestKernelTargetsOnLinux(t *testing.T) {
 		want: allReport,
 	}} {
 		t.Run(test.name, func(t *testing.T) {
-			framework.Equal(t, describeKernelTargets(mustParse(t, test.body), "linux"), test.want)
+			framework.Equal(t, summarizeKernelTargets(mustParse(t, test.body), "linux"), test.want)
 		})
 	}
 }
 
+// TestKernelTargetsOnWindows verifies which HNS tables become targets on Windows, and in which mode.
 func TestKernelTargetsOnWindows(t *testing.T) {
-	const reportACLs, enforceACLs = "hns Node Report prefix=azure-acl-", "hns Node Enforce prefix=azure-acl-"
+	// The expected targets in Report mode.
+	var (
+		acls    = kernelTargetSummary{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "azure-acl-"}
+		orphans = kernelTargetSummary{Name: "hnsOrphans", Scope: scrub.ScopeNode}
+	)
+
 	for _, test := range []struct {
 		kernel string
-		want   []string
+		want   []kernelTargetSummary
 	}{
-		{"{}", []string{reportACLs}},
-		{"{mode: Enforce}", []string{enforceACLs}},
-		{"{hns: {mode: Enforce}}", []string{reportACLs}},
-		{"{mode: Enforce, hns: {mode: Enforce}}", []string{enforceACLs}},
-		{"{mode: Enforce, hns: {mode: Report}}", []string{reportACLs}},
-		{"{hns: {aclPrefix: x-}}", []string{"hns Node Report prefix=x-"}},
-		{"{mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Enforce}}", []string{enforceACLs, "hnsOrphans Node Enforce"}},
-		{"{mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Report}}", []string{reportACLs, "hnsOrphans Node Report"}},
-		{"{hns: {enabled: false}}", nil},
-		{"{hns: {enabled: false, deleteOrphanEndpoints: true}}", nil},
+		{kernel: "{}", want: []kernelTargetSummary{acls}},
+		{kernel: "{mode: Enforce}", want: []kernelTargetSummary{acls.enforced()}},
+		{kernel: "{hns: {mode: Enforce}}", want: []kernelTargetSummary{acls}},
+		{kernel: "{mode: Enforce, hns: {mode: Enforce}}", want: []kernelTargetSummary{acls.enforced()}},
+		{kernel: "{mode: Enforce, hns: {mode: Report}}", want: []kernelTargetSummary{acls}},
+		{
+			kernel: "{hns: {aclPrefix: x-}}",
+			want:   []kernelTargetSummary{{Name: "hns", Scope: scrub.ScopeNode, ACLPrefix: "x-"}},
+		},
+		{
+			kernel: "{mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Enforce}}",
+			want:   []kernelTargetSummary{acls.enforced(), orphans.enforced()},
+		},
+		{
+			kernel: "{mode: Enforce, hns: {deleteOrphanEndpoints: true, mode: Report}}",
+			want:   []kernelTargetSummary{acls, orphans},
+		},
+		{kernel: "{hns: {enabled: false}}", want: nil},
+		{kernel: "{hns: {enabled: false, deleteOrphanEndpoints: true}}", want: nil},
 	} {
 		t.Run(test.kernel, func(t *testing.T) {
-			framework.Equal(t, describeKernelTargets(mustParse(t, "kernel: "+test.kernel), "windows"), test.want)
+			framework.Equal(t, summarizeKernelTargets(mustParse(t, "kernel: "+test.kernel), "windows"), test.want)
 		})
 	}
 }
 
+// TestKernelTablesReceiveAllFields verifies that the fields that select and describe ipsets and BPF maps are passed to
+// their tables.
 func TestKernelTablesReceiveAllFields(t *testing.T) {
 	cfg := mustParse(t, `kernel:
   ipsets: [{name: sets, namePattern: "^x", types: ["hash:ip", "hash:net"], scope: Node, excludeMaxElem: 7}]
@@ -110,11 +151,16 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
     scope: Node
 `)
 	sets := cfg.Kernel.IPSets[0].newTable().(*ipset.Table)
-	framework.Equal(t, fmt.Sprint(sets.NamePattern, sets.Types, sets.ExcludeMaxElem), "^x [hash:ip hash:net] 7")
+	framework.Equal(t, sets.NamePattern.String(), "^x")
+	framework.Equal(t, sets.Types, []string{"hash:ip", "hash:net"})
+	framework.Equal(t, sets.ExcludeMaxElem, 7)
+
 	maps := cfg.Kernel.BPFMaps[0].newTable().(*bpfmap.Table)
 	framework.Equal(t, maps.Layout, bpfmap.Layout{
-		Expect:       bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "trie"},
-		IPFields:     []bpfmap.IPField{{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1, IPv6: 2}, Role: bpfmap.RoleOwner}},
+		Expect: bpfmap.Expect{Type: bpfmap.MapLPMTrie, KeySize: 24, ValueSize: 12, Name: "trie"},
+		IPFields: []bpfmap.IPField{
+			{Offset: 8, Size: 16, Family: &bpfmap.FamilyField{Offset: 7, IPv4: 1, IPv6: 2}, Role: bpfmap.RoleOwner},
+		},
 		PrefixLength: &bpfmap.PrefixLengthField{Offset: 0, BaseBits: 32},
 		KeepIf: []bpfmap.KeepBits{
 			{In: bpfmap.InValue, Offset: 8, Size: 4, Mask: 1, Equals: 1},
@@ -125,7 +171,10 @@ func TestKernelTablesReceiveAllFields(t *testing.T) {
 	framework.Equal(t, maps.PinPath, "/x/*")
 }
 
+// TestKernelPresetsEnforceOnlySafeTables verifies that kernel.mode Enforce applies only to the built-in tables and to
+// the preset's table that can be scrubbed safely.
 func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
+	// The only table of each preset that can be scrubbed safely.
 	enforceable := map[string]string{
 		"aws-network-policy": "aws-policy-connections",
 		"azure-npm":          "npm-pods",
@@ -137,11 +186,16 @@ func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
 		if preset.Kernel == nil {
 			continue
 		}
-		copied, err := Parse([]byte(strings.Replace(preset.YAML, "\nkernel:\n", "\nkernel:\n  mode: Enforce\n", 1)))
+
+		// A preset can be used by name or by copying its file. Both must give the same result.
+		enforcedYAML := strings.Replace(preset.YAML, "\nkernel:\n", "\nkernel:\n  mode: Enforce\n", 1)
+		copied, err := Parse([]byte(enforcedYAML))
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, cfg := range []*Config{copied, mustParse(t, "presets: ["+preset.Name+"]\nkernel: {mode: Enforce}")} {
+		byName := mustParse(t, "presets: ["+preset.Name+"]\nkernel: {mode: Enforce}")
+
+		for _, cfg := range []*Config{copied, byName} {
 			var enforced []string
 			for _, target := range cfg.Kernel.Targets(status.Enforce, "linux") {
 				if target.Enforce {
@@ -153,37 +207,56 @@ func TestKernelPresetsEnforceOnlySafeTables(t *testing.T) {
 	}
 }
 
+// TestReportOnlyTablesRejectEnforce verifies which descriptions of a writer allow a table to be enforced. Any other
+// table stays in Report mode, and is invalid if it asks for Enforce.
 func TestReportOnlyTablesRejectEnforce(t *testing.T) {
-	// Each table is left unclosed, so that the cases can append fields.
+	// These are formats for a list with one table. Their argument holds additional fields of the table.
 	const (
-		sets = `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node`
-		maps = `bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node`
+		sets = `ipsets: [{name: a, namePattern: x, types: ["hash:ip"], scope: Node, %s}]`
+		maps = `bpfMaps: [{name: a, pinPath: /x, ipFields: [{size: 4}], scope: Node, %s}]`
 	)
-	for table, enforceable := range map[string]bool{
-		sets:                          false,
-		sets + ", writer: PerSandbox": true,
-		sets + ", writer: PerSandbox, contents: CIDRs":      false,
-		sets + ", writer: Resyncing":                        false,
-		sets + ", writer: Resyncing, contents: AllowedPods": true,
-		sets + ", writer: Caching, contents: AllowedPods":   false,
-		sets + ", writer: Caching, membership: AzureNPM":    true,
-		maps:                                   false,
-		maps + ", writer: PerSandbox":          true,
-		maps + ", ownerInterface: {offset: 0}": true,
-		maps + ", ownerInterface: {offset: 0}, writer: Caching": false,
-		maps + ", writer: Resyncing, contents: AllowedPods":     false,
+	const wantErr = `[0].mode: Invalid value: "Enforce": the table is report-only`
+
+	for _, test := range []struct {
+		format, fields string
+		enforceable    bool
+	}{
+		{format: sets},
+		{format: sets, fields: "writer: PerSandbox", enforceable: true},
+		{format: sets, fields: "writer: PerSandbox, contents: CIDRs"},
+		{format: sets, fields: "writer: Resyncing"},
+		{format: sets, fields: "writer: Resyncing, contents: AllowedPods", enforceable: true},
+		{format: sets, fields: "writer: Caching, contents: AllowedPods"},
+		{format: sets, fields: "writer: Caching, membership: AzureNPM", enforceable: true},
+		{format: maps},
+		{format: maps, fields: "writer: PerSandbox", enforceable: true},
+		{format: maps, fields: "ownerInterface: {offset: 0}", enforceable: true},
+		{format: maps, fields: "ownerInterface: {offset: 0}, writer: Caching"},
+		{format: maps, fields: "writer: Resyncing, contents: AllowedPods"},
 	} {
-		inherited := mustParse(t, "kernel: {mode: Enforce, "+table+"}]}")
-		if got := inherited.Kernel.Targets("", "linux")[0].Enforce; got != enforceable {
-			t.Errorf("%s: Enforce = %v, want %v", table, got, enforceable)
+		// A table without a mode is always valid, but inherits Enforce only if it is enforceable.
+		table := fmt.Sprintf(test.format, test.fields)
+		cfg := mustParse(t, "kernel: {mode: Enforce, "+table+"}")
+		target := cfg.Kernel.Targets(cfg.Mode, "linux")[0]
+		if target.Enforce != test.enforceable {
+			t.Errorf("%s: Enforce = %v, want %v", table, target.Enforce, test.enforceable)
 		}
-		_, err := Parse([]byte(header + "kernel: {" + table + ", mode: Enforce}]}"))
-		if (err == nil) != enforceable || err != nil && !strings.Contains(err.Error(), `[0].mode: Invalid value: "Enforce": the table is report-only`) {
-			t.Errorf("%s with explicit Enforce: error = %v, want accepted = %v", table, err, enforceable)
+
+		// A table that sets Enforce itself is valid only if it is enforceable.
+		table = fmt.Sprintf(test.format, "mode: Enforce, "+test.fields)
+		_, err := Parse([]byte(header + "kernel: {" + table + "}"))
+		if test.enforceable {
+			if err != nil {
+				t.Errorf("%s: unexpected error: %v", table, err)
+			}
+		} else if err == nil || !strings.Contains(err.Error(), wantErr) {
+			t.Errorf("%s: error = %v, want it to contain %q", table, err, wantErr)
 		}
 	}
 }
 
+// TestEffectiveMode verifies that an agent displays Enforce only if the top-level mode is Enforce or a kernel table is
+// enforced.
 func TestEffectiveMode(t *testing.T) {
 	for text, want := range map[string]status.Mode{
 		"kernel: {}":                            status.Report,

@@ -14,6 +14,8 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// TestRecoveryOptions verifies the conversion of the nodeRecovery section, including the top-level settings that it
+// inherits.
 func TestRecoveryOptions(t *testing.T) {
 	cfg := mustParse(t, `
 mode: Enforce
@@ -55,6 +57,8 @@ nodeRecovery:
 	})
 }
 
+// TestRecoveryIsDisabledByDefault verifies that an empty nodeRecovery section neither taints nor deletes Nodes. A delay
+// of 0 disables the action.
 func TestRecoveryIsDisabledByDefault(t *testing.T) {
 	policy := mustParse(t, "nodeRecovery: {}").RecoveryOptions("test").Policy
 	if policy.TaintAfter != 0 || policy.PruneAfter != 0 {

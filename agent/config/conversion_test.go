@@ -1,7 +1,6 @@
 package config
 
 import (
-	"fmt"
 	"regexp"
 	"testing"
 	"time"
@@ -13,6 +12,8 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// TestStatusTargets verifies the conversion of an entry target: each form of path, and the inherited top-level
+// settings.
 func TestStatusTargets(t *testing.T) {
 	cfg := mustParse(t, `
 mode: Enforce
@@ -53,13 +54,25 @@ entries:
 	}})
 }
 
+// TestMetadataTarget verifies the conversion of the fields that apply only to paths in the metadata.
 func TestMetadataTarget(t *testing.T) {
-	target := mustParse(t, entryTargetConfig(`name: a, removeLastFinalizer: true,
-  paths: [{path: metadata.finalizers, pattern: '^node-(.+)$'}, {path: metadata.labels, nodeField: ., keys: [holder]}]`)).StatusTargets()[0]
+	cfg := mustParse(t, `
+entries:
+- name: a
+  resource: {version: v1, resource: things}
+  removeLastFinalizer: true
+  paths:
+  - {path: metadata.finalizers, pattern: '^node-(.+)$'}
+  - {path: metadata.labels, nodeField: ., keys: [holder]}
+`)
+	target := cfg.StatusTargets()[0]
 	framework.Equal(t, target.RemoveLastFinalizer, true)
-	framework.Equal(t, target.Paths[1].Keys, []string{"holder"})
+	labelsPath := target.Paths[1]
+	framework.Equal(t, labelsPath.Keys, []string{"holder"})
 }
 
+// TestTargetGracePeriodOverridesTopLevel verifies that entry and object targets use their own grace period, while a
+// preset's target, which has none, inherits the top-level one.
 func TestTargetGracePeriodOverridesTopLevel(t *testing.T) {
 	targets := mustParse(t, `
 gracePeriod: 90s
@@ -72,20 +85,23 @@ objects: [{name: b, resource: {version: v1, resource: things}, nodeName: {name: 
 		got[target.Name] = target.GracePeriod
 	}
 	framework.Equal(t, got, map[string]time.Duration{
-		"metallb-configuration-states": 90 * time.Second, "a": 10 * time.Second, "b": 5 * time.Minute,
+		"metallb-configuration-states": 90 * time.Second,
+		"a":                            10 * time.Second,
+		"b":                            5 * time.Minute,
 	})
 }
 
 func TestTargetIsEnforcedOnlyIfBothModesAreEnforce(t *testing.T) {
 	for _, test := range []struct{ topLevel, target, want status.Mode }{
-		{status.Enforce, status.Enforce, status.Enforce},
-		{status.Enforce, status.Report, status.Report},
-		{status.Report, status.Enforce, status.Report},
-		{status.Report, status.Report, status.Report},
-		{"", status.Enforce, status.Report},
+		{topLevel: status.Enforce, target: status.Enforce, want: status.Enforce},
+		{topLevel: status.Enforce, target: status.Report, want: status.Report},
+		{topLevel: status.Report, target: status.Enforce, want: status.Report},
+		{topLevel: status.Report, target: status.Report, want: status.Report},
+		{topLevel: "", target: status.Enforce, want: status.Report},
 	} {
-		body := fmt.Sprintf("mode: %s%s  mode: %s", test.topLevel, minimalEntryTarget, test.target)
-		if got := mustParse(t, body).StatusTargets()[0].Mode; got != test.want {
+		entries := minimalEntryTarget + "  mode: " + string(test.target)
+		cfg := mustParse(t, "mode: "+string(test.topLevel)+entries)
+		if got := cfg.StatusTargets()[0].Mode; got != test.want {
 			t.Errorf("top-level mode %q, target mode %q: got %s, want %s", test.topLevel, test.target, got, test.want)
 		}
 	}
@@ -93,7 +109,8 @@ func TestTargetIsEnforcedOnlyIfBothModesAreEnforce(t *testing.T) {
 
 func TestPresetTargetsFollowTopLevelMode(t *testing.T) {
 	for _, mode := range []status.Mode{status.Enforce, status.Report} {
-		for _, target := range mustParse(t, "presets: [nfd]\nmode: "+string(mode)).StatusTargets() {
+		cfg := mustParse(t, "presets: [nfd]\nmode: "+string(mode))
+		for _, target := range cfg.StatusTargets() {
 			if target.Mode != mode {
 				t.Errorf("target %s has mode %s, want %s", target.Name, target.Mode, mode)
 			}

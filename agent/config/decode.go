@@ -20,23 +20,20 @@ var durationType = reflect.TypeFor[metav1.Duration]()
 // decode converts a YAML or JSON document to a Config with defaults. Unknown fields and values of the wrong type are
 // skipped and returned in the ErrorList. The error is non-nil if the document cannot be decoded at all.
 func decode(data []byte) (*Config, field.ErrorList, error) {
-	data, err := yamlToJSON(data)
+	doc, err := parseDocument(data)
 	if err != nil {
 		return nil, nil, err
 	}
-	var doc map[string]any
-	decoder := json.NewDecoder(bytes.NewReader(data))
-	decoder.UseNumber() // a float64 cannot hold a 64-bit mask
-	if err := decoder.Decode(&doc); err != nil || doc == nil {
-		return nil, nil, fmt.Errorf("the file must contain an object with apiVersion: %s and kind: %s", APIVersion, Kind)
-	}
+
+	// Defaults are applied to the untyped document, where an absent field still differs from a zero value.
 	allErrs := normalizeObject(doc, reflect.TypeFor[Config](), nil)
-	if data, err = json.Marshal(doc); err != nil {
+	normalized, err := json.Marshal(doc)
+	if err != nil {
 		return nil, nil, err
 	}
 
 	cfg := &Config{}
-	strictErrs, err := kjson.UnmarshalStrict(data, cfg, kjson.DisallowUnknownFields)
+	strictErrs, err := kjson.UnmarshalStrict(normalized, cfg, kjson.DisallowUnknownFields)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -47,8 +44,25 @@ func decode(data []byte) (*Config, field.ErrorList, error) {
 		}
 		allErrs = append(allErrs, field.Forbidden(field.NewPath(fieldErr.FieldPath()), "unknown field"))
 	}
+
 	setDependentDefaults(cfg)
 	return cfg, allErrs, nil
+}
+
+// parseDocument converts a YAML or JSON document to an untyped JSON object. It fails if the document is not an object.
+func parseDocument(data []byte) (map[string]any, error) {
+	jsonData, err := yamlToJSON(data)
+	if err != nil {
+		return nil, err
+	}
+
+	var doc map[string]any
+	decoder := json.NewDecoder(bytes.NewReader(jsonData))
+	decoder.UseNumber() // a float64 cannot hold a 64-bit mask
+	if err := decoder.Decode(&doc); err != nil || doc == nil {
+		return nil, fmt.Errorf("the file must contain an object with apiVersion: %s and kind: %s", APIVersion, Kind)
+	}
+	return doc, nil
 }
 
 // normalizeObject prepares obj for decoding into the struct type t. It replaces absent and null fields with their
@@ -69,6 +83,8 @@ func normalizeObject(obj map[string]any, t reflect.Type, fldPath *field.Path) fi
 			value, errs = normalizeValue(value, f.Type, fldPath.Child(name))
 			allErrs = append(allErrs, errs...)
 		}
+
+		// At this point, value is nil if the field is absent, null or of the wrong type.
 		if value == nil {
 			value = fieldDefaults[t][name]
 		}
@@ -81,43 +97,61 @@ func normalizeObject(obj map[string]any, t reflect.Type, fldPath *field.Path) fi
 	return allErrs
 }
 
-// normalizeValue applies normalizeObject to every object in value. It returns the updated value, or nil and an error if
-// value cannot be decoded into t.
+// normalizeValue checks that value can be decoded into t, and applies normalizeObject to every object within it. It
+// modifies maps and lists in place, and returns value along with the errors of its descendants. If value itself has the
+// wrong type, it returns nil and that error.
 func normalizeValue(value any, t reflect.Type, fldPath *field.Path) (any, field.ErrorList) {
 	if t.Kind() == reflect.Pointer {
 		t = t.Elem()
 	}
 	obj, isObject := value.(map[string]any)
 	list, isList := value.([]any)
-	var allErrs, errs field.ErrorList
 	switch {
 	case isObject && isObjectType(t):
-		allErrs = normalizeObject(obj, t, fldPath)
+		return obj, normalizeObject(obj, t, fldPath)
 	case isObject && t.Kind() == reflect.Map:
-		for _, key := range slices.Sorted(maps.Keys(obj)) {
-			obj[key], errs = normalizeValue(obj[key], t.Elem(), fldPath.Key(key))
-			allErrs = append(allErrs, errs...)
-		}
+		return obj, normalizeMap(obj, t.Elem(), fldPath)
 	case isList && t.Kind() == reflect.Slice:
-		for i, item := range list {
-			if item == nil {
-				allErrs = append(allErrs, newTypeError(fldPath.Index(i), item, t.Elem()))
-				continue
-			}
-			list[i], errs = normalizeValue(item, t.Elem(), fldPath.Index(i))
-			allErrs = append(allErrs, errs...)
-		}
+		return list, normalizeList(list, t.Elem(), fldPath)
 	case !canDecode(value, t):
 		return nil, field.ErrorList{newTypeError(fldPath, value, t)}
 	}
-	return value, allErrs
+	return value, nil
 }
 
-// isObjectType reports whether t is a struct that is encoded as a JSON object.
+// normalizeMap applies normalizeValue to each value of obj. It sorts the keys so that the errors have a stable order.
+func normalizeMap(obj map[string]any, valueType reflect.Type, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	for _, key := range slices.Sorted(maps.Keys(obj)) {
+		value, errs := normalizeValue(obj[key], valueType, fldPath.Key(key))
+		obj[key] = value
+		allErrs = append(allErrs, errs...)
+	}
+	return allErrs
+}
+
+// normalizeList applies normalizeValue to each item of list, and reports null items. An item of the wrong type is set to
+// null instead of being removed, so that errors about later items have the same indexes as in the file.
+func normalizeList(list []any, itemType reflect.Type, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	for i, item := range list {
+		if item == nil {
+			allErrs = append(allErrs, newTypeError(fldPath.Index(i), item, itemType))
+			continue
+		}
+		normalized, errs := normalizeValue(item, itemType, fldPath.Index(i))
+		list[i] = normalized
+		allErrs = append(allErrs, errs...)
+	}
+	return allErrs
+}
+
+// isObjectType reports whether t is a struct that is encoded as a JSON object. metav1.Duration is encoded as a string.
 func isObjectType(t reflect.Type) bool {
 	return t.Kind() == reflect.Struct && t != durationType
 }
 
+// jsonName returns the name in a field's json tag, without options such as omitempty.
 func jsonName(f reflect.StructField) string {
 	name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
 	return name
@@ -126,13 +160,18 @@ func jsonName(f reflect.StructField) string {
 // canDecode reports whether the JSON form of value can be decoded into t.
 func canDecode(value any, t reflect.Type) bool {
 	data, err := json.Marshal(value)
-	return err == nil && kjson.UnmarshalCaseSensitivePreserveInts(data, reflect.New(t).Interface()) == nil
+	if err != nil {
+		return false
+	}
+	into := reflect.New(t).Interface()
+	return kjson.UnmarshalCaseSensitivePreserveInts(data, into) == nil
 }
 
-// newTypeError returns the error for a value that cannot be decoded into t.
+// newTypeError returns the error for a value that cannot be decoded into t. It describes t as a user would write it in
+// the file, instead of naming the Go type.
 func newTypeError(fldPath *field.Path, value any, t reflect.Type) *field.Error {
 	var want string
-	switch zero := reflect.Zero(t); {
+	switch {
 	case t == durationType:
 		want = "a duration such as 90s or 5m"
 	case t == reflect.TypeFor[Percent]():
@@ -147,9 +186,9 @@ func newTypeError(fldPath *field.Path, value any, t reflect.Type) *field.Error {
 		want = "true or false"
 	case t.Kind() == reflect.Slice:
 		want = "a list"
-	case zero.CanInt():
+	case reflect.Zero(t).CanInt():
 		want = "an integer"
-	case zero.CanUint():
+	case reflect.Zero(t).CanUint():
 		want = fmt.Sprintf("an integer between 0 and %d", maxUint(t.Bits()))
 	default:
 		want = "an object"

@@ -64,12 +64,15 @@ func setDependentDefaults(cfg *Config) {
 	for i := range cfg.Objects {
 		setLivenessSourceDefault(&cfg.Objects[i].LivenessSource)
 	}
-	// An empty selector is not defaulted: unlike nil, it selects all Nodes.
-	if r := cfg.NodeRecovery; r != nil && r.Taint.NodeSelector == nil {
-		r.Taint.NodeSelector = map[string]string{r.Prune.Label: "true"}
+
+	// By default, only Nodes with the prune label are tainted. An explicitly empty selector is kept, and selects all Nodes.
+	recovery := cfg.NodeRecovery
+	if recovery != nil && recovery.Taint.NodeSelector == nil {
+		recovery.Taint.NodeSelector = map[string]string{recovery.Prune.Label: "true"}
 	}
 }
 
+// setLivenessSourceDefault selects the Node as the liveness source, unless a source is already set.
 func setLivenessSourceDefault(source *LivenessSource) {
 	if source.Node == nil && source.Pods == nil {
 		source.Node = &struct{}{}

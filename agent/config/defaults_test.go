@@ -11,6 +11,7 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// TestFieldDefaultsNameExistingFields catches a misspelled key in fieldDefaults, which would be ignored silently.
 func TestFieldDefaultsNameExistingFields(t *testing.T) {
 	for typ, defaults := range fieldDefaults {
 		unknown := sets.KeySet(defaults)
@@ -38,6 +39,8 @@ func TestTopLevelDefaults(t *testing.T) {
 	})
 }
 
+// TestTargetDefaults verifies the defaults of entry and object targets. In particular, the liveness source defaults to
+// node only if pods is not set.
 func TestTargetDefaults(t *testing.T) {
 	cfg := mustParse(t, `
 entries:
@@ -77,6 +80,7 @@ objects:
 	}})
 }
 
+// TestKernelDefaults verifies the defaults of the kernel section, including those within its ipsets and BPF maps.
 func TestKernelDefaults(t *testing.T) {
 	cfg := mustParse(t, `
 kernel:
@@ -89,11 +93,23 @@ kernel:
 		StateDir:         "/var/lib/unstale",
 		PodIPAnnotations: []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips"},
 		MaxRemovals:      64,
-		IPSets:           []IPSet{{Name: "a", NamePattern: "x", Types: []string{"hash:ip"}, Scope: "Node", OnSandboxLoss: "Report"}},
-		BPFMaps:          []BPFMap{{Name: "b", PinPath: "/x", IPFields: []IPField{{Size: 4, Role: "Owner"}}, Scope: "Node", OnSandboxLoss: "Report"}},
-		Conntrack:        Conntrack{Enabled: true},
-		Neighbors:        Neighbors{Enabled: true},
-		HNS:              HNS{Enabled: true, ACLPrefix: "azure-acl-"},
+		IPSets: []IPSet{{
+			Name:          "a",
+			NamePattern:   "x",
+			Types:         []string{"hash:ip"},
+			Scope:         "Node",
+			OnSandboxLoss: "Report",
+		}},
+		BPFMaps: []BPFMap{{
+			Name:          "b",
+			PinPath:       "/x",
+			IPFields:      []IPField{{Size: 4, Role: "Owner"}},
+			Scope:         "Node",
+			OnSandboxLoss: "Report",
+		}},
+		Conntrack: Conntrack{Enabled: true},
+		Neighbors: Neighbors{Enabled: true},
+		HNS:       HNS{Enabled: true, ACLPrefix: "azure-acl-"},
 	})
 }
 
@@ -117,44 +133,55 @@ func TestNodeSelectorDefault(t *testing.T) {
 		"nodeRecovery: {taint: {nodeSelector: {a: null}}}":   {"a": ""},
 		"nodeRecovery: {prune: {label: example.com/opt-in}}": {"example.com/opt-in": "true"},
 	} {
-		if got := mustParse(t, body).NodeRecovery.Taint.NodeSelector; !reflect.DeepEqual(got, want) {
+		got := mustParse(t, body).NodeRecovery.Taint.NodeSelector
+		if !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: nodeSelector = %#v, want %#v", body, got, want)
 		}
 	}
-	if mustParse(t, "nodeRecovery: {taint: {nodeSelector: {}}}").Hash() == mustParse(t, "nodeRecovery: {}").Hash() {
+
+	emptySelector := mustParse(t, "nodeRecovery: {taint: {nodeSelector: {}}}")
+	defaultSelector := mustParse(t, "nodeRecovery: {}")
+	if emptySelector.Hash() == defaultSelector.Hash() {
 		t.Error("an empty nodeSelector has the same hash as the default")
 	}
 }
 
+// TestNullEqualsOmittedField verifies that a null field, in any YAML spelling, gets the same default as an omitted one.
 func TestNullEqualsOmittedField(t *testing.T) {
-	for withNulls, omitted := range map[string]string{
-		"mode:\ngracePeriod: ~\nmaxStale: null\npresets: null\nentries:":           "",
-		"report: null\ngossip: {port: null, service: null}":                        "",
-		"kernel: null\nnodeRecovery: null":                                         "",
-		"kernel: {mode: null, podIPAnnotations: null, hns: {aclPrefix: null}}":     "kernel: {}",
-		"nodeRecovery: {taint: {after: null}, prune: {minReadyEtcdMembers: null}}": "nodeRecovery: {}",
-		minimalEntryTarget + "  trusted:\n  gracePeriod:":                          minimalEntryTarget,
+	for _, test := range []struct{ withNulls, omitted string }{
+		{withNulls: "mode:\ngracePeriod: ~\nmaxStale: null\npresets: null\nentries:", omitted: ""},
+		{withNulls: "report: null\ngossip: {port: null, service: null}", omitted: ""},
+		{withNulls: "kernel: null\nnodeRecovery: null", omitted: ""},
+		{withNulls: "kernel: {mode: null, podIPAnnotations: null, hns: {aclPrefix: null}}", omitted: "kernel: {}"},
+		{withNulls: "nodeRecovery: {taint: {after: null}, prune: {minReadyEtcdMembers: null}}", omitted: "nodeRecovery: {}"},
+		{withNulls: minimalEntryTarget + "  trusted:\n  gracePeriod:", omitted: minimalEntryTarget},
 	} {
-		framework.Equal(t, mustParse(t, withNulls), mustParse(t, omitted))
+		framework.Equal(t, mustParse(t, test.withNulls), mustParse(t, test.omitted))
 	}
 }
 
+// TestInvalidZeroValueIsNotDefaulted verifies that an explicit zero value that is out of range causes an error at its
+// path, instead of being replaced with the default.
 func TestInvalidZeroValueIsNotDefaulted(t *testing.T) {
 	for _, test := range []struct{ body, path string }{
-		{"maxRemovals: 0", "maxRemovals"},
-		{"gracePeriod: 0s", "gracePeriod"},
-		{"maxStale: 0%", "maxStale"},
-		{"gossip: {port: 0}", "gossip.port"},
-		{minimalEntryTarget + "  mode: ''", "entries[0].mode"},
-		{"kernel: {maxRemovals: 0}", "kernel.maxRemovals"},
-		{"kernel: {bpfMaps: [{name: a, pinPath: /x, scope: Node, ipFields: [{size: 4, role: ''}]}]}", "kernel.bpfMaps[0].ipFields[0].role"},
-		{"nodeRecovery: {prune: {maxUnhealthy: 0%}}", "nodeRecovery.prune.maxUnhealthy"},
-		{"nodeRecovery: {prune: {label: ''}, taint: {nodeSelector: {a: b}}}", "nodeRecovery.prune.label"},
+		{body: "maxRemovals: 0", path: "maxRemovals"},
+		{body: "gracePeriod: 0s", path: "gracePeriod"},
+		{body: "maxStale: 0%", path: "maxStale"},
+		{body: "gossip: {port: 0}", path: "gossip.port"},
+		{body: minimalEntryTarget + "  mode: ''", path: "entries[0].mode"},
+		{body: "kernel: {maxRemovals: 0}", path: "kernel.maxRemovals"},
+		{
+			body: "kernel: {bpfMaps: [{name: a, pinPath: /x, scope: Node, ipFields: [{size: 4, role: ''}]}]}",
+			path: "kernel.bpfMaps[0].ipFields[0].role",
+		},
+		{body: "nodeRecovery: {prune: {maxUnhealthy: 0%}}", path: "nodeRecovery.prune.maxUnhealthy"},
+		{body: "nodeRecovery: {prune: {label: ''}, taint: {nodeSelector: {a: b}}}", path: "nodeRecovery.prune.label"},
 	} {
 		t.Run(test.path, func(t *testing.T) { assertSingleError(t, test.body, test.path+": ") })
 	}
 }
 
+// TestValidZeroValueIsNotDefaulted verifies that an explicit zero value can turn off a setting that is on by default.
 func TestValidZeroValueIsNotDefaulted(t *testing.T) {
 	cfg := mustParse(t, `
 report: {name: ""}

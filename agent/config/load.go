@@ -43,6 +43,8 @@ func readFile(path string) ([]byte, error) {
 		return nil, err
 	}
 	defer file.Close()
+
+	// Reading one extra byte reveals whether the file exceeds the limit.
 	data, err := io.ReadAll(io.LimitReader(file, maxFileSize+1))
 	if err != nil {
 		return nil, err
@@ -64,9 +66,11 @@ func Parse(data []byte) (*Config, error) {
 		// The document has another schema, so errors about its fields would be noise.
 		return nil, joinFieldErrors(errs)
 	}
+
 	validationErrs := validateConfig(cfg)
-	validationErrs = append(validationErrs, addPresets(cfg, loadPreset)...)
-	if allErrs := mergeErrors(decodeErrs, validationErrs); len(allErrs) > 0 {
+	presetErrs := addPresets(cfg, loadPreset)
+	allErrs := mergeErrors(decodeErrs, slices.Concat(validationErrs, presetErrs))
+	if len(allErrs) > 0 {
 		return nil, joinFieldErrors(allErrs)
 	}
 	return cfg, nil
@@ -79,15 +83,26 @@ func mergeErrors(decodeErrs, validationErrs field.ErrorList) field.ErrorList {
 	for _, err := range decodeErrs {
 		undecoded.Insert(err.Field)
 	}
-	isUndecoded := func(err *field.Error) bool {
-		for i, r := range err.Field {
-			if (r == '.' || r == '[') && undecoded.Has(err.Field[:i]) {
-				return true
-			}
+
+	merged := slices.Clone(decodeErrs)
+	for _, err := range validationErrs {
+		if !hasPathOrAncestor(undecoded, err.Field) {
+			merged = append(merged, err)
 		}
-		return undecoded.Has(err.Field)
 	}
-	return slices.Concat(decodeErrs, slices.DeleteFunc(validationErrs, isUndecoded))
+	return merged
+}
+
+// hasPathOrAncestor reports whether paths contains a field path or one of its ancestors. For example, the ancestors of
+// entries[0].name are entries and entries[0].
+func hasPathOrAncestor(paths sets.Set[string], path string) bool {
+	for i, char := range path {
+		startsSegment := char == '.' || char == '['
+		if startsSegment && paths.Has(path[:i]) {
+			return true
+		}
+	}
+	return paths.Has(path)
 }
 
 // joinFieldErrors returns an error with one line per field error. Unlike ErrorList.ToAggregate, which returns a single
@@ -109,6 +124,7 @@ func joinErrorLines(lines []string) error {
 			line = strconv.Quote(line)
 		}
 		if len(line) > maxErrorLineLength {
+			// The cut may split a multi-byte character, whose remains ToValidUTF8 drops.
 			line = strings.ToValidUTF8(line[:maxErrorLineLength], "") + "..."
 		}
 		out = append(out, line)

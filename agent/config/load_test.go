@@ -63,6 +63,7 @@ func TestErrorMessages(t *testing.T) {
 	}
 }
 
+// mustGlob returns the files that match pattern, and fails the test if there are none.
 func mustGlob(t testing.TB, pattern string) []string {
 	t.Helper()
 	files, err := filepath.Glob(pattern)
@@ -72,10 +73,18 @@ func mustGlob(t testing.TB, pattern string) []string {
 	return files
 }
 
+// TestErrorMessageLimits verifies that a file cannot cause an error message of unbounded size, or one with control
+// characters.
 func TestErrorMessageLimits(t *testing.T) {
 	t.Run("many errors", func(t *testing.T) {
-		_, err := Parse([]byte(header + "presets:\n" + strings.Repeat("- 1\n", maxErrorLines+7)))
-		if err == nil || strings.Count(err.Error(), "\n") != maxErrorLines || !strings.HasSuffix(err.Error(), "\nand 7 more") {
+		// Each item has the wrong type, and so causes one error.
+		body := "presets:\n" + strings.Repeat("- 1\n", maxErrorLines+7)
+		_, err := Parse([]byte(header + body))
+		if err == nil {
+			t.Fatal("Parse() succeeded, want an error")
+		}
+		lines := strings.Split(err.Error(), "\n")
+		if len(lines) != maxErrorLines+1 || lines[maxErrorLines] != "and 7 more" {
 			t.Errorf("error = %v, want %d lines followed by a count of the rest", err, maxErrorLines)
 		}
 	})
@@ -96,7 +105,8 @@ func TestAllFieldsFileIsComplete(t *testing.T) {
 	if err := yaml.Unmarshal([]byte(framework.ReadFile(t, allFieldsFile)), &doc); err != nil {
 		t.Fatal(err)
 	}
-	missing := typeFieldPaths(reflect.TypeFor[Config](), "").Difference(documentFieldPaths(doc, ""))
+	declared := typeFieldPaths(reflect.TypeFor[Config](), "")
+	missing := declared.Difference(documentFieldPaths(doc, ""))
 	if len(missing) > 0 {
 		t.Errorf("%s does not set %v", allFieldsFile, sets.List(missing))
 	}
@@ -111,7 +121,8 @@ func typeFieldPaths(typ reflect.Type, prefix string) sets.Set[string] {
 	if isObjectType(typ) {
 		for f := range typ.Fields() {
 			path := prefix + "." + jsonName(f)
-			paths = paths.Union(typeFieldPaths(f.Type, path)).Insert(path)
+			paths.Insert(path)
+			paths = paths.Union(typeFieldPaths(f.Type, path))
 		}
 	}
 	return paths
@@ -128,7 +139,8 @@ func documentFieldPaths(value any, prefix string) sets.Set[string] {
 	case map[string]any:
 		for key, child := range value {
 			path := prefix + "." + key
-			paths = paths.Union(documentFieldPaths(child, path)).Insert(path)
+			paths.Insert(path)
+			paths = paths.Union(documentFieldPaths(child, path))
 		}
 	}
 	return paths
@@ -162,11 +174,15 @@ func TestJSONRoundTrip(t *testing.T) {
 	}
 }
 
+// TestHash verifies the format of the hash, and that it changes with the effective configuration but not with the way
+// in which the file expresses it.
 func TestHash(t *testing.T) {
 	defaultHash := mustParse(t, "").Hash()
 	if text := defaultHash.String(); len(text) != 12 || strings.Trim(text, "0123456789abcdef") != "" {
 		t.Errorf("hash = %q, want 12 hexadecimal digits", text)
 	}
+
+	// The values state whether the body has the same hash as an empty configuration.
 	for body, wantEqual := range map[string]bool{
 		"# a comment":                       true,
 		"gracePeriod: 1m":                   true,
@@ -177,7 +193,8 @@ func TestHash(t *testing.T) {
 		"mode: Enforce":                     false,
 		"presets: [nfd]":                    false,
 	} {
-		if equal := mustParse(t, body).Hash() == defaultHash; equal != wantEqual {
+		equal := mustParse(t, body).Hash() == defaultHash
+		if equal != wantEqual {
 			t.Errorf("%q: hash equals the default hash = %v, want %v", body, equal, wantEqual)
 		}
 	}
@@ -206,13 +223,19 @@ func TestLoadFileOfMaximumSize(t *testing.T) {
 	framework.Equal(t, cfg.GracePeriod.Duration, 30*time.Second)
 }
 
+// TestLoadErrors verifies that each error of Load names the file, and that a missing file can be detected with
+// errors.Is.
 func TestLoadErrors(t *testing.T) {
 	missing := filepath.Join(t.TempDir(), "missing")
 	for _, test := range []struct{ name, path, wantErr string }{
-		{"missing file", missing, "read configuration file"},
-		{"directory", t.TempDir(), "read configuration file"},
-		{"file too large", writeTempFile(t, padWithComment(header, maxFileSize+1)), "larger than 1048576 bytes"},
-		{"invalid field", writeTempFile(t, header+"gracePeriod: 0s"), "\ngracePeriod: Invalid value"},
+		{name: "missing file", path: missing, wantErr: "read configuration file"},
+		{name: "directory", path: t.TempDir(), wantErr: "read configuration file"},
+		{
+			name:    "file too large",
+			path:    writeTempFile(t, padWithComment(header, maxFileSize+1)),
+			wantErr: "larger than 1048576 bytes",
+		},
+		{name: "invalid field", path: writeTempFile(t, header+"gracePeriod: 0s"), wantErr: "\ngracePeriod: Invalid value"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			cfg, err := Load(test.path)
@@ -237,7 +260,9 @@ func FuzzParse(f *testing.F) {
 			f.Add([]byte(framework.ReadFile(f, file)))
 		}
 	}
+	// This seed has the YAML features that Parse rejects: an anchor, a merge key, a complex key, a tag and a second document.
 	f.Add([]byte("a: &a [x]\nb: {<<: {c: *a}, ? [d] : !!binary eA==}\n---\n"))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		cfg, err := Parse(data)
 		if err != nil {
@@ -246,11 +271,16 @@ func FuzzParse(f *testing.F) {
 			}
 			return
 		}
-		if second, err := Parse(data); err != nil || second.Hash() != cfg.Hash() {
+
+		second, err := Parse(data)
+		if err != nil || second.Hash() != cfg.Hash() {
 			t.Errorf("second Parse() = %v, %v, want %v", second, err, cfg)
 		}
+
+		// The conversions panic on a malformed value that validation has missed.
 		for _, target := range cfg.StatusTargets() {
-			if target.Name == "" || len(target.Paths) == 0 && target.Objects == nil {
+			hasItems := len(target.Paths) > 0 || target.Objects != nil
+			if target.Name == "" || !hasItems {
 				t.Errorf("incomplete target: %+v", target)
 			}
 		}

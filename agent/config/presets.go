@@ -42,7 +42,7 @@ type Preset struct {
 func Presets() []Preset {
 	var presets []Preset
 	for _, name := range presetNames() {
-		preset, _ := loadPreset(name)
+		preset, _ := loadPreset(name) // every listed preset exists
 		presets = append(presets, preset)
 	}
 	return presets
@@ -79,86 +79,65 @@ func loadPreset(name string) (Preset, bool) {
 }
 
 // parsePresetHeader returns the paragraphs of the comment at the top of a preset file, each as a single line. The
-// third is optional, and has the form "Checked against REVISIONS."
+// third is optional, and has the form "Checked against REVISIONS." Only its REVISIONS part is returned.
 func parsePresetHeader(text string) (summary, origin, checkedAgainst string) {
+	const paragraphBreak = "\n#\n"
 	header, _, _ := strings.Cut(text, "\napiVersion:")
-	header, checkedAgainst, _ = strings.Cut(header, "\n#\n# Checked against ")
-	summary, origin, _ = strings.Cut(header, "\n#\n")
-	unwrap := func(comment string) string {
-		return strings.ReplaceAll(strings.TrimPrefix(comment, "# "), "\n# ", " ")
-	}
-	return unwrap(summary), unwrap(origin), strings.TrimSuffix(unwrap(checkedAgainst), ".")
+	description, revisions, _ := strings.Cut(header, paragraphBreak+"# Checked against ")
+	summary, origin, _ = strings.Cut(description, paragraphBreak)
+	checkedAgainst = strings.TrimSuffix(joinCommentLines(revisions), ".")
+	return joinCommentLines(summary), joinCommentLines(origin), checkedAgainst
+}
+
+// joinCommentLines converts the lines of a YAML comment to a single line without comment markers.
+func joinCommentLines(comment string) string {
+	comment = strings.TrimPrefix(comment, "# ")
+	return strings.ReplaceAll(comment, "\n# ", " ")
 }
 
 // addPresets inserts the targets of cfg.Presets before the targets of cfg. A preset's target is skipped if cfg defines
-// a target of the same name. Two presets may share a target only if they define it identically.
+// a target of the same name. It returns errors for repeated or unknown presets, and for presets that define different
+// targets of the same name.
 func addPresets(cfg *Config, load func(name string) (Preset, bool)) field.ErrorList {
-	merger := presetMerger{overridden: sets.New[string](), added: map[string]presetTarget{}}
-	for _, target := range cfg.namedTargets() {
-		merger.overridden.Insert(target.name)
-	}
-	var (
-		entries []EntryTarget
-		objects []ObjectTarget
-		ipSets  []IPSet
-		bpfMaps []BPFMap
-	)
+	merger := newPresetMerger(cfg)
+	var allErrs field.ErrorList
 	seen := sets.New[string]()
 	for i, name := range cfg.Presets {
 		fldPath := field.NewPath("presets").Index(i)
 		if seen.Has(name) {
-			merger.errs = append(merger.errs, field.Duplicate(fldPath, name))
+			allErrs = append(allErrs, field.Duplicate(fldPath, name))
 			continue
 		}
 		seen.Insert(name)
+
 		preset, ok := load(name)
 		if !ok {
-			merger.errs = append(merger.errs, field.NotSupported(fldPath, name, presetNames()))
+			allErrs = append(allErrs, field.NotSupported(fldPath, name, presetNames()))
 			continue
 		}
-		for _, t := range preset.Entries {
-			if merger.admitTarget(name, t.Name, t, fldPath) {
-				entries = append(entries, t)
-			}
-		}
-		for _, t := range preset.Objects {
-			if merger.admitTarget(name, t.Name, t, fldPath) {
-				objects = append(objects, t)
-			}
-		}
-		if preset.Kernel == nil {
-			continue
-		}
-		for _, t := range preset.Kernel.IPSets {
-			if merger.admitTarget(name, t.Name, t, fldPath) {
-				ipSets = append(ipSets, t)
-			}
-		}
-		for _, t := range preset.Kernel.BPFMaps {
-			if merger.admitTarget(name, t.Name, t, fldPath) {
-				bpfMaps = append(bpfMaps, t)
-			}
-		}
-		if cfg.Kernel == nil {
-			// Without its tables, a preset's kernel section holds only defaults.
-			cfg.Kernel = new(*preset.Kernel)
-			cfg.Kernel.IPSets, cfg.Kernel.BPFMaps = nil, nil
+		allErrs = append(allErrs, merger.addPreset(name, &preset, fldPath)...)
+
+		// Kernel tables need a kernel section. Without its tables, that of a preset holds only defaults.
+		if preset.Kernel != nil && cfg.Kernel == nil {
+			defaults := *preset.Kernel
+			defaults.IPSets, defaults.BPFMaps = nil, nil
+			cfg.Kernel = &defaults
 		}
 	}
-	cfg.Entries = slices.Concat(entries, cfg.Entries)
-	cfg.Objects = slices.Concat(objects, cfg.Objects)
-	if cfg.Kernel != nil {
-		cfg.Kernel.IPSets = slices.Concat(ipSets, cfg.Kernel.IPSets)
-		cfg.Kernel.BPFMaps = slices.Concat(bpfMaps, cfg.Kernel.BPFMaps)
-	}
-	return merger.errs
+	merger.prependTargets(cfg)
+	return allErrs
 }
 
-// presetMerger resolves name collisions between the targets of presets and of the configuration file.
+// presetMerger collects the targets of presets, and resolves name collisions among them and with the configuration file.
 type presetMerger struct {
 	overridden sets.Set[string]        // names of the targets in the file
-	added      map[string]presetTarget // admitted targets, by name
-	errs       field.ErrorList
+	added      map[string]presetTarget // collected targets, by name
+
+	// The collected targets, in the order of their presets.
+	entries []EntryTarget
+	objects []ObjectTarget
+	ipSets  []IPSet
+	bpfMaps []BPFMap
 }
 
 // presetTarget is a target of any kind, and the name of the preset that defines it.
@@ -167,20 +146,62 @@ type presetTarget struct {
 	target any
 }
 
-// admitTarget reports whether a preset's target should be added to the configuration. It records an error at fldPath if
-// an earlier preset defines a different target of the same name.
-func (m *presetMerger) admitTarget(preset, name string, target any, fldPath *field.Path) bool {
-	if m.overridden.Has(name) {
-		return false
+// newPresetMerger returns a merger in which the targets of cfg override those of presets.
+func newPresetMerger(cfg *Config) *presetMerger {
+	merger := &presetMerger{overridden: sets.New[string](), added: map[string]presetTarget{}}
+	for _, target := range cfg.namedTargets() {
+		merger.overridden.Insert(target.name)
 	}
-	earlier, exists := m.added[name]
+	return merger
+}
+
+// addPreset collects the targets of a preset. It returns an error at fldPath for each target that conflicts with an
+// earlier preset.
+func (m *presetMerger) addPreset(presetName string, preset *Preset, fldPath *field.Path) field.ErrorList {
+	var allErrs field.ErrorList
+	for _, target := range preset.Entries {
+		allErrs = append(allErrs, mergeTarget(m, &m.entries, presetName, target.Name, target, fldPath)...)
+	}
+	for _, target := range preset.Objects {
+		allErrs = append(allErrs, mergeTarget(m, &m.objects, presetName, target.Name, target, fldPath)...)
+	}
+	if preset.Kernel != nil {
+		for _, target := range preset.Kernel.IPSets {
+			allErrs = append(allErrs, mergeTarget(m, &m.ipSets, presetName, target.Name, target, fldPath)...)
+		}
+		for _, target := range preset.Kernel.BPFMaps {
+			allErrs = append(allErrs, mergeTarget(m, &m.bpfMaps, presetName, target.Name, target, fldPath)...)
+		}
+	}
+	return allErrs
+}
+
+// mergeTarget appends a preset's target to list, which is one of the lists of m, unless the file or an earlier preset
+// already has a target of that name. It returns an error at fldPath if the earlier preset defines it differently.
+func mergeTarget[T any](m *presetMerger, list *[]T, presetName, targetName string, target T, fldPath *field.Path) field.ErrorList {
+	if m.overridden.Has(targetName) {
+		return nil
+	}
+	earlier, exists := m.added[targetName]
 	if !exists {
-		m.added[name] = presetTarget{preset: preset, target: target}
-		return true
+		m.added[targetName] = presetTarget{preset: presetName, target: target}
+		*list = append(*list, target)
+		return nil
 	}
-	if !reflect.DeepEqual(target, earlier.target) {
-		detail := fmt.Sprintf("target %s conflicts with preset %s; remove one of the presets, or override the target in this file", name, earlier.preset)
-		m.errs = append(m.errs, field.Invalid(fldPath, preset, detail))
+	if reflect.DeepEqual(target, earlier.target) {
+		return nil
 	}
-	return false
+	detail := fmt.Sprintf("target %s conflicts with preset %s; remove one of the presets, or override the target in this file",
+		targetName, earlier.preset)
+	return field.ErrorList{field.Invalid(fldPath, presetName, detail)}
+}
+
+// prependTargets inserts the collected targets before the targets of cfg.
+func (m *presetMerger) prependTargets(cfg *Config) {
+	cfg.Entries = slices.Concat(m.entries, cfg.Entries)
+	cfg.Objects = slices.Concat(m.objects, cfg.Objects)
+	if cfg.Kernel != nil {
+		cfg.Kernel.IPSets = slices.Concat(m.ipSets, cfg.Kernel.IPSets)
+		cfg.Kernel.BPFMaps = slices.Concat(m.bpfMaps, cfg.Kernel.BPFMaps)
+	}
 }

@@ -1,7 +1,6 @@
 package config
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 	"testing"
@@ -13,20 +12,15 @@ import (
 // untrustedPresets lists the presets whose resources also contain names that are not node names.
 var untrustedPresets = []string{"calico-ipam", "ovn-kubernetes"}
 
+// TestPresetsAreValid verifies that every preset file can be loaded, is documented and has targets, and that its entry
+// and object targets are trusted unless the preset is in untrustedPresets.
 func TestPresetsAreValid(t *testing.T) {
 	presets := Presets()
 	framework.Equal(t, len(presets), len(mustGlob(t, "presets/*.yaml")))
 	for _, preset := range presets {
 		t.Run(preset.Name, func(t *testing.T) {
-			if len(preset.Summary) < 20 || !strings.HasSuffix(preset.Summary, ".") || strings.ContainsAny(preset.Summary, "#\n") {
-				t.Errorf("Summary = %q, want complete sentences on one line", preset.Summary)
-			}
-			if !strings.HasPrefix(preset.Origin, "Written by ") || !strings.Contains(strings.ToLower(preset.Origin), "cleaned up") {
-				t.Errorf(`Origin = %q, want "Written by ..." followed by how the state is cleaned up`, preset.Origin)
-			}
-			if strings.Contains(preset.Origin, "#\n") || strings.Contains(preset.Origin, "Checked against") {
-				t.Errorf(`Origin = %q, want one paragraph, and "Checked against ..." in a paragraph of its own`, preset.Origin)
-			}
+			assertPresetHeader(t, &preset)
+
 			hasKernelTables := preset.Kernel != nil && len(preset.Kernel.IPSets)+len(preset.Kernel.BPFMaps) > 0
 			if preset.Kernel != nil && !hasKernelTables {
 				t.Error("preset has a kernel section without tables")
@@ -34,6 +28,7 @@ func TestPresetsAreValid(t *testing.T) {
 			if len(preset.Entries)+len(preset.Objects) == 0 && !hasKernelTables {
 				t.Error("preset has no targets")
 			}
+
 			// An untrusted target cannot clean up after nodes that were deleted before unstale was installed.
 			for _, target := range mustParse(t, "presets: ["+preset.Name+"]").StatusTargets() {
 				if !target.Trusted && !slices.Contains(untrustedPresets, preset.Name) {
@@ -41,6 +36,22 @@ func TestPresetsAreValid(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// assertPresetHeader checks that the comment at the top of a preset's file has the expected paragraphs.
+func assertPresetHeader(t *testing.T, preset *Preset) {
+	t.Helper()
+	const minSummaryLength = 20
+	isSentence := len(preset.Summary) >= minSummaryLength && strings.HasSuffix(preset.Summary, ".")
+	if !isSentence || strings.ContainsAny(preset.Summary, "#\n") {
+		t.Errorf("Summary = %q, want complete sentences on one line", preset.Summary)
+	}
+	if !strings.HasPrefix(preset.Origin, "Written by ") || !strings.Contains(strings.ToLower(preset.Origin), "cleaned up") {
+		t.Errorf(`Origin = %q, want "Written by ..." followed by how the state is cleaned up`, preset.Origin)
+	}
+	if strings.Contains(preset.Origin, "#\n") || strings.Contains(preset.Origin, "Checked against") {
+		t.Errorf(`Origin = %q, want one paragraph, and "Checked against ..." in a paragraph of its own`, preset.Origin)
 	}
 }
 
@@ -63,12 +74,27 @@ func TestPresetsSetOnlyTargets(t *testing.T) {
 	}
 }
 
+// TestKuredPresetMatchesOnlySingleLocks verifies that the pattern extracts a node name only from a lock that one node
+// holds. A manual lock and a list of locks must not match, so that they are never removed.
 func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
-	pattern := mustParse(t, "presets: [kured]").StatusTargets()[0].Paths[0].Pattern
+	target := mustParse(t, "presets: [kured]").StatusTargets()[0]
+	pattern := target.Paths[0].Pattern
 	for _, test := range []struct{ name, lock, wantNode string }{
-		{"single lock", `{"nodeID":"worker-10","metadata":{"unschedulable":false},"created":"2026-07-01T12:00:00Z","TTL":0}`, "worker-10"},
-		{"manual lock", `{"nodeID":"manual"}`, ""},
-		{"list of locks", `{"maxOwners":2,"locks":[{"nodeID":"worker-10","metadata":{},"created":"2026-07-01T12:00:00Z","TTL":0}]}`, ""},
+		{
+			name:     "single lock",
+			lock:     `{"nodeID":"worker-10","metadata":{"unschedulable":false},"created":"2026-07-01T12:00:00Z","TTL":0}`,
+			wantNode: "worker-10",
+		},
+		{
+			name:     "manual lock",
+			lock:     `{"nodeID":"manual"}`,
+			wantNode: "",
+		},
+		{
+			name:     "list of locks",
+			lock:     `{"maxOwners":2,"locks":[{"nodeID":"worker-10","metadata":{},"created":"2026-07-01T12:00:00Z","TTL":0}]}`,
+			wantNode: "",
+		},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			framework.Equal(t, document.FirstGroup(pattern, test.lock), test.wantNode)
@@ -76,14 +102,16 @@ func TestKuredPresetMatchesOnlySingleLocks(t *testing.T) {
 	}
 }
 
-// A shortened name could belong to a live node, but identifies none.
+// TestSecurityProfilesPresetSkipsShortenedNames verifies that a finalizer with a shortened node name does not match.
+// The operator shortens long names to 55 characters. Such a name equals that of no Node, but could belong to a live
+// one.
 func TestSecurityProfilesPresetSkipsShortenedNames(t *testing.T) {
 	const longName = "worker-1.general-purpose.europe-west4-a.c.example-project.internal"
 	for _, target := range mustParse(t, "presets: [security-profiles-operator]").StatusTargets() {
 		for _, test := range []struct{ name, finalizer, wantNode string }{
-			{"longest complete name", longName[:54] + "-deleted", longName[:54]},
-			{"truncated", longName[:55] + "-deleted", ""},
-			{"hashed", "worker-1.general-7f61bed0abcde8536de44207c204d3aad405b7-deleted", ""},
+			{name: "longest complete name", finalizer: longName[:54] + "-deleted", wantNode: longName[:54]},
+			{name: "truncated", finalizer: longName[:55] + "-deleted", wantNode: ""},
+			{name: "hashed", finalizer: "worker-1.general-7f61bed0abcde8536de44207c204d3aad405b7-deleted", wantNode: ""},
 		} {
 			t.Run(target.Name+"/"+test.name, func(t *testing.T) {
 				framework.Equal(t, document.FirstGroup(target.Paths[0].Pattern, test.finalizer), test.wantNode)
@@ -102,9 +130,12 @@ func entryTargetNames(cfg *Config) []string {
 
 func TestPresetTargetsPrecedeCustomTargets(t *testing.T) {
 	cfg := mustParse(t, "presets: [nri-plugins, nfd]"+minimalEntryTarget)
-	framework.Equal(t, entryTargetNames(cfg), []string{"nri-topology-aware", "nri-balloons", "nri-template", "nfd-feature-groups", "a"})
+	want := []string{"nri-topology-aware", "nri-balloons", "nri-template", "nfd-feature-groups", "a"}
+	framework.Equal(t, entryTargetNames(cfg), want)
 }
 
+// TestCustomTargetOverridesPreset verifies that a target in the file replaces a preset's target of the same name,
+// whatever its kind.
 func TestCustomTargetOverridesPreset(t *testing.T) {
 	t.Run("same kind", func(t *testing.T) {
 		cfg := mustParse(t, "presets: [nfd]\n"+entryTargetConfig("name: nfd-feature-groups, paths: [{path: status.nodes}]"))
@@ -132,6 +163,8 @@ kernel: {ipsets: [{name: calico-pods, namePattern: custom, types: ["hash:ip"], s
 	})
 }
 
+// TestConflictingPresets verifies that two presets may define the same target identically, but not differently, unless
+// the file overrides that target.
 func TestConflictingPresets(t *testing.T) {
 	presets := map[string]Preset{
 		"one": {Entries: []EntryTarget{{Name: "conflict"}, {Name: "first"}, {Name: "identical"}}},
@@ -155,46 +188,140 @@ func TestConflictingPresets(t *testing.T) {
 	})
 }
 
+// TestPresetsReturnsIndependentCopies verifies that modifying the result of Presets does not affect later calls.
 func TestPresetsReturnsIndependentCopies(t *testing.T) {
 	getPreset := func(name string) Preset {
 		presets := Presets()
-		return presets[slices.IndexFunc(presets, func(p Preset) bool { return p.Name == name })]
+		i := slices.IndexFunc(presets, func(p Preset) bool { return p.Name == name })
+		return presets[i]
 	}
+
 	getPreset("nfd").Entries[0].Paths[0].Path = "status.modified"
 	getPreset("calico").Kernel.IPSets[0].NamePattern = "modified"
+
 	framework.Equal(t, getPreset("nfd").Entries[0].Paths[0].Path, "status.nodes")
 	framework.Equal(t, getPreset("calico").Kernel.IPSets[0].NamePattern, "^cali[46]0")
+}
+
+// bpfMapSummary holds the parts of a BPFMap that TestKernelPresetTables compares.
+type bpfMapSummary struct {
+	Name, PinPath, Type       string
+	KeySize                   int
+	IPOffset, IPSize          int // of the first IP field
+	BaseBits, InterfaceOffset *int
+	Scope, OnSandboxLoss      string
+	KeepRules                 int
+}
+
+func summarizeBPFMap(bpfMap BPFMap) bpfMapSummary {
+	summary := bpfMapSummary{
+		Name:          bpfMap.Name,
+		PinPath:       bpfMap.PinPath,
+		Type:          string(bpfMap.Expect.Type),
+		KeySize:       bpfMap.Expect.KeySize,
+		IPOffset:      bpfMap.IPFields[0].Offset,
+		IPSize:        bpfMap.IPFields[0].Size,
+		Scope:         string(bpfMap.Scope),
+		OnSandboxLoss: string(bpfMap.OnSandboxLoss),
+		KeepRules:     len(bpfMap.KeepIf),
+	}
+	if bpfMap.PrefixLength != nil {
+		summary.BaseBits = &bpfMap.PrefixLength.BaseBits
+	}
+	if bpfMap.OwnerInterface != nil {
+		summary.InterfaceOffset = &bpfMap.OwnerInterface.Offset
+	}
+	return summary
 }
 
 // TestKernelPresetTables guards against accidental changes to the tables that the presets select.
 func TestKernelPresetTables(t *testing.T) {
 	kernel := mustParse(t, "presets: [azure-npm, calico, cilium, kube-router, aws-network-policy]").Kernel
-	var got []string
-	for _, set := range kernel.IPSets {
-		got = append(got, fmt.Sprintf("%s %s %v excludeMaxElem=%d %s %s", set.Name, set.NamePattern, set.Types, set.ExcludeMaxElem, set.Scope, set.OnSandboxLoss))
-	}
-	for _, m := range kernel.BPFMaps {
-		ip := m.IPFields[0]
-		line := fmt.Sprintf("%s %s %s keySize=%d ip=%d+%d %s %s keepIf=%d", m.Name, m.PinPath, m.Expect.Type, m.Expect.KeySize, ip.Offset, ip.Size, m.Scope, m.OnSandboxLoss, len(m.KeepIf))
-		if m.PrefixLength != nil {
-			line += fmt.Sprintf(" baseBits=%d", m.PrefixLength.BaseBits)
+
+	t.Run("ipsets", func(t *testing.T) {
+		var got []IPSet
+		for _, set := range kernel.IPSets {
+			got = append(got, IPSet{
+				Name:           set.Name,
+				NamePattern:    set.NamePattern,
+				Types:          set.Types,
+				ExcludeMaxElem: set.ExcludeMaxElem,
+				Scope:          set.Scope,
+				OnSandboxLoss:  set.OnSandboxLoss,
+			})
 		}
-		if m.OwnerInterface != nil {
-			line += fmt.Sprintf(" interface=%d", m.OwnerInterface.Offset)
+		framework.Equal(t, got, []IPSet{
+			{
+				Name:           "npm-pods",
+				NamePattern:    "^azure-npm-",
+				Types:          []string{"hash:net", "hash:ip,port"},
+				ExcludeMaxElem: 4294967295,
+				Scope:          "Cluster",
+				OnSandboxLoss:  "Report",
+			},
+			{
+				Name:          "calico-pods",
+				NamePattern:   "^cali[46]0",
+				Types:         []string{"hash:net", "hash:ip,port"},
+				Scope:         "Cluster",
+				OnSandboxLoss: "Report",
+			},
+			{
+				Name:          "kube-router-pods",
+				NamePattern:   "^(inet6:)?KUBE-(SRC|DST)-",
+				Types:         []string{"hash:ip"},
+				Scope:         "Cluster",
+				OnSandboxLoss: "Report",
+			},
+		})
+	})
+
+	t.Run("BPF maps", func(t *testing.T) {
+		var got []bpfMapSummary
+		for _, bpfMap := range kernel.BPFMaps {
+			got = append(got, summarizeBPFMap(bpfMap))
 		}
-		got = append(got, line)
-	}
-	framework.Equal(t, got, []string{
-		"npm-pods ^azure-npm- [hash:net hash:ip,port] excludeMaxElem=4294967295 Cluster Report",
-		"calico-pods ^cali[46]0 [hash:net hash:ip,port] excludeMaxElem=0 Cluster Report",
-		"kube-router-pods ^(inet6:)?KUBE-(SRC|DST)- [hash:ip] excludeMaxElem=0 Cluster Report",
-		"calico-routes /sys/fs/bpf/tc/globals/cali_v4_routes* LPMTrie keySize=8 ip=4+4 Node Report keepIf=3 baseBits=0 interface=4",
-		"calico-ip-sets /sys/fs/bpf/tc/globals/cali_v4_ip_sets* LPMTrie keySize=20 ip=12+4 Cluster Report keepIf=0 baseBits=64",
-		"calico-named-ports /sys/fs/bpf/tc/globals/cali_v4_ip_sets* LPMTrie keySize=20 ip=12+4 Cluster Report keepIf=0 baseBits=88",
-		"cilium-lxc /sys/fs/bpf/tc/globals/cilium_lxc Hash keySize=20 ip=0+16 Node Report keepIf=1 interface=0",
-		"cilium-ipcache /sys/fs/bpf/tc/globals/cilium_ipcache* LPMTrie keySize=24 ip=8+16 Cluster Report keepIf=0 baseBits=32",
-		"aws-policy-ingress /sys/fs/bpf/globals/aws/maps/*_ingress_map LPMTrie keySize=8 ip=4+4 Cluster Report keepIf=0 baseBits=0",
-		"aws-policy-egress /sys/fs/bpf/globals/aws/maps/*_egress_map LPMTrie keySize=8 ip=4+4 Cluster Report keepIf=0 baseBits=0",
-		"aws-policy-connections /sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map LRUHash keySize=24 ip=16+4 Node Report keepIf=0",
+		framework.Equal(t, got, []bpfMapSummary{
+			{
+				Name: "calico-routes", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_routes*",
+				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0), InterfaceOffset: new(4),
+				Scope: "Node", OnSandboxLoss: "Report", KeepRules: 3,
+			},
+			{
+				Name: "calico-ip-sets", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_ip_sets*",
+				Type: "LPMTrie", KeySize: 20, IPOffset: 12, IPSize: 4, BaseBits: new(64),
+				Scope: "Cluster", OnSandboxLoss: "Report",
+			},
+			{
+				Name: "calico-named-ports", PinPath: "/sys/fs/bpf/tc/globals/cali_v4_ip_sets*",
+				Type: "LPMTrie", KeySize: 20, IPOffset: 12, IPSize: 4, BaseBits: new(88),
+				Scope: "Cluster", OnSandboxLoss: "Report",
+			},
+			{
+				Name: "cilium-lxc", PinPath: "/sys/fs/bpf/tc/globals/cilium_lxc",
+				Type: "Hash", KeySize: 20, IPOffset: 0, IPSize: 16, InterfaceOffset: new(0),
+				Scope: "Node", OnSandboxLoss: "Report", KeepRules: 1,
+			},
+			{
+				Name: "cilium-ipcache", PinPath: "/sys/fs/bpf/tc/globals/cilium_ipcache*",
+				Type: "LPMTrie", KeySize: 24, IPOffset: 8, IPSize: 16, BaseBits: new(32),
+				Scope: "Cluster", OnSandboxLoss: "Report",
+			},
+			{
+				Name: "aws-policy-ingress", PinPath: "/sys/fs/bpf/globals/aws/maps/*_ingress_map",
+				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0),
+				Scope: "Cluster", OnSandboxLoss: "Report",
+			},
+			{
+				Name: "aws-policy-egress", PinPath: "/sys/fs/bpf/globals/aws/maps/*_egress_map",
+				Type: "LPMTrie", KeySize: 8, IPOffset: 4, IPSize: 4, BaseBits: new(0),
+				Scope: "Cluster", OnSandboxLoss: "Report",
+			},
+			{
+				Name: "aws-policy-connections", PinPath: "/sys/fs/bpf/globals/aws/maps/global_aws_conntrack_map",
+				Type: "LRUHash", KeySize: 24, IPOffset: 16, IPSize: 4,
+				Scope: "Node", OnSandboxLoss: "Report",
+			},
+		})
 	})
 }

@@ -22,6 +22,9 @@ const (
 	MaxActiveAgents = 10
 
 	maxPort = 65535
+	// A listener may use port 0, which selects a free port. The address of a peer may not.
+	minListenPort = 0
+	minPeerPort   = 1
 )
 
 // validateTypeMeta rejects a document that declares another apiVersion or kind. validateConfig reports missing values.
@@ -60,31 +63,31 @@ func validateConfig(cfg *Config) field.ErrorList {
 	if cfg.NodeRecovery != nil {
 		allErrs = append(allErrs, validateNodeRecovery(cfg.NodeRecovery, field.NewPath("nodeRecovery"))...)
 		if cfg.Report.Name == "" {
-			allErrs = append(allErrs, field.Required(field.NewPath("report", "name"), "nodeRecovery stores its state in the SweepReport"))
+			const detail = "nodeRecovery stores its state in the SweepReport"
+			allErrs = append(allErrs, field.Required(field.NewPath("report", "name"), detail))
 		}
 	}
 	return allErrs
 }
 
+// validateGossip checks the addresses and the port, and rejects settings that exclude each other: insecure with
+// keyFile, and service with peers.
 func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateOptionalIP(gossip.BindAddress, fldPath.Child("bindAddress")),
 		validateOptionalIP(gossip.AdvertiseAddress, fldPath.Child("advertiseAddress")),
 		validateRange(gossip.Port, 1, maxPort, fldPath.Child("port")),
 	)
-	if ip, err := netip.ParseAddr(gossip.AdvertiseAddress); err == nil && ip.IsUnspecified() {
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("advertiseAddress"), gossip.AdvertiseAddress, "must not be a wildcard address; omit it to use the node's IP"))
+	advertiseIP, err := netip.ParseAddr(gossip.AdvertiseAddress)
+	if err == nil && advertiseIP.IsUnspecified() {
+		const detail = "must not be a wildcard address; omit it to use the node's IP"
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("advertiseAddress"), gossip.AdvertiseAddress, detail))
 	}
 	if gossip.Insecure && gossip.KeyFile != "" {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("insecure"), "must not be true when keyFile is set"))
 	}
 	for i, peer := range gossip.Peers {
-		peerPath := fldPath.Child("peers").Index(i)
-		if errs := validateHostPort(peer, 1, peerPath); len(errs) > 0 {
-			allErrs = append(allErrs, errs...)
-		} else if strings.HasPrefix(peer, ":") {
-			allErrs = append(allErrs, field.Invalid(peerPath, peer, "must include a host"))
-		}
+		allErrs = append(allErrs, validatePeer(peer, fldPath.Child("peers").Index(i))...)
 	}
 	if service := gossip.Service; service != nil {
 		servicePath := fldPath.Child("service")
@@ -97,22 +100,38 @@ func validateGossip(gossip *Gossip, fldPath *field.Path) field.ErrorList {
 	return allErrs
 }
 
+// validatePeer checks that peer has the form host:port. Unlike a listen address, it must include the host.
+func validatePeer(peer string, fldPath *field.Path) field.ErrorList {
+	if errs := validateHostPort(peer, minPeerPort, fldPath); len(errs) > 0 {
+		return errs
+	}
+	if strings.HasPrefix(peer, ":") {
+		return field.ErrorList{field.Invalid(fldPath, peer, "must include a host")}
+	}
+	return nil
+}
+
+// validateHTTP checks the listen addresses and the TLS files. An empty address disables its listener, so the options of
+// that listener must then be unset.
 func validateHTTP(http *HTTP, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	if http.DebugAddress != "" {
-		allErrs = append(allErrs, validateHostPort(http.DebugAddress, 0, fldPath.Child("debugAddress"))...)
+		allErrs = append(allErrs, validateHostPort(http.DebugAddress, minListenPort, fldPath.Child("debugAddress"))...)
 	} else if http.Profiling {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("profiling"), "requires debugAddress"))
 	}
+
 	if http.MetricsAddress != "" {
-		allErrs = append(allErrs, validateHostPort(http.MetricsAddress, 0, fldPath.Child("metricsAddress"))...)
+		allErrs = append(allErrs, validateHostPort(http.MetricsAddress, minListenPort, fldPath.Child("metricsAddress"))...)
 		// With port 0, each listener gets its own free port.
 		if http.MetricsAddress == http.DebugAddress && !strings.HasSuffix(http.MetricsAddress, ":0") {
-			allErrs = append(allErrs, field.Invalid(fldPath.Child("metricsAddress"), http.MetricsAddress, "must differ from debugAddress"))
+			const detail = "must differ from debugAddress"
+			allErrs = append(allErrs, field.Invalid(fldPath.Child("metricsAddress"), http.MetricsAddress, detail))
 		}
 	} else if http.SecureMetrics {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("secureMetrics"), "requires metricsAddress"))
 	}
+
 	switch {
 	case http.CertFile == "" && http.KeyFile != "":
 		allErrs = append(allErrs, field.Required(fldPath.Child("certFile"), "must be set together with keyFile"))
@@ -138,18 +157,26 @@ func validateHostPort(address string, minPort uint64, fldPath *field.Path) field
 	return nil
 }
 
+// isIPOrDNSName reports whether host is an IP address, or a DNS name in upper or lower case.
 func isIPOrDNSName(host string) bool {
-	_, err := netip.ParseAddr(host)
-	return err == nil || len(validation.IsDNS1123Subdomain(strings.ToLower(host))) == 0
+	if _, err := netip.ParseAddr(host); err == nil {
+		return true
+	}
+	problems := validation.IsDNS1123Subdomain(strings.ToLower(host))
+	return len(problems) == 0
 }
 
 func validateOptionalIP(ip string, fldPath *field.Path) field.ErrorList {
-	if _, err := netip.ParseAddr(ip); ip != "" && err != nil {
+	if ip == "" {
+		return nil
+	}
+	if _, err := netip.ParseAddr(ip); err != nil {
 		return field.ErrorList{field.Invalid(fldPath, ip, "must be an IP address")}
 	}
 	return nil
 }
 
+// validateResource checks the syntax of a group, version and resource. The group is empty for the core group.
 func validateResource(resource Resource, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateOptionalName(resource.Group, validation.IsDNS1123Subdomain, fldPath.Child("group")),
@@ -158,14 +185,18 @@ func validateResource(resource Resource, fldPath *field.Path) field.ErrorList {
 	if resource.Resource == "" {
 		allErrs = append(allErrs, field.Required(fldPath.Child("resource"), ""))
 	} else if len(validation.IsDNS1123Label(resource.Resource)) > 0 {
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("resource"), resource.Resource, "must be a lowercase plural name, such as widgets, without a subresource"))
+		const detail = "must be a lowercase plural name, such as widgets, without a subresource"
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("resource"), resource.Resource, detail))
 	}
 	return allErrs
 }
 
 // validateOptionalFieldPath checks that path is empty or accepted by document.ParseFieldPath.
 func validateOptionalFieldPath(path string, fldPath *field.Path) field.ErrorList {
-	if _, err := document.ParseFieldPath(path); path != "" && err != nil {
+	if path == "" {
+		return nil
+	}
+	if _, err := document.ParseFieldPath(path); err != nil {
 		return field.ErrorList{newFieldPathError(fldPath, err)}
 	}
 	return nil

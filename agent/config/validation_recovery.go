@@ -12,17 +12,22 @@ import (
 	"k8s.io/apimachinery/pkg/util/validation/field"
 )
 
+// validateNodeRecovery checks the taint and prune policies and the infrastructure sources. If both delays are set, the
+// delay for deleting a Node must be longer than that for tainting it. The names of the sources must be unique.
 func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateTaintPolicy(&recovery.Taint, fldPath.Child("taint")),
 		validatePrunePolicy(&recovery.Prune, fldPath.Child("prune")),
 	)
-	if taint, prune := recovery.Taint.After, recovery.Prune.After; taint != nil && prune != nil && prune.Duration <= taint.Duration {
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("prune", "after"), prune, "must be longer than taint.after"))
+	taintAfter, pruneAfter := recovery.Taint.After, recovery.Prune.After
+	if taintAfter != nil && pruneAfter != nil && pruneAfter.Duration <= taintAfter.Duration {
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("prune", "after"), pruneAfter, "must be longer than taint.after"))
 	}
+
 	seen := sets.New[string]()
 	for i := range recovery.Infrastructure {
-		source, itemPath := &recovery.Infrastructure[i], fldPath.Child("infrastructure").Index(i)
+		source := &recovery.Infrastructure[i]
+		itemPath := fldPath.Child("infrastructure").Index(i)
 		allErrs = append(allErrs, validateInfrastructureSource(source, itemPath)...)
 		if source.Name != "" && seen.Has(source.Name) {
 			allErrs = append(allErrs, field.Duplicate(itemPath.Child("name"), source.Name))
@@ -32,6 +37,7 @@ func validateNodeRecovery(recovery *NodeRecovery, fldPath *field.Path) field.Err
 	return allErrs
 }
 
+// validateTaintPolicy checks the delay, the confirmation method, and the label keys and values of the Node selector.
 func validateTaintPolicy(taint *TaintPolicy, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateConditionDuration(taint.After, fldPath.Child("after")),
@@ -45,6 +51,8 @@ func validateTaintPolicy(taint *TaintPolicy, fldPath *field.Path) field.ErrorLis
 	return allErrs
 }
 
+// validatePrunePolicy checks the settings for deleting Nodes. Deletion is disabled unless after is set, so
+// unhealthyConditions requires it.
 func validatePrunePolicy(prune *PrunePolicy, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateConditionDuration(prune.After, fldPath.Child("after")),
@@ -62,6 +70,8 @@ func validatePrunePolicy(prune *PrunePolicy, fldPath *field.Path) field.ErrorLis
 	return allErrs
 }
 
+// validateUnhealthyCondition checks that a condition has a type, a status and a duration, and that it is not
+// Ready=Unknown, whose duration is prune.after.
 func validateUnhealthyCondition(condition UnhealthyCondition, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateName(condition.Type, validation.IsQualifiedName, fldPath.Child("type")),
@@ -91,8 +101,11 @@ func validateConditionDuration(d *metav1.Duration, fldPath *field.Path) field.Er
 	return nil
 }
 
+// validateInfrastructureSource checks a resource whose objects represent the machines of Nodes. It must match them to
+// Nodes either by provider ID or by annotation.
 func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.Path) field.ErrorList {
-	match, matchPath := source.Match, fldPath.Child("match")
+	match := source.Match
+	matchPath := fldPath.Child("match")
 	allErrs := slices.Concat(
 		validateName(source.Name, validation.IsDNS1123Label, fldPath.Child("name")),
 		validateResource(source.Resource, fldPath.Child("resource")),
@@ -102,12 +115,14 @@ func validateInfrastructureSource(source *InfrastructureSource, fldPath *field.P
 	)
 	switch {
 	case match.ProviderID == "" && match.Annotation == "":
-		allErrs = append(allErrs, field.Required(matchPath, "must set providerID or annotation, such as {providerID: spec.providerID}"))
+		const detail = "must set providerID or annotation, such as {providerID: spec.providerID}"
+		allErrs = append(allErrs, field.Required(matchPath, detail))
 	case match.ProviderID != "" && match.Annotation != "":
 		allErrs = append(allErrs, field.Forbidden(matchPath, "must not set both providerID and annotation"))
 	}
 	if source.Resource.Group == "karpenter.sh" && !source.DeletedWithNode {
-		allErrs = append(allErrs, field.Invalid(fldPath.Child("deletedWithNode"), false, "must be true, because Karpenter keeps its objects until the Node is deleted"))
+		const detail = "must be true, because Karpenter keeps its objects until the Node is deleted"
+		allErrs = append(allErrs, field.Invalid(fldPath.Child("deletedWithNode"), false, detail))
 	}
 	return allErrs
 }

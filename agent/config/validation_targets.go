@@ -23,7 +23,13 @@ import (
 const maxDeletesPerSecond = 1000
 
 // reservedTargetNames holds the names of the built-in targets.
-var reservedTargetNames = sets.New(conntrack.TargetName, neighbor.TargetName, hns.ACLTargetName, hns.OrphanTargetName, noderecovery.Target)
+var reservedTargetNames = sets.New(
+	conntrack.TargetName,
+	neighbor.TargetName,
+	hns.ACLTargetName,
+	hns.OrphanTargetName,
+	noderecovery.Target,
+)
 
 // namedTarget is the name of a target and the path of its name field.
 type namedTarget struct {
@@ -31,7 +37,7 @@ type namedTarget struct {
 	fldPath *field.Path
 }
 
-// namedTargets returns the entry, object, ipset and BPF map targets of c.
+// namedTargets returns the name and the field path of each entry, object, ipset and BPF map target of c.
 func (c *Config) namedTargets() []namedTarget {
 	var targets []namedTarget
 	add := func(name string, listPath *field.Path, index int) {
@@ -54,7 +60,8 @@ func (c *Config) namedTargets() []namedTarget {
 	return targets
 }
 
-// validateTargetNames checks that the target names are valid, and unique across all kinds of targets.
+// validateTargetNames checks that the target names are DNS labels, are not reserved for built-in targets, and are
+// unique across all kinds of targets.
 func validateTargetNames(cfg *Config) field.ErrorList {
 	var allErrs field.ErrorList
 	seen := sets.New[string]()
@@ -72,6 +79,7 @@ func validateTargetNames(cfg *Config) field.ErrorList {
 	return allErrs
 }
 
+// validateEntryTarget checks all fields of an entry target except its name, which validateTargetNames checks.
 func validateEntryTarget(target *EntryTarget, fldPath *field.Path) field.ErrorList {
 	allErrs := slices.Concat(
 		validateResource(target.Resource, fldPath.Child("resource")),
@@ -82,7 +90,10 @@ func validateEntryTarget(target *EntryTarget, fldPath *field.Path) field.ErrorLi
 		validateGracePeriod(target.GracePeriod, fldPath.Child("gracePeriod")),
 		validateEnum(target.Mode, fldPath.Child("mode"), status.Enforce, status.Report),
 	)
-	if target.ClearOnStop && len(target.Paths) > 0 && strings.HasPrefix(target.Paths[0].Path, "metadata.") {
+
+	// The first path is representative, because validateEntryPaths rejects a mix of status and metadata.
+	inMetadata := len(target.Paths) > 0 && strings.HasPrefix(target.Paths[0].Path, "metadata.")
+	if target.ClearOnStop && inMetadata {
 		allErrs = append(allErrs, field.Forbidden(fldPath.Child("clearOnStop"), "requires paths under status"))
 	}
 	return append(allErrs, validateEntryDeletion(target, fldPath)...)
@@ -130,24 +141,32 @@ func validateEntryPaths(paths []EntryPath, fldPath *field.Path) field.ErrorList 
 	if len(paths) == 0 {
 		return field.ErrorList{field.Required(fldPath, "must have at least one item, such as {path: status.nodes}")}
 	}
+
 	var allErrs field.ErrorList
-	var validPaths []document.FieldPath
+	var earlierPaths []document.FieldPath
 	for i, item := range paths {
-		itemPath, numErrs := fldPath.Index(i), len(allErrs)
-		if path, err := parseEntryPath(item.Path, itemPath.Child("path")); err != nil {
-			allErrs = append(allErrs, err)
-		} else if conflict := findPathConflict(path, validPaths); conflict != "" {
-			allErrs = append(allErrs, field.Invalid(itemPath.Child("path"), item.Path, conflict))
+		itemPath := fldPath.Index(i)
+		var itemErrs field.ErrorList
+
+		path, err := parseEntryPath(item.Path, itemPath.Child("path"))
+		if err != nil {
+			itemErrs = append(itemErrs, err)
+		} else if conflict := findPathConflict(path, earlierPaths); conflict != "" {
+			itemErrs = append(itemErrs, field.Invalid(itemPath.Child("path"), item.Path, conflict))
 		} else {
-			validPaths = append(validPaths, path)
+			earlierPaths = append(earlierPaths, path)
 		}
 		if item.NodeField != nodeFieldSelf {
-			allErrs = append(allErrs, validateOptionalFieldPath(item.NodeField, itemPath.Child("nodeField"))...)
+			itemErrs = append(itemErrs, validateOptionalFieldPath(item.NodeField, itemPath.Child("nodeField"))...)
 		}
-		allErrs = append(allErrs, validateNodeNamePattern(item.Pattern, itemPath.Child("pattern"))...)
-		if len(allErrs) == numErrs { // only a well-formed item can be converted
-			allErrs = append(allErrs, convertEntryPaths(paths[i : i+1])[0].Validate(itemPath)...)
+		itemErrs = append(itemErrs, validateNodeNamePattern(item.Pattern, itemPath.Child("pattern"))...)
+
+		// The rules for labels, annotations and finalizers need the converted item, and a malformed item cannot be converted.
+		if len(itemErrs) == 0 {
+			converted := convertEntryPath(item)
+			itemErrs = converted.Validate(itemPath)
 		}
+		allErrs = append(allErrs, itemErrs...)
 	}
 	return allErrs
 }
@@ -162,8 +181,10 @@ func parseEntryPath(text string, fldPath *field.Path) (document.FieldPath, *fiel
 		return nil, newFieldPathError(fldPath, err)
 	}
 	underStatus := len(path) > 1 && path[0] == "status"
-	if !underStatus && text != document.AnnotationsPath && text != document.LabelsPath && text != document.FinalizersPath {
-		return nil, field.Invalid(fldPath, text, "must be metadata.annotations, metadata.labels, metadata.finalizers, or a path under status")
+	inMetadata := text == document.AnnotationsPath || text == document.LabelsPath || text == document.FinalizersPath
+	if !underStatus && !inMetadata {
+		const detail = "must be metadata.annotations, metadata.labels, metadata.finalizers, or a path under status"
+		return nil, field.Invalid(fldPath, text, detail)
 	}
 	return path, nil
 }
@@ -172,10 +193,12 @@ func parseEntryPath(text string, fldPath *field.Path) (document.FieldPath, *fiel
 // Overlapping paths would remove an entry twice, which fails the patch.
 func findPathConflict(path document.FieldPath, others []document.FieldPath) string {
 	for _, other := range others {
-		if path[0] != other[0] {
+		if path[0] != other[0] { // the first segment is either status or metadata
 			return fmt.Sprintf("must be in a separate target from %s, because status and metadata are updated separately", other)
 		}
-		if n := min(len(path), len(other)); slices.Equal(path[:n], other[:n]) {
+		// Two paths overlap if one is a prefix of the other.
+		shorterLength := min(len(path), len(other))
+		if slices.Equal(path[:shorterLength], other[:shorterLength]) {
 			return fmt.Sprintf("must not overlap with %s", other)
 		}
 	}
@@ -192,11 +215,14 @@ func validateNodeNamePattern(pattern string, fldPath *field.Path) field.ErrorLis
 		return field.ErrorList{field.Invalid(fldPath, pattern, err.Error())}
 	}
 	if re.NumSubexp() != 1 {
-		return field.ErrorList{field.Invalid(fldPath, pattern, "must have exactly one capture group, for the node name; use (?:...) for other groups")}
+		const detail = "must have exactly one capture group, for the node name; use (?:...) for other groups"
+		return field.ErrorList{field.Invalid(fldPath, pattern, detail)}
 	}
 	return nil
 }
 
+// validateLivenessSource checks that at most one source is set, and that a pods source has a valid namespace and a
+// non-empty label selector. The node source has no fields to check.
 func validateLivenessSource(source LivenessSource, fldPath *field.Path) field.ErrorList {
 	if source.Pods == nil {
 		return nil
@@ -220,6 +246,8 @@ func validateLabelSelector(selector string, fldPath *field.Path) field.ErrorList
 	return nil
 }
 
+// validateObjectTarget checks all fields of an object target except its name, which validateTargetNames checks. It also
+// rejects a target that could delete Nodes or storage objects.
 func validateObjectTarget(target *ObjectTarget, fldPath *field.Path) field.ErrorList {
 	annotationPath := fldPath.Child("keepIf", "annotation")
 	allErrs := slices.Concat(
@@ -273,6 +301,7 @@ func validateOwnerKinds(owners []OwnerKind, fldPath *field.Path) field.ErrorList
 	return allErrs
 }
 
+// validateNodeNameSource checks that exactly one of label, name and field is set and valid, and that the pattern is valid.
 func validateNodeNameSource(source NodeNameSource, fldPath *field.Path) field.ErrorList {
 	var allErrs field.ErrorList
 	numSources := 0
@@ -285,16 +314,26 @@ func validateNodeNameSource(source NodeNameSource, fldPath *field.Path) field.Er
 	}
 	if source.Field != "" {
 		numSources++
-		if path, err := document.ParseFieldPath(source.Field); err != nil {
-			allErrs = append(allErrs, newFieldPathError(fldPath.Child("field"), err))
-		} else if !status.CanNameNode(path) {
-			allErrs = append(allErrs, field.Invalid(fldPath.Child("field"), source.Field, "must be metadata.name, metadata.namespace, metadata.labels[KEY], metadata.annotations[KEY], metadata.ownerReferences.Node, or a path outside metadata"))
-		}
+		allErrs = append(allErrs, validateNodeNameField(source.Field, fldPath.Child("field"))...)
 	}
+
 	if numSources == 0 {
 		allErrs = append(allErrs, field.Required(fldPath, "must set one of label, name and field, such as {name: {}}"))
 	} else if numSources > 1 {
 		allErrs = append(allErrs, field.Forbidden(fldPath, "must set only one of label, name and field"))
 	}
 	return append(allErrs, validateNodeNamePattern(source.Pattern, fldPath.Child("pattern"))...)
+}
+
+// validateNodeNameField checks that text is the path of a field from which an object target can read a node name.
+func validateNodeNameField(text string, fldPath *field.Path) field.ErrorList {
+	path, err := document.ParseFieldPath(text)
+	if err != nil {
+		return field.ErrorList{newFieldPathError(fldPath, err)}
+	}
+	if !status.CanNameNode(path) {
+		const detail = "must be metadata.name, metadata.namespace, metadata.labels[KEY], metadata.annotations[KEY], metadata.ownerReferences.Node, or a path outside metadata"
+		return field.ErrorList{field.Invalid(fldPath, text, detail)}
+	}
+	return nil
 }

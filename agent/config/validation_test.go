@@ -15,6 +15,8 @@ func entryTargetConfig(fields string) string {
 	return fmt.Sprintf("entries: [{resource: {version: v1, resource: things}, %s}]", fields)
 }
 
+// TestValidationAcceptsBoundaryValues verifies that values at the limits of their ranges, and unusual but valid
+// combinations of fields, are accepted.
 func TestValidationAcceptsBoundaryValues(t *testing.T) {
 	for name, body := range map[string]string{
 		"minimum values":           "gracePeriod: 1s\nsweepInterval: 1s\nmaxStale: 1%\nmaxRemovals: 1\nactiveAgents: 1",
@@ -33,24 +35,52 @@ func TestValidationAcceptsBoundaryValues(t *testing.T) {
 		"existence selector":       minimalEntryTarget + "  livenessSource: {pods: {labelSelector: app}}",
 		"set-based selector":       minimalEntryTarget + "  livenessSource: {pods: {labelSelector: 'app in (a, b),!c'}}",
 		"paths with shared prefix": entryTargetConfig("name: a, paths: [{path: status.a}, {path: status.ab, nodeField: node_name}]"),
-		"keepIf with value":        "objects: [{name: a, resource: {version: v1, resource: things}, nodeName: {field: spec.nodeName}, keepIf: {annotation: example.com/a, value: b}}]",
-		"nodes of another group":   "objects: [{name: a, resource: {group: example.com, version: v1, resource: nodes}, nodeName: {name: {}}, keepIf: {annotation: example.com/a}}]",
 
-		"kernel minimum values":     "kernel: {gracePeriod: 1s, maxRemovals: 1}",
-		"kernel maximum values":     "kernel: {gracePeriod: 1h, maxRemovals: 4096}",
-		"Windows state directory":   `kernel: {stateDir: 'C:\unstale'}`,
-		"runtime endpoint":          "kernel: {runtimeEndpoint: 'unix:///run/containerd/containerd.sock'}",
-		"HNS disabled":              "kernel: {hns: {enabled: false, aclPrefix: ''}}",
-		"family before the IP":      bpfMapConfig("ipFields: [{offset: 4, size: 16, family: {offset: 3, ipv4: 0, ipv6: 255}}, {offset: 0, size: 4}], expect: {keySize: 20, name: fifteen_letters}"),
-		"family after the IP":       bpfMapConfig("ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}], expect: {type: LRUHash, keySize: 17}"),
-		"fields at the end":         bpfMapConfig("ipFields: [{size: 4}], expect: {keySize: 17, valueSize: 8}, ownerInterface: {offset: 4}, keepIf: [{in: Value, offset: 7, size: 1, mask: 0xff, equals: 0xff}, {in: Key, offset: 9, size: 8}]"),
-		"prefix fills the key":      bpfMapConfig("ipFields: [{offset: 8, size: 16}], expect: {type: LPMTrie, keySize: 24}, prefixLength: {offset: 0, baseBits: 32}"),
-		"prefix without a key size": bpfMapConfig("ipFields: [{offset: 4, size: 4}], expect: {type: LPMTrie}, prefixLength: {offset: 0, baseBits: 640}"),
+		"keepIf with value": `
+objects:
+- name: a
+  resource: {version: v1, resource: things}
+  nodeName: {field: spec.nodeName}
+  keepIf: {annotation: example.com/a, value: b}`,
+		"nodes of another group": `
+objects:
+- name: a
+  resource: {group: example.com, version: v1, resource: nodes}
+  nodeName: {name: {}}
+  keepIf: {annotation: example.com/a}`,
+
+		"kernel minimum values":   "kernel: {gracePeriod: 1s, maxRemovals: 1}",
+		"kernel maximum values":   "kernel: {gracePeriod: 1h, maxRemovals: 4096}",
+		"Windows state directory": `kernel: {stateDir: 'C:\unstale'}`,
+		"runtime endpoint":        "kernel: {runtimeEndpoint: 'unix:///run/containerd/containerd.sock'}",
+		"HNS disabled":            "kernel: {hns: {enabled: false, aclPrefix: ''}}",
+		"family before the IP": bpfMapConfig(`
+  ipFields: [{offset: 4, size: 16, family: {offset: 3, ipv4: 0, ipv6: 255}}, {offset: 0, size: 4}],
+  expect: {keySize: 20, name: fifteen_letters}`),
+		"family after the IP": bpfMapConfig(`
+  ipFields: [{offset: 0, size: 16, family: {offset: 16, ipv4: 1, ipv6: 2}}],
+  expect: {type: LRUHash, keySize: 17}`),
+		"fields at the end": bpfMapConfig(`
+  ipFields: [{size: 4}],
+  expect: {keySize: 17, valueSize: 8},
+  ownerInterface: {offset: 4},
+  keepIf: [{in: Value, offset: 7, size: 1, mask: 0xff, equals: 0xff}, {in: Key, offset: 9, size: 8}]`),
+		"prefix fills the key": bpfMapConfig(`
+  ipFields: [{offset: 8, size: 16}],
+  expect: {type: LPMTrie, keySize: 24},
+  prefixLength: {offset: 0, baseBits: 32}`),
+		"prefix without a key size": bpfMapConfig(`
+  ipFields: [{offset: 4, size: 4}],
+  expect: {type: LPMTrie},
+  prefixLength: {offset: 0, baseBits: 640}`),
 
 		"shortest recovery delays":  "nodeRecovery: {taint: {after: 1s, confirm: Label, nodeSelector: {a: ''}}, prune: {after: 2s, interval: 1s}}",
 		"loosest recovery guards":   "nodeRecovery: {prune: {minReadyEtcdMembers: 0, maxUnhealthy: 100%}}",
 		"strictest recovery guards": "nodeRecovery: {taint: {after: 10m}, prune: {maxUnhealthy: 1%, interval: 24h}}",
-		"match by annotation":       "nodeRecovery: {infrastructure: [{name: a, resource: {version: v1, resource: things}, match: {annotation: example.com/a}}]}",
+		"match by annotation": `
+nodeRecovery:
+  infrastructure:
+  - {name: a, resource: {version: v1, resource: things}, match: {annotation: example.com/a}}`,
 	} {
 		t.Run(name, func(t *testing.T) { mustParse(t, body) })
 	}
@@ -60,43 +90,64 @@ func TestValidationAcceptsBoundaryValues(t *testing.T) {
 // validation rules.
 func TestValidationRejectsBoundaryValues(t *testing.T) {
 	for _, test := range []struct{ path, body string }{
-		{"gracePeriod", "gracePeriod: 999ms"},
-		{"gracePeriod", "gracePeriod: 1h1s"},
-		{"sweepInterval", "sweepInterval: 999ms"},
-		{"sweepInterval", "sweepInterval: 24h1s"},
-		{"maxStale", "maxStale: 101%"},
-		{"maxRemovals", "maxRemovals: -1"},
-		{"maxRemovals", "maxRemovals: 4501"},
-		{"activeAgents", "activeAgents: 0"},
-		{"activeAgents", "activeAgents: 11"},
-		{"report.name", "report: {name: ''}\nnodeRecovery: {}"},
-		{"gossip.port", "gossip: {port: 65536}"},
-		{"gossip.advertiseAddress", "gossip: {advertiseAddress: '::'}"},
-		{"gossip.peers[0]", "gossip: {peers: ['a:65536']}"},
-		{"http.debugAddress", "http: {debugAddress: '::1:80'}"},
-		{"http.metricsAddress", "http: {metricsAddress: localhost}"},
-		{"http.keyFile", "http: {certFile: a}"},
-		{"http.certFile", "http: {keyFile: a}"},
-		{"http.secureMetrics", "http: {metricsAddress: '', secureMetrics: true}"},
-		{"entries[0].name", entryTargetConfig("name: nodeRecovery, paths: [{path: status.a}]")},
-		{"entries[0].name", entryTargetConfig("name: hns, paths: [{path: status.a}]")},
-		{"entries[0].clearOnStop", entryTargetConfig("name: a, paths: [{path: metadata.labels, pattern: '^node-(.+)$'}], clearOnStop: true")},
-		{"entries[0].clearOnStop", entryTargetConfig("name: a, paths: [{path: metadata.finalizers, pattern: '^node-(.+)$'}], clearOnStop: true")},
-		{"entries[0].removeLastFinalizer", entryTargetConfig("name: a, paths: [{path: status.nodes}], removeLastFinalizer: true")},
-		{"entries[0].paths[0].pattern", entryTargetConfig("name: a, paths: [{path: metadata.finalizers}]")},
-		{"entries[0].paths[0].pattern", entryTargetConfig("name: a, paths: [{path: metadata.labels, pattern: '^(.+)$'}]")},
-		{"entries[0].paths[0].keys", entryTargetConfig("name: a, paths: [{path: metadata.annotations, nodeField: ., pattern: '^([a-z0-9-]+)$'}]")},
-		{"entries[0].names[0]", minimalEntryTarget + "  names: ['']"},
-		{"entries[0].livenessSource.pods.labelSelector", minimalEntryTarget + "  livenessSource: {pods: {labelSelector: null}}"},
-		{"entries[0].livenessSource.pods.labelSelector", minimalEntryTarget + "  livenessSource: {pods: {labelSelector: ' '}}"},
-		{"kernel.gracePeriod", "kernel: {gracePeriod: 999ms}"},
-		{"kernel.maxRemovals", "kernel: {maxRemovals: 4097}"},
-		{"kernel.hns.aclPrefix", "kernel: {hns: {aclPrefix: ''}}"},
-		{"kernel.stateDir", "kernel: {stateDir: //}"},
-		{"kernel.stateDir", "kernel: {stateDir: /..}"},
-		{"nodeRecovery.prune.after", "nodeRecovery: {taint: {after: 60s}, prune: {after: 60s}}"},
-		{"nodeRecovery.prune.maxUnhealthy", "nodeRecovery: {prune: {maxUnhealthy: 101%}}"},
-		{"nodeRecovery.prune.interval", "nodeRecovery: {prune: {interval: 24h1s}}"},
+		{path: "gracePeriod", body: "gracePeriod: 999ms"},
+		{path: "gracePeriod", body: "gracePeriod: 1h1s"},
+		{path: "sweepInterval", body: "sweepInterval: 999ms"},
+		{path: "sweepInterval", body: "sweepInterval: 24h1s"},
+		{path: "maxStale", body: "maxStale: 101%"},
+		{path: "maxRemovals", body: "maxRemovals: -1"},
+		{path: "maxRemovals", body: "maxRemovals: 4501"},
+		{path: "activeAgents", body: "activeAgents: 0"},
+		{path: "activeAgents", body: "activeAgents: 11"},
+		{path: "report.name", body: "report: {name: ''}\nnodeRecovery: {}"},
+		{path: "gossip.port", body: "gossip: {port: 65536}"},
+		{path: "gossip.advertiseAddress", body: "gossip: {advertiseAddress: '::'}"},
+		{path: "gossip.peers[0]", body: "gossip: {peers: ['a:65536']}"},
+		{path: "http.debugAddress", body: "http: {debugAddress: '::1:80'}"},
+		{path: "http.metricsAddress", body: "http: {metricsAddress: localhost}"},
+		{path: "http.keyFile", body: "http: {certFile: a}"},
+		{path: "http.certFile", body: "http: {keyFile: a}"},
+		{path: "http.secureMetrics", body: "http: {metricsAddress: '', secureMetrics: true}"},
+		{path: "entries[0].name", body: entryTargetConfig("name: nodeRecovery, paths: [{path: status.a}]")},
+		{path: "entries[0].name", body: entryTargetConfig("name: hns, paths: [{path: status.a}]")},
+		{
+			path: "entries[0].clearOnStop",
+			body: entryTargetConfig("name: a, paths: [{path: metadata.labels, pattern: '^node-(.+)$'}], clearOnStop: true"),
+		},
+		{
+			path: "entries[0].clearOnStop",
+			body: entryTargetConfig("name: a, paths: [{path: metadata.finalizers, pattern: '^node-(.+)$'}], clearOnStop: true"),
+		},
+		{
+			path: "entries[0].removeLastFinalizer",
+			body: entryTargetConfig("name: a, paths: [{path: status.nodes}], removeLastFinalizer: true"),
+		},
+		{path: "entries[0].paths[0].pattern", body: entryTargetConfig("name: a, paths: [{path: metadata.finalizers}]")},
+		{
+			path: "entries[0].paths[0].pattern",
+			body: entryTargetConfig("name: a, paths: [{path: metadata.labels, pattern: '^(.+)$'}]"),
+		},
+		{
+			path: "entries[0].paths[0].keys",
+			body: entryTargetConfig("name: a, paths: [{path: metadata.annotations, nodeField: ., pattern: '^([a-z0-9-]+)$'}]"),
+		},
+		{path: "entries[0].names[0]", body: minimalEntryTarget + "  names: ['']"},
+		{
+			path: "entries[0].livenessSource.pods.labelSelector",
+			body: minimalEntryTarget + "  livenessSource: {pods: {labelSelector: null}}",
+		},
+		{
+			path: "entries[0].livenessSource.pods.labelSelector",
+			body: minimalEntryTarget + "  livenessSource: {pods: {labelSelector: ' '}}",
+		},
+		{path: "kernel.gracePeriod", body: "kernel: {gracePeriod: 999ms}"},
+		{path: "kernel.maxRemovals", body: "kernel: {maxRemovals: 4097}"},
+		{path: "kernel.hns.aclPrefix", body: "kernel: {hns: {aclPrefix: ''}}"},
+		{path: "kernel.stateDir", body: "kernel: {stateDir: //}"},
+		{path: "kernel.stateDir", body: "kernel: {stateDir: /..}"},
+		{path: "nodeRecovery.prune.after", body: "nodeRecovery: {taint: {after: 60s}, prune: {after: 60s}}"},
+		{path: "nodeRecovery.prune.maxUnhealthy", body: "nodeRecovery: {prune: {maxUnhealthy: 101%}}"},
+		{path: "nodeRecovery.prune.interval", body: "nodeRecovery: {prune: {interval: 24h1s}}"},
 	} {
 		t.Run(test.path, func(t *testing.T) { assertSingleError(t, test.body, test.path+": ") })
 	}

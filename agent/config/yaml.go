@@ -22,15 +22,20 @@ var yaml11Bool = regexp.MustCompile(`^(?i:y|yes|n|no|on|off)$`)
 func yamlToJSON(data []byte) ([]byte, error) {
 	decoder := yamlv3.NewDecoder(bytes.NewReader(data))
 	var first, second yamlv3.Node
-	if err := decoder.Decode(&first); err != nil && !errors.Is(err, io.EOF) {
+	err := decoder.Decode(&first)
+	if err != nil && !errors.Is(err, io.EOF) { // an empty file is converted to null
 		return nil, err
 	}
-	switch err := decoder.Decode(&second); {
-	case err == nil:
+
+	// The input must end after the first document.
+	err = decoder.Decode(&second)
+	if err == nil {
 		return nil, fmt.Errorf("line %d: the file must contain a single YAML document", second.Line)
-	case !errors.Is(err, io.EOF):
+	}
+	if !errors.Is(err, io.EOF) {
 		return nil, err
 	}
+
 	if err := checkYAMLNode(&first); err != nil {
 		return nil, err
 	}
@@ -53,15 +58,18 @@ func checkYAMLNode(node *yamlv3.Node) error {
 			return err
 		}
 		// The conversion to JSON would silently turn a label key such as "on" into "true".
-		if isKey := node.Kind == yamlv3.MappingNode && i%2 == 0; isKey && !isYAMLString(child) {
+		isKey := node.Kind == yamlv3.MappingNode && i%2 == 0 // keys and values alternate
+		if isKey && !isYAMLString(child) {
 			return fmt.Errorf("line %d: keys must be strings; quote keys that look like numbers or booleans", child.Line)
 		}
 	}
 	return nil
 }
 
-// isYAMLString reports whether node is a string in both YAML 1.1 and YAML 1.2.
+// isYAMLString reports whether node is a string in both YAML 1.1 and YAML 1.2. The parser of node follows YAML 1.2, where
+// an unquoted word such as "on" is a string, but YAML 1.1 reads it as a boolean.
 func isYAMLString(node *yamlv3.Node) bool {
 	unquoted := node.Style == 0
-	return node.ShortTag() == "!!str" && (!unquoted || !yaml11Bool.MatchString(node.Value))
+	isYAML11Bool := unquoted && yaml11Bool.MatchString(node.Value)
+	return node.ShortTag() == "!!str" && !isYAML11Bool
 }
