@@ -9,16 +9,20 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// The functions in this file return Keep for an object to report, and the zero value for any other object.
+// noFinding is the decision for an object that needs no attention. All other decisions in this package have the verdict
+// Keep, because storage objects are reported but never removed.
+var noFinding = verdict.Decision{}
 
-// decideAttachment reports a VolumeAttachment whose Node does not exist.
+// decideAttachment returns the decision to report a VolumeAttachment if its Node does not exist, and noFinding
+// otherwise. The message names the volume and the driver, and shows the progress of the detachment.
 func decideAttachment(a *attachment, nodes *nodeIndex) verdict.Decision {
 	if nodes.exists(a.Spec.NodeName) {
-		return verdict.Decision{}
+		return noFinding
 	}
+
 	message := "driver " + a.Spec.Attacher
-	if volume := a.Spec.Source.PersistentVolumeName; volume != "" {
-		message = "volume " + volume + ", " + message
+	if volumeName := a.Spec.Source.PersistentVolumeName; volumeName != "" {
+		message = "volume " + volumeName + ", " + message
 	}
 	if a.Metadata.DeletionTimestamp != nil {
 		message += ", terminating"
@@ -29,43 +33,49 @@ func decideAttachment(a *attachment, nodes *nodeIndex) verdict.Decision {
 	return verdict.Keep.Because(verdict.AttachedToDeletedNode, message)
 }
 
-// decideClaim reports an unbound claim whose selected node does not exist.
+// decideClaim returns the decision to report an unbound claim if the node that the scheduler selected for it does not
+// exist, and noFinding otherwise.
 func decideClaim(c *claim, nodes *nodeIndex) verdict.Decision {
 	if !c.awaitsProvisioning() || nodes.exists(c.selectedNode()) {
-		return verdict.Decision{}
+		return noFinding
 	}
 	return verdict.Keep.Because(verdict.SelectedNodeDeleted, "the claim is unbound")
 }
 
-// decideVolume reports a volume whose affinity names individual nodes and matches no Node. It also returns the nodes
-// that the decision is about. A volume of a zone or node pool is never reported, because those can be scaled to zero.
+// decideVolume returns the decision to report a volume whose node affinity names individual nodes but matches no Node,
+// and noFinding for any other volume. A volume of a zone or node pool is never reported, because those can be scaled to
+// zero.
+//
+// If some of the named nodes exist but have other labels, the reason is NodeAffinityMismatch, and their names are
+// returned. Otherwise, the reason is PinnedToDeletedNode, and the names of the deleted nodes are returned.
 func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
 	required := v.Spec.NodeAffinity.Required
 	if required == nil || len(required.NodeSelectorTerms) == 0 {
-		return verdict.Decision{}, nil
+		return noFinding, nil
 	}
+
+	// The terms are alternatives, so the volume is reported only if every term is certain to match no Node.
 	deleted, mismatched := sets.New[string](), sets.New[string]()
 	for _, term := range required.NodeSelectorTerms {
 		pins := pinnedNodes(&term, nodes)
 		selector, err := nodeaffinity.NewNodeSelector(&corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{term}})
 		if len(pins) == 0 || err != nil {
-			return verdict.Decision{}, nil
+			return noFinding, nil
 		}
 		for _, pin := range pins {
-			candidates := nodes.lookup(pin)
-			if len(candidates) == 0 {
+			existing := nodes.lookup(pin)
+			if len(existing) == 0 {
 				deleted.Insert(pin.value)
 			}
-			for _, n := range candidates {
-				// Omit the name, like CheckNodeAffinity in k8s.io/component-helpers/storage/volume, which the scheduler
-				// calls. That package links every built-in API group.
-				if selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Labels: n.labels}}) {
-					return verdict.Decision{}, nil
+			for _, n := range existing {
+				if n.matches(selector) {
+					return noFinding, nil
 				}
 				mismatched.Insert(n.name)
 			}
 		}
 	}
+
 	message := "phase " + string(v.Status.Phase) + ", reclaim policy " + string(v.Spec.ReclaimPolicy)
 	if len(mismatched) > 0 {
 		return verdict.Keep.Because(verdict.NodeAffinityMismatch, message), sets.List(mismatched)
@@ -73,24 +83,35 @@ func decideVolume(v *volume, nodes *nodeIndex) (verdict.Decision, []string) {
 	return verdict.Keep.Because(verdict.PinnedToDeletedNode, message), sets.List(deleted)
 }
 
-// pinnedNodes returns the labels or names of which a Node needs one to match a term. It returns nil if the term does not
-// name individual nodes.
+// matches reports whether the Node satisfies a volume's node affinity. It omits the Node's name, as the scheduler does
+// through CheckNodeAffinity in k8s.io/component-helpers/storage/volume. That function is not called here because its
+// package links every built-in API group.
+func (n *node) matches(selector *nodeaffinity.NodeSelector) bool {
+	return selector.Match(&corev1.Node{ObjectMeta: metav1.ObjectMeta{Labels: n.labels}})
+}
+
+// pinnedNodes returns the individual nodes that a term is limited to, each as the label or name that identifies it. They
+// come from the first In requirement on a label such as the hostname, or else on metadata.name. It returns nil if there
+// is no such requirement.
 func pinnedNodes(term *corev1.NodeSelectorTerm, nodes *nodeIndex) []label {
-	toLabels := func(key string, values []string) (labels []label) {
-		for _, value := range values {
-			labels = append(labels, label{key, value})
-		}
-		return labels
-	}
-	for _, r := range term.MatchExpressions {
-		if r.Operator == corev1.NodeSelectorOpIn && nodes.identifiesNode(r.Key) {
-			return toLabels(r.Key, r.Values)
+	for _, requirement := range term.MatchExpressions {
+		if requirement.Operator == corev1.NodeSelectorOpIn && nodes.identifiesNode(requirement.Key) {
+			return newLabels(requirement.Key, requirement.Values)
 		}
 	}
-	for _, r := range term.MatchFields {
-		if r.Operator == corev1.NodeSelectorOpIn && r.Key == metav1.ObjectNameField {
-			return toLabels("", r.Values)
+	for _, requirement := range term.MatchFields {
+		if requirement.Operator == corev1.NodeSelectorOpIn && requirement.Key == metav1.ObjectNameField {
+			return newLabels(nameKey, requirement.Values)
 		}
 	}
 	return nil
+}
+
+// newLabels returns a label with the given key for each value.
+func newLabels(key string, values []string) []label {
+	var labels []label
+	for _, value := range values {
+		labels = append(labels, label{key: key, value: value})
+	}
+	return labels
 }

@@ -11,14 +11,19 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// TestDecideVolume verifies which node affinities cause a volume to be reported, and which nodes the report names. A
+// case without wantReason must not be reported.
 func TestDecideVolume(t *testing.T) {
 	const hostname, zone = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
+	// The labels of the existing Nodes, by name. The nodes gone, g1, g2 and g3 do not exist.
 	nodes := map[string]map[string]string{
 		"n1": {hostname: "n1", zone: "a", "csi.example.com/node": "n1", "pool": "n1", "id": "17", "edge.example.com/zone": "n1"},
 		"n2": {hostname: "rack7", zone: "a", "pool": "n1", "id": "18"},
 		"n3": {hostname: "shared", zone: "a"},
 		"n4": {hostname: "shared", zone: "b"},
 	}
+
+	// These functions return the YAML of a requirement, of a term with label requirements, and of a term for a Node name.
 	in := func(key, values string) string {
 		return fmt.Sprintf("{key: %s, operator: In, values: [%s]}", key, values)
 	}
@@ -26,10 +31,11 @@ func TestDecideVolume(t *testing.T) {
 		return "{matchExpressions: [" + strings.Join(expressions, ", ") + "]}"
 	}
 	byName := func(name string) string { return "{matchFields: [" + in("metadata.name", name) + "]}" }
+
 	for name, tc := range map[string]struct {
-		terms  string
-		reason verdict.Reason
-		nodes  string
+		terms      string
+		wantReason verdict.Reason
+		wantNodes  []string
 	}{
 		"no terms":                        {},
 		"empty term":                      {terms: "{}"},
@@ -49,43 +55,79 @@ func TestDecideVolume(t *testing.T) {
 		"existing name":                   {terms: byName("n2")},
 		"existing driver key":             {terms: term(in("csi.example.com/node", "n1"))},
 
-		"deleted node":                {term(in(hostname, "gone")), verdict.PinnedToDeletedNode, "gone"},
-		"deleted node in a live zone": {term(in(zone, "a"), in(hostname, "gone")), verdict.PinnedToDeletedNode, "gone"},
-		"all replicas deleted":        {term(in(hostname, "g2, g1")) + "," + byName("g3"), verdict.PinnedToDeletedNode, "g1 g2 g3"},
-		"recognized driver key":       {term(in("csi.example.com/node", "gone")), verdict.PinnedToDeletedNode, "gone"},
-		"last node of a known driver": {term(in("topology.topolvm.io/node", "gone")), verdict.PinnedToDeletedNode, "gone"},
+		"deleted node": {
+			terms:      term(in(hostname, "gone")),
+			wantReason: verdict.PinnedToDeletedNode,
+			wantNodes:  []string{"gone"},
+		},
+		"deleted node in a live zone": {
+			terms:      term(in(zone, "a"), in(hostname, "gone")),
+			wantReason: verdict.PinnedToDeletedNode,
+			wantNodes:  []string{"gone"},
+		},
+		"all replicas deleted": {
+			terms:      term(in(hostname, "g2, g1")) + "," + byName("g3"),
+			wantReason: verdict.PinnedToDeletedNode,
+			wantNodes:  []string{"g1", "g2", "g3"},
+		},
+		"recognized driver key": {
+			terms:      term(in("csi.example.com/node", "gone")),
+			wantReason: verdict.PinnedToDeletedNode,
+			wantNodes:  []string{"gone"},
+		},
+		"last node of a known driver": {
+			terms:      term(in("topology.topolvm.io/node", "gone")),
+			wantReason: verdict.PinnedToDeletedNode,
+			wantNodes:  []string{"gone"},
+		},
 
-		"driver label is missing": {term(in("csi.example.com/node", "n2")), verdict.NodeAffinityMismatch, "n2"},
-		"hostname has changed":    {term(in(hostname, "n2")), verdict.NodeAffinityMismatch, "n2"},
-		"zone has changed":        {term(in(hostname, "gone, rack7"), in(zone, "b")), verdict.NodeAffinityMismatch, "n2"},
+		"driver label is missing": {
+			terms:      term(in("csi.example.com/node", "n2")),
+			wantReason: verdict.NodeAffinityMismatch,
+			wantNodes:  []string{"n2"},
+		},
+		"hostname has changed": {
+			terms:      term(in(hostname, "n2")),
+			wantReason: verdict.NodeAffinityMismatch,
+			wantNodes:  []string{"n2"},
+		},
+		"zone has changed": {
+			terms:      term(in(hostname, "gone, rack7"), in(zone, "b")),
+			wantReason: verdict.NodeAffinityMismatch,
+			wantNodes:  []string{"n2"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var v volume
-			if err := yaml.Unmarshal([]byte("spec: {nodeAffinity: {required: {nodeSelectorTerms: ["+tc.terms+"]}}}"), &v); err != nil {
+			manifest := "spec: {nodeAffinity: {required: {nodeSelectorTerms: [" + tc.terms + "]}}}"
+			if err := yaml.Unmarshal([]byte(manifest), &v); err != nil {
 				t.Fatal(err)
 			}
 			index := newNodeIndex()
 			index.trackKeys(v.Spec.NodeAffinity.Required)
-			for name, labels := range nodes {
-				index.add(name, labels)
+			for nodeName, labels := range nodes {
+				index.add(nodeName, labels)
 			}
+
 			decision, names := decideVolume(&v, index)
-			framework.Equal(t, decision.Reason, tc.reason)
-			framework.Equal(t, strings.Join(names, " "), tc.nodes)
+			framework.Equal(t, decision.Reason, tc.wantReason)
+			framework.Equal(t, names, tc.wantNodes)
 		})
 	}
 }
 
+// TestDependsOn verifies that a finding for the node n1 matches that exact name, and that only the finding of a pinned
+// volume also matches a fully qualified name with the hostname n1.
 func TestDependsOn(t *testing.T) {
 	for _, tc := range []struct {
 		reason verdict.Reason
 		node   string
 		want   bool
 	}{
-		{verdict.AttachedToDeletedNode, "n1", true},
-		{verdict.AttachedToDeletedNode, "n1.example.com", false},
-		{verdict.PinnedToDeletedNode, "n1.example.com", true},
-		{verdict.PinnedToDeletedNode, "n10", false},
+		{reason: verdict.AttachedToDeletedNode, node: "n1", want: true},
+		{reason: verdict.AttachedToDeletedNode, node: "n1.example.com", want: false},
+		{reason: verdict.PinnedToDeletedNode, node: "n1.example.com", want: true},
+		{reason: verdict.PinnedToDeletedNode, node: "n10", want: false},
 	} {
 		f := Finding{Reason: tc.reason, Nodes: []string{"n1"}}
 		if got := f.DependsOn(tc.node); got != tc.want {

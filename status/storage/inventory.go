@@ -42,14 +42,19 @@ func Read(ctx context.Context, client *kube.Client, namespace, labelSelector str
 	inv := &Inventory{nodes: newNodeIndex()}
 	opts := metav1.ListOptions{LabelSelector: labelSelector, Limit: pageSize}
 	if namespace == "" {
-		err := kube.Each(ctx, client, kube.Ref{Resource: status.VolumeAttachments.GroupVersionResource}, opts, inv.addAttachment)
-		inv.Lists = append(inv.Lists, ListResult{status.VolumeAttachments, err})
-		err = kube.Each(ctx, client, kube.Ref{Resource: status.PersistentVolumes.GroupVersionResource}, opts, inv.addVolume)
-		inv.Lists = append(inv.Lists, ListResult{status.PersistentVolumes, err})
+		inv.Lists = append(inv.Lists, listResource(ctx, client, status.VolumeAttachments, metav1.NamespaceNone, opts, inv.addAttachment))
+		inv.Lists = append(inv.Lists, listResource(ctx, client, status.PersistentVolumes, metav1.NamespaceNone, opts, inv.addVolume))
 	}
-	err := kube.Each(ctx, client, kube.Ref{Resource: status.PersistentVolumeClaims.GroupVersionResource, Namespace: namespace}, opts, inv.addClaim)
-	inv.Lists = append(inv.Lists, ListResult{status.PersistentVolumeClaims, err})
+	inv.Lists = append(inv.Lists, listResource(ctx, client, status.PersistentVolumeClaims, namespace, opts, inv.addClaim))
 	return inv
+}
+
+// listResource calls add for each object of a resource, and returns the outcome of the list.
+func listResource[T any](ctx context.Context, client *kube.Client, resource kube.APIResource, namespace string,
+	opts metav1.ListOptions, add func(*T) error) ListResult {
+	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: namespace}
+	err := kube.Each(ctx, client, collection, opts, add)
+	return ListResult{Resource: resource, Err: err}
 }
 
 func (inv *Inventory) addAttachment(a *attachment) error {
@@ -57,6 +62,7 @@ func (inv *Inventory) addAttachment(a *attachment) error {
 	return nil
 }
 
+// addVolume records a volume, and has the Nodes indexed by the label keys that its node affinity uses.
 func (inv *Inventory) addVolume(v *volume) error {
 	if required := v.Spec.NodeAffinity.Required; required != nil {
 		inv.nodes.trackKeys(required)
@@ -65,6 +71,7 @@ func (inv *Inventory) addVolume(v *volume) error {
 	return nil
 }
 
+// addClaim records a claim if it waits for a volume on a selected node. No other claim can be reported.
 func (inv *Inventory) addClaim(c *claim) error {
 	if c.awaitsProvisioning() {
 		inv.claims = append(inv.claims, c)
@@ -77,50 +84,72 @@ func (inv *Inventory) AddNode(node *metav1.PartialObjectMetadata) {
 	inv.nodes.add(node.Name, node.Labels)
 }
 
-// Evaluate returns the findings, sorted by reason and name and without their pods. All Nodes must have been added.
+// Evaluate returns a finding for each storage object that needs attention, sorted by reason, namespace and name. All
+// Nodes must have been added. It does not set Finding.PendingPods; use AddPendingPods for that.
 func (inv *Inventory) Evaluate() []Finding {
-	findings := []Finding{}
-	report := func(d verdict.Decision, f Finding) {
-		if d.Reason != "" {
-			f.Reason, f.Message, f.HelpURL = d.Reason, d.Message, troubleshootingURL+"#"+strings.ToLower(string(d.Reason))
-			findings = append(findings, f)
-		}
-	}
+	findings := []Finding{} // encoded as [] rather than null
+
 	claimByVolume := make(map[string]string, len(inv.volumes))
 	for _, v := range inv.volumes {
 		claimByVolume[v.Metadata.Name] = v.boundClaim()
 		decision, nodes := decideVolume(v, inv.nodes)
-		report(decision, Finding{Kind: status.PersistentVolumes.Kind, Name: v.Metadata.Name, Nodes: nodes, Claim: claimByVolume[v.Metadata.Name]})
+		findings = appendFinding(findings, decision, Finding{
+			Kind:  status.PersistentVolumes.Kind,
+			Name:  v.Metadata.Name,
+			Nodes: nodes,
+			Claim: claimByVolume[v.Metadata.Name],
+		})
 	}
 	for _, a := range inv.attachments {
-		report(decideAttachment(a, inv.nodes), Finding{
-			Kind: status.VolumeAttachments.Kind, Name: a.Metadata.Name, Nodes: []string{a.Spec.NodeName}, Claim: claimByVolume[a.Spec.Source.PersistentVolumeName],
+		findings = appendFinding(findings, decideAttachment(a, inv.nodes), Finding{
+			Kind:  status.VolumeAttachments.Kind,
+			Name:  a.Metadata.Name,
+			Nodes: []string{a.Spec.NodeName},
+			Claim: claimByVolume[a.Spec.Source.PersistentVolumeName],
 		})
 	}
 	for _, c := range inv.claims {
-		namespace, name := c.Metadata.Namespace, c.Metadata.Name
-		report(decideClaim(c, inv.nodes), Finding{
-			Kind: status.PersistentVolumeClaims.Kind, Namespace: namespace, Name: name, Nodes: []string{c.selectedNode()}, Claim: namespace + "/" + name,
+		findings = appendFinding(findings, decideClaim(c, inv.nodes), Finding{
+			Kind:      status.PersistentVolumeClaims.Kind,
+			Namespace: c.Metadata.Namespace,
+			Name:      c.Metadata.Name,
+			Nodes:     []string{c.selectedNode()},
+			Claim:     c.Metadata.Namespace + "/" + c.Metadata.Name,
 		})
 	}
+
 	slices.SortFunc(findings, func(a, b Finding) int {
 		return cmp.Or(cmp.Compare(a.Reason, b.Reason), cmp.Compare(a.Namespace, b.Namespace), cmp.Compare(a.Name, b.Name))
 	})
 	return findings
 }
 
-// AddPendingPods sets the PendingPods of the findings from the pods in a namespace, or in all namespaces if it is empty.
-// It sends no request unless a finding has a claim.
+// appendFinding completes a finding with the reason and message of a decision and a link to their documentation, and
+// appends it. If the decision is noFinding, it returns findings unchanged.
+func appendFinding(findings []Finding, decision verdict.Decision, finding Finding) []Finding {
+	if decision == noFinding {
+		return findings
+	}
+	finding.Reason = decision.Reason
+	finding.Message = decision.Message
+	finding.HelpURL = troubleshootingURL + "#" + strings.ToLower(string(decision.Reason))
+	return append(findings, finding)
+}
+
+// AddPendingPods lists the Pending pods in a namespace, or in all namespaces if it is empty, and adds each to the
+// PendingPods of the findings whose claim it uses. It sends no request unless a finding has a claim.
 func AddPendingPods(ctx context.Context, client *kube.Client, namespace string, findings []Finding) error {
 	byClaim := map[string][]*Finding{}
 	for i := range findings {
-		if f := &findings[i]; f.Claim != "" {
+		f := &findings[i]
+		if f.Claim != "" {
 			byClaim[f.Claim] = append(byClaim[f.Claim], f)
 		}
 	}
 	if len(byClaim) == 0 {
 		return nil
 	}
+
 	pods := kube.Ref{Resource: corev1.SchemeGroupVersion.WithResource("pods"), Namespace: namespace}
 	return kube.Each(ctx, client, pods, metav1.ListOptions{FieldSelector: "status.phase=Pending"}, func(pod *corev1.Pod) error {
 		for _, name := range claimNames(pod) {
@@ -136,7 +165,8 @@ func AddPendingPods(ctx context.Context, client *kube.Client, namespace string, 
 func claimNames(pod *corev1.Pod) []string {
 	var names []string
 	for i := range pod.Spec.Volumes {
-		if v := &pod.Spec.Volumes[i]; v.PersistentVolumeClaim != nil {
+		v := &pod.Spec.Volumes[i]
+		if v.PersistentVolumeClaim != nil {
 			names = append(names, v.PersistentVolumeClaim.ClaimName)
 		} else if v.Ephemeral != nil {
 			names = append(names, ephemeral.VolumeClaimName(pod, v))

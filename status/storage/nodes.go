@@ -10,7 +10,10 @@ import (
 // knownNodeKeys holds label keys that identify a node, even if no existing Node has the label.
 var knownNodeKeys = sets.New(corev1.LabelHostname, "topology.topolvm.io/node", "openebs.io/nodename")
 
-// label is a Node label. The empty key stands for the Node's name.
+// nameKey is the key under which the name of a Node is indexed, as if it were a label. No real label has an empty key.
+const nameKey = ""
+
+// label is a Node label, or the Node's name if key is nameKey.
 type label struct{ key, value string }
 
 // node holds a Node's name, and the labels that some volume's affinity refers to.
@@ -40,33 +43,47 @@ func (x *nodeIndex) trackKeys(selector *corev1.NodeSelector) {
 	}
 }
 
+// add indexes an existing Node by its name, and by each of its labels whose key was passed to trackKeys or is the
+// hostname. It drops all other labels.
 func (x *nodeIndex) add(name string, labels map[string]string) {
 	n := &node{name: name, labels: map[string]string{}}
-	x.byLabel[label{value: name}] = []*node{n}
+	x.byLabel[label{key: nameKey, value: name}] = []*node{n}
+
 	for key, value := range labels {
 		if !x.keys.Has(key) {
 			continue
 		}
 		n.labels[key] = value
-		x.byLabel[label{key, value}] = append(x.byLabel[label{key, value}], n)
-		holdsName, seen := x.holdsName[key]
-		x.holdsName[key] = value == name && (holdsName || !seen)
+		nodeLabel := label{key: key, value: value}
+		x.byLabel[nodeLabel] = append(x.byLabel[nodeLabel], n)
+
+		// A single Node with another value disqualifies the key for good.
+		if value != name {
+			x.holdsName[key] = false
+		} else if _, seen := x.holdsName[key]; !seen {
+			x.holdsName[key] = true
+		}
 	}
 }
 
-func (x *nodeIndex) exists(name string) bool { return len(x.byLabel[label{value: name}]) > 0 }
+// exists reports whether a Node with this name was added.
+func (x *nodeIndex) exists(name string) bool {
+	return len(x.byLabel[label{key: nameKey, value: name}]) > 0
+}
 
-// identifiesNode reports whether each value of a label key stands for one node. A zone or region never does, even if it
-// is named after its only node.
+// identifiesNode reports whether each value of a label key stands for one node. That is true for knownNodeKeys, and for
+// a key that holds the Node's name on every Node that has it. A zone or region never qualifies, even if it is named
+// after its only node.
 func (x *nodeIndex) identifiesNode(key string) bool {
 	isZoneOrRegion := strings.HasSuffix(key, "zone") || strings.HasSuffix(key, "region")
 	return knownNodeKeys.Has(key) || (x.holdsName[key] && !isZoneOrRegion)
 }
 
-// lookup returns the Nodes that have a label, or else those that have its value as their name or hostname.
+// lookup returns the Nodes that have a label. If there are none, it falls back to the Node whose name is the label's
+// value, and then to those with that hostname, so that a Node that merely lacks the label does not appear deleted.
 func (x *nodeIndex) lookup(l label) []*node {
-	for _, key := range []string{l.key, "", corev1.LabelHostname} {
-		if nodes := x.byLabel[label{key, l.value}]; len(nodes) > 0 {
+	for _, key := range []string{l.key, nameKey, corev1.LabelHostname} {
+		if nodes := x.byLabel[label{key: key, value: l.value}]; len(nodes) > 0 {
 			return nodes
 		}
 	}

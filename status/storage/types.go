@@ -31,14 +31,17 @@ type Finding struct {
 	HelpURL string `json:"helpURL"`
 }
 
-// NodesDeleted reports whether f.Nodes lists deleted nodes, rather than existing ones.
+// NodesDeleted reports whether f.Nodes lists deleted nodes. For NodeAffinityMismatch, it lists existing Nodes instead.
 func (f *Finding) NodesDeleted() bool { return f.Reason != verdict.NodeAffinityMismatch }
 
-// DependsOn reports whether the object depends on the named node. The hostname label of a deleted Node is unknown, so for
-// a volume, the first segment of a fully qualified name also counts.
+// DependsOn reports whether the object depends on the named node. A volume may identify a deleted node by its hostname
+// label, which can no longer be looked up, so the first segment of a fully qualified name also matches such a volume.
 func (f *Finding) DependsOn(name string) bool {
-	short, _, _ := strings.Cut(name, ".")
-	return slices.Contains(f.Nodes, name) || f.Reason == verdict.PinnedToDeletedNode && slices.Contains(f.Nodes, short)
+	if slices.Contains(f.Nodes, name) {
+		return true
+	}
+	hostname, _, _ := strings.Cut(name, ".")
+	return f.Reason == verdict.PinnedToDeletedNode && slices.Contains(f.Nodes, hostname)
 }
 
 // The following types hold only the fields that decisions need, so that thousands of them fit in memory.
@@ -81,8 +84,8 @@ type volume struct {
 	} `json:"status"`
 }
 
-// boundClaim returns the volume's claim as NAMESPACE/NAME, or "". A Released volume still refers to its deleted claim,
-// whose name a new claim may have reused.
+// boundClaim returns the claim of a Bound volume as NAMESPACE/NAME, and "" for any other volume. The phase matters
+// because a Released volume still refers to its deleted claim, whose name a new claim may have reused.
 func (v *volume) boundClaim() string {
 	if v.Status.Phase != corev1.VolumeBound || v.Spec.ClaimRef.Name == "" {
 		return ""
@@ -104,6 +107,7 @@ type claim struct {
 	} `json:"spec"`
 }
 
+// selectedNode returns the node on which the scheduler asked for the volume to be provisioned, or "".
 func (c *claim) selectedNode() string { return c.Metadata.Annotations.SelectedNode }
 
 // awaitsProvisioning reports whether the claim waits for a volume on its selected node. A bound claim keeps the
