@@ -24,7 +24,8 @@ type Scope struct {
 	LabelSelector string `json:"labelSelector,omitempty"`
 }
 
-// Includes reports whether objects of the resource can be in scope.
+// Includes reports whether objects of the resource can be in scope. A scope with a namespace excludes cluster-scoped
+// resources.
 func (s Scope) Includes(resource kube.APIResource) bool {
 	return s.Namespace == "" || resource.Namespaced
 }
@@ -51,40 +52,65 @@ func Cluster(ctx context.Context, client *kube.Client, opts Options) (*Result, e
 		return nil, err
 	}
 	s.recordSkipped()
-	result := &Result{Nodes: len(s.nodes), Findings: []Finding{}, Storage: s.checkStorage(ctx, "")}
-	deleted := sets.New[string]()
-	for _, f := range result.Storage {
-		if f.NodesDeleted() {
-			deleted.Insert(f.Nodes...)
+
+	result := &Result{Nodes: len(s.nodes), Findings: []Finding{}}
+	result.Storage = s.checkStorage(ctx, allNodes)
+	deletedNodes := sets.New[string]()
+	for _, finding := range result.Storage {
+		if finding.NodesDeleted() {
+			deletedNodes.Insert(finding.Nodes...)
 		}
 	}
+
 	for i, resource := range opts.Resources {
 		if opts.OnResource != nil {
 			opts.OnResource(i)
 		}
-		for _, l := range s.discoverLocations(ctx, resource) {
-			deleted.Insert(l.Stale...)
-			result.Findings = append(result.Findings, Finding{
-				Resource: resource.String(), Location: l.Describe(resource), Entries: l.Entries, Stale: l.StaleEntries,
-				Names: l.Existing + len(l.Stale), ExistingNames: l.Existing, Uncertain: l.Uncertain, HasStatus: resource.HasStatus,
-			})
+		findings, err := s.scanResource(ctx, resource, deletedNodes)
+		if err != nil {
+			return nil, err
 		}
-		for _, target := range opts.Targets {
-			if target.Resource.GroupResource() != resource.GroupResource() {
-				continue
-			}
-			finding, err := s.evaluateTarget(ctx, target, resource, deleted)
-			if err != nil {
-				return nil, err
-			}
-			if finding.Stale+finding.Unverified > 0 {
-				result.Findings = append(result.Findings, finding)
-			}
+		result.Findings = append(result.Findings, findings...)
+	}
+
+	slices.SortStableFunc(result.Findings, compareFindings)
+	result.DeletedNodes = sets.List(deletedNodes)
+	result.Coverage = s.coverage(scanExclusions)
+	return result, ctx.Err()
+}
+
+// scanResource returns a finding for each location with stale entries that it discovers in a resource, and for each of
+// the resource's targets that has stale or unverified entries. It adds the names of deleted nodes to deletedNodes. It
+// fails only if a target is invalid.
+func (s *search) scanResource(ctx context.Context, resource kube.APIResource, deletedNodes sets.Set[string]) ([]Finding, error) {
+	var findings []Finding
+	for _, location := range s.discoverLocations(ctx, resource) {
+		deletedNodes.Insert(location.Stale...)
+		findings = append(findings, Finding{
+			Resource:      resource.String(),
+			Location:      location.Describe(resource),
+			Entries:       location.Entries,
+			Stale:         location.StaleEntries,
+			Names:         location.Existing + len(location.Stale),
+			ExistingNames: location.Existing,
+			Uncertain:     location.Uncertain,
+			HasStatus:     resource.HasStatus,
+		})
+	}
+
+	for _, target := range s.Targets {
+		if target.Resource.GroupResource() != resource.GroupResource() {
+			continue
+		}
+		finding, err := s.evaluateTarget(ctx, target, resource, deletedNodes)
+		if err != nil {
+			return nil, err
+		}
+		if finding.Stale > 0 || finding.Unverified > 0 {
+			findings = append(findings, finding)
 		}
 	}
-	slices.SortStableFunc(result.Findings, compareFindings)
-	result.DeletedNodes, result.Coverage = sets.List(deleted), s.coverage(scanExclusions)
-	return result, ctx.Err()
+	return findings, nil
 }
 
 // scanExclusions is Coverage.NeverSearched for Cluster.
@@ -103,14 +129,25 @@ type search struct {
 	notChecked []NotChecked
 }
 
-// newSearch lists the storage objects and then the Nodes, and records the API groups whose discovery failed.
+// newSearch lists the storage objects and then the Nodes. In this order, a node that joins in the meantime cannot
+// appear deleted. It records the API groups whose discovery failed, and cluster-scoped resources if the scope excludes
+// them, as not checked.
 func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search, error) {
 	inventory := storage.Read(ctx, client, opts.Namespace, opts.LabelSelector)
 	nodes, err := visitNodes(ctx, client, inventory.AddNode)
 	if err != nil {
 		return nil, err
 	}
-	s := &search{Options: opts, client: client, nodes: nodes, storage: inventory, checked: []Checked{}, notChecked: []NotChecked{}}
+
+	s := &search{
+		Options: opts,
+		client:  client,
+		nodes:   nodes,
+		storage: inventory,
+		// Empty lists are encoded as [] rather than null.
+		checked:    []Checked{},
+		notChecked: []NotChecked{},
+	}
 	for _, group := range slices.Sorted(maps.Keys(opts.FailedGroups)) {
 		s.addNotChecked(group, opts.FailedGroups[group])
 	}
@@ -120,29 +157,37 @@ func newSearch(ctx context.Context, client *kube.Client, opts Options) (*search,
 	return s, nil
 }
 
-// recordSkipped records the parts of a scan that are not attempted.
+// recordSkipped records the parts of a scan that are not attempted as not checked: the heuristic search if there are
+// too few Nodes, and each target whose resource is not installed.
 func (s *search) recordSkipped() {
 	if !s.nodes.supportDiscovery() {
 		s.addNotChecked("custom resources without a target", fmt.Errorf("discovery needs at least %d Nodes", minExistingNodes))
 	}
-	for _, t := range s.Targets {
-		served := slices.ContainsFunc(s.Resources, func(r kube.APIResource) bool { return r.GroupResource() == t.Resource.GroupResource() })
-		if !served && s.FailedGroups[t.Resource.Group] == nil {
-			s.addNotChecked(t.Resource.GroupResource().String(), errors.New("not installed"))
+	for _, target := range s.Targets {
+		resource := target.Resource.GroupResource()
+		served := slices.ContainsFunc(s.Resources, func(r kube.APIResource) bool { return r.GroupResource() == resource })
+		// The resource of a failed API group may well be installed, and newSearch has already recorded that group.
+		if !served && s.FailedGroups[resource.Group] == nil {
+			s.addNotChecked(resource.String(), errors.New("not installed"))
 		}
 	}
 }
 
-// recordRead records a resource as checked by the given method, or as not checked if err is not nil.
+// recordRead records a resource as checked by the given method, or as not checked if err is not nil. It ignores
+// duplicates.
 func (s *search) recordRead(resource kube.APIResource, method Method, err error) {
-	if entry := (Checked{Resource: resource.String(), Method: method}); err != nil {
+	if err != nil {
 		s.addNotChecked(resource.Kind, err)
-	} else if !slices.Contains(s.checked, entry) {
-		s.checked = append(s.checked, entry)
+		return
+	}
+	checked := Checked{Resource: resource.String(), Method: method}
+	if !slices.Contains(s.checked, checked) {
+		s.checked = append(s.checked, checked)
 	}
 }
 
-// addNotChecked records that a kind or API group could not be read completely.
+// addNotChecked records that a kind or API group could not be read completely. The reason is ReasonForbidden for a 403,
+// and the text of err otherwise. It ignores duplicates.
 func (s *search) addNotChecked(name string, err error) {
 	entry := NotChecked{Name: name, Reason: err.Error()}
 	if apierrors.IsForbidden(err) {
@@ -153,7 +198,7 @@ func (s *search) addNotChecked(name string, err error) {
 	}
 }
 
-// coverage summarizes the recorded reads.
+// coverage returns what the scan has and has not checked so far. neverSearched describes what it never looks at.
 func (s *search) coverage(neverSearched []string) Coverage {
 	resources := sets.New[string]()
 	for _, c := range s.checked {
@@ -167,7 +212,9 @@ func isThirdParty(resource kube.APIResource) bool {
 	return resource.IsCustom() && resource.Group != v1alpha1.SweepReports.Group
 }
 
-// discoverLocations returns the locations in a custom resource that have stale names, and that no target covers.
+// discoverLocations searches a third-party resource heuristically, and records whether it was read completely. It returns
+// the locations that have names without a Node, except those that a target covers. It does not read a resource that is
+// built in or out of scope, or any resource if there are too few Nodes to recognize their names.
 func (s *search) discoverLocations(ctx context.Context, resource kube.APIResource) []Location {
 	if !s.nodes.supportDiscovery() {
 		return nil
@@ -176,29 +223,50 @@ func (s *search) discoverLocations(ctx context.Context, resource kube.APIResourc
 		return nil
 	}
 	// Skip a resource whose objects a target covers, because per-node objects can be numerous and large.
-	if s.isCovered(resource, &Location{}) {
+	allObjects := &Location{Path: objectNamesPath}
+	if s.isCovered(resource, allObjects) {
 		return nil
 	}
+
 	locations, complete, err := Find(ctx, s.client, s.nodes, resource, s.Scope)
 	if err == nil && !complete {
 		err = errors.New("too large to read completely")
 	}
 	s.recordRead(resource, MethodDiscovery, err)
-	for i := range locations {
-		locations[i].ExcludeAliases(s.Tracker.Source(nil))
+
+	nodeSource := s.Tracker.Source(nil) // without a pod selector, the source tracks Nodes
+	var uncovered []Location
+	for _, location := range locations {
+		location.ExcludeAliases(nodeSource)
+		if len(location.Stale) > 0 && !s.isCovered(resource, &location) {
+			uncovered = append(uncovered, location)
+		}
 	}
-	return slices.DeleteFunc(locations, func(l Location) bool { return len(l.Stale) == 0 || s.isCovered(resource, &l) })
+	return uncovered
 }
 
 // isCovered reports whether a target covers a location in all objects that have it. A partly covered location counts
 // as not covered, because reporting entries twice is better than missing them.
-func (s *search) isCovered(resource kube.APIResource, l *Location) bool {
-	return slices.ContainsFunc(s.Targets, func(t status.Target) bool {
-		// l.Object is empty if the location occurs in several objects.
-		coversNamespace := t.Namespace == s.Namespace || (t.Namespace != "" && t.Namespace == l.Object.Namespace)
-		coversName := len(t.Names) == 0 || slices.Contains(t.Names, l.Object.Name)
-		coversObjects := coversNamespace && coversName && t.LabelSelector == s.LabelSelector
-		coversPath := t.Objects != nil || slices.ContainsFunc(t.Paths, l.isSelectedBy)
-		return t.Resource.GroupResource() == resource.GroupResource() && coversObjects && coversPath
-	})
+func (s *search) isCovered(resource kube.APIResource, location *Location) bool {
+	for i := range s.Targets {
+		target := &s.Targets[i]
+		if target.Resource.GroupResource() != resource.GroupResource() || !s.selectsObjectsOf(target, location) {
+			continue
+		}
+		// A target of objects covers every location within them.
+		if target.Objects != nil || slices.ContainsFunc(target.Paths, location.isSelectedBy) {
+			return true
+		}
+	}
+	return false
+}
+
+// selectsObjectsOf reports whether a target is certain to select all objects in scope that have a location.
+// location.Object is empty if there are several such objects, so a target that is narrower than the scope qualifies only
+// for a location in a single object.
+func (s *search) selectsObjectsOf(target *status.Target, location *Location) bool {
+	isObjectNamespace := target.Namespace != "" && target.Namespace == location.Object.Namespace
+	coversNamespace := target.Namespace == s.Namespace || isObjectNamespace
+	coversName := len(target.Names) == 0 || slices.Contains(target.Names, location.Object.Name)
+	return coversNamespace && coversName && target.LabelSelector == s.LabelSelector
 }

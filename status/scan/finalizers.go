@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status/document"
 )
@@ -13,8 +14,8 @@ import (
 // affixes holds the text before and after the node name in a finalizer.
 type affixes struct{ prefix, suffix string }
 
-// recordFinalizers counts the finalizers of an object. They are interpreted after all objects were read, because only the
-// finalizers of existing Nodes reveal the affixes.
+// recordFinalizers counts the finalizers of an object. finalizerLocations interprets them after all objects were read,
+// because only the finalizers of existing Nodes reveal which text surrounds a node name.
 func (s *scanner) recordFinalizers(objectName types.NamespacedName, finalizers []string) {
 	for _, finalizer := range finalizers {
 		if s.finalizers[finalizer] == nil {
@@ -25,65 +26,88 @@ func (s *scanner) recordFinalizers(objectName types.NamespacedName, finalizers [
 	}
 }
 
-// finalizerLocations returns a location for each pair of affixes that surrounds the names of several existing Nodes.
+// finalizerLocations returns a location for each prefix and suffix that surround the names of at least minExistingNodes
+// existing Nodes in the recorded finalizers. For example, a.io/f-node-1 and a.io/f-node-2 yield the prefix a.io/f-.
 func (s *scanner) finalizerLocations() []Location {
-	live, nodeCounts := map[string]affixes{}, map[affixes]int{}
+	liveFinalizers := sets.New[string]()
+	nodeCounts := map[affixes]int{}
 	for finalizer := range s.finalizers {
-		if a, ok := s.cutNodeName(finalizer); ok {
-			live[finalizer] = a
-			nodeCounts[a]++
+		if around, ok := s.cutNodeName(finalizer); ok {
+			liveFinalizers.Insert(finalizer)
+			nodeCounts[around]++
 		}
 	}
+
 	var locations []Location
-	for a, count := range nodeCounts {
+	for around, count := range nodeCounts {
 		if count >= minExistingNodes && len(locations) < maxLocations {
-			locations = append(locations, s.newFinalizerLocation(a, live))
+			locations = append(locations, s.newFinalizerLocation(around, liveFinalizers))
 		}
 	}
 	return locations
 }
 
-// cutNodeName returns the text around the longest name of an existing Node in a finalizer. ok is false if there is none.
-func (s *scanner) cutNodeName(finalizer string) (a affixes, ok bool) {
+// cutNodeName finds the longest name of an existing Node that a finalizer contains between separators, and returns the
+// text around it. ok is false if there is no such name.
+func (s *scanner) cutNodeName(finalizer string) (around affixes, ok bool) {
 	longest := 0
 	for start := range len(finalizer) {
 		if !startsWord(finalizer, start) {
 			continue
 		}
+		// Try only the substrings that are longer than the best match so far.
 		for end := len(finalizer); end-start > longest; end-- {
 			if endsWord(finalizer, end) && s.isNode(finalizer[start:end]) {
-				a, longest = affixes{finalizer[:start], finalizer[end:]}, end-start
+				around = affixes{prefix: finalizer[:start], suffix: finalizer[end:]}
+				longest = end - start
 			}
 		}
 	}
-	return a, longest > 0
+	return around, longest > 0
 }
 
-// newFinalizerLocation summarizes the finalizers with the given affixes. live holds the affixes of all finalizers that
-// contain the name of an existing Node.
-func (s *scanner) newFinalizerLocation(a affixes, live map[string]affixes) Location {
-	l := Location{Path: document.FinalizersPath, Prefix: a.prefix, Suffix: a.suffix, entries: map[string]int{}}
+// extractName returns the text between the prefix and the suffix of a finalizer. ok is false if the finalizer lacks
+// either of them, or if that text is not a valid Node name.
+func (a affixes) extractName(finalizer string) (name string, ok bool) {
+	rest, hasPrefix := strings.CutPrefix(finalizer, a.prefix)
+	name, hasSuffix := strings.CutSuffix(rest, a.suffix)
+	return name, hasPrefix && hasSuffix && isValidNodeName(name)
+}
+
+// newFinalizerLocation returns the location of the finalizers that have the given text around a name. liveFinalizers
+// holds all finalizers that contain the name of an existing Node.
+//
+// The location is uncertain if a stale name may not be that of a deleted node, if the same text also surrounds other
+// words, or if most names are stale.
+func (s *scanner) newFinalizerLocation(around affixes, liveFinalizers sets.Set[string]) Location {
+	location := Location{Path: document.FinalizersPath, Prefix: around.prefix, Suffix: around.suffix, entries: map[string]int{}}
 	var total occurrences
-	for finalizer, o := range s.finalizers {
-		rest, hasPrefix := strings.CutPrefix(finalizer, a.prefix)
-		name, hasSuffix := strings.CutSuffix(rest, a.suffix)
-		if !hasPrefix || !hasSuffix || !isValidNodeName(name) {
+	for finalizer, found := range s.finalizers {
+		name, ok := around.extractName(finalizer)
+		if !ok {
 			continue
 		}
 		if _, exists := s.nodes[name]; !exists {
-			if _, namesLiveNode := live[finalizer]; namesLiveNode || !s.hasRequiredDigit(name) {
-				l.Unrelated = append(l.Unrelated, finalizer)
+			// The finalizer names an existing Node with other text around it, or the name is an ordinary word.
+			if liveFinalizers.Has(finalizer) || !s.hasRequiredDigit(name) {
+				location.Unrelated = append(location.Unrelated, finalizer)
 				continue
 			}
 			// Near the length limit, the name may be the hashed name of an existing Node.
-			l.Uncertain = l.Uncertain || !s.resemblesNode(name) || len(path.Base(finalizer)) >= document.TruncatedLabelLength
+			mayBeHashed := len(path.Base(finalizer)) >= document.TruncatedLabelLength
+			if mayBeHashed || !s.resemblesNode(name) {
+				location.Uncertain = true
+			}
 		}
-		l.entries[name] = o.count
-		total.add(o.count, o.object)
+		location.entries[name] = found.count
+		total.add(found.count, found.object)
 	}
-	l.countEntries(s.nodes)
-	slices.Sort(l.Unrelated)
-	l.Object = total.object
-	l.Uncertain = l.Uncertain || len(l.Unrelated) > 0 || len(l.Stale) > l.Existing
-	return l
+
+	location.countEntries(s.nodes)
+	location.Object = total.object
+	slices.Sort(location.Unrelated)
+	if len(location.Unrelated) > 0 || len(location.Stale) > location.Existing {
+		location.Uncertain = true
+	}
+	return location
 }

@@ -22,12 +22,12 @@ func ReadNodes(ctx context.Context, client *kube.Client) (Nodes, error) {
 // visitNodes is like ReadNodes, but also calls visit for each Node.
 func visitNodes(ctx context.Context, client *kube.Client, visit func(*metav1.PartialObjectMetadata)) (Nodes, error) {
 	nodes := Nodes{}
-	err := kube.EachMetadata(ctx, client, kube.Ref{Resource: kube.Nodes}, metav1.ListOptions{},
-		func(node *metav1.PartialObjectMetadata) error {
-			nodes[node.Name] = node.CreationTimestamp.Time
-			visit(node)
-			return nil
-		})
+	collection := kube.Ref{Resource: kube.Nodes}
+	err := kube.EachMetadata(ctx, client, collection, metav1.ListOptions{}, func(node *metav1.PartialObjectMetadata) error {
+		nodes[node.Name] = node.CreationTimestamp.Time
+		visit(node)
+		return nil
+	})
 	if err != nil {
 		return nil, kube.Explain(err)
 	}
@@ -37,23 +37,28 @@ func visitNodes(ctx context.Context, client *kube.Client, visit func(*metav1.Par
 	return nodes, nil
 }
 
-// Find returns the locations of node names in a resource: maps, lists, finalizers, or the names of its objects. complete
-// is false if it stopped reading after 64 MiB, or because the resource has too many distinct names.
-func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource, scope Scope) (locations []Location, complete bool, err error) {
-	s, size := newScanner(nodes), 0
+// Find lists a resource and returns the locations that appear to hold node names: maps and lists in the status,
+// finalizers, or the names of the objects. complete is false if it stopped reading after 64 MiB, or because the resource
+// has too many distinct names. The locations then describe only the objects that it read.
+func Find(ctx context.Context, client *kube.Client, nodes Nodes, resource kube.APIResource,
+	scope Scope) (locations []Location, complete bool, err error) {
+	s := newScanner(nodes)
+	bytesRead := 0
 	complete = true
+
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: scope.Namespace}
-	err = kube.Each(ctx, client, collection, metav1.ListOptions{LabelSelector: scope.LabelSelector}, func(raw *json.RawMessage) error {
-		size += len(*raw)
-		if size > maxBytesPerResource || s.tracked > maxTrackedNames {
+	opts := metav1.ListOptions{LabelSelector: scope.LabelSelector}
+	err = kube.Each(ctx, client, collection, opts, func(raw *json.RawMessage) error {
+		bytesRead += len(*raw)
+		if bytesRead > maxBytesPerResource || s.tracked > maxTrackedNames {
 			complete = false
 			return kube.ErrStop
 		}
-		var o object
-		if err := json.Unmarshal(*raw, &o); err != nil {
+		var obj object
+		if err := json.Unmarshal(*raw, &obj); err != nil {
 			return err
 		}
-		s.addObject(&o)
+		s.addObject(&obj)
 		return nil
 	})
 	if err != nil {

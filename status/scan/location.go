@@ -13,6 +13,9 @@ import (
 	"github.com/unstale/unstale/status/liveness"
 )
 
+// objectNamesPath is the Location.Path of objects that are named after nodes.
+const objectNamesPath = ""
+
 // Location describes a field of a resource that holds per-node entries.
 type Location struct {
 	// Path locates the map or list, for example status.nodes. Variable segments are "*". It is empty if the objects
@@ -39,14 +42,15 @@ type Location struct {
 	entries map[string]int // number of entries by name
 }
 
-// countEntries derives the counts and the stale names from l.entries.
+// countEntries sets Entries, Existing, Stale and StaleEntries by looking up each name of l.entries in nodes.
 func (l *Location) countEntries(nodes Nodes) {
 	for name, count := range l.entries {
 		l.Entries += count
 		if _, exists := nodes[name]; exists {
 			l.Existing++
 		} else {
-			l.Stale, l.StaleEntries = append(l.Stale, name), l.StaleEntries+count
+			l.Stale = append(l.Stale, name)
+			l.StaleEntries += count
 		}
 	}
 	slices.Sort(l.Stale)
@@ -64,37 +68,50 @@ func (l *Location) Pattern() string {
 // HasValidPattern reports whether Pattern is specific enough for a target of finalizers.
 func (l *Location) HasValidPattern() bool {
 	pattern, err := regexp.Compile(l.Pattern())
+	if err != nil {
+		return false
+	}
 	path := document.EntryPath{Path: strings.Split(document.FinalizersPath, "."), Pattern: pattern}
-	return err == nil && len(path.Validate(nil)) == 0
+	return len(path.Validate(nil)) == 0
 }
 
-// isSelectedBy reports whether a target's path selects all stale entries of the location. A target does not report the
-// entries that its pattern skips.
-func (l *Location) isSelectedBy(p document.EntryPath) bool {
-	isSkipped := func(name string) bool { return document.FirstGroup(p.Pattern, l.Prefix+name+l.Suffix) == "" }
-	return p.Path.String() == l.Path && !slices.ContainsFunc(l.Stale, isSkipped)
-}
-
-// ExcludeAliases counts a stale name as existing if it may identify an existing Node. Such aliases include the Node's
-// hostname label, its truncated name and IP addresses.
-func (l *Location) ExcludeAliases(nodes *liveness.Source) {
-	l.Stale = slices.DeleteFunc(l.Stale, func(name string) bool {
-		if o := nodes.Lookup(name); !o.Exists() && !o.AmbiguousIP {
+// isSelectedBy reports whether a target's path selects all stale entries of the location: it must be the same path, and
+// its pattern, if any, must match each of them. A target does not report the entries that its pattern skips.
+func (l *Location) isSelectedBy(path document.EntryPath) bool {
+	if path.Path.String() != l.Path {
+		return false
+	}
+	for _, name := range l.Stale {
+		if document.FirstGroup(path.Pattern, l.Prefix+name+l.Suffix) == "" {
 			return false
 		}
-		l.Existing++
-		l.StaleEntries -= l.entries[name]
-		return true
-	})
+	}
+	return true
+}
+
+// ExcludeAliases removes the names that may identify an existing Node from l.Stale, and counts them as existing. Such
+// aliases include the Node's hostname label, its truncated name and IP addresses.
+func (l *Location) ExcludeAliases(nodes *liveness.Source) {
+	stale := l.Stale[:0]
+	for _, name := range l.Stale {
+		observation := nodes.Lookup(name)
+		if observation.Exists() || observation.AmbiguousIP {
+			l.Existing++
+			l.StaleEntries -= l.entries[name]
+		} else {
+			stale = append(stale, name)
+		}
+	}
+	l.Stale = stale
 }
 
 // Describe returns the objects and the path of a location in the resource, for display.
 func (l *Location) Describe(resource kube.APIResource) string {
 	switch {
-	case l.Path == "":
+	case l.Path == objectNamesPath:
 		return resource.Kind + " objects"
 	case l.Object.Name != "":
-		return fmt.Sprintf("%s %s, %s", resource.Kind, strings.TrimPrefix(l.Object.String(), "/"), l.Path)
+		return fmt.Sprintf("%s %s, %s", resource.Kind, qualifiedName(l.Object.Namespace, l.Object.Name), l.Path)
 	}
 	return resource.Resource + ", " + l.Path
 }

@@ -12,7 +12,8 @@ import (
 // Nodes maps Node names to creation times.
 type Nodes map[string]time.Time
 
-// supportDiscovery reports whether there are enough Nodes for any location to qualify.
+// supportDiscovery reports whether there are enough Nodes for the heuristic search to recognize a location of node
+// names.
 func (n Nodes) supportDiscovery() bool { return len(n) >= minExistingNodes }
 
 // nodeNames compares strings with the names of the existing Nodes.
@@ -25,45 +26,54 @@ type nodeNames struct {
 	shapes map[string]int
 }
 
+// newNodeNames derives the naming conventions of a cluster from its existing Nodes.
 func newNodeNames(nodes Nodes) nodeNames {
-	shapes, withDigit := map[string]int{}, 0
+	shapes := map[string]int{}
+	withDigit := 0
 	for name := range nodes {
 		shapes[shapeOf(name)]++
 		if hasDigit(name) {
 			withDigit++
 		}
 	}
-	return nodeNames{nodes: nodes, requireDigit: 2*withDigit > len(nodes), shapes: shapes}
+	mostHaveDigit := 2*withDigit > len(nodes)
+	return nodeNames{nodes: nodes, requireDigit: mostHaveDigit, shapes: shapes}
 }
 
-// isNode reports whether text unambiguously names an existing Node.
+// isNode reports whether text is the name of an existing Node, and is unlikely to match by accident. If most Node names
+// have a digit, a name without one, such as "default", does not qualify.
 func (n *nodeNames) isNode(text string) bool {
 	_, exists := n.nodes[text]
 	return exists && n.hasRequiredDigit(text)
 }
 
+// hasRequiredDigit reports whether text contains a digit, or needs none because most Node names have none either.
 func (n *nodeNames) hasRequiredDigit(text string) bool { return !n.requireDigit || hasDigit(text) }
 
-// resemblesNode reports whether text is a valid Node name with the same shape as an existing one.
+// resemblesNode reports whether text could be the name of a deleted node of this cluster: it is a valid Node name, has
+// a digit if most Nodes do, and has the same sequence of separators as an existing Node.
 func (n *nodeNames) resemblesNode(text string) bool {
 	return n.hasRequiredDigit(text) && n.shapes[shapeOf(text)] > 0 && isValidNodeName(text)
 }
 
-// coversHalfOfSimilarNodes reports whether the existing Nodes among the keys of names are at least half of all Nodes with
-// the same shapes. Other Nodes are ignored, because a DaemonSet often runs in only some node pools.
-func (n *nodeNames) coversHalfOfSimilarNodes(names map[string]int) bool {
-	existing, similar, seen := 0, 0, sets.New[string]()
-	for name := range names {
-		if !n.isNode(name) {
-			continue
-		}
-		existing++
-		if shape := shapeOf(name); !seen.Has(shape) {
-			seen.Insert(shape)
-			similar += n.shapes[shape]
+// coversHalfOfSimilarNodes reports whether the keys of entriesByName include at least half of the Nodes in the node pools
+// that they draw from. Nodes count as one pool if their names have the same shape (see shapeOf). Other pools are ignored,
+// because a DaemonSet often runs in only some of them.
+func (n *nodeNames) coversHalfOfSimilarNodes(entriesByName map[string]int) bool {
+	includedNodes := 0
+	shapes := sets.New[string]()
+	for name := range entriesByName {
+		if n.isNode(name) {
+			includedNodes++
+			shapes.Insert(shapeOf(name))
 		}
 	}
-	return 2*existing >= similar
+
+	similarNodes := 0
+	for shape := range shapes {
+		similarNodes += n.shapes[shape]
+	}
+	return 2*includedNodes >= similarNodes
 }
 
 // shapeOf returns the separators in a name, for example "--." for "gpu-a-7.example". The generated names of a node pool
@@ -73,7 +83,7 @@ func shapeOf(name string) string {
 		if isSeparator(r) {
 			return r
 		}
-		return -1
+		return -1 // drop the character
 	}, name)
 }
 

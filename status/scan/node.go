@@ -34,7 +34,12 @@ var nodeExclusions = []string{
 
 // ignoredFields lists the fields that are not searched. managedFields repeats the keys of other fields.
 var ignoredFields = []document.FieldPath{
-	{"apiVersion"}, {"kind"}, {"metadata", "managedFields"}, {"metadata", "uid"}, {"metadata", "resourceVersion"}, {"metadata", "creationTimestamp"},
+	{"apiVersion"},
+	{"kind"},
+	{"metadata", "managedFields"},
+	{"metadata", "uid"},
+	{"metadata", "resourceVersion"},
+	{"metadata", "creationTimestamp"},
 }
 
 // Reference is an object that contains a node's name.
@@ -60,87 +65,128 @@ type NodeResult struct {
 	Coverage
 }
 
-// Node searches custom resources, storage and Deployments for a node's name. Unlike discovery, it reports every occurrence,
-// except in the objects and paths for which reports have a finding for the node, and in NodeResult.Storage.
+// Node searches custom resources, storage and Deployments for a node's name. Unlike the heuristic search of Cluster, it
+// returns every occurrence, except those that are already explained: by a finding for the node in reports, which are
+// the results of the targets, or by NodeResult.Storage. It fails if the Nodes cannot be listed or ctx is done.
 func Node(ctx context.Context, client *kube.Client, name string, reports []status.TargetReport, opts Options) (*NodeResult, error) {
 	s, err := newSearch(ctx, client, opts)
 	if err != nil {
 		return nil, err
 	}
-	result, matcher := &NodeResult{Nodes: s.nodes, Storage: s.checkStorage(ctx, name), References: []Reference{}}, newNameMatcher(name, s.nodes)
+	result := &NodeResult{Nodes: s.nodes, References: []Reference{}}
+	result.Storage = s.checkStorage(ctx, name)
+
+	matcher := newNameMatcher(name, s.nodes)
 	for _, resource := range opts.Resources {
-		if slices.ContainsFunc(reports, func(r status.TargetReport) bool {
-			return r.Resource == resource.GroupResource() && r.State == status.OK
-		}) {
+		if hasSuccessfulReport(reports, resource) {
 			s.recordRead(resource, MethodTarget, nil)
 		}
-		if s.Includes(resource) && (isThirdParty(resource) || isSearchedBuiltIn(resource.GroupResource())) {
-			references, err := s.findReferences(ctx, resource, matcher, explainedPaths(reports, resource, name))
-			s.recordRead(resource, MethodSearch, err)
-			result.References = append(result.References, references...)
+		isSearched := isThirdParty(resource) || isSearchedBuiltIn(resource.GroupResource())
+		if !isSearched || !s.Includes(resource) {
+			continue
 		}
+		references, err := s.findReferences(ctx, resource, matcher, explainedPaths(reports, resource, name))
+		s.recordRead(resource, MethodSearch, err)
+		result.References = append(result.References, references...)
 	}
-	result.References = slices.DeleteFunc(result.References, func(r Reference) bool {
-		return slices.ContainsFunc(result.Storage, func(f storage.Finding) bool { return r.Location == f.Kind+" "+qualifiedName(f.Namespace, f.Name) })
-	})
+
+	result.References = slices.DeleteFunc(result.References, func(r Reference) bool { return hasStorageFinding(result.Storage, r) })
 	slices.SortStableFunc(result.References, func(a, b Reference) int { return cmp.Compare(a.Location, b.Location) })
 	result.Coverage = s.coverage(nodeExclusions)
 	return result, ctx.Err()
 }
 
-// explainedPaths returns the paths of a node's findings in a resource, by qualified object name. An empty path stands for
-// the whole object.
-func explainedPaths(reports []status.TargetReport, resource kube.APIResource, node string) map[string][]document.FieldPath {
-	paths := map[string][]document.FieldPath{}
+// hasSuccessfulReport reports whether at least one target of a resource was evaluated completely.
+func hasSuccessfulReport(reports []status.TargetReport, resource kube.APIResource) bool {
+	return slices.ContainsFunc(reports, func(report status.TargetReport) bool {
+		return report.Resource == resource.GroupResource() && report.State == status.OK
+	})
+}
+
+// hasStorageFinding reports whether one of the findings is about the same object as a reference.
+func hasStorageFinding(findings []storage.Finding, reference Reference) bool {
+	return slices.ContainsFunc(findings, func(finding storage.Finding) bool {
+		return reference.Location == finding.Kind+" "+qualifiedName(finding.Namespace, finding.Name)
+	})
+}
+
+// pathsByObject maps the qualifiedName of an object to field paths in it. An empty path stands for the whole object.
+type pathsByObject map[string][]document.FieldPath
+
+// explainedPaths returns the paths in a resource's objects at which the targets already have a finding for a node.
+func explainedPaths(reports []status.TargetReport, resource kube.APIResource, node string) pathsByObject {
+	paths := pathsByObject{}
 	for _, report := range reports {
 		if report.Resource != resource.GroupResource() {
 			continue
 		}
-		for _, r := range report.Resources {
-			for _, f := range r.Findings {
-				if f.Key == node {
-					path, _ := document.ParseFieldPath(f.Path) // fails only for the empty path of an object
-					name := qualifiedName(r.Namespace, r.Name)
-					paths[name] = append(paths[name], path)
+		for _, resourceReport := range report.Resources {
+			objectName := qualifiedName(resourceReport.Namespace, resourceReport.Name)
+			for _, finding := range resourceReport.Findings {
+				if finding.Key != node {
+					continue
 				}
+				// Parsing fails only for the empty path of a whole object, and then returns an empty path too.
+				path, _ := document.ParseFieldPath(finding.Path)
+				paths[objectName] = append(paths[objectName], path)
 			}
 		}
 	}
 	return paths
 }
 
-// findReferences returns the objects of a resource that contain the name outside the explained paths. After an error, it
-// returns the references found so far.
-func (s *search) findReferences(ctx context.Context, resource kube.APIResource, matcher *nameMatcher, explained map[string][]document.FieldPath) ([]Reference, error) {
+// findReferences lists a resource, and returns the objects that contain the matcher's name outside the explained paths.
+// After an error, it returns the references found so far.
+func (s *search) findReferences(ctx context.Context, resource kube.APIResource, matcher *nameMatcher,
+	explained pathsByObject) ([]Reference, error) {
 	var references []Reference
 	collection := kube.Ref{Resource: resource.GroupVersionResource, Namespace: s.Namespace}
-	err := kube.Each(ctx, s.client, collection, metav1.ListOptions{LabelSelector: s.LabelSelector}, func(raw *json.RawMessage) error {
-		if !bytes.Contains(*raw, []byte(matcher.name)) { // JSON does not escape the characters of a node name
+	opts := metav1.ListOptions{LabelSelector: s.LabelSelector}
+	err := kube.Each(ctx, s.client, collection, opts, func(raw *json.RawMessage) error {
+		// Avoid decoding most objects. JSON does not escape the characters of a node name, so the raw text must contain it.
+		if !bytes.Contains(*raw, []byte(matcher.name)) {
 			return nil
 		}
 		var obj unstructured.Unstructured
 		if err := json.Unmarshal(*raw, &obj.Object); err != nil {
 			return err
 		}
-		r := Reference{Resource: resource.String(), Namespace: obj.GetNamespace(), Name: obj.GetName()}
-		name := qualifiedName(r.Namespace, r.Name)
-		for _, path := range slices.Concat(ignoredFields, explained[name]) {
-			if len(path) == 0 {
-				return nil
-			}
-			unstructured.RemoveNestedField(obj.Object, path...)
-		}
-		if r.Fields = matcher.findFields(obj.Object, nil); len(r.Fields) > 0 {
-			r.Location = resource.Kind + " " + name
-			r.Discoverable = resource.IsCustom() && slices.ContainsFunc(r.Fields, func(path string) bool {
-				inStatusMapOrList := strings.HasPrefix(path, "status") && strings.Contains(path, "[")
-				return r.Name == matcher.name || strings.HasPrefix(path, document.FinalizersPath) || inStatusMapOrList
-			})
-			references = append(references, r)
+		if reference, ok := matcher.searchObject(resource, &obj, explained); ok {
+			references = append(references, reference)
 		}
 		return nil
 	})
 	return references, err
+}
+
+// searchObject returns a reference with the fields of obj that contain the name, or false if there are none. It first
+// removes ignoredFields and the explained paths from obj.
+func (m *nameMatcher) searchObject(resource kube.APIResource, obj *unstructured.Unstructured,
+	explained pathsByObject) (Reference, bool) {
+	reference := Reference{Resource: resource.String(), Namespace: obj.GetNamespace(), Name: obj.GetName()}
+	objectName := qualifiedName(reference.Namespace, reference.Name)
+	for _, path := range slices.Concat(ignoredFields, explained[objectName]) {
+		if len(path) == 0 { // the whole object is explained
+			return Reference{}, false
+		}
+		unstructured.RemoveNestedField(obj.Object, path...)
+	}
+
+	reference.Fields = m.findFields(obj.Object, nil)
+	if len(reference.Fields) == 0 {
+		return Reference{}, false
+	}
+	reference.Location = resource.Kind + " " + objectName
+	isNamedAfterNode := reference.Name == m.name
+	reference.Discoverable = resource.IsCustom() && (isNamedAfterNode || slices.ContainsFunc(reference.Fields, isDiscoverableField))
+	return reference, true
+}
+
+// isDiscoverableField reports whether a path from findFields is in a part of an object that Find reads: the finalizers,
+// or a map or list in the status.
+func isDiscoverableField(path string) bool {
+	inStatusMapOrList := strings.HasPrefix(path, "status") && strings.Contains(path, "[")
+	return inStatusMapOrList || strings.HasPrefix(path, document.FinalizersPath)
 }
 
 // nameMatcher finds a node's name in text.
@@ -149,6 +195,7 @@ type nameMatcher struct {
 	longer []string // names of other Nodes that contain name, such as node-1-gpu for node-1
 }
 
+// newNameMatcher returns a matcher for name that does not confuse it with the longer names of existing Nodes.
 func newNameMatcher(name string, nodes Nodes) *nameMatcher {
 	m := &nameMatcher{name: name}
 	for other := range nodes {
@@ -164,15 +211,19 @@ func (m *nameMatcher) matches(text string) bool {
 	if indexWord(text, m.name) < 0 {
 		return false
 	}
+
+	// Replace the longer names with a separator that no name contains, and check whether the name still occurs.
+	const placeholder = "\x00"
 	for _, other := range m.longer {
 		for i := indexWord(text, other); i >= 0; i = indexWord(text, other) {
-			text = text[:i] + "\x00" + text[i+len(other):]
+			text = text[:i] + placeholder + text[i+len(other):]
 		}
 	}
 	return indexWord(text, m.name) >= 0
 }
 
-// findFields returns the paths of the map keys and strings in a JSON value that match. path is nil for the root.
+// findFields returns the paths of the map keys and strings in a JSON value that contain the name. It does not search
+// the value of a key that matches. path is the path of value, or nil for the root.
 func (m *nameMatcher) findFields(value any, path *field.Path) []string {
 	var paths []string
 	switch value := value.(type) {
@@ -191,7 +242,7 @@ func (m *nameMatcher) findFields(value any, path *field.Path) []string {
 				paths = append(paths, path.Key(key).String())
 			case fieldName.MatchString(key):
 				paths = append(paths, m.findFields(value[key], path.Child(key))...)
-			default:
+			default: // a key that is data is written as [key] rather than .key
 				paths = append(paths, m.findFields(value[key], path.Key(key))...)
 			}
 		}
@@ -202,11 +253,12 @@ func (m *nameMatcher) findFields(value any, path *field.Path) []string {
 // indexWord returns the index of the first occurrence of word in text that is delimited by separators, or -1.
 func indexWord(text, word string) int {
 	for start := 0; start < len(text); start++ {
-		i := strings.Index(text[start:], word)
-		if i < 0 {
+		offset := strings.Index(text[start:], word)
+		if offset < 0 {
 			break
 		}
-		if start += i; startsWord(text, start) && endsWord(text, start+len(word)) {
+		start += offset
+		if startsWord(text, start) && endsWord(text, start+len(word)) {
 			return start
 		}
 	}

@@ -48,18 +48,32 @@ type Finding struct {
 	HasStatus bool `json:"hasStatus"`
 }
 
-// compareFindings defines the order of Result.Findings.
+// compareFindings defines the order of Result.Findings: by group, then most stale entries first, then by location.
 func compareFindings(a, b Finding) int {
-	rank := func(f Finding) int {
-		switch {
-		case f.Target != "":
-			return 0
-		case !f.Uncertain:
-			return 1
-		}
-		return 2
+	return cmp.Or(
+		cmp.Compare(a.sortGroup(), b.sortGroup()),
+		cmp.Compare(b.Stale, a.Stale),
+		cmp.Compare(a.Location, b.Location),
+	)
+}
+
+// The groups of Result.Findings, in order.
+const (
+	groupTargets = iota
+	groupDiscovered
+	groupUncertain
+)
+
+// sortGroup returns the group of Result.Findings that f belongs to.
+func (f *Finding) sortGroup() int {
+	switch {
+	case f.Target != "":
+		return groupTargets
+	case f.Uncertain:
+		return groupUncertain
+	default:
+		return groupDiscovered
 	}
-	return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Stale, a.Stale), cmp.Compare(a.Location, b.Location))
 }
 
 // Blocker describes the stale entries of a target that are kept for the same reason.

@@ -44,11 +44,14 @@ type occurrences struct {
 	object types.NamespacedName // empty if there are several objects
 }
 
-func (o *occurrences) add(count int, object types.NamespacedName) {
-	if o.count > 0 && o.object != object {
-		object = types.NamespacedName{}
+// add records count more entries in an object. Once entries were added for different objects, o.object stays empty.
+func (o *occurrences) add(count int, objectName types.NamespacedName) {
+	if o.count == 0 {
+		o.object = objectName
+	} else if o.object != objectName {
+		o.object = types.NamespacedName{}
 	}
-	o.count, o.object = o.count+count, object
+	o.count += count
 }
 
 // nameStats summarizes the strings at one location.
@@ -57,11 +60,14 @@ type nameStats struct {
 	entries    map[string]int // count by name
 	unknown    int            // number of distinct names without a Node
 	dissimilar int            // number of unknown names that do not resemble a Node's name
-	spare      int            // number of unknown names whose entry has a spare state
-	spareNodes bool           // the entry of an existing Node has a spare state
+	spare      int            // number of the other unknown names whose entry has one of spareStates
+	spareNodes bool           // the entry of an existing Node has one of spareStates
 	repeated   bool           // a Node occurs twice in one map or list
 	older      int            // number of objects that predate their Node
 }
+
+// existingNodes returns the number of distinct existing Nodes that the location names.
+func (n *nameStats) existingNodes() int { return len(n.entries) - n.unknown }
 
 // entry is a possible node name, and the map value, list item or object status that it identifies.
 type entry struct {
@@ -83,21 +89,32 @@ type object struct {
 	Status any `json:"status"`
 }
 
-// addObject scans the name, finalizers and status of an object.
-func (s *scanner) addObject(o *object) {
-	name := types.NamespacedName{Namespace: o.Metadata.Namespace, Name: o.Metadata.Name}
-	if o.mayBePerNodeRecord() {
-		s.recordNames(locationKey{}, name, []entry{{name.Name, o.Status}})
-		if stats := s.stats[locationKey{}]; stats != nil && o.Metadata.CreationTimestamp.Before(s.nodes[name.Name]) {
-			stats.older++
-		}
+// addObject records the possible node names in an object: its own name, its finalizers, and the maps and lists in its
+// status.
+func (s *scanner) addObject(obj *object) {
+	objectName := types.NamespacedName{Namespace: obj.Metadata.Namespace, Name: obj.Metadata.Name}
+	if obj.mayBePerNodeRecord() {
+		s.recordObjectName(obj, objectName)
 	}
-	s.recordFinalizers(name, o.Metadata.Finalizers)
-	s.walk(o.Status, "status", false, name)
+	s.recordFinalizers(objectName, obj.Metadata.Finalizers)
+	s.walk(obj.Status, statusPath{text: "status"}, objectName)
 }
 
-// mayBePerNodeRecord reports whether the object could be a per-node record. Objects with finalizers, or with
-// owners other than a Node, DaemonSet or Namespace, usually represent machines and outlive their Nodes.
+// recordObjectName records the name of an object as a possible node name. It also counts the object if it is older than
+// the Node of that name, which suggests that it represents the machine rather than state of the Node.
+func (s *scanner) recordObjectName(obj *object, objectName types.NamespacedName) {
+	key := locationKey{path: objectNamesPath}
+	s.recordNames(key, objectName, []entry{{name: objectName.Name, value: obj.Status}})
+
+	stats := s.stats[key] // nil if the scanner already tracks maxLocations
+	nodeCreated, nodeExists := s.nodes[objectName.Name]
+	if stats != nil && nodeExists && obj.Metadata.CreationTimestamp.Before(nodeCreated) {
+		stats.older++
+	}
+}
+
+// mayBePerNodeRecord reports whether the object could merely hold the state of one node. Objects with finalizers, or
+// with owners other than a Node, DaemonSet or Namespace, usually represent machines, which outlive their Nodes.
 func (o *object) mayBePerNodeRecord() bool {
 	for _, owner := range o.Metadata.OwnerReferences {
 		if !slices.Contains([]string{"Node", "DaemonSet", "Namespace"}, owner.Kind) {
@@ -110,45 +127,63 @@ func (o *object) mayBePerNodeRecord() bool {
 // fieldName matches API field names. Other map keys are data, such as node, image or zone names.
 var fieldName = regexp.MustCompile(`^[a-z][A-Za-z]*$`)
 
-// walk records the map keys and list items in a value, recursively. belowData is true below a key that is data, such as
-// a node name. Map keys are ignored there, because such a map describes a single entry.
-func (s *scanner) walk(value any, path string, belowData bool, objectName types.NamespacedName) {
+// statusPath is the position of a value in the status of an object.
+type statusPath struct {
+	// text has the format of Location.Path.
+	text string
+	// belowData is true below a map key that is data, such as a node name, rather than the name of an API field.
+	belowData bool
+}
+
+// walk records the map keys and list items in a value as possible node names. It descends into maps, but not into lists.
+func (s *scanner) walk(value any, path statusPath, objectName types.NamespacedName) {
 	switch value := value.(type) {
 	case map[string]any:
-		if !belowData {
-			entries := make([]entry, 0, len(value))
-			for key, v := range value {
-				entries = append(entries, entry{key, v})
-			}
-			s.recordNames(locationKey{path, ""}, objectName, entries)
-		}
-		for key, v := range value {
-			if fieldName.MatchString(key) && !s.isNode(key) {
-				s.walk(v, path+"."+key, belowData, objectName)
-			} else {
-				s.walk(v, path+".*", true, objectName)
-			}
-		}
+		s.walkMap(value, path, objectName)
 	case []any:
-		fields := map[string][]entry{}
+		entriesByField := map[string][]entry{}
 		for _, item := range value {
-			collectStrings(item, item, "", fields)
+			collectStrings(item, item, "", entriesByField)
 		}
-		for field, found := range fields {
-			s.recordNames(locationKey{path, field}, objectName, found)
+		for field, entries := range entriesByField {
+			s.recordNames(locationKey{path: path.text, field: field}, objectName, entries)
 		}
 	}
 }
 
-// collectStrings groups the strings in value, which is part of a list item, by field. The field "" is the item itself.
-func collectStrings(item, value any, field string, into map[string][]entry) {
+// walkMap records the keys of a map as possible node names, and walks its values. The values of all keys that are data
+// share the path segment "*".
+func (s *scanner) walkMap(values map[string]any, path statusPath, objectName types.NamespacedName) {
+	// Below a key that is data, a map describes a single entry, so its keys are not entries themselves.
+	if !path.belowData {
+		entries := make([]entry, 0, len(values))
+		for key, value := range values {
+			entries = append(entries, entry{name: key, value: value})
+		}
+		s.recordNames(locationKey{path: path.text}, objectName, entries)
+	}
+
+	for key, value := range values {
+		if fieldName.MatchString(key) && !s.isNode(key) {
+			s.walk(value, statusPath{text: path.text + "." + key, belowData: path.belowData}, objectName)
+		} else {
+			s.walk(value, statusPath{text: path.text + ".*", belowData: true}, objectName)
+		}
+	}
+}
+
+// collectStrings adds each string in a list item to entriesByField, under its dotted path within the item, such as
+// nodeRef.name. value is the part of item at the path field; to start, pass the item itself and "". Nested lists, and
+// keys that are not API field names, are skipped.
+func collectStrings(item, value any, field string, entriesByField map[string][]entry) {
 	switch value := value.(type) {
 	case string:
-		into[field] = append(into[field], entry{value, item})
+		entriesByField[field] = append(entriesByField[field], entry{name: value, value: item})
 	case map[string]any:
-		for key, v := range value {
+		for key, child := range value {
 			if fieldName.MatchString(key) {
-				collectStrings(item, v, strings.TrimPrefix(field+"."+key, "."), into)
+				childField := strings.TrimPrefix(field+"."+key, ".")
+				collectStrings(item, child, childField, entriesByField)
 			}
 		}
 	}
@@ -172,8 +207,9 @@ func hasSpareState(value any) bool {
 	return false
 }
 
-// recordNames adds the entries of one map or list to the statistics of its location.
-func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, found []entry) {
+// recordNames adds the entries of one map or list to the statistics of its location. To bound the memory usage, it
+// ignores new locations beyond maxLocations, and further entries of a location that has too many unrelated names.
+func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, entries []entry) {
 	stats := s.stats[key]
 	if stats == nil {
 		if len(s.stats) == maxLocations {
@@ -182,82 +218,131 @@ func (s *scanner) recordNames(key locationKey, objectName types.NamespacedName, 
 		stats = &nameStats{entries: map[string]int{}}
 		s.stats[key] = stats
 	}
-	seen := sets.New[string]()
-	for _, e := range found {
+
+	seenNodes := sets.New[string]()
+	for _, e := range entries {
 		_, exists := s.nodes[e.name]
-		switch isNode := s.isNode(e.name); {
-		case e.name == "" || exists && !isNode || s.isAbandoned(stats):
+		isNode := s.isNode(e.name)
+		// A Node name that is also a common word, such as "default", is no evidence either way.
+		isAmbiguous := exists && !isNode
+		if e.name == "" || isAmbiguous || s.isAbandoned(stats) {
 			continue
-		case isNode:
-			stats.repeated = stats.repeated || seen.Has(e.name)
+		}
+
+		if isNode {
+			stats.repeated = stats.repeated || seenNodes.Has(e.name)
 			stats.spareNodes = stats.spareNodes || hasSpareState(e.value)
-			seen.Insert(e.name)
-		case stats.entries[e.name] == 0:
-			s.tracked++
-			stats.unknown++
-			if !s.resemblesNode(e.name) {
-				stats.dissimilar++
-			} else if hasSpareState(e.value) {
-				stats.spare++
-			}
+			seenNodes.Insert(e.name)
+		} else if stats.entries[e.name] == 0 {
+			s.countUnknownName(stats, e)
 		}
 		stats.entries[e.name]++
 		stats.add(1, objectName)
 	}
 }
 
-// isAbandoned reports whether a location has too many unrelated names to be worth tracking.
+// countUnknownName updates the statistics of a location for the first entry with a name that no Node has.
+func (s *scanner) countUnknownName(stats *nameStats, e entry) {
+	s.tracked++
+	stats.unknown++
+	if !s.resemblesNode(e.name) {
+		stats.dissimilar++
+	} else if hasSpareState(e.value) {
+		stats.spare++
+	}
+}
+
+// isAbandoned reports whether a location has so many names that resemble no Node that it is no longer worth tracking.
 func (s *scanner) isAbandoned(stats *nameStats) bool {
 	return stats.dissimilar > len(s.nodes)+dissimilarMargin
 }
 
-// checkSiblingFields inspects the other fields of the same list. ambiguous is true if one of them also holds Node
-// names. placement is true if such a field repeats a Node, which indicates that the items are workloads rather than
-// nodes.
-func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, placement bool) {
+// checkSiblingFields inspects the other fields of the items of the list at key. ambiguous is true if one of them also
+// holds Node names. isPlacement is true if such a field names a Node twice in one list, which indicates that the items
+// are workloads that were placed on nodes, rather than one entry per node.
+func (s *scanner) checkSiblingFields(key locationKey) (ambiguous, isPlacement bool) {
 	for other, stats := range s.stats {
-		if other.path == key.path && other.field != key.field && len(stats.entries) > stats.unknown {
-			ambiguous, placement = true, placement || stats.repeated
+		isSibling := other.path == key.path && other.field != key.field
+		if !isSibling || stats.existingNodes() == 0 {
+			continue
+		}
+		ambiguous = true
+		if stats.repeated {
+			isPlacement = true
 		}
 	}
-	return ambiguous, placement
+	return ambiguous, isPlacement
 }
 
-// classify reports whether a location appears to hold per-node entries, and whether that is uncertain.
-func (s *scanner) classify(stats *nameStats) (perNode, uncertain bool) {
-	existing := len(stats.entries) - stats.unknown
+// confidence is how likely a location is to hold one entry per node.
+type confidence int
+
+const (
+	notPerNode confidence = iota
+	possiblyPerNode
+	likelyPerNode
+)
+
+// classify judges from its statistics whether a location holds one entry per node. It is likelyPerNode if at least half
+// of the names are existing Nodes, and possiblyPerNode if fewer are but most of the others look like deleted nodes. Lists
+// of workloads and inventories of machines are notPerNode.
+func (s *scanner) classify(stats *nameStats) confidence {
+	existing := stats.existingNodes()
+	mostPredateTheirNodes := 2*stats.older > existing
+	mostUnknownAreSpare := 2*stats.spare > stats.unknown
 	switch {
 	case existing < minExistingNodes || s.isAbandoned(stats):
-		return false, false
-	case stats.repeated: // a list of workload placements
-		return false, false
-	case 2*stats.older > existing: // an inventory of machines that existed before their Nodes
-		return false, false
+		return notPerNode
+	case stats.repeated: // a list that names a Node twice describes workloads
+		return notPerNode
+	case mostPredateTheirNodes: // an inventory of machines
+		return notPerNode
 	case existing >= stats.unknown:
-		return true, false
-	case 2*stats.spare > stats.unknown && !stats.spareNodes: // an inventory of mostly unused machines
-		return false, false
+		return likelyPerNode
+	case mostUnknownAreSpare && !stats.spareNodes: // an inventory in which only the machines without a Node are unused
+		return notPerNode
 	}
-	// In a large leak, deleted nodes outnumber existing ones, so weaker evidence must do.
-	return 2*stats.dissimilar < stats.unknown && s.coversHalfOfSimilarNodes(stats.entries), true
+
+	// In a large leak, deleted nodes outnumber existing ones, so weaker evidence is accepted.
+	mostUnknownResembleNodes := 2*stats.dissimilar < stats.unknown
+	if mostUnknownResembleNodes && s.coversHalfOfSimilarNodes(stats.entries) {
+		return possiblyPerNode
+	}
+	return notPerNode
 }
 
-// locations returns the locations that appear to hold per-node entries, sorted by path.
+// locations returns the locations that appear to hold per-node entries in the objects added so far, sorted by path.
 func (s *scanner) locations() []Location {
 	locations := s.finalizerLocations()
 	for key, stats := range s.stats {
-		perNode, uncertain := s.classify(stats)
-		if !perNode {
+		likelihood := s.classify(stats)
+		if likelihood == notPerNode {
 			continue
 		}
-		if ambiguous, placement := s.checkSiblingFields(key); !placement {
-			l := Location{Path: key.path, NodeField: key.field, Ambiguous: ambiguous, Uncertain: uncertain, Object: stats.object, entries: stats.entries}
-			l.countEntries(s.nodes)
-			locations = append(locations, l)
+		ambiguous, isPlacement := s.checkSiblingFields(key)
+		if isPlacement {
+			continue
 		}
+
+		location := Location{
+			Path:      key.path,
+			NodeField: key.field,
+			Ambiguous: ambiguous,
+			Uncertain: likelihood == possiblyPerNode,
+			Object:    stats.object,
+			entries:   stats.entries,
+		}
+		location.countEntries(s.nodes)
+		locations = append(locations, location)
 	}
+
 	slices.SortFunc(locations, func(a, b Location) int {
-		return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(a.NodeField, b.NodeField), cmp.Compare(a.Prefix, b.Prefix), cmp.Compare(a.Suffix, b.Suffix))
+		return cmp.Or(
+			cmp.Compare(a.Path, b.Path),
+			cmp.Compare(a.NodeField, b.NodeField),
+			cmp.Compare(a.Prefix, b.Prefix),
+			cmp.Compare(a.Suffix, b.Suffix),
+		)
 	})
 	return locations
 }

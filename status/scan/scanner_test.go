@@ -1,14 +1,18 @@
 package scan
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/test/framework"
 )
 
 var nodeCreationTime = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
@@ -21,92 +25,171 @@ func newNodes(names ...string) Nodes {
 	return nodes
 }
 
-// scanObjects scans objects in the format `metadata | status` and returns one line per location.
-func scanObjects(t *testing.T, nodes Nodes, objects ...string) string {
-	t.Helper()
-	s := newScanner(nodes)
-	for i, text := range objects {
-		metadata, status, _ := strings.Cut(text, " | ")
-		if metadata == "" {
-			metadata = fmt.Sprintf(`"name": "object-%d"`, i)
-		}
-		if status == "" {
-			status = "null"
-		}
-		var o object
-		if err := json.Unmarshal(fmt.Appendf(nil, `{"metadata": {%s}, "status": %s}`, metadata, status), &o); err != nil {
-			t.Fatalf("%s: %v", text, err)
-		}
-		if o.Metadata.CreationTimestamp.IsZero() {
-			o.Metadata.CreationTimestamp = nodeCreationTime
-		}
-		s.addObject(&o)
-	}
-	var lines []string
-	for _, l := range s.locations() {
-		line := strings.TrimSpace(fmt.Sprintf("%s[%s] %d of %d, stale %s %s", l.Path, l.NodeField+l.Pattern(),
-			l.Existing, l.Entries, strings.Join(l.Stale, ","), strings.Trim(l.Object.String(), "/")))
-		if l.Uncertain {
-			line += " uncertain"
-		}
-		lines = append(lines, strings.Join(append([]string{line}, l.Unrelated...), " unrelated "))
-	}
-	return strings.Join(lines, "\n")
+// testObject describes a custom resource. All fields are optional.
+type testObject struct {
+	namespace, name string
+	finalizers      []string
+	ownerKind       string
+	predatesNodes   bool   // created before the Nodes, rather than at the same time
+	status          string // JSON
 }
 
+// decode returns the object as Find would decode it from a response. defaultName is used if o has no name.
+func (o testObject) decode(t *testing.T, defaultName string) *object {
+	t.Helper()
+	metadata := metav1.ObjectMeta{
+		Namespace:         o.namespace,
+		Name:              cmp.Or(o.name, defaultName),
+		Finalizers:        o.finalizers,
+		CreationTimestamp: metav1.NewTime(nodeCreationTime),
+	}
+	if o.ownerKind != "" {
+		metadata.OwnerReferences = []metav1.OwnerReference{{Kind: o.ownerKind}}
+	}
+	if o.predatesNodes {
+		metadata.CreationTimestamp = metav1.NewTime(nodeCreationTime.AddDate(0, -1, 0))
+	}
+
+	status := json.RawMessage(cmp.Or(o.status, "null"))
+	data, err := json.Marshal(map[string]any{"metadata": metadata, "status": status})
+	if err != nil {
+		t.Fatalf("encode %+v: %v", o, err)
+	}
+	var decoded object
+	if err := json.Unmarshal(data, &decoded); err != nil {
+		t.Fatalf("decode %s: %v", data, err)
+	}
+	return &decoded
+}
+
+// locationSummary holds the parts of a Location that the tests compare.
+type locationSummary struct {
+	Path, NodeField, Pattern string
+	Existing, Entries        int
+	Stale, Unrelated         []string
+	Object                   string // NAMESPACE/NAME or NAME; empty if the entries are in several objects
+	Uncertain                bool
+}
+
+// scanObjects returns the locations that a scanner finds in the objects. An object without a name is called object-INDEX.
+func scanObjects(t *testing.T, nodes Nodes, objects ...testObject) []locationSummary {
+	t.Helper()
+	s := newScanner(nodes)
+	for i, obj := range objects {
+		s.addObject(obj.decode(t, fmt.Sprintf("object-%d", i)))
+	}
+
+	var summaries []locationSummary
+	for _, location := range s.locations() {
+		summaries = append(summaries, locationSummary{
+			Path:      location.Path,
+			NodeField: location.NodeField,
+			Pattern:   location.Pattern(),
+			Existing:  location.Existing,
+			Entries:   location.Entries,
+			Stale:     location.Stale,
+			Unrelated: location.Unrelated,
+			Object:    qualifiedName(location.Object.Namespace, location.Object.Name),
+			Uncertain: location.Uncertain,
+		})
+	}
+	return summaries
+}
+
+// TestLocations verifies which maps, lists and object names are recognized as per-node entries. A case without want must
+// yield no location.
 func TestLocations(t *testing.T) {
 	nodes := newNodes("n1", "n2", "n3", "default")
 	for name, tc := range map[string]struct {
-		objects []string
-		want    string
+		objects []testObject
+		want    []locationSummary
 	}{
-		"map keys": {[]string{`"name": "a", "namespace": "ns" | {"nodes": {"n1": {}, "n2": {}, "gone1": {}}}`},
-			"status.nodes[] 2 of 3, stale gone1 ns/a"},
-		"list of strings": {[]string{` | {"attached": ["n1", "n2", "gone1"]}`},
-			"status.attached[] 2 of 3, stale gone1 object-0"},
-		"list of objects": {[]string{` | {"pool": {"members": [{"node": "n1", "state": "Ready"}, {"node": "n2", "state": "Ready"}, {"node": "gone1", "state": "Ready"}]}}`},
-			"status.pool.members[node] 2 of 3, stale gone1 object-0"},
-		"nested field of list items": {[]string{` | {"a": [{"ref": {"name": "n1"}}, {"ref": {"name": "n2"}}]}`},
-			"status.a[ref.name] 2 of 2, stale  object-0"},
-		"several objects": {[]string{` | {"nodes": {"n1": {}, "gone1": {}}}`,
-			` | {"nodes": {"n2": {}, "gone1": {}}}`},
-			"status.nodes[] 2 of 4, stale gone1"},
-		"lists below data keys": {[]string{` | {"failures": {"img:1": [{"node": "n1"}], "img:2": [{"node": "n2"}]}}`},
-			"status.failures.*[node] 2 of 2, stale  object-0"},
-		"objects named after Nodes": {[]string{`"name": "n1"`, `"name": "n2"`, `"name": "gone1"`}, "[] 2 of 3, stale gone1"},
+		"map keys": {
+			objects: []testObject{{namespace: "ns", name: "a", status: `{"nodes": {"n1": {}, "n2": {}, "gone1": {}}}`}},
+			want:    []locationSummary{{Path: "status.nodes", Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "ns/a"}},
+		},
+		"list of strings": {
+			objects: []testObject{{status: `{"attached": ["n1", "n2", "gone1"]}`}},
+			want:    []locationSummary{{Path: "status.attached", Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "object-0"}},
+		},
+		"list of objects": {
+			objects: []testObject{{status: `{"pool": {"members": [
+				{"node": "n1", "state": "Ready"},
+				{"node": "n2", "state": "Ready"},
+				{"node": "gone1", "state": "Ready"}
+			]}}`}},
+			want: []locationSummary{
+				{Path: "status.pool.members", NodeField: "node", Existing: 2, Entries: 3, Stale: []string{"gone1"}, Object: "object-0"},
+			},
+		},
+		"nested field of list items": {
+			objects: []testObject{{status: `{"a": [{"ref": {"name": "n1"}}, {"ref": {"name": "n2"}}]}`}},
+			want:    []locationSummary{{Path: "status.a", NodeField: "ref.name", Existing: 2, Entries: 2, Object: "object-0"}},
+		},
+		"several objects": {
+			objects: []testObject{
+				{status: `{"nodes": {"n1": {}, "gone1": {}}}`},
+				{status: `{"nodes": {"n2": {}, "gone1": {}}}`},
+			},
+			want: []locationSummary{{Path: "status.nodes", Existing: 2, Entries: 4, Stale: []string{"gone1"}}},
+		},
+		"lists below data keys": {
+			objects: []testObject{{status: `{"failures": {"img:1": [{"node": "n1"}], "img:2": [{"node": "n2"}]}}`}},
+			want:    []locationSummary{{Path: "status.failures.*", NodeField: "node", Existing: 2, Entries: 2, Object: "object-0"}},
+		},
+		"objects named after Nodes": {
+			objects: []testObject{{name: "n1"}, {name: "n2"}, {name: "gone1"}},
+			want:    []locationSummary{{Path: objectNamesPath, Existing: 2, Entries: 3, Stale: []string{"gone1"}}},
+		},
+		"exactly half are existing Nodes": {
+			objects: []testObject{{status: `{"a": ["n1", "n2", "x", "y"]}`}},
+			want:    []locationSummary{{Path: "status.a", Existing: 2, Entries: 4, Stale: []string{"x", "y"}, Object: "object-0"}},
+		},
 
-		"one existing Node only": {[]string{` | {"nodes": {"n1": {}}}`}, ""},
-		"mostly unrelated names": {[]string{` | {"a": ["n1", "n2", "x", "y", "z"]}`}, ""},
-		"exactly half are existing Nodes": {[]string{` | {"a": ["n1", "n2", "x", "y"]}`},
-			"status.a[] 2 of 4, stale x,y object-0"},
-		"workload placement": {[]string{` | {"a": [{"node": "n1"}, {"node": "n2"}, {"node": "n1"}]}`},
-			""},
-		"common word as Node name": {[]string{` | {"a": ["default", "n1"]}`, ` | {"a": ["default"]}`}, ""},
-		"map below a data key":     {[]string{` | {"nodes": {"x-1": {"n1": {}, "n2": {}}}}`}, ""},
-		"placement in a sibling field": {[]string{` | {"a": [{"on": "n1", "was": "n2"}, {"on": "n1", "was": "n3"}]}`},
-			""},
-		"objects with finalizers": {[]string{`"name": "n1", "finalizers": ["f"]`,
-			`"name": "n2", "finalizers": ["f"]`}, ""},
-		"objects with other owners": {[]string{`"name": "n1", "ownerReferences": [{"kind": "MachineSet"}]`,
-			`"name": "n2", "ownerReferences": [{"kind": "MachineSet"}]`}, ""},
+		"one existing Node only": {
+			objects: []testObject{{status: `{"nodes": {"n1": {}}}`}},
+		},
+		"mostly unrelated names": {
+			objects: []testObject{{status: `{"a": ["n1", "n2", "x", "y", "z"]}`}},
+		},
+		"workload placement": {
+			objects: []testObject{{status: `{"a": [{"node": "n1"}, {"node": "n2"}, {"node": "n1"}]}`}},
+		},
+		"common word as Node name": {
+			objects: []testObject{{status: `{"a": ["default", "n1"]}`}, {status: `{"a": ["default"]}`}},
+		},
+		"map below a data key": {
+			objects: []testObject{{status: `{"nodes": {"x-1": {"n1": {}, "n2": {}}}}`}},
+		},
+		"placement in a sibling field": {
+			objects: []testObject{{status: `{"a": [{"on": "n1", "was": "n2"}, {"on": "n1", "was": "n3"}]}`}},
+		},
+		"objects with finalizers": {
+			objects: []testObject{{name: "n1", finalizers: []string{"f"}}, {name: "n2", finalizers: []string{"f"}}},
+		},
+		"objects with other owners": {
+			objects: []testObject{{name: "n1", ownerKind: "MachineSet"}, {name: "n2", ownerKind: "MachineSet"}},
+		},
 		"objects older than their Nodes": {
-			[]string{`"name": "n1", "creationTimestamp": "2026-06-01T12:00:00Z"`,
-				`"name": "n2", "creationTimestamp": "2026-06-01T12:00:00Z"`}, ""},
-		"missing or non-object status": {[]string{``, ` | "Ready"`, ` | [["n1"], ["n2"]]`, ` | {"a": null}`},
-			""},
+			objects: []testObject{{name: "n1", predatesNodes: true}, {name: "n2", predatesNodes: true}},
+		},
+		"missing or non-object status": {
+			objects: []testObject{{}, {status: `"Ready"`}, {status: `[["n1"], ["n2"]]`}, {status: `{"a": null}`}},
+		},
 	} {
-		if got := scanObjects(t, nodes, tc.objects...); got != tc.want {
-			t.Errorf("%s: got %q, want %q", name, got, tc.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			framework.Equal(t, scanObjects(t, nodes, tc.objects...), tc.want)
+		})
 	}
 }
 
+// TestNodeNamesWithoutDigits verifies that plain words count as node names in a cluster whose Nodes are named that way.
 func TestNodeNamesWithoutDigits(t *testing.T) {
 	nodes := newNodes("alpha", "beta", "gamma")
-	got := scanObjects(t, nodes, ` | {"nodes": {"alpha": {}, "beta": {}, "delta": {}}}`)
-	if want := "status.nodes[] 2 of 3, stale delta object-0"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	got := scanObjects(t, nodes, testObject{status: `{"nodes": {"alpha": {}, "beta": {}, "delta": {}}}`})
+	framework.Equal(t, got, []locationSummary{
+		{Path: "status.nodes", Existing: 2, Entries: 3, Stale: []string{"delta"}, Object: "object-0"},
+	})
 }
 
 // expand returns the template for each number from first to last, with # replaced by the number.
@@ -118,112 +201,231 @@ func expand(template string, first, last int) []string {
 	return texts
 }
 
-func join(lists ...[]string) string { return strings.Join(slices.Concat(lists...), ", ") }
+// expandObjects returns a copy of template for each number from first to last, with # in its name replaced by the number.
+func expandObjects(template testObject, first, last int) []testObject {
+	var objects []testObject
+	for _, name := range expand(template.name, first, last) {
+		obj := template
+		obj.name = name
+		objects = append(objects, obj)
+	}
+	return objects
+}
 
+// objectWithEntries returns a single object. Its status is format, with %s replaced by the comma-separated entries.
+func objectWithEntries(format string, entries ...[]string) []testObject {
+	joined := strings.Join(slices.Concat(entries...), ", ")
+	return []testObject{{status: fmt.Sprintf(format, joined)}}
+}
+
+// TestMostlyStaleLocations covers locations in which most names have no Node. A leak of deleted nodes must be reported as
+// uncertain, whereas an inventory of machines or a list of other names must not be reported.
 func TestMostlyStaleLocations(t *testing.T) {
-	nodes := newNodes(slices.Concat(expand("worker-#", 1, 3), expand("cpu-pool-#", 1, 10))...)
-	const older = `, "creationTimestamp": "2026-06-01T12:00:00Z"`
-	for name, tc := range map[string]struct {
-		objects []string
-		want    string // prefix of the only location, which must be uncertain
-	}{
-		"3 live and 500 deleted": {[]string{` | {"nodes": {` + join(expand(`"worker-#": {}`, 1, 503)) + `}}`}, "status.nodes[] 3 of 503"},
-		"4 of 7 objects":         {slices.Concat(expand(`"name": "lost-#"`, 1, 4), expand(`"name": "worker-#"`, 1, 3)), "[] 3 of 7"},
-		"a deleted pool with other names": {
-			[]string{` | {"nodes": [` + join(expand(`"old.pool.#"`, 1, 100), expand(`"worker-#"`, 1, 503)) + `]}`}, "status.nodes[] 3 of 603"},
-		"live and deleted nodes are available": {
-			[]string{` | {"nodes": {` + join(expand(`"worker-#": "Available"`, 1, 50)) + `}}`}, "status.nodes[] 3 of 50"},
-		"deleted nodes are failed": {
-			[]string{` | {"nodes": {` + join(expand(`"worker-#": "Ready"`, 1, 3), expand(`"worker-#": "Failed"`, 4, 50)) + `}}`}, "status.nodes[] 3 of 50"},
+	// The cluster has two node pools: worker-1 to worker-3, and cpu-pool-1 to cpu-pool-10.
+	const liveWorkers = 3
+	nodes := newNodes(slices.Concat(expand("worker-#", 1, liveWorkers), expand("cpu-pool-#", 1, 10))...)
 
-		"few of the similar Nodes":               {[]string{` | {"a": [` + join(expand(`"cpu-pool-#"`, 9, 50)) + `]}`}, ""},
-		"other names differ":                     {[]string{` | {"a": [` + join(expand(`"worker-#"`, 1, 3), expand(`"web-7d9f8-#"`, 1, 9), expand(`"a.b.#"`, 1, 50)) + `]}`}, ""},
-		"inventory that is older than its Nodes": {expand(`"name": "worker-#"`+older, 1, 50), ""},
-		"inventory with finalizers":              {expand(`"name": "worker-#", "finalizers": ["example.com/deprovision"]`, 1, 50), ""},
-		"inventory of objects with states": {slices.Concat(
-			expand(`"name": "worker-#" | {"provisioning": {"state": "provisioned"}}`, 1, 3),
-			expand(`"name": "worker-#" | {"provisioning": {"state": "available"}}`, 4, 50)), ""},
-		"inventory in a list": {[]string{` | {"hosts": [` + join(
-			expand(`{"name": "worker-#", "state": "InUse"}`, 1, 3), expand(`{"name": "worker-#", "state": "Spare"}`, 4, 50)) + `]}`}, ""},
+	for name, tc := range map[string]struct {
+		objects     []testObject
+		wantPath    string
+		wantEntries int
+	}{
+		"3 live and 500 deleted": {
+			objects:     objectWithEntries(`{"nodes": {%s}}`, expand(`"worker-#": {}`, 1, 503)),
+			wantPath:    "status.nodes",
+			wantEntries: 503,
+		},
+		"4 of 7 objects": {
+			objects: slices.Concat(
+				expandObjects(testObject{name: "lost-#"}, 1, 4),
+				expandObjects(testObject{name: "worker-#"}, 1, 3)),
+			wantPath:    objectNamesPath,
+			wantEntries: 7,
+		},
+		"a deleted pool with other names": {
+			objects:     objectWithEntries(`{"nodes": [%s]}`, expand(`"old.pool.#"`, 1, 100), expand(`"worker-#"`, 1, 503)),
+			wantPath:    "status.nodes",
+			wantEntries: 603,
+		},
+		"live and deleted nodes are available": {
+			objects:     objectWithEntries(`{"nodes": {%s}}`, expand(`"worker-#": "Available"`, 1, 50)),
+			wantPath:    "status.nodes",
+			wantEntries: 50,
+		},
+		"deleted nodes are failed": {
+			objects: objectWithEntries(`{"nodes": {%s}}`,
+				expand(`"worker-#": "Ready"`, 1, 3),
+				expand(`"worker-#": "Failed"`, 4, 50)),
+			wantPath:    "status.nodes",
+			wantEntries: 50,
+		},
 	} {
-		got := scanObjects(t, nodes, tc.objects...)
-		switch {
-		case tc.want == "":
-			if got != "" {
-				t.Errorf("%s: got %.200q, want no locations", name, got)
+		t.Run("reported/"+name, func(t *testing.T) {
+			locations := scanObjects(t, nodes, tc.objects...)
+			if len(locations) != 1 {
+				t.Fatalf("got %d locations, want 1", len(locations))
 			}
-		case strings.Contains(got, "\n"):
-			t.Errorf("%s: got %.200q, want only one location", name, got)
-		case !strings.HasPrefix(got, tc.want+",") || !strings.HasSuffix(got, " uncertain"):
-			t.Errorf("%s: got %.200q, want an uncertain location that starts with %q", name, got, tc.want)
-		}
+			got := locations[0]
+			got.Stale, got.Object = nil, "" // TestLocations covers these
+			framework.Equal(t, got, locationSummary{Path: tc.wantPath, Existing: liveWorkers, Entries: tc.wantEntries, Uncertain: true})
+		})
+	}
+
+	for name, objects := range map[string][]testObject{
+		"few of the similar Nodes": objectWithEntries(`{"a": [%s]}`, expand(`"cpu-pool-#"`, 9, 50)),
+		"other names differ": objectWithEntries(`{"a": [%s]}`,
+			expand(`"worker-#"`, 1, 3),
+			expand(`"web-7d9f8-#"`, 1, 9),
+			expand(`"a.b.#"`, 1, 50)),
+		"inventory that is older than its Nodes": expandObjects(testObject{name: "worker-#", predatesNodes: true}, 1, 50),
+		"inventory with finalizers": expandObjects(
+			testObject{name: "worker-#", finalizers: []string{"example.com/deprovision"}}, 1, 50),
+		"inventory of objects with states": slices.Concat(
+			expandObjects(testObject{name: "worker-#", status: `{"provisioning": {"state": "provisioned"}}`}, 1, 3),
+			expandObjects(testObject{name: "worker-#", status: `{"provisioning": {"state": "available"}}`}, 4, 50)),
+		"inventory in a list": objectWithEntries(`{"hosts": [%s]}`,
+			expand(`{"name": "worker-#", "state": "InUse"}`, 1, 3),
+			expand(`{"name": "worker-#", "state": "Spare"}`, 4, 50)),
+	} {
+		t.Run("not reported/"+name, func(t *testing.T) {
+			framework.Equal(t, scanObjects(t, nodes, objects...), nil)
+		})
 	}
 }
 
+// TestFinalizerLocations verifies which pattern is derived from the finalizers of one object, and when the result is
+// uncertain. A case without want must yield no location.
 func TestFinalizerLocations(t *testing.T) {
 	nodes := newNodes("node-1", "node-2", "node-1-gpu")
-	const prefixed = `metadata.finalizers[^a\.io/f-(.+)$] `
-	long := "node-" + strings.Repeat("7", 56)
-	for name, tc := range map[string]struct{ finalizers, want string }{
-		"prefix":                 {"a.io/f-node-1 a.io/f-node-2 a.io/f-node-10 b.io/f-audit-2", prefixed + "2 of 3, stale node-10 a"},
-		"suffix":                 {"node-1-done node-2-done node-3-done in-use", "metadata.finalizers[^(.+)-done$] 2 of 3, stale node-3 a"},
-		"longest Node name":      {"a.io/f-node-1-gpu a.io/f-node-2 a.io/f-node-3", prefixed + "2 of 3, stale node-3 a"},
-		"mostly stale":           {"a.io/f-node-1 a.io/f-node-2 a.io/f-node-3 a.io/f-node-4 a.io/f-node-5", prefixed + "2 of 5, stale node-3,node-4,node-5 a uncertain"},
-		"ordinary finalizer":     {"a.io/f-node-1 a.io/f-node-2 a.io/f-cleanup", prefixed + "2 of 2, stale  a uncertain unrelated a.io/f-cleanup"},
-		"longer prefix, live":    {"a.io/f-node-1 a.io/f-node-2 a.io/f-b-node-2", prefixed + "2 of 2, stale  a uncertain unrelated a.io/f-b-node-2"},
-		"another naming scheme":  {"a.io/f-node-1 a.io/f-node-2 a.io/f-v2", prefixed + "2 of 3, stale v2 a uncertain"},
-		"possibly hashed":        {"a.io/f-node-1 a.io/f-node-2 a.io/f-" + long, prefixed + "2 of 3, stale " + long + " a uncertain"},
-		"one existing Node only": {"a.io/f-node-1 a.io/f-node-3", ""},
-		"different prefixes":     {"a.io/f-node-1 b.io/f-node-2", ""},
-		"inside other words":     {"a.io/xnode-1 a.io/xnode-2 a.io/node-10 a.io/node-20", ""},
+	const prefixPattern = `^a\.io/f-(.+)$`
+	// With the prefix "f-", this name reaches the limit of 63 characters for the part of a finalizer after the slash.
+	longName := "node-" + strings.Repeat("7", 56)
+
+	for name, tc := range map[string]struct {
+		finalizers []string
+		want       *locationSummary // without Path and Object, which are the same in all cases
+	}{
+		"prefix": {
+			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-node-10", "b.io/f-audit-2"},
+			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"node-10"}},
+		},
+		"suffix": {
+			finalizers: []string{"node-1-done", "node-2-done", "node-3-done", "in-use"},
+			want:       &locationSummary{Pattern: "^(.+)-done$", Existing: 2, Entries: 3, Stale: []string{"node-3"}},
+		},
+		"longest Node name": {
+			finalizers: []string{"a.io/f-node-1-gpu", "a.io/f-node-2", "a.io/f-node-3"},
+			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"node-3"}},
+		},
+		"mostly stale": {
+			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-node-3", "a.io/f-node-4", "a.io/f-node-5"},
+			want: &locationSummary{
+				Pattern: prefixPattern, Existing: 2, Entries: 5, Stale: []string{"node-3", "node-4", "node-5"}, Uncertain: true,
+			},
+		},
+		"ordinary finalizer": {
+			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-cleanup"},
+			want: &locationSummary{
+				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"a.io/f-cleanup"}, Uncertain: true,
+			},
+		},
+		"longer prefix, live": {
+			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-b-node-2"},
+			want: &locationSummary{
+				Pattern: prefixPattern, Existing: 2, Entries: 2, Unrelated: []string{"a.io/f-b-node-2"}, Uncertain: true,
+			},
+		},
+		"another naming scheme": {
+			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-v2"},
+			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{"v2"}, Uncertain: true},
+		},
+		"possibly hashed": {
+			finalizers: []string{"a.io/f-node-1", "a.io/f-node-2", "a.io/f-" + longName},
+			want:       &locationSummary{Pattern: prefixPattern, Existing: 2, Entries: 3, Stale: []string{longName}, Uncertain: true},
+		},
+
+		"one existing Node only": {finalizers: []string{"a.io/f-node-1", "a.io/f-node-3"}},
+		"different prefixes":     {finalizers: []string{"a.io/f-node-1", "b.io/f-node-2"}},
+		"inside other words":     {finalizers: []string{"a.io/xnode-1", "a.io/xnode-2", "a.io/node-10", "a.io/node-20"}},
 	} {
-		object := `"name": "a", "finalizers": ["` + strings.ReplaceAll(tc.finalizers, " ", `", "`) + `"]`
-		if got := scanObjects(t, nodes, object); got != tc.want {
-			t.Errorf("%s: got %q, want %q", name, got, tc.want)
-		}
+		t.Run(name, func(t *testing.T) {
+			var want []locationSummary
+			if tc.want != nil {
+				tc.want.Path = "metadata.finalizers"
+				tc.want.Object = "a"
+				want = append(want, *tc.want)
+			}
+			framework.Equal(t, scanObjects(t, nodes, testObject{name: "a", finalizers: tc.finalizers}), want)
+		})
 	}
 }
 
+// TestScannerMemoryIsBounded verifies that the scanner stops tracking the names at a location once too many of them
+// resemble no Node, and that distinct data keys do not each become a location.
 func TestScannerMemoryIsBounded(t *testing.T) {
+	const (
+		// Each object adds a new name at two locations, and each of them is abandoned soon after dissimilarMargin names.
+		maxNames = 3 * dissimilarMargin
+		// The locations are the object names, status and status.images. The bound allows for one more.
+		maxStats = 4
+	)
 	s := newScanner(newNodes("n1", "n2"))
 	for _, text := range expand(`{"status": {"images": ["image:#"], "k-#": {"x": 1}}}`, 1, 10*dissimilarMargin) {
-		var o object
-		if err := json.Unmarshal([]byte(text), &o); err != nil {
+		var obj object
+		if err := json.Unmarshal([]byte(text), &obj); err != nil {
 			t.Fatal(err)
 		}
-		s.addObject(&o)
+		s.addObject(&obj)
 	}
-	if s.tracked > 3*dissimilarMargin || len(s.stats) > 4 {
-		t.Errorf("tracking %d names at %d locations, want at most %d and 4", s.tracked, len(s.stats), 3*dissimilarMargin)
+	if s.tracked > maxNames || len(s.stats) > maxStats {
+		t.Errorf("tracking %d names at %d locations, want at most %d and %d", s.tracked, len(s.stats), maxNames, maxStats)
 	}
 }
 
-// The statuses of unrelated projects yield no locations with any Node naming scheme.
-func TestNoFalsePositives(t *testing.T) {
-	file, err := os.ReadFile("testdata/others.txt")
-	if err != nil {
-		t.Fatal(err)
-	}
-	kinds := 0
-	for _, nodes := range [][]string{{"node-1", "node-2", "node-3"}, {"alpha", "beta", "gamma"},
-		{"ip-10-0-1-7.eu-central-1.compute.internal", "ip-10-0-2-7.eu-central-1.compute.internal",
-			"ip-10-0-3-7.eu-central-1.compute.internal"}, {"10.0.1.7", "10.0.2.7", "10.0.3.7"},
-		{"default", "main", "worker-3"}} {
-		kinds = 0
-		for line := range strings.Lines(string(file)) {
-			start := strings.Index(line, "{")
-			if strings.HasPrefix(line, "#") || start < 0 {
-				continue
-			}
-			kinds++
-			status := strings.NewReplacer("NODE1", nodes[0], "NODE2", nodes[1], "NODE3", nodes[2]).Replace(line[start:])
-			// Use two objects to exercise aggregation.
-			if got := scanObjects(t, newNodes(nodes...), " | "+strings.TrimSpace(status), " | "+strings.TrimSpace(status)); got != "" {
-				t.Errorf("%s with Nodes such as %s: got locations %q, want none", line[:start], nodes[0], got)
-			}
+// sampleStatus is the status of a custom resource without per-node entries. NODE1 to NODE3 stand for existing Nodes.
+type sampleStatus struct{ kind, status string }
+
+// readSampleStatuses parses testdata/others.txt, in which a line holds a project, a kind and a status in JSON.
+func readSampleStatuses(t *testing.T) []sampleStatus {
+	t.Helper()
+	var samples []sampleStatus
+	for line := range strings.Lines(framework.ReadFile(t, "testdata/others.txt")) {
+		start := strings.Index(line, "{")
+		if strings.HasPrefix(line, "#") || start < 0 {
+			continue
 		}
+		samples = append(samples, sampleStatus{kind: line[:start], status: line[start:]})
 	}
-	if kinds < 40 {
-		t.Errorf("read %d kinds from the test data, want at least 40", kinds)
+	return samples
+}
+
+// TestNoFalsePositives verifies that the statuses of unrelated projects yield no locations with any Node naming scheme.
+func TestNoFalsePositives(t *testing.T) {
+	samples := readSampleStatuses(t)
+	if len(samples) < 40 {
+		t.Errorf("read %d kinds from the test data, want at least 40", len(samples))
+	}
+
+	for scheme, names := range map[string][]string{
+		"numbered":       {"node-1", "node-2", "node-3"},
+		"without digits": {"alpha", "beta", "gamma"},
+		"IP addresses":   {"10.0.1.7", "10.0.2.7", "10.0.3.7"},
+		"common words":   {"default", "main", "worker-3"},
+		"fully qualified": {
+			"ip-10-0-1-7.eu-central-1.compute.internal",
+			"ip-10-0-2-7.eu-central-1.compute.internal",
+			"ip-10-0-3-7.eu-central-1.compute.internal",
+		},
+	} {
+		t.Run(scheme, func(t *testing.T) {
+			replacer := strings.NewReplacer("NODE1", names[0], "NODE2", names[1], "NODE3", names[2])
+			for _, sample := range samples {
+				// Scan two objects, so that their statistics are combined.
+				obj := testObject{status: replacer.Replace(sample.status)}
+				if got := scanObjects(t, newNodes(names...), obj, obj); len(got) > 0 {
+					t.Errorf("%s: got locations %+v, want none", sample.kind, got)
+				}
+			}
+		})
 	}
 }

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"k8s.io/apimachinery/pkg/util/sets"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/liveness"
 	"github.com/unstale/unstale/status/sweep"
 	"github.com/unstale/unstale/status/verdict"
 )
@@ -23,8 +23,11 @@ func IsBlocked(f *verdict.Finding) bool {
 	return f.Verdict == verdict.Keep && !notStaleReasons.Has(f.Reason)
 }
 
-// evaluateTarget summarizes the plan for a target, and adds the names of its deleted nodes to deleted.
-func (s *search) evaluateTarget(ctx context.Context, target status.Target, resource kube.APIResource, deleted sets.Set[string]) (Finding, error) {
+// evaluateTarget plans a sweep of a target without writing anything, and returns a finding that counts its entries. It
+// adds the names of the target's deleted nodes to deletedNodes. It fails only if the target is invalid; a failed read is
+// recorded as not checked.
+func (s *search) evaluateTarget(ctx context.Context, target status.Target, resource kube.APIResource,
+	deletedNodes sets.Set[string]) (Finding, error) {
 	reconciler, err := sweep.NewReconciler(s.client, s.Tracker, target, sweep.Options{AllFindings: true})
 	if err != nil {
 		return Finding{}, err
@@ -32,48 +35,93 @@ func (s *search) evaluateTarget(ctx context.Context, target status.Target, resou
 	report := reconciler.Plan(ctx)
 	s.recordRead(resource, MethodTarget, errorFromReport(&report))
 
-	finding := Finding{Target: target.Name, Resource: resource.String(), ReportOnly: report.Mode == status.Report, HasStatus: resource.HasStatus}
-	source, affected := s.Tracker.Source(target.LivenessSource), sets.New[string]()
-	for _, r := range report.Resources {
-		object := qualifiedName(r.Namespace, r.Name)
-		for _, f := range r.Findings {
-			finding.Entries++
-			switch {
-			case f.Reason == verdict.UnknownName:
-				finding.Unverified++
-				continue
-			case IsBlocked(&f):
-				o := source.Lookup(f.Key)
-				if o.Err != nil { // the entry may be live
-					continue
-				}
-				// A finalizer or annotation takes precedence over UnknownName, but does not make the name a node's.
-				if !target.Trusted && !o.Known && !o.Member {
-					finding.Unverified++
-					continue
-				}
-				finding.addBlocked(object, &f)
-			case f.Verdict == verdict.Keep:
+	summary := Finding{
+		Target:     target.Name,
+		Resource:   resource.String(),
+		ReportOnly: report.Mode == status.Report,
+		HasStatus:  resource.HasStatus,
+	}
+	source := s.Tracker.Source(target.LivenessSource)
+	staleObjects := sets.New[string]()
+	for _, resourceReport := range report.Resources {
+		objectName := qualifiedName(resourceReport.Namespace, resourceReport.Name)
+		for _, item := range resourceReport.Findings {
+			state := classifyEntry(&item, &target, source)
+			summary.countEntry(state, objectName, &item)
+			if state != entryStale && state != entryBlocked {
 				continue
 			}
-			finding.Stale++
-			affected.Insert(object)
-			if _, exists := s.nodes[f.Key]; !exists {
-				deleted.Insert(f.Key)
+			staleObjects.Insert(objectName)
+			// An entry that follows pods can be stale although its Node exists.
+			if _, exists := s.nodes[item.Key]; !exists {
+				deletedNodes.Insert(item.Key)
 			}
 		}
 	}
+	summary.Location = describeTarget(&target, resource, staleObjects)
+	return summary, nil
+}
+
+// entryState determines how an entry or object of a target is counted in a Finding.
+type entryState int
+
+const (
+	entryNotStale   entryState = iota // it is or may be live, or it names no node
+	entryUnverified                   // its name is not known to have been the name of a Node
+	entryBlocked                      // it is stale, but a sweep would keep it
+	entryStale                        // it is stale and not blocked
+)
+
+// classifyEntry returns the state of an entry or object, given the verdict that a sweep reached for it. source is the
+// liveness source of the target.
+func classifyEntry(item *verdict.Finding, target *status.Target, source *liveness.Source) entryState {
+	switch {
+	case item.Reason == verdict.UnknownName:
+		return entryUnverified
+	case item.Verdict != verdict.Keep:
+		return entryStale
+	case !IsBlocked(item):
+		return entryNotStale
+	}
+
+	observation := source.Lookup(item.Key)
+	if observation.Err != nil {
+		return entryNotStale // the cache is not current, so the entry may be live
+	}
+	// A reason such as a finalizer or an annotation hides UnknownName, so check again whether the name is a node's.
+	if !target.Trusted && !observation.Known && !observation.Member {
+		return entryUnverified
+	}
+	return entryBlocked
+}
+
+// countEntry adds an entry of the named object to the counters for its state. A blocked entry also counts as stale.
+func (f *Finding) countEntry(state entryState, objectName string, item *verdict.Finding) {
+	f.Entries++
+	switch state {
+	case entryUnverified:
+		f.Unverified++
+	case entryBlocked:
+		f.Stale++
+		f.addBlocked(objectName, item)
+	case entryStale:
+		f.Stale++
+	}
+}
+
+// describeTarget returns Finding.Location for a target. For a target of entries, it names the object that holds the stale
+// entries, or counts the objects if there are several.
+func describeTarget(target *status.Target, resource kube.APIResource, staleObjects sets.Set[string]) string {
 	switch {
 	case target.Objects != nil && target.Namespace != "":
-		finding.Location = fmt.Sprintf("%s objects in %s", resource.Kind, target.Namespace)
-	case target.Objects != nil || len(affected) == 0:
-		finding.Location = resource.Kind + " objects"
-	case len(affected) == 1:
-		finding.Location = resource.Kind + " " + affected.UnsortedList()[0]
+		return fmt.Sprintf("%s objects in %s", resource.Kind, target.Namespace)
+	case target.Objects != nil || len(staleObjects) == 0:
+		return resource.Kind + " objects"
+	case len(staleObjects) == 1:
+		return resource.Kind + " " + staleObjects.UnsortedList()[0]
 	default:
-		finding.Location = fmt.Sprintf("%d %s", len(affected), resource.Resource)
+		return fmt.Sprintf("%d %s", len(staleObjects), resource.Resource)
 	}
-	return finding, nil
 }
 
 // errorFromReport returns why a target was not evaluated completely, or nil.
@@ -83,23 +131,33 @@ func errorFromReport(report *status.TargetReport) error {
 		return nil
 	case status.Forbidden:
 		return errors.New(ReasonForbidden)
-	default: // NotInstalled means that only another version is served
+	default:
+		// This includes NotInstalled. The resource was discovered, so that means that only another version is served.
 		return errors.New(report.Message)
 	}
 }
 
-// addBlocked counts a blocked entry of the given object.
-func (f *Finding) addBlocked(object string, blocked *verdict.Finding) {
+// addBlocked counts a blocked entry of the named object, both in total and in the Blocker for its reason. The first entry
+// with a reason becomes the example of that Blocker.
+func (f *Finding) addBlocked(objectName string, blocked *verdict.Finding) {
 	f.Blocked++
-	if i := slices.IndexFunc(f.Blockers, func(b Blocker) bool { return b.Reason == blocked.Reason }); i >= 0 {
-		f.Blockers[i].Count++
-		return
+	for i := range f.Blockers {
+		if f.Blockers[i].Reason == blocked.Reason {
+			f.Blockers[i].Count++
+			return
+		}
 	}
-	if blocked.Path != "" {
-		object += " (node " + blocked.Key + ")"
+
+	example := objectName
+	if blocked.Path != "" { // an entry within the object, rather than the whole object
+		example += " (node " + blocked.Key + ")"
 	}
 	f.Blockers = append(f.Blockers, Blocker{
-		Reason: blocked.Reason, Count: 1, Example: object, Message: blocked.Message, Advice: verdict.LookupHelp(string(blocked.Reason)).Advice,
+		Reason:  blocked.Reason,
+		Count:   1,
+		Example: example,
+		Message: blocked.Message,
+		Advice:  verdict.LookupHelp(string(blocked.Reason)).Advice,
 	})
 }
 
