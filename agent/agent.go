@@ -174,7 +174,7 @@ func (a *Agent) Run(ctx context.Context) error {
 // start starts the components in dependency order: the HTTP servers, gossip, and then everything that needs the member
 // list. It blocks until the API server has responded and gossip is ready, and returns nil early if ctx is done. In every
 // case, the caller must call shutdown to stop the components that were started.
-func (a *Agent) start(ctx context.Context, stages *stages) error {
+func (a *Agent) start(ctx context.Context, stages *shutdownStages) error {
 	// Serve HTTP first, so that the health checks can report which phase the agent is in.
 	cfg := a.config.Load()
 	servers, err := server.Listen(server.Options{

@@ -59,8 +59,8 @@ func runUntilDone(ctx context.Context, fn func() error) error {
 	}
 }
 
-// stages groups the agent's components in shutdown order.
-type stages struct {
+// shutdownStages groups the agent's components in shutdown order.
+type shutdownStages struct {
 	work      *stage // the election, the controller, node recovery and kernel scrubbing
 	reporting *stage // shutdown cleanup and the SweepReport
 	base      *stage // gossip, Events and HTTP
@@ -71,9 +71,9 @@ type stages struct {
 
 // newStages returns empty stages. Their contexts are independent of the one passed to Run, so that shutdown can stop
 // them one at a time.
-func newStages() *stages {
+func newStages() *shutdownStages {
 	ctx := context.Background()
-	return &stages{
+	return &shutdownStages{
 		work:      newStage(ctx),
 		reporting: newStage(ctx),
 		base:      newStage(ctx),
@@ -83,7 +83,7 @@ func newStages() *stages {
 
 // fatal wraps a component whose failure must shut the agent down. The returned function calls run and sends its error
 // to s.failed, unless the component was being stopped.
-func (s *stages) fatal(name string, run func(context.Context) error) func(context.Context) {
+func (s *shutdownStages) fatal(name string, run func(context.Context) error) func(context.Context) {
 	return func(ctx context.Context) {
 		err := run(ctx)
 		if err == nil || ctx.Err() != nil {
@@ -98,7 +98,7 @@ func (s *stages) fatal(name string, run func(context.Context) error) func(contex
 
 // shutdown makes the agent unready, has this node's entries cleared, and stops all components. It runs every step, even
 // if an earlier one fails. It returns an *EntriesLeftError if the entries were not cleared, and only logs other errors.
-func (a *Agent) shutdown(stages *stages) error {
+func (a *Agent) shutdown(stages *shutdownStages) error {
 	a.setPhase(phaseStopping)
 	a.log.Info("shutting down; a second signal exits immediately", zap.Duration("timeout", StopTimeout))
 	_ = a.runStep("stop sweeping", stopSweepingTimeout, stages.work.stop)
