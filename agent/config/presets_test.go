@@ -53,6 +53,9 @@ func assertPresetHeader(t *testing.T, preset *Preset) {
 	if strings.Contains(preset.Origin, "#\n") || strings.Contains(preset.Origin, "Checked against") {
 		t.Errorf(`Origin = %q, want one paragraph, and "Checked against ..." in a paragraph of its own`, preset.Origin)
 	}
+	if preset.CheckedAgainst == "" {
+		t.Error(`preset does not record its upstream version; add a "Checked against ..." paragraph`)
+	}
 }
 
 // TestPresetsSetOnlyTargets checks that enabling a preset by name is equivalent to using a copy of its file.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"fmt"
 	"strings"
 
@@ -13,7 +12,7 @@ import (
 func presetsTable() string {
 	var rows strings.Builder
 	for _, p := range config.Presets() {
-		fmt.Fprintf(&rows, "| %s | %s | %s | %s | %s |\n", p.Name, p.Summary, p.Origin, presetAction(&p), cmp.Or(p.CheckedAgainst, "Not checked"))
+		fmt.Fprintf(&rows, "| %s | %s | %s | %s | %s |\n", p.Name, p.Summary, p.Origin, presetAction(&p), p.CheckedAgainst)
 	}
 	return rows.String()
 }

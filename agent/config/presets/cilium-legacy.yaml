@@ -3,7 +3,7 @@
 # Written by the Cilium agent on each node, in older releases. Cleaned up by the API server after an upgrade, because
 # the current CRDs no longer define status.nodes. Use this preset only while the older CRDs are installed.
 #
-# Checked against only the CiliumNetworkPolicy API type at cilium/cilium@00b34c0.
+# Checked against the CRDs of cilium/cilium v1.20.5 (2026-11-17), which do not define status.nodes.
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 entries:

@@ -2,6 +2,8 @@
 #
 # Written by the Cilium agent on each node. Cleaned up by the Kubernetes garbage collector, or by the Cilium operator if
 # they have no owner.
+#
+# Checked against cilium/cilium v1.20.5 (2026-11-17).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 objects:

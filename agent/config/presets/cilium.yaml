@@ -2,6 +2,8 @@
 #
 # Written by the Cilium agent on each node. Cleaned up by that agent, except for the previous IP of a running pod
 # (cilium/cilium#29571).
+#
+# Checked against cilium/cilium v1.20.5 (2026-11-17).
 apiVersion: unstale.dev/v1alpha1
 kind: AgentConfiguration
 kernel:
