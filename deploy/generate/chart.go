@@ -10,6 +10,7 @@ import (
 	"github.com/unstale/unstale/agent/config"
 	"github.com/unstale/unstale/deploy"
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 )
 
@@ -25,12 +26,13 @@ func chartFiles() (map[string][]byte, error) {
 		return nil, err
 	}
 	return map[string][]byte{
-		"crds/sweepreports.yaml": []byte(deploy.SweepReportCRD),
-		"files/alerts.yaml":      alerts,
-		"files/dashboard.json":   dashboard,
-		"files/presets.yaml":     append([]byte(yamlHeader), presets...),
-		"files/rbac-rules.yaml":  append([]byte(yamlHeader), rules...),
-		"values.schema.json":     append(values, '\n'),
+		"crds/sweepreports.yaml":   []byte(deploy.SweepReportCRD),
+		"files/alerts.yaml":        alerts,
+		"files/dashboard.json":     dashboard,
+		"files/presets.yaml":       append([]byte(yamlHeader), presets...),
+		"files/rbac-rules.yaml":    append([]byte(yamlHeader), rules...),
+		"files/reserved-names.txt": []byte(document.ReservedNamePattern + "\n"),
+		"values.schema.json":       append(values, '\n'),
 	}, nil
 }
 

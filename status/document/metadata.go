@@ -26,9 +26,11 @@ const (
 	truncatedNameLength = 62
 )
 
-// reservedName matches the finalizers and keys that belong to Kubernetes. A pattern never selects them. The chart's
-// admission policies contain the same expression.
-var reservedName = regexp.MustCompile(`^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)`)
+// ReservedNamePattern is an RE2 expression that matches the finalizers, label keys and annotation keys that belong to
+// Kubernetes. EntryPath.Pattern never selects them, and the chart's admission policies deny their removal.
+const ReservedNamePattern = `^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)`
+
+var reservedName = regexp.MustCompile(ReservedNamePattern)
 
 // wellKnownNames lists examples of reservedName, which reveal a pattern that is too loose.
 var wellKnownNames = []string{

@@ -39,7 +39,7 @@ oldObject.metadata.name == params.metadata.name
 {{/*
 unstale.cel.selectsEntry takes a .target and one of its paths in the metadata as .path. It returns a CEL expression that
 is true if the target may remove v, which is a finalizer or the key of a label or annotation. A pattern never selects a
-name that belongs to Kubernetes; see reservedName in status/document.
+name that belongs to Kubernetes, which is one that the regular expression .reservedNames matches.
 */}}
 {{- define "unstale.cel.selectsEntry" -}}
 {{- with .target.namespace }}oldObject.metadata.?namespace.orValue("") == {{ toJson . }} && {{ end -}}
@@ -47,7 +47,7 @@ name that belongs to Kubernetes; see reservedName in status/document.
 {{- if .path.keys -}}
 v in {{ toJson .path.keys }}
 {{- else -}}
-v.matches({{ required (printf "target %s: %s requires a pattern, or keys and nodeField" .target.name .path.path) .path.pattern | toJson | replace "'" "\\u0027" }}) && !v.matches("^(kubernetes|orphan|foregroundDeletion)$|^([^/]*[.])?(kubernetes|k8s)[.]io(/|$)")
+v.matches({{ required (printf "target %s: %s requires a pattern, or keys and nodeField" .target.name .path.path) .path.pattern | toJson | replace "'" "\\u0027" }}) && !v.matches({{ toJson .reservedNames }})
 {{- end -}}
 {{- end -}}
 

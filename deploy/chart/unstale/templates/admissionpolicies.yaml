@@ -24,7 +24,7 @@ because agents cannot write to the others. All targets of a resource share its p
 {{- /* Entries tied to pods or to the agent may be removed while their Node exists, and the policy does not evaluate patterns. */}}
 {{- if or ($target.livenessSource).pods $target.clearOnStop .pattern }}{{ $_ := set $field "protectExisting" false }}{{ end }}
 {{- if not $inStatus }}
-{{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" .) }}
+{{- $selector := include "unstale.cel.selectsEntry" (dict "target" $target "path" . "reservedNames" ($.Files.Get "files/reserved-names.txt" | trim)) }}
 {{- $_ := set $field "selectors" (append $field.selectors $selector) }}
 {{- if $target.removeLastFinalizer }}{{ $_ := set $field "lastFinalizerSelectors" (append $field.lastFinalizerSelectors $selector) }}{{ end }}
 {{- end }}
