@@ -11,43 +11,59 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ReadHost lists the IPs, interfaces and host routes in the caller's network namespace.
+// ReadHost lists the IPs, interfaces and host routes in the caller's network namespace. On error, the result holds whatever
+// was read up to that point.
 func ReadHost() (HostState, error) {
 	host := HostState{IPs: map[netip.Addr]string{}, Interfaces: map[uint32]bool{}, Routes: map[netip.Addr]string{}}
+
 	links, err := netlink.LinkList()
 	if err != nil {
 		return host, fmt.Errorf("list interfaces: %w", err)
 	}
-	names := map[int]string{}
-	for _, l := range links {
-		names[l.Attrs().Index] = l.Attrs().Name
-		host.Interfaces[uint32(l.Attrs().Index)] = true
+	namesByIndex := map[int]string{}
+	for _, link := range links {
+		attrs := link.Attrs()
+		namesByIndex[attrs.Index] = attrs.Name
+		host.Interfaces[uint32(attrs.Index)] = true
 	}
+
 	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
 		return host, fmt.Errorf("list addresses: %w", err)
 	}
 	for _, addr := range addrs {
 		if ip, ok := netip.AddrFromSlice(addr.IP); ok {
-			host.IPs[ip.Unmap()] = names[addr.LinkIndex]
+			host.IPs[ip.Unmap()] = namesByIndex[addr.LinkIndex]
 		}
 	}
-	err = netlink.RouteListFilteredIter(netlink.FAMILY_ALL, &netlink.Route{}, 0, func(r netlink.Route) bool {
-		if r.Dst == nil || r.Type != unix.RTN_UNICAST || r.Gw != nil || r.Via != nil || r.LinkIndex == 0 {
-			return true
+
+	const noFilterFields = 0
+	err = netlink.RouteListFilteredIter(netlink.FAMILY_ALL, &netlink.Route{}, noFilterFields, func(route netlink.Route) bool {
+		if ip, ok := hostRouteDestination(&route); ok {
+			// The interface has no name if it was created after the links were listed.
+			host.Routes[ip] = cmp.Or(namesByIndex[route.LinkIndex], fmt.Sprint("if", route.LinkIndex))
 		}
-		ip, ok := netip.AddrFromSlice(r.Dst.IP)
-		ones, bits := r.Dst.Mask.Size()
-		if ok && ones == bits { // a route to a single IP
-			// The interface may be newer than the list of links.
-			host.Routes[ip.Unmap()] = cmp.Or(names[r.LinkIndex], fmt.Sprint("if", r.LinkIndex))
-		}
-		return true
+		return true // continue with the next route
 	})
 	if err != nil {
 		return host, fmt.Errorf("list routes: %w", err)
 	}
 	return host, nil
+}
+
+// hostRouteDestination returns the destination of a unicast route that leads to a single IP directly through an interface. It
+// returns false for any other route, such as one to a subnet or through a gateway.
+func hostRouteDestination(route *netlink.Route) (netip.Addr, bool) {
+	onLink := route.Gw == nil && route.Via == nil && route.LinkIndex != 0
+	if route.Dst == nil || route.Type != unix.RTN_UNICAST || !onLink {
+		return netip.Addr{}, false
+	}
+	ip, ok := netip.AddrFromSlice(route.Dst.IP)
+	prefixBits, addressBits := route.Dst.Mask.Size()
+	if !ok || prefixBits != addressBits {
+		return netip.Addr{}, false
+	}
+	return ip.Unmap(), true
 }
 
 // BootID returns an identifier that changes on every boot. See boot_id in random(4).

@@ -11,6 +11,8 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
+// TestReadHostRoutes verifies that ReadHost reports only routes that lead to a single IP directly through an interface. Subnet,
+// gateway, blackhole, unreachable and default routes are left out.
 func TestReadHostRoutes(t *testing.T) {
 	testutil.EnterNetNS(t)
 	testutil.Run(t, `link add veth0 up type veth peer name veth1
@@ -23,6 +25,7 @@ route add blackhole 10.1.0.3/32
 route add unreachable fd00::3/128
 route add default dev veth0
 `, "ip", "-batch", "-")
+
 	host, err := dataplane.ReadHost()
 	testutil.NoError(t, err)
 	want := map[netip.Addr]string{testutil.IP("10.1.0.1"): "veth0", testutil.IP("fd00::1"): "veth0"}

@@ -17,15 +17,17 @@ func ReadHost() (HostState, error) {
 	if err != nil {
 		return host, fmt.Errorf("list interfaces: %w", err)
 	}
-	for _, i := range interfaces {
-		host.Interfaces[uint32(i.Index)] = true
-		addrs, err := i.Addrs()
+
+	for _, iface := range interfaces {
+		host.Interfaces[uint32(iface.Index)] = true
+		addrs, err := iface.Addrs()
 		if err != nil {
-			return host, fmt.Errorf("list addresses of %s: %w", i.Name, err)
+			return host, fmt.Errorf("list addresses of %s: %w", iface.Name, err)
 		}
 		for _, addr := range addrs {
 			if prefix, err := netip.ParsePrefix(addr.String()); err == nil {
-				host.IPs[prefix.Addr().Unmap().WithZone("")] = i.Name
+				ip := prefix.Addr().Unmap().WithZone("")
+				host.IPs[ip] = iface.Name
 			}
 		}
 	}
@@ -36,11 +38,13 @@ func ReadHost() (HostState, error) {
 // and later increment it on every boot.
 const bootIDAddress = 0x7FFE0000 + 0x2C4
 
-// BootID returns an identifier that changes on every boot.
+// BootID returns an identifier that changes on every boot. It reads the boot counter from the page that the kernel shares with
+// every process.
 func BootID() (string, error) {
 	var id uint32
-	if err := windows.ReadProcessMemory(windows.CurrentProcess(), bootIDAddress, (*byte)(unsafe.Pointer(&id)),
-		unsafe.Sizeof(id), nil); err != nil {
+	buffer := (*byte)(unsafe.Pointer(&id))
+	err := windows.ReadProcessMemory(windows.CurrentProcess(), bootIDAddress, buffer, unsafe.Sizeof(id), nil)
+	if err != nil {
 		return "", fmt.Errorf("read boot ID: %w", err)
 	}
 	return strconv.FormatUint(uint64(id), 10), nil

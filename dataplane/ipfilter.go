@@ -27,29 +27,36 @@ func NewIPFilter(ips ...netip.Addr) *IPFilter {
 // Add adds ip to the filter, which must not be nil. An invalid IP is ignored.
 func (f *IPFilter) Add(ip netip.Addr) {
 	ip = ip.Unmap()
-	if ip.Is4() {
-		b := ip.As4()
-		f.v4[b] = struct{}{}
-		word, bit := suffixBit(b[2], b[3])
-		f.suffixes[word] |= bit
-	} else if ip.IsValid() {
-		b := ip.As16()
-		f.v6[b] = struct{}{}
-		word, bit := suffixBit(b[14], b[15])
-		f.suffixes[word] |= bit
+	switch {
+	case ip.Is4():
+		raw := ip.As4()
+		f.v4[raw] = struct{}{}
+		f.addSuffix(raw[2], raw[3])
+	case ip.Is6():
+		raw := ip.As16()
+		f.v6[raw] = struct{}{}
+		f.addSuffix(raw[14], raw[15])
 	}
 }
 
-// suffixBit returns the position in IPFilter.suffixes for an IP ending in the bytes a, b.
-func suffixBit(a, b byte) (word int, bit uint64) {
-	n := int(a)<<8 | int(b)
-	return n / 64, 1 << (n % 64)
+// addSuffix records that the filter contains an IP that ends in the given two bytes.
+func (f *IPFilter) addSuffix(secondLast, last byte) {
+	word, mask := suffixBit(secondLast, last)
+	f.suffixes[word] |= mask
 }
 
-// MayEndWith reports whether the filter contains an IP ending in the bytes a, b. The filter must not be nil.
-func (f *IPFilter) MayEndWith(a, b byte) bool {
-	word, bit := suffixBit(a, b)
-	return f.suffixes[word]&bit != 0
+// suffixBit locates the bit of IPFilter.suffixes that stands for all IPs ending in the given two bytes. It returns the index of
+// the 64-bit word, and the mask of the bit within that word.
+func suffixBit(secondLast, last byte) (word int, mask uint64) {
+	suffix := int(secondLast)<<8 | int(last)
+	return suffix / 64, 1 << (suffix % 64)
+}
+
+// MayEndWith reports whether the filter contains an IP that ends in the given two bytes. It is a cheap way to rule out most IPs
+// without a map lookup. The filter must not be nil.
+func (f *IPFilter) MayEndWith(secondLast, last byte) bool {
+	word, mask := suffixBit(secondLast, last)
+	return f.suffixes[word]&mask != 0
 }
 
 // Has reports whether the filter matches ip.
@@ -61,7 +68,7 @@ func (f *IPFilter) Has(ip netip.Addr) bool {
 	return ip.IsValid() && f.Has6(ip.As16())
 }
 
-// Empty reports whether the filter matches no IP.
+// Empty reports whether the filter matches no IP. A nil filter is not empty, because it matches every IP.
 func (f *IPFilter) Empty() bool { return f != nil && len(f.v4)+len(f.v6) == 0 }
 
 // All iterates over the IPs in unspecified order. The filter must not be nil.
@@ -85,7 +92,7 @@ func (f *IPFilter) Has4(ip [4]byte) bool {
 	if f == nil {
 		return true
 	}
-	if word, bit := suffixBit(ip[2], ip[3]); f.suffixes[word]&bit == 0 {
+	if !f.MayEndWith(ip[2], ip[3]) {
 		return false
 	}
 	_, ok := f.v4[ip]
@@ -97,7 +104,7 @@ func (f *IPFilter) Has6(ip [16]byte) bool {
 	if f == nil {
 		return true
 	}
-	if word, bit := suffixBit(ip[14], ip[15]); f.suffixes[word]&bit == 0 {
+	if !f.MayEndWith(ip[14], ip[15]) {
 		return false
 	}
 	_, ok := f.v6[ip]

@@ -146,8 +146,13 @@ func JoinErrors(errs []*TableError) error {
 }
 
 // severity ranks table states. Higher is more severe.
-var severity = map[TableState]int{StateOK: 0, StateNotInstalled: 1, StateInvalid: 2, StateUnavailable: 3,
-	StateForbidden: 4}
+var severity = map[TableState]int{
+	StateOK:           0,
+	StateNotInstalled: 1,
+	StateInvalid:      2,
+	StateUnavailable:  3,
+	StateForbidden:    4,
+}
 
 // ErrDumpInterrupted indicates that concurrent changes prevented a complete read of a table.
 var ErrDumpInterrupted = errors.New("dump interrupted by concurrent changes")

@@ -1,7 +1,6 @@
 package dataplane_test
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 	"testing"
@@ -10,61 +9,96 @@ import (
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
+// TestIPFilter verifies which IPs a filter matches, including IPv4-mapped and zoned addresses, and empty and nil filters.
 func TestIPFilter(t *testing.T) {
-	filter := dataplane.NewIPFilter(testutil.IP("10.0.0.1"), testutil.IP("::ffff:10.0.0.2"), testutil.IP("fd00::1"),
-		testutil.IP("fe80::1%eth0"), netip.Addr{})
-	for text, want := range map[string]bool{
-		"10.0.0.1": true, "::ffff:10.0.0.1": true, "10.0.0.2": true, "fd00::1": true, "fe80::1": true,
-		"fe80::1%eth1": true,
-		"10.0.0.3":     false, "::10.0.0.1": false, "fd00::2": false,
-	} {
-		if got := filter.Has(testutil.IP(text)); got != want {
-			t.Errorf("Has(%s) = %v, want %v", text, got, want)
+	filter := dataplane.NewIPFilter(
+		testutil.IP("10.0.0.1"),
+		testutil.IP("::ffff:10.0.0.2"),
+		testutil.IP("fd00::1"),
+		testutil.IP("fe80::1%eth0"),
+		netip.Addr{},
+	)
+
+	t.Run("Has", func(t *testing.T) {
+		for _, ip := range []string{"10.0.0.1", "::ffff:10.0.0.1", "10.0.0.2", "fd00::1", "fe80::1", "fe80::1%eth1"} {
+			if !filter.Has(testutil.IP(ip)) {
+				t.Errorf("Has(%s) = false, want true", ip)
+			}
 		}
-	}
-	if filter.Has(netip.Addr{}) {
-		t.Error("Has(zero IP) = true, want false")
-	}
-	if filter.Empty() {
-		t.Error("Empty() = true for a filter with IPs, want false")
-	}
-	if !dataplane.NewIPFilter().Empty() || !dataplane.NewIPFilter(netip.Addr{}).Empty() {
-		t.Error("Empty() = false for a filter without valid IPs, want true")
-	}
-	if dataplane.NewIPFilter().Has(testutil.IP("10.0.0.1")) {
-		t.Error("Has(10.0.0.1) = true for an empty filter, want false")
-	}
-	var all []string
-	for ip := range filter.All() {
-		all = append(all, ip.String())
-	}
-	slices.Sort(all)
-	if fmt.Sprint(all) != "[10.0.0.1 10.0.0.2 fd00::1 fe80::1]" {
-		t.Errorf("unexpected IPs: %v", all)
-	}
-	for range filter.All() {
-		break
-	}
-	var nilFilter *dataplane.IPFilter
-	if !nilFilter.Has(testutil.IP("10.0.0.1")) || !nilFilter.Has(testutil.IP("fd00::1")) || nilFilter.Empty() {
-		t.Error("expected a nil filter to match all IPs")
-	}
+		for _, ip := range []string{"10.0.0.3", "::10.0.0.1", "fd00::2"} {
+			if filter.Has(testutil.IP(ip)) {
+				t.Errorf("Has(%s) = true, want false", ip)
+			}
+		}
+		if filter.Has(netip.Addr{}) {
+			t.Error("Has(zero IP) = true, want false")
+		}
+	})
+
+	t.Run("Empty", func(t *testing.T) {
+		if filter.Empty() {
+			t.Error("Empty() = true for a filter with IPs, want false")
+		}
+		if !dataplane.NewIPFilter().Empty() || !dataplane.NewIPFilter(netip.Addr{}).Empty() {
+			t.Error("Empty() = false for a filter without valid IPs, want true")
+		}
+		if dataplane.NewIPFilter().Has(testutil.IP("10.0.0.1")) {
+			t.Error("Has(10.0.0.1) = true for an empty filter, want false")
+		}
+	})
+
+	t.Run("All", func(t *testing.T) {
+		var got []string
+		for ip := range filter.All() {
+			got = append(got, ip.String())
+		}
+		slices.Sort(got)
+		want := []string{"10.0.0.1", "10.0.0.2", "fd00::1", "fe80::1"}
+		if !slices.Equal(got, want) {
+			t.Errorf("All() = %v, want %v", got, want)
+		}
+
+		// This panics if the iterator continues after the loop has ended.
+		for range filter.All() {
+			break
+		}
+	})
+
+	t.Run("nil filter", func(t *testing.T) {
+		var nilFilter *dataplane.IPFilter
+		if !nilFilter.Has(testutil.IP("10.0.0.1")) || !nilFilter.Has(testutil.IP("fd00::1")) || nilFilter.Empty() {
+			t.Error("expected a nil filter to match all IPs")
+		}
+	})
 }
 
+// TestJoinErrors verifies that a joined error has the most severe state and at most three messages.
 func TestJoinErrors(t *testing.T) {
-	if err := dataplane.JoinErrors(nil); err != nil {
-		t.Error(err)
+	errs := []*dataplane.TableError{
+		{State: dataplane.StateNotInstalled, Message: "m0"},
+		{State: dataplane.StateUnavailable, Message: "m1"},
+		{State: dataplane.StateInvalid, Message: "m2"},
+		{State: dataplane.StateForbidden, Message: "m3"},
+		{State: dataplane.StateInvalid, Message: "m4"},
 	}
-	var errs []*dataplane.TableError
-	for i, want := range []string{
-		"NotInstalled: m0", "Unavailable: m0; m1", "Unavailable: m0; m1; m2", "Forbidden: m0; m1; m2; and 1 more",
-		"Forbidden: m0; m1; m2; and 2 more",
-	} {
-		states := []dataplane.TableState{dataplane.StateNotInstalled, dataplane.StateUnavailable, dataplane.StateInvalid,
-			dataplane.StateForbidden, dataplane.StateInvalid}
-		errs = append(errs, &dataplane.TableError{State: states[i], Message: fmt.Sprint("m", i)})
-		if got := dataplane.JoinErrors(errs).Error(); got != want {
-			t.Errorf("got %q, want %q", got, want)
+	tests := []struct {
+		name string
+		errs []*dataplane.TableError
+		want string
+	}{
+		{name: "one error", errs: errs[:1], want: "NotInstalled: m0"},
+		{name: "a more severe state wins", errs: errs[:2], want: "Unavailable: m0; m1"},
+		{name: "a less severe state is ignored", errs: errs[:3], want: "Unavailable: m0; m1; m2"},
+		{name: "the state of an omitted message counts", errs: errs[:4], want: "Forbidden: m0; m1; m2; and 1 more"},
+		{name: "two omitted messages", errs: errs, want: "Forbidden: m0; m1; m2; and 2 more"},
+	}
+	for _, test := range tests {
+		if got := dataplane.JoinErrors(test.errs).Error(); got != test.want {
+			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
+	}
+
+	if err := dataplane.JoinErrors(nil); err != nil {
+		t.Errorf("JoinErrors(nil) = %v, want nil", err)
 	}
 }

@@ -5,13 +5,13 @@ package dataplane
 import "runtime"
 
 // ErrUnsupported is returned by Linux-only tables on other platforms.
-var ErrUnsupported = &TableError{StateNotInstalled, "this table type is not supported on " + runtime.GOOS}
+var ErrUnsupported = &TableError{State: StateNotInstalled, Message: "this table type is not supported on " + runtime.GOOS}
 
 // UnsupportedOutcomes returns a Failed outcome with ErrUnsupported for each entry.
 func UnsupportedOutcomes(entries []Entry) []Outcome {
 	outcomes := make([]Outcome, len(entries))
 	for i := range outcomes {
-		outcomes[i] = Outcome{Failed, ErrUnsupported}
+		outcomes[i] = Outcome{Result: Failed, Err: ErrUnsupported}
 	}
 	return outcomes
 }

@@ -48,8 +48,10 @@ type cachedSandbox struct {
 func New(endpoint string) (*Client, error) {
 	path := strings.TrimPrefix(endpoint, "unix://")
 	if !strings.HasPrefix(path, "/") {
-		return nil, fmt.Errorf("invalid container runtime endpoint %q: must be a socket such as unix:///run/containerd/containerd.sock", endpoint)
+		return nil, fmt.Errorf(
+			"invalid container runtime endpoint %q: must be a socket such as unix:///run/containerd/containerd.sock", endpoint)
 	}
+
 	backoffConfig := backoff.DefaultConfig
 	backoffConfig.MaxDelay = maxReconnectDelay
 	conn, err := grpc.NewClient("unix:"+path,
@@ -60,8 +62,13 @@ func New(endpoint string) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create client for container runtime at %s: %w", endpoint, err)
 	}
-	return &Client{endpoint: endpoint, conn: conn, client: cri.NewRuntimeServiceClient(conn),
-		cache: map[string]cachedSandbox{}}, nil
+
+	return &Client{
+		endpoint: endpoint,
+		conn:     conn,
+		client:   cri.NewRuntimeServiceClient(conn),
+		cache:    map[string]cachedSandbox{},
+	}, nil
 }
 
 // Close closes the connection.
@@ -88,64 +95,91 @@ func (c *Client) Sandboxes(ctx context.Context) ([]podip.Sandbox, error) {
 	if err != nil {
 		return nil, c.describeError(err)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock() // held across RPCs so that concurrent callers reuse the results
-	cache := make(map[string]cachedSandbox, len(list.Items))
+
+	// Rebuild the cache, which drops the sandboxes that no longer exist.
+	newCache := make(map[string]cachedSandbox, len(list.Items))
 	var live []podip.Sandbox
 	for _, item := range list.Items {
-		sandbox, cacheable := c.cache[item.Id]
-		if !cacheable || sandbox.state != item.State {
-			if sandbox, cacheable, err = c.getSandbox(ctx, item); err != nil {
-				return nil, err
-			}
+		sandbox, cacheable, err := c.getSandboxLocked(ctx, item)
+		if err != nil {
+			return nil, err
 		}
 		if cacheable {
-			cache[item.Id] = sandbox
+			newCache[item.Id] = sandbox
 		}
 		if sandbox.Ready || len(sandbox.IPs) > 0 {
 			live = append(live, sandbox.Sandbox)
 		}
 	}
-	c.cache = cache
+	c.cache = newCache
 	return live, nil
 }
 
-// getSandbox fetches the status of a sandbox. cacheable is false if its IPs can change without a change of state: a
-// ready sandbox may not have its IPs yet, and a stopped one may still have to release them.
-func (c *Client) getSandbox(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
-	m := item.GetMetadata()
-	sandbox.Pod = podip.PodRef{Namespace: m.GetNamespace(), Name: m.GetName(), UID: m.GetUid()}
+// getSandboxLocked returns the status of a listed sandbox from the cache if the sandbox's state is unchanged, and otherwise from
+// fetchSandbox. The caller must hold c.mu.
+func (c *Client) getSandboxLocked(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
+	cached, found := c.cache[item.Id]
+	if found && cached.state == item.State {
+		return cached, true, nil
+	}
+	return c.fetchSandbox(ctx, item)
+}
+
+// fetchSandbox gets the status of a listed sandbox from the runtime. A sandbox that has been removed since it was listed is
+// returned as stopped and without IPs. cacheable is true only if the IPs cannot change without a change of state.
+func (c *Client) fetchSandbox(ctx context.Context, item *cri.PodSandbox) (sandbox cachedSandbox, cacheable bool, err error) {
+	metadata := item.GetMetadata()
+	sandbox.Pod = podip.PodRef{Namespace: metadata.GetNamespace(), Name: metadata.GetName(), UID: metadata.GetUid()}
+
 	response, err := c.client.PodSandboxStatus(ctx, &cri.PodSandboxStatusRequest{PodSandboxId: item.Id})
-	switch {
-	case status.Code(err) == codes.NotFound: // removed since it was listed
+	if status.Code(err) == codes.NotFound {
 		sandbox.state = cri.PodSandboxState_SANDBOX_NOTREADY
 		return sandbox, false, nil
-	case err != nil:
+	}
+	if err != nil {
 		return sandbox, false, c.describeError(err)
 	}
-	s := response.GetStatus()
-	sandbox.state = s.GetState()
+
+	sandboxStatus := response.GetStatus()
+	sandbox.state = sandboxStatus.GetState()
 	sandbox.Ready = sandbox.state == cri.PodSandboxState_SANDBOX_READY
-	if s.GetLinux().GetNamespaces().GetOptions().GetNetwork() == cri.NamespaceMode_NODE {
-		return sandbox, true, nil
+	networkMode := sandboxStatus.GetLinux().GetNamespaces().GetOptions().GetNetwork()
+	if networkMode == cri.NamespaceMode_NODE {
+		return sandbox, true, nil // a host-network sandbox never has IPs of its own
 	}
-	texts := []string{s.GetNetwork().GetIp()}
-	for _, ip := range s.GetNetwork().GetAdditionalIps() {
-		texts = append(texts, ip.GetIp())
+
+	sandbox.IPs, err = c.parseSandboxIPs(sandbox.Pod, sandboxStatus.GetNetwork())
+	if err != nil {
+		return sandbox, false, err
 	}
+	awaitsSetup := sandbox.Ready && len(sandbox.IPs) == 0
+	awaitsTeardown := !sandbox.Ready && len(sandbox.IPs) > 0
+	return sandbox, !awaitsSetup && !awaitsTeardown, nil
+}
+
+// parseSandboxIPs returns the primary and additional IPs in a sandbox's network status, which may be nil. pod is used only in
+// the error for an invalid IP.
+func (c *Client) parseSandboxIPs(pod podip.PodRef, network *cri.PodSandboxNetworkStatus) ([]netip.Addr, error) {
+	texts := []string{network.GetIp()}
+	for _, additional := range network.GetAdditionalIps() {
+		texts = append(texts, additional.GetIp())
+	}
+
+	var ips []netip.Addr
 	for _, text := range texts {
 		if text == "" {
 			continue
 		}
 		ip, err := netip.ParseAddr(text)
 		if err != nil {
-			return sandbox, false, fmt.Errorf("container runtime at %s reported pod %s with invalid IP %q",
-				c.endpoint, sandbox.Pod, text)
+			return nil, fmt.Errorf("container runtime at %s reported pod %s with invalid IP %q", c.endpoint, pod, text)
 		}
-		sandbox.IPs = append(sandbox.IPs, ip.Unmap().WithZone(""))
+		ips = append(ips, ip.Unmap().WithZone(""))
 	}
-	hasIPs := len(sandbox.IPs) > 0
-	return sandbox, sandbox.Ready == hasIPs, nil
+	return ips, nil
 }
 
 // describeError adds the endpoint and a troubleshooting hint to a gRPC error.
@@ -158,7 +192,8 @@ func (c *Client) describeError(err error) error {
 	case st.Code() == codes.Unimplemented:
 		text = fmt.Sprintf("CRI v1 is not supported (%s); use the same socket as the kubelet", text)
 	case strings.Contains(text, "no such file"), strings.Contains(text, "connection refused"):
-		text = fmt.Sprintf("cannot connect to socket (%s); check that kernel.runtimeEndpoint is correct and the socket is mounted into the agent's container", text)
+		const hint = "check that kernel.runtimeEndpoint is correct and the socket is mounted into the agent's container"
+		text = fmt.Sprintf("cannot connect to socket (%s); %s", text, hint)
 	case strings.Contains(text, "permission denied"):
 		text = "access denied (" + text + "); run the agent as root"
 	}

@@ -10,41 +10,45 @@ import (
 	"github.com/unstale/unstale/test/framework/node"
 )
 
-// TestContainerd runs, stops and removes pods in a real containerd.
+// TestContainerd verifies that Sandboxes follows pods as they are run, stopped and removed in a real containerd.
 func TestContainerd(t *testing.T) {
-	c := node.NewContainerd(t, node.Options{IPv4: "10.99.1.0/24", IPv6: "fd99:1::/64"})
-	runtime := newTestClient(t, "unix://"+c.Socket)
-	version, err := runtime.Version(t.Context())
-	if err != nil || !strings.HasPrefix(version, "containerd ") {
-		t.Errorf("Version() = %q, %v, want containerd", version, err)
-	}
-	run := func(uid string, hostNetwork bool) string {
+	containerd := node.NewContainerd(t, node.Options{IPv4: "10.99.1.0/24", IPv6: "fd99:1::/64"})
+	client := newTestClient(t, "unix://"+containerd.Socket)
+	runPod := func(pod node.Pod) (sandboxID string) {
 		t.Helper()
-		id, _, err := c.RunPod(t.Context(), node.Pod{Namespace: "ns", Name: strings.ToLower(uid), UID: uid,
-			HostNetwork: hostNetwork})
+		sandboxID, _, err := containerd.RunPod(t.Context(), pod)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return id
+		return sandboxID
 	}
-	expectSandboxes := func(want string) {
-		t.Helper()
-		if got := listSandboxes(t, runtime); got != want {
-			t.Errorf("got %s, want %s", got, want)
-		}
+
+	version, err := client.Version(t.Context())
+	if err != nil || !strings.HasPrefix(version, "containerd ") {
+		t.Errorf("Version() = %q, %v, want containerd", version, err)
 	}
-	expectSandboxes("")
-	idA := run("A", false)
-	run("B", true)
-	expectSandboxes("A 10.99.1.2 fd99:1::2, B")
-	testutil.NoError(t, c.StopPod(t.Context(), idA))
-	expectSandboxes("B")
-	run("C", false)
-	expectSandboxes("B, C 10.99.1.3 fd99:1::3")
-	testutil.NoError(t, c.RemovePod(t.Context(), idA))
-	expectSandboxes("B, C 10.99.1.3 fd99:1::3")
-	testutil.NoError(t, c.Close())
-	if _, err := runtime.Sandboxes(t.Context()); err == nil {
+	expectSandboxes(t, client)
+
+	// A pod gets one IP of each family, unless it uses the host network.
+	sandboxA := runPod(node.Pod{Namespace: "ns", Name: "a", UID: "A"})
+	runPod(node.Pod{Namespace: "ns", Name: "b", UID: "B", HostNetwork: true})
+	wantB := sandboxSummary{uid: "B"}
+	expectSandboxes(t, client, sandboxSummary{uid: "A", ips: []string{"10.99.1.2", "fd99:1::2"}}, wantB)
+
+	// Stopping a pod tears down its network, so its sandbox is no longer returned.
+	testutil.NoError(t, containerd.StopPod(t.Context(), sandboxA))
+	expectSandboxes(t, client, wantB)
+
+	// A new pod is returned, and removing the stopped one changes nothing.
+	runPod(node.Pod{Namespace: "ns", Name: "c", UID: "C"})
+	wantC := sandboxSummary{uid: "C", ips: []string{"10.99.1.3", "fd99:1::3"}}
+	expectSandboxes(t, client, wantB, wantC)
+	testutil.NoError(t, containerd.RemovePod(t.Context(), sandboxA))
+	expectSandboxes(t, client, wantB, wantC)
+
+	// The cache is not used as a fallback when containerd is down.
+	testutil.NoError(t, containerd.Close())
+	if _, err := client.Sandboxes(t.Context()); err == nil {
 		t.Error("expected an error after containerd stopped")
 	}
 }

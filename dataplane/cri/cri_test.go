@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -23,12 +24,13 @@ type fakeCRI struct {
 	cri.UnimplementedRuntimeServiceServer
 	mu        sync.Mutex
 	sandboxes map[string]*cri.PodSandboxStatus // keyed by ID
-	err       error
-	hang      bool
-	requested []string // IDs passed to PodSandboxStatus
-	onStatus  func(id string)
+	err       error                            // returned by ListPodSandbox
+	hang      bool                             // ListPodSandbox blocks until the request is canceled
+	requested []string                         // IDs passed to PodSandboxStatus
+	onStatus  func(id string)                  // if set, PodSandboxStatus calls it with mu held, before looking up the sandbox
 }
 
+// ListPodSandbox returns all sandboxes, or f.err if it is set. If f.hang is set, it first waits for the request to be canceled.
 func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxRequest) (*cri.ListPodSandboxResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -44,6 +46,7 @@ func (f *fakeCRI) ListPodSandbox(ctx context.Context, _ *cri.ListPodSandboxReque
 	return list, f.err
 }
 
+// PodSandboxStatus records the request, calls the onStatus hook, and returns the sandbox or a NotFound error.
 func (f *fakeCRI) PodSandboxStatus(_ context.Context, r *cri.PodSandboxStatusRequest) (*cri.PodSandboxStatusResponse, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -58,25 +61,22 @@ func (f *fakeCRI) PodSandboxStatus(_ context.Context, r *cri.PodSandboxStatusReq
 	return &cri.PodSandboxStatusResponse{Status: s}, nil
 }
 
-// setSandbox creates or replaces a sandbox. An empty uid deletes it.
+// setSandbox creates or replaces the sandbox with the given ID. Its pod is named after the lowercase uid, in namespace "ns". The
+// first of ips is the primary IP.
 func (f *fakeCRI) setSandbox(id, uid string, state cri.PodSandboxState, network cri.NamespaceMode, ips ...string) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if uid == "" {
-		delete(f.sandboxes, id)
-		return
-	}
-	s := &cri.PodSandboxStatus{
-		Id: id, State: state, Metadata: &cri.PodSandboxMetadata{Namespace: "ns", Name: strings.ToLower(uid), Uid: uid},
-		Linux: &cri.LinuxPodSandboxStatus{Namespaces: &cri.Namespace{Options: &cri.NamespaceOption{Network: network}}},
+	sandbox := &cri.PodSandboxStatus{
+		Id:       id,
+		State:    state,
+		Metadata: &cri.PodSandboxMetadata{Namespace: "ns", Name: strings.ToLower(uid), Uid: uid},
+		Linux:    &cri.LinuxPodSandboxStatus{Namespaces: &cri.Namespace{Options: &cri.NamespaceOption{Network: network}}},
 	}
 	if len(ips) > 0 {
-		s.Network = &cri.PodSandboxNetworkStatus{Ip: ips[0]}
+		sandbox.Network = &cri.PodSandboxNetworkStatus{Ip: ips[0]}
 		for _, ip := range ips[1:] {
-			s.Network.AdditionalIps = append(s.Network.AdditionalIps, &cri.PodIP{Ip: ip})
+			sandbox.Network.AdditionalIps = append(sandbox.Network.AdditionalIps, &cri.PodIP{Ip: ip})
 		}
 	}
-	f.sandboxes[id] = s
+	f.withLock(func() { f.sandboxes[id] = sandbox })
 }
 
 func (f *fakeCRI) withLock(fn func()) {
@@ -85,14 +85,18 @@ func (f *fakeCRI) withLock(fn func()) {
 	fn()
 }
 
-// drainRequests returns the sorted IDs passed to PodSandboxStatus since the previous call.
-func (f *fakeCRI) drainRequests() string {
+// expectStatusRequests checks that PodSandboxStatus was called for exactly the given sandbox IDs since the previous check. want
+// must be sorted.
+func (f *fakeCRI) expectStatusRequests(t *testing.T, want ...string) {
+	t.Helper()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	requested := f.requested
+
+	slices.Sort(f.requested)
+	if !slices.Equal(f.requested, want) {
+		t.Errorf("got status requests for sandboxes %v, want %v", f.requested, want)
+	}
 	f.requested = nil
-	slices.Sort(requested)
-	return strings.Join(requested, " ")
 }
 
 // serve listens on socket until stop is called or the test ends.
@@ -114,6 +118,7 @@ func (f *fakeCRI) serve(t *testing.T, socket string) (stop func()) {
 	return stop
 }
 
+// newFakeCRI serves an empty fake runtime for the duration of the test, and returns it with a client that is connected to it.
 func newFakeCRI(t *testing.T) (*fakeCRI, *Client) {
 	t.Helper()
 	f := &fakeCRI{sandboxes: map[string]*cri.PodSandboxStatus{}}
@@ -122,6 +127,7 @@ func newFakeCRI(t *testing.T) (*fakeCRI, *Client) {
 	return f, newTestClient(t, "unix://"+socket)
 }
 
+// newTestClient returns a Client for endpoint that is closed when the test ends.
 func newTestClient(t *testing.T, endpoint string) *Client {
 	t.Helper()
 	c, err := New(endpoint)
@@ -132,26 +138,40 @@ func newTestClient(t *testing.T, endpoint string) *Client {
 	return c
 }
 
-// listSandboxes formats the result of c.Sandboxes, for example "A 10.0.0.1 fd00::1".
-func listSandboxes(t *testing.T, c *Client) string {
+// sandboxSummary holds the fields of a podip.Sandbox that the tests compare.
+type sandboxSummary struct {
+	uid     string
+	stopped bool
+	ips     []string
+}
+
+// listSandboxes returns the result of c.Sandboxes, sorted by pod UID. It fails the test on error.
+func listSandboxes(t *testing.T, c *Client) []sandboxSummary {
 	t.Helper()
 	sandboxes, err := c.Sandboxes(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	var texts []string
-	for _, s := range sandboxes {
-		text := s.Pod.UID
-		if !s.Ready {
-			text += " (stopped)"
+
+	var summaries []sandboxSummary
+	for _, sandbox := range sandboxes {
+		summary := sandboxSummary{uid: sandbox.Pod.UID, stopped: !sandbox.Ready}
+		for _, ip := range sandbox.IPs {
+			summary.ips = append(summary.ips, ip.String())
 		}
-		for _, ip := range s.IPs {
-			text += " " + ip.String()
-		}
-		texts = append(texts, text)
+		summaries = append(summaries, summary)
 	}
-	slices.Sort(texts)
-	return strings.Join(texts, ", ")
+	slices.SortFunc(summaries, func(a, b sandboxSummary) int { return strings.Compare(a.uid, b.uid) })
+	return summaries
+}
+
+// expectSandboxes checks that c.Sandboxes returns exactly want, which must be sorted by pod UID.
+func expectSandboxes(t *testing.T, c *Client, want ...sandboxSummary) {
+	t.Helper()
+	got := listSandboxes(t, c)
+	if !reflect.DeepEqual(got, want) {
+		t.Errorf("got sandboxes %+v, want %+v", got, want)
+	}
 }
 
 const (
@@ -161,11 +181,12 @@ const (
 	nodeNetwork = cri.NamespaceMode_NODE
 )
 
+// TestCRISandboxes verifies that Sandboxes returns the sandboxes that are ready or have IPs, with normalized IPs, and without
+// the IPs of host-network sandboxes.
 func TestCRISandboxes(t *testing.T) {
 	f, c := newFakeCRI(t)
-	if got := listSandboxes(t, c); got != "" {
-		t.Errorf("got %q, want none", got)
-	}
+	expectSandboxes(t, c)
+
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1", "fd00::1")
 	f.setSandbox("2", "B", notReady, podNetwork, "10.0.0.2") // network not yet torn down
 	f.setSandbox("3", "C", notReady, podNetwork)             // network torn down
@@ -173,12 +194,18 @@ func TestCRISandboxes(t *testing.T) {
 	f.setSandbox("5", "E", ready, podNetwork, "::ffff:10.0.0.5")
 	f.setSandbox("6", "F", ready, podNetwork) // IP not yet reported
 	f.withLock(func() { f.sandboxes["7"] = &cri.PodSandboxStatus{Id: "7"} })
-	if got, want := listSandboxes(t, c), ", A 10.0.0.1 fd00::1, B (stopped) 10.0.0.2, D, E 10.0.0.5, F"; got != want {
-		t.Errorf("got %q, want %q", got, want)
+	want := []sandboxSummary{
+		{uid: ""}, // sandbox 7, which has no metadata
+		{uid: "A", ips: []string{"10.0.0.1", "fd00::1"}},
+		{uid: "B", stopped: true, ips: []string{"10.0.0.2"}},
+		{uid: "D"},
+		{uid: "E", ips: []string{"10.0.0.5"}},
+		{uid: "F"},
 	}
-	if got, want := listSandboxes(t, c), ", A 10.0.0.1 fd00::1, B (stopped) 10.0.0.2, D, E 10.0.0.5, F"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	expectSandboxes(t, c, want...)
+
+	// The second call, which uses the cache, returns the same.
+	expectSandboxes(t, c, want...)
 }
 
 // TestCRICachesStatus checks that a status is only fetched again if it can have changed.
@@ -190,117 +217,131 @@ func TestCRICachesStatus(t *testing.T) {
 	f.setSandbox("4", "D", ready, nodeNetwork, "192.168.0.1")
 	f.setSandbox("6", "F", ready, podNetwork)
 
+	listSandboxes(t, c)
+	f.expectStatusRequests(t, "1", "2", "3", "4", "6")
+
 	// After the first list, only sandboxes 2 (stopped with an IP) and 6 (ready without one) are fetched again.
-	for _, want := range []string{"1 2 3 4 6", "2 6", "2 6"} {
+	for range 2 {
 		listSandboxes(t, c)
-		if got := f.drainRequests(); got != want {
-			t.Errorf("got status requests for %s, want %s", got, want)
-		}
+		f.expectStatusRequests(t, "2", "6")
 	}
 
 	// Sandbox 1 stops, 2 releases its IP, 6 gets one, and 4 is removed.
 	f.setSandbox("1", "A", notReady, podNetwork, "10.0.0.1")
 	f.setSandbox("2", "B", notReady, podNetwork)
 	f.setSandbox("6", "F", ready, podNetwork, "10.0.0.6")
-	f.setSandbox("4", "", notReady, nodeNetwork)
-	if got, want := listSandboxes(t, c), "A (stopped) 10.0.0.1, F 10.0.0.6"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-	if got, want := f.drainRequests(), "1 2 6"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	f.withLock(func() { delete(f.sandboxes, "4") })
+	wantF := sandboxSummary{uid: "F", ips: []string{"10.0.0.6"}}
+	expectSandboxes(t, c, sandboxSummary{uid: "A", stopped: true, ips: []string{"10.0.0.1"}}, wantF)
+	f.expectStatusRequests(t, "1", "2", "6")
 
 	// The stopped sandbox 1 releases its IP without a change of state.
 	f.setSandbox("1", "A", notReady, podNetwork)
-	if got, want := listSandboxes(t, c), "F 10.0.0.6"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-	f.setSandbox("4", "D", ready, podNetwork, "10.0.0.4") // reused ID
-	if got, want := listSandboxes(t, c), "D 10.0.0.4, F 10.0.0.6"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	expectSandboxes(t, c, wantF)
+
+	// A new sandbox reuses ID 4, and must not get the cached status of the old one.
+	f.setSandbox("4", "D", ready, podNetwork, "10.0.0.4")
+	expectSandboxes(t, c, sandboxSummary{uid: "D", ips: []string{"10.0.0.4"}}, wantF)
+
+	// All five sandboxes have now settled, and are cached.
 	if len(c.cache) != 5 {
 		t.Errorf("cache size = %d, want 5", len(c.cache))
 	}
 }
 
-// TestCRISandboxChangesAfterList removes or stops a sandbox between ListPodSandbox and PodSandboxStatus.
+// TestCRISandboxChangesAfterList verifies that a sandbox that is removed or stopped between ListPodSandbox and PodSandboxStatus
+// is left out, and that this does not hide a later sandbox with the same ID.
 func TestCRISandboxChangesAfterList(t *testing.T) {
 	f, c := newFakeCRI(t)
-	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	f.withLock(func() { f.onStatus = func(id string) { delete(f.sandboxes, id) } })
-	if got := listSandboxes(t, c); got != "" {
-		t.Errorf("got %q, want none", got)
+	removeSandbox := func(id string) { delete(f.sandboxes, id) }
+	stopSandbox := func(id string) {
+		f.sandboxes[id] = &cri.PodSandboxStatus{Id: id, State: notReady, Metadata: f.sandboxes[id].Metadata}
 	}
+
+	// The sandbox is removed after it was listed.
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	f.withLock(func() {
-		f.onStatus = func(id string) {
-			f.sandboxes[id] = &cri.PodSandboxStatus{Id: id, State: notReady, Metadata: f.sandboxes[id].Metadata}
-		}
-	})
-	if got := listSandboxes(t, c); got != "" {
-		t.Errorf("got %q, want none", got)
-	}
+	f.withLock(func() { f.onStatus = removeSandbox })
+	expectSandboxes(t, c)
+
+	// The sandbox is stopped and loses its IP after it was listed.
+	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+	f.withLock(func() { f.onStatus = stopSandbox })
+	expectSandboxes(t, c)
+
+	// The sandbox stays ready.
 	f.withLock(func() { f.onStatus = nil })
 	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	if got, want := listSandboxes(t, c), "A 10.0.0.1"; got != want {
-		t.Errorf("got %q, want %q", got, want)
+	expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.1"}})
+}
+
+// expectQueryError checks that c.Sandboxes returns no sandboxes, and an error that contains the endpoint and all substrings.
+func expectQueryError(t *testing.T, c *Client, substrings ...string) {
+	t.Helper()
+	sandboxes, err := c.Sandboxes(t.Context())
+	if err == nil || sandboxes != nil {
+		t.Errorf("Sandboxes() = %v, %v, want nil and an error", sandboxes, err)
+		return
+	}
+	for _, substring := range append(substrings, "query container runtime at "+c.endpoint) {
+		if !strings.Contains(err.Error(), substring) {
+			t.Errorf("error %q does not contain %q", err, substring)
+		}
 	}
 }
 
 // TestCRIErrors checks that errors include the endpoint, cause and hint, and come without partial results.
 func TestCRIErrors(t *testing.T) {
-	f, c := newFakeCRI(t)
-	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	expectError := func(c *Client, substrings ...string) {
-		t.Helper()
-		sandboxes, err := c.Sandboxes(t.Context())
-		if err == nil || sandboxes != nil {
-			t.Errorf("Sandboxes() = %v, %v, want nil and an error", sandboxes, err)
-			return
+	t.Run("gRPC errors", func(t *testing.T) {
+		f, c := newFakeCRI(t)
+		f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+
+		f.withLock(func() { f.err = status.Error(codes.Internal, "injected error") })
+		expectQueryError(t, c, "injected error")
+
+		f.withLock(func() { f.err = status.Error(codes.Unimplemented, "unknown service") })
+		expectQueryError(t, c, "CRI v1 is not supported", "unknown service")
+
+		f.withLock(func() { f.err = status.Error(codes.DeadlineExceeded, "slow") })
+		expectQueryError(t, c, "timed out after 5s")
+
+		// The client recovers when the runtime does.
+		f.withLock(func() { f.err = nil })
+		expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.1"}})
+	})
+
+	t.Run("invalid IP", func(t *testing.T) {
+		f, c := newFakeCRI(t)
+		f.setSandbox("1", "A", ready, podNetwork, "x", "y")
+		_, err := c.Sandboxes(t.Context())
+		if err == nil || !strings.Contains(err.Error(), `reported pod ns/a with invalid IP "x"`) {
+			t.Errorf("got %v, want an invalid IP error", err)
 		}
-		for _, substring := range append(substrings, "query container runtime at "+c.endpoint) {
-			if !strings.Contains(err.Error(), substring) {
-				t.Errorf("error %q does not contain %q", err, substring)
-			}
+
+		// The invalid status was not cached.
+		f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
+		expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.1"}})
+	})
+
+	t.Run("missing socket", func(t *testing.T) {
+		socket := filepath.Join(t.TempDir(), "missing.sock")
+		expectQueryError(t, newTestClient(t, socket), "cannot connect to socket", "mounted into the agent's container")
+
+		_, err := newTestClient(t, socket).Version(t.Context())
+		if err == nil || !strings.Contains(err.Error(), "cannot connect to socket") {
+			t.Errorf("got %v, want a connection error", err)
 		}
-	}
+	})
 
-	// The runtime returns gRPC errors.
-	f.withLock(func() { f.err = status.Error(codes.Internal, "injected error") })
-	expectError(c, "injected error")
-	f.withLock(func() { f.err = status.Error(codes.Unimplemented, "unknown service") })
-	expectError(c, "CRI v1 is not supported", "unknown service")
-	f.withLock(func() { f.err = status.Error(codes.DeadlineExceeded, "slow") })
-	expectError(c, "timed out after 5s")
-
-	// The runtime reports an invalid IP, and then a valid one.
-	f.withLock(func() { f.err = nil })
-	f.setSandbox("1", "A", ready, podNetwork, "x", "y")
-	if _, err := c.Sandboxes(t.Context()); err == nil ||
-		!strings.Contains(err.Error(), `reported pod ns/a with invalid IP "x"`) {
-		t.Errorf("got %v, want an invalid IP error", err)
-	}
-	f.setSandbox("1", "A", ready, podNetwork, "10.0.0.1")
-	if got, want := listSandboxes(t, c), "A 10.0.0.1"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
-
-	// The socket does not exist.
-	missingSocket := filepath.Join(t.TempDir(), "missing.sock")
-	expectError(newTestClient(t, missingSocket), "cannot connect to socket", "mounted into the agent's container")
-	if _, err := newTestClient(t, missingSocket).Version(t.Context()); err == nil ||
-		!strings.Contains(err.Error(), "cannot connect to socket") {
-		t.Errorf("got %v, want a connection error", err)
-	}
-
-	// The runtime hangs, and the context is canceled.
-	f.withLock(func() { f.hang = true })
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := c.Sandboxes(ctx); err == nil {
-		t.Error("expected an error for a canceled context")
-	}
+	t.Run("canceled context", func(t *testing.T) {
+		f, c := newFakeCRI(t)
+		expectSandboxes(t, c) // establish the connection
+		f.withLock(func() { f.hang = true })
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if _, err := c.Sandboxes(ctx); err == nil {
+			t.Error("expected an error for a canceled context")
+		}
+	})
 }
 
 // TestCRIReconnects checks that the client recovers from a runtime restart.
@@ -310,13 +351,14 @@ func TestCRIReconnects(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "cri.sock")
 	stop := f.serve(t, socket)
 	c := newTestClient(t, socket)
-	if got, want := listSandboxes(t, c), "A 10.0.0.1"; got != want {
-		t.Errorf("got %q, want %q", got, want)
-	}
+	expectSandboxes(t, c, sandboxSummary{uid: "A", ips: []string{"10.0.0.1"}})
+
 	stop()
 	if _, err := c.Sandboxes(t.Context()); err == nil {
 		t.Error("expected an error while the runtime is down")
 	}
+
+	// Restart the runtime, and retry until the client has reconnected.
 	f.serve(t, socket)
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
@@ -328,10 +370,11 @@ func TestCRIReconnects(t *testing.T) {
 		if ctx.Err() != nil {
 			t.Fatalf("client did not reconnect: %v", err)
 		}
-		c.conn.ResetConnectBackoff()
+		c.conn.ResetConnectBackoff() // do not wait for gRPC's next connection attempt
 	}
 }
 
+// TestNewRejectsInvalidEndpoint verifies that New accepts only the absolute path of a Unix socket.
 func TestNewRejectsInvalidEndpoint(t *testing.T) {
 	for _, endpoint := range []string{"", "tcp://127.0.0.1:1", "unix://relative", "relative", "npipe:////./pipe/x"} {
 		if c, err := New(endpoint); err == nil {

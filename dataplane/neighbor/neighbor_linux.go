@@ -29,38 +29,50 @@ func (Table) Read(_ context.Context, filter *dataplane.IPFilter, visit func(data
 	if filter.Empty() {
 		return nil
 	}
-	all, err := netlink.NeighList(0, netlink.FAMILY_ALL)
+
+	const allInterfaces = 0
+	neighbors, err := netlink.NeighList(allInterfaces, netlink.FAMILY_ALL)
 	if err != nil {
 		return newTableError("list neighbors", err)
 	}
-	for i := range all {
-		if e, ok := neighborEntry(&all[i]); ok && filter.Has(e.IP) {
-			visit(e)
+	for i := range neighbors {
+		entry, removable := neighborEntry(&neighbors[i])
+		if removable && filter.Has(entry.IP) {
+			visit(entry)
 		}
 	}
 	return nil
 }
 
-// neighborEntry converts n to an Entry. It returns false if n must not be removed.
+// neighborEntry converts n to an Entry. It returns false if n must not be removed, which is the case unless it is a resolved
+// unicast neighbor that the kernel learned by itself and that has no special flags.
 func neighborEntry(n *netlink.Neigh) (dataplane.Entry, bool) {
 	ip, ok := netip.AddrFromSlice(n.IP)
 	ip = ip.Unmap()
 	if !ok || ip.IsUnspecified() || ip.IsMulticast() {
 		return dataplane.Entry{}, false
 	}
+
 	staticOrUnresolved := n.State&(staticStates|unresolvedStates) != 0 || n.State == unix.NUD_NONE
 	protected := n.Flags&protectedFlags != 0 || n.FlagsExt != 0
 	if staticOrUnresolved || protected {
 		return dataplane.Entry{}, false
 	}
-	index := binary.NativeEndian.AppendUint32(nil, uint32(n.LinkIndex))
+
 	// The key is the interface index followed by the IP.
+	key := binary.NativeEndian.AppendUint32(nil, uint32(n.LinkIndex))
+	key = append(key, ip.AsSlice()...)
 	return dataplane.Entry{
-		Table: TargetName, IP: ip, Text: fmt.Sprintf("%s on interface %d, %s", ip, n.LinkIndex, n.HardwareAddr),
-		Key: append(index, ip.AsSlice()...), Value: n.HardwareAddr,
+		Table: TargetName,
+		IP:    ip,
+		Text:  fmt.Sprintf("%s on interface %d, %s", ip, n.LinkIndex, n.HardwareAddr),
+		Key:   key,
+		Value: n.HardwareAddr,
 	}, true
 }
 
+// newTableError converts the netlink error of the named operation to a TableError. The netlink package's error for an
+// interrupted dump is replaced with the one that all tables use.
 func newTableError(op string, err error) *dataplane.TableError {
 	if errors.Is(err, netlink.ErrDumpInterrupted) {
 		err = dataplane.ErrDumpInterrupted
@@ -68,19 +80,21 @@ func newTableError(op string, err error) *dataplane.TableError {
 	return nfnetlink.TableError(op, "", err)
 }
 
-// Remove deletes neighbors that are still removable and have the same MAC address. It returns one outcome per entry.
+// Remove reads the table again, and deletes the neighbors that are still removable and have the same MAC address. It returns
+// one outcome per entry.
 func (t Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+	currentByKey := map[string]dataplane.Entry{}
+	readErr := t.Read(ctx, nil, func(e dataplane.Entry) { currentByKey[string(e.Key)] = e })
+
 	outcomes := make([]dataplane.Outcome, len(entries))
-	byKey := map[string]dataplane.Entry{}
-	err := t.Read(ctx, nil, func(e dataplane.Entry) { byKey[string(e.Key)] = e })
 	for i, e := range entries {
-		current, ok := byKey[string(e.Key)]
+		current, found := currentByKey[string(e.Key)]
 		switch {
-		case err != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
-		case !ok:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound} // deleted or no longer removable
-		case !bytes.Equal(current.Value, e.Value):
+		case readErr != nil:
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: readErr}
+		case !found: // deleted, or no longer removable
+			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
+		case !bytes.Equal(current.Value, e.Value): // the IP now resolves to another MAC address
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict}
 		default:
 			outcomes[i] = deleteNeighbor(e)
@@ -89,8 +103,9 @@ func (t Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplan
 	return outcomes
 }
 
+// deleteNeighbor deletes one neighbor from the kernel. The result is NotFound if the neighbor or its interface no longer exists.
 func deleteNeighbor(e dataplane.Entry) dataplane.Outcome {
-	index := binary.NativeEndian.Uint32(e.Key)
+	index := binary.NativeEndian.Uint32(e.Key) // the key starts with the interface index
 	err := netlink.NeighDel(&netlink.Neigh{LinkIndex: int(index), IP: e.IP.AsSlice()})
 	switch {
 	case err == nil:

@@ -26,17 +26,22 @@ func (i *Identity) Equal(other *Identity) bool {
 	if i == nil || other == nil {
 		return i == other
 	}
-	return !i.Truncated && !other.Truncated && i.Namespace == other.Namespace &&
-		maps.Equal(i.Labels, other.Labels) && slices.Equal(i.NamedPorts, other.NamedPorts)
+	if i.Truncated || other.Truncated {
+		return false // the dropped fields may differ
+	}
+	return i.Namespace == other.Namespace &&
+		maps.Equal(i.Labels, other.Labels) &&
+		slices.Equal(i.NamedPorts, other.NamedPorts)
 }
 
 // maxIdentityBytes limits the JSON size of a tracked identity. Labels are user input, and MaxReleases identities plus
 // those of a node's pods must fit in the 16 MiB journal.
 const maxIdentityBytes = 4 << 10
 
-// Bounded returns i, or a truncated identity if i exceeds 4 KiB as JSON.
+// Bounded returns i if it takes at most 4 KiB as JSON. Otherwise, it returns a truncated identity that has only the namespace.
 func (i *Identity) Bounded() *Identity {
-	if data, err := json.Marshal(i); err != nil || len(data) > maxIdentityBytes {
+	data, err := json.Marshal(i)
+	if err != nil || len(data) > maxIdentityBytes {
 		return &Identity{Namespace: i.Namespace, Truncated: true}
 	}
 	return i

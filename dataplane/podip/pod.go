@@ -78,7 +78,8 @@ func (p *Pod) HasLostSandbox() bool {
 	return p.Phase == PodRunning && p.SandboxLost && len(p.IPs) > 0
 }
 
-// ipsUnknown reports whether status.podIPs is empty in phase Pending or Unknown, where that does not imply a release.
+// ipsUnknown reports whether status.podIPs is empty although the pod may still have IPs. That is the case in phases Pending and
+// Unknown, unless the pod is terminating. In all other cases, an empty list means that the pod has released its IPs.
 func (p *Pod) ipsUnknown() bool {
 	return len(p.IPs) == 0 && !p.Terminating && p.Phase != PodRunning && !p.IsTerminal()
 }
@@ -88,5 +89,8 @@ const maxGracePeriod = 10 * time.Minute
 
 // GracePeriod converts terminationGracePeriodSeconds to a duration between 0 and 10 minutes.
 func GracePeriod(seconds int64) time.Duration {
-	return time.Duration(min(max(seconds, 0), int64(maxGracePeriod/time.Second))) * time.Second
+	// Clamp before converting, because a large number of seconds would overflow a Duration.
+	const maxSeconds = int64(maxGracePeriod / time.Second)
+	seconds = min(max(seconds, 0), maxSeconds)
+	return time.Duration(seconds) * time.Second
 }

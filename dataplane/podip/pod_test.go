@@ -12,39 +12,88 @@ import (
 // TestPodHasIP verifies that status and annotation IPs count only for non-terminal pods on the pod network.
 func TestPodHasIP(t *testing.T) {
 	ip := testutil.IP("10.0.0.1")
-	for _, test := range []struct {
-		name        string
-		pod         podip.Pod
-		has, claims bool
+	otherIP := testutil.IP("10.0.0.2")
+	ips := []netip.Addr{ip}
+
+	tests := []struct {
+		name            string
+		pod             podip.Pod
+		wantIP          bool
+		wantAnnotatedIP bool
 	}{
-		{"primary IP", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{ip}}, true, false},
-		{"secondary IP", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{testutil.IP("fd00::1"), ip}}, true,
-			false},
-		{"annotated IP", podip.Pod{Phase: podip.PodRunning, AnnotatedIPs: []netip.Addr{ip}}, false, true},
-		{"annotated IP of pending pod",
-			podip.Pod{Phase: podip.PodPending, AnnotatedIPs: []netip.Addr{testutil.IP("10.0.0.2"), ip}}, false, true},
-		{"pending pod", podip.Pod{Phase: podip.PodPending, IPs: []netip.Addr{ip}}, true, false},
-		{"terminating pod", podip.Pod{Phase: podip.PodRunning, Terminating: true, IPs: []netip.Addr{ip},
-			AnnotatedIPs: []netip.Addr{ip}}, true, true},
-		{"lost sandbox", podip.Pod{Phase: podip.PodRunning, SandboxLost: true, IPs: []netip.Addr{ip}}, true,
-			false},
-		{"stopped containers that may restart",
-			podip.Pod{Phase: podip.PodRunning, Stopped: true, IPs: []netip.Addr{ip}}, true, false},
-		{"unknown phase", podip.Pod{Phase: "Unknown", IPs: []netip.Addr{ip}, AnnotatedIPs: []netip.Addr{ip}}, true,
-			true},
-		{"succeeded pod", podip.Pod{Phase: podip.PodSucceeded, IPs: []netip.Addr{ip}, AnnotatedIPs: []netip.Addr{ip}},
-			false, false},
-		{"failed pod", podip.Pod{Phase: podip.PodFailed, IPs: []netip.Addr{ip}, AnnotatedIPs: []netip.Addr{ip}}, false,
-			false},
-		{"hostNetwork pod", podip.Pod{Phase: podip.PodRunning, HostNetwork: true, IPs: []netip.Addr{ip},
-			AnnotatedIPs: []netip.Addr{ip}}, false, false},
-		{"different IP", podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{testutil.IP("10.0.0.2")},
-			AnnotatedIPs: []netip.Addr{testutil.IP("10.0.0.2")}}, false, false},
-	} {
-		if has, claims := test.pod.HasIP(ip), test.pod.HasAnnotatedIP(ip, test.pod.Created); has != test.has ||
-			claims != test.claims {
-			t.Errorf("%s: HasIP = %v, HasAnnotatedIP = %v; want %v, %v", test.name, has, claims, test.has, test.claims)
-		}
+		{
+			name:   "primary IP",
+			pod:    podip.Pod{Phase: podip.PodRunning, IPs: ips},
+			wantIP: true,
+		},
+		{
+			name:   "secondary IP",
+			pod:    podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{testutil.IP("fd00::1"), ip}},
+			wantIP: true,
+		},
+		{
+			name:            "annotated IP",
+			pod:             podip.Pod{Phase: podip.PodRunning, AnnotatedIPs: ips},
+			wantAnnotatedIP: true,
+		},
+		{
+			name:            "annotated IP of pending pod",
+			pod:             podip.Pod{Phase: podip.PodPending, AnnotatedIPs: []netip.Addr{otherIP, ip}},
+			wantAnnotatedIP: true,
+		},
+		{
+			name:   "pending pod",
+			pod:    podip.Pod{Phase: podip.PodPending, IPs: ips},
+			wantIP: true,
+		},
+		{
+			name:            "terminating pod",
+			pod:             podip.Pod{Phase: podip.PodRunning, Terminating: true, IPs: ips, AnnotatedIPs: ips},
+			wantIP:          true,
+			wantAnnotatedIP: true,
+		},
+		{
+			name:   "lost sandbox",
+			pod:    podip.Pod{Phase: podip.PodRunning, SandboxLost: true, IPs: ips},
+			wantIP: true,
+		},
+		{
+			name:   "stopped containers that may restart",
+			pod:    podip.Pod{Phase: podip.PodRunning, Stopped: true, IPs: ips},
+			wantIP: true,
+		},
+		{
+			name:            "unknown phase",
+			pod:             podip.Pod{Phase: "Unknown", IPs: ips, AnnotatedIPs: ips},
+			wantIP:          true,
+			wantAnnotatedIP: true,
+		},
+		{
+			name: "succeeded pod",
+			pod:  podip.Pod{Phase: podip.PodSucceeded, IPs: ips, AnnotatedIPs: ips},
+		},
+		{
+			name: "failed pod",
+			pod:  podip.Pod{Phase: podip.PodFailed, IPs: ips, AnnotatedIPs: ips},
+		},
+		{
+			name: "hostNetwork pod",
+			pod:  podip.Pod{Phase: podip.PodRunning, HostNetwork: true, IPs: ips, AnnotatedIPs: ips},
+		},
+		{
+			name: "different IP",
+			pod:  podip.Pod{Phase: podip.PodRunning, IPs: []netip.Addr{otherIP}, AnnotatedIPs: []netip.Addr{otherIP}},
+		},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			if got := test.pod.HasIP(ip); got != test.wantIP {
+				t.Errorf("HasIP() = %v, want %v", got, test.wantIP)
+			}
+			if got := test.pod.HasAnnotatedIP(ip, test.pod.Created); got != test.wantAnnotatedIP {
+				t.Errorf("HasAnnotatedIP() = %v, want %v", got, test.wantAnnotatedIP)
+			}
+		})
 	}
 }
 
@@ -53,27 +102,39 @@ func TestPodHasIP(t *testing.T) {
 func TestPodHasLostSandbox(t *testing.T) {
 	ips := []netip.Addr{testutil.IP("10.0.0.1")}
 	for _, test := range []struct {
+		name string
 		pod  podip.Pod
 		want bool
 	}{
-		{podip.Pod{Phase: podip.PodRunning, SandboxLost: true, IPs: ips}, true},
-		{podip.Pod{Phase: podip.PodRunning, SandboxLost: true, Terminating: true, IPs: ips}, true},
-		{podip.Pod{Phase: podip.PodRunning, IPs: ips}, false},
-		{podip.Pod{Phase: podip.PodRunning, SandboxLost: true}, false},
-		{podip.Pod{Phase: podip.PodPending, SandboxLost: true, IPs: ips}, false},
-		{podip.Pod{Phase: podip.PodSucceeded, SandboxLost: true, IPs: ips}, false},
+		{name: "running", pod: podip.Pod{Phase: podip.PodRunning, SandboxLost: true, IPs: ips}, want: true},
+		{name: "terminating", pod: podip.Pod{Phase: podip.PodRunning, SandboxLost: true, Terminating: true, IPs: ips}, want: true},
+		{name: "sandbox exists", pod: podip.Pod{Phase: podip.PodRunning, IPs: ips}, want: false},
+		{name: "no IP", pod: podip.Pod{Phase: podip.PodRunning, SandboxLost: true}, want: false},
+		{name: "pending", pod: podip.Pod{Phase: podip.PodPending, SandboxLost: true, IPs: ips}, want: false},
+		{name: "succeeded", pod: podip.Pod{Phase: podip.PodSucceeded, SandboxLost: true, IPs: ips}, want: false},
 	} {
 		if got := test.pod.HasLostSandbox(); got != test.want {
-			t.Errorf("HasLostSandbox() of %+v = %v, want %v", test.pod, got, test.want)
+			t.Errorf("%s: HasLostSandbox() = %v, want %v", test.name, got, test.want)
 		}
 	}
 }
 
+// TestGracePeriod verifies that terminationGracePeriodSeconds is clamped to between 0 and 10 minutes.
 func TestGracePeriod(t *testing.T) {
-	for n, want := range map[int64]time.Duration{-1: 0, 0: 0, 1: time.Second, 30: 30 * time.Second,
-		3600: 10 * time.Minute, 1 << 62: 10 * time.Minute} {
-		if got := podip.GracePeriod(n); got != want {
-			t.Errorf("GracePeriod(%d) = %s, want %s", n, got, want)
+	tests := []struct {
+		seconds int64
+		want    time.Duration
+	}{
+		{seconds: -1, want: 0},
+		{seconds: 0, want: 0},
+		{seconds: 1, want: time.Second},
+		{seconds: 30, want: 30 * time.Second},
+		{seconds: 3600, want: 10 * time.Minute},
+		{seconds: 1 << 62, want: 10 * time.Minute}, // would overflow a Duration
+	}
+	for _, test := range tests {
+		if got := podip.GracePeriod(test.seconds); got != test.want {
+			t.Errorf("GracePeriod(%d) = %s, want %s", test.seconds, got, test.want)
 		}
 	}
 }

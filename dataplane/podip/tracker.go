@@ -28,7 +28,7 @@ type Release struct {
 	NotBefore time.Time
 }
 
-// ReadyAt returns the end of the grace period or NotBefore, whichever is later.
+// ReadyAt returns when both the grace period has elapsed, and the containers of a force-deleted pod must have stopped.
 func (r *Release) ReadyAt(gracePeriod time.Duration) time.Time {
 	if at := r.Since.Add(gracePeriod); at.After(r.NotBefore) {
 		return at
@@ -76,117 +76,154 @@ type trackedIP struct {
 	release *Release // nil while the pod holds the IP
 }
 
-// NewTracker returns a Tracker initialized from checkpoint, which may be empty.
+// newTrackedPod returns a trackedPod that has no state and no IPs yet.
+func newTrackedPod() *trackedPod {
+	return &trackedPod{ips: map[netip.Addr]*trackedIP{}, secondary: map[netip.Addr]bool{}}
+}
+
+// NewTracker returns a Tracker initialized from checkpoint, which may be empty. The checkpointed pods are assumed to still hold
+// their IPs until Update, Delete or MarkSynced shows otherwise.
 func NewTracker(checkpoint Checkpoint) *Tracker {
 	t := &Tracker{pods: map[string]*trackedPod{}}
-	for _, p := range checkpoint.Pods {
-		tracked := &trackedPod{
-			Pod:            Pod{PodRef: p.PodRef, Identity: p.Identity, GracePeriod: GracePeriod(p.GraceSeconds), Stopped: p.Stopped},
-			fromCheckpoint: true,
-			ips:            map[netip.Addr]*trackedIP{},
-			secondary:      map[netip.Addr]bool{},
+	for _, record := range checkpoint.Pods {
+		tracked := newTrackedPod()
+		tracked.fromCheckpoint = true
+		tracked.Pod = Pod{
+			PodRef:      record.PodRef,
+			Identity:    record.Identity,
+			GracePeriod: GracePeriod(record.GraceSeconds),
+			Stopped:     record.Stopped,
 		}
-		for _, ip := range p.PrimaryIPs {
+		for _, ip := range record.PrimaryIPs {
 			tracked.ips[ip] = &trackedIP{primary: true}
 		}
-		for _, ip := range p.SecondaryIPs {
-			tracked.ips[ip] = &trackedIP{}
+		for _, ip := range record.SecondaryIPs {
+			tracked.ips[ip] = &trackedIP{primary: false}
 			tracked.secondary[ip] = true
 		}
-		t.pods[p.UID] = tracked
+		t.pods[record.UID] = tracked
 	}
 	return t
 }
 
-// Checkpoint returns the state to persist and resets Changed. The caller must save the result or call MarkChanged.
+// Checkpoint returns the state to persist, which is a record for each pod that has IPs, sorted by UID. It resets Changed, so the
+// caller must save the result or call MarkChanged.
 func (t *Tracker) Checkpoint(bootID string) Checkpoint {
 	t.changed = false
 	checkpoint := Checkpoint{BootID: bootID}
 	for _, uid := range slices.Sorted(maps.Keys(t.pods)) {
 		tracked := t.pods[uid]
-		p := PodRecord{PodRef: tracked.PodRef, GraceSeconds: int64(tracked.GracePeriod / time.Second),
-			Stopped: tracked.Stopped, Identity: tracked.Identity}
-		for _, ip := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
-			if tracked.ips[ip].primary {
-				p.PrimaryIPs = append(p.PrimaryIPs, ip)
-			} else {
-				p.SecondaryIPs = append(p.SecondaryIPs, ip)
-			}
-		}
 		if len(tracked.ips) > 0 {
-			checkpoint.Pods = append(checkpoint.Pods, p)
+			checkpoint.Pods = append(checkpoint.Pods, tracked.toRecord())
 		}
 	}
 	return checkpoint
 }
 
+// toRecord converts the pod to its checkpointed form. The record lists current and released IPs alike, because releases are
+// detected again after a restart.
+func (tracked *trackedPod) toRecord() PodRecord {
+	record := PodRecord{
+		PodRef:       tracked.PodRef,
+		GraceSeconds: int64(tracked.GracePeriod / time.Second),
+		Stopped:      tracked.Stopped,
+		Identity:     tracked.Identity,
+	}
+	for _, ip := range slices.SortedFunc(maps.Keys(tracked.ips), netip.Addr.Compare) {
+		if tracked.ips[ip].primary {
+			record.PrimaryIPs = append(record.PrimaryIPs, ip)
+		} else {
+			record.SecondaryIPs = append(record.SecondaryIPs, ip)
+		}
+	}
+	return record
+}
+
 // Changed reports whether the state may have changed since the last Checkpoint.
 func (t *Tracker) Changed() bool { return t.changed }
 
-// Update records the current state of a pod. Late updates for a deleted pod are ignored.
+// Update records the current state of a pod, and releases the IPs that it no longer holds. If the pod replaces an older one with
+// the same name, the older one is treated as deleted. Late updates for a deleted or replaced pod are ignored.
 func (t *Tracker) Update(p Pod, now time.Time) {
 	tracked := t.pods[p.UID]
 	if tracked != nil && tracked.deleted {
 		return
 	}
-	for uid, other := range t.pods {
-		if uid == p.UID || other.deleted || other.Namespace != p.Namespace || other.Name != p.Name {
-			continue
-		}
-		switch {
-		case other.fromCheckpoint || other.Created.Before(p.Created):
-			t.Delete(uid, now) // replaced by a pod with the same name
-		case p.Created.Before(other.Created): // late update for the replaced pod
-			t.Delete(p.UID, now)
-			return
-		}
+	replaced := t.resolveNameReuse(&p, now)
+	if replaced {
+		return
 	}
+
 	if tracked == nil {
-		tracked = &trackedPod{ips: map[netip.Addr]*trackedIP{}, secondary: map[netip.Addr]bool{}}
+		tracked = newTrackedPod()
 		t.pods[p.UID] = tracked
 	}
 	tracked.observeStatus(p, now)
+
 	for _, ip := range p.IPs {
-		if tracked.ips[ip] != nil && tracked.ips[ip].release == nil {
+		state := tracked.ips[ip]
+		holdsIP := state != nil && state.release == nil
+		if holdsIP {
 			t.expediteReleases(ip, p.Created, now)
 		}
 	}
 	t.changed = true
 }
 
-// expediteReleases stops waiting for the containers of force-deleted pods that held ip, because a newer pod now holds it.
-// created is the creation time of that newer pod.
-func (t *Tracker) expediteReleases(ip netip.Addr, created, now time.Time) {
+// resolveNameReuse handles tracked pods that have the same name as p but another UID. Two such pods cannot exist at once, so the
+// older one is recorded as deleted. It returns true if that is p. Pods that were created in the same second are both kept,
+// because their order is unknown.
+func (t *Tracker) resolveNameReuse(p *Pod, now time.Time) (replaced bool) {
+	for uid, other := range t.pods {
+		sameName := other.Namespace == p.Namespace && other.Name == p.Name
+		if !sameName || uid == p.UID || other.deleted {
+			continue
+		}
+		// A checkpointed pod has no creation time, but it was observed before the restart, and p after it.
+		if other.fromCheckpoint || other.Created.Before(p.Created) {
+			t.Delete(uid, now)
+		} else if p.Created.Before(other.Created) {
+			t.Delete(p.UID, now)
+			return true
+		}
+	}
+	return false
+}
+
+// expediteReleases is called when a pod that was created at holderCreated holds ip. If an older, force-deleted pod released the
+// same IP, its containers can no longer be using it, so its release stops waiting for them and is swept again.
+func (t *Tracker) expediteReleases(ip netip.Addr, holderCreated, now time.Time) {
 	for _, tracked := range t.pods {
 		state := tracked.ips[ip]
-		waitingForContainers := tracked.deleted && state != nil && state.release.NotBefore.After(now)
-		if waitingForContainers && tracked.Created.Before(created) {
+		if !tracked.deleted || state == nil {
+			continue
+		}
+		// Every IP of a deleted pod has a release.
+		waitingForContainers := state.release.NotBefore.After(now)
+		if waitingForContainers && tracked.Created.Before(holderCreated) {
 			state.renewRelease()
 			state.release.NotBefore = now
 		}
 	}
 }
 
-// observeStatus stores p and releases the IPs that it no longer holds.
+// observeStatus stores p as the pod's latest state. It records the IPs that the pod holds, and releases those that it no longer
+// holds.
 func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
-	wasActive := tracked.UID != "" && !tracked.IsTerminal()
+	seenBefore := tracked.UID != ""
+	wasActive := seenBefore && !tracked.IsTerminal()
 	tracked.Pod = p
 	tracked.fromCheckpoint = false
+
 	switch {
-	case p.HostNetwork:
+	case p.HostNetwork: // the status lists the node's IPs
 		clear(tracked.ips)
+	case p.IsTerminal() && wasActive:
+		tracked.observeFinish(now)
 	case p.IsTerminal():
-		for i, ip := range p.IPs {
-			if wasActive && tracked.ips[ip] == nil {
-				// A short-lived pod may first report its IP in a terminal phase.
-				tracked.observeIP(ip, i == 0, now)
-			}
-		}
-		for ip, state := range tracked.ips {
+		// The pod was not seen finishing just now, so no new IPs are recorded from its status.
+		for ip := range tracked.ips {
 			tracked.releaseIP(ip, verdict.PodFinished, now, now)
-			if wasActive {
-				state.renewRelease()
-			}
 		}
 	case p.ipsUnknown(): // keep the previous IPs
 	default:
@@ -196,63 +233,104 @@ func (tracked *trackedPod) observeStatus(p Pod, now time.Time) {
 			}
 		}
 		for i, ip := range p.IPs {
-			tracked.observeIP(ip, i == 0, now)
+			isFirst := i == 0
+			tracked.observeIP(ip, isFirst, now)
 		}
 	}
 }
 
-// observeIP records an IP from status.podIPs.
-func (tracked *trackedPod) observeIP(ip netip.Addr, primary bool, now time.Time) {
+// observeFinish releases all IPs of a pod that has just entered a terminal phase. IPs that it released earlier are swept again.
+func (tracked *trackedPod) observeFinish(now time.Time) {
+	// A short-lived pod may first report its IP in a terminal phase.
+	for i, ip := range tracked.IPs {
+		if tracked.ips[ip] == nil {
+			isFirst := i == 0
+			tracked.observeIP(ip, isFirst, now)
+		}
+	}
+	for ip, state := range tracked.ips {
+		tracked.releaseIP(ip, verdict.PodFinished, now, now)
+		state.renewRelease()
+	}
+}
+
+// observeIP records that status.podIPs lists ip, in the first position if isFirst is true. This cancels an earlier release of the
+// IP. However, if the pod has lost its sandbox, the status is outdated, and the IP is released with reason SandboxLost instead.
+func (tracked *trackedPod) observeIP(ip netip.Addr, isFirst bool, now time.Time) {
 	state := tracked.ips[ip]
 	if state == nil {
 		state = &trackedIP{}
 		tracked.ips[ip] = state
 	}
-	tracked.secondary[ip] = tracked.secondary[ip] || !primary
+
+	// Once an IP has been secondary, it stays so; see Release.Primary.
+	if !isFirst {
+		tracked.secondary[ip] = true
+	}
 	state.primary = !tracked.secondary[ip]
-	switch {
-	case !tracked.HasLostSandbox():
+
+	if !tracked.HasLostSandbox() {
 		state.release = nil
-	case state.release == nil || state.release.Reason != verdict.SandboxLost || state.release.Primary != state.primary:
-		state.release = &Release{Pod: tracked.PodRef, IP: ip, Primary: state.primary, Reason: verdict.SandboxLost,
-			Since: now, NotBefore: now, Identity: tracked.Identity}
+		return
+	}
+	// Keep a release that already records the loss, so that its grace period does not restart.
+	existing := state.release
+	upToDate := existing != nil && existing.Reason == verdict.SandboxLost && existing.Primary == state.primary
+	if !upToDate {
+		state.release = tracked.newRelease(ip, verdict.SandboxLost, now, now)
 	}
 }
 
-// releaseIP records the release of ip. An existing release is kept, unless its reason is SandboxLost, which applies only
-// while the status still lists the IP.
+// releaseIP records that the pod no longer holds ip, which must be in tracked.ips. An existing release is kept, unless its reason
+// is SandboxLost, which applies only while a running pod's status still lists the IP.
 func (tracked *trackedPod) releaseIP(ip netip.Addr, reason verdict.Reason, now, notBefore time.Time) {
 	state := tracked.ips[ip]
 	if state.release == nil || state.release.Reason == verdict.SandboxLost {
-		state.release = &Release{Pod: tracked.PodRef, IP: ip, Primary: state.primary, Reason: reason, Since: now,
-			NotBefore: notBefore, Identity: tracked.Identity}
+		state.release = tracked.newRelease(ip, reason, now, notBefore)
 	}
 }
 
-// renewRelease replaces the release with a copy. Releases are compared by pointer, so the copy is swept again, which
-// re-evaluates the entries that were kept while the pod was active.
-func (state *trackedIP) renewRelease() {
-	r := *state.release // a sweep in progress may still be reading the original
-	state.release = &r
+// newRelease returns a Release of ip by this pod. ip must be in tracked.ips.
+func (tracked *trackedPod) newRelease(ip netip.Addr, reason verdict.Reason, now, notBefore time.Time) *Release {
+	return &Release{
+		Pod:       tracked.PodRef,
+		IP:        ip,
+		Identity:  tracked.Identity,
+		Primary:   tracked.ips[ip].primary,
+		Reason:    reason,
+		Since:     now,
+		NotBefore: notBefore,
+	}
 }
 
-// Delete records the deletion of a pod. Unless its containers were observed terminated, it assumes a force deletion and
-// sets NotBefore to allow for their shutdown.
+// renewRelease makes the IP get swept again, so that the entries that were kept while the pod was active are re-evaluated. It
+// replaces the release with a copy, which counts as a new release because releases are compared by pointer. The caller may then
+// modify the copy, whereas a sweep in progress may still be reading the original.
+func (state *trackedIP) renewRelease() {
+	renewed := *state.release
+	state.release = &renewed
+}
+
+// Delete records the deletion of a pod and releases all its IPs. Unless its containers were observed terminated, it assumes a
+// force deletion and sets NotBefore to allow for their shutdown. It ignores a pod that is unknown or already deleted.
 func (t *Tracker) Delete(uid string, now time.Time) {
 	tracked := t.pods[uid]
 	if tracked == nil || tracked.deleted {
 		return
 	}
 	tracked.deleted = true
+
 	notBefore := now
-	if !tracked.Stopped && !tracked.IsTerminal() {
+	mayStillRun := !tracked.Stopped && !tracked.IsTerminal()
+	if mayStillRun {
 		notBefore = now.Add(tracked.GracePeriod + killTimeout)
 	}
 	for ip, state := range tracked.ips {
 		tracked.releaseIP(ip, verdict.PodNotFound, now, notBefore)
 		state.renewRelease()
 		if notBefore.After(now) && state.release.NotBefore.Before(notBefore) {
-			// The IP may have been missing from the status only transiently.
+			// The IP was released earlier, but it may have been missing from the status only transiently. The containers may
+			// therefore still be using it.
 			state.release.NotBefore = notBefore
 		}
 	}
@@ -269,18 +347,27 @@ func (t *Tracker) MarkSynced(now time.Time) {
 	}
 }
 
-// Done stops tracking a release that needs no further sweeps. It ignores superseded releases. It also ignores
-// SandboxLost releases, which the next update would recreate; they last until the pod's status changes.
+// Done stops tracking a release that needs no further sweeps. It does nothing if the release has since been canceled or replaced
+// by a newer one. It also ignores SandboxLost releases, which the next update would recreate; they last until the pod's status
+// changes.
 func (t *Tracker) Done(r *Release) {
+	if r.Reason == verdict.SandboxLost {
+		return
+	}
 	tracked := t.pods[r.Pod.UID]
-	if r.Reason == verdict.SandboxLost || tracked == nil || tracked.ips[r.IP] == nil || tracked.ips[r.IP].release != r {
+	if tracked == nil {
+		return
+	}
+	state := tracked.ips[r.IP]
+	if state == nil || state.release != r {
 		return
 	}
 	delete(tracked.ips, r.IP)
 	t.changed = true
 }
 
-// Prune evicts and returns the oldest releases in excess of MaxReleases. It also drops deleted pods with no releases.
+// Prune bounds the Tracker's memory. If there are more than MaxReleases releases, it drops the oldest and returns them. It also
+// forgets deleted pods that have no releases left.
 func (t *Tracker) Prune() []*Release {
 	var evicted []*Release
 	if releases := t.Releases(); len(releases) > MaxReleases {
@@ -290,11 +377,16 @@ func (t *Tracker) Prune() []*Release {
 		delete(t.pods[r.Pod.UID].ips, r.IP)
 		t.changed = true
 	}
-	maps.DeleteFunc(t.pods, func(_ string, tracked *trackedPod) bool { return tracked.deleted && len(tracked.ips) == 0 })
+
+	for uid, tracked := range t.pods {
+		if tracked.deleted && len(tracked.ips) == 0 {
+			delete(t.pods, uid)
+		}
+	}
 	return evicted
 }
 
-// Releases returns all tracked releases, oldest first.
+// Releases returns all tracked releases, oldest first. Ties are broken by IP and then by pod UID.
 func (t *Tracker) Releases() []*Release {
 	var releases []*Release
 	for _, tracked := range t.pods {
@@ -327,20 +419,27 @@ func (t *Tracker) Pods() []Pod {
 		}
 		p := tracked.Pod
 		if p.ipsUnknown() {
-			p.IPs = nil
-			for ip, state := range tracked.ips {
-				if state.release == nil {
-					p.IPs = append(p.IPs, ip)
-				}
-			}
+			p.IPs = tracked.unreleasedIPs()
 		}
 		pods = append(pods, p)
 	}
 	return pods
 }
 
-// IsRelevantUpdate reports whether a pod update can affect IP ownership. Most updates, such as probe results and
-// restart counts, cannot. For a pending pod without IPs, only annotations are relevant.
+// unreleasedIPs returns the IPs that the pod has reported and not released, in unspecified order.
+func (tracked *trackedPod) unreleasedIPs() []netip.Addr {
+	var ips []netip.Addr
+	for ip, state := range tracked.ips {
+		if state.release == nil {
+			ips = append(ips, ip)
+		}
+	}
+	return ips
+}
+
+// IsRelevantUpdate reports whether a pod update can affect which IPs the pod holds, or which NetworkPolicies select it. Most
+// updates, such as probe results and restart counts, cannot. For a pending pod that has no IPs yet, only its identity and the IPs
+// in its annotations are relevant.
 func IsRelevantUpdate(before, after Pod) bool {
 	switch {
 	case before.UID != after.UID:
@@ -362,7 +461,8 @@ func IsRelevantUpdate(before, after Pod) bool {
 		!slices.Equal(before.AnnotatedIPs, after.AnnotatedIPs)
 }
 
-// Overrides reports whether r is the sandbox loss of p, in which case the IP in p's status does not count as held.
+// Overrides reports whether r takes precedence over the status of p, which still lists the released IP. That is the case if r
+// records that p lost its sandbox, and p has not got a new one since.
 func (r *Release) Overrides(p *Pod) bool {
 	return r.Reason == verdict.SandboxLost && p.UID == r.Pod.UID && p.HasLostSandbox()
 }

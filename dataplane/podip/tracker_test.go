@@ -29,94 +29,120 @@ import (
 //	done UID IP       complete a release
 //	prune             call Prune
 //	pods              print the existing pods and their IPs
+//
+// The changes are separated by commas, and a long list may continue on the next line after a comma. They are:
+//
+//	released UID IP REASON   a new release, or a new copy of an earlier one
+//	cleared UID IP           a release is no longer tracked
+//
+// A release is marked "(secondary)" if its IP is not the primary one. "since 1s ago" means that it was observed before the
+// current line, and "not before 1m0s" that the pod's containers may keep running for that long.
 type transcript struct {
 	tracker *podip.Tracker
 	now     time.Time
-	known   map[string]*podip.Release // releases after the previous line
+	known   map[string]*podip.Release // releases after the previous line, keyed by releaseID
 }
 
-func runTranscript(t *testing.T, text string) {
+// runTranscript runs a script against a new Tracker, and reports each line whose outcome differs from the text after its arrow.
+// See transcript for the syntax.
+func runTranscript(t *testing.T, script string) {
 	t.Helper()
-	tr := transcript{tracker: podip.NewTracker(podip.Checkpoint{}), now: testutil.Epoch, known: map[string]*podip.Release{}}
-	for line := range strings.Lines(text) {
-		if line = strings.TrimSpace(line); line == "" {
+	tr := transcript{
+		tracker: podip.NewTracker(podip.Checkpoint{}),
+		now:     testutil.Epoch,
+		known:   map[string]*podip.Release{},
+	}
+
+	script = strings.ReplaceAll(script, ",\n", ", ") // join continued lines
+	for line := range strings.Lines(script) {
+		if strings.TrimSpace(line) == "" {
 			continue
 		}
-		command, _, _ := strings.Cut(line, "→")
-		got := strings.TrimSpace(command)
-		if outcome := tr.step(strings.Fields(command)); outcome != "" {
-			got += " → " + outcome
-		}
-		if strings.Join(strings.Fields(got), " ") != strings.Join(strings.Fields(line), " ") {
-			t.Errorf("want %s\ngot  %s", line, got)
+		command, expectation, _ := strings.Cut(line, "→")
+		want := strings.Join(strings.Fields(expectation), " ") // normalize whitespace
+		got := tr.step(strings.Fields(command))
+		if got != want {
+			t.Errorf("%s:\ngot  %q\nwant %q", strings.TrimSpace(command), got, want)
 		}
 	}
 }
 
-// step runs one command and returns its output, or the resulting changes to the releases.
-func (tr *transcript) step(fields []string) string {
-	if wait, ok := strings.CutPrefix(fields[0], "+"); ok {
-		tr.now = tr.now.Add(testutil.Must(time.ParseDuration(wait)))
-		fields = fields[1:]
+// step runs one line of a script, given the words before its arrow. It returns the output of the pods command, and for any other
+// command the resulting changes to the releases.
+func (tr *transcript) step(words []string) string {
+	if clockStep, ok := strings.CutPrefix(words[0], "+"); ok {
+		elapsed := testutil.Must(time.ParseDuration(clockStep))
+		tr.now = tr.now.Add(elapsed)
+		words = words[1:]
 	}
-	tracker := tr.tracker
-	switch fields[0] {
+
+	command, args := words[0], words[1:]
+	switch command {
 	case "update":
-		tracker.Update(testutil.ParsePod(fields[1], fields[2:]), tr.now)
+		uid, spec := args[0], args[1:]
+		tr.tracker.Update(testutil.ParsePod(uid, spec), tr.now)
 	case "delete":
-		tracker.Delete(fields[1], tr.now)
+		uid := args[0]
+		tr.tracker.Delete(uid, tr.now)
 	case "synced":
-		tracker.MarkSynced(tr.now)
+		tr.tracker.MarkSynced(tr.now)
 	case "restart":
-		var journal podip.Checkpoint
-		if err := json.Unmarshal(testutil.Must(json.Marshal(tracker.Checkpoint("boot"))), &journal); err != nil {
-			return err.Error()
+		checkpoint := roundTripJSON(tr.tracker.Checkpoint("boot"))
+		if strings.Join(args, " ") == "without a journal" {
+			checkpoint = podip.Checkpoint{}
 		}
-		if strings.Join(fields, " ") == "restart without a journal" {
-			journal = podip.Checkpoint{}
-		}
-		tr.tracker = podip.NewTracker(journal)
+		tr.tracker = podip.NewTracker(checkpoint)
 	case "done":
-		if r := tr.known[fields[1]+" "+fields[2]]; r != nil {
-			tracker.Done(r)
+		uid, ip := args[0], args[1]
+		if release := tr.known[releaseID(uid, ip)]; release != nil {
+			tr.tracker.Done(release)
 		}
 	case "prune":
-		tracker.Prune()
+		tr.tracker.Prune()
 	case "pods":
-		var pods []string
-		for _, p := range tracker.Pods() {
-			slices.SortFunc(p.IPs, netip.Addr.Compare)
-			pods = append(pods, strings.Trim(fmt.Sprint(p.UID, " ", p.IPs), "[]"))
-		}
-		return strings.NewReplacer("[", "", "]", "").Replace(strings.Join(pods, ", "))
+		return formatPods(tr.tracker.Pods())
 	default:
-		return "unknown command " + fields[0]
+		return "unknown command " + command
 	}
 	return tr.diffReleases()
 }
 
-// diffReleases describes how the releases changed since the previous line.
+func releaseID(uid, ip string) string { return uid + " " + ip }
+
+// roundTripJSON encodes and decodes a checkpoint, as saving it to the journal and loading it would.
+func roundTripJSON(checkpoint podip.Checkpoint) podip.Checkpoint {
+	data := testutil.Must(json.Marshal(checkpoint))
+	var decoded podip.Checkpoint
+	if err := json.Unmarshal(data, &decoded); err != nil {
+		panic(err)
+	}
+	return decoded
+}
+
+// formatPods lists the UID and sorted IPs of each pod, for example "A 10.0.0.1, B 10.0.0.2".
+func formatPods(pods []podip.Pod) string {
+	var texts []string
+	for _, pod := range pods {
+		text := pod.UID
+		for _, ip := range slices.SortedFunc(slices.Values(pod.IPs), netip.Addr.Compare) {
+			text += " " + ip.String()
+		}
+		texts = append(texts, text)
+	}
+	return strings.Join(texts, ", ")
+}
+
+// diffReleases returns a sorted, comma-separated list of the releases that were added or cleared since the previous call. A
+// release that was replaced by a copy counts as added.
 func (tr *transcript) diffReleases() string {
 	var changes []string
 	current := map[string]*podip.Release{}
-	for _, r := range tr.tracker.Releases() {
-		id := r.Pod.UID + " " + r.IP.String()
-		current[id] = r
-		if tr.known[id] == r {
-			continue
+	for _, release := range tr.tracker.Releases() {
+		id := releaseID(release.Pod.UID, release.IP.String())
+		current[id] = release
+		if tr.known[id] != release {
+			changes = append(changes, "released "+id+" "+formatReleaseDetails(release, tr.now))
 		}
-		text := "released " + id
-		if !r.Primary {
-			text += " (secondary)"
-		}
-		text += " " + string(r.Reason)
-		if !r.Since.Equal(tr.now) {
-			text += fmt.Sprintf(" since %s ago", tr.now.Sub(r.Since))
-		}
-		if r.NotBefore.After(tr.now) {
-			text += fmt.Sprintf(" not before %s", r.NotBefore.Sub(tr.now))
-		}
-		changes = append(changes, text)
 	}
 	for id := range tr.known {
 		if current[id] == nil {
@@ -124,13 +150,37 @@ func (tr *transcript) diffReleases() string {
 		}
 	}
 	tr.known = current
+
 	slices.Sort(changes)
 	return strings.Join(changes, ", ")
 }
 
-// TestTrackerReleases verifies that pod status transitions release the expected IPs.
+// formatReleaseDetails describes a release with times relative to now, for example "(secondary) IPReleased since 3s ago not
+// before 1m0s". Only the reason is always present.
+func formatReleaseDetails(release *podip.Release, now time.Time) string {
+	text := string(release.Reason)
+	if !release.Primary {
+		text = "(secondary) " + text
+	}
+	if !release.Since.Equal(now) {
+		text += fmt.Sprintf(" since %s ago", now.Sub(release.Since))
+	}
+	if release.NotBefore.After(now) {
+		text += fmt.Sprintf(" not before %s", release.NotBefore.Sub(now))
+	}
+	return text
+}
+
+// newPod builds a pod from a spec such as "run 10.0.0.1". See testutil.ParsePod for the syntax.
+func newPod(uid, spec string) podip.Pod {
+	return testutil.ParsePod(uid, strings.Fields(spec))
+}
+
+// TestTrackerReleases verifies that pod status transitions release the expected IPs. Each case is a script; see transcript. A
+// line runs a command, and must cause exactly the changes after its arrow, or none if it has no arrow. A deleted pod whose
+// containers may still run is waited for ("not before") for its grace period, 30s by default, plus 30s.
 func TestTrackerReleases(t *testing.T) {
-	for name, text := range map[string]string{
+	for name, script := range map[string]string{
 		"hostNetwork": `
 			update A host run 10.0.0.1
 			+1s update A host run
@@ -195,7 +245,8 @@ func TestTrackerReleases(t *testing.T) {
 		// A terminal pod releases its IPs before it is deleted (azure-container-networking#428, kube-router#1056).
 		"succeeded": `
 			update A run 10.0.0.1 fd00::1
-			+1s update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished, released A fd00::1 (secondary) PodFinished`,
+			+1s update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished,
+				released A fd00::1 (secondary) PodFinished`,
 		"failed after sandbox loss": `
 			update A run sandboxlost 10.0.0.1 → released A 10.0.0.1 SandboxLost
 			+1s update A failed sandboxlost 10.0.0.1 → released A 10.0.0.1 PodFinished`,
@@ -210,7 +261,8 @@ func TestTrackerReleases(t *testing.T) {
 			pods → A 10.0.0.1`,
 		"started and finished between updates": `
 			update A pending
-			update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished, released A fd00::1 (secondary) PodFinished
+			update A succeeded 10.0.0.1 fd00::1 → released A 10.0.0.1 PodFinished,
+				released A fd00::1 (secondary) PodFinished
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			update A succeeded stopped 10.0.0.1 fd00::1`,
 		"changed IP and finished between updates": `
@@ -222,7 +274,8 @@ func TestTrackerReleases(t *testing.T) {
 			+1s delete A → released A 10.0.0.1 PodNotFound`,
 		"force-deleted, IP reused by a newer pod": `
 			update A run grace=45s 10.0.0.1 10.0.0.2
-			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m15s, released A 10.0.0.2 (secondary) PodNotFound not before 1m15s
+			+1s delete A → released A 10.0.0.1 PodNotFound not before 1m15s,
+				released A 10.0.0.2 (secondary) PodNotFound not before 1m15s
 			+3s update B run created=2s 10.0.0.1 → released A 10.0.0.1 PodNotFound since 3s ago`,
 		"force-deleted, IP reported by an older pod": `
 			update A run created=9s 10.0.0.1
@@ -244,13 +297,14 @@ func TestTrackerReleases(t *testing.T) {
 			update B name=a namespace=other created=5s run 10.0.0.2
 			pods → A 10.0.0.1, B 10.0.0.2`,
 	} {
-		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
+		t.Run(name, func(t *testing.T) { runTranscript(t, script) })
 	}
 }
 
-// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and secondary IPs.
+// TestTrackerEdgeCases verifies that the Tracker handles out-of-order events, name and IP reuse, and secondary IPs. Each case is
+// a script; see transcript. A line runs a command, and must cause exactly the changes after its arrow, or none if it has no arrow.
 func TestTrackerEdgeCases(t *testing.T) {
-	for name, text := range map[string]string{
+	for name, script := range map[string]string{
 		// B keeps the IP (azure-container-networking#562, felix#1966, antrea#3467).
 		"late delete after IP reuse": `
 			update A run 10.0.0.1
@@ -303,7 +357,9 @@ func TestTrackerEdgeCases(t *testing.T) {
 			+1s update A run 10.0.0.1 → released A fd00::1 (secondary) IPReleased
 			+1s update A run 10.0.0.1 fd00::2
 			+1s update A run fd00::2 → released A 10.0.0.1 IPReleased
-			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s, released A fd00::1 (secondary) IPReleased since 3s ago not before 1m0s, released A fd00::2 (secondary) PodNotFound not before 1m0s`,
+			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s,
+				released A fd00::1 (secondary) IPReleased since 3s ago not before 1m0s,
+				released A fd00::2 (secondary) PodNotFound not before 1m0s`,
 		// Other pods would hold it as a secondary IP, which the API server cannot look up.
 		"IP remains secondary after the primary is released": `
 			update A run 10.0.0.1 fd00::1
@@ -317,14 +373,16 @@ func TestTrackerEdgeCases(t *testing.T) {
 			update A run → released A 10.0.0.1 IPReleased, released A fd00::1 (secondary) IPReleased
 			done A fd00::1 → cleared A fd00::1
 			update A run fd00::1
-			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s, released A fd00::1 (secondary) PodNotFound not before 1m0s`,
+			+1s delete A → released A 10.0.0.1 IPReleased since 1s ago not before 1m0s,
+				released A fd00::1 (secondary) PodNotFound not before 1m0s`,
 		"primary IP becomes secondary": `
 			update A run 10.0.0.1
 			update A run fd00::1 10.0.0.1
 			update A run fd00::1 → released A 10.0.0.1 (secondary) IPReleased`,
 		"IP becomes secondary while the sandbox is lost": `
 			update A run sandboxlost fd00::1 → released A fd00::1 SandboxLost
-			+1s update A run sandboxlost 10.0.0.1 fd00::1 → released A 10.0.0.1 SandboxLost, released A fd00::1 (secondary) SandboxLost
+			+1s update A run sandboxlost 10.0.0.1 fd00::1 → released A 10.0.0.1 SandboxLost,
+				released A fd00::1 (secondary) SandboxLost
 			+1s update A run sandboxlost 10.0.0.1 fd00::1`,
 		"multiple IPs of one family": `
 			update A run 10.0.0.1 10.0.0.2 10.0.0.3
@@ -360,13 +418,14 @@ func TestTrackerEdgeCases(t *testing.T) {
 			+2s update A run terminating stopped
 			+2s delete A → released A 10.0.0.1 IPReleased since 4s ago`,
 	} {
-		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
+		t.Run(name, func(t *testing.T) { runTranscript(t, script) })
 	}
 }
 
-// TestTrackerCheckpoint verifies that pod state survives an agent restart.
+// TestTrackerCheckpoint verifies that IPs that are released while the agent is down are detected after a restart. Each case is a
+// script; see transcript. A line runs a command, and must cause exactly the changes after its arrow, or none if it has no arrow.
 func TestTrackerCheckpoint(t *testing.T) {
-	for name, text := range map[string]string{
+	for name, script := range map[string]string{
 		"pod unchanged": `
 			update A run 10.0.0.1
 			restart
@@ -376,7 +435,8 @@ func TestTrackerCheckpoint(t *testing.T) {
 		"pod deleted": `
 			update A run grace=90s 10.0.0.1 fd00::1
 			+1h restart
-			+1s synced → released A 10.0.0.1 PodNotFound not before 2m0s, released A fd00::1 (secondary) PodNotFound not before 2m0s`,
+			+1s synced → released A 10.0.0.1 PodNotFound not before 2m0s,
+				released A fd00::1 (secondary) PodNotFound not before 2m0s`,
 		"pod deleted after containers stopped": `
 			update A run terminating stopped 10.0.0.1
 			restart
@@ -427,7 +487,8 @@ func TestTrackerCheckpoint(t *testing.T) {
 		"pending release": `
 			update A run 10.0.0.1
 			update A run 10.0.0.2 → released A 10.0.0.1 IPReleased
-			+5s delete A → released A 10.0.0.1 IPReleased since 5s ago not before 1m0s, released A 10.0.0.2 PodNotFound not before 1m0s
+			+5s delete A → released A 10.0.0.1 IPReleased since 5s ago not before 1m0s,
+				released A 10.0.0.2 PodNotFound not before 1m0s
 			restart → cleared A 10.0.0.1, cleared A 10.0.0.2
 			+5s synced → released A 10.0.0.1 PodNotFound not before 1m0s, released A 10.0.0.2 PodNotFound not before 1m0s`,
 		"completed release": `
@@ -455,16 +516,18 @@ func TestTrackerCheckpoint(t *testing.T) {
 			delete A → released A 10.0.0.1 PodNotFound not before 1m0s
 			synced`,
 	} {
-		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
+		t.Run(name, func(t *testing.T) { runTranscript(t, script) })
 	}
 }
 
-// TestTrackerDone verifies that Done completes only the given release.
+// TestTrackerDone verifies that Done completes only the given release. Each case in the table is a script; see transcript. A line
+// runs a command, and must cause exactly the changes after its arrow, or none if it has no arrow.
 func TestTrackerDone(t *testing.T) {
-	for name, text := range map[string]string{
+	for name, script := range map[string]string{
 		"deleted pod": `
 			update A run 10.0.0.1 10.0.0.2
-			delete A → released A 10.0.0.1 PodNotFound not before 1m0s, released A 10.0.0.2 (secondary) PodNotFound not before 1m0s
+			delete A → released A 10.0.0.1 PodNotFound not before 1m0s,
+				released A 10.0.0.2 (secondary) PodNotFound not before 1m0s
 			done A 10.0.0.1 → cleared A 10.0.0.1
 			prune
 			done A 10.0.0.2 → cleared A 10.0.0.2
@@ -483,52 +546,72 @@ func TestTrackerDone(t *testing.T) {
 			+1s done A 10.0.0.1
 			+1s update A run sandboxlost 10.0.0.1`,
 	} {
-		t.Run(name, func(t *testing.T) { runTranscript(t, text) })
+		t.Run(name, func(t *testing.T) { runTranscript(t, script) })
 	}
-	tracker := podip.NewTracker(podip.Checkpoint{})
-	tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
-	tracker.Update(testutil.ParsePod("A", strings.Fields("run")), testutil.Epoch)
-	late := tracker.Releases()[0]
-	tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch)
-	tracker.Done(late)
-	tracker.Delete("A", testutil.Epoch)
-	if releases := tracker.Releases(); len(releases) != 1 || releases[0].Reason != verdict.PodNotFound {
-		t.Errorf("got releases %v after an outdated Done, want one PodNotFound", releases)
-	}
-	tracker.Done(late)
-	if len(tracker.Releases()) != 1 {
-		t.Error("an outdated Done completed the current release")
-	}
+
+	t.Run("outdated release", func(t *testing.T) {
+		// The pod releases its IP and then gets it back, which cancels the release.
+		tracker := podip.NewTracker(podip.Checkpoint{})
+		tracker.Update(newPod("A", "run 10.0.0.1"), testutil.Epoch)
+		tracker.Update(newPod("A", "run"), testutil.Epoch)
+		outdated := tracker.Releases()[0]
+		tracker.Update(newPod("A", "run 10.0.0.1"), testutil.Epoch)
+
+		// Completing the canceled release must not make the Tracker forget the IP, so deleting the pod releases it again.
+		tracker.Done(outdated)
+		tracker.Delete("A", testutil.Epoch)
+		if releases := tracker.Releases(); len(releases) != 1 || releases[0].Reason != verdict.PodNotFound {
+			t.Errorf("got releases %v after an outdated Done, want one PodNotFound", releases)
+		}
+
+		// Nor must it complete the new release.
+		tracker.Done(outdated)
+		if len(tracker.Releases()) != 1 {
+			t.Error("an outdated Done completed the current release")
+		}
+	})
 }
 
-// TestTrackerChanged verifies that Changed is true only after operations that can affect the checkpoint.
+// TestTrackerChanged verifies that Changed is true only after operations that can affect the checkpoint. The steps run in order
+// on one Tracker, which starts with a checkpointed pod that no longer exists.
 func TestTrackerChanged(t *testing.T) {
-	tracker := podip.NewTracker(podip.Checkpoint{Pods: []podip.PodRecord{{PodRef: podip.PodRef{"ns", "z", "Z"},
-		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.9")}}}})
-	for _, step := range []struct {
-		name string
-		do   func()
-		want bool
-	}{
-		{"no-op", func() {}, false},
-		{"add pod", func() { tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch) }, true},
-		{"delete unknown pod", func() { tracker.Delete("X", testutil.Epoch) }, false},
-		{"sync", func() { tracker.MarkSynced(testutil.Epoch) }, true},
-		{"sync again", func() { tracker.MarkSynced(testutil.Epoch) }, false},
-		{"delete pod", func() { tracker.Delete("A", testutil.Epoch) }, true},
-		{"delete pod again", func() { tracker.Delete("A", testutil.Epoch) }, false},
-		{"late update", func() { tracker.Update(testutil.ParsePod("A", strings.Fields("run 10.0.0.1")), testutil.Epoch) }, false},
-		{"nothing to prune", func() { tracker.Prune() }, false},
-		{"complete first release", func() { tracker.Done(tracker.Releases()[0]) }, true},
-		{"complete second release", func() { tracker.Done(tracker.Releases()[0]) }, true},
-		{"prune deleted pods", func() { tracker.Prune() }, false},
-	} {
-		step.do()
-		if got := tracker.Changed(); got != step.want {
-			t.Errorf("%s: Changed() = %v, want %v", step.name, got, step.want)
-		}
-		tracker.Checkpoint("")
+	checkpointedPod := podip.PodRecord{
+		PodRef:     podip.PodRef{Namespace: "ns", Name: "z", UID: "Z"},
+		PrimaryIPs: []netip.Addr{testutil.IP("10.0.0.9")},
 	}
+	tracker := podip.NewTracker(podip.Checkpoint{Pods: []podip.PodRecord{checkpointedPod}})
+
+	updatePod := func() { tracker.Update(newPod("A", "run 10.0.0.1"), testutil.Epoch) }
+	deletePod := func() { tracker.Delete("A", testutil.Epoch) }
+	markSynced := func() { tracker.MarkSynced(testutil.Epoch) }
+	completeRelease := func() { tracker.Done(tracker.Releases()[0]) }
+	prune := func() { tracker.Prune() }
+	steps := []struct {
+		name        string
+		do          func()
+		wantChanged bool
+	}{
+		{name: "no-op", do: func() {}, wantChanged: false},
+		{name: "add pod", do: updatePod, wantChanged: true},
+		{name: "delete unknown pod", do: func() { tracker.Delete("X", testutil.Epoch) }, wantChanged: false},
+		{name: "sync, which deletes the checkpointed pod", do: markSynced, wantChanged: true},
+		{name: "sync again", do: markSynced, wantChanged: false},
+		{name: "delete pod", do: deletePod, wantChanged: true},
+		{name: "delete pod again", do: deletePod, wantChanged: false},
+		{name: "late update", do: updatePod, wantChanged: false},
+		{name: "nothing to prune", do: prune, wantChanged: false},
+		{name: "complete first release", do: completeRelease, wantChanged: true},
+		{name: "complete second release", do: completeRelease, wantChanged: true},
+		{name: "prune deleted pods", do: prune, wantChanged: false},
+	}
+	for _, step := range steps {
+		step.do()
+		if got := tracker.Changed(); got != step.wantChanged {
+			t.Errorf("%s: Changed() = %v, want %v", step.name, got, step.wantChanged)
+		}
+		tracker.Checkpoint("") // resets Changed
+	}
+
 	if tracker.Len() != 0 {
 		t.Errorf("expected an empty tracker, got pods %v", tracker.Pods())
 	}
@@ -537,70 +620,90 @@ func TestTrackerChanged(t *testing.T) {
 // TestTrackerPrune verifies that Prune evicts the oldest releases beyond MaxReleases and keeps live pods.
 func TestTrackerPrune(t *testing.T) {
 	tracker := podip.NewTracker(podip.Checkpoint{})
-
-	// Add MaxReleases deleted pods and three live ones. Nothing is evicted at the limit.
 	ip := testutil.IP("10.0.0.0")
-	for i := range podip.MaxReleases + 3 {
+	addPod := func(uid string) {
 		ip = ip.Next()
-		p := testutil.ParsePod(fmt.Sprint("P", i), []string{"run"})
-		p.IPs = []netip.Addr{ip}
-		tracker.Update(p, testutil.Epoch)
-		if i < podip.MaxReleases {
-			tracker.Delete(p.UID, testutil.Epoch.Add(time.Duration(i)*time.Second))
+		tracker.Update(newPod(uid, "run "+ip.String()), testutil.Epoch)
+	}
+	expectEviction := func(wantUID string) {
+		t.Helper()
+		tracker.Checkpoint("") // resets Changed
+		evicted := tracker.Prune()
+		if len(evicted) != 1 || evicted[0].Pod.UID != wantUID {
+			t.Errorf("Prune() evicted %v, want the release of pod %s", evicted, wantUID)
+		}
+		if remaining := len(tracker.Releases()); remaining != podip.MaxReleases {
+			t.Errorf("got %d remaining releases, want MaxReleases", remaining)
+		}
+		if !tracker.Changed() {
+			t.Error("Changed() = false after an eviction, want true")
 		}
 	}
-	if evicted := tracker.Prune(); len(evicted) != 0 || len(tracker.Releases()) != podip.MaxReleases {
+
+	// Delete MaxReleases pods, one per second, and add three live ones. Nothing is evicted at the limit.
+	for i := range podip.MaxReleases {
+		uid := fmt.Sprint("P", i)
+		addPod(uid)
+		tracker.Delete(uid, testutil.Epoch.Add(time.Duration(i)*time.Second))
+	}
+	addPod("A")
+	addPod("B")
+	addPod("C")
+	evicted := tracker.Prune()
+	if len(evicted) != 0 || len(tracker.Releases()) != podip.MaxReleases {
 		t.Fatalf("got %d evicted and %d remaining, want 0 and MaxReleases", len(evicted), len(tracker.Releases()))
 	}
 
-	// Delete two of the live pods. Each deletion evicts the release with the earliest timestamp.
-	for uid, oldest := range map[string]string{fmt.Sprint("P", podip.MaxReleases): "P0",
-		fmt.Sprint("P", podip.MaxReleases+1): fmt.Sprint("P", podip.MaxReleases+1)} {
-		at := testutil.Epoch.Add(time.Hour)
-		if uid == oldest {
-			at = testutil.Epoch.Add(-time.Second) // the clock stepped back
-		}
-		tracker.Delete(uid, at)
-		tracker.Checkpoint("")
-		if evicted := tracker.Prune(); len(evicted) != 1 || evicted[0].Pod.UID != oldest ||
-			len(tracker.Releases()) != podip.MaxReleases ||
-			!tracker.Changed() {
-			t.Errorf("unexpected eviction of %v with %d remaining", evicted, len(tracker.Releases()))
-		}
-	}
+	// One more deletion evicts the oldest release.
+	tracker.Delete("A", testutil.Epoch.Add(time.Hour))
+	expectEviction("P0")
 
-	// The remaining live pod is still tracked.
-	if tracker.Len() != podip.MaxReleases+1 || len(tracker.Checkpoint("").Pods) != podip.MaxReleases+1 ||
-		tracker.Pods()[0].UID != fmt.Sprint("P", podip.MaxReleases+2) {
-		t.Errorf("unexpected state: %d tracked pods, live pods %v", tracker.Len(), tracker.Pods())
+	// If the clock has stepped back, the new release has the earliest timestamp and is itself evicted.
+	tracker.Delete("B", testutil.Epoch.Add(-time.Second))
+	expectEviction("B")
+
+	// The live pod is still tracked, in addition to the deleted pods that have a release.
+	const wantPods = podip.MaxReleases + 1
+	checkpointed := len(tracker.Checkpoint("").Pods)
+	if tracker.Len() != wantPods || checkpointed != wantPods {
+		t.Errorf("got %d tracked and %d checkpointed pods, want %d", tracker.Len(), checkpointed, wantPods)
+	}
+	if live := tracker.Pods(); len(live) != 1 || live[0].UID != "C" {
+		t.Errorf("got live pods %v, want only C", live)
 	}
 }
 
-// TestTrackerReleaseOrder verifies that releases are sorted by time, then by IP.
+// TestTrackerReleaseOrder verifies that releases are sorted by time, then by IP, then by pod UID.
 func TestTrackerReleaseOrder(t *testing.T) {
 	tracker := podip.NewTracker(podip.Checkpoint{})
-	for _, line := range []string{"A run 10.0.0.3", "B run 10.0.0.1", "C run 10.0.0.2", "D run 10.0.0.1"} {
-		fields := strings.Fields(line)
-		tracker.Update(testutil.ParsePod(fields[0], fields[1:]), testutil.Epoch)
-	}
+	tracker.Update(newPod("A", "run 10.0.0.3"), testutil.Epoch)
+	tracker.Update(newPod("B", "run 10.0.0.1"), testutil.Epoch)
+	tracker.Update(newPod("C", "run 10.0.0.2"), testutil.Epoch)
+	tracker.Update(newPod("D", "run 10.0.0.1"), testutil.Epoch)
+
+	// A is deleted first, and the others together a second later.
 	tracker.Delete("A", testutil.Epoch)
 	for _, uid := range []string{"D", "C", "B"} {
 		tracker.Delete(uid, testutil.Epoch.Add(time.Second))
 	}
+
 	var got []string
-	for _, r := range tracker.Releases() {
-		got = append(got, r.Pod.UID)
+	for _, release := range tracker.Releases() {
+		got = append(got, release.Pod.UID)
 	}
-	if fmt.Sprint(got) != "[A B D C]" {
-		t.Errorf("got releases of pods %v, want [A B D C]", got)
+	want := []string{"A", "B", "D", "C"}
+	if !slices.Equal(got, want) {
+		t.Errorf("got releases of pods %v, want %v", got, want)
 	}
 }
 
-// TestReleaseReadyAt verifies that ReadyAt waits for both the grace period and NotBefore.
+// TestReleaseReadyAt verifies that ReadyAt waits for both the grace period and NotBefore. All durations count from the release.
 func TestReleaseReadyAt(t *testing.T) {
 	for _, test := range []struct{ gracePeriod, notBefore, want time.Duration }{
-		{10 * time.Second, 0, 10 * time.Second}, {10 * time.Second, 10 * time.Second, 10 * time.Second},
-		{10 * time.Second, 60 * time.Second, 60 * time.Second}, {time.Minute, 10 * time.Second, time.Minute},
+		{gracePeriod: 10 * time.Second, notBefore: 0, want: 10 * time.Second},
+		{gracePeriod: 10 * time.Second, notBefore: 10 * time.Second, want: 10 * time.Second},
+		{gracePeriod: 10 * time.Second, notBefore: time.Minute, want: time.Minute},
+		{gracePeriod: time.Minute, notBefore: 10 * time.Second, want: time.Minute},
 	} {
 		r := podip.Release{Since: testutil.Epoch, NotBefore: testutil.Epoch.Add(test.notBefore)}
 		if got := r.ReadyAt(test.gracePeriod).Sub(testutil.Epoch); got != test.want {
@@ -609,49 +712,63 @@ func TestReleaseReadyAt(t *testing.T) {
 	}
 }
 
-// TestIsRelevantUpdate verifies that updates that cannot affect IP ownership are ignored.
+// TestIsRelevantUpdate verifies that updates that cannot affect IP ownership are ignored. Pods are described as in
+// testutil.ParsePod.
 func TestIsRelevantUpdate(t *testing.T) {
-	for _, test := range []struct {
+	tests := []struct {
 		before, after string
 		want          bool
 	}{
-		{"A pending", "A pending", false},
-		{"A pending", "A pending sandboxlost", false},
-		{"A pending annotated=10.0.0.1", "A pending annotated=10.0.0.1", false},
-		{"A pending annotated=10.0.0.1", "A pending", true},
-		{"A pending", "A pending annotated=10.0.0.1", true},
-		{"A unknown", "A pending", false},
-		{"A pending", "A run", true},
-		{"A pending", "A pending 10.0.0.1", true},
-		{"A pending", "A pending terminating", true},
-		{"A pending", "A failed", true},
-		{"A run 10.0.0.1", "A run 10.0.0.1", false},
-		{"A run", "A run", false},
-		{"A run 10.0.0.1", "A run", true},
-		{"A run 10.0.0.1", "A pending", true},
-		{"A run 10.0.0.1", "A run 10.0.0.2", true},
-		{"A run 10.0.0.1", "A run 10.0.0.1 fd00::1", true},
-		{"A run 10.0.0.1 fd00::1", "A run fd00::1 10.0.0.1", true},
-		{"A run 10.0.0.1", "A run sandboxlost 10.0.0.1", true},
-		{"A run sandboxlost 10.0.0.1", "A run 10.0.0.1", true},
-		{"A run 10.0.0.1", "A run terminating 10.0.0.1", true},
-		{"A run 10.0.0.1", "A run stopped 10.0.0.1", true},
-		{"A run 10.0.0.1", "A run grace=5s 10.0.0.1", true},
-		{"A run 10.0.0.1", "A run annotated=10.0.0.1 10.0.0.1", true},
-		{"A run 10.0.0.1", "A run started=5s 10.0.0.1", true},
-		{"A run started=5s 10.0.0.1", "A run started=5s 10.0.0.1", false},
-		{"A pending", "A pending started=5s", false},
-		{"A run 10.0.0.1", "A succeeded 10.0.0.1", true},
-		{"A host run 10.0.0.1", "A host run", false},
-		{"A host run 10.0.0.1", "A host failed", false},
-		{"A name=a run", "B name=a run", true},
-		{"A name=a pending", "B name=a pending", true},
-		{"A name=a host run", "B name=a host run", true},
-	} {
-		before, after := strings.Fields(test.before), strings.Fields(test.after)
-		if got := podip.IsRelevantUpdate(testutil.ParsePod(before[0], before[1:]),
-			testutil.ParsePod(after[0], after[1:])); got != test.want {
+		// A pod without IPs that is pending or in an unknown phase.
+		{before: "pending", after: "pending", want: false},
+		{before: "pending", after: "pending sandboxlost", want: false},
+		{before: "pending", after: "pending started=5s", want: false},
+		{before: "pending annotated=10.0.0.1", after: "pending annotated=10.0.0.1", want: false},
+		{before: "unknown", after: "pending", want: false},
+		{before: "pending annotated=10.0.0.1", after: "pending", want: true},
+		{before: "pending", after: "pending annotated=10.0.0.1", want: true},
+		{before: "pending", after: "run", want: true},
+		{before: "pending", after: "pending 10.0.0.1", want: true},
+		{before: "pending", after: "pending terminating", want: true},
+		{before: "pending", after: "failed", want: true},
+
+		// A running pod that does not change.
+		{before: "run 10.0.0.1", after: "run 10.0.0.1", want: false},
+		{before: "run", after: "run", want: false},
+		{before: "run started=5s 10.0.0.1", after: "run started=5s 10.0.0.1", want: false},
+
+		// A running pod whose IPs change.
+		{before: "run 10.0.0.1", after: "run", want: true},
+		{before: "run 10.0.0.1", after: "pending", want: true},
+		{before: "run 10.0.0.1", after: "run 10.0.0.2", want: true},
+		{before: "run 10.0.0.1", after: "run 10.0.0.1 fd00::1", want: true},
+		{before: "run 10.0.0.1 fd00::1", after: "run fd00::1 10.0.0.1", want: true},
+
+		// A running pod that keeps its IP while another field changes.
+		{before: "run 10.0.0.1", after: "run sandboxlost 10.0.0.1", want: true},
+		{before: "run sandboxlost 10.0.0.1", after: "run 10.0.0.1", want: true},
+		{before: "run 10.0.0.1", after: "run terminating 10.0.0.1", want: true},
+		{before: "run 10.0.0.1", after: "run stopped 10.0.0.1", want: true},
+		{before: "run 10.0.0.1", after: "run grace=5s 10.0.0.1", want: true},
+		{before: "run 10.0.0.1", after: "run annotated=10.0.0.1 10.0.0.1", want: true},
+		{before: "run 10.0.0.1", after: "run started=5s 10.0.0.1", want: true},
+		{before: "run 10.0.0.1", after: "succeeded 10.0.0.1", want: true},
+
+		// A host-network pod.
+		{before: "host run 10.0.0.1", after: "host run", want: false},
+		{before: "host run 10.0.0.1", after: "host failed", want: false},
+	}
+	for _, test := range tests {
+		got := podip.IsRelevantUpdate(newPod("A", test.before), newPod("A", test.after))
+		if got != test.want {
 			t.Errorf("IsRelevantUpdate(%q, %q) = %v, want %v", test.before, test.after, got, test.want)
+		}
+	}
+
+	// A new UID is always relevant, because another pod has taken over the name.
+	for _, spec := range []string{"name=a run", "name=a pending", "name=a host run"} {
+		if !podip.IsRelevantUpdate(newPod("A", spec), newPod("B", spec)) {
+			t.Errorf("IsRelevantUpdate() = false for a new UID of pod %q, want true", spec)
 		}
 	}
 }

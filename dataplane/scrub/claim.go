@@ -15,43 +15,70 @@ import (
 // statuses, sandboxes, routes and pod annotations. It ignores the status and annotations of a pod if releases records that
 // the pod lost its sandbox, because they may still list the old IP.
 func (live *liveState) findLocalClaim(e *dataplane.Entry, releases []*podip.Release) *Claim {
-	owner := ""
-	isHostIP := func(ip netip.Addr) (ok bool) {
-		owner, ok = live.network.IPs[ip]
-		return ok
+	if claim := live.findHostClaim(e); claim != nil {
+		return claim
 	}
-	if e.AnyIP(isHostIP) {
-		return &Claim{Reason: verdict.HostIP, Owner: owner}
+	statusClaim, annotationClaim := live.findPodClaims(e, releases)
+	if statusClaim != nil {
+		return statusClaim
 	}
-	var holder, annotated *Claim
+	if claim := live.findSandboxClaim(e); claim != nil {
+		return claim
+	}
+	return annotationClaim
+}
+
+// findHostClaim returns the host interface that has one of the entry's IPs, or nil.
+func (live *liveState) findHostClaim(e *dataplane.Entry) *Claim {
+	if name, ok := live.network.IPs[e.IP]; ok {
+		return &Claim{Reason: verdict.HostIP, Owner: name}
+	}
+	for _, ip := range e.OtherIPs {
+		if name, ok := live.network.IPs[ip]; ok {
+			return &Claim{Reason: verdict.HostIP, Owner: name}
+		}
+	}
+	return nil
+}
+
+// findPodClaims returns the oldest pod whose status lists one of the entry's IPs, and the first pod whose annotations do. Either
+// may be nil. It skips pods that the entry's NetworkPolicy does not select, and pods that lost their sandbox according to releases.
+func (live *liveState) findPodClaims(e *dataplane.Entry, releases []*podip.Release) (statusClaim, annotationClaim *Claim) {
 	for i := range live.pods {
-		p := &live.pods[i]
-		if hasSandboxLossRelease(releases, p) || !live.mayOwnEntry(p.PodRef, e) {
+		pod := &live.pods[i]
+		if hasSandboxLossRelease(releases, pod) || !live.mayOwnEntry(pod.PodRef, e) {
 			continue
 		}
-		if e.AnyIP(p.HasIP) {
-			holder = olderClaim(holder, &Claim{Reason: verdict.IPInUse, Owner: p.PodRef.String(), Started: p.Started})
+		if e.AnyIP(pod.HasIP) {
+			claim := &Claim{Reason: verdict.IPInUse, Owner: pod.PodRef.String(), Started: pod.Started}
+			statusClaim = olderClaim(statusClaim, claim)
 		}
-		if annotated == nil && live.isAnnotated(p, e) {
-			annotated = &Claim{Reason: verdict.IPInAnnotation, Owner: p.PodRef.String()}
+		if annotationClaim == nil && live.isAnnotated(pod, e) {
+			annotationClaim = &Claim{Reason: verdict.IPInAnnotation, Owner: pod.PodRef.String()}
 		}
 	}
-	if holder != nil {
-		return holder
-	}
+	return statusClaim, annotationClaim
+}
+
+// findSandboxClaim returns a sandbox that may own the entry, or nil. Besides the sandboxes that the container runtime reports, a
+// host route to the IP counts as one, because routed CNI plugins create a route for each sandbox.
+func (live *liveState) findSandboxClaim(e *dataplane.Entry) *Claim {
 	for i := range live.sandboxes {
-		if s := &live.sandboxes[i]; e.AnyIP(s.HasIP) && live.mayOwnEntry(s.Pod, e) {
-			owner := "a sandbox of pod " + s.Pod.String()
-			if !s.Ready {
-				owner += " (stopped, network not torn down)"
-			}
-			return &Claim{Reason: verdict.SandboxExists, Owner: owner}
+		sandbox := &live.sandboxes[i]
+		if !e.AnyIP(sandbox.HasIP) || !live.mayOwnEntry(sandbox.Pod, e) {
+			continue
 		}
+		owner := "a sandbox of pod " + sandbox.Pod.String()
+		if !sandbox.Ready {
+			owner += " (stopped, network not torn down)"
+		}
+		return &Claim{Reason: verdict.SandboxExists, Owner: owner}
 	}
+
 	if link := live.network.Routes[e.IP]; link != "" {
 		return &Claim{Reason: verdict.SandboxExists, Owner: "a sandbox routed through interface " + link}
 	}
-	return annotated
+	return nil
 }
 
 // isAnnotated reports whether the annotations of p list an IP of e.
@@ -63,13 +90,16 @@ func (live *liveState) isAnnotated(p *podip.Pod, e *dataplane.Entry) bool {
 // if the container runtime reports that a ready sandbox of any other pod has the IP, because the statuses are then outdated.
 func (live *liveState) findHolders(e *dataplane.Entry) (holders []*podip.Pod) {
 	for i := range live.pods {
-		if p := &live.pods[i]; e.AnyIP(p.HasIP) && !p.HasLostSandbox() {
-			holders = append(holders, p)
+		pod := &live.pods[i]
+		if e.AnyIP(pod.HasIP) && !pod.HasLostSandbox() {
+			holders = append(holders, pod)
 		}
 	}
+
 	for i := range live.sandboxes {
-		s := &live.sandboxes[i]
-		if s.Ready && e.AnyIP(s.HasIP) && !slices.ContainsFunc(holders, s.BelongsTo) {
+		sandbox := &live.sandboxes[i]
+		usesIP := sandbox.Ready && e.AnyIP(sandbox.HasIP)
+		if usesIP && !slices.ContainsFunc(holders, sandbox.BelongsTo) {
 			return nil
 		}
 	}
@@ -87,14 +117,17 @@ func (live *liveState) checkPodsWithoutIP() string {
 	return ""
 }
 
-// mayOwnEntry reports whether a pod that holds the entry's IP may also own the entry. A policy entry can belong only to
-// pods that the NetworkPolicy selects.
+// mayOwnEntry reports whether a pod that has the entry's IP may also own the entry. That is always so, unless a NetworkPolicy
+// produced the entry and is known not to select the pod.
 func (live *liveState) mayOwnEntry(pod podip.PodRef, e *dataplane.Entry) bool {
 	if e.Policy == "" {
 		return true
 	}
+	if !matchesPolicyNamespace(e, pod) {
+		return false
+	}
 	policies, known := live.policies[pod.UID]
-	return matchesPolicyNamespace(e, pod) && (!known || slices.Contains(policies, e.Policy))
+	return !known || slices.Contains(policies, e.Policy)
 }
 
 // olderClaim returns the claim with the earlier start time, because a connection is stale only if it predates every
@@ -106,15 +139,16 @@ func olderClaim(current, candidate *Claim) *Claim {
 	return current
 }
 
-// isTerminating reports whether the releasing pod still exists and is terminating.
+// isTerminating reports whether the pod that released the IP is being deleted but has not finished yet.
 func (live *liveState) isTerminating(r *podip.Release) bool {
 	return slices.ContainsFunc(live.pods, func(p podip.Pod) bool {
 		return p.UID == r.Pod.UID && p.Terminating && !p.IsTerminal()
 	})
 }
 
-// verifyRuntime reports whether sandboxes includes a pod running on this node, which shows that the kubelet uses this
-// runtime. It returns an error if pods are running but none of them has a sandbox.
+// verifyRuntime checks that the configured container runtime is the one that the kubelet uses. The wrong runtime would make
+// every IP look unused. It returns true if a running pod has a sandbox, and an error if pods are running but none has one. If
+// no pod is running, there is nothing to compare, and it returns false without an error.
 func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 	running := 0
 	for i := range pods {
@@ -129,26 +163,29 @@ func verifyRuntime(sandboxes []podip.Sandbox, pods []podip.Pod) (bool, error) {
 	}
 	if running > 0 {
 		return false, fmt.Errorf(
-			"the container runtime has none of the %d pods that run on this node; set kernel.runtimeEndpoint to the kubelet's endpoint", running)
+			"the container runtime has none of the %d pods that run on this node; set kernel.runtimeEndpoint to the kubelet's endpoint",
+			running)
 	}
 	return false, nil
 }
 
-// mayHaveSandbox reports whether the releasing pod still has a sandbox. If it is not verified that the kubelet uses this
-// runtime, it assumes so.
-func (live *liveState) mayHaveSandbox(r *podip.Release) bool {
-	return !live.runtimeVerified || slices.ContainsFunc(live.sandboxes, func(s podip.Sandbox) bool {
-		return s.Pod.UID == r.Pod.UID
-	})
+// mayHaveSandbox reports whether the pod that released the IP may still have a sandbox. It errs toward true if verifyRuntime
+// could not confirm that the kubelet uses this runtime.
+func (live *liveState) mayHaveSandbox(release *podip.Release) bool {
+	if !live.runtimeVerified {
+		return true
+	}
+	return slices.ContainsFunc(live.sandboxes, func(s podip.Sandbox) bool { return s.Pod.UID == release.Pod.UID })
 }
 
-// hasSandboxLossRelease reports whether releases includes the sandbox loss of p.
+// hasSandboxLossRelease reports whether one of releases records that p lost its sandbox, and p has not got a new one since. If
+// so, the IP that p's status still lists is no longer p's.
 func hasSandboxLossRelease(releases []*podip.Release, p *podip.Pod) bool {
 	return slices.ContainsFunc(releases, func(r *podip.Release) bool { return r.Overrides(p) })
 }
 
-// matchesPolicyNamespace reports whether e has no policy, or its policy may be in the pod's namespace. A NetworkPolicy
-// selects only pods in its own namespace.
+// matchesPolicyNamespace reports whether the NetworkPolicy that produced e may be in the pod's namespace, which it must be to
+// select the pod. It returns true if e has no policy. A match is not proof: "a-b-c" may be in namespace "a" or "a-b".
 func matchesPolicyNamespace(e *dataplane.Entry, pod podip.PodRef) bool {
 	return e.Policy == "" || strings.HasPrefix(e.Policy, policyID(pod.Namespace, ""))
 }

@@ -18,7 +18,7 @@ const (
 	ScopeCluster Scope = "Cluster" // pods on any node
 )
 
-// Claim identifies the current owner of an IP.
+// Claim is evidence that an IP is in use, and identifies the pod, sandbox or host interface that uses it.
 type Claim struct {
 	Reason  verdict.Reason // IPInUse, SandboxExists, IPInAnnotation, HostIP, IPInUseOnOtherNode
 	Owner   string         // human-readable pod, interface or sandbox
@@ -39,11 +39,11 @@ type Evidence struct {
 	HasRuntime bool           // a container runtime is configured
 
 	// The remaining fields hold the results of live queries.
-	Queried     bool   // the queries were attempted
-	QueryError  string // why ownership is unconfirmed; empty on success
-	Claim       *Claim // owner on this node, ignoring the status of pods that lost their sandbox
-	RemoteClaim *Claim // owner on another node; queried only for ScopeCluster
-	Interfaces  map[uint32]bool
+	Queried     bool            // the queries were attempted
+	QueryError  string          // why ownership is unconfirmed; empty on success
+	Claim       *Claim          // owner on this node, ignoring the status of pods that lost their sandbox
+	RemoteClaim *Claim          // owner on another node; queried only for ScopeCluster
+	Interfaces  map[uint32]bool // indexes of the host's interfaces; nil if unknown
 	// InterfaceOwner is the pod that uses the entry's interface with a different IP, or empty if unknown.
 	InterfaceOwner  string
 	PodTerminating  bool // the releasing pod exists and is terminating
@@ -55,63 +55,97 @@ type Evidence struct {
 	MayLeaveNode bool // the IP is outside the node's pod CIDRs
 }
 
-// Decide returns the decision for an entry. The first matching rule wins, and Remove requires that the live queries
-// succeeded. docs/reference/reasons.md describes the reasons.
+// Decide returns whether to remove an entry, keep it or wait, and why. It returns Remove only if the live queries succeeded,
+// the entry is stale, and a later pod that needs the entry would get it back. docs/reference/reasons.md describes the reasons.
 func Decide(e Evidence) verdict.Decision {
-	d := decideStaleness(e)
+	decision := decideStaleness(e)
+	if decision.Verdict != verdict.Remove {
+		return decision
+	}
+
+	// The entry is stale. Keep it anyway if it might not be recreated or restored for the next pod with this IP.
 	switch {
-	case d.Verdict != verdict.Remove: // the remaining rules only prevent removals
 	case e.ReportOnlyReason != "":
-		return verdict.Keep.Because(verdict.ReportOnly, d.Message+", but the table is report-only: "+e.ReportOnlyReason)
+		return verdict.Keep.Because(verdict.ReportOnly, decision.Message+", but the table is report-only: "+e.ReportOnlyReason)
 	case e.Unattributed:
 		return verdict.Keep.Because(verdict.Unattributed,
 			e.Release.Describe()+", but the set cannot be attributed to its namespace, labels or ports")
 	case e.MayLeaveNode:
 		return verdict.Keep.Because(verdict.NotNodeLocal,
-			d.Message+", but the IP is outside the Node's podCIDRs; set kernel.nodeLocalIPs if IPs never move between nodes")
+			decision.Message+", but the IP is outside the Node's podCIDRs; set kernel.nodeLocalIPs if IPs never move between nodes")
 	}
-	return d
+	return decision
 }
 
-// decideStaleness returns Remove if the entry is stale, regardless of whether its table can be scrubbed.
+// decideStaleness returns Remove if the entry is stale, regardless of whether its table can be scrubbed, and Keep or Wait
+// otherwise. The first matching rule wins.
 func decideStaleness(e Evidence) verdict.Decision {
-	if d, decided := Precheck(e); decided {
-		return d
+	if decision, decided := Precheck(e); decided {
+		return decision
 	}
-	interfaceDeleted := e.Entry.Interface != 0 && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
+
+	// Nothing is removed unless the queries succeeded, the old pod has stopped, and the IP is not the host's.
 	switch {
 	case !e.Queried:
 		return verdict.Keep.Because(verdict.Unconfirmed, "IP ownership has not been checked yet")
 	case e.QueryError != "":
 		return verdict.Keep.Because(verdict.Unconfirmed, "cannot confirm that the IP is unused: "+e.QueryError)
 	case e.SandboxMayExist && e.Now.Before(e.Release.NotBefore):
-		return verdict.Wait.Because(verdict.SandboxRunning, e.Release.Describe()+
-			", but its sandbox may still exist in the container runtime")
+		return verdict.Wait.Because(verdict.SandboxRunning,
+			e.Release.Describe()+", but its sandbox may still exist in the container runtime")
 	case e.Claim != nil && e.Claim.Reason == verdict.HostIP:
 		return verdict.Keep.Because(verdict.HostIP, "the IP is assigned to host interface "+e.Claim.Owner)
+	}
+
+	// An entry that cannot belong to the IP's new owner is stale although the IP is in use.
+	ipReused := e.Claim != nil || e.RemoteClaim != nil
+	switch {
 	case e.NonMember != "":
 		return verdict.Remove.Because(verdict.NotMember,
 			"pod "+e.NonMember+" now holds the IP and is not selected by the entry's set or policy")
-	case (e.Claim != nil || e.RemoteClaim != nil) && interfaceDeleted:
+	case ipReused && e.isInterfaceDeleted():
 		return verdict.Remove.Because(verdict.InterfaceDeleted,
-			fmt.Sprintf("the IP was reused, but the entry refers to deleted interface %d",
-				e.Entry.Interface))
-	case e.PodTerminating && e.Entry.Connection != nil && e.Entry.Connection.TCP:
-		return verdict.Keep.Because(verdict.PodTerminating, e.Release.Describe()+
-			", but is still terminating and TCP connections may be closing")
-	case e.Entry.Connection != nil && e.podClaim() != nil:
-		return decideByAge(*e.Entry.Connection, *e.podClaim())
-	case e.Claim != nil && e.Claim.Reason == verdict.SandboxExists:
-		return verdict.Keep.Because(verdict.SandboxExists, e.Claim.Owner+" holds the IP")
-	case e.Claim != nil && e.Claim.Reason == verdict.IPInAnnotation:
-		return verdict.Keep.Because(verdict.IPInAnnotation, "an annotation of pod "+e.Claim.Owner+" lists the IP")
-	case e.Claim != nil:
-		return verdict.Keep.Because(verdict.IPInUse,
-			"pod "+e.Claim.Owner+" now holds the IP and may own the entry")
+			fmt.Sprintf("the IP was reused, but the entry refers to deleted interface %d", e.Entry.Interface))
+	}
+
+	if connection := e.Entry.Connection; connection != nil {
+		if e.PodTerminating && connection.TCP {
+			return verdict.Keep.Because(verdict.PodTerminating,
+				e.Release.Describe()+", but is still terminating and TCP connections may be closing")
+		}
+		if claim := e.podClaim(); claim != nil {
+			return decideByAge(*connection, *claim)
+		}
+	}
+
+	if e.Claim != nil {
+		return keepForLocalOwner(e.Claim)
+	}
+	return decideWithoutLocalOwner(e)
+}
+
+// keepForLocalOwner returns the Keep decision for an entry whose IP is used by a pod or sandbox on this node.
+func keepForLocalOwner(claim *Claim) verdict.Decision {
+	switch claim.Reason {
+	case verdict.SandboxExists:
+		return verdict.Keep.Because(verdict.SandboxExists, claim.Owner+" holds the IP")
+	case verdict.IPInAnnotation:
+		return verdict.Keep.Because(verdict.IPInAnnotation, "an annotation of pod "+claim.Owner+" lists the IP")
+	default:
+		return verdict.Keep.Because(verdict.IPInUse, "pod "+claim.Owner+" now holds the IP and may own the entry")
+	}
+}
+
+// decideWithoutLocalOwner decides on an entry for which no owner was found on this node. The entry is stale, unless its
+// endpoint or interface may still be in use, or a pod on another node may have its IP.
+func decideWithoutLocalOwner(e Evidence) verdict.Decision {
+	interfaceMayExist := e.Entry.Interface != 0 && !e.isInterfaceDeleted()
+	interfaceServesOtherIP := e.InterfaceOwner != ""
+	switch {
 	case e.Entry.Policy != "":
 		// HNS ACLs are read only from attached endpoints, and the policy agent would not recreate a removed one.
 		return verdict.Keep.Because(verdict.SandboxExists, "the endpoint is still attached to a sandbox")
-	case e.Entry.Interface != 0 && !interfaceDeleted && e.InterfaceOwner == "":
+	case interfaceMayExist && !interfaceServesOtherIP:
 		return verdict.Keep.Because(verdict.InterfaceExists,
 			fmt.Sprintf("interface %d of the entry still exists", e.Entry.Interface))
 	case e.Scope == ScopeCluster && !e.Release.Primary:
@@ -123,8 +157,14 @@ func decideStaleness(e Evidence) verdict.Decision {
 	return verdict.Remove.Because(e.Release.Reason, e.Release.Describe())
 }
 
-// podClaim returns the claim based on a pod's status, or nil. Annotation and sandbox claims are excluded because they
-// have no start time.
+// isInterfaceDeleted reports whether the entry refers to a host interface that is known to no longer exist.
+func (e *Evidence) isInterfaceDeleted() bool {
+	return e.Entry.Interface != 0 && e.Interfaces != nil && !e.Interfaces[e.Entry.Interface]
+}
+
+// podClaim returns the owner of the IP if it was found through a pod's status, and nil otherwise. An owner on this node takes
+// precedence over one on another node. Owners found through an annotation or a sandbox do not count, because they have no
+// start time to compare a connection with.
 func (e *Evidence) podClaim() *Claim {
 	switch {
 	case e.Claim == nil:
@@ -139,52 +179,66 @@ func (e *Evidence) podClaim() *Claim {
 // precision.
 const startMargin = time.Second
 
-// decideByAge decides on a connection whose IP now belongs to another pod. The connection is stale only if it started
-// before that pod did.
-func decideByAge(c dataplane.Connection, claim Claim) verdict.Decision {
-	switch {
-	case c.Started.IsZero():
+// decideByAge decides on a connection whose IP now belongs to another pod, which claim describes. The connection is stale only
+// if it started before that pod did. It is kept if either start time is unknown.
+func decideByAge(connection dataplane.Connection, claim Claim) verdict.Decision {
+	if connection.Started.IsZero() {
 		return verdict.Keep.Because(verdict.AgeUnknown, fmt.Sprintf(
-			"pod %s now holds the IP, and the connection has no timestamp: net.netfilter.nf_conntrack_timestamp was not 1", claim.Owner))
-	case claim.Started.IsZero() || !c.Started.Before(claim.Started.Add(-startMargin)):
-		return verdict.Keep.Because(claim.Reason,
-			"pod "+claim.Owner+" now holds the IP and may own the connection")
+			"pod %s now holds the IP, and the connection has no timestamp: net.netfilter.nf_conntrack_timestamp was not 1",
+			claim.Owner))
 	}
+
+	cutoff := claim.Started.Add(-startMargin)
+	predatesPod := !claim.Started.IsZero() && connection.Started.Before(cutoff)
+	if !predatesPod {
+		return verdict.Keep.Because(claim.Reason, "pod "+claim.Owner+" now holds the IP and may own the connection")
+	}
+
+	started := connection.Started.UTC().Format(time.RFC3339)
 	return verdict.Remove.Because(verdict.OlderThanPod,
-		fmt.Sprintf("pod %s now holds the IP, but the connection started earlier, at %s", claim.Owner,
-			c.Started.UTC().Format(time.RFC3339)))
+		fmt.Sprintf("pod %s now holds the IP, but the connection started earlier, at %s", claim.Owner, started))
 }
 
-// Precheck applies the rules of Decide that need no live queries. It returns false if none of them matches.
+// Precheck applies the rules of Decide that need no live queries, so that callers can skip the queries if one matches. The
+// decision is always Keep or Wait. It returns false if no rule matches.
 func Precheck(e Evidence) (verdict.Decision, bool) {
-	r := e.Release
+	release := e.Release
+
+	// These entries are kept no matter how much time has passed.
 	switch {
-	case r == nil && e.Claim != nil:
+	case release == nil && e.Claim != nil:
 		return verdict.Keep.Because(e.Claim.Reason, e.Claim.Owner+" holds the IP"), true
-	case r == nil:
+	case release == nil:
 		return verdict.Keep.Because(verdict.ReleaseNotObserved,
 			"no release of the IP was observed; entries that predate the journal are only reported"), true
 	case e.Entry.Peer:
 		return verdict.Keep.Because(verdict.PeerOnly, "the IP is only the entry's remote peer"), true
 	case e.Entry.Protected != "":
 		return verdict.Keep.Because(verdict.Protected, e.Entry.Protected), true
-	case r.Reason == verdict.SandboxLost && !e.ScrubOnSandboxLoss:
-		return verdict.Keep.Because(verdict.SandboxLost,
-			r.Describe()+"; set onSandboxLoss: Scrub to remove the entry"), true
-	case r.Reason == verdict.SandboxLost && e.Now.Before(r.DueAt(e.GracePeriod, e.HasRuntime)):
-		return verdict.Wait.Because(verdict.SandboxLost,
-			fmt.Sprintf("%s; %s of %s grace period elapsed", r.Describe(), e.Now.Sub(r.Since).Round(time.Second),
-				e.GracePeriod)), true
-	case e.Now.Before(r.NotBefore) && !e.HasRuntime:
+	case release.Reason == verdict.SandboxLost && !e.ScrubOnSandboxLoss:
+		return verdict.Keep.Because(verdict.SandboxLost, release.Describe()+"; set onSandboxLoss: Scrub to remove the entry"), true
+	}
+
+	// These entries may be removed by a later sweep.
+	tooEarly := e.Now.Before(release.DueAt(e.GracePeriod, e.HasRuntime))
+	switch {
+	case release.Reason == verdict.SandboxLost && tooEarly:
+		return verdict.Wait.Because(verdict.SandboxLost, e.describeGracePeriod()), true
+	case e.Now.Before(release.NotBefore) && !e.HasRuntime:
+		// Only the container runtime could show that a force-deleted pod has already stopped.
+		deadline := release.NotBefore.UTC().Format(time.RFC3339)
 		return verdict.Wait.Because(verdict.TerminationPending,
-			fmt.Sprintf("%s, but its containers may run until %s", r.Describe(),
-				r.NotBefore.UTC().Format(time.RFC3339))), true
-	case e.Now.Before(r.DueAt(e.GracePeriod, e.HasRuntime)):
-		return verdict.Wait.Because(verdict.GracePeriodActive,
-			fmt.Sprintf("%s; %s of %s grace period elapsed", r.Describe(), e.Now.Sub(r.Since).Round(time.Second),
-				e.GracePeriod)), true
+			fmt.Sprintf("%s, but its containers may run until %s", release.Describe(), deadline)), true
+	case tooEarly:
+		return verdict.Wait.Because(verdict.GracePeriodActive, e.describeGracePeriod()), true
 	case e.BatchFull:
 		return verdict.Wait.Because(verdict.BatchFull, "deferred to the next sweep"), true
 	}
 	return verdict.Decision{}, false
+}
+
+// describeGracePeriod returns a message that says why the IP was released, and how much of the grace period has elapsed.
+func (e *Evidence) describeGracePeriod() string {
+	elapsed := e.Now.Sub(e.Release.Since).Round(time.Second)
+	return fmt.Sprintf("%s; %s of %s grace period elapsed", e.Release.Describe(), elapsed, e.GracePeriod)
 }

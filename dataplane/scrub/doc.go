@@ -2,10 +2,11 @@
 //
 // # Sweeps
 //
-// A [Scrubber] sweeps each released IP after a grace period. A sweep reads the matching entries from every [Target], makes
-// live queries to the host, the container runtime and the API server for a current owner of the IP, and passes the results
-// to [Decide]. It logs and removes the stale entries, then repeats the queries and restores any entry that is no longer
-// confirmed stale. [Plan] makes the same decisions without removing anything.
+// A pod releases an IP when it stops using it (see [podip.Release]), and a [Scrubber] sweeps the IP after a grace period.
+//
+// A sweep reads the matching entries from every [Target], makes live queries to the host, the container runtime and the API
+// server for a current owner of the IP, and passes the results to [Decide]. It logs and removes the stale entries, then repeats
+// the queries and restores any entry that is no longer confirmed stale. [Plan] makes the same decisions without removing anything.
 //
 // # Writers and tombstones
 //

@@ -40,36 +40,41 @@ func (e *CorruptError) Error() string {
 
 // Load reads the pod checkpoint. It returns an empty one if there is none, and a *CorruptError if it is invalid.
 func (d JournalDir) Load() (podip.Checkpoint, error) {
-	var checkpoint podip.Checkpoint
-	err := d.readFile(journalName, func(data []byte) (err error) {
-		checkpoint, err = parseJournal(data)
-		return err
-	})
-	return checkpoint, err
+	data, found, err := d.readFile(journalName)
+	if err != nil || !found {
+		return podip.Checkpoint{}, err
+	}
+	checkpoint, err := parseJournal(data)
+	if err != nil {
+		return podip.Checkpoint{}, &CorruptError{File: d.filePath(journalName), Reason: err.Error()}
+	}
+	return checkpoint, nil
 }
 
-// readFile passes the named file to parse, if it exists. Errors from parse are returned as *CorruptError.
-func (d JournalDir) readFile(name string, parse func([]byte) error) error {
-	file := filepath.Join(string(d), name)
+func (d JournalDir) filePath(name string) string { return filepath.Join(string(d), name) }
+
+// readFile returns the contents of the named file in the journal directory. A missing file is not an error, and sets found to
+// false. It returns a *CorruptError if the file is not a regular file or is too large.
+func (d JournalDir) readFile(name string) (data []byte, found bool, err error) {
+	file := d.filePath(name)
 	info, err := os.Stat(file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return nil
+		return nil, false, nil
 	case err != nil:
-		return fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
+		return nil, false, fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
 	case !info.Mode().IsRegular():
-		return &CorruptError{file, "not a regular file"}
+		return nil, false, &CorruptError{File: file, Reason: "not a regular file"}
 	case info.Size() > maxJournalBytes:
-		return &CorruptError{file, fmt.Sprintf("size of %d bytes exceeds the limit of %d", info.Size(), maxJournalBytes)}
+		reason := fmt.Sprintf("size of %d bytes exceeds the limit of %d", info.Size(), maxJournalBytes)
+		return nil, false, &CorruptError{File: file, Reason: reason}
 	}
-	data, err := os.ReadFile(file)
+
+	data, err = os.ReadFile(file)
 	if err != nil {
-		return fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
+		return nil, false, fmt.Errorf("read the journal: %w; check kernel.stateDir", err)
 	}
-	if err := parse(data); err != nil {
-		return &CorruptError{file, err.Error()}
-	}
-	return nil
+	return data, true, nil
 }
 
 // quarantine renames the corrupt file for inspection, replacing any previously quarantined copy.
@@ -89,13 +94,25 @@ func (d JournalDir) Save(checkpoint podip.Checkpoint) error {
 }
 
 // writeAtomic replaces the named file, so that a crash or power failure leaves either the old or the new contents.
-func (d JournalDir) writeAtomic(name string, data []byte) (err error) {
+func (d JournalDir) writeAtomic(name string, data []byte) error {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return err
 	}
-	file := filepath.Join(string(d), name)
-	// Use a fixed name so that crashes leave at most one temporary file.
-	f, err := os.OpenFile(file+".new", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+
+	file := d.filePath(name)
+	tempFile := file + ".new" // a fixed name, so that crashes leave at most one temporary file
+	if err := writeAndSync(tempFile, data); err != nil {
+		return err
+	}
+	if err := replaceFile(tempFile, file); err != nil {
+		return err
+	}
+	return syncDir(string(d))
+}
+
+// writeAndSync creates or truncates a file, writes data to it and flushes it to disk.
+func writeAndSync(file string, data []byte) error {
+	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
@@ -103,13 +120,7 @@ func (d JournalDir) writeAtomic(name string, data []byte) (err error) {
 	if err == nil {
 		err = f.Sync()
 	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	if err := replaceFile(file+".new", file); err != nil {
-		return err
-	}
-	return syncDir(string(d))
+	return errors.Join(err, f.Close())
 }
 
 // formatJournal encodes checkpoint as a checksum header followed by JSON with one line per pod.
@@ -145,7 +156,8 @@ func checksum(data []byte) string {
 
 // prependChecksum returns body preceded by a header line with the format version and a checksum.
 func prependChecksum(body []byte) []byte {
-	return append(fmt.Appendf(nil, "%s%s\n", journalHeader, checksum(body)), body...)
+	header := journalHeader + checksum(body) + "\n"
+	return append([]byte(header), body...)
 }
 
 // verifyChecksum validates the header line that prependChecksum added, and returns the body.
@@ -163,7 +175,7 @@ func verifyChecksum(data []byte) ([]byte, error) {
 	return body, nil
 }
 
-// parseJournal decodes and validates the output of formatJournal.
+// parseJournal decodes the output of formatJournal. It returns an error if the checksum, the JSON or a pod record is invalid.
 func parseJournal(data []byte) (podip.Checkpoint, error) {
 	body, err := verifyChecksum(data)
 	if err != nil {
@@ -173,22 +185,34 @@ func parseJournal(data []byte) (podip.Checkpoint, error) {
 	if err := json.Unmarshal(body, &checkpoint); err != nil {
 		return podip.Checkpoint{}, err
 	}
-	seen := map[string]bool{}
+
+	seenUIDs := map[string]bool{}
 	for i := range checkpoint.Pods {
-		p := &checkpoint.Pods[i]
-		hasIP := len(p.PrimaryIPs)+len(p.SecondaryIPs) > 0
-		if p.UID == "" || seen[p.UID] || p.GraceSeconds < 0 || !hasIP {
-			return podip.Checkpoint{}, fmt.Errorf("invalid record for pod %s (UID %s)", p.PodRef, p.UID)
+		pod := &checkpoint.Pods[i]
+		hasUniqueUID := pod.UID != "" && !seenUIDs[pod.UID]
+		hasIP := len(pod.PrimaryIPs)+len(pod.SecondaryIPs) > 0
+		if !hasUniqueUID || !hasIP || pod.GraceSeconds < 0 {
+			return podip.Checkpoint{}, fmt.Errorf("invalid record for pod %s (UID %s)", pod.PodRef, pod.UID)
 		}
-		seen[p.UID] = true
-		for _, list := range [][]netip.Addr{p.PrimaryIPs, p.SecondaryIPs} {
-			for k, ip := range list {
-				if !ip.IsValid() {
-					return podip.Checkpoint{}, fmt.Errorf("pod %s has an empty IP", p.PodRef)
-				}
-				list[k] = ip.Unmap().WithZone("")
-			}
+		seenUIDs[pod.UID] = true
+
+		if err := normalizeRecordIPs(pod); err != nil {
+			return podip.Checkpoint{}, err
 		}
 	}
 	return checkpoint, nil
+}
+
+// normalizeRecordIPs converts the pod's IPs in place to the form that table entries use: not IPv4-mapped, and without a zone. It
+// returns an error if an IP is empty.
+func normalizeRecordIPs(pod *podip.PodRecord) error {
+	for _, ips := range [][]netip.Addr{pod.PrimaryIPs, pod.SecondaryIPs} {
+		for i, ip := range ips {
+			if !ip.IsValid() {
+				return fmt.Errorf("pod %s has an empty IP", pod.PodRef)
+			}
+			ips[i] = ip.Unmap().WithZone("")
+		}
+	}
+	return nil
 }

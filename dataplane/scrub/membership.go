@@ -46,27 +46,38 @@ type membershipKey struct {
 	identity *podip.Identity
 }
 
-// belongs reports whether, under the given rule, a pod with this identity is a member of the set of e. It returns false if
-// the rule is unknown or the identity is nil.
+// belongs reports whether, under the given rule, a pod with this identity is a member of the set of e. For a set of IPs and
+// ports, the port must match too. It returns false if the rule is unknown or the identity is nil.
 func (c *membershipCache) belongs(rule Membership, identity *podip.Identity, e *dataplane.Entry) bool {
-	visitMembers := membershipRules[rule]
-	if visitMembers == nil || identity == nil {
+	if membershipRules[rule] == nil || identity == nil {
 		return false
 	}
+	_, port, _ := strings.Cut(e.Text, ",") // the text is "10.0.0.1" or "10.0.0.1,tcp:80"
+	members := c.getMembers(rule, identity)
+	return members[setMember{set: e.Table, port: port}]
+}
+
+// getMembers returns the set members that rule yields for a pod with this identity, and computes them on first use. The rule
+// must be in membershipRules.
+func (c *membershipCache) getMembers(rule Membership, identity *podip.Identity) map[setMember]bool {
+	key := membershipKey{rule: rule, identity: identity}
+	if members, ok := c.members[key]; ok {
+		return members
+	}
+
+	members := map[setMember]bool{}
+	visitMembers := membershipRules[rule]
+	visitMembers(identity, func(m setMember) {
+		if c.sets == nil || c.sets[m.set] {
+			members[m] = true
+		}
+	})
+
 	if c.members == nil {
 		c.members = map[membershipKey]map[setMember]bool{}
 	}
-	key := membershipKey{rule, identity}
-	if c.members[key] == nil {
-		c.members[key] = map[setMember]bool{}
-		visitMembers(identity, func(m setMember) {
-			if c.sets == nil || c.sets[m.set] {
-				c.members[key][m] = true
-			}
-		})
-	}
-	_, port, _ := strings.Cut(e.Text, ",")
-	return c.members[key][setMember{e.Table, port}]
+	c.members[key] = members
+	return members
 }
 
 // visitAzureNPMMembers calls visit for each set that Azure NPM adds the pod to: one for its namespace, two for each label
@@ -74,13 +85,15 @@ func (c *membershipCache) belongs(rule Membership, identity *podip.Identity, e *
 func visitAzureNPMMembers(pod *podip.Identity, visit func(setMember)) {
 	add := func(name, port string) {
 		for _, set := range azureNPMSetNames(name) {
-			visit(setMember{set, port})
+			visit(setMember{set: set, port: port})
 		}
 	}
-	add("ns-"+pod.Namespace, "")
+
+	const noPort = ""
+	add("ns-"+pod.Namespace, noPort)
 	for key, value := range pod.Labels {
-		add("podlabel-"+key, "")
-		add("podlabel-"+key+":"+value, "")
+		add("podlabel-"+key, noPort)
+		add("podlabel-"+key+":"+value, noPort)
 	}
 	for _, p := range pod.NamedPorts {
 		add("namedport:"+p.Name, fmt.Sprintf("%s:%d", strings.ToLower(p.Protocol), p.Port))
@@ -91,10 +104,12 @@ func visitAzureNPMMembers(pod *podip.Identity, visit func(setMember)) {
 // b1f7cacae. The two forms differ in length, so they cannot collide.
 func azureNPMSetNames(name string) [2]string {
 	digest := sha256.Sum256([]byte(name))
-	legacy := fnv.New32a()
-	legacy.Write([]byte(name))
-	return [2]string{
-		fmt.Sprintf("azure-npm-%.20s", new(big.Int).SetBytes(digest[:]).Text(36)),
-		fmt.Sprintf("azure-npm-%d", legacy.Sum32()),
-	}
+	base36Digest := new(big.Int).SetBytes(digest[:]).Text(36)
+	currentName := fmt.Sprintf("azure-npm-%.20s", base36Digest) // the first 20 digits
+
+	legacyHash := fnv.New32a()
+	legacyHash.Write([]byte(name))
+	legacyName := fmt.Sprintf("azure-npm-%d", legacyHash.Sum32())
+
+	return [2]string{currentName, legacyName}
 }

@@ -30,7 +30,7 @@ func (s *Snapshot) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) { retur
 // ListNodePods implements Cluster.
 func (s *Snapshot) ListNodePods(context.Context) ([]podip.Pod, error) { return s.Node, nil }
 
-// ListPodsByIP implements Cluster.
+// ListPodsByIP implements Cluster. Like the status.podIP field selector, it matches only the first IP of each pod.
 func (s *Snapshot) ListPodsByIP(_ context.Context, ip netip.Addr) ([]podip.Pod, error) {
 	var pods []podip.Pod
 	for _, p := range s.All {
@@ -46,37 +46,46 @@ func (s *Snapshot) ListPoliciesForPod(ctx context.Context, pod podip.PodRef) ([]
 	return s.Policies(ctx, pod)
 }
 
-// Plan performs a dry run. It returns the decision that every entry would get once all grace periods have expired. It
-// is safe to call while the agent that wrote journal is running.
-func Plan(ctx context.Context, targets []Target, journal podip.Checkpoint, pods *Snapshot,
-	host func() (dataplane.HostState, error),
-	gracePeriod time.Duration, now time.Time) []TargetReport {
+// Plan performs a dry run. It reads all entries of the targets, and returns the decision that each would get once all grace
+// periods have expired. It finds the released IPs by comparing journal, the pod IPs that the agent last saved, with the current
+// pods. It is safe to call while that agent is running.
+func Plan(
+	ctx context.Context, targets []Target, journal podip.Checkpoint, pods *Snapshot,
+	host func() (dataplane.HostState, error), gracePeriod time.Duration, now time.Time,
+) []TargetReport {
 	tracker := podip.NewTracker(journal)
-	for _, p := range pods.Node {
-		tracker.Update(p, now)
+	for _, pod := range pods.Node {
+		tracker.Update(pod, now)
 	}
 	tracker.MarkSynced(now)
 	releases := tracker.Releases()
+
 	sw := sweep{
-		sources:     sources{pods, host, pods.Runtime, pods.GetPod},
+		sources:     sources{cluster: pods, host: host, runtime: pods.Runtime, getPod: pods.GetPod},
 		now:         now,
 		gracePeriod: gracePeriod,
 		releases:    groupByIP(releases),
 		due:         map[netip.Addr]bool{},
 	}
 	sw.readTables(ctx, targets, nil)
+
+	// Unlike a real sweep, look up the owner of every entry, so that the report can explain why each one is kept.
 	queries := ipQueries{}
 	for i := range sw.tables {
-		for _, e := range sw.tables[i].entries {
-			queries.add(&sw.tables[i].target, e)
+		table := &sw.tables[i]
+		for _, e := range table.entries {
+			queries.add(&table.target, e)
 		}
 	}
 	sw.liveState = sw.fetchLiveState(ctx, queries, tracker.Pods())
 	sw.findInterfaceOwners(ctx)
-	for _, r := range releases {
-		sw.due[r.IP] = true
-		if ready := r.ReadyAt(gracePeriod); ready.After(sw.now) {
-			sw.now = ready // advance past every grace period
+
+	// Cover every released IP, and advance the sweep's clock past every grace period.
+	for _, release := range releases {
+		sw.due[release.IP] = true
+		readyAt := release.ReadyAt(gracePeriod)
+		if readyAt.After(sw.now) {
+			sw.now = readyAt
 		}
 	}
 	return sw.buildReports()

@@ -2,7 +2,7 @@ package scrub
 
 import (
 	"context"
-	"maps"
+	"fmt"
 	"net/netip"
 	"slices"
 	"time"
@@ -55,36 +55,52 @@ type ipQuery struct {
 	ruleEntries   []ruleEntry       // entries to evaluate membership rules for
 }
 
-// add records the queries that are required to decide on entry e of target t.
-func (q ipQueries) add(t *Target, e dataplane.Entry) {
+// add records the queries that are required to decide on entry e of the target, in addition to those already recorded for e.IP.
+func (q ipQueries) add(target *Target, e dataplane.Entry) {
 	query := q[e.IP]
-	query.clusterWide = query.clusterWide || t.Scope == ScopeCluster
-	query.podCIDRs = query.podCIDRs || t.needsTombstones()
+	if target.Scope == ScopeCluster {
+		query.clusterWide = true
+	}
+	if target.needsTombstones() {
+		query.podCIDRs = true
+	}
 	samePolicyAndTable := func(other dataplane.Entry) bool { return other.Policy == e.Policy && other.Table == e.Table }
 	if e.Policy != "" && !slices.ContainsFunc(query.policyEntries, samePolicyAndTable) {
 		query.policyEntries = append(query.policyEntries, e)
 	}
-	if t.Writer.Membership != "" {
-		query.ruleEntries = append(query.ruleEntries, ruleEntry{t.Writer.Membership, e})
+	if rule := target.Writer.Membership; rule != "" {
+		query.ruleEntries = append(query.ruleEntries, ruleEntry{rule: rule, Entry: e})
 	}
 	q[e.IP] = query
+}
+
+// needPodCIDRs reports whether any IP has to be compared with the node's pod CIDRs.
+func (q ipQueries) needPodCIDRs() bool {
+	for _, query := range q {
+		if query.podCIDRs {
+			return true
+		}
+	}
+	return false
 }
 
 // maxClusterQueries limits the IPs looked up cluster-wide per sweep. Each lookup makes the API server scan all pods.
 const maxClusterQueries = 8
 
-// queryOwners looks for a current owner of each IP whose entries might be removed. If more than maxClusterQueries IPs need a
-// cluster-wide lookup, the rest are deferred to a later sweep.
+// queryOwners looks for a current owner of each IP whose entries might be removed, and stores the results in sw.liveState. It
+// makes no requests if there is no such IP. If more than maxClusterQueries IPs need a cluster-wide lookup, the rest are dropped
+// from this sweep and left for a later one.
 func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
 	sw.queries = ipQueries{}
 	clusterQueries := 0
 	for i := range sw.tables {
-		t := &sw.tables[i]
-		for _, e := range t.entries {
-			if !sw.needsQuery(&t.target, e) {
+		target := &sw.tables[i].target
+		for _, e := range sw.tables[i].entries {
+			if !sw.needsQuery(target, e) {
 				continue
 			}
-			if t.target.Scope == ScopeCluster && !sw.queries[e.IP].clusterWide {
+			addsClusterQuery := target.Scope == ScopeCluster && !sw.queries[e.IP].clusterWide
+			if addsClusterQuery {
 				if clusterQueries == maxClusterQueries {
 					delete(sw.due, e.IP)
 					delete(sw.queries, e.IP)
@@ -92,54 +108,74 @@ func (sw *sweep) queryOwners(ctx context.Context, cachedPods []podip.Pod, now ti
 				}
 				clusterQueries++
 			}
-			sw.queries.add(&t.target, e)
+			sw.queries.add(target, e)
 		}
 	}
+
 	if len(sw.queries) > 0 {
 		sw.refreshLiveState(ctx, cachedPods, now)
 	}
 }
 
-// refreshLiveState runs the queries selected by queryOwners.
+// refreshLiveState runs the queries that queryOwners selected, and replaces any earlier results.
 func (sw *sweep) refreshLiveState(ctx context.Context, cachedPods []podip.Pod, now time.Time) {
-	sw.queriedAt = now // age is measured from the first query
+	sw.queriedAt = now // the results are as old as the first query, not the last
 	sw.liveState = sw.fetchLiveState(ctx, sw.queries, cachedPods)
 	sw.findInterfaceOwners(ctx)
 }
 
-// findInterfaceOwners fills in sw.interfaceOwners by reading the entries of the pods' current IPs, which name their
-// interfaces. An entry is normally kept while its interface exists. If that interface now serves a pod with a different
-// IP, the entry is stale anyway (cilium#29571).
+// findInterfaceOwners works out which pod uses each host interface, and stores the result in sw.interfaceOwners. An entry is
+// normally kept while its interface exists. If that interface now serves a pod with a different IP, the entry is stale anyway
+// (cilium#29571).
 //
-// The extra read is skipped if no entry is kept for its interface, or if a pod is waiting for an IP.
+// Pod statuses do not name interfaces, so this reads the tables again, for the entries of the pods' current IPs. The read is
+// skipped if no entry is kept for its interface, or if a pod is waiting for an IP and so may be about to use the entry.
 func (sw *sweep) findInterfaceOwners(ctx context.Context) {
 	sw.interfaceOwners = map[uint32]string{}
+
 	podByIP := map[netip.Addr]string{}
 	filter := dataplane.NewIPFilter()
 	for i := range sw.pods {
-		if p := &sw.pods[i]; !p.HostNetwork && !p.IsTerminal() && !p.HasLostSandbox() {
-			for _, ip := range p.IPs {
-				podByIP[ip] = p.PodRef.String()
-				filter.Add(ip)
-			}
+		pod := &sw.pods[i]
+		if pod.HostNetwork || pod.IsTerminal() || pod.HasLostSandbox() {
+			continue
+		}
+		for _, ip := range pod.IPs {
+			podByIP[ip] = pod.PodRef.String()
+			filter.Add(ip)
 		}
 	}
-	keptByInterface := func(e dataplane.Entry) bool { return sw.network.Interfaces[e.Interface] && podByIP[e.IP] == "" }
-	hasKeptEntry := func(t tableScan) bool { return slices.ContainsFunc(t.entries, keptByInterface) }
-	if sw.checkPodsWithoutIP() != "" || !slices.ContainsFunc(sw.tables, hasKeptEntry) {
+
+	podAwaitsIP := sw.checkPodsWithoutIP() != ""
+	if podAwaitsIP || !sw.hasEntryKeptByInterface(podByIP) {
 		return
+	}
+
+	recordOwner := func(e dataplane.Entry) {
+		if pod := podByIP[e.IP]; e.Interface != 0 && pod != "" {
+			sw.interfaceOwners[e.Interface] = pod
+		}
 	}
 	for i := range sw.tables {
 		// Ignoring the error is safe: an interface with no known owner still protects its entries.
-		_ = sw.tables[i].target.Table.Read(ctx, filter, func(e dataplane.Entry) {
-			if pod := podByIP[e.IP]; e.Interface != 0 && pod != "" {
-				sw.interfaceOwners[e.Interface] = pod
-			}
-		})
+		_ = sw.tables[i].target.Table.Read(ctx, filter, recordOwner)
 	}
 }
 
-// fetchLiveState queries the host network, the container runtime and the API server. Errors are recorded in the result.
+// hasEntryKeptByInterface reports whether any entry refers to an existing interface, although no pod in podByIP has its IP.
+func (sw *sweep) hasEntryKeptByInterface(podByIP map[netip.Addr]string) bool {
+	for i := range sw.tables {
+		for _, e := range sw.tables[i].entries {
+			if sw.network.Interfaces[e.Interface] && podByIP[e.IP] == "" {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// fetchLiveState asks the host, the container runtime and the API server who is using the IPs in queries. Errors are recorded
+// in the result. If a node-wide query fails, the queries for individual IPs are skipped.
 func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPods []podip.Pod) liveState {
 	live := liveState{
 		queried:        true,
@@ -151,85 +187,120 @@ func (sw *sweep) fetchLiveState(ctx context.Context, queries ipQueries, cachedPo
 		excluded:       map[podEntry]bool{},
 		identityErrors: map[netip.Addr]string{},
 	}
-	var err error
-	if live.network, err = sw.host(); err != nil {
-		live.queryError = "read host IPs and interfaces: " + err.Error()
-		return live
-	}
-	if sw.runtime != nil {
-		if live.sandboxes, err = sw.runtime.Sandboxes(ctx); err != nil {
-			live.queryError = err.Error()
-			return live
-		}
-	}
-	pods, err := sw.cluster.ListNodePods(ctx)
+	err := sw.fetchNodeState(ctx, &live, cachedPods)
 	if err != nil {
 		live.queryError = err.Error()
 		return live
 	}
-	if sw.runtime != nil {
-		if live.runtimeVerified, err = verifyRuntime(live.sandboxes, pods); err != nil {
-			live.queryError = err.Error()
-			return live
-		}
-	}
-	live.pods = slices.Concat(pods, cachedPods) // a claim from either source counts
-	needsPodCIDRs := slices.ContainsFunc(slices.Collect(maps.Values(queries)), func(q ipQuery) bool { return q.podCIDRs })
-	if needsPodCIDRs {
-		if live.podCIDRs, err = sw.cluster.PodCIDRs(ctx); err != nil {
+
+	if queries.needPodCIDRs() {
+		live.podCIDRs, err = sw.cluster.PodCIDRs(ctx)
+		if err != nil {
 			live.podCIDRsError = err.Error()
 		}
 	}
+
 	for ip, query := range queries {
-		if len(query.policyEntries) > 0 && len(sw.releases[ip]) > 0 {
+		releases := sw.releases[ip]
+		if len(query.policyEntries) > 0 && len(releases) > 0 {
 			sw.fetchPolicies(ctx, &live, ip, query.policyEntries)
 		}
-		if len(query.ruleEntries) > 0 && len(sw.releases[ip]) > 0 {
+		if len(query.ruleEntries) > 0 && len(releases) > 0 {
 			sw.fetchTruncatedPods(ctx, &live, ip, query.ruleEntries)
 		}
-		// A cluster-wide lookup is expensive. Skip it if it cannot find the IP, or if the IP has a local owner.
-		if !query.clusterWide || !allPrimary(sw.releases[ip]) ||
-			live.findLocalClaim(&dataplane.Entry{IP: ip}, sw.releases[ip]) != nil {
-			continue
-		}
-		pods, err := sw.cluster.ListPodsByIP(ctx, ip)
-		if err != nil {
-			live.remoteErrors[ip] = err.Error()
-			continue
-		}
-		for i := range pods {
-			// Include host-network pods, which show that the IP belongs to a node.
-			if p := &pods[i]; !p.IsTerminal() && !hasSandboxLossRelease(sw.releases[ip], p) {
-				claim := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: p.PodRef.String(), Started: p.Started}
-				live.remoteClaims[ip] = olderClaim(live.remoteClaims[ip], claim)
-			}
+		if query.clusterWide {
+			sw.fetchRemoteClaim(ctx, &live, ip, releases)
 		}
 	}
 	return live
 }
 
-// fetchPolicies lists the NetworkPolicies that select each pod that may own one of entries. Most pods are ruled out by
-// namespace, without a request.
-func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
-	for i := range live.pods {
-		p := &live.pods[i]
-		mayOwn := func(e dataplane.Entry) bool {
-			return matchesPolicyNamespace(&e, p.PodRef) && (e.AnyIP(p.HasIP) || live.isAnnotated(p, &e))
+// fetchNodeState reads the host's network, the sandboxes and the node's pods into live, and stops at the first error. It adds
+// cachedPods to the listed pods, so that an IP counts as in use if either source shows it.
+func (s *sources) fetchNodeState(ctx context.Context, live *liveState, cachedPods []podip.Pod) error {
+	var err error
+	live.network, err = s.host()
+	if err != nil {
+		return fmt.Errorf("read host IPs and interfaces: %w", err)
+	}
+
+	if s.runtime != nil {
+		live.sandboxes, err = s.runtime.Sandboxes(ctx)
+		if err != nil {
+			return err
 		}
-		_, fetched := live.policies[p.UID]
-		if fetched || !slices.ContainsFunc(entries, mayOwn) {
+	}
+
+	pods, err := s.cluster.ListNodePods(ctx)
+	if err != nil {
+		return err
+	}
+	if s.runtime != nil {
+		live.runtimeVerified, err = verifyRuntime(live.sandboxes, pods)
+		if err != nil {
+			return err
+		}
+	}
+	live.pods = slices.Concat(pods, cachedPods)
+	return nil
+}
+
+// fetchRemoteClaim searches all nodes for a pod that uses ip, and records the oldest one in live.remoteClaims, or the error in
+// live.remoteErrors. releases are the releases of ip on this node. The search is expensive, so it is skipped for a secondary IP,
+// which the API server cannot look up, and for an IP that has an owner on this node.
+func (s *sources) fetchRemoteClaim(ctx context.Context, live *liveState, ip netip.Addr, releases []*podip.Release) {
+	if !allPrimary(releases) {
+		return
+	}
+	if live.findLocalClaim(&dataplane.Entry{IP: ip}, releases) != nil {
+		return
+	}
+
+	pods, err := s.cluster.ListPodsByIP(ctx, ip)
+	if err != nil {
+		live.remoteErrors[ip] = err.Error()
+		return
+	}
+	for i := range pods {
+		pod := &pods[i]
+		// Host-network pods are not skipped, because they show that the IP belongs to a node.
+		if pod.IsTerminal() || hasSandboxLossRelease(releases, pod) {
 			continue
 		}
-		names, err := s.cluster.ListPoliciesForPod(ctx, p.PodRef)
+		claim := &Claim{Reason: verdict.IPInUseOnOtherNode, Owner: pod.PodRef.String(), Started: pod.Started}
+		live.remoteClaims[ip] = olderClaim(live.remoteClaims[ip], claim)
+	}
+}
+
+// fetchPolicies finds the pods that may own one of entries, which NetworkPolicies produced for ip. It records the policies that
+// select each such pod in live.policies, and any error in live.policyErrors. No request is made for a pod that has a different
+// IP or is outside the policies' namespaces.
+func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.Addr, entries []dataplane.Entry) {
+	for i := range live.pods {
+		pod := &live.pods[i]
+		if _, fetched := live.policies[pod.UID]; fetched {
+			continue
+		}
+		mayOwn := func(e dataplane.Entry) bool {
+			if !matchesPolicyNamespace(&e, pod.PodRef) {
+				return false
+			}
+			return e.AnyIP(pod.HasIP) || live.isAnnotated(pod, &e)
+		}
+		if !slices.ContainsFunc(entries, mayOwn) {
+			continue
+		}
+
+		names, err := s.cluster.ListPoliciesForPod(ctx, pod.PodRef)
 		if err != nil {
 			live.policyErrors[ip] = err.Error()
 			continue
 		}
-		ids := make([]string, len(names))
-		for i, name := range names {
-			ids[i] = policyID(p.Namespace, name)
+		ids := make([]string, 0, len(names))
+		for _, name := range names {
+			ids = append(ids, policyID(pod.Namespace, name))
 		}
-		live.policies[p.UID] = ids
+		live.policies[pod.UID] = ids
 	}
 }
 
@@ -237,28 +308,38 @@ func (s *sources) fetchPolicies(ctx context.Context, live *liveState, ip netip.A
 // server, and records in live.excluded which of the entries' sets the pod does not belong in. Without this, a pod could stay
 // in the sets of the IP's previous pod by making its labels too large to cache.
 func (s *sources) fetchTruncatedPods(ctx context.Context, live *liveState, ip netip.Addr, entries []ruleEntry) {
-	seen := map[string]bool{}
-	for _, holder := range live.findHolders(&entries[0].Entry) {
+	holders := live.findHolders(&entries[0].Entry) // all entries have the same IP, so any of them will do
+	seen := map[string]bool{}                      // a pod can be both listed and cached
+	for _, holder := range holders {
 		if holder.Identity.IsComplete() || seen[holder.UID] {
 			continue
 		}
 		seen[holder.UID] = true
+
 		pod, err := s.getPod(ctx, holder.PodRef)
 		if err != nil {
 			live.identityErrors[ip] = err.Error()
 			continue
 		}
+
+		// Limit the cache to the entries' sets, because the pod belongs in very many.
 		cache := membershipCache{sets: map[string]bool{}}
 		for _, e := range entries {
 			cache.sets[e.Table] = true
 		}
 		for _, e := range entries {
-			live.excluded[podEntry{pod.UID, e.Table, e.Text}] = !cache.belongs(e.rule, pod.Identity, &e.Entry)
+			key := podEntry{uid: pod.UID, table: e.Table, text: e.Text}
+			live.excluded[key] = !cache.belongs(e.rule, pod.Identity, &e.Entry)
 		}
 	}
 }
 
-// allPrimary reports whether all releases are of a primary IP, which the API server can look up.
+// allPrimary reports whether each release is of a pod's first IP. The API server can look up pods only by that IP.
 func allPrimary(releases []*podip.Release) bool {
-	return !slices.ContainsFunc(releases, func(r *podip.Release) bool { return !r.Primary })
+	for _, release := range releases {
+		if !release.Primary {
+			return false
+		}
+	}
+	return true
 }

@@ -17,8 +17,9 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// removeStale removes the entries whose verdict is Remove and updates findings in place. It returns an error if
-// tombstones could not be saved.
+// removeStale removes the entries whose verdict is Remove, and updates findings in place with the outcomes. Each entry is first
+// confirmed to be still stale, and then logged. If logging fails, all entries are kept. It returns an error only if tombstones
+// could not be saved.
 func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findings []Finding) error {
 	var toRemove []*Finding
 	for i := range findings {
@@ -30,12 +31,15 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 	if len(toRemove) == 0 {
 		return nil
 	}
+
 	if err := s.logRemovals(t.Name, toRemove); err != nil {
 		for _, f := range toRemove {
 			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: failed to log the removal: "+err.Error())
 		}
 		return nil
 	}
+
+	// A slow table may defer some entries. Their IPs may be reused in the meantime, so confirm them again before each retry.
 	for len(toRemove) > 0 {
 		deferred, err := s.removeBatch(ctx, sw, t, toRemove)
 		if err != nil || ctx.Err() != nil {
@@ -46,8 +50,8 @@ func (s *Scrubber) removeStale(ctx context.Context, sw *sweep, t *Target, findin
 	return nil
 }
 
-// removeEntries removes entries, with tombstones if the target needs them. It ignores cancellation so that every outcome
-// is known.
+// removeEntries removes the findings' entries and returns one outcome for each. If the target needs tombstones, it saves them
+// first, and returns an error without removing anything if that fails. It ignores cancellation so that every outcome is known.
 func (s *Scrubber) removeEntries(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) ([]dataplane.Outcome, error) {
 	if !t.needsTombstones() {
 		return t.Table.Remove(context.WithoutCancel(ctx), findingEntries(toRemove)), nil
@@ -59,17 +63,21 @@ func (s *Scrubber) removeEntries(ctx context.Context, sw *sweep, t *Target, toRe
 	return s.removeWithTombstones(ctx, tombstones)
 }
 
-// undoRemovals restores entries that removeEntries has just removed.
+// undoRemovals restores entries that removeEntries has just removed. If they have tombstones, it goes through the tombstone
+// store, so that the tombstones are updated too.
 func (s *Scrubber) undoRemovals(ctx context.Context, t *Target, findings []*Finding) error {
 	if !t.needsTombstones() {
 		return t.Table.Restore(ctx, findingEntries(findings))
 	}
+
 	defer notify(s.saveNeeded)
 	var ids []string
 	for _, f := range findings {
 		ids = append(ids, tombstoneID(f.Table, f.Text))
 	}
-	return errors.Join(slices.Collect(maps.Values(s.tombstones.restore(ctx, ids)))...)
+	errorsByID := s.tombstones.restore(ctx, ids)
+	errs := slices.Collect(maps.Values(errorsByID))
+	return errors.Join(errs...)
 }
 
 func findingEntries(findings []*Finding) []dataplane.Entry {
@@ -80,7 +88,8 @@ func findingEntries(findings []*Finding) []dataplane.Entry {
 	return entries
 }
 
-// removeBatch removes entries and verifies the removals. It returns the findings that the table deferred.
+// removeBatch makes one attempt to remove the entries, records the outcomes in the findings, and verifies the removals. It
+// returns the findings that the table did not get to in time, or an error if tombstones could not be saved.
 func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) (deferred []*Finding, err error) {
 	outcomes, err := s.removeEntries(ctx, sw, t, toRemove)
 	if err != nil {
@@ -93,20 +102,22 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 		}
 		return nil, err
 	}
-	var removed []*Finding // includes failed removals
+
+	var toVerify []*Finding
 	for i, outcome := range outcomes {
 		f := toRemove[i]
 		switch outcome.Result {
 		case dataplane.Removed:
 			f.Removed = true
-			removed = append(removed, f)
+			toVerify = append(toVerify, f)
 		case dataplane.NotFound:
 			f.Message += "; already removed by another process"
 		case dataplane.Conflict:
 			f.Decision = verdict.Wait.Because(verdict.Modified, "the entry was modified concurrently and was kept")
 			if outcome.Err != nil {
 				f.Message = outcome.Err.Error()
-				s.Log.Error("failed to restore an entry that was updated during its removal", zap.String("target", t.Name), zap.Error(outcome.Err))
+				s.Log.Error("failed to restore an entry that was updated during its removal",
+					zap.String("target", t.Name), zap.Error(outcome.Err))
 			}
 		case dataplane.Deferred:
 			// The caller retries deferred entries and overwrites this decision, unless the agent stops first.
@@ -114,33 +125,42 @@ func (s *Scrubber) removeBatch(ctx context.Context, sw *sweep, t *Target, toRemo
 			deferred = append(deferred, f)
 		case dataplane.Failed:
 			f.Decision = verdict.Keep.Because(verdict.Unconfirmed, "not removed: "+outcome.Err.Error())
-			removed = append(removed, f) // it may have taken effect, and Restore is idempotent
+			toVerify = append(toVerify, f) // the removal may have taken effect, and Restore is idempotent
 		}
 	}
-	s.verifyRemovals(sw, t, removed)
+
+	s.verifyRemovals(sw, t, toVerify)
 	return deferred, nil
 }
 
 // maxLiveStateAge is the age at which live query results are refreshed before a removal.
 const maxLiveStateAge = time.Second
 
-// confirmRemovals re-evaluates toRemove and returns the findings that are still stale. It repeats the live queries if
-// their results are older than maxLiveStateAge.
+// confirmRemovals decides on each finding again, updates it, and returns the ones that are still stale. It uses the latest
+// state of the pod cache, and repeats the live queries if their results are older than maxLiveStateAge.
 func (s *Scrubber) confirmRemovals(ctx context.Context, sw *sweep, t *Target, toRemove []*Finding) []*Finding {
 	if len(toRemove) == 0 {
 		return nil
 	}
+
 	cachedPods, releases := s.snapshotTracker()
 	sw.releases = releases
-	if s.Now().Sub(sw.queriedAt) > maxLiveStateAge {
+	liveStateAge := s.Now().Sub(sw.queriedAt)
+	if liveStateAge > maxLiveStateAge {
 		sw.refreshLiveState(ctx, cachedPods, s.Now())
 	} else {
+		// The cache may have learned of a new pod since the queries.
 		sw.pods = append(sw.pods, cachedPods...)
 	}
-	return slices.DeleteFunc(toRemove, func(f *Finding) bool {
+
+	var stillStale []*Finding
+	for _, f := range toRemove {
 		f.Decision, _ = sw.decideEntry(t, f.Entry)
-		return f.Verdict != verdict.Remove
-	})
+		if f.Verdict == verdict.Remove {
+			stillStale = append(stillStale, f)
+		}
+	}
+	return stillStale
 }
 
 // snapshotTracker returns the current pods, and the releases by IP. They can differ from those at the start of the sweep.
@@ -153,21 +173,56 @@ func (s *Scrubber) snapshotTracker() ([]podip.Pod, map[netip.Addr][]*podip.Relea
 // verifyTimeout bounds the live queries that follow a removal.
 const verifyTimeout = 3 * time.Second
 
-// verifyRemovals repeats the live queries and restores entries that are no longer confirmed stale. A pod that acquired
-// the IP during the removal may rely on the old entry.
-func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
-	if len(removed) == 0 {
+// verifyRemovals repeats the live queries after a removal, and restores the entries that are no longer confirmed stale. A pod
+// that acquired the IP during the removal may rely on the old entry. attempted includes failed removals, because they may have
+// taken effect anyway. The findings are updated in place.
+func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, attempted []*Finding) {
+	if len(attempted) == 0 {
 		return
 	}
 	// Verification must complete even during shutdown.
 	ctx, cancel := context.WithTimeout(context.Background(), verifyTimeout)
 	defer cancel()
+	afterRemoval := s.repeatQueries(ctx, sw, t, attempted)
+
+	var toRestore []*Finding
+	var reverted []*Finding // excludes failed removals, which keep the message that describes their failure
+	for _, f := range attempted {
+		decision, _ := afterRemoval.decideEntry(t, f.Entry)
+		if decision.Verdict == verdict.Remove {
+			continue
+		}
+		toRestore = append(toRestore, f)
+		if f.Removed {
+			f.Decision = decision
+			f.Removed = false
+			reverted = append(reverted, f)
+		}
+	}
+	if len(toRestore) == 0 {
+		return
+	}
+
+	err := s.undoRemovals(context.WithoutCancel(ctx), t, toRestore) // verifyTimeout covers only the queries
+	for _, f := range reverted {
+		f.recordUndo(err)
+	}
+	if err != nil && !errors.Is(err, dataplane.ErrRecreated) {
+		for _, f := range toRestore {
+			s.reportRestore(Restoration{Target: t.Name, Entry: f.Entry, Pod: f.Pod, Err: err})
+		}
+	}
+}
+
+// repeatQueries runs the live queries for the findings' IPs again. It returns a new sweep that holds the results, and leaves
+// sw unchanged.
+func (s *Scrubber) repeatQueries(ctx context.Context, sw *sweep, t *Target, findings []*Finding) *sweep {
 	queries := ipQueries{}
-	for _, f := range removed {
+	for _, f := range findings {
 		queries.add(t, f.Entry)
 	}
 	cachedPods, releases := s.snapshotTracker()
-	after := sweep{
+	repeated := &sweep{
 		sources:         sw.sources,
 		now:             sw.now,
 		gracePeriod:     sw.gracePeriod,
@@ -175,60 +230,48 @@ func (s *Scrubber) verifyRemovals(sw *sweep, t *Target, removed []*Finding) {
 		due:             sw.due,
 		interfaceOwners: sw.interfaceOwners,
 	}
-	after.liveState = after.fetchLiveState(ctx, queries, cachedPods)
-	var restored, toRestore []*Finding // toRestore also includes failed removals
-	for _, f := range removed {
-		d, _ := after.decideEntry(t, f.Entry)
-		switch {
-		case d.Verdict == verdict.Remove: // still stale
-		case !f.Removed: // keep the message of the failed removal
-			toRestore = append(toRestore, f)
-		default:
-			f.Decision = d
-			f.Removed = false
-			restored = append(restored, f)
-			toRestore = append(toRestore, f)
-		}
-	}
-	if len(toRestore) == 0 {
-		return
-	}
-	err := s.undoRemovals(context.WithoutCancel(ctx), t, toRestore) // verifyTimeout covers only the queries
-	recreated := errors.Is(err, dataplane.ErrRecreated)
-	for _, f := range restored {
-		switch {
-		case err == nil:
-			f.Message = "restored after removal: " + f.Message
-		case recreated:
-			f.Removed = true
-			f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; %v", f.Message, err)
-		default:
-			f.Reason = verdict.Unconfirmed // triggers a retry
-			f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; the restore failed: %v", f.Message, err)
-		}
-	}
-	if err != nil && !recreated {
-		for _, f := range toRestore {
-			s.reportRestore(Restoration{Target: t.Name, Entry: f.Entry, Pod: f.Pod, Err: err})
-		}
+	repeated.liveState = repeated.fetchLiveState(ctx, queries, cachedPods)
+	return repeated
+}
+
+// recordUndo updates the finding after an attempt to restore its entry. err is the result of the attempt.
+func (f *Finding) recordUndo(err error) {
+	switch {
+	case err == nil:
+		f.Message = "restored after removal: " + f.Message
+	case errors.Is(err, dataplane.ErrRecreated):
+		f.Removed = true // the table restores nothing, so the removal stands
+		f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; %v", f.Message, err)
+	default:
+		f.Reason = verdict.Unconfirmed // makes the schedule sweep the IP again soon
+		f.Message = fmt.Sprintf("no longer confirmed stale after removal: %s; the restore failed: %v", f.Message, err)
 	}
 }
 
-// logRemovals logs each entry with the data needed to restore it. If it returns an error, the log may be incomplete and the
-// entries must not be removed.
+// logRemovals logs each entry with the data needed to restore it. If there is a Recorder, it also verifies that the log was
+// written. If it returns an error, the log may be incomplete and the entries must not be removed.
 func (s *Scrubber) logRemovals(target string, toRemove []*Finding) error {
 	checkWritten := func() error { return nil }
 	if s.Recorder != nil {
 		var err error
-		if checkWritten, err = s.Recorder(); err != nil {
+		checkWritten, err = s.Recorder()
+		if err != nil {
 			return err
 		}
 	}
+
 	for _, f := range toRemove {
-		s.Log.Info("removing", zap.String("target", target), zap.String("table", f.Table),
-			zap.Stringer("ip", f.IP), zap.String("entry", f.Text),
-			zap.String("reason", string(f.Reason)), zap.Stringer("pod", f.Pod), zap.String("uid", f.Pod.UID),
-			zap.String("key", hex.EncodeToString(f.Key)), zap.String("value", hex.EncodeToString(f.Value)))
+		s.Log.Info("removing",
+			zap.String("target", target),
+			zap.String("table", f.Table),
+			zap.Stringer("ip", f.IP),
+			zap.String("entry", f.Text),
+			zap.String("reason", string(f.Reason)),
+			zap.Stringer("pod", f.Pod),
+			zap.String("uid", f.Pod.UID),
+			zap.String("key", hex.EncodeToString(f.Key)),
+			zap.String("value", hex.EncodeToString(f.Value)),
+		)
 	}
 	return checkWritten()
 }

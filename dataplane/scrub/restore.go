@@ -43,8 +43,8 @@ func (s *Scrubber) Tombstones() map[string]int {
 	return counts
 }
 
-// runOnSignal calls reconcile after each signal until ctx is canceled. If reconcile returns false, it is called again after
-// restoreRetryInterval.
+// runOnSignal calls reconcile after each signal until ctx is canceled. reconcile returns whether it succeeded. If it did not, it
+// is called again after restoreRetryInterval, or at the next signal if that comes first.
 func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(context.Context) bool) {
 	var retry <-chan time.Time
 	for {
@@ -54,19 +54,25 @@ func runOnSignal(ctx context.Context, signals <-chan struct{}, reconcile func(co
 		case <-signals:
 		case <-retry:
 		}
+
 		retry = nil
-		if !reconcile(ctx) {
+		succeeded := reconcile(ctx)
+		if !succeeded {
 			retry = time.After(restoreRetryInterval)
 		}
 	}
 }
 
-// restoreFromCache restores the set members of the cached pods, even for targets in Report mode. It returns false if it
-// needs to be retried. It runs on its own goroutine and makes no API requests, so that a slow sweep or API server cannot
-// leave a pod unprotected.
+// restoreFromCache adds removed set members back for the pods in the cache that need them, even for targets in Report mode. It
+// returns false if it needs to be retried. It runs on its own goroutine and makes no API requests, so that a slow sweep or API
+// server cannot leave a pod unprotected. Afterward, it wakes recheckHolders for the cases that the cache cannot decide.
 func (s *Scrubber) restoreFromCache(ctx context.Context) bool {
 	defer notify(s.recheckNeeded)
-	return s.tombstones.isEmpty() || s.restoreForHolders(ctx, holdersByIP(s.snapshotPods()))
+	if s.tombstones.isEmpty() {
+		return true
+	}
+	holders := holdersByIP(s.snapshotPods())
+	return s.restoreForHolders(ctx, holders)
 }
 
 // snapshotPods returns a copy of the cached pods.
@@ -76,13 +82,32 @@ func (s *Scrubber) snapshotPods() []podip.Pod {
 	return s.tracker.Pods()
 }
 
-// restoreForHolders restores each removed member whose IP is held by a pod that belongs in the set. It returns false if it
-// needs to be retried.
+// restoreForHolders adds each removed member back to its set, if its IP is now used by a pod that belongs in the set. holders
+// maps IPs to the pods that use them. It returns false if it needs to be retried.
 //
 // A pod with many labels must not delay the other pods. The IPs with the fewest members are therefore restored first, and
 // the function returns early if another pod update is waiting.
-func (s *Scrubber) restoreForHolders(ctx context.Context, holders map[netip.Addr][]*podip.Pod) (ok bool) {
-	tombstones := s.tombstones.list()
+func (s *Scrubber) restoreForHolders(ctx context.Context, holders map[netip.Addr][]*podip.Pod) bool {
+	byIP := findRestorableMembers(s.tombstones.list(), holders)
+	batches := slices.SortedFunc(maps.Values(byIP), func(a, b []tombstone) int { return len(a) - len(b) })
+
+	allRestored := true
+	for i, batch := range batches {
+		// Stop early only after making progress. Otherwise, constant pod updates or a failing batch could starve the rest.
+		madeProgress := i > 0 && allRestored
+		podUpdateWaiting := len(s.restoreNeeded) > 0
+		if madeProgress && podUpdateWaiting {
+			return false
+		}
+		restored := s.restoreBatch(ctx, batch)
+		allRestored = allRestored && restored
+	}
+	return allRestored
+}
+
+// findRestorableMembers returns, by IP, the tombstones whose member is still removed and is needed by one of the pods in holders.
+// In the returned copies, Pod is set to that pod.
+func findRestorableMembers(tombstones []tombstone, holders map[netip.Addr][]*podip.Pod) map[netip.Addr][]tombstone {
 	cache := newMembershipCache(tombstones)
 	byIP := map[netip.Addr][]tombstone{}
 	for _, t := range tombstones {
@@ -94,24 +119,26 @@ func (s *Scrubber) restoreForHolders(ctx context.Context, holders map[netip.Addr
 			byIP[t.IP] = append(byIP[t.IP], t)
 		}
 	}
-	ok = true
-	batches := slices.SortedFunc(maps.Values(byIP), func(a, b []tombstone) int { return len(a) - len(b) })
-	for i, batch := range batches {
-		// Always restore the first batch, so that constant pod updates cannot prevent progress.
-		podUpdateWaiting := len(s.restoreNeeded) > 0
-		if i > 0 && ok && podUpdateWaiting {
-			return false
+	return byIP
+}
+
+// restoreBatch adds the tombstones' members back to their sets, even if ctx is canceled, and reports each attempt. It returns
+// false if any attempt failed.
+func (s *Scrubber) restoreBatch(ctx context.Context, batch []tombstone) bool {
+	errorsByID := s.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(batch))
+	allRestored := true
+	for _, t := range batch {
+		err, attempted := errorsByID[t.id()]
+		if !attempted {
+			continue // obsolete or already restored
 		}
-		results := s.tombstones.restore(context.WithoutCancel(ctx), tombstoneIDs(batch))
-		for _, t := range batch {
-			if err, attempted := results[t.id()]; attempted {
-				s.reportRestore(Restoration{Target: t.Target, Entry: t.entry(), Pod: t.Pod, Err: err})
-				ok = ok && err == nil
-			}
+		s.reportRestore(Restoration{Target: t.Target, Entry: t.entry(), Pod: t.Pod, Err: err})
+		if err != nil {
+			allRestored = false
 		}
-		notify(s.saveNeeded)
 	}
-	return ok
+	notify(s.saveNeeded)
+	return allRestored
 }
 
 // reportRestore logs the result of a restore and passes it to OnRestore.
@@ -128,13 +155,15 @@ func (s *Scrubber) reportRestore(r Restoration) {
 	}
 }
 
-// holdersByIP indexes pods by the IPs in their status. Annotations are ignored because any pod can forge them.
+// holdersByIP maps each IP to its holders: the pods that use it according to their status. Host-network pods, finished pods and
+// pods that lost their sandbox are left out. Annotations are ignored because any pod can forge them.
 func holdersByIP(pods []podip.Pod) map[netip.Addr][]*podip.Pod {
 	holders := map[netip.Addr][]*podip.Pod{}
 	for i := range pods {
-		for _, ip := range pods[i].IPs {
-			if pods[i].HasIP(ip) && !pods[i].HasLostSandbox() {
-				holders[ip] = append(holders[ip], &pods[i])
+		pod := &pods[i]
+		for _, ip := range pod.IPs {
+			if pod.HasIP(ip) && !pod.HasLostSandbox() {
+				holders[ip] = append(holders[ip], pod)
 			}
 		}
 	}
@@ -155,33 +184,37 @@ func (t *tombstone) findMatchingPod(holders map[netip.Addr][]*podip.Pod, cache *
 // shows yet. It runs until ctx is canceled.
 func (s *Scrubber) runTombstoneMaintenance(ctx context.Context) {
 	var pruneAt time.Time
-	var candidates map[netip.Addr][]*podip.Pod
+	var inferredHolders map[netip.Addr][]*podip.Pod // from the previous iteration
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(maintenanceInterval):
 		}
-		if now := s.Now(); !now.Before(pruneAt) {
+
+		now := s.Now()
+		if !now.Before(pruneAt) {
 			pruneAt = now.Add(pruneInterval)
-			if err := s.tombstones.prune(ctx); err != nil && ctx.Err() == nil {
+			err := s.tombstones.prune(ctx)
+			if err != nil && ctx.Err() == nil {
 				s.Log.Warn("failed to check tombstones", zap.Error(err))
 			}
 			notify(s.saveNeeded)
 			notify(s.recheckNeeded)
 		}
-		candidates = s.restoreForUnreportedIPs(ctx, candidates)
+		inferredHolders = s.restoreForUnreportedIPs(ctx, inferredHolders)
 	}
 }
 
-// restoreForUnreportedIPs restores members for pods that have a sandbox, but whose status does not show its IP yet. It returns
-// the inferred holders, which the caller passes as previous to the next call. Only IPs that appear in two consecutive calls
-// are restored, which gives a lagging pod watch time to catch up.
+// restoreForUnreportedIPs restores set members for pods that have a sandbox, but whose status does not show its IP yet. It
+// returns those pods by IP, and the caller passes the result as previous to the next call. Only IPs that appear in two
+// consecutive calls are restored, which gives a lagging pod watch time to catch up.
 func (s *Scrubber) restoreForUnreportedIPs(ctx context.Context, previous map[netip.Addr][]*podip.Pod) map[netip.Addr][]*podip.Pod {
 	tombstones := slices.DeleteFunc(s.tombstones.list(), func(t tombstone) bool { return t.Restored })
 	if len(tombstones) == 0 {
 		return nil
 	}
+
 	s.mu.Lock()
 	pods := s.tracker.Pods()
 	runtime := s.runtime
@@ -190,6 +223,8 @@ func (s *Scrubber) restoreForUnreportedIPs(ctx context.Context, previous map[net
 	if !synced || !slices.ContainsFunc(pods, awaitsSandbox) {
 		return nil
 	}
+
+	// Prefer the container runtime, and fall back to host routes.
 	// On errors, partial results are still valid evidence. Sweeps make the same calls and report the errors.
 	var host dataplane.HostState
 	var sandboxes []podip.Sandbox
@@ -199,6 +234,8 @@ func (s *Scrubber) restoreForUnreportedIPs(ctx context.Context, previous map[net
 	if len(sandboxes) == 0 {
 		host, _ = s.Host()
 	}
+
+	// Read the pods again, because they may have changed during the queries.
 	current := inferHolders(tombstones, s.snapshotPods(), host, sandboxes)
 	confirmed := map[netip.Addr][]*podip.Pod{}
 	for ip := range previous {
@@ -208,15 +245,20 @@ func (s *Scrubber) restoreForUnreportedIPs(ctx context.Context, previous map[net
 	return current
 }
 
-// awaitsSandbox reports whether the pod may get a sandbox that its status does not show yet.
-func awaitsSandbox(p podip.Pod) bool { return p.NeedsIP() || (!p.HostNetwork && p.HasLostSandbox()) }
+// awaitsSandbox reports whether the pod may get a sandbox that its status does not show yet, because it has no IP so far or has
+// lost its previous sandbox.
+func awaitsSandbox(pod podip.Pod) bool {
+	return pod.NeedsIP() || (!pod.HostNetwork && pod.HasLostSandbox())
+}
 
-// inferHolders determines which pods hold the IPs that no pod status shows, from sandboxes and host routes.
+// inferHolders works out which pods use the IPs that no pod status shows yet, from sandboxes and host routes, and returns the
+// pods by IP.
 //
 // A sandbox names its pod, but a route does not. A route is assumed to belong to the pod that released its IP. Without
 // sandboxes, that assumption is safe only if it accounts for every pod that awaits a sandbox; otherwise the result is nil.
-func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostState,
-	sandboxes []podip.Sandbox) map[netip.Addr][]*podip.Pod {
+func inferHolders(
+	tombstones []tombstone, pods []podip.Pod, host dataplane.HostState, sandboxes []podip.Sandbox,
+) map[netip.Addr][]*podip.Pod {
 	reported := holdersByIP(pods)
 	inferred := map[netip.Addr][]*podip.Pod{}
 	for i := range pods {
@@ -224,19 +266,9 @@ func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostS
 		if !awaitsSandbox(*pod) {
 			continue
 		}
-		var ips []netip.Addr
-		for _, sandbox := range sandboxes {
-			if sandbox.Ready && sandbox.BelongsTo(pod) {
-				ips = append(ips, sandbox.IPs...)
-			}
-		}
-		for _, t := range tombstones {
-			if t.Pod.UID == pod.UID && host.Routes[t.IP] != "" {
-				ips = append(ips, t.IP)
-			}
-		}
+		ips := inferPodIPs(pod, tombstones, host, sandboxes)
 		if len(ips) == 0 && len(sandboxes) == 0 {
-			return nil
+			return nil // any of the routes could be this pod's
 		}
 		for _, ip := range ips {
 			if reported[ip] == nil {
@@ -245,6 +277,22 @@ func inferHolders(tombstones []tombstone, pods []podip.Pod, host dataplane.HostS
 		}
 	}
 	return inferred
+}
+
+// inferPodIPs returns the IPs of the pod's ready sandboxes, and the IPs that the pod released earlier and that have a host route.
+func inferPodIPs(pod *podip.Pod, tombstones []tombstone, host dataplane.HostState, sandboxes []podip.Sandbox) []netip.Addr {
+	var ips []netip.Addr
+	for _, sandbox := range sandboxes {
+		if sandbox.Ready && sandbox.BelongsTo(pod) {
+			ips = append(ips, sandbox.IPs...)
+		}
+	}
+	for _, t := range tombstones {
+		if t.Pod.UID == pod.UID && host.Routes[t.IP] != "" {
+			ips = append(ips, t.IP)
+		}
+	}
+	return ips
 }
 
 // removeWithTombstones saves tombstones and removes their members. It then triggers restoreFromCache, because a pod may have

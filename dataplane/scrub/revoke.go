@@ -16,65 +16,84 @@ import (
 // recheckHolders gets pods from the API server when the cache is not enough to decide whether their IP belongs in a set, and
 // then restores or removes the set member. This is needed for a pod with too many labels or ports to cache, and for a pod
 // that no longer appears to belong in a set that its IP was restored to. It returns false if it needs to be retried.
-func (s *Scrubber) recheckHolders(ctx context.Context) (ok bool) {
+func (s *Scrubber) recheckHolders(ctx context.Context) bool {
 	if s.tombstones.isEmpty() {
 		s.rechecked = nil
 		return true
 	}
+
 	s.mu.Lock()
 	holders := holdersByIP(s.tracker.Pods())
 	targets := s.targets
 	s.mu.Unlock()
-	byIP := map[netip.Addr][]tombstone{}
+
+	tombstonesByIP := map[netip.Addr][]tombstone{}
 	for _, t := range s.tombstones.list() {
-		byIP[t.IP] = append(byIP[t.IP], t)
+		tombstonesByIP[t.IP] = append(tombstonesByIP[t.IP], t)
 	}
-	ok = true
+
+	allSucceeded := true
 	previous := s.rechecked
 	s.rechecked = map[netip.Addr]recheckInput{}
-	for ip, tombstones := range byIP {
-		// The cache and the API server must agree on a revocation, or restoreFromCache would undo it.
+	for ip, tombstones := range tombstonesByIP {
+		// Remove a member only if the cache agrees with the API server. Otherwise, restoreFromCache would add it back.
 		revocable := findRevocableMembers(tombstones, targets, holders)
 		truncated := slices.ContainsFunc(holders[ip], func(p *podip.Pod) bool { return !p.Identity.IsComplete() })
 		if !truncated && len(revocable) == 0 {
 			continue
 		}
+
 		input := recheckInput{tombstones: len(tombstones), revocable: len(revocable)}
-		for _, p := range holders[ip] {
-			input.identities = append(input.identities, p.Identity)
+		for _, pod := range holders[ip] {
+			input.identities = append(input.identities, pod.Identity)
 		}
-		if input.equal(previous[ip]) || s.recheckIP(ctx, holders[ip], revocable, targets) {
-			s.rechecked[ip] = input
-		} else {
-			ok = false
+		if !input.equal(previous[ip]) {
+			succeeded := s.recheckIP(ctx, holders[ip], revocable, targets)
+			if !succeeded {
+				allSucceeded = false
+				continue // leave the IP out of s.rechecked, so that the retry covers it
+			}
 		}
+		s.rechecked[ip] = input
 	}
-	return ok
+	return allSucceeded
 }
 
 // recheckInput summarizes the pods and tombstones of an IP. An IP is rechecked only if its summary has changed, so that
 // updates of unrelated pods cause no API requests.
 type recheckInput struct {
-	identities            []*podip.Identity // compared by pointer, which changes with each update of the pod
-	tombstones, revocable int
+	identities []*podip.Identity // compared by pointer, which changes with each update of the pod
+	tombstones int               // number of tombstones
+	revocable  int               // number of members that findRevocableMembers returned
 }
 
 func (r recheckInput) equal(other recheckInput) bool {
 	return slices.Equal(r.identities, other.identities) && r.tombstones == other.tombstones && r.revocable == other.revocable
 }
 
-// recheckIP gets the pods that use one IP from the API server. It restores the IP to the sets that they belong in, and removes
-// the members in revocable that they do not belong in. It returns false on failure.
-func (s *Scrubber) recheckIP(ctx context.Context, cached []*podip.Pod, revocable []tombstone, targets []Target) (ok bool) {
+// recheckIP gets the cached pods, which all use one IP, from the API server. It restores the IP to the sets that the pods belong
+// in. revocable lists the members that the cache says should be removed again; it removes those that the API server confirms.
+// It logs any failure and returns false.
+func (s *Scrubber) recheckIP(ctx context.Context, cached []*podip.Pod, revocable []tombstone, targets []Target) bool {
+	logFailure := func(err error) {
+		if ctx.Err() == nil {
+			s.Log.Warn("failed to recheck set membership", zap.Stringer("pod", cached[0].PodRef), zap.Error(err))
+		}
+	}
+
 	holders, err := s.refreshHolders(ctx, cached)
-	if err == nil {
-		ok = s.restoreForHolders(ctx, holders)
-		err = s.revokeMembers(ctx, findRevocableMembers(revocable, targets, holders))
+	if err != nil {
+		logFailure(err)
+		return false
 	}
-	if err != nil && ctx.Err() == nil {
-		s.Log.Warn("failed to recheck set membership", zap.Stringer("pod", cached[0].PodRef), zap.Error(err))
+
+	allRestored := s.restoreForHolders(ctx, holders)
+	confirmed := findRevocableMembers(revocable, targets, holders)
+	if err := s.revokeMembers(ctx, confirmed); err != nil {
+		logFailure(err)
+		return false
 	}
-	return ok && err == nil
+	return allRestored
 }
 
 // refreshHolders reads the given pods from the API server and indexes them by IP.
@@ -90,32 +109,48 @@ func (s *Scrubber) refreshHolders(ctx context.Context, cached []*podip.Pod) (map
 	return holdersByIP(pods), nil
 }
 
-// findRevocableMembers returns the tombstones of restored members that should be removed again: the target is enforced, and no
-// current holder of the IP belongs in the set. The writer does not know about such a member and would never remove it.
-func findRevocableMembers(tombstones []tombstone, targets []Target, holders map[netip.Addr][]*podip.Pod) (revocable []tombstone) {
+// findRevocableMembers returns the tombstones of restored members that should be removed again: the target is enforced, and the
+// IP is in use, but not by a pod that belongs in the set. The table's writer may not know about a restored member, and would then
+// never remove it. In the returned copies, Pod is set to a pod that uses the IP.
+func findRevocableMembers(tombstones []tombstone, targets []Target, holders map[netip.Addr][]*podip.Pod) []tombstone {
 	cache := newMembershipCache(tombstones)
+	var revocable []tombstone
 	for _, t := range tombstones {
-		enforced := slices.ContainsFunc(targets, func(target Target) bool { return target.Name == t.Target && target.Enforce })
-		if t.Restored && enforced && len(holders[t.IP]) > 0 && t.findMatchingPod(holders, cache) == nil {
-			t.Pod = holders[t.IP][0].PodRef
+		if !t.Restored || !isTargetEnforced(targets, t.Target) {
+			continue
+		}
+		pods := holders[t.IP]
+		if len(pods) == 0 {
+			continue // the members of an unused IP are left to sweeps
+		}
+		if t.findMatchingPod(holders, cache) == nil {
+			t.Pod = pods[0].PodRef
 			revocable = append(revocable, t)
 		}
 	}
 	return revocable
 }
 
-// revokeMembers logs and removes restored members, skipping those that no longer exist.
+// isTargetEnforced reports whether the named target is configured and is not in Report mode.
+func isTargetEnforced(targets []Target, name string) bool {
+	return slices.ContainsFunc(targets, func(target Target) bool { return target.Name == name && target.Enforce })
+}
+
+// revokeMembers removes previously restored members from their sets again, and calls OnRevoke for each. Members that no longer
+// exist are skipped. All removals are logged first, and nothing is removed if that fails.
 func (s *Scrubber) revokeMembers(ctx context.Context, tombstones []tombstone) error {
 	tombstones, err := s.tombstones.dropObsolete(ctx, tombstones)
 	if err != nil || len(tombstones) == 0 {
 		return err
 	}
+
 	for _, t := range tombstones {
 		finding := &Finding{Entry: t.entry(), Pod: t.Pod, Decision: verdict.Decision{Reason: verdict.NotMember}}
 		if err := s.logRemovals(t.Target, []*Finding{finding}); err != nil {
 			return err
 		}
 	}
+
 	outcomes, err := s.removeWithTombstones(ctx, tombstones)
 	for i, outcome := range outcomes {
 		if outcome.Result == dataplane.Removed && s.OnRevoke != nil {

@@ -25,7 +25,8 @@ const (
 	maxCooldown    = time.Minute
 )
 
-// schedule tracks when each release is due. It has no clock and is not safe for concurrent use.
+// schedule tracks when each released IP is due, that is, when it should be swept next. It has no clock and is not safe for
+// concurrent use.
 type schedule struct {
 	entries       map[*podip.Release]*scheduleEntry
 	cooldownUntil time.Time // earliest start of the next sweep
@@ -42,30 +43,33 @@ type scheduleEntry struct {
 
 func newSchedule() *schedule { return &schedule{entries: map[*podip.Release]*scheduleEntry{}} }
 
-// update syncs the schedule with releases and returns the new ones. They are due after their grace period, except that
-// SandboxLost is due immediately so that it is reported.
+// update makes the schedule match releases: it adds the new ones, which it also returns, and drops those that are no longer
+// listed. A new release is first swept when its entries may be removed. The exception is a lost sandbox, which is swept
+// immediately so that it is reported.
 func (s *schedule) update(releases []*podip.Release, gracePeriod time.Duration) (added []*podip.Release) {
 	current := make(map[*podip.Release]bool, len(releases))
-	for _, r := range releases {
-		current[r] = true
-		if s.entries[r] == nil {
-			at := r.DueAt(gracePeriod, s.hasRuntime)
-			if r.Reason == verdict.SandboxLost {
-				at = r.Since
-			}
-			s.entries[r] = &scheduleEntry{at: at}
-			added = append(added, r)
+	for _, release := range releases {
+		current[release] = true
+		if s.entries[release] != nil {
+			continue
 		}
+		sweepAt := release.DueAt(gracePeriod, s.hasRuntime)
+		if release.Reason == verdict.SandboxLost {
+			sweepAt = release.Since
+		}
+		s.entries[release] = &scheduleEntry{at: sweepAt}
+		added = append(added, release)
 	}
-	for r := range s.entries {
-		if !current[r] {
-			delete(s.entries, r)
+
+	for release := range s.entries {
+		if !current[release] {
+			delete(s.entries, release)
 		}
 	}
 	return added
 }
 
-// makeAllDue makes all releases due and resets their backoff. It is called after a configuration change.
+// makeAllDue schedules every released IP to be swept now, and resets its backoff. It is called after a configuration change.
 func (s *schedule) makeAllDue(now time.Time) {
 	for _, e := range s.entries {
 		e.at = now
@@ -74,8 +78,8 @@ func (s *schedule) makeAllDue(now time.Time) {
 	}
 }
 
-// skipBackoff makes the releases of ips due now if they are backing off after a failure. It is called when a pod reports
-// those IPs, because knowing the new holder may allow a decision on entries that were kept for an unidentified sandbox.
+// skipBackoff schedules those of ips that are backing off after a failure to be swept now. It is called when a pod reports the
+// IPs in its status. Their entries may have been kept because an unidentified sandbox had the IP, and can now be decided.
 func (s *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
 	for r, e := range s.entries {
 		if e.failureBackoff > 0 && slices.Contains(ips, r.IP) {
@@ -84,7 +88,8 @@ func (s *schedule) skipBackoff(ips []netip.Addr, now time.Time) {
 	}
 }
 
-// next returns when the next sweep is due, or false if the schedule is empty.
+// next returns the earliest time at which an IP is to be swept, or the end of the cooldown if that is later. It returns false
+// if the schedule is empty.
 func (s *schedule) next() (time.Time, bool) {
 	var next time.Time
 	for _, e := range s.entries {
@@ -98,68 +103,86 @@ func (s *schedule) next() (time.Time, bool) {
 	return next, len(s.entries) > 0
 }
 
-// dueIPs returns up to limit due IPs, preferring the most overdue, and updates batchFull.
+// dueIPs selects the IPs for a sweep that starts now: up to limit IPs whose scheduled time has come, the most overdue first. It
+// sets s.batchFull if any had to be left out.
 func (s *schedule) dueIPs(releases []*podip.Release, now time.Time, limit int) map[netip.Addr]bool {
-	var waiting []*podip.Release
-	for _, r := range releases {
-		if e := s.entries[r]; e != nil && !e.at.After(now) {
-			waiting = append(waiting, r)
+	var overdue []*podip.Release
+	for _, release := range releases {
+		entry := s.entries[release]
+		if entry != nil && !entry.at.After(now) {
+			overdue = append(overdue, release)
 		}
 	}
-	slices.SortStableFunc(waiting, func(a, b *podip.Release) int { return s.entries[a].at.Compare(s.entries[b].at) })
-	due := map[netip.Addr]bool{}
-	for _, r := range waiting {
-		if len(due) < limit {
-			due[r.IP] = true
+	slices.SortStableFunc(overdue, func(a, b *podip.Release) int {
+		return s.entries[a].at.Compare(s.entries[b].at)
+	})
+
+	selected := map[netip.Addr]bool{}
+	s.batchFull = false
+	for _, release := range overdue {
+		if len(selected) < limit {
+			selected[release.IP] = true
+		} else if !selected[release.IP] {
+			s.batchFull = true
 		}
 	}
-	s.batchFull = slices.ContainsFunc(waiting, func(r *podip.Release) bool { return !due[r.IP] })
-	return due
+	return selected
 }
 
-// startCooldown delays the next sweep based on the duration of the one that just finished.
+// startCooldown delays the next sweep in proportion to took, the duration of the one that just finished, so that pod churn does
+// not cause continuous table reads.
 func (s *schedule) startCooldown(now time.Time, took time.Duration) {
 	minInterval := minCooldown
 	if s.batchFull { // pace bulk removals so that an operator can intervene
 		minInterval = pollInterval
 	}
-	s.cooldownUntil = now.Add(min(max(cooldownFactor*took, minInterval), maxCooldown))
+	cooldown := clampDuration(cooldownFactor*took, minInterval, maxCooldown)
+	s.cooldownUntil = now.Add(cooldown)
+}
+
+// clampDuration limits d to the range from lower to upper.
+func clampDuration(d, lower, upper time.Duration) time.Duration {
+	return min(max(d, lower), upper)
 }
 
 // sweepResult summarizes a sweep's findings for one IP.
 type sweepResult struct {
 	failed  bool // a read, query or removal failed, or sandbox teardown is pending
-	removed bool
-	waiting bool
+	removed bool // an entry was removed
+	waiting bool // an entry got a Wait verdict
 	kept    bool // an entry was kept for a reason that may be temporary
 }
 
-// reschedule sets when r is next due, or returns true if it needs no further sweeps. ready is the latest due time of
-// all releases of r.IP; no entry is removed before then.
-func (s *schedule) reschedule(r *podip.Release, result sweepResult, ready, now time.Time,
-	gracePeriod time.Duration) (done bool) {
-	e := s.entries[r]
-	if e == nil {
+// reschedule sets when to sweep a released IP again, given the result of the sweep that started at now. It returns true if the
+// release needs no further sweeps. removableAt is the time from which the IP's entries may be removed, taking all releases of
+// the IP into account. A release that is not in the schedule is ignored.
+func (s *schedule) reschedule(
+	release *podip.Release, result sweepResult, removableAt, now time.Time, gracePeriod time.Duration,
+) (done bool) {
+	entry := s.entries[release]
+	if entry == nil {
 		return false
 	}
-	if !result.failed {
-		e.failureBackoff = 0
+
+	if result.failed {
+		entry.failureBackoff = clampDuration(2*entry.failureBackoff, initialBackoff, recheckInterval)
+		entry.at = now.Add(entry.failureBackoff)
+		return false
 	}
+	entry.failureBackoff = 0
+
 	switch {
-	case result.failed:
-		e.failureBackoff = min(max(initialBackoff, 2*e.failureBackoff), recheckInterval)
-		e.at = now.Add(e.failureBackoff)
 	case result.removed: // check that the entry is not re-added
-		e.at = now.Add(gracePeriod)
-	case now.Before(ready):
-		e.at = ready
+		entry.at = now.Add(gracePeriod)
+	case now.Before(removableAt):
+		entry.at = removableAt
 	case result.waiting:
-		e.at = now.Add(pollInterval)
-	case result.kept, r.Reason == verdict.SandboxLost:
-		e.recheckBackoff = min(max(recheckInterval, 2*e.recheckBackoff), maxRecheckInterval)
-		e.at = now.Add(e.recheckBackoff)
-	case now.Before(r.NotBefore): // running containers may still create entries
-		e.at = r.NotBefore
+		entry.at = now.Add(pollInterval)
+	case result.kept, release.Reason == verdict.SandboxLost: // a sandbox loss is tracked until the pod's status changes
+		entry.recheckBackoff = clampDuration(2*entry.recheckBackoff, recheckInterval, maxRecheckInterval)
+		entry.at = now.Add(entry.recheckBackoff)
+	case now.Before(release.NotBefore): // running containers may still create entries
+		entry.at = release.NotBefore
 	default:
 		return true
 	}

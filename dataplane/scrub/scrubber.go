@@ -63,8 +63,8 @@ type Scrubber struct {
 	checkAt     time.Time      // next periodic check of table states; guarded by mu
 }
 
-// New returns a Scrubber initialized from the journal. A corrupt journal is quarantined, and one from a previous boot
-// is ignored. It returns an error if the journal cannot be read or quarantined.
+// New returns a Scrubber initialized from the journal. A corrupt journal file is quarantined (renamed for inspection), and
+// one from a previous boot is ignored. It returns an error if the journal cannot be read or quarantined.
 func New(options Options) (*Scrubber, error) {
 	s := &Scrubber{
 		Options:         options,
@@ -75,24 +75,28 @@ func New(options Options) (*Scrubber, error) {
 		tombstones:      tombstoneStore{sets: options.Sets, journal: options.Journal, bootID: options.BootID},
 		schedule:        newSchedule(),
 	}
+
 	checkpoint, err := s.loadCheckpoint()
 	if err == nil {
 		s.tombstones.items, err = s.Journal.loadTombstones(s.BootID)
 	}
 	if err != nil && s.Journal.hasTombstonesFile() {
+		// Without their tombstones, removed entries cannot be restored. Report that like any other failed restore.
 		s.reportRestore(Restoration{Err: err})
 	}
 	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
-		err = corrupt.quarantine()
+		err = corrupt.quarantine() // continue without tombstones
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	s.tracker = podip.NewTracker(checkpoint)
 	return s, nil
 }
 
-// loadCheckpoint returns the pod checkpoint, or an empty one if it is corrupt or from a previous boot.
+// loadCheckpoint reads the saved IPs of the node's pods from the journal. It returns an empty checkpoint if the file is from
+// a previous boot or is corrupt. A corrupt file is also renamed for inspection.
 func (s *Scrubber) loadCheckpoint() (podip.Checkpoint, error) {
 	checkpoint, err := s.Journal.Load()
 	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
@@ -106,7 +110,8 @@ func (s *Scrubber) loadCheckpoint() (podip.Checkpoint, error) {
 	return checkpoint, err
 }
 
-// Configure replaces the configuration and triggers a sweep. maxIPs limits the IPs per sweep. runtime may be nil.
+// Configure replaces the configuration and triggers a sweep of all released IPs. gracePeriod is the delay between the release
+// of an IP and the removal of its entries. maxIPs limits the IPs per sweep. runtime may be nil.
 func (s *Scrubber) Configure(targets []Target, gracePeriod time.Duration, maxIPs int, runtime Runtime) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -115,13 +120,15 @@ func (s *Scrubber) Configure(targets []Target, gracePeriod time.Duration, maxIPs
 	s.maxIPs = maxIPs
 	s.runtime = runtime
 	s.schedule.hasRuntime = runtime != nil
+
 	s.schedule.makeAllDue(s.Now())
 	s.checkAt = s.Now()
 	notify(s.recheckNeeded)
 	notify(s.scheduleChanged)
 }
 
-// UpdatePod records the current state of a pod.
+// UpdatePod records the current state of a pod. If a sweep of one of the pod's IPs is waiting for a retry, the retry is
+// brought forward, because knowing the pod may be enough to reach a decision.
 func (s *Scrubber) UpdatePod(p podip.Pod) {
 	s.updateTracker(func(now time.Time) {
 		s.tracker.Update(p, now)
@@ -146,6 +153,7 @@ func (s *Scrubber) MarkSynced() {
 func (s *Scrubber) updateTracker(mutate func(now time.Time)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	mutate(s.Now())
 	if s.synced && s.tracker.Changed() {
 		notify(s.saveNeeded)
@@ -165,7 +173,8 @@ func (s *Scrubber) Releases() []podip.Release {
 	return releases
 }
 
-// Run sweeps until ctx is canceled, then saves the journal. It must be called only once.
+// Run sweeps released IPs as they become due, and starts the workers that restore entries and save the journal. When ctx is
+// canceled, it waits for the workers and saves the journal one last time. It must be called only once.
 func (s *Scrubber) Run(ctx context.Context) {
 	var workers sync.WaitGroup
 	var lastSaveErr string
@@ -175,11 +184,17 @@ func (s *Scrubber) Run(ctx context.Context) {
 	workers.Go(func() { s.runTombstoneMaintenance(ctx) })
 	defer s.saveJournal(&lastSaveErr)
 	defer workers.Wait()
+
+	s.runSweepLoop(ctx)
+}
+
+// runSweepLoop runs each sweep at its scheduled time until ctx is canceled.
+func (s *Scrubber) runSweepLoop(ctx context.Context) {
 	for {
-		at, ok := s.nextSweepTime()
 		var timer <-chan time.Time // nil blocks forever if no sweep is scheduled
-		if ok {
-			timer = time.After(at.Sub(s.Now()))
+		sweepAt, scheduled := s.nextSweepTime()
+		if scheduled {
+			timer = time.After(sweepAt.Sub(s.Now()))
 		}
 		select {
 		case <-ctx.Done():
@@ -187,26 +202,35 @@ func (s *Scrubber) Run(ctx context.Context) {
 		case <-s.scheduleChanged:
 		case <-timer:
 		}
-		if at, ok := s.nextSweepTime(); ok && !at.After(s.Now()) {
+
+		// The schedule may have changed during the wait.
+		sweepAt, scheduled = s.nextSweepTime()
+		if scheduled && !sweepAt.After(s.Now()) {
 			s.runSweep(ctx)
 		}
 	}
 }
 
-// nextSweepTime schedules new releases and returns when the next sweep is due. It returns false until the Scrubber is
-// synced and has targets.
+// nextSweepTime adds newly released IPs to the schedule, calls OnRelease for each, and returns the time of the next sweep.
+// It returns false until the initial pod list is complete, and while there are no targets.
 func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	if !s.synced || len(s.targets) == 0 {
-		s.tracker.Prune() // otherwise done by sweeps
+		// Sweeps normally prune the tracker. Without them, it would grow with every deleted pod.
+		s.tracker.Prune()
 		return time.Time{}, false
 	}
-	for _, r := range s.schedule.update(s.tracker.Releases(), s.gracePeriod) {
-		if s.OnRelease != nil {
-			s.OnRelease(r.Reason)
+
+	newReleases := s.schedule.update(s.tracker.Releases(), s.gracePeriod)
+	if s.OnRelease != nil {
+		for _, release := range newReleases {
+			s.OnRelease(release.Reason)
 		}
 	}
+
+	// A sweep runs at s.checkAt even if no IP is due, to keep the reported table states current.
 	next, ok := s.schedule.next()
 	if !ok || s.checkAt.Before(next) {
 		next = s.checkAt
@@ -217,7 +241,8 @@ func (s *Scrubber) nextSweepTime() (time.Time, bool) {
 // saveInterval rate-limits journal writes on nodes with high pod churn.
 const saveInterval = 200 * time.Millisecond
 
-// runJournalWriter saves the journal on every change until ctx is canceled.
+// runJournalWriter saves the journal when it has changed, at most once per saveInterval, until ctx is canceled. lastErr is
+// passed to saveJournal.
 func (s *Scrubber) runJournalWriter(ctx context.Context, lastErr *string) {
 	for {
 		select {
@@ -233,56 +258,40 @@ func (s *Scrubber) runJournalWriter(ctx context.Context, lastErr *string) {
 	}
 }
 
-// saveJournal saves the state that has changed. lastErr suppresses repeated logging of the same error.
+// saveJournal writes the tombstones and the pod checkpoint to disk, each only if it has changed. A failed write is logged, and
+// is retried by the next call. lastErr carries the checkpoint's last write error between calls, so that it is logged only once.
 func (s *Scrubber) saveJournal(lastErr *string) {
 	if err := s.tombstones.flush(); err != nil {
 		s.Log.Warn("failed to save tombstones", zap.Error(err))
 	}
+
 	s.mu.Lock()
-	if !s.synced || !s.tracker.Changed() { // do not overwrite the journal with partial state
+	// Until the initial pod list is complete, a checkpoint would overwrite the journal with partial state.
+	if !s.synced || !s.tracker.Changed() {
 		s.mu.Unlock()
 		return
 	}
 	checkpoint := s.tracker.Checkpoint(s.BootID)
 	s.mu.Unlock()
+
 	err := s.Journal.Save(checkpoint)
-	switch {
-	case err == nil:
+	if err == nil {
 		*lastErr = ""
-	case err.Error() != *lastErr:
+		return
+	}
+	if err.Error() != *lastErr {
 		*lastErr = err.Error()
 		s.Log.Error("failed to save journal; IPs released while the agent is down will be missed", zap.Error(err))
 	}
-	if err != nil {
-		s.mu.Lock()
-		s.tracker.MarkChanged()
-		s.mu.Unlock()
-	}
+	s.mu.Lock()
+	s.tracker.MarkChanged()
+	s.mu.Unlock()
 }
 
-// sourcesLocked returns the current query clients. The caller must hold s.mu.
-func (s *Scrubber) sourcesLocked() sources { return sources{s.Cluster, s.Host, s.runtime, s.GetPod} }
-
-// runSweep reads the entries of the due IPs, removes the stale ones and reports the findings.
+// runSweep performs one sweep. It reads the entries of the released IPs that are due, checks whether those IPs have a new
+// owner, and removes the stale entries of enforced targets. It then reschedules the IPs and passes the results to OnReports.
 func (s *Scrubber) runSweep(ctx context.Context) {
-	s.mu.Lock()
-	now := s.Now()
-	for _, r := range s.tracker.Prune() {
-		s.Log.Warn("too many released IPs are pending; dropping the oldest",
-			zap.Stringer("ip", r.IP), zap.Stringer("pod", r.Pod))
-	}
-	releases := s.tracker.Releases()
-	sw := sweep{
-		sources:     s.sourcesLocked(),
-		now:         now,
-		gracePeriod: s.gracePeriod,
-		due:         s.schedule.dueIPs(releases, now, s.maxIPs),
-		releases:    groupByIP(releases),
-	}
-	targets := s.targets
-	cachedPods := s.tracker.Pods()
-	s.checkAt = now.Add(recheckInterval)
-	s.mu.Unlock()
+	sw, targets, cachedPods := s.startSweep()
 
 	filter := dataplane.NewIPFilter()
 	for ip := range sw.due {
@@ -292,44 +301,77 @@ func (s *Scrubber) runSweep(ctx context.Context) {
 	if ctx.Err() != nil {
 		return
 	}
+
 	sw.queryOwners(ctx, cachedPods, s.Now())
-	reports := sw.buildReports()
+	reports := sw.buildReports() // in the same order as sw.tables
 	for i := range sw.tables {
-		if t := &sw.tables[i].target; t.Enforce && ctx.Err() == nil {
-			if err := s.removeStale(ctx, &sw, t, reports[i].Findings); err != nil {
-				reports[i].State, reports[i].Message = dataplane.StateUnavailable, err.Error()
-			}
+		target, report := &sw.tables[i].target, &reports[i]
+		if !target.Enforce || ctx.Err() != nil {
+			continue
+		}
+		if err := s.removeStale(ctx, sw, target, report.Findings); err != nil {
+			report.State = dataplane.StateUnavailable
+			report.Message = err.Error()
 		}
 	}
-	s.scheduleNext(&sw, reports)
-	s.OnReports(reports, s.Now().Sub(now))
+
+	s.scheduleNext(sw, reports)
+	s.OnReports(reports, s.Now().Sub(sw.now))
 }
 
-// scheduleNext reschedules or completes each release that the sweep covered.
+// startSweep returns a sweep of the IPs that are due now, along with the targets and cached pods at the same instant. It also
+// prunes the tracker, and postpones the periodic check of table states, which every sweep performs.
+func (s *Scrubber) startSweep() (sw *sweep, targets []Target, cachedPods []podip.Pod) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	now := s.Now()
+	evicted := s.tracker.Prune()
+	for _, release := range evicted {
+		s.Log.Warn("too many released IPs are pending; dropping the oldest",
+			zap.Stringer("ip", release.IP), zap.Stringer("pod", release.Pod))
+	}
+	s.checkAt = now.Add(recheckInterval)
+
+	releases := s.tracker.Releases()
+	sw = &sweep{
+		sources:     sources{cluster: s.Cluster, host: s.Host, runtime: s.runtime, getPod: s.GetPod},
+		now:         now,
+		gracePeriod: s.gracePeriod,
+		due:         s.schedule.dueIPs(releases, now, s.maxIPs),
+		releases:    groupByIP(releases),
+	}
+	return sw, s.targets, s.tracker.Pods()
+}
+
+// scheduleNext decides when to sweep each IP of a finished sweep again, based on the findings in reports. A release that
+// needs no further sweeps is removed from the tracker.
 func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	results := map[netip.Addr]sweepResult{}
-	incomplete := false
+	readFailed := false
 	for i := range sw.tables {
-		incomplete = incomplete || !sw.tables[i].isComplete()
+		if !sw.tables[i].isComplete() {
+			readFailed = true
+		}
 		for _, finding := range reports[i].Findings {
 			results[finding.IP] = results[finding.IP].withFinding(finding)
 		}
 	}
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
 	s.schedule.startCooldown(s.Now(), s.Now().Sub(sw.now))
 	for ip := range sw.due {
 		result := results[ip]
-		result.failed = result.failed || incomplete
-		var ready time.Time
-		for _, r := range sw.releases[ip] {
-			if at := r.DueAt(sw.gracePeriod, sw.runtime != nil); at.After(ready) {
-				ready = at
-			}
+		if readFailed {
+			result.failed = true // the unread part of the table may hold any IP
 		}
-		for _, r := range sw.releases[ip] {
-			if s.schedule.reschedule(r, result, ready, sw.now, sw.gracePeriod) {
-				s.tracker.Done(r)
+		removableAt := sw.earliestRemovalTime(ip)
+		for _, release := range sw.releases[ip] {
+			done := s.schedule.reschedule(release, result, removableAt, sw.now, sw.gracePeriod)
+			if done {
+				s.tracker.Done(release)
 			}
 		}
 	}
@@ -338,22 +380,56 @@ func (s *Scrubber) scheduleNext(sw *sweep, reports []TargetReport) {
 	}
 }
 
-// withFinding adds the outcome of f to the result. An entry that is kept for a permanent reason has no effect.
+// earliestRemovalTime returns the time from which the entries of ip may be removed. Several pods may have released the IP in
+// turn, so this is when the last of their waiting periods ends.
+func (sw *sweep) earliestRemovalTime(ip netip.Addr) time.Time {
+	hasRuntime := sw.runtime != nil
+	var latest time.Time
+	for _, release := range sw.releases[ip] {
+		dueAt := release.DueAt(sw.gracePeriod, hasRuntime)
+		if dueAt.After(latest) {
+			latest = dueAt
+		}
+	}
+	return latest
+}
+
+// withFinding returns a copy of the result that also accounts for f. A finding that calls for no further sweep, such as an
+// entry that now belongs to another pod, leaves the result unchanged.
 func (result sweepResult) withFinding(f Finding) sweepResult {
 	switch {
 	case f.Removed:
 		result.removed = true
-	case f.Reason == verdict.Unconfirmed, f.Reason == verdict.Modified, f.Reason == verdict.SandboxRunning,
-		f.Reason == verdict.SandboxExists, f.Reason == verdict.JournalFull:
+	case needsPromptRetry(f.Reason):
 		result.failed = true
 	case f.Verdict == verdict.Wait:
 		result.waiting = true
-	case f.Verdict == verdict.Remove, f.Reason == verdict.InterfaceExists, f.Reason == verdict.IPInAnnotation,
-		f.Reason == verdict.SandboxLost, f.Reason == verdict.PodTerminating, f.Reason == verdict.ReportOnly,
-		f.Reason == verdict.NotNodeLocal, f.Reason == verdict.Unattributed:
+	case f.Verdict == verdict.Remove: // stale, but not removed by this sweep, as in Report mode
+		result.kept = true
+	case needsPeriodicRecheck(f.Reason):
 		result.kept = true
 	}
 	return result
+}
+
+// needsPromptRetry reports whether reason is a failure, a conflict, or a sandbox that may be about to be torn down.
+func needsPromptRetry(reason verdict.Reason) bool {
+	switch reason {
+	case verdict.Unconfirmed, verdict.Modified, verdict.SandboxRunning, verdict.SandboxExists, verdict.JournalFull:
+		return true
+	}
+	return false
+}
+
+// needsPeriodicRecheck reports whether an entry that is kept for this reason may become removable later, for example when
+// its interface is deleted or the configuration changes.
+func needsPeriodicRecheck(reason verdict.Reason) bool {
+	switch reason {
+	case verdict.InterfaceExists, verdict.IPInAnnotation, verdict.SandboxLost, verdict.PodTerminating,
+		verdict.ReportOnly, verdict.NotNodeLocal, verdict.Unattributed:
+		return true
+	}
+	return false
 }
 
 // notify does a non-blocking send on c, which must have capacity 1.

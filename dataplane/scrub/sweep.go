@@ -16,13 +16,13 @@ import (
 // sweep holds the entries and live query results for one batch of IPs. It is not safe for concurrent use.
 type sweep struct {
 	sources
-	now         time.Time
+	now         time.Time // the time against which grace periods are evaluated
 	gracePeriod time.Duration
 	releases    map[netip.Addr][]*podip.Release // all releases, by IP
 	due         map[netip.Addr]bool             // IPs covered by this sweep
 	tables      []tableScan                     // in the order of the targets
-	queries     ipQueries
-	queriedAt   time.Time // when the live queries started
+	queries     ipQueries                       // set by queryOwners
+	queriedAt   time.Time                       // when the live queries started
 	liveState
 	// interfaceOwners maps interface indexes to pod names, as derived from table entries.
 	interfaceOwners map[uint32]string
@@ -44,16 +44,20 @@ func groupByIP(releases []*podip.Release) map[netip.Addr][]*podip.Release {
 	return byIP
 }
 
-// readTables reads the entries that match filter from every target. A nil filter matches all entries.
+// readTables reads the entries that match filter from every target, and appends one tableScan per target to sw.tables. A read
+// error is recorded in the scan. A nil filter matches all entries.
 func (sw *sweep) readTables(ctx context.Context, targets []Target, filter *dataplane.IPFilter) {
-	for _, t := range targets {
-		table := tableScan{target: t}
-		table.err = t.Table.Read(ctx, filter, func(e dataplane.Entry) { table.entries = append(table.entries, e) })
-		sw.tables = append(sw.tables, table)
+	for _, target := range targets {
+		var entries []dataplane.Entry
+		err := target.Table.Read(ctx, filter, func(e dataplane.Entry) {
+			entries = append(entries, e)
+		})
+		sw.tables = append(sw.tables, tableScan{target: target, entries: entries, err: err})
 	}
 }
 
-// state converts the read error to a table state and message.
+// state returns the table's state and a message for the user, based on the read error. An error that does not carry a state
+// counts as StateUnavailable.
 func (t *tableScan) state() (dataplane.TableState, string) {
 	var tableErr *dataplane.TableError
 	switch {
@@ -65,7 +69,8 @@ func (t *tableScan) state() (dataplane.TableState, string) {
 	return dataplane.StateUnavailable, t.err.Error()
 }
 
-// report returns a TargetReport without findings.
+// report returns a TargetReport with the table's state but no findings. Its message is the read error if there was one, or
+// else the reason why the target is report-only, if it is.
 func (t *tableScan) report() TargetReport {
 	r := TargetReport{Target: t.target.Name}
 	r.State, r.Message = t.state()
@@ -75,13 +80,13 @@ func (t *tableScan) report() TargetReport {
 	return r
 }
 
-// isComplete reports whether the scan found all matching entries.
+// isComplete reports whether the scan found all matching entries. A table that is not installed has none to miss.
 func (t *tableScan) isComplete() bool {
 	state, _ := t.state()
 	return state == dataplane.StateOK || state == dataplane.StateNotInstalled
 }
 
-// buildReports decides on every entry and returns one report per target.
+// buildReports decides on every entry and returns one report per target, in the order of sw.tables.
 func (sw *sweep) buildReports() []TargetReport {
 	reports := make([]TargetReport, len(sw.tables))
 	for i := range sw.tables {
@@ -95,66 +100,78 @@ func (sw *sweep) buildReports() []TargetReport {
 	return reports
 }
 
-// buildFinding decides on an entry and adds the details of the release that determined the decision.
-func (sw *sweep) buildFinding(t *Target, e dataplane.Entry) Finding {
-	decision, r := sw.decideEntry(t, e)
-	f := Finding{Entry: e, Decision: decision}
-	if r != nil {
-		f.Since = r.Since
-		f.Pod = r.Pod
-		f.ReleaseReason = r.Reason
+// buildFinding decides on an entry. If its IP was released, the finding also says when, why and by which pod.
+func (sw *sweep) buildFinding(target *Target, e dataplane.Entry) Finding {
+	decision, release := sw.decideEntry(target, e)
+	finding := Finding{Entry: e, Decision: decision}
+	if release != nil {
+		finding.Since = release.Since
+		finding.Pod = release.Pod
+		finding.ReleaseReason = release.Reason
 	}
-	return f
+	return finding
 }
 
-// decideEntry returns the most conservative decision across all releases of the entry's IP, and the release that
-// produced it. The entry may belong to any of the releasing pods.
-func (sw *sweep) decideEntry(t *Target, e dataplane.Entry) (verdict.Decision, *podip.Release) {
+// decideEntry returns the decision on an entry, and the release that it is based on. Several pods may have released the IP in
+// turn, and the entry may belong to any of them, so each release is evaluated and the most conservative decision wins. If no
+// pod that may have owned the entry released the IP, the entry is kept and the returned release is nil.
+func (sw *sweep) decideEntry(target *Target, e dataplane.Entry) (verdict.Decision, *podip.Release) {
 	releases := sw.releasesFor(&e)
 	if len(releases) == 0 {
+		// Look up the current owner only to explain why the entry is kept.
 		claim := sw.findLocalClaim(&e, nil)
 		if claim == nil {
 			claim = sw.remoteClaims[e.IP]
 		}
 		return Decide(Evidence{Entry: e, Claim: claim}), nil
 	}
-	var safest verdict.Decision
-	var deciding *podip.Release
-	needsQuery := sw.needsQuery(t, e)
-	for _, r := range releases {
-		evidence := sw.buildEvidence(t, e, r)
-		d, decided := Precheck(evidence)
-		if !decided && !needsQuery {
-			continue // another release was decided by Precheck, so the IP was not queried
-		}
+
+	var safestDecision verdict.Decision
+	var decidingRelease *podip.Release
+	needsQuery := sw.needsQuery(target, e)
+	for _, release := range releases {
+		evidence := sw.buildEvidence(target, e, release)
+		decision, decided := Precheck(evidence)
 		if !decided {
-			d = Decide(evidence)
+			if !needsQuery {
+				// Another release already rules out a removal, so the queries that Decide needs may have been skipped.
+				continue
+			}
+			decision = Decide(evidence)
 		}
-		if deciding == nil || verdictPriority[d.Verdict] > verdictPriority[safest.Verdict] {
-			safest, deciding = d, r
+		if decidingRelease == nil || verdictPriority[decision.Verdict] > verdictPriority[safestDecision.Verdict] {
+			safestDecision = decision
+			decidingRelease = release
 		}
 	}
-	return safest, deciding
+	return safestDecision, decidingRelease
 }
 
-// releasesFor returns the releases of e.IP by pods that may have owned e.
+// releasesFor returns the releases of e.IP by pods that may have owned e. If a NetworkPolicy produced the entry, that excludes
+// pods in other namespaces. The caller must not modify the result.
 func (sw *sweep) releasesFor(e *dataplane.Entry) []*podip.Release {
 	if e.Policy == "" {
 		return sw.releases[e.IP]
 	}
-	return slices.DeleteFunc(slices.Clone(sw.releases[e.IP]), func(r *podip.Release) bool {
-		return !matchesPolicyNamespace(e, r.Pod)
-	})
+	var releases []*podip.Release
+	for _, release := range sw.releases[e.IP] {
+		if matchesPolicyNamespace(e, release.Pod) {
+			releases = append(releases, release)
+		}
+	}
+	return releases
 }
 
 // verdictPriority ranks verdicts. Higher is more conservative.
 var verdictPriority = map[verdict.Verdict]int{verdict.Remove: 0, verdict.Wait: 1, verdict.Keep: 2}
 
-// needsQuery reports whether deciding on e requires live queries.
-func (sw *sweep) needsQuery(t *Target, e dataplane.Entry) bool {
+// needsQuery reports whether e might be removed, in which case its IP must be checked for a current owner. It returns false if
+// the IP was not released, or if Precheck already yields Keep or Wait for one of its releases.
+func (sw *sweep) needsQuery(target *Target, e dataplane.Entry) bool {
 	releases := sw.releasesFor(&e)
-	for _, r := range releases {
-		if _, decided := Precheck(sw.buildEvidence(t, e, r)); decided {
+	for _, release := range releases {
+		evidence := sw.buildEvidence(target, e, release)
+		if _, decided := Precheck(evidence); decided {
 			return false
 		}
 	}
@@ -178,54 +195,81 @@ func (sw *sweep) buildEvidence(t *Target, e dataplane.Entry, r *podip.Release) E
 		QueryError:         sw.queryError,
 		Interfaces:         sw.network.Interfaces,
 	}
-	if !sw.queried || sw.queryError != "" {
-		return evidence
-	}
-	evidence.Claim = sw.findLocalClaim(&e, sw.releases[e.IP])
-	evidence.PodTerminating = sw.isTerminating(r)
-	evidence.SandboxMayExist = sw.runtime != nil && sw.mayHaveSandbox(r)
-	evidence.InterfaceOwner = sw.interfaceOwners[e.Interface]
-	if e.Policy != "" && evidence.Claim != nil {
-		evidence.QueryError = sw.policyErrors[e.IP]
-	}
-	if e.Irreversible && evidence.Claim == nil {
-		evidence.QueryError = sw.checkPodsWithoutIP()
-	}
-	if t.Scope == ScopeCluster && r.Primary && evidence.Claim == nil {
-		evidence.RemoteClaim = sw.remoteClaims[e.IP]
-		evidence.QueryError = sw.remoteErrors[e.IP]
-	}
-	if e.Policy != "" && evidence.Claim == nil {
-		if holders := sw.findHolders(&e); len(holders) > 0 {
-			evidence.NonMember = holders[0].PodRef.String()
+	if sw.queried && sw.queryError == "" {
+		sw.addOwnerEvidence(&evidence)
+		if t.needsTombstones() {
+			sw.addTombstoneEvidence(&evidence, t.Writer.Membership)
 		}
-	}
-	if t.needsTombstones() {
-		sw.addTombstoneEvidence(&evidence, t.Writer.Membership)
 	}
 	return evidence
 }
 
-// addTombstoneEvidence fills in the fields that determine whether a removed entry could be restored correctly.
+// addOwnerEvidence fills in what the live queries found out about the current owner of the entry's IP, and about the pod that
+// released it. It sets QueryError if the results are not sufficient to decide on this entry.
+func (sw *sweep) addOwnerEvidence(evidence *Evidence) {
+	e, release := &evidence.Entry, evidence.Release
+	evidence.Claim = sw.findLocalClaim(e, sw.releases[e.IP])
+	evidence.PodTerminating = sw.isTerminating(release)
+	evidence.SandboxMayExist = sw.runtime != nil && sw.mayHaveSandbox(release)
+	evidence.InterfaceOwner = sw.interfaceOwners[e.Interface]
+
+	if evidence.Claim != nil {
+		if e.Policy != "" {
+			// The pod may count as the owner only because its NetworkPolicies could not be listed.
+			evidence.QueryError = sw.policyErrors[e.IP]
+		}
+		return
+	}
+
+	// The entry has no owner on this node.
+	if e.Irreversible {
+		// The removal could not be undone if a starting pod turned out to have the IP.
+		evidence.QueryError = sw.checkPodsWithoutIP()
+	}
+	if evidence.Scope == ScopeCluster && release.Primary {
+		evidence.RemoteClaim = sw.remoteClaims[e.IP]
+		evidence.QueryError = sw.remoteErrors[e.IP]
+	}
+	if e.Policy != "" {
+		// A pod that has the IP but was not found as the owner is not selected by the NetworkPolicy.
+		if holders := sw.findHolders(e); len(holders) > 0 {
+			evidence.NonMember = holders[0].PodRef.String()
+		}
+	}
+}
+
+// addTombstoneEvidence fills in the evidence for a set member that this agent would have to restore for a later pod. That
+// works only if the IP stays on this node, and if it is known which pods belong in the set. rule is the target's membership
+// rule, or empty if it has none. With a rule, it also detects that the IP's new pod does not belong in the set.
 func (sw *sweep) addTombstoneEvidence(evidence *Evidence, rule Membership) {
 	e := &evidence.Entry
 	evidence.QueryError = cmp.Or(evidence.QueryError, sw.podCIDRsError, sw.identityErrors[e.IP])
-	evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) })
+
+	containsIP := func(cidr netip.Prefix) bool { return cidr.Contains(e.IP) }
+	evidence.MayLeaveNode = !slices.ContainsFunc(sw.podCIDRs, containsIP)
+
 	if rule == "" {
+		// The member would be restored for pods with the old pod's namespace and labels, so those must be known.
 		evidence.Unattributed = !evidence.Release.Identity.IsComplete()
 		return
 	}
-	evidence.Unattributed = !slices.ContainsFunc(sw.releases[e.IP], func(r *podip.Release) bool {
-		return sw.memberships.belongs(rule, r.Identity, e)
-	})
-	mayBelongInSet := func(p *podip.Pod) bool {
-		if !p.Identity.IsComplete() { // use the result of fetchTruncatedPods
-			return !sw.excluded[podEntry{p.UID, e.Table, e.Text}]
-		}
-		return sw.memberships.belongs(rule, p.Identity, e)
-	}
+
+	// If the rule does not explain why an old pod was in the set, it cannot be trusted to restore the member either.
+	belongedInSet := func(release *podip.Release) bool { return sw.memberships.belongs(rule, release.Identity, e) }
+	evidence.Unattributed = !slices.ContainsFunc(sw.releases[e.IP], belongedInSet)
+
 	holders := sw.findHolders(e)
-	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelongInSet) {
+	mayBelong := func(pod *podip.Pod) bool { return sw.mayBelongInSet(pod, rule, e) }
+	if len(holders) > 0 && !slices.ContainsFunc(holders, mayBelong) {
 		evidence.NonMember = holders[0].PodRef.String()
 	}
+}
+
+// mayBelongInSet reports whether rule puts the pod in the set of e. A pod whose labels and ports are not cached is assumed to
+// belong, unless fetchTruncatedPods has shown otherwise.
+func (sw *sweep) mayBelongInSet(pod *podip.Pod, rule Membership, e *dataplane.Entry) bool {
+	if !pod.Identity.IsComplete() {
+		return !sw.excluded[podEntry{uid: pod.UID, table: e.Table, text: e.Text}]
+	}
+	return sw.memberships.belongs(rule, pod.Identity, e)
 }

@@ -7,7 +7,6 @@ import (
 	"maps"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/unstale/unstale/dataplane"
@@ -44,17 +43,29 @@ type tombstone struct {
 	Value      []byte     `json:"value,omitempty"`
 }
 
-// newTombstone returns the tombstone of a finding. releases are all releases of its IP.
+// newTombstone returns the record that is needed to restore the finding's entry after its removal. releases are all releases of
+// the entry's IP. If the target has no membership rule, the tombstone remembers the labels of each pod that released the IP, so
+// that the entry can be restored for a pod with the same labels.
 func newTombstone(target *Target, f *Finding, releases []*podip.Release) tombstone {
 	t := tombstone{
-		Target: target.Name, Pod: f.Pod, Membership: target.Writer.Membership,
-		Set: f.Table, Generation: f.Generation, IP: f.IP, Text: f.Text, Key: f.Key, Value: f.Value,
+		Target:     target.Name,
+		Pod:        f.Pod,
+		Membership: target.Writer.Membership,
+		Set:        f.Table,
+		Generation: f.Generation,
+		IP:         f.IP,
+		Text:       f.Text,
+		Key:        f.Key,
+		Value:      f.Value,
 	}
-	if t.Membership == "" {
-		for _, r := range releases {
-			if hash := labelsHash(r.Identity); hash != "" && !slices.Contains(t.LabelHashes, hash) {
-				t.LabelHashes = append(t.LabelHashes, hash)
-			}
+	if t.Membership != "" {
+		return t
+	}
+
+	for _, release := range releases {
+		hash := labelsHash(release.Identity)
+		if hash != "" && !slices.Contains(t.LabelHashes, hash) {
+			t.LabelHashes = append(t.LabelHashes, hash)
 		}
 	}
 	return t
@@ -70,29 +81,37 @@ func labelsHash(identity *podip.Identity) string {
 
 func (t *tombstone) id() string { return tombstoneID(t.Set, t.Text) }
 
+// tombstoneID returns the key of a tombstone in the store, from the name of the set and the text of the member.
 func tombstoneID(set, text string) string { return set + " " + text }
 
 func (t *tombstone) entry() dataplane.Entry {
 	return dataplane.Entry{Table: t.Set, Generation: t.Generation, IP: t.IP, Text: t.Text, Key: t.Key, Value: t.Value}
 }
 
-// matches reports whether pod, which holds the IP, belongs in the set.
+// matches reports whether pod, which now uses the tombstone's IP, belongs in the set. The membership rule decides if there is
+// one. Otherwise, the pod must be the one that released the IP, or have the same namespace and labels as a pod that did.
 func (t *tombstone) matches(pod *podip.Pod, cache *membershipCache) bool {
 	if t.Membership != "" {
-		return cache.belongs(t.Membership, pod.Identity, new(t.entry()))
+		entry := t.entry()
+		return cache.belongs(t.Membership, pod.Identity, &entry)
 	}
 	return pod.UID == t.Pod.UID || slices.Contains(t.LabelHashes, labelsHash(pod.Identity))
 }
 
-// isObsolete reports whether the tombstone is no longer needed, given the presence of its member in the kernel.
+// isObsolete reports whether the tombstone is no longer needed, given whether its member is currently in the kernel's set.
 func (t *tombstone) isObsolete(presence dataplane.Presence) bool {
 	switch presence {
 	case dataplane.Present:
-		return t.Membership == "" // the writer's next resync takes over the member
+		// With a membership rule, the tombstone is kept so that the member can be removed again if its pod stops belonging in
+		// the set. Without one, the writer's next resync takes care of that.
+		return t.Membership == ""
 	case dataplane.Absent:
-		return t.Restored // the writer deleted it
+		// If the member had been restored, the writer has deleted it since, and so knows that it is missing.
+		return t.Restored
+	default:
+		// The set was destroyed or rebuilt.
+		return true
 	}
-	return true // the set was destroyed or rebuilt
 }
 
 // tombstoneFile is the JSON body of the tombstones file. It is separate from the pod checkpoint because it is written
@@ -103,31 +122,40 @@ type tombstoneFile struct {
 }
 
 // loadTombstones returns the saved tombstones by ID, or none if they are from another boot. It returns a *CorruptError if
-// the file is invalid.
+// the file is invalid. The map is never nil, so that the caller can continue with it after an error.
 func (d JournalDir) loadTombstones(bootID string) (map[string]tombstone, error) {
 	tombstones := map[string]tombstone{}
-	err := d.readFile(tombstonesName, func(data []byte) error {
-		body, err := verifyChecksum(data)
-		if err != nil {
-			return err
-		}
-		var file tombstoneFile
-		if err := json.Unmarshal(body, &file); err != nil {
-			return err
-		}
-		if file.BootID != bootID {
-			return nil // the sets did not survive the reboot
-		}
-		for _, t := range file.Tombstones {
-			tombstones[t.id()] = t
-		}
-		return nil
-	})
-	return tombstones, err
+	data, found, err := d.readFile(tombstonesName)
+	if err != nil || !found {
+		return tombstones, err
+	}
+	file, err := parseTombstoneFile(data)
+	if err != nil {
+		return tombstones, &CorruptError{File: d.filePath(tombstonesName), Reason: err.Error()}
+	}
+
+	if file.BootID != bootID {
+		return tombstones, nil // the sets did not survive the reboot
+	}
+	for _, t := range file.Tombstones {
+		tombstones[t.id()] = t
+	}
+	return tombstones, nil
+}
+
+// parseTombstoneFile verifies the checksum of a tombstones file and decodes it.
+func parseTombstoneFile(data []byte) (tombstoneFile, error) {
+	body, err := verifyChecksum(data)
+	if err != nil {
+		return tombstoneFile{}, err
+	}
+	var file tombstoneFile
+	err = json.Unmarshal(body, &file)
+	return file, err
 }
 
 func (d JournalDir) hasTombstonesFile() bool {
-	_, err := os.Lstat(filepath.Join(string(d), tombstonesName))
+	_, err := os.Lstat(d.filePath(tombstonesName))
 	return err == nil
 }
 
@@ -137,7 +165,9 @@ func (d JournalDir) saveTombstones(bootID string, tombstones map[string]tombston
 	for _, id := range slices.Sorted(maps.Keys(tombstones)) {
 		file.Tombstones = append(file.Tombstones, tombstones[id])
 	}
-	data := prependChecksum(append(mustJSON(file), '\n'))
+	body := append(mustJSON(file), '\n')
+	data := prependChecksum(body)
+
 	if len(tombstones) > maxTombstones || len(data) > maxJournalBytes {
 		return errJournalFull
 	}

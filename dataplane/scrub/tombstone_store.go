@@ -46,38 +46,46 @@ func (s *tombstoneStore) list() []tombstone {
 	return slices.Collect(maps.Values(s.items))
 }
 
-// remove saves the tombstones to disk and then removes their members from the kernel. If it returns an error, no member was
-// removed. A tombstone is discarded again if its member turns out to be missing or modified.
+// remove saves the tombstones to disk and then removes their members from the kernel, so that a crash in between cannot lose
+// track of a member. It returns one outcome per tombstone. If it returns an error, no member was removed. A tombstone is
+// discarded again if its member turns out to be missing or modified.
 func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]dataplane.Outcome, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	items := maps.Clone(s.items)
+
+	// Work on a copy, so that the store is unchanged if saving fails.
+	updated := maps.Clone(s.items)
 	for _, t := range tombstones {
 		t.Restored = false
-		items[t.id()] = t
+		updated[t.id()] = t
 	}
-	if err := s.journal.saveTombstones(s.bootID, items); err != nil {
+	if err := s.journal.saveTombstones(s.bootID, updated); err != nil {
 		return nil, err
 	}
+
 	entries := tombstoneEntries(tombstones)
 	outcomes := s.sets.Remove(ctx, entries)
-	presence, err := s.sets.Lookup(ctx, entries)
+	presence, lookupErr := s.sets.Lookup(ctx, entries)
+
+	// Adopt the copy, and correct it according to what happened in the kernel.
 	previous := s.items
-	s.items = items
+	s.items = updated
 	for i := range tombstones {
-		t := items[tombstones[i].id()]
+		t := s.items[tombstones[i].id()]
+		result := outcomes[i].Result
 		switch {
-		case outcomes[i].Result == dataplane.NotFound, outcomes[i].Result == dataplane.Conflict:
-			delete(items, t.id())
-			if old, ok := previous[t.id()]; ok { // a concurrent sweep or revocation may have removed it
-				items[t.id()] = old
+		case result == dataplane.NotFound, result == dataplane.Conflict:
+			// This call did not remove the member. Keep an earlier tombstone, because a concurrent removal may have.
+			delete(s.items, t.id())
+			if earlier, ok := previous[t.id()]; ok {
+				s.items[t.id()] = earlier
 			}
 			s.dirty = true
-		case err != nil, presence[i] == dataplane.TableDeleted:
+		case lookupErr != nil, presence[i] == dataplane.TableDeleted:
 			// The set may have been replaced since it was read, in which case the member was removed from the new set.
 			// Clear the generation so that the tombstone applies to either.
 			t.Generation = 0
-			items[t.id()] = t
+			s.items[t.id()] = t
 			s.dirty = true
 		default:
 			s.observeLocked(t, presence[i])
@@ -86,32 +94,36 @@ func (s *tombstoneStore) remove(ctx context.Context, tombstones []tombstone) ([]
 	return outcomes, nil
 }
 
-// restore adds the members of the given tombstones back to their sets. It returns the result of each attempt by ID.
-// Tombstones that are obsolete or already restored are omitted.
+// restore adds the members of the tombstones with the given IDs back to their sets. It returns the error of each attempt by ID,
+// which is nil on success. Tombstones that are obsolete or already restored are skipped, and are not in the result.
 func (s *tombstoneStore) restore(ctx context.Context, ids []string) map[string]error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+
+	// Check the kernel first, so that no member is added to a set that the writer has rebuilt since the removal.
 	lookupErr := s.pruneLocked(ctx, ids)
-	results := map[string]error{}
+
+	errorsByID := map[string]error{}
 	for _, id := range ids {
 		t, ok := s.items[id]
 		if !ok || t.Restored {
 			continue
 		}
-		err := lookupErr
-		if err == nil {
-			err = s.sets.Restore(ctx, []dataplane.Entry{t.entry()})
+		if lookupErr != nil {
+			errorsByID[id] = lookupErr
+			continue
 		}
+		err := s.sets.Restore(ctx, []dataplane.Entry{t.entry()})
+		errorsByID[id] = err
 		if err == nil {
 			s.observeLocked(t, dataplane.Present)
 		}
-		results[id] = err
 	}
-	return results
+	return errorsByID
 }
 
-// observeLocked drops a tombstone or marks it as restored, according to the presence of its member. The caller must hold
-// s.mu.
+// observeLocked updates the store with the knowledge of whether the tombstone's member is in its set. It drops the tombstone if
+// it is no longer needed, and otherwise marks it as restored if the member is present. The caller must hold s.mu.
 func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence) {
 	switch {
 	case t.isObsolete(presence):
@@ -124,7 +136,8 @@ func (s *tombstoneStore) observeLocked(t tombstone, presence dataplane.Presence)
 	}
 }
 
-// prune drops obsolete tombstones. It releases the lock after each set, so that restores are not delayed.
+// prune compares all tombstones with the kernel and drops the ones that are no longer needed. It releases the lock after each
+// set, so that restores are not delayed. It continues after an error, and returns the last one.
 func (s *tombstoneStore) prune(ctx context.Context) (lastErr error) {
 	bySet := map[string][]tombstone{}
 	for _, t := range s.list() {
@@ -146,13 +159,18 @@ func (s *tombstoneStore) dropObsolete(ctx context.Context, candidates []tombston
 	if err := s.pruneLocked(ctx, tombstoneIDs(candidates)); err != nil {
 		return nil, err
 	}
-	return slices.DeleteFunc(slices.Clone(candidates), func(t tombstone) bool {
-		_, ok := s.items[t.id()]
-		return !ok
-	}), nil
+
+	var remaining []tombstone
+	for _, t := range candidates {
+		if _, ok := s.items[t.id()]; ok {
+			remaining = append(remaining, t)
+		}
+	}
+	return remaining, nil
 }
 
-// pruneLocked drops the obsolete tombstones among ids. The caller must hold s.mu.
+// pruneLocked looks up the members of the given tombstones in the kernel. It drops the tombstones that are no longer needed, and
+// marks the others as restored if their member is present. Unknown IDs are ignored. The caller must hold s.mu.
 func (s *tombstoneStore) pruneLocked(ctx context.Context, ids []string) error {
 	var tombstones []tombstone
 	for _, id := range ids {
@@ -177,9 +195,11 @@ func (s *tombstoneStore) flush() error {
 	if !s.dirty {
 		return nil
 	}
-	err := s.journal.saveTombstones(s.bootID, s.items)
-	s.dirty = err != nil
-	return err
+	if err := s.journal.saveTombstones(s.bootID, s.items); err != nil {
+		return err
+	}
+	s.dirty = false
+	return nil
 }
 
 func tombstoneEntries(tombstones []tombstone) []dataplane.Entry {

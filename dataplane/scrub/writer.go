@@ -41,29 +41,32 @@ func (t *Target) ReportOnlyReason() string {
 	return t.Writer.ReportOnlyReason(restorable)
 }
 
-// ReportOnlyReason explains why a table with this writer cannot be scrubbed safely. It returns "" if it can. restorable
-// indicates that the table implements SetStore.
+// ReportOnlyReason explains why a table with this writer cannot be scrubbed safely. It returns "" if it can. Removing an entry
+// is safe only if the next pod with the same IP gets the entry back, either from the writer or from the Scrubber. restorable
+// indicates that the Scrubber is able to add it back, because the table implements SetStore.
 func (w Writer) ReportOnlyReason(restorable bool) string {
 	switch {
 	case w.Contents == ContentsCIDRs:
 		return "a pod's entry cannot be distinguished from a CIDR rule for the same IP"
-	case w.Behavior == PerSandbox:
+	case w.Behavior == PerSandbox: // the writer recreates the entry
 		return ""
 	case w.Behavior != Resyncing && w.Behavior != Caching:
 		return "its writer is not declared, so a removed entry may never be recreated"
 	case !restorable:
 		return "its writer does not recreate entries for each sandbox, and a saved value may be outdated when it is needed"
-	case w.Membership != "":
+	case w.Membership != "": // the Scrubber can tell exactly which pods to restore the entry for
 		return ""
 	case w.Behavior == Caching:
 		return "its writer never recreates a removed entry, and there is no membership rule to restore it by"
 	case w.Contents != ContentsAllowedPods:
 		return "a missing entry may leave a pod unprotected, and there is no membership rule to restore it by"
 	}
+	// A missing entry can only block traffic, and only until the writer's next resync.
 	return ""
 }
 
-// needsTombstones reports whether the target can be scrubbed only if its entries are restored later.
+// needsTombstones reports whether the Scrubber must remember the entries that it removes from the target, in order to restore
+// them for a later pod. That is the case if the target can be scrubbed, but its writer does not recreate entries for each sandbox.
 func (t *Target) needsTombstones() bool {
 	return t.Writer.Behavior != PerSandbox && t.ReportOnlyReason() == ""
 }
