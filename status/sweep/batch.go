@@ -16,111 +16,157 @@ const (
 	writeWindow = 6 * time.Second
 	// minWriteTime is how much of writeWindow must remain for a write to be attempted. With less, it would often time out.
 	minWriteTime = 500 * time.Millisecond
-	// maxFinalConfirmationAge and confirmBudget, plus kube.CheckTimeout, leave at least 1s of writeWindow.
+	// maxFinalConfirmationAge is how long the result of a live read can be reused as the final check before a write.
 	maxFinalConfirmationAge = time.Second
-	confirmBudget           = 2 * time.Second
+	// confirmBudget is the time after which no further live read is started for a batch. Together with
+	// maxFinalConfirmationAge and kube.CheckTimeout, it leaves at least 1s of writeWindow.
+	confirmBudget = 2 * time.Second
 	// deleteSecondsPerBatch sizes a batch of objects so that it fits in writeWindow at the target's delete rate.
 	deleteSecondsPerBatch = 3
 	// maxBacklogAge is how long one list of objects is used for successive batches. Preconditions make that safe.
 	maxBacklogAge = 5 * time.Minute
 )
 
-// selectBatch takes the items whose grace period has expired, and returns as many as the batch limits allow. It defers
-// the rest to a later batch.
+// selectBatch returns the items to remove in this reconcile, chosen from those whose grace period has expired. A batch
+// is limited both in items and in entries, because one item can consist of many entries. Items that do not fit are
+// marked as deferred. An item that is too large for any batch is kept and reported as an error.
 func (r *run) selectBatch(expired []*item) []*item {
-	maxItems := r.target.MaxRemovals
-	maxEntries := status.MaxRemovalsLimit
-	if objects := r.target.Objects; objects != nil {
-		maxItems = min(maxItems, deleteSecondsPerBatch*cmp.Or(objects.DeletesPerSecond, status.DefaultDeletesPerSecond))
-	}
-	if r.now().Before(r.state.nextBatch) {
-		maxItems = 0
-	}
+	maxItems := r.maxBatchItems()
+	entriesLeft := status.MaxRemovalsLimit
+
+	// Items that failed before come last, so that they cannot starve the others.
 	sortByLastFailure(expired)
 	var batch []*item
 	for _, it := range expired {
 		switch {
 		case it.Size > status.MaxRemovalsLimit:
-			err := status.Errorf(status.Invalid, "%s has %d entries of %s, more than one write can remove; remove them by hand", r.key, it.Size, it.Node)
+			err := status.Errorf(status.Invalid, "%s has %d entries of %s, more than one write can remove; remove them by hand",
+				r.key, it.Size, it.Node)
 			it.decision = verdict.Keep.Because(verdict.Unconfirmed, err.Error())
 			r.addError(err)
-		case len(batch) == maxItems || it.Size > maxEntries:
+		case len(batch) == maxItems || it.Size > entriesLeft:
 			it.decision = batchFull
 		default:
 			batch = append(batch, it)
-			maxEntries -= it.Size
+			entriesLeft -= it.Size
 		}
 	}
 	return batch
 }
 
-// confirmBatch repeats the live reads, and returns a batch of the confirmed items that expires after writeWindow.
+// maxBatchItems returns how many items may be removed now. It is zero during the interval between two batches.
+func (r *run) maxBatchItems() int {
+	if r.now().Before(r.state.nextBatch) {
+		return 0
+	}
+	if r.target.Objects == nil {
+		return r.target.MaxRemovals
+	}
+	deletesPerSecond := cmp.Or(r.target.Objects.DeletesPerSecond, status.DefaultDeletesPerSecond)
+	return min(r.target.MaxRemovals, deleteSecondsPerBatch*deletesPerSecond)
+}
+
+// confirmBatch checks with the API server once more that the nodes of the items are absent, and returns a batch of the
+// items for which that is the case. The batch allows the store to write only within writeWindow of that check.
 func (r *run) confirmBatch(ctx context.Context, items []*item) status.Batch {
-	confirmed, confirmations := r.confirm(ctx, items, maxFinalConfirmationAge, confirmBudget)
-	batch := status.Batch{TimeLeft: func(it *status.Item) time.Duration {
-		left := writeWindow - r.now().Sub(confirmations[it.Node].Time)
-		o := r.source.Lookup(it.Node)
-		// The write must not start if it would probably time out, the watch is failing, or the node may have returned.
-		if left < minWriteTime || o.Err != nil || o.Epoch > r.state.candidates[it.ID].epoch {
-			return 0
-		}
-		return left
-	}}
+	confirmed, confirmations := r.confirmAbsence(ctx, items, maxFinalConfirmationAge, confirmBudget)
+	batch := status.Batch{
+		TimeLeft: func(it *status.Item) time.Duration {
+			return r.timeLeftToWrite(it, confirmations[it.Node].Time)
+		},
+	}
 	for _, it := range confirmed {
 		batch.Items = append(batch.Items, it.Item)
-		batch.Reason = it.decision.Reason
+		batch.Reason = it.decision.Reason // the same for all stale items of a target
 	}
 	return batch
 }
 
-// recordOutcomes updates the items with the result of Store.Remove. It stops tracking the removed items, records
-// failures, and sets the earliest time of the next batch.
+// timeLeftToWrite returns the time within which the removal of an item must complete, given when the absence of its
+// node was confirmed. It returns zero, which forbids the write, if the write would probably time out, the watch is
+// failing, or the node may have returned.
+func (r *run) timeLeftToWrite(it *status.Item, confirmedAt time.Time) time.Duration {
+	timeLeft := writeWindow - r.now().Sub(confirmedAt)
+	observation := r.source.Lookup(it.Node)
+	if timeLeft < minWriteTime || observation.Err != nil {
+		return 0
+	}
+	// The epoch increases whenever the node may have existed.
+	if observation.Epoch > r.state.candidates[it.ID].epoch {
+		return 0
+	}
+	return timeLeft
+}
+
+// recordOutcomes applies the return values of Store.Remove to the items whose grace period has expired, which include
+// those of the batch. It also sets the earliest time of the next batch.
 func (r *run) recordOutcomes(expired []*item, outcomes map[string]verdict.Decision, err error) {
 	r.addError(err)
+	r.hasOutcomes = len(outcomes) > 0
+	batchFailed := err != nil && !r.hasOutcomes
+
 	now := r.now()
 	for _, it := range expired {
 		outcome, hasOutcome := outcomes[it.ID]
 		switch {
 		case outcome.Verdict == verdict.Remove:
-			it.removed = true
-			r.removals.Add(itemKey{r.key, it.ID}, removalCount{r.recentRemovals(it) + 1, now})
-			delete(r.state.candidates, it.ID)
-			delete(r.approved, itemKey{r.key, it.ID}) // an approval covers one removal
-			if r.state.fullList != nil {
-				r.state.fullList.named--
-			}
+			r.markRemoved(it, now)
 		case hasOutcome:
+			// The store tried this item, but did not remove it.
 			it.decision = outcome
 			it.candidate.lastFailure = now
-		case it.decision.Verdict != verdict.Remove: // not in the batch
-		case err != nil && len(outcomes) == 0:
+		case it.decision.Verdict != verdict.Remove:
+			// The item was not in the batch, and its decision already explains why.
+		case batchFailed:
 			it.candidate.lastFailure = now
 		default:
+			// The store skipped the item or lost a race with another writer, so a later batch retries it.
 			it.decision = batchFull
 		}
 	}
 
-	r.state.retries++
-	if len(outcomes) > 0 || err != nil {
+	// Report batches that repeatedly have no effect, because no error would reveal them.
+	if r.hasOutcomes || err != nil {
 		r.state.retries = 0
+	} else {
+		r.state.retries++
 	}
 	if r.state.retries >= maxRetries {
 		r.addError(fmt.Errorf("%d or more writes in a row lost a race with another writer or took too long", maxRetries))
 	}
-	r.hasOutcomes = len(outcomes) > 0
-	if !r.onlyApproved { // a user who has reviewed the items needs no time to intervene
+
+	// The batches of an approved plan are not paced, because the user has already reviewed the items.
+	if !r.onlyApproved {
 		// A partial batch incurs a proportional delay, which keeps the average rate at MaxRemovals per BatchInterval.
-		r.state.nextBatch = now.Add(BatchInterval * time.Duration(len(outcomes)) / time.Duration(r.target.MaxRemovals))
+		delay := BatchInterval * time.Duration(len(outcomes)) / time.Duration(r.target.MaxRemovals)
+		r.state.nextBatch = now.Add(delay)
+	}
+}
+
+// markRemoved records that an item was removed and discards its grace period. It counts the removal, so that the item
+// waits longer if it is recreated.
+func (r *run) markRemoved(it *item, now time.Time) {
+	it.removed = true
+	key := r.itemKeyOf(it)
+	r.removals.Add(key, removalCount{count: r.recentRemovals(it) + 1, last: now})
+	delete(r.state.candidates, it.ID)
+	delete(r.approved, key) // an approval covers only one removal
+	if r.state.fullList != nil {
+		r.state.fullList.named--
 	}
 }
 
 // batchProgress counts, by outcome, the items whose grace period has expired.
 type batchProgress struct {
-	removed, changed, deferred int
-	untried                    int // deferred items that have never failed
+	removed  int
+	changed  int // items that were modified between the read and the write
+	deferred int // items that wait for a later batch
+	untried  int // deferred items that have never failed
 }
 
-func countProgress(expired []*item) (p batchProgress) {
+// countProgress summarizes what happened in this reconcile to the items whose grace period has expired.
+func countProgress(expired []*item) batchProgress {
+	var p batchProgress
 	for _, it := range expired {
 		switch {
 		case it.removed:
@@ -137,34 +183,44 @@ func countProgress(expired []*item) (p batchProgress) {
 	return p
 }
 
-// scheduleBacklog requeues the key if more items can be removed. For an objects target, it saves the remaining items so
-// that the next batch needs no list.
+// scheduleBacklog requests another reconcile if work remains after this batch. For a target of objects, it also saves the
+// remaining items as the key's backlog, so that the next batch does not have to list them again.
 func (r *run) scheduleBacklog(expired []*item) {
-	s := r.snapshot
-	p := countProgress(expired)
-	if p.deferred == 0 {
-		r.state.retries = 0 // for example, a second owner won the race and removed the items
+	progress := countProgress(expired)
+	if progress.deferred == 0 {
+		r.state.retries = 0 // nothing is left to retry, for example because another agent removed the items
 	}
 	failed := r.result.Report.State.Failed()
 	untilNextBatch := r.state.nextBatch.Sub(r.now())
-	// After a failure, the caller's backoff applies, unless batches are still reaching untried items.
-	reachesUntriedItems := p.untried > 0 && (r.hasOutcomes || untilNextBatch > 0)
-	hasNextBatch := (p.deferred > 0 && !failed) || reachesUntriedItems
-	hasOmittedItems := p.removed > 0 && s.omitted[verdict.Wait.Because(verdict.BatchFull, "")] > 0
-	if hasNextBatch || p.changed > 0 {
+
+	// After a failure, retries are normally left to the caller's backoff. But as long as batches get through to
+	// individual items, they continue, so that a few failing items do not delay those that were never tried.
+	reachesUntriedItems := progress.untried > 0 && (r.hasOutcomes || untilNextBatch > 0)
+	hasNextBatch := (progress.deferred > 0 && !failed) || reachesUntriedItems
+	// Removals free memory for the stale items that the read could only count.
+	hasRoomForOmitted := progress.removed > 0 && r.snapshot.hasOmittedStaleItems()
+	if hasNextBatch || progress.changed > 0 {
 		r.result.requeueAfter(max(untilNextBatch, retryDelay))
-	} else if hasOmittedItems {
+	} else if hasRoomForOmitted {
 		r.result.requeueAfter(retryDelay)
 	}
 
-	// Unlike entries, objects are independent of each other, so deleting some leaves the others' preconditions valid.
-	reusable := r.target.Objects != nil && r.now().Sub(s.time) < maxBacklogAge && p.removed+p.deferred == len(expired)
-	if hasNextBatch && reusable {
-		backlog := *s
-		backlog.items = slices.DeleteFunc(slices.Clone(s.items), func(it *item) bool { return it.removed })
-		backlog.reused = true
-		r.state.backlog = &backlog
-	} else if s.reused && !failed {
-		r.result.requeueAfter(retryDelay) // the backlog lacks the objects of nodes that were deleted since it was read
+	// Deleting an object leaves the preconditions of other objects valid, which is not true of the entries of one
+	// resource. Any outcome other than removed or deferred calls for a new list.
+	isRecentObjectList := r.target.Objects != nil && r.now().Sub(r.snapshot.time) < maxBacklogAge
+	allRemovedOrDeferred := progress.removed+progress.deferred == len(expired)
+	if hasNextBatch && isRecentObjectList && allRemovedOrDeferred {
+		r.state.backlog = r.snapshot.toBacklog()
+	} else if r.snapshot.reused && !failed {
+		// The backlog is used up. List again, because it lacks the objects of nodes that were deleted since its read.
+		r.result.requeueAfter(retryDelay)
 	}
+}
+
+// toBacklog returns a copy of the snapshot without the removed items, for use by the next reconcile.
+func (s *snapshot) toBacklog() *snapshot {
+	backlog := *s
+	backlog.items = slices.DeleteFunc(slices.Clone(s.items), func(it *item) bool { return it.removed })
+	backlog.reused = true
+	return &backlog
 }

@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -36,13 +35,20 @@ type ClearOptions struct {
 // must match exactly. Protected items are kept, and nothing is removed unless the target's mode is Enforce. A
 // target that removes finalizers is an error.
 //
-// It needs no access to Nodes, and waits neither for a grace period nor between batches. The report lists the removed items.
-func ClearNodes(ctx context.Context, client *kube.Client, target status.Target, opts ClearOptions, nodes ...string) (status.TargetReport, error) {
-	if err := target.Complete(); err != nil || target.Mode != status.Enforce {
+// It needs no access to Nodes, and waits neither for a grace period nor between batches. The report lists the removed
+// items, even if an error is returned.
+func ClearNodes(
+	ctx context.Context, client *kube.Client, target status.Target, opts ClearOptions, nodes ...string,
+) (status.TargetReport, error) {
+	if err := target.Complete(); err != nil {
 		return target.NewReport(), err
 	}
+	if target.Mode != status.Enforce {
+		return target.NewReport(), nil
+	}
 	if target.RemovesFinalizers() {
-		return target.NewReport(), errors.New("finalizers cannot be cleared on shutdown, because the node may still have to finalize the resource")
+		err := errors.New("finalizers cannot be cleared on shutdown, because the node may still have to finalize the resource")
+		return target.NewReport(), err
 	}
 	if slices.Contains(nodes, "") {
 		return target.NewReport(), errors.New("the node name is empty")
@@ -55,27 +61,28 @@ func ClearNodes(ctx context.Context, client *kube.Client, target status.Target, 
 	result := Result{Report: target.NewReport()}
 	keys, err := store.Keys(ctx)
 	result.addError(&target, err)
+
 	var mu sync.Mutex // guards result
 	workqueue.ParallelizeUntil(ctx, clearParallelism, len(keys), func(i int) {
-		filter := func(node string) bool { return opts.Filter(keys[i], node) }
-		if !slices.ContainsFunc(nodes, filter) {
+		mayClear := func(node string) bool { return opts.Filter(keys[i], node) }
+		if !slices.ContainsFunc(nodes, mayClear) {
 			return
 		}
-		var cleared snapshot
-		err := retry.OnError(retry.DefaultBackoff, func(err error) bool { return status.StateOf(err) == status.Unavailable && !kube.IsNotFound(err) }, func() error {
-			for {
-				before := len(cleared.items)
-				err := clearOnce(ctx, store, keys[i], sets.New(nodes...), filter, target.MaxRemovals, &cleared)
-				if !errors.Is(err, errClearIncomplete) || len(cleared.items) == before {
-					return err
-				}
-			}
-		})
+		clearer := keyClearer{
+			store:    store,
+			key:      keys[i],
+			nodes:    sets.New(nodes...),
+			mayClear: mayClear,
+			maxItems: target.MaxRemovals,
+		}
+		err := retry.OnError(retry.DefaultBackoff, isTransient, func() error { return clearer.clearAll(ctx) })
+
 		mu.Lock()
 		defer mu.Unlock()
 		result.addError(&target, err)
-		result.Report.Resources = append(result.Report.Resources, cleared.resourceReports()...)
+		result.Report.Resources = append(result.Report.Resources, clearer.cleared.resourceReports()...)
 	})
+
 	result.addError(&target, ctx.Err())
 	if result.Report.State.Failed() {
 		return result.Report, errors.New(result.Report.Message)
@@ -83,43 +90,86 @@ func ClearNodes(ctx context.Context, client *kube.Client, target status.Target, 
 	return result.Report, nil
 }
 
-// clearOnce reads a resource, removes one batch of the nodes' unprotected items, and adds the removed items to cleared.
-// It returns errClearIncomplete if such items remain.
-func clearOnce(ctx context.Context, store Store, key types.NamespacedName, nodes sets.Set[string], filter func(string) bool, maxItems int, cleared *snapshot) error {
+// isTransient reports whether an attempt that failed with err is worth repeating.
+func isTransient(err error) bool {
+	return status.StateOf(err) == status.Unavailable && !kube.IsNotFound(err)
+}
+
+// keyClearer is the state of ClearNodes for one key.
+type keyClearer struct {
+	store    Store
+	key      types.NamespacedName
+	nodes    sets.Set[string]
+	mayClear func(node string) bool // ClearOptions.Filter for this key
+	maxItems int                    // maximum number of items in one batch
+	cleared  snapshot               // the items that have been removed so far
+}
+
+// clearAll removes batches until none of the nodes' unprotected items remain. It stops early if a request fails, and
+// returns errClearIncomplete if a batch removes nothing.
+func (c *keyClearer) clearAll(ctx context.Context) error {
+	for {
+		clearedBefore := len(c.cleared.items)
+		err := c.clearBatch(ctx)
+		madeProgress := len(c.cleared.items) > clearedBefore
+		if !errors.Is(err, errClearIncomplete) || !madeProgress {
+			return err
+		}
+	}
+}
+
+// clearBatch reads the key, removes one batch of the nodes' unprotected items, and adds the removed items to c.cleared.
+// If such items remain although no request failed, it returns errClearIncomplete.
+func (c *keyClearer) clearBatch(ctx context.Context) error {
 	var items []*status.Item
-	entries := 0
-	info, err := store.Read(ctx, key, nodes, func(it *status.Item) {
-		entries += it.Size
+	totalEntries := 0
+	info, err := c.store.Read(ctx, c.key, c.nodes, func(it *status.Item) {
+		totalEntries += it.Size
 		isProtected := it.Protection.Verdict != "" || it.CheckBlockers != nil
-		if nodes.Has(it.Node) && !isProtected && filter(it.Node) {
+		if c.nodes.Has(it.Node) && !isProtected && c.mayClear(it.Node) {
 			items = append(items, it)
 		}
 	})
 	if err != nil || len(items) == 0 {
 		return err
 	}
-	cleared.ReadInfo, cleared.entries = info, cmp.Or(cleared.entries, entries)
+	c.cleared.ReadInfo = info
+	if c.cleared.entries == 0 { // report the number of entries before the first batch
+		c.cleared.entries = totalEntries
+	}
 
-	batch := status.Batch{Reason: verdict.AgentStopped, TimeLeft: func(it *status.Item) time.Duration {
-		if !filter(it.Node) {
-			return 0
+	outcomes, err := c.store.Remove(ctx, c.newBatch(items))
+	for _, it := range items {
+		if outcomes[it.ID].Verdict == verdict.Remove {
+			decision := verdict.Remove.Because(verdict.AgentStopped, "the node's agent is shutting down")
+			c.cleared.items = append(c.cleared.items, &item{Item: it, decision: decision, removed: true})
+		} else if err == nil {
+			err = errClearIncomplete
 		}
-		return writeWindow
-	}}
-	size := 0
-	for i, it := range items[:min(len(items), maxItems)] { // the chart's admission policies reject larger batches
-		if size += it.Size; i == 0 || size <= status.MaxRemovalsLimit {
+	}
+	return err
+}
+
+// newBatch returns a batch with the first item, and as many of the following ones as the limits on items and entries
+// allow. The batch consults the filter again immediately before the write.
+func (c *keyClearer) newBatch(items []*status.Item) status.Batch {
+	batch := status.Batch{
+		Reason: verdict.AgentStopped,
+		TimeLeft: func(it *status.Item) time.Duration {
+			if !c.mayClear(it.Node) {
+				return 0
+			}
+			return writeWindow
+		},
+	}
+	// The chart's admission policies reject larger batches.
+	items = items[:min(len(items), c.maxItems)]
+	entries := 0
+	for i, it := range items {
+		entries += it.Size
+		if i == 0 || entries <= status.MaxRemovalsLimit {
 			batch.Items = append(batch.Items, it)
 		}
 	}
-	outcomes, err := store.Remove(ctx, batch)
-	for _, it := range items {
-		if outcomes[it.ID].Verdict != verdict.Remove {
-			err = cmp.Or(err, errClearIncomplete)
-			continue
-		}
-		decision := verdict.Remove.Because(verdict.AgentStopped, "the node's agent is shutting down")
-		cleared.items = append(cleared.items, &item{Item: it, decision: decision, removed: true})
-	}
-	return err
+	return batch
 }

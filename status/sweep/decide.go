@@ -23,7 +23,8 @@ const (
 	maxGracePeriod = 24 * time.Hour
 )
 
-// classify returns Remove if the item is stale, and otherwise the reason to keep it. It ignores the grace period.
+// classify returns Remove if the item is stale, and otherwise the reason to keep it. o is what the cache knows about
+// the item's node name. The first case that matches wins. The grace period and the live reads are left to the caller.
 func classify(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) verdict.Decision {
 	keep := verdict.Keep.Because
 	switch {
@@ -44,98 +45,134 @@ func classify(target *status.Target, item *status.Item, o liveness.Observation, 
 	case o.AmbiguousIP:
 		return keep(verdict.UnknownName, "an IP address that may belong to an existing Node")
 	case o.Member && now.Sub(o.LastSeen) < target.GracePeriod:
+		// It is normal for an agent to outlive its Node briefly. Beyond a grace period, it needs attention.
 		return keep(verdict.AgentRunning, "the node's agent is running")
 	case o.Member:
-		return keep(verdict.AgentWithoutNode, "the Node is gone, but its agent is running; restart the kubelet if the Node was deleted by mistake")
+		return keep(verdict.AgentWithoutNode,
+			"the Node is gone, but its agent is running; restart the kubelet if the Node was deleted by mistake")
 	case !o.Known && item.Truncated:
+		// This applies even to a trusted target, because the full name may be that of an existing Node.
 		return keep(verdict.UnknownName, "never seen as a Node, and possibly shortened to fit a length limit")
 	case !o.Known && !target.Trusted:
-		return keep(verdict.UnknownName, "never seen as a Node; if all names here are node names, set trusted: true or pass --trusted")
+		return keep(verdict.UnknownName,
+			"never seen as a Node; if all names here are node names, set trusted: true or pass --trusted")
 	case target.LivenessSource != nil:
 		return verdict.Remove.Because(verdict.PodNotFound, "no pod of "+target.LivenessSource.LabelSelector+" is on the node")
 	}
 	return verdict.Remove.Because(verdict.NodeNotFound, "the Node is gone")
 }
 
-// guardLastFinalizer returns the stale items of one resource that may be removed, and updates their decisions. If removing
-// all of them would delete the resource and the target does not allow that, it keeps one finalizer. The choice depends
-// only on the order of the items, so a plan and every batch agree on it.
+// guardLastFinalizer takes the stale items of one resource, and returns those that may be removed.
+//
+// Removing all finalizers of a terminating resource deletes it. Unless the target allows that, the last stale item with
+// a finalizer is marked as kept and left out of the result. That choice depends only on the order of the items, so a
+// plan and every batch agree on it.
 func guardLastFinalizer(target *status.Target, stale []*item) []*item {
-	if len(stale) == 0 || !target.RemovesFinalizers() || !stale[0].Resource.Terminating() {
+	if len(stale) == 0 || !target.RemovesFinalizers() {
 		return stale
 	}
-	last, nodes := 0, make([]string, len(stale))
+	resource := stale[0].Resource // shared by all items
+	if !resource.Terminating() {
+		return stale
+	}
+
+	nodes := make([]string, len(stale))
+	last := 0 // index of the last item that includes a finalizer
 	for i, it := range stale {
-		if nodes[i] = it.Node; slices.Contains(it.Paths, document.FinalizersPath) {
+		nodes[i] = it.Node
+		if slices.Contains(it.Paths, document.FinalizersPath) {
 			last = i
 			it.decision.Message += "; the resource is terminating, so the finalizer cannot be restored"
 		}
 	}
-	switch resource := stale[0].Resource; {
-	case !resource.IsDeletedBy(target.Paths, resource.EntriesOf(nodes)):
+
+	staleEntries := resource.EntriesOf(nodes)
+	switch {
+	case !resource.IsDeletedBy(target.Paths, staleEntries):
 		return stale
 	case target.RemoveLastFinalizer:
 		stale[last].decision.Message = "removing the last finalizer deletes the resource, which cannot be undone"
 		return stale
+	default:
+		stale[last].decision = verdict.Keep.Because(verdict.LastFinalizer,
+			"removing the last finalizer would delete the resource; to allow that, set removeLastFinalizer: true")
+		return slices.Delete(stale, last, last+1)
 	}
-	stale[last].decision = verdict.Keep.Because(verdict.LastFinalizer, "removing the last finalizer would delete the resource; to allow that, set removeLastFinalizer: true")
-	return slices.Delete(stale, last, last+1)
 }
 
 func isValidNodeName(name string) bool { return len(validation.IsDNS1123Subdomain(name)) == 0 }
 
+// unconfirmed returns the decision to keep an item whose node could not be checked because of err.
 func unconfirmed(err error) verdict.Decision {
 	return verdict.Keep.Because(verdict.Unconfirmed, "cannot confirm that the entry is stale: "+err.Error())
 }
 
+// batchFull is the decision for a stale item that is left to a later reconcile.
 var batchFull = verdict.Wait.Because(verdict.BatchFull, "deferred to a later batch")
 
-// exceedsMaxStale reports whether so many items are stale that their removal must be held.
+// exceedsMaxStale reports whether the stale items make up more than the target's MaxStale percent of the stale and live
+// items. Fewer than minHeldItems never do, so that deleting a few nodes of a small cluster causes no delay.
 func exceedsMaxStale(target *status.Target, stale, live int) bool {
 	return stale >= minHeldItems && stale*100 > target.MaxStale*(stale+live)
 }
 
-// gracePeriodAfter doubles the grace period for each recent removal of the same item, to avoid fighting its writer.
+// gracePeriodAfter returns the grace period of an item that was removed and recreated the given number of times. Each
+// removal doubles the base period, up to maxGracePeriod, to avoid fighting the component that writes the item.
 func gracePeriodAfter(base time.Duration, removals int) time.Duration {
 	period := base
-	for ; removals > 0 && period < maxGracePeriod; removals-- {
+	for range removals {
+		if period >= maxGracePeriod {
+			break
+		}
 		period = min(2*period, maxGracePeriod)
 	}
 	return period
 }
 
-// candidate tracks the grace period of a stale item.
+// candidate tracks how long a stale item must wait before it is removed. It persists between reconciles.
 type candidate struct {
-	hash        [sha256.Size]byte
-	epoch       uint64
-	start       time.Time // zero until a live read has confirmed the absence
+	hash        [sha256.Size]byte // hash of the item at the last reconcile
+	epoch       uint64            // liveness.Observation.Epoch of the item's node at the last reconcile
+	start       time.Time         // start of the grace period, or zero if it is not running
 	gracePeriod time.Duration
-	holdEnd     time.Time // zero if the item was never held
+	holdEnd     time.Time // end of the maxStale hold, or zero if the item never had one
 	inherited   bool      // the item was already stale when this Reconciler first read the key
-	changed     bool      // the last observation found the item modified
-	lastFailure time.Time
+	changed     bool      // the last reconcile found that the item was modified during its grace period
+	lastFailure time.Time // when a live read or a removal last failed, or zero if none has
 }
 
-// observe resets the grace period if the item has changed, or its node may have been alive, since the last call.
+// started reports whether the grace period has started. It may also have expired.
+func (c *candidate) started() bool { return !c.start.IsZero() }
+
+// graceEnd returns when the grace period expires. It must have started.
+func (c *candidate) graceEnd() time.Time { return c.start.Add(c.gracePeriod) }
+
+// observe records the current hash of the item and the current epoch of its node. It cancels the grace period if the
+// item was modified since the last call, or if the epoch has increased, which means that the node may have existed.
 func (c *candidate) observe(hash [sha256.Size]byte, epoch uint64) {
-	c.changed = !c.start.IsZero() && hash != c.hash
+	c.changed = c.started() && hash != c.hash
 	if c.changed || epoch > c.epoch {
 		c.start = time.Time{}
 	}
-	c.hash, c.epoch = hash, epoch
+	c.hash = hash
+	c.epoch = epoch
 }
 
-// check returns a decision to wait and the remaining time, or zero values if the item may be removed. The grace period
-// must have started.
-func (c *candidate) check(now time.Time) (verdict.Decision, time.Duration) {
-	grace, hold := c.start.Add(c.gracePeriod).Sub(now), c.holdEnd.Sub(now)
+// remainingWait returns how long the item must still wait for its grace period and any maxStale hold, along with a Wait
+// decision that names the cause. The duration is zero if the item may be removed. The grace period must have started.
+func (c *candidate) remainingWait(now time.Time) (verdict.Decision, time.Duration) {
+	graceLeft := c.graceEnd().Sub(now)
+	holdLeft := c.holdEnd.Sub(now)
 	switch {
 	case c.changed:
-		return verdict.Wait.Because(verdict.Modified, "the entry was modified, which restarted the grace period"), max(grace, hold, retryDelay)
-	case hold > max(grace, 0):
-		return verdict.Wait.Because(verdict.GracePeriodActive, "held by maxStale until "+c.holdEnd.UTC().Format(time.RFC3339)), hold
-	case grace > 0:
-		return verdict.Wait.Because(verdict.GracePeriodActive, "the grace period of "+c.gracePeriod.String()+" has not expired"), grace
+		message := "the entry was modified, which restarted the grace period"
+		return verdict.Wait.Because(verdict.Modified, message), max(graceLeft, holdLeft, retryDelay)
+	case holdLeft > 0 && holdLeft > graceLeft:
+		message := "held by maxStale until " + c.holdEnd.UTC().Format(time.RFC3339)
+		return verdict.Wait.Because(verdict.GracePeriodActive, message), holdLeft
+	case graceLeft > 0:
+		message := "the grace period of " + c.gracePeriod.String() + " has not expired"
+		return verdict.Wait.Because(verdict.GracePeriodActive, message), graceLeft
 	}
 	return verdict.Decision{}, 0
 }

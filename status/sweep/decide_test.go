@@ -3,7 +3,6 @@ package sweep
 import (
 	"crypto/sha256"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -15,8 +14,8 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
+// TestClassify verifies the verdict and reason for each rule, and which rule wins when two apply.
 func TestClassify(t *testing.T) {
-	type observation = liveness.Observation
 	var (
 		trusted   = status.Target{Trusted: true, GracePeriod: time.Minute}
 		untrusted = status.Target{}
@@ -24,126 +23,299 @@ func TestClassify(t *testing.T) {
 		plain     = status.Item{Node: "n1"}
 		truncated = status.Item{Node: "n1", Truncated: true}
 		protected = status.Item{Node: "n1", Protection: verdict.Keep.Because(verdict.KeptByAnnotation, "annotated")}
-		err       = errors.New("watch failed")
+		errWatch  = errors.New("watch failed")
 	)
-	for name, tc := range map[string]struct {
+	tests := map[string]struct {
 		target      status.Target
 		item        status.Item
-		observation observation
-		want        string
+		observation liveness.Observation // the zero value means that no Node, pod or agent has the name
+		wantVerdict verdict.Verdict
+		wantReason  verdict.Reason
 	}{
-		"deleted Node":        {trusted, plain, observation{}, "Remove/NodeNotFound"},
-		"existing Node":       {trusted, plain, observation{Node: "n1"}, "Keep/NodeExists"},
-		"alias":               {trusted, plain, observation{Node: "n1.example"}, "Keep/NodeExists"},
-		"deleted pod":         {pods, plain, observation{}, "Remove/PodNotFound"},
-		"existing pod":        {pods, plain, observation{Pod: "p"}, "Keep/PodExists"},
-		"member":              {trusted, plain, observation{Member: true, LastSeen: startTime}, "Keep/AgentRunning"},
-		"member without Node": {trusted, plain, observation{Member: true}, "Keep/AgentWithoutNode"},
-		"failed watch":        {trusted, plain, observation{Err: err}, "Keep/Unconfirmed"},
-		"ambiguous IP":        {trusted, plain, observation{AmbiguousIP: true}, "Keep/UnknownName"},
-		"untrusted":           {untrusted, plain, observation{}, "Keep/UnknownName"},
-		"untrusted but known": {untrusted, plain, observation{Known: true}, "Remove/NodeNotFound"},
-		"truncated":           {trusted, truncated, observation{}, "Keep/UnknownName"},
-		"truncated but known": {trusted, truncated, observation{Known: true}, "Remove/NodeNotFound"},
-		"protected":           {trusted, protected, observation{}, "Keep/KeptByAnnotation"},
-		"no name":             {trusted, status.Item{}, observation{}, "Keep/NoNodeName"},
-		"uppercase":           {trusted, status.Item{Node: "N1"}, observation{}, "Keep/UnknownName"},
-		"path":                {trusted, status.Item{Node: "../pods"}, observation{}, "Keep/UnknownName"},
-		"too long":            {trusted, status.Item{Node: strings.Repeat("n", 254)}, observation{}, "Keep/UnknownName"},
-
-		"Node precedes protection":  {trusted, protected, observation{Node: "n1"}, "Keep/NodeExists"},
-		"protection precedes error": {trusted, protected, observation{Err: err}, "Keep/KeptByAnnotation"},
-		"error precedes member":     {trusted, plain, observation{Err: err, Member: true}, "Keep/Unconfirmed"},
-		"member precedes trust":     {untrusted, plain, observation{Member: true}, "Keep/AgentWithoutNode"},
-	} {
-		got := classify(&tc.target, &tc.item, tc.observation, startTime)
-		expectEqual(t, name, fmt.Sprintf("%s/%s", got.Verdict, got.Reason), tc.want)
-		if got.Message == "" || got.Reason == verdict.Unconfirmed && !strings.Contains(got.Message, err.Error()) {
-			t.Errorf("%s: message %q does not explain the decision", name, got.Message)
-		}
+		"deleted Node": {
+			target:      trusted,
+			item:        plain,
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.NodeNotFound,
+		},
+		"existing Node": {
+			target:      trusted,
+			item:        plain,
+			observation: liveness.Observation{Node: "n1"},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.NodeExists,
+		},
+		"alias": {
+			target:      trusted,
+			item:        plain,
+			observation: liveness.Observation{Node: "n1.example"},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.NodeExists,
+		},
+		"deleted pod": {
+			target:      pods,
+			item:        plain,
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.PodNotFound,
+		},
+		"existing pod": {
+			target:      pods,
+			item:        plain,
+			observation: liveness.Observation{Pod: "p"},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.PodExists,
+		},
+		"member": {
+			target:      trusted,
+			item:        plain,
+			observation: liveness.Observation{Member: true, LastSeen: startTime},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.AgentRunning,
+		},
+		"member without Node": {
+			target:      trusted,
+			item:        plain,
+			observation: liveness.Observation{Member: true},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.AgentWithoutNode,
+		},
+		"failed watch": {
+			target:      trusted,
+			item:        plain,
+			observation: liveness.Observation{Err: errWatch},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Unconfirmed,
+		},
+		"ambiguous IP": {
+			target:      trusted,
+			item:        plain,
+			observation: liveness.Observation{AmbiguousIP: true},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.UnknownName,
+		},
+		"untrusted": {
+			target:      untrusted,
+			item:        plain,
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.UnknownName,
+		},
+		"untrusted but known": {
+			target:      untrusted,
+			item:        plain,
+			observation: liveness.Observation{Known: true},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.NodeNotFound,
+		},
+		"truncated": {
+			target:      trusted,
+			item:        truncated,
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.UnknownName,
+		},
+		"truncated but known": {
+			target:      trusted,
+			item:        truncated,
+			observation: liveness.Observation{Known: true},
+			wantVerdict: verdict.Remove,
+			wantReason:  verdict.NodeNotFound,
+		},
+		"protected": {
+			target:      trusted,
+			item:        protected,
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.KeptByAnnotation,
+		},
+		"no name": {
+			target:      trusted,
+			item:        status.Item{},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.NoNodeName,
+		},
+		"uppercase": {
+			target:      trusted,
+			item:        status.Item{Node: "N1"},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.UnknownName,
+		},
+		"path": {
+			target:      trusted,
+			item:        status.Item{Node: "../pods"},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.UnknownName,
+		},
+		"too long": {
+			target:      trusted,
+			item:        status.Item{Node: strings.Repeat("n", 254)},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.UnknownName,
+		},
+		"Node precedes protection": {
+			target:      trusted,
+			item:        protected,
+			observation: liveness.Observation{Node: "n1"},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.NodeExists,
+		},
+		"protection precedes error": {
+			target:      trusted,
+			item:        protected,
+			observation: liveness.Observation{Err: errWatch},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.KeptByAnnotation,
+		},
+		"error precedes member": {
+			target:      trusted,
+			item:        plain,
+			observation: liveness.Observation{Err: errWatch, Member: true},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.Unconfirmed,
+		},
+		"member precedes trust": {
+			target:      untrusted,
+			item:        plain,
+			observation: liveness.Observation{Member: true},
+			wantVerdict: verdict.Keep,
+			wantReason:  verdict.AgentWithoutNode,
+		},
+	}
+	for name, tc := range tests {
+		t.Run(name, func(t *testing.T) {
+			got := classify(&tc.target, &tc.item, tc.observation, startTime)
+			expectEqual(t, "verdict", got.Verdict, tc.wantVerdict)
+			expectEqual(t, "reason", got.Reason, tc.wantReason)
+			if got.Message == "" {
+				t.Error("the decision has no message")
+			}
+			if got.Reason == verdict.Unconfirmed && !strings.Contains(got.Message, errWatch.Error()) {
+				t.Errorf("message %q does not include the error", got.Message)
+			}
+		})
 	}
 }
 
+// TestClassifyMatchesModel verifies, for every combination of ten inputs, that classify removes an item exactly when its
+// name is a node name, the node is absent, and the item is not protected.
 func TestClassifyMatchesModel(t *testing.T) {
-	const inputs = 10
-	for bits := range 1 << inputs {
-		isSet := func(i int) bool { return bits>>i&1 == 1 }
-		target := status.Target{Trusted: isSet(0), LivenessSource: &status.PodSelector{}}
-		it := status.Item{Node: "n1", Truncated: isSet(1)}
-		o := liveness.Observation{Known: isSet(2), Member: isSet(3), AmbiguousIP: isSet(4)}
-		for i, set := range []func(){
-			func() { o.Node = "n1" },
-			func() { o.Pod = "p" },
-			func() { o.Err = errors.New("watch failed") },
-			func() { it.Node = "Not_a_node" },
-			func() { it.Protection.Verdict = verdict.Keep },
-		} {
-			if isSet(5 + i) {
-				set()
+	type input struct {
+		target      status.Target
+		item        status.Item
+		observation liveness.Observation
+	}
+	variations := []func(*input){
+		func(in *input) { in.target.Trusted = true },
+		func(in *input) { in.item.Truncated = true },
+		func(in *input) { in.item.Node = "Not_a_node" },
+		func(in *input) { in.item.Protection.Verdict = verdict.Keep },
+		func(in *input) { in.observation.Known = true },
+		func(in *input) { in.observation.Member = true },
+		func(in *input) { in.observation.AmbiguousIP = true },
+		func(in *input) { in.observation.Node = "n1" },
+		func(in *input) { in.observation.Pod = "p" },
+		func(in *input) { in.observation.Err = errors.New("watch failed") },
+	}
+	// Each bit of subset selects one variation.
+	for subset := range 1 << len(variations) {
+		in := input{target: status.Target{LivenessSource: &status.PodSelector{}}, item: status.Item{Node: "n1"}}
+		for i, vary := range variations {
+			if subset&(1<<i) != 0 {
+				vary(&in)
 			}
 		}
-		isNodeName := it.Node == "n1" && !o.AmbiguousIP && (o.Known || target.Trusted && !it.Truncated)
+
+		o := in.observation
+		isTrustedName := in.target.Trusted && !in.item.Truncated
+		isNodeName := in.item.Node == "n1" && !o.AmbiguousIP && (o.Known || isTrustedName)
 		isAbsent := o.Node == "" && o.Pod == "" && !o.Member && o.Err == nil
-		want := isNodeName && isAbsent && it.Protection.Verdict == ""
-		if got := classify(&target, &it, o, startTime); (got.Verdict == verdict.Remove) != want {
-			t.Fatalf("classify(%+v, %+v, %+v) = %v, want removal: %t", target, it, o, got, want)
+		wantRemoval := isNodeName && isAbsent && in.item.Protection.Verdict == ""
+
+		got := classify(&in.target, &in.item, o, startTime)
+		if gotRemoval := got.Verdict == verdict.Remove; gotRemoval != wantRemoval {
+			t.Fatalf("classify(%+v) = %v, want removal: %t", in, got, wantRemoval)
 		}
 	}
 }
 
-// TestCandidateMatchesModel compares the expiry of a stale item with a reference model, on random sequences of
-// reconciles. In the model, an item expires if its hold has ended, a live read confirmed it at least a minute ago, and
-// its hash and epoch have not changed since that read.
-func TestCandidateMatchesModel(t *testing.T) {
-	type step struct {
-		time      time.Time
-		hash      byte
-		epoch     uint64
-		confirmed bool
-	}
-	rng := rand.New(rand.NewPCG(3, 4))
-	expired := 0
-	for range 5000 {
-		holdEnd := startTime.Add(time.Duration(rng.IntN(300)-150) * time.Second)
-		c, current := candidate{gracePeriod: time.Minute, holdEnd: holdEnd}, step{time: startTime}
-		var steps []step
-		for range 12 {
-			current.time, current.confirmed = current.time.Add(time.Duration(rng.IntN(40))*time.Second), rng.IntN(4) > 0
-			switch rng.IntN(12) {
-			case 0:
-				current.hash ^= 1
-			case 1:
-				current.epoch++
-			}
-			steps = append(steps, current)
-			c.observe([sha256.Size]byte{current.hash}, current.epoch)
-			if c.start.IsZero() && current.confirmed {
-				c.start = current.time
-			}
-			_, remaining := c.check(current.time)
+// reconcileStep is what one reconcile observes about a stale item.
+type reconcileStep struct {
+	time      time.Time
+	hash      byte
+	epoch     uint64
+	confirmed bool // a live read would confirm that the node is absent
+}
 
-			want := false
-			for _, s := range slices.Backward(steps) {
-				if s.hash != current.hash || s.epoch != current.epoch {
-					break
-				}
-				want = want || s.confirmed && current.time.Sub(s.time) >= time.Minute && !current.time.Before(holdEnd)
+// randomNext returns a step less than 40s later. One in four live reads fails. In one step out of twelve, the item is
+// modified, and in another, its node has briefly existed.
+func (s reconcileStep) randomNext(rng *rand.Rand) reconcileStep {
+	s.time = s.time.Add(time.Duration(rng.IntN(40)) * time.Second)
+	s.confirmed = rng.IntN(4) > 0
+	switch rng.IntN(12) {
+	case 0:
+		s.hash ^= 1 // alternate, so that the item can also change back
+	case 1:
+		s.epoch++
+	}
+	return s
+}
+
+// expiredInModel reports whether an item may be removed at the last of the steps. That is the case if its maxStale hold
+// has ended, a live read confirmed it at least a grace period ago, and its hash and epoch have not changed since.
+func expiredInModel(steps []reconcileStep, holdEnd time.Time) bool {
+	current := steps[len(steps)-1]
+	if current.time.Before(holdEnd) {
+		return false
+	}
+	for _, step := range slices.Backward(steps) {
+		if step.hash != current.hash || step.epoch != current.epoch {
+			return false
+		}
+		if step.confirmed && current.time.Sub(step.time) >= gracePeriod {
+			return true
+		}
+	}
+	return false
+}
+
+// TestCandidateMatchesModel verifies, on random sequences of reconciles, that a candidate allows the removal of its
+// item exactly when expiredInModel does.
+func TestCandidateMatchesModel(t *testing.T) {
+	const sequences, stepsPerSequence, minExpirations = 5000, 12, 1000
+	rng := rand.New(rand.NewPCG(3, 4))
+	expirations := 0
+	for range sequences {
+		// The hold ends within 150s before or after the start, so it affects about half of the sequences.
+		holdEnd := startTime.Add(time.Duration(rng.IntN(300)-150) * time.Second)
+		c := candidate{gracePeriod: gracePeriod, holdEnd: holdEnd}
+		step := reconcileStep{time: startTime}
+		var steps []reconcileStep
+		for range stepsPerSequence {
+			step = step.randomNext(rng)
+			steps = append(steps, step)
+
+			// Drive the candidate as Reconcile does.
+			c.observe([sha256.Size]byte{step.hash}, step.epoch)
+			if !c.started() && step.confirmed {
+				c.start = step.time
 			}
-			if got := !c.start.IsZero() && remaining == 0; got != want {
+			_, remaining := c.remainingWait(step.time)
+			got := c.started() && remaining == 0
+
+			want := expiredInModel(steps, holdEnd)
+			if got != want {
 				t.Fatalf("expired = %t, want %t; candidate %+v after %v", got, want, c, steps)
 			}
 			if want {
-				expired++
+				expirations++
 			}
 		}
 	}
-	if expired < 1000 {
-		t.Errorf("only %d candidates expired, too few for a meaningful comparison", expired)
+	if expirations < minExpirations {
+		t.Errorf("only %d candidates expired, too few for a meaningful comparison", expirations)
 	}
 }
 
+// TestGracePeriodAfter verifies that the grace period doubles with each removal, up to a day.
 func TestGracePeriodAfter(t *testing.T) {
-	for removals, want := range map[int]time.Duration{0: time.Minute, 3: 8 * time.Minute, 100: 24 * time.Hour} {
-		expectEqual(t, fmt.Sprint(removals, " removals"), gracePeriodAfter(time.Minute, removals), want)
-	}
+	expectEqual(t, "no removals", gracePeriodAfter(time.Minute, 0), time.Minute)
+	expectEqual(t, "3 removals", gracePeriodAfter(time.Minute, 3), 8*time.Minute)
+	expectEqual(t, "100 removals", gracePeriodAfter(time.Minute, 100), 24*time.Hour)
 }

@@ -1,6 +1,11 @@
 // Package sweep finds and removes stale per-node state. Agents and the CLI share its Reconciler.
 //
-// An item is removed only if all of the following hold:
+// An item is either all entries of one node in a shared resource, or one per-node object. A key is the unit of
+// reconciliation: one shared resource, or all objects of a target. A live read is a request to the API server, as
+// opposed to a lookup in the cache that a watch maintains. A hold is the delay of HoldDuration that applies when the
+// share of stale items exceeds the target's maxStale.
+//
+// An item is removed only if all of the following are true:
 //
 //   - The mode is Enforce, and no annotation, finalizer or owner protects the item.
 //   - Its name has identified a Node, or the target is trusted.

@@ -3,149 +3,271 @@ package sweep
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	"go.uber.org/zap/zaptest/observer"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 
 	"github.com/unstale/unstale/status"
+	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/undo"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// TestRemovesOnlyStaleEntries verifies the report, the resulting status and the requests of an ordinary removal.
 func TestRemovesOnlyStaleEntries(t *testing.T) {
-	f := newFixture(t, 2, `{nodes: {live-0: {v: 1}, live-1: {v: 2}, gone-a: {s: "<&>é"}, gone-b: {v: 1.5}}}`)
-	f.target.Names, f.opts.AllFindings = []string{"default"}, true
-	result := f.sweepTwice()
+	f := newFixture(t, liveNodes(2), `{nodes: {live-0: {v: 1}, live-1: {v: 2}, gone-a: {s: "<&>é"}, gone-b: {v: 1.5}}}`)
+	f.target.Names = []string{"default"}
+	f.opts.AllFindings = true
+
+	result := f.sweepAcrossGracePeriod()
 	f.expectState(result, status.OK)
-	f.expectFindings(result, "gone-a=Remove/NodeNotFound", "gone-b=Remove/NodeNotFound", "live-0=Keep/NodeExists", "live-1=Keep/NodeExists")
+	f.expectFindings(result,
+		wantRemove("gone-a", verdict.NodeNotFound),
+		wantRemove("gone-b", verdict.NodeNotFound),
+		wantKeep("live-0", verdict.NodeExists),
+		wantKeep("live-1", verdict.NodeExists),
+	)
 	expectEqual(t, "status", f.statusJSON(), `{"nodes":{"live-0":{"v":1},"live-1":{"v":2}}}`)
 	expectEqual(t, "removed", result.Report.Removed(), 2)
 	expectEqual(t, "entries", result.Report.Resources[0].Entries, 4)
-	expectEqual(t, "requests", fmt.Sprint(f.proxy.Counts()), fmt.Sprint(map[string]int{
-		"LIST nodes": 1, "WATCH nodes": 1, "GET nodes": 4, "GET /apis/example.com/v1": 1, getWidget: 2, patchWidget: 1,
-	}))
+
+	wantRequests := map[string]int{
+		"LIST nodes":               1,
+		"WATCH nodes":              1,
+		"GET nodes":                4, // each missing Node, at the start of the grace period and before the write
+		"GET /apis/example.com/v1": 1, // discovery
+		getWidget:                  2, // once in each sweep
+		patchWidget:                1,
+	}
+	if got := f.proxy.Counts(); !maps.Equal(got, wantRequests) {
+		t.Errorf("got requests %v, want %v", got, wantRequests)
+	}
 	for _, r := range f.proxy.Requests() {
 		expectEqual(t, "user agent", r.UserAgent, "unstale-test")
 	}
 
+	// Once nothing is stale, a sweep only reads the resource.
 	f.proxy.Reset()
-	f.sweepAfter(time.Minute)
+	f.sweepAfter(gracePeriod)
 	expectEqual(t, "idle requests", len(f.proxy.Requests()), 1)
 }
 
+// TestLayouts verifies that a single patch removes the stale entries from each supported layout of a status.
 func TestLayouts(t *testing.T) {
-	for name, tc := range map[string]struct{ paths, status, want string }{
+	for name, tc := range map[string]struct {
+		paths      []document.EntryPath
+		status     string
+		wantStatus string
+	}{
 		"list of objects": {
-			"status.nodes|name",
-			`{nodes: [{name: gone-a}, {name: live-0, x: 1}, {name: gone-b}, {other: 1}, {name: gone-a, again: true}]}`,
-			`{"nodes":[{"name":"live-0","x":1},{"other":1}]}`,
+			paths:      []document.EntryPath{entryPathByField("status.nodes", "name")},
+			status:     `{nodes: [{name: gone-a}, {name: live-0, x: 1}, {name: gone-b}, {other: 1}, {name: gone-a, again: true}]}`,
+			wantStatus: `{"nodes":[{"name":"live-0","x":1},{"other":1}]}`,
 		},
-		"list of strings": {"status.nodes|.", `{nodes: [gone-a, live-0, gone-b, live-0, gone-a]}`, `{"nodes":["live-0","live-0"]}`},
+		"list of strings": {
+			paths:      []document.EntryPath{entryPathByValue("status.nodes")},
+			status:     `{nodes: [gone-a, live-0, gone-b, live-0, gone-a]}`,
+			wantStatus: `{"nodes":["live-0","live-0"]}`,
+		},
 		// Related lists must be cleaned atomically (node-readiness-controller#203).
 		"multiple paths": {
-			"status.good|. status.bad status[a.b/c~d]|node status.absent",
-			`{good: [live-0, gone-a], bad: {gone-a: 1, gone-b: 2}, "a.b/c~d": [{node: gone-b}, {node: live-0}]}`,
-			`{"a.b/c~d":[{"node":"live-0"}],"bad":{},"good":["live-0"]}`,
+			paths: []document.EntryPath{
+				entryPathByValue("status.good"),
+				entryPath("status.bad"),
+				entryPathByField("status[a.b/c~d]", "node"),
+				entryPath("status.absent"),
+			},
+			status:     `{good: [live-0, gone-a], bad: {gone-a: 1, gone-b: 2}, "a.b/c~d": [{node: gone-b}, {node: live-0}]}`,
+			wantStatus: `{"a.b/c~d":[{"node":"live-0"}],"bad":{},"good":["live-0"]}`,
 		},
-		"unusual values": {"status.nodes", `{nodes: {live-0: 1, gone: {i: 9007199254740993, z: null, s: "\u2028<>&\"\\"}}}`, `{"nodes":{"live-0":1}}`},
-		"dotted name":    {"status.nodes", `{nodes: {live-0: 1, ip-10-0-0-1.eu.internal: 1}}`, `{"nodes":{"live-0":1}}`},
+		"unusual values": {
+			paths:      entryPaths("status.nodes"),
+			status:     `{nodes: {live-0: 1, gone: {i: 9007199254740993, z: null, s: "\u2028<>&\"\\"}}}`,
+			wantStatus: `{"nodes":{"live-0":1}}`,
+		},
+		"dotted name": {
+			paths:      entryPaths("status.nodes"),
+			status:     `{nodes: {live-0: 1, ip-10-0-0-1.eu.internal: 1}}`,
+			wantStatus: `{"nodes":{"live-0":1}}`,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(t, 1, tc.status)
-			f.target.Paths = entryPaths(strings.Fields(tc.paths)...)
-			f.expectState(f.sweepTwice(), status.OK)
-			expectEqual(t, "status", f.statusJSON(), tc.want)
+			f := newFixture(t, liveNodes(1), tc.status)
+			f.target.Paths = tc.paths
+			f.expectState(f.sweepAcrossGracePeriod(), status.OK)
+			expectEqual(t, "status", f.statusJSON(), tc.wantStatus)
 			f.expectRequests(patchWidget, 1)
 		})
 	}
 }
 
 func TestModifiedEntryRestartsGracePeriod(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
-	expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, time.Minute)
-	f.expectFindings(f.sweepAfter(time.Minute-1), "gone=Wait/GracePeriodActive")
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
+	expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, gracePeriod)
+	f.expectFindings(f.sweepAfter(gracePeriod-time.Nanosecond), wantWait("gone", verdict.GracePeriodActive))
+
+	// The entry is modified just before its grace period ends.
 	f.patchStatus(`{"nodes":{"gone":2}}`)
-	f.expectFindings(f.sweepAfter(1), "gone=Wait/Modified")
-	f.expectFindings(f.sweepAfter(time.Minute-1), "gone=Wait/GracePeriodActive")
-	f.expectFindings(f.sweepAfter(1), "gone=Remove/NodeNotFound")
+	f.expectFindings(f.sweepAfter(time.Nanosecond), wantWait("gone", verdict.Modified))
+
+	// It is removed exactly one grace period later.
+	f.expectFindings(f.sweepAfter(gracePeriod-time.Nanosecond), wantWait("gone", verdict.GracePeriodActive))
+	f.expectFindings(f.sweepAfter(time.Nanosecond), wantRemove("gone", verdict.NodeNotFound))
 	f.expectRemaining("live-0")
 }
 
+// TestRecreatedEntryBacksOff verifies that the grace period doubles each time a removed entry is recreated, and that it
+// returns to normal once the Node has existed again.
 func TestRecreatedEntryBacksOff(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	expectRemovalAfter := func(want time.Duration) {
 		t.Helper()
-		_, elapsed := f.drain()
+		_, elapsed := f.sweepUntilIdle()
 		expectEqual(t, "grace period", elapsed, want)
 		f.expectRemaining("live-0")
+	}
+
+	for _, want := range []time.Duration{gracePeriod, 2 * gracePeriod, 4 * gracePeriod} {
+		expectRemovalAfter(want)
 		f.patchStatus(`{"nodes":{"gone":1}}`)
 		f.clock.Step(time.Second)
 	}
-	expectRemovalAfter(time.Minute)
-	expectRemovalAfter(2 * time.Minute)
-	expectRemovalAfter(4 * time.Minute)
+
 	f.createNodes("gone")
 	f.deleteNodes("gone")
-	expectRemovalAfter(time.Minute)
+	expectRemovalAfter(gracePeriod)
 }
 
+// TestKeepAnnotation verifies that the keep annotation protects stale entries if it is "true", but not if it is "false".
 func TestKeepAnnotation(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	f.setKeepAnnotation("true")
-	f.expectFindings(f.sweepTwice(), "gone=Keep/KeptByAnnotation")
+	f.expectFindings(f.sweepAcrossGracePeriod(), wantKeep("gone", verdict.KeptByAnnotation))
 	f.expectNoWrites()
+
 	f.setKeepAnnotation("false")
-	f.sweepTwice()
+	f.sweepAcrossGracePeriod()
 	f.expectRemaining("live-0")
 }
 
+// TestWriteBetweenReadAndPatch lets another client write immediately before the first patch reaches the API server. The
+// patch must fail if that write affects the entries to remove, and succeed otherwise. A failed patch is not an error,
+// and the next reconcile removes whatever is still stale and unchanged.
 func TestWriteBetweenReadAndPatch(t *testing.T) {
-	const twoStale, unchanged = `{nodes: {live-0: 1, gone: 1, gone-b: 1}}`, `{"nodes":{"gone":1,"live-0":1}}`
-	patch := func(s string) func(*fixture) { return func(f *fixture) { f.patchStatus(s) } }
+	const twoStaleEntries = `{nodes: {live-0: 1, gone: 1, gone-b: 1}}`
 	for name, tc := range map[string]struct {
-		status  string
-		write   func(*fixture)
-		want    string
-		patches int
+		status      string
+		write       func(*fixture)
+		wantStatus  string // not checked if empty
+		wantPatches int
 	}{
-		"entry modified":  {twoStale, patch(`{"nodes":{"gone":2}}`), `{"nodes":{"gone":2,"live-0":1}}`, 2},
-		"entry removed":   {twoStale, patch(`{"nodes":{"gone":null}}`), `{"nodes":{"live-0":1}}`, 2},
-		"entry added":     {oneStale, patch(`{"nodes":{"new":1}}`), `{"nodes":{"live-0":1,"new":1}}`, 1},
-		"other field set": {oneStale, patch(`{"phase":"x"}`), `{"nodes":{"live-0":1},"phase":"x"}`, 1},
-		"list reordered":  {`{nodes: [gone-a, live-0, gone-b]}`, patch(`{"nodes":["live-0","gone-b","gone-a"]}`), `{"nodes":["live-0"]}`, 2},
-		"item prepended":  {`{items: [{name: gone}]}`, patch(`{"items":[{"name":"new"},{"name":"gone"}]}`), `{"items":[{"name":"new"}]}`, 2},
-		"item replaced":   {`{nodes: [live-0, gone]}`, patch(`{"nodes":["live-0","new"]}`), `{"nodes":["live-0","new"]}`, 1},
-		"status cleared":  {oneStale, patch(`null`), `null`, 1},
-		"annotated":       {oneStale, func(f *fixture) { f.setKeepAnnotation("true") }, unchanged, 1},
-		"recreated":       {oneStale, func(f *fixture) { f.deleteObject("default"); f.applyWidget("default", oneStale) }, unchanged, 1},
-		"deleted":         {oneStale, func(f *fixture) { f.deleteObject("default") }, "", 1},
+		"entry modified": {
+			status:      twoStaleEntries,
+			write:       func(f *fixture) { f.patchStatus(`{"nodes":{"gone":2}}`) },
+			wantStatus:  `{"nodes":{"gone":2,"live-0":1}}`,
+			wantPatches: 2,
+		},
+		"entry removed": {
+			status:      twoStaleEntries,
+			write:       func(f *fixture) { f.patchStatus(`{"nodes":{"gone":null}}`) },
+			wantStatus:  `{"nodes":{"live-0":1}}`,
+			wantPatches: 2,
+		},
+		"entry added": {
+			status:      oneStaleEntry,
+			write:       func(f *fixture) { f.patchStatus(`{"nodes":{"new":1}}`) },
+			wantStatus:  `{"nodes":{"live-0":1,"new":1}}`,
+			wantPatches: 1,
+		},
+		"other field set": {
+			status:      oneStaleEntry,
+			write:       func(f *fixture) { f.patchStatus(`{"phase":"x"}`) },
+			wantStatus:  `{"nodes":{"live-0":1},"phase":"x"}`,
+			wantPatches: 1,
+		},
+		"list reordered": {
+			status:      `{nodes: [gone-a, live-0, gone-b]}`,
+			write:       func(f *fixture) { f.patchStatus(`{"nodes":["live-0","gone-b","gone-a"]}`) },
+			wantStatus:  `{"nodes":["live-0"]}`,
+			wantPatches: 2,
+		},
+		"item prepended": {
+			status:      `{items: [{name: gone}]}`,
+			write:       func(f *fixture) { f.patchStatus(`{"items":[{"name":"new"},{"name":"gone"}]}`) },
+			wantStatus:  `{"items":[{"name":"new"}]}`,
+			wantPatches: 2,
+		},
+		"item replaced": {
+			status:      `{nodes: [live-0, gone]}`,
+			write:       func(f *fixture) { f.patchStatus(`{"nodes":["live-0","new"]}`) },
+			wantStatus:  `{"nodes":["live-0","new"]}`,
+			wantPatches: 1,
+		},
+		"status cleared": {
+			status:      oneStaleEntry,
+			write:       func(f *fixture) { f.patchStatus(`null`) },
+			wantStatus:  `null`,
+			wantPatches: 1,
+		},
+		"annotated": {
+			status:      oneStaleEntry,
+			write:       func(f *fixture) { f.setKeepAnnotation("true") },
+			wantStatus:  `{"nodes":{"gone":1,"live-0":1}}`,
+			wantPatches: 1,
+		},
+		"recreated": {
+			status: oneStaleEntry,
+			write: func(f *fixture) {
+				f.deleteObject("default")
+				f.applyWidget("default", oneStaleEntry)
+			},
+			wantStatus:  `{"nodes":{"gone":1,"live-0":1}}`,
+			wantPatches: 1,
+		},
+		"deleted": {
+			status:      oneStaleEntry,
+			write:       func(f *fixture) { f.deleteObject("default") },
+			wantPatches: 1,
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(t, 1, tc.status)
-			f.target.Paths = entryPaths("status.nodes", "status.items|name")
-			f.proxy.SetFault(apiserver.On(patchWidget, runBefore(func() { tc.write(f) })).Times(1))
-			result := f.sweepTwice()
+			f := newFixture(t, liveNodes(1), tc.status)
+			f.setPaths(entryPath("status.nodes"), entryPathByField("status.items", "name"))
+			concurrentWrite := runBefore(func() { tc.write(f) })
+			f.proxy.SetFault(apiserver.On(patchWidget, concurrentWrite).Times(1))
+
+			result := f.sweepAcrossGracePeriod()
 			f.expectState(result, status.OK)
 			if result.RequeueAfter > 0 {
 				f.expectState(f.sweepAfter(result.RequeueAfter), status.OK)
 			}
-			if tc.want != "" {
-				expectEqual(t, "status", f.statusJSON(), tc.want)
+
+			if tc.wantStatus != "" {
+				expectEqual(t, "status", f.statusJSON(), tc.wantStatus)
 			}
-			f.expectRequests(patchWidget, tc.patches)
+			f.expectRequests(patchWidget, tc.wantPatches)
 		})
 	}
 }
 
+// TestRepeatedConflictsAreReported verifies that a target becomes Unavailable after maxRetries patches in a row have
+// lost a race with another writer, and not earlier.
 func TestRepeatedConflictsAreReported(t *testing.T) {
-	f := newFixture(t, 1, `{nodes: [gone]}`)
-	f.proxy.SetFault(apiserver.On(patchWidget, runBefore(func() {
-		f.patchStatus(`{"nodes":[` + strings.Repeat(`"live-0",`, len(f.proxy.Matching(patchWidget))) + `"gone"]}`)
-	})))
+	f := newFixture(t, liveNodes(1), `{nodes: [gone]}`)
+	// Before each patch, move the stale entry to a new index, so that the patch's precondition fails.
+	moveStaleEntry := func() {
+		patches := len(f.proxy.Matching(patchWidget))
+		f.patchStatus(`{"nodes":[` + strings.Repeat(`"live-0",`, patches) + `"gone"]}`)
+	}
+	f.proxy.SetFault(apiserver.On(patchWidget, runBefore(moveStaleEntry)))
+
 	result := f.sweep()
 	for range maxRetries {
 		f.expectState(result, status.OK)
@@ -155,39 +277,48 @@ func TestRepeatedConflictsAreReported(t *testing.T) {
 	f.expectRequests(patchWidget, maxRetries)
 }
 
+// TestPatchFails verifies that a failed patch is not repeated within a reconcile, that the report tells whether the patch
+// was applied, and that the stale entry is gone after the next reconcile.
 func TestPatchFails(t *testing.T) {
+	const initialEntries = 2
 	for name, tc := range map[string]struct {
-		fault   *apiserver.Fault
-		state   status.State
-		removed int
+		fault       *apiserver.Fault
+		wantState   status.State
+		wantRemoved int
 	}{
-		"409":                {apiserver.StatusFault(409, metav1.StatusReasonConflict, "conflict"), status.OK, 0},
-		"429":                {apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 1), status.Unavailable, 0},
-		"500":                {serverError, status.Unavailable, 0},
-		"request dropped":    {&apiserver.Fault{Drop: true}, status.Unavailable, 0},
-		"response lost":      {&apiserver.Fault{DropResponse: true}, status.OK, 1},
-		"response truncated": {&apiserver.Fault{Truncate: true, TruncateAfter: 10}, status.OK, 1},
+		"409": {
+			fault:     apiserver.StatusFault(409, metav1.StatusReasonConflict, "conflict"),
+			wantState: status.OK,
+		},
+		"429": {
+			fault:     apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 1),
+			wantState: status.Unavailable,
+		},
+		"500":                {fault: serverError, wantState: status.Unavailable},
+		"request dropped":    {fault: &apiserver.Fault{Drop: true}, wantState: status.Unavailable},
+		"response lost":      {fault: &apiserver.Fault{DropResponse: true}, wantState: status.OK, wantRemoved: 1},
+		"response truncated": {fault: &apiserver.Fault{Truncate: true, TruncateAfter: 10}, wantState: status.OK, wantRemoved: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(t, 1, oneStale)
+			f := newFixture(t, liveNodes(1), oneStaleEntry)
 			f.proxy.SetFault(apiserver.On(patchWidget, tc.fault).Times(1))
-			result := f.sweepTwice()
-			f.expectState(result, tc.state)
+
+			result := f.sweepAcrossGracePeriod()
+			f.expectState(result, tc.wantState)
 			f.expectRequests(patchWidget, 1)
-			expectEqual(t, "removed", result.Report.Removed(), tc.removed)
-			expectEqual(t, "remaining", len(f.remaining()), 2-tc.removed)
+			expectEqual(t, "removed", result.Report.Removed(), tc.wantRemoved)
+			expectEqual(t, "remaining", len(f.remaining()), initialEntries-tc.wantRemoved)
+
 			f.expectState(f.sweepAfter(retryDelay), status.OK)
 			f.expectRemaining("live-0")
 		})
 	}
 }
 
-// An admission failure must not be mistaken for a failed precondition or a missing RBAC rule.
-func TestPatchDeniedByPolicy(t *testing.T) {
-	for _, reason := range []string{"Invalid", "Forbidden"} {
-		t.Run(reason, func(t *testing.T) {
-			f := newFixture(t, 1, oneStale)
-			f.server.Apply(t, "", fmt.Sprintf(`
+// denyStatusUpdates installs an admission policy that rejects updates of the status of the fixture's Widgets with the
+// given reason and message. It waits until the policy is in effect.
+func (f *fixture) denyStatusUpdates(reason, message string) {
+	f.server.Apply(f, "", fmt.Sprintf(`
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata: {name: %[1]s}
@@ -197,101 +328,146 @@ spec:
     resourceRules:
     - {apiGroups: [example.com], apiVersions: ["*"], operations: [UPDATE], resources: [widgets/status]}
   validations:
-  - {expression: "false", reason: %[2]s, message: change freeze}
+  - {expression: "false", reason: %[2]s, message: %[3]s}
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
 metadata: {name: %[1]s}
 spec: {policyName: %[1]s, validationActions: [Deny]}
-`, f.target.Namespace, reason))
-			f.waitFor("the policy", func() bool {
-				_, err := f.resource().Patch(t.Context(), "default", types.MergePatchType, []byte(`{"status":{"probe":1}}`), metav1.PatchOptions{DryRun: []string{"All"}}, "status")
-				return err != nil && strings.Contains(err.Error(), "change freeze")
-			})
-			result := f.sweepTwice()
+`, f.target.Namespace, reason, message))
+
+	probe := []byte(`{"status":{"probe":1}}`)
+	dryRun := metav1.PatchOptions{DryRun: []string{metav1.DryRunAll}}
+	f.waitFor("the policy", func() bool {
+		_, err := f.resource().Patch(f.Context(), "default", types.MergePatchType, probe, dryRun, "status")
+		return err != nil && strings.Contains(err.Error(), message)
+	})
+}
+
+// TestPatchDeniedByPolicy verifies that a denial by admission control is reported as Forbidden. It must not be mistaken
+// for a failed precondition, which would be retried, or for a missing RBAC rule.
+func TestPatchDeniedByPolicy(t *testing.T) {
+	for _, reason := range []string{"Invalid", "Forbidden"} {
+		t.Run(reason, func(t *testing.T) {
+			f := newFixture(t, liveNodes(1), oneStaleEntry)
+			f.denyStatusUpdates(reason, "change freeze")
+
+			result := f.sweepAcrossGracePeriod()
 			f.expectState(result, status.Forbidden, "change freeze")
-			expectEqual(t, "names a rule", strings.Contains(result.Report.Message, "lacks this rule"), false)
+			if strings.Contains(result.Report.Message, "lacks this rule") {
+				t.Errorf("message %q blames a missing RBAC rule", result.Report.Message)
+			}
 			expectEqual(t, "RequeueAfter", result.RequeueAfter, 0)
 			f.expectRequests(patchWidget, 1)
 		})
 	}
 }
 
+// TestPatchSizeLimit verifies that one patch never removes more than MaxRemovalsLimit entries.
 func TestPatchSizeLimit(t *testing.T) {
-	f := newFixture(t, 1, "{nodes: [live-0"+strings.Repeat(", gone-a", status.MaxRemovalsLimit)+", gone-b]}")
-	removed, _ := f.drain()
+	// The entries of gone-a fill one patch, so gone-b needs a second.
+	f := newFixture(t, liveNodes(1), "{nodes: [live-0"+strings.Repeat(", gone-a", status.MaxRemovalsLimit)+", gone-b]}")
+	removed, _ := f.sweepUntilIdle()
 	expectEqual(t, "removed", removed, status.MaxRemovalsLimit+1)
 	f.expectRequests(patchWidget, 2)
 
-	f.applyWidget("default", "{nodes: [live-0"+strings.Repeat(", gone-c", status.MaxRemovalsLimit+1)+", gone-d]}")
-	result := f.sweepTwice()
-	f.expectState(result, status.Invalid, "4501 entries of gone-c")
+	// The entries of gone-c fit in no patch. They are reported, and do not block the removal of gone-d.
+	const tooMany = status.MaxRemovalsLimit + 1
+	f.applyWidget("default", "{nodes: [live-0"+strings.Repeat(", gone-c", tooMany)+", gone-d]}")
+	result := f.sweepAcrossGracePeriod()
+	f.expectState(result, status.Invalid, fmt.Sprintf("%d entries of gone-c", tooMany))
 	expectEqual(t, "removed", result.Report.Removed(), 1)
 }
 
-// Batched removals do not overwrite concurrent updates of live entries. The counts are those of nri-plugins#718.
+// TestBatchesPreserveConcurrentWrites verifies that updates of a live entry neither fail a batch nor get overwritten by
+// it. The numbers of live and stale entries are those of nri-plugins#718.
 func TestBatchesPreserveConcurrentWrites(t *testing.T) {
-	live := numbered("live-%d", 126)
-	f := newFixture(t, len(live), statusWithKeys(live, numbered("gone-%d", 9)))
+	live := liveNodes(126)
+	f := newFixture(t, live, statusWithKeys(live, numbered("gone-%d", 9)))
 	f.target.MaxRemovals = 3
-	f.proxy.SetFault(apiserver.On(patchWidget, runBefore(func() {
-		f.patchStatus(fmt.Sprintf(`{"nodes":{"live-0":%d}}`, len(f.proxy.Matching(patchWidget))))
-	})))
-	f.drain()
+	// Before each of the three batches, set the entry of live-0 to the number of that batch.
+	updateLiveEntry := func() {
+		batch := len(f.proxy.Matching(patchWidget))
+		f.patchStatus(fmt.Sprintf(`{"nodes":{"live-0":%d}}`, batch))
+	}
+	f.proxy.SetFault(apiserver.On(patchWidget, runBefore(updateLiveEntry)))
+
+	f.sweepUntilIdle()
 	f.expectRemaining(live...)
 	f.expectRequests(patchWidget, 3)
-	expectEqual(t, "last write preserved", strings.Contains(f.statusJSON(), `"live-0":3`), true)
+	if got := f.statusJSON(); !strings.Contains(got, `"live-0":3`) {
+		t.Errorf("the last update of live-0 is missing from %s", got)
+	}
 }
 
+// TestUndoRecordsRestoreEntries verifies that the undo record is logged and verified before the patch, and that it
+// restores the removed entries exactly, including values that are easily altered by decoding and encoding.
 func TestUndoRecordsRestoreEntries(t *testing.T) {
-	f := newFixture(t, 1, `{nodes: {live-0: 1, gone: {s: "it's <é> \"q\"", i: 9007199254740993, z: null}}, list: [{name: live-0}, {name: gone, x: 1}]}`)
-	f.target.Paths = entryPaths("status.nodes", "status.list|name")
+	f := newFixture(t, liveNodes(1), `{
+  nodes: {live-0: 1, gone: {s: "it's <é> \"q\"", i: 9007199254740993, z: null}},
+  list: [{name: live-0}, {name: gone, x: 1}]}`)
+	f.setPaths(entryPath("status.nodes"), entryPathByField("status.list", "name"))
+	loggedRecords := func() []observer.LoggedEntry { return f.logs.FilterMessage("removing").All() }
+	afterLogging := func() error {
+		expectEqual(t, "records at the end of the verification", len(loggedRecords()), 1)
+		f.expectNoWrites()
+		return nil
+	}
 	f.opts.Undo.Verifier = func() (func() error, error) {
-		expectEqual(t, "records before Begin", f.logs.FilterMessage("removing").Len(), 0)
-		return func() error {
-			expectEqual(t, "verified records", f.logs.FilterMessage("removing").Len(), 1)
-			f.expectNoWrites()
-			return nil
-		}, nil
+		expectEqual(t, "records at the start of the verification", len(loggedRecords()), 0)
+		return afterLogging, nil
 	}
 	original := f.statusJSON()
-	f.sweepTwice()
+
+	f.sweepAcrossGracePeriod()
 	f.expectRemaining("live-0")
-	values := f.logs.FilterMessage("removing").All()[0].ContextMap()
-	expectEqual(t, "fields", [4]any{values["target"], values["name"], values["key"], values["reason"]}, [4]any{"test", "default", "gone", "NodeNotFound"})
-	records := []status.UndoRecord{values["undo"].(status.UndoRecord)}
-	undo.NewPlan(t.Context(), f.newClient(), records, undo.Options{Targets: []status.Target{f.target}}).Apply(t.Context())
+	fields := loggedRecords()[0].ContextMap()
+	for field, want := range map[string]any{"target": "test", "name": "default", "key": "gone", "reason": "NodeNotFound"} {
+		expectEqual(t, "log field "+field, fields[field], want)
+	}
+
+	records := []status.UndoRecord{fields["undo"].(status.UndoRecord)}
+	plan := undo.NewPlan(t.Context(), f.newClient(), records, undo.Options{Targets: []status.Target{f.target}})
+	plan.Apply(t.Context())
 	expectEqual(t, "restored status", f.statusJSON(), original)
 }
 
+// TestResourcesShareLiveReads verifies that a missing Node is read only twice, at the start of the grace period and before
+// the writes, even if several resources have an entry for it.
 func TestResourcesShareLiveReads(t *testing.T) {
-	f := newFixture(t, 1, "")
+	f := newFixture(t, liveNodes(1), noWidget)
 	for _, name := range numbered("w%d", 5) {
-		f.applyWidget(name, oneStale)
+		f.applyWidget(name, oneStaleEntry)
 	}
-	removed, _ := f.drain()
+	removed, _ := f.sweepUntilIdle()
 	expectEqual(t, "removed", removed, 5)
 	f.expectRequests("GET nodes", 2)
 }
 
+// TestUnreadableResources verifies when a sweep skips the remaining resources after failed reads, and when it continues.
+// The Widgets are read in order of name, so "default", which has the only stale entry, comes last.
 func TestUnreadableResources(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	for _, name := range numbered("broken-%d", maxFailedResources+1) {
 		f.applyWidget(name, `{nodes: {live-0: 1}}`)
 	}
+
+	// After maxFailedResources server errors, the last broken Widget and the default one are skipped.
 	f.proxy.SetFault(apiserver.On(getWidget, serverError))
 	f.expectState(f.sweep(), status.Unavailable, "2 more resources were not tried", "; and 3 more")
 	f.expectRequests(getWidget, maxFailedResources)
 
-	f.proxy.SetFault(apiserver.On(getWidget, jsonResponse(200, `{"metadata":{"name":"other","namespace":"x","uid":"u"},"status":{"nodes":{"gone":1}}}`)))
-	f.expectState(f.sweepTwice(), status.Unavailable, "x/other")
+	// A response with a different object than the one requested is a failure too.
+	wrongObject := jsonResponse(200, `{"metadata":{"name":"other","namespace":"x","uid":"u"},"status":{"nodes":{"gone":1}}}`)
+	f.proxy.SetFault(apiserver.On(getWidget, wrongObject))
+	f.expectState(f.sweepAcrossGracePeriod(), status.Unavailable, "x/other")
 	f.expectNoWrites()
 
 	// Neither one unavailable resource nor many forbidden ones block the rest.
 	f.proxy.SetFault(onURL(getWidget, "/broken-0", serverError))
 	f.expectState(f.sweep(), status.Unavailable, "etcd is down")
 	f.proxy.SetFault(onURL(getWidget, "/broken-", deniedError))
-	f.expectState(f.sweepAfter(time.Minute), status.Forbidden, "denied by policy")
+	f.expectState(f.sweepAfter(gracePeriod), status.Forbidden, "denied by policy")
 	f.expectRemaining("live-0")
 
 	// Cancellation skips the remaining resources.
@@ -302,18 +478,25 @@ func TestUnreadableResources(t *testing.T) {
 	f.expectState(f.reconciler.Sweep(ctx), status.Unavailable)
 	f.expectRequests(getWidget, 1)
 
+	// If the last resource is the one that reaches the limit, none is reported as skipped.
 	f.target.Names = numbered("broken-%d", maxFailedResources)
 	f.start()
 	f.proxy.SetFault(apiserver.On(getWidget, serverError))
-	expectEqual(t, "reports skipped resources", strings.Contains(f.sweep().Report.Message, "not tried"), false)
+	if message := f.sweep().Report.Message; strings.Contains(message, "not tried") {
+		t.Errorf("message %q reports skipped resources", message)
+	}
 }
 
+// TestRacesLostToAnotherOwnerAreNotReported verifies that a target stays OK if its patches keep failing only because
+// another agent removes the stale entries first.
 func TestRacesLostToAnotherOwnerAreNotReported(t *testing.T) {
-	f := newFixture(t, 1, `{nodes: []}`)
-	f.proxy.SetFault(apiserver.On(patchWidget, runBefore(func() { f.patchStatus(`{"nodes":["live-0"]}`) })))
+	f := newFixture(t, liveNodes(1), `{nodes: []}`)
+	removeStaleEntry := func() { f.patchStatus(`{"nodes":["live-0"]}`) }
+	f.proxy.SetFault(apiserver.On(patchWidget, runBefore(removeStaleEntry)))
+
 	for i := range maxRetries {
 		f.patchStatus(fmt.Sprintf(`{"nodes":["gone-%d"]}`, i))
-		f.expectState(f.sweepTwice(), status.OK)
+		f.expectState(f.sweepAcrossGracePeriod(), status.OK)
 	}
 	f.expectRequests(patchWidget, maxRetries)
 }

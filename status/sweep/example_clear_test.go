@@ -30,7 +30,7 @@ func ExampleClearNodes() {
 	// After SIGTERM, stop writing the key first. Use a new context, because the agent's is already canceled.
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	result, err := sweep.ClearNodes(ctx, client, target, sweep.ClearOptions{}, "node-1")
-	fmt.Println(result.Removed(), err)
+	report, err := sweep.ClearNodes(ctx, client, target, sweep.ClearOptions{}, "node-1")
+	fmt.Println(report.Removed(), err)
 	// Output: 1 <nil>
 }

@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -22,6 +21,8 @@ const (
 	DefaultBatchSize = 1000
 	// idleSlack is added to the idle timeout of a target, to allow for slow requests.
 	idleSlack = 10 * time.Second
+	// unlimitedMaxStale is the value of MaxStale, in percent, that can never be exceeded.
+	unlimitedMaxStale = 100
 )
 
 // unavailableBackoff allows three retries within 3.5s, which outlasts the first backoff of a client-go Reflector.
@@ -41,135 +42,172 @@ type ExecuteOptions struct {
 	OnRemoved func(*status.TargetReport)
 }
 
+// setDefaults fills in the optional fields.
+func (o *ExecuteOptions) setDefaults() {
+	if o.BatchSize == 0 {
+		o.BatchSize = DefaultBatchSize
+	}
+	if o.BeforePass == nil {
+		o.BeforePass = func(context.Context) {}
+	}
+	if o.Wait == nil {
+		o.Wait = func(ctx context.Context, deadline time.Time) { _ = kube.Sleep(ctx, time.Until(deadline)) }
+	}
+	if o.OnRemoved == nil {
+		o.OnRemoved = func(*status.TargetReport) {}
+	}
+}
+
 // Execute starts the grace periods of all planned items, waits until the last one ends, and then removes the items that
 // still satisfy the removal rule, without pauses. Other stale items are reported as NotApproved.
 //
-// It returns a report for each target, in which failures and removals up to the cancellation of ctx are recorded. An
-// error means that nothing was removed.
+// It returns a report for each target. Failed requests are recorded in those reports, as are the removals that completed
+// before ctx was canceled. An error means that nothing was removed.
 func (p *Plan) Execute(ctx context.Context, opts ExecuteOptions) ([]status.TargetReport, error) {
-	if opts.BeforePass == nil {
-		opts.BeforePass = func(context.Context) {}
-	}
-	if opts.Wait == nil {
-		opts.Wait = func(ctx context.Context, deadline time.Time) { _ = kube.Sleep(ctx, time.Until(deadline)) }
-	}
-	if opts.OnRemoved == nil {
-		opts.OnRemoved = func(*status.TargetReport) {}
-	}
+	opts.setDefaults()
+
+	// Targets that are skipped keep their report from the plan.
 	reports := slices.Clone(p.Reports)
 	var executions []*execution
 	for i, target := range p.targets {
 		if target.Mode != status.Enforce || reports[i].State == status.NotInstalled {
 			continue
 		}
-		target.MaxStale = 100 // percent; the user has approved the items, so the limit does not apply
-		target.MaxRemovals = cmp.Or(opts.BatchSize, DefaultBatchSize)
-		r, err := NewReconciler(p.client, p.tracker, target.Target, Options{Undo: opts.Undo, AllFindings: true})
+		reconciler, err := p.newApprovedReconciler(target, &opts)
 		if err != nil {
 			return nil, err
 		}
-		r.onlyApproved = true
-		r.approved = maps.Clone(target.items)
-		executions = append(executions, &execution{Reconciler: r, opts: &opts, report: &reports[i]})
+		executions = append(executions, &execution{Reconciler: reconciler, opts: &opts, report: &reports[i]})
 	}
 
-	forEach := func(fn func(*execution, context.Context)) {
-		var wg sync.WaitGroup
-		for _, e := range executions {
-			wg.Go(func() { fn(e, ctx) })
-		}
-		wg.Wait()
+	var wg sync.WaitGroup
+	for _, e := range executions {
+		wg.Go(func() { e.startGracePeriods(ctx) })
 	}
-	forEach((*execution).startGracePeriods)
-	var deadline time.Time
+	wg.Wait()
+
+	var deadline time.Time // remains zero if no grace period has started
 	for _, e := range executions {
 		deadline = latest(deadline, e.graceEnd)
 	}
 	if !deadline.IsZero() && ctx.Err() == nil {
 		opts.Wait(ctx, deadline)
 	}
-	forEach((*execution).removeApproved)
+
+	for _, e := range executions {
+		wg.Go(func() { e.removeApproved(ctx) })
+	}
+	wg.Wait()
 	return reports, nil
+}
+
+// newApprovedReconciler returns a Reconciler that removes only the planned items of a target.
+func (p *Plan) newApprovedReconciler(planned plannedTarget, opts *ExecuteOptions) (*Reconciler, error) {
+	target := planned.Target
+	target.MaxStale = unlimitedMaxStale // the user has approved the items, so the limit does not apply
+	target.MaxRemovals = opts.BatchSize
+	r, err := NewReconciler(p.client, p.tracker, target, Options{Undo: opts.Undo, AllFindings: true})
+	if err != nil {
+		return nil, err
+	}
+	r.onlyApproved = true
+	r.approved = maps.Clone(planned.items)
+	return r, nil
 }
 
 // execution is the state of Execute for one target.
 type execution struct {
 	*Reconciler
 	opts     *ExecuteOptions
-	report   *status.TargetReport
-	graceEnd time.Time // when the last grace period ends
+	report   *status.TargetReport    // receives the result
+	graceEnd time.Time               // when the last grace period ends
+	removed  []status.ResourceReport // the removals of all passes so far
+	giveUpAt time.Time               // when to stop waiting for pending items
 }
 
-// startGracePeriods confirms with live reads that the nodes of the approved items are absent, starts their grace
+// startGracePeriods confirms with the API server that the nodes of the approved items are absent, starts their grace
 // periods, and records in e.graceEnd when the last one ends. Unlike Reconcile, it never writes, however long it takes.
 func (e *execution) startGracePeriods(ctx context.Context) {
 	if len(e.approved) == 0 {
 		return
 	}
+	startForKey := func(r *run, stale []*item) {
+		// inspect provides a temporary state, but the grace periods must persist until removeApproved runs.
+		r.state = e.stateFor(r.key)
+		stale = r.filterApproved(stale)
+		r.updateCandidates(stale)
+		r.startGracePeriods(ctx, stale)
+		for _, it := range stale {
+			if it.candidate.started() {
+				e.graceEnd = latest(e.graceEnd, it.candidate.graceEnd())
+			}
+		}
+	}
 	retryUnavailable(ctx, func() Result {
 		e.opts.BeforePass(ctx)
-		return e.inspect(ctx, func(r *run, stale []*item) {
-			r.state = e.stateFor(r.key)
-			stale = r.filterApproved(stale)
-			r.updateCandidates(stale)
-			r.startGracePeriods(ctx, stale)
-			for _, it := range stale {
-				if c := it.candidate; !c.start.IsZero() {
-					e.graceEnd = latest(e.graceEnd, c.start.Add(c.gracePeriod))
-				}
-			}
-		})
+		return e.inspect(ctx, startForKey)
 	})
 }
 
-// removeApproved reconciles all keys until no approved item is pending. A relist or a returning Node restarts a grace
-// period, so it gives up only after two grace periods without a removal.
+// removeApproved reconciles all keys repeatedly, until no approved item is waiting, ctx is done, or the next pass would
+// start after e.giveUpAt. It sets e.report to the removals of all passes plus the other findings of the last one.
 func (e *execution) removeApproved(ctx context.Context) {
-	var removed []status.ResourceReport
-	idleTimeout := 2*e.target.GracePeriod + idleSlack
-	giveUp := time.Now().Add(idleTimeout)
-	pass := func() Result {
-		e.opts.BeforePass(ctx)
-		return e.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
-			result := e.Reconcile(ctx, key)
-			if result.Report.Removed() > 0 {
-				removed = append(removed, onlyRemoved(result.Report.Resources)...)
-				giveUp = time.Now().Add(idleTimeout)
-				e.opts.OnRemoved(&result.Report)
-			}
-			return result
-		})
-	}
+	e.resetIdleTimeout()
 	for ctx.Err() == nil {
-		removedBefore := len(removed)
-		result := retryUnavailable(ctx, pass)
+		removedBefore := len(e.removed)
+		result := retryUnavailable(ctx, func() Result { return e.reconcileAllKeys(ctx) })
 		*e.report = result.Report.WithoutRemoved()
-		if e.report.State == status.Unavailable && len(removed) > removedBefore {
+		if e.report.State == status.Unavailable && len(e.removed) > removedBefore {
 			continue // the target is making progress despite errors
 		}
-		// Reconcile also requeues to poll the blockers of kept objects, which is not worth waiting for.
-		waiting := result.RequeueAfter > 0 && e.report.Count(verdict.Wait) > 0
-		if !waiting || time.Now().Add(result.RequeueAfter).After(giveUp) {
+
+		// Reconcile also requeues to check kept objects again, for example their owners. That is not worth waiting for.
+		hasWaitingItems := result.RequeueAfter > 0 && e.report.Count(verdict.Wait) > 0
+		nextPass := time.Now().Add(result.RequeueAfter)
+		if !hasWaitingItems || nextPass.After(e.giveUpAt) {
 			break
 		}
-		_ = kube.Sleep(ctx, result.RequeueAfter)
+		_ = kube.Sleep(ctx, result.RequeueAfter) // the loop condition handles cancellation
 	}
-	e.report.Resources = mergeResources(append(removed, e.report.Resources...))
+	e.report.Resources = mergeResources(slices.Concat(e.removed, e.report.Resources))
 }
 
-// onlyRemoved reduces reports to the entries that were removed.
-func onlyRemoved(resources []status.ResourceReport) (removed []status.ResourceReport) {
-	for _, r := range resources {
-		if r.Removed > 0 {
-			r.Entries = r.Removed
-			r.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f verdict.Finding) bool { return !f.Removed })
-			removed = append(removed, r)
+// reconcileAllKeys makes one pass over the target. It adds the removals to e.removed and passes them to OnRemoved.
+func (e *execution) reconcileAllKeys(ctx context.Context) Result {
+	e.opts.BeforePass(ctx)
+	return e.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
+		result := e.Reconcile(ctx, key)
+		if result.Report.Removed() > 0 {
+			e.removed = append(e.removed, onlyRemoved(result.Report.Resources)...)
+			e.resetIdleTimeout()
+			e.opts.OnRemoved(&result.Report)
 		}
+		return result
+	})
+}
+
+// resetIdleTimeout sets the deadline for the next removal. It allows two grace periods, because a relist or a returning
+// Node can restart a grace period.
+func (e *execution) resetIdleTimeout() {
+	e.giveUpAt = time.Now().Add(2*e.target.GracePeriod + idleSlack)
+}
+
+// onlyRemoved returns copies of the reports that list and count only removed entries. Reports without any are dropped.
+func onlyRemoved(resources []status.ResourceReport) []status.ResourceReport {
+	var removed []status.ResourceReport
+	for _, report := range resources {
+		if report.Removed == 0 {
+			continue
+		}
+		report.Entries = report.Removed
+		report.Findings = slices.DeleteFunc(slices.Clone(report.Findings), func(f verdict.Finding) bool { return !f.Removed })
+		removed = append(removed, report)
 	}
 	return removed
 }
 
-// mergeResources combines disjoint reports for the same object.
+// mergeResources returns one report for each object UID, in order of first appearance. It adds up the counts and
+// findings, so reports for the same object must cover different entries.
 func mergeResources(resources []status.ResourceReport) []status.ResourceReport {
 	merged := []status.ResourceReport{}
 	positions := map[string]int{} // index in merged, by UID

@@ -3,6 +3,7 @@ package sweep
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,33 +17,40 @@ import (
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/entries"
 	"github.com/unstale/unstale/status/undo"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 const (
 	patchWidgetMetadata = "PATCH widgets.example.com"
-	// finalizerPrefix is omitted from the finalizers in these tests. Finalizers with a slash belong to other writers.
+	// finalizerPrefix precedes the node name in the per-node finalizers of these tests.
 	finalizerPrefix = "rules.example.com/finalizer-"
-	deleted         = "(deleted)"
+	// otherFinalizer belongs to another controller, and to no node.
+	otherFinalizer = "example.com/other"
 )
 
-// newFinalizerFixture creates the Node live-0, and the default Widget with space-separated finalizers.
-func newFinalizerFixture(t *testing.T, finalizers string) *fixture {
-	f := newFixture(t, 1, "{}")
-	f.target.Paths = entryPaths("metadata.finalizers")
-	f.target.Paths[0].Pattern = regexp.MustCompile("^" + regexp.QuoteMeta(finalizerPrefix) + "(.+)$")
-	f.setFinalizers(finalizers)
+// newFinalizerFixture returns a fixture whose target removes per-node finalizers. It creates the Node live-0, and the
+// default Widget with the given finalizers. See setFinalizers for their format.
+func newFinalizerFixture(t *testing.T, finalizers ...string) *fixture {
+	f := newFixture(t, liveNodes(1), "{}")
+	path := entryPath("metadata.finalizers")
+	path.Pattern = regexp.MustCompile("^" + regexp.QuoteMeta(finalizerPrefix) + "(.+)$")
+	f.setPaths(path)
+	f.setFinalizers(finalizers...)
 	return f
 }
 
-func (f *fixture) setFinalizers(finalizers string) {
-	names := strings.Fields(finalizers)
-	for i, name := range names {
+// setFinalizers replaces the finalizers of the default Widget. A name with a slash is used as it is. Any other is a node
+// name, to which finalizerPrefix is added.
+func (f *fixture) setFinalizers(names ...string) {
+	var finalizers []string
+	for _, name := range names {
 		if !strings.Contains(name, "/") {
-			names[i] = finalizerPrefix + name
+			name = finalizerPrefix + name
 		}
+		finalizers = append(finalizers, name)
 	}
-	patch := fmt.Appendf(nil, `{"metadata":{"finalizers":%s}}`, must(json.Marshal(names)))
+	patch := fmt.Appendf(nil, `{"metadata":{"finalizers":%s}}`, must(json.Marshal(finalizers)))
 	must(f.resource().Patch(f.Context(), "default", types.MergePatchType, patch, metav1.PatchOptions{}))
 }
 
@@ -53,130 +61,245 @@ func (f *fixture) terminate() {
 	}
 }
 
-// expectFinalizers compares the finalizers of the default Widget in order. want may also be deleted.
-func (f *fixture) expectFinalizers(want string) {
+// expectFinalizers verifies that the default Widget exists and has exactly the given finalizers, in order. Per-node
+// finalizers are given by their node name.
+func (f *fixture) expectFinalizers(want ...string) {
 	f.Helper()
-	got := deleted
-	if obj, err := f.resource().Get(f.Context(), "default", metav1.GetOptions{}); !apierrors.IsNotFound(err) {
-		names := must(obj, err).GetFinalizers()
-		for i, name := range names {
-			names[i] = strings.TrimPrefix(name, finalizerPrefix)
-		}
-		got = strings.Join(names, " ")
+	var got []string
+	for _, finalizer := range f.defaultWidget().GetFinalizers() {
+		got = append(got, strings.TrimPrefix(finalizer, finalizerPrefix))
 	}
-	expectEqual(f, "finalizers", got, want)
+	expectSliceEqual(f, "finalizers", got, want)
 }
 
+func (f *fixture) expectWidgetDeleted() {
+	f.Helper()
+	if _, err := f.resource().Get(f.Context(), "default", metav1.GetOptions{}); !apierrors.IsNotFound(err) {
+		f.Errorf("getting the default Widget returned the error %v, want NotFound", err)
+	}
+}
+
+// TestRemovesOnlyStaleFinalizers verifies that one patch removes the finalizers of deleted nodes, including duplicates. It
+// must keep those of live nodes, those that do not match the pattern, and those whose node name may have been hashed.
 func TestRemovesOnlyStaleFinalizers(t *testing.T) {
-	const others = "example.com/finalizer-audit-2 x.rules.example.com/finalizer-gone-a kubernetes.io/pvc-protection"
+	unmatched := []string{"example.com/finalizer-audit-2", "x.rules.example.com/finalizer-gone-a", "kubernetes.io/pvc-protection"}
 	hashed := "live-" + strings.Repeat("0a", 24) // fills the 63 characters of a finalizer's name
-	f := newFinalizerFixture(t, "gone-a "+others+" live-0 gone-b "+hashed+" gone-a")
-	result := f.sweepTwice()
+	finalizers := slices.Concat([]string{"gone-a"}, unmatched, []string{"live-0", "gone-b", hashed, "gone-a"})
+	f := newFinalizerFixture(t, finalizers...)
+
+	result := f.sweepAcrossGracePeriod()
 	f.expectState(result, status.OK)
-	f.expectFindings(result, "gone-a=Remove/NodeNotFound", "gone-b=Remove/NodeNotFound", hashed+"=Keep/UnknownName")
-	f.expectFinalizers(others + " live-0 " + hashed)
+	f.expectFindings(result,
+		wantRemove("gone-a", verdict.NodeNotFound),
+		wantRemove("gone-b", verdict.NodeNotFound),
+		wantKeep(hashed, verdict.UnknownName),
+	)
+	f.expectFinalizers(append(unmatched, "live-0", hashed)...)
 	f.expectRequests(patchWidgetMetadata, 1)
 }
 
+// TestLastFinalizer verifies that a sweep deletes a terminating resource only if the target sets RemoveLastFinalizer,
+// whether the finalizers are removed one at a time or in one batch. The nodes a, b and c do not exist.
 func TestLastFinalizer(t *testing.T) {
 	for name, tc := range map[string]struct {
-		finalizers         string
-		terminating, optIn bool
-		want               string
+		finalizers          []string
+		terminating         bool
+		removeLastFinalizer bool
+		wantFinalizers      []string
+		wantDeleted         bool
 	}{
-		"not terminating":      {"a b c", false, false, ""},
-		"terminating":          {"c a b", true, false, "c"},
-		"only finalizer":       {"a", true, false, "a"},
-		"duplicate finalizer":  {"a a", true, false, "a a"},
-		"live node remains":    {"a live-0 b", true, false, "live-0"},
-		"other writer remains": {"a b example.com/other", true, false, "example.com/other"},
-		"opt-in":               {"a b c", true, true, deleted},
-		"opt-in and live node": {"a live-0 b", true, true, "live-0"},
+		"not terminating": {
+			finalizers:     []string{"a", "b", "c"},
+			wantFinalizers: nil,
+		},
+		"terminating": {
+			finalizers:     []string{"c", "a", "b"},
+			terminating:    true,
+			wantFinalizers: []string{"c"}, // the last by name
+		},
+		"only finalizer": {
+			finalizers:     []string{"a"},
+			terminating:    true,
+			wantFinalizers: []string{"a"},
+		},
+		"duplicate finalizer": {
+			finalizers:     []string{"a", "a"},
+			terminating:    true,
+			wantFinalizers: []string{"a", "a"},
+		},
+		"live node remains": {
+			finalizers:     []string{"a", "live-0", "b"},
+			terminating:    true,
+			wantFinalizers: []string{"live-0"},
+		},
+		"other writer remains": {
+			finalizers:     []string{"a", "b", otherFinalizer},
+			terminating:    true,
+			wantFinalizers: []string{otherFinalizer},
+		},
+		"opt-in": {
+			finalizers:          []string{"a", "b", "c"},
+			terminating:         true,
+			removeLastFinalizer: true,
+			wantDeleted:         true,
+		},
+		"opt-in and live node": {
+			finalizers:          []string{"a", "live-0", "b"},
+			terminating:         true,
+			removeLastFinalizer: true,
+			wantFinalizers:      []string{"live-0"},
+		},
 	} {
 		for _, batchSize := range []int{1, 50} {
 			t.Run(fmt.Sprintf("%s/batches of %d", name, batchSize), func(t *testing.T) {
-				f := newFinalizerFixture(t, tc.finalizers)
-				f.target.RemoveLastFinalizer, f.target.MaxRemovals = tc.optIn, batchSize
+				f := newFinalizerFixture(t, tc.finalizers...)
+				f.target.RemoveLastFinalizer = tc.removeLastFinalizer
+				f.target.MaxRemovals = batchSize
 				if tc.terminating {
 					f.terminate()
 				}
-				f.drain()
-				f.expectFinalizers(tc.want)
+
+				f.sweepUntilIdle()
+				if tc.wantDeleted {
+					f.expectWidgetDeleted()
+				} else {
+					f.expectFinalizers(tc.wantFinalizers...)
+				}
 			})
 		}
 	}
 }
 
+// TestLastFinalizerIsReported verifies that a plan shows the last finalizer of a terminating resource as kept, and that
+// executing the plan keeps that same finalizer.
 func TestLastFinalizerIsReported(t *testing.T) {
-	f := newFinalizerFixture(t, "a b")
+	f := newFinalizerFixture(t, "a", "b")
 	f.terminate()
 	plan := f.newPlan()
 	expectEqual(t, "planned", plan.Size(), 1)
-	f.expectFindings(Result{Report: plan.Reports[0]}, "a=Remove/NodeNotFound", "b=Keep/LastFinalizer")
+	f.expectFindings(Result{Report: plan.Reports[0]},
+		wantRemove("a", verdict.NodeNotFound),
+		wantKeep("b", verdict.LastFinalizer),
+	)
+
 	must(plan.Execute(f.Context(), ExecuteOptions{}))
 	f.expectFinalizers("b")
 }
 
+// TestFinalizersChangeBetweenReadAndPatch lets another client write immediately before the first patch reaches the API
+// server. The patch must fail if it would now delete the resource or remove the wrong finalizer. The nodes a, b and c
+// do not exist.
 func TestFinalizersChangeBetweenReadAndPatch(t *testing.T) {
-	set := func(finalizers string) func(*fixture) { return func(f *fixture) { f.setFinalizers(finalizers) } }
 	for name, tc := range map[string]struct {
-		finalizers  string
-		terminating bool
-		write       func(*fixture)
-		// The finalizers after the patch, and once the reconciler has settled.
-		wantPatched, wantSettled string
+		finalizers     []string
+		terminating    bool
+		write          func(*fixture)
+		wantAfterPatch []string
+		wantEventually []string
 	}{
-		"becomes terminating":      {"a b", false, (*fixture).terminate, "a b", "b"},
-		"live node finalizes":      {"a b live-0", true, set("a b"), "a b", "b"},
-		"held one is removed":      {"a b c", true, set("a b"), "a b", "b"},
-		"terminates and finalizes": {"a b live-0", false, func(f *fixture) { f.terminate(); f.setFinalizers("a b") }, "a b", "b"},
-		"indexes shift":            {"example.com/other a live-0", false, set("a live-0"), "a live-0", "live-0"},
-		"finalizer is appended":    {"a b", false, set("a b live-0"), "live-0", "live-0"},
+		"becomes terminating": {
+			finalizers:     []string{"a", "b"},
+			write:          (*fixture).terminate,
+			wantAfterPatch: []string{"a", "b"},
+			wantEventually: []string{"b"},
+		},
+		"live node finalizes": {
+			finalizers:     []string{"a", "b", "live-0"},
+			terminating:    true,
+			write:          func(f *fixture) { f.setFinalizers("a", "b") },
+			wantAfterPatch: []string{"a", "b"},
+			wantEventually: []string{"b"},
+		},
+		"kept finalizer is removed": {
+			finalizers:     []string{"a", "b", "c"},
+			terminating:    true,
+			write:          func(f *fixture) { f.setFinalizers("a", "b") },
+			wantAfterPatch: []string{"a", "b"},
+			wantEventually: []string{"b"},
+		},
+		"terminates and finalizes": {
+			finalizers: []string{"a", "b", "live-0"},
+			write: func(f *fixture) {
+				f.terminate()
+				f.setFinalizers("a", "b")
+			},
+			wantAfterPatch: []string{"a", "b"},
+			wantEventually: []string{"b"},
+		},
+		"indexes shift": {
+			finalizers:     []string{otherFinalizer, "a", "live-0"},
+			write:          func(f *fixture) { f.setFinalizers("a", "live-0") },
+			wantAfterPatch: []string{"a", "live-0"},
+			wantEventually: []string{"live-0"},
+		},
+		"finalizer is appended": {
+			finalizers:     []string{"a", "b"},
+			write:          func(f *fixture) { f.setFinalizers("a", "b", "live-0") },
+			wantAfterPatch: []string{"live-0"},
+			wantEventually: []string{"live-0"},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFinalizerFixture(t, tc.finalizers)
+			f := newFinalizerFixture(t, tc.finalizers...)
 			if tc.terminating {
 				f.terminate()
 			}
-			f.proxy.SetFault(apiserver.On(patchWidgetMetadata, runBefore(func() { tc.write(f) })).Times(1))
-			f.expectState(f.sweepTwice(), status.OK)
-			f.expectFinalizers(tc.wantPatched)
-			f.drain()
-			f.expectFinalizers(tc.wantSettled)
+			concurrentWrite := runBefore(func() { tc.write(f) })
+			f.proxy.SetFault(apiserver.On(patchWidgetMetadata, concurrentWrite).Times(1))
+
+			f.expectState(f.sweepAcrossGracePeriod(), status.OK)
+			f.expectFinalizers(tc.wantAfterPatch...)
+
+			f.sweepUntilIdle()
+			f.expectFinalizers(tc.wantEventually...)
 		})
 	}
 }
 
+// TestLiveFinalizerIsRemovedBetweenBatches verifies that an approved finalizer is kept if it has become the last one by
+// the time of its batch.
 func TestLiveFinalizerIsRemovedBetweenBatches(t *testing.T) {
-	f := newFinalizerFixture(t, "a b c live-0")
+	f := newFinalizerFixture(t, "a", "b", "c", "live-0")
 	f.terminate()
-	must(f.newPlan().Execute(f.Context(), ExecuteOptions{BatchSize: 2, OnRemoved: func(*status.TargetReport) { f.setFinalizers("c") }}))
+	plan := f.newPlan()
+
+	// After the first batch has removed a and b, the live node removes its own finalizer.
+	opts := ExecuteOptions{
+		BatchSize: 2,
+		OnRemoved: func(*status.TargetReport) { f.setFinalizers("c") },
+	}
+	must(plan.Execute(f.Context(), opts))
 	f.expectFinalizers("c")
 }
 
-// The user approved removals that could be undone, so even the opt-in does not let the sweep delete the resource.
+// TestApprovalDoesNotCoverTerminatingResource verifies that a plan removes no finalizers from a resource that started
+// terminating after the approval, even with RemoveLastFinalizer. The user approved removals that could still be undone.
 func TestApprovalDoesNotCoverTerminatingResource(t *testing.T) {
-	f := newFinalizerFixture(t, "a b")
+	f := newFinalizerFixture(t, "a", "b")
 	f.target.RemoveLastFinalizer = true
 	plan := f.newPlan()
 	f.terminate()
 	reports := must(plan.Execute(f.Context(), ExecuteOptions{}))
-	f.expectFindings(Result{Report: reports[0]}, "a=Keep/NotApproved", "b=Keep/NotApproved")
-	f.expectFinalizers("a b")
+	f.expectFindings(Result{Report: reports[0]}, wantKeep("a", verdict.NotApproved), wantKeep("b", verdict.NotApproved))
+	f.expectFinalizers("a", "b")
 }
 
+// TestStoreRefusesLastFinalizer bypasses the Reconciler, to verify that the store itself rejects a batch that would
+// remove all finalizers of a terminating resource.
 func TestStoreRefusesLastFinalizer(t *testing.T) {
-	f := newFinalizerFixture(t, "a b")
+	f := newFinalizerFixture(t, "a", "b")
 	f.terminate()
 	store := entries.NewStore(f.newClient(), f.target, status.UndoLog{})
+
 	batch := status.Batch{TimeLeft: func(*status.Item) time.Duration { return time.Minute }}
-	must(store.Read(f.Context(), types.NamespacedName{Namespace: f.target.Namespace, Name: "default"}, nil, func(it *status.Item) {
-		batch.Items = append(batch.Items, it)
-	}))
+	key := types.NamespacedName{Namespace: f.target.Namespace, Name: "default"}
+	addToBatch := func(it *status.Item) { batch.Items = append(batch.Items, it) }
+	must(store.Read(f.Context(), key, nil, addToBatch))
+
 	if _, err := store.Remove(f.Context(), batch); err == nil {
 		t.Error("Remove returned no error")
 	}
-	f.expectFinalizers("a b")
+	f.expectFinalizers("a", "b")
 }
 
 func TestClearNodesRefusesFinalizers(t *testing.T) {
@@ -187,23 +310,56 @@ func TestClearNodesRefusesFinalizers(t *testing.T) {
 	f.expectFinalizers("live-0")
 }
 
+// TestUndoFinalizers verifies that undo restores removed finalizers in their original order, and that it explains why it
+// cannot if the resource is terminating or deleted. The nodes a and b do not exist.
 func TestUndoFinalizers(t *testing.T) {
 	for name, tc := range map[string]struct {
-		finalizers              string
-		beforePlan, beforeApply func(*fixture)
-		want, wantMessage       string
+		finalizers     []string
+		beforePlan     func(*fixture) // called between the sweep and undo.NewPlan
+		beforeApply    func(*fixture) // called between undo.NewPlan and Apply
+		wantFinalizers []string
+		wantDeleted    bool
+		wantRestored   bool
+		wantMessage    string
 	}{
-		"some were removed":      {finalizers: "a live-0 b", want: "a live-0 b"},
-		"all were removed":       {finalizers: "b a", want: "b a"},
-		"terminating":            {finalizers: "a live-0", beforePlan: (*fixture).terminate, want: "live-0", wantMessage: "the resource is terminating"},
-		"terminating after plan": {finalizers: "a live-0", beforeApply: (*fixture).terminate, want: "live-0", wantMessage: "the resource is terminating"},
-		"deleted":                {finalizers: "a", beforePlan: (*fixture).terminate, want: deleted, wantMessage: "no longer exists"},
+		"some were removed": {
+			finalizers:     []string{"a", "live-0", "b"},
+			wantFinalizers: []string{"a", "live-0", "b"},
+			wantRestored:   true,
+		},
+		"all were removed": {
+			finalizers:     []string{"b", "a"},
+			wantFinalizers: []string{"b", "a"},
+			wantRestored:   true,
+		},
+		"terminating": {
+			finalizers:     []string{"a", "live-0"},
+			beforePlan:     (*fixture).terminate,
+			wantFinalizers: []string{"live-0"},
+			wantMessage:    "the resource is terminating",
+		},
+		"terminating after plan": {
+			finalizers:     []string{"a", "live-0"},
+			beforeApply:    (*fixture).terminate,
+			wantFinalizers: []string{"live-0"},
+			wantMessage:    "the resource is terminating",
+		},
+		"deleted": {
+			finalizers:  []string{"a"},
+			beforePlan:  (*fixture).terminate,
+			wantDeleted: true,
+			wantMessage: "no longer exists",
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFinalizerFixture(t, tc.finalizers)
+			f := newFinalizerFixture(t, tc.finalizers...)
 			var records []status.UndoRecord
-			f.opts.Undo.Save = func(saved ...status.UndoRecord) error { records = append(records, saved...); return nil }
-			removed, _ := f.drain()
+			f.opts.Undo.Save = func(saved ...status.UndoRecord) error {
+				records = append(records, saved...)
+				return nil
+			}
+			removed, _ := f.sweepUntilIdle()
+
 			if tc.beforePlan != nil {
 				tc.beforePlan(f)
 			}
@@ -212,47 +368,67 @@ func TestUndoFinalizers(t *testing.T) {
 				tc.beforeApply(f)
 			}
 			plan.Apply(f.Context())
-			f.expectFinalizers(tc.want)
+
+			if tc.wantDeleted {
+				f.expectWidgetDeleted()
+			} else {
+				f.expectFinalizers(tc.wantFinalizers...)
+			}
 			if removed == 0 || len(plan.Changes) != removed {
 				t.Fatalf("got %d changes for %d removals", len(plan.Changes), removed)
 			}
-			for _, c := range plan.Changes {
-				if (c.State == undo.Restored) != (tc.wantMessage == "") || !strings.Contains(c.Message, tc.wantMessage) {
-					t.Errorf("got %s with message %q, want the message %q", c.State, c.Message, tc.wantMessage)
+			for _, change := range plan.Changes {
+				expectEqual(t, "restored", change.State == undo.Restored, tc.wantRestored)
+				if !strings.Contains(change.Message, tc.wantMessage) {
+					t.Errorf("got %s with message %q, want the message %q", change.State, change.Message, tc.wantMessage)
 				}
 			}
 		})
 	}
 }
 
-// The numbers are from falcosecurity/falco-operator#377, and exceed maxItemsPerKey.
+// TestFinalizerBacklog verifies that a resource with more stale finalizers than maxItemsPerKey is counted correctly, and
+// that one approved plan removes all of them. The numbers are from falcosecurity/falco-operator#377.
 func TestFinalizerBacklog(t *testing.T) {
-	const stale, live = 5498, 28
-	f := newFinalizerFixture(t, strings.Join(slices.Concat(numbered("gone-%d", stale), numbered("kept-%d", live)), " "))
-	f.createNodes(numbered("kept-%d", live)...)
-	f.target.MaxStale, f.target.Mode = status.DefaultMaxStale, status.Report
+	staleNames := numbered("gone-%d", 5498)
+	liveNames := numbered("kept-%d", 28)
+	f := newFinalizerFixture(t, slices.Concat(staleNames, liveNames)...)
+	f.createNodes(liveNames...)
+	f.target.MaxStale = status.DefaultMaxStale
+
+	// An agent in Report mode counts all finalizers, although it keeps only some of them in memory.
+	f.target.Mode = status.Report
 	f.expectState(f.sweep(), status.TooManyStale, "5498 of 5526")
 	f.stop()
 
+	// A plan warns that maxStale is exceeded, but is not delayed by it.
 	f.target.Mode = status.Enforce
 	plan := f.newPlan()
-	expectEqual(t, "planned", plan.Size(), stale)
+	expectEqual(t, "planned", plan.Size(), len(staleNames))
 	expectEqual(t, "over the limit", len(plan.OverLimit), 1)
 	must(plan.Execute(f.Context(), ExecuteOptions{}))
-	f.expectFinalizers(strings.Join(numbered("kept-%d", live), " "))
+	f.expectFinalizers(liveNames...)
 }
 
+// TestAnnotationKeysAreSelected verifies that a target for node names in annotation values must list the keys to check,
+// and that it keeps other annotations even if their value looks like a node name.
 func TestAnnotationKeysAreSelected(t *testing.T) {
-	f := newFixture(t, 1, "")
-	f.applyObject("default", `annotations: {example.com/holder: gone, example.com/standby: live-0, pv.kubernetes.io/bind-completed: "yes"}`, "")
-	f.target.Paths = entryPaths("metadata.annotations|.")
-	f.target.Paths[0].Pattern = regexp.MustCompile("^([a-z0-9-]+)$")
+	f := newFixture(t, liveNodes(1), noWidget)
+	const annotations = `{example.com/holder: gone, example.com/standby: live-0, pv.kubernetes.io/bind-completed: "yes"}`
+	f.applyObject("default", "annotations: "+annotations, "")
+
+	path := entryPathByValue("metadata.annotations")
+	path.Pattern = regexp.MustCompile("^([a-z0-9-]+)$")
+	f.setPaths(path)
 	if err := f.target.Complete(); err == nil {
 		t.Error("a target without keys is valid")
 	}
 
-	f.target.Paths[0].Keys = []string{"example.com/holder", "example.com/standby"}
-	f.drain()
-	expectEqual(t, "annotations", fmt.Sprint(f.server.Get(f, f.target.Resource, f.target.Namespace, "default").GetAnnotations()),
-		"map[example.com/standby:live-0 pv.kubernetes.io/bind-completed:yes]")
+	path.Keys = []string{"example.com/holder", "example.com/standby"}
+	f.setPaths(path)
+	f.sweepUntilIdle()
+	want := map[string]string{"example.com/standby": "live-0", "pv.kubernetes.io/bind-completed": "yes"}
+	if got := f.defaultWidget().GetAnnotations(); !maps.Equal(got, want) {
+		t.Errorf("got annotations %v, want %v", got, want)
+	}
 }

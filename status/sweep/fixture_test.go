@@ -29,17 +29,28 @@ import (
 	"github.com/unstale/unstale/status/document"
 	"github.com/unstale/unstale/status/kube"
 	"github.com/unstale/unstale/status/liveness"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 func TestMain(m *testing.M) {
-	if flag.Parse(); testing.Short() { // examples need an API server and cannot skip themselves
-		_ = flag.Set("test.skip", strings.TrimPrefix(flag.Lookup("test.skip").Value.String()+"|^Example", "|"))
+	flag.Parse()
+	if testing.Short() {
+		skipExamples()
 	}
 	os.Exit(apiserver.Run(m))
 }
 
-// Request classes of the fixture's resource.
+// skipExamples adds the examples to the -test.skip flag. They need an API server, and cannot skip themselves.
+func skipExamples() {
+	pattern := "^Example"
+	if existing := flag.Lookup("test.skip").Value.String(); existing != "" {
+		pattern = existing + "|" + pattern
+	}
+	_ = flag.Set("test.skip", pattern)
+}
+
+// Requests for the fixture's resource, as classified by apiserver.Class.
 const (
 	getWidget    = "GET widgets.example.com"
 	listWidgets  = "LIST widgets.example.com"
@@ -47,7 +58,14 @@ const (
 	deleteWidget = "DELETE widgets.example.com"
 )
 
-const oneStale = `{nodes: {live-0: 1, gone: 1}}`
+// Common values for the statusYAML argument of newFixture.
+const (
+	oneStaleEntry = `{nodes: {live-0: 1, gone: 1}}`
+	noWidget      = ""
+)
+
+// gracePeriod is the grace period of the fixture's target.
+const gracePeriod = time.Minute
 
 var (
 	startTime      = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
@@ -78,25 +96,45 @@ type fixture struct {
 	watchGate  sync.RWMutex // locked to delay watch events
 }
 
-// newFixture creates the Nodes live-0, live-1 and so on. Unless statusYAML is empty, it also creates the Widget "default".
-func newFixture(t *testing.T, nodes int, statusYAML string) *fixture {
+// newFixture creates the given Nodes and, unless statusYAML is noWidget, a Widget named "default" with that status. The
+// fixture's target is trusted, has no maxStale limit, and removes the stale keys of status.nodes.
+func newFixture(t *testing.T, nodes []string, statusYAML string) *fixture {
 	t.Helper()
-	f := &fixture{T: t, server: apiserver.Shared(t), clock: clocktesting.NewFakeClock(startTime), stop: func() {}}
+	core, logs := observer.New(zap.InfoLevel)
+	f := &fixture{
+		T:      t,
+		server: apiserver.Shared(t),
+		clock:  clocktesting.NewFakeClock(startTime),
+		logs:   logs,
+		stop:   func() {},
+	}
 	installWidgets.Do(func() { f.server.Install(t, widgets.YAML()) })
 	f.target = status.Target{
-		Name: "test", Resource: widgets.GVR(), Namespace: f.server.Namespace(t), Paths: entryPaths("status.nodes"),
-		Trusted: true, Mode: status.Enforce, GracePeriod: time.Minute, MaxStale: 100,
+		Name:        "test",
+		Resource:    widgets.GVR(),
+		Namespace:   f.server.Namespace(t),
+		Paths:       entryPaths("status.nodes"),
+		Trusted:     true,
+		Mode:        status.Enforce,
+		GracePeriod: gracePeriod,
+		MaxStale:    unlimitedMaxStale,
 	}
-	core, logs := observer.New(zap.InfoLevel)
-	f.opts, f.logs = Options{Clock: f.clock, Undo: status.UndoLog{Logger: zap.New(core)}}, logs
-	f.server.CreateNodes(t, numbered("live-%d", nodes)...)
-	if statusYAML != "" {
+	f.opts = Options{Clock: f.clock, Undo: status.UndoLog{Logger: zap.New(core)}}
+
+	f.server.CreateNodes(t, nodes...)
+	if statusYAML != noWidget {
 		f.applyWidget("default", statusYAML)
 	}
 	f.proxy = f.server.Proxy(t)
-	t.Cleanup(func() { f.stop() })
+	t.Cleanup(func() { f.stop() }) // start replaces f.stop
 	return f
 }
+
+// liveNodes returns the n names live-0, live-1 and so on.
+func liveNodes(n int) []string { return numbered("live-%d", n) }
+
+// itemsFor returns its arguments. It labels the items argument of forEntriesAndObjects.
+func itemsFor(nodes ...string) []string { return nodes }
 
 func must[T any](value T, err error) T {
 	if err != nil {
@@ -105,6 +143,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
+// numbered returns n names, formatted with the numbers 0 to n-1.
 func numbered(format string, n int) []string {
 	names := make([]string, n)
 	for i := range names {
@@ -113,30 +152,52 @@ func numbered(format string, n int) []string {
 	return names
 }
 
-// statusWithKeys returns a status with the given keys in status.nodes.
+// statusWithKeys returns a status in YAML whose map status.nodes has the given keys, each with the value 1.
 func statusWithKeys(keys ...[]string) string {
-	return `{nodes: {"` + strings.Join(slices.Concat(keys...), `": 1, "`) + `": 1}}`
+	var entries []string
+	for _, key := range slices.Concat(keys...) {
+		entries = append(entries, fmt.Sprintf("%q: 1", key))
+	}
+	return "{nodes: {" + strings.Join(entries, ", ") + "}}"
 }
 
-// entryPaths parses specs of the form "path" or "path|nodeField".
-func entryPaths(specs ...string) []document.EntryPath {
-	paths := make([]document.EntryPath, len(specs))
-	for i, spec := range specs {
-		fieldPath, nodeField, ok := strings.Cut(spec, "|")
-		paths[i].Path = must(document.ParseFieldPath(fieldPath))
-		if ok {
-			paths[i].NodeField = strings.FieldsFunc(nodeField, func(r rune) bool { return r == '.' })
-		}
+// entryPaths returns an EntryPath without a NodeField for each field path.
+func entryPaths(fieldPaths ...string) []document.EntryPath {
+	paths := make([]document.EntryPath, len(fieldPaths))
+	for i, fieldPath := range fieldPaths {
+		paths[i] = entryPath(fieldPath)
 	}
 	return paths
 }
+
+func entryPath(fieldPath string) document.EntryPath {
+	return document.EntryPath{Path: must(document.ParseFieldPath(fieldPath))}
+}
+
+// entryPathByField returns a path whose entries are objects that have the node name in nodeField.
+func entryPathByField(fieldPath, nodeField string) document.EntryPath {
+	path := entryPath(fieldPath)
+	path.NodeField = []string{nodeField}
+	return path
+}
+
+// entryPathByValue returns a path whose entries have the node name as their value.
+func entryPathByValue(fieldPath string) document.EntryPath {
+	path := entryPath(fieldPath)
+	path.NodeField = []string{} // unlike nil, an empty field path selects the value itself
+	return path
+}
+
+func (f *fixture) setPaths(paths ...document.EntryPath) { f.target.Paths = paths }
 
 func jsonResponse(code int, body string) *apiserver.Fault {
 	return &apiserver.Fault{Status: code, Header: http.Header{"Content-Type": {"application/json"}}, Body: body}
 }
 
-func metadataList(continueToken, items string) *apiserver.Fault {
-	return jsonResponse(200, fmt.Sprintf(`{"kind":"PartialObjectMetadataList","apiVersion":"meta.k8s.io/v1","metadata":{"continue":%q},"items":[%s]}`, continueToken, items))
+// metadataList returns a fault that responds with one page of a metadata-only list. itemsJSON is comma-separated.
+func metadataList(continueToken, itemsJSON string) *apiserver.Fault {
+	const format = `{"kind":"PartialObjectMetadataList","apiVersion":"meta.k8s.io/v1","metadata":{"continue":%q},"items":[%s]}`
+	return jsonResponse(http.StatusOK, fmt.Sprintf(format, continueToken, itemsJSON))
 }
 
 // onURL injects a fault into the requests of a class whose URL contains substr.
@@ -163,11 +224,12 @@ type gatedTransport struct {
 func (g gatedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := g.next.RoundTrip(r)
 	if err == nil && r.URL.Query().Has("watch") {
-		resp.Body = gatedBody{resp.Body, g.gate}
+		resp.Body = gatedBody{ReadCloser: resp.Body, gate: g.gate}
 	}
 	return resp, err
 }
 
+// gatedBody is a response body whose reads do not return while gate is locked.
 type gatedBody struct {
 	io.ReadCloser
 	gate *sync.RWMutex
@@ -175,6 +237,7 @@ type gatedBody struct {
 
 func (b gatedBody) Read(p []byte) (int, error) {
 	n, err := b.ReadCloser.Read(p)
+	// Wait for the gate after the read, which may already have been in progress when the gate was locked.
 	b.gate.RLock()
 	defer b.gate.RUnlock()
 	return n, err
@@ -186,29 +249,41 @@ func (f *fixture) stallWatches() {
 	f.Cleanup(f.watchGate.Unlock)
 }
 
+// newClient returns a client that connects through the proxy, as f.user if that is set. It has no rate limit, and
+// stallWatches applies to it.
 func (f *fixture) newClient() *kube.Client {
 	cfg := f.proxy.Config()
 	if f.user != "" {
 		cfg = f.proxy.As(f.user)
 	}
 	cfg.RateLimiter = flowcontrol.NewFakeAlwaysRateLimiter()
-	cfg.Wrap(func(next http.RoundTripper) http.RoundTripper { return gatedTransport{next, &f.watchGate} })
+	cfg.Wrap(func(next http.RoundTripper) http.RoundTripper {
+		return gatedTransport{next: next, gate: &f.watchGate}
+	})
 	return must(kube.NewClient(cfg, "unstale-test"))
 }
 
-// start replaces the Tracker and the Reconciler, like a new process.
+// start replaces the Tracker and the Reconciler, as a restart of the process would, and waits for the cache to sync.
+// Changes to f.target, f.opts and f.user take effect at this point.
 func (f *fixture) start() {
 	f.stop()
 	client := f.newClient()
 	tracker := liveness.NewTracker(client, f.clock, f.target)
+
 	ctx, cancel := context.WithCancel(f.Context())
 	var wg sync.WaitGroup
 	wg.Go(func() { tracker.Run(ctx) })
-	f.stop = func() { cancel(); wg.Wait() }
-	f.tracker, f.reconciler = tracker, must(NewReconciler(client, tracker, f.target, f.opts))
+	f.stop = func() {
+		cancel()
+		wg.Wait()
+	}
+
+	f.tracker = tracker
+	f.reconciler = must(NewReconciler(client, tracker, f.target, f.opts))
 	_ = f.reconciler.source.WaitForSync(ctx) // failures appear in reports
 }
 
+// sweep reconciles every key once. It calls start first if that has not happened yet.
 func (f *fixture) sweep() Result {
 	if f.reconciler == nil {
 		f.start()
@@ -216,28 +291,30 @@ func (f *fixture) sweep() Result {
 	return f.reconciler.Sweep(f.Context())
 }
 
+// sweepAfter advances the fake clock by d, and then sweeps.
 func (f *fixture) sweepAfter(d time.Duration) Result {
 	f.clock.Step(d)
 	return f.sweep()
 }
 
-// expireGracePeriod starts the grace period and advances the clock to its end.
+// expireGracePeriod sweeps once, which starts the grace period of the stale items, and advances the clock to its end.
 func (f *fixture) expireGracePeriod() {
 	f.sweep()
 	f.clock.Step(f.target.GracePeriod)
 }
 
-// sweepTwice sweeps at the start and at the end of a grace period, and returns the second result.
-func (f *fixture) sweepTwice() Result {
+// sweepAcrossGracePeriod sweeps at the start and at the end of a grace period, and returns the second result.
+func (f *fixture) sweepAcrossGracePeriod() Result {
 	f.expireGracePeriod()
 	return f.sweep()
 }
 
-// drain sweeps and advances the clock until no requeue is requested, and verifies that the final state is OK. It
+// sweepUntilIdle sweeps and advances the clock until no requeue is requested, and verifies that the final state is OK. It
 // returns the number of removed items and the elapsed fake time.
-func (f *fixture) drain() (removed int, elapsed time.Duration) {
+func (f *fixture) sweepUntilIdle() (removed int, elapsed time.Duration) {
 	f.Helper()
-	for range 200 {
+	const maxSweeps = 200
+	for range maxSweeps {
 		result := f.sweep()
 		removed += result.Report.Removed()
 		if result.RequeueAfter == 0 {
@@ -261,7 +338,8 @@ func (f *fixture) waitFor(description string, condition func() bool) {
 	})
 }
 
-// awaitEvent calls write, which must cause one watch event, and waits until a started Tracker has processed it.
+// awaitEvent calls write, which must cause one watch event, and waits until the Tracker has processed that event, as
+// shown by an increase of its epoch. If no Tracker has been started yet, it only calls write.
 func (f *fixture) awaitEvent(write func()) {
 	f.Helper()
 	if f.tracker == nil {
@@ -273,12 +351,14 @@ func (f *fixture) awaitEvent(write func()) {
 	f.waitFor("a watch event", func() bool { return f.reconciler.source.Epoch() > epoch })
 }
 
+// createNodes creates Nodes, and waits until the Tracker has seen each of them.
 func (f *fixture) createNodes(names ...string) {
 	for _, name := range names {
 		f.awaitEvent(func() { f.server.CreateNodes(f, name) })
 	}
 }
 
+// deleteNodes deletes Nodes, and waits until the Tracker has seen each deletion.
 func (f *fixture) deleteNodes(names ...string) {
 	for _, name := range names {
 		f.awaitEvent(func() { f.server.DeleteNode(f, name) })
@@ -296,7 +376,13 @@ func (f *fixture) applyWidget(name, statusYAML string) {
 // applyObject applies a Widget with additional metadata and top-level fields in YAML flow style.
 func (f *fixture) applyObject(name, metadataYAML, fieldsYAML string) {
 	f.Helper()
-	f.server.Apply(f, f.target.Namespace, fmt.Sprintf("apiVersion: %s\nkind: Widget\nmetadata: {name: %s, %s}\n%s\n", f.target.Resource.GroupVersion(), name, metadataYAML, fieldsYAML))
+	manifest := fmt.Sprintf(`
+apiVersion: %s
+kind: Widget
+metadata: {name: %s, %s}
+%s
+`, f.target.Resource.GroupVersion(), name, metadataYAML, fieldsYAML)
+	f.server.Apply(f, f.target.Namespace, manifest)
 }
 
 func (f *fixture) deleteObject(name string) {
@@ -313,17 +399,26 @@ func (f *fixture) setKeepAnnotation(value string) {
 	must(f.resource().Patch(f.Context(), "default", types.MergePatchType, patch, metav1.PatchOptions{}))
 }
 
-func (f *fixture) statusJSON() string {
-	return string(must(json.Marshal(f.server.Get(f, f.target.Resource, f.target.Namespace, "default").Object["status"])))
+func (f *fixture) defaultWidget() *unstructured.Unstructured {
+	return f.server.Get(f, f.target.Resource, f.target.Namespace, "default")
 }
 
-// remaining returns the names of the target's objects, or the keys of status.nodes in the default Widget.
-func (f *fixture) remaining() (names []string) {
+// statusJSON returns the status of the default Widget as compact JSON with sorted keys.
+func (f *fixture) statusJSON() string {
+	encoded := must(json.Marshal(f.defaultWidget().Object["status"]))
+	return string(encoded)
+}
+
+// remaining returns the sorted names of the target's objects or, for a target of entries, the sorted keys of
+// status.nodes in the default Widget.
+func (f *fixture) remaining() []string {
 	if f.target.Objects == nil {
-		nodes, _, _ := unstructured.NestedMap(f.server.Get(f, f.target.Resource, f.target.Namespace, "default").Object, "status", "nodes")
+		nodes, _, _ := unstructured.NestedMap(f.defaultWidget().Object, "status", "nodes")
 		return slices.Sorted(maps.Keys(nodes))
 	}
-	for _, obj := range must(f.resource().List(f.Context(), metav1.ListOptions{})).Items {
+	var names []string
+	list := must(f.resource().List(f.Context(), metav1.ListOptions{}))
+	for _, obj := range list.Items {
 		names = append(names, obj.GetName())
 	}
 	return names
@@ -336,37 +431,75 @@ func expectEqual[T comparable](t testing.TB, description string, got, want T) {
 	}
 }
 
+func expectSliceEqual[T comparable](t testing.TB, description string, got, want []T) {
+	t.Helper()
+	if !slices.Equal(got, want) {
+		t.Errorf("%s:\n got %v\nwant %v", description, got, want)
+	}
+}
+
+// expectRemaining verifies that exactly the given entries or objects exist, in any order.
 func (f *fixture) expectRemaining(want ...string) {
 	f.Helper()
-	expectEqual(f, "remaining", fmt.Sprint(f.remaining()), fmt.Sprint(slices.Sorted(slices.Values(want))))
+	sortedWant := slices.Sorted(slices.Values(want))
+	expectSliceEqual(f, "remaining", f.remaining(), sortedWant)
 }
 
-// expectFindings compares the listed findings, formatted as "key=Verdict/Reason". By default, live items are not listed.
-func (f *fixture) expectFindings(result Result, want ...string) {
+// findingSummary is the part of a verdict.Finding that expectFindings compares.
+type findingSummary struct {
+	node    string
+	verdict verdict.Verdict
+	reason  verdict.Reason
+}
+
+func wantKeep(node string, reason verdict.Reason) findingSummary {
+	return findingSummary{node: node, verdict: verdict.Keep, reason: reason}
+}
+
+func wantWait(node string, reason verdict.Reason) findingSummary {
+	return findingSummary{node: node, verdict: verdict.Wait, reason: reason}
+}
+
+func wantRemove(node string, reason verdict.Reason) findingSummary {
+	return findingSummary{node: node, verdict: verdict.Remove, reason: reason}
+}
+
+// expectFindings verifies that the report lists exactly the given findings, in order. A report lists live items only if
+// Options.AllFindings is set.
+func (f *fixture) expectFindings(result Result, want ...findingSummary) {
 	f.Helper()
-	var got []string
+	var got []findingSummary
 	for finding := range result.Report.Findings() {
-		got = append(got, fmt.Sprintf("%s=%s/%s", finding.Key, finding.Verdict, finding.Reason))
+		got = append(got, findingSummary{node: finding.Key, verdict: finding.Verdict, reason: finding.Reason})
 	}
-	expectEqual(f, "findings", fmt.Sprint(got), fmt.Sprint(want))
+	expectSliceEqual(f, "findings", got, want)
 }
 
+// expectState verifies that the report has the given state, that its message contains all of the substrings, and that
+// its list of resources is not nil.
 func (f *fixture) expectState(result Result, want status.State, substrings ...string) {
 	f.Helper()
-	got := result.Report
-	if got.State != want || slices.ContainsFunc(substrings, func(s string) bool { return !strings.Contains(got.Message, s) }) {
-		f.Errorf("got state %s with message %q, want %s with %q", got.State, got.Message, want, substrings)
+	report := result.Report
+	if report.State != want {
+		f.Errorf("got state %s with message %q, want %s", report.State, report.Message, want)
 	}
-	if got.Resources == nil {
+	for _, substring := range substrings {
+		if !strings.Contains(report.Message, substring) {
+			f.Errorf("got message %q, want it to contain %q", report.Message, substring)
+		}
+	}
+	if report.Resources == nil {
 		f.Error("Resources is nil, want an empty list")
 	}
 }
 
+// expectRequests verifies how many requests of a class the proxy has received since it was created or reset.
 func (f *fixture) expectRequests(class string, want int) {
 	f.Helper()
 	expectEqual(f, class, len(f.proxy.Matching(class)), want)
 }
 
+// expectNoWrites verifies that the proxy has received only GET requests.
 func (f *fixture) expectNoWrites() {
 	f.Helper()
 	for _, r := range f.proxy.Requests() {
@@ -374,8 +507,15 @@ func (f *fixture) expectNoWrites() {
 	}
 }
 
-// forEachKind runs a test for entries and for objects, with one item for each name.
-func forEachKind(t *testing.T, nodes int, names []string, test func(*fixture)) {
-	t.Run("entries", func(t *testing.T) { test(newFixture(t, nodes, statusWithKeys(names))) })
-	t.Run("objects", func(t *testing.T) { test(newObjectFixture(t, nodes, names...)) })
+// forEntriesAndObjects runs test twice: against a target of entries, and against a target of objects. Each time, the given Nodes
+// exist, and there is one entry or object for each name in items.
+func forEntriesAndObjects(t *testing.T, nodes, items []string, test func(*fixture)) {
+	t.Run("entries", func(t *testing.T) {
+		f := newFixture(t, nodes, statusWithKeys(items))
+		test(f)
+	})
+	t.Run("objects", func(t *testing.T) {
+		f := newObjectFixture(t, nodes, items...)
+		test(f)
+	})
 }

@@ -14,8 +14,12 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// maxStartConfirmationAge is how long one live read can start grace periods in different resources.
-const maxStartConfirmationAge = 5 * time.Second
+const (
+	// maxStartConfirmationAge is how long one live read can be reused to start grace periods in other resources.
+	maxStartConfirmationAge = 5 * time.Second
+	// unlimitedBudget lets confirmAbsence take as long as it needs.
+	unlimitedBudget time.Duration = 0
+)
 
 // itemKey identifies an item within a target.
 type itemKey struct {
@@ -23,77 +27,104 @@ type itemKey struct {
 	id       string
 }
 
+func (r *run) itemKeyOf(it *item) itemKey { return itemKey{resource: r.key, id: it.ID} }
+
 // removalCount records how often an item was removed without its node returning in between.
 type removalCount struct {
 	count int
 	last  time.Time
 }
 
-// updateCandidates updates the grace period state (the candidate) that is stored for each item between reconciles. It
-// creates the state for newly stale items, and discards it for items that are no longer stale. If an item cannot be
-// classified, for example because the watch is down, its state is preserved.
+// updateCandidates brings the key's candidates, which track the grace period of each stale item, up to date with this
+// read. It creates a candidate for each newly stale item, and discards those of items that are no longer stale. It also
+// cancels the grace period of items that were modified, or whose node may have existed since the last reconcile.
 func (r *run) updateCandidates(stale []*item) {
-	// Until the key has been evaluated successfully, a stale item may have become stale under a previous owner.
-	// applyHold uses this to continue a maxStale delay that the previous owner started.
-	isFirstEvaluation := !r.state.observed
-	candidates := make(map[string]*candidate, len(stale))
+	// An item that is stale at the first evaluation may have become stale while another agent owned the key.
+	// applyHold uses this to continue a maxStale hold that the other agent started.
+	isFirstEvaluation := !r.state.evaluated
+	previous := r.state.candidates
+	current := make(map[string]*candidate, len(stale))
 	for _, it := range stale {
-		c := r.state.candidates[it.ID]
+		c := previous[it.ID]
 		if c == nil {
 			c = &candidate{inherited: isFirstEvaluation}
 		}
-		candidates[it.ID] = c
+		current[it.ID] = c
 	}
+
 	for _, it := range r.snapshot.items {
-		if c := r.state.candidates[it.ID]; c != nil && it.decision.Reason == verdict.Unconfirmed {
-			candidates[it.ID] = c
+		// An item that cannot be classified, for example because the watch is down, keeps its candidate.
+		if c := previous[it.ID]; c != nil && it.decision.Reason == verdict.Unconfirmed {
+			current[it.ID] = c
 		}
-		it.candidate = candidates[it.ID]
+		it.candidate = current[it.ID]
 		if it.candidate != nil {
 			it.candidate.observe(it.Hash, it.observation.Epoch)
 		}
 	}
-	r.state.candidates = candidates
+
+	r.state.candidates = current
 	if !r.result.Report.State.Failed() {
-		r.state.observed = true
+		r.state.evaluated = true
 	}
 }
 
-// applyHold delays the removal of the stale items by HoldDuration if they exceed maxStale. Once started, a hold
-// continues even if the share of stale items drops.
+// applyHold delays the removal of the stale items by HoldDuration if their share exceeds the target's maxStale, and
+// reports the state TooManyStale during that time. Once started, such a hold continues even if the share drops.
 func (r *run) applyHold(stale []*item) {
-	s := r.snapshot
 	now := r.now()
-	exceeded := len(stale) > 0 && exceedsMaxStale(&r.target, s.stale, s.live) && r.target.GracePeriod < HoldDuration
-	anyDelayed := false
+	staleCount, liveCount := r.snapshot.stale, r.snapshot.live
+	// A hold would add nothing to a grace period that is at least as long.
+	holdAddsDelay := r.target.GracePeriod < HoldDuration
+	exceeded := len(stale) > 0 && holdAddsDelay && exceedsMaxStale(&r.target, staleCount, liveCount)
+
+	anyHeld := false
 	for _, it := range stale {
-		c := it.candidate
-		// History does not record which resource exceeded maxStale, so a new owner assumes that this one did.
-		inheritsHold := c.inherited && r.target.MaxStale < 100 && r.opts.History.isHeld(&r.target, it.Node, now)
-		if exceeded || now.Before(c.holdEnd) || inheritsHold {
-			holdStart := now
-			// Keep the start of an earlier hold, unless the node has been seen since then.
-			previousStart := c.holdEnd.Add(-HoldDuration)
-			if !c.holdEnd.IsZero() && previousStart.After(it.observation.LastSeen) {
-				holdStart = previousStart
-			}
-			c.holdEnd = r.opts.History.recordHold(&r.target, it.Node, holdStart, now).Add(HoldDuration)
-			anyDelayed = anyDelayed || now.Before(c.holdEnd)
+		if exceeded || r.hasActiveHold(it, now) {
+			r.updateHoldEnd(it, now)
+			anyHeld = anyHeld || now.Before(it.candidate.holdEnd)
 		}
 	}
-	if anyDelayed || (exceeded && r.target.Mode != status.Enforce) {
+
+	// In Report mode, nothing is removed when the hold expires, so the state lasts as long as the limit is exceeded.
+	if anyHeld || (exceeded && r.target.Mode != status.Enforce) {
 		r.result.Report.AddMessage(status.TooManyStale, fmt.Sprintf(
 			"%d of %d %s are stale and exceeded maxStale: %d%%, so removals are held for %s; if the nodes are gone for good, approve their removal with the sweep command",
-			s.stale, s.stale+s.live, r.target.Kind(), r.target.MaxStale, HoldDuration))
+			staleCount, staleCount+liveCount, r.target.Kind(), r.target.MaxStale, HoldDuration))
 	}
+}
+
+// hasActiveHold reports whether the item has an unexpired maxStale hold, started either by this Reconciler or by the
+// agent that owned the key before.
+func (r *run) hasActiveHold(it *item, now time.Time) bool {
+	if now.Before(it.candidate.holdEnd) {
+		return true
+	}
+	// History records holds by node, not by resource, so a new owner assumes that this resource exceeded maxStale.
+	mayInheritHold := it.candidate.inherited && r.target.MaxStale < unlimitedMaxStale
+	return mayInheritHold && r.opts.History.isHeld(&r.target, it.Node, now)
+}
+
+// updateHoldEnd starts or continues the maxStale hold of an item, and records it in the History. The hold counts from
+// the earliest start that the item or the History has recorded since the node was last seen, or else from now.
+func (r *run) updateHoldEnd(it *item, now time.Time) {
+	start := now
+	if previousEnd := it.candidate.holdEnd; !previousEnd.IsZero() {
+		previousStart := previousEnd.Add(-HoldDuration)
+		if previousStart.After(it.observation.LastSeen) {
+			start = previousStart
+		}
+	}
+	earliestStart := r.opts.History.recordHold(&r.target, it.Node, start, now)
+	it.candidate.holdEnd = earliestStart.Add(HoldDuration)
 }
 
 // startGracePeriods starts the grace period of each stale item that has none running. In Enforce mode, a live read must
 // first confirm that the item's node is absent.
 func (r *run) startGracePeriods(ctx context.Context, stale []*item) {
-	pending := slices.DeleteFunc(slices.Clone(stale), func(it *item) bool { return !it.candidate.start.IsZero() })
+	pending := slices.DeleteFunc(slices.Clone(stale), func(it *item) bool { return it.candidate.started() })
 	if r.target.Mode == status.Enforce {
-		pending, _ = r.confirm(ctx, pending, maxStartConfirmationAge, 0)
+		pending, _ = r.confirmAbsence(ctx, pending, maxStartConfirmationAge, unlimitedBudget)
 	}
 	now := r.now()
 	for _, it := range pending {
@@ -102,11 +133,52 @@ func (r *run) startGracePeriods(ctx context.Context, stale []*item) {
 	}
 }
 
-// confirm checks with live reads that the nodes of the items are absent. It returns the items for which that is the
-// case, and the results by node name. For each of the other items, it updates the decision to explain why not.
-func (r *run) confirm(ctx context.Context, items []*item, maxAge, budget time.Duration) ([]*item, map[string]liveness.Confirmation) {
+// confirmAbsence checks with the API server that the nodes of the items are absent. It returns the items for which that
+// is the case, and the results by node name. For each of the other items, it updates the decision to explain why not.
+// Earlier results are reused for up to maxAge. If budget is positive, no request is started after that much time.
+func (r *run) confirmAbsence(
+	ctx context.Context, items []*item, maxAge, budget time.Duration,
+) ([]*item, map[string]liveness.Confirmation) {
 	// Nodes that failed before come last, so that they cannot starve the others.
 	sortByLastFailure(items)
+	confirmNodes := r.source.Confirm
+	if r.onlyApproved {
+		// ConfirmMany may list all Nodes, which pays off only for the large batches of a plan.
+		confirmNodes = r.source.ConfirmMany
+	}
+	results := confirmNodes(ctx, uniqueNodes(items), maxAge, budget)
+
+	var confirmed []*item
+	for _, it := range items {
+		result, checked := results[it.Node]
+		switch {
+		case !checked:
+			it.decision = batchFull // the budget ran out, or ctx is done
+		case result.Err != nil:
+			r.recordFailedConfirmation(it, result)
+		default:
+			confirmed = append(confirmed, it)
+		}
+	}
+	return confirmed, results
+}
+
+// recordFailedConfirmation updates an item whose live read failed or found the node. If the cache has learned of the
+// node in the meantime, the item is simply live. Otherwise, it is kept as Unconfirmed, and the error is reported.
+func (r *run) recordFailedConfirmation(it *item, result liveness.Confirmation) {
+	r.evaluate(it)
+	if !it.observation.Exists() {
+		it.decision = unconfirmed(result.Err)
+		r.addError(result.Err)
+	}
+	requestWasSent := !result.Time.IsZero()
+	if requestWasSent {
+		it.candidate.lastFailure = result.Time
+	}
+}
+
+// uniqueNodes returns the node names of the items, in order and without duplicates.
+func uniqueNodes(items []*item) []string {
 	var nodes []string
 	seen := sets.New[string]()
 	for _, it := range items {
@@ -115,32 +187,7 @@ func (r *run) confirm(ctx context.Context, items []*item, maxAge, budget time.Du
 			nodes = append(nodes, it.Node)
 		}
 	}
-	confirmNodes := r.source.Confirm
-	if r.onlyApproved { // the batches of an agent are too small to justify a list
-		confirmNodes = r.source.ConfirmMany
-	}
-	results := confirmNodes(ctx, nodes, maxAge, budget)
-
-	var confirmed []*item
-	for _, it := range items {
-		result, ok := results[it.Node]
-		switch {
-		case !ok:
-			it.decision = batchFull
-		case result.Err == nil:
-			confirmed = append(confirmed, it)
-		default:
-			r.evaluate(it) // the live read may have found the node
-			if !it.observation.Exists() {
-				it.decision = unconfirmed(result.Err)
-				r.addError(result.Err)
-			}
-			if !result.Time.IsZero() {
-				it.candidate.lastFailure = result.Time
-			}
-		}
-	}
-	return confirmed, results
+	return nodes
 }
 
 // sortByLastFailure orders items that have never failed first, and the most recently failed last.
@@ -148,28 +195,36 @@ func sortByLastFailure(items []*item) {
 	slices.SortStableFunc(items, func(a, b *item) int { return a.candidate.lastFailure.Compare(b.candidate.lastFailure) })
 }
 
-// filterExpired returns the items that have waited long enough, and requeues the key for the others.
+// filterExpired returns the stale items whose grace period and maxStale hold have both expired. It marks those that are
+// still within either as waiting, and requests a reconcile for when the first of them expires.
 func (r *run) filterExpired(stale []*item) []*item {
 	var expired []*item
 	for _, it := range stale {
-		if it.candidate.start.IsZero() {
-			continue
+		if !it.candidate.started() {
+			continue // the absence of the node was not confirmed, and the decision already explains why
 		}
-		if decision, remaining := it.candidate.check(r.now()); remaining > 0 {
+		decision, remaining := it.candidate.remainingWait(r.now())
+		if remaining > 0 {
 			it.decision = decision
 			r.result.requeueAfter(remaining)
-		} else {
-			expired = append(expired, it)
+			continue
 		}
+		expired = append(expired, it)
 	}
 	return expired
 }
 
-// recentRemovals returns how often the item was removed and recreated since its node was last seen.
+// recentRemovals returns how many times in a row the item was removed and then recreated. The count restarts at zero if
+// the node has existed since the last removal, or if the item did not become stale again within maxGracePeriod.
 func (r *run) recentRemovals(it *item) int {
-	value, _ := r.removals.Get(itemKey{r.key, it.ID})
-	removals, _ := value.(removalCount)
-	if it.observation.LastSeen.After(removals.last) || it.candidate.start.Sub(removals.last) >= maxGracePeriod {
+	value, ok := r.removals.Get(r.itemKeyOf(it))
+	if !ok {
+		return 0
+	}
+	removals := value.(removalCount)
+	nodeReturned := it.observation.LastSeen.After(removals.last)
+	removedLongAgo := it.candidate.start.Sub(removals.last) >= maxGracePeriod
+	if nodeReturned || removedLongAgo {
 		return 0
 	}
 	return removals.count

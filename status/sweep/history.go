@@ -29,17 +29,19 @@ const (
 	recordOverhead = 120
 )
 
-// History holds the facts that must survive a change of owner: which stale names once identified a Node, and when
-// their maxStale hold started. Agents exchange it through the SweepReport. Merging is commutative, so concurrent owners
-// need no coordination. The zero value is ready to use, and is safe for concurrent use.
+// History holds the facts that must survive when another agent takes over a resource: which stale names once identified
+// a Node, and when their maxStale hold started. Agents exchange it through the SweepReport. Merging is commutative, so
+// they need no coordination. The zero value is ready to use, and is safe for concurrent use.
 type History struct {
 	mu      sync.Mutex
 	records map[historyKey]v1alpha1.PendingNode
 }
 
+// historyKey identifies a record. target is empty for the record that all targets without a LivenessSource share.
 type historyKey struct{ target, node string }
 
-// newRecord returns an empty record for a node. Only targets with a LivenessSource have records of their own.
+// newRecord returns an empty record for a node. Targets that follow Nodes share one record for each node. A target with
+// a LivenessSource gets its own, because its items become stale when its pods are deleted.
 func newRecord(target *status.Target, node string) v1alpha1.PendingNode {
 	if target.LivenessSource != nil {
 		return v1alpha1.PendingNode{Name: node, Target: target.Name}
@@ -47,35 +49,49 @@ func newRecord(target *status.Target, node string) v1alpha1.PendingNode {
 	return v1alpha1.PendingNode{Name: node}
 }
 
-func keyOf(record v1alpha1.PendingNode) historyKey { return historyKey{record.Target, record.Name} }
+func keyOf(record v1alpha1.PendingNode) historyKey {
+	return historyKey{target: record.Target, node: record.Name}
+}
 
 // timestamp truncates t to the precision of the API, so that records compare equal after a round trip.
 func timestamp(t time.Time) metav1.Time { return metav1.NewTime(t.UTC().Truncate(time.Second)) }
 
-// observe records an observation of the item's node, and reports whether its name is known to have identified a Node.
-func (h *History) observe(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) (known bool) {
+// observe updates the record of the item's node with what the cache knows about it, and reports whether the cache or the
+// History has ever seen a Node with that name. It stores a record only if another agent would need it: to learn that a
+// missing name was once a Node, or that the node has existed since its maxStale hold started.
+func (h *History) observe(target *status.Target, item *status.Item, o liveness.Observation, now time.Time) bool {
 	update := newRecord(target, item.Node)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	current := h.records[keyOf(update)]
-	known = o.Known || current.Known || h.records[historyKey{node: item.Node}].Known
+	shared := h.records[historyKey{node: item.Node}]
+	known := o.Known || current.Known || shared.Known
 
-	isAlive := o.Exists() && o.Err == nil
-	lastSeen := o.LastSeen
-	if isAlive {
-		lastSeen = now
-	}
-	// A hold is invalidated if the node was seen after the hold started. Owners observe the same deletion at slightly
-	// different times, so a difference of up to writeWindow is ignored.
-	start := current.HoldStartTime
-	if !start.IsZero() && (isAlive || lastSeen.Sub(start.Time) > writeWindow) {
-		update.LastSeenTime = timestamp(latest(lastSeen, start.Add(time.Second)))
-	}
-	update.Known = known && !o.Exists() && (!target.Trusted || item.Truncated)
+	// A trusted target assumes that every name is a node name, unless the name may be truncated.
+	needsKnownName := !target.Trusted || item.Truncated
+	update.Known = known && !o.Exists() && needsKnownName
+	update.LastSeenTime = lastSeenAfterHoldStart(current.HoldStartTime, o, now)
 	if update.Known || !update.LastSeenTime.IsZero() {
 		h.updateLocked(update, now)
 	}
 	return known
+}
+
+// lastSeenAfterHoldStart returns when a node was last seen, if that was after its maxStale hold started. Storing the
+// result as LastSeenTime cancels the hold. It returns the zero time if there is no hold, or if the hold remains valid.
+func lastSeenAfterHoldStart(holdStart metav1.Time, o liveness.Observation, now time.Time) metav1.Time {
+	if holdStart.IsZero() {
+		return metav1.Time{}
+	}
+	lastSeen := o.LastSeen
+	if o.Exists() && o.Err == nil {
+		lastSeen = now
+	} else if lastSeen.Sub(holdStart.Time) <= writeWindow {
+		// Agents observe the same deletion at slightly different times, so a small difference is ignored.
+		return metav1.Time{}
+	}
+	// The result must be later than the start of the hold even after truncation to seconds.
+	return timestamp(latest(lastSeen, holdStart.Add(time.Second)))
 }
 
 // AddKnown records that the names have identified Nodes.
@@ -87,24 +103,32 @@ func (h *History) AddKnown(names []string, now time.Time) {
 	}
 }
 
-// recordHold records that a node's hold started no later than start, and returns the earliest valid start.
+// recordHold records that a node's maxStale hold started at start, or when the node was last seen if that is later. It
+// returns the start that applies, which is earlier if the History already has an older hold that is still valid.
 func (h *History) recordHold(target *status.Target, node string, start, now time.Time) time.Time {
 	update := newRecord(target, node)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	// Rounding up ensures that a hold is never shorter than HoldDuration.
-	update.HoldStartTime = timestamp(latest(start.Add(time.Second-1), h.records[keyOf(update)].LastSeenTime.Time))
-	return h.updateLocked(update, now).HoldStartTime.Time
+
+	// Timestamps have a precision of one second. Rounding up ensures that a hold is never shorter than HoldDuration.
+	roundedUp := start.Add(time.Second - time.Nanosecond).Truncate(time.Second)
+	lastSeen := h.records[keyOf(update)].LastSeenTime.Time
+	update.HoldStartTime = timestamp(latest(roundedUp, lastSeen))
+	record := h.updateLocked(update, now)
+	return record.HoldStartTime.Time
 }
 
-// isHeld reports whether a node has a hold that has not expired.
+// isHeld reports whether a node has a maxStale hold that has not expired.
 func (h *History) isHeld(target *status.Target, node string, now time.Time) bool {
+	key := keyOf(newRecord(target, node))
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return now.Sub(h.records[keyOf(newRecord(target, node))].HoldStartTime.Time) < HoldDuration
+	holdStart := h.records[key].HoldStartTime
+	return !holdStart.IsZero() && now.Sub(holdStart.Time) < HoldDuration
 }
 
-// updateLocked merges a local update, and renews the record if necessary. The caller must hold h.mu.
+// updateLocked merges update into the record of the same node, and returns the result. It sets LastUpdateTime if the
+// record has changed, and also every historyRenewal, so that a record in use does not expire. The caller must hold h.mu.
 func (h *History) updateLocked(update v1alpha1.PendingNode, now time.Time) v1alpha1.PendingNode {
 	current := h.records[keyOf(update)]
 	record := mergeRecords(update, current)
@@ -120,50 +144,74 @@ func (h *History) storeLocked(record v1alpha1.PendingNode) {
 	if h.records == nil {
 		h.records = map[historyKey]v1alpha1.PendingNode{}
 	}
-	if _, ok := h.records[keyOf(record)]; ok || len(h.records) < maxHistoryRecords {
-		h.records[keyOf(record)] = record
+	key := keyOf(record)
+	_, exists := h.records[key]
+	if exists || len(h.records) < maxHistoryRecords {
+		h.records[key] = record
 	}
 }
 
-// Merge adds persisted records, except those with times too far in the future, and drops expired ones. It returns as
-// many records as fit in a SweepReport, and whether it learned anything that can change a decision.
+// Merge adds the records of a SweepReport to the History, except those with times too far in the future, and drops
+// expired records. It returns the records to write back, limited to as many as fit in a SweepReport. learned is true if
+// a name became known or the start of a hold changed, either of which can change a decision.
 func (h *History) Merge(persisted []v1alpha1.PendingNode, now time.Time) (records []v1alpha1.PendingNode, learned bool) {
-	expired := func(_ historyKey, r v1alpha1.PendingNode) bool {
-		return now.Sub(r.LastUpdateTime.Time).Abs() >= historyTTL
-	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	maps.DeleteFunc(h.records, expired)
+	maps.DeleteFunc(h.records, func(_ historyKey, record v1alpha1.PendingNode) bool { return isExpired(record, now) })
+
 	for _, record := range persisted {
-		plausible := latest(record.HoldStartTime.Time, record.LastSeenTime.Time).Sub(now) < maxClockSkew
-		if key := keyOf(record); plausible && !expired(key, record) {
-			before := h.records[key]
-			h.storeLocked(mergeRecords(record, before))
-			after := h.records[key]
-			learned = learned || after.Known != before.Known || after.HoldStartTime != before.HoldStartTime
+		if isExpired(record, now) || hasFutureTime(record, now) {
+			continue
+		}
+		key := keyOf(record)
+		before := h.records[key]
+		h.storeLocked(mergeRecords(record, before))
+		after := h.records[key]
+		if after.Known != before.Known || after.HoldStartTime != before.HoldStartTime {
+			learned = true
 		}
 	}
 
-	records = slices.SortedFunc(maps.Values(h.records), func(a, b v1alpha1.PendingNode) int {
-		// Holds come first, because losing one could remove entries early.
-		return cmp.Or(
-			b.HoldStartTime.Compare(a.HoldStartTime.Time),
-			b.LastUpdateTime.Compare(a.LastUpdateTime.Time),
-			strings.Compare(a.Name, b.Name),
-			strings.Compare(a.Target, b.Target),
-		)
-	})
+	records = slices.SortedFunc(maps.Values(h.records), compareByPriority)
+	return truncateRecords(records), learned
+}
+
+// isExpired reports whether the last update of a record is at least historyTTL in the past or in the future.
+func isExpired(record v1alpha1.PendingNode, now time.Time) bool {
+	return now.Sub(record.LastUpdateTime.Time).Abs() >= historyTTL
+}
+
+// hasFutureTime reports whether HoldStartTime or LastSeenTime is further in the future than clock skew can explain.
+func hasFutureTime(record v1alpha1.PendingNode, now time.Time) bool {
+	newest := latest(record.HoldStartTime.Time, record.LastSeenTime.Time)
+	return newest.Sub(now) >= maxClockSkew
+}
+
+// compareByPriority orders the records that are most important to persist first. Those are the most recent holds, because
+// losing one could remove entries early, and then the most recently updated records. Names break ties.
+func compareByPriority(a, b v1alpha1.PendingNode) int {
+	return cmp.Or(
+		b.HoldStartTime.Compare(a.HoldStartTime.Time),
+		b.LastUpdateTime.Compare(a.LastUpdateTime.Time),
+		strings.Compare(a.Name, b.Name),
+		strings.Compare(a.Target, b.Target),
+	)
+}
+
+// truncateRecords returns the longest prefix of records whose estimated JSON size is within maxHistoryBytes.
+func truncateRecords(records []v1alpha1.PendingNode) []v1alpha1.PendingNode {
 	size := 0
 	for i, record := range records {
 		size += recordOverhead + len(record.Name) + len(record.Target)
 		if size > maxHistoryBytes {
-			return records[:i], learned
+			return records[:i]
 		}
 	}
-	return records, learned
+	return records
 }
 
-// mergeRecords combines two records for the same node. The earliest hold since the node was last seen wins.
+// mergeRecords combines two records for the same node. The name is known if either record has it as known, and the later
+// LastSeenTime and LastUpdateTime win. Of the holds that did not start before the node was last seen, the earlier wins.
 func mergeRecords(a, b v1alpha1.PendingNode) v1alpha1.PendingNode {
 	merged := v1alpha1.PendingNode{
 		Name:           a.Name,
@@ -173,8 +221,10 @@ func mergeRecords(a, b v1alpha1.PendingNode) v1alpha1.PendingNode {
 		LastUpdateTime: timestamp(latest(a.LastUpdateTime.Time, b.LastUpdateTime.Time)),
 	}
 	for _, start := range []metav1.Time{a.HoldStartTime, b.HoldStartTime} {
-		valid := !start.IsZero() && !start.Before(&merged.LastSeenTime)
-		if valid && (merged.HoldStartTime.IsZero() || start.Before(&merged.HoldStartTime)) {
+		if start.IsZero() || start.Before(&merged.LastSeenTime) {
+			continue
+		}
+		if merged.HoldStartTime.IsZero() || start.Before(&merged.HoldStartTime) {
 			merged.HoldStartTime = timestamp(start.Time)
 		}
 	}

@@ -2,7 +2,6 @@ package sweep
 
 import (
 	"encoding/json"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -14,12 +13,13 @@ import (
 	"github.com/unstale/unstale/status/api/v1alpha1"
 )
 
-// changeOwner starts a Reconciler that shares only the persisted history with the previous one.
+// changeOwner simulates another agent taking over the target. It starts a new Reconciler, which receives only the records
+// of the previous one's History, after a round trip through JSON as in a SweepReport.
 func (f *fixture) changeOwner() {
 	f.Helper()
-	records, _ := f.reconciler.opts.History.Merge(nil, f.clock.Now())
+	encoded := must(json.Marshal(f.historyRecords()))
 	var persisted []v1alpha1.PendingNode
-	if err := json.Unmarshal(must(json.Marshal(records)), &persisted); err != nil {
+	if err := json.Unmarshal(encoded, &persisted); err != nil {
 		f.Fatal(err)
 	}
 	f.opts.History = &History{}
@@ -27,62 +27,106 @@ func (f *fixture) changeOwner() {
 	f.start()
 }
 
-// Removals are held for an hour if too many items are stale, as after an accidental mass deletion (deckhouse#20743).
+// historyRecords returns the records that an agent would write to the SweepReport now.
+func (f *fixture) historyRecords() []v1alpha1.PendingNode {
+	records, _ := f.reconciler.opts.History.Merge(nil, f.clock.Now())
+	return records
+}
+
+// TestMaxStale verifies that removals wait for an hour instead of the grace period if too many items are stale, as after
+// an accidental mass deletion (deckhouse#20743).
 func TestMaxStale(t *testing.T) {
-	f := newFixture(t, 6, "")
+	f := newFixture(t, liveNodes(6), noWidget)
 	for _, tc := range []struct {
+		name                  string
 		stale, live, maxStale int
-		want                  time.Duration
+		wantHold              bool
 	}{
-		{6, 6, 50, time.Minute}, {7, 6, 50, time.Hour}, {4, 1, 50, time.Minute}, {5, 1, 50, time.Hour},
-		{5, 0, 100, time.Minute}, {7, 6, 0, time.Hour},
+		{name: "at the limit", stale: 6, live: 6, maxStale: 50, wantHold: false},
+		{name: "above the limit", stale: 7, live: 6, maxStale: 50, wantHold: true},
+		{name: "fewer than five stale items", stale: 4, live: 1, maxStale: 50, wantHold: false},
+		{name: "five stale items", stale: 5, live: 1, maxStale: 50, wantHold: true},
+		{name: "no limit", stale: 5, live: 0, maxStale: 100, wantHold: false},
+		{name: "unset limit defaults to 50", stale: 7, live: 6, maxStale: 0, wantHold: true},
 	} {
-		f.applyWidget("default", statusWithKeys(numbered("live-%d", tc.live), numbered("gone-%d", tc.stale)))
+		f.applyWidget("default", statusWithKeys(liveNodes(tc.live), numbered("gone-%d", tc.stale)))
 		f.target.MaxStale = tc.maxStale
 		f.start()
-		expectEqual(t, fmt.Sprintf("%+v: held", tc), f.sweep().Report.State == status.TooManyStale, tc.want == time.Hour)
-		f.sweepAfter(tc.want - 1)
-		expectEqual(t, fmt.Sprintf("%+v: entries", tc), len(f.remaining()), tc.live+tc.stale)
-		f.sweepAfter(1)
-		f.expectRemaining(numbered("live-%d", tc.live)...)
+		wantDelay := gracePeriod
+		if tc.wantHold {
+			wantDelay = time.Hour
+		}
+
+		state := f.sweep().Report.State
+		expectEqual(t, tc.name+": TooManyStale", state == status.TooManyStale, tc.wantHold)
+
+		f.sweepAfter(wantDelay - time.Nanosecond)
+		expectEqual(t, tc.name+": entries just before the end of the delay", len(f.remaining()), tc.live+tc.stale)
+
+		f.sweepAfter(time.Nanosecond)
+		f.expectRemaining(liveNodes(tc.live)...)
 	}
 }
 
+// TestHoldSurvivesOwnerChanges verifies that the one-hour delay for exceeding maxStale neither restarts nor ends early
+// when another agent takes over the target.
 func TestHoldSurvivesOwnerChanges(t *testing.T) {
-	forEachKind(t, 1, append(numbered("gone-%d", 5), "live-0"), func(f *fixture) {
+	const timePerOwner = 20 * time.Minute
+	items := append(numbered("gone-%d", 5), "live-0")
+	forEntriesAndObjects(t, liveNodes(1), items, func(f *fixture) {
 		f.target.MaxStale = 50
-		for remaining := time.Hour; remaining > 0; remaining -= 20 * time.Minute {
+		for remaining := time.Hour; remaining > 0; remaining -= timePerOwner {
 			expectEqual(f, "RequeueAfter", f.sweep().RequeueAfter, remaining)
-			f.expectState(f.sweepAfter(10*time.Minute), status.TooManyStale)
-			f.clock.Step(10 * time.Minute)
+			f.expectState(f.sweepAfter(timePerOwner/2), status.TooManyStale)
+			f.clock.Step(timePerOwner / 2)
 			f.changeOwner()
 		}
 		f.expectNoWrites()
-		_, elapsed := f.drain()
-		expectEqual(f, "grace period of the last owner", elapsed, time.Minute)
+
+		// The hour has passed, but the last owner must still observe a grace period of its own.
+		_, elapsed := f.sweepUntilIdle()
+		expectEqual(f, "grace period of the last owner", elapsed, gracePeriod)
 		f.expectRemaining("live-0")
 	})
 }
 
+// TestSecondMassDeletionGetsFullHold verifies that Nodes that are deleted late in the maxStale hold of an earlier mass
+// deletion get a full hour of their own, even after a change of owner.
 func TestSecondMassDeletionGetsFullHold(t *testing.T) {
-	nodes := numbered("live-%d", 11)
-	first, second := nodes[1:6], nodes[6:]
+	nodes := liveNodes(11)
+	firstGroup, secondGroup := nodes[1:6], nodes[6:] // live-0 is never deleted
 	for name, deleteAgain := range map[string]func(*fixture){
-		"other Nodes":                         func(f *fixture) { f.deleteNodes(second...) },
-		"same Nodes, observed by a reconcile": func(f *fixture) { f.createNodes(first...); f.sweep(); f.deleteNodes(first...) },
-		"same Nodes, observed by the watch":   func(f *fixture) { f.createNodes(first...); f.deleteNodes(first...); f.sweep() },
+		"other Nodes": func(f *fixture) {
+			f.deleteNodes(secondGroup...)
+		},
+		"same Nodes, observed by a reconcile": func(f *fixture) {
+			f.createNodes(firstGroup...)
+			f.sweep()
+			f.deleteNodes(firstGroup...)
+		},
+		"same Nodes, observed by the watch": func(f *fixture) {
+			f.createNodes(firstGroup...)
+			f.deleteNodes(firstGroup...)
+			f.sweep()
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(t, len(nodes), statusWithKeys(nodes))
+			// The first mass deletion starts a hold.
+			f := newFixture(t, nodes, statusWithKeys(nodes))
 			f.target.MaxStale = 30
-			f.deleteNodes(first...)
+			f.deleteNodes(firstGroup...)
 			f.expectState(f.sweep(), status.TooManyStale)
-			outdated, _ := f.reconciler.opts.History.Merge(nil, f.clock.Now())
+			outdatedRecords := f.historyRecords()
+
+			// The second follows shortly before that hold ends. The new owner also receives the records of the first
+			// hold, which must not shorten the second.
 			f.clock.Step(50 * time.Minute)
 			deleteAgain(f)
 			f.changeOwner()
-			f.opts.History.Merge(outdated, f.clock.Now())
+			f.opts.History.Merge(outdatedRecords, f.clock.Now())
 			f.sweep()
+
+			// A sweep shortly before the end of the second hour must leave the five entries for the final sweep.
 			f.sweepAfter(time.Hour - BatchInterval)
 			result := f.sweepAfter(BatchInterval)
 			expectEqual(t, "removed at the end of the second hold", result.Report.Removed(), 5)
@@ -90,71 +134,97 @@ func TestSecondMassDeletionGetsFullHold(t *testing.T) {
 	}
 }
 
+// TestKnownNamesSurviveOwnerChange verifies that a new owner of an untrusted target removes the item of a Node that only
+// the previous owner has seen, after a full grace period of its own. It keeps "default", which was never a Node.
 func TestKnownNamesSurviveOwnerChange(t *testing.T) {
-	forEachKind(t, 2, []string{"live-0", "live-1", "default"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(2), itemsFor("live-0", "live-1", "default"), func(f *fixture) {
 		f.target.Trusted = false
 		f.start()
 		f.deleteNodes("live-1")
 		f.sweep()
-		f.clock.Step(30 * time.Second)
+
+		f.clock.Step(gracePeriod / 2)
 		f.changeOwner()
-		_, elapsed := f.drain()
-		expectEqual(f, "grace period of the new owner", elapsed, time.Minute)
+		_, elapsed := f.sweepUntilIdle()
+		expectEqual(f, "grace period of the new owner", elapsed, gracePeriod)
 		f.expectRemaining("default", "live-0")
 	})
 }
 
-func TestHistoryMergeIsCommutativeAndIdempotent(t *testing.T) {
-	rng := rand.New(rand.NewPCG(1, 2))
+// randomRecords returns up to three records. They use few distinct names and times, so that two results often overlap.
+// A quarter of the times are unset, and the others are up to 3.5 hours old, so that some records have expired.
+func randomRecords(rng *rand.Rand) []v1alpha1.PendingNode {
 	randomTime := func() metav1.Time {
 		if rng.IntN(4) == 0 {
 			return metav1.Time{}
 		}
-		return metav1.NewTime(startTime.Add(-time.Duration(rng.IntN(8)) * 30 * time.Minute))
+		age := time.Duration(rng.IntN(8)) * 30 * time.Minute
+		return metav1.NewTime(startTime.Add(-age))
 	}
-	randomRecords := func() (records []v1alpha1.PendingNode) {
-		for _, name := range numbered("n%d", rng.IntN(4)) {
-			records = append(records, v1alpha1.PendingNode{
-				Name: name, Target: []string{"", "", "pods"}[rng.IntN(3)], Known: rng.IntN(2) == 0,
-				HoldStartTime: randomTime(), LastSeenTime: randomTime(), LastUpdateTime: randomTime(),
-			})
-		}
-		return records
+	targets := []string{"", "", "pods"}
+
+	var records []v1alpha1.PendingNode
+	for _, name := range numbered("n%d", rng.IntN(4)) {
+		records = append(records, v1alpha1.PendingNode{
+			Name:           name,
+			Target:         targets[rng.IntN(len(targets))],
+			Known:          rng.IntN(2) == 0,
+			HoldStartTime:  randomTime(),
+			LastSeenTime:   randomTime(),
+			LastUpdateTime: randomTime(),
+		})
 	}
-	merge := func(a, b []v1alpha1.PendingNode) ([]v1alpha1.PendingNode, bool) {
-		var h History
-		h.Merge(a, startTime)
-		return h.Merge(b, startTime)
+	return records
+}
+
+// TestHistoryMergeIsCommutativeAndIdempotent verifies that the order in which two sets of records are merged does not
+// matter, and that merging one of them again changes nothing.
+func TestHistoryMergeIsCommutativeAndIdempotent(t *testing.T) {
+	merge := func(first, second []v1alpha1.PendingNode) (merged []v1alpha1.PendingNode, learnedFromSecond bool) {
+		var history History
+		history.Merge(first, startTime)
+		return history.Merge(second, startTime)
 	}
+	rng := rand.New(rand.NewPCG(1, 2))
 	for range 5000 {
-		a, b := randomRecords(), randomRecords()
+		a, b := randomRecords(rng), randomRecords(rng)
 		ab, _ := merge(a, b)
 		ba, _ := merge(b, a)
+		if !slices.Equal(ab, ba) {
+			t.Fatalf("Merge is not commutative:\na: %v\nb: %v\na+b: %v\nb+a: %v", a, b, ab, ba)
+		}
 		aba, learned := merge(ab, a)
-		if !slices.Equal(ab, ba) || !slices.Equal(ab, aba) || learned {
-			t.Fatalf("a: %v\nb: %v\na+b: %v\nb+a: %v\na+b+a: %v (learned: %t)", a, b, ab, ba, aba, learned)
+		if !slices.Equal(ab, aba) || learned {
+			t.Fatalf("Merge is not idempotent:\na: %v\nb: %v\na+b: %v\na+b+a: %v (learned: %t)", a, b, ab, aba, learned)
 		}
 	}
 }
 
-// A new owner waits for the rest of a hold even if the share of stale items no longer exceeds the limit. This happens
-// when replacement nodes join after a mass deletion.
+// TestNewOwnerContinuesHoldBelowMaxStale verifies that a new owner waits for the rest of the one-hour delay even if the
+// share of stale items no longer exceeds maxStale. This happens when replacement nodes join after a mass deletion.
 func TestNewOwnerContinuesHoldBelowMaxStale(t *testing.T) {
-	forEachKind(t, 1, append(numbered("gone-%d", 5), "live-0"), func(f *fixture) {
+	items := append(numbered("gone-%d", 5), "live-0")
+	forEntriesAndObjects(t, liveNodes(1), items, func(f *fixture) {
 		f.target.MaxStale = 50
 		f.expectState(f.sweep(), status.TooManyStale)
 		f.clock.Step(20 * time.Minute)
+
+		// Five of six items are stale. Raising the limit above that share has the same effect as adding nodes.
 		f.target.MaxStale = 90
 		f.changeOwner()
-		_, elapsed := f.drain()
+		_, elapsed := f.sweepUntilIdle()
 		expectEqual(f, "remaining hold", elapsed, 40*time.Minute)
 		f.expectRemaining("live-0")
 	})
 }
 
+// TestMergeIgnoresFutureTimes verifies that Merge drops a record with a time far in the future, which could otherwise
+// delay removals indefinitely.
 func TestMergeIgnoresFutureTimes(t *testing.T) {
 	now := time.Now()
-	forged := v1alpha1.PendingNode{Name: "n1", LastUpdateTime: timestamp(now), LastSeenTime: timestamp(now.AddDate(1, 0, 0))}
-	records, _ := new(History).Merge([]v1alpha1.PendingNode{forged}, now)
+	nextYear := now.AddDate(1, 0, 0)
+	forged := v1alpha1.PendingNode{Name: "n1", LastUpdateTime: timestamp(now), LastSeenTime: timestamp(nextYear)}
+	var history History
+	records, _ := history.Merge([]v1alpha1.PendingNode{forged}, now)
 	expectEqual(t, "records", len(records), 0)
 }

@@ -12,110 +12,153 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
-// The items of a Node that is absent at every reconcile, but exists in between, are kept until it has been absent for a
-// full grace period.
+// TestFlappingNode verifies that the item of a Node that is absent at every reconcile, but exists in between, is kept
+// until the Node has been absent for a full grace period.
 func TestFlappingNode(t *testing.T) {
-	forEachKind(t, 1, []string{"live-0", "flapping"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "flapping"), func(f *fixture) {
+		// Six cycles of 20 seconds span two grace periods.
 		for range 6 {
-			f.expectFindings(f.sweepAfter(6*time.Second), "flapping=Wait/GracePeriodActive")
+			f.expectFindings(f.sweepAfter(6*time.Second), wantWait("flapping", verdict.GracePeriodActive))
 			f.createNodes("flapping")
 			f.clock.Step(14 * time.Second)
 			f.deleteNodes("flapping")
 		}
 		f.expectNoWrites()
-		_, elapsed := f.drain()
-		expectEqual(f, "grace period", elapsed, time.Minute)
+
+		_, elapsed := f.sweepUntilIdle()
+		expectEqual(f, "grace period", elapsed, gracePeriod)
 		f.expectRemaining("live-0")
 	})
 }
 
+// TestNodeReturnsDuringGracePeriod verifies that an item is kept if its Node registers just before the removal, either
+// under the same name or under a fully qualified form of it.
 func TestNodeReturnsDuringGracePeriod(t *testing.T) {
-	forEachKind(t, 1, []string{"live-0", "back", "short", "gone"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "back", "short", "gone"), func(f *fixture) {
 		f.expireGracePeriod()
 		f.createNodes("back", "short.example.net")
-		f.expectFindings(f.sweep(), "gone=Remove/NodeNotFound")
+		f.expectFindings(f.sweep(), wantRemove("gone", verdict.NodeNotFound))
+
+		// A new Reconciler, which finds the Nodes in its initial list, keeps the items too.
 		f.start()
-		f.sweepTwice()
+		f.sweepAcrossGracePeriod()
 		f.expectRemaining("back", "live-0", "short")
 	})
 }
 
-// Short, fully qualified and truncated names, hostname labels and IPs are kept. Names that are only similar are not.
+// TestAliases verifies that entries under another name of an existing Node are kept, and that entries whose names are
+// only similar are removed.
 func TestAliases(t *testing.T) {
-	long := "pool-" + strings.Repeat("a", 50) + "-" + strings.Repeat("b", 20)
-	aliases := []string{"live-0.example.net", "n1", "n1.example", "n1.example.net.more", "host-1", long[:40], long[:63], "10.0.0.1", "fd00::1"}
-	similarNames := []string{"live", "live-00", "n11", "n1.other", "n1.example.org", "host-11", long[:39], long[:45] + "x", long + "b", "10-0-0-1"}
-	f := newFixture(t, 1, statusWithKeys(aliases, similarNames))
-	f.createNodes("n1.example.net", long)
+	longName := "pool-" + strings.Repeat("a", 50) + "-" + strings.Repeat("b", 20)
+	aliases := []string{
+		"live-0.example.net", "n1.example.net.more", // more qualified than the Node's name
+		"n1", "n1.example", // less qualified
+		"host-1",                     // hostname label
+		longName[:40], longName[:63], // truncated to at least 40 characters
+		"10.0.0.1", "fd00::1", // could be the address of any Node
+	}
+	similarNames := []string{
+		"live", "live-00", "n11", "n1.other", "n1.example.org", "host-11",
+		longName[:39], longName[:45] + "x", longName + "b", "10-0-0-1",
+	}
+	f := newFixture(t, liveNodes(1), statusWithKeys(aliases, similarNames))
+	f.createNodes("n1.example.net", longName)
 	f.server.CreateNode(t, "labeled", map[string]string{corev1.LabelHostname: "host-1"})
-	f.drain()
+	f.sweepUntilIdle()
 	f.expectRemaining(aliases...)
 
-	f.deleteNodes("n1.example.net", long, "labeled")
-	f.drain()
+	// The aliases become stale together with their Nodes.
+	f.deleteNodes("n1.example.net", longName, "labeled")
+	f.sweepUntilIdle()
 	f.expectRemaining("live-0.example.net", "10.0.0.1", "fd00::1")
 }
 
+// TestNodesNamedByIP verifies that entries whose names are IP addresses are removed only if all Nodes are named by IP.
 func TestNodesNamedByIP(t *testing.T) {
-	f := newFixture(t, 1, statusWithKeys([]string{"10.0.0.1", "10.0.0.2", "10.0.0.11"}))
+	f := newFixture(t, liveNodes(1), statusWithKeys([]string{"10.0.0.1", "10.0.0.2", "10.0.0.11"}))
 	f.createNodes("10.0.0.1", "10.0.0.2")
 	f.start()
+
+	// Any IP could be the address of live-0. That Node could even be 10.0.0.2, registered under a new name.
 	f.deleteNodes("10.0.0.2")
-	// Either could be the address of live-0, which may be 10.0.0.2 registered under a new name.
-	f.expectFindings(f.sweepTwice(), "10.0.0.11=Keep/UnknownName", "10.0.0.2=Keep/UnknownName")
+	f.expectFindings(f.sweepAcrossGracePeriod(),
+		wantKeep("10.0.0.11", verdict.UnknownName),
+		wantKeep("10.0.0.2", verdict.UnknownName),
+	)
+
+	// Without live-0, the address of every Node is known from its name.
 	f.deleteNodes("live-0")
-	f.drain()
+	f.sweepUntilIdle()
 	f.expectRemaining("10.0.0.1")
 }
 
-// An untrusted target keeps names that were never observed as Nodes. They cause no requests and do not count toward the
-// size of a batch.
+// TestUntrustedTarget verifies that an untrusted target keeps names that were never observed as Nodes. Such names cause
+// no requests, and do not count toward the size of a batch.
 func TestUntrustedTarget(t *testing.T) {
 	kept := append(numbered("a-%d", 600), "default", "Team_C", "live-0")
-	f := newFixture(t, 2, statusWithKeys(kept, []string{"live-1"}))
-	f.target.Trusted, f.target.MaxRemovals = false, 1
+	f := newFixture(t, liveNodes(2), statusWithKeys(kept, []string{"live-1"}))
+	f.target.Trusted = false
+	f.target.MaxRemovals = 1
 	f.start()
+
 	f.deleteNodes("live-1")
-	f.expectState(f.sweepTwice(), status.OK)
+	f.expectState(f.sweepAcrossGracePeriod(), status.OK)
 	f.expectRemaining(kept...)
-	f.expectRequests("GET nodes", 2)
+	f.expectRequests("GET nodes", 2) // live-1, at the start of the grace period and before the write
 }
 
+// TestMemberProtectsItems verifies that the item of a deleted Node is kept until the node's agent has been absent from
+// gossip for a full grace period.
 func TestMemberProtectsItems(t *testing.T) {
-	forEachKind(t, 2, []string{"live-0", "live-1"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(2), itemsFor("live-0", "live-1"), func(f *fixture) {
+		// The item is kept for as long as the agent runs. Only the reason changes.
 		f.start()
-		f.tracker.SetMember("live-1", true)
+		f.agentJoins("live-1")
 		f.deleteNodes("live-1")
-		f.expectFindings(f.sweep(), "live-1=Keep/AgentRunning")
-		f.expectFindings(f.sweepAfter(48*time.Hour), "live-1=Keep/AgentWithoutNode")
-		f.tracker.SetMember("live-1", false)
+		f.expectFindings(f.sweep(), wantKeep("live-1", verdict.AgentRunning))
+		f.expectFindings(f.sweepAfter(48*time.Hour), wantKeep("live-1", verdict.AgentWithoutNode))
+
+		// The agent leaves, but returns briefly between two sweeps, which restarts the grace period.
+		f.agentLeaves("live-1")
 		f.expireGracePeriod()
-		f.tracker.SetMember("live-1", true)
-		f.tracker.SetMember("live-1", false)
-		f.expectFindings(f.sweep(), "live-1=Wait/GracePeriodActive")
-		f.sweepAfter(time.Minute)
+		f.agentJoins("live-1")
+		f.agentLeaves("live-1")
+		f.expectFindings(f.sweep(), wantWait("live-1", verdict.GracePeriodActive))
+
+		f.sweepAfter(gracePeriod)
 		f.expectRemaining("live-0")
 	})
 }
 
+func (f *fixture) agentJoins(node string)  { f.tracker.SetMember(node, true) }
+func (f *fixture) agentLeaves(node string) { f.tracker.SetMember(node, false) }
+
+// TestMemberDoesNotMakeNameKnown verifies that an untrusted target does not take a name for a node name just because a
+// gossip member had it.
 func TestMemberDoesNotMakeNameKnown(t *testing.T) {
-	forEachKind(t, 1, []string{"live-0", "default"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "default"), func(f *fixture) {
 		f.target.Trusted = false
 		f.start()
-		f.tracker.SetMember("default", true)
+		f.agentJoins("default")
 		f.sweep()
-		f.tracker.SetMember("default", false)
-		f.expectFindings(f.sweepTwice(), "default=Keep/UnknownName")
+		f.agentLeaves("default")
+
+		f.expectFindings(f.sweepAcrossGracePeriod(), wantKeep("default", verdict.UnknownName))
 		f.expectNoWrites()
 	})
 }
 
+// TestLiveReadRequiresStrictNotFound verifies that only the API server's NotFound for the requested Node confirms its
+// absence. After any other response, the entry is kept and the failure is reported, but other entries are still removed.
 func TestLiveReadRequiresStrictNotFound(t *testing.T) {
-	notFound := func(code int, kind, name string) *apiserver.Fault {
-		return jsonResponse(code, fmt.Sprintf(`{"kind":"Status","apiVersion":"v1","status":"Failure","code":404,"reason":"NotFound","details":{"kind":%q,"name":%q}}`, kind, name))
+	notFound := func(httpCode int, kind, name string) *apiserver.Fault {
+		const body = `{"kind":"Status","apiVersion":"v1","status":"Failure","code":404,"reason":"NotFound","details":%s}`
+		details := fmt.Sprintf(`{"kind":%q,"name":%q}`, kind, name)
+		return jsonResponse(httpCode, fmt.Sprintf(body, details))
 	}
 	for name, fault := range map[string]*apiserver.Fault{
 		"401":                   apiserver.StatusFault(401, metav1.StatusReasonUnauthorized, "unauthorized"),
@@ -141,86 +184,114 @@ func TestLiveReadRequiresStrictNotFound(t *testing.T) {
 		"302":                   {Status: 302},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(t, 1, `{nodes: {live-0: 1, gone-a: 1, gone-b: 1}}`)
+			f := newFixture(t, liveNodes(1), `{nodes: {live-0: 1, gone-a: 1, gone-b: 1}}`)
 			f.expireGracePeriod()
 			f.proxy.SetFault(onURL("GET nodes", "/gone-a", fault))
+
 			result := f.sweep()
-			f.expectFindings(result, "gone-a=Keep/Unconfirmed", "gone-b=Remove/NodeNotFound")
+			f.expectFindings(result,
+				wantKeep("gone-a", verdict.Unconfirmed),
+				wantRemove("gone-b", verdict.NodeNotFound),
+			)
 			expectEqual(t, "failed", result.Report.State.Failed(), true)
 			f.expectRemaining("gone-a", "live-0")
 		})
 	}
 }
 
+// TestGracePeriodStartsWithLiveRead verifies that time does not count toward the grace period until a GET has confirmed
+// that the Node is absent.
 func TestGracePeriodStartsWithLiveRead(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	f.proxy.SetFault(apiserver.On("GET nodes", serverError).Times(1))
-	f.expectFindings(f.sweep(), "gone=Keep/Unconfirmed")
-	expectEqual(t, "RequeueAfter", f.sweepAfter(time.Hour).RequeueAfter, time.Minute)
+	f.expectFindings(f.sweep(), wantKeep("gone", verdict.Unconfirmed))
+
+	// An hour later, the GET succeeds, and the whole grace period still lies ahead.
+	expectEqual(t, "RequeueAfter", f.sweepAfter(time.Hour).RequeueAfter, gracePeriod)
 	f.expectNoWrites()
 }
 
+// TestLiveReadCatchesLaggingWatch verifies that the GET before the write protects the entry of a Node whose return the
+// watch has not reported, whether the entry uses the Node's name or its hostname label.
 func TestLiveReadCatchesLaggingWatch(t *testing.T) {
 	for _, key := range []string{"back", "back-hostname"} {
 		t.Run(key, func(t *testing.T) {
-			f := newFixture(t, 1, statusWithKeys([]string{key}))
+			f := newFixture(t, liveNodes(1), statusWithKeys([]string{key}))
 			f.server.CreateNode(t, "back", map[string]string{corev1.LabelHostname: "back-hostname"})
 			f.start()
 			f.deleteNodes("back")
 			f.expireGracePeriod()
+
 			f.stallWatches()
 			f.server.CreateNodes(t, "back")
-			f.expectFindings(f.sweep(), key+"=Keep/Unconfirmed")
+			f.expectFindings(f.sweep(), wantKeep(key, verdict.Unconfirmed))
+
+			// Because the GET found the Node, the grace period starts over when the Node is deleted again.
 			f.server.DeleteNode(t, "back")
-			expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, time.Minute)
+			expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, gracePeriod)
 			f.expectNoWrites()
 		})
 	}
 }
 
+// TestChangeBetweenLiveReadAndWrite verifies that a write is skipped, and its item deferred, if the final check of the
+// Node becomes invalid at the last moment.
 func TestChangeBetweenLiveReadAndWrite(t *testing.T) {
 	for name, change := range map[string]func(*fixture){
 		"Node returns":         func(f *fixture) { f.createNodes("gone") },
 		"alias appears":        func(f *fixture) { f.createNodes("gone.example.net") },
-		"member joins":         func(f *fixture) { f.tracker.SetMember("gone", true) },
+		"member joins":         func(f *fixture) { f.agentJoins("gone") },
 		"last Node is deleted": func(f *fixture) { f.deleteNodes("live-0") },
 		"live read expires":    func(f *fixture) { f.clock.Step(6 * time.Second) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			forEachKind(t, 1, []string{"gone"}, func(f *fixture) {
-				f.opts.Undo.Save = func(...status.UndoRecord) error { change(f); return nil }
-				f.expectFindings(f.sweepTwice(), "gone=Wait/BatchFull")
+			forEntriesAndObjects(t, liveNodes(1), itemsFor("gone"), func(f *fixture) {
+				// The undo record is saved between the live read and the write.
+				f.opts.Undo.Save = func(...status.UndoRecord) error {
+					change(f)
+					return nil
+				}
+				f.expectFindings(f.sweepAcrossGracePeriod(), wantWait("gone", verdict.BatchFull))
 				f.expectNoWrites()
 			})
 		})
 	}
 }
 
+// TestWriteDeadline verifies that a write must complete within six seconds of the start of the preceding GET of the Node.
 func TestWriteDeadline(t *testing.T) {
-	if maxFinalConfirmationAge+confirmBudget+kube.CheckTimeout+minWriteTime > writeWindow {
+	slowestConfirmation := maxFinalConfirmationAge + confirmBudget + kube.CheckTimeout
+	if slowestConfirmation+minWriteTime > writeWindow {
 		t.Error("one slow live read leaves no time for the write")
 	}
-	forEachKind(t, 1, []string{"gone"}, func(f *fixture) {
+
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("gone"), func(f *fixture) {
 		f.expireGracePeriod()
-		f.proxy.SetFault(apiserver.On("GET nodes", runBefore(func() { f.clock.Step(6 * time.Second) })))
+
+		// A GET that takes all six seconds prevents the write.
+		slowRead := runBefore(func() { f.clock.Step(6 * time.Second) })
+		f.proxy.SetFault(apiserver.On("GET nodes", slowRead))
 		f.sweep()
 		f.expectNoWrites()
 
-		// The time of a slow live read is deducted from the timeout of the write.
+		// A GET that takes five seconds leaves one for the write, which hangs and times out.
 		f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 			if apiserver.Class(r) == "GET nodes" {
 				f.clock.Step(5 * time.Second)
 			}
-			return &apiserver.Fault{Hang: r.Method != http.MethodGet}
+			isWrite := r.Method != http.MethodGet
+			return &apiserver.Fault{Hang: isWrite}
 		})
 		f.expectState(f.sweep(), status.Unavailable)
-		for _, r := range append(f.proxy.Matching(patchWidget), f.proxy.Matching(deleteWidget)...) {
-			if timeout, _ := time.ParseDuration(r.Query.Get("timeout")); timeout <= 0 || timeout > time.Second {
-				f.Errorf("got server-side timeout %s, want at most 1s", timeout)
+		writes := append(f.proxy.Matching(patchWidget), f.proxy.Matching(deleteWidget)...)
+		for _, write := range writes {
+			timeout, err := time.ParseDuration(write.Query.Get("timeout"))
+			if err != nil || timeout <= 0 || timeout > time.Second {
+				f.Errorf("got server-side timeout %q, want at most 1s", write.Query.Get("timeout"))
 			}
 		}
 
-		// A retry repeats the live read.
+		// The retry repeats the GET, and so finds a Node that the watch has not reported.
 		f.proxy.SetFault(nil)
 		f.stallWatches()
 		f.server.CreateNodes(f, "gone")
@@ -229,21 +300,32 @@ func TestWriteDeadline(t *testing.T) {
 	})
 }
 
-// Nothing is removed while the API server has no Nodes, because it may have been restored from an empty backup
-// (kubescape/node-agent#963).
+// TestNoNodes verifies that nothing is removed while the API server has no Nodes, because it may have been restored from
+// an empty backup (kubescape/node-agent#963).
 func TestNoNodes(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	f.expireGracePeriod()
+
+	// Without the last Node, even an entry whose grace period has expired is kept.
 	f.deleteNodes("live-0")
-	f.expectFindings(f.sweepTwice(), "gone=Keep/Unconfirmed", "live-0=Keep/Unconfirmed")
+	f.expectFindings(f.sweepAcrossGracePeriod(),
+		wantKeep("gone", verdict.Unconfirmed),
+		wantKeep("live-0", verdict.Unconfirmed),
+	)
+
+	// When a Node appears, the grace period starts over.
 	f.createNodes("live-0")
-	f.expectFindings(f.sweep(), "gone=Wait/GracePeriodActive")
+	f.expectFindings(f.sweep(), wantWait("gone", verdict.GracePeriodActive))
+
+	// A Reconciler that starts without any Nodes removes nothing either.
 	f.deleteNodes("live-0")
 	f.start()
-	f.expectState(f.sweepTwice(), status.Unavailable, "lists no Node at all")
+	f.expectState(f.sweepAcrossGracePeriod(), status.Unavailable, "lists no Node at all")
 	f.expectNoWrites()
 }
 
+// TestIncompleteNodeList verifies that a Node on the second page of a list is not taken for deleted if that page cannot
+// be read. The sweep must fail instead.
 func TestIncompleteNodeList(t *testing.T) {
 	for name, secondPage := range map[string]*apiserver.Fault{
 		"complete":       nil,
@@ -255,23 +337,30 @@ func TestIncompleteNodeList(t *testing.T) {
 		"repeated token": metadataList("again", ""),
 	} {
 		t.Run(name, func(t *testing.T) {
-			// The live read does not protect an alias.
-			f := newFixture(t, 2, `{nodes: {live-1.example.net: 1}}`)
+			// The entry is an alias of live-1, which is on the second page.
+			f := newFixture(t, liveNodes(2), `{nodes: {live-1.example.net: 1}}`)
 			f.proxy.SetFault(paginate("LIST nodes", secondPage))
-			expectEqual(t, "failed", f.sweepTwice().Report.State.Failed(), secondPage != nil)
+
+			result := f.sweepAcrossGracePeriod()
+			wantFailure := secondPage != nil
+			expectEqual(t, "failed", result.Report.State.Failed(), wantFailure)
 			f.expectNoWrites()
 		})
 	}
 }
 
-// paginate limits the first page of a list to one item, and injects a fault into later pages.
+// paginate limits the first page of each list of a class to one item, and injects fault into the later pages. If fault
+// is nil, those pages are served normally.
 func paginate(class string, fault *apiserver.Fault) apiserver.FaultFunc {
 	return func(r *http.Request) *apiserver.Fault {
-		switch query := r.URL.Query(); {
-		case apiserver.Class(r) != class:
-		case query.Has("continue"):
+		if apiserver.Class(r) != class {
+			return nil
+		}
+		query := r.URL.Query()
+		if query.Has("continue") {
 			return fault
-		case query.Has("limit"):
+		}
+		if query.Has("limit") {
 			query.Set("limit", "1")
 			r.URL.RawQuery = query.Encode()
 		}
@@ -291,42 +380,62 @@ func (f *fixture) repairWatch() {
 	f.waitFor("the watch to recover", func() bool { return f.tracker.WatchErr() == nil })
 }
 
+// TestResumedWatchKeepsGracePeriod verifies that a watch that resumes without a relist preserves grace periods, except
+// for Nodes that existed while it was down.
 func TestResumedWatchKeepsGracePeriod(t *testing.T) {
-	f := newFixture(t, 2, `{nodes: {live-0: 1, live-1: 1, flapping: 1}}`)
+	f := newFixture(t, liveNodes(2), `{nodes: {live-0: 1, live-1: 1, flapping: 1}}`)
 	f.start()
-	f.deleteNodes("live-1") // the Reflector relists after a short watch without events
+	// This also sends the watch an event. Without one, the Reflector would relist after such a short watch.
+	f.deleteNodes("live-1")
 	f.expireGracePeriod()
+
+	// Nothing is removed while the watch is down.
 	f.breakWatch(apiserver.StatusFault(429, metav1.StatusReasonTooManyRequests, "busy"))
 	result := f.sweep()
 	f.expectState(result, status.Unavailable, "watch nodes")
-	f.expectFindings(result, "flapping=Keep/Unconfirmed", "live-1=Keep/Unconfirmed")
+	f.expectFindings(result, wantKeep("flapping", verdict.Unconfirmed), wantKeep("live-1", verdict.Unconfirmed))
 	f.expectNoWrites()
 
+	// The resumed watch delivers the events that it missed, which restart the grace period of only that Node.
 	f.server.CreateNodes(t, "flapping")
 	f.server.DeleteNode(t, "flapping")
 	f.repairWatch()
-	f.waitFor("the missed events", func() bool { return !f.reconciler.source.Lookup("flapping").LastSeen.IsZero() })
-	f.expectFindings(f.sweep(), "flapping=Wait/GracePeriodActive", "live-1=Remove/NodeNotFound")
+	f.waitFor("the missed events", func() bool {
+		observation := f.reconciler.source.Lookup("flapping")
+		return !observation.LastSeen.IsZero()
+	})
+	f.expectFindings(f.sweep(),
+		wantWait("flapping", verdict.GracePeriodActive),
+		wantRemove("live-1", verdict.NodeNotFound),
+	)
 	f.expectRequests("LIST nodes", 1)
 }
 
+// TestRelistRestartsGracePeriodButNotHold verifies that a relist of the Nodes, after which events may have been missed,
+// restarts grace periods but not the one-hour delay for exceeding maxStale.
 func TestRelistRestartsGracePeriodButNotHold(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	// The default Widget has one stale entry. A second Widget has five, and exceeds maxStale.
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	f.applyWidget("held", statusWithKeys(numbered("held-%d", 5)))
 	f.target.MaxStale = 50
 	f.sweep()
+
+	// The watch fails for half an hour with 410 Gone, which forces a relist.
 	f.breakWatch(expiredError)
 	f.expectState(f.sweepAfter(30*time.Minute), status.Unavailable)
 	f.repairWatch()
-	expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, time.Minute)
+
+	expectEqual(t, "RequeueAfter", f.sweep().RequeueAfter, gracePeriod)
 	f.expectNoWrites()
-	removed, elapsed := f.drain()
+	removed, elapsed := f.sweepUntilIdle()
 	expectEqual(t, "removed", removed, 6)
 	expectEqual(t, "rest of the hold", elapsed, 30*time.Minute)
 }
 
+// TestLiveReadChecksShortNamesOfUnknownNode verifies that an item with a fully qualified name is kept if a Node registers
+// under the short form of that name, even before the watch reports it.
 func TestLiveReadChecksShortNamesOfUnknownNode(t *testing.T) {
-	forEachKind(t, 1, []string{"late.example.net", "live-0"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("late.example.net", "live-0"), func(f *fixture) {
 		f.expireGracePeriod()
 		f.stallWatches()
 		f.server.CreateNodes(f, "late")

@@ -20,400 +20,619 @@ import (
 
 var byLabel = status.NodeNameSource{Label: "node"}
 
-// newObjectFixture returns a fixture whose target consists of objects that are named after their nodes.
-func newObjectFixture(t *testing.T, nodes int, names ...string) *fixture {
+// newObjectFixture returns a fixture whose target consists of Widgets that are named after their nodes. It creates the
+// given Nodes, and a Widget for each name in objects.
+func newObjectFixture(t *testing.T, nodes []string, objects ...string) *fixture {
 	t.Helper()
-	f := newFixture(t, nodes, "")
-	f.target.Paths, f.target.Objects = nil, &status.Objects{NodeName: status.NodeNameSource{Name: true}, DeletesPerSecond: 1000}
-	f.createObjects(names...)
+	f := newFixture(t, nodes, noWidget)
+	f.target.Paths = nil
+	f.target.Objects = &status.Objects{
+		NodeName:         status.NodeNameSource{Name: true},
+		DeletesPerSecond: 1000, // the rate limiter uses the real clock
+	}
+	f.createObjects(objects...)
 	return f
 }
 
-// createObjects creates objects that can be selected both by name and by label.
+// createObjects creates a Widget for each node, with the node name both as its name and in the label "node".
 func (f *fixture) createObjects(nodes ...string) {
 	for _, node := range nodes {
 		f.applyObject(node, "labels: {node: "+node+"}", "")
 	}
 }
 
+// ownerRef returns an owner reference in YAML flow style.
 func ownerRef(apiVersion, kind, name string, uid types.UID) string {
 	return fmt.Sprintf("{apiVersion: %q, kind: %s, name: %q, uid: %q}", apiVersion, kind, name, uid)
 }
 
+// ownedBy returns the metadata field ownerReferences in YAML flow style.
 func ownedBy(refs ...string) string { return "ownerReferences: [" + strings.Join(refs, ", ") + "]" }
+
+// staleUID is the UID in references to owners that were deleted or replaced. No object has it.
+const staleUID = "u"
 
 // createOwnerPod returns an owner reference to a new pod named "owner".
 func (f *fixture) createOwnerPod() string {
-	return ownerRef("v1", "Pod", "owner", f.server.CreatePod(f, f.target.Namespace, "owner", "gone", nil).GetUID())
+	pod := f.server.CreatePod(f, f.target.Namespace, "owner", "gone", nil)
+	return ownerRef("v1", "Pod", "owner", pod.GetUID())
 }
 
+// TestNodeNameSources verifies, for each field that can hold an object's node name, that the objects of a deleted node are
+// removed, and that objects of a live node or without a node name are kept.
 func TestNodeNameSources(t *testing.T) {
+	// Each case is a template of an object, in which NODE stands for the node name.
 	for field, tc := range map[string]struct{ metadata, spec string }{
 		"metadata.labels.node":          {metadata: "labels: {node: NODE}"},
 		"metadata.annotations.node":     {metadata: "annotations: {node: NODE}"},
-		"metadata.ownerReferences.Node": {metadata: ownedBy(ownerRef("v1", "Node", "NODE", "u"))},
+		"metadata.ownerReferences.Node": {metadata: ownedBy(ownerRef("v1", "Node", "NODE", staleUID))},
 		"spec.nodeName":                 {spec: "spec: {nodeName: NODE}"},
 	} {
 		t.Run(field, func(t *testing.T) {
-			f := newObjectFixture(t, 1)
+			f := newObjectFixture(t, liveNodes(1))
 			f.target.Objects.NodeName = status.NodeNameSource{Field: strings.Split(field, ".")}
-			for name, node := range map[string]string{"a": "live-0", "b": "gone", "c": "gone"} {
-				f.applyObject(name, strings.ReplaceAll(tc.metadata, "NODE", node), strings.ReplaceAll(tc.spec, "NODE", node))
+			for name, node := range map[string]string{"live": "live-0", "stale-a": "gone", "stale-b": "gone"} {
+				metadata := strings.ReplaceAll(tc.metadata, "NODE", node)
+				spec := strings.ReplaceAll(tc.spec, "NODE", node)
+				f.applyObject(name, metadata, spec)
 			}
-			f.applyObject("d", "labels: {other: gone}, "+ownedBy(ownerRef("v1", "Pod", "gone", "u")), "spec: {nodeName: {a: b}}")
-			f.applyObject("e", "", "")
-			removed, _ := f.drain()
+			// This object has another label, an owner of another kind, and a nodeName that is not a string.
+			podOwner := ownedBy(ownerRef("v1", "Pod", "gone", staleUID))
+			f.applyObject("lookalike", "labels: {other: gone}, "+podOwner, "spec: {nodeName: {a: b}}")
+			f.applyObject("empty", "", "")
+
+			removed, _ := f.sweepUntilIdle()
 			expectEqual(t, "removed", removed, 2)
-			f.expectRemaining("a", "d", "e")
+			f.expectRemaining("live", "lookalike", "empty")
 		})
 	}
 }
 
+// TestObjectProtection verifies which finalizers, annotations and owners keep an object whose Node does not exist, and the
+// reason that is reported for each.
 func TestObjectProtection(t *testing.T) {
-	f := newObjectFixture(t, 1)
-	f.target.Objects.KeepAnnotation, f.target.Objects.KeepValue = "keep", "always"
+	f := newObjectFixture(t, liveNodes(1))
+	f.target.Objects.KeepAnnotation = "keep"
+	f.target.Objects.KeepValue = "always"
 	f.applyObject("live-0", "", "")
-	livePod, deletedPod := f.createOwnerPod(), ownerRef("v1", "Pod", "deleted", "u")
-	liveNode := ownerRef("v1", "Node", "live-0", f.server.Get(t, kube.Nodes, "", "live-0").GetUID())
-	widgetUID := f.server.Get(t, f.target.Resource, f.target.Namespace, "live-0").GetUID()
-	type testCase struct {
-		metadata string
-		want     verdict.Reason
-	}
-	cases := map[string]testCase{
-		"finalizer":        {"finalizers: [example.com/f]", verdict.HasFinalizers},
-		"terminating":      {"finalizers: [example.com/f]", verdict.DeletionInProgress},
-		"keep-if":          {"annotations: {keep: always}", verdict.KeepIfMatched},
-		"keep-if-mismatch": {"annotations: {keep: never}", verdict.NodeNotFound},
-		"annotated":        {`annotations: {unstale.dev/keep: "true"}`, verdict.KeptByAnnotation},
-		"deleted-owner":    {ownedBy(deletedPod), verdict.NodeNotFound},
-		"replaced-owner":   {ownedBy(deletedPod, ownerRef("v1", "Pod", "owner", "old")), verdict.NodeNotFound},
-		"first-owner":      {ownedBy(livePod, deletedPod), verdict.OwnerExists},
-		"last-owner":       {ownedBy(deletedPod, livePod), verdict.OwnerExists},
-		"daemonset":        {ownedBy(ownerRef("apps/v1", "DaemonSet", "d", "u")), verdict.NodeNotFound},
-		"own-node":         {ownedBy(ownerRef("v1", "Node", "own-node", "u")), verdict.NodeNotFound},
-		"deleted-node":     {ownedBy(ownerRef("v1", "Node", "deleted", "u")), verdict.NodeNotFound},
-		"replaced-node":    {ownedBy(ownerRef("v1", "Node", "live-0", "old")), verdict.NodeNotFound},
-		"two-nodes":        {ownedBy(ownerRef("v1", "Node", "two-nodes", "u"), liveNode), verdict.OwnerExists},
-		"old-version":      {ownedBy(ownerRef("example.com/v1alpha1", "Widget", "live-0", widgetUID)), verdict.OwnerExists},
-		"old-version-gone": {ownedBy(ownerRef("example.com/v1alpha1", "Widget", "deleted", "u")), verdict.NodeNotFound},
-		"unknown-kind":     {ownedBy(ownerRef("v1", "Unknown", "x", "u")), verdict.Unconfirmed},
-		"unknown-group":    {ownedBy(ownerRef("unknown.example.com/v1", "Widget", "x", "u")), verdict.Unconfirmed},
-		"invalid-group":    {ownedBy(ownerRef("../v1", "Pod", "x", "u")), verdict.Unconfirmed},
-	}
-	for i, name := range []string{"../secrets/x", "..", "a/b", "%2e%2e", ".", "../../x"} {
-		cases[fmt.Sprint("invalid-name-", i)] = testCase{ownedBy(ownerRef("v1", "Pod", name, "u")), verdict.Unconfirmed}
-	}
-	kept := []string{"live-0"}
+
+	cases := f.newProtectionCases()
+	wantRemaining := []string{"live-0"}
 	for name, tc := range cases {
 		f.applyObject(name, tc.metadata, "")
 		if tc.want != verdict.NodeNotFound {
-			kept = append(kept, name)
+			wantRemaining = append(wantRemaining, name)
 		}
 	}
 	if err := f.resource().Delete(t.Context(), "terminating", metav1.DeleteOptions{}); err != nil {
 		t.Fatal(err)
 	}
-	result := f.sweepTwice()
+
+	result := f.sweepAcrossGracePeriod()
 	f.expectState(result, status.OK)
 	expectEqual(t, "findings", len(result.Report.Resources), len(cases))
 	for finding := range result.Report.Findings() {
 		expectEqual(t, finding.Key, finding.Reason, cases[finding.Key].want)
 	}
-	f.expectRemaining(kept...)
-	f.expectRequests("GET secrets", 0)
+	f.expectRemaining(wantRemaining...)
+	f.expectRequests("GET secrets", 0) // an owner's name must not redirect a request to another resource
 }
 
+// protectionCase is an object whose Node does not exist.
+type protectionCase struct {
+	metadata string
+	want     verdict.Reason // NodeNotFound if the object must be removed
+}
+
+// newProtectionCases returns the cases of TestObjectProtection by object name. It creates a pod to serve as an owner, and
+// expects a Node and a Widget named live-0 to exist.
+func (f *fixture) newProtectionCases() map[string]protectionCase {
+	nodeUID := f.server.Get(f, kube.Nodes, "", "live-0").GetUID()
+	widgetUID := f.server.Get(f, f.target.Resource, f.target.Namespace, "live-0").GetUID()
+	var (
+		livePod       = f.createOwnerPod()
+		deletedPod    = ownerRef("v1", "Pod", "deleted", staleUID)
+		replacedPod   = ownerRef("v1", "Pod", "owner", staleUID)
+		liveNode      = ownerRef("v1", "Node", "live-0", nodeUID)
+		liveWidget    = ownerRef("example.com/v1alpha1", "Widget", "live-0", widgetUID)
+		deletedWidget = ownerRef("example.com/v1alpha1", "Widget", "deleted", staleUID)
+		unknownGroup  = ownerRef("unknown.example.com/v1", "Widget", "x", staleUID)
+	)
+	cases := map[string]protectionCase{
+		// Finalizers and annotations.
+		"finalizer":        {metadata: "finalizers: [example.com/f]", want: verdict.HasFinalizers},
+		"terminating":      {metadata: "finalizers: [example.com/f]", want: verdict.DeletionInProgress},
+		"keep-if":          {metadata: "annotations: {keep: always}", want: verdict.KeepIfMatched},
+		"keep-if-mismatch": {metadata: "annotations: {keep: never}", want: verdict.NodeNotFound},
+		"annotated":        {metadata: `annotations: {unstale.dev/keep: "true"}`, want: verdict.KeptByAnnotation},
+
+		// Any owner that exists keeps the object, even if the reference uses an API version that is no longer served.
+		"first-owner": {metadata: ownedBy(livePod, deletedPod), want: verdict.OwnerExists},
+		"last-owner":  {metadata: ownedBy(deletedPod, livePod), want: verdict.OwnerExists},
+		"two-nodes":   {metadata: ownedBy(ownerRef("v1", "Node", "two-nodes", staleUID), liveNode), want: verdict.OwnerExists},
+		"old-version": {metadata: ownedBy(liveWidget), want: verdict.OwnerExists},
+
+		// Deleted and replaced owners do not, and neither do DaemonSets or the object's own Node.
+		"deleted-owner":    {metadata: ownedBy(deletedPod), want: verdict.NodeNotFound},
+		"replaced-owner":   {metadata: ownedBy(deletedPod, replacedPod), want: verdict.NodeNotFound},
+		"daemonset":        {metadata: ownedBy(ownerRef("apps/v1", "DaemonSet", "d", staleUID)), want: verdict.NodeNotFound},
+		"own-node":         {metadata: ownedBy(ownerRef("v1", "Node", "own-node", staleUID)), want: verdict.NodeNotFound},
+		"deleted-node":     {metadata: ownedBy(ownerRef("v1", "Node", "deleted", staleUID)), want: verdict.NodeNotFound},
+		"replaced-node":    {metadata: ownedBy(ownerRef("v1", "Node", "live-0", staleUID)), want: verdict.NodeNotFound},
+		"old-version-gone": {metadata: ownedBy(deletedWidget), want: verdict.NodeNotFound},
+
+		// An owner that cannot be looked up keeps the object.
+		"unknown-kind":  {metadata: ownedBy(ownerRef("v1", "Unknown", "x", staleUID)), want: verdict.Unconfirmed},
+		"unknown-group": {metadata: ownedBy(unknownGroup), want: verdict.Unconfirmed},
+		"invalid-group": {metadata: ownedBy(ownerRef("../v1", "Pod", "x", staleUID)), want: verdict.Unconfirmed},
+	}
+	for i, invalidName := range []string{"../secrets/x", "..", "a/b", "%2e%2e", ".", "../../x"} {
+		owner := ownerRef("v1", "Pod", invalidName, staleUID)
+		cases[fmt.Sprint("invalid-name-", i)] = protectionCase{metadata: ownedBy(owner), want: verdict.Unconfirmed}
+	}
+	return cases
+}
+
+// TestIgnoreOwnerKinds verifies that an existing owner does not keep an object if the target ignores its group and kind,
+// in any version. Other owners, finalizers and the label selector still apply.
 func TestIgnoreOwnerKinds(t *testing.T) {
-	f := newObjectFixture(t, 1)
+	f := newObjectFixture(t, liveNodes(1))
 	f.applyObject("cluster", "", "")
 	uid := f.server.Get(t, f.target.Resource, f.target.Namespace, "cluster").GetUID()
-	cluster, pod := ownerRef(f.target.Resource.GroupVersion().String(), "Widget", "cluster", uid), f.createOwnerPod()
+	cluster := ownerRef("example.com/v1", "Widget", "cluster", uid)
+	pod := f.createOwnerPod()
+
 	f.target.LabelSelector = "app=exporter"
-	f.target.Objects.IgnoreOwnerKinds = []schema.GroupKind{{Group: f.target.Resource.Group, Kind: "Widget"}, {Group: "example.com", Kind: "Pod"}, {Kind: "Secret"}}
+	f.target.Objects.IgnoreOwnerKinds = []schema.GroupKind{
+		{Group: "example.com", Kind: "Widget"},
+		{Group: "example.com", Kind: "Pod"}, // has the kind of the pod, but another group
+		{Group: "", Kind: "Secret"},         // has the group of the pod, but another kind
+	}
 	for name, metadata := range map[string]string{
 		"gone":          ownedBy(cluster),
-		"other-version": ownedBy(ownerRef(f.target.Resource.Group+"/v1alpha1", "Widget", "cluster", uid)),
+		"other-version": ownedBy(ownerRef("example.com/v1alpha1", "Widget", "cluster", uid)),
 		"live-0":        ownedBy(cluster),
-		"second-owner":  ownedBy(cluster, pod), // the pod shares only its group or only its kind with an ignored kind
+		"second-owner":  ownedBy(cluster, pod),
 		"finalizer":     ownedBy(cluster) + ", finalizers: [example.com/f]",
 	} {
 		f.applyObject(name, "labels: {app: exporter}, "+metadata, "")
 	}
 	f.applyObject("unselected", "labels: {app: storage}, "+ownedBy(cluster), "")
-	f.expectFindings(f.sweepTwice(), "finalizer=Keep/HasFinalizers", "gone=Remove/NodeNotFound", "other-version=Remove/NodeNotFound", "second-owner=Keep/OwnerExists")
+
+	f.expectFindings(f.sweepAcrossGracePeriod(),
+		wantKeep("finalizer", verdict.HasFinalizers),
+		wantRemove("gone", verdict.NodeNotFound),
+		wantRemove("other-version", verdict.NodeNotFound),
+		wantKeep("second-owner", verdict.OwnerExists),
+	)
 	f.expectRemaining("cluster", "finalizer", "live-0", "second-owner", "unselected")
 }
 
-// A report-only target assumes that an owner exists if reading it is forbidden, because the RBAC rules of a target
-// cover only owners that are pods.
+// TestReportOnlyTargetToleratesForbiddenOwner verifies that a report-only target assumes that an owner exists, instead of
+// failing, if reading it is forbidden. The RBAC rules of a target cover only owners that are pods.
 func TestReportOnlyTargetToleratesForbiddenOwner(t *testing.T) {
-	f := newObjectFixture(t, 1)
+	f := newObjectFixture(t, liveNodes(1))
 	f.target.Objects.ReportOnly = true
-	f.applyObject("gone", ownedBy(ownerRef("v1", "Secret", "owner", "u")), "")
+	f.applyObject("gone", ownedBy(ownerRef("v1", "Secret", "owner", staleUID)), "")
 	f.proxy.SetFault(apiserver.On("GET secrets", deniedError))
 	result := f.sweep()
 	f.expectState(result, status.OK)
-	f.expectFindings(result, "gone=Keep/OwnerExists")
+	f.expectFindings(result, wantKeep("gone", verdict.OwnerExists))
 }
 
-// An object's grace period starts only after its owner is deleted. The pod garbage collector deletes an owning pod
-// about a minute after its Node.
+// TestGracePeriodStartsAfterOwnerDeletion verifies that an object's grace period starts only after its owner is deleted.
+// This is the usual order, because the pod garbage collector deletes an owning pod about a minute after its Node.
 func TestGracePeriodStartsAfterOwnerDeletion(t *testing.T) {
-	f := newObjectFixture(t, 1)
+	f := newObjectFixture(t, liveNodes(1))
 	f.applyObject("gone", ownedBy(f.createOwnerPod()), "")
 	result := f.sweep()
-	f.expectFindings(result, "gone=Keep/OwnerExists")
+	f.expectFindings(result, wantKeep("gone", verdict.OwnerExists))
+
 	f.server.Delete(t, kube.Pods, f.target.Namespace, "owner")
-	f.expectFindings(f.sweepAfter(result.RequeueAfter), "gone=Wait/GracePeriodActive")
-	f.sweepAfter(time.Minute)
+	f.expectFindings(f.sweepAfter(result.RequeueAfter), wantWait("gone", verdict.GracePeriodActive))
+	f.sweepAfter(gracePeriod)
 	f.expectRemaining()
 }
 
+// TestOwnersAreCached verifies that owners are not read again at every sweep, but that the deletion of an owner is still
+// noticed within an hour.
 func TestOwnersAreCached(t *testing.T) {
-	f := newObjectFixture(t, 1)
+	f := newObjectFixture(t, liveNodes(1))
 	f.target.Mode = status.Report
 	f.applyObject("owned", ownedBy(f.createOwnerPod()), "")
-	f.applyObject("gone", ownedBy(ownerRef("v1", "Pod", "deleted", "u")), "")
+	f.applyObject("gone", ownedBy(ownerRef("v1", "Pod", "deleted", staleUID)), "")
+
+	// An owner that was first read 20 minutes ago is cached for as long again, so five minutes later, the sweep only
+	// lists the objects.
 	f.sweep()
 	f.sweepAfter(20 * time.Minute)
 	f.proxy.Reset()
-	f.expectFindings(f.sweepAfter(5*time.Minute), "gone=Remove/NodeNotFound", "owned=Keep/OwnerExists")
+	f.expectFindings(f.sweepAfter(5*time.Minute),
+		wantRemove("gone", verdict.NodeNotFound),
+		wantKeep("owned", verdict.OwnerExists),
+	)
 	expectEqual(t, "requests", len(f.proxy.Requests()), 1)
+
+	// An hour later, the owner is read again. The other object is live by then, and no longer listed.
 	f.server.Delete(t, kube.Pods, f.target.Namespace, "owner")
 	f.createNodes("gone")
-	f.expectFindings(f.sweepAfter(time.Hour), "owned=Wait/GracePeriodActive")
+	f.expectFindings(f.sweepAfter(time.Hour), wantWait("owned", verdict.GracePeriodActive))
 }
 
+// TestUnreadableOwners verifies that objects are kept while their owners cannot be read, that the failing requests are
+// limited, and that objects with owners of another kind are removed in the meantime.
 func TestUnreadableOwners(t *testing.T) {
-	f := newObjectFixture(t, 1)
-	blocked := numbered("gone-%d", 7)
-	for _, name := range blocked {
-		f.applyObject(name, ownedBy(ownerRef("v1", "Secret", name, "u")), "")
+	f := newObjectFixture(t, liveNodes(1))
+	ownedBySecrets := numbered("gone-%d", 7)
+	for _, name := range ownedBySecrets {
+		f.applyObject(name, ownedBy(ownerRef("v1", "Secret", name, staleUID)), "")
 	}
-	f.applyObject("other", ownedBy(ownerRef("v1", "Pod", "deleted", "u")), "")
+	f.applyObject("other", ownedBy(ownerRef("v1", "Pod", "deleted", staleUID)), "")
+
+	// After one 403, the sweep reads no more Secrets.
 	f.proxy.SetFault(apiserver.On("GET secrets", deniedError))
 	f.expectState(f.sweep(), status.Forbidden)
 	f.expectRequests("GET secrets", 1)
-	f.expectRequests("GET /api/v1", 2)
+	f.expectRequests("GET /api/v1", 2) // discovery, once for each kind of owner
 
+	// After other errors, it gives up on Secrets at the fifth failure.
 	f.proxy.Reset()
 	f.proxy.SetFault(apiserver.On("GET secrets", serverError))
-	f.expectState(f.sweepAfter(time.Minute), status.Unavailable, "get secrets")
+	f.expectState(f.sweepAfter(gracePeriod), status.Unavailable, "get secrets")
 	f.expectRequests("GET secrets", 5)
-	f.expectRemaining(blocked...)
+	f.expectRemaining(ownedBySecrets...)
+
+	// Once the Secrets are confirmed absent, their objects are removed too.
 	f.proxy.SetFault(nil)
-	f.drain()
+	f.sweepUntilIdle()
 	f.expectRemaining()
 }
 
+// TestWriteBetweenListAndDelete lets another client write immediately before a DELETE reaches the API server. The sweep
+// must not count a removal, and must keep a changed object for another grace period.
 func TestWriteBetweenListAndDelete(t *testing.T) {
 	for name, tc := range map[string]struct {
-		write     func(*fixture)
-		want      string
-		remaining []string
+		write         func(*fixture)
+		wantFinding   findingSummary
+		wantRemaining []string
 	}{
-		"modified": {func(f *fixture) { f.applyObject("gone", "", "spec: {v: 1}") }, "gone=Wait/Modified", []string{"gone"}},
+		"modified": {
+			write:         func(f *fixture) { f.applyObject("gone", "", "spec: {v: 1}") },
+			wantFinding:   wantWait("gone", verdict.Modified),
+			wantRemaining: []string{"gone"},
+		},
 		// See rancher#43686.
-		"recreated": {func(f *fixture) { f.deleteObject("gone"); f.createObjects("gone") }, "gone=Wait/Modified", []string{"gone"}},
-		"deleted":   {func(f *fixture) { f.deleteObject("gone") }, "gone=Keep/NodeNotFound", nil},
+		"recreated": {
+			write: func(f *fixture) {
+				f.deleteObject("gone")
+				f.createObjects("gone")
+			},
+			wantFinding:   wantWait("gone", verdict.Modified),
+			wantRemaining: []string{"gone"},
+		},
+		"deleted": {
+			write:       func(f *fixture) { f.deleteObject("gone") },
+			wantFinding: wantKeep("gone", verdict.NodeNotFound),
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newObjectFixture(t, 1, "gone")
-			f.proxy.SetFault(apiserver.On(deleteWidget, runBefore(func() { tc.write(f) })).Times(1))
-			result := f.sweepTwice()
+			f := newObjectFixture(t, liveNodes(1), "gone")
+			concurrentWrite := runBefore(func() { tc.write(f) })
+			f.proxy.SetFault(apiserver.On(deleteWidget, concurrentWrite).Times(1))
+
+			result := f.sweepAcrossGracePeriod()
 			f.expectState(result, status.OK)
-			f.expectFindings(result, tc.want)
+			f.expectFindings(result, tc.wantFinding)
 			expectEqual(t, "removed", result.Report.Removed(), 0)
+
+			// The next sweep starts a new grace period, and the one after it comes just before that period ends.
 			f.sweepAfter(time.Second)
-			f.sweepAfter(time.Minute - 1)
-			f.expectRemaining(tc.remaining...)
+			f.sweepAfter(gracePeriod - time.Nanosecond)
+			f.expectRemaining(tc.wantRemaining...)
 		})
 	}
 }
 
-// A list that fails on a later page must not cause a deletion (node-feature-discovery#2408).
+// TestIncompleteObjectList verifies that a list of objects that fails on a later page causes no deletion, not even of the
+// objects on the first page (node-feature-discovery#2408).
 func TestIncompleteObjectList(t *testing.T) {
-	f := newObjectFixture(t, 1, "gone-a", "gone-b", "live-0")
+	f := newObjectFixture(t, liveNodes(1), "gone-a", "gone-b", "live-0")
 	f.expireGracePeriod()
-	for _, fault := range []*apiserver.Fault{expiredError, serverError, apiserver.HTMLNotFound, {Truncate: true, TruncateAfter: 100}} {
+
+	truncated := &apiserver.Fault{Truncate: true, TruncateAfter: 100}
+	for _, fault := range []*apiserver.Fault{expiredError, serverError, apiserver.HTMLNotFound, truncated} {
 		f.proxy.SetFault(paginate(listWidgets, fault))
 		result := f.sweep()
 		f.expectState(result, status.Unavailable)
 		f.expectFindings(result)
 	}
 	f.expectNoWrites()
+
+	// The failures did not restart the grace periods, so the first complete list removes the objects.
 	f.proxy.SetFault(paginate(listWidgets, nil))
 	f.sweep()
 	f.expectRemaining("live-0")
 }
 
+// TestDeleteFails fails the first of two deletions, that of gone-a. It verifies that the failure is reported, that gone-b
+// is still deleted unless the API server is throttling, and that later sweeps remove whatever remains.
 func TestDeleteFails(t *testing.T) {
 	type testCase struct {
-		fault     *apiserver.Fault
-		state     status.State
-		remaining []string
+		fault         *apiserver.Fault
+		wantState     status.State
+		wantRemaining []string
 	}
 	cases := map[string]testCase{
-		"429":                {apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 1), status.Unavailable, []string{"gone-a", "gone-b"}},
-		"500":                {serverError, status.Unavailable, []string{"gone-a"}},
-		"request dropped":    {&apiserver.Fault{Drop: true}, status.Unavailable, []string{"gone-a"}},
-		"response lost":      {&apiserver.Fault{DropResponse: true}, status.Unavailable, nil},
-		"response truncated": {&apiserver.Fault{Truncate: true, TruncateAfter: 20}, status.Unavailable, nil},
+		"429": {
+			fault:         apiserver.RetryAfterFault(429, metav1.StatusReasonTooManyRequests, "busy", 1),
+			wantState:     status.Unavailable,
+			wantRemaining: []string{"gone-a", "gone-b"},
+		},
+		"500": {
+			fault:         serverError,
+			wantState:     status.Unavailable,
+			wantRemaining: []string{"gone-a"},
+		},
+		"request dropped": {
+			fault:         &apiserver.Fault{Drop: true},
+			wantState:     status.Unavailable,
+			wantRemaining: []string{"gone-a"},
+		},
+		"response lost":      {fault: &apiserver.Fault{DropResponse: true}, wantState: status.Unavailable},
+		"response truncated": {fault: &apiserver.Fault{Truncate: true, TruncateAfter: 20}, wantState: status.Unavailable},
 	}
-	for _, code := range []int{400, 403, 409, 413, 422} { // a webhook can use any code
-		cases[fmt.Sprint(code)] = testCase{apiserver.StatusFault(code, "", "denied"), status.Forbidden, []string{"gone-a"}}
+	for _, code := range []int{400, 403, 409, 413, 422} { // a webhook can deny a request with any code
+		cases[fmt.Sprint(code)] = testCase{
+			fault:         apiserver.StatusFault(code, "", "denied"),
+			wantState:     status.Forbidden,
+			wantRemaining: []string{"gone-a"},
+		}
 	}
 	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) {
-			f := newObjectFixture(t, 1, "gone-a", "gone-b")
+			f := newObjectFixture(t, liveNodes(1), "gone-a", "gone-b")
 			f.proxy.SetFault(apiserver.On(deleteWidget, tc.fault).Times(1))
-			result := f.sweepTwice()
-			f.expectState(result, tc.state)
-			expectEqual(t, "reason", result.Report.Resources[0].Findings[0].Reason, verdict.Unconfirmed)
-			f.expectRemaining(tc.remaining...)
-			removed, _ := f.drain()
-			expectEqual(t, "removed by the retry", removed, len(tc.remaining))
+
+			result := f.sweepAcrossGracePeriod()
+			f.expectState(result, tc.wantState)
+			expectEqual(t, "reason for gone-a", result.Report.Resources[0].Findings[0].Reason, verdict.Unconfirmed)
+			f.expectRemaining(tc.wantRemaining...)
+
+			removed, _ := f.sweepUntilIdle()
+			expectEqual(t, "removed by the retry", removed, len(tc.wantRemaining))
 			f.expectRemaining()
 		})
 	}
 }
 
+// TestUndeletableObjectsDoNotStarveOthers verifies that objects whose deletion is always denied do not block the objects
+// that sort after them, including one whose own deletion fails once.
 func TestUndeletableObjectsDoNotStarveOthers(t *testing.T) {
 	denied := numbered("denied-%d", 6)
-	f := newObjectFixture(t, 1, append(denied, "gone-a", "gone-b")...)
+	f := newObjectFixture(t, liveNodes(1), append(denied, "gone-a", "gone-b")...)
+	denyAlways := onURL(deleteWidget, "/denied-", deniedError)
 	failOnce := onURL(deleteWidget, "/gone-b", serverError).Times(1)
-	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-		return cmp.Or(onURL(deleteWidget, "/denied-", deniedError)(r), failOnce(r))
-	})
-	f.expectState(f.sweepTwice(), status.Forbidden, "denied by policy")
+	f.proxy.SetFault(func(r *http.Request) *apiserver.Fault { return cmp.Or(denyAlways(r), failOnce(r)) })
+
+	// A batch ends after five failures, so the first one reaches only denied objects.
+	f.expectState(f.sweepAcrossGracePeriod(), status.Forbidden, "denied by policy")
 	f.expectRequests(deleteWidget, 5)
+
+	// Later batches start with the objects that have never failed, followed by those that failed longest ago.
 	for range 3 {
 		f.sweepAfter(BatchInterval)
 	}
 	f.expectRemaining(denied...)
 }
 
+// TestNodeDeletedDuringBacklog verifies that the object of a Node that is deleted between two batches is removed too,
+// although those batches reuse a list from when the Node existed.
 func TestNodeDeletedDuringBacklog(t *testing.T) {
-	f := newObjectFixture(t, 2, "gone-a", "gone-b", "live-0", "live-1")
+	f := newObjectFixture(t, liveNodes(2), "gone-a", "gone-b", "live-0", "live-1")
 	f.target.MaxRemovals = 1
-	f.sweepTwice()
+	f.sweepAcrossGracePeriod()
 	f.deleteNodes("live-1")
-	f.drain()
+	f.sweepUntilIdle()
 	f.expectRemaining("live-0")
 }
 
+// TestMassDeletionDuringBacklog verifies that maxStale is evaluated again for each batch, even if the batch reuses an
+// earlier list of objects.
 func TestMassDeletionDuringBacklog(t *testing.T) {
-	live := numbered("live-%d", 6)
-	f := newObjectFixture(t, 7, append(live, "gone-a", "gone-b", "gone-c")...)
-	f.target.MaxRemovals, f.target.MaxStale, f.opts.AllFindings = 1, 50, true
-	f.sweepTwice()
-	f.deleteNodes(live...)
+	// One Node has no object and is never deleted, so that the cluster does not become empty.
+	nodesWithObjects := liveNodes(6)
+	f := newObjectFixture(t, liveNodes(7), append(nodesWithObjects, "gone-a", "gone-b", "gone-c")...)
+	f.target.MaxRemovals = 1
+	f.target.MaxStale = 50
+	f.opts.AllFindings = true // includes the live objects in the list that is reused
+	f.sweepAcrossGracePeriod()
+
+	f.deleteNodes(nodesWithObjects...)
 	f.expectState(f.sweepAfter(BatchInterval), status.TooManyStale)
 }
 
+// TestTruncatedLabel verifies that an object is kept if its node label has the maximum length of 63 characters, and so
+// may be a truncated name. That applies whether or not a Node's name starts with the label.
 func TestTruncatedLabel(t *testing.T) {
-	f := newObjectFixture(t, 1, "gone", strings.Repeat("a", 63), strings.Repeat("b", 63))
+	prefixOfNode := strings.Repeat("a", 63)
+	prefixOfNoNode := strings.Repeat("b", 63)
+	f := newObjectFixture(t, liveNodes(1), "gone", prefixOfNode, prefixOfNoNode)
 	f.target.Objects.NodeName = byLabel
 	f.createNodes(strings.Repeat("a", 70))
-	f.drain()
-	f.expectRemaining(strings.Repeat("a", 63), strings.Repeat("b", 63))
+
+	f.sweepUntilIdle()
+	f.expectRemaining(prefixOfNode, prefixOfNoNode)
 }
 
-// Objects that do not belong to nodes can use the same label (trivy-operator#1660).
+// TestLabelSelector verifies that the target's label selector applies both to full lists and to lists by node name.
+// Objects that do not belong to nodes can use the same node label (trivy-operator#1660).
 func TestLabelSelector(t *testing.T) {
-	f := newObjectFixture(t, 1)
-	f.target.Objects.NodeName, f.target.LabelSelector, f.opts.FullListInterval = byLabel, "kind=Node", time.Hour
+	f := newObjectFixture(t, liveNodes(1))
+	f.target.Objects.NodeName = byLabel
+	f.target.LabelSelector = "kind=Node"
+	f.opts.FullListInterval = time.Hour
 	f.applyObject("node", "labels: {kind: Node, node: gone}", "")
 	f.applyObject("replicaset", "labels: {kind: ReplicaSet, node: gone}", "")
-	f.drain()
+	f.sweepUntilIdle()
 	f.expectRemaining("replicaset")
 }
 
+// fullListSelector is how listSelectors represents a list of all objects.
+const fullListSelector = "(all)"
+
+// listSelectors returns the label or field selector of each list of Widgets since the proxy was reset.
+func (f *fixture) listSelectors() []string {
+	var selectors []string
+	for _, r := range f.proxy.Matching(listWidgets) {
+		selectors = append(selectors, cmp.Or(r.Query.Get("labelSelector"), r.Query.Get("fieldSelector"), fullListSelector))
+	}
+	return selectors
+}
+
+// TestPartialLists verifies that for FullListInterval after a full list, sweeps list only the objects of deleted nodes,
+// and still count the other objects as kept.
 func TestPartialLists(t *testing.T) {
-	for selector, source := range map[string]status.NodeNameSource{"node in (live-1)": byLabel, "metadata.name=live-1": {Name: true}} {
-		t.Run(selector, func(t *testing.T) {
-			f := newObjectFixture(t, 2, "live-0", "live-1")
-			f.target.Objects.NodeName, f.opts.FullListInterval = source, time.Hour
-			step := func(wantLists string, wantKept int, wantFindings ...string) {
+	type expectation struct {
+		list     string // selector of the sweep's only list, or empty if it must send none
+		kept     int
+		findings []findingSummary
+	}
+	for name, tc := range map[string]struct {
+		nodeName status.NodeNameSource
+		selector string // selects the object of live-1
+	}{
+		"by label": {nodeName: byLabel, selector: "node in (live-1)"},
+		"by name":  {nodeName: status.NodeNameSource{Name: true}, selector: "metadata.name=live-1"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := newObjectFixture(t, liveNodes(2), "live-0", "live-1")
+			f.target.Objects.NodeName = tc.nodeName
+			f.opts.FullListInterval = time.Hour
+			expectNextSweep := func(want expectation) {
 				t.Helper()
 				f.proxy.Reset()
-				result := f.sweepAfter(time.Minute)
-				f.expectFindings(result, wantFindings...)
-				var lists []string
-				for _, r := range f.proxy.Matching(listWidgets) {
-					lists = append(lists, cmp.Or(r.Query.Get("labelSelector"), r.Query.Get("fieldSelector"), "all"))
-				}
-				expectEqual(t, "lists", strings.Join(lists, ";"), wantLists)
-				expectEqual(t, "kept", result.Report.Count(verdict.Keep), wantKept)
+				result := f.sweepAfter(gracePeriod)
+				f.expectFindings(result, want.findings...)
+				expectEqual(t, "lists", strings.Join(f.listSelectors(), ";"), want.list)
+				expectEqual(t, "kept", result.Report.Count(verdict.Keep), want.kept)
 			}
-			step("all", 2)
-			step("", 2)
-			f.deleteNodes("live-1")
-			step(selector, 1, "live-1=Wait/GracePeriodActive")
-			step(selector, 1, "live-1=Remove/NodeNotFound")
 
-			// Only a full list finds the objects of a node that was never observed.
+			// After the first full list, nothing is listed until a Node is deleted.
+			expectNextSweep(expectation{list: fullListSelector, kept: 2})
+			expectNextSweep(expectation{kept: 2})
+			f.deleteNodes("live-1")
+			expectNextSweep(expectation{
+				list:     tc.selector,
+				kept:     1,
+				findings: []findingSummary{wantWait("live-1", verdict.GracePeriodActive)},
+			})
+			expectNextSweep(expectation{
+				list:     tc.selector,
+				kept:     1,
+				findings: []findingSummary{wantRemove("live-1", verdict.NodeNotFound)},
+			})
+
+			// Only the next full list finds the object of a node that was never observed.
 			f.createObjects("unknown")
-			step(selector, 1)
+			expectNextSweep(expectation{list: tc.selector, kept: 1})
 			f.clock.Step(time.Hour)
-			step("all", 1, "unknown=Wait/GracePeriodActive")
+			expectNextSweep(expectation{
+				list:     fullListSelector,
+				kept:     1,
+				findings: []findingSummary{wantWait("unknown", verdict.GracePeriodActive)},
+			})
+
+			// A failed list is followed by a full one.
 			f.proxy.SetFault(apiserver.On(listWidgets, serverError).Times(1))
-			f.expectState(f.sweepAfter(time.Minute), status.Unavailable)
-			step("all", 1, "unknown=Remove/NodeNotFound")
+			f.expectState(f.sweepAfter(gracePeriod), status.Unavailable)
+			expectNextSweep(expectation{
+				list:     fullListSelector,
+				kept:     1,
+				findings: []findingSummary{wantRemove("unknown", verdict.NodeNotFound)},
+			})
 		})
 	}
 }
 
+// TestResourceUninstalledDuringBatch verifies that a batch stops, and the target becomes NotInstalled, if the CRD is
+// deleted between two deletions.
 func TestResourceUninstalledDuringBatch(t *testing.T) {
-	f := newObjectFixture(t, 1)
+	f := newObjectFixture(t, liveNodes(1))
 	crd := apiserver.CRD{Group: apiserver.Unique("uninstalled") + ".example.com"}
 	f.server.Install(t, crd.YAML())
 	f.target.Resource = crd.GVR()
 	f.createObjects("gone-a", "gone-b", "gone-c")
+	// The undo record of an object is saved immediately before its deletion.
 	f.opts.Undo.Save = func(records ...status.UndoRecord) error {
 		if records[0].Object.Name == "gone-b" {
 			f.server.Uninstall(t, crd.GVR())
 		}
 		return nil
 	}
-	result := f.sweepTwice()
+
+	result := f.sweepAcrossGracePeriod()
 	f.expectState(result, status.NotInstalled)
-	f.expectFindings(result, "gone-a=Remove/NodeNotFound", "gone-b=Keep/Unconfirmed", "gone-c=Wait/BatchFull")
+	f.expectFindings(result,
+		wantRemove("gone-a", verdict.NodeNotFound),
+		wantKeep("gone-b", verdict.Unconfirmed),
+		wantWait("gone-c", verdict.BatchFull),
+	)
 	f.expectState(f.sweep(), status.NotInstalled)
 }
 
-// Listing full NodeFeatures can take a gigabyte of memory (gpu-operator#1049).
+// TestNodeFeatures verifies that the NodeFeature of a deleted node is removed, and that only the metadata of these large
+// objects is listed. Listing them in full can take a gigabyte of memory (gpu-operator#1049).
 func TestNodeFeatures(t *testing.T) {
-	f := newObjectFixture(t, 1)
+	f := newObjectFixture(t, liveNodes(1))
 	f.server.Install(t, apiserver.NodeFeatureCRD)
-	f.target.Resource, f.target.Objects.NodeName = apiserver.NodeFeatures, status.NodeNameSource{Label: "nfd.node.kubernetes.io/node-name"}
-	const size = 130_000
+	f.target.Resource = apiserver.NodeFeatures
+	f.target.Objects.NodeName = status.NodeNameSource{Label: "nfd.node.kubernetes.io/node-name"}
+
+	owners := ownedBy(ownerRef("apps/v1", "DaemonSet", "nfd-worker", staleUID))
+	largeValue := strings.Repeat("x", 130_000)
 	for _, node := range []string{"live-0", "gone"} {
 		f.server.Apply(t, f.target.Namespace, fmt.Sprintf(`
 apiVersion: nfd.k8s-sigs.io/v1alpha1
 kind: NodeFeature
-metadata: {name: %s, labels: {nfd.node.kubernetes.io/node-name: %[1]s}, %s}
-spec: {features: {attributes: {all: {elements: {large: %s}}}}}
-`, node, ownedBy(ownerRef("apps/v1", "DaemonSet", "nfd-worker", "u")), strings.Repeat("x", size)))
+metadata: {name: %[1]s, labels: {nfd.node.kubernetes.io/node-name: %[1]s}, %[2]s}
+spec: {features: {attributes: {all: {elements: {large: %[3]s}}}}}
+`, node, owners, largeValue))
 	}
-	f.proxy.SetFault(apiserver.On("LIST nodefeatures.nfd.k8s-sigs.io", &apiserver.Fault{Before: func(r *http.Request) {
-		expectEqual(t, "metadata only", strings.Contains(r.Header.Get("Accept"), "as=PartialObjectMetadataList"), true)
-	}}))
-	f.drain()
+	expectMetadataOnly := func(r *http.Request) {
+		if accept := r.Header.Get("Accept"); !strings.Contains(accept, "as=PartialObjectMetadataList") {
+			t.Errorf("got a list that accepts %q, want only metadata", accept)
+		}
+	}
+	f.proxy.SetFault(apiserver.On("LIST nodefeatures.nfd.k8s-sigs.io", &apiserver.Fault{Before: expectMetadataOnly}))
+
+	f.sweepUntilIdle()
 	f.expectRemaining("live-0")
 }
 
+// TestClusterScopedObjects verifies that an existing Namespace does not keep a cluster-scoped object that it owns. An
+// object that a pod owns is kept without a request, because the owner reference does not say which namespace to read.
 func TestClusterScopedObjects(t *testing.T) {
-	f := newObjectFixture(t, 1)
+	f := newObjectFixture(t, liveNodes(1))
 	f.server.Install(t, apiserver.NodeResourceTopologyCRD)
-	f.target.Resource, f.target.Namespace = apiserver.NodeResourceTopologies, ""
-	namespace := ownerRef("v1", "Namespace", "default", f.server.Get(t, apiserver.Namespaces, "", "default").GetUID())
-	for name, owner := range map[string]string{"live-0": namespace, "gone": namespace, "pod-owned": ownerRef("v1", "Pod", "p", "u")} {
-		f.server.Apply(t, "", fmt.Sprintf("apiVersion: topology.node.k8s.io/v1alpha2\nkind: NodeResourceTopology\nmetadata: {name: %s, %s}\nzones: []", name, ownedBy(owner)))
+	f.target.Resource = apiserver.NodeResourceTopologies
+	f.target.Namespace = ""
+
+	namespaceUID := f.server.Get(t, apiserver.Namespaces, "", "default").GetUID()
+	namespace := ownerRef("v1", "Namespace", "default", namespaceUID)
+	pod := ownerRef("v1", "Pod", "p", staleUID)
+	for name, owner := range map[string]string{"live-0": namespace, "gone": namespace, "pod-owned": pod} {
+		f.server.Apply(t, "", fmt.Sprintf(`
+apiVersion: topology.node.k8s.io/v1alpha2
+kind: NodeResourceTopology
+metadata: {name: %s, %s}
+zones: []
+`, name, ownedBy(owner)))
 	}
-	// The namespace of the pod is unknown.
-	f.expectFindings(f.sweepTwice(), "gone=Remove/NodeNotFound", "pod-owned=Keep/Unconfirmed")
+
+	f.expectFindings(f.sweepAcrossGracePeriod(),
+		wantRemove("gone", verdict.NodeNotFound),
+		wantKeep("pod-owned", verdict.Unconfirmed),
+	)
 	f.expectRemaining("live-0", "pod-owned")
 	f.expectRequests("GET pods", 0)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"slices"
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
@@ -51,18 +50,20 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	if err != nil {
 		return err
 	}
-	var planned plannedTarget
+
+	var planned plannedTarget // the removals that the latest attempt found
 	attempt := func() Result {
 		planned = plannedTarget{Target: r.target, items: approvedItems{}}
 		return r.inspect(ctx, planned.addStaleItems)
 	}
-	// If the last target failed despite retries, the cause is probably not transient.
 	var result Result
-	if n := len(p.Reports); n > 0 && p.Reports[n-1].State == status.Unavailable {
+	if p.lastTargetUnavailable() {
+		// Retries did not help an earlier target, so the cause is probably not transient.
 		result = attempt()
 	} else {
 		result = retryUnavailable(ctx, attempt)
 	}
+
 	if target.Objects != nil {
 		p.Objects += planned.size
 	} else {
@@ -74,6 +75,11 @@ func (p *Plan) Add(ctx context.Context, target status.Target) error {
 	return nil
 }
 
+// lastTargetUnavailable reports whether the most recently added target is in the state Unavailable.
+func (p *Plan) lastTargetUnavailable() bool {
+	return len(p.Reports) > 0 && p.Reports[len(p.Reports)-1].State == status.Unavailable
+}
+
 // addStaleItems plans the removal of one resource's stale items, unless the target is in Report mode. If they
 // exceed maxStale, it also records the resource in overLimit.
 func (t *plannedTarget) addStaleItems(r *run, stale []*item) {
@@ -81,16 +87,21 @@ func (t *plannedTarget) addStaleItems(r *run, stale []*item) {
 		return
 	}
 	for _, it := range stale {
-		t.items[itemKey{r.key, it.ID}] = it.Hash
+		t.items[r.itemKeyOf(it)] = it.Hash
 		t.size += it.Size
 	}
-	if s := r.snapshot; exceedsMaxStale(&t.Target, s.stale, s.live) {
+
+	staleCount, liveCount := r.snapshot.stale, r.snapshot.live
+	if exceedsMaxStale(&t.Target, staleCount, liveCount) {
 		ref := kube.Ref{Resource: t.Resource, Namespace: r.key.Namespace, Name: r.key.Name}
-		t.overLimit = append(t.overLimit, fmt.Sprintf("%s: %d of %d %s are stale, which exceeds maxStale: %d%%", ref, s.stale, s.stale+s.live, t.Kind(), t.MaxStale))
+		message := fmt.Sprintf("%s: %d of %d %s are stale, which exceeds maxStale: %d%%",
+			ref, staleCount, staleCount+liveCount, t.Kind(), t.MaxStale)
+		t.overLimit = append(t.overLimit, message)
 	}
 }
 
-// retryUnavailable repeats a pass with unavailableBackoff while the target is Unavailable, and returns the last result.
+// retryUnavailable calls pass until its result has a state other than Unavailable, the retries of unavailableBackoff are
+// used up, or ctx is done. It returns the last result.
 func retryUnavailable(ctx context.Context, pass func() Result) Result {
 	backoff := unavailableBackoff
 	for {
@@ -107,20 +118,23 @@ func retryUnavailable(ctx context.Context, pass func() Result) Result {
 // Size returns the number of entries and objects that the plan removes.
 func (p *Plan) Size() int { return p.Entries + p.Objects }
 
-// filterApproved drops the stale items that the user has not approved in their current form.
+// filterApproved returns the stale items that are part of the approved plan and have not changed since, and marks the
+// others as NotApproved. If the Reconciler is not executing a plan, it returns all items. It reuses the array of stale.
 func (r *run) filterApproved(stale []*item) []*item {
 	if !r.onlyApproved {
 		return stale
 	}
-	return slices.DeleteFunc(stale, func(it *item) bool {
-		switch hash, ok := r.approved[itemKey{r.key, it.ID}]; {
+	approved := stale[:0]
+	for _, it := range stale {
+		hash, ok := r.approved[r.itemKeyOf(it)]
+		switch {
 		case !ok:
 			it.decision = verdict.Keep.Because(verdict.NotApproved, "not part of the approved plan")
 		case hash != it.Hash:
 			it.decision = verdict.Keep.Because(verdict.NotApproved, "modified after the plan was created")
 		default:
-			return false
+			approved = append(approved, it)
 		}
-		return true
-	})
+	}
+	return approved
 }

@@ -14,12 +14,14 @@ import (
 
 	"github.com/unstale/unstale/status"
 	"github.com/unstale/unstale/status/kube"
+	"github.com/unstale/unstale/status/verdict"
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
 var writerLabels = map[string]string{"app": "writer"}
 
-// followPods ties the target to pods, and creates the pod "anchor" on live-0.
+// followPods makes pods with the label app=writer the target's liveness source, in place of Nodes. It also creates such
+// a pod, "anchor", on live-0, because nothing is removed while the selector matches no pod.
 func (f *fixture) followPods() {
 	f.target.LivenessSource = &status.PodSelector{Namespace: f.target.Namespace, LabelSelector: "app=writer"}
 	f.createPod("anchor", "nodeName: live-0")
@@ -29,17 +31,25 @@ func (f *fixture) pods() dynamic.ResourceInterface {
 	return f.server.Dynamic().Resource(kube.Pods).Namespace(f.target.Namespace)
 }
 
+// createPod creates a pod with the label app=writer and additional spec fields, and waits until the Tracker has seen it.
 func (f *fixture) createPod(name, specYAML string) {
-	f.awaitEvent(func() {
-		f.server.Apply(f, f.target.Namespace, fmt.Sprintf("apiVersion: v1\nkind: Pod\nmetadata: {name: %s, labels: {app: writer}}\nspec: {containers: [{name: c, image: none}], %s}", name, specYAML))
-	})
+	manifest := fmt.Sprintf(`
+apiVersion: v1
+kind: Pod
+metadata: {name: %s, labels: {app: writer}}
+spec: {containers: [{name: c, image: none}], %s}
+`, name, specYAML)
+	f.awaitEvent(func() { f.server.Apply(f, f.target.Namespace, manifest) })
 }
 
+// deletePod deletes a pod immediately, and waits until the Tracker has seen that. It cannot use awaitEvent, because the
+// deletion causes several events.
 func (f *fixture) deletePod(name string) {
-	f.server.Delete(f, kube.Pods, f.target.Namespace, name) // causes several events
+	f.server.Delete(f, kube.Pods, f.target.Namespace, name)
 	f.waitFor("the deletion of "+name, func() bool { return f.reconciler.source.Lookup(name).Pod != name })
 }
 
+// terminatePod starts the graceful deletion of a scheduled pod. Without a kubelet, the pod remains terminating.
 func (f *fixture) terminatePod(name string) {
 	f.awaitEvent(func() {
 		if err := f.pods().Delete(f.Context(), name, metav1.DeleteOptions{}); err != nil {
@@ -54,12 +64,20 @@ func (f *fixture) setPodPhase(name string, phase corev1.PodPhase) {
 	})
 }
 
+// bindPod assigns a pod to a node, as the scheduler would, and waits until the Tracker has seen that.
 func (f *fixture) bindPod(name, node string) {
-	binding := &unstructured.Unstructured{Object: map[string]any{"apiVersion": "v1", "kind": "Binding", "target": map[string]any{"name": node}}}
-	binding.SetName(name)
-	f.awaitEvent(func() { must(f.pods().Create(f.Context(), binding, metav1.CreateOptions{}, "binding")) })
+	binding := &unstructured.Unstructured{Object: map[string]any{
+		"apiVersion": "v1",
+		"kind":       "Binding",
+		"metadata":   map[string]any{"name": name},
+		"target":     map[string]any{"name": node},
+	}}
+	f.awaitEvent(func() {
+		must(f.pods().Create(f.Context(), binding, metav1.CreateOptions{}, "binding"))
+	})
 }
 
+// nodeAffinity returns the affinity field of a pod spec, in YAML, with one required node selector term.
 func nodeAffinity(term string) string {
 	return "affinity: {nodeAffinity: {requiredDuringSchedulingIgnoredDuringExecution: {nodeSelectorTerms: [{" + term + "}]}}}"
 }
@@ -69,10 +87,16 @@ func daemonSetAffinity(node string) string {
 	return nodeAffinity("matchFields: [{key: metadata.name, operator: In, values: [" + node + "]}]")
 }
 
+// TestLivenessSource verifies which pods keep the item of a node: selected pods that are on the node and have not
+// finished, and selected pods that are waiting to be scheduled to it. Whether the Node exists does not matter.
 func TestLivenessSource(t *testing.T) {
+	// Most nodes are named after the state of their pod, or after the way in which an unscheduled pod refers to them.
 	kept := []string{"running", "pending", "terminating", "daemonset", "selector", "affinity"}
-	forEachKind(t, 2, append(kept, "live-0", "live-1", "succeeded", "failed", "gone"), func(f *fixture) {
+	items := append(kept, "live-0", "live-1", "succeeded", "failed", "gone")
+	forEntriesAndObjects(t, liveNodes(2), items, func(f *fixture) {
 		f.followPods()
+
+		// Scheduled pods.
 		for _, node := range []string{"running", "pending", "terminating", "succeeded", "failed"} {
 			f.createPod("on-"+node, "nodeName: "+node)
 		}
@@ -80,114 +104,158 @@ func TestLivenessSource(t *testing.T) {
 		f.setPodPhase("on-succeeded", corev1.PodSucceeded)
 		f.setPodPhase("on-failed", corev1.PodFailed)
 		f.terminatePod("on-terminating")
+		f.server.CreatePod(f, f.target.Namespace, "unselected", "live-1", nil)
+
+		// Unscheduled pods. They mention "gone" only in ways that do not assign them to that node.
 		f.createPod("a", daemonSetAffinity("daemonset"))
 		f.createPod("b", "nodeSelector: {kubernetes.io/hostname: selector, zone: gone}")
-		f.createPod("c", nodeAffinity(`matchExpressions: [{key: zone, operator: In, values: [gone]},
-  {key: kubernetes.io/hostname, operator: NotIn, values: [gone]}, {key: kubernetes.io/hostname, operator: In, values: [affinity]}]`))
-		f.server.CreatePod(f, f.target.Namespace, "unselected", "live-1", nil)
-		f.proxy.SetFault(paginate("LIST pods", nil))
-		f.expectFindings(f.sweepTwice(), "failed=Remove/PodNotFound", "gone=Remove/PodNotFound", "live-1=Remove/PodNotFound", "succeeded=Remove/PodNotFound")
+		f.createPod("c", nodeAffinity(`matchExpressions: [
+  {key: zone, operator: In, values: [gone]},
+  {key: kubernetes.io/hostname, operator: NotIn, values: [gone]},
+  {key: kubernetes.io/hostname, operator: In, values: [affinity]}]`))
+
+		f.proxy.SetFault(paginate("LIST pods", nil)) // pods on later pages must count too
+		f.expectFindings(f.sweepAcrossGracePeriod(),
+			wantRemove("failed", verdict.PodNotFound),
+			wantRemove("gone", verdict.PodNotFound),
+			wantRemove("live-1", verdict.PodNotFound),
+			wantRemove("succeeded", verdict.PodNotFound),
+		)
+
+		// The item of live-0 becomes stale when its pod is deleted.
 		f.deletePod("anchor")
-		f.drain()
+		f.sweepUntilIdle()
 		f.expectRemaining(kept...)
 	})
 }
 
+// TestEntriesKeyedByPodName verifies that an entry that is named after a pod, not a node, is kept while that pod exists.
 func TestEntriesKeyedByPodName(t *testing.T) {
-	f := newFixture(t, 1, `{pods: [{id: anchor}, {id: writer-a}, {id: writer-b}]}`)
-	f.target.Paths = entryPaths("status.pods|id")
+	f := newFixture(t, liveNodes(1), `{pods: [{id: anchor}, {id: writer-a}, {id: writer-b}]}`)
+	f.setPaths(entryPathByField("status.pods", "id"))
 	f.followPods()
 	f.createPod("writer-a", "nodeName: live-0")
-	f.expectFindings(f.sweepTwice(), "writer-b=Remove/PodNotFound")
+	f.expectFindings(f.sweepAcrossGracePeriod(), wantRemove("writer-b", verdict.PodNotFound))
+
 	f.deletePod("writer-a")
-	f.drain()
+	f.sweepUntilIdle()
 	expectEqual(t, "status", f.statusJSON(), `{"pods":[{"id":"anchor"}]}`)
 }
 
-// The labels may have been renamed. Neither an unscheduled nor a terminating pod shows that the selector is still right.
+// TestSelectorMatchesNoStablePod verifies that nothing is removed unless the selector matches a pod that is scheduled and
+// not terminating. Otherwise, the labels of the pods may have changed, which would make every entry look stale.
 func TestSelectorMatchesNoStablePod(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	f.followPods()
 	f.expireGracePeriod()
-	f.proxy.SetFault(apiserver.On("LIST pods", runBefore(func() { f.deletePod("anchor") })).Times(1))
-	f.expectState(f.sweepTwice(), status.Invalid, "app=writer matches no pod")
+
+	// The only pod is deleted during the last check before the write.
+	deleteAnchor := runBefore(func() { f.deletePod("anchor") })
+	f.proxy.SetFault(apiserver.On("LIST pods", deleteAnchor).Times(1))
+	f.expectState(f.sweepAcrossGracePeriod(), status.Invalid, "app=writer matches no pod")
+
+	// Neither an unscheduled nor a terminating pod is enough, whether it is seen by the watch or in the initial list.
 	f.createPod("unscheduled", daemonSetAffinity("live-0"))
 	f.createPod("terminating", "nodeName: live-0")
 	f.terminatePod("terminating")
-	f.expectState(f.sweepTwice(), status.Invalid)
+	f.expectState(f.sweepAcrossGracePeriod(), status.Invalid)
 	f.start()
-	f.expectFindings(f.sweepTwice(), "gone=Keep/Unconfirmed")
+	f.expectFindings(f.sweepAcrossGracePeriod(), wantKeep("gone", verdict.Unconfirmed))
 	f.expectNoWrites()
+
+	// Removals resume once a pod is scheduled.
 	f.bindPod("unscheduled", "live-0")
-	f.drain()
+	f.sweepUntilIdle()
 	f.expectRemaining("live-0")
 }
 
+// TestUnscheduledPodAppearsDuringRemoval verifies that a pod that is waiting for a node protects the node's item, even if
+// it is created after the item's grace period has expired.
 func TestUnscheduledPodAppearsDuringRemoval(t *testing.T) {
-	forEachKind(t, 1, []string{"a", "b", "c"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("a", "b", "c"), func(f *fixture) {
 		f.followPods()
 		f.target.MaxRemovals = 1
-		f.sweepTwice()
+		f.sweepAcrossGracePeriod() // removes a
+
+		// The pod for b appears between two batches. The pod for c is unscheduled while the API server lists the pods
+		// on c, so only the watch can report it.
 		f.createPod("between-batches", daemonSetAffinity("b"))
-		f.proxy.SetFault(apiserver.On("LIST pods", &apiserver.Fault{
+		createDuringRead := &apiserver.Fault{
 			Before: func(*http.Request) { f.createPod("during-read", daemonSetAffinity("c")) },
 			After:  func(*http.Request, int) { f.bindPod("during-read", "c") },
-		}).Times(1))
-		f.drain()
+		}
+		f.proxy.SetFault(apiserver.On("LIST pods", createDuringRead).Times(1))
+
+		f.sweepUntilIdle()
 		f.expectRemaining("b", "c")
 	})
 }
 
+// TestUntrustedTargetWithPods verifies that an untrusted target removes an entry without a pod only if its name is known
+// to be that of a Node.
 func TestUntrustedTargetWithPods(t *testing.T) {
-	f := newFixture(t, 2, `{nodes: {live-0: 1, live-1: 1, unknown: 1}}`)
+	f := newFixture(t, liveNodes(2), `{nodes: {live-0: 1, live-1: 1, unknown: 1}}`)
 	f.followPods()
 	f.target.Trusted = false
-	f.expectFindings(f.sweepTwice(), "live-1=Remove/PodNotFound", "unknown=Keep/UnknownName")
+	f.expectFindings(f.sweepAcrossGracePeriod(),
+		wantRemove("live-1", verdict.PodNotFound),
+		wantKeep("unknown", verdict.UnknownName),
+	)
 	f.expectRemaining("live-0", "unknown")
 }
 
+// TestLiveReadOfPods verifies that an entry is kept if the last check before the write fails, or finds a pod that the
+// watch has not reported.
 func TestLiveReadOfPods(t *testing.T) {
 	for name, inject := range map[string]func(*fixture){
 		"pod on the node":   func(f *fixture) { f.server.CreatePod(f, f.target.Namespace, "late", "gone", writerLabels) },
 		"pod with the name": func(f *fixture) { f.server.CreatePod(f, f.target.Namespace, "gone", "live-0", writerLabels) },
 		"500":               func(f *fixture) { f.proxy.SetFault(apiserver.On("LIST pods", serverError)) },
 		"pod after an empty page": func(f *fixture) {
-			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault {
-				secondPage := onURL("LIST pods", "continue=", metadataList("", `{"metadata":{"name":"late","uid":"u"}}`))
-				return cmp.Or(secondPage(r), apiserver.On("LIST pods", metadataList("more", ""))(r))
-			})
+			emptyFirstPage := apiserver.On("LIST pods", metadataList("more", ""))
+			secondPage := onURL("LIST pods", "continue=", metadataList("", `{"metadata":{"name":"late","uid":"u"}}`))
+			f.proxy.SetFault(func(r *http.Request) *apiserver.Fault { return cmp.Or(secondPage(r), emptyFirstPage(r)) })
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			f := newFixture(t, 1, oneStale)
+			f := newFixture(t, liveNodes(1), oneStaleEntry)
 			f.followPods()
 			f.expireGracePeriod()
 			f.stallWatches()
 			inject(f)
-			f.expectFindings(f.sweep(), "gone=Keep/Unconfirmed")
+			f.expectFindings(f.sweep(), wantKeep("gone", verdict.Unconfirmed))
 			f.expectNoWrites()
 		})
 	}
 }
 
+// TestPodsForbidden verifies that nothing is removed, and that the report names the missing RBAC rule, if the pods of the
+// liveness source cannot be listed.
 func TestPodsForbidden(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	f.user = apiserver.Unique("user")
-	f.grant(append(status.Rules(&f.target), status.NodeRules()...)...)
+	// Grant the rules before the target has a liveness source, so that they do not cover pods.
+	f.grant(status.Rules(&f.target)...)
+	f.grant(status.NodeRules()...)
 	f.followPods()
-	f.expectState(f.sweepTwice(), status.Forbidden, kube.Allow(f.target.Namespace, "", "pods", "list", "watch").String())
+
+	missingRule := kube.Allow(f.target.Namespace, "", "pods", "list", "watch")
+	f.expectState(f.sweepAcrossGracePeriod(), status.Forbidden, missingRule.String())
 	f.expectNoWrites()
 }
 
-// Sequential reads would expire before the last one completes.
+// TestLiveReadsAreConcurrent verifies that the nodes of a batch are checked concurrently. With sequential requests, the
+// first result could be too old for the write by the time the last one arrives.
 func TestLiveReadsAreConcurrent(t *testing.T) {
 	const stale = 4
-	f := newFixture(t, 1, statusWithKeys(numbered("gone-%d", stale)))
+	f := newFixture(t, liveNodes(1), statusWithKeys(numbered("gone-%d", stale)))
 	f.followPods()
 	f.expireGracePeriod()
+
+	// Block each request until those for all nodes have arrived.
 	var arrived atomic.Int32
 	allArrived := make(chan struct{})
-	f.proxy.SetFault(apiserver.On("LIST pods", &apiserver.Fault{Before: func(r *http.Request) {
+	waitForAll := func(r *http.Request) {
 		if arrived.Add(1) == stale {
 			close(allArrived)
 		}
@@ -195,7 +263,9 @@ func TestLiveReadsAreConcurrent(t *testing.T) {
 		case <-allArrived:
 		case <-r.Context().Done():
 		}
-	}}))
+	}
+	f.proxy.SetFault(apiserver.On("LIST pods", &apiserver.Fault{Before: waitForAll}))
+
 	f.sweep()
 	f.expectRemaining()
 }

@@ -15,70 +15,98 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+const (
+	simulatedNodes   = 5
+	simulatedObjects = 8
+	simulatedSweeps  = 30
+)
+
 // simulator makes random changes to the cluster, both between sweeps and between the requests of a sweep.
 type simulator struct {
 	*fixture
-	// toggle creates or deletes the Node or pod of a node.
-	toggle func(node string, alive bool)
+	// setAlive creates or deletes whatever keeps the items of a node: its Node, or a pod. It is called with mu held.
+	setAlive func(node string, alive bool)
 
 	mu        sync.Mutex // guards the following fields
 	rng       *rand.Rand
-	serial    int
-	alive     map[string]bool      // by node
-	lastAlive map[string]time.Time // by node
-	nodeOf    map[string]string    // by item
-	lastWrite map[string]time.Time // by item
+	serial    int                  // number of changes so far, used for unique values and names
+	alive     map[string]bool      // whether each node is alive
+	lastAlive map[string]time.Time // when each node last became alive or stopped being alive
+	nodeOf    map[string]string    // the node of each existing item
+	lastWrite map[string]time.Time // when each item was last written
 }
 
 func newSimulator(f *fixture, seed uint64) *simulator {
 	return &simulator{
-		fixture: f, rng: rand.New(rand.NewPCG(seed, 7)),
-		alive: map[string]bool{}, lastAlive: map[string]time.Time{}, nodeOf: map[string]string{}, lastWrite: map[string]time.Time{},
+		fixture:   f,
+		rng:       rand.New(rand.NewPCG(seed, 7)),
+		alive:     map[string]bool{},
+		lastAlive: map[string]time.Time{},
+		nodeOf:    map[string]string{},
+		lastWrite: map[string]time.Time{},
 	}
 }
 
-// mutate makes one change with a probability of 1/n.
-func (s *simulator) mutate(n int) {
+// mutateOneTimeIn changes a random node with a probability of 1/n. It either toggles whether the node is alive, or writes
+// an item for it.
+func (s *simulator) mutateOneTimeIn(n int) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.rng.IntN(n) > 0 {
 		return
 	}
 	s.serial++
-	node := fmt.Sprint("node-", s.rng.IntN(5))
+	node := fmt.Sprint("node-", s.rng.IntN(simulatedNodes))
+	if s.rng.IntN(2) == 0 {
+		s.alive[node] = !s.alive[node]
+		s.lastAlive[node] = s.clock.Now()
+		s.setAlive(node, s.alive[node])
+	} else {
+		s.writeItemLocked(node)
+	}
+}
+
+// writeItemLocked creates or modifies the entry of a node. For a target of objects, it assigns a random object to the
+// node instead, so objects move between nodes. The caller must hold s.mu.
+func (s *simulator) writeItemLocked(node string) {
 	name := node
-	switch {
-	case s.rng.IntN(2) == 0:
-		s.alive[node], s.lastAlive[node] = !s.alive[node], s.clock.Now()
-		s.toggle(node, s.alive[node])
-		return
-	case s.target.Objects != nil:
-		name = fmt.Sprint("object-", s.rng.IntN(8)) // objects move between nodes
+	if s.target.Objects != nil {
+		name = fmt.Sprint("object-", s.rng.IntN(simulatedObjects))
 		s.applyObject(name, "labels: {node: "+node+"}", fmt.Sprintf("spec: {v: %d}", s.serial))
-	default:
+	} else {
 		s.patchStatus(fmt.Sprintf(`{"nodes":{%q:%d}}`, node, s.serial))
 	}
-	s.nodeOf[name], s.lastWrite[name] = node, s.clock.Now()
+	s.nodeOf[name] = node
+	s.lastWrite[name] = s.clock.Now()
+}
+
+// advanceClock advances the clock by a random duration of up to one and a half grace periods.
+func (s *simulator) advanceClock() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.clock.Step(time.Duration(s.rng.IntN(90)) * time.Second)
 }
 
 // run verifies that items are removed only after a grace period without a write or a live node, and that all stale items
 // are removed eventually.
 func (s *simulator) run() {
 	s.start()
+
+	// Change the cluster before every sweep, and around some of the sweep's requests.
 	s.proxy.SetFault(apiserver.OnEach(&apiserver.Fault{
-		Before: func(*http.Request) { s.mutate(8) },
-		After:  func(*http.Request, int) { s.mutate(8) },
+		Before: func(*http.Request) { s.mutateOneTimeIn(8) },
+		After:  func(*http.Request, int) { s.mutateOneTimeIn(8) },
 	}))
-	for range 30 {
-		s.mutate(1)
-		s.mu.Lock()
-		s.clock.Step(time.Duration(s.rng.IntN(90)) * time.Second)
-		s.mu.Unlock()
+	for range simulatedSweeps {
+		s.mutateOneTimeIn(1)
+		s.advanceClock()
 		s.expectSafeRemovals(func() { s.sweep() })
 	}
+
+	// Once the changes stop, only the items of live nodes may remain.
 	s.proxy.SetFault(nil)
 	s.clock.Step(time.Hour)
-	s.expectSafeRemovals(func() { s.drain() })
+	s.expectSafeRemovals(func() { s.sweepUntilIdle() })
 	for name, node := range s.nodeOf {
 		if !s.alive[node] {
 			s.Errorf("%s of deleted node %s was not removed", name, node)
@@ -86,12 +114,17 @@ func (s *simulator) run() {
 	}
 }
 
+// expectSafeRemovals calls sweep, and verifies for each item that it removed that the item was not written, and its node
+// was not alive, during the preceding grace period. It then forgets those items.
 func (s *simulator) expectSafeRemovals(sweep func()) {
+	// Use the state of the nodes before the sweep. A node that returns during it may do so after the last check.
 	s.mu.Lock()
-	// A node that returns during the sweep may do so after the last check.
-	alive, lastAlive := maps.Clone(s.alive), maps.Clone(s.lastAlive)
+	alive := maps.Clone(s.alive)
+	lastAlive := maps.Clone(s.lastAlive)
 	s.mu.Unlock()
+
 	sweep()
+
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	remaining := sets.New(s.remaining()...)
@@ -99,19 +132,24 @@ func (s *simulator) expectSafeRemovals(sweep func()) {
 		if remaining.Has(name) {
 			continue
 		}
-		if age := s.clock.Since(latest(lastAlive[node], s.lastWrite[name])); alive[node] || age < s.target.GracePeriod {
+		lastChange := latest(lastAlive[node], s.lastWrite[name])
+		age := s.clock.Since(lastChange)
+		if alive[node] || age < s.target.GracePeriod {
 			s.Fatalf("%s of %s (alive: %t) was removed %s after its last change", name, node, alive[node], age)
 		}
 		delete(s.nodeOf, name)
 	}
 }
 
+// TestRandomizedObjects runs the simulator against a target of objects, while Nodes are created and deleted.
 func TestRandomizedObjects(t *testing.T) {
 	for seed := range uint64(3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := newSimulator(newObjectFixture(t, 1, "live-0"), seed)
-			s.target.Objects.NodeName, s.opts.FullListInterval = byLabel, time.Duration(seed)*5*time.Minute
-			s.toggle = func(node string, alive bool) {
+			s := newSimulator(newObjectFixture(t, liveNodes(1), "live-0"), seed)
+			s.target.Objects.NodeName = byLabel
+			// Seed 0 always lists all objects. The others also exercise lists by node name.
+			s.opts.FullListInterval = time.Duration(seed) * 5 * time.Minute
+			s.setAlive = func(node string, alive bool) {
 				if alive {
 					s.createNodes(node)
 				} else {
@@ -123,24 +161,33 @@ func TestRandomizedObjects(t *testing.T) {
 	}
 }
 
+// TestRandomizedPods runs the simulator against a target of entries that follows pods. A node becomes alive through a new
+// pod, which may remain unscheduled, and stops being alive when that pod fails or is deleted.
 func TestRandomizedPods(t *testing.T) {
 	for seed := range uint64(2) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			s := newSimulator(newFixture(t, 1, `{nodes: {live-0: 1}}`), seed)
+			s := newSimulator(newFixture(t, liveNodes(1), `{nodes: {live-0: 1}}`), seed)
 			s.followPods()
-			pods := map[string]string{}
-			s.toggle = func(node string, alive bool) {
-				switch variant := s.rng.IntN(2) == 0; {
-				case alive:
-					pods[node] = fmt.Sprint("pod-", s.serial)
-					s.createPod(pods[node], daemonSetAffinity(node))
-					if variant {
-						s.bindPod(pods[node], node)
-					}
-				case variant:
-					s.setPodPhase(pods[node], corev1.PodFailed)
-				default:
-					s.deletePod(pods[node])
+			podByNode := map[string]string{}
+			startPod := func(node string) {
+				podByNode[node] = fmt.Sprint("pod-", s.serial)
+				s.createPod(podByNode[node], daemonSetAffinity(node))
+				if s.rng.IntN(2) == 0 {
+					s.bindPod(podByNode[node], node)
+				}
+			}
+			stopPod := func(node string) {
+				if s.rng.IntN(2) == 0 {
+					s.setPodPhase(podByNode[node], corev1.PodFailed)
+				} else {
+					s.deletePod(podByNode[node])
+				}
+			}
+			s.setAlive = func(node string, alive bool) {
+				if alive {
+					startPod(node)
+				} else {
+					stopPod(node)
 				}
 			}
 			s.run()

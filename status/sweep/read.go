@@ -27,12 +27,21 @@ const (
 // item is a status.Item under evaluation.
 type item struct {
 	*status.Item
-	observation liveness.Observation
+	observation liveness.Observation // what the cache knows about the item's node
 	decision    verdict.Decision
-	candidate   *candidate // nil unless the item is stale
+	candidate   *candidate // grace period state; nil unless the item is stale, or was before it became Unconfirmed
 	removed     bool
-	live, stale int // contribution to the snapshot's counts, 0 or 1
+	countedAs   countClass
 }
+
+// countClass is how an item counts toward the target's maxStale limit.
+type countClass int
+
+const (
+	notCounted countClass = iota
+	countedLive
+	countedStale
+)
 
 // snapshot is the result of reading one key.
 type snapshot struct {
@@ -46,58 +55,63 @@ type snapshot struct {
 	reused      bool // the snapshot is the backlog of an earlier reconcile
 }
 
-// fullList summarizes the last complete read of a target of objects, so that later reads can be partial.
+// fullList summarizes the last complete list of a target of objects. With it, later reads can list only the objects of
+// deleted nodes, and still report totals.
 type fullList struct {
 	time      time.Time
-	epoch     uint64
+	epoch     uint64           // liveness epoch at the start of the list, to find the nodes that were deleted since
 	absent    sets.Set[string] // nodes that had objects but did not exist
 	named     int              // objects with a node name, less those removed since
-	unnamed   int
-	protected int // named objects that do not count toward maxStale
+	unnamed   int              // objects without a node name
+	protected int              // protected objects of existing nodes, which do not count toward maxStale
 }
 
-// read reads and classifies the items of the run's key, and stores them in r.snapshot. It reuses the backlog of the
-// previous reconcile if there is one.
+// read reads and classifies the items of the run's key, and stores them in r.snapshot. If the previous reconcile left a
+// backlog of objects, it uses that instead of sending a request.
 func (r *run) read(ctx context.Context) error {
 	syncErr := r.source.WaitForSync(ctx)
 	if r.state.backlog != nil {
-		r.snapshot, r.state.backlog = r.state.backlog, nil
+		r.snapshot = r.state.backlog
+		r.state.backlog = nil
 		return nil
 	}
 
-	s := &snapshot{time: r.now(), omitted: map[verdict.Decision]int{}}
-	list := &fullList{time: s.time, epoch: r.source.Epoch(), absent: sets.New[string]()}
-	selectable := r.target.Objects != nil
+	snap := &snapshot{time: r.now(), omitted: map[verdict.Decision]int{}}
+	list := &fullList{time: snap.time, epoch: r.source.Epoch(), absent: sets.New[string]()}
+	allowsPartialReads := r.target.Objects != nil
 	shouldRetain := r.newRetentionFilter()
-
 	info, err := r.store.Read(ctx, r.key, r.nodesToRead(), func(stored *status.Item) {
 		it := &item{Item: stored}
 		r.evaluate(it)
-		s.entries += it.Size
-		s.count(it)
-		selectable = selectable && list.add(it)
+		snap.entries += it.Size
+		snap.count(it)
+		if allowsPartialReads {
+			allowsPartialReads = list.add(it)
+		}
 		if shouldRetain(it) {
-			s.items = append(s.items, it)
+			snap.items = append(snap.items, it)
 		} else {
-			s.omit(it.decision, len(it.Paths))
+			snap.omit(it.decision, len(it.Paths))
 		}
 	})
 	if err != nil {
 		r.state.fullList = nil
 		return err
 	}
-	// An object can appear twice if it is relabeled between two partial lists.
-	slices.SortFunc(s.items, func(a, b *item) int { return strings.Compare(a.ID, b.ID) })
-	s.items = slices.CompactFunc(s.items, func(a, b *item) bool { return a.ID == b.ID })
-	s.ReadInfo, r.snapshot = info, s
-	if s.entries > 0 || info.Partial { // an outdated cache can make stale items look live
+	snap.ReadInfo = info
+	snap.sortAndDeduplicate()
+	r.snapshot = snap
+
+	// An outdated cache can make stale items look live, so report it unless there are certainly no items.
+	if snap.entries > 0 || info.Partial {
 		r.addError(syncErr)
 	}
 
+	// A partial read relies on the last full list. A complete read replaces that list.
 	switch {
 	case info.Partial:
 		r.countUnreadItems()
-	case selectable && list.named > 0:
+	case allowsPartialReads && list.named > 0:
 		r.state.fullList = list
 	default:
 		r.state.fullList = nil
@@ -105,12 +119,21 @@ func (r *run) read(ctx context.Context) error {
 	return nil
 }
 
-// newRetentionFilter returns a function that selects the items of one read to hold in memory.
+// sortAndDeduplicate sorts the items by ID and drops duplicates. An object can appear twice if it is relabeled between
+// two of the lists that make up a partial read.
+func (s *snapshot) sortAndDeduplicate() {
+	slices.SortFunc(s.items, func(a, b *item) int { return strings.Compare(a.ID, b.ID) })
+	s.items = slices.CompactFunc(s.items, func(a, b *item) bool { return a.ID == b.ID })
+}
+
+// newRetentionFilter returns a function that decides, for each item of one read, whether to keep it in memory or only to
+// count it. Unless AllFindings is set, live items are only counted, and other items are retained up to the memory limits.
 func (r *run) newRetentionFilter() func(*item) bool {
-	available := maxItemsPerTarget - int(r.retained.Load()) + r.state.retained
-	capacity := map[verdict.Verdict]int{
+	usedByOtherKeys := int(r.retained.Load()) - r.state.retained
+	maxStaleItems := min(max(maxItemsPerTarget-usedByOtherKeys, minItemsPerKey), maxItemsPerKey)
+	capacityLeft := map[verdict.Verdict]int{
 		verdict.Keep:   maxKeptPerKey,
-		verdict.Remove: min(max(available, minItemsPerKey), maxItemsPerKey) - len(r.state.candidates),
+		verdict.Remove: maxStaleItems - len(r.state.candidates),
 	}
 	return func(it *item) bool {
 		switch {
@@ -119,14 +142,15 @@ func (r *run) newRetentionFilter() func(*item) bool {
 		case it.Node == "" || it.observation.Exists():
 			return false
 		case r.state.candidates[it.ID] != nil:
-			return true
+			return true // dropping the item would discard its grace period
 		}
-		capacity[it.decision.Verdict]--
-		return capacity[it.decision.Verdict] >= 0
+		capacityLeft[it.decision.Verdict]--
+		return capacityLeft[it.decision.Verdict] >= 0
 	}
 }
 
-// evaluate looks up the item's node and classifies the item.
+// evaluate looks up the item's node in the cache and in the History, and sets the item's observation and decision. It
+// sends no requests.
 func (r *run) evaluate(it *item) {
 	now := r.now()
 	it.observation = r.source.Lookup(it.Node)
@@ -134,90 +158,127 @@ func (r *run) evaluate(it *item) {
 	it.decision = classify(&r.target, it.Item, it.observation, now)
 }
 
-// findStale classifies the items again, and returns those that are stale and not blocked. It records failed checks, and
-// requeues the key for items that a running agent or a blocker protects.
+// findStale returns the items of the snapshot that are stale, and that neither a blocker (see checkBlockers) nor the rule
+// for the last finalizer protects. It reports an error for items that cannot be classified.
 func (r *run) findStale(ctx context.Context) []*item {
 	var stale []*item
 	for _, it := range r.snapshot.items {
-		// A backlog or a slow read may be out of date.
+		// Classify the item again, because the decision from a backlog or a slow read may be out of date.
 		r.evaluate(it)
 		r.snapshot.count(it)
-		if it.decision.Verdict != verdict.Remove {
-			switch it.decision.Reason {
-			case verdict.Unconfirmed:
-				r.addError(it.observation.Err)
-			case verdict.AgentRunning:
-				r.result.requeueAfter(r.target.GracePeriod)
+
+		switch {
+		case it.decision.Verdict == verdict.Remove:
+			blocked := r.checkBlockers(ctx, it)
+			if !blocked {
+				stale = append(stale, it)
 			}
-			continue
+		case it.decision.Reason == verdict.Unconfirmed:
+			r.addError(it.observation.Err)
+		case it.decision.Reason == verdict.AgentRunning:
+			// If the agent is still running after a grace period, the reason changes to AgentWithoutNode.
+			r.result.requeueAfter(r.target.GracePeriod)
 		}
-		if it.CheckBlockers != nil {
-			decision, err := it.CheckBlockers(ctx)
-			r.addError(err)
-			if decision.Verdict != "" {
-				it.decision = decision
-				r.snapshot.setCounts(it, 0, 0)
-				if err == nil {
-					r.result.requeueAfter(r.target.GracePeriod) // blockers are not watched
-				}
-				continue
-			}
-		}
-		stale = append(stale, it)
 	}
 	return guardLastFinalizer(&r.target, stale)
 }
 
+// checkBlockers reports whether a stale item must be kept for now, for example because one of its owners exists. If so,
+// it updates the item's decision, and stops counting the item toward maxStale.
+func (r *run) checkBlockers(ctx context.Context, it *item) bool {
+	if it.CheckBlockers == nil {
+		return false
+	}
+	decision, err := it.CheckBlockers(ctx)
+	r.addError(err)
+	if decision.Verdict == "" {
+		return false
+	}
+
+	it.decision = decision
+	r.snapshot.countAs(it, notCounted)
+	if err == nil {
+		r.result.requeueAfter(r.target.GracePeriod) // blockers are not watched, so poll them
+	}
+	return true
+}
+
 // count updates the snapshot's numbers of live and stale items from the item's current decision. They determine whether
-// the target's MaxStale limit is exceeded.
+// the target's MaxStale limit is exceeded. Protected items, and names that no Node could have, count as neither.
 func (s *snapshot) count(it *item) {
+	isProtected := it.Protection.Verdict != ""
 	switch {
 	case it.decision.Verdict == verdict.Remove:
-		s.setCounts(it, 0, 1)
+		s.countAs(it, countedStale)
 	case it.decision.Reason == verdict.Unconfirmed:
-		s.setCounts(it, 0, 1) // the cache may recover before the item is evaluated again
-	case it.Protection.Verdict == "" && (it.observation.Exists() || isValidNodeName(it.Node)):
-		s.setCounts(it, 1, 0)
+		// The cache may recover later in this run and allow removals, so assume that the item is stale.
+		s.countAs(it, countedStale)
+	case !isProtected && (it.observation.Exists() || isValidNodeName(it.Node)):
+		s.countAs(it, countedLive)
 	default:
-		s.setCounts(it, 0, 0)
+		s.countAs(it, notCounted)
 	}
 }
 
-// setCounts replaces the item's contribution to the live and stale counts.
-func (s *snapshot) setCounts(it *item, live, stale int) {
-	s.live += live - it.live
-	s.stale += stale - it.stale
-	it.live, it.stale = live, stale
+// countAs counts the item in the given class, instead of the class in which it was counted before.
+func (s *snapshot) countAs(it *item, class countClass) {
+	switch it.countedAs {
+	case countedLive:
+		s.live--
+	case countedStale:
+		s.stale--
+	}
+	switch class {
+	case countedLive:
+		s.live++
+	case countedStale:
+		s.stale++
+	}
+	it.countedAs = class
 }
 
-// omit counts the findings of an item that is not retained. A stale item counts as deferred to a later batch.
-func (s *snapshot) omit(d verdict.Decision, findings int) {
-	if d.Verdict == verdict.Remove {
-		d = batchFull
+// omit counts findings that are not kept in memory, by verdict and reason. The findings of a stale item count as
+// deferred to a later batch, because this reconcile cannot remove it.
+func (s *snapshot) omit(decision verdict.Decision, findings int) {
+	if decision.Verdict == verdict.Remove {
+		decision = batchFull
 	}
 	if findings > 0 {
-		s.omitted[d.Verdict.Because(d.Reason, "")] += findings
+		withoutMessage := verdict.Decision{Verdict: decision.Verdict, Reason: decision.Reason}
+		s.omitted[withoutMessage] += findings
 	}
 }
 
-// add records an item. It returns false if selecting by node name could later miss stale objects.
+// hasOmittedStaleItems reports whether the read found more stale items than it could keep in memory.
+func (s *snapshot) hasOmittedStaleItems() bool {
+	return s.omitted[verdict.Decision{Verdict: verdict.Wait, Reason: verdict.BatchFull}] > 0
+}
+
+// add counts an object in the summary, and reports whether later reads can still be limited to the names of deleted
+// nodes. They cannot if the object refers to its Node by an alias, which a selector for the Node's name would miss, or
+// if there are too many absent nodes to remember.
 func (l *fullList) add(it *item) bool {
-	switch o := &it.observation; {
-	case it.Node == "":
+	if it.Node == "" {
 		l.unnamed++
 		return true
-	case o.Node != "" && o.Node != it.Node:
-		return false
-	case o.Exists() && it.Protection.Verdict != "":
-		l.protected++
-	case !o.Exists():
-		l.absent.Insert(it.Node)
 	}
+	usesAlias := it.observation.Node != "" && it.observation.Node != it.Node
+	if usesAlias {
+		return false
+	}
+
 	l.named++
+	if !it.observation.Exists() {
+		l.absent.Insert(it.Node)
+	} else if it.Protection.Verdict != "" {
+		l.protected++
+	}
 	return len(l.absent) <= maxItemsPerKey
 }
 
-// nodesToRead returns the only nodes that can have stale objects, or nil if all items must be read.
+// nodesToRead returns the nodes whose objects the next read must list: those that were absent at the last full list, and
+// those that were deleted since. It returns nil, which means all items, if there is no recent full list or if the watch
+// may have missed a deletion.
 func (r *run) nodesToRead() sets.Set[string] {
 	list := r.state.fullList
 	if list == nil || r.now().Sub(list.time) >= r.opts.FullListInterval {
@@ -230,15 +291,17 @@ func (r *run) nodesToRead() sets.Set[string] {
 	return list.absent.Union(sets.New(deleted...))
 }
 
-// countUnreadItems completes a partial snapshot with the counts of the last full list.
+// countUnreadItems adds the objects that a partial read skipped to the snapshot's counts, so that the report and the
+// maxStale limit still cover the whole target. It takes their number from the last full list, and counts them as kept.
 func (r *run) countUnreadItems() {
-	s, list := r.snapshot, r.state.fullList
+	snap, list := r.snapshot, r.state.fullList
+	unread := max(0, list.named-snap.entries)
+	snap.live += max(0, unread-list.protected)
+
 	reason := verdict.NodeExists
 	if r.target.LivenessSource != nil {
 		reason = verdict.PodExists
 	}
-	unread := max(0, list.named-s.entries)
-	s.live += max(0, unread-list.protected)
-	s.omit(verdict.Keep.Because(reason, ""), unread)
-	s.omit(verdict.Keep.Because(verdict.NoNodeName, ""), list.unnamed)
+	snap.omit(verdict.Decision{Verdict: verdict.Keep, Reason: reason}, unread)
+	snap.omit(verdict.Decision{Verdict: verdict.Keep, Reason: verdict.NoNodeName}, list.unnamed)
 }

@@ -1,7 +1,6 @@
 package sweep
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"sync"
@@ -53,7 +52,7 @@ func newStore(client *kube.Client, target status.Target, undo status.UndoLog, cl
 // Options configures a Reconciler. All fields are optional.
 type Options struct {
 	Undo status.UndoLog
-	// History carries holds and known names across reconcilers. Defaults to an empty History.
+	// History passes maxStale holds and the names of deleted Nodes between reconcilers. Defaults to an empty History.
 	History *History
 	// AllFindings lists every item in reports and lifts the memory bounds. By default, live items are only counted.
 	AllFindings bool
@@ -70,9 +69,9 @@ type Reconciler struct {
 	opts   Options
 	store  Store
 	source *liveness.Source
-	// removals maps an itemKey to its removalCount.
+	// removals maps an itemKey to its removalCount, in order to detect items that are recreated after their removal.
 	removals *lru.Cache
-	// retained is the sum of keyState.retained.
+	// retained is the number of stale items that all keys together track in memory. See maxItemsPerTarget.
 	retained atomic.Int64
 	// onlyApproved is true if the Reconciler executes a Plan, in which case keys must be reconciled one at a time.
 	onlyApproved bool
@@ -82,15 +81,15 @@ type Reconciler struct {
 	states map[types.NamespacedName]*keyState // the map is guarded by mu
 }
 
-// keyState persists between reconciles of one key. It holds nothing per live item.
+// keyState persists between reconciles of one key. It stores nothing for items whose node exists.
 type keyState struct {
 	candidates map[string]*candidate // grace period state of each stale item, by item ID
-	observed   bool                  // the key has been evaluated without a failure at least once
-	retained   int                   // number of candidates charged to the target's budget
+	evaluated  bool                  // the key has been evaluated without a failure at least once
+	retained   int                   // number of candidates that are included in Reconciler.retained
 	nextBatch  time.Time             // earliest time of the next write
-	retries    int                   // consecutive batches without an outcome
-	backlog    *snapshot             // reused instead of listing objects again for each batch
-	fullList   *fullList             // nil if the next read must be complete
+	retries    int                   // consecutive batches that returned neither an outcome nor an error
+	backlog    *snapshot             // objects left over from the previous batch, or nil if the key must be read
+	fullList   *fullList             // nil if the next read must list all objects
 }
 
 // NewReconciler returns a Reconciler, or an error if the target is invalid. The tracker must have been created with
@@ -106,7 +105,9 @@ func NewReconciler(client *kube.Client, tracker *liveness.Tracker, target status
 	if opts.Clock == nil {
 		opts.Clock = clock.RealClock{}
 	}
-	opts.History = cmp.Or(opts.History, &History{})
+	if opts.History == nil {
+		opts.History = &History{}
+	}
 	return &Reconciler{
 		target:   target,
 		opts:     opts,
@@ -120,7 +121,9 @@ func NewReconciler(client *kube.Client, tracker *liveness.Tracker, target status
 // Target returns the target with its defaults. The caller must not modify it.
 func (r *Reconciler) Target() *status.Target { return &r.target }
 
-// Reconcile evaluates the items under key, and removes at most one batch. Failures are part of the result.
+// Reconcile reads the items under key, determines which are stale, and removes at most one batch of those that have
+// been stale for a full grace period. A removal therefore takes at least two calls: one starts the grace period, and a
+// later one writes. The result reports any failure, and tells the caller when to reconcile again.
 func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) Result {
 	run := r.newRun(key, r.stateFor(key))
 
@@ -128,9 +131,11 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) Re
 	if err := run.read(ctx); err != nil {
 		return run.abort(err)
 	}
-	stale := run.filterApproved(run.findStale(ctx))
+	stale := run.findStale(ctx)
+	stale = run.filterApproved(stale)
 
-	// Wait out the grace period, which starts with a live read, and any maxStale hold.
+	// A stale item must wait for its grace period, which starts once the API server has confirmed that the node is
+	// absent. If more than maxStale of the items are stale, it must also wait for HoldDuration.
 	run.updateCandidates(stale)
 	run.applyHold(stale)
 	run.startGracePeriods(ctx, stale)
@@ -139,12 +144,15 @@ func (r *Reconciler) Reconcile(ctx context.Context, key types.NamespacedName) Re
 		return run.finish()
 	}
 
-	// Repeat the live read for one batch, and remove it while that result is recent.
-	batch := run.confirmBatch(ctx, run.selectBatch(expired))
+	// For one batch, confirm again that the nodes are absent, and remove the items while that result is recent.
+	selected := run.selectBatch(expired)
+	batch := run.confirmBatch(ctx, selected)
 	if len(batch.Items) > 0 {
 		outcomes, err := r.store.Remove(ctx, batch)
 		run.recordOutcomes(expired, outcomes, err)
 	}
+
+	// Request another reconcile for the items that remain.
 	run.scheduleBacklog(expired)
 	return run.finish()
 }
@@ -177,18 +185,21 @@ func (r *Reconciler) stateFor(key types.NamespacedName) *keyState {
 	return r.states[key]
 }
 
-// Sweep reconciles each key once and merges the results. It is meant for callers without a work queue, and must not be
-// called concurrently.
+// Sweep reconciles each key once, merges the results, and discards the state of keys that no longer exist. It is meant
+// for callers without a work queue, and must not be called concurrently.
 func (r *Reconciler) Sweep(ctx context.Context) Result {
 	r.mu.Lock()
-	deleted := sets.KeySet(r.states)
+	unvisited := sets.KeySet(r.states)
 	r.mu.Unlock()
+
 	result := r.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
-		deleted.Delete(key)
+		unvisited.Delete(key)
 		return r.Reconcile(ctx, key)
 	})
-	if !result.Report.State.Failed() { // otherwise, keys may have been skipped
-		for key := range deleted {
+
+	// After a failure, an unvisited key may have been skipped rather than deleted.
+	if !result.Report.State.Failed() {
+		for key := range unvisited {
 			r.Forget(key)
 		}
 	}
@@ -200,14 +211,16 @@ func (r *Reconciler) Plan(ctx context.Context) status.TargetReport {
 	return r.inspect(ctx, func(*run, []*item) {}).Report
 }
 
-// inspect calls visit with the stale items of each key. Each run starts with an empty state.
+// inspect reads and classifies the items of each key, calls visit with the stale ones, and returns the merged result. It
+// removes nothing. Each run gets a temporary keyState, so the grace periods of the Reconciler are not affected.
 func (r *Reconciler) inspect(ctx context.Context, visit func(*run, []*item)) Result {
 	return r.forEachKey(ctx, func(ctx context.Context, key types.NamespacedName) Result {
 		run := r.newRun(key, &keyState{})
 		if err := run.read(ctx); err != nil {
 			return run.abort(err)
 		}
-		visit(run, run.findStale(ctx))
+		stale := run.findStale(ctx)
+		visit(run, stale)
 		return run.buildResult()
 	})
 }
@@ -217,9 +230,9 @@ func (r *Reconciler) inspect(ctx context.Context, visit func(*run, []*item)) Res
 func (r *Reconciler) forEachKey(ctx context.Context, fn func(context.Context, types.NamespacedName) Result) Result {
 	keys, listResult := r.Keys(ctx)
 	results := []*Result{&listResult}
-	failures := 0
+	unreadable := 0
 	for i, key := range keys {
-		if failures == maxFailedResources || ctx.Err() != nil {
+		if unreadable == maxFailedResources || ctx.Err() != nil {
 			listResult.Report.AddMessage(status.Unavailable, fmt.Sprintf("%d more resources were not tried", len(keys)-i))
 			break
 		}
@@ -228,8 +241,9 @@ func (r *Reconciler) forEachKey(ctx context.Context, fn func(context.Context, ty
 		if result.Report.State == status.NotInstalled {
 			break
 		}
+		// A report that lists no resource means that the read failed, as opposed to a later step.
 		if result.Report.State == status.Unavailable && len(result.Report.Resources) == 0 {
-			failures++
+			unreadable++
 		}
 	}
 	return Merge(&r.target, results)
@@ -254,7 +268,8 @@ func (r *run) now() time.Time { return r.opts.Clock.Now() }
 
 func (r *run) addError(err error) { r.result.addError(&r.target, err) }
 
-// abort ends a run whose read failed. Running grace periods are preserved, unless the resource was deleted.
+// abort returns the result of a run whose read failed with err. If the resource was deleted, it discards the state of
+// the key and reports no failure. After any other error, it keeps the state, so that grace periods continue.
 func (r *run) abort(err error) Result {
 	if kube.IsNotFound(err) {
 		r.retained.Add(-int64(r.state.retained))

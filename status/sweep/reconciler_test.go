@@ -3,7 +3,6 @@ package sweep
 import (
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -23,23 +22,37 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// TestTargetDefaults verifies that NewReconciler fills in the optional fields of a target.
 func TestTargetDefaults(t *testing.T) {
 	target := status.Target{Resource: widgets.GVR(), Paths: entryPaths("status.nodes")}
-	got := must(NewReconciler(nil, liveness.NewTracker(nil, nil), target, Options{})).Target()
+	reconciler := must(NewReconciler(nil, liveness.NewTracker(nil, nil), target, Options{}))
+
+	got := reconciler.Target()
 	expectEqual(t, "Name", got.Name, "widgets.example.com")
 	expectEqual(t, "Mode", got.Mode, status.Report)
 	expectEqual(t, "GracePeriod", got.GracePeriod, time.Minute)
 	expectEqual(t, "MaxStale", got.MaxStale, 50)
 	expectEqual(t, "MaxRemovals", got.MaxRemovals, 50)
+}
 
-	target.LivenessSource = &status.PodSelector{LabelSelector: "app=writer"}
-	if _, err := NewReconciler(nil, liveness.NewTracker(nil, nil), target, Options{}); err == nil {
+func TestTrackerMustWatchPodsOfTarget(t *testing.T) {
+	target := status.Target{
+		Resource:       widgets.GVR(),
+		Paths:          entryPaths("status.nodes"),
+		LivenessSource: &status.PodSelector{LabelSelector: "app=writer"},
+	}
+	trackerWithoutTargets := liveness.NewTracker(nil, nil)
+	if _, err := NewReconciler(nil, trackerWithoutTargets, target, Options{}); err == nil {
 		t.Error("NewReconciler accepted a Tracker that does not watch the target's pods")
 	}
 }
 
+// TestInvalidTargets verifies that both NewReconciler and ClearNodes reject an invalid target.
 func TestInvalidTargets(t *testing.T) {
-	gvr, paths, byName := widgets.GVR(), entryPaths("status.nodes"), &status.Objects{NodeName: status.NodeNameSource{Name: true}}
+	gvr := widgets.GVR()
+	paths := entryPaths("status.nodes")
+	byName := &status.Objects{NodeName: status.NodeNameSource{Name: true}}
+	byGeneration := &status.Objects{NodeName: status.NodeNameSource{Field: document.FieldPath{"metadata", "generation"}}}
 	for name, target := range map[string]status.Target{
 		"zero value":            {},
 		"no resource":           {Paths: paths},
@@ -48,7 +61,7 @@ func TestInvalidTargets(t *testing.T) {
 		"spec and status":       {Resource: gvr, Paths: entryPaths("status.nodes", "spec.nodes")},
 		"paths and objects":     {Resource: gvr, Paths: paths, Objects: byName},
 		"no node name":          {Resource: gvr, Objects: &status.Objects{}},
-		"unsupported field":     {Resource: gvr, Objects: &status.Objects{NodeName: status.NodeNameSource{Field: document.FieldPath{"metadata", "generation"}}}},
+		"unsupported field":     {Resource: gvr, Objects: byGeneration},
 		"objects with names":    {Resource: gvr, Objects: byName, Names: []string{"a"}},
 		"empty pod selector":    {Resource: gvr, Paths: paths, LivenessSource: &status.PodSelector{}},
 		"negative grace period": {Resource: gvr, Paths: paths, GracePeriod: -1},
@@ -63,137 +76,181 @@ func TestInvalidTargets(t *testing.T) {
 	}
 }
 
+// TestOnlyEnforceWrites verifies that any mode other than Enforce, including a misspelling of it, reports stale items
+// without removing them.
 func TestOnlyEnforceWrites(t *testing.T) {
-	forEachKind(t, 1, []string{"live-0", "gone"}, func(f *fixture) {
-		for _, f.target.Mode = range []status.Mode{"", status.Report, "enforce"} {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "gone"), func(f *fixture) {
+		for _, mode := range []status.Mode{"", status.Report, "enforce"} {
+			f.target.Mode = mode
 			f.start()
+
+			// The message about the mode appears only once a sweep would have removed something.
 			expectEqual(f, "message during the grace period", f.sweep().Report.Message, "")
-			result := f.sweepAfter(time.Minute)
+			result := f.sweepAfter(gracePeriod)
 			f.expectState(result, status.OK, "the mode is Report")
-			f.expectFindings(result, "gone=Remove/NodeNotFound")
+			f.expectFindings(result, wantRemove("gone", verdict.NodeNotFound))
 			expectEqual(f, "removed", result.Report.Removed(), 0)
 			expectEqual(f, "message of a plan", f.reconciler.Plan(f.Context()).Message, "")
+
 			must(ClearNodes(f.Context(), f.newClient(), f.target, ClearOptions{}, "gone"))
 			f.expectNoWrites()
 		}
 	})
 }
 
+// grant gives RBAC permissions to f.user.
 func (f *fixture) grant(rules ...kube.Rule) {
 	for _, rule := range rules {
 		f.server.Grant(f, f.user, rule.PolicyRule)
 	}
 }
 
+// TestPlanWithoutWatchPermission verifies that a user who cannot watch Nodes can plan a sweep, but not remove anything.
 func TestPlanWithoutWatchPermission(t *testing.T) {
-	forEachKind(t, 1, []string{"live-0", "gone"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "gone"), func(f *fixture) {
 		f.user = apiserver.Unique("user")
-		f.grant(append(status.Rules(&f.target), kube.Allow("", "", "nodes", "get", "list"))...)
+		f.grant(status.Rules(&f.target)...)
+		f.grant(allowNodes("get", "list"))
+
+		// A Tracker that lists the Nodes once is enough for a plan.
 		client := f.newClient()
 		tracker := liveness.NewTracker(client, f.clock, f.target)
 		tracker.Load(f.Context())
 		f.reconciler = must(NewReconciler(client, tracker, f.target, f.opts))
 		plan := Result{Report: f.reconciler.Plan(f.Context())}
 		f.expectState(plan, status.OK)
-		f.expectFindings(plan, "gone=Remove/NodeNotFound")
+		f.expectFindings(plan, wantRemove("gone", verdict.NodeNotFound))
 		f.expectRequests("WATCH nodes", 0)
 
-		// A single list does not justify a removal.
-		f.expectFindings(f.sweepTwice(), "gone=Keep/Unconfirmed")
+		// That single list does not justify a removal.
+		f.expectFindings(f.sweepAcrossGracePeriod(), wantKeep("gone", verdict.Unconfirmed))
+
+		// A Tracker that tries to watch is denied, and the report names the missing rule.
 		f.start()
-		f.expectState(f.sweepTwice(), status.Forbidden, status.NodeRules()[0].String())
+		f.expectState(f.sweepAcrossGracePeriod(), status.Forbidden, allowNodes("get", "list", "watch").String())
 		f.expectNoWrites()
 	})
 }
 
+// allowNodes returns the RBAC rule for the given verbs on Nodes.
+func allowNodes(verbs ...string) kube.Rule {
+	return kube.Allow("", "", "nodes", verbs...)
+}
+
+// TestMissingRulesAreNamed starts without permissions and grants them one at a time. Until the last one is granted,
+// nothing is removed, and the report names the next RBAC rule that is needed.
 func TestMissingRulesAreNamed(t *testing.T) {
-	f := newFixture(t, 1, oneStale)
+	f := newFixture(t, liveNodes(1), oneStaleEntry)
 	f.user = apiserver.Unique("user")
-	rules, nodeRule := status.Rules(&f.target), status.NodeRules()[0]
-	for _, step := range []struct{ missing, grant kube.Rule }{
-		{rules[0], rules[0]},
-		{nodeRule, kube.Allow("", "", "nodes", "list", "watch")},
-		{nodeRule, nodeRule},
-		{rules[1], rules[1]},
-	} {
+	readWidgets := kube.Allow(f.target.Namespace, "example.com", "widgets", "get", "list")
+	patchWidgets := kube.Allow(f.target.Namespace, "example.com", "widgets/status", "patch")
+	readNodes := allowNodes("get", "list", "watch")
+	expectMissing := func(rule kube.Rule) {
+		t.Helper()
 		f.start()
-		result := f.sweepTwice()
-		f.expectState(result, status.Forbidden, step.missing.String())
+		result := f.sweepAcrossGracePeriod()
+		f.expectState(result, status.Forbidden, rule.String())
 		expectEqual(t, "Forbidden", result.Forbidden, true)
 		f.expectRemaining("gone", "live-0")
-		f.grant(step.grant)
 	}
+
+	expectMissing(readWidgets)
+	f.grant(readWidgets)
+
+	// The cache of Nodes needs list and watch, and the live read also needs get.
+	expectMissing(readNodes)
+	f.grant(allowNodes("list", "watch"))
+	expectMissing(readNodes)
+	f.grant(readNodes)
+
+	expectMissing(patchWidgets)
+	f.grant(patchWidgets)
+
 	f.expectState(f.sweep(), status.OK)
 	f.expectRemaining("live-0")
 }
 
+// TestResourceLifecycle verifies the state and the message of a target while its CRD is installed and uninstalled, and
+// when the target does not match the CRD.
 func TestResourceLifecycle(t *testing.T) {
-	f := newFixture(t, 1, "")
+	f := newFixture(t, liveNodes(1), noWidget)
 	group := apiserver.Unique("late") + ".example.com"
 	crd := apiserver.CRD{Group: group, Versions: []string{"v1"}, Unserved: []string{"v2"}}
-	f.target.Resource = crd.GVR()
-	base := f.target
-	expect := func(state status.State, substrings ...string) {
-		t.Helper()
-		f.start()
-		f.expectState(f.sweepTwice(), state, substrings...)
-		f.target = base
-	}
-
-	// The CRD is not installed.
-	f.target.Names = []string{"a", "b"}
-	expect(status.NotInstalled, "is not installed")
-	f.expectRequests("GET widgets."+group, 0)
-	expect(status.NotInstalled, "is not installed")
-
-	// The CRD is installed, but the object is missing or has no matching entries.
 	noStatus := apiserver.CRD{Group: group, Plural: "bares", Kind: "Bare", NoStatus: true}
 	clusterScoped := apiserver.CRD{Group: "cluster." + group, ClusterScoped: true}
-	for _, crd := range []apiserver.CRD{crd, noStatus, clusterScoped} {
-		f.server.Install(t, crd.YAML())
+	f.target.Resource = crd.GVR()
+
+	// sweepWith sweeps twice with a new Reconciler, whose target is a copy of f.target that modify has changed.
+	sweepWith := func(modify func(*status.Target)) Result {
+		original := f.target
+		defer func() { f.target = original }()
+		modify(&f.target)
+		f.start()
+		return f.sweepAcrossGracePeriod()
 	}
+	unmodified := func(*status.Target) {}
+
+	// The CRD is not installed. Even resources that the target names are not requested.
+	result := sweepWith(func(target *status.Target) { target.Names = []string{"a", "b"} })
+	f.expectState(result, status.NotInstalled, "is not installed")
+	f.expectRequests("GET widgets."+group, 0)
+	f.expectState(sweepWith(unmodified), status.NotInstalled, "is not installed")
+
+	// The running Reconciler notices that the CRD is installed.
+	f.server.Install(t, crd.YAML())
+	f.server.Install(t, noStatus.YAML())
+	f.server.Install(t, clusterScoped.YAML())
 	f.expectState(f.sweep(), status.OK)
-	f.target.Names = []string{"default"}
-	expect(status.OK, "does not exist")
+
+	// A missing object, path or node field is not a failure, but the message points it out.
+	result = sweepWith(func(target *status.Target) { target.Names = []string{"default"} })
+	f.expectState(result, status.OK, "does not exist")
 	f.applyObject("default", "", "spec: {}")
-	expect(status.OK, "no resource has status.nodes")
-	expectEqual(t, "Findings is nil", f.sweep().Report.Resources[0].Findings == nil, false)
-	f.applyWidget("default", oneStale)
-	f.target.Paths = entryPaths("status.nodes|name")
-	expect(status.OK, "no entry of status.nodes names a node")
+	f.expectState(sweepWith(unmodified), status.OK, "no resource has status.nodes")
+	if f.sweep().Report.Resources[0].Findings == nil {
+		t.Error("Findings is nil, want an empty list")
+	}
+	f.applyWidget("default", oneStaleEntry)
+	result = sweepWith(func(target *status.Target) {
+		target.Paths = []document.EntryPath{entryPathByField("status.nodes", "name")}
+	})
+	f.expectState(result, status.OK, "no entry of status.nodes names a node")
 
 	// The target names a resource, group or version that is not served.
-	f.target.Resource.Resource = "gadgets"
-	expect(status.NotInstalled, "gadgets is not among")
-	f.target.Resource.Group = ""
-	expect(status.NotInstalled, "widgets is not among")
-	f.target.Resource.Version = "v2"
-	expect(status.NotInstalled, "is not served, only v1")
+	result = sweepWith(func(target *status.Target) { target.Resource.Resource = "gadgets" })
+	f.expectState(result, status.NotInstalled, "gadgets is not among")
+	result = sweepWith(func(target *status.Target) { target.Resource.Group = "" })
+	f.expectState(result, status.NotInstalled, "widgets is not among")
+	result = sweepWith(func(target *status.Target) { target.Resource.Version = "v2" })
+	f.expectState(result, status.NotInstalled, "is not served, only v1")
 
 	// The target does not fit the definition of the resource.
-	f.target.Resource = noStatus.GVR()
-	expect(status.Invalid, "no status subresource")
-	f.target.Resource = clusterScoped.GVR()
-	expect(status.Invalid, "cluster-scoped")
+	result = sweepWith(func(target *status.Target) { target.Resource = noStatus.GVR() })
+	f.expectState(result, status.Invalid, "no status subresource")
+	result = sweepWith(func(target *status.Target) { target.Resource = clusterScoped.GVR() })
+	f.expectState(result, status.Invalid, "cluster-scoped")
 
 	// With a correct target, the stale entry is removed.
-	expect(status.OK)
+	f.expectState(sweepWith(unmodified), status.OK)
 	f.expectRemaining("live-0")
 
-	// The CRD is uninstalled while the reconciler is running.
+	// The running Reconciler notices that the CRD is uninstalled.
 	f.server.Uninstall(t, crd.GVR())
 	f.expectState(f.sweep(), status.NotInstalled)
 
 	// A cluster-scoped resource is swept if the target has no namespace.
-	f.target.Resource, f.target.Namespace = clusterScoped.GVR(), ""
-	f.applyWidget("default", oneStale)
+	f.target.Resource = clusterScoped.GVR()
+	f.target.Namespace = ""
+	f.applyWidget("default", oneStaleEntry)
 	f.start()
-	f.drain()
+	f.sweepUntilIdle()
 	f.expectRemaining("live-0")
 }
 
+// TestAPIServerUnavailable verifies that a target is Unavailable, and that nothing is removed, when every request fails.
+// In particular, a 404 from a proxy must not be taken for a deleted Node or an uninstalled CRD.
 func TestAPIServerUnavailable(t *testing.T) {
-	forEachKind(t, 1, []string{"live-0", "gone"}, func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "gone"), func(f *fixture) {
 		f.expireGracePeriod()
 		for _, fault := range []*apiserver.Fault{apiserver.PlainNotFound, apiserver.HTMLNotFound, serverError} {
 			f.proxy.SetFault(apiserver.OnEach(fault))
@@ -203,17 +260,26 @@ func TestAPIServerUnavailable(t *testing.T) {
 	})
 }
 
+// TestBatches verifies that stale items are removed in batches of MaxRemovals, which are BatchInterval apart.
 func TestBatches(t *testing.T) {
-	forEachKind(t, 1, append(numbered("gone-%d", 5), "live-0"), func(f *fixture) {
+	items := append(numbered("gone-%d", 5), "live-0")
+	forEntriesAndObjects(t, liveNodes(1), items, func(f *fixture) {
 		f.target.MaxRemovals = 2
-		expectEqual(f, "RequeueAfter", f.sweepTwice().RequeueAfter, BatchInterval)
-		f.expectFindings(f.sweepAfter(BatchInterval-1), "gone-2=Wait/BatchFull", "gone-3=Wait/BatchFull", "gone-4=Wait/BatchFull")
-		f.sweepAfter(1)
+
+		// The first batch removes two items, and the second does not start early.
+		expectEqual(f, "RequeueAfter", f.sweepAcrossGracePeriod().RequeueAfter, BatchInterval)
+		result := f.sweepAfter(BatchInterval - time.Nanosecond)
+		f.expectFindings(result,
+			wantWait("gone-2", verdict.BatchFull),
+			wantWait("gone-3", verdict.BatchFull),
+			wantWait("gone-4", verdict.BatchFull),
+		)
+		f.sweepAfter(time.Nanosecond)
 		f.expectRemaining("gone-4", "live-0")
 
-		// Each batch needs its own live reads.
+		// The third batch needs its own live read, so it removes nothing until that read succeeds.
 		f.proxy.SetFault(apiserver.On("GET nodes", serverError))
-		f.expectFindings(f.sweepAfter(BatchInterval), "gone-4=Keep/Unconfirmed")
+		f.expectFindings(f.sweepAfter(BatchInterval), wantKeep("gone-4", verdict.Unconfirmed))
 		f.expectRemaining("gone-4", "live-0")
 		f.proxy.SetFault(nil)
 		expectEqual(f, "RequeueAfter", f.sweep().RequeueAfter, 0)
@@ -223,47 +289,73 @@ func TestBatches(t *testing.T) {
 
 var errDiskFull = errors.New("no space left on device")
 
+// TestUnwritableUndoLog verifies that neither a sweep nor ClearNodes removes an item whose undo record cannot be written.
 func TestUnwritableUndoLog(t *testing.T) {
-	forEachKind(t, 1, []string{"live-0", "gone"}, func(f *fixture) {
-		for _, f.opts.Undo = range []status.UndoLog{
-			{Logger: f.opts.Undo.Logger, Verifier: func() (func() error, error) { return nil, errDiskFull }},
-			{Verifier: func() (func() error, error) { return func() error { return errDiskFull }, nil }},
-			{Save: func(...status.UndoRecord) error { return errDiskFull }},
-		} {
-			f.start()
-			f.expectState(f.sweepTwice(), status.Unavailable, errDiskFull.Error())
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0", "gone"), func(f *fixture) {
+		// A Verifier is called before the records are logged, and returns a function that is called afterward.
+		failsBeforeLogging := status.UndoLog{
+			Logger:   f.opts.Undo.Logger,
+			Verifier: func() (func() error, error) { return nil, errDiskFull },
 		}
-		_, err := ClearNodes(f.Context(), f.newClient(), f.target, ClearOptions{Undo: f.opts.Undo}, "gone")
-		expectEqual(f, "ClearNodes failed", strings.Contains(fmt.Sprint(err), errDiskFull.Error()), true)
+		failsAfterLogging := status.UndoLog{
+			Verifier: func() (func() error, error) {
+				return func() error { return errDiskFull }, nil
+			},
+		}
+		failsToSave := status.UndoLog{
+			Save: func(...status.UndoRecord) error { return errDiskFull },
+		}
+		for _, undoLog := range []status.UndoLog{failsBeforeLogging, failsAfterLogging, failsToSave} {
+			f.opts.Undo = undoLog
+			f.start()
+			f.expectState(f.sweepAcrossGracePeriod(), status.Unavailable, errDiskFull.Error())
+		}
+
+		_, err := ClearNodes(f.Context(), f.newClient(), f.target, ClearOptions{Undo: failsToSave}, "gone")
+		if err == nil || !strings.Contains(err.Error(), errDiskFull.Error()) {
+			f.Errorf("ClearNodes returned %v, want %v", err, errDiskFull)
+		}
 		expectEqual(f, "entries sent to an unwritable log", f.logs.Len(), 0)
 		f.expectNoWrites()
 	})
 }
 
+// TestClearNodes verifies that ClearNodes removes the items of the given nodes even though their Nodes exist, unless the
+// filter or the keep annotation prevents it.
 func TestClearNodes(t *testing.T) {
-	forEachKind(t, 2, []string{"live-0", "live-1", "gone"}, func(f *fixture) {
-		// The agent restarts between the read and the write.
-		stopping := true
-		must(ClearNodes(f.Context(), f.newClient(), f.target, ClearOptions{
-			Undo:   status.UndoLog{Save: func(...status.UndoRecord) error { stopping = false; return nil }},
-			Filter: func(types.NamespacedName, string) bool { return stopping },
-		}, "live-0"))
+	forEntriesAndObjects(t, liveNodes(2), itemsFor("live-0", "live-1", "gone"), func(f *fixture) {
+		// The filter changes its answer between the read and the write, as it does when the agent restarts. Saving the
+		// undo record marks that moment.
+		agentStopping := true
+		restartAgent := func(...status.UndoRecord) error {
+			agentStopping = false
+			return nil
+		}
+		opts := ClearOptions{
+			Undo:   status.UndoLog{Save: restartAgent},
+			Filter: func(types.NamespacedName, string) bool { return agentStopping },
+		}
+		must(ClearNodes(f.Context(), f.newClient(), f.target, opts, "live-0"))
 		f.expectNoWrites()
 
+		// Without a filter, the item of live-0 is removed. A node without items is ignored.
 		cleared := must(ClearNodes(f.Context(), f.newClient(), f.target, ClearOptions{Undo: f.opts.Undo}, "live-0", "absent"))
-		f.expectFindings(Result{Report: cleared}, "live-0=Remove/AgentStopped")
+		f.expectFindings(Result{Report: cleared}, wantRemove("live-0", verdict.AgentStopped))
 		expectEqual(f, "removed", cleared.Removed(), 1)
-		expectEqual(f, "undo records", f.logs.FilterField(zap.String("reason", "AgentStopped")).Len(), 1)
+		undoRecords := f.logs.FilterField(zap.String("reason", "AgentStopped"))
+		expectEqual(f, "undo records", undoRecords.Len(), 1)
 		f.expectRemaining("gone", "live-1")
 	})
+
 	t.Run("keep annotation", func(t *testing.T) {
-		f := newFixture(t, 1, oneStale)
+		f := newFixture(t, liveNodes(1), oneStaleEntry)
 		f.setKeepAnnotation("true")
 		must(ClearNodes(t.Context(), f.newClient(), f.target, ClearOptions{}, "live-0"))
 		f.expectNoWrites()
 	})
 }
 
+// expectNoItemState verifies that neither the Reconciler nor its History keeps anything in memory for any item.
 func (f *fixture) expectNoItemState() {
 	f.Helper()
 	expectEqual(f, "retained items", f.reconciler.retained.Load(), 0)
@@ -275,8 +367,10 @@ func (f *fixture) expectNoItemState() {
 	}
 }
 
+// TestNoStateForLiveItems verifies that live items are only counted, so that they use no memory between sweeps. The
+// target is untrusted, because the History records node names for such targets.
 func TestNoStateForLiveItems(t *testing.T) {
-	forEachKind(t, 3, numbered("live-%d", 3), func(f *fixture) {
+	forEntriesAndObjects(t, liveNodes(3), liveNodes(3), func(f *fixture) {
 		f.target.Trusted = false
 		result := f.sweep()
 		f.expectFindings(result)
@@ -285,12 +379,16 @@ func TestNoStateForLiveItems(t *testing.T) {
 	})
 }
 
+// TestNoStateForDeletedResources verifies that the grace periods of a resource are discarded when it is deleted. A target
+// without names notices that in a list, and a target with names gets NotFound.
 func TestNoStateForDeletedResources(t *testing.T) {
-	f := newFixture(t, 1, "")
-	for _, f.target.Names = range [][]string{nil, {"default"}} {
-		f.applyWidget("default", oneStale)
+	f := newFixture(t, liveNodes(1), noWidget)
+	for _, names := range [][]string{nil, {"default"}} {
+		f.target.Names = names
+		f.applyWidget("default", oneStaleEntry)
 		f.start()
-		f.expectFindings(f.sweep(), "gone=Wait/GracePeriodActive")
+		f.expectFindings(f.sweep(), wantWait("gone", verdict.GracePeriodActive))
+
 		f.deleteObject("default")
 		f.sweep()
 		f.expectNoItemState()
@@ -301,16 +399,20 @@ func TestNoStateForDeletedResources(t *testing.T) {
 type fakeStore map[types.NamespacedName][]*status.Item
 
 func (s fakeStore) Keys(context.Context) ([]types.NamespacedName, error) {
-	return slices.SortedFunc(maps.Keys(s), func(a, b types.NamespacedName) int { return strings.Compare(a.Name, b.Name) }), nil
+	byName := func(a, b types.NamespacedName) int { return strings.Compare(a.Name, b.Name) }
+	return slices.SortedFunc(maps.Keys(s), byName), nil
 }
 
-func (s fakeStore) Read(_ context.Context, key types.NamespacedName, _ sets.Set[string], visit func(*status.Item)) (status.ReadInfo, error) {
+func (s fakeStore) Read(
+	_ context.Context, key types.NamespacedName, _ sets.Set[string], visit func(*status.Item),
+) (status.ReadInfo, error) {
 	for _, it := range s[key] {
 		visit(it)
 	}
 	return status.ReadInfo{}, nil
 }
 
+// Remove drops the items that the batch still allows to be removed. All items of a batch belong to one key.
 func (s fakeStore) Remove(_ context.Context, batch status.Batch) (map[string]verdict.Decision, error) {
 	outcomes := map[string]verdict.Decision{}
 	for _, it := range batch.Items {
@@ -323,37 +425,60 @@ func (s fakeStore) Remove(_ context.Context, batch status.Batch) (map[string]ver
 	return outcomes, nil
 }
 
+// newFakeStore returns a store with the given number of keys. Each has one item of live-0, followed by staleItems items
+// of a node that does not exist.
+func newFakeStore(keys, staleItems int) fakeStore {
+	store := fakeStore{}
+	for _, name := range numbered("w%d", keys) {
+		obj := &corev1.ObjectReference{Name: name}
+		var items []*status.Item
+		for _, id := range numbered("%05d", 1+staleItems) {
+			items = append(items, &status.Item{ID: id, Node: "gone", Object: obj, Paths: []string{""}, Size: 1})
+		}
+		items[0].Node = "live-0"
+		store[types.NamespacedName{Name: name}] = items
+	}
+	return store
+}
+
+// countCandidates returns the number of stale items whose grace period the Reconciler is tracking.
+func (f *fixture) countCandidates() int {
+	total := 0
+	for _, state := range f.reconciler.states {
+		total += len(state.candidates)
+	}
+	return total
+}
+
+// TestBacklogExceedsMemoryBounds verifies that when more items are stale than may be kept in memory, all of them are
+// reported and eventually removed, without ever exceeding the limits.
 func TestBacklogExceedsMemoryBounds(t *testing.T) {
-	forEachKind(t, 1, []string{"live-0"}, func(f *fixture) {
-		keys, stale := maxItemsPerTarget/maxItemsPerKey+1, maxItemsPerKey+100
+	const maxSweeps = 100
+	forEntriesAndObjects(t, liveNodes(1), itemsFor("live-0"), func(f *fixture) {
+		// Exceed the limit of each key and that of the target. A target of objects has only one key.
+		keys := maxItemsPerTarget/maxItemsPerKey + 1
+		stalePerKey := maxItemsPerKey + 100
 		if f.target.Objects != nil {
-			keys, stale = 1, 2*maxItemsPerKey+100
+			keys = 1
+			stalePerKey = 2*maxItemsPerKey + 100
 		}
-		store := fakeStore{}
-		for _, name := range numbered("w%d", keys) {
-			key, obj := types.NamespacedName{Name: name}, &corev1.ObjectReference{Name: name}
-			for _, id := range numbered("%05d", stale+1) {
-				store[key] = append(store[key], &status.Item{ID: id, Node: "gone", Object: obj, Paths: []string{""}, Size: 1})
-			}
-			store[key][0].Node = "live-0"
-		}
+		maxCandidates := min(keys*maxItemsPerKey, maxItemsPerTarget+keys*minItemsPerKey)
+		store := newFakeStore(keys, stalePerKey)
 		f.target.MaxRemovals = status.MaxRemovalsLimit
 		f.start()
 		f.reconciler.store = store
 
 		result := f.sweep()
-		expectEqual(f, "waiting", result.Report.Count(verdict.Wait), keys*stale)
-		for i := 0; result.RequeueAfter > 0 && i < 100; i++ {
-			total := 0
-			for _, state := range f.reconciler.states {
-				total += len(state.candidates)
+		expectEqual(f, "waiting", result.Report.Count(verdict.Wait), keys*stalePerKey)
+
+		for i := 0; result.RequeueAfter > 0 && i < maxSweeps; i++ {
+			if got := f.countCandidates(); got > maxCandidates {
+				f.Fatalf("got %d candidates, want at most %d", got, maxCandidates)
 			}
-			if limit := min(keys*maxItemsPerKey, maxItemsPerTarget+keys*minItemsPerKey); total > limit {
-				f.Fatalf("got %d candidates, want at most %d", total, limit)
-			}
-			result = f.sweepAfter(max(result.RequeueAfter, time.Minute))
+			result = f.sweepAfter(max(result.RequeueAfter, gracePeriod))
 			f.expectState(result, status.OK)
 		}
+
 		for key, items := range store {
 			if len(items) != 1 || items[0].Node != "live-0" {
 				f.Errorf("%s has %d items, want only the live one", key, len(items))

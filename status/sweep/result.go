@@ -28,22 +28,29 @@ type Result struct {
 	pathUsage []status.PathUsage
 }
 
-// requeueAfter lowers RequeueAfter to d, if d is positive.
+// requeueAfter requests a reconcile after d, unless an earlier one is already requested. It ignores a d of zero or less.
 func (r *Result) requeueAfter(d time.Duration) {
 	if d > 0 && (r.RequeueAfter == 0 || d < r.RequeueAfter) {
 		r.RequeueAfter = d
 	}
 }
 
-// addError records a non-nil error in the report. A deleted resource is not a failure.
+// addError adds err, unless it is nil, to the report's message and updates the report's state. A deleted resource is not
+// a failure. If RBAC denied a request, the message names the rule that is missing.
 func (r *Result) addError(target *status.Target, err error) {
-	switch {
-	case kube.IsNotFound(err):
-		r.Report.AddMessage(status.OK, err.Error())
-	case err != nil:
-		r.Forbidden = r.Forbidden || kube.IsNotAuthorized(err)
-		r.Report.AddMessage(status.StateOf(err), kube.Explain(err, append(status.Rules(target), status.NodeRules()...)...).Error())
+	if err == nil {
+		return
 	}
+	if kube.IsNotFound(err) {
+		r.Report.AddMessage(status.OK, err.Error())
+		return
+	}
+	if kube.IsNotAuthorized(err) {
+		r.Forbidden = true
+	}
+	requiredRules := append(status.Rules(target), status.NodeRules()...)
+	explained := kube.Explain(err, requiredRules...)
+	r.Report.AddMessage(status.StateOf(err), explained.Error())
 }
 
 // Merge combines results for different keys of a target, and points out paths that match nothing in any of them.
@@ -53,6 +60,8 @@ func Merge(target *status.Target, results []*Result) Result {
 		merged.Report.Merge(&result.Report)
 		merged.requeueAfter(result.RequeueAfter)
 		merged.Forbidden = merged.Forbidden || result.Forbidden
+
+		// A path is in use if any resource uses it, so keep the highest usage.
 		if merged.pathUsage == nil {
 			merged.pathUsage = slices.Clone(result.pathUsage)
 		}
@@ -60,26 +69,32 @@ func Merge(target *status.Target, results []*Result) Result {
 			merged.pathUsage[i] = max(merged.pathUsage[i], usage)
 		}
 	}
+
 	for i, usage := range merged.pathUsage {
 		merged.Report.AddMessage(status.OK, pathHint(target, i, usage))
 	}
 	return merged
 }
 
-// pathHint returns a message if the target's i-th path appears to be misconfigured, and otherwise "".
-func pathHint(target *status.Target, i int, usage status.PathUsage) string {
-	switch {
-	case usage == status.PathMissing:
-		return fmt.Sprintf("no resource has %s; is the path right?", target.Paths[i].Path)
-	case usage != status.PathWithoutNodeNames:
-	case target.Objects == nil:
-		return fmt.Sprintf("no entry of %s names a node; are nodeField and pattern right?", target.Paths[i].Path)
-	case target.Objects.NodeName.Pattern == nil: // a pattern is expected to exclude objects
-		return "no object names a node; is nodeName right?"
+// pathHint returns a message if usage suggests that the target's path at pathIndex is misconfigured, and otherwise "".
+// A target of objects has no paths, so its usage describes nodeName instead.
+func pathHint(target *status.Target, pathIndex int, usage status.PathUsage) string {
+	switch usage {
+	case status.PathMissing:
+		return fmt.Sprintf("no resource has %s; is the path right?", target.Paths[pathIndex].Path)
+	case status.PathWithoutNodeNames:
+		if target.Objects == nil {
+			return fmt.Sprintf("no entry of %s names a node; are nodeField and pattern right?", target.Paths[pathIndex].Path)
+		}
+		// A pattern is expected to exclude objects, so it is normal for none to match.
+		if target.Objects.NodeName.Pattern == nil {
+			return "no object names a node; is nodeName right?"
+		}
 	}
 	return ""
 }
 
+// buildResult adds the findings of the snapshot to the run's result, and returns it.
 func (r *run) buildResult() Result {
 	r.result.pathUsage = r.snapshot.PathUsage
 	r.result.Report.Omitted = r.snapshot.omitted
@@ -102,12 +117,20 @@ func (s *snapshot) resourceReports() []status.ResourceReport {
 // newResourceReport returns a report with one finding for each item and path.
 func newResourceReport(obj *corev1.ObjectReference, entries int, items ...*item) status.ResourceReport {
 	report := status.ResourceReport{
-		Namespace: obj.Namespace, Name: obj.Name, Entries: entries, Findings: make([]verdict.Finding, 0, len(items)),
-		Type: metav1.TypeMeta{APIVersion: obj.APIVersion, Kind: obj.Kind}, UID: string(obj.UID),
+		Type:      metav1.TypeMeta{APIVersion: obj.APIVersion, Kind: obj.Kind},
+		Namespace: obj.Namespace,
+		Name:      obj.Name,
+		UID:       string(obj.UID),
+		Entries:   entries,
+		Findings:  make([]verdict.Finding, 0, len(items)),
 	}
 	for _, it := range items {
 		finding := verdict.Finding{
-			Key: it.Node, Verdict: it.decision.Verdict, Reason: it.decision.Reason, Message: it.decision.Message, Removed: it.removed,
+			Key:     it.Node,
+			Verdict: it.decision.Verdict,
+			Reason:  it.decision.Reason,
+			Message: it.decision.Message,
+			Removed: it.removed,
 		}
 		if len(it.Node) > maxKeyLength {
 			finding.Key = it.Node[:maxKeyLength] + "..."

@@ -25,7 +25,7 @@ var mutants = []mutant{
 	{"nothing is removed while no Node exists", sweep, "TestNoNodes",
 		"status/liveness/informer.go", "case i.index.stable == 0:", "case false:"},
 	{"the grace period starts with a live read", sweep, "TestGracePeriodStartsWithLiveRead",
-		"status/sweep/grace_period.go", "pending, _ = r.confirm(", "_, _ = r.confirm("},
+		"status/sweep/grace_period.go", "pending, _ = r.confirmAbsence(", "_, _ = r.confirmAbsence("},
 	{"a live read precedes the write", sweep, "TestLiveReadCatchesLaggingWatch",
 		"status/liveness/source.go", " && result.Time.Sub(cached.Time) < maxAge {", " {\ncached.Time = result.Time"},
 	{"only the API server's own NotFound counts", sweep, "TestLiveReadRequiresStrictNotFound/plain_404",
@@ -97,7 +97,7 @@ var mutants = []mutant{
 
 	// The CLI.
 	{"sweep removes only approved items", sweep, "TestExecuteSkipsUnapprovedItems",
-		"status/sweep/plan.go", "case !ok:", "case !ok:\nreturn false\ncase false:"},
+		"status/sweep/plan.go", "case !ok:", "case !ok:\napproved = append(approved, it)\ncase false:"},
 	{"sweep keeps items that changed after the approval", sweep, "TestExecuteSkipsUnapprovedItems",
 		"status/sweep/plan.go", "case hash != it.Hash:", "case hash != it.Hash && false:"},
 	{"a list confirms only absent Nodes", sweep, "TestLargePlanIsConfirmedByList",
