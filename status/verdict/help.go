@@ -44,8 +44,8 @@ func HelpNames() []string {
 	return slices.Compact(names)
 }
 
-// LookupHelp returns the first help item for a reason or state, ignoring case. It prefers entries and objects to Nodes
-// and kernel tables, and returns the zero value if the name is unknown.
+// LookupHelp returns the help for a reason or state, ignoring case, or the zero value if the name is unknown. If several
+// rules share the name, it returns the first in the order of HelpSections, which starts with entries and objects.
 func LookupHelp(name string) Help {
 	for _, section := range HelpSections() {
 		for _, help := range section.Items {

@@ -3,141 +3,141 @@ package verdict
 // kernelHelp follows the order of the rules in package scrub.
 var kernelHelp = HelpSection{
 	Title:       "Kernel tables",
-	Description: "unstale evaluates these rules in order for each entry of a [kernel table](../concepts/kernel-tables.md), and the first match determines the verdict. If several pods held the entry's IP, all of them must have released it. `ReportOnly`, `Unattributed`, `NotNodeLocal`, `JournalFull` and `Modified` can override any `Remove` verdict. The agent logs each entry that it removes.",
+	Description: "A pod releases its IP address when it stops using it, for example because the pod is deleted. The agent on each node checks the entries of its [kernel tables](../concepts/kernel-tables.md) against the following rules in order, and the first rule that matches determines the verdict. If several pods have used the IP address of an entry, all of them must have released it. `ReportOnly`, `Unattributed`, `NotNodeLocal`, `JournalFull` and `Modified` can override any `Remove` verdict. The agent logs every entry that it removes.",
 	Items: []Help{
 		{
 			Name: "ReleaseNotObserved", Verdict: "Keep",
-			Meaning: "No pod holds the IP, but the agent did not observe its release. The entry usually predates the agent's journal.",
-			Advice:  "Run `unstale kernel plan` on the node to list these entries. Confirm that no sandbox uses an IP before you remove its entries manually.",
+			Meaning: "No pod has this IP address, but the agent did not see a pod release it. Usually, the entry is older than the agent's record of released addresses.",
+			Advice:  "To list these entries, run `unstale kernel plan` on the node. Before you remove an entry manually, confirm that no pod sandbox uses its IP address.",
 		},
 		{
 			Name: "PeerOnly", Verdict: "Keep",
-			Meaning: "The released IP is only the entry's remote peer.",
+			Meaning: "The released IP address appears in the entry only as the remote peer.",
 		},
 		{
 			Name: "Protected", Verdict: "Keep",
-			Meaning: "The entry matches the target's `keepIf`.",
+			Meaning: "The entry matches the target's `keepIf` setting.",
 		},
 		{
 			Name: "SandboxLost", Verdict: "Keep",
-			Meaning: "The pod's sandbox no longer exists, but its status still lists the IP, and the target has `onSandboxLoss: Report`.",
-			Advice:  "If the entry affects other pods, set `onSandboxLoss: Scrub`.",
+			Meaning: "The pod's sandbox no longer exists, but the pod's status still lists the IP address. The target has `onSandboxLoss: Report`, so the agent only reports the entry.",
+			Advice:  "If the entry affects other pods, set `onSandboxLoss: Scrub` on the target.",
 		},
 		{
 			Name: "SandboxLost", Verdict: "Wait",
-			Meaning: "The pod's sandbox no longer exists and the target has `onSandboxLoss: Scrub`, but the grace period has not expired.",
+			Meaning: "The pod's sandbox no longer exists, and the target has `onSandboxLoss: Scrub`. The agent is waiting for the grace period to end.",
 		},
 		{
 			Name: "TerminationPending", Verdict: "Wait",
-			Meaning: "The pod was deleted before its containers were reported as terminated. They may run for up to the pod's termination grace period plus 30 seconds.",
+			Meaning: "The pod was deleted before the kubelet reported that its containers had terminated. The agent assumes that they can keep running for the pod's termination grace period plus 30 seconds.",
 		},
 		{
 			Name: "GracePeriodActive", Verdict: "Wait",
-			Meaning: "The IP was released, but the grace period has not expired.",
+			Meaning: "A pod released the IP address, and the agent is waiting for the grace period to end.",
 		},
 		{
 			Name: "BatchFull", Verdict: "Wait",
-			Meaning: "The sweep has reached its limit of `kernel.maxRemovals` IPs, so the entry is deferred to the next sweep.",
+			Meaning: "This sweep has already reached the number of IP addresses that `kernel.maxRemovals` allows. The agent handles the entry in the next sweep.",
 		},
 		{
 			Name: "Unconfirmed", Verdict: "Keep",
-			Meaning: "A request to the API server, the container runtime or the kernel failed, the removal could not be logged, or a pod that has no IP yet may have been assigned this one.",
-			Advice:  "Fix the error in the message. The agent retries automatically.",
+			Meaning: "The agent cannot safely remove the entry. Either a request to the API server, the container runtime or the kernel failed, the agent could not log the removal, or the IP address might have been assigned to a pod that does not report an address yet.",
+			Advice:  "Resolve the error shown in the message. The agent retries automatically.",
 		},
 		{
 			Name: "SandboxRunning", Verdict: "Wait",
-			Meaning: "The deleted pod still has a sandbox, or the agent cannot verify the container runtime because no pod is running on the node.",
+			Meaning: "The pod was deleted, but its sandbox still exists. The agent also reports this reason if it cannot verify the container runtime because no pod is running on the node.",
 		},
 		{
 			Name: "HostIP", Verdict: "Keep",
-			Meaning: "The IP is assigned to a host interface.",
+			Meaning: "The IP address is assigned to a network interface of the host.",
 		},
 		{
 			Name: "NotMember", Verdict: "Remove",
-			Meaning: "The IP was reused by a pod that the set or NetworkPolicy does not select.",
+			Meaning: "The IP address now belongs to another pod, which the set or NetworkPolicy does not select.",
 		},
 		{
 			Name: "InterfaceDeleted", Verdict: "Remove",
-			Meaning: "The IP was reused, but the entry refers to a deleted interface.",
+			Meaning: "The IP address now belongs to another pod, but the entry refers to a network interface that was deleted.",
 		},
 		{
 			Name: "PodTerminating", Verdict: "Keep",
-			Meaning: "The entry is a TCP connection of a terminating pod. The agent checks it again when the pod is deleted.",
+			Meaning: "The entry is a TCP connection of a pod that is terminating. The agent checks the entry again after the pod is deleted.",
 		},
 		{
 			Name: "AgeUnknown", Verdict: "Keep",
-			Meaning: "The IP was reused, and the connection has no start timestamp, so it may belong to the new pod.",
-			Advice:  "If this also affects new connections, set `net.netfilter.nf_conntrack_timestamp=1` on the node.",
+			Meaning: "The IP address now belongs to another pod. The connection has no start timestamp, so the agent cannot tell whether it belongs to the old pod or the new one.",
+			Advice:  "If new connections are also reported with this reason, set the sysctl `net.netfilter.nf_conntrack_timestamp=1` on the node.",
 		},
 		{
 			Name: "OlderThanPod", Verdict: "Remove",
-			Meaning: "The IP was reused, but the connection started before the new pod did.",
+			Meaning: "The IP address now belongs to another pod, but the connection started before that pod did.",
 		},
 		{
 			Name: "SandboxExists", Verdict: "Keep",
-			Meaning: "A host route, the container runtime or an attached HNS endpoint shows that a sandbox holds the IP. The agent checks again within 5 minutes.",
+			Meaning: "A pod sandbox still uses the IP address, according to a host route, the container runtime or an attached HNS endpoint. The agent checks again within 5 minutes.",
 		},
 		{
 			Name: "IPInAnnotation", Verdict: "Keep",
-			Meaning: "A pod annotation lists the IP. If the pod is Pending, the annotation counts for 5 minutes.",
+			Meaning: "An annotation of a pod lists the IP address. For a Pending pod, the annotation protects the entry for 5 minutes.",
 		},
 		{
 			Name: "IPInUse", Verdict: "Keep",
-			Meaning: "A pod on this node holds the IP and may own the entry.",
-			Advice:  "If the pod's traffic is handled as if it came from the previous owner of the IP, restart the component that writes the table.",
+			Meaning: "A pod on this node has the IP address, so the entry might belong to that pod.",
+			Advice:  "If the pod's traffic is treated as if it came from the previous pod with this address, restart the component that manages the table.",
 		},
 		{
 			Name: "InterfaceExists", Verdict: "Keep",
-			Meaning: "The entry's interface still exists, and no other entry shows that its pod has a new IP.",
+			Meaning: "The network interface of the entry still exists, and no other entry shows that its pod has a new IP address.",
 		},
 		{
 			Name: "SecondaryIP", Verdict: "Keep",
-			Meaning: "The table holds the IPs of pods on all nodes, and the API server cannot look up pods by secondary IP.",
-			Advice:  "Inspect the entry, and remove it manually if it is stale.",
+			Meaning: "The table contains the IP addresses of pods on all nodes. The agent cannot check whether one of them uses this address, because the API server cannot look up pods by a secondary IP address.",
+			Advice:  "Inspect the entry. If it is stale, remove it manually.",
 		},
 		{
 			Name: "IPInUseOnOtherNode", Verdict: "Keep",
-			Meaning: "A pod on another node holds the IP.",
+			Meaning: "A pod on another node has the IP address.",
 		},
 		{
 			Name: "IPReleased", Verdict: "Remove",
-			Meaning: "The pod exists but no longer holds the IP.",
+			Meaning: "The pod still exists, but it no longer has this IP address.",
 		},
 		{
 			Name: "PodFinished", Verdict: "Remove",
-			Meaning: "The pod's phase is `Succeeded` or `Failed`.",
+			Meaning: "The pod that had the IP address has finished: its phase is `Succeeded` or `Failed`.",
 		},
 		{
 			Name: "PodNotFound", Verdict: "Remove",
-			Meaning: "The pod that held the IP was deleted.",
+			Meaning: "The pod that had the IP address was deleted.",
 		},
 		{
 			Name: "SandboxLost", Verdict: "Remove",
-			Meaning: "The pod's sandbox no longer exists, the target has `onSandboxLoss: Scrub`, and the grace period has expired.",
+			Meaning: "The pod's sandbox no longer exists, the target has `onSandboxLoss: Scrub`, and the grace period has ended.",
 		},
 		{
 			Name: "ReportOnly", Verdict: "Keep",
-			Meaning: "The entry appears to be stale, but its table cannot be scrubbed safely.",
-			Advice:  "If the entry affects traffic, restart the component that writes the table.",
+			Meaning: "The entry appears to be stale, but the agent cannot safely remove entries from this table, so it only reports them.",
+			Advice:  "If the entry affects traffic, restart the component that manages the table.",
 		},
 		{
 			Name: "Unattributed", Verdict: "Keep",
-			Meaning: "The membership rule does not attribute the set to the pod that released the IP, or the pod's labels were not recorded.",
-			Advice:  "If the entry affects traffic, restart the component that writes the table.",
+			Meaning: "The agent cannot tell that the entry was added for the pod that released the IP address. Either the target's membership rule does not place that pod in the set, or the agent did not record the pod's labels.",
+			Advice:  "If the entry affects traffic, restart the component that manages the table.",
 		},
 		{
 			Name: "NotNodeLocal", Verdict: "Keep",
-			Meaning: "The agent would have to restore the entry if the IP were reused, but the IP is outside the Node's `spec.podCIDRs` and may be reused on another node.",
-			Advice:  "Set `kernel.nodeLocalIPs` only if pod IPs never move between nodes.",
+			Meaning: "The agent would have to restore the entry if another pod received the IP address. The address is outside the Node's `spec.podCIDRs`, so that pod might be on another node, where this agent would not notice it.",
+			Advice:  "If pod IP addresses never move between nodes in your cluster, set `kernel.nodeLocalIPs`. Do not set it otherwise.",
 		},
 		{
 			Name: "JournalFull", Verdict: "Keep",
-			Meaning: "The journal has no room for the tombstone that the agent needs to restore the entry. It holds at most 10,240 tombstones.",
-			Advice:  "Restart the component that writes the table.",
+			Meaning: "Before it removes this entry, the agent must save a copy (a tombstone) so that it can restore the entry later. Its journal is full: it holds at most 10,240 tombstones.",
+			Advice:  "Restart the component that manages the table.",
 		},
 		{
 			Name: "Modified", Verdict: "Wait",
-			Meaning: "The entry was modified while the agent was removing it. The agent retries automatically.",
+			Meaning: "The entry changed while the agent was removing it. The agent retries automatically.",
 		},
 	},
 }

@@ -3,41 +3,41 @@ package verdict
 // stateHelp lists the values of v1alpha1.State in order of increasing severity.
 var stateHelp = HelpSection{
 	Title:       "Target states",
-	Description: "Each target is in one of these states, listed in order of increasing severity. Every state except `OK` comes with a message. `OK` has a message only if something is unusual, such as a configured path that no resource has.",
+	Description: "Each target is in one of the following states, which are listed from least to most severe. Every state except `OK` comes with a message that gives the details. `OK` has a message only if unstale noticed something unusual, such as a configured path that does not exist in any resource.",
 	Items: []Help{
 		{
 			Name:    "OK",
-			Meaning: "The last sweep completed without errors.",
+			Meaning: "The last sweep of the target completed without errors.",
 		},
 		{
 			Name:    "NotInstalled",
-			Meaning: "The API server does not serve the resource, or the kernel table does not exist. Agents start sweeping it when it appears.",
-			Advice:  "If the message says that another version is served, set `resource.version`.",
+			Meaning: "The API server does not serve the target's resource, for example because its CRD is not installed, or the kernel table does not exist. Agents start sweeping the target when it appears.",
+			Advice:  "If the message says that the API server serves another version, set `resource.version` to that version.",
 		},
 		{
 			Name:    "Pending",
-			Meaning: "The current owners have not swept all of the target yet.",
-			Advice:  "If this state persists, check that the agents are running and ready.",
+			Meaning: "The agents that are currently responsible for the target have not swept all of it yet.",
+			Advice:  "If the target stays in this state, check that the agents are running and ready.",
 		},
 		{
 			Name:    "TooManyStale",
-			Meaning: "More than `maxStale` of the entries are stale at once, so their removal is held for one hour.",
-			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries sooner, run `unstale sweep`.",
+			Meaning: "The share of stale entries exceeds the target's `maxStale`. In case the Nodes were deleted by mistake, agents wait for one hour before they remove the entries.",
+			Advice:  "Check that the Nodes were deleted on purpose. To remove the entries without waiting, run `unstale sweep`.",
 		},
 		{
 			Name:    "Invalid",
-			Meaning: "The resource or kernel table does not match the configuration, or the selector of `livenessSource` matches no pod.",
-			Advice:  "Correct the target's configuration as described in the message.",
+			Meaning: "The configuration of the target does not match the resource or kernel table, or the selector in `livenessSource` does not match any pod.",
+			Advice:  "Correct the configuration of the target as described in the message.",
 		},
 		{
 			Name:    "Unavailable",
-			Meaning: "A request to the API server or the kernel failed or timed out. The next sweep retries it.",
-			Advice:  "If this state persists, fix the error in the message.",
+			Meaning: "A request to the API server or the kernel failed or timed out. unstale tries again in the next sweep.",
+			Advice:  "If the target stays in this state, resolve the error shown in the message.",
 		},
 		{
 			Name:    "Forbidden",
-			Meaning: "Authorization or admission control rejected a request, or the agent lacks the privileges to access a kernel table.",
-			Advice:  "Grant the permission named in the message, or adjust the admission policy.",
+			Meaning: "The API server rejected a request during authorization or admission control, or the agent does not have the privileges to access a kernel table.",
+			Advice:  "Grant the permission named in the message, or change the admission policy to allow the request.",
 		},
 	},
 }

@@ -10,7 +10,8 @@ import (
 	"testing"
 )
 
-// TestHelpMatchesConstants verifies that every reason and target state has help, and that all help belongs to one.
+// TestHelpMatchesConstants verifies that every reason and target state has help, that all help belongs to one of them,
+// and that the help is well formed.
 func TestHelpMatchesConstants(t *testing.T) {
 	constants := slices.Concat(
 		parseConstants(t, ".", "Reason"),
@@ -24,13 +25,17 @@ func TestHelpMatchesConstants(t *testing.T) {
 			t.Errorf("%s has no help", name)
 		}
 	}
+
 	for _, section := range HelpSections() {
 		for _, help := range section.Items {
 			if !slices.Contains(constants, help.Name) {
 				t.Errorf("section %q has help for %s, which is not a reason or state", section.Title, help.Name)
 			}
-			if !strings.HasSuffix(help.Meaning, ".") || strings.Count(help.Meaning+help.Advice, "`")%2 != 0 {
-				t.Errorf("help for %s needs a complete sentence and balanced backquotes: %+v", help.Name, help)
+			if !strings.HasSuffix(help.Meaning, ".") {
+				t.Errorf("the meaning of %s is not a complete sentence: %q", help.Name, help.Meaning)
+			}
+			if backquotes := strings.Count(help.Meaning+help.Advice, "`"); backquotes%2 != 0 {
+				t.Errorf("the help for %s has unbalanced backquotes: %+v", help.Name, help)
 			}
 		}
 	}
@@ -52,20 +57,27 @@ func parseConstants(t *testing.T, dir, typeName string) []string {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for node := range ast.Preorder(file) {
-			spec, ok := node.(*ast.ValueSpec)
-			if !ok || unqualifiedName(spec.Type) != typeName {
-				continue
-			}
-			for _, value := range spec.Values {
-				if literal, ok := value.(*ast.BasicLit); ok {
-					values = append(values, strings.Trim(literal.Value, `"`))
-				}
-			}
-		}
+		values = append(values, literalsOfType(file, typeName)...)
 	}
 	if len(values) == 0 {
 		t.Fatalf("found no constants of type %s in %s", typeName, dir)
+	}
+	return values
+}
+
+// literalsOfType returns the unquoted literals that a file assigns in declarations with the named type.
+func literalsOfType(file *ast.File, typeName string) []string {
+	var values []string
+	for node := range ast.Preorder(file) {
+		spec, ok := node.(*ast.ValueSpec)
+		if !ok || unqualifiedName(spec.Type) != typeName {
+			continue
+		}
+		for _, value := range spec.Values {
+			if literal, ok := value.(*ast.BasicLit); ok {
+				values = append(values, strings.Trim(literal.Value, `"`))
+			}
+		}
 	}
 	return values
 }
