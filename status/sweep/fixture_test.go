@@ -507,8 +507,8 @@ func (f *fixture) expectNoWrites() {
 	}
 }
 
-// forEntriesAndObjects runs test twice: against a target of entries, and against a target of objects. Each time, the given Nodes
-// exist, and there is one entry or object for each name in items.
+// forEntriesAndObjects runs test twice: against a target of entries, and against a target of objects.
+// Each time, the given Nodes exist, and there is one entry or object for each name in items.
 func forEntriesAndObjects(t *testing.T, nodes, items []string, test func(*fixture)) {
 	t.Run("entries", func(t *testing.T) {
 		f := newFixture(t, nodes, statusWithKeys(items))

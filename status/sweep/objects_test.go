@@ -132,7 +132,7 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 	var (
 		livePod       = f.createOwnerPod()
 		deletedPod    = ownerRef("v1", "Pod", "deleted", staleUID)
-		replacedPod   = ownerRef("v1", "Pod", "owner", staleUID)
+		replacedPod   = ownerRef("v1", "Pod", "owner", "old") // the UIDs of one object's owners must differ
 		liveNode      = ownerRef("v1", "Node", "live-0", nodeUID)
 		liveWidget    = ownerRef("example.com/v1alpha1", "Widget", "live-0", widgetUID)
 		deletedWidget = ownerRef("example.com/v1alpha1", "Widget", "deleted", staleUID)
@@ -158,7 +158,7 @@ func (f *fixture) newProtectionCases() map[string]protectionCase {
 		"daemonset":        {metadata: ownedBy(ownerRef("apps/v1", "DaemonSet", "d", staleUID)), want: verdict.NodeNotFound},
 		"own-node":         {metadata: ownedBy(ownerRef("v1", "Node", "own-node", staleUID)), want: verdict.NodeNotFound},
 		"deleted-node":     {metadata: ownedBy(ownerRef("v1", "Node", "deleted", staleUID)), want: verdict.NodeNotFound},
-		"replaced-node":    {metadata: ownedBy(ownerRef("v1", "Node", "live-0", staleUID)), want: verdict.NodeNotFound},
+		"replaced-node":    {metadata: ownedBy(ownerRef("v1", "Node", "live-0", "old")), want: verdict.NodeNotFound},
 		"old-version-gone": {metadata: ownedBy(deletedWidget), want: verdict.NodeNotFound},
 
 		// An owner that cannot be looked up keeps the object.
