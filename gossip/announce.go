@@ -22,23 +22,26 @@ func (c *Cluster) runAnnouncer(ctx context.Context, list *memberlist.Memberlist,
 		case <-c.dirty:
 			c.publishMetadata(ctx, list)
 		case <-ticker.C:
-			sinceConflict := time.Since(time.Unix(0, c.lastConflict.Load()))
-			if sinceConflict < reannouncePeriods*reclaimTime {
+			if c.timeSinceConflict() < reannouncePeriods*reclaimTime {
 				c.broadcastAlive(list)
 			}
 		}
 	}
 }
 
-// publishMetadata retries until memberlist has the current metadata. One attempt is not enough, because memberlist drops
-// an update that races with a refutation, the message by which a member denies that it has failed.
+// publishMetadata announces the local metadata until memberlist has accepted it, or ctx is canceled. One attempt is not
+// enough, because memberlist drops an update that races with a refutation, the message by which a member denies that it
+// has failed.
 func (c *Cluster) publishMetadata(ctx context.Context, list *memberlist.Memberlist) {
 	for {
-		if local, ok := c.cache.getMember(c.config.Name); ok && local.Metadata == c.metadata() {
+		// memberlist reports an accepted update to the cache, as it does for any other member.
+		local, ok := c.cache.getMember(c.config.Name)
+		if ok && local.Metadata == c.metadata() {
 			return
 		}
+
 		c.broadcastAlive(list)
-		if sleep(ctx, publishRetryInterval) != nil {
+		if err := sleep(ctx, publishRetryInterval); err != nil {
 			return
 		}
 	}
@@ -58,5 +61,11 @@ func (c *Cluster) broadcastAlive(list *memberlist.Memberlist) {
 
 // HasNameConflict reports whether another address claimed this member's name in the last 30 seconds.
 func (c *Cluster) HasNameConflict() bool {
-	return time.Since(time.Unix(0, c.lastConflict.Load())) < conflictTTL
+	return c.timeSinceConflict() < conflictTTL
+}
+
+// timeSinceConflict returns how long ago another address last claimed this member's name. If that never happened, it
+// returns the time since 1970, which exceeds any threshold.
+func (c *Cluster) timeSinceConflict() time.Duration {
+	return time.Since(time.Unix(0, c.lastConflict.Load()))
 }

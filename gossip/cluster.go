@@ -59,27 +59,11 @@ const (
 
 // New applies defaults, validates cfg and loads the keys. Call Run to start the member.
 func New(cfg Config) (*Cluster, error) {
-	if cfg.Logger == nil {
-		cfg.Logger = zap.NewNop()
-	}
-	if cfg.RejoinInterval == 0 {
-		cfg.RejoinInterval = defaultRejoinInterval
-	}
-	if cfg.keyPollInterval == 0 {
-		cfg.keyPollInterval = defaultKeyPollInterval
-	}
-	if cfg.StartTime.IsZero() {
-		cfg.StartTime = time.Now()
-	}
-	if cfg.Transport == nil {
-		cfg.Transport = NewSocketTransport
-	}
-	if cfg.AdvertiseAddress == "" {
-		cfg.AdvertiseAddress = cfg.BindAddress
-	}
+	cfg.setDefaults()
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
+
 	c := &Cluster{
 		config:   cfg,
 		log:      cfg.Logger,
@@ -93,14 +77,15 @@ func New(cfg Config) (*Cluster, error) {
 		tasks:    make(chan func(), maxQueuedTasks),
 		inflight: make(chan struct{}, maxInflightRequests),
 		pending:  make(map[uint64]pendingRequest),
-		lastID:   rand.Uint64(), // avoids matching responses meant for a previous incarnation
+		lastID:   rand.Uint64(), // avoids matching responses meant for a previous process on this node
 		meta: Metadata{
-			Role: cfg.Role, Version: cfg.Version,
+			Role: cfg.Role,
+			// Truncate as encode does, because publishMetadata compares this value with the decoded one.
+			Version:     truncate(cfg.Version, maxVersionSize),
 			Incarnation: uint64(cfg.StartTime.UnixNano()),
 		},
 	}
-	// Truncate as encode does, because publishMetadata compares this value with the decoded one.
-	c.meta.Version = c.meta.Version[:min(len(c.meta.Version), MaxMetadataSize-metadataHeaderSize)]
+
 	if cfg.KeyFile != "" {
 		keys, err := LoadKeys(cfg.KeyFile)
 		if err != nil {
@@ -117,80 +102,92 @@ func New(cfg Config) (*Cluster, error) {
 // waiting up to LeaveTimeout for the broadcast. Run can be called only once. It returns an error if memberlist fails to
 // start or shut down; unreachable peers are not an error.
 func (c *Cluster) Run(ctx context.Context) error {
-	list, reclaimTime, err := c.start()
+	listConfig := c.memberlistConfig()
+	list, err := c.start(listConfig)
 	if err != nil {
 		return err
 	}
-	workerCtx, cancel := context.WithCancel(ctx)
-	for _, loop := range []func(context.Context){
-		c.runJoinLoop,
-		func(ctx context.Context) { c.runAnnouncer(ctx, list, reclaimTime) },
-		c.watchKeys,
-	} {
-		c.startWorker(func() { loop(workerCtx) })
-	}
-	drained := make(chan struct{})
-	stopDraining := make(chan struct{})
-	go func() {
-		defer close(drained)
-		c.runTasks(stopDraining)
-	}()
 
-	select {
-	case <-ctx.Done():
-		if err := c.stop(LeaveTimeout); err != nil {
-			c.log.Warn("leave broadcast did not complete; peers will detect the departure by probing", zap.Error(err))
-		}
-	case <-c.quit:
-	}
-	<-c.quit // wait for a concurrent Leave
-	cancel()
+	workerCtx, cancelWorkers := context.WithCancel(ctx)
+	c.startWorker(func() { c.runJoinLoop(workerCtx) })
+	c.startWorker(func() { c.runAnnouncer(workerCtx, list, listConfig.DeadNodeReclaimTime) })
+	c.startWorker(func() { c.watchKeys(workerCtx) })
+
+	// The task runner stops after the workers, so that it still writes the log lines of the shutdown.
+	stopTasks := make(chan struct{})
+	var taskRunner sync.WaitGroup
+	taskRunner.Go(func() { c.runTasks(stopTasks) })
+
+	c.waitForStop(ctx)
+
+	cancelWorkers()
 	c.mu.Lock()
 	c.state = stateStopped
 	c.list = nil
 	c.mu.Unlock()
 	err = list.Shutdown() // closes all streams, which unblocks the workers
 	c.workers.Wait()
-	close(stopDraining)
-	<-drained
+	close(stopTasks)
+	taskRunner.Wait()
 	close(c.done)
+
 	if err != nil {
 		return fmt.Errorf("stop gossip: %w", err)
 	}
 	return nil
 }
 
-// start moves the cluster to stateRunning. It returns the memberlist and its DeadNodeReclaimTime.
-func (c *Cluster) start() (*memberlist.Memberlist, time.Duration, error) {
+// waitForStop blocks until the member has been stopped. If ctx is canceled before Leave or Close is called, it stops the
+// member itself, with a leave broadcast.
+func (c *Cluster) waitForStop(ctx context.Context) {
+	select {
+	case <-ctx.Done():
+		if err := c.stop(LeaveTimeout); err != nil {
+			c.log.Warn("leave broadcast did not complete; peers will detect the departure by probing", zap.Error(err))
+		}
+		// If a concurrent Leave came first, stop returned at once, and that Leave may still be broadcasting.
+		<-c.quit
+	case <-c.quit:
+	}
+}
+
+// start creates the memberlist and moves the cluster from stateIdle to stateRunning. It returns ErrNotRunning if the
+// cluster was already started or stopped. If memberlist fails to start, the cluster is stopped for good.
+func (c *Cluster) start(cfg *memberlist.Config) (*memberlist.Memberlist, error) {
 	c.mu.Lock()
 	idle := c.state == stateIdle
 	c.mu.Unlock()
 	if !idle {
-		return nil, 0, fmt.Errorf("gossip cannot run twice: %w", ErrNotRunning)
+		return nil, fmt.Errorf("gossip cannot run twice: %w", ErrNotRunning)
 	}
-	cfg := c.memberlistConfig()
-	list, address, err := c.createMemberlist(cfg) // calls NodeMeta, so c.mu must not be held
+
+	// c.mu must not be held here, because memberlist calls NodeMeta, which takes it.
+	list, address, err := c.createMemberlist(cfg)
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.state != stateIdle { // closed concurrently
+	if c.state != stateIdle {
+		// The cluster was closed while the lock was released, so the new memberlist is not needed.
 		if err == nil {
 			err = list.Shutdown()
 		}
-		return nil, 0, errors.Join(ErrNotRunning, err)
+		return nil, errors.Join(ErrNotRunning, err)
 	}
 	if err != nil {
 		c.state = stateStopped
 		close(c.done)
-		return nil, 0, err
+		return nil, err
 	}
+
 	c.list = list
 	c.address = address
 	c.state = stateRunning
 	c.log.Info("gossip is running", zap.Stringer("address", c.address), zap.Bool("keyFile", c.config.KeyFile != ""))
-	return list, cfg.DeadNodeReclaimTime, nil
+	return list, nil
 }
 
-// createMemberlist starts the transport and memberlist, and returns the advertised address.
+// createMemberlist starts the configured transport, wraps it with encryption, and starts memberlist on top of it. It
+// also returns the address that peers connect to, whose port may have been selected by the transport.
 func (c *Cluster) createMemberlist(cfg *memberlist.Config) (*memberlist.Memberlist, netip.AddrPort, error) {
 	inner, err := c.config.Transport(cfg)
 	if err != nil {
@@ -198,6 +195,7 @@ func (c *Cluster) createMemberlist(cfg *memberlist.Config) (*memberlist.Memberli
 	}
 	encrypted := transport.New(inner, c.cipher, c.recordRejected)
 	cfg.Transport = encrypted
+
 	list, err := memberlist.Create(cfg)
 	if err != nil {
 		_ = encrypted.Shutdown()
@@ -208,10 +206,12 @@ func (c *Cluster) createMemberlist(cfg *memberlist.Config) (*memberlist.Memberli
 
 // advertisedAddress returns the address that peers connect to.
 func advertisedAddress(cfg *memberlist.Config) netip.AddrPort {
-	return netip.AddrPortFrom(netip.MustParseAddr(cfg.AdvertiseAddr).Unmap(), uint16(cfg.AdvertisePort))
+	ip := netip.MustParseAddr(cfg.AdvertiseAddr) // checked by Config.validate
+	return netip.AddrPortFrom(ip.Unmap(), uint16(cfg.AdvertisePort))
 }
 
-// startWorker runs f in a goroutine that Run waits for. It returns false if the cluster is not running.
+// startWorker runs f in a goroutine that Run waits for. Workers can still be started during a graceful leave, which sends
+// the last responses. Before Run and after the leave, it returns false and does not run f.
 func (c *Cluster) startWorker(f func()) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -232,46 +232,60 @@ func (c *Cluster) getMemberlist() (*memberlist.Memberlist, error) {
 	return c.list, nil
 }
 
-// stop broadcasts a leave, unless leaveTimeout is 0, and signals Run to return. Only the first call has an effect,
+// noLeaveBroadcast is the timeout that makes stop skip the leave broadcast.
+const noLeaveBroadcast time.Duration = 0
+
+// stop signals Run to return. Unless leaveTimeout is noLeaveBroadcast, it first waits briefly for pending responses and
+// broadcasts that this member is leaving; it returns an error if that broadcast fails. Only the first call has an effect,
 // because memberlist panics on Leave after Shutdown.
 func (c *Cluster) stop(leaveTimeout time.Duration) error {
+	list, wasRunning := c.markStopping()
+	if !wasRunning {
+		return nil
+	}
+	defer close(c.quit)
+
+	if leaveTimeout == noLeaveBroadcast {
+		return nil
+	}
+	c.drainResponses(min(leaveTimeout, responseDrainTimeout))
+	return list.Leave(leaveTimeout)
+}
+
+// markStopping moves a running cluster to stateStopping and returns its memberlist. In any other state it returns false.
+// A cluster that was never started has nothing to shut down, and moves directly to stateStopped.
+func (c *Cluster) markStopping() (list *memberlist.Memberlist, wasRunning bool) {
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	switch c.state {
+	case stateRunning:
+		c.state = stateStopping
+		return c.list, true
 	case stateIdle:
 		c.state = stateStopped
 		close(c.done)
-	case stateRunning:
-		c.state = stateStopping
-		list := c.list
-		c.mu.Unlock()
-		var err error
-		if leaveTimeout > 0 {
-			c.drainResponses(min(leaveTimeout, responseDrainTimeout))
-			err = list.Leave(leaveTimeout)
-		}
-		close(c.quit)
-		return err
 	}
-	c.mu.Unlock()
-	return nil
+	return nil, false
 }
 
 // responseDrainTimeout limits how long a leaving member waits for in-flight requests.
 const responseDrainTimeout = 500 * time.Millisecond
 
-// drainResponses waits until the responses to all inbound requests have been sent, or the timeout expires. It does so
-// by acquiring every slot of the inflight semaphore.
+// drainResponses waits until the responses to all inbound requests have been sent, or the timeout expires. Each request
+// holds a slot of the inflight semaphore until then, so it acquires every slot, and releases them again before it returns.
 func (c *Cluster) drainResponses(timeout time.Duration) {
-	deadline := time.After(timeout)
 	acquired := 0
 	defer func() {
 		for range acquired {
 			<-c.inflight
 		}
 	}()
-	for ; acquired < cap(c.inflight); acquired++ {
+
+	deadline := time.After(timeout)
+	for acquired < cap(c.inflight) {
 		select {
 		case c.inflight <- struct{}{}:
+			acquired++
 		case <-deadline:
 			return
 		}
@@ -281,6 +295,7 @@ func (c *Cluster) drainResponses(timeout time.Duration) {
 // Leave broadcasts that this member is leaving, and waits for Run to finish. It returns an error if the broadcast timed
 // out; peers then detect the departure by probing. Leave is idempotent.
 func (c *Cluster) Leave(timeout time.Duration) error {
+	// Keep the timeout positive, because 0 is noLeaveBroadcast.
 	err := c.stop(max(timeout, time.Millisecond))
 	<-c.done
 	if err != nil {
@@ -292,7 +307,7 @@ func (c *Cluster) Leave(timeout time.Duration) error {
 // Close stops the member without notifying peers, and waits for Run to finish. It is idempotent, and may be called
 // before Run.
 func (c *Cluster) Close() {
-	_ = c.stop(0) // only a graceful leave can fail
+	_ = c.stop(noLeaveBroadcast) // only a graceful leave can fail
 	<-c.done
 }
 
@@ -319,7 +334,8 @@ func (c *Cluster) Member(name string) (Member, bool) { return c.cache.getMember(
 // Subscribe returns a subscription to membership changes. Current members are reported as joined.
 func (c *Cluster) Subscribe() *Subscription { return c.cache.subscribe() }
 
-// SetForbiddenTargets advertises Metadata.ForbiddenTargets.
+// SetForbiddenTargets tells the other members for which targets the API server recently responded to this member with
+// a 403, so that the election can skip it for them. mask is the new value of Metadata.ForbiddenTargets.
 func (c *Cluster) SetForbiddenTargets(mask uint32) {
 	c.updateMetadata(func(m *Metadata) { m.ForbiddenTargets = mask })
 }
@@ -329,7 +345,8 @@ func (c *Cluster) SetEligible(eligible bool) {
 	c.updateMetadata(func(m *Metadata) { m.Eligible = eligible })
 }
 
-// SetConfig advertises Metadata.ConfigHash, ConfigGeneration and ConfigRejected.
+// SetConfig tells the other members which configuration this member runs: a prefix of its hash, the number of
+// configurations that the process has applied, and whether the last reload was rejected.
 func (c *Cluster) SetConfig(hash [6]byte, generation uint32, rejected bool) {
 	c.updateMetadata(func(m *Metadata) {
 		m.ConfigHash = hash
@@ -350,6 +367,7 @@ func (c *Cluster) updateMetadata(mutate func(*Metadata)) {
 	}
 }
 
+// metadata returns a copy of the local metadata, including changes that have not been broadcast yet.
 func (c *Cluster) metadata() Metadata {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -362,6 +380,11 @@ func trySignal(c chan<- struct{}) {
 	case c <- struct{}{}:
 	default:
 	}
+}
+
+// truncate returns the first maxBytes bytes of s, or all of s if it is shorter.
+func truncate(s string, maxBytes int) string {
+	return s[:min(len(s), maxBytes)]
 }
 
 // sleep waits for d. It returns ctx.Err() if ctx is canceled first.

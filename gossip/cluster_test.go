@@ -18,141 +18,155 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
+// TestMembershipChanges verifies that metadata changes, departures and joins reach all members, and that a subscriber is
+// told about joins and departures. The subtests run in order on one cluster.
 func TestMembershipChanges(t *testing.T) {
 	f := newFixture(t)
-	var members []*testMember
-	for _, name := range []string{"n1", "n2", "n3", "n4", "n5", "n6", "n7"} {
-		members = append(members, f.start(f.newConfig(name)))
-	}
+	members := f.startAll("n1", "n2", "n3", "n4", "n5", "n6", "n7")
+	n1, n2, n3, n4 := members[0], members[1], members[2], members[3]
 	waitForMembers(t, "n1 n2 n3 n4 n5 n6 n7", members...)
-	first := members[0]
-	if got := first.sub.Drain(); len(got.Joined) != 7 {
-		t.Errorf("got joined members %v, want all 7", got.Joined)
+	if got := n1.sub.Drain(); len(got.Joined) != len(members) {
+		t.Errorf("got joined members %v, want all %d", got.Joined, len(members))
 	}
 
 	t.Run("metadata", func(t *testing.T) {
-		members[1].SetEligible(true)
-		members[1].SetConfig([6]byte{1}, 2, true)
-		for _, a := range members {
+		const generation, rejected = 2, true
+		n2.SetEligible(true)
+		n2.SetConfig([6]byte{1}, generation, rejected)
+		for _, observer := range members {
 			eventually(t, func() (bool, string) {
-				m, ok := a.Member("n2")
-				return ok && m.Eligible && m.ConfigRejected && m.ConfigGeneration == 2, fmt.Sprintf("%s sees %+v", a.config.Name, m)
+				got, ok := observer.Member("n2")
+				updated := got.Eligible && got.ConfigRejected && got.ConfigGeneration == generation
+				return ok && updated, fmt.Sprintf("%s sees %+v", observer.config.Name, got)
 			})
 		}
-		m, _ := first.Member("n2")
-		if m.Role != RoleAgent || m.Version != "v1.2.3" {
-			t.Errorf("got member %+v, want an agent with version v1.2.3", m)
+
+		// The fields that n2 set at startup are unchanged.
+		got, _ := n1.Member("n2")
+		if got.Role != RoleAgent || got.Version != "v1.2.3" {
+			t.Errorf("got member %+v, want an agent with version v1.2.3", got)
 		}
-		if want := members[1].metadata().Incarnation; m.Incarnation != want {
-			t.Errorf("got incarnation %d, want %d", m.Incarnation, want)
+		if want := n2.metadata().Incarnation; got.Incarnation != want {
+			t.Errorf("got incarnation %d, want %d", got.Incarnation, want)
 		}
-		if want := members[1].Address(); m.Address != want {
-			t.Errorf("got address %s, want %s", m.Address, want)
+		if want := n2.Address(); got.Address != want {
+			t.Errorf("got address %s, want %s", got.Address, want)
 		}
 	})
+
 	t.Run("graceful leave", func(t *testing.T) {
-		if err := members[2].Leave(10 * time.Second); err != nil {
+		if err := n3.Leave(10 * time.Second); err != nil {
 			t.Error(err)
 		}
-		if err := <-members[2].runErr; err != nil {
+		if err := <-n3.runErr; err != nil {
 			t.Error(err)
 		}
-		members = slices.Delete(members, 2, 3)
+		members = withoutMember(members, n3)
 		waitForMembers(t, "n1 n2 n4 n5 n6 n7", members...)
-		if got := first.sub.Drain(); !slices.Contains(got.Departed, "n3") {
+		if got := n1.sub.Drain(); !slices.Contains(got.Departed, "n3") {
 			t.Errorf("got departed members %v, want n3 among them", got.Departed)
 		}
 	})
+
 	t.Run("crash", func(t *testing.T) {
-		members[2].Close()
-		members = slices.Delete(members, 2, 3)
+		n4.Close()
+		members = withoutMember(members, n4)
 		waitForMembers(t, "n1 n2 n5 n6 n7", members...)
-		if got := first.sub.Drain(); !slices.Contains(got.Departed, "n4") {
+		if got := n1.sub.Drain(); !slices.Contains(got.Departed, "n4") {
 			t.Errorf("got departed members %v, want n4 among them", got.Departed)
 		}
 	})
+
 	t.Run("rejoin", func(t *testing.T) {
 		members = append(members, f.start(f.newConfig("n4")))
 		waitForMembers(t, "n1 n2 n4 n5 n6 n7", members...)
-		if got := first.sub.Drain(); !slices.Contains(got.Joined, "n4") {
+		if got := n1.sub.Drain(); !slices.Contains(got.Joined, "n4") {
 			t.Errorf("got joined members %v, want n4 among them", got.Joined)
 		}
 	})
+
 	t.Run("context canceled", func(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
-		c, err := New(f.newConfig("n8"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		run := make(chan error, 1)
-		go func() { run <- c.Run(ctx) }()
+		n8 := newCluster(t, f.newConfig("n8"))
+		runErr := make(chan error, 1)
+		go func() { runErr <- n8.Run(ctx) }()
 		waitForMembers(t, "n1 n2 n4 n5 n6 n7 n8", members...)
+
 		cancel()
-		if err := <-run; err != nil {
+		if err := <-runErr; err != nil {
 			t.Error(err)
 		}
 		waitForMembers(t, "n1 n2 n4 n5 n6 n7", members...)
 	})
 }
 
-// Probing is disabled, so only the leave broadcast can remove the member.
-func TestLeaveIsBroadcast(t *testing.T) {
-	f := newFixture(t)
-	var members []*testMember
-	for _, name := range []string{"a", "b", "c", "d"} {
-		cfg := f.newConfig(name)
-		cfg.Transport = f.newTransport(cfg.BindAddress, func(m *memberlist.Config) {
-			setFastTimings(m)
-			m.ProbeInterval = time.Hour
-		})
-		members = append(members, f.start(cfg))
-	}
-	waitForMembers(t, "a b c d", members...)
-	if err := members[3].Leave(10 * time.Second); err != nil {
-		t.Error(err)
-	}
-	waitForMembers(t, "a b c", members[:3]...)
+// withoutMember removes one member from members, in place, and returns the shortened slice.
+func withoutMember(members []*testMember, removed *testMember) []*testMember {
+	return slices.DeleteFunc(members, func(m *testMember) bool { return m == removed })
 }
 
-// Indirect probes keep both members alive when a link drops traffic in one direction.
+// TestLeaveIsBroadcast verifies that Leave notifies the other members. Probing is disabled, so they have no other way to
+// notice the departure.
+func TestLeaveIsBroadcast(t *testing.T) {
+	f := newFixture(t)
+	f.tune = func(m *memberlist.Config) {
+		setFastTimings(m)
+		m.ProbeInterval = time.Hour
+	}
+	members := f.startAll("a", "b", "c", "d")
+	waitForMembers(t, "a b c d", members...)
+
+	remaining, leaving := members[:3], members[3]
+	if err := leaving.Leave(10 * time.Second); err != nil {
+		t.Error(err)
+	}
+	waitForMembers(t, "a b c", remaining...)
+}
+
+// TestOneWayLoss verifies that no member is declared dead when a link drops traffic in one direction, because memberlist
+// also probes indirectly through the other members.
 func TestOneWayLoss(t *testing.T) {
 	f := newFixture(t)
-	a, b, c, d := f.start(f.newConfig("a")), f.start(f.newConfig("b")), f.start(f.newConfig("c")), f.start(f.newConfig("d"))
-	members := []*testMember{a, b, c, d}
+	members := f.startAll("a", "b", "c", "d")
+	a, b := members[0], members[1]
 	waitForMembers(t, "a b c d", members...)
+
 	f.net.blockLink(a, b)
-	for _, x := range members {
-		x.sub.Drain()
+	for _, member := range members {
+		member.sub.Drain() // discard the changes from startup
 	}
-	// Wait for several probe rounds.
+
+	// Nothing must happen for several probe rounds, so there is no condition to wait for.
 	time.Sleep(3 * time.Second)
 	waitForMembers(t, "a b c d", members...)
-	for _, x := range members {
-		if departed := x.sub.Drain().Departed; len(departed) > 0 {
-			t.Errorf("%s observed unexpected departures: %v", x.config.Name, departed)
+	for _, member := range members {
+		if departed := member.sub.Drain().Departed; len(departed) > 0 {
+			t.Errorf("%s observed unexpected departures: %v", member.config.Name, departed)
 		}
 	}
 }
 
-// Starting and stopping 200 members leaks no goroutine.
+// TestNoGoroutineLeak verifies that no goroutine is left after 200 members have joined a hub and then left or crashed.
 func TestNoGoroutineLeak(t *testing.T) {
 	framework.SkipIfShort(t, "waits for memberlist's timeouts")
 	f := newFixture(t)
 	hub := f.start(f.newConfig("hub"))
+
+	// Reuse names, because memberlist needs minutes to detect hundreds of distinct failures.
+	const names, runsPerName, crashEvery = 20, 10, 5
 	var wg sync.WaitGroup
-	for i := range 20 {
+	for i := range names {
 		wg.Go(func() {
-			for n := range 10 {
-				// Reuse names, because memberlist needs minutes to detect hundreds of distinct failures.
+			for run := range runsPerName {
 				cfg := f.newConfig(fmt.Sprintf("n%d", i))
 				cfg.BindAddress = hub.config.BindAddress // share one IP
-				a := f.startUnlisted(cfg)
-				if n%5 == 0 {
-					a.Close()
+				member := f.startUnlisted(cfg)
+				if run%crashEvery == 0 {
+					member.Close()
 				} else {
-					a.Leave(10 * time.Second) // a broadcast timeout is irrelevant here
+					member.Leave(10 * time.Second) // a broadcast timeout is irrelevant here
 				}
-				if err := <-a.runErr; err != nil {
+				if err := <-member.runErr; err != nil {
 					t.Error(err)
 				}
 			}
@@ -160,27 +174,39 @@ func TestNoGoroutineLeak(t *testing.T) {
 	}
 	wg.Wait()
 	waitForMembers(t, "hub", hub)
+
 	hub.Close()
 	eventually(t, func() (bool, string) {
-		stacks := make([]byte, 4<<20)
-		var left []string
-		for _, stack := range strings.Split(string(stacks[:runtime.Stack(stacks, true)]), "\n\n") {
-			if strings.Contains(stack, "hashicorp/memberlist.") || strings.Contains(stack, "gossip.(*") ||
-				strings.Contains(stack, "gossip/transport.") {
-				left = append(left, stack)
-			}
-		}
-		return len(left) == 0, strings.Join(left, "\n\n")
+		leaked := listGossipGoroutines()
+		return len(leaked) == 0, strings.Join(leaked, "\n\n")
 	})
 }
 
-// A stalled subscriber, handler or logger does not block gossip (metallb#716, antrea#4469).
+// listGossipGoroutines returns the stack traces of the goroutines that involve memberlist, the transport package, or a
+// method of this package.
+func listGossipGoroutines() []string {
+	buffer := make([]byte, 4<<20)
+	const allGoroutines = true
+	size := runtime.Stack(buffer, allGoroutines)
+
+	var stacks []string
+	for stack := range strings.SplitSeq(string(buffer[:size]), "\n\n") {
+		if containsAny(stack, "hashicorp/memberlist.", "gossip.(*", "gossip/transport.") {
+			stacks = append(stacks, stack)
+		}
+	}
+	return stacks
+}
+
+// TestSlowConsumersDoNotBlockGossip verifies that a member keeps tracking the membership while its subscriber, handler
+// and logger are all stalled (metallb#716, antrea#4469).
 func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 	f := newFixture(t)
 	release := make(chan struct{})
 	cfg := f.newConfig("slow")
-	cfg.Logger = zap.New(blockingCore{release})
-	slow := f.start(cfg, func(c *Cluster) { c.Handle("test", func(Request, func(error)) {}) })
+	cfg.Logger = zap.New(blockingCore{release: release})
+	neverRespond := func(Request, func(error)) {}
+	slow := f.start(cfg, func(c *Cluster) { c.Handle("test", neverRespond) })
 	t.Cleanup(func() { close(release) }) // runs before Close, which waits for queued tasks
 	a := f.start(f.newConfig("a"))
 	waitForMembers(t, "a slow", a, slow)
@@ -214,8 +240,8 @@ func TestSlowConsumersDoNotBlockGossip(t *testing.T) {
 	if departed := a.sub.Drain().Departed; !slices.Equal(departed, []string{"b"}) {
 		t.Errorf("got departed members %v, want only b", departed)
 	}
-	if got := slow.sub.Drain(); !slices.Equal(got.Departed, []string{"b"}) ||
-		!slices.Equal(got.Joined, []string{"a", "b", "slow"}) {
+	got := slow.sub.Drain()
+	if !slices.Equal(got.Departed, []string{"b"}) || !slices.Equal(got.Joined, []string{"a", "b", "slow"}) {
 		t.Errorf("got changes %+v, want a, b and slow joined, and b departed", got)
 	}
 	select {
@@ -235,71 +261,70 @@ func (c blockingCore) Write(zapcore.Entry, []zapcore.Field) error {
 	<-c.release
 	return nil
 }
-func (c blockingCore) Check(e zapcore.Entry, ce *zapcore.CheckedEntry) *zapcore.CheckedEntry {
-	if e.LoggerName == "" && strings.HasPrefix(e.Message, "gossip is running") {
-		return ce // logged synchronously at startup
+
+// Check selects every entry for Write, except the startup message. Run logs that one synchronously, so blocking it would
+// keep the member from starting.
+func (c blockingCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
+	if entry.LoggerName == "" && strings.HasPrefix(entry.Message, "gossip is running") {
+		return checked
 	}
-	return ce.AddCore(e, c)
+	return checked.AddCore(entry, c)
 }
 
-// Close and Leave can be called in any order, repeatedly and concurrently. Afterwards, Run, Call and Ping fail, and the
-// other methods do not panic.
+// TestShutdown verifies that Close and Leave can be called in any order, repeatedly and concurrently, and that the member
+// is unusable afterward. It also covers a member that is closed before it runs.
 func TestShutdown(t *testing.T) {
 	f := newFixture(t)
-	for _, test := range []struct {
+	tests := []struct {
 		name string
 		stop func(*Cluster)
 	}{
-		{"Close", func(c *Cluster) { c.Close() }},
-		{"repeated Leave and Close", func(c *Cluster) {
-			c.Leave(time.Second)
-			c.Close()
-			c.Leave(time.Second)
-			c.Close()
-		}},
-		{"Close, then Leave", func(c *Cluster) { c.Close(); c.Leave(time.Second) }},
-		{"concurrent calls", func(c *Cluster) {
-			var wg sync.WaitGroup
-			for i := range 8 {
-				wg.Go(func() {
-					if i%2 == 0 {
-						c.Close()
-					} else {
-						c.Leave(time.Second)
-					}
-				})
-			}
-			wg.Wait()
-		}},
-	} {
+		{name: "Close", stop: (*Cluster).Close},
+		{
+			name: "repeated Leave and Close",
+			stop: func(c *Cluster) {
+				c.Leave(time.Second)
+				c.Close()
+				c.Leave(time.Second)
+				c.Close()
+			},
+		},
+		{
+			name: "Close, then Leave",
+			stop: func(c *Cluster) {
+				c.Close()
+				c.Leave(time.Second)
+			},
+		},
+		{
+			name: "concurrent calls",
+			stop: func(c *Cluster) {
+				var wg sync.WaitGroup
+				for range 4 {
+					wg.Go(c.Close)
+					wg.Go(func() { c.Leave(time.Second) })
+				}
+				wg.Wait()
+			},
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
 			waitForMembers(t, "a b", a, b)
+
 			test.stop(b.Cluster)
 			if err := <-b.runErr; err != nil {
 				t.Error(err)
 			}
 			waitForMembers(t, "a", a)
-			if err := b.Run(t.Context()); !errors.Is(err, ErrNotRunning) {
-				t.Errorf("second Run: got %v, want ErrNotRunning", err)
-			}
-			if err := b.Call(t.Context(), "a", "test", ""); !errors.Is(err, ErrNotRunning) {
-				t.Errorf("Call after shutdown: got %v, want ErrNotRunning", err)
-			}
-			if b.Ping(t.Context(), "a") {
-				t.Error("Ping succeeded after shutdown")
-			}
-			b.SetEligible(true)
-			b.Members()
-			b.Stats()
-			a.Close()
+			checkStopped(t, b.Cluster, "a")
+			a.Close() // the next subtest reuses the name
 		})
 	}
+
 	t.Run("before Run", func(t *testing.T) {
-		c, err := New(f.newConfig("c"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		c := newCluster(t, f.newConfig("c"))
 		if err := c.Call(t.Context(), "c", "test", ""); !errors.Is(err, ErrNotRunning) {
 			t.Errorf("Call before Run: got %v, want ErrNotRunning", err)
 		}
@@ -310,17 +335,39 @@ func TestShutdown(t *testing.T) {
 	})
 }
 
-// memberlist panics if metadata is updated after it has reaped the local member.
+// checkStopped verifies that a stopped member cannot run again or reach a live peer, and that its other methods do not
+// panic.
+func checkStopped(t *testing.T, c *Cluster, livePeer string) {
+	t.Helper()
+	if err := c.Run(t.Context()); !errors.Is(err, ErrNotRunning) {
+		t.Errorf("second Run: got %v, want ErrNotRunning", err)
+	}
+	if err := c.Call(t.Context(), livePeer, "test", ""); !errors.Is(err, ErrNotRunning) {
+		t.Errorf("Call after shutdown: got %v, want ErrNotRunning", err)
+	}
+	if c.Ping(t.Context(), livePeer) {
+		t.Error("Ping succeeded after shutdown")
+	}
+
+	// These must not panic.
+	c.SetEligible(true)
+	c.Members()
+	c.Stats()
+}
+
+// TestMetadataChangeDuringSlowLeave verifies that changing metadata during a long Leave does not panic. memberlist panics
+// on an update after it has dropped the departed local member from its own list.
 func TestMetadataChangeDuringSlowLeave(t *testing.T) {
 	f := newFixture(t)
 	cfg := f.newConfig("a")
 	cfg.Transport = f.newTransport(cfg.BindAddress, func(m *memberlist.Config) {
 		setFastTimings(m)
-		// The broadcast never completes, and the member is reaped right after it leaves.
-		m.RetransmitMult, m.GossipToTheDeadTime = 1000000, 0
+		m.RetransmitMult = 1_000_000 // the leave broadcast never completes
+		m.GossipToTheDeadTime = 0    // the member is dropped right after it leaves
 	})
 	a, b := f.start(cfg), f.start(f.newConfig("b"))
 	waitForMembers(t, "a b", a, b)
+
 	go a.Leave(2 * time.Second)
 	waitForMembers(t, "b", b)
 	a.SetForbiddenTargets(1) // must not panic

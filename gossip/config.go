@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"time"
 
@@ -80,52 +81,91 @@ const (
 	conflictTTL = 30 * time.Second
 )
 
-// validate returns all configuration errors, joined.
+// setDefaults fills in the optional fields that are unset.
+func (cfg *Config) setDefaults() {
+	if cfg.Logger == nil {
+		cfg.Logger = zap.NewNop()
+	}
+	if cfg.RejoinInterval == 0 {
+		cfg.RejoinInterval = defaultRejoinInterval
+	}
+	if cfg.keyPollInterval == 0 {
+		cfg.keyPollInterval = defaultKeyPollInterval
+	}
+	if cfg.StartTime.IsZero() {
+		cfg.StartTime = time.Now()
+	}
+	if cfg.Transport == nil {
+		cfg.Transport = NewSocketTransport
+	}
+	if cfg.AdvertiseAddress == "" {
+		cfg.AdvertiseAddress = cfg.BindAddress
+	}
+}
+
+// validate returns all configuration errors, joined. Defaults must have been applied.
 func (cfg *Config) validate() error {
 	var errs []error
-	addError := func(format string, args ...any) { errs = append(errs, fmt.Errorf("gossip: "+format, args...)) }
 	if cfg.Name == "" || len(cfg.Name) > maxNameLength {
-		addError("member name has %d bytes, must have 1 to %d", len(cfg.Name), maxNameLength)
+		errs = append(errs, fmt.Errorf("gossip: member name has %d bytes, must have 1 to %d", len(cfg.Name), maxNameLength))
 	}
 	if cfg.Label == "" {
-		addError("label is required")
+		errs = append(errs, errors.New("gossip: label is required"))
 	}
 	if cfg.Role != RoleAgent && cfg.Role != RolePruner {
-		addError("role is required")
+		errs = append(errs, errors.New("gossip: role is required"))
 	}
-	if _, err := netip.ParseAddr(cfg.BindAddress); err != nil {
-		addError("bindAddress: %q is not an IP address", cfg.BindAddress)
-	} else if ip, err := netip.ParseAddr(cfg.AdvertiseAddress); err != nil {
-		addError("advertiseAddress: %q is not an IP address", cfg.AdvertiseAddress)
-	} else if ip.IsUnspecified() {
-		addError("advertiseAddress: peers cannot reach %s; set it to an address of this host", ip)
+	if err := cfg.validateAddresses(); err != nil {
+		errs = append(errs, fmt.Errorf("gossip: %w", err))
 	}
-	if cfg.Port < 0 || cfg.Port > 65535 {
-		addError("port: %d is not a valid port", cfg.Port)
+	if cfg.Port < 0 || cfg.Port > math.MaxUint16 {
+		errs = append(errs, fmt.Errorf("gossip: port: %d is not a valid port", cfg.Port))
 	}
 	if cfg.KeyFile == "" && !cfg.Insecure {
-		addError("%w", errNoKeyFile)
+		errs = append(errs, fmt.Errorf("gossip: %w", errNoKeyFile))
 	}
 	return errors.Join(errs...)
 }
 
+// validateAddresses checks that BindAddress and AdvertiseAddress are IPs, and that the latter is not a wildcard such as
+// 0.0.0.0. It returns only the first error, because AdvertiseAddress is often a copy of BindAddress.
+func (cfg *Config) validateAddresses() error {
+	if _, err := netip.ParseAddr(cfg.BindAddress); err != nil {
+		return fmt.Errorf("bindAddress: %q is not an IP address", cfg.BindAddress)
+	}
+	ip, err := netip.ParseAddr(cfg.AdvertiseAddress)
+	if err != nil {
+		return fmt.Errorf("advertiseAddress: %q is not an IP address", cfg.AdvertiseAddress)
+	}
+	if ip.IsUnspecified() {
+		return fmt.Errorf("advertiseAddress: peers cannot reach %s; set it to an address of this host", ip)
+	}
+	return nil
+}
+
 // memberlistConfig returns memberlist's LAN defaults with this package's overrides.
 func (c *Cluster) memberlistConfig() *memberlist.Config {
-	m := memberlist.DefaultLANConfig()
-	m.Name = c.config.Name
-	m.BindAddr, m.BindPort = c.config.BindAddress, c.config.Port
-	m.AdvertiseAddr, m.AdvertisePort = c.config.AdvertiseAddress, c.config.Port
-	m.Logger = newLogger(c.log, c.problems, c.enqueueTask)
-	m.Delegate = (*delegate)(c)
-	m.Events = (*eventDelegate)(c)
-	m.Conflict = (*conflictDelegate)(c)
-	m.Alive = (*aliveDelegate)(c)
-	m.UDPBufferSize -= transport.Overhead
+	cfg := memberlist.DefaultLANConfig()
+	cfg.Name = c.config.Name
+	cfg.BindAddr = c.config.BindAddress
+	cfg.BindPort = c.config.Port
+	cfg.AdvertiseAddr = c.config.AdvertiseAddress
+	cfg.AdvertisePort = c.config.Port
+	cfg.Logger = newLogger(c.log, c.problems, c.enqueueTask)
+
+	// The delegates are views of c, which keep memberlist's callbacks out of Cluster's exported methods.
+	cfg.Delegate = (*delegate)(c)
+	cfg.Events = (*eventDelegate)(c)
+	cfg.Conflict = (*conflictDelegate)(c)
+	cfg.Alive = (*aliveDelegate)(c)
+
+	// Leave room for encryption, so that packets stay within memberlist's default size.
+	cfg.UDPBufferSize -= transport.Overhead
 	// Compression is CPU-intensive: 300 members on 2 cores converged in 13 s without it, and not in 8 minutes with it.
-	m.EnableCompression = false
+	cfg.EnableCompression = false
 	// The default of 0 never lets a new address reclaim the name of a dead member.
-	m.DeadNodeReclaimTime = 10 * time.Second
+	cfg.DeadNodeReclaimTime = 10 * time.Second
 	// Joins and requests to a dead address block for this long. The default of 10 s is excessive on a LAN.
-	m.TCPTimeout = 2 * time.Second
-	return m
+	cfg.TCPTimeout = 2 * time.Second
+	return cfg
 }

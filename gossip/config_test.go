@@ -1,45 +1,51 @@
 package gossip
 
-import (
-	"strings"
-	"testing"
-)
+import "testing"
 
+// TestConfig verifies that New accepts a valid configuration, and explains what is wrong with an invalid one.
 func TestConfig(t *testing.T) {
-	good := newFixture(t).newConfig("a")
-	for _, test := range []struct {
-		name   string
-		change func(*Config)
-		want   string
+	valid := newFixture(t).newConfig("a")
+	tests := []struct {
+		name    string
+		change  func(*Config)
+		wantErr string // substring; empty for no error
 	}{
-		{"valid", func(*Config) {}, ""},
-		{"no name", func(c *Config) { c.Name = "" }, "member name"},
-		{"label is required", func(c *Config) { c.Label = "" }, "label is required"},
-		{"role is required", func(c *Config) { c.Role = 0 }, "role is required"},
-		{"hostname as bind address", func(c *Config) {
-			c.BindAddress = "localhost"
-		}, `bindAddress: "localhost" is not an IP address`},
-		{"unspecified address", func(c *Config) { c.BindAddress = "0.0.0.0" }, "peers cannot reach 0.0.0.0"},
-		{"invalid port", func(c *Config) { c.Port = 65536 }, "65536 is not a valid port"},
-		{"no key", func(c *Config) { c.Insecure = false }, "unstale keygen"},
-		{"no key file", func(c *Config) {
-			c.KeyFile = "/nonexistent/keys"
-		}, "read the gossip keys: open /nonexistent/keys"},
-		{"multiple errors", func(c *Config) { c.Name, c.Role = "", 0 }, "role is required"},
-	} {
+		{name: "valid", change: func(*Config) {}},
+		{name: "no name", change: func(c *Config) { c.Name = "" }, wantErr: "member name"},
+		{name: "label is required", change: func(c *Config) { c.Label = "" }, wantErr: "label is required"},
+		{name: "role is required", change: func(c *Config) { c.Role = RoleUnknown }, wantErr: "role is required"},
+		{
+			name:    "hostname as bind address",
+			change:  func(c *Config) { c.BindAddress = "localhost" },
+			wantErr: `bindAddress: "localhost" is not an IP address`,
+		},
+		{
+			name:    "unspecified address",
+			change:  func(c *Config) { c.BindAddress = "0.0.0.0" },
+			wantErr: "peers cannot reach 0.0.0.0",
+		},
+		{name: "invalid port", change: func(c *Config) { c.Port = 65536 }, wantErr: "65536 is not a valid port"},
+		{name: "no key", change: func(c *Config) { c.Insecure = false }, wantErr: "unstale keygen"},
+		{
+			name:    "no key file",
+			change:  func(c *Config) { c.KeyFile = "/nonexistent/keys" },
+			wantErr: "read the gossip keys: open /nonexistent/keys",
+		},
+		{
+			name: "multiple errors",
+			change: func(c *Config) {
+				c.Name = ""
+				c.Role = RoleUnknown
+			},
+			wantErr: "role is required", // the second error
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			cfg := good
+			cfg := valid
 			test.change(&cfg)
 			_, err := New(cfg)
-			if test.want == "" {
-				if err != nil {
-					t.Errorf("got %v, want no error", err)
-				}
-				return
-			}
-			if err == nil || !strings.Contains(err.Error(), test.want) {
-				t.Errorf("got %v, want an error containing %q", err, test.want)
-			}
+			checkError(t, err, test.wantErr)
 		})
 	}
 }

@@ -30,17 +30,23 @@ func (c *Cluster) enqueueTask(f func()) {
 func (c *Cluster) runTasks(stop <-chan struct{}) {
 	for {
 		select {
-		case f := <-c.tasks:
-			f()
+		case task := <-c.tasks:
+			task()
 		case <-stop:
-			for {
-				select {
-				case f := <-c.tasks:
-					f()
-				default:
-					return
-				}
-			}
+			c.drainTasks()
+			return
+		}
+	}
+}
+
+// drainTasks runs queued tasks until the queue is empty. It does not wait for new ones.
+func (c *Cluster) drainTasks() {
+	for {
+		select {
+		case task := <-c.tasks:
+			task()
+		default:
+			return
 		}
 	}
 }
@@ -49,16 +55,19 @@ func (c *Cluster) runTasks(stop <-chan struct{}) {
 // suspicion timer can call it after shutdown.
 type eventDelegate Cluster
 
+// NotifyJoin adds a new or returning member to the cache.
 func (e *eventDelegate) NotifyJoin(n *memberlist.Node) {
 	m := (*Cluster)(e).toMember(n)
 	e.cache.addMember(&m)
 }
 
+// NotifyUpdate stores a member's changed metadata in the cache.
 func (e *eventDelegate) NotifyUpdate(n *memberlist.Node) {
 	m := (*Cluster)(e).toMember(n)
 	e.cache.updateMember(&m)
 }
 
+// NotifyLeave records in the cache that a member has left or failed.
 func (e *eventDelegate) NotifyLeave(n *memberlist.Node) {
 	// The local member stays in the cache while it leaves.
 	if n.Name != e.config.Name {
@@ -66,23 +75,25 @@ func (e *eventDelegate) NotifyLeave(n *memberlist.Node) {
 	}
 }
 
-// toMember converts a memberlist node. A member with invalid metadata is live but not eligible.
-func (c *Cluster) toMember(n *memberlist.Node) Member {
-	ip, _ := netip.AddrFromSlice(n.Addr)
-	m := Member{Name: n.Name, Address: netip.AddrPortFrom(ip.Unmap(), n.Port)}
-	var err error
-	if m.Metadata, err = decodeMetadata(n.Meta); err != nil {
+// toMember converts a memberlist node to a Member. If the node's metadata is invalid, it logs a rate-limited warning and
+// leaves Metadata empty, so that the member counts as live but is not eligible to own keys.
+func (c *Cluster) toMember(node *memberlist.Node) Member {
+	ip, _ := netip.AddrFromSlice(node.Addr)
+	metadata, err := decodeMetadata(node.Meta)
+	member := Member{Name: node.Name, Address: netip.AddrPortFrom(ip.Unmap(), node.Port), Metadata: metadata}
+	if err != nil {
 		c.enqueueTask(func() {
-			if c.problems.allowLog("metadata "+m.Name, warnInterval) {
+			if c.problems.allowLog("metadata "+member.Name, warnInterval) {
 				c.log.Warn("failed to decode member metadata; treating the member as live but not eligible",
-					zap.String("member", m.Name), zap.Stringer("address", m.Address), zap.Error(err))
+					zap.String("member", member.Name), zap.Stringer("address", member.Address), zap.Error(err))
 			}
 		})
 	}
-	return m
+	return member
 }
 
-// recordRejected counts and logs a message that the transport rejected.
+// recordRejected counts and logs a message that the transport rejected. A wrong key or label is recorded as a Problem,
+// because an operator can fix it. The work is queued, because the transport's callback must not block.
 func (c *Cluster) recordRejected(from net.Addr, err error) {
 	c.enqueueTask(func() {
 		switch {
@@ -109,13 +120,11 @@ const maxNameDots = 16
 // aliveDelegate implements memberlist.AliveDelegate.
 type aliveDelegate Cluster
 
-// NotifyAlive rejects members with an invalid name or protocol version, and new members beyond maxKnownMembers.
+// NotifyAlive is called for each announcement that a member is alive, which memberlist ignores if an error is returned.
+// It rejects members with an invalid name or protocol version, and new members beyond maxKnownMembers.
 func (d *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
 	// A single incompatible member would make every push/pull fail memberlist's protocol check.
-	const version = memberlist.ProtocolVersion2Compatible
-	speaksProtocol := member.PMin <= version && version <= member.PMax && member.PCur == version
-	speaksDelegateProtocol := member.DMin == 0 && member.DCur == 0 // this package does not version its delegate
-	if !speaksProtocol || !speaksDelegateProtocol {
+	if !hasCompatibleProtocol(member) {
 		return errors.New("incompatible protocol version")
 	}
 	if !isValidName(member.Name) {
@@ -129,20 +138,40 @@ func (d *aliveDelegate) NotifyAlive(member *memberlist.Node) error {
 	return nil
 }
 
-// isValidName reports whether name is a DNS-1123 subdomain without too many dots. It avoids apimachinery's
+// hasCompatibleProtocol reports whether a member supports and currently uses the same protocol versions as this package.
+// Members advertise a minimum, maximum and current version, for memberlist itself (P) and for its delegate (D).
+func hasCompatibleProtocol(member *memberlist.Node) bool {
+	const version = memberlist.ProtocolVersion2Compatible
+	supportsVersion := member.PMin <= version && version <= member.PMax
+	usesVersion := member.PCur == version
+	usesUnversionedDelegate := member.DMin == 0 && member.DCur == 0 // this package does not version its delegate
+	return supportsVersion && usesVersion && usesUnversionedDelegate
+}
+
+// isValidName reports whether name is a DNS-1123 subdomain with at most maxNameDots dots. It avoids apimachinery's
 // regexp, which took 7% of the CPU time of a cold start: memberlist calls NotifyAlive even for duplicate messages.
 func isValidName(name string) bool {
 	if len(name) > maxNameLength || strings.Count(name, ".") > maxNameDots {
 		return false
 	}
 	for label := range strings.SplitSeq(name, ".") {
-		if label == "" || label[0] == '-' || label[len(label)-1] == '-' {
+		if !isValidLabel(label) {
 			return false
 		}
-		for _, c := range []byte(label) {
-			if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' {
-				return false
-			}
+	}
+	return true
+}
+
+// isValidLabel reports whether one dot-separated part of a name consists of lowercase letters, digits and inner hyphens.
+func isValidLabel(label string) bool {
+	if label == "" || label[0] == '-' || label[len(label)-1] == '-' {
+		return false
+	}
+	for _, c := range []byte(label) {
+		isLetter := 'a' <= c && c <= 'z'
+		isDigit := '0' <= c && c <= '9'
+		if !isLetter && !isDigit && c != '-' {
+			return false
 		}
 	}
 	return true
@@ -151,28 +180,35 @@ func isValidName(name string) bool {
 // conflictDelegate implements memberlist.ConflictDelegate, which is called when two addresses claim one name.
 type conflictDelegate Cluster
 
-// NotifyConflict records the conflict, and remembers when the local name was last involved in one.
-func (c *conflictDelegate) NotifyConflict(existing, other *memberlist.Node) {
-	cluster := (*Cluster)(c)
-	current, claimant := cluster.toMember(existing), cluster.toMember(other)
+// NotifyConflict records a NameConflict problem. If the contested name is the local one, it also stores the time, which
+// HasNameConflict and runAnnouncer read.
+func (d *conflictDelegate) NotifyConflict(existing, other *memberlist.Node) {
+	c := (*Cluster)(d)
+	current := c.toMember(existing)
+	claimant := c.toMember(other)
 	if current.Name == c.config.Name {
 		c.lastConflict.Store(time.Now().UnixNano())
 	}
-	cluster.enqueueTask(func() {
-		c.problems.record(NameConflict, current.Name, zap.Stringer("address", current.Address),
-			zap.Stringer("otherAddress", claimant.Address))
+	c.enqueueTask(func() {
+		c.problems.record(NameConflict, current.Name,
+			zap.Stringer("address", current.Address), zap.Stringer("otherAddress", claimant.Address))
 	})
 }
 
 // delegate implements memberlist.Delegate. It provides the local metadata and receives RPC messages.
 type delegate Cluster
 
+// NodeMeta returns the encoded local metadata. It ignores memberlist's size limit, which is above MaxMetadataSize.
 func (d *delegate) NodeMeta(int) []byte { return (*Cluster)(d).metadata().encode() }
 
+// NotifyMsg receives an RPC request or response.
 func (d *delegate) NotifyMsg(data []byte) { (*Cluster)(d).handleMessage(data) }
 
+// GetBroadcasts returns nothing, because this package does not broadcast user messages.
 func (d *delegate) GetBroadcasts(_, _ int) [][]byte { return nil }
 
+// LocalState returns nothing, because this package adds no state to memberlist's push/pull.
 func (d *delegate) LocalState(bool) []byte { return nil }
 
+// MergeRemoteState does nothing, because peers add no state to memberlist's push/pull.
 func (d *delegate) MergeRemoteState([]byte, bool) {}

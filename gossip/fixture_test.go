@@ -2,7 +2,6 @@ package gossip
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -33,6 +32,7 @@ type fixture struct {
 	peerLookups atomic.Int64
 }
 
+// newFixture returns a fixture without members or network faults, whose members detect failures in about a second.
 func newFixture(t *testing.T) *fixture {
 	return &fixture{t: t, label: "cluster-1", tune: setFastTimings, net: &networkFaults{drop: make(map[link]bool)}}
 }
@@ -43,11 +43,13 @@ func newFixtureWithoutProbes(t *testing.T) *fixture {
 	f := newFixture(t)
 	f.tune = func(m *memberlist.Config) {
 		setFastTimings(m)
-		m.ProbeInterval, m.ProbeTimeout = time.Hour, testTimeout // ProbeTimeout also limits Ping over UDP
+		m.ProbeInterval = time.Hour
+		m.ProbeTimeout = testTimeout // also limits Ping over UDP
 	}
 	return f
 }
 
+// listPeers is the Config.Peers of the fixture's members. It counts its calls in peerLookups.
 func (f *fixture) listPeers(context.Context) ([]string, error) {
 	f.peerLookups.Add(1)
 	f.mu.Lock()
@@ -55,6 +57,14 @@ func (f *fixture) listPeers(context.Context) ([]string, error) {
 	return slices.Clone(f.peers), nil
 }
 
+// setPeers replaces the addresses that members try to join.
+func (f *fixture) setPeers(peers []string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.peers = peers
+}
+
+// addPeer adds an address that members try to join, unless it is already listed.
 func (f *fixture) addPeer(address netip.AddrPort) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -68,10 +78,10 @@ var (
 	firstIP = os.Getpid() % 200 * 256 * 256 // avoids collisions with other test processes
 )
 
-// nextLoopbackIP returns an unused IP in 127.0.0.0/8.
+// nextLoopbackIP returns an IP in 127.0.0.0/8 that this process has not used yet, from 127.16.0.1 upward.
 func nextLoopbackIP() string {
 	n := firstIP + int(lastIP.Add(1))
-	return fmt.Sprintf("127.%d.%d.%d", 16+n>>16, n>>8&255, n&255)
+	return netip.AddrFrom4([4]byte{127, 16 + byte(n>>16), byte(n >> 8), byte(n)}).String()
 }
 
 // testMember is a running Cluster with its logs and a subscription.
@@ -98,15 +108,26 @@ func setFastTimings(m *memberlist.Config) {
 func (f *fixture) newConfig(name string) Config {
 	ip := nextLoopbackIP()
 	return Config{
-		Name: name, Label: f.label, Role: RoleAgent, Version: "v1.2.3", BindAddress: ip, Insecure: true,
-		Peers: f.listPeers, RejoinInterval: 100 * time.Millisecond, RejoinProbability: 1,
-		Transport: f.newTransport(ip, f.tune), keyPollInterval: 10 * time.Millisecond,
+		Name:              name,
+		Label:             f.label,
+		Role:              RoleAgent,
+		Version:           "v1.2.3",
+		BindAddress:       ip,
+		Insecure:          true,
+		Peers:             f.listPeers,
+		RejoinInterval:    100 * time.Millisecond,
+		RejoinProbability: 1,
+		Transport:         f.newTransport(ip, f.tune),
+		keyPollInterval:   10 * time.Millisecond,
 	}
 }
 
-// newTransport returns a Config.Transport that injects the fixture's network faults.
-func (f *fixture) newTransport(ip string, tune func(*memberlist.Config)) func(*memberlist.Config) (
-	memberlist.NodeAwareTransport, error) {
+// transportFactory is the type of Config.Transport.
+type transportFactory = func(*memberlist.Config) (memberlist.NodeAwareTransport, error)
+
+// newTransport returns a Config.Transport for the member at ip. It applies tune to memberlist's configuration, and opens
+// real sockets that are subject to the fixture's network faults.
+func (f *fixture) newTransport(ip string, tune func(*memberlist.Config)) transportFactory {
 	return func(m *memberlist.Config) (memberlist.NodeAwareTransport, error) {
 		tune(m)
 		inner, err := NewSocketTransport(m)
@@ -117,63 +138,104 @@ func (f *fixture) newTransport(ip string, tune func(*memberlist.Config)) func(*m
 	}
 }
 
-// start runs a member until the test ends, waits for its first join attempt, and adds it to the peers.
-func (f *fixture) start(cfg Config, before ...func(*Cluster)) *testMember {
+// start runs a member until the test ends, waits for its first join attempt, and adds it to the peers. The setups are
+// called before Run.
+func (f *fixture) start(cfg Config, setups ...func(*Cluster)) *testMember {
 	f.t.Helper()
-	a := f.startUnlisted(cfg, before...)
-	f.addPeer(a.Address())
-	return a
+	member := f.startUnlisted(cfg, setups...)
+	f.addPeer(member.Address())
+	return member
 }
 
-// startUnlisted is like start, but does not add the member to the peers. The before functions are called before Run.
-func (f *fixture) startUnlisted(cfg Config, before ...func(*Cluster)) *testMember {
+// startAll starts one member with the default configuration for each name, in order.
+func (f *fixture) startAll(names ...string) []*testMember {
+	f.t.Helper()
+	var members []*testMember
+	for _, name := range names {
+		members = append(members, f.start(f.newConfig(name)))
+	}
+	return members
+}
+
+// handleTestMethod is a setup for start that makes every request for the method "test" succeed.
+func handleTestMethod(c *Cluster) {
+	c.Handle("test", func(_ Request, respond func(error)) { respond(nil) })
+}
+
+// newCluster returns a Cluster that has not been started, or fails the test.
+func newCluster(t *testing.T, cfg Config) *Cluster {
+	t.Helper()
+	c, err := New(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+// startUnlisted is like start, but does not add the member to the peers, so other members do not try to join it.
+func (f *fixture) startUnlisted(cfg Config, setups ...func(*Cluster)) *testMember {
 	f.t.Helper()
 	core, logs := observer.New(zapcore.DebugLevel)
 	if cfg.Logger == nil {
 		cfg.Logger = zap.New(core)
 	}
-	c, err := New(cfg)
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	for _, setup := range before {
+	c := newCluster(f.t, cfg)
+	for _, setup := range setups {
 		setup(c)
 	}
-	a := &testMember{Cluster: c, t: f.t, sub: c.Subscribe(), logs: logs, runErr: make(chan error, 1)}
-	go func() { a.runErr <- c.Run(f.t.Context()) }()
+
+	member := &testMember{Cluster: c, t: f.t, sub: c.Subscribe(), logs: logs, runErr: make(chan error, 1)}
+	go func() { member.runErr <- c.Run(f.t.Context()) }()
 	f.t.Cleanup(c.Close)
+
 	select {
 	case <-c.Ready():
-	case err := <-a.runErr:
+	case err := <-member.runErr:
 		f.t.Fatalf("%s: %v", cfg.Name, err)
 	}
-	return a
+	return member
 }
 
-// restart starts a new member with a's name and address.
-func (f *fixture) restart(a *testMember) *testMember {
+// restart starts a new member with the name and address of one that has stopped.
+func (f *fixture) restart(stopped *testMember) *testMember {
 	f.t.Helper()
-	cfg := a.config
-	cfg.Port = int(a.Address().Port())
-	cfg.Logger = nil
+	cfg := stopped.config
+	cfg.Port = int(stopped.Address().Port())
+	cfg.Logger = nil // the new member records its own logs
 	return f.start(cfg)
 }
 
-func (a *testMember) memberNames() string {
+// memberNames returns the sorted names of the live members that m knows, separated by spaces.
+func (m *testMember) memberNames() string {
 	var names []string
-	for _, m := range a.Members() {
-		names = append(names, m.Name)
+	for _, member := range m.Members() {
+		names = append(names, member.Name)
 	}
 	return strings.Join(names, " ")
 }
 
-// waitForMembers waits until every member lists exactly the given space-separated names.
-func waitForMembers(t *testing.T, names string, members ...*testMember) {
+// waitForMembers waits until each observer lists exactly the wanted members, given as sorted names separated by spaces.
+func waitForMembers(t *testing.T, want string, observers ...*testMember) {
 	t.Helper()
-	for _, a := range members {
+	for _, member := range observers {
 		eventually(t, func() (bool, string) {
-			return a.memberNames() == names, a.config.Name + " sees " + a.memberNames() + ", want " + names
+			got := member.memberNames()
+			return got == want, member.config.Name + " sees " + got + ", want " + want
 		})
+	}
+}
+
+// checkError verifies that err contains the text want, or that it is nil if want is empty.
+func checkError(t *testing.T, err error, want string) {
+	t.Helper()
+	if want == "" {
+		if err != nil {
+			t.Errorf("got %.200v, want no error", err)
+		}
+		return
+	}
+	if err == nil || !strings.Contains(err.Error(), want) {
+		t.Errorf("got %.200v, want an error containing %q", err, want)
 	}
 }
 
@@ -200,19 +262,26 @@ func eventually(t *testing.T, check func() (bool, string)) {
 	}
 }
 
-// waitForProblem waits until the member has counted and logged p. It verifies that the first log entry is a warning
-// with the problem's message, and returns that entry.
-func (a *testMember) waitForProblem(p Problem) observer.LoggedEntry {
-	a.t.Helper()
-	var entries []observer.LoggedEntry
-	eventually(a.t, func() (bool, string) {
-		entries = a.logs.FilterField(zap.String("problem", string(p))).All()
-		return len(entries) > 0 && a.Stats().Problems[p] > 0, a.config.Name + " has not reported " + string(p)
+// waitForProblem waits until the member has counted and logged a problem. It verifies that the first log entry is a
+// warning with the problem's message, and returns the fields of that entry.
+func (m *testMember) waitForProblem(problem Problem) map[string]any {
+	m.t.Helper()
+	eventually(m.t, func() (bool, string) {
+		logged := len(m.problemLogs(problem)) > 0
+		counted := m.Stats().Problems[problem] > 0
+		return logged && counted, m.config.Name + " has not reported " + string(problem)
 	})
-	if entries[0].Level != zapcore.WarnLevel || entries[0].Message != problemMessages[p] {
-		a.t.Errorf("%s: got log entry %v, want a warning with the message %q", p, entries[0], problemMessages[p])
+
+	first := m.problemLogs(problem)[0]
+	if first.Level != zapcore.WarnLevel || first.Message != problemMessages[problem] {
+		m.t.Errorf("%s: got log entry %v, want a warning with the message %q", problem, first, problemMessages[problem])
 	}
-	return entries[0]
+	return first.ContextMap()
+}
+
+// problemLogs returns the member's log entries about a problem, oldest first.
+func (m *testMember) problemLogs(problem Problem) []observer.LoggedEntry {
+	return m.logs.FilterField(zap.String("problem", string(problem))).All()
 }
 
 // networkFaults holds the faults injected between a fixture's members.
@@ -229,7 +298,7 @@ type link struct{ from, to netip.Addr }
 func (n *networkFaults) blockLink(from, to *testMember) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.drop[link{from.Address().Addr(), to.Address().Addr()}] = true
+	n.drop[link{from: from.Address().Addr(), to: to.Address().Addr()}] = true
 }
 
 // partition drops all traffic between two groups.
@@ -242,12 +311,21 @@ func (n *networkFaults) partition(left, right []*testMember) {
 	}
 }
 
-func (n *networkFaults) blockProtocols(noUDP, noTCP bool) {
+// blockUDP drops all packets between all members.
+func (n *networkFaults) blockUDP() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.noUDP, n.noTCP = noUDP, noTCP
+	n.noUDP = true
 }
 
+// blockTCP fails all new connections between all members.
+func (n *networkFaults) blockTCP() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.noTCP = true
+}
+
+// heal removes all faults.
 func (n *networkFaults) heal() {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -255,23 +333,27 @@ func (n *networkFaults) heal() {
 	n.noUDP, n.noTCP = false, false
 }
 
-// dropFunc returns the drop predicate for a source IP. TCP needs both directions.
-func (n *networkFaults) dropFunc(from string) memnet.DropFunc {
-	self := netip.MustParseAddr(from)
-	return func(network string, to netip.Addr) bool {
+// dropFunc returns the function that decides which of the traffic from sourceIP is dropped.
+func (n *networkFaults) dropFunc(sourceIP string) memnet.DropFunc {
+	source := netip.MustParseAddr(sourceIP)
+	return func(network string, destination netip.Addr) bool {
 		n.mu.Lock()
 		defer n.mu.Unlock()
+		outboundBlocked := n.drop[link{from: source, to: destination}]
 		if network == "udp" {
-			return n.noUDP || n.drop[link{self, to}]
+			return n.noUDP || outboundBlocked
 		}
-		return n.noTCP || n.drop[link{self, to}] || n.drop[link{to, self}]
+		// A TCP connection needs both directions.
+		inboundBlocked := n.drop[link{from: destination, to: source}]
+		return n.noTCP || outboundBlocked || inboundBlocked
 	}
 }
 
 // writeKeys replaces a key file atomically, as the kubelet does.
 func writeKeys(t *testing.T, path string, keys ...string) {
 	t.Helper()
-	if err := os.WriteFile(path+".new", []byte(strings.Join(keys, "\n")+"\n"), 0o600); err != nil {
+	content := strings.Join(keys, "\n") + "\n"
+	if err := os.WriteFile(path+".new", []byte(content), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.Rename(path+".new", path); err != nil {

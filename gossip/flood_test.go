@@ -9,43 +9,62 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
-// Requests and joins succeed while attackers hold thousands of streams open, either idle or with a partial 4 MiB
-// message.
+// TestStreamFlood verifies that requests and joins succeed while attackers open thousands of streams, and leave them
+// either idle or in the middle of a 4 MiB message.
 func TestStreamFlood(t *testing.T) {
 	f := newFixture(t)
 	key := GenerateKey()
-	a := f.start(f.newConfigWithKeys("a", key), func(c *Cluster) { c.Handle("test", respondOK) })
+	a := f.start(f.newConfigWithKeys("a", key), handleTestMethod)
 	b := f.start(f.newConfigWithKeys("b", key))
 	waitForMembers(t, "a b", a, b)
 
-	var attackers [4]net.Dialer
-	for i := range attackers {
-		attackers[i].LocalAddr = &net.TCPAddr{IP: net.ParseIP(nextLoopbackIP())}
+	attackers := []streamFlooder{
+		{ip: nextLoopbackIP(), sendsPartialMessage: true},
+		{ip: nextLoopbackIP()},
+		{ip: nextLoopbackIP(), sendsPartialMessage: true},
+		{ip: nextLoopbackIP()},
 	}
-	for range 20 {
-		// Open streams in batches that a busy machine can accept before b's request times out.
+	// Open streams in batches that a busy machine can accept before b's request times out.
+	const batches, streamsPerBatch = 20, 50
+	for range batches {
 		var wg sync.WaitGroup
-		for i, attacker := range attackers {
-			wg.Go(func() {
-				for range 50 {
-					conn, err := attacker.DialContext(t.Context(), "tcp", a.Address().String())
-					if err != nil {
-						t.Errorf("open a stream: %v", err)
-						return
-					}
-					t.Cleanup(func() { conn.Close() })
-					if i%2 == 0 {
-						_, _ = conn.Write(binary.BigEndian.AppendUint32(nil, transport.MaxStreamMessageSize))
-						_, _ = conn.Write(make([]byte, 64<<10))
-					}
-				}
-			})
+		for _, attacker := range attackers {
+			wg.Go(func() { attacker.openStreams(t, a, streamsPerBatch) })
 		}
 		if err := b.Call(t.Context(), "a", "test", ""); err != nil {
 			t.Error(err)
 		}
 		wg.Wait()
 	}
+
+	// A new member can still join.
 	c := f.start(f.newConfigWithKeys("c", key))
 	waitForMembers(t, "a b c", a, b, c)
+}
+
+// streamFlooder is an attacker without the gossip key.
+type streamFlooder struct {
+	ip string
+	// sendsPartialMessage makes each stream announce the largest allowed message, and send only its first 64 KiB.
+	sendsPartialMessage bool
+}
+
+// openStreams opens count streams to the victim, and does not close them until the test ends.
+func (s streamFlooder) openStreams(t *testing.T, victim *testMember, count int) {
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(s.ip)}}
+	for range count {
+		conn, err := dialer.DialContext(t.Context(), "tcp", victim.Address().String())
+		if err != nil {
+			t.Errorf("open a stream: %v", err)
+			return
+		}
+		t.Cleanup(func() { conn.Close() })
+
+		if s.sendsPartialMessage {
+			// The writes may fail, because the victim evicts streams.
+			lengthPrefix := binary.BigEndian.AppendUint32(nil, transport.MaxStreamMessageSize)
+			_, _ = conn.Write(lengthPrefix)
+			_, _ = conn.Write(make([]byte, 64<<10))
+		}
+	}
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"go.uber.org/zap"
@@ -16,37 +17,48 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
-// runJoinLoop joins peers with backoff until a second member is known, and then rejoins at random. Rejoining heals
-// partitions, because memberlist never contacts reaped members again.
+// runJoinLoop joins peers until ctx is canceled. It retries with exponential backoff until it has seen another member.
+// From then on, it attempts a rejoin with some probability in every RejoinInterval. Rejoining heals partitions, because
+// memberlist never contacts a member again once it has forgotten it as dead.
+//
+// The loop also closes c.ready after its first attempt, and expires old departures.
 func (c *Cluster) runJoinLoop(ctx context.Context) {
+	markReady := sync.OnceFunc(func() { close(c.ready) })
 	backoff := min(initialJoinBackoff, c.config.RejoinInterval)
-	alone := true // no other member has been seen yet
-	for first := true; ; first = false {
+	hasSeenPeer := false
+	for {
+		// The count includes the local member. A peer may have joined this member since the last attempt.
 		members := c.cache.liveCount()
-		alone = alone && members <= 1
-		if alone {
+		if members > 1 {
+			hasSeenPeer = true
+		}
+		if !hasSeenPeer {
 			c.joinPeers(ctx)
-			alone = c.cache.liveCount() <= 1
+			hasSeenPeer = c.cache.liveCount() > 1
 		} else if rand.Float64() < c.rejoinProbability(members) {
 			c.rejoin(ctx)
 		}
-		if first {
-			close(c.ready)
-		}
+		markReady()
 		c.cache.expireDepartures(time.Now())
+
 		delay := c.config.RejoinInterval
-		if alone { // back off only until the first member is seen
+		if !hasSeenPeer {
 			delay = backoff
 			backoff = min(2*backoff, c.config.RejoinInterval)
 		}
-		jitteredDelay := delay*9/10 + rand.N(delay/5+1) // delay ±10%
-		if sleep(ctx, jitteredDelay) != nil {
+		if err := sleep(ctx, addJitter(delay)); err != nil {
 			return
 		}
 	}
 }
 
-// rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval.
+// addJitter returns a random duration within 10% of d.
+func addJitter(d time.Duration) time.Duration {
+	return d*9/10 + rand.N(d/5+1)
+}
+
+// rejoinProbability returns the probability that this member attempts a rejoin in one RejoinInterval. Unless it is
+// configured, it shrinks as the cluster grows, so that all members together make about rejoinsPerInterval attempts.
 func (c *Cluster) rejoinProbability(members int) float64 {
 	if c.config.RejoinProbability > 0 {
 		return c.config.RejoinProbability
@@ -59,22 +71,31 @@ func (c *Cluster) rejoinProbability(members int) float64 {
 // within each side. The second join carries them across.
 func (c *Cluster) rejoin(ctx context.Context) {
 	joined := c.joinPeers(ctx)
-	if len(joined) == 0 || sleep(ctx, refuteDelay) != nil {
+	if len(joined) == 0 {
 		return
 	}
-	if list, err := c.getMemberlist(); err == nil {
-		if _, err := list.Join(joined); err != nil {
-			c.log.Debug("failed to rejoin peer", zap.Error(err))
-		}
+	if err := sleep(ctx, refuteDelay); err != nil {
+		return
+	}
+
+	list, err := c.getMemberlist()
+	if err != nil {
+		return // stopped in the meantime
+	}
+	if _, err := list.Join(joined); err != nil {
+		c.log.Debug("failed to rejoin peer", zap.Error(err))
 	}
 }
 
-// joinPeers contacts a limited number of peers that are not members, and returns the addresses it joined.
+// joinPeers looks up the peers, contacts up to maxJoinPeers random ones that are not members yet, and returns the addresses
+// that it joined. It records a JoinFailed problem if the lookup fails, or if errors leave this member alone. Failures
+// after ctx is canceled are not recorded.
 func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 	list, err := c.getMemberlist()
 	if c.config.Peers == nil || err != nil {
 		return nil
 	}
+
 	lookupCtx, cancel := context.WithTimeout(ctx, peersTimeout)
 	defer cancel()
 	peers, err := c.config.Peers(lookupCtx)
@@ -84,26 +105,36 @@ func (c *Cluster) joinPeers(ctx context.Context) (joined []string) {
 		}
 		return nil
 	}
-	candidates, err := resolveNewPeers(lookupCtx, net.DefaultResolver, peers, c.cache.liveAddresses())
-	rand.Shuffle(len(candidates), func(i, j int) { candidates[i], candidates[j] = candidates[j], candidates[i] })
-	for _, address := range candidates[:min(len(candidates), maxJoinPeers)] {
+
+	// Even if some peers do not resolve, the rest are worth trying.
+	newPeers, lastErr := resolveNewPeers(lookupCtx, net.DefaultResolver, peers, c.cache.liveAddresses())
+	for _, address := range pickRandomPeers(newPeers, maxJoinPeers) {
 		if ctx.Err() != nil {
 			return joined
 		}
-		if _, joinErr := list.Join([]string{address.String()}); joinErr != nil {
-			err = wrapJoinError(address, joinErr)
-			c.log.Debug("failed to join peer", zap.Error(err))
+		if _, err := list.Join([]string{address.String()}); err != nil {
+			lastErr = wrapJoinError(address, err)
+			c.log.Debug("failed to join peer", zap.Error(lastErr))
 			continue
 		}
 		joined = append(joined, address.String())
 		c.stats.rejoins.Add(1)
 		c.log.Info("joined a peer", zap.Stringer("peer", address), zap.Int("members", c.cache.liveCount()))
 	}
-	// If other members are known, an unreachable peer is probably starting or stopping.
-	if len(joined) == 0 && err != nil && c.cache.liveCount() <= 1 && ctx.Err() == nil {
-		c.problems.record(JoinFailed, "", zap.Error(err))
+
+	// If other members are known, an unreachable peer is probably starting or stopping, which is not a problem.
+	allFailed := len(joined) == 0 && lastErr != nil
+	alone := c.cache.liveCount() <= 1
+	if allFailed && alone && ctx.Err() == nil {
+		c.problems.record(JoinFailed, "", zap.Error(lastErr))
 	}
 	return joined
+}
+
+// pickRandomPeers shuffles peers in place, and returns at most n of them.
+func pickRandomPeers(peers []netip.AddrPort, n int) []netip.AddrPort {
+	rand.Shuffle(len(peers), func(i, j int) { peers[i], peers[j] = peers[j], peers[i] })
+	return peers[:min(len(peers), n)]
 }
 
 // resolveNewPeers resolves host:port peers and returns the distinct addresses that are not in known. It skips peers
@@ -112,48 +143,59 @@ func resolveNewPeers(ctx context.Context, resolver *net.Resolver, peers []string
 	known map[netip.AddrPort]bool) ([]netip.AddrPort, error) {
 	var found []netip.AddrPort
 	var lastErr error
-	addIfNew := func(address netip.AddrPort) {
-		address = netip.AddrPortFrom(address.Addr().Unmap(), address.Port())
-		if !known[address] && !slices.Contains(found, address) {
-			found = append(found, address)
-		}
-	}
 	for _, peer := range peers {
-		if address, err := netip.ParseAddrPort(peer); err == nil {
-			addIfNew(address)
-			continue
-		}
-		host, portText, err := net.SplitHostPort(peer)
-		port, portErr := strconv.ParseUint(portText, 10, 16)
-		if err != nil || portErr != nil {
-			lastErr = fmt.Errorf("peer %q is not host:port", peer)
-			continue
-		}
-		// memberlist's own resolver sends ANY queries, which few DNS servers support.
-		ips, err := resolver.LookupNetIP(ctx, "ip", host)
+		addresses, err := resolvePeer(ctx, resolver, peer)
 		if err != nil {
-			lastErr = fmt.Errorf("look up peer %q: %w", peer, err)
+			lastErr = err
 			continue
 		}
-		for _, ip := range ips {
-			addIfNew(netip.AddrPortFrom(ip, uint16(port)))
+		for _, address := range addresses {
+			// Convert ::ffff:10.0.0.1 to 10.0.0.1, the form in which members are known.
+			address = netip.AddrPortFrom(address.Addr().Unmap(), address.Port())
+			if !known[address] && !slices.Contains(found, address) {
+				found = append(found, address)
+			}
 		}
 	}
 	return found, lastErr
 }
 
-// wrapJoinError adds the likely cause to a join error.
+// resolvePeer returns the addresses of a host:port peer. It queries DNS unless the host is an IP.
+func resolvePeer(ctx context.Context, resolver *net.Resolver, peer string) ([]netip.AddrPort, error) {
+	if address, err := netip.ParseAddrPort(peer); err == nil {
+		return []netip.AddrPort{address}, nil
+	}
+
+	host, portText, splitErr := net.SplitHostPort(peer)
+	port, portErr := strconv.ParseUint(portText, 10, 16)
+	if splitErr != nil || portErr != nil {
+		return nil, fmt.Errorf("peer %q is not host:port", peer)
+	}
+
+	// Resolve the name here, because memberlist's own resolver sends ANY queries, which few DNS servers support.
+	ips, err := resolver.LookupNetIP(ctx, "ip", host)
+	if err != nil {
+		return nil, fmt.Errorf("look up peer %q: %w", peer, err)
+	}
+	var addresses []netip.AddrPort
+	for _, ip := range ips {
+		addresses = append(addresses, netip.AddrPortFrom(ip, uint16(port)))
+	}
+	return addresses, nil
+}
+
+// wrapJoinError wraps a join error with the peer's address and the likely cause. It matches the error's text, because
+// memberlist does not wrap errors.
 func wrapJoinError(address netip.AddrPort, err error) error {
-	text := err.Error()
 	hint := ""
-	switch {
-	case strings.Contains(text, transport.ErrWrongKey.Error()), strings.Contains(text, transport.ErrWrongLabel.Error()):
-	case strings.Contains(text, "EOF"), strings.Contains(text, "reset by peer"),
-		strings.Contains(text, "forcibly closed"):
+	switch text := err.Error(); {
+	case containsAny(text, transport.ErrWrongKey.Error(), transport.ErrWrongLabel.Error()):
+		// These errors already name the cause.
+	case containsAny(text, "EOF", "reset by peer", "forcibly closed"):
 		hint = ": the peer closed the connection and may not be a compatible agent"
 	case strings.Contains(text, "refused"):
 		hint = ": no agent is listening"
-	case strings.Contains(text, "timeout"), strings.Contains(text, "no route"), strings.Contains(text, "unreachable"):
+	case containsAny(text, "timeout", "no route", "unreachable"):
 		hint = ": no response over TCP; the host is down, or a firewall blocks the gossip port"
 	}
 	return fmt.Errorf("join %s%s: %w", address, hint, err)

@@ -17,130 +17,143 @@ import (
 	"github.com/unstale/unstale/test/framework"
 )
 
-// A node rejoins with a new IP before its failure is detected.
+// TestRejoinWithNewAddress verifies that the other members learn the new IP of a node that crashes and returns before its
+// failure is detected.
 func TestRejoinWithNewAddress(t *testing.T) {
+	// Push/pull and rejoin take minutes in a large cluster, so recovery must not depend on them.
 	f := newFixture(t)
+	f.tune = func(m *memberlist.Config) {
+		setFastTimings(m)
+		m.PushPullInterval = time.Hour
+	}
 	start := func(name string) *testMember {
 		cfg := f.newConfig(name)
-		// Push/pull and rejoin take minutes in a large cluster, so recovery must not depend on them.
-		cfg.Transport = f.newTransport(cfg.BindAddress, func(m *memberlist.Config) {
-			setFastTimings(m)
-			m.PushPullInterval = time.Hour
-		})
 		cfg.RejoinInterval = time.Hour
 		return f.start(cfg)
 	}
 	a, b, c := start("a"), start("b"), start("c")
 	waitForMembers(t, "a b c", a, b, c)
-	old := c.Address()
+
+	oldAddress := c.Address()
 	c.Close()
 	c = start("c")
-	if c.Address() == old {
+	newAddress := c.Address()
+	if newAddress == oldAddress {
 		t.Fatal("the restarted member reused its address")
 	}
-	for _, other := range []*testMember{a, b} {
+
+	for _, observer := range []*testMember{a, b} {
 		eventually(t, func() (bool, string) {
-			m, _ := other.Member("c")
-			return m.Address == c.Address(), fmt.Sprintf("%s sees c at %s, it is at %s", other.config.Name, m.Address,
-				c.Address())
+			got, _ := observer.Member("c")
+			return got.Address == newAddress, fmt.Sprintf("%s sees c at %s, want %s", observer.config.Name, got.Address, newAddress)
 		})
 	}
 	waitForMembers(t, "a b c", a, b, c)
 }
 
-// Regression test for memberlist#311: members stayed dead after a simultaneous restart.
+// TestAllRestartAtOnce verifies that the cluster forms again after all members crash and restart at the same time. In
+// memberlist#311, they stayed dead.
 func TestAllRestartAtOnce(t *testing.T) {
 	f := newFixture(t)
-	var members []*testMember
-	for _, name := range []string{"n1", "n2", "n3", "n4", "n5"} {
-		members = append(members, f.start(f.newConfig(name)))
-	}
+	members := f.startAll("n1", "n2", "n3", "n4", "n5")
 	waitForMembers(t, "n1 n2 n3 n4 n5", members...)
 
 	// Stop all members without a leave broadcast, and start them again.
 	var wg sync.WaitGroup
 	restarted := make([]*testMember, len(members))
-	for i, a := range members {
+	for i, member := range members {
 		wg.Go(func() {
-			a.Close()
-			restarted[i] = f.restart(a)
+			member.Close()
+			restarted[i] = f.restart(member)
 		})
 	}
 	wg.Wait()
 	waitForMembers(t, "n1 n2 n3 n4 n5", restarted...)
 
-	// Every member learns the new incarnation of every other member.
-	for _, a := range restarted {
-		for _, b := range restarted {
+	// Every member has the incarnation, which identifies the process, that each member now advertises.
+	for _, observer := range restarted {
+		for _, member := range restarted {
+			name := member.config.Name
+			want := member.metadata().Incarnation
 			eventually(t, func() (bool, string) {
-				m, _ := a.Member(b.config.Name)
-				return m.Incarnation == b.metadata().Incarnation, a.config.Name + " still lists the previous incarnation of " +
-					b.config.Name
+				got, _ := observer.Member(name)
+				return got.Incarnation == want, observer.config.Name + " still lists the previous incarnation of " + name
 			})
 		}
 	}
 }
 
-// Members rejoin after a partition, even if memberlist has reaped the other side (metallb#589, memberlist#222,
-// mimir#16254).
+// TestPartition verifies that members rejoin after a partition, even if it lasted so long that memberlist has forgotten
+// the other side (metallb#589, memberlist#222, mimir#16254).
 func TestPartition(t *testing.T) {
 	framework.SkipIfShort(t, "waits for memberlist's timeouts")
 	f := newFixture(t)
-	var members []*testMember
-	for _, name := range []string{"n1", "n2", "n3", "n4", "n5", "n6"} {
-		members = append(members, f.start(f.newConfig(name)))
-	}
+	members := f.startAll("n1", "n2", "n3", "n4", "n5", "n6")
 	waitForMembers(t, "n1 n2 n3 n4 n5 n6", members...)
-	f.net.partition(members[:4], members[4:])
-	waitForMembers(t, "n1 n2 n3 n4", members[:4]...)
-	waitForMembers(t, "n5 n6", members[4:]...)
-	// Wait until memberlist has reaped the dead members.
+
+	majority, minority := members[:4], members[4:]
+	f.net.partition(majority, minority)
+	waitForMembers(t, "n1 n2 n3 n4", majority...)
+	waitForMembers(t, "n5 n6", minority...)
+
+	// memberlist forgets dead members after GossipToTheDeadTime, which is 2 seconds here. It has no event for that.
 	time.Sleep(3 * time.Second)
 	f.net.heal()
 	waitForMembers(t, "n1 n2 n3 n4 n5 n6", members...)
 }
 
-// A single rejoin heals a partition whose sides still list each other as dead.
+// TestRejoinAfterPartition verifies that a single call to rejoin heals a partition whose sides still list each other as
+// dead. Periodic rejoins and push/pulls are disabled, so nothing else can heal it.
 func TestRejoinAfterPartition(t *testing.T) {
 	framework.SkipIfShort(t, "waits for memberlist's timeouts")
-	const quiet = time.Second // until gossip about and to dead members stops
+	const quietPeriod = time.Second // until gossip about and to dead members stops
+	withProbes := func(m *memberlist.Config) {
+		setFastTimings(m)
+		m.PushPullInterval = time.Hour
+		m.GossipToTheDeadTime = quietPeriod / 2
+		// A suspicion timeout of 6s, because the test cannot recover from a false failure on a busy machine.
+		m.SuspicionMult = 30
+	}
+	// Only the probe loop forgets dead members, so a member without probes keeps listing them as dead.
+	withoutProbes := func(m *memberlist.Config) {
+		withProbes(m)
+		m.ProbeInterval = time.Hour
+	}
 	f := newFixture(t)
-	start := func(name string, probes bool) *testMember {
+	start := func(name string, tune func(*memberlist.Config)) *testMember {
 		cfg := f.newConfig(name)
 		cfg.RejoinInterval = time.Hour
-		cfg.Transport = f.newTransport(cfg.BindAddress, func(m *memberlist.Config) {
-			setFastTimings(m)
-			m.PushPullInterval = time.Hour
-			m.GossipToTheDeadTime = quiet / 2
-			// A suspicion timeout of 6s, because the test cannot recover from a false failure on a busy machine.
-			m.SuspicionMult = 30
-			if !probes { // dead members are reaped only by the probe loop
-				m.ProbeInterval = time.Hour
-			}
-		})
+		cfg.Transport = f.newTransport(cfg.BindAddress, tune)
 		return f.start(cfg)
 	}
-	a, b, c, d := start("a", true), start("b", false), start("c", true), start("d", false)
+	a, b := start("a", withProbes), start("b", withoutProbes)
+	c, d := start("c", withProbes), start("d", withoutProbes)
 	waitForMembers(t, "a b c d", a, b, c, d)
+
+	// On each side, one member detects the failures and tells the other.
 	f.net.partition([]*testMember{a, b}, []*testMember{c, d})
 	waitForMembers(t, "a b", a, b)
 	waitForMembers(t, "c d", c, d)
-	// The update supersedes b's dead state on the other side, so b and d reconnect before a and c.
+
+	// A metadata update supersedes b's dead state on the other side, so b and d will reconnect before a and c.
 	b.SetEligible(true)
 	eventually(t, func() (bool, string) {
-		m, _ := a.Member("b")
-		return m.Eligible, "a has not received b's update"
+		got, _ := a.Member("b")
+		return got.Eligible, "a has not received b's update"
 	})
-	time.Sleep(quiet)
+
+	// Let the remaining gossip die down, which cannot be observed, so that it does not cross the healed network.
+	time.Sleep(quietPeriod)
 	f.net.heal()
-	f.mu.Lock()
-	f.peers = []string{d.Address().String()}
-	f.mu.Unlock()
+
+	// One rejoin from b to d reconnects all four members.
+	f.setPeers([]string{d.Address().String()})
 	b.rejoin(t.Context())
 	waitForMembers(t, "a b c d", a, b, c, d)
 }
 
-// Clusters with different labels stay separate even if their peer lists overlap (alertmanager#2250).
+// TestTwoClustersNeverMerge verifies that clusters with different labels stay separate, even if they share one peer list
+// (alertmanager#2250).
 func TestTwoClustersNeverMerge(t *testing.T) {
 	f := newFixture(t)
 	var left, right []*testMember
@@ -152,65 +165,98 @@ func TestTwoClustersNeverMerge(t *testing.T) {
 	}
 	waitForMembers(t, "n1 n2 n3", left...)
 	waitForMembers(t, "other-n1 other-n2 other-n3", right...)
-	lookups := f.peerLookups.Load()
-	eventually(t, func() (bool, string) { return f.peerLookups.Load() > lookups+60, "too few peer lookups" })
-	for _, a := range append(left, right...) {
-		joined := a.sub.Drain().Joined
-		for _, name := range joined {
-			if strings.HasPrefix(name, "other-") != strings.HasPrefix(a.config.Name, "other-") {
-				t.Errorf("%s joined %s of the other cluster", a.config.Name, name)
+
+	// Each peer lookup starts an attempt to join the other cluster. Wait for about ten per member.
+	const attempts = 60
+	lookupsBefore := f.peerLookups.Load()
+	eventually(t, func() (bool, string) {
+		return f.peerLookups.Load() > lookupsBefore+attempts, "too few peer lookups"
+	})
+
+	// The subscriptions list every member that ever joined, however briefly.
+	inRightCluster := func(name string) bool { return strings.HasPrefix(name, "other-") }
+	for _, member := range slices.Concat(left, right) {
+		for _, joined := range member.sub.Drain().Joined {
+			if inRightCluster(joined) != inRightCluster(member.config.Name) {
+				t.Errorf("%s joined %s of the other cluster", member.config.Name, joined)
 			}
 		}
 	}
 }
 
+// TestRejoinProbability verifies that the default probability is 3 divided by the number of members, and at most 1.
 func TestRejoinProbability(t *testing.T) {
-	for members, want := range map[int]float64{0: 1, 1: 1, 3: 1, 6: 0.5, 3000: 0.001} {
-		if got := (&Cluster{}).rejoinProbability(members); got != want {
-			t.Errorf("%d members: got probability %v, want %v", members, got, want)
+	tests := []struct {
+		members int
+		want    float64
+	}{
+		{members: 0, want: 1},
+		{members: 1, want: 1},
+		{members: 3, want: 1},
+		{members: 6, want: 0.5},
+		{members: 3000, want: 0.001},
+	}
+	var c Cluster
+	for _, test := range tests {
+		if got := c.rejoinProbability(test.members); got != test.want {
+			t.Errorf("%d members: got probability %v, want %v", test.members, got, test.want)
 		}
 	}
 }
 
+// TestResolveNewPeers verifies that known and duplicate addresses are skipped, and that an invalid peer is reported without
+// hiding the valid ones.
 func TestResolveNewPeers(t *testing.T) {
 	known := map[netip.AddrPort]bool{netip.MustParseAddrPort("10.0.0.1:7947"): true}
-	noDNS := &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
-		return nil, errors.New("DNS is disabled in tests")
-	}}
-	for _, test := range []struct {
-		name  string
-		peers []string
-		want  string
-		err   string
+	noDNS := &net.Resolver{
+		PreferGo: true,
+		Dial: func(context.Context, string, string) (net.Conn, error) {
+			return nil, errors.New("DNS is disabled in tests")
+		},
+	}
+	tests := []struct {
+		name    string
+		peers   []string
+		want    []string
+		wantErr string // substring; empty for no error
 	}{
-		{"none", nil, "", ""},
-		{"known and duplicate peers", []string{"10.0.0.1:7947", "10.0.0.2:7947", "10.0.0.2:7947"}, "10.0.0.2:7947", ""},
-		{"known address, another port", []string{"10.0.0.1:7948"}, "10.0.0.1:7948", ""},
-		{"IPv4-mapped known address", []string{"[::ffff:10.0.0.1]:7947"}, "", ""},
-		{"IPv6", []string{"[fd00::1]:7947"}, "[fd00::1]:7947", ""},
-		{"hostname", []string{"localhost:7947"}, "127.0.0.1:7947", ""},
-		{"no port", []string{"10.0.0.2", "10.0.0.3:7947"}, "10.0.0.3:7947", `peer "10.0.0.2" is not host:port`},
-		{"invalid port", []string{"host:x"}, "", `peer "host:x" is not host:port`},
-		{"unresolvable name", []string{"unknown.invalid:7947", "10.0.0.3:7947"}, "10.0.0.3:7947",
-			`look up peer "unknown.invalid:7947"`},
-	} {
+		{name: "none"},
+		{
+			name:  "known and duplicate peers",
+			peers: []string{"10.0.0.1:7947", "10.0.0.2:7947", "10.0.0.2:7947"},
+			want:  []string{"10.0.0.2:7947"},
+		},
+		{name: "known address, another port", peers: []string{"10.0.0.1:7948"}, want: []string{"10.0.0.1:7948"}},
+		{name: "IPv4-mapped known address", peers: []string{"[::ffff:10.0.0.1]:7947"}},
+		{name: "IPv6", peers: []string{"[fd00::1]:7947"}, want: []string{"[fd00::1]:7947"}},
+		{name: "hostname", peers: []string{"localhost:7947"}, want: []string{"127.0.0.1:7947"}},
+		{
+			name:    "no port",
+			peers:   []string{"10.0.0.2", "10.0.0.3:7947"},
+			want:    []string{"10.0.0.3:7947"},
+			wantErr: `peer "10.0.0.2" is not host:port`,
+		},
+		{name: "invalid port", peers: []string{"host:x"}, wantErr: `peer "host:x" is not host:port`},
+		{
+			name:    "unresolvable name",
+			peers:   []string{"unknown.invalid:7947", "10.0.0.3:7947"},
+			want:    []string{"10.0.0.3:7947"},
+			wantErr: `look up peer "unknown.invalid:7947"`,
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			found, err := resolveNewPeers(t.Context(), noDNS, test.peers, known)
-			var texts []string
-			for _, a := range found {
-				if a.Addr() != netip.IPv6Loopback() { // localhost may also resolve to ::1
-					texts = append(texts, a.String())
+			checkError(t, err, test.wantErr)
+
+			var got []string
+			for _, address := range found {
+				if address.Addr() != netip.IPv6Loopback() { // localhost may also resolve to ::1
+					got = append(got, address.String())
 				}
 			}
-			slices.Sort(texts)
-			if got := strings.Join(texts, " "); got != test.want {
-				t.Errorf("got %s, want %s", got, test.want)
-			}
-			if test.err == "" && err != nil {
-				t.Errorf("got %v, want no error", err)
-			}
-			if test.err != "" && !strings.Contains(fmt.Sprint(err), test.err) {
-				t.Errorf("got %v, want an error containing %q", err, test.err)
+			if !slices.Equal(got, test.want) {
+				t.Errorf("got %v, want %v", got, test.want)
 			}
 		})
 	}

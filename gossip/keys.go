@@ -34,7 +34,8 @@ func GenerateKey() string {
 }
 
 // ParseKeys parses a key file. Each line holds a random token, whose SHA-256 hash is the key. Blank lines and lines
-// starting with # are ignored. Errors never contain key material.
+// starting with # are ignored. It fails if there is no token, or if one is too short, contains whitespace or is repeated.
+// Errors never contain key material.
 func ParseKeys(data []byte) (Keys, error) {
 	var keys Keys
 	lineNumber := 0
@@ -44,19 +45,22 @@ func ParseKeys(data []byte) (Keys, error) {
 		if line == "" || line[0] == '#' {
 			continue
 		}
+
 		if len(line) < minKeyLength {
-			return Keys{}, fmt.Errorf("line %d: %d characters, a key requires at least %d; generate one with unstale keygen", lineNumber, len(line),
-				minKeyLength)
+			return Keys{}, fmt.Errorf("line %d: %d characters, a key requires at least %d; generate one with unstale keygen",
+				lineNumber, len(line), minKeyLength)
 		}
 		if strings.ContainsAny(line, " \t") {
 			return Keys{}, fmt.Errorf("line %d: key contains whitespace; put each key on its own line", lineNumber)
 		}
+
 		key := sha256.Sum256([]byte(line))
 		if keys.contains(key[:]) {
 			return Keys{}, fmt.Errorf("line %d: duplicate key", lineNumber)
 		}
 		keys.list = append(keys.list, key[:])
 	}
+
 	if len(keys.list) == 0 {
 		return Keys{}, errors.New("no keys found; generate one with unstale keygen")
 	}
@@ -66,16 +70,17 @@ func ParseKeys(data []byte) (Keys, error) {
 var errNoKeyFile = errors.New(
 	"no keyFile: generate a key with `unstale keygen`, distribute it to all agents, and set gossip.keyFile; on a trusted network, you can set gossip.insecure: true instead")
 
-// CheckKeys returns an error if New would reject these values of Config.KeyFile and Config.Insecure.
+// CheckKeys returns an error if New would reject these values of Config.KeyFile and Config.Insecure. A key file must be
+// valid even in insecure mode, and only insecure mode works without one.
 func CheckKeys(file string, insecure bool) error {
-	switch {
-	case file != "":
-		_, err := LoadKeys(file)
-		return err
-	case !insecure:
+	if file == "" {
+		if insecure {
+			return nil
+		}
 		return errNoKeyFile
 	}
-	return nil
+	_, err := LoadKeys(file)
+	return err
 }
 
 // LoadKeys reads the key file at path.
@@ -94,16 +99,21 @@ func LoadKeys(path string) (Keys, error) {
 // Hash returns a fingerprint of the key set and its primary key, for tracking a rotation. It ignores the order of the
 // secondary keys, and is safe to publish. It is never 0, which denotes a member without a key file.
 func (k Keys) Hash() uint32 {
-	h := sha256.New()
-	h.Write([]byte("unstale gossip key set v1\x00"))
-	h.Write(k.list[0])
 	secondary := slices.Clone(k.list[1:])
 	slices.SortFunc(secondary, bytes.Compare)
+
+	h := sha256.New()
+	h.Write([]byte("unstale gossip key set v1\x00"))
+	h.Write(k.primary())
 	for _, key := range secondary {
 		h.Write(key)
 	}
-	return max(1, binary.BigEndian.Uint32(h.Sum(nil)))
+	fingerprint := binary.BigEndian.Uint32(h.Sum(nil))
+	return max(1, fingerprint)
 }
+
+// primary returns the key that encrypts.
+func (k Keys) primary() []byte { return k.list[0] }
 
 // String returns only the number of keys, to keep key material out of logs.
 func (k Keys) String() string { return fmt.Sprintf("%d keys", len(k.list)) }
@@ -115,40 +125,62 @@ func (k Keys) contains(key []byte) bool {
 	return slices.ContainsFunc(k.list, func(other []byte) bool { return bytes.Equal(other, key) })
 }
 
-// equal reports whether k and other have the same keys and the same primary key.
+// equal reports whether k and other have the same primary key, and the same secondary keys in any order.
 func (k Keys) equal(other Keys) bool {
-	if len(k.list) != len(other.list) || !bytes.Equal(k.list[0], other.list[0]) {
+	if len(k.list) != len(other.list) || !bytes.Equal(k.primary(), other.primary()) {
 		return false
 	}
-	return !slices.ContainsFunc(k.list, func(key []byte) bool { return !other.contains(key) })
+	for _, key := range k.list {
+		if !other.contains(key) {
+			return false
+		}
+	}
+	return true
 }
 
-// watchKeys polls the key file and applies changes. It keeps the previous keys if the file is invalid.
+// watchKeys polls the key file and applies changes until ctx is canceled. If the file is missing or invalid, it keeps the
+// previous keys and reports the error. It returns at once if no key file is configured.
 func (c *Cluster) watchKeys(ctx context.Context) {
 	if c.config.KeyFile == "" {
 		return
 	}
+
 	current := c.initialKeys
-	lastErr := ""
-	for sleep(ctx, c.config.keyPollInterval) == nil {
+	for {
+		if err := sleep(ctx, c.config.keyPollInterval); err != nil {
+			return
+		}
 		keys, err := LoadKeys(c.config.KeyFile)
 		if err == nil && !keys.equal(current) {
-			c.cipher.SetKeys(keys.list)
+			c.applyKeys(keys)
 			current = keys
-			c.log.Info("reloaded gossip keys", zap.Int("keys", len(keys.list)),
-				zap.String("keySet", fmt.Sprintf("%08x", keys.Hash())))
-			c.updateMetadata(func(m *Metadata) { m.KeySet = keys.Hash() })
 		}
-		errText := ""
-		if err != nil {
-			errText = err.Error()
-		}
-		if errText != lastErr && err != nil {
-			c.log.Warn("failed to reload gossip keys; keeping the previous keys", zap.Error(err))
-		}
-		lastErr = errText
-		c.mu.Lock()
-		c.keyError = errText
-		c.mu.Unlock()
+		c.recordKeyReload(err)
+	}
+}
+
+// applyKeys starts using keys, and advertises their hash so that an operator can track the rotation.
+func (c *Cluster) applyKeys(keys Keys) {
+	hash := keys.Hash()
+	c.cipher.SetKeys(keys.list)
+	c.log.Info("reloaded gossip keys", zap.Int("keys", len(keys.list)), zap.String("keySet", fmt.Sprintf("%08x", hash)))
+	c.updateMetadata(func(m *Metadata) { m.KeySet = hash })
+}
+
+// recordKeyReload stores the result of reading the key file for Stats; nil clears the previous error. It logs an error
+// only if it differs from the previous one, so that a broken file is not reported on every poll.
+func (c *Cluster) recordKeyReload(err error) {
+	errText := ""
+	if err != nil {
+		errText = err.Error()
+	}
+
+	c.mu.Lock()
+	changed := errText != c.keyError
+	c.keyError = errText
+	c.mu.Unlock()
+
+	if err != nil && changed {
+		c.log.Warn("failed to reload gossip keys; keeping the previous keys", zap.Error(err))
 	}
 }

@@ -13,72 +13,91 @@ import (
 	"github.com/unstale/unstale/gossip/transport"
 )
 
+// mustParseKeys returns the keys of a key file with the given lines, or fails the test.
+func mustParseKeys(t *testing.T, lines ...string) Keys {
+	t.Helper()
+	keys, err := ParseKeys([]byte(strings.Join(lines, "\n")))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return keys
+}
+
+// TestParseKeys verifies which key files are accepted, and that neither errors nor formatted Keys reveal a key.
 func TestParseKeys(t *testing.T) {
 	one, two := GenerateKey(), GenerateKey()
-	for _, test := range []struct {
-		name, file string
-		keys       int
-		want       string
+	const leakLength = 12 // even a prefix of a key counts as a leak
+	tests := []struct {
+		name     string
+		file     string
+		wantKeys int
+		wantErr  string // substring; empty for no error
 	}{
-		{"single key", one, 1, ""},
-		{"comments, blank lines and CRLF", "# old\r\n\r\n " + one + " \r\n#\n" + two + "\n\n", 2, ""},
-		{"empty", "", 0, "no keys found; generate one with unstale keygen"},
-		{"only comments", "# " + one, 0, "no keys found"},
-		{"ServiceAccount token", strings.Repeat("eyJhbGciOi.", 100), 1, ""},
-		{"short key", one + "\n\nAAAAAAAAAAAAAAAAAAAAAA==", 0, "line 3: 24 characters, a key requires at least 32"},
-		{"duplicate", one + "\n" + two + "\n" + one, 0, "line 3: duplicate key"},
-		{"two keys on a line", one + " " + two, 0, "line 1: key contains whitespace"},
-	} {
+		{name: "single key", file: one, wantKeys: 1},
+		{name: "comments, blank lines and CRLF", file: "# old\r\n\r\n " + one + " \r\n#\n" + two + "\n\n", wantKeys: 2},
+		{name: "empty", file: "", wantErr: "no keys found; generate one with unstale keygen"},
+		{name: "only comments", file: "# " + one, wantErr: "no keys found"},
+		{name: "ServiceAccount token", file: strings.Repeat("eyJhbGciOi.", 100), wantKeys: 1},
+		{
+			name:    "short key",
+			file:    one + "\n\nAAAAAAAAAAAAAAAAAAAAAA==",
+			wantErr: "line 3: 24 characters, a key requires at least 32",
+		},
+		{name: "duplicate", file: one + "\n" + two + "\n" + one, wantErr: "line 3: duplicate key"},
+		{name: "two keys on a line", file: one + " " + two, wantErr: "line 1: key contains whitespace"},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			keys, err := ParseKeys([]byte(test.file))
-			if test.want == "" {
-				if err != nil || len(keys.list) != test.keys {
-					t.Errorf("got %v, %v; want %d keys", keys, err, test.keys)
-				}
-				return
+			checkError(t, err, test.wantErr)
+			if len(keys.list) != test.wantKeys {
+				t.Errorf("got %d keys, want %d", len(keys.list), test.wantKeys)
 			}
-			if err == nil || !strings.Contains(err.Error(), test.want) {
-				t.Fatalf("got %v, want %q", err, test.want)
-			}
-			for _, secret := range []string{one[:12], two[:12], "secret", "AAAA"} {
-				if strings.Contains(err.Error(), secret) {
-					t.Errorf("the error contains key material: %v", err)
-				}
+			if err != nil && containsAny(err.Error(), one[:leakLength], two[:leakLength], "secret", "AAAA") {
+				t.Errorf("the error contains key material: %v", err)
 			}
 		})
 	}
-	keys, _ := ParseKeys([]byte(one))
-	text := fmt.Sprintf("%v %+v %#v %s %d", keys, keys, keys, keys, keys.Hash())
-	decimalBytes := strings.Trim(fmt.Sprint(keys.list[0][:4]), "[]")
-	for _, leak := range []string{one[:12], decimalBytes, "uint8"} {
-		if strings.Contains(text, leak) {
+
+	t.Run("formatting is redacted", func(t *testing.T) {
+		keys := mustParseKeys(t, one)
+		text := fmt.Sprintf("%v %+v %#v %s %d", keys, keys, keys, keys, keys.Hash())
+
+		// Without redaction, %v would print the key as decimal bytes, and %#v as a []uint8 literal.
+		decimalBytes := strings.Trim(fmt.Sprint(keys.primary()[:4]), "[]")
+		if containsAny(text, one[:leakLength], decimalBytes, "uint8") {
 			t.Errorf("a key is printed: %s", text)
 		}
-	}
+	})
 }
 
+// TestKeySet verifies that Keys.Hash depends on the set of keys and on the primary key, but not on the order of the
+// secondary keys.
 func TestKeySet(t *testing.T) {
 	a, b, c := GenerateKey(), GenerateKey(), GenerateKey()
-	hash := func(lines ...string) uint32 {
-		keys, err := ParseKeys([]byte(strings.Join(lines, "\n")))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return keys.Hash()
-	}
+	hash := func(lines ...string) uint32 { return mustParseKeys(t, lines...).Hash() }
 	if hash(a, b, c) != hash(a, c, b) {
 		t.Error("hash depends on the order of secondary keys")
 	}
 	if hash(a) == hash(b) {
 		t.Error("different keys have the same hash")
 	}
-	for _, other := range []uint32{hash(a), hash(a, b), hash(b, a, c), hash(c, a, b), 0} {
+
+	otherHashes := map[string]uint32{
+		"only the primary key":   hash(a),
+		"one secondary key less": hash(a, b),
+		"b as the primary key":   hash(b, a, c),
+		"c as the primary key":   hash(c, a, b),
+		"no key file":            0,
+	}
+	for name, other := range otherHashes {
 		if hash(a, b, c) == other {
-			t.Error("different key sets have the same hash")
+			t.Errorf("the hash is the same with %s", name)
 		}
 	}
 }
 
+// FuzzParseKeys verifies that parsing never panics, and that any keys it accepts are usable and have a nonzero hash.
 func FuzzParseKeys(f *testing.F) {
 	f.Add([]byte("# comment\n" + GenerateKey() + "\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
@@ -91,90 +110,127 @@ func FuzzParseKeys(f *testing.F) {
 				t.Errorf("got a key of %d bytes, want %d", len(key), keySize)
 			}
 		}
-		transport.NewCipher("cluster", keys.list)
+		transport.NewCipher("cluster", keys.list) // panics on an invalid key
 		if keys.Hash() == 0 {
 			t.Error("got the reserved hash 0")
 		}
 	})
 }
 
-// Requests keep succeeding during a three-step key rotation, after which the old key is rejected. An invalid or missing
-// key file is reported, and the previous keys stay in use.
+// TestKeyRotation verifies that requests keep succeeding during a three-step key rotation, after which the old key is
+// rejected. It also verifies that an invalid or missing key file is reported, and that the previous keys stay in use.
 func TestKeyRotation(t *testing.T) {
 	f := newFixture(t)
-	old, next := GenerateKey(), GenerateKey()
+	oldKey, newKey := GenerateKey(), GenerateKey()
 	var members []*testMember
 	for _, name := range []string{"n1", "n2", "n3", "n4"} {
-		members = append(members, f.start(f.newConfigWithKeys(name, old), func(c *Cluster) { c.Handle("test", respondOK) }))
+		members = append(members, f.start(f.newConfigWithKeys(name, oldKey), handleTestMethod))
 	}
 	waitForMembers(t, "n1 n2 n3 n4", members...)
-	for _, a := range members {
-		a.sub.Drain()
+	for _, member := range members {
+		member.sub.Drain() // discard the changes from startup
 	}
-	// Send requests between all members throughout the rotation.
-	ctx, stop := context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	var sent atomic.Int64
-	for i, a := range members {
-		wg.Go(func() {
-			for n := i; ctx.Err() == nil; n++ {
-				to := members[n%len(members)].config.Name
-				if err := a.Call(context.WithoutCancel(ctx), to, "test", ""); err != nil {
+	load := startRequestLoad(t, members)
+
+	// Distribute the new key, make it the primary key, and retire the old key.
+	rollOutKeys(t, members, load, oldKey, newKey)
+	rollOutKeys(t, members, load, newKey, oldKey)
+	rollOutKeys(t, members, load, newKey)
+
+	// The retired key no longer decrypts.
+	retiredCipher := transport.NewCipher(f.label, mustParseKeys(t, oldKey).list)
+	sealed := retiredCipher.Seal(transport.KindPacket, []byte("text"))
+	for _, member := range members {
+		_, err := member.cipher.Open(transport.KindPacket, sealed)
+		if !errors.Is(err, transport.ErrWrongKey) {
+			t.Errorf("%s: got %v for the retired key, want ErrWrongKey", member.config.Name, err)
+		}
+	}
+
+	t.Run("invalid key file", func(t *testing.T) {
+		member := members[0]
+		writeKeys(t, member.config.KeyFile, "not a key")
+		eventually(t, func() (bool, string) {
+			warnings := member.logs.FilterMessage("failed to reload gossip keys; keeping the previous keys").Len()
+			inStats := strings.Contains(member.Stats().KeyError, "line 1: 9 characters")
+			return warnings == 1 && inStats, "the invalid key file was not reported"
+		})
+
+		os.Remove(member.config.KeyFile)
+		eventually(t, func() (bool, string) {
+			keyError := member.Stats().KeyError
+			return strings.Contains(keyError, "no such file"), keyError
+		})
+
+		// A valid file clears the error.
+		writeKeys(t, member.config.KeyFile, newKey)
+		eventually(t, func() (bool, string) {
+			keyError := member.Stats().KeyError
+			return keyError == "", keyError
+		})
+	})
+
+	// No message was undecryptable and no member was declared dead at any point.
+	load.stop()
+	for _, member := range members {
+		if count := member.Stats().Problems[KeyMismatch]; count > 0 {
+			t.Errorf("%s failed to decrypt %d messages", member.config.Name, count)
+		}
+		if departed := member.sub.Drain().Departed; len(departed) > 0 {
+			t.Errorf("%s observed unexpected departures: %v", member.config.Name, departed)
+		}
+	}
+}
+
+// rollOutKeys replaces the key file of one member at a time, like a rolling update. After each, it waits until all members
+// see the new key set, and until load has completed enough requests to exercise that state.
+func rollOutKeys(t *testing.T, members []*testMember, load *requestLoad, keys ...string) {
+	t.Helper()
+	const minRequests = 20
+	wantKeySet := mustParseKeys(t, keys...).Hash()
+	for _, updated := range members {
+		name := updated.config.Name
+		requestsBefore := load.completed.Load()
+		writeKeys(t, updated.config.KeyFile, keys...)
+		for _, observer := range members {
+			eventually(t, func() (bool, string) {
+				got, _ := observer.Member(name)
+				requests := load.completed.Load() - requestsBefore
+				return got.KeySet == wantKeySet && requests > minRequests, "the new key set has not propagated from " + name
+			})
+		}
+	}
+}
+
+// requestLoad sends requests between members in the background.
+type requestLoad struct {
+	completed atomic.Int64 // requests that have returned
+	cancel    context.CancelFunc
+	senders   sync.WaitGroup
+}
+
+// startRequestLoad makes each member call the method "test" on all members in turn, until stop is called. Any error fails
+// the test.
+func startRequestLoad(t *testing.T, members []*testMember) *requestLoad {
+	ctx, cancel := context.WithCancel(t.Context())
+	callCtx := context.WithoutCancel(ctx) // stopping must not fail the requests in flight
+	load := &requestLoad{cancel: cancel}
+	for i, sender := range members {
+		load.senders.Go(func() {
+			for next := i; ctx.Err() == nil; next++ {
+				recipient := members[next%len(members)]
+				if err := sender.Call(callCtx, recipient.config.Name, "test", ""); err != nil {
 					t.Error(err)
 				}
-				sent.Add(1)
+				load.completed.Add(1)
 			}
 		})
 	}
-	for _, step := range [][]string{{old, next}, {next, old}, {next}} {
-		keys, err := ParseKeys([]byte(strings.Join(step, "\n")))
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, a := range members { // rolling update
-			before := sent.Load()
-			writeKeys(t, a.config.KeyFile, step...)
-			for _, other := range members {
-				eventually(t, func() (bool, string) {
-					m, _ := other.Member(a.config.Name)
-					return m.KeySet == keys.Hash() && sent.Load() > before+20, "the new key set has not propagated from " + a.config.Name
-				})
-			}
-		}
-	}
-	// The retired key no longer decrypts.
-	keys, err := ParseKeys([]byte(old))
-	if err != nil {
-		t.Fatal(err)
-	}
-	retired := transport.NewCipher(f.label, keys.list)
-	for _, a := range members {
-		if _, err := a.cipher.Open(transport.KindPacket, retired.Seal(transport.KindPacket, []byte("text"))); !errors.Is(err, transport.ErrWrongKey) {
-			t.Errorf("%s: got %v for the retired key, want ErrWrongKey", a.config.Name, err)
-		}
-	}
-	t.Run("invalid key file", func(t *testing.T) {
-		a := members[0]
-		writeKeys(t, a.config.KeyFile, "not a key")
-		eventually(t, func() (bool, string) {
-			warnings := a.logs.FilterMessage("failed to reload gossip keys; keeping the previous keys").All()
-			return len(warnings) == 1 && strings.Contains(a.Stats().KeyError, "line 1: 9 characters"), "the invalid key file was not reported"
-		})
-		os.Remove(a.config.KeyFile)
-		eventually(t, func() (bool, string) {
-			return strings.Contains(a.Stats().KeyError, "no such file"), a.Stats().KeyError
-		})
-		writeKeys(t, a.config.KeyFile, next)
-		eventually(t, func() (bool, string) { return a.Stats().KeyError == "", a.Stats().KeyError })
-	})
-	stop()
-	wg.Wait()
-	for _, a := range members {
-		if n := a.Stats().Problems[KeyMismatch]; n > 0 {
-			t.Errorf("%s failed to decrypt %d messages", a.config.Name, n)
-		}
-		if departed := a.sub.Drain().Departed; len(departed) > 0 {
-			t.Errorf("%s observed unexpected departures: %v", a.config.Name, departed)
-		}
-	}
+	return load
+}
+
+// stop ends the load, and waits for the requests in flight.
+func (l *requestLoad) stop() {
+	l.cancel()
+	l.senders.Wait()
 }

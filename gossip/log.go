@@ -17,9 +17,10 @@ type logAdapter struct {
 	enqueue  func(func())
 }
 
-// newLogger returns a logger for memberlist.Config.
-func newLogger(l *zap.Logger, p *problemRecorder, enqueue func(func())) *log.Logger {
-	return log.New(&logAdapter{log: l, problems: p, enqueue: enqueue}, "", 0)
+// newLogger returns a logger for memberlist.Config that forwards to logger, and reports the problems that it recognizes
+// to problems. Each line is processed in a function passed to enqueue, which must not block.
+func newLogger(logger *zap.Logger, problems *problemRecorder, enqueue func(func())) *log.Logger {
+	return log.New(&logAdapter{log: logger, problems: problems, enqueue: enqueue}, "", 0)
 }
 
 // maxLogLineSize truncates log lines, in bytes. They can contain data from peers.
@@ -28,51 +29,57 @@ const maxLogLineSize = 1000
 // logInterval is the minimum interval between similar log lines. A failed node or a port scan causes many.
 const logInterval = 10 * time.Second
 
-// Write implements io.Writer. It never blocks.
+// Write queues one log line, truncated to maxLogLineSize. It never blocks or fails.
 func (a *logAdapter) Write(line []byte) (int, error) {
 	text := string(line[:min(len(line), maxLogLineSize)])
 	a.enqueue(func() { a.handleLine(text) })
 	return len(line), nil
 }
 
-// handleLine records any Problem that the line indicates, and logs the line unless a similar one was logged recently.
+// handleLine records any Problem that a memberlist log line indicates, and forwards the line to zap. Above the debug
+// level, a line is dropped if a similar one was logged within logInterval.
 func (a *logAdapter) handleLine(line string) {
 	level, text := parseLine(line)
-	problem, peer, known := classifyLogLine(text)
-	if known {
+	problem, peer, isProblem := classifyLogLine(text)
+	if isProblem {
 		a.problems.record(problem, peer)
 	}
-	// problemRecorder logs these with advice.
-	if known || strings.HasPrefix(text, "Conflicting address") {
+
+	// Problems get their own warning with advice, so the original line is only a detail. That includes name conflicts,
+	// which NotifyConflict records.
+	if isProblem || strings.HasPrefix(text, "Conflicting address") {
 		level = zapcore.DebugLevel
 	}
-	if level <= zapcore.DebugLevel || a.problems.allowLog("line "+rateLimitKey(text), logInterval) {
-		if entry := a.log.Check(level, text); entry != nil {
-			entry.Write()
-		}
+
+	if level > zapcore.DebugLevel && !a.problems.allowLog("line "+rateLimitKey(text), logInterval) {
+		return
+	}
+	if entry := a.log.Check(level, text); entry != nil {
+		entry.Write()
 	}
 }
 
-// parseLine returns the level and message of a memberlist log line. Errors become warnings, because they are network
-// failures that memberlist handles.
+// parseLine splits a memberlist log line, such as "[WARN] memberlist: text", into its level and text. Errors become
+// warnings, because they are network failures that memberlist handles. A line without a known level is logged as info.
 func parseLine(line string) (zapcore.Level, string) {
 	level := zapcore.InfoLevel
 	text := strings.TrimSpace(line)
-	if strings.HasPrefix(text, "[") {
-		name, rest, found := strings.Cut(text[1:], "]")
-		if found {
-			text = strings.TrimSpace(rest)
-			switch name {
-			case "DEBUG":
-				level = zapcore.DebugLevel
-			case "WARN", "ERR", "ERROR":
-				level = zapcore.WarnLevel
-			}
+
+	tag, rest, found := strings.Cut(text, "]")
+	if found && strings.HasPrefix(tag, "[") {
+		text = strings.TrimSpace(rest)
+		switch tag[1:] {
+		case "DEBUG":
+			level = zapcore.DebugLevel
+		case "WARN", "ERR", "ERROR":
+			level = zapcore.WarnLevel
 		}
-	} else if strings.HasPrefix(text, "Err: ") {
+	} else if strings.HasPrefix(text, "Err: ") { // memberlist logs a few errors without brackets
 		level = zapcore.WarnLevel
 	}
-	return level, strings.TrimSpace(strings.TrimPrefix(text, "memberlist:"))
+
+	text = strings.TrimPrefix(text, "memberlist:")
+	return level, strings.TrimSpace(text)
 }
 
 // rateLimitKey returns the first three words of text, which identify similar lines.

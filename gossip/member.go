@@ -76,6 +76,18 @@ const (
 	metadataMajor      = 1
 	metadataMinor      = 0
 	metadataHeaderSize = 31
+	// maxVersionSize is the number of bytes left for the binary version.
+	maxVersionSize = MaxMetadataSize - metadataHeaderSize
+
+	offsetMajor            = 0
+	offsetRole             = 2
+	offsetFlags            = 3
+	offsetKeySet           = 4
+	offsetIncarnation      = 8
+	offsetConfigHash       = 16
+	offsetConfigGeneration = 22
+	offsetForbiddenTargets = 26
+	offsetVersionLength    = 30
 
 	flagEligible       = 1 << 0
 	flagConfigRejected = 1 << 1
@@ -90,7 +102,8 @@ func (m Metadata) encode() []byte {
 	if m.ConfigRejected {
 		flags |= flagConfigRejected
 	}
-	version := m.Version[:min(len(m.Version), MaxMetadataSize-metadataHeaderSize)]
+	version := truncate(m.Version, maxVersionSize)
+
 	data := []byte{metadataMajor, metadataMinor, byte(m.Role), flags}
 	data = binary.BigEndian.AppendUint32(data, m.KeySet)
 	data = binary.BigEndian.AppendUint64(data, m.Incarnation)
@@ -101,35 +114,40 @@ func (m Metadata) encode() []byte {
 	return append(data, version...)
 }
 
-// decodeMetadata parses untrusted metadata. It ignores trailing bytes and unknown flags.
+// decodeMetadata parses untrusted metadata. It returns empty Metadata and an error if the data is truncated or has an
+// unknown major version. To stay compatible with newer minor versions, it ignores trailing bytes and unknown flags, and
+// maps an unknown role to RoleUnknown.
 func decodeMetadata(data []byte) (Metadata, error) {
 	if len(data) == 0 {
 		return Metadata{}, errors.New("empty metadata: not an unstale agent")
 	}
-	if data[0] != metadataMajor {
-		return Metadata{}, fmt.Errorf("unsupported metadata major version %d, want %d", data[0], metadataMajor)
+	if major := data[offsetMajor]; major != metadataMajor {
+		return Metadata{}, fmt.Errorf("unsupported metadata major version %d, want %d", major, metadataMajor)
 	}
 	if len(data) < metadataHeaderSize {
 		return Metadata{}, fmt.Errorf("truncated metadata: got %d bytes, want at least %d", len(data), metadataHeaderSize)
 	}
-	m := Metadata{
-		Role:             Role(data[2]),
-		Eligible:         data[3]&flagEligible != 0,
-		KeySet:           binary.BigEndian.Uint32(data[4:]),
-		ConfigRejected:   data[3]&flagConfigRejected != 0,
-		Incarnation:      binary.BigEndian.Uint64(data[8:]),
-		ConfigHash:       [6]byte(data[16:22]),
-		ConfigGeneration: binary.BigEndian.Uint32(data[22:]),
-		ForbiddenTargets: binary.BigEndian.Uint32(data[26:]),
+
+	versionLength := int(data[offsetVersionLength])
+	afterHeader := data[metadataHeaderSize:]
+	if len(afterHeader) < versionLength {
+		return Metadata{}, fmt.Errorf("truncated version in metadata: got %d bytes, want %d", len(afterHeader), versionLength)
 	}
-	if m.Role != RoleAgent && m.Role != RolePruner {
-		m.Role = RoleUnknown
+
+	role := Role(data[offsetRole])
+	if role != RoleAgent && role != RolePruner {
+		role = RoleUnknown
 	}
-	length := int(data[30])
-	if len(data) < metadataHeaderSize+length {
-		return Metadata{}, fmt.Errorf("truncated version in metadata: got %d bytes, want %d", len(data)-metadataHeaderSize,
-			length)
-	}
-	m.Version = string(data[metadataHeaderSize : metadataHeaderSize+length])
-	return m, nil
+	flags := data[offsetFlags]
+	return Metadata{
+		Role:             role,
+		Eligible:         flags&flagEligible != 0,
+		ConfigRejected:   flags&flagConfigRejected != 0,
+		KeySet:           binary.BigEndian.Uint32(data[offsetKeySet:]),
+		Incarnation:      binary.BigEndian.Uint64(data[offsetIncarnation:]),
+		ConfigHash:       [6]byte(data[offsetConfigHash:]),
+		ConfigGeneration: binary.BigEndian.Uint32(data[offsetConfigGeneration:]),
+		ForbiddenTargets: binary.BigEndian.Uint32(data[offsetForbiddenTargets:]),
+		Version:          string(afterHeader[:versionLength]),
+	}, nil
 }

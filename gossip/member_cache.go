@@ -42,14 +42,16 @@ func newMemberCache() *memberCache {
 	}
 }
 
-// searchLocked returns the index or insertion point of a live member. The caller must hold mu.
+// searchLocked returns the index of the named member in mc.alive and true, or the index at which to insert it and false.
+// The caller must hold mc.mu.
 func (mc *memberCache) searchLocked(name string) (int, bool) {
 	return slices.BinarySearchFunc(mc.alive, name, func(m *Member, name string) int {
 		return strings.Compare(m.Name, name)
 	})
 }
 
-// addMember adds or replaces a live member. m must not be modified afterward.
+// addMember adds or replaces a live member, forgets its earlier departure, and reports it to subscribers as joined. The
+// cache keeps m, so the caller must not modify it afterward.
 func (mc *memberCache) addMember(m *Member) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -65,7 +67,8 @@ func (mc *memberCache) addMember(m *Member) {
 	}
 }
 
-// updateMember replaces a live member, and reports whether it was found.
+// updateMember replaces a live member and signals subscribers, without reporting it as joined or departed. It returns
+// false and does nothing if the member is not live.
 func (mc *memberCache) updateMember(m *Member) bool {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -80,7 +83,8 @@ func (mc *memberCache) updateMember(m *Member) bool {
 	return true
 }
 
-// removeMember records that a live member has left or failed.
+// removeMember records that a live member has left or failed, keeps its last address, and reports it to subscribers as
+// departed. It does nothing if the member is not live.
 func (mc *memberCache) removeMember(name string, now time.Time) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -88,7 +92,7 @@ func (mc *memberCache) removeMember(name string, now time.Time) {
 	if !ok {
 		return
 	}
-	mc.departed[name] = departure{mc.alive[i].Address, now}
+	mc.departed[name] = departure{address: mc.alive[i].Address, at: now}
 	mc.alive = slices.Delete(mc.alive, i, i+1)
 	for s := range mc.subscribers {
 		s.pending.departed.Insert(name)
@@ -103,6 +107,7 @@ func (mc *memberCache) expireDepartures(now time.Time) {
 	maps.DeleteFunc(mc.departed, func(_ string, departed departure) bool { return now.Sub(departed.at) > departureTTL })
 }
 
+// getMember returns a copy of the named member, or false if it is not live.
 func (mc *memberCache) getMember(name string) (Member, bool) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -113,7 +118,8 @@ func (mc *memberCache) getMember(name string) (Member, bool) {
 	return *mc.alive[i], true
 }
 
-// lastAddress returns the address of a live or departed member.
+// lastAddress returns the current address of a live member, or the last address of a departed one. It returns false if
+// the name is unknown.
 func (mc *memberCache) lastAddress(name string) (netip.AddrPort, bool) {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
@@ -124,17 +130,19 @@ func (mc *memberCache) lastAddress(name string) (netip.AddrPort, bool) {
 	return departed.address, ok
 }
 
+// listMembers returns the live members, sorted by name. The slice is a copy, but the members are shared with the cache.
 func (mc *memberCache) listMembers() []*Member {
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
 	return slices.Clone(mc.alive)
 }
 
+// listDepartures returns the members that left or failed and have not rejoined, sorted by name.
 func (mc *memberCache) listDepartures() []Departure {
 	mc.mu.Lock()
 	departed := make([]Departure, 0, len(mc.departed))
 	for name, entry := range mc.departed {
-		departed = append(departed, Departure{name, entry.address, entry.at})
+		departed = append(departed, Departure{Name: name, Address: entry.address, At: entry.at})
 	}
 	mc.mu.Unlock()
 	slices.SortFunc(departed, func(a, b Departure) int { return strings.Compare(a.Name, b.Name) })

@@ -1,81 +1,97 @@
 package gossip
 
 import (
-	"fmt"
 	"net/netip"
 	"slices"
 	"testing"
 	"time"
 )
 
-// Subscribers are signaled about joins, departures and metadata updates until they are closed. The cache lists only
-// live members, and the addresses of departed members expire.
+// TestMemberCache verifies that subscribers are signaled about joins, departures and metadata updates until they are
+// closed, that the cache lists only live members, and that the addresses of departed members expire.
 func TestMemberCache(t *testing.T) {
-	mc := newMemberCache()
+	cache := newMemberCache()
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
-	member := func(name string, port uint16, eligible bool) *Member {
-		return &Member{Name: name, Address: netip.AddrPortFrom(netip.MustParseAddr("10.0.0.1"), port),
-			Metadata: Metadata{Role: RoleAgent, Eligible: eligible}}
-	}
-	early := mc.subscribe()
-	mc.updateMember(member("a", 1, true)) // has not joined
-	mc.removeMember("a", now)
-	if len(mc.listMembers()) != 0 || len(early.C) != 0 {
+	addressA := netip.MustParseAddrPort("10.0.0.1:1")
+	oldAddressB := netip.MustParseAddrPort("10.0.0.1:2")
+	newAddressB := netip.MustParseAddrPort("10.0.0.1:3")
+	ineligible := Metadata{Role: RoleAgent}
+	eligible := Metadata{Role: RoleAgent, Eligible: true}
+
+	// Updating or removing a member that has not joined does nothing.
+	early := cache.subscribe()
+	cache.updateMember(&Member{Name: "a", Address: addressA, Metadata: eligible})
+	cache.removeMember("a", now)
+	if len(cache.listMembers()) != 0 || len(early.C) != 0 {
 		t.Error("a member that never joined changed the cache")
 	}
-	mc.addMember(member("b", 2, false))
-	mc.addMember(member("a", 1, false))
-	late := mc.subscribe()
-	mc.updateMember(member("a", 1, true))
-	mc.removeMember("b", now)
-	mc.addMember(member("b", 3, false))
-	mc.removeMember("a", now)
-	for name, test := range map[string]struct {
-		s    *Subscription
-		want Changes
-	}{
-		"early": {early, Changes{Joined: []string{"a", "b"}, Departed: []string{"a", "b"}}},
-		"late":  {late, Changes{Joined: []string{"a", "b"}, Departed: []string{"a", "b"}}},
-	} {
-		if len(test.s.C) != 1 {
-			t.Errorf("%s: got %d signals, want 1", name, len(test.s.C))
-		}
-		got := test.s.Drain()
-		if !slices.Equal(got.Joined, test.want.Joined) || !slices.Equal(got.Departed, test.want.Departed) {
-			t.Errorf("%s: got changes %+v, want %+v", name, got, test.want)
-		}
-		if again := test.s.Drain(); len(again.Joined)+len(again.Departed) != 0 {
-			t.Errorf("%s: second Drain returned %+v", name, again)
-		}
+
+	// Both members join and depart, and b returns with a new address. A subscription that starts after the first joins
+	// reports the same changes as one that started before.
+	cache.addMember(&Member{Name: "b", Address: oldAddressB, Metadata: ineligible})
+	cache.addMember(&Member{Name: "a", Address: addressA, Metadata: ineligible})
+	late := cache.subscribe()
+	cache.updateMember(&Member{Name: "a", Address: addressA, Metadata: eligible})
+	cache.removeMember("b", now)
+	cache.addMember(&Member{Name: "b", Address: newAddressB, Metadata: ineligible})
+	cache.removeMember("a", now)
+	wantChanges := Changes{Joined: []string{"a", "b"}, Departed: []string{"a", "b"}}
+	checkPendingChanges(t, "early", early, wantChanges)
+	checkPendingChanges(t, "late", late, wantChanges)
+
+	// Only b is live, at its new address.
+	wantB := Member{Name: "b", Address: newAddressB, Metadata: ineligible}
+	if got := cache.listMembers(); len(got) != 1 || *got[0] != wantB {
+		t.Errorf("got members %v, want only %v", got, wantB)
 	}
-	if got := fmt.Sprint(*mc.listMembers()[0], len(mc.listMembers())); got != fmt.Sprint(*member("b", 3, false), 1) {
-		t.Errorf("got first member and count %s, want only the latest b", got)
+	if got := cache.liveAddresses(); len(got) != 1 || !got[newAddressB] {
+		t.Errorf("got live addresses %v, want only %v", got, newAddressB)
 	}
-	if !mc.liveAddresses()[netip.MustParseAddrPort("10.0.0.1:3")] || len(mc.liveAddresses()) != 1 {
-		t.Errorf("got live addresses %v, want only 10.0.0.1:3", mc.liveAddresses())
-	}
-	// The address of a departed member is kept until departureTTL has elapsed.
-	for _, test := range []struct {
-		later time.Duration
-		found bool
-	}{{0, true}, {departureTTL, true}, {departureTTL + 1, false}} {
-		mc.expireDepartures(now.Add(test.later))
-		if address, found := mc.lastAddress("a"); found != test.found || found && address.Port() != 1 {
-			t.Errorf("after %v: got address %v, found = %t; want found = %t", test.later, address, found, test.found)
+
+	// The address of a is kept until departureTTL has elapsed. That of b does not expire, because b has returned.
+	for _, elapsed := range []time.Duration{0, departureTTL} {
+		cache.expireDepartures(now.Add(elapsed))
+		if address, found := cache.lastAddress("a"); !found || address != addressA {
+			t.Errorf("after %v: got address %v for a, found = %t; want %v", elapsed, address, found, addressA)
 		}
 	}
-	if address, found := mc.lastAddress("b"); !found || address.Port() != 3 {
-		t.Errorf("got address %v for b, want port 3", address)
+	cache.expireDepartures(now.Add(departureTTL + time.Nanosecond))
+	if address, found := cache.lastAddress("a"); found {
+		t.Errorf("got address %v for a, want it to have expired", address)
 	}
+	if address, found := cache.lastAddress("b"); !found || address != newAddressB {
+		t.Errorf("got address %v for b, want %v", address, newAddressB)
+	}
+
+	// A metadata update alone signals subscribers.
 	<-early.C
-	mc.updateMember(member("b", 3, true))
+	cache.updateMember(&Member{Name: "b", Address: newAddressB, Metadata: eligible})
 	if len(early.C) != 1 {
 		t.Error("no signal after a metadata update")
 	}
+
+	// A closed subscription receives nothing.
 	<-early.C
 	early.Close()
-	mc.removeMember("b", now)
+	cache.removeMember("b", now)
 	if len(early.C) != 0 || len(early.Drain().Departed) != 0 {
 		t.Error("a closed subscription received changes")
+	}
+}
+
+// checkPendingChanges verifies that a subscription has been signaled, and that Drain returns the wanted changes exactly
+// once. It leaves the signal in the channel.
+func checkPendingChanges(t *testing.T, name string, sub *Subscription, want Changes) {
+	t.Helper()
+	if len(sub.C) != 1 {
+		t.Errorf("%s: got %d signals, want 1", name, len(sub.C))
+	}
+	got := sub.Drain()
+	if !slices.Equal(got.Joined, want.Joined) || !slices.Equal(got.Departed, want.Departed) {
+		t.Errorf("%s: got changes %+v, want %+v", name, got, want)
+	}
+	again := sub.Drain()
+	if len(again.Joined) != 0 || len(again.Departed) != 0 {
+		t.Errorf("%s: second Drain returned %+v", name, again)
 	}
 }

@@ -28,35 +28,45 @@ const (
 // senderPattern matches the sender's address in a memberlist log line.
 var senderPattern = regexp.MustCompile(`from=(\S+)`)
 
-// classifyLogLine detects problems that memberlist reports only in its log. peer is an address or a member name.
-// TestUDPBlocked and TestTCPBlocked verify the patterns against the current memberlist version.
-func classifyLogLine(line string) (p Problem, peer string, ok bool) {
-	if match := senderPattern.FindStringSubmatch(line); match != nil {
-		peer = match[1]
-	}
+// classifyLogLine detects problems that memberlist reports only in its log. It returns the problem and the address or name
+// of the peer involved, or false for any other line. TestUDPBlocked and TestTCPBlocked verify the patterns against the
+// current memberlist version.
+func classifyLogLine(line string) (problem Problem, peer string, ok bool) {
+	// A push/pull is memberlist's periodic exchange of all members, which uses TCP.
+	isPushPull := strings.Contains(line, "Push/Pull with ")
+	isUnreachable := strings.Contains(line, "dial ") || strings.Contains(line, "timeout")
+
 	switch {
 	case strings.Contains(line, "over TCP but UDP probes failed"):
 		return UDPBlocked, substringBetween(line, "able to connect to ", " over TCP"), true
-	case strings.Contains(line, "Push/Pull with ") &&
-		(strings.Contains(line, "dial ") || strings.Contains(line, "timeout")):
+	case isPushPull && isUnreachable:
 		return TCPBlocked, substringBetween(line, "Push/Pull with ", " failed"), true
 	case strings.Contains(line, "handler queue full"):
-		return Overloaded, peer, true
+		return Overloaded, parseSender(line), true
 	}
 	return "", "", false
 }
 
+// parseSender returns the address after "from=" in a memberlist log line, or "" if there is none.
+func parseSender(line string) string {
+	match := senderPattern.FindStringSubmatch(line)
+	if match == nil {
+		return ""
+	}
+	return match[1]
+}
+
 // substringBetween returns the part of s between two markers, or "" if either is missing.
-func substringBetween(s, after, before string) string {
-	_, s, ok := strings.Cut(s, after)
+func substringBetween(s, startMarker, endMarker string) string {
+	_, rest, ok := strings.Cut(s, startMarker)
 	if !ok {
 		return ""
 	}
-	found, _, ok := strings.Cut(s, before)
+	between, _, ok := strings.Cut(rest, endMarker)
 	if !ok {
 		return ""
 	}
-	return found
+	return between
 }
 
 // problemMessages holds the warning logged for each problem.
@@ -89,26 +99,37 @@ type problemRecorder struct {
 }
 
 func newProblemRecorder(log *zap.Logger) *problemRecorder {
-	return &problemRecorder{log: log, now: time.Now, counts: make(map[Problem]int64), lastLogged: make(map[string]time.Time)}
+	return &problemRecorder{
+		log:        log,
+		now:        time.Now,
+		counts:     make(map[Problem]int64),
+		lastLogged: make(map[string]time.Time),
+	}
 }
 
-// record counts a problem, and logs it at most once per warnInterval and host.
-func (r *problemRecorder) record(problem Problem, peer string, fields ...zap.Field) {
+// record counts a problem, and logs its warning at most once per warnInterval and host. peer is an address, a member
+// name, or empty if the problem has no particular peer.
+func (r *problemRecorder) record(problem Problem, peer string, extraFields ...zap.Field) {
 	r.mu.Lock()
 	r.counts[problem]++
 	r.mu.Unlock()
-	// Ignore the ephemeral source port.
-	host := peer
-	if h, _, err := net.SplitHostPort(peer); err == nil {
-		host = h
+
+	// Ignore the port, which differs for each connection from the same host.
+	host, _, err := net.SplitHostPort(peer)
+	if err != nil {
+		host = peer
 	}
-	if r.allowLog(string(problem)+" "+host, warnInterval) {
-		r.log.Warn(problemMessages[problem], append([]zap.Field{zap.String("problem", string(problem)), zap.String("peer", peer)},
-			fields...)...)
+	if !r.allowLog(string(problem)+" "+host, warnInterval) {
+		return
 	}
+
+	fields := []zap.Field{zap.String("problem", string(problem)), zap.String("peer", peer)}
+	fields = append(fields, extraFields...)
+	r.log.Warn(problemMessages[problem], fields...)
 }
 
-// allowLog reports whether key may be logged now, and if so records the time.
+// allowLog reports whether the message identified by key may be logged now, and if so records the time. It returns false
+// if the key was logged within interval, or if maxWarnings distinct keys were logged within warnInterval.
 func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
 	now := r.now()
 	r.mu.Lock()
@@ -116,6 +137,8 @@ func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
 	if last, ok := r.lastLogged[key]; ok && now.Sub(last) < interval {
 		return false
 	}
+
+	// When the map is full, try to make room by dropping expired keys.
 	if len(r.lastLogged) >= maxWarnings {
 		maps.DeleteFunc(r.lastLogged, func(_ string, last time.Time) bool { return now.Sub(last) >= warnInterval })
 	}
@@ -126,6 +149,7 @@ func (r *problemRecorder) allowLog(key string, interval time.Duration) bool {
 	return true
 }
 
+// count returns how often a problem was recorded, including the occurrences that were not logged.
 func (r *problemRecorder) count(problem Problem) int64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()

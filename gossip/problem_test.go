@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,115 +14,178 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 )
 
+// TestClassifyLogLine verifies which memberlist log lines indicate a problem and with which peer, and that every problem
+// has a warning message.
 func TestClassifyLogLine(t *testing.T) {
-	for _, test := range []struct {
-		line    string
-		problem Problem
-		peer    string
+	tests := []struct {
+		line        string
+		wantProblem Problem // empty if the line indicates no problem
+		wantPeer    string
 	}{
-		{"Was able to connect to node-1 over TCP but UDP probes failed, network may be misconfigured", UDPBlocked,
-			"node-1"},
-		{"Push/Pull with node-1 failed: dial tcp 10.0.0.1:7947: i/o timeout", TCPBlocked, "node-1"},
-		{"handler queue full, dropping message (3) from=10.0.0.1:7947", Overloaded, "10.0.0.1:7947"},
-		{"Suspect node-1 has failed, no acks received", "", ""},
-		{"failed to join 10.0.0.1:7947: dial tcp 10.0.0.1:7947: i/o timeout", "", ""},
-		{"", "", ""},
-	} {
-		problem, peer, known := classifyLogLine(test.line)
-		if problem != test.problem || peer != test.peer || known != (test.problem != "") {
-			t.Errorf("classifyLogLine(%q) = %q, %q; want %q, %q", test.line, problem, peer, test.problem, test.peer)
+		{
+			line:        "Was able to connect to node-1 over TCP but UDP probes failed, network may be misconfigured",
+			wantProblem: UDPBlocked,
+			wantPeer:    "node-1",
+		},
+		{
+			line:        "Push/Pull with node-1 failed: dial tcp 10.0.0.1:7947: i/o timeout",
+			wantProblem: TCPBlocked,
+			wantPeer:    "node-1",
+		},
+		{
+			line:        "handler queue full, dropping message (3) from=10.0.0.1:7947",
+			wantProblem: Overloaded,
+			wantPeer:    "10.0.0.1:7947",
+		},
+		{line: "Suspect node-1 has failed, no acks received"},
+		{line: "failed to join 10.0.0.1:7947: dial tcp 10.0.0.1:7947: i/o timeout"},
+		{line: ""},
+	}
+	for _, test := range tests {
+		problem, peer, ok := classifyLogLine(test.line)
+		wantOK := test.wantProblem != ""
+		if problem != test.wantProblem || peer != test.wantPeer || ok != wantOK {
+			t.Errorf("classifyLogLine(%q) = %q, %q, %t; want %q, %q, %t",
+				test.line, problem, peer, ok, test.wantProblem, test.wantPeer, wantOK)
 		}
 	}
-	for problem := range problemMessages {
-		if problem == "" || problemMessages[problem] == "" {
+
+	for problem, advice := range problemMessages {
+		if problem == "" || advice == "" {
 			t.Errorf("%q has no advice", problem)
 		}
 	}
 }
 
+// TestParseLine verifies that memberlist's prefixes are stripped and mapped to zap levels, with errors as warnings.
 func TestParseLine(t *testing.T) {
-	for line, want := range map[string]string{
-		"[DEBUG] memberlist: Stream connection from=1.2.3.4:5\n":    "debug Stream connection from=1.2.3.4:5",
-		"[INFO] memberlist: Suspect a has failed, no acks received": "info Suspect a has failed, no acks received",
-		"[WARN] memberlist: Refuting a suspect message (from: b)":   "warn Refuting a suspect message (from: b)",
-		"[ERR] memberlist: Failed to send gossip to 1.2.3.4: x":     "warn Failed to send gossip to 1.2.3.4: x",
-		"[ERROR] memberlist: Failed to encrypt local state: x":      "warn Failed to encrypt local state: x",
-		"[ERR] Failed to shutdown transport: x":                     "warn Failed to shutdown transport: x",
-		"Err: Could not set the deadline: x":                        "warn Err: Could not set the deadline: x",
-		"something else":                                            "info something else",
-		"[":                                                         "info [",
-		"":                                                          "info ",
-	} {
-		level, text := parseLine(line)
-		if got := level.String() + " " + text; got != want {
-			t.Errorf("%q: got %q, want %q", line, got, want)
+	tests := []struct {
+		line      string
+		wantLevel zapcore.Level
+		wantText  string
+	}{
+		{
+			line:      "[DEBUG] memberlist: Stream connection from=1.2.3.4:5\n",
+			wantLevel: zapcore.DebugLevel,
+			wantText:  "Stream connection from=1.2.3.4:5",
+		},
+		{
+			line:      "[INFO] memberlist: Suspect a has failed, no acks received",
+			wantLevel: zapcore.InfoLevel,
+			wantText:  "Suspect a has failed, no acks received",
+		},
+		{
+			line:      "[WARN] memberlist: Refuting a suspect message (from: b)",
+			wantLevel: zapcore.WarnLevel,
+			wantText:  "Refuting a suspect message (from: b)",
+		},
+		{
+			line:      "[ERR] memberlist: Failed to send gossip to 1.2.3.4: x",
+			wantLevel: zapcore.WarnLevel,
+			wantText:  "Failed to send gossip to 1.2.3.4: x",
+		},
+		{
+			line:      "[ERROR] memberlist: Failed to encrypt local state: x",
+			wantLevel: zapcore.WarnLevel,
+			wantText:  "Failed to encrypt local state: x",
+		},
+		{line: "[ERR] Failed to shutdown transport: x", wantLevel: zapcore.WarnLevel, wantText: "Failed to shutdown transport: x"},
+		{line: "Err: Could not set the deadline: x", wantLevel: zapcore.WarnLevel, wantText: "Err: Could not set the deadline: x"},
+		{line: "something else", wantLevel: zapcore.InfoLevel, wantText: "something else"},
+		{line: "[", wantLevel: zapcore.InfoLevel, wantText: "["},
+		{line: "", wantLevel: zapcore.InfoLevel, wantText: ""},
+	}
+	for _, test := range tests {
+		level, text := parseLine(test.line)
+		if level != test.wantLevel || text != test.wantText {
+			t.Errorf("parseLine(%q) = %v, %q; want %v, %q", test.line, level, text, test.wantLevel, test.wantText)
 		}
 	}
 }
 
-// Warnings are rate-limited per problem and host, regardless of the port, but every occurrence is counted. The state of
-// the rate limiter is bounded.
+// TestWarningsAreRateLimited verifies that warnings are limited per problem and host, that every occurrence is still
+// counted, and that the state of the rate limiter is bounded.
 func TestWarningsAreRateLimited(t *testing.T) {
 	core, logs := observer.New(zapcore.DebugLevel)
-	p := newProblemRecorder(zap.New(core))
+	recorder := newProblemRecorder(zap.New(core))
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
-	p.now = func() time.Time { return now }
-	expectWarnings := func(want int) {
+	recorder.now = func() time.Time { return now }
+	expectTotalWarnings := func(want int) {
 		t.Helper()
 		if got := logs.FilterLevelExact(zapcore.WarnLevel).Len(); got != want {
 			t.Errorf("%d warnings, want %d", got, want)
 		}
 	}
-	b := newLogger(zap.New(core), p, func(f func()) { f() })
-	for i := range 50 {
-		p.record(KeyMismatch, fmt.Sprintf("10.0.0.1:%d", i))
+
+	// One host gets one warning, regardless of the port.
+	const repeats = 50
+	for port := range repeats {
+		recorder.record(KeyMismatch, fmt.Sprintf("10.0.0.1:%d", port))
 	}
-	expectWarnings(1)
-	p.record(KeyMismatch, "10.0.0.2:7947")
-	expectWarnings(2)
+	expectTotalWarnings(1)
+
+	// A second host gets its own warning, and another one after warnInterval.
+	recorder.record(KeyMismatch, "10.0.0.2:7947")
+	expectTotalWarnings(2)
 	now = now.Add(warnInterval)
-	p.record(KeyMismatch, "10.0.0.2:7947")
-	expectWarnings(3)
-	if n := p.count(KeyMismatch); n != 52 {
-		t.Errorf("got count %d, want 52", n)
+	recorder.record(KeyMismatch, "10.0.0.2:7947")
+	expectTotalWarnings(3)
+	if got, want := recorder.count(KeyMismatch), int64(repeats+2); got != want {
+		t.Errorf("got count %d, want %d", got, want)
 	}
-	// Similar unclassified lines are rate-limited too.
-	for i := range 50 {
-		b.Printf("[ERR] memberlist: Failed to send gossip to 10.0.0.%d: network is unreachable", i)
+
+	// Similar memberlist lines get one warning too, even though they indicate no known problem.
+	runNow := func(task func()) { task() }
+	memberlistLogger := newLogger(zap.New(core), recorder, runNow)
+	for i := range repeats {
+		memberlistLogger.Printf("[ERR] memberlist: Failed to send gossip to 10.0.0.%d: network is unreachable", i)
 	}
-	expectWarnings(4)
+	expectTotalWarnings(4)
+
+	// A flood from distinct hosts does not grow the rate limiter beyond maxWarnings.
 	for i := range 10 * maxWarnings {
-		p.record(KeyMismatch, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
+		recorder.record(KeyMismatch, fmt.Sprintf("10.0.%d.%d:1", i/256, i%256))
 	}
-	if len(p.lastLogged) > maxWarnings {
-		t.Errorf("tracking %d keys, want at most %d", len(p.lastLogged), maxWarnings)
+	if len(recorder.lastLogged) > maxWarnings {
+		t.Errorf("tracking %d keys, want at most %d", len(recorder.lastLogged), maxWarnings)
 	}
 }
 
+// TestWrapListenError verifies that the listen errors of Linux and Windows get advice, and still wrap their cause.
 func TestWrapListenError(t *testing.T) {
-	for text, want := range map[string]string{
-		"listen tcp 10.0.0.1:7947: bind: address already in use":                                             "the port is in use by another process",
-		"bind: Only one usage of each socket address (protocol/network address/port) is normally permitted.": "the port is in use",
-		"bind: cannot assign requested address":                                                              "set gossip.bindAddress",
-		"bind: The requested address is not valid in its context.":                                           "set gossip.bindAddress",
-		"bind: permission denied":                                                                            "set gossip.port to a port above 1023",
-		"something else":                                                                                     "gossip cannot listen on 10.0.0.1:7947: something else",
-	} {
-		cause := errors.New(text)
-		if err := wrapListenError("10.0.0.1:7947", cause); !strings.Contains(err.Error(), want) ||
-			!errors.Is(err, cause) {
-			t.Errorf("got %v, want an error that wraps %q and contains %q", err, text, want)
+	tests := []struct {
+		cause string
+		want  string // substring
+	}{
+		{cause: "listen tcp 10.0.0.1:7947: bind: address already in use", want: "the port is in use by another process"},
+		{
+			cause: "bind: Only one usage of each socket address (protocol/network address/port) is normally permitted.",
+			want:  "the port is in use",
+		},
+		{cause: "bind: cannot assign requested address", want: "set gossip.bindAddress"},
+		{cause: "bind: The requested address is not valid in its context.", want: "set gossip.bindAddress"},
+		{cause: "bind: permission denied", want: "set gossip.port to a port above 1023"},
+		{cause: "something else", want: "gossip cannot listen on 10.0.0.1:7947: something else"},
+	}
+	for _, test := range tests {
+		cause := errors.New(test.cause)
+		err := wrapListenError("10.0.0.1:7947", cause)
+		if !errors.Is(err, cause) || !strings.Contains(err.Error(), test.want) {
+			t.Errorf("got %v, want an error that wraps %q and contains %q", err, test.cause, test.want)
 		}
 	}
 }
 
+// TestUDPBlocked verifies that a member reports blocked UDP, and that Ping and the membership keep working over TCP.
 func TestUDPBlocked(t *testing.T) {
 	f := newFixture(t)
-	f.net.blockProtocols(true, false)
+	f.net.blockUDP()
 	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
 	waitForMembers(t, "a b", a, b)
-	if peer := a.waitForProblem(UDPBlocked).ContextMap()["peer"]; peer != "b" {
-		t.Errorf("the warning names an unexpected peer: %v", peer)
+
+	warning := a.waitForProblem(UDPBlocked)
+	if warning["peer"] != "b" {
+		t.Errorf("the warning names an unexpected peer: %v", warning["peer"])
 	}
 	if !a.Ping(t.Context(), "b") {
 		t.Error("Ping did not fall back to TCP")
@@ -129,133 +193,169 @@ func TestUDPBlocked(t *testing.T) {
 	waitForMembers(t, "a b", a, b)
 }
 
+// TestTCPBlocked verifies that both an existing and a joining member report blocked TCP.
 func TestTCPBlocked(t *testing.T) {
 	f := newFixtureWithoutProbes(t)
 	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"))
 	waitForMembers(t, "a b", a, b)
-	f.net.blockProtocols(false, true)
-	if peer := a.waitForProblem(TCPBlocked).ContextMap()["peer"]; peer != "b" {
-		t.Errorf("the warning names an unexpected peer: %v", peer)
+	f.net.blockTCP()
+
+	// An existing member warns about its peer, which it can still ping over UDP.
+	warning := a.waitForProblem(TCPBlocked)
+	if warning["peer"] != "b" {
+		t.Errorf("the warning names an unexpected peer: %v", warning["peer"])
 	}
 	if !a.Ping(t.Context(), "b") {
 		t.Error("Ping over UDP failed")
 	}
+
+	// A new member cannot join, and logs the likely cause.
 	c := f.start(f.newConfig("c"))
-	if entry := c.waitForProblem(JoinFailed); !strings.Contains(fmt.Sprint(entry.ContextMap()["error"]),
-		"no response over TCP") {
-		t.Errorf("unexpected warning fields: %v", entry.ContextMap())
+	c.waitForJoinError("no response over TCP")
+}
+
+// waitForJoinError waits until the member reports JoinFailed, and verifies that the logged error contains each substring.
+func (m *testMember) waitForJoinError(substrings ...string) {
+	m.t.Helper()
+	warning := m.waitForProblem(JoinFailed)
+	got := fmt.Sprint(warning["error"])
+	for _, want := range substrings {
+		if !strings.Contains(got, want) {
+			m.t.Errorf("got join error %q, want it to contain %q", got, want)
+		}
 	}
 }
 
+// waitForProblemFromLoopback waits until the member reports a problem, and verifies that the peer in the warning is a
+// loopback address. It cannot be more specific, because outbound connections do not use a member's own IP.
+func (m *testMember) waitForProblemFromLoopback(problem Problem) {
+	m.t.Helper()
+	warning := m.waitForProblem(problem)
+	if peer := fmt.Sprint(warning["peer"]); !strings.HasPrefix(peer, "127.") {
+		m.t.Errorf("the warning names an unexpected peer: %v", peer)
+	}
+}
+
+// TestNameConflict starts a second member with an existing name. It verifies that a third member's warning has the name
+// and both addresses, and that the duplicate reports the conflict too.
 func TestNameConflict(t *testing.T) {
 	f := newFixtureWithoutProbes(t)
 	a := f.start(f.newConfig("a"))
-	twin := f.start(f.newConfig("twin"))
-	waitForMembers(t, "a twin", a, twin)
-	other := f.start(f.newConfig("twin"))
-	entry := a.waitForProblem(NameConflict).ContextMap()
-	if entry["peer"] != "twin" || entry["address"] != twin.Address().String() ||
-		entry["otherAddress"] != other.Address().String() {
-		t.Errorf("unexpected warning fields: %v", entry)
+	original := f.start(f.newConfig("twin"))
+	waitForMembers(t, "a twin", a, original)
+
+	duplicate := f.start(f.newConfig("twin"))
+	warning := a.waitForProblem(NameConflict)
+	wantFields := map[string]string{
+		"peer":         "twin",
+		"address":      original.Address().String(),
+		"otherAddress": duplicate.Address().String(),
 	}
-	other.waitForProblem(NameConflict)
+	for field, want := range wantFields {
+		if warning[field] != want {
+			t.Errorf("got %s %v in the warning, want %s", field, warning[field], want)
+		}
+	}
+	duplicate.waitForProblem(NameConflict)
 }
 
+// TestPortInUse verifies that Run fails if it cannot listen, and that the error names the setting to change.
 func TestPortInUse(t *testing.T) {
 	f := newFixture(t)
-	a := f.start(f.newConfig("a"))
-
-	// The error suggests another port if either the TCP or the UDP port is taken.
-	for _, network := range []string{"tcp", "udp"} {
-		cfg := f.newConfig("b")
-		if network == "tcp" {
-			cfg.BindAddress, cfg.Port = a.config.BindAddress, int(a.Address().Port())
-		} else {
-			taken, err := net.ListenPacket("udp", cfg.BindAddress+":0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer taken.Close()
-			cfg.Port = taken.LocalAddr().(*net.UDPAddr).Port
+	expectPortInUse := func(t *testing.T, cfg Config) {
+		t.Helper()
+		c := newCluster(t, cfg)
+		defer c.Close()
+		err := c.Run(t.Context())
+		want := fmt.Sprintf("gossip cannot listen on %s:%d: the port is in use", cfg.BindAddress, cfg.Port)
+		if err == nil || !strings.HasPrefix(err.Error(), want) {
+			t.Errorf("got %v, want an error that starts with %q", err, want)
 		}
-		c, err := New(cfg)
+		checkError(t, err, "set gossip.port")
+	}
+
+	t.Run("TCP port is taken", func(t *testing.T) {
+		a := f.start(f.newConfig("a"))
+		cfg := f.newConfig("b")
+		cfg.BindAddress = a.config.BindAddress
+		cfg.Port = int(a.Address().Port())
+		expectPortInUse(t, cfg)
+	})
+
+	t.Run("only the UDP port is taken", func(t *testing.T) {
+		cfg := f.newConfig("b")
+		taken, err := net.ListenPacket("udp", cfg.BindAddress+":0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		err = c.Run(t.Context())
-		want := fmt.Sprintf("gossip cannot listen on %s:%d: the port is in use", cfg.BindAddress, cfg.Port)
-		if err == nil || !strings.HasPrefix(err.Error(), want) || !strings.Contains(err.Error(), "set gossip.port") {
-			t.Errorf("%s: got %v, want an error that starts with %q and suggests gossip.port", network, err, want)
-		}
-		c.Close()
-	}
+		defer taken.Close()
+		cfg.Port = taken.LocalAddr().(*net.UDPAddr).Port
+		expectPortInUse(t, cfg)
+	})
 
-	// The error suggests another address if the IP does not belong to this host.
-	cfg := f.newConfig("c")
-	cfg.BindAddress = "192.0.2.1"
-	c, err := New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := c.Run(t.Context()); err == nil || !strings.Contains(err.Error(), "set gossip.bindAddress") {
-		t.Errorf("got %v, want an error that suggests gossip.bindAddress", err)
-	}
+	t.Run("IP of another host", func(t *testing.T) {
+		cfg := f.newConfig("c")
+		cfg.BindAddress = "192.0.2.1" // reserved for documentation
+		err := newCluster(t, cfg).Run(t.Context())
+		checkError(t, err, "set gossip.bindAddress")
+	})
 }
 
+// TestWrongKey verifies that members with different keys do not join, and that both sides report the mismatch. It also
+// verifies that a mismatch is reported when a running member's key changes.
 func TestWrongKey(t *testing.T) {
 	one, two := GenerateKey(), GenerateKey()
-	for _, test := range []struct {
-		name string
-		a, b func(*fixture, string) Config
+	const noKey = ""
+	tests := []struct {
+		name        string
+		existingKey string
+		joiningKey  string
 	}{
-		{"two keys", func(f *fixture, n string) Config {
-			return f.newConfigWithKeys(n, one)
-		}, func(f *fixture, n string) Config { return f.newConfigWithKeys(n, two) }},
-		{"joining member has no key", func(f *fixture, n string) Config { return f.newConfigWithKeys(n, one) }, (*fixture).newConfig},
-		{"only joining member has a key", (*fixture).newConfig, func(f *fixture, n string) Config { return f.newConfigWithKeys(n, two) }},
-	} {
+		{name: "two keys", existingKey: one, joiningKey: two},
+		{name: "joining member has no key", existingKey: one, joiningKey: noKey},
+		{name: "only joining member has a key", existingKey: noKey, joiningKey: two},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			f := newFixture(t)
-			a := f.start(test.a(f, "a"))
-			b := f.start(test.b(f, "b"))
-			if peer := fmt.Sprint(a.waitForProblem(KeyMismatch).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
-				t.Errorf("the warning names an unexpected peer: %v", peer)
+			startWithKey := func(name, key string) *testMember {
+				if key == noKey {
+					return f.start(f.newConfig(name))
+				}
+				return f.start(f.newConfigWithKeys(name, key))
 			}
-			entry := b.waitForProblem(JoinFailed).ContextMap()
-			if text := fmt.Sprint(entry["error"]); !strings.Contains(text, a.Address().String()) ||
-				!strings.Contains(text, "encryption key mismatch") {
-				t.Errorf("unexpected warning fields: %v", entry)
-			}
-			waitForMembers(t, "a", a)
-			waitForMembers(t, "b", b)
+			existing := startWithKey("a", test.existingKey)
+			joining := startWithKey("b", test.joiningKey)
+
+			existing.waitForProblemFromLoopback(KeyMismatch)
+			joining.waitForJoinError(existing.Address().String(), "encryption key mismatch")
+			waitForMembers(t, "a", existing)
+			waitForMembers(t, "b", joining)
 		})
 	}
+
 	t.Run("key changed at runtime", func(t *testing.T) {
 		f := newFixture(t)
-		a, b := f.start(f.newConfigWithKeys("a", one)), f.start(f.newConfigWithKeys("b", one))
+		a := f.start(f.newConfigWithKeys("a", one))
+		b := f.start(f.newConfigWithKeys("b", one))
 		waitForMembers(t, "a b", a, b)
+
 		writeKeys(t, b.config.KeyFile, two)
+		isAboutB := func(entry observer.LoggedEntry) bool { return entry.ContextMap()["peer"] == b.Address().String() }
 		eventually(t, func() (bool, string) {
-			for _, entry := range a.logs.FilterField(zap.String("problem", string(KeyMismatch))).All() {
-				if entry.ContextMap()["peer"] == b.Address().String() {
-					return true, ""
-				}
-			}
-			return false, "no warning with b's address"
+			return slices.ContainsFunc(a.problemLogs(KeyMismatch), isAboutB), "no warning with b's address"
 		})
 	})
 }
 
+// TestClusterMismatch verifies that both sides report a join attempt between members with different labels.
 func TestClusterMismatch(t *testing.T) {
 	f := newFixture(t)
-	a := f.start(f.newConfig("a"))
+	existing := f.start(f.newConfig("a"))
 	cfg := f.newConfig("b")
 	cfg.Label = "cluster-2"
-	b := f.start(cfg)
-	if peer := fmt.Sprint(a.waitForProblem(ClusterMismatch).ContextMap()["peer"]); !strings.HasPrefix(peer, "127.") {
-		t.Errorf("the warning names an unexpected peer: %v", peer)
-	}
-	if text := fmt.Sprint(b.waitForProblem(JoinFailed).ContextMap()["error"]); !strings.Contains(text, "label mismatch") {
-		t.Errorf("got error %q, want a label mismatch", text)
-	}
+	joining := f.start(cfg)
+
+	existing.waitForProblemFromLoopback(ClusterMismatch)
+	joining.waitForJoinError("label mismatch")
 }

@@ -68,13 +68,14 @@ func (c *Cluster) Handle(method string, handler Handler) {
 // Call sends a request to the named member and waits for the response, until ctx is done or for at most 30
 // seconds. It returns nil if the handler succeeded. The request may have been executed even if Call returns an error.
 func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
-	member, ok := c.cache.getMember(to)
+	member, isMember := c.cache.getMember(to)
 	if _, err := c.getMemberlist(); err != nil {
 		return fmt.Errorf("request to %s: %w", to, err)
 	}
-	if !ok {
+	if !isMember {
 		return fmt.Errorf("request to %s: %w", to, ErrNotMember)
 	}
+
 	err := c.sendRequest(ctx, to, member.Address, method, payload)
 	if err != nil {
 		c.stats.failed.Add(1)
@@ -84,40 +85,32 @@ func (c *Cluster) Call(ctx context.Context, to, method, payload string) error {
 	return nil
 }
 
-// sendRequest sends a request to a member at the given address and waits for the response. A request to the local
-// member is handled without using the network.
+// sendRequest sends a request to the member at the given address, and returns the result of its handler. It fails if the
+// request cannot be sent, if the cluster stops, or if ctx or requestTimeout expires first. A request to the local member
+// is handled without using the network.
 func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.AddrPort, method, payload string) error {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	result := make(chan error, 1)
-	c.mu.Lock()
-	c.lastID++
-	m := message{
-		Version: messageVersion, ID: c.lastID, From: c.config.Name, Incarnation: c.meta.Incarnation, To: to,
-		Method: method, Payload: payload,
-	}
-	c.pending[m.ID] = pendingRequest{to, result}
-	c.mu.Unlock()
-	defer func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		delete(c.pending, m.ID)
-	}()
-	onSent := func(err error) {
-		if err != nil {
-			select {
-			case result <- err:
-			default: // a response has already arrived
+
+	request, pending := c.registerRequest(to, method, payload)
+	defer c.unregisterRequest(request.ID)
+
+	if to == c.config.Name {
+		c.handleRequest(request, pending.complete)
+	} else {
+		running := c.sendMessage(request, address, func(sendErr error) {
+			// After a successful send, the request stays pending until handleResponse completes it.
+			if sendErr != nil {
+				pending.complete(sendErr)
 			}
+		})
+		if !running {
+			return ErrNotRunning
 		}
 	}
-	if to == c.config.Name {
-		c.handleRequest(m, func(err error) { result <- err })
-	} else if !c.sendMessage(m, address, onSent) {
-		return ErrNotRunning
-	}
+
 	select {
-	case err := <-result:
+	case err := <-pending.result:
 		return err
 	case <-ctx.Done():
 		return fmt.Errorf("no response: %w", ctx.Err())
@@ -126,67 +119,127 @@ func (c *Cluster) sendRequest(ctx context.Context, to string, address netip.Addr
 	}
 }
 
-// sendMessage sends m asynchronously and calls done with the result. If the cluster is not running, it returns false
-// and does not call done.
-func (c *Cluster) sendMessage(m message, address netip.AddrPort, done func(error)) bool {
+// registerRequest builds a request with a new ID, and records it as pending so that handleResponse can find it. The
+// caller must call unregisterRequest when it stops waiting.
+func (c *Cluster) registerRequest(to, method, payload string) (message, pendingRequest) {
+	pending := pendingRequest{to: to, result: make(chan error, 1)}
+
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.lastID++
+	request := message{
+		Version:     messageVersion,
+		ID:          c.lastID,
+		From:        c.config.Name,
+		Incarnation: c.meta.Incarnation,
+		To:          to,
+		Method:      method,
+		Payload:     payload,
+	}
+	c.pending[request.ID] = pending
+	return request, pending
+}
+
+// unregisterRequest forgets a pending request, so that a late response to it is ignored.
+func (c *Cluster) unregisterRequest(id uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.pending, id)
+}
+
+// sendMessage sends m over TCP in the background. If it returns true, done is called exactly once, with the error from
+// encoding or sending m, or nil. If the cluster is not running, it returns false and does not call done.
+func (c *Cluster) sendMessage(m message, address netip.AddrPort, done func(error)) (running bool) {
 	list, err := c.getMemberlist()
 	if err != nil {
 		return false
 	}
-	data, err := json.Marshal(m)
-	if err == nil && len(data) > maxMessageSize {
-		err = fmt.Errorf("message of %d bytes exceeds the limit of %d", len(data), maxMessageSize)
-	}
+	data, err := encodeMessage(m)
 	if err != nil {
 		done(err)
 		return true
 	}
+
+	recipient := &memberlist.Node{Name: m.To, Addr: address.Addr().AsSlice(), Port: address.Port()}
 	return c.startWorker(func() {
-		done(list.SendReliable(&memberlist.Node{Name: m.To, Addr: net.IP(address.Addr().AsSlice()),
-			Port: address.Port()}, data))
+		done(list.SendReliable(recipient, data))
 	})
 }
 
-// handleMessage decodes and dispatches an inbound message. It does not block.
-func (c *Cluster) handleMessage(data []byte) {
-	var m message
-	size := len(data)
-	err := fmt.Errorf("message exceeds the limit of %d bytes", maxMessageSize)
-	if size <= maxMessageSize {
-		err = json.Unmarshal(data, &m)
+// encodeMessage returns the wire format of m. It fails if that exceeds maxMessageSize.
+func encodeMessage(m message) ([]byte, error) {
+	data, err := json.Marshal(m)
+	if err != nil {
+		return nil, err
 	}
-	version := m.Version
-	if err != nil || version != messageVersion || m.From == "" {
-		c.stats.invalid.Add(1)
-		c.enqueueTask(func() {
-			if c.problems.allowLog("invalid message", logInterval) {
-				c.log.Warn("failed to decode gossip message", zap.Int("bytes", size), zap.Int("version", version),
-					zap.Error(err))
-			}
-		})
+	if len(data) > maxMessageSize {
+		return nil, fmt.Errorf("message of %d bytes exceeds the limit of %d", len(data), maxMessageSize)
+	}
+	return data, nil
+}
+
+// decodeMessage parses an untrusted message of at most maxMessageSize. On error, the result may be partially filled in.
+func decodeMessage(data []byte) (message, error) {
+	if len(data) > maxMessageSize {
+		return message{}, fmt.Errorf("message exceeds the limit of %d bytes", maxMessageSize)
+	}
+	var m message
+	err := json.Unmarshal(data, &m)
+	return m, err
+}
+
+// handleMessage decodes an inbound message, and dispatches it as a request or a response. It does not block. Invalid
+// messages and requests beyond maxInflightRequests are counted and dropped without a response.
+func (c *Cluster) handleMessage(data []byte) {
+	m, err := decodeMessage(data)
+	if err != nil || m.Version != messageVersion || m.From == "" {
+		c.recordInvalidMessage(len(data), m.Version, err)
 		return
 	}
-	if m.Method == "" {
+
+	if m.Method == "" { // only requests have a method
 		c.handleResponse(m)
 		return
 	}
+
 	select {
-	case c.inflight <- struct{}{}:
-	default: // maxInflightRequests reached
+	case c.inflight <- struct{}{}: // released by sendResponse
+		c.handleRequest(m, func(handlerErr error) { c.sendResponse(m, handlerErr) })
+	default:
 		c.stats.rejected.Add(1)
-		return
 	}
-	c.handleRequest(m, func(err error) {
-		response := message{Version: messageVersion, ID: m.ID, From: c.config.Name, To: m.From}
-		if err != nil {
-			text := err.Error()
-			response.Error = text[:min(len(text), maxErrorSize)]
-		}
-		address, ok := c.cache.lastAddress(m.From) // an unknown sender gets no response
-		if !ok || !c.sendMessage(response, address, func(error) { <-c.inflight }) {
-			<-c.inflight
+}
+
+// recordInvalidMessage counts an invalid message of size bytes, and queues a rate-limited warning. err is nil if the
+// message could be parsed, but has an unknown version or no sender.
+func (c *Cluster) recordInvalidMessage(size, version int, err error) {
+	c.stats.invalid.Add(1)
+	c.enqueueTask(func() {
+		if c.problems.allowLog("invalid message", logInterval) {
+			c.log.Warn("failed to decode gossip message", zap.Int("bytes", size), zap.Int("version", version), zap.Error(err))
 		}
 	})
+}
+
+// sendResponse sends a handler's result to the sender of a request, unless the sender's address is unknown. It releases
+// the request's slot in the inflight semaphore once the response has been sent, or cannot be sent.
+func (c *Cluster) sendResponse(request message, handlerErr error) {
+	releaseSlot := func() { <-c.inflight }
+
+	response := message{Version: messageVersion, ID: request.ID, From: c.config.Name, To: request.From}
+	if handlerErr != nil {
+		response.Error = truncate(handlerErr.Error(), maxErrorSize)
+	}
+
+	address, known := c.cache.lastAddress(request.From)
+	if !known {
+		releaseSlot()
+		return
+	}
+	running := c.sendMessage(response, address, func(error) { releaseSlot() })
+	if !running {
+		releaseSlot()
+	}
 }
 
 // handleRequest passes a request to its handler. It answers pings itself, and rejects requests for another member or an
@@ -204,29 +257,26 @@ func (c *Cluster) handleRequest(m message, respond func(error)) {
 		respond(fmt.Errorf("unknown method %.50q", m.Method))
 	default:
 		c.stats.received.Add(1)
-		handler(Request{m.From, m.Incarnation, m.Payload}, respond)
+		handler(Request{From: m.From, Incarnation: m.Incarnation, Payload: m.Payload}, respond)
 	}
 }
 
-// handleResponse completes the pending request that m belongs to, if any.
-func (c *Cluster) handleResponse(m message) {
+// handleResponse completes the pending request that has the response's ID. It ignores a response that matches no request,
+// or is addressed to another member.
+func (c *Cluster) handleResponse(response message) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	request, ok := c.pending[m.ID]
-	if !ok || m.To != c.config.Name {
+	request, ok := c.pending[response.ID]
+	if !ok || response.To != c.config.Name {
 		return
 	}
+
 	// Only the recipient can report success. An error may also come from a member that now has the recipient's IP.
-	if m.Error == "" && m.From != request.to {
-		return
-	}
-	var err error
-	if m.Error != "" {
-		err = errors.New("remote error: " + m.Error)
-	}
-	select {
-	case request.result <- err:
-	default:
+	switch {
+	case response.Error != "":
+		request.complete(errors.New("remote error: " + response.Error))
+	case response.From == request.to:
+		request.complete(nil)
 	}
 }
 
@@ -251,6 +301,7 @@ func (c *Cluster) Ping(ctx context.Context, name string) bool {
 	if !ok {
 		return false
 	}
+
 	for range udpPingAttempts {
 		if ctx.Err() != nil {
 			return false
@@ -260,6 +311,8 @@ func (c *Cluster) Ping(ctx context.Context, name string) bool {
 			return true
 		}
 	}
+
+	// UDP may be blocked, so fall back to a request over TCP.
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
 	return c.sendRequest(ctx, name, address, pingMethod, "") == nil
@@ -267,6 +320,14 @@ func (c *Cluster) Ping(ctx context.Context, name string) bool {
 
 // pendingRequest is an outbound request that awaits its response.
 type pendingRequest struct {
-	to     string
+	to     string     // the recipient's name
 	result chan error // size 1
+}
+
+// complete delivers the result of the request, unless another result is already waiting. It never blocks.
+func (r pendingRequest) complete(err error) {
+	select {
+	case r.result <- err:
+	default:
+	}
 }

@@ -13,77 +13,107 @@ import (
 	"github.com/hashicorp/memberlist"
 )
 
-// respondOK is a Handler that succeeds immediately.
-func respondOK(_ Request, respond func(error)) { respond(nil) }
-
+// TestCall verifies the result of each kind of request, and then that the handler and the counters saw exactly those
+// requests.
 func TestCall(t *testing.T) {
 	f := newFixtureWithoutProbes(t)
 	var mu sync.Mutex
-	var got []string
-	handle := func(c *Cluster) {
+	var handled []Request // guarded by mu
+	registerHandlers := func(c *Cluster) {
 		c.Handle("test", func(req Request, respond func(error)) {
 			mu.Lock()
-			got = append(got, req.From+" "+req.Payload)
+			handled = append(handled, Request{From: req.From, Payload: req.Payload})
 			mu.Unlock()
 			go respond(nil) // handlers may respond asynchronously
 		})
 		c.Handle("fail", func(req Request, respond func(error)) { respond(errors.New(req.Payload)) })
 	}
-	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"), handle)
+	a := f.start(f.newConfig("a"))
+	b := f.start(f.newConfig("b"), registerHandlers)
 	waitForMembers(t, "a b", a, b)
-	for _, test := range []struct {
+
+	tests := []struct {
 		name    string
 		from    *testMember
 		to      string
 		method  string
 		payload string
-		want    string // error substring
+		wantErr string // substring; empty for no error
 	}{
-		{"success", a, "b", "test", "one", ""},
-		{"empty payload", a, "b", "test", "", ""},
-		{"local member", b, "b", "test", "self", ""},
-		{"handler error", a, "b", "fail", "injected error", "request to b: remote error: injected error"},
-		{"long error", a, "b", "fail", strings.Repeat("x", maxMessageSize/2), "remote error: xxx"},
-		{"payload too large", a, "b", "test", strings.Repeat("x", maxMessageSize), "exceeds the limit of 4096"},
-		{"unknown method", a, "b", "other", "",
-			`remote error: unknown method "other"`},
-		{"unknown member", a, "c", "test", "", "not a live member"},
-	} {
+		{name: "success", from: a, to: "b", method: "test", payload: "one"},
+		{name: "empty payload", from: a, to: "b", method: "test"},
+		{name: "local member", from: b, to: "b", method: "test", payload: "self"},
+		{
+			name:    "handler error",
+			from:    a,
+			to:      "b",
+			method:  "fail",
+			payload: "injected error",
+			wantErr: "request to b: remote error: injected error",
+		},
+		{
+			name:    "long error",
+			from:    a,
+			to:      "b",
+			method:  "fail",
+			payload: strings.Repeat("x", maxMessageSize/2),
+			wantErr: "remote error: xxx",
+		},
+		{
+			name:    "payload too large",
+			from:    a,
+			to:      "b",
+			method:  "test",
+			payload: strings.Repeat("x", maxMessageSize),
+			wantErr: "exceeds the limit of 4096",
+		},
+		{name: "unknown method", from: a, to: "b", method: "other", wantErr: `remote error: unknown method "other"`},
+		{name: "unknown member", from: a, to: "c", method: "test", wantErr: "not a live member"},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			err := test.from.Call(t.Context(), test.to, test.method, test.payload)
-			if test.want == "" && err != nil {
-				t.Errorf("got %.200v, want no error", err)
-			}
-			if test.want != "" && !strings.Contains(fmt.Sprint(err), test.want) {
-				t.Errorf("got %.200v, want an error containing %q", err, test.want)
-			}
+			checkError(t, err, test.wantErr)
 		})
 	}
-	if want := []string{"a one", "a ", "b self"}; !slices.Equal(got, want) {
-		t.Errorf("got requests %q, want %q", got, want)
+
+	wantHandled := []Request{{From: "a", Payload: "one"}, {From: "a"}, {From: "b", Payload: "self"}}
+	if !slices.Equal(handled, wantHandled) {
+		t.Errorf("got requests %+v, want %+v", handled, wantHandled)
 	}
+	// b handled three requests for "test" and two for "fail", and rejected the unknown method.
 	if got := b.Stats(); got.Received != 5 || got.Rejected != 1 || got.Invalid != 0 {
 		t.Errorf("got recipient stats %+v, want 5 received, 1 rejected and 0 invalid", got)
 	}
+	// The request to the unknown member is not counted, because a never tried to send it.
 	if got := a.Stats(); got.Sent != 2 || got.Failed != 4 {
 		t.Errorf("got sender stats %+v, want 2 sent and 4 failed", got)
 	}
-	// The IP was reassigned to another member.
-	if err := a.sendRequest(t.Context(), "c", b.Address(), "test", ""); !strings.Contains(fmt.Sprint(err),
-		"address belongs to another member") {
-		t.Errorf("got %v, want an error about the reassigned address", err)
-	}
+
+	t.Run("IP reassigned to another member", func(t *testing.T) {
+		err := a.sendRequest(t.Context(), "c", b.Address(), "test", "")
+		checkError(t, err, "address belongs to another member")
+	})
 }
 
-// A request that an overloaded recipient drops fails when its context is canceled. A request to a recipient that
-// accepts no connections fails with a dial error.
+// TestNoResponse verifies that Call returns an error if the recipient is overloaded or accepts no connections.
 func TestNoResponse(t *testing.T) {
 	f := newFixtureWithoutProbes(t)
-	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"), func(c *Cluster) { c.Handle("test", respondOK) })
+	a := f.start(f.newConfig("a"))
+	b := f.start(f.newConfig("b"), handleTestMethod)
 	waitForMembers(t, "a b", a, b)
+
+	// Overload b by taking all of its request slots. Return them at the end, so that its shutdown does not wait for them.
 	for range maxInflightRequests {
-		b.inflight <- struct{}{} // exhaust the semaphore
+		b.inflight <- struct{}{}
 	}
+	defer func() {
+		for range maxInflightRequests {
+			<-b.inflight
+		}
+	}()
+
+	// b drops the request without a response, so Call waits until its context is canceled.
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	result := make(chan error, 1)
@@ -96,50 +126,57 @@ func TestNoResponse(t *testing.T) {
 	if err := <-result; !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v, want Canceled", err)
 	}
-	// The recipient does not accept connections.
-	f.net.blockProtocols(false, true)
-	if err := a.Call(t.Context(), "b", "test", ""); !strings.Contains(fmt.Sprint(err), "dial tcp") {
-		t.Errorf("got %v, want a dial error", err)
-	}
-	for range maxInflightRequests {
-		<-b.inflight
-	}
+
+	// If b accepts no connections, Call returns the dial error.
+	f.net.blockTCP()
+	err := a.Call(t.Context(), "b", "test", "")
+	checkError(t, err, "dial tcp")
 }
 
-// Invalid messages are counted and dropped. Unsolicited responses are ignored.
+// TestInvalidMessages verifies that a member counts invalid messages, ignores a response to a request that it never sent,
+// and keeps serving requests afterward.
 func TestInvalidMessages(t *testing.T) {
 	f := newFixtureWithoutProbes(t)
-	a, b := f.start(f.newConfig("a")), f.start(f.newConfig("b"), func(c *Cluster) { c.Handle("test", respondOK) })
+	a := f.start(f.newConfig("a"))
+	b := f.start(f.newConfig("b"), handleTestMethod)
 	waitForMembers(t, "a b", a, b)
 	list, err := a.getMemberlist()
 	if err != nil {
 		t.Fatal(err)
 	}
-	address := b.Address()
-	invalid := []string{"nonsense", `{"version":2,"from":"a"}`, `{"version":1}`, `{"version":1,"from":"a","payload":"` +
-		strings.Repeat("x", maxMessageSize) + `"}`}
-	for _, data := range append(invalid, `{"version":1,"id":1,"from":"a","to":"b"}`) {
-		if err := list.SendReliable(&memberlist.Node{Name: "b", Addr: address.Addr().AsSlice(), Port: address.Port()},
-			[]byte(data)); err != nil {
+	recipient := &memberlist.Node{Name: "b", Addr: b.Address().Addr().AsSlice(), Port: b.Address().Port()}
+
+	invalid := []string{
+		"nonsense",                 // not JSON
+		`{"version":2,"from":"a"}`, // unknown version
+		`{"version":1}`,            // no sender
+		`{"version":1,"from":"a","payload":"` + strings.Repeat("x", maxMessageSize) + `"}`, // too large
+	}
+	const unsolicitedResponse = `{"version":1,"id":1,"from":"a","to":"b"}`
+	for _, data := range append(invalid, unsolicitedResponse) {
+		if err := list.SendReliable(recipient, []byte(data)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	eventually(t, func() (bool, string) {
-		return b.Stats().Invalid == int64(len(invalid)), fmt.Sprintf("%+v", b.Stats())
+		got := b.Stats()
+		return got.Invalid == int64(len(invalid)), fmt.Sprintf("%+v", got)
 	})
 	if err := a.Call(t.Context(), "b", "test", ""); err != nil {
 		t.Error(err)
 	}
 }
 
-// Leave sends pending responses first, so that requesters do not have to time out.
+// TestLeaveDrainsResponses verifies that a member that starts to leave while it handles a request still sends the
+// response, so that the requester does not have to time out.
 func TestLeaveDrainsResponses(t *testing.T) {
 	f := newFixtureWithoutProbes(t)
-	left := make(chan error, 1)
+	leaveErr := make(chan error, 1)
 	a := f.start(f.newConfig("a"))
 	b := f.start(f.newConfig("b"), func(c *Cluster) {
 		c.Handle("test", func(_ Request, respond func(error)) {
-			go func() { left <- c.Leave(10 * time.Second) }()
+			go func() { leaveErr <- c.Leave(10 * time.Second) }()
 			go respond(nil)
 		})
 	})
@@ -147,16 +184,20 @@ func TestLeaveDrainsResponses(t *testing.T) {
 	if err := a.Call(t.Context(), "b", "test", ""); err != nil {
 		t.Error(err)
 	}
-	if err := <-left; err != nil {
+	if err := <-leaveErr; err != nil {
 		t.Error(err)
 	}
 }
 
-// Ping succeeds only if the named agent itself responds, whether or not it is still a member.
+// TestPing verifies that Ping succeeds only if the named agent itself responds, whether or not it is still a member.
 func TestPing(t *testing.T) {
 	f := newFixture(t)
-	a, b, c := f.start(f.newConfig("a")), f.start(f.newConfig("b")), f.start(f.newConfig("c"))
+	a := f.start(f.newConfig("a"))
+	b := f.start(f.newConfig("b"))
+	c := f.start(f.newConfig("c"))
 	waitForMembers(t, "a b c", a, b, c)
+
+	// Live members respond, including the local one. An unknown name or a canceled context fails.
 	if !a.Ping(t.Context(), "b") || !a.Ping(t.Context(), "a") {
 		t.Error("Ping failed for a live member")
 	}
@@ -168,6 +209,8 @@ func TestPing(t *testing.T) {
 	if a.Ping(ctx, "b") {
 		t.Error("Ping succeeded with a canceled context")
 	}
+
+	// A crashed member does not respond, either before or after its failure is detected.
 	b.Close()
 	if a.Ping(t.Context(), "b") {
 		t.Error("Ping succeeded for a crashed member")
@@ -176,18 +219,19 @@ func TestPing(t *testing.T) {
 	if a.Ping(t.Context(), "b") {
 		t.Error("Ping succeeded for a departed member")
 	}
-	// Another member reuses b's address.
+
+	// Another member that reuses b's address does not respond in its place.
 	cfg := f.newConfig("d")
-	cfg.BindAddress, cfg.Port = b.config.BindAddress, int(b.Address().Port())
+	cfg.BindAddress = b.config.BindAddress
+	cfg.Port = int(b.Address().Port())
 	d := f.start(cfg)
 	waitForMembers(t, "a c d", a, c, d)
 	if a.Ping(t.Context(), "b") {
 		t.Error("Ping succeeded for a reused address")
 	}
-	// A live member that was declared dead still responds.
-	f.mu.Lock()
-	f.peers = nil // prevent rejoins
-	f.mu.Unlock()
+
+	// A running agent that was declared dead during a partition responds once the partition heals.
+	f.setPeers(nil) // prevent rejoins
 	f.net.partition([]*testMember{a, d}, []*testMember{c})
 	waitForMembers(t, "a d", a, d)
 	f.net.heal()

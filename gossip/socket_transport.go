@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -16,8 +17,8 @@ import (
 // memberlist writes user messages without a deadline, so a stalled peer could block the sender.
 type socketTransport struct {
 	memberlist.NodeAwareTransport
-	ctx  context.Context
-	stop context.CancelFunc
+	dialCtx     context.Context // canceled by Shutdown
+	cancelDials context.CancelFunc
 
 	mu    sync.Mutex
 	conns map[*trackedConn]struct{} // guarded by mu; nil after Shutdown
@@ -32,36 +33,52 @@ const maxListenAttempts = 10
 // NewSocketTransport returns a UDP and TCP transport that listens on cfg.BindAddr and cfg.BindPort. Port 0 selects a
 // free port. The bound port is written back to cfg.
 func NewSocketTransport(cfg *memberlist.Config) (memberlist.NodeAwareTransport, error) {
-	var inner *memberlist.NetTransport
-	var err error
-	for range maxListenAttempts {
-		inner, err = memberlist.NewNetTransport(&memberlist.NetTransportConfig{
-			BindAddrs: []string{cfg.BindAddr}, BindPort: cfg.BindPort, Logger: cfg.Logger,
-		})
-		// Retry an automatic port, which may be free for TCP but in use for UDP.
-		if err == nil || cfg.BindPort != 0 {
-			break
-		}
-	}
+	inner, err := listenOnSockets(cfg)
 	if err != nil {
-		return nil, wrapListenError(net.JoinHostPort(cfg.BindAddr, strconv.Itoa(cfg.BindPort)), err)
+		address := net.JoinHostPort(cfg.BindAddr, strconv.Itoa(cfg.BindPort))
+		return nil, wrapListenError(address, err)
 	}
 	cfg.BindPort = inner.GetAutoBindPort()
 	cfg.AdvertisePort = cfg.BindPort
-	ctx, stop := context.WithCancel(context.Background())
-	return &socketTransport{NodeAwareTransport: inner, ctx: ctx, stop: stop, conns: make(map[*trackedConn]struct{})}, nil
+
+	dialCtx, cancelDials := context.WithCancel(context.Background())
+	return &socketTransport{
+		NodeAwareTransport: inner,
+		dialCtx:            dialCtx,
+		cancelDials:        cancelDials,
+		conns:              make(map[*trackedConn]struct{}),
+	}, nil
 }
 
+// listenOnSockets opens the TCP and UDP listeners. It tries a fixed port once. Port 0 gets up to maxListenAttempts,
+// because the port that the kernel selects for TCP may be in use for UDP.
+func listenOnSockets(cfg *memberlist.Config) (*memberlist.NetTransport, error) {
+	for attempt := 1; ; attempt++ {
+		inner, err := memberlist.NewNetTransport(&memberlist.NetTransportConfig{
+			BindAddrs: []string{cfg.BindAddr},
+			BindPort:  cfg.BindPort,
+			Logger:    cfg.Logger,
+		})
+		canRetry := cfg.BindPort == 0 && attempt < maxListenAttempts
+		if err == nil || !canRetry {
+			return inner, err
+		}
+	}
+}
+
+// DialTimeout is DialAddressTimeout for a host:port address.
 func (t *socketTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
 	return t.DialAddressTimeout(memberlist.Address{Addr: addr}, timeout)
 }
 
-func (t *socketTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if t.ctx.Err() != nil {
+// DialAddressTimeout opens a TCP connection that expires after streamTimeout, and tracks it so that Shutdown can close it.
+// It returns ErrNotRunning after Shutdown.
+func (t *socketTransport) DialAddressTimeout(address memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	if t.dialCtx.Err() != nil {
 		return nil, ErrNotRunning
 	}
 	dialer := net.Dialer{Timeout: timeout}
-	conn, err := dialer.DialContext(t.ctx, "tcp", a.Addr)
+	conn, err := dialer.DialContext(t.dialCtx, "tcp", address.Addr)
 	if err != nil {
 		return nil, err
 	}
@@ -69,19 +86,21 @@ func (t *socketTransport) DialAddressTimeout(a memberlist.Address, timeout time.
 		conn.Close()
 		return nil, fmt.Errorf("set stream deadline: %w", err)
 	}
-	c := &trackedConn{Conn: conn, t: t}
+
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.conns == nil {
+	if t.conns == nil { // Shutdown was called during the dial
 		conn.Close()
 		return nil, ErrNotRunning
 	}
-	t.conns[c] = struct{}{}
-	return c, nil
+	tracked := &trackedConn{Conn: conn, transport: t}
+	t.conns[tracked] = struct{}{}
+	return tracked, nil
 }
 
+// Shutdown aborts the dials in progress, and closes the outbound connections and the listeners.
 func (t *socketTransport) Shutdown() error {
-	t.stop()
+	t.cancelDials()
 	t.mu.Lock()
 	open := t.conns
 	t.conns = nil
@@ -95,29 +114,34 @@ func (t *socketTransport) Shutdown() error {
 // trackedConn is an outbound connection that unregisters itself from its transport on Close.
 type trackedConn struct {
 	net.Conn
-	t *socketTransport
+	transport *socketTransport
 }
 
 func (c *trackedConn) Close() error {
-	c.t.mu.Lock()
-	delete(c.t.conns, c)
-	c.t.mu.Unlock()
+	c.transport.mu.Lock()
+	delete(c.transport.conns, c)
+	c.transport.mu.Unlock()
 	return c.Conn.Close()
 }
 
-// wrapListenError adds advice to a listen error.
+// wrapListenError wraps a listen error with the address and, for the common causes, the setting that fixes it.
 func wrapListenError(address string, err error) error {
-	text := err.Error()
-	switch {
-	// memberlist does not wrap errors, so match their text for Linux and Windows.
-	case strings.Contains(text, "address already in use"),
-		strings.Contains(text, "Only one usage of each socket address"):
-		return fmt.Errorf("gossip cannot listen on %s: the port is in use by another process; stop it, or set gossip.port to a free port on all agents: %w", address, err)
-	case strings.Contains(text, "cannot assign requested address"), strings.Contains(text, "not valid in its context"):
-		return fmt.Errorf("gossip cannot listen on %s: the IP is not assigned to a local interface; set gossip.bindAddress: %w", address, err)
+	// memberlist does not wrap errors, so match their text. Where there are two, they are for Linux and Windows.
+	var advice string
+	switch text := err.Error(); {
+	case containsAny(text, "address already in use", "Only one usage of each socket address"):
+		advice = "the port is in use by another process; stop it, or set gossip.port to a free port on all agents"
+	case containsAny(text, "cannot assign requested address", "not valid in its context"):
+		advice = "the IP is not assigned to a local interface; set gossip.bindAddress"
 	case strings.Contains(text, "permission denied"):
-		return fmt.Errorf("gossip cannot listen on %s: not permitted; set gossip.port to a port above 1023: %w", address,
-			err)
+		advice = "not permitted; set gossip.port to a port above 1023"
+	default:
+		return fmt.Errorf("gossip cannot listen on %s: %w", address, err)
 	}
-	return fmt.Errorf("gossip cannot listen on %s: %w", address, err)
+	return fmt.Errorf("gossip cannot listen on %s: %s: %w", address, advice, err)
+}
+
+// containsAny reports whether text contains at least one of the substrings.
+func containsAny(text string, substrings ...string) bool {
+	return slices.ContainsFunc(substrings, func(substring string) bool { return strings.Contains(text, substring) })
 }

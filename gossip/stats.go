@@ -6,7 +6,13 @@ import (
 
 // counters holds the cumulative values of Stats.
 type counters struct {
-	sent, failed, received, invalid, rejected, droppedLogs, rejoins atomic.Int64
+	sent        atomic.Int64
+	failed      atomic.Int64
+	received    atomic.Int64
+	invalid     atomic.Int64
+	rejected    atomic.Int64
+	droppedLogs atomic.Int64
+	rejoins     atomic.Int64
 }
 
 // Stats is a snapshot of a Cluster's metrics. Counters are cumulative since New.
@@ -26,24 +32,30 @@ type Stats struct {
 	KeyError string // error of the last key reload; the previous keys remain in use
 }
 
-// Stats returns the current metrics.
+// Stats returns the current metrics. Problems has an entry for every known Problem, even if it never occurred.
 func (c *Cluster) Stats() Stats {
-	s := Stats{
-		Members: c.cache.liveCount(),
-		Sent:    c.stats.sent.Load(), Failed: c.stats.failed.Load(), Received: c.stats.received.Load(),
-		Invalid: c.stats.invalid.Load(), Rejected: c.stats.rejected.Load(),
-		DroppedLogs: c.stats.droppedLogs.Load(), Rejoins: c.stats.rejoins.Load(),
-		Problems: make(map[Problem]int64),
+	stats := Stats{
+		Members:     c.cache.liveCount(),
+		Sent:        c.stats.sent.Load(),
+		Failed:      c.stats.failed.Load(),
+		Received:    c.stats.received.Load(),
+		Invalid:     c.stats.invalid.Load(),
+		Rejected:    c.stats.rejected.Load(),
+		DroppedLogs: c.stats.droppedLogs.Load(),
+		Rejoins:     c.stats.rejoins.Load(),
+		Problems:    make(map[Problem]int64),
 	}
 	for problem := range problemMessages {
-		s.Problems[problem] = c.problems.count(problem)
+		stats.Problems[problem] = c.problems.count(problem)
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s.KeySet = c.meta.KeySet
-	s.KeyError = c.keyError
+	stats.KeySet = c.meta.KeySet
+	stats.KeyError = c.keyError
 	if c.list != nil {
-		s.Health = c.list.GetHealthScore() // does not take memberlist's node lock
+		// This is safe under c.mu, because GetHealthScore does not take memberlist's node lock.
+		stats.Health = c.list.GetHealthScore()
 	}
-	return s
+	return stats
 }

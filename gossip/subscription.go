@@ -13,7 +13,7 @@ type Subscription struct {
 	// C is signaled after a change. It has a buffer of one.
 	C <-chan struct{}
 
-	c       chan struct{}
+	signals chan struct{} // the sending side of C
 	cache   *memberCache
 	pending pendingChanges // guarded by cache.mu
 }
@@ -22,7 +22,7 @@ type Subscription struct {
 type pendingChanges struct{ joined, departed sets.Set[string] }
 
 func newPendingChanges() pendingChanges {
-	return pendingChanges{sets.New[string](), sets.New[string]()}
+	return pendingChanges{joined: sets.New[string](), departed: sets.New[string]()}
 }
 
 // Changes holds the sorted names of the members that changed between two calls to Drain. Use Cluster.Members for the
@@ -32,10 +32,12 @@ type Changes struct {
 	Departed []string // left or failed at least once
 }
 
-// subscribe returns a subscription with all current members pending as joined.
+// subscribe registers a new subscription. Its first Drain reports all current members as joined, so that the subscriber
+// needs no separate initial list.
 func (mc *memberCache) subscribe() *Subscription {
-	c := make(chan struct{}, 1)
-	s := &Subscription{C: c, c: c, cache: mc, pending: newPendingChanges()}
+	signals := make(chan struct{}, 1)
+	s := &Subscription{C: signals, signals: signals, cache: mc, pending: newPendingChanges()}
+
 	mc.mu.Lock()
 	defer mc.mu.Unlock()
 	mc.subscribers[s] = struct{}{}
@@ -46,7 +48,7 @@ func (mc *memberCache) subscribe() *Subscription {
 	return s
 }
 
-func (s *Subscription) signal() { trySignal(s.c) }
+func (s *Subscription) signal() { trySignal(s.signals) }
 
 // Drain returns and clears the pending changes.
 func (s *Subscription) Drain() Changes {

@@ -16,7 +16,12 @@ import (
 	"github.com/unstale/unstale/test/framework/memnet"
 )
 
-const testTimeout = 90 * time.Second
+const (
+	// testTimeout is long enough for a heavily loaded machine.
+	testTimeout = 90 * time.Second
+	// memberAddress is where the attacked member listens.
+	memberAddress = "10.0.0.1:7947"
+)
 
 // attacker holds the cluster's key and sends arbitrary messages to a member.
 type attacker struct {
@@ -24,11 +29,18 @@ type attacker struct {
 	member *gossip.Cluster
 }
 
-// newAttacker starts a member and an attacker on an in-memory network.
+// newAttacker starts a member and an attacker on an in-memory network, until the test ends. The attacker panics if it
+// receives an invalid response.
 func newAttacker(t testing.TB) attacker {
-	var fakeNet memnet.Network
+	var network memnet.Network
 	member, err := gossip.New(gossip.Config{
-		Name: "a", Label: "cluster", Role: gossip.RoleAgent, BindAddress: "10.0.0.1", Port: 7947, Insecure: true, Transport: fakeNet.Transport,
+		Name:        "a",
+		Label:       "cluster",
+		Role:        gossip.RoleAgent,
+		BindAddress: "10.0.0.1",
+		Port:        7947,
+		Insecure:    true,
+		Transport:   network.Transport,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -36,13 +48,16 @@ func newAttacker(t testing.TB) attacker {
 	go member.Run(t.Context())
 	t.Cleanup(member.Close)
 	<-member.Ready()
-	inner, err := fakeNet.Transport(&memberlist.Config{Name: "attacker", AdvertiseAddr: "10.0.0.2", AdvertisePort: 7947})
+
+	inner, err := network.Transport(&memberlist.Config{Name: "attacker", AdvertiseAddr: "10.0.0.2", AdvertisePort: 7947})
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := attacker{transport.New(inner, transport.NewCipher("cluster", nil), func(from net.Addr, err error) {
+	cipher := transport.NewCipher("cluster", nil) // in insecure mode, the key is derived from the label
+	onReject := func(from net.Addr, err error) {
 		panic(fmt.Sprintf("the member at %v sent an invalid response: %v", from, err))
-	}), member}
+	}
+	a := attacker{Transport: transport.New(inner, cipher, onReject), member: member}
 	t.Cleanup(func() { a.Shutdown() })
 	return a
 }
@@ -52,7 +67,7 @@ func (a attacker) waitForAck(t testing.TB) {
 	t.Helper()
 	deadline := time.After(testTimeout)
 	for {
-		if _, err := a.WriteTo(transport.PingMessage, "10.0.0.1:7947"); err != nil {
+		if _, err := a.WriteTo(transport.PingMessage, memberAddress); err != nil {
 			t.Fatal(err)
 		}
 		select {
@@ -68,7 +83,7 @@ func (a attacker) waitForAck(t testing.TB) {
 // sendStream sends data on a new stream, and waits for a response or EOF.
 func (a attacker) sendStream(t testing.TB, data []byte) {
 	t.Helper()
-	conn, err := a.DialTimeout("10.0.0.1:7947", testTimeout)
+	conn, err := a.DialTimeout(memberAddress, testTimeout)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,20 +93,21 @@ func (a attacker) sendStream(t testing.TB, data []byte) {
 	}
 }
 
-// No authenticated message crashes a member.
+// FuzzPacket verifies that a member still responds to pings after any packet from a holder of the key.
 func FuzzPacket(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
 		f.Add(seed)
 	}
 	a := newAttacker(f)
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if _, err := a.WriteTo(data, "10.0.0.1:7947"); err != nil {
+		if _, err := a.WriteTo(data, memberAddress); err != nil {
 			t.Fatal(err)
 		}
 		a.waitForAck(t)
 	})
 }
 
+// FuzzStream verifies that a member still responds to pings after any stream message from a holder of the key.
 func FuzzStream(f *testing.F) {
 	for _, seed := range transport.FuzzSeeds {
 		f.Add(seed)
@@ -103,28 +119,37 @@ func FuzzStream(f *testing.F) {
 	})
 }
 
-// Members with an invalid name or protocol version are rejected. They could break push/pull or exhaust memory.
+// TestInvalidMembers verifies that members with an invalid name or protocol version are rejected. They could break
+// push/pull or exhaust memory.
 func TestInvalidMembers(t *testing.T) {
 	a := newAttacker(t)
-	alive := func(name string, versions ...byte) []byte {
-		return transport.EncodeMessage(transport.AliveMsg, map[string]any{"Incarnation": 1, "Node": name, "Addr": []byte{10, 0, 0, 3}, "Port": 1,
-			"Vsn": versions})
-	}
-
-	// Announce an invalid name, a name with too many dots, a newer protocol version, and finally a valid member.
-	for _, message := range [][]byte{
-		alive("Not_a_node", 1, 5, 2, 0, 0, 0), alive("a"+strings.Repeat(".a", 17), 1, 5, 2, 0, 0, 0),
-		alive("newer", 5, 5, 5, 0, 0, 0), alive("good", 1, 5, 2, 0, 0, 0),
-	} {
-		if _, err := a.WriteTo(message, "10.0.0.1:7947"); err != nil {
+	announce := func(name string, versions []byte) {
+		t.Helper()
+		message := transport.EncodeMessage(transport.AliveMsg, map[string]any{
+			"Incarnation": 1,
+			"Node":        name,
+			"Addr":        []byte{10, 0, 0, 3},
+			"Port":        1,
+			"Vsn":         versions,
+		})
+		if _, err := a.WriteTo(message, memberAddress); err != nil {
 			t.Fatal(err)
 		}
 	}
-	err := wait.PollUntilContextTimeout(t.Context(), 5*time.Millisecond, testTimeout, true, func(context.Context) (bool, error) {
+	// The minimum, maximum and current version of memberlist's protocol, followed by those of the delegate.
+	compatibleVersions := []byte{1, 5, 2, 0, 0, 0}
+	newerVersions := []byte{5, 5, 5, 0, 0, 0}
+
+	// Announce three invalid members and then a valid one, and wait for the valid one to be admitted.
+	announce("Not_a_node", compatibleVersions)
+	announce("a"+strings.Repeat(".a", 17), compatibleVersions) // one dot too many
+	announce("newer", newerVersions)
+	announce("good", compatibleVersions)
+	isAdmitted := func(context.Context) (bool, error) {
 		_, ok := a.member.Member("good")
 		return ok, nil
-	})
-	if err != nil {
+	}
+	if err := wait.PollUntilContextTimeout(t.Context(), 5*time.Millisecond, testTimeout, true, isAdmitted); err != nil {
 		t.Fatalf("the valid member was not admitted: %v", err)
 	}
 

@@ -60,17 +60,24 @@ func NewCipher(label string, keys [][]byte) *Cipher {
 // SetKeys atomically replaces the keys, of which there must be at least one. The first key encrypts, and all keys
 // decrypt. It panics on an invalid AES key size.
 func (c *Cipher) SetKeys(keys [][]byte) {
-	list := make([]cipher.AEAD, len(keys))
+	aeads := make([]cipher.AEAD, len(keys))
 	for i, key := range keys {
-		block, err := aes.NewCipher(key)
-		if err == nil {
-			list[i], err = cipher.NewGCMWithRandomNonce(block)
-		}
+		aead, err := newAEAD(key)
 		if err != nil {
 			panic(fmt.Sprintf("gossip: invalid key of %d bytes: %v", len(key), err))
 		}
+		aeads[i] = aead
 	}
-	c.keys.Store(&list)
+	c.keys.Store(&aeads)
+}
+
+// newAEAD returns AES-GCM for a key. It generates a random nonce for each message, and prepends it to the ciphertext.
+func newAEAD(key []byte) (cipher.AEAD, error) {
+	block, err := aes.NewCipher(key)
+	if err != nil {
+		return nil, err
+	}
+	return cipher.NewGCMWithRandomNonce(block)
 }
 
 // newHeader returns a message header in a buffer of the given capacity.
@@ -80,27 +87,34 @@ func (c *Cipher) newHeader(kind byte, capacity int) []byte {
 	return append(header, c.label[:]...)
 }
 
-// Seal encrypts data with the first key and a random nonce.
+// Seal encrypts data with the first key. The result consists of the header, which is authenticated but not encrypted, a
+// random nonce, the ciphertext and the tag. kind is KindPacket or KindStream.
 func (c *Cipher) Seal(kind byte, data []byte) []byte {
 	header := c.newHeader(kind, len(data)+Overhead)
 	primaryKey := (*c.keys.Load())[0]
 	return primaryKey.Seal(header, nil, data, header)
 }
 
-// Open authenticates and decrypts a message. For a stream, ErrWrongKey can also mean that the peer rejected the local
-// key.
+// Open authenticates and decrypts a message that Seal produced for the same kind, trying each key in turn. It returns
+// ErrWrongLabel for a message from another cluster, and ErrWrongKey if no key fits. On a stream, it also returns these
+// errors if the message is the peer's rejection of the local label or key.
 func (c *Cipher) Open(kind byte, sealed []byte) ([]byte, error) {
-	rejected := kind == KindStream && len(sealed) == headerSize && sealed[0] == kindRejection
-	switch {
-	case !rejected && (len(sealed) < Overhead || sealed[0] != kind):
+	isRejection := kind == KindStream && len(sealed) == headerSize && sealed[0] == kindRejection
+	isEncrypted := len(sealed) >= Overhead && sealed[0] == kind
+	if !isRejection && !isEncrypted {
 		return nil, errUnknownFormat
-	case !bytes.Equal(sealed[1:headerSize], c.label[:]):
-		return nil, ErrWrongLabel
-	case rejected:
-		return nil, ErrWrongKey
 	}
+
+	header, ciphertext := sealed[:headerSize], sealed[headerSize:]
+	if label := header[1:]; !bytes.Equal(label, c.label[:]) {
+		return nil, ErrWrongLabel
+	}
+	if isRejection {
+		return nil, ErrWrongKey // the labels match, so the peer rejected the key
+	}
+
 	for _, key := range *c.keys.Load() {
-		if data, err := key.Open(nil, nil, sealed[headerSize:], sealed[:headerSize]); err == nil {
+		if data, err := key.Open(nil, nil, ciphertext, header); err == nil {
 			return data, nil
 		}
 	}

@@ -5,16 +5,17 @@ import (
 	"testing"
 )
 
-// A message cannot be forged without the key.
+// FuzzOpen verifies that a message cannot be forged without the key. Only one plaintext is ever sealed, so any input that
+// Open accepts must decrypt to it.
 func FuzzOpen(f *testing.F) {
 	c := NewCipher("cluster", nil)
-	known := []byte("known") // must be identical in all fuzz workers, unlike an encoded map
-	f.Add(c.Seal(KindPacket, known))
-	f.Add(c.Seal(KindStream, known))
+	plaintext := []byte("known") // must be identical in all fuzz workers, unlike an encoded map
+	f.Add(c.Seal(KindPacket, plaintext))
+	f.Add(c.Seal(KindStream, plaintext))
 	f.Add(c.newHeader(kindRejection, headerSize))
 	f.Fuzz(func(t *testing.T, message []byte) {
 		for _, kind := range []byte{KindPacket, KindStream} {
-			if data, err := c.Open(kind, message); err == nil && !bytes.Equal(data, known) {
+			if data, err := c.Open(kind, message); err == nil && !bytes.Equal(data, plaintext) {
 				t.Errorf("forged message %x was decrypted: %x", message, data)
 			}
 		}

@@ -35,54 +35,65 @@ const (
 	minMemberSize = 50
 	// maxPacketSize limits a packet, in bytes. memberlist sends at most 1,400.
 	maxPacketSize = 1500
+	// checksumSize is the size in bytes of the checksum in a crcMsg.
+	checksumSize = 4
+	// compoundLengthSize is the size in bytes of each length in a compoundMsg.
+	compoundLengthSize = 2
+)
+
+// MessagePack format bytes, which start each scalar. A fixint is its own value, and a fixstr includes its length.
+const (
+	formatMaxPositiveFixint = 0x7f
+	formatMinFixstr         = 0xa0
+	formatMaxFixstr         = 0xbf
+	formatNil               = 0xc0
+	formatFalse             = 0xc2
+	formatTrue              = 0xc3
+	formatBin8              = 0xc4
+	formatBin32             = 0xc6
+	formatUint8             = 0xcc
+	formatUint64            = 0xcf
+	formatInt8              = 0xd0
+	formatInt64             = 0xd3
+	formatStr8              = 0xd9
+	formatStr32             = 0xdb
+	formatMinNegativeFixint = 0xe0
 )
 
 // errMalformed is returned for messages that the filter rejects.
 var errMalformed = errors.New("malformed message")
 
-// checkPacket validates a decrypted packet. User messages are allowed only on streams.
+// checkPacket returns an error unless a decrypted packet consists of an optional checksum, and either one message or a
+// compound of messages. User messages are allowed only on streams.
 func checkPacket(data []byte) error {
 	r := reader{rest: data}
 	kind := r.readUint(1)
 	if kind == crcMsg {
-		r.readBytes(4) // skip the checksum
+		r.readBytes(checksumSize) // memberlist verifies the checksum
 		kind = r.readUint(1)
 	}
-	if kind != compoundMsg {
+
+	if kind == compoundMsg {
+		r.readCompound()
+	} else {
 		r.readPacketMessage(kind)
-		return r.finish()
-	}
-	// A compound message has a count, a 2-byte length for each inner message, and then the inner messages.
-	count := r.readUint(1)
-	lengths := reader{rest: r.readBytes(2 * count)}
-	for len(lengths.rest) > 0 && r.err == nil {
-		body := r.readBytes(lengths.readUint(2))
-		inner := reader{rest: body, err: r.err}
-		inner.readPacketMessage(inner.readUint(1))
-		r.err = inner.finish()
 	}
 	return r.finish()
 }
 
-// checkStream validates a decrypted stream message.
+// checkStream returns an error unless a decrypted stream message has a type that is used on streams, and contains exactly
+// the data that its header announces.
 func checkStream(data []byte) error {
 	r := reader{rest: data}
 	kind := r.readUint(1)
 	header := r.readMap()
 	switch kind {
 	case pingMsg, ackMsg, errMsg:
+		// The map is the whole message.
 	case pushPullMsg:
-		if header.nodes > uint64(len(r.rest))/minMemberSize {
-			r.fail() // memberlist preallocates this many members
-		}
-		for i := uint64(0); i < header.nodes && r.err == nil; i++ {
-			r.readMap()
-		}
-		if header.userState > 0 {
-			r.fail()
-		}
+		r.readPushPull(header)
 	case userMsg:
-		r.readBytes(header.userMsg)
+		r.readBytes(header.userMsgLen)
 	default:
 		r.fail()
 	}
@@ -109,6 +120,7 @@ func (r *reader) finish() error {
 	return r.err
 }
 
+// readBytes consumes and returns the next n bytes, without copying them. If fewer remain, it fails and returns nil.
 func (r *reader) readBytes(n uint64) []byte {
 	if n > uint64(len(r.rest)) {
 		r.fail()
@@ -127,7 +139,41 @@ func (r *reader) readUint(size uint64) (n uint64) {
 	return n
 }
 
-// readPacketMessage reads the body of a message of the given type.
+// readCompound consumes the body of a compound message: a count, the length of each inner message, and then the inner
+// messages. Each of them must fill its length exactly.
+func (r *reader) readCompound() {
+	count := r.readUint(1)
+	lengths := reader{rest: r.readBytes(count * compoundLengthSize)}
+	for len(lengths.rest) > 0 && r.err == nil {
+		length := lengths.readUint(compoundLengthSize)
+		body := r.readBytes(length)
+
+		inner := reader{rest: body, err: r.err}
+		kind := inner.readUint(1)
+		inner.readPacketMessage(kind)
+		r.err = inner.finish()
+	}
+}
+
+// readPushPull consumes the members that follow the header of a push/pull, memberlist's exchange of all members.
+func (r *reader) readPushPull(header streamHeader) {
+	// memberlist preallocates the announced number of members, so that number must be plausible for the message's size.
+	maxMembers := uint64(len(r.rest)) / minMemberSize
+	if header.nodes > maxMembers {
+		r.fail()
+	}
+	for i := uint64(0); i < header.nodes && r.err == nil; i++ {
+		r.readMap()
+	}
+
+	// Agents never send user state.
+	if header.userStateLen > 0 {
+		r.fail()
+	}
+}
+
+// readPacketMessage consumes the body of a message of the given type. It fails unless the type is one of the probe and
+// membership messages, whose body is a single map.
 func (r *reader) readPacketMessage(kind uint64) {
 	switch kind {
 	case pingMsg, indirectPingMsg, ackMsg, suspectMsg, aliveMsg, deadMsg, nackMsg:
@@ -138,10 +184,15 @@ func (r *reader) readPacketMessage(kind uint64) {
 }
 
 // streamHeader holds the header fields from which memberlist sizes its allocations.
-type streamHeader struct{ nodes, userState, userMsg uint64 }
+type streamHeader struct {
+	nodes        uint64 // members in a push/pull
+	userStateLen uint64 // bytes of user state in a push/pull
+	userMsgLen   uint64 // bytes of payload in a user message
+}
 
-// readMap reads a MessagePack fixmap (github.com/msgpack/msgpack/blob/master/spec.md) and rejects duplicate keys. It is
-// on the hot path and must not allocate.
+// readMap consumes a MessagePack fixmap (github.com/msgpack/msgpack/blob/master/spec.md) of scalars, and returns the
+// streamHeader fields that it contains. It fails on a duplicate key, and on a key or value above maxFieldSize. It is on
+// the hot path and must not allocate.
 func (r *reader) readMap() (header streamHeader) {
 	// The first byte of a fixmap is 0x80 plus the number of fields, which is at most 15.
 	const fixmapPrefix, maxFields = 0x80, 0x0f
@@ -150,6 +201,7 @@ func (r *reader) readMap() (header streamHeader) {
 		r.fail()
 	}
 	fieldCount := firstByte & maxFields
+
 	var names [maxFields][]byte
 	for i := uint64(0); i < fieldCount && r.err == nil; i++ {
 		name, _ := r.readScalar()
@@ -159,36 +211,48 @@ func (r *reader) readMap() (header streamHeader) {
 			r.fail()
 		}
 		names[i] = name
+
 		switch string(name) {
 		case "Nodes":
 			header.nodes = number
 		case "UserStateLen":
-			header.userState = number
+			header.userStateLen = number
 		case "UserMsgLen":
-			header.userMsg = number
+			header.userMsgLen = number
 		}
 	}
 	return header
 }
 
-// readScalar reads a MessagePack scalar. It rejects arrays, maps, floats and extensions.
+// readScalar consumes a MessagePack scalar. It returns a string or binary value as data, and an integer as number, with
+// the bits of a signed one read as unsigned. Nil, booleans and negative fixints yield neither. It fails on arrays, maps,
+// floats and extensions.
 func (r *reader) readScalar() (data []byte, number uint64) {
-	switch kind := r.readUint(1); {
-	case kind <= 0x7f: // positive fixint
-		return nil, kind
-	case kind >= 0xa0 && kind <= 0xbf: // fixstr
-		return r.readBytes(kind & 0x1f), 0
-	case kind == 0xc0, kind == 0xc2, kind == 0xc3, kind >= 0xe0: // nil, false, true, negative fixint
+	format := r.readUint(1)
+	switch {
+	case format <= formatMaxPositiveFixint:
+		return nil, format
+	case format >= formatMinFixstr && format <= formatMaxFixstr:
+		return r.readBytes(format - formatMinFixstr), 0
+	case format == formatNil, format == formatFalse, format == formatTrue, format >= formatMinNegativeFixint:
 		return nil, 0
-	case kind >= 0xc4 && kind <= 0xc6: // bin 8, 16, 32
-		return r.readBytes(r.readUint(1 << (kind - 0xc4))), 0
-	case kind >= 0xcc && kind <= 0xcf: // uint 8, 16, 32, 64
-		return nil, r.readUint(1 << (kind - 0xcc))
-	case kind >= 0xd0 && kind <= 0xd3: // int 8, 16, 32, 64
-		return nil, r.readUint(1 << (kind - 0xd0))
-	case kind >= 0xd9 && kind <= 0xdb: // str 8, 16, 32
-		return r.readBytes(r.readUint(1 << (kind - 0xd9))), 0
+	case format >= formatBin8 && format <= formatBin32:
+		length := r.readSizedUint(format, formatBin8)
+		return r.readBytes(length), 0
+	case format >= formatUint8 && format <= formatUint64:
+		return nil, r.readSizedUint(format, formatUint8)
+	case format >= formatInt8 && format <= formatInt64:
+		return nil, r.readSizedUint(format, formatInt8)
+	case format >= formatStr8 && format <= formatStr32:
+		length := r.readSizedUint(format, formatStr8)
+		return r.readBytes(length), 0
 	}
 	r.fail()
 	return nil, 0
+}
+
+// readSizedUint reads the integer that follows a MessagePack format byte. The formats of one type are consecutive, and the
+// integer doubles in size with each of them, starting from one byte at oneByteFormat.
+func (r *reader) readSizedUint(format, oneByteFormat uint64) uint64 {
+	return r.readUint(1 << (format - oneByteFormat))
 }

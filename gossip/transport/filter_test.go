@@ -3,20 +3,21 @@ package transport
 import (
 	"bytes"
 	"encoding/binary"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/hashicorp/go-msgpack/v2/codec"
 )
 
-// encodeMessage returns a message in memberlist's wire format.
+// encodeMessage returns a message in memberlist's wire format: the type byte, followed by the fields as a MessagePack map.
 func encodeMessage(kind byte, fields map[string]any) []byte {
 	var data []byte
 	codec.NewEncoderBytes(&data, &codec.MsgpackHandle{}).MustEncode(fields)
 	return append([]byte{kind}, data...)
 }
 
-// encodeCompound returns a compound message.
+// encodeCompound packs messages into one compound message: the type byte, their count, their lengths, and their bytes.
 func encodeCompound(messages ...[]byte) []byte {
 	data := []byte{compoundMsg, byte(len(messages))}
 	for _, message := range messages {
@@ -25,8 +26,11 @@ func encodeCompound(messages ...[]byte) []byte {
 	return append(data, bytes.Join(messages, nil)...)
 }
 
+// compressMsg is memberlist's type for compressed messages, which the filter rejects.
+const compressMsg = 9
+
 var (
-	compressedMessage = encodeMessage(9, map[string]any{"Algo": 0, "Buf": make([]byte, 100)})
+	compressedMessage = encodeMessage(compressMsg, map[string]any{"Algo": 0, "Buf": make([]byte, 100)})
 	// Members in a push/pull have no type byte.
 	memberState = encodeMessage(0, map[string]any{
 		"Name": "b", "Addr": []byte{10, 0, 0, 3}, "Port": 1, "Incarnation": 1, "State": 0, "Meta": []byte{1},
@@ -35,51 +39,68 @@ var (
 	pingMessage = encodeMessage(pingMsg, map[string]any{"SeqNo": 1, "Node": "a"})
 )
 
+// TestCheckMessages verifies which messages the filter accepts as a packet, and which on a stream.
 func TestCheckMessages(t *testing.T) {
-	pushPull := func(fields map[string]any) []byte { return encodeMessage(pushPullMsg, fields) }
-	nested := encodeMessage(ackMsg, map[string]any{"SeqNo": 1, "More": []int{1}})
-	huge := []byte{pingMsg, 0x81, 0xdb, 0xff, 0xff, 0xff, 0xff} // a map whose first key claims to be a 4 GB string
-	for _, test := range []struct {
-		name    string
-		data    []byte
-		validAs string // "packet", "stream", both or neither
+	// The first bytes of MessagePack maps with 0, 1 and 2 fields.
+	const emptyMap, oneFieldMap, twoFieldMap = 0x80, 0x81, 0x82
+	checksum := []byte{crcMsg, 1, 2, 3, 4} // the filter does not verify its value
+	pushPull := func(header map[string]any, members ...byte) []byte {
+		return append(encodeMessage(pushPullMsg, header), members...)
+	}
+
+	tests := []struct {
+		name        string
+		data        []byte
+		validPacket bool
+		validStream bool
 	}{
-		{"ping", pingMessage, "packet stream"},
-		{"ping with checksum", append([]byte{crcMsg, 1, 2, 3, 4}, pingMessage...), "packet"},
-		{"compound", encodeCompound(pingMessage, pingMessage), "packet"},
-		{"empty compound", encodeCompound(), "packet"},
-		{"push/pull", append(pushPull(map[string]any{"Nodes": 1, "UserStateLen": 0, "Join": true}), memberState...),
-			"stream"},
-		{"1,000 empty members", append(pushPull(map[string]any{"Nodes": 1000}), bytes.Repeat([]byte{0x80}, 1000)...),
-			""},
-		{"60 KB name", encodeMessage(aliveMsg, map[string]any{"Node": strings.Repeat("a", 60_000)}), ""},
-		{"user message", append(encodeMessage(userMsg, map[string]any{"UserMsgLen": 2}), "{}"...), "stream"},
-		{"empty", nil, ""},
-		{"empty, with a checksum", []byte{crcMsg, 1, 2, 3, 4}, ""},
-		{"compressed", compressedMessage, ""},
-		{"compressed message in compound", encodeCompound(pingMessage, compressedMessage), ""},
-		{"nested compound", encodeCompound(encodeCompound(pingMessage)), ""},
-		{"empty message in compound", encodeCompound(pingMessage, nil), ""},
-		{"truncated compound", encodeCompound(pingMessage, pingMessage)[:10], ""},
-		{"truncated ping", pingMessage[:len(pingMessage)-1], ""},
-		{"trailing data", append(bytes.Clone(pingMessage), 0), ""},
-		{"array field", nested, ""},
-		{"4 GB string", huge, ""},
-		{"duplicate field", append([]byte{pingMsg, 0x82}, "\xa1a\x01\xa1a\x01"...), ""},
-		{"inflated member count", pushPull(map[string]any{"Nodes": 1 << 20}), ""},
-		{"user state", pushPull(map[string]any{"Nodes": 0, "UserStateLen": 20 << 20}), ""},
-		{"inflated user message length", encodeMessage(userMsg, map[string]any{"UserMsgLen": 20 << 20}), ""},
-	} {
+		{name: "ping", data: pingMessage, validPacket: true, validStream: true},
+		{name: "ping with checksum", data: slices.Concat(checksum, pingMessage), validPacket: true},
+		{name: "compound", data: encodeCompound(pingMessage, pingMessage), validPacket: true},
+		{name: "empty compound", data: encodeCompound(), validPacket: true},
+		{
+			name:        "push/pull",
+			data:        pushPull(map[string]any{"Nodes": 1, "UserStateLen": 0, "Join": true}, memberState...),
+			validStream: true,
+		},
+		{
+			name:        "user message",
+			data:        append(encodeMessage(userMsg, map[string]any{"UserMsgLen": 2}), "{}"...),
+			validStream: true,
+		},
+
+		// The remaining messages are invalid both as a packet and on a stream.
+		{name: "1,000 empty members", data: pushPull(map[string]any{"Nodes": 1000}, bytes.Repeat([]byte{emptyMap}, 1000)...)},
+		{name: "60 KB name", data: encodeMessage(aliveMsg, map[string]any{"Node": strings.Repeat("a", 60_000)})},
+		{name: "empty", data: nil},
+		{name: "empty, with a checksum", data: checksum},
+		{name: "compressed", data: compressedMessage},
+		{name: "compressed message in compound", data: encodeCompound(pingMessage, compressedMessage)},
+		{name: "nested compound", data: encodeCompound(encodeCompound(pingMessage))},
+		{name: "empty message in compound", data: encodeCompound(pingMessage, nil)},
+		{name: "truncated compound", data: encodeCompound(pingMessage, pingMessage)[:10]},
+		{name: "truncated ping", data: pingMessage[:len(pingMessage)-1]},
+		{name: "trailing data", data: append(bytes.Clone(pingMessage), 0)},
+		{name: "array field", data: encodeMessage(ackMsg, map[string]any{"SeqNo": 1, "More": []int{1}})},
+		{name: "4 GB string", data: []byte{pingMsg, oneFieldMap, formatStr32, 0xff, 0xff, 0xff, 0xff}},
+		{name: "duplicate field", data: append([]byte{pingMsg, twoFieldMap}, "\xa1a\x01\xa1a\x01"...)}, // {"a": 1, "a": 1}
+		{name: "inflated member count", data: pushPull(map[string]any{"Nodes": 1 << 20})},
+		{name: "user state", data: pushPull(map[string]any{"Nodes": 0, "UserStateLen": 20 << 20})},
+		{name: "inflated user message length", data: encodeMessage(userMsg, map[string]any{"UserMsgLen": 20 << 20})},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			packet, stream := checkPacket(test.data), checkStream(test.data)
-			if (packet == nil) != strings.Contains(test.validAs, "packet") ||
-				(stream == nil) != strings.Contains(test.validAs, "stream") {
-				t.Errorf("packet: %v, stream: %v; want valid in %q", packet, stream, test.validAs)
+			if err := checkPacket(test.data); (err == nil) != test.validPacket {
+				t.Errorf("checkPacket returned %v, want valid = %t", err, test.validPacket)
+			}
+			if err := checkStream(test.data); (err == nil) != test.validStream {
+				t.Errorf("checkStream returned %v, want valid = %t", err, test.validStream)
 			}
 		})
 	}
 }
 
+// fuzzSeeds is the seed corpus of FuzzPacket and FuzzStream, with examples of the common message types.
 var fuzzSeeds = [][]byte{
 	nil, pingMessage, compressedMessage, encodeCompound(pingMessage, pingMessage),
 	encodeMessage(indirectPingMsg, map[string]any{"SeqNo": 1, "Target": []byte{10, 0, 0, 2}, "Port": 7947, "Node": "b", "Nack": true}),
@@ -93,10 +114,13 @@ var fuzzSeeds = [][]byte{
 	append(encodeMessage(userMsg, map[string]any{"UserMsgLen": 2}), "{}"...),
 }
 
-// The filter runs for every gossip message, and for every member in a push/pull.
+// TestFilterDoesNotAllocate verifies that valid messages are checked without allocating. The filter runs for every gossip
+// message, and for every member in a push/pull.
 func TestFilterDoesNotAllocate(t *testing.T) {
-	packet := encodeCompound(pingMessage, append([]byte{aliveMsg}, memberState...))
+	aliveMessage := append([]byte{aliveMsg}, memberState...)
+	packet := encodeCompound(pingMessage, aliveMessage)
 	stream := append(encodeMessage(pushPullMsg, map[string]any{"Nodes": 1}), memberState...)
+
 	allocs := testing.AllocsPerRun(100, func() {
 		if checkPacket(packet) != nil || checkStream(stream) != nil {
 			t.Fatal("a valid message was rejected")

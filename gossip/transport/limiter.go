@@ -43,13 +43,14 @@ func newStreamLimiter(capacity, hostShare int) *streamLimiter {
 	return l
 }
 
-// admit reserves bytes for a new stream. It may block or evict other streams. If the limiter is closed, it closes conn
-// and returns nil.
+// admit starts tracking a new connection and reserves bytes for it. It may block or evict other streams. If the limiter
+// is closed, it closes conn and returns nil.
 func (l *streamLimiter) admit(conn net.Conn, bytes int) *inboundStream {
 	s := &inboundStream{Conn: conn, limiter: l, host: conn.RemoteAddr().String()}
 	if host, _, err := net.SplitHostPort(s.host); err == nil {
 		s.host = host
 	}
+
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.streams = append(l.streams, s)
@@ -68,25 +69,20 @@ func (s *inboundStream) grow(bytes int) bool {
 }
 
 // reserveLocked reserves bytes for s, evicting other streams or waiting until they fit. It returns false if s or the
-// limiter was closed. The caller must hold l.mu.
+// limiter was closed, in which case s is closed. The caller must hold l.mu, which is released while waiting.
 func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	for !s.closed && !l.closed && l.used+bytes > l.capacity {
 		victim, delay := l.selectVictimLocked(s)
 		switch {
-		case victim == nil:
+		case victim == nil: // no stream can be evicted, so wait for one to be closed
 			l.freed.Wait()
-		case delay > 0:
-			timer := time.AfterFunc(delay, func() {
-				l.mu.Lock()
-				defer l.mu.Unlock()
-				l.freed.Broadcast()
-			})
-			l.freed.Wait()
-			timer.Stop()
+		case delay > 0: // the victim still has time to authenticate
+			l.waitForCapacityLocked(delay)
 		default:
 			_ = l.removeLocked(victim)
 		}
 	}
+
 	if l.closed {
 		_ = l.removeLocked(s)
 	}
@@ -98,28 +94,53 @@ func (l *streamLimiter) reserveLocked(s *inboundStream, bytes int) bool {
 	return true
 }
 
-// selectVictimLocked returns the next stream to evict, or nil, and how long to wait before evicting it. The caller must hold
-// l.mu.
-func (l *streamLimiter) selectVictimLocked(except *inboundStream) (victim *inboundStream, delay time.Duration) {
-	usage := make(map[string]int)
+// waitForCapacityLocked waits until l.freed is signaled, for at most timeout. It may return without any capacity having
+// been freed. The caller must hold l.mu, which is released while waiting.
+func (l *streamLimiter) waitForCapacityLocked(timeout time.Duration) {
+	// sync.Cond has no timeout, so a timer signals it instead.
+	timer := time.AfterFunc(timeout, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.freed.Broadcast()
+	})
+	defer timer.Stop()
+	l.freed.Wait()
+}
+
+// selectVictimLocked returns the stream to evict to make room for requester, or nil if there is none. The victim is the
+// oldest unauthenticated stream of the host whose unauthenticated streams reserve the most bytes. If that host is within
+// hostShare, delay is the rest of the victim's evictionDelay. If delay is not positive, the victim can be evicted at once.
+// The caller must hold l.mu.
+func (l *streamLimiter) selectVictimLocked(requester *inboundStream) (victim *inboundStream, delay time.Duration) {
+	isEvictable := func(s *inboundStream) bool {
+		return !s.authenticated && s != requester && s.reserved > 0
+	}
+
+	bytesByHost := make(map[string]int)
 	for _, s := range l.streams {
-		if !s.authenticated && s != except {
-			usage[s.host] += s.reserved
+		if isEvictable(s) {
+			bytesByHost[s.host] += s.reserved
 		}
 	}
+
+	// The streams are ordered by age, so the oldest one wins a tie.
 	for _, s := range l.streams {
-		evictable := !s.authenticated && s != except && s.reserved > 0
-		if evictable && (victim == nil || usage[s.host] > usage[victim.host]) {
+		if !isEvictable(s) {
+			continue
+		}
+		if victim == nil || bytesByHost[s.host] > bytesByHost[victim.host] {
 			victim = s
 		}
 	}
-	if victim != nil && usage[victim.host] <= l.hostShare {
-		delay = evictionDelay - time.Since(victim.admitted)
+
+	if victim == nil || bytesByHost[victim.host] > l.hostShare {
+		return victim, 0
 	}
-	return victim, delay
+	return victim, evictionDelay - time.Since(victim.admitted)
 }
 
-// removeLocked closes a stream and releases its bytes. The caller must hold l.mu.
+// removeLocked closes a stream, releases its bytes, and wakes the streams that wait for capacity. It does nothing if the
+// stream is already closed. The caller must hold l.mu.
 func (l *streamLimiter) removeLocked(s *inboundStream) error {
 	if s.closed {
 		return nil
@@ -151,7 +172,7 @@ func (l *streamLimiter) close() {
 	defer l.mu.Unlock()
 	l.closed = true
 	for len(l.streams) > 0 {
-		_ = l.removeLocked(l.streams[0])
+		_ = l.removeLocked(l.streams[0]) // shrinks l.streams
 	}
 	l.freed.Broadcast()
 }

@@ -7,41 +7,65 @@ import (
 	"testing"
 )
 
-// Under random operations, usage stays within capacity and no authenticated stream is evicted.
+// TestStreamLimiter applies random operations to a limiter. After each, it verifies that the limiter's usage is accurate
+// and within its capacity, and that no authenticated stream was evicted.
 func TestStreamLimiter(t *testing.T) {
-	r := rand.New(rand.NewPCG(1, 2))
-	limiter := newStreamLimiter(100, 0)
-	var streams, authenticated []*inboundStream
+	const (
+		capacity = 100
+		hosts    = 5
+		// With no share per host, streams are evicted without delay.
+		noHostShare = 0
+		// These two limits keep the streams that cannot be evicted small. The test has one goroutine, so it would hang
+		// if the limiter had to wait for capacity.
+		maxAuthenticated = 2
+		largeStream      = 30
+	)
+	random := rand.New(rand.NewPCG(1, 2))
+	limiter := newStreamLimiter(capacity, noHostShare)
+	var streams []*inboundStream       // all that were admitted, including closed ones
+	var authenticated []*inboundStream // those that must still be open, oldest first
+
 	for range 20_000 {
-		switch n := r.IntN(10); {
-		case n < 5:
-			streams = append(streams, limiter.admit(fakeConn{host: byte(r.IntN(5))}, 1+r.IntN(10)))
-		case n < 8 && len(streams) > 0:
-			if stream := streams[r.IntN(len(streams))]; !stream.authenticated && stream.reserved < 30 {
-				stream.grow(r.IntN(10))
+		switch roll := random.IntN(10); {
+		case roll < 5: // 50%: admit a stream
+			conn := fakeConn{host: byte(random.IntN(hosts))}
+			streams = append(streams, limiter.admit(conn, 1+random.IntN(10)))
+		case roll < 8 && len(streams) > 0: // 30%: grow a stream
+			stream := streams[random.IntN(len(streams))]
+			if !stream.authenticated && stream.reserved < largeStream {
+				stream.grow(random.IntN(10))
 			}
-		case n < 9 && len(streams) > 0:
-			if stream := streams[r.IntN(len(streams))]; !stream.closed && len(authenticated) < 2 && stream.reserved < 30 {
+		case roll < 9 && len(streams) > 0: // 10%: authenticate a stream
+			stream := streams[random.IntN(len(streams))]
+			if !stream.closed && len(authenticated) < maxAuthenticated && stream.reserved < largeStream {
 				stream.markAuthenticated()
 				authenticated = append(authenticated, stream)
 			}
-		case len(authenticated) > 0:
+		case len(authenticated) > 0: // 10%: close the oldest authenticated stream
 			authenticated[0].Close()
 			authenticated = authenticated[1:]
 		}
-		used := 0
-		for _, s := range limiter.streams {
-			used += s.reserved
-		}
-		if used != limiter.used || used > limiter.capacity {
-			t.Fatalf("streams reserve %d bytes, limiter counts %d, capacity is %d", used, limiter.used, limiter.capacity)
-		}
-		if slices.ContainsFunc(authenticated, func(s *inboundStream) bool { return s.closed }) {
-			t.Fatal("an authenticated stream was evicted")
-		}
+		checkLimiterInvariants(t, limiter, authenticated)
 	}
 }
 
+// checkLimiterInvariants verifies that the limiter's usage equals the sum of its streams' reservations and is within its
+// capacity, and that the authenticated streams are still open.
+func checkLimiterInvariants(t *testing.T, limiter *streamLimiter, authenticated []*inboundStream) {
+	t.Helper()
+	reserved := 0
+	for _, stream := range limiter.streams {
+		reserved += stream.reserved
+	}
+	if reserved != limiter.used || reserved > limiter.capacity {
+		t.Fatalf("streams reserve %d bytes, limiter counts %d, capacity is %d", reserved, limiter.used, limiter.capacity)
+	}
+	if slices.ContainsFunc(authenticated, func(s *inboundStream) bool { return s.closed }) {
+		t.Fatal("an authenticated stream was evicted")
+	}
+}
+
+// fakeConn is a connection from 10.0.0.<host> that supports only RemoteAddr and Close.
 type fakeConn struct {
 	net.Conn
 	host byte

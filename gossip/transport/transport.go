@@ -90,18 +90,13 @@ func (t *Transport) Shutdown() error {
 	return err
 }
 
+// receivePackets decrypts the inner transport's packets, passes the valid ones to memberlist, and reports the rest to
+// onReject. It runs until the inner transport has shut down, and discards packets once Shutdown has started.
 func (t *Transport) receivePackets() {
 	for {
 		select {
 		case packet := <-t.NodeAwareTransport.PacketCh():
-			var data []byte
-			err := errMalformed
-			if len(packet.Buf) <= maxPacketSize {
-				data, err = t.cipher.Open(KindPacket, packet.Buf)
-			}
-			if err == nil {
-				err = checkPacket(data)
-			}
+			data, err := t.openPacket(packet.Buf)
 			if err != nil {
 				t.onReject(packet.From, err)
 				continue
@@ -116,11 +111,29 @@ func (t *Transport) receivePackets() {
 	}
 }
 
+// openPacket returns the plaintext of a packet. It fails if the packet is too large, not authentic, or malformed.
+func (t *Transport) openPacket(sealed []byte) ([]byte, error) {
+	if len(sealed) > maxPacketSize {
+		return nil, errMalformed
+	}
+	data, err := t.cipher.Open(KindPacket, sealed)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkPacket(data); err != nil {
+		return nil, err
+	}
+	return data, nil
+}
+
+// acceptStreams starts a goroutine for each inbound stream, until the inner transport has shut down. While the limiter is
+// full it accepts no further streams, which applies backpressure to the peers.
 func (t *Transport) acceptStreams() {
 	for {
 		select {
 		case conn := <-t.NodeAwareTransport.StreamCh():
-			if stream := t.limiter.admit(conn, streamCost); stream != nil {
+			stream := t.limiter.admit(conn, streamCost)
+			if stream != nil { // nil if the limiter has closed conn
 				t.workers.Go(func() { t.handleStream(stream) })
 			}
 		case <-t.innerStopped:
@@ -129,36 +142,41 @@ func (t *Transport) acceptStreams() {
 	}
 }
 
-// handleStream reads and validates the request of an inbound stream, and passes the stream to memberlist.
+// handleStream reads and validates the request of an inbound stream, and passes the stream to memberlist, which then
+// owns it. It closes the stream instead if the request is invalid or the transport is shutting down.
 func (t *Transport) handleStream(stream *inboundStream) {
-	data, err := t.readRequest(stream)
-	if err == nil {
-		conn := &encryptedConn{Conn: stream, transport: t, unread: data, received: true}
-		if data[0] == pushPullMsg {
-			select {
-			case t.pushPulls <- struct{}{}:
-				conn.onClose = sync.OnceFunc(func() { <-t.pushPulls })
-			case <-t.stopping:
-			}
-		}
+	request, err := t.readRequest(stream)
+	if err != nil {
+		t.reportRejected(stream.RemoteAddr(), err)
+		stream.Close()
+		return
+	}
+	conn := &encryptedConn{Conn: stream, transport: t, unread: request, received: true}
+
+	// The response to a push/pull lists all members, so only a few are served at a time.
+	if messageType := request[0]; messageType == pushPullMsg {
 		select {
-		case t.streams <- conn:
-			return
+		case t.pushPulls <- struct{}{}:
+			conn.onClose = sync.OnceFunc(func() { <-t.pushPulls })
 		case <-t.stopping:
-			conn.Close()
 		}
 	}
-	t.reportRejected(stream.RemoteAddr(), err)
-	stream.Close()
+
+	select {
+	case t.streams <- conn:
+	case <-t.stopping:
+		conn.Close()
+	}
 }
 
-// reportRejected calls onReject unless err is nil, an EOF or a network error.
+// reportRejected passes the error of a failed read to onReject. It skips EOFs and network errors, which mean that the
+// connection broke, not that the peer sent an invalid message.
 func (t *Transport) reportRejected(from net.Addr, err error) {
 	var netErr net.Error
-	isEOF := errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
-	if err != nil && !isEOF && !errors.As(err, &netErr) {
-		t.onReject(from, err)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, &netErr) {
+		return
 	}
+	t.onReject(from, err)
 }
 
 // readRequest reads, authenticates and validates the message of an inbound stream. If the key or label does not match,
@@ -167,14 +185,17 @@ func (t *Transport) readRequest(stream *inboundStream) ([]byte, error) {
 	if err := stream.SetDeadline(time.Now().Add(readTimeout)); err != nil {
 		return nil, err
 	}
+
 	data, err := t.readMessage(stream, stream.grow)
 	if errors.Is(err, ErrWrongKey) || errors.Is(err, ErrWrongLabel) {
 		// Best effort: this lets the peer report the mismatch.
-		_, _ = stream.Write(encodeFrame(t.cipher.newHeader(kindRejection, headerSize)))
+		rejection := t.cipher.newHeader(kindRejection, headerSize)
+		_, _ = stream.Write(encodeFrame(rejection))
 	}
 	if err != nil {
 		return nil, err
 	}
+
 	stream.markAuthenticated()
 	return data, checkStream(data)
 }
@@ -186,7 +207,8 @@ func encodeFrame(message []byte) []byte {
 	return append(frame, message...)
 }
 
-// readMessage reads and decrypts one frame. It calls reserve before it buffers a large message.
+// readMessage reads one length-prefixed message and decrypts it. Before it buffers a message above smallMessageSize, it
+// calls reserve with the memory that it needs, and returns net.ErrClosed if reserve returns false.
 func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) ([]byte, error) {
 	var length [frameHeaderSize]byte
 	if _, err := io.ReadFull(stream, length[:]); err != nil {
@@ -196,9 +218,14 @@ func (t *Transport) readMessage(stream io.Reader, reserve func(bytes int) bool) 
 	if size > MaxStreamMessageSize {
 		return nil, errUnknownFormat
 	}
-	if size > smallMessageSize && !reserve(2*int(size)) { // ciphertext and plaintext
-		return nil, net.ErrClosed
+
+	if size > smallMessageSize {
+		reserved := reserve(2 * int(size)) // the ciphertext and the plaintext are in memory at the same time
+		if !reserved {
+			return nil, net.ErrClosed
+		}
 	}
+
 	// The buffer grows with the bytes received, not with the untrusted length prefix.
 	message, err := io.ReadAll(io.LimitReader(stream, int64(size)))
 	if err != nil {
@@ -216,8 +243,8 @@ func (t *Transport) WriteTo(data []byte, address string) (time.Time, error) {
 }
 
 // WriteToAddress encrypts and sends a packet.
-func (t *Transport) WriteToAddress(data []byte, a memberlist.Address) (time.Time, error) {
-	return t.NodeAwareTransport.WriteToAddress(t.cipher.Seal(KindPacket, data), a)
+func (t *Transport) WriteToAddress(data []byte, address memberlist.Address) (time.Time, error) {
+	return t.NodeAwareTransport.WriteToAddress(t.cipher.Seal(KindPacket, data), address)
 }
 
 // DialTimeout opens an encrypted stream.
@@ -226,8 +253,8 @@ func (t *Transport) DialTimeout(address string, timeout time.Duration) (net.Conn
 }
 
 // DialAddressTimeout opens an encrypted stream.
-func (t *Transport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	conn, err := t.NodeAwareTransport.DialAddressTimeout(a, timeout)
+func (t *Transport) DialAddressTimeout(address memberlist.Address, timeout time.Duration) (net.Conn, error) {
+	conn, err := t.NodeAwareTransport.DialAddressTimeout(address, timeout)
 	if err != nil {
 		return nil, err
 	}
@@ -243,6 +270,7 @@ type encryptedConn struct {
 	onClose   func() // optional
 }
 
+// Close calls onClose, if it is set, and closes the connection.
 func (c *encryptedConn) Close() error {
 	if c.onClose != nil {
 		c.onClose()
@@ -250,34 +278,46 @@ func (c *encryptedConn) Close() error {
 	return c.Conn.Close()
 }
 
+// Write encrypts data and sends it as one length-prefixed message. It returns the number of plaintext bytes written, and
+// fails without sending anything if the peer would reject the message as too large.
 func (c *encryptedConn) Write(data []byte) (int, error) {
-	message := encodeFrame(c.transport.cipher.Seal(KindStream, data))
-	if len(message)-frameHeaderSize > MaxStreamMessageSize {
+	sealed := c.transport.cipher.Seal(KindStream, data)
+	if len(sealed) > MaxStreamMessageSize {
 		return 0, fmt.Errorf("message of %d bytes exceeds the limit of %d", len(data), MaxStreamMessageSize-Overhead)
 	}
-	if _, err := c.Conn.Write(message); err != nil {
+	if _, err := c.Conn.Write(encodeFrame(sealed)); err != nil {
 		return 0, err
 	}
 	return len(data), nil
 }
 
+// Read returns the plaintext of the peer's only message, followed by io.EOF. On an inbound stream, that message has
+// already been received. On an outbound stream, the first call waits for it.
 func (c *encryptedConn) Read(data []byte) (int, error) {
-	if len(c.unread) == 0 {
-		if c.received {
-			return 0, io.EOF
-		}
+	if !c.received {
 		c.received = true
-		plaintext, err := c.transport.readMessage(c.Conn, func(int) bool { return true })
-		if err == nil {
-			err = checkStream(plaintext)
-		}
+		response, err := c.readResponse()
 		if err != nil {
 			c.transport.reportRejected(c.RemoteAddr(), err)
 			return 0, err
 		}
-		c.unread = plaintext
+		c.unread = response
+	}
+
+	if len(c.unread) == 0 {
+		return 0, io.EOF
 	}
 	n := copy(data, c.unread)
 	c.unread = c.unread[n:]
 	return n, nil
+}
+
+// readResponse reads, authenticates and validates the peer's message on an outbound stream.
+func (c *encryptedConn) readResponse() ([]byte, error) {
+	unlimited := func(int) bool { return true } // the limiter covers only inbound streams
+	response, err := c.transport.readMessage(c.Conn, unlimited)
+	if err != nil {
+		return nil, err
+	}
+	return response, checkStream(response)
 }

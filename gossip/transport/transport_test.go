@@ -19,13 +19,16 @@ func (l fakeListener) PacketCh() <-chan *memberlist.Packet { return nil }
 func (l fakeListener) StreamCh() <-chan net.Conn           { return l.streams }
 func (l fakeListener) Shutdown() error                     { return nil }
 
-// connect opens a stream from the IP with the given index, and blocks until it is accepted.
+// connect opens a stream from a distinct IP for each host number, and returns the client's end. It blocks until the
+// stream is accepted.
 func (l fakeListener) connect(host int) net.Conn {
 	client, server := net.Pipe()
-	l.streams <- addressedConn{server, &net.TCPAddr{IP: net.IPv4(10, 0, byte(host>>8), byte(host)), Port: 1}}
+	ip := net.IPv4(10, 0, byte(host>>8), byte(host))
+	l.streams <- addressedConn{Conn: server, remote: &net.TCPAddr{IP: ip, Port: 1}}
 	return client
 }
 
+// addressedConn overrides the remote address of a connection, which is the same for every net.Pipe.
 type addressedConn struct {
 	net.Conn
 	remote net.Addr
@@ -33,23 +36,26 @@ type addressedConn struct {
 
 func (c addressedConn) RemoteAddr() net.Addr { return c.remote }
 
-// No stream is evicted if thousands of hosts connect at once and send their requests shortly afterwards. This happens
-// during a mass shutdown, when all agents call the same owner.
+// TestBurstFromManyHostsIsNotEvicted verifies that every request arrives if thousands of hosts connect at once and send
+// their requests shortly afterward. This happens during a mass shutdown, when all agents call the same owner.
 func TestBurstFromManyHostsIsNotEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const hosts = 3000
+		const hosts = 3000 // about three times the streams that fit in maxInboundBytes
 		listener := fakeListener{streams: make(chan net.Conn)}
-		c := NewCipher("cluster", nil)
-		server := New(listener, c, func(net.Addr, error) {})
+		cipher := NewCipher("cluster", nil)
+		server := New(listener, cipher, func(net.Addr, error) {})
 		defer server.Shutdown()
+
 		for host := range hosts {
 			go func() {
 				conn := listener.connect(host)
 				defer conn.Close()
-				time.Sleep(10 * time.Millisecond)
-				_, _ = conn.Write(encodeFrame(c.Seal(KindStream, pingMessage)))
+				time.Sleep(10 * time.Millisecond) // fake time, during which the stream is unauthenticated
+				request := encodeFrame(cipher.Seal(KindStream, pingMessage))
+				_, _ = conn.Write(request) // a failure shows up as a missing request
 			}()
 		}
+
 		for received := range hosts {
 			select {
 			case conn := <-server.StreamCh():
@@ -61,22 +67,32 @@ func TestBurstFromManyHostsIsNotEvicted(t *testing.T) {
 	})
 }
 
-// An attacker with one idle stream on each of many IPs delays a member by less than a read timeout.
+// TestIdleStreamsFromManyHostsAreEvicted verifies that an attacker with one idle stream on each of many IPs delays a
+// member's request by less than readTimeout, which shows that the streams are evicted before they time out.
 func TestIdleStreamsFromManyHostsAreEvicted(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const backlog = 4096 // Linux's default net.core.somaxconn
 		listener := fakeListener{streams: make(chan net.Conn)}
-		c := NewCipher("cluster", nil)
-		server := New(listener, c, func(net.Addr, error) {})
+		cipher := NewCipher("cluster", nil)
+		server := New(listener, cipher, func(net.Addr, error) {})
 		defer server.Shutdown()
+
+		// The attacker opens a full listen backlog of idle streams.
 		start := time.Now()
 		for host := range backlog {
 			listener.connect(host)
 		}
-		if _, err := listener.connect(backlog).Write(encodeFrame(c.Seal(KindStream, pingMessage))); err != nil {
+
+		// A member connects after them from another IP, and sends a request.
+		const memberHost = backlog
+		memberConn := listener.connect(memberHost)
+		request := encodeFrame(cipher.Seal(KindStream, pingMessage))
+		if _, err := memberConn.Write(request); err != nil {
 			t.Fatal(err)
 		}
-		(<-server.StreamCh()).Close()
+		received := <-server.StreamCh()
+		received.Close()
+
 		if delay := time.Since(start); delay >= readTimeout {
 			t.Errorf("the request was delayed by %v of fake time, want less than %v", delay, readTimeout)
 		}
