@@ -16,23 +16,32 @@ var errDisconnected = errors.New("the agent was disconnected")
 type apiConnection struct {
 	config *rest.Config // for the agent's clients
 
-	mu    sync.Mutex
-	conns []net.Conn // every connection that was dialed
-	done  bool       // set by close
+	mu     sync.Mutex
+	conns  []net.Conn // every connection that was dialed
+	closed bool       // set by close
 }
 
-func newAPIConnection(config *rest.Config, stats *statsRecorder) (*apiConnection, error) {
+// newAPIConnection returns a connection to the API server of baseConfig. Clients that are built from its config have no
+// client-side rate limit, and their requests are counted in stats.
+func newAPIConnection(baseConfig *rest.Config, stats *statsRecorder) (*apiConnection, error) {
 	c := &apiConnection{}
-	config = rest.CopyConfig(config)
-	config.Dial = c.dial
-	transport, err := rest.TransportFor(config)
+	transportConfig := rest.CopyConfig(baseConfig)
+	transportConfig.Dial = c.dial
+	transport, err := rest.TransportFor(transportConfig)
 	if err != nil {
 		return nil, fmt.Errorf("create an HTTP transport: %w", err)
 	}
-	c.config = &rest.Config{Host: config.Host, Transport: &countingTransport{next: transport, recorder: stats}, QPS: -1}
+
+	// The transport already has the TLS settings and credentials.
+	c.config = &rest.Config{
+		Host:      baseConfig.Host,
+		Transport: &countingTransport{next: transport, recorder: stats},
+		QPS:       -1,
+	}
 	return c, nil
 }
 
+// dial opens a network connection and tracks it, so that close can abort it. After close, it returns errDisconnected.
 func (c *apiConnection) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	if c.isClosed() {
 		return nil, errDisconnected
@@ -42,9 +51,10 @@ func (c *apiConnection) dial(ctx context.Context, network, address string) (net.
 	if err != nil {
 		return nil, err
 	}
+
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.done {
+	if c.closed { // closed during the dial
 		conn.Close()
 		return nil, errDisconnected
 	}
@@ -55,7 +65,7 @@ func (c *apiConnection) dial(ctx context.Context, network, address string) (net.
 func (c *apiConnection) isClosed() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.done
+	return c.closed
 }
 
 // close aborts the requests in flight, and makes all later requests fail.
@@ -66,5 +76,5 @@ func (c *apiConnection) close() {
 		conn.Close()
 	}
 	c.conns = nil
-	c.done = true
+	c.closed = true
 }

@@ -30,7 +30,7 @@ var endpointSlices = discoveryv1.SchemeGroupVersion.WithResource("endpointslices
 type podPhase int
 
 const (
-	podDeleted podPhase = iota
+	podDeleted podPhase = iota // also the phase of a pod that never existed
 	podStarting
 	podReady
 	podTerminating
@@ -53,24 +53,37 @@ type service struct {
 	pods map[int]pod // by agent number
 }
 
-// startService creates an empty EndpointSlice in the default namespace, and maintains the slices until close.
+// startService creates an empty EndpointSlice for the named Service in the default namespace, and starts a worker that
+// maintains the Service's slices until close.
 func startService(client dynamic.Interface, name string) (*service, error) {
-	s := &service{name: name, client: client.Resource(endpointSlices).Namespace(metav1.NamespaceDefault), pods: map[int]pod{}}
+	s := &service{
+		name:   name,
+		client: client.Resource(endpointSlices).Namespace(metav1.NamespaceDefault),
+		pods:   map[int]pod{},
+	}
 	if err := s.writeSlice(0); err != nil {
 		return nil, fmt.Errorf("create an EndpointSlice for Service %s: %w", name, err)
 	}
 	s.queue = workqueue.NewTypedDelayingQueue[int]()
-	s.worker.Go(func() {
-		for index, shutdown := s.queue.Get(); !shutdown; index, shutdown = s.queue.Get() {
-			if s.writeSlice(index) != nil {
-				s.queue.AddAfter(index, sliceDelay)
-			}
-			s.queue.Done(index)
-		}
-	})
+	s.worker.Go(s.runWorker)
 	return s, nil
 }
 
+// runWorker writes the queued EndpointSlices until the queue is shut down. It retries a failed write after sliceDelay.
+func (s *service) runWorker() {
+	for {
+		index, shutdown := s.queue.Get()
+		if shutdown {
+			return
+		}
+		if err := s.writeSlice(index); err != nil {
+			s.queue.AddAfter(index, sliceDelay)
+		}
+		s.queue.Done(index)
+	}
+}
+
+// close stops the worker and waits for it. The EndpointSlices are not deleted.
 func (s *service) close() {
 	if s != nil {
 		s.queue.ShutDown()
@@ -78,53 +91,71 @@ func (s *service) close() {
 	}
 }
 
-// setPhase records the phase of a pod, and schedules an update of its EndpointSlice. A change to podReady is ignored
-// unless the pod is starting.
-func (s *service) setPhase(number int, node string, phase podPhase) {
+// setPhase records the phase of an agent's pod, and schedules an update of its EndpointSlice. It does nothing on a nil
+// service, which stands for static peers.
+func (s *service) setPhase(agentNumber int, node string, phase podPhase) {
 	if s == nil {
 		return
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if phase != podReady || s.pods[number].phase == podStarting {
-		s.pods[number] = pod{node, phase}
-		s.queue.AddAfter(max(number-1, 0)/endpointsPerSlice, sliceDelay)
+
+	// An agent also reports readiness after each reload, which must not revive a terminating or deleted pod.
+	if phase == podReady && s.pods[agentNumber].phase != podStarting {
+		return
 	}
+	s.pods[agentNumber] = pod{node: node, phase: phase}
+
+	// Agents are numbered from 1. The number is 0 for a node that never had an agent.
+	sliceIndex := max(agentNumber-1, 0) / endpointsPerSlice
+	s.queue.AddAfter(sliceIndex, sliceDelay)
 }
 
 // writeSlice creates or updates the EndpointSlice with the given index from the current pod phases.
 func (s *service) writeSlice(index int) error {
-	slice := &discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4}
+	slice := &discoveryv1.EndpointSlice{AddressType: discoveryv1.AddressTypeIPv4, Endpoints: s.listEndpoints(index)}
 	slice.SetGroupVersionKind(discoveryv1.SchemeGroupVersion.WithKind("EndpointSlice"))
 	slice.Name = fmt.Sprintf("%s-%d", s.name, index)
 	slice.Labels = map[string]string{discoveryv1.LabelServiceName: s.name}
-	s.mu.Lock()
-	for i := range endpointsPerSlice {
-		number := index*endpointsPerSlice + i + 1
-		if p := s.pods[number]; p.phase != podDeleted {
-			slice.Endpoints = append(slice.Endpoints, discoveryv1.Endpoint{
-				Addresses: []string{agentIP(number).String()},
-				NodeName:  &p.node,
-				Conditions: discoveryv1.EndpointConditions{
-					Ready: ptr.To(true), Serving: ptr.To(p.phase == podReady), Terminating: ptr.To(p.phase == podTerminating),
-				},
-			})
-		}
-	}
-	s.mu.Unlock()
-
 	content, err := runtime.DefaultUnstructuredConverter.ToUnstructured(slice)
 	if err != nil {
 		return err
 	}
+	object := &unstructured.Unstructured{Object: content}
+
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	object := &unstructured.Unstructured{Object: content}
 	_, err = s.client.Update(ctx, object, metav1.UpdateOptions{})
 	if apierrors.IsNotFound(err) {
 		_, err = s.client.Create(ctx, object, metav1.CreateOptions{})
 	}
 	return err
+}
+
+// listEndpoints returns an endpoint for each existing pod of an EndpointSlice. Slice 0 holds the agents numbered 1 to
+// endpointsPerSlice, and so on.
+func (s *service) listEndpoints(sliceIndex int) []discoveryv1.Endpoint {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+
+	var endpoints []discoveryv1.Endpoint
+	firstNumber := sliceIndex*endpointsPerSlice + 1
+	for number := firstNumber; number < firstNumber+endpointsPerSlice; number++ {
+		agentPod := s.pods[number]
+		if agentPod.phase == podDeleted {
+			continue
+		}
+		endpoints = append(endpoints, discoveryv1.Endpoint{
+			Addresses: []string{agentIP(number).String()},
+			NodeName:  &agentPod.node,
+			Conditions: discoveryv1.EndpointConditions{
+				Ready:       ptr.To(true), // always true with publishNotReadyAddresses
+				Serving:     ptr.To(agentPod.phase == podReady),
+				Terminating: ptr.To(agentPod.phase == podTerminating),
+			},
+		})
+	}
+	return endpoints
 }
 
 // agentIP returns the IP of an agent. Agents are numbered from 1.

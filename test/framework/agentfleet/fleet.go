@@ -83,7 +83,8 @@ type Exits struct {
 	LastError   error // nil if all exits were clean
 }
 
-// New returns a Fleet without agents. The caller must call Close.
+// New returns a Fleet without agents. It writes the agents' configuration file and, if options.Service is set, starts to
+// maintain the EndpointSlices. Unless it fails, the caller must call Close.
 func New(options Options) (*Fleet, error) {
 	client, err := dynamic.NewForConfig(options.API)
 	if err != nil {
@@ -96,14 +97,21 @@ func New(options Options) (*Fleet, error) {
 		agents:     make(map[string]*instance),
 		numbers:    make(map[string]int),
 	}
-	err = f.writeConfig(options.Config)
-	if err == nil && options.Service != "" {
-		f.service, err = startService(client, options.Service)
+
+	if err := f.writeConfig(options.Config); err != nil {
+		return nil, err
 	}
-	return f, err
+	if options.Service != "" {
+		f.service, err = startService(client, options.Service)
+		if err != nil {
+			return nil, err
+		}
+	}
+	return f, nil
 }
 
-// writeConfig atomically replaces the configuration file. Running agents reload it within 5 seconds.
+// writeConfig atomically replaces the configuration file with the Fleet's own settings, followed by the given top-level
+// YAML fields. Running agents reload it within 5 seconds.
 func (f *Fleet) writeConfig(fields string) error {
 	discovery := ""
 	if f.options.Service != "" {
@@ -116,62 +124,82 @@ gossip: {bindAddress: 127.0.0.1, port: %d, insecure: true%s}
 http: {debugAddress: "", metricsAddress: ""}
 %s
 `, gossipPort, discovery, fields)
-	err := os.WriteFile(f.configFile+".new", []byte(text), 0o600)
-	if err == nil {
-		err = os.Rename(f.configFile+".new", f.configFile)
+
+	tempFile := f.configFile + ".new"
+	if err := os.WriteFile(tempFile, []byte(text), 0o600); err != nil {
+		return fmt.Errorf("write the agent configuration: %w", err)
 	}
-	if err != nil {
+	if err := os.Rename(tempFile, f.configFile); err != nil {
 		return fmt.Errorf("write the agent configuration: %w", err)
 	}
 	return nil
 }
 
-// startAgent starts the agent of a node, without waiting for it to become ready.
+// startAgent starts the agent of a node, without waiting for it to become ready. It fails if one is already running.
 func (f *Fleet) startAgent(node string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.agents[node] != nil {
 		return fmt.Errorf("start agent %s: already running", node)
 	}
+
+	// A node keeps its number, and therefore its IP, across restarts.
 	number, ok := f.numbers[node]
 	if !ok {
 		number = len(f.numbers) + 1
 		f.numbers[node] = number
 	}
+
 	conn, err := newAPIConnection(f.options.API, &f.stats)
 	if err != nil {
 		return err
 	}
-	ip := agentIP(number)
-	log := zap.New(&recordingCore{recorder: &f.logs, conn: conn}, zap.Hooks(func(e zapcore.Entry) error {
-		if e.Message == AppliedMessage {
-			f.service.setPhase(number, node, podReady)
-		}
-		return nil
-	}))
-	a, err := agent.New(agent.Options{
-		ConfigFile: f.configFile, Node: node, Role: gossip.RoleAgent, Version: "dev", API: conn.config, UserAgent: UserAgent + "/1",
-		Log: log,
-		Gossip: func(c *gossip.Config) {
-			c.BindAddress, c.AdvertiseAddress = ip.String(), ip.String()
-			c.Transport = f.options.Network.Transport
-			if f.service == nil {
-				c.Peers = f.listPeers
-			}
-		},
-	})
+	nodeAgent, err := f.newAgent(node, number, conn)
 	if err != nil {
 		return fmt.Errorf("start agent %s: %w", node, err)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
-	inst := &instance{conn: conn, address: netip.AddrPortFrom(ip, gossipPort), cancel: cancel}
+	inst := &instance{conn: conn, address: netip.AddrPortFrom(agentIP(number), gossipPort), cancel: cancel}
 	f.agents[node] = inst
 	f.service.setPhase(number, node, podStarting)
 	f.running.Go(func() {
 		defer cancel()
-		f.recordExit(node, inst, a.Run(ctx))
+		runErr := nodeAgent.Run(ctx)
+		f.recordExit(node, inst, runErr)
 	})
 	return nil
+}
+
+// newAgent creates an agent that reaches the API server through conn, gossips on the Fleet's network, and logs to the
+// Fleet's recorder. Its simulated pod becomes ready when it logs AppliedMessage.
+func (f *Fleet) newAgent(node string, number int, conn *apiConnection) (*agent.Agent, error) {
+	markPodReady := func(entry zapcore.Entry) error {
+		if entry.Message == AppliedMessage {
+			f.service.setPhase(number, node, podReady)
+		}
+		return nil
+	}
+	core := &recordingCore{recorder: &f.logs, conn: conn}
+	ip := agentIP(number).String()
+
+	return agent.New(agent.Options{
+		ConfigFile: f.configFile,
+		Node:       node,
+		Role:       gossip.RoleAgent,
+		Version:    "dev",
+		API:        conn.config,
+		UserAgent:  UserAgent + "/1",
+		Log:        zap.New(core, zap.Hooks(markPodReady)),
+		Gossip: func(cfg *gossip.Config) {
+			cfg.BindAddress = ip
+			cfg.AdvertiseAddress = ip
+			cfg.Transport = f.options.Network.Transport
+			if f.service == nil { // there are no EndpointSlices to discover peers from
+				cfg.Peers = f.listPeers
+			}
+		},
+	})
 }
 
 // listPeers returns the gossip addresses of running agents, up to the capacity of one EndpointSlice.
@@ -187,22 +215,24 @@ func (f *Fleet) listPeers(context.Context) ([]string, error) {
 	return peers, nil
 }
 
-// recordExit releases the resources of an agent whose Run returned err, and counts the result.
+// recordExit cleans up after an agent whose Run returned err: it closes the API connection, deletes the simulated pod, and
+// counts the result in Exits. A killed agent is not counted and keeps its pod, as after a machine failure.
 func (f *Fleet) recordExit(node string, inst *instance, err error) {
 	inst.conn.close()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.agents[node] != inst {
-		return // killed
+		return // killAgent has already removed it
 	}
 	delete(f.agents, node)
 	f.service.setPhase(f.numbers[node], node, podDeleted)
-	var left *agent.EntriesLeftError
+
+	var entriesLeft *agent.EntriesLeftError
 	switch {
 	case err == nil:
 		f.exits.Clean++
 		return
-	case errors.As(err, &left):
+	case errors.As(err, &entriesLeft):
 		f.exits.EntriesLeft++
 	default:
 		f.exits.Failed++
@@ -233,6 +263,7 @@ func (f *Fleet) killAgent(node string) error {
 	if inst == nil {
 		return fmt.Errorf("kill agent %s: not running", node)
 	}
+
 	inst.conn.close()
 	f.options.Network.Kill(node)
 	inst.cancel()

@@ -46,6 +46,7 @@ func (c *recordingCore) With(fields []zapcore.Field) zapcore.Core {
 	return &recordingCore{recorder: c.recorder, conn: c.conn, fields: slices.Concat(c.fields, fields)}
 }
 
+// Check implements zapcore.Core. It selects the entries at the info level and above for Write.
 func (c *recordingCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry) *zapcore.CheckedEntry {
 	if c.Enabled(entry.Level) {
 		return checked.AddCore(entry, c)
@@ -53,27 +54,37 @@ func (c *recordingCore) Check(entry zapcore.Entry, checked *zapcore.CheckedEntry
 	return checked
 }
 
+// Write counts the entry's message. It also keeps a warning or error with its fields, dropping the oldest one beyond
+// maxWarnings. It ignores the entry if the agent was disconnected, because a killed process would not have logged it.
 func (c *recordingCore) Write(entry zapcore.Entry, fields []zapcore.Field) error {
 	if c.conn.isClosed() {
 		return nil
 	}
-	r := c.recorder
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if r.counts == nil {
-		r.counts = make(map[string]int)
+
+	recorder := c.recorder
+	recorder.mu.Lock()
+	defer recorder.mu.Unlock()
+	if recorder.counts == nil {
+		recorder.counts = make(map[string]int)
 	}
-	r.counts[entry.Message]++
+	recorder.counts[entry.Message]++
 	if entry.Level < zapcore.WarnLevel {
 		return nil
 	}
-	encoder := zapcore.NewMapObjectEncoder()
-	for _, field := range slices.Concat(c.fields, fields) {
-		field.AddTo(encoder)
-	}
-	r.warnings = append(r.warnings, fmt.Sprint(entry.Message, " ", encoder.Fields))
-	if len(r.warnings) > maxWarnings {
-		r.warnings = slices.Delete(r.warnings, 0, 1)
+
+	warning := formatLogEntry(entry.Message, slices.Concat(c.fields, fields))
+	recorder.warnings = append(recorder.warnings, warning)
+	if len(recorder.warnings) > maxWarnings {
+		recorder.warnings = slices.Delete(recorder.warnings, 0, 1)
 	}
 	return nil
+}
+
+// formatLogEntry returns a message followed by its fields, as in "failed map[node:a]".
+func formatLogEntry(message string, fields []zapcore.Field) string {
+	encoder := zapcore.NewMapObjectEncoder()
+	for _, field := range fields {
+		field.AddTo(encoder)
+	}
+	return fmt.Sprint(message, " ", encoder.Fields)
 }

@@ -56,47 +56,58 @@ type step struct {
 	node  string // empty for Configure
 }
 
-// steps splits the event into one step per node, or a single step for Configure.
+// steps splits the event into one step per node, evenly spaced over Spread. Configure has a single step without a node.
 func (e Event) steps() []step {
 	if e.Action == Configure {
 		return []step{{event: &e, at: e.At}}
 	}
+
+	gaps := max(len(e.Nodes)-1, 1) // at least 1, to avoid dividing by zero for a single node
 	var steps []step
 	for i, node := range e.Nodes {
-		offset := e.Spread * time.Duration(i) / time.Duration(max(len(e.Nodes)-1, 1))
+		offset := e.Spread * time.Duration(i) / time.Duration(gaps)
 		steps = append(steps, step{event: &e, at: e.At + offset, node: node})
 	}
 	return steps
 }
 
-// Play applies each event at its time, and returns the joined errors after the last one. It does not wait for agents
-// to become ready or to exit.
-func (f *Fleet) Play(ctx context.Context, script ...Event) error {
-	f.mu.Lock()
-	f.events = append(f.events, script...)
-	f.mu.Unlock()
+// scheduleSteps returns the steps of all events, ordered by time. Simultaneous steps keep the order of the script.
+func scheduleSteps(script []Event) []step {
 	var steps []step
 	for _, event := range script {
 		steps = append(steps, event.steps()...)
 	}
 	slices.SortStableFunc(steps, func(a, b step) int { return cmp.Compare(a.at, b.at) })
+	return steps
+}
 
+// Play applies each event at its time, and returns the joined errors after the last one. Steps run concurrently, so that a
+// slow one does not delay the script. Play does not wait for agents to become ready or to exit. If ctx is canceled, it
+// skips the remaining steps, waits for the running ones, and returns ctx.Err().
+func (f *Fleet) Play(ctx context.Context, script ...Event) error {
+	f.mu.Lock()
+	f.events = append(f.events, script...)
+	f.mu.Unlock()
+
+	steps := scheduleSteps(script)
 	start := time.Now()
 	errs := make([]error, len(steps))
 	var wg sync.WaitGroup
-	defer wg.Wait()
 	for i, s := range steps {
+		delay := time.Until(start.Add(s.at))
 		select {
-		case <-time.After(time.Until(start.Add(s.at))):
+		case <-time.After(delay):
+			wg.Go(func() { errs[i] = f.runStep(ctx, s) })
 		case <-ctx.Done():
+			wg.Wait()
 			return ctx.Err()
 		}
-		wg.Go(func() { errs[i] = f.runStep(ctx, s) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)
 }
 
+// runStep applies the action of a step's event to the step's node, or to the whole Fleet for Configure.
 func (f *Fleet) runStep(ctx context.Context, s step) error {
 	switch s.event.Action {
 	case Start:
@@ -115,9 +126,11 @@ func (f *Fleet) runStep(ctx context.Context, s step) error {
 
 // deleteNode deletes a Node, if it exists, and removes its agent from the EndpointSlices.
 func (f *Fleet) deleteNode(ctx context.Context, node string) error {
-	if err := f.nodes.Delete(ctx, node, *metav1.NewDeleteOptions(0)); err != nil && !apierrors.IsNotFound(err) {
+	err := f.nodes.Delete(ctx, node, *metav1.NewDeleteOptions(0))
+	if err != nil && !apierrors.IsNotFound(err) {
 		return fmt.Errorf("delete Node %s: %w", node, err)
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.service.setPhase(f.numbers[node], node, podDeleted)

@@ -19,48 +19,69 @@ type Stats struct {
 }
 
 // Stats returns the counts since the last ResetStats.
-func (f *Fleet) Stats() (stats Stats) {
-	f.stats.update(func(s *Stats) { stats = *s })
-	return stats
+func (f *Fleet) Stats() Stats {
+	f.stats.mu.Lock()
+	defer f.stats.mu.Unlock()
+	return f.stats.current
 }
 
-// ResetStats starts a new measurement. Open watches count toward its peak.
+// ResetStats starts a new measurement. Watches that are still open remain in OpenWatches, and count toward the new peak.
 func (f *Fleet) ResetStats() {
-	f.stats.update(func(s *Stats) { *s = Stats{OpenWatches: s.OpenWatches, PeakWatches: s.OpenWatches} })
+	f.stats.mu.Lock()
+	defer f.stats.mu.Unlock()
+	open := f.stats.current.OpenWatches
+	f.stats.current = Stats{OpenWatches: open, PeakWatches: open}
 }
 
 // statsRecorder guards the Stats that all agents update.
 type statsRecorder struct {
-	mu    sync.Mutex
-	stats Stats
+	mu      sync.Mutex
+	current Stats // guarded by mu
 }
 
-func (r *statsRecorder) update(fn func(*Stats)) {
+func (r *statsRecorder) recordWatchOpened() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	fn(&r.stats)
+	r.current.OpenWatches++
+	r.current.TotalWatches++
+	r.current.PeakWatches = max(r.current.PeakWatches, r.current.OpenWatches)
+}
+
+func (r *statsRecorder) recordWatchClosed() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.current.OpenWatches--
+}
+
+// recordFirstSliceList counts an agent that has listed all EndpointSlices for the first time.
+func (r *statsRecorder) recordFirstSliceList() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.current.FirstRosterLoads++
 }
 
 // countingTransport records the requests of one agent.
 type countingTransport struct {
-	next       http.RoundTripper
-	recorder   *statsRecorder
-	rosterOnce sync.Once
+	next           http.RoundTripper
+	recorder       *statsRecorder
+	firstSliceList sync.Once
 }
 
+// RoundTrip forwards a request, and records it if it is the agent's first list of all EndpointSlices, or a Node watch. A
+// watch counts as open until its response body is closed.
 func (t *countingTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	query := req.URL.Query()
-	if strings.HasSuffix(req.URL.Path, "/endpointslices") && query.Get("limit") != "1" { // joining reads one slice
-		t.rosterOnce.Do(func() { t.recorder.update(func(s *Stats) { s.FirstRosterLoads++ }) })
+	// A joining agent lists EndpointSlices too, but reads only one.
+	listsAllSlices := strings.HasSuffix(req.URL.Path, "/endpointslices") && query.Get("limit") != "1"
+	watchesNodes := req.URL.Path == "/api/v1/nodes" && query.Has("watch")
+
+	if listsAllSlices {
+		t.firstSliceList.Do(t.recorder.recordFirstSliceList)
 	}
 	resp, err := t.next.RoundTrip(req)
-	if err == nil && req.URL.Path == "/api/v1/nodes" && query.Has("watch") {
-		t.recorder.update(func(s *Stats) {
-			s.OpenWatches++
-			s.TotalWatches++
-			s.PeakWatches = max(s.PeakWatches, s.OpenWatches)
-		})
-		resp.Body = &watchBody{resp.Body, sync.OnceFunc(func() { t.recorder.update(func(s *Stats) { s.OpenWatches-- }) })}
+	if err == nil && watchesNodes {
+		t.recorder.recordWatchOpened()
+		resp.Body = &watchBody{ReadCloser: resp.Body, onClose: sync.OnceFunc(t.recorder.recordWatchClosed)}
 	}
 	return resp, err
 }

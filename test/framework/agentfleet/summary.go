@@ -13,13 +13,16 @@ func (f *Fleet) Summary() string {
 	if network.MaxInFlight > 0 {
 		fmt.Fprintf(&b, ", at most %d packets in flight", network.MaxInFlight)
 	}
+
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	b.WriteString("\nevents:\n")
 	for _, event := range f.events {
 		fmt.Fprintf(&b, "  %s\n", event)
 	}
-	fmt.Fprintf(&b, "exits: %d clean, %d without confirmed cleanup, %d failed\n", f.exits.Clean, f.exits.EntriesLeft, f.exits.Failed)
+
+	fmt.Fprintf(&b, "exits: %d clean, %d without confirmed cleanup, %d failed\n",
+		f.exits.Clean, f.exits.EntriesLeft, f.exits.Failed)
 	if f.exits.LastError != nil {
 		fmt.Fprintf(&b, "last exit error: %v\n", f.exits.LastError)
 	}

@@ -20,9 +20,10 @@ type lossyTransport struct {
 
 // NewLossyTransport wraps inner, and drops the outgoing traffic that drop selects.
 func NewLossyTransport(inner memberlist.NodeAwareTransport, drop DropFunc) memberlist.NodeAwareTransport {
-	return &lossyTransport{inner, drop}
+	return &lossyTransport{NodeAwareTransport: inner, drop: drop}
 }
 
+// shouldDrop applies the DropFunc to the IP of an ip:port address. An invalid address is left to the inner transport.
 func (t *lossyTransport) shouldDrop(network, address string) bool {
 	to, err := netip.ParseAddrPort(address)
 	return err == nil && t.drop(network, to.Addr().Unmap())
@@ -32,6 +33,7 @@ func (t *lossyTransport) WriteTo(data []byte, address string) (time.Time, error)
 	return t.WriteToAddress(data, memberlist.Address{Addr: address})
 }
 
+// WriteToAddress sends a packet, unless it is dropped. As with UDP, a dropped packet is not an error.
 func (t *lossyTransport) WriteToAddress(data []byte, a memberlist.Address) (time.Time, error) {
 	if t.shouldDrop("udp", a.Addr) {
 		return time.Now(), nil
@@ -43,8 +45,9 @@ func (t *lossyTransport) DialTimeout(address string, timeout time.Duration) (net
 	return t.DialAddressTimeout(memberlist.Address{Addr: address}, timeout)
 }
 
+// DialAddressTimeout opens a stream. If the traffic is dropped, it returns a timeout error at once, to keep tests fast.
 func (t *lossyTransport) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
-	if t.shouldDrop("tcp", a.Addr) { // time out immediately, to keep tests fast
+	if t.shouldDrop("tcp", a.Addr) {
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	}
 	return t.NodeAwareTransport.DialAddressTimeout(a, timeout)

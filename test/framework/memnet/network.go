@@ -54,9 +54,11 @@ func (n *Network) Transport(config *memberlist.Config) (memberlist.NodeAwareTran
 	if err != nil {
 		return nil, err
 	}
+
 	slowdown := time.Duration(max(n.ProbeSlowdown, 1))
 	config.ProbeInterval *= slowdown
 	config.ProbeTimeout *= slowdown
+
 	h := &host{
 		network:  n,
 		name:     config.Name,
@@ -65,18 +67,28 @@ func (n *Network) Transport(config *memberlist.Config) (memberlist.NodeAwareTran
 		streams:  make(chan net.Conn),
 		shutdown: make(chan struct{}),
 	}
+	if err := n.attach(h); err != nil {
+		return nil, err
+	}
+	return h, nil
+}
+
+// attach makes a host reachable at its address. It fails if another host has that address.
+func (n *Network) attach(h *host) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if other := n.hosts[h.address]; other != nil {
-		return nil, fmt.Errorf("address %s is already in use by %s", h.address, other.name)
+		return fmt.Errorf("address %s is already in use by %s", h.address, other.name)
 	}
-	if n.hosts == nil {
-		n.hosts, n.closedPorts = make(map[netip.AddrPort]*host), make(map[netip.AddrPort]string)
+
+	if n.hosts == nil { // the first host initializes the zero Network
+		n.hosts = make(map[netip.AddrPort]*host)
+		n.closedPorts = make(map[netip.AddrPort]string)
 		n.inFlight = make(chan struct{}, n.MaxInFlight)
 	}
 	n.hosts[h.address] = h
 	delete(n.closedPorts, h.address)
-	return h, nil
+	return nil
 }
 
 // Kill simulates a crash of a member's machine. From now on, all traffic to and from the member is dropped.
@@ -86,7 +98,7 @@ func (n *Network) Kill(name string) {
 	n.mu.RUnlock()
 	for _, h := range hosts {
 		if h.name == name {
-			h.detach(false)
+			h.detach(machineCrashed)
 		}
 	}
 }
@@ -120,16 +132,24 @@ type host struct {
 	shutdownOnce sync.Once
 }
 
-// detach removes the host from the network. Dials to its address are then refused if machineUp is set, and time out
-// otherwise.
-func (h *host) detach(machineUp bool) {
+// detachReason determines how dials to the address of a detached host fail.
+type detachReason int
+
+const (
+	machineCrashed detachReason = iota // dials time out
+	processExited                      // dials are refused
+)
+
+// detach removes the host from the network. Only the first call has an effect, so a killed member that later shuts down
+// still looks like a crashed machine.
+func (h *host) detach(reason detachReason) {
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()
 	if h.network.hosts[h.address] != h {
 		return
 	}
 	delete(h.network.hosts, h.address)
-	if machineUp {
+	if reason == processExited {
 		h.network.closedPorts[h.address] = h.name
 	}
 }
@@ -141,14 +161,16 @@ func (h *host) routeTo(address netip.AddrPort) (to *host, refused bool) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()
 	if n.hosts[h.address] != h {
-		return nil, false
+		return nil, false // a detached host cannot reach any address
 	}
+
+	onSameSide := func(name string) bool { return n.partitioned[name] == n.partitioned[h.name] }
 	to = n.hosts[address]
-	if to != nil && n.partitioned[h.name] == n.partitioned[to.name] {
+	if to != nil && onSameSide(to.name) {
 		return to, false
 	}
 	name, closed := n.closedPorts[address]
-	return nil, closed && n.partitioned[h.name] == n.partitioned[name]
+	return nil, closed && onSameSide(name)
 }
 
 // sleep waits for d. It returns false if the host shuts down first.
@@ -163,8 +185,10 @@ func (h *host) sleep(d time.Duration) bool {
 	}
 }
 
+// randomDelay returns a duration from 0 to Network.Delay, inclusive.
 func (h *host) randomDelay() time.Duration { return rand.N(h.network.Delay + 1) }
 
+// FinalAdvertiseAddr returns the address at which the host was attached, regardless of the arguments.
 func (h *host) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 	return h.address.Addr().AsSlice(), int(h.address.Port()), nil
 }
@@ -172,9 +196,10 @@ func (h *host) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
 func (h *host) PacketCh() <-chan *memberlist.Packet { return h.packets }
 func (h *host) StreamCh() <-chan net.Conn           { return h.streams }
 
+// Shutdown aborts the host's dials, and makes its address refuse connections. It is idempotent.
 func (h *host) Shutdown() error {
 	h.shutdownOnce.Do(func() { close(h.shutdown) })
-	h.detach(true)
+	h.detach(processExited)
 	return nil
 }
 
@@ -182,7 +207,8 @@ func (h *host) WriteTo(data []byte, address string) (time.Time, error) {
 	return h.WriteToAddress(data, memberlist.Address{Addr: address})
 }
 
-// WriteToAddress delivers a packet after a random delay. As with UDP, an undeliverable packet is not an error.
+// WriteToAddress delivers a packet in the background after a random delay. It blocks while Network.MaxInFlight packets are
+// in transit. As with UDP, an undeliverable packet is not an error.
 func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, error) {
 	now := time.Now()
 	address, err := netip.ParseAddrPort(a.Addr)
@@ -191,33 +217,41 @@ func (h *host) WriteToAddress(data []byte, a memberlist.Address) (time.Time, err
 	}
 	h.network.bytesSent.Add(int64(len(data)))
 	packet := &memberlist.Packet{Buf: bytes.Clone(data), From: net.UDPAddrFromAddrPort(h.address)}
+
 	limited := h.network.MaxInFlight > 0
 	if limited {
 		h.network.inFlight <- struct{}{}
 	}
 	time.AfterFunc(h.randomDelay(), func() {
+		h.deliverPacket(packet, address)
 		if limited {
-			defer func() {
-				runtime.Gosched() // hold the semaphore while other goroutines wait for the CPU
-				<-h.network.inFlight
-			}()
-		}
-		if to, _ := h.routeTo(address); to != nil {
-			packet.Timestamp = time.Now()
-			select {
-			case to.packets <- packet:
-			default:
-			}
+			runtime.Gosched() // hold the semaphore while other goroutines wait for the CPU
+			<-h.network.inFlight
 		}
 	})
 	return now, nil
+}
+
+// deliverPacket queues a packet at the host with the given address. It drops the packet if that host is unreachable from
+// h, or if its queue is full.
+func (h *host) deliverPacket(packet *memberlist.Packet, address netip.AddrPort) {
+	to, _ := h.routeTo(address)
+	if to == nil {
+		return
+	}
+	packet.Timestamp = time.Now()
+	select {
+	case to.packets <- packet:
+	default:
+	}
 }
 
 func (h *host) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
 	return h.DialAddressTimeout(memberlist.Address{Addr: address}, timeout)
 }
 
-// DialAddressTimeout opens a stream. As with TCP, a dial to an unreachable host blocks for the full timeout.
+// DialAddressTimeout opens a stream after a random delay. As with TCP, a dial to a member that has shut down is refused,
+// and a dial to an unreachable host blocks for the full timeout.
 func (h *host) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (net.Conn, error) {
 	address, err := netip.ParseAddrPort(a.Addr)
 	if err != nil {
@@ -226,6 +260,7 @@ func (h *host) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (
 	if !h.sleep(h.randomDelay()) {
 		return nil, net.ErrClosed
 	}
+
 	to, refused := h.routeTo(address)
 	switch {
 	case refused:
@@ -234,6 +269,12 @@ func (h *host) DialAddressTimeout(a memberlist.Address, timeout time.Duration) (
 		h.sleep(timeout)
 		return nil, &net.OpError{Op: "dial", Net: "tcp", Err: os.ErrDeadlineExceeded}
 	}
+	return h.openStream(to)
+}
+
+// openStream connects h to another host, and returns h's end of the stream. It blocks until the other host accepts its
+// end, and returns net.ErrClosed if either host shuts down first.
+func (h *host) openStream(to *host) (net.Conn, error) {
 	client, server := net.Pipe()
 	if err := client.SetDeadline(time.Now().Add(streamTimeout)); err != nil {
 		return nil, err
@@ -257,6 +298,8 @@ type stream struct {
 // one host.
 func (s *stream) RemoteAddr() net.Addr { return net.TCPAddrFromAddrPort(s.to.address) }
 
+// Write sends data and counts it in BytesSent. It returns a timeout error at once if the peer has become unreachable, or
+// has been replaced by another host with the same address.
 func (s *stream) Write(data []byte) (int, error) {
 	if to, _ := s.from.routeTo(s.to.address); to != s.to {
 		return 0, os.ErrDeadlineExceeded
