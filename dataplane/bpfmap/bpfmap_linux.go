@@ -52,7 +52,8 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 	return dataplane.JoinErrors(errs)
 }
 
-// readMap is Read for a single map. A map that is readable but not writable yields both its entries and an error.
+// readMap is Read for a single map. If the map is readable but its entries cannot be removed, readMap visits the entries
+// and also returns an error. With an empty filter, it only checks the state of the map.
 func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) *dataplane.TableError {
 	m, writeErr, tableErr := t.openToRead(pin)
@@ -63,15 +64,19 @@ func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFil
 	if tableErr := t.validateMap(pin, m); tableErr != nil {
 		return tableErr
 	}
+
 	var err error
-	if keys, direct := t.directKeys(m, filter); direct {
+	keys, canLookUp := t.directKeys(m, filter)
+	switch {
+	case canLookUp:
 		err = t.lookupKeys(m, pin, keys, visit)
-	} else if !filter.Empty() {
+	case !filter.Empty():
 		err = t.scanMap(ctx, m, pin, filter, visit)
 	}
 	if err != nil {
 		return t.newReadError(pin, err)
 	}
+
 	if writeErr != nil {
 		return writeErr
 	}
@@ -79,31 +84,42 @@ func (t *Table) readMap(ctx context.Context, pin string, filter *dataplane.IPFil
 }
 
 // openToRead opens a map read-write, or read-only if writing is forbidden. In the latter case, writeErr explains why
-// entries cannot be removed. tableErr is set if the map cannot be opened at all.
-func (t *Table) openToRead(pin string) (m *ebpf.Map, writeErr, tableErr *dataplane.TableError) {
-	m, tableErr = t.openMap(pin)
-	if tableErr == nil || tableErr.State != dataplane.StateForbidden {
-		return m, nil, tableErr
+// entries cannot be removed. openErr is set if the map cannot be opened at all.
+func (t *Table) openToRead(pin string) (m *ebpf.Map, writeErr, openErr *dataplane.TableError) {
+	m, readWriteErr := t.openMap(pin)
+	if readWriteErr == nil {
+		return m, nil, nil
 	}
+	if readWriteErr.State != dataplane.StateForbidden {
+		return nil, nil, readWriteErr
+	}
+
 	m, err := ebpf.LoadPinnedMap(pin, &ebpf.LoadPinOptions{ReadOnly: true})
 	if err != nil {
-		return nil, nil, tableErr
+		// Report the first error, which already says how to grant access.
+		return nil, nil, readWriteErr
 	}
-	return m, tableErr, nil
+	return m, readWriteErr, nil
+}
+
+// tableErrorf returns a TableError with a formatted message.
+func tableErrorf(state dataplane.TableState, format string, args ...any) *dataplane.TableError {
+	return &dataplane.TableError{State: state, Message: fmt.Sprintf(format, args...)}
 }
 
 // resolvePins expands PinPath to the paths of existing pins. It returns an error if there are none.
 func (t *Table) resolvePins() ([]string, *dataplane.TableError) {
 	if !t.isGlob() {
-		if _, err := os.Stat(t.PinPath); errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
+		_, err := os.Stat(t.PinPath)
+		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENOTDIR) {
 			return nil, t.diagnoseMissingPin()
 		}
 		return []string{t.PinPath}, nil // openMap reports any other error
 	}
+
 	pins, err := filepath.Glob(t.PinPath)
 	if err != nil {
-		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("find maps %s: %v; check the pin path", t.PinPath, err)}
+		return nil, tableErrorf(dataplane.StateInvalid, "find maps %s: %v; check the pin path", t.PinPath, err)
 	}
 	// The glob may also match directories.
 	pins = slices.DeleteFunc(pins, isDirectory)
@@ -129,109 +145,133 @@ func isPermissionDenied(dir string) bool {
 	return errors.Is(err, fs.ErrPermission)
 }
 
-// diagnoseMissingPin inspects the closest existing parent directory to explain why PinPath matched no map.
+// diagnoseMissingPin explains why PinPath matched no map. It inspects the closest existing parent directory to tell
+// whether the BPF file system is not mounted, the directory cannot be listed, or the map just does not exist.
 func (t *Table) diagnoseMissingPin() *dataplane.TableError {
 	dir := filepath.Dir(t.PinPath)
-	for {
-		var s unix.Statfs_t
-		err := unix.Statfs(dir, &s)
-		switch {
-		case err == nil && s.Type != unix.BPF_FS_MAGIC:
-			return &dataplane.TableError{State: dataplane.StateNotInstalled,
-				Message: fmt.Sprintf("map %s not found: no BPF file system at %s; mount it into the pod or wait for the network plugin to start", t.PinPath, dir)}
-		case err == nil && t.isGlob() && isPermissionDenied(dir):
-			return &dataplane.TableError{State: dataplane.StateForbidden,
-				Message: fmt.Sprintf("find maps %s: permission denied for %s; grant the agent read access to the directory", t.PinPath, dir)}
-		case err == nil, dir == "/", dir == ".":
-			return &dataplane.TableError{State: dataplane.StateNotInstalled,
-				Message: fmt.Sprintf("map %s not found; the network plugin may not be running on this node", t.PinPath)}
-		}
+	onBPFFS, err := isOnBPFFS(dir)
+	for err != nil && dir != "/" && dir != "." {
 		dir = filepath.Dir(dir)
+		onBPFFS, err = isOnBPFFS(dir)
 	}
+
+	foundParent := err == nil
+	if foundParent && !onBPFFS {
+		return tableErrorf(dataplane.StateNotInstalled,
+			"map %s not found: no BPF file system at %s; mount it into the pod or wait for the network plugin to start",
+			t.PinPath, dir)
+	}
+	if foundParent && t.isGlob() && isPermissionDenied(dir) {
+		return tableErrorf(dataplane.StateForbidden,
+			"find maps %s: permission denied for %s; grant the agent read access to the directory", t.PinPath, dir)
+	}
+	return tableErrorf(dataplane.StateNotInstalled,
+		"map %s not found; the network plugin may not be running on this node", t.PinPath)
 }
 
-// openMap opens a pinned map read-write and classifies any failure. The mode matters for the diagnosis: opening a pinned
-// BPF link read-only fails with a generic EINVAL instead of an error about the object's type.
+// isOnBPFFS reports whether path is on a BPF file system. It fails if path does not exist or is not accessible.
+func isOnBPFFS(path string) (bool, error) {
+	var stat unix.Statfs_t
+	if err := unix.Statfs(path, &stat); err != nil {
+		return false, err
+	}
+	return stat.Type == unix.BPF_FS_MAGIC, nil
+}
+
+// openMap opens a pinned map read-write. The mode matters for diagnosing a failure: opening a pinned BPF link read-only
+// fails with a generic EINVAL instead of an error about the object's type.
 func (t *Table) openMap(pin string) (*ebpf.Map, *dataplane.TableError) {
 	m, err := ebpf.LoadPinnedMap(pin, nil)
-	var s unix.Statfs_t
-	switch {
-	case err == nil:
-		return m, nil
-	case errors.Is(err, fs.ErrNotExist): // unpinned since resolvePins
-		return nil, &dataplane.TableError{State: dataplane.StateNotInstalled,
-			Message: fmt.Sprintf("map %s no longer exists", pin)}
-	case unix.Statfs(pin, &s) == nil && s.Type != unix.BPF_FS_MAGIC:
-		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("open map %s: file is not on a BPF file system; check the pin path", pin)}
-	case isDirectory(pin):
-		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("open map %s: path is a directory; check the pin path", pin)}
-	case errors.Is(err, unix.EROFS):
-		return nil, &dataplane.TableError{State: dataplane.StateForbidden,
-			Message: fmt.Sprintf("open map %s for writing: %v; mount the BPF file system read-write to allow removals",
-				pin, err)}
-	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
-		return nil, &dataplane.TableError{State: dataplane.StateForbidden,
-			Message: fmt.Sprintf("open map %s for writing: %v; the agent needs CAP_BPF (CAP_SYS_ADMIN before Linux 5.8) and access to the file", pin, err)}
-	case strings.Contains(err.Error(), "is not a Map"):
-		return nil, &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("open map %s: pinned object is not a map; check the pin path", pin)}
+	if err != nil {
+		return nil, diagnoseOpenError(pin, err)
 	}
-	return nil, &dataplane.TableError{State: dataplane.StateUnavailable, Message: fmt.Sprintf("open map %s: %v", pin, err)}
+	return m, nil
 }
 
-// validateMap returns an error if m does not match the configured layout.
-func (t *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
-	invalid := func(property string, got, want any) *dataplane.TableError {
-		return &dataplane.TableError{State: dataplane.StateInvalid,
-			Message: fmt.Sprintf("skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version", pin, property, got, want)}
+// diagnoseOpenError converts an error from opening pin read-write to a TableError that names the likely cause.
+func diagnoseOpenError(pin string, err error) *dataplane.TableError {
+	if errors.Is(err, fs.ErrNotExist) { // unpinned since resolvePins
+		return tableErrorf(dataplane.StateNotInstalled, "map %s no longer exists", pin)
 	}
-	kind, known := mapTypes[m.Type()]
-	want := t.Layout.Expect
+
+	onBPFFS, statErr := isOnBPFFS(pin)
 	switch {
-	case !known:
-		return invalid("type", m.Type(), "Hash, LRUHash or LPMTrie")
-	case want.Type != "" && want.Type != kind:
-		return invalid("type", kind, want.Type)
-	case kind == MapLPMTrie && t.Layout.PrefixLength == nil:
-		return invalid("type", kind, "Hash or LRUHash because prefixLength is not set")
-	case want.KeySize != 0 && want.KeySize != int(m.KeySize()):
-		return invalid("key size", m.KeySize(), want.KeySize)
-	case want.ValueSize != 0 && want.ValueSize != int(m.ValueSize()):
-		return invalid("value size", m.ValueSize(), want.ValueSize)
+	case statErr == nil && !onBPFFS:
+		return tableErrorf(dataplane.StateInvalid, "open map %s: file is not on a BPF file system; check the pin path", pin)
+	case isDirectory(pin):
+		return tableErrorf(dataplane.StateInvalid, "open map %s: path is a directory; check the pin path", pin)
+	case errors.Is(err, unix.EROFS):
+		return tableErrorf(dataplane.StateForbidden,
+			"open map %s for writing: %v; mount the BPF file system read-write to allow removals", pin, err)
+	case errors.Is(err, unix.EPERM), errors.Is(err, unix.EACCES):
+		return tableErrorf(dataplane.StateForbidden,
+			"open map %s for writing: %v; the agent needs CAP_BPF (CAP_SYS_ADMIN before Linux 5.8) and access to the file",
+			pin, err)
+	case strings.Contains(err.Error(), "is not a Map"): // cilium/ebpf has no sentinel error for this
+		return tableErrorf(dataplane.StateInvalid, "open map %s: pinned object is not a map; check the pin path", pin)
+	default:
+		return tableErrorf(dataplane.StateUnavailable, "open map %s: %v", pin, err)
 	}
+}
+
+// validateMap returns an error unless m has a supported type, has the properties in Layout.Expect, and has keys and
+// values that are large enough for the fields of the layout.
+func (t *Table) validateMap(pin string, m *ebpf.Map) *dataplane.TableError {
+	mismatch := func(property string, got, want any) *dataplane.TableError {
+		return tableErrorf(dataplane.StateInvalid,
+			"skipping map %s: its %s is %v, expected %v; check that the layout matches the network plugin version",
+			pin, property, got, want)
+	}
+
+	mapType, supported := mapTypes[m.Type()]
+	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
+	want := t.Layout.Expect // zero values match any map
+	switch {
+	case !supported:
+		return mismatch("type", m.Type(), "Hash, LRUHash or LPMTrie")
+	case want.Type != "" && want.Type != mapType:
+		return mismatch("type", mapType, want.Type)
+	case mapType == MapLPMTrie && t.Layout.PrefixLength == nil:
+		return mismatch("type", mapType, "Hash or LRUHash because prefixLength is not set")
+	case want.KeySize != 0 && want.KeySize != keySize:
+		return mismatch("key size", keySize, want.KeySize)
+	case want.ValueSize != 0 && want.ValueSize != valueSize:
+		return mismatch("value size", valueSize, want.ValueSize)
+	}
+
 	if want.Name != "" {
 		info, err := m.Info()
 		if err != nil {
 			return t.newReadError(pin, err)
 		}
 		if info.Name != want.Name {
-			return invalid("name", info.Name, want.Name)
+			return mismatch("name", info.Name, want.Name)
 		}
 	}
-	if err := t.Layout.checkSizes(int(m.KeySize()), int(m.ValueSize())); err != nil {
-		return &dataplane.TableError{State: dataplane.StateInvalid, Message: fmt.Sprintf("skipping map %s: %v", pin, err)}
+
+	if err := t.Layout.checkSizes(keySize, valueSize); err != nil {
+		return tableErrorf(dataplane.StateInvalid, "skipping map %s: %v", pin, err)
 	}
 	return nil
 }
 
-// checkFrozen returns a StateForbidden error if m is frozen.
+// checkFrozen returns a StateForbidden error if m is frozen, that is, read-only for user space. If the map's info is
+// unavailable, it assumes that m is not frozen.
 func checkFrozen(pin string, m *ebpf.Map) *dataplane.TableError {
 	info, err := m.Info()
 	if err == nil && info.Frozen() {
-		return &dataplane.TableError{State: dataplane.StateForbidden,
-			Message: fmt.Sprintf("map %s is frozen: entries cannot be removed", pin)}
+		return tableErrorf(dataplane.StateForbidden, "map %s is frozen: entries cannot be removed", pin)
 	}
 	return nil
 }
 
+// newReadError converts an error from reading an open map to a TableError. Anything but EPERM is considered temporary.
 func (t *Table) newReadError(pin string, err error) *dataplane.TableError {
-	state, hint := dataplane.StateUnavailable, "will retry"
 	if errors.Is(err, unix.EPERM) {
-		state, hint = dataplane.StateForbidden, "the agent needs CAP_BPF and read access to the map"
+		return tableErrorf(dataplane.StateForbidden,
+			"read map %s: %v; the agent needs CAP_BPF and read access to the map", pin, err)
 	}
-	return &dataplane.TableError{State: state, Message: fmt.Sprintf("read map %s: %v; %s", pin, err, hint)}
+	return tableErrorf(dataplane.StateUnavailable, "read map %s: %v; will retry", pin, err)
 }
 
 // directKeys returns the keys for the IPs in filter. It returns false if the map must be scanned instead: filter is
@@ -268,111 +308,149 @@ func (t *Table) lookupKeys(m *ebpf.Map, pin string, keys [][]byte, visit func(da
 	return nil
 }
 
-// scanMap iterates over the entire map. Batch lookups on a hash map return each entry exactly once, so their results are
-// streamed to visit. Tries and key-by-key iteration can skip or repeat entries under concurrent writes, so their results
-// are buffered and deduplicated, and an interrupted scan is retried.
+// scanMap iterates over the entire map and calls visit for each entry that matches filter.
+//
+// Batch lookups on a hash map return each entry exactly once, so their results are streamed to visit. Tries and
+// key-by-key iteration can skip or repeat entries under concurrent writes, so they go through scanBuffered.
 func (t *Table) scanMap(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) error {
-	newVisitor := func(fn func(dataplane.Entry)) func(key, value []byte) {
-		return func(key, value []byte) {
-			if !t.Layout.mayMatch(key, filter) {
-				return
-			}
-			if ip, role, ok := t.Layout.findIP(key, filter); ok {
-				fn(t.Layout.newEntry(pin, ip, role, key, value))
-			}
-		}
-	}
-	read := scanBatches
 	if !batchOpsEnabled {
-		read = scanKeys
-	} else if m.Type() != ebpf.LPMTrie {
-		if err := scanBatches(ctx, m, newVisitor(visit)); !errors.Is(err, ebpf.ErrNotSupported) {
-			return err
-		}
-		read = scanKeys // before Linux 5.6
+		return t.scanBuffered(ctx, m, pin, filter, scanKeys, visit)
 	}
-	var err error
-	for range maxScanAttempts {
-		entries := map[string]dataplane.Entry{}
-		collect := newVisitor(func(e dataplane.Entry) { entries[string(e.Key)] = e })
-		err = read(ctx, m, collect)
-		if errors.Is(err, ebpf.ErrNotSupported) {
-			err = scanKeys(ctx, m, collect)
-		}
-		if err == nil {
-			for _, e := range entries {
-				visit(e)
-			}
-		}
-		if !errors.Is(err, dataplane.ErrDumpInterrupted) {
-			return err
-		}
+	if m.Type() == ebpf.LPMTrie {
+		return t.scanBuffered(ctx, m, pin, filter, scanBatchesOrKeys, visit)
+	}
+
+	err := scanBatches(ctx, m, t.newMatcher(pin, filter, visit))
+	if errors.Is(err, ebpf.ErrNotSupported) { // before Linux 5.6
+		return t.scanBuffered(ctx, m, pin, filter, scanKeys, visit)
 	}
 	return err
 }
 
-// scanBatches iterates over m using batch lookups. key and value are only valid until fn returns.
+// scanFunc iterates over m and calls fn with the raw key and value of each entry.
+type scanFunc func(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error
+
+// scanBuffered collects the entries that match filter, and calls visit once per key after scan has completed. If
+// concurrent writes interrupt the scan, it starts over, for at most maxScanAttempts attempts in total.
+func (t *Table) scanBuffered(ctx context.Context, m *ebpf.Map, pin string, filter *dataplane.IPFilter, scan scanFunc,
+	visit func(dataplane.Entry)) error {
+	for range maxScanAttempts {
+		entriesByKey := map[string]dataplane.Entry{}
+		collect := func(e dataplane.Entry) { entriesByKey[string(e.Key)] = e }
+		err := scan(ctx, m, t.newMatcher(pin, filter, collect))
+		if errors.Is(err, dataplane.ErrDumpInterrupted) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+
+		for _, e := range entriesByKey {
+			visit(e)
+		}
+		return nil
+	}
+	return dataplane.ErrDumpInterrupted
+}
+
+// newMatcher returns a callback for a scanFunc that passes the entries that match filter to visit.
+func (t *Table) newMatcher(pin string, filter *dataplane.IPFilter, visit func(dataplane.Entry)) func(key, value []byte) {
+	return func(key, value []byte) {
+		if !t.Layout.mayMatch(key, filter) {
+			return
+		}
+		if ip, role, ok := t.Layout.findIP(key, filter); ok {
+			visit(t.Layout.newEntry(pin, ip, role, key, value))
+		}
+	}
+}
+
+// scanBatchesOrKeys iterates over m using batch lookups, or one key at a time if the kernel does not support them for m.
+func scanBatchesOrKeys(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error {
+	err := scanBatches(ctx, m, fn)
+	if errors.Is(err, ebpf.ErrNotSupported) {
+		return scanKeys(ctx, m, fn)
+	}
+	return err
+}
+
+// scanBatches calls fn for each entry of m, using batch lookups. key and value are only valid until fn returns. It
+// returns dataplane.ErrDumpInterrupted if a lookup is interrupted or the iteration keeps restarting.
 func scanBatches(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error {
 	keySize, valueSize := int(m.KeySize()), int(m.ValueSize())
-	size := max(1, min(batchEntries, batchBytes/(keySize+valueSize)))
-	keys, keyBytes := newBatchBuffer(size, keySize)
-	values, valueBytes := newBatchBuffer(size, valueSize)
+	entriesThatFit := batchBytes / (keySize + valueSize)
+	batchSize := max(1, min(batchEntries, entriesThatFit))
+	keys, keyBytes := newBatchBuffer(batchSize, keySize)
+	values, valueBytes := newBatchBuffer(batchSize, valueSize)
+
 	var cursor ebpf.MapBatchCursor
 	entriesRead := 0
 	for {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
+
 		n, err := m.BatchLookup(&cursor, keys, values, nil)
-		last := errors.Is(err, ebpf.ErrKeyNotExist)
+		isLastBatch := errors.Is(err, ebpf.ErrKeyNotExist) // the last batch can still contain entries
 		switch {
-		case err == nil, last:
-		case errors.Is(err, unix.ENOSPC) && size < maxBatchEntries:
-			size *= 2
-			keys, keyBytes = newBatchBuffer(size, keySize)
-			values, valueBytes = newBatchBuffer(size, valueSize)
+		case errors.Is(err, unix.ENOSPC) && batchSize < maxBatchEntries:
+			// The kernel returns only whole hash buckets, and the next one does not fit. Retry with a larger batch.
+			batchSize *= 2
+			keys, keyBytes = newBatchBuffer(batchSize, keySize)
+			values, valueBytes = newBatchBuffer(batchSize, valueSize)
 			continue
 		case errors.Is(err, unix.EINTR), errors.Is(err, unix.EAGAIN):
 			return dataplane.ErrDumpInterrupted
-		default:
+		case err != nil && !isLastBatch:
 			return err
 		}
+
 		for i := range n {
-			fn(keyBytes[i*keySize:(i+1)*keySize], valueBytes[i*valueSize:(i+1)*valueSize])
+			key := keyBytes[i*keySize : (i+1)*keySize]
+			value := valueBytes[i*valueSize : (i+1)*valueSize]
+			fn(key, value)
 		}
-		entriesRead += n
-		if last {
+		if isLastBatch {
 			return nil
 		}
+
+		// The kernel restarts a trie iteration when the cursor key is deleted, so a scan might never end. Give up after
+		// twice the capacity of the map.
+		entriesRead += n
 		if entriesRead > 2*int(m.MaxEntries()) {
-			// The kernel restarts a trie iteration when the cursor key is deleted.
 			return dataplane.ErrDumpInterrupted
 		}
 	}
 }
 
-// newBatchBuffer allocates a [][size]byte of length n, which cilium/ebpf fills without copying. It also returns a flat
-// view of the same memory.
+// newBatchBuffer allocates a [][size]byte of length n, which cilium/ebpf fills without copying. It uses reflection
+// because size is not a constant. raw is a flat view of the same memory.
 func newBatchBuffer(n, size int) (slice any, raw []byte) {
-	v := reflect.MakeSlice(reflect.SliceOf(reflect.ArrayOf(size, reflect.TypeFor[byte]())), n, n)
-	return v.Interface(), unsafe.Slice((*byte)(v.UnsafePointer()), n*size)
+	elementType := reflect.ArrayOf(size, reflect.TypeFor[byte]())
+	buffer := reflect.MakeSlice(reflect.SliceOf(elementType), n, n)
+	firstByte := (*byte)(buffer.UnsafePointer())
+	return buffer.Interface(), unsafe.Slice(firstByte, n*size)
 }
 
-// scanKeys iterates over m one key at a time. It returns dataplane.ErrDumpInterrupted if the iteration is aborted.
+// scanKeys calls fn for each entry of m, reading one key at a time. It returns dataplane.ErrDumpInterrupted if concurrent
+// deletions keep restarting the iteration.
 func scanKeys(ctx context.Context, m *ebpf.Map, fn func(key, value []byte)) error {
 	var key, value []byte
-	entries := m.Iterate()
-	for n := 0; entries.Next(&key, &value); n++ {
+	iterator := m.Iterate()
+	for n := 0; iterator.Next(&key, &value); n++ {
+		// Check for cancellation once per batchEntries keys, as a batched scan would.
 		if n%batchEntries == 0 && ctx.Err() != nil {
 			return ctx.Err()
 		}
 		fn(key, value)
 	}
-	if err := entries.Err(); !errors.Is(err, ebpf.ErrIterationAborted) {
-		return err
+
+	err := iterator.Err()
+	if errors.Is(err, ebpf.ErrIterationAborted) {
+		return dataplane.ErrDumpInterrupted
 	}
-	return dataplane.ErrDumpInterrupted
+	return err
 }
 
 // Remove deletes entries whose value is unchanged since Read and returns one outcome per entry. It relies on the
@@ -389,12 +467,14 @@ func (t *Table) Remove(_ context.Context, entries []dataplane.Entry) []dataplane
 	return outcomes
 }
 
-// removeUnchanged deletes an entry if its value is unchanged. If an update races with the deletion, the new value is
-// restored. That race cannot be detected for tries or before Linux 5.14.
+// removeUnchanged deletes an entry if it still has the value that Read saw, and returns Conflict otherwise.
+//
+// BPF has no conditional delete, so an update can slip in between the comparison and the deletion. In that case, the new
+// value is restored. The race cannot be detected for tries or before Linux 5.14.
 func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outcome {
-	value := make([]byte, m.ValueSize())
 	// Compare before deleting. An updated entry may belong to a live pod, so it must not disappear even briefly, and
 	// restoring it could fail if the map fills up. In a trie, an existing host entry is its own longest prefix match.
+	value := make([]byte, m.ValueSize())
 	err := m.Lookup(e.Key, value)
 	switch {
 	case errors.Is(err, ebpf.ErrKeyNotExist):
@@ -404,24 +484,36 @@ func (t *Table) removeUnchanged(m *ebpf.Map, e *dataplane.Entry) dataplane.Outco
 	case !bytes.Equal(value, e.Value):
 		return dataplane.Outcome{Result: dataplane.Conflict}
 	}
-	if m.Type() == ebpf.LPMTrie {
+
+	if m.Type() == ebpf.LPMTrie { // tries do not support LookupAndDelete
 		return deleteOutcome(e, m.Delete(e.Key))
 	}
 	// LookupAndDelete is atomic, so it detects a write that followed the lookup above.
 	err = m.LookupAndDelete(e.Key, value)
-	switch {
-	case errors.Is(err, ebpf.ErrNotSupported): // before Linux 5.14
+	if errors.Is(err, ebpf.ErrNotSupported) { // before Linux 5.14
 		return deleteOutcome(e, m.Delete(e.Key))
-	case err != nil, bytes.Equal(value, e.Value):
+	}
+	deletedNewerValue := err == nil && !bytes.Equal(value, e.Value)
+	if !deletedNewerValue {
 		return deleteOutcome(e, err)
 	}
-	if err := m.Update(e.Key, value, ebpf.UpdateNoExist); err != nil && !errors.Is(err, ebpf.ErrKeyExist) {
-		// Report Conflict rather than Failed: after Failed, the caller might restore the stale value.
-		return dataplane.Outcome{Result: dataplane.Conflict,
-			Err: fmt.Errorf("map %s: entry %s changed to value %x during removal and could not be restored: %w",
-				e.Table, e.Text, value, err)}
+
+	// Report Conflict even if the restore fails: after Failed, the caller might restore the stale value.
+	outcome := dataplane.Outcome{Result: dataplane.Conflict}
+	if err := addIfAbsent(m, e.Key, value); err != nil {
+		outcome.Err = fmt.Errorf("map %s: entry %s changed to value %x during removal and could not be restored: %w",
+			e.Table, e.Text, value, err)
 	}
-	return dataplane.Outcome{Result: dataplane.Conflict}
+	return outcome
+}
+
+// addIfAbsent adds an entry to m. If the key already exists, it keeps the existing value and returns nil.
+func addIfAbsent(m *ebpf.Map, key, value []byte) error {
+	err := m.Update(key, value, ebpf.UpdateNoExist)
+	if errors.Is(err, ebpf.ErrKeyExist) {
+		return nil
+	}
+	return err
 }
 
 func failedOutcome(e *dataplane.Entry, err error) dataplane.Outcome {
@@ -449,23 +541,26 @@ func (t *Table) Restore(_ context.Context, entries []dataplane.Entry) error {
 			return
 		}
 		e := &entries[i]
-		if err := m.Update(e.Key, e.Value, ebpf.UpdateNoExist); err != nil && !errors.Is(err, ebpf.ErrKeyExist) {
+		if err := addIfAbsent(m, e.Key, e.Value); err != nil {
 			errs = append(errs, fmt.Errorf("restore entry %s to map %s: %w", e.Text, e.Table, err))
 		}
 	})
 	return errors.Join(errs...)
 }
 
-// forEachEntry opens and validates each map once and calls fn with the index of each of its entries. fn must not use m
-// if tableErr is non-nil.
+// forEachEntry calls fn with the index of each entry and the map that it belongs to. Each map is opened and validated
+// only once. If that fails, fn is still called for the map's entries, with a non-nil tableErr, and must not use m.
 func (t *Table) forEachEntry(entries []dataplane.Entry, fn func(m *ebpf.Map, i int, tableErr *dataplane.TableError)) {
-	byMap := map[string][]int{}
+	indexesByPin := map[string][]int{}
 	for i := range entries {
-		byMap[entries[i].Table] = append(byMap[entries[i].Table], i)
+		pin := entries[i].Table
+		indexesByPin[pin] = append(indexesByPin[pin], i)
 	}
-	for pin, indexes := range byMap {
+
+	for pin, indexes := range indexesByPin {
 		m, tableErr := t.openMap(pin)
 		if tableErr == nil {
+			// The pin may refer to a different map than it did during Read.
 			tableErr = t.validateMap(pin, m)
 		}
 		for _, i := range indexes {
@@ -482,7 +577,8 @@ func (l *Layout) buildKey(ip netip.Addr, keySize int) []byte {
 	if !l.canBuildKey(keySize) {
 		return nil
 	}
-	f := &l.IPFields[0]
+
+	f := &l.IPFields[0] // canBuildKey ensures that this is the only field
 	key := make([]byte, keySize)
 	switch {
 	case f.Family != nil && ip.Is4():
@@ -496,22 +592,23 @@ func (l *Layout) buildKey(ip netip.Addr, keySize int) []byte {
 	case f.Size == ipv4Size && ip.Is4():
 		ipv4 := ip.As4()
 		copy(key[f.Offset:], ipv4[:])
-	default:
+	default: // an IPv6 address does not fit in a 4-byte field
 		return nil
 	}
 	return key
 }
 
-// canBuildKey reports whether a key consists only of an IP and an optional family. A 16-byte field without a family
-// does not qualify, because it has two possible IPv4 encodings.
+// canBuildKey reports whether a key consists only of one IP and an optional family byte, so that it can be computed
+// from the IP.
 func (l *Layout) canBuildKey(keySize int) bool {
 	if len(l.IPFields) != 1 || l.PrefixLength != nil {
 		return false
 	}
-	f := &l.IPFields[0]
-	size := f.Size
-	if f.Family != nil {
-		size++
+
+	field := &l.IPFields[0]
+	if field.Family != nil {
+		return keySize == field.Size+familySize
 	}
-	return size == keySize && (f.Size == ipv4Size || f.Family != nil)
+	// A 16-byte field without a family does not qualify, because it has two possible IPv4 encodings.
+	return field.Size == ipv4Size && keySize == ipv4Size
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"slices"
@@ -68,9 +69,24 @@ func dumpMap(t testing.TB, m *ebpf.Map) []string {
 	return all
 }
 
-func u32(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
+// ipv4Layout is the layout of a map whose key starts with the IPv4 address of its owner.
+var ipv4Layout = Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}
 
-// lxcKey builds a cilium_lxc key.
+// readEntries returns both the entries that Read visits and its error.
+func readEntries(t *testing.T, table *Table, filter *dataplane.IPFilter) ([]dataplane.Entry, error) {
+	var entries []dataplane.Entry
+	err := table.Read(t.Context(), filter, func(e dataplane.Entry) { entries = append(entries, e) })
+	return entries, err
+}
+
+func chmod(t *testing.T, path string, mode os.FileMode) {
+	t.Helper()
+	if err := os.Chmod(path, mode); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// lxcKey builds a key of Cilium's endpoint map: a 16-byte IP field, a family byte and padding.
 func lxcKey(ip string, family byte) []byte {
 	key := make([]byte, 20)
 	copy(key, testutil.IP(ip).AsSlice())
@@ -78,140 +94,186 @@ func lxcKey(ip string, family byte) []byte {
 	return key
 }
 
-// lxc is the layout of Cilium's endpoint map.
-var lxc = Layout{
-	Expect:   Expect{Type: MapHash, KeySize: 20, Name: "cilium_lxc"},
-	IPFields: []IPField{{Offset: 0, Size: 16, Family: &FamilyField{16, 1, 2}, Role: RoleOwner}},
-	KeepIf:   []KeepBits{{InValue, 8, 4, 1, 1}}, OwnerInterface: &InterfaceField{0},
+// lxcValue builds a value of Cilium's endpoint map, with zeros in the fields that the layout does not use.
+func lxcValue(interfaceIndex, flags uint32) []byte {
+	return slices.Concat(u32(interfaceIndex), u32(0), u32(flags), u32(0))
 }
 
+// lxcHostFlag marks the entry of the host itself in Cilium's endpoint map.
+const lxcHostFlag = 1
+
+// lxc is the layout of Cilium's endpoint map.
+var lxc = Layout{
+	Expect:         Expect{Type: MapHash, KeySize: 20, Name: "cilium_lxc"},
+	IPFields:       []IPField{{Offset: 0, Size: 16, Family: familyAt(16), Role: RoleOwner}},
+	KeepIf:         []KeepBits{{In: InValue, Offset: 8, Size: 4, Mask: lxcHostFlag, Equals: lxcHostFlag}},
+	OwnerInterface: &InterfaceField{Offset: 0},
+}
+
+// TestHashMap runs testHashMap for both hash map types, with and without batch operations.
 func TestHashMap(t *testing.T) {
-	for _, kind := range []ebpf.MapType{ebpf.Hash, ebpf.LRUHash} {
-		for _, batches := range []bool{true, false} {
-			t.Run(fmt.Sprintf("%s batchOps=%v", kind, batches), func(t *testing.T) {
-				setBatchOps(t, batches)
-				pin := filepath.Join(framework.NewBPFFS(t), "cilium_lxc")
-				m := newMap(t, pin, ebpf.MapSpec{Name: "cilium_lxc", Type: kind, KeySize: 20, ValueSize: 16})
-				value := slices.Concat(u32(7), make([]byte, 12))
-				host := slices.Concat(u32(1), make([]byte, 4), u32(3), make([]byte, 4))
-				putEntry(t, m, lxcKey("10.0.0.1", 1), value)
-				putEntry(t, m, lxcKey("10.0.0.2", 1), host)
-				putEntry(t, m, lxcKey("10.0.0.3", 1), value)
-				putEntry(t, m, lxcKey("fd00::1", 2), value)
-				putEntry(t, m, lxcKey("10.0.0.1", 9), value)                                      // unknown family
-				putEntry(t, m, append(lxcKey("10.0.0.1", 1)[:12], 1, 0, 0, 0, 1, 0, 0, 0), value) // nonzero padding
-				table := &Table{PinPath: pin, Layout: lxc}
-				if kind == ebpf.LRUHash {
-					table.Layout.Expect.Type = MapLRUHash
-				}
-				before := dumpMap(t, m)
-
-				// Read skips the two malformed keys, and marks the host entry as protected.
-				all := testutil.ReadAll(t, table, nil)
-				if len(all) != 4 {
-					t.Errorf("got entries %v, want 4", testutil.EntryTexts(all))
-				}
-				got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.2", "fd00::1", "10.0.0.9"))
-				if len(got) != 3 {
-					t.Fatalf("got entries %+v, want 3", got)
-				}
-				if got[0].IP != testutil.IP("10.0.0.1") || got[0].Interface != 7 || got[0].Protected != "" {
-					t.Fatalf("got first entry %+v, want an unprotected 10.0.0.1 on interface 7", got[0])
-				}
-				if !strings.Contains(got[1].Protected, "keepIf") {
-					t.Fatalf("got second entry %+v, want it to be protected by keepIf", got[1])
-				}
-				if got[2].IP != testutil.IP("fd00::1") {
-					t.Fatalf("got third entry %+v, want fd00::1", got[2])
-				}
-
-				// Remove is idempotent, and Restore undoes it.
-				toDelete := []dataplane.Entry{got[0], got[2]}
-				testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.Removed, dataplane.Removed)
-				if remaining := dumpMap(t, m); len(remaining) != len(before)-2 {
-					t.Errorf("entries after Remove = %v, want two fewer than %v", remaining, before)
-				}
-				testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.NotFound, dataplane.NotFound)
-				if err := table.Restore(t.Context(), toDelete); err != nil {
-					t.Fatal(err)
-				}
-				if restored := dumpMap(t, m); !slices.Equal(restored, before) {
-					t.Errorf("entries after Restore: %v, want %v", restored, before)
-				}
-
-				// Neither Remove nor Restore may modify an entry that was updated after Read.
-				putEntry(t, m, toDelete[0].Key, slices.Concat(u32(8), make([]byte, 12)))
-				changed := dumpMap(t, m)
-				testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete[:1]), dataplane.Conflict)
-				if err := table.Restore(t.Context(), toDelete[:1]); err != nil {
-					t.Fatal(err)
-				}
-				if current := dumpMap(t, m); !slices.Equal(current, changed) {
-					t.Errorf("updated entry was modified: got %v, want %v", current, changed)
-				}
+	for _, mapType := range []ebpf.MapType{ebpf.Hash, ebpf.LRUHash} {
+		for _, batchOps := range []bool{true, false} {
+			t.Run(fmt.Sprintf("%s batchOps=%v", mapType, batchOps), func(t *testing.T) {
+				setBatchOps(t, batchOps)
+				testHashMap(t, mapType)
 			})
 		}
 	}
 }
 
+// testHashMap checks Read, Remove and Restore on a map with the layout of Cilium's endpoint map.
+func testHashMap(t *testing.T, mapType ebpf.MapType) {
+	const podInterface, unknownFamily, unrelatedFlag = 7, 9, 2
+	pin := filepath.Join(framework.NewBPFFS(t), "cilium_lxc")
+	m := newMap(t, pin, ebpf.MapSpec{Name: "cilium_lxc", Type: mapType, KeySize: 20, ValueSize: 16})
+	podValue := lxcValue(podInterface, 0)
+	nonzeroPadding := lxcKey("10.0.0.1", familyIPv4)
+	nonzeroPadding[12] = 1
+	putEntry(t, m, lxcKey("10.0.0.1", familyIPv4), podValue)
+	putEntry(t, m, lxcKey("10.0.0.2", familyIPv4), lxcValue(1, lxcHostFlag|unrelatedFlag))
+	putEntry(t, m, lxcKey("10.0.0.3", familyIPv4), podValue)
+	putEntry(t, m, lxcKey("fd00::1", familyIPv6), podValue)
+	putEntry(t, m, lxcKey("10.0.0.1", unknownFamily), podValue)
+	putEntry(t, m, nonzeroPadding, podValue)
+	before := dumpMap(t, m)
+
+	table := &Table{PinPath: pin, Layout: lxc}
+	if mapType == ebpf.LRUHash {
+		table.Layout.Expect.Type = MapLRUHash
+	}
+
+	// Read skips the two malformed keys, and marks the host entry as protected.
+	if all := testutil.ReadAll(t, table, nil); len(all) != 4 {
+		t.Errorf("got entries %v, want 4", testutil.EntryTexts(all))
+	}
+	got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.2", "fd00::1", "10.0.0.9"))
+	if len(got) != 3 {
+		t.Fatalf("got entries %+v, want 3", got)
+	}
+	ipv4Pod, host, ipv6Pod := got[0], got[1], got[2]
+	if ipv4Pod.IP != testutil.IP("10.0.0.1") || ipv4Pod.Interface != podInterface || ipv4Pod.Protected != "" {
+		t.Fatalf("got first entry %+v, want an unprotected 10.0.0.1 on interface %d", ipv4Pod, podInterface)
+	}
+	if !strings.Contains(host.Protected, "keepIf") {
+		t.Fatalf("got second entry %+v, want it to be protected by keepIf", host)
+	}
+	if ipv6Pod.IP != testutil.IP("fd00::1") {
+		t.Fatalf("got third entry %+v, want fd00::1", ipv6Pod)
+	}
+
+	// Remove is idempotent, and Restore undoes it.
+	toDelete := []dataplane.Entry{ipv4Pod, ipv6Pod}
+	testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.Removed, dataplane.Removed)
+	if remaining := dumpMap(t, m); len(remaining) != len(before)-2 {
+		t.Errorf("entries after Remove = %v, want two fewer than %v", remaining, before)
+	}
+	testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.NotFound, dataplane.NotFound)
+	if err := table.Restore(t.Context(), toDelete); err != nil {
+		t.Fatal(err)
+	}
+	if restored := dumpMap(t, m); !slices.Equal(restored, before) {
+		t.Errorf("entries after Restore: %v, want %v", restored, before)
+	}
+
+	// Neither Remove nor Restore may modify an entry that was updated after Read.
+	putEntry(t, m, ipv4Pod.Key, lxcValue(podInterface+1, 0))
+	updated := dumpMap(t, m)
+	outdated := []dataplane.Entry{ipv4Pod}
+	testutil.ExpectOutcomes(t, table.Remove(t.Context(), outdated), dataplane.Conflict)
+	if err := table.Restore(t.Context(), outdated); err != nil {
+		t.Fatal(err)
+	}
+	if current := dumpMap(t, m); !slices.Equal(current, updated) {
+		t.Errorf("updated entry was modified: got %v, want %v", current, updated)
+	}
+}
+
 // TestDirectKeys checks that keys consisting only of an IP are looked up without a scan.
 func TestDirectKeys(t *testing.T) {
-	pins := framework.NewBPFFS(t)
-	m := newMap(t, filepath.Join(pins, "plain"), ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
-	for i := range byte(100) {
+	const total = 100
+	pin := filepath.Join(framework.NewBPFFS(t), "plain")
+	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
+	for i := range byte(total) {
 		putEntry(t, m, []byte{10, 0, 0, i}, u32(uint32(i)))
 	}
-	table := &Table{PinPath: filepath.Join(pins, "plain"),
-		Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
-	if keys, direct := table.directKeys(m, testutil.IPFilter("10.0.0.1", "fd00::1")); !direct || len(keys) != 1 {
+	table := &Table{PinPath: pin, Layout: ipv4Layout}
+
+	// An IPv6 address has no key in this layout.
+	keys, direct := table.directKeys(m, testutil.IPFilter("10.0.0.1", "fd00::1"))
+	if !direct || len(keys) != 1 {
 		t.Errorf("directKeys() = %x, %v, want one key", keys, direct)
 	}
+
+	// Read returns the keys that exist, and Remove deletes only those.
 	got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1", "10.0.0.99", "10.0.0.200", "fd00::1"))
 	if len(got) != 2 || got[0].IP != testutil.IP("10.0.0.1") || got[1].IP != testutil.IP("10.0.0.99") {
 		t.Errorf("got entries %v, want 10.0.0.1 and 10.0.0.99", testutil.EntryTexts(got))
 	}
 	testutil.ExpectOutcomes(t, table.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
-	if remaining := dumpMap(t, m); len(remaining) != 98 {
-		t.Errorf("got %d remaining entries, want 98", len(remaining))
+	if remaining := dumpMap(t, m); len(remaining) != total-2 {
+		t.Errorf("got %d remaining entries, want %d", len(remaining), total-2)
 	}
+}
+
+// ipcache is the layout of Cilium's IP cache. A key has a prefix length, three bytes of padding, a family byte and an IP.
+var ipcache = Layout{
+	Expect:       Expect{Type: MapLPMTrie, KeySize: 24},
+	IPFields:     []IPField{{Offset: 8, Size: 16, Family: familyAt(7), Role: RoleOwner}},
+	PrefixLength: &PrefixLengthField{Offset: 0, BaseBits: 32},
+}
+
+// ipcacheKey builds the key of a CIDR in the ipcache layout.
+func ipcacheKey(cidr string) []byte {
+	prefix := netip.MustParsePrefix(cidr)
+	family := byte(familyIPv6)
+	if prefix.Addr().Is4() {
+		family = familyIPv4
+	}
+	ipField := make([]byte, 16)
+	copy(ipField, prefix.Addr().AsSlice())
+	prefixLength := uint32(ipcache.PrefixLength.BaseBits + prefix.Bits())
+	return slices.Concat(u32(prefixLength), []byte{0, 0, 0, family}, ipField)
 }
 
 // TestTrie checks that host entries are removed and their covering subnets are kept.
 func TestTrie(t *testing.T) {
-	for _, batches := range []bool{true, false} {
-		t.Run(fmt.Sprintf("batchOps=%v", batches), func(t *testing.T) {
-			setBatchOps(t, batches)
+	for _, batchOps := range []bool{true, false} {
+		t.Run(fmt.Sprintf("batchOps=%v", batchOps), func(t *testing.T) {
+			setBatchOps(t, batchOps)
 			pin := filepath.Join(framework.NewBPFFS(t), "cilium_ipcache")
 			m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.LPMTrie, KeySize: 24, ValueSize: 8})
-			key := func(bits uint32, family byte, ip string) []byte {
-				return slices.Concat(u32(32+bits), []byte{0, 0, 0, family}, lxcKey(ip, 0)[:16])
-			}
-			putEntry(t, m, key(32, 1, "10.0.0.1"), []byte("host-v4a"))
-			putEntry(t, m, key(24, 1, "10.0.0.0"), []byte("subnet24"))
-			putEntry(t, m, key(31, 1, "10.0.0.2"), []byte("subnet31"))
-			putEntry(t, m, key(32, 1, "10.0.0.9"), []byte("host-v4b"))
-			putEntry(t, m, key(128, 2, "fd00::1"), []byte("host-v6a"))
-			putEntry(t, m, key(64, 2, "fd00::"), []byte("subnet64"))
-			table := &Table{PinPath: pin, Layout: Layout{
-				Expect:       Expect{Type: MapLPMTrie, KeySize: 24},
-				IPFields:     []IPField{{Offset: 8, Size: 16, Family: &FamilyField{7, 1, 2}, Role: RoleOwner}},
-				PrefixLength: &PrefixLengthField{0, 32},
-			}}
-			got := testutil.ReadAll(t, table,
-				testutil.IPFilter("10.0.0.1", "10.0.0.0", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::"))
-			if len(got) != 2 || got[0].IP != testutil.IP("10.0.0.1") || got[1].IP != testutil.IP("fd00::1") {
-				t.Fatalf("got entries %v, want 10.0.0.1 and fd00::1", testutil.EntryTexts(got))
-			}
+			putEntry(t, m, ipcacheKey("10.0.0.1/32"), []byte("host-v4a"))
+			putEntry(t, m, ipcacheKey("10.0.0.0/24"), []byte("subnet24"))
+			putEntry(t, m, ipcacheKey("10.0.0.2/31"), []byte("subnet31"))
+			putEntry(t, m, ipcacheKey("10.0.0.9/32"), []byte("host-v4b"))
+			putEntry(t, m, ipcacheKey("fd00::1/128"), []byte("host-v6a"))
+			putEntry(t, m, ipcacheKey("fd00::/64"), []byte("subnet64"))
 			before := dumpMap(t, m)
-			testutil.ExpectOutcomes(t, table.Remove(t.Context(), got), dataplane.Removed, dataplane.Removed)
-			if remaining := dumpMap(t, m); len(remaining) != 4 {
-				t.Errorf("got remaining entries %v, want 4", remaining)
+			table := &Table{PinPath: pin, Layout: ipcache}
+
+			// Read returns only host entries, even if the filter has the address of a subnet or an IP inside one.
+			filter := testutil.IPFilter("10.0.0.1", "10.0.0.0", "10.0.0.2", "10.0.0.3", "fd00::1", "fd00::")
+			hosts := testutil.ReadAll(t, table, filter)
+			if len(hosts) != 2 || hosts[0].IP != testutil.IP("10.0.0.1") || hosts[1].IP != testutil.IP("fd00::1") {
+				t.Fatalf("got entries %v, want 10.0.0.1 and fd00::1", testutil.EntryTexts(hosts))
 			}
-			// The lookup now matches the covering subnet, which must be kept.
-			if o := table.Remove(t.Context(), got); o[0].Result != dataplane.Conflict || len(dumpMap(t, m)) != 4 {
-				t.Errorf("second Remove() = %v, want Conflict and no deletion", o)
+
+			// Remove deletes the two hosts.
+			wantRemaining := len(before) - len(hosts)
+			testutil.ExpectOutcomes(t, table.Remove(t.Context(), hosts), dataplane.Removed, dataplane.Removed)
+			if remaining := dumpMap(t, m); len(remaining) != wantRemaining {
+				t.Errorf("got remaining entries %v, want %d", remaining, wantRemaining)
 			}
-			if err := table.Restore(t.Context(), got); err != nil {
+
+			// In a second Remove, each lookup matches the covering subnet, which must be kept.
+			testutil.ExpectOutcomes(t, table.Remove(t.Context(), hosts), dataplane.Conflict, dataplane.Conflict)
+			if remaining := dumpMap(t, m); len(remaining) != wantRemaining {
+				t.Errorf("got entries %v after the second Remove, want %d", remaining, wantRemaining)
+			}
+
+			// Restore adds the hosts again, although subnets cover them.
+			if err := table.Restore(t.Context(), hosts); err != nil {
 				t.Fatal(err)
 			}
 			if restored := dumpMap(t, m); !slices.Equal(restored, before) {
@@ -221,439 +283,543 @@ func TestTrie(t *testing.T) {
 	}
 }
 
+// TestMapStates checks the state and message that Read reports for pins that are missing, do not match the layout, or
+// cannot be modified.
 func TestMapStates(t *testing.T) {
 	pins := framework.NewBPFFS(t)
 	pin := func(name string) string { return filepath.Join(pins, name) }
-	plain := Layout{Expect: Expect{Type: MapHash, KeySize: 4, ValueSize: 8, Name: "plain"},
-		IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}
-	m := newMap(t, pin("good-1"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
-	putEntry(t, m, []byte{10, 0, 0, 1}, make([]byte, 8))
+	key, value := []byte{10, 0, 0, 1}, make([]byte, 8)
+	// strict matches the maps "good-1" and "frozen". Each of the other maps differs from it in the way its pin name says.
+	strict := Layout{
+		Expect:   Expect{Type: MapHash, KeySize: 4, ValueSize: 8, Name: "plain"},
+		IPFields: ipv4Layout.IPFields,
+	}
+	good := newMap(t, pin("good-1"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
+	putEntry(t, good, key, value)
+	frozen := newMap(t, pin("frozen"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
+	putEntry(t, frozen, key, value)
+	if err := frozen.Freeze(); err != nil {
+		t.Fatal(err)
+	}
+	innerMap := &ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 4, MaxEntries: 1}
 	newMap(t, pin("key-size"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 8, ValueSize: 8})
 	newMap(t, pin("value-size"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	newMap(t, pin("name"), ebpf.MapSpec{Name: "other", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
 	newMap(t, pin("type"), ebpf.MapSpec{Name: "plain", Type: ebpf.LRUHash, KeySize: 4, ValueSize: 8})
 	newMap(t, pin("array"), ebpf.MapSpec{Name: "plain", Type: ebpf.Array, KeySize: 4, ValueSize: 8})
 	newMap(t, pin("per-cpu"), ebpf.MapSpec{Name: "plain", Type: ebpf.PerCPUHash, KeySize: 4, ValueSize: 8})
-	newMap(t, pin("map-in-map"), ebpf.MapSpec{Name: "plain", Type: ebpf.HashOfMaps, KeySize: 4, ValueSize: 4,
-		InnerMap: &ebpf.MapSpec{Type: ebpf.Array, KeySize: 4, ValueSize: 4, MaxEntries: 1}})
+	newMap(t, pin("map-in-map"), ebpf.MapSpec{Name: "plain", Type: ebpf.HashOfMaps, KeySize: 4, ValueSize: 4, InnerMap: innerMap})
 	newMap(t, pin("trie"), ebpf.MapSpec{Name: "plain", Type: ebpf.LPMTrie, KeySize: 8, ValueSize: 8})
-	frozen := newMap(t, pin("frozen"), ebpf.MapSpec{Name: "plain", Type: ebpf.Hash, KeySize: 4, ValueSize: 8})
-	putEntry(t, frozen, []byte{10, 0, 0, 1}, make([]byte, 8))
-	if err := frozen.Freeze(); err != nil {
-		t.Fatal(err)
-	}
 	regularFile := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(regularFile, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	anyType := Layout{IPFields: plain.IPFields}
-	for _, test := range []struct {
-		name, pin string
-		layout    Layout
-		entries   int
-		state     dataplane.TableState
-		message   string
+
+	outOfBounds := Layout{IPFields: []IPField{{Offset: 1, Size: 4, Role: RoleOwner}}}
+	ipv4WithFamily := Layout{IPFields: []IPField{{Offset: 0, Size: 4, Family: familyAt(3), Role: RoleOwner}}}
+	tests := []struct {
+		name        string
+		table       Table
+		wantEntries int
+		wantState   dataplane.TableState
+		wantMessage string
 	}{
-		{"valid", pin("good-1"), plain, 1, dataplane.StateOK, ""},
-		{"valid glob", pin("good-*"), plain, 1, dataplane.StateOK, ""},
-		{"missing pin", pin("none"), plain, 0, dataplane.StateNotInstalled, "may not be running on this node"},
-		{"glob without matches", pin("none*"), plain, 0, dataplane.StateNotInstalled, "may not be running on this node"},
-		{"parent is a file", regularFile + "/x", plain, 0, dataplane.StateNotInstalled, "no BPF file system"},
-		{"no BPF file system", filepath.Join(t.TempDir(), "x", "y"), plain, 0, dataplane.StateNotInstalled,
-			"no BPF file system"},
-		{"regular file", regularFile, plain, 0, dataplane.StateInvalid, "not on a BPF file system"},
-		{"key size", pin("key-size"), plain, 0, dataplane.StateInvalid, "its key size is 8, expected 4"},
-		{"value size", pin("value-size"), plain, 0, dataplane.StateInvalid, "its value size is 4, expected 8"},
-		{"name", pin("name"), plain, 0, dataplane.StateInvalid, "its name is other, expected plain"},
-		{"type", pin("type"), plain, 0, dataplane.StateInvalid, "its type is LRUHash, expected Hash"},
-		{"array", pin("array"), anyType, 0, dataplane.StateInvalid, "its type is Array"},
-		{"per-CPU values", pin("per-cpu"), anyType, 0, dataplane.StateInvalid, "its type is PerCPUHash"},
-		{"a map of maps", pin("map-in-map"), anyType, 0, dataplane.StateInvalid, "its type is HashOfMaps"},
-		{"a trie without a prefix length", pin("trie"), anyType, 0, dataplane.StateInvalid, "prefixLength is not set"},
-		{"field out of bounds", pin("good-1"),
-			Layout{IPFields: []IPField{{Offset: 1, Size: 4, Role: RoleOwner}}}, 0, dataplane.StateInvalid,
-			"offset 1 with 4 bytes"},
-		{"a family in 4 bytes", pin("good-1"),
-			Layout{IPFields: []IPField{{Offset: 0, Size: 4, Family: &FamilyField{3, 1, 2}, Role: RoleOwner}}}, 0,
-			dataplane.StateInvalid, "cannot have a family"},
-		{"frozen", pin("frozen"), plain, 1, dataplane.StateForbidden, "is frozen"},
-		{"one invalid map in glob", pin("[gk]*"), plain, 1, dataplane.StateInvalid, "its key size is 8"},
-	} {
+		{name: "valid", table: Table{PinPath: pin("good-1"), Layout: strict}, wantEntries: 1, wantState: dataplane.StateOK},
+		{name: "valid glob", table: Table{PinPath: pin("good-*"), Layout: strict}, wantEntries: 1, wantState: dataplane.StateOK},
+		{
+			name:        "missing pin",
+			table:       Table{PinPath: pin("none"), Layout: strict},
+			wantState:   dataplane.StateNotInstalled,
+			wantMessage: "may not be running on this node",
+		},
+		{
+			name:        "glob without matches",
+			table:       Table{PinPath: pin("none*"), Layout: strict},
+			wantState:   dataplane.StateNotInstalled,
+			wantMessage: "may not be running on this node",
+		},
+		{
+			name:        "parent is a file",
+			table:       Table{PinPath: regularFile + "/x", Layout: strict},
+			wantState:   dataplane.StateNotInstalled,
+			wantMessage: "no BPF file system",
+		},
+		{
+			name:        "no BPF file system",
+			table:       Table{PinPath: filepath.Join(t.TempDir(), "x", "y"), Layout: strict},
+			wantState:   dataplane.StateNotInstalled,
+			wantMessage: "no BPF file system",
+		},
+		{
+			name:        "regular file",
+			table:       Table{PinPath: regularFile, Layout: strict},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "not on a BPF file system",
+		},
+		{
+			name:        "key size",
+			table:       Table{PinPath: pin("key-size"), Layout: strict},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "its key size is 8, expected 4",
+		},
+		{
+			name:        "value size",
+			table:       Table{PinPath: pin("value-size"), Layout: strict},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "its value size is 4, expected 8",
+		},
+		{
+			name:        "name",
+			table:       Table{PinPath: pin("name"), Layout: strict},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "its name is other, expected plain",
+		},
+		{
+			name:        "type",
+			table:       Table{PinPath: pin("type"), Layout: strict},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "its type is LRUHash, expected Hash",
+		},
+		{
+			name:        "array",
+			table:       Table{PinPath: pin("array"), Layout: ipv4Layout},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "its type is Array",
+		},
+		{
+			name:        "per-CPU values",
+			table:       Table{PinPath: pin("per-cpu"), Layout: ipv4Layout},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "its type is PerCPUHash",
+		},
+		{
+			name:        "a map of maps",
+			table:       Table{PinPath: pin("map-in-map"), Layout: ipv4Layout},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "its type is HashOfMaps",
+		},
+		{
+			name:        "a trie without a prefix length",
+			table:       Table{PinPath: pin("trie"), Layout: ipv4Layout},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "prefixLength is not set",
+		},
+		{
+			name:        "field out of bounds",
+			table:       Table{PinPath: pin("good-1"), Layout: outOfBounds},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "offset 1 with 4 bytes",
+		},
+		{
+			name:        "a family in 4 bytes",
+			table:       Table{PinPath: pin("good-1"), Layout: ipv4WithFamily},
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "cannot have a family",
+		},
+		{
+			name:        "frozen",
+			table:       Table{PinPath: pin("frozen"), Layout: strict},
+			wantEntries: 1,
+			wantState:   dataplane.StateForbidden,
+			wantMessage: "is frozen",
+		},
+		{
+			name:        "one invalid map in glob",
+			table:       Table{PinPath: pin("[gk]*"), Layout: strict}, // good-1 and key-size
+			wantEntries: 1,
+			wantState:   dataplane.StateInvalid,
+			wantMessage: "its key size is 8",
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			table := &Table{PinPath: test.pin, Layout: test.layout}
-			var entries []dataplane.Entry
-			err := table.Read(t.Context(), testutil.IPFilter("10.0.0.1"),
-				func(e dataplane.Entry) { entries = append(entries, e) })
-			var tableErr *dataplane.TableError
-			state, message := dataplane.StateOK, ""
-			if errors.As(err, &tableErr) {
-				state, message = tableErr.State, tableErr.Message
+			wantOK := test.wantState == dataplane.StateOK
+			entries, err := readEntries(t, &test.table, testutil.IPFilter("10.0.0.1"))
+			if len(entries) != test.wantEntries {
+				t.Errorf("got %d entries, want %d", len(entries), test.wantEntries)
+			}
+			if !wantOK {
+				testutil.ExpectTableError(t, err, test.wantState, test.wantMessage)
 			} else if err != nil {
-				t.Errorf("got error %v, want a *TableError", err)
+				t.Errorf("unexpected error: %v", err)
 			}
-			if state != test.state || !strings.Contains(message, test.message) || len(entries) != test.entries {
-				t.Errorf("got %d entries, %s: %q; want %d, %s: %q", len(entries), state, message, test.entries, test.state, test.message)
-			}
-			err = table.Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) { t.Error("unexpected entry") })
-			if (err == nil) != (state == dataplane.StateOK) {
-				t.Errorf("Read() with an empty filter = %v, want state %s", err, state)
+
+			// An empty filter yields no entries, but still detects the problem.
+			entries, err = readEntries(t, &test.table, dataplane.NewIPFilter())
+			if gotOK := err == nil; gotOK != wantOK || len(entries) != 0 {
+				t.Errorf("Read() with an empty filter = %v, %v, want no entries and state %s", entries, err, test.wantState)
 			}
 		})
 	}
 
-	// Remove fails on a frozen map.
-	table := &Table{PinPath: pin("frozen"), Layout: plain}
-	entry := dataplane.Entry{Table: pin("frozen"), Key: []byte{10, 0, 0, 1}, Value: make([]byte, 8)}
-	if o := table.Remove(t.Context(), []dataplane.Entry{entry}); o[0].Result != dataplane.Failed || o[0].Err == nil ||
-		len(dumpMap(t, frozen)) != 1 {
-		t.Errorf("Remove() on a frozen map = %v, want Failed", o)
-	}
-
-	// Without privileges, the error names the missing capability.
-	if err := os.Chmod(pin("good-1"), 0); err != nil {
-		t.Fatal(err)
-	}
-	testutil.RunUnprivileged(t, func() {
-		var tableErr *dataplane.TableError
-		err := (&Table{PinPath: pin("good-1"), Layout: plain}).Read(t.Context(), nil, func(dataplane.Entry) {})
-		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateForbidden ||
-			!strings.Contains(tableErr.Message, "CAP_BPF") {
-			t.Errorf("got %v, want a missing capability error", err)
+	t.Run("Remove fails on a frozen map", func(t *testing.T) {
+		table := &Table{PinPath: pin("frozen"), Layout: strict}
+		outcomes := table.Remove(t.Context(), []dataplane.Entry{{Table: table.PinPath, Key: key, Value: value}})
+		if outcomes[0].Result != dataplane.Failed || outcomes[0].Err == nil {
+			t.Errorf("Remove() = %v, want Failed with an error", outcomes)
+		}
+		if len(dumpMap(t, frozen)) != 1 {
+			t.Error("entry was unexpectedly removed")
 		}
 	})
+
+	t.Run("without privileges, the error names the missing capability", func(t *testing.T) {
+		table := &Table{PinPath: pin("good-1"), Layout: strict}
+		chmod(t, table.PinPath, 0)
+		testutil.RunUnprivileged(t, func() {
+			_, err := readEntries(t, table, nil)
+			testutil.ExpectTableError(t, err, dataplane.StateForbidden, "CAP_BPF")
+		})
+	})
+}
+
+// newNoopProgram loads a BPF program that only returns 0.
+func newNoopProgram(t *testing.T, programType ebpf.ProgramType) *ebpf.Program {
+	t.Helper()
+	program, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Type:         programType,
+		License:      "GPL",
+		Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 0), asm.Return()},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { program.Close() })
+	return program
 }
 
 // TestNonMapPins checks that programs, links and directories are rejected, and that globs skip directories.
 func TestNonMapPins(t *testing.T) {
 	pins := framework.NewBPFFS(t)
 	pin := func(name string) string { return filepath.Join(pins, name) }
-	program := func(kind ebpf.ProgramType) *ebpf.Program {
-		p, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: kind, License: "GPL",
-			Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 0), asm.Return()}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { p.Close() })
-		return p
-	}
-	attached, err := link.AttachRawTracepoint(link.RawTracepointOptions{Name: "sched_process_exit",
-		Program: program(ebpf.RawTracepoint)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer attached.Close()
-	if err := errors.Join(program(ebpf.SocketFilter).Pin(pin("program")), attached.Pin(pin("link")),
-		os.Mkdir(pin("map-directory"), 0o700)); err != nil {
-		t.Fatal(err)
-	}
+	tracepoint, err := link.AttachRawTracepoint(link.RawTracepointOptions{
+		Name:    "sched_process_exit",
+		Program: newNoopProgram(t, ebpf.RawTracepoint),
+	})
+	testutil.NoError(t, err)
+	defer tracepoint.Close()
+	testutil.NoError(t, tracepoint.Pin(pin("link")))
+	testutil.NoError(t, newNoopProgram(t, ebpf.SocketFilter).Pin(pin("program")))
+	testutil.NoError(t, os.Mkdir(pin("map-directory"), 0o700))
 	m := newMap(t, pin("map-1"), ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	putEntry(t, m, []byte{10, 0, 0, 1}, u32(1))
-	layout := Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}
-	for name, message := range map[string]string{"program": "object is not a map",
-		"link": "object is not a map", "map-directory": "is a directory"} {
-		var tableErr *dataplane.TableError
-		err := (&Table{PinPath: pin(name), Layout: layout}).Read(t.Context(), nil,
-			func(dataplane.Entry) { t.Error("unexpected entry") })
-		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateInvalid ||
-			!strings.Contains(tableErr.Message, message) {
-			t.Errorf("%s: got error %v, want StateInvalid with %q", name, err, message)
+
+	wantMessages := map[string]string{ // by pin name
+		"program":       "object is not a map",
+		"link":          "object is not a map",
+		"map-directory": "is a directory",
+	}
+	for name, wantMessage := range wantMessages {
+		t.Run(name, func(t *testing.T) {
+			entries, err := readEntries(t, &Table{PinPath: pin(name), Layout: ipv4Layout}, nil)
+			testutil.ExpectTableError(t, err, dataplane.StateInvalid, wantMessage)
+			if len(entries) != 0 {
+				t.Errorf("unexpected entries %v", testutil.EntryTexts(entries))
+			}
+		})
+	}
+
+	t.Run("glob that matches a map and a directory", func(t *testing.T) {
+		got := testutil.ReadAll(t, &Table{PinPath: pin("map-*"), Layout: ipv4Layout}, nil)
+		if len(got) != 1 {
+			t.Errorf("got entries %v, want 1", testutil.EntryTexts(got))
 		}
-	}
-	if got := testutil.ReadAll(t, &Table{PinPath: pin("map-*"), Layout: layout}, nil); len(got) != 1 {
-		t.Errorf("got entries %v, want 1", testutil.EntryTexts(got))
-	}
+	})
 }
 
 // TestMapPermissions checks that read-only maps return their entries along with StateForbidden, and that unreadable
 // directories are reported.
 func TestMapPermissions(t *testing.T) {
 	pins := framework.NewBPFFS(t)
-	layout := Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}
-	one := &Table{PinPath: filepath.Join(pins, "one"), Layout: layout}
-	all := &Table{PinPath: filepath.Join(pins, "*"), Layout: layout}
-	m := newMap(t, one.PinPath, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
+	byPath := &Table{PinPath: filepath.Join(pins, "one"), Layout: ipv4Layout}
+	byGlob := &Table{PinPath: filepath.Join(pins, "*"), Layout: ipv4Layout}
+	m := newMap(t, byPath.PinPath, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
 	putEntry(t, m, []byte{10, 0, 0, 1}, u32(1))
-	check := func(table *Table, entries int, message string) {
+
+	// expectForbidden checks that Read fails with wantMessage, and that the entries it returns cannot be removed.
+	expectForbidden := func(table *Table, wantEntries int, wantMessage string) {
 		t.Helper()
-		var got []dataplane.Entry
-		err := table.Read(t.Context(), nil, func(e dataplane.Entry) { got = append(got, e) })
-		var tableErr *dataplane.TableError
-		if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateForbidden ||
-			!strings.Contains(tableErr.Message, message) || len(got) != entries {
-			t.Errorf("got %d entries and error %v, want %d and StateForbidden with %q", len(got), err, entries, message)
+		entries, err := readEntries(t, table, nil)
+		testutil.ExpectTableError(t, err, dataplane.StateForbidden, wantMessage)
+		if len(entries) != wantEntries {
+			t.Errorf("got %d entries, want %d", len(entries), wantEntries)
 		}
-		for _, o := range table.Remove(t.Context(), got) {
-			if o.Result != dataplane.Failed || !strings.Contains(o.Err.Error(), message) {
-				t.Errorf("Remove() = %v, want Failed", o)
+		for _, outcome := range table.Remove(t.Context(), entries) {
+			if outcome.Result != dataplane.Failed || !strings.Contains(outcome.Err.Error(), wantMessage) {
+				t.Errorf("Remove() = %v, want Failed with %q", outcome, wantMessage)
 			}
 		}
 		if len(dumpMap(t, m)) != 1 {
 			t.Error("entry was unexpectedly removed")
 		}
 	}
-	chmod := func(path string, mode os.FileMode) {
-		t.Helper()
-		if err := os.Chmod(path, mode); err != nil {
-			t.Fatal(err)
-		}
-	}
 
-	// The pin is read-only.
-	chmod(one.PinPath, 0o400)
-	testutil.RunUnprivileged(t, func() { check(one, 1, "permission denied") })
+	// The pin is read-only, so its entry is still reported.
+	chmod(t, byPath.PinPath, 0o400)
+	testutil.RunUnprivileged(t, func() { expectForbidden(byPath, 1, "permission denied") })
 
-	// The directory cannot be listed.
-	chmod(pins, 0o300)
-	testutil.RunUnprivileged(t, func() { check(all, 0, "permission denied for "+pins) })
+	// The directory cannot be listed, so the glob finds no map.
+	chmod(t, pins, 0o300)
+	testutil.RunUnprivileged(t, func() { expectForbidden(byGlob, 0, "permission denied for "+pins) })
 
-	// The file system is mounted read-only.
-	chmod(pins, 0o700)
+	// The file system is mounted read-only, which also stops root from writing.
+	chmod(t, pins, 0o700)
 	if err := unix.Mount("", pins, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
 		t.Fatal(err)
 	}
-	check(one, 1, "read-only file system")
+	expectForbidden(byPath, 1, "read-only file system")
 }
 
-// TestBatchGrowsToFitBucket uses values so large that the initial batch holds one entry, fewer than a hash bucket.
+// TestBatchGrowsToFitBucket checks that a scan returns each entry exactly once if a hash bucket does not fit in the
+// initial batch. The values are so large that this batch holds one entry, and the map is so full that keys share buckets.
 func TestBatchGrowsToFitBucket(t *testing.T) {
-	pin := filepath.Join(framework.NewBPFFS(t), "large")
 	const valueSize = batchBytes/2 + 1
-	const all = 60
-	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: valueSize, MaxEntries: 64,
-		Flags: unix.BPF_F_NO_PREALLOC})
-	for i := range byte(all) {
+	const total = 60
+	pin := filepath.Join(framework.NewBPFFS(t), "large")
+	m := newMap(t, pin, ebpf.MapSpec{
+		Type:       ebpf.Hash,
+		KeySize:    4,
+		ValueSize:  valueSize,
+		MaxEntries: 64,
+		Flags:      unix.BPF_F_NO_PREALLOC,
+	})
+	for i := range byte(total) {
 		putEntry(t, m, []byte{10, 0, 0, i + 1}, make([]byte, valueSize))
 	}
-	seen := map[string]bool{}
-	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
-	got := testutil.ReadAll(t, table, nil)
-	for _, e := range got {
-		seen[e.Text] = true
-	}
-	if len(got) != all || len(seen) != all {
-		t.Errorf("got %d entries, of which %d are distinct, want %d", len(got), len(seen), all)
+
+	got := testutil.ReadAll(t, &Table{PinPath: pin, Layout: ipv4Layout}, nil)
+	distinct := slices.Compact(testutil.EntryTexts(got)) // ReadAll sorts the entries
+	if len(got) != total || len(distinct) != total {
+		t.Errorf("got %d entries, of which %d are distinct, want %d", len(got), len(distinct), total)
 	}
 }
 
-// TestNewerEntryIsNeverMissing checks that an updated entry remains visible to concurrent lookups during Remove.
+// TestNewerEntryIsNeverMissing checks that an entry that was updated after Read remains visible to concurrent lookups
+// while Remove is called with its outdated value.
 func TestNewerEntryIsNeverMissing(t *testing.T) {
-	for _, kind := range []ebpf.MapType{ebpf.Hash, ebpf.LRUHash} {
-		t.Run(fmt.Sprint(kind), func(t *testing.T) {
+	const lookups = 100000
+	key, oldValue, newValue := []byte{10, 0, 0, 1}, u32(1), u32(2)
+	for _, mapType := range []ebpf.MapType{ebpf.Hash, ebpf.LRUHash} {
+		t.Run(mapType.String(), func(t *testing.T) {
 			pin := filepath.Join(framework.NewBPFFS(t), "m")
-			m := newMap(t, pin, ebpf.MapSpec{Type: kind, KeySize: 4, ValueSize: 4})
-			key := []byte{10, 0, 0, 1}
-			putEntry(t, m, key, u32(2))
-			table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
-			stale := slices.Repeat([]dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: key, Value: u32(1)}}, 100)
-			missed := make(chan error)
-			go func() {
-				value := make([]byte, 4)
-				for range 100000 {
-					if err := m.Lookup(key, value); err != nil {
-						missed <- err
-						return
+			m := newMap(t, pin, ebpf.MapSpec{Type: mapType, KeySize: 4, ValueSize: 4})
+			putEntry(t, m, key, newValue)
+			table := &Table{PinPath: pin, Layout: ipv4Layout}
+
+			// Repeat the entry, so that Remove spends its time on removals rather than on opening the map.
+			outdated := slices.Repeat([]dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: key, Value: oldValue}}, 100)
+			stopRemoving := testutil.RunInLoop(t, func(int) error {
+				for _, outcome := range table.Remove(t.Context(), outdated) {
+					if outcome.Result != dataplane.Conflict {
+						return fmt.Errorf("outcome = %v, want Conflict", outcome)
 					}
 				}
-				missed <- nil
-			}()
-			for {
-				select {
-				case err := <-missed:
-					if err != nil {
-						t.Errorf("concurrent lookup failed: %v", err)
-					}
-					return
-				default:
-				}
-				for _, o := range table.Remove(t.Context(), stale) {
-					if o.Result != dataplane.Conflict {
-						t.Errorf("outcome = %v, want Conflict", o)
-					}
+				return nil
+			})
+			defer stopRemoving()
+
+			value := make([]byte, 4)
+			for range lookups {
+				if err := m.Lookup(key, value); err != nil {
+					t.Fatalf("concurrent lookup failed: %v", err)
 				}
 			}
 		})
 	}
 }
 
-// TestUpdateDuringRemoval checks that an update racing with the deletion is not lost.
+// TestUpdateDuringRemoval checks that an update racing with the deletion is not lost. A writer flips an entry between a
+// live and a stale value until it is deleted. Only the stale value may be removed, so it must be the last one written.
 func TestUpdateDuringRemoval(t *testing.T) {
+	const liveValue, staleValue = 0, 1
 	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4})
-	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
-	e := dataplane.Entry{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}
-	for range 500 {
-		putEntry(t, m, e.Key, u32(0))
-		// The writer alternates between the values 0 and 1. Only 1 matches e, so it must be the last value written.
-		stop, last := make(chan struct{}), make(chan uint32)
-		go func() {
-			var wrote uint32
-			for n := uint32(0); ; n++ {
-				select {
-				case <-stop:
-					last <- wrote
-					return
-				default:
-				}
-				if m.Update(e.Key, u32(n%2), ebpf.UpdateExist) == nil { // never creates an entry
-					wrote = n % 2
-				}
+	table := &Table{PinPath: pin, Layout: ipv4Layout}
+	stale := dataplane.Entry{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(staleValue)}
+
+	for range 500 { // the race is narrow, so provoke it many times
+		putEntry(t, m, stale.Key, u32(liveValue))
+		lastWritten := uint32(liveValue) // owned by the writer until it is stopped
+		stopWriter := testutil.RunInLoop(t, func(round int) error {
+			value := uint32(liveValue)
+			if round%2 == 1 {
+				value = staleValue
 			}
-		}()
-		o := table.removeUnchanged(m, &e)
-		for o.Result == dataplane.Conflict {
-			o = table.removeUnchanged(m, &e)
+			// UpdateExist fails while the entry is deleted, so the writer never recreates it.
+			if err := m.Update(stale.Key, u32(value), ebpf.UpdateExist); err == nil {
+				lastWritten = value
+			}
+			return nil
+		})
+
+		outcome := table.removeUnchanged(m, &stale)
+		for outcome.Result == dataplane.Conflict {
+			outcome = table.removeUnchanged(m, &stale)
 		}
-		close(stop)
-		if wrote := <-last; o.Result != dataplane.Removed || wrote != 1 {
-			t.Fatalf("got outcome %v with last written value %d, want Removed and 1", o, wrote)
+		stopWriter()
+
+		if outcome.Result != dataplane.Removed || lastWritten != staleValue {
+			t.Fatalf("got outcome %v with last written value %d, want Removed and %d", outcome, lastWritten, staleValue)
 		}
 	}
 }
 
-// TestMapReplacedAfterRead covers a pin that now refers to a map with different key and value sizes.
+// TestMapReplacedAfterRead checks that Remove and Restore fail if the pin now refers to a map with other key and value
+// sizes than the one that the entries were read from.
 func TestMapReplacedAfterRead(t *testing.T) {
 	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 8, ValueSize: 8})
-	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 0, Size: 4, Role: RoleOwner}}}}
-	entries := []dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}}
-	if o := table.Remove(t.Context(), entries); o[0].Result != dataplane.Failed || o[0].Err == nil {
-		t.Errorf("Remove() = %v, want Failed", o)
+	table := &Table{PinPath: pin, Layout: ipv4Layout}
+	entriesOfOldMap := []dataplane.Entry{{Table: pin, Text: "10.0.0.1", Key: []byte{10, 0, 0, 1}, Value: u32(1)}}
+
+	outcomes := table.Remove(t.Context(), entriesOfOldMap)
+	if outcomes[0].Result != dataplane.Failed || outcomes[0].Err == nil {
+		t.Errorf("Remove() = %v, want Failed with an error", outcomes)
 	}
-	if err := table.Restore(t.Context(), entries); err == nil {
+	if err := table.Restore(t.Context(), entriesOfOldMap); err == nil {
 		t.Error("expected Restore to fail on a size mismatch")
 	}
 }
 
-// TestLargeMap covers a scan that spans many batches.
+// TestLargeMap checks that a scan that spans many batches finds all entries of an IP and tells owners from peers, and that
+// Remove deletes only the given entries.
 func TestLargeMap(t *testing.T) {
+	const (
+		total           = 100000
+		keySize         = 14
+		valueSize       = 56
+		ownerIPs        = 400 // 10.0.X.Y, with X below 200 and Y below 2
+		entriesPerOwner = total / ownerIPs
+	)
 	pin := filepath.Join(framework.NewBPFFS(t), "ct")
-	const all = 100000
-	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 14, ValueSize: 56, MaxEntries: all})
-	// Each key starts with one of 400 owner IPs, which therefore have 250 entries each, followed by a source IP.
-	keys, bytes := newBatchBuffer(all, 14)
-	for i := range all {
-		copy(bytes[i*14:], []byte{10, 0, byte(i % 200), byte(i / 200 % 2), 10, 1, byte(i >> 8), byte(i), 0, 80,
-			byte(i >> 16), 0, 6, 0})
+	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: keySize, ValueSize: valueSize, MaxEntries: total})
+	keys, keyBytes := newBatchBuffer(total, keySize)
+	for i := range total {
+		ownerIP := []byte{10, 0, byte(i % 200), byte(i / 200 % 2)}
+		sourceIP := []byte{10, 1, byte(i >> 8), byte(i)}
+		portsAndProtocol := []byte{0, 80, byte(i >> 16), 0, 6, 0} // the remaining bits of i make each key unique
+		copy(keyBytes[i*keySize:], slices.Concat(ownerIP, sourceIP, portsAndProtocol))
 	}
-	values, _ := newBatchBuffer(all, 56)
+	values, _ := newBatchBuffer(total, valueSize)
 	if _, err := m.BatchUpdate(keys, values, nil); err != nil {
 		t.Fatal(err)
 	}
-	table := &Table{PinPath: pin,
-		Layout: Layout{IPFields: []IPField{{Offset: 4, Size: 4, Role: RoleSource},
-			{Offset: 0, Size: 4, Role: RoleOwner}}}}
-	got := testutil.ReadAll(t, table, testutil.IPFilter("10.0.7.0", "10.0.8.1", "10.1.0.3"))
-	var toDelete []dataplane.Entry
+	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{
+		{Offset: 4, Size: 4, Role: RoleSource},
+		{Offset: 0, Size: 4, Role: RoleOwner},
+	}}}
+
+	// The filter has two owner IPs and one source IP.
+	const wantOwned = 2 * entriesPerOwner
+	var owned []dataplane.Entry
 	peers := 0
-	for _, e := range got {
+	for _, e := range testutil.ReadAll(t, table, testutil.IPFilter("10.0.7.0", "10.0.8.1", "10.1.0.3")) {
 		if e.Peer {
 			peers++
-			continue
-		}
-		toDelete = append(toDelete, e)
-	}
-	if len(toDelete) != 500 || peers == 0 {
-		t.Fatalf("got %d owner and %d peer entries, want 500 and at least 1", len(toDelete), peers)
-	}
-	for _, o := range table.Remove(t.Context(), toDelete) {
-		if o.Result != dataplane.Removed {
-			t.Fatal(o)
+		} else {
+			owned = append(owned, e)
 		}
 	}
-	if remaining := testutil.ReadAll(t, table, nil); len(remaining) != all-500 {
-		t.Errorf("got %d remaining entries, want %d", len(remaining), all-500)
+	if len(owned) != wantOwned || peers == 0 {
+		t.Fatalf("got %d owner and %d peer entries, want %d and at least 1", len(owned), peers, wantOwned)
+	}
+
+	for _, outcome := range table.Remove(t.Context(), owned) {
+		if outcome.Result != dataplane.Removed {
+			t.Fatalf("got outcome %v, want Removed", outcome)
+		}
+	}
+	if remaining := testutil.ReadAll(t, table, nil); len(remaining) != total-wantOwned {
+		t.Errorf("got %d remaining entries, want %d", len(remaining), total-wantOwned)
 	}
 }
 
-// TestMapConcurrentWriter checks that Read never misses a stable entry while other entries change.
+// TestMapConcurrentWriter runs testConcurrentWriter for a hash map and a trie, with and without batch operations.
 func TestMapConcurrentWriter(t *testing.T) {
-	for _, kind := range []ebpf.MapType{ebpf.Hash, ebpf.LPMTrie} {
-		for _, batches := range []bool{true, false} {
-			t.Run(fmt.Sprintf("%s batchOps=%v", kind, batches), func(t *testing.T) {
-				setBatchOps(t, batches)
-				pin := filepath.Join(framework.NewBPFFS(t), "m")
-				m := newMap(t, pin, ebpf.MapSpec{Type: kind, KeySize: 12, ValueSize: 4, MaxEntries: 20000})
-				key := func(c, d byte) []byte {
-					return slices.Concat(u32(32), []byte{10, 1, c, d}, []byte{0, 0, 0, 0})
-				}
-				for i := range 5000 {
-					putEntry(t, m, key(byte(10+i>>8), byte(i)), u32(1))
-				}
-				putEntry(t, m, key(0, 1), u32(1))
-				layout := Layout{IPFields: []IPField{{Offset: 4, Size: 4, Role: RoleOwner}}}
-				if kind == ebpf.LPMTrie {
-					layout.PrefixLength = &PrefixLengthField{0, 0}
-				}
-				table := &Table{PinPath: pin, Layout: layout}
-				stop, stopped := make(chan struct{}), make(chan error, 1)
-				go func() {
-					for i := 0; ; i++ {
-						select {
-						case <-stop:
-							stopped <- nil
-							return
-						default:
-						}
-						k := key(byte(10+i>>8&15), byte(i))
-						if err := errors.Join(m.Delete(k), m.Put(k, u32(1))); err != nil &&
-							!errors.Is(err, ebpf.ErrKeyNotExist) {
-							stopped <- err
-							return
-						}
-					}
-				}()
-				scans, interrupted := 0, 0
-				for end := time.Now().Add(time.Second); scans < 10 || time.Now().Before(end); scans++ {
-					putEntry(t, m, key(0, 2), u32(1))
-					var entries []dataplane.Entry
-					err := table.Read(t.Context(), testutil.IPFilter("10.1.0.1", "10.1.0.2"), func(e dataplane.Entry) {
-						entries = append(entries, e)
-					})
-					var tableErr *dataplane.TableError
-					if errors.As(err, &tableErr) && tableErr.State == dataplane.StateUnavailable && len(entries) == 0 {
-						interrupted++
-						continue
-					}
-					if err != nil || len(entries) != 2 {
-						t.Fatalf("unexpected entries %v: %v", testutil.EntryTexts(entries), err)
-					}
-					toDelete := slices.DeleteFunc(entries,
-						func(e dataplane.Entry) bool { return e.IP != testutil.IP("10.1.0.2") })
-					testutil.ExpectOutcomes(t, table.Remove(t.Context(), toDelete), dataplane.Removed)
-				}
-				if interrupted == scans {
-					t.Errorf("all %d scans were interrupted", scans)
-				}
-				close(stop)
-				if err := <-stopped; err != nil {
-					t.Errorf("concurrent writer failed: %v", err)
-				}
+	for _, mapType := range []ebpf.MapType{ebpf.Hash, ebpf.LPMTrie} {
+		for _, batchOps := range []bool{true, false} {
+			t.Run(fmt.Sprintf("%s batchOps=%v", mapType, batchOps), func(t *testing.T) {
+				setBatchOps(t, batchOps)
+				testConcurrentWriter(t, mapType)
 			})
 		}
 	}
 }
 
-// TestScanKeysInterrupted checks that scanKeys fails if its cursor key is repeatedly deleted.
+// testConcurrentWriter checks that Read never misses an entry while a writer deletes and adds other entries. A scan may
+// report that it was interrupted, as long as it returns no entries and some scan succeeds.
+func testConcurrentWriter(t *testing.T, mapType ebpf.MapType) {
+	const otherEntries, churnedEntries, minScans = 5000, 4096, 10
+	// A key is a prefix length, an IPv4 address and padding, which is valid for both map types.
+	newKey := func(ip netip.Addr) []byte { return slices.Concat(u32(32), ip.AsSlice(), make([]byte, 4)) }
+	otherKey := func(i int) []byte { return newKey(netip.AddrFrom4([4]byte{10, 1, byte(10 + i/256), byte(i)})) }
+	stableIP, staleIP := testutil.IP("10.1.0.1"), testutil.IP("10.1.0.2")
+
+	pin := filepath.Join(framework.NewBPFFS(t), "m")
+	m := newMap(t, pin, ebpf.MapSpec{Type: mapType, KeySize: 12, ValueSize: 4, MaxEntries: 20000})
+	for i := range otherEntries {
+		putEntry(t, m, otherKey(i), u32(1))
+	}
+	putEntry(t, m, newKey(stableIP), u32(1))
+	table := &Table{PinPath: pin, Layout: Layout{IPFields: []IPField{{Offset: 4, Size: 4, Role: RoleOwner}}}}
+	if mapType == ebpf.LPMTrie {
+		table.Layout.PrefixLength = &PrefixLengthField{Offset: 0, BaseBits: 0}
+	}
+
+	stopWriter := testutil.RunInLoop(t, func(round int) error {
+		key := otherKey(round % churnedEntries)
+		if err := m.Delete(key); err != nil && !errors.Is(err, ebpf.ErrKeyNotExist) {
+			return err
+		}
+		return m.Put(key, u32(1))
+	})
+	defer stopWriter()
+
+	// Add, find and remove the stale entry for a second, and at least minScans times.
+	scans, interrupted := 0, 0
+	deadline := time.Now().Add(time.Second)
+	for scans < minScans || time.Now().Before(deadline) {
+		scans++
+		putEntry(t, m, newKey(staleIP), u32(1))
+		entries, err := readEntries(t, table, dataplane.NewIPFilter(stableIP, staleIP))
+		tableErr, isTableErr := errors.AsType[*dataplane.TableError](err)
+		if isTableErr && tableErr.State == dataplane.StateUnavailable && len(entries) == 0 {
+			interrupted++
+			continue
+		}
+		if err != nil || len(entries) != 2 {
+			t.Fatalf("unexpected entries %v: %v", testutil.EntryTexts(entries), err)
+		}
+
+		stale := slices.DeleteFunc(entries, func(e dataplane.Entry) bool { return e.IP != staleIP })
+		testutil.ExpectOutcomes(t, table.Remove(t.Context(), stale), dataplane.Removed)
+	}
+	if interrupted == scans {
+		t.Errorf("all %d scans were interrupted", scans)
+	}
+}
+
+// TestScanKeysInterrupted checks that scanKeys fails if its cursor key is repeatedly deleted, and succeeds otherwise.
 func TestScanKeysInterrupted(t *testing.T) {
 	pin := filepath.Join(framework.NewBPFFS(t), "m")
 	m := newMap(t, pin, ebpf.MapSpec{Type: ebpf.Hash, KeySize: 4, ValueSize: 4, MaxEntries: 20})
 	encodeKey := func(n uint32) []byte { return binary.BigEndian.AppendUint32(nil, n) }
-	putEntry(t, m, encodeKey(1), encodeKey(0))
-	n, interrupted := uint32(1), true
-	replaceCursorKey := func([]byte, []byte) {
-		if interrupted {
-			if err := m.Delete(encodeKey(n)); err != nil {
-				t.Error(err)
-			}
-			n++
-			putEntry(t, m, encodeKey(n), encodeKey(0))
+	onlyKey := uint32(1)
+	putEntry(t, m, encodeKey(onlyKey), u32(0))
+
+	// Each visit replaces the map's only key, which makes the kernel restart the iteration.
+	replaceCursorKey := func(_, _ []byte) {
+		if err := m.Delete(encodeKey(onlyKey)); err != nil {
+			t.Error(err)
 		}
+		onlyKey++
+		putEntry(t, m, encodeKey(onlyKey), u32(0))
 	}
 	if err := scanKeys(t.Context(), m, replaceCursorKey); !errors.Is(err, dataplane.ErrDumpInterrupted) {
 		t.Errorf("scanKeys() = %v, want ErrDumpInterrupted", err)
 	}
-	interrupted = false
-	if err := scanKeys(t.Context(), m, replaceCursorKey); err != nil {
+
+	if err := scanKeys(t.Context(), m, func(_, _ []byte) {}); err != nil {
 		t.Errorf("unexpected error without concurrent writes: %v", err)
 	}
 }

@@ -83,54 +83,69 @@ type InterfaceField struct{ Offset int }
 
 // Field sizes in bytes.
 const (
-	ipv4Size, ipv6Size = 4, 16
-	uint32Size         = 4
+	ipv4Size   = 4
+	ipv6Size   = 16
+	familySize = 1
+	uint32Size = 4
 )
 
-// checkSizes returns an error for the first field that is invalid or exceeds the given sizes, in bytes.
+// checkSizes returns an error for the first field that is invalid or does not fit in a map with the given key and value
+// sizes, in bytes. Once it has passed, the other methods can index keys and values without checking their length.
 func (l *Layout) checkSizes(keySize, valueSize int) error {
-	checkBounds := func(field string, offset, size int, part EntryPart) error {
+	for i := range l.IPFields {
+		if err := l.IPFields[i].validate(keySize); err != nil {
+			return err
+		}
+	}
+
+	if l.PrefixLength != nil {
+		if err := checkBounds("prefix length", l.PrefixLength.Offset, uint32Size, InKey, keySize); err != nil {
+			return err
+		}
+	}
+
+	for _, keep := range l.KeepIf {
+		if keep.Size != 1 && keep.Size != 2 && keep.Size != 4 && keep.Size != 8 {
+			return fmt.Errorf("invalid keepIf size %d: must be 1, 2, 4 or 8", keep.Size)
+		}
 		partSize := keySize
-		if part == InValue {
+		if keep.In == InValue {
 			partSize = valueSize
 		}
-		if offset < 0 || size < 0 || offset > partSize-size {
-			return fmt.Errorf("%s at offset %d with %d bytes does not fit in the map's %s of %d bytes", field,
-				offset, size, strings.ToLower(string(part)), partSize)
+		if err := checkBounds("keepIf field", keep.Offset, keep.Size, keep.In, partSize); err != nil {
+			return err
 		}
+	}
+
+	if l.OwnerInterface != nil {
+		return checkBounds("interface index", l.OwnerInterface.Offset, uint32Size, InValue, valueSize)
+	}
+	return nil
+}
+
+// validate returns an error if f has an invalid size, or if the IP or its family byte does not fit in the key.
+func (f *IPField) validate(keySize int) error {
+	if f.Size != ipv4Size && f.Size != ipv6Size {
+		return fmt.Errorf("invalid IP field size %d: must be 4 or 16", f.Size)
+	}
+	if err := checkBounds("IP field", f.Offset, f.Size, InKey, keySize); err != nil {
+		return err
+	}
+
+	if f.Family == nil {
 		return nil
 	}
-	for _, f := range l.IPFields {
-		if f.Size != ipv4Size && f.Size != ipv6Size {
-			return fmt.Errorf("invalid IP field size %d: must be 4 or 16", f.Size)
-		}
-		if err := checkBounds("IP field", f.Offset, f.Size, InKey); err != nil {
-			return err
-		}
-		if f.Family != nil && f.Size != ipv6Size {
-			return fmt.Errorf("a %d-byte IP field cannot have a family", f.Size)
-		}
-		if f.Family != nil {
-			if err := checkBounds("IP family", f.Family.Offset, 1, InKey); err != nil {
-				return err
-			}
-		}
+	if f.Size != ipv6Size {
+		return fmt.Errorf("a %d-byte IP field cannot have a family", f.Size)
 	}
-	if l.PrefixLength != nil {
-		if err := checkBounds("prefix length", l.PrefixLength.Offset, uint32Size, InKey); err != nil {
-			return err
-		}
-	}
-	for _, k := range l.KeepIf {
-		if k.Size != 1 && k.Size != 2 && k.Size != 4 && k.Size != 8 {
-			return fmt.Errorf("invalid keepIf size %d: must be 1, 2, 4 or 8", k.Size)
-		}
-		if err := checkBounds("keepIf field", k.Offset, k.Size, k.In); err != nil {
-			return err
-		}
-	}
-	if l.OwnerInterface != nil {
-		return checkBounds("interface index", l.OwnerInterface.Offset, uint32Size, InValue)
+	return checkBounds("IP family", f.Family.Offset, familySize, InKey, keySize)
+}
+
+// checkBounds returns an error if a field of size bytes at offset does not fit in a key or value of partSize bytes.
+func checkBounds(fieldName string, offset, size int, part EntryPart, partSize int) error {
+	if offset < 0 || size < 0 || offset > partSize-size {
+		return fmt.Errorf("%s at offset %d with %d bytes does not fit in the map's %s of %d bytes",
+			fieldName, offset, size, strings.ToLower(string(part)), partSize)
 	}
 	return nil
 }
@@ -143,74 +158,97 @@ func (l *Layout) mayMatch(key []byte, filter *dataplane.IPFilter) bool {
 	}
 	for i := range l.IPFields {
 		f := &l.IPFields[i]
-		last := f.Offset + f.Size - 2 // also covers IPv4-mapped IPv6
-		if filter.MayEndWith(key[last], key[last+1]) {
+		// An IP usually ends where its field does. That includes IPv4-mapped IPv6 addresses.
+		fieldEnd := f.Offset + f.Size
+		if filter.MayEndWith(key[fieldEnd-2], key[fieldEnd-1]) {
 			return true
 		}
-		if f.Family != nil && filter.MayEndWith(key[f.Offset+2], key[f.Offset+3]) { // IPv4 in the first 4 bytes
+		// A field with a family stores an IPv4 address in its first 4 bytes instead.
+		ipv4End := f.Offset + ipv4Size
+		if f.Family != nil && filter.MayEndWith(key[ipv4End-2], key[ipv4End-1]) {
 			return true
 		}
 	}
 	return false
 }
 
-// findIP returns the first IP in key that matches filter, preferring RoleOwner fields. Subnet keys never match. The
-// layout must have passed checkSizes.
+// findIP returns an IP in key that matches filter, and the role of its field. It picks the first matching RoleOwner
+// field or, if there is none, the first matching field of any other role. Subnet keys never match. The layout must have
+// passed checkSizes.
 func (l *Layout) findIP(key []byte, filter *dataplane.IPFilter) (ip netip.Addr, role Role, found bool) {
 	for i := range l.IPFields {
-		f := &l.IPFields[i]
-		if f.Role != RoleOwner && found {
+		field := &l.IPFields[i]
+		if found && field.Role != RoleOwner {
+			continue // only an owner can replace an earlier match
+		}
+		match, ok := l.matchField(field, key, filter)
+		if !ok {
 			continue
 		}
-		if match, ok := l.matchField(f, key, filter); ok {
-			if f.Role == RoleOwner {
-				return match, f.Role, true
-			}
-			ip, role, found = match, f.Role, true
+		if field.Role == RoleOwner {
+			return match, RoleOwner, true
 		}
+		ip, role, found = match, field.Role, true
 	}
 	return ip, role, found
 }
 
-// matchField returns the IP that f locates in key, if it matches filter. It returns false for a key that describes a
-// subnet or has an unknown family.
+// matchField returns the IP that f locates in key, if it matches filter. It returns false for the unspecified address,
+// and for a key that describes a subnet or has an unknown family.
 func (l *Layout) matchField(f *IPField, key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
 	var ip netip.Addr
-	is4 := f.Size == ipv4Size
+	var ok bool
 	switch {
-	case !is4 && f.Family != nil && key[f.Family.Offset] != f.Family.IPv4 && key[f.Family.Offset] != f.Family.IPv6: // unknown family
-		return ip, false
-	case is4, f.Family != nil && key[f.Family.Offset] == f.Family.IPv4:
-		// An IPv4 address in a 16-byte field must be followed by zeros.
-		ipv4 := [ipv4Size]byte(key[f.Offset:])
-		if !filter.Has4(ipv4) || !isZero(key[f.Offset+ipv4Size:f.Offset+f.Size]) {
-			return ip, false
-		}
-		ip = netip.AddrFrom4(ipv4)
-	default:
-		ipv6 := [ipv6Size]byte(key[f.Offset:])
-		ip = netip.AddrFrom16(ipv6)
-		if ip.Is4In6() {
-			if f.Family != nil {
-				return ip, false // an IPv4-mapped address is not a valid IPv6 pod IP
-			}
-			ip = ip.Unmap()
-		}
-		if !filter.Has(ip) {
-			return ip, false
-		}
+	case f.Size == ipv4Size, f.Family != nil && key[f.Family.Offset] == f.Family.IPv4:
+		ip, ok = f.matchIPv4(key, filter)
+	case f.Family == nil, key[f.Family.Offset] == f.Family.IPv6:
+		ip, ok = f.matchIPv6(key, filter)
+	default: // unknown family
+		return netip.Addr{}, false
 	}
-	if l.PrefixLength != nil {
-		// Cilium stores IPv4 in a 16-byte field but counts only 32 bits in the prefix length.
-		bits := l.PrefixLength.BaseBits + ip.BitLen()
-		if f.Size == ipv6Size && f.Family == nil {
-			bits = l.PrefixLength.BaseBits + 8*ipv6Size // also covers IPv4-mapped IPv6
-		}
-		if int64(binary.NativeEndian.Uint32(key[l.PrefixLength.Offset:])) != int64(bits) {
-			return ip, false
-		}
+
+	if !ok || ip.IsUnspecified() || l.isSubnetKey(f, key, ip) {
+		return netip.Addr{}, false
 	}
-	return ip, !ip.IsUnspecified()
+	return ip, true
+}
+
+// matchIPv4 returns the IPv4 address in the first 4 bytes of the field, if it matches filter. In a 16-byte field, the
+// address must be followed by zeros.
+func (f *IPField) matchIPv4(key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
+	ipv4 := [ipv4Size]byte(key[f.Offset:])
+	if !filter.Has4(ipv4) {
+		return netip.Addr{}, false
+	}
+	padding := key[f.Offset+ipv4Size : f.Offset+f.Size]
+	return netip.AddrFrom4(ipv4), isZero(padding)
+}
+
+// matchIPv6 returns the address in a 16-byte field, if it matches filter. An IPv4-mapped address is returned as IPv4,
+// unless the key's family byte declares it to be IPv6, in which case it is not a valid pod IP and does not match.
+func (f *IPField) matchIPv6(key []byte, filter *dataplane.IPFilter) (netip.Addr, bool) {
+	ip := netip.AddrFrom16([ipv6Size]byte(key[f.Offset:]))
+	if ip.Is4In6() && f.Family != nil {
+		return netip.Addr{}, false
+	}
+	ip = ip.Unmap()
+	return ip, filter.Has(ip)
+}
+
+// isSubnetKey reports whether key has a prefix length other than that of a host entry for ip, which was read from f.
+func (l *Layout) isSubnetKey(f *IPField, key []byte, ip netip.Addr) bool {
+	if l.PrefixLength == nil {
+		return false
+	}
+
+	// With a family byte, an IPv4 address counts as 32 bits even in a 16-byte field, as in Cilium's maps. Without one, the
+	// whole field counts, even if it holds an IPv4-mapped address.
+	ipBits := ip.BitLen()
+	if f.Family == nil {
+		ipBits = 8 * f.Size
+	}
+	prefixLength := binary.NativeEndian.Uint32(key[l.PrefixLength.Offset:])
+	return int64(prefixLength) != int64(l.PrefixLength.BaseBits+ipBits)
 }
 
 func isZero(b []byte) bool {
@@ -222,16 +260,21 @@ func isZero(b []byte) bool {
 	return true
 }
 
-// newEntry builds the Entry for a key matched by findIP. It copies key and value.
+// newEntry builds the Entry for a key matched by findIP, and marks it as protected if a KeepIf rule applies. It copies
+// key and value.
 func (l *Layout) newEntry(table string, ip netip.Addr, role Role, key, value []byte) dataplane.Entry {
 	e := dataplane.Entry{
-		// Text uses bpftool's key syntax.
-		Table: table, IP: ip, Peer: role != RoleOwner, Text: fmt.Sprintf("%s key hex % x", ip, key),
-		Key: append([]byte(nil), key...), Value: append([]byte(nil), value...),
+		Table: table,
+		IP:    ip,
+		Peer:  role != RoleOwner,
+		Text:  fmt.Sprintf("%s key hex % x", ip, key), // bpftool's key syntax
+		Key:   append([]byte(nil), key...),
+		Value: append([]byte(nil), value...),
 	}
-	for _, k := range l.KeepIf {
-		if number, kept := k.matchEntry(key, value); kept {
-			e.Protected = fmt.Sprintf("protected by keepIf: the %s has %#x at offset %d", strings.ToLower(string(k.In)), number, k.Offset)
+	for _, keep := range l.KeepIf {
+		if number, protected := keep.matchEntry(key, value); protected {
+			partName := strings.ToLower(string(keep.In))
+			e.Protected = fmt.Sprintf("protected by keepIf: the %s has %#x at offset %d", partName, number, keep.Offset)
 			break
 		}
 	}
@@ -255,7 +298,7 @@ func (k *KeepBits) matchEntry(key, value []byte) (number uint64, ok bool) {
 		number = uint64(binary.NativeEndian.Uint16(part))
 	case 4:
 		number = uint64(binary.NativeEndian.Uint32(part))
-	default:
+	default: // 8, the only other size that checkSizes allows
 		number = binary.NativeEndian.Uint64(part)
 	}
 	return number, number&k.Mask == k.Equals

@@ -8,9 +8,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
+// unhex decodes hexadecimal text, ignoring spaces.
 func unhex(t testing.TB, text string) []byte {
 	t.Helper()
 	b, err := hex.DecodeString(strings.ReplaceAll(text, " ", ""))
@@ -20,182 +22,292 @@ func unhex(t testing.TB, text string) []byte {
 	return b
 }
 
+// u32 encodes a host-endian uint32.
+func u32(n uint32) []byte { return binary.NativeEndian.AppendUint32(nil, n) }
+
+// Values of the family byte in Cilium's keys.
+const (
+	familyIPv4 = 1
+	familyIPv6 = 2
+)
+
+// familyAt returns a FamilyField that uses Cilium's values.
+func familyAt(offset int) *FamilyField {
+	return &FamilyField{Offset: offset, IPv4: familyIPv4, IPv6: familyIPv6}
+}
+
+// TestLayoutFindIP checks which IP findIP picks from a key, for each IP encoding, prefix length and order of roles.
 func TestLayoutFindIP(t *testing.T) {
-	owner := func(offset, size int) IPField { return IPField{Offset: offset, Size: size, Role: RoleOwner} }
-	tagged := []IPField{{Offset: 0, Size: 16, Family: &FamilyField{16, 1, 2}, Role: RoleOwner}}
+	// Parts of keys, in hexadecimal.
+	const (
+		ipv4       = "0a000001"                          // 10.0.0.1
+		secondIPv4 = "0a000002"                          // 10.0.0.2
+		paddedIPv4 = "0a000001 000000000000000000000000" // 10.0.0.1 in a 16-byte field
+		mappedIPv4 = "00000000000000000000ffff0a000001"  // ::ffff:10.0.0.1
+		ipv6       = "fd000000000000000000000000000001"  // fd00::1
+		tagIPv4    = "01"
+		tagIPv6    = "02"
+	)
+	const baseBits = 32
+	prefix := func(ipBits uint32) string { return hex.EncodeToString(u32(baseBits + ipBits)) }
+
+	hash := func(fields ...IPField) Layout { return Layout{IPFields: fields} }
 	trie := func(fields ...IPField) Layout {
-		return Layout{IPFields: fields, PrefixLength: &PrefixLengthField{0, 32}}
+		return Layout{IPFields: fields, PrefixLength: &PrefixLengthField{Offset: 0, BaseBits: baseBits}}
 	}
-	prefix := func(n uint32) string { return hex.EncodeToString(binary.NativeEndian.AppendUint32(nil, n)) }
-	for _, test := range []struct {
+	ipv4At := func(offset int, role Role) IPField { return IPField{Offset: offset, Size: 4, Role: role} }
+	untagged := hash(IPField{Offset: 0, Size: 16, Role: RoleOwner})
+	tagged := hash(IPField{Offset: 0, Size: 16, Family: familyAt(16), Role: RoleOwner})
+	ipv4Trie := trie(ipv4At(4, RoleOwner))
+	untaggedTrie := trie(IPField{Offset: 4, Size: 16, Role: RoleOwner})
+	taggedTrie := trie(IPField{Offset: 4, Size: 16, Family: familyAt(20), Role: RoleOwner})
+
+	type match struct {
+		ip   string
+		role Role
+	}
+	ownerIPv4 := match{ip: "10.0.0.1", role: RoleOwner}
+	ownerIPv6 := match{ip: "fd00::1", role: RoleOwner}
+	noMatch := match{}
+
+	tests := []struct {
 		name   string
 		layout Layout
 		key    string
-		want   string // empty if no match is expected
+		filter *dataplane.IPFilter // nil matches any IP
+		want   match
 	}{
-		{"IPv4", Layout{IPFields: []IPField{owner(1, 4)}}, "ff 0a000001", "10.0.0.1 Owner"},
-		{"unspecified address", Layout{IPFields: []IPField{owner(0, 4)}}, "00000000", ""},
-		{"16 bytes", Layout{IPFields: []IPField{owner(0, 16)}}, "fd000000000000000000000000000001",
-			"fd00::1 Owner"},
-		{"IPv4 in IPv6", Layout{IPFields: []IPField{owner(0, 16)}}, "00000000000000000000ffff0a000001",
-			"10.0.0.1 Owner"},
-		{"tagged IPv4", Layout{IPFields: tagged}, "0a000001 000000000000000000000000 01", "10.0.0.1 Owner"},
-		{"tagged IPv4 with nonzero padding", Layout{IPFields: tagged}, "0a000001 000000000000000000000001 01", ""},
-		{"tagged IPv6", Layout{IPFields: tagged}, "fd000000000000000000000000000001 02", "fd00::1 Owner"},
-		{"IPv4-mapped address tagged IPv6", Layout{IPFields: tagged}, "00000000000000000000ffff0a000001 02", ""},
-		{"unknown family", Layout{IPFields: tagged}, "0a000001 000000000000000000000000 03", ""},
-		{"host entry", trie(owner(4, 4)), prefix(64) + "0a000001", "10.0.0.1 Owner"},
-		{"network", trie(owner(4, 4)), prefix(63) + "0a000000", ""},
-		{"longer than a host", trie(owner(4, 4)), prefix(72) + "0a000001", ""},
-		{"host entry of IPv4 in 16 bytes", trie(IPField{4, 16, &FamilyField{20, 1, 2}, RoleOwner}), prefix(64) +
-			"0a000001 000000000000000000000000 01", "10.0.0.1 Owner"},
-		{"IPv4 with the length of IPv6", trie(IPField{4, 16, &FamilyField{20, 1, 2}, RoleOwner}), prefix(160) +
-			"0a000001 000000000000000000000000 01", ""},
-		{"host entry of IPv6", trie(IPField{4, 16, &FamilyField{20, 1, 2}, RoleOwner}), prefix(160) +
-			"fd000000000000000000000000000001 02", "fd00::1 Owner"},
-		{"IPv6 subnet with host bits set",
-			trie(IPField{4, 16, &FamilyField{20, 1, 2}, RoleOwner}), prefix(64) +
-				"00000000000000000000ffff0a000001 02", ""},
-		{"host entry of IPv4 in IPv6", trie(owner(4, 16)), prefix(160) + "00000000000000000000ffff0a000001",
-			"10.0.0.1 Owner"},
-		{"network of IPv4 in IPv6", trie(owner(4, 16)), prefix(64) + "00000000000000000000ffff0a000001", ""},
-		{"the owner before the peer",
-			Layout{IPFields: []IPField{{0, 4, nil, RoleSource}, {4, 4, nil, RoleOwner}}}, "0a000001 0a000002",
-			"10.0.0.2 Owner"},
-		{"the first of two owners", Layout{IPFields: []IPField{owner(0, 4), owner(4, 4)}}, "0a000001 0a000002",
-			"10.0.0.1 Owner"},
-		{"a peer only", Layout{IPFields: []IPField{{0, 4, nil, RoleSource}, {4, 4, nil, RoleDestination}}},
-			"0a000001 0a000002", "10.0.0.1 Source"},
-	} {
-		ip, role, found := test.layout.findIP(unhex(t, test.key), nil)
-		got := ""
-		if found {
-			got = ip.String() + " " + string(role)
-		}
-		if got != test.want {
-			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
-		}
+		{name: "IPv4", layout: hash(ipv4At(1, RoleOwner)), key: "ff" + ipv4, want: ownerIPv4},
+		{name: "unspecified address", layout: hash(ipv4At(0, RoleOwner)), key: "00000000", want: noMatch},
+		{name: "16 bytes", layout: untagged, key: ipv6, want: ownerIPv6},
+		{name: "IPv4 in IPv6", layout: untagged, key: mappedIPv4, want: ownerIPv4},
+
+		{name: "tagged IPv4", layout: tagged, key: paddedIPv4 + tagIPv4, want: ownerIPv4},
+		{name: "tagged IPv4 with nonzero padding", layout: tagged, key: ipv4 + "000000000000000000000001" + tagIPv4, want: noMatch},
+		{name: "tagged IPv6", layout: tagged, key: ipv6 + tagIPv6, want: ownerIPv6},
+		{name: "IPv4-mapped address tagged IPv6", layout: tagged, key: mappedIPv4 + tagIPv6, want: noMatch},
+		{name: "unknown family", layout: tagged, key: paddedIPv4 + "03", want: noMatch},
+
+		{name: "host entry", layout: ipv4Trie, key: prefix(32) + ipv4, want: ownerIPv4},
+		{name: "network", layout: ipv4Trie, key: prefix(31) + "0a000000", want: noMatch},
+		{name: "longer than a host", layout: ipv4Trie, key: prefix(40) + ipv4, want: noMatch},
+		{name: "host entry of IPv4 in 16 bytes", layout: taggedTrie, key: prefix(32) + paddedIPv4 + tagIPv4, want: ownerIPv4},
+		{name: "IPv4 with the length of IPv6", layout: taggedTrie, key: prefix(128) + paddedIPv4 + tagIPv4, want: noMatch},
+		{name: "host entry of IPv6", layout: taggedTrie, key: prefix(128) + ipv6 + tagIPv6, want: ownerIPv6},
+		{name: "IPv6 subnet with host bits set", layout: taggedTrie, key: prefix(32) + mappedIPv4 + tagIPv6, want: noMatch},
+		{name: "host entry of IPv4 in IPv6", layout: untaggedTrie, key: prefix(128) + mappedIPv4, want: ownerIPv4},
+		{name: "network of IPv4 in IPv6", layout: untaggedTrie, key: prefix(32) + mappedIPv4, want: noMatch},
+
+		{
+			name:   "the owner before the peer",
+			layout: hash(ipv4At(0, RoleSource), ipv4At(4, RoleOwner)),
+			key:    ipv4 + secondIPv4,
+			want:   match{ip: "10.0.0.2", role: RoleOwner},
+		},
+		{
+			name:   "the first of two owners",
+			layout: hash(ipv4At(0, RoleOwner), ipv4At(4, RoleOwner)),
+			key:    ipv4 + secondIPv4,
+			want:   ownerIPv4,
+		},
+		{
+			name:   "a peer only",
+			layout: hash(ipv4At(0, RoleSource), ipv4At(4, RoleDestination)),
+			key:    ipv4 + secondIPv4,
+			want:   match{ip: "10.0.0.1", role: RoleSource},
+		},
+		{
+			name:   "the peer if the filter excludes the owner",
+			layout: hash(ipv4At(0, RoleOwner), ipv4At(4, RoleSource)),
+			key:    ipv4 + secondIPv4,
+			filter: testutil.IPFilter("10.0.0.2"),
+			want:   match{ip: "10.0.0.2", role: RoleSource},
+		},
 	}
-	both := Layout{IPFields: []IPField{{0, 4, nil, RoleOwner}, {4, 4, nil, RoleSource}}}
-	if ip, role, found := both.findIP(unhex(t, "0a000001 0a000002"), testutil.IPFilter("10.0.0.2")); !found ||
-		ip != testutil.IP("10.0.0.2") || role != RoleSource {
-		t.Errorf("findIP() = %v, %v, %v, want source 10.0.0.2", ip, role, found)
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
+			got := noMatch
+			if ip, role, found := test.layout.findIP(unhex(t, test.key), test.filter); found {
+				got = match{ip: ip.String(), role: role}
+			}
+			if got != test.want {
+				t.Errorf("findIP() = %+v, want %+v", got, test.want)
+			}
+		})
 	}
 }
 
+// TestLayoutNewEntry checks the text, interface and Peer flag of an entry, and that KeepIf rules can protect it based on
+// its key or its value.
 func TestLayoutNewEntry(t *testing.T) {
-	l := Layout{
-		IPFields: []IPField{{0, 4, nil, RoleOwner}}, OwnerInterface: &InterfaceField{4},
-		KeepIf: []KeepBits{{InKey, 4, 1, 0xff, 7}, {InValue, 0, 4, 0x10, 0x10}},
+	// The key is an IPv4 address and a kind byte. The value is a flags word and an interface index.
+	const protectedKind, protectedFlag, interfaceIndex = 0x07, 0x10, 42
+	layout := Layout{
+		IPFields:       []IPField{{Offset: 0, Size: 4, Role: RoleOwner}},
+		OwnerInterface: &InterfaceField{Offset: 4},
+		KeepIf: []KeepBits{
+			{In: InKey, Offset: 4, Size: 1, Mask: 0xff, Equals: protectedKind},
+			{In: InValue, Offset: 0, Size: 4, Mask: protectedFlag, Equals: protectedFlag},
+		},
 	}
-	value := slices.Concat(binary.NativeEndian.AppendUint32(nil, 0x31), binary.NativeEndian.AppendUint32(nil, 42))
-	e := l.newEntry("map", testutil.IP("10.0.0.1"), RoleOwner, unhex(t, "0a000001 06"), value)
-	if want := "10.0.0.1 key hex 0a 00 00 01 06"; e.Text != want {
-		t.Errorf("got text %q, want %q", e.Text, want)
-	}
-	if e.Interface != 42 || e.Peer || !strings.Contains(e.Protected, "the value has 0x31 at offset 0") {
-		t.Errorf("got %+v, want an owner entry on interface 42 that is protected by its value", e)
-	}
-	value[0], value[1], value[2], value[3] = 0, 0, 0, 0
-	if e := l.newEntry("map", testutil.IP("10.0.0.1"), RoleSource, unhex(t, "0a000001 06"), value); e.Protected != "" ||
-		!e.Peer {
-		t.Errorf("got %+v, want an unprotected peer entry", e)
-	}
-	e = l.newEntry("map", testutil.IP("10.0.0.1"), RoleOwner, unhex(t, "0a000001 07"), value)
-	if !strings.Contains(e.Protected, "key") {
-		t.Errorf("got %+v, want an entry that is protected by its key", e)
-	}
+	ip := testutil.IP("10.0.0.1")
+	plainKey := append(ip.AsSlice(), 0x06)
+	protectedKey := append(ip.AsSlice(), protectedKind)
+	plainValue := slices.Concat(u32(0), u32(interfaceIndex))
+	protectedValue := slices.Concat(u32(0x21|protectedFlag), u32(interfaceIndex))
+
+	t.Run("owner protected by its value", func(t *testing.T) {
+		e := layout.newEntry("map", ip, RoleOwner, plainKey, protectedValue)
+		if want := "10.0.0.1 key hex 0a 00 00 01 06"; e.Text != want {
+			t.Errorf("got text %q, want %q", e.Text, want)
+		}
+		if e.Interface != interfaceIndex || e.Peer {
+			t.Errorf("got %+v, want an owner entry on interface %d", e, interfaceIndex)
+		}
+		if want := "the value has 0x31 at offset 0"; !strings.Contains(e.Protected, want) {
+			t.Errorf("got Protected %q, want it to contain %q", e.Protected, want)
+		}
+	})
+	t.Run("unprotected peer", func(t *testing.T) {
+		e := layout.newEntry("map", ip, RoleSource, plainKey, plainValue)
+		if e.Protected != "" || !e.Peer {
+			t.Errorf("got %+v, want an unprotected peer entry", e)
+		}
+	})
+	t.Run("owner protected by its key", func(t *testing.T) {
+		e := layout.newEntry("map", ip, RoleOwner, protectedKey, plainValue)
+		if !strings.Contains(e.Protected, "key") {
+			t.Errorf("got %+v, want an entry that is protected by its key", e)
+		}
+	})
 }
 
-// referenceFindIPs is a naive reference implementation of findIP.
-func referenceFindIPs(l *Layout, key []byte) (owners, peers []string) {
-	for _, f := range l.IPFields {
-		part := key[f.Offset : f.Offset+f.Size]
-		text := ""
-		switch {
-		case f.Size == 4:
-			text = netip.AddrFrom4([4]byte(part)).String()
-		case f.Family == nil:
-			text = netip.AddrFrom16([16]byte(part)).Unmap().String()
-		case key[f.Family.Offset] == f.Family.IPv4 && strings.Trim(string(part[4:]), "\x00") == "":
-			text = netip.AddrFrom4([4]byte(part[:4])).String()
-		case key[f.Family.Offset] == f.Family.IPv4:
-		case key[f.Family.Offset] == f.Family.IPv6 && !netip.AddrFrom16([16]byte(part)).Is4In6():
-			text = netip.AddrFrom16([16]byte(part)).String()
-		}
-		if text == "" || text == "0.0.0.0" || text == "::" {
+// referenceFindIPs is a naive reference implementation of findIP. It returns all host IPs in key, in field order, split
+// into those of RoleOwner fields and the rest.
+func referenceFindIPs(l *Layout, key []byte) (owners, peers []netip.Addr) {
+	for _, field := range l.IPFields {
+		ip, hostBits, ok := referenceDecodeIP(field, key)
+		if !ok || ip.IsUnspecified() {
 			continue
 		}
 		if l.PrefixLength != nil {
-			bits := 128
-			if f.Size == 4 || f.Family != nil && key[f.Family.Offset] == f.Family.IPv4 {
-				bits = 32
-			}
-			if binary.NativeEndian.Uint32(key[l.PrefixLength.Offset:]) != uint32(l.PrefixLength.BaseBits+bits) {
+			prefixLength := binary.NativeEndian.Uint32(key[l.PrefixLength.Offset:])
+			if prefixLength != uint32(l.PrefixLength.BaseBits+hostBits) {
 				continue
 			}
 		}
-		if f.Role == RoleOwner {
-			owners = append(owners, text)
+		if field.Role == RoleOwner {
+			owners = append(owners, ip)
 		} else {
-			peers = append(peers, text)
+			peers = append(peers, ip)
 		}
 	}
 	return owners, peers
 }
 
-// FuzzLayout checks that a valid layout never panics and that findIP agrees with referenceFindIPs.
+// referenceDecodeIP returns the IP in a field of key, and the number of bits that it adds to the prefix length of a host
+// entry. It returns false if the field is not a valid encoding of an IP.
+func referenceDecodeIP(field IPField, key []byte) (ip netip.Addr, hostBits int, ok bool) {
+	raw := key[field.Offset : field.Offset+field.Size]
+	if field.Size == 4 {
+		return netip.AddrFrom4([4]byte(raw)), 32, true
+	}
+	ipv6 := netip.AddrFrom16([16]byte(raw))
+	if field.Family == nil {
+		return ipv6.Unmap(), 128, true
+	}
+
+	switch key[field.Family.Offset] {
+	case field.Family.IPv4:
+		zeroPadded := [12]byte(raw[4:]) == [12]byte{}
+		return netip.AddrFrom4([4]byte(raw[:4])), 32, zeroPadded
+	case field.Family.IPv6:
+		return ipv6, 128, !ipv6.Is4In6()
+	default:
+		return netip.Addr{}, 0, false
+	}
+}
+
+// FuzzLayout builds layouts with a source and an owner IP field from arbitrary offsets and sizes. For each one that passes
+// checkSizes, it runs checkFindIP.
 func FuzzLayout(f *testing.F) {
-	f.Add(0, 4, -1, 4, 16, 20, -1, 0,
-		[]byte("\x0a\x00\x00\x01\xfd\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x01\x02"),
+	const absent = -1 // any negative offset omits a family or prefix length field
+	f.Add(
+		0, 4, absent, // source: a plain IPv4 address
+		4, 16, 20, // owner: an IPv6 address, followed by its family
+		absent, 0, // no prefix length
+		unhex(f, "0a000001 fd000000000000000000000000000001 02"),
 		[]byte{1, 2, 3, 4})
-	f.Add(8, 16, 7, 8, 16, 7, 0, 32,
-		[]byte("\x40\x00\x00\x00\x00\x00\x00\x01\x0a\x01\x02\x03\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00"),
+	f.Add(
+		8, 16, 7, // source: an IPv4 address in 16 bytes, preceded by its family
+		8, 16, 7, // owner: the same field
+		0, 32, // a prefix length at the start, with 32 base bits
+		unhex(f, "40000000 00000001 0a010203 000000000000000000000000"),
 		[]byte{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12})
-	f.Fuzz(func(t *testing.T, offset1, size1, family1, offset2, size2, family2, prefix, base int, key, value []byte) {
-		field := func(offset, size, family int, role Role) IPField {
-			f := IPField{Offset: offset, Size: size, Role: role}
-			if family >= 0 && size == 16 {
-				f.Family = &FamilyField{family, 1, 2}
-			}
-			return f
+
+	newField := func(offset, size, familyOffset int, role Role) IPField {
+		field := IPField{Offset: offset, Size: size, Role: role}
+		if familyOffset >= 0 && size == ipv6Size {
+			field.Family = familyAt(familyOffset)
 		}
-		l := Layout{
-			IPFields: []IPField{field(offset1, size1, family1, RoleSource),
-				field(offset2, size2, family2, RoleOwner)},
-			KeepIf:         []KeepBits{{InKey, offset1, size2, 0xff, 1}, {InValue, offset2, size1, 0xff, 1}},
-			OwnerInterface: &InterfaceField{offset1},
+		return field
+	}
+	f.Fuzz(func(t *testing.T,
+		sourceOffset, sourceSize, sourceFamilyOffset int,
+		ownerOffset, ownerSize, ownerFamilyOffset int,
+		prefixOffset, baseBits int,
+		key, value []byte,
+	) {
+		// The interface and KeepIf fields reuse the numbers of the IP fields. 16 is not a valid KeepIf size.
+		layout := Layout{
+			IPFields: []IPField{
+				newField(sourceOffset, sourceSize, sourceFamilyOffset, RoleSource),
+				newField(ownerOffset, ownerSize, ownerFamilyOffset, RoleOwner),
+			},
+			OwnerInterface: &InterfaceField{Offset: sourceOffset},
 		}
-		if size1 == 16 || size2 == 16 {
-			l.KeepIf = nil
-		}
-		if prefix >= 0 {
-			l.PrefixLength = &PrefixLengthField{prefix, base & 0xffff}
-		}
-		if l.checkSizes(len(key), len(value)) != nil {
-			return
-		}
-		owners, peers := referenceFindIPs(&l, key)
-		ip, role, found := l.findIP(key, nil)
-		want := append(slices.Clone(owners), peers...)
-		if found != (len(want) > 0) {
-			t.Fatalf("%+v %x: findIP() found an IP: %v, but the key contains %v", l, key, found, want)
-		}
-		wantOwner := len(owners) > 0
-		if found && (ip.String() != want[0] || (role == RoleOwner) != wantOwner) {
-			t.Fatalf("%+v %x: findIP() = %v, %v, %v, want the first of owners %v or peers %v", l, key, ip, role, found,
-				owners, peers)
-		}
-		if !found {
-			return
-		}
-		for _, text := range want {
-			ip := testutil.IP(text)
-			filter := testutil.IPFilter(text)
-			if b, _, ok := l.findIP(key, filter); !ok || b != ip || !l.mayMatch(key, filter) {
-				t.Errorf("%s does not match its own filter", ip)
+		if sourceSize != ipv6Size && ownerSize != ipv6Size {
+			layout.KeepIf = []KeepBits{
+				{In: InKey, Offset: sourceOffset, Size: ownerSize, Mask: 0xff, Equals: 1},
+				{In: InValue, Offset: ownerOffset, Size: sourceSize, Mask: 0xff, Equals: 1},
 			}
 		}
-		_ = l.newEntry("map", ip, role, key, value)
+		if prefixOffset >= 0 {
+			layout.PrefixLength = &PrefixLengthField{Offset: prefixOffset, BaseBits: baseBits & 0xffff}
+		}
+
+		if err := layout.checkSizes(len(key), len(value)); err != nil {
+			return
+		}
+		checkFindIP(t, &layout, key, value)
 	})
+}
+
+// checkFindIP checks that findIP agrees with referenceFindIPs, that each IP in key matches a filter for that IP, and that
+// building an entry does not panic.
+func checkFindIP(t *testing.T, layout *Layout, key, value []byte) {
+	t.Helper()
+	owners, peers := referenceFindIPs(layout, key)
+	candidates := slices.Concat(owners, peers) // in findIP's order of preference
+
+	ip, role, found := layout.findIP(key, nil)
+	if wantFound := len(candidates) > 0; found != wantFound {
+		t.Fatalf("%+v %x: findIP() found an IP: %v, but the key contains %v", layout, key, found, candidates)
+	}
+	if !found {
+		return
+	}
+	isOwner, wantOwner := role == RoleOwner, len(owners) > 0
+	if ip != candidates[0] || isOwner != wantOwner {
+		t.Fatalf("%+v %x: findIP() = %v, %v, want the first of owners %v or peers %v", layout, key, ip, role, owners, peers)
+	}
+
+	for _, candidate := range candidates {
+		filter := dataplane.NewIPFilter(candidate)
+		got, _, ok := layout.findIP(key, filter)
+		if !ok || got != candidate || !layout.mayMatch(key, filter) {
+			t.Errorf("%s does not match its own filter", candidate)
+		}
+	}
+	_ = layout.newEntry("map", ip, role, key, value)
 }

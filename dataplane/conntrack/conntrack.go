@@ -55,14 +55,13 @@ type tuple struct {
 type flow struct {
 	original, reply tuple
 	started         time.Time // zero if timestamps are disabled
-	// key holds the identifying attributes: original tuple, zone and ID.
-	key []byte
 }
 
-// parseFlow parses the attributes of a dump message. The tuples alias b. Building f.key allocates, so it is done only if
-// withKey is true.
-func parseFlow(b []byte, withKey bool) (f flow, err error) {
-	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, raw []byte) (err error) {
+// parseFlow parses the attributes of a dump message. It returns nfnetlink.ErrMalformed unless both tuples are present
+// and valid. It does not allocate: the tuples alias b.
+func parseFlow(b []byte) (flow, error) {
+	var f flow
+	err := nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) (err error) {
 		switch kind {
 		case ctaTupleOrig:
 			err = f.original.parse(value)
@@ -71,18 +70,32 @@ func parseFlow(b []byte, withKey bool) (f flow, err error) {
 		case ctaTimestamp:
 			f.started, err = parseStart(value)
 		}
-		if withKey && (kind == ctaTupleOrig || kind == ctaID || kind == ctaZone) {
-			f.key = append(f.key, raw...)
-		}
 		return err
 	})
-	if err == nil && (f.original.source == nil || f.reply.source == nil) {
-		err = nfnetlink.ErrMalformed
+	if err != nil {
+		return flow{}, err
 	}
-	return f, err
+	if f.original.source == nil || f.reply.source == nil {
+		return flow{}, nfnetlink.ErrMalformed
+	}
+	return f, nil
 }
 
-// parse fills t from the payload of CTA_TUPLE_ORIG or CTA_TUPLE_REPLY.
+// extractKey returns a copy of the attributes that identify a flow in a delete request: the original tuple, the zone
+// and the ID. b must have been validated by parseFlow.
+func extractKey(b []byte) []byte {
+	var key []byte
+	_ = nfnetlink.ForEachAttr(b, func(kind uint16, _, raw []byte) error { // validated by parseFlow
+		if kind == ctaTupleOrig || kind == ctaID || kind == ctaZone {
+			key = append(key, raw...)
+		}
+		return nil
+	})
+	return key
+}
+
+// parse fills t from the payload of CTA_TUPLE_ORIG or CTA_TUPLE_REPLY. It returns nfnetlink.ErrMalformed unless the
+// tuple has a source and a destination of the same IP family.
 func (t *tuple) parse(b []byte) error {
 	err := nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		switch kind {
@@ -93,12 +106,16 @@ func (t *tuple) parse(b []byte) error {
 		}
 		return nil
 	})
-	if err == nil && (t.source == nil || len(t.source) != len(t.destination)) {
-		err = nfnetlink.ErrMalformed
+	if err != nil {
+		return err
 	}
-	return err
+	if t.source == nil || len(t.source) != len(t.destination) {
+		return nfnetlink.ErrMalformed
+	}
+	return nil
 }
 
+// parseIP stores one attribute of CTA_TUPLE_IP in t. It is a callback for nfnetlink.ForEachAttr.
 func (t *tuple) parseIP(kind uint16, value, _ []byte) (err error) {
 	switch kind {
 	case ctaV4Source:
@@ -113,40 +130,48 @@ func (t *tuple) parseIP(kind uint16, value, _ []byte) (err error) {
 	return err
 }
 
+// parseProtocol stores one attribute of CTA_TUPLE_PROTO in t. It is a callback for nfnetlink.ForEachAttr.
 func (t *tuple) parseProtocol(kind uint16, value, _ []byte) (err error) {
+	const protocolSize, portSize = 1, 2
 	switch kind {
 	case ctaProtoNumber:
-		if value, err = nfnetlink.CheckSize(value, 1); err == nil {
-			t.protocol = value[0]
+		if len(value) != protocolSize {
+			return nfnetlink.ErrMalformed
 		}
+		t.protocol = value[0]
 	case ctaSourcePort:
-		t.sourcePort, err = nfnetlink.CheckSize(value, 2)
+		t.sourcePort, err = nfnetlink.CheckSize(value, portSize)
 	case ctaDestinationPort:
-		t.destinationPort, err = nfnetlink.CheckSize(value, 2)
+		t.destinationPort, err = nfnetlink.CheckSize(value, portSize)
 	}
 	return err
 }
 
-// parseStart parses CTA_TIMESTAMP_START, which is in nanoseconds since the Unix epoch.
-func parseStart(b []byte) (start time.Time, err error) {
-	err = nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) (err error) {
-		if kind == ctaTimestampStart {
-			if value, err = nfnetlink.CheckSize(value, 8); err == nil {
-				start = time.Unix(0, int64(binary.BigEndian.Uint64(value)))
-			}
+// parseStart returns the start time in the payload of CTA_TIMESTAMP, or the zero time if there is none.
+func parseStart(b []byte) (time.Time, error) {
+	const timestampSize = 8
+	var start time.Time
+	err := nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
+		if kind != ctaTimestampStart {
+			return nil
 		}
-		return err
+		if len(value) != timestampSize {
+			return nfnetlink.ErrMalformed
+		}
+		unixNanos := int64(binary.BigEndian.Uint64(value))
+		start = time.Unix(0, unixNanos)
+		return nil
 	})
 	return start, err
 }
 
-// matchIP returns the first of the original and reply source IPs that matches filter.
+// matchIP returns the source IP of the original tuple if it matches filter, or else that of the reply tuple. The two
+// sources are the real endpoints of the connection, even under NAT. The unspecified address never matches.
 func (f *flow) matchIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
 	for _, source := range [][]byte{f.original.source, f.reply.source} {
-		if len(source) == net.IPv4len {
-			if ipv4 := [net.IPv4len]byte(source); !filter.Has4(ipv4) {
-				continue
-			}
+		// Fast path: reject an IPv4 address without converting it.
+		if len(source) == net.IPv4len && !filter.Has4([net.IPv4len]byte(source)) {
+			continue
 		}
 		ip, _ := netip.AddrFromSlice(source)
 		ip = ip.Unmap()
@@ -187,10 +212,14 @@ func formatProtocol(n byte) string {
 	return "protocol " + strconv.Itoa(int(n))
 }
 
-// newEntry builds the Entry for a matched flow. Its Key is the address family byte followed by f.key.
-func (f *flow) newEntry(ip netip.Addr, family byte) dataplane.Entry {
+// newEntry builds the Entry for a flow that matched ip. Its Key is the address family byte, followed by keyAttrs, which
+// is the result of extractKey.
+func (f *flow) newEntry(ip netip.Addr, family byte, keyAttrs []byte) dataplane.Entry {
 	return dataplane.Entry{
-		Table: TargetName, IP: ip, Text: f.format(), Key: append([]byte{family}, f.key...),
+		Table:      TargetName,
+		IP:         ip,
+		Text:       f.format(),
+		Key:        append([]byte{family}, keyAttrs...),
 		Connection: &dataplane.Connection{TCP: f.original.protocol == protocolTCP, Started: f.started},
 	}
 }

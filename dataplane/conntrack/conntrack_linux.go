@@ -24,104 +24,130 @@ const (
 	deleteBatchSize = 100
 )
 
-// timestampFiles are the paths of the nf_conntrack_timestamp sysctl. /proc/sys is read-only in containers, so the chart
-// mounts the same directory at /run/netfilter.
-var timestampFiles = []string{
-	"/proc/sys/net/netfilter/nf_conntrack_timestamp", "/run/netfilter/nf_conntrack_timestamp",
-}
+// Paths of the nf_conntrack_timestamp sysctl. /proc/sys is read-only in containers, so the chart mounts the same
+// directory at /run/netfilter.
+const (
+	timestampSysctl        = "/proc/sys/net/netfilter/nf_conntrack_timestamp"
+	mountedTimestampSysctl = "/run/netfilter/nf_conntrack_timestamp"
+)
 
 // Read dumps both IP families and calls visit for each entry that matches filter. With an empty filter it only checks
 // access. Errors are of type *dataplane.TableError.
 func (Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	const op = "list conntrack entries"
-	c, err := nfnetlink.Dial()
+	conn, err := nfnetlink.Dial()
 	if err != nil {
 		return newTableError(op, err)
 	}
-	defer c.Close()
-	anyFamily := []byte{unix.AF_UNSPEC, 0, 0, 0}
+	defer conn.Close()
+
 	if filter.Empty() {
-		ack, err := c.Request(ctx, conntrackSubsystem<<8|conntrackStats, 0, anyFamily)
-		if err == nil && ack.Errno() != 0 {
-			err = ack.Errno()
-		}
-		if err != nil {
-			return newTableError(op, err)
-		}
-		return nil
+		err = checkAccess(ctx, conn)
+	} else {
+		err = dumpFlows(ctx, conn, filter, visit)
 	}
-	err = c.Dump(ctx, conntrackSubsystem<<8|conntrackGet, anyFamily, func(family byte, attributes []byte) error {
-		f, err := parseFlow(attributes, false)
-		if err != nil {
-			return err
-		}
-		if ip, ok := f.matchIP(filter); ok {
-			if f, err = parseFlow(attributes, true); err != nil {
-				return err
-			}
-			visit(f.newEntry(ip, family))
-		}
-		return nil
-	})
 	if err != nil {
 		return newTableError(op, err)
 	}
 	return nil
 }
 
+// newHeader encodes a struct nfgenmsg for an address family, with version 0 and resource ID 0.
+func newHeader(family byte) []byte { return []byte{family, 0, 0, 0} }
+
+// checkAccess verifies that the table is readable without dumping it, by requesting its statistics.
+func checkAccess(ctx context.Context, conn *nfnetlink.Conn) error {
+	ack, err := conn.Request(ctx, conntrackSubsystem<<8|conntrackStats, 0, newHeader(unix.AF_UNSPEC))
+	if err != nil {
+		return err
+	}
+	if errno := ack.Errno(); errno != 0 {
+		return errno
+	}
+	return nil
+}
+
+// dumpFlows calls visit for each flow of either IP family that matches filter. Other flows cause no allocation.
+func dumpFlows(ctx context.Context, conn *nfnetlink.Conn, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
+	handleFlow := func(family byte, attributes []byte) error {
+		f, err := parseFlow(attributes)
+		if err != nil {
+			return err
+		}
+		if ip, ok := f.matchIP(filter); ok {
+			visit(f.newEntry(ip, family, extractKey(attributes)))
+		}
+		return nil
+	}
+	return conn.Dump(ctx, conntrackSubsystem<<8|conntrackGet, newHeader(unix.AF_UNSPEC), handleFlow)
+}
+
 func newTableError(op string, err error) *dataplane.TableError {
 	return nfnetlink.TableError(op, "kernel does not support ctnetlink (%v); load the nf_conntrack_netlink module", err)
 }
 
-// Remove deletes entries and returns one outcome per entry. Requests include the conntrack ID, so a new connection that
-// reuses the tuple is kept.
+// Remove deletes entries in batches and returns one outcome per entry. Requests include the conntrack ID, so a new
+// connection that reuses the tuple is kept. After a socket error, the remaining entries fail without being attempted.
 func (Table) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
+	// An entry counts as failed until the kernel acknowledges its deletion.
 	outcomes := make([]dataplane.Outcome, len(entries))
 	for i := range outcomes {
 		outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.New("not attempted")}
 	}
-	c, err := nfnetlink.Dial()
-	if err == nil {
-		defer c.Close()
+
+	conn, err := nfnetlink.Dial()
+	if err != nil {
+		explainFailures(entries, outcomes, err)
+		return outcomes
 	}
-	for first := 0; first < len(entries); first += deleteBatchSize {
-		last := min(first+deleteBatchSize, len(entries))
-		if err == nil {
-			err = deleteFlows(ctx, c, entries[first:last], outcomes[first:last])
-		}
-		if err != nil {
-			for i := first; i < last; i++ {
-				if outcomes[i].Result == dataplane.Failed {
-					outcomes[i].Err = newTableError("delete "+entries[i].Text, err)
-				}
-			}
+	defer conn.Close()
+
+	for start := 0; start < len(entries); start += deleteBatchSize {
+		end := min(start+deleteBatchSize, len(entries))
+		if err := deleteFlows(ctx, conn, entries[start:end], outcomes[start:end]); err != nil {
+			explainFailures(entries[start:], outcomes[start:], err)
+			break
 		}
 	}
 	return outcomes
 }
 
-// deleteFlows sends all delete requests before it reads any acknowledgment, and records the results in outcomes.
-func deleteFlows(ctx context.Context, c *nfnetlink.Conn, entries []dataplane.Entry, outcomes []dataplane.Outcome) (err error) {
-	seqs := make([]uint32, len(entries))
-	for i, e := range entries {
-		body := append([]byte{e.Key[0], 0, 0, 0}, e.Key[1:]...) // struct nfgenmsg, then the identifying attributes
-		if seqs[i], err = c.Send(conntrackSubsystem<<8|conntrackDelete, unix.NLM_F_ACK, body); err != nil {
-			return err
+// explainFailures sets err as the cause of each Failed outcome. outcomes[i] belongs to entries[i].
+func explainFailures(entries []dataplane.Entry, outcomes []dataplane.Outcome, err error) {
+	for i := range outcomes {
+		if outcomes[i].Result == dataplane.Failed {
+			outcomes[i].Err = newTableError("delete "+entries[i].Text, err)
 		}
 	}
+}
+
+// deleteFlows sends all delete requests before it reads any acknowledgment, and stores the result for entries[i] in
+// outcomes[i]. If the socket fails or ctx is canceled, it returns the error and leaves the remaining outcomes unchanged.
+func deleteFlows(ctx context.Context, conn *nfnetlink.Conn, entries []dataplane.Entry, outcomes []dataplane.Outcome) error {
+	seqs := make([]uint32, len(entries))
+	for i, e := range entries {
+		family, keyAttrs := e.Key[0], e.Key[1:] // see flow.newEntry
+		body := append(newHeader(family), keyAttrs...)
+		seq, err := conn.Send(conntrackSubsystem<<8|conntrackDelete, unix.NLM_F_ACK, body)
+		if err != nil {
+			return err
+		}
+		seqs[i] = seq
+	}
+
 	acks := 0
-	return c.Receive(ctx, func(m nfnetlink.Message) (bool, error) {
+	return conn.Receive(ctx, func(m nfnetlink.Message) (done bool, _ error) {
 		i := slices.Index(seqs, m.Header.Seq)
 		if i < 0 || m.Header.Type != unix.NLMSG_ERROR {
-			return false, nil
+			return false, nil // not an acknowledgment for this batch
 		}
-		switch n := m.Errno(); n {
+		switch errno := m.Errno(); errno {
 		case 0:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
 		case unix.ENOENT:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
 		default:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("delete "+entries[i].Text, n)}
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("delete "+entries[i].Text, errno)}
 		}
 		acks++
 		return acks == len(entries), nil
@@ -134,15 +160,18 @@ func (Table) Restore(context.Context, []dataplane.Entry) error { return dataplan
 // EnableTimestamps sets net.netfilter.nf_conntrack_timestamp=1 in the caller's network namespace and reports whether
 // the value changed.
 func EnableTimestamps() (changed bool, err error) {
-	before, err := os.ReadFile(timestampFiles[0])
+	current, err := os.ReadFile(timestampSysctl)
 	if err != nil {
 		return false, fmt.Errorf("read conntrack timestamp sysctl: %w", err)
 	}
-	if len(before) > 0 && before[0] == '1' {
+	if len(current) > 0 && current[0] == '1' {
 		return false, nil
 	}
-	for _, file := range timestampFiles {
-		if err = os.WriteFile(file, []byte("1\n"), 0o644); err == nil {
+
+	// Either path may be read-only or missing, so use the first that is writable.
+	for _, path := range []string{timestampSysctl, mountedTimestampSysctl} {
+		err = os.WriteFile(path, []byte("1\n"), 0o644)
+		if err == nil {
 			return true, nil
 		}
 	}

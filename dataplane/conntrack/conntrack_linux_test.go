@@ -30,26 +30,48 @@ type testFlow struct {
 	replySource, replyDestination string // default to the reversed original tuple
 }
 
+// create adds f to the conntrack table of the caller's network namespace.
 func (f testFlow) create(t testing.TB) {
 	t.Helper()
+	const tcpEstablished = 3 // TCP_CONNTRACK_ESTABLISHED
 	newTuple := func(source, destination string) netlink.IPTuple {
-		a, b := netip.MustParseAddrPort(source), netip.MustParseAddrPort(destination)
-		return netlink.IPTuple{SrcIP: a.Addr().AsSlice(), SrcPort: a.Port(), DstIP: b.Addr().AsSlice(),
-			DstPort: b.Port(), Protocol: f.protocol}
+		src, dst := netip.MustParseAddrPort(source), netip.MustParseAddrPort(destination)
+		return netlink.IPTuple{
+			Protocol: f.protocol,
+			SrcIP:    src.Addr().AsSlice(),
+			SrcPort:  src.Port(),
+			DstIP:    dst.Addr().AsSlice(),
+			DstPort:  dst.Port(),
+		}
 	}
-	flow := &netlink.ConntrackFlow{FamilyType: unix.AF_INET, Forward: newTuple(f.source, f.destination),
-		Reverse: newTuple(f.destination, f.source), TimeOut: 300}
+
+	entry := &netlink.ConntrackFlow{
+		FamilyType: unix.AF_INET,
+		Forward:    newTuple(f.source, f.destination),
+		Reverse:    newTuple(f.destination, f.source),
+		TimeOut:    300, // seconds
+	}
 	if f.replySource != "" {
-		flow.Reverse = newTuple(f.replySource, f.replyDestination)
+		entry.Reverse = newTuple(f.replySource, f.replyDestination)
 	}
-	if strings.Contains(f.source, "[") {
-		flow.FamilyType = unix.AF_INET6
+	if netip.MustParseAddrPort(f.source).Addr().Is6() {
+		entry.FamilyType = unix.AF_INET6
 	}
 	if f.protocol == unix.IPPROTO_TCP {
-		flow.ProtoInfo = &netlink.ProtoInfoTCP{State: 3} // established
+		entry.ProtoInfo = &netlink.ProtoInfoTCP{State: tcpEstablished}
 	}
-	if err := netlink.ConntrackCreate(netlink.ConntrackTable, netlink.InetFamily(flow.FamilyType), flow); err != nil {
+
+	if err := netlink.ConntrackCreate(netlink.ConntrackTable, netlink.InetFamily(entry.FamilyType), entry); err != nil {
 		t.Fatalf("create flow %+v: %v", f, err)
+	}
+}
+
+// createDNSFlows adds count UDP flows from sourceIP to a DNS server, each from a different port.
+func createDNSFlows(t testing.TB, sourceIP string, count int) {
+	t.Helper()
+	for i := range count {
+		source := fmt.Sprintf("%s:%d", sourceIP, 4000+i)
+		testFlow{protocol: unix.IPPROTO_UDP, source: source, destination: "10.0.0.9:53"}.create(t)
 	}
 }
 
@@ -63,6 +85,7 @@ func listFlows(t testing.TB) []string {
 	return all
 }
 
+// TestConntrack checks that Read finds the flows of a pod IP with and without NAT, and that Remove deletes only those.
 func TestConntrack(t *testing.T) {
 	testutil.EnterNetNS(t)
 	const tcp, udp = unix.IPPROTO_TCP, unix.IPPROTO_UDP
@@ -73,14 +96,20 @@ func TestConntrack(t *testing.T) {
 		{protocol: tcp, source: "10.0.0.1:4000", destination: "10.0.0.9:80"},
 		{protocol: udp, source: "10.0.0.9:4000", destination: "10.0.0.1:53"},
 		// DNAT from a Service to the pod
-		{protocol: tcp, source: "10.0.0.8:4000", destination: "10.96.0.1:443", replySource: "10.0.0.1:8443",
-			replyDestination: "10.0.0.8:4000"},
+		{
+			protocol: tcp, source: "10.0.0.8:4000", destination: "10.96.0.1:443",
+			replySource: "10.0.0.1:8443", replyDestination: "10.0.0.8:4000",
+		},
 		// SNAT to the node IP
-		{protocol: tcp, source: "10.0.0.1:4001", destination: "192.0.2.1:443", replySource: "192.0.2.1:443",
-			replyDestination: "192.168.0.1:61000"},
+		{
+			protocol: tcp, source: "10.0.0.1:4001", destination: "192.0.2.1:443",
+			replySource: "192.0.2.1:443", replyDestination: "192.168.0.1:61000",
+		},
 		// unrelated pod
-		{protocol: tcp, source: "10.0.0.8:4001", destination: "10.96.0.1:443", replySource: "10.0.0.2:8443",
-			replyDestination: "10.0.0.8:4001"},
+		{
+			protocol: tcp, source: "10.0.0.8:4001", destination: "10.96.0.1:443",
+			replySource: "10.0.0.2:8443", replyDestination: "10.0.0.8:4001",
+		},
 		// node traffic
 		{protocol: tcp, source: "192.168.0.1:4000", destination: "192.168.0.2:6443"},
 		{protocol: tcp, source: "[fd00::1]:4000", destination: "[fd00::9]:80"},
@@ -96,15 +125,17 @@ func TestConntrack(t *testing.T) {
 	// A filter matches an IP as the source, the destination, or the backend of a Service.
 	got := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.1", "fd00::1"))
 	want := []string{
-		"tcp 10.0.0.1:4000 > 10.0.0.9:80", "tcp 10.0.0.1:4001 > 192.0.2.1:443",
-		"tcp 10.0.0.8:4000 > 10.96.0.1:443 (10.0.0.1:8443)", "tcp [fd00::1]:4000 > [fd00::9]:80",
+		"tcp 10.0.0.1:4000 > 10.0.0.9:80",
+		"tcp 10.0.0.1:4001 > 192.0.2.1:443",
+		"tcp 10.0.0.8:4000 > 10.96.0.1:443 (10.0.0.1:8443)",
+		"tcp [fd00::1]:4000 > [fd00::9]:80",
 		"udp 10.0.0.9:4000 > 10.0.0.1:53",
 	}
 	var texts []string
 	for _, e := range got {
 		texts = append(texts, e.Text)
-		if e.Connection == nil || e.Connection.TCP != strings.HasPrefix(e.Text, "tcp") ||
-			!e.Connection.Started.IsZero() {
+		wantConnection := dataplane.Connection{TCP: strings.HasPrefix(e.Text, "tcp")}
+		if e.Connection == nil || *e.Connection != wantConnection {
 			t.Errorf("%s: got connection %+v, want the flow's protocol and no start time", e.Text, e.Connection)
 		}
 	}
@@ -119,7 +150,8 @@ func TestConntrack(t *testing.T) {
 		}
 	}
 	remaining := listFlows(t)
-	if len(remaining) != 3 || slices.ContainsFunc(remaining, func(f string) bool { return slices.Contains(want, f) }) {
+	matchRemains := slices.ContainsFunc(remaining, func(f string) bool { return slices.Contains(want, f) })
+	if len(remaining) != 3 || matchRemains {
 		t.Errorf("remaining entries: %s", strings.Join(remaining, "\n"))
 	}
 
@@ -129,11 +161,14 @@ func TestConntrack(t *testing.T) {
 	if current := listFlows(t); len(current) != 4 {
 		t.Errorf("recreated flow was removed; remaining flows: %v", current)
 	}
+
+	// Flows cannot be restored.
 	if err := (Table{}).Restore(t.Context(), got); !errors.Is(err, dataplane.ErrRecreated) {
 		t.Errorf("Restore() = %v, want ErrRecreated", err)
 	}
 }
 
+// TestConntrackTimestamps checks that EnableTimestamps is idempotent, and that later connections have a start time.
 func TestConntrackTimestamps(t *testing.T) {
 	testutil.EnterNetNS(t)
 	if changed, err := EnableTimestamps(); err != nil || !changed {
@@ -142,98 +177,121 @@ func TestConntrackTimestamps(t *testing.T) {
 	if changed, err := EnableTimestamps(); err != nil || changed {
 		t.Errorf("second EnableTimestamps() = %v, %v, want false, nil", changed, err)
 	}
+
 	testFlow{protocol: unix.IPPROTO_TCP, source: "10.0.0.1:4000", destination: "10.0.0.9:80"}.create(t)
 	got := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.9"))
-	if len(got) != 1 || got[0].Connection == nil || time.Since(got[0].Connection.Started).Abs() > time.Minute {
-		t.Errorf("got %+v, want one connection that started within the last minute", got)
+	if len(got) != 1 || got[0].Connection == nil {
+		t.Fatalf("got %+v, want one connection", got)
+	}
+	if started := got[0].Connection.Started; time.Since(started).Abs() > time.Minute {
+		t.Errorf("connection started at %s, want within the last minute", started)
 	}
 }
 
+// TestConntrackStates checks that Read and Remove name the missing capability when they lack privileges.
 func TestConntrackStates(t *testing.T) {
 	testutil.EnterNetNS(t)
-	if err := (Table{}).Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) {}); err != nil {
+	var table Table
+	emptyFilter := dataplane.NewIPFilter() // makes Read only check access
+	ignoreEntry := func(dataplane.Entry) {}
+
+	// With privileges, the table is readable.
+	if err := table.Read(t.Context(), emptyFilter, ignoreEntry); err != nil {
 		t.Error(err)
 	}
 	testFlow{protocol: unix.IPPROTO_TCP, source: "10.0.0.1:4000", destination: "10.0.0.9:80"}.create(t)
-	entries := testutil.ReadAll(t, Table{}, nil)
+	entries := testutil.ReadAll(t, table, nil)
+
+	// Without them, a dump, an access check and a removal all fail.
 	testutil.DropCapabilities(t)
-	for _, filter := range []*dataplane.IPFilter{nil, dataplane.NewIPFilter()} {
-		var tableErr *dataplane.TableError
-		if err := (Table{}).Read(t.Context(), filter, func(dataplane.Entry) {}); !errors.As(err, &tableErr) ||
-			tableErr.State != dataplane.StateForbidden || !strings.Contains(tableErr.Message, "CAP_NET_ADMIN") {
-			t.Errorf("got %v, want a missing capability error", err)
-		}
+	for _, filter := range []*dataplane.IPFilter{nil, emptyFilter} {
+		err := table.Read(t.Context(), filter, ignoreEntry)
+		testutil.ExpectTableError(t, err, dataplane.StateForbidden, "CAP_NET_ADMIN")
 	}
-	if o := (Table{}).Remove(t.Context(), entries); o[0].Result != dataplane.Failed ||
-		!strings.Contains(o[0].Err.Error(), "CAP_NET_ADMIN") {
-		t.Errorf("got %v, want a missing capability error", o)
-	}
+	outcomes := table.Remove(t.Context(), entries)
+	testutil.ExpectOutcomes(t, outcomes, dataplane.Failed)
+	testutil.ExpectTableError(t, outcomes[0].Err, dataplane.StateForbidden, "CAP_NET_ADMIN")
 }
 
-// TestManyConnections covers batched deletes that include a missing entry.
+// TestManyConnections checks that a removal that spans many batches reports the right outcome for each entry, even if one
+// of them no longer exists.
 func TestManyConnections(t *testing.T) {
+	const (
+		total        = 1050
+		toDelete     = 1000
+		missingIndex = deleteBatchSize // the first entry of the second batch
+	)
 	testutil.EnterNetNS(t)
-	const all = 1050
-	for i := range all {
-		testFlow{protocol: unix.IPPROTO_UDP, source: fmt.Sprintf("10.0.%d.%d:4000", i>>8, i&255),
-			destination: "10.1.0.1:53"}.create(t)
+	var table Table
+	for i := range total {
+		source := fmt.Sprintf("10.0.%d.%d:4000", i/256, i%256)
+		testFlow{protocol: unix.IPPROTO_UDP, source: source, destination: "10.1.0.1:53"}.create(t)
 	}
-	entries := testutil.ReadAll(t, Table{}, nil)
-	testutil.ExpectOutcomes(t, Table{}.Remove(t.Context(), entries[100:101]), dataplane.Removed)
-	for i, o := range (Table{}).Remove(t.Context(), entries[:1000]) {
+	entries := testutil.ReadAll(t, table, nil)
+	missing := []dataplane.Entry{entries[missingIndex]}
+	testutil.ExpectOutcomes(t, table.Remove(t.Context(), missing), dataplane.Removed)
+
+	for i, outcome := range table.Remove(t.Context(), entries[:toDelete]) {
 		want := dataplane.Removed
-		if i == 100 {
+		if i == missingIndex {
 			want = dataplane.NotFound
 		}
-		if o.Result != want {
-			t.Errorf("entry %d: got outcome %v, want %s", i, o, want)
+		if outcome.Result != want {
+			t.Errorf("entry %d: got outcome %v, want %s", i, outcome, want)
 		}
 	}
-	if remaining := listFlows(t); len(remaining) != all-1000 {
-		t.Errorf("got %d remaining entries, want %d", len(remaining), all-1000)
+	if remaining := listFlows(t); len(remaining) != total-toDelete {
+		t.Errorf("got %d remaining entries, want %d", len(remaining), total-toDelete)
 	}
 }
 
 // TestConntrackConcurrentWriter checks that exactly the flows of one IP are removed while other flows change.
 func TestConntrackConcurrentWriter(t *testing.T) {
+	const (
+		staleIP        = "10.0.0.1"
+		staleFlows     = 200
+		liveIPs        = 250
+		flowsPerLiveIP = 8
+		minRounds      = 20
+	)
 	testutil.EnterNetNS(t)
-	const stale, live = 200, 2000
-	for i := range live {
-		testFlow{protocol: unix.IPPROTO_UDP, source: fmt.Sprintf("10.0.1.%d:%d", i%250, 4000+i/250),
-			destination: "10.0.0.9:53"}.create(t)
+	var table Table
+	for i := range liveIPs {
+		createDNSFlows(t, fmt.Sprintf("10.0.1.%d", i), flowsPerLiveIP)
 	}
 	writerRounds, stop := startFlowChurn(t)
 	defer stop()
-	// Run until both sides have completed 20 rounds, regardless of how they are scheduled.
-	for round := 0; (round < 20 || writerRounds.Load() < 20) && !t.Failed(); round++ {
-		for i := range stale {
-			testFlow{protocol: unix.IPPROTO_UDP, source: fmt.Sprintf("10.0.0.1:%d", 4000+i),
-				destination: "10.0.0.9:53"}.create(t)
-		}
-		entries := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.1"))
+
+	// Create and remove the stale flows until both sides have completed minRounds, regardless of how they are scheduled.
+	for round := 0; (round < minRounds || writerRounds.Load() < minRounds) && !t.Failed(); round++ {
+		createDNSFlows(t, staleIP, staleFlows)
+		entries := testutil.ReadAll(t, table, testutil.IPFilter(staleIP))
 		// An entry at a dump message boundary can be returned twice.
 		entries = slices.CompactFunc(entries, func(a, b dataplane.Entry) bool { return a.Text == b.Text })
-		if len(entries) != stale {
-			t.Fatalf("got %d connections, want %d", len(entries), stale)
+		if len(entries) != staleFlows {
+			t.Fatalf("got %d connections, want %d", len(entries), staleFlows)
 		}
-		for i, o := range (Table{}).Remove(t.Context(), entries) {
-			if o.Result != dataplane.Removed {
-				t.Fatalf("%s: %v", entries[i].Text, o)
+
+		for i, outcome := range table.Remove(t.Context(), entries) {
+			if outcome.Result != dataplane.Removed {
+				t.Fatalf("%s: %v", entries[i].Text, outcome)
 			}
 		}
-		if remaining := testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.0.1")); len(remaining) != 0 {
+		if remaining := testutil.ReadAll(t, table, testutil.IPFilter(staleIP)); len(remaining) != 0 {
 			t.Fatalf("got %d remaining entries, want none", len(remaining))
 		}
 	}
 	stop()
-	remaining := 0
-	for _, f := range slices.Compact(listFlows(t)) {
-		if strings.HasPrefix(f, "udp 10.0.1.") {
-			remaining++
+
+	// All live flows have survived.
+	liveFlows := 0
+	for _, text := range slices.Compact(listFlows(t)) {
+		if strings.HasPrefix(text, "udp 10.0.1.") {
+			liveFlows++
 		}
 	}
-	if remaining != live {
-		t.Errorf("got %d live flows, want %d", remaining, live)
+	if want := liveIPs * flowsPerLiveIP; liveFlows != want {
+		t.Errorf("got %d live flows, want %d", liveFlows, want)
 	}
 }
 
@@ -245,6 +303,7 @@ func startFlowChurn(t *testing.T) (rounds *atomic.Int32, stop func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
 	rounds = new(atomic.Int32)
@@ -255,17 +314,19 @@ func startFlowChurn(t *testing.T) (rounds *atomic.Int32, stop func()) {
 			t.Error(err)
 			return
 		}
-		for ; ctx.Err() == nil; rounds.Add(1) {
-			for i := range 100 {
-				testFlow{protocol: unix.IPPROTO_UDP, source: fmt.Sprintf("10.0.2.1:%d", 4000+i),
-					destination: "10.0.0.9:53"}.create(t)
-			}
-			for _, o := range (Table{}).Remove(context.Background(),
-				testutil.ReadAll(t, Table{}, testutil.IPFilter("10.0.2.1"))) {
-				if o.Result == dataplane.Failed {
-					t.Error(o)
+
+		const churnIP, flowsPerRound = "10.0.2.1", 100
+		var table Table
+		for ctx.Err() == nil {
+			createDNSFlows(t, churnIP, flowsPerRound)
+			entries := testutil.ReadAll(t, table, testutil.IPFilter(churnIP))
+			// Do not use ctx, so that stop does not fail a removal in progress.
+			for _, outcome := range table.Remove(context.Background(), entries) {
+				if outcome.Result == dataplane.Failed {
+					t.Error(outcome)
 				}
 			}
+			rounds.Add(1)
 		}
 	})
 	return rounds, func() {

@@ -4,86 +4,119 @@ import (
 	"encoding/binary"
 	"net/netip"
 	"slices"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
-	"github.com/unstale/unstale/dataplane/internal/nfnetlink"
 	"github.com/unstale/unstale/dataplane/internal/testutil"
 )
 
-// encodeTuple encodes a tuple attribute as in a kernel dump.
+// encodeTuple encodes a tuple attribute as in a kernel dump. source and destination have the form address:port.
 func encodeTuple(kind uint16, protocol byte, source, destination string) []byte {
-	a, b := netip.MustParseAddrPort(source), netip.MustParseAddrPort(destination)
-	from, to := uint16(ctaV4Source), uint16(ctaV4Destination)
-	if a.Addr().Is6() {
-		from, to = ctaV6Source, ctaV6Destination
+	src, dst := netip.MustParseAddrPort(source), netip.MustParseAddrPort(destination)
+	srcKind, dstKind := uint16(ctaV4Source), uint16(ctaV4Destination)
+	if src.Addr().Is6() {
+		srcKind, dstKind = ctaV6Source, ctaV6Destination
 	}
-	ips := slices.Concat(testutil.Attr(from, a.Addr().AsSlice()...), testutil.Attr(to, b.Addr().AsSlice()...))
-	proto := slices.Concat(testutil.Attr(ctaProtoNumber, protocol),
-		testutil.Attr(ctaSourcePort, binary.BigEndian.AppendUint16(nil, a.Port())...),
-		testutil.Attr(ctaDestinationPort, binary.BigEndian.AppendUint16(nil, b.Port())...))
-	return testutil.Attr(kind|nfnetlink.AttrNested, slices.Concat(testutil.Attr(ctaTupleIP|nfnetlink.AttrNested, ips...),
-		testutil.Attr(ctaTupleProto|nfnetlink.AttrNested, proto...))...)
+	encodePort := func(port uint16) []byte { return binary.BigEndian.AppendUint16(nil, port) }
+
+	ips := testutil.NestedAttr(ctaTupleIP,
+		testutil.Attr(srcKind, src.Addr().AsSlice()...),
+		testutil.Attr(dstKind, dst.Addr().AsSlice()...))
+	ports := testutil.NestedAttr(ctaTupleProto,
+		testutil.Attr(ctaProtoNumber, protocol),
+		testutil.Attr(ctaSourcePort, encodePort(src.Port())...),
+		testutil.Attr(ctaDestinationPort, encodePort(dst.Port())...))
+	return testutil.NestedAttr(kind, ips, ports)
 }
 
-func encodeTimestamp(at time.Time) []byte {
-	return testutil.Attr(ctaTimestamp|nfnetlink.AttrNested,
-		testutil.Attr(ctaTimestampStart, binary.BigEndian.AppendUint64(nil, uint64(at.UnixNano()))...)...)
+// encodeTimestamp encodes the CTA_TIMESTAMP attribute of a connection that started at the given time.
+func encodeTimestamp(started time.Time) []byte {
+	unixNanos := binary.BigEndian.AppendUint64(nil, uint64(started.UnixNano()))
+	return testutil.NestedAttr(ctaTimestamp, testutil.Attr(ctaTimestampStart, unixNanos...))
 }
 
+// TestParseFlow parses a connection from the client 10.0.0.8 to the Service 10.96.0.1, whose backend is 10.0.0.1.
 func TestParseFlow(t *testing.T) {
-	at := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
-	message := slices.Concat(
-		encodeTuple(ctaTupleOrig, protocolTCP, "10.0.0.8:4000", "10.96.0.1:443"),
-		encodeTuple(ctaTupleReply, protocolTCP, "10.0.0.1:8443", "10.0.0.8:4000"),
-		testutil.Attr(3, 0, 0, 1, 0x8e), testutil.Attr(ctaID, 1, 2, 3, 4), testutil.Attr(ctaZone, 0, 7),
-		encodeTimestamp(at),
-	)
-	f, err := parseFlow(message, true)
+	const ctaStatus = 3 // an attribute that the parser ignores
+	started := time.Date(2026, 1, 2, 3, 4, 5, 6, time.UTC)
+	original := encodeTuple(ctaTupleOrig, protocolTCP, "10.0.0.8:4000", "10.96.0.1:443")
+	reply := encodeTuple(ctaTupleReply, protocolTCP, "10.0.0.1:8443", "10.0.0.8:4000")
+	status := testutil.Attr(ctaStatus, 0, 0, 1, 0x8e)
+	id := testutil.Attr(ctaID, 1, 2, 3, 4)
+	zone := testutil.Attr(ctaZone, 0, 7)
+	message := slices.Concat(original, reply, status, id, zone, encodeTimestamp(started))
+
+	f, err := parseFlow(message)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if text := f.format(); text != "tcp 10.0.0.8:4000 > 10.96.0.1:443 (10.0.0.1:8443)" || !f.started.Equal(at) {
-		t.Errorf("unexpected flow %s with start time %s", text, f.started)
+	if got, want := f.format(), "tcp 10.0.0.8:4000 > 10.96.0.1:443 (10.0.0.1:8443)"; got != want {
+		t.Errorf("format() = %q, want %q", got, want)
 	}
-	if want := slices.Concat(encodeTuple(ctaTupleOrig, protocolTCP, "10.0.0.8:4000", "10.96.0.1:443"),
-		testutil.Attr(ctaID, 1, 2, 3, 4), testutil.Attr(ctaZone, 0, 7)); !slices.Equal(f.key, want) {
-		t.Errorf("key = %x, want %x", f.key, want)
+	if !f.started.Equal(started) {
+		t.Errorf("started = %s, want %s", f.started, started)
 	}
-	for ip, want := range map[string]bool{"10.0.0.8": true, "10.0.0.1": true, "10.96.0.1": false,
-		"10.0.0.9": false, "fd00::1": false} {
-		if got, ok := f.matchIP(testutil.IPFilter(ip)); ok != want || ok && got != testutil.IP(ip) {
-			t.Errorf("matchIP(%s) = %s, %v, want a match: %v", ip, got, ok, want)
+	if got, want := extractKey(message), slices.Concat(original, id, zone); !slices.Equal(got, want) {
+		t.Errorf("extractKey() = %x, want %x", got, want)
+	}
+
+	t.Run("only the client and the backend match", func(t *testing.T) {
+		for _, ip := range []string{"10.0.0.8", "10.0.0.1"} {
+			if got, ok := f.matchIP(testutil.IPFilter(ip)); !ok || got != testutil.IP(ip) {
+				t.Errorf("matchIP(%s) = %s, %v, want a match", ip, got, ok)
+			}
 		}
-	}
-	for size := range len(message) {
-		_, _ = parseFlow(message[:size], true) // must not panic
-	}
-	if _, err := parseFlow(encodeTuple(ctaTupleOrig, protocolTCP, "10.0.0.8:4000", "10.96.0.1:443"), false); err == nil {
-		t.Error("expected an error for a flow without a reply tuple")
-	}
+		for _, ip := range []string{"10.96.0.1", "10.0.0.9", "fd00::1"} {
+			if got, ok := f.matchIP(testutil.IPFilter(ip)); ok {
+				t.Errorf("matchIP(%s) = %s, want no match", ip, got)
+			}
+		}
+	})
+	t.Run("a truncated message does not panic", func(*testing.T) {
+		for size := range len(message) {
+			_, _ = parseFlow(message[:size])
+			_ = extractKey(message[:size])
+		}
+	})
+	t.Run("the reply tuple is required", func(t *testing.T) {
+		if _, err := parseFlow(original); err == nil {
+			t.Error("expected an error for a flow without a reply tuple")
+		}
+	})
 }
 
+// FuzzParseFlow checks that no message causes a panic, and that a matched IP is normalized and matches its own filter.
 func FuzzParseFlow(f *testing.F) {
-	f.Add(slices.Concat(encodeTuple(ctaTupleOrig, 17, "[fd00::1]:1", "[fd00::2]:2"),
-		encodeTuple(ctaTupleReply, 17, "[fd00::2]:2", "[fd00::1]:1"), encodeTimestamp(time.Unix(1, 0))))
-	f.Add(slices.Concat(encodeTuple(ctaTupleOrig, 6, "10.0.0.1:1", "10.0.0.2:2"),
-		encodeTuple(ctaTupleReply, 6, "10.0.0.2:2", "10.0.0.1:1"), testutil.Attr(ctaID, 1, 2, 3, 4)))
+	const protocolUDP = 17
+	f.Add(slices.Concat(
+		encodeTuple(ctaTupleOrig, protocolUDP, "[fd00::1]:1", "[fd00::2]:2"),
+		encodeTuple(ctaTupleReply, protocolUDP, "[fd00::2]:2", "[fd00::1]:1"),
+		encodeTimestamp(time.Unix(1, 0))))
+	f.Add(slices.Concat(
+		encodeTuple(ctaTupleOrig, protocolTCP, "10.0.0.1:1", "10.0.0.2:2"),
+		encodeTuple(ctaTupleReply, protocolTCP, "10.0.0.2:2", "10.0.0.1:1"),
+		testutil.Attr(ctaID, 1, 2, 3, 4)))
+
 	f.Fuzz(func(t *testing.T, message []byte) {
-		flow, err := parseFlow(message, true)
+		parsed, err := parseFlow(message)
 		if err != nil {
 			return
 		}
-		_ = flow.format()
-		if ip, ok := flow.matchIP(nil); ok {
-			if !ip.IsValid() || ip.IsUnspecified() || ip.Is4In6() {
-				t.Errorf("matched invalid IP %s", ip)
-			}
-			if b, ok := flow.matchIP(dataplane.NewIPFilter(ip)); !ok || b != ip {
-				t.Errorf("matchIP() = %s, %v, want %s, true", b, ok, ip)
-			}
-			_ = flow.newEntry(ip, 2)
+		_ = parsed.format()
+		key := extractKey(message)
+
+		ip, ok := parsed.matchIP(nil) // a nil filter matches any IP
+		if !ok {
+			return
 		}
+		if !ip.IsValid() || ip.IsUnspecified() || ip.Is4In6() {
+			t.Errorf("matched invalid IP %s", ip)
+		}
+		if got, ok := parsed.matchIP(dataplane.NewIPFilter(ip)); !ok || got != ip {
+			t.Errorf("matchIP() = %s, %v, want %s, true", got, ok, ip)
+		}
+		_ = parsed.newEntry(ip, syscall.AF_INET, key)
 	})
 }

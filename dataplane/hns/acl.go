@@ -1,7 +1,6 @@
 package hns
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -35,81 +34,111 @@ const ACLTargetName = "hns"
 // probeEndpointID is the nil GUID. It matches no endpoint and is used to check that HNS responds.
 const probeEndpointID = "00000000-0000-0000-0000-000000000000"
 
-// Read retries pending restores, then calls visit for each network policy ACL on the endpoints that match filter. It
-// returns an error while a restore is pending, so that the caller retries.
+// Read calls visit for each network policy ACL on the endpoints that match filter. It first retries any restores that
+// failed earlier, and returns an error if one fails again, so that the caller keeps retrying.
 func (t *ACLTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	var restoreErr error
 	for id, policies := range t.pendingRestore {
-		restoreErr = cmp.Or(t.restorePolicies(ctx, id, policies), restoreErr)
+		if err := t.restorePolicies(ctx, id, policies); err != nil {
+			restoreErr = err
+		}
 	}
-	return cmp.Or(t.listEntries(ctx, filter, visit), restoreErr)
+
+	if err := t.listEntries(ctx, filter, visit); err != nil {
+		return err
+	}
+	return restoreErr
 }
 
-// listEntries implements Read, and remembers each endpoint's policies so that Remove can detect changes.
+// listEntries calls visit for each network policy ACL on the endpoints that match filter, and remembers the policies of
+// these endpoints so that Remove can detect changes. With an empty filter, it only checks that HNS responds.
 func (t *ACLTable) listEntries(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	if filter.Empty() {
 		_, err := t.getEndpoints(ctx, "probe the Host Networking Service", probeEndpointID)
 		return err
 	}
-	endpoints, err := callHNS(ctx, t.Client, ListTimeout, "list endpoints",
-		func(s Service) ([]Endpoint, error) { return s.Endpoints("") })
-	t.lastRead = map[string][]Policy{}
-	for n := range endpoints {
-		e := &endpoints[n]
-		i := slices.IndexFunc(e.IPs, filter.Has)
-		_, seen := t.lastRead[e.ID] // an endpoint that changes state can be listed twice
-		if i < 0 || seen {
+
+	listAll := func(s Service) ([]Endpoint, error) { return s.Endpoints("") }
+	endpoints, err := callHNS(ctx, t.Client, ListTimeout, "list endpoints", listAll)
+	t.lastRead = map[string][]Policy{} // the previous Read is outdated even if this one failed
+	if err != nil {
+		return err
+	}
+
+	for i := range endpoints {
+		endpoint := &endpoints[i]
+		if _, seen := t.lastRead[endpoint.ID]; seen {
+			continue // an endpoint that changes state can be listed twice
+		}
+		ip, otherIPs, ok := endpoint.matchIP(filter)
+		if !ok {
 			continue
 		}
-		ip := e.IPs[i]
-		otherIPs := slices.Delete(slices.Clone(e.IPs), i, i+1)
-		t.lastRead[e.ID] = e.Policies
-		for _, p := range e.Policies {
-			if entry, ok := t.parseEntry(p); ok {
-				entry.Table = e.ID
+
+		t.lastRead[endpoint.ID] = endpoint.Policies
+		for _, policy := range endpoint.Policies {
+			if entry, ok := t.parseEntry(policy); ok {
+				entry.Table = endpoint.ID
 				entry.IP = ip
 				entry.OtherIPs = otherIPs
 				visit(entry)
 			}
 		}
 	}
-	return err
+	return nil
 }
 
 // parseEntry converts a network policy ACL to an Entry. It returns false for any other policy, including the base ACLs
 // that every pod needs, whose Ids lack the <namespace>-<name> suffix.
 func (t *ACLTable) parseEntry(p Policy) (dataplane.Entry, bool) {
+	if p.Type != PolicyTypeACL {
+		return dataplane.Entry{}, false
+	}
 	var acl struct {
 		ID                string `json:"Id"`
 		Action, Direction any
 	}
-	if p.Type != PolicyTypeACL || json.Unmarshal([]byte(p.Settings), &acl) != nil {
+	if err := json.Unmarshal([]byte(p.Settings), &acl); err != nil {
 		return dataplane.Entry{}, false
 	}
+
 	policy, hasPrefix := strings.CutPrefix(acl.ID, t.Prefix)
 	namespace, name, _ := strings.Cut(policy, "-")
 	if !hasPrefix || namespace == "" || name == "" {
 		return dataplane.Entry{}, false
 	}
 	return dataplane.Entry{
-		Text: fmt.Sprintf("%s %v %v", acl.ID, acl.Direction, acl.Action), Key: []byte(acl.ID),
-		Value: []byte(p.Settings), Policy: policy,
+		Text:   fmt.Sprintf("%s %v %v", acl.ID, acl.Direction, acl.Action),
+		Key:    []byte(acl.ID),
+		Value:  []byte(p.Settings),
+		Policy: policy,
 	}, true
 }
 
-// forEachEndpoint groups entries by endpoint and calls fn with the indexes of each group.
+// forEachEndpoint groups entries by endpoint, and calls fn with each endpoint's ID and the indexes of its entries.
+// Endpoints are visited in order of first appearance.
 func forEachEndpoint(entries []dataplane.Entry, fn func(id string, indexes []int)) {
-	indexes := map[string][]int{}
+	indexesByID := map[string][]int{}
 	var ids []string
 	for i, e := range entries {
-		if indexes[e.Table] == nil {
-			ids = append(ids, e.Table)
+		id := e.Table
+		if _, seen := indexesByID[id]; !seen {
+			ids = append(ids, id)
 		}
-		indexes[e.Table] = append(indexes[e.Table], i)
+		indexesByID[id] = append(indexesByID[id], i)
 	}
 	for _, id := range ids {
-		fn(id, indexes[id])
+		fn(id, indexesByID[id])
 	}
+}
+
+// policiesAt converts the entries at the given indexes back to the HNS policies that they were parsed from.
+func policiesAt(entries []dataplane.Entry, indexes []int) []Policy {
+	policies := make([]Policy, 0, len(indexes))
+	for _, i := range indexes {
+		policies = append(policies, Policy{Type: PolicyTypeACL, Settings: string(entries[i].Value)})
+	}
+	return policies
 }
 
 // removalWindow is the time after which Remove defers the remaining entries. HNS calls can be slow, and by then the
@@ -117,70 +146,81 @@ func forEachEndpoint(entries []dataplane.Entry, fn func(id string, indexes []int
 const removalWindow = time.Second
 
 // Remove deletes ACLs and returns one outcome per entry. Replacing policies resets all connections of an endpoint, so
-// each affected endpoint is updated only once.
+// each affected endpoint is updated only once. Endpoints that are not reached within removalWindow are left unchanged,
+// and their entries are reported as Deferred.
 func (t *ACLTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	outcomes := make([]dataplane.Outcome, len(entries))
 	start := time.Now()
 	forEachEndpoint(entries, func(id string, indexes []int) {
 		if time.Since(start) > removalWindow {
-			for _, n := range indexes {
-				outcomes[n] = dataplane.Outcome{Result: dataplane.Deferred}
+			for _, i := range indexes {
+				outcomes[i] = dataplane.Outcome{Result: dataplane.Deferred}
 			}
 			return
 		}
-		toDelete := make([]Policy, len(indexes))
-		for i, n := range indexes {
-			toDelete[i] = Policy{PolicyTypeACL, string(entries[n].Value)}
-		}
-		for i, outcome := range t.removePolicies(ctx, id, toDelete) {
-			outcomes[indexes[i]] = outcome
+
+		endpointOutcomes := t.removePolicies(ctx, id, policiesAt(entries, indexes))
+		for position, i := range indexes {
+			outcomes[i] = endpointOutcomes[position]
 		}
 	})
 	return outcomes
 }
 
-// removePolicies removes policies from one endpoint and reads it back to verify the result. It returns one outcome per
-// element of toDelete.
+// removePolicies removes policies from one endpoint, provided that its policies have not changed since Read. It returns
+// one outcome per element of toDelete.
 func (t *ACLTable) removePolicies(ctx context.Context, id string, toDelete []Policy) []dataplane.Outcome {
-	outcomes := make([]dataplane.Outcome, len(toDelete))
 	current, exists, err := t.getPolicies(ctx, id)
+	if err != nil {
+		failed := dataplane.Outcome{Result: dataplane.Failed, Err: err}
+		return slices.Repeat([]dataplane.Outcome{failed}, len(toDelete))
+	}
+	if exists && slices.Equal(current, t.lastRead[id]) {
+		return t.replacePolicies(ctx, id, current, toDelete)
+	}
+
 	// HNS has no conditional update. Skip an endpoint that changed since Read: the network plugin may still be adding
 	// policies, which Replace would overwrite.
-	if err != nil || !exists || !slices.Equal(current, t.lastRead[id]) {
-		for i, p := range toDelete {
-			switch {
-			case err != nil:
-				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
-			case slices.Contains(current, p):
-				outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict}
-			default:
-				outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
-			}
+	outcomes := make([]dataplane.Outcome, len(toDelete))
+	for i, policy := range toDelete {
+		if slices.Contains(current, policy) {
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict}
+		} else {
+			outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
 		}
-		return outcomes
 	}
+	return outcomes
+}
+
+// replacePolicies sets the policies of an endpoint to current minus toDelete, and reads them back to verify the result.
+// If the update fails, it restores any other policies that were lost. It returns one outcome per element of toDelete.
+func (t *ACLTable) replacePolicies(ctx context.Context, id string, current, toDelete []Policy) []dataplane.Outcome {
 	toKeep := subtractPolicies(current, toDelete)
-	callErr := t.Client.mutate(ctx, "remove stale policies from endpoint "+id, func(s Service) error {
+	updateErr := t.Client.mutate(ctx, "remove stale policies from endpoint "+id, func(s Service) error {
 		return s.Replace(id, toKeep)
 	})
-	after, exists, err := t.getPolicies(ctx, id)
+	after, exists, readErr := t.getPolicies(ctx, id)
+
 	// A failed update may be partial. If the endpoint cannot be read either, any policy may be missing.
 	missing := subtractPolicies(toKeep, after)
-	mayExist := exists || err != nil
-	if callErr != nil && mayExist && len(missing) > 0 {
-		callErr = errors.Join(callErr, t.restorePolicies(ctx, id, missing))
+	mayExist := exists || readErr != nil
+	if updateErr != nil && mayExist && len(missing) > 0 {
+		restoreErr := t.restorePolicies(ctx, id, missing)
+		updateErr = errors.Join(updateErr, restoreErr)
 	}
-	for i, p := range toDelete {
+
+	outcomes := make([]dataplane.Outcome, len(toDelete))
+	for i, policy := range toDelete {
 		switch {
-		case err != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.Join(callErr, err)}
-		case !slices.Contains(after, p):
+		case readErr != nil:
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: errors.Join(updateErr, readErr)}
+		case !slices.Contains(after, policy):
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
-		case callErr != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: callErr}
+		case updateErr != nil:
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: updateErr}
 		default:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed,
-				Err: errors.New("ACL still exists after the Host Networking Service accepted its removal")}
+			err := errors.New("ACL still exists after the Host Networking Service accepted its removal")
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
 		}
 	}
 	return outcomes
@@ -201,37 +241,46 @@ func subtractPolicies(policies, exclude []Policy) []Policy {
 func (t *ACLTable) Restore(ctx context.Context, entries []dataplane.Entry) error {
 	var errs []error
 	forEachEndpoint(entries, func(id string, indexes []int) {
-		var toRestore []Policy
-		for _, n := range indexes {
-			toRestore = append(toRestore, Policy{PolicyTypeACL, string(entries[n].Value)})
+		if err := t.restorePolicies(ctx, id, policiesAt(entries, indexes)); err != nil {
+			errs = append(errs, err)
 		}
-		errs = append(errs, t.restorePolicies(ctx, id, toRestore))
 	})
 	return errors.Join(errs...)
 }
 
-// restorePolicies adds the given and pending policies that the endpoint is missing. On failure, all of them are
-// recorded in pendingRestore.
+// restorePolicies ensures that an endpoint has the given policies, and those whose restore failed earlier. On failure,
+// it records all of them in pendingRestore, which the next Read retries.
 func (t *ACLTable) restorePolicies(ctx context.Context, id string, policies []Policy) error {
-	policies = append(subtractPolicies(t.pendingRestore[id], policies), policies...)
-	current, exists, err := t.getPolicies(ctx, id)
-	missing := subtractPolicies(policies, current)
-	if err == nil && exists && len(missing) > 0 {
-		err = t.Client.mutate(ctx, "restore policies of endpoint "+id, func(s Service) error {
-			return s.Add(id, missing)
-		})
+	wanted := subtractPolicies(t.pendingRestore[id], policies) // avoid adding a policy twice
+	wanted = append(wanted, policies...)
+
+	if err := t.addMissingPolicies(ctx, id, wanted); err != nil {
+		if t.pendingRestore == nil {
+			t.pendingRestore = map[string][]Policy{}
+		}
+		t.pendingRestore[id] = wanted
+		return err
 	}
-	if err == nil {
-		delete(t.pendingRestore, id)
-		return nil
-	}
-	if t.pendingRestore == nil {
-		t.pendingRestore = map[string][]Policy{}
-	}
-	t.pendingRestore[id] = policies
-	return err
+	delete(t.pendingRestore, id)
+	return nil
 }
 
+// addMissingPolicies adds the policies in wanted that an endpoint lacks. It does nothing if the endpoint was deleted.
+func (t *ACLTable) addMissingPolicies(ctx context.Context, id string, wanted []Policy) error {
+	current, exists, err := t.getPolicies(ctx, id)
+	if err != nil {
+		return err
+	}
+	missing := subtractPolicies(wanted, current)
+	if !exists || len(missing) == 0 {
+		return nil
+	}
+	return t.Client.mutate(ctx, "restore policies of endpoint "+id, func(s Service) error {
+		return s.Add(id, missing)
+	})
+}
+
+// getEndpoints returns a list with the endpoint that has the given ID, or an empty list. op describes the call in errors.
 func (t *ACLTable) getEndpoints(ctx context.Context, op, id string) ([]Endpoint, error) {
 	return callHNS(ctx, t.Client, CallTimeout, op, func(s Service) ([]Endpoint, error) {
 		return s.Endpoints(id)

@@ -17,10 +17,12 @@ func FuzzHNSEntry(f *testing.F) {
 	f.Add("ACL", `null`)
 	f.Add("NAT", `{"Id":"azure-acl-ns-web"}`)
 	f.Fuzz(func(t *testing.T, kind, settings string) {
-		entry, ok := (&ACLTable{Prefix: "azure-acl-"}).parseEntry(Policy{kind, settings})
+		table := &ACLTable{Prefix: "azure-acl-"}
+		entry, ok := table.parseEntry(Policy{Type: kind, Settings: settings})
 		if !ok {
 			return
 		}
+
 		namespace, name, _ := strings.Cut(entry.Policy, "-")
 		if kind != "ACL" {
 			t.Errorf("parseEntry(%q) accepted a policy of type %q, want only ACL", settings, kind)
@@ -42,9 +44,12 @@ func TestNoHNS(t *testing.T) {
 	if !errors.As(err, &tableErr) || tableErr.State != dataplane.StateNotInstalled {
 		t.Errorf("Read() = %v, want StateNotInstalled", err)
 	}
-	outcomes := table.Remove(t.Context(), []dataplane.Entry{{Table: "E"}})
-	if got := outcomes[0].Result; got != dataplane.Failed ||
-		table.Restore(t.Context(), []dataplane.Entry{{Table: "E"}}) == nil {
-		t.Errorf("expected Remove and Restore to fail, got outcomes %+v", outcomes)
+
+	entries := []dataplane.Entry{{Table: "endpoint-id"}}
+	if outcomes := table.Remove(t.Context(), entries); outcomes[0].Result != dataplane.Failed {
+		t.Errorf("Remove() = %+v, want Failed", outcomes)
+	}
+	if err := table.Restore(t.Context(), entries); err == nil {
+		t.Error("Restore() succeeded, want an error")
 	}
 }

@@ -3,8 +3,10 @@ package hns
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"runtime"
+	"slices"
 	"time"
 
 	"github.com/unstale/unstale/dataplane"
@@ -34,6 +36,16 @@ type Endpoint struct {
 	Properties []byte
 }
 
+// matchIP returns the first IP of e that matches filter, and a copy of its other IPs. It returns false if none matches.
+func (e *Endpoint) matchIP(filter *dataplane.IPFilter) (ip netip.Addr, otherIPs []netip.Addr, ok bool) {
+	i := slices.IndexFunc(e.IPs, filter.Has)
+	if i < 0 {
+		return netip.Addr{}, nil, false
+	}
+	otherIPs = slices.Delete(slices.Clone(e.IPs), i, i+1)
+	return e.IPs[i], otherIPs, true
+}
+
 // Policy is an HNS endpoint policy. Settings holds raw JSON.
 type Policy struct{ Type, Settings string }
 
@@ -56,7 +68,9 @@ type Client struct {
 }
 
 // NewClient returns a Client that calls s.
-func NewClient(s Service) *Client { return &Client{s, make(chan struct{}, 1)} }
+func NewClient(s Service) *Client {
+	return &Client{Service: s, inFlight: make(chan struct{}, 1)}
+}
 
 // mutate wraps callHNS for calls that return only an error.
 func (c *Client) mutate(ctx context.Context, op string, fn func(Service) error) error {
@@ -64,42 +78,52 @@ func (c *Client) mutate(ctx context.Context, op string, fn func(Service) error) 
 	return err
 }
 
-// callHNS runs call and waits until it returns, timeout expires or ctx is canceled. Errors are of type
-// *dataplane.TableError.
+// callHNS runs call in a goroutine and waits until it returns, timeout expires or ctx is canceled. HNS calls cannot be
+// canceled, so a call that times out keeps running, and further calls fail immediately until it returns. c is nil on
+// platforms without HNS. Errors are of type *dataplane.TableError, and op describes the call in their message.
 func callHNS[T any](ctx context.Context, c *Client, timeout time.Duration, op string,
 	call func(Service) (T, error)) (T, error) {
-	var result, zero T
+	var zero T
 	if c == nil {
-		return zero, &dataplane.TableError{State: dataplane.StateNotInstalled,
-			Message: "the Host Networking Service is not available on " + runtime.GOOS}
+		message := "the Host Networking Service is not available on " + runtime.GOOS
+		return zero, &dataplane.TableError{State: dataplane.StateNotInstalled, Message: message}
 	}
 	select {
 	case c.inFlight <- struct{}{}:
 	default:
-		return zero, &dataplane.TableError{State: dataplane.StateUnavailable,
-			Message: op + ": a previous Host Networking Service call is still pending; if this persists, run Restart-Service hns"}
+		err := errors.New("a previous Host Networking Service call is still pending; if this persists, run Restart-Service hns")
+		return zero, newTableError(op, err)
 	}
-	var err error
-	done := make(chan struct{})
+
+	type response struct {
+		value T
+		err   error
+	}
+	done := make(chan response, 1) // buffered, so that the goroutine can exit after a timeout
 	go func() {
-		result, err = call(c.Service)
+		value, err := call(c.Service)
 		<-c.inFlight
-		close(done)
+		done <- response{value: value, err: err}
 	}()
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	select {
-	case <-done:
+	case r := <-done:
+		if r.err != nil {
+			return zero, newTableError(op, r.err)
+		}
+		return r.value, nil
 	case <-ctx.Done():
-		return zero, &dataplane.TableError{State: dataplane.StateUnavailable,
-			Message: op + ": timed out waiting for the Host Networking Service: " + ctx.Err().Error()}
+		return zero, newTableError(op, fmt.Errorf("timed out waiting for the Host Networking Service: %w", ctx.Err()))
 	}
-	var tableErr *dataplane.TableError
-	switch {
-	case err == nil:
-		return result, nil
-	case errors.As(err, &tableErr):
-		return zero, &dataplane.TableError{State: tableErr.State, Message: op + ": " + tableErr.Message}
+}
+
+// newTableError prefixes the message of err with op. It keeps the state of a *dataplane.TableError, and reports any other
+// error as StateUnavailable.
+func newTableError(op string, err error) *dataplane.TableError {
+	if tableErr, ok := errors.AsType[*dataplane.TableError](err); ok {
+		return &dataplane.TableError{State: tableErr.State, Message: op + ": " + tableErr.Message}
 	}
-	return zero, &dataplane.TableError{State: dataplane.StateUnavailable, Message: op + ": " + err.Error()}
+	return &dataplane.TableError{State: dataplane.StateUnavailable, Message: op + ": " + err.Error()}
 }

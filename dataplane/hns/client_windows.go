@@ -39,6 +39,7 @@ func (hostHNS) Endpoints(id string) ([]Endpoint, error) {
 // Orphans implements Service.
 func (hostHNS) Orphans() ([]Endpoint, error) { return listByState(unattachedStates) }
 
+// listByState returns the local endpoints that are in any of the given states. It runs one query per state.
 func listByState(states []int) (all []Endpoint, err error) {
 	for _, state := range states {
 		endpoints, err := listEndpoints(map[string]any{"State": state})
@@ -50,15 +51,18 @@ func listByState(states []int) (all []Endpoint, err error) {
 	return all, nil
 }
 
+// listEndpoints returns the local endpoints whose properties match filter. If an endpoint is deleted while the query
+// runs, the whole query fails with a not-found error, so it is attempted up to maxListAttempts times.
 func listEndpoints(filter map[string]any) ([]Endpoint, error) {
 	if err := checkInstalled(); err != nil {
 		return nil, err
 	}
-	text, err := json.Marshal(filter)
+	filterJSON, err := json.Marshal(filter)
 	if err != nil {
 		return nil, err
 	}
-	query := hcn.HostComputeQuery{SchemaVersion: hcn.V2SchemaVersion(), Filter: string(text)}
+
+	query := hcn.HostComputeQuery{SchemaVersion: hcn.V2SchemaVersion(), Filter: string(filterJSON)}
 	endpoints, err := hcn.ListEndpointsQuery(query)
 	for attempt := 1; attempt < maxListAttempts && isNotFound(err); attempt++ {
 		endpoints, err = hcn.ListEndpointsQuery(query)
@@ -66,13 +70,15 @@ func listEndpoints(filter map[string]any) ([]Endpoint, error) {
 	if err != nil {
 		return nil, classifyError(err)
 	}
-	var result []Endpoint
+
+	var local []Endpoint
 	for i := range endpoints {
-		if e := &endpoints[i]; e.Flags&hcn.EndpointFlagsRemoteEndpoint == 0 { // skip remote endpoints
-			result = append(result, convertEndpoint(e))
+		isRemote := endpoints[i].Flags&hcn.EndpointFlagsRemoteEndpoint != 0
+		if !isRemote {
+			local = append(local, convertEndpoint(&endpoints[i]))
 		}
 	}
-	return result, nil
+	return local, nil
 }
 
 // isNotFound reports whether err is any of the hcn not-found errors.
@@ -80,6 +86,7 @@ func isNotFound(err error) bool {
 	return hcn.IsNotFoundError(err) || hcn.IsEndpointNotFoundError(err) || hcn.IsElementNotFoundError(err)
 }
 
+// convertEndpoint converts an hcn endpoint to an Endpoint. It normalizes IPs and skips invalid ones.
 func convertEndpoint(e *hcn.HostComputeEndpoint) Endpoint {
 	result := Endpoint{ID: e.Id}
 	for _, c := range e.IpConfigurations {
@@ -88,7 +95,7 @@ func convertEndpoint(e *hcn.HostComputeEndpoint) Endpoint {
 		}
 	}
 	for _, p := range e.Policies {
-		result.Policies = append(result.Policies, Policy{string(p.Type), string(p.Settings)})
+		result.Policies = append(result.Policies, Policy{Type: string(p.Type), Settings: string(p.Settings)})
 	}
 	result.Properties, _ = json.Marshal(e) // cannot fail: e was decoded from JSON
 	return result
@@ -106,32 +113,39 @@ func (hostHNS) Add(id string, policies []Policy) error {
 
 // Delete implements Service.
 func (hostHNS) Delete(id string) error {
-	if err := (&hcn.HostComputeEndpoint{Id: id}).Delete(); err != nil && !isNotFound(err) {
+	endpoint := &hcn.HostComputeEndpoint{Id: id}
+	err := endpoint.Delete()
+	if err != nil && !isNotFound(err) {
 		return classifyError(err)
 	}
 	return nil
 }
 
+// modifyEndpoint adds policies to an endpoint or replaces its policies, depending on requestType.
 func modifyEndpoint(id string, requestType hcn.RequestType, policies []Policy) error {
 	// hcn.PolicyEndpointRequest omits an empty list, which would make removing the last policy a no-op.
 	var list struct{ Policies []hcn.EndpointPolicy }
 	list.Policies = make([]hcn.EndpointPolicy, len(policies))
 	for i, p := range policies {
-		list.Policies[i] = hcn.EndpointPolicy{Type: hcn.EndpointPolicyType(p.Type),
-			Settings: json.RawMessage(p.Settings)}
+		list.Policies[i] = hcn.EndpointPolicy{Type: hcn.EndpointPolicyType(p.Type), Settings: json.RawMessage(p.Settings)}
 	}
 	settings, err := json.Marshal(list)
 	if err != nil {
 		return err
 	}
-	request := hcn.ModifyEndpointSettingRequest{ResourceType: hcn.EndpointResourceTypePolicy, RequestType: requestType,
-		Settings: settings}
+
+	request := hcn.ModifyEndpointSettingRequest{
+		ResourceType: hcn.EndpointResourceTypePolicy,
+		RequestType:  requestType,
+		Settings:     settings,
+	}
 	return classifyError(hcn.ModifyEndpointSettings(id, &request))
 }
 
 // checkInstalled returns a StateNotInstalled error if the HNS API is missing, in which case hcn would panic.
 func checkInstalled() error {
-	if err := windows.NewLazySystemDLL("computenetwork.dll").NewProc("HcnEnumerateEndpoints").Find(); err != nil {
+	proc := windows.NewLazySystemDLL("computenetwork.dll").NewProc("HcnEnumerateEndpoints")
+	if err := proc.Find(); err != nil {
 		return &dataplane.TableError{State: dataplane.StateNotInstalled,
 			Message: fmt.Sprintf("the Host Networking Service is not installed (%v); enable the Windows Containers feature", err)}
 	}

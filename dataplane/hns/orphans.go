@@ -26,46 +26,68 @@ func (t OrphanTable) Read(ctx context.Context, filter *dataplane.IPFilter, visit
 		return nil
 	}
 	orphans, err := t.listOrphans(ctx)
-	for _, e := range orphans {
-		if i := slices.IndexFunc(e.IPs, filter.Has); i >= 0 {
-			visit(dataplane.Entry{
-				Table: e.ID, IP: e.IPs[i], OtherIPs: slices.Delete(slices.Clone(e.IPs), i, i+1),
-				Text: "unattached endpoint", Key: []byte(e.ID), Value: e.Properties, Irreversible: true,
-			})
-		}
+	if err != nil {
+		return err
 	}
-	return err
+
+	for _, endpoint := range orphans {
+		ip, otherIPs, ok := endpoint.matchIP(filter)
+		if !ok {
+			continue
+		}
+		visit(dataplane.Entry{
+			Table:        endpoint.ID,
+			IP:           ip,
+			OtherIPs:     otherIPs,
+			Text:         "unattached endpoint",
+			Key:          []byte(endpoint.ID),
+			Value:        endpoint.Properties,
+			Irreversible: true,
+		})
+	}
+	return nil
 }
 
-// Remove deletes the endpoints that are still unattached and returns one outcome per entry.
+// Remove deletes the endpoints that are still unattached and returns one outcome per entry. An endpoint that was attached
+// or deleted since Read is a Conflict. Endpoints that are not reached within removalWindow are Deferred.
 func (t OrphanTable) Remove(ctx context.Context, entries []dataplane.Entry) []dataplane.Outcome {
-	outcomes := make([]dataplane.Outcome, len(entries))
 	orphans, err := t.listOrphans(ctx)
+	if err != nil {
+		failed := dataplane.Outcome{Result: dataplane.Failed, Err: err}
+		return slices.Repeat([]dataplane.Outcome{failed}, len(entries))
+	}
+
+	outcomes := make([]dataplane.Outcome, len(entries))
 	start := time.Now()
 	for i, e := range entries {
+		id := e.Table
+		stillOrphan := slices.ContainsFunc(orphans, func(orphan Endpoint) bool { return orphan.ID == id })
 		switch {
-		case err != nil:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: err}
-		case !slices.ContainsFunc(orphans, func(o Endpoint) bool { return o.ID == e.Table }):
+		case !stillOrphan:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict}
 		case time.Since(start) > removalWindow:
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Deferred}
 		default:
-			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
-			if callErr := t.Client.mutate(ctx, "delete endpoint "+e.Table, func(s Service) error {
-				return s.Delete(e.Table)
-			}); callErr != nil {
-				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: callErr}
-			}
+			outcomes[i] = t.deleteEndpoint(ctx, id)
 		}
 	}
 	return outcomes
 }
 
+// deleteEndpoint deletes an endpoint unconditionally. The result is either Removed or Failed.
+func (t OrphanTable) deleteEndpoint(ctx context.Context, id string) dataplane.Outcome {
+	err := t.Client.mutate(ctx, "delete endpoint "+id, func(s Service) error { return s.Delete(id) })
+	if err != nil {
+		return dataplane.Outcome{Result: dataplane.Failed, Err: err}
+	}
+	return dataplane.Outcome{Result: dataplane.Removed}
+}
+
 // Restore returns dataplane.ErrRecreated, because every new pod gets a new endpoint.
 func (OrphanTable) Restore(context.Context, []dataplane.Entry) error { return dataplane.ErrRecreated }
 
-// listOrphans uses CallTimeout rather than ListTimeout because Remove also calls it, and must finish during shutdown.
+// listOrphans returns the unattached endpoints. It uses CallTimeout rather than ListTimeout because Remove also calls
+// it, and must finish during shutdown.
 func (t OrphanTable) listOrphans(ctx context.Context) ([]Endpoint, error) {
 	return callHNS(ctx, t.Client, CallTimeout, "list unattached endpoints", Service.Orphans)
 }

@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -59,6 +60,19 @@ const (
 	ipsetFlagNoMatch    = 1 << 2 // entry flag
 )
 
+// Sizes of attribute payloads in bytes.
+const (
+	uint8Size  = 1
+	uint16Size = 2
+	uint32Size = 4
+)
+
+// IANA protocol numbers.
+const (
+	protocolICMP   = 1
+	protocolICMPv6 = 58
+)
+
 // setMessage is one message of a dump. It holds a set header, a batch of entries, or both.
 type setMessage struct {
 	name     string
@@ -95,12 +109,12 @@ func (m *setMessage) parseHeader(b []byte) error {
 	return nfnetlink.ForEachAttr(b, func(kind uint16, value, _ []byte) error {
 		switch kind {
 		case ipsetAttrMaxElem:
-			if len(value) < 4 {
+			if len(value) < uint32Size {
 				return nfnetlink.ErrMalformed
 			}
 			m.maxElem = binary.BigEndian.Uint32(value)
 		case ipsetAttrInitVal:
-			if len(value) < 4 {
+			if len(value) < uint32Size {
 				return nfnetlink.ErrMalformed
 			}
 			m.initVal = binary.BigEndian.Uint32(value)
@@ -134,7 +148,8 @@ type member struct {
 	flags       uint32
 }
 
-// parseMember parses the attributes of an entry. The result aliases data.
+// parseMember parses the attributes of an entry. It returns nfnetlink.ErrMalformed if an attribute is invalid or the
+// entry has no IP. The result aliases data.
 func parseMember(data []byte) (m member, err error) {
 	err = nfnetlink.ForEachAttr(data, func(kind uint16, value, _ []byte) (err error) {
 		switch kind {
@@ -143,15 +158,16 @@ func parseMember(data []byte) (m member, err error) {
 		case ipsetAttrIP2:
 			m.ip2, err = parseIP(value)
 		case ipsetAttrCIDR:
-			m.cidr, err = nfnetlink.CheckSize(value, 1)
+			m.cidr, err = nfnetlink.CheckSize(value, uint8Size)
 		case ipsetAttrPort:
-			m.port, err = nfnetlink.CheckSize(value, 2)
+			m.port, err = nfnetlink.CheckSize(value, uint16Size)
 		case ipsetAttrProto:
-			m.proto, err = nfnetlink.CheckSize(value, 1)
+			m.proto, err = nfnetlink.CheckSize(value, uint8Size)
 		case ipsetAttrCADTFlags:
-			if value, err = nfnetlink.CheckSize(value, 4); err == nil {
-				m.flags = binary.BigEndian.Uint32(value)
+			if len(value) != uint32Size {
+				return nfnetlink.ErrMalformed
 			}
+			m.flags = binary.BigEndian.Uint32(value)
 		}
 		return err
 	})
@@ -164,49 +180,58 @@ func parseMember(data []byte) (m member, err error) {
 // parseIP returns the 4 or 16 bytes of the IP that is nested in an IPSET_ATTR_IP or IPSET_ATTR_IP2 payload.
 func parseIP(b []byte) ([]byte, error) {
 	kind, value, _, err := nfnetlink.NextAttr(b)
-	switch {
-	case err != nil:
+	if err != nil {
 		return nil, err
-	case kind == ipsetAttrIPv4 && len(value) == net.IPv4len, kind == ipsetAttrIPv6 && len(value) == net.IPv6len:
-		return value, nil
 	}
-	return nil, nfnetlink.ErrMalformed
+	switch kind {
+	case ipsetAttrIPv4:
+		return nfnetlink.CheckSize(value, net.IPv4len)
+	case ipsetAttrIPv6:
+		return nfnetlink.CheckSize(value, net.IPv6len)
+	default:
+		return nil, nfnetlink.ErrMalformed
+	}
 }
 
-// matchHostIP returns the first IP of the entry if it matches filter. Subnets, nomatch entries and the unspecified
-// address never match.
+// isSubnet reports whether the first IP of the entry has a prefix length that does not stand for a single host.
+func (m *member) isSubnet() bool {
+	hostBits := 8 * len(m.ip)
+	return m.cidr != nil && int(m.cidr[0]) != hostBits
+}
+
+// matchHostIP returns the first IP of the entry if it matches filter. Subnets, the unspecified address and nomatch
+// entries, which exclude an IP from the set, never match.
 func (m *member) matchHostIP(filter *dataplane.IPFilter) (netip.Addr, bool) {
-	var ip netip.Addr
-	bits := 8 * len(m.ip)
-	isSubnet := m.cidr != nil && int(m.cidr[0]) != bits
 	isNoMatch := m.flags&ipsetFlagNoMatch != 0
-	if isSubnet || isNoMatch {
-		return ip, false
+	if m.isSubnet() || isNoMatch {
+		return netip.Addr{}, false
 	}
+
+	var ip netip.Addr
 	if len(m.ip) == net.IPv4len {
 		ipv4 := [net.IPv4len]byte(m.ip)
 		if !filter.Has4(ipv4) {
-			return ip, false
+			return netip.Addr{}, false
 		}
 		ip = netip.AddrFrom4(ipv4)
 	} else {
 		ip = netip.AddrFrom16([net.IPv6len]byte(m.ip)).Unmap()
 		if !filter.Has(ip) {
-			return ip, false
+			return netip.Addr{}, false
 		}
 	}
 	return ip, !ip.IsUnspecified()
 }
 
-// format returns the entry in ipset(8) syntax.
+// format returns the entry in ipset(8) syntax, such as "10.0.0.0/24" or "10.0.0.1,tcp:80,10.0.0.2".
 func (m *member) format() string {
 	ip, _ := netip.AddrFromSlice(m.ip)
 	text := ip.String()
-	if m.cidr != nil && int(m.cidr[0]) != 8*len(m.ip) {
+	if m.isSubnet() {
 		text += "/" + strconv.Itoa(int(m.cidr[0]))
 	}
 	if m.port != nil {
-		text += "," + m.formatPort(len(m.ip) == net.IPv6len)
+		text += "," + m.formatPort()
 	}
 	if m.ip2 != nil {
 		ip2, _ := netip.AddrFromSlice(m.ip2)
@@ -218,46 +243,57 @@ func (m *member) format() string {
 // protocolNames maps the IANA numbers of protocols that have ports to their names.
 var protocolNames = map[byte]string{6: "tcp", 17: "udp", 132: "sctp", 136: "udplite"}
 
-// formatPort formats the protocol and port as ipset(8) does. For ICMP, the port field holds the type and code.
-func (m *member) formatPort(ipv6 bool) string {
+// formatPort formats the protocol and port as ipset(8) does, such as "tcp:80" or "icmp:8/0". m.port must not be nil.
+func (m *member) formatPort() string {
 	port := binary.BigEndian.Uint16(m.port)
-	var proto byte
-	if m.proto != nil {
-		proto = m.proto[0]
+	if m.proto == nil {
+		return strconv.Itoa(int(port))
 	}
+	proto := m.proto[0]
 	if name, ok := protocolNames[proto]; ok {
 		return fmt.Sprintf("%s:%d", name, port)
 	}
+
+	// For ICMP, the two bytes of the port hold the type and the code.
+	icmpType, icmpCode := m.port[0], m.port[1]
+	isIPv6 := len(m.ip) == net.IPv6len
 	switch {
-	case m.proto == nil:
-		return strconv.Itoa(int(port))
-	case proto == 1 && !ipv6:
-		return fmt.Sprintf("icmp:%d/%d", port>>8, port&0xff)
-	case proto == 58 && ipv6:
-		return fmt.Sprintf("icmpv6:%d/%d", port>>8, port&0xff)
+	case proto == protocolICMP && !isIPv6:
+		return fmt.Sprintf("icmp:%d/%d", icmpType, icmpCode)
+	case proto == protocolICMPv6 && isIPv6:
+		return fmt.Sprintf("icmpv6:%d/%d", icmpType, icmpCode)
+	default:
+		return fmt.Sprintf("%d:%d", proto, port)
 	}
-	return fmt.Sprintf("%d:%d", proto, port)
 }
 
-// splitAttrs splits an entry into its identifying attributes (key) and its extensions, such as timeout and counters
-// (value). data must have been validated by parseMember.
+// splitAttrs copies the attributes of a dumped entry into key, which identifies the entry in a request, and value, which
+// holds its extensions, such as the timeout and counters. data must have been validated by parseMember.
 func splitAttrs(data []byte) (key, value []byte) {
 	_ = nfnetlink.ForEachAttr(data, func(kind uint16, _, raw []byte) error { // validated by parseMember
 		switch {
 		case kind == ipsetAttrLineNo, kind == ipsetAttrPad, kind == ipsetAttrCADTFlags:
+			// These belong to neither the key nor the extensions.
 		case kind == ipsetAttrTimeout, kind >= ipsetAttrBytes:
 			value = append(value, raw...)
 		case kind == ipsetAttrIP, kind == ipsetAttrIP2:
-			key = append(key, raw...)
 			// The kernel omits NLA_F_NET_BYTEORDER from nested IPs in dumps but requires it in requests.
-			inner := key[len(key)-len(raw)+4:]
-			binary.NativeEndian.PutUint16(inner[2:], binary.NativeEndian.Uint16(inner[2:])|nfnetlink.AttrNetByteOrder)
+			nestedOffset := len(key) + nfnetlink.SizeofAttrHeader
+			key = append(key, raw...)
+			setNetByteOrderFlag(key[nestedOffset:])
 		default:
 			key = append(key, raw...)
 		}
 		return nil
 	})
 	return key, value
+}
+
+// setNetByteOrderFlag sets NLA_F_NET_BYTEORDER on an encoded attribute, in place.
+func setNetByteOrderFlag(attr []byte) {
+	typeField := attr[uint16Size:] // follows the length field
+	kind := binary.NativeEndian.Uint16(typeField)
+	binary.NativeEndian.PutUint16(typeField, kind|nfnetlink.AttrNetByteOrder)
 }
 
 // newRequest encodes the nfgenmsg header, the protocol version and, unless it is empty, the set name.
@@ -270,35 +306,43 @@ func newRequest(set string) []byte {
 	return b
 }
 
-// newEntriesRequest encodes a batch add or delete. Entries are assigned line numbers starting at first, which the
-// kernel uses to identify a failed entry.
-func newEntriesRequest(set string, entries [][]byte, first int) []byte {
-	b := nfnetlink.AppendAttr(newRequest(set), ipsetAttrLineNo, make([]byte, 4))
-	var all []byte
-	for i, data := range entries {
-		numbered := nfnetlink.AppendAttr(data[:len(data):len(data)], ipsetAttrLineNo,
-			binary.NativeEndian.AppendUint32(nil, uint32(first+i)))
-		all = nfnetlink.AppendAttr(all, ipsetAttrData|nfnetlink.AttrNested, numbered)
+// newEntriesRequest encodes a batch add or delete. It gives the entries line numbers starting at 1, which the kernel uses
+// to identify a failed entry. It does not modify entries.
+func newEntriesRequest(set string, entries [][]byte) []byte {
+	// On failure, the kernel echoes the request and writes the entry's line number into this placeholder.
+	request := nfnetlink.AppendAttr(newRequest(set), ipsetAttrLineNo, make([]byte, uint32Size))
+
+	var batch []byte
+	for i, entry := range entries {
+		lineNo := binary.NativeEndian.AppendUint32(nil, uint32(i+1))
+		// Clip forces a copy, so that the caller's backing array is not overwritten.
+		numbered := nfnetlink.AppendAttr(slices.Clip(entry), ipsetAttrLineNo, lineNo)
+		batch = nfnetlink.AppendAttr(batch, ipsetAttrData|nfnetlink.AttrNested, numbered)
 	}
-	return nfnetlink.AppendAttr(b, ipsetAttrADT|nfnetlink.AttrNested, all)
+	return nfnetlink.AppendAttr(request, ipsetAttrADT|nfnetlink.AttrNested, batch)
 }
 
-// parseErrorLineNo returns the line number of the failed entry from the request echoed in an NLMSG_ERROR payload.
-func parseErrorLineNo(message []byte) (int, bool) {
-	const headers = 4 + 16 + nfnetlink.SizeofNfgenmsg // errno, nlmsghdr, nfgenmsg
-	if len(message) < headers {
+// parseErrorLineNo returns the line number of the failed entry from the request echoed in an NLMSG_ERROR payload. It
+// returns false if the payload is malformed or the kernel did not attribute the error to an entry.
+func parseErrorLineNo(payload []byte) (int, bool) {
+	// The attributes follow the errno and the headers of the echoed request.
+	const sizeofErrno, sizeofNlmsghdr = 4, 16
+	const attrsOffset = sizeofErrno + sizeofNlmsghdr + nfnetlink.SizeofNfgenmsg
+	if len(payload) < attrsOffset {
 		return 0, false
 	}
-	for b := message[headers:]; len(b) > 0; {
-		kind, value, rest, err := nfnetlink.NextAttr(b)
+
+	attrs := payload[attrsOffset:]
+	for len(attrs) > 0 {
+		kind, value, rest, err := nfnetlink.NextAttr(attrs)
 		if err != nil {
 			return 0, false
 		}
-		if kind == ipsetAttrLineNo && len(value) == 4 {
-			n := binary.NativeEndian.Uint32(value)
-			return int(n), n > 0
+		if kind == ipsetAttrLineNo && len(value) == uint32Size {
+			lineNo := binary.NativeEndian.Uint32(value)
+			return int(lineNo), lineNo > 0 // 0 is the placeholder from newEntriesRequest
 		}
-		b = rest
+		attrs = rest
 	}
 	return 0, false
 }

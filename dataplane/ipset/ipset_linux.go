@@ -30,16 +30,23 @@ const (
 
 // ipsetErrors describes the IPSET_ERR_* codes from ip_set.h and ip_set_hash.h that an add or delete can return.
 var ipsetErrors = map[int]string{
-	4097: "ipset protocol error", 4098: "unsupported set type",
-	4100: "set is busy",
-	4102: "set type mismatch", ipsetErrExist: "entry not found",
-	4104: "invalid prefix length", 4106: "invalid address family",
-	4107: "set does not support timeouts", 4109: "expected an IPv4 address", 4110: "expected an IPv6 address",
-	4111: "set does not support counters", 4112: "set does not support comments",
-	4352: "set is full",
+	4097:          "ipset protocol error",
+	4098:          "unsupported set type",
+	4100:          "set is busy",
+	4102:          "set type mismatch",
+	ipsetErrExist: "entry not found",
+	4104:          "invalid prefix length",
+	4106:          "invalid address family",
+	4107:          "set does not support timeouts",
+	4109:          "expected an IPv4 address",
+	4110:          "expected an IPv6 address",
+	4111:          "set does not support counters",
+	4112:          "set does not support comments",
+	4352:          "set is full",
 }
 
-// Read calls visit for each host entry that matches filter. Errors are of type *dataplane.TableError, with
+// Read calls visit for each single-IP entry of the selected sets that matches filter. With an empty filter it only lists
+// the sets. A failure in one set does not prevent reading the others. Errors are of type *dataplane.TableError, with
 // StateNotInstalled if no set is selected.
 func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	c, err := dialIPSet()
@@ -47,18 +54,20 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 		return newTableError("list ipsets", err)
 	}
 	defer c.Close()
+
 	sets, err := t.listSets(ctx, c)
 	if err != nil {
 		return newTableError("list ipsets", err)
 	}
 	if len(sets) == 0 {
-		return &dataplane.TableError{State: dataplane.StateNotInstalled,
-			Message: fmt.Sprintf("no ipset matches %q with a type in %v; the network plugin may not be running on this node",
-				t.NamePattern, t.Types)}
+		message := fmt.Sprintf("no ipset matches %q with a type in %v; the network plugin may not be running on this node",
+			t.NamePattern, t.Types)
+		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: message}
 	}
 	if filter.Empty() {
 		return nil
 	}
+
 	var errs []*dataplane.TableError
 	for _, set := range sets {
 		if err := c.readSet(ctx, set, filter, visit); err != nil {
@@ -68,17 +77,28 @@ func (t *Table) Read(ctx context.Context, filter *dataplane.IPFilter, visit func
 	return dataplane.JoinErrors(errs)
 }
 
-// listSets returns the names of the selected sets.
+// listSets returns the names of the sets that t selects. It reads only their headers.
 func (t *Table) listSets(ctx context.Context, c *ipsetConn) ([]string, error) {
+	const allSets = ""
 	var names []string
-	err := c.dumpSets(ctx, newHeadersRequest(""), func(m setMessage) error {
-		if t.NamePattern.MatchString(m.name) && slices.Contains(t.Types, m.typeName) && !m.masked &&
-			(t.ExcludeMaxElem == 0 || m.maxElem != t.ExcludeMaxElem) {
-			names = append(names, m.name)
+	err := c.dumpSets(ctx, newHeadersRequest(allSets), func(header setMessage) error {
+		if t.selectsSet(header) {
+			names = append(names, header.name)
 		}
 		return nil
 	})
 	return names, err
+}
+
+// selectsSet reports whether the set with the given header belongs to t.
+func (t *Table) selectsSet(header setMessage) bool {
+	if header.masked {
+		return false // its entries stand for more than one IP
+	}
+	if t.ExcludeMaxElem != 0 && header.maxElem == t.ExcludeMaxElem {
+		return false
+	}
+	return t.NamePattern.MatchString(header.name) && slices.Contains(t.Types, header.typeName)
 }
 
 func newTableError(op string, err error) *dataplane.TableError {
@@ -87,8 +107,8 @@ func newTableError(op string, err error) *dataplane.TableError {
 
 // newHeadersRequest encodes a request for the header of a set, or of all sets if set is empty.
 func newHeadersRequest(set string) []byte {
-	return nfnetlink.AppendAttr(newRequest(set), ipsetAttrFlags|nfnetlink.AttrNetByteOrder,
-		binary.BigEndian.AppendUint32(nil, ipsetFlagListHeader))
+	flags := binary.BigEndian.AppendUint32(nil, ipsetFlagListHeader)
+	return nfnetlink.AppendAttr(newRequest(set), ipsetAttrFlags|nfnetlink.AttrNetByteOrder, flags)
 }
 
 // Remove deletes entries and returns one outcome per entry, based on the kernel's acknowledgments. Sets that support the
@@ -103,80 +123,102 @@ func (t *Table) Remove(ctx context.Context, entries []dataplane.Entry) []datapla
 		return outcomes
 	}
 	defer c.Close()
-	bySet := map[string][]int{}
-	for i := range entries {
-		bySet[entries[i].Table] = append(bySet[entries[i].Table], i)
-	}
-	for set, indexes := range bySet {
-		t.removeFromSet(ctx, c, set, entries, indexes, outcomes)
+
+	for set, indexes := range groupBySet(entries) {
+		c.removeFromSet(ctx, set, entries, indexes, outcomes)
 	}
 	return outcomes
 }
 
-// removeFromSet deletes the entries at the given indexes, which all belong to set, and fills in their outcomes. The kernel
-// aborts a batch at the first missing entry, so the remainder of the batch is sent again.
-func (t *Table) removeFromSet(ctx context.Context, c *ipsetConn, set string, entries []dataplane.Entry, indexes []int,
+// groupBySet returns the indexes of entries, keyed by the name of their set.
+func groupBySet(entries []dataplane.Entry) map[string][]int {
+	indexesBySet := map[string][]int{}
+	for i := range entries {
+		set := entries[i].Table
+		indexesBySet[set] = append(indexesBySet[set], i)
+	}
+	return indexesBySet
+}
+
+// removeFromSet deletes the entries at the given indexes, which all belong to set, unless they have changed since Read.
+// It stores the result for entries[i] in outcomes[i].
+func (c *ipsetConn) removeFromSet(ctx context.Context, set string, entries []dataplane.Entry, indexes []int,
 	outcomes []dataplane.Outcome) {
-	indexes, err := c.filterUnchanged(ctx, set, entries, indexes, outcomes)
+	unchanged, err := c.filterUnchanged(ctx, set, entries, indexes, outcomes)
 	if err != nil {
 		for _, i := range indexes {
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError("read ipset "+set+" again", err)}
 		}
 		return
 	}
-	for chunk := range slices.Chunk(indexes, deleteBatchSize) {
-		for len(chunk) > 0 {
-			keys := make([][]byte, len(chunk))
-			for k, i := range chunk {
-				keys[k] = entries[i].Key
+	for batch := range slices.Chunk(unchanged, deleteBatchSize) {
+		c.deleteBatch(ctx, set, entries, batch, outcomes)
+	}
+}
+
+// deleteBatch deletes the entries at the indexes in pending from set, and stores the result for entries[i] in
+// outcomes[i]. The kernel aborts a request at the first missing entry, so the entries after that one are sent again.
+func (c *ipsetConn) deleteBatch(ctx context.Context, set string, entries []dataplane.Entry, pending []int,
+	outcomes []dataplane.Outcome) {
+	for len(pending) > 0 {
+		keys := make([][]byte, len(pending))
+		for k, i := range pending {
+			keys[k] = entries[i].Key
+		}
+		deleted, err := c.modifySet(ctx, ipsetCmdDel, set, keys)
+		for _, i := range pending[:deleted] {
+			outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
+		}
+		if err == nil {
+			return
+		}
+
+		pending = pending[deleted:]
+		errno, _ := errors.AsType[unix.Errno](err)
+		switch errno {
+		case ipsetErrExist: // the first pending entry is missing
+			outcomes[pending[0]] = dataplane.Outcome{Result: dataplane.NotFound}
+			pending = pending[1:]
+		case unix.ENOENT: // the set was destroyed
+			for _, i := range pending {
+				outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
 			}
-			done, err := c.modifySet(ctx, ipsetCmdDel, set, keys)
-			for _, i := range chunk[:done] {
-				outcomes[i] = dataplane.Outcome{Result: dataplane.Removed}
+			return
+		default:
+			for _, i := range pending {
+				op := "delete " + entries[i].Text + " from ipset " + set
+				outcomes[i] = dataplane.Outcome{Result: dataplane.Failed, Err: newTableError(op, err)}
 			}
-			chunk = chunk[done:]
-			if err == nil {
-				break
-			}
-			errno, _ := errors.AsType[unix.Errno](err)
-			switch errno {
-			case ipsetErrExist:
-				outcomes[chunk[0]] = dataplane.Outcome{Result: dataplane.NotFound}
-				chunk = chunk[1:]
-				continue
-			case unix.ENOENT: // the set was destroyed
-				for _, i := range chunk {
-					outcomes[i] = dataplane.Outcome{Result: dataplane.NotFound}
-				}
-			default:
-				for _, i := range chunk {
-					outcomes[i] = dataplane.Outcome{Result: dataplane.Failed,
-						Err: newTableError("delete "+entries[i].Text+" from ipset "+set, err)}
-				}
-			}
-			chunk = nil
+			return
 		}
 	}
 }
 
-// filterUnchanged returns the indexes of entries that are unchanged since Read and marks the rest as Conflict. On error
-// it returns all indexes.
+// filterUnchanged returns the subset of indexes whose entries are safe to delete from set.
+//
+// A delete ignores the nomatch flag, so it would also remove a nomatch entry that has replaced the one that Read saw. If
+// the set supports that flag, it is therefore read again, and each entry that is no longer a regular member gets a
+// Conflict in outcomes.
 func (c *ipsetConn) filterUnchanged(ctx context.Context, set string, entries []dataplane.Entry, indexes []int,
 	outcomes []dataplane.Outcome) ([]int, error) {
-	if !slices.ContainsFunc(indexes, func(i int) bool { return mayBeNoMatch(entries[i].Key) }) {
-		return indexes, nil // without nomatch, the key fully identifies an entry
+	supportsNoMatch := slices.ContainsFunc(indexes, func(i int) bool { return mayBeNoMatch(entries[i].Key) })
+	if !supportsNoMatch {
+		return indexes, nil
 	}
+
 	filter := dataplane.NewIPFilter()
 	for _, i := range indexes {
 		filter.Add(entries[i].IP)
 	}
-	present := map[string]bool{}
-	if err := c.readSet(ctx, set, filter, func(e dataplane.Entry) { present[string(e.Key)] = true }); err != nil {
-		return indexes, err
+	currentKeys := map[string]bool{}
+	err := c.readSet(ctx, set, filter, func(e dataplane.Entry) { currentKeys[string(e.Key)] = true })
+	if err != nil {
+		return nil, err
 	}
+
 	var unchanged []int
 	for _, i := range indexes {
-		if present[string(entries[i].Key)] {
+		if currentKeys[string(entries[i].Key)] {
 			unchanged = append(unchanged, i)
 		} else {
 			outcomes[i] = dataplane.Outcome{Result: dataplane.Conflict} // changed or deleted
@@ -198,51 +240,54 @@ func (t *Table) Restore(ctx context.Context, entries []dataplane.Entry) error {
 		return newTableError("restore ipset entries", err)
 	}
 	defer c.Close()
+
 	var errs []error
 	for _, e := range entries {
-		_, err := c.modifySet(ctx, ipsetCmdAdd, e.Table, [][]byte{slices.Concat(e.Key, e.Value)})
-		if err != nil && !errors.Is(err, unix.Errno(ipsetErrExist)) {
+		attrs := slices.Concat(e.Key, e.Value)
+		_, err := c.modifySet(ctx, ipsetCmdAdd, e.Table, [][]byte{attrs})
+		alreadyExists := errors.Is(err, unix.Errno(ipsetErrExist))
+		if err != nil && !alreadyExists {
 			errs = append(errs, newTableError("restore "+e.Text+" to ipset "+e.Table, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// Lookup returns the presence of each entry, in order. Like Remove and Restore, it finds sets by Entry.Table and ignores
-// the fields of t.
+// Lookup reports, in order, whether each entry is present in its set, is absent, or belongs to a set that has been
+// destroyed or replaced. Like Remove and Restore, it finds sets by Entry.Table and ignores the fields of t.
 func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]dataplane.Presence, error) {
 	c, err := dialIPSet()
 	if err != nil {
 		return nil, newTableError("look up ipset entries", err)
 	}
 	defer c.Close()
+
 	filter := dataplane.NewIPFilter()
-	bySet := map[string][]int{}
 	for i := range entries {
 		filter.Add(entries[i].IP)
-		bySet[entries[i].Table] = append(bySet[entries[i].Table], i)
 	}
+
 	presence := make([]dataplane.Presence, len(entries))
-	for set, indexes := range bySet {
-		found := map[string]bool{}
-		var generation uint32
+	for set, indexes := range groupBySet(entries) {
 		// Dumping a large set would delay a restore, so read only the header if all entries are known to be absent.
-		if slices.ContainsFunc(indexes, func(i int) bool { return !c.isAbsent(ctx, &entries[i]) }) {
+		anyMayBePresent := slices.ContainsFunc(indexes, func(i int) bool { return !c.isAbsent(ctx, &entries[i]) })
+		found := map[string]bool{} // by Entry.Text
+		var generation uint32
+		if anyMayBePresent {
 			generation, err = c.dumpEntries(ctx, set, filter, func(e dataplane.Entry) { found[e.Text] = true })
 		} else {
-			err = c.dumpSets(ctx, newHeadersRequest(set), func(m setMessage) error {
-				generation = cmp.Or(generation, m.initVal)
-				return nil
-			})
+			generation, err = c.readGeneration(ctx, set)
 		}
-		if err != nil && !errors.Is(err, unix.ENOENT) {
+		setDestroyed := errors.Is(err, unix.ENOENT)
+		if err != nil && !setDestroyed {
 			return nil, newTableError("read ipset "+set, err)
 		}
+
 		for _, i := range indexes {
 			e := &entries[i]
 			setReplaced := e.Generation != 0 && e.Generation != generation
 			switch {
-			case err != nil, setReplaced: // err can only be ENOENT here
+			case setDestroyed, setReplaced:
 				presence[i] = dataplane.TableDeleted
 			case found[e.Text]:
 				presence[i] = dataplane.Present
@@ -257,17 +302,21 @@ func (t *Table) Lookup(ctx context.Context, entries []dataplane.Entry) ([]datapl
 // ipsetConn is a netlink connection to the ipset subsystem. It is not safe for concurrent use.
 type ipsetConn struct{ *nfnetlink.Conn }
 
+// dialIPSet opens a connection in the network namespace of the calling thread. The caller must call Close.
 func dialIPSet() (*ipsetConn, error) {
-	c, err := nfnetlink.Dial()
-	return &ipsetConn{c}, err
+	conn, err := nfnetlink.Dial()
+	if err != nil {
+		return nil, err
+	}
+	return &ipsetConn{Conn: conn}, nil
 }
 
-// ipsetError adds a description to ipset-specific error codes.
-func ipsetError(n unix.Errno) error {
-	if text, ok := ipsetErrors[int(n)]; ok {
-		return fmt.Errorf("%s (%w)", text, n)
+// ipsetError returns errno as an error, with a description if it is specific to ipset.
+func ipsetError(errno unix.Errno) error {
+	if description, ok := ipsetErrors[int(errno)]; ok {
+		return fmt.Errorf("%s (%w)", description, errno)
 	}
-	return n
+	return errno
 }
 
 // dumpSets sends a list request and calls fn for each message. On error the results may be incomplete.
@@ -288,28 +337,42 @@ func (c *ipsetConn) dumpSets(ctx context.Context, body []byte, fn func(setMessag
 // readSet calls visit for each host entry that matches filter. A missing set is treated as empty.
 func (c *ipsetConn) readSet(ctx context.Context, set string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) error {
-	if _, err := c.dumpEntries(ctx, set, filter, visit); !errors.Is(err, unix.ENOENT) {
-		return err
+	_, err := c.dumpEntries(ctx, set, filter, visit)
+	if errors.Is(err, unix.ENOENT) {
+		return nil
 	}
-	return nil
+	return err
 }
 
-// dumpEntries is like readSet, but also returns the set's generation, and ENOENT if the set is missing.
+// readGeneration returns the generation of a set without reading its entries, or ENOENT if the set is missing. The
+// generation is the set's random hash seed, so it changes when another set takes the name. It is 0 before Linux 5.11.
+func (c *ipsetConn) readGeneration(ctx context.Context, set string) (generation uint32, err error) {
+	err = c.dumpSets(ctx, newHeadersRequest(set), func(m setMessage) error {
+		generation = cmp.Or(generation, m.initVal) // only the first message has a header
+		return nil
+	})
+	return generation, err
+}
+
+// dumpEntries calls visit for each single-IP entry of set that matches filter. It returns the set's generation (see
+// readGeneration), or ENOENT if the set is missing.
 func (c *ipsetConn) dumpEntries(ctx context.Context, set string, filter *dataplane.IPFilter,
 	visit func(dataplane.Entry)) (generation uint32, err error) {
+	visitIfMatching := func(data []byte) error {
+		m, err := parseMember(data)
+		if err != nil {
+			return err
+		}
+		if ip, ok := m.matchHostIP(filter); ok {
+			key, value := splitAttrs(data)
+			visit(dataplane.Entry{Table: set, Generation: generation, IP: ip, Text: m.format(), Key: key, Value: value})
+		}
+		return nil
+	}
+
 	err = c.dumpSets(ctx, newRequest(set), func(m setMessage) error {
-		generation = cmp.Or(generation, m.initVal)
-		return forEachEntry(m.entries, func(data []byte) error {
-			member, err := parseMember(data)
-			if err != nil {
-				return err
-			}
-			if ip, ok := member.matchHostIP(filter); ok {
-				key, value := splitAttrs(data)
-				visit(dataplane.Entry{Table: set, Generation: generation, IP: ip, Text: member.format(), Key: key, Value: value})
-			}
-			return nil
-		})
+		generation = cmp.Or(generation, m.initVal) // only the first message has a header
+		return forEachEntry(m.entries, visitIfMatching)
 	})
 	return generation, err
 }
@@ -317,14 +380,17 @@ func (c *ipsetConn) dumpEntries(ctx context.Context, set string, filter *datapla
 // modifySet adds or deletes entries and returns the number processed before the first error. Adding an existing entry
 // or deleting a missing one fails with ipsetErrExist.
 func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, entries [][]byte) (done int, err error) {
-	ack, err := c.Request(ctx, ipsetSubsystem<<8|command, unix.NLM_F_EXCL, newEntriesRequest(set, entries, 1))
+	// Without NLM_F_EXCL, the kernel would accept a duplicate add and a delete of a missing entry.
+	ack, err := c.Request(ctx, ipsetSubsystem<<8|command, unix.NLM_F_EXCL, newEntriesRequest(set, entries))
 	if err != nil {
 		return 0, err
 	}
 	if ack.Errno() == 0 {
 		return len(entries), nil
 	}
+
 	if lineNo, ok := parseErrorLineNo(ack.Data); ok {
+		// Line numbers start at 1. The upper bound keeps done a valid index of the failed entry.
 		done = min(lineNo-1, len(entries)-1)
 	}
 	return done, ipsetError(ack.Errno())
@@ -335,5 +401,6 @@ func (c *ipsetConn) modifySet(ctx context.Context, command uint16, set string, e
 func (c *ipsetConn) isAbsent(ctx context.Context, e *dataplane.Entry) bool {
 	body := nfnetlink.AppendAttr(newRequest(e.Table), ipsetAttrData|nfnetlink.AttrNested, e.Key)
 	ack, err := c.Request(ctx, ipsetSubsystem<<8|ipsetCmdTest, 0, body)
+	// Despite its name, ipsetErrExist is the kernel's answer to a test for a missing entry.
 	return err == nil && ack.Errno() == ipsetErrExist
 }

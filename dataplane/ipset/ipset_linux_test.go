@@ -3,7 +3,6 @@
 package ipset
 
 import (
-	"errors"
 	"fmt"
 	"regexp"
 	"slices"
@@ -17,19 +16,30 @@ import (
 
 var allIPSetTypes = []string{"hash:ip", "hash:net", "hash:ip,port", "hash:ip,port,ip", "hash:net,port"}
 
-func newTestTable(match string) *Table {
-	return &Table{NamePattern: regexp.MustCompile(match), Types: allIPSetTypes}
+// newTestTable returns a Table for the sets of any type in allIPSetTypes whose names match namePattern.
+func newTestTable(namePattern string) *Table {
+	return &Table{NamePattern: regexp.MustCompile(namePattern), Types: allIPSetTypes}
+}
+
+// runIPSet runs ipset(8) commands, given one per line.
+func runIPSet(t testing.TB, commands string) {
+	t.Helper()
+	testutil.Run(t, commands, "ipset", "restore")
 }
 
 // protocolReplacer converts the symbolic protocol and ICMP names printed by ipset(8) to numbers.
-var protocolReplacer = strings.NewReplacer("gre:0", "47:0", "ipv6-icmp:echo-request", "icmpv6:128/0", "icmp:echo-request",
-	"icmp:8/0")
+var protocolReplacer = strings.NewReplacer(
+	"gre:0", "47:0",
+	"ipv6-icmp:echo-request", "icmpv6:128/0",
+	"icmp:echo-request", "icmp:8/0",
+)
 
-// listMembers returns the sorted entries from "ipset save".
+// listMembers returns the members of all sets according to "ipset save", as sorted lines of the form "<set> <member>".
 func listMembers(t testing.TB) []string {
 	t.Helper()
 	var lines []string
-	for line := range strings.Lines(testutil.Run(t, "", "ipset", "save")) {
+	output := testutil.Run(t, "", "ipset", "save")
+	for line := range strings.Lines(output) {
 		if entry, ok := strings.CutPrefix(strings.TrimSpace(line), "add "); ok {
 			lines = append(lines, protocolReplacer.Replace(entry))
 		}
@@ -76,9 +86,10 @@ create b-ip hash:ip
 add b-ip 10.0.0.1
 `
 
+// TestIPSetTypes checks Read, Remove and Restore for each supported set type and IP family against the output of ipset(8).
 func TestIPSetTypes(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.Run(t, allTypesFixture, "ipset", "restore")
+	runIPSet(t, allTypesFixture)
 	table := newTestTable("^a-")
 
 	// Read returns the members of matching sets, except CIDRs and the members of list sets.
@@ -123,82 +134,114 @@ func TestIPSetTypes(t *testing.T) {
 	}
 }
 
+// TestIPSetExtensions checks that Restore brings back the timeout, counters, comment and skbinfo of a removed member, but
+// does not overwrite those of a member that was added again in the meantime.
 func TestIPSetExtensions(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.Run(t, `
+	runIPSet(t, `
 create a hash:net comment counters timeout 0 skbinfo
 add a 10.0.0.1 timeout 300 packets 5 bytes 600 comment "of pod a" skbmark 0x1/0xffffffff
 add a 10.0.0.2 timeout 0 packets 7 bytes 800 comment "of pod b"
 add a 10.0.0.3 nomatch
 add a 10.0.0.0/24
-`, "ipset", "restore")
+`)
+	// The timeout counts down while the test runs, so mask its value.
+	runningTimeout := regexp.MustCompile(`timeout (300|29\d)`)
+	dumpMembers := func() string {
+		text := strings.Join(listMembers(t), "\n")
+		return runningTimeout.ReplaceAllString(text, "timeout N")
+	}
+	before := dumpMembers()
+
+	// Read skips the nomatch entry and the subnet.
 	table := newTestTable("^a$")
-	before := listMembers(t)
 	entries := testutil.ReadAll(t, table, nil)
 	if got := testutil.EntryTexts(entries); !slices.Equal(got, []string{"a 10.0.0.1", "a 10.0.0.2"}) {
 		t.Fatalf("unexpected entries %v", got)
 	}
+
+	// Remove followed by Restore leaves the set as it was.
 	testutil.ExpectOutcomes(t, table.Remove(t.Context(), entries), dataplane.Removed, dataplane.Removed)
 	if err := table.Restore(t.Context(), entries); err != nil {
 		t.Fatal(err)
 	}
-	// The timeout counts down while the test runs.
-	seconds := regexp.MustCompile(`timeout (300|29\d)`)
-	got := seconds.ReplaceAllString(strings.Join(listMembers(t), "\n"), "timeout N")
-	want := seconds.ReplaceAllString(strings.Join(before, "\n"), "timeout N")
-	if got != want {
-		t.Errorf("entries after Restore:\n%s\nwant\n%s", got, want)
+	if got := dumpMembers(); got != before {
+		t.Errorf("entries after Restore:\n%s\nwant\n%s", got, before)
 	}
+
 	// Restore must not overwrite an existing entry.
-	testutil.Run(t, "del a 10.0.0.2\nadd a 10.0.0.2 comment \"new\"\n", "ipset", "restore")
+	runIPSet(t, "del a 10.0.0.2\nadd a 10.0.0.2 comment \"new\"\n")
 	if err := table.Restore(t.Context(), entries); err != nil {
 		t.Fatal(err)
 	}
-	if got := strings.Join(listMembers(t), "\n"); !strings.Contains(got,
-		`10.0.0.2 timeout 0 packets 0 bytes 0 comment "new"`) {
+	if got := dumpMembers(); !strings.Contains(got, `10.0.0.2 timeout 0 packets 0 bytes 0 comment "new"`) {
 		t.Errorf("Restore overwrote a re-added entry:\n%s", got)
 	}
 }
 
-// TestIPSetsChangeBeforeRemoval covers sets that are modified between Read and Remove.
+// TestIPSetsChangeBeforeRemoval checks the outcome of removing 10.0.0.1 from set "a" if the set is modified between Read
+// and Remove, and that no other member is deleted.
 func TestIPSetsChangeBeforeRemoval(t *testing.T) {
-	for _, test := range []struct {
-		name, sets, change string
-		want               dataplane.Result
-		remaining          []string
+	const hashIPSet = "create a hash:ip\nadd a 10.0.0.1\n"
+	tests := []struct {
+		name          string
+		setup         string // ipset commands to run before Read
+		change        string // ipset commands to run between Read and Remove
+		want          dataplane.Result
+		wantRemaining []string
 	}{
-		{"entry deleted", "create a hash:ip\nadd a 10.0.0.1\n", "del a 10.0.0.1\n", dataplane.NotFound, nil},
-		{"set destroyed", "create a hash:ip\nadd a 10.0.0.1\n", "destroy a\n", dataplane.NotFound, nil},
-		{"flushed", "create a hash:ip\nadd a 10.0.0.1\n", "flush a\n", dataplane.NotFound, nil},
-		{"set type changed", "create a hash:ip\nadd a 10.0.0.1\n",
-			"destroy a\ncreate a hash:ip,port\nadd a 10.0.0.1,tcp:80\n", dataplane.Failed, []string{"a 10.0.0.1,tcp:80"}},
-		{"replaced by nomatch", "create a hash:net\nadd a 10.0.0.1\n", "del a 10.0.0.1\nadd a 10.0.0.1 nomatch\n",
-			dataplane.Conflict,
-			[]string{"a 10.0.0.1 nomatch"}},
-		{"swapped", "create a hash:ip\nadd a 10.0.0.1\ncreate b hash:ip\nadd b 10.0.0.2\n", "swap a b\n",
-			dataplane.NotFound,
-			[]string{"a 10.0.0.2", "b 10.0.0.1"}},
-		{"swapped for one with the same entry",
-			"create a hash:ip\nadd a 10.0.0.1\ncreate b hash:ip\nadd b 10.0.0.1\nadd b 10.0.0.2\n", "swap a b\n",
-			dataplane.Removed, []string{"a 10.0.0.2", "b 10.0.0.1"}},
-	} {
+		{name: "entry deleted", setup: hashIPSet, change: "del a 10.0.0.1\n", want: dataplane.NotFound},
+		{name: "set destroyed", setup: hashIPSet, change: "destroy a\n", want: dataplane.NotFound},
+		{name: "flushed", setup: hashIPSet, change: "flush a\n", want: dataplane.NotFound},
+		{
+			name:          "set type changed",
+			setup:         hashIPSet,
+			change:        "destroy a\ncreate a hash:ip,port\nadd a 10.0.0.1,tcp:80\n",
+			want:          dataplane.Failed,
+			wantRemaining: []string{"a 10.0.0.1,tcp:80"},
+		},
+		{
+			name:          "replaced by nomatch",
+			setup:         "create a hash:net\nadd a 10.0.0.1\n",
+			change:        "del a 10.0.0.1\nadd a 10.0.0.1 nomatch\n",
+			want:          dataplane.Conflict,
+			wantRemaining: []string{"a 10.0.0.1 nomatch"},
+		},
+		{
+			name:          "swapped",
+			setup:         hashIPSet + "create b hash:ip\nadd b 10.0.0.2\n",
+			change:        "swap a b\n",
+			want:          dataplane.NotFound,
+			wantRemaining: []string{"a 10.0.0.2", "b 10.0.0.1"},
+		},
+		{
+			name:          "swapped for one with the same entry",
+			setup:         hashIPSet + "create b hash:ip\nadd b 10.0.0.1\nadd b 10.0.0.2\n",
+			change:        "swap a b\n",
+			want:          dataplane.Removed,
+			wantRemaining: []string{"a 10.0.0.2", "b 10.0.0.1"},
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
 			testutil.EnterNetNS(t)
-			testutil.Run(t, test.sets, "ipset", "restore")
+			runIPSet(t, test.setup)
 			table := newTestTable("^a$")
 			entries := testutil.ReadAll(t, table, testutil.IPFilter("10.0.0.1"))
-			testutil.Run(t, test.change, "ipset", "restore")
+
+			runIPSet(t, test.change)
 			testutil.ExpectOutcomes(t, table.Remove(t.Context(), entries), test.want)
-			if got := listMembers(t); !slices.Equal(got, test.remaining) {
-				t.Errorf("remaining entries: %v, want %v", got, test.remaining)
+			if got := listMembers(t); !slices.Equal(got, test.wantRemaining) {
+				t.Errorf("remaining entries: %v, want %v", got, test.wantRemaining)
 			}
 		})
 	}
 }
 
+// TestExcludedIPSets checks that Read skips sets with the excluded maxelem, a netmask, or a type that is not listed.
 func TestExcludedIPSets(t *testing.T) {
 	testutil.EnterNetNS(t)
-	testutil.Run(t, `
+	runIPSet(t, `
 create a-cidrs hash:net maxelem 4294967295
 add a-cidrs 10.0.0.1
 create a-masked hash:ip netmask 24
@@ -207,62 +250,60 @@ create a-bitmap bitmap:ip range 10.0.0.0/24
 add a-bitmap 10.0.0.1
 create a-pods hash:net
 add a-pods 10.0.0.1
-`, "ipset", "restore")
+`)
 	table := newTestTable("^a-")
 	table.ExcludeMaxElem = 4294967295
-	if got := testutil.EntryTexts(testutil.ReadAll(t, table, nil)); !slices.Equal(got, []string{"a-pods 10.0.0.1"}) {
-		t.Errorf("unexpected entries %v", got)
+
+	got := testutil.EntryTexts(testutil.ReadAll(t, table, nil))
+	if want := []string{"a-pods 10.0.0.1"}; !slices.Equal(got, want) {
+		t.Errorf("got entries %v, want %v", got, want)
 	}
 }
 
+// TestIPSetStates checks the errors for a missing set and for missing privileges.
 func TestIPSetStates(t *testing.T) {
 	testutil.EnterNetNS(t)
-	readError := func(table *Table) *dataplane.TableError {
-		t.Helper()
-		var tableErr *dataplane.TableError
-		err := table.Read(t.Context(), dataplane.NewIPFilter(), func(dataplane.Entry) { t.Error("unexpected entry") })
-		if err != nil && !errors.As(err, &tableErr) {
-			t.Errorf("got error %v, want a *TableError", err)
-		}
-		return tableErr
+	table := newTestTable("^a$")
+	checkState := func() error {
+		emptyFilter := dataplane.NewIPFilter()
+		return table.Read(t.Context(), emptyFilter, func(dataplane.Entry) { t.Error("unexpected entry") })
 	}
-	if tableErr := readError(newTestTable("^a$")); tableErr == nil || tableErr.State != dataplane.StateNotInstalled ||
-		!strings.Contains(tableErr.Message, "no ipset matches") {
-		t.Errorf("missing set: got %v, want StateNotInstalled", tableErr)
-	}
-	testutil.Run(t, "create a hash:ip\nadd a 10.0.0.1\n", "ipset", "restore")
-	if tableErr := readError(newTestTable("^a$")); tableErr != nil {
-		t.Errorf("existing set: unexpected error: %v", tableErr)
-	}
-	entries := testutil.ReadAll(t, newTestTable("^a$"), nil)
 
+	// The table is not installed until a set matches.
+	testutil.ExpectTableError(t, checkState(), dataplane.StateNotInstalled, "no ipset matches")
+	runIPSet(t, "create a hash:ip\nadd a 10.0.0.1\n")
+	if err := checkState(); err != nil {
+		t.Errorf("existing set: unexpected error: %v", err)
+	}
+	entries := testutil.ReadAll(t, table, nil)
+
+	// Without privileges, Read and Remove name the missing capability.
 	testutil.DropCapabilities(t)
-	if tableErr := readError(newTestTable("^a$")); tableErr == nil || tableErr.State != dataplane.StateForbidden ||
-		!strings.Contains(tableErr.Message, "CAP_NET_ADMIN") {
-		t.Errorf("got %v, want a missing capability error", tableErr)
-	}
-	if o := newTestTable("^a$").Remove(t.Context(), entries); o[0].Result != dataplane.Failed ||
-		!strings.Contains(o[0].Err.Error(), "CAP_NET_ADMIN") {
-		t.Errorf("got %v, want a missing capability error", o)
-	}
+	testutil.ExpectTableError(t, checkState(), dataplane.StateForbidden, "CAP_NET_ADMIN")
+	outcomes := table.Remove(t.Context(), entries)
+	testutil.ExpectOutcomes(t, outcomes, dataplane.Failed)
+	testutil.ExpectTableError(t, outcomes[0].Err, dataplane.StateForbidden, "CAP_NET_ADMIN")
 }
 
-// TestLargeIPSet covers multipart dumps and batched deletes that include missing entries.
+// TestLargeIPSet checks that a dump of many messages is complete, and that a removal of several batches reports the right
+// outcome for each entry, even if some no longer exist.
 func TestLargeIPSet(t *testing.T) {
+	const total, toDelete = 20000, 1300
 	testutil.EnterNetNS(t)
-	const all, toDelete = 20000, 1300
-	var lines strings.Builder
-	lines.WriteString("create a hash:ip,port maxelem 100000\n")
-	filter := dataplane.NewIPFilter()
-	for i := range all {
-		fmt.Fprintf(&lines, "add a 10.%d.%d.%d,tcp:80\n", i>>16, i>>8&255, i&255)
+	var setup strings.Builder
+	setup.WriteString("create a hash:ip,port maxelem 100000\n")
+	for i := range total {
+		fmt.Fprintf(&setup, "add a 10.0.%d.%d,tcp:80\n", i/256, i%256)
 	}
-	testutil.Run(t, lines.String(), "ipset", "restore")
+	runIPSet(t, setup.String())
+
+	// Read returns all members without a filter, and only the matching ones with a filter.
 	table := newTestTable("^a$")
 	allEntries := testutil.ReadAll(t, table, nil)
-	if len(allEntries) != all {
-		t.Fatalf("got %d entries, want %d", len(allEntries), all)
+	if len(allEntries) != total {
+		t.Fatalf("got %d entries, want %d", len(allEntries), total)
 	}
+	filter := dataplane.NewIPFilter()
 	for _, e := range allEntries[:toDelete] {
 		filter.Add(e.IP)
 	}
@@ -270,95 +311,98 @@ func TestLargeIPSet(t *testing.T) {
 	if len(entries) != toDelete {
 		t.Fatalf("got %d entries, want %d", len(entries), toDelete)
 	}
-	missing := map[int]bool{0: true, 1: true, 499: true, 500: true, 777: true, toDelete - 1: true}
-	lines.Reset()
-	for i := range missing {
-		fmt.Fprintf(&lines, "del a %s\n", entries[i].Text)
+
+	// Another process deletes members at the start, on both sides of a batch boundary, inside a batch and at the end.
+	missingIndexes := []int{0, 1, deleteBatchSize - 1, deleteBatchSize, 777, toDelete - 1}
+	var deletions strings.Builder
+	for _, i := range missingIndexes {
+		fmt.Fprintf(&deletions, "del a %s\n", entries[i].Text)
 	}
-	testutil.Run(t, lines.String(), "ipset", "restore")
-	for i, o := range table.Remove(t.Context(), entries) {
+	runIPSet(t, deletions.String())
+
+	// Remove reports those as NotFound, and deletes all others.
+	for i, outcome := range table.Remove(t.Context(), entries) {
 		want := dataplane.Removed
-		if missing[i] {
+		if slices.Contains(missingIndexes, i) {
 			want = dataplane.NotFound
 		}
-		if o.Result != want {
-			t.Errorf("entry %d: %v, want %s", i, o, want)
+		if outcome.Result != want {
+			t.Errorf("entry %d: %v, want %s", i, outcome, want)
 		}
 	}
-	if remaining := testutil.ReadAll(t, table, nil); len(remaining) != all-toDelete {
-		t.Errorf("got %d remaining entries, want %d", len(remaining), all-toDelete)
+	if remaining := testutil.ReadAll(t, table, nil); len(remaining) != total-toDelete {
+		t.Errorf("got %d remaining entries, want %d", len(remaining), total-toDelete)
 	}
 }
 
-// TestIPSetConcurrentWriter checks that Read never misses a stable entry while other entries change.
+// TestIPSetConcurrentWriter checks that Read never misses a stable entry, and that Remove deletes only the stale one,
+// while other entries change.
 func TestIPSetConcurrentWriter(t *testing.T) {
+	const stableIP, staleIP = "10.1.0.1", "10.2.0.1"
 	testutil.EnterNetNS(t)
-	testutil.Run(t, "create a hash:ip\nadd a 10.1.0.1\n", "ipset", "restore")
+	runIPSet(t, "create a hash:ip\nadd a "+stableIP+"\n")
+	table := newTestTable("^a$")
+	stable := testutil.ReadAll(t, table, nil)[0]
+
 	writer, err := dialIPSet() // the socket stays bound to this network namespace
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer writer.Close()
-	live := testutil.ReadAll(t, newTestTable("^a$"), nil)[0]
-	stop, stopped := make(chan struct{}), make(chan error, 1)
-	go func() {
-		for i := 0; ; i++ {
-			select {
-			case <-stop:
-				stopped <- nil
-				return
-			default:
-			}
-			key := slices.Clone(live.Key)
-			key[len(key)-1] = byte(2 + i%200) // 10.1.0.2 to 10.1.0.201
-			for _, cmd := range []uint16{ipsetCmdAdd, ipsetCmdDel} {
-				if _, err := writer.modifySet(t.Context(), cmd, "a", [][]byte{key}); err != nil {
-					stopped <- err
-					return
-				}
-			}
+	// In each round, the writer adds and deletes one of the IPs from 10.1.0.2 to 10.1.0.201.
+	stopWriter := testutil.RunInLoop(t, func(round int) error {
+		key := slices.Clone(stable.Key)
+		key[len(key)-1] = byte(2 + round%200) // the key ends with the last byte of the IP
+		if _, err := writer.modifySet(t.Context(), ipsetCmdAdd, "a", [][]byte{key}); err != nil {
+			return err
 		}
-	}()
-	table := newTestTable("^a$")
-	for end := time.Now().Add(2 * time.Second); time.Now().Before(end); {
-		testutil.Run(t, "add a 10.2.0.1 -exist\n", "ipset", "restore")
-		entries := testutil.ReadAll(t, table, testutil.IPFilter("10.2.0.1"))
-		testutil.ExpectOutcomes(t, table.Remove(t.Context(), entries), dataplane.Removed)
-		if got := testutil.ReadAll(t, table, testutil.IPFilter("10.1.0.1", "10.2.0.1")); len(got) != 1 ||
-			got[0].Text != "10.1.0.1" {
-			t.Fatalf("got entries %v, want only 10.1.0.1", testutil.EntryTexts(got))
+		_, err := writer.modifySet(t.Context(), ipsetCmdDel, "a", [][]byte{key})
+		return err
+	})
+	defer stopWriter()
+
+	deadline := time.Now().Add(2 * time.Second)
+	for time.Now().Before(deadline) {
+		runIPSet(t, "add a "+staleIP+" -exist\n")
+		stale := testutil.ReadAll(t, table, testutil.IPFilter(staleIP))
+		testutil.ExpectOutcomes(t, table.Remove(t.Context(), stale), dataplane.Removed)
+
+		got := testutil.ReadAll(t, table, testutil.IPFilter(stableIP, staleIP))
+		if len(got) != 1 || got[0].Text != stableIP {
+			t.Fatalf("got entries %v, want only %s", testutil.EntryTexts(got), stableIP)
 		}
-	}
-	close(stop)
-	if err := <-stopped; err != nil {
-		t.Errorf("concurrent writer failed: %v", err)
 	}
 }
 
+// TestLookup checks the presence that Lookup reports for a member after its set has changed in various ways.
 func TestLookup(t *testing.T) {
-	var grow strings.Builder
+	// Far more members than the initial hash size force the kernel to resize the set.
+	var addManyMembers strings.Builder
 	for i := range 5000 {
-		fmt.Fprintf(&grow, "add pods 10.1.%d.%d\n", i/250, i%250+1)
+		fmt.Fprintf(&addManyMembers, "add pods 10.1.%d.%d\n", i/250, i%250+1)
 	}
-	for name, tc := range map[string]struct {
-		commands string
-		want     dataplane.Presence
+	tests := []struct {
+		name   string
+		change string // ipset commands to run between Read and Lookup
+		want   dataplane.Presence
 	}{
-		"unchanged":            {"", dataplane.Present},
-		"resized":              {grow.String(), dataplane.Present},
-		"flushed":              {"flush pods\n", dataplane.Absent},
-		"covered by a network": {"del pods 10.0.0.1\nadd pods 10.0.0.0/24\n", dataplane.Absent},
-		"destroyed":            {"destroy pods\n", dataplane.TableDeleted},
-		"swapped":              {"create tmp hash:net\nswap tmp pods\n", dataplane.TableDeleted},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{name: "unchanged", change: "", want: dataplane.Present},
+		{name: "resized", change: addManyMembers.String(), want: dataplane.Present},
+		{name: "flushed", change: "flush pods\n", want: dataplane.Absent},
+		{name: "covered by a network", change: "del pods 10.0.0.1\nadd pods 10.0.0.0/24\n", want: dataplane.Absent},
+		{name: "destroyed", change: "destroy pods\n", want: dataplane.TableDeleted},
+		{name: "swapped", change: "create tmp hash:net\nswap tmp pods\n", want: dataplane.TableDeleted},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			testutil.EnterNetNS(t)
-			testutil.Run(t, "create pods hash:net hashsize 64\nadd pods 10.0.0.1\n", "ipset", "restore")
-			entries := testutil.ReadAll(t, &Table{NamePattern: regexp.MustCompile("pods"), Types: []string{"hash:net"}}, nil)
-			testutil.Run(t, tc.commands, "ipset", "restore")
-			got, err := new(Table).Lookup(t.Context(), entries)
-			if err != nil || !slices.Equal(got, []dataplane.Presence{tc.want}) {
-				t.Errorf("Lookup() = %v, %v, want %s", got, err, tc.want)
+			runIPSet(t, "create pods hash:net hashsize 64\nadd pods 10.0.0.1\n")
+			entries := testutil.ReadAll(t, newTestTable("pods"), nil)
+
+			runIPSet(t, test.change)
+			got, err := new(Table).Lookup(t.Context(), entries) // Lookup needs no configuration
+			if err != nil || !slices.Equal(got, []dataplane.Presence{test.want}) {
+				t.Errorf("Lookup() = %v, %v, want %s", got, err, test.want)
 			}
 		})
 	}

@@ -15,30 +15,42 @@ const (
 // SizeofNfgenmsg is the size in bytes of struct nfgenmsg from linux/netfilter/nfnetlink.h.
 const SizeofNfgenmsg = 4
 
+// SizeofAttrHeader is the size in bytes of struct nlattr, which precedes the payload of an attribute. It consists of two
+// host-endian uint16 values: the length including the header, and the type.
+const SizeofAttrHeader = 4
+
+// attrAlignment is NLA_ALIGNTO. Attributes are padded to a multiple of this many bytes.
+const attrAlignment = 4
+
 // ErrMalformed is returned for a truncated or invalid message.
 var ErrMalformed = errors.New("malformed netlink message")
 
 // NextAttr parses the first attribute in b, or returns ErrMalformed. kind is the attribute type without its flags, and
 // rest holds the following attributes. value and rest alias b.
 func NextAttr(b []byte) (kind uint16, value, rest []byte, err error) {
-	if len(b) < 4 {
+	if len(b) < SizeofAttrHeader {
 		return 0, nil, nil, ErrMalformed
 	}
 	size := int(binary.NativeEndian.Uint16(b))
-	if size < 4 || size > len(b) {
+	if size < SizeofAttrHeader || size > len(b) {
 		return 0, nil, nil, ErrMalformed
 	}
-	return binary.NativeEndian.Uint16(b[2:]) & attrTypeMask, b[4:size], b[min(len(b), (size+3)&^3):], nil
+
+	kind = binary.NativeEndian.Uint16(b[2:]) & attrTypeMask
+	// The last attribute may lack its padding.
+	next := min(len(b), (size+attrAlignment-1)&^(attrAlignment-1))
+	return kind, b[SizeofAttrHeader:size], b[next:], nil
 }
 
 // ForEachAttr calls fn with the type, payload and raw encoding of each attribute in b. It stops at the first error.
 func ForEachAttr(b []byte, fn func(kind uint16, value, raw []byte) error) error {
 	for len(b) > 0 {
 		kind, value, rest, err := NextAttr(b)
-		if err == nil {
-			err = fn(kind, value, b[:len(b)-len(rest)])
-		}
 		if err != nil {
+			return err
+		}
+		raw := b[:len(b)-len(rest)]
+		if err := fn(kind, value, raw); err != nil {
 			return err
 		}
 		b = rest
@@ -48,10 +60,11 @@ func ForEachAttr(b []byte, fn func(kind uint16, value, raw []byte) error) error 
 
 // AppendAttr appends an attribute to b, padded to 4 bytes. kind may include flags.
 func AppendAttr(b []byte, kind uint16, value []byte) []byte {
-	b = binary.NativeEndian.AppendUint16(b, uint16(4+len(value)))
+	b = binary.NativeEndian.AppendUint16(b, uint16(SizeofAttrHeader+len(value)))
 	b = binary.NativeEndian.AppendUint16(b, kind)
 	b = append(b, value...)
-	return append(b, make([]byte, -len(value)&3)...)
+	padding := (attrAlignment - len(value)%attrAlignment) % attrAlignment
+	return append(b, make([]byte, padding)...)
 }
 
 // CheckSize returns value if it is exactly size bytes long, and ErrMalformed otherwise.

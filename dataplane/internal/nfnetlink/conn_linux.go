@@ -32,9 +32,12 @@ func Dial() (*Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open netlink socket: %w", err)
 	}
+
+	port, portErr := socket.GetPid()
 	timeval := unix.NsecToTimeval(timeout.Nanoseconds())
-	port, err := socket.GetPid()
-	if err := errors.Join(err, socket.SetSendTimeout(&timeval), socket.SetReceiveTimeout(&timeval)); err != nil {
+	sendTimeoutErr := socket.SetSendTimeout(&timeval)
+	receiveTimeoutErr := socket.SetReceiveTimeout(&timeval)
+	if err := errors.Join(portErr, sendTimeoutErr, receiveTimeoutErr); err != nil {
 		socket.Close()
 		return nil, fmt.Errorf("configure netlink socket: %w", err)
 	}
@@ -49,7 +52,8 @@ func (c *Conn) Close() { c.socket.Close() }
 func (c *Conn) Send(msgType, flags uint16, body []byte) (seq uint32, err error) {
 	request := nl.NewNetlinkRequest(int(msgType), int(flags))
 	request.RawData = body
-	return request.Seq, describeTimeout(c.socket.Send(request))
+	err = c.socket.Send(request)
+	return request.Seq, describeTimeout(err)
 }
 
 // Receive calls fn for each kernel message addressed to c until fn returns true or an error. ctx is checked between
@@ -64,13 +68,15 @@ func (c *Conn) Receive(ctx context.Context, fn func(Message) (done bool, err err
 		case err != nil:
 			return describeTimeout(err)
 		case sender.Pid != nl.PidKernel:
-			continue
+			continue // trust only the kernel
 		}
+
 		for _, m := range messages {
 			if m.Header.Pid != c.port {
 				continue
 			}
-			if done, err := fn(Message(m)); done || err != nil {
+			done, err := fn(Message(m))
+			if done || err != nil {
 				return err
 			}
 		}
@@ -85,9 +91,14 @@ func (c *Conn) Request(ctx context.Context, msgType, flags uint16, body []byte) 
 	if err != nil {
 		return Message{}, err
 	}
-	err = c.Receive(ctx, func(m Message) (bool, error) {
-		ack = m
-		return m.Header.Seq == seq && m.Header.Type == unix.NLMSG_ERROR, nil
+
+	err = c.Receive(ctx, func(m Message) (done bool, _ error) {
+		// Netlink acknowledges a request with NLMSG_ERROR even if it succeeded.
+		isAck := m.Header.Seq == seq && m.Header.Type == unix.NLMSG_ERROR
+		if isAck {
+			ack = m
+		}
+		return isAck, nil
 	})
 	return ack, err
 }
@@ -105,7 +116,8 @@ func (m *Message) Errno() unix.Errno {
 	if len(m.Data) < 4 {
 		return 0 // NLMSG_DONE without a payload
 	}
-	return unix.Errno(-int32(binary.NativeEndian.Uint32(m.Data)))
+	negatedErrno := int32(binary.NativeEndian.Uint32(m.Data))
+	return unix.Errno(-negatedErrno)
 }
 
 // TableError converts an error from operation op to a table state with a troubleshooting hint. If the kernel lacks the
@@ -113,14 +125,20 @@ func (m *Message) Errno() unix.Errno {
 func TableError(op, unsupportedFormat string, err error) *dataplane.TableError {
 	switch {
 	case errors.Is(err, unix.EPERM):
-		return &dataplane.TableError{State: dataplane.StateForbidden,
-			Message: op + ": operation not permitted; the agent needs the capability CAP_NET_ADMIN"}
-	case unsupportedFormat != "" && (errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) ||
-		errors.Is(err, unix.EPROTONOSUPPORT)):
-		return &dataplane.TableError{State: dataplane.StateNotInstalled,
-			Message: op + ": " + fmt.Sprintf(unsupportedFormat, err)}
+		return &dataplane.TableError{
+			State:   dataplane.StateForbidden,
+			Message: op + ": operation not permitted; the agent needs the capability CAP_NET_ADMIN",
+		}
+	case unsupportedFormat != "" && isUnsupported(err):
+		return &dataplane.TableError{State: dataplane.StateNotInstalled, Message: op + ": " + fmt.Sprintf(unsupportedFormat, err)}
+	default:
+		return &dataplane.TableError{State: dataplane.StateUnavailable, Message: fmt.Sprintf("%s: %v; will retry", op, err)}
 	}
-	return &dataplane.TableError{State: dataplane.StateUnavailable, Message: fmt.Sprintf("%s: %v; will retry", op, err)}
+}
+
+// isUnsupported reports whether err is one of the errors that the kernel returns for a missing netlink subsystem.
+func isUnsupported(err error) bool {
+	return errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EPROTONOSUPPORT)
 }
 
 // Dump sends a dump request and calls fn with the family and attributes of each message. On error the results may be
@@ -130,8 +148,9 @@ func (c *Conn) Dump(ctx context.Context, msgType uint16, body []byte, fn func(fa
 	if err != nil {
 		return err
 	}
-	d := dumpState{seq: seq, fn: fn}
-	return d.finalError(c.Receive(ctx, d.handleMessage))
+	dump := dumpState{seq: seq, fn: fn}
+	err = c.Receive(ctx, dump.handleMessage)
+	return dump.finalError(err)
 }
 
 // dumpState tracks a multipart dump response.
@@ -142,24 +161,32 @@ type dumpState struct {
 	opErr       error // first parse or callback error; later messages are discarded
 }
 
-// handleMessage processes m and reports whether it ends the dump.
+// handleMessage passes the payload of m to d.fn and reports whether m ends the dump. It returns only errors that the
+// kernel sent. Other failures are saved for finalError, so that the rest of the dump is still drained from the socket.
 func (d *dumpState) handleMessage(m Message) (last bool, err error) {
 	if m.Header.Seq != d.seq {
-		return false, nil
+		return false, nil // a response to another request
 	}
-	d.interrupted = d.interrupted || m.Header.Flags&unix.NLM_F_DUMP_INTR != 0
-	switch {
-	case m.Header.Type == unix.NLMSG_DONE, m.Header.Type == unix.NLMSG_ERROR:
-		if n := m.Errno(); n != 0 {
-			return true, n
+	if m.Header.Flags&unix.NLM_F_DUMP_INTR != 0 {
+		d.interrupted = true
+	}
+
+	if m.Header.Type == unix.NLMSG_DONE || m.Header.Type == unix.NLMSG_ERROR {
+		if errno := m.Errno(); errno != 0 {
+			return true, errno
 		}
 		return true, nil
-	case d.opErr != nil:
-	case len(m.Data) < SizeofNfgenmsg:
-		d.opErr = ErrMalformed
-	default:
-		d.opErr = d.fn(m.Data[0], m.Data[SizeofNfgenmsg:])
 	}
+
+	if d.opErr != nil {
+		return false, nil
+	}
+	if len(m.Data) < SizeofNfgenmsg {
+		d.opErr = ErrMalformed
+		return false, nil
+	}
+	family := m.Data[0] // the first field of struct nfgenmsg
+	d.opErr = d.fn(family, m.Data[SizeofNfgenmsg:])
 	return false, nil
 }
 

@@ -3,7 +3,6 @@ package nfnetlink
 import (
 	"encoding/binary"
 	"errors"
-	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -13,88 +12,140 @@ import (
 	"github.com/unstale/unstale/dataplane"
 )
 
+// dumpSeq is the sequence number of the dump request in TestDumpState.
+const dumpSeq = 7
+
+// dataMessage returns one part of the response to the dump request, for the family AF_INET.
+func dataMessage(attributes string) Message {
+	const anyDataType = unix.NLMSG_MIN_TYPE
+	nfgenmsg := []byte{unix.AF_INET, 0, 0, 0}
+	return Message{
+		Header: syscall.NlMsghdr{Type: anyDataType, Seq: dumpSeq, Flags: unix.NLM_F_MULTI},
+		Data:   append(nfgenmsg, attributes...),
+	}
+}
+
+// finalMessage returns an NLMSG_DONE or NLMSG_ERROR message that ends the dump with errno.
+func finalMessage(msgType uint16, errno unix.Errno) Message {
+	return Message{
+		Header: syscall.NlMsghdr{Type: msgType, Seq: dumpSeq},
+		Data:   binary.NativeEndian.AppendUint32(nil, uint32(-int32(errno))),
+	}
+}
+
 // TestDumpState checks that a dump only succeeds if it is complete, uninterrupted and well-formed.
 func TestDumpState(t *testing.T) {
-	dataMsg := func(seq uint32, flags uint16, data ...byte) Message {
-		return Message{syscall.NlMsghdr{Type: 1, Seq: seq, Flags: unix.NLM_F_MULTI | flags}, data}
+	interrupted := func(m Message) Message {
+		m.Header.Flags |= unix.NLM_F_DUMP_INTR
+		return m
 	}
-	finalMsg := func(kind uint16, errno unix.Errno) Message {
-		return Message{syscall.NlMsghdr{Type: kind, Seq: 7},
-			binary.NativeEndian.AppendUint32(nil, uint32(-int32(errno)))}
+	forOtherRequest := func(m Message) Message {
+		m.Header.Seq = dumpSeq - 1
+		return m
 	}
-	done := finalMsg(unix.NLMSG_DONE, 0)
-	errCallback := errors.New("bad")
-	for name, test := range map[string]struct {
-		response []Message
-		received string
-		err      error
+	a, b := dataMessage("a"), dataMessage("b")
+	rejected := dataMessage("rejected") // the callback fails on this one
+	errRejected := errors.New("rejected by the callback")
+	truncated := dataMessage("")
+	truncated.Data = truncated.Data[:1]
+	done := finalMessage(unix.NLMSG_DONE, 0)
+	doneWithoutPayload := Message{Header: done.Header}
+
+	tests := []struct {
+		name         string
+		response     []Message
+		wantReceived string // concatenated attributes of the messages that the callback accepts
+		wantErr      error
 	}{
-		"empty": {[]Message{done}, "", nil},
-		"two messages": {[]Message{dataMsg(7, 0, 2, 0, 0, 0, 'a'), dataMsg(7, 0, 2, 0, 0, 0, 'b'),
-			done}, "ab", nil},
-		"other sequence number": {[]Message{dataMsg(6, 0, 2, 0, 0, 0, 'x'),
-			{syscall.NlMsghdr{Type: unix.NLMSG_DONE, Seq: 6}, nil}, dataMsg(7, 0, 2, 0, 0, 0, 'a'), done}, "a", nil},
-		"interrupted": {[]Message{dataMsg(7, unix.NLM_F_DUMP_INTR, 2, 0, 0, 0, 'a'),
-			dataMsg(7, 0, 2, 0, 0, 0, 'b'), done}, "ab", dataplane.ErrDumpInterrupted},
-		"interrupted on done": {[]Message{dataMsg(7, 0, 2, 0, 0, 0, 'a'),
-			{syscall.NlMsghdr{Type: unix.NLMSG_DONE, Seq: 7, Flags: unix.NLM_F_DUMP_INTR}, nil}}, "a",
-			dataplane.ErrDumpInterrupted},
-		"error on done": {[]Message{dataMsg(7, 0, 2, 0, 0, 0, 'a'),
-			finalMsg(unix.NLMSG_DONE, unix.ENOMEM)}, "a", unix.ENOMEM},
-		"error response": {[]Message{finalMsg(unix.NLMSG_ERROR, unix.EPERM)}, "", unix.EPERM},
-		"too short": {[]Message{dataMsg(7, 0, 2), dataMsg(7, 0, 2, 0, 0, 0, 'a'), done}, "",
-			ErrMalformed},
-		"callback error": {[]Message{dataMsg(7, 0, 2, 0, 0, 0, '!'), dataMsg(7, 0, 2, 0, 0, 0, 'a'),
-			done}, "", errCallback},
-		"callback error and interrupted": {[]Message{dataMsg(7, unix.NLM_F_DUMP_INTR, 2, 0, 0, 0, '!'), done}, "",
-			errCallback},
-	} {
-		t.Run(name, func(t *testing.T) {
+		{name: "empty", response: []Message{done}},
+		{name: "two messages", response: []Message{a, b, done}, wantReceived: "ab"},
+		{
+			name:         "other sequence number",
+			response:     []Message{forOtherRequest(b), forOtherRequest(doneWithoutPayload), a, done},
+			wantReceived: "a",
+		},
+		{
+			name:         "interrupted",
+			response:     []Message{interrupted(a), b, done},
+			wantReceived: "ab",
+			wantErr:      dataplane.ErrDumpInterrupted,
+		},
+		{
+			name:         "interrupted on done",
+			response:     []Message{a, interrupted(doneWithoutPayload)},
+			wantReceived: "a",
+			wantErr:      dataplane.ErrDumpInterrupted,
+		},
+		{
+			name:         "error on done",
+			response:     []Message{a, finalMessage(unix.NLMSG_DONE, unix.ENOMEM)},
+			wantReceived: "a",
+			wantErr:      unix.ENOMEM,
+		},
+		{name: "error response", response: []Message{finalMessage(unix.NLMSG_ERROR, unix.EPERM)}, wantErr: unix.EPERM},
+		{name: "too short", response: []Message{truncated, a, done}, wantErr: ErrMalformed},
+		{name: "callback error", response: []Message{rejected, a, done}, wantErr: errRejected},
+		{name: "callback error and interrupted", response: []Message{interrupted(rejected), done}, wantErr: errRejected},
+	}
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			received := ""
-			d := dumpState{seq: 7, fn: func(family byte, attributes []byte) error {
-				if family != unix.AF_INET || slices.Equal(attributes, []byte("!")) {
-					return errCallback
+			dump := dumpState{seq: dumpSeq, fn: func(family byte, attributes []byte) error {
+				if family != unix.AF_INET || string(attributes) == "rejected" {
+					return errRejected
 				}
 				received += string(attributes)
 				return nil
 			}}
+
 			finished := false
 			var err error
 			for _, m := range test.response {
 				if finished {
 					t.Fatal("dump finished before the last message")
 				}
-				finished, err = d.handleMessage(m)
+				finished, err = dump.handleMessage(m)
 			}
-			if got := d.finalError(err); !finished || !errors.Is(got, test.err) || (got == nil) != (test.err == nil) {
-				t.Errorf("got finished=%v, error %v; want true, %v", finished, got, test.err)
+
+			if !finished {
+				t.Error("dump did not finish at the last message")
 			}
-			if received != test.received {
-				t.Errorf("received %q, want %q", received, test.received)
+			if got := dump.finalError(err); !errors.Is(got, test.wantErr) {
+				t.Errorf("got error %v, want %v", got, test.wantErr)
+			}
+			if received != test.wantReceived {
+				t.Errorf("received %q, want %q", received, test.wantReceived)
 			}
 		})
 	}
 }
 
+// TestTableError checks the state and the hint that each kind of netlink error is reported with.
 func TestTableError(t *testing.T) {
-	const unsupportedFormat = "module not loaded (%v)"
-	for _, tc := range []struct {
-		unsupportedFormat string
-		err               error
-		state             dataplane.TableState
-		message           string
+	const hint = "module not loaded (%v)"
+	tests := []struct {
+		hint        string
+		err         error
+		wantState   dataplane.TableState
+		wantMessage string
 	}{
-		{unsupportedFormat, unix.EPERM, dataplane.StateForbidden, "CAP_NET_ADMIN"},
-		{unsupportedFormat, unix.EINVAL, dataplane.StateNotInstalled, "module not loaded (invalid argument)"},
-		{unsupportedFormat, unix.EPROTONOSUPPORT, dataplane.StateNotInstalled, "module not loaded"},
-		{unsupportedFormat, unix.EOPNOTSUPP, dataplane.StateNotInstalled, "module not loaded"},
-		{unsupportedFormat, dataplane.ErrDumpInterrupted, dataplane.StateUnavailable, dataplane.ErrDumpInterrupted.Error()},
-		{"", unix.EINVAL, dataplane.StateUnavailable, "invalid argument"},
-	} {
-		if got := TableError("read", tc.unsupportedFormat, tc.err); got.State != tc.state ||
-			!strings.Contains(got.Message, tc.message) {
-			t.Errorf("TableError(%q, %v) = %v, want state %s and %q", tc.unsupportedFormat, tc.err, got, tc.state,
-				tc.message)
+		{hint: hint, err: unix.EPERM, wantState: dataplane.StateForbidden, wantMessage: "CAP_NET_ADMIN"},
+		{hint: hint, err: unix.EINVAL, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded (invalid argument)"},
+		{hint: hint, err: unix.EPROTONOSUPPORT, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded"},
+		{hint: hint, err: unix.EOPNOTSUPP, wantState: dataplane.StateNotInstalled, wantMessage: "module not loaded"},
+		{
+			hint:        hint,
+			err:         dataplane.ErrDumpInterrupted,
+			wantState:   dataplane.StateUnavailable,
+			wantMessage: dataplane.ErrDumpInterrupted.Error(),
+		},
+		// Without a hint, the subsystem is always available, so EINVAL does not mean that it is missing.
+		{hint: "", err: unix.EINVAL, wantState: dataplane.StateUnavailable, wantMessage: "invalid argument"},
+	}
+	for _, test := range tests {
+		got := TableError("read", test.hint, test.err)
+		if got.State != test.wantState || !strings.Contains(got.Message, test.wantMessage) {
+			t.Errorf("TableError(%q, %v) = %v, want state %s and %q", test.hint, test.err, got, test.wantState, test.wantMessage)
 		}
 	}
 }

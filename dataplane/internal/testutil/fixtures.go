@@ -4,6 +4,7 @@ package testutil
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -59,9 +60,11 @@ var Epoch = time.Date(2026, 7, 1, 12, 0, 0, 0, time.UTC)
 //	IP                                        an IP in the status; the first is the primary IP
 func ParsePod(uid string, tokens []string) podip.Pod {
 	labels := map[string]string{}
-	p := podip.Pod{PodRef: podip.PodRef{Namespace: "ns", Name: strings.ToLower(uid), UID: uid},
+	p := podip.Pod{
+		PodRef:      podip.PodRef{Namespace: "ns", Name: strings.ToLower(uid), UID: uid},
 		GracePeriod: 30 * time.Second,
-		Created:     Epoch}
+		Created:     Epoch,
+	}
 	for _, token := range tokens {
 		key, value, _ := strings.Cut(token, "=")
 		switch key {
@@ -87,9 +90,9 @@ func ParsePod(uid string, tokens []string) podip.Pod {
 			p.Name = value
 		case "namespace":
 			p.Namespace = value
-		case "label": // label=KEY:VALUE
-			name, value, _ := strings.Cut(value, ":")
-			labels[name] = value
+		case "label":
+			labelKey, labelValue, _ := strings.Cut(value, ":")
+			labels[labelKey] = labelValue
 		case "grace":
 			p.GracePeriod = Must(time.ParseDuration(value))
 		case "created":
@@ -108,3 +111,8 @@ func ParsePod(uid string, tokens []string) podip.Pod {
 
 // Attr encodes a netlink attribute.
 func Attr(kind uint16, value ...byte) []byte { return nfnetlink.AppendAttr(nil, kind, value) }
+
+// NestedAttr encodes a netlink attribute that contains the given encoded attributes.
+func NestedAttr(kind uint16, children ...[]byte) []byte {
+	return nfnetlink.AppendAttr(nil, kind|nfnetlink.AttrNested, slices.Concat(children...))
+}

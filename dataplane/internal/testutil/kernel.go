@@ -7,12 +7,14 @@ package testutil
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os/exec"
 	"runtime"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -29,7 +31,8 @@ func EnterNetNS(t *testing.T) {
 	}
 }
 
-// Run runs a command in the caller's network namespace and returns its stdout. It fails the test on error.
+// Run runs a command in the caller's network namespace, with input as its stdin, and returns its stdout. It fails the
+// test on error.
 func Run(t testing.TB, input string, name string, args ...string) string {
 	t.Helper()
 	cmd := exec.Command(name, args...)
@@ -46,7 +49,8 @@ func Run(t testing.TB, input string, name string, args ...string) string {
 func ReadAll(t testing.TB, table dataplane.Table, filter *dataplane.IPFilter) []dataplane.Entry {
 	t.Helper()
 	var entries []dataplane.Entry
-	if err := table.Read(t.Context(), filter, func(e dataplane.Entry) { entries = append(entries, e) }); err != nil {
+	collect := func(e dataplane.Entry) { entries = append(entries, e) }
+	if err := table.Read(t.Context(), filter, collect); err != nil {
 		t.Fatalf("read: %v", err)
 	}
 	slices.SortFunc(entries, func(a, b dataplane.Entry) int {
@@ -76,12 +80,40 @@ func ExpectOutcomes(t testing.TB, got []dataplane.Outcome, want ...dataplane.Res
 	}
 }
 
+// ExpectTableError checks that err is a *dataplane.TableError with the given state and a message that contains substring.
+func ExpectTableError(t testing.TB, err error, state dataplane.TableState, substring string) {
+	t.Helper()
+	tableErr, ok := errors.AsType[*dataplane.TableError](err)
+	if !ok || tableErr.State != state || !strings.Contains(tableErr.Message, substring) {
+		t.Errorf("got error %v, want a *TableError with state %s that contains %q", err, state, substring)
+	}
+}
+
+// RunInLoop calls step repeatedly in a new goroutine, with a round number that starts at 0. An error from step fails the
+// test and ends the loop. The returned function ends the loop and waits for the goroutine to exit.
+func RunInLoop(t *testing.T, step func(round int) error) (stop func()) {
+	var stopped atomic.Bool
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for round := 0; !stopped.Load(); round++ {
+			if err := step(round); err != nil {
+				t.Errorf("background loop failed: %v", err)
+				return
+			}
+		}
+	})
+	return func() {
+		stopped.Store(true)
+		wg.Wait()
+	}
+}
+
 // DropCapabilities permanently drops all capabilities of the current thread. The calling goroutine must remain locked
 // to the thread until it exits.
 func DropCapabilities(t *testing.T) {
 	t.Helper()
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var noCaps [2]unix.CapUserData
+	var noCaps [2]unix.CapUserData // version 3 splits the 64 capability bits across two structs
 	if err := unix.Capset(&header, &noCaps[0]); err != nil {
 		t.Error(err)
 	}
@@ -92,7 +124,7 @@ func RunUnprivileged(t *testing.T, fn func()) {
 	t.Helper()
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		runtime.LockOSThread()
+		runtime.LockOSThread() // never unlocked, so the unprivileged thread exits with the goroutine
 		DropCapabilities(t)
 		if !t.Failed() {
 			fn()
