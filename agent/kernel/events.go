@@ -19,30 +19,36 @@ type PodEvent struct {
 	Reason, Message string
 }
 
-// PodEvents returns one Event per pod, released IP and release reason for which entries were removed, sorted by pod UID.
-// The reason is IPReleased or SandboxLost. Pods that have finished or were deleted get no Event.
+// PodEvents returns the Events that report removed entries, sorted by pod UID. There is one per pod, IP and reason for
+// releasing the IP. Only the reasons IPReleased and SandboxLost get an Event; the others apply to pods that have finished
+// or were deleted.
 func PodEvents(reports []scrub.TargetReport) []PodEvent {
 	type release struct {
 		pod    podip.PodRef
 		ip     string
 		reason verdict.Reason
 	}
-	removed := map[release]int{}
+	removedCounts := map[release]int{}
 	for i := range reports {
 		for _, f := range reports[i].Findings {
-			if f.Removed && (f.ReleaseReason == verdict.IPReleased || f.ReleaseReason == verdict.SandboxLost) {
-				removed[release{f.Pod, f.IP.String(), f.ReleaseReason}]++
+			podIsLive := f.ReleaseReason == verdict.IPReleased || f.ReleaseReason == verdict.SandboxLost
+			if f.Removed && podIsLive {
+				removedCounts[release{pod: f.Pod, ip: f.IP.String(), reason: f.ReleaseReason}]++
 			}
 		}
 	}
+
 	var events []PodEvent
-	for key, n := range removed {
-		entries := "entries"
-		if n == 1 {
-			entries = "entry"
+	for key, count := range removedCounts {
+		noun := "entries"
+		if count == 1 {
+			noun = "entry"
 		}
-		events = append(events, PodEvent{podReference(key.pod), string(key.reason),
-			fmt.Sprintf("removed %d %s for released IP %s from the node's kernel tables", n, entries, key.ip)})
+		events = append(events, PodEvent{
+			Pod:     podReference(key.pod),
+			Reason:  string(key.reason),
+			Message: fmt.Sprintf("removed %d %s for released IP %s from the node's kernel tables", count, noun, key.ip),
+		})
 	}
 	slices.SortFunc(events, func(a, b PodEvent) int {
 		return cmp.Or(cmp.Compare(a.Pod.UID, b.Pod.UID), cmp.Compare(a.Message, b.Message))

@@ -11,6 +11,7 @@ import (
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
 	"github.com/unstale/unstale/dataplane/scrub"
+	"github.com/unstale/unstale/status/verdict"
 )
 
 // maxReleases limits the releases tracked by ReleaseHistory. The oldest is evicted first.
@@ -50,7 +51,12 @@ type releaseKey struct {
 }
 
 func newReleaseKey(ip netip.Addr, pod podip.PodRef, since time.Time) releaseKey {
-	return releaseKey{ip, pod.UID, since.UnixNano()}
+	return releaseKey{ip: ip, pod: pod.UID, since: since.UnixNano()}
+}
+
+// newReleasedIP returns a ReleasedIP without entry counts. Tables is not nil, so that it is encoded as an empty JSON list.
+func newReleasedIP(ip netip.Addr, pod podip.PodRef, since time.Time, reason verdict.Reason) ReleasedIP {
+	return ReleasedIP{IP: ip.String(), Pod: pod, Since: since.UTC(), Reason: string(reason), Tables: []ReleasedIPTable{}}
 }
 
 // Add records the results of a sweep. Removed counts accumulate across sweeps. Kept counts describe the current state,
@@ -59,41 +65,55 @@ func (h *ReleaseHistory) Add(reports []scrub.TargetReport) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for i := range reports {
-		t := &reports[i]
-		complete := t.State == dataplane.StateOK // a partial read may omit existing entries
-		for id, release := range h.releases {
-			if complete && t.SweptIPs[id.ip] {
-				release.resetKept(t.Target) // remaining entries are counted again below
+		h.addReportLocked(&reports[i])
+	}
+}
+
+// addReportLocked is Add for the results of one target. The caller must hold h.mu.
+func (h *ReleaseHistory) addReportLocked(report *scrub.TargetReport) {
+	// A partial read may omit existing entries, so only a complete one can replace the kept counts.
+	readWholeTable := report.State == dataplane.StateOK
+	if readWholeTable {
+		for key, release := range h.releases {
+			if report.SweptIPs[key.ip] {
+				release.resetKept(report.Target) // remaining entries are counted again below
 			}
 		}
-		for j := range t.Findings {
-			f := &t.Findings[j]
-			released := !f.Since.IsZero()
-			if released && (complete || f.Removed) {
-				h.getOrCreateLocked(f).addFinding(t.Target, f)
-			}
+	}
+
+	for i := range report.Findings {
+		finding := &report.Findings[i]
+		if finding.Since.IsZero() {
+			continue // the finding is not about a released IP
+		}
+		if readWholeTable || finding.Removed {
+			release := h.getOrCreateLocked(finding)
+			release.addFinding(report.Target, finding)
 		}
 	}
 }
 
-// getOrCreateLocked returns the release that f belongs to, evicting the oldest if necessary. The caller must hold h.mu.
+// getOrCreateLocked returns the record for the release of f's IP, and creates it if necessary. If the history is full,
+// that evicts the oldest record. The caller must hold h.mu.
 func (h *ReleaseHistory) getOrCreateLocked(f *scrub.Finding) *ReleasedIP {
-	id := newReleaseKey(f.IP, f.Pod, f.Since)
-	if existing := h.releases[id]; existing != nil {
+	key := newReleaseKey(f.IP, f.Pod, f.Since)
+	if existing, ok := h.releases[key]; ok {
 		return existing
 	}
+
 	if h.releases == nil {
 		h.releases = map[releaseKey]*ReleasedIP{}
 	}
 	if len(h.order) == maxReleases {
-		delete(h.releases, h.order[0])
+		oldest := h.order[0]
+		delete(h.releases, oldest)
 		h.order = slices.Delete(h.order, 0, 1)
 	}
-	release := &ReleasedIP{IP: f.IP.String(), Pod: f.Pod, Since: f.Since.UTC(), Reason: string(f.ReleaseReason),
-		Tables: []ReleasedIPTable{}}
-	h.releases[id] = release
-	h.order = append(h.order, id)
-	return release
+
+	release := newReleasedIP(f.IP, f.Pod, f.Since, f.ReleaseReason)
+	h.releases[key] = &release
+	h.order = append(h.order, key)
+	return &release
 }
 
 // resetKept sets the kept counts of a target to zero, and drops the rows that become empty.
@@ -108,7 +128,8 @@ func (r *ReleasedIP) resetKept(target string) {
 	})
 }
 
-// addFinding counts f as removed or kept.
+// addFinding counts f as removed or kept in the row for its target and reason, which it adds if necessary. The row keeps
+// the message of the latest finding.
 func (r *ReleasedIP) addFinding(target string, f *scrub.Finding) {
 	i := slices.IndexFunc(r.Tables, func(row ReleasedIPTable) bool {
 		return row.Target == target && row.Reason == string(f.Reason)
@@ -126,33 +147,39 @@ func (r *ReleasedIP) addFinding(target string, f *scrub.Finding) {
 	}
 }
 
-// All returns the given pending releases and all recorded releases that have removed or kept entries, newest first. The
-// result is a copy.
+// All returns a copy of the history, newest first. It contains the recorded releases that have removed or kept entries,
+// and every release in pending, which the scrubber is still working on. The latter are marked as Pending.
 func (h *ReleaseHistory) All(pending []podip.Release) []ReleasedIP {
-	h.mu.Lock()
-	releases := make(map[releaseKey]ReleasedIP, len(h.releases)+len(pending))
-	for id, tracked := range h.releases {
-		if len(tracked.Tables) > 0 {
-			release := *tracked
-			release.Tables = slices.Clone(tracked.Tables)
-			releases[id] = release
-		}
-	}
-	h.mu.Unlock()
+	releases := h.copyNonEmpty()
 	for _, p := range pending {
-		id := newReleaseKey(p.IP, p.Pod, p.Since)
-		release, tracked := releases[id]
-		if !tracked {
-			release = ReleasedIP{IP: p.IP.String(), Pod: p.Pod, Since: p.Since.UTC(), Reason: string(p.Reason),
-				Tables: []ReleasedIPTable{}}
+		key := newReleaseKey(p.IP, p.Pod, p.Since)
+		release, recorded := releases[key]
+		if !recorded {
+			release = newReleasedIP(p.IP, p.Pod, p.Since, p.Reason)
 		}
 		release.Pending = true
-		releases[id] = release
+		releases[key] = release
 	}
+
 	return slices.SortedFunc(maps.Values(releases), func(a, b ReleasedIP) int {
-		if c := b.Since.Compare(a.Since); c != 0 {
-			return c
+		if newestFirst := b.Since.Compare(a.Since); newestFirst != 0 {
+			return newestFirst
 		}
-		return strings.Compare(a.IP+a.Pod.UID, b.IP+b.Pod.UID)
+		return strings.Compare(a.IP+a.Pod.UID, b.IP+b.Pod.UID) // break ties deterministically
 	})
+}
+
+// copyNonEmpty returns a deep copy of the recorded releases that have removed or kept entries.
+func (h *ReleaseHistory) copyNonEmpty() map[releaseKey]ReleasedIP {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	releases := make(map[releaseKey]ReleasedIP, len(h.releases))
+	for key, recorded := range h.releases {
+		if len(recorded.Tables) > 0 {
+			release := *recorded
+			release.Tables = slices.Clone(recorded.Tables)
+			releases[key] = release
+		}
+	}
+	return releases
 }

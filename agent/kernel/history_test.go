@@ -1,10 +1,12 @@
 package kernel
 
 import (
-	"fmt"
 	"net/netip"
+	"slices"
 	"testing"
 	"time"
+
+	corev1 "k8s.io/api/core/v1"
 
 	"github.com/unstale/unstale/dataplane"
 	"github.com/unstale/unstale/dataplane/podip"
@@ -12,78 +14,114 @@ import (
 	"github.com/unstale/unstale/status/verdict"
 )
 
-// sweepReports returns the result of sweeping one IP, with the given numbers of removed and kept entries.
-func sweepReports(ipText string, since time.Time, removed, kept int) []scrub.TargetReport {
+// sweepReports returns the result of sweeping one IP that a deleted pod released at since. The first findings are removed
+// entries with the reason PodNotFound, and the rest are kept entries with the reason InterfaceExists.
+func sweepReports(ipText string, since time.Time, counts entryCounts) []scrub.TargetReport {
 	ip := netip.MustParseAddr(ipText)
 	report := scrub.TargetReport{Target: "pods", State: dataplane.StateOK, SweptIPs: map[netip.Addr]bool{ip: true}}
-	for i := range removed + kept {
-		f := scrub.Finding{Entry: dataplane.Entry{IP: ip}, Since: since, Pod: podip.PodRef{UID: "u"},
-			ReleaseReason: verdict.PodNotFound}
-		f.Decision = verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists}
-		if i < removed {
+	for i := range counts.removed + counts.kept {
+		f := scrub.Finding{
+			Entry:         dataplane.Entry{IP: ip},
+			Since:         since,
+			Pod:           podip.PodRef{UID: "u"},
+			ReleaseReason: verdict.PodNotFound,
+		}
+		if i < counts.removed {
 			f.Removed = true
 			f.Decision = verdict.Decision{Verdict: verdict.Remove, Reason: verdict.PodNotFound}
+		} else {
+			f.Decision = verdict.Decision{Verdict: verdict.Keep, Reason: verdict.InterfaceExists}
 		}
 		report.Findings = append(report.Findings, f)
 	}
 	return []scrub.TargetReport{report}
 }
 
+// entryCounts is the number of entries that a sweep removed and kept.
+type entryCounts struct{ removed, kept int }
+
+// TestReleaseHistoryCountEntries checks that removed counts accumulate across sweeps, and that kept counts reflect the
+// latest complete sweep of the IP.
 func TestReleaseHistoryCountEntries(t *testing.T) {
-	var h ReleaseHistory
-	now := time.Now()
-	expect := func(step string, want ...string) {
+	type row struct {
+		ip, reason    string
+		removed, kept int
+	}
+	var history ReleaseHistory
+	expectRows := func(want ...row) {
 		t.Helper()
-		var got []string
-		for _, release := range h.All(nil) {
+		var got []row
+		for _, release := range history.All(nil) {
 			for _, table := range release.Tables {
-				got = append(got, fmt.Sprintf("%s %s removed %d kept %d", release.IP, table.Reason, table.Removed,
-					table.Kept))
+				got = append(got, row{ip: release.IP, reason: table.Reason, removed: table.Removed, kept: table.Kept})
 			}
 		}
-		if fmt.Sprint(got) != fmt.Sprint(want) {
-			t.Errorf("%s: got %v, want %v", step, got, want)
+		if !slices.Equal(got, want) {
+			t.Errorf("got rows %+v, want %+v", got, want)
 		}
 	}
-	h.Add(sweepReports("10.0.0.1", now, 2, 1))
-	expect("first sweep", "10.0.0.1 PodNotFound removed 2 kept 0", "10.0.0.1 InterfaceExists removed 0 kept 1")
-	h.Add(sweepReports("10.0.0.2", now, 0, 0))
-	expect("sweep of another IP", "10.0.0.1 PodNotFound removed 2 kept 0",
-		"10.0.0.1 InterfaceExists removed 0 kept 1")
-	partial := sweepReports("10.0.0.1", now, 1, 1)
-	partial[0].State = dataplane.StateUnavailable
-	h.Add(partial)
-	expect("partial read", "10.0.0.1 PodNotFound removed 3 kept 0",
-		"10.0.0.1 InterfaceExists removed 0 kept 1")
-	h.Add(sweepReports("10.0.0.1", now, 1, 0))
-	expect("one entry removed, kept entry deleted by its writer", "10.0.0.1 PodNotFound removed 4 kept 0")
-	h.Add(sweepReports("10.0.0.3", now, 0, 1))
-	h.Add(sweepReports("10.0.0.3", now, 0, 0))
-	expect("all kept entries deleted by their writer", "10.0.0.1 PodNotFound removed 4 kept 0")
-}
-
-func TestReleaseHistoryAreBounded(t *testing.T) {
-	var h ReleaseHistory
+	const ip = "10.0.0.1"
+	removedRow := func(count int) row { return row{ip: ip, reason: "PodNotFound", removed: count} }
+	keptRow := row{ip: ip, reason: "InterfaceExists", kept: 1}
 	now := time.Now()
-	for i := range maxReleases + 5 {
-		h.Add(sweepReports("10.0.0.1", now.Add(time.Duration(i)), 1, 0))
+
+	// The first sweep adds one row per reason.
+	history.Add(sweepReports(ip, now, entryCounts{removed: 2, kept: 1}))
+	expectRows(removedRow(2), keptRow)
+
+	// A sweep of another IP changes nothing.
+	history.Add(sweepReports("10.0.0.2", now, entryCounts{}))
+	expectRows(removedRow(2), keptRow)
+
+	// A partial read adds its removals, but leaves the kept count alone.
+	partial := sweepReports(ip, now, entryCounts{removed: 1, kept: 1})
+	partial[0].State = dataplane.StateUnavailable
+	history.Add(partial)
+	expectRows(removedRow(3), keptRow)
+
+	// A complete sweep that no longer finds the kept entry drops its row.
+	history.Add(sweepReports(ip, now, entryCounts{removed: 1}))
+	expectRows(removedRow(4))
+
+	// An IP whose only entry was kept and then disappeared is not listed.
+	history.Add(sweepReports("10.0.0.3", now, entryCounts{kept: 1}))
+	history.Add(sweepReports("10.0.0.3", now, entryCounts{}))
+	expectRows(removedRow(4))
+}
+
+// TestReleaseHistoryAreBounded checks that the history holds at most maxReleases releases, including the newest.
+func TestReleaseHistoryAreBounded(t *testing.T) {
+	var history ReleaseHistory
+	releasedAt := time.Now()
+	for range maxReleases + 5 {
+		releasedAt = releasedAt.Add(time.Nanosecond) // a different time makes it a different release
+		history.Add(sweepReports("10.0.0.1", releasedAt, entryCounts{removed: 1}))
 	}
-	all := h.All(nil)
-	if len(all) != maxReleases || len(h.releases) != maxReleases || !all[0].Since.Equal(now.Add(maxReleases+4)) {
-		t.Errorf("got %d releases (%d tracked), newest at %s, want the latest %d", len(all), len(h.releases), all[0].Since, maxReleases)
+
+	all := history.All(nil)
+	if len(all) != maxReleases || len(history.releases) != maxReleases {
+		t.Fatalf("got %d releases (%d tracked), want %d", len(all), len(history.releases), maxReleases)
+	}
+	if newest := all[0]; !newest.Since.Equal(releasedAt) {
+		t.Errorf("newest release is from %s, want %s", newest.Since, releasedAt)
 	}
 }
 
-// Removals produce Events for live pods but not for deleted pods.
+// TestPodEvents checks that removals produce Events for live pods but not for deleted pods.
 func TestPodEvents(t *testing.T) {
-	live, deleted := sweepReports("10.0.0.1", time.Now(), 2, 1), sweepReports("10.0.0.2", time.Now(), 2, 0)
-	for i := range live[0].Findings {
-		live[0].Findings[i].ReleaseReason = verdict.IPReleased
+	livePod := sweepReports("10.0.0.1", time.Now(), entryCounts{removed: 2, kept: 1})
+	for i := range livePod[0].Findings {
+		livePod[0].Findings[i].ReleaseReason = verdict.IPReleased
 	}
-	events := PodEvents(append(live, deleted...))
-	if len(events) != 1 || events[0].Reason != "IPReleased" ||
-		events[0].Message != "removed 2 entries for released IP 10.0.0.1 from the node's kernel tables" ||
-		events[0].Pod.UID != "u" {
-		t.Errorf("PodEvents() = %+v, want one IPReleased event for 2 entries of 10.0.0.1", events)
+	deletedPod := sweepReports("10.0.0.2", time.Now(), entryCounts{removed: 2})
+
+	got := PodEvents(slices.Concat(livePod, deletedPod))
+	want := []PodEvent{{
+		Pod:     corev1.ObjectReference{APIVersion: "v1", Kind: "Pod", UID: "u"},
+		Reason:  "IPReleased",
+		Message: "removed 2 entries for released IP 10.0.0.1 from the node's kernel tables",
+	}}
+	if !slices.Equal(got, want) {
+		t.Errorf("PodEvents() = %+v, want %+v", got, want)
 	}
 }

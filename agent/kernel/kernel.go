@@ -56,14 +56,14 @@ type Cleaner struct {
 	scrubber *scrub.Scrubber // nil until Run has loaded the journal; guarded by mu
 }
 
-// New creates a Cleaner. Call Run to start it.
+// New creates a Cleaner. Call Run to start it. If options.Config is nil, the Cleaner does nothing.
 func New(options Options) (*Cleaner, error) {
 	c := &Cleaner{Options: options}
 	if c.Config == nil {
 		return c, nil
 	}
-	var err error
-	c.pods, err = newPodClient(c.API, c.Client, c.UserAgent, c.Node, c.Config)
+	pods, err := newPodClient(c.API, c.Client, c.UserAgent, c.Node, c.Config)
+	c.pods = pods
 	return c, err
 }
 
@@ -73,19 +73,24 @@ func (c *Cleaner) Run(ctx context.Context) {
 	if c.Config == nil {
 		return
 	}
-	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Steps: 10, Cap: time.Minute}.DelayFunc()
-	_ = backoff.Until(ctx, true, true, func(ctx context.Context) (done bool, _ error) { // fails only on cancellation
-		err := c.runScrubber(ctx)
-		if err != nil {
+
+	attempt := func(ctx context.Context) (done bool, _ error) {
+		if err := c.runScrubber(ctx); err != nil {
 			c.Log.Error("failed to start kernel table cleanup; retrying", zap.Error(err))
+			return false, nil
 		}
-		return err == nil, nil
-	})
+		return true, nil
+	}
+	// Make the first attempt without a delay, and measure each delay from the end of the previous attempt.
+	const immediate, sliding = true, true
+	backoff := wait.Backoff{Duration: time.Second, Factor: 2, Steps: 10, Cap: time.Minute}
+	_ = backoff.DelayFunc().Until(ctx, immediate, sliding, attempt) // fails only on cancellation
 }
 
-// RestoreOnlyConfig is for a reload that removes the kernel section. It returns a configuration without tables, under
-// which a new Cleaner removes nothing but still restores the entries that c removed. It returns nil if there are no
-// tombstones. Call it after Run has returned.
+// RestoreOnlyConfig returns the configuration to use when a reload removes the kernel section. It has no tables, so a
+// Cleaner that runs with it removes nothing, but still restores the entries that c removed when they are needed again.
+// It returns nil if c has no tombstones, that is, no removed entries that may have to be restored. Call it after Run has
+// returned.
 func (c *Cleaner) RestoreOnlyConfig() *config.Kernel {
 	if len(c.Tombstones()) == 0 {
 		return nil
@@ -95,9 +100,49 @@ func (c *Cleaner) RestoreOnlyConfig() *config.Kernel {
 
 // runScrubber runs the pod informer and the scrubber until ctx is canceled. It returns only startup errors.
 func (c *Cleaner) runScrubber(ctx context.Context) error {
-	bootID, err := dataplane.BootID()
+	scrubber, err := c.newScrubber()
 	if err != nil {
 		return err
+	}
+	c.setScrubber(scrubber)
+
+	informer, registration, err := c.pods.newInformer(c.newPodHandler(scrubber))
+	if err != nil {
+		return fmt.Errorf("watch the node's pods: %w", err)
+	}
+	if err := informer.SetWatchErrorHandlerWithContext(c.newWatchErrorHandler()); err != nil {
+		return fmt.Errorf("watch the node's pods: %w", err)
+	}
+
+	runtimeClient, err := c.configureScrubber(scrubber)
+	if err != nil {
+		return err
+	}
+
+	var wg sync.WaitGroup
+	if runtimeClient != nil {
+		defer runtimeClient.Close()
+		wg.Go(func() { runtimeClient.checkConnection(ctx) })
+	}
+	// Discard client-go's log output. The watch error handler reports failures.
+	informerCtx := klog.NewContext(ctx, logr.Discard())
+	wg.Go(func() { informer.RunWithContext(informerCtx) })
+	wg.Go(func() {
+		if cache.WaitForCacheSync(ctx.Done(), registration.HasSynced) {
+			scrubber.MarkSynced()
+		}
+	})
+	wg.Go(func() { scrubber.Run(ctx) })
+	wg.Wait()
+	return nil
+}
+
+// newScrubber creates a Scrubber that keeps its journal in the state directory and reports to c's callbacks and metrics.
+// It has no tables until configureScrubber is called.
+func (c *Cleaner) newScrubber() (*scrub.Scrubber, error) {
+	bootID, err := dataplane.BootID()
+	if err != nil {
+		return nil, err
 	}
 	scrubber, err := scrub.New(scrub.Options{
 		Cluster:   c.pods,
@@ -115,77 +160,60 @@ func (c *Cleaner) runScrubber(ctx context.Context) error {
 		Now:       time.Now,
 	})
 	if err != nil {
-		return fmt.Errorf("create scrubber: %w", err)
+		return nil, fmt.Errorf("create scrubber: %w", err)
 	}
-	c.setScrubber(scrubber)
-	informer, registration, err := c.pods.newInformer(c.newPodHandler(scrubber))
-	if err != nil {
-		return fmt.Errorf("watch the node's pods: %w", err)
-	}
-	if err := informer.SetWatchErrorHandlerWithContext(c.newWatchErrorHandler()); err != nil {
-		return fmt.Errorf("watch the node's pods: %w", err)
-	}
-	runtimeClient, err := c.configureScrubber(scrubber)
-	if err != nil {
-		return err
-	}
-	var wg sync.WaitGroup
-	if runtimeClient != nil {
-		defer runtimeClient.Close()
-		wg.Go(func() { runtimeClient.checkConnection(ctx) })
-	}
-	// Discard client-go's log output. The watch error handler reports failures.
-	wg.Go(func() { informer.RunWithContext(klog.NewContext(ctx, logr.Discard())) })
-	wg.Go(func() {
-		if cache.WaitForCacheSync(ctx.Done(), registration.HasSynced) {
-			scrubber.MarkSynced()
-		}
-	})
-	wg.Go(func() { scrubber.Run(ctx) })
-	wg.Wait()
-	return nil
+	return scrubber, nil
 }
 
-// newPodHandler returns a handler that forwards pod events to scrubber, dropping irrelevant updates.
+// newPodHandler returns a handler that forwards pod events to scrubber. It counts every update in the metrics, but drops
+// those that cannot affect a decision of the scrubber.
 func (c *Cleaner) newPodHandler(scrubber *scrub.Scrubber) podHandler {
-	return podHandler{
-		onUpdate: func(oldPod, newPod *watchedPod) {
-			if oldPod != nil {
-				relevant := podip.IsRelevantUpdate(oldPod.pod, newPod.pod)
-				c.Metrics.ObservePodUpdate(relevant, len(newPod.pod.IPs) > 0)
-				if !relevant {
-					return
-				}
-				if oldPod.UID != newPod.UID {
-					scrubber.DeletePod(string(oldPod.UID))
-				}
-			}
+	onUpdate := func(oldPod, newPod *watchedPod) {
+		if oldPod == nil { // an add event
 			scrubber.UpdatePod(newPod.pod)
-		},
-		onDelete: func(last *watchedPod) { scrubber.DeletePod(string(last.UID)) },
+			return
+		}
+
+		relevant := podip.IsRelevantUpdate(oldPod.pod, newPod.pod)
+		hasIP := len(newPod.pod.IPs) > 0
+		c.Metrics.ObservePodUpdate(relevant, hasIP)
+		if !relevant {
+			return
+		}
+		if oldPod.UID != newPod.UID {
+			// After a relist, the informer reports a pod that was recreated under the same name as an update.
+			scrubber.DeletePod(string(oldPod.UID))
+		}
+		scrubber.UpdatePod(newPod.pod)
 	}
+	onDelete := func(last *watchedPod) { scrubber.DeletePod(string(last.UID)) }
+	return podHandler{onUpdate: onUpdate, onDelete: onDelete}
 }
 
-// Pending returns the released IPs that may still have entries. It returns nil if the scrubber is not running.
+// Pending returns the IPs that pods have released and that may still have entries in a kernel table. It returns nil
+// until Run has created the scrubber.
 func (c *Cleaner) Pending() []podip.Release {
-	c.mu.Lock()
-	scrubber := c.scrubber
-	c.mu.Unlock()
+	scrubber := c.getScrubber()
 	if scrubber == nil {
 		return nil
 	}
 	return scrubber.Releases()
 }
 
-// Tombstones returns the number of removed entries that may still have to be restored, by target name.
+// Tombstones returns the number of removed entries that may still have to be restored, by target name. It returns nil
+// until Run has created the scrubber.
 func (c *Cleaner) Tombstones() map[string]int {
-	c.mu.Lock()
-	scrubber := c.scrubber
-	c.mu.Unlock()
+	scrubber := c.getScrubber()
 	if scrubber == nil {
 		return nil
 	}
 	return scrubber.Tombstones()
+}
+
+func (c *Cleaner) getScrubber() *scrub.Scrubber {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.scrubber
 }
 
 func (c *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
@@ -194,22 +222,31 @@ func (c *Cleaner) setScrubber(scrubber *scrub.Scrubber) {
 	c.scrubber = scrubber
 }
 
-// newWatchErrorHandler returns a handler that logs watch errors, suppressing duplicates until the informer makes
-// progress. A stale cache delays restores, but the scrubber confirms each removal with a direct API request.
+// newWatchErrorHandler returns a handler that logs watch errors. It logs the same error again only if the informer has
+// reached a new resource version in between.
+//
+// A failing watch is only a warning: a stale cache delays restores, but the scrubber confirms each removal with a direct
+// API request.
 func (c *Cleaner) newWatchErrorHandler() cache.WatchErrorHandlerWithContext {
-	var lastErr, lastVersion string
+	var lastMessage, lastVersion string
 	return func(ctx context.Context, reflector *cache.Reflector, err error) {
-		if ctx.Err() != nil || errors.Is(err, io.EOF) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err) {
-			// The watch ended normally.
+		if ctx.Err() != nil || isNormalWatchEnd(err) {
 			return
 		}
-		text := err.Error()
+		message := err.Error()
 		version := reflector.LastSyncResourceVersion()
-		if text != lastErr || version != lastVersion {
-			lastErr, lastVersion = text, version
-			c.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kube.Explain(err)))
+		if message == lastMessage && version == lastVersion {
+			return
 		}
+		lastMessage = message
+		lastVersion = version
+		c.Log.Warn("failed to watch the node's pods; retrying", zap.Error(kube.Explain(err)))
 	}
+}
+
+// isNormalWatchEnd reports whether err only means that the server closed the watch or that its resource version expired.
+func isNormalWatchEnd(err error) bool {
+	return errors.Is(err, io.EOF) || apierrors.IsResourceExpired(err) || apierrors.IsGone(err)
 }
 
 // configureScrubber applies the configuration to scrubber and enables conntrack timestamps if conntrack is enforced. It
@@ -220,23 +257,31 @@ func (c *Cleaner) configureScrubber(scrubber *scrub.Scrubber) (*containerRuntime
 	if err != nil {
 		return nil, err
 	}
+
 	targets := cfg.Targets(c.Mode, runtime.GOOS)
 	enforcesConntrack := slices.ContainsFunc(targets, func(t scrub.Target) bool {
 		return t.Name == conntrack.TargetName && t.Enforce
 	})
 	if enforcesConntrack {
-		changed, err := conntrack.EnableTimestamps()
-		switch {
-		case err != nil:
-			c.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
-		case changed:
-			c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to detect stale connections of reused IPs; it is not reset on exit")
-		}
+		c.enableConntrackTimestamps()
 	}
+
 	var scrubRuntime scrub.Runtime // avoid a typed nil in the interface
 	if client != nil {
 		scrubRuntime = client
 	}
 	scrubber.Configure(targets, cfg.GracePeriod.Duration, cfg.MaxRemovals, scrubRuntime)
 	return client, nil
+}
+
+// enableConntrackTimestamps makes the kernel record when each connection starts. Once an IP is reused, that is what tells
+// the previous pod's connections from the new pod's. A failure is only logged, because such connections are then kept.
+func (c *Cleaner) enableConntrackTimestamps() {
+	changed, err := conntrack.EnableTimestamps()
+	switch {
+	case err != nil:
+		c.Log.Warn("failed to enable conntrack timestamps; connections of reused IPs are kept", zap.Error(err))
+	case changed:
+		c.Log.Info("set net.netfilter.nf_conntrack_timestamp=1 to detect stale connections of reused IPs; it is not reset on exit")
+	}
 }

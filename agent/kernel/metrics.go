@@ -94,29 +94,35 @@ type keptCollector struct {
 	desc         *prometheus.Desc
 }
 
-// NewKeptCollector returns a collector that calls listReleases on each scrape and counts the kept entries.
+// NewKeptCollector returns a collector for the number of kernel table entries that are kept although a pod has released
+// their IP. It calls listReleases on each scrape.
 func NewKeptCollector(listReleases func() []ReleasedIP) prometheus.Collector {
-	return &keptCollector{listReleases, prometheus.NewDesc("unstale_kernel_kept_entries",
+	desc := prometheus.NewDesc("unstale_kernel_kept_entries",
 		"Kernel table entries currently kept for IPs released on this node, by reason.",
-		[]string{"target", "reason"}, nil)}
+		[]string{"target", "reason"}, nil)
+	return &keptCollector{listReleases: listReleases, desc: desc}
 }
 
 // Describe implements prometheus.Collector.
 func (c *keptCollector) Describe(ch chan<- *prometheus.Desc) { ch <- c.desc }
 
-// Collect implements prometheus.Collector.
+// Collect implements prometheus.Collector. It sums the kept entries of all pending releases by target and reason.
 func (c *keptCollector) Collect(ch chan<- prometheus.Metric) {
-	type row struct{ target, reason string }
-	kept := map[row]int{}
-	for _, r := range c.listReleases() {
-		for _, t := range r.Tables {
-			if r.Pending && t.Kept > 0 {
-				kept[row{t.Target, t.Reason}] += t.Kept
+	type series struct{ target, reason string }
+	kept := map[series]int{}
+	for _, release := range c.listReleases() {
+		if !release.Pending {
+			continue // the scrubber no longer tracks this IP, so its counts are only history
+		}
+		for _, table := range release.Tables {
+			if table.Kept > 0 {
+				kept[series{target: table.Target, reason: table.Reason}] += table.Kept
 			}
 		}
 	}
-	for r, n := range kept {
-		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(n), r.target, r.reason)
+
+	for s, count := range kept {
+		ch <- prometheus.MustNewConstMetric(c.desc, prometheus.GaugeValue, float64(count), s.target, s.reason)
 	}
 }
 
@@ -125,10 +131,12 @@ func (m *Metrics) ObservePodUpdate(relevant, hasIP bool) {
 	m.updates.WithLabelValues(strconv.FormatBool(relevant), strconv.FormatBool(hasIP)).Inc()
 }
 
-// NewTombstoneCollector returns a collector that calls count on each scrape for the number of tombstones by target.
+// NewTombstoneCollector returns a collector for the number of tombstones, that is, removed entries that may still have to
+// be restored. It calls count on each scrape to get that number by target name.
 func NewTombstoneCollector(count func() map[string]int) prometheus.Collector {
-	return &tombstoneCollector{count, prometheus.NewDesc("unstale_kernel_tombstones",
-		"Removed kernel table entries that may still have to be restored.", []string{"target"}, nil)}
+	desc := prometheus.NewDesc("unstale_kernel_tombstones",
+		"Removed kernel table entries that may still have to be restored.", []string{"target"}, nil)
+	return &tombstoneCollector{count: count, desc: desc}
 }
 
 type tombstoneCollector struct {

@@ -44,11 +44,28 @@ type podClient struct {
 
 // newPodClient creates a podClient for the given node. It sends no requests.
 func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node string, cfg *config.Kernel) (*podClient, error) {
-	scheme := runtime.NewScheme() // register only core/v1
+	watchClient, err := newWatchClient(restConfig, userAgent)
+	if err != nil {
+		return nil, err
+	}
+	return &podClient{
+		api:          api,
+		watchClient:  watchClient,
+		node:         node,
+		annotations:  cfg.PodIPAnnotations,
+		nodeLocalIPs: cfg.NodeLocalIPs,
+	}, nil
+}
+
+// newWatchClient creates a REST client for core/v1 that prefers protobuf and has no request timeout. It is used instead of
+// the typed clientset, which would link every built-in API group into the binary.
+func newWatchClient(restConfig *rest.Config, userAgent string) (*rest.RESTClient, error) {
+	scheme := runtime.NewScheme()
 	if err := corev1.AddToScheme(scheme); err != nil {
 		return nil, err
 	}
 	metav1.AddToGroupVersion(scheme, schema.GroupVersion{Version: "v1"})
+
 	restConfig = rest.CopyConfig(restConfig)
 	restConfig.UserAgent = userAgent
 	restConfig.APIPath = "/api"
@@ -57,11 +74,12 @@ func newPodClient(restConfig *rest.Config, api *kube.Client, userAgent, node str
 	restConfig.AcceptContentTypes = runtime.ContentTypeProtobuf + "," + runtime.ContentTypeJSON
 	restConfig.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	restConfig.Timeout = 0 // watches are long-running
+
 	client, err := rest.RESTClientFor(restConfig)
 	if err != nil {
 		return nil, fmt.Errorf("create REST client for %s: %w", restConfig.Host, err)
 	}
-	return &podClient{api: api, watchClient: client, node: node, annotations: cfg.PodIPAnnotations, nodeLocalIPs: cfg.NodeLocalIPs}, nil
+	return client, nil
 }
 
 // listPods lists the pods that match selector, bypassing the informer cache.
@@ -97,22 +115,25 @@ func (c *podClient) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Po
 	return c.listPods(ctx, fields.OneTermEqualSelector("status.podIP", ip.String()))
 }
 
-// getPod reads a pod without truncating its identity. It fails if the pod has been deleted or replaced.
+// getPod reads a pod from the API server. Unlike a cached or listed pod, the result has all labels and named ports in its
+// Identity, however large they are. It fails if the pod has been deleted, or replaced by another of the same name.
 func (c *podClient) getPod(ctx context.Context, ref podip.PodRef) (podip.Pod, error) {
 	var object corev1.Pod
-	name := kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name}
-	if err := c.getObject(ctx, name, &object); err != nil {
+	objectRef := kube.Ref{Resource: podsResource, Namespace: ref.Namespace, Name: ref.Name}
+	if err := c.getObject(ctx, objectRef, &object); err != nil {
 		return podip.Pod{}, kube.Explain(err)
 	}
 	if string(object.UID) != ref.UID {
 		return podip.Pod{}, fmt.Errorf("get pod %s: it was replaced by a pod with the same name", ref)
 	}
+
 	pod := convertPod(&object, c.annotations)
-	pod.Identity = podIdentity(&object)
+	pod.Identity = podIdentity(&object) // convertPod may have truncated it
 	return pod, nil
 }
 
-// PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs, or all IPs if kernel.nodeLocalIPs is set.
+// PodCIDRs implements scrub.Cluster. It returns the Node's spec.podCIDRs. If kernel.nodeLocalIPs is set, it instead
+// returns prefixes that cover every IPv4 and IPv6 address, without reading the Node.
 func (c *podClient) PodCIDRs(ctx context.Context) ([]netip.Prefix, error) {
 	if c.nodeLocalIPs {
 		return []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, nil
@@ -147,12 +168,14 @@ type watchedPod struct {
 // newInformer creates an informer that stores the node's pods as *watchedPod. Wait on the returned registration's
 // HasSynced: the informer's own HasSynced can return true before h has received the initial list.
 func (c *podClient) newInformer(h podHandler) (cache.SharedInformer, cache.ResourceEventHandlerRegistration, error) {
-	source := cache.NewListWatchFromClient(c.watchClient, "pods", metav1.NamespaceAll,
-		fields.OneTermEqualSelector("spec.nodeName", c.node))
-	informer := cache.NewSharedInformer(source, &corev1.Pod{}, 0)
+	const noResync = 0
+	onThisNode := fields.OneTermEqualSelector("spec.nodeName", c.node)
+	source := cache.NewListWatchFromClient(c.watchClient, "pods", metav1.NamespaceAll, onThisNode)
+	informer := cache.NewSharedInformer(source, &corev1.Pod{}, noResync)
 	if err := informer.SetTransform(c.trimPod); err != nil {
 		return nil, nil, err
 	}
+
 	registration, err := informer.AddEventHandler(cache.ResourceEventHandlerFuncs{
 		AddFunc:    func(newObj any) { h.onUpdate(nil, newObj.(*watchedPod)) },
 		UpdateFunc: func(oldObj, newObj any) { h.onUpdate(oldObj.(*watchedPod), newObj.(*watchedPod)) },
@@ -173,8 +196,12 @@ func (c *podClient) trimPod(object any) (any, error) {
 		return object, nil
 	}
 	return &watchedPod{
-		ObjectMeta: metav1.ObjectMeta{Namespace: pod.Namespace, Name: pod.Name, UID: pod.UID,
-			ResourceVersion: pod.ResourceVersion},
+		ObjectMeta: metav1.ObjectMeta{
+			Namespace:       pod.Namespace,
+			Name:            pod.Name,
+			UID:             pod.UID,
+			ResourceVersion: pod.ResourceVersion,
+		},
 		pod: convertPod(pod, c.annotations),
 	}, nil
 }
@@ -183,10 +210,10 @@ func (c *podClient) trimPod(object any) (any, error) {
 // and the kubelet recreates it within 90s (the default syncFrequency of 1m plus up to 50% jitter).
 const mirrorPodGracePeriod = 2 * time.Minute
 
-// convertPod extracts the fields that determine IP ownership. annotations are the keys of the annotations that hold pod
-// IPs. CNI plugins set the default ones (config.DefaultPodIPAnnotations) before the kubelet reports the same IP in the status, so
-// those are ignored once the sandbox is ready and the status has an IP.
-func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
+// convertPod extracts the fields of p that determine which IPs it owns, and until when. annotationKeys are the keys of
+// the annotations that hold pod IPs.
+func convertPod(p *corev1.Pod, annotationKeys []string) podip.Pod {
+	sandboxStatus := sandboxConditionStatus(p)
 	pod := podip.Pod{
 		PodRef:      podip.PodRef{Namespace: p.Namespace, Name: p.Name, UID: string(p.UID)},
 		Created:     p.CreationTimestamp.Time,
@@ -194,49 +221,73 @@ func convertPod(p *corev1.Pod, annotations []string) podip.Pod {
 		Phase:       podip.Phase(p.Status.Phase),
 		Terminating: p.DeletionTimestamp != nil,
 		Stopped:     allContainersTerminated(p),
+		SandboxLost: sandboxStatus == corev1.ConditionFalse,
+		GracePeriod: podGracePeriod(p),
+		IPs:         statusIPs(p),
 		Identity:    podIdentity(p).Bounded(),
 	}
 	if p.Status.StartTime != nil {
 		pod.Started = p.Status.StartTime.Time
 	}
-	if g := p.Spec.TerminationGracePeriodSeconds; g != nil {
-		pod.GracePeriod = podip.GracePeriod(*g)
-	}
-	if _, ok := p.Annotations[corev1.MirrorPodAnnotationKey]; ok {
-		pod.GracePeriod += mirrorPodGracePeriod
-	}
-	for _, ip := range p.Status.PodIPs {
-		pod.IPs = appendIP(pod.IPs, ip.IP)
-	}
-	if len(p.Status.PodIPs) == 0 { // the API server sets both fields, but a client may set only podIP
-		pod.IPs = appendIP(nil, p.Status.PodIP)
-	}
-	sandboxReady := false
-	for _, c := range p.Status.Conditions {
-		if c.Type == corev1.PodReadyToStartContainers {
-			pod.SandboxLost = c.Status == corev1.ConditionFalse
-			sandboxReady = c.Status == corev1.ConditionTrue
-		}
-	}
-	if sandboxReady && len(pod.IPs) > 0 {
-		// Prefer the status, because the pod's creator can put any IP in an annotation.
-		annotations = slices.DeleteFunc(slices.Clone(annotations), func(key string) bool {
+
+	// CNI plugins set the default annotations before the kubelet reports the same IP in the status. Once the status is
+	// current, ignore them, because the pod's creator can put any IP in an annotation.
+	if sandboxStatus == corev1.ConditionTrue && len(pod.IPs) > 0 {
+		annotationKeys = slices.DeleteFunc(slices.Clone(annotationKeys), func(key string) bool {
 			return slices.Contains(config.DefaultPodIPAnnotations, key)
 		})
 	}
-	pod.AnnotatedIPs = parseAnnotatedIPs(p.Annotations, annotations)
+	pod.AnnotatedIPs = parseAnnotatedIPs(p.Annotations, annotationKeys)
 	return pod
 }
 
-// podIdentity returns the fields of p that a NetworkPolicy can select.
+// sandboxConditionStatus returns the status of the PodReadyToStartContainers condition, which is true while the pod has a
+// sandbox with a network. It returns ConditionUnknown if the condition is absent.
+func sandboxConditionStatus(p *corev1.Pod) corev1.ConditionStatus {
+	result := corev1.ConditionUnknown
+	for _, condition := range p.Status.Conditions {
+		if condition.Type == corev1.PodReadyToStartContainers {
+			result = condition.Status
+		}
+	}
+	return result
+}
+
+// podGracePeriod returns the termination grace period of p, extended by mirrorPodGracePeriod for a mirror pod.
+func podGracePeriod(p *corev1.Pod) time.Duration {
+	var period time.Duration
+	if seconds := p.Spec.TerminationGracePeriodSeconds; seconds != nil {
+		period = podip.GracePeriod(*seconds)
+	}
+	if _, isMirror := p.Annotations[corev1.MirrorPodAnnotationKey]; isMirror {
+		period += mirrorPodGracePeriod
+	}
+	return period
+}
+
+// statusIPs returns the valid IPs in the status of p.
+func statusIPs(p *corev1.Pod) []netip.Addr {
+	if len(p.Status.PodIPs) == 0 { // the API server sets both fields, but a client may set only podIP
+		return appendIP(nil, p.Status.PodIP)
+	}
+	var ips []netip.Addr
+	for _, podIP := range p.Status.PodIPs {
+		ips = appendIP(ips, podIP.IP)
+	}
+	return ips
+}
+
+// podIdentity returns the fields of p that a NetworkPolicy can select: its namespace, its labels and the named ports of
+// its regular containers.
 func podIdentity(p *corev1.Pod) *podip.Identity {
 	identity := &podip.Identity{Namespace: p.Namespace, Labels: p.Labels}
 	for i := range p.Spec.Containers {
 		for _, port := range p.Spec.Containers[i].Ports {
-			if port.Name != "" {
-				identity.NamedPorts = append(identity.NamedPorts,
-					podip.NamedPort{Name: port.Name, Protocol: string(port.Protocol), Port: port.ContainerPort})
+			if port.Name == "" {
+				continue
 			}
+			namedPort := podip.NamedPort{Name: port.Name, Protocol: string(port.Protocol), Port: port.ContainerPort}
+			identity.NamedPorts = append(identity.NamedPorts, namedPort)
 		}
 	}
 	return identity
@@ -244,17 +295,24 @@ func podIdentity(p *corev1.Pod) *podip.Identity {
 
 // allContainersTerminated reports whether every container, including init and ephemeral ones, has a terminated status.
 func allContainersTerminated(p *corev1.Pod) bool {
-	seen := 0
-	for _, list := range [][]corev1.ContainerStatus{p.Status.InitContainerStatuses, p.Status.ContainerStatuses,
-		p.Status.EphemeralContainerStatuses} {
-		for _, c := range list {
-			if c.State.Terminated == nil {
+	statusLists := [][]corev1.ContainerStatus{
+		p.Status.InitContainerStatuses,
+		p.Status.ContainerStatuses,
+		p.Status.EphemeralContainerStatuses,
+	}
+	terminated := 0
+	for _, statuses := range statusLists {
+		for _, container := range statuses {
+			if container.State.Terminated == nil {
 				return false
 			}
-			seen++
+			terminated++
 		}
 	}
-	return seen > 0 && seen >= len(p.Spec.InitContainers)+len(p.Spec.Containers)+len(p.Spec.EphemeralContainers)
+
+	// A container that has no status yet may still start.
+	declared := len(p.Spec.InitContainers) + len(p.Spec.Containers) + len(p.Spec.EphemeralContainers)
+	return terminated > 0 && terminated >= declared
 }
 
 // appendIP parses text and appends the normalized IP to ips. Invalid text is ignored.
@@ -277,8 +335,8 @@ func parseAnnotatedIPs(annotations map[string]string, keys []string) []netip.Add
 	var ips []netip.Addr
 	for _, key := range keys {
 		for token := range strings.FieldsFuncSeq(annotations[key], isDelimiter) {
-			token, _, _ = strings.Cut(token, "/")
-			ips = appendIP(ips, token)
+			address, _, _ := strings.Cut(token, "/")
+			ips = appendIP(ips, address)
 			if len(ips) == maxAnnotatedIPs {
 				return ips
 			}

@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"encoding/json"
+	"fmt"
 	"math"
 	"net/netip"
 	"strings"
@@ -27,154 +28,214 @@ func parsePod(t testing.TB, text string) *corev1.Pod {
 
 var annotationKeys = []string{"cni.projectcalico.org/podIP", "vpc.amazonaws.com/pod-ips", "other"}
 
+// TestConvertPod checks the fields that convertPod extracts from a pod, and that the informer's transform yields the same.
 func TestConvertPod(t *testing.T) {
-	const head = "metadata: {namespace: ns, name: p, uid: u, creationTimestamp: \"2026-01-02T03:04:05Z\"}\n"
-	base := podip.Pod{
-		PodRef:  podip.PodRef{Namespace: "ns", Name: "p", UID: "u"},
-		Created: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC),
-	}
-	a, b, ipv6 := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("fd00::1")
-	for _, test := range []struct {
-		name, text string
-		want       func(*podip.Pod)
-	}{
-		{"new", head, func(*podip.Pod) {}},
-		{"dual stack", head + "status: {phase: Running, podIP: 10.0.0.1, podIPs: [{ip: 10.0.0.1}, {ip: \"fd00::1\"}]}",
-			func(p *podip.Pod) {
-				p.Phase, p.IPs = "Running", []netip.Addr{a, ipv6}
-			}},
-		{"only podIP", head + "status: {podIP: 10.0.0.1}", func(p *podip.Pod) { p.IPs = []netip.Addr{a} }},
-		{"IPv4-mapped IPv6", head + "status: {podIPs: [{ip: \"::ffff:10.0.0.1\"}]}", func(p *podip.Pod) {
-			p.IPs = []netip.Addr{a}
-		}},
-		{"no valid IP", head + "status: {podIP: \"\", podIPs: [{ip: \"\"}, {ip: nonsense}]}",
-			func(*podip.Pod) {}},
-		{"host network", head + "spec: {hostNetwork: true}", func(p *podip.Pod) { p.HostNetwork = true }},
-		{"terminating", `
+	// Each case appends to this YAML. Indented lines continue the metadata.
+	const metadata = `
 metadata:
   namespace: ns
   name: p
   uid: u
   creationTimestamp: "2026-01-02T03:04:05Z"
+`
+	ip1 := netip.MustParseAddr("10.0.0.1")
+	ip2 := netip.MustParseAddr("10.0.0.2")
+	ipv6 := netip.MustParseAddr("fd00::1")
+
+	tests := []struct {
+		name string
+		yaml string
+		want podip.Pod // without the fields that follow from the common metadata
+	}{
+		{
+			name: "new pod with the largest possible grace period",
+			yaml: fmt.Sprintf("spec: {terminationGracePeriodSeconds: %d}", int64(math.MaxInt64)),
+			want: podip.Pod{GracePeriod: podip.GracePeriod(math.MaxInt64)},
+		},
+		{
+			name: "dual stack",
+			yaml: `status: {phase: Running, podIP: 10.0.0.1, podIPs: [{ip: 10.0.0.1}, {ip: "fd00::1"}]}`,
+			want: podip.Pod{Phase: "Running", IPs: []netip.Addr{ip1, ipv6}},
+		},
+		{
+			name: "only podIP",
+			yaml: `status: {podIP: 10.0.0.1}`,
+			want: podip.Pod{IPs: []netip.Addr{ip1}},
+		},
+		{
+			name: "IPv4-mapped IPv6",
+			yaml: `status: {podIPs: [{ip: "::ffff:10.0.0.1"}]}`,
+			want: podip.Pod{IPs: []netip.Addr{ip1}},
+		},
+		{
+			name: "no valid IP",
+			yaml: `status: {podIP: "", podIPs: [{ip: ""}, {ip: nonsense}]}`,
+			want: podip.Pod{IPs: nil},
+		},
+		{
+			name: "host network",
+			yaml: `spec: {hostNetwork: true}`,
+			want: podip.Pod{HostNetwork: true},
+		},
+		{
+			name: "terminating",
+			yaml: `
   deletionTimestamp: "2026-01-02T03:05:05Z"
   deletionGracePeriodSeconds: 0
 spec: {terminationGracePeriodSeconds: 90}`,
-			func(p *podip.Pod) { p.Terminating, p.GracePeriod = true, 90*time.Second }},
-		{"mirror pod", `
-metadata:
-  namespace: ns
-  name: p
-  uid: u
-  creationTimestamp: "2026-01-02T03:04:05Z"
+			want: podip.Pod{Terminating: true, GracePeriod: 90 * time.Second},
+		},
+		{
+			name: "mirror pod",
+			yaml: `
   annotations: {kubernetes.io/config.mirror: x}
 spec: {terminationGracePeriodSeconds: 30}`,
-			func(p *podip.Pod) { p.GracePeriod = 150 * time.Second }},
-		{"sandbox lost", head + `
-status:
-  conditions: [{type: Ready, status: "True"}, {type: PodReadyToStartContainers, status: "False"}]`,
-			func(p *podip.Pod) { p.SandboxLost = true }},
-		{"sandbox ready", head + "status: {conditions: [{type: PodReadyToStartContainers, status: \"True\"}]}",
-			func(*podip.Pod) {}},
-		{"annotations", `
-metadata:
-  namespace: ns
-  name: p
-  uid: u
-  creationTimestamp: "2026-01-02T03:04:05Z"
+			want: podip.Pod{GracePeriod: 30*time.Second + 2*time.Minute},
+		},
+		{
+			name: "sandbox lost",
+			yaml: `status: {conditions: [{type: Ready, status: "True"}, {type: PodReadyToStartContainers, status: "False"}]}`,
+			want: podip.Pod{SandboxLost: true},
+		},
+		{
+			name: "sandbox ready",
+			yaml: `status: {conditions: [{type: PodReadyToStartContainers, status: "True"}]}`,
+			want: podip.Pod{SandboxLost: false},
+		},
+		{
+			name: "annotations",
+			yaml: `
   annotations: {cni.projectcalico.org/podIP: 10.0.0.1/32, vpc.amazonaws.com/pod-ips: "10.0.0.2,fd00::1", another: 10.0.0.9}`,
-			func(p *podip.Pod) { p.AnnotatedIPs = []netip.Addr{a, b, ipv6} }},
-		{"status supersedes default annotations", `
-metadata:
-  namespace: ns
-  name: p
-  uid: u
-  creationTimestamp: "2026-01-02T03:04:05Z"
+			want: podip.Pod{AnnotatedIPs: []netip.Addr{ip1, ip2, ipv6}},
+		},
+		{
+			name: "status supersedes default annotations",
+			yaml: `
   annotations: {cni.projectcalico.org/podIP: 10.0.0.9, other: 10.0.0.2}
 status: {podIP: 10.0.0.1, conditions: [{type: PodReadyToStartContainers, status: "True"}]}`,
-			func(p *podip.Pod) { p.IPs, p.AnnotatedIPs = []netip.Addr{a}, []netip.Addr{b} }},
-		{"all containers terminated", head + `
+			want: podip.Pod{IPs: []netip.Addr{ip1}, AnnotatedIPs: []netip.Addr{ip2}},
+		},
+		{
+			name: "all containers terminated",
+			yaml: `
 spec: {initContainers: [{name: i}], containers: [{name: c}]}
 status:
   initContainerStatuses: [{name: i, state: {terminated: {exitCode: 0}}}]
   containerStatuses: [{name: c, state: {terminated: {exitCode: 1}}}]`,
-			func(p *podip.Pod) { p.Stopped = true }},
-		{"container without status",
-			head + `
+			want: podip.Pod{Stopped: true},
+		},
+		{
+			name: "container without status",
+			yaml: `
 spec: {containers: [{name: c}, {name: d}]}
 status: {containerStatuses: [{name: c, state: {terminated: {exitCode: 1}}}]}`,
-			func(*podip.Pod) {}},
-		{"waiting container", head + `
+			want: podip.Pod{Stopped: false},
+		},
+		{
+			name: "waiting container",
+			yaml: `
 spec: {containers: [{name: c}]}
 status:
   containerStatuses: [{name: c, state: {waiting: {reason: CrashLoopBackOff}}, lastState: {terminated: {exitCode: 1}}}]`,
-			func(*podip.Pod) {}},
-		{"running ephemeral container",
-			head + `
+			want: podip.Pod{Stopped: false},
+		},
+		{
+			name: "running ephemeral container",
+			yaml: `
 spec: {containers: [{name: c}], ephemeralContainers: [{name: e}]}
 status:
   containerStatuses: [{name: c, state: {terminated: {exitCode: 1}}}]
   ephemeralContainerStatuses: [{name: e, state: {running: {}}}]`,
-			func(*podip.Pod) {}},
-	} {
+			want: podip.Pod{Stopped: false},
+		},
+	}
+	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
-			want := base
-			test.want(&want)
-			pod := parsePod(t, test.text)
-			if test.name == "new" {
-				huge := int64(math.MaxInt64)
-				pod.Spec.TerminationGracePeriodSeconds = &huge
-				want.GracePeriod = podip.GracePeriod(huge)
-			}
-			want.Identity = &podip.Identity{Namespace: "ns", Labels: pod.Labels}
-			utc := func(p podip.Pod) podip.Pod {
-				p.Created = p.Created.UTC()
-				return p
-			}
-			framework.Equal(t, utc(convertPod(pod, annotationKeys)), want)
-			// The informer transform must produce the same result.
-			p := &podClient{annotations: annotationKeys}
-			trimmed, err := p.trimPod(pod)
+			pod := parsePod(t, metadata+test.yaml)
+			want := test.want
+			want.PodRef = podip.PodRef{Namespace: "ns", Name: "p", UID: "u"}
+			want.Created = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
+			want.Identity = &podip.Identity{Namespace: "ns"}
+
+			framework.Equal(t, inUTC(convertPod(pod, annotationKeys)), want)
+
+			// The informer transform must produce the same result, and be idempotent.
+			client := &podClient{annotations: annotationKeys}
+			trimmed, err := client.trimPod(pod)
 			if err != nil {
 				t.Fatal(err)
 			}
-			framework.Equal(t, utc(trimmed.(*watchedPod).pod), want)
-			if again, err := p.trimPod(trimmed); err != nil || again != trimmed {
+			framework.Equal(t, inUTC(trimmed.(*watchedPod).pod), want)
+			again, err := client.trimPod(trimmed)
+			if err != nil || again != trimmed {
 				t.Errorf("trimPod(trimmed) = %v, %v, want the same object", again, err)
 			}
 		})
 	}
 }
 
-// The size of a cached pod is bounded regardless of its spec, labels and annotations.
+// inUTC converts the creation time of pod, which is decoded in the local time zone, to UTC.
+func inUTC(pod podip.Pod) podip.Pod {
+	pod.Created = pod.Created.UTC()
+	return pod
+}
+
+// TestTrimmedPodIsSmall checks that the size of a cached pod is bounded regardless of its spec, labels and annotations.
 func TestTrimmedPodIsSmall(t *testing.T) {
-	pod := parsePod(t, "metadata: {namespace: ns, name: p, uid: u}\nstatus: {podIP: 10.0.0.1}")
+	const maxBytes = 1000
 	large := string(make([]byte, 100_000))
-	pod.Annotations = map[string]string{"large": large, annotationKeys[0]: strings.Repeat("1::1,", 50_000),
-		"other": "10.0.0.1"}
+	pod := parsePod(t, "metadata: {namespace: ns, name: p, uid: u}\nstatus: {podIP: 10.0.0.1}")
+	pod.Annotations = map[string]string{
+		"large":                       large,
+		"cni.projectcalico.org/podIP": strings.Repeat("1::1,", 50_000),
+		"other":                       "10.0.0.1",
+	}
 	pod.Labels = map[string]string{"large": large}
 	pod.Spec.Containers = []corev1.Container{{Name: "c", Args: []string{large}}}
-	trimmed, err := (&podClient{annotations: annotationKeys}).trimPod(pod)
+
+	client := &podClient{annotations: annotationKeys}
+	trimmed, err := client.trimPod(pod)
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := trimmed.(*watchedPod)
-	text, err := json.Marshal(map[string]any{"meta": w.ObjectMeta, "pod": w.pod})
-	if err != nil || len(text) > 1000 {
-		t.Errorf("trimmed pod is %d bytes (error: %v), want at most 1000", len(text), err)
+
+	// Use the JSON encoding as a measure of the retained data.
+	cached := trimmed.(*watchedPod)
+	encoded, err := json.Marshal(map[string]any{"meta": cached.ObjectMeta, "pod": cached.pod})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if len(encoded) > maxBytes {
+		t.Errorf("trimmed pod is %d bytes, want at most %d", len(encoded), maxBytes)
 	}
 }
 
+// TestParseAnnotatedIPs checks how many IPs are found in each annotation format.
 func TestParseAnnotatedIPs(t *testing.T) {
-	for text, want := range map[string]int{
-		"": 0, "10.0.0.1": 1, "10.0.0.1/32": 1, "10.0.0.1,fd00::1": 2, "10.0.0.1/32, fd00::1/128": 2,
-		`["10.0.0.1","10.0.0.2"]`: 2, "{10.0.0.1}": 1, "none": 0, "10.0.0.1 10.0.0.300": 1, "///": 0,
-	} {
-		if got := parseAnnotatedIPs(map[string]string{"a": text}, []string{"a"}); len(got) != want {
-			t.Errorf("parseAnnotatedIPs(%q) = %v, want %d IPs", text, got, want)
+	tests := []struct {
+		annotation string
+		wantIPs    int
+	}{
+		{annotation: "", wantIPs: 0},
+		{annotation: "10.0.0.1", wantIPs: 1},
+		{annotation: "10.0.0.1/32", wantIPs: 1},
+		{annotation: "10.0.0.1,fd00::1", wantIPs: 2},
+		{annotation: "10.0.0.1/32, fd00::1/128", wantIPs: 2},
+		{annotation: `["10.0.0.1","10.0.0.2"]`, wantIPs: 2},
+		{annotation: "{10.0.0.1}", wantIPs: 1},
+		{annotation: "none", wantIPs: 0},
+		{annotation: "10.0.0.1 10.0.0.300", wantIPs: 1},
+		{annotation: "///", wantIPs: 0},
+	}
+	for _, test := range tests {
+		got := parseAnnotatedIPs(map[string]string{"a": test.annotation}, []string{"a"})
+		if len(got) != test.wantIPs {
+			t.Errorf("parseAnnotatedIPs(%q) = %v, want %d IPs", test.annotation, got, test.wantIPs)
 		}
 	}
 }
 
+// FuzzParseAnnotatedIPs checks that any annotation yields at most maxAnnotatedIPs IPs, all valid and normalized.
 func FuzzParseAnnotatedIPs(f *testing.F) {
 	for _, text := range []string{"10.0.0.1/32", "fd00::1%eth0", `["10.0.0.1", "::ffff:10.0.0.1"]`} {
 		f.Add(text)
@@ -192,6 +253,8 @@ func FuzzParseAnnotatedIPs(f *testing.F) {
 	})
 }
 
+// TestPodIdentity checks that a pod's identity consists of its namespace, its labels and the named ports of its regular
+// containers, and that a label change counts as a relevant update.
 func TestPodIdentity(t *testing.T) {
 	pod := &corev1.Pod{
 		ObjectMeta: metav1.ObjectMeta{Namespace: "ns", Labels: map[string]string{"app": "web"}},
@@ -204,10 +267,14 @@ func TestPodIdentity(t *testing.T) {
 	}
 	before := convertPod(pod, nil)
 	framework.Equal(t, before.Identity, &podip.Identity{
-		Namespace: "ns", Labels: pod.Labels, NamedPorts: []podip.NamedPort{{Name: "dns", Protocol: "UDP", Port: 53}},
+		Namespace:  "ns",
+		Labels:     pod.Labels,
+		NamedPorts: []podip.NamedPort{{Name: "dns", Protocol: "UDP", Port: 53}},
 	})
+
 	pod.Labels = map[string]string{"app": "db"}
-	if !podip.IsRelevantUpdate(before, convertPod(pod, nil)) {
+	after := convertPod(pod, nil)
+	if !podip.IsRelevantUpdate(before, after) {
 		t.Error("IsRelevantUpdate() = false for a label change, want true")
 	}
 }

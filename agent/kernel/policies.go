@@ -32,14 +32,18 @@ func (c *podClient) ListPoliciesForPod(ctx context.Context, ref podip.PodRef) ([
 	if string(pod.UID) != ref.UID {
 		return nil, fmt.Errorf("get labels of pod %s: it was replaced by a pod with the same name", ref)
 	}
+
 	var names []string
 	collection := kube.Ref{Resource: networkPolicies, Namespace: ref.Namespace}
 	err = kube.Each(ctx, c.api, collection, metav1.ListOptions{}, func(policy *networkPolicy) error {
 		selector, err := metav1.LabelSelectorAsSelector(&policy.Spec.PodSelector)
-		if err == nil && selector.Matches(labels.Set(pod.Labels)) {
+		if err != nil {
+			return err
+		}
+		if selector.Matches(labels.Set(pod.Labels)) {
 			names = append(names, policy.Metadata.Name)
 		}
-		return err
+		return nil
 	})
 	if err != nil {
 		return nil, kube.Explain(err)

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/unstale/unstale/test/framework/apiserver"
 )
 
+// listPolicies calls ListPoliciesForPod on a new podClient that connects through proxy.
 func listPolicies(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]string, error) {
 	t.Helper()
 	client, err := kube.NewClient(proxy.Config(), "unstale-test")
@@ -28,67 +30,96 @@ func listPolicies(t *testing.T, proxy *apiserver.Proxy, pod podip.PodRef) ([]str
 
 func TestMain(m *testing.M) { os.Exit(apiserver.Run(m)) }
 
-// Only policies in the pod's namespace with a matching selector are returned.
+// TestListPoliciesForPod checks that only policies in the pod's namespace with a matching selector are returned, and that
+// the call fails for a pod that no longer exists.
 func TestListPoliciesForPod(t *testing.T) {
+	const policyFormat = `apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: %s}
+spec: {podSelector: %s}
+`
 	server := apiserver.Shared(t)
-	namespace, other := server.Namespace(t), server.Namespace(t)
+	namespace := server.Namespace(t)
+	otherNamespace := server.Namespace(t)
 	pod := server.CreatePod(t, namespace, "web", "node", map[string]string{"app": "web", "tier": "front"})
-	for name, selector := range map[string]string{
-		"all": "{}", "web": "{matchLabels: {app: web}}", "db": "{matchLabels: {app: db}}",
+	selectors := map[string]string{ // by policy name
+		"all":   "{}",
+		"web":   "{matchLabels: {app: web}}",
+		"db":    "{matchLabels: {app: db}}",
 		"front": "{matchExpressions: [{key: tier, operator: In, values: [front, middle]}, {key: old, operator: DoesNotExist}]}",
 		"both":  "{matchLabels: {app: web, tier: back}}",
-	} {
-		server.Apply(t, namespace,
-			fmt.Sprintf("apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: %s}\nspec: {podSelector: %s}\n", name, selector))
 	}
-	server.Apply(t, other, "apiVersion: networking.k8s.io/v1\nkind: NetworkPolicy\nmetadata: {name: elsewhere}\nspec: {podSelector: {}}\n")
-	ref := podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
+	for name, selector := range selectors {
+		server.Apply(t, namespace, fmt.Sprintf(policyFormat, name, selector))
+	}
+	server.Apply(t, otherNamespace, fmt.Sprintf(policyFormat, "elsewhere", "{}"))
 	proxy := server.Proxy(t)
-	names, err := listPolicies(t, proxy, ref)
-	if err != nil || fmt.Sprint(names) != "[all front web]" || len(proxy.Requests()) != 2 {
-		t.Errorf("got %v, %v after %d requests, want [all front web] after 2", names, err, len(proxy.Requests()))
+
+	// The lookup takes two requests: one for the pod's labels, and one for the policies.
+	names, err := listPolicies(t, proxy, podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())})
+	want := []string{"all", "front", "web"}
+	if err != nil || !slices.Equal(names, want) {
+		t.Errorf("got %v, %v, want %v", names, err, want)
 	}
-	ref.UID = "another"
-	if names, err := listPolicies(t, proxy, ref); err == nil || !strings.Contains(err.Error(), "was replaced") {
+	if requests := len(proxy.Requests()); requests != 2 {
+		t.Errorf("got %d requests, want 2", requests)
+	}
+
+	// A pod with the same name but another UID is not the requested pod.
+	names, err = listPolicies(t, proxy, podip.PodRef{Namespace: namespace, Name: "web", UID: "another"})
+	if err == nil || !strings.Contains(err.Error(), "was replaced") {
 		t.Errorf("replaced pod: got %v, %v, want a replacement error", names, err)
 	}
-	ref.Name = "gone"
-	if names, err := listPolicies(t, proxy, ref); err == nil {
+
+	// A deleted pod is an error too, rather than a pod without policies.
+	names, err = listPolicies(t, proxy, podip.PodRef{Namespace: namespace, Name: "gone", UID: "another"})
+	if err == nil {
 		t.Errorf("deleted pod: got %v, want an error", names)
 	}
 }
 
-// A failed or malformed response must not be treated as an empty list.
+// TestListPoliciesForPodErrors checks that a failed or malformed response is an error, and not an empty list of policies.
 func TestListPoliciesForPodErrors(t *testing.T) {
+	const listWithInvalidSelector = `{
+		"kind": "NetworkPolicyList",
+		"metadata": {"resourceVersion": "1"},
+		"items": [{"metadata": {"name": "x"}, "spec": {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}}]
+	}`
+	okResponse := func(body string) *apiserver.Fault {
+		return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}}, Body: body}
+	}
+	tests := []struct {
+		name     string
+		response *apiserver.Fault // to the request for NetworkPolicies
+		wantErr  string
+	}{
+		{
+			name:     "403",
+			response: apiserver.StatusFault(http.StatusForbidden, "Forbidden", "denied by policy"),
+			wantErr:  "denied by policy",
+		},
+		{name: "404", response: apiserver.PlainNotFound, wantErr: "a Kubernetes API server?"},
+		{name: "not a list", response: okResponse("{}"), wantErr: "unexpected response"},
+		{name: "invalid selector", response: okResponse(listWithInvalidSelector), wantErr: "not a valid label selector operator"},
+		{name: "HTML response", response: okResponse("<html>"), wantErr: "unexpected response"},
+	}
+
 	server := apiserver.Shared(t)
 	namespace := server.Namespace(t)
 	pod := server.CreatePod(t, namespace, "web", "node", nil)
 	ref := podip.PodRef{Namespace: namespace, Name: "web", UID: string(pod.GetUID())}
-	okResponse := func(body string) *apiserver.Fault {
-		return &apiserver.Fault{Status: http.StatusOK, Header: http.Header{"Content-Type": {"application/json"}},
-			Body: body}
-	}
-	for name, test := range map[string]struct {
-		fault   *apiserver.Fault
-		wantErr string
-	}{
-		"403":        {apiserver.StatusFault(http.StatusForbidden, "Forbidden", "denied by policy"), "denied by policy"},
-		"404":        {apiserver.PlainNotFound, "a Kubernetes API server?"},
-		"not a list": {okResponse("{}"), "unexpected response"},
-		"invalid selector": {
-			okResponse(
-				`{"kind": "NetworkPolicyList", "metadata": {"resourceVersion": "1"}, "items": [{"metadata": {"name": "x"}, "spec": {"podSelector": {"matchExpressions": [{"key": "a", "operator": "Near"}]}}}]}`), "not a valid label selector operator"},
-		"HTML response": {okResponse("<html>"), "unexpected response"},
-	} {
-		t.Run(name, func(t *testing.T) {
+	for _, test := range tests {
+		t.Run(test.name, func(t *testing.T) {
 			proxy := server.Proxy(t)
 			proxy.SetFault(func(r *http.Request) *apiserver.Fault {
 				if strings.Contains(r.URL.Path, "networkpolicies") {
-					return test.fault
+					return test.response
 				}
 				return nil
 			})
-			if names, err := listPolicies(t, proxy, ref); err == nil || !strings.Contains(err.Error(), test.wantErr) {
+
+			names, err := listPolicies(t, proxy, ref)
+			if err == nil || !strings.Contains(err.Error(), test.wantErr) {
 				t.Errorf("got %v, %v, want an error containing %q", names, err, test.wantErr)
 			}
 		})

@@ -1,15 +1,23 @@
 package kernel
 
-import "github.com/unstale/unstale/status/kube"
+import (
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"github.com/unstale/unstale/status/kube"
+)
 
 // Rules returns the RBAC rules required to watch the node's pods, look up pods by IP and read the Node's pod CIDRs.
 // They are cluster-wide because RBAC cannot restrict access to the pods of one node.
 func Rules() []kube.Rule {
-	return []kube.Rule{kube.Allow("", "", "pods", "get", "list", "watch"), kube.Allow("", "", "nodes", "get")}
+	return []kube.Rule{
+		kube.Allow(metav1.NamespaceAll, corev1.GroupName, "pods", "get", "list", "watch"),
+		kube.Allow(metav1.NamespaceAll, corev1.GroupName, "nodes", "get"),
+	}
 }
 
 // PolicyRules returns the additional RBAC rules for Windows nodes, where the agent lists NetworkPolicies to determine
 // which ACLs on an HNS endpoint apply to its pod.
 func PolicyRules() []kube.Rule {
-	return []kube.Rule{kube.Allow("", "networking.k8s.io", "networkpolicies", "list")}
+	return []kube.Rule{kube.Allow(metav1.NamespaceAll, "networking.k8s.io", "networkpolicies", "list")}
 }

@@ -52,7 +52,8 @@ type replayTable struct {
 
 // logf appends a timestamped line to the transcript. The caller must hold r.mu while the scrubber is running.
 func (r *replay) logf(format string, args ...any) {
-	r.transcript = append(r.transcript, fmt.Sprintf("%7.1fs  ", time.Since(r.start).Seconds())+fmt.Sprintf(format, args...))
+	timestamp := fmt.Sprintf("%7.1fs  ", time.Since(r.start).Seconds())
+	r.transcript = append(r.transcript, timestamp+fmt.Sprintf(format, args...))
 }
 
 // ListNodePods implements scrub.Cluster.
@@ -66,9 +67,11 @@ func (r *replay) ListNodePods(context.Context) ([]podip.Pod, error) {
 	return pods, nil
 }
 
+// ListPodsByIP implements scrub.Cluster. Like the API server's field selector, it matches only the primary IP.
 func (r *replay) ListPodsByIP(ctx context.Context, ip netip.Addr) ([]podip.Pod, error) {
 	pods, err := r.ListNodePods(ctx)
-	return slices.DeleteFunc(pods, func(p podip.Pod) bool { return len(p.IPs) == 0 || p.IPs[0] != ip }), err
+	hasOtherPrimaryIP := func(p podip.Pod) bool { return len(p.IPs) == 0 || p.IPs[0] != ip }
+	return slices.DeleteFunc(pods, hasOtherPrimaryIP), err
 }
 
 func (r *replay) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, error) {
@@ -77,7 +80,7 @@ func (r *replay) ListPoliciesForPod(context.Context, podip.PodRef) ([]string, er
 
 func (r *replay) PodCIDRs(context.Context) ([]netip.Prefix, error) { return nil, nil }
 
-// Sandboxes implements scrub.Runtime.
+// Sandboxes implements scrub.Runtime. It returns the recorded sandboxes, and one for the agent's own pod.
 func (r *replay) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -85,37 +88,45 @@ func (r *replay) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 }
 
 // agentPod is the agent's own pod, which is always present on the node.
-var agentPod = podip.Pod{PodRef: podip.PodRef{Namespace: "unstale", Name: "agent", UID: "agent"},
-	Phase: podip.PodRunning, HostNetwork: true}
+var agentPod = podip.Pod{
+	PodRef:      podip.PodRef{Namespace: "unstale", Name: "agent", UID: "agent"},
+	Phase:       podip.PodRunning,
+	HostNetwork: true,
+}
 
+// Read implements dataplane.Table. It visits entries in IP order, and uses the UID of the owning pod as their value.
 func (t *replayTable) Read(_ context.Context, filter *dataplane.IPFilter, visit func(dataplane.Entry)) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, ip := range slices.SortedFunc(maps.Keys(t.entries), netip.Addr.Compare) {
-		if filter == nil || filter.Has(ip) {
-			visit(dataplane.Entry{Table: t.name, IP: ip, Text: ip.String(), Key: ip.AsSlice(),
-				Value: []byte(t.entries[ip])})
+		if filter.Has(ip) {
+			ownerUID := t.entries[ip]
+			visit(dataplane.Entry{Table: t.name, IP: ip, Text: ip.String(), Key: ip.AsSlice(), Value: []byte(ownerUID)})
 		}
 	}
 	return nil
 }
 
+// Remove implements dataplane.Table. It deletes entries whose owner has not changed since Read, and counts a deletion as
+// unsafe if a ready sandbox has the IP.
 func (t *replayTable) Remove(_ context.Context, entries []dataplane.Entry) []dataplane.Outcome {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	outcomes := make([]dataplane.Outcome, len(entries))
 	for i, e := range entries {
-		switch owner, ok := t.entries[e.IP]; {
-		case !ok:
+		ownerUID, exists := t.entries[e.IP]
+		switch {
+		case !exists:
 			outcomes[i].Result = dataplane.NotFound
-		case owner != string(e.Value):
+		case ownerUID != string(e.Value):
 			outcomes[i].Result = dataplane.Conflict
 		default:
 			outcomes[i].Result = dataplane.Removed
 			delete(t.entries, e.IP)
-			if slices.ContainsFunc(t.sandboxes, func(s podip.Sandbox) bool {
+			inUse := slices.ContainsFunc(t.sandboxes, func(s podip.Sandbox) bool {
 				return s.Ready && slices.Contains(s.IPs, e.IP)
-			}) {
+			})
+			if inUse {
 				t.unsafeRemovals++
 				t.logf("%s: %s REMOVED WHILE IN USE BY A SANDBOX", t.name, e.Text)
 			}
@@ -129,187 +140,274 @@ func (t *replayTable) Restore(_ context.Context, entries []dataplane.Entry) erro
 	return nil
 }
 
-// recordDecisions appends changed decisions to the transcript.
+// recordDecisions is the scrubber's OnReports callback. It appends a line to the transcript for each entry whose decision
+// differs from the previous one for its IP.
 func (r *replay) recordDecisions(reports []scrub.TargetReport, _ time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for i, report := range reports {
+		table := r.tables[i] // reports are in the order of the targets
 		for _, f := range report.Findings {
-			text := fmt.Sprint(f.Verdict, " ", f.Reason)
+			decision := fmt.Sprint(f.Verdict, " ", f.Reason)
 			if f.Removed {
-				text += ", removed"
+				decision += ", removed"
 			}
-			if r.tables[i].lastDecision[f.IP] != text {
-				r.tables[i].lastDecision[f.IP] = text
-				r.logf("%s: %s %s", report.Target, f.Text, text)
+			if table.lastDecision[f.IP] != decision {
+				table.lastDecision[f.IP] = decision
+				r.logf("%s: %s %s", report.Target, f.Text, decision)
 			}
 		}
 	}
 }
 
-// applyEvent replays one recorded event.
+// applyEvent replays one recorded event: an action of the recorder, a new list of sandboxes, or a pod watch event.
 func (r *replay) applyEvent(event node.Event) {
-	r.mu.Lock()
 	switch {
 	case event.Action != "":
+		r.mu.Lock()
+		defer r.mu.Unlock()
 		r.logf("-- %s", event.Action)
 	case event.Sandboxes != nil:
-		r.setSandboxesLocked(*event.Sandboxes)
+		r.setSandboxes(*event.Sandboxes)
 	case event.Pod != nil:
-		object, err := (&podClient{}).trimPod(event.Pod)
-		if err != nil {
-			r.Fatal(err)
-		}
-		newPod := object.(*watchedPod)
-		oldPod := r.pods[newPod.Name]
-		text := fmt.Sprint(event.Type, " ", newPod.Name, " ", newPod.pod.Phase, " ", newPod.pod.IPs)
-		for i, ok := range []bool{newPod.pod.HostNetwork, newPod.pod.Terminating, newPod.pod.SandboxLost, newPod.pod.Stopped} {
-			if ok {
-				text += []string{" hostNetwork", " terminating", " sandbox lost", " stopped"}[i]
-			}
-		}
-		r.logf("%s", text)
-		if event.Type == "DELETED" {
-			delete(r.pods, newPod.Name)
-			r.mu.Unlock()
-			r.handler.onDelete(newPod)
-			return
-		}
-		r.pods[newPod.Name] = newPod
-		r.mu.Unlock()
-		r.handler.onUpdate(oldPod, newPod)
-		return
+		r.applyPodEvent(event)
 	}
-	r.mu.Unlock()
 }
 
-// setSandboxesLocked replaces the sandboxes and adds entries for newly assigned IPs. The caller must hold r.mu.
-func (r *replay) setSandboxesLocked(sandboxes []node.Sandbox) {
-	oldOwners := map[netip.Addr]string{}
-	for _, s := range r.sandboxes {
-		for _, ip := range s.IPs {
-			oldOwners[ip] = s.Pod.UID
+// applyPodEvent updates the fake API server's pods, and then notifies the pod handler as the informer would.
+func (r *replay) applyPodEvent(event node.Event) {
+	trimmed, err := new(podClient).trimPod(event.Pod)
+	if err != nil {
+		r.Fatal(err)
+	}
+	newPod := trimmed.(*watchedPod)
+	deleted := event.Type == "DELETED"
+
+	r.mu.Lock()
+	r.logf("%s %s", event.Type, describePod(newPod.pod))
+	oldPod := r.pods[newPod.Name]
+	if deleted {
+		delete(r.pods, newPod.Name)
+	} else {
+		r.pods[newPod.Name] = newPod
+	}
+	r.mu.Unlock()
+
+	if deleted {
+		r.handler.onDelete(newPod)
+	} else {
+		r.handler.onUpdate(oldPod, newPod)
+	}
+}
+
+// describePod formats a pod for the transcript, such as "web Running [10.0.0.1] terminating".
+func describePod(pod podip.Pod) string {
+	text := fmt.Sprintf("%s %s %v", pod.Name, pod.Phase, pod.IPs)
+	if pod.HostNetwork {
+		text += " hostNetwork"
+	}
+	if pod.Terminating {
+		text += " terminating"
+	}
+	if pod.SandboxLost {
+		text += " sandbox lost"
+	}
+	if pod.Stopped {
+		text += " stopped"
+	}
+	return text
+}
+
+// setSandboxes replaces the sandboxes of the fake runtime. Like a network plugin, it adds an entry to every table for
+// each IP that has a new owner.
+func (r *replay) setSandboxes(recorded []node.Sandbox) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+
+	oldOwnerUIDs := map[netip.Addr]string{}
+	for _, sandbox := range r.sandboxes {
+		for _, ip := range sandbox.IPs {
+			oldOwnerUIDs[ip] = sandbox.Pod.UID
 		}
 	}
+
 	r.sandboxes = nil
-	var texts []string
-	for _, s := range sandboxes {
-		sandbox := podip.Sandbox{Pod: podip.PodRef{Namespace: s.Namespace, Name: s.Name, UID: s.UID},
-			Ready: s.Ready}
+	for _, s := range recorded {
+		sandbox := podip.Sandbox{Pod: podip.PodRef{Namespace: s.Namespace, Name: s.Name, UID: s.UID}, Ready: s.Ready}
 		for _, text := range s.IPs {
 			ip := netip.MustParseAddr(text)
 			sandbox.IPs = append(sandbox.IPs, ip)
-			if oldOwners[ip] != s.UID {
-				for _, t := range r.tables {
-					t.entries[ip] = s.UID
-				}
+			if oldOwnerUIDs[ip] == s.UID {
+				continue
+			}
+			for _, table := range r.tables {
+				table.entries[ip] = s.UID
 			}
 		}
 		r.sandboxes = append(r.sandboxes, sandbox)
-		text := fmt.Sprint(s.Name, " ", sandbox.IPs)
-		if !s.Ready {
+	}
+	r.logf("sandboxes: %s", describeSandboxes(r.sandboxes))
+}
+
+// describeSandboxes formats sandboxes for the transcript, sorted by pod name.
+func describeSandboxes(sandboxes []podip.Sandbox) string {
+	var texts []string
+	for _, sandbox := range sandboxes {
+		text := fmt.Sprintf("%s %v", sandbox.Pod.Name, sandbox.IPs)
+		if !sandbox.Ready {
 			text += " not ready"
 		}
 		texts = append(texts, text)
 	}
 	slices.Sort(texts)
-	r.logf("sandboxes: %s", strings.Join(texts, ", "))
+	return strings.Join(texts, ", ")
 }
 
-// runReplay replays a recording and advances the clock by five minutes. It returns the transcript, the number of
-// entries removed while their IP was in use, and the number of stale entries that remain.
-func runReplay(t *testing.T, recording []node.Event, useRuntime bool) (transcript string, unsafeRemovals, leaked int) {
-	dir := t.TempDir()
+// newReplay returns a replay without pods or tables. Its scrubber keeps a journal in journalDir, and is not running yet.
+func newReplay(t *testing.T, journalDir string) *replay {
+	r := &replay{T: t, pods: map[string]*watchedPod{}, start: time.Now()}
+	scrubber, err := scrub.New(scrub.Options{
+		Cluster:   r,
+		Host:      func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
+		Journal:   scrub.JournalDir(journalDir),
+		BootID:    "boot",
+		OnReports: r.recordDecisions,
+		Log:       zap.NewNop(),
+		Now:       time.Now,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	r.scrubber = scrubber
+
+	cleaner := &Cleaner{Options: Options{Metrics: NewMetrics(prometheus.NewRegistry()), Config: &config.Kernel{}}}
+	r.handler = cleaner.newPodHandler(scrubber)
+	return r
+}
+
+// addTable adds an empty table to r, and returns an enforced, node-scoped target for it.
+func (r *replay) addTable(name string) scrub.Target {
+	table := &replayTable{
+		replay:       r,
+		name:         name,
+		entries:      map[netip.Addr]string{},
+		lastDecision: map[netip.Addr]string{},
+	}
+	r.tables = append(r.tables, table)
+
+	target := scrub.Target{Name: name, Table: table, Scope: scrub.ScopeNode, Enforce: true}
+	target.Writer.Behavior = scrub.PerSandbox
+	return target
+}
+
+// replayResult is the outcome of replaying a recording.
+type replayResult struct {
+	transcript     string
+	unsafeRemovals int // entries that were removed while a ready sandbox had their IP
+	leaked         int // entries that remain although no sandbox has their IP
+}
+
+// finish appends the remaining entries to the transcript and returns the result. The scrubber must have stopped.
+func (r *replay) finish() replayResult {
+	leaked := 0
+	for _, table := range r.tables {
+		for _, ip := range slices.SortedFunc(maps.Keys(table.entries), netip.Addr.Compare) {
+			r.logf("%s: %s remains", table.name, ip)
+			inUse := slices.ContainsFunc(r.sandboxes, func(s podip.Sandbox) bool { return slices.Contains(s.IPs, ip) })
+			if !inUse {
+				leaked++
+			}
+		}
+	}
+	return replayResult{transcript: strings.Join(r.transcript, "\n") + "\n", unsafeRemovals: r.unsafeRemovals, leaked: leaked}
+}
+
+// runReplay replays a recording against a scrubber, on a fake clock. The scrubber has two tables, one with
+// ScrubOnSandboxLoss and one without. It can query the container runtime only if useRuntime is true.
+func runReplay(t *testing.T, recording []node.Event, useRuntime bool) replayResult {
+	const (
+		gracePeriod = 10 * time.Second
+		maxRemovals = 64
+		settleTime  = 5 * time.Minute // for the scrubber to finish after the last event
+	)
+	journalDir := t.TempDir()
+	var result replayResult
 	synctest.Test(t, func(t *testing.T) {
-		r := &replay{T: t, pods: map[string]*watchedPod{}, start: time.Now()}
-		var targets []scrub.Target
-		for _, target := range []scrub.Target{{Name: "table"}, {Name: "scrub", ScrubOnSandboxLoss: true}} {
-			target.Writer.Behavior = scrub.PerSandbox
-			table := &replayTable{replay: r, name: target.Name, entries: map[netip.Addr]string{},
-				lastDecision: map[netip.Addr]string{}}
-			target.Table = table
-			target.Scope = scrub.ScopeNode
-			target.Enforce = true
-			r.tables, targets = append(r.tables, table), append(targets, target)
-		}
-		var err error
-		r.scrubber, err = scrub.New(scrub.Options{
-			Cluster: r, Host: func() (dataplane.HostState, error) { return dataplane.HostState{}, nil },
-			Journal: scrub.JournalDir(dir), BootID: "boot",
-			OnReports: r.recordDecisions, Log: zap.NewNop(), Now: time.Now,
-		})
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.handler = (&Cleaner{Options: Options{Metrics: NewMetrics(prometheus.NewRegistry()),
-			Config: &config.Kernel{}}}).newPodHandler(r.scrubber)
-		ctx, stop := context.WithCancel(t.Context())
-		var wg sync.WaitGroup
-		wg.Go(func() { r.scrubber.Run(ctx) })
-		r.scrubber.MarkSynced()
+		r := newReplay(t, journalDir)
+		plain := r.addTable("table")
+		scrubOnLoss := r.addTable("scrub")
+		scrubOnLoss.ScrubOnSandboxLoss = true
 		var runtime scrub.Runtime
 		if useRuntime {
 			runtime = r
 		}
-		r.scrubber.Configure(targets, 10*time.Second, 64, runtime)
+
+		ctx, stop := context.WithCancel(t.Context())
+		var wg sync.WaitGroup
+		wg.Go(func() { r.scrubber.Run(ctx) })
+		r.scrubber.MarkSynced()
+		r.scrubber.Configure([]scrub.Target{plain, scrubOnLoss}, gracePeriod, maxRemovals, runtime)
+
+		// Apply each event at its recorded time. Waiting for the scrubber to go idle makes the transcript deterministic.
 		for _, event := range recording {
 			time.Sleep(time.Until(r.start.Add(event.At)))
 			synctest.Wait()
 			r.applyEvent(event)
 			synctest.Wait()
 		}
-		time.Sleep(5 * time.Minute)
+		time.Sleep(settleTime)
 		synctest.Wait()
+
 		stop()
 		wg.Wait()
-		for _, table := range r.tables {
-			for _, ip := range slices.SortedFunc(maps.Keys(table.entries), netip.Addr.Compare) {
-				r.logf("%s: %s remains", table.name, ip)
-				if !slices.ContainsFunc(r.sandboxes, func(s podip.Sandbox) bool {
-					return slices.Contains(s.IPs, ip)
-				}) {
-					leaked++
-				}
-			}
-		}
-		transcript = strings.Join(r.transcript, "\n") + "\n"
-		unsafeRemovals = r.unsafeRemovals
+		result = r.finish()
 	})
-	return transcript, unsafeRemovals, leaked
+	return result
 }
 
-// TestKubeletRecordings replays sandbox crashes, network failures and pod deletions captured by test/tools/record. An entry
-// must be kept while a sandbox holds its IP and removed afterward. Use -update to rewrite the transcripts in
-// testdata/kubelet.
-func TestKubeletRecordings(t *testing.T) {
-	files, err := filepath.Glob("testdata/kubelet/*.jsonl")
-	if err != nil || len(files) < 14 {
-		t.Fatalf("found %d recordings (error: %v), want at least 14", len(files), err)
+func readRecording(t *testing.T, path string) []node.Event {
+	t.Helper()
+	file, err := os.Open(path)
+	if err != nil {
+		t.Fatal(err)
 	}
+	defer file.Close()
+	recording, err := node.ReadRecording(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return recording
+}
+
+// TestKubeletRecordings replays sandbox crashes, network failures and pod deletions captured by test/tools/record, with
+// and without access to the container runtime. An entry must be kept while a sandbox holds its IP and removed afterward.
+// Use -update to rewrite the transcripts in testdata/kubelet.
+func TestKubeletRecordings(t *testing.T) {
+	const minRecordings = 14 // guards against a glob that silently misses files
+	files, err := filepath.Glob("testdata/kubelet/*.jsonl")
+	if err != nil || len(files) < minRecordings {
+		t.Fatalf("found %d recordings (error: %v), want at least %d", len(files), err, minRecordings)
+	}
+
 	for _, file := range files {
-		t.Run(strings.TrimSuffix(filepath.Base(file), ".jsonl"), func(t *testing.T) {
-			f, err := os.Open(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			defer f.Close()
-			recording, err := node.ReadRecording(f)
-			if err != nil {
-				t.Fatal(err)
-			}
+		name := strings.TrimSuffix(filepath.Base(file), ".jsonl")
+		t.Run(name, func(t *testing.T) {
+			recording := readRecording(t, file)
 			var transcripts string
 			for _, useRuntime := range []bool{false, true} {
-				transcript, unsafeRemovals, leaked := runReplay(t, recording, useRuntime)
+				result := runReplay(t, recording, useRuntime)
+
 				// If the kubelet is down for longer than the pod's grace period plus 30s, only the runtime can report
 				// that a force-deleted pod is still running.
-				wantUnsafe := !useRuntime && strings.Contains(file, "force-deletion-kubelet-down")
-				if (unsafeRemovals > 0) != wantUnsafe || leaked > 0 {
+				wantUnsafe := !useRuntime && name == "force-deletion-kubelet-down"
+				gotUnsafe := result.unsafeRemovals > 0
+				if gotUnsafe != wantUnsafe || result.leaked > 0 {
 					t.Errorf("useRuntime=%v: got %d unsafe removals (expected: %v) and %d leaked entries (want 0):\n%s",
-						useRuntime, unsafeRemovals, wantUnsafe, leaked, transcript)
+						useRuntime, result.unsafeRemovals, wantUnsafe, result.leaked, result.transcript)
 				}
-				transcripts += fmt.Sprintf("# container runtime enabled: %v\n%s\n", useRuntime, transcript)
+				transcripts += fmt.Sprintf("# container runtime enabled: %v\n%s\n", useRuntime, result.transcript)
 			}
-			framework.AssertGolden(t, strings.TrimSuffix(file, ".jsonl")+".txt", transcripts)
+			framework.AssertGolden(t, filepath.Join("testdata", "kubelet", name+".txt"), transcripts)
 		})
 	}
 }

@@ -19,7 +19,7 @@ type containerRuntime struct {
 	log      *zap.Logger
 
 	mu      sync.Mutex
-	lastErr string // guarded by mu
+	lastErr string // message of the last logged error; empty while the runtime is available; guarded by mu
 }
 
 // newContainerRuntime creates a client for endpoint. It returns nil, nil if endpoint is empty.
@@ -53,8 +53,9 @@ func (r *containerRuntime) Sandboxes(ctx context.Context) ([]podip.Sandbox, erro
 // logAvailability logs err unless it repeats the previous error, and logs the first success after a failure.
 func (r *containerRuntime) logAvailability(ctx context.Context, err error) {
 	if ctx.Err() != nil {
-		return
+		return // the caller gave up, which says nothing about the runtime
 	}
+
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -78,8 +79,9 @@ func (s runtimeSnapshot) Sandboxes(context.Context) ([]podip.Sandbox, error) {
 	return s.sandboxes, s.err
 }
 
-// snapshotRuntime lists the sandboxes once. A list error is returned by the snapshot's Sandboxes method. It returns
-// nil, nil if no endpoint is configured.
+// snapshotRuntime lists the sandboxes once, and returns a scrub.Runtime that always gives that result. If the list fails,
+// the error is part of the snapshot, and is returned by its Sandboxes method. snapshotRuntime returns nil, nil if no
+// endpoint is configured.
 func snapshotRuntime(ctx context.Context, cfg *config.Kernel) (scrub.Runtime, error) {
 	if cfg.RuntimeEndpoint == "" {
 		return nil, nil
@@ -90,5 +92,5 @@ func snapshotRuntime(ctx context.Context, cfg *config.Kernel) (scrub.Runtime, er
 	}
 	defer client.Close()
 	sandboxes, err := client.Sandboxes(ctx)
-	return runtimeSnapshot{sandboxes, err}, nil
+	return runtimeSnapshot{sandboxes: sandboxes, err: err}, nil
 }

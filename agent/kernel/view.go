@@ -25,50 +25,77 @@ type View struct {
 	pods        scrub.Snapshot
 }
 
-// NewView loads the agent's journal and lists the node's pods, and all pods if any target is cluster-scoped. A journal
-// from a previous boot is ignored. NewView must run on the node, and cfg.Kernel must not be nil.
+// NewView loads the agent's journal and takes a snapshot of the pods and sandboxes that may own an IP. It must run on the
+// node, and cfg.Kernel must not be nil.
 func NewView(ctx context.Context, cfg *config.Config, api *rest.Config, userAgent, node string) (*View, error) {
 	client, err := kube.NewClient(api, userAgent)
 	if err != nil {
 		return nil, err
 	}
-	p, err := newPodClient(api, client, userAgent, node, cfg.Kernel)
+	pods, err := newPodClient(api, client, userAgent, node, cfg.Kernel)
 	if err != nil {
 		return nil, err
 	}
+
 	v := &View{targets: cfg.Kernel.Targets(cfg.Mode, runtime.GOOS), gracePeriod: cfg.Kernel.GracePeriod.Duration}
-	if v.journal, err = scrub.JournalDir(cfg.Kernel.StateDir).Load(); err != nil {
-		return nil, err
-	}
-	bootID, err := dataplane.BootID()
+	v.journal, err = loadJournal(cfg.Kernel.StateDir)
 	if err != nil {
 		return nil, err
 	}
-	if v.journal.BootID != bootID {
-		v.journal = podip.Checkpoint{}
-	}
-	v.pods.Policies = p.ListPoliciesForPod
-	v.pods.CIDRs = p.PodCIDRs
-	v.pods.GetPod = p.getPod
-	if v.pods.Runtime, err = snapshotRuntime(ctx, cfg.Kernel); err != nil {
+	if err := v.snapshotPods(ctx, pods, cfg.Kernel); err != nil {
 		return nil, err
-	}
-	if v.pods.Node, err = p.ListNodePods(ctx); err != nil {
-		return nil, err
-	}
-	if slices.ContainsFunc(v.targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster }) {
-		if v.pods.All, err = p.listPods(ctx, fields.Everything()); err != nil {
-			return nil, err
-		}
 	}
 	return v, nil
 }
 
+// loadJournal reads the agent's journal from stateDir. It returns an empty journal if it was written before the last
+// boot, because kernel tables do not survive a reboot.
+func loadJournal(stateDir string) (podip.Checkpoint, error) {
+	journal, err := scrub.JournalDir(stateDir).Load()
+	if err != nil {
+		return podip.Checkpoint{}, err
+	}
+	bootID, err := dataplane.BootID()
+	if err != nil {
+		return podip.Checkpoint{}, err
+	}
+	if journal.BootID != bootID {
+		return podip.Checkpoint{}, nil
+	}
+	return journal, nil
+}
+
+// snapshotPods fills v.pods with the node's sandboxes and pods. It lists the pods of all nodes only if a target is
+// cluster-scoped.
+func (v *View) snapshotPods(ctx context.Context, client *podClient, cfg *config.Kernel) error {
+	v.pods.Policies = client.ListPoliciesForPod
+	v.pods.CIDRs = client.PodCIDRs
+	v.pods.GetPod = client.getPod
+
+	var err error
+	v.pods.Runtime, err = snapshotRuntime(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	v.pods.Node, err = client.ListNodePods(ctx)
+	if err != nil {
+		return err
+	}
+
+	needsAllPods := slices.ContainsFunc(v.targets, func(t scrub.Target) bool { return t.Scope == scrub.ScopeCluster })
+	if !needsAllPods {
+		return nil
+	}
+	v.pods.All, err = client.listPods(ctx, fields.Everything())
+	return err
+}
+
 // Plan performs a dry run. It returns the verdict that each entry would get once the grace period has expired.
 func (v *View) Plan(ctx context.Context) []status.TargetReport {
-	reports := []status.TargetReport{}
-	for _, r := range scrub.Plan(ctx, v.targets, v.journal, &v.pods, dataplane.ReadHost, v.gracePeriod, time.Now()) {
-		reports = append(reports, Report(&r))
+	results := scrub.Plan(ctx, v.targets, v.journal, &v.pods, dataplane.ReadHost, v.gracePeriod, time.Now())
+	reports := make([]status.TargetReport, 0, len(results))
+	for i := range results {
+		reports = append(reports, Report(&results[i]))
 	}
 	return reports
 }
